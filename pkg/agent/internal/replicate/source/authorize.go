@@ -18,15 +18,18 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// revisionTimeout bounds how long a request waits for the record that it names.
+// revisionTimeout limits how long a request waits until this site has the revision of the record that it
+// names.
 const revisionTimeout = 3 * time.Second
 
-// AuthorizePeer returns an error unless the caller's TLS identity is that of a site and its group. People are no
-// sites, also those of the same group. Without TLS every caller is accepted.
+// AuthorizePeer returns an error unless the caller's TLS identity is that of the given site in the given
+// group. It rejects the certificates of people, even of the same group. If tls is false, it accepts every
+// caller.
 func AuthorizePeer(ctx context.Context, tls bool, group, site string) error {
 	if !tls {
 		return nil
 	}
+
 	id, ok := identity.PeerID(ctx)
 	if !ok {
 		return fmt.Errorf("%w: the caller has no TLS identity", transfer.ErrDenied)
@@ -37,15 +40,20 @@ func AuthorizePeer(ctx context.Context, tls bool, group, site string) error {
 	return nil
 }
 
-// Authorize returns an error unless a site may read digests for a purpose: they must lie under a record in
-// the scope of its group. If far is set, manifests that are needed to find that out may come from other
-// sites. It is the Authorize of transfer.ServerConfig.
+// Authorize returns an error unless the calling site may read the digests. It implements
+// transfer.ServerConfig.Authorize.
+//
+// The purpose names a record, and one image or referrer of it, the target. The record must be in the scope of
+// the caller's group, and all digests must be parts of the target. That check needs the target's manifests. If
+// this site lacks them, it requests them from other sites, but for a member of its own group only if
+// mayAskOthers is set.
 func (srv *Server) Authorize(
 	ctx context.Context, caller *transferv1.Caller, purpose *transferv1.Purpose, mayAskOthers bool, digests ...string,
 ) error {
 	if err := AuthorizePeer(ctx, srv.Config.TLS.Enabled(), caller.GetGroup(), caller.GetSite()); err != nil {
 		return err
 	}
+
 	if strings.HasPrefix(srv.Config.Group, caller.GetGroup()+"/") {
 		return srv.authorizeAbove(ctx, purpose, digests...)
 	}
@@ -53,6 +61,7 @@ func (srv *Server) Authorize(
 	if !sameGroup && !strings.HasPrefix(caller.GetGroup(), srv.Config.Group+"/") {
 		return fmt.Errorf("%w: group %q is not below %q", transfer.ErrDenied, caller.GetGroup(), srv.Config.Group)
 	}
+
 	ref := refOf(purpose)
 	snap, rec := srv.waitForRevision(ctx, ref, purpose.GetRevision())
 	if rec.GetRevision() < purpose.GetRevision() {
@@ -62,6 +71,7 @@ func (srv *Server) Authorize(
 	if !srv.InScope(snap, caller.GetGroup(), ref.Repository) {
 		return fmt.Errorf("%w: %s is not in the scope of %s", transfer.ErrDenied, ref, caller.GetGroup())
 	}
+
 	var findElsewhere findManifest
 	if mayAskOthers || !sameGroup {
 		findElsewhere = func(ctx context.Context, digest string) (store.Manifest, error) {
@@ -83,14 +93,15 @@ func (srv *Server) Authorize(
 	return srv.checkUnder(ctx, ref, target, digests, findElsewhere)
 }
 
-// InScope reports whether this group, or one below it, may read a repository here.
+// InScope reports whether a group may read a repository at this site. This site's own group may read all
+// repositories, and a group below may read the repositories that it asks for.
 func (srv *Server) InScope(snap *catalog.Snapshot, group, repo string) bool {
 	subgroup, ok := snap.Group(group)
 	return group == srv.Config.Group || ok && catalog.MatchScope(subgroup.GetDemand(), repo)
 }
 
-// IsPartOf reports whether a blob lies under an image that this site has in a repository, or holds for it. The image need
-// not be published.
+// IsPartOf reports whether a blob is part of the image with the digest target, and this site has that image in
+// the repository or holds it for the repository. The image need not be published.
 func (srv *Server) IsPartOf(ctx context.Context, repo, target, digest string) bool {
 	if held, _ := srv.Local.Registry.HasHold(repo, target); !held {
 		if _, err := srv.Local.Registry.Resolve(ctx, repo, target); err != nil {
@@ -100,8 +111,9 @@ func (srv *Server) IsPartOf(ctx context.Context, repo, target, digest string) bo
 	return srv.checkUnder(ctx, catalog.Ref{Repository: repo}, &catalogv1.Descriptor{Digest: target}, []string{digest}, nil) == nil
 }
 
-// checkUnder returns an error unless all digests lie under a root of a record. Manifests that are not here are read
-// through elsewhere, if it is set.
+// checkUnder returns an error unless all digests are parts of target, which is an image or a referrer. It also
+// returns an error if target was purged. It reads manifests that this site lacks through findElsewhere, which
+// may be nil.
 func (srv *Server) checkUnder(
 	ctx context.Context, ref catalog.Ref, target *catalogv1.Descriptor, digests []string, findElsewhere findManifest,
 ) error {
@@ -115,6 +127,7 @@ func (srv *Server) checkUnder(
 	if err != nil {
 		return fmt.Errorf("%w: reading what is under %s: %w", transfer.ErrUnavailable, target.GetDigest(), err)
 	}
+
 	for _, d := range digests {
 		if !closure.has(d) {
 			return fmt.Errorf("%w: %s is not under %s of %s", transfer.ErrDenied, d, target.GetDigest(), ref)
@@ -123,8 +136,9 @@ func (srv *Server) checkUnder(
 	return nil
 }
 
-// waitForRevision waits a moment until this member has a revision of a ref: the caller may have received it
-// earlier.
+// waitForRevision waits until this member has at least the given revision of a ref, since the calling site may
+// have received that revision earlier. After revisionTimeout it returns what this member has, so the record
+// may be older or nil.
 func (srv *Server) waitForRevision(
 	ctx context.Context, ref catalog.Ref, revision uint64,
 ) (*catalog.Snapshot, *catalogv1.Record) {
@@ -132,14 +146,18 @@ func (srv *Server) waitForRevision(
 	defer cancel()
 	changed, stop := srv.Node.Watch()
 	defer stop()
+
 	for {
 		snap := srv.Node.Catalog()
 		rec, ok := snap.Get(ref)
+		// If the catalog has reached the revision but lacks the record, it has left the record out. Another
+		// member may still fetch that image on demand.
 		isLeftOut := !ok && snap.Position().GetRevision() >= revision
-		if isLeftOut && srv.OnDemand != nil { // another member may fetch it on demand
+		if isLeftOut && srv.OnDemand != nil {
 			rec, _ = srv.OnDemand.Record(ctx, ref)
 			ok = rec != nil
 		}
+
 		if ok && rec.GetRevision() >= revision {
 			return snap, rec
 		}
@@ -151,7 +169,8 @@ func (srv *Server) waitForRevision(
 	}
 }
 
-// targetOf returns the root of a record with a digest. Former targets count, too.
+// targetOf returns the descriptor of the record's image or referrer with the given digest, or nil if there is
+// none. The former images in the record's history count, too, but their descriptors contain only the digest.
 func targetOf(rec *catalogv1.Record, digest string) *catalogv1.Descriptor {
 	for _, d := range desired.Targets(rec) {
 		if d.GetDigest() == digest {
@@ -166,7 +185,8 @@ func targetOf(rec *catalogv1.Record, digest string) *catalogv1.Descriptor {
 	return nil
 }
 
-// frozenTarget is targetOf for the replaced records that frozen groups still show.
+// frozenTarget is like targetOf, but searches the replaced records of a ref, whose images frozen groups still
+// serve.
 func frozenTarget(snap *catalog.Snapshot, ref catalog.Ref, digest string) *catalogv1.Descriptor {
 	for _, rec := range snap.FormerRecords(ref) {
 		if target := targetOf(rec, digest); target != nil {
@@ -176,9 +196,9 @@ func frozenTarget(snap *catalog.Snapshot, ref catalog.Ref, digest string) *catal
 	return nil
 }
 
-// authorizeAbove returns an error unless digests lie under a record of this group. A group above asks for
-// them when it has lost them, so its revision may be older or newer. It gets nothing that is outside of this
-// group's scope.
+// authorizeAbove authorizes a caller from a group above this one, which asks for content that it has lost. It
+// returns an error unless the digests are parts of a record that this group has, so the caller gets nothing
+// outside this group's scope. The revision is not checked, since the caller's may be older or newer.
 func (srv *Server) authorizeAbove(ctx context.Context, purpose *transferv1.Purpose, digests ...string) error {
 	ref := refOf(purpose)
 	rec, ok := srv.Node.Catalog().Get(ref)
@@ -186,6 +206,7 @@ func (srv *Server) authorizeAbove(ctx context.Context, purpose *transferv1.Purpo
 	if !ok || target == nil {
 		return fmt.Errorf("%w: %s under %s", transfer.ErrNotFound, purpose.GetRoot(), ref)
 	}
+
 	return srv.checkUnder(ctx, ref, target, digests, func(ctx context.Context, digest string) (store.Manifest, error) {
 		return srv.nearbyManifest(ctx, purpose, digest)
 	})

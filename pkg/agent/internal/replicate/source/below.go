@@ -17,19 +17,20 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// A parent that lost content which a site below still has gets it back through the tunnel that the child
-// keeps open. Requests go down only if no site of the group, or above it, has the content. They are for
-// complete blobs, and a request from above is never sent up again, so no two sites wait for each other.
+// If a parent has lost content that a site below still has, it gets the content back through the tunnel that the child
+// keeps open to it. A request goes down only if no site of the group, or above it, has the content. Such a request is
+// only for a complete blob and is never sent up again, so no two sites wait for each other.
+
 const (
 	// BelowScheme is the prefix of the address of a child group that is reached through its tunnel.
 	BelowScheme = "below:"
-	// findTimeout bounds the search for a site that has a blob.
+	// findTimeout limits the search for a site that has a blob.
 	findTimeout = liveness.Timeout / 2
 	// maxParallelChildren is how many children are asked at the same time.
 	maxParallelChildren = 8
 )
 
-// ChildrenWith returns the children whose scope includes a repository, in a random order.
+// ChildrenWith returns the child groups whose scope includes the repository as sources, in a random order.
 func (n *Neighbors) ChildrenWith(repository string) []transfer.Source {
 	snap := n.Node.Catalog()
 	var children []transfer.Source
@@ -38,15 +39,19 @@ func (n *Neighbors) ChildrenWith(repository string) []transfer.Source {
 			children = append(children, transfer.Source{Site: tunnel.Site, Addr: BelowScheme + tunnel.Group, Upstream: true})
 		}
 	}
+
 	n.Env.Rand.Shuffle(len(children), func(i, j int) { children[i], children[j] = children[j], children[i] })
 	return children
 }
 
-// FindBelow returns children that have, or below which there is, a complete blob. It is the Resort of
-// transfer.Config: the fetcher calls it when no other source has the blob.
+// FindBelow returns children that can serve a complete blob, from their own group or from a group below them.
+// It stops the search when it has found two. If it finds none, it returns the result of checkOrigin.
+//
+// It implements transfer.FetcherConfig.Resort: the fetcher calls it when no other source has the blob.
 func (n *Neighbors) FindBelow(ctx context.Context, req transfer.Request) ([]transfer.Source, error) {
 	ctx, cancel := context.WithTimeout(ctx, findTimeout)
 	defer cancel()
+
 	var mu sync.Mutex
 	var found []transfer.Source
 	var group errgroup.Group
@@ -59,6 +64,7 @@ func (n *Neighbors) FindBelow(ctx context.Context, req transfer.Request) ([]tran
 			if len(n.withWholeBlob(ctx, req, []transfer.Source{child})) == 0 {
 				return nil
 			}
+
 			mu.Lock()
 			defer mu.Unlock()
 			found = append(found, child)
@@ -69,14 +75,15 @@ func (n *Neighbors) FindBelow(ctx context.Context, req transfer.Request) ([]tran
 		})
 	}
 	_ = group.Wait()
+
 	if len(found) == 0 {
 		return nil, n.checkOrigin(catalog.Ref{Repository: req.Repository, Tag: req.Tag})
 	}
 	return found, nil
 }
 
-// checkOrigin returns an error if a ref was pushed at a member of this group that is not connected now: it
-// may be the only site with the content.
+// checkOrigin returns a *transfer.SilentError if the ref was pushed at a member of this group that is not
+// connected now. That member may be the only site with the content, so the content must not count as lost.
 func (n *Neighbors) checkOrigin(ref catalog.Ref) error {
 	rec, ok := n.Node.Catalog().Get(ref)
 	roster := n.Node.Roster()
@@ -94,7 +101,9 @@ func (n *Neighbors) checkOrigin(ref catalog.Ref) error {
 	return &transfer.SilentError{Site: origin}
 }
 
-// FindNearby returns a member of this group, or a site below, that has a complete blob.
+// FindNearby finds a member of this group, or a site below, that has a complete blob for a caller from a group
+// above. It returns a client for that site, and the purpose to send to it. It implements
+// transfer.ServerConfig.Near.
 func (n *Neighbors) FindNearby(
 	ctx context.Context, purpose *transferv1.Purpose, digest string,
 ) (transferv1.TransferServiceClient, *transferv1.Purpose, error) {
@@ -104,6 +113,7 @@ func (n *Neighbors) FindNearby(
 	if len(sources) == 0 {
 		sources, _ = n.FindBelow(ctx, req)
 	}
+
 	for _, s := range sources {
 		if client, err := n.DialTransfer(ctx, s.Addr); err == nil {
 			return client, purpose, nil
@@ -112,8 +122,8 @@ func (n *Neighbors) FindNearby(
 	return nil, nil, fmt.Errorf("%w: no site of %s, or below it, has %s", transfer.ErrNotFound, n.Config.Group, digest)
 }
 
-// withKnownRevision lowers the revision in a purpose from a group above to the one that this group has.
-// Another member would wait for a newer one.
+// withKnownRevision returns a copy of a purpose from a group above, with a revision that is no newer than this
+// group's record. Otherwise the member that is asked would wait for the newer revision.
 func (n *Neighbors) withKnownRevision(p *transferv1.Purpose) *transferv1.Purpose {
 	rec, _ := n.Node.Catalog().Get(refOf(p))
 	return &transferv1.Purpose{

@@ -2,12 +2,13 @@ package source
 
 import "github.com/fanout-io/fanout/internal/registry"
 
-// Manifests returns the digest of an image, followed by those of the manifests under it. It reads only the store, so
-// it omits the children of an index that this site has never read.
+// Manifests returns the digest of an image, followed by the digests of all manifests that it contains. It
+// reads only the cache of manifests, so it omits the children of an index that this site has never read.
 func (l *Local) Manifests(image string) []string {
 	digests := []string{image}
 	seen := map[string]bool{image: true}
-	for i := 0; i < len(digests); i++ { // the list grows
+	// The loop appends the children that it finds, and so visits them, too.
+	for i := 0; i < len(digests); i++ {
 		m, err := l.Store.Manifest(digests[i])
 		if err != nil {
 			continue
@@ -16,6 +17,7 @@ func (l *Local) Manifests(image string) []string {
 		if err != nil {
 			continue
 		}
+
 		for _, c := range parsed.Children {
 			if !seen[c.GetDigest()] {
 				seen[c.GetDigest()] = true

@@ -12,8 +12,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 )
 
-// Closure has the digests under a root, and the root itself. The value is true for manifests. Foreign layers
-// belong to it, and so do the SHA-512 digests by which referrers may name manifests.
+// Closure is the set of all digests that belong to a target (an image or a referrer), including the digest of
+// the target itself. The value is true for manifests and false for blobs. The set includes foreign layers, and
+// also the SHA-512 digests by which referrers may name the manifests.
 type Closure map[string]bool
 
 func (c Closure) has(digest string) bool {
@@ -21,14 +22,15 @@ func (c Closure) has(digest string) bool {
 	return has
 }
 
-// closureCache caches the closures of roots, which never change. When there are too many digests, it is emptied.
+// closureCache caches closures, which never change. It is emptied when it would exceed maxClosureDigests. The
+// zero value is ready to use.
 type closureCache struct {
 	mu          sync.Mutex
 	byKey       map[string]Closure
 	digestCount int
 }
 
-// maxClosureDigests bounds the digests in closures.
+// maxClosureDigests limits the total number of digests in a closureCache.
 const maxClosureDigests = 500_000
 
 func (c *closureCache) get(key string) Closure {
@@ -37,7 +39,7 @@ func (c *closureCache) get(key string) Closure {
 	return c.byKey[key]
 }
 
-// Put adds the closure of a root. A nil closure is read again when it is needed.
+// Put adds a closure to the cache. If the closure is nil, it will be computed again when it is needed.
 func (c *closureCache) Put(key string, closure Closure) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -49,12 +51,13 @@ func (c *closureCache) Put(key string, closure Closure) {
 	c.digestCount += len(closure)
 }
 
-// Closure returns the closure of a root for the platforms that this site subscribes to. It reads manifests
-// with get.
+// Closure returns the closure of a target for the platforms that this site subscribes to. It reads manifests
+// with get, unless the closure is cached.
 func (l *Local) Closure(ctx context.Context, target *catalogv1.Descriptor, get registry.GetFunc) (Closure, error) {
 	return l.closureFor(ctx, l.Platforms, target, get)
 }
 
+// closureKey returns the key in the cache for the closure of a target for the given platforms.
 func closureKey(platforms registry.PlatformSelector, target string) string {
 	if platforms.All() {
 		return target
@@ -62,6 +65,7 @@ func closureKey(platforms registry.PlatformSelector, target string) string {
 	return target + " for " + platforms.String()
 }
 
+// closureFor returns the closure of a target for the given platforms, and caches it.
 func (l *Local) closureFor(
 	ctx context.Context, platforms registry.PlatformSelector, target *catalogv1.Descriptor, get registry.GetFunc,
 ) (Closure, error) {
@@ -81,6 +85,7 @@ func (l *Local) closureFor(
 	if err != nil {
 		return nil, err
 	}
+
 	set := make(Closure, len(survey.Blobs)+len(survey.Foreign)+len(survey.Manifests))
 	for _, b := range slices.Concat(survey.Blobs, survey.Foreign) {
 		set[b.GetDigest()] = false
@@ -91,17 +96,19 @@ func (l *Local) closureFor(
 	for _, name := range longNames {
 		set[name] = true
 	}
+
 	l.Closures.Put(key, set)
 	return set, nil
 }
 
-// IsUnder reports whether a digest lies under the target or a referrer of a record, as far as the manifests
-// are here.
+// IsUnder reports whether a digest is part of an image or a referrer of the record. It does not ask other
+// sites, so it skips a target whose manifests this site lacks.
 func (l *Local) IsUnder(ctx context.Context, rec *catalogv1.Record, digest string) bool {
 	get := func(ctx context.Context, d string) (registry.Manifest, error) {
 		m, err := l.ReadManifest(ctx, rec.GetRepository(), d)
 		return registry.Manifest(m), err
 	}
+
 	for _, target := range desired.Targets(rec) {
 		if target.GetDigest() == digest {
 			return true
@@ -113,8 +120,8 @@ func (l *Local) IsUnder(ctx context.Context, rec *catalogv1.Record, digest strin
 	return false
 }
 
-// ClosureSize returns the bytes of everything under a record's target; 0 if the manifests are not in the
-// cache.
+// ClosureSize returns the total size in bytes of the record's image, with all its platforms. It returns 0 if
+// the manifests are not in the cache.
 func (l *Local) ClosureSize(rec *catalogv1.Record) int64 {
 	get := func(_ context.Context, digest string) (registry.Manifest, error) {
 		m, err := l.Store.PeekManifest(digest)
@@ -136,7 +143,7 @@ func closureBytes(c registry.Closure) int64 {
 	return size
 }
 
-// isLayer reports whether a digest under a root is known to be a blob.
+// isLayer reports whether a cached closure of the target lists the digest as a blob.
 func (l *Local) isLayer(target, digest string) bool {
 	for _, p := range []registry.PlatformSelector{{}, l.Platforms} {
 		if set := l.Closures.get(closureKey(p, target)); set.has(digest) {
@@ -146,8 +153,9 @@ func (l *Local) isLayer(target, digest string) bool {
 	return false
 }
 
-// closureContaining returns a closure of a root that has the digests, if they lie under it. It prefers the one for
-// this site's platforms, which needs fewer manifests.
+// closureContaining returns a closure of the target that contains all the digests, if they are parts of the
+// target at all. It first tries the closure for this site's platforms, which needs fewer manifests, and
+// otherwise returns the closure for all platforms.
 func (l *Local) closureContaining(
 	ctx context.Context, digests []string, target *catalogv1.Descriptor, get registry.GetFunc,
 ) (Closure, error) {
@@ -160,7 +168,8 @@ func (l *Local) closureContaining(
 	return l.closureFor(ctx, registry.PlatformSelector{}, target, get)
 }
 
-// Survey returns everything under a root; nothing if the manifests are not here.
+// Survey returns the manifests and blobs of a target, with all its platforms. The result is empty if this site
+// lacks any of the manifests.
 func (l *Local) Survey(ctx context.Context, repo string, target *catalogv1.Descriptor) registry.Closure {
 	c, err := registry.PlatformSelector{}.Survey(ctx, func(ctx context.Context, digest string) (registry.Manifest, error) {
 		m, err := l.ReadManifest(ctx, repo, digest)
@@ -172,7 +181,8 @@ func (l *Local) Survey(ctx context.Context, repo string, target *catalogv1.Descr
 	return c
 }
 
-// ContentSize returns the size of everything under a root, and of its largest blob; 0 if the manifests are not here.
+// ContentSize returns the total size of a target, and the size of its largest blob. Both are 0 if this site
+// lacks any of the manifests.
 func (l *Local) ContentSize(ctx context.Context, repo string, target *catalogv1.Descriptor) (bytes, largest int64) {
 	c := l.Survey(ctx, repo, target)
 	for _, b := range c.Blobs {

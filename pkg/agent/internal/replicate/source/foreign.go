@@ -12,23 +12,28 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// Foreign layers, such as those of Windows images, name URLs to fetch them from. Headquarters' registry may
-// have them, for sites without internet access. A site gets those that its sources have, and shows the image
-// without the others. If a source can't be asked, it may have the layer, so the delivery is tried again.
-//
-// foreignTimeout bounds the search for a foreign layer.
+// A foreign layer is a layer whose manifest names a URL to download it from, as in Windows images. Headquarters'
+// registry may have such layers, for the sake of sites without internet access. A site gets the foreign layers that its
+// sources have, and serves the image without the others. A source that can't be asked may have the layer, so the
+// delivery is then tried again.
+
+// foreignTimeout limits the search for a foreign layer.
 const foreignTimeout = liveness.Timeout
 
-// FindForeign reports whether a source has a foreign layer that this site lacks. After an error that is
-// unknown; a *transfer.OlderVersionError says that a source must be upgraded first.
+// FindForeign reports whether another site has a foreign layer that this site lacks. If it returns an error,
+// the answer is unknown. A *transfer.OlderVersionError means that a source must be upgraded first.
 func (x *Sites) FindForeign(ctx context.Context, purpose *transferv1.Purpose, digest string) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, foreignTimeout)
 	defer cancel()
+
 	isHeadquarters := x.Config.Headquarters()
 	sources, askErr := x.Sources(ctx, requestOf(purpose, digest))
 	if isHeadquarters && errors.Is(askErr, causes.ErrNoMember) {
 		askErr = nil
 	}
+
+	// isCertain means that the layer can't be had, even if some sources do not answer. That is the case if a
+	// site has the whole image without the layer.
 	isCertain := x.Local.HasWholeImage(purpose)
 	var olderErr *transfer.OlderVersionError
 	for _, s := range sources {
@@ -37,12 +42,15 @@ func (x *Sites) FindForeign(ctx context.Context, purpose *transferv1.Purpose, di
 		case has:
 			return true, nil
 		case errors.As(err, &olderErr):
+			// errors.As has stored the error, which is returned below.
 		case err != nil:
 			askErr = err
 		case !sure && s.ReadThrough && !isHeadquarters:
 			askErr = fmt.Errorf("%w: %s can't tell yet whether %s is available", transfer.ErrUnavailable, s.Site, digest)
 		}
 		isCertain = isCertain || sure
+
+		// This source has asked its own sources, too, so its answer is final.
 		if sure && s.ReadThrough {
 			break
 		}
@@ -61,6 +69,7 @@ func (x *Sites) FindForeign(ctx context.Context, purpose *transferv1.Purpose, di
 			}
 		}
 	}
+
 	switch {
 	case olderErr != nil:
 		return false, olderErr
@@ -70,9 +79,11 @@ func (x *Sites) FindForeign(ctx context.Context, purpose *transferv1.Purpose, di
 	return false, askErr
 }
 
-// askForeign asks one source. It returns sure if the source lacks the layer, and either shows the image
-// without it or knows that its own sources lack it, too. Versions that don't support foreign layers reject
-// the request.
+// askForeign asks one source whether it has a foreign layer. sure means that the layer can't be had from it:
+// the source either serves the image without the layer, or has confirmed that its own sources lack it, too.
+//
+// A version that does not support foreign layers denies the request. The error is then a
+// *transfer.OlderVersionError.
 func (x *Sites) askForeign(
 	ctx context.Context, source transfer.Source, purpose *transferv1.Purpose, digest string,
 ) (has, sure bool, err error) {
@@ -80,6 +91,7 @@ func (x *Sites) askForeign(
 	if err != nil {
 		return false, false, err
 	}
+
 	resp, err := client.FindMissing(ctx, &transferv1.FindMissingRequest{
 		Caller:     x.Caller(),
 		Purpose:    purpose,
@@ -93,20 +105,26 @@ func (x *Sites) askForeign(
 	case err != nil:
 		return false, false, fmt.Errorf("asking %s for %s: %w", source.Site, digest, err)
 	}
+
 	if len(resp.GetArriving()) > 0 && !source.ReadThrough {
-		return false, false, nil // it may be waiting for this site
+		// The layer is still arriving at the source, which may be waiting for this site to send it.
+		return false, false, nil
 	}
 	return len(resp.GetMissing()) == 0, resp.GetCertain(), nil
 }
 
-// ConfirmMissing returns which of the blobs that this site lacks are missing at its sources, too, and whether
-// that is certain. It is the ConfirmMissing of transfer.ServerConfig.
+// ConfirmMissing searches at this site's sources for the missing blobs, if the request asks for that. It
+// returns the blobs that are still missing, and whether that is certain. It implements
+// transfer.ServerConfig.ConfirmMissing.
 func (srv *Server) ConfirmMissing(
 	ctx context.Context, req *transferv1.FindMissingRequest, missing []string,
 ) (stillMissing []string, certain bool) {
 	purpose := req.GetPurpose()
 	hasWholeImage := srv.Local.HasWholeImage(req.GetPurpose())
 	sameGroup := req.GetCaller().GetGroup() == srv.Config.Group
+
+	// For another member, only one site of the group searches further: the leader at headquarters, and the
+	// carrier elsewhere.
 	switch {
 	case !req.GetAskSources():
 		return missing, hasWholeImage
@@ -117,6 +135,7 @@ func (srv *Server) ConfirmMissing(
 	case sameGroup && !srv.Node.Roster().IsCarrier:
 		return missing, hasWholeImage
 	}
+
 	certain = true
 	for _, digest := range missing {
 		has, err := srv.FindForeign(ctx, purpose, digest)

@@ -12,17 +12,20 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// maxSubjects bounds the chain from a referrer to its image. The signature of an SBOM is two steps from its image.
+// maxSubjects limits the length of the chain of subjects from a referrer to its image. For example, the
+// signature of an SBOM is two steps from its image.
 const maxSubjects = 8
 
-// formerReferrer returns the root for a referrer of a former image of a record, or nil for any other digest. No record
-// lists these referrers, so they are recognized by their subjects.
+// formerReferrer returns a descriptor for the digest if it is a referrer of a former image of the record.
+// Otherwise it returns nil. No record lists these referrers, so it follows their chain of subjects until it
+// reaches a former image or a part of one.
 func (srv *Server) formerReferrer(
 	ctx context.Context, snap *catalog.Snapshot, rec *catalogv1.Record, digest string, findElsewhere findManifest,
 ) (*catalogv1.Descriptor, error) {
 	if rec == nil {
 		return nil, nil
 	}
+
 	ref := catalog.RefOf(rec)
 	images := formerImages(snap, rec)
 	subject := digest
@@ -35,6 +38,7 @@ func (srv *Server) formerReferrer(
 		if err != nil || parsed.Subject == nil {
 			break
 		}
+
 		subject = parsed.Subject.GetDigest()
 		hasSubject := func(image string) bool {
 			return srv.checkUnder(ctx, ref, &catalogv1.Descriptor{Digest: image}, []string{subject}, nil) == nil
@@ -46,11 +50,14 @@ func (srv *Server) formerReferrer(
 	return nil, nil
 }
 
+// hasFreezes reports whether the catalog contains a freeze of any group that is active now.
 func (srv *Server) hasFreezes(snap *catalog.Snapshot) bool {
 	return len(snap.AllFreezes(srv.Sites.Neighbors.Env.Now())) > 0
 }
 
-// formerImages returns the images that a frozen tag may show, except for purged ones.
+// formerImages returns the digests of all images to which the tag of a record may still point at a frozen
+// site. These are the images of the current record, of the replaced records and of their histories, except for
+// purged images.
 func formerImages(snap *catalog.Snapshot, current *catalogv1.Record) (images []string) {
 	for _, rec := range append(snap.FormerRecords(catalog.RefOf(current)), current) {
 		images = append(append(images, rec.GetTarget().GetDigest()), rec.GetHistory()...)

@@ -7,23 +7,29 @@ import (
 )
 
 const (
-	// largeManifestSize is the size from which a manifest is large, in bytes. Most have some thousand.
+	// largeManifestSize is the size in bytes from which a manifest counts as large. Most manifests have only a
+	// few thousand bytes.
 	largeManifestSize = 256 << 10
-	// maxLargeManifestBytes bounds the large manifests in memory, in bytes. To process one takes several times its size.
+	// maxLargeManifestBytes limits the total size of the large manifests in memory. Processing a manifest
+	// takes several times its size.
 	maxLargeManifestBytes = 8 << 20
 )
 
-// ManifestLimiter limits the large manifests in memory. Small ones never wait.
+// ManifestLimiter limits the total size of the large manifests that are in memory at the same time. Small
+// manifests never wait for it.
 type ManifestLimiter struct{ space *semaphore.Weighted }
 
-// NewManifestLimiter returns a limit that is not used yet.
+// NewManifestLimiter returns a limiter whose whole capacity is free.
 func NewManifestLimiter() ManifestLimiter {
 	return ManifestLimiter{semaphore.NewWeighted(maxLargeManifestBytes)}
+	// Acquire waits until a manifest of the given size may be loaded into memory. The caller must call done when
+	// it no longer needs the manifest.
 }
 
 // Acquire waits until a manifest of some size may be in memory. done must be called when it no longer is.
 func (l ManifestLimiter) Acquire(ctx context.Context, size int64) (done func(), err error) {
 	if size < largeManifestSize {
+		// A manifest that exceeds the limit takes the whole capacity.
 		return func() {}, nil
 	}
 	size = min(size, maxLargeManifestBytes)

@@ -17,8 +17,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// Local is the content at this site: the manifests in the cache, and the registry. It owns a cache of what lies
-// under each root, and one of small blobs.
+// Local is the Source for the content at this site: the cache of manifests in the store, and the registry. It
+// also keeps closures and small blobs in memory.
 type Local struct {
 	Registry        *local.Registry // nil at a witness
 	Checks          *local.Checks
@@ -31,7 +31,8 @@ type Local struct {
 	small    smallBlobs
 }
 
-// Manifest implements Source. It asks the registry only for a manifest that this site has seen there.
+// Manifest implements Source. If the cache lacks the manifest, it asks the registry only if the store lists
+// the manifest there, or if the image is in the private repository for holds.
 func (l *Local) Manifest(ctx context.Context, req transfer.Request) (Manifest, error) {
 	m, err := l.Store.Manifest(req.Digest)
 	if errors.Is(err, store.ErrNotFound) {
@@ -53,7 +54,8 @@ func (l *Local) Open(context.Context, transfer.Request, func() error) (Blob, err
 	return nil, transfer.ErrNotFound
 }
 
-// ReadManifest returns a manifest from the cache or this site's registry.
+// ReadManifest returns a manifest from the cache or from this site's registry. It caches a manifest that it
+// has read from the registry, and records in the store that the repository has it.
 func (l *Local) ReadManifest(ctx context.Context, repo, digest string) (store.Manifest, error) {
 	m, err := l.Store.Manifest(digest)
 	if err == nil || !errors.Is(err, store.ErrNotFound) {
@@ -62,6 +64,7 @@ func (l *Local) ReadManifest(ctx context.Context, repo, digest string) (store.Ma
 	if l.Registry == nil {
 		return m, fmt.Errorf("manifest %s: %w", digest, transfer.ErrNotFound)
 	}
+
 	fromRegistry, err := l.Registry.Manifest(ctx, repo, digest)
 	if l.Registry.MayBeHeld(repo, err) {
 		repo = registry.HeldRepository
@@ -70,6 +73,7 @@ func (l *Local) ReadManifest(ctx context.Context, repo, digest string) (store.Ma
 	if err != nil {
 		return m, fmt.Errorf("manifest %s: %w", digest, transferError(err))
 	}
+
 	m = store.Manifest(fromRegistry)
 	if err := l.cacheManifest(m); err != nil {
 		return m, err
@@ -80,7 +84,8 @@ func (l *Local) ReadManifest(ctx context.Context, repo, digest string) (store.Ma
 	return m, nil
 }
 
-// cacheManifest caches a manifest. If the disk is full, the manifest is used without that.
+// cacheManifest adds a manifest to the cache. A full disk is no error, since the caller can use the manifest
+// without the cache.
 func (l *Local) cacheManifest(m store.Manifest) error {
 	err := l.Store.PutManifests(m)
 	if errors.Is(err, store.ErrNoSpace) {
@@ -90,8 +95,9 @@ func (l *Local) cacheManifest(m store.Manifest) error {
 	return err
 }
 
-// HasWholeImage reports whether this site's registry works and has everything that a delivery puts under a root. If the site
-// subscribes to some platforms only, a missing layer may belong to another platform.
+// HasWholeImage reports whether this site's registry works, and has all content of the image or referrer that
+// the purpose names. It is always false if the site subscribes only to some platforms, since a layer that it
+// lacks may then belong to another platform.
 func (l *Local) HasWholeImage(p *transferv1.Purpose) bool {
 	if l.Registry == nil || !l.Platforms.All() || l.Checks.State().Err != nil {
 		return false
@@ -100,10 +106,11 @@ func (l *Local) HasWholeImage(p *transferv1.Purpose) bool {
 	return err == nil && held || l.Registry.LocationOf(p.GetRepository(), p.GetRoot()) != p.GetRepository()
 }
 
-// IsIndexed reports whether this site knows that a repository of its registry has a manifest.
+// IsIndexed reports whether the store lists a manifest in a repository of this site's registry.
 func (l *Local) IsIndexed(repo, digest string) (bool, error) { return l.Store.MayHold(repo, digest) }
 
-// SpoolBlob puts a blob into the spool, unless it is there.
+// SpoolBlob puts a blob into the spool, the agent's disk cache. It does nothing if the spool already has the
+// blob.
 func (l *Local) SpoolBlob(digest string, size int64, content io.Reader) error {
 	ingest, err := l.Store.Spool().Ingest(digest, size)
 	if errors.Is(err, store.ErrExists) {
@@ -112,6 +119,7 @@ func (l *Local) SpoolBlob(digest string, size int64, content io.Reader) error {
 		return err
 	}
 	defer ingest.Close()
+
 	pieces := bufio.NewWriterSize(io.NewOffsetWriter(ingest, 0), store.PieceSize)
 	if _, err := pieces.ReadFrom(content); err != nil {
 		return err

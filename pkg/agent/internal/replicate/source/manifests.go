@@ -20,17 +20,21 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// ManifestFromPeers requests a manifest from the sources that would be asked for a blob. It is checked and
-// cached, and simultaneous calls for it send one request.
+// ManifestFromPeers requests a manifest from the sites that would be asked for a blob, and then from the
+// groups below. It verifies and caches the manifest. Concurrent calls for the same digest send only one
+// request.
 func (x *Sites) ManifestFromPeers(ctx context.Context, purpose *transferv1.Purpose, digest string) (store.Manifest, error) {
 	done, err := x.manifestLocks.Lock(ctx, digest)
 	if err != nil {
 		return store.Manifest{}, err
 	}
 	defer done()
+
+	// Another call may have fetched the manifest while this one waited for the lock.
 	if m, err := x.Local.Store.Manifest(digest); err == nil || !errors.Is(err, store.ErrNotFound) {
 		return m, err
 	}
+
 	sources, err := x.Sources(ctx, requestOf(purpose, digest))
 	children := x.ChildrenWith(purpose.GetRepository())
 	if err != nil && len(children) == 0 {
@@ -39,8 +43,8 @@ func (x *Sites) ManifestFromPeers(ctx context.Context, purpose *transferv1.Purpo
 	return x.AskManifests(ctx, append(sources, children...), purpose, digest, false)
 }
 
-// AskManifests requests a manifest from one source after the other. With atHand, a source does not request it
-// from others.
+// AskManifests requests a manifest from one source after the other, until one sends it. If atHand is set, a
+// source answers only from its own content, and does not ask further sites.
 func (x *Sites) AskManifests(
 	ctx context.Context, sources []transfer.Source, purpose *transferv1.Purpose, digest string, atHand bool,
 ) (store.Manifest, error) {
@@ -53,6 +57,9 @@ func (x *Sites) AskManifests(
 		failures.Sources = append(failures.Sources, s)
 		failures.Errs = append(failures.Errs, err)
 	}
+
+	// If the member at which the image was pushed is not connected, report it as one more source that has
+	// failed.
 	if originErr := x.checkOrigin(refOf(purpose)); originErr != nil && !atHand {
 		failures.Sources = append(failures.Sources, transfer.Source{})
 		failures.Errs = append(failures.Errs, originErr)
@@ -60,7 +67,8 @@ func (x *Sites) AskManifests(
 	return store.Manifest{}, fmt.Errorf("manifest: %w", failures)
 }
 
-// AskManifest requests a manifest from one source.
+// AskManifest requests a manifest from one source, and caches it. atHand has the same meaning as for
+// AskManifests.
 func (x *Sites) AskManifest(
 	ctx context.Context, source transfer.Source, purpose *transferv1.Purpose, digest string, atHand bool,
 ) (store.Manifest, error) {
@@ -68,6 +76,7 @@ func (x *Sites) AskManifest(
 	if err != nil {
 		return store.Manifest{}, err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, manifestTimeout)
 	defer cancel()
 	stream, err := client.Manifests(ctx, &transferv1.ManifestsRequest{
@@ -79,6 +88,7 @@ func (x *Sites) AskManifest(
 	if err != nil {
 		return store.Manifest{}, source.Blame(transfer.FromStatus(err))
 	}
+
 	wasSilent := liveness.CancelIfSilent(stream.Context(), manifestSilence, cancel)
 	resp, err := stream.Recv()
 	if errors.Is(err, io.EOF) {
@@ -90,6 +100,7 @@ func (x *Sites) AskManifest(
 	if err != nil {
 		return store.Manifest{}, source.Blame(transfer.FromStatus(err))
 	}
+
 	got := resp.GetManifest()
 	m := store.Manifest{MediaType: got.GetMediaType(), Digest: got.GetDigest(), Content: got.GetContent()}
 	if m.Digest != digest {
@@ -98,20 +109,23 @@ func (x *Sites) AskManifest(
 	return m, x.Local.cacheManifest(m)
 }
 
-// Manifests lets the tree send manifests along with records, and cache those that a parent sent.
+// Manifests gives package tree access to the cache of manifests. The tree sends manifests to child groups
+// together with their records, and caches the manifests that a parent has sent.
 type Manifests struct{ Store *store.Store }
 
-// maxSentAlong bounds the bytes of the manifests that are sent along with one record.
+// maxSentAlong limits the total size of the manifests that are sent together with one record.
 const maxSentAlong = 1 << 20
 
-// errEnoughManifests ends a walk through manifests. The receiver requests the rest.
+// errEnoughManifests ends a walk through manifests when maxSentAlong is reached. The receiver requests the
+// rest.
 var errEnoughManifests = errors.New("enough manifests")
 
-// Closure returns the cached manifests under a record, up to maxSentAlong.
+// Closure returns the cached manifests of a record's images and referrers, up to a total size of maxSentAlong.
 func (m Manifests) Closure(rec *catalogv1.Record) []*transferv1.Manifest {
 	if catalog.IsPurge(rec) {
 		return nil
 	}
+
 	var manifests []*transferv1.Manifest
 	size := 0
 	get := func(_ context.Context, digest string) (registry.Manifest, error) {
@@ -124,18 +138,20 @@ func (m Manifests) Closure(rec *catalogv1.Record) []*transferv1.Manifest {
 			return errEnoughManifests
 		}
 		if digests.Long(m.Digest) {
-			return nil // earlier versions reject it here; the receiver requests it
+			// Earlier versions reject a SHA-512 digest here, so the receiver requests this manifest itself.
+			return nil
 		}
 		manifests = append(manifests, &transferv1.Manifest{MediaType: m.MediaType, Digest: m.Digest, Content: m.Content})
 		return nil
 	}
+
 	for _, target := range desired.Targets(rec) {
 		_ = registry.Walk(context.Background(), get, target, add)
 	}
 	return manifests
 }
 
-// Put caches manifests that a parent sent. The store checks their digests.
+// Put caches the manifests that a parent has sent. The store verifies their digests.
 func (m Manifests) Put(list []*transferv1.Manifest) error {
 	manifests := make([]store.Manifest, 0, len(list))
 	for _, sent := range list {

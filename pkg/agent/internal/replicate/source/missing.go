@@ -10,13 +10,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 )
 
-// asIncompleteError returns a IncompleteError, which names the missing part of an image, if the registry lacks something.
-// seen are the manifests of the image that it has.
+// asIncompleteError converts err to a *causes.IncompleteError if it means that the registry lacks a part of an
+// image. The new error names that part, such as "a layer of platform linux/arm64". seen yields the manifests
+// of the image that the registry has. Other errors are returned unchanged.
 func asIncompleteError(seen iter.Seq[registry.Manifest], err error) error {
 	var registryErr *registry.Error
 	if !errors.Is(err, registry.ErrNotFound) || !errors.As(err, &registryErr) {
 		return err
 	}
+
 	for m := range seen {
 		part := describePart(m, registryErr.Reference)
 		if part == "" {
@@ -30,17 +32,20 @@ func asIncompleteError(seen iter.Seq[registry.Manifest], err error) error {
 	return err
 }
 
-// describePart describes what a manifest names by a digest; empty: nothing.
+// describePart describes the part that a manifest lists under the digest, such as "the config" or "a layer".
+// It returns "" if the manifest does not list the digest.
 func describePart(m registry.Manifest, digest string) string {
 	parsed, err := registry.ParseManifest(m)
 	if err != nil {
 		return ""
 	}
+
 	for _, c := range parsed.Children {
 		if c.GetDigest() == digest {
 			return cmp.Or(prefixed("platform ", registry.PlatformOf(m.Content, digest)), "a manifest")
 		}
 	}
+
 	for _, b := range parsed.Blobs {
 		if b.GetDigest() != digest {
 			continue
@@ -63,7 +68,8 @@ func prefixed(prefix, s string) string {
 	return prefix + s
 }
 
-// platformOf returns the platform of a manifest from the index that names it; empty: none.
+// platformOf returns the platform that an index in seen gives for the manifest with the digest. It returns ""
+// if no index gives one.
 func platformOf(seen iter.Seq[registry.Manifest], digest string) string {
 	for m := range seen {
 		if p := registry.PlatformOf(m.Content, digest); p != "" {

@@ -22,7 +22,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// Node is this site's member of its group. *tree.Node implements it.
+// Node is this site's view of its group and of the tree. *tree.Node implements it.
 type Node interface {
 	Catalog() *catalog.Snapshot
 	Watch() (changed <-chan struct{}, stop func())
@@ -32,8 +32,8 @@ type Node interface {
 	Toward(group string) (tree.Tunnel, bool)
 }
 
-// Neighbors knows which other sites may be asked for content, in which order, and how to reach them. It has no
-// state.
+// Neighbors decides which other sites may be asked for content and in which order, and connects to them. It
+// has no state of its own.
 type Neighbors struct {
 	Config   *config.Config
 	Node     Node
@@ -43,11 +43,15 @@ type Neighbors struct {
 	Env      *env.Env
 }
 
-// memberTimeout bounds the question whether other members have a blob. A connection notices a dead one much later.
+// memberTimeout limits the time for asking the other members whether they have a blob. The connection itself
+// would notice a dead member only much later.
 const memberTimeout = 15 * time.Second
 
-// Sources returns the sources of a blob, best first. Only the carrier fetches from outside of the group, so a
-// blob crosses the link once.
+// Sources returns the sites to ask for a blob, the best first.
+//
+// Only one member, the carrier, fetches from outside of the group, so that a blob crosses the link once. The
+// other members ask the carrier, and each other. The carrier asks the members that already have the whole
+// blob, and then the parent group. Headquarters has no parent, so its members only ask each other.
 func (n *Neighbors) Sources(ctx context.Context, req transfer.Request) ([]transfer.Source, error) {
 	roster := n.Node.Roster()
 	rec, _ := n.Node.Catalog().Get(catalog.Ref{Repository: req.Repository, Tag: req.Tag})
@@ -61,6 +65,7 @@ func (n *Neighbors) Sources(ctx context.Context, req transfer.Request) ([]transf
 			members = append(members, s)
 		}
 	}
+
 	if !roster.IsCarrier || n.Config.Headquarters() {
 		if n.Config.Headquarters() {
 			members = leaderLast(members, roster.Root)
@@ -96,7 +101,9 @@ func (n *Neighbors) Sources(ctx context.Context, req transfer.Request) ([]transf
 	return append(membersWithBlob, upstream...), nil
 }
 
-// leaderLast moves headquarters' root to the end. It alone has tunnels, so it can also fetch from groups below.
+// leaderLast moves the leader of headquarters to the end of members, and allows it to fetch a blob that it
+// lacks. Only the leader has tunnels to the groups below, so it can get the blob from them if no other member
+// has it.
 func leaderLast(members []transfer.Source, leader string) []transfer.Source {
 	i := slices.IndexFunc(members, func(s transfer.Source) bool { return s.Site == leader })
 	if i < 0 {
@@ -107,7 +114,7 @@ func leaderLast(members []transfer.Source, leader string) []transfer.Source {
 	return append(slices.Delete(members, i, i+1), s)
 }
 
-// withWholeBlob returns the sources that have a complete blob now.
+// withWholeBlob asks each of the sources, and returns the ones that have the complete blob now.
 func (n *Neighbors) withWholeBlob(ctx context.Context, req transfer.Request, sources []transfer.Source) []transfer.Source {
 	var whole []transfer.Source
 	for _, s := range sources {
@@ -115,6 +122,7 @@ func (n *Neighbors) withWholeBlob(ctx context.Context, req transfer.Request, sou
 		if err != nil {
 			continue
 		}
+
 		resp, err := client.FindMissing(ctx, &transferv1.FindMissingRequest{
 			Caller:  n.Caller(),
 			Purpose: req.Purpose(),
@@ -127,12 +135,12 @@ func (n *Neighbors) withWholeBlob(ctx context.Context, req transfer.Request, sou
 	return whole
 }
 
-// Caller identifies this site in requests for content.
+// Caller returns the identity that this site sends in its requests for content.
 func (n *Neighbors) Caller() *transferv1.Caller {
 	return &transferv1.Caller{Group: n.Config.Group, Site: n.Config.Site, ChecksBases: true}
 }
 
-// refOf returns the ref under which content is requested.
+// refOf returns the ref that a purpose names. A purpose identifies the record for which content is requested.
 func refOf(p *transferv1.Purpose) catalog.Ref {
 	return catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}
 }
@@ -148,12 +156,14 @@ func requestOf(p *transferv1.Purpose, digest string) transfer.Request {
 	}
 }
 
-// DialTransfer returns a client for a site's address, or for a child group through its tunnel.
+// DialTransfer returns a client for the site at an address. If the address begins with BelowScheme, the client
+// uses the tunnel of that child group.
 func (n *Neighbors) DialTransfer(ctx context.Context, addr string) (transferv1.TransferServiceClient, error) {
 	group, isChild := strings.CutPrefix(addr, BelowScheme)
 	if !isChild {
 		return n.Dial(ctx, addr)
 	}
+
 	t, ok := n.Node.Toward(group)
 	if !ok {
 		return nil, fmt.Errorf("%w: group %s is no longer attached here", transfer.ErrUnavailable, group)
@@ -161,7 +171,8 @@ func (n *Neighbors) DialTransfer(ctx context.Context, addr string) (transferv1.T
 	return transferv1.NewTransferServiceClient(t.Conn), nil
 }
 
-// dialMore returns a client on an additional connection. A child group has only its tunnel.
+// dialMore returns a client on the additional connection number i. A child group has only its tunnel, so that
+// is used instead.
 func (n *Neighbors) dialMore(ctx context.Context, addr string, i int) (transferv1.TransferServiceClient, error) {
 	if n.DialMore == nil || strings.HasPrefix(addr, BelowScheme) {
 		return n.DialTransfer(ctx, addr)

@@ -10,23 +10,26 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 )
 
-// Harbor and distribution 2.8 can't delete a single tag through the OCI API. There, regctl and regbot push an empty
-// image to the tag, and then delete that placeholder by its digest. If headquarters published it in between, all sites
-// would replace their image with it. By default the deletion does not follow, so they would serve it for good.
+// Harbor and distribution 2.8 can't delete a single tag through the OCI API. So the clients regctl and regbot
+// push an empty image to the tag, and then delete that placeholder by its digest. If headquarters published
+// the placeholder in between, all sites would replace their image with it. By default the deletion is not
+// passed on to them, so they would serve the placeholder permanently.
 
-// maxPlaceholderConfig bounds the config of a placeholder, in bytes. A real one has about 500.
+// maxPlaceholderConfig is the largest size in bytes that the config of a placeholder may have. A real one has
+// about 500 bytes.
 const maxPlaceholderConfig = 4 << 10
 
 // emptyLayer is the digest of the only layer that a placeholder may have.
 var emptyLayer = registry.DigestOf([]byte("{}"))
 
-// refusePlaceholder returns an error if a closure is the placeholder of a tag that a client is deleting. It makes a
-// request only for an image without content.
+// refusePlaceholder returns an error if the image with the closure c is the placeholder for a tag that a
+// client is deleting. It sends a request to the registry only if the image has no content.
 func (l *Local) refusePlaceholder(ctx context.Context, repo string, c registry.Closure) error {
 	config := configOfEmptyImage(c)
 	if config == nil || config.GetSize() > maxPlaceholderConfig {
 		return nil
 	}
+
 	body, err := l.Registry.OpenBlob(ctx, repo, config.GetDigest(), 0, -1)
 	if err != nil {
 		return err
@@ -36,6 +39,7 @@ func (l *Local) refusePlaceholder(ctx context.Context, repo string, c registry.C
 	if err != nil {
 		return err
 	}
+
 	if !hasDeletionLabels(content) {
 		return nil
 	}
@@ -45,12 +49,14 @@ func (l *Local) refusePlaceholder(ctx context.Context, repo string, c registry.C
 	}
 }
 
-// configOfEmptyImage returns the config of a single image that has no other content, or nil.
+// configOfEmptyImage returns the descriptor of the config if c is a single image that has no content besides
+// its config and the empty layer. Otherwise it returns nil.
 func configOfEmptyImage(c registry.Closure) *registry.Descriptor {
 	blobs := slices.DeleteFunc(slices.Clone(c.Blobs), func(b *registry.Descriptor) bool { return b.GetDigest() == emptyLayer })
 	if len(c.Manifests) != 1 || len(blobs) != 1 {
 		return nil
 	}
+
 	switch blobs[0].GetMediaType() {
 	case "application/vnd.oci.image.config.v1+json", "application/vnd.docker.container.image.v1+json":
 		return blobs[0]

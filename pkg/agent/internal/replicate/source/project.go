@@ -23,15 +23,17 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// A Harbor needs a project before the first push. The agent creates it as it is at headquarters. It asks the group
-// above at that moment, and each group passes the question on. If headquarters can't be reached, a group answers with
-// the project in its own Harbor, which was created in the same way.
+// A Harbor needs a project before the first push into it. The agent creates the project with the settings that
+// it has at headquarters. It asks the group above for them when it needs them, and each group passes the
+// question on. If headquarters can't be reached, a group answers with the project in its own Harbor, which was
+// created in the same way.
 
-// projectTimeout bounds the question on the whole route.
+// projectTimeout limits the question about a project, including all groups that pass it on.
 const projectTimeout = liveness.Timeout
 
-// NewProject returns how to set up the project of a repository that this site's Harbor lacks. It is the NewProject of
-// registry.Config.
+// NewProject returns the settings with which to create the project of a repository that this site's Harbor
+// lacks. It combines this site's configuration with the project at headquarters. It implements
+// registry.Config.NewProject.
 func (n *Neighbors) NewProject(ctx context.Context, repo string) (registry.ProjectSettings, error) {
 	settings := registry.ProjectSettings{Metadata: map[string]string{}}
 	if desired.OwnRepository(repo) {
@@ -49,9 +51,11 @@ func (n *Neighbors) NewProject(ctx context.Context, repo string) (registry.Proje
 		maps.Copy(settings.Metadata, above.Metadata)
 	}
 	if settings.Metadata["prevent_vul"] == "true" && !n.Config.Headquarters() {
-		// Harbor would scan an image again whenever a tag moves to it, and refuse pulls meanwhile. The agent asks for scans.
+		// With auto_scan, Harbor would scan an image again whenever a tag moves to it, and refuse pulls in the
+		// meantime. The agent asks for the necessary scans itself.
 		delete(settings.Metadata, "auto_scan")
 	}
+
 	switch rules.Visibility {
 	case config.Same:
 		settings.Metadata["public"] = above.Metadata["public"]
@@ -68,6 +72,7 @@ func (n *Neighbors) NewProject(ctx context.Context, repo string) (registry.Proje
 		}
 		settings.Metadata["public"] = fmt.Sprint(!isPrivate)
 	}
+
 	settings.StorageLimit = rules.StorageLimit()
 	if rules.Quota == config.Same {
 		settings.StorageLimit = above.StorageLimit
@@ -75,7 +80,8 @@ func (n *Neighbors) NewProject(ctx context.Context, repo string) (registry.Proje
 	return settings, nil
 }
 
-// wasPublicBeforeRestore reports whether the project of a repository was public in a Harbor that headquarters has lost.
+// wasPublicBeforeRestore reports whether the project of a repository was public in a Harbor that headquarters
+// has lost.
 func (n *Neighbors) wasPublicBeforeRestore(repo string) bool {
 	table := pull.TableOf(n.Node.Catalog().Access())
 	project := naming.ProjectOf(repo)
@@ -83,8 +89,9 @@ func (n *Neighbors) wasPublicBeforeRestore(repo string) bool {
 	return isRestored && slices.Contains(table.PublicProjects, project) && !n.isProjectRenamed(repo)
 }
 
-// needsLogin reports whether the settings forbid a public project for a repository. above is the answer about its
-// project, if there is one. Headquarters decides what is private, so the settings don't change its projects.
+// needsLogin reports whether the fabric's settings forbid a public project for a repository. above contains
+// the project at headquarters if the caller has it, and is empty otherwise. At headquarters the result is
+// always false: its projects define what is private, so the settings don't change them.
 func (n *Neighbors) needsLogin(ctx context.Context, repo string, above registry.ProjectSettings) (bool, error) {
 	rules := pull.For(n.Node.Catalog(), n.Config.Group)
 	switch {
@@ -112,14 +119,16 @@ func (n *Neighbors) PrivateAbove(ctx context.Context, repo string) (bool, error)
 	return above.Metadata["public"] == "false", err
 }
 
-// isProjectRenamed reports whether a repository is in another project here. That may have images of several projects, also of
-// private ones.
+// isProjectRenamed reports whether this site puts a repository into another project than headquarters does.
+// Such a project may contain images from several projects of headquarters, including private ones, so it must
+// not copy the settings of one of them.
 func (n *Neighbors) isProjectRenamed(repo string) bool {
 	return naming.ProjectOf(n.Names.Name(repo)) != naming.ProjectOf(repo)
 }
 
-// askForProject asks other sites how headquarters has set up the project of a repository. transfer.ErrNotFound: that
-// is not known there, or they run an earlier version.
+// askForProject asks other sites for the settings that the project of a repository has at headquarters. It
+// returns transfer.ErrNotFound if they do not have that information, or run an earlier version. It returns
+// transfer.ErrUnavailable if none of them gives an answer.
 func (n *Neighbors) askForProject(ctx context.Context, repo string) (registry.ProjectSettings, error) {
 	ctx, cancel := context.WithTimeout(ctx, projectTimeout)
 	defer cancel()
@@ -134,6 +143,7 @@ func (n *Neighbors) askForProject(ctx context.Context, repo string) (registry.Pr
 		if err == nil {
 			resp, err = client.DescribeProject(ctx, req)
 		}
+
 		switch status.Code(err) {
 		case codes.OK:
 			return registry.ProjectSettings{Metadata: resp.GetMetadata(), StorageLimit: resp.GetStorageLimit()}, nil
@@ -148,13 +158,15 @@ func (n *Neighbors) askForProject(ctx context.Context, repo string) (registry.Pr
 	return registry.ProjectSettings{}, failure
 }
 
-// projectSources returns who knows more about projects than this site: at headquarters the other members, elsewhere the
-// carrier, and for that one the group above.
+// projectSources returns the sites to ask about a project. A member of headquarters asks the other members.
+// Elsewhere a member asks the carrier, which fetches over the group's link. The carrier asks the parent group,
+// and so does a member that has no carrier to ask.
 func (n *Neighbors) projectSources() []transfer.Source {
 	members := n.otherMembers()
 	if n.Config.Headquarters() {
 		return members
 	}
+
 	roster := n.Node.Roster()
 	if !roster.IsCarrier {
 		for _, m := range members {
@@ -163,6 +175,7 @@ func (n *Neighbors) projectSources() []transfer.Source {
 			}
 		}
 	}
+
 	var parents []transfer.Source
 	for _, p := range roster.Parents {
 		parents = append(parents, transfer.Source{Site: p.Site, Addr: p.Addr})
@@ -170,8 +183,8 @@ func (n *Neighbors) projectSources() []transfer.Source {
 	return parents
 }
 
-// DescribeProject tells another site how headquarters has set up the project of a repository. It is the Project of
-// transfer.ServerConfig.
+// DescribeProject answers another site's question for the settings that the project of a repository has at
+// headquarters. It implements transfer.ServerConfig.Project.
 func (srv *Server) DescribeProject(ctx context.Context, req *transferv1.DescribeProjectRequest) (
 	*transferv1.DescribeProjectResponse, error,
 ) {
@@ -183,6 +196,7 @@ func (srv *Server) DescribeProject(ctx context.Context, req *transferv1.Describe
 	if err := srv.authorizeProject(ctx, caller, repo); err != nil {
 		return nil, err
 	}
+
 	isHeadquarters := srv.Config.Headquarters()
 	isMember := caller.GetGroup() == srv.Config.Group
 	var firstErr error
@@ -213,11 +227,13 @@ func projectResponse(s registry.ProjectSettings) *transferv1.DescribeProjectResp
 	return &transferv1.DescribeProjectResponse{Metadata: s.Metadata, StorageLimit: s.StorageLimit}
 }
 
-// localProject returns the settings of the project in this site's registry.
+// localProject returns the settings of the repository's project in this site's registry. Its error is
+// transfer.ErrNotFound if the registry can't provide them, and transfer.ErrUnavailable for any other failure.
 func (srv *Server) localProject(ctx context.Context, repo string) (registry.ProjectSettings, error) {
 	if srv.Local.Registry == nil || srv.isProjectRenamed(repo) {
 		return registry.ProjectSettings{}, transfer.ErrNotFound
 	}
+
 	s, err := srv.Local.Registry.ProjectSettings(ctx, repo)
 	switch {
 	case errors.Is(err, registry.ErrUnsupported), errors.Is(err, registry.ErrNotFound), errors.Is(err, registry.ErrDenied),
@@ -229,8 +245,8 @@ func (srv *Server) localProject(ctx context.Context, repo string) (registry.Proj
 	return s, err
 }
 
-// authorizeProject returns an error unless a site may know about a repository: it belongs to this group, or to one below
-// that subscribes to it.
+// authorizeProject returns an error unless the caller may ask about the project of a repository. It must be a
+// site of this group, or of a group below that subscribes to the repository.
 func (srv *Server) authorizeProject(ctx context.Context, caller *transferv1.Caller, repo string) error {
 	if err := AuthorizePeer(ctx, srv.Config.TLS.Enabled(), caller.GetGroup(), caller.GetSite()); err != nil || caller.GetGroup() == srv.Config.Group {
 		return err

@@ -17,19 +17,26 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// ReadClosure reads everything under a digest in this site's registry, and checks that it is complete. The
-// store then knows that the registry has it. The manifests in the closure have no Content: it is in the
-// cache. If the manifest itself can't be read, the descriptor is nil.
+// ReadClosure reads the manifest with the digest from this site's registry, and checks that the registry has
+// all of its content. It then records that content in the store.
+//
+// It returns the descriptor of the manifest, and its closure, which lists all manifests and blobs that belong
+// to it. The manifests in the closure have no Content, but are in the cache. The descriptor is nil if the top
+// manifest itself can't be read.
 func (l *Local) ReadClosure(ctx context.Context, repo, digest string) (*catalogv1.Descriptor, registry.Closure, error) {
 	return l.readClosure(ctx, repo, digest, l.Registry.CheckBlob)
 }
 
-// blobCheck returns the size that a blob has in the registry, as local.Registry.CheckBlob does.
+// blobCheck is a function that returns the size that a blob has in the registry, as local.Registry.CheckBlob
+// does.
 type blobCheck func(ctx context.Context, repo, digest string, size int64) (int64, error)
 
+// readClosure is ReadClosure with the given function for checking the blobs.
 func (l *Local) readClosure(
 	ctx context.Context, repo, digest string, check blobCheck,
 ) (*catalogv1.Descriptor, registry.Closure, error) {
+	// seen collects the digests of the manifests that were read, so that an error can name the part that is
+	// missing.
 	var seen []string
 	get := func(ctx context.Context, digest string) (m registry.Manifest, err error) {
 		defer func() {
@@ -37,17 +44,21 @@ func (l *Local) readClosure(
 				seen = append(seen, digest)
 			}
 		}()
+
+		// Use the cached manifest only if the store confirms that this repository has it.
 		if m, err := l.Store.Manifest(digest); err == nil {
 			if has, err := l.Store.Marked(repo, store.HasManifest, digest); err == nil && has {
 				return registry.Manifest(m), nil
 			}
 		}
+
 		m, err = l.Registry.Manifest(ctx, repo, digest)
 		if err != nil {
 			return m, err
 		}
 		return m, l.Store.PutManifests(store.Manifest(m))
 	}
+
 	top, err := get(ctx, digest)
 	if err != nil {
 		return nil, registry.Closure{}, err
@@ -71,13 +82,14 @@ func (l *Local) readClosure(
 	}, err)
 }
 
-// checkAndStore checks that the registry has the blobs of a closure, and stores that the repository has the
-// closure. Foreign layers may be missing.
+// checkAndStore checks that the registry has the blobs of a closure, and then records in the store that the
+// repository has the blobs and the manifests. A foreign layer is skipped if it is missing or has a wrong size.
 func (l *Local) checkAndStore(ctx context.Context, repo string, closure registry.Closure, check blobCheck) error {
 	var mu sync.Mutex
 	sizes := map[string]int64{}
 	group, groupCtx := errgroup.WithContext(ctx)
 	group.SetLimit(wait.ParallelSteps)
+
 	startCheck := func(b *catalogv1.Descriptor, isForeign bool) {
 		if has, err := l.Registry.IsBlobRecorded(repo, b.GetDigest(), b.GetSize()); err == nil && has {
 			return
@@ -90,12 +102,14 @@ func (l *Local) checkAndStore(ctx context.Context, repo string, closure registry
 			if err != nil {
 				return err
 			}
+
 			mu.Lock()
 			defer mu.Unlock()
 			sizes[b.GetDigest()] = size
 			return nil
 		})
 	}
+
 	for _, b := range closure.Blobs {
 		startCheck(b, false)
 	}
@@ -105,6 +119,7 @@ func (l *Local) checkAndStore(ctx context.Context, repo string, closure registry
 	if err := group.Wait(); err != nil {
 		return err
 	}
+
 	digests := make([]string, 0, len(closure.Manifests))
 	for _, m := range closure.Manifests {
 		digests = append(digests, m.Digest)
@@ -112,10 +127,11 @@ func (l *Local) checkAndStore(ctx context.Context, repo string, closure registry
 	return errors.Join(l.Store.AddSizedBlobs(repo, sizes), l.Store.MarkManifests(repo, store.HasManifest, digests...))
 }
 
-// ReadToPublish is ReadClosure for content that is about to be published. It also refuses manifests that name
-// a blob with a wrong size, because other sites could never fetch that blob. Records that are published
-// already are not checked: sites that have the blob show the image. It refuses the placeholder of a
-// deleted tag, too.
+// ReadToPublish is like ReadClosure, but for content that is about to be published. It makes two more checks.
+//
+// It refuses a manifest that lists a blob with a wrong size, because other sites could never fetch that blob.
+// Records that are already published are not checked for this, since sites that have the blob can serve the
+// image. It also refuses the placeholder that some clients push to delete a tag: see placeholder.go.
 func (l *Local) ReadToPublish(
 	ctx context.Context, repo, digest string,
 ) (*catalogv1.Descriptor, registry.Closure, error) {
@@ -126,14 +142,18 @@ func (l *Local) ReadToPublish(
 	if err == nil {
 		err = l.refusePlaceholder(ctx, repo, closure)
 	}
+
+	// If nothing else explains what was not found, it is the manifest itself, although a tag or an index names
+	// it.
 	isExplained := errors.As(err, new(*causes.IncompleteError)) || errors.As(err, new(*causes.DamagedError))
 	if errors.Is(err, registry.ErrNotFound) && !isExplained {
-		err = &causes.IncompleteError{What: "the manifest " + digest, Err: err} // a tag or an index names it
+		err = &causes.IncompleteError{What: "the manifest " + digest, Err: err}
 	}
 	return target, closure, err
 }
 
-// checkSizes compares the sizes that manifests name with those of the blobs in the registry.
+// checkSizes returns a *causes.SizeError if a manifest lists a blob with another size than it has in the
+// registry.
 func (l *Local) checkSizes(ctx context.Context, repo string, closure registry.Closure) error {
 	for _, b := range closure.Blobs {
 		size, known, err := l.Store.BlobSize(repo, b.GetDigest())
@@ -142,6 +162,7 @@ func (l *Local) checkSizes(ctx context.Context, repo string, closure registry.Cl
 				return err
 			}
 		}
+
 		if size != b.GetSize() {
 			return &causes.SizeError{
 				Manifest: l.manifestNaming(ctx, repo, closure.Manifests, b.GetDigest()),
@@ -154,7 +175,7 @@ func (l *Local) checkSizes(ctx context.Context, repo string, closure registry.Cl
 	return nil
 }
 
-// manifestNaming returns the digest of the first manifest that names a blob.
+// manifestNaming returns the digest of the first of the manifests that lists the blob, or "" if none does.
 func (l *Local) manifestNaming(ctx context.Context, repo string, manifests []registry.Manifest, blob string) string {
 	for _, named := range manifests {
 		m, err := l.ReadManifest(ctx, repo, named.Digest)
@@ -165,6 +186,7 @@ func (l *Local) manifestNaming(ctx context.Context, repo string, manifests []reg
 		if err != nil {
 			continue
 		}
+
 		for _, b := range slices.Concat(p.Blobs, p.Foreign) {
 			if b.GetDigest() == blob {
 				return m.Digest
@@ -174,12 +196,13 @@ func (l *Local) manifestNaming(ctx context.Context, repo string, manifests []reg
 	return ""
 }
 
-// InvalidContent reports whether an error means that content is invalid, wherever it is read.
+// InvalidContent reports whether err means that the content itself is invalid, so that reading it elsewhere
+// would not help. An error with which a registry has answered does not count.
 func InvalidContent(err error) bool {
 	return !errors.As(err, new(*registry.Error)) && (errors.Is(err, registry.ErrInvalid) || errors.Is(err, registry.ErrDigest))
 }
 
-// HasAll reports whether the registry has everything under a digest.
+// HasAll reports whether the registry has the manifest with the digest, and all of its content.
 func (l *Local) HasAll(ctx context.Context, repo, digest string) bool {
 	_, _, err := l.ReadClosure(ctx, repo, digest)
 	return err == nil

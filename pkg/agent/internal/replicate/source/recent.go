@@ -9,27 +9,31 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// maxRecentTargets bounds recentTargets.
+// maxRecentTargets limits the number of images in recentTargets.
 const maxRecentTargets = 1024
 
-// recentTargets remembers the images that other sites have read last. A record names only its last ten images, and a tag
-// can move more often than that while one image crosses a slow link. The zero value is ready to use.
+// recentTargets remembers the images that other sites have read most recently, so that they may finish reading
+// them. A record lists only its last ten images, and a tag can move more often than that while one image
+// crosses a slow link. The zero value is ready to use.
 type recentTargets struct {
 	mu      sync.Mutex
 	targets lru.Cache[string, struct{}] // by ref and digest
 }
 
-// targetOf is the function targetOf, but also finds a former target that has left the history while it was being read.
+// targetOf is like the function targetOf, but also finds a former image that has dropped out of the record's
+// history while a site was reading it. It remembers each target that it returns.
 func (r *recentTargets) targetOf(rec *catalogv1.Record, digest string) *catalogv1.Descriptor {
 	target := targetOf(rec, digest)
 	if rec == nil || catalog.Tombstone(rec) {
 		return target
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.targets == nil {
 		r.targets = lru.NewUnlocked[string, struct{}](maxRecentTargets, nil)
 	}
+
 	key := catalog.RefOf(rec).String() + "@" + digest
 	if target == nil && catalog.HistoryFull(rec) && r.targets.Contains(key) {
 		target = &catalogv1.Descriptor{Digest: digest}

@@ -12,16 +12,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// maxRefusals is how often in a row this registry may refuse a delivery before other sites no longer wait for the
-// registry to have a blob.
+// maxRefusals is how often in a row this site's registry may refuse a delivery before other sites stop waiting
+// for a blob to arrive in it.
 const maxRefusals = 5
 
-// maxRegistryOutage is how long this registry may be away before other sites no longer wait for it.
+// maxRegistryOutage is how long this site's registry may be down before other sites stop waiting for it.
 const maxRegistryOutage = 30 * time.Second
 
-// PassOn relays a range of a blob that does not fit into the spool. If this registry will have the blob soon,
-// it returns an error instead, and the caller reads the blob from the registry later. It is the PassOn of
-// transfer.ServerConfig.
+// PassOn relays a range of a blob to another site, if the blob does not fit into the spool (the agent's disk
+// cache). If this site's registry will have the blob soon, PassOn returns transfer.ErrLater instead, and the
+// caller gets the blob from that registry later. It implements transfer.ServerConfig.PassOn.
 func (srv *Server) PassOn(ctx context.Context, req *transferv1.FetchRequest) (*transfer.Relay, error) {
 	ref := catalog.Ref{Repository: req.GetPurpose().GetRepository(), Tag: req.GetPurpose().GetTag()}
 	if srv.isReceiving(ref) {
@@ -30,23 +30,30 @@ func (srv *Server) PassOn(ctx context.Context, req *transferv1.FetchRequest) (*t
 	return srv.Fetcher.Relay(ctx, req)
 }
 
-// isReceiving reports whether this site is delivering a ref, and the registry has not refused it too often.
+// isReceiving reports whether this site's registry can be expected to get the image of a ref soon. That is
+// true if a delivery is running or due, unless the registry has been down for too long or keeps refusing the
+// image.
 func (srv *Server) isReceiving(ref catalog.Ref) bool {
 	if srv.Local.Registry == nil {
 		return false
 	}
+	// If the group does not keep the ref, only a delivery that is already running can bring it.
 	if !srv.Desired.Keeps(ref) {
 		return srv.Refs.IsRunning(ref)
 	}
+
 	health := srv.Local.Checks.State()
 	if health.Err != nil && srv.Env.Since(health.Since) > maxRegistryOutage {
 		return false
 	}
+
 	pending := srv.Refs.Pending(ref)
 	if pending == nil {
 		rec, ok := srv.Desired.Catalog().Get(ref)
-		return ok && !srv.Refs.IsProcessed(rec.GetRevision()) // no worker has seen the record yet
+		// The ref will become pending if no worker has seen its record yet.
+		return ok && !srv.Refs.IsProcessed(rec.GetRevision())
 	}
+
 	switch pending.GetState() {
 	case refs.Waiting, refs.Delivering, refs.Failed:
 		return !pending.GetRefused() || pending.GetAttempts() < maxRefusals && (health.Err != nil || !srv.Refs.IsBlocked(ref))

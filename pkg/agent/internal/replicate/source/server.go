@@ -18,7 +18,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// Server decides which sites may read content here, and finds that content for them.
+// Server serves content to other sites. It decides which sites may read what, and finds the content in this
+// site's registry or at further sites.
 type Server struct {
 	*Sites
 	Desired *desired.View
@@ -26,7 +27,7 @@ type Server struct {
 	recent recentTargets
 }
 
-// Transfer returns the gRPC server. It completes cfg with the spool and with this server's methods.
+// Transfer returns the gRPC server for transfers. It completes cfg with the spool and with the methods of srv.
 func (srv *Server) Transfer(cfg transfer.ServerConfig) (*transfer.Server, error) {
 	cfg.Spool, cfg.Self, cfg.Flights = srv.Local.Store.Spool(), srv.Caller(), srv.Fetcher.Lookup
 	cfg.Authorize = srv.Authorize
@@ -37,6 +38,7 @@ func (srv *Server) Transfer(cfg transfer.ServerConfig) (*transfer.Server, error)
 	cfg.Near = srv.FindNearby
 	cfg.ConfirmMissing = srv.ConfirmMissing
 	cfg.Rank = srv.rank
+
 	if srv.Local.Registry != nil {
 		cfg.Local = srv
 	}
@@ -61,7 +63,8 @@ func (srv *Server) StatBlob(ctx context.Context, repo, digest string) (size int6
 	return size, err
 }
 
-// CheckBlob is StatBlob for a blob that should have a size. A damaged one is not found, so it is fetched from elsewhere.
+// CheckBlob is like StatBlob, but also checks the blob against its expected size. It reports a damaged blob as
+// not found, so that the blob is fetched from elsewhere.
 func (srv *Server) CheckBlob(ctx context.Context, repo, digest string, size int64) (actualSize int64, err error) {
 	err = srv.readFromAnyRepository(ctx, repo, digest, func(ctx context.Context, repo string) (err error) {
 		actualSize, err = srv.Local.Registry.CheckBlob(ctx, repo, digest, size)
@@ -70,11 +73,14 @@ func (srv *Server) CheckBlob(ctx context.Context, repo, digest string, size int6
 	return actualSize, err
 }
 
-// readFromAnyRepository calls read for the repository of a blob. If that lacks it, a private hold may have it, or the repository from
-// which it is being promoted.
+// readFromAnyRepository calls read with the repository for which a blob is requested. If the blob is not
+// there, it calls read with the private repository for holds, and then with one other repository that has the
+// blob. The image may be in the process of being promoted from there. The returned error is converted by
+// transferError.
 func (srv *Server) readFromAnyRepository(ctx context.Context, repo, digest string, read func(context.Context, string) error) error {
 	ctx, answered := srv.whileAnswering(ctx)
 	defer answered()
+
 	err := read(ctx, repo)
 	if srv.Local.Registry.MayBeHeld(repo, err) {
 		err = read(ctx, registry.HeldRepository)
@@ -90,8 +96,10 @@ func (srv *Server) readFromAnyRepository(ctx context.Context, repo, digest strin
 	return err
 }
 
-// whileAnswering returns a context for a question to this site's registry that another site waits for: see
-// local.Checks. If no other site can have the content, the question waits as long as the registry takes.
+// whileAnswering returns the context for a request to this site's registry that another site is waiting for.
+// The context is canceled if the registry hangs, so that the other site can ask elsewhere: see local.Checks.
+// If no other site can have the content, the request may take as long as the registry needs. The caller must
+// call answered when the registry has answered.
 func (srv *Server) whileAnswering(ctx context.Context) (_ context.Context, answered func()) {
 	if srv.Config.Headquarters() && len(srv.otherMembers()) == 0 {
 		return ctx, func() {}
@@ -99,7 +107,8 @@ func (srv *Server) whileAnswering(ctx context.Context) (_ context.Context, answe
 	return srv.Local.Checks.WhileAnswering(ctx)
 }
 
-// transferError turns errors of the registry into those that other sites understand.
+// transferError converts an error of the registry to the error of package transfer that other sites
+// understand.
 func transferError(err error) error {
 	switch {
 	case errors.Is(err, registry.ErrNotFound), errors.Is(err, registry.ErrUnauthorized):
@@ -111,8 +120,10 @@ func transferError(err error) error {
 	return err
 }
 
-// ReadThrough starts or joins the fetch of a blob that another site requested and this site lacks.
+// ReadThrough starts or joins the fetch of a blob that another site has requested and this site lacks. It
+// implements transfer.ServerConfig.ReadThrough.
 func (srv *Server) ReadThrough(ctx context.Context, req *transferv1.FetchRequest) (*transfer.Flight, error) {
+	// Only one site fetches for the other members of its group: the carrier, or at headquarters the leader.
 	fetchesForGroup := srv.Node.Roster().IsCarrier
 	if srv.Config.Headquarters() {
 		fetchesForGroup = srv.Node.IsRoot()
@@ -120,43 +131,53 @@ func (srv *Server) ReadThrough(ctx context.Context, req *transferv1.FetchRequest
 	if req.GetCaller().GetGroup() == srv.Config.Group && !fetchesForGroup {
 		return nil, fmt.Errorf("%w: %s does not fetch from outside of the group", transfer.ErrNotFound, srv.Config.Site)
 	}
+
 	if srv.isInRestartingRegistry(ctx, req.GetDigest()) {
 		return nil, fmt.Errorf("%w: the registry of %s has %s, but has just stopped responding", transfer.ErrUnavailable,
 			srv.Config.Site, req.GetDigest())
 	}
+
 	fetch := requestOf(req.GetPurpose(), req.GetDigest())
 	fetch.Size = req.GetSize()
 	fetch.Delta = transfer.DeltaOf(req.GetDelta())
 	return srv.Fetcher.Fetch(ctx, fetch)
 }
 
-// registryRestartGrace is how long a registry may be down before the blobs in it are fetched again for other sites.
+// registryRestartGrace is how long a registry may be down before its blobs are fetched again for other sites.
 const registryRestartGrace = 30 * time.Second
 
-// isInRestartingRegistry reports whether a blob is in this site's registry, and that registry may only be restarting. To fetch
-// the blob now would send it over a link a second time. The caller can ask another member meanwhile.
+// isInRestartingRegistry reports whether a blob is in this site's registry, and that registry has been down
+// only so briefly that it may be restarting. Fetching the blob now would send it over a link a second time.
+// The requesting site can ask another member in the meantime.
 func (srv *Server) isInRestartingRegistry(ctx context.Context, digest string) bool {
 	if repos, _ := srv.Local.Store.BlobRepositories(digest); len(repos) == 0 || srv.Local.Registry == nil {
 		return false
 	}
+
 	if state := srv.Local.Checks.State(); state.Err != nil {
 		down := srv.Env.Since(state.Since)
-		return down >= 0 && down < registryRestartGrace // the clock may have been set back
+		// down is negative if the clock has been set back.
+		return down >= 0 && down < registryRestartGrace
 	}
-	// The checks may not have noticed the outage yet. If there is none, the registry has lost the blob or can't read it.
+
+	// The regular checks may not have noticed an outage yet, so ask the registry. If it answers, it has lost
+	// the blob or can't read it.
 	ctx, cancel := context.WithTimeout(ctx, local.CheckEvery)
 	defer cancel()
 	return errors.Is(srv.Local.Registry.Ping(ctx), registry.ErrUnavailable)
 }
 
-// ServeManifest returns a manifest that another site requested. It is the Manifests of transfer.ServerConfig.
+// ServeManifest returns a manifest that another site has requested. It implements
+// transfer.ServerConfig.Manifests.
 func (srv *Server) ServeManifest(
 	ctx context.Context, req *transferv1.ManifestsRequest, digest string,
 ) (store.Manifest, error) {
 	if srv.Local.isLayer(req.GetPurpose().GetRoot(), digest) {
-		// Earlier versions request the layers in an index as manifests. The registry would read the whole layer.
+		// Earlier versions request the layers that an index lists, as in a build cache, as if they were
+		// manifests. The registry would then read the whole layer.
 		return store.Manifest{}, &transfer.OlderVersionError{Site: req.GetCaller().GetSite(), What: transfer.BuildCaches}
 	}
+
 	var findElsewhere findManifest
 	if !req.GetAtHand() {
 		findElsewhere = func(ctx context.Context, digest string) (store.Manifest, error) {
@@ -166,11 +187,11 @@ func (srv *Server) ServeManifest(
 	return srv.manifestOrFind(ctx, req.GetPurpose().GetRepository(), digest, findElsewhere)
 }
 
-// findManifest returns a manifest that this site lacks.
+// findManifest is a function that gets a manifest from other sites.
 type findManifest func(ctx context.Context, digest string) (store.Manifest, error)
 
-// manifestOrFind returns a manifest from this site, or else from elsewhere, if that is set. A registry that can't be read
-// now holds up no other site.
+// manifestOrFind returns a manifest from this site. If that fails, it calls findElsewhere, which may be nil.
+// So a registry that can't be read now does not delay other sites.
 func (srv *Server) manifestOrFind(
 	ctx context.Context, repo, digest string, findElsewhere findManifest,
 ) (store.Manifest, error) {
@@ -180,16 +201,17 @@ func (srv *Server) manifestOrFind(
 	if err == nil || findElsewhere == nil {
 		return m, err
 	}
+
 	other, otherErr := findElsewhere(ctx, digest)
 	if errors.Is(otherErr, transfer.ErrNotFound) && !errors.Is(err, transfer.ErrNotFound) {
-		return m, err // this registry may have it
+		// Do not report "not found": this site's registry could not be read, and may have the manifest.
+		return m, err
 	}
 	return other, otherErr
 }
 
-// manifestForCaller returns a manifest that is not here, for another site. A group above gets it from this group or
-// below. A group below, and a member if this site is the carrier, gets it from any source: a member learns of
-// a record at the same moment as this site, before the content is here.
+// manifestForCaller gets a manifest that this site lacks from further sites, on behalf of the caller. Which
+// sites it asks depends on where the caller is in the tree.
 func (srv *Server) manifestForCaller(
 	ctx context.Context, caller *transferv1.Caller, purpose *transferv1.Purpose, digest string,
 ) (store.Manifest, error) {

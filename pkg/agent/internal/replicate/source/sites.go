@@ -18,8 +18,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// Sites is the Source that reads from other agents over gRPC. Blobs arrive in the spool, where other sites can
-// read them too.
+// Sites is the Source that reads from the agents of other sites over gRPC. Blobs arrive in the spool, the
+// agent's disk cache, from which further sites can read them, too.
 type Sites struct {
 	*Neighbors
 	Local    *Local
@@ -30,17 +30,19 @@ type Sites struct {
 	manifestLocks wait.Locks // for manifests that others are asked for, by digest
 }
 
-// OnDemand knows the images that clients pull although the group does not keep them.
+// OnDemand describes the images that are fetched on demand: clients pull them although the group does not keep
+// them.
 type OnDemand interface {
-	// On reports whether the site fetches on demand.
+	// On reports whether this site fetches images on demand.
 	On() bool
-	// Rank returns the rank of a ref, if it is being pulled.
+	// Rank returns the rank of a ref on the link, and whether a client is pulling that ref.
 	Rank(catalog.Ref) (transfer.Rank, bool)
-	// Record returns a record that a partial catalog lacks, or nil.
+	// Record returns a record that this site's partial catalog lacks. The record is nil if there is none.
 	Record(context.Context, catalog.Ref) (*catalogv1.Record, error)
 }
 
-// NewSites returns the source for a site's neighbors. It completes cfg with the spool and the neighbors.
+// NewSites returns the Source that reads from the neighbors n. It completes cfg with the spool and the
+// neighbors, and creates the fetcher from it.
 func NewSites(n *Neighbors, l *Local, table *refs.Table, cfg transfer.FetcherConfig) (x *Sites, err error) {
 	cfg.Spool, cfg.Self = l.Store.Spool(), n.Caller()
 	cfg.Sources = n.Sources
@@ -53,13 +55,15 @@ func NewSites(n *Neighbors, l *Local, table *refs.Table, cfg transfer.FetcherCon
 	return x, err
 }
 
-// rank returns the rank of the ref for which content is requested.
+// rank returns the rank on the link of the ref for which content is requested. If a client is pulling the ref
+// on demand, the rank of that pull applies, unless a pending delivery has a higher priority.
 func (x *Sites) rank(req transfer.Request) transfer.Rank {
 	ref := catalog.Ref{Repository: req.Repository, Tag: req.Tag}
 	delivery := x.Refs.Rank(ref)
 	if x.OnDemand == nil {
 		return delivery
 	}
+
 	pull, isPulled := x.OnDemand.Rank(ref)
 	if !isPulled {
 		return delivery
@@ -86,8 +90,10 @@ func (x *Sites) Open(ctx context.Context, req transfer.Request, acquire func() e
 	if err := acquire(); err != nil {
 		return nil, err
 	}
+
 	before, _ := x.Local.Store.Spool().Stat(req.Digest) // zero if it is not there
 	neededOnDemand := before.Committed && x.OnDemand != nil && x.OnDemand.On()
+
 	flight, err := x.Fetcher.Fetch(ctx, req)
 	if err != nil {
 		return nil, x.offerWindow(req, err)
@@ -95,7 +101,8 @@ func (x *Sites) Open(ctx context.Context, req transfer.Request, acquire func() e
 	return &spooledBlob{Reader: flight.Reader(), sites: x, req: req, flight: flight, neededOnDemand: neededOnDemand}, nil
 }
 
-// offerWindow turns the error for a blob that does not fit into the spool into a *TooLargeError.
+// offerWindow converts err to a *TooLargeError if it means that the blob does not fit into the spool. The new
+// error contains a window through which the blob can be read. Other errors are returned unchanged.
 func (x *Sites) offerWindow(req transfer.Request, err error) error {
 	if !transfer.SpoolTooSmall(err) {
 		return err
@@ -103,26 +110,30 @@ func (x *Sites) offerWindow(req transfer.Request, err error) error {
 	return &TooLargeError{Err: err, Window: x.Window(req)}
 }
 
-// Window returns a blob that passes through a window of the spool.
+// Window returns the requested blob as a Window, which needs room in the spool for only a part of the blob at
+// a time.
 func (x *Sites) Window(req transfer.Request) Window {
 	return &window{sites: x, req: req, sent: map[string]int64{}}
 }
 
-// IsLeaf reports whether no other site fetches content from this one.
+// IsLeaf reports whether no other site fetches content from this one: it has no groups below it and no other
+// members.
 func (n *Neighbors) IsLeaf() bool {
 	for range n.Node.Catalog().Groups() {
+		// There is at least one group below.
 		return false
 	}
 	return len(n.Node.Roster().Members) == 0
 }
 
-// spooledBlob is a blob that arrives in the spool.
+// spooledBlob is a Blob that is read from the spool while it arrives there.
 type spooledBlob struct {
 	*store.Reader
 	sites  *Sites
 	req    transfer.Request
 	flight *transfer.Flight
-	// neededOnDemand means that an image on demand may need the blob for longer than the registry has it.
+	// neededOnDemand means that the spool already had the blob, and an image that is served on demand may need
+	// it for longer than the registry has it.
 	neededOnDemand bool
 }
 
@@ -135,6 +146,7 @@ func (b *spooledBlob) Wait(ctx context.Context, off int64) (int64, error) {
 			cancel(err)
 		}
 	}()
+
 	n, err := b.Reader.Wait(ctx, off)
 	if err != nil {
 		err = b.sites.offerWindow(b.req, cmp.Or(context.Cause(ctx), err))
@@ -142,13 +154,13 @@ func (b *spooledBlob) Wait(ctx context.Context, off int64) (int64, error) {
 	return n, err
 }
 
-// Close implements Blob. A leaf need not keep a blob that its registry has: if a site asks for it all the same,
-// it is served from the registry.
+// Close implements Blob. After a successful upload, a leaf removes the blob from the spool, since its registry
+// now has it. If another site asks for the blob after all, it is served from the registry.
 func (b *spooledBlob) Close(ctx context.Context, result error) (sent map[string]int64, saved int64) {
 	spool := b.sites.Local.Store.Spool()
 	if errors.Is(result, registry.ErrDigest) {
-		// The copy may have been damaged since it was verified. Verify drops it then, and the next attempt fetches
-		// the blob again.
+		// The copy in the spool may have been damaged since it was verified. If so, Verify drops it, and the
+		// next attempt fetches the blob again.
 		if err := spool.Verify(ctx, b.req.Digest); err != nil {
 			b.sites.Local.Logger.Warn("dropped a damaged copy of a blob that the registry refused",
 				"digest", b.req.Digest, "error", err)
@@ -166,8 +178,9 @@ func (b *spooledBlob) Close(ctx context.Context, result error) (sent map[string]
 	return b.flight.Gave(), b.flight.Saved()
 }
 
-// Transfers removes from a list of flights those that only wait for the flight of their delta. They show no progress,
-// although content arrives for them.
+// Transfers returns the flights (the running fetches of blobs) that are worth displaying. It removes a flight
+// that only waits for the flight of its delta, because it would appear to be stuck although content arrives
+// for it. Transfers modifies the slice that it is given.
 func Transfers(flights []transfer.Progress) []transfer.Progress {
 	hasDelta := map[string]bool{}
 	for _, f := range flights {
@@ -176,7 +189,7 @@ func Transfers(flights []transfer.Progress) []transfer.Progress {
 	return slices.DeleteFunc(flights, func(f transfer.Progress) bool { return hasDelta[f.Digest] && f.Rate == 0 && !f.Queued })
 }
 
-// BlobProgress returns the progress of a blob for a message.
+// BlobProgress converts the progress of a blob to its protobuf message.
 func BlobProgress(f transfer.Progress) *treev1.BlobProgress {
 	return &treev1.BlobProgress{
 		Digest:    f.Digest,

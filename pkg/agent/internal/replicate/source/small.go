@@ -16,9 +16,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// Many provinces ask headquarters for a new blob at the same moment. For a small blob, a request costs the registry far
-// more than its bytes do. So the agent reads such a blob once, and serves all of them from memory.
-// That one read also is the check, before an image is published, that the registry has the blob.
+// Many groups ask headquarters for a new blob at the same time. For a small blob, the request costs the
+// registry far more than the bytes do. So the agent reads such a blob once, and serves all groups from memory.
+// Before an image is published, that one read also serves as the check that the registry has the blob.
 
 const (
 	// maxSmallBlobSize is the size of the largest blob that is kept in memory, and maxSmallBytes that of all together.
@@ -29,7 +29,8 @@ const (
 	smallBlobLifetime = time.Minute
 )
 
-// smallBlobs has the verified content of the small blobs that were read last. The zero value is ready to use.
+// smallBlobs caches the verified content of the small blobs that were read most recently. The zero value is
+// ready to use.
 type smallBlobs struct {
 	readLocks wait.Locks // by key
 
@@ -53,10 +54,12 @@ func smallKey(repo, digest string, size int64) string {
 
 func isSmall(size int64) bool { return size > 0 && size <= maxSmallBlobSize }
 
-// get returns a blob, and notes that it was served.
+// get returns the content of a blob, and marks the blob as served. It returns false if the blob is not cached
+// or has expired.
 func (s *smallBlobs) get(key string) ([]byte, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.blobs == nil {
 		return nil, false
 	}
@@ -64,19 +67,25 @@ func (s *smallBlobs) get(key string) ([]byte, bool) {
 	if !found || !blob.isFresh() {
 		return nil, false
 	}
+
 	blob.served = true
 	return blob.content, true
 }
 
-// reserve takes room for a blob that no site has asked for yet. Such blobs get half of the cache. If that is full, the
-// sites are slower than the pushes, so a further blob would be evicted before they ask for it.
+// reserve sets aside room for a blob that no site has asked for yet, and reports whether there was room. If
+// so, the caller must call release after the read.
+//
+// Such blobs may fill half of the cache. If that half is full, the sites are slower than the pushes, so a
+// further blob would be evicted before they ask for it.
 func (s *smallBlobs) reserve(size int) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	var cached []*cachedBlob
 	if s.blobs != nil {
 		cached = s.blobs.Values()
 	}
+
 	count := 1
 	bytes := s.reserved + size
 	for _, blob := range cached {
@@ -88,26 +97,33 @@ func (s *smallBlobs) reserve(size int) bool {
 	if count > maxSmallBlobs/2 || bytes > maxSmallBytes/2 {
 		return false
 	}
+
 	s.reserved += size
 	return true
 }
 
+// release returns the room that reserve has set aside.
 func (s *smallBlobs) release(size int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.reserved -= size
 }
 
+// put adds a blob to the cache. served is true if another site has asked for it.
 func (s *smallBlobs) put(key string, content []byte, served bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.blobs == nil {
 		evicted := func(_ string, blob *cachedBlob) { s.bytes -= len(blob.content) }
 		s.blobs = lru.NewUnlocked(maxSmallBlobs, evicted)
 	}
+
 	s.blobs.Remove(key)
 	s.blobs.Add(key, &cachedBlob{content: content, readAt: time.Now(), served: served})
 	s.bytes += len(content)
+
+	// Evict the oldest blobs while the cache is too large, or while they have expired.
 	for {
 		_, oldest, found := s.blobs.GetOldest()
 		if !found || s.bytes <= maxSmallBytes && oldest.isFresh() {
@@ -117,12 +133,14 @@ func (s *smallBlobs) put(key string, content []byte, served bool) {
 	}
 }
 
-// ReadSmall returns a whole blob of this site's registry. The error is transfer.ErrSize if the blob is not small, or if the
-// registry has other content or another size. The caller must not change the result.
+// ReadSmall returns the content of a small blob in this site's registry, from memory if possible. It returns
+// transfer.ErrSize if the blob is not small, or if the registry has other content or another size. The caller
+// must not modify the result.
 func (srv *Server) ReadSmall(ctx context.Context, repo, digest string, size int64) ([]byte, error) {
 	if !isSmall(size) {
 		return nil, transfer.ErrSize
 	}
+
 	small := &srv.Local.small
 	key := smallKey(repo, digest, size)
 	done, err := small.readLocks.Lock(ctx, key)
@@ -133,6 +151,7 @@ func (srv *Server) ReadSmall(ctx context.Context, repo, digest string, size int6
 	if content, found := small.get(key); found {
 		return content, nil
 	}
+
 	body, err := srv.OpenBlob(ctx, repo, digest, 0, size)
 	if refusal, ok := errors.AsType[*registry.Error](err); ok && refusal.Status == http.StatusRequestedRangeNotSatisfiable {
 		return nil, transfer.ErrSize
@@ -144,6 +163,7 @@ func (srv *Server) ReadSmall(ctx context.Context, repo, digest string, size int6
 		return nil, err
 	}
 	defer body.Close()
+
 	content := make([]byte, size)
 	if _, err := io.ReadFull(body, content); err != nil {
 		return nil, transfer.ErrSize
@@ -155,7 +175,8 @@ func (srv *Server) ReadSmall(ctx context.Context, repo, digest string, size int6
 	return content, nil
 }
 
-// checkByReading is Registry.CheckBlob for a blob that other sites are about to fetch. It keeps a small one for them.
+// checkByReading is like Registry.CheckBlob, for a blob that other sites are about to fetch. It checks a small
+// blob by reading it, and caches it for those sites.
 func (l *Local) checkByReading(ctx context.Context, repo, digest string, size int64) (int64, error) {
 	if isSmall(size) && !l.Registry.IsSuspect(digest) && l.small.reserve(int(size)) {
 		defer l.small.release(int(size))
@@ -170,17 +191,22 @@ func (l *Local) checkByReading(ctx context.Context, repo, digest string, size in
 			}
 		}
 	}
-	return l.Registry.CheckBlob(ctx, repo, digest, size) // it also finds out what is wrong
+
+	// CheckBlob handles all other blobs, and finds out what is wrong if the read has failed.
+	return l.Registry.CheckBlob(ctx, repo, digest, size)
 }
 
-// readWhole returns a blob, and whether it has the expected size.
+// readWhole reads a blob from the registry, and reports whether it has the expected size. It returns false if
+// the read fails.
 func (l *Local) readWhole(ctx context.Context, repo, digest string, size int64) (content []byte, hasExpectedSize bool) {
 	body, err := l.Registry.OpenBlob(ctx, repo, digest, 0, -1)
 	if err != nil {
 		return nil, false
 	}
 	defer body.Close()
-	content = make([]byte, size+1) // the extra byte shows a file that is too long
+
+	// One extra byte reveals a file that is too long.
+	content = make([]byte, size+1)
 	n, _ := io.ReadFull(body, content)
 	return content[:n], int64(n) == size
 }

@@ -1,10 +1,11 @@
-// Package source says where content can be read from, and in which order.
+// Package source decides where the manifests and blobs of images are read from, and in which order.
 //
-// A delivery reads from one Source, which is a Chain: first Local, which is the cache and the registry of this
-// site, then Sites, which are other agents. Neighbors puts those in order: the members of the group, the parent
-// group, and last the groups below. To add another kind of source, implement Source and put it into the chain.
+// A delivery reads from one Source, which is a Chain of two others. The first is Local: the cache and the
+// registry of this site. The second is Sites: the agents of other sites. Neighbors puts those sites in order:
+// the members of the group, then the parent group, and last the groups below. To add another kind of source,
+// implement Source and add it to the chain.
 //
-// Server is the other direction. It lets other sites read what is here.
+// Server handles the other direction. It lets other sites read the content of this site.
 package source
 
 import (
@@ -20,14 +21,16 @@ import (
 type Source interface {
 	// Manifest returns the manifest with the digest of the request.
 	Manifest(ctx context.Context, req transfer.Request) (Manifest, error)
-	// Has reports whether the source has a foreign layer. After an error that is not known.
+	// Has reports whether the source has a foreign layer, which is a layer that a registry need not store. If
+	// it returns an error, the answer is unknown.
 	Has(ctx context.Context, req transfer.Request) (bool, error)
-	// Open starts to read a blob. The error, or that of the blob's Wait, may be a *TooLargeError. A source that
-	// needs the link first calls acquire, and returns its error.
+	// Open starts to read a blob. If the blob does not fit into the spool (the agent's disk cache), Open or
+	// the blob's Wait returns a *TooLargeError. A source that needs the link first calls acquire to get a
+	// permit, and fails with the error of acquire.
 	Open(ctx context.Context, req transfer.Request, acquire func() error) (Blob, error)
 }
 
-// Manifest is a manifest from a source.
+// Manifest is a manifest that a Source has returned.
 type Manifest struct {
 	registry.Manifest
 	Fetched bool // it was not at this site
@@ -35,12 +38,13 @@ type Manifest struct {
 
 // Blob is a blob that may still be arriving. Its methods are safe for concurrent use.
 type Blob interface {
-	// Wait waits until there are bytes at an offset, and returns how many.
+	// Wait waits until bytes are available at the offset, and returns their number.
 	Wait(ctx context.Context, off int64) (int64, error)
 	// ReadAt reads bytes that Wait has reported.
 	io.ReaderAt
-	// Close ends the read, and returns how many bytes each sender gave and how many a delta saved. result is that of
-	// the upload, so that the source can drop a copy that is damaged or no longer needed.
+	// Close ends the read. It returns how many bytes each site has sent, and how many a delta has saved.
+	// result is the error of the upload to the registry, or nil. It lets the source drop a copy that is
+	// damaged or no longer needed.
 	Close(ctx context.Context, result error) (sent map[string]int64, saved int64)
 }
 
@@ -49,11 +53,11 @@ type Window interface {
 	Blob
 	// Room returns how many bytes may be read before Free must be called.
 	Room() int64
-	// Free says that the bytes before an offset are no longer needed.
+	// Free releases the bytes before the offset, which are no longer needed.
 	Free(off int64)
 }
 
-// TooLargeError means that a blob does not fit into the spool, and must be read through a window.
+// TooLargeError means that a blob does not fit into the spool. The blob must be read through Window instead.
 type TooLargeError struct {
 	Window Window
 	Err    error
@@ -62,8 +66,8 @@ type TooLargeError struct {
 func (e *TooLargeError) Error() string { return e.Err.Error() }
 func (e *TooLargeError) Unwrap() error { return e.Err }
 
-// Chain is a Source that asks one source after the other, until one has the content. If none has, it returns the
-// error of the last one.
+// Chain is a Source that asks one source after the other, until one has the content. If none has it, Chain
+// returns the error of the last source.
 type Chain []Source
 
 // Manifest implements Source.
@@ -76,7 +80,7 @@ func (c Chain) Open(ctx context.Context, req transfer.Request, acquire func() er
 	return firstSuccess(c, func(s Source) (Blob, error) { return s.Open(ctx, req, acquire) })
 }
 
-// Has implements Source. A layer is missing only if every source says so.
+// Has implements Source. A layer counts as missing only if every source confirms that without an error.
 func (c Chain) Has(ctx context.Context, req transfer.Request) (bool, error) {
 	var lastErr error
 	for _, s := range c {
@@ -89,6 +93,8 @@ func (c Chain) Has(ctx context.Context, req transfer.Request) (bool, error) {
 	return false, lastErr
 }
 
+// firstSuccess calls ask for each source until one call succeeds, and returns the result of the last call. For
+// an empty chain it returns transfer.ErrNotFound.
 func firstSuccess[T any](c Chain, ask func(Source) (T, error)) (found T, err error) {
 	err = transfer.ErrNotFound
 	for _, s := range c {

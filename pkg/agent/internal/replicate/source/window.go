@@ -12,8 +12,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// window is a blob from other sites that does not fit into the spool. It passes through a part of the spool while
-// the registry accepts it.
+// window implements Window for a blob from other sites that does not fit into the spool (the agent's disk
+// cache). The blob passes through a small part of the spool, as fast as the registry accepts it.
+//
+// The bytes come from a transfer.Passage, which streams the blob from some offset on. If a passage fails, or
+// the reader needs bytes from before its beginning, the window starts a new passage.
 type window struct {
 	sites *Sites
 	req   transfer.Request
@@ -27,19 +30,20 @@ type window struct {
 	closed  bool
 }
 
-// currentPassage returns the passage, or nil.
+// currentPassage returns the current passage, or nil if there is none.
 func (w *window) currentPassage() *transfer.Passage {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.passage
 }
 
-// openPassage returns a passage that has the byte at off. It begins a new one if necessary.
+// openPassage returns a passage that contains the byte at off. It starts a new passage if necessary.
 func (w *window) openPassage(ctx context.Context, off int64) (*transfer.Passage, error) {
 	if err := w.openLock.Lock(ctx); err != nil {
 		return nil, err
 	}
 	defer w.openLock.Unlock()
+
 	old := w.currentPassage()
 	if old != nil && off >= old.Begin() {
 		return old, nil
@@ -47,13 +51,17 @@ func (w *window) openPassage(ctx context.Context, off int64) (*transfer.Passage,
 	if closed := w.endPassage(old); closed {
 		return nil, store.ErrClosed
 	}
+
 	passage, err := w.sites.Fetcher.Pass(ctx, w.req, off)
 	if errors.Is(err, transfer.ErrElsewhere) {
-		err = fmt.Errorf("%w: %w", causes.ErrChanged, err) // the next plan mounts the blob
+		// Another delivery has fetched the blob, so the next plan can mount it.
+		err = fmt.Errorf("%w: %w", causes.ErrChanged, err)
 	}
 	if err != nil {
 		return nil, err
 	}
+
+	// The window may have been closed while the passage started.
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.closed {
@@ -64,10 +72,12 @@ func (w *window) openPassage(ctx context.Context, off int64) (*transfer.Passage,
 	return passage, nil
 }
 
-// endPassage releases a passage if it is the current one, and reports whether the window is closed.
+// endPassage releases a passage and adds up its counts, if it is still the current one. It reports whether the
+// window is closed.
 func (w *window) endPassage(passage *transfer.Passage) (closed bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	if passage != nil && passage == w.passage {
 		for site, n := range passage.Gave() {
 			w.sent[site] += n
