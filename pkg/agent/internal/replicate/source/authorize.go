@@ -78,12 +78,12 @@ func (srv *Server) Authorize(
 			return srv.manifestForCaller(ctx, caller, purpose, digest)
 		}
 	}
+
 	target := cmp.Or(srv.recent.targetOf(rec, purpose.GetRoot()), frozenTarget(snap, ref, purpose.GetRoot()))
-	// Only frozen groups and other masters fetch former images.
-	isMaster := sameGroup && srv.Config.Headquarters()
-	if target == nil && (isMaster || srv.hasFreezes(snap)) {
+	if target == nil && srv.mayNeedFormerImages(snap, sameGroup) {
 		var err error
-		if target, err = srv.formerReferrer(ctx, snap, rec, purpose.GetRoot(), findElsewhere); err != nil {
+		target, err = srv.formerReferrer(ctx, snap, rec, purpose.GetRoot(), findElsewhere)
+		if err != nil {
 			return err
 		}
 	}
@@ -93,11 +93,21 @@ func (srv *Server) Authorize(
 	return srv.checkUnder(ctx, ref, target, digests, findElsewhere)
 }
 
+// mayNeedFormerImages reports whether a caller may have a reason to fetch a former image of a tag. Only frozen groups
+// and the other masters of headquarters do that. sameGroup is true if the caller is a member of this group.
+func (srv *Server) mayNeedFormerImages(snap *catalog.Snapshot, sameGroup bool) bool {
+	isMaster := sameGroup && srv.Config.Headquarters()
+	return isMaster || srv.hasFreezes(snap)
+}
+
 // InScope reports whether a group may read a repository at this site. This site's own group may read all
 // repositories, and a group below may read the repositories that it asks for.
 func (srv *Server) InScope(snap *catalog.Snapshot, group, repo string) bool {
+	if group == srv.Config.Group {
+		return true
+	}
 	subgroup, ok := snap.Group(group)
-	return group == srv.Config.Group || ok && catalog.MatchScope(subgroup.GetDemand(), repo)
+	return ok && catalog.MatchScope(subgroup.GetDemand(), repo)
 }
 
 // IsPartOf reports whether a blob is part of the image with the digest target, and this site has that image in
@@ -108,7 +118,9 @@ func (srv *Server) IsPartOf(ctx context.Context, repo, target, digest string) bo
 			return false
 		}
 	}
-	return srv.checkUnder(ctx, catalog.Ref{Repository: repo}, &catalogv1.Descriptor{Digest: target}, []string{digest}, nil) == nil
+
+	ref := catalog.Ref{Repository: repo}
+	return srv.checkUnder(ctx, ref, &catalogv1.Descriptor{Digest: target}, []string{digest}, nil) == nil
 }
 
 // checkUnder returns an error unless all digests are parts of target, which is an image or a referrer. It also
@@ -120,10 +132,12 @@ func (srv *Server) checkUnder(
 	if srv.Node.Catalog().Purged(ref.Repository, target.GetDigest()) {
 		return fmt.Errorf("%w: %s was purged", transfer.ErrDenied, target.GetDigest())
 	}
-	closure, err := srv.Local.closureContaining(ctx, digests, target, func(ctx context.Context, d string) (registry.Manifest, error) {
-		m, err := srv.manifestOrFind(ctx, ref.Repository, d, findElsewhere)
+
+	get := func(ctx context.Context, digest string) (registry.Manifest, error) {
+		m, err := srv.manifestOrFind(ctx, ref.Repository, digest, findElsewhere)
 		return registry.Manifest(m), err
-	})
+	}
+	closure, err := srv.Local.closureContaining(ctx, digests, target, get)
 	if err != nil {
 		return fmt.Errorf("%w: reading what is under %s: %w", transfer.ErrUnavailable, target.GetDigest(), err)
 	}

@@ -88,9 +88,12 @@ func (n *Neighbors) checkOrigin(ref catalog.Ref) error {
 	rec, ok := n.Node.Catalog().Get(ref)
 	roster := n.Node.Roster()
 	origin := rec.GetOrigin()
-	if !ok || roster.Root == "" || origin == "" || origin == n.Config.Site {
+	isOtherSite := origin != "" && origin != n.Config.Site
+	hasLeader := roster.Root != ""
+	if !ok || !hasLeader || !isOtherSite {
 		return nil
 	}
+
 	if slices.ContainsFunc(roster.Members, func(m tree.Peer) bool { return m.Site == origin }) {
 		return nil // it is connected
 	}

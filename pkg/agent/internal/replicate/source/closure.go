@@ -26,8 +26,8 @@ func (c Closure) has(digest string) bool {
 // zero value is ready to use.
 type closureCache struct {
 	mu          sync.Mutex
-	byKey       map[string]Closure
-	digestCount int
+	byKey       map[string]Closure // the keys come from closureKey
+	digestCount int                // the total number of digests in byKey
 }
 
 // maxClosureDigests limits the total number of digests in a closureCache.
@@ -73,15 +73,17 @@ func (l *Local) closureFor(
 	if set := l.Closures.get(key); set != nil {
 		return set, nil
 	}
-	var longNames []string // by SHA-512
-	survey, err := platforms.Survey(ctx, func(ctx context.Context, digest string) (registry.Manifest, error) {
+
+	var longNames []string // the SHA-512 names of the manifests
+	getAndName := func(ctx context.Context, digest string) (registry.Manifest, error) {
 		m, err := get(ctx, digest)
 		if err == nil {
 			long, half := digests.LongNames(m.Content)
 			longNames = append(longNames, long, half)
 		}
 		return m, err
-	}, target)
+	}
+	survey, err := platforms.Survey(ctx, getAndName, target)
 	if err != nil {
 		return nil, err
 	}
@@ -161,7 +163,8 @@ func (l *Local) closureContaining(
 ) (Closure, error) {
 	if !l.Platforms.All() {
 		set, err := l.Closure(ctx, target, get)
-		if err == nil && !slices.ContainsFunc(digests, func(d string) bool { return !set.has(d) }) {
+		isMissing := func(digest string) bool { return !set.has(digest) }
+		if err == nil && !slices.ContainsFunc(digests, isMissing) {
 			return set, nil
 		}
 	}
@@ -171,10 +174,11 @@ func (l *Local) closureContaining(
 // Survey returns the manifests and blobs of a target, with all its platforms. The result is empty if this site
 // lacks any of the manifests.
 func (l *Local) Survey(ctx context.Context, repo string, target *catalogv1.Descriptor) registry.Closure {
-	c, err := registry.PlatformSelector{}.Survey(ctx, func(ctx context.Context, digest string) (registry.Manifest, error) {
+	get := func(ctx context.Context, digest string) (registry.Manifest, error) {
 		m, err := l.ReadManifest(ctx, repo, digest)
 		return registry.Manifest(m), err
-	}, target)
+	}
+	c, err := registry.PlatformSelector{}.Survey(ctx, get, target)
 	if err != nil {
 		return registry.Closure{}
 	}

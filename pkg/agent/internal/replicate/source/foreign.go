@@ -55,9 +55,11 @@ func (x *Sites) FindForeign(ctx context.Context, purpose *transferv1.Purpose, di
 			break
 		}
 	}
-	// Ask sites below only for what this group may have lost: new images come to headquarters first.
+
+	// New images come to headquarters first, so ask the sites below only for a layer that this group may have lost.
 	isRepair := x.Refs.RepairNumber(refOf(purpose)) > 0
-	if isRepair || isHeadquarters && !isCertain {
+	mayBeLostAtHeadquarters := isHeadquarters && !isCertain
+	if isRepair || mayBeLostAtHeadquarters {
 		for _, s := range x.ChildrenWith(purpose.GetRepository()) {
 			has, sure, _ := x.askForeign(ctx, s, purpose, digest)
 			if has {
@@ -143,7 +145,8 @@ func (srv *Server) ConfirmMissing(
 			continue
 		}
 		stillMissing = append(stillMissing, digest)
-		certain = certain && (err == nil || errors.As(err, new(*transfer.OlderVersionError)))
+		isFinal := err == nil || errors.As(err, new(*transfer.OlderVersionError))
+		certain = certain && isFinal
 	}
 	return stillMissing, certain
 }

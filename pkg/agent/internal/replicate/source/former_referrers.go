@@ -59,8 +59,12 @@ func (srv *Server) hasFreezes(snap *catalog.Snapshot) bool {
 // site. These are the images of the current record, of the replaced records and of their histories, except for
 // purged images.
 func formerImages(snap *catalog.Snapshot, current *catalogv1.Record) (images []string) {
-	for _, rec := range append(snap.FormerRecords(catalog.RefOf(current)), current) {
-		images = append(append(images, rec.GetTarget().GetDigest()), rec.GetHistory()...)
+	records := append(snap.FormerRecords(catalog.RefOf(current)), current)
+	for _, rec := range records {
+		images = append(images, rec.GetTarget().GetDigest())
+		images = append(images, rec.GetHistory()...)
 	}
-	return slices.DeleteFunc(images, func(image string) bool { return image == "" || snap.Purged(current.GetRepository(), image) })
+	return slices.DeleteFunc(images, func(image string) bool {
+		return image == "" || snap.Purged(current.GetRepository(), image)
+	})
 }

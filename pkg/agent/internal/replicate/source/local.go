@@ -20,11 +20,11 @@ import (
 // Local is the Source for the content at this site: the cache of manifests in the store, and the registry. It
 // also keeps closures and small blobs in memory.
 type Local struct {
-	Registry        *local.Registry // nil at a witness
-	Checks          *local.Checks
+	Registry        *local.Registry // nil at a witness, which has no registry
+	Checks          *local.Checks   // reports whether the registry works
 	Store           naming.Store
-	Platforms       registry.PlatformSelector // those that this site subscribes to
-	ManifestLimiter ManifestLimiter           // bounds the large manifests in memory
+	Platforms       registry.PlatformSelector // the platforms that this site subscribes to
+	ManifestLimiter ManifestLimiter
 	Logger          *slog.Logger
 
 	Closures closureCache
@@ -36,8 +36,10 @@ type Local struct {
 func (l *Local) Manifest(ctx context.Context, req transfer.Request) (Manifest, error) {
 	m, err := l.Store.Manifest(req.Digest)
 	if errors.Is(err, store.ErrNotFound) {
-		held := l.Registry.LocationOf(req.Repository, req.Root) != req.Repository
-		if has, herr := l.Store.MayHold(req.Repository, req.Digest); herr == nil && has || held {
+		isHeldPrivately := l.Registry.LocationOf(req.Repository, req.Root) != req.Repository
+		has, storeErr := l.Store.MayHold(req.Repository, req.Digest)
+		isInRepository := storeErr == nil && has
+		if isInRepository || isHeldPrivately {
 			m, err = l.ReadManifest(ctx, req.Repository, req.Digest)
 		}
 	}
@@ -102,8 +104,13 @@ func (l *Local) HasWholeImage(p *transferv1.Purpose) bool {
 	if l.Registry == nil || !l.Platforms.All() || l.Checks.State().Err != nil {
 		return false
 	}
-	held, err := l.Store.Marked(p.GetRepository(), store.HasManifest, p.GetRoot())
-	return err == nil && held || l.Registry.LocationOf(p.GetRepository(), p.GetRoot()) != p.GetRepository()
+
+	hasManifest, err := l.Store.Marked(p.GetRepository(), store.HasManifest, p.GetRoot())
+	if err == nil && hasManifest {
+		return true
+	}
+	isHeldPrivately := l.Registry.LocationOf(p.GetRepository(), p.GetRoot()) != p.GetRepository()
+	return isHeldPrivately
 }
 
 // IsIndexed reports whether the store lists a manifest in a repository of this site's registry.

@@ -155,14 +155,18 @@ func (m Manifests) Closure(rec *catalogv1.Record) []*transferv1.Manifest {
 func (m Manifests) Put(list []*transferv1.Manifest) error {
 	manifests := make([]store.Manifest, 0, len(list))
 	for _, sent := range list {
-		manifests = append(manifests, store.Manifest{MediaType: sent.GetMediaType(), Digest: sent.GetDigest(), Content: sent.GetContent()})
+		manifests = append(manifests, store.Manifest{
+			MediaType: sent.GetMediaType(),
+			Digest:    sent.GetDigest(),
+			Content:   sent.GetContent(),
+		})
 	}
 	return m.Store.PutManifests(manifests...)
 }
 
-// A request for a manifest ends when its connection is silent, and at the latest when a link of 64 kbit/s would
-// have carried the largest manifest.
 const (
+	// manifestSilence is how long the connection may be silent before a request for a manifest ends.
 	manifestSilence = 30 * time.Second
+	// manifestTimeout limits the whole request. A link of 64 kbit/s carries the largest manifest in that time.
 	manifestTimeout = 10 * time.Minute
 )

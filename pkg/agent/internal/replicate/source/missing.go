@@ -1,7 +1,6 @@
 package source
 
 import (
-	"cmp"
 	"encoding/json"
 	"errors"
 	"iter"
@@ -42,7 +41,10 @@ func describePart(m registry.Manifest, digest string) string {
 
 	for _, c := range parsed.Children {
 		if c.GetDigest() == digest {
-			return cmp.Or(prefixed("platform ", registry.PlatformOf(m.Content, digest)), "a manifest")
+			if platform := registry.PlatformOf(m.Content, digest); platform != "" {
+				return "platform " + platform
+			}
+			return "a manifest"
 		}
 	}
 
@@ -59,13 +61,6 @@ func describePart(m registry.Manifest, digest string) string {
 		return "a layer"
 	}
 	return ""
-}
-
-func prefixed(prefix, s string) string {
-	if s == "" {
-		return ""
-	}
-	return prefix + s
 }
 
 // platformOf returns the platform that an index in seen gives for the manifest with the digest. It returns ""

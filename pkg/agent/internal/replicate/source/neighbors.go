@@ -35,12 +35,16 @@ type Node interface {
 // Neighbors decides which other sites may be asked for content and in which order, and connects to them. It
 // has no state of its own.
 type Neighbors struct {
-	Config   *config.Config
-	Node     Node
-	Names    *rename.Map // nil if the registry uses the names of the catalog
-	Dial     func(ctx context.Context, addr string) (transferv1.TransferServiceClient, error)
+	Config *config.Config
+	Env    *env.Env
+	Node   Node
+	// Names maps the catalog's names of repositories to the registry's. It is nil if they are the same.
+	Names *rename.Map
+
+	// Dial returns a client for the site at an address.
+	Dial func(ctx context.Context, addr string) (transferv1.TransferServiceClient, error)
+	// DialMore returns a client on the additional connection number n to that site. It may be nil.
 	DialMore func(ctx context.Context, addr string, n int) (transferv1.TransferServiceClient, error)
-	Env      *env.Env
 }
 
 // memberTimeout limits the time for asking the other members whether they have a blob. The connection itself
@@ -56,7 +60,9 @@ func (n *Neighbors) Sources(ctx context.Context, req transfer.Request) ([]transf
 	roster := n.Node.Roster()
 	rec, _ := n.Node.Catalog().Get(catalog.Ref{Repository: req.Repository, Tag: req.Tag})
 	origin := rec.GetOrigin()
-	var members, upstream []transfer.Source
+
+	// The carrier and the origin, at which the image was pushed, are the most likely to have the blob.
+	var members []transfer.Source
 	for _, s := range n.otherMembers() {
 		s.ReadThrough = s.Site == roster.Carrier && !n.Config.Headquarters()
 		if s.Site == origin || s.ReadThrough {
@@ -78,20 +84,13 @@ func (n *Neighbors) Sources(ctx context.Context, req transfer.Request) ([]transf
 		}
 		return members, nil
 	}
-	h := fnv.New32a()                                              // different blobs come from different members of the parent group
-	_, _ = io.WriteString(h, cmp.Or(req.Delta.Target, req.Digest)) // a delta is where it was offered
-	for i, count := 0, len(roster.Parents); i < count; i++ {
-		p := roster.Parents[(i+int(h.Sum32()%uint32(count)))%count]
-		s := transfer.Source{Site: p.Site, Addr: p.Addr, Upstream: true, ReadThrough: true}
-		if p.Site == origin {
-			upstream = append([]transfer.Source{s}, upstream...)
-		} else {
-			upstream = append(upstream, s)
-		}
-	}
+
+	// This site is the carrier.
+	upstream := parentSources(roster.Parents, req, origin)
 	if req.Delta != (transfer.Delta{}) {
-		members = nil
+		members = nil // a delta is only requested from the parent group
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
 	defer cancel()
 	membersWithBlob := n.withWholeBlob(ctx, req, members)
@@ -99,6 +98,32 @@ func (n *Neighbors) Sources(ctx context.Context, req transfer.Request) ([]transf
 		return nil, fmt.Errorf("group %s: %w", n.Config.Group, causes.ErrNoParent)
 	}
 	return append(membersWithBlob, upstream...), nil
+}
+
+// parentSources returns the members of the parent group as sources for a request. The origin, at which the image was
+// pushed, comes first. The order of the others depends on the digest, so that different blobs come from different
+// members.
+func parentSources(parents []tree.Peer, req transfer.Request, origin string) []transfer.Source {
+	if len(parents) == 0 {
+		return nil
+	}
+
+	// A delta uses the digest of the layer that it rebuilds, so that it is requested from the member that offered it.
+	hash := fnv.New32a()
+	_, _ = io.WriteString(hash, cmp.Or(req.Delta.Target, req.Digest))
+	start := int(hash.Sum32() % uint32(len(parents)))
+
+	var sources []transfer.Source
+	for i := range parents {
+		parent := parents[(start+i)%len(parents)]
+		source := transfer.Source{Site: parent.Site, Addr: parent.Addr, Upstream: true, ReadThrough: true}
+		if parent.Site == origin {
+			sources = append([]transfer.Source{source}, sources...)
+		} else {
+			sources = append(sources, source)
+		}
+	}
+	return sources
 }
 
 // leaderLast moves the leader of headquarters to the end of members, and allows it to fetch a blob that it

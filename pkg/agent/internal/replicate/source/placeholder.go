@@ -52,7 +52,9 @@ func (l *Local) refusePlaceholder(ctx context.Context, repo string, c registry.C
 // configOfEmptyImage returns the descriptor of the config if c is a single image that has no content besides
 // its config and the empty layer. Otherwise it returns nil.
 func configOfEmptyImage(c registry.Closure) *registry.Descriptor {
-	blobs := slices.DeleteFunc(slices.Clone(c.Blobs), func(b *registry.Descriptor) bool { return b.GetDigest() == emptyLayer })
+	blobs := slices.DeleteFunc(slices.Clone(c.Blobs), func(b *registry.Descriptor) bool {
+		return b.GetDigest() == emptyLayer
+	})
 	if len(c.Manifests) != 1 || len(blobs) != 1 {
 		return nil
 	}

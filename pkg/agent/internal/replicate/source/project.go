@@ -39,14 +39,17 @@ func (n *Neighbors) NewProject(ctx context.Context, repo string) (registry.Proje
 	if desired.OwnRepository(repo) {
 		return settings, nil
 	}
-	var above registry.ProjectSettings
+
+	var above registry.ProjectSettings // stays empty if the project at headquarters is not needed or not known
 	rules := n.Config.Registry.Projects
 	if rules.AskAbove() && !n.isProjectRenamed(repo) {
 		var err error
-		if above, err = n.askForProject(ctx, repo); err != nil && !errors.Is(err, transfer.ErrNotFound) {
+		above, err = n.askForProject(ctx, repo)
+		if err != nil && !errors.Is(err, transfer.ErrNotFound) {
 			return settings, err
 		}
 	}
+
 	if rules.Metadata == config.Same {
 		maps.Copy(settings.Metadata, above.Metadata)
 	}
@@ -100,10 +103,12 @@ func (n *Neighbors) needsLogin(ctx context.Context, repo string, above registry.
 	case rules.AlwaysNeedsLogin(repo):
 		return true, nil
 	}
-	// The list of public projects may lack a new one.
+
+	// The list of public projects in the catalog may lack a new project, so the answer of headquarters decides.
 	if above.Metadata == nil {
 		var err error
-		if above, err = n.askForProject(ctx, repo); err != nil && !errors.Is(err, transfer.ErrNotFound) {
+		above, err = n.askForProject(ctx, repo)
+		if err != nil && !errors.Is(err, transfer.ErrNotFound) {
 			return false, err
 		}
 	}
@@ -132,11 +137,14 @@ func (n *Neighbors) isProjectRenamed(repo string) bool {
 func (n *Neighbors) askForProject(ctx context.Context, repo string) (registry.ProjectSettings, error) {
 	ctx, cancel := context.WithTimeout(ctx, projectTimeout)
 	defer cancel()
-	req := &transferv1.DescribeProjectRequest{Caller: n.Caller(), Repository: repo}
+
+	// failure is returned if no site sends the settings. An answer "not found" outranks the errors of other sites.
 	failure := fmt.Errorf("%w: no site above can be asked about the project of %s", transfer.ErrUnavailable, repo)
 	if n.Config.Headquarters() {
 		failure = transfer.ErrNotFound
 	}
+
+	req := &transferv1.DescribeProjectRequest{Caller: n.Caller(), Repository: repo}
 	for _, s := range n.projectSources() {
 		client, err := n.DialTransfer(ctx, s.Addr)
 		var resp *transferv1.DescribeProjectResponse
@@ -199,24 +207,35 @@ func (srv *Server) DescribeProject(ctx context.Context, req *transferv1.Describe
 
 	isHeadquarters := srv.Config.Headquarters()
 	isMember := caller.GetGroup() == srv.Config.Group
+
+	// Below headquarters, pass the question on. For another member of this group, only the carrier does that.
 	var firstErr error
-	if !isHeadquarters && (!isMember || srv.Node.Roster().IsCarrier) {
-		s, err := srv.askForProject(ctx, repo)
-		if err == nil {
-			return projectResponse(s), nil
+	if !isHeadquarters {
+		if !isMember || srv.Node.Roster().IsCarrier {
+			settings, err := srv.askForProject(ctx, repo)
+			if err == nil {
+				return projectResponse(settings), nil
+			}
+			firstErr = err
 		}
+	}
+
+	// Otherwise answer with the project in this site's registry.
+	settings, err := srv.localProject(ctx, repo)
+	if err == nil {
+		return projectResponse(settings), nil
+	}
+	if firstErr == nil && !errors.Is(err, transfer.ErrNotFound) {
 		firstErr = err
 	}
-	if s, err := srv.localProject(ctx, repo); err == nil {
-		return projectResponse(s), nil
-	} else if firstErr == nil && !errors.Is(err, transfer.ErrNotFound) {
-		firstErr = err
-	}
+
+	// Another registry of headquarters may have the project. A member asks the other members itself.
 	if isHeadquarters && !isMember {
-		if s, err := srv.askForProject(ctx, repo); err == nil {
-			return projectResponse(s), nil
+		if settings, err := srv.askForProject(ctx, repo); err == nil {
+			return projectResponse(settings), nil
 		}
 	}
+
 	if firstErr == nil {
 		firstErr = transfer.ErrNotFound
 	}
@@ -236,7 +255,9 @@ func (srv *Server) localProject(ctx context.Context, repo string) (registry.Proj
 
 	s, err := srv.Local.Registry.ProjectSettings(ctx, repo)
 	switch {
-	case errors.Is(err, registry.ErrUnsupported), errors.Is(err, registry.ErrNotFound), errors.Is(err, registry.ErrDenied),
+	case errors.Is(err, registry.ErrUnsupported),
+		errors.Is(err, registry.ErrNotFound),
+		errors.Is(err, registry.ErrDenied),
 		errors.Is(err, registry.ErrInvalid):
 		err = fmt.Errorf("%w: %w", transfer.ErrNotFound, err)
 	case err != nil:
@@ -248,11 +269,16 @@ func (srv *Server) localProject(ctx context.Context, repo string) (registry.Proj
 // authorizeProject returns an error unless the caller may ask about the project of a repository. It must be a
 // site of this group, or of a group below that subscribes to the repository.
 func (srv *Server) authorizeProject(ctx context.Context, caller *transferv1.Caller, repo string) error {
-	if err := AuthorizePeer(ctx, srv.Config.TLS.Enabled(), caller.GetGroup(), caller.GetSite()); err != nil || caller.GetGroup() == srv.Config.Group {
+	if err := AuthorizePeer(ctx, srv.Config.TLS.Enabled(), caller.GetGroup(), caller.GetSite()); err != nil {
 		return err
 	}
+	if caller.GetGroup() == srv.Config.Group {
+		return nil
+	}
+
 	group, ok := srv.Node.Catalog().Group(caller.GetGroup())
-	if !strings.HasPrefix(caller.GetGroup(), srv.Config.Group+"/") || !ok || !catalog.MatchScope(group.GetDemand(), repo) {
+	isBelow := ok && strings.HasPrefix(caller.GetGroup(), srv.Config.Group+"/")
+	if !isBelow || !catalog.MatchScope(group.GetDemand(), repo) {
 		return fmt.Errorf("%w: %s is not in the scope of %s", transfer.ErrDenied, repo, caller.GetGroup())
 	}
 	return nil

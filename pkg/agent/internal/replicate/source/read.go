@@ -64,22 +64,30 @@ func (l *Local) readClosure(
 		return nil, registry.Closure{}, err
 	}
 	target := &catalogv1.Descriptor{MediaType: top.MediaType, Digest: top.Digest, Size: int64(len(top.Content))}
-	closure, err := l.Platforms.Survey(ctx, func(ctx context.Context, below string) (registry.Manifest, error) {
-		if below == digest {
+
+	getPart := func(ctx context.Context, part string) (registry.Manifest, error) {
+		if part == digest {
 			return top, nil
 		}
-		return get(ctx, below)
-	}, target)
+		return get(ctx, part)
+	}
+	closure, err := l.Platforms.Survey(ctx, getPart, target)
 	if err == nil {
 		err = l.checkAndStore(ctx, repo, closure, check)
 	}
-	return target, closure, asIncompleteError(func(yield func(registry.Manifest) bool) {
+
+	seenManifests := func(yield func(registry.Manifest) bool) {
 		for _, digest := range seen {
-			if m, err := l.Store.Manifest(digest); err == nil && !yield(registry.Manifest(m)) {
+			m, err := l.Store.Manifest(digest)
+			if err != nil {
+				continue
+			}
+			if !yield(registry.Manifest(m)) {
 				return
 			}
 		}
-	}, err)
+	}
+	return target, closure, asIncompleteError(seenManifests, err)
 }
 
 // checkAndStore checks that the registry has the blobs of a closure, and then records in the store that the
@@ -96,7 +104,9 @@ func (l *Local) checkAndStore(ctx context.Context, repo string, closure registry
 		}
 		group.Go(func() error {
 			size, err := check(groupCtx, repo, b.GetDigest(), b.GetSize())
-			if isForeign && (errors.Is(err, registry.ErrNotFound) || err == nil && size != b.GetSize()) {
+			hasWrongSize := err == nil && size != b.GetSize()
+			isUnusable := errors.Is(err, registry.ErrNotFound) || hasWrongSize
+			if isForeign && isUnusable {
 				return nil
 			}
 			if err != nil {
@@ -158,7 +168,8 @@ func (l *Local) checkSizes(ctx context.Context, repo string, closure registry.Cl
 	for _, b := range closure.Blobs {
 		size, known, err := l.Store.BlobSize(repo, b.GetDigest())
 		if err != nil || !known {
-			if size, err = l.Registry.StatBlob(ctx, repo, b.GetDigest()); err != nil {
+			size, err = l.Registry.StatBlob(ctx, repo, b.GetDigest())
+			if err != nil {
 				return err
 			}
 		}
@@ -199,7 +210,10 @@ func (l *Local) manifestNaming(ctx context.Context, repo string, manifests []reg
 // InvalidContent reports whether err means that the content itself is invalid, so that reading it elsewhere
 // would not help. An error with which a registry has answered does not count.
 func InvalidContent(err error) bool {
-	return !errors.As(err, new(*registry.Error)) && (errors.Is(err, registry.ErrInvalid) || errors.Is(err, registry.ErrDigest))
+	if errors.As(err, new(*registry.Error)) {
+		return false
+	}
+	return errors.Is(err, registry.ErrInvalid) || errors.Is(err, registry.ErrDigest)
 }
 
 // HasAll reports whether the registry has the manifest with the digest, and all of its content.

@@ -56,7 +56,15 @@ func (srv *Server) isReceiving(ref catalog.Ref) bool {
 
 	switch pending.GetState() {
 	case refs.Waiting, refs.Delivering, refs.Failed:
-		return !pending.GetRefused() || pending.GetAttempts() < maxRefusals && (health.Err != nil || !srv.Refs.IsBlocked(ref))
+		if !pending.GetRefused() {
+			return true
+		}
+		if pending.GetAttempts() >= maxRefusals {
+			return false
+		}
+		// A blocked ref waits until the registry accepts another ref, and is rarely tried itself. That can take
+		// long, unless the reason is the short outage that was checked above.
+		return health.Err != nil || !srv.Refs.IsBlocked(ref)
 	}
 	return false
 }

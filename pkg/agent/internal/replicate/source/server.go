@@ -29,7 +29,10 @@ type Server struct {
 
 // Transfer returns the gRPC server for transfers. It completes cfg with the spool and with the methods of srv.
 func (srv *Server) Transfer(cfg transfer.ServerConfig) (*transfer.Server, error) {
-	cfg.Spool, cfg.Self, cfg.Flights = srv.Local.Store.Spool(), srv.Caller(), srv.Fetcher.Lookup
+	cfg.Spool = srv.Local.Store.Spool()
+	cfg.Self = srv.Caller()
+	cfg.Flights = srv.Fetcher.Lookup
+
 	cfg.Authorize = srv.Authorize
 	cfg.Manifests = srv.ServeManifest
 	cfg.Project = srv.DescribeProject
@@ -85,9 +88,13 @@ func (srv *Server) readFromAnyRepository(ctx context.Context, repo, digest strin
 	if srv.Local.Registry.MayBeHeld(repo, err) {
 		err = read(ctx, registry.HeldRepository)
 	}
-	if err = transferError(err); errors.Is(err, transfer.ErrNotFound) {
+
+	err = transferError(err)
+	if errors.Is(err, transfer.ErrNotFound) {
+		// The store returns the names that the repositories have in the registry, but read expects a name of the
+		// catalog. So use only a repository whose name is the same in both.
 		store := srv.Local.Store
-		others, _ := store.BlobRepositories(digest) // by their names in the registry
+		others, _ := store.BlobRepositories(digest)
 		i := slices.IndexFunc(others, func(other string) bool { return other != repo && store.Name(other) == other })
 		if i >= 0 && read(ctx, others[i]) == nil {
 			return nil
@@ -114,7 +121,8 @@ func transferError(err error) error {
 	case errors.Is(err, registry.ErrNotFound), errors.Is(err, registry.ErrUnauthorized):
 		// Harbor answers 401 for a project that does not exist.
 		return fmt.Errorf("%w: %w", transfer.ErrNotFound, err)
-	case errors.Is(err, local.ErrSilent): // and context.Canceled, which would seem to be the other site's
+	case errors.Is(err, local.ErrSilent):
+		// Drop the original error. It also wraps context.Canceled, which would look as if the other site had canceled.
 		return fmt.Errorf("%w: %w", transfer.ErrUnavailable, local.ErrSilent)
 	}
 	return err
@@ -215,10 +223,19 @@ func (srv *Server) manifestOrFind(
 func (srv *Server) manifestForCaller(
 	ctx context.Context, caller *transferv1.Caller, purpose *transferv1.Purpose, digest string,
 ) (store.Manifest, error) {
-	switch sameGroup := caller.GetGroup() == srv.Config.Group; {
-	case strings.HasPrefix(srv.Config.Group, caller.GetGroup()+"/"), sameGroup && srv.Config.Headquarters() && srv.Node.IsRoot():
+	// A group above gets the manifest only from this group or from below. So does another member of headquarters, if
+	// this site is the leader.
+	sameGroup := caller.GetGroup() == srv.Config.Group
+	isAbove := strings.HasPrefix(srv.Config.Group, caller.GetGroup()+"/")
+	asksHeadquartersLeader := sameGroup && srv.Config.Headquarters() && srv.Node.IsRoot()
+	if isAbove || asksHeadquartersLeader {
 		return srv.nearbyManifest(ctx, purpose, digest)
-	case !sameGroup, srv.Node.Roster().IsCarrier && !srv.Config.Headquarters():
+	}
+
+	// A group below gets it from any source. So does another member, if this site is the carrier: a member gets a
+	// record at the same time as the carrier, and so asks before the content has arrived.
+	asksCarrier := sameGroup && srv.Node.Roster().IsCarrier && !srv.Config.Headquarters()
+	if !sameGroup || asksCarrier {
 		return srv.ManifestFromPeers(ctx, purpose, digest)
 	}
 	return store.Manifest{}, fmt.Errorf("manifest %s: %w", digest, transfer.ErrNotFound)

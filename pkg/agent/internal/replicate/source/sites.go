@@ -24,10 +24,10 @@ type Sites struct {
 	*Neighbors
 	Local    *Local
 	Refs     *refs.Table
-	Fetcher  *transfer.Fetcher // its owner must run it
+	Fetcher  *transfer.Fetcher // the owner of Sites must run it
 	OnDemand OnDemand          // may be nil
 
-	manifestLocks wait.Locks // for manifests that others are asked for, by digest
+	manifestLocks wait.Locks // one lock for each digest, held while that manifest is requested from other sites
 }
 
 // OnDemand describes the images that are fetched on demand: clients pull them although the group does not keep
@@ -44,13 +44,16 @@ type OnDemand interface {
 // NewSites returns the Source that reads from the neighbors n. It completes cfg with the spool and the
 // neighbors, and creates the fetcher from it.
 func NewSites(n *Neighbors, l *Local, table *refs.Table, cfg transfer.FetcherConfig) (x *Sites, err error) {
-	cfg.Spool, cfg.Self = l.Store.Spool(), n.Caller()
+	x = &Sites{Neighbors: n, Local: l, Refs: table}
+
+	cfg.Spool = l.Store.Spool()
+	cfg.Self = n.Caller()
 	cfg.Sources = n.Sources
 	cfg.Resort = n.FindBelow
 	cfg.Dial = n.DialTransfer
-	x = &Sites{Neighbors: n, Local: l, Refs: table}
-	cfg.Rank = x.rank
 	cfg.DialMore = n.dialMore
+	cfg.Rank = x.rank
+
 	x.Fetcher, err = transfer.NewFetcher(cfg)
 	return x, err
 }
@@ -98,7 +101,13 @@ func (x *Sites) Open(ctx context.Context, req transfer.Request, acquire func() e
 	if err != nil {
 		return nil, x.offerWindow(req, err)
 	}
-	return &spooledBlob{Reader: flight.Reader(), sites: x, req: req, flight: flight, neededOnDemand: neededOnDemand}, nil
+	return &spooledBlob{
+		Reader:         flight.Reader(),
+		sites:          x,
+		req:            req,
+		flight:         flight,
+		neededOnDemand: neededOnDemand,
+	}, nil
 }
 
 // offerWindow converts err to a *TooLargeError if it means that the blob does not fit into the spool. The new
@@ -131,7 +140,7 @@ type spooledBlob struct {
 	*store.Reader
 	sites  *Sites
 	req    transfer.Request
-	flight *transfer.Flight
+	flight *transfer.Flight // the running fetch of the blob
 	// neededOnDemand means that the spool already had the blob, and an image that is served on demand may need
 	// it for longer than the registry has it.
 	neededOnDemand bool
@@ -166,13 +175,21 @@ func (b *spooledBlob) Close(ctx context.Context, result error) (sent map[string]
 				"digest", b.req.Digest, "error", err)
 		}
 	}
-	if have, size := b.flight.Progress(); result == nil && have == size {
-		_ = b.flight.Wait(ctx) // a delta is counted when the blob is committed, which the upload may overtake
+
+	// The saving of a delta is counted when the blob is committed to the spool, and the upload may end before that.
+	have, size := b.flight.Progress()
+	if result == nil && have == size {
+		_ = b.flight.Wait(ctx)
 	}
+
+	// The eviction is deferred, so that it happens after the reader and the flight have released the blob.
 	isNeeded := b.neededOnDemand || !b.sites.IsLeaf()
-	if result == nil && !isNeeded && b.flight.Wait(ctx) == nil {
-		defer spool.Evict(b.req.Digest)
+	if result == nil && !isNeeded {
+		if err := b.flight.Wait(ctx); err == nil {
+			defer spool.Evict(b.req.Digest)
+		}
 	}
+
 	defer b.flight.Release()
 	_ = b.Reader.Close()
 	return b.flight.Gave(), b.flight.Saved()
@@ -186,7 +203,9 @@ func Transfers(flights []transfer.Progress) []transfer.Progress {
 	for _, f := range flights {
 		hasDelta[f.Request.Delta.Target] = true
 	}
-	return slices.DeleteFunc(flights, func(f transfer.Progress) bool { return hasDelta[f.Digest] && f.Rate == 0 && !f.Queued })
+	return slices.DeleteFunc(flights, func(f transfer.Progress) bool {
+		return hasDelta[f.Digest] && f.Rate == 0 && !f.Queued
+	})
 }
 
 // BlobProgress converts the progress of a blob to its protobuf message.

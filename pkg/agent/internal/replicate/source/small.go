@@ -21,10 +21,12 @@ import (
 // Before an image is published, that one read also serves as the check that the registry has the blob.
 
 const (
-	// maxSmallBlobSize is the size of the largest blob that is kept in memory, and maxSmallBytes that of all together.
+	// maxSmallBlobSize is the size in bytes of the largest blob that is kept in memory.
 	maxSmallBlobSize = 1 << 20
-	maxSmallBytes    = 16 << 20
-	maxSmallBlobs    = 1024
+	// maxSmallBytes limits the total size of the blobs in memory.
+	maxSmallBytes = 16 << 20
+	// maxSmallBlobs limits the number of blobs in memory.
+	maxSmallBlobs = 1024
 	// smallBlobLifetime is how long a blob is served without asking whether the registry still has it.
 	smallBlobLifetime = time.Minute
 )
@@ -32,18 +34,18 @@ const (
 // smallBlobs caches the verified content of the small blobs that were read most recently. The zero value is
 // ready to use.
 type smallBlobs struct {
-	readLocks wait.Locks // by key
+	readLocks wait.Locks // one lock for each key, held while that blob is read from the registry
 
 	mu       sync.Mutex
-	blobs    lru.Cache[string, *cachedBlob] // by repository and digest
-	bytes    int
-	reserved int // for blobs that are being read ahead
+	blobs    lru.Cache[string, *cachedBlob] // the keys come from smallKey
+	bytes    int                            // the total size of the content in blobs
+	reserved int                            // the bytes that reserve has set aside for reads in progress
 }
 
 type cachedBlob struct {
 	content []byte
 	readAt  time.Time
-	served  bool
+	served  bool // true if another site has asked for the blob
 }
 
 func (b *cachedBlob) isFresh() bool { return time.Since(b.readAt) < smallBlobLifetime }
@@ -126,7 +128,10 @@ func (s *smallBlobs) put(key string, content []byte, served bool) {
 	// Evict the oldest blobs while the cache is too large, or while they have expired.
 	for {
 		_, oldest, found := s.blobs.GetOldest()
-		if !found || s.bytes <= maxSmallBytes && oldest.isFresh() {
+		if !found {
+			return
+		}
+		if s.bytes <= maxSmallBytes && oldest.isFresh() {
 			return
 		}
 		s.blobs.RemoveOldest()
@@ -153,7 +158,8 @@ func (srv *Server) ReadSmall(ctx context.Context, repo, digest string, size int6
 	}
 
 	body, err := srv.OpenBlob(ctx, repo, digest, 0, size)
-	if refusal, ok := errors.AsType[*registry.Error](err); ok && refusal.Status == http.StatusRequestedRangeNotSatisfiable {
+	refusal, isRefusal := errors.AsType[*registry.Error](err)
+	if isRefusal && refusal.Status == http.StatusRequestedRangeNotSatisfiable {
 		return nil, transfer.ErrSize
 	}
 	if registry.MayBeDamage(err) {

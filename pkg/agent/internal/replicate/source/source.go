@@ -33,7 +33,7 @@ type Source interface {
 // Manifest is a manifest that a Source has returned.
 type Manifest struct {
 	registry.Manifest
-	Fetched bool // it was not at this site
+	Fetched bool // true if it came from another site
 }
 
 // Blob is a blob that may still be arriving. Its methods are safe for concurrent use.

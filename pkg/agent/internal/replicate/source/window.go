@@ -21,12 +21,12 @@ type window struct {
 	sites *Sites
 	req   transfer.Request
 
-	openLock wait.Lock // held while a passage begins, which may wait for another one
+	openLock wait.Lock // held while a passage starts, which may have to wait for another fetch of the blob
 
 	mu      sync.Mutex
-	passage *transfer.Passage
-	sent    map[string]int64 // bytes that each site sent in passages that have ended
-	saved   int64            // bytes that deltas saved in them
+	passage *transfer.Passage // the current passage, or nil
+	sent    map[string]int64  // the bytes that each site has sent in the passages that have ended
+	saved   int64             // the bytes that deltas have saved in those passages
 	closed  bool
 }
 
@@ -48,7 +48,8 @@ func (w *window) openPassage(ctx context.Context, off int64) (*transfer.Passage,
 	if old != nil && off >= old.Begin() {
 		return old, nil
 	}
-	if closed := w.endPassage(old); closed {
+	closed := w.endPassage(old)
+	if closed {
 		return nil, store.ErrClosed
 	}
 
