@@ -173,7 +173,7 @@ func (c *cache) openDB() error {
 		_ = db.Close()
 	}
 
-	// bbolt has many errors for a damaged file, so every error without a known other cause counts as damage.
+	// Every error without a known other cause counts as damage.
 	var pathErr *os.PathError
 	switch {
 	case errors.Is(err, ErrDamaged), errors.Is(err, berrors.ErrTimeout), errors.As(err, &pathErr):

@@ -12,6 +12,9 @@ import (
 
 // Ingest is the writer of a blob. A blob has at most one writer at a time. The ingest ends with Commit, Abort
 // or Close. Later calls have no effect, or fail with ErrClosed.
+//
+// The blob is written in pieces of PieceSize bytes, in any order. After each piece, the ingest writes a mark
+// with the piece's checksum to a second file, so that a later process can find out which pieces are present.
 type Ingest struct {
 	entry *entry
 	// lifetimeMu is held for reading during a write, and for writing while the ingest ends. It guards done.
@@ -337,6 +340,7 @@ func (in *Ingest) Close() error {
 	}
 	e.releaseHash()
 
+	// Remove a blob that is empty, unless a reader has it open. The one open count is this writer's.
 	sp.mu.Lock()
 	var trash []droppedEntry
 	if e.openCount == 1 && e.status().Received == 0 {

@@ -53,8 +53,8 @@ func (sp *Spool) load(newBoot bool) error {
 		return err
 	}
 
-	// Unverified blobs are loaded last, so that they lose against a duplicate. If a blob was started or
-	// committed again, its unverified copy was damaged.
+	// Unverified blobs are loaded last, so that they are deleted if the blob also exists elsewhere. If a blob
+	// was started or committed again, its unverified copy was damaged.
 	unverified, err := sp.loadBlobs(sp.unverifiedDir(), true)
 	if err != nil {
 		return err

@@ -24,7 +24,8 @@ var ErrDamaged = fmt.Errorf("its file in the registry is damaged: %w", registry.
 const rereadFactor = 50
 
 // IsBlobRecorded reports whether the agent's store records that a repository has a blob. It sends no request
-// to the registry. It returns false if the blob is suspect, or is recorded with another size.
+// to the registry. It returns false if the blob is recorded with another size, or is suspect, which means that
+// the agent has seen damage in it.
 func (r *Registry) IsBlobRecorded(repo, digest string, size int64) (bool, error) {
 	if r.IsSuspect(digest) {
 		return false, nil

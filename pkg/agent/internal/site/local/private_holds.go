@@ -13,6 +13,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 )
 
+// This file manages private holds. A hold is a tag that protects an image from garbage collection: see holds.go. A
+// private hold is in registry.HeldRepository, whose project must not be public, together with a copy of the image.
+// That keeps an image out of the repository from which clients pull, for example while it is staged for a rollout.
+
 // privateCheckTTL is how long the agent remembers whether the registry allows private holds.
 const privateCheckTTL = 10 * time.Minute
 
@@ -22,8 +26,7 @@ var (
 	ErrPublic  = errors.New("its project is public")
 )
 
-// privateHolds is the agent's state for private holds, which are the holds in registry.HeldRepository. That
-// repository is fanout's own, so clients can't pull an image from it before the image is released.
+// privateHolds is the agent's in-memory state for registry.HeldRepository.
 type privateHolds struct {
 	// tagLock ensures that no tag is put in the repository while manifests are being deleted there.
 	tagLock wait.Lock

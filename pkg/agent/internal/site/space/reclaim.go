@@ -23,7 +23,7 @@ const (
 	// tidyEvery is how often Run checks the free space if nothing wakes it.
 	tidyEvery = 5 * time.Minute
 	// collectPauseFactor limits the time spent on garbage collection. The pause after a collection is this
-	// many times as long as the collection took.
+	// many times as long as the collection took, and at least a second.
 	collectPauseFactor = 10
 )
 
@@ -159,6 +159,7 @@ func (d *Disk) collect(ctx context.Context, plan reclaimPlan) {
 	d.nextCollect = time.Now().Add(max(time.Second, collectPauseFactor*time.Since(began)))
 }
 
+// reclaimOptions returns the options for a garbage collection while space is short.
 func (d *Disk) reclaimOptions() registry.ReclaimOptions {
 	options := registry.ReclaimOptions{Grace: shortGrace, Uploading: d.isUploading}
 	if d.Config.Registry.Shared != "" {
