@@ -94,7 +94,8 @@ func openCache(dir, boot string, manifestLimit int64, disk disk, log *slog.Logge
 	err := c.openDB()
 	if errors.Is(err, ErrDamaged) {
 		log.Warn("the cache is damaged; starting with an empty one", "error", err)
-		if err = disk.remove("cache.remove", c.path); err == nil {
+		err = disk.remove("cache.remove", c.path)
+		if err == nil {
 			err = c.openDB()
 		}
 	}
@@ -175,8 +176,7 @@ func (c *cache) openDB() error {
 
 	// Every error without a known other cause counts as damage.
 	var pathErr *os.PathError
-	switch {
-	case errors.Is(err, ErrDamaged), errors.Is(err, berrors.ErrTimeout), errors.As(err, &pathErr):
+	if errors.Is(err, ErrDamaged) || errors.Is(err, berrors.ErrTimeout) || errors.As(err, &pathErr) {
 		return diskErr(err)
 	}
 	if err := diskErr(err); errors.Is(err, ErrNoSpace) {

@@ -70,7 +70,8 @@ func (e *entry) advanceHash(p []byte, off, budget int64) error {
 // otherwise reads them from data. p is the part of the blob that starts at the offset off. If hashPiece fails,
 // the hash is unchanged. Only the goroutine that has set hashing may call it.
 func (e *entry) hashPiece(p []byte, off, from, n int64, data *file) error {
-	if from >= off && from+n <= off+int64(len(p)) {
+	isInMemory := from >= off && from+n <= off+int64(len(p))
+	if isInMemory {
 		e.hash.Write(p[from-off:][:n])
 		e.spool.hashedBytes.Add(n)
 		return nil

@@ -104,15 +104,14 @@ func (e *entry) writeNextRun(i, end int, p []byte) (next int, wrote bool, err er
 	for e.err == nil && e.busy.get(i) && !e.present.get(i) {
 		e.cond.Wait()
 	}
-	switch {
-	case e.err != nil:
+	if e.err != nil {
 		err = e.err
-	case e.present.get(i):
-		next = i + 1
-	}
-	if err != nil || next > 0 {
 		e.mu.Unlock()
-		return next, false, err
+		return 0, false, err
+	}
+	if e.present.get(i) {
+		e.mu.Unlock()
+		return i + 1, false, nil
 	}
 
 	// Reserve the run by marking its pieces as busy, so that it can be written without the lock.

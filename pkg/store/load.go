@@ -168,7 +168,10 @@ func (sp *Spool) loadIngests() ([]foundEntry, error) {
 	}
 
 	// Find out which of its two files each ingest has.
-	const hasData, hasPieces = 1, 2
+	const (
+		hasData   = 1
+		hasPieces = 2
+	)
 	filesByKey := make(map[key]int)
 	for _, de := range files {
 		var k key
@@ -185,7 +188,8 @@ func (sp *Spool) loadIngests() ([]foundEntry, error) {
 
 	var ingests []foundEntry
 	for k, present := range filesByKey {
-		if present == hasData|hasPieces && sp.entries[k] == nil {
+		hasBothFiles := present == hasData|hasPieces
+		if hasBothFiles && sp.entries[k] == nil {
 			e, err := sp.loadIngest(k)
 			if err == nil {
 				ingests = append(ingests, foundEntry{entry: e, lastUsed: e.updated})
@@ -198,9 +202,9 @@ func (sp *Spool) loadIngests() ([]foundEntry, error) {
 			sp.log.Warn("removed an ingest that cannot be continued", "digest", k.String(), "error", err)
 		}
 
-		err := errors.Join(sp.disk.remove("ingest.pieces.remove", sp.piecesPath(k)),
-			sp.disk.remove("ingest.data.remove", sp.dataPath(k)))
-		if err != nil {
+		piecesErr := sp.disk.remove("ingest.pieces.remove", sp.piecesPath(k))
+		dataErr := sp.disk.remove("ingest.data.remove", sp.dataPath(k))
+		if err := errors.Join(piecesErr, dataErr); err != nil {
 			return nil, err
 		}
 	}

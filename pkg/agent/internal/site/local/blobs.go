@@ -31,7 +31,8 @@ func (r *Registry) IsBlobRecorded(repo, digest string, size int64) (bool, error)
 		return false, nil
 	}
 
-	if recordedSize, known, err := r.Store.BlobSize(repo, digest); known || err != nil {
+	recordedSize, known, err := r.Store.BlobSize(repo, digest)
+	if known || err != nil {
 		return known && recordedSize == size, err
 	}
 	return r.Store.HasBlob(repo, digest)
@@ -202,7 +203,8 @@ func (r *Registry) PushBlob(
 	// A PassingSource frees the bytes that it has sent, so it gets only one attempt.
 	_, isLastAttempt := src.(registry.PassingSource)
 	for {
-		if mounted, err = r.Client.PushBlob(ctx, repo, digest, src, mountFrom...); err != nil {
+		mounted, err = r.Client.PushBlob(ctx, repo, digest, src, mountFrom...)
+		if err != nil {
 			return false, err
 		}
 

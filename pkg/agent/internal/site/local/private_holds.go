@@ -142,9 +142,14 @@ func (r *Registry) mustStayPrivate(ctx context.Context, repo, digest string) (bo
 // the image does not have to stay private. If the result is false, the caller should report the returned
 // error.
 func (r *Registry) ShouldFallBack(ctx context.Context, repo, digest string, err error) (bool, error) {
-	if errors.As(err, new(*causes.PrivateError)) || !r.noteRefusal(repo, digest, err) {
+	if errors.As(err, new(*causes.PrivateError)) {
 		return false, err
 	}
+	isRefusal := r.noteRefusal(repo, digest, err)
+	if !isRefusal {
+		return false, err
+	}
+
 	mustStayPrivate, checkErr := r.mustStayPrivate(ctx, repo, digest)
 	return !mustStayPrivate && checkErr == nil, &causes.PrivateError{Err: err}
 }
@@ -325,7 +330,8 @@ func (r *Registry) CopyHold(ctx context.Context, repo, digest string) (bool, err
 	}
 
 	// The verification may be from an earlier call, so check that the tag still points to the image.
-	if served, err := r.Observe(ctx, HoldRef(location, repo, digest)); err != nil || served != digest {
+	served, err := r.Observe(ctx, HoldRef(location, repo, digest))
+	if err != nil || served != digest {
 		return false, errors.Join(err, r.NoteLostHold(location, repo, digest))
 	}
 	return true, nil

@@ -72,7 +72,9 @@ func (r *Registry) CheckPlatforms(ctx context.Context, ref catalog.Ref, digest s
 
 // LookWithPlatforms is like Look, but if the tag points to the digest want, it also checks whether a rule
 // refuses one of the image's platforms. If the tag points to another image, refusal is always nil.
-func (r *Registry) LookWithPlatforms(ctx context.Context, ref catalog.Ref, want string) (digest string, refusal, err error) {
+func (r *Registry) LookWithPlatforms(
+	ctx context.Context, ref catalog.Ref, want string,
+) (digest string, refusal, err error) {
 	digest, refusal, err = r.Look(ctx, ref)
 	switch {
 	case err != nil || digest == "" || digest != want:

@@ -29,7 +29,7 @@ const (
 
 // makeRoom frees space for a claim until try succeeds. try returns the number of missing bytes, which is zero
 // or negative on success.
-func (d *Disk) makeRoom(ctx context.Context, c *Claim, try func() (lack int64)) error {
+func (d *Disk) makeRoom(ctx context.Context, c *Claim, try func() (shortfall int64)) error {
 	if try() <= 0 {
 		return nil
 	}
@@ -50,7 +50,9 @@ func (d *Disk) makeRoom(ctx context.Context, c *Claim, try func() (lack int64)) 
 // reclaimFor is one round of makeRoom. It takes the cheapest steps first: it collects garbage, ends pulls on
 // demand, revokes claims of a lower rank, and only then shrinks the spool and removes images. With an error,
 // mayRetry reports whether a second round may succeed.
-func (d *Disk) reclaimFor(ctx context.Context, claim *Claim, try func() int64, isSecondRound bool) (mayRetry bool, err error) {
+func (d *Disk) reclaimFor(
+	ctx context.Context, claim *Claim, try func() int64, isSecondRound bool,
+) (mayRetry bool, err error) {
 	if err := d.reclaimLock.Lock(ctx); err != nil {
 		return false, err
 	}
