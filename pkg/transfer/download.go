@@ -94,8 +94,8 @@ type download struct {
 	// hasEnough ends the download early when it returns true. It may be nil.
 	hasEnough func() bool
 
-	// hasSegments ends when no more segments will be taken. markDrained ends it.
-	hasSegments context.Context
+	// segmentsCtx ends when no more segments will be taken. markDrained ends it.
+	segmentsCtx context.Context
 	markDrained func()
 	// admitCtx is for streams that wait for room in the window of a passage. stopAdmitting ends it when hasEnough has
 	// stopped a stream. That stream leaves a gap, so the window would never make room for the other streams.
@@ -161,7 +161,7 @@ func (fl *flight) download(ctx context.Context, src Source, req Request, hasEnou
 	}
 
 	group, ctx := errgroup.WithContext(ctx)
-	d.hasSegments, d.markDrained = context.WithCancel(ctx)
+	d.segmentsCtx, d.markDrained = context.WithCancel(ctx)
 	defer d.markDrained()
 	d.admitCtx, d.stopAdmitting = context.WithCancelCause(ctx)
 	defer d.stopAdmitting(nil)
@@ -291,11 +291,11 @@ func (d *download) nextSize(last *streamState) int64 {
 // connect returns a client on the n-th additional connection, or the common client if that connection fails.
 // It first requests an empty range, so that no scheduled request has to wait for the handshake.
 func (d *download) connect(n int) transferv1.TransferServiceClient {
-	client, err := d.flight.fetcher.cfg.DialMore(d.hasSegments, d.src.Addr, n)
+	client, err := d.flight.fetcher.cfg.DialMore(d.segmentsCtx, d.src.Addr, n)
 	if err != nil {
 		return d.client
 	}
-	if _, err := d.requestEmptyRange(d.hasSegments, client, 0); !errors.Is(err, io.EOF) {
+	if _, err := d.requestEmptyRange(d.segmentsCtx, client, 0); !errors.Is(err, io.EOF) {
 		return d.client
 	}
 	return client
