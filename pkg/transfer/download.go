@@ -17,9 +17,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// segmentSize returns the size of the range that one stream requests at a time. It depends only on the blob's
-// size, so that all sites cut a blob at the same offsets and the streams of a site run beside those of its
-// source.
+// A flight (the fetch of one blob) downloads from one source at a time. A download cuts the missing ranges into
+// segments, and runs several streams. Each stream is a goroutine that takes one segment after another. For each request,
+// a stream first waits for a turn of the link's scheduler, which also limits the size of the request.
+
+// segmentSize returns the largest range that one stream requests at a time, for a blob of the given size. It
+// depends only on that size, so that all sites cut a blob at the same offsets, and the streams of a site keep
+// in step with the streams of its source.
 func segmentSize(size int64) int64 {
 	if size <= 64<<20 {
 		return 4 << 20
@@ -68,7 +72,7 @@ func (s *segments) next(maxBytes int64) (store.Range, bool) {
 	return r, true
 }
 
-// putBack returns a range that a stream will not request.
+// putBack puts a range back into the list, for a stream that has taken it but will not request it.
 func (s *segments) putBack(r store.Range) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -94,7 +98,8 @@ type download struct {
 	// hasEnough ends the download early when it returns true. It may be nil.
 	hasEnough func() bool
 
-	// segmentsCtx ends when no more segments will be taken. markDrained ends it.
+	// segmentsCtx ends when no more segments will be taken, so that no stream opens a connection in vain.
+	// markDrained ends it.
 	segmentsCtx context.Context
 	markDrained func()
 	// admitCtx is for streams that wait for room in the window of a passage. stopAdmitting ends it when hasEnough has
@@ -103,8 +108,7 @@ type download struct {
 	stopAdmitting context.CancelCauseFunc
 }
 
-// downloadFrom gets everything that is missing from one source. It returns nil when nothing is missing any
-// more.
+// downloadFrom gets all missing ranges from one source. It returns nil when the blob is complete.
 func (fl *flight) downloadFrom(src Source, req Request) error {
 	return fl.withSource(src, func(ctx context.Context) error { return fl.download(ctx, src, req, nil) })
 }
@@ -246,6 +250,7 @@ func (d *download) stream(ctx context.Context, n int) error {
 			return nil
 		}
 
+		// A passage writes to a window of the spool, which must first have room for the segment.
 		if d.flight.isPassage {
 			err := d.flight.window.Admit(d.admitCtx, seg.Off+seg.Len)
 			if context.Cause(d.admitCtx) == errEnough {

@@ -17,7 +17,7 @@ import (
 // origin is the place from which a blob's bytes are served.
 type origin struct {
 	name string // the value of the label "from" of the sent bytes
-	// read waits for at least one byte at off, and returns at most len(p) bytes.
+	// read waits until there is at least one byte at the offset off, and reads up to len(p) bytes into p.
 	read  func(ctx context.Context, p []byte, off int64) (int, error)
 	close func()
 }
@@ -78,11 +78,14 @@ func (s *Server) findOrigin(
 		s.log.Warn("reading from the own registry", "digest", req.GetDigest(), "error", err)
 	}
 
+	// Other sites come last. A caller above this group gets the blob only from this group or below it.
 	if s.isAbove(req.GetCaller()) && s.cfg.Near != nil {
 		if found, err := s.fromNear(ctx, req, end); err == nil || !errors.Is(err, ErrNotFound) {
 			return found, err
 		}
 	}
+
+	// Other callers may ask this site to fetch the blob from its own sources.
 	if !req.GetReadThrough() || s.cfg.ReadThrough == nil {
 		return nil, refusal
 	}

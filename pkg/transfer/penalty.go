@@ -75,7 +75,7 @@ func (ps *penalties) penalize(s Source, blob claim, base time.Duration) {
 }
 
 // makeSpace makes room for one more penalty if the map is full. It removes the penalties that are older than
-// penaltyForget or, if there are none, the oldest penalty. The caller holds b.mu.
+// penaltyForget or, if there are none, the oldest penalty. The caller holds ps.mu.
 func (ps *penalties) makeSpace(now time.Time) {
 	if len(ps.byKey) < maxPenalties {
 		return
