@@ -61,10 +61,10 @@ func (s *segments) next(maxBytes int64) (store.Range, bool) {
 	}
 
 	r := s.pending[0]
-	maxBytes -= r.Off % maxBytes
-	if r.Len > maxBytes {
-		s.pending[0] = store.Range{Off: r.Off + maxBytes, Len: r.Len - maxBytes}
-		r.Len = maxBytes
+	toBoundary := maxBytes - r.Off%maxBytes
+	if r.Len > toBoundary {
+		s.pending[0] = store.Range{Off: r.Off + toBoundary, Len: r.Len - toBoundary}
+		r.Len = toBoundary
 		return r, true
 	}
 
@@ -170,8 +170,8 @@ func (fl *flight) download(ctx context.Context, src Source, req Request, hasEnou
 	d.admitCtx, d.stopAdmitting = context.WithCancelCause(ctx)
 	defer d.stopAdmitting(nil)
 
-	// starter returns a function that starts the streams with the numbers from..to-1, at its first call.
-	streams := fl.fetcher.cfg.Streams
+	// starter returns a function whose first call starts the streams with the numbers from `from` up to, but not
+	// including, `to`.
 	starter := func(from, to int) func() {
 		return sync.OnceFunc(func() {
 			for n := from; n < to; n++ {
@@ -179,6 +179,7 @@ func (fl *flight) download(ctx context.Context, src Source, req Request, hasEnou
 			}
 		})
 	}
+	streams := fl.fetcher.cfg.Streams
 	startMoreStreams := starter(1, streams)
 	d.startLongStreams = starter(streams, streamsPerConnection*fl.fetcher.longConnections())
 	d.onContent = sync.OnceFunc(func() {
@@ -343,8 +344,8 @@ type streamState struct {
 	expectedRange
 	client     transferv1.TransferServiceClient
 	turn       *turn
-	id         uint64
-	segmentEnd int64
+	id         uint64  // the ID of the request: see recalled.go
+	segmentEnd int64   // the end of the segment, which may be after the end of the request
 	rate       float64 // bytes per second of the last request that has ended
 }
 
@@ -498,7 +499,8 @@ func (d *download) handleMessage(state *streamState, msg *piece) error {
 
 	state.turn.recordBytes(int64(n))
 	if d.src.Upstream {
-		fl.fetcher.link.measure(&d.sample, int64(n), fl.bytesLeft() <= int64(n))
+		completesBlob := fl.bytesLeft() <= int64(n)
+		fl.fetcher.link.measure(&d.sample, int64(n), completesBlob)
 	}
 	d.onContent()
 

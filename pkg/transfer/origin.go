@@ -16,7 +16,7 @@ import (
 
 // origin is the place from which a blob's bytes are served.
 type origin struct {
-	name string // the value of the label "from" of the sent bytes
+	name string // identifies the kind of origin in the metric of the sent bytes
 	// read waits until there is at least one byte at the offset off, and reads up to len(p) bytes into p.
 	read  func(ctx context.Context, p []byte, off int64) (int, error)
 	close func()
