@@ -375,7 +375,7 @@ func (a *Agent) buildFeeders() {
 		Refs:        a.refs,
 		Baseline:    a.history,
 		Node:        a.member,
-		Judge:       a.reconciler,
+		Reconciler:  a.reconciler,
 		Publisher:   a.publisher,
 		Queue:       a.queue,
 		CheckMarker: a.history.CheckMarker,

@@ -18,7 +18,7 @@ func (d *Doctor) CheckSweep() Check {
 	state := d.Checks.State()
 	cost := state.Sweep
 	tags := "all tags"
-	if state.SweepErr != nil && !sweep.Unlisted(state.SweepErr) {
+	if state.SweepErr != nil && !sweep.IsListingFailure(state.SweepErr) {
 		tags = "all other tags"
 	}
 	text := "not all tags have been compared with the catalog yet"
@@ -42,5 +42,5 @@ func (d *Doctor) CheckSweep() Check {
 // may be images and pushes that are not known.
 func (d *Doctor) listed() bool {
 	state := d.Checks.State()
-	return state.Swept() && !sweep.Unlisted(state.SweepErr)
+	return state.Swept() && !sweep.IsListingFailure(state.SweepErr)
 }

@@ -23,23 +23,23 @@ func (s *Sweeper) listRepositories(ctx context.Context) (repos []string, err err
 	return repos, nil
 }
 
-// repositories returns those to sweep besides those of the catalog's records: the ones that the registry
+// discoverRepositories returns those to sweep besides those of the catalog's records: the ones that the registry
 // lists, those that the configuration names, and, if the list can't be read, those that are known already. At
 // headquarters the baseline of each is made first. Below it only the first sweep reads all of them, to find
 // blobs to mount.
-func (s *Sweeper) repositories(ctx context.Context) []string {
+func (s *Sweeper) discoverRepositories(ctx context.Context) []string {
 	if !s.Config.Headquarters() {
-		if !s.first {
+		if !s.isFirstSweep {
 			return nil
 		}
 		found, err := s.listRepositories(ctx)
 		if err != nil {
-			s.failed(ctx, "", err)
+			s.noteFailure(ctx, "", err)
 		}
 		return found
 	}
 	if err := s.Baseline.NoteInstalled(ctx); err != nil {
-		s.failed(ctx, "", err)
+		s.noteFailure(ctx, "", err)
 		return nil
 	}
 	losses, named := s.Baseline.LastLoss().Losses, s.Config.Registry.Repositories.List()
@@ -49,11 +49,11 @@ func (s *Sweeper) repositories(ctx context.Context) []string {
 	case causes.Refuses(err) && len(named) > 0:
 		s.Logger.Debug("the registry does not list its repositories; those in registry.repositories are swept", "error", err)
 	case causes.Refuses(err):
-		s.failed(ctx, "", fmt.Errorf("%w; if it can't be allowed, name the repositories in registry.repositories", err))
+		s.noteFailure(ctx, "", fmt.Errorf("%w; if it can't be allowed, name the repositories in registry.repositories", err))
 	default:
-		s.failed(ctx, "", err)
+		s.noteFailure(ctx, "", err)
 	}
-	if s.unavailable != nil {
+	if s.unavailableErr != nil {
 		return nil
 	}
 	if err != nil || !s.Baseline.ReposListed() {
@@ -61,7 +61,7 @@ func (s *Sweeper) repositories(ctx context.Context) []string {
 	}
 	complete := err == nil && losses == s.Baseline.LastLoss().Losses
 	if err := s.Baseline.EnterBaseline(found, named, complete); err != nil {
-		s.failed(ctx, "", err)
+		s.noteFailure(ctx, "", err)
 		return nil
 	}
 	pending := s.Baseline.PendingBaselines()
@@ -76,33 +76,33 @@ func (s *Sweeper) listBaselines(ctx context.Context, repos []string) {
 		repo string
 		err  error
 	}
-	start, stop := context.WithCancel(ctx)
+	startCtx, stop := context.WithCancel(ctx)
 	defer stop()
 	results := make(chan result, len(repos))
-	left := map[string]bool{}
+	unfinished := map[string]bool{}
 	for _, repo := range repos {
-		left[repo] = true
+		unfinished[repo] = true
 	}
-	for repo := range left { // in no order, so that the same ones are not always last
-		s.lists.Go(func() { results <- result{repo, s.Baseline.ListBaseline(ctx, start, repo)} })
+	for repo := range unfinished { // in no order, so that the same ones are not always last
+		s.baselineLists.Go(func() { results <- result{repo, s.Baseline.ListBaseline(ctx, startCtx, repo)} })
 	}
 	timer := time.NewTimer(s.listTimeout)
 	defer timer.Stop()
-	for len(left) > 0 {
+	for len(unfinished) > 0 {
 		select {
 		case <-ctx.Done():
 			return
 		case r := <-results:
-			delete(left, r.repo)
+			delete(unfinished, r.repo)
 			if r.err != nil {
-				s.failed(ctx, r.repo, r.err)
-				if s.unavailable != nil {
+				s.noteFailure(ctx, r.repo, r.err)
+				if s.unavailableErr != nil {
 					return
 				}
 			}
 			timer.Reset(s.listTimeout)
 		case <-timer.C:
-			for repo := range left {
+			for repo := range unfinished {
 				s.unread[repo] = fmt.Errorf("list tags %s: no answer yet", repo)
 			}
 			return
@@ -123,9 +123,9 @@ func (s *Sweeper) knownRepositories() []string {
 	return slices.Compact(repos)
 }
 
-// firstBaseline makes the baseline of a registry that the agent has never seen, before the group has a
+// makeFirstBaseline makes the baseline of a registry that the agent has never seen, before the group has a
 // catalog. That may take long, and what is pushed meanwhile is a push. It returns false when ctx ended first.
-func (s *Sweeper) firstBaseline(ctx context.Context) bool {
+func (s *Sweeper) makeFirstBaseline(ctx context.Context) bool {
 	changed, stop := s.Node.Watch()
 	defer stop()
 	needed := func() bool {
@@ -136,7 +136,7 @@ func (s *Sweeper) firstBaseline(ctx context.Context) bool {
 		s.Begin(true)
 		s.unreadBefore = nil
 		s.unread = map[string]error{}
-		s.repositories(ctx)
+		s.discoverRepositories(ctx)
 		if s.Baseline.ReposListed() {
 			break
 		}

@@ -25,117 +25,117 @@ import (
 //
 // A whole sweep trusts no list and asks for each tag, since the registry may have been restored or replaced.
 
-// rereadEvery is the time in which each repository is read once although Harbor shows no change, in case it
+// rereadInterval is the time in which each repository is read once although Harbor shows no change, in case it
 // failed to note one.
-const rereadEvery = 24 * time.Hour
+const rereadInterval = 24 * time.Hour
 
-// changes knows which repositories of a Harbor have changed since all of their tags were asked for.
-type changes struct {
-	// RereadEvery is rereadEvery in sweeps.
+// changeTracker knows which repositories of a Harbor have changed since all of their tags were asked for.
+type changeTracker struct {
+	// RereadEvery is rereadInterval in sweeps.
 	RereadEvery uint32
 	// settings of the catalog, and what this site has taken over, when the tags were asked for.
 	settings string
-	// same means that these are as they were in the last sweep.
-	same bool
+	// sameSettings means that these are as they were in the last sweep.
+	sameSettings bool
 	// states are those in Harbor's list at the beginning of the last whole sweep. It is empty if the list does
 	// not show changes.
 	states map[string]string
-	// read has each repository whose tags were all asked for.
-	read map[string]readRepository
+	// lastRead has each repository whose tags were all asked for.
+	lastRead map[string]repositoryRead
 }
 
-type readRepository struct {
+type repositoryRead struct {
 	state string // in Harbor's list before the tags were asked for
-	// turns is in how many further sweeps some of its refs are asked for their referrers.
-	turns int
-	// owes: a quick sweep has read it, and its refs were not asked for their referrers since.
-	owes bool
+	// referrerSweepsLeft is in how many further sweeps some of its refs are asked for their referrers.
+	referrerSweepsLeft int
+	// referrersPostponed: a quick sweep has read it, and its refs were not asked for their referrers since.
+	referrersPostponed bool
 }
 
-func newChanges(interval time.Duration) changes {
-	sweeps := max(1, min(rereadEvery/max(interval, time.Second), 1000))
-	return changes{RereadEvery: uint32(sweeps), read: map[string]readRepository{}} //nolint:gosec // bounded above
+func newChangeTracker(interval time.Duration) changeTracker {
+	sweeps := max(1, min(rereadInterval/max(interval, time.Second), 1000))
+	return changeTracker{RereadEvery: uint32(sweeps), lastRead: map[string]repositoryRead{}} //nolint:gosec // bounded above
 }
 
-// unchanged reports whether Harbor shows that a repository is as it was when its tags were last asked for, so
+// isUnchanged reports whether Harbor shows that a repository is as it was when its tags were last asked for, so
 // that they need not be asked for in a sweep.
-func (c *changes) unchanged(repo string, sweep uint32) bool {
+func (c *changeTracker) isUnchanged(repo string, sweep uint32) bool {
 	state := c.states[repo]
-	return state != "" && c.read[repo].state == state && !c.rereads(repo, sweep)
+	return state != "" && c.lastRead[repo].state == state && !c.isRereadDue(repo, sweep)
 }
 
-// rereads reports whether a sweep reads a repository whatever the lists show.
-func (c *changes) rereads(repo string, sweep uint32) bool {
+// isRereadDue reports whether a sweep reads a repository whatever the lists show.
+func (c *changeTracker) isRereadDue(repo string, sweep uint32) bool {
 	return hashOf(repo)%c.RereadEvery == sweep%c.RereadEvery
 }
 
-// lately reports whether referrers in a repository may have changed since all of its refs were asked for them.
-func (c *changes) lately(repo string) bool {
-	r := c.read[repo]
-	return r.state == "" || r.state != c.states[repo] || r.turns > 0
+// referrersMayHaveChanged reports whether referrers in a repository may have changed since all of its refs were asked for them.
+func (c *changeTracker) referrersMayHaveChanged(repo string) bool {
+	r := c.lastRead[repo]
+	return r.state == "" || r.state != c.states[repo] || r.referrerSweepsLeft > 0
 }
 
-// asked notes that a sweep has asked for all tags of a repository, or put them into the queue for that. whole:
+// recordRead notes that a sweep has asked for all tags of a repository, or put them into the queue for that. whole:
 // also for all referrers.
-func (c *changes) asked(repo string, whole bool) {
+func (c *changeTracker) recordRead(repo string, withReferrers bool) {
 	state := c.states[repo]
-	was := c.read[repo]
+	read := c.lastRead[repo]
 	switch {
 	case state == "":
-		delete(c.read, repo)
+		delete(c.lastRead, repo)
 		return
-	case whole:
-		was.turns = 0
-	case was.state != state:
-		was.turns = ReferrersEvery
+	case withReferrers:
+		read.referrerSweepsLeft = 0
+	case read.state != state:
+		read.referrerSweepsLeft = ReferrersEvery
 	}
-	was.turns = max(0, was.turns-1)
-	was.state = state
-	c.read[repo] = was
+	read.referrerSweepsLeft = max(0, read.referrerSweepsLeft-1)
+	read.state = state
+	c.lastRead[repo] = read
 }
 
 // noteRead notes that the sweep has read a repository. The referrers that a quick one leaves out are asked for within
-// rereadEvery, and not those of all repositories at once.
+// rereadInterval, and not those of all repositories at once.
 func (s *Sweeper) noteRead(repo string) {
-	c := &s.Changes
-	c.asked(repo, s.depth != regular)
-	r, ok := c.read[repo]
+	changes := &s.Changes
+	changes.recordRead(repo, s.depth != depthRegular)
+	read, ok := changes.lastRead[repo]
 	switch {
 	case !ok:
 		return
-	case s.depth != regular:
-		r.owes = s.depth == quick
-	case r.owes && c.rereads(repo, s.number):
-		r.owes = false
-		r.turns = ReferrersEvery
+	case s.depth != depthRegular:
+		read.referrersPostponed = s.depth == depthQuick
+	case read.referrersPostponed && changes.isRereadDue(repo, s.number):
+		read.referrersPostponed = false
+		read.referrerSweepsLeft = ReferrersEvery
 	}
-	c.read[repo] = r
+	changes.lastRead[repo] = read
 }
 
-// readStates asks Harbor which repositories have changed. Without an answer, all are read.
-func (s *Sweeper) readStates(ctx context.Context) {
-	c := &s.Changes
+// readRepositoryStates asks Harbor which repositories have changed. Without an answer, all are read.
+func (s *Sweeper) readRepositoryStates(ctx context.Context) {
+	changes := &s.Changes
 	s.compareSettings()
-	c.states = map[string]string{}
+	changes.states = map[string]string{}
 	found, err := s.Registry.RepositoryStates(ctx)
-	s.showsChanges.Store(err == nil)
+	s.harborListsChanges.Store(err == nil)
 	if err != nil {
 		if !errors.Is(err, registry.ErrUnsupported) {
 			s.Logger.Debug("Harbor did not list which repositories changed", "error", err)
 		}
-		clear(c.read)
+		clear(changes.lastRead)
 		return
 	}
 	s.pace.Asked += 2 + len(found)/100
 	s.share.begin(true) // few tags must be asked for
 	for name, state := range found {
 		if repo, known := s.Names.CatalogName(name); known {
-			c.states[repo] = state
+			changes.states[repo] = state
 		}
 	}
-	for repo := range c.read {
-		if c.states[repo] == "" {
-			delete(c.read, repo)
+	for repo := range changes.lastRead {
+		if changes.states[repo] == "" {
+			delete(changes.lastRead, repo)
 		}
 	}
 }
@@ -143,56 +143,56 @@ func (s *Sweeper) readStates(ctx context.Context) {
 // compareSettings finds out whether tags that have not changed must be judged again, since other settings may want
 // something else of them.
 func (s *Sweeper) compareSettings() {
-	c := &s.Changes
-	set, err := proto.MarshalOptions{Deterministic: true}.Marshal(s.Desired.Catalog().Settings())
-	settings := string(set) + s.Desired.Takeovers()
-	c.same = err == nil && c.settings == settings
-	if !c.same {
-		clear(c.read)
-		clear(s.calm)
+	changes := &s.Changes
+	encoded, err := proto.MarshalOptions{Deterministic: true}.Marshal(s.Desired.Catalog().Settings())
+	settings := string(encoded) + s.Desired.Takeovers()
+	changes.sameSettings = err == nil && changes.settings == settings
+	if !changes.sameSettings {
+		clear(changes.lastRead)
+		clear(s.quietChecksums)
 	}
-	c.settings = settings
+	changes.settings = settings
 }
 
-// judged reports whether it is known what fanout would do about a tag in shadow mode, given what the registry lists for it
+// isShadowResultCurrent reports whether it is known what fanout would do about a tag in shadow mode, given what the registry lists for it
 // now. A change of the record brings the ref into the queue by itself.
-func (s *Sweeper) judged(ref catalog.Ref, served string) bool {
+func (s *Sweeper) isShadowResultCurrent(ref catalog.Ref, served string) bool {
 	p := s.Refs.Pending(ref)
-	return s.depth == regular && s.Changes.same && s.Desired.Shadows(ref.Repository) && p.GetState() == refs.Accepted && p.GetDigest() == served && !s.Judge.HasOpenWork(ref)
+	return s.depth == depthRegular && s.Changes.sameSettings && s.Desired.Shadows(ref.Repository) && p.GetState() == refs.Accepted && p.GetDigest() == served && !s.Reconciler.HasOpenWork(ref)
 }
 
-// repositoryUnchanged sweeps a repository that has not changed: only refs that wait for something go into the
+// sweepUnchangedRepository sweeps a repository that has not changed: only refs that wait for something go into the
 // queue, and those whose referrers are to be asked for.
-func (s *Sweeper) repositoryUnchanged(ctx context.Context, repo string) {
-	if !s.busy[repo] && !s.Changes.lately(repo) {
+func (s *Sweeper) sweepUnchangedRepository(ctx context.Context, repo string) {
+	if !s.busy[repo] && !s.Changes.referrersMayHaveChanged(repo) {
 		return
 	}
 	for record := range s.Desired.Catalog().Repository(repo) {
 		ref := catalog.RefOf(record)
-		why := queue.Swept
+		cause := queue.Swept
 		requests := 1
-		if !record.GetDeleted() && !catalog.Optional(record) && s.hasTurn(ref) {
+		if !record.GetDeleted() && !catalog.Optional(record) && s.isReferrerCheckDue(ref) {
 			s.probeReferrersAPI(ctx, record)
-			if s.referrersAPI {
-				why = queue.SweptWhole
-				requests = wholeCost
+			if s.hasReferrersAPI {
+				cause = queue.SweptWhole
+				requests = requestsWithReferrers
 			}
 		}
-		if why == queue.Swept && !s.Judge.HasOpenWork(ref) {
+		if cause == queue.Swept && !s.Reconciler.HasOpenWork(ref) {
 			continue
 		}
 		if s.pace.Wait(ctx, requests) != nil {
 			return
 		}
-		s.Queue.AddFor(queue.KeyOf(ref), why)
+		s.Queue.AddFor(queue.KeyOf(ref), cause)
 	}
-	s.Changes.asked(repo, false)
+	s.Changes.recordRead(repo, false)
 }
 
-// isGuarded reports whether this sweep asks for all tags of a repository because a rule may refuse them. No list shows
+// needsPullRuleCheck reports whether this sweep asks for all tags of a repository because a rule may refuse them. No list shows
 // that, and a new scan report or a new rule changes no repository.
-func (s *Sweeper) isGuarded(ctx context.Context, repo string) bool {
-	if s.Config.Registry.Type != registry.TypeHarbor || s.depth != regular || !s.Changes.rereads(repo, s.number) {
+func (s *Sweeper) needsPullRuleCheck(ctx context.Context, repo string) bool {
+	if s.Config.Registry.Type != registry.TypeHarbor || s.depth != depthRegular || !s.Changes.isRereadDue(repo, s.number) {
 		return false
 	}
 	s.pace.Asked++

@@ -23,8 +23,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// Judge knows what a worker would do for a ref. *keeper.Keeper implements it.
-type Judge interface {
+// Reconciler knows what a worker would do for a ref. *keeper.Keeper implements it.
+type Reconciler interface {
 	IsUpToDate(ref catalog.Ref, served string) (bool, error)
 	HasOpenWork(catalog.Ref) bool
 	NoteMissing(catalog.Ref)
@@ -43,21 +43,21 @@ type Store interface {
 
 // Deps is what a Sweeper needs.
 type Deps struct {
-	Config    *config.Config
-	Env       *env.Env
-	Registry  *local.Registry // nil at a witness
-	Checks    *local.Checks
-	Content   *source.Local
-	Store     Store
-	Names     *naming.Names
-	Desired   *desired.View
-	Refs      *refs.Table
-	Baseline  *history.History
-	Node      *member.Member
-	Judge     Judge
-	Publisher *publish.Publisher
-	Holds     *holds.Reconciler
-	Queue     *queue.Queue
+	Config     *config.Config
+	Env        *env.Env
+	Registry   *local.Registry // nil at a witness
+	Checks     *local.Checks
+	Content    *source.Local
+	Store      Store
+	Names      *naming.Names
+	Desired    *desired.View
+	Refs       *refs.Table
+	Baseline   *history.History
+	Node       *member.Member
+	Reconciler Reconciler
+	Publisher  *publish.Publisher
+	Holds      *holds.Reconciler
+	Queue      *queue.Queue
 
 	// CheckMarker finds out whether the registry has lost its content.
 	CheckMarker func(context.Context) (lost bool, err error)

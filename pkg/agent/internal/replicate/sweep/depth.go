@@ -21,42 +21,42 @@ import (
 type depth int
 
 const (
-	// regular asks for a share of the tags, slowly.
-	regular depth = iota
-	// quick asks at once for those that are likely to have changed. It follows a start or an outage.
-	quick
-	// whole asks at once for all. It takes the place of quick if there are few, or if the store can't be trusted.
-	whole
+	// depthRegular asks for a share of the tags, slowly.
+	depthRegular depth = iota
+	// depthQuick asks at once for those that are likely to have changed. It follows a start or an outage.
+	depthQuick
+	// depthWhole asks at once for all. It takes the place of quick if there are few, or if the store can't be trusted.
+	depthWhole
 )
 
 const (
 	// maxMovable is for how many tags of a repository a quick sweep asks because they are known to move.
 	maxMovable = 8
-	// maxBeside is for how many tags a quick sweep asks because their repositories have new tags.
-	maxBeside = 5000
+	// maxSiblingTags is for how many tags a quick sweep asks because their repositories have new tags.
+	maxSiblingTags = 5000
 	// fewDifferences is how many names may differ in a repository that is swept although the queue is full.
 	fewDifferences = 10
 )
 
-// choose sets the depth of a sweep that has just checked the marker.
-func (s *Sweeper) choose(neverSwept bool) {
+// chooseDepth sets the depth of a sweep that has just checked the marker.
+func (s *Sweeper) chooseDepth(neverSwept bool) {
 	snap := s.Desired.Catalog()
-	trusted := !neverSwept && s.Baseline.HasMarker() && s.Baseline.LastLoss().Losses == s.stored.Losses
-	if s.depth == whole && trusted && max(snap.Len(), s.share.Tags) > s.Desired.Few {
-		s.depth = quick
+	isStoreTrusted := !neverSwept && s.Baseline.HasMarker() && s.Baseline.LastLoss().Losses == s.stored.Losses
+	if s.depth == depthWhole && isStoreTrusted && max(snap.Len(), s.share.Tags) > s.Desired.Few {
+		s.depth = depthQuick
 	}
 	switch s.depth {
-	case quick:
-		s.recent = s.Desired.BeforeRecent(snap)
-	case regular:
-		s.recent = max(s.swept, s.Desired.BeforeRecent(snap))
+	case depthQuick:
+		s.changedAfter = s.Desired.BeforeRecent(snap)
+	case depthRegular:
+		s.changedAfter = max(s.sweptRevision, s.Desired.BeforeRecent(snap))
 		s.share.begin(false)
-	case whole:
-		s.recent = s.swept
+	case depthWhole:
+		s.changedAfter = s.sweptRevision
 		s.share.begin(true)
 	}
 	s.share.Tags = 0
-	s.beside = env.Bound(s.Env, maxBeside)
+	s.siblingBudget = env.Bound(s.Env, maxSiblingTags)
 	s.busy = map[string]bool{}
 	pending, _ := s.Refs.AllPending()
 	for _, p := range pending {
@@ -71,69 +71,69 @@ func (s *Sweeper) choose(neverSwept bool) {
 
 // listing is the repository that is being swept.
 type listing struct {
-	tags    map[string]string // with the digests that they show, if that is known; nil: they could not be listed
-	known   map[string]bool   // the tags that have records
-	size    int               // names that the registry or the catalog has
-	differ  int               // names that only the registry or only the catalog has
-	sum     uint64            // of the tags and of the revisions of the records
-	calm    bool              // the sum is that of an earlier sweep, which found nothing to do
-	found   bool              // the lists show something to do
-	pushed  bool              // it has new tags, so all of its tags are asked for
-	guarded bool              // its project has rules that refuse pulls, so all of its tags are asked for
-	movable []*catalogv1.Record
+	tags         map[string]string // with the digests that they show, if that is known; nil: they could not be listed
+	hasRecord    map[string]bool   // the tags that have records
+	size         int               // names that the registry or the catalog has
+	differences  int               // names that only the registry or only the catalog has
+	checksum     uint64            // of the tags and of the revisions of the records
+	isQuiet      bool              // the sum is that of an earlier sweep, which found nothing to do
+	foundWork    bool              // the lists show something to do
+	hasNewTags   bool              // it has new tags, so all of its tags are asked for
+	hasPullRules bool              // its project has rules that refuse pulls, so all of its tags are asked for
+	movable      []*catalogv1.Record
 }
 
-var sumSeed = maphash.MakeSeed()
+var checksumSeed = maphash.MakeSeed()
 
-// compare compares the names in a list of tags with the catalog. It decodes no record, and reads no stored state.
-func (s *Sweeper) compare(repo string, tags map[string]string) listing {
+// compareNames compares the names in a list of tags with the catalog. It decodes no record, and reads no stored state.
+func (s *Sweeper) compareNames(repo string, tags map[string]string) listing {
 	type entry struct {
 		tag, served string
 		revision    uint64
 	}
-	l := listing{tags: tags, known: make(map[string]bool, len(tags))}
+	l := listing{tags: tags, hasRecord: make(map[string]bool, len(tags))}
 	served := 0
 	for tag, digest := range tags {
-		l.sum += maphash.Comparable(sumSeed, entry{tag: tag, served: digest})
+		l.checksum += maphash.Comparable(checksumSeed, entry{tag: tag, served: digest})
 		if digest != "" {
 			served++
 		}
 	}
 	for ref, revision := range s.Desired.Catalog().Refs(repo) {
-		l.sum += maphash.Comparable(sumSeed, entry{tag: ref.Tag, revision: revision})
+		l.checksum += maphash.Comparable(checksumSeed, entry{tag: ref.Tag, revision: revision})
 		if _, listed := tags[ref.Tag]; listed {
-			l.known[ref.Tag] = true
+			l.hasRecord[ref.Tag] = true
 		} else {
-			l.differ++
+			l.differences++
 		}
 	}
-	l.size = len(tags) + l.differ
-	l.differ = l.size - len(l.known)
-	s.share.Tags += len(tags) - served + served*wholeCost/ReferrersEvery // a listed digest leaves only the referrers
-	was, known := s.calm[repo]
-	l.calm = known && was == l.sum && tags != nil && s.depth == regular && !s.busy[repo] &&
-		!s.Changes.rereads(repo, s.number)
+	l.size = len(tags) + l.differences
+	l.differences = l.size - len(l.hasRecord)
+	s.share.Tags += len(tags) - served + served*requestsWithReferrers/ReferrersEvery // a listed digest leaves only the referrers
+	was, known := s.quietChecksums[repo]
+	l.isQuiet = known && was == l.checksum && tags != nil && s.depth == depthRegular && !s.busy[repo] &&
+		!s.Changes.isRereadDue(repo, s.number)
 	return l
 }
 
-// due reports whether the registry is asked for a tag although the lists show no difference. revision is 0 for a tag
+// isDue reports whether the registry is asked for a tag although the lists show no difference. revision is 0 for a tag
 // without a record.
-func (s *Sweeper) due(ref catalog.Ref, revision uint64) bool {
+func (s *Sweeper) isDue(ref catalog.Ref, revision uint64) bool {
 	switch {
-	case s.depth == whole, revision > s.recent, s.at.pushed:
+	case s.depth == depthWhole, revision > s.changedAfter, s.current.hasNewTags:
 		return true
-	case s.depth == quick:
+	case s.depth == depthQuick:
 		return revision == 0 && isFloating(ref.Tag)
 	}
-	return s.share.has(ref, s.at.size)
+	return s.share.includes(ref, s.current.size)
 }
 
 // notePush notes that the repository has a new tag without a notification. The same build may have moved others.
 func (s *Sweeper) notePush() {
-	s.at.found = true
-	if s.depth == quick && !s.at.pushed && s.at.size <= s.beside {
-		s.at.pushed = true
-		s.beside -= s.at.size
+	s.current.foundWork = true
+	if s.depth == depthQuick && !s.current.hasNewTags && s.current.size <= s.siblingBudget {
+		s.current.hasNewTags = true
+		s.siblingBudget -= s.current.size
 	}
 }
 
@@ -149,62 +149,62 @@ func (l *listing) noteMovable(rec *catalogv1.Record) {
 	}
 }
 
-// full reports whether a repository with much to do must wait until the queue has drained.
-func (s *Sweeper) full() bool {
+// isQueueFull reports whether a repository with much to do must wait until the queue has drained.
+func (s *Sweeper) isQueueFull() bool {
 	return !s.draining && (len(s.missing) >= s.Queue.Backlog || s.Queue.Full())
 }
 
-// leave leaves a repository to drain, or to the next sweep.
-func (s *Sweeper) leave(repo string) {
-	s.left[repo] = true
-	if s.depth != regular {
-		s.owed[repo] = s.depth
+// postpone leaves a repository to drain, or to the next sweep.
+func (s *Sweeper) postpone(repo string) {
+	s.postponed[repo] = true
+	if s.depth != depthRegular {
+		s.owedDepth[repo] = s.depth
 	}
 }
 
 // drain sweeps the repositories that were left as the queue drains, and waits until the workers have compared what an
 // urgent sweep has found. It ends early at a time, or if the next sweep must begin.
-func (s *Sweeper) drain(ctx context.Context, until time.Time) {
+func (s *Sweeper) drain(ctx context.Context, deadline time.Time) {
 	tags := s.share.Tags
 	s.draining = true
 	s.pace.Rushed = true
-	s.depth = regular
+	s.depth = depthRegular
 	defer func() {
 		s.draining = false
 		s.share.Tags = tags
 	}()
 	goesOn := func() bool {
-		return ctx.Err() == nil && s.unavailable == nil && len(s.Stale) == 0 && time.Now().Before(until)
+		return ctx.Err() == nil && s.unavailableErr == nil && len(s.Stale) == 0 && time.Now().Before(deadline)
 	}
 	for {
-		for repo := range s.left {
+		for repo := range s.postponed {
 			if s.Refs.IsDeferred(repo) {
 				continue
 			}
 			if !goesOn() || !s.Queue.Admits() {
 				break
 			}
-			s.repository(ctx, repo)
+			s.sweepRepository(ctx, repo)
 			s.queueMissing()
 		}
-		s.noteCompared()
-		if len(s.left) == 0 && !s.Comparing() || !goesOn() || !wait.Sleep(ctx, time.Second) {
+		s.advanceComparison()
+		if len(s.postponed) == 0 && !s.Comparing() || !goesOn() || !wait.Sleep(ctx, time.Second) {
 			return
 		}
 	}
 }
 
-// noteCompared takes the steps of the comparison that follow an urgent sweep.
-func (s *Sweeper) noteCompared() {
-	for repo := range s.left {
-		if s.owed[repo] != regular {
+// advanceComparison takes the steps of the comparison that follow an urgent sweep.
+func (s *Sweeper) advanceComparison() {
+	for repo := range s.postponed {
+		if s.owedDepth[repo] != depthRegular {
 			return
 		}
 	}
-	s.comparing.CompareAndSwap(sweeping, queued)
+	s.comparisonStep.CompareAndSwap(stepSweeping, stepQueued)
 	if s.losses > s.stored.Losses && !s.Comparing() {
 		s.stored.Losses = s.losses
-		s.save()
+		s.saveProgress()
 	}
 }
 
@@ -215,7 +215,7 @@ type progress struct {
 	Round  round
 }
 
-func (s *Sweeper) load() {
+func (s *Sweeper) loadProgress() {
 	if err := s.Store.ReadValue(history.SweepKey, &s.stored); err != nil {
 		s.Logger.Warn("reading the progress of the sweeps failed; they start from the beginning", "error", err)
 		s.stored = progress{}
@@ -223,12 +223,12 @@ func (s *Sweeper) load() {
 	s.share.round = s.stored.Round
 	if s.Config.Mode == config.ModeShadow {
 		s.stored.Losses = -1 // others change the registry, and the marker stays as it is
-		s.save()
+		s.saveProgress()
 	}
 	s.losses = s.stored.Losses
 }
 
-func (s *Sweeper) save() {
+func (s *Sweeper) saveProgress() {
 	s.stored.Round = s.share.round
 	if err := s.Store.WriteValue(history.SweepKey, s.stored); err != nil {
 		s.Logger.Warn("storing the progress of the sweeps failed; a restart repeats some of their work", "error", err)

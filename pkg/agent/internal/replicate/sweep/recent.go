@@ -19,35 +19,35 @@ import (
 // repositories changed last. That is one request. Missing tags are left to the sweep, which sees whether they are many.
 
 const (
-	// recentEvery is the time between two such questions.
-	recentEvery = 15 * time.Second
-	// recentRequests bounds the requests with which the repositories of one answer are read. Harbor counts a pull as a
+	// recentPollInterval is the time between two such questions.
+	recentPollInterval = 15 * time.Second
+	// maxRecentRequests bounds the requests with which the repositories of one answer are read. Harbor counts a pull as a
 	// change, so in a busy one most of them have no new tag.
-	recentRequests = 15
+	maxRecentRequests = 15
 )
 
-// recent knows which of the repositories that changed last must be read.
-type recent struct {
+// recentTracker knows which of the repositories that changed last must be read.
+type recentTracker struct {
 	listed map[string]registry.RecentRepository // the last answer, by their names in the registry
 	due    map[string]dueRepository
 }
 
 type dueRepository struct {
-	since  time.Time
-	pulled bool // pulls may explain all of its changes
+	since          time.Time
+	mayBeOnlyPulls bool // pulls may explain all of its changes
 }
 
-// note compares an answer with the last one. Of the first one, all repositories are due.
-func (r *recent) note(list []registry.RecentRepository) {
+// update compares an answer with the last one. Of the first one, all repositories are due.
+func (r *recentTracker) update(list []registry.RecentRepository) {
 	listed := make(map[string]registry.RecentRepository, len(list))
 	for _, now := range list {
 		listed[now.Name] = now
 		if was, known := r.listed[now.Name]; was != now {
 			due, waits := r.due[now.Name]
 			if !waits {
-				due = dueRepository{since: time.Now(), pulled: true}
+				due = dueRepository{since: time.Now(), mayBeOnlyPulls: true}
 			}
-			due.pulled = due.pulled && known && was.Pulls != now.Pulls
+			due.mayBeOnlyPulls = due.mayBeOnlyPulls && known && was.Pulls != now.Pulls
 			r.due[now.Name] = due
 		}
 	}
@@ -55,13 +55,13 @@ func (r *recent) note(list []registry.RecentRepository) {
 	maps.DeleteFunc(r.due, func(name string, _ dueRepository) bool { return listed[name].Name == "" })
 }
 
-// order returns the due repositories. Those that were pulled come last, and else those first that waited longest.
-func (r *recent) order() []string {
+// dueInOrder returns the due repositories. Those that were pulled come last, and else those first that waited longest.
+func (r *recentTracker) dueInOrder() []string {
 	rank := map[bool]int{true: 1}
 	return slices.SortedFunc(maps.Keys(r.due), func(x, y string) int {
 		a := r.due[x]
 		b := r.due[y]
-		return cmp.Or(rank[a.pulled]-rank[b.pulled], a.since.Compare(b.since), cmp.Compare(x, y))
+		return cmp.Or(rank[a.mayBeOnlyPulls]-rank[b.mayBeOnlyPulls], a.since.Compare(b.since), cmp.Compare(x, y))
 	})
 }
 
@@ -70,10 +70,10 @@ func (s *Sweeper) WatchRecent(ctx context.Context) {
 	if !s.Config.Headquarters() || s.Config.Registry.Type != registry.TypeHarbor {
 		return
 	}
-	r := recent{due: map[string]dueRepository{}}
-	for pause := recentEvery; wait.Sleep(ctx, pause); {
-		pause = recentEvery
-		if !s.showsChanges.Load() || s.Comparing() || s.Checks.State().Err != nil {
+	tracker := recentTracker{due: map[string]dueRepository{}}
+	for pause := recentPollInterval; wait.Sleep(ctx, pause); {
+		pause = recentPollInterval
+		if !s.harborListsChanges.Load() || s.Comparing() || s.Checks.State().Err != nil {
 			continue
 		}
 		list, err := s.Registry.RecentRepositories(ctx)
@@ -81,20 +81,20 @@ func (s *Sweeper) WatchRecent(ctx context.Context) {
 			s.Logger.Debug("Harbor did not list which repositories changed", "error", err)
 			continue
 		}
-		r.note(list)
+		tracker.update(list)
 		requests := 0
-		for _, name := range r.order() {
-			if requests >= recentRequests {
+		for _, name := range tracker.dueInOrder() {
+			if requests >= maxRecentRequests {
 				break
 			}
-			delete(r.due, name)
+			delete(tracker.due, name)
 			n, err := s.queueChanged(ctx, name)
 			requests += n
 			if err != nil && !errors.Is(err, registry.ErrNotFound) {
 				s.Logger.Debug("a changed repository is left to the next sweep", "repository", name, "error", err)
 			}
 		}
-		pause = max(pause, recentEvery*time.Duration(requests)/recentRequests)
+		pause = max(pause, recentPollInterval*time.Duration(requests)/maxRecentRequests)
 	}
 }
 
@@ -112,13 +112,13 @@ func (s *Sweeper) queueChanged(ctx context.Context, name string) (requests int, 
 		if _, fallback := registry.IsFallbackTag(tag); fallback || !s.Desired.Publishes(ref) {
 			continue
 		}
-		st, err := s.Refs.Stored(ref)
+		stored, err := s.Refs.Stored(ref)
 		if err != nil {
 			return requests, err
 		}
 		_, rec := s.Desired.Record(ref)
-		differs := served != "" && served != st.Base && served != catalog.TagDigest(rec)
-		if isNew := st.Base == "" && catalog.TagDigest(rec) == ""; !st.Existing && (isNew || differs) {
+		differs := served != "" && served != stored.Base && served != catalog.TagDigest(rec)
+		if isNew := stored.Base == "" && catalog.TagDigest(rec) == ""; !stored.Existing && (isNew || differs) {
 			requests++
 			s.Queue.AddUnlessWaiting(queue.KeyOf(ref))
 		}

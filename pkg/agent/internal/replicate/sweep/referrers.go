@@ -21,13 +21,13 @@ import (
 // Harbor shows that nothing changed: see changes.
 const ReferrersEvery = 12
 
-// wholeCost is about how many requests a worker needs for a ref and its referrers.
-const wholeCost = 3
+// requestsWithReferrers is about how many requests a worker needs for a ref and its referrers.
+const requestsWithReferrers = 3
 
-// causeOf returns SweptWhole if a ref's referrers must be asked for, else Swept. Without a referrers API they
+// queueCauseOf returns SweptWhole if a ref's referrers must be asked for, else Swept. Without a referrers API they
 // are in the fallback tags, whose digests change with them. With one, nothing shows a change: a sweep asks
 // for a part of the refs, and an urgent one for all.
-func (s *Sweeper) causeOf(ctx context.Context, rec *catalogv1.Record, tags, indexes map[string]string) queue.Cause {
+func (s *Sweeper) queueCauseOf(ctx context.Context, rec *catalogv1.Record, tags, fallbacks map[string]string) queue.Cause {
 	if rec.GetDeleted() {
 		return queue.Swept
 	}
@@ -35,26 +35,26 @@ func (s *Sweeper) causeOf(ctx context.Context, rec *catalogv1.Record, tags, inde
 		return queue.SweptWhole
 	}
 	ref := catalog.RefOf(rec)
-	served := s.indexesUnder(ctx, rec, indexes)
+	fingerprint := s.fallbackTagsUnder(ctx, rec, fallbacks)
 	s.probeReferrersAPI(ctx, rec)
-	if !s.referrersAPI && len(rec.GetReferrers()) > 0 {
-		served += " signed" // so the loss of all fallback tags is a change, also after a start
+	if !s.hasReferrersAPI && len(rec.GetReferrers()) > 0 {
+		fingerprint += " signed" // so the loss of all fallback tags is a change, also after a start
 	}
-	last, _ := s.referrers.Get(ref)
-	s.referrers.Remove(ref)
-	if served != "" {
-		s.referrers.Add(ref, served)
+	lastFingerprint, _ := s.referrerFingerprints.Get(ref)
+	s.referrerFingerprints.Remove(ref)
+	if fingerprint != "" {
+		s.referrerFingerprints.Add(ref, fingerprint)
 	}
-	changed := last != served || rec.GetRevision() > s.recent
-	if s.referrersAPI && (s.depth != regular || changed || s.hasTurn(ref)) || changed && served != "" {
+	changed := lastFingerprint != fingerprint || rec.GetRevision() > s.changedAfter
+	if s.hasReferrersAPI && (s.depth != depthRegular || changed || s.isReferrerCheckDue(ref)) || changed && fingerprint != "" {
 		return queue.SweptWhole
 	}
 	return queue.Swept
 }
 
-// hasTurn reports whether a ref's referrers and platforms are asked for in this sweep.
-func (s *Sweeper) hasTurn(ref catalog.Ref) bool {
-	return hashOf(ref.String())%ReferrersEvery == s.share.Number%ReferrersEvery && s.Changes.lately(ref.Repository)
+// isReferrerCheckDue reports whether a ref's referrers and platforms are asked for in this sweep.
+func (s *Sweeper) isReferrerCheckDue(ref catalog.Ref) bool {
+	return hashOf(ref.String())%ReferrersEvery == s.share.Number%ReferrersEvery && s.Changes.referrersMayHaveChanged(ref.Repository)
 }
 
 func hashOf(name string) uint32 {
@@ -63,28 +63,28 @@ func hashOf(name string) uint32 {
 	return h.Sum32()
 }
 
-// indexesUnder lists the fallback tags of what is under a record, with the digests that they show.
-func (s *Sweeper) indexesUnder(ctx context.Context, rec *catalogv1.Record, indexes map[string]string) string {
-	if len(indexes) == 0 {
+// fallbackTagsUnder lists the fallback tags of what is under a record, with the digests that they show.
+func (s *Sweeper) fallbackTagsUnder(ctx context.Context, rec *catalogv1.Record, fallbacks map[string]string) string {
+	if len(fallbacks) == 0 {
 		return ""
 	}
 	var found []string
 	add := func(subject string) {
-		if served := indexes[subject]; served != "" {
+		if served := fallbacks[subject]; served != "" {
 			found = append(found, subject+"="+served)
 		}
 	}
-	get := func(ctx context.Context, d string) (registry.Manifest, error) {
+	getManifest := func(ctx context.Context, d string) (registry.Manifest, error) {
 		m, err := s.Content.ReadManifest(ctx, rec.GetRepository(), d)
 		return registry.Manifest(m), err
 	}
 	for _, target := range desired.Targets(rec) {
-		set, err := s.Content.Closure(ctx, target, get)
+		closure, err := s.Content.Closure(ctx, target, getManifest)
 		if err != nil {
 			add(target.GetDigest()) // what is under it is not known here
 			continue
 		}
-		for digest := range set {
+		for digest := range closure {
 			add(digest)
 		}
 	}
@@ -94,13 +94,13 @@ func (s *Sweeper) indexesUnder(ctx context.Context, rec *catalogv1.Record, index
 
 // probeReferrersAPI finds out, once a sweep, whether the registry may have a referrers API.
 func (s *Sweeper) probeReferrersAPI(ctx context.Context, rec *catalogv1.Record) {
-	if s.probed {
+	if s.referrersAPIProbed {
 		return
 	}
 	has, err := s.Registry.HasReferrersAPI(ctx, rec.GetRepository(), rec.GetTarget().GetDigest())
 	if err != nil {
 		s.Logger.Debug("it is not known whether the registry has a referrers API", "error", err)
 	}
-	s.probed = true
-	s.referrersAPI = has || err != nil
+	s.referrersAPIProbed = true
+	s.hasReferrersAPI = has || err != nil
 }

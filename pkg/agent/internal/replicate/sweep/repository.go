@@ -15,18 +15,18 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// repository sweeps all tags of a repository, and all of its records.
-func (s *Sweeper) repository(ctx context.Context, repo string) {
+// sweepRepository sweeps all tags of a repository, and all of its records.
+func (s *Sweeper) sweepRepository(ctx context.Context, repo string) {
 	defer func(d depth) { s.depth = d }(s.depth)
-	s.depth = max(s.depth, s.owed[repo])
-	delete(s.left, repo)
-	if s.Refs.IsDeferred(repo) || s.unavailable != nil || s.depth == whole && s.full() {
-		s.leave(repo)
+	s.depth = max(s.depth, s.owedDepth[repo])
+	delete(s.postponed, repo)
+	if s.Refs.IsDeferred(repo) || s.unavailableErr != nil || s.depth == depthWhole && s.isQueueFull() {
+		s.postpone(repo)
 		return
 	}
-	if s.depth != whole && s.Changes.unchanged(repo, s.number) {
-		delete(s.owed, repo)
-		s.repositoryUnchanged(ctx, repo)
+	if s.depth != depthWhole && s.Changes.isUnchanged(repo, s.number) {
+		delete(s.owedDepth, repo)
+		s.sweepUnchangedRepository(ctx, repo)
 		return
 	}
 	tags, err := s.listTags(ctx, repo)
@@ -37,46 +37,46 @@ func (s *Sweeper) repository(ctx context.Context, repo string) {
 		s.noteRead(repo)
 		return
 	}
-	s.at = s.compare(repo, tags)
-	if err == nil && !s.at.calm && s.at.differ > fewDifferences && s.full() {
-		s.leave(repo)
+	s.current = s.compareNames(repo, tags)
+	if err == nil && !s.current.isQuiet && s.current.differences > fewDifferences && s.isQueueFull() {
+		s.postpone(repo)
 		return
 	}
-	var indexes map[string]string
+	var fallbacks map[string]string
 	if err == nil {
-		s.at.guarded = s.isGuarded(ctx, repo)
-		indexes, err = s.sweepTags(ctx, repo, tags)
+		s.current.hasPullRules = s.needsPullRuleCheck(ctx, repo)
+		fallbacks, err = s.sweepTags(ctx, repo, tags)
 	}
-	err = cmp.Or(err, s.sweepRecords(ctx, repo, indexes))
-	delete(s.calm, repo)
+	err = cmp.Or(err, s.sweepRecords(ctx, repo, fallbacks))
+	delete(s.quietChecksums, repo)
 	if err != nil {
-		if s.depth != regular {
-			s.owed[repo] = s.depth
+		if s.depth != depthRegular {
+			s.owedDepth[repo] = s.depth
 		}
-		s.failed(ctx, repo, err)
+		s.noteFailure(ctx, repo, err)
 		return
 	}
-	if !s.at.found && s.depth != whole {
-		s.calm[repo] = s.at.sum
+	if !s.current.foundWork && s.depth != depthWhole {
+		s.quietChecksums[repo] = s.current.checksum
 	}
-	delete(s.owed, repo)
+	delete(s.owedDepth, repo)
 	s.noteRead(repo)
 }
 
 // sweepRecords sweeps the records of the repository that was just listed.
-func (s *Sweeper) sweepRecords(ctx context.Context, repo string, indexes map[string]string) error {
+func (s *Sweeper) sweepRecords(ctx context.Context, repo string, fallbacks map[string]string) error {
 	snap := s.Desired.Catalog()
 	for ref, revision := range snap.Refs(repo) {
-		due := s.due(ref, revision)
-		if _, listed := s.at.tags[ref.Tag]; s.at.calm && !(due && listed) {
+		due := s.isDue(ref, revision)
+		if _, listed := s.current.tags[ref.Tag]; s.current.isQuiet && !(due && listed) {
 			continue
 		}
 		rec, _ := snap.Get(ref)
-		if err := s.sweepRecord(ctx, rec, due, indexes); err != nil {
+		if err := s.sweepRecord(ctx, rec, due, fallbacks); err != nil {
 			return err
 		}
 	}
-	for _, rec := range s.at.movable {
+	for _, rec := range s.current.movable {
 		s.pace.Asked++
 		s.Queue.AddFor(queue.KeyOf(catalog.RefOf(rec)), queue.Swept)
 	}
@@ -99,7 +99,7 @@ func (s *Sweeper) listTags(ctx context.Context, repo string) (map[string]string,
 }
 
 func (s *Sweeper) readTags(ctx context.Context, repo string) (map[string]string, error) {
-	if s.depth != whole && !s.first {
+	if s.depth != depthWhole && !s.isFirstSweep {
 		tags, err := s.Registry.TagDigests(ctx, repo)
 		if s.Config.Registry.Type == registry.TypeHarbor {
 			s.pace.Asked += 1 + len(tags)/100
@@ -118,45 +118,45 @@ func (s *Sweeper) readTags(ctx context.Context, repo string) (map[string]string,
 
 // sweepTags puts the tags of a repository into the queue that the catalog does not know. It returns the
 // digest that each fallback tag shows, by subject. One that can't be read delays no other.
-func (s *Sweeper) sweepTags(ctx context.Context, repo string, tags map[string]string) (indexes map[string]string, failed error) {
-	indexes = map[string]string{}
+func (s *Sweeper) sweepTags(ctx context.Context, repo string, tags map[string]string) (fallbacks map[string]string, firstErr error) {
+	fallbacks = map[string]string{}
 	for tag, served := range tags {
 		ref := catalog.Ref{Repository: repo, Tag: tag}
-		if s.first {
-			s.Judge.Index(ctx, ref)
+		if s.isFirstSweep {
+			s.Reconciler.Index(ctx, ref)
 		}
-		subject, fallback := registry.IsFallbackTag(tag)
-		if s.at.calm && !fallback && !s.due(ref, 0) {
+		subject, isFallback := registry.IsFallbackTag(tag)
+		if s.current.isQuiet && !isFallback && !s.isDue(ref, 0) {
 			continue
 		}
 		if registry.IsHoldTag(tag) {
-			if err := s.Holds.ObserveHoldTag(ctx, ref, func() (string, error) { return s.readHold(ctx, ref, served) }); err != nil {
+			if err := s.Holds.ObserveHoldTag(ctx, ref, func() (string, error) { return s.readHoldTag(ctx, ref, served) }); err != nil {
 				s.Logger.Debug("a hold can't be read", "ref", ref.String(), "error", err)
 			}
 			continue
 		}
-		if fallback {
-			digest, err := s.readIndex(ctx, ref, served)
+		if isFallback {
+			digest, err := s.readFallbackTag(ctx, ref, served)
 			if ctx.Err() != nil {
 				return nil, err
 			}
 			if err != nil {
-				failed = cmp.Or(failed, fmt.Errorf("reading %s: %w", ref, err))
+				firstErr = cmp.Or(firstErr, fmt.Errorf("reading %s: %w", ref, err))
 				digest = fmt.Sprint("not read in sweep ", s.number) // differs from the last sweep's
 			}
-			indexes[subject] = digest
+			fallbacks[subject] = digest
 			s.Registry.NoteSubject(repo, subject)
 			continue
 		}
-		if s.at.known[tag] || !s.Config.Headquarters() {
+		if s.current.hasRecord[tag] || !s.Config.Headquarters() {
 			continue
 		}
-		if err := s.sweepUnknown(ctx, ref, served); err != nil {
+		if err := s.sweepTagWithoutRecord(ctx, ref, served); err != nil {
 			return nil, err
 		}
 	}
-	if !s.Config.Headquarters() || s.at.calm || s.depth == quick {
-		return indexes, failed
+	if !s.Config.Headquarters() || s.current.isQuiet || s.depth == depthQuick {
+		return fallbacks, firstErr
 	}
 	// An old image whose tag was deleted is forgotten.
 	err := s.Refs.EachOf(repo, func(tag string, st refs.Stored) bool {
@@ -165,15 +165,15 @@ func (s *Sweeper) sweepTags(ctx context.Context, repo string, tags map[string]st
 		}
 		return true
 	})
-	return indexes, cmp.Or(failed, err)
+	return fallbacks, cmp.Or(firstErr, err)
 }
 
-// readIndex returns the digest of a fallback tag.
-func (s *Sweeper) readIndex(ctx context.Context, ref catalog.Ref, served string) (digest string, err error) {
-	switch last, _ := s.indexes.Peek(ref); {
+// readFallbackTag returns the digest of a fallback tag.
+func (s *Sweeper) readFallbackTag(ctx context.Context, ref catalog.Ref, served string) (digest string, err error) {
+	switch last, _ := s.fallbackDigests.Peek(ref); {
 	case served != "":
 		return served, nil
-	case !s.due(ref, 0):
+	case !s.isDue(ref, 0):
 		return cmp.Or(last, "not read"), nil
 	default:
 		if err := s.pace.Wait(ctx, 1); err != nil {
@@ -183,25 +183,25 @@ func (s *Sweeper) readIndex(ctx context.Context, ref catalog.Ref, served string)
 			return "", err
 		}
 	}
-	s.indexes.Add(ref, digest)
+	s.fallbackDigests.Add(ref, digest)
 	return digest, nil
 }
 
-// sweepUnknown puts a tag of headquarters into the queue that the catalog does not know, unless the lists show
+// sweepTagWithoutRecord puts a tag of headquarters into the queue that the catalog does not know, unless the lists show
 // that there is nothing to do. One that this site does not know either was pushed since the last sweep, so it
 // does not wait behind all old tags.
-func (s *Sweeper) sweepUnknown(ctx context.Context, ref catalog.Ref, served string) error {
-	st, err := s.Refs.Stored(ref)
+func (s *Sweeper) sweepTagWithoutRecord(ctx context.Context, ref catalog.Ref, served string) error {
+	stored, err := s.Refs.Stored(ref)
 	if err != nil {
 		return err
 	}
-	isNew := !st.Known && s.Baseline.HasBaseline(ref.Repository) && s.Desired.Publishes(ref)
-	pushed := isNew || st.Known && !st.IsOld() && s.Desired.Publishes(ref)
-	if !pushed && served == "" && !s.due(ref, 0) {
+	isNew := !stored.Known && s.Baseline.HasBaseline(ref.Repository) && s.Desired.Publishes(ref)
+	pushed := isNew || stored.Known && !stored.IsOld() && s.Desired.Publishes(ref)
+	if !pushed && served == "" && !s.isDue(ref, 0) {
 		return nil
 	}
 	if !isNew {
-		if agrees, err := s.Judge.IsUpToDate(ref, served); agrees || err != nil {
+		if agrees, err := s.Reconciler.IsUpToDate(ref, served); agrees || err != nil {
 			return err
 		}
 	}
@@ -220,11 +220,11 @@ func (s *Sweeper) sweepUnknown(ctx context.Context, ref catalog.Ref, served stri
 }
 
 // sweepRecord puts a ref of the catalog into the queue, unless the lists show that there is nothing to do.
-func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bool, indexes map[string]string) error {
+func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bool, fallbacks map[string]string) error {
 	ref := catalog.RefOf(rec)
-	tags := s.at.tags
+	tags := s.current.tags
 	if lost, err := s.Holds.RestoreLostHolds(ctx, rec, tags); err != nil || lost {
-		s.at.found = true
+		s.current.foundWork = true
 		s.Queue.Add(queue.KeyOf(ref))
 		return err
 	}
@@ -236,44 +236,44 @@ func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bo
 	if unserved := s.Refs.Unserved(ref); listed && unserved != "" && (served == "" || served == unserved) {
 		return nil // it is asked for at a rate of its own
 	}
-	if listed && s.differs(rec, served) {
-		s.at.found = true
+	if listed && s.mayDiffer(rec, served) {
+		s.current.foundWork = true
 	} else if !due {
-		if s.depth == quick && listed && served == "" {
-			s.at.noteMovable(rec)
+		if s.depth == depthQuick && listed && served == "" {
+			s.current.noteMovable(rec)
 		}
 		return nil
 	}
-	why := s.causeOf(ctx, rec, tags, indexes)
-	if s.at.guarded && !rec.GetDeleted() {
-		why = queue.SweptWhole
+	cause := s.queueCauseOf(ctx, rec, tags, fallbacks)
+	if s.current.hasPullRules && !rec.GetDeleted() {
+		cause = queue.SweptWhole
 	}
-	if why == queue.Swept {
-		if served != "" && s.judged(ref, served) {
+	if cause == queue.Swept {
+		if served != "" && s.isShadowResultCurrent(ref, served) {
 			return nil
 		}
-		if agrees, err := s.Judge.IsUpToDate(ref, served); agrees || err != nil {
+		if agrees, err := s.Reconciler.IsUpToDate(ref, served); agrees || err != nil {
 			return err
 		}
 	}
 	requests := 1
-	if why == queue.SweptWhole {
-		requests = wholeCost
+	if cause == queue.SweptWhole {
+		requests = requestsWithReferrers
 	}
 	if err := s.pace.Wait(ctx, requests); err != nil {
 		return err
 	}
-	if tags != nil && !rec.GetDeleted() && !catalog.Optional(rec) && s.hasTurn(ref) {
+	if tags != nil && !rec.GetDeleted() && !catalog.Optional(rec) && s.isReferrerCheckDue(ref) {
 		if err := s.CheckPlatforms(ctx, rec); err != nil {
 			return err
 		}
 	}
-	s.Queue.AddFor(queue.KeyOf(ref), why)
+	s.Queue.AddFor(queue.KeyOf(ref), cause)
 	return nil
 }
 
-// differs reports whether a listed tag is known to differ from its record, or did so before.
-func (s *Sweeper) differs(rec *catalogv1.Record, served string) bool {
+// mayDiffer reports whether a listed tag is known to differ from its record, or did so before.
+func (s *Sweeper) mayDiffer(rec *catalogv1.Record, served string) bool {
 	ref := catalog.RefOf(rec)
 	return rec.GetDeleted() || served != "" && served != catalog.TagDigest(rec) || s.Config.Headquarters() && catalog.Optional(rec) ||
 		s.Refs.Pending(ref) != nil || s.Desired.Catalog().Deletion(ref, s.Config.Site) != nil
@@ -285,27 +285,27 @@ func (s *Sweeper) sweepMissing(ref catalog.Ref, rec *catalogv1.Record, due bool)
 	if key := queue.KeyOf(ref); s.Refs.Pending(ref).GetDigest() != "" && s.Queue.WaitsFor(key, queue.Thaw) {
 		s.Queue.Add(key) // a frozen tag was lost, which must not wait for the end of the freeze
 	}
-	if s.judged(ref, "") || s.Desired.Rests(ref) {
+	if s.isShadowResultCurrent(ref, "") || s.Desired.Rests(ref) {
 		return nil
 	}
 	if !rec.GetDeleted() && !catalog.Optional(rec) && s.Desired.Keeps(ref) {
 		s.missing = append(s.missing, rec)
-		s.at.found = true
+		s.current.foundWork = true
 		return nil
 	}
-	if s.depth == quick && !due && !catalog.Optional(rec) {
+	if s.depth == depthQuick && !due && !catalog.Optional(rec) {
 		return nil // it should be missing, and the bookmark says that this site knows
 	}
-	st, err := s.Refs.Stored(ref)
+	stored, err := s.Refs.Stored(ref)
 	switch {
-	case catalog.Optional(rec) && !st.TagMayExist():
+	case catalog.Optional(rec) && !stored.TagMayExist():
 		return err
-	case !rec.GetDeleted() && (err != nil || !st.Known):
+	case !rec.GetDeleted() && (err != nil || !stored.Known):
 		return err // the group keeps newer tags, and this one was never here
-	case rec.GetDeleted() && st.Base == "" && st.HasApplied(s.Desired.Catalog(), rec):
+	case rec.GetDeleted() && stored.Base == "" && stored.HasApplied(s.Desired.Catalog(), rec):
 		return nil // this site has removed it
 	}
-	s.at.found = true
+	s.current.foundWork = true
 	s.Queue.AddFor(queue.KeyOf(ref), queue.Swept)
 	return err
 }
@@ -336,8 +336,8 @@ func (s *Sweeper) CheckPlatforms(ctx context.Context, rec *catalogv1.Record) err
 	return ctx.Err()
 }
 
-// readHold returns the digest of a hold's tag. Only Harbor's list has shown it.
-func (s *Sweeper) readHold(ctx context.Context, ref catalog.Ref, served string) (string, error) {
+// readHoldTag returns the digest of a hold's tag. Only Harbor's list has shown it.
+func (s *Sweeper) readHoldTag(ctx context.Context, ref catalog.Ref, served string) (string, error) {
 	if served != "" {
 		return served, nil
 	}

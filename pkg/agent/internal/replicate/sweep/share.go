@@ -8,18 +8,18 @@ import (
 )
 
 const (
-	// askedPerSecond is how many tags a sweep asks for in a second on average at most.
-	askedPerSecond = 100
-	// leastShare is how many tags a sweep may always ask for, however short the interval.
-	leastShare = 1000
+	// maxTagsPerSecond is how many tags a sweep asks for in a second on average at most.
+	maxTagsPerSecond = 100
+	// minShare is how many tags a sweep may always ask for, however short the interval.
+	minShare = 1000
 )
 
 // share spreads the requests for the tags of a large registry over several sweeps, which make a round. Each
 // sweep still lists all tags, so new and missing ones are found at once. Only a tag that moved without a
 // notification is found later, when its turn comes.
 type share struct {
-	limit int  // tags that a sweep asks for at most
-	all   bool // this sweep asks for all tags, however many
+	limit       int  // tags that a sweep asks for at most
+	includesAll bool // this sweep asks for all tags, however many
 	round
 }
 
@@ -33,7 +33,7 @@ type round struct {
 }
 
 func newShare(e *env.Env, spread time.Duration) share {
-	return share{limit: env.Bound(e, max(leastShare, int(askedPerSecond*spread.Seconds())))}
+	return share{limit: env.Bound(e, max(minShare, int(maxTagsPerSecond*spread.Seconds())))}
 }
 
 // begin begins a sweep. A whole one asks for all tags.
@@ -47,26 +47,26 @@ func (r *share) begin(whole bool) {
 		}
 	}
 	r.Tags = 0
-	r.all = whole
+	r.includesAll = whole
 }
 
-// outgrown reports whether this sweep has found far more tags than the round was planned for, as after a site was filled.
+// isOutgrown reports whether this sweep has found far more tags than the round was planned for, as after a site was filled.
 // Then it asks for no more of them, and a new round begins.
-func (r *share) outgrown() bool { return !r.all && r.Tags > 2*r.limit*int(max(r.Parts, 1)) }
+func (r *share) isOutgrown() bool { return !r.includesAll && r.Tags > 2*r.limit*int(max(r.Parts, 1)) }
 
-// has reports whether this sweep asks for a tag of a repository with so many tags. The tags of a repository take their
+// includes reports whether this sweep asks for a tag of a repository with so many tags. The tags of a repository take their
 // turn together unless they are many, since their stored states lie together on the disk.
-func (r *share) has(ref catalog.Ref, tags int) bool {
+func (r *share) includes(ref catalog.Ref, tags int) bool {
 	name := ref.Repository
 	if tags > r.limit/10 {
 		name = ref.String()
 	}
-	return !r.outgrown() && (r.Parts <= 1 || hashOf(name)/ReferrersEvery%r.Parts == r.Part)
+	return !r.isOutgrown() && (r.Parts <= 1 || hashOf(name)/ReferrersEvery%r.Parts == r.Part)
 }
 
 // end ends a sweep that the registry answered.
 func (r *share) end() {
-	if r.outgrown() {
+	if r.isOutgrown() {
 		r.Part = 0
 	} else if r.Part++; r.Part >= r.Parts {
 		r.Part = 0

@@ -18,7 +18,7 @@ func TestShare(t *testing.T) {
 		asked := map[int]bool{}
 		r.begin(whole)
 		for i := range tags {
-			if r.Tags++; r.has(catalog.Ref{Repository: "app", Tag: fmt.Sprint(i)}, tags) {
+			if r.Tags++; r.includes(catalog.Ref{Repository: "app", Tag: fmt.Sprint(i)}, tags) {
 				asked[i] = true
 			}
 		}
@@ -66,35 +66,35 @@ func TestShare(t *testing.T) {
 func TestChanges(t *testing.T) {
 	t.Parallel()
 	const repo = "app"
-	c := newChanges(5 * time.Minute)
+	c := newChangeTracker(5 * time.Minute)
 	c.states = map[string]string{repo: "1"}
-	if c.unchanged(repo, 1) || !c.lately(repo) {
+	if c.isUnchanged(repo, 1) || !c.referrersMayHaveChanged(repo) {
 		t.Error("it counts as unchanged before it was read")
 	}
-	c.asked(repo, true)
+	c.recordRead(repo, true)
 	reread := 0
 	for n := range c.RereadEvery {
-		if !c.unchanged(repo, n) {
+		if !c.isUnchanged(repo, n) {
 			reread++
 		}
 	}
-	if reread != 1 || c.RereadEvery != 288 || c.lately(repo) {
+	if reread != 1 || c.RereadEvery != 288 || c.referrersMayHaveChanged(repo) {
 		t.Errorf("it was read %d times in %d sweeps without a change", reread, c.RereadEvery)
 	}
 	c.states[repo] = "2"
 	turns := 0
-	for c.lately(repo) {
-		c.asked(repo, false)
+	for c.referrersMayHaveChanged(repo) {
+		c.recordRead(repo, false)
 		turns++
 	}
 	if turns != ReferrersEvery {
 		t.Errorf("referrers were asked for in %d sweeps after a change", turns)
 	}
 	delete(c.states, repo) // the list has left it out, or was not read
-	if c.unchanged(repo, 1) || !c.lately(repo) {
+	if c.isUnchanged(repo, 1) || !c.referrersMayHaveChanged(repo) {
 		t.Error("it counts as unchanged although Harbor does not list it")
 	}
-	if c := newChanges(48 * time.Hour); c.unchanged(repo, 7) {
+	if c := newChangeTracker(48 * time.Hour); c.isUnchanged(repo, 7) {
 		t.Error("with a long interval a repository is left out")
 	}
 }

@@ -26,22 +26,22 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// sweepAgain is the least time between two sweeps.
-const sweepAgain = 2 * time.Second
+// minSweepPause is the least time between two sweeps.
+const minSweepPause = 2 * time.Second
 
 // Run compares the whole registry with the catalog: at the start, at an interval, and after the
 // registry was unavailable. Notifications make fanout fast; the sweep finds what they missed. What one sweep
 // could not read is soon tried again alone.
 func (s *Sweeper) Run(ctx context.Context) {
-	defer s.lists.Wait()
-	if !s.firstBaseline(ctx) || !s.Node.WaitForCatalog(ctx) {
+	defer s.baselineLists.Wait()
+	if !s.makeFirstBaseline(ctx) || !s.Node.WaitForCatalog(ctx) {
 		return
 	}
 	s.Node.UnlessSuspended(ctx, s.sweepForever)
 }
 
 func (s *Sweeper) sweepForever(ctx context.Context) {
-	s.load()
+	s.loadProgress()
 	urgent := true
 	next := time.Now() // next is when the next whole sweep is due
 	for failures := 0; ; {
@@ -50,15 +50,15 @@ func (s *Sweeper) sweepForever(ctx context.Context) {
 		if began.Before(next) {
 			err = s.retryUnread(ctx)
 		}
-		if !began.Before(next) || errors.Is(err, errReadable) {
+		if !began.Before(next) || errors.Is(err, errListReadable) {
 			if urgent {
-				s.comparing.Store(sweeping)
+				s.comparisonStep.Store(stepSweeping)
 			}
 			err = s.Sweep(ctx, urgent)
 			wait := s.Config.Sweep.Interval
 			wait = s.Env.Between(wait-wait/10, wait+wait/10)
 			next = began.Add(max(wait, time.Since(began)+wait/2)) // a long sweep does not follow the last at once
-			s.noteCost(err, time.Since(began))
+			s.reportCost(err, time.Since(began))
 		}
 		if ctx.Err() != nil {
 			return
@@ -72,14 +72,14 @@ func (s *Sweeper) sweepForever(ctx context.Context) {
 				next = time.Now().Add(wait)
 			}
 		}
-		s.noteCompared() // before the report, so that a sweep that leaves nothing is over when it is reported
+		s.advanceComparison() // before the report, so that a sweep that leaves nothing is over when it is reported
 		until := time.Now().Add(wait)
-		wasQuick := s.depth == quick
-		more := len(s.left) > 0 || wasQuick || s.losses > s.stored.Losses
+		wasQuick := s.depth == depthQuick
+		more := len(s.postponed) > 0 || wasQuick || s.losses > s.stored.Losses
 		s.Checks.Update(func(r *local.RegistryState) {
 			r.SweepErr = err
 			r.NextSweep = s.Env.Now().Add(wait)
-			if !r.Swept() && (err == nil || unread.readyWithout(failures)) {
+			if !r.Swept() && (err == nil || unread.allowsReadiness(failures)) {
 				r.SweptSince = time.Now()
 			}
 		})
@@ -96,9 +96,9 @@ func (s *Sweeper) sweepForever(ctx context.Context) {
 		}
 		if wasQuick && err == nil { // the rest is asked for from now on
 			next = time.Now()
-			until = time.Now().Add(sweepAgain)
+			until = time.Now().Add(minSweepPause)
 		}
-		nudged, alive := s.Stale.Wait(ctx, sweepAgain, time.Until(until))
+		nudged, alive := s.Stale.Wait(ctx, minSweepPause, time.Until(until))
 		if !alive {
 			return
 		}
@@ -106,19 +106,19 @@ func (s *Sweeper) sweepForever(ctx context.Context) {
 		if nudged {
 			next = time.Now()
 		}
-		s.noteCompared()
+		s.advanceComparison()
 	}
 }
 
-// noteCost reports what a sweep has cost, and how old the knowledge of the registry is.
-func (s *Sweeper) noteCost(err error, took time.Duration) {
+// reportCost reports what a sweep has cost, and how old the knowledge of the registry is.
+func (s *Sweeper) reportCost(err error, took time.Duration) {
 	s.Counts.Sweep.Observe(took.Seconds())
 	if err != nil && UnreadOf(err) == nil {
 		return
 	}
 	s.Checks.Update(func(r *local.RegistryState) {
 		r.Sweep = local.SweepCost{Requests: s.requests, Took: took, Tags: s.share.Tags, Sweeps: int(s.share.Parts)}
-		if !Unlisted(err) && !s.skipped && len(s.left) == 0 {
+		if !IsListingFailure(err) && !s.skipped && len(s.postponed) == 0 {
 			r.Compared = s.share.Since
 		}
 	})
@@ -126,54 +126,54 @@ func (s *Sweeper) noteCost(err error, took time.Duration) {
 
 // The steps of the comparison after a start, an outage or a loss of the registry. Earlier results don't count then.
 const (
-	sweeping int32 = iota // the sweep has not ended
-	queued                // workers check the tags that it has queued
-	compared
+	stepSweeping int32 = iota // the sweep has not ended
+	stepQueued                // workers check the tags that it has queued
+	stepCompared
 )
 
 // Comparing reports whether the registry may lack images that are not pending yet, since it was not compared with
 // the catalog after the start, an outage or a loss.
 func (s *Sweeper) Comparing() bool {
-	step := &s.comparing
-	if step.Load() == queued && !s.Queue.HasSwept() {
-		step.CompareAndSwap(queued, compared)
+	step := &s.comparisonStep
+	if step.Load() == stepQueued && !s.Queue.HasSwept() {
+		step.CompareAndSwap(stepQueued, stepCompared)
 	}
-	return s.Registry != nil && step.Load() != compared
+	return s.Registry != nil && step.Load() != stepCompared
 }
 
 // Sweeper compares the registry with the catalog and puts what may differ into the queue. Where nothing
 // changed it sends few requests, spread over time: a list of tags for each repository, and one request for
 // each tag of its share, which in a small registry is all of them: see share. Harbor shows in a few
 // requests what changed: see changes. Referrers are asked for only if something suggests that they changed:
-// see causeOf. One sweep runs at a time.
+// see queueCauseOf. One sweep runs at a time.
 type Sweeper struct {
 	Deps
 	// Spread is the time over which the requests of a sweep are spread.
 	Spread time.Duration
 	// listTimeout is how long a sweep waits for the next list of a baseline to end.
 	listTimeout time.Duration
-	// lists are the lists of baselines that are in progress, also those of earlier sweeps.
-	lists sync.WaitGroup
-	// comparing is the step of the last urgent sweep.
-	comparing atomic.Int32
-	// showsChanges: the last sweep found a Harbor whose list of repositories shows changes.
-	showsChanges atomic.Bool
+	// baselineLists are the lists of baselines that are in progress, also those of earlier sweeps.
+	baselineLists sync.WaitGroup
+	// comparisonStep is the step of the last urgent sweep.
+	comparisonStep atomic.Int32
+	// harborListsChanges: the last sweep found a Harbor whose list of repositories shows changes.
+	harborListsChanges atomic.Bool
 	// number of this sweep.
 	number uint32
 	// requests of the last sweep, and of the last whole one.
-	requests, wholeRequests int
+	requests, lastSweepRequests int
 	// share is the part of the tags that this sweep asks for.
 	share share
 	// Changes is what Harbor shows of its repositories.
-	Changes changes
-	// referrers is what suggested the state of a ref's referrers when these were last asked for, if anything did.
-	referrers lru.Cache[catalog.Ref, string]
-	// indexes has the digest that a fallback tag showed.
-	indexes lru.Cache[catalog.Ref, string]
-	// calm has the sums of the repositories in which the lists showed nothing to do: see listing.
-	calm map[string]uint64
-	// swept is the revision at which the last sweep began.
-	swept uint64
+	Changes changeTracker
+	// referrerFingerprints is what suggested the state of a ref's referrers when these were last asked for, if anything did.
+	referrerFingerprints lru.Cache[catalog.Ref, string]
+	// fallbackDigests has the digest that a fallback tag showed.
+	fallbackDigests lru.Cache[catalog.Ref, string]
+	// quietChecksums has the sums of the repositories in which the lists showed nothing to do: see listing.
+	quietChecksums map[string]uint64
+	// sweptRevision is the revision at which the last sweep began.
+	sweptRevision uint64
 	// losses is the number of losses of the registry before the last whole sweep.
 	losses int
 	stored progress
@@ -181,36 +181,36 @@ type Sweeper struct {
 	unread map[string]error
 	// unreadBefore is unread of the sweep before.
 	unreadBefore map[string]error
-	// owed are the repositories that an urgent sweep did not read, so that the next one must be as deep for them.
-	owed map[string]depth
-	// left are the repositories that were not swept, since the queue was full. draining: it is their turn.
-	left     map[string]bool
-	draining bool
+	// owedDepth are the repositories that an urgent sweep did not read, so that the next one must be as deep for them.
+	owedDepth map[string]depth
+	// postponed are the repositories that were not swept, since the queue was full. draining: it is their turn.
+	postponed map[string]bool
+	draining  bool
 
 	// The rest is about the sweep in progress.
 
 	pace *wait.Pace
-	// first: this site, below headquarters, has no record of an earlier sweep.
-	first bool
+	// isFirstSweep: this site, below headquarters, has no record of an earlier sweep.
+	isFirstSweep bool
 	// depth is regular, unless notifications may have been missed.
 	depth depth
-	// recent is the revision after which records count as changed.
-	recent uint64
-	// beside is what is left of maxBeside.
-	beside int
+	// changedAfter is the revision after which records count as changed.
+	changedAfter uint64
+	// siblingBudget is what is left of maxSiblingTags.
+	siblingBudget int
 	// busy are the repositories with refs that wait for something.
 	busy map[string]bool
-	// at is the repository that is being swept.
-	at listing
-	// probed: it is known whether the registry may have a referrers API, and referrersAPI says so.
-	probed, referrersAPI bool
+	// current is the repository that is being swept.
+	current listing
+	// referrersAPIProbed: it is known whether the registry may have a referrers API, and hasReferrersAPI says so.
+	referrersAPIProbed, hasReferrersAPI bool
 	// missing are refs that the registry should show and does not list. They go into the queue together at
 	// the end, so that many deletions are seen to be many.
 	missing []*catalogv1.Record
 	// skipped: below headquarters, something could not be read. It is not in unread.
 	skipped bool
-	// unavailable is the error of a registry that does not answer. It gets no more requests in this sweep.
-	unavailable error
+	// unavailableErr is the error of a registry that does not answer. It gets no more requests in this sweep.
+	unavailableErr error
 }
 
 // maxRemembered bounds the refs and fallback tags in memory. The others cost more requests when it is their turn.
@@ -222,17 +222,17 @@ func New(deps Deps) *Sweeper {
 	referrers := lru.NewUnlocked[catalog.Ref, string](maxRemembered, nil)
 	indexes := lru.NewUnlocked[catalog.Ref, string](maxRemembered, nil)
 	return &Sweeper{
-		Deps:        deps,
-		Spread:      interval / 2,
-		listTimeout: min(history.ListTimeout, interval),
-		share:       newShare(deps.Env, interval/2),
-		Changes:     newChanges(interval),
-		referrers:   referrers,
-		indexes:     indexes,
-		calm:        map[string]uint64{},
-		unread:      map[string]error{},
-		owed:        map[string]depth{},
-		left:        map[string]bool{},
+		Deps:                 deps,
+		Spread:               interval / 2,
+		listTimeout:          min(history.ListTimeout, interval),
+		share:                newShare(deps.Env, interval/2),
+		Changes:              newChangeTracker(interval),
+		referrerFingerprints: referrers,
+		fallbackDigests:      indexes,
+		quietChecksums:       map[string]uint64{},
+		unread:               map[string]error{},
+		owedDepth:            map[string]depth{},
+		postponed:            map[string]bool{},
 	}
 }
 
@@ -246,26 +246,26 @@ func (s *Sweeper) Sweep(ctx context.Context, urgent bool) error {
 	if err != nil && !neverSwept {
 		return err
 	}
-	s.first = neverSwept && !s.Config.Headquarters()
+	s.isFirstSweep = neverSwept && !s.Config.Headquarters()
 	s.Begin(urgent)
 	if _, err := s.CheckMarker(ctx); err != nil {
-		s.failed(ctx, registry.MarkerRepository, fmt.Errorf("checking the marker: %w", err))
+		s.noteFailure(ctx, registry.MarkerRepository, fmt.Errorf("checking the marker: %w", err))
 	}
 	losses, head := s.Baseline.LastLoss().Losses, s.Desired.Catalog().Position().GetRevision()
-	s.choose(neverSwept)
-	s.readStates(ctx)
-	if err := s.sweepRepositories(ctx, s.repositories(ctx)); err != nil {
+	s.chooseDepth(neverSwept)
+	s.readRepositoryStates(ctx)
+	if err := s.sweepRepositories(ctx, s.discoverRepositories(ctx)); err != nil {
 		return err
 	}
 	s.queueMissing()
 	s.requests = s.pace.Asked
-	s.wholeRequests = s.pace.Asked
+	s.lastSweepRequests = s.pace.Asked
 	if err := s.Publisher.DropOrphanedDeletions(ctx); err != nil && ctx.Err() == nil {
 		s.Logger.Warn("deletions of removed sites stay listed until the next sweep", "error", err)
 	}
-	if s.unavailable != nil {
+	if s.unavailableErr != nil {
 		s.unread = map[string]error{}
-		return s.unavailable
+		return s.unavailableErr
 	}
 	if err := s.Holds.Reconcile(ctx, urgent); err != nil {
 		s.Logger.Warn("holds are released at the next sweep", "error", err)
@@ -292,22 +292,22 @@ func (s *Sweeper) sweepRepositories(ctx context.Context, repos []string) error {
 		if s.unreadBefore[repo] != nil {
 			continue
 		}
-		s.repository(ctx, repo)
+		s.sweepRepository(ctx, repo)
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
 	}
-	maps.DeleteFunc(s.calm, func(repo string, _ uint64) bool { return !swept[repo] })
-	until := time.Now().Add(retryTime)
-	for repo, was := range s.unreadBefore {
+	maps.DeleteFunc(s.quietChecksums, func(repo string, _ uint64) bool { return !swept[repo] })
+	deadline := time.Now().Add(maxRetryTime)
+	for repo, lastErr := range s.unreadBefore {
 		if !swept[repo] {
 			continue
 		}
-		if time.Now().Before(until) {
+		if time.Now().Before(deadline) {
 			s.retryRepository(ctx, repo)
 		} else {
-			s.unread[repo] = was
-			s.repository(ctx, repo) // its records go into the queue all the same
+			s.unread[repo] = lastErr
+			s.sweepRepository(ctx, repo) // its records go into the queue all the same
 		}
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -318,41 +318,41 @@ func (s *Sweeper) sweepRepositories(ctx context.Context, repos []string) error {
 
 // Begin prepares the state of a new sweep.
 func (s *Sweeper) Begin(urgent bool) {
-	s.depth = regular
-	s.probed = false
-	s.referrersAPI = false
-	s.unavailable = nil
+	s.depth = depthRegular
+	s.referrersAPIProbed = false
+	s.hasReferrersAPI = false
+	s.unavailableErr = nil
 	s.missing = nil
 	if urgent {
-		s.depth = whole
+		s.depth = depthWhole
 	}
 	s.unreadBefore = s.unread
 	s.unread = map[string]error{}
 	s.skipped = false
 	s.number++
-	expected := max(s.wholeRequests, min(s.Desired.Catalog().Len(), s.share.limit)+len(s.calm))
+	expected := max(s.lastSweepRequests, min(s.Desired.Catalog().Len(), s.share.limit)+len(s.quietChecksums))
 	s.pace = wait.NewPace(expected, s.Spread, s.Stale)
 	s.pace.Rushed = urgent
 }
 
 // end ends a sweep that the registry answered, and that began at a revision and after some losses of the registry.
 func (s *Sweeper) end(revision uint64, losses int) {
-	s.swept = revision
-	if s.depth == whole && s.Config.Mode != config.ModeShadow {
+	s.sweptRevision = revision
+	if s.depth == depthWhole && s.Config.Mode != config.ModeShadow {
 		s.losses = losses
 		s.Refs.OldChanged.Set() // a crash may have left an old count
 	}
-	if s.depth != quick {
+	if s.depth != depthQuick {
 		s.share.end()
 	}
-	s.save()
+	s.saveProgress()
 }
 
 // queueMissing queues the missing refs, oldest first.
 func (s *Sweeper) queueMissing() {
 	slices.SortFunc(s.missing, func(a, b *catalogv1.Record) int { return catalog.CompareAge(b, a) })
 	for _, rec := range s.missing {
-		s.Judge.NoteMissing(catalog.RefOf(rec))
+		s.Reconciler.NoteMissing(catalog.RefOf(rec))
 	}
 	for _, rec := range s.missing {
 		s.Queue.AddFor(queue.KeyOf(catalog.RefOf(rec)), queue.SweptWhole)

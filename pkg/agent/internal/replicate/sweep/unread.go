@@ -37,44 +37,44 @@ func UnreadOf(err error) *unreadError {
 	return e
 }
 
-// Unlisted reports whether a sweep with this error could not even list the repositories of the registry.
-func Unlisted(err error) bool {
+// IsListingFailure reports whether a sweep with this error could not even list the repositories of the registry.
+func IsListingFailure(err error) bool {
 	e := UnreadOf(err)
 	return err != nil && (e == nil || e.parts[""] != nil)
 }
 
-// readTries is how often a part that fails is tried before the agent counts as ready without it. One that is
+// readAttempts is how often a part that fails is tried before the agent counts as ready without it. One that is
 // refused is tried once.
-const readTries = 3
+const readAttempts = 3
 
-// readyWithout reports whether the rest is all that can be read now, after so many failed sweeps before this
+// allowsReadiness reports whether the rest is all that can be read now, after so many failed sweeps before this
 // one.
-func (e *unreadError) readyWithout(failures int) bool {
+func (e *unreadError) allowsReadiness(failures int) bool {
 	if e == nil {
 		return false
 	}
 	for _, err := range e.parts {
-		if errors.Is(err, registry.ErrUnavailable) && failures+1 < readTries {
+		if errors.Is(err, registry.ErrUnavailable) && failures+1 < readAttempts {
 			return false
 		}
 	}
 	return true
 }
 
-// retryTime bounds the time that one sweep spends on what an earlier one could not read: each try may take a
+// maxRetryTime bounds the time that one sweep spends on what an earlier one could not read: each try may take a
 // minute.
-const retryTime = time.Minute
+const maxRetryTime = time.Minute
 
-// errReadable means that the list of repositories can be read again, so a whole sweep is due.
-var errReadable = errors.New("the list of repositories can be read again")
+// errListReadable means that the list of repositories can be read again, so a whole sweep is due.
+var errListReadable = errors.New("the list of repositories can be read again")
 
-// failed notes that a part can't be read, and whether the registry does not answer at all.
-func (s *Sweeper) failed(ctx context.Context, part string, err error) {
-	if errors.Is(err, registry.ErrUnavailable) && s.unavailable == nil {
+// noteFailure notes that a part can't be read, and whether the registry does not answer at all.
+func (s *Sweeper) noteFailure(ctx context.Context, part string, err error) {
+	if errors.Is(err, registry.ErrUnavailable) && s.unavailableErr == nil {
 		pctx, cancel := context.WithTimeout(ctx, local.CheckEvery)
 		defer cancel()
 		if perr := s.Registry.Ping(pctx); errors.Is(perr, registry.ErrUnavailable) {
-			s.unavailable = err
+			s.unavailableErr = err
 		}
 	}
 	if !s.Config.Headquarters() && part != registry.MarkerRepository {
@@ -94,31 +94,31 @@ func (s *Sweeper) unreadErr() error {
 	return &unreadError{maps.Clone(s.unread)}
 }
 
-// retryUnread reads what the last sweep could not read, and nothing else. It returns errReadable if a whole
+// retryUnread reads what the last sweep could not read, and nothing else. It returns errListReadable if a whole
 // sweep is needed instead.
 func (s *Sweeper) retryUnread(ctx context.Context) error {
 	number := s.number
 	share := s.share
-	until := time.Now().Add(retryTime)
+	deadline := time.Now().Add(maxRetryTime)
 	s.Begin(false)
 	s.number = number
 	s.share.begin(true)
 	defer func() { s.share = share }()
-	for part, was := range s.unreadBefore {
-		if time.Now().After(until) {
-			s.unread[part] = was
+	for part, lastErr := range s.unreadBefore {
+		if time.Now().After(deadline) {
+			s.unread[part] = lastErr
 			continue
 		}
 		switch part {
 		case "":
 			_, err := s.listRepositories(ctx)
 			if err == nil {
-				return errReadable
+				return errListReadable
 			}
-			s.failed(ctx, part, err)
+			s.noteFailure(ctx, part, err)
 		case registry.MarkerRepository:
 			if _, err := s.CheckMarker(ctx); err != nil {
-				s.failed(ctx, part, fmt.Errorf("checking the marker: %w", err))
+				s.noteFailure(ctx, part, fmt.Errorf("checking the marker: %w", err))
 			}
 		default:
 			s.retryRepository(ctx, part)
@@ -126,8 +126,8 @@ func (s *Sweeper) retryUnread(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if s.unavailable != nil {
-			return s.unavailable
+		if s.unavailableErr != nil {
+			return s.unavailableErr
 		}
 	}
 	s.queueMissing()
@@ -140,5 +140,5 @@ func (s *Sweeper) retryRepository(ctx context.Context, repo string) {
 	if e, ok := s.Baseline.BaselineOf(repo); ok && e.Pending {
 		s.listBaselines(ctx, []string{repo})
 	}
-	s.repository(ctx, repo)
+	s.sweepRepository(ctx, repo)
 }
