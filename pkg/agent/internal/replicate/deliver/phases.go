@@ -29,9 +29,9 @@ import (
 type phase int
 
 const (
-	phaseArtifactsBack phase = iota
-	phaseImages
-	phaseArtifactsForward
+	phaseArtifactsBack    phase = iota // artifacts in a rollback
+	phaseImages                        // images, in either direction
+	phaseArtifactsForward              // artifacts in a release
 )
 
 const (
@@ -43,7 +43,9 @@ const (
 
 // classify sets the fields isRollback and phase of a move. If it returns an error, the phase is phaseImages.
 func (dr *Deliverer) classify(ctx context.Context, m *move) error {
-	m.phase, m.isRollback = phaseImages, dr.goesBack(m)
+	m.phase = phaseImages
+	m.isRollback = dr.goesBack(m)
+
 	digest := cmp.Or(catalog.TagDigest(m.wanted), m.observed)
 	found, err := dr.Source.Manifest(ctx, transfer.Request{
 		Repository: m.ref.Repository,
@@ -58,7 +60,7 @@ func (dr *Deliverer) classify(ctx context.Context, m *move) error {
 	}
 
 	// Ignore an invalid manifest here, since the delivery reports it.
-	parsed, _ := registry.ParseManifest(found.Manifest) // the delivery reports an invalid one
+	parsed, _ := registry.ParseManifest(found.Manifest)
 	switch parsed.ArtifactType {
 	case "", "application/vnd.oci.image.config.v1+json", "application/vnd.docker.container.image.v1+json":
 		// It is a container image, or an index without an artifact type.
@@ -77,12 +79,17 @@ func (dr *Deliverer) goesBack(m *move) bool {
 	if m.removes() || m.isFrozenReturn {
 		return true
 	}
+
+	// A rollout that has just released this ref moves it forward, even if it promotes an old digest again.
 	record, _ := dr.Desired.Record(m.ref)
-	if id := desired.ChangedBy(record); id != "" && id == desired.ReleaseFor(record, dr.Config.Group).GetRollout() {
-		return false // an old digest may be promoted again
+	rollout := desired.ChangedBy(record)
+	if rollout != "" && rollout == desired.ReleaseFor(record, dr.Config.Group).GetRollout() {
+		return false
 	}
-	stored, _ := dr.Refs.Stored(m.ref) // if that fails, so does the move
-	return desired.WithdrawnBy(record, dr.Config.Group, m.observed) != "" || stored.IsRollbackTarget(catalog.TagDigest(m.wanted))
+
+	stored, _ := dr.Refs.Stored(m.ref) // if the store fails, the move fails later, too
+	isWithdrawn := desired.WithdrawnBy(record, dr.Config.Group, m.observed) != ""
+	return isWithdrawn || stored.IsRollbackTarget(catalog.TagDigest(m.wanted))
 }
 
 // phaseWaitReason returns why the moves of one phase must wait for a ref outside their set, or nil if they
@@ -122,31 +129,49 @@ func (dr *Deliverer) postpone(worker catalog.Ref, moves []*move, reason *sentenc
 // moveWaitReason returns why a move must wait for a ref of an earlier phase, or nil if it need not wait. It
 // skips the refs in seen, and adds the refs that it checks to seen.
 func (dr *Deliverer) moveWaitReason(ctx context.Context, m *move, seen map[catalog.Ref]bool) *sentence.Sentence {
-	if m.phase == phaseArtifactsBack || m.phase == phaseImages && !m.isRollback || m.isFrozenReturn {
+	// No phase comes before the artifacts of a rollback or the images of a release. A frozen tag that follows a
+	// rollback does not wait either.
+	isImageForward := m.phase == phaseImages && !m.isRollback
+	if m.phase == phaseArtifactsBack || isImageForward || m.isFrozenReturn {
 		return nil
 	}
+
+	// The records of one step of a rollout can arrive in parts. More may follow if this site's catalog ends with
+	// one of them, while headquarters has newer revisions.
 	snap := dr.Desired.Catalog()
 	record, _ := snap.Get(m.ref)
 	related, lastRevision := recordsOfStep(snap, record)
-	split := lastRevision > 0 && lastRevision == snap.Position().GetRevision() && lastRevision < dr.Node.Roster().Head
-	if split || !m.isRollback && !desired.IsComplete(snap) {
+	catalogEndsInStep := lastRevision > 0 && lastRevision == snap.Position().GetRevision()
+	stepMayBePartial := catalogEndsInStep && lastRevision < dr.Node.Roster().Head
+	releaseMayBePartial := !m.isRollback && !desired.IsComplete(snap)
+	if stepMayBePartial || releaseMayBePartial {
 		return sentence.New("wait-records", "its tag moves after the other records of its rollout have arrived")
 	}
+
+	// Also check the refs of the record's rollouts. For a rollback, only the rollouts of the current image count.
 	stepSize := len(related)
-	for _, r := range record.GetReleases() {
-		if r.GetRollout() != "" && (!m.isRollback || r.GetTarget().GetDigest() == m.observed) {
-			related = slices.AppendSeq(related, snap.InRollout(r.GetRollout()))
+	for _, release := range record.GetReleases() {
+		if release.GetRollout() == "" {
+			continue
+		}
+		if !m.isRollback || release.GetTarget().GetDigest() == m.observed {
+			related = slices.AppendSeq(related, snap.InRollout(release.GetRollout()))
 		}
 	}
+
 	for i, other := range related {
 		ref := catalog.RefOf(other)
 		if seen[ref] {
 			continue
 		}
 		seen[ref] = true
-		// Neither a broken image of another release nor a tag that can't be deleted may block a fix for ever.
-		dispensable := i >= stepSize || dr.Desired.Project(other).GetDeleted()
-		if !(dispensable && dr.Refs.Pending(ref).GetAttempts() >= maxAwaitedFailures) && dr.movesBefore(ctx, other, m.phase) {
+
+		// Neither a broken image of another release nor a tag that can't be deleted may block a fix forever.
+		isDispensable := i >= stepSize || dr.Desired.Project(other).GetDeleted()
+		if isDispensable && dr.Refs.Pending(ref).GetAttempts() >= maxAwaitedFailures {
+			continue
+		}
+		if dr.movesBefore(ctx, other, m.phase) {
 			return reasonMovesAfter(ref)
 		}
 	}
@@ -166,8 +191,12 @@ func recordsOfStep(snap *catalog.Snapshot, record *catalogv1.Record) (step []*ca
 	if desired.ChangedBy(record) == "" {
 		return nil, 0
 	}
-	for candidate := range snap.Since(max(record.GetRevision(), maxRolloutRefs) - maxRolloutRefs) {
-		if candidate.GetPublishedBy() == record.GetPublishedBy() && proto.Equal(candidate.GetPublishedAt(), record.GetPublishedAt()) {
+
+	// The step begins at most maxRolloutRefs revisions before this record.
+	since := max(record.GetRevision(), maxRolloutRefs) - maxRolloutRefs
+	for candidate := range snap.Since(since) {
+		samePublisher := candidate.GetPublishedBy() == record.GetPublishedBy()
+		if samePublisher && proto.Equal(candidate.GetPublishedAt(), record.GetPublishedAt()) {
 			step = append(step, candidate)
 			lastRevision = candidate.GetRevision()
 		} else if candidate.GetRevision() > record.GetRevision() {
@@ -182,13 +211,17 @@ func (dr *Deliverer) movesBefore(ctx context.Context, record *catalogv1.Record, 
 	ref := catalog.RefOf(record)
 	wanted := dr.Desired.Project(record)
 	stored, err := dr.Refs.Stored(ref)
-	if err == nil && stored.Base == catalog.TagDigest(wanted) ||
-		catalog.Optional(wanted) || !dr.Desired.Keeps(ref) || dr.Desired.Shadows(ref.Repository) {
+	isDelivered := err == nil && stored.Base == catalog.TagDigest(wanted)
+	if isDelivered {
 		return false
 	}
+	if catalog.Optional(wanted) || !dr.Desired.Keeps(ref) || dr.Desired.Shadows(ref.Repository) {
+		return false // this site does not move the tag at all
+	}
+
 	m := dr.newMove(wanted, stored.Base, stored.At)
-	_ = dr.classify(ctx, m)
-	if m.phase >= p { // its own worker reports errors
+	_ = dr.classify(ctx, m) // the worker of that ref reports any error
+	if m.phase >= p {
 		return false
 	}
 
