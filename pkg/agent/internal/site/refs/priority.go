@@ -11,14 +11,17 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
-// recentRollout is how long after its last step a rollout's content goes before new pushes.
+// recentRollout is how long after the last step of a rollout its content has a higher priority than new
+// pushes.
 const recentRollout = 72 * time.Hour
 
-// Priority returns the class of the work for a ref, and how many bytes its delivery still has to fetch. Nothing
-// stores it: it follows from the record, and from when this site learned of that.
+// Priority returns the priority class of a ref at this site, and how many bytes its delivery still has to
+// fetch. The class is not stored. It follows from the record, from when the record became pending, and from
+// whether a client waits for the image.
 func (t *Table) Priority(ref catalog.Ref) (_ transferv1.Priority, bytesLeft int64) {
 	record, _ := t.deps.Desired.Catalog().Get(ref)
 	p := t.Pending(ref)
+
 	class := BasePriority(record, t.deps.Env.Now())
 	if class == transferv1.Priority_PRIORITY_BACKLOG && p != nil && t.isFresh(record, p.GetSince().AsTime()) {
 		class = transferv1.Priority_PRIORITY_PUSH
@@ -26,18 +29,22 @@ func (t *Table) Priority(ref catalog.Ref) (_ transferv1.Priority, bytesLeft int6
 	if e := t.get(ref); e.isAwaited() {
 		class = max(class, transferv1.Priority_PRIORITY_PUSH)
 	}
+
 	return class, p.GetBytesLeft()
 }
 
-// Rank returns the place of a ref's content on the link.
+// Rank returns the rank of a ref's content on the link. Within a priority class, the image with the fewest
+// bytes left goes first.
 func (t *Table) Rank(ref catalog.Ref) transfer.Rank {
 	priority, bytesLeft := t.Priority(ref)
 	e := t.get(ref)
+
 	switch {
 	case e.isAwaited() && priority == transferv1.Priority_PRIORITY_PUSH:
 		return transfer.Rank{Priority: priority, Left: bytesLeft, ClientWaits: true}
 	case e.delivery.goesFirst():
-		// It counts half, so that it goes before other builds of its size. If they shared the link, none might arrive.
+		// Its bytes count half, so that it goes before other builds of the same size. If all of them shared
+		// the link, none might arrive.
 		return transfer.Rank{Priority: max(priority, e.delivery.priority), Left: (e.delivery.bytesLeft.Load() + 1) / 2}
 	case e.demotedRevision != 0 && priority < transferv1.Priority_PRIORITY_ROLLOUT:
 		return transfer.Rank{Priority: priority, Left: transfer.LastInClass}
@@ -45,18 +52,23 @@ func (t *Table) Rank(ref catalog.Ref) transfer.Rank {
 	return transfer.Rank{Priority: priority, Left: bytesLeft}
 }
 
-// GoesFirst reports whether the delivery of a ref goes before other builds of its size.
+// GoesFirst reports whether the delivery of a ref goes before other builds of the same size.
 func (t *Table) GoesFirst(ref catalog.Ref) bool { return t.get(ref).delivery.goesFirst() }
 
+// goesFirst reports whether the delivery is preferred on the link: it continues although its image was
+// replaced, or it is the push of its repository with the fewest bytes left. It returns false for a nil
+// receiver.
 func (r *activeDelivery) goesFirst() bool {
 	return r != nil && (r.replaced.Load() || r.isFrontRunner.Load())
 }
 
-// BasePriority returns the priority that a record has at every site.
+// BasePriority returns the priority class that a record has at every site. Table.Priority may raise it for one
+// site.
 func BasePriority(record *catalogv1.Record, now time.Time) transferv1.Priority {
-	// A rollback that has ended leaves no release.
+	// A finished rollback leaves no release in the record, so the author of the last change counts, too.
 	byRollout := desired.ChangedBy(record) != "" ||
 		slices.ContainsFunc(record.GetReleases(), func(r *catalogv1.Release) bool { return r.GetRollout() != "" })
+
 	switch {
 	case catalog.Urgent(record, now):
 		return transferv1.Priority_PRIORITY_URGENT

@@ -15,13 +15,18 @@ import (
 	"github.com/fanout-io/fanout/pkg/trust"
 )
 
-// IsConfirmable reports whether a site should show a ref by its report, or may still show it. Its registry may have
-// changed since, so it is worth asking.
+// A site's last report may be outdated. This file corrects a verdict with newer information: the verdict of an agent that
+// is nearer to the site, or the site's own answer about what its registry serves now.
+
+// IsConfirmable reports whether it is worth asking the site to confirm the verdict. That is the case if, by
+// its report, the site should serve the ref or may still serve it, since its registry may have changed since
+// the report.
 func (v Verdict) IsConfirmable() bool {
 	return v.State.Is(states.Delivered, states.Held, states.Expired)
 }
 
-// ServedDigest returns the digest that a site shows, as far as it knows.
+// ServedDigest returns the digest that a site serves according to its answer. That is the digest that its
+// registry returned if the site has asked the registry, and otherwise the digest that the site has delivered.
 func ServedDigest(answer trust.Receipt) string {
 	if answer.Asked {
 		return answer.Shown
@@ -29,8 +34,9 @@ func ServedDigest(answer trust.Receipt) string {
 	return answer.Digest
 }
 
-// withHop takes the verdict of another agent, except where the reader knows better. That agent may have an older record,
-// another history, or a record that a group on the route has changed.
+// withHop replaces the verdict by that of another agent on the route to the site (see Report.Hop), except
+// where the reader has better information. The other agent may have an older record, another history of the
+// catalog, or a record that a group on the route has changed.
 func (v Verdict) withHop(hop *adminv1.WhyHop, group Group) Verdict {
 	state := states.Of(hop)
 	switch {
@@ -44,6 +50,8 @@ func (v Verdict) withHop(hop *adminv1.WhyHop, group Group) Verdict {
 	v.Cause = Relayed
 	v.Digest = hop.GetDigest()
 	v.Pending = nil
+
+	// Check a claim that the ref is delivered against the reader's own record.
 	servesOther := hop.GetLive() && hop.GetReason() == "" && v.Digest != "" && v.Digest != v.Want
 	switch {
 	case state != states.Delivered:
@@ -60,7 +68,8 @@ func (v Verdict) withHop(hop *adminv1.WhyHop, group Group) Verdict {
 	return v
 }
 
-// withAnswer compares the digest that a site is expected to show with its own answer.
+// withAnswer compares the digest that a site is expected to serve with the site's own answer, and corrects the
+// verdict if they differ. reader is the group of the agent that asks.
 func (v Verdict) withAnswer(answer trust.Receipt, reader string) Verdict {
 	expected := v.Digest
 	served := ServedDigest(answer)
@@ -74,6 +83,8 @@ func (v Verdict) withAnswer(answer trust.Receipt, reader string) Verdict {
 		v.problem = problem
 		return v
 	}
+
+	// First handle the answers that do not contradict the expected digest.
 	v.answer = &answer
 	switch {
 	case v.State == states.Expired:
@@ -91,6 +102,7 @@ func (v Verdict) withAnswer(answer trust.Receipt, reader string) Verdict {
 		return v
 	}
 
+	// The site serves another digest than expected, or none. Find out why.
 	v.Digest = served
 	rec := catalog.Project(v.record, v.site.GetGroup())
 	wasDelivered := served == rec.GetTarget().GetDigest() || slices.Contains(rec.GetHistory(), served)
@@ -118,21 +130,25 @@ func (v Verdict) withAnswer(answer trust.Receipt, reader string) Verdict {
 	return answered(states.Drifted, nil, otherImageProblem(v.site, served, reader))
 }
 
-// otherImageProblem is the problem of a site that took another image for the one that headquarters published, or none.
+// otherImageProblem describes a site that has delivered another image than headquarters has published, or none
+// at all. served is the digest that the site serves, and reader is the group of the agent that asks.
 func otherImageProblem(site *treev1.SiteHealth, served, reader string) *treev1.Trouble {
 	summary := sentence.New("other-image", "the site itself says that it shows another image than headquarters published")
 	if served == "" {
 		summary = sentence.New("no-image", "the site itself says that it does not show the image that headquarters published")
 	}
+
 	fix := sentence.New("fix-run-doctor", "run fanoutctl doctor at %s", site.GetSite())
 	if site.GetGroup() != reader {
 		fix = sentence.New("fix-other-image", "check the agents of %s: they, or a group above them, pass on other records "+
 			"than headquarters published; signed records prevent that", grouppath.Parent(site.GetGroup()))
 	}
+
 	return causes.New(cause.OtherImage, summary, fix)
 }
 
-// DescribeChange describes what a registry shows that its agent has not processed yet.
+// DescribeChange describes a change in a registry that its agent has not processed yet. digest is the digest
+// that the tag points to now. It is empty if the tag is gone.
 func DescribeChange(digest string) *sentence.Sentence {
 	if digest == "" {
 		return sentence.New("lost-just-now", "its registry does not have it now, which the agent is about to check")

@@ -17,17 +17,19 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// SiteRef returns a verdict as commands show it, with its reason.
+// SiteRef returns the verdict in the form that commands display, with a reason that explains it.
 func (v Verdict) SiteRef() *adminv1.SiteRef {
 	site := v.site
 	published := v.record.GetPublishedAt()
 	out := &adminv1.SiteRef{Site: site.GetSite(), Group: site.GetGroup(), Want: v.Want}
+
 	if v.Pending != nil && v.State != states.Delivered {
 		FillReported(out, v.Pending)
 	}
 	out.State = string(v.State)
 	out.Digest = v.Digest
 	out.Purge = v.Purge
+
 	if answer := v.answer; answer != nil {
 		out.Confirmed = answer.Asked
 		if ServedDigest(*answer) == answer.Digest && answer.Digest == v.Want {
@@ -35,6 +37,8 @@ func (v Verdict) SiteRef() *adminv1.SiteRef {
 			out.BytesSaved = answer.BytesSaved
 		}
 	}
+
+	// The reason depends on the cause.
 	switch v.Cause {
 	case None:
 		SetReason(out, v.heldReason())
@@ -93,23 +97,25 @@ func (v Verdict) SiteRef() *adminv1.SiteRef {
 	return out
 }
 
+// expiredProblem describes a ref whose tag headquarters has deleted.
 func (v Verdict) expiredProblem() *treev1.Trouble {
 	return causes.Expired(catalog.RefOf(v.record), catalog.Expired(v.record))
 }
 
-// SetReason sets why a ref has its state at a site.
+// SetReason sets the reason that explains why a ref has its state at a site.
 func SetReason(s *adminv1.SiteRef, reason *sentence.Sentence) {
 	s.Reason, s.ReasonSentence = sentence.Fields(reason)
 }
 
-// SetProblem sets the problem of a ref at a site, and makes its summary the reason. t may be nil.
+// SetProblem sets the problem of a ref at a site, and makes the problem's summary the reason. problem may be
+// nil.
 func SetProblem(s *adminv1.SiteRef, problem *treev1.Trouble) {
 	s.Reason = problem.GetSummary()
 	s.ReasonSentence = nil
 	s.Trouble = problem
 }
 
-// lastKnownReason returns the reason of a ref that was pending when its site fell silent.
+// lastKnownReason returns the reason for a ref that was pending when its site stopped answering.
 func lastKnownReason(p *treev1.PendingRef) *sentence.Sentence {
 	state := sentence.State(p.GetState())
 	if reason := causes.Reason(p); reason != nil {
@@ -118,7 +124,8 @@ func lastKnownReason(p *treev1.PendingRef) *sentence.Sentence {
 	return sentence.New("last-known", "the site does not answer; last known: %s", state)
 }
 
-// FillReported sets what a site has reported of a ref. Alone, it describes a push that has no record yet.
+// FillReported copies a site's report of a pending ref into out. Callers also use it without a verdict, to
+// describe a push that has no record yet.
 func FillReported(out *adminv1.SiteRef, pending *treev1.PendingRef) {
 	out.State = pending.GetState()
 	out.Digest = pending.GetDigest()
@@ -127,6 +134,7 @@ func FillReported(out *adminv1.SiteRef, pending *treev1.PendingRef) {
 	out.NextAttempt = pending.GetNextAttempt()
 	out.Attempts = pending.GetAttempts()
 	out.Trouble = CorrectReported(out.GetSite(), pending.GetReason(), pending.GetTrouble())
+
 	reason := causes.ReasonField(pending)
 	if causes.IsShadow(pending.GetTrouble()) && pending.GetTrouble().GetSummary() == "" { // one of many, without its texts
 		reason = causes.Would(out.GetWant())
@@ -135,19 +143,22 @@ func FillReported(out *adminv1.SiteRef, pending *treev1.PendingRef) {
 		reason = sentence.Join(reason, sentence.New("shows-another-image", "the tag shows another image"))
 	}
 	SetReason(out, reason)
+
 	if pending.GetUnread() {
 		out.State = string(states.Unknown)
 	}
 }
 
-// CorrectReported returns the problem that a site reported for a ref. A site with an older version calls content
-// invalid that it only does not support; that is corrected.
+// CorrectReported returns the problem that a site has reported for a ref, with one correction. An agent with
+// an older version reports content as invalid when it merely does not support that content. If the reason
+// shows this, the result advises an upgrade instead.
 func CorrectReported(site, reason string, problem *treev1.Trouble) *treev1.Trouble {
 	switch problem.GetCause() {
 	case "content-invalid", "content-nowhere", "sources-unreachable":
 	default:
 		return problem
 	}
+
 	older := transfer.OlderVersionIn(reason)
 	if older == nil {
 		return problem
@@ -156,7 +167,8 @@ func CorrectReported(site, reason string, problem *treev1.Trouble) *treev1.Troub
 	return causes.New(cause.Older, sentence.Quote(older.Error()), causes.Upgrade(older.Site))
 }
 
-// laterTime returns the later of two times: a site can't have waited for a record before it was published.
+// laterTime returns the later of two times, or y if x is nil. It is needed because a site can't have waited
+// for a record before the record was published.
 func laterTime(x, y *timestamppb.Timestamp) *timestamppb.Timestamp {
 	if x == nil || x.AsTime().Before(y.AsTime()) {
 		return y
@@ -164,7 +176,8 @@ func laterTime(x, y *timestamppb.Timestamp) *timestamppb.Timestamp {
 	return x
 }
 
-// OnDemandReason describes a tag that the site fetches for its clients, now or after a freeze. Otherwise it returns nil.
+// OnDemandReason describes a tag that the site fetches when a client pulls it, now or after a freeze. It
+// returns nil for any other tag.
 func (v Verdict) OnDemandReason() *treev1.Trouble {
 	switch v.OnDemand {
 	case desired.Available:

@@ -14,43 +14,47 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Reports are the reports of groups and sites at one moment. tree.HealthView implements it.
+// Reports gives access to the reports of groups and sites at one point in time. tree.HealthView implements it.
 type Reports interface {
+	// Group returns the report of the group with the given path.
 	Group(path string) *treev1.GroupHealth
+	// Pending returns a site's report of a ref, or nil if the site does not list the ref as pending.
 	Pending(site string, ref catalog.Ref) *treev1.PendingRef
 }
 
-// Fabric is what an agent knows of its group and of those below. It gathers the arguments of Of, so that all readers
-// judge by the same facts.
+// Fabric is the information that an agent has about its own group and the groups below it. Its methods gather
+// the arguments of Of, so that all callers base their verdicts on the same facts.
 type Fabric struct {
-	OwnGroup string // the agent's group
+	// OwnGroup is the path of the agent's group.
+	OwnGroup string
 	Now      time.Time
 	Desired  *desired.View
 	Reports  Reports
-	// OtherHistory reports whether the catalog of a group is not in the history of the agent's.
+
+	// OtherHistory reports whether the catalog of a group has another history than the agent's catalog.
 	OtherHistory func(*treev1.GroupHealth) bool
-	// Children returns the digests of the manifests below an index.
+	// Children returns the digests of the manifests that an index lists.
 	Children func(index *catalogv1.Descriptor) []string
 }
 
-// At returns the state of a ref at a site. Its record is nil if the catalog has none.
+// At returns the state of a ref at a site. record is the ref's record, or nil if the catalog has none.
 func (f Fabric) At(site *treev1.SiteHealth, ref catalog.Ref, record *catalogv1.Record) Verdict {
 	return f.AtWithReport(f.ReportOf(site, ref), ref, record)
 }
 
-// TagAt is At for a caller that asks only what the tag shows, and does not wait for a purge.
+// TagAt is like At, for a caller that is only interested in the tag, and does not wait for a purge.
 func (f Fabric) TagAt(site *treev1.SiteHealth, ref catalog.Ref, record *catalogv1.Record) Verdict {
 	report := f.ReportOf(site, ref)
 	report.TagOnly = true
 	return f.AtWithReport(report, ref, record)
 }
 
-// ReportOf returns what a site has reported of a ref.
+// ReportOf returns a site's last report of a ref.
 func (f Fabric) ReportOf(site *treev1.SiteHealth, ref catalog.Ref) Report {
 	return Report{Site: site, Pending: f.Reports.Pending(site.GetSite(), ref)}
 }
 
-// AtWithReport is At for a given report, such as the one that this site would send now.
+// AtWithReport is like At, but uses the given report, such as the one that this site would send now.
 func (f Fabric) AtWithReport(report Report, ref catalog.Ref, record *catalogv1.Record) Verdict {
 	if record == nil {
 		record = &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag}
@@ -61,12 +65,13 @@ func (f Fabric) AtWithReport(report Report, ref catalog.Ref, record *catalogv1.R
 	return f.verdictOf(report, record)
 }
 
-// verdictOf calls Of with what is known of the site's group.
+// verdictOf gathers the facts about the site's group, and calls Of with them.
 func (f Fabric) verdictOf(report Report, record *catalogv1.Record) Verdict {
 	snap := f.Desired.Catalog()
 	path := report.Site.GetGroup()
 	ref := catalog.RefOf(record)
 	health := f.Reports.Group(path)
+
 	group := Group{
 		Reader:       f.OwnGroup,
 		Unsubscribed: f.unsubscribedCause(path, record),
@@ -74,40 +79,56 @@ func (f Fabric) verdictOf(report Report, record *catalogv1.Record) Verdict {
 		OtherHistory: f.OtherHistory(health) || hasOtherEpoch(report.Site, health),
 		KeptSince:    func(revision uint64) bool { return f.Desired.KeptSince(path, record, revision) },
 	}
-	group.Stored, _ = f.Desired.Catalog().Group(path) // snap may be older than the subscription that was just read
+
+	// Read the group from the current catalog, because snap may be older than the subscription that was just
+	// read.
+	group.Stored, _ = f.Desired.Catalog().Group(path)
+
+	// If the group keeps fewer tags than the catalog has recorded, only deletions and pins are certain to be
+	// kept.
 	if stored, known := snap.Group(path); known && keepsLess(health, stored) {
 		group.KeptSince = func(uint64) bool { return catalog.Tombstone(record) || catalog.IsPin(record) }
 	}
+
+	// A group below may not have asked for the repository yet. It may also have newer records than this agent,
+	// unless this agent is at headquarters.
 	if path != f.OwnGroup {
 		group.Receiving = group.Receiving || !scopeIncludes(health.GetDemand(), ref.Repository)
 		if grouppath.Parent(f.OwnGroup) != "" {
 			group.KnownUpTo = snap.Reached().GetRevision()
 		}
 	}
+
+	// Only headquarters can be sure that a record is the newest.
 	if report.Hop != nil && grouppath.Parent(f.OwnGroup) == "" {
 		current, exists := snap.Get(ref)
 		group.Newest = exists && current.GetRevision() == record.GetRevision()
 	}
+
 	freeze, _ := catalog.FrozenBy(f.Freezes(path), record, f.Now)
 	group.Frozen, report.Lapsed = freeze != nil, snap.Lapsed(ref, report.Site.GetSite())
 	report.Pending = f.withDelivererProblem(report.Pending, ref)
+
 	isLeftOut := group.Unsubscribed == NotKept || group.Unsubscribed == NotSelected
 	if isLeftOut && report.Site.GetPull().GetOnDemand() {
 		group.OnDemand = desired.OnDemand(snap, record, path, f.Freezes(path), f.Now)
 	}
+
 	return Of(record, group, report)
 }
 
-// hasOtherEpoch reports whether a site's revision is not of its group's epoch. A member may be away while its group follows a
-// restored headquarters, which uses the lost revisions again.
+// hasOtherEpoch reports whether the revision in a site's report belongs to another epoch of the catalog than
+// that of its group. This happens if a member is away while its group follows a restored headquarters, which
+// uses the lost revision numbers again.
 func hasOtherEpoch(site *treev1.SiteHealth, group *treev1.GroupHealth) bool {
 	siteEpoch := site.GetEpochChecksum()
 	groupEpoch := recovery.EpochChecksum(group.GetPosition().GetEpoch())
 	return siteEpoch != 0 && groupEpoch != 0 && siteEpoch != groupEpoch
 }
 
-// keepsLess reports whether a group has reported a subscribe.keep or subscribe.tags that may leave out more than those in
-// the catalog. The catalog follows the reports, unless it can't be written.
+// keepsLess reports whether a group has reported values of subscribe.keep or subscribe.tags that may leave out
+// more tags than the values in the catalog. The catalog normally follows the reports, but not while it can't
+// be written.
 func keepsLess(reported *treev1.GroupHealth, stored *catalogv1.Group) bool {
 	keep := reported.GetKeep()
 	tags := reported.GetKeepRule().GetTags()
@@ -123,6 +144,8 @@ func (f Fabric) Wants(group string, ref catalog.Ref) bool {
 	return f.unsubscribedCause(group, record) == None
 }
 
+// unsubscribedCause returns why a group does not want a record: NotSubscribed, NotSelected or NotKept. It
+// returns None if the group wants the record.
 func (f Fabric) unsubscribedCause(group string, record *catalogv1.Record) Cause {
 	switch ref := catalog.RefOf(record); {
 	case !f.Desired.SubscribedAt(group, ref.Repository):
@@ -135,7 +158,7 @@ func (f Fabric) unsubscribedCause(group string, record *catalogv1.Record) Cause 
 	return NotKept
 }
 
-// Freeze returns the freeze of a group, or nil. It may have ended.
+// Freeze returns the freeze of a group, or nil if it has none. The freeze may already have ended.
 func (f Fabric) Freeze(group string) *catalogv1.Freeze {
 	if group == f.OwnGroup {
 		return f.Desired.Catalog().Freeze()
@@ -143,7 +166,7 @@ func (f Fabric) Freeze(group string) *catalogv1.Freeze {
 	return f.Reports.Group(group).GetFreeze()
 }
 
-// Freezes returns the freezes of a group and of those above it, as far as they are known.
+// Freezes returns the known freezes of a group and of the groups above it.
 func (f Fabric) Freezes(group string) (all []*catalogv1.Freeze) {
 	for ; group != ""; group = grouppath.Parent(group) {
 		if freeze := f.Freeze(group); freeze != nil {

@@ -8,25 +8,28 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/budgets"
 )
 
-// FastLink stands in for a capacity that is not known, in bytes per second. The estimate is then a lower bound.
+// FastLink is the capacity, in bytes per second, that is assumed for a link whose capacity is not known. It is
+// so high that an estimate with it is a lower bound.
 const FastLink = 1 << 37
 
-// Link is what is known of the link from a group to its parent.
+// Link describes the link from a group to its parent.
 type Link struct {
-	// Bytes have still to cross it.
+	// Bytes is how many bytes still have to cross the link.
 	Bytes int64
-	// Capacity is the bytes per second that it was measured to carry, and Rate those that it carries now. 0: not known.
+	// Capacity is the measured capacity of the link, and Rate is the speed at which content flows now. Both
+	// are in bytes per second, and are 0 if they are not known.
 	Capacity, Rate int64
 	// Limits are the budgets and the configured limits that the content must pass.
 	Limits budget.Series
 }
 
-// Finish returns when content that begins now has crossed some links. Sites forward content while they receive it, so
-// the slowest link counts. It returns false if that takes more than a year, or if the speed of a link is not known and
-// no limit applies now.
+// Finish estimates when content that starts now will have crossed all given links. Sites forward content while
+// they receive it, so the slowest link decides. known is false if the transfer takes more than a year, or if
+// the speed of a link is not known and no limit applies now.
 func Finish(now time.Time, links ...Link) (end time.Time, known bool) {
 	end = now
 	limited := slices.ContainsFunc(links, func(link Link) bool { return link.Limits.At(now) != budget.Unlimited })
+
 	for _, link := range links {
 		speed, limit := link.Capacity, link.Limits.At(now)
 		switch {
@@ -46,14 +49,19 @@ func Finish(now time.Time, links ...Link) (end time.Time, known bool) {
 	return end, true
 }
 
-// Route returns the links that content crosses to a group, and all limits on them. own is the link of that group, and
-// above returns that of a group above it. The route ends below the first link that has no bytes to carry. No link
-// counts with more bytes than the one below it.
+// Route returns the links that content crosses on its way to a group, starting with the group's own link, and
+// all limits on them. own is the link of that group, and above returns the link of a group above it.
+//
+// The route ends below the first link that has no bytes to carry. No link counts with more bytes than the link
+// below it.
 func Route(
 	limits *budgets.Limits, group string, urgent bool, own Link, above func(group string) Link,
 ) ([]Link, budgets.Route) {
 	own.Limits = limits.To(group, urgent, func(string) bool { return false }).Schedules()
 	links := []Link{own}
+
+	// limits.To walks up the tree as long as the callback returns true. The callback collects the links on the
+	// way.
 	route := limits.To(group, urgent, func(group string) bool {
 		link := above(group)
 		link.Bytes = min(link.Bytes, links[len(links)-1].Bytes)
@@ -62,6 +70,7 @@ func Route(
 		}
 		return link.Bytes > 0
 	})
+
 	for i := range links[1:] {
 		links[i+1].Limits = route.Schedules()
 	}

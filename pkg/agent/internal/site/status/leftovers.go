@@ -15,18 +15,26 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Leftover says whether a site still serves a tag that its group no longer wants.
+// Leftover describes whether a site still serves a tag that its group no longer wants. Such a tag is called a
+// leftover. Each site reports a limited list of its leftovers.
 type Leftover int
 
-// What a report says of such a tag.
+// The values of Leftover.
 const (
-	NoLeftover         Leftover = iota // also if the agent is too old to report any
-	LeftoverListed                     // the site serves it
-	LeftoverUnlisted                   // the repository has more leftovers than the site lists
-	LeftoverUnreported                 // the report is from before the group stopped wanting the tag, or there is none
+	// NoLeftover means that the site does not serve the tag, or that its agent is too old to report leftovers.
+	NoLeftover Leftover = iota
+	// LeftoverListed means that the site serves the tag.
+	LeftoverListed
+	// LeftoverUnlisted means that the site may serve the tag, since the repository has more leftovers than the
+	// site lists.
+	LeftoverUnlisted
+	// LeftoverUnreported means that the site has not reported since the group stopped wanting the tag.
+	LeftoverUnreported
 )
 
-// isLeftoverReportCurrent reports whether a site's list of leftovers would have a record that its group does not want.
+// isLeftoverReportCurrent reports whether a site's list of leftovers is recent enough to be trusted for a
+// record that its group does not want. That is the case if the site made the list under the subscription that
+// leaves the record out.
 func isLeftoverReportCurrent(site *treev1.SiteHealth, record *catalogv1.Record, group Group) bool {
 	report := site.GetLeftovers()
 	switch {
@@ -44,12 +52,17 @@ func isLeftoverReportCurrent(site *treev1.SiteHealth, record *catalogv1.Record, 
 	return report.GetFollowed() != nil && (group.Stored.GetKeep() == 0 || report.GetRevision() >= record.GetRevision())
 }
 
+// searchLeftovers searches a site's report for a leftover of a repository for which match returns true. The
+// returned tag is nil unless the result is LeftoverListed.
 func searchLeftovers(report *treev1.Leftovers, repo string, match func(*treev1.LeftoverTag) bool) (Leftover, *treev1.LeftoverTag) {
 	for _, tag := range report.GetTags() {
 		if tag.GetRepository() == repo && match(tag) {
 			return LeftoverListed, tag
 		}
 	}
+
+	// The report also names the repositories that have more leftovers than it lists. A name that ends with **
+	// is a prefix.
 	covers := func(name string) bool {
 		prefix, isPrefix := strings.CutSuffix(name, "**")
 		return name == repo || isPrefix && strings.HasPrefix(repo, prefix)
@@ -60,18 +73,22 @@ func searchLeftovers(report *treev1.Leftovers, repo string, match func(*treev1.L
 	return NoLeftover, nil
 }
 
-// findLeftover returns what the site still shows of a record that its group does not want.
+// findLeftover returns whether the site still serves the tag of a record that its group does not want. It also
+// returns the digest of the tag, if the site lists it.
 func (v Verdict) findLeftover(group Group) (Leftover, string) {
 	if !isLeftoverReportCurrent(v.site, v.record, group) {
 		return LeftoverUnreported, ""
 	}
+
 	report := v.site.GetLeftovers()
 	isTag := func(t *treev1.LeftoverTag) bool { return t.GetTag() == v.record.GetTag() }
 	state, tag := searchLeftovers(report, v.record.GetRepository(), isTag)
 	if state != LeftoverUnlisted || group.Unsubscribed == NotSubscribed {
 		return state, tag.GetDigest()
 	}
-	// Tags of followed repositories come first. So all of them are listed if the list has room for another one.
+
+	// The site lists the tags of subscribed repositories first. So if the list contains a tag of any other
+	// repository, it has all leftovers of the subscribed ones.
 	isDropped := func(t *treev1.LeftoverTag) bool { return !scopeIncludes(report.GetFollowed(), t.GetRepository()) }
 	if slices.ContainsFunc(report.GetTags(), isDropped) {
 		return NoLeftover, ""
@@ -79,7 +96,8 @@ func (v Verdict) findLeftover(group Group) (Leftover, string) {
 	return LeftoverUnlisted, ""
 }
 
-// LeftoverProblem describes a tag that the site still serves, or may serve. It returns nil if the site reports none.
+// LeftoverProblem describes a leftover tag that the site still serves, or may serve. It returns nil if the
+// site reports no such tag.
 func (v Verdict) LeftoverProblem() *treev1.Trouble {
 	group := v.site.GetGroup()
 	tag := v.record.GetTag()
@@ -89,6 +107,7 @@ func (v Verdict) LeftoverProblem() *treev1.Trouble {
 	case v.Cause == NotSubscribed:
 		return droppedProblem(group, v.record, tag, v.Digest)
 	}
+
 	name := cause.NotKept
 	if v.Cause == NotSelected {
 		name = cause.Unsubscribed
@@ -107,11 +126,13 @@ func droppedProblem(group string, record *catalogv1.Record, tag, digest string) 
 	if catalog.IsPurge(record) { // without its tag, the image could still be pulled by its digest
 		fix = sentence.New("fix-leftover-purged", "let the group get the repository again until the purge is done")
 	}
+
 	return causes.New(cause.Unsubscribed,
 		sentence.Join(describeLeftover(tag, digest), sentence.New("leftover-dropped", "%s no longer gets %s", group, repo)), fix)
 }
 
-// describeLeftover names a leftover. The digest is empty if the site does not list it.
+// describeLeftover returns the sentence that a site still serves a tag. digest is empty if the site does not
+// list the tag.
 func describeLeftover(tag, digest string) *sentence.Sentence {
 	if digest == "" {
 		return sentence.New("leftover-unlisted", "the site may still serve it, since it has more leftover tags than it lists")

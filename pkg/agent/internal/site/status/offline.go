@@ -16,31 +16,36 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 )
 
-// A site is offline if it does not answer, or if its registry can store nothing. Neither says anything about an image.
-// Each site finds out the state of its own registry, and reports since when that fails. Nothing is stored.
+// A site is offline if it does not answer, or if its registry can store nothing. In both cases, a failed
+// delivery is not caused by the image. Each site checks its own registry, and reports since when the registry
+// has been failing. None of this is stored.
 
-// OfflineAfter is the time that a group gets to elect a root or to connect again, and a registry to restart.
+// OfflineAfter is how long an outage must last before a site counts as offline. It gives a group time to elect
+// a leader or to connect again, and a registry time to restart.
 const OfflineAfter = 10 * time.Second
 
-// Offline reports whether commands and waves may skip a site: it is unreachable or its registry has an outage, and not only
-// for a moment. sites includes the members of its group.
+// Offline reports whether commands and waves may skip a site. That is the case if the site has been
+// unreachable, or its registry has had an outage, for at least OfflineAfter. sites must include the members of
+// the site's group.
 func Offline(site *treev1.SiteHealth, sites []*treev1.SiteHealth, now time.Time) bool {
 	hasLasted := func(since *timestamppb.Timestamp) bool { return now.Sub(since.AsTime()).Abs() >= OfflineAfter }
 	if states.OfSite(site) == states.Unreachable {
 		return hasLasted(site.GetLastContact())
 	}
+
 	reporter := outageReporter(site, sites)
 	return reporter != nil && hasLasted(downSince(reporter)) && !awaitsOtherMaster(site, sites)
 }
 
-// Outage returns why the registry of a site can store nothing. It returns nil if the registry works, or if the site does not
-// answer.
+// Outage returns why the registry of a site can store nothing. It returns nil if the registry works, or if the
+// site does not answer.
 func Outage(site *treev1.SiteHealth, sites []*treev1.SiteHealth) *sentence.Sentence {
 	reporter := outageReporter(site, sites)
 	if reporter == nil {
 		return nil
 	}
 
+	// Choose the reported condition that best explains the outage.
 	condition := problem.Condition(reporter, cause.MayBeOutage()...)
 	if condition == nil && reporter.GetRegistryFailingSince() != nil {
 		condition = reporter.GetTrouble() // such as a wrong password
@@ -52,8 +57,9 @@ func Outage(site *treev1.SiteHealth, sites []*treev1.SiteHealth) *sentence.Sente
 	return causes.Summary(condition)
 }
 
-// outageReporter returns the report that shows an outage of a site's registry, or nil. Of the members that use one server, only
-// the one that delivers finds out that uploads fail.
+// outageReporter returns the site whose report shows an outage of the given site's registry, or nil if there
+// is no outage. That may be another member of the group: if several members use one registry server, only the
+// member that delivers notices that uploads fail.
 func outageReporter(site *treev1.SiteHealth, sites []*treev1.SiteHealth) *treev1.SiteHealth {
 	if states.OfSite(site).Silent() {
 		return nil
@@ -61,6 +67,7 @@ func outageReporter(site *treev1.SiteHealth, sites []*treev1.SiteHealth) *treev1
 	if downSince(site) != nil {
 		return site
 	}
+
 	if len(site.GetSharesRegistryWith()) == 0 {
 		return nil
 	}
@@ -71,12 +78,13 @@ func outageReporter(site *treev1.SiteHealth, sites []*treev1.SiteHealth) *treev1
 	})
 }
 
-// awaitsOtherMaster reports whether a load balancer still sends clients to a read-only registry, because the member that could
-// replace it has not caught up yet.
+// awaitsOtherMaster reports whether a load balancer still sends clients to the read-only registry of a site,
+// because the member that could replace it has not caught up yet.
 func awaitsOtherMaster(site *treev1.SiteHealth, sites []*treev1.SiteHealth) bool {
 	if site.GetRegistryFailingSince() != nil {
 		return false
 	}
+
 	canReplace := func(other *treev1.SiteHealth) bool {
 		return downSince(other) == nil && !slices.Contains(other.GetSharesRegistryWith(), site.GetSite())
 	}
@@ -86,7 +94,7 @@ func awaitsOtherMaster(site *treev1.SiteHealth, sites []*treev1.SiteHealth) bool
 	return workingMember(site, sites, canReplace) != nil && workingMember(site, sites, hasReplaced) == nil
 }
 
-// downSince returns since when a site's registry accepts no images, or nil.
+// downSince returns since when a site's registry has accepted no images, or nil if it accepts them.
 func downSince(site *treev1.SiteHealth) *timestamppb.Timestamp {
 	return cmp.Or(site.GetReadOnlySince(), site.GetRegistryFailingSince())
 }

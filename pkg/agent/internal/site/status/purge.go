@@ -12,8 +12,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// withPurge replaces the state of a tag by that of its purge. A site counts as purged only if it says so: an older agent
-// also reports that it has deleted the tag.
+// withPurge replaces the state of the tag by the state of the purge, for a record that purges images. A site
+// counts as purged only if it reports the purge as done. That its tag is deleted is not enough, since an older
+// agent treats a purge as a plain deletion.
 func (v Verdict) withPurge() Verdict {
 	if v.State.Is(states.Unknown, states.NoRegistry) {
 		return v
@@ -21,6 +22,7 @@ func (v Verdict) withPurge() Verdict {
 	if v.State == states.Unsubscribed {
 		return v.withUnreachedPurge()
 	}
+
 	site := v.site
 	report := v.site.GetPurges()
 	revision := v.record.GetRevision()
@@ -54,22 +56,27 @@ func (v Verdict) withPurge() Verdict {
 	return v
 }
 
-// withUnreachedPurge is withPurge for a site that gets no records of the repository. It counts only if it may still
-// serve a purged image by a tag.
+// withUnreachedPurge is like withPurge, for a site that gets no records of the repository, so that the purge
+// does not reach it. Such a site matters for the purge only if it may still serve a purged image under a
+// leftover tag.
 func (v Verdict) withUnreachedPurge() Verdict {
 	if v.Leftover == LeftoverUnreported {
 		return v.withPurgeState(states.Waiting, states.PurgeWaits, sentence.New("leftover-unreported",
 			"the site does not get the repository, but has not reported yet whether it still has tags of it"), nil)
 	}
+
 	isPurged := func(t *treev1.LeftoverTag) bool { return catalog.Purges(v.record, t.GetDigest()) }
 	state, tag := searchLeftovers(v.site.GetLeftovers(), v.record.GetRepository(), isPurged)
 	if state == NoLeftover {
 		return v
 	}
+
 	v.Digest = tag.GetDigest()
 	return v.withPurgeState(states.Failed, states.PurgeRefused, nil, droppedProblem(v.site.GetGroup(), v.record, tag.GetTag(), v.Digest))
 }
 
+// withPurgeState returns the verdict with the cause Purging, the given states of the ref and of the purge, and
+// an explanation. reason and problem may be nil.
 func (v Verdict) withPurgeState(state states.Ref, purge string, reason *sentence.Sentence, problem *treev1.Trouble) Verdict {
 	v.State = state
 	v.Cause = Purging

@@ -17,55 +17,67 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// StandIn returns the member whose report counts for a site that does not answer or can't use its registry, because both use
-// the same one. It returns nil if there is none, or if the site needs none.
+// StandIn returns the member whose report counts in place of the given site's report. A site needs a stand-in
+// if it does not answer or can't use its registry. Another member qualifies if it works, and uses the same
+// registry. StandIn returns nil if the site needs no stand-in, or has none.
 func StandIn(site *treev1.SiteHealth, group *treev1.GroupHealth, sites []*treev1.SiteHealth) *treev1.SiteHealth {
 	if !states.OfSite(site).Silent() && site.GetRegistryFailingSince() == nil {
 		return nil
 	}
+
 	return workingMember(site, sites, func(other *treev1.SiteHealth) bool {
-		// A probe proves one storage. The site may have its own server for that, which has failed with it. A Harbor has one
-		// address for its clients, however the agents reach it.
+		// That two members share a registry proves only that they use the same storage. The site may have its
+		// own registry server for that storage, and the server may have failed together with the site. But a
+		// Harbor has one address for its clients, however the agents reach it.
 		stillServes := other.GetRegistryType() == "harbor" || hasSameServer(site, other, group)
 		return stillServes && slices.Contains(other.GetSharesRegistryWith(), site.GetSite()) && !reportsOtherRegistry(site, other)
 	})
 }
 
-// reportsOtherRegistry reports whether a site's last report contradicts a member that claims to share its registry. A site
-// that has moved to another registry knows that before the other members do.
+// reportsOtherRegistry reports whether a site's last report contradicts another member, which claims to share
+// the site's registry. A site that has moved to another registry reports that before the other members notice
+// it.
 func reportsOtherRegistry(site, other *treev1.SiteHealth) bool {
 	hasOtherURL := site.GetRegistry() != "" && site.GetRegistry() != other.GetRegistry()
 	return hasOtherURL && !slices.Contains(site.GetSharesRegistryWith(), other.GetSite())
 }
 
-// hasSameServer reports whether the URLs of two members' registries lead to one server. The URL of h is taken from its group,
-// since h may not have reported to this root.
+// hasSameServer reports whether the registry URLs of two members lead to the same server. The URLs of site are
+// taken from the report of its group, since site itself may not have reported to this leader.
 func hasSameServer(site, other *treev1.SiteHealth, group *treev1.GroupHealth) bool {
 	registry, err := url.Parse(other.GetRegistry())
 	if err != nil {
 		return false
 	}
+
+	// A URL such as localhost leads to another server on each machine.
 	machine, _, _ := net.SplitHostPort(other.GetFabricAddress())
 	if onEachMachine := !hosts.Remote(registry.Hostname()) && hosts.Remote(machine); onEachMachine {
 		return false
 	}
+
 	return slices.ContainsFunc(group.GetSites(), func(s *catalogv1.GroupSite) bool {
 		return s.GetSite() == site.GetSite() && slices.Contains(s.GetRegistryUrls(), other.GetRegistry())
 	})
 }
 
-// CountsInRollouts reports whether a rollout waits for a site. It does not for one that has a StandIn. Neither does it for a
-// member that has joined beside the registry of another one, and has no account yet: until somebody runs 'harbor setup'
-// there, each rollout would fail.
+// CountsInRollouts reports whether a rollout waits for a site. A rollout does not wait for:
+//
+//   - a site without a registry;
+//   - a site that has a StandIn;
+//   - a member that uses the registry of another member, and has no account there yet. Otherwise each rollout would fail
+//     until somebody runs "harbor setup" at that member.
 func CountsInRollouts(site *treev1.SiteHealth, group *treev1.GroupHealth, sites []*treev1.SiteHealth) bool {
 	if site.GetRegistryType() == "none" || StandIn(site, group, sites) != nil {
 		return false
 	}
+
 	sameServer := func(other *treev1.SiteHealth) bool { return hasSameServer(site, other, group) }
 	return problem.Condition(site, cause.NoAccount) == nil || workingMember(site, sites, sameServer) == nil
 }
 
-// workingMember returns a member of a site's group that matches, answers, and can use its registry.
+// workingMember returns another member of a site's group that answers, can use its registry, and satisfies
+// match. It returns nil if there is none.
 func workingMember(site *treev1.SiteHealth, sites []*treev1.SiteHealth, match func(*treev1.SiteHealth) bool) *treev1.SiteHealth {
 	for _, other := range sites {
 		if other == site || other.GetGroup() != site.GetGroup() {
@@ -78,12 +90,15 @@ func workingMember(site *treev1.SiteHealth, sites []*treev1.SiteHealth, match fu
 	return nil
 }
 
-// DelivererProblem returns the report of the member that delivers a ref to a shared storage, if something holds that
-// member up. waits is the cause that another member has reported. It returns nil if that member waits for no other.
+// DelivererProblem explains why a member waits for another member, which delivers a ref to their shared
+// storage. reported is the cause that the waiting member has reported. The result is the delivering member's
+// report of the ref. It is nil if reported names no delivering member, or if that member has no problem of its
+// own.
 func (f Fabric) DelivererProblem(reported *treev1.Trouble, ref catalog.Ref) *treev1.PendingRef {
 	if reported.GetDeliverer() == "" {
 		return nil
 	}
+
 	p := f.Reports.Pending(reported.GetDeliverer(), ref)
 	if p.GetTrouble().GetSummary() == "" || p.GetTrouble().GetDeliverer() != "" {
 		return nil
@@ -91,12 +106,14 @@ func (f Fabric) DelivererProblem(reported *treev1.Trouble, ref catalog.Ref) *tre
 	return p
 }
 
-// withDelivererProblem gives the report of a member that only waits the reason of the member that does the work.
+// withDelivererProblem returns the report of a member that waits for another member, with the reason and the
+// problem of that other member. It returns waiting unchanged if DelivererProblem finds nothing.
 func (f Fabric) withDelivererProblem(waiting *treev1.PendingRef, ref catalog.Ref) *treev1.PendingRef {
 	working := f.DelivererProblem(waiting.GetTrouble(), ref)
 	if working == nil {
 		return waiting
 	}
+
 	p := proto.CloneOf(waiting)
 	p.Reason = working.GetReason()
 	p.Trouble = working.GetTrouble()

@@ -12,10 +12,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Referrers are part of an image's record. But a signature with cosign's tag has a record of its own, and an image is
-// delivered only together with that.
+// Signatures that are OCI referrers are part of an image's record. But a signature under one of cosign's tags
+// has a record of its own. An image counts as delivered only if these signatures are delivered, too.
 
-// awaitedImage returns the image whose signatures a site must have. Where a release is staged, that is the new one.
+// awaitedImage returns the digest of the image whose signatures a site must have. That is the staged image if
+// the site holds one, and otherwise the image that the tag should point to.
 func awaitedImage(record *catalogv1.Record, report Report) string {
 	if !isStaged(record, report) {
 		return catalog.ShownBy(record, report.Site.GetGroup())
@@ -24,7 +25,8 @@ func awaitedImage(record *catalogv1.Record, report Report) string {
 	return releases[len(releases)-1].GetTarget().GetDigest()
 }
 
-// isStaged reports whether a site keeps a release without its tag, and the caller asks about more than the tag.
+// isStaged reports whether the newest release of a record waits for its tag at a site. It returns false if the
+// caller is only interested in the tag.
 func isStaged(record *catalogv1.Record, report Report) bool {
 	if report.TagOnly || len(record.GetReleases()) == 0 {
 		return false
@@ -32,7 +34,8 @@ func isStaged(record *catalogv1.Record, report Report) bool {
 	return desired.HeldReason(record, catalog.Project(record, report.Site.GetGroup())) != nil
 }
 
-// missingSignature returns a signature that a site lacks although it has the image, or nil.
+// missingSignature returns the verdict about a signature that a site lacks although it has the image. It
+// returns nil if the site lacks no signature, or does not have the image yet.
 func missingSignature(image Verdict, report Report) *Verdict {
 	complete := states.Delivered
 	if len(report.Signatures) > 0 && isStaged(image.record, report) {
@@ -41,6 +44,7 @@ func missingSignature(image Verdict, report Report) *Verdict {
 	if image.State != complete {
 		return nil
 	}
+
 	for i, signature := range report.Signatures {
 		if isMissing(signature) {
 			return &report.Signatures[i]
@@ -49,8 +53,8 @@ func missingSignature(image Verdict, report Report) *Verdict {
 	return nil
 }
 
-// isMissing reports whether a site lacks a signature. One that somebody has changed at the site is there, since a site may
-// add its own.
+// isMissing reports whether a site lacks a signature. A signature tag that somebody has changed at the site
+// does not count as missing, since a site may add its own signatures.
 func isMissing(signature Verdict) bool {
 	isExpected := signature.Want != "" && !signature.State.Is(states.Expired, states.Unknown, states.Unpublished)
 	hasTag := signature.Digest != "" || signature.Pending.GetDigestUnknown()
@@ -58,11 +62,13 @@ func isMissing(signature Verdict) bool {
 	return isExpected && !signature.IsTagCorrect() && !isChanged
 }
 
-// withoutSignature returns what a site would report of an image that lacks a signature.
+// withoutSignature returns the report that a site would send for an image if the missing signature were part
+// of the image.
 func withoutSignature(image Verdict, signature *Verdict) *treev1.PendingRef {
 	described := signature.SiteRef()
 	reason := causes.SignatureMissing(signature.record.GetTag(),
 		cmp.Or(causes.Summary(described.GetTrouble()), causes.ReasonField(described), causes.Queued()))
+
 	return &treev1.PendingRef{
 		State:       described.GetState(),
 		Revision:    image.record.GetRevision(),

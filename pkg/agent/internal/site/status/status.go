@@ -1,8 +1,11 @@
-// Package status decides what state a ref has at a site, and when content arrives. Commands, rollouts and the web page
-// only present its results.
+// Package status decides which state a ref has at a site, and estimates when content arrives. Commands,
+// rollouts and the web page only present its results.
 //
-// A site reports what is not delivered. So its silence about a ref means "delivered" only if the report covers the
-// record. Cause lists the ways in which it may not. The package does no I/O and reads no clock.
+// A site reports only the refs that are not delivered. So a ref that is missing from its report is delivered
+// only if the report covers the ref's record. Cause lists the reasons why it may not. The "reader" is the
+// agent that evaluates a report.
+//
+// The package does no I/O and reads no clock.
 package status
 
 import (
@@ -18,110 +21,163 @@ import (
 	"github.com/fanout-io/fanout/pkg/trust"
 )
 
-// maxListed is the number of held refs that a site without an index lists.
+// maxListed is the maximum number of held refs that a site lists if its report has no index of all pending
+// refs.
 const maxListed = 200
 
-// Group is what the reader of a report knows of the site's group, with regard to one record.
+// Group is the reader's information about the site's group, with regard to one record.
 type Group struct {
-	// Unsubscribed is why the group does not want the record: NotSubscribed, NotSelected or NotKept. Else it is None.
+	// Unsubscribed is why the group does not want the record: NotSubscribed, NotSelected or NotKept. It is
+	// None if the group wants the record.
 	Unsubscribed Cause
-	// Stored is the group as the reader's catalog has it. It is nil for the reader's own group.
+	// Stored is the group's entry in the reader's catalog. It is nil for the reader's own group.
 	Stored *catalogv1.Group
-	// Receiving means that the group has just subscribed to the repository, and still receives its records.
+
+	// Receiving means that the group has just subscribed to the repository, and is still receiving its
+	// records.
 	Receiving bool
-	// OtherHistory means that the group's revisions stand for other changes than the reader's.
+	// OtherHistory means that the group's catalog has another history, so its revisions stand for other
+	// changes than the reader's.
 	OtherHistory bool
-	// Frozen means that a freeze applies to the record there.
+	// Frozen means that a freeze applies to the record in the group.
 	Frozen bool
+
 	// KnownUpTo is the last revision that the reader has. It is 0 if no site of the group can have a later one.
 	KnownUpTo uint64
-	// KeptSince reports whether subscribe.keep has certainly included the record at an earlier revision, too. Nil: it has.
+	// KeptSince reports whether the group's subscribe.keep has certainly included the record at an earlier
+	// revision, too. A nil function counts as true.
 	KeptSince func(revision uint64) bool
-	// OnDemand reports whether the site fetches a tag that the group leaves out when a client pulls it.
+	// OnDemand describes whether the site fetches a tag that the group leaves out when a client pulls it.
 	OnDemand desired.Availability
-	// Reader is the reader's own group.
+
+	// Reader is the path of the reader's own group.
 	Reader string
-	// Newest means that no site can have a later record of the ref. Only headquarters knows that.
+	// Newest means that no site can have a later record of the ref. Only headquarters can be sure of that.
 	Newest bool
 }
 
-// Report is what is known of a ref at a site.
+// Report is the reader's information about a ref at a site.
 type Report struct {
-	Site    *treev1.SiteHealth
-	Pending *treev1.PendingRef // nil: the report does not have the ref
-	// Lapsed means that this registry of headquarters has deleted the tag, which stays deleted there.
+	// Site is the site's last report.
+	Site *treev1.SiteHealth
+	// Pending is the ref's entry in that report. It is nil if the report does not list the ref.
+	Pending *treev1.PendingRef
+
+	// Lapsed means that the site belongs to headquarters, and that its registry has deleted the tag, which
+	// stays deleted there.
 	Lapsed bool
-	// Signatures are the verdicts about those signatures of awaitedImage that have records of their own.
+	// Signatures are the verdicts about the image's signatures that have records of their own. See
+	// signature.go.
 	Signatures []Verdict
-	// Hop is the verdict of an agent that knows more than the report: the site itself, or a leader nearer to it.
+	// Hop is the verdict of an agent that has more information than the report: the site itself, or a leader
+	// that is nearer to it. It may be nil.
 	Hop *adminv1.WhyHop
-	// Answer is what the site has said just now about its registry. Nil: it was not asked, or did not answer.
+	// Answer is the site's answer to a request, just now, about what its registry serves. It is nil if the
+	// site was not asked, or did not answer.
 	Answer *trust.Receipt
-	// TagOnly leaves out whether the images of a purge are gone.
+
+	// TagOnly means that the caller is only interested in the tag. Whether the images of a purge are gone is
+	// then ignored.
 	TagOnly bool
 }
 
-// Cause is why a ref has its state.
+// Cause is the reason why a ref has its state in a Verdict.
 type Cause int
 
 // The causes, in the order in which Of checks them.
 const (
-	None          Cause = iota // the report covers the record, and does not have the ref
-	NotSubscribed              // to the repository
-	NotSelected                // by subscribe.tags
-	NotKept                    // by subscribe.keep
-	Cloned                     // two agents claim to be the site
-	OtherHistory               // see Group
-	Listed                     // the report has the ref, with a cause of its own
-	Unread                     // a registry of headquarters does not let its agent read the tag
-	Deleted                    // at headquarters
-	NewerRecords               // the site has records that the reader lacks, so its silence may be about those
-	NoReport                   // since this root was elected, or since the agent started
-	Silent                     // the site does not answer, and had not delivered the ref by its last report
-	NotReceived                // the record has not reached the site
-	Backlog                    // the site has more to deliver than it reports
-	LeftUnlisted               // the site holds or accepts more differences than it reports
-	KeepUnsure                 // the site lacks changes that may have brought the tag into subscribe.keep
-	Relayed                    // the state is that of Report.Hop, which also has the reason
-	Purging                    // the state is that of a purge
-	Answered                   // the site's answer contradicts its report
+	// None means that the report covers the record, and does not list the ref as pending.
+	None Cause = iota
+
+	// NotSubscribed means that the group does not subscribe to the repository.
+	NotSubscribed
+	// NotSelected means that the group's subscribe.tags leaves the tag out.
+	NotSelected
+	// NotKept means that the group's subscribe.keep leaves the tag out.
+	NotKept
+
+	// Cloned means that two agents claim to be the site.
+	Cloned
+	// OtherHistory means that the group's catalog has another history. See Group.OtherHistory.
+	OtherHistory
+	// Listed means that the report lists the ref, with a cause of its own.
+	Listed
+	// Unread means that a registry of headquarters does not let its agent read the tag.
+	Unread
+	// Deleted means that the tag was deleted at headquarters.
+	Deleted
+
+	// NewerRecords means that the site has records that the reader lacks, so its report may be about those
+	// records.
+	NewerRecords
+	// NoReport means that the site has not reported since this leader was elected, or since the agent started.
+	NoReport
+	// Silent means that the site does not answer, and had not delivered the ref at the time of its last
+	// report.
+	Silent
+	// NotReceived means that the record has not reached the site.
+	NotReceived
+	// Backlog means that the site has more refs to deliver than its report lists.
+	Backlog
+	// LeftUnlisted means that the site holds or accepts more differences than its report lists.
+	LeftUnlisted
+	// KeepUnsure means that the site lacks changes that may have brought the tag into subscribe.keep.
+	KeepUnsure
+
+	// Relayed means that the state was taken from Report.Hop, which also has the reason.
+	Relayed
+	// Purging means that the state describes the progress of a purge.
+	Purging
+	// Answered means that the site's answer contradicts its report.
+	Answered
 )
 
 // Verdict is the state of a ref at a site.
 type Verdict struct {
 	State states.Ref
 	Cause Cause
-	// Certain is false if the site may have another state by now: it does not answer, or its report leaves the ref open.
+	// Certain is false if the site may have another state by now: it does not answer, or its report is not
+	// conclusive for the ref.
 	Certain bool
-	// Received means that the report is about this record, and not only about earlier ones.
+	// Received means that the site's report covers this record, and not only earlier ones.
 	Received bool
-	// Want is the digest that the tag should show there, and Digest the one that it shows, as far as is known.
+
+	// Want is the digest that the tag should point to at the site. Digest is the digest that it does point to,
+	// as far as that is known.
 	Want, Digest string
-	// Pending is what the site has reported about the ref, unless that is out of date.
+	// Pending is the site's report of the ref. It is nil if there is none, or if it is outdated.
 	Pending *treev1.PendingRef
-	// Leftover reports whether the site still serves the tag, if the state is Unsubscribed.
+
+	// Leftover describes whether the site still serves the tag. It is set only if State is Unsubscribed.
 	Leftover Leftover
-	// OnDemand reports whether the site fetches the image when a client pulls it, if the state is Unsubscribed.
+	// OnDemand describes whether the site fetches the image when a client pulls it. It is set only if State is
+	// Unsubscribed.
 	OnDemand desired.Availability
-	// Purge is the state of the purge, if the record is one.
+	// Purge is the state of the purge, if the record purges images.
 	Purge string
 
 	record *catalogv1.Record
 	site   *treev1.SiteHealth
-	answer *trust.Receipt // if it counts
-	// reason and problem explain the causes Purging and Answered. Without a reason, the problem's summary is the reason.
+	// answer is the site's own answer. It is nil if there is none, or if it was ignored.
+	answer *trust.Receipt
+	// reason and problem explain the causes Purging and Answered. If reason is nil, the summary of problem is
+	// the reason.
 	reason  *sentence.Sentence
 	problem *treev1.Trouble
 }
 
-// IsTagCorrect reports whether the tag is as it should be for now. A later release may be held for it.
+// IsTagCorrect reports whether the tag at the site points to the digest that it should have for now. The site
+// may also hold a later release for the tag.
 func (v Verdict) IsTagCorrect() bool {
 	return v.State.HasContent() && v.Received && v.Digest == v.Want && !v.Pending.GetDigestUnknown()
 }
 
-// Of returns the final state of a record, as the catalog has it, at a site. Each step takes in one more fact.
+// Of returns the state of a record at a site. record is the record as the catalog has it, with the releases
+// for all groups. Of starts with the verdict that follows from the site's last report, and then corrects it
+// with each further fact.
 func Of(record *catalogv1.Record, group Group, report Report) Verdict {
 	v := fromReport(record, group, report)
+
 	hop := report.Hop
 	if signature := missingSignature(v, report); signature != nil {
 		report.Pending = withoutSignature(v, signature)
@@ -130,6 +186,7 @@ func Of(record *catalogv1.Record, group Group, report Report) Verdict {
 			hop = nil // that agent does not know of the signature
 		}
 	}
+
 	if hop != nil {
 		v = v.withHop(hop, group)
 	}
@@ -142,11 +199,12 @@ func Of(record *catalogv1.Record, group Group, report Report) Verdict {
 	return v
 }
 
-// fromReport returns the state of the tag, as it follows from the site's last report.
+// fromReport returns the state of the tag as it follows from the site's last report.
 func fromReport(record *catalogv1.Record, group Group, report Report) Verdict {
 	site := report.Site
 	revision := record.GetRevision()
 	silent := states.OfSite(site).Silent()
+
 	v := Verdict{record: record, site: site, Want: catalog.ShownBy(record, site.GetGroup()), Certain: !silent}
 	v.Received = tree.Processed(site, revision) && !site.GetStarting() && !group.Receiving &&
 		scopeIncludes(site.GetReceived(), record.GetRepository()) && !site.GetCloned() && !group.OtherHistory
@@ -154,6 +212,7 @@ func fromReport(record *catalogv1.Record, group Group, report Report) Verdict {
 	if !v.Received && isLeftAsIs(report.Pending) {
 		v.Pending = nil
 	}
+
 	withState := func(s states.Ref, c Cause) Verdict {
 		v.State = s
 		v.Cause = c
@@ -213,6 +272,8 @@ func fromReport(record *catalogv1.Record, group Group, report Report) Verdict {
 	case group.KeptSince != nil && !group.KeptSince(FollowedRevision(site)):
 		return uncertain(states.Unknown, KeepUnsure)
 	}
+
+	// The report covers the record and does not list the ref, so the tag is correct.
 	v.Digest = v.Want
 	if v.heldReason() != nil {
 		return withState(states.Held, None)
@@ -220,43 +281,52 @@ func fromReport(record *catalogv1.Record, group Group, report Report) Verdict {
 	return withState(states.Delivered, None)
 }
 
-// isLeftAsIs reports whether a site has left a tag as it is. It decides that again when it gets a new record.
+// isLeftAsIs reports whether a site has decided to leave a tag as it is. Such a decision lasts only until the
+// site gets a new record of the ref.
 func isLeftAsIs(p *treev1.PendingRef) bool {
 	return p.GetReferrers() || states.Of(p).Is(states.Held, states.Drifted, states.Accepted) && !tree.Unpublished(p)
 }
 
-// isPushPublished reports whether a record has published the push that a site still reports as unpublished.
+// isPushPublished reports whether a push that a site still reports as unpublished has been published by the
+// given record.
 func isPushPublished(p *treev1.PendingRef, record *catalogv1.Record, group string) bool {
 	if states.Of(p) != states.Unpublished || p.GetUnread() || p.GetDigest() == "" {
 		return false
 	}
-	// The index of a long report names a ref by the newest revision that the site knows, which may be that of the push.
+
+	// The revisions may be equal: the index of a long report identifies a ref by the newest revision that the
+	// site has, which may be the revision that published the push.
 	isCurrent := p.GetRevision() == record.GetRevision() && !catalog.Optional(record)
 	isEarlier := p.GetRevision() < record.GetRevision()
 	return (isCurrent || isEarlier) && p.GetDigest() == catalog.ShownBy(record, group)
 }
 
-// mayBeUnlisted reports whether a ref may be missing from the list of those that a site has still to deliver.
+// mayBeUnlisted reports whether a site has shortened its list of pending refs, so that a ref with the given
+// revision may be missing from it.
 func mayBeUnlisted(site *treev1.SiteHealth, revision uint64) bool {
 	return site.GetPendingFrom() > 0 && revision >= site.GetPendingFrom()
 }
 
-// mayOmitHeld reports whether a site may leave out held refs without saying so, as an agent of 0.1.0 does.
+// mayOmitHeld reports whether a site may have left held refs out of its report without marking the report as
+// shortened. Agents of version 0.1.0 do that.
 func mayOmitHeld(site *treev1.SiteHealth) bool {
 	return site.GetIndexSum() == 0 && site.GetUnlistedBelow() == 0 && site.GetPendingTotal() >= maxListed
 }
 
-// scopeIncludes is catalog.MatchScope for a scope in a report, where none means all.
+// scopeIncludes is like catalog.MatchScope, for a scope in a report. There, a nil scope includes all
+// repositories.
 func scopeIncludes(s *catalogv1.Scope, repository string) bool {
 	return s == nil || catalog.MatchScope(s, repository)
 }
 
-// heldReason returns why the site's group does not show the newest release yet; nil: it does.
+// heldReason returns why the tag in the site's group does not point to the newest release yet. It returns nil
+// if it does.
 func (v Verdict) heldReason() *sentence.Sentence {
 	return desired.HeldReason(v.record, catalog.Project(v.record, v.site.GetGroup()))
 }
 
-// MissingBytes returns how many bytes a site lacks of one of the record's images. size is that of the whole image.
+// MissingBytes returns how many bytes of one of the record's images the site lacks. size is the size of the
+// whole image.
 func (v Verdict) MissingBytes(size int64) int64 {
 	switch {
 	case !v.Received:
@@ -269,24 +339,28 @@ func (v Verdict) MissingBytes(size int64) int64 {
 	return size // the delivery has not begun
 }
 
-// HasToFetch reports whether a site has yet to fetch something for the record, or has not begun to find that out.
+// HasToFetch reports whether the site still has to fetch content for the record, or has not begun to find that
+// out.
 func (v Verdict) HasToFetch() bool {
 	p := v.Pending
 	return v.Cause == Backlog || p.GetBytesLeft() > 0 || states.Of(p) == states.Waiting && p.GetTrouble() == nil
 }
 
-// FollowedRevision returns the revision up to which a site has received records, with those that it has put off.
+// FollowedRevision returns the revision up to which a site has received records, including the records that it
+// has deferred.
 func FollowedRevision(site *treev1.SiteHealth) uint64 {
 	return max(site.GetRevision(), site.GetDeferred().GetFollowed())
 }
 
-// HasReported reports whether it is known which records a site has. It is not known for a site that has just started,
-// was cloned, or was away when this root was elected: to count from revision 0 would mean that it lacks everything.
+// HasReported reports whether it is known which records a site has. That is not known for a site that has just
+// started, was cloned, or has been away since this leader was elected. Its revision may then be 0, which must
+// not be read as if it lacked everything.
 func HasReported(site *treev1.SiteHealth) bool {
 	return !site.GetStarting() && !site.GetCloned() && (site.GetLastContact().IsValid() || site.GetRevision() > 0)
 }
 
-// OfSite returns the state of a site as a whole. head is the newest revision that the reader knows.
+// OfSite returns the state of a site as a whole. head is the newest revision that the reader has. A site that
+// reports itself as synced at a lower revision is Behind.
 func OfSite(site *treev1.SiteHealth, head uint64) states.Site {
 	if s := states.OfSite(site); s != states.Synced || site.GetRevision() >= head {
 		return s

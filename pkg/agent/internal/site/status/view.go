@@ -9,7 +9,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// NewFabric returns the Fabric for the reports in a view, as an agent of the group own reads them.
+// NewFabric returns a Fabric for the reports in view. own is the group of the agent that reads them, and
+// wanted is that agent's view of the catalog. otherHistory becomes Fabric.OtherHistory.
 func NewFabric(own string, wanted *desired.View, view tree.HealthView, otherHistory func(*treev1.GroupHealth) bool) Fabric {
 	return Fabric{
 		OwnGroup:     own,
@@ -21,7 +22,8 @@ func NewFabric(own string, wanted *desired.View, view tree.HealthView, otherHist
 	}
 }
 
-// ReportFor returns the report that counts for a site's registry: its own, or that of its StandIn.
+// ReportFor returns the report that describes a site's registry. That is the report of its StandIn if it has
+// one, and otherwise its own.
 func ReportFor(view tree.HealthView, site *treev1.SiteHealth) *treev1.SiteHealth {
 	return cmp.Or(StandIn(site, view.Group(site.GetGroup()), view.Sites), site)
 }
