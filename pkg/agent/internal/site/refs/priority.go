@@ -23,7 +23,8 @@ func (t *Table) Priority(ref catalog.Ref) (_ transferv1.Priority, bytesLeft int6
 	p := t.Pending(ref)
 
 	class := BasePriority(record, t.deps.Env.Now())
-	if class == transferv1.Priority_PRIORITY_BACKLOG && p != nil && t.isFresh(record, p.GetSince().AsTime()) {
+	isBacklog := class == transferv1.Priority_PRIORITY_BACKLOG
+	if isBacklog && p != nil && t.isFresh(record, p.GetSince().AsTime()) {
 		class = transferv1.Priority_PRIORITY_PUSH
 	}
 	if e := t.get(ref); e.isAwaited() {
@@ -45,7 +46,10 @@ func (t *Table) Rank(ref catalog.Ref) transfer.Rank {
 	case e.delivery.goesFirst():
 		// Its bytes count half, so that it goes before other builds of the same size. If all of them shared
 		// the link, none might arrive.
-		return transfer.Rank{Priority: max(priority, e.delivery.priority), Left: (e.delivery.bytesLeft.Load() + 1) / 2}
+		return transfer.Rank{
+			Priority: max(priority, e.delivery.priority),
+			Left:     (e.delivery.bytesLeft.Load() + 1) / 2,
+		}
 	case e.demotedRevision != 0 && priority < transferv1.Priority_PRIORITY_ROLLOUT:
 		return transfer.Rank{Priority: priority, Left: transfer.LastInClass}
 	}
@@ -59,15 +63,18 @@ func (t *Table) GoesFirst(ref catalog.Ref) bool { return t.get(ref).delivery.goe
 // replaced, or it is the push of its repository with the fewest bytes left. It returns false for a nil
 // receiver.
 func (r *activeDelivery) goesFirst() bool {
-	return r != nil && (r.replaced.Load() || r.isFrontRunner.Load())
+	if r == nil {
+		return false
+	}
+	return r.replaced.Load() || r.isFrontRunner.Load()
 }
 
 // BasePriority returns the priority class that a record has at every site. Table.Priority may raise it for one
 // site.
 func BasePriority(record *catalogv1.Record, now time.Time) transferv1.Priority {
 	// A finished rollback leaves no release in the record, so the author of the last change counts, too.
-	byRollout := desired.ChangedBy(record) != "" ||
-		slices.ContainsFunc(record.GetReleases(), func(r *catalogv1.Release) bool { return r.GetRollout() != "" })
+	hasRollout := func(release *catalogv1.Release) bool { return release.GetRollout() != "" }
+	byRollout := desired.ChangedBy(record) != "" || slices.ContainsFunc(record.GetReleases(), hasRollout)
 
 	switch {
 	case catalog.Urgent(record, now):

@@ -39,13 +39,10 @@ func ServedDigest(answer trust.Receipt) string {
 // catalog, or a record that a group on the route has changed.
 func (v Verdict) withHop(hop *adminv1.WhyHop, group Group) Verdict {
 	state := states.Of(hop)
-	switch {
-	case state == states.NoRegistry:
-	case v.Cause == Cloned, // whichever agent has answered
-		v.State == states.Unsubscribed && state != states.Unknown,
-		catalog.IsPurge(v.record) && !hop.GetLive(): // such a hop does not say whether the tag is deleted
+	if state != states.NoRegistry && v.outranksHop(hop) {
 		return v
 	}
+
 	v.State = state
 	v.Cause = Relayed
 	v.Digest = hop.GetDigest()
@@ -68,6 +65,19 @@ func (v Verdict) withHop(hop *adminv1.WhyHop, group Group) Verdict {
 	return v
 }
 
+// outranksHop reports whether the reader's verdict must be kept, whatever state another agent has found.
+func (v Verdict) outranksHop(hop *adminv1.WhyHop) bool {
+	if v.Cause == Cloned {
+		return true // it does not matter which of the two agents has answered
+	}
+	if v.State == states.Unsubscribed && states.Of(hop) != states.Unknown {
+		return true
+	}
+
+	// For a purge, a hop that is taken from an earlier report does not show whether the tag is deleted.
+	return catalog.IsPurge(v.record) && !hop.GetLive()
+}
+
 // withAnswer compares the digest that a site is expected to serve with the site's own answer, and corrects the
 // verdict if they differ. reader is the group of the agent that asks.
 func (v Verdict) withAnswer(answer trust.Receipt, reader string) Verdict {
@@ -76,6 +86,7 @@ func (v Verdict) withAnswer(answer trust.Receipt, reader string) Verdict {
 	isRefused := answer.Refusal != "" && served == "" && answer.Digest == expected
 	hasNewerRecord := answer.Revision > v.record.GetRevision() && grouppath.Parent(reader) != ""
 	isEmpty := !answer.Asked && answer.Revision == 0
+
 	answered := func(state states.Ref, reason *sentence.Sentence, problem *treev1.Trouble) Verdict {
 		v.State = state
 		v.Cause = Answered
@@ -98,6 +109,7 @@ func (v Verdict) withAnswer(answer trust.Receipt, reader string) Verdict {
 	case served == expected:
 		return v
 	case hasNewerRecord, isEmpty:
+		// The answer is about a record that the reader does not have yet, or it has no information. Ignore it.
 		v.answer = nil
 		return v
 	}
@@ -111,7 +123,7 @@ func (v Verdict) withAnswer(answer trust.Receipt, reader string) Verdict {
 	case catalog.Purges(v.record, served):
 		v.Purge = states.PurgeWaits
 		return answered(states.Waiting, DescribeChange(served), nil)
-	case expected == "" && isUsersPush: // the deletion was carried out
+	case expected == "" && isUsersPush: // the site has carried out the deletion, and a user has pushed since
 		return answered(v.State, sentence.New("set-after-deletion", "the tag was set there after its deletion"), nil)
 	case catalog.Optional(rec):
 		expired := causes.Expired(catalog.RefOf(rec), true)
@@ -122,7 +134,7 @@ func (v Verdict) withAnswer(answer trust.Receipt, reader string) Verdict {
 		return answered(states.Expired, nil, expired)
 	case answer.Accepted:
 		return answered(states.Accepted, nil, causes.DifferenceAccepted())
-	case answer.Digest == expected:
+	case answer.Digest == expected: // the agent has delivered the image, and has not noticed the change yet
 		return answered(states.Waiting, DescribeChange(served), nil)
 	case answer.Revision < v.record.GetRevision():
 		return answered(states.Waiting, nil, otherImageProblem(v.site, served, reader))

@@ -87,12 +87,14 @@ func (v Verdict) SiteRef() *adminv1.SiteRef {
 		}
 		return out
 	case NotSubscribed, NotKept, Listed, Unread, Relayed:
+		// These causes add no reason of their own.
 	}
-	if t := v.OnDemandReason(); t != nil {
-		SetReason(out, causes.Summary(t))
+
+	if onDemand := v.OnDemandReason(); onDemand != nil {
+		SetReason(out, causes.Summary(onDemand))
 	}
-	if t := v.LeftoverProblem(); t != nil {
-		SetProblem(out, t)
+	if leftover := v.LeftoverProblem(); leftover != nil {
+		SetProblem(out, leftover)
 	}
 	return out
 }
@@ -136,7 +138,8 @@ func FillReported(out *adminv1.SiteRef, pending *treev1.PendingRef) {
 	out.Trouble = CorrectReported(out.GetSite(), pending.GetReason(), pending.GetTrouble())
 
 	reason := causes.ReasonField(pending)
-	if causes.IsShadow(pending.GetTrouble()) && pending.GetTrouble().GetSummary() == "" { // one of many, without its texts
+	// A site in shadow mode with many differences reports them without their texts.
+	if causes.IsShadow(pending.GetTrouble()) && pending.GetTrouble().GetSummary() == "" {
 		reason = causes.Would(out.GetWant())
 	}
 	if pending.GetDigestUnknown() {

@@ -59,9 +59,13 @@ func (f Fabric) AtWithReport(report Report, ref catalog.Ref, record *catalogv1.R
 	if record == nil {
 		record = &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag}
 	}
-	for _, signature := range f.Desired.Catalog().SignaturesOf(record, awaitedImage(record, report), f.Children) {
-		report.Signatures = append(report.Signatures, f.verdictOf(f.ReportOf(report.Site, catalog.RefOf(signature)), signature))
+
+	signatures := f.Desired.Catalog().SignaturesOf(record, awaitedImage(record, report), f.Children)
+	for _, signature := range signatures {
+		signatureReport := f.ReportOf(report.Site, catalog.RefOf(signature))
+		report.Signatures = append(report.Signatures, f.verdictOf(signatureReport, signature))
 	}
+
 	return f.verdictOf(report, record)
 }
 
@@ -106,7 +110,8 @@ func (f Fabric) verdictOf(report Report, record *catalogv1.Record) Verdict {
 	}
 
 	freeze, _ := catalog.FrozenBy(f.Freezes(path), record, f.Now)
-	group.Frozen, report.Lapsed = freeze != nil, snap.Lapsed(ref, report.Site.GetSite())
+	group.Frozen = freeze != nil
+	report.Lapsed = snap.Lapsed(ref, report.Site.GetSite())
 	report.Pending = f.withDelivererProblem(report.Pending, ref)
 
 	isLeftOut := group.Unsubscribed == NotKept || group.Unsubscribed == NotSelected
@@ -131,8 +136,13 @@ func hasOtherEpoch(site *treev1.SiteHealth, group *treev1.GroupHealth) bool {
 // be written.
 func keepsLess(reported *treev1.GroupHealth, stored *catalogv1.Group) bool {
 	keep := reported.GetKeep()
+	isStricter := keep < stored.GetKeep() || stored.GetKeep() == 0 // 0 keeps all tags
+	if keep > 0 && isStricter {
+		return true
+	}
+
 	tags := reported.GetKeepRule().GetTags()
-	return keep > 0 && (keep < stored.GetKeep() || stored.GetKeep() == 0) || tags != nil && !proto.Equal(tags, stored.GetKeepRule().GetTags())
+	return tags != nil && !proto.Equal(tags, stored.GetKeepRule().GetTags())
 }
 
 // Wants reports whether the registries of a group should follow the record of a ref.
@@ -147,7 +157,8 @@ func (f Fabric) Wants(group string, ref catalog.Ref) bool {
 // unsubscribedCause returns why a group does not want a record: NotSubscribed, NotSelected or NotKept. It
 // returns None if the group wants the record.
 func (f Fabric) unsubscribedCause(group string, record *catalogv1.Record) Cause {
-	switch ref := catalog.RefOf(record); {
+	ref := catalog.RefOf(record)
+	switch {
 	case !f.Desired.SubscribedAt(group, ref.Repository):
 		return NotSubscribed
 	case catalog.Tombstone(record) || f.Desired.KeptAt(group, ref):

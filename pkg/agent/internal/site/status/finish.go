@@ -12,6 +12,9 @@ import (
 // so high that an estimate with it is a lower bound.
 const FastLink = 1 << 37
 
+// bitsPerByte converts the speeds of a Link to the unit of budgets, which is bits per second.
+const bitsPerByte = 8
+
 // Link describes the link from a group to its parent.
 type Link struct {
 	// Bytes is how many bytes still have to cross the link.
@@ -31,19 +34,24 @@ func Finish(now time.Time, links ...Link) (end time.Time, known bool) {
 	limited := slices.ContainsFunc(links, func(link Link) bool { return link.Limits.At(now) != budget.Unlimited })
 
 	for _, link := range links {
-		speed, limit := link.Capacity, link.Limits.At(now)
+		// The current rate is the best estimate of the link's speed, unless it is near a limit. Then it only reflects
+		// that limit.
+		limit := link.Limits.At(now)
+		isFarBelowLimit := limit == budget.Unlimited || bitsPerByte*link.Rate < limit/2
+		speed := link.Capacity
 		switch {
-		case link.Rate > 0 && (limit == budget.Unlimited || 8*link.Rate < limit/2): // else it shows only the limit
+		case link.Rate > 0 && isFarBelowLimit:
 			speed = link.Rate
 		case speed == 0 && limited:
 			speed = FastLink
 		}
-		t, known := link.Limits.Finish(now, link.Bytes, 8*speed)
-		if !known {
+
+		linkEnd, ok := link.Limits.Finish(now, link.Bytes, bitsPerByte*speed)
+		if !ok {
 			return time.Time{}, false
 		}
-		if t.After(end) {
-			end = t
+		if linkEnd.After(end) {
+			end = linkEnd
 		}
 	}
 	return end, true

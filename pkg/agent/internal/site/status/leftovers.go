@@ -39,22 +39,27 @@ func isLeftoverReportCurrent(site *treev1.SiteHealth, record *catalogv1.Record, 
 	report := site.GetLeftovers()
 	switch {
 	case group.Unsubscribed != NotKept && !catalog.MatchScope(group.Stored.GetLeftovers(), record.GetRepository()):
-		return true
+		return true // according to the catalog, no site of the group has leftovers in this repository
 	case !HasReported(site):
 		return false
-	case report == nil: // an older agent never lists any
+	case report == nil: // an older agent never lists leftovers, so there is nothing to wait for
 		return true
 	case group.Unsubscribed == NotSubscribed:
 		return !scopeIncludes(report.GetFollowed(), record.GetRepository())
 	case group.Unsubscribed == NotSelected:
 		return report.GetFilterSum() == tagfilter.Sum(group.Stored.GetKeepRule().GetTags())
 	}
-	return report.GetFollowed() != nil && (group.Stored.GetKeep() == 0 || report.GetRevision() >= record.GetRevision())
+
+	// The remaining cause is NotKept. The site must have checked the tags up to the record's revision.
+	hasCheckedRecord := group.Stored.GetKeep() == 0 || report.GetRevision() >= record.GetRevision()
+	return report.GetFollowed() != nil && hasCheckedRecord
 }
 
 // searchLeftovers searches a site's report for a leftover of a repository for which match returns true. The
 // returned tag is nil unless the result is LeftoverListed.
-func searchLeftovers(report *treev1.Leftovers, repo string, match func(*treev1.LeftoverTag) bool) (Leftover, *treev1.LeftoverTag) {
+func searchLeftovers(
+	report *treev1.Leftovers, repo string, match func(*treev1.LeftoverTag) bool,
+) (Leftover, *treev1.LeftoverTag) {
 	for _, tag := range report.GetTags() {
 		if tag.GetRepository() == repo && match(tag) {
 			return LeftoverListed, tag
@@ -64,8 +69,11 @@ func searchLeftovers(report *treev1.Leftovers, repo string, match func(*treev1.L
 	// The report also names the repositories that have more leftovers than it lists. A name that ends with **
 	// is a prefix.
 	covers := func(name string) bool {
+		if name == repo {
+			return true
+		}
 		prefix, isPrefix := strings.CutSuffix(name, "**")
-		return name == repo || isPrefix && strings.HasPrefix(repo, prefix)
+		return isPrefix && strings.HasPrefix(repo, prefix)
 	}
 	if slices.ContainsFunc(report.GetUnlisted(), covers) {
 		return LeftoverUnlisted, nil
@@ -89,7 +97,9 @@ func (v Verdict) findLeftover(group Group) (Leftover, string) {
 
 	// The site lists the tags of subscribed repositories first. So if the list contains a tag of any other
 	// repository, it has all leftovers of the subscribed ones.
-	isDropped := func(t *treev1.LeftoverTag) bool { return !scopeIncludes(report.GetFollowed(), t.GetRepository()) }
+	isDropped := func(t *treev1.LeftoverTag) bool {
+		return !scopeIncludes(report.GetFollowed(), t.GetRepository())
+	}
 	if slices.ContainsFunc(report.GetTags(), isDropped) {
 		return NoLeftover, ""
 	}
@@ -123,7 +133,7 @@ func droppedProblem(group string, record *catalogv1.Record, tag, digest string) 
 	repo := record.GetRepository()
 	fix := sentence.New("fix-leftover-dropped", "let the group get the repository again; or leave it out of its "+
 		"subscription, and remove its tags there: fanoutctl deletions allow --group %s %s", group, repo)
-	if catalog.IsPurge(record) { // without its tag, the image could still be pulled by its digest
+	if catalog.IsPurge(record) { // removing the tag is not enough, since the image could still be pulled by its digest
 		fix = sentence.New("fix-leftover-purged", "let the group get the repository again until the purge is done")
 	}
 

@@ -27,12 +27,21 @@ func (v Verdict) withPurge() Verdict {
 	report := v.site.GetPurges()
 	revision := v.record.GetRevision()
 	isTagDeleted := v.State == states.Delivered
+
 	var open *treev1.OpenPurge
-	if i := slices.IndexFunc(report.GetOpen(), func(p *treev1.OpenPurge) bool { return p.GetRevision() == revision }); i >= 0 {
+	isThisPurge := func(p *treev1.OpenPurge) bool { return p.GetRevision() == revision }
+	if i := slices.IndexFunc(report.GetOpen(), isThisPurge); i >= 0 {
 		open = report.GetOpen()[i]
 	}
+	state := open.GetState()
+	problem := open.GetTrouble()
+
+	// An agent that is too old for this purge has processed its record, but reports no purges at all, or not this one.
+	reportsNoPurges := report == nil && site.GetRevision() >= revision
+	omitsThisPurge := isTagDeleted && state == "" && report.GetRevision() >= revision
+
 	v.Purge = states.PurgeWaits
-	switch state, problem := open.GetState(), open.GetTrouble(); {
+	switch {
 	case slices.Contains(report.GetDone(), revision) && isTagDeleted:
 		v.Purge = states.Purged
 	case state == states.PurgeAwaitsGC && isTagDeleted:
@@ -41,10 +50,11 @@ func (v Verdict) withPurge() Verdict {
 	case state == states.PurgeKept:
 		kept := sentence.New("purge-kept", "the image stays, since another tag or a pin has it")
 		return v.withPurgeState(states.Accepted, state, cmp.Or(causes.Summary(problem), kept), problem)
-	case states.OfSite(site).Silent() && !isTagDeleted: // the reason of the tag is also that of the purge
+	case states.OfSite(site).Silent() && !isTagDeleted:
+		// The site does not answer. The verdict about the tag already has that reason.
 	case state == states.PurgeRefused:
 		return v.withPurgeState(states.Failed, state, causes.Summary(problem), problem)
-	case report == nil && site.GetRevision() >= revision, isTagDeleted && state == "" && report.GetRevision() >= revision:
+	case reportsNoPurges, omitsThisPurge:
 		problem = causes.PurgeUnknown(site.GetSite())
 		return v.withPurgeState(states.Accepted, states.PurgeTooOld, causes.Summary(problem), problem)
 	case problem != nil:
@@ -72,12 +82,15 @@ func (v Verdict) withUnreachedPurge() Verdict {
 	}
 
 	v.Digest = tag.GetDigest()
-	return v.withPurgeState(states.Failed, states.PurgeRefused, nil, droppedProblem(v.site.GetGroup(), v.record, tag.GetTag(), v.Digest))
+	problem := droppedProblem(v.site.GetGroup(), v.record, tag.GetTag(), v.Digest)
+	return v.withPurgeState(states.Failed, states.PurgeRefused, nil, problem)
 }
 
 // withPurgeState returns the verdict with the cause Purging, the given states of the ref and of the purge, and
 // an explanation. reason and problem may be nil.
-func (v Verdict) withPurgeState(state states.Ref, purge string, reason *sentence.Sentence, problem *treev1.Trouble) Verdict {
+func (v Verdict) withPurgeState(
+	state states.Ref, purge string, reason *sentence.Sentence, problem *treev1.Trouble,
+) Verdict {
 	v.State = state
 	v.Cause = Purging
 	v.Purge = purge

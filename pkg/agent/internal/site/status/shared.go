@@ -30,7 +30,8 @@ func StandIn(site *treev1.SiteHealth, group *treev1.GroupHealth, sites []*treev1
 		// own registry server for that storage, and the server may have failed together with the site. But a
 		// Harbor has one address for its clients, however the agents reach it.
 		stillServes := other.GetRegistryType() == "harbor" || hasSameServer(site, other, group)
-		return stillServes && slices.Contains(other.GetSharesRegistryWith(), site.GetSite()) && !reportsOtherRegistry(site, other)
+		claimsToShare := slices.Contains(other.GetSharesRegistryWith(), site.GetSite())
+		return stillServes && claimsToShare && !reportsOtherRegistry(site, other)
 	})
 }
 
@@ -52,7 +53,7 @@ func hasSameServer(site, other *treev1.SiteHealth, group *treev1.GroupHealth) bo
 
 	// A URL such as localhost leads to another server on each machine.
 	machine, _, _ := net.SplitHostPort(other.GetFabricAddress())
-	if onEachMachine := !hosts.Remote(registry.Hostname()) && hosts.Remote(machine); onEachMachine {
+	if !hosts.Remote(registry.Hostname()) && hosts.Remote(machine) {
 		return false
 	}
 
@@ -78,7 +79,9 @@ func CountsInRollouts(site *treev1.SiteHealth, group *treev1.GroupHealth, sites 
 
 // workingMember returns another member of a site's group that answers, can use its registry, and satisfies
 // match. It returns nil if there is none.
-func workingMember(site *treev1.SiteHealth, sites []*treev1.SiteHealth, match func(*treev1.SiteHealth) bool) *treev1.SiteHealth {
+func workingMember(
+	site *treev1.SiteHealth, sites []*treev1.SiteHealth, match func(*treev1.SiteHealth) bool,
+) *treev1.SiteHealth {
 	for _, other := range sites {
 		if other == site || other.GetGroup() != site.GetGroup() {
 			continue

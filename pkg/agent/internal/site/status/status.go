@@ -183,7 +183,7 @@ func Of(record *catalogv1.Record, group Group, report Report) Verdict {
 		report.Pending = withoutSignature(v, signature)
 		v = fromReport(record, group, report)
 		if states.Of(hop).HasContent() && hop.GetRevision() < signature.record.GetRevision() {
-			hop = nil // that agent does not know of the signature
+			hop = nil // that agent does not have the signature's record yet
 		}
 	}
 
@@ -206,11 +206,10 @@ func fromReport(record *catalogv1.Record, group Group, report Report) Verdict {
 	silent := states.OfSite(site).Silent()
 
 	v := Verdict{record: record, site: site, Want: catalog.ShownBy(record, site.GetGroup()), Certain: !silent}
-	v.Received = tree.Processed(site, revision) && !site.GetStarting() && !group.Receiving &&
-		scopeIncludes(site.GetReceived(), record.GetRepository()) && !site.GetCloned() && !group.OtherHistory
+	v.Received = coversRecord(site, record, group)
 	v.Pending = report.Pending
 	if !v.Received && isLeftAsIs(report.Pending) {
-		v.Pending = nil
+		v.Pending = nil // the site decides again when it gets the record
 	}
 
 	withState := func(s states.Ref, c Cause) Verdict {
@@ -223,7 +222,12 @@ func fromReport(record *catalogv1.Record, group Group, report Report) Verdict {
 		return withState(s, c)
 	}
 
-	switch pending := v.Pending; {
+	// The first case that applies decides.
+	pending := v.Pending
+	hasExpired := catalog.Optional(record) || report.Lapsed
+	isBehind := revision > site.GetDeferred().GetFollowed() || site.GetStarting()
+	mayBePending := !v.Received || mayBeUnlisted(site, revision)
+	switch {
 	case group.Unsubscribed != None:
 		v.Want = ""
 		v.Pending = nil
@@ -251,21 +255,22 @@ func fromReport(record *catalogv1.Record, group Group, report Report) Verdict {
 		v.Digest = pending.GetDigest()
 		if silent && !v.IsTagCorrect() {
 			return uncertain(states.Waiting, Silent)
-		} else if pending.GetUnread() {
+		}
+		if pending.GetUnread() {
 			return uncertain(states.Unknown, Unread)
 		}
 		return v
-	case !catalog.Tombstone(record) && (catalog.Optional(record) || report.Lapsed):
+	case !catalog.Tombstone(record) && hasExpired:
 		return withState(states.Expired, Deleted)
 	case group.KnownUpTo > 0 && FollowedRevision(site) > group.KnownUpTo:
 		return uncertain(states.Unknown, NewerRecords)
 	case silent && !HasReported(site):
 		return uncertain(states.Unknown, NoReport)
-	case silent && (!v.Received || mayBeUnlisted(site, revision)):
+	case silent && mayBePending:
 		return uncertain(states.Waiting, Silent)
-	case !v.Received && (revision > site.GetDeferred().GetFollowed() || site.GetStarting()):
+	case !v.Received && isBehind:
 		return withState(states.Waiting, NotReceived)
-	case !v.Received || mayBeUnlisted(site, revision):
+	case mayBePending:
 		return uncertain(states.Waiting, Backlog)
 	case revision < site.GetUnlistedBelow(), group.Frozen && mayOmitHeld(site):
 		return uncertain(states.Unknown, LeftUnlisted)
@@ -281,10 +286,24 @@ func fromReport(record *catalogv1.Record, group Group, report Report) Verdict {
 	return withState(states.Delivered, None)
 }
 
+// coversRecord reports whether a site's last report takes a record into account.
+func coversRecord(site *treev1.SiteHealth, record *catalogv1.Record, group Group) bool {
+	if !tree.Processed(site, record.GetRevision()) || site.GetStarting() {
+		return false
+	}
+	if group.Receiving || !scopeIncludes(site.GetReceived(), record.GetRepository()) {
+		return false // the records of the repository have not all arrived yet
+	}
+	return !site.GetCloned() && !group.OtherHistory
+}
+
 // isLeftAsIs reports whether a site has decided to leave a tag as it is. Such a decision lasts only until the
 // site gets a new record of the ref.
 func isLeftAsIs(p *treev1.PendingRef) bool {
-	return p.GetReferrers() || states.Of(p).Is(states.Held, states.Drifted, states.Accepted) && !tree.Unpublished(p)
+	if p.GetReferrers() {
+		return true
+	}
+	return states.Of(p).Is(states.Held, states.Drifted, states.Accepted) && !tree.Unpublished(p)
 }
 
 // isPushPublished reports whether a push that a site still reports as unpublished has been published by the
@@ -298,7 +317,10 @@ func isPushPublished(p *treev1.PendingRef, record *catalogv1.Record, group strin
 	// site has, which may be the revision that published the push.
 	isCurrent := p.GetRevision() == record.GetRevision() && !catalog.Optional(record)
 	isEarlier := p.GetRevision() < record.GetRevision()
-	return (isCurrent || isEarlier) && p.GetDigest() == catalog.ShownBy(record, group)
+	if !isCurrent && !isEarlier {
+		return false
+	}
+	return p.GetDigest() == catalog.ShownBy(record, group)
 }
 
 // mayBeUnlisted reports whether a site has shortened its list of pending refs, so that a ref with the given
@@ -343,7 +365,8 @@ func (v Verdict) MissingBytes(size int64) int64 {
 // out.
 func (v Verdict) HasToFetch() bool {
 	p := v.Pending
-	return v.Cause == Backlog || p.GetBytesLeft() > 0 || states.Of(p) == states.Waiting && p.GetTrouble() == nil
+	isQueued := states.Of(p) == states.Waiting && p.GetTrouble() == nil
+	return v.Cause == Backlog || p.GetBytesLeft() > 0 || isQueued
 }
 
 // FollowedRevision returns the revision up to which a site has received records, including the records that it
@@ -356,7 +379,10 @@ func FollowedRevision(site *treev1.SiteHealth) uint64 {
 // started, was cloned, or has been away since this leader was elected. Its revision may then be 0, which must
 // not be read as if it lacked everything.
 func HasReported(site *treev1.SiteHealth) bool {
-	return !site.GetStarting() && !site.GetCloned() && (site.GetLastContact().IsValid() || site.GetRevision() > 0)
+	if site.GetStarting() || site.GetCloned() {
+		return false
+	}
+	return site.GetLastContact().IsValid() || site.GetRevision() > 0
 }
 
 // OfSite returns the state of a site as a whole. head is the newest revision that the reader has. A site that
