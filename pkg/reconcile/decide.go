@@ -9,88 +9,99 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Facts is everything that is known of one ref at one site, before any costly request.
+// Facts is everything that is known about one ref at one site without costly requests. It extends the input of
+// Merge, which defines the terms Ours, Theirs and Base.
 type Facts struct {
 	Input
 
-	// Swept means that only a sweep asked for the ref. A sweep finds work and does not do it.
+	// Swept means that the ref is examined only because of a sweep, the regular comparison of the registry
+	// with the catalog. A sweep finds work, but leaves it to regular workers.
 	Swept bool
-	// Shadow means that something else fills the repository, and the agent only compares.
+	// Shadow means that the repository is in shadow mode: another tool fills it, and the agent only compares.
 	Shadow bool
 	// Frozen means that a freeze keeps the tag as it is.
 	Frozen bool
-	// HadImage means that the tag is missing, and had an image in this group when that freeze started.
+	// HadImage means that the tag is missing, but had an image in this group when that freeze started.
 	HadImage bool
 
-	// Overwritten means that a delivery has replaced a push which is not published.
+	// Overwritten means that a delivery has overwritten a push that is not published yet.
 	Overwritten bool
-	// Announced means that the registry has just reported a push that it does not show yet.
+	// Announced means that the registry has just reported a push, but does not serve the pushed image yet.
 	Announced bool
-	// Deletion is this site's deletion of the ref that the catalog lists, or nil.
+	// Deletion is the catalog's entry for a deletion of the tag at this site. It is nil if the catalog lists
+	// none.
 	Deletion *catalogv1.Deletion
-	// MayLapse means that a tag may stay deleted in this registry of headquarters, so that its record expires.
-	// LapsedElsewhere means that it does so in some registry of headquarters.
+	// MayLapse means that the tag may "lapse": it stays deleted in this registry of headquarters, so that its
+	// record can expire. LapsedElsewhere means that it has lapsed in some registry of headquarters.
 	MayLapse, LapsedElsewhere bool
-	// DeletionReported means that the registry has reported that the tag was deleted. ImageDeleted means that the
-	// report also named the image of Theirs.
+	// DeletionReported means that the registry has reported the deletion of the tag. ImageDeleted means that
+	// this report also named the image of Theirs.
 	DeletionReported, ImageDeleted bool
 
-	// HasPushTimes means that the registry can tell since when a tag shows its image.
+	// HasPushTimes means that the registry can report since when a tag has pointed to its image.
 	HasPushTimes bool
 
 	// Index means that the target of Theirs is an index of platforms.
 	Index bool
-	// LacksPlatforms means that this site delivered fewer platforms of it than it subscribes to now.
+	// LacksPlatforms means that this site has delivered fewer platforms of the index than it subscribes to
+	// now.
 	LacksPlatforms bool
-	// Incomplete means that something under the tag was found lost.
+	// Incomplete means that the registry was found to have lost content of the tag's image.
 	Incomplete bool
 
-	// Newest means that Theirs is the newest image of its repository that the group shows, or a signature of it. Only
-	// means that the group shows no other image there. Live is like Newest for the image that a rollout put there last.
-	// They count only if the tag is missing and the settings accept that.
+	// Newest means that Theirs is the newest image of its repository in this group, or a signature of that
+	// image. Only means that the group has no other image in the repository. Live is like Newest, for the
+	// image that a rollout has released last. These three matter only if the tag is missing, and the settings
+	// accept deletions.
 	Newest, Only, Live bool
 
-	// SignsHeld means that Theirs is a signature of an image that the site holds. It counts only if the tag is missing.
+	// SignsHeld means that Theirs is a signature of an image that the site holds, to protect it from garbage
+	// collection. It matters only if the tag is missing.
 	SignsHeld bool
 
 	// Shared means that other members of the group use the same storage.
 	Shared bool
-	// UpToDate means that this site has every record that its group knows of. It counts only with Shared.
+	// UpToDate means that this site has every record that its group has. It matters only if Shared is set.
 	UpToDate bool
 	// ByMember means that another member has published Theirs from the storage that it shares with this site.
-	// MemberWorks means that this member runs, and can use the storage.
+	// MemberWorks means that this other member is running, and can use the storage.
 	ByMember, MemberWorks bool
 
-	// DisputedFor is how long the decisions on Ours have had Disputed set.
+	// DisputedFor is how long the decisions about the current digest of Ours have had Decision.Disputed set.
 	DisputedFor time.Duration
-	// NotificationDelay is how long the notification of a push may take. DeletionTime is how long the registry
-	// may take to delete a tag. RecordDelay is how long a record may take that another member has delivered.
+	// NotificationDelay is how long the notification of a push may take to arrive. DeletionTime is how long
+	// the registry may take to delete a tag. RecordDelay is how long a record may take to reach this site
+	// after another member has delivered it.
 	NotificationDelay, DeletionTime, RecordDelay time.Duration
 
 	// Answers has the answers to the questions that Decide has asked so far.
 	Answers map[Question]bool
 }
 
-// Question is a fact that costs requests to the registry, so that Decide asks for it only when it matters.
+// Question is a fact that costs requests to the registry. Decide asks for it only when it affects the
+// decision.
 type Question int
 
 // The questions.
 const (
-	// HasPlatforms: does the registry have all platforms of the index that this site subscribes to?
+	// HasPlatforms asks whether the registry has all platforms of the index that this site subscribes to.
 	HasPlatforms Question = iota + 1
-	// IsListed: does the registry list the tag, although that shows nothing?
+	// IsListed asks whether the registry still lists the tag, although it serves no manifest for it.
 	IsListed
-	// IsIntact: is it still true that the registry was neither wiped nor restored?
+	// IsIntact asks whether it is still true that the registry was neither wiped nor restored.
 	IsIntact
-	// ChangedByUser: does other content show that the tag's state does not come from a backup?
+	// ChangedByUser asks whether other content of the registry proves that the state of the tag does not come
+	// from a backup.
 	ChangedByUser
-	// HasReferrers: does the registry list all referrers of the record?
+	// HasReferrers asks whether the registry lists all referrers of the record.
 	HasReferrers
-	// LeftWithImage: does the repository lack the manifest that the tag signs, too?
+	// LeftWithImage asks, for a missing signature tag, whether the repository also lacks the manifest that the
+	// tag signs.
 	LeftWithImage
-	// HasTarget: does the repository have the manifest of Theirs, under whatever tag?
+	// HasTarget asks whether the repository has the manifest of Theirs, under any tag or none.
 	HasTarget
-	// PredatesTarget: does the registry say that the tag has shown Ours since before it showed Theirs?
+	// PredatesTarget asks whether, by the registry's push times, the tag has pointed to Ours since before it
+	// pointed to Theirs.
 	PredatesTarget
 )
 
@@ -99,46 +110,52 @@ type Next int
 
 // The next steps.
 const (
-	// Act: carry out the verdict.
+	// Act means that the caller carries out the verdict.
 	Act Next = iota
-	// Ask: answer the question, and decide again.
+	// Ask means that the caller answers Decision.Question, and calls Decide again.
 	Ask
-	// Requeue: a sweep has found work. Leave it to a regular worker.
+	// Requeue means that a sweep has found work, which the caller leaves to a regular worker.
 	Requeue
-	// Pause: decide again after the wait. Without a wait, the check of the announced push brings the ref back.
+	// Pause means that the caller decides again after Decision.Wait. If that is 0, the ref waits for an
+	// announced push, and the check of that push queues the ref again.
 	Pause
-	// StandBy: another member may have changed the shared storage. Try again later.
+	// StandBy means that another member may have changed the shared storage. The caller tries again later.
 	StandBy
-	// Freeze: deliver only the content, and leave the tag. A missing tag gets the image that it had.
+	// Freeze means that the caller delivers only the content, and leaves the tag as it is. A missing tag gets
+	// the image that it had before the freeze.
 	Freeze
-	// Watch: only report the verdict, since the repository is in shadow mode.
+	// Watch means that the caller only reports the verdict, since the repository is in shadow mode.
 	Watch
-	// Republish: publish the push that was overwritten.
+	// Republish means that the caller publishes the push that was overwritten.
 	Republish
-	// Recall: store that the registry showed the record before its deletion, and decide again.
+	// Recall means that the caller stores that the tag matched the record before it was deleted, and decides
+	// again.
 	Recall
-	// Distrust: note that the registry was wiped or restored, and decide again.
+	// Distrust means that the caller notes that the registry was wiped or restored, and decides again.
 	Distrust
 )
 
-// Decision is what to do about a ref now.
+// Decision is the result of Decide: the next step for a ref, and the verdict to which that step applies.
 type Decision struct {
 	Next Next
 	Verdict
-	Question Question      // with Ask
-	Wait     time.Duration // with Pause
+	// Question is set if Next is Ask.
+	Question Question
+	// Wait is set if Next is Pause.
+	Wait time.Duration
 
-	// Moves means that the tag will show something else than this site last made it show.
+	// Moves means that the verdict changes the tag to another state than the one that this site last gave it.
 	Moves bool
-	// Turn means that only the member whose turn it is may act on the shared storage.
+	// Turn means that the verdict changes a shared storage, so only the member whose turn it is may act.
 	Turn bool
-	// Disputed means that the decision depends on how long the tag has shown Ours.
+	// Disputed means that the decision depends on how long the tag has pointed to Ours. See Facts.DisputedFor.
 	Disputed bool
-	// Withdraw means that the tag is back, so its listed deletion must be withdrawn first.
+	// Withdraw means that the deletion which the catalog lists for the tag no longer applies, usually because
+	// the tag is back. It must be withdrawn first.
 	Withdraw bool
-	// Warn means that an image was deleted here that people would miss.
+	// Warn means that an important image was deleted at this site: the newest one, or the live release.
 	Warn bool
-	// Forget means that the stored state of the ref no longer says anything.
+	// Forget means that the stored state of the ref is no longer valid.
 	Forget bool
 }
 
@@ -148,9 +165,8 @@ func (a Action) Publishes() bool { return a == Publish || a == Unpublish }
 // Changes reports whether an action changes the registry, the catalog or the base.
 func (a Action) Changes() bool { return a != None && a != Report && a != Accept && a != Foreign }
 
-// Decide returns the next step for a ref. It starts with the verdict of Merge and applies the rules below in
-// order, until one of them sets another step than Act. Rules that ask come after those that may make the
-// question unnecessary.
+// Decide returns the next step for a ref. It starts with the verdict of Merge, and applies a list of rules in
+// order. Each rule may change the verdict. The first rule that sets a step other than Act ends the decision.
 func Decide(f Facts) Decision {
 	d := decider{Facts: f, Decision: Decision{Verdict: Merge(f.Input)}}
 	if f.Ours.Digest != "" {
@@ -173,13 +189,15 @@ func Decide(f Facts) Decision {
 	return d.Decision
 }
 
-// decider applies the rules to a decision.
+// decider holds the facts and the decision while Decide runs. Each rule is a method that reads the facts and
+// may change the decision.
 type decider struct {
 	Facts
 	Decision
 }
 
-// ask returns the answer to a question. If there is none yet, the next step is to ask.
+// ask returns the answer to a question. If there is no answer yet, it sets the next step to Ask, and both
+// results are false.
 func (d *decider) ask(q Question) (yes, answered bool) {
 	yes, answered = d.Answers[q]
 	if !answered {
@@ -189,7 +207,7 @@ func (d *decider) ask(q Question) (yes, answered bool) {
 	return yes, answered
 }
 
-// pause lets the ref wait until the tag has been as it is for some time.
+// pause makes the ref wait until the tag has been in its current state for the given time.
 func (d *decider) pause(atLeast time.Duration) {
 	d.Disputed = true
 	if d.DisputedFor < atLeast {
@@ -203,21 +221,22 @@ func (d *decider) isLive() bool {
 	return d.Theirs != nil && !d.Theirs.GetDeleted() && !d.Unkept && !catalog.Optional(d.Theirs)
 }
 
-// republishOverwritten publishes a push that a delivery has replaced, before anything else changes the tag.
+// republishOverwritten publishes a push that a delivery has overwritten, before anything else changes the tag.
 func (d *decider) republishOverwritten() {
 	if d.Overwritten {
 		d.Next = Republish
 	}
 }
 
-// restoreNewest puts back the newest image and the live release, although deletions are accepted: that setting is for retention
-// rules, and those are meant for old images. The only image of a repository stays deleted, since that is how a person
-// removes a repository from a site.
+// restoreNewest puts back the newest image or the live release, even though the settings accept deletions.
+// That setting is meant for retention rules, which are meant to delete old images. But the only image of a
+// repository stays deleted, since that is how a person removes a repository from a site.
 func (d *decider) restoreNewest() {
 	d.Warn = d.Action == Accept && d.Ours.Digest == "" && (d.Newest || d.Live)
 	if !d.Warn {
 		return
 	}
+
 	if d.Live {
 		d.Verdict = verdict(Deliver, "the live release was deleted here, and is put back")
 	} else if !d.Only {
@@ -225,13 +244,14 @@ func (d *decider) restoreNewest() {
 	}
 }
 
-// completePlatforms delivers an index again if the registry lacks platforms of it. Where another client may have pushed
-// the index, only the registry knows.
+// completePlatforms delivers an index again if the registry lacks some of the subscribed platforms.
 func (d *decider) completePlatforms() {
 	if d.Action != None && d.Action != Adopt || d.Place == Headquarters || !d.isLive() || !d.Index ||
 		d.Ours.Digest != catalog.TagDigest(d.Theirs) {
 		return
 	}
+
+	// Without a base, another client may have pushed the index. Then only the registry has the answer.
 	lacksPlatforms := d.LacksPlatforms
 	if d.Action == Adopt && !d.Base.Known {
 		has, answered := d.ask(HasPlatforms)
@@ -242,21 +262,24 @@ func (d *decider) completePlatforms() {
 	}
 }
 
-// keepHeldSignature keeps the record of a signature that the registry has collected with a held image. Both may come back. The
-// deletion of a signature alone counts like any other.
+// keepHeldSignature keeps the record of a signature that the registry has deleted together with its image, if
+// that image is held. Both may come back. If only the signature was deleted, that counts like any other
+// deletion.
 func (d *decider) keepHeldSignature() {
 	deleted := d.Action == Unpublish || d.Action == Lapse || d.Action == Report
 	if !deleted || !d.SignsHeld || d.Ours.Digest != "" || d.Deletion.GetRestore() {
 		return
 	}
+
 	if leftWithImage, _ := d.ask(LeftWithImage); leftWithImage {
 		d.Verdict = verdict(Accept, "deleted with its image; both are held")
 		d.Withdraw = d.Deletion != nil
 	}
 }
 
-// resumeListedDeletion continues a deletion that this site has listed before it lost its store. The catalog drops that entry when
-// the tag gets another image, so the registry has shown the image of Theirs.
+// resumeListedDeletion continues a deletion that this site had listed in the catalog before it lost its store.
+// The catalog drops such an entry when the tag gets another image. So the entry proves that the tag pointed to
+// the image of Theirs, which can be stored as the base again.
 func (d *decider) resumeListedDeletion() {
 	propagates := d.Deletion != nil && !d.Deletion.GetRestore() && !d.Deletion.GetExpires()
 	if propagates && !d.Base.Known && d.isLive() {
@@ -264,8 +287,8 @@ func (d *decider) resumeListedDeletion() {
 	}
 }
 
-// refillFrozen gives a new or wiped registry a frozen tag, even if the catalog has deleted it since, or newer tags have taken
-// its place.
+// refillFrozen delivers a frozen tag to a new or wiped registry. It does so even if the catalog has deleted
+// the tag since the freeze started, or newer tags have taken its place.
 func (d *decider) refillFrozen() {
 	lost := d.Base.Digest == "" || d.Distrusted
 	if d.HadImage && lost && !d.isLive() {
@@ -273,7 +296,8 @@ func (d *decider) refillFrozen() {
 	}
 }
 
-// requeueSwept leaves work to a regular worker, since only few workers serve the sweep.
+// requeueSwept leaves the work that a sweep has found to a regular worker, since only a few workers serve the
+// sweep.
 func (d *decider) requeueSwept() {
 	if d.Swept && d.Action.Changes() {
 		d.Next = Requeue
@@ -281,26 +305,30 @@ func (d *decider) requeueSwept() {
 	}
 }
 
-// awaitAnnouncedPush publishes nothing while the registry still shows what was there before a push.
+// awaitAnnouncedPush prevents publishing while the registry still serves the state from before an announced
+// push.
 func (d *decider) awaitAnnouncedPush() {
 	if (d.Action.Publishes() || d.Action == Lapse) && d.Announced {
 		d.Next = Pause
 	}
 }
 
-// repairLosses delivers an image again of which the registry lost something. A tag that is listed and shows nothing
-// has lost its manifest, unless the registry is just deleting it.
+// repairLosses delivers an image again if the registry has lost a part of it.
 func (d *decider) repairLosses() {
 	isOutdated := d.Theirs.GetRevision() < d.BaseRevision || d.BaseIsNewer
 	if !d.isLive() || isOutdated || d.Action == Lapse && d.Deletion.GetExpires() {
 		return
 	}
+
 	if d.Ours.Digest != "" {
 		if d.Incomplete && d.Ours.Digest == catalog.TagDigest(d.Theirs) {
 			d.Verdict = verdict(Deliver, "something under it was lost")
 		}
 		return
 	}
+
+	// The tag seems to be missing. If the registry still lists it, it has lost only the manifest, unless it is
+	// deleting the tag right now. The pause gives such a deletion time to finish.
 	deleted := d.Action == Unpublish || d.Action == Lapse || d.Action == Report || d.Action == Accept
 	if d.Action == Deliver || !deleted && !d.Incomplete {
 		return
@@ -311,13 +339,16 @@ func (d *decider) repairLosses() {
 	}
 }
 
-// memberDelay is how long a site leaves a tag to the members that have seen more of it. It covers the time in which they
-// notice a restore, and take a delivery over.
+// memberDelay is how long a site leaves the decision about a tag to another member that has more information.
+// It covers the time in which that member notices a restore, and takes over a delivery.
 const memberDelay = 2 * time.Minute
 
-// resolveEarlierImage decides about a shared storage that shows an earlier image, where this site has never seen the one that another
-// member has published. Either somebody has pushed the earlier image again, or the storage was restored from a backup. This
-// site's marker can't tell, since the backup may be newer than all that the site has seen.
+// resolveEarlierImage handles a tag in a shared storage that points to an earlier image, when this site has
+// never seen the newer image that another member has published from that storage.
+//
+// Either somebody has pushed the earlier image again, or the storage was restored from a backup. This site's
+// marker, the image with which it normally detects a restore, does not help: the backup may be newer than
+// everything that this site has seen.
 func (d *decider) resolveEarlierImage() {
 	ours := d.Ours.Digest
 	theirs := d.Theirs
@@ -336,22 +367,26 @@ func (d *decider) resolveEarlierImage() {
 		d.Verdict = verdict(Publish, "pushed here")
 		return
 	}
+
 	if d.isLive() {
-		// A push leaves the image that it replaces in the repository.
+		// A push leaves the replaced image in the repository. If that image is gone, the storage was restored.
 		if has, _ := d.ask(HasTarget); !has {
 			d.Verdict = verdict(Deliver, "the registry was wiped or restored")
 			return
 		}
 	}
+
+	// It is still unclear. Leave the decision to the other member, whose marker can detect a restore.
 	d.Disputed = true
 	if d.MemberWorks || d.DisputedFor < memberDelay { // the marker of that member can tell
 		d.Next = StandBy
 	}
 }
 
-// checkIntact publishes nothing from a registry that was wiped or restored a moment ago, whose content looks like
-// deletions and older pushes. A new ref with a notification is a push in any case. Neither does a frozen site take
-// such a loss for the deletion that waits for the thaw.
+// checkIntact makes sure that the registry was not just wiped or restored, before a verdict relies on its
+// content. After such a loss, the content looks like deletions and pushes of older images, which must not be
+// published. And a frozen site must not mistake the loss for a deletion that waits for the end of the freeze.
+// A new ref with a notification needs no check, since it is a push in any case.
 func (d *decider) checkIntact() {
 	listsDeletion := d.Action == Lapse && !d.Deletion.GetExpires()
 	forgetsFrozen := d.Action == Adopt && d.HadImage
@@ -360,45 +395,54 @@ func (d *decider) checkIntact() {
 	if !trustsRegistry || isNewPush {
 		return
 	}
+
 	if intact, answered := d.ask(IsIntact); answered && !intact {
 		d.Next = Distrust
 	}
 }
 
-// detectMissedRestore does not publish an image that a backup has brought back, where the marker has missed the restore. This site saw
-// the tag show Theirs. So a push would be newer than that, while a backup has the time of the earlier push.
+// detectMissedRestore prevents publishing an image that a backup has brought back, in case the marker has not
+// revealed the restore. It applies if this site has seen the tag point to Theirs. A real push would then have
+// a later push time, while a restored tag has the time of its earlier push.
 func (d *decider) detectMissedRestore() {
 	if d.Action != Publish || !d.HasPushTimes || !d.isLive() {
 		return
 	}
+
 	hadTheirs := d.Base.Digest == catalog.TagDigest(d.Theirs)
 	notified := isKnownTime(d.PushedAt) && !d.pushedBefore(latestPush(d.Theirs))
 	if !hadTheirs || notified {
 		return
 	}
+
 	predates, _ := d.ask(PredatesTarget)
 	if !predates {
 		return
 	}
 	if !slices.Contains(d.Theirs.GetHistory(), d.Ours.Digest) {
-		// An unknown image may be a push to a registry whose clock is behind. A push leaves the image that it replaces.
+		// An unknown image may be a push to a registry whose clock is behind. In that case the replaced image
+		// is still in the repository.
 		hasTarget, answered := d.ask(HasTarget)
 		if hasTarget || !answered {
 			return
 		}
 	}
+
+	// The registry was restored. Merge again with that fact.
 	d.Distrusted = true
 	d.Verdict = Merge(d.Input)
 }
 
-// awaitPushTime waits for the notification that says when the tag was pushed, since that may resolve the conflict.
+// awaitPushTime delays a conflict until the notification with the time of the push may have arrived, since
+// that time may resolve the conflict.
 func (d *decider) awaitPushTime() {
 	if d.Action == Conflict && d.PushedAt.IsZero() {
 		d.pause(d.NotificationDelay)
 	}
 }
 
-// applyFreeze keeps a tag from moving. To restore what this site last made it show is no move.
+// applyFreeze sets Moves, and keeps a frozen tag from moving. Putting back the digest that this site last gave
+// the tag is not a move.
 func (d *decider) applyFreeze() {
 	switch want := catalog.TagDigest(d.Theirs); d.Action {
 	case Deliver, Conflict:
@@ -412,18 +456,21 @@ func (d *decider) applyFreeze() {
 	}
 }
 
-// coordinateSharedStorage lets one member at a time change a shared storage. A tag that this site did not put there may show a
-// record that it has not received yet, and must not be turned back.
+// coordinateSharedStorage lets only one member at a time change a shared storage.
 func (d *decider) coordinateSharedStorage() {
 	if !d.Shared {
 		return
 	}
+
 	switch d.Action {
 	case Deliver, Conflict, Remove, Report:
 		d.Turn = d.Action != Report
 		if ours := d.Ours.Digest; ours == d.Base.Digest || d.Intent != "" && ours == d.Intent {
 			return
 		}
+
+		// This site has not put the tag. Another member may have delivered a record that this site has not
+		// received yet, and that delivery must not be reverted.
 		d.Disputed = true
 		if d.DisputedFor < d.RecordDelay || !d.UpToDate {
 			d.Next = StandBy

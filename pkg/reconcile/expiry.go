@@ -6,11 +6,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// mergeExpired decides on a record that has expired, or has left the catalog after that. No tag changes for it. All
-// registries of headquarters were without the tag, so a tag there is a push, unless it can come from a backup.
+// mergeExpired decides about a record that has expired, or has become a tombstone after that. No tag is
+// changed for such a record.
+//
+// A record expires only when all registries of headquarters have deleted its tag. So if the tag exists there
+// again, it was pushed, unless it can come from a backup.
 func mergeExpired(in Input) Verdict {
 	theirs := in.Theirs
 	ours := in.Ours.Digest
+
 	if in.Place == Headquarters && ours != "" {
 		wasPublished := ours == theirs.GetTarget().GetDigest() || slices.Contains(theirs.GetHistory(), ours)
 		isAdopted := in.Base == in.Ours && in.BaseRevision == theirs.GetRevision()
@@ -22,14 +26,15 @@ func mergeExpired(in Input) Verdict {
 			return pushVerdict(in, "pushed here after its deletion")
 		}
 	}
+
 	if ours != "" && ours == catalog.TagDigest(theirs) {
 		return verdict(mergeEqual(in).Action, "as the catalog says")
 	}
 	return verdict(None, "it has expired")
 }
 
-// allowLapse lets a tag stay deleted at headquarters if its deletion is not propagated. A registry that never had the
-// image does not fetch it after another one has deleted it.
+// allowLapse lets a tag stay deleted in a registry of headquarters if its deletion is not propagated. Also, a
+// registry that never had the image does not fetch it after another registry of headquarters has deleted it.
 func (d *decider) allowLapse() {
 	if !d.MayLapse || d.Ours.Digest != "" || !d.isLive() || d.Deletion.GetRestore() {
 		return

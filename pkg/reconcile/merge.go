@@ -14,9 +14,9 @@ type Place int
 
 // The places.
 const (
-	// Headquarters is where pushes become records.
+	// Headquarters is the top group, where pushes become records.
 	Headquarters Place = iota
-	// Below is every place that follows the records of headquarters.
+	// Below is any other group. It follows the records of headquarters.
 	Below
 )
 
@@ -24,97 +24,111 @@ const (
 type Side struct {
 	// Known is false if the digest could not be determined or was lost.
 	Known bool
-	// Digest of the tag. Empty means that the tag does not exist.
+	// Digest is the digest that the tag points to. It is empty if the tag does not exist.
 	Digest string
 }
 
-// Input is everything that the decision on one ref at one site depends on.
+// Input is everything on which the decision about one ref at one site depends.
 type Input struct {
 	// Place is the site's position in the tree.
 	Place Place
+
 	// Ours is the current state of the tag in the registry.
 	Ours Side
-	// Base is what this site last delivered, published or found equal to the record. It is known and absent
-	// after this site has carried out a tombstone. It is unknown if it was lost or never stored.
+	// Base is the state of the tag that this site last delivered, published or found equal to the record.
+	// After this site has carried out a tombstone, it is known and has no digest. It is unknown if it was lost
+	// or never stored.
 	Base Side
-	// BaseRevision is the revision of the record from which Base came, or 0 if it came from none. It is valid
-	// within one epoch; it is 0 for a base from an epoch from which the catalog does not descend.
+	// BaseRevision is the revision of the record from which Base came, or 0 if it came from no record.
+	// Revisions are valid only within one epoch of the catalog. So it is also 0 for a base from an epoch from
+	// which the catalog does not descend.
 	BaseRevision uint64
-	// Intent is the digest that was stored before the tag was written, as long as it is unknown whether the
-	// write happened. If the registry shows it, it is used as the base.
+	// Intent is the digest that this site stored just before it wrote the tag. It is set as long as it is
+	// unknown whether the write happened. If the tag points to it, it is used as the base.
 	Intent string
 	// IntentRevision is the revision of the record for which the intent was stored.
 	IntentRevision uint64
-	// Theirs is the catalog's record, which may be a tombstone. It is nil if the ref is not in the catalog.
+
+	// Theirs is the catalog's record, which may be a tombstone (the record of a deletion). It is nil if the
+	// ref is not in the catalog.
 	Theirs *catalogv1.Record
 	// BaseIsNewer means that headquarters was restored from a backup, and that Theirs has an older image than the base.
 	BaseIsNewer bool
-	// HistoryFull means that Theirs is a deletion, and that its history may have dropped digests.
+	// HistoryFull means that Theirs is a tombstone whose history has reached its maximum length, so older
+	// digests may be missing from it.
 	HistoryFull bool
-	// Own means that Theirs was published by this site, or by one whose registry shares its storage, so this
-	// registry had that content. It then replaces an older base, because the response to the publish may have
-	// been lost.
+	// Own means that Theirs was published by this site, or by a site that shares its storage, so this registry
+	// has had that content. Theirs then replaces an older base, because the response to the publication may
+	// have been lost before the base was stored.
 	Own bool
+
 	// PublishMatch means that pushes to the repository are published automatically.
 	PublishMatch bool
 	// Existing means that the tag is older than the fanout installation, and that such tags are to be
 	// ignored.
 	Existing bool
-	// Unkept means that the group, below headquarters, keeps only newer tags of the repository.
+	// Unkept means that the group is below headquarters, and keeps only newer tags of the repository.
 	Unkept bool
 	// Stays means that this site must not remove an unkept tag yet, for example because the newer ones have not arrived.
 	Stays bool
 	// Distrusted means that the registry was wiped or restored from a backup. Its tags are then neither
 	// published nor unpublished.
 	Distrusted bool
+
 	// Deletes is the setting publish.deletes: "ignore" (the default) or "propagate".
 	Deletes string
 	// Drift defines how local changes below headquarters are handled.
 	Drift Drift
+
 	// PushedAt is when Ours was pushed, as the registry has reported. It is zero if that is unknown.
 	PushedAt time.Time
-	// TheirsSeen is when this site first saw Theirs, according to the same clock as PushedAt. It is zero if
-	// that is unknown. A later push is newer than Theirs, whatever the clocks of other sites.
+	// TheirsSeen is when this site first saw Theirs, by the same clock as PushedAt. It is zero if that is
+	// unknown. A push after this time is newer than Theirs, however wrong the clocks of other sites are.
 	TheirsSeen time.Time
-	// TheirsShown means that this site has seen the tag show Theirs, even if it stored no base. Ours came later.
+	// TheirsShown means that this site has seen the tag point to Theirs, even if it stored no base. So Ours
+	// came later.
 	TheirsShown bool
 	// ClockBound is the maximum difference between the clocks of two sites.
 	ClockBound time.Duration
 }
 
-// Drift holds the settings drift.changed and drift.deleted: "repair" (the default), "report" or "accept".
+// Drift holds the settings drift.changed and drift.deleted, which decide what happens to a tag that somebody
+// has changed or deleted below headquarters. Each is "repair" (the default), "report" or "accept".
 type Drift struct {
 	Changed, Deleted string
 }
 
-// Action is what a verdict requires.
+// Action is the operation that a verdict requires.
 type Action int
 
 // The actions.
 const (
-	// None: do nothing and store nothing.
+	// None does nothing and stores nothing.
 	None Action = iota
-	// Adopt: the registry is correct; store its digest and the record's revision as the base.
+	// Adopt stores the registry's digest and the record's revision as the base, because the registry is
+	// already correct.
 	Adopt
-	// Deliver: set the tag to the record's target.
+	// Deliver sets the tag to the record's target.
 	Deliver
-	// Publish: propose the registry's content as a new record.
+	// Publish proposes the registry's content as a new record.
 	Publish
-	// Unpublish: propose a tombstone for the deletion.
+	// Unpublish proposes a tombstone, because the tag was deleted.
 	Unpublish
-	// Remove: delete the tag from the registry, because of a tombstone.
+	// Remove deletes the tag from the registry, because its record is a tombstone.
 	Remove
-	// Trim: delete a tag that this site delivered from the registry, and forget it.
+	// Trim deletes a tag that this site has delivered and the group no longer keeps, and forgets its base.
 	Trim
-	// Conflict: deliver the record; keep the registry's content under a hold tag and list it.
+	// Conflict delivers the record. It keeps the registry's image under a hold tag, and lists it as a
+	// conflict.
 	Conflict
-	// Report: the registry differs from the catalog; report it and change nothing.
+	// Report reports that the registry differs from the catalog, and changes nothing.
 	Report
-	// Accept: the registry differs from the catalog, and the settings accept that.
+	// Accept changes nothing, because the settings accept that the registry differs from the catalog.
 	Accept
-	// Foreign: the ref does not belong to the catalog; change nothing.
+	// Foreign changes nothing, because the tag does not belong to the catalog.
 	Foreign
-	// Lapse: the tag stays deleted in this registry of headquarters; list that, so that the record can expire.
+	// Lapse leaves the tag deleted in this registry of headquarters. It lists the deletion in the catalog, so
+	// that the record can expire.
 	Lapse
 )
 
@@ -129,27 +143,35 @@ func (a Action) String() string {
 	return actionNames[a]
 }
 
-// Verdict is the decision on a ref at a site.
+// Verdict is the result of Merge for a ref at a site.
 type Verdict struct {
-	// Action to take.
+	// Action is the action to take.
 	Action Action
-	// Reason for people to read.
+	// Reason explains the verdict to a person.
 	Reason string
-	// Referrers means that the tag is correct, but the record is newer than the base and has referrers that
-	// the registry may lack. Make a plan and carry it out before storing the base.
+	// Referrers means that the tag is correct, but that the record is newer than the base and has referrers
+	// that the registry may lack. The caller must make a plan and carry it out before it stores the base.
 	Referrers bool
 }
 
 func verdict(a Action, reason string) Verdict { return Verdict{Action: a, Reason: reason} }
 
-// Merge is the three-way merge for one ref at one site. The first matching row of the table below applies. O is
-// the tag in the registry (ours), B the base, and T the tag according to the record (theirs); − means absent, ?
-// unknown, and HQ headquarters. "Before" and "after" compare times of pushes and allow for differences between
-// the clocks: both times are known, and differ by more than ClockBound. A push after this site first saw T is
-// also after T. If the time of T's push is unknown, O can be after its publication, but never before it.
+// Merge is the three-way merge for one ref at one site. The first matching row of the table below applies. The table
+// uses these abbreviations:
 //
-// If the registry shows the intent, B = O. If the record is this site's own and newer than B, and O ≠ T, then
-// B = T.
+//	O    ours: the tag in the registry
+//	B    the base
+//	T    theirs: the tag according to the record
+//	−    the tag is absent
+//	?    the state is unknown
+//	HQ   the site belongs to headquarters
+//
+// "Before" and "after" compare the times of pushes, and allow for differences between the clocks: both times must be
+// known, and differ by more than ClockBound. A push after this site first saw T is also after T. If the time of T's push
+// is unknown, O can be after T's publication, but never before T.
+//
+// Two corrections of the base come first. If the tag points to the intent, then B = O. If the record is this site's own
+// and newer than B, and O ≠ T, then B = T.
 //
 //	any place
 //	  O ?                                                none       the registry was not checked
@@ -211,16 +233,20 @@ func verdict(a Action, reason string) Verdict { return Verdict{Action: a, Reason
 //	  below, else                                        foreign    it was never in the catalog
 //	  like a push: publish if publishable, not existing and not distrusted, else foreign
 //
-// Merge compares only the tag. The publisher finds referrers that were added in this registry since, by
-// comparing the closure of an unchanged target with the record's.
+// Merge compares only the tag. It does not detect referrers that were added to an unchanged image in this registry. The
+// publisher finds those by comparing the image's manifests and referrers with those of the record.
 func Merge(in Input) Verdict {
 	if !in.Ours.Known {
 		return verdict(None, "the registry was not checked")
 	}
+
+	// If the tag points to the intent, this site's last write has happened.
 	if in.Intent != "" && in.Ours.Digest == in.Intent {
 		in.Base = in.Ours
 		in.BaseRevision = max(in.BaseRevision, in.IntentRevision)
 	}
+
+	// Handle the cases in which the three sides need not be compared.
 	theirs := in.Theirs
 	if theirs == nil {
 		return mergeUnlisted(in)
@@ -243,6 +269,8 @@ func Merge(in Input) Verdict {
 	if catalog.IsPin(theirs) && !theirs.GetDeleted() {
 		return verdict(Deliver, "it is pinned")
 	}
+
+	// This site has published the record, but has not stored it as the base.
 	if in.Own && in.Base.Known && theirs.GetRevision() > in.BaseRevision {
 		in.Base = Side{Known: true, Digest: catalog.TagDigest(theirs)}
 		in.BaseRevision = theirs.GetRevision()
@@ -250,6 +278,9 @@ func Merge(in Input) Verdict {
 	if theirs.GetDeleted() {
 		return mergeTombstone(in)
 	}
+
+	// The record is live, and the tag differs from it. If the tag is unchanged here, only the catalog has
+	// changed.
 	if in.Base.Known && in.Base.Digest == in.Ours.Digest {
 		if in.Place == Headquarters && in.Existing && in.BaseRevision == 0 && in.Ours.Digest != "" &&
 			!in.Distrusted && !slices.Contains(theirs.GetHistory(), in.Ours.Digest) {
@@ -257,6 +288,8 @@ func Merge(in Input) Verdict {
 		}
 		return verdict(Deliver, "the catalog has a newer version")
 	}
+
+	// The tag differs from the base, too, or the base is unknown.
 	if in.Distrusted {
 		if in.Place == Headquarters && in.PublishMatch && in.Ours.Digest != "" &&
 			!slices.Contains(theirs.GetHistory(), in.Ours.Digest) {
@@ -277,6 +310,7 @@ func Merge(in Input) Verdict {
 	return mergeAllDiffer(in)
 }
 
+// mergeUnlisted decides about a ref that has no record in the catalog.
 func mergeUnlisted(in Input) Verdict {
 	switch {
 	case in.Place == Headquarters && in.BaseRevision > 0:
@@ -289,6 +323,8 @@ func mergeUnlisted(in Input) Verdict {
 	return pushVerdict(in, "pushed here")
 }
 
+// mergeUnkept decides about a live record whose tag the group does not keep. Only a tag that this site has
+// delivered is removed.
 func mergeUnkept(in Input) Verdict {
 	deliveredHere := in.Base == in.Ours && in.BaseRevision > 0
 	switch {
@@ -300,6 +336,7 @@ func mergeUnkept(in Input) Verdict {
 	return verdict(Trim, "newer tags are kept")
 }
 
+// mergeEqual decides about a tag that matches its record. At most the base has to be updated.
 func mergeEqual(in Input) Verdict {
 	theirs := in.Theirs
 	if in.Base == in.Ours && in.BaseRevision == theirs.GetRevision() {
@@ -310,7 +347,8 @@ func mergeEqual(in Input) Verdict {
 	return v
 }
 
-// pushVerdict decides on a tag that was set at headquarters and does not contradict the catalog.
+// pushVerdict decides about a tag that was pushed at headquarters and does not contradict the catalog. reason
+// is used if the tag is published.
 func pushVerdict(in Input, reason string) Verdict {
 	switch {
 	case in.Distrusted:
@@ -323,13 +361,16 @@ func pushVerdict(in Input, reason string) Verdict {
 	return verdict(Publish, reason)
 }
 
+// mergeTombstone decides about a tag that exists although its record is a tombstone.
 func mergeTombstone(in Input) Verdict {
 	theirs := in.Theirs
 	ours := in.Ours.Digest
 	wasPublished := ours == theirs.GetTarget().GetDigest() || slices.Contains(theirs.GetHistory(), ours)
-	// A site that has already carried out this tombstone knows that the tag was set again later. A site that
-	// saw the tag missing before the tombstone does not.
+
+	// If this site has already carried out the tombstone, the tag must have been set again later. If the site
+	// saw the tag missing only before the tombstone, that does not follow.
 	isApplied := in.Base.Known && in.Base.Digest == "" && in.BaseRevision == theirs.GetRevision()
+
 	switch {
 	case in.Base.Known && in.Base.Digest == ours && in.BaseRevision > 0:
 		return verdict(Remove, "deleted at headquarters")
@@ -351,6 +392,7 @@ func mergeTombstone(in Input) Verdict {
 	return pushVerdict(in, "pushed here, deleted elsewhere")
 }
 
+// mergeBelow decides, below headquarters, about a tag that differs from both its live record and the base.
 func mergeBelow(in Input) Verdict {
 	switch {
 	case !in.Base.Known:
@@ -363,6 +405,8 @@ func mergeBelow(in Input) Verdict {
 	return driftVerdict(in.Drift.Changed, Deliver, "changed here")
 }
 
+// driftVerdict returns the verdict about a local change according to a setting of Drift. repair is the action
+// that reverts the change.
 func driftVerdict(setting string, repair Action, reason string) Verdict {
 	switch setting {
 	case "", "repair":
@@ -373,6 +417,8 @@ func driftVerdict(setting string, repair Action, reason string) Verdict {
 	return verdict(Report, reason)
 }
 
+// mergeBaseLost decides, at headquarters, about a tag that differs from its live record when the base is
+// unknown.
 func mergeBaseLost(in Input) Verdict {
 	theirs := in.Theirs
 	ours := in.Ours.Digest
@@ -390,11 +436,14 @@ func mergeBaseLost(in Input) Verdict {
 	case in.pushedAfter(latestPush(theirs)), in.Own, in.TheirsShown:
 		return verdict(Publish, "pushed here")
 	}
-	// A missing base says nothing about the order. The tag may be new on both sides, or both pushes may have
-	// come while this site was down.
+
+	// Without a base, the order of the two pushes is unknown. The tag may be new on both sides, or both pushes
+	// may have happened while this site was down.
 	return unorderedVerdict(in)
 }
 
+// mergeChangedHere decides, at headquarters, about a tag that has changed in this registry while its record
+// still matches the base.
 func mergeChangedHere(in Input) Verdict {
 	switch {
 	case in.Ours.Digest == "" && in.Deletes == "propagate" && in.PublishMatch:
@@ -408,6 +457,8 @@ func mergeChangedHere(in Input) Verdict {
 	return verdict(Report, "changed here, in a repository that is not published")
 }
 
+// mergeAllDiffer decides, at headquarters, about a tag that has changed both in this registry and in the
+// catalog.
 func mergeAllDiffer(in Input) Verdict {
 	theirs := in.Theirs
 	ours := in.Ours.Digest
@@ -428,7 +479,8 @@ func mergeAllDiffer(in Input) Verdict {
 	return unorderedVerdict(in)
 }
 
-// unorderedVerdict is the verdict on two pushes of which either may be the later one. Neither is dropped.
+// unorderedVerdict returns the verdict about two pushes of which either may be the later one. It is a
+// conflict, so that neither push is lost.
 func unorderedVerdict(in Input) Verdict {
 	if !isKnownTime(in.PushedAt) || !isKnownTime(in.Theirs.GetPushedAt().AsTime()) {
 		return verdict(Conflict, "pushed here and elsewhere, in an unknown order")
@@ -444,7 +496,9 @@ func latestPush(rec *catalogv1.Record) time.Time {
 	return rec.GetPublishedAt().AsTime()
 }
 
-// pushedAfter reports whether ours was pushed after the time at, allowing for differences between the clocks.
+// pushedAfter reports whether Ours was certainly pushed after the time at, which is a time of Theirs. It
+// allows for differences between the clocks. A push after this site first saw Theirs counts as later in any
+// case.
 func (in Input) pushedAfter(at time.Time) bool {
 	if isKnownTime(in.PushedAt) && isKnownTime(in.TheirsSeen) && in.PushedAt.After(in.TheirsSeen) {
 		return true
@@ -452,10 +506,12 @@ func (in Input) pushedAfter(at time.Time) bool {
 	return isKnownTime(in.PushedAt) && isKnownTime(at) && in.PushedAt.Sub(at) > in.ClockBound
 }
 
+// pushedBefore reports whether Ours was certainly pushed before the time at. It allows for differences between
+// the clocks.
 func (in Input) pushedBefore(at time.Time) bool {
 	return isKnownTime(in.PushedAt) && isKnownTime(at) && at.Sub(in.PushedAt) > in.ClockBound
 }
 
-// isKnownTime reports whether a timestamp was set. An unset one is the zero time, or 1970 if it comes from a
-// missing message.
+// isKnownTime reports whether a time is set. An unset time is the zero time, or the start of 1970 if it was
+// converted from a missing protobuf timestamp.
 func isKnownTime(t time.Time) bool { return !t.IsZero() && !t.Equal(time.Unix(0, 0)) }

@@ -4,24 +4,27 @@ import (
 	"time"
 )
 
-// freshWait is how long a fresh push waits for other fresh pushes.
+// freshWait is how long a fresh push waits at most for older fresh pushes.
 const freshWait = 10 * time.Second
 
-// Order describes a tag whose content is at the site. Retention rules keep what was pushed last, so a site puts the tags of
-// a repository oldest first.
+// Order has the facts that decide whether a tag, whose content has arrived at the site, must wait for older
+// tags. Retention rules of registries keep the images that were pushed last, so a site puts the tags of a
+// repository oldest first.
 type Order struct {
-	// Behind means that an older tag of the repository is on its way, or may be.
+	// Behind means that an older tag of the repository is still being delivered, or may be.
 	Behind bool
+	// Urgent means that the image is marked as urgent.
 	Urgent bool
-	// Fresh means that the tag was pushed while the site followed the catalog. OldestFresh says that of the oldest tag that
-	// is on its way.
+	// Fresh means that the tag was pushed while the site was following the catalog, so it is not part of a
+	// backlog. OldestFresh is the same for the oldest tag that is still being delivered.
 	Fresh, OldestFresh bool
-	// Pending is how long the site has known the record.
+	// Pending is how long the site has had the record.
 	Pending time.Duration
 }
 
-// Waits reports whether the tag waits for older ones, and for how long at most; 0: until they are put. A fresh push does
-// not wait for a backlog.
+// Waits reports whether the tag must wait for older tags, and for how long at most. If maxWait is 0, it waits
+// until they are put. An urgent image never waits. A fresh push waits only briefly for other fresh pushes, and
+// not at all for a backlog.
 func (o Order) Waits() (waits bool, maxWait time.Duration) {
 	switch {
 	case !o.Behind, o.Urgent, o.Fresh && (!o.OldestFresh || o.Pending >= freshWait):
@@ -32,23 +35,27 @@ func (o Order) Waits() (waits bool, maxWait time.Duration) {
 	return true, 0
 }
 
-// Successor describes what replaces an image while that is being delivered: a new record of its ref, or the newer images
-// that subscribe.keep prefers.
+// Successor describes what replaces an image while that image is being delivered: a new record of its ref, or
+// the newer images that subscribe.keep prefers.
 type Successor struct {
-	// SameImage means that both make the tag show the same image.
+	// SameImage means that the successor makes the tag point to the same image as the record that is being
+	// delivered.
 	SameImage bool
-	// Ahead means that the delivery only fetches an image ahead of the tag. StillNeeded means that the new record has it.
+	// Ahead means that the delivery only fetches an image, and does not move the tag yet. StillNeeded means
+	// that the new record needs that image, too.
 	Ahead, StillNeeded bool
-	// Outranks means that the new record is urgent, or has a higher priority.
+	// Outranks means that the new record is urgent, or has a higher priority than the delivery.
 	Outranks bool
-	// NoNewImage means a deletion, a rollback, a wave, or an image that the site has.
+	// NoNewImage means that the successor needs no content to be fetched: it is a deletion, a rollback, a wave
+	// of a rollout, or an image that the site already has.
 	NoNewImage bool
-	// Sooner means that it lacks fewer bytes than the delivery still has to fetch.
+	// Sooner means that the successor has fewer bytes left to fetch than the delivery.
 	Sooner bool
 }
 
-// Interrupts reports whether the delivery must end. It continues while it is the quickest way to a newer image than the site
-// has. Under steady pushes a slow site would otherwise never show anything.
+// Interrupts reports whether the delivery must end. A delivery continues as long as it is the quickest way to
+// a newer image than the site has. Otherwise, a slow site would never complete any image while pushes keep
+// coming.
 func (s Successor) Interrupts() bool {
 	if s.SameImage {
 		return s.Ahead && !s.StillNeeded

@@ -12,19 +12,20 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// maxManifests bounds the closure of one record.
+// maxManifests is the maximum number of manifests in the closure of a record. The closure consists of the
+// record's target, its referrers, and all manifests that these list, directly or indirectly.
 const maxManifests = 1 << 16
 
 var (
 	// ErrNotLive means that a plan was requested for a record without a target.
 	ErrNotLive = errors.New("record shows nothing")
-	// ErrMalformed means that the manifests of a closure contradict each other.
+	// ErrMalformed means that the manifests of a record contradict each other.
 	ErrMalformed = errors.New("malformed closure")
 )
 
-// MissingError means that a plan needs more manifests. Get them and call NewPlan again.
+// MissingError means that a plan needs more manifests. The caller should get them, and call NewPlan again.
 type MissingError struct {
-	// Digests of the missing manifests, sorted.
+	// Digests are the digests of the missing manifests, sorted.
 	Digests []string
 }
 
@@ -39,17 +40,19 @@ func (e *MissingError) Error() string {
 
 // Manifest is the part of a manifest that a plan needs.
 type Manifest struct {
-	// Digest of the manifest.
+	// Digest is the digest of the manifest.
 	Digest string
 	// Blobs are its config and layers.
 	Blobs []*catalogv1.Descriptor
 	// Children are the manifests listed in an index.
 	Children []string
-	// Subject is the manifest to which it refers, or empty.
+	// Subject is the digest of the manifest to which this one refers. It is empty if this manifest is not a
+	// referrer.
 	Subject string
 }
 
-// Have reports what the registry has. A nil function means that it has nothing.
+// Have reports which content the registry already has. A nil function means that the registry has no content
+// of that kind.
 type Have struct {
 	// Manifest reports whether the ref's repository has a manifest.
 	Manifest func(digest string) bool
@@ -63,7 +66,7 @@ type Have struct {
 	BlobElsewhere func(digest string) []string
 }
 
-// Kind of a step.
+// Kind is the kind of a Step.
 type Kind int
 
 // The kinds.
@@ -94,38 +97,47 @@ func (k Kind) String() string {
 
 // Step is one operation of a plan.
 type Step struct {
-	// Kind of step.
+	// Kind is the operation.
 	Kind Kind
-	// Digest of the blob or manifest.
+	// Digest is the digest of the blob or manifest.
 	Digest string
-	// Size of a blob in bytes.
+	// Size is the size of a blob in bytes.
 	Size int64
-	// From lists the repositories to mount from.
+	// From lists the repositories from which a blob can be mounted.
 	From []string
 }
 
-// Plan lists the steps that make a ref at a site match a record. The steps of a stage can run in any order
-// and concurrently; a stage starts when the previous one is complete. An interrupted plan can be repeated.
+// Plan lists the steps that make a ref at a site match a record. The steps are grouped into stages. The steps
+// of one stage can run concurrently and in any order. A stage starts when the previous one is complete. An
+// interrupted plan can be repeated.
 //
-// The order is: all blobs, first mounts, then small before large; manifests and referrers, each after those
-// it needs; finally the tag alone. Referrers come before the tag, so that a system that admits only signed
-// images never finds the image without its signature. Registries accept a referrer before its subject. The
-// target is uploaded together with the tag, unless the index of a referrer lists it.
+// The stages have this order:
+//
+//  1. All blobs. Mounts come first, and small blobs come before large ones.
+//  2. Manifests and referrers, each in a later stage than the manifests that it needs.
+//  3. The tag, alone.
+//
+// Referrers come before the tag, so that a system that admits only signed images never finds the image without its
+// signature. This works because registries accept a referrer before its subject. The target is uploaded together with the
+// tag, unless a referrer is an index that lists the target.
 type Plan struct {
-	// Stages in order.
+	// Stages are the stages, in the order in which they must run.
 	Stages [][]Step
 	// BytesToFetch is the total size of the blobs to fetch.
 	BytesToFetch int64
 }
 
-// NewPlan returns the plan for a live record. manifests has the available manifests by digest. A manifest
-// that is not among them counts as complete if the registry has it. Otherwise NewPlan returns a *MissingError
-// with all such manifests.
+// NewPlan returns the plan that makes a ref match a live record. manifests has the available manifests by
+// digest.
+//
+// A manifest that is not available counts as complete if the registry has it, except for the record's target.
+// If the plan needs other manifests, NewPlan returns an error that wraps a *MissingError with all of them.
 func NewPlan(ref catalog.Ref, rec *catalogv1.Record, manifests map[string]Manifest, have Have) (Plan, error) {
 	target := rec.GetTarget().GetDigest()
 	if rec.GetDeleted() || target == "" {
 		return Plan{}, fmt.Errorf("planning %s at revision %d: %w", ref, rec.GetRevision(), ErrNotLive)
 	}
+
 	p := planner{
 		manifests: manifests,
 		have:      have,
@@ -133,6 +145,7 @@ func NewPlan(ref catalog.Ref, rec *catalogv1.Record, manifests map[string]Manife
 		blobSizes: map[string]int64{},
 		referrers: map[string]bool{},
 	}
+
 	starts := []string{target}
 	for _, referrer := range rec.GetReferrers() {
 		p.referrers[referrer.GetDigest()] = true
@@ -141,6 +154,7 @@ func NewPlan(ref catalog.Ref, rec *catalogv1.Record, manifests map[string]Manife
 	if err := p.walk(starts); err != nil {
 		return Plan{}, fmt.Errorf("planning %s at revision %d: %w", ref, rec.GetRevision(), err)
 	}
+
 	plan, err := p.stages()
 	if err != nil {
 		return Plan{}, fmt.Errorf("planning %s at revision %d: %w", ref, rec.GetRevision(), err)
@@ -148,22 +162,31 @@ func NewPlan(ref catalog.Ref, rec *catalogv1.Record, manifests map[string]Manife
 	return plan, nil
 }
 
+// planner holds the state of NewPlan.
 type planner struct {
-	manifests     map[string]Manifest
-	have          Have
-	target        string
-	referrers     map[string]bool
-	closure       []string         // available manifests, in the order found
-	targetIsChild bool             // the target is a child of another manifest
-	blobSizes     map[string]int64 // of all blobs
-	blobSteps     []Step           // those to mount or fetch
+	manifests map[string]Manifest
+	have      Have
+	target    string
+	referrers map[string]bool
+	// closure lists the available manifests that walk has reached, in the order in which it found them.
+	closure []string
+	// targetIsChild means that another manifest of the closure lists the target, so the target must be
+	// uploaded before that manifest.
+	targetIsChild bool
+	// blobSizes has the size of each blob that was seen so far.
+	blobSizes map[string]int64
+	// blobSteps are the steps for the blobs that must be mounted or fetched.
+	blobSteps []Step
 }
 
-// walk finds the closure. It does not recurse, so that a deep closure does not exhaust the stack.
+// walk finds all manifests that can be reached from starts, and adds the steps for their blobs. It returns a
+// *MissingError if it needs manifests that are not available. It uses a stack instead of recursion, so that
+// deeply nested manifests do not exhaust the goroutine's stack.
 func (p *planner) walk(starts []string) error {
 	seen := map[string]bool{}
 	missing := map[string]bool{}
 	todo := slices.Clone(starts)
+
 	for len(todo) > 0 {
 		digest := todo[len(todo)-1]
 		todo = todo[:len(todo)-1]
@@ -174,6 +197,7 @@ func (p *planner) walk(starts []string) error {
 		if len(seen) > maxManifests {
 			return fmt.Errorf("%w: more than %d manifests", ErrMalformed, maxManifests)
 		}
+
 		m, ok := p.manifests[digest]
 		if !ok {
 			// The tag is uploaded with the target's bytes, so they are needed even if the registry has them.
@@ -182,6 +206,7 @@ func (p *planner) walk(starts []string) error {
 			}
 			continue
 		}
+
 		p.closure = append(p.closure, digest)
 		if err := p.addBlobs(m); err != nil {
 			return err
@@ -191,14 +216,15 @@ func (p *planner) walk(starts []string) error {
 			todo = append(todo, child)
 		}
 	}
+
 	if len(missing) > 0 {
 		return &MissingError{Digests: slices.Sorted(maps.Keys(missing))}
 	}
 	return nil
 }
 
-// addBlobs adds the steps for a manifest's blobs. It does so also if the registry has the manifest, because
-// the registry may have lost a blob.
+// addBlobs adds the steps for the blobs of a manifest that the registry lacks. It checks the blobs even if the
+// registry has the manifest, because the registry may have lost a blob.
 func (p *planner) addBlobs(m Manifest) error {
 	for _, blob := range m.Blobs {
 		digest := blob.GetDigest()
@@ -206,6 +232,7 @@ func (p *planner) addBlobs(m Manifest) error {
 			return fmt.Errorf("%w: manifest %s names a blob %q of size %d", ErrMalformed, m.Digest, digest,
 				blob.GetSize())
 		}
+
 		if size, seen := p.blobSizes[digest]; seen {
 			if size != blob.GetSize() {
 				return fmt.Errorf("%w: blob %s has size %d and size %d", ErrMalformed, digest, size,
@@ -214,6 +241,7 @@ func (p *planner) addBlobs(m Manifest) error {
 			continue
 		}
 		p.blobSizes[digest] = blob.GetSize()
+
 		if p.have.Blob != nil && p.have.Blob(digest) {
 			continue
 		}
@@ -229,11 +257,13 @@ func (p *planner) addBlobs(m Manifest) error {
 	return nil
 }
 
+// hasManifest reports whether the ref's repository has a manifest.
 func (p *planner) hasManifest(digest string) bool {
 	return p.have.Manifest != nil && p.have.Manifest(digest)
 }
 
-// isPresent reports whether a manifest needs no step.
+// isPresent reports whether the registry already has a manifest, so that it needs no step. A referrer must
+// also be listed for its subject.
 func (p *planner) isPresent(digest string) bool {
 	if p.referrers[digest] && p.have.Referrer != nil {
 		return p.have.Referrer(digest) && p.hasManifest(digest)
@@ -241,6 +271,7 @@ func (p *planner) isPresent(digest string) bool {
 	return p.hasManifest(digest)
 }
 
+// stages builds the plan from the results of walk. Plan describes the order of the stages.
 func (p *planner) stages() (Plan, error) {
 	var plan Plan
 	for _, step := range p.blobSteps {
@@ -251,6 +282,8 @@ func (p *planner) stages() (Plan, error) {
 			}
 		}
 	}
+
+	// The blobs are the first stage.
 	slices.SortFunc(p.blobSteps, func(a, b Step) int {
 		return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Size, b.Size),
 			strings.Compare(a.Digest, b.Digest))
@@ -258,6 +291,8 @@ func (p *planner) stages() (Plan, error) {
 	if len(p.blobSteps) > 0 {
 		plan.Stages = append(plan.Stages, p.blobSteps)
 	}
+
+	// Each level of manifests is a stage.
 	levels, err := p.levels()
 	if err != nil {
 		return Plan{}, err
@@ -268,6 +303,7 @@ func (p *planner) stages() (Plan, error) {
 			if digest == p.target && !p.targetIsChild || p.isPresent(digest) {
 				continue
 			}
+
 			step := Step{Kind: PutManifest, Digest: digest}
 			if p.referrers[digest] {
 				step.Kind = PutReferrer
@@ -278,12 +314,13 @@ func (p *planner) stages() (Plan, error) {
 			plan.Stages = append(plan.Stages, stage)
 		}
 	}
+
 	plan.Stages = append(plan.Stages, []Step{{Kind: PutTag, Digest: p.target}})
 	return plan, nil
 }
 
-// dependencies returns the manifests to upload before this one: its children, and its subject if that is uploaded
-// too. The target does not count as a subject, because it comes last.
+// dependencies returns the manifests that must be uploaded before the given one: its children, and its subject
+// if it has one. The target does not count as a subject, because it is uploaded last.
 func (p *planner) dependencies(digest string) []string {
 	m := p.manifests[digest]
 	if m.Subject == "" || m.Subject == p.target {
@@ -292,11 +329,16 @@ func (p *planner) dependencies(digest string) []string {
 	return append(slices.Clip(m.Children), m.Subject)
 }
 
-// levels orders the closure by the longest chain of needed manifests. Manifests of one level do not need each
-// other. Real digests cannot form a cycle. Manifests that were not verified against their digests can, and
-// are refused.
+// levels sorts the closure topologically, into levels. The first level has the manifests that need no other
+// manifest. Each further level has the manifests whose dependencies are all in earlier levels. So the
+// manifests of one level do not need each other.
+//
+// Real digests cannot form a cycle. But manifests that were not verified against their digests can, and levels
+// returns an error for them.
 func (p *planner) levels() ([][]string, error) {
-	unplacedNeeds := map[string]int{} // number of needed manifests that are not placed yet
+	// unplacedNeeds counts, for each manifest, the dependencies that are not in a level yet. neededBy maps a
+	// manifest to the manifests that depend on it.
+	unplacedNeeds := map[string]int{}
 	neededBy := map[string][]string{}
 	for _, digest := range p.closure {
 		unplacedNeeds[digest] = 0
@@ -309,6 +351,8 @@ func (p *planner) levels() ([][]string, error) {
 			}
 		}
 	}
+
+	// The first level has the manifests without dependencies.
 	var levels [][]string
 	var level []string
 	for digest, n := range unplacedNeeds {
@@ -316,11 +360,14 @@ func (p *planner) levels() ([][]string, error) {
 			level = append(level, digest)
 		}
 	}
+
+	// Placing a level may complete the dependencies of other manifests, which then form the next level.
 	placed := 0
 	for len(level) > 0 {
 		slices.Sort(level)
 		levels = append(levels, level)
 		placed += len(level)
+
 		var next []string
 		for _, digest := range level {
 			for _, dependent := range neededBy[digest] {
@@ -332,6 +379,8 @@ func (p *planner) levels() ([][]string, error) {
 		}
 		level = next
 	}
+
+	// A manifest that was never placed is part of a cycle, or depends on one.
 	if placed != len(p.closure) {
 		return nil, fmt.Errorf("%w: its manifests contain each other", ErrMalformed)
 	}

@@ -6,15 +6,17 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// In shadow mode, pushes to headquarters are published, so that the sites below have something to compare with.
-// What would be done in the registry is only reported.
+// In shadow mode, another tool, such as Harbor's replication, fills the registries. Pushes to headquarters are
+// still published, so that the sites below have records to compare with. Changes that the agent would make in
+// a registry are only reported.
 //
-// Below headquarters nothing is stored. At headquarters the state after a publish is stored as always. But what
-// may come from Harbor's replication or from a backup is no push and no deletion, and then the state is
-// forgotten. So what others did meanwhile is neither drift nor a conflict when the mode ends.
+// Below headquarters, no state is stored. At headquarters, the state after a publication is stored as usual.
+// But a change that may come from Harbor's replication or from a backup counts neither as a push nor as a
+// deletion, and the stored state is then forgotten. So when the mode ends, the changes that others have made
+// meanwhile are neither drift nor conflicts.
 
-// recallUnseenDeletion finds the deletion of an image that the registry has reported, although this site never stored
-// that the registry showed the image. With that base, Merge finds the deletion too.
+// recallUnseenDeletion handles a deletion that the registry has reported, although this site never stored that
+// the tag matched the record. The step Recall stores that base, so that Merge then detects the deletion, too.
 func (d *decider) recallUnseenDeletion() {
 	if d.Place == Headquarters && d.Ours.Digest == "" && catalog.TagDigest(d.Theirs) != "" &&
 		d.BaseRevision < d.Theirs.GetRevision() && (d.ImageDeleted || d.DeletionReported && d.Own) &&
@@ -23,11 +25,12 @@ func (d *decider) recallUnseenDeletion() {
 	}
 }
 
-// watchUnlessPublishing turns every other action into a report.
+// watchUnlessPublishing turns every action into a report, unless the action publishes a push or a deletion.
 func (d *decider) watchUnlessPublishing() {
 	if d.Action.Publishes() {
 		return
 	}
+
 	d.Next = Watch
 	if d.Action == Deliver && !d.Base.Known { // this site remembers nothing, and need not
 		d.Reason = "it shows another image"
@@ -37,8 +40,9 @@ func (d *decider) watchUnlessPublishing() {
 	}
 }
 
-// requireUserChange publishes a deletion, or the push of an older image, only if it is known not to come from a backup or
-// from Harbor's replication. Those bring back what was there before.
+// requireUserChange lets a deletion, or the push of an older image, be published only if it certainly comes
+// from a user. A restored backup and Harbor's replication look the same, since both bring back an earlier
+// state.
 func (d *decider) requireUserChange() {
 	isGone := d.Ours.Digest == ""
 	switch {
