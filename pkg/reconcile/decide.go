@@ -170,16 +170,42 @@ func (a Action) Changes() bool { return a != None && a != Report && a != Accept 
 func Decide(f Facts) Decision {
 	d := decider{Facts: f, Decision: Decision{Verdict: Merge(f.Input)}}
 	if f.Ours.Digest != "" {
+		// The tag exists, so a listed deletion is outdated.
 		d.Withdraw = f.Deletion != nil
 		d.Deletion = nil
 	}
+
+	// A rule that asks a question comes after the rules that may make the question unnecessary.
 	rules := []func(){
-		d.republishOverwritten, d.resumeListedDeletion, d.restoreNewest, d.completePlatforms, d.allowLapse, d.keepHeldSignature, d.refillFrozen, d.requeueSwept, d.awaitAnnouncedPush,
-		d.repairLosses, d.resolveEarlierImage, d.checkIntact, d.detectMissedRestore, d.awaitPushTime, d.applyFreeze, d.coordinateSharedStorage,
+		d.republishOverwritten,
+		d.resumeListedDeletion,
+		d.restoreNewest,
+		d.completePlatforms,
+		d.allowLapse,
+		d.keepHeldSignature,
+		d.refillFrozen,
+		d.requeueSwept,
+		d.awaitAnnouncedPush,
+		d.repairLosses,
+		d.resolveEarlierImage,
+		d.checkIntact,
+		d.detectMissedRestore,
+		d.awaitPushTime,
+		d.applyFreeze,
+		d.coordinateSharedStorage,
 	}
 	if f.Shadow {
-		rules = []func(){d.republishOverwritten, d.recallUnseenDeletion, d.watchUnlessPublishing, d.requeueSwept, d.awaitAnnouncedPush, d.checkIntact, d.requireUserChange}
+		rules = []func(){
+			d.republishOverwritten,
+			d.recallUnseenDeletion,
+			d.watchUnlessPublishing,
+			d.requeueSwept,
+			d.awaitAnnouncedPush,
+			d.checkIntact,
+			d.requireUserChange,
+		}
 	}
+
 	for _, rule := range rules {
 		rule()
 		if d.Next != Act {
@@ -232,7 +258,9 @@ func (d *decider) republishOverwritten() {
 // That setting is meant for retention rules, which are meant to delete old images. But the only image of a
 // repository stays deleted, since that is how a person removes a repository from a site.
 func (d *decider) restoreNewest() {
-	d.Warn = d.Action == Accept && d.Ours.Digest == "" && (d.Newest || d.Live)
+	isAcceptedDeletion := d.Action == Accept && d.Ours.Digest == ""
+	isImportant := d.Newest || d.Live
+	d.Warn = isAcceptedDeletion && isImportant
 	if !d.Warn {
 		return
 	}
@@ -246,8 +274,13 @@ func (d *decider) restoreNewest() {
 
 // completePlatforms delivers an index again if the registry lacks some of the subscribed platforms.
 func (d *decider) completePlatforms() {
-	if d.Action != None && d.Action != Adopt || d.Place == Headquarters || !d.isLive() || !d.Index ||
-		d.Ours.Digest != catalog.TagDigest(d.Theirs) {
+	if d.Action != None && d.Action != Adopt {
+		return
+	}
+	if d.Place == Headquarters || !d.isLive() || !d.Index {
+		return
+	}
+	if d.Ours.Digest != catalog.TagDigest(d.Theirs) {
 		return
 	}
 
@@ -308,7 +341,8 @@ func (d *decider) requeueSwept() {
 // awaitAnnouncedPush prevents publishing while the registry still serves the state from before an announced
 // push.
 func (d *decider) awaitAnnouncedPush() {
-	if (d.Action.Publishes() || d.Action == Lapse) && d.Announced {
+	changesCatalog := d.Action.Publishes() || d.Action == Lapse
+	if changesCatalog && d.Announced {
 		d.Next = Pause
 	}
 }
@@ -316,7 +350,8 @@ func (d *decider) awaitAnnouncedPush() {
 // repairLosses delivers an image again if the registry has lost a part of it.
 func (d *decider) repairLosses() {
 	isOutdated := d.Theirs.GetRevision() < d.BaseRevision || d.BaseIsNewer
-	if !d.isLive() || isOutdated || d.Action == Lapse && d.Deletion.GetExpires() {
+	hasLapsed := d.Action == Lapse && d.Deletion.GetExpires()
+	if !d.isLive() || isOutdated || hasLapsed {
 		return
 	}
 
@@ -330,7 +365,8 @@ func (d *decider) repairLosses() {
 	// The tag seems to be missing. If the registry still lists it, it has lost only the manifest, unless it is
 	// deleting the tag right now. The pause gives such a deletion time to finish.
 	deleted := d.Action == Unpublish || d.Action == Lapse || d.Action == Report || d.Action == Accept
-	if d.Action == Deliver || !deleted && !d.Incomplete {
+	mayBeLoss := deleted || d.Incomplete
+	if d.Action == Deliver || !mayBeLoss {
 		return
 	}
 	if listed, _ := d.ask(IsListed); listed {
@@ -357,13 +393,15 @@ func (d *decider) resolveEarlierImage() {
 	if !isTheirsUnseen || !isEarlier || ours == "" {
 		return
 	}
+
 	withoutBase := d.Action == Deliver && !d.Base.Known && ours != catalog.TagDigest(theirs)
 	mayPublish := d.PublishMatch && !d.Distrusted
-	if d.Action != Publish && !(withoutBase && mayPublish) {
+	mayBePush := withoutBase && mayPublish
+	if d.Action != Publish && !mayBePush {
 		return
 	}
 
-	if notified := isKnownTime(d.PushedAt) && !d.pushedBefore(latestPush(theirs)); notified {
+	if d.hasNotifiedPush() {
 		d.Verdict = verdict(Publish, "pushed here")
 		return
 	}
@@ -378,9 +416,14 @@ func (d *decider) resolveEarlierImage() {
 
 	// It is still unclear. Leave the decision to the other member, whose marker can detect a restore.
 	d.Disputed = true
-	if d.MemberWorks || d.DisputedFor < memberDelay { // the marker of that member can tell
+	if d.MemberWorks || d.DisputedFor < memberDelay {
 		d.Next = StandBy
 	}
+}
+
+// hasNotifiedPush reports whether the registry has reported a push of Ours that may be later than the push of Theirs.
+func (d *decider) hasNotifiedPush() bool {
+	return isKnownTime(d.PushedAt) && !d.pushedBefore(latestPush(d.Theirs))
 }
 
 // checkIntact makes sure that the registry was not just wiped or restored, before a verdict relies on its
@@ -410,8 +453,7 @@ func (d *decider) detectMissedRestore() {
 	}
 
 	hadTheirs := d.Base.Digest == catalog.TagDigest(d.Theirs)
-	notified := isKnownTime(d.PushedAt) && !d.pushedBefore(latestPush(d.Theirs))
-	if !hadTheirs || notified {
+	if !hadTheirs || d.hasNotifiedPush() {
 		return
 	}
 
@@ -444,14 +486,20 @@ func (d *decider) awaitPushTime() {
 // applyFreeze sets Moves, and keeps a frozen tag from moving. Putting back the digest that this site last gave
 // the tag is not a move.
 func (d *decider) applyFreeze() {
-	switch want := catalog.TagDigest(d.Theirs); d.Action {
+	want := catalog.TagDigest(d.Theirs)
+	switch d.Action {
 	case Deliver, Conflict:
-		d.Moves = d.Ours.Digest != want && !(d.Base.Known && d.Base.Digest == want)
+		restoresBase := d.Base.Known && d.Base.Digest == want
+		d.Moves = d.Ours.Digest != want && !restoresBase
 	case Remove, Trim:
 		d.Moves = true
 	}
+
+	if !d.Frozen {
+		return
+	}
 	refills := d.HadImage && d.Action == Deliver && !d.isLive()
-	if d.Frozen && (d.Moves || refills) {
+	if d.Moves || refills {
 		d.Next = Freeze
 	}
 }
@@ -465,7 +513,8 @@ func (d *decider) coordinateSharedStorage() {
 	switch d.Action {
 	case Deliver, Conflict, Remove, Report:
 		d.Turn = d.Action != Report
-		if ours := d.Ours.Digest; ours == d.Base.Digest || d.Intent != "" && ours == d.Intent {
+		isIntent := d.Intent != "" && d.Ours.Digest == d.Intent
+		if d.Ours.Digest == d.Base.Digest || isIntent {
 			return
 		}
 

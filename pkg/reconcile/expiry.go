@@ -18,7 +18,11 @@ func mergeExpired(in Input) Verdict {
 	if in.Place == Headquarters && ours != "" {
 		wasPublished := ours == theirs.GetTarget().GetDigest() || slices.Contains(theirs.GetHistory(), ours)
 		isAdopted := in.Base == in.Ours && in.BaseRevision == theirs.GetRevision()
-		isNew := !in.Distrusted && (in.pushedAfter(theirs.GetPublishedAt().AsTime()) || in.BaseRevision > 0 && !isAdopted)
+		changedSinceBase := in.BaseRevision > 0 && !isAdopted
+		isAfterRecord := in.pushedAfter(theirs.GetPublishedAt().AsTime())
+		looksPushed := isAfterRecord || changedSinceBase
+		isNew := looksPushed && !in.Distrusted
+
 		switch {
 		case isNew && ours == catalog.TagDigest(theirs):
 			return verdict(Publish, "pushed here after its deletion")
@@ -39,7 +43,9 @@ func (d *decider) allowLapse() {
 	if !d.MayLapse || d.Ours.Digest != "" || !d.isLive() || d.Deletion.GetRestore() {
 		return
 	}
-	if d.Deletion.GetExpires() || d.Action == Report || d.Action == Deliver && d.LapsedElsewhere && !d.Distrusted {
+
+	followsOtherRegistry := d.Action == Deliver && d.LapsedElsewhere && !d.Distrusted
+	if d.Deletion.GetExpires() || d.Action == Report || followsOtherRegistry {
 		d.Verdict = verdict(Lapse, "deleted here")
 	}
 }

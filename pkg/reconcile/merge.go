@@ -282,8 +282,8 @@ func Merge(in Input) Verdict {
 	// The record is live, and the tag differs from it. If the tag is unchanged here, only the catalog has
 	// changed.
 	if in.Base.Known && in.Base.Digest == in.Ours.Digest {
-		if in.Place == Headquarters && in.Existing && in.BaseRevision == 0 && in.Ours.Digest != "" &&
-			!in.Distrusted && !slices.Contains(theirs.GetHistory(), in.Ours.Digest) {
+		isOldTag := in.Place == Headquarters && in.Existing && in.BaseRevision == 0
+		if isOldTag && !in.Distrusted && in.hasUnpublishedImage() {
 			return verdict(Conflict, "set here before fanout was installed")
 		}
 		return verdict(Deliver, "the catalog has a newer version")
@@ -291,8 +291,7 @@ func Merge(in Input) Verdict {
 
 	// The tag differs from the base, too, or the base is unknown.
 	if in.Distrusted {
-		if in.Place == Headquarters && in.PublishMatch && in.Ours.Digest != "" &&
-			!slices.Contains(theirs.GetHistory(), in.Ours.Digest) {
+		if in.Place == Headquarters && in.PublishMatch && in.hasUnpublishedImage() {
 			return verdict(Conflict, "the registry was wiped or restored, and has a version that was never "+
 				"published")
 		}
@@ -308,6 +307,12 @@ func Merge(in Input) Verdict {
 		return mergeChangedHere(in)
 	}
 	return mergeAllDiffer(in)
+}
+
+// hasUnpublishedImage reports whether the tag exists, and points to an image that is not in the history of Theirs. The
+// caller has checked that the image is not the target of Theirs.
+func (in Input) hasUnpublishedImage() bool {
+	return in.Ours.Digest != "" && !slices.Contains(in.Theirs.GetHistory(), in.Ours.Digest)
 }
 
 // mergeUnlisted decides about a ref that has no record in the catalog.
@@ -376,7 +381,8 @@ func mergeTombstone(in Input) Verdict {
 		return verdict(Remove, "deleted at headquarters")
 	case in.Distrusted && wasPublished:
 		return verdict(Remove, "deleted at headquarters, before the registry was restored")
-	case in.Place == Below && !wasPublished && !in.Base.Known && in.HistoryFull: // a live record would have replaced it, too
+	case in.Place == Below && !wasPublished && !in.Base.Known && in.HistoryFull:
+		// The image may be too old for the record's history. A live record would have replaced it, too.
 		return driftVerdict(in.Drift.Changed, Remove, "deleted at headquarters")
 	case in.Place == Below && !wasPublished:
 		return verdict(Foreign, "deleted at headquarters; the version here was never in the catalog")

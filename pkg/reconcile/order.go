@@ -26,13 +26,16 @@ type Order struct {
 // until they are put. An urgent image never waits. A fresh push waits only briefly for other fresh pushes, and
 // not at all for a backlog.
 func (o Order) Waits() (waits bool, maxWait time.Duration) {
-	switch {
-	case !o.Behind, o.Urgent, o.Fresh && (!o.OldestFresh || o.Pending >= freshWait):
+	if !o.Behind || o.Urgent {
 		return false, 0
-	case o.Fresh:
-		return true, freshWait - o.Pending
 	}
-	return true, 0
+	if !o.Fresh {
+		return true, 0
+	}
+	if !o.OldestFresh || o.Pending >= freshWait {
+		return false, 0
+	}
+	return true, freshWait - o.Pending
 }
 
 // Successor describes what replaces an image while that image is being delivered: a new record of its ref, or

@@ -34,8 +34,10 @@ func (e *MissingError) Error() string {
 	if len(e.Digests) == 1 {
 		return "a manifest is missing: " + e.Digests[0]
 	}
-	return fmt.Sprintf("%d manifests are missing: %s", len(e.Digests),
-		strings.Join(e.Digests[:min(len(e.Digests), 3)], ", "))
+
+	const maxNamed = 3
+	named := e.Digests[:min(len(e.Digests), maxNamed)]
+	return fmt.Sprintf("%d manifests are missing: %s", len(e.Digests), strings.Join(named, ", "))
 }
 
 // Manifest is the part of a manifest that a plan needs.
@@ -166,8 +168,11 @@ func NewPlan(ref catalog.Ref, rec *catalogv1.Record, manifests map[string]Manife
 type planner struct {
 	manifests map[string]Manifest
 	have      Have
-	target    string
+	// target is the digest that the tag must point to.
+	target string
+	// referrers is the set of the record's referrers.
 	referrers map[string]bool
+
 	// closure lists the available manifests that walk has reached, in the order in which it found them.
 	closure []string
 	// targetIsChild means that another manifest of the closure lists the target, so the target must be
@@ -300,7 +305,8 @@ func (p *planner) stages() (Plan, error) {
 	for _, level := range levels {
 		var stage []Step
 		for _, digest := range level {
-			if digest == p.target && !p.targetIsChild || p.isPresent(digest) {
+			isPutWithTag := digest == p.target && !p.targetIsChild
+			if isPutWithTag || p.isPresent(digest) {
 				continue
 			}
 

@@ -18,9 +18,15 @@ import (
 // recallUnseenDeletion handles a deletion that the registry has reported, although this site never stored that
 // the tag matched the record. The step Recall stores that base, so that Merge then detects the deletion, too.
 func (d *decider) recallUnseenDeletion() {
-	if d.Place == Headquarters && d.Ours.Digest == "" && catalog.TagDigest(d.Theirs) != "" &&
-		d.BaseRevision < d.Theirs.GetRevision() && (d.ImageDeleted || d.DeletionReported && d.Own) &&
-		!d.Deletion.GetRestore() {
+	isMissing := d.Ours.Digest == "" && catalog.TagDigest(d.Theirs) != ""
+	if d.Place != Headquarters || !isMissing || d.Deletion.GetRestore() {
+		return
+	}
+
+	isUnseen := d.BaseRevision < d.Theirs.GetRevision()
+	ownTagDeleted := d.DeletionReported && d.Own
+	isReported := d.ImageDeleted || ownTagDeleted
+	if isUnseen && isReported {
 		d.Next = Recall
 	}
 }
@@ -32,7 +38,9 @@ func (d *decider) watchUnlessPublishing() {
 	}
 
 	d.Next = Watch
-	if d.Action == Deliver && !d.Base.Known { // this site remembers nothing, and need not
+
+	// It is normal in shadow mode that there is no base, so the reason does not mention that.
+	if d.Action == Deliver && !d.Base.Known {
 		d.Reason = "it shows another image"
 		if d.Ours.Digest == "" {
 			d.Reason = "it is missing there"
@@ -45,20 +53,27 @@ func (d *decider) watchUnlessPublishing() {
 // state.
 func (d *decider) requireUserChange() {
 	isGone := d.Ours.Digest == ""
+	isKnownDeletion := d.Deletion != nil || d.DeletionReported
+
+	// Each case that returns keeps the verdict. The other cases reject it.
 	switch {
 	case !isGone && !slices.Contains(d.Theirs.GetHistory(), d.Ours.Digest):
-		return
+		return // the image is new
 	case d.Deletion.GetRestore():
-	case isGone && (d.Deletion != nil || d.DeletionReported): // it was listed for that reason
-		return
+	// An operator wants the tag back.
+	case isGone && isKnownDeletion:
+		return // a deletion is listed only after it has passed this check
 	case !d.Own:
+	// The record comes from another registry, so this one may just be behind.
 	case !isGone && d.PushedAt.After(d.Theirs.GetPublishedAt().AsTime()):
-		return
+		return // the older image was pushed again
 	default:
 		if byUser, answered := d.ask(ChangedByUser); byUser || !answered {
 			return
 		}
 	}
+
+	// Forget the base, and only report the difference.
 	d.Forget = true
 	d.Verdict = verdict(Deliver, "an older version is here")
 	if isGone {
