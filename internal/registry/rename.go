@@ -2,7 +2,11 @@ package registry
 
 import "fmt"
 
-// nameInRegistry returns the name that a repository has, or would have, in the registry: see checkName.
+// A repository may have another name in the registry than the caller uses for it (see Config.Rename). This file has
+// the functions that translate the caller's name for requests.
+
+// nameInRegistry returns the name that a repository has, or would have, in the registry. It ignores an error
+// of Config.Rename, which checkName reports before a request is sent.
 func (c *Client) nameInRegistry(repo string) string {
 	if c.rename == nil || repo == "" {
 		return repo
@@ -11,7 +15,7 @@ func (c *Client) nameInRegistry(repo string) string {
 	return name
 }
 
-// nameIfRenamed returns the name of a repository in the registry if it differs.
+// nameIfRenamed returns the name of a repository in the registry, or "" if that is the same as repo.
 func (c *Client) nameIfRenamed(repo string) string {
 	if name := c.nameInRegistry(repo); name != repo {
 		return name
@@ -19,11 +23,12 @@ func (c *Client) nameIfRenamed(repo string) string {
 	return ""
 }
 
-// checkName returns an error for a repository that the registry can't have.
+// checkName returns ErrName if Config.Rename refuses the repository of req, or maps it to an invalid name.
 func (c *Client) checkName(req call) error {
 	if c.rename == nil || req.repo == "" {
 		return nil
 	}
+
 	name, err := c.rename(req.repo)
 	if err == nil && !ValidRepository(name) {
 		err = fmt.Errorf("%q, which %s would be in the registry, is not a repository name: %w", name, req.repo,
@@ -42,16 +47,20 @@ func (c *Client) checkName(req call) error {
 	return nil
 }
 
-// repoPath returns the path of a repository, without a trailing slash.
+// repoPath returns the path of a repository in the registry API, without a trailing slash.
 func (c *Client) repoPath(repo string) string { return "/v2/" + c.nameInRegistry(repo) }
 
-// pullScopes and push return the token scopes for a repository.
+// pullScopes returns the token scopes for reading a repository.
 func (c *Client) pullScopes(repo string) []string {
 	return []string{"repository:" + c.nameInRegistry(repo) + ":pull"}
 }
+
+// pushScopes returns the token scopes for reading a repository and pushing to it.
 func (c *Client) pushScopes(repo string) []string {
 	return []string{"repository:" + c.nameInRegistry(repo) + ":pull,push"}
 }
+
+// deleteScopes returns the token scopes for reading a repository and deleting from it.
 func (c *Client) deleteScopes(repo string) []string {
 	return []string{"repository:" + c.nameInRegistry(repo) + ":delete,pull"}
 }
