@@ -54,7 +54,7 @@ func (c *Client) DeleteTag(ctx context.Context, repo, tag string) error {
 
 	resp, err := c.do(ctx, req)
 	var e *Error
-	if errors.As(err, &e) && c.cannotDeleteTags(e) {
+	if errors.As(err, &e) && c.cannotDeleteTags(err, e.Status) {
 		if c.isHarbor {
 			return c.markDeletionUnsupported(e)
 		}
@@ -68,16 +68,16 @@ func (c *Client) DeleteTag(ctx context.Context, repo, tag string) error {
 	return nil
 }
 
-// cannotDeleteTags reports whether e, the error of a request to delete a tag, means that the registry does not
-// support that request.
-func (c *Client) cannotDeleteTags(e *Error) bool {
-	if errors.Is(e, ErrReadOnly) {
+// cannotDeleteTags reports whether a request to delete a tag has failed because the registry does not support that
+// request. err and status are the result of the request.
+func (c *Client) cannotDeleteTags(err error, status int) bool {
+	if errors.Is(err, ErrReadOnly) {
 		return false
 	}
-	if errors.Is(e, ErrUnsupported) {
+	if errors.Is(err, ErrUnsupported) {
 		return true
 	}
-	return e.Status == http.StatusBadRequest && !c.isHarbor
+	return status == http.StatusBadRequest && !c.isHarbor
 }
 
 // DeleteManifest deletes a manifest by its digest, together with all its tags.

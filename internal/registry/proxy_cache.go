@@ -42,9 +42,16 @@ func (c *Client) InProxyCache(repo string) bool {
 // readsTags reports whether a request lists tags or reads a manifest by tag. Such a request makes a proxy
 // cache contact its upstream registry.
 func (c *Client) readsTags(req call) bool {
-	what, v2 := strings.CutPrefix(req.path, c.repoPath(req.repo))
-	return v2 && req.repo != "" && (req.method == http.MethodGet || req.method == http.MethodHead) &&
-		(strings.HasPrefix(what, "/tags/") || strings.HasPrefix(what, "/manifests/") && !ValidDigest(req.ref))
+	subpath, isRegistryAPI := strings.CutPrefix(req.path, c.repoPath(req.repo))
+	isRead := req.method == http.MethodGet || req.method == http.MethodHead
+	if !isRegistryAPI || req.repo == "" || !isRead {
+		return false
+	}
+
+	if strings.HasPrefix(subpath, "/tags/") {
+		return true
+	}
+	return strings.HasPrefix(subpath, "/manifests/") && !ValidDigest(req.ref)
 }
 
 // checkProxyCache returns ErrProxyCache for a request that would read tags in a proxy-cache project. It asks
@@ -108,21 +115,31 @@ func (c *Client) fetchProjectKind(ctx context.Context, original call, project st
 		okStatuses: []int{http.StatusOK},
 	}
 	var answer struct {
-		Upstream int64 `json:"registry_id"`
+		Upstream int64 `json:"registry_id"` // Only a proxy cache has an upstream registry.
 	}
 	resp, err := c.do(ctx, req)
 	if err == nil {
 		err = c.decodeJSON(ctx, req, resp, &answer)
 	}
-	var e *Error
+
 	switch {
 	case answer.Upstream > 0:
 		return projectKind{isProxyCache: true, expires: time.Now().Add(proxyKindTTL)}, nil
 	case errors.Is(err, ErrNotFound):
 		return projectKind{expires: time.Now().Add(proxyKindTTL)}, nil
-	case err != nil && (!errors.As(err, &e) || errors.Is(err, ErrUnavailable) || errors.Is(err, ErrTooMany) ||
-		!e.NextLogin.IsZero()):
+	case err != nil && isTransientError(err):
 		return projectKind{}, err
 	}
 	return projectKind{expires: time.Now().Add(ordinaryKindTTL)}, nil
+}
+
+// isTransientError reports whether a request for a project has failed for a reason that is unrelated to the project,
+// such as an outage, a rate limit or a refused login. err must not be nil.
+func isTransientError(err error) bool {
+	var e *Error
+	if !errors.As(err, &e) {
+		return true
+	}
+	isLoginRefused := !e.NextLogin.IsZero()
+	return errors.Is(err, ErrUnavailable) || errors.Is(err, ErrTooMany) || isLoginRefused
 }

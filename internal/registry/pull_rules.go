@@ -84,7 +84,8 @@ func (c *Client) EnsureScan(ctx context.Context, repo, digest string) (running b
 			Ended  time.Time `json:"end_time"`
 		} `json:"scan_overview"`
 	}
-	err = c.getJSON(ctx, call{op: OpLookUp, repo: repo, ref: digest, path: path + "?with_scan_overview=true"}, &artifact)
+	req := call{op: OpLookUp, repo: repo, ref: digest, path: path + "?with_scan_overview=true"}
+	err = c.getJSON(ctx, req, &artifact)
 	if err != nil {
 		return false, err
 	}
@@ -93,7 +94,9 @@ func (c *Client) EnsureScan(ctx context.Context, repo, digest string) (running b
 		switch scan.Status {
 		case "Pending", "Scheduled", "Running":
 			return true, nil
-		case "Error": // also if the scanned copy of the image was deleted; then it has no time
+		case "Error":
+			// Harbor also reports this status if the scanned copy of the image was deleted. The scan has no end time
+			// then, so it is repeated at once.
 			if time.Since(scan.Ended) < rescanAfter {
 				return false, nil
 			}
@@ -111,7 +114,7 @@ func (c *Client) EnsureScan(ctx context.Context, repo, digest string) (running b
 		basicAuth:  true,
 		path:       path + "/scan",
 		okStatuses: []int{http.StatusAccepted, http.StatusConflict},
-	}) // a conflict is with a scan that has just begun
+	})
 	if err != nil {
 		return false, err
 	}

@@ -8,7 +8,6 @@ import (
 	"io"
 	"net/http"
 	"strings"
-	"time"
 
 	"github.com/fanout-io/fanout/internal/wait"
 )
@@ -75,7 +74,8 @@ func checkManifest(repo, reference string, m *Manifest) (Parsed, error) {
 	if m.Digest == "" {
 		m.Digest = DigestOf(m.Content)
 	}
-	if !hasDigest(m.Content, m.Digest) || isSupportedDigest(reference) && !hasDigest(m.Content, reference) {
+	matchesReference := !isSupportedDigest(reference) || hasDigest(m.Content, reference)
+	if !hasDigest(m.Content, m.Digest) || !matchesReference {
 		return Parsed{}, fmt.Errorf("put manifest %s %s: the content has digest %s, not %s: %w", repo,
 			reference, DigestOf(m.Content), m.Digest, ErrDigest)
 	}
@@ -92,7 +92,8 @@ func checkManifest(repo, reference string, m *Manifest) (Parsed, error) {
 
 // putUnlessPresent is like put, but does not fail if an immutable tag already points to the manifest. If
 // checkTag is true, it checks the tag first, and skips the push if the tag points to the manifest.
-func (c *Client) putUnlessPresent(ctx context.Context, repo, reference string, m Manifest, checkTag bool) (subjectHandled bool, err error) {
+func (c *Client) putUnlessPresent(ctx context.Context, repo, reference string, m Manifest,
+	checkTag bool) (subjectHandled bool, err error) {
 	if checkTag {
 		isPresent, err := c.tagPointsTo(ctx, repo, reference, m.Digest)
 		if err != nil || isPresent {
@@ -104,7 +105,8 @@ func (c *Client) putUnlessPresent(ctx context.Context, repo, reference string, m
 	if err != nil && !isSupportedDigest(reference) && errors.Is(err, ErrImmutable) {
 		// Another client may have pushed the same manifest, or this client's request has succeeded and its
 		// response was lost.
-		if isPresent, checkErr := c.tagPointsTo(ctx, repo, reference, m.Digest); checkErr == nil && isPresent {
+		isPresent, checkErr := c.tagPointsTo(ctx, repo, reference, m.Digest)
+		if checkErr == nil && isPresent {
 			return false, nil
 		}
 	}
@@ -153,16 +155,17 @@ func (c *Client) put(ctx context.Context, repo, reference string, m Manifest) (s
 
 	resp, err := c.do(ctx, req)
 	for try := 1; err != nil; try++ {
+		err = markSHA512Refusal(reference, err)
 		var isFalseAlarm bool
-		isFalseAlarm, err = c.findMissing(ctx, repo, m, markSHA512Refusal(reference, err))
-		// Version 2.8 of the distribution registry doesn't find a blob for a moment while it is uploaded
-		// again.
-		pause := time.Duration(try*try) * 100 * time.Millisecond
-		if !isFalseAlarm || try == connectionTries || wait.For(ctx, pause) != nil {
-			if e := new(Error); errors.As(err, &e) && e.Status == http.StatusUnsupportedMediaType {
-				e.Message = strings.TrimSuffix(m.MediaType+": "+e.Message, ": ")
-			}
-			return false, err
+		isFalseAlarm, err = c.findMissing(ctx, repo, m, err)
+		if !isFalseAlarm || try == connectionTries {
+			return false, addMediaType(err, m.MediaType)
+		}
+
+		// The registry claims to miss content that it has. Version 2.8 of the distribution registry briefly fails to
+		// find a blob while that blob is being uploaded again, so the push is repeated.
+		if waitErr := wait.For(ctx, retryPause(try)); waitErr != nil {
+			return false, addMediaType(err, m.MediaType)
 		}
 		resp, err = c.do(ctx, req)
 	}
@@ -178,4 +181,14 @@ func (c *Client) put(ctx context.Context, repo, reference string, m Manifest) (s
 		return false, e
 	}
 	return resp.Header.Get("OCI-Subject") != "", nil
+}
+
+// addMediaType adds a manifest's media type to the message of err if the registry has refused that type. It returns
+// err in any case.
+func addMediaType(err error, mediaType string) error {
+	var e *Error
+	if errors.As(err, &e) && e.Status == http.StatusUnsupportedMediaType {
+		e.Message = strings.TrimSuffix(mediaType+": "+e.Message, ": ")
+	}
+	return err
 }

@@ -47,7 +47,9 @@ func (l *rateLimit) record(req call, err error) {
 // check returns nil if req may be sent. During a pause, it returns the error that began the pause, adapted to
 // req. registryName is the value for Error.registryName.
 func (l *rateLimit) check(req call, registryName string) error {
-	if l == nil || req.op == OpPushBlob && req.method == http.MethodDelete {
+	// The cancellation of an upload is always sent, because it would not be tried again later.
+	cancelsUpload := req.op == OpPushBlob && req.method == http.MethodDelete
+	if l == nil || cancelsUpload {
 		return nil
 	}
 	l.mu.Lock()
@@ -55,7 +57,8 @@ func (l *rateLimit) check(req call, registryName string) error {
 
 	e := l.refusal
 	elapsed := time.Since(l.pausedAt)
-	if elapsed >= min(max(e.RetryAfter, shortestPause), longestPause) {
+	pause := min(max(e.RetryAfter, shortestPause), longestPause)
+	if elapsed >= pause {
 		return nil
 	}
 

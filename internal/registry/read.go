@@ -33,7 +33,8 @@ func (c *Client) resolveWithScopes(ctx context.Context, repo, reference string, 
 }
 
 // resolveWithRefusal is like Look, but authenticates with the given token scopes.
-func (c *Client) resolveWithRefusal(ctx context.Context, repo, reference string, scopes []string) (desc *Descriptor, refusal, err error) {
+func (c *Client) resolveWithRefusal(ctx context.Context, repo, reference string,
+	scopes []string) (desc *Descriptor, refusal, err error) {
 	if err := checkReference(repo, reference); err != nil {
 		return nil, nil, err
 	}
@@ -41,7 +42,8 @@ func (c *Client) resolveWithRefusal(ctx context.Context, repo, reference string,
 	desc, err = c.resolveByPull(ctx, repo, reference, scopes)
 	if errors.Is(err, ErrPullRule) {
 		if c.isHarbor {
-			desc, _ = c.harborArtifact(ctx, repo, reference) // the account may lack the right
+			// The error is ignored, because the account may lack the right to read artifacts.
+			desc, _ = c.harborArtifact(ctx, repo, reference)
 		}
 		return desc, err, nil
 	}
@@ -75,8 +77,9 @@ func (c *Client) resolveByPull(ctx context.Context, repo, reference string,
 		Digest:    resp.Header.Get("Docker-Content-Digest"),
 		Size:      resp.ContentLength,
 	}
-	if digests.Long(reference) || !ValidDigest(desc.Digest) || desc.Size <= 0 ||
-		!isManifestType(desc.MediaType) && !isSchema1(desc.MediaType) {
+	hasKnownType := isManifestType(desc.MediaType) || isSchema1(desc.MediaType)
+	isComplete := ValidDigest(desc.Digest) && desc.Size > 0 && hasKnownType
+	if digests.Long(reference) || !isComplete {
 		return c.resolveByGet(ctx, repo, reference, scopes)
 	}
 
@@ -92,8 +95,11 @@ func (c *Client) resolveByPull(ctx context.Context, repo, reference string,
 // response to a HEAD has no body, so a GET may reveal the reason.
 func isRefusedWithoutReason(err error) bool {
 	var e *Error
-	return errors.As(err, &e) && e.Code == "" && e.Message == "" && e.Status >= 400 &&
-		e.Status != http.StatusNotFound
+	if !errors.As(err, &e) {
+		return false
+	}
+	hasReason := e.Code != "" || e.Message != ""
+	return !hasReason && e.Status >= http.StatusBadRequest && e.Status != http.StatusNotFound
 }
 
 // resolveByGet resolves a tag or a digest by reading its manifest.
@@ -274,7 +280,8 @@ func (c *Client) openRange(ctx context.Context, req call, resp *http.Response, o
 
 	reader := &blobReader{client: c, ctx: ctx, req: req, body: resp.Body, remaining: length}
 	if resp.StatusCode == http.StatusPartialContent {
-		if start, ok := rangeStart(resp.Header.Get("Content-Range")); !ok || start != off {
+		start, ok := rangeStart(resp.Header.Get("Content-Range"))
+		if !ok || start != off {
 			closeBody(resp)
 			return nil, req.invalidResponse(resp, fmt.Sprintf(
 				"asked for bytes from %d on, the answer has range %q", off,

@@ -158,6 +158,7 @@ func (c *Client) queryReferrersAPI(ctx context.Context, repo,
 			Manifests []wireDescriptor `json:"manifests"`
 		}
 		if err := c.decodeJSON(ctx, req, resp, &index); err != nil {
+			// A response that does not claim to be JSON may mean that the registry lacks the API, except in Harbor.
 			if c.isHarbor || strings.Contains(resp.Header.Get("Content-Type"), "json") {
 				return ReferrerList{}, false, err
 			}
@@ -173,21 +174,24 @@ func (c *Client) queryReferrersAPI(ctx context.Context, repo,
 			}
 			list.Referrers = append(list.Referrers, d)
 		}
+
 		next, err := nextPage(resp.Header)
+		if err == nil && next == nil {
+			return list, true, nil
+		}
+
 		// Pages without entries never reach MaxEntries, so they have their own limit.
-		tooManyEmpty := len(seenQueries) >= len(list.Referrers)+len(list.Invalid)+maxEmptyPages
-		endless := next != nil && (seenQueries[next.Encode()] || tooManyEmpty)
-		if err != nil || endless {
+		entryCount := len(list.Referrers) + len(list.Invalid)
+		tooManyEmpty := len(seenQueries) >= entryCount+maxEmptyPages
+		if err != nil || seenQueries[next.Encode()] || tooManyEmpty {
 			return ReferrerList{}, false, req.invalidResponse(resp, "its list of referrers does not end")
 		}
-		if n := len(list.Referrers) + len(list.Invalid); next != nil && n >= MaxEntries {
+		if entryCount >= MaxEntries {
 			list.Partial = true
-			list.Invalid = append(list.Invalid, tooManyReferrersError(n))
+			list.Invalid = append(list.Invalid, tooManyReferrersError(entryCount))
 			return list, true, nil
 		}
-		if next == nil {
-			return list, true, nil
-		}
+
 		seenQueries[next.Encode()] = true
 		query = next
 	}
@@ -204,15 +208,18 @@ func (c *Client) classifyReferrersError(err error) (supported bool, _ error) {
 
 	switch e.Status {
 	case http.StatusNotFound, http.StatusMethodNotAllowed, http.StatusBadRequest, http.StatusNotAcceptable:
-	case http.StatusOK: // some registries return a web page for every path that they don't know
+	case http.StatusOK: // Some registries return a web page for every path that they don't serve.
 	default:
 		if !e.isUnknownHarborPath() {
 			return false, err
 		}
 	}
-	// A registry with the API may respond like this for a missing repository, with a code of its own. So may
-	// Harbor, which has only one way to say that it lacks the API.
-	if e.isUnknownHarborPath() || !c.isHarbor && !digests.Long(e.Reference) && (e.Code == "" || e.Code == codeUnsupported) {
+
+	// A registry that has the API may give such a response for a missing repository, but then with an error code
+	// of its own. Harbor may do so too, and reports in only one way that it lacks the API.
+	hasGenericCode := e.Code == "" || e.Code == codeUnsupported
+	ociLacksAPI := !c.isHarbor && !digests.Long(e.Reference) && hasGenericCode
+	if e.isUnknownHarborPath() || ociLacksAPI {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.noReferrersAPIAt = time.Now()

@@ -38,10 +38,13 @@ var errIndexSize = fmt.Errorf("the list exceeds %d bytes: %w", MaxManifestBytes,
 
 // referrerEntry is one entry of a referrerIndex.
 type referrerEntry struct {
-	digest string // as in the entry
-	desc   *Descriptor
-	err    error // why there is no desc
-	raw    json.RawMessage
+	// digest is the digest as the entry states it, even if that is invalid.
+	digest string
+	// desc is the parsed entry. It is nil if the entry is invalid, and err then has the reason.
+	desc *Descriptor
+	err  error
+	// raw is the JSON of the entry, which is written back to the index.
+	raw json.RawMessage
 }
 
 // readFallbackIndex reads the index under the fallback tag of subject. If the tag doesn't exist, the index is
@@ -71,8 +74,8 @@ func (c *Client) readFallbackIndex(ctx context.Context, repo, subject string,
 		return nil, noListError(c.clean(err.Error()))
 	}
 	var raw []json.RawMessage
-	if err := json.Unmarshal(index.fields["manifests"], &raw); err != nil &&
-		len(index.fields["manifests"]) > 0 {
+	list := index.fields["manifests"]
+	if err := json.Unmarshal(list, &raw); err != nil && len(list) > 0 {
 		return nil, noListError(c.clean(err.Error()))
 	}
 
@@ -87,11 +90,8 @@ func (c *Client) readFallbackIndex(ctx context.Context, repo, subject string,
 func (c *Client) parseEntry(raw json.RawMessage) referrerEntry {
 	var w wireDescriptor
 	if err := json.Unmarshal(raw, &w); err != nil {
-		return referrerEntry{
-			raw: raw,
-			err: fmt.Errorf("referrer %s: %s: %w", c.clean(string(raw)),
-				c.clean(err.Error()), ErrInvalid),
-		}
+		invalid := fmt.Errorf("referrer %s: %s: %w", c.clean(string(raw)), c.clean(err.Error()), ErrInvalid)
+		return referrerEntry{raw: raw, err: invalid}
 	}
 	d, err := w.descriptor("referrer")
 	return referrerEntry{digest: c.clean(w.Digest), desc: d, err: err, raw: raw}
@@ -237,7 +237,8 @@ func (x *referrerIndex) dropAnnotations(added map[string]bool) bool {
 		if !added[e.digest] {
 			continue
 		}
-		if raw, err := json.Marshal(toWireDescriptor(e.desc)); err == nil && len(raw) < len(e.raw) {
+		raw, err := json.Marshal(toWireDescriptor(e.desc))
+		if err == nil && len(raw) < len(e.raw) {
 			x.entries[i].raw = raw
 			shorter = true
 		}
@@ -264,11 +265,14 @@ func (c *Client) putIndex(ctx context.Context, repo, subject string, index *refe
 		if !errors.Is(err, ErrBlobUnknown) || !errors.As(err, &regErr) {
 			return err
 		}
-		before := len(index.entries)
-		index.entries = slices.DeleteFunc(index.entries,
-			func(entry referrerEntry) bool { return slices.Contains(regErr.Missing, entry.digest) })
-		if len(index.entries) == before || slices.ContainsFunc(regErr.Missing,
-			func(d string) bool { return added[d] }) {
+
+		countBefore := len(index.entries)
+		index.entries = slices.DeleteFunc(index.entries, func(entry referrerEntry) bool {
+			return slices.Contains(regErr.Missing, entry.digest)
+		})
+		removedNothing := len(index.entries) == countBefore
+		addedIsMissing := slices.ContainsFunc(regErr.Missing, func(digest string) bool { return added[digest] })
+		if removedNothing || addedIsMissing {
 			return err
 		}
 		c.log.Warn("referrers that the registry lacks are left out of its fallback tag", "repository", repo,

@@ -30,13 +30,18 @@ const (
 	connectionTries = 3
 	// maxRetryAfter is the longest Retry-After that is reported. Longer values are reduced to it.
 	maxRetryAfter = 24 * time.Hour
+	// maxDrainBytes limits how much of an unneeded body is read so that its connection can be reused.
+	maxDrainBytes = 4 << 10
 )
 
 // call describes one request to the registry. Client.do sends it.
 type call struct {
+	// op, repo and ref describe the request in errors. repo is the caller's name of the repository, and ref is a tag
+	// or a digest. Both may be empty.
 	op        Operation
 	repo, ref string
-	method    string
+
+	method string
 	// path is the escaped path, including the query.
 	path   string
 	header http.Header
@@ -92,17 +97,26 @@ func (c *Client) do(ctx context.Context, req call) (*http.Response, error) {
 			// a missing project would then look like a wrong password.
 			return nil, canceledError(req.op, ctx)
 		}
+
 		var e *Error
-		if !errors.As(err, &e) || e.Status != 0 || e.cause == nil || req.noRetry || try == connectionTries ||
-			!isBrokenConnection(e) {
+		hasNoResponse := errors.As(err, &e) && e.Status == 0 && e.cause != nil
+		if !hasNoResponse || !isBrokenConnection(e) {
+			return nil, err
+		}
+		if req.noRetry || try == connectionTries {
 			return nil, err
 		}
 
 		c.log.Debug("registry connection broke; trying again", "op", req.op, "error", err)
-		if err := wait.For(ctx, time.Duration(try*try)*100*time.Millisecond); err != nil {
+		if err := wait.For(ctx, retryPause(try)); err != nil {
 			return nil, canceledError(req.op, ctx)
 		}
 	}
+}
+
+// retryPause returns how long to wait after the given attempt of a request, counted from 1.
+func retryPause(try int) time.Duration {
+	return time.Duration(try*try) * 100 * time.Millisecond
 }
 
 // isBrokenConnection reports whether a request without a response has failed because its connection broke, so
@@ -144,8 +158,10 @@ func (c *Client) send(ctx context.Context, req call) (*http.Response, error) {
 			return resp, nil
 		}
 		if !isRedirect(resp) {
-			// The registry's own proxy may pass a signed URL on to the storage.
-			if blob := req.op == OpGetBlob || req.op == OpStatBlob; target.Host != c.base.Host || blob && target.RawQuery != "" {
+			// A blob request with a query is a signed URL, which the registry's own proxy may pass on to the storage.
+			isBlobRead := req.op == OpGetBlob || req.op == OpStatBlob
+			isSignedURL := isBlobRead && target.RawQuery != ""
+			if target.Host != c.base.Host || isSignedURL {
 				return nil, c.storageError(req, resp, target.Host)
 			}
 			return nil, c.responseError(req, resp)
@@ -178,7 +194,8 @@ func ForCleanup(ctx context.Context) context.Context {
 // refused. The caller must call done after the request. Every request passes through beginWrite, except for
 // logins. The requests of a context from ForCleanup are always allowed.
 func (c *Client) beginWrite(ctx context.Context, req call) (done func(), err error) {
-	if c.mayWrite == nil || ctx.Value(cleanupKey{}) != nil || req.method == http.MethodGet || req.method == http.MethodHead {
+	isRead := req.method == http.MethodGet || req.method == http.MethodHead
+	if c.mayWrite == nil || ctx.Value(cleanupKey{}) != nil || isRead {
 		return func() {}, nil
 	}
 
@@ -230,7 +247,9 @@ func (c *Client) redirectTarget(from *url.URL, resp *http.Response,
 		return location, transport, nil
 	}
 
-	if location.Scheme != "https" && (location.Scheme != "http" || c.base.Scheme != "http") {
+	isSecure := location.Scheme == "https"
+	staysPlain := location.Scheme == "http" && c.base.Scheme == "http"
+	if !isSecure && !staysPlain {
 		return nil, nil, fmt.Errorf("redirect from https to %s://%s is not followed: %w",
 			c.clean(location.Scheme), c.clean(location.Host), ErrInvalid)
 	}
@@ -272,7 +291,8 @@ func (req call) request(ctx context.Context, target *url.URL) *http.Request {
 // (see upload.setLocation), so it is refused if it names a host or a scheme.
 func (c *Client) registryURL(path string) (*url.URL, error) {
 	u, err := url.Parse(path)
-	if err != nil || u.Host != "" || u.Scheme != "" || !strings.HasPrefix(path, "/") {
+	isPath := err == nil && u.Host == "" && u.Scheme == "" && strings.HasPrefix(path, "/")
+	if !isPath {
 		return nil, fmt.Errorf("request path %q: %w", c.clean(redactURL(path)), ErrInvalid)
 	}
 	u.Scheme = c.base.Scheme
@@ -286,9 +306,13 @@ func (c *Client) requestError(ctx context.Context, req call, trace *requestTrace
 	if ctx.Err() != nil {
 		return canceledError(req.op, ctx)
 	}
-	if known := new(Error); errors.As(err, &known) { // of a login for this request
-		regErr := *known
-		if regErr.NextLogin.IsZero() { // otherwise all requests return the same refusal
+
+	// The login for this request may already have returned an *Error. A copy of it names this request, except for a
+	// refused password, for which all requests return the same error.
+	var loginErr *Error
+	if errors.As(err, &loginErr) {
+		regErr := *loginErr
+		if regErr.NextLogin.IsZero() {
 			regErr.Op = string(req.op)
 			regErr.Repository = req.repo
 			regErr.Reference = req.ref
@@ -395,7 +419,8 @@ func (c *Client) responseError(req call, resp *http.Response) *Error {
 			continue
 		}
 		if regErr.Code != entry.Code {
-			regErr.Code, regErr.Message = entry.Code, c.registryMessage(entry.Code, entry.Message, entry.Detail)
+			regErr.Code = entry.Code
+			regErr.Message = c.registryMessage(entry.Code, entry.Message, entry.Detail)
 		}
 		for _, digest := range digestInText.FindAllString(string(entry.Detail)+" "+entry.Message, -1) {
 			if !slices.Contains(regErr.Missing, digest) {
@@ -415,7 +440,7 @@ func (c *Client) storageError(req call, resp *http.Response, host string) *Error
 	defer resp.Body.Close()
 
 	summary := fmt.Sprintf("status %d", resp.StatusCode)
-	body, _ := io.ReadAll(io.LimitReader(resp.Body, maxErrorBytes)) // the status is enough
+	body, _ := io.ReadAll(io.LimitReader(resp.Body, maxErrorBytes)) // If the read fails, the status is enough.
 	if m := storageCode.FindSubmatch(body); m != nil {
 		summary += " " + string(m[1])
 	}
@@ -433,8 +458,9 @@ func (c *Client) storageError(req call, resp *http.Response, host string) *Error
 		isRead:       true,
 	}
 
-	// These answers mean the same as from the registry itself.
-	if !slices.Contains([]int{http.StatusNotFound, http.StatusPreconditionFailed, http.StatusTooManyRequests}, e.Status) {
+	// These statuses mean the same as when the registry itself returns them.
+	ordinaryStatuses := []int{http.StatusNotFound, http.StatusPreconditionFailed, http.StatusTooManyRequests}
+	if !slices.Contains(ordinaryStatuses, e.Status) {
 		e.kind = ErrStorage
 	}
 	return e
@@ -452,8 +478,8 @@ func (c *Client) plainMessage(resp *http.Response, body []byte) string {
 // response. Quay also uses the HTML content type for its own responses, but these have the headers of a
 // registry.
 func isHTML(h http.Header) bool {
-	for _, name := range []string{"Docker-Distribution-Api-Version", "Docker-Content-Digest",
-		"Docker-Upload-Uuid"} {
+	registryHeaders := []string{"Docker-Distribution-Api-Version", "Docker-Content-Digest", "Docker-Upload-Uuid"}
+	for _, name := range registryHeaders {
 		if h.Get(name) != "" {
 			return false
 		}
@@ -521,6 +547,6 @@ func (c *Client) decodeJSON(ctx context.Context, req call, resp *http.Response, 
 // closeBody discards the rest of a response's body and closes it.
 func closeBody(resp *http.Response) {
 	// Reading the rest allows the connection to be reused.
-	_, _ = io.CopyN(io.Discard, resp.Body, 4<<10)
+	_, _ = io.CopyN(io.Discard, resp.Body, maxDrainBytes)
 	resp.Body.Close()
 }

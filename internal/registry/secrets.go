@@ -57,20 +57,30 @@ func (s *secrets) addToken(t *transport.Token) {
 
 // base64Forms returns the standard and the URL-safe base64 encoding of text, without padding.
 func base64Forms(text string) []string {
-	return []string{base64.RawStdEncoding.EncodeToString([]byte(text)),
-		base64.RawURLEncoding.EncodeToString([]byte(text))}
+	return []string{
+		base64.RawStdEncoding.EncodeToString([]byte(text)),
+		base64.RawURLEncoding.EncodeToString([]byte(text)),
+	}
 }
 
 // addEncodings appends the values to list, in every encoding in which a response may repeat them. It returns
 // at most limit texts, and drops the oldest.
 func addEncodings(list []string, limit int, values []string) []string {
 	for _, value := range values {
-		quoted, _ := json.Marshal(value) // a string can always be encoded
-		inner := string(quoted[1 : len(quoted)-1])
-		for _, spelt := range []string{value, url.QueryEscape(value), url.PathEscape(value), inner,
-			strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(value), html.EscapeString(value)} {
-			if len(spelt) >= minSecretBytes && !slices.Contains(list, spelt) {
-				list = append(list, spelt)
+		quoted, _ := json.Marshal(value) // A string can always be encoded.
+		jsonEscaped := string(quoted[1 : len(quoted)-1])
+		encodings := []string{
+			value,
+			url.QueryEscape(value),
+			url.PathEscape(value),
+			jsonEscaped,
+			strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(value),
+			html.EscapeString(value),
+		}
+
+		for _, encoded := range encodings {
+			if len(encoded) >= minSecretBytes && !slices.Contains(list, encoded) {
+				list = append(list, encoded)
 			}
 		}
 	}

@@ -56,10 +56,12 @@ func StoredSize(ctx context.Context, c *Client, repo, digest string, size int64)
 		return statedSize, nil
 	}
 
+	// If the registry itself reports that the blob is missing or that it is busy, that is the result.
 	atStorage := errors.As(readErr, new(*RedirectError))
 	isMissing := errors.Is(readErr, ErrNotFound)
-	isAnswer := !atStorage && (isMissing || asksToWait(readErr))
-	if isAnswer || ctx.Err() != nil {
+	isMissingOrBusy := isMissing || asksToWait(readErr)
+	isFinal := !atStorage && isMissingOrBusy
+	if isFinal || ctx.Err() != nil {
 		return 0, markSHA512Refusal(digest, readErr)
 	}
 
@@ -72,9 +74,10 @@ func StoredSize(ctx context.Context, c *Client, repo, digest string, size int64)
 	}
 
 	if !atStorage && IsInternal(readErr) && !c.startsSending(readCtx, repo, digest) {
-		return 0, readErr // its storage is down, and its cache has answered
+		return 0, readErr // The storage is down, and the HEAD request was answered from the registry's cache.
 	}
-	mayBeCut := !atStorage && (MayBeDamage(readErr) || IsInternal(readErr))
+	looksDamaged := MayBeDamage(readErr) || IsInternal(readErr)
+	mayBeCut := !atStorage && looksDamaged
 	if mayBeCut || isMissing {
 		return statedSize, fmt.Errorf("blob %s: %w", digest, ErrCutShort)
 	}
@@ -169,7 +172,8 @@ func (c *Client) readLastByte(ctx context.Context, repo, digest string, size int
 		statedSize = rangeTotal(resp.Header.Get("Content-Range"))
 	}
 
-	if _, err := io.Copy(io.Discard, &blobReader{client: c, ctx: ctx, req: req, body: resp.Body, remaining: length}); err != nil {
+	reader := &blobReader{client: c, ctx: ctx, req: req, body: resp.Body, remaining: length}
+	if _, err := io.Copy(io.Discard, reader); err != nil {
 		return 0, err
 	}
 	if statedSize < 0 {
@@ -195,7 +199,8 @@ func rangeTotal(s string) int64 {
 func MayBeDamage(err error) bool {
 	e, isRegistryErr := errors.AsType[*Error](err)
 	isClosed := errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, io.EOF) || isStreamReset(err)
-	return isClosed || isRegistryErr && e.Status == http.StatusBadGateway
+	isBadGateway := isRegistryErr && e.Status == http.StatusBadGateway
+	return isClosed || isBadGateway
 }
 
 // IsInternal reports whether the registry has answered with status 500.

@@ -59,9 +59,13 @@ func isForbiddenAddr(addr netip.Addr) bool {
 // the case if it has a private or loopback address that is neither the registry's own nor Config.TokenService.
 func (a *authenticator) checkRealm(realm *url.URL) error {
 	addr, err := netip.ParseAddr(realm.Hostname())
-	private := err == nil && (addr.Unmap().IsPrivate() || addr.Unmap().IsLoopback())
-	if !private || realm.Host == a.registry.RegistryStr() || a.isTrustedRealm(realm) {
-		return nil // the library refuses other suspicious addresses
+	if err != nil {
+		return nil // The host is a name, not an IP address.
+	}
+
+	isPrivate := addr.Unmap().IsPrivate() || addr.Unmap().IsLoopback()
+	if !isPrivate || realm.Host == a.registry.RegistryStr() || a.isTrustedRealm(realm) {
+		return nil // go-containerregistry refuses other suspicious addresses.
 	}
 	return &TokenServiceError{Service: a.creds.secrets.clean(realm.Scheme + "://" + realm.Host)}
 }

@@ -29,6 +29,9 @@ const (
 	// confirmTimeout limits how long a blob may stay missing after the registry has announced that it will
 	// store it. The processing time according to commitRate is added.
 	confirmTimeout = 5 * time.Second
+	// minConfirmPause and maxConfirmPause limit the pause between two checks for such a blob.
+	minConfirmPause = 50 * time.Millisecond
+	maxConfirmPause = time.Second
 
 	// maxDemandedChunk is the largest minimum size of a part that the client accepts from a registry.
 	maxDemandedChunk = 1 << 30
@@ -61,7 +64,14 @@ func (c *Client) PushBlob(ctx context.Context, repo, digest string, src BlobSour
 	trial := &strategyTrial{uploadStrategy: c.uploadStrategies.get(time.Now())}
 	for try := 1; ; try++ {
 		strategyBefore := trial.uploadStrategy
-		session := &upload{client: c, repo: repo, digest: digest, src: src, size: src.Size(), strategyTrial: trial}
+		session := &upload{
+			client:        c,
+			repo:          repo,
+			digest:        digest,
+			src:           src,
+			size:          src.Size(),
+			strategyTrial: trial,
+		}
 		session.passing, _ = src.(PassingSource)
 		mounted, err := session.run(ctx, mountFrom)
 		if err == nil {
@@ -79,19 +89,21 @@ func (c *Client) PushBlob(ctx context.Context, repo, digest string, src BlobSour
 		}
 
 		// The upload may have succeeded, and only the response to its last request was lost.
-		if size, statErr := c.StatBlob(ctx, repo, digest); statErr == nil && size == src.Size() {
+		size, statErr := c.StatBlob(ctx, repo, digest)
+		if statErr == nil && size == src.Size() {
 			return false, nil
 		}
 
 		if trial.uploadStrategy != strategyBefore {
-			try = 0 // another manner gets its own attempts
+			try = 0 // A new strategy gets its own attempts.
 		}
 		if try == uploadTries {
 			return false, err
 		}
 
 		c.log.Debug("upload begins again", "digest", digest, "error", err)
-		if err := wait.For(ctx, time.Duration(try*try)*50*time.Millisecond); err != nil {
+		pause := time.Duration(try*try) * 50 * time.Millisecond
+		if err := wait.For(ctx, pause); err != nil {
 			return false, canceledError(OpPushBlob, ctx)
 		}
 		mountFrom = nil
@@ -185,9 +197,13 @@ func (u *upload) run(ctx context.Context, mountFrom []string) (mounted bool, err
 		}
 		length := u.nextRequestSize(available, minSize, maxSize)
 		if u.passing != nil && u.mode != inParts {
-			length = u.size
+			length = u.size // The body is streamed while the blob arrives.
 		}
-		isLast := u.offset+length == u.size && (length == 0 || u.mode != inOnePatch)
+
+		// The request that closes the session carries the last bytes. In the mode inOnePatch, it must be empty.
+		reachesEnd := u.offset+length == u.size
+		mayClose := length == 0 || u.mode != inOnePatch
+		isLast := reachesEnd && mayClose
 
 		if isLast {
 			err = u.commit(ctx, length)
@@ -204,10 +220,13 @@ func (u *upload) run(ctx context.Context, mountFrom []string) (mounted bool, err
 			u.resumes = 0
 			u.largestAccepted = max(u.largestAccepted, length)
 			u.reportProgress()
-		} else if err = u.handleFailure(ctx, length, err); err != nil {
-			return false, err
-		} else if u.offset > offsetBefore {
-			u.reportProgress()
+		} else {
+			if err := u.handleFailure(ctx, length, err); err != nil {
+				return false, err
+			}
+			if u.offset > offsetBefore {
+				u.reportProgress()
+			}
 		}
 		available = max(0, offsetBefore+available-u.offset)
 	}
@@ -228,7 +247,8 @@ func (u *upload) requestSizeBounds() (minSize, maxSize int64) {
 		maxSize = min(maxSize, u.maxPartSize)
 	}
 	maxSize = max(maxSize, u.minChunk)
-	minSize = max(PartBytes, (u.minChunk+PartBytes-1)/PartBytes*PartBytes)
+	roundedMinChunk := (u.minChunk + PartBytes - 1) / PartBytes * PartBytes
+	minSize = max(PartBytes, roundedMinChunk)
 	if u.passing != nil {
 		maxSize = min(maxSize, u.maxPassingPart())
 	}
@@ -239,8 +259,9 @@ func (u *upload) requestSizeBounds() (minSize, maxSize int64) {
 // blob, that is a multiple of PartBytes if the bounds allow it.
 func (u *upload) nextRequestSize(available, minSize, maxSize int64) int64 {
 	n := min(available, maxSize)
-	if even := n - n%PartBytes; u.offset+n < u.size && even >= minSize {
-		return even
+	rounded := n - n%PartBytes
+	if u.offset+n < u.size && rounded >= minSize {
+		return rounded
 	}
 	return n
 }
@@ -274,18 +295,18 @@ func (u *upload) mount(ctx context.Context, from []string) (mounted bool, err er
 		}
 		tried++
 		u.cancel(ctx)
-		req := u.newCall(http.MethodPost, u.client.repoPath(u.repo)+"/blobs/uploads/?"+url.Values{
-			"mount": {u.digest},
-			"from":  {source},
-		}.Encode(),
-			http.StatusCreated, http.StatusAccepted)
-		req.op, req.scopes = OpMountBlob, append(u.client.pushScopes(u.repo), "repository:"+source+":pull")
+
+		query := url.Values{"mount": {u.digest}, "from": {source}}
+		path := u.client.repoPath(u.repo) + "/blobs/uploads/?" + query.Encode()
+		req := u.newCall(http.MethodPost, path, http.StatusCreated, http.StatusAccepted)
+		req.op = OpMountBlob
+		req.scopes = append(u.client.pushScopes(u.repo), "repository:"+source+":pull")
 		var resp *http.Response
 		err := u.client.withProject(ctx, u.repo, func() (err error) {
 			resp, err = u.client.do(ctx, req)
 			return err
 		})
-		var e *Error
+
 		switch {
 		case err == nil && resp.StatusCode == http.StatusCreated:
 			closeBody(resp)
@@ -295,10 +316,9 @@ func (u *upload) mount(ctx context.Context, from []string) (mounted bool, err er
 			if err := u.adoptSession(req, resp); err != nil {
 				return false, err
 			}
-		case errors.As(err, &e) && e.Status/100 == 4 && !errors.Is(err, ErrQuota) &&
-			!errors.Is(err, ErrTooMany) && !errors.Is(err, errNoProject):
-			// The credentials may not allow reading the source; the upload will show if there is another
-			// reason.
+		case isMountRefusal(err):
+			// The account may not be allowed to read the source. If there is another reason, the upload will fail
+			// for that reason too.
 			u.client.log.Debug("mount refused", "digest", u.digest, "repository", source, "error", err)
 		default:
 			return false, err
@@ -307,6 +327,16 @@ func (u *upload) mount(ctx context.Context, from []string) (mounted bool, err er
 	return false, nil
 }
 
+// isMountRefusal reports whether err may concern only the mount, so that an upload may still succeed.
+func isMountRefusal(err error) bool {
+	var e *Error
+	if !errors.As(err, &e) || e.Status/100 != 4 {
+		return false
+	}
+	return !errors.Is(err, ErrQuota) && !errors.Is(err, ErrTooMany) && !errors.Is(err, errNoProject)
+}
+
+// openSession opens an upload session at the registry.
 func (u *upload) openSession(ctx context.Context) error {
 	req := u.newCall(http.MethodPost, u.client.repoPath(u.repo)+"/blobs/uploads/", http.StatusAccepted)
 	return u.client.withProject(ctx, u.repo, func() error {
@@ -347,7 +377,8 @@ func (u *upload) setLocation(req call, resp *http.Response) error {
 	}
 	if !strings.EqualFold(location.Hostname(), u.client.base.Hostname()) {
 		return req.invalidResponse(resp, fmt.Sprintf(
-			"the answer sends the upload to another host, %q; is the registry's own external address set right?", u.client.clean(location.Host)))
+			"the answer sends the upload to another host, %q; is the registry's own external address set right?",
+			u.client.clean(location.Host)))
 	}
 
 	u.location = location.EscapedPath()
@@ -378,11 +409,13 @@ func (u *upload) patch(ctx context.Context, n int64) error {
 	// checks the digest at the end. But such a session can't be resumed.
 	if reported := resp.Header.Get("Range"); reported != "" {
 		end, ok := rangeEnd(reported)
-		u.positionUnreliable = u.positionUnreliable || !ok || end != u.offset+n-1
+		if !ok || end != u.offset+n-1 {
+			u.positionUnreliable = true
+		}
 	}
 
 	if resp.Header.Get("Location") == "" {
-		return nil // it stays the same
+		return nil // The location stays the same.
 	}
 	return u.setLocation(req, resp)
 }
@@ -394,8 +427,8 @@ func (u *upload) commit(ctx context.Context, n int64) error {
 		separator = "&"
 	}
 
-	req := u.newCall(http.MethodPut, u.location+separator+"digest="+url.QueryEscape(u.digest), http.StatusCreated,
-		http.StatusOK, http.StatusNoContent, http.StatusAccepted)
+	path := u.location + separator + "digest=" + url.QueryEscape(u.digest)
+	req := u.newCall(http.MethodPut, path, http.StatusCreated, http.StatusOK, http.StatusNoContent, http.StatusAccepted)
 	req.header = http.Header{"Content-Type": {"application/octet-stream"}}
 	if u.offset > 0 && n > 0 {
 		req.header.Set("Content-Range", fmt.Sprintf("%d-%d", u.offset, u.offset+n-1))
@@ -422,8 +455,10 @@ func (u *upload) commit(ctx context.Context, n int64) error {
 // waitUntilStored waits until the registry has the blob. It is needed if the registry has answered the closing
 // request with 202, which only announces that it will store the blob.
 func (u *upload) waitUntilStored(ctx context.Context, req call, resp *http.Response) error {
-	deadline := time.Now().Add(min(u.client.commitTimeout, confirmTimeout+req.extraTimeout))
-	for pause := 50 * time.Millisecond; ; pause = min(2*pause, time.Second) {
+	timeout := min(u.client.commitTimeout, confirmTimeout+req.extraTimeout)
+	deadline := time.Now().Add(timeout)
+
+	for pause := minConfirmPause; ; pause = min(2*pause, maxConfirmPause) {
 		size, err := u.client.StatBlob(ctx, u.repo, u.digest)
 		if err == nil && size == u.size {
 			return nil
@@ -447,8 +482,9 @@ func (u *upload) checkStoredDigest(req call, resp *http.Response) error {
 	if isHTML(resp.Header) {
 		return req.invalidResponse(resp, "")
 	}
-	if got := resp.Header.Get("Docker-Content-Digest"); got != "" && got != u.digest &&
-		!digests.Long(u.digest) {
+
+	got := resp.Header.Get("Docker-Content-Digest")
+	if got != "" && got != u.digest && !digests.Long(u.digest) {
 		e := req.invalidResponse(resp, "the registry has stored digest "+u.client.clean(got))
 		e.kind = ErrDigest
 		return e
@@ -468,7 +504,9 @@ func (u *upload) send(ctx context.Context, req call, n int64) (*http.Response, e
 	req.body = func() io.Reader { return io.NewSectionReader(reader, off, n) }
 	isStreamed := u.passing != nil && u.mode != inParts && n > 0
 	if isStreamed {
-		req.body = func() io.Reader { return &streamingBody{ctx: ctx, src: u.passing, offset: off, end: off + n} }
+		req.body = func() io.Reader {
+			return &streamingBody{ctx: ctx, src: u.passing, offset: off, end: off + n}
+		}
 	}
 
 	resp, err := u.client.do(ctx, req)
@@ -500,24 +538,33 @@ func (u *upload) handleFailure(ctx context.Context, n int64, cause error) error 
 	if ctx.Err() != nil || !errors.As(cause, &regErr) {
 		return cause
 	}
+
 	isBroken := regErr.Status == 0 && isBrokenConnection(regErr)
+	sentInOneRequest := n == u.size || u.mode != inParts
 	switch {
 	case errors.Is(regErr, ErrTooLarge):
 		if u.reduceParts(n, u.minChunk) {
-			return nil // none of it was accepted
+			return nil // The registry has accepted none of the bytes.
 		}
 		return u.tooLargeError(regErr, n)
-	case errors.Is(regErr, ErrDigest) && (n == u.size || u.mode != inParts):
-		return cause // the content itself is wrong
+	case errors.Is(regErr, ErrDigest) && sentInOneRequest:
+		return cause // The content itself is wrong.
 	case isBroken:
-		// Some proxies break the connection at their size limit.
-		if u.bodyStarted && n > u.largestAccepted && u.recordAmbiguousFailure() {
-			u.reduceParts(n, u.minChunk)
+		// Some proxies break the connection when a request reaches their size limit.
+		mayExceedLimit := u.bodyStarted && n > u.largestAccepted
+		if mayExceedLimit {
+			if isRepeated := u.recordAmbiguousFailure(); isRepeated {
+				u.reduceParts(n, u.minChunk)
+			}
 		}
 	case !mayRefuseStrategy(regErr):
 		return cause
 	}
-	if u.mode == inParts && (isBroken || regErr.Status == http.StatusRequestedRangeNotSatisfiable && u.offset > 0) {
+
+	// Try to continue the session at the position that the registry has reached.
+	isWrongOffset := regErr.Status == http.StatusRequestedRangeNotSatisfiable && u.offset > 0
+	mayResume := isBroken || isWrongOffset
+	if u.mode == inParts && mayResume {
 		if found, err := u.syncOffset(ctx, n); found || err != nil {
 			return err
 		}
@@ -525,8 +572,16 @@ func (u *upload) handleFailure(ctx context.Context, n int64, cause error) error 
 	if isBroken {
 		return sessionError{cause}
 	}
-	chance := isSessionUnknown(regErr) || u.resumed || regErr.Status == http.StatusRequestedRangeNotSatisfiable && u.offset > 0
-	if (!chance || u.recordAmbiguousFailure()) && !u.switchMode(n == u.size) {
+
+	// The registry has refused the request. If that may be an accident, the same mode gets one more chance.
+	mayBeAccident := isSessionUnknown(regErr) || u.resumed || isWrongOffset
+	if mayBeAccident {
+		if isRepeated := u.recordAmbiguousFailure(); !isRepeated {
+			return sessionError{cause}
+		}
+	}
+
+	if switched := u.switchMode(n == u.size); !switched {
 		return cause
 	}
 	return sessionError{cause}
@@ -543,8 +598,11 @@ func (u *upload) tooLargeError(e *Error, n int64) error {
 	if u.mode != inParts {
 		e.Message += ", and smaller parts are not taken either"
 	}
+
+	const mib = 1 << 20
+	neededMiB := max(PartBytes, n+mib-1) / mib
 	e.Message += fmt.Sprintf("; raise the limit for request bodies of the registry, or of the proxy before "+
-		"it, to %d MiB or more", max(PartBytes, n+1<<20-1)>>20)
+		"it, to %d MiB or more", neededMiB)
 	return e
 }
 
@@ -568,9 +626,13 @@ func (u *upload) syncOffset(ctx context.Context, n int64) (found bool, err error
 	}
 	closeBody(resp)
 
+	// The range "0-0" can mean that the registry has no byte or one byte.
 	end, ok := rangeEnd(resp.Header.Get("Range"))
-	// "0-0" can mean no byte or one.
-	if !ok || end == 0 || end+1 < u.offset || end+1 > u.offset+n {
+	if !ok || end == 0 {
+		return false, nil
+	}
+	received := end + 1
+	if received < u.offset || received > u.offset+n {
 		return false, nil
 	}
 
@@ -580,10 +642,10 @@ func (u *upload) syncOffset(ctx context.Context, n int64) (found bool, err error
 		}
 	}
 
-	if end+1 > u.offset {
+	if received > u.offset {
 		u.resumes = 0
 	}
-	u.offset = end + 1
+	u.offset = received
 	u.resumed = true
 	return true, nil
 }
@@ -616,9 +678,11 @@ func (u *upload) cancel(ctx context.Context) {
 	u.location = ""
 
 	resp, err := u.client.do(ctx, req)
-	if (errors.Is(err, ErrUnauthorized) || errors.Is(err, ErrDenied)) && !u.client.loggedCancelRefusal.Swap(true) {
-		u.client.log.Warn("the registry refuses to cancel uploads, so their files stay; let the account delete in repositories",
-			"error", err)
+	if errors.Is(err, ErrUnauthorized) || errors.Is(err, ErrDenied) {
+		if alreadyLogged := u.client.loggedCancelRefusal.Swap(true); !alreadyLogged {
+			u.client.log.Warn("the registry refuses to cancel uploads, so their files stay; let the account delete in repositories",
+				"error", err)
+		}
 	}
 	if err != nil {
 		u.client.log.Debug("upload session not canceled", "digest", u.digest, "error", err)

@@ -84,8 +84,11 @@ func (m *strategyCache) record(now time.Time, worked uploadStrategy) {
 		m.learnedAt = now
 		return
 	}
+
+	// A recent strategy is only made more restrictive.
 	m.strategy.mode = max(m.strategy.mode, worked.mode)
-	if worked.maxPartSize > 0 && (m.strategy.maxPartSize == 0 || worked.maxPartSize < m.strategy.maxPartSize) {
+	lowersLimit := m.strategy.maxPartSize == 0 || worked.maxPartSize < m.strategy.maxPartSize
+	if worked.maxPartSize > 0 && lowersLimit {
 		m.strategy.maxPartSize = worked.maxPartSize
 	}
 }
@@ -150,6 +153,8 @@ func mayRefuseStrategy(e *Error) bool {
 // isSessionUnknown reports whether e means that the registry no longer has the upload session, for example
 // after a restart.
 func isSessionUnknown(e *Error) bool {
-	return e.Status == http.StatusNotFound && (e.Code == codeBlobUploadInvalid ||
-		e.Code == codeBlobUploadUnknown)
+	if e.Status != http.StatusNotFound {
+		return false
+	}
+	return e.Code == codeBlobUploadInvalid || e.Code == codeBlobUploadUnknown
 }

@@ -40,7 +40,8 @@ func (u *upload) keepsSession(ctx context.Context, err error) bool {
 	}
 	switch e.Status {
 	case 0, http.StatusUnauthorized, http.StatusForbidden, http.StatusTooManyRequests:
-		return true // Harbor refuses a blob that exceeds a quota only at its end
+		// 403 is included because Harbor refuses a blob that exceeds a quota only at the end of the upload.
+		return true
 	}
 	return e.Status >= http.StatusInternalServerError
 }
@@ -63,7 +64,8 @@ func (u *upload) resumeEarlier(ctx context.Context) error {
 
 	off, location := u.passing.Session()
 	if location == "" {
-		return u.openSession(ctx) // before anything is fetched, since the registry may refuse it
+		// The session is opened before the source fetches anything, because the registry may refuse the upload.
+		return u.openSession(ctx)
 	}
 
 	u.location = location
@@ -78,14 +80,21 @@ func (u *upload) resumeEarlier(ctx context.Context) error {
 		return u.openSession(ctx)
 	}
 	closeBody(resp)
+
+	// The registry must have at least the bytes that the source has freed.
 	end, ok := rangeEnd(resp.Header.Get("Range"))
-	if !ok || end+1 < off || end+1 > u.size || resp.Header.Get("Location") != "" &&
-		u.setLocation(req, resp) != nil {
+	received := end + 1
+	canContinue := ok && received >= off && received <= u.size
+	if canContinue && resp.Header.Get("Location") != "" {
+		locationErr := u.setLocation(req, resp)
+		canContinue = locationErr == nil
+	}
+	if !canContinue {
 		u.abandon(ctx)
 		return u.openSession(ctx)
 	}
 
-	u.offset = end + 1
+	u.offset = received
 	u.resumed = true
 	u.reportProgress()
 	return nil
@@ -133,11 +142,13 @@ func (a *streamingBody) Read(p []byte) (int, error) {
 	if available <= 0 {
 		return 0, io.ErrUnexpectedEOF
 	}
-	k, err := a.src.ReadAt(p[:min(int64(len(p)), available, a.end-a.offset)], a.offset)
-	a.offset += int64(k)
+
+	length := min(int64(len(p)), available, a.end-a.offset)
+	n, err := a.src.ReadAt(p[:length], a.offset)
+	a.offset += int64(n)
 	a.src.Taken(a.offset, "")
-	if k > 0 {
+	if n > 0 {
 		err = nil
 	}
-	return k, err
+	return n, err
 }

@@ -126,7 +126,14 @@ func (d *harborData) events(action, actor string, when time.Time) ([]Event, erro
 	events := make([]Event, 0, len(d.Resources))
 	var firstErr error
 	for _, resource := range d.Resources {
-		event := Event{Action: action, Repository: repo, Tag: resource.Tag, Digest: resource.Digest, Actor: actor, Time: when}
+		event := Event{
+			Action:     action,
+			Repository: repo,
+			Tag:        resource.Tag,
+			Digest:     resource.Digest,
+			Actor:      actor,
+			Time:       when,
+		}
 
 		// For a push by digest, Harbor reports the digest as the tag.
 		if ValidDigest(event.Tag) {
@@ -149,7 +156,7 @@ func (d *harborData) events(action, actor string, when time.Time) ([]Event, erro
 // event has a tag, an unusable digest is removed and is no error.
 func (e *Event) check() error {
 	if e.Tag != "" && !ValidDigest(e.Digest) {
-		e.Digest = "" // the tag is enough to find the change
+		e.Digest = "" // The tag is enough to find the change.
 	}
 
 	switch {

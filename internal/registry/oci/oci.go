@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"regexp"
 	"strings"
+	"unicode"
 
 	"github.com/fanout-io/fanout/internal/names/digests"
 )
@@ -97,12 +98,15 @@ func Clean(s string) string {
 	if isTooLong {
 		s = s[:maxLen]
 	}
-	s = strings.TrimSpace(strings.Map(func(r rune) rune {
-		if r < ' ' || r == 0x7f || r == 0xfffd || r >= 0x80 && r < 0xa0 {
+
+	s = strings.Map(func(r rune) rune {
+		if unicode.IsControl(r) || r == unicode.ReplacementChar {
 			return ' '
 		}
 		return r
-	}, s))
+	}, s)
+	s = strings.TrimSpace(s)
+
 	if isTooLong {
 		s += " …"
 	}
