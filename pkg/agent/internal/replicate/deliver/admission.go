@@ -99,15 +99,15 @@ func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan, revoke f
 	dr := d.site
 	missing := map[string]int64{}
 	bytes := int64(0)
-	for _, s := range slices.Concat(plan.Stages...) {
-		if !isFetch(s) {
+	for _, step := range slices.Concat(plan.Stages...) {
+		if !isFetch(step) {
 			continue
 		}
-		size := d.blobSizes[s.Digest]
-		if d.continuesUpload(s.Digest) {
-			size = max(size-d.uploadedBytes(s.Digest), 0)
+		size := d.blobSizes[step.Digest]
+		if d.continuesUpload(step.Digest) {
+			size = max(size-d.uploadedBytes(step.Digest), 0)
 		}
-		missing[s.Digest] = size
+		missing[step.Digest] = size
 		bytes += size
 	}
 

@@ -26,7 +26,7 @@ func (dr *Deliverer) Freeze(
 	ctx context.Context, record *catalogv1.Record, observed string, freeze *catalogv1.Freeze, until time.Time,
 ) error {
 	if observed == "" {
-		if had, err := dr.refill(ctx, record); had || err != nil {
+		if refilled, err := dr.refill(ctx, record); refilled || err != nil {
 			return err
 		}
 	}
@@ -182,14 +182,14 @@ func (dr *Deliverer) referrersOfReturn(
 		return nil, nil
 	}
 
-	had, err := dr.Refs.DescribeFrozenImage(dr.Desired.Catalog(), record, digest)
+	former, err := dr.Refs.DescribeFrozenImage(dr.Desired.Catalog(), record, digest)
 	if err != nil {
 		return nil, err
 	}
-	if err := dr.Node.CheckRecord(had.From); err != nil {
+	if err := dr.Node.CheckRecord(former.From); err != nil {
 		return nil, err
 	}
-	return dr.formerReferrers(ctx, had)
+	return dr.formerReferrers(ctx, former)
 }
 
 // returningWith finds the rollback that lets a frozen tag return from the observed digest. It returns the ID

@@ -24,44 +24,44 @@ func (dr *Deliverer) refill(ctx context.Context, record *catalogv1.Record) (bool
 		return false, err
 	}
 
-	had, err := dr.Refs.FrozenImage(record, stored)
+	former, err := dr.Refs.FrozenImage(record, stored)
 	if err != nil {
 		// Mark the ref as pending, so that the failure is reported.
 		dr.Refs.Begin(ref, record.GetRevision(), "")
 		return true, err
 	}
-	if had.Wanted == nil {
+	if former.Wanted == nil {
 		return false, nil
 	}
 
-	if err := cmp.Or(dr.Node.CheckRecord(had.From), dr.CheckTurn(ctx, had.Wanted)); err != nil {
+	if err := cmp.Or(dr.Node.CheckRecord(former.From), dr.CheckTurn(ctx, former.Wanted)); err != nil {
 		return true, err
 	}
 
 	// If the tag had the image of the current record, an ordinary delivery restores it.
-	if had.Wanted.GetRevision() == record.GetRevision() && dr.Desired.Keeps(ref) {
-		return true, dr.Deliver(ctx, had.Wanted, "")
+	if former.Wanted.GetRevision() == record.GetRevision() && dr.Desired.Keeps(ref) {
+		return true, dr.Deliver(ctx, former.Wanted, "")
 	}
 
-	if had.ReferrersUnknown {
-		had.Wanted.Referrers, err = dr.formerReferrers(ctx, had)
+	if former.ReferrersUnknown {
+		former.Wanted.Referrers, err = dr.formerReferrers(ctx, former)
 		if err != nil {
 			// Mark the ref as pending, so that the failure is reported.
 			dr.Refs.Begin(ref, record.GetRevision(), "")
 			return true, err
 		}
 	}
-	return true, dr.deliverFormer(ctx, record, had.Wanted)
+	return true, dr.deliverFormer(ctx, record, former.Wanted)
 }
 
 // formerReferrers returns the referrers of the former image of a frozen tag. If no record lists them, it asks
 // headquarters. Without an answer, the image counts as lost, since it may be signed and must not be served
 // without its signatures.
-func (dr *Deliverer) formerReferrers(ctx context.Context, had refs.FrozenImage) ([]*catalogv1.Descriptor, error) {
-	if !had.ReferrersUnknown {
-		return had.Wanted.GetReferrers(), nil
+func (dr *Deliverer) formerReferrers(ctx context.Context, former refs.FrozenImage) ([]*catalogv1.Descriptor, error) {
+	if !former.ReferrersUnknown {
+		return former.Wanted.GetReferrers(), nil
 	}
-	referrers, err := dr.Node.FormerReferrers(ctx, catalog.RefOf(had.Wanted), catalog.TagDigest(had.Wanted))
+	referrers, err := dr.Node.FormerReferrers(ctx, catalog.RefOf(former.Wanted), catalog.TagDigest(former.Wanted))
 	if err != nil {
 		return nil, fmt.Errorf("%w: asking headquarters for its signatures: %w", causes.ErrFrozenLost, err)
 	}
@@ -118,6 +118,6 @@ func (dr *Deliverer) freezeAllows(wanted *catalogv1.Record, stored refs.Stored, 
 
 	// A missing tag may only get the image that it had.
 	record, _ := dr.Desired.Record(catalog.RefOf(wanted))
-	had, _ := dr.Refs.FrozenImage(record, stored)
-	return catalog.TagDigest(had.Wanted) == digest
+	former, _ := dr.Refs.FrozenImage(record, stored)
+	return catalog.TagDigest(former.Wanted) == digest
 }

@@ -36,8 +36,8 @@ func (x *Sites) FindForeign(ctx context.Context, purpose *transferv1.Purpose, di
 	// site has the whole image without the layer.
 	isCertain := x.Local.HasWholeImage(purpose)
 	var olderErr *transfer.OlderVersionError
-	for _, s := range sources {
-		has, sure, err := x.askForeign(ctx, s, purpose, digest)
+	for _, source := range sources {
+		has, sure, err := x.askForeign(ctx, source, purpose, digest)
 		switch {
 		case has:
 			return true, nil
@@ -45,13 +45,13 @@ func (x *Sites) FindForeign(ctx context.Context, purpose *transferv1.Purpose, di
 			// errors.As has stored the error, which is returned below.
 		case err != nil:
 			askErr = err
-		case !sure && s.ReadThrough && !isHeadquarters:
-			askErr = fmt.Errorf("%w: %s can't tell yet whether %s is available", transfer.ErrUnavailable, s.Site, digest)
+		case !sure && source.ReadThrough && !isHeadquarters:
+			askErr = fmt.Errorf("%w: %s can't tell yet whether %s is available", transfer.ErrUnavailable, source.Site, digest)
 		}
 		isCertain = isCertain || sure
 
 		// This source has asked its own sources, too, so its answer is final.
-		if sure && s.ReadThrough {
+		if sure && source.ReadThrough {
 			break
 		}
 	}
@@ -60,8 +60,8 @@ func (x *Sites) FindForeign(ctx context.Context, purpose *transferv1.Purpose, di
 	isRepair := x.Refs.RepairNumber(refOf(purpose)) > 0
 	mayBeLostAtHeadquarters := isHeadquarters && !isCertain
 	if isRepair || mayBeLostAtHeadquarters {
-		for _, s := range x.ChildrenWith(purpose.GetRepository()) {
-			has, sure, _ := x.askForeign(ctx, s, purpose, digest)
+		for _, source := range x.ChildrenWith(purpose.GetRepository()) {
+			has, sure, _ := x.askForeign(ctx, source, purpose, digest)
 			if has {
 				return true, nil
 			}

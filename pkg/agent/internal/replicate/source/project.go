@@ -145,8 +145,8 @@ func (n *Neighbors) askForProject(ctx context.Context, repo string) (registry.Pr
 	}
 
 	req := &transferv1.DescribeProjectRequest{Caller: n.Caller(), Repository: repo}
-	for _, s := range n.projectSources() {
-		client, err := n.DialTransfer(ctx, s.Addr)
+	for _, source := range n.projectSources() {
+		client, err := n.DialTransfer(ctx, source.Addr)
 		var resp *transferv1.DescribeProjectResponse
 		if err == nil {
 			resp, err = client.DescribeProject(ctx, req)
@@ -159,7 +159,7 @@ func (n *Neighbors) askForProject(ctx context.Context, repo string) (registry.Pr
 			failure = transfer.ErrNotFound
 		default:
 			if !errors.Is(failure, transfer.ErrNotFound) {
-				failure = fmt.Errorf("%w: asking %s about the project of %s: %w", transfer.ErrUnavailable, s.Site, repo, err)
+				failure = fmt.Errorf("%w: asking %s about the project of %s: %w", transfer.ErrUnavailable, source.Site, repo, err)
 			}
 		}
 	}
@@ -209,14 +209,14 @@ func (srv *Server) DescribeProject(ctx context.Context, req *transferv1.Describe
 	isMember := caller.GetGroup() == srv.Config.Group
 
 	// Below headquarters, pass the question on. For another member of this group, only the carrier does that.
-	var firstErr error
+	var failure error
 	if !isHeadquarters {
 		if !isMember || srv.Node.Roster().IsCarrier {
 			settings, err := srv.askForProject(ctx, repo)
 			if err == nil {
 				return projectResponse(settings), nil
 			}
-			firstErr = err
+			failure = err
 		}
 	}
 
@@ -225,8 +225,8 @@ func (srv *Server) DescribeProject(ctx context.Context, req *transferv1.Describe
 	if err == nil {
 		return projectResponse(settings), nil
 	}
-	if firstErr == nil && !errors.Is(err, transfer.ErrNotFound) {
-		firstErr = err
+	if failure == nil && !errors.Is(err, transfer.ErrNotFound) {
+		failure = err
 	}
 
 	// Another registry of headquarters may have the project. A member asks the other members itself.
@@ -236,10 +236,10 @@ func (srv *Server) DescribeProject(ctx context.Context, req *transferv1.Describe
 		}
 	}
 
-	if firstErr == nil {
-		firstErr = transfer.ErrNotFound
+	if failure == nil {
+		failure = transfer.ErrNotFound
 	}
-	return nil, firstErr
+	return nil, failure
 }
 
 func projectResponse(s registry.ProjectSettings) *transferv1.DescribeProjectResponse {
