@@ -15,13 +15,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/reconcile"
 )
 
-// reconcileTag compares a tag in the catalog, in the registry and in this site's store, and does what follows
-// from the difference.
+// reconcileTag compares three views of a tag: its record in the catalog, its digest in the registry, and what
+// this site has stored about it. It then takes the step that follows from the differences. why is the reason
+// for which the ref was queued.
 func (r *Reconciler) reconcileTag(ctx context.Context, ref catalog.Ref, why queue.Cause) error {
 	facts, err := r.readLocalFacts(ref, why)
 	if err != nil {
 		return err
 	}
+
 	observed, refusal, err := r.Registry.Look(ctx, ref)
 	isServed := observed != "" && refusal == nil
 	if isServed && r.Registry.AwaitRescan(ctx, ref.Repository, observed) {
@@ -30,8 +32,12 @@ func (r *Reconciler) reconcileTag(ctx context.Context, ref catalog.Ref, why queu
 	if err != nil {
 		return r.leaveUnread(facts, err)
 	}
+
 	r.checkSharing(ctx, facts, observed)
 	r.gather(facts, observed)
+
+	// A tag that looks like a new push may be from before the agent. Its stored state then changes, so start
+	// again.
 	isOld, err := r.History.MarkIfOld(ctx, ref, facts.state, facts.Input)
 	if err != nil {
 		return err
@@ -39,6 +45,8 @@ func (r *Reconciler) reconcileTag(ctx context.Context, ref catalog.Ref, why queu
 	if isOld {
 		return r.reconcileTag(ctx, ref, why)
 	}
+
+	// The time of a push may resolve a conflict. If the registry could provide it, the facts have changed.
 	isDated, err := r.History.DatePush(ctx, ref, facts.Input)
 	if err != nil {
 		return err
@@ -46,6 +54,7 @@ func (r *Reconciler) reconcileTag(ctx context.Context, ref catalog.Ref, why queu
 	if isDated {
 		r.gather(facts, observed)
 	}
+
 	r.Announced.NoteServed(facts.key, observed, facts.askedAt)
 	if err := r.checkServed(ctx, facts, refusal); err != nil {
 		return err
@@ -53,7 +62,7 @@ func (r *Reconciler) reconcileTag(ctx context.Context, ref catalog.Ref, why queu
 	return r.decideAndAct(ctx, facts)
 }
 
-// decideAndAct takes the next step for a ref.
+// decideAndAct decides on the next step for a ref, and takes it.
 func (r *Reconciler) decideAndAct(ctx context.Context, facts *refFacts) error {
 	decision, err := r.decide(ctx, facts)
 	if decision.Withdraw { // also if a question failed, since the tag is back in any case
@@ -63,6 +72,8 @@ func (r *Reconciler) decideAndAct(ctx context.Context, facts *refFacts) error {
 		return err
 	}
 	r.Refs.SetDisputed(facts.ref, facts.observed, decision.Disputed)
+
+	// These steps take the place of the verdict, or postpone it.
 	switch decision.Next {
 	case reconcile.Republish:
 		return r.republish(ctx, facts)
@@ -83,6 +94,7 @@ func (r *Reconciler) decideAndAct(ctx context.Context, facts *refFacts) error {
 	case reconcile.Watch:
 		return r.reportInShadow(ctx, facts, decision)
 	}
+
 	if err := r.checkSigned(facts, decision.Verdict); err != nil {
 		return err
 	}
@@ -90,9 +102,13 @@ func (r *Reconciler) decideAndAct(ctx context.Context, facts *refFacts) error {
 		r.Logger.Debug("decided on a ref", "ref", facts.ref.String(), "revision", facts.wanted.GetRevision(),
 			"action", decision.Action.String(), "reason", decision.Reason)
 	}
+
+	// The tag has no change to publish, so it is no longer reported as unpublished.
 	if !decision.Action.Publishes() && !r.Publisher.AwaitsPush(facts.key, facts.observed) {
 		r.Refs.EndPublish(facts.ref, catalog.TagDigest(facts.wanted))
 	}
+
+	// A freeze, or another member that shares the registry's storage, can keep this site from acting.
 	switch {
 	case decision.Next == reconcile.Freeze:
 		return r.Deliverer.Freeze(ctx, facts.record, facts.observed, facts.freeze, facts.frozenUntil)
@@ -103,6 +119,7 @@ func (r *Reconciler) decideAndAct(ctx context.Context, facts *refFacts) error {
 			return err
 		}
 	}
+
 	if err := r.fetchSkipped(ctx, facts, decision); err != nil {
 		return err
 	}
@@ -111,10 +128,13 @@ func (r *Reconciler) decideAndAct(ctx context.Context, facts *refFacts) error {
 			return err
 		}
 	}
+
 	return r.carryOut(ctx, facts, decision)
 }
 
-// fetchSkipped lists the images that a master's tag is about to skip, and fetches them before an ordinary push.
+// fetchSkipped handles a registry of headquarters that is behind the catalog. Its tag is about to move to the
+// newest image, and to skip the earlier images that the registry never had. fetchSkipped notes these images.
+// If the record comes from an ordinary push and not from a rollout, it also fetches them before the tag moves.
 func (r *Reconciler) fetchSkipped(ctx context.Context, facts *refFacts, decision reconcile.Decision) error {
 	isBehind := facts.Distrusted || facts.wanted.GetRevision() > facts.BaseRevision
 	if !r.Config.Headquarters() || !isBehind || !decision.Action.Changes() {
@@ -123,6 +143,7 @@ func (r *Reconciler) fetchSkipped(ctx context.Context, facts *refFacts, decision
 	if err := r.Deliverer.NoteSkipped(facts.wanted); err != nil {
 		return err
 	}
+
 	if decision.Action != reconcile.Deliver || desired.ChangedBy(facts.record) != "" {
 		return nil
 	}
@@ -132,7 +153,7 @@ func (r *Reconciler) fetchSkipped(ctx context.Context, facts *refFacts, decision
 	return nil // the worker tries again after the tag
 }
 
-// carryOut carries out a verdict.
+// carryOut carries out the action of a decision.
 func (r *Reconciler) carryOut(ctx context.Context, facts *refFacts, decision reconcile.Decision) error {
 	if catalog.Optional(facts.wanted) && (decision.Action == reconcile.None || decision.Action == reconcile.Adopt) {
 		return r.leaveExpired(facts)
@@ -140,6 +161,7 @@ func (r *Reconciler) carryOut(ctx context.Context, facts *refFacts, decision rec
 	if decision.Warn {
 		r.warnDeleted(facts, decision.Verdict)
 	}
+
 	switch decision.Action {
 	case reconcile.Lapse:
 		return r.lapse(ctx, facts)
@@ -173,8 +195,8 @@ func (r *Reconciler) carryOut(ctx context.Context, facts *refFacts, decision rec
 	return r.leaveEqual(ctx, facts)
 }
 
-// republish publishes a push that a delivery has overwritten. If it can't be published, the tag is reconciled
-// as it is.
+// republish publishes a push that a delivery has overwritten. If the push is not published, because it is a
+// conflict or its image is gone, the tag is reconciled in its current state.
 func (r *Reconciler) republish(ctx context.Context, facts *refFacts) error {
 	done, err := r.Publisher.RecoverOverwritten(ctx, facts.ref, facts.wanted, facts.state, facts.observed)
 	if err != nil {
@@ -183,17 +205,20 @@ func (r *Reconciler) republish(ctx context.Context, facts *refFacts) error {
 	if done || err != nil {
 		return err
 	}
+
 	r.gather(facts, facts.observed)
 	facts.Overwritten = false
 	return r.decideAndAct(ctx, facts)
 }
 
-// move makes the tag show the record, or removes it. A tag that a rollout moves goes together with the others.
+// move points the tag to the record's image, or removes the tag. If a rollout moves the tag, it moves together
+// with the other tags of that rollout.
 func (r *Reconciler) move(ctx context.Context, facts *refFacts, decision reconcile.Decision) (err error) {
 	movedTogether := false
 	if decision.Moves {
 		movedTogether, err = r.Deliverer.MoveWithRollout(ctx, facts.record, facts.observed)
 	}
+
 	switch {
 	case movedTogether || err != nil:
 	case decision.Action == reconcile.Remove:
@@ -204,6 +229,7 @@ func (r *Reconciler) move(ctx context.Context, facts *refFacts, decision reconci
 	if err == nil {
 		r.queueSignatures(facts.ref.Repository, facts.observed)
 	}
+
 	if err != nil || decision.Action == reconcile.Remove || !r.Config.Headquarters() {
 		return err
 	}
@@ -215,27 +241,31 @@ func (r *Reconciler) move(ctx context.Context, facts *refFacts, decision reconci
 	return err
 }
 
-// adopt notes that the registry shows the record already. Its referrers are published or delivered first.
+// adopt handles a tag that already matches its record. It first publishes or delivers missing referrers, and
+// then stores the record as delivered.
 func (r *Reconciler) adopt(ctx context.Context, facts *refFacts, verdict reconcile.Verdict) error {
 	if facts.Shared && !facts.wanted.GetDeleted() {
-		// Another member may have delivered it. Reading it notes what the storage has, so that this site does not
-		// send that again.
+		// Another member may have delivered the image to the shared storage. Reading the image notes its
+		// content in this site's store, so that this site does not upload that content again.
 		if _, _, err := r.Content.ReadClosure(ctx, facts.ref.Repository, facts.observed); err != nil {
 			return err
 		}
 	}
+
 	if r.Config.Headquarters() {
-		// Signatures may have been pushed here for an image that all sites show already.
+		// Signatures may have been pushed here for an image that all sites already have.
 		changed, unlisted, err := r.Publisher.PublishReferrers(ctx, facts.ref, facts.wanted)
 		if changed || err != nil {
 			return err
 		}
-		// A client may have overwritten the list of referrers; its notification may be what led here. So
-		// those that are missing are entered again.
+
+		// A client may have overwritten the list of referrers, and the notification of that may have queued
+		// the ref. So the referrers that the list lacks are delivered again.
 		if _, err := r.Publisher.ForgetLostReferrers(ctx, facts.ref, unlisted); err != nil {
 			return err
 		}
 	}
+
 	if !verdict.Referrers {
 		return r.Refs.MarkDelivered(facts.wanted, facts.askedAt)
 	}
@@ -246,8 +276,9 @@ func (r *Reconciler) adopt(ctx context.Context, facts *refFacts, verdict reconci
 	return err
 }
 
-// checkSigned returns an error if a verdict follows from a record that this site must not apply, since a group
-// above may have changed it. Then everything stays as it is, until the group has a record that verifies.
+// checkSigned verifies the signature of the record before a verdict changes anything at a site below
+// headquarters. It returns an error if this site must not apply the record, since a group above may have
+// altered it. Everything then stays as it is, until the group has a record with a valid signature.
 func (r *Reconciler) checkSigned(facts *refFacts, verdict reconcile.Verdict) error {
 	if !verdict.Action.Changes() || r.Config.Headquarters() {
 		return nil
@@ -255,7 +286,9 @@ func (r *Reconciler) checkSigned(facts *refFacts, verdict reconcile.Verdict) err
 	if err := r.Node.CheckRecord(facts.record); err != nil || verdict.Action != reconcile.Trim {
 		return err
 	}
-	// The tag makes way for newer ones, so these count as well.
+
+	// A trim removes the tag in favour of the newer tags that the group keeps, so their records must be valid,
+	// too.
 	snap := r.Desired.Catalog()
 	for record := range snap.Repository(facts.ref.Repository) {
 		if !r.Desired.KeepsIn(snap, catalog.RefOf(record)) {

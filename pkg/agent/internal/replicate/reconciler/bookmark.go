@@ -19,37 +19,48 @@ import (
 )
 
 const (
-	// bookmarkKey is the key in the store of the bookmark.
+	// bookmarkKey is the store's key for the bookmark.
 	bookmarkKey = "bookmark"
 	// bookmarkInterval is the time between two bookmarks.
 	bookmarkInterval = 30 * time.Second
-	// maxOpenRefs bounds the open refs of a bookmark. While there are more, the last bookmark stays.
+	// maxOpenRefs is the largest number of open refs in a bookmark. While there are more, the previous
+	// bookmark stays in the store.
 	maxOpenRefs = 10_000
 )
 
-// bookmark says that nothing was left to do for the records up to a revision, except for some refs. So a start
-// need not read the stored state of each. An old bookmark stays true.
+// bookmark states that this site had nothing left to do for the records up to a revision, except for some open
+// refs. With a bookmark, a starting agent need not compare each record with the stored state of its ref.
+//
+// An old bookmark stays true, because a record that changes gets a later revision. It is stored as JSON.
 type bookmark struct {
+	// Epoch, Revision and Sum identify a position in the history of the catalog.
 	Epoch    string
 	Revision uint64
 	Sum      []byte
-	Terms    []byte // see terms
-	Open     []string
+	// Terms is the result of bookmarkTerms when the bookmark was made.
+	Terms []byte
+	// Open has the refs that were pending or queued, as sorted "repository:tag".
+	Open []string
 }
 
-// bookmarkTerms returns what else decides whether a record is delivered. A bookmark for other terms says nothing.
+// bookmarkTerms encodes everything besides the records that decides whether a record counts as delivered: the
+// subscription, the platforms, and the names of repositories in the registry. A bookmark with other terms is
+// invalid.
 func (f *Follower) bookmarkTerms(snap *catalog.Snapshot) []byte {
-	rule, _ := proto.MarshalOptions{Deterministic: true}.Marshal(snap.KeepRule()) // it came from a message
+	// Marshal can't fail, since the rule was decoded from a message.
+	rule, _ := proto.MarshalOptions{Deterministic: true}.Marshal(snap.KeepRule())
 	return fmt.Appendf(nil, "%q %d %x %q %q", snap.Position().GetScope(), snap.Keep(), rule, f.Desired.Platforms.String(),
 		f.Config.Registry.Names)
 }
 
-// usesBookmark reports whether this site can keep a bookmark. In shadow mode nothing is stored of the tags.
+// usesBookmark reports whether this site can keep a bookmark. That needs a complete catalog and a registry. It
+// is not possible in shadow mode, where the states of tags are not stored.
 func (f *Follower) usesBookmark(snap *catalog.Snapshot) bool {
 	return desired.IsComplete(snap) && f.Config.Registry.Type != "none" && f.Config.Mode != config.ModeShadow
 }
 
-// resumeFromBookmark queues what the stored bookmark leaves to do, and returns the revision after which all records must be read.
+// resumeFromBookmark queues the refs that the stored bookmark does not cover. It returns the revision after
+// which the caller must read all records. That is 0 if there is no valid bookmark.
 func (f *Follower) resumeFromBookmark(snap *catalog.Snapshot) uint64 {
 	if !f.usesBookmark(snap) {
 		if f.Config.Mode == config.ModeShadow { // states are forgotten there, so the bookmark would become false
@@ -57,6 +68,7 @@ func (f *Follower) resumeFromBookmark(snap *catalog.Snapshot) uint64 {
 		}
 		return 0
 	}
+
 	var mark bookmark
 	if err := f.Store.ReadValue(bookmarkKey, &mark); err != nil {
 		f.Logger.Warn("reading the bookmark failed; all records are compared with the store", "error", err)
@@ -70,29 +82,38 @@ func (f *Follower) resumeFromBookmark(snap *catalog.Snapshot) uint64 {
 	}) {
 		return 0
 	}
+
 	for _, id := range mark.Open {
 		var ref catalog.Ref
 		ref.Repository, ref.Tag, _ = strings.Cut(id, ":")
 		if record, ok := snap.Get(ref); ok {
 			f.QueueRecord(snap, record)
-			f.Refs.WantAgain(ref, record.GetRevision()) // it may have drifted, which the store does not say
+			// The tag may have drifted, which the store does not record. So the ref is pending in any case.
+			f.Refs.WantAgain(ref, record.GetRevision())
 		}
 		f.Queue.Add(queue.KeyOf(ref))
 	}
+
+	// Records with releases or pins can have content to deliver ahead of their tags. Whether that has arrived
+	// is known only in memory, so the bookmark does not cover them.
 	for record := range snap.Marked() {
 		if !f.Refs.HasAhead(record) { // that is known in memory only
 			f.queueOrDefer(snap, record)
 		}
 	}
+
+	// The most recent records are always read again.
 	return min(mark.Revision, f.Desired.BeforeRecent(snap))
 }
 
-// storeBookmarkIfDue stores a bookmark if one is due. All records of snap were looked at or deferred.
+// storeBookmarkIfDue stores a new bookmark, at most once in bookmarkInterval. The caller must have handled or
+// deferred all records of snap.
 func (f *Follower) storeBookmarkIfDue(snap *catalog.Snapshot) {
 	if time.Since(f.lastBookmarkAt) < bookmarkInterval || !f.usesBookmark(snap) {
 		return
 	}
 	f.lastBookmarkAt = time.Now()
+
 	mark := bookmark{Epoch: snap.Position().GetEpoch(), Revision: f.Refs.Reached(), Terms: f.bookmarkTerms(snap)}
 	mark.Sum, _ = snap.SumAt(mark.Revision)
 	for _, key := range f.Queue.Prompted() { // first, since a worker makes a ref pending before it returns the key
@@ -109,6 +130,7 @@ func (f *Follower) storeBookmarkIfDue(snap *catalog.Snapshot) {
 	}
 	slices.Sort(mark.Open)
 	mark.Open = slices.Compact(mark.Open)
+
 	if len(mark.Open) > maxOpenRefs || reflect.DeepEqual(mark, f.lastBookmark) {
 		return
 	}

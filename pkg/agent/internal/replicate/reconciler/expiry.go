@@ -11,37 +11,46 @@ import (
 	"github.com/fanout-io/fanout/pkg/reconcile"
 )
 
-// gatherLapse adds the facts about a tag that is missing at headquarters. Without a marker, a wiped registry would
-// look like retention, so its deletions are only reported.
+// A tag lapses when a registry of headquarters has deleted it, typically by a retention rule, and the deletion is not
+// propagated. When it has lapsed in all registries of headquarters, its record expires: the sites that have the image
+// keep it, and no other site gets it.
+
+// gatherLapse adds the facts about lapses for a tag that is missing at headquarters.
 func (r *Reconciler) gatherLapse(facts *refFacts, snap *catalog.Snapshot) {
 	if !r.Config.Headquarters() || facts.observed != "" || facts.wanted == nil || snap.Level() < feature.Lifecycle {
 		return
 	}
+
+	// Without a marker (see package history), a wiped registry would look like the work of a retention rule.
+	// So its missing tags are only reported.
 	facts.MayLapse = r.History.HasMarker()
 	facts.LapsedElsewhere = slices.ContainsFunc(snap.Members(), func(m *catalogv1.Member) bool {
 		return snap.Lapsed(facts.ref, m.GetSite())
 	})
 }
 
-// lapse lists the deletion of a tag that stays deleted here. The image is held if its record must not expire, so that
-// other sites still get it.
+// lapse lists in the catalog that a tag stays deleted in this registry. If its record must not expire, the
+// image gets a hold, so that other sites can still fetch it.
 func (r *Reconciler) lapse(ctx context.Context, facts *refFacts) error {
 	if !facts.Deletion.GetExpires() {
 		if err := r.Publisher.ListLapse(ctx, facts.wanted); err != nil {
 			return err
 		}
 	}
+
 	if r.Desired.Lasts(facts.record) {
 		if err := r.Deliverer.HoldContent(ctx, facts.wanted); err != nil {
 			r.Refs.WantAgain(facts.ref, facts.wanted.GetRevision())
 			return err
 		}
 	}
+
 	r.markDone(facts)
 	return nil
 }
 
-// leaveExpired leaves the tag of an expired record as it is, and notes if the registry no longer has it.
+// leaveExpired leaves the tag of an expired record as it is, and updates the stored state to match the
+// registry.
 func (r *Reconciler) leaveExpired(facts *refFacts) error {
 	if facts.observed == "" && facts.state.TagMayExist() {
 		err := r.Refs.MarkExpiredGone(facts.wanted, facts.askedAt) // first, so that the last of an image's tags finds no other
@@ -51,6 +60,7 @@ func (r *Reconciler) leaveExpired(facts *refFacts) error {
 		}
 		return err
 	}
+
 	showsRecord := facts.observed != "" && facts.observed == catalog.TagDigest(facts.wanted)
 	isStored := facts.state.Base == facts.observed && facts.state.BaseRevision == facts.wanted.GetRevision() && !facts.isUnconfirmed
 	if showsRecord && !isStored && !facts.Unkept {

@@ -22,24 +22,30 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// Reporter explains why work on a ref failed: in the log, the metrics, the events and the ref's state.
+// Reporter reports why the work on a ref has failed: in the log, the metrics, the events and the state of the
+// ref.
 type Reporter struct {
 	Config    *config.Config
 	Env       *env.Env
 	Refs      *refs.Table
 	Explainer *causes.Explainer
+
 	// DiskError returns why the raft log can't be written, or nil.
 	DiskError func() error
-	Recheck   wait.Notifier // set when the registry may not answer
-	Refused   wait.Notifier // set when the registry may store nothing
-	Counts    *telemetry.Counts
-	Events    *telemetry.Events
-	Logger    *slog.Logger
+	// Recheck is set when the registry may be down, so that the Monitor checks it at once.
+	Recheck wait.Notifier
+	// Refused is set when a failure suggests that the registry can't store anything.
+	Refused wait.Notifier
+
+	Counts *telemetry.Counts
+	Events *telemetry.Events
+	Logger *slog.Logger
 
 	warnings warningLimiter
 }
 
-// Failed reports that work on a key has failed, and is retried after wait.
+// Failed reports that the work on a key has failed, and will be retried after wait. It adds the cause of the
+// failure and the advice for an operator.
 func (r *Reporter) Failed(key queue.Key, failure refs.Failure, wait time.Duration) {
 	ref := key.Ref()
 	err := failure.Err
@@ -48,6 +54,7 @@ func (r *Reporter) Failed(key queue.Key, failure refs.Failure, wait time.Duratio
 		err = fmt.Errorf("%w: %w: %w", err, causes.ErrBehind, disk)
 	}
 	err = local.WithFreeSpace(r.Env, r.Config.Registry, err)
+
 	r.Explainer.NoteMissing(ref.Repository, err)
 	explanation := r.Explainer.Explain(ref, err)
 	failure.Err = err
@@ -57,9 +64,11 @@ func (r *Reporter) Failed(key queue.Key, failure refs.Failure, wait time.Duratio
 		r.reportRefusedPull(ref, failure)
 		return
 	}
+
 	displayed := any(explanation.GetSummary())
 	if explanation.GetCause() == cause.AgentError {
-		displayed = err // the advice is to report it with the log
+		// The advice for this cause is to report a bug with the log, so the log needs the full error.
+		displayed = err
 	}
 	if suppressed, shouldLog := r.warnings.allow(fmt.Sprint(explanation.GetCause(), displayed, explanation.GetMend()), time.Now()); shouldLog {
 		r.Logger.Warn("work on a ref failed", "ref", ref.String(), "digest", key.Digest, "error", displayed,
@@ -67,14 +76,18 @@ func (r *Reporter) Failed(key queue.Key, failure refs.Failure, wait time.Duratio
 	}
 	r.Logger.Debug("work on a ref failed: the error in full", "ref", ref.String(), "digest", key.Digest, "error", err,
 		"attempts", failures, "retry_in", wait)
+
 	r.Counts.Failed(explanation.GetCause())
 	r.Events.Add("Warning", "Failed", ref.String(), explanation.GetSummary(), wording.Error(err))
-	// A proxy may answer 404 or 401 to everything while the registry restarts. The monitor must know before a wave fails.
+
+	// A proxy may answer 404 or 401 to everything while the registry restarts. The Monitor must notice that
+	// outage before the failures of this ref make a wave of a rollout fail.
 	mayBeProxy := errors.Is(err, registry.ErrNotFound) || errors.Is(err, registry.ErrUnauthorized)
 	isEarly := failures < states.FailedAttempts
 	if errors.Is(err, registry.ErrUnavailable) || (mayBeProxy && isEarly) {
 		r.Recheck.Set()
 	}
+
 	r.Refs.Fail(ref, failure)
 	if causes.SuggestsNoStorage(explanation) {
 		r.Refused.Set()
@@ -82,32 +95,36 @@ func (r *Reporter) Failed(key queue.Key, failure refs.Failure, wait time.Duratio
 }
 
 const (
-	// warnInterval is how often the log repeats why work fails.
+	// warnInterval is the minimum time between two warnings in the log for the same reason.
 	warnInterval = 10 * time.Minute
-	// maxWarnings bounds the reasons that are remembered.
+	// maxWarnings is the number of reasons that a warningLimiter remembers.
 	maxWarnings = 1024
 )
 
-// warningLimiter limits the warnings in the log to one for each reason, since often all refs fail for the same one, such as a
-// missing login.
+// warningLimiter limits the warnings in the log to one for each reason in warnInterval. Often all refs fail
+// for the same reason, such as a missing login.
 type warningLimiter struct {
-	mu   sync.Mutex
-	last lru.Cache[string, lastWarning] // by reason
+	mu sync.Mutex
+	// last has the last warning for each reason.
+	last lru.Cache[string, lastWarning]
 }
 
-// lastWarning is the last one for a reason, and the failures since.
+// lastWarning has the time of the last warning for a reason, and the number of failures that were not logged
+// since.
 type lastWarning struct {
 	at         time.Time
 	suppressed int
 }
 
-// allow reports whether to log a failure, and how many others for the same reason were not logged before.
+// allow reports whether a failure should be logged now. If so, suppressed is the number of failures for the
+// same reason that were not logged since the last warning.
 func (w *warningLimiter) allow(reason string, now time.Time) (suppressed int, shouldLog bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.last == nil {
 		w.last = lru.New[string, lastWarning](maxWarnings)
 	}
+
 	last, ok := w.last.Get(reason)
 	if ok && now.Sub(last.at) < warnInterval {
 		last.suppressed++

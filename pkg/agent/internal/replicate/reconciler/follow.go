@@ -27,7 +27,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// Tree is what a Follower watches. *tree.Node implements it.
+// Tree gives a Follower the changes of the catalog and of the group's members. *tree.Node implements it.
 type Tree interface {
 	Watch() (changed <-chan struct{}, stop func())
 	Received(*catalog.Snapshot) *catalogv1.Scope
@@ -35,13 +35,15 @@ type Tree interface {
 	Roster() tree.Roster
 }
 
-// OwnRecords knows about the records that this site publishes. *publish.Publisher implements it.
+// OwnRecords answers questions about the records that this site publishes itself. *publish.Publisher
+// implements it.
 type OwnRecords interface {
 	AwaitPublish(catalog.Ref)
 	HasRecentReferrerChange(repo string) bool
 }
 
-// Follower puts refs into the queue when the catalog or the group changes.
+// Follower watches the catalog and the members of the group, and puts the refs that a change concerns into the
+// queue of the Reconciler.
 type Follower struct {
 	Config  *config.Config
 	Env     *env.Env
@@ -53,18 +55,27 @@ type Follower struct {
 	Store   naming.Store
 	Checks  *local.Checks
 	Own     OwnRecords
-	// FollowClusters holds running images until ctx ends. It is nil at a witness.
+
+	// FollowClusters protects the images that run in the group's clusters with holds, until ctx ends. The
+	// Follower sets changed when the clusters change. It is nil at a witness.
 	FollowClusters func(ctx context.Context, changed wait.Notifier)
 	// SweptBefore reports whether an earlier process has swept the registry.
 	SweptBefore func() bool
-	Stale       wait.Notifier // set when the registry must be swept
-	Report      wait.Notifier // set when the site has something new to report
-	Events      *telemetry.Events
-	Logger      *slog.Logger
 
-	sweepCoversUpTo uint64   // up to this revision, the sweep looks for new referrers of what was published here
-	lastBookmark    bookmark // the last one that this process has stored
-	lastBookmarkAt  time.Time
+	// Stale is set when the registry must be swept.
+	Stale wait.Notifier
+	// Report is set when the site has something new to report.
+	Report wait.Notifier
+	Events *telemetry.Events
+	Logger *slog.Logger
+
+	// sweepCoversUpTo is the revision up to which the sweep searches this site's own records for new
+	// referrers. The Follower does that only for later records.
+	sweepCoversUpTo uint64
+	// lastBookmark is the last bookmark that this process has stored.
+	lastBookmark bookmark
+	// lastBookmarkAt is when the Follower last made a bookmark, whether it has stored it or not.
+	lastBookmarkAt time.Time
 }
 
 // FollowCatalog puts every ref whose record changed into the queue until ctx ends. It starts at the
@@ -158,10 +169,13 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 	}
 }
 
-// queueSince queues the refs whose records are newer than a revision, and returns the revision of the last one.
+// queueSince queues the refs whose records are newer than a revision. It returns the revision of the last such
+// record, or the given revision if there is none.
 func (f *Follower) queueSince(snap *catalog.Snapshot, revision uint64) uint64 {
 	changed := map[string]bool{}
-	// To find out whether a tag is kept takes its whole repository, so QueueKept does that much faster.
+
+	// To find out whether the group keeps a tag, its whole repository must be read. So if the group keeps only
+	// some tags, QueueKept handles the records by repository, which is much faster.
 	queuesByRepository := keepsOnlySomeTags(snap)
 	for record := range snap.Since(revision) {
 		revision = record.GetRevision()
@@ -173,15 +187,19 @@ func (f *Follower) queueSince(snap *catalog.Snapshot, revision uint64) uint64 {
 			f.queueOrDefer(snap, record)
 		}
 	}
+
 	f.QueueKept(snap, changed)
 	return revision
 }
 
-// maxCoveredSize is the size of the largest demand that each report may repeat, in bytes.
+// maxCoveredSize is the size in bytes of the largest demand that the site includes in each of its reports.
 const maxCoveredSize = 2 << 10
 
-// coveredScope returns the repositories that this site's report is about; nil stands for the group's demand. In a group of
-// several members the report names them, since the demand can grow while it is away and its last report still counts.
+// coveredScope returns the repositories that this site's report covers. nil stands for the group's demand,
+// which is everything that the group subscribes to.
+//
+// In a group of several members, the report names the repositories explicitly. The demand can grow while this
+// member is offline, and its last report must then not count for the new repositories.
 func (f *Follower) coveredScope(snap *catalog.Snapshot) *catalogv1.Scope {
 	received := f.Node.Received(snap)
 	if received == nil && len(snap.Members()) > 1 && snap.Position().GetScope() != "" && desired.IsComplete(snap) &&
@@ -191,10 +209,13 @@ func (f *Follower) coveredScope(snap *catalog.Snapshot) *catalogv1.Scope {
 	return received
 }
 
-// recentRecordAge is the age up to which a record is queued however full the queue is.
+// recentRecordAge is the age up to which a record counts as a fresh push. Such a record is queued even if the
+// queue is full.
 const recentRecordAge = 10 * time.Minute
 
-// queueOrDefer queues a record, or defers it.
+// queueOrDefer queues a record, or defers it if it belongs to the backlog and the queue is full. Only the
+// repository of a deferred record is noted, and queueDeferred returns to it later. A record with a higher
+// priority is never deferred.
 func (f *Follower) queueOrDefer(snap *catalog.Snapshot, record *catalogv1.Record) {
 	switch ref := catalog.RefOf(record); {
 	case refs.BasePriority(record, f.Env.Now()) != transferv1.Priority_PRIORITY_BACKLOG:
@@ -207,8 +228,9 @@ func (f *Follower) queueOrDefer(snap *catalog.Snapshot, record *catalogv1.Record
 	}
 }
 
-// mayDefer reports whether a record is neither a fresh push nor the deletion of a tag that is here, and interrupts
-// no delivery.
+// mayDefer reports whether a record may wait until the queue has room. It may not if it deletes a tag that
+// this registry has, if it is a fresh push, or if its ref is pending, since it may then replace a running
+// delivery.
 func (f *Follower) mayDefer(record *catalogv1.Record) bool {
 	ref := catalog.RefOf(record)
 	if catalog.Tombstone(record) {
@@ -219,8 +241,8 @@ func (f *Follower) mayDefer(record *catalogv1.Record) bool {
 	return f.Env.Since(record.GetPublishedAt().AsTime()).Abs() >= env.Bound(f.Env, recentRecordAge) && f.Refs.Pending(ref) == nil
 }
 
-// queueDeferred queues deferred records while the queue admits them. It takes whole repositories, since their tags are
-// put oldest first.
+// queueDeferred queues deferred records while the registry works and the queue admits them. It queues whole
+// repositories, since the tags of a repository are put oldest first.
 func (f *Follower) queueDeferred(snap *catalog.Snapshot) {
 	for f.Refs.HasDeferred() && f.Checks.State().Err == nil && f.Queue.Admits() {
 		f.Refs.ExpectOlder()
@@ -230,16 +252,20 @@ func (f *Follower) queueDeferred(snap *catalog.Snapshot) {
 	}
 }
 
+// keepsOnlySomeTags reports whether the group's subscription limits the tags of a repository, with
+// subscribe.keep or subscribe.tags.
 func keepsOnlySomeTags(snap *catalog.Snapshot) bool {
 	return snap.Keep() != 0 || snap.KeepRule() != nil
 }
 
-// QueueKept handles all refs of the repositories in which something changed, if the group keeps only some
-// tags. A newer tag replaces an older one, and a deleted one lets an older one in.
+// QueueKept queues or defers all records of the changed repositories, if the group keeps only some tags. One
+// change can then affect the other tags of its repository: a new tag displaces an older tag, and a deletion
+// makes room for one.
 func (f *Follower) QueueKept(snap *catalog.Snapshot, changed map[string]bool) {
 	if !keepsOnlySomeTags(snap) {
 		return
 	}
+
 	for repo := range changed {
 		for record := range snap.Repository(repo) {
 			if catalog.Tombstone(record) {
@@ -255,7 +281,8 @@ func (f *Follower) QueueKept(snap *catalog.Snapshot, changed map[string]bool) {
 	}
 }
 
-// QueueRecord makes the ref of a record pending and queues it, unless this site has delivered that record.
+// QueueRecord makes the ref of a record pending and queues it, unless this site has delivered that record or
+// does not need it. It reads only the store, not the registry.
 func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record) {
 	f.Refs.NoteFirstRecord(snap)
 	if f.Config.Headquarters() { // only there is the order of pushes decided
@@ -265,14 +292,18 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 	if !catalog.Tombstone(record) {
 		f.Names.Claim(record.GetRepository())
 	}
+
 	ref := catalog.RefOf(record)
 	wanted := f.Desired.Project(record)
 	justPublished := f.Config.Headquarters() && wanted.GetOrigin() == f.Config.Site && wanted.GetRevision() > f.sweepCoversUpTo
 	if justPublished {
 		f.Own.AwaitPublish(ref)
 	}
+
 	st, err := f.Refs.Stored(ref)
 	isDelivered := st.HasApplied(snap, wanted) && f.Refs.HasAhead(record) && st.HasPlatforms(wanted, f.Desired.Platforms)
+	// A group that an expired record gives no image sees a deletion instead, since it may have missed a
+	// rollback.
 	missedRollback := st.TagMayExist() && !catalog.Optional(wanted)
 	switch {
 	case st.Base == "" && f.Refs.HadImage(record, st): // a new site must get what its frozen group had
@@ -293,14 +324,18 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 		f.Refs.Want(ref, wanted.GetRevision())
 		f.Queue.Renew(queue.KeyOf(ref))
 	case justPublished && f.Own.HasRecentReferrerChange(ref.Repository):
-		// A referrer that was pushed just before this record was published did not belong to any record then.
+		// A referrer that was pushed just before this record was published matched no record at that time, so
+		// a worker must look for it.
 		f.Queue.Add(queue.KeyOf(ref))
 	}
 }
 
-// clusterWatch starts FollowClusters with the group's first cluster, and wakes it when one changes.
+// clusterWatch starts Follower.FollowClusters when the group gets its first cluster, and wakes it whenever the
+// clusters change.
 type clusterWatch struct {
-	seen    []*catalogv1.Cluster
+	// seen has the clusters at the last update.
+	seen []*catalogv1.Cluster
+	// changed wakes FollowClusters. It is nil until that is started.
 	changed wait.Notifier
 	worker  sync.WaitGroup
 }
@@ -317,7 +352,8 @@ func (w *clusterWatch) update(ctx context.Context, f *Follower, snap *catalog.Sn
 	w.changed.Set()
 }
 
-// freezeWatch reports when freezes begin and end, which changes no record.
+// freezeWatch notices when freezes begin and end, which changes no record. It then adds an event, and wakes
+// the refs that wait for a thaw.
 type freezeWatch struct{ reported string }
 
 func (w *freezeWatch) update(f *Follower, snap *catalog.Snapshot) {
@@ -329,27 +365,36 @@ func (w *freezeWatch) update(f *Follower, snap *catalog.Snapshot) {
 	if current == w.reported {
 		return
 	}
+
 	if current != "" {
 		f.Events.Warning("Frozen", "", current)
 	} else {
 		f.Events.Normal("Thawed", "", "tags may change again")
 	}
+
 	w.reported = current
 	f.Queue.Wake(queue.Thaw)
 	f.Report.Set()
 }
 
-// deletionWatch follows the state of this site's deletions in the catalog, which changes without a record.
+// deletionWatch follows the deletions that this site has listed in the catalog, whose state changes without a
+// record. It queues the tags that an operator wants restored, and warns when deletions begin to wait for
+// approval.
 type deletionWatch struct {
-	heldCount      int
-	lastRestore    *catalogv1.Deletion                 // see LastRestore
-	queuedRestores map[catalog.Ref]*catalogv1.Deletion // those that were put into the queue
+	// heldCount is the number of deletions that waited for approval at the last update.
+	heldCount int
+	// lastRestore is the value of Snapshot.LastRestore when the deletions were last read. While it stays the
+	// same, no further restore was ordered.
+	lastRestore *catalogv1.Deletion
+	// queuedRestores has the deletions whose refs were already queued for a restore.
+	queuedRestores map[catalog.Ref]*catalogv1.Deletion
 }
 
 func (w *deletionWatch) update(f *Follower, snap *catalog.Snapshot) {
 	isOwn := func(d *catalogv1.Deletion) bool { return d.GetSite() == f.Config.Site }
 	isToRestore := func(d *catalogv1.Deletion) bool { return isOwn(d) && d.GetRestore() }
 	held := snap.CountDeletions(func(d *catalogv1.Deletion) bool { return isOwn(d) && d.GetHeld() && !d.GetRestore() })
+
 	if snap.CountDeletions(isToRestore) == 0 {
 		w.queuedRestores = nil
 	} else if w.lastRestore != snap.LastRestore() {
@@ -365,6 +410,7 @@ func (w *deletionWatch) update(f *Follower, snap *catalog.Snapshot) {
 		w.lastRestore = snap.LastRestore()
 		w.queuedRestores = restore
 	}
+
 	if held > 0 && w.heldCount == 0 {
 		f.Events.Warning("DeletionsHeld", "", "a live release or many tags vanished from this registry; their deletion "+
 			"waits for approval: see 'fanoutctl deletions list' and publish.deleteLimit")
@@ -376,14 +422,16 @@ func (w *deletionWatch) update(f *Follower, snap *catalog.Snapshot) {
 	w.heldCount = held
 }
 
-// minHurryInterval is the least time between two events that end the waits of failed refs.
+// minHurryInterval is the minimum time between two retries of all failed refs that changes of the roster
+// cause.
 const minHurryInterval = 250 * time.Millisecond
 
-// FollowRoster retries failed work at once when there is another agent to fetch from, or a new root to
-// publish through.
+// FollowRoster watches the roster, which lists the agents that this site can use, until ctx ends. It retries
+// failed work at once when there is another agent to fetch from, or a new leader to publish through.
 func (f *Follower) FollowRoster(ctx context.Context) {
 	changed, stop := f.Node.WatchRoster()
 	defer stop()
+
 	var last tree.Roster
 	for {
 		if now := f.Node.Roster(); !hasSameSources(last, now) {
@@ -395,6 +443,7 @@ func (f *Follower) FollowRoster(ctx context.Context) {
 			}
 			continue // it may have changed meanwhile
 		}
+
 		select {
 		case <-ctx.Done():
 			return

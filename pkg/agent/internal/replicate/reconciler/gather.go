@@ -20,15 +20,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// DeletionTime is how long a registry may take to delete a tag. It does so in steps, and may list the tag
-// until the last one although it shows nothing.
+// DeletionTime is how long a registry may take to delete a tag. It deletes in several steps. Until the last
+// step, it may still list the tag although it serves nothing for it.
 const DeletionTime = 2 * time.Second
 
-// recordDelay is how long a change by another member of a shared storage is left alone. This site may not have
-// its record yet.
+// recordDelay is how long this site leaves a change alone that another member has made in a shared storage.
+// The record for that change may not have reached this site yet.
 const recordDelay = 3 * time.Second
 
-// refFacts are what is known of a ref when it is reconciled.
+// refFacts is everything that a worker knows about a ref during one attempt. It extends the input of
+// reconcile.Decide with the data that is needed to carry out the decision.
 type refFacts struct {
 	reconcile.Facts
 	ref      catalog.Ref
@@ -46,7 +47,8 @@ type refFacts struct {
 	frozenUntil time.Time
 }
 
-// readLocalFacts returns the record and the stored state of a ref. They must be read before the registry.
+// readLocalFacts returns new facts with the record and the stored state of a ref. It must be called before the
+// registry is asked for the tag.
 func (r *Reconciler) readLocalFacts(ref catalog.Ref, why queue.Cause) (facts *refFacts, err error) {
 	facts = &refFacts{ref: ref, key: queue.KeyOf(ref), why: why}
 	facts.record, facts.wanted = r.Desired.Record(ref)
@@ -55,7 +57,8 @@ func (r *Reconciler) readLocalFacts(ref catalog.Ref, why queue.Cause) (facts *re
 	return facts, err
 }
 
-// gather completes the facts of a ref whose tag shows the observed digest, with all that needs no request.
+// gather completes the facts with everything that needs no further request to the registry. observed is the
+// digest that the registry serves for the tag, or empty if the tag is missing.
 func (r *Reconciler) gather(facts *refFacts, observed string) {
 	snap := r.Desired.Catalog()
 	facts.observed = observed
@@ -82,6 +85,7 @@ func (r *Reconciler) gather(facts *refFacts, observed string) {
 		DeletionTime:      DeletionTime,
 		RecordDelay:       recordDelay,
 	}
+
 	facts.Distrusted = r.History.Distrusted(facts.ref, facts.state, observed)
 	facts.isUnconfirmed = r.History.IsFromBeforeLoss(facts.state) && facts.wanted.GetRevision() == facts.state.BaseRevision
 	facts.HadImage = observed == "" && r.Refs.HadImage(facts.record, facts.state)
@@ -105,13 +109,17 @@ func (r *Reconciler) gather(facts *refFacts, observed string) {
 			facts.Live = true // a pin keeps its signatures
 		}
 	}
+
 	if facts.Shadow && facts.wanted != nil && observed == "" {
 		facts.DeletionReported, facts.ImageDeleted = r.History.DeletionReported(facts.wanted, true), r.History.DeletionReported(facts.wanted, false)
 	}
 	if observed == "" && catalog.SignedDigest(facts.ref.Tag) != "" {
-		facts.SignsHeld, _ = r.Deliverer.SignsHeld(facts.record) // a store that fails ends the attempt elsewhere
+		// The error is ignored, since a failing store ends the attempt at another step.
+		facts.SignsHeld, _ = r.Deliverer.SignsHeld(facts.record)
 	}
+
 	r.gatherLapse(facts, snap)
+
 	if facts.Shared {
 		roster := r.Node.Roster()
 		facts.UpToDate = roster.Root != "" && snap.Position().GetRevision() >= roster.Head
@@ -119,7 +127,8 @@ func (r *Reconciler) gather(facts *refFacts, observed string) {
 	}
 }
 
-// decide answers the questions of reconcile.Decide, until that has a decision.
+// decide returns the decision for a ref. reconcile.Decide does no I/O, and instead returns a question when it
+// needs a fact that costs requests. decide answers each question, and calls it again.
 func (r *Reconciler) decide(ctx context.Context, facts *refFacts) (reconcile.Decision, error) {
 	facts.Answers = map[reconcile.Question]bool{}
 	for {
@@ -127,6 +136,7 @@ func (r *Reconciler) decide(ctx context.Context, facts *refFacts) (reconcile.Dec
 		if decision.Next != reconcile.Ask {
 			return decision, nil
 		}
+
 		yes, err := r.answer(ctx, facts, decision.Question)
 		if err != nil {
 			return decision, err
@@ -135,7 +145,7 @@ func (r *Reconciler) decide(ctx context.Context, facts *refFacts) (reconcile.Dec
 	}
 }
 
-// answer asks the registry.
+// answer asks the registry for the answer to a question of reconcile.Decide.
 func (r *Reconciler) answer(ctx context.Context, facts *refFacts, question reconcile.Question) (bool, error) {
 	switch question {
 	case reconcile.HasPlatforms:
@@ -148,7 +158,8 @@ func (r *Reconciler) answer(ctx context.Context, facts *refFacts, question recon
 		return r.Registry.IsListed(ctx, facts.ref)
 	case reconcile.IsIntact:
 		intact, err := r.History.IsIntact(ctx)
-		// Another worker may have noted the loss since the facts were gathered.
+		// Another worker may have stored a loss of the registry since the facts were gathered. The marker then
+		// looks intact again, but the facts are outdated.
 		return intact && r.History.Distrusted(facts.ref, facts.state, facts.observed) == facts.Distrusted, err
 	case reconcile.ChangedByUser:
 		if newer, err := r.servesNewer(ctx, facts); newer || err != nil || facts.observed != "" {
@@ -169,15 +180,19 @@ func (r *Reconciler) answer(ctx context.Context, facts *refFacts, question recon
 	return false, fmt.Errorf("unknown question %d about %s", question, facts.ref)
 }
 
-// predatesTarget reports whether the registry dates a tag before the push of its record, and before this site saw that
-// record there. These times come from different clocks, and both must agree.
+// predatesTarget reports whether the image under a tag was pushed before the record's image, so that it must
+// have come back with a backup. The registry's time of the push must be before two other times: the push of
+// the record, and when this site saw the record's image in the registry. They come from different clocks, so
+// both must agree.
 func (r *Reconciler) predatesTarget(ctx context.Context, facts *refFacts) (bool, error) {
 	if r.Refs.NotifiedSince(facts.ref, facts.observed, facts.state.At) {
-		// A restore sends no notification, and a push leaves the image that it replaces. So the registry's clock is behind.
+		// A restore sends no notification, and a push leaves the image that it replaces in the repository. If
+		// both signs of a push are there, an early time only means that the registry's clock is behind.
 		if has, err := r.answer(ctx, facts, reconcile.HasTarget); has || err != nil {
 			return false, err
 		}
 	}
+
 	pushed, err := r.Registry.PushTime(ctx, facts.ref.Repository, facts.ref.Tag, facts.observed)
 	if errors.Is(err, registry.ErrUnavailable) || ctx.Err() != nil {
 		return false, cmp.Or(err, ctx.Err())
@@ -185,6 +200,7 @@ func (r *Reconciler) predatesTarget(ctx context.Context, facts *refFacts) (bool,
 	if pushed.IsZero() { // for example, the account may not read artifacts
 		return false, nil
 	}
+
 	latest := pushed.Add(facts.ClockBound)
 	return latest.Before(catalog.OrderedAt(facts.wanted)) && latest.Before(facts.state.At), nil
 }
@@ -198,11 +214,13 @@ func HasManifest(ctx context.Context, r Registry, repo, digest string) (bool, er
 	return served != "", err
 }
 
-// servesNewer reports whether the registry still shows something that was published from it later than a record. Then
-// it was not restored from a backup since. Without the shadow mode, the marker tells that.
+// servesNewer reports whether the registry still serves an image that was published from it after the record
+// of a ref. If so, it was not restored from a backup since that record. This check is for the shadow mode,
+// where there is no marker to reveal a restore. It examines only the first few of the later records.
 func (r *Reconciler) servesNewer(ctx context.Context, facts *refFacts) (bool, error) {
 	const tries, maxRecords = 3, 10_000 // requests, and records
 	requests, records := 0, 0
+
 	for record := range r.Desired.Catalog().Since(facts.wanted.GetRevision()) {
 		records++
 		if records > maxRecords {
@@ -211,6 +229,7 @@ func (r *Reconciler) servesNewer(ctx context.Context, facts *refFacts) (bool, er
 		if record.GetOrigin() != r.Config.Site || catalog.Tombstone(record) || catalog.RefOf(record) == facts.ref {
 			continue
 		}
+
 		requests++
 		if requests > tries {
 			break

@@ -16,9 +16,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/reconcile"
 )
 
-// The steps that leave a tag as it is.
+// This file has the steps that leave a tag in the registry as it is. They only update the stored and the
+// reported state of its ref.
 
-// leave reports a tag that differs from its record.
+// leave notes that a tag differs from its record and stays so. The site reports the ref with the given state,
+// reason and cause.
 func (r *Reconciler) leave(facts *refFacts, state, reason string, cause *treev1.Trouble) {
 	r.Refs.Leave(facts.ref, facts.wanted.GetRevision(), refs.Difference{
 		State:  state,
@@ -28,8 +30,9 @@ func (r *Reconciler) leave(facts *refFacts, state, reason string, cause *treev1.
 	})
 }
 
-// leaveUnread handles the error of a tag that could not be read. In a closed repository that is no error, unless
-// the site should have the image.
+// leaveUnread handles the error err of a request for a tag, and returns the error for the worker. A closed
+// repository (see local.IsClosed), such as one in a proxy cache, can have no content. There the error is
+// ignored, unless the site should have the image.
 func (r *Reconciler) leaveUnread(facts *refFacts, err error) error {
 	if !local.IsClosed(err) {
 		r.Publisher.NoteUnread(facts.ref, facts.wanted, facts.state, err)
@@ -44,28 +47,32 @@ func (r *Reconciler) leaveUnread(facts *refFacts, err error) error {
 	return nil
 }
 
-// reportDrift reports a tag that differs from its record and is left as it is.
+// reportDrift reports a tag that differs from its record, and leaves it as it is.
 func (r *Reconciler) reportDrift(ctx context.Context, facts *refFacts, verdict reconcile.Verdict) error {
 	if facts.observed == "" && facts.Deletion != nil {
 		return r.Publisher.EndDeletion(ctx, facts.wanted)
 	}
+
+	// The tag is newer than the record, because headquarters was restored from a backup.
 	if facts.BaseIsNewer {
 		record, _ := r.Desired.Record(facts.ref)
 		newer := causes.NewerThanBackup(cmp.Or(record, facts.wanted), cmp.Or(facts.state.LastChange(facts.observed).GetDigest(), facts.observed))
 		r.leave(facts, refs.Drifted, newer.GetSummary(), newer)
 		return nil
 	}
+
 	r.Events.Warning("Drift", facts.ref.String(), verdict.Reason)
 	r.leave(facts, refs.Drifted, verdict.Reason, r.ExplainDrift(facts.ref, facts.observed))
 	return nil
 }
 
-// warnDeleted reports that the newest image or the live release was deleted. A rule does so every night, and only the
-// first time is news.
+// warnDeleted warns that the newest image or the live release was deleted in this registry. A retention rule
+// may do that every night, so it warns only once for each image, and not at all for signatures.
 func (r *Reconciler) warnDeleted(facts *refFacts, verdict reconcile.Verdict) {
 	if catalog.SignedDigest(facts.ref.Tag) != "" || !r.Refs.NoteDeleted(facts.ref, catalog.TagDigest(facts.wanted)) {
 		return
 	}
+
 	what := verdict.Reason
 	if verdict.Action == reconcile.Accept {
 		what = "the only image of the repository was deleted here, and stays deleted"
@@ -74,9 +81,9 @@ func (r *Reconciler) warnDeleted(facts *refFacts, verdict reconcile.Verdict) {
 		"or pulls, or that does not retain this tag: see 'fanoutctl doctor'")
 }
 
-// leaveForeign leaves a tag alone that does not belong to the catalog, and notes what helps later: what an
-// old tag shows, so that a push to it is noticed; else where its content is, so that it need not be sent
-// again.
+// leaveForeign leaves a tag alone that does not belong to the catalog, and stores what will be useful later.
+// For a tag from before the agent, that is its digest, so that a push to it is noticed. For any other tag it
+// is the location of its content, so that this content need not be fetched for other images.
 func (r *Reconciler) leaveForeign(ctx context.Context, facts *refFacts) error {
 	if r.isUnrecordedOld(facts) {
 		if err := r.Refs.SetOldDigest(facts.ref, facts.state, facts.observed, facts.askedAt); err != nil {
@@ -87,8 +94,9 @@ func (r *Reconciler) leaveForeign(ctx context.Context, facts *refFacts) error {
 	} else if !indexed {
 		r.Index(ctx, facts.ref)
 	}
+
 	if facts.wanted.GetDeleted() && facts.observed != "" {
-		// The deletion is done, but people should see that the site still shows the tag.
+		// The deletion needs no more work here, but people should see that the site still has the tag.
 		r.leave(facts, refs.Accepted,
 			"pushed here, and never at headquarters: the deletion leaves it as it is",
 			causes.New(cause.Accepted,
@@ -100,14 +108,17 @@ func (r *Reconciler) leaveForeign(ctx context.Context, facts *refFacts) error {
 	return nil
 }
 
-// isUnrecordedOld reports whether a tag shows an image from before the agent, and this site has not noted that yet.
+// isUnrecordedOld reports whether a tag at headquarters must be stored as old, so that its image is not
+// treated as a push. That applies to an image from before the agent whose digest is not stored yet, and to any
+// image that may have come back with a backup of the registry.
 func (r *Reconciler) isUnrecordedOld(facts *refFacts) bool {
 	isNoted := facts.state.Base == facts.observed && facts.state.BaseRevision == 0 && !facts.state.Gone
 	isUnnotedOld := facts.Existing && !isNoted
 	return r.Config.Headquarters() && (facts.Distrusted || isUnnotedOld)
 }
 
-// leaveEqual leaves a tag alone that is as it should be, and brings what this site knows of it up to date.
+// leaveEqual handles a tag that needs no change. It brings the stored state up to date, and compares the
+// referrers.
 func (r *Reconciler) leaveEqual(ctx context.Context, facts *refFacts) error {
 	isAbsent := facts.state.Known && facts.observed == ""
 	if facts.Unkept && isAbsent {
@@ -117,11 +128,13 @@ func (r *Reconciler) leaveEqual(ctx context.Context, facts *refFacts) error {
 		r.Refs.Dismiss(facts.ref, facts.wanted.GetRevision())
 		return nil
 	}
+
 	if facts.wanted == nil && isAbsent && facts.state.IsOld() && r.Config.Headquarters() {
 		return r.History.ForgetOld(ctx, facts.ref)
 	}
+
 	if facts.isUnconfirmed {
-		// The tag was found correct since the registry was lost, so a later change to it counts again.
+		// The tag was found correct after the loss of the registry, so a later change to it is trusted again.
 		if err := r.Refs.Confirm(facts.ref, facts.state, facts.askedAt); err != nil {
 			return err
 		}
@@ -137,6 +150,7 @@ func (r *Reconciler) leaveEqual(ctx context.Context, facts *refFacts) error {
 			return err
 		}
 	}
+
 	r.markDone(facts)
 	return nil
 }
