@@ -27,7 +27,8 @@ func (r *Reconciler) reconcileTag(ctx context.Context, ref catalog.Ref, why queu
 	observed, refusal, err := r.Registry.Look(ctx, ref)
 	isServed := observed != "" && refusal == nil
 	if isServed && r.Registry.AwaitRescan(ctx, ref.Repository, observed) {
-		return r.reconcileTag(ctx, ref, why) // a scan may have started, so the registry may refuse the image now
+		// The agent has just put the image, which may have started a scan. The registry may refuse it now, so ask again.
+		return r.reconcileTag(ctx, ref, why)
 	}
 	if err != nil {
 		return r.leaveUnread(facts, err)
@@ -65,7 +66,8 @@ func (r *Reconciler) reconcileTag(ctx context.Context, ref catalog.Ref, why queu
 // decideAndAct decides on the next step for a ref, and takes it.
 func (r *Reconciler) decideAndAct(ctx context.Context, facts *refFacts) error {
 	decision, err := r.decide(ctx, facts)
-	if decision.Withdraw { // also if a question failed, since the tag is back in any case
+	// The listed deletion is withdrawn even if the decision has failed, since the tag is back in any case.
+	if decision.Withdraw {
 		err = cmp.Or(r.Publisher.WithdrawDeletion(ctx, facts.ref), err)
 	}
 	if err != nil {
@@ -78,7 +80,8 @@ func (r *Reconciler) decideAndAct(ctx context.Context, facts *refFacts) error {
 	case reconcile.Republish:
 		return r.republish(ctx, facts)
 	case reconcile.Requeue:
-		if decision.Action == reconcile.Deliver { // it is not delivered, however long it waits for a worker
+		// A sweep has found work for a regular worker. The ref must not count as delivered while it waits for one.
+		if decision.Action == reconcile.Deliver {
 			r.Refs.WantAgain(facts.ref, facts.wanted.GetRevision())
 		}
 		r.Queue.Add(facts.key)
@@ -113,7 +116,8 @@ func (r *Reconciler) decideAndAct(ctx context.Context, facts *refFacts) error {
 	case decision.Next == reconcile.Freeze:
 		return r.Deliverer.Freeze(ctx, facts.record, facts.observed, facts.freeze, facts.frozenUntil)
 	case decision.Next == reconcile.StandBy:
-		return &refs.Wait{For: queue.Member} // another member has changed the shared storage, and its record may be on its way
+		// Another member has changed the shared storage, and the record for that change may still be on its way.
+		return &refs.Wait{For: queue.Member}
 	case decision.Turn:
 		if err := r.Deliverer.CheckTurn(ctx, facts.wanted); err != nil {
 			return err
@@ -123,7 +127,8 @@ func (r *Reconciler) decideAndAct(ctx context.Context, facts *refFacts) error {
 	if err := r.fetchSkipped(ctx, facts, decision); err != nil {
 		return err
 	}
-	if facts.Shared && (decision.Turn || decision.Action == reconcile.Trim) {
+	changesTag := decision.Turn || decision.Action == reconcile.Trim
+	if facts.Shared && changesTag {
 		if err := r.checkCatalogCurrent(ctx, facts); err != nil {
 			return err
 		}
@@ -147,15 +152,17 @@ func (r *Reconciler) fetchSkipped(ctx context.Context, facts *refFacts, decision
 	if decision.Action != reconcile.Deliver || desired.ChangedBy(facts.record) != "" {
 		return nil
 	}
-	if err := r.Deliverer.FetchSkipped(ctx, facts.ref); !refs.WaitsFor(err, queue.Timeout) {
-		return err
+	err := r.Deliverer.FetchSkipped(ctx, facts.ref)
+	if refs.WaitsFor(err, queue.Timeout) {
+		return nil // The tag does not wait for them. The worker tries them again afterwards: see retrySkipped.
 	}
-	return nil // the worker tries again after the tag
+	return err
 }
 
 // carryOut carries out the action of a decision.
 func (r *Reconciler) carryOut(ctx context.Context, facts *refFacts, decision reconcile.Decision) error {
-	if catalog.Optional(facts.wanted) && (decision.Action == reconcile.None || decision.Action == reconcile.Adopt) {
+	keepsTag := decision.Action == reconcile.None || decision.Action == reconcile.Adopt
+	if catalog.Optional(facts.wanted) && keepsTag {
 		return r.leaveExpired(facts)
 	}
 	if decision.Warn {
@@ -233,9 +240,11 @@ func (r *Reconciler) move(ctx context.Context, facts *refFacts, decision reconci
 	if err != nil || decision.Action == reconcile.Remove || !r.Config.Headquarters() {
 		return err
 	}
+
+	// A referrer that was pushed to headquarters during the delivery was not known to belong to this record. So the ref
+	// is checked again if its tag has moved. The tag may instead still wait for other tags, or for the end of a freeze.
 	st, err := r.Refs.Stored(facts.ref)
-	if err == nil && st.Base == facts.wanted.GetTarget().GetDigest() { // else the tag waits for others, or for the end of a freeze
-		// A referrer that was pushed here meanwhile was not known to belong to this record then.
+	if err == nil && st.Base == facts.wanted.GetTarget().GetDigest() {
 		r.Queue.Add(facts.key)
 	}
 	return err

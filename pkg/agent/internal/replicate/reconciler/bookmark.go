@@ -49,8 +49,8 @@ type bookmark struct {
 func (f *Follower) bookmarkTerms(snap *catalog.Snapshot) []byte {
 	// Marshal can't fail, since the rule was decoded from a message.
 	rule, _ := proto.MarshalOptions{Deterministic: true}.Marshal(snap.KeepRule())
-	return fmt.Appendf(nil, "%q %d %x %q %q", snap.Position().GetScope(), snap.Keep(), rule, f.Desired.Platforms.String(),
-		f.Config.Registry.Names)
+	return fmt.Appendf(nil, "%q %d %x %q %q",
+		snap.Position().GetScope(), snap.Keep(), rule, f.Desired.Platforms.String(), f.Config.Registry.Names)
 }
 
 // usesBookmark reports whether this site can keep a bookmark. That needs a complete catalog and a registry. It
@@ -63,8 +63,10 @@ func (f *Follower) usesBookmark(snap *catalog.Snapshot) bool {
 // which the caller must read all records. That is 0 if there is no valid bookmark.
 func (f *Follower) resumeFromBookmark(snap *catalog.Snapshot) uint64 {
 	if !f.usesBookmark(snap) {
-		if f.Config.Mode == config.ModeShadow { // states are forgotten there, so the bookmark would become false
-			_ = f.Store.PutValue(bookmarkKey, nil) // at worst, the sweep finds those refs
+		// The shadow mode forgets stored states, which would make a bookmark false. If the bookmark can't be removed,
+		// the sweep still finds those refs.
+		if f.Config.Mode == config.ModeShadow {
+			_ = f.Store.PutValue(bookmarkKey, nil)
 		}
 		return 0
 	}
@@ -74,12 +76,7 @@ func (f *Follower) resumeFromBookmark(snap *catalog.Snapshot) uint64 {
 		f.Logger.Warn("reading the bookmark failed; all records are compared with the store", "error", err)
 		return 0
 	}
-	if mark.Epoch != snap.Position().GetEpoch() || mark.Revision > snap.Position().GetRevision() ||
-		!slices.Equal(mark.Terms, f.bookmarkTerms(snap)) || snap.Foreign(&catalogv1.Position{
-		Epoch:    mark.Epoch,
-		Revision: mark.Revision,
-		Sum:      mark.Sum,
-	}) {
+	if !f.isBookmarkValid(mark, snap) {
 		return 0
 	}
 
@@ -97,13 +94,24 @@ func (f *Follower) resumeFromBookmark(snap *catalog.Snapshot) uint64 {
 	// Records with releases or pins can have content to deliver ahead of their tags. Whether that has arrived
 	// is known only in memory, so the bookmark does not cover them.
 	for record := range snap.Marked() {
-		if !f.Refs.HasAhead(record) { // that is known in memory only
+		if !f.Refs.HasAhead(record) {
 			f.queueOrDefer(snap, record)
 		}
 	}
 
 	// The most recent records are always read again.
 	return min(mark.Revision, f.Desired.BeforeRecent(snap))
+}
+
+// isBookmarkValid reports whether a bookmark was made under the current terms, and for a position in the history of snap.
+func (f *Follower) isBookmarkValid(mark bookmark, snap *catalog.Snapshot) bool {
+	if mark.Epoch != snap.Position().GetEpoch() || mark.Revision > snap.Position().GetRevision() {
+		return false
+	}
+	if !slices.Equal(mark.Terms, f.bookmarkTerms(snap)) {
+		return false
+	}
+	return !snap.Foreign(&catalogv1.Position{Epoch: mark.Epoch, Revision: mark.Revision, Sum: mark.Sum})
 }
 
 // storeBookmarkIfDue stores a new bookmark, at most once in bookmarkInterval. The caller must have handled or
@@ -116,15 +124,21 @@ func (f *Follower) storeBookmarkIfDue(snap *catalog.Snapshot) {
 
 	mark := bookmark{Epoch: snap.Position().GetEpoch(), Revision: f.Refs.Reached(), Terms: f.bookmarkTerms(snap)}
 	mark.Sum, _ = snap.SumAt(mark.Revision)
-	for _, key := range f.Queue.Prompted() { // first, since a worker makes a ref pending before it returns the key
+
+	// The queue is read before the pending refs. A worker makes a ref pending before it finishes the key, so in this
+	// order no open ref is missed.
+	for _, key := range f.Queue.Prompted() {
 		if key.Tag != "" {
 			mark.Open = append(mark.Open, key.Repository+":"+key.Tag)
 		}
 	}
 	pending, _ := f.Refs.AllPending()
 	for id, report := range pending {
-		// A tag that stays deleted is found in the list of its repository, and there may be very many.
-		if s := report.GetState(); report.GetDigest() != "" || s != refs.Accepted && s != refs.Drifted {
+		// Tags that stay deleted on purpose are left out. There may be very many, and the sweep finds them in the list
+		// of their repository.
+		isLeftAsItIs := report.GetState() == refs.Accepted || report.GetState() == refs.Drifted
+		staysDeleted := isLeftAsItIs && report.GetDigest() == ""
+		if !staysDeleted {
 			mark.Open = append(mark.Open, id)
 		}
 	}

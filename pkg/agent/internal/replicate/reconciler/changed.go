@@ -19,10 +19,15 @@ import (
 // catalog, so the leader rejects each of its proposals. And a registry with replicas may alternate between two
 // answers.
 const (
-	ChangedImmediateRetries = 2 // attempts that follow at once
-	ChangedFirstWait        = 20 * time.Millisecond
-	changedMaxWait          = 5 * time.Second
-	ChangedFailureThreshold = 8 // attempts in a row after which it counts as a failure
+	// ChangedImmediateRetries is the number of retries that follow at once.
+	ChangedImmediateRetries = 2
+	// ChangedFirstWait is the wait before the next retry. It doubles with each further retry, up to changedMaxWait.
+	ChangedFirstWait = 20 * time.Millisecond
+	changedMaxWait   = 5 * time.Second
+	// changedMaxDoublings keeps the doubled wait from overflowing.
+	changedMaxDoublings = 10
+	// ChangedFailureThreshold is the number of such attempts in a row from which they count as a failure.
+	ChangedFailureThreshold = 8
 )
 
 // ChangedWait returns the wait after an attempt that has ended with causes.ErrChanged. failures is the number
@@ -31,8 +36,9 @@ func ChangedWait(e *env.Env, failures int) time.Duration {
 	if failures < ChangedImmediateRetries {
 		return time.Millisecond
 	}
-	d := min(ChangedFirstWait<<min(failures-ChangedImmediateRetries, 10), changedMaxWait)
-	return e.Between(d/2, d)
+	doublings := min(failures-ChangedImmediateRetries, changedMaxDoublings)
+	limit := min(ChangedFirstWait<<doublings, changedMaxWait)
+	return e.Between(limit/2, limit)
 }
 
 // WhileChanged calls try, with growing pauses, until it returns something other than causes.ErrChanged or ctx

@@ -53,17 +53,23 @@ func (r *Reconciler) lapse(ctx context.Context, facts *refFacts) error {
 // registry.
 func (r *Reconciler) leaveExpired(facts *refFacts) error {
 	if facts.observed == "" && facts.state.TagMayExist() {
-		err := r.Refs.MarkExpiredGone(facts.wanted, facts.askedAt) // first, so that the last of an image's tags finds no other
-		if err == nil && !r.Config.Headquarters() && !facts.Unkept && catalog.IsRelease(facts.ref.Tag) && !r.Refs.HasSameOrNewer(facts.wanted) {
-			r.warnDeleted(facts, reconcile.Verdict{
-				Reason: "the newest image was deleted here, and stays deleted, since it has expired at headquarters"})
+		// The loss is stored first. If an image loses several tags, the last of them then finds no other tag, and warns.
+		if err := r.Refs.MarkExpiredGone(facts.wanted, facts.askedAt); err != nil {
+			return err
 		}
-		return err
+		isKeptRelease := !facts.Unkept && catalog.IsRelease(facts.ref.Tag)
+		if !r.Config.Headquarters() && isKeptRelease && !r.Refs.HasSameOrNewer(facts.wanted) {
+			r.warnDeleted(facts, reconcile.Verdict{
+				Reason: "the newest image was deleted here, and stays deleted, since it has expired at headquarters",
+			})
+		}
+		return nil
 	}
 
-	showsRecord := facts.observed != "" && facts.observed == catalog.TagDigest(facts.wanted)
-	isStored := facts.state.Base == facts.observed && facts.state.BaseRevision == facts.wanted.GetRevision() && !facts.isUnconfirmed
-	if showsRecord && !isStored && !facts.Unkept {
+	servesRecord := facts.observed != "" && facts.observed == catalog.TagDigest(facts.wanted)
+	isBaseCurrent := facts.state.Base == facts.observed && facts.state.BaseRevision == facts.wanted.GetRevision()
+	isStored := isBaseCurrent && !facts.isUnconfirmed
+	if servesRecord && !isStored && !facts.Unkept {
 		return r.Refs.MarkDelivered(facts.wanted, facts.askedAt)
 	}
 	r.markDone(facts)

@@ -50,8 +50,8 @@ func (r *Reporter) Failed(key queue.Key, failure refs.Failure, wait time.Duratio
 	ref := key.Ref()
 	err := failure.Err
 	failures := failure.Attempts
-	if disk := r.DiskError(); disk != nil && errors.Is(err, causes.ErrChanged) {
-		err = fmt.Errorf("%w: %w: %w", err, causes.ErrBehind, disk)
+	if diskErr := r.DiskError(); diskErr != nil && errors.Is(err, causes.ErrChanged) {
+		err = fmt.Errorf("%w: %w: %w", err, causes.ErrBehind, diskErr)
 	}
 	err = local.WithFreeSpace(r.Env, r.Config.Registry, err)
 
@@ -70,9 +70,11 @@ func (r *Reporter) Failed(key queue.Key, failure refs.Failure, wait time.Duratio
 		// The advice for this cause is to report a bug with the log, so the log needs the full error.
 		displayed = err
 	}
-	if suppressed, shouldLog := r.warnings.allow(fmt.Sprint(explanation.GetCause(), displayed, explanation.GetMend()), time.Now()); shouldLog {
+	reason := fmt.Sprint(explanation.GetCause(), displayed, explanation.GetMend())
+	if suppressed, shouldLog := r.warnings.allow(reason, time.Now()); shouldLog {
 		r.Logger.Warn("work on a ref failed", "ref", ref.String(), "digest", key.Digest, "error", displayed,
-			"cause", explanation.GetCause(), "to_do", explanation.GetMend(), "attempts", failures, "retry_in", wait, "count", 1+suppressed)
+			"cause", explanation.GetCause(), "to_do", explanation.GetMend(), "attempts", failures, "retry_in", wait,
+			"count", 1+suppressed)
 	}
 	r.Logger.Debug("work on a ref failed: the error in full", "ref", ref.String(), "digest", key.Digest, "error", err,
 		"attempts", failures, "retry_in", wait)
@@ -84,7 +86,8 @@ func (r *Reporter) Failed(key queue.Key, failure refs.Failure, wait time.Duratio
 	// outage before the failures of this ref make a wave of a rollout fail.
 	mayBeProxy := errors.Is(err, registry.ErrNotFound) || errors.Is(err, registry.ErrUnauthorized)
 	isEarly := failures < states.FailedAttempts
-	if errors.Is(err, registry.ErrUnavailable) || (mayBeProxy && isEarly) {
+	mayBeRestarting := mayBeProxy && isEarly
+	if errors.Is(err, registry.ErrUnavailable) || mayBeRestarting {
 		r.Recheck.Set()
 	}
 

@@ -78,95 +78,151 @@ type Follower struct {
 	lastBookmarkAt time.Time
 }
 
-// FollowCatalog puts every ref whose record changed into the queue until ctx ends. It starts at the
-// bookmark, if there is one. For the records that were delivered before, no request to the registry is needed.
+// deferredRetryInterval is how often the Follower checks whether the queue has room for deferred records.
+const deferredRetryInterval = time.Second
+
+// catalogCursor is how far FollowCatalog has read the catalog, and under which conditions.
+//
+// Usually records arrive in the order of their revisions. But during a resync, in which the group receives its catalog
+// from the parent again, records with old revisions can arrive at any time.
+type catalogCursor struct {
+	// handled is the revision up to which all records were queued, deferred or found delivered. It is set to 0 to read
+	// all records again, and does not advance during a resync.
+	handled uint64
+	// resyncRead is the revision up to which records were read during the current resync.
+	resyncRead uint64
+	// isReplaced is true if the catalog was replaced, and the refs that it no longer has are not dropped yet. It stays
+	// true until no resync runs, since one resync may directly follow another.
+	isReplaced bool
+
+	// The fields below are the conditions under which the records were read: see rewindOnChange.
+	epoch      string
+	scope      string
+	keep       uint32
+	keepRule   *catalogv1.KeepRule
+	takeovers  string
+	moveBackTo string
+}
+
+// FollowCatalog queues every ref whose record has changed, until ctx ends. It starts at the stored bookmark, if there is
+// one (see bookmark.go). Records that the store lists as delivered are not queued, so they cost no request to the registry.
 func (f *Follower) FollowCatalog(ctx context.Context) {
 	changes, stop := f.Node.Watch()
 	defer stop()
-	var seen, read uint64 // read is how far a resync was followed
-	var epoch, scope, moveBackTo string
-	var replaced bool // it lasts until no resync runs, since one may follow another at once
-	var keep uint32
-	var rule *catalogv1.KeepRule
-	taken := f.Desired.Takeovers()
+
+	cursor := catalogCursor{takeovers: f.Desired.Takeovers()}
 	deletions := deletionWatch{}
 	freezes := freezeWatch{}
 	clusters := clusterWatch{}
 	defer clusters.worker.Wait()
-	// The first sweep checks only the records that are here now, and the store says that later ones were delivered.
-	incomplete := f.SweptBefore() && !desired.IsComplete(f.Desired.Catalog())
+
+	// The first sweep checks only the records that the catalog has now. For records that arrive later, the store may claim
+	// that they were delivered. So an incomplete catalog needs another sweep when it is complete.
+	needsLateSweep := f.SweptBefore() && !desired.IsComplete(f.Desired.Catalog())
+
 	for first := true; ; first = false {
 		snap := f.Desired.Catalog()
-		if incomplete && desired.IsComplete(snap) {
-			incomplete = false
+		if needsLateSweep && desired.IsComplete(snap) {
+			needsLateSweep = false
 			f.Stale.Set()
 		}
+
+		// These parts of the catalog can change without a new record.
 		deletions.update(f, snap)
 		freezes.update(f, snap)
 		clusters.update(ctx, f, snap)
 		f.Queue.WakeIf(queue.RolloutEnd, func(k queue.Key) bool { return snap.ActiveRollout(k.Ref()) == nil })
-		pos := snap.Position()
-		if pos.GetEpoch() != epoch || pos.GetScope() != scope || seen > 0 && seen < snap.Pruned() {
-			// Records with old revisions may be new here, so all are read.
-			epoch = pos.GetEpoch()
-			scope = pos.GetScope()
-			seen = 0
-			read = 0
-			replaced = true
-			f.sweepCoversUpTo = pos.GetRevision()
-			f.Refs.ForgetOutOfTurn()
-		}
-		if snap.Keep() != keep || !proto.Equal(snap.KeepRule(), rule) {
-			keep = snap.Keep()
-			rule = snap.KeepRule()
-			seen = 0
-		}
-		if now := f.Desired.Takeovers(); now != taken { // each ref may need another treatment
-			taken = now
-			seen = 0
-			f.Report.Set()
-		}
-		if now := snap.Recovery().GetMoveBackTo(); now != moveBackTo {
-			moveBackTo = now
-			seen = 0
-		}
-		if seen == 0 {
-			f.sweepCoversUpTo = max(f.sweepCoversUpTo, f.Desired.BeforeRecent(snap))
-		}
-		if seen == 0 || snap.Resyncing() != "" {
-			f.Refs.ExpectOlder()
-		}
+
+		f.rewindOnChange(&cursor, snap)
 		if first {
-			seen = f.resumeFromBookmark(snap)
+			cursor.handled = f.resumeFromBookmark(snap)
 		}
-		if snap.Resyncing() == "" { // else older records that arrive are read once, at the end
-			read = 0
-		}
-		if f.Config.Registry.Type != "none" {
-			read = f.queueSince(snap, max(seen, read))
-		}
-		if snap.Resyncing() == "" {
-			if replaced {
-				f.Refs.Retain(snap)
-				replaced = false
-			}
-			f.queueDeferred(snap)
-			seen = pos.GetRevision()
-			f.Refs.SetReached(seen, f.coveredScope(snap))
-			f.Refs.NoteEpoch(epoch)
-			f.storeBookmarkIfDue(snap)
-		}
-		again := bookmarkInterval
+		f.advance(&cursor, snap)
+
+		interval := bookmarkInterval
 		if f.Refs.HasDeferred() {
-			again = time.Second
+			interval = deferredRetryInterval
 		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-changes:
-		case <-time.After(again):
+		case <-time.After(interval):
 		}
 	}
+}
+
+// rewindOnChange moves the cursor back to the first revision if something has changed that can give unchanged records a
+// new meaning for this site.
+func (f *Follower) rewindOnChange(cursor *catalogCursor, snap *catalog.Snapshot) {
+	// With another epoch or scope, or after tombstones were pruned unread, records with old revisions may be new here.
+	pos := snap.Position()
+	hasMissedPruned := cursor.handled > 0 && cursor.handled < snap.Pruned()
+	if pos.GetEpoch() != cursor.epoch || pos.GetScope() != cursor.scope || hasMissedPruned {
+		cursor.epoch = pos.GetEpoch()
+		cursor.scope = pos.GetScope()
+		cursor.handled = 0
+		cursor.resyncRead = 0
+		cursor.isReplaced = true
+		f.sweepCoversUpTo = pos.GetRevision()
+		f.Refs.ForgetOutOfTurn()
+	}
+
+	// The subscription now keeps other tags.
+	if snap.Keep() != cursor.keep || !proto.Equal(snap.KeepRule(), cursor.keepRule) {
+		cursor.keep = snap.Keep()
+		cursor.keepRule = snap.KeepRule()
+		cursor.handled = 0
+	}
+
+	// Repositories have left the shadow mode or returned to it, so each ref may need a different treatment.
+	if takeovers := f.Desired.Takeovers(); takeovers != cursor.takeovers {
+		cursor.takeovers = takeovers
+		cursor.handled = 0
+		f.Report.Set()
+	}
+
+	// The order to move tags back to a restored catalog has changed.
+	if moveBackTo := snap.Recovery().GetMoveBackTo(); moveBackTo != cursor.moveBackTo {
+		cursor.moveBackTo = moveBackTo
+		cursor.handled = 0
+	}
+
+	if cursor.handled == 0 {
+		f.sweepCoversUpTo = max(f.sweepCoversUpTo, f.Desired.BeforeRecent(snap))
+	}
+	// Tags are put oldest first, so they must wait until all older records are pending.
+	if cursor.handled == 0 || snap.Resyncing() != "" {
+		f.Refs.ExpectOlder()
+	}
+}
+
+// advance queues the records after the cursor. Unless a resync is running, it then moves the cursor to the revision of
+// snap, and notes that revision for the site's report.
+func (f *Follower) advance(cursor *catalogCursor, snap *catalog.Snapshot) {
+	// During a resync, each round continues after the last record that it has read. Older records that arrive meanwhile
+	// are read once, when the resync has ended.
+	isResyncing := snap.Resyncing() != ""
+	if !isResyncing {
+		cursor.resyncRead = 0
+	}
+	if f.Config.Registry.Type != "none" {
+		cursor.resyncRead = f.queueSince(snap, max(cursor.handled, cursor.resyncRead))
+	}
+	if isResyncing {
+		return
+	}
+
+	if cursor.isReplaced {
+		f.Refs.Retain(snap)
+		cursor.isReplaced = false
+	}
+	f.queueDeferred(snap)
+
+	cursor.handled = snap.Position().GetRevision()
+	f.Refs.SetReached(cursor.handled, f.coveredScope(snap))
+	f.Refs.NoteEpoch(cursor.epoch)
+	f.storeBookmarkIfDue(snap)
 }
 
 // queueSince queues the refs whose records are newer than a revision. It returns the revision of the last such
@@ -179,8 +235,8 @@ func (f *Follower) queueSince(snap *catalog.Snapshot, revision uint64) uint64 {
 	queuesByRepository := keepsOnlySomeTags(snap)
 	for record := range snap.Since(revision) {
 		revision = record.GetRevision()
-		if snap.EpochOf(record) == "" { // it is not complete yet, or about to be replaced
-			continue
+		if snap.EpochOf(record) == "" {
+			continue // The catalog is not complete yet, or the record is about to be replaced.
 		}
 		changed[record.GetRepository()] = true
 		if !queuesByRepository || catalog.Tombstone(record) {
@@ -202,11 +258,15 @@ const maxCoveredSize = 2 << 10
 // member is offline, and its last report must then not count for the new repositories.
 func (f *Follower) coveredScope(snap *catalog.Snapshot) *catalogv1.Scope {
 	received := f.Node.Received(snap)
-	if received == nil && len(snap.Members()) > 1 && snap.Position().GetScope() != "" && desired.IsComplete(snap) &&
-		proto.Size(snap.Demand()) <= maxCoveredSize {
+	if received != nil || len(snap.Members()) <= 1 {
+		return received
+	}
+
+	hasWholeDemand := snap.Position().GetScope() != "" && desired.IsComplete(snap)
+	if hasWholeDemand && proto.Size(snap.Demand()) <= maxCoveredSize {
 		return snap.Demand()
 	}
-	return received
+	return nil
 }
 
 // recentRecordAge is the age up to which a record counts as a fresh push. Such a record is queued even if the
@@ -217,15 +277,19 @@ const recentRecordAge = 10 * time.Minute
 // repository of a deferred record is noted, and queueDeferred returns to it later. A record with a higher
 // priority is never deferred.
 func (f *Follower) queueOrDefer(snap *catalog.Snapshot, record *catalogv1.Record) {
-	switch ref := catalog.RefOf(record); {
-	case refs.BasePriority(record, f.Env.Now()) != transferv1.Priority_PRIORITY_BACKLOG:
+	ref := catalog.RefOf(record)
+	if refs.BasePriority(record, f.Env.Now()) != transferv1.Priority_PRIORITY_BACKLOG {
 		f.QueueRecord(snap, record)
 		f.Refs.NoteOutOfTurn(record.GetRevision())
-	case (f.Queue.Full() || f.Refs.IsDeferred(ref.Repository)) && f.mayDefer(record):
-		f.Refs.Defer(ref, record.GetRevision())
-	default:
-		f.QueueRecord(snap, record)
+		return
 	}
+
+	isBacklogged := f.Queue.Full() || f.Refs.IsDeferred(ref.Repository)
+	if isBacklogged && f.mayDefer(record) {
+		f.Refs.Defer(ref, record.GetRevision())
+		return
+	}
+	f.QueueRecord(snap, record)
 }
 
 // mayDefer reports whether a record may wait until the queue has room. It may not if it deletes a tag that
@@ -238,7 +302,9 @@ func (f *Follower) mayDefer(record *catalogv1.Record) bool {
 			return false
 		}
 	}
-	return f.Env.Since(record.GetPublishedAt().AsTime()).Abs() >= env.Bound(f.Env, recentRecordAge) && f.Refs.Pending(ref) == nil
+
+	age := f.Env.Since(record.GetPublishedAt().AsTime()).Abs()
+	return age >= env.Bound(f.Env, recentRecordAge) && f.Refs.Pending(ref) == nil
 }
 
 // queueDeferred queues deferred records while the registry works and the queue admits them. It queues whole
@@ -285,7 +351,7 @@ func (f *Follower) QueueKept(snap *catalog.Snapshot, changed map[string]bool) {
 // does not need it. It reads only the store, not the registry.
 func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record) {
 	f.Refs.NoteFirstRecord(snap)
-	if f.Config.Headquarters() { // only there is the order of pushes decided
+	if f.Config.Headquarters() { // Only headquarters needs this time, to decide the order of pushes.
 		f.Refs.NoteSeen(record)
 	}
 	f.Refs.Supersede(record)
@@ -295,7 +361,10 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 
 	ref := catalog.RefOf(record)
 	wanted := f.Desired.Project(record)
-	justPublished := f.Config.Headquarters() && wanted.GetOrigin() == f.Config.Site && wanted.GetRevision() > f.sweepCoversUpTo
+
+	// A record that this site has just published counts as delivered only when the publish has stored its result.
+	isOwn := f.Config.Headquarters() && wanted.GetOrigin() == f.Config.Site
+	justPublished := isOwn && wanted.GetRevision() > f.sweepCoversUpTo
 	if justPublished {
 		f.Own.AwaitPublish(ref)
 	}
@@ -306,18 +375,25 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 	// rollback.
 	missedRollback := st.TagMayExist() && !catalog.Optional(wanted)
 	switch {
-	case st.Base == "" && f.Refs.HadImage(record, st): // a new site must get what its frozen group had
+	case st.Base == "" && f.Refs.HadImage(record, st):
+		// The group is frozen, and a new site must get the image that the group had.
 		f.Refs.Want(ref, wanted.GetRevision())
 		f.Queue.Renew(queue.KeyOf(ref))
 	case catalog.Optional(record) && !missedRollback:
+		// The record has expired, so nothing is delivered. But a worker must settle what this site already has.
 		f.Refs.CancelDelivery(ref)
-		if err != nil || f.Refs.Pending(ref) != nil || st.TagMayExist() && (!isDelivered || !f.Desired.KeepsIn(snap, ref)) {
+		needsWorker := err != nil || f.Refs.Pending(ref) != nil
+		if !needsWorker && st.TagMayExist() {
+			needsWorker = !isDelivered || !f.Desired.KeepsIn(snap, ref)
+		}
+		if needsWorker {
 			f.Queue.Renew(queue.KeyOf(ref))
 		}
 		f.Refs.Dismiss(ref, wanted.GetRevision())
 	case !catalog.Tombstone(record) && !f.Desired.KeepsIn(snap, ref):
+		// The group does not keep the tag. If it was delivered here, a worker may have to remove it.
 		if st.Known || err != nil {
-			f.Queue.Add(queue.KeyOf(ref)) // it was delivered here, and may have to go
+			f.Queue.Add(queue.KeyOf(ref))
 		}
 		f.Refs.Dismiss(ref, wanted.GetRevision())
 	case !isDelivered:
@@ -354,7 +430,10 @@ func (w *clusterWatch) update(ctx context.Context, f *Follower, snap *catalog.Sn
 
 // freezeWatch notices when freezes begin and end, which changes no record. It then adds an event, and wakes
 // the refs that wait for a thaw.
-type freezeWatch struct{ reported string }
+type freezeWatch struct {
+	// reported describes the freezes at the last update. It is empty if there were none.
+	reported string
+}
 
 func (w *freezeWatch) update(f *Follower, snap *catalog.Snapshot) {
 	var list []string
@@ -400,11 +479,13 @@ func (w *deletionWatch) update(f *Follower, snap *catalog.Snapshot) {
 	} else if w.lastRestore != snap.LastRestore() {
 		restore := map[catalog.Ref]*catalogv1.Deletion{}
 		for d := range snap.AllDeletions() {
-			if ref := (catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}); isToRestore(d) {
-				restore[ref] = d
-				if w.queuedRestores[ref] != d {
-					f.Queue.Add(queue.KeyOf(ref))
-				}
+			if !isToRestore(d) {
+				continue
+			}
+			ref := catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}
+			restore[ref] = d
+			if w.queuedRestores[ref] != d {
+				f.Queue.Add(queue.KeyOf(ref))
 			}
 		}
 		w.lastRestore = snap.LastRestore()
@@ -434,14 +515,14 @@ func (f *Follower) FollowRoster(ctx context.Context) {
 
 	var last tree.Roster
 	for {
-		if now := f.Node.Roster(); !hasSameSources(last, now) {
-			last = now
+		if roster := f.Node.Roster(); !hasSameSources(last, roster) {
+			last = roster
 			f.Refs.RejoinOrder()
 			f.Queue.Hurry()
 			if !wait.Sleep(ctx, minHurryInterval) {
 				return
 			}
-			continue // it may have changed meanwhile
+			continue // The roster may have changed again during the pause.
 		}
 
 		select {
@@ -454,6 +535,7 @@ func (f *Follower) FollowRoster(ctx context.Context) {
 
 // hasSameSources reports whether two rosters name the same agents to fetch from and to publish through.
 func hasSameSources(x, y tree.Roster) bool {
-	return x.Root == y.Root && x.RootAddr == y.RootAddr && x.Carrier == y.Carrier && x.Parent == y.Parent &&
-		slices.Equal(x.Members, y.Members) && slices.Equal(x.Parents, y.Parents)
+	hasSameLeader := x.Root == y.Root && x.RootAddr == y.RootAddr
+	hasSameLink := x.Carrier == y.Carrier && x.Parent == y.Parent
+	return hasSameLeader && hasSameLink && slices.Equal(x.Members, y.Members) && slices.Equal(x.Parents, y.Parents)
 }

@@ -32,18 +32,28 @@ const recordDelay = 3 * time.Second
 // reconcile.Decide with the data that is needed to carry out the decision.
 type refFacts struct {
 	reconcile.Facts
-	ref      catalog.Ref
-	key      queue.Key
-	why      queue.Cause       // why the ref is reconciled
-	record   *catalogv1.Record // as it is in the catalog; nil: it is not there
-	wanted   *catalogv1.Record // as this site's group should show it
-	state    refs.Stored       // what this site did last with the ref
-	observed string            // the digest that the registry shows; empty: the tag is not there
-	askedAt  time.Time         // the registry was asked after this time
-	// isUnconfirmed means that the state is from before a loss of the registry, and its record has not changed since.
+	ref catalog.Ref
+	key queue.Key
+	// why is the reason for which the ref was queued.
+	why queue.Cause
+
+	// record is the record as the catalog has it, with the releases for all groups. It is nil if there is none.
+	record *catalogv1.Record
+	// wanted is the record as it applies to this site's group. It is nil if there is none.
+	wanted *catalogv1.Record
+	// state is what this site has stored about its last action for the ref.
+	state refs.Stored
+	// isUnconfirmed is true if state is from before the registry was wiped or restored, and the record has not changed
+	// since.
 	isUnconfirmed bool
 
-	freeze      *catalogv1.Freeze // nil: the tag is not frozen
+	// observed is the digest that the registry serves for the tag. It is empty if the tag is missing.
+	observed string
+	// askedAt is a time just before the registry was asked for the tag.
+	askedAt time.Time
+
+	// freeze is the freeze that keeps the tag from changing, until frozenUntil. It is nil if the tag is not frozen.
+	freeze      *catalogv1.Freeze
 	frozenUntil time.Time
 }
 
@@ -89,29 +99,15 @@ func (r *Reconciler) gather(facts *refFacts, observed string) {
 	facts.Distrusted = r.History.Distrusted(facts.ref, facts.state, observed)
 	facts.isUnconfirmed = r.History.IsFromBeforeLoss(facts.state) && facts.wanted.GetRevision() == facts.state.BaseRevision
 	facts.HadImage = observed == "" && r.Refs.HadImage(facts.record, facts.state)
-	facts.Unkept = facts.wanted != nil && !facts.wanted.GetDeleted() && !r.Desired.KeepsIn(snap, facts.ref)
-	adoptable := !facts.state.Known && observed == catalog.TagDigest(facts.wanted)
-	if facts.Unkept && adoptable && r.Refs.HadImage(facts.record, facts.state) {
-		facts.Unkept = false // a new agent adopts what the frozen group kept, so that it can remove that after the freeze
-	}
-	isFromLostRecord := facts.BaseRevision == 0 && facts.state.BaseRevision > 0
-	if facts.Unkept && isFromLostRecord && !facts.BaseIsNewer {
-		facts.BaseRevision = 1 // a restore has lost that revision, but this site has still put the tag
-	}
-	facts.Stays = facts.Unkept && observed != "" && !r.mayTrim(snap, facts.record)
+
+	r.gatherSubscription(facts, snap)
 	if facts.wanted != nil && observed == "" && facts.Drift.Deleted == "accept" {
-		current := r.Desired.Current(snap, facts.ref.Repository)
-		image := cmp.Or(catalog.SignedDigest(facts.ref.Tag), facts.wanted.GetTarget().GetDigest())
-		facts.Newest = image == current.Newest
-		facts.Only = current.Only
-		facts.Live = current.Live[image]
-		if pin, _ := snap.Get(catalog.PinRef(facts.ref.Repository, catalog.SignedDigest(facts.ref.Tag))); catalog.IsPin(pin) {
-			facts.Live = true // a pin keeps its signatures
-		}
+		r.gatherAcceptedDeletion(facts, snap)
 	}
 
 	if facts.Shadow && facts.wanted != nil && observed == "" {
-		facts.DeletionReported, facts.ImageDeleted = r.History.DeletionReported(facts.wanted, true), r.History.DeletionReported(facts.wanted, false)
+		facts.DeletionReported = r.History.DeletionReported(facts.wanted, true)
+		facts.ImageDeleted = r.History.DeletionReported(facts.wanted, false)
 	}
 	if observed == "" && catalog.SignedDigest(facts.ref.Tag) != "" {
 		// The error is ignored, since a failing store ends the attempt at another step.
@@ -123,7 +119,44 @@ func (r *Reconciler) gather(facts *refFacts, observed string) {
 	if facts.Shared {
 		roster := r.Node.Roster()
 		facts.UpToDate = roster.Root != "" && snap.Position().GetRevision() >= roster.Head
-		facts.MemberWorks = slices.ContainsFunc(roster.Sharing, func(m tree.Peer) bool { return m.Site == facts.wanted.GetOrigin() })
+		isOrigin := func(m tree.Peer) bool { return m.Site == facts.wanted.GetOrigin() }
+		facts.MemberWorks = slices.ContainsFunc(roster.Sharing, isOrigin)
+	}
+}
+
+// gatherSubscription adds the facts about a tag that the group's subscription does not keep, so that it may be trimmed.
+func (r *Reconciler) gatherSubscription(facts *refFacts, snap *catalog.Snapshot) {
+	facts.Unkept = facts.wanted != nil && !facts.wanted.GetDeleted() && !r.Desired.KeepsIn(snap, facts.ref)
+
+	// A new agent in a frozen group adopts the tags that the group has kept, so that it can remove them after the freeze.
+	adoptable := !facts.state.Known && facts.observed == catalog.TagDigest(facts.wanted)
+	if facts.Unkept && adoptable && r.Refs.HadImage(facts.record, facts.state) {
+		facts.Unkept = false
+	}
+
+	// A restore of headquarters may have lost the revision that this site delivered. The site has still put the tag, and
+	// may therefore remove it. Any revision above 0 expresses that.
+	isFromLostRecord := facts.BaseRevision == 0 && facts.state.BaseRevision > 0
+	if facts.Unkept && isFromLostRecord && !facts.BaseIsNewer {
+		facts.BaseRevision = 1
+	}
+
+	facts.Stays = facts.Unkept && facts.observed != "" && !r.mayTrim(snap, facts.record)
+}
+
+// gatherAcceptedDeletion adds the facts about a missing tag at a site whose settings accept deletions. The newest image
+// and the live release are put back in spite of that setting, together with their signatures.
+func (r *Reconciler) gatherAcceptedDeletion(facts *refFacts, snap *catalog.Snapshot) {
+	current := r.Desired.Current(snap, facts.ref.Repository)
+	signed := catalog.SignedDigest(facts.ref.Tag) // empty unless the tag is a signature
+	image := cmp.Or(signed, facts.wanted.GetTarget().GetDigest())
+	facts.Newest = image == current.Newest
+	facts.Only = current.Only
+	facts.Live = current.Live[image]
+
+	// The signatures of a pinned image are put back like those of the live release.
+	if pin, _ := snap.Get(catalog.PinRef(facts.ref.Repository, signed)); catalog.IsPin(pin) {
+		facts.Live = true
 	}
 }
 
@@ -162,8 +195,9 @@ func (r *Reconciler) answer(ctx context.Context, facts *refFacts, question recon
 		// looks intact again, but the facts are outdated.
 		return intact && r.History.Distrusted(facts.ref, facts.state, facts.observed) == facts.Distrusted, err
 	case reconcile.ChangedByUser:
-		if newer, err := r.servesNewer(ctx, facts); newer || err != nil || facts.observed != "" {
-			return newer, err
+		hasNewer, err := r.servesNewer(ctx, facts)
+		if hasNewer || err != nil || facts.observed != "" {
+			return hasNewer, err
 		}
 		return r.History.HasRemainingContent(ctx, facts.wanted)
 	case reconcile.LeftWithImage:
@@ -197,8 +231,8 @@ func (r *Reconciler) predatesTarget(ctx context.Context, facts *refFacts) (bool,
 	if errors.Is(err, registry.ErrUnavailable) || ctx.Err() != nil {
 		return false, cmp.Or(err, ctx.Err())
 	}
-	if pushed.IsZero() { // for example, the account may not read artifacts
-		return false, nil
+	if pushed.IsZero() {
+		return false, nil // The registry does not reveal the time, for example because the account may not read artifacts.
 	}
 
 	latest := pushed.Add(facts.ClockBound)
@@ -218,8 +252,11 @@ func HasManifest(ctx context.Context, r Registry, repo, digest string) (bool, er
 // of a ref. If so, it was not restored from a backup since that record. This check is for the shadow mode,
 // where there is no marker to reveal a restore. It examines only the first few of the later records.
 func (r *Reconciler) servesNewer(ctx context.Context, facts *refFacts) (bool, error) {
-	const tries, maxRecords = 3, 10_000 // requests, and records
-	requests, records := 0, 0
+	const (
+		maxRequests = 3
+		maxRecords  = 10_000
+	)
+	var requests, records int
 
 	for record := range r.Desired.Catalog().Since(facts.wanted.GetRevision()) {
 		records++
@@ -231,7 +268,7 @@ func (r *Reconciler) servesNewer(ctx context.Context, facts *refFacts) (bool, er
 		}
 
 		requests++
-		if requests > tries {
+		if requests > maxRequests {
 			break
 		}
 		served, err := r.Registry.Observe(ctx, catalog.RefOf(record))

@@ -15,7 +15,10 @@ import (
 // IsUpToDate reports whether a worker would find nothing to do for a ref whose tag has the digest served. The
 // sweep then need not queue the ref, which saves a request to the registry.
 func (r *Reconciler) IsUpToDate(ref catalog.Ref, served string) (bool, error) {
-	if served == "" || r.Desired.Rests(ref) || r.Refs.Pending(ref) != nil || r.HasOpenWork(ref) {
+	if served == "" || r.Desired.Rests(ref) {
+		return false, nil
+	}
+	if r.Refs.Pending(ref) != nil || r.HasOpenWork(ref) {
 		return false, nil
 	}
 
@@ -24,18 +27,24 @@ func (r *Reconciler) IsUpToDate(ref catalog.Ref, served string) (bool, error) {
 		return false, err
 	}
 	if push := r.Refs.LastPush(ref); push.Digest != served && push.At.After(facts.state.At) {
-		return false, nil // a delivery may have overwritten it
+		return false, nil // The registry has reported another push, which a delivery may have overwritten.
 	}
 
 	r.gather(facts, served)
-	switch d := reconcile.Decide(facts.Facts); {
-	case facts.Distrusted, facts.isUnconfirmed, d.Next != reconcile.Act && d.Next != reconcile.Watch:
+	decision := reconcile.Decide(facts.Facts)
+	isFinal := decision.Next == reconcile.Act || decision.Next == reconcile.Watch
+	if facts.Distrusted || facts.isUnconfirmed || !isFinal {
 		return false, nil
-	case d.Action == reconcile.Foreign && facts.wanted == nil && !r.isUnrecordedOld(facts):
-		return r.Content.IsIndexed(ref.Repository, served)
-	default: // in shadow mode nothing is stored of a tag that is as the catalog says
-		return d.Action == reconcile.None || d.Action == reconcile.Adopt && facts.Shadow, nil
 	}
+
+	// For a tag that does not belong to the catalog, a worker would only index the content.
+	if decision.Action == reconcile.Foreign && facts.wanted == nil && !r.isUnrecordedOld(facts) {
+		return r.Content.IsIndexed(ref.Repository, served)
+	}
+
+	// In shadow mode, nothing is stored for a tag that matches its record, so adopting it is no work.
+	isAdoptedInShadow := decision.Action == reconcile.Adopt && facts.Shadow
+	return decision.Action == reconcile.None || isAdoptedInShadow, nil
 }
 
 // HasOpenWork reports whether there is work for a ref even if its tag has not changed: a pending delivery, an
@@ -45,12 +54,20 @@ func (r *Reconciler) HasOpenWork(ref catalog.Ref) bool {
 	_, isAnnounced := r.Announced.Get(queue.KeyOf(ref))
 
 	switch r.Refs.Pending(ref).GetState() {
-	case "", refs.Accepted, refs.Drifted: // the tag is left as it is
+	case "", refs.Accepted, refs.Drifted:
+		// The ref is synced, or its tag is left as it is on purpose.
 	default:
 		return true
 	}
-	return isAnnounced || r.Refs.RepairNumber(ref) > 0 || !r.Desired.Shadows(ref.Repository) && !r.Refs.HasAhead(record) ||
-		r.Desired.Catalog().Deletion(ref, r.Config.Site) != nil && !r.Desired.Rests(ref)
+
+	if isAnnounced || r.Refs.RepairNumber(ref) > 0 {
+		return true
+	}
+	// In shadow mode, no content is delivered ahead of a tag.
+	if !r.Desired.Shadows(ref.Repository) && !r.Refs.HasAhead(record) {
+		return true
+	}
+	return r.Desired.Catalog().Deletion(ref, r.Config.Site) != nil && !r.Desired.Rests(ref)
 }
 
 // NoteMissing makes a ref pending if its tag is missing because the registry was wiped or restored. Tags are
@@ -63,7 +80,8 @@ func (r *Reconciler) NoteMissing(ref catalog.Ref) {
 	}
 
 	r.gather(facts, "")
-	if d := reconcile.Decide(facts.Facts); d.Next == reconcile.Requeue && d.Action == reconcile.Deliver {
+	decision := reconcile.Decide(facts.Facts)
+	if decision.Next == reconcile.Requeue && decision.Action == reconcile.Deliver {
 		r.Refs.WantAgain(ref, facts.wanted.GetRevision())
 	}
 }

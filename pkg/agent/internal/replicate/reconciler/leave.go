@@ -38,9 +38,13 @@ func (r *Reconciler) leaveUnread(facts *refFacts, err error) error {
 		r.Publisher.NoteUnread(facts.ref, facts.wanted, facts.state, err)
 		return err
 	}
+
 	r.Refs.EndPublish(facts.ref, catalog.TagDigest(facts.wanted))
-	publishedHere := r.Config.Headquarters() && facts.wanted.GetOrigin() == r.Config.Site // by an earlier version
-	if facts.wanted != nil && !publishedHere && !facts.wanted.GetDeleted() && !catalog.Optional(facts.wanted) && r.Desired.Keeps(facts.ref) {
+
+	// Only an earlier version of the agent can have published a tag from a closed repository.
+	publishedHere := r.Config.Headquarters() && facts.wanted.GetOrigin() == r.Config.Site
+	isLive := facts.wanted != nil && !facts.wanted.GetDeleted() && !catalog.Optional(facts.wanted)
+	if isLive && !publishedHere && r.Desired.Keeps(facts.ref) {
 		return err
 	}
 	r.markDone(facts)
@@ -56,7 +60,8 @@ func (r *Reconciler) reportDrift(ctx context.Context, facts *refFacts, verdict r
 	// The tag is newer than the record, because headquarters was restored from a backup.
 	if facts.BaseIsNewer {
 		record, _ := r.Desired.Record(facts.ref)
-		newer := causes.NewerThanBackup(cmp.Or(record, facts.wanted), cmp.Or(facts.state.LastChange(facts.observed).GetDigest(), facts.observed))
+		image := cmp.Or(facts.state.LastChange(facts.observed).GetDigest(), facts.observed)
+		newer := causes.NewerThanBackup(cmp.Or(record, facts.wanted), image)
 		r.leave(facts, refs.Drifted, newer.GetSummary(), newer)
 		return nil
 	}
@@ -89,10 +94,14 @@ func (r *Reconciler) leaveForeign(ctx context.Context, facts *refFacts) error {
 		if err := r.Refs.SetOldDigest(facts.ref, facts.state, facts.observed, facts.askedAt); err != nil {
 			return err
 		}
-	} else if indexed, err := r.Content.IsIndexed(facts.ref.Repository, facts.observed); err != nil {
-		return err
-	} else if !indexed {
-		r.Index(ctx, facts.ref)
+	} else {
+		indexed, err := r.Content.IsIndexed(facts.ref.Repository, facts.observed)
+		if err != nil {
+			return err
+		}
+		if !indexed {
+			r.Index(ctx, facts.ref)
+		}
 	}
 
 	if facts.wanted.GetDeleted() && facts.observed != "" {
@@ -114,7 +123,10 @@ func (r *Reconciler) leaveForeign(ctx context.Context, facts *refFacts) error {
 func (r *Reconciler) isUnrecordedOld(facts *refFacts) bool {
 	isNoted := facts.state.Base == facts.observed && facts.state.BaseRevision == 0 && !facts.state.Gone
 	isUnnotedOld := facts.Existing && !isNoted
-	return r.Config.Headquarters() && (facts.Distrusted || isUnnotedOld)
+	if !r.Config.Headquarters() {
+		return false
+	}
+	return facts.Distrusted || isUnnotedOld
 }
 
 // leaveEqual handles a tag that needs no change. It brings the stored state up to date, and compares the
@@ -129,7 +141,8 @@ func (r *Reconciler) leaveEqual(ctx context.Context, facts *refFacts) error {
 		return nil
 	}
 
-	if facts.wanted == nil && isAbsent && facts.state.IsOld() && r.Config.Headquarters() {
+	isMissingOld := facts.wanted == nil && isAbsent && facts.state.IsOld()
+	if isMissingOld && r.Config.Headquarters() {
 		return r.History.ForgetOld(ctx, facts.ref)
 	}
 
@@ -139,13 +152,20 @@ func (r *Reconciler) leaveEqual(ctx context.Context, facts *refFacts) error {
 			return err
 		}
 	}
-	if facts.why != queue.Swept && facts.wanted != nil && !facts.wanted.GetDeleted() && facts.observed == facts.wanted.GetTarget().GetDigest() {
+
+	// The referrers are compared, unless the sweep has already seen that they have not changed.
+	servesImage := facts.wanted != nil && !facts.wanted.GetDeleted() && facts.observed == facts.wanted.GetTarget().GetDigest()
+	if facts.why != queue.Swept && servesImage {
 		if changed, err := r.Publisher.SyncReferrers(ctx, facts.ref, facts.wanted); changed || err != nil {
 			return err
 		}
 	}
-	if st := facts.state; st.Intent != "" && st.Intent == facts.observed && facts.observed == catalog.TagDigest(facts.wanted) &&
-		st.IntentRevision == facts.wanted.GetRevision() {
+
+	// An earlier attempt may have put the tag, and ended before it could store that.
+	servesIntent := facts.state.Intent != "" && facts.state.Intent == facts.observed
+	isIntentCurrent := facts.observed == catalog.TagDigest(facts.wanted) &&
+		facts.state.IntentRevision == facts.wanted.GetRevision()
+	if servesIntent && isIntentCurrent {
 		if err := r.Deliverer.FinishMove(ctx, facts.wanted); err != nil {
 			return err
 		}
