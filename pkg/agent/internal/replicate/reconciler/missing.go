@@ -19,20 +19,21 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Some registries, such as Amazon ECR, have only the repositories that a person created; a Harbor may have
-// only such projects. When a push is refused for that, the agent tries all repositories that it needs, so
-// that the person can create everything at once.
+// Some registries, such as Amazon ECR, do not create a repository on a push: a person must create it first. In
+// Harbor, the same can be true of projects. When a push is refused for that reason, the agent tests all
+// repositories that it needs, so that the person can create all missing ones at once.
 
 const (
-	// searchTimeout bounds a search. 'fanoutctl doctor' waits for one.
+	// searchTimeout bounds a search. It is short, since 'fanoutctl doctor' waits for the result.
 	searchTimeout = 6 * time.Second
-	// searchInterval is the time between two searches while something is missing.
+	// searchInterval is the time between two searches while a repository is missing.
 	searchInterval = 15 * time.Second
-	// MaxSearched bounds the repositories that a search tries, and those that 'fanoutctl doctor' names.
+	// MaxSearched is the largest number of repositories that a search tests, and that 'fanoutctl doctor'
+	// names.
 	MaxSearched = 100
 )
 
-// Missing searches for the repositories that a person must create. The Explainer has the result.
+// Missing searches for the repositories that a person must create. It stores the result in Explainer.Missing.
 type Missing struct {
 	Registry  *local.Registry
 	Desired   *desired.View
@@ -40,10 +41,12 @@ type Missing struct {
 	Explainer *causes.Explainer
 	Queue     interface{ Add(queue.Key) }
 
-	searching wait.Lock // one search at a time
+	// searching is held during a search, so that only one runs at a time.
+	searching wait.Lock
 }
 
-// Run searches when a push has failed because its repository is missing, and again until none is.
+// Run starts a search when a push has failed because its repository is missing, and repeats it until no
+// repository is missing. It returns when ctx ends.
 func (m *Missing) Run(ctx context.Context) {
 	for {
 		if len(m.Explainer.Missing.All()) == 0 {
@@ -53,6 +56,7 @@ func (m *Missing) Run(ctx context.Context) {
 			case <-m.Explainer.Missing.Found:
 			}
 		}
+
 		m.Search(ctx)
 		if !wait.Sleep(ctx, searchInterval) {
 			return
@@ -60,15 +64,18 @@ func (m *Missing) Run(ctx context.Context) {
 	}
 }
 
-// Search finds out which of the repositories that this site needs are missing. Refs that failed for
-// one that exists now are retried at once.
+// Search finds out which of the repositories that this site needs are missing. Refs that have failed because
+// of a repository that now exists are retried at once.
 func (m *Missing) Search(ctx context.Context) {
 	if m.searching.Lock(ctx) != nil {
 		return
 	}
 	defer m.searching.Unlock()
+
 	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
+
+	// A repository keeps its previous result if it is not tested, or if the test fails for another reason.
 	repos := m.neededRepositories()
 	isMissing := make([]bool, len(repos))
 	var g errgroup.Group
@@ -86,6 +93,7 @@ func (m *Missing) Search(ctx context.Context) {
 		})
 	}
 	_ = g.Wait()
+
 	missing := map[string]bool{}
 	for i, repo := range repos {
 		if isMissing[i] {
@@ -95,8 +103,9 @@ func (m *Missing) Search(ctx context.Context) {
 	m.updatePendingRefs(m.Explainer.Missing.Replace(missing), missing)
 }
 
-// updatePendingRefs updates the advice for pending refs whose repositories are missing, and retries those whose
-// repositories exist now.
+// updatePendingRefs applies the result of a search to the refs that have failed because of a missing
+// repository or project. It retries the refs whose repository exists now, and updates the advice for the
+// others. wasMissing and isMissing are the sets of missing repositories before and after the search.
 func (m *Missing) updatePendingRefs(wasMissing, isMissing map[string]bool) {
 	pending, _ := m.Refs.PendingRefs()
 	for report := range pending {
@@ -104,6 +113,7 @@ func (m *Missing) updatePendingRefs(wasMissing, isMissing map[string]bool) {
 		if exact != cause.NoRepository && exact != cause.NoProject {
 			continue
 		}
+
 		ref := catalog.Ref{Repository: report.GetRepository(), Tag: report.GetTag()}
 		if wasMissing[ref.Repository] && !isMissing[ref.Repository] {
 			m.Queue.Add(queue.KeyOf(ref))
@@ -115,8 +125,8 @@ func (m *Missing) updatePendingRefs(wasMissing, isMissing map[string]bool) {
 	}
 }
 
-// neededRepositories returns the agent's own repositories and those of pending refs. Any other has a tag
-// already, so it exists. Those that are known to be missing come first.
+// neededRepositories returns the repositories to test: the agent's own, and those of pending refs. Any other
+// repository that the site needs already has a tag, so it exists. Repositories in shadow mode are left out.
 func (m *Missing) neededRepositories() []string {
 	needed := map[string]bool{registry.MarkerRepository: true, registry.ScratchRepository: true}
 	snap := m.Desired.Catalog()
@@ -126,11 +136,15 @@ func (m *Missing) neededRepositories() []string {
 			needed[p.GetRepository()] = true
 		}
 	}
+
 	for repo := range needed {
 		if m.Desired.Shadows(repo) {
 			delete(needed, repo)
 		}
 	}
+
+	// The repositories that are known to be missing come first, since a search tests only the first
+	// MaxSearched.
 	repos := slices.DeleteFunc(m.Explainer.Missing.All(), func(repo string) bool { return !needed[repo] })
 	for _, repo := range repos {
 		delete(needed, repo)
@@ -138,7 +152,8 @@ func (m *Missing) neededRepositories() []string {
 	return append(repos, slices.Sorted(maps.Keys(needed))...)
 }
 
-// tryRepository pushes two bytes to a repository. Nothing else shows whether a registry creates it on a push.
+// tryRepository uploads a blob of two bytes to a repository. Only an upload reveals whether the registry
+// creates the repository on a push.
 func (m *Missing) tryRepository(ctx context.Context, repo string) error {
 	if err := m.Registry.EnsureRepository(ctx, repo); err != nil {
 		return err

@@ -13,35 +13,41 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/telemetry"
 )
 
-// outageCheckInterval is the time between two checks of a registry that does not answer, and the least between any two.
+// outageCheckInterval is the time between two checks of a registry that does not answer. Half of it is the
+// minimum time between any two checks.
 const outageCheckInterval = time.Second
 
-// Monitor notices when the registry fails and when it is back. It writes the result into Checks.
+// Monitor notices when the registry fails, and when it works again. It writes the result into Checks.
 type Monitor struct {
+	// Ping checks that the registry answers, and that it accepts the agent's credentials.
 	Ping func(context.Context) error
 	// CheckMarker finds out whether the registry was wiped or restored.
 	CheckMarker func(context.Context) (lost bool, err error)
-	// OnRecovery is called when the registry answers again.
+	// OnRecovery is called when the registry answers again after an outage.
 	OnRecovery func()
-	Recheck    wait.Notifier // set when a request got no answer
-	Address    string
-	// Embedded means that the registry can't lose power without the agent.
+	// Recheck is set by other parts when a request to the registry got no answer. It starts a check early.
+	Recheck wait.Notifier
+
+	// Address is the address of the registry, for events.
+	Address string
+	// Embedded is true if the registry runs inside the agent, so that it can't lose power without the agent.
 	Embedded bool
-	Checks   *local.Checks
-	Env      *env.Env
-	Report   wait.Notifier // set when the site has something new to report
-	Events   *telemetry.Events
-	Logger   *slog.Logger
+
+	Checks *local.Checks
+	Env    *env.Env
+	// Report is set when the site has something new to report.
+	Report wait.Notifier
+	Events *telemetry.Events
+	Logger *slog.Logger
 }
 
-// Run checks regularly whether the registry answers and accepts the credentials, and at once when a
-// request got no answer.
+// Run checks the registry until ctx ends: at regular intervals, and whenever Recheck is set.
 func (m *Monitor) Run(ctx context.Context) {
 	for {
 		checkCtx, cancel := context.WithTimeout(ctx, local.CheckEvery)
 		err := m.Ping(checkCtx)
 		if err == nil {
-			// It may have been replaced since the last check.
+			// The registry may have been wiped or restored since the last check.
 			if _, markerErr := m.CheckMarker(checkCtx); markerErr != nil {
 				m.Logger.Debug("the registry's marker was not checked", "error", markerErr)
 			}
@@ -50,10 +56,12 @@ func (m *Monitor) Run(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
+
 		if errors.Is(err, registry.ErrTooMany) {
 			err = nil // it answers. The sweep after an outage would use up each new allowance.
 		}
 		m.SetRegistryError(err)
+
 		interval := local.CheckEvery
 		if err != nil {
 			interval = outageCheckInterval
@@ -64,9 +72,9 @@ func (m *Monitor) Run(ctx context.Context) {
 	}
 }
 
-// SetRegistryError notes the outcome of a check. When the registry answers again, failed work is retried at
-// once, and a sweep begins: notifications of the last pushes may be missing, and the content may have
-// changed.
+// SetRegistryError notes the result of a check. When the registry answers again after an outage, it calls
+// OnRecovery. That retries failed work at once and starts a sweep, since notifications of the last pushes may
+// be lost, and the content may have changed.
 func (m *Monitor) SetRegistryError(err error) {
 	previous := m.Checks.Update(func(s *local.RegistryState) {
 		if s.Err == nil {
@@ -80,11 +88,13 @@ func (m *Monitor) SetRegistryError(err error) {
 	if (err == nil) == (previous == nil) {
 		return
 	}
+
 	m.Report.Set()
 	if err != nil {
 		m.Events.ReportError("RegistryUnavailable", "", "", err)
 		return
 	}
+
 	text := m.Address
 	if !m.Embedded { // the agent can't tell a power cut of another machine from a restart
 		text += "; if its machine lost power, run fanoutctl verify --repair to find damaged files"

@@ -1,10 +1,11 @@
-// Package reconciler keeps a registry equal to the catalog. Notifications, the catalog and the sweep put refs into a
-// queue, and workers reconcile them in four steps:
+// Package reconciler keeps a site's registry equal to the catalog. The registry's notifications, the Follower
+// of the catalog and the sweep put refs into a queue. Workers take them from there (worker.go), and reconcile
+// each ref in four steps:
 //
 //  1. gather.go reads the facts. It changes no tag, no record and no state of a ref.
 //  2. reconcile.Decide returns the next step, without I/O.
-//  3. act.go takes that step, mostly by asking the Deliverer or the Publisher.
-//  4. result.go reports the outcome, and tells the queue what the ref waits for.
+//  3. act.go takes that step, mostly by calling the Deliverer or the Publisher.
+//  4. result.go reports the outcome, and returns to the queue what the ref waits for.
 package reconciler
 
 import (
@@ -37,7 +38,8 @@ type Node interface {
 	CheckRecord(*catalogv1.Record) error
 }
 
-// History knows the past of the registry. *history.History implements it.
+// History answers questions about the past of the registry: which tags it had before the agent, and whether it
+// was wiped or restored. *history.History implements it.
 type History interface {
 	MergeInput(ref catalog.Ref, wanted *catalogv1.Record, st refs.Stored, observed string) reconcile.Input
 	MarkIfOld(context.Context, catalog.Ref, refs.Stored, reconcile.Input) (bool, error)
@@ -49,11 +51,13 @@ type History interface {
 	DeletionReported(wanted *catalogv1.Record, wasServed bool) bool
 	HasRemainingContent(context.Context, *catalogv1.Record) (bool, error)
 
+	// These methods store what they find out about a loss of the registry.
 	CheckMarker(context.Context) (lost bool, err error)
 	ForgetOld(context.Context, catalog.Ref) error
 }
 
-// Registry is what the keeper reads in this site's registry. *local.Registry implements it.
+// Registry has the requests with which the Reconciler reads this site's registry. *local.Registry implements
+// it.
 type Registry interface {
 	Observe(context.Context, catalog.Ref) (digest string, err error)
 	Look(context.Context, catalog.Ref) (digest string, refusal, err error)
@@ -64,7 +68,7 @@ type Registry interface {
 	PushTime(ctx context.Context, repo, tag, digest string) (time.Time, error)
 }
 
-// Deliverer changes tags in the registry. *deliver.Deliverer implements it.
+// Deliverer fetches content, and changes tags in the registry. *deliver.Deliverer implements it.
 type Deliverer interface {
 	FinishMove(ctx context.Context, wanted *catalogv1.Record) error
 	CheckTurn(context.Context, *catalogv1.Record) error
@@ -73,57 +77,66 @@ type Deliverer interface {
 	Trim(context.Context, *catalogv1.Record) error
 	MoveWithRollout(ctx context.Context, record *catalogv1.Record, observed string) (bool, error)
 	Freeze(ctx context.Context, record *catalogv1.Record, observed string, f *catalogv1.Freeze, until time.Time) error
+
 	NoteSkipped(wanted *catalogv1.Record) error
 	FetchSkipped(context.Context, catalog.Ref) error
 	FetchAhead(context.Context, catalog.Ref) error
 	HoldContent(context.Context, *catalogv1.Record) error
+
 	SignsHeld(*catalogv1.Record) (bool, error)
 	SignsUnderway(catalog.Ref) bool
 }
 
-// Publisher changes the catalog. *publish.Publisher implements it.
+// Publisher enters the changes of this site's registry in the catalog. *publish.Publisher implements it.
 type Publisher interface {
+	// These methods only answer questions.
 	HasOverwrittenPush(ref catalog.Ref, wanted *catalogv1.Record, st refs.Stored, observed string) bool
 	AwaitsPush(k queue.Key, observed string) bool
 	UnlistedReferrers(context.Context, catalog.Ref, *catalogv1.Record) ([]*catalogv1.Descriptor, error)
 
+	// These methods handle pushes.
 	PublishPush(ctx context.Context, ref catalog.Ref, wanted *catalogv1.Record, observed string, seen time.Time) error
 	RecoverOverwritten(ctx context.Context, ref catalog.Ref, wanted *catalogv1.Record, st refs.Stored, observed string) (bool, error)
 	RecordConflict(ctx context.Context, ref catalog.Ref, wanted *catalogv1.Record, observed, reason string) error
 	NoteUnread(ref catalog.Ref, wanted *catalogv1.Record, st refs.Stored, err error)
 
+	// These methods handle deletions.
 	PublishDeletion(ctx context.Context, wanted *catalogv1.Record, since time.Time) error
 	ListLapse(context.Context, *catalogv1.Record) error
 	EndDeletion(context.Context, *catalogv1.Record) error
 	WithdrawDeletion(context.Context, catalog.Ref) error
 
+	// These methods handle referrers, such as signatures.
 	ManifestPushed(ctx context.Context, repo, digest string) error
 	PublishReferrers(context.Context, catalog.Ref, *catalogv1.Record) (changed bool, unlisted []*catalogv1.Descriptor, err error)
 	SyncReferrers(context.Context, catalog.Ref, *catalogv1.Record) (changed bool, err error)
 	ForgetLostReferrers(ctx context.Context, ref catalog.Ref, unlisted []*catalogv1.Descriptor) (int, error)
 }
 
-// Sharing finds out which members use this registry, too. *sharing.Detector implements it.
+// Sharing finds out which other members of the group use the same storage as this site's registry.
+// *sharing.Detector implements it.
 type Sharing interface {
 	Check(context.Context)
 	Recheck(context.Context)
 }
 
-// Announcements are the changes that the registry has reported and does not show yet.
+// Announcements holds the changes that the registry has reported in notifications, and does not serve yet.
 type Announcements interface {
 	Get(queue.Key) (publish.Announcement, bool)
 	Expects(k queue.Key, observed string) bool
 	NoteServed(k queue.Key, observed string, asked time.Time)
 }
 
-// Reconciler reconciles the refs in a queue. It has no state of its own.
+// Reconciler reconciles the refs in a queue. It has no state of its own: the state of each ref is in Refs and
+// Queue.
 type Reconciler struct {
-	Config    *config.Config
-	Env       *env.Env
-	Desired   *desired.View
-	Refs      *refs.Table
-	Queue     *queue.Queue
-	Checks    *local.Checks
+	Config  *config.Config
+	Env     *env.Env
+	Desired *desired.View
+	Refs    *refs.Table
+	Queue   *queue.Queue
+	Checks  *local.Checks
+
 	Node      Node
 	Registry  Registry
 	Content   *source.Local
@@ -132,12 +145,14 @@ type Reconciler struct {
 	Announced Announcements
 	Deliverer Deliverer
 	Publisher Publisher
-	// RepairHolds delivers the held content of a ref again.
+
+	// RepairHolds delivers again the content that this site keeps under holds for a ref.
 	RepairHolds func(context.Context, catalog.Ref) error
-	// Failed reports that work on a key has failed, and is tried again after a wait.
+	// Failed reports that the work on a key has failed, and will be retried after wait.
 	Failed func(key queue.Key, f refs.Failure, wait time.Duration)
-	// ExplainDrift returns what a person can do about a tag that was changed here.
+	// ExplainDrift returns the cause and the advice for a tag that somebody has changed in this registry.
 	ExplainDrift func(ref catalog.Ref, served string) *treev1.Trouble
-	Events       *telemetry.Events
-	Logger       *slog.Logger
+
+	Events *telemetry.Events
+	Logger *slog.Logger
 }

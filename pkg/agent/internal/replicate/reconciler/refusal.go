@@ -13,8 +13,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// checkServed notes whether the registry serves the image of a tag that shows its record. refusal is its answer for the
-// tag itself. The platforms cost a request each, so a sweep asks for them only together with the referrers.
+// A registry can have rules that refuse pulls, for example of images that are not scanned or not signed. Such an image
+// does not count as delivered, even if its tag is correct.
+
+// checkServed notes whether the registry allows pulls of the image under a tag that matches its record.
+// refusal is the error with which the registry has refused the tag itself, or nil.
 func (r *Reconciler) checkServed(ctx context.Context, facts *refFacts, refusal error) error {
 	if facts.observed == "" || facts.observed != catalog.TagDigest(facts.wanted) || facts.Shadow || facts.Unkept || catalog.Optional(facts.wanted) {
 		return r.Refs.ClearUnserved(facts.ref)
@@ -31,13 +34,15 @@ func (r *Reconciler) checkServed(ctx context.Context, facts *refFacts, refusal e
 	return r.Refs.SetUnserved(facts.ref, facts.wanted.GetRevision(), facts.observed, r.Registry.HandleRefusal(ctx, facts.ref, facts.observed, refusal))
 }
 
-// refusalWait returns when to ask again for a pull that a rule refuses. No notification says that the rule allows it now.
-// People wait for rollouts and fresh pushes, so these are checked often. All others share one rate.
+// refusalWait returns how long to wait before a refused pull is tried again. The agent must poll, since no
+// notification reports that a rule allows the pull now.
 func (r *Reconciler) refusalWait(key queue.Key, err error, failures int) time.Duration {
 	ref := key.Ref()
 	if refused := new(causes.RefusedError); errors.As(err, &refused) && refused.Ref != ref {
 		return r.Env.Between(queue.BackoffMax/2, queue.BackoffMax) // the refused ref moves its whole set
 	}
+
+	// People wait for fresh pushes and for rollouts, so these are checked often.
 	wait := queue.Delay(r.Env, failures, queue.FetchBackoffMax, 0)
 	record, _ := r.Desired.Record(ref)
 	since := record.GetPublishedAt()
@@ -47,12 +52,15 @@ func (r *Reconciler) refusalWait(key queue.Key, err error, failures int) time.Du
 	if r.Env.Since(since.AsTime()) < recentRecordAge || desired.HoldsContent(record) && r.Refs.Pending(ref).GetState() == refs.Waiting {
 		return wait
 	}
+
+	// All other refs share one rate of checks, so the wait grows with the number of waiting refs.
 	roundTime := time.Duration(r.Queue.Waiting(queue.Recovery|queue.Timeout)) * queue.RefusalPause
 	return max(wait, r.Env.Between(roundTime/2, roundTime+roundTime/2))
 }
 
-// reportRefusedPull is Failed for a pull that a rule refuses. It is reported once, not at each attempt. A push to headquarters
-// that waits for its scan or its signature is no failure.
+// reportRefusedPull is Failed for a pull that a rule of the registry refuses. It adds an event only when the
+// cause changes, not at each attempt. A push to headquarters that waits for its scan or its signature is not
+// counted as a failure.
 func (r *Reporter) reportRefusedPull(ref catalog.Ref, failure refs.Failure) {
 	refused := new(causes.RefusedError)
 	isPush := !errors.As(failure.Err, &refused) && r.Config.Headquarters()
@@ -64,6 +72,7 @@ func (r *Reporter) reportRefusedPull(ref catalog.Ref, failure refs.Failure) {
 			r.Events.Warning("Failed", ref.String(), failure.Cause.GetSummary())
 		}
 	}
+
 	if isPush {
 		r.Refs.Fail(ref, failure)
 	} else {

@@ -15,21 +15,25 @@ import (
 )
 
 const (
-	// memberPoll bounds the time between two checks of what another member of the shared storage has done.
+	// memberPoll is the longest time between two checks of what another member has done in the shared storage.
 	memberPoll = 5 * time.Second
-	// registryPoll bounds the time between two attempts at a registry that refuses all work.
+	// registryPoll is the longest time between two attempts at a registry that refuses all work.
 	registryPoll = 30 * time.Second
 	// While another ref finds out whether the link or the registry works again, a ref still tries itself after these times.
 	linkTimeout, registryTimeout = 24 * time.Hour, time.Hour
-	// maxRateLimitedAttempts is how often a ref may get a 429 before newer tags stop waiting for it. It may never fit into the limit.
+	// maxRateLimitedAttempts is how often a ref may get the status 429 before newer tags stop waiting for it.
+	// Its image may never fit into the registry's rate limit.
 	maxRateLimitedAttempts = 5
 )
 
-// conclude turns what a step has returned into the report of the ref and the result for the queue.
+// conclude ends a step of the work on a key, given its error. It updates the reported state of the ref, and
+// returns what the key waits for in the queue.
 func (r *Reconciler) conclude(key queue.Key, err error) queue.Result {
 	if err == nil || errors.Is(err, registry.ErrShadow) { // the repository was given back during the attempt: see Follower
 		return queue.Result{}
 	}
+
+	// The step waits for an event.
 	failures := r.Queue.Failures(key)
 	if waitErr, ok := errors.AsType[*refs.Wait](err); ok {
 		r.Refs.Await(key.Ref(), waitErr)
@@ -38,6 +42,8 @@ func (r *Reconciler) conclude(key queue.Key, err error) queue.Result {
 		}
 		return queue.Result{Wait: waitErr.For, After: waitErr.After}
 	}
+
+	// A budget has stopped the link over which the content must come.
 	if stop, ok := transfer.StopOf(err); ok {
 		cause := causes.Stopped(stop)
 		r.Refs.Await(key.Ref(), &refs.Wait{For: queue.Link, Reason: causes.Summary(cause), Cause: cause})
@@ -47,26 +53,35 @@ func (r *Reconciler) conclude(key queue.Key, err error) queue.Result {
 		}
 		return result
 	}
+
+	// The step has failed.
 	event, pause := r.backoff(key, err, failures)
 	result := queue.Result{Wait: event, After: pause, Reopens: time.Now().Add(pause), Failed: true}
 	failure := refs.Failure{Err: err, Attempts: failures + 1, For: event & (queue.Registry | queue.Space)}
-	// A ref of a rollout keeps trying, since its failures decide whether its group has failed.
+
+	// If the failure concerns the whole registry, the ref can wait long, since it is woken when the registry
+	// accepts work again. But a ref of a rollout keeps trying, since its failures decide whether its group has
+	// failed.
 	if failure.For != 0 && r.priority(key) < transferv1.Priority_PRIORITY_ROLLOUT {
 		result.After += r.Env.Between(registryTimeout/2, registryTimeout)
 	}
 	if errors.Is(err, registry.ErrTooMany) && failure.Attempts > maxRateLimitedAttempts {
 		failure.For = queue.Recovery // only for the order of tags: the key still waits for the Registry
 	}
+
+	// ErrChanged is normal, and is reported only if it persists.
 	if !errors.Is(err, causes.ErrChanged) || failure.Attempts >= ChangedFailureThreshold {
 		r.Failed(key, failure, pause)
 	}
 	return result
 }
 
-// backoff returns what a key waits for after a failure, and when the next attempt is expected.
+// backoff returns the event for which a key waits after a failure, and the time until the next attempt.
+// failures is the number of failures in a row before this one.
 func (r *Reconciler) backoff(key queue.Key, err error, failures int) (queue.Event, time.Duration) {
 	retryAfter := registry.RetryAfter(err)
 	upTo := func(limit time.Duration) time.Duration { return queue.Delay(r.Env, failures, limit, retryAfter) }
+
 	switch {
 	case errors.Is(err, causes.ErrChanged):
 		return queue.Recovery, ChangedWait(r.Env, failures)

@@ -12,13 +12,17 @@ import (
 	"github.com/fanout-io/fanout/pkg/reconcile"
 )
 
-// reportInShadow reports what would be done for a tag if its repository were not in shadow mode.
+// In shadow mode, something else fills the registry, such as Harbor's replication. The agent changes nothing there, and
+// only compares and reports.
+
+// reportInShadow reports what the agent would do with a tag if its repository were not in shadow mode.
 func (r *Reconciler) reportInShadow(ctx context.Context, facts *refFacts, decision reconcile.Decision) error {
 	if decision.Forget && facts.state.Known && !facts.state.IsOld() {
 		if err := r.Refs.Forget(facts.ref); err != nil {
 			return err
 		}
 	}
+
 	would := causes.Would(catalog.TagDigest(facts.wanted))
 	why := causes.Shadow(would, decision.Reason)
 	switch decision.Action {
@@ -34,13 +38,15 @@ func (r *Reconciler) reportInShadow(ctx context.Context, facts *refFacts, decisi
 		why = causes.New(cause.Accepted,
 			sentence.New("stays-after-shadow", "it stays as it is, also after the shadow mode: %s", sentence.Quote(decision.Reason)), nil)
 	}
+
 	r.leave(facts, refs.Accepted, would.GetText()+": "+decision.Reason, why)
 	r.recheckSoon(facts)
 	return nil
 }
 
-// leaveEqualInShadow handles a tag that is as the catalog says. Nothing is stored, since others change the registry. When
-// the shadow mode ends, the tag is compared as if this site saw it for the first time.
+// leaveEqualInShadow handles a tag that matches its record in shadow mode. Nothing is stored, since others
+// change the registry. When the shadow mode ends, the tag is compared as if this site saw it for the first
+// time.
 func (r *Reconciler) leaveEqualInShadow(ctx context.Context, facts *refFacts) error {
 	if facts.wanted == nil {
 		return nil
@@ -53,12 +59,14 @@ func (r *Reconciler) leaveEqualInShadow(ctx context.Context, facts *refFacts) er
 			return err
 		}
 	}
+
 	r.Refs.Dismiss(facts.ref, facts.wanted.GetRevision())
 	return nil
 }
 
-// recheckSoon lets a difference be compared again soon while its record is new: Harbor's replication takes longer than the
-// record, and nothing says when it has ended. Each wait is as long as the record is old. Later, the sweeps do it.
+// recheckSoon queues a ref again whose tag differs from a new record. Harbor's replication takes longer than
+// the record, and no notification reports its end. Each wait is as long as the record is old, so the waits
+// double. Older records are left to the sweeps.
 func (r *Reconciler) recheckSoon(facts *refFacts) {
 	const atLeast, until = time.Second, 5 * time.Minute
 	if age := r.Env.Since(facts.wanted.GetPublishedAt().AsTime()).Abs(); age < until {

@@ -13,11 +13,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// The catalog says which tags a group keeps, and a site fetches only those. It removes one of the others when package
-// keep lets it go, which depends on what has arrived here. Nothing is stored for a tag that stays meanwhile: each change of
-// its repository, each arrival and each sweep asks again.
+// With subscribe.keep or subscribe.tags, a group keeps only some tags of a repository, and its sites fetch
+// only those. To trim a tag is to remove it from the registry because the group no longer keeps it.
+//
+// Package keep decides when a tag may be trimmed, which depends on the newer images that have arrived at this
+// site. Nothing is stored for a tag that must stay meanwhile. The question is asked again at each change of
+// its repository, at each arrival of an image, and in each sweep.
 
-// trimRetryInterval is the time after which a signature that had to stay is looked at again, unless a tag moves before.
+// trimRetryInterval is the time after which a tag that had to stay, such as a signature, is checked again. The
+// move of a tag can bring that check forward.
 const trimRetryInterval = 5 * time.Minute
 
 // mayTrim reports whether the subscription lets this site remove the tag of a record now.
@@ -26,9 +30,12 @@ func (r *Reconciler) mayTrim(snap *catalog.Snapshot, record *catalogv1.Record) b
 	if r.Desired.KeepsIn(snap, ref) {
 		return false
 	}
+
+	// Only the releases that subscribe.tags selects wait for their successors.
 	if !catalog.IsRelease(ref.Tag) || !r.Desired.SelectedAt(r.Config.Group, ref) {
 		return true
 	}
+
 	hasArrived := func(t keep.Tag) bool {
 		return r.Refs.Serves(catalog.Ref{Repository: ref.Repository, Tag: t.Name}, t.Image)
 	}
@@ -36,7 +43,8 @@ func (r *Reconciler) mayTrim(snap *catalog.Snapshot, record *catalogv1.Record) b
 	return r.Desired.Tags(snap, ref.Repository).WithRunning(isRunning).MayGo(catalog.ShownBy(record, r.Config.Group), hasArrived)
 }
 
-// queueReplaced queues the tags that may go, now that another tag of their repository may have arrived.
+// queueReplaced queues the tags that may be trimmed because the image of the ref arrived is now served here.
+// It does nothing if that image is not served yet.
 func (r *Reconciler) queueReplaced(arrived catalog.Ref) error {
 	snap := r.Desired.Catalog()
 	record, _ := snap.Get(arrived)
@@ -46,6 +54,7 @@ func (r *Reconciler) queueReplaced(arrived catalog.Ref) error {
 	if r.mayTrim(snap, record) {
 		return nil // it replaces nothing, and two tags that can't be removed must not queue each other
 	}
+
 	served, err := r.servedRecords(snap, arrived.Repository)
 	for _, s := range served {
 		if r.mayTrim(snap, s.record) {
@@ -55,13 +64,14 @@ func (r *Reconciler) queueReplaced(arrived catalog.Ref) error {
 	return err
 }
 
-// servedRecord is a record, and the image that its tag has at this site.
+// servedRecord is a record together with the digest that its tag has at this site.
 type servedRecord struct {
 	record *catalogv1.Record
 	image  string
 }
 
-// servedRecords returns the records of the tags that this site has delivered to a repository, without the signatures.
+// servedRecords returns the records of the tags that this site has delivered to a repository, except for
+// signatures.
 func (r *Reconciler) servedRecords(snap *catalog.Snapshot, repo string) (served []servedRecord, err error) {
 	err = r.Refs.EachOf(repo, func(tag string, st refs.Stored) bool {
 		if st.Base == "" || catalog.SignedDigest(tag) != "" {
@@ -75,21 +85,25 @@ func (r *Reconciler) servedRecords(snap *catalog.Snapshot, repo string) (served 
 	return served, err
 }
 
-// trim removes a tag that the group does not keep. A signature stays while a tag here still shows its image: the next
-// image can take hours to arrive, and clusters verify the one that they get until then.
+// trim removes a tag that the group does not keep, or postpones that if the tag is still needed. In
+// particular, a signature stays while a tag here still points to its image. The next image can take hours to
+// arrive, and until then clusters verify the image that they get.
 func (r *Reconciler) trim(ctx context.Context, facts *refFacts) error {
 	isNeededSignature, err := r.signsServedImage(facts.ref)
 	if err != nil {
 		return err
 	}
+
 	isNewerThanBackup, err := r.isKeptAfterRestore(facts.ref, facts.observed)
 	if err != nil {
 		return err
 	}
+
 	if isNeededSignature || isNewerThanBackup || r.Deliverer.SignsUnderway(facts.ref) {
 		r.Queue.Later(facts.key, trimRetryInterval)
 		return nil
 	}
+
 	if err := r.Deliverer.Trim(ctx, facts.wanted); err != nil {
 		return err
 	}
@@ -97,13 +111,15 @@ func (r *Reconciler) trim(ctx context.Context, facts *refFacts) error {
 	return nil
 }
 
-// isKeptAfterRestore reports whether another tag than ref keeps an image here, since it is newer than a restored catalog. That
-// catalog may not know that the image is live in this group, so its other tags stay, too.
+// isKeptAfterRestore reports whether an image stays here under a tag other than ref, because that tag is newer
+// than a restored catalog. Such a catalog may not know that the image is live in this group, so the other tags
+// of the image must stay, too.
 func (r *Reconciler) isKeptAfterRestore(ref catalog.Ref, image string) (bool, error) {
 	snap := r.Desired.Catalog()
 	if len(snap.Ancestors()) == 0 { // no restore so far
 		return false, nil
 	}
+
 	served, err := r.servedRecords(snap, ref.Repository)
 	if err != nil {
 		return false, err
@@ -113,6 +129,7 @@ func (r *Reconciler) isKeptAfterRestore(ref catalog.Ref, image string) (bool, er
 		if other == ref || s.image != image || catalog.ShownBy(s.record, r.Config.Group) == image {
 			continue
 		}
+
 		facts, err := r.readLocalFacts(other, queue.Swept)
 		if err != nil {
 			return false, err
@@ -125,28 +142,33 @@ func (r *Reconciler) isKeptAfterRestore(ref catalog.Ref, image string) (bool, er
 	return false, nil
 }
 
-// signsServedImage reports whether a ref is the signature of an image that runs, or that keeps a tag here for now.
+// signsServedImage reports whether a ref is the signature of an image that is still in use here: the image
+// runs in a cluster of the group, or has a tag that may not be trimmed yet.
 func (r *Reconciler) signsServedImage(ref catalog.Ref) (bool, error) {
 	snap := r.Desired.Catalog()
 	signed := catalog.SignedDigest(ref.Tag)
 	if signed == "" || snap.KeepRule() == nil {
 		return false, nil
 	}
+
 	if r.Refs.ClusterRuns(snap, signed) && !snap.Purged(ref.Repository, signed) {
 		return true, nil
 	}
+
 	served, err := r.servedRecords(snap, ref.Repository)
 	return slices.ContainsFunc(served, func(s servedRecord) bool {
 		return slices.Contains(r.Content.Manifests(s.image), signed) && !r.mayTrim(snap, s.record)
 	}), err
 }
 
-// queueSignatures queues the signatures that may have waited for a tag to leave an image.
+// queueSignatures is called when a tag no longer points to an image. It queues the signatures of that image
+// that the group does not keep, since they may be trimmed now.
 func (r *Reconciler) queueSignatures(repo, image string) {
 	snap := r.Desired.Catalog()
 	if image == "" || snap.KeepRule() == nil {
 		return
 	}
+
 	for _, digest := range r.Content.Manifests(image) {
 		for _, tag := range catalog.SignatureTags(digest) {
 			if ref := (catalog.Ref{Repository: repo, Tag: tag}); !r.Desired.KeepsIn(snap, ref) {

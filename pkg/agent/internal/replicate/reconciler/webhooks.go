@@ -19,26 +19,33 @@ import (
 )
 
 const (
-	// webhookCheckTTL is how long the webhook of a project is taken to be right, so that a large Harbor gets few requests.
+	// webhookCheckTTL is how long a project's webhook is assumed to be correct after a check, so that a large
+	// Harbor gets few requests.
 	webhookCheckTTL = time.Hour
-	// maxConcurrentProjects is how many projects are checked at the same time.
+	// maxConcurrentProjects is the number of projects that are checked at the same time.
 	maxConcurrentProjects = 8
 )
 
-// Webhooks gives the projects of a Harbor their webhook. It remembers which of them had the right one, and when.
-// One check runs at a time.
+// Webhooks makes sure that each project of a Harbor has the webhook that reports its pushes to this agent.
 type Webhooks struct {
-	Config   *config.Config
-	Registry *local.Registry // nil at a witness
-	Secret   string
-	Logger   *slog.Logger
+	Config *config.Config
+	// Registry is nil at a witness, which has no registry.
+	Registry *local.Registry
+	// Secret is the secret that Harbor must send with each notification.
+	Secret string
+	Logger *slog.Logger
 
-	mu          wait.Lock
-	checkedAt   map[int64]time.Time
-	lastProblem string // the last one that was logged
+	// mu is held during Ensure, so that only one check runs at a time. It guards checkedAt.
+	mu wait.Lock
+	// checkedAt has the time at which each project last had the correct webhook, by the ID of the project.
+	checkedAt map[int64]time.Time
+	// lastProblem is the error of the last check in Run, or empty. It keeps Run from logging the same error
+	// repeatedly.
+	lastProblem string
 }
 
-// Harbor returns a client for the API of this site's Harbor; nil: the registry is another one.
+// Harbor returns a client for the API of this site's Harbor. It returns nil and no error if the registry is
+// not a Harbor.
 func (w *Webhooks) Harbor() (*harbor.Client, error) {
 	r := w.Config.Registry
 	if w.Registry == nil || r.Type != registry.TypeHarbor {
@@ -47,16 +54,19 @@ func (w *Webhooks) Harbor() (*harbor.Client, error) {
 	return harbor.New(harbor.Config{URL: r.URL, Username: r.Username, Transport: w.Registry.HarborAPI()})
 }
 
-// Run gives each project the webhook that reports pushes to this agent, also later ones.
+// Run calls Ensure at the interval of the sweeps until ctx ends, so that new projects get their webhook, too.
+// It does nothing if no URL is configured for webhooks, or in shadow mode.
 func (w *Webhooks) Run(ctx context.Context) {
 	if w.Config.Webhook.URL == "" || w.Config.Mode == config.ModeShadow {
 		return
 	}
+
 	for {
 		err := w.Ensure(ctx, false)
 		if ctx.Err() != nil {
 			return
 		}
+
 		problem := ""
 		if err != nil {
 			problem = err.Error()
@@ -65,19 +75,21 @@ func (w *Webhooks) Run(ctx context.Context) {
 			w.Logger.Warn("projects without a webhook: the sweep finds their pushes", "error", err)
 		}
 		w.lastProblem = problem
+
 		if !wait.Sleep(ctx, w.Config.Sweep.Interval) {
 			return
 		}
 	}
 }
 
-// Ensure gives each project the webhook that it should have. With all, it also checks the projects that were right
-// lately. The error names the projects that have none.
+// Ensure creates or corrects the webhook of each project. It skips the projects that were correct within
+// webhookCheckTTL, unless recheckAll is true. The error names the projects that still have no correct webhook.
 func (w *Webhooks) Ensure(ctx context.Context, recheckAll bool) error {
 	if err := w.mu.Lock(ctx); err != nil {
 		return err
 	}
 	defer w.mu.Unlock()
+
 	client, err := w.Harbor()
 	if err != nil || client == nil {
 		return err
@@ -86,10 +98,12 @@ func (w *Webhooks) Ensure(ctx context.Context, recheckAll bool) error {
 	if err != nil {
 		return err
 	}
+
 	checkedBefore := w.checkedAt
 	now := time.Now()
 	w.checkedAt = map[int64]time.Time{}
 	hook := harbor.Webhook{Name: harbor.WebhookName(w.Config.Site), Address: w.Config.Webhook.URL, Secret: w.Secret}
+
 	errs := make([]error, len(projects))
 	var g errgroup.Group
 	g.SetLimit(maxConcurrentProjects)
@@ -105,6 +119,7 @@ func (w *Webhooks) Ensure(ctx context.Context, recheckAll bool) error {
 		})
 	}
 	_ = g.Wait() // the errors are in errs
+
 	var failedProjects []string
 	var firstErr error
 	for i, project := range projects {
@@ -123,6 +138,7 @@ func (w *Webhooks) Ensure(ctx context.Context, recheckAll bool) error {
 	return fmt.Errorf("%s: %w", phrase.List(failedProjects, maxNamedProjects), firstErr)
 }
 
+// ensureWebhook creates or corrects the webhook of one project.
 func (w *Webhooks) ensureWebhook(ctx context.Context, client *harbor.Client, p harbor.Project, hook harbor.Webhook) error {
 	change, err := client.EnsureWebhook(ctx, p, hook, false)
 	if errors.Is(err, registry.ErrShadow) {
@@ -134,5 +150,5 @@ func (w *Webhooks) ensureWebhook(ctx context.Context, client *harbor.Client, p h
 	return err
 }
 
-// maxNamedProjects is how many projects a message names.
+// maxNamedProjects is the largest number of projects that the error of Ensure names.
 const maxNamedProjects = 10

@@ -15,15 +15,18 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Work takes keys from the queue until ctx ends. The site must have its catalog.
+// Work runs the workers, which take keys from the queue and reconcile them, until ctx ends. It must not be
+// called before the site has loaded its catalog.
 func (r *Reconciler) Work(ctx context.Context) {
 	r.Queue.ServeByPriority(ctx, queue.Workers, r.priority, func(key queue.Key) { r.Queue.Finish(key, r.attempt(ctx, key)) })
 }
 
-// attempt does what is due for a key, and reports the outcome.
+// attempt does all work that is due for a key, and reports the outcome. It returns what the key waits for in
+// the queue.
 func (r *Reconciler) attempt(ctx context.Context, key queue.Key) queue.Result {
 	record, _ := r.Desired.Catalog().Get(key.Ref())
 	freeze, _ := r.Desired.Frozen(record)
+
 	tagWait, err := r.handle(ctx, key)
 	if r.Queue.Cause(key) == queue.Prompted { // a sweep delivers nothing, and looks at the older tags itself
 		err = cmp.Or(err, r.queueReplaced(key.Ref()))
@@ -34,6 +37,7 @@ func (r *Reconciler) attempt(ctx context.Context, key queue.Key) queue.Result {
 	if err == nil && r.Config.Headquarters() {
 		tagWait = tagWait.Or(r.retrySkipped(ctx, key))
 	}
+
 	if ctx.Err() != nil {
 		return queue.Result{}
 	}
@@ -43,7 +47,9 @@ func (r *Reconciler) attempt(ctx context.Context, key queue.Key) queue.Result {
 	return r.conclude(key, err).Or(tagWait)
 }
 
-// retrySkipped fetches the earlier images of a ref that a master still lacks. The ref's state does not depend on them.
+// retrySkipped fetches the earlier images of a ref that this registry of headquarters has skipped and still
+// lacks. It returns when to try again. A failure is not reported, since the state of the ref does not depend
+// on these images.
 func (r *Reconciler) retrySkipped(ctx context.Context, key queue.Key) queue.Result {
 	err := r.Deliverer.FetchSkipped(ctx, key.Ref())
 	if w, waits := errors.AsType[*refs.Wait](err); waits {
@@ -55,8 +61,8 @@ func (r *Reconciler) retrySkipped(ctx context.Context, key queue.Key) queue.Resu
 	return queue.Result{}
 }
 
-// priority returns the priority of the work for a key. A deletion, and a change that the registry has reported, go
-// before the backlog.
+// priority returns the priority of the work for a key. Deletions and changes that the registry has reported
+// get at least the priority of a push, so that they go before the backlog.
 func (r *Reconciler) priority(key queue.Key) transferv1.Priority {
 	ref := key.Ref()
 	p, _ := r.Refs.Priority(ref)
@@ -67,11 +73,17 @@ func (r *Reconciler) priority(key queue.Key) transferv1.Priority {
 	return p
 }
 
-// handle publishes a referrer, or reconciles a ref. tag is what the tag waits for, and err is the outcome of all else.
+// handle does the main work for a key. A key with a digest stands for a manifest without a tag, such as a
+// referrer. Any other key is a ref, whose tag is reconciled, and whose other content is delivered and
+// repaired.
+//
+// The tag can wait, for example for the end of a freeze, while the rest of the work continues. So tagWait is
+// what the tag waits for, and err is the outcome of everything else.
 func (r *Reconciler) handle(ctx context.Context, key queue.Key) (tagWait queue.Result, err error) {
 	if key.Digest != "" {
 		return tagWait, r.Publisher.ManifestPushed(ctx, key.Repository, key.Digest)
 	}
+
 	ref := key.Ref()
 	why := r.Queue.Cause(key)
 	repairNumber := r.Refs.RepairNumber(ref)
@@ -82,12 +94,15 @@ func (r *Reconciler) handle(ctx context.Context, key queue.Key) (tagWait queue.R
 		tagWait = r.conclude(key, err)
 		err = nil
 	}
+
 	if r.Desired.Shadows(ref.Repository) {
 		return tagWait, err
 	}
 	if err = r.fetchAhead(ctx, ref, why, err); err != nil || repairNumber == 0 || tagWait.Wait == queue.OlderTags {
 		return tagWait, err
 	}
+
+	// Complete the open repair.
 	if err := r.RepairHolds(ctx, ref); err != nil {
 		return tagWait, err
 	}
@@ -98,11 +113,13 @@ func (r *Reconciler) handle(ctx context.Context, key queue.Key) (tagWait queue.R
 	return tagWait, r.Refs.CloseRepair(ref, repairNumber)
 }
 
-// resumeOrReconcile continues a paused delivery whose image was replaced meanwhile, or else reconciles the tag.
+// resumeOrReconcile reconciles the tag of a ref. If the ref has a paused delivery of an image that a newer
+// record has replaced meanwhile, it first completes that delivery.
 func (r *Reconciler) resumeOrReconcile(ctx context.Context, ref catalog.Ref, why queue.Cause) (err error) {
 	if why == queue.Prompted {
 		defer func() { r.Refs.EndPause(ref, err) }()
 	}
+
 	paused := r.Refs.RecordToResume(ref)
 	if paused == nil {
 		return r.reconcileTag(ctx, ref, why)
@@ -111,6 +128,7 @@ func (r *Reconciler) resumeOrReconcile(ctx context.Context, ref catalog.Ref, why
 		r.Queue.Add(queue.KeyOf(ref))
 		return nil
 	}
+
 	st, err := r.Refs.Stored(ref)
 	if err != nil {
 		return err
@@ -122,8 +140,9 @@ func (r *Reconciler) resumeOrReconcile(ctx context.Context, ref catalog.Ref, why
 	return r.reconcileTag(ctx, ref, why)
 }
 
-// fetchAhead delivers content that the registry should have before a tag shows it. The registry may have refused the tag
-// with tagErr, and still take the content. fetchAhead returns the error that matters more.
+// fetchAhead delivers the content that the registry should have before a tag points to it, such as a staged
+// image. tagErr is the error of the work on the tag, or nil. The registry may have refused the tag, and still
+// accept this content. fetchAhead returns the more important of tagErr and its own error.
 func (r *Reconciler) fetchAhead(ctx context.Context, ref catalog.Ref, why queue.Cause, tagErr error) error {
 	if tagErr != nil && !errors.As(tagErr, new(*registry.Error)) && !errors.As(tagErr, new(*causes.LeftOutError)) {
 		return tagErr
@@ -132,6 +151,7 @@ func (r *Reconciler) fetchAhead(ctx context.Context, ref catalog.Ref, why queue.
 		r.Queue.Add(queue.KeyOf(ref))
 		return tagErr
 	}
+
 	err := r.Deliverer.FetchAhead(ctx, ref)
 	if errors.Is(tagErr, registry.ErrPullRule) {
 		return cmp.Or(err, tagErr)
