@@ -86,7 +86,8 @@ func (m *Missing) Search(ctx context.Context) {
 			continue
 		}
 		g.Go(func() error {
-			if err := m.tryRepository(ctx, repo); err == nil || m.Explainer.MustCreate(err) { // another error says nothing
+			err := m.tryRepository(ctx, repo)
+			if err == nil || m.Explainer.MustCreate(err) {
 				isMissing[i] = err != nil
 			}
 			return nil
@@ -100,7 +101,8 @@ func (m *Missing) Search(ctx context.Context) {
 			missing[repo] = true
 		}
 	}
-	m.updatePendingRefs(m.Explainer.Missing.Replace(missing), missing)
+	wasMissing := m.Explainer.Missing.Replace(missing)
+	m.updatePendingRefs(wasMissing, missing)
 }
 
 // updatePendingRefs applies the result of a search to the refs that have failed because of a missing
@@ -132,7 +134,8 @@ func (m *Missing) neededRepositories() []string {
 	snap := m.Desired.Catalog()
 	pending, _ := m.Refs.PendingRefs()
 	for p := range pending {
-		if record, ok := snap.Get(catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}); ok && !catalog.Tombstone(record) {
+		record, ok := snap.Get(catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()})
+		if ok && !catalog.Tombstone(record) {
 			needed[p.GetRepository()] = true
 		}
 	}

@@ -57,8 +57,10 @@ func (m *Monitor) Run(ctx context.Context) {
 			return
 		}
 
+		// A registry that limits the rate still answers. If that counted as an outage, the sweep after each outage would
+		// use up the new allowance.
 		if errors.Is(err, registry.ErrTooMany) {
-			err = nil // it answers. The sweep after an outage would use up each new allowance.
+			err = nil
 		}
 		m.SetRegistryError(err)
 
@@ -76,7 +78,7 @@ func (m *Monitor) Run(ctx context.Context) {
 // OnRecovery. That retries failed work at once and starts a sweep, since notifications of the last pushes may
 // be lost, and the content may have changed.
 func (m *Monitor) SetRegistryError(err error) {
-	previous := m.Checks.Update(func(s *local.RegistryState) {
+	before := m.Checks.Update(func(s *local.RegistryState) {
 		if s.Err == nil {
 			s.Since = m.Env.Now()
 		}
@@ -84,8 +86,10 @@ func (m *Monitor) SetRegistryError(err error) {
 			s.FailedAt = time.Now()
 		}
 		s.Err = err
-	}).Err
-	if (err == nil) == (previous == nil) {
+	})
+	wasDown := before.Err != nil
+	isDown := err != nil
+	if isDown == wasDown {
 		return
 	}
 
@@ -96,7 +100,9 @@ func (m *Monitor) SetRegistryError(err error) {
 	}
 
 	text := m.Address
-	if !m.Embedded { // the agent can't tell a power cut of another machine from a restart
+
+	// If the registry is on another machine, the agent can't distinguish a power cut there from a restart.
+	if !m.Embedded {
 		text += "; if its machine lost power, run fanoutctl verify --repair to find damaged files"
 	}
 	m.Events.Normal("RegistryAvailable", "", text)

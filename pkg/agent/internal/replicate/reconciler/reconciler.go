@@ -96,7 +96,9 @@ type Publisher interface {
 
 	// These methods handle pushes.
 	PublishPush(ctx context.Context, ref catalog.Ref, wanted *catalogv1.Record, observed string, seen time.Time) error
-	RecoverOverwritten(ctx context.Context, ref catalog.Ref, wanted *catalogv1.Record, st refs.Stored, observed string) (bool, error)
+	RecoverOverwritten(
+		ctx context.Context, ref catalog.Ref, wanted *catalogv1.Record, st refs.Stored, observed string,
+	) (bool, error)
 	RecordConflict(ctx context.Context, ref catalog.Ref, wanted *catalogv1.Record, observed, reason string) error
 	NoteUnread(ref catalog.Ref, wanted *catalogv1.Record, st refs.Stored, err error)
 
@@ -108,7 +110,9 @@ type Publisher interface {
 
 	// These methods handle referrers, such as signatures.
 	ManifestPushed(ctx context.Context, repo, digest string) error
-	PublishReferrers(context.Context, catalog.Ref, *catalogv1.Record) (changed bool, unlisted []*catalogv1.Descriptor, err error)
+	PublishReferrers(
+		context.Context, catalog.Ref, *catalogv1.Record,
+	) (changed bool, unlisted []*catalogv1.Descriptor, err error)
 	SyncReferrers(context.Context, catalog.Ref, *catalogv1.Record) (changed bool, err error)
 	ForgetLostReferrers(ctx context.Context, ref catalog.Ref, unlisted []*catalogv1.Descriptor) (int, error)
 }

@@ -19,27 +19,39 @@ import (
 // checkServed notes whether the registry allows pulls of the image under a tag that matches its record.
 // refusal is the error with which the registry has refused the tag itself, or nil.
 func (r *Reconciler) checkServed(ctx context.Context, facts *refFacts, refusal error) error {
-	if facts.observed == "" || facts.observed != catalog.TagDigest(facts.wanted) || facts.Shadow || facts.Unkept || catalog.Optional(facts.wanted) {
+	servesRecord := facts.observed != "" && facts.observed == catalog.TagDigest(facts.wanted)
+	isOptional := facts.Shadow || facts.Unkept || catalog.Optional(facts.wanted)
+	if !servesRecord || isOptional {
 		return r.Refs.ClearUnserved(facts.ref)
 	}
-	if refusal == nil && desired.IsIndex(facts.wanted.GetTarget()) && (facts.why != queue.Swept || r.Refs.Unserved(facts.ref) != "") {
-		refusal = r.Registry.CheckPlatforms(ctx, facts.ref, facts.observed)
+
+	// The registry can also refuse single platforms of an index. Each platform costs a request, so a sweep checks them
+	// only when it also checks the referrers, or if the image was refused before.
+	if refusal == nil && desired.IsIndex(facts.wanted.GetTarget()) {
+		if facts.why != queue.Swept || r.Refs.Unserved(facts.ref) != "" {
+			refusal = r.Registry.CheckPlatforms(ctx, facts.ref, facts.observed)
+		}
 	}
+
 	switch {
 	case refusal == nil:
 		return r.Refs.ClearUnserved(facts.ref)
 	case !errors.Is(refusal, registry.ErrPullRule):
 		return refusal
 	}
-	return r.Refs.SetUnserved(facts.ref, facts.wanted.GetRevision(), facts.observed, r.Registry.HandleRefusal(ctx, facts.ref, facts.observed, refusal))
+	refused := r.Registry.HandleRefusal(ctx, facts.ref, facts.observed, refusal)
+	return r.Refs.SetUnserved(facts.ref, facts.wanted.GetRevision(), facts.observed, refused)
 }
 
 // refusalWait returns how long to wait before a refused pull is tried again. The agent must poll, since no
 // notification reports that a rule allows the pull now.
 func (r *Reconciler) refusalWait(key queue.Key, err error, failures int) time.Duration {
 	ref := key.Ref()
-	if refused := new(causes.RefusedError); errors.As(err, &refused) && refused.Ref != ref {
-		return r.Env.Between(queue.BackoffMax/2, queue.BackoffMax) // the refused ref moves its whole set
+
+	// If the refused image is that of another ref in the same rollout, that ref polls, and then moves all of their tags.
+	refused := new(causes.RefusedError)
+	if errors.As(err, &refused) && refused.Ref != ref {
+		return r.Env.Between(queue.BackoffMax/2, queue.BackoffMax)
 	}
 
 	// People wait for fresh pushes and for rollouts, so these are checked often.
@@ -49,7 +61,10 @@ func (r *Reconciler) refusalWait(key queue.Key, err error, failures int) time.Du
 	if push := r.Refs.Unpublished(ref); push != nil {
 		since = push.GetSince()
 	}
-	if r.Env.Since(since.AsTime()) < recentRecordAge || desired.HoldsContent(record) && r.Refs.Pending(ref).GetState() == refs.Waiting {
+	if r.Env.Since(since.AsTime()) < recentRecordAge {
+		return wait
+	}
+	if desired.HoldsContent(record) && r.Refs.Pending(ref).GetState() == refs.Waiting {
 		return wait
 	}
 
@@ -64,7 +79,9 @@ func (r *Reconciler) refusalWait(key queue.Key, err error, failures int) time.Du
 func (r *Reporter) reportRefusedPull(ref catalog.Ref, failure refs.Failure) {
 	refused := new(causes.RefusedError)
 	isPush := !errors.As(failure.Err, &refused) && r.Config.Headquarters()
-	if news := r.Refs.NextWork(ref).GetTrouble().GetSummary() != failure.Cause.GetSummary(); news && ref.Tag != "" {
+
+	isNewCause := r.Refs.NextWork(ref).GetTrouble().GetSummary() != failure.Cause.GetSummary()
+	if isNewCause && ref.Tag != "" {
 		if isPush || refused.Waits {
 			r.Events.Normal("PullRefused", ref.String(), failure.Cause.GetSummary())
 		} else {

@@ -19,8 +19,12 @@ const (
 	memberPoll = 5 * time.Second
 	// registryPoll is the longest time between two attempts at a registry that refuses all work.
 	registryPoll = 30 * time.Second
-	// While another ref finds out whether the link or the registry works again, a ref still tries itself after these times.
-	linkTimeout, registryTimeout = 24 * time.Hour, time.Hour
+
+	// While the link or the registry does not work, only a few refs test it, and the others wait to be woken. After
+	// linkTimeout or registryTimeout, a waiting ref makes its own attempt in any case.
+	linkTimeout     = 24 * time.Hour
+	registryTimeout = time.Hour
+
 	// maxRateLimitedAttempts is how often a ref may get the status 429 before newer tags stop waiting for it.
 	// Its image may never fit into the registry's rate limit.
 	maxRateLimitedAttempts = 5
@@ -29,7 +33,9 @@ const (
 // conclude ends a step of the work on a key, given its error. It updates the reported state of the ref, and
 // returns what the key waits for in the queue.
 func (r *Reconciler) conclude(key queue.Key, err error) queue.Result {
-	if err == nil || errors.Is(err, registry.ErrShadow) { // the repository was given back during the attempt: see Follower
+	// ErrShadow means that the repository has returned to the shadow mode during the attempt. The Follower then queues
+	// its refs again.
+	if err == nil || errors.Is(err, registry.ErrShadow) {
 		return queue.Result{}
 	}
 
@@ -48,7 +54,8 @@ func (r *Reconciler) conclude(key queue.Key, err error) queue.Result {
 		cause := causes.Stopped(stop)
 		r.Refs.Await(key.Ref(), &refs.Wait{For: queue.Link, Reason: causes.Summary(cause), Cause: cause})
 		result := queue.Result{Wait: queue.Link, After: linkTimeout, Imported: stop.Imported}
-		if !stop.Until.IsZero() { // the queue knows no time of day
+		if !stop.Until.IsZero() {
+			// The queue does not use the time of day, so the end of the stop is converted to the monotonic clock.
 			result.Reopens = time.Now().Add(r.Env.Pause(stop.Until))
 		}
 		return result
@@ -66,7 +73,8 @@ func (r *Reconciler) conclude(key queue.Key, err error) queue.Result {
 		result.After += r.Env.Between(registryTimeout/2, registryTimeout)
 	}
 	if errors.Is(err, registry.ErrTooMany) && failure.Attempts > maxRateLimitedAttempts {
-		failure.For = queue.Recovery // only for the order of tags: the key still waits for the Registry
+		// This affects only the order of tags. In the queue, the key still waits for queue.Registry.
+		failure.For = queue.Recovery
 	}
 
 	// ErrChanged is normal, and is reported only if it persists.
@@ -87,7 +95,8 @@ func (r *Reconciler) backoff(key queue.Key, err error, failures int) (queue.Even
 		return queue.Recovery, ChangedWait(r.Env, failures)
 	case errors.Is(err, registry.ErrPullRule):
 		pause := r.refusalWait(key, err, failures)
-		if pause > queue.BackoffMax { // there are very many, so they must not all return at once
+		if pause > queue.BackoffMax {
+			// So many refs are refused that they must not all return at once, as they would after a Recovery.
 			return queue.Timeout, pause
 		}
 		return queue.Recovery, pause

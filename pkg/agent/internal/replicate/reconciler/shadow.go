@@ -51,10 +51,15 @@ func (r *Reconciler) leaveEqualInShadow(ctx context.Context, facts *refFacts) er
 	if facts.wanted == nil {
 		return nil
 	}
-	if facts.observed == catalog.TagDigest(facts.wanted) {
-		r.Refs.MarkServed(facts.wanted) // so the next push here is later, even without a notification
+
+	// Once the tag was seen with the record's image, any other image there is a later push, even without a notification.
+	matchesRecord := facts.observed == catalog.TagDigest(facts.wanted)
+	if matchesRecord {
+		r.Refs.MarkServed(facts.wanted)
 	}
-	if r.Config.Headquarters() && !facts.Swept && facts.observed != "" && facts.observed == catalog.TagDigest(facts.wanted) {
+
+	servesImage := matchesRecord && facts.observed != ""
+	if r.Config.Headquarters() && !facts.Swept && servesImage {
 		if changed, _, err := r.Publisher.PublishReferrers(ctx, facts.ref, facts.wanted); changed || err != nil {
 			return err
 		}
@@ -68,8 +73,12 @@ func (r *Reconciler) leaveEqualInShadow(ctx context.Context, facts *refFacts) er
 // the record, and no notification reports its end. Each wait is as long as the record is old, so the waits
 // double. Older records are left to the sweeps.
 func (r *Reconciler) recheckSoon(facts *refFacts) {
-	const atLeast, until = time.Second, 5 * time.Minute
-	if age := r.Env.Since(facts.wanted.GetPublishedAt().AsTime()).Abs(); age < until {
-		r.Queue.Later(facts.key, max(age, atLeast))
+	const (
+		minWait = time.Second
+		maxAge  = 5 * time.Minute
+	)
+	age := r.Env.Since(facts.wanted.GetPublishedAt().AsTime()).Abs()
+	if age < maxAge {
+		r.Queue.Later(facts.key, max(age, minWait))
 	}
 }

@@ -40,7 +40,8 @@ func (r *Reconciler) mayTrim(snap *catalog.Snapshot, record *catalogv1.Record) b
 		return r.Refs.Serves(catalog.Ref{Repository: ref.Repository, Tag: t.Name}, t.Image)
 	}
 	isRunning := func(image string) bool { return r.Refs.ClusterRuns(snap, image) }
-	return r.Desired.Tags(snap, ref.Repository).WithRunning(isRunning).MayGo(catalog.ShownBy(record, r.Config.Group), hasArrived)
+	tags := r.Desired.Tags(snap, ref.Repository).WithRunning(isRunning)
+	return tags.MayGo(catalog.ShownBy(record, r.Config.Group), hasArrived)
 }
 
 // queueReplaced queues the tags that may be trimmed because the image of the ref arrived is now served here.
@@ -48,11 +49,17 @@ func (r *Reconciler) mayTrim(snap *catalog.Snapshot, record *catalogv1.Record) b
 func (r *Reconciler) queueReplaced(arrived catalog.Ref) error {
 	snap := r.Desired.Catalog()
 	record, _ := snap.Get(arrived)
-	if snap.Keep() == 0 || !catalog.IsRelease(arrived.Tag) || !r.Refs.Serves(arrived, catalog.ShownBy(record, r.Config.Group)) {
+	if snap.Keep() == 0 || !catalog.IsRelease(arrived.Tag) {
 		return nil
 	}
+	if !r.Refs.Serves(arrived, catalog.ShownBy(record, r.Config.Group)) {
+		return nil
+	}
+
+	// A tag that may be trimmed itself replaces nothing. Without this check, two tags whose removal fails would queue each
+	// other forever.
 	if r.mayTrim(snap, record) {
-		return nil // it replaces nothing, and two tags that can't be removed must not queue each other
+		return nil
 	}
 
 	served, err := r.servedRecords(snap, arrived.Repository)
@@ -77,8 +84,9 @@ func (r *Reconciler) servedRecords(snap *catalog.Snapshot, repo string) (served 
 		if st.Base == "" || catalog.SignedDigest(tag) != "" {
 			return true
 		}
-		if record, ok := snap.Get(catalog.Ref{Repository: repo, Tag: tag}); ok && !catalog.Tombstone(record) {
-			served = append(served, servedRecord{record, st.Base})
+		record, ok := snap.Get(catalog.Ref{Repository: repo, Tag: tag})
+		if ok && !catalog.Tombstone(record) {
+			served = append(served, servedRecord{record: record, image: st.Base})
 		}
 		return true
 	})
@@ -116,8 +124,8 @@ func (r *Reconciler) trim(ctx context.Context, facts *refFacts) error {
 // of the image must stay, too.
 func (r *Reconciler) isKeptAfterRestore(ref catalog.Ref, image string) (bool, error) {
 	snap := r.Desired.Catalog()
-	if len(snap.Ancestors()) == 0 { // no restore so far
-		return false, nil
+	if len(snap.Ancestors()) == 0 {
+		return false, nil // Headquarters was never restored.
 	}
 
 	served, err := r.servedRecords(snap, ref.Repository)
@@ -156,9 +164,10 @@ func (r *Reconciler) signsServedImage(ref catalog.Ref) (bool, error) {
 	}
 
 	served, err := r.servedRecords(snap, ref.Repository)
-	return slices.ContainsFunc(served, func(s servedRecord) bool {
+	keepsSignedImage := func(s servedRecord) bool {
 		return slices.Contains(r.Content.Manifests(s.image), signed) && !r.mayTrim(snap, s.record)
-	}), err
+	}
+	return slices.ContainsFunc(served, keepsSignedImage), err
 }
 
 // queueSignatures is called when a tag no longer points to an image. It queues the signatures of that image
@@ -171,7 +180,8 @@ func (r *Reconciler) queueSignatures(repo, image string) {
 
 	for _, digest := range r.Content.Manifests(image) {
 		for _, tag := range catalog.SignatureTags(digest) {
-			if ref := (catalog.Ref{Repository: repo, Tag: tag}); !r.Desired.KeepsIn(snap, ref) {
+			ref := catalog.Ref{Repository: repo, Tag: tag}
+			if !r.Desired.KeepsIn(snap, ref) {
 				r.Queue.Add(queue.KeyOf(ref))
 			}
 		}

@@ -18,7 +18,10 @@ import (
 // Work runs the workers, which take keys from the queue and reconcile them, until ctx ends. It must not be
 // called before the site has loaded its catalog.
 func (r *Reconciler) Work(ctx context.Context) {
-	r.Queue.ServeByPriority(ctx, queue.Workers, r.priority, func(key queue.Key) { r.Queue.Finish(key, r.attempt(ctx, key)) })
+	r.Queue.ServeByPriority(ctx, queue.Workers, r.priority, func(key queue.Key) {
+		result := r.attempt(ctx, key)
+		r.Queue.Finish(key, result)
+	})
 }
 
 // attempt does all work that is due for a key, and reports the outcome. It returns what the key waits for in
@@ -28,11 +31,15 @@ func (r *Reconciler) attempt(ctx context.Context, key queue.Key) queue.Result {
 	freeze, _ := r.Desired.Frozen(record)
 
 	tagWait, err := r.handle(ctx, key)
-	if r.Queue.Cause(key) == queue.Prompted { // a sweep delivers nothing, and looks at the older tags itself
+
+	// A delivered tag may replace older tags. A sweep delivers nothing, and checks the older tags itself.
+	if r.Queue.Cause(key) == queue.Prompted {
 		err = cmp.Or(err, r.queueReplaced(key.Ref()))
 	}
+
+	// A refused pull is reported last, so that it delays no other work for the ref.
 	if err == nil {
-		err = r.Refs.Refusal(key.Ref()) // last, so that it delays no other work for the ref
+		err = r.Refs.Refusal(key.Ref())
 	}
 	if err == nil && r.Config.Headquarters() {
 		tagWait = tagWait.Or(r.retrySkipped(ctx, key))
@@ -42,7 +49,7 @@ func (r *Reconciler) attempt(ctx context.Context, key queue.Key) queue.Result {
 		return queue.Result{}
 	}
 	if freeze != nil && err != nil {
-		tagWait.Wait |= queue.Thaw // then the tag may need other work
+		tagWait.Wait |= queue.Thaw // After the freeze, the tag may need other work than the one that has failed.
 	}
 	return r.conclude(key, err).Or(tagWait)
 }
@@ -65,12 +72,13 @@ func (r *Reconciler) retrySkipped(ctx context.Context, key queue.Key) queue.Resu
 // get at least the priority of a push, so that they go before the backlog.
 func (r *Reconciler) priority(key queue.Key) transferv1.Priority {
 	ref := key.Ref()
-	p, _ := r.Refs.Priority(ref)
+	priority, _ := r.Refs.Priority(ref)
 	record, _ := r.Desired.Catalog().Get(ref)
-	if _, announced := r.Announced.Get(key); announced || key.Digest != "" || catalog.Tombstone(record) {
-		return max(p, transferv1.Priority_PRIORITY_PUSH)
+	_, isAnnounced := r.Announced.Get(key)
+	if isAnnounced || key.Digest != "" || catalog.Tombstone(record) {
+		return max(priority, transferv1.Priority_PRIORITY_PUSH)
 	}
-	return p
+	return priority
 }
 
 // handle does the main work for a key. A key with a digest stands for a manifest without a tag, such as a
@@ -88,9 +96,12 @@ func (r *Reconciler) handle(ctx context.Context, key queue.Key) (tagWait queue.R
 	why := r.Queue.Cause(key)
 	repairNumber := r.Refs.RepairNumber(ref)
 	if repairNumber > 0 {
-		why = queue.Prompted // a sweep only finds work, and what was lost would seem to be restored
+		// A repair needs a real delivery. A sweep only finds work, so the lost content would wrongly count as restored.
+		why = queue.Prompted
 	}
-	if err = r.resumeOrReconcile(ctx, ref, why); refs.WaitsFor(err, refs.TagEvents) {
+
+	err = r.resumeOrReconcile(ctx, ref, why)
+	if refs.WaitsFor(err, refs.TagEvents) {
 		tagWait = r.conclude(key, err)
 		err = nil
 	}
@@ -98,7 +109,8 @@ func (r *Reconciler) handle(ctx context.Context, key queue.Key) (tagWait queue.R
 	if r.Desired.Shadows(ref.Repository) {
 		return tagWait, err
 	}
-	if err = r.fetchAhead(ctx, ref, why, err); err != nil || repairNumber == 0 || tagWait.Wait == queue.OlderTags {
+	err = r.fetchAhead(ctx, ref, why, err)
+	if err != nil || repairNumber == 0 || tagWait.Wait == queue.OlderTags {
 		return tagWait, err
 	}
 
@@ -106,9 +118,12 @@ func (r *Reconciler) handle(ctx context.Context, key queue.Key) (tagWait queue.R
 	if err := r.RepairHolds(ctx, ref); err != nil {
 		return tagWait, err
 	}
-	tagStays := tagWait.Wait != 0 || states.Of(r.Refs.Pending(ref)).Left() // as during a freeze
+
+	// A deleted ref may still be reported as failed because of an earlier attempt. It is done now, unless its tag has to
+	// stay, as during a freeze.
+	tagStays := tagWait.Wait != 0 || states.Of(r.Refs.Pending(ref)).Left()
 	if record, _ := r.Desired.Record(ref); catalog.Tombstone(record) && !tagStays {
-		r.Refs.Done(ref, record.GetRevision()) // an earlier attempt may have failed
+		r.Refs.Done(ref, record.GetRevision())
 	}
 	return tagWait, r.Refs.CloseRepair(ref, repairNumber)
 }
@@ -124,7 +139,8 @@ func (r *Reconciler) resumeOrReconcile(ctx context.Context, ref catalog.Ref, why
 	if paused == nil {
 		return r.reconcileTag(ctx, ref, why)
 	}
-	if why != queue.Prompted { // a sweep delivers nothing
+	if why != queue.Prompted {
+		// A sweep delivers nothing, so the ref is left to a regular worker.
 		r.Queue.Add(queue.KeyOf(ref))
 		return nil
 	}
@@ -147,7 +163,10 @@ func (r *Reconciler) fetchAhead(ctx context.Context, ref catalog.Ref, why queue.
 	if tagErr != nil && !errors.As(tagErr, new(*registry.Error)) && !errors.As(tagErr, new(*causes.LeftOutError)) {
 		return tagErr
 	}
-	if record, _ := r.Desired.Record(ref); why != queue.Prompted && !r.Refs.HasAhead(record) && r.Desired.Keeps(ref) {
+
+	// A sweep delivers nothing, so missing content is left to a regular worker.
+	record, _ := r.Desired.Record(ref)
+	if why != queue.Prompted && !r.Refs.HasAhead(record) && r.Desired.Keeps(ref) {
 		r.Queue.Add(queue.KeyOf(ref))
 		return tagErr
 	}
