@@ -128,7 +128,8 @@ func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan, revoke f
 		return nil, err
 	}
 
-	// If a ref that needs no more space has failed already, wait for it. Otherwise the others wait for this ref.
+	// If another ref has already failed although it needs no more space than this one, wait for that ref.
+	// Otherwise this ref becomes the one that keeps trying.
 	if shortage, found := dr.Refs.ShortageFor("", d.ref, bytes); found {
 		shortage.Err = err // each ref reports how much space it lacks itself
 		return nil, shortage
@@ -145,7 +146,7 @@ func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan, revoke f
 func (d *delivery) checkSpace(bytes int64) error {
 	dr := d.site
 	shortage, found := dr.Refs.ShortageFor(d.projectName(), d.ref, bytes)
-	// A lack of room on the measured disk is outdated, because this delivery has just claimed its space there.
+	// An earlier NoRoomError is outdated, because this delivery has just claimed its disk space successfully.
 	outdated := errors.As(shortage.Err, new(*causes.NoRoomError))
 	if !found || outdated || shortage.Ref == d.worker {
 		return nil

@@ -35,6 +35,8 @@ func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *trac
 		describeBlob(span, req, mounted, opened, sent)
 	}()
 
+	// Start to fetch the blob, unless it may be mounted. An error does not return at once, because a
+	// *source.TooLargeError from any of the following steps leads to an upload through a window.
 	switch {
 	case len(step.From) > 0:
 		// Try a mount first, and fetch nothing yet.
@@ -49,7 +51,7 @@ func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *trac
 		_, err = blobUpload.open(ctx)
 	}
 
-	// The embedded registry gets only one upload of a blob at a time.
+	// The embedded registry gets only one upload of a blob at a time: see awaitTurn.
 	mountFrom := step.From
 	if err == nil && len(mountFrom) == 0 && d.site.Registry.Embedded != nil {
 		var done func()
@@ -66,6 +68,8 @@ func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *trac
 	if err == nil && !inRepository {
 		mounted, err = d.site.Registry.PushBlob(ctx, d.progress.repo, step.Digest, blobUpload, mountFrom...)
 	}
+
+	// If the blob does not fit into the spool, start again with a window.
 	if tooLarge, ok := errors.AsType[*source.TooLargeError](err); ok {
 		blobUpload.close(ctx, err)
 		blobUpload = &upload{req: req, arrivals: arrivalCounter{delivery: d}, blob: tooLarge.Window}
@@ -75,6 +79,7 @@ func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *trac
 		return err
 	}
 
+	// Count the blob as uploaded, or as a transfer that the mount has saved.
 	d.site.Disk.Progress(step.Digest, 0)
 	if isFetch(step) {
 		blobUpload.arrivals.advanceTo(req.Size)

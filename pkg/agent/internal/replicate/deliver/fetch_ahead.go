@@ -23,6 +23,8 @@ import (
 func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 	record, _ := dr.Desired.Record(ref)
 	if !desired.HoldsContent(record) || catalog.Optional(record) {
+		// The record has no content to fetch ahead of its tag. But it may be the signature of an image that is
+		// held.
 		dr.Refs.SetAhead(ref, 0)
 		return dr.holdSignature(ctx, record)
 	}
@@ -217,7 +219,6 @@ func (d *delivery) chooseLocation(ctx context.Context) (err error) {
 		}
 		return errors.Join(reg.BeginHold(d.progress.repo, repo, digest), d.forgetImage(d.progress.repo))
 	case heldIn != repo:
-		// The content is held privately, and now goes into the repository of the ref.
 		// The content is held privately, and now goes into the repository of the ref.
 		d.progress.otherRepo = heldIn
 		d.progress.hadImage = true

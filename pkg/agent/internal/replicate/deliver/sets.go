@@ -173,7 +173,7 @@ func (dr *Deliverer) prepare(ctx context.Context, m *move, worker catalog.Ref) e
 	trial := dr.newMove(m.wanted, m.observed, m.seenAt).forWorker(worker)
 	err := dr.apply(ctx, trial, func(context.Context) error { return prepared })
 
-	// A change is no error here, since the real move will find it again.
+	// ErrChanged is ignored here, since the real move will find the same change again.
 	if errors.Is(err, prepared) || errors.Is(err, causes.ErrChanged) {
 		return nil
 	}

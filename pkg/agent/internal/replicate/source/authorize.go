@@ -54,6 +54,7 @@ func (srv *Server) Authorize(
 		return err
 	}
 
+	// The caller must belong to a group above this one, to this group, or to a group below it.
 	if strings.HasPrefix(srv.Config.Group, caller.GetGroup()+"/") {
 		return srv.authorizeAbove(ctx, purpose, digests...)
 	}
@@ -79,6 +80,8 @@ func (srv *Server) Authorize(
 		}
 	}
 
+	// Find the target among the images of the record, the images that frozen groups still serve, and the
+	// referrers of former images.
 	target := cmp.Or(srv.recent.targetOf(rec, purpose.GetRoot()), frozenTarget(snap, ref, purpose.GetRoot()))
 	if target == nil && srv.mayNeedFormerImages(snap, sameGroup) {
 		var err error
