@@ -133,7 +133,7 @@ func (dr *Deliverer) finish(m *move, rollout string) error {
 	}
 
 	// Queue the ref again, since its current record still waits for the end of the freeze.
-	defer dr.Queue.Add(queue.KeyOf(m.ref)) // its record still waits for the end of the freeze
+	defer dr.Queue.Add(queue.KeyOf(m.ref))
 	return dr.Refs.MarkReturned(m.wanted, m.seenAt)
 }
 
@@ -154,7 +154,7 @@ func (d *delivery) putTag(ctx context.Context) error {
 	digest := d.wanted.GetTarget().GetDigest()
 
 	// Check the project again, since the settings may have changed while the content arrived.
-	if err := d.closeProject(ctx); err != nil { // the settings may have changed while the content arrived
+	if err := d.closeProject(ctx); err != nil {
 		return err
 	}
 

@@ -97,7 +97,7 @@ func (dr *Deliverer) deliverFormer(ctx context.Context, record, wanted *catalogv
 	}
 
 	// Queue the ref again, since its current record still waits for the end of the freeze.
-	defer dr.Queue.Add(queue.KeyOf(m.ref)) // its record still waits for the end of the freeze
+	defer dr.Queue.Add(queue.KeyOf(m.ref))
 	return dr.finish(m, "")
 }
 

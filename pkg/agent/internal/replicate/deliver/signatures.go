@@ -131,7 +131,7 @@ func (d *delivery) forgetLostReferrers(ctx context.Context) error {
 		}
 
 		// After any other error the list is empty, so all referrers of the subject are put again.
-		for _, r := range listed { // what can't be listed is put again
+		for _, r := range listed {
 			digests = slices.DeleteFunc(digests, func(digest string) bool { return digest == r.GetDigest() })
 		}
 		if err := d.site.Store.Forget(d.progress.repo, digests...); err != nil {
@@ -204,7 +204,7 @@ func (d *delivery) restoreSignature(ctx context.Context, record *catalogv1.Recor
 
 	// Queue the signature afterwards. Its own worker may have seen that the tag was missing, and may have
 	// listed that as a deletion.
-	defer dr.Queue.Add(queue.KeyOf(ref)) // its own worker may have seen it missing, and its deletion may be listed
+	defer dr.Queue.Add(queue.KeyOf(ref))
 
 	m := dr.newMove(wanted, "", seenAt)
 	m.worker = d.worker

@@ -80,7 +80,9 @@ func (srv *Server) CheckBlob(ctx context.Context, repo, digest string, size int6
 // there, it calls read with the private repository for holds, and then with one other repository that has the
 // blob. The image may be in the process of being promoted from there. The returned error is converted by
 // transferError.
-func (srv *Server) readFromAnyRepository(ctx context.Context, repo, digest string, read func(context.Context, string) error) error {
+func (srv *Server) readFromAnyRepository(
+	ctx context.Context, repo, digest string, read func(context.Context, string) error,
+) error {
 	ctx, answered := srv.whileAnswering(ctx)
 	defer answered()
 
