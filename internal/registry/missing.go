@@ -57,12 +57,12 @@ func (c *Client) findMissing(ctx context.Context, repo string, m Manifest,
 	isMissing := make([]bool, len(required))
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(maxParallelLookups)
-	for i, d := range required {
+	for i, desc := range required {
 		g.Go(func() (err error) {
 			if i < len(parsed.Blobs) {
-				_, err = c.StatBlob(gctx, repo, d.Digest)
+				_, err = c.StatBlob(gctx, repo, desc.Digest)
 			} else {
-				_, err = c.Resolve(gctx, repo, d.Digest)
+				_, err = c.Resolve(gctx, repo, desc.Digest)
 			}
 			isMissing[i] = errors.Is(err, ErrNotFound)
 			if isMissing[i] {
@@ -82,11 +82,11 @@ func (c *Client) findMissing(ctx context.Context, repo string, m Manifest,
 		return false, refusal
 	}
 
-	for i, d := range required {
+	for i, desc := range required {
 		if isMissing[i] {
 			regErr.kind = ErrBlobUnknown
-			if !slices.Contains(regErr.Missing, d.Digest) {
-				regErr.Missing = append(regErr.Missing, d.Digest)
+			if !slices.Contains(regErr.Missing, desc.Digest) {
+				regErr.Missing = append(regErr.Missing, desc.Digest)
 			}
 		}
 	}
@@ -108,8 +108,8 @@ func (c *Client) findMissing(ctx context.Context, repo string, m Manifest,
 		return true, refusal
 	}
 
-	for _, d := range required {
-		refusal = markSHA512Refusal(d.Digest, refusal)
+	for _, desc := range required {
+		refusal = markSHA512Refusal(desc.Digest, refusal)
 	}
 	return false, refusal
 }

@@ -64,7 +64,7 @@ func (c *Client) PushBlob(ctx context.Context, repo, digest string, src BlobSour
 	trial := &strategyTrial{uploadStrategy: c.uploadStrategies.get(time.Now())}
 	for try := 1; ; try++ {
 		strategyBefore := trial.uploadStrategy
-		session := &upload{
+		attempt := &upload{
 			client:        c,
 			repo:          repo,
 			digest:        digest,
@@ -72,8 +72,8 @@ func (c *Client) PushBlob(ctx context.Context, repo, digest string, src BlobSour
 			size:          src.Size(),
 			strategyTrial: trial,
 		}
-		session.passing, _ = src.(PassingSource)
-		mounted, err := session.run(ctx, mountFrom)
+		attempt.passing, _ = src.(PassingSource)
+		mounted, err := attempt.run(ctx, mountFrom)
 		if err == nil {
 			if !mounted {
 				c.uploadStrategies.record(time.Now(), trial.uploadStrategy)
@@ -81,8 +81,8 @@ func (c *Client) PushBlob(ctx context.Context, repo, digest string, src BlobSour
 			return mounted, nil
 		}
 
-		if !session.keepsSession(ctx, err) {
-			session.abandon(ctx)
+		if !attempt.keepsSession(ctx, err) {
+			attempt.abandon(ctx)
 		}
 		if ctx.Err() != nil || !errors.Is(err, errSessionLost) {
 			return false, err
