@@ -20,6 +20,7 @@ func (c *Client) sendWithLogin(ctx context.Context, req call) (*http.Response, e
 	if req.needsNewLogin {
 		afterLogin = c.auth.creds.loginCount()
 	}
+
 	for isRetry := false; ; isRetry = true {
 		state, err := c.ensureLogin(ctx, req, afterLogin)
 		if err != nil {
@@ -31,11 +32,14 @@ func (c *Client) sendWithLogin(ctx context.Context, req call) (*http.Response, e
 		if err == nil || !errors.As(err, &regErr) {
 			return resp, err
 		}
-		if regErr.kind == ErrStorage { // The storage never sees the credentials, so they can't be the cause.
+		// The storage to which the registry redirects never sees the credentials, so they can't be the cause.
+		if regErr.kind == ErrStorage {
 			return resp, err
 		}
 		if regErr.Status == http.StatusForbidden && !regErr.sentPassword {
-			c.auth.forgetTokens() // The missing right may be granted before the next attempt, which needs a new token then.
+			// A token keeps the rights with which it was issued. The next attempt gets a new token, in case
+			// the missing right has been granted by then.
+			c.auth.forgetTokens()
 		}
 
 		if !c.auth.creds.needsLoginCheck(state, regErr) {
@@ -53,7 +57,9 @@ func (c *Client) sendWithLogin(ctx context.Context, req call) (*http.Response, e
 		}
 
 		if !regErr.sentPassword && c.auth.tokenProvesCredentials() {
-			return nil, regErr // The token was new, so the credentials are valid.
+			// The transport has just fetched a new token for this request, which proves that the credentials
+			// are valid.
+			return nil, regErr
 		}
 
 		// Only a new login can distinguish a refused password from the other possible causes: an outage, a

@@ -53,6 +53,7 @@ func (c *Client) findMissing(ctx context.Context, repo string, m Manifest,
 		})
 	}
 
+	// Look up all content that the manifest needs. In required, the blobs come before the child manifests.
 	required := slices.Concat(parsed.Blobs, parsed.Children)
 	isMissing := make([]bool, len(required))
 	g, gctx := errgroup.WithContext(ctx)

@@ -96,6 +96,7 @@ func (p platform) compatiblePlatforms() []platform {
 	variants := variantsByArchitecture[p.Architecture]
 	i := slices.Index(variants, p.Variant)
 
+	// The lists do not contain this architecture or this variant.
 	if i < 0 {
 		list := []platform{p}
 		if p.Architecture == "arm64" {

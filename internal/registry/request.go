@@ -157,6 +157,7 @@ func (c *Client) send(ctx context.Context, req call) (*http.Response, error) {
 		if slices.Contains(req.okStatuses, resp.StatusCode) {
 			return resp, nil
 		}
+
 		if !isRedirect(resp) {
 			// A blob request with a query is a signed URL, which the registry's own proxy may pass on to the storage.
 			isBlobRead := req.op == OpGetBlob || req.op == OpStatBlob
@@ -247,6 +248,7 @@ func (c *Client) redirectTarget(from *url.URL, resp *http.Response,
 		return location, transport, nil
 	}
 
+	// Another host must use https, unless the registry itself uses plain http.
 	isSecure := location.Scheme == "https"
 	staysPlain := location.Scheme == "http" && c.base.Scheme == "http"
 	if !isSecure && !staysPlain {
@@ -256,6 +258,7 @@ func (c *Client) redirectTarget(from *url.URL, resp *http.Response,
 	if addr, err := netip.ParseAddr(location.Hostname()); err == nil && isForbiddenAddr(addr) {
 		return nil, nil, fmt.Errorf("redirect to %s is not followed: %w", addr, ErrInvalid)
 	}
+
 	location.User = nil
 	return location, c.auth.outbound, nil
 }
@@ -307,8 +310,8 @@ func (c *Client) requestError(ctx context.Context, req call, trace *requestTrace
 		return canceledError(req.op, ctx)
 	}
 
-	// The login for this request may already have returned an *Error. A copy of it names this request, except for a
-	// refused password, for which all requests return the same error.
+	// If err is already an *Error, it comes from the login for this request. Return a copy that names this
+	// request. A refused password is an exception: all requests then return the same error.
 	var loginErr *Error
 	if errors.As(err, &loginErr) {
 		regErr := *loginErr
@@ -544,9 +547,9 @@ func (c *Client) decodeJSON(ctx context.Context, req call, resp *http.Response, 
 	return nil
 }
 
-// closeBody discards the rest of a response's body and closes it.
+// closeBody closes the body of a response. It first reads a short rest of the body, so that the connection can
+// be reused.
 func closeBody(resp *http.Response) {
-	// Reading the rest allows the connection to be reused.
 	_, _ = io.CopyN(io.Discard, resp.Body, maxDrainBytes)
 	resp.Body.Close()
 }

@@ -73,6 +73,7 @@ func StoredSize(ctx context.Context, c *Client, repo, digest string, size int64)
 		return 0, err
 	}
 
+	// A status of 500 means damage only if the registry can still send the beginning of the blob.
 	if !atStorage && IsInternal(readErr) && !c.startsSending(readCtx, repo, digest) {
 		return 0, readErr // The storage is down, and the HEAD request was answered from the registry's cache.
 	}

@@ -40,13 +40,15 @@ const (
 )
 
 // PushBlob pushes a blob into a repository. If possible, it mounts the blob from one of the repositories in
-// mountFrom, which are given by their names in the registry. Otherwise it uploads the blob from src, which may
-// still be arriving. No request is open while it waits for bytes.
+// mountFrom, which are given by their names in the registry. A mount reuses the registry's copy, and transfers
+// no bytes. Otherwise it uploads the blob from src, which may still be arriving. No request is open while it
+// waits for bytes.
 //
 // If an upload session breaks, PushBlob resumes it if the registry supports that, and otherwise starts again
 // from the first byte, a limited number of times. If the registry refuses uploads in parts, or the size of the
 // parts, PushBlob sends the blob in another way, and remembers what has worked. After a failure it cancels the
-// session. Success means that the registry has accepted the digest.
+// session, unless src is a PassingSource whose next push may continue it. Success means that the registry has
+// accepted the digest.
 func (c *Client) PushBlob(ctx context.Context, repo, digest string, src BlobSource,
 	mountFrom ...string) (mounted bool, err error) {
 	if err := checkDigest(repo, digest); err != nil {
@@ -125,11 +127,12 @@ type upload struct {
 	client       *Client
 	repo, digest string
 	src          BlobSource
-	// passing is src if that is a PassingSource, and nil otherwise.
+	// passing is src if that is a PassingSource, which can't hold the whole blob at once. It is nil otherwise.
 	passing PassingSource
 	size    int64
 
-	// strategyTrial is shared by all attempts of one push.
+	// strategyTrial determines how the blob is split into requests (mode and maxPartSize). All attempts of one
+	// push share it.
 	*strategyTrial
 
 	// location is the path and query for the session's next request. It is empty while no session is open.
@@ -228,6 +231,8 @@ func (u *upload) run(ctx context.Context, mountFrom []string) (mounted bool, err
 				u.reportProgress()
 			}
 		}
+
+		// The bytes that the registry has acknowledged in this round no longer count as available.
 		available = max(0, offsetBefore+available-u.offset)
 	}
 }
@@ -717,6 +722,7 @@ func (s *sourceReader) ReadAt(p []byte, off int64) (int, error) {
 
 	s.started = true
 	n, err := s.src.ReadAt(p, off)
+	// A complete read is a success, even with io.EOF. A short read is always an error.
 	if n == len(p) {
 		err = nil
 	} else if err == nil {
