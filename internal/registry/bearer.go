@@ -105,7 +105,8 @@ func (b *bearerTransport) renew(ctx context.Context, refusedToken string, extraS
 
 // exchange fetches a token for the transport's scopes and extraScopes, stores it, and returns its lifetime. If
 // refusedToken has already been replaced, it fetches nothing and returns 0.
-func (b *bearerTransport) exchange(ctx context.Context, refusedToken string, extraScopes ...string) (time.Duration, error) {
+func (b *bearerTransport) exchange(ctx context.Context, refusedToken string,
+	extraScopes ...string) (time.Duration, error) {
 	b.mu.Lock()
 	alreadyRenewed := b.token != refusedToken
 	scopes := slices.Clone(b.scopes)

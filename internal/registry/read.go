@@ -175,7 +175,8 @@ func (c *Client) getManifest(ctx context.Context, repo, reference string, scopes
 			manifest.Digest = wantDigest
 			return manifest, fmt.Errorf("manifest %s of %s: %w", reference, repo, err)
 		}
-		e := req.invalidResponse(resp, fmt.Sprintf("the content has digest %s, not %s", manifest.Digest, c.clean(wantDigest)))
+		message := fmt.Sprintf("the content has digest %s, not %s", manifest.Digest, c.clean(wantDigest))
+		e := req.invalidResponse(resp, message)
 		e.kind = ErrDigest
 		return Manifest{}, e
 	}
