@@ -17,6 +17,9 @@ func mergeExpired(in Input) Verdict {
 
 	if in.Place == Headquarters && ours != "" {
 		wasPublished := ours == theirs.GetTarget().GetDigest() || slices.Contains(theirs.GetHistory(), ours)
+
+		// The tag is new if it was pushed after the record, or if this site has a base that does not match the tag and
+		// the record.
 		isAdopted := in.Base == in.Ours && in.BaseRevision == theirs.GetRevision()
 		changedSinceBase := in.BaseRevision > 0 && !isAdopted
 		isAfterRecord := in.pushedAfter(theirs.GetPublishedAt().AsTime())

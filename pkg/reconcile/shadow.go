@@ -60,11 +60,11 @@ func (d *decider) requireUserChange() {
 	case !isGone && !slices.Contains(d.Theirs.GetHistory(), d.Ours.Digest):
 		return // the image is new
 	case d.Deletion.GetRestore():
-	// An operator wants the tag back.
+		// An operator wants the tag back.
 	case isGone && isKnownDeletion:
 		return // a deletion is listed only after it has passed this check
 	case !d.Own:
-	// The record comes from another registry, so this one may just be behind.
+		// The record comes from another registry, so this one may just be behind.
 	case !isGone && d.PushedAt.After(d.Theirs.GetPublishedAt().AsTime()):
 		return // the older image was pushed again
 	default:

@@ -49,8 +49,9 @@ func (t *Table) MarkOld(repo string, tags map[string]bool, lostAt time.Time) err
 		isRestored := recovery.HistoryOf(snap).IsRestored(record, catalog.TagDigest(record))
 		switch {
 		case st.Known && !isStale(st), st.BaseRevision > 0:
-		// Keep the state. If it is stale and came from a record, that record is delivered again.
+			// Keep the state. If it is stale and came from a record, that record is delivered again.
 		case !inCatalog, isRestored && lostAt.IsZero():
+			// The tag has no record, or only a record from a restored backup of the catalog. So it is old.
 			return store.RefState{Existing: true, At: now}, true
 		case !st.Known && !lostAt.IsZero():
 			// With this stale state, the tag does not count as a push until it matches its record.

@@ -106,7 +106,7 @@ func (t *Table) withCorrectedTime(p *notedPush) *notedPush {
 		return nil
 	}
 
-	// Compute the time of arrival on today's wall clock from the elapsed monotonic time. The two clocks are
+	// Compute the time of arrival on the current wall clock from the elapsed monotonic time. The two clocks are
 	// never read at the same instant, so allow a second of difference.
 	arrivedAt := t.deps.Env.Now().Round(0).Add(-time.Since(p.notifiedAt))
 	if p.At.Sub(arrivedAt) <= time.Second {

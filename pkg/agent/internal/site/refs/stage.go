@@ -211,7 +211,7 @@ func (t *Table) stageByRecord(snap *catalog.Snapshot, record *catalogv1.Record, 
 	case slices.ContainsFunc(snap.FrozenContent(ref), isImage):
 		return Undoable, nil
 	case catalog.Optional(record):
-	// The record became a tombstone because no site has the image any more, so there is nothing to undo.
+		// The record became a tombstone because no site has the image any more, so there is nothing to undo.
 	case isDeletedImage && t.deps.Env.Believed().Before(view.UndoUntil(record)):
 		return Undoable, nil
 	}

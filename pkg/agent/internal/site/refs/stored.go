@@ -24,7 +24,7 @@ type Stored struct {
 	Known bool
 }
 
-// IsOld reports whether the image was in the registry before the agent was installed. See old.go.
+// IsOld reports whether the image was in the registry before the agent was installed. See old_tags.go.
 func (st Stored) IsOld() bool {
 	hasBaseWithoutRecord := st.Base != "" && st.BaseRevision == 0 && st.Intent == ""
 	return st.Existing || hasBaseWithoutRecord

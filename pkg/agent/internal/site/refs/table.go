@@ -6,7 +6,7 @@
 // the catalog has it, and "wanted" names the record as it applies to this site's group.
 //
 // The state of a ref has two parts. The stored part records what this site did last with the tag (stored.go,
-// old.go). The part in memory records what is still to do (states.go, unpublished.go), and has notes that save
+// old_tags.go). The part in memory records what is still to do (states.go, unpublished.go), and has notes that save
 // work or time. After a restart, it is rebuilt from the catalog, the registry and the stored part. Only
 // repairs (content.go) and refused pulls (refusal.go) are in both parts.
 //
@@ -73,7 +73,7 @@ type Deps struct {
 type Table struct {
 	// Written is set when this site has changed a tag, or has found a tag to be correct.
 	Written wait.Notifier
-	// OldChanged is set when the set of old images may have changed. See old.go.
+	// OldChanged is set when the set of old images may have changed. See old_tags.go.
 	OldChanged wait.Notifier
 
 	deps Deps
@@ -113,7 +113,7 @@ type Table struct {
 	movedTags []*position
 	// expectsOlder means that older records may not be pending yet. See ExpectOlder.
 	expectsOlder bool
-	// openedAt is when the table was opened.
+	// openedAt is when the table was opened. It never changes.
 	openedAt time.Time
 
 	// waitingCharts maps an image to the set of charts that wait for it. See charts.go.
@@ -151,7 +151,8 @@ type entry struct {
 	skipped bool
 	// lacksDiskRoom means that the last attempt failed with a causes.NoRoomError.
 	lacksDiskRoom bool
-	// demotedRevision is the pending revision if that is an earlier build, and 0 otherwise. See earlier.go.
+	// demotedRevision is the pending revision if that is an earlier build, and 0 otherwise. See
+	// earlier_builds.go.
 	demotedRevision uint64
 	// delivery is the running or paused delivery.
 	delivery *activeDelivery

@@ -52,6 +52,7 @@ func (v Verdict) withHop(hop *adminv1.WhyHop, group Group) Verdict {
 	servesOther := hop.GetLive() && hop.GetReason() == "" && v.Digest != "" && v.Digest != v.Want
 	switch {
 	case state != states.Delivered:
+		// Any other state is taken as it is.
 	case hop.GetRevision() < v.record.GetRevision():
 		v.State = states.Waiting
 		v.Cause = NotReceived
@@ -59,6 +60,7 @@ func (v Verdict) withHop(hop *adminv1.WhyHop, group Group) Verdict {
 		v.State = states.Unknown
 		v.Cause = OtherHistory
 	case servesOther && group.Newest:
+		// The site has no newer record, but serves another image. Treat that like a contradicting answer.
 		v.Digest = v.Want
 		return v.withAnswer(trust.Receipt{Revision: hop.GetRevision(), Digest: hop.GetDigest()}, group.Reader)
 	}
@@ -84,6 +86,8 @@ func (v Verdict) withAnswer(answer trust.Receipt, reader string) Verdict {
 	expected := v.Digest
 	served := ServedDigest(answer)
 	isRefused := answer.Refusal != "" && served == "" && answer.Digest == expected
+
+	// Only a reader below headquarters can lack a record that a site has.
 	hasNewerRecord := answer.Revision > v.record.GetRevision() && grouppath.Parent(reader) != ""
 	isEmpty := !answer.Asked && answer.Revision == 0
 
@@ -95,7 +99,7 @@ func (v Verdict) withAnswer(answer trust.Receipt, reader string) Verdict {
 		return v
 	}
 
-	// First handle the answers that do not contradict the expected digest.
+	// First handle the cases in which no other digest has to be explained.
 	v.answer = &answer
 	switch {
 	case v.State == states.Expired:
