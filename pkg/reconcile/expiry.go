@@ -16,6 +16,7 @@ func mergeExpired(in Input) Verdict {
 	ours := in.Ours.Digest
 
 	if in.Place == Headquarters && ours != "" {
+		isRecordImage := ours == catalog.TagDigest(theirs)
 		wasPublished := ours == theirs.GetTarget().GetDigest() || slices.Contains(theirs.GetHistory(), ours)
 
 		// The tag is new if it was pushed after the record, or if this site has a base that does not match the tag and
@@ -27,9 +28,9 @@ func mergeExpired(in Input) Verdict {
 		isNew := looksPushed && !in.Distrusted
 
 		switch {
-		case isNew && ours == catalog.TagDigest(theirs):
+		case isNew && isRecordImage:
 			return verdict(Publish, "pushed here after its deletion")
-		case isNew, !wasPublished, in.Distrusted && ours != catalog.TagDigest(theirs):
+		case isNew, !wasPublished, in.Distrusted && !isRecordImage:
 			return pushVerdict(in, "pushed here after its deletion")
 		}
 	}

@@ -56,7 +56,9 @@ type activeDelivery struct {
 //
 // Retain and the methods in this file can cancel the context that deliver gets. RunDelivery then returns
 // causes.ErrChanged, as it does if the record is already outdated. Otherwise it returns the result of deliver.
-func (t *Table) RunDelivery(ctx context.Context, wanted *catalogv1.Record, ahead bool, deliver func(context.Context) error) error {
+func (t *Table) RunDelivery(
+	ctx context.Context, wanted *catalogv1.Record, ahead bool, deliver func(context.Context) error,
+) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 
