@@ -18,9 +18,9 @@ import (
 )
 
 // Headquarters publishes each tag that is pushed to its registry. But the tags that the registry had before
-// the agent was installed are not pushes, and must not be published. They are called old tags. To recognize
-// them, the agent lists the names of all tags at its first start, and again after a loss of the registry (a
-// wipe or a restore). This list is the baseline. It is quick to make, since no manifest is read for it.
+// the agent was installed are not pushes, and must not be published automatically. They are called old tags.
+// To recognize them, the agent lists the names of all tags at its first start, and again after a loss of the
+// registry (a wipe or a restore). This list is the baseline. It is quick to make, since no manifest is read.
 //
 // The baseline is made in two steps:
 //
@@ -361,6 +361,7 @@ func (h *History) listBaselineIf(ctx, startCtx context.Context, repo string, isN
 	}
 	defer unlock()
 
+	// Wait for a free slot, since only a few repositories are listed at the same time.
 	select {
 	case <-startCtx.Done():
 		return context.Cause(startCtx)

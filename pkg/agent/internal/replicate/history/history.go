@@ -6,7 +6,7 @@
 //
 //   - A registry is lost if it was wiped or restored from a backup (loss.go).
 //   - The marker is a small image with a counter, by which the agent notices a loss (marker.go).
-//   - An old tag was in a registry of headquarters before the agent was installed, so it is not a push (old.go).
+//   - An old tag was in a registry of headquarters before the agent was installed, so it is not a push (old_tags.go).
 //   - The baseline is the list of the old tags (baseline.go).
 package history
 

@@ -11,8 +11,8 @@ import (
 // A registry may send the notification of a change before it serves the change. The distribution registry
 // reports a push and only then writes the tag, and a cache in front of a registry serves the old tag for a
 // while. So the agent remembers each notification as an announcement, and checks the registry again and again
-// until it serves the change (see changes.go). A change that is not served within a minute is left to the
-// sweep.
+// until it serves the change (see announced_checks.go). A change that is not served within a minute is left to
+// the sweep.
 const (
 	// FirstCheck is the wait before the first check of an announced change. It doubles with each check.
 	FirstCheck = 25 * time.Millisecond

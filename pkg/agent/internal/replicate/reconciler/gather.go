@@ -32,6 +32,7 @@ const recordDelay = 3 * time.Second
 // reconcile.Decide with the data that is needed to carry out the decision.
 type refFacts struct {
 	reconcile.Facts
+
 	ref catalog.Ref
 	key queue.Key
 	// why is the reason for which the ref was queued.
@@ -105,6 +106,9 @@ func (r *Reconciler) gather(facts *refFacts, observed string) {
 		r.gatherAcceptedDeletion(facts, snap)
 	}
 
+	// In shadow mode, only a notification or other evidence shows that a missing tag was deleted. The first
+	// call also accepts a notification without a digest, and the second requires the digest of the record's
+	// image.
 	if facts.Shadow && facts.wanted != nil && observed == "" {
 		facts.DeletionReported = r.History.DeletionReported(facts.wanted, true)
 		facts.ImageDeleted = r.History.DeletionReported(facts.wanted, false)
@@ -178,7 +182,8 @@ func (r *Reconciler) decide(ctx context.Context, facts *refFacts) (reconcile.Dec
 	}
 }
 
-// answer asks the registry for the answer to a question of reconcile.Decide.
+// answer asks the registry for the answer to a question of reconcile.Decide. The constants of
+// reconcile.Question describe the questions.
 func (r *Reconciler) answer(ctx context.Context, facts *refFacts, question reconcile.Question) (bool, error) {
 	switch question {
 	case reconcile.HasPlatforms:
@@ -187,26 +192,35 @@ func (r *Reconciler) answer(ctx context.Context, facts *refFacts, question recon
 			return false, cmp.Or(err, ctx.Err())
 		}
 		return !errors.Is(err, registry.ErrNotFound), nil
+
 	case reconcile.IsListed:
 		return r.Registry.IsListed(ctx, facts.ref)
+
 	case reconcile.IsIntact:
 		intact, err := r.History.IsIntact(ctx)
 		// Another worker may have stored a loss of the registry since the facts were gathered. The marker then
 		// looks intact again, but the facts are outdated.
 		return intact && r.History.Distrusted(facts.ref, facts.state, facts.observed) == facts.Distrusted, err
+
 	case reconcile.ChangedByUser:
+		// A restored backup has neither a later push nor the content of a missing tag. So either of them
+		// proves that a user has changed the tag.
 		hasNewer, err := r.servesNewer(ctx, facts)
 		if hasNewer || err != nil || facts.observed != "" {
 			return hasNewer, err
 		}
 		return r.History.HasRemainingContent(ctx, facts.wanted)
+
 	case reconcile.LeftWithImage:
 		has, err := HasManifest(ctx, r.Registry, facts.ref.Repository, catalog.SignedDigest(facts.ref.Tag))
 		return !has, err
+
 	case reconcile.HasTarget:
 		return HasManifest(ctx, r.Registry, facts.ref.Repository, catalog.TagDigest(facts.wanted))
+
 	case reconcile.PredatesTarget:
 		return r.predatesTarget(ctx, facts)
+
 	case reconcile.HasReferrers:
 		unlisted, err := r.Publisher.UnlistedReferrers(ctx, facts.ref, facts.wanted)
 		return len(unlisted) == 0, err

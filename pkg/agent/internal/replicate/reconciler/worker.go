@@ -160,6 +160,8 @@ func (r *Reconciler) resumeOrReconcile(ctx context.Context, ref catalog.Ref, why
 // image. tagErr is the error of the work on the tag, or nil. The registry may have refused the tag, and still
 // accept this content. fetchAhead returns the more important of tagErr and its own error.
 func (r *Reconciler) fetchAhead(ctx context.Context, ref catalog.Ref, why queue.Cause, tagErr error) error {
+	// Only two kinds of errors allow the other content to be fetched: an error of the registry, and referrers
+	// that were left out.
 	if tagErr != nil && !errors.As(tagErr, new(*registry.Error)) && !errors.As(tagErr, new(*causes.LeftOutError)) {
 		return tagErr
 	}
