@@ -441,6 +441,7 @@ func (h *History) BeforePublish(ctx context.Context, repo string) {
 		err = h.ListBaseline(ctx, ctx, repo)
 	}
 	if err != nil {
-		h.Logger.Debug("the old tags of a repository were not listed; the next sweep tries again", "repository", repo, "error", err)
+		h.Logger.Debug("the old tags of a repository were not listed; the next sweep tries again",
+			"repository", repo, "error", err)
 	}
 }

@@ -61,7 +61,8 @@ func (h *History) CountExisting(ctx context.Context) {
 		}
 		if result.Images > 0 && !hasLogged {
 			hasLogged = true
-			h.Logger.Info("images from before fanout are not published; to publish them: fanoutctl publish --existing", "count", result.Images)
+			h.Logger.Info("images from before fanout are not published; to publish them: fanoutctl publish --existing",
+				"count", result.Images)
 		}
 		nextCountAt := time.Now().Add(max(minCountInterval, countIntervalFactor*time.Since(began)))
 

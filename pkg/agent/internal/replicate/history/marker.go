@@ -170,7 +170,8 @@ func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
 	case served == 0:
 		reason = fmt.Sprintf("the registry has lost its marker, which was %d: it was wiped", known.Confirmed)
 	default:
-		reason = fmt.Sprintf("the registry shows marker %d, and showed %d: it was restored from a backup", served, known.Confirmed)
+		reason = fmt.Sprintf("the registry shows marker %d, and showed %d: it was restored from a backup",
+			served, known.Confirmed)
 		next.Removed = min(known.Removed, served-1) // The backup may contain markers that were removed since.
 	}
 
@@ -281,7 +282,8 @@ func (h *History) KeepMarker(ctx context.Context) {
 				warned = true
 				log = h.Logger.Warn
 			}
-			log("the registry has no marker, so a wipe or restore of it can't be noticed", "error", err, "retry_in", minRaiseInterval)
+			log("the registry has no marker, so a wipe or restore of it can't be noticed",
+				"error", err, "retry_in", minRaiseInterval)
 			h.Refs.Written.Set()
 		}
 
@@ -328,7 +330,8 @@ func (h *History) raiseMarker(ctx context.Context) error {
 		return err
 	}
 	marker := h.markerManifest(known.Intended)
-	if err := h.Registry.PutOwnManifest(ctx, registry.MarkerRepository, registry.MarkerTag(h.Config.Site), marker); err != nil {
+	tag := registry.MarkerTag(h.Config.Site)
+	if err := h.Registry.PutOwnManifest(ctx, registry.MarkerRepository, tag, marker); err != nil {
 		return err
 	}
 

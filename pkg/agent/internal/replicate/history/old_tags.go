@@ -54,7 +54,8 @@ func (h *History) StorePush(ref catalog.Ref, digest string, at time.Time) {
 	isListed := h.HasBaseline(ref.Repository) && !h.isSuspended()
 	err := h.Refs.PushOverOld(ref, digest, isListed)
 	if err != nil {
-		h.Logger.Warn("a push was not stored; it is not published if the agent ends first", "ref", ref.String(), "error", err)
+		h.Logger.Warn("a push was not stored; it is not published if the agent ends first",
+			"ref", ref.String(), "error", err)
 	}
 }
 

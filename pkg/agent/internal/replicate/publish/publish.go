@@ -40,7 +40,8 @@ func (p *Publisher) Publish(
 		if err != nil {
 			return nil, err
 		}
-		if referrers, err = p.FindReferrers(ctx, ref, closure.Manifests, nil, p.ReferrersLeft(ref, digest)); err != nil {
+		referrers, err = p.FindReferrers(ctx, ref, closure.Manifests, nil, p.ReferrersLeft(ref, digest))
+		if err != nil {
 			return nil, err
 		}
 
@@ -76,7 +77,8 @@ func (p *Publisher) Publish(
 		return nil, err
 	}
 
-	p.Events.Normal("Published", ref.String(), fmt.Sprintf("%s as revision %d, by %s", digest, published.GetRevision(), actor))
+	p.Events.Normal("Published", ref.String(),
+		fmt.Sprintf("%s as revision %d, by %s", digest, published.GetRevision(), actor))
 
 	// The push may replace a record that this site has not applied. Its image may then never have come here,
 	// so it is noted as skipped, and is fetched later.

@@ -154,7 +154,8 @@ func (r *Reconciler) leaveEqual(ctx context.Context, facts *refFacts) error {
 	}
 
 	// The referrers are compared, unless the sweep has already seen that they have not changed.
-	servesImage := facts.wanted != nil && !facts.wanted.GetDeleted() && facts.observed == facts.wanted.GetTarget().GetDigest()
+	hasImage := facts.wanted != nil && !facts.wanted.GetDeleted()
+	servesImage := hasImage && facts.observed == facts.wanted.GetTarget().GetDigest()
 	if facts.why != queue.Swept && servesImage {
 		if changed, err := r.Publisher.SyncReferrers(ctx, facts.ref, facts.wanted); changed || err != nil {
 			return err

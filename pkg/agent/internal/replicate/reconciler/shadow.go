@@ -35,8 +35,9 @@ func (r *Reconciler) reportInShadow(ctx context.Context, facts *refFacts, decisi
 		why = causes.Shadow(would, decision.Reason)
 	case reconcile.Report, reconcile.Accept:
 		would = sentence.New("would-leave", "would leave the tag as it is")
-		why = causes.New(cause.Accepted,
-			sentence.New("stays-after-shadow", "it stays as it is, also after the shadow mode: %s", sentence.Quote(decision.Reason)), nil)
+		summary := sentence.New("stays-after-shadow", "it stays as it is, also after the shadow mode: %s",
+			sentence.Quote(decision.Reason))
+		why = causes.New(cause.Accepted, summary, nil)
 	}
 
 	r.leave(facts, refs.Accepted, would.GetText()+": "+decision.Reason, why)
