@@ -28,8 +28,8 @@ var Roles = []string{RoleViewer, RoleOperator, RolePublisher, RoleApprover, Role
 const (
 	// maxBindings bounds the bindings and the grants, which every call may scan.
 	maxBindings = 1024
-	// maxAccess is the largest table in bytes, since every heartbeat that announces a change contains it.
-	maxAccess = 256 << 10
+	// maxAccessBytes is the largest table in bytes, since every heartbeat that announces a change contains it.
+	maxAccessBytes = 256 << 10
 )
 
 // setAccess replaces the table of who may do what. Headquarters counts its versions; below it the table is as
@@ -42,10 +42,10 @@ func (m *Machine) setAccess(set *catalogv1.SetAccess, actor string) *Refusal {
 	if set.GetAccess() != nil {
 		next = proto.CloneOf(set.GetAccess())
 	}
-	if m.founded {
-		if e := set.GetExpect(); e != 0 && e != m.access.GetVersion() {
+	if m.isHeadquarters {
+		if expected := set.GetExpect(); expected != 0 && expected != m.access.GetVersion() {
 			return refuse(ErrConflict, "the access table is at version %d, and version %d was expected",
-				m.access.GetVersion(), e)
+				m.access.GetVersion(), expected)
 		}
 		next.Version = m.access.GetVersion() + 1
 		next.Epoch = m.position.GetEpoch()
@@ -76,7 +76,7 @@ func (m *Machine) setAccess(set *catalogv1.SetAccess, actor string) *Refusal {
 	if err := validateAccess(next); err != nil {
 		return err
 	}
-	if m.founded && m.access.GetDecided() && sameAccess(m.access, next) || proto.Equal(m.access, next) {
+	if m.isHeadquarters && m.access.GetDecided() && sameAccess(m.access, next) || proto.Equal(m.access, next) {
 		return refuse(ErrUnchanged, "this table already applies")
 	}
 	m.putAccess(next)
@@ -86,7 +86,7 @@ func (m *Machine) setAccess(set *catalogv1.SetAccess, actor string) *Refusal {
 // AccessChanges returns the changes that replace the access table at headquarters, for one proposal. Members of older
 // versions don't know the people in a table: if it differs in nothing else, they refuse it as unchanged, and all
 // members must decide alike. Then a table that also differs in something else comes first.
-func AccessChanges(held, next *catalogv1.Access) []*catalogv1.Change {
+func AccessChanges(stored, next *catalogv1.Access) []*catalogv1.Change {
 	tables := []*catalogv1.Access{{}}
 	if next != nil {
 		tables[0] = proto.CloneOf(next)
@@ -95,15 +95,15 @@ func AccessChanges(held, next *catalogv1.Access) []*catalogv1.Change {
 		tables[0].Pull = nil
 		tables[0].PullHashes = nil
 	}
-	if held.GetDecided() && sameAccess(held, tables[0]) && !samePeople(held, tables[0]) {
-		between := proto.CloneOf(tables[0])
-		between.AllowSelfApproval = !between.AllowSelfApproval
-		tables = append([]*catalogv1.Access{between}, tables...)
+	if stored.GetDecided() && sameAccess(stored, tables[0]) && !samePeople(stored, tables[0]) {
+		intermediate := proto.CloneOf(tables[0])
+		intermediate.AllowSelfApproval = !intermediate.AllowSelfApproval
+		tables = append([]*catalogv1.Access{intermediate}, tables...)
 	}
 	changes := make([]*catalogv1.Change, len(tables))
 	for i, t := range tables {
 		set := &catalogv1.SetAccess{Access: t}
-		if v := held.GetVersion(); v > 0 {
+		if v := stored.GetVersion(); v > 0 {
 			set.Expect = v + uint64(i)
 		}
 		changes[i] = &catalogv1.Change{Kind: &catalogv1.Change_SetAccess{SetAccess: set}}
@@ -123,15 +123,15 @@ func sameAccess(a, b *catalogv1.Access) bool {
 	return proto.Equal(rules(a), rules(b))
 }
 
-func validateAccess(a *catalogv1.Access) *Refusal {
-	if n := proto.Size(a); n > maxAccess {
-		return refuse(ErrInvalid, "an access table of %d bytes, at most %d are kept", n, maxAccess)
+func validateAccess(table *catalogv1.Access) *Refusal {
+	if n := proto.Size(table); n > maxAccessBytes {
+		return refuse(ErrInvalid, "an access table of %d bytes, at most %d are kept", n, maxAccessBytes)
 	}
-	if len(a.Bindings) > maxBindings || len(a.Grants) > maxBindings {
-		return refuse(ErrInvalid, "%d bindings and %d grants, at most %d of each", len(a.Bindings),
-			len(a.Grants), maxBindings)
+	if len(table.Bindings) > maxBindings || len(table.Grants) > maxBindings {
+		return refuse(ErrInvalid, "%d bindings and %d grants, at most %d of each", len(table.Bindings),
+			len(table.Grants), maxBindings)
 	}
-	for i, b := range a.Bindings {
+	for i, b := range table.Bindings {
 		switch {
 		case b == nil || !slices.Contains(Roles, b.Role):
 			return refuse(ErrInvalid, "binding %d: role %s is not known", i+1, quote(b.GetRole()))
@@ -145,7 +145,7 @@ func validateAccess(a *catalogv1.Access) *Refusal {
 			return err
 		}
 	}
-	for i, g := range a.Grants {
+	for i, g := range table.Grants {
 		if g == nil || len(g.Groups) == 0 {
 			return refuse(ErrInvalid, "grant %d: no groups", i+1)
 		}
@@ -153,13 +153,13 @@ func validateAccess(a *catalogv1.Access) *Refusal {
 			return err
 		}
 	}
-	if err := validateTime("access table", a.ChangedAt); err != nil {
+	if err := validateTime("access table", table.ChangedAt); err != nil {
 		return err
 	}
-	if err := validateCertificates(a); err != nil {
+	if err := validateCertificates(table); err != nil {
 		return err
 	}
-	return validateText(a.ChangedBy, a.Epoch)
+	return validateText(table.ChangedBy, table.Epoch)
 }
 
 // Access returns who may do what; nil if headquarters never decided it. Then, and without bindings, everybody
@@ -168,16 +168,16 @@ func (s *Snapshot) Access() *catalogv1.Access { return s.access }
 
 // NewerAccess reports whether a table that a parent reports replaces the one that a group has. A version never
 // goes back within an epoch.
-func NewerAccess(received, held *catalogv1.Access) bool {
+func NewerAccess(received, stored *catalogv1.Access) bool {
 	switch {
 	case received == nil:
 		return false
-	case held == nil:
+	case stored == nil:
 		return received.Version > 0
-	case received.Epoch != held.Epoch:
+	case received.Epoch != stored.Epoch:
 		return true
 	}
-	return received.Version > held.Version
+	return received.Version > stored.Version
 }
 
 // Granted returns the repositories that a group may have; nil: all. A group that no grant names may have what
@@ -185,50 +185,50 @@ func NewerAccess(received, held *catalogv1.Access) bool {
 //
 // Earlier releases stored grants whose patterns no group can match. Such a grant limits the groups that it was
 // probably meant for, and never gives them more.
-func Granted(t *catalogv1.Access, group string) *catalogv1.Subscription {
+func Granted(table *catalogv1.Access, group string) *catalogv1.Subscription {
 	groups := pattern.Groups(grouppath.Headquarters(group))
-	written := granted(t, group, func(p string) []string { return []string{p} })
-	if !slices.ContainsFunc(t.GetGrants(), func(g *catalogv1.Grant) bool {
+	literal := grantedWith(table, group, func(p string) []string { return []string{p} })
+	if !slices.ContainsFunc(table.GetGrants(), func(g *catalogv1.Grant) bool {
 		return slices.ContainsFunc(g.GetGroups(), func(p string) bool { return groups.Check(p) != nil })
 	}) {
-		return written
+		return literal
 	}
-	meant := granted(t, group, groups.Meant)
-	if written == nil || meant == nil {
-		return cmp.Or(written, meant)
+	intended := grantedWith(table, group, groups.Meant)
+	if literal == nil || intended == nil {
+		return cmp.Or(literal, intended)
 	}
 	both := &catalogv1.Subscription{}
 	scope := func(s *catalogv1.Subscription) *catalogv1.Scope {
 		return &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{s}}
 	}
-	for _, s := range Common(scope(written), scope(meant)).GetAnyOf() {
+	for _, s := range Common(scope(literal), scope(intended)).GetAnyOf() {
 		both.Repositories = append(both.Repositories, s.GetRepositories()...)
 	}
 	return both
 }
 
-// granted is Granted for one way to read the patterns of groups.
-func granted(t *catalogv1.Access, group string, read func(string) []string) *catalogv1.Subscription {
+// grantedWith is Granted for one way to read the patterns of groups.
+func grantedWith(table *catalogv1.Access, group string, interpret func(string) []string) *catalogv1.Subscription {
 	for path := group; path != ""; path = grouppath.Parent(path) {
-		var out *catalogv1.Subscription
-		for _, g := range t.GetGrants() {
-			if slices.ContainsFunc(g.GetGroups(), func(p string) bool { return MatchPatterns(read(p), nil, path) }) {
-				if out == nil {
-					out = &catalogv1.Subscription{}
+		var allowed *catalogv1.Subscription
+		for _, g := range table.GetGrants() {
+			if slices.ContainsFunc(g.GetGroups(), func(p string) bool { return MatchPatterns(interpret(p), nil, path) }) {
+				if allowed == nil {
+					allowed = &catalogv1.Subscription{}
 				}
-				out.Repositories = append(out.Repositories, g.GetRepositories()...)
+				allowed.Repositories = append(allowed.Repositories, g.GetRepositories()...)
 			}
 		}
-		if out != nil {
-			return out
+		if allowed != nil {
+			return allowed
 		}
 	}
 	return nil
 }
 
 // MayHave reports whether a group itself may have a repository.
-func MayHave(t *catalogv1.Access, group, repository string) bool {
-	s := Granted(t, group)
+func MayHave(table *catalogv1.Access, group, repository string) bool {
+	s := Granted(table, group)
 	return s == nil || MatchSubscription(s, repository)
 }
 

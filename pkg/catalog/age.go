@@ -22,10 +22,10 @@ func CompareAge(a, b *catalogv1.Record) int { return AgeOf(a).Compare(AgeOf(b)) 
 
 // Age is what CompareAge reads of a record.
 type Age struct {
-	Tag      string
-	Revision uint64
-	at       time.Time
-	ordered  bool // it has ordered_at
+	Tag          string
+	Revision     uint64
+	orderedAt    time.Time
+	hasOrderedAt bool // it has ordered_at
 }
 
 // AgeOf returns the age of a record.
@@ -35,15 +35,15 @@ func AgeOf(rec *catalogv1.Record) Age {
 
 // Compare is CompareAge.
 func (a Age) Compare(b Age) int {
-	if c := b.at.Compare(a.at); c != 0 {
+	if c := b.orderedAt.Compare(a.orderedAt); c != 0 {
 		return c
 	}
 	switch {
-	case a.ordered && b.ordered:
+	case a.hasOrderedAt && b.hasOrderedAt:
 		return cmp.Or(tagorder.Compare(b.Tag, a.Tag), strings.Compare(b.Tag, a.Tag))
-	case a.ordered:
+	case a.hasOrderedAt:
 		return -1
-	case b.ordered:
+	case b.hasOrderedAt:
 		return 1
 	}
 	return cmp.Or(cmp.Compare(b.Revision, a.Revision), strings.Compare(b.Tag, a.Tag))
@@ -55,8 +55,8 @@ func OrderedAt(rec *catalogv1.Record) time.Time {
 	return cmp.Or(rec.GetLifecycle().GetOrderedAt(), rec.GetPushedAt(), rec.GetPublishedAt()).AsTime()
 }
 
-// order sets ordered_at of a record that this edit changes.
-func (e *edit) order(rec *catalogv1.Record, at *timestamppb.Timestamp) {
+// setOrderedAt sets ordered_at of a record that this edit changes.
+func (e *edit) setOrderedAt(rec *catalogv1.Record, at *timestamppb.Timestamp) {
 	if e.m.level < feature.Lifecycle {
 		return
 	}
@@ -65,18 +65,18 @@ func (e *edit) order(rec *catalogv1.Record, at *timestamppb.Timestamp) {
 }
 
 // keepOrder keeps a record from before feature level 5 in its place, although a change renews published_at.
-func (e *edit) keepOrder(held, rec *catalogv1.Record) {
-	if held != nil && rec.GetLifecycle().GetOrderedAt() == nil {
-		e.order(rec, timestamppb.New(OrderedAt(held)))
+func (e *edit) keepOrder(stored, rec *catalogv1.Record) {
+	if stored != nil && rec.GetLifecycle().GetOrderedAt() == nil {
+		e.setOrderedAt(rec, timestamppb.New(OrderedAt(stored)))
 	}
 }
 
 // orderPromotion makes a record the newest if a rollout brings it an image from another ref, since that is a push to
 // its repository. A rollout that brings the same image to more groups changes nothing.
-func (e *edit) orderPromotion(rec *catalogv1.Record, it *catalogv1.RolloutItem) {
-	has := slices.ContainsFunc(Content(rec), func(t Target) bool { return sameTarget(t.Descriptor, it.Target) })
-	if !has && (it.SourceRepository != it.Repository || it.SourceTag != it.Tag) {
-		e.order(rec, e.now())
+func (e *edit) orderPromotion(rec *catalogv1.Record, item *catalogv1.RolloutItem) {
+	hasImage := slices.ContainsFunc(Content(rec), func(t Target) bool { return sameTarget(t.Descriptor, item.Target) })
+	if !hasImage && (item.SourceRepository != item.Repository || item.SourceTag != item.Tag) {
+		e.setOrderedAt(rec, e.now())
 	}
 }
 

@@ -19,7 +19,7 @@ func (m *Machine) applySettings(set *catalogv1.ApplySettings, actor string) *Ref
 	switch {
 	case m.level < feature.ApplySettings:
 		return refuse(ErrUnknown, "a member of this group is too old to change settings in one step: upgrade its agent")
-	case !m.founded:
+	case !m.isHeadquarters:
 		return refuse(ErrNotHeadquarters, "settings are applied at headquarters only")
 	case set.GetAccessVersion() != m.access.GetVersion(),
 		!samePolicies(set.GetPolicies(), m.policies),

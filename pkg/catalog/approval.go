@@ -13,37 +13,37 @@ const ApprovalRequired = "required"
 
 // refuseUnapproved refuses a plan with which groups below headquarters would get the images before a person has approved
 // them, where a policy demands that.
-func (m *Machine) refuseUnapproved(given *catalogv1.Rollout) *Refusal {
-	w := unapproved(given.Plan)
-	if w == nil {
+func (m *Machine) refuseUnapproved(rollout *catalogv1.Rollout) *Refusal {
+	wave := firstUnapprovedWave(rollout.Plan)
+	if wave == nil {
 		return nil
 	}
 	plan := "the plan"
-	if given.Plan.Name != "" {
-		plan += " " + given.Plan.Name
+	if rollout.Plan.Name != "" {
+		plan += " " + rollout.Plan.Name
 	}
-	for _, it := range given.Items {
-		if p := m.policyFor(it.Repository); p.GetApproval() == ApprovalRequired {
+	for _, item := range rollout.Items {
+		if p := m.policyFor(item.Repository); p.GetApproval() == ApprovalRequired {
 			return refuse(ErrInvalid, "%s: the policy %s requires an approval, and %s has none before wave %s: "+
-				"add gates: {before: [approval: {}]} to that wave, or use another plan", itemRef(it), p.Name, plan, quote(w.Name))
+				"add gates: {before: [approval: {}]} to that wave, or use another plan", itemRef(item), p.Name, plan, quote(wave.Name))
 		}
 	}
 	return nil
 }
 
-// unapproved returns the first wave that releases to groups below headquarters without an approval before; nil if there
+// firstUnapprovedWave returns the first wave that releases to groups below headquarters without an approval before; nil if there
 // is none. Headquarters itself shows a push at once.
-func unapproved(p *catalogv1.Plan) *catalogv1.Wave {
-	approves := func(g *catalogv1.Gate) bool { return g.GetApproval() != nil }
-	below := func(path string) bool { return strings.ContainsAny(path, "/*?[{") } // or a pattern that may match such a path
+func firstUnapprovedWave(p *catalogv1.Plan) *catalogv1.Wave {
+	isApproval := func(g *catalogv1.Gate) bool { return g.GetApproval() != nil }
+	mayBeBelowHeadquarters := func(path string) bool { return strings.ContainsAny(path, "/*?[{") } // or a pattern that may match such a path
 	for _, w := range p.GetWaves() {
-		if slices.ContainsFunc(w.Before, approves) {
+		if slices.ContainsFunc(w.Before, isApproval) {
 			return nil
 		}
-		if slices.ContainsFunc(w.Groups, below) || slices.ContainsFunc(w.Patterns, below) || len(w.MatchLabels) > 0 {
+		if slices.ContainsFunc(w.Groups, mayBeBelowHeadquarters) || slices.ContainsFunc(w.Patterns, mayBeBelowHeadquarters) || len(w.MatchLabels) > 0 {
 			return w
 		}
-		if slices.ContainsFunc(w.After, approves) {
+		if slices.ContainsFunc(w.After, isApproval) {
 			return nil
 		}
 	}

@@ -20,19 +20,19 @@ import (
 )
 
 const (
-	archivedFor = 366 * 24 * time.Hour
-	// keepWhole is how many ended rollouts are not archived: the last ones, which people look at.
-	keepWhole = 50
-	// keepUnfinished is how many older ones are not archived because their rollback has left a group behind. The root
+	archiveRetention = 366 * 24 * time.Hour
+	// keepUnarchived is how many ended rollouts are not archived: the last ones, which people look at.
+	keepUnarchived = 50
+	// maxUnfinishedRollbacks is how many older ones are not archived because their rollback has left a group behind. The root
 	// keeps observing those, and status names their groups.
-	keepUnfinished = 32
-	// maxArchiveItem bounds one archived rollout, and maxArchive all of them, in bytes. The oldest are dropped if there
-	// are more. maxArchiveSaved bounds those in a saved catalog: they are in its header.
-	maxArchiveItem  = 256 << 10
-	maxArchive      = 32 << 20
-	maxArchiveSaved = 8 << 20
-	// maxWholeRollout bounds a rollout when it is unpacked.
-	maxWholeRollout = MaxItem
+	maxUnfinishedRollbacks = 32
+	// maxArchivedRolloutBytes bounds one archived rollout, and maxArchiveBytes all of them, in bytes. The oldest are dropped if there
+	// are more. maxSavedArchiveBytes bounds those in a saved catalog: they are in its header.
+	maxArchivedRolloutBytes = 256 << 10
+	maxArchiveBytes         = 32 << 20
+	maxSavedArchiveBytes    = 8 << 20
+	// maxUnpackedRolloutBytes bounds a rollout when it is unpacked.
+	maxUnpackedRolloutBytes = MaxItem
 )
 
 // Archivable returns the ended rollouts that are to be archived, oldest first.
@@ -49,13 +49,13 @@ func (s *Snapshot) Archivable() (out []*catalogv1.Rollout) {
 		return true
 	})
 	unfinished := 0
-	for _, r := range slices.Backward(ended[:max(len(ended)-keepWhole, 0)]) {
+	for _, r := range slices.Backward(ended[:max(len(ended)-keepUnarchived, 0)]) {
 		leftBehind := func(g *catalogv1.RolloutGroup) bool {
 			stillRuns := r.Phase == RolloutRolledBack && g.Running != nil
 			return stillRuns || LeftBehind(r, g)
 		}
 		switch {
-		case unfinished < keepUnfinished && slices.ContainsFunc(r.Groups, leftBehind):
+		case unfinished < maxUnfinishedRollbacks && slices.ContainsFunc(r.Groups, leftBehind):
 			unfinished++
 		case r.Settled && !needed[r.Id]:
 			out = append(out, r)
@@ -73,58 +73,58 @@ func (s *state) endedRollouts() (ended []*catalogv1.Rollout) {
 		}
 		return true
 	})
-	slices.SortFunc(ended, byEnd)
+	slices.SortFunc(ended, compareByEnd)
 	return ended
 }
 
-func byEnd(a, b *catalogv1.Rollout) int {
+func compareByEnd(a, b *catalogv1.Rollout) int {
 	return cmp.Or(a.GetEnded().AsTime().Compare(b.GetEnded().AsTime()), strings.Compare(a.Id, b.Id))
 }
 
 // Archive returns the archived form of a rollout.
 func Archive(r *catalogv1.Rollout) (*catalogv1.ArchivedRollout, error) {
-	data, err := proto.MarshalOptions{Deterministic: true}.Marshal(compact(r))
+	data, err := proto.MarshalOptions{Deterministic: true}.Marshal(compactRollout(r))
 	if err != nil {
 		return nil, err
 	}
-	var b bytes.Buffer
-	w, _ := gzip.NewWriterLevel(&b, gzip.BestCompression)
+	var compressed bytes.Buffer
+	w, _ := gzip.NewWriterLevel(&compressed, gzip.BestCompression)
 	if _, err := w.Write(data); err != nil {
 		return nil, err
 	}
 	if err := w.Close(); err != nil {
 		return nil, err
 	}
-	return &catalogv1.ArchivedRollout{Id: r.GetId(), Ended: r.GetEnded(), Data: b.Bytes()}, nil
+	return &catalogv1.ArchivedRollout{Id: r.GetId(), Ended: r.GetEnded(), Data: compressed.Bytes()}, nil
 }
 
 // Unarchive returns the rollout of an archived form.
 func Unarchive(a *catalogv1.ArchivedRollout) (*catalogv1.Rollout, error) {
-	r, err := unpack(a)
+	r, err := decodeArchived(a)
 	if err != nil {
 		return nil, err
 	}
-	expand(r)
+	expandRollout(r)
 	return r, nil
 }
 
 // Outline returns the rollout of an archived form without its groups and steps. That takes much less time than Unarchive.
 func Outline(a *catalogv1.ArchivedRollout) (*catalogv1.Rollout, error) {
-	return unpack(a, "groups", "steps")
+	return decodeArchived(a, "groups", "steps")
 }
 
-// unpack returns an archived rollout as it was stored, without the given fields.
-func unpack(a *catalogv1.ArchivedRollout, without ...protoreflect.Name) (*catalogv1.Rollout, error) {
-	z, err := gzip.NewReader(bytes.NewReader(a.GetData()))
+// decodeArchived returns an archived rollout as it was stored, without the given fields.
+func decodeArchived(archived *catalogv1.ArchivedRollout, without ...protoreflect.Name) (*catalogv1.Rollout, error) {
+	reader, err := gzip.NewReader(bytes.NewReader(archived.GetData()))
 	if err != nil {
-		return nil, fmt.Errorf("archived rollout %s: %w", a.GetId(), err)
+		return nil, fmt.Errorf("archived rollout %s: %w", archived.GetId(), err)
 	}
-	data, err := io.ReadAll(io.LimitReader(z, maxWholeRollout+1))
-	if err == nil && len(data) > maxWholeRollout {
-		err = fmt.Errorf("more than %d bytes", maxWholeRollout)
+	data, err := io.ReadAll(io.LimitReader(reader, maxUnpackedRolloutBytes+1))
+	if err == nil && len(data) > maxUnpackedRolloutBytes {
+		err = fmt.Errorf("more than %d bytes", maxUnpackedRolloutBytes)
 	}
-	r := &catalogv1.Rollout{}
-	fields := r.ProtoReflect().Descriptor().Fields()
+	rollout := &catalogv1.Rollout{}
+	fields := rollout.ProtoReflect().Descriptor().Fields()
 	kept := data[:0]
 	for rest := data; err == nil && len(rest) > 0; {
 		field, _, n := protowire.ConsumeField(rest)
@@ -138,17 +138,17 @@ func unpack(a *catalogv1.ArchivedRollout, without ...protoreflect.Name) (*catalo
 		rest = rest[n:]
 	}
 	if err == nil {
-		err = proto.Unmarshal(kept, r)
+		err = proto.Unmarshal(kept, rollout)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("archived rollout %s: %w", a.GetId(), err)
+		return nil, fmt.Errorf("archived rollout %s: %w", archived.GetId(), err)
 	}
-	return r, nil
+	return rollout, nil
 }
 
-// compact returns a copy of a rollout without what compresses badly: what follows from the plan or from the group before,
+// compactRollout returns a copy of a rollout without what compresses badly: what follows from the plan or from the group before,
 // and parts of seconds.
-func compact(r *catalogv1.Rollout) *catalogv1.Rollout {
+func compactRollout(r *catalogv1.Rollout) *catalogv1.Rollout {
 	r = proto.CloneOf(r)
 	for i, g := range slices.Backward(r.GetGroups()) {
 		if i > 0 && slices.Equal(g.Before, r.Groups[i-1].Before) {
@@ -161,8 +161,8 @@ func compact(r *catalogv1.Rollout) *catalogv1.Rollout {
 			g.Waited.Nanos = 0
 		}
 		times := []*timestamppb.Timestamp{g.Released, g.Since}
-		for _, x := range g.Receipts {
-			times = append(times, x.At, x.Got)
+		for _, receipt := range g.Receipts {
+			times = append(times, receipt.At, receipt.Got)
 		}
 		for _, at := range times {
 			if at != nil {
@@ -173,21 +173,21 @@ func compact(r *catalogv1.Rollout) *catalogv1.Rollout {
 	return r
 }
 
-// expand adds what compact has left out. An archived rollout may have it: the first ones were stored whole.
-func expand(r *catalogv1.Rollout) {
-	n := 0
+// expandRollout adds what compact has left out. An archived rollout may have it: the first ones were stored whole.
+func expandRollout(r *catalogv1.Rollout) {
+	next := 0
 	for i, w := range r.GetPlan().GetWaves() {
 		for _, path := range w.Groups {
-			if n == len(r.Groups) {
+			if next == len(r.Groups) {
 				return
 			}
-			g := r.Groups[n]
+			g := r.Groups[next]
 			g.Group = path
 			g.Wave = uint32(i)
-			if len(g.Before) == 0 && n > 0 {
-				g.Before = r.Groups[n-1].Before
+			if len(g.Before) == 0 && next > 0 {
+				g.Before = r.Groups[next-1].Before
 			}
-			n++
+			next++
 		}
 	}
 }
@@ -200,50 +200,50 @@ func (s *Snapshot) FindRollout(id string) (*catalogv1.Rollout, error) {
 	if r := s.rollout(id); r != nil {
 		return r, nil
 	}
-	i := s.archivedAt(id)
+	i := s.archivedIndex(id)
 	if i < 0 {
 		return nil, nil
 	}
 	return Unarchive(s.archived[i])
 }
 
-// archivedAt returns the index of an archived rollout, or -1.
-func (s *state) archivedAt(id string) int {
+// archivedIndex returns the index of an archived rollout, or -1.
+func (s *state) archivedIndex(id string) int {
 	return slices.IndexFunc(s.archived, func(a *catalogv1.ArchivedRollout) bool { return a.Id == id })
 }
 
 // archive stores the archived form of a rollout in place of the whole one. A restore brings only the archived form.
-func (m *Machine) archive(a *catalogv1.ArchivedRollout) *Refusal {
+func (m *Machine) archive(archived *catalogv1.ArchivedRollout) *Refusal {
 	switch {
 	case m.level < feature.RolloutArchive:
 		return refuse(ErrUnknown, "a member of this group is too old to archive rollouts: upgrade its agent")
-	case !m.founded && m.restoring == "":
+	case !m.isHeadquarters && m.restoreID == "":
 		return refuse(ErrNotHeadquarters, "rollouts exist at headquarters only")
-	case m.archivedAt(a.GetId()) >= 0:
-		return refuse(ErrUnchanged, "rollout %s is archived", quote(a.GetId()))
+	case m.archivedIndex(archived.GetId()) >= 0:
+		return refuse(ErrUnchanged, "rollout %s is archived", quote(archived.GetId()))
 	}
-	if err := validateArchived(a); err != nil {
+	if err := validateArchived(archived); err != nil {
 		return err
 	}
-	r := m.rollout(a.Id)
-	if r != nil && !(Ended(r) && r.Settled) {
-		return refuse(ErrInvalid, "rollout %s is %s, and can still change", r.Id, r.Phase)
+	rollout := m.rollout(archived.Id)
+	if rollout != nil && !(Ended(rollout) && rollout.Settled) {
+		return refuse(ErrInvalid, "rollout %s is %s, and can still change", rollout.Id, rollout.Phase)
 	}
-	if r == nil { // a restore
-		if saved, err := Unarchive(a); err == nil && validateRollout(saved) == nil {
-			r = saved
+	if rollout == nil { // a restore
+		if saved, err := Unarchive(archived); err == nil && validateRollout(saved) == nil {
+			rollout = saved
 		}
 	}
-	m.keepUndone(r)
-	m.rollouts.Delete(&catalogv1.Rollout{Id: a.Id})
-	kept := append(slices.Clone(m.archived), a)
+	m.keepUndone(rollout)
+	m.rollouts.Delete(&catalogv1.Rollout{Id: archived.Id})
+	kept := append(slices.Clone(m.archived), archived)
 	slices.SortFunc(kept, compareArchived)
-	kept = lastArchived(kept, maxArchive)
-	old := 0
-	for old < len(kept) && m.clock.Sub(kept[old].Ended.AsTime()) > archivedFor {
-		old++
+	kept = lastArchived(kept, maxArchiveBytes)
+	expired := 0
+	for expired < len(kept) && m.clock.Sub(kept[expired].Ended.AsTime()) > archiveRetention {
+		expired++
 	}
-	m.archived = kept[old:]
+	m.archived = kept[expired:]
 	return nil
 }
 
@@ -268,9 +268,9 @@ func validateArchived(list ...*catalogv1.ArchivedRollout) *Refusal {
 		switch {
 		case a.GetId() == "" || a.Ended == nil || i > 0 && compareArchived(list[i-1], a) >= 0:
 			return refuse(ErrInvalid, "archived rollout %s has no ID or no end, or is out of order", quote(a.GetId()))
-		case len(a.Data) == 0 || len(a.Data) > maxArchiveItem:
+		case len(a.Data) == 0 || len(a.Data) > maxArchivedRolloutBytes:
 			return refuse(ErrInvalid, "archived rollout %s has %d bytes, and 1 to %d are stored", quote(a.Id), len(a.Data),
-				maxArchiveItem)
+				maxArchivedRolloutBytes)
 		}
 		if err := validateText(a.Id); err != nil {
 			return err
@@ -280,8 +280,8 @@ func validateArchived(list ...*catalogv1.ArchivedRollout) *Refusal {
 		}
 		size += len(a.Data)
 	}
-	if size > maxArchive {
-		return refuse(ErrInvalid, "archived rollouts of %d bytes, at most %d are stored", size, maxArchive)
+	if size > maxArchiveBytes {
+		return refuse(ErrInvalid, "archived rollouts of %d bytes, at most %d are stored", size, maxArchiveBytes)
 	}
 	return nil
 }

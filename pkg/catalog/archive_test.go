@@ -22,7 +22,7 @@ func archiving(t testing.TB, level uint32, n int) (*Machine, time.Time) {
 	t.Helper()
 	m := New()
 	at := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
-	m.founded, m.groupLevel, m.clock = true, level, at
+	m.isHeadquarters, m.groupLevel, m.clock = true, level, at
 	m.position = &catalogv1.Position{Epoch: "e1", Revision: 1, Sum: make([]byte, sumSize)}
 	for i := range n {
 		end := timestamppb.New(at.AddDate(0, 0, i))
@@ -54,7 +54,7 @@ func archiveAll(t *testing.T, m *Machine, now time.Time) int {
 		if err := m.Apply(cmd)[0].Err; err != nil {
 			t.Fatal(err)
 		}
-		if err := m.Apply(cmd)[0].Err; now.Sub(r.Ended.AsTime()) < archivedFor && !errors.Is(err, ErrUnchanged) {
+		if err := m.Apply(cmd)[0].Err; now.Sub(r.Ended.AsTime()) < archiveRetention && !errors.Is(err, ErrUnchanged) {
 			t.Fatalf("archived twice: %v", err)
 		}
 	}
@@ -66,7 +66,7 @@ func TestArchive(t *testing.T) {
 	t.Parallel()
 	m, now := archiving(t, ArchiveLevel, 400)
 	first := proto.CloneOf(m.rollout("r0100"))
-	if n := archiveAll(t, m, now); n != 400-keepWhole || m.rollouts.Len() != keepWhole {
+	if n := archiveAll(t, m, now); n != 400-keepUnarchived || m.rollouts.Len() != keepUnarchived {
 		t.Errorf("%d archived, %d whole", n, m.rollouts.Len())
 	}
 	if r, err := m.Snapshot().FindRollout("r0100"); err != nil || !proto.Equal(r, first) {
@@ -124,7 +124,7 @@ func TestArchive_RolledBack(t *testing.T) {
 		}
 	}
 	check(m)
-	if n := archiveAll(t, m, now); n != 200-keepWhole {
+	if n := archiveAll(t, m, now); n != 200-keepUnarchived {
 		t.Errorf("%d are archived", n)
 	}
 	check(m)
@@ -196,14 +196,14 @@ func TestArchive_Size(t *testing.T) {
 		t.Fatal(err)
 	}
 	const documented = 4000
-	if fit := maxArchive / len(a.Data); fit < documented {
+	if fit := maxArchiveBytes / len(a.Data); fit < documented {
 		t.Errorf("a rollout with 300 groups and 3 refs has %d bytes, so %d are kept", len(a.Data), fit)
 	}
 	back, err := Unarchive(a)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := validateRollout(back); err != nil || !proto.Equal(compact(back), compact(r)) || !slices.Equal(back.Groups[299].Before, before) ||
+	if err := validateRollout(back); err != nil || !proto.Equal(compactRollout(back), compactRollout(r)) || !slices.Equal(back.Groups[299].Before, before) ||
 		back.Groups[299].Group != r.Groups[299].Group || back.Groups[299].Receipts[0].At.Seconds != r.Groups[299].Receipts[0].At.Seconds {
 		t.Errorf("%v: it came back as %v", err, back)
 	}
@@ -220,12 +220,12 @@ func TestArchive_Saved(t *testing.T) {
 	const rollouts = 150
 	for i := range rollouts {
 		m.archived = append(m.archived, &catalogv1.ArchivedRollout{Id: fmt.Sprintf("a%03d", i), Ended: timestamppb.New(now.Add(time.Duration(i) * time.Hour)),
-			Data: make([]byte, maxArchive/rollouts)})
+			Data: make([]byte, maxArchiveBytes/rollouts)})
 	}
 	for _, tc := range []struct {
 		snap *Snapshot
 		want int
-	}{{m.Snapshot(), rollouts}, {m.Snapshot().Portable(), maxArchiveSaved / (maxArchive / rollouts)}} {
+	}{{m.Snapshot(), rollouts}, {m.Snapshot().Portable(), maxSavedArchiveBytes / (maxArchiveBytes / rollouts)}} {
 		var b bytes.Buffer
 		if _, err := tc.snap.WriteTo(&b); err != nil {
 			t.Fatal(err)
@@ -269,7 +269,7 @@ func BenchmarkArchive(b *testing.B) {
 		b.Fatal(err)
 	}
 	m, now := archiving(b, ArchiveLevel, 1)
-	for i := range maxArchive / len(a.Data) {
+	for i := range maxArchiveBytes / len(a.Data) {
 		m.archived = append(m.archived, &catalogv1.ArchivedRollout{Id: fmt.Sprintf("a%05d", i), Data: a.Data,
 			Ended: timestamppb.New(now.Add(time.Duration(i) * time.Minute))})
 	}
@@ -304,10 +304,10 @@ func BenchmarkArchive(b *testing.B) {
 func TestArchive_UnfinishedRollbacks(t *testing.T) {
 	m, _ := archiving(t, ArchiveLevel, 200)
 	all := m.Snapshot().Archivable()
-	for _, r := range all[:keepUnfinished+1] {
+	for _, r := range all[:maxUnfinishedRollbacks+1] {
 		r.Phase, r.Groups = RolloutRolledBack, []*catalogv1.RolloutGroup{{Group: "hq/a", Phase: GroupOffline, Attempts: 1}}
 	}
-	if got := m.Snapshot().Archivable(); len(got) != len(all)-keepUnfinished || got[0] != all[0] {
+	if got := m.Snapshot().Archivable(); len(got) != len(all)-maxUnfinishedRollbacks || got[0] != all[0] {
 		t.Errorf("%d of %d rollouts are to be archived, first %s", len(got), len(all), got[0].Id)
 	}
 }

@@ -17,10 +17,10 @@ const (
 	// observes that only from feature.Lifecycle on. Below feature level 6, these words stop the group's deadline.
 	WaitsForBudget = "waits for a budget: "
 	// MaxBudgetBytes bounds the budgets, so that they leave room in the access table for roles and revocations.
-	MaxBudgetBytes = maxAccess / 4
+	MaxBudgetBytes = maxAccessBytes / 4
 	// maxPeriods bounds a schedule.
-	maxPeriods   = 64
-	minutesOfDay = 24 * 60
+	maxPeriods    = 64
+	minutesPerDay = 24 * 60
 )
 
 // setBudgets replaces the budgets. They are a part of the access table, which takes them to all groups.
@@ -29,7 +29,7 @@ func (m *Machine) setBudgets(list []*catalogv1.Budget, actor string) *Refusal {
 	switch {
 	case m.level < feature.Lifecycle:
 		return refuse(ErrUnknown, "a member of this group is too old for budgets: upgrade its agent")
-	case !m.founded:
+	case !m.isHeadquarters:
 		return refuse(ErrNotHeadquarters, "budgets are set at headquarters only")
 	case proto.Equal(next, &catalogv1.SetBudgets{Budgets: m.access.GetBudgets()}):
 		return refuse(ErrUnchanged, "these budgets already apply")
@@ -64,7 +64,7 @@ func validateBudget(b *catalogv1.Budget) *Refusal {
 		return refuse(ErrInvalid, "%s: a schedule has more than %d periods", where, maxPeriods)
 	}
 	for _, p := range slices.Concat(b.Link, b.Children) {
-		if p.GetDays() == 0 || p.Days >= 1<<7 || p.From >= minutesOfDay || p.To > minutesOfDay {
+		if p.GetDays() == 0 || p.Days >= 1<<7 || p.From >= minutesPerDay || p.To > minutesPerDay {
 			return refuse(ErrInvalid, "%s: a period has no days, or times that are not in a day", where)
 		}
 	}
@@ -72,29 +72,29 @@ func validateBudget(b *catalogv1.Budget) *Refusal {
 }
 
 // setRateOverride replaces the budget of this group's link for some time. nil ends the override.
-func (m *Machine) setRateOverride(o *catalogv1.RateOverride) *Refusal {
+func (m *Machine) setRateOverride(override *catalogv1.RateOverride) *Refusal {
 	switch {
 	case m.level < feature.Lifecycle:
 		return refuse(ErrUnknown, "a member of this group is too old for budgets: upgrade its agent")
-	case m.founded:
+	case m.isHeadquarters:
 		return refuse(ErrFounded, "headquarters has no link to a parent")
-	case o == nil && m.rateOverride == nil:
+	case override == nil && m.rateOverride == nil:
 		return refuse(ErrUnchanged, "the budget is not overridden")
-	case o == nil:
+	case override == nil:
 		m.rateOverride = nil
 		return nil
 	}
-	if err := validateRateOverride(o); err != nil {
+	if err := validateRateOverride(override); err != nil {
 		return err
 	}
-	switch until, now := o.Until.AsTime(), m.time(); {
+	switch until, now := override.Until.AsTime(), m.time(); {
 	case !until.After(now):
-		return refuse(ErrInvalid, "an override until %s, which is past: it is %s", stamp(until), stamp(now))
+		return refuse(ErrInvalid, "an override until %s, which is past: it is %s", formatTime(until), formatTime(now))
 	case until.Sub(now) > MaxRateOverride+time.Minute: // the caller's clock may be a little ahead
 		return refuse(ErrInvalid, "an override until %s: at most %d days are allowed; for longer, change the budget "+
-			"at headquarters", stamp(until), MaxRateOverride/(24*time.Hour))
+			"at headquarters", formatTime(until), MaxRateOverride/(24*time.Hour))
 	}
-	m.rateOverride = proto.CloneOf(o)
+	m.rateOverride = proto.CloneOf(override)
 	return nil
 }
 

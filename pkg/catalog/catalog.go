@@ -108,46 +108,46 @@ type Machine struct {
 	state
 	// sums of recent revisions. They are not replicated: a restored machine starts without them, and no
 	// result depends on them.
-	sums sorted.Set[sumAt]
+	sums sorted.Set[revisionSum]
 	// recent is nil until a deletion needs it, and after records were removed.
 	recent *recentDeletions
 	// snap is the last snapshot, while nothing has changed since.
 	snap *Snapshot
 	// level of the current command: see package feature. It is set during Apply only.
 	level uint32
-	// written is the time of the current command; zero if it has none.
-	written time.Time
-	// doubted means that the true time may be later than that.
-	doubted bool
+	// commandTime is the time of the current command; zero if it has none.
+	commandTime time.Time
+	// timeDoubted means that the true time may be later than that.
+	timeDoubted bool
 }
 
 // state is the replicated state. It points only to immutable values and copy-on-write trees, so it can be
 // copied cheaply.
 type state struct {
-	records    recordSet
-	members    []*catalogv1.Member          // by site; the slice is replaced, never modified
-	groups     sorted.Set[*catalogv1.Group] // by path
-	settings   *catalogv1.GroupSettings     // nil until set
-	position   *catalogv1.Position          // replaced, never modified
-	ancestors  []*catalogv1.Ancestor        // replaced, never modified
-	clock      time.Time                    // zero until the first command
-	founded    bool
-	resync     string                    // ID of the current resync
-	resyncSeen sorted.Set[Ref]           // refs that it has named
-	progress   *catalogv1.ResyncProgress // of the current resync; nil: not known; replaced, never modified
+	records        recordSet
+	members        []*catalogv1.Member          // by site; the slice is replaced, never modified
+	groups         sorted.Set[*catalogv1.Group] // by path
+	settings       *catalogv1.GroupSettings     // nil until set
+	position       *catalogv1.Position          // replaced, never modified
+	ancestors      []*catalogv1.Ancestor        // replaced, never modified
+	clock          time.Time                    // zero until the first command
+	isHeadquarters bool
+	resyncID       string                    // ID of the current resync
+	resyncSeen     sorted.Set[Ref]           // refs that it has named
+	progress       *catalogv1.ResyncProgress // of the current resync; nil: not known; replaced, never modified
 	// What the groups below are served during the resync; nil: nothing; replaced, never modified.
-	served      *catalogv1.Served
-	demand      *catalogv1.Scope   // for which the position's scope hash was computed; nil: not known
-	partial     *catalogv1.Partial // for which it was computed, too; nil: the catalog has all records in scope
-	wasComplete bool               // the group had all of demand and partial when the current resync began
-	difference  bool               // the current resync leaves that out
-	pruned      uint64             // revision up to which tombstones were dropped
-	prunedEarly uint64             // up to which some were dropped that not every site had applied
-	accepted    string             // epoch that the next resync may bring in place of the current one
-	replacing   bool               // the current resync brings the accepted epoch
-	restoring   string             // ID of the current restore
-	conflicts   sorted.Set[*catalogv1.Conflict]
-	deletions   *deletionSet
+	served             *catalogv1.Served
+	demand             *catalogv1.Scope   // for which the position's scope hash was computed; nil: not known
+	partial            *catalogv1.Partial // for which it was computed, too; nil: the catalog has all records in scope
+	wasComplete        bool               // the group had all of demand and partial when the current resync began
+	resyncIsDifference bool               // the current resync leaves that out
+	prunedThrough      uint64             // revision up to which tombstones were dropped
+	prunedEarly        uint64             // up to which some were dropped that not every site had applied
+	acceptedEpoch      string             // epoch that the next resync may bring in place of the current one
+	replacingEpoch     bool               // the current resync brings the accepted epoch
+	restoreID          string             // ID of the current restore
+	conflicts          sorted.Set[*catalogv1.Conflict]
+	deletions          *deletionSet
 
 	rollouts sorted.Set[*catalogv1.Rollout] // by ID
 	policies []*catalogv1.Policy            // in their order; replaced, never modified
@@ -182,12 +182,12 @@ type state struct {
 	resyncedAt uint64 // see ResyncedAt; it is not saved
 }
 
-type sumAt struct {
+type revisionSum struct {
 	revision uint64
 	sum      []byte
 }
 
-func newSeen() sorted.Set[Ref] {
+func newRefSet() sorted.Set[Ref] {
 	return sorted.New(func(a, b Ref) bool { return a.Compare(b) < 0 })
 }
 
@@ -198,7 +198,7 @@ func New() *Machine {
 			records:    newRecordSet(),
 			groups:     sorted.New(func(a, b *catalogv1.Group) bool { return a.Path < b.Path }),
 			position:   &catalogv1.Position{},
-			resyncSeen: newSeen(),
+			resyncSeen: newRefSet(),
 			conflicts:  sorted.New(lessConflict),
 			deletions:  newDeletionSet(),
 			frozenTags: newFrozenTags(),
@@ -206,7 +206,7 @@ func New() *Machine {
 
 			rollouts: sorted.New(lessRollout),
 		},
-		sums: sorted.New(func(a, b sumAt) bool { return a.revision < b.revision }),
+		sums: sorted.New(func(a, b revisionSum) bool { return a.revision < b.revision }),
 	}
 }
 
@@ -217,7 +217,7 @@ func DecodeCommand(data []byte) (*catalogv1.Command, error) {
 	if err := proto.Unmarshal(data, cmd); err != nil {
 		return nil, refuse(ErrUnknown, "decoding a command of %d bytes: %v", len(data), err)
 	}
-	if i := unknownChange(cmd); i >= 0 {
+	if i := indexOfUnknownChange(cmd); i >= 0 {
 		return nil, refuse(ErrUnknown, "change %d of %d: written by a newer version: upgrade this agent", i+1,
 			len(cmd.Changes))
 	}
@@ -227,7 +227,7 @@ func DecodeCommand(data []byte) (*catalogv1.Command, error) {
 	return cmd, nil
 }
 
-func unknownChange(cmd *catalogv1.Command) int {
+func indexOfUnknownChange(cmd *catalogv1.Command) int {
 	return slices.IndexFunc(cmd.GetChanges(), func(c *catalogv1.Change) bool { return c.GetKind() == nil })
 }
 
@@ -236,7 +236,7 @@ func unknownChange(cmd *catalogv1.Command) int {
 // is applied and every result is ErrUnknown: the caller must stop, see DecodeCommand.
 func (m *Machine) Apply(cmd *catalogv1.Command) []Result {
 	results := make([]Result, len(cmd.GetChanges()))
-	if i := unknownChange(cmd); i >= 0 {
+	if i := indexOfUnknownChange(cmd); i >= 0 {
 		for j := range results {
 			results[j] = Result{
 				Revision: m.position.Revision,
@@ -270,7 +270,7 @@ func (m *Machine) apply(change *catalogv1.Change, actor string) Result {
 	)
 	switch k := change.Kind.(type) {
 	case *catalogv1.Change_Found:
-		err = m.found(k.Found)
+		err = m.foundCatalog(k.Found)
 	case *catalogv1.Change_Publish:
 		ref = Ref{k.Publish.GetRepository(), k.Publish.GetTag()}
 		refs, err = m.publish(k.Publish, actor)
@@ -278,7 +278,7 @@ func (m *Machine) apply(change *catalogv1.Change, actor string) Result {
 		ref = Ref{k.Unpublish.GetRepository(), k.Unpublish.GetTag()}
 		refs, err = m.unpublish(k.Unpublish, actor)
 	case *catalogv1.Change_Import:
-		refs, err = m.imports(k.Import)
+		refs, err = m.applyImport(k.Import)
 	case *catalogv1.Change_SetMember:
 		err = m.setMember(k.SetMember.GetMember())
 	case *catalogv1.Change_RemoveMember:
@@ -366,10 +366,10 @@ func (m *Machine) apply(change *catalogv1.Change, actor string) Result {
 // put stores rec, which must not be modified any more, as the record of its ref.
 func (m *Machine) put(rec *catalogv1.Record) { m.records.put(rec) }
 
-// moveTo sets the position, which must not be modified any more, and keeps its sum.
-func (m *Machine) moveTo(p *catalogv1.Position) {
+// setPosition sets the position, which must not be modified any more, and keeps its sum.
+func (m *Machine) setPosition(p *catalogv1.Position) {
 	m.position = p
-	m.sums.Set(sumAt{p.Revision, p.Sum})
+	m.sums.Set(revisionSum{p.Revision, p.Sum})
 	for m.sums.Len() > recentSums {
 		m.sums.PopMin()
 	}

@@ -13,20 +13,20 @@ import (
 // applied the same commands, whether or not a replica was restored from a snapshot. What different versions
 // may legitimately store differently is left out.
 func (s *Snapshot) Checksums() map[string]uint64 {
-	same := *s
-	same.progress = nil
-	same.served = nil // the first release stores neither
-	parts := map[string]*itemWriter{}
-	same.items(func(item *catalogv1.SnapshotItem) {
+	normalized := *s
+	normalized.progress = nil
+	normalized.served = nil // the first release stores neither
+	writers := map[string]*itemWriter{}
+	normalized.items(func(item *catalogv1.SnapshotItem) {
 		m := item.ProtoReflect()
 		kind := string(m.WhichOneof(m.Descriptor().Oneofs().Get(0)).Name())
-		if parts[kind] == nil {
-			parts[kind] = &itemWriter{w: bufio.NewWriter(io.Discard), sum: sha256.New()}
+		if writers[kind] == nil {
+			writers[kind] = &itemWriter{w: bufio.NewWriter(io.Discard), sum: sha256.New()}
 		}
-		parts[kind].put(item)
+		writers[kind].put(item)
 	})
-	sums := make(map[string]uint64, len(parts))
-	for kind, w := range parts {
+	sums := make(map[string]uint64, len(writers))
+	for kind, w := range writers {
 		sums[kind] = binary.BigEndian.Uint64(w.sum.Sum(nil))
 	}
 	return sums

@@ -15,46 +15,46 @@ const (
 	// clockSlack is how much the clocks of two leaders may differ without consequences. Within it, time never
 	// goes back.
 	clockSlack = 10 * time.Second
-	// farAhead is how far the clock may be ahead of a leader's time before it goes back.
-	farAhead = 10 * time.Minute
+	// maxClockLead is how far the clock may be ahead of a leader's time before it goes back.
+	maxClockLead = 10 * time.Minute
 )
 
 // setClock advances the machine's clock. A single command of a leader whose clock was ahead would stop it for as long.
 // So from feature.CommandTime on, a leader's own time counts if it is clearly behind the clock: see time. From
 // feature.ClockCorrection on, the clock itself goes back.
 func (m *Machine) setClock(cmd *catalogv1.Command) {
-	m.written = time.Time{}
-	m.doubted = m.level >= feature.ClockCorrection && cmd.GetTimeDoubted()
+	m.commandTime = time.Time{}
+	m.timeDoubted = m.level >= feature.ClockCorrection && cmd.GetTimeDoubted()
 	t := cmd.GetTime()
 	if t == nil || !t.IsValid() {
 		return
 	}
-	switch m.written = t.AsTime(); {
-	case m.written.After(m.clock):
-		m.clock = m.written
-	case m.doubted: // a revocation with that time would miss the certificates since then
-		m.written = m.clock
-	case m.level >= feature.ClockCorrection && m.clock.Sub(m.written) > farAhead:
-		m.turnClockBack(m.written)
+	switch m.commandTime = t.AsTime(); {
+	case m.commandTime.After(m.clock):
+		m.clock = m.commandTime
+	case m.timeDoubted: // a revocation with that time would miss the certificates since then
+		m.commandTime = m.clock
+	case m.level >= feature.ClockCorrection && m.clock.Sub(m.commandTime) > maxClockLead:
+		m.turnClockBack(m.commandTime)
 	}
 }
 
 // turnClockBack moves the clock, and all later times in rollouts, to just after now. Each second after now becomes a
 // nanosecond, so that rollouts and their steps keep their order. Records keep their times, since sites have them already.
 func (m *Machine) turnClockBack(now time.Time) {
-	back := func(t time.Time) time.Time { return now.Add(t.Sub(now) / time.Second) }
+	squeeze := func(t time.Time) time.Time { return now.Add(t.Sub(now) / time.Second) }
 	for _, r := range m.rollouts.Items() {
 		r = proto.CloneOf(r)
 		eachTime(r.ProtoReflect(), func(t *timestamppb.Timestamp) {
 			if t.AsTime().After(now) {
-				to := back(t.AsTime())
+				to := squeeze(t.AsTime())
 				t.Seconds = to.Unix()
 				t.Nanos = int32(to.Nanosecond()) //nolint:gosec // less than a billion
 			}
 		})
 		m.rollouts.Set(r)
 	}
-	m.clock = back(m.clock).Add(1)
+	m.clock = squeeze(m.clock).Add(1)
 }
 
 // eachTime visits the times in a message that has no maps of messages.
@@ -80,8 +80,8 @@ func eachTime(msg protoreflect.Message, visit func(*timestamppb.Timestamp)) {
 // time returns the current command's time for records, deletions, conflicts and freezes. Rollouts use the
 // clock, since they depend on the order of their steps.
 func (m *Machine) time() time.Time {
-	if m.level >= feature.CommandTime && !m.written.IsZero() && m.clock.Sub(m.written) > clockSlack {
-		return m.written
+	if m.level >= feature.CommandTime && !m.commandTime.IsZero() && m.clock.Sub(m.commandTime) > clockSlack {
+		return m.commandTime
 	}
 	return m.clock
 }

@@ -11,28 +11,28 @@ import (
 // clearly wider, such as app/*-web and app/w*.
 func Common(scope, other *catalogv1.Scope) *catalogv1.Scope {
 	others := Union(other).AnyOf
-	c := newCoverage(others)
-	anyOf := func(int, string) bool { return true }
+	coverage_ := newCoverage(others)
+	anyPattern := func(int, string) bool { return true }
 	var whole, parts []*catalogv1.Subscription
 	for _, s := range Union(scope).AnyOf {
 		covered := &catalogv1.Subscription{Exclude: s.Exclude, Keep: s.Keep}
-		var rest []string
+		var uncovered []string
 		for _, p := range s.Repositories {
-			if c.covers(p, s, anyOf) {
+			if coverage_.covers(p, s, anyPattern) {
 				covered.Repositories = append(covered.Repositories, p)
 			} else {
-				rest = append(rest, p)
+				uncovered = append(uncovered, p)
 			}
 		}
 		whole = append(whole, covered)
-		if len(rest) == 0 {
+		if len(uncovered) == 0 {
 			continue
 		}
 		for _, o := range others {
 			part := &catalogv1.Subscription{Exclude: slices.Concat(s.Exclude, o.Exclude), Keep: s.Keep}
 			for _, q := range o.Repositories {
 				if slices.ContainsFunc(append(widerThan(q), q),
-					func(p string) bool { return slices.Contains(rest, p) }) {
+					func(p string) bool { return slices.Contains(uncovered, p) }) {
 					part.Repositories = append(part.Repositories, q)
 				}
 			}
@@ -41,19 +41,19 @@ func Common(scope, other *catalogv1.Scope) *catalogv1.Scope {
 	}
 	// A part that is covered by another would only change the hash of the scope.
 	all := Union(&catalogv1.Scope{AnyOf: slices.Concat(whole, parts)}).AnyOf
-	c = newCoverage(all)
+	coverage_ = newCoverage(all)
 	kept := Union(&catalogv1.Scope{AnyOf: whole}).AnyOf
 	for i, s := range all {
 		if _, found := slices.BinarySearchFunc(kept, s, compareSubscriptions); found {
 			continue
 		}
-		left := &catalogv1.Subscription{Exclude: s.Exclude, Keep: s.Keep}
+		remaining := &catalogv1.Subscription{Exclude: s.Exclude, Keep: s.Keep}
 		for _, p := range s.Repositories {
-			if !c.covers(p, s, func(by int, pattern string) bool { return pattern != p || by < i }) {
-				left.Repositories = append(left.Repositories, p)
+			if !coverage_.covers(p, s, func(by int, pattern string) bool { return pattern != p || by < i }) {
+				remaining.Repositories = append(remaining.Repositories, p)
 			}
 		}
-		kept = append(kept, left)
+		kept = append(kept, remaining)
 	}
 	return Union(&catalogv1.Scope{AnyOf: kept})
 }

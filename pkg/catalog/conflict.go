@@ -28,34 +28,34 @@ func compareConflicts(a, b *catalogv1.Conflict) int {
 
 // noteConflict lists a push that lost against another. It changes no record, since the order of the catalog
 // has decided.
-func (m *Machine) noteConflict(n *catalogv1.NoteConflict) *Refusal {
-	if !m.founded {
+func (m *Machine) noteConflict(note *catalogv1.NoteConflict) *Refusal {
+	if !m.isHeadquarters {
 		return refuse(ErrNotHeadquarters, "conflicts are listed at headquarters only")
 	}
-	c := n.GetConflict()
-	if err := validateConflict(c); err != nil {
+	conflict := note.GetConflict()
+	if err := validateConflict(conflict); err != nil {
 		return err
 	}
-	if held, _ := m.get(Ref{c.Repository, c.Tag}); n.Current && held.GetRevision() != c.Revision {
-		return refuse(ErrConflict, "%s: the record is at revision %d, not %d", Ref{c.Repository, c.Tag},
-			held.GetRevision(), c.Revision)
+	if held, _ := m.get(Ref{conflict.Repository, conflict.Tag}); note.Current && held.GetRevision() != conflict.Revision {
+		return refuse(ErrConflict, "%s: the record is at revision %d, not %d", Ref{conflict.Repository, conflict.Tag},
+			held.GetRevision(), conflict.Revision)
 	}
-	c = proto.CloneOf(c)
-	c.NotedAt = m.now()
-	if held, ok := m.conflicts.Get(c); ok {
-		c.NotedAt = held.NotedAt
-		if proto.Equal(held, c) {
-			return refuse(ErrUnchanged, "the conflict over %s is listed", Ref{c.Repository, c.Tag})
+	conflict = proto.CloneOf(conflict)
+	conflict.NotedAt = m.now()
+	if held, ok := m.conflicts.Get(conflict); ok {
+		conflict.NotedAt = held.NotedAt
+		if proto.Equal(held, conflict) {
+			return refuse(ErrUnchanged, "the conflict over %s is listed", Ref{conflict.Repository, conflict.Tag})
 		}
 	} else if m.conflicts.Len() >= maxConflicts {
 		return refuse(ErrInvalid, "%d conflicts are already listed: resolve some", m.conflicts.Len())
 	}
-	m.conflicts.Set(c)
+	m.conflicts.Set(conflict)
 	return nil
 }
 
 func (m *Machine) resolveConflict(s *catalogv1.SettleConflict) *Refusal {
-	if !m.founded {
+	if !m.isHeadquarters {
 		return refuse(ErrNotHeadquarters, "conflicts are resolved at headquarters only")
 	}
 	ref := Ref{s.GetRepository(), s.GetTag()}
@@ -74,8 +74,8 @@ func (m *Machine) resolveConflict(s *catalogv1.SettleConflict) *Refusal {
 	return nil
 }
 
-// resolvedBy returns the conflicts of a ref that a publish resolves.
-func (m *Machine) resolvedBy(ref Ref, p *catalogv1.Publish) (list []*catalogv1.Conflict) {
+// conflictsResolvedBy returns the conflicts of a ref that a publish resolves.
+func (m *Machine) conflictsResolvedBy(ref Ref, p *catalogv1.Publish) (list []*catalogv1.Conflict) {
 	if len(p.Settles) == 0 {
 		return nil
 	}

@@ -14,8 +14,8 @@ import (
 // After a restore, a site may show a newer image than its record has. It must be able to tell a change that moves its tag
 // from one that only adds a signature or a staged push. So a record says when its older images were chosen.
 
-// decide notes in which change an image of a ref was chosen.
-func (e *edit) decide(ref Ref, d *catalogv1.Decision) {
+// recordDecision notes in which change an image of a ref was chosen.
+func (e *edit) recordDecision(ref Ref, d *catalogv1.Decision) {
 	if e.decided == nil {
 		e.decided = map[Ref][]*catalogv1.Decision{}
 	}
@@ -23,11 +23,13 @@ func (e *edit) decide(ref Ref, d *catalogv1.Decision) {
 }
 
 // decideNow notes that this edit chooses an image for a ref, or with an empty digest that it deletes the tag.
-func (e *edit) decideNow(ref Ref, digest string) { e.decide(ref, e.m.nextChange(digest)) }
+func (e *edit) decideNow(ref Ref, digest string) {
+	e.recordDecision(ref, e.m.decisionInNextChange(digest))
+}
 
-// decideAgain dates the images of a rollout to this change when it reaches another group. Otherwise, after a restore, a site
+// renewDecisions dates the images of a rollout to this change when it reaches another group. Otherwise, after a restore, a site
 // that has seen a lost wave would keep its previous image as the newer one.
-func (e *edit) decideAgain(r *catalogv1.Rollout) {
+func (e *edit) renewDecisions(r *catalogv1.Rollout) {
 	if !e.m.datesImages() || e.m.level < feature.UndecidedTags || Ended(r) {
 		return
 	}
@@ -38,7 +40,7 @@ func (e *edit) decideAgain(r *catalogv1.Rollout) {
 	}
 }
 
-func (m *Machine) nextChange(digest string) *catalogv1.Decision {
+func (m *Machine) decisionInNextChange(digest string) *catalogv1.Decision {
 	return &catalogv1.Decision{Digest: digest, Epoch: m.position.Epoch, Revision: m.position.Revision + 1}
 }
 
@@ -70,31 +72,31 @@ func (e *edit) noteRollbacks() (withdrawn map[Ref][]string) {
 }
 
 // dateImages sets the decisions and the withdrawn images of the record that follows held.
-func (e *edit) dateImages(held, rec *catalogv1.Record, rolledBack []string) {
+func (e *edit) dateImages(stored, rec *catalogv1.Record, rolledBack []string) {
 	if !e.m.datesImages() {
 		return
 	}
 	history := e.m.recoveryHistory()
 	var decisions, withdrawn []*catalogv1.Decision
 	for _, digest := range servedDigests(rec) {
-		d := recovery.Find(e.decided[RefOf(rec)], digest)
-		if d == nil {
+		decision := recovery.Find(e.decided[RefOf(rec)], digest)
+		if decision == nil {
 			// Nobody has chosen it now. If held lacks it, it is a staged push, or the end of an expired tag.
-			d = &catalogv1.Decision{Digest: digest}
-			if held != nil && slices.Contains(servedDigests(held), digest) {
-				d = history.Decided(held, digest)
+			decision = &catalogv1.Decision{Digest: digest}
+			if stored != nil && slices.Contains(servedDigests(stored), digest) {
+				decision = history.Decided(stored, digest)
 			} else if digest != "" {
 				continue
 			}
 		}
-		if d.Epoch != history.Epoch {
-			decisions = append(decisions, d)
+		if decision.Epoch != history.Epoch {
+			decisions = append(decisions, decision)
 		}
 	}
 	for _, digest := range rolledBack {
-		withdrawn = append(withdrawn, e.m.nextChange(digest))
+		withdrawn = append(withdrawn, e.m.decisionInNextChange(digest))
 	}
-	withdrawn = append(withdrawn, held.GetLifecycle().GetWithdrawn()...)
+	withdrawn = append(withdrawn, stored.GetLifecycle().GetWithdrawn()...)
 	if len(decisions) == 0 { // every site moves its tag
 		withdrawn = nil
 	}

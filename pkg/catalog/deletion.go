@@ -24,10 +24,10 @@ const (
 	DeletionGrace = 5 * time.Second
 	// deletionWindow is how long a propagated deletion counts against the limit.
 	deletionWindow = time.Hour
-	// deletionsFree is the number of deletions that may always be propagated within the window.
-	deletionsFree = 10
-	// deletionsShare: one of this many live refs may be deleted within the window.
-	deletionsShare = 20
+	// minDeletionLimit is the number of deletions that may always be propagated within the window.
+	minDeletionLimit = 10
+	// refsPerDeletion: one of this many live refs may be deleted within the window.
+	refsPerDeletion = 20
 	// manyRepositories is the number of repositories whose newest images are not deleted within the window without
 	// an approval, whatever the limit is.
 	manyRepositories = 5
@@ -42,39 +42,39 @@ func lessDeletion(a, b *catalogv1.Deletion) bool {
 	return a.Site < b.Site
 }
 
-func deletionAt(ref Ref, site string) *catalogv1.Deletion {
+func deletionKey(ref Ref, site string) *catalogv1.Deletion {
 	return &catalogv1.Deletion{Repository: ref.Repository, Tag: ref.Tag, Site: site}
 }
 
 // noteDeletion lists a deletion. It changes no record.
-func (m *Machine) noteDeletion(n *catalogv1.NoteDeletion) *Refusal {
-	if !m.founded {
+func (m *Machine) noteDeletion(note *catalogv1.NoteDeletion) *Refusal {
+	if !m.isHeadquarters {
 		return refuse(ErrNotHeadquarters, "deletions are listed at headquarters only")
 	}
-	ref := Ref{n.GetRepository(), n.GetTag()}
-	d := deletionAt(ref, n.GetSite())
-	d.NotedAt = m.now()
-	d.Expires = n.GetExpires() && m.level >= feature.Lifecycle
-	if err := validateDeletion(d); err != nil {
+	ref := Ref{note.GetRepository(), note.GetTag()}
+	deletion := deletionKey(ref, note.GetSite())
+	deletion.NotedAt = m.now()
+	deletion.Expires = note.GetExpires() && m.level >= feature.Lifecycle
+	if err := validateDeletion(deletion); err != nil {
 		return err
 	}
 	rec, ok := m.get(ref)
 	switch {
 	case !ok || Tombstone(rec) || Optional(rec):
 		return refuse(ErrUnchanged, "%s is not published", ref)
-	case rec.Revision != n.Expect:
-		return refuse(ErrConflict, "%s: the record is at revision %d, not %d", ref, rec.Revision, n.Expect)
+	case rec.Revision != note.Expect:
+		return refuse(ErrConflict, "%s: the record is at revision %d, not %d", ref, rec.Revision, note.Expect)
 	case m.deletions.Len() >= maxDeletions:
 		return refuse(ErrInvalid, "%d deletions are listed already: allow or restore some", m.deletions.Len())
 	}
-	if old, listed := m.deletions.Get(d); listed && !m.notedAhead(old) && old.Expires == d.Expires {
-		return refuse(ErrUnchanged, "the deletion of %s at %s is listed", ref, n.Site)
+	if old, listed := m.deletions.Get(deletion); listed && !m.wasNotedInFuture(old) && old.Expires == deletion.Expires {
+		return refuse(ErrUnchanged, "the deletion of %s at %s is listed", ref, note.Site)
 	}
-	if m.level >= feature.LiveImages && !d.Expires {
-		d.Held = m.isInUse(rec)
+	if m.level >= feature.LiveImages && !deletion.Expires {
+		deletion.Held = m.isInUse(rec)
 	}
-	m.deletions.Set(d)
-	if !d.Expires && m.tooManyDeletions(rec) {
+	m.deletions.Set(deletion)
+	if !deletion.Expires && m.tooManyDeletions(rec) {
 		m.holdDeletions()
 	}
 	return nil
@@ -82,23 +82,23 @@ func (m *Machine) noteDeletion(n *catalogv1.NoteDeletion) *Refusal {
 
 // tooManyDeletions reports whether the listed deletions, of which that of rec is the last, need an approval.
 func (m *Machine) tooManyDeletions(rec *catalogv1.Record) bool {
-	r := m.recentDeletions()
-	r.add(rec)
-	all := m.deletions.vanished + len(r.propagated)
-	limit := max(deletionsFree, (m.records.live+len(r.propagated))/deletionsShare)
+	recent := m.recentDeletions()
+	recent.noteDeleted(rec)
+	total := m.deletions.vanishedRefs + len(recent.propagated)
+	limit := max(minDeletionLimit, (m.records.live+len(recent.propagated))/refsPerDeletion)
 	if m.level < feature.Lifecycle {
-		return all > limit
+		return total > limit
 	}
-	if all > cmp.Or(int(m.settings.GetPublish().GetDeleteLimit()), limit) {
+	if total > cmp.Or(int(m.settings.GetPublish().GetDeleteLimit()), limit) {
 		return true
 	}
 	anyHeld := m.deletions.countWhere((*catalogv1.Deletion).GetHeld) > 0
-	return (anyHeld || IsRelease(rec.Tag) && r.isNewest(&m.state, release{rec.Repository, AgeOf(rec)})) && r.hitsMany(&m.state)
+	return (anyHeld || IsRelease(rec.Tag) && recent.isNewest(&m.state, agedRelease{rec.Repository, AgeOf(rec)})) && recent.manyLoseNewest(&m.state)
 }
 
-// notedAhead reports whether a leader whose clock was ahead listed a deletion. It may then be listed again,
+// wasNotedInFuture reports whether a leader whose clock was ahead listed a deletion. It may then be listed again,
 // since its grace period would last until that time.
-func (m *Machine) notedAhead(d *catalogv1.Deletion) bool {
+func (m *Machine) wasNotedInFuture(d *catalogv1.Deletion) bool {
 	return m.level >= feature.CommandTime && !d.Held && !d.Restore && d.NotedAt.AsTime().Sub(m.time()) > clockSlack
 }
 
@@ -111,9 +111,9 @@ func (m *Machine) holdDeletions() {
 	}
 }
 
-// mayPropagate returns an error if the deletion that a site observed must not become a tombstone.
-func (m *Machine) mayPropagate(ref Ref, site string) *Refusal {
-	d, listed := m.deletions.Get(deletionAt(ref, site))
+// checkMayPropagate returns an error if the deletion that a site observed must not become a tombstone.
+func (m *Machine) checkMayPropagate(ref Ref, site string) *Refusal {
+	d, listed := m.deletions.Get(deletionKey(ref, site))
 	switch {
 	case !listed || d.Expires:
 		return refuse(ErrHeld, "the deletion of %s at %s was not noted", ref, quote(site))
@@ -128,20 +128,20 @@ func (m *Machine) mayPropagate(ref Ref, site string) *Refusal {
 	return nil
 }
 
-func (m *Machine) resolveDeletion(s *catalogv1.SettleDeletion) *Refusal {
-	if !m.founded {
+func (m *Machine) resolveDeletion(settle *catalogv1.SettleDeletion) *Refusal {
+	if !m.isHeadquarters {
 		return refuse(ErrNotHeadquarters, "deletions are decided at headquarters only")
 	}
-	ref := Ref{s.GetRepository(), s.GetTag()}
-	if !s.GetRestore() {
-		if m.forgetDeletions(ref, s.GetSite()) == 0 {
+	ref := Ref{settle.GetRepository(), settle.GetTag()}
+	if !settle.GetRestore() {
+		if m.forgetDeletions(ref, settle.GetSite()) == 0 {
 			return refuse(ErrUnchanged, "no such deletion of %s is listed", quote(ref.String()))
 		}
 		return nil
 	}
 	var marked []*catalogv1.Deletion
 	for d := range m.deletionsOf(ref) {
-		if !d.Restore && (s.GetSite() == "" || s.GetSite() == d.Site) {
+		if !d.Restore && (settle.GetSite() == "" || settle.GetSite() == d.Site) {
 			d = proto.CloneOf(d)
 			d.Restore = true
 			marked = append(marked, d)
@@ -169,7 +169,7 @@ func (m *Machine) forgetDeletions(ref Ref, site string) int {
 	for _, d := range gone {
 		m.deletions.Delete(d)
 	}
-	if m.deletions.vanished == 0 {
+	if m.deletions.vanishedRefs == 0 {
 		m.recent = nil
 	}
 	return len(gone)
@@ -194,18 +194,18 @@ func (s *Snapshot) AllDeletions() iter.Seq[*catalogv1.Deletion] {
 // DeletionsAfter yields those of AllDeletions whose refs come after one.
 func (s *Snapshot) DeletionsAfter(ref Ref) iter.Seq[*catalogv1.Deletion] {
 	ref.Tag += "\x00"
-	return func(yield func(*catalogv1.Deletion) bool) { s.deletions.Ascend(deletionAt(ref, ""), yield) }
+	return func(yield func(*catalogv1.Deletion) bool) { s.deletions.Ascend(deletionKey(ref, ""), yield) }
 }
 
 // Deletion returns the listed deletion of a ref at a site, or nil.
 func (s *Snapshot) Deletion(ref Ref, site string) *catalogv1.Deletion {
-	d, _ := s.deletions.Get(deletionAt(ref, site))
+	d, _ := s.deletions.Get(deletionKey(ref, site))
 	return d
 }
 
 func (s *state) deletionsOf(ref Ref) iter.Seq[*catalogv1.Deletion] {
 	return func(yield func(*catalogv1.Deletion) bool) {
-		s.deletions.Ascend(deletionAt(ref, ""), func(d *catalogv1.Deletion) bool {
+		s.deletions.Ascend(deletionKey(ref, ""), func(d *catalogv1.Deletion) bool {
 			return d.Repository == ref.Repository && d.Tag == ref.Tag && yield(d)
 		})
 	}

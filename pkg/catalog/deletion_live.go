@@ -6,9 +6,9 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// inUse has the releases of a repository that some group runs, or needs for a rollback. These are the promoted tags that
+// releasesInUse has the releases of a repository that some group runs, or needs for a rollback. These are the promoted tags that
 // subscribe.keep spares, too.
-type inUse struct {
+type releasesInUse struct {
 	tags   map[string]bool
 	images map[string]bool // the short digests of all images of these tags, and of their platforms
 }
@@ -24,7 +24,7 @@ func (m *Machine) isInUse(rec *catalogv1.Record) bool {
 	cache := m.recentDeletions().inUse
 	used, known := cache[rec.Repository]
 	if !known {
-		used = (&Snapshot{state: m.state}).inUseOf(rec.Repository)
+		used = (&Snapshot{state: m.state}).releasesInUseOf(rec.Repository)
 		cache[rec.Repository] = used
 	}
 	if signed != "" {
@@ -33,7 +33,7 @@ func (m *Machine) isInUse(rec *catalogv1.Record) bool {
 	return used.tags[rec.Tag]
 }
 
-func (s *Snapshot) inUseOf(repo string) inUse {
+func (s *Snapshot) releasesInUseOf(repo string) releasesInUse {
 	promoted := onlyPromoted(slices.Collect(s.Repository(repo)))
 	groups := map[string]bool{"": true} // "" stands for the groups that show the base
 	for _, rec := range promoted {
@@ -43,7 +43,7 @@ func (s *Snapshot) inUseOf(repo string) inUse {
 			}
 		}
 	}
-	used := inUse{tags: map[string]bool{}, images: map[string]bool{}}
+	used := releasesInUse{tags: map[string]bool{}, images: map[string]bool{}}
 	for group := range groups {
 		for _, t := range s.Newest(0).For(group).tagsAmong(promoted, nil).SparedReleases() {
 			used.tags[t.Name] = true
@@ -67,8 +67,8 @@ func (s *Snapshot) inUseOf(repo string) inUse {
 	return used
 }
 
-// outdatedBy reports whether a new record of the repository may change what is in use.
-func (u inUse) outdatedBy(rec *catalogv1.Record) bool {
+// isOutdatedBy reports whether a new record of the repository may change what is in use.
+func (u releasesInUse) isOutdatedBy(rec *catalogv1.Record) bool {
 	isPromoted := !Tombstone(rec) && !promotedAt(rec).IsZero()
 	return isPromoted || u.tags[rec.Tag]
 }

@@ -15,20 +15,20 @@ import (
 // The window has the records after the last one that was published before since. So a record of a leader whose clock
 // was ahead is not newer than those after it.
 type recentDeletions struct {
-	since           time.Time
-	before, through uint64                    // the window is the revisions after before, up to through
-	byTime          sorted.Set[datedRevision] // its records
+	since                          time.Time
+	afterRevision, throughRevision uint64                    // the window is the revisions after before, up to through
+	byTime                         sorted.Set[datedRevision] // its records
 
 	// The tombstones in the window that come from deletions observed at a registry. Those that a person requested have
 	// no origin.
-	propagated map[Ref]uint64
-	inOrder    []revisedRef
+	propagated        map[Ref]uint64
+	propagatedInOrder []refAtRevision
 
-	deleted  sorted.Set[release] // the propagated and the listed releases, by repository and newest first
-	newest   map[string]*Age     // the newest live release of some repositories; nil: there is none
-	suspects map[string]bool     // repositories whose newest release may be deleted
+	deleted  sorted.Set[agedRelease] // the propagated and the listed releases, by repository and newest first
+	newest   map[string]*Age         // the newest live release of some repositories; nil: there is none
+	suspects map[string]bool         // repositories whose newest release may be deleted
 
-	inUse map[string]inUse // of some repositories
+	inUse map[string]releasesInUse // of some repositories
 }
 
 type datedRevision struct {
@@ -36,17 +36,17 @@ type datedRevision struct {
 	revision uint64
 }
 
-type revisedRef struct {
+type refAtRevision struct {
 	Ref
 	revision uint64
 }
 
-type release struct {
+type agedRelease struct {
 	repository string
 	Age
 }
 
-func lessRelease(a, b release) bool {
+func lessRelease(a, b agedRelease) bool {
 	if c := strings.Compare(a.repository, b.repository); c != 0 || a.Tag == "" || b.Tag == "" {
 		return c < 0 || c == 0 && b.Tag != "" // an empty tag searches for the first of a repository
 	}
@@ -56,31 +56,31 @@ func lessRelease(a, b release) bool {
 // recentDeletions returns the cache, brought up to date.
 func (m *Machine) recentDeletions() *recentDeletions {
 	since := m.time().Add(-deletionWindow)
-	r := m.recent
-	now := &Snapshot{state: m.state}
-	if r == nil || since.Before(r.since) || r.before > 0 && now.At(r.before) == nil {
-		r = m.newRecentDeletions(since)
+	cache := m.recent
+	snap := &Snapshot{state: m.state}
+	if cache == nil || since.Before(cache.since) || cache.afterRevision > 0 && snap.At(cache.afterRevision) == nil {
+		cache = m.newRecentDeletions(since)
 	}
-	for rec := range now.Since(r.through) {
-		r.read(rec, m.deletions.hasVanished(RefOf(rec)))
+	for rec := range snap.Since(cache.throughRevision) {
+		cache.addRecord(rec, m.deletions.hasVanished(RefOf(rec)))
 	}
-	for s, ok := r.byTime.Min(); ok && s.at.Before(since); s, ok = r.byTime.Min() {
-		r.byTime.Delete(s)
-		if s.revision > r.before && now.At(s.revision) != nil {
-			r.before = s.revision
+	for s, ok := cache.byTime.Min(); ok && s.at.Before(since); s, ok = cache.byTime.Min() {
+		cache.byTime.Delete(s)
+		if s.revision > cache.afterRevision && snap.At(s.revision) != nil {
+			cache.afterRevision = s.revision
 		}
 	}
-	for ; len(r.inOrder) > 0 && r.inOrder[0].revision <= r.before; r.inOrder = r.inOrder[1:] {
-		if old := r.inOrder[0]; r.propagated[old.Ref] == old.revision {
-			delete(r.propagated, old.Ref)
+	for ; len(cache.propagatedInOrder) > 0 && cache.propagatedInOrder[0].revision <= cache.afterRevision; cache.propagatedInOrder = cache.propagatedInOrder[1:] {
+		if old := cache.propagatedInOrder[0]; cache.propagated[old.Ref] == old.revision {
+			delete(cache.propagated, old.Ref)
 		}
 	}
-	r.since, m.recent = since, r
-	return r
+	cache.since, m.recent = since, cache
+	return cache
 }
 
 func (m *Machine) newRecentDeletions(since time.Time) *recentDeletions {
-	r := &recentDeletions{
+	cache := &recentDeletions{
 		byTime: sorted.New(func(a, b datedRevision) bool {
 			return cmp.Or(a.at.Compare(b.at), cmp.Compare(a.revision, b.revision)) < 0
 		}),
@@ -88,40 +88,40 @@ func (m *Machine) newRecentDeletions(since time.Time) *recentDeletions {
 		deleted:    sorted.New(lessRelease),
 		newest:     map[string]*Age{},
 		suspects:   map[string]bool{},
-		inUse:      map[string]inUse{},
+		inUse:      map[string]releasesInUse{},
 	}
-	for rec := range m.records.opened(m.records.byRevision.Reverse) {
+	for rec := range m.records.decodeAll(m.records.byRevision.Reverse) {
 		if rec.PublishedAt.AsTime().Before(since) {
-			r.before = rec.Revision
-			r.through = rec.Revision
+			cache.afterRevision = rec.Revision
+			cache.throughRevision = rec.Revision
 			break
 		}
 	}
 	m.deletions.Scan(func(d *catalogv1.Deletion) bool {
 		if !d.Expires {
 			rec, _ := m.get(Ref{d.Repository, d.Tag})
-			r.add(rec)
+			cache.noteDeleted(rec)
 		}
 		return true
 	})
-	return r
+	return cache
 }
 
-// read reads the next record.
-func (r *recentDeletions) read(rec *catalogv1.Record, listed bool) {
+// addRecord reads the next record.
+func (r *recentDeletions) addRecord(rec *catalogv1.Record, listed bool) {
 	ref := RefOf(rec)
 	age := AgeOf(rec)
-	r.through = rec.Revision
+	r.throughRevision = rec.Revision
 	r.byTime.Set(datedRevision{rec.PublishedAt.AsTime(), rec.Revision})
 	delete(r.propagated, ref)
 	if Tombstone(rec) && rec.Origin != "" {
 		r.propagated[ref] = rec.Revision
-		r.inOrder = append(r.inOrder, revisedRef{ref, rec.Revision})
+		r.propagatedInOrder = append(r.propagatedInOrder, refAtRevision{ref, rec.Revision})
 	}
 	if listed || r.propagated[ref] > 0 {
-		r.add(rec)
+		r.noteDeleted(rec)
 	}
-	if r.inUse[ref.Repository].outdatedBy(rec) {
+	if r.inUse[ref.Repository].isOutdatedBy(rec) {
 		delete(r.inUse, ref.Repository)
 	}
 	switch newest, known := r.newest[ref.Repository]; {
@@ -137,33 +137,33 @@ func isLiveRelease(rec *catalogv1.Record) bool {
 	return IsRelease(rec.Tag) && !Tombstone(rec) && !Optional(rec)
 }
 
-// add notes that a record is listed or propagated.
-func (r *recentDeletions) add(rec *catalogv1.Record) {
+// noteDeleted notes that a record is listed or propagated.
+func (r *recentDeletions) noteDeleted(rec *catalogv1.Record) {
 	if rec != nil && IsRelease(rec.Tag) {
-		r.deleted.Set(release{rec.Repository, AgeOf(rec)})
+		r.deleted.Set(agedRelease{rec.Repository, AgeOf(rec)})
 		r.suspects[rec.Repository] = true
 	}
 }
 
 // isNewest reports whether a release has no newer one that is live.
-func (r *recentDeletions) isNewest(s *state, x release) bool {
-	newest, known := r.newest[x.repository]
+func (r *recentDeletions) isNewest(s *state, candidate agedRelease) bool {
+	newest, known := r.newest[candidate.repository]
 	if !known {
-		for rec := range s.records.opened(s.records.of(x.repository)) {
+		for rec := range s.records.decodeAll(s.records.inRepository(candidate.repository)) {
 			if age := AgeOf(rec); isLiveRelease(rec) && (newest == nil || age.Compare(*newest) < 0) {
 				newest = &age
 			}
 		}
-		r.newest[x.repository] = newest
+		r.newest[candidate.repository] = newest
 	}
-	return newest == nil || newest.Compare(x.Age) >= 0
+	return newest == nil || newest.Compare(candidate.Age) >= 0
 }
 
-// hitsMany reports whether manyRepositories repositories lose their newest release.
-func (r *recentDeletions) hitsMany(s *state) bool {
+// manyLoseNewest reports whether manyRepositories repositories lose their newest release.
+func (r *recentDeletions) manyLoseNewest(s *state) bool {
 	n := 0
 	for repo := range r.suspects {
-		if !r.hits(s, repo) {
+		if !r.losesNewest(s, repo) {
 			delete(r.suspects, repo)
 		} else if n++; n == manyRepositories {
 			return true
@@ -172,10 +172,10 @@ func (r *recentDeletions) hitsMany(s *state) bool {
 	return false
 }
 
-func (r *recentDeletions) hits(s *state, repo string) bool {
+func (r *recentDeletions) losesNewest(s *state, repo string) bool {
 	for {
-		var first release
-		r.deleted.Ascend(release{repository: repo}, func(x release) bool {
+		var first agedRelease
+		r.deleted.Ascend(agedRelease{repository: repo}, func(x agedRelease) bool {
 			first = x
 			return false
 		})

@@ -113,10 +113,10 @@ func TestRecentDeletions(t *testing.T) {
 			}
 			r := d.recentDeletions()
 			vanished, propagated, hit := d.recount()
-			many := r.hitsMany(&d.state)
-			if seen[many]++; vanished != d.deletions.vanished || propagated != len(r.propagated) || many != (hit >= manyRepositories) {
+			many := r.manyLoseNewest(&d.state)
+			if seen[many]++; vanished != d.deletions.vanishedRefs || propagated != len(r.propagated) || many != (hit >= manyRepositories) {
 				t.Fatalf("seed %d, step %d: %d listed, %d propagated, many: %v; want %d, %d, %d repositories", seed, step,
-					d.deletions.vanished, len(r.propagated), many, vanished, propagated, hit)
+					d.deletions.vanishedRefs, len(r.propagated), many, vanished, propagated, hit)
 			}
 		}
 	}

@@ -13,10 +13,10 @@ type deletions = sorted.Set[*catalogv1.Deletion]
 // for each of them reads the list.
 type deletionSet struct {
 	deletions
-	unheld      sorted.Set[*catalogv1.Deletion] // those that are to be propagated, and are not held
-	kinds       map[deletionKind]int
-	vanished    int                 // refs with a deletion that is to be propagated
-	lastRestore *catalogv1.Deletion // see Snapshot.LastRestore
+	unheld       sorted.Set[*catalogv1.Deletion] // those that are to be propagated, and are not held
+	countByKind  map[deletionKind]int
+	vanishedRefs int                 // refs with a deletion that is to be propagated
+	lastRestore  *catalogv1.Deletion // see Snapshot.LastRestore
 }
 
 type deletionKind struct {
@@ -26,21 +26,21 @@ type deletionKind struct {
 
 func newDeletionSet() *deletionSet {
 	return &deletionSet{
-		deletions: sorted.New(lessDeletion),
-		unheld:    sorted.New(lessDeletion),
-		kinds:     map[deletionKind]int{},
+		deletions:   sorted.New(lessDeletion),
+		unheld:      sorted.New(lessDeletion),
+		countByKind: map[deletionKind]int{},
 	}
 }
 
 func (s *deletionSet) Copy() *deletionSet {
-	return &deletionSet{s.deletions.Copy(), s.unheld.Copy(), maps.Clone(s.kinds), s.vanished, s.lastRestore}
+	return &deletionSet{s.deletions.Copy(), s.unheld.Copy(), maps.Clone(s.countByKind), s.vanishedRefs, s.lastRestore}
 }
 
 func (s *deletionSet) Clear() { *s = *newDeletionSet() }
 
 func (s *deletionSet) Set(d *catalogv1.Deletion) {
 	s.Delete(d)
-	s.count(d, 1)
+	s.adjustCounts(d, 1)
 	s.deletions.Set(d)
 	if !d.Held && !d.Expires {
 		s.unheld.Set(d)
@@ -53,25 +53,25 @@ func (s *deletionSet) Set(d *catalogv1.Deletion) {
 func (s *deletionSet) Delete(d *catalogv1.Deletion) {
 	if old, listed := s.deletions.Delete(d); listed {
 		s.unheld.Delete(old)
-		s.count(old, -1)
+		s.adjustCounts(old, -1)
 	}
 }
 
-// count counts a deletion that is not in the list at the moment.
-func (s *deletionSet) count(d *catalogv1.Deletion, n int) {
+// adjustCounts counts a deletion that is not in the list at the moment.
+func (s *deletionSet) adjustCounts(d *catalogv1.Deletion, delta int) {
 	kind := deletionKind{d.Site, d.Held, d.Restore, d.Expires}
-	s.kinds[kind] += n
-	if s.kinds[kind] == 0 {
-		delete(s.kinds, kind)
+	s.countByKind[kind] += delta
+	if s.countByKind[kind] == 0 {
+		delete(s.countByKind, kind)
 	}
 	if !d.Expires && !s.hasVanished(Ref{d.Repository, d.Tag}) {
-		s.vanished += n
+		s.vanishedRefs += delta
 	}
 }
 
 // hasVanished reports whether a ref has a deletion that is to be propagated.
 func (s *deletionSet) hasVanished(ref Ref) (has bool) {
-	s.Ascend(deletionAt(ref, ""), func(d *catalogv1.Deletion) bool {
+	s.Ascend(deletionKey(ref, ""), func(d *catalogv1.Deletion) bool {
 		same := d.Repository == ref.Repository && d.Tag == ref.Tag
 		has = same && !d.Expires
 		return same && !has
@@ -80,7 +80,7 @@ func (s *deletionSet) hasVanished(ref Ref) (has bool) {
 }
 
 func (s *deletionSet) countWhere(match func(*catalogv1.Deletion) bool) (sum int) {
-	for k, n := range s.kinds {
+	for k, n := range s.countByKind {
 		if match(&catalogv1.Deletion{Site: k.site, Held: k.held, Restore: k.restore, Expires: k.expires}) {
 			sum += n
 		}

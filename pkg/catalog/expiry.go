@@ -27,14 +27,14 @@ func ExpiredBase(rec *catalogv1.Record) string {
 }
 
 // expireOnlyBase is for a record that gets a new layer. If held has expired, its base stays so.
-func expireOnlyBase(held, rec *catalogv1.Record) {
-	if held.GetLifecycle().GetExpiredAt() != nil {
+func expireOnlyBase(stored, rec *catalogv1.Record) {
+	if stored.GetLifecycle().GetExpiredAt() != nil {
 		setExpiry(rec, &timestamppb.Timestamp{})
 	}
 }
 
 // reviveBase ends the expiry of a base that was replaced, that a layer has, or to which a rollback returns a group.
-func reviveBase(held, rec *catalogv1.Record) {
+func reviveBase(stored, rec *catalogv1.Record) {
 	if rec.GetLifecycle().GetExpiredAt() == nil || Optional(rec) {
 		return
 	}
@@ -43,8 +43,8 @@ func reviveBase(held, rec *catalogv1.Record) {
 	lostGroup := func(l *layer) bool {
 		return slices.ContainsFunc(l.Groups, func(g string) bool { return releaseOf(rec, g) == nil })
 	}
-	if base == "" || base != TagDigest(held) || len(rec.Releases) == 0 || slices.ContainsFunc(rec.Releases, hasBase) ||
-		slices.ContainsFunc(held.Releases, lostGroup) {
+	if base == "" || base != TagDigest(stored) || len(rec.Releases) == 0 || slices.ContainsFunc(rec.Releases, hasBase) ||
+		slices.ContainsFunc(stored.Releases, lostGroup) {
 		setExpiry(rec, nil)
 	}
 }
@@ -75,33 +75,33 @@ func (s *Snapshot) SitesKeeping(ref Ref) (sites []string) {
 
 // Expiry decides which records of headquarters expire. It caches its results, and is not safe for concurrent use.
 type Expiry struct {
-	snap     *Snapshot
-	released map[string]map[string]bool // by repository, the digests of its live releases
+	snap             *Snapshot
+	liveByRepository map[string]map[string]bool // by repository, the digests of its live releases
 }
 
 // Expiry returns the rules of expiry for this state.
 func (s *Snapshot) Expiry() *Expiry {
-	return &Expiry{snap: s, released: map[string]map[string]bool{}}
+	return &Expiry{snap: s, liveByRepository: map[string]map[string]bool{}}
 }
 
 // Lasts reports whether a record must not expire: it is a pin, shows a live release, or is a signature of either.
 func (x *Expiry) Lasts(rec *catalogv1.Record) bool {
-	if signed := SignedDigest(rec.GetTag()); signed != "" && x.needs(rec.Repository, signed) {
+	if signed := SignedDigest(rec.GetTag()); signed != "" && x.needsImage(rec.Repository, signed) {
 		return true
 	}
 	live := x.liveReleases(rec.GetRepository())
-	return PinnedDigest(rec.GetTag()) != "" || x.unsettled(rec) ||
+	return PinnedDigest(rec.GetTag()) != "" || x.hasUnsettledRollout(rec) ||
 		slices.ContainsFunc(Content(rec), func(t Target) bool { return live[t.Descriptor.GetDigest()] })
 }
 
-// needs reports whether an image is pinned, or a live release.
-func (x *Expiry) needs(repo, digest string) bool {
+// needsImage reports whether an image is pinned, or a live release.
+func (x *Expiry) needsImage(repo, digest string) bool {
 	pin, ok := x.snap.get(PinRef(repo, digest))
 	return ok && !Tombstone(pin) || x.liveReleases(repo)[digest]
 }
 
-// unsettled reports whether a rollout moves the tag of a record, or can still move it back.
-func (x *Expiry) unsettled(rec *catalogv1.Record) bool {
+// hasUnsettledRollout reports whether a rollout moves the tag of a record, or can still move it back.
+func (x *Expiry) hasUnsettledRollout(rec *catalogv1.Record) bool {
 	return slices.ContainsFunc(rec.GetReleases(), func(l *layer) bool {
 		r := x.snap.rollout(l.Rollout)
 		return r != nil && !r.Settled
@@ -111,7 +111,7 @@ func (x *Expiry) unsettled(rec *catalogv1.Record) bool {
 // liveReleases returns the images of rollouts that have not settled, and the live ones of the others. For a staged
 // repository it adds the newest other image of each group, which is the newest of all after a rollback.
 func (x *Expiry) liveReleases(repo string) map[string]bool {
-	if live, ok := x.released[repo]; ok {
+	if live, ok := x.liveByRepository[repo]; ok {
 		return live
 	}
 	live := map[string]bool{}
@@ -123,7 +123,7 @@ func (x *Expiry) liveReleases(repo string) map[string]bool {
 				groups[g] = true
 			}
 		}
-		if x.unsettled(rec) {
+		if x.hasUnsettledRollout(rec) {
 			for _, t := range Content(rec) {
 				live[t.Descriptor.GetDigest()] = true
 			}
@@ -147,7 +147,7 @@ func (x *Expiry) liveReleases(repo string) map[string]bool {
 			}
 		}
 	}
-	x.released[repo] = live
+	x.liveByRepository[repo] = live
 	return live
 }
 
@@ -162,36 +162,36 @@ func (x *Expiry) Due(rec *catalogv1.Record) bool {
 
 // MayLeave reports whether a record has expired, and neither a pin nor a live release has or needs its image.
 func (x *Expiry) MayLeave(rec *catalogv1.Record) bool {
-	if signed := SignedDigest(rec.GetTag()); signed != "" && x.needs(rec.Repository, signed) {
+	if signed := SignedDigest(rec.GetTag()); signed != "" && x.needsImage(rec.Repository, signed) {
 		return false
 	}
 	return Expired(rec) &&
-		!slices.ContainsFunc(Content(rec), func(t Target) bool { return x.needs(rec.Repository, t.Descriptor.GetDigest()) })
+		!slices.ContainsFunc(Content(rec), func(t Target) bool { return x.needsImage(rec.Repository, t.Descriptor.GetDigest()) })
 }
 
 // expire lets records expire, or leave the catalog.
 func (m *Machine) expire(c *catalogv1.Expire, actor string) ([]Ref, *Refusal) {
-	if !m.founded {
+	if !m.isHeadquarters {
 		return nil, refuse(ErrNotHeadquarters, "records expire at headquarters only")
 	}
 	if err := validateText(actor); err != nil {
 		return nil, err
 	}
-	now := &Snapshot{state: m.state} // nothing changes until the commit
-	x := now.Expiry()
+	snap := &Snapshot{state: m.state} // nothing changes until the commit
+	expiry := snap.Expiry()
 	e := m.edit(actor)
 	for _, revision := range c.GetRevisions() {
-		switch held := now.At(revision); {
-		case c.Unused && x.MayLeave(held):
-			rec := e.record(RefOf(held))
+		switch stored := snap.At(revision); {
+		case c.Unused && expiry.MayLeave(stored):
+			rec := e.record(RefOf(stored))
 			rec.Deleted = true
 			rec.Releases = nil
 			rec.Referrers = nil
-		case !c.Unused && x.Due(held):
-			rec := e.record(RefOf(held))
+		case !c.Unused && expiry.Due(stored):
+			rec := e.record(RefOf(stored))
 			setExpiry(rec, m.now())
 			if rec.PushedAt == nil {
-				rec.PushedAt = held.PublishedAt // else the new revision would make it the newest image
+				rec.PushedAt = stored.PublishedAt // else the new revision would make it the newest image
 			}
 		}
 	}

@@ -11,8 +11,8 @@ type Feed struct {
 	// Progress is that of the child's unfinished resync, until Resume has tried it; nil: none.
 	Progress *catalogv1.ResyncProgress
 
-	current *Resync // nil: none
-	before  View    // at which the child was last
+	resync   *Resync // nil: none
+	lastView View    // at which the child was last
 }
 
 // Changes returns the next changes for a child that follows a view, and the position after them. If the child needs
@@ -25,9 +25,9 @@ func (f *Feed) Changes(v View, fits func(*catalogv1.Record) bool) (
 		return records, reached, true
 	}
 	if f.At.GetRevision() == v.snap.position.Revision {
-		f.before = v
+		f.lastView = v
 	}
-	records, ok = v.update(f.before, f.At.GetRevision(), fits)
+	records, ok = v.partialUpdate(f.lastView, f.At.GetRevision(), fits)
 	return records, v.Position(), ok
 }
 
@@ -35,36 +35,36 @@ func (f *Feed) Changes(v View, fits func(*catalogv1.Record) bool) (
 func (f *Feed) Sent(v View, at *catalogv1.Position) {
 	f.At = at
 	f.Progress = nil
-	f.current = nil
+	f.resync = nil
 	f.Child.Refs = nil
 	if f.Child.Holding != nil {
 		f.Child.Holding = v.holding(at)
 	}
-	f.before = (View{})
+	f.lastView = (View{})
 	if v.partial != nil {
-		f.before = v
+		f.lastView = v
 	}
 }
 
 // Resume reports whether there is a resync that a view can continue.
 func (f *Feed) Resume(v View) bool {
 	if f.Progress != nil {
-		f.current = v.resumeFor(f.Progress, f.Child)
+		f.resync = v.resumeFor(f.Progress, f.Child)
 		f.Progress = nil
 	}
-	if f.current != nil && !f.current.Continues(v) {
-		f.current = nil
+	if f.resync != nil && !f.resync.Continues(v) {
+		f.resync = nil
 		f.Child.Refs = nil // it has brought more refs
 	}
-	return f.current != nil
+	return f.resync != nil
 }
 
 // Begin starts a resync.
-func (f *Feed) Begin(v View, id string) { f.current = v.resyncFor(id, f.At, f.Child) }
+func (f *Feed) Begin(v View, id string) { f.resync = v.resyncFor(id, f.At, f.Child) }
 
 // Next returns the ID and the next part of the resync, which must be sent.
 func (f *Feed) Next(v View, fits func(*catalogv1.Record) bool) (string, ResyncPart) {
-	id, part := f.current.ID, f.current.Next(v, fits)
+	id, part := f.resync.ID, f.resync.Next(v, fits)
 	if p := part.Position; part.End {
 		f.Sent(v, p)
 	} else {

@@ -10,15 +10,15 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// resyncScope is the prefix of the position's scope during a resync.
-const resyncScope = "resync:"
+// resyncScopePrefix is the prefix of the position's scope during a resync.
+const resyncScopePrefix = "resync:"
 
 // ResyncScope returns the scope of a group's position during a resync.
-func ResyncScope(id string) string { return resyncScope + id }
+func ResyncScope(id string) string { return resyncScopePrefix + id }
 
-// imports applies records that a parent sent. Everything is checked before anything is changed.
-func (m *Machine) imports(im *catalogv1.Import) ([]Ref, *Refusal) {
-	if m.founded || m.restoring != "" {
+// applyImport applies records that a parent sent. Everything is checked before anything is changed.
+func (m *Machine) applyImport(im *catalogv1.Import) ([]Ref, *Refusal) {
+	if m.isHeadquarters || m.restoreID != "" {
 		return nil, refuse(ErrFounded, "headquarters imports nothing")
 	}
 	if err := validateImport(im); err != nil {
@@ -49,7 +49,7 @@ func (m *Machine) imports(im *catalogv1.Import) ([]Ref, *Refusal) {
 	// The same batch may arrive twice, from an old root and a new one: the position stays where the later of
 	// them left it.
 	if im.Position.Epoch != m.position.Epoch || im.Position.Revision >= m.position.Revision {
-		m.moveTo(proto.CloneOf(im.Position))
+		m.setPosition(proto.CloneOf(im.Position))
 		m.demand = demandOf(im)
 	}
 	return refs, nil
@@ -58,7 +58,7 @@ func (m *Machine) imports(im *catalogv1.Import) ([]Ref, *Refusal) {
 // mayReplace reports whether an import belongs to a resync that brings the accepted epoch in place of the
 // current one.
 func (m *Machine) mayReplace(im *catalogv1.Import) bool {
-	return im.Resync != "" && m.accepted != "" && im.Position.Epoch == m.accepted
+	return im.Resync != "" && m.acceptedEpoch != "" && im.Position.Epoch == m.acceptedEpoch
 }
 
 func demandOf(im *catalogv1.Import) *catalogv1.Scope {
@@ -71,47 +71,47 @@ func demandOf(im *catalogv1.Import) *catalogv1.Scope {
 // acceptEpoch allows the next resync to bring an epoch that does not continue the current one. Accepting the
 // current epoch cancels an earlier call.
 func (m *Machine) acceptEpoch(epoch string) *Refusal {
-	if m.founded || m.restoring != "" {
+	if m.isHeadquarters || m.restoreID != "" {
 		return refuse(ErrFounded, "headquarters follows no epoch but its own")
 	}
 	if err := validateEpoch(epoch); err != nil {
 		return err
 	}
-	if epoch == m.position.Epoch && !m.replacing {
+	if epoch == m.position.Epoch && !m.replacingEpoch {
 		epoch = ""
 	}
-	m.accepted = epoch
+	m.acceptedEpoch = epoch
 	return nil
 }
 
 // validateOrdinary checks an import that continues from the position.
 func (m *Machine) validateOrdinary(im *catalogv1.Import) *Refusal {
-	held := m.position
-	p := im.Position
+	own := m.position
+	offered := im.Position
 	switch {
-	case m.resync != "":
-		return refuse(ErrResync, "resync %s is unfinished: attach again with the current position", m.resync)
-	case held.Epoch == "":
+	case m.resyncID != "":
+		return refuse(ErrResync, "resync %s is unfinished: attach again with the current position", m.resyncID)
+	case own.Epoch == "":
 		return nil
-	case held.Epoch != p.Epoch && p.Revision < held.Revision:
+	case own.Epoch != offered.Epoch && offered.Revision < own.Revision:
 		return refuse(ErrStale, "the parent is at revision %[2]d of epoch %[1]s, and this group at %[3]d: it "+
-			"must catch up first", p.Epoch, p.Revision, held.Revision)
-	case held.Scope != p.Scope:
+			"must catch up first", offered.Epoch, offered.Revision, own.Revision)
+	case own.Scope != offered.Scope:
 		return refuse(ErrResync, "the scope changed: attach again with the current position")
-	case held.Epoch == p.Epoch && held.Revision == p.Revision && !bytes.Equal(held.Sum, p.Sum):
-		return refuse(ErrForeign, "epoch %s has two histories up to revision %d", p.Epoch, p.Revision)
+	case own.Epoch == offered.Epoch && own.Revision == offered.Revision && !bytes.Equal(own.Sum, offered.Sum):
+		return refuse(ErrForeign, "epoch %s has two histories up to revision %d", offered.Epoch, offered.Revision)
 	}
 	return nil
 }
 
 // importResync applies one part of a resync.
 func (m *Machine) importResync(im *catalogv1.Import) []Ref {
-	if m.resync != im.Resync {
+	if m.resyncID != im.Resync {
 		m.beginResync(im)
 	}
 	if m.mayReplace(im) && im.Position.Epoch != m.position.Epoch {
 		// From now on the old records are only shown until they are replaced.
-		m.replacing = true
+		m.replacingEpoch = true
 		m.position = &catalogv1.Position{}
 		m.sums.Clear()
 		m.frozenTags.Clear()
@@ -132,44 +132,44 @@ func (m *Machine) importResync(im *catalogv1.Import) []Ref {
 		m.noteProgress(im)
 		return refs
 	}
-	gone := m.unnamed(im)
+	gone := m.refsDroppedByResync(im)
 	for _, ref := range gone {
 		m.records.drop(ref)
 	}
 	refs = append(refs, gone...)
-	m.resync = ""
-	m.resyncSeen = newSeen()
+	m.resyncID = ""
+	m.resyncSeen = newRefSet()
 	m.progress = nil
 	m.served = nil
 	m.partial = proto.CloneOf(im.Partial)
 	m.wasComplete = false
-	m.difference = false
+	m.resyncIsDifference = false
 	m.resyncedAt = im.Position.Revision
-	if m.replacing {
-		m.accepted = ""
-		m.replacing = false
-		m.pruned = 0
+	if m.replacingEpoch {
+		m.acceptedEpoch = ""
+		m.replacingEpoch = false
+		m.prunedThrough = 0
 		m.prunedEarly = 0
 	}
-	m.pruned = max(m.pruned, min(im.Pruned, im.Position.Revision))
-	m.moveTo(proto.CloneOf(im.Position))
+	m.prunedThrough = max(m.prunedThrough, min(im.Pruned, im.Position.Revision))
+	m.setPosition(proto.CloneOf(im.Position))
 	m.demand = demandOf(im)
 	return refs
 }
 
-// unnamed returns the refs that the end of a resync removes. A difference leaves the repositories alone that stay in
+// refsDroppedByResync returns the refs that the end of a resync removes. A difference leaves the repositories alone that stay in
 // the scope, and also the tombstones that a member may still have to apply.
-func (m *Machine) unnamed(end *catalogv1.Import) (gone []Ref) {
-	now := &Snapshot{state: m.state}
-	for repo := range now.Repositories(everything) {
-		if m.difference && MatchScope(m.demand, repo) && MatchScope(end.Demand, repo) {
+func (m *Machine) refsDroppedByResync(end *catalogv1.Import) (gone []Ref) {
+	snap := &Snapshot{state: m.state}
+	for repo := range snap.Repositories(everything) {
+		if m.resyncIsDifference && MatchScope(m.demand, repo) && MatchScope(end.Demand, repo) {
 			continue
 		}
-		for ref, revision := range now.Refs(repo) {
+		for ref, revision := range snap.Refs(repo) {
 			if _, seen := m.resyncSeen.Get(ref); seen {
 				continue
 			}
-			if m.difference && revision <= end.Position.Revision {
+			if m.resyncIsDifference && revision <= end.Position.Revision {
 				if rec, _ := m.get(ref); Tombstone(rec) {
 					continue
 				}
@@ -185,16 +185,16 @@ func (m *Machine) adoptAncestors(im *catalogv1.Import) {
 	if len(im.Ancestors) == 0 && im.Position.Epoch == m.position.Epoch {
 		return
 	}
-	line := make([]*catalogv1.Ancestor, len(im.Ancestors))
+	ancestors := make([]*catalogv1.Ancestor, len(im.Ancestors))
 	for i, a := range im.Ancestors {
-		line[i] = proto.CloneOf(a)
+		ancestors[i] = proto.CloneOf(a)
 	}
-	m.ancestors = line
+	m.ancestors = ancestors
 }
 
 // applyRecords applies the records that are newer than the current ones, and calls named for each record.
 // Records of an epoch that is being replaced are older than any other.
-func (m *Machine) applyRecords(im *catalogv1.Import, named func(Ref)) []Ref {
+func (m *Machine) applyRecords(im *catalogv1.Import, visit func(Ref)) []Ref {
 	if m.level >= feature.FreezeMemory {
 		m.addFrozenTags(im.FrozenTags...)
 	}
@@ -206,8 +206,8 @@ func (m *Machine) applyRecords(im *catalogv1.Import, named func(Ref)) []Ref {
 			m.put(proto.CloneOf(rec))
 			refs = append(refs, ref)
 		}
-		if named != nil {
-			named(ref)
+		if visit != nil {
+			visit(ref)
 		}
 	}
 	return refs
@@ -217,20 +217,20 @@ func (m *Machine) applyRecords(im *catalogv1.Import, named func(Ref)) []Ref {
 // current's epoch (line, oldest first), or in the epoch itself. An empty position is in every history. So is
 // a later position in current's own epoch, as a parent may be behind its child for a while. Sums are compared
 // at the ancestors only; see Snapshot.Relation.
-func Continues(line []*catalogv1.Ancestor, current *catalogv1.Position, child *catalogv1.Position) bool {
+func Continues(ancestors []*catalogv1.Ancestor, current *catalogv1.Position, child *catalogv1.Position) bool {
 	if child.GetEpoch() == "" || child.GetEpoch() == current.GetEpoch() {
 		return true
 	}
-	for _, a := range line {
-		left := a.GetPosition()
-		if left.GetEpoch() != child.GetEpoch() {
+	for _, a := range ancestors {
+		last := a.GetPosition()
+		if last.GetEpoch() != child.GetEpoch() {
 			continue
 		}
-		if child.GetRevision() == left.GetRevision() {
-			return len(child.GetSum()) == 0 || len(left.GetSum()) == 0 ||
-				bytes.Equal(child.GetSum(), left.GetSum())
+		if child.GetRevision() == last.GetRevision() {
+			return len(child.GetSum()) == 0 || len(last.GetSum()) == 0 ||
+				bytes.Equal(child.GetSum(), last.GetSum())
 		}
-		return child.GetRevision() < left.GetRevision()
+		return child.GetRevision() < last.GetRevision()
 	}
 	return false
 }
@@ -267,7 +267,7 @@ func (r Relation) String() string {
 // outdated reports whether the record of a ref belongs to the epoch that is being replaced. Records that the
 // resync has named belong to the new one.
 func (s *state) outdated(ref Ref) bool {
-	if !s.replacing {
+	if !s.replacingEpoch {
 		return false
 	}
 	_, seen := s.resyncSeen.Get(ref)
@@ -281,10 +281,10 @@ func (s *state) outdated(ref Ref) bool {
 func (s *Snapshot) UnnamedTombstones(end *catalogv1.Import) iter.Seq[*catalogv1.Record] {
 	return func(yield func(*catalogv1.Record) bool) {
 		through := min(s.Reached().Revision, end.GetPosition().GetRevision())
-		if s.replacing || s.accepted != "" && s.accepted == end.GetPosition().GetEpoch() {
+		if s.replacingEpoch || s.acceptedEpoch != "" && s.acceptedEpoch == end.GetPosition().GetEpoch() {
 			return
 		}
-		if end.GetDifference() || s.difference && s.resync == end.GetResync() {
+		if end.GetDifference() || s.resyncIsDifference && s.resyncID == end.GetResync() {
 			return // it removes none
 		}
 		for rec := range s.Marked() {
@@ -292,7 +292,7 @@ func (s *Snapshot) UnnamedTombstones(end *catalogv1.Import) iter.Seq[*catalogv1.
 				return
 			}
 			named := false
-			if s.resync == end.GetResync() {
+			if s.resyncID == end.GetResync() {
 				_, named = s.resyncSeen.Get(RefOf(rec))
 			}
 			if Tombstone(rec) && !named && !yield(rec) {
@@ -305,16 +305,16 @@ func (s *Snapshot) UnnamedTombstones(end *catalogv1.Import) iter.Seq[*catalogv1.
 // prune removes tombstones up to a revision, except recent purges, and those of tags that a frozen group still has.
 func (m *Machine) prune(through uint64, early bool) ([]Ref, *Refusal) {
 	switch {
-	case m.position.Epoch == "" || m.resync != "":
+	case m.position.Epoch == "" || m.resyncID != "":
 		return nil, refuse(ErrNoEpoch, "the catalog is incomplete and can't be pruned")
 	case through > m.position.Revision:
 		return nil, refuse(ErrInvalid, "pruning through revision %d, the last one is %d", through,
 			m.position.Revision)
-	case through <= m.pruned:
-		return nil, refuse(ErrUnchanged, "pruned through revision %d already", m.pruned)
+	case through <= m.prunedThrough:
+		return nil, refuse(ErrUnchanged, "pruned through revision %d already", m.prunedThrough)
 	}
 	refs := []Ref{}
-	for rec := range m.records.opened(m.records.marked.Scan) {
+	for rec := range m.records.decodeAll(m.records.marked.Scan) {
 		if rec.Revision > through {
 			break
 		}
@@ -328,7 +328,7 @@ func (m *Machine) prune(through uint64, early bool) ([]Ref, *Refusal) {
 	for _, ref := range refs {
 		m.records.drop(ref)
 	}
-	m.pruned = through
+	m.prunedThrough = through
 	if early && m.level >= feature.Lifecycle {
 		m.prunedEarly = through
 	}

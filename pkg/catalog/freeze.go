@@ -16,76 +16,76 @@ const (
 	MaxFreeze = 90 * 24 * time.Hour
 	// maxFreezes is the maximum number of groups above one.
 	maxFreezes = 64
-	// maxExceptions, maxReturns and maxReturnPaths bound the exceptions of a freeze, the tags that go back, and the bytes
+	// maxExceptions, maxReturns and maxReturnPathBytes bound the exceptions of a freeze, the tags that go back, and the bytes
 	// of the groups that they name: heartbeats carry them.
-	maxExceptions  = 32
-	maxReturns     = 2 * maxItems
-	maxReturnPaths = 64 << 10
+	maxExceptions      = 32
+	maxReturns         = 2 * maxItems
+	maxReturnPathBytes = 64 << 10
 )
 
 // setFreeze starts or ends a freeze of this group. It changes no record: the group's members leave their tags
 // as they are while it is active.
 func (m *Machine) setFreeze(set *catalogv1.SetFreeze) *Refusal {
-	f := set.GetFreeze()
+	freeze := set.GetFreeze()
 	if set.GetRestored() && m.level >= feature.FreezeMemory {
-		return m.restoreFreeze(f)
+		return m.restoreFreeze(freeze)
 	}
-	if f == nil {
+	if freeze == nil {
 		if m.freeze == nil {
 			return refuse(ErrUnchanged, "nothing is frozen here")
 		}
 		m.freeze = nil
 		return nil
 	}
-	if err := validateFreeze(f); err != nil {
+	if err := validateFreeze(freeze); err != nil {
 		return err
 	}
-	until := f.Until.AsTime()
+	until := freeze.Until.AsTime()
 	now := m.time()
 	switch {
 	case !until.After(now):
-		return refuse(ErrInvalid, "a freeze until %s, which is past: it is %s", stamp(until), stamp(now))
+		return refuse(ErrInvalid, "a freeze until %s, which is past: it is %s", formatTime(until), formatTime(now))
 	case until.Sub(now) > MaxFreeze:
-		return refuse(ErrInvalid, "a freeze until %s: at most %v are allowed", stamp(until), MaxFreeze)
+		return refuse(ErrInvalid, "a freeze until %s: at most %v are allowed", formatTime(until), MaxFreeze)
 	}
-	f = proto.CloneOf(f)
-	f.Since = m.now()
+	freeze = proto.CloneOf(freeze)
+	freeze.Since = m.now()
 	if m.level >= feature.FreezeExceptions {
-		f.Exceptions = nil
+		freeze.Exceptions = nil
 	}
 	if m.level >= feature.FreezeMemory {
-		f.Revision = new((&Snapshot{state: m.state}).Reached().GetRevision())
+		freeze.Revision = new((&Snapshot{state: m.state}).Reached().GetRevision())
 	}
-	if m.freeze != nil && m.freeze.Group == f.Group && m.freeze.Until.AsTime().After(now) {
-		f.Since = m.freeze.Since // it continues
+	if m.freeze != nil && m.freeze.Group == freeze.Group && m.freeze.Until.AsTime().After(now) {
+		freeze.Since = m.freeze.Since // it continues
 		if m.level >= feature.FreezeExceptions {
-			f.Exceptions = m.freeze.Exceptions
+			freeze.Exceptions = m.freeze.Exceptions
 		}
 		if m.level >= feature.FreezeMemory {
-			f.Revision = m.freeze.Revision
+			freeze.Revision = m.freeze.Revision
 		}
 	}
-	m.freeze = f
+	m.freeze = freeze
 	return nil
 }
 
 // addFreezeException lets a rollout that was rolled back go back in this group, too, in spite of its freeze.
-func (m *Machine) addFreezeException(x *catalogv1.FreezeException, actor string) *Refusal {
+func (m *Machine) addFreezeException(exception *catalogv1.FreezeException, actor string) *Refusal {
 	switch {
 	case m.level < feature.FreezeExceptions:
 		return refuse(ErrUnknown, "a member of this group is too old for exceptions from a freeze: upgrade its agent")
 	case m.freeze == nil || !m.freeze.Until.AsTime().After(m.time()):
 		return refuse(ErrUnchanged, "nothing is frozen here")
-	case Excepts(m.freeze, x.GetRollout()):
-		return refuse(ErrUnchanged, "the freeze has an exception for rollout %s", x.GetRollout())
+	case Excepts(m.freeze, exception.GetRollout()):
+		return refuse(ErrUnchanged, "the freeze has an exception for rollout %s", exception.GetRollout())
 	}
 	f := proto.CloneOf(m.freeze)
 	f.Exceptions = append(f.Exceptions, &catalogv1.FreezeException{
-		Rollout: x.GetRollout(),
+		Rollout: exception.GetRollout(),
 		By:      actor,
 		At:      m.now(),
-		Reason:  x.GetReason(),
-		Returns: proto.CloneOf(x).GetReturns(),
+		Reason:  exception.GetReason(),
+		Returns: proto.CloneOf(exception).GetReturns(),
 	})
 	if err := validateExceptions(f); err != nil {
 		return err
@@ -120,28 +120,28 @@ func ReturnsTo(f *catalogv1.Freeze, ref Ref, group, digest string) (before strin
 }
 
 func validateExceptions(f *catalogv1.Freeze) *Refusal {
-	returns, paths := 0, 0
-	for _, x := range f.Exceptions {
-		if err := validateID("rollout", x.GetRollout()); err != nil {
+	returns, pathBytes := 0, 0
+	for _, exception := range f.Exceptions {
+		if err := validateID("rollout", exception.GetRollout()); err != nil {
 			return err
 		}
-		if err := validateText(x.By, x.Reason); err != nil {
+		if err := validateText(exception.By, exception.Reason); err != nil {
 			return err
 		}
-		if err := validateTime("exception from a freeze", x.At); err != nil {
+		if err := validateTime("exception from a freeze", exception.At); err != nil {
 			return err
 		}
-		for _, r := range x.Returns {
+		for _, r := range exception.Returns {
 			if err := validateReturn(r); err != nil {
 				return err
 			}
 			for _, g := range r.GetGroups() {
-				paths += len(g)
+				pathBytes += len(g)
 			}
 		}
-		returns += len(x.Returns)
+		returns += len(exception.Returns)
 	}
-	if len(f.Exceptions) > maxExceptions || returns > maxReturns || paths > maxReturnPaths {
+	if len(f.Exceptions) > maxExceptions || returns > maxReturns || pathBytes > maxReturnPathBytes {
 		return refuse(ErrInvalid, "the freeze of %s has too many exceptions; run fanoutctl thaw %s instead", f.Group, f.Group)
 	}
 	return nil
@@ -163,15 +163,15 @@ func validateReturn(r *catalogv1.FrozenReturn) *Refusal {
 	return nil
 }
 
-func stamp(t time.Time) string { return t.UTC().Format(time.RFC3339) }
+func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 
 // setFreezesAbove stores the freezes above this group, as the parent reported them.
 func (m *Machine) setFreezesAbove(list []*catalogv1.Freeze) *Refusal {
-	if m.founded {
+	if m.isHeadquarters {
 		return refuse(ErrFounded, "nothing is above headquarters")
 	}
-	if m.restoring != "" {
-		return refuse(ErrFounded, "restore %s is in progress: nothing is above headquarters", m.restoring)
+	if m.restoreID != "" {
+		return refuse(ErrFounded, "restore %s is in progress: nothing is above headquarters", m.restoreID)
 	}
 	if err := validateFreezesAbove(list); err != nil {
 		return err

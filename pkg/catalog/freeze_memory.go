@@ -17,8 +17,8 @@ import (
 // This file keeps what a frozen group needs after it has lost a machine: its freeze, and what its tags showed.
 // DESIGN.md has the model.
 
-// maxFrozenTag bounds what is stored of one tag, in bytes. For further freezes, the tag is not known.
-const maxFrozenTag = 512 << 10
+// maxFrozenTagBytes bounds what is stored of one tag, in bytes. For further freezes, the tag is not known.
+const maxFrozenTagBytes = 512 << 10
 
 func newFrozenTags() sorted.Set[*catalogv1.FrozenTag] {
 	return sorted.New(func(a, b *catalogv1.FrozenTag) bool { return frozenRef(a).Compare(frozenRef(b)) < 0 })
@@ -93,7 +93,7 @@ func hasOneImage(rec *catalogv1.Record) bool { return len(knownDigests(rec)) <= 
 
 // AtFreeze returns the record that the tag of rec had when a freeze started, or nil if the tag is newer. known is false
 // if that record was replaced before this catalog learned of the freeze.
-func (s *Snapshot) AtFreeze(f *catalogv1.Freeze, rec *catalogv1.Record) (then *catalogv1.Record, known bool) {
+func (s *Snapshot) AtFreeze(f *catalogv1.Freeze, rec *catalogv1.Record) (former_ *catalogv1.Record, known bool) {
 	if recordPrecedes(rec, f) {
 		return rec, true
 	}
@@ -128,8 +128,8 @@ func (s *Snapshot) RepositoryAtFreeze(f *catalogv1.Freeze, repo string) *Snapsho
 	past := *s
 	past.records = newRecordSet()
 	for rec := range s.Repository(repo) {
-		if then, _ := s.AtFreeze(f, rec); then != nil {
-			past.records.put(then)
+		if atFreeze, _ := s.AtFreeze(f, rec); atFreeze != nil {
+			past.records.put(atFreeze)
 		}
 	}
 	return &past
@@ -163,7 +163,7 @@ func (s *Snapshot) FrozenTagFor(ref Ref, child string, seen uint64) *catalogv1.F
 	if stored == nil {
 		return nil
 	}
-	needed := neededBy(stored, slices.DeleteFunc(s.allFreezes(time.Time{}), func(f *catalogv1.Freeze) bool {
+	needed := partsNeededBy(stored, slices.DeleteFunc(s.allFreezes(time.Time{}), func(f *catalogv1.Freeze) bool {
 		return !grouppath.Within(f.Group, child) && !grouppath.Within(child, f.Group)
 	}))
 	out := emptyFrozenTag(ref)
@@ -187,8 +187,8 @@ func (s *Snapshot) FrozenTagFor(ref Ref, child string, seen uint64) *catalogv1.F
 	return out
 }
 
-// neededBy returns the parts of a tag that some freezes need.
-func neededBy(t *catalogv1.FrozenTag, freezes []*catalogv1.Freeze) *catalogv1.FrozenTag {
+// partsNeededBy returns the parts of a tag that some freezes need.
+func partsNeededBy(t *catalogv1.FrozenTag, freezes []*catalogv1.Freeze) *catalogv1.FrozenTag {
 	out := emptyFrozenTag(frozenRef(t))
 	for _, former := range t.Former {
 		if slices.ContainsFunc(freezes, func(f *catalogv1.Freeze) bool { return wasCurrent(former, f) }) {
@@ -211,50 +211,50 @@ func (m *Machine) keepForFreezes(next *catalogv1.Record) {
 		return
 	}
 	ref := RefOf(next)
-	held, ok := m.get(ref)
+	stored, ok := m.get(ref)
 	if !ok || m.outdated(ref) {
 		return
 	}
-	getsSecondImage := hasOneImage(held) && !hasOneImage(next)
+	getsSecondImage := hasOneImage(stored) && !hasOneImage(next)
 	for _, f := range freezes {
 		if recordPrecedes(next, f) || formerAt(m.frozenTag(ref), f) != nil {
 			continue
 		}
-		more := emptyFrozenTag(ref)
+		addition := emptyFrozenTag(ref)
 		switch {
-		case recordPrecedes(held, f):
-			more.Former = []*catalogv1.FormerRecord{
-				{Record: m.withoutTraces(held), ReplacedBy: next.Revision, ReplacedAt: next.PublishedAt}}
+		case recordPrecedes(stored, f):
+			addition.Former = []*catalogv1.FormerRecord{
+				{Record: m.withoutTraces(stored), ReplacedBy: next.Revision, ReplacedAt: next.PublishedAt}}
 		case getsSecondImage:
-			more.Former = []*catalogv1.FormerRecord{{ReplacedBy: held.Revision, ReplacedAt: held.PublishedAt}}
+			addition.Former = []*catalogv1.FormerRecord{{ReplacedBy: stored.Revision, ReplacedAt: stored.PublishedAt}}
 		}
-		m.addFrozenTags(more)
+		m.addFrozenTags(addition)
 	}
 }
 
 // addFrozenTags adds the former records and the reports that are not stored yet.
 func (m *Machine) addFrozenTags(tags ...*catalogv1.FrozenTag) {
-	for _, more := range tags {
-		t := emptyFrozenTag(frozenRef(more))
-		stored := m.frozenTag(frozenRef(more))
-		t.Former = slices.Clone(stored.GetFormer())
-		t.Reports = slices.Clone(stored.GetReports())
-		for _, former := range more.Former {
+	for _, addition := range tags {
+		updated := emptyFrozenTag(frozenRef(addition))
+		stored := m.frozenTag(frozenRef(addition))
+		updated.Former = slices.Clone(stored.GetFormer())
+		updated.Reports = slices.Clone(stored.GetReports())
+		for _, former := range addition.Former {
 			same := func(o *catalogv1.FormerRecord) bool {
 				return o.Record.GetRevision() == former.Record.GetRevision() && o.ReplacedBy == former.ReplacedBy
 			}
-			if !slices.ContainsFunc(t.Former, same) {
-				t.Former = append(t.Former, proto.CloneOf(former))
+			if !slices.ContainsFunc(updated.Former, same) {
+				updated.Former = append(updated.Former, proto.CloneOf(former))
 			}
 		}
-		for _, r := range more.Reports {
+		for _, r := range addition.Reports {
 			same := func(o *catalogv1.FrozenReport) bool { return o.Group == r.Group && proto.Equal(o.Since, r.Since) }
-			if !slices.ContainsFunc(t.Reports, same) {
-				t.Reports = append(t.Reports, proto.CloneOf(r))
+			if !slices.ContainsFunc(updated.Reports, same) {
+				updated.Reports = append(updated.Reports, proto.CloneOf(r))
 			}
 		}
-		if proto.Size(t) <= maxFrozenTag {
-			m.setFrozenTag(t)
+		if proto.Size(updated) <= maxFrozenTagBytes {
+			m.setFrozenTag(updated)
 		}
 	}
 }
@@ -268,34 +268,34 @@ func (m *Machine) setFrozenTag(t *catalogv1.FrozenTag) {
 }
 
 // noteFreezes stores what the frozen groups report, and drops what no freeze needs any more.
-func (m *Machine) noteFreezes(n *catalogv1.NoteFreezes) *Refusal {
+func (m *Machine) noteFreezes(note *catalogv1.NoteFreezes) *Refusal {
 	if m.level < feature.FreezeMemory {
 		return refuse(ErrUnknown, "a member of this group is too old to remember freezes: upgrade its agent")
 	}
-	for _, f := range n.GetBelow() {
+	for _, f := range note.GetBelow() {
 		if err := validateWholeFreeze(f); err != nil {
 			return err
 		}
 	}
-	if err := validateFrozenTags(n.GetTags()...); err != nil {
+	if err := validateFrozenTags(note.GetTags()...); err != nil {
 		return err
 	}
 	m.freezesBelow = slices.DeleteFunc(slices.Clone(m.freezesBelow), func(f *catalogv1.Freeze) bool {
-		return slices.Contains(n.GetThawed(), f.Group)
+		return slices.Contains(note.GetThawed(), f.Group)
 	})
-	for _, f := range n.GetBelow() {
+	for _, f := range note.GetBelow() {
 		m.setFreezeBelow(proto.CloneOf(f))
 	}
-	m.addFrozenTags(n.GetTags()...)
+	m.addFrozenTags(note.GetTags()...)
 
 	// While the clock is in doubt, no freeze counts as expired.
 	now := m.time()
-	if m.doubted {
+	if m.timeDoubted {
 		now = time.Time{}
 	}
 	freezes := m.allFreezes(now)
 	for _, t := range m.frozenTags.Items() {
-		if needed := neededBy(t, freezes); len(needed.Former) < len(t.Former) || len(needed.Reports) < len(t.Reports) {
+		if needed := partsNeededBy(t, freezes); len(needed.Former) < len(t.Former) || len(needed.Reports) < len(t.Reports) {
 			m.setFrozenTag(needed)
 		}
 	}
@@ -318,10 +318,10 @@ func (m *Machine) restoreFreeze(lost *catalogv1.Freeze) *Refusal {
 		return err
 	}
 	f := proto.CloneOf(lost)
-	if again := m.freeze; again != nil {
-		f.Reason = again.Reason
-		f.By = again.By
-		f.Until = again.Until
+	if newer := m.freeze; newer != nil {
+		f.Reason = newer.Reason
+		f.By = newer.By
+		f.Until = newer.Until
 	}
 	m.freeze = f
 	return nil

@@ -83,34 +83,34 @@ func ValidateSettings(s *catalogv1.GroupSettings) error {
 	return nil
 }
 
-func validateSettings(s *catalogv1.GroupSettings) *Refusal {
-	if s == nil {
+func validateSettings(settings *catalogv1.GroupSettings) *Refusal {
+	if settings == nil {
 		return refuse(ErrInvalid, "no settings")
 	}
-	if err := validateLabels(s.Labels); err != nil {
+	if err := validateLabels(settings.Labels); err != nil {
 		return err
 	}
-	if sub := s.Subscribe; sub != nil {
+	if sub := settings.Subscribe; sub != nil {
 		if err := validatePatterns("subscribe", sub.Repositories, sub.Exclude); err != nil {
 			return err
 		}
 	}
-	if err := validatePatterns("publish", s.GetPublish().GetRepositories(),
-		s.GetPublish().GetExclude()); err != nil {
+	if err := validatePatterns("publish", settings.GetPublish().GetRepositories(),
+		settings.GetPublish().GetExclude()); err != nil {
 		return err
 	}
-	for _, v := range []struct {
+	for _, choice := range []struct {
 		key, value string
 		allowed    []string
 	}{
-		{"publish.existing", s.GetPublish().GetExisting(), []string{"", "ignore", "publish"}},
-		{"publish.deletes", s.GetPublish().GetDeletes(), []string{"", "ignore", "propagate"}},
-		{"drift.changed", s.GetDrift().GetChanged(), []string{"", "repair", "report", "accept"}},
-		{"drift.deleted", s.GetDrift().GetDeleted(), []string{"", "repair", "report", "accept"}},
+		{"publish.existing", settings.GetPublish().GetExisting(), []string{"", "ignore", "publish"}},
+		{"publish.deletes", settings.GetPublish().GetDeletes(), []string{"", "ignore", "propagate"}},
+		{"drift.changed", settings.GetDrift().GetChanged(), []string{"", "repair", "report", "accept"}},
+		{"drift.deleted", settings.GetDrift().GetDeleted(), []string{"", "repair", "report", "accept"}},
 	} {
-		if !slices.Contains(v.allowed, v.value) {
-			return refuse(ErrInvalid, "%s: %s: write %s", v.key, quote(v.value),
-				strings.Join(v.allowed[1:], ", "))
+		if !slices.Contains(choice.allowed, choice.value) {
+			return refuse(ErrInvalid, "%s: %s: write %s", choice.key, quote(choice.value),
+				strings.Join(choice.allowed[1:], ", "))
 		}
 	}
 	return nil
@@ -128,20 +128,20 @@ func validateLabels(labels map[string]string) *Refusal {
 	return nil
 }
 
-func validateGroup(g *catalogv1.Group) *Refusal {
-	if err := validateGroupPath(g.GetPath()); err != nil {
+func validateGroup(group *catalogv1.Group) *Refusal {
+	if err := validateGroupPath(group.GetPath()); err != nil {
 		return err
 	}
-	if err := validateLabels(g.Labels); err != nil {
+	if err := validateLabels(group.Labels); err != nil {
 		return err
 	}
-	if err := ValidateScope(g.Demand); err != nil {
-		return refuse(ErrInvalid, "group %s: %v", g.Path, err)
+	if err := ValidateScope(group.Demand); err != nil {
+		return refuse(ErrInvalid, "group %s: %v", group.Path, err)
 	}
-	if len(g.Sites) > maxSites {
-		return refuse(ErrInvalid, "group %s: %d sites, at most %d", g.Path, len(g.Sites), maxSites)
+	if len(group.Sites) > maxSites {
+		return refuse(ErrInvalid, "group %s: %d sites, at most %d", group.Path, len(group.Sites), maxSites)
 	}
-	for _, s := range g.Sites {
+	for _, s := range group.Sites {
 		if err := validateSite(s.GetSite()); err != nil {
 			return err
 		}

@@ -11,7 +11,7 @@ import (
 
 // MaxGroupConfigBytes bounds the settings for groups, so that they leave room in the access table for budgets
 // and roles.
-const MaxGroupConfigBytes = maxAccess / 2
+const MaxGroupConfigBytes = maxAccessBytes / 2
 
 // GroupConfigs returns the settings that headquarters gives to groups; nil if there are none.
 func (s *Snapshot) GroupConfigs() *catalogv1.GroupConfigs { return s.groupConfigs }
@@ -34,7 +34,7 @@ func (m *Machine) setGroupConfigs(data []byte, actor string) *Refusal {
 	switch {
 	case m.level < feature.GroupConfigs:
 		return refuse(ErrUnknown, "a member of this group is too old for the settings of groups: upgrade its agent")
-	case !m.founded:
+	case !m.isHeadquarters:
 		return refuse(ErrNotHeadquarters, "the settings of groups are set at headquarters only")
 	case err != nil:
 		return err

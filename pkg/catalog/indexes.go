@@ -18,21 +18,21 @@ func isIndex(d *catalogv1.Descriptor) bool {
 }
 
 const (
-	// shortHex is the length of a short digest. If two are equal, a site only keeps a signature more.
-	shortHex = 16
+	// shortDigestLength is the length of a short digest. If two are equal, a site only keeps a signature more.
+	shortDigestLength = 16
 	// maxChildren bounds the children that a record lists for an index. Those of a larger one are not known.
 	maxChildren = 128
 )
 
 func shortDigest(digest string) string {
 	hex := strings.TrimPrefix(digest, digestAlgo)
-	return hex[:min(len(hex), shortHex)]
+	return hex[:min(len(hex), shortDigestLength)]
 }
 
-// listIndexes sets the indexes of a record after a push: the new one, and those that it still has.
-func listIndexes(rec, held *catalogv1.Record, p *catalogv1.Publish) {
+// setIndexes sets the indexes of a record after a push: the new one, and those that it still has.
+func setIndexes(rec, stored *catalogv1.Record, p *catalogv1.Publish) {
 	var indexes []*catalogv1.Index
-	known := slices.Clone(held.GetLifecycle().GetIndexes())
+	known := slices.Clone(stored.GetLifecycle().GetIndexes())
 	invalid := func(d string) bool { return !ValidDigest(d) }
 	if n := len(p.Children); n > 0 && n <= maxChildren && !slices.ContainsFunc(p.Children, invalid) {
 		index := &catalogv1.Index{Digest: shortDigest(p.Target.Digest)}
@@ -54,7 +54,7 @@ func listIndexes(rec, held *catalogv1.Record, p *catalogv1.Publish) {
 }
 
 func validateIndexes(where string, indexes []*catalogv1.Index) *Refusal {
-	invalid := func(d string) bool { return !isHex(d, shortHex) }
+	invalid := func(d string) bool { return !isHex(d, shortDigestLength) }
 	if len(indexes) > 1+maxReleases || slices.ContainsFunc(indexes, func(x *catalogv1.Index) bool {
 		return invalid(x.GetDigest()) || len(x.Children) > maxChildren || slices.ContainsFunc(x.Children, invalid)
 	}) {

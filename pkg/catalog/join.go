@@ -20,13 +20,13 @@ const (
 	maxRevocations = 1024
 	// maxTrusted bounds the authorities that sites trust at the same time.
 	maxTrusted = 16
-	// sumBytes is the size of a SHA-256 checksum, and of the public key of a token.
-	sumBytes = 32
+	// keyOrChecksumBytes is the size of a SHA-256 checksum, and of the public key of a token.
+	keyOrChecksumBytes = 32
 )
 
 // changeCertificates applies a change about who has a certificate.
 func (m *Machine) changeCertificates(change *catalogv1.Change, actor string) *Refusal {
-	if err := m.joins(); err != nil {
+	if err := m.checkManagesCertificates(); err != nil {
 		return err
 	}
 	switch k := change.Kind.(type) {
@@ -44,12 +44,12 @@ func (m *Machine) changeCertificates(change *catalogv1.Change, actor string) *Re
 	return refuse(ErrUnknown, "%T", change.Kind)
 }
 
-// joins returns an error if this group can't decide who joins.
-func (m *Machine) joins() *Refusal {
+// checkManagesCertificates returns an error if this group can't decide who joins.
+func (m *Machine) checkManagesCertificates() *Refusal {
 	switch {
 	case m.level < feature.Access:
 		return refuse(ErrUnknown, "a member of this group is too old to know certificates: upgrade its agent")
-	case !m.founded:
+	case !m.isHeadquarters:
 		return refuse(ErrNotHeadquarters, "only headquarters decides who has a certificate")
 	}
 	return nil
@@ -65,7 +65,7 @@ func (m *Machine) addToken(t *catalogv1.JoinToken, actor string) *Refusal {
 	if err := validateToken(next); err != nil {
 		return err
 	}
-	m.dropEnded()
+	m.dropEndedTokens()
 	switch {
 	case m.token(t.Key) != nil:
 		return refuse(ErrUnchanged, "this token exists")
@@ -88,29 +88,29 @@ func (m *Machine) deleteToken(key []byte) *Refusal {
 }
 
 // useToken lets one key use a token, again and again until the token ends: the answer may have been lost.
-func (m *Machine) useToken(u *catalogv1.UseToken) *Refusal {
-	t := m.token(u.GetKey())
+func (m *Machine) useToken(use *catalogv1.UseToken) *Refusal {
+	token := m.token(use.GetKey())
 	switch {
-	case len(u.GetUsedBy()) != sumBytes:
+	case len(use.GetUsedBy()) != keyOrChecksumBytes:
 		return refuse(ErrInvalid, "a token is used by a key")
-	case t == nil || !t.EndsAt.AsTime().After(m.time()):
+	case token == nil || !token.EndsAt.AsTime().After(m.time()):
 		return refuse(ErrToken, "this token is not valid, or has ended; make another one")
-	case t.Group != u.Group || t.Site != u.Site:
-		return refuse(ErrToken, "this token is for site %s of group %s", t.Site, t.Group)
-	case bytes.Equal(t.UsedBy, u.UsedBy):
+	case token.Group != use.Group || token.Site != use.Site:
+		return refuse(ErrToken, "this token is for site %s of group %s", token.Site, token.Group)
+	case bytes.Equal(token.UsedBy, use.UsedBy):
 		return refuse(ErrUnchanged, "this site has used the token before")
-	case len(t.UsedBy) > 0:
+	case len(token.UsedBy) > 0:
 		return refuse(ErrToken, "this token was used already; make another one")
 	}
-	next := proto.CloneOf(t)
-	next.UsedBy = bytes.Clone(u.UsedBy)
+	next := proto.CloneOf(token)
+	next.UsedBy = bytes.Clone(use.UsedBy)
 	m.tokens = slices.Clone(m.tokens)
-	m.tokens[slices.Index(m.tokens, t)] = next
+	m.tokens[slices.Index(m.tokens, token)] = next
 	return nil
 }
 
-// dropEnded drops the tokens that have ended.
-func (m *Machine) dropEnded() {
+// dropEndedTokens drops the tokens that have ended.
+func (m *Machine) dropEndedTokens() {
 	m.tokens = slices.DeleteFunc(slices.Clone(m.tokens), func(t *catalogv1.JoinToken) bool {
 		return !t.EndsAt.AsTime().After(m.time())
 	})
@@ -129,13 +129,13 @@ func compareTokens(a, b *catalogv1.JoinToken) int {
 
 func validateToken(t *catalogv1.JoinToken) *Refusal {
 	switch {
-	case len(t.GetKey()) != sumBytes:
+	case len(t.GetKey()) != keyOrChecksumBytes:
 		return refuse(ErrInvalid, "a token with a key of %d bytes", len(t.GetKey()))
 	case !grouppath.Valid(t.Group) || t.Site == "":
 		return refuse(ErrInvalid, "a token for site %s of group %s", quote(t.Site), quote(t.Group))
 	case t.EndsAt == nil:
 		return refuse(ErrInvalid, "a token without an end")
-	case len(t.UsedBy) != 0 && len(t.UsedBy) != sumBytes:
+	case len(t.UsedBy) != 0 && len(t.UsedBy) != keyOrChecksumBytes:
 		return refuse(ErrInvalid, "a token is used by a key")
 	}
 	if err := validateTime("token", t.EndsAt); err != nil {
@@ -159,18 +159,18 @@ func validateTokens(tokens []*catalogv1.JoinToken, founded bool) *Refusal {
 
 // setRevocation revokes the certificates of a site or user, or makes them valid again.
 func (m *Machine) setRevocation(set *catalogv1.SetRevocation, actor string) *Refusal {
-	r := set.GetRevocation()
-	held := m.access.GetRevocations()
-	i := slices.IndexFunc(held, func(h *catalogv1.Revocation) bool { return h.Id == r.GetId() })
+	requested := set.GetRevocation()
+	revocations := m.access.GetRevocations()
+	i := slices.IndexFunc(revocations, func(h *catalogv1.Revocation) bool { return h.Id == requested.GetId() })
 	if set.GetUndo() {
 		if i < 0 {
-			return refuse(ErrUnchanged, "%s is not revoked", quote(r.GetId()))
+			return refuse(ErrUnchanged, "%s is not revoked", quote(requested.GetId()))
 		}
 		return m.changeAccess(actor, func(a *catalogv1.Access) {
 			a.Revocations = slices.Delete(a.Revocations, i, i+1)
 		})
 	}
-	next := proto.CloneOf(r)
+	next := proto.CloneOf(requested)
 	if next != nil && next.At == nil {
 		next.At = m.now()
 		next.By = actor
@@ -185,8 +185,8 @@ func (m *Machine) setRevocation(set *catalogv1.SetRevocation, actor string) *Ref
 
 // setAuthority stores which authority issues certificates, if its files are newer.
 func (m *Machine) setAuthority(next *catalogv1.Authority, actor string) *Refusal {
-	held := m.access.GetAuthority()
-	if !NewerAuthority(next, held) {
+	stored := m.access.GetAuthority()
+	if !NewerAuthority(next, stored) {
 		return refuse(ErrUnchanged, "the files of this authority are not newer")
 	}
 	return m.changeAccess(actor, func(a *catalogv1.Access) { a.Authority = proto.CloneOf(next) })
@@ -224,12 +224,12 @@ func (m *Machine) changeAccess(actor string, change func(*catalogv1.Access)) *Re
 }
 
 // validateCertificates checks what an access table says about certificates.
-func validateCertificates(a *catalogv1.Access) *Refusal {
-	if n := len(a.Revocations); n > maxRevocations {
+func validateCertificates(table *catalogv1.Access) *Refusal {
+	if n := len(table.Revocations); n > maxRevocations {
 		return refuse(ErrInvalid, "%d revocations, at most %d are kept: undo those of sites and users that are "+
 			"gone for longer than their certificates were valid", n, maxRevocations)
 	}
-	for _, r := range a.Revocations {
+	for _, r := range table.Revocations {
 		if r.GetId() == "" || r.At == nil {
 			return refuse(ErrInvalid, "a revocation without a name or time")
 		}
@@ -240,14 +240,14 @@ func validateCertificates(a *catalogv1.Access) *Refusal {
 			return refuse(ErrInvalid, "the revocation of %s is malformed", quote(r.Id))
 		}
 	}
-	if a.Authority == nil {
+	if table.Authority == nil {
 		return nil
 	}
-	if n := len(a.Authority.Trusted); n == 0 || n > maxTrusted || len(a.Authority.Key) > 64 || slices.ContainsFunc(
-		a.Authority.Trusted, func(sum []byte) bool { return len(sum) != sumBytes }) {
+	if n := len(table.Authority.Trusted); n == 0 || n > maxTrusted || len(table.Authority.Key) > 64 || slices.ContainsFunc(
+		table.Authority.Trusted, func(sum []byte) bool { return len(sum) != keyOrChecksumBytes }) {
 		return refuse(ErrInvalid, "%d authorities, or one without a checksum", n)
 	}
-	return validateTime("authority", a.Authority.ChangedAt)
+	return validateTime("authority", table.Authority.ChangedAt)
 }
 
 // Tokens returns the tokens that have not ended, ordered by group and site.

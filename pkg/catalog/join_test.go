@@ -30,7 +30,7 @@ func (m *joinMachine) change(c *catalogv1.Change) error {
 		Changes: []*catalogv1.Change{c}})[0].Err
 }
 
-func sum(b byte) []byte { return bytes.Repeat([]byte{b}, sumBytes) }
+func sum(b byte) []byte { return bytes.Repeat([]byte{b}, keyOrChecksumBytes) }
 
 func (m *joinMachine) add(key byte, site string, valid time.Duration) error {
 	return m.change(&catalogv1.Change{Kind: &catalogv1.Change_AddToken{AddToken: &catalogv1.AddToken{Token: &catalogv1.JoinToken{

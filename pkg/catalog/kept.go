@@ -14,7 +14,7 @@ import (
 // tags does not wait for that: only the older members then deliver what it excludes.
 func (s *Snapshot) KeepRule() *catalogv1.KeepRule {
 	tags := s.settings.GetSubscribe().GetTags()
-	if s.founded || tags == nil && (s.Keep() == 0 || s.groupLevel < feature.Lifecycle) {
+	if s.isHeadquarters || tags == nil && (s.Keep() == 0 || s.groupLevel < feature.Lifecycle) {
 		return nil
 	}
 	// An older parent does not send the records of old live tags, so the group can't promise to fetch them.
@@ -28,70 +28,70 @@ func (s *Snapshot) KeepRule() *catalogv1.KeepRule {
 // not counted. Signatures follow their images.
 func (n *Newest) Under(rule *catalogv1.KeepRule) *Newest {
 	n.rule = rule
-	n.out = nil
+	n.excluded = nil
 	return n
 }
 
-// notKept returns the tags of a repository that are not in a set with a rule.
-func (n *Newest) notKept(repo string) map[string]bool {
+// excludedByRule returns the tags of a repository that are not in a set with a rule.
+func (n *Newest) excludedByRule(repo string) map[string]bool {
 	selects := tagfilter.For(n.rule.GetTags(), repo)
 	if selects == nil && n.keep == 0 {
 		return map[string]bool{}
 	}
-	out, _ := n.leftOut(slices.Collect(n.snap.Repository(repo)), selects)
+	out, _ := n.excludedAmong(slices.Collect(n.snap.Repository(repo)), selects)
 	return out
 }
 
-// leftOut returns the tags that are not in the set, given all records of a repository. placed are those of them that
+// excludedAmong returns the tags that are not in the set, given all records of a repository. placed are those of them that
 // still take the place of another.
-func (n *Newest) leftOut(records []*catalogv1.Record, selects func(string) bool) (out map[string]bool, placed []string) {
-	out = map[string]bool{}
+func (n *Newest) excludedAmong(records []*catalogv1.Record, selects func(string) bool) (excluded map[string]bool, placeholders []string) {
+	excluded = map[string]bool{}
 	through := n.snap.position.Revision
-	if through == 0 && !n.snap.replacing { // the first records of a group: none is out of date, and the newest come first
+	if through == 0 && !n.snap.replacingEpoch { // the first records of a group: none is out of date, and the newest come first
 		through = n.snap.Reached().Revision
 	}
-	var served, ahead, pins []*catalogv1.Record
+	var served, staged, pins []*catalogv1.Record
 	for _, rec := range records {
 		switch {
 		case IsPin(rec):
 			pins = append(pins, rec)
 		case Tombstone(rec) || !IsRelease(rec.Tag):
 		case selects != nil && !selects(rec.Tag):
-			out[rec.Tag] = true
+			excluded[rec.Tag] = true
 		case n.keep == 0, rec.Revision > through:
 		case n.group != "" && ShownBy(rec, n.group) == "":
-			ahead = append(ahead, rec)
+			staged = append(staged, rec)
 		default:
 			served = append(served, rec)
 		}
 	}
 	slices.SortFunc(served, CompareAge)
-	oldest := n.keepFirst(served, out)
-	if n.rule.GetLive() && len(out) > 0 {
+	oldest := n.keepFirst(served, excluded)
+	if n.rule.GetLive() && len(excluded) > 0 {
 		spared := n.tagsAmong(slices.Concat(served, pins), nil).Spared()
 		for _, rec := range served {
 			if spared[ShownBy(rec, n.group)] {
-				delete(out, rec.Tag)
+				delete(excluded, rec.Tag)
 			}
 		}
 	}
-	slices.SortFunc(ahead, func(a, b *catalogv1.Record) int { return cmp.Compare(b.Revision, a.Revision) })
-	n.keepFirst(ahead, out)
-	for _, rec := range ahead {
+	slices.SortFunc(staged, func(a, b *catalogv1.Record) int { return cmp.Compare(b.Revision, a.Revision) })
+	n.keepFirst(staged, excluded)
+	for _, rec := range staged {
 		tooOld := oldest != nil && CompareAge(oldest, rec) < 0
 		becomesLive := n.rule.GetLive() && countRollouts(rec.Releases) > 0
-		if tooOld && !becomesLive && !out[rec.Tag] {
-			out[rec.Tag] = true
-			placed = append(placed, rec.Tag)
+		if tooOld && !becomesLive && !excluded[rec.Tag] {
+			excluded[rec.Tag] = true
+			placeholders = append(placeholders, rec.Tag)
 		}
 	}
-	dropSignatures(records, through, out)
-	return out, placed
+	excludeSignatures(records, through, excluded)
+	return excluded, placeholders
 }
 
 // keepFirst adds to out the records that have none of the first images in a list. It returns the first record of the
 // last image that is kept, or nil if there is room for more.
-func (n *Newest) keepFirst(records []*catalogv1.Record, out map[string]bool) (last *catalogv1.Record) {
+func (n *Newest) keepFirst(records []*catalogv1.Record, excluded map[string]bool) (last *catalogv1.Record) {
 	kept := map[string]bool{}
 	seen := map[string]bool{} // seen has the first images, expired ones too
 	for _, rec := range records {
@@ -105,7 +105,7 @@ func (n *Newest) keepFirst(records []*catalogv1.Record, out map[string]bool) (la
 		switch {
 		case kept[image]:
 		case last != nil, Expired(rec) && !seen[image]:
-			out[rec.Tag] = true
+			excluded[rec.Tag] = true
 		case Expired(rec): // it takes no place of a live image, since a site may lack it
 		default:
 			kept[image] = true

@@ -15,14 +15,14 @@ const (
 	earlyTime   = 24 * time.Hour
 )
 
-// lineage is what the records of a repository say about its images. Digests are in their short form.
-type lineage struct {
-	children map[string][]string  // by index
-	known    map[string]time.Time // by image: the last push to a tag that has it or had it
-	tagged   map[string]bool      // the images that tags have, for any group
-	needed   map[string]bool      // what kept tags have for any group, with its children and referrers
-	opaque   bool                 // the children of a needed index are not known
-	latest   time.Time            // the last push of an image
+// imageFacts is what the records of a repository say about its images. Digests are in their short form.
+type imageFacts struct {
+	children           map[string][]string  // by index
+	lastPush           map[string]time.Time // by image: the last push to a tag that has it or had it
+	tagged             map[string]bool      // the images that tags have, for any group
+	needed             map[string]bool      // what kept tags have for any group, with its children and referrers
+	hasUnknownChildren bool                 // the children of a needed index are not known
+	latestPush         time.Time            // the last push of an image
 }
 
 // splitSignatures returns the live signatures among records, and the records that are no signatures.
@@ -48,84 +48,84 @@ func bySubject(signatures []*catalogv1.Record) map[string][]*catalogv1.Record {
 	return signed
 }
 
-// dropSignatures adds to out the signatures in a repository, up to a revision, whose images are not kept. out has the
+// excludeSignatures adds to out the signatures in a repository, up to a revision, whose images are not kept. out has the
 // other tags that are not kept.
-func dropSignatures(records []*catalogv1.Record, through uint64, out map[string]bool) {
+func excludeSignatures(records []*catalogv1.Record, through uint64, excluded map[string]bool) {
 	signatures, images := splitSignatures(records)
 	if len(signatures) == 0 {
 		return
 	}
-	l := newLineage(images, out)
+	facts := newImageFacts(images, excluded)
 	signed := bySubject(signatures)
 	for _, rec := range signatures {
 		for _, c := range Content(rec) {
-			l.tagged[shortDigest(c.Descriptor.GetDigest())] = true
+			facts.tagged[shortDigest(c.Descriptor.GetDigest())] = true
 		}
-		out[rec.Tag] = true
+		excluded[rec.Tag] = true
 	}
 	var keep func(rec *catalogv1.Record)
 	keep = func(rec *catalogv1.Record) {
-		if !out[rec.Tag] {
+		if !excluded[rec.Tag] {
 			return
 		}
-		delete(out, rec.Tag)
+		delete(excluded, rec.Tag)
 		for _, c := range Content(rec) { // a signature may itself be signed
-			for _, above := range signed[shortDigest(c.Descriptor.GetDigest())] {
-				keep(above)
+			for _, outer := range signed[shortDigest(c.Descriptor.GetDigest())] {
+				keep(outer)
 			}
 		}
 	}
-	passed := l.passed(signed)
+	cutoff := facts.earlyCutoff(signed)
 	for digest, list := range signed {
 		for _, rec := range list {
 			// The tag of an earlier image may be about to get it again.
-			early := !pushedAt(rec).Before(passed) && pushedAt(rec).After(l.known[digest])
-			if l.needed[digest] || rec.Revision > through || !l.tagged[digest] && (early || l.opaque) {
+			early := !pushedAt(rec).Before(cutoff) && pushedAt(rec).After(facts.lastPush[digest])
+			if facts.needed[digest] || rec.Revision > through || !facts.tagged[digest] && (early || facts.hasUnknownChildren) {
 				keep(rec)
 			}
 		}
 	}
 }
 
-func newLineage(images []*catalogv1.Record, out map[string]bool) *lineage {
-	l := &lineage{
+func newImageFacts(images []*catalogv1.Record, excluded map[string]bool) *imageFacts {
+	facts := &imageFacts{
 		children: map[string][]string{},
-		known:    map[string]time.Time{},
+		lastPush: map[string]time.Time{},
 		tagged:   map[string]bool{},
 		needed:   map[string]bool{},
 	}
 	for _, rec := range images {
 		for _, index := range rec.GetLifecycle().GetIndexes() {
-			l.children[index.GetDigest()] = index.GetChildren()
+			facts.children[index.GetDigest()] = index.GetChildren()
 		}
 	}
 	for _, rec := range images {
 		at := pushedAt(rec)
 		if Tombstone(rec) {
 			at = rec.PublishedAt.AsTime()
-		} else if at.After(l.latest) {
-			l.latest = at
+		} else if at.After(facts.latestPush) {
+			facts.latestPush = at
 		}
 		for _, d := range knownDigests(rec) {
 			d = shortDigest(d)
-			if at.After(l.known[d]) {
-				l.known[d] = at
+			if at.After(facts.lastPush[d]) {
+				facts.lastPush[d] = at
 			}
 		}
 		for _, c := range Content(rec) {
 			image := shortDigest(c.Descriptor.GetDigest())
-			children, listed := l.children[image]
+			children, listed := facts.children[image]
 			parts := append([]string{image}, children...)
 			for _, r := range c.Referrers {
 				parts = append(parts, shortDigest(r.GetDigest()))
 			}
 			for _, d := range parts {
-				l.tagged[d], l.needed[d] = true, l.needed[d] || !out[rec.Tag]
+				facts.tagged[d], facts.needed[d] = true, facts.needed[d] || !excluded[rec.Tag]
 			}
-			l.opaque = l.opaque || !out[rec.Tag] && !listed && isIndex(c.Descriptor)
+			facts.hasUnknownChildren = facts.hasUnknownChildren || !excluded[rec.Tag] && !listed && isIndex(c.Descriptor)
 		}
 	}
-	return l
+	return facts
 }
 
 // pushedAt returns when a record's target was pushed, as far as that is known.
@@ -136,18 +136,18 @@ func pushedAt(rec *catalogv1.Record) time.Time {
 	return OrderedAt(rec)
 }
 
-// passed returns the time before which no signature is an early one any more.
-func (l *lineage) passed(signed map[string][]*catalogv1.Record) time.Time {
+// earlyCutoff returns the time before which no signature is an early one any more.
+func (f *imageFacts) earlyCutoff(signed map[string][]*catalogv1.Record) time.Time {
 	var times []time.Time
 	for digest, list := range signed {
-		if _, known := l.known[digest]; known {
+		if _, known := f.lastPush[digest]; known {
 			times = append(times, pushedAt(list[0]))
 		}
 	}
 	slices.SortFunc(times, func(a, b time.Time) int { return b.Compare(a) })
-	passed := l.latest.Add(-earlyTime)
-	if len(times) >= earlyImages && times[earlyImages-1].After(passed) {
+	cutoff := f.latestPush.Add(-earlyTime)
+	if len(times) >= earlyImages && times[earlyImages-1].After(cutoff) {
 		return times[earlyImages-1]
 	}
-	return passed
+	return cutoff
 }

@@ -27,8 +27,8 @@ func (e *edit) layerOf(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *layer {
 	return nil
 }
 
-// below returns the record of an item without a rollout's layer and all layers above it.
-func (e *edit) below(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *catalogv1.Record {
+// recordBelow returns the record of an item without a rollout's layer and all layers above it.
+func (e *edit) recordBelow(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *catalogv1.Record {
 	rec := e.record(itemRef(it))
 	i := layerIndex(rec, r.Id)
 	if i < 0 {
@@ -39,9 +39,9 @@ func (e *edit) below(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *catalogv1
 	return out
 }
 
-// above returns the ID of the rollout with the next layer above that of an item, or "" if there is none. If the
+// rolloutAbove returns the ID of the rollout with the next layer above that of an item, or "" if there is none. If the
 // item no longer has a layer, it returns the rollout that covered the item last.
-func (e *edit) above(r *catalogv1.Rollout, it *catalogv1.RolloutItem) string {
+func (e *edit) rolloutAbove(r *catalogv1.Rollout, it *catalogv1.RolloutItem) string {
 	rec := e.record(itemRef(it))
 	i := layerIndex(rec, r.Id)
 	if i < 0 {
@@ -66,35 +66,35 @@ func servedDigest(rec *catalogv1.Record, group string) string {
 // addLayer puts a layer for item i of a new rollout on top of the stack. The layer names no group yet, so sites
 // fetch its content but move no tag.
 func (e *edit) addLayer(r *catalogv1.Rollout, i int) *Refusal {
-	it := r.Items[i]
-	ref := itemRef(it)
-	if err := e.m.checkNotPurged(ref, it.Target.GetDigest()); err != nil {
+	item := r.Items[i]
+	ref := itemRef(item)
+	if err := e.m.checkNotPurged(ref, item.Target.GetDigest()); err != nil {
 		return err
 	}
-	if err := e.m.checkPinTarget(ref, it.Target.GetDigest()); err != nil {
+	if err := e.m.checkPinTarget(ref, item.Target.GetDigest()); err != nil {
 		return err
 	}
 	rec := e.record(ref)
 	if rec == nil {
-		rec = &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Target: it.Target, Deleted: true}
+		rec = &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Target: item.Target, Deleted: true}
 		e.records[ref] = rec
 	}
 	expireOnlyBase(rec, rec)
-	e.orderPromotion(rec, it)
+	e.orderPromotion(rec, item)
 	e.notePromotion(rec)
-	e.decideNow(ref, it.Target.GetDigest())
-	endUrgency(rec, it.Target)
+	e.decideNow(ref, item.Target.GetDigest())
+	endUrgency(rec, item.Target)
 	for _, g := range r.Groups {
 		g.Before[i] = servedDigest(rec, g.Group)
 	}
-	referrers := it.Referrers
+	referrers := item.Referrers
 	for _, c := range Content(rec) {
-		if sameTarget(c.Descriptor, it.Target) {
-			referrers = unite(c.Referrers, referrers)
+		if sameTarget(c.Descriptor, item.Target) {
+			referrers = uniteDescriptors(c.Referrers, referrers)
 		}
 	}
 	rec.Releases = append(rec.Releases, &layer{
-		Target:      it.Target,
+		Target:      item.Target,
 		Referrers:   referrers,
 		Rollout:     r.Id,
 		Traceparent: r.Traceparent,
@@ -105,25 +105,25 @@ func (e *edit) addLayer(r *catalogv1.Rollout, i int) *Refusal {
 // checkSize refuses a record that would become too large if the rollout reached all groups of its plan. One layer
 // is reserved for a push. A few more are reserved for rollouts to all groups, because these free the others.
 func checkSize(rec *catalogv1.Record, r *catalogv1.Rollout) *Refusal {
-	kept := countRollouts(rec.Releases)
-	paths := 0
+	rollouts := countRollouts(rec.Releases)
+	pathBytes := 0
 	for _, l := range rec.Releases {
 		for _, g := range l.Groups {
-			paths += len(g)
+			pathBytes += len(g)
 		}
 	}
 	for _, g := range r.Groups {
-		paths += len(g.Group)
+		pathBytes += len(g.Group)
 	}
 	limit := maxReleases - 4
 	if r.Plan.AllGroups {
 		limit = maxReleases - 1
 	}
-	if kept > limit || paths > maxReleasePaths-maxText {
+	if rollouts > limit || pathBytes > maxReleasePathBytes-maxText {
 		return refuse(ErrInvalid, "%s already has %d different releases, which is the maximum: promote one "+
-			"of them to all groups first", RefOf(rec), kept-1)
+			"of them to all groups first", RefOf(rec), rollouts-1)
 	}
-	return tooManyReferrers(RefOf(rec), rec)
+	return checkReferrerCount(RefOf(rec), rec)
 }
 
 // countRollouts counts the layers that are not pushes.
@@ -136,7 +136,7 @@ func countRollouts(layers []*layer) (n int) {
 	return n
 }
 
-func tooManyReferrers(ref Ref, rec *catalogv1.Record) *Refusal {
+func checkReferrerCount(ref Ref, rec *catalogv1.Record) *Refusal {
 	if n := countReferrers(rec); n > maxReferrers {
 		return refuse(ErrInvalid, "%s: %d referrers, at most %d can be kept: delete some at headquarters and "+
 			"publish under a new tag", ref, n, maxReferrers)
@@ -145,10 +145,12 @@ func tooManyReferrers(ref Ref, rec *catalogv1.Record) *Refusal {
 }
 
 // reached returns the groups that have a rollout's release. A replaced layer may name only some of them.
-func (current) reached(e *edit, r *catalogv1.Rollout) map[string]bool { return e.namedBy(r, r.Items) }
+func (current) reached(e *edit, r *catalogv1.Rollout) map[string]bool {
+	return e.groupsNamedBy(r, r.Items)
+}
 
-// namedBy returns the groups that a rollout's layers for some items name.
-func (e *edit) namedBy(r *catalogv1.Rollout, items []*catalogv1.RolloutItem) map[string]bool {
+// groupsNamedBy returns the groups that a rollout's layers for some items name.
+func (e *edit) groupsNamedBy(r *catalogv1.Rollout, items []*catalogv1.RolloutItem) map[string]bool {
 	out := map[string]bool{}
 	for _, it := range items {
 		for _, g := range e.layerOf(r, it).GetGroups() {
@@ -166,7 +168,7 @@ func (e *edit) nameGroups(r *catalogv1.Rollout, reached []string) {
 		if l == nil {
 			continue
 		}
-		if named := e.toName(r, it, reached); !slices.Equal(l.Groups, named) {
+		if named := e.groupsToName(r, it, reached); !slices.Equal(l.Groups, named) {
 			l.Groups = named
 			if e.m.covered(it) {
 				e.updateBefore(e.record(itemRef(it)))
@@ -175,10 +177,10 @@ func (e *edit) nameGroups(r *catalogv1.Rollout, reached []string) {
 	}
 }
 
-// toName returns which of the reached groups an item's layer names. That is all of them, unless a later layer has
+// groupsToName returns which of the reached groups an item's layer names. That is all of them, unless a later layer has
 // become the base. The layer then names only the groups which that one left out, because it would hide the newer
 // image from the others. A left-out group is named by this layer or by one below it.
-func (e *edit) toName(r *catalogv1.Rollout, it *catalogv1.RolloutItem, reached []string) []string {
+func (e *edit) groupsToName(r *catalogv1.Rollout, it *catalogv1.RolloutItem, reached []string) []string {
 	if !e.m.replaced(it) {
 		return reached
 	}
@@ -218,7 +220,7 @@ func (e *edit) updateBefore(rec *catalogv1.Record) {
 		}
 		r := e.rollout(l.Rollout)
 		i := slices.IndexFunc(r.Items, func(it *catalogv1.RolloutItem) bool { return itemRef(it) == RefOf(rec) })
-		below := e.below(r, r.Items[i])
+		below := e.recordBelow(r, r.Items[i])
 		for _, g := range r.Groups {
 			g.Before[i] = servedDigest(below, g.Group)
 		}
@@ -234,18 +236,18 @@ func (current) unsettled(e *edit, l *layer) bool {
 func sameTarget(a, b *catalogv1.Descriptor) bool { return a.GetDigest() == b.GetDigest() }
 
 // without returns the elements of a sorted list that are not in another.
-func without(list, out []string) []string {
-	if !overlaps(list, out) {
+func without(list, removed []string) []string {
+	if !overlaps(list, removed) {
 		return list
 	}
 	return slices.DeleteFunc(slices.Clone(list), func(s string) bool {
-		_, found := slices.BinarySearch(out, s)
+		_, found := slices.BinarySearch(removed, s)
 		return found
 	})
 }
 
-// merge returns the union of two sorted lists, sorted.
-func merge(a, b []string) []string { return sortedOnce(slices.Concat(a, b)) }
+// mergeSorted returns the union of two sorted lists, sorted.
+func mergeSorted(a, b []string) []string { return sortedOnce(slices.Concat(a, b)) }
 
 // overlaps reports whether two sorted lists have a common element.
 func overlaps(a, b []string) bool {

@@ -22,10 +22,10 @@ func TestApply_Level(t *testing.T) {
 	if err := m.Apply(found(FeatureLevel + 1))[0].Err; !errors.Is(err, ErrUnknown) {
 		t.Errorf("a newer level: %v, want ErrUnknown", err)
 	}
-	if m.founded {
+	if m.isHeadquarters {
 		t.Error("a command of a newer level was applied")
 	}
-	if err := m.Apply(found(FeatureLevel))[0].Err; err != nil || !m.founded {
+	if err := m.Apply(found(FeatureLevel))[0].Err; err != nil || !m.isHeadquarters {
 		t.Errorf("the newest level: %v", err)
 	}
 	if m.level != 0 {

@@ -18,8 +18,8 @@ const (
 	pinPrefix = "fanout-pin."
 	// DefaultHoldTime is how long content is held for an undo or a rollback, unless the settings have another time.
 	DefaultHoldTime = 7 * 24 * time.Hour
-	// maxPurged bounds the digests that a record purges: its base, its releases and its history.
-	maxPurged = 1 + maxReleases + maxHistory
+	// maxPurgedDigests bounds the digests that a record purges: its base, its releases and its history.
+	maxPurgedDigests = 1 + maxReleases + maxHistory
 )
 
 // PinRef returns the ref that pins a SHA-256 digest in a repository.
@@ -54,8 +54,8 @@ func (s *state) holdTime() time.Duration {
 }
 
 func validateLifecycle(where string, l *catalogv1.Lifecycle) *Refusal {
-	if len(l.GetPurged()) > maxPurged {
-		return refuse(ErrInvalid, "%s: %d purged digests, at most %d", where, len(l.Purged), maxPurged)
+	if len(l.GetPurged()) > maxPurgedDigests {
+		return refuse(ErrInvalid, "%s: %d purged digests, at most %d", where, len(l.Purged), maxPurgedDigests)
 	}
 	for _, d := range l.GetPurged() {
 		if !ValidDigest(d) {

@@ -77,10 +77,10 @@ func (e *edit) notePromotionForAll(rec *catalogv1.Record) {
 }
 
 // keepPromotion lets a changed record remember its promotion. So a channel stays one after a signature or a push.
-func (e *edit) keepPromotion(held, rec *catalogv1.Record) {
-	forgotten := rec.GetLifecycle().GetPromotedAt() == nil && !promotedAt(held).IsZero()
+func (e *edit) keepPromotion(stored, rec *catalogv1.Record) {
+	forgotten := rec.GetLifecycle().GetPromotedAt() == nil && !promotedAt(stored).IsZero()
 	if e.m.level >= feature.LiveImages && forgotten {
-		setPromotion(rec, promotedAt(held), promotedForAllAt(held))
+		setPromotion(rec, promotedAt(stored), promotedForAllAt(stored))
 	}
 }
 
@@ -161,18 +161,18 @@ func hasPin(rec *catalogv1.Record, image string, pinned map[string]bool) bool {
 
 // MakesLive reports whether the promotion of an item protects it from subscribe.keep in some group of a plan. Then it
 // has an effect even if the catalog gives that image to all groups already.
-func (s *Snapshot) MakesLive(p *catalogv1.Plan, it *catalogv1.RolloutItem) bool {
-	if s.groupLevel < feature.LiveImages || !IsRelease(it.GetTag()) {
+func (s *Snapshot) MakesLive(plan *catalogv1.Plan, item *catalogv1.RolloutItem) bool {
+	if s.groupLevel < feature.LiveImages || !IsRelease(item.GetTag()) {
 		return false
 	}
-	repo := it.GetRepository()
+	repo := item.GetRepository()
 	promoted := onlyPromoted(slices.Collect(s.Releases(repo)))
-	isItem := func(t keep.Tag) bool { return t.Name == it.GetTag() }
-	for _, wave := range p.GetWaves() {
+	isItem := func(t keep.Tag) bool { return t.Name == item.GetTag() }
+	for _, wave := range plan.GetWaves() {
 		for _, path := range wave.GetGroups() {
 			g, _ := s.Group(path)
 			selects := tagfilter.For(g.GetKeepRule().GetTags(), repo)
-			subscribed := MatchScope(g.GetDemand(), repo) && (selects == nil || selects(it.GetTag()))
+			subscribed := MatchScope(g.GetDemand(), repo) && (selects == nil || selects(item.GetTag()))
 			if !subscribed || g.GetKeep() == 0 {
 				continue
 			}

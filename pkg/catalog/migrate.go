@@ -73,34 +73,34 @@ var kindOfWord = map[string]catalogv1.RolloutStep_Kind{
 
 // TypedStep returns a step with its kind and the fields of that kind, even if it was written before feature
 // level 4. The result is shared and must not be modified.
-func TypedStep(s *catalogv1.RolloutStep) *catalogv1.RolloutStep {
-	if s == nil || s.Kind != catalogv1.RolloutStep_KIND_UNSPECIFIED {
-		return s
+func TypedStep(step *catalogv1.RolloutStep) *catalogv1.RolloutStep {
+	if step == nil || step.Kind != catalogv1.RolloutStep_KIND_UNSPECIFIED {
+		return step
 	}
-	s = &catalogv1.RolloutStep{At: s.At, Actor: s.Actor, Text: s.Text, Phase: s.Phase, Wave: s.Wave}
-	first, rest, _ := strings.Cut(s.Text, " ")
-	switch s.Kind = kindOfWord[strings.TrimSuffix(first, ":")]; s.Kind {
+	step = &catalogv1.RolloutStep{At: step.At, Actor: step.Actor, Text: step.Text, Phase: step.Phase, Wave: step.Wave}
+	first, rest, _ := strings.Cut(step.Text, " ")
+	switch step.Kind = kindOfWord[strings.TrimSuffix(first, ":")]; step.Kind {
 	case catalogv1.RolloutStep_KIND_UNSPECIFIED:
-		s.Kind = catalogv1.RolloutStep_KIND_WARNING
+		step.Kind = catalogv1.RolloutStep_KIND_WARNING
 	case catalogv1.RolloutStep_KIND_STARTED: // "started although images were rolled back: REASON"
 		if rest != "" {
-			s.Kind = catalogv1.RolloutStep_KIND_STARTED_DESPITE_ROLLBACK
+			step.Kind = catalogv1.RolloutStep_KIND_STARTED_DESPITE_ROLLBACK
 		}
 	case catalogv1.RolloutStep_KIND_WAVE: // "wave NAME: PHASE"
-		s.WavePhase = rest[strings.LastIndexByte(rest, ' ')+1:]
+		step.WavePhase = rest[strings.LastIndexByte(rest, ' ')+1:]
 	case catalogv1.RolloutStep_KIND_JOINED: // "joined: GROUP: wave NAME"
-		s.Joined, _, _ = strings.Cut(rest, ": ")
+		step.Joined, _, _ = strings.Cut(rest, ": ")
 	case catalogv1.RolloutStep_KIND_BACK: // "back: REFS: rollout ID, which had taken it over, was rolled back"
 		_, rest, _ = strings.Cut(rest, ": rollout ")
 		if id, _, ok := strings.Cut(rest, ","); ok {
-			s.ReturnedBy = id
+			step.ReturnedBy = id
 		}
 	case catalogv1.RolloutStep_KIND_PAUSED: // "pause: PERSON, who started it, was revoked"
-		if person, _, ok := strings.Cut(rest, ", who "); ok && first == "pause:" && s.Actor == fanout {
-			s.LostRight = person
+		if person, _, ok := strings.Cut(rest, ", who "); ok && first == "pause:" && step.Actor == fanout {
+			step.LostRight = person
 		}
 	}
-	return s
+	return step
 }
 
 // StepReason returns why a rollout stopped or went back in a step, even if that was before feature level 6.
@@ -150,8 +150,8 @@ func coverFromSteps(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *catalogv1.
 	}
 	for _, s := range slices.Backward(r.GetSteps()) {
 		rest, ok := strings.CutPrefix(s.GetText(), "superseded by ")
-		id, refs, some := strings.Cut(rest, " for ")
-		if ok && (!some || strings.HasSuffix(refs, "…") || slices.Contains(strings.Split(refs, ", "), itemRef(it).String())) {
+		id, refs, hasRefs := strings.Cut(rest, " for ")
+		if ok && (!hasRefs || strings.HasSuffix(refs, "…") || slices.Contains(strings.Split(refs, ", "), itemRef(it).String())) {
 			return &catalogv1.Cover{Kind: catalogv1.Cover_KIND_TAKEOVER, TakenBy: id, TakenAt: s.GetAt()}
 		}
 	}

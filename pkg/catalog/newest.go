@@ -12,7 +12,7 @@ import (
 // Keep returns how many of the newest tags of each repository this group's own registries have; 0: all.
 // Headquarters' registries have all. If the group has a KeepRule, it is a number of images.
 func (s *Snapshot) Keep() uint32 {
-	if s.founded {
+	if s.isHeadquarters {
 		return 0
 	}
 	return s.settings.GetSubscribe().GetKeep()
@@ -29,12 +29,12 @@ func (s *Snapshot) Keep() uint32 {
 //
 // That is the rule below feature level 5. It must not change, since older agents apply it, too. See Under.
 type Newest struct {
-	snap  *Snapshot
-	keep  uint32
-	group string              // see For
-	rule  *catalogv1.KeepRule // see Under
-	repo  string
-	out   map[string]bool // tags of the last repository that are not in the set
+	snap       *Snapshot
+	keep       uint32
+	group      string              // see For
+	rule       *catalogv1.KeepRule // see Under
+	cachedRepo string
+	excluded   map[string]bool // tags of the last repository that are not in the set
 }
 
 // Newest returns the set for a number of tags; 0: all refs.
@@ -46,7 +46,7 @@ func (s *Snapshot) Newest(keep uint32) *Newest { return &Newest{snap: s, keep: k
 func (n *Newest) For(group string) *Newest {
 	if n.group != group {
 		n.group = group
-		n.out = nil
+		n.excluded = nil
 	}
 	return n
 }
@@ -56,21 +56,21 @@ func (n *Newest) Has(ref Ref) bool {
 	if n.keep == 0 && n.rule == nil {
 		return true
 	}
-	if n.out == nil || n.repo != ref.Repository {
-		n.repo = ref.Repository
+	if n.excluded == nil || n.cachedRepo != ref.Repository {
+		n.cachedRepo = ref.Repository
 		if n.rule != nil {
-			n.out = n.notKept(n.repo)
+			n.excluded = n.excludedByRule(n.cachedRepo)
 		} else {
-			n.out = n.snap.notNewest(n.repo, int(n.keep), n.group)
+			n.excluded = n.snap.notNewest(n.cachedRepo, int(n.keep), n.group)
 		}
 	}
-	return !n.out[ref.Tag]
+	return !n.excluded[ref.Tag]
 }
 
 // notNewest returns the tags of a repository that are neither among its newest nor belong to one of these. An empty group
 // shows all tags.
 func (s *Snapshot) notNewest(repo string, keep int, group string) map[string]bool {
-	var images, ahead, signatures []*catalogv1.Record
+	var images, staged, signatures []*catalogv1.Record
 	byTarget := map[string][]string{} // tags by target
 	for rec := range s.Repository(repo) {
 		if Tombstone(rec) || rec.Revision > s.position.Revision {
@@ -83,20 +83,20 @@ func (s *Snapshot) notNewest(repo string, keep int, group string) map[string]boo
 		case SignedDigest(rec.Tag) != "":
 			signatures = append(signatures, rec)
 		case group != "" && ShownBy(rec, group) == "":
-			ahead = append(ahead, rec)
+			staged = append(staged, rec)
 		default:
 			images = append(images, rec)
 		}
 	}
 	slices.SortFunc(images, comparePush)
-	out := map[string]bool{}
+	excluded := map[string]bool{}
 	for _, rec := range images[min(len(images), keep):] {
-		out[rec.Tag] = true
+		excluded[rec.Tag] = true
 	}
-	slices.SortFunc(ahead, func(a, b *catalogv1.Record) int { return cmp.Compare(b.Revision, a.Revision) })
-	for i, rec := range ahead {
+	slices.SortFunc(staged, func(a, b *catalogv1.Record) int { return cmp.Compare(b.Revision, a.Revision) })
+	for i, rec := range staged {
 		if i >= keep || len(images) >= keep && comparePush(images[keep-1], rec) < 0 {
-			out[rec.Tag] = true
+			excluded[rec.Tag] = true
 		}
 	}
 	// A signature may itself be signed, so this repeats until nothing changes. There can be no cycle, since a
@@ -105,14 +105,14 @@ func (s *Snapshot) notNewest(repo string, keep int, group string) map[string]boo
 		done = true
 		for _, rec := range signatures {
 			tags := byTarget[SignedDigest(rec.Tag)]
-			gone := len(tags) > 0 && !slices.ContainsFunc(tags, func(tag string) bool { return !out[tag] })
-			if gone && !out[rec.Tag] {
-				out[rec.Tag] = true
+			gone := len(tags) > 0 && !slices.ContainsFunc(tags, func(tag string) bool { return !excluded[tag] })
+			if gone && !excluded[rec.Tag] {
+				excluded[rec.Tag] = true
 				done = false
 			}
 		}
 	}
-	return out
+	return excluded
 }
 
 // comparePush orders records by their push, the newest first.

@@ -23,7 +23,7 @@ import (
 //	body      the other fields in the wire format, shortened; empty if the record is whole
 type packed string
 
-const packedHeader = 13
+const packedHeaderSize = 13
 
 // The flags of a packed record.
 const (
@@ -32,9 +32,9 @@ const (
 	flagWhole     // the set has the message, too
 )
 
-// head returns a packed record without a body. It also serves to search.
-func head(ref Ref, revision uint64, flags byte) []byte {
-	b := make([]byte, 0, packedHeader+len(ref.Repository)+1+len(ref.Tag))
+// packHead returns a packed record without a body. It also serves to search.
+func packHead(ref Ref, revision uint64, flags byte) []byte {
+	b := make([]byte, 0, packedHeaderSize+len(ref.Repository)+1+len(ref.Tag))
 	b = append(binary.BigEndian.AppendUint64(b, revision), flags)
 	b = binary.BigEndian.AppendUint32(b, uint32(len(ref.Repository)+1+len(ref.Tag))) //nolint:gosec // messages are smaller
 	return append(append(append(b, ref.Repository...), 0), ref.Tag...)
@@ -55,7 +55,7 @@ func pack(rec *catalogv1.Record) packed {
 	}
 	wire, err := proto.Marshal(rec)
 	if err != nil || len(rolloutsOf(rec)) > 0 || countReferrers(rec) > maxPackedReferrers {
-		return packed(head(RefOf(rec), rec.Revision, flags|flagWhole))
+		return packed(packHead(RefOf(rec), rec.Revision, flags|flagWhole))
 	}
 	for { // the key has the repository and the tag, which are the first two fields
 		field, _, n := protowire.ConsumeField(wire)
@@ -64,14 +64,14 @@ func pack(rec *catalogv1.Record) packed {
 		}
 		wire = wire[n:]
 	}
-	return packed(shorten(head(RefOf(rec), rec.Revision, flags), wire))
+	return packed(shorten(packHead(RefOf(rec), rec.Revision, flags), wire))
 }
 
 func (p packed) revision() uint64   { return binary.BigEndian.Uint64([]byte(p[:8])) }
 func (p packed) has(flag byte) bool { return p[8]&flag != 0 }
 
 func (p packed) key() string {
-	return string(p[packedHeader : packedHeader+binary.BigEndian.Uint32([]byte(p[9:packedHeader]))])
+	return string(p[packedHeaderSize : packedHeaderSize+binary.BigEndian.Uint32([]byte(p[9:packedHeaderSize]))])
 }
 
 func (p packed) ref() Ref {
@@ -81,9 +81,9 @@ func (p packed) ref() Ref {
 
 // unpack returns a new message for a record that is not whole.
 func (p packed) unpack() *catalogv1.Record {
-	body := string(p[packedHeader+len(p.key()):])
+	body := string(p[packedHeaderSize+len(p.key()):])
 	rec := &catalogv1.Record{}
-	if err := proto.Unmarshal(lengthen(make([]byte, 0, 2*len(body)), body), rec); err != nil {
+	if err := proto.Unmarshal(unshorten(make([]byte, 0, 2*len(body)), body), rec); err != nil {
 		panic("catalog: a packed record is damaged: " + err.Error()) // pack has encoded it, in this process
 	}
 	ref := p.ref()
@@ -99,7 +99,7 @@ const (
 	minPairs = 8
 )
 
-var words = [minPairs]string{
+var commonWords = [minPairs]string{
 	"\xff",
 	digestAlgo,
 	"application/vnd.oci.image.manifest.v1+json",
@@ -115,31 +115,31 @@ var words = [minPairs]string{
 func (s *Snapshot) Mentioning(digests ...string) iter.Seq[*catalogv1.Record] {
 	wanted := map[string]bool{}
 	needles := map[string]bool{}
-	short := false // a digest is too short to be searched for
+	hasShortDigest := false // a digest is too short to be searched for
 	for _, digest := range digests {
 		_, digits, _ := strings.Cut(digest, ":")
 		pairs, _ := hex.DecodeString(digits) // as shorten writes them
-		wanted[digest], needles[string(pairs[:min(len(pairs), digestPairs)])] = true, true
-		short = short || len(pairs) < digestPairs
+		wanted[digest], needles[string(pairs[:min(len(pairs), digestBytes)])] = true, true
+		hasShortDigest = hasShortDigest || len(pairs) < digestBytes
 	}
-	return s.records.opened(func(yield func(packed) bool) {
+	return s.records.decodeAll(func(yield func(packed) bool) {
 		s.records.byRef.Scan(func(p packed) bool {
-			pin := p.has(flagMarked) && wanted[PinnedDigest(p.ref().Tag)]
-			return !short && !p.has(flagWhole) && !pin && !p.mentions(needles) || yield(p)
+			isWantedPin := p.has(flagMarked) && wanted[PinnedDigest(p.ref().Tag)]
+			return !hasShortDigest && !p.has(flagWhole) && !isWantedPin && !p.mentions(needles) || yield(p)
 		})
 	})
 }
 
-// digestPairs is the length of a SHA-256 digest in bytes.
-const digestPairs = 32
+// digestBytes is the length of a SHA-256 digest in bytes.
+const digestBytes = 32
 
-// mentions reports whether a run of hexadecimal digits in the body begins with one of some needles of digestPairs bytes.
+// mentions reports whether a run of hexadecimal digits in the body begins with one of some needles of digestBytes bytes.
 func (p packed) mentions(needles map[string]bool) bool {
-	body := string(p[packedHeader+len(p.key()):])
+	body := string(p[packedHeaderSize+len(p.key()):])
 	for i := strings.IndexByte(body, escape); i >= 0; i = strings.IndexByte(body, escape) {
 		n := int(body[i+1])
 		body = body[i+2:]
-		if n >= digestPairs && needles[body[:digestPairs]] {
+		if n >= digestBytes && needles[body[:digestBytes]] {
 			return true
 		} else if n >= minPairs {
 			body = body[n:]
@@ -161,7 +161,7 @@ next:
 			in = in[2*pairs:]
 			continue
 		}
-		for i, word := range &words {
+		for i, word := range &commonWords {
 			if in[0] == word[0] && bytes.HasPrefix(in, []byte(word)) {
 				out = append(out, escape, byte(i))
 				in = in[len(word):]
@@ -174,8 +174,8 @@ next:
 	return out
 }
 
-// lengthen appends to out what shorten was given.
-func lengthen(out []byte, in string) []byte {
+// unshorten appends to out what shorten was given.
+func unshorten(out []byte, in string) []byte {
 	for {
 		i := strings.IndexByte(in, escape)
 		if i < 0 {
@@ -185,7 +185,7 @@ func lengthen(out []byte, in string) []byte {
 		out = append(out, in[:i]...)
 		in = in[i+2:]
 		if n < minPairs {
-			out = append(out, words[n]...)
+			out = append(out, commonWords[n]...)
 		} else {
 			out = hex.AppendEncode(out, []byte(in[:n]))
 			in = in[n:]

@@ -20,10 +20,10 @@ import (
 
 func FuzzShorten(f *testing.F) {
 	for _, s := range []string{"", "\xff\xff\x08", "sha256:" + strings.Repeat("a", 63), strings.Repeat("0f", 600) + "application/vnd"} {
-		f.Add([]byte(s + strings.Join(words[:], s)))
+		f.Add([]byte(s + strings.Join(commonWords[:], s)))
 	}
 	f.Fuzz(func(t *testing.T, in []byte) {
-		if out := lengthen(nil, string(shorten(nil, in))); !bytes.Equal(in, out) {
+		if out := unshorten(nil, string(shorten(nil, in))); !bytes.Equal(in, out) {
 			t.Errorf("%q came back as %q", in, out)
 		}
 	})
@@ -35,7 +35,7 @@ func usual(i int) *catalogv1.Record {
 	at := func() *timestamppb.Timestamp { return timestamppb.New(time.Unix(1.8e9+int64(i), 123456789)) }
 	return &catalogv1.Record{
 		Repository: fmt.Sprint("team/service-", i/100), Tag: fmt.Sprintf("1.%d.0", i), Revision: uint64(i + 1), Sum: sum[:],
-		Target:      &catalogv1.Descriptor{MediaType: words[2], Digest: fmt.Sprintf("sha256:%x", sum), Size: 1000},
+		Target:      &catalogv1.Descriptor{MediaType: commonWords[2], Digest: fmt.Sprintf("sha256:%x", sum), Size: 1000},
 		PublishedAt: at(), PushedAt: at(), PublishedBy: "webhook", Origin: "hq-a", Lifecycle: &catalogv1.Lifecycle{OrderedAt: at()},
 	}
 }

@@ -26,7 +26,7 @@ func (s *Snapshot) ResyncedAt() uint64 { return s.resyncedAt }
 // WantedPartial returns the partial catalog that is enough for this group with a subscription; nil if it needs all
 // records.
 func (s *Snapshot) WantedPartial(group string, sub *catalogv1.Subscription) *catalogv1.Partial {
-	if s.founded || s.groupLevel < feature.Lifecycle || s.groups.Len() > 0 || sub.GetKeep() == 0 && sub.GetTags() == nil {
+	if s.isHeadquarters || s.groupLevel < feature.Lifecycle || s.groups.Len() > 0 || sub.GetKeep() == 0 && sub.GetTags() == nil {
 		return nil
 	}
 	live := s.groupLevel >= feature.LiveImages && sub.GetKeep() > 0
@@ -44,8 +44,8 @@ func GrantedPartial(asked *catalogv1.Partial, im *catalogv1.Import) *catalogv1.P
 	return granted
 }
 
-// lacksKept reports whether the group's settings ask for tags that its partial catalog may lack.
-func (s *Snapshot) lacksKept() bool {
+// mayLackKeptTags reports whether the group's settings ask for tags that its partial catalog may lack.
+func (s *Snapshot) mayLackKeptTags() bool {
 	p, keep := s.partial, s.Keep()
 	return p != nil && (!proto.Equal(p.Tags, s.KeepRule().GetTags()) || p.Keep != 0 && (keep == 0 || keep > p.Keep))
 }
@@ -116,17 +116,17 @@ func (s *Snapshot) recordsIn(repo string) []*catalogv1.Record {
 		func(rec *catalogv1.Record) bool { return rec.Revision > s.position.Revision })
 }
 
-// needed returns those of the records of a repository that a partial catalog must have: the kept ones, the purges, and
+// neededRecords returns those of the records of a repository that a partial catalog must have: the kept ones, the purges, and
 // those that decide whether another record is kept. Any set of the records that includes these gives the same result,
 // and the same answer to whether one of them is kept. They include what an older member needs, whose ranges ignore long
 // versions.
-func (s *Snapshot) needed(p *catalogv1.Partial, records []*catalogv1.Record) []*catalogv1.Record {
-	list := s.neededBy(tagfilter.ForShort, p, records)
+func (s *Snapshot) neededRecords(p *catalogv1.Partial, records []*catalogv1.Record) []*catalogv1.Record {
+	list := s.neededWith(tagfilter.ForShort, p, records)
 	if p.Tags == nil || !slices.ContainsFunc(records, func(rec *catalogv1.Record) bool { return tagfilter.IsLong(rec.Tag) }) {
 		return list
 	}
-	in := revisionsOf(append(list, s.neededBy(tagfilter.For, p, records)...))
-	return slices.DeleteFunc(slices.Clone(records), func(rec *catalogv1.Record) bool { return !in[rec.Revision] })
+	isNeeded := revisionsOf(append(list, s.neededWith(tagfilter.For, p, records)...))
+	return slices.DeleteFunc(slices.Clone(records), func(rec *catalogv1.Record) bool { return !isNeeded[rec.Revision] })
 }
 
 func revisionsOf(records []*catalogv1.Record) map[uint64]bool {
@@ -137,72 +137,72 @@ func revisionsOf(records []*catalogv1.Record) map[uint64]bool {
 	return revisions
 }
 
-// neededBy is needed for one way to read the filter.
-func (s *Snapshot) neededBy(
-	read func(*catalogv1.TagFilter, string) func(string) bool, p *catalogv1.Partial, records []*catalogv1.Record,
+// neededWith is needed for one way to read the filter.
+func (s *Snapshot) neededWith(
+	selectorFor func(*catalogv1.TagFilter, string) func(string) bool, p *catalogv1.Partial, records []*catalogv1.Record,
 ) (list []*catalogv1.Record) {
 	if len(records) == 0 {
 		return nil
 	}
-	out := map[string]bool{}
-	placed := []string(nil)
-	if selects := read(p.Tags, records[0].Repository); selects != nil || p.Keep > 0 {
-		out, placed = s.KeptUnder(p).leftOut(records, selects)
+	excluded := map[string]bool{}
+	placeholders := []string(nil)
+	if selects := selectorFor(p.Tags, records[0].Repository); selects != nil || p.Keep > 0 {
+		excluded, placeholders = s.KeptUnder(p).excludedAmong(records, selects)
 	}
-	decides := deciding(records, out)
+	isDeciding := decidingPredicate(records, excluded)
 	for _, rec := range records {
-		if !Tombstone(rec) && !out[rec.Tag] || IsPurge(rec) || slices.Contains(placed, rec.Tag) || decides(rec) {
+		if !Tombstone(rec) && !excluded[rec.Tag] || IsPurge(rec) || slices.Contains(placeholders, rec.Tag) || isDeciding(rec) {
 			list = append(list, rec)
 		}
 	}
 	return list
 }
 
-// deciding returns a function that reports whether a record decides about signatures or purges. The last signatures of
+// decidingPredicate returns a function that reports whether a record decides about signatures or purges. The last signatures of
 // a repository may be early ones. So they stay, with all that is known of their images, and so does the last push.
 // Together they say which signatures are the last.
-func deciding(records []*catalogv1.Record, out map[string]bool) func(*catalogv1.Record) bool {
+func decidingPredicate(records []*catalogv1.Record, excluded map[string]bool) func(*catalogv1.Record) bool {
 	signatures, images := splitSignatures(records)
-	var last *catalogv1.Record
-	open := map[string]bool{} // short digests
+	var lastPushed *catalogv1.Record
+	relevant := map[string]bool{} // short digests
 	for _, rec := range records {
 		for _, d := range rec.GetLifecycle().GetPurged() { // a record that has the image suspends the purge
-			open[shortDigest(d)] = true
+			relevant[shortDigest(d)] = true
 		}
 	}
 	for _, rec := range images {
-		if at := pushedAt(rec); !Tombstone(rec) && (last == nil || at.After(pushedAt(last)) ||
-			at.Equal(pushedAt(last)) && !out[rec.Tag]) { // of equal times, one that is needed anyway
-			last = rec
+		if at := pushedAt(rec); !Tombstone(rec) && (lastPushed == nil || at.After(pushedAt(lastPushed)) ||
+			at.Equal(pushedAt(lastPushed)) && !excluded[rec.Tag]) { // of equal times, one that is needed anyway
+			lastPushed = rec
 		}
-		if out[rec.Tag] {
+		if excluded[rec.Tag] {
 			continue
 		}
 		for _, c := range Content(rec) { // another record may list the children of an index
 			digest := shortDigest(c.Descriptor.GetDigest())
-			lists := func(x *catalogv1.Index) bool { return x.GetDigest() == digest }
-			if isIndex(c.Descriptor) && !slices.ContainsFunc(rec.GetLifecycle().GetIndexes(), lists) {
-				open[digest] = true
+			describesIndex := func(x *catalogv1.Index) bool { return x.GetDigest() == digest }
+			if isIndex(c.Descriptor) && !slices.ContainsFunc(rec.GetLifecycle().GetIndexes(), describesIndex) {
+				relevant[digest] = true
 			}
 		}
 	}
-	l := &lineage{}
+	facts := &imageFacts{}
 	if len(signatures) > 0 {
-		l = newLineage(images, out)
+		facts = newImageFacts(images, excluded)
 	}
-	passed := l.passed(bySubject(signatures))
+	cutoff := facts.earlyCutoff(bySubject(signatures))
 	for _, rec := range signatures {
-		if l.opaque || !pushedAt(rec).Before(passed) {
-			open[shortDigest(SignedDigest(rec.Tag))] = true
+		if facts.hasUnknownChildren || !pushedAt(rec).Before(cutoff) {
+			relevant[shortDigest(SignedDigest(rec.Tag))] = true
 		}
 	}
 	return func(rec *catalogv1.Record) bool {
-		return rec == last || len(open) > 0 && slices.ContainsFunc(l.mentions(rec), func(d string) bool { return open[d] })
+		return rec == lastPushed || len(relevant) > 0 && slices.ContainsFunc(facts.mentionedBy(rec), func(d string) bool { return relevant[d] })
 	}
 }
 
-// mentions returns the short digests about which a record says something.
-func (l *lineage) mentions(rec *catalogv1.Record) (digests []string) {
+// mentionedBy returns the short digests about which a record says something.
+func (f *imageFacts) mentionedBy(rec *catalogv1.Record) (digests []string) {
 	for _, d := range append(knownDigests(rec), SignedDigest(rec.Tag)) {
 		digests = append(digests, shortDigest(d))
 	}
@@ -210,7 +210,7 @@ func (l *lineage) mentions(rec *catalogv1.Record) (digests []string) {
 		digests = append(digests, index.GetChildren()...)
 	}
 	for _, c := range Content(rec) {
-		digests = append(digests, l.children[shortDigest(c.Descriptor.GetDigest())]...)
+		digests = append(digests, f.children[shortDigest(c.Descriptor.GetDigest())]...)
 		for _, r := range c.Referrers {
 			digests = append(digests, shortDigest(r.GetDigest()))
 		}
@@ -218,14 +218,14 @@ func (l *lineage) mentions(rec *catalogv1.Record) (digests []string) {
 	return digests
 }
 
-// needs returns a function that reports whether a partial catalog at this snapshot's position has a record.
-func (s *Snapshot) needs(p *catalogv1.Partial, repo string) func(*catalogv1.Record) bool {
-	revisions := revisionsOf(s.needed(p, s.recordsIn(repo)))
+// neededPredicate returns a function that reports whether a partial catalog at this snapshot's position has a record.
+func (s *Snapshot) neededPredicate(p *catalogv1.Partial, repo string) func(*catalogv1.Record) bool {
+	revisions := revisionsOf(s.neededRecords(p, s.recordsIn(repo)))
 	return func(rec *catalogv1.Record) bool { return revisions[rec.Revision] }
 }
 
-// neverShed returns a function that reports whether a record is needed, whatever else its repository has.
-func neverShed(p *catalogv1.Partial, repo string) func(*catalogv1.Record) bool {
+// alwaysNeededPredicate returns a function that reports whether a record is needed, whatever else its repository has.
+func alwaysNeededPredicate(p *catalogv1.Partial, repo string) func(*catalogv1.Record) bool {
 	selects := tagfilter.ForShort(p.Tags, repo)
 	return func(rec *catalogv1.Record) bool {
 		return IsPurge(rec) || IsPin(rec) || p.Keep == 0 && !Tombstone(rec) &&
@@ -233,10 +233,10 @@ func neverShed(p *catalogv1.Partial, repo string) func(*catalogv1.Record) bool {
 	}
 }
 
-// changed returns the repositories of the view that have changed after a revision.
-func (v View) changed(after uint64) map[string]bool {
+// changedRepositories returns the repositories of the view that have changed after a revision.
+func (v View) changedRepositories(after uint64) map[string]bool {
 	repos := map[string]bool{}
-	for p := range since(v.snap.records.byRevision, after) {
+	for p := range afterRevision(v.snap.records.byRevision, after) {
 		if repo := p.ref().Repository; p.revision() <= v.snap.position.Revision && (v.all || MatchScope(v.scope, repo)) {
 			repos[repo] = true
 		}
@@ -244,23 +244,23 @@ func (v View) changed(after uint64) map[string]bool {
 	return repos
 }
 
-// update returns the records that bring a partial catalog from a revision to the position of this view, in revision
+// partialUpdate returns the records that bring a partial catalog from a revision to the position of this view, in revision
 // order: all changes, and the older records that these make it need. They must be imported together. If they don't
 // all fit, ok is false, and the child needs a resync. before is an earlier view for the same child, or the zero View.
-func (v View) update(before View, after uint64, fits func(*catalogv1.Record) bool) (records []*catalogv1.Record, ok bool) {
+func (v View) partialUpdate(before View, after uint64, fits func(*catalogv1.Record) bool) (records []*catalogv1.Record, ok bool) {
 	for rec := range v.Since(after) {
 		records = append(records, rec)
 		if !fits(rec) {
 			return nil, false
 		}
 	}
-	for repo := range v.changed(after) {
-		has := neverShed(v.partial, repo)
+	for repo := range v.changedRepositories(after) {
+		childHas := alwaysNeededPredicate(v.partial, repo)
 		if before.hash == v.hash && before.snap.position.Revision == after {
-			has = before.snap.needs(v.partial, repo)
+			childHas = before.snap.neededPredicate(v.partial, repo)
 		}
-		for _, rec := range v.snap.needed(v.partial, v.snap.recordsIn(repo)) {
-			if rec.Revision > after || has(rec) {
+		for _, rec := range v.snap.neededRecords(v.partial, v.snap.recordsIn(repo)) {
+			if rec.Revision > after || childHas(rec) {
 				continue
 			}
 			records = append(records, Within(rec, v.group))
@@ -276,13 +276,13 @@ func (v View) update(before View, after uint64, fits func(*catalogv1.Record) boo
 // Needless returns the revisions of the live records in a repository that this partial catalog can shed. A repository
 // that has changed after the revision seen has none.
 func (s *Snapshot) Needless(repo string, seen uint64) (revisions []uint64) {
-	return s.needless(repo, seen, s.needed)
+	return s.needless(repo, seen, s.neededRecords)
 }
 
 func (s *Snapshot) needless(
 	repo string, seen uint64, needed func(*catalogv1.Partial, []*catalogv1.Record) []*catalogv1.Record,
 ) (revisions []uint64) {
-	if s.partial == nil || s.resync != "" {
+	if s.partial == nil || s.resyncID != "" {
 		return nil
 	}
 	for _, revision := range s.Refs(repo) {
@@ -300,21 +300,21 @@ func (s *Snapshot) needless(
 }
 
 // shed drops records that a partial catalog does not need. It checks that again, since an import may have come between.
-func (m *Machine) shed(c *catalogv1.Shed) ([]Ref, *Refusal) {
-	now := &Snapshot{state: m.state} // nothing changes until all are checked
+func (m *Machine) shed(request *catalogv1.Shed) ([]Ref, *Refusal) {
+	snap := &Snapshot{state: m.state} // nothing changes until all are checked
 	needed := func(p *catalogv1.Partial, records []*catalogv1.Record) []*catalogv1.Record {
-		return now.neededBy(tagfilter.ForShort, p, records) // members of all versions must drop the same records
+		return snap.neededWith(tagfilter.ForShort, p, records) // members of all versions must drop the same records
 	}
 	needless := map[string][]uint64{}
 	var refs []Ref
-	for _, revision := range slices.Compact(slices.Sorted(slices.Values(c.GetRevisions()))) {
-		rec := now.At(revision)
+	for _, revision := range slices.Compact(slices.Sorted(slices.Values(request.GetRevisions()))) {
+		rec := snap.At(revision)
 		if rec == nil {
 			continue
 		}
 		list, ok := needless[rec.Repository]
 		if !ok {
-			list = now.needless(rec.Repository, c.GetSeen(), needed)
+			list = snap.needless(rec.Repository, request.GetSeen(), needed)
 			slices.Sort(list)
 			needless[rec.Repository] = list
 		}

@@ -38,20 +38,20 @@ func (m *Machine) checkPinTarget(ref Ref, digest string) *Refusal {
 }
 
 // pin creates a pin, or gives it more time or more groups.
-func (e *edit) pin(held *catalogv1.Record, p *catalogv1.Publish) *Refusal {
-	ref := Ref{p.Repository, p.Tag}
+func (e *edit) pin(stored *catalogv1.Record, publish *catalogv1.Publish) *Refusal {
+	ref := Ref{publish.Repository, publish.Tag}
 	if PinnedDigest(ref.Tag) == "" {
 		return refuse(ErrInvalid, "%s is not the ref of a pin", ref)
 	}
-	until := p.Pin.Until
+	until := publish.Pin.Until
 	if err := validateTime(ref.String(), until); err != nil {
 		return err
 	}
-	if end := PinnedUntil(held); IsPin(held) && (end == nil || until != nil && !end.AsTime().Before(until.AsTime())) {
+	if end := PinnedUntil(stored); IsPin(stored) && (end == nil || until != nil && !end.AsTime().Before(until.AsTime())) {
 		until = end // a pin is never shortened
 	}
-	if servedDigest(held, p.Group) == "" {
-		if err := e.push(held, p); err != nil {
+	if servedDigest(stored, publish.Group) == "" {
+		if err := e.push(stored, publish); err != nil {
 			return err
 		}
 	}
@@ -61,10 +61,10 @@ func (e *edit) pin(held *catalogv1.Record, p *catalogv1.Publish) *Refusal {
 		proto.Merge(next, rec.Lifecycle)
 		next.PinnedUntil, rec.Lifecycle = proto.CloneOf(until), next
 	}
-	if LacksGroups(rec, p.Pin) && e.m.active(rec) == nil {
-		e.addGroups(rec, p)
+	if LacksGroups(rec, publish.Pin) && e.m.active(rec) == nil {
+		e.addGroups(rec, publish)
 	}
-	if proto.Equal(held, rec) {
+	if proto.Equal(stored, rec) {
 		return refuse(ErrUnchanged, "%s is pinned already", ref)
 	}
 	return validateReleases(ref.String(), rec)
@@ -74,14 +74,14 @@ func (e *edit) pin(held *catalogv1.Record, p *catalogv1.Publish) *Refusal {
 func (e *edit) addGroups(rec *catalogv1.Record, p *catalogv1.Publish) {
 	e.settleAll(rec)
 	content := Content(rec)[0] // a pin has one image
-	top := &layer{Target: content.Descriptor, Referrers: content.Referrers, Groups: merge(p.Pin.Groups, []string{p.Group})}
+	top := &layer{Target: content.Descriptor, Referrers: content.Referrers, Groups: mergeSorted(p.Pin.Groups, []string{p.Group})}
 	if p.Pin.AllGroups {
 		rebase(rec, top)
 		rec.Releases = nil
 		return
 	}
 	if i := layerIndex(rec, ""); i >= 0 {
-		top.Groups = merge(top.Groups, rec.Releases[i].Groups)
+		top.Groups = mergeSorted(top.Groups, rec.Releases[i].Groups)
 		rec.Releases = slices.Delete(rec.Releases, i, i+1)
 	}
 	rec.Releases = append(rec.Releases, top)

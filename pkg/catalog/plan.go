@@ -23,7 +23,7 @@ func (m *Machine) setPlan(set *catalogv1.SetPlan, actor string) *Refusal {
 	switch {
 	case m.level < feature.Plans:
 		return refuse(ErrUnknown, "a member of this group is too old to keep plans: upgrade its agent")
-	case !m.founded:
+	case !m.isHeadquarters:
 		return refuse(ErrNotHeadquarters, "plans are kept at headquarters only")
 	}
 	i, found := slices.BinarySearchFunc(m.plans, set.GetName(), comparePlan)

@@ -23,7 +23,7 @@ const maxPolicies = 256
 // setPolicies replaces the policies. If compare is set, the current ones must be as expected. Records keep
 // the policy with which they were published until they change.
 func (m *Machine) setPolicies(set *catalogv1.SetPolicies) *Refusal {
-	if !m.founded {
+	if !m.isHeadquarters {
 		return refuse(ErrNotHeadquarters, "policies are kept at headquarters only")
 	}
 	if set.GetCompare() && !samePolicies(set.GetExpect(), m.policies) {
@@ -64,42 +64,42 @@ func validatePolicies(list []*catalogv1.Policy) *Refusal {
 	}
 	seen := map[string]bool{}
 	patterns := 0
-	for _, p := range list {
-		name := p.GetName()
+	for _, policy := range list {
+		name := policy.GetName()
 		switch {
 		case name == "":
 			return refuse(ErrInvalid, "a policy without a name")
 		case seen[name]:
 			return refuse(ErrInvalid, "two policies have the name %s", quote(name))
-		case len(p.Repositories) == 0:
+		case len(policy.Repositories) == 0:
 			return refuse(ErrInvalid, "policy %s: no repositories: write ** for all", quote(name))
-		case p.Delivery != DeliveryCascade && p.Delivery != DeliveryStaged:
-			return refuse(ErrInvalid, "policy %s: delivery %s: write %s or %s", quote(name), quote(p.Delivery),
+		case policy.Delivery != DeliveryCascade && policy.Delivery != DeliveryStaged:
+			return refuse(ErrInvalid, "policy %s: delivery %s: write %s or %s", quote(name), quote(policy.Delivery),
 				DeliveryCascade, DeliveryStaged)
 		}
-		if p.RolledBack != "" && p.RolledBack != RolledBackRefuse {
+		if policy.RolledBack != "" && policy.RolledBack != RolledBackRefuse {
 			return refuse(ErrInvalid, "policy %s: rolled_back %s: write %s, or leave it out", quote(name),
-				quote(p.RolledBack), RolledBackRefuse)
+				quote(policy.RolledBack), RolledBackRefuse)
 		}
 		switch {
-		case p.Approval != "" && p.Approval != ApprovalRequired:
-			return refuse(ErrInvalid, "policy %s: approval %s: write %s, or leave it out", quote(name), quote(p.Approval),
+		case policy.Approval != "" && policy.Approval != ApprovalRequired:
+			return refuse(ErrInvalid, "policy %s: approval %s: write %s, or leave it out", quote(name), quote(policy.Approval),
 				ApprovalRequired)
-		case p.Approval != "" && p.Delivery != DeliveryStaged:
+		case policy.Approval != "" && policy.Delivery != DeliveryStaged:
 			return refuse(ErrInvalid, "policy %s: approval %s: a push reaches every group at once: write delivery %s",
-				quote(name), quote(p.Approval), DeliveryStaged)
+				quote(name), quote(policy.Approval), DeliveryStaged)
 		}
 		seen[name] = true
-		if err := validateText(name, p.Plan); err != nil {
+		if err := validateText(name, policy.Plan); err != nil {
 			return err
 		}
-		if err := validatePatterns("policy "+quote(name), p.Repositories); err != nil {
+		if err := validatePatterns("policy "+quote(name), policy.Repositories); err != nil {
 			return err
 		}
-		if err := validateDuration("policy "+quote(name)+": max_freeze", p.MaxFreeze, 0, maxWait); err != nil {
+		if err := validateDuration("policy "+quote(name)+": max_freeze", policy.MaxFreeze, 0, maxWait); err != nil {
 			return err
 		}
-		patterns += len(p.Repositories)
+		patterns += len(policy.Repositories)
 	}
 	if patterns > maxPatterns {
 		return refuse(ErrInvalid, "policies with %d patterns, at most %d", patterns, maxPatterns)
@@ -140,10 +140,10 @@ func (s *state) staged(repository string) bool {
 	return s.policyFor(repository).GetDelivery() == DeliveryStaged
 }
 
-// stages reports whether a push to a ref reaches only headquarters' own registries until it is promoted. From feature
+// stagesPush reports whether a push to a ref reaches only headquarters' own registries until it is promoted. From feature
 // level 3, tags of cosign's scheme go to all sites at once, like the content of a staged push. They show nothing by
 // themselves, and a cluster that verifies signatures needs them before the image.
-func (m *Machine) stages(ref Ref) bool {
+func (m *Machine) stagesPush(ref Ref) bool {
 	return m.staged(ref.Repository) && (m.level < feature.FlexibleRollouts || SignedDigest(ref.Tag) == "")
 }
 

@@ -23,23 +23,23 @@ func HistoryFull(rec *catalogv1.Record) bool { return len(rec.GetHistory()) >= m
 // sumSize is the length of a sum in bytes.
 const sumSize = 16
 
-func (m *Machine) found(f *catalogv1.Found) *Refusal {
+func (m *Machine) foundCatalog(f *catalogv1.Found) *Refusal {
 	switch {
-	case m.founded:
+	case m.isHeadquarters:
 		return refuse(ErrFounded, "epoch %s is already active", m.position.Epoch)
-	case m.restoring != "":
-		return refuse(ErrFounded, "restore %s is in progress", m.restoring)
+	case m.restoreID != "":
+		return refuse(ErrFounded, "restore %s is in progress", m.restoreID)
 	case m.position.Epoch != "":
 		return refuse(ErrNotHeadquarters, "this group follows epoch %s", m.position.Epoch)
 	}
 	if err := validateEpoch(f.GetEpoch()); err != nil {
 		return err
 	}
-	m.founded = true
-	m.accepted = ""
+	m.isHeadquarters = true
+	m.acceptedEpoch = ""
 	m.demand = nil
 	m.freezesAbove = nil
-	m.moveTo(&catalogv1.Position{Epoch: f.Epoch, Sum: firstSum(f.Epoch)})
+	m.setPosition(&catalogv1.Position{Epoch: f.Epoch, Sum: firstSum(f.Epoch)})
 	return nil
 }
 
@@ -48,7 +48,7 @@ func (m *Machine) checkChange(ref Ref, revision, expect uint64) (*catalogv1.Reco
 	switch {
 	case m.position.Epoch == "":
 		return nil, refuse(ErrNoEpoch, "nothing was founded here")
-	case !m.founded:
+	case !m.isHeadquarters:
 		return nil, refuse(ErrNotHeadquarters, "%s can be changed at headquarters only", quote(ref.String()))
 	}
 	if err := ref.validate(); err != nil {
@@ -61,54 +61,54 @@ func (m *Machine) checkChange(ref Ref, revision, expect uint64) (*catalogv1.Reco
 		return nil, refuse(ErrStale, "%s: the change is for revision %d, and the last one is %d", ref, revision,
 			m.position.Revision)
 	}
-	held, _ := m.get(ref)
-	if held.GetRevision() != expect {
-		return held, refuse(ErrConflict, "%s: the record is at revision %d, not %d", ref, held.GetRevision(),
+	stored, _ := m.get(ref)
+	if stored.GetRevision() != expect {
+		return stored, refuse(ErrConflict, "%s: the record is at revision %d, not %d", ref, stored.GetRevision(),
 			expect)
 	}
-	return held, nil
+	return stored, nil
 }
 
 // publish applies a push. If delivery is staged, the push is released to headquarters' own group only.
 // Otherwise it becomes the base, also for groups that had another release.
-func (m *Machine) publish(p *catalogv1.Publish, actor string) ([]Ref, *Refusal) {
-	ref := Ref{p.GetRepository(), p.GetTag()}
-	if err := validatePublish(p, actor); err != nil {
+func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Refusal) {
+	ref := Ref{publish.GetRepository(), publish.GetTag()}
+	if err := validatePublish(publish, actor); err != nil {
 		return nil, err
 	}
 	if err := m.checkPublishes(); err != nil {
 		return nil, err
 	}
-	held, err := m.checkChange(ref, p.Revision, p.Expect)
+	stored, err := m.checkChange(ref, publish.Revision, publish.Expect)
 	if err != nil {
 		return nil, err
 	}
-	if p.Origin == "" {
-		if err := m.checkNotPurged(ref, p.Target.Digest); err != nil {
+	if publish.Origin == "" {
+		if err := m.checkNotPurged(ref, publish.Target.Digest); err != nil {
 			return nil, err
 		}
 	}
-	if err := m.checkPinTarget(ref, p.Target.Digest); err != nil {
+	if err := m.checkPinTarget(ref, publish.Target.Digest); err != nil {
 		return nil, err
 	}
-	resolved := m.resolvedBy(ref, p)
-	if len(p.Settles) > 0 && len(resolved) == 0 {
+	resolved := m.conflictsResolvedBy(ref, publish)
+	if len(publish.Settles) > 0 && len(resolved) == 0 {
 		return nil, refuse(ErrUnchanged, "no such conflict over %s is listed", ref)
 	}
 	e := m.edit(actor)
-	if p.Pin != nil && m.level >= feature.Lifecycle {
-		err = e.pin(held, p)
-	} else if held != nil && servedDigest(held, p.Group) == p.Target.Digest && !m.widens(held, p) &&
-		!Optional(Project(held, p.Group)) {
-		err = e.addReferrers(e.record(ref), p)
+	if publish.Pin != nil && m.level >= feature.Lifecycle {
+		err = e.pin(stored, publish)
+	} else if stored != nil && servedDigest(stored, publish.Group) == publish.Target.Digest && !m.widensSignature(stored, publish) &&
+		!Optional(Project(stored, publish.Group)) {
+		err = e.addReferrers(e.record(ref), publish)
 		if len(resolved) > 0 && err != nil && err.Kind == ErrUnchanged {
 			err = nil
 		}
 	} else {
-		err = e.push(held, p)
+		err = e.push(stored, publish)
 	}
 	unchanged := err != nil && err.Kind == ErrUnchanged
-	if p.Urgent && (err == nil || unchanged) && e.raise(e.record(ref)) {
+	if publish.Urgent && (err == nil || unchanged) && e.raise(e.record(ref)) {
 		err = nil
 	}
 	if err != nil {
@@ -116,31 +116,31 @@ func (m *Machine) publish(p *catalogv1.Publish, actor string) ([]Ref, *Refusal) 
 	}
 	rec := e.records[ref]
 	if m.level >= feature.Lifecycle {
-		listIndexes(rec, held, p)
-		e.endPurges(held, p)
+		setIndexes(rec, stored, publish)
+		e.endPurges(stored, publish)
 	}
-	if same := held != nil && servedDigest(held, p.Group) == p.Target.Digest; !unchanged && (!same || len(resolved) == 0) {
-		rec.Origin = p.Origin
-		rec.Traceparent = p.Traceparent
+	if same := stored != nil && servedDigest(stored, publish.Group) == publish.Target.Digest; !unchanged && (!same || len(resolved) == 0) {
+		rec.Origin = publish.Origin
+		rec.Traceparent = publish.Traceparent
 	}
-	if err := tooManyReferrers(ref, rec); err != nil {
+	if err := checkReferrerCount(ref, rec); err != nil {
 		return nil, err
 	}
 	if len(resolved) > 0 {
-		e.lost = p.Settles
+		e.lost = publish.Settles
 	}
-	moved := e.commit(ref)
+	changed := e.commit(ref)
 	for _, c := range resolved {
 		m.conflicts.Delete(c)
 	}
-	return moved, nil
+	return changed, nil
 }
 
-// widens reports whether a publish gives every group a signature that only headquarters has, since it was pushed before
+// widensSignature reports whether a publish gives every group a signature that only headquarters has, since it was pushed before
 // feature level 3.
-func (m *Machine) widens(held *catalogv1.Record, p *catalogv1.Publish) bool {
-	return SignedDigest(held.Tag) != "" && TagDigest(held) != p.Target.Digest && !m.stages(RefOf(held)) &&
-		m.active(held) == nil
+func (m *Machine) widensSignature(stored *catalogv1.Record, p *catalogv1.Publish) bool {
+	return SignedDigest(stored.Tag) != "" && TagDigest(stored) != p.Target.Digest && !m.stagesPush(RefOf(stored)) &&
+		m.active(stored) == nil
 }
 
 // addReferrers adds referrers to a target that some group already has. Existing descriptors stay, since the
@@ -148,12 +148,12 @@ func (m *Machine) widens(held *catalogv1.Record, p *catalogv1.Publish) bool {
 // turn. This moves no tag, so it is allowed during a rollout.
 func (e *edit) addReferrers(rec *catalogv1.Record, p *catalogv1.Publish) *Refusal {
 	added := false
-	add := func(target *catalogv1.Descriptor, held []*catalogv1.Descriptor) []*catalogv1.Descriptor {
+	add := func(target *catalogv1.Descriptor, existing []*catalogv1.Descriptor) []*catalogv1.Descriptor {
 		if !sameTarget(target, p.Target) {
-			return held
+			return existing
 		}
-		all := unite(held, p.Referrers)
-		added = added || len(all) > len(held)
+		all := uniteDescriptors(existing, p.Referrers)
+		added = added || len(all) > len(existing)
 		return all
 	}
 	if !rec.Deleted {
@@ -169,16 +169,16 @@ func (e *edit) addReferrers(rec *catalogv1.Record, p *catalogv1.Publish) *Refusa
 }
 
 // push gives a ref another target.
-func (e *edit) push(held *catalogv1.Record, p *catalogv1.Publish) *Refusal {
-	ref := Ref{p.Repository, p.Tag}
-	if r := e.m.active(held); r != nil {
+func (e *edit) push(stored *catalogv1.Record, publish *catalogv1.Publish) *Refusal {
+	ref := Ref{publish.Repository, publish.Tag}
+	if r := e.m.active(stored); r != nil {
 		return refuse(ErrUnderRollout, "%s", e.m.whyHeld(ref, r))
 	}
 	if err := e.m.checkPolicyKnown(ref.Repository); err != nil {
 		return err
 	}
-	staged := e.m.stages(ref)
-	if staged && p.Group == "" {
+	staged := e.m.stagesPush(ref)
+	if staged && publish.Group == "" {
 		return refuse(ErrInvalid, "%s: delivery is staged, and the change does not say which group is "+
 			"headquarters: upgrade its agents", ref)
 	}
@@ -187,23 +187,23 @@ func (e *edit) push(held *catalogv1.Record, p *catalogv1.Publish) *Refusal {
 		rec = &catalogv1.Record{
 			Repository: ref.Repository,
 			Tag:        ref.Tag,
-			Target:     proto.CloneOf(p.Target),
+			Target:     proto.CloneOf(publish.Target),
 			Deleted:    true,
 		}
 		e.records[ref] = rec
 	}
-	rec.PushedAt = proto.CloneOf(p.PushedAt)
+	rec.PushedAt = proto.CloneOf(publish.PushedAt)
 	rec.Lifecycle = nil
-	e.order(rec, cmp.Or(p.OrderedAt, p.PushedAt, e.now()))
+	e.setOrderedAt(rec, cmp.Or(publish.OrderedAt, publish.PushedAt, e.now()))
 	if e.m.level >= feature.Lifecycle && PinnedDigest(ref.Tag) != "" {
 		// An older group counts a pin for subscribe.keep. As the oldest tag, it displaces no release there.
 		rec.PushedAt = &timestamppb.Timestamp{}
 	}
 	if !staged {
-		e.decideNow(ref, p.Target.Digest)
+		e.decideNow(ref, publish.Target.Digest)
 		e.settleAll(rec)
-		rec.Target = proto.CloneOf(p.Target)
-		rec.Referrers = unite(nil, p.Referrers)
+		rec.Target = proto.CloneOf(publish.Target)
+		rec.Referrers = uniteDescriptors(nil, publish.Referrers)
 		rec.Releases = nil
 		rec.Deleted = false
 		return nil
@@ -212,48 +212,48 @@ func (e *edit) push(held *catalogv1.Record, p *catalogv1.Publish) *Refusal {
 	rec.Releases = slices.DeleteFunc(rec.Releases, func(rel *catalogv1.Release) bool {
 		return rel.Rollout == ""
 	})
-	if servedDigest(rec, p.Group) == p.Target.Digest && releaseOf(rec, p.Group) == nil {
-		rec.Referrers = unite(rec.Referrers, p.Referrers) // a push of the base
+	if servedDigest(rec, publish.Group) == publish.Target.Digest && releaseOf(rec, publish.Group) == nil {
+		rec.Referrers = uniteDescriptors(rec.Referrers, publish.Referrers) // a push of the base
 		return nil
 	}
 	if len(rec.Releases) >= maxReleases {
 		return refuse(ErrInvalid, "%s already has %d different releases, which is the maximum", ref,
 			len(rec.Releases))
 	}
-	expireOnlyBase(held, rec)
+	expireOnlyBase(stored, rec)
 	rec.Releases = append(rec.Releases, &catalogv1.Release{
-		Target:      proto.CloneOf(p.Target),
-		Referrers:   unite(nil, p.Referrers),
-		Groups:      []string{p.Group},
-		Traceparent: p.Traceparent,
+		Target:      proto.CloneOf(publish.Target),
+		Referrers:   uniteDescriptors(nil, publish.Referrers),
+		Groups:      []string{publish.Group},
+		Traceparent: publish.Traceparent,
 	})
 	return nil
 }
 
 // unpublish turns a record into a tombstone for every group.
-func (m *Machine) unpublish(u *catalogv1.Unpublish, actor string) ([]Ref, *Refusal) {
-	ref := Ref{u.GetRepository(), u.GetTag()}
-	if err := validateText(actor, u.GetOrigin(), u.GetTraceparent()); err != nil {
+func (m *Machine) unpublish(unpublish *catalogv1.Unpublish, actor string) ([]Ref, *Refusal) {
+	ref := Ref{unpublish.GetRepository(), unpublish.GetTag()}
+	if err := validateText(actor, unpublish.GetOrigin(), unpublish.GetTraceparent()); err != nil {
 		return nil, err
 	}
-	if err := m.checkPublishes(); err != nil && u.GetDecided() == nil {
+	if err := m.checkPublishes(); err != nil && unpublish.GetDecided() == nil {
 		return nil, err
 	}
-	held, err := m.checkChange(ref, u.GetRevision(), u.GetExpect())
+	stored, err := m.checkChange(ref, unpublish.GetRevision(), unpublish.GetExpect())
 	if err != nil {
 		return nil, err
 	}
-	if u.Purge {
-		return m.purge(u, held, actor)
+	if unpublish.Purge {
+		return m.purge(unpublish, stored, actor)
 	}
-	if held == nil || Tombstone(held) {
+	if stored == nil || Tombstone(stored) {
 		return nil, refuse(ErrUnchanged, "%s is not published", ref)
 	}
-	if r := m.active(held); r != nil {
+	if r := m.active(stored); r != nil {
 		return nil, underRollout(ref, r)
 	}
-	if u.Observed {
-		if err := m.mayPropagate(ref, u.Origin); err != nil {
+	if unpublish.Observed {
+		if err := m.checkMayPropagate(ref, unpublish.Origin); err != nil {
 			return nil, err
 		}
 	}
@@ -261,7 +261,7 @@ func (m *Machine) unpublish(u *catalogv1.Unpublish, actor string) ([]Ref, *Refus
 	rec := e.record(ref)
 	e.delete(rec)
 	e.resumePurge(rec)
-	rec.Origin, rec.Traceparent, rec.RemovalTraceparent = u.Origin, "", u.Traceparent
+	rec.Origin, rec.Traceparent, rec.RemovalTraceparent = unpublish.Origin, "", unpublish.Traceparent
 	return e.commit(ref), nil
 }
 
@@ -284,14 +284,14 @@ func (e *edit) delete(rec *catalogv1.Record) {
 // commit computes the sum of rec, which has the next revision, and stores it as the record of its ref.
 func (m *Machine) commit(rec *catalogv1.Record) {
 	rec.Sum = NextSum(m.position.Sum, rec)
-	if held, ok := m.get(RefOf(rec)); ok && (Tombstone(rec) ||
-		held.Target.GetDigest() != rec.Target.GetDigest()) {
+	if stored, ok := m.get(RefOf(rec)); ok && (Tombstone(rec) ||
+		stored.Target.GetDigest() != rec.Target.GetDigest()) {
 		m.forgetDeletions(RefOf(rec), "") // the listed deletion was of another target, or has been applied
 	}
 	m.forgetLapses(RefOf(rec))
 	m.keepForFreezes(rec)
 	m.put(rec)
-	m.moveTo(&catalogv1.Position{
+	m.setPosition(&catalogv1.Position{
 		Epoch:    m.position.Epoch,
 		Revision: rec.Revision,
 		Sum:      rec.Sum,
@@ -302,30 +302,30 @@ func (m *Machine) commit(rec *catalogv1.Record) {
 // nextHistory returns the history of rec, the successor of held: newest first, each digest once, without the
 // digests that rec itself has. Digests that lost against rec by an operator's decision are included, although
 // no record had them.
-func nextHistory(held, rec *catalogv1.Record, lost []string) []string {
-	var all, out []string
-	all = append(all, lost...)
-	if held != nil {
-		for _, d := range knownDigests(held) {
-			if !slices.Contains(all, d) {
-				all = append(all, d)
+func nextHistory(stored, rec *catalogv1.Record, lost []string) []string {
+	var candidates, history []string
+	candidates = append(candidates, lost...)
+	if stored != nil {
+		for _, d := range knownDigests(stored) {
+			if !slices.Contains(candidates, d) {
+				candidates = append(candidates, d)
 			}
 		}
 	}
-	for _, d := range all {
-		if len(out) < maxHistory && d != rec.Target.GetDigest() &&
+	for _, d := range candidates {
+		if len(history) < maxHistory && d != rec.Target.GetDigest() &&
 			!slices.ContainsFunc(rec.Releases, func(r *catalogv1.Release) bool {
 				return r.Target.GetDigest() == d
 			}) {
-			out = append(out, d)
+			history = append(history, d)
 		}
 	}
-	return out
+	return history
 }
 
-// unite returns the union of two lists by digest, sorted. If both have a digest, the held descriptor stays.
-func unite(held, more []*catalogv1.Descriptor) []*catalogv1.Descriptor {
-	out := slices.Clone(held)
+// uniteDescriptors returns the union of two lists by digest, sorted. If both have a digest, the held descriptor stays.
+func uniteDescriptors(existing, more []*catalogv1.Descriptor) []*catalogv1.Descriptor {
+	out := slices.Clone(existing)
 	for _, d := range more {
 		out = append(out, proto.CloneOf(d))
 	}
@@ -363,34 +363,34 @@ func firstSum(epoch string) []byte {
 //
 // No two changes have the same encoding.
 func NextSum(previous []byte, rec *catalogv1.Record) []byte {
-	e := encoder{}
-	e.text(string(previous))
-	e.number(rec.GetRevision())
-	e.text(rec.GetRepository())
-	e.text(rec.GetTag())
+	enc := encoder{}
+	enc.text(string(previous))
+	enc.number(rec.GetRevision())
+	enc.text(rec.GetRepository())
+	enc.text(rec.GetTag())
 	if rec.GetDeleted() {
-		e.number(1)
+		enc.number(1)
 	} else {
-		e.number(0)
+		enc.number(0)
 	}
-	e.descriptor(rec.GetTarget())
-	e.number(uint64(len(rec.GetReferrers())))
+	enc.descriptor(rec.GetTarget())
+	enc.number(uint64(len(rec.GetReferrers())))
 	for _, d := range rec.GetReferrers() {
-		e.descriptor(d)
+		enc.descriptor(d)
 	}
-	e.number(uint64(len(rec.GetHistory())))
+	enc.number(uint64(len(rec.GetHistory())))
 	for _, d := range rec.GetHistory() {
-		e.text(d)
+		enc.text(d)
 	}
-	e.time(rec.GetPublishedAt())
-	e.text(rec.GetPublishedBy())
-	e.text(rec.GetOrigin())
-	e.time(rec.GetPushedAt())
-	e.text(rec.GetTraceparent())
+	enc.time(rec.GetPublishedAt())
+	enc.text(rec.GetPublishedBy())
+	enc.text(rec.GetOrigin())
+	enc.time(rec.GetPushedAt())
+	enc.text(rec.GetTraceparent())
 	if len(rec.GetReleases()) > 0 || rec.GetMaxFreeze() != nil {
-		e.releases(rec)
+		enc.releases(rec)
 	}
-	sum := sha256.Sum256(e.Bytes())
+	sum := sha256.Sum256(enc.Bytes())
 	return sum[:sumSize]
 }
 

@@ -15,7 +15,7 @@ func (m *Machine) setPullAccess(set *catalogv1.SetPullAccess, actor string) *Ref
 	switch {
 	case m.level < feature.PullAccounts:
 		return refuse(ErrUnknown, "a member of this group is too old for pull accounts: upgrade its agent")
-	case !m.founded:
+	case !m.isHeadquarters:
 		return refuse(ErrNotHeadquarters, "pull accounts are set at headquarters only")
 	case set.GetExpect() != 0 && set.GetExpect() != m.access.GetVersion():
 		return refuse(ErrConflict, "the access table is at version %d, and version %d was expected",

@@ -13,15 +13,15 @@ import (
 // A purge is a tombstone that lists images which every site must remove. The usual fix for a leak is a push to the same
 // tag, and that replaces the tag's tombstone. So each image also gets a tombstone under the ref of its pin.
 
-// purgeAge is how long a purge stays in the catalog. Until then, sites also remove the image from a restored backup.
-const purgeAge = 365 * 24 * time.Hour
+// purgeRetention is how long a purge stays in the catalog. Until then, sites also remove the image from a restored backup.
+const purgeRetention = 365 * 24 * time.Hour
 
 // IsPurge reports whether a record orders the sites to remove images.
 func IsPurge(rec *catalogv1.Record) bool { return len(rec.GetLifecycle().GetPurged()) > 0 }
 
 // StillPurges reports whether a record is a purge that must not be pruned at a time.
 func StillPurges(rec *catalogv1.Record, now time.Time) bool {
-	return IsPurge(rec) && now.Sub(rec.GetPublishedAt().AsTime()) < purgeAge
+	return IsPurge(rec) && now.Sub(rec.GetPublishedAt().AsTime()) < purgeRetention
 }
 
 // Purged reports whether an image must be gone from a repository: it was purged, and no other record has it.
@@ -35,7 +35,7 @@ func (s *state) purged(repository, digest string) bool {
 }
 
 func (s *state) recordsOf(repository string) []*catalogv1.Record {
-	return slices.Collect(s.records.opened(s.records.of(repository)))
+	return slices.Collect(s.records.decodeAll(s.records.inRepository(repository)))
 }
 
 func hasDigest(rec *catalogv1.Record, digest string) bool {
@@ -45,39 +45,39 @@ func hasDigest(rec *catalogv1.Record, digest string) bool {
 }
 
 // purge makes a record a purge, and returns the refs that changed. held is nil for a pin without a record.
-func (m *Machine) purge(u *catalogv1.Unpublish, held *catalogv1.Record, actor string) ([]Ref, *Refusal) {
-	ref := Ref{u.Repository, u.Tag}
+func (m *Machine) purge(unpublish *catalogv1.Unpublish, stored *catalogv1.Record, actor string) ([]Ref, *Refusal) {
+	ref := Ref{unpublish.Repository, unpublish.Tag}
 	e := m.edit(actor)
 	switch {
 	case m.level < feature.Lifecycle:
 		return nil, refuse(ErrInvalid, "%s can't be purged yet: upgrade all agents of headquarters", ref)
-	case IsPurge(held):
-		return e.repeatPurge(held)
-	case held == nil:
-		if err := validateDescriptor(ref.String(), u.Target); err != nil {
+	case IsPurge(stored):
+		return e.repeatPurge(stored)
+	case stored == nil:
+		if err := validateDescriptor(ref.String(), unpublish.Target); err != nil {
 			return nil, err
 		}
-		if PinnedDigest(ref.Tag) != u.Target.Digest {
-			return nil, refuse(ErrInvalid, "%s is not the pin of %s", ref, u.Target.Digest)
+		if PinnedDigest(ref.Tag) != unpublish.Target.Digest {
+			return nil, refuse(ErrInvalid, "%s is not the pin of %s", ref, unpublish.Target.Digest)
 		}
-		e.records[ref] = newTombstone(ref, proto.CloneOf(u.Target))
-	case m.active(held) != nil:
-		return nil, underRollout(ref, m.active(held))
-	case len(Content(held)) > 1:
+		e.records[ref] = newTombstone(ref, proto.CloneOf(unpublish.Target))
+	case m.active(stored) != nil:
+		return nil, underRollout(ref, m.active(stored))
+	case len(Content(stored)) > 1:
 		return nil, refuse(ErrInvalid, "%s has several images, and not all may have leaked: push a corrected image, roll "+
 			"back or unpublish it; then purge %s@DIGEST ('fanoutctl describe %[1]s' lists the digests)", ref, ref.Repository)
-	case Tombstone(held) && len(held.History) > 0 && m.stages(ref):
+	case Tombstone(stored) && len(stored.History) > 0 && m.stagesPush(ref):
 		return nil, refuse(ErrInvalid, "%s may have had several images when it was deleted: purge %s@DIGEST "+
 			"('fanoutctl describe %[1]s' lists the digests)", ref, ref.Repository)
 	}
 	rec := e.record(ref)
 	images := e.purge(rec)
-	rec.RemovalTraceparent = u.Traceparent
-	if u.Decided != nil {
-		e.decide(ref, proto.CloneOf(u.Decided))
+	rec.RemovalTraceparent = unpublish.Traceparent
+	if unpublish.Decided != nil {
+		e.recordDecision(ref, proto.CloneOf(unpublish.Decided))
 	}
 	for _, image := range images {
-		e.forget(ref.Repository, image.Descriptor.Digest)
+		e.removeWaysBack(ref.Repository, image.Descriptor.Digest)
 	}
 	return e.commit(ref), nil
 }
@@ -104,9 +104,9 @@ func (e *edit) purge(rec *catalogv1.Record) []Target {
 		digest := image.Descriptor.Digest
 		digests = append(digests, digest)
 		ref := PinRef(rec.Repository, digest)
-		if held := e.readRecord(ref); held == nil {
+		if stored := e.readRecord(ref); stored == nil {
 			e.records[ref] = newTombstone(ref, image.Descriptor)
-		} else if !Tombstone(held) {
+		} else if !Tombstone(stored) {
 			continue
 		}
 		pin := e.record(ref)
@@ -126,7 +126,7 @@ func (e *edit) purge(rec *catalogv1.Record) []Target {
 func (e *edit) repeatPurge(purge *catalogv1.Record) ([]Ref, *Refusal) {
 	var replaced []string
 	for _, digest := range purge.Lifecycle.Purged {
-		hasReplaced := func(rec *catalogv1.Record) bool { return promotedOver(rec, digest) }
+		hasReplaced := func(rec *catalogv1.Record) bool { return isPromotedOver(rec, digest) }
 		if slices.ContainsFunc(e.m.recordsOf(purge.Repository), hasReplaced) {
 			replaced = append(replaced, digest)
 		}
@@ -135,7 +135,7 @@ func (e *edit) repeatPurge(purge *catalogv1.Record) ([]Ref, *Refusal) {
 		return nil, refuse(ErrUnchanged, "%s is purged already", RefOf(purge))
 	}
 	for _, digest := range replaced {
-		e.forget(purge.Repository, digest)
+		e.removeWaysBack(purge.Repository, digest)
 	}
 	return e.commit(RefOf(purge)), nil
 }
@@ -149,39 +149,39 @@ func (e *edit) resumePurge(rec *catalogv1.Record) {
 	}
 	if slices.ContainsFunc(e.m.recordsOf(rec.Repository), func(other *catalogv1.Record) bool { return Purges(other, digest) }) {
 		e.purge(rec)
-		e.forget(rec.Repository, digest)
+		e.removeWaysBack(rec.Repository, digest)
 	}
 }
 
-// forget removes the ways back to a purged image: conflicts that it lost, and rollbacks of the rollouts that replaced
+// removeWaysBack removes the ways back to a purged image: conflicts that it lost, and rollbacks of the rollouts that replaced
 // it. If no record has the image then, the tags of its signatures and attestations are purged too.
-func (e *edit) forget(repository, digest string) {
+func (e *edit) removeWaysBack(repository, digest string) {
 	var signatures []Ref
-	kept := false
-	for _, held := range e.m.recordsOf(repository) {
-		ref := RefOf(held)
+	stillUsed := false
+	for _, stored := range e.m.recordsOf(repository) {
+		ref := RefOf(stored)
 		for _, c := range slices.Collect(e.m.conflictsOf(ref)) {
 			if c.Target.Digest == digest {
 				e.m.conflicts.Delete(c)
 			}
 		}
-		if promotedOver(e.readRecord(ref), digest) {
+		if isPromotedOver(e.readRecord(ref), digest) {
 			e.settleAll(e.record(ref))
 		}
-		kept = kept || hasDigest(e.readRecord(ref), digest)
-		if SignedDigest(ref.Tag) == digest && !IsPurge(held) && e.m.active(held) == nil {
+		stillUsed = stillUsed || hasDigest(e.readRecord(ref), digest)
+		if SignedDigest(ref.Tag) == digest && !IsPurge(stored) && e.m.active(stored) == nil {
 			signatures = append(signatures, ref)
 		}
 	}
 	for _, ref := range signatures {
-		if !kept {
+		if !stillUsed {
 			e.purge(e.record(ref))
 		}
 	}
 }
 
-// promotedOver reports whether a record has an image, although its last rollout has brought another one.
-func promotedOver(rec *catalogv1.Record, digest string) bool {
+// isPromotedOver reports whether a record has an image, although its last rollout has brought another one.
+func isPromotedOver(rec *catalogv1.Record, digest string) bool {
 	for _, l := range slices.Backward(rec.Releases) {
 		if l.Rollout != "" {
 			return l.Target.GetDigest() != digest && hasDigest(rec, digest)
@@ -193,7 +193,7 @@ func promotedOver(rec *catalogv1.Record, digest string) bool {
 // checkNotPurged refuses to give a ref a purged image that no registry of headquarters shows under it. Only a new push
 // brings such an image back.
 func (m *Machine) checkNotPurged(ref Ref, digest string) *Refusal {
-	if held, _ := m.get(ref); m.level >= feature.Lifecycle && (Purges(held, digest) || m.purged(ref.Repository, digest)) {
+	if stored, _ := m.get(ref); m.level >= feature.Lifecycle && (Purges(stored, digest) || m.purged(ref.Repository, digest)) {
 		return refuse(ErrInvalid, "%s: %s was purged, which can't be undone: push another image", ref, digest)
 	}
 	return nil
@@ -201,23 +201,23 @@ func (m *Machine) checkNotPurged(ref Ref, digest string) *Refusal {
 
 // endPurges takes an image out of the purges of its repository when it is pushed again. Otherwise its next ordinary
 // deletion would purge it. A push from before a purge, which is only published now, does not end it.
-func (e *edit) endPurges(held *catalogv1.Record, p *catalogv1.Publish) {
+func (e *edit) endPurges(stored *catalogv1.Record, p *catalogv1.Publish) {
 	digest := p.Target.Digest
-	_, pinned := e.m.get(PinRef(p.Repository, digest)) // each purged image has that record
-	if !pinned || p.Origin == "" || hasDigest(held, digest) {
+	_, hasPinRecord := e.m.get(PinRef(p.Repository, digest)) // each purged image has that record
+	if !hasPinRecord || p.Origin == "" || hasDigest(stored, digest) {
 		return
 	}
 	for _, old := range e.m.recordsOf(p.Repository) {
-		earlier := p.PushedAt != nil && p.PushedAt.AsTime().Before(old.PublishedAt.AsTime())
-		if Purges(old, digest) && old.Tag != p.Tag && !earlier {
+		pushedBeforePurge := p.PushedAt != nil && p.PushedAt.AsTime().Before(old.PublishedAt.AsTime())
+		if Purges(old, digest) && old.Tag != p.Tag && !pushedBeforePurge {
 			rec := e.record(RefOf(old))
 			rec.Lifecycle = &catalogv1.Lifecycle{Purged: without(old.Lifecycle.Purged, []string{digest})}
 		}
 	}
 }
 
-// endPurge removes the purge from a record that is no tombstone any more.
-func endPurge(rec *catalogv1.Record) {
+// clearPurge removes the purge from a record that is no tombstone any more.
+func clearPurge(rec *catalogv1.Record) {
 	if IsPurge(rec) {
 		rec.Lifecycle = proto.CloneOf(rec.Lifecycle)
 		rec.Lifecycle.Purged = nil

@@ -42,7 +42,7 @@ func TestPurge_OutlivesTheTag(t *testing.T) {
 	if prune(30 * 24 * time.Hour); !r.purged("app/web", leaked) {
 		t.Error("a push and a prune have ended the purge")
 	}
-	if prune(purgeAge); r.record(PinRef("app/web", leaked)) != nil {
+	if prune(purgeRetention); r.record(PinRef("app/web", leaked)) != nil {
 		t.Error("the purge is never pruned")
 	}
 }

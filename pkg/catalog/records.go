@@ -75,7 +75,7 @@ func (r *recordSet) put(rec *catalogv1.Record) {
 
 // drop removes the record of a ref.
 func (r *recordSet) drop(ref Ref) {
-	if old, found := r.byRef.Delete(packed(head(ref, 0, 0))); found {
+	if old, found := r.byRef.Delete(packed(packHead(ref, 0, 0))); found {
 		r.unindex(old)
 	}
 }
@@ -86,7 +86,7 @@ func (r *recordSet) unindex(p packed) {
 		r.marked.Delete(p)
 	}
 	if p.has(flagWhole) {
-		for _, id := range append(rolloutsOf(r.open(p)), "") {
+		for _, id := range append(rolloutsOf(r.decode(p)), "") {
 			r.whole.Delete(wholeRecord{rollout: id, key: p.key()})
 		}
 	}
@@ -95,8 +95,8 @@ func (r *recordSet) unindex(p packed) {
 	}
 }
 
-// open returns the message of a record of this set.
-func (r *recordSet) open(p packed) *catalogv1.Record {
+// decode returns the message of a record of this set.
+func (r *recordSet) decode(p packed) *catalogv1.Record {
 	if p.has(flagWhole) {
 		w, _ := r.whole.Get(wholeRecord{key: p.key()})
 		return w.rec
@@ -104,47 +104,49 @@ func (r *recordSet) open(p packed) *catalogv1.Record {
 	return p.unpack()
 }
 
-// opened yields the messages of records of this set.
-func (r *recordSet) opened(all iter.Seq[packed]) iter.Seq[*catalogv1.Record] {
+// decodeAll yields the messages of records of this set.
+func (r *recordSet) decodeAll(all iter.Seq[packed]) iter.Seq[*catalogv1.Record] {
 	return func(yield func(*catalogv1.Record) bool) {
-		all(func(p packed) bool { return yield(r.open(p)) })
+		all(func(p packed) bool { return yield(r.decode(p)) })
 	}
 }
 
-func (r *recordSet) find(ref Ref) (packed, bool) { return r.byRef.Get(packed(head(ref, 0, 0))) }
+func (r *recordSet) find(ref Ref) (packed, bool) { return r.byRef.Get(packed(packHead(ref, 0, 0))) }
 
-// of yields the records of a repository, by tag.
-func (r *recordSet) of(repository string) iter.Seq[packed] { return r.withPrefix(repository, "") }
+// inRepository yields the records of a repository, by tag.
+func (r *recordSet) inRepository(repository string) iter.Seq[packed] {
+	return r.withPrefix(repository, "")
+}
 
 // withPrefix yields the records of a repository whose tags begin with a text.
 func (r *recordSet) withPrefix(repository, prefix string) iter.Seq[packed] {
 	return func(yield func(packed) bool) {
-		from := packed(head(Ref{Repository: repository, Tag: prefix}, 0, 0))
+		from := packed(packHead(Ref{Repository: repository, Tag: prefix}, 0, 0))
 		r.byRef.Ascend(from, func(p packed) bool { return strings.HasPrefix(p.key(), from.key()) && yield(p) })
 	}
 }
 
-// since yields the records of a tree by revision that have a higher one.
-func since(tree sorted.Set[packed], revision uint64) iter.Seq[packed] {
+// afterRevision yields the records of a tree by revision that have a higher one.
+func afterRevision(tree sorted.Set[packed], revision uint64) iter.Seq[packed] {
 	return func(yield func(packed) bool) {
 		if revision+1 != 0 {
-			tree.Ascend(packed(head(Ref{}, revision+1, 0)), yield)
+			tree.Ascend(packed(packHead(Ref{}, revision+1, 0)), yield)
 		}
 	}
 }
 
 func (s *state) get(ref Ref) (*catalogv1.Record, bool) {
 	if p, ok := s.records.find(ref); ok {
-		return s.records.open(p), true
+		return s.records.decode(p), true
 	}
 	return nil, false
 }
 
 // at returns the record that has a revision, or nil.
 func (s *state) at(revision uint64) *catalogv1.Record {
-	for p := range since(s.records.byRevision, revision-1) {
+	for p := range afterRevision(s.records.byRevision, revision-1) {
 		if p.revision() == revision {
-			return s.records.open(p)
+			return s.records.decode(p)
 		}
 		break
 	}
@@ -165,18 +167,18 @@ func (s *Snapshot) At(revision uint64) *catalogv1.Record { return s.at(revision)
 
 // Records yields all records ordered by ref, including tombstones. A million take about two seconds.
 func (s *Snapshot) Records() iter.Seq[*catalogv1.Record] {
-	return s.records.opened(s.records.byRef.Scan)
+	return s.records.decodeAll(s.records.byRef.Scan)
 }
 
 // Repository yields the records of one repository ordered by tag, including tombstones.
 func (s *Snapshot) Repository(repo string) iter.Seq[*catalogv1.Record] {
-	return s.records.opened(s.records.of(repo))
+	return s.records.decodeAll(s.records.inRepository(repo))
 }
 
 // Refs yields the refs and revisions of the records of Repository. That is much cheaper.
 func (s *Snapshot) Refs(repo string) iter.Seq2[Ref, uint64] {
 	return func(yield func(Ref, uint64) bool) {
-		s.records.of(repo)(func(p packed) bool { return yield(p.ref(), p.revision()) })
+		s.records.inRepository(repo)(func(p packed) bool { return yield(p.ref(), p.revision()) })
 	}
 }
 
@@ -190,7 +192,7 @@ func (s *Snapshot) Repositories(pattern string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for from := prefix; ; {
 			repo := ""
-			s.records.byRef.Ascend(packed(head(Ref{Repository: from}, 0, 0)), func(p packed) bool {
+			s.records.byRef.Ascend(packed(packHead(Ref{Repository: from}, 0, 0)), func(p packed) bool {
 				repo = p.ref().Repository
 				return false
 			})
@@ -205,7 +207,7 @@ func (s *Snapshot) Repositories(pattern string) iter.Seq[string] {
 // Since yields the records with a higher revision than the given one, in revision order, including
 // tombstones. Each ref appears once.
 func (s *Snapshot) Since(revision uint64) iter.Seq[*catalogv1.Record] {
-	return s.records.opened(since(s.records.byRevision, revision))
+	return s.records.decodeAll(afterRevision(s.records.byRevision, revision))
 }
 
 // Marked yields the tombstones, the pins, and the records that have expired or have releases, in revision order.
@@ -214,7 +216,7 @@ func (s *Snapshot) Marked() iter.Seq[*catalogv1.Record] { return s.MarkedSince(0
 
 // MarkedSince yields those of Marked with a higher revision than the given one.
 func (s *Snapshot) MarkedSince(revision uint64) iter.Seq[*catalogv1.Record] {
-	return s.records.opened(since(s.records.marked, revision))
+	return s.records.decodeAll(afterRevision(s.records.marked, revision))
 }
 
 // InRollout yields the records that have a release of a rollout, ordered by ref.

@@ -15,8 +15,8 @@ import (
 
 // internal/rules/recovery has the model of a recovery.
 
-// maxRecovery bounds a Recovery, in bytes.
-const maxRecovery = 256 << 10
+// maxRecoveryBytes bounds a Recovery, in bytes.
+const maxRecoveryBytes = 256 << 10
 
 // Recovery returns what the group stores about a restore of headquarters, or nil.
 func (s *Snapshot) Recovery() *catalogv1.Recovery { return s.recovery }
@@ -27,26 +27,26 @@ func (m *Machine) setRecovery(set *catalogv1.SetRecovery) *Refusal {
 		return refuse(ErrUnknown, "a member of this group is too old to store a recovery: upgrade its agent")
 	case !proto.Equal(set.GetExpect(), m.recovery):
 		return refuse(ErrConflict, "the state of the restore has changed since it was read")
-	case size > maxRecovery:
-		return refuse(ErrInvalid, "a recovery of %d bytes, at most %d are kept", size, maxRecovery)
+	case size > maxRecoveryBytes:
+		return refuse(ErrInvalid, "a recovery of %d bytes, at most %d are kept", size, maxRecoveryBytes)
 	}
 	m.recovery = proto.CloneOf(set.GetRecovery())
 	return nil
 }
 
 // restoreAccess replaces the settings in the access table. Unlike other changes, it does not count as a new decision.
-func (m *Machine) restoreAccess(r *catalogv1.RestoreAccess, actor string) *Refusal {
+func (m *Machine) restoreAccess(request *catalogv1.RestoreAccess, actor string) *Refusal {
 	switch {
 	case m.level < feature.Recovery:
 		return refuse(ErrUnknown, "a member of this group is too old to store a recovery: upgrade its agent")
-	case !m.founded:
+	case !m.isHeadquarters:
 		return refuse(ErrNotHeadquarters, "settings are applied at headquarters only")
-	case r.GetAccess() == nil:
+	case request.GetAccess() == nil:
 		return refuse(ErrInvalid, "the settings to restore are missing")
-	case r.Expect != 0 && r.Expect != m.access.GetVersion():
+	case request.Expect != 0 && request.Expect != m.access.GetVersion():
 		return refuse(ErrConflict, "the settings have changed since they were read")
 	}
-	next := proto.CloneOf(r.Access)
+	next := proto.CloneOf(request.Access)
 	next.People = m.access.GetPeople()
 	next.Budgets = m.access.GetBudgets()
 	next.Authority = m.access.GetAuthority()
@@ -81,22 +81,22 @@ func (s *state) checkPolicyKnown(repository string) *Refusal {
 }
 
 // takeBack replaces a restored record by a later one that the groups have returned.
-func (m *Machine) takeBack(t *catalogv1.TakeBack) ([]Ref, *Refusal) {
-	if !m.founded || m.recovery == nil || recovery.IsReplaced(m.recovery) {
+func (m *Machine) takeBack(request *catalogv1.TakeBack) ([]Ref, *Refusal) {
+	if !m.isHeadquarters || m.recovery == nil || recovery.IsReplaced(m.recovery) {
 		return nil, refuse(ErrStale, "this is no restored headquarters")
 	}
-	held, known := m.get(RefOf(t.GetRecord()))
-	if known && !recovery.IsPending(m.recovery) && t.GetExpect() != held.Revision {
-		return nil, refuse(ErrConflict, "%s has a record, and the restore is finished", RefOf(held))
+	stored, known := m.get(RefOf(request.GetRecord()))
+	if known && !recovery.IsPending(m.recovery) && request.GetExpect() != stored.Revision {
+		return nil, refuse(ErrConflict, "%s has a record, and the restore is finished", RefOf(stored))
 	}
-	if t.GetRecord() == nil || t.GetDecided() == nil {
+	if request.GetRecord() == nil || request.GetDecided() == nil {
 		return nil, refuse(ErrInvalid, "a record to take back is incomplete")
 	}
-	if err := validateRecord(t.Record); err != nil {
+	if err := validateRecord(request.Record); err != nil {
 		return nil, err
 	}
-	rec := proto.CloneOf(t.Record)
-	ref := RefOf(t.Record)
+	rec := proto.CloneOf(request.Record)
+	ref := RefOf(request.Record)
 	rec.Origin = ""
 	rec.Signature = nil // no registry here may take it for its own push
 	// Purges return before all other records. So an image looks purged until the tags that have kept it are back. Only the
@@ -109,10 +109,10 @@ func (m *Machine) takeBack(t *catalogv1.TakeBack) ([]Ref, *Refusal) {
 		}
 	}
 	e := m.edit(rec.PublishedBy)
-	if t.Undecided {
-		return e.addCandidates(held, rec, t.Decided)
+	if request.Undecided {
+		return e.addCandidates(stored, rec, request.Decided)
 	}
-	if restored := e.record(ref); restored != nil && t.KeepRollouts {
+	if restored := e.record(ref); restored != nil && request.KeepRollouts {
 		rec = withRolloutsOf(restored, rec)
 	} else {
 		e.abortRollouts(restored)
@@ -123,13 +123,13 @@ func (m *Machine) takeBack(t *catalogv1.TakeBack) ([]Ref, *Refusal) {
 	}
 	e.records[ref] = rec
 	e.touched[ref] = true
-	e.lost = t.Record.History
-	e.decide(ref, proto.CloneOf(t.Decided))
+	e.lost = request.Record.History
+	e.recordDecision(ref, proto.CloneOf(request.Decided))
 	return e.commit(ref), nil
 }
 
 // addCandidates gives a record the releases of another one in place of its own candidates and its staged push. held may be nil.
-func (e *edit) addCandidates(held, from *catalogv1.Record, chosen *catalogv1.Decision) ([]Ref, *Refusal) {
+func (e *edit) addCandidates(stored, from *catalogv1.Record, chosen *catalogv1.Decision) ([]Ref, *Refusal) {
 	ref := RefOf(from)
 	rec := e.record(ref)
 	if rec == nil {
@@ -139,7 +139,7 @@ func (e *edit) addCandidates(held, from *catalogv1.Record, chosen *catalogv1.Dec
 	}
 	e.abortRollouts(rec)
 	e.settleAll(rec)
-	expireOnlyBase(held, rec)
+	expireOnlyBase(stored, rec)
 	rec.Releases = slices.DeleteFunc(rec.Releases, func(l *layer) bool { return l.Rollout == "" || recovery.IsCandidate(l) })
 	rec.Releases = append(rec.Releases, from.Releases...)
 	rec.Origin = ""
@@ -149,9 +149,9 @@ func (e *edit) addCandidates(held, from *catalogv1.Record, chosen *catalogv1.Dec
 	history := e.m.recoveryHistory()
 	for _, l := range from.Releases {
 		digest := l.Target.GetDigest()
-		isNew := held == nil || !slices.Contains(servedDigests(held), digest)
-		if isNew || history.Compare(history.Decided(held, digest), chosen) < 0 {
-			e.decide(ref, &catalogv1.Decision{Digest: digest, Epoch: chosen.Epoch, Revision: chosen.Revision})
+		isNew := stored == nil || !slices.Contains(servedDigests(stored), digest)
+		if isNew || history.Compare(history.Decided(stored, digest), chosen) < 0 {
+			e.recordDecision(ref, &catalogv1.Decision{Digest: digest, Epoch: chosen.Epoch, Revision: chosen.Revision})
 		}
 	}
 	e.records[ref] = rec
@@ -184,7 +184,7 @@ func withRolloutsOf(restored, later *catalogv1.Record) *catalogv1.Record {
 	restored.Releases = slices.DeleteFunc(restored.Releases, func(l *layer) bool { return l.Rollout == "" })
 	for _, l := range restored.Releases {
 		if !later.Deleted && sameTarget(l.Target, later.Target) {
-			l.Referrers = unite(l.Referrers, later.Referrers)
+			l.Referrers = uniteDescriptors(l.Referrers, later.Referrers)
 		}
 	}
 	restored.Releases = append(restored.Releases, later.Releases...)

@@ -10,9 +10,9 @@ import (
 const (
 	// maxReleases is the maximum number of releases of a record.
 	maxReleases = 16
-	// maxReleasePaths bounds the total length of the paths in a record's releases, in bytes, so that a record
+	// maxReleasePathBytes bounds the total length of the paths in a record's releases, in bytes, so that a record
 	// stays below MaxItem.
-	maxReleasePaths = maxReleases * maxPlanPaths
+	maxReleasePathBytes = maxReleases * maxPlanPaths
 )
 
 // Target is the content of a ref, with its referrers.
@@ -92,7 +92,7 @@ func Content(rec *catalogv1.Record) []Target {
 			out = append(out, Target{target, referrers})
 			return
 		}
-		out[i].Referrers = unite(out[i].Referrers, referrers)
+		out[i].Referrers = uniteDescriptors(out[i].Referrers, referrers)
 	}
 	if !rec.GetDeleted() {
 		add(rec.GetTarget(), rec.GetReferrers())
@@ -207,37 +207,37 @@ func validateReleases(where string, rec *catalogv1.Record) *Refusal {
 	if len(rec.Releases) > maxReleases {
 		return refuse(ErrInvalid, "%s: %d releases, at most %d", where, len(rec.Releases), maxReleases)
 	}
-	paths := 0
-	for _, r := range rec.Releases {
-		if r.GetTarget() != nil {
-			if err := validateDescriptor(where, r.Target); err != nil {
+	pathBytes := 0
+	for _, release_ := range rec.Releases {
+		if release_.GetTarget() != nil {
+			if err := validateDescriptor(where, release_.Target); err != nil {
 				return err
 			}
 		}
-		if err := validateReferrers(where, r.GetReferrers()); err != nil {
+		if err := validateReferrers(where, release_.GetReferrers()); err != nil {
 			return err
 		}
-		if err := validateText(r.GetTraceparent()); err != nil {
+		if err := validateText(release_.GetTraceparent()); err != nil {
 			return err
 		}
-		if r.GetRollout() != "" {
-			if err := validateID("rollout", r.Rollout); err != nil {
+		if release_.GetRollout() != "" {
+			if err := validateID("rollout", release_.Rollout); err != nil {
 				return err
 			}
 		}
-		for i, g := range r.GetGroups() {
+		for i, g := range release_.GetGroups() {
 			if err := validateGroupPath(g); err != nil {
 				return err
 			}
-			if i > 0 && r.Groups[i-1] >= g {
+			if i > 0 && release_.Groups[i-1] >= g {
 				return refuse(ErrInvalid, "%s: the groups of a release are not sorted", where)
 			}
-			paths += len(g)
+			pathBytes += len(g)
 		}
 	}
-	if paths > maxReleasePaths {
-		return refuse(ErrInvalid, "%s: releases name groups in %d bytes, at most %d", where, paths,
-			maxReleasePaths)
+	if pathBytes > maxReleasePathBytes {
+		return refuse(ErrInvalid, "%s: releases name groups in %d bytes, at most %d", where, pathBytes,
+			maxReleasePathBytes)
 	}
 	return validateDuration(where+": max_freeze", rec.MaxFreeze, 0, maxWait)
 }

@@ -20,7 +20,7 @@ func validateReleaseFile(f *catalogv1.ReleaseFile) *Refusal {
 	switch {
 	case f == nil:
 		return nil
-	case f.Name == "" || f.Version == "" || !isHex(f.Sha256, 2*sumBytes):
+	case f.Name == "" || f.Version == "" || !isHex(f.Sha256, 2*keyOrChecksumBytes):
 		return refuse(ErrInvalid, "release %s %s without a name, a version or a sum", quote(f.Name), quote(f.Version))
 	case len(f.Notes) > maxNotes || !utf8.ValidString(f.Notes) ||
 		strings.ContainsFunc(f.Notes, func(r rune) bool { return r < ' ' && r != '\n' && r != '\t' || r == 0x7f }):

@@ -13,7 +13,7 @@ func (m *Machine) replaceRecords(r *catalogv1.ReplaceRecords) ([]Ref, *Refusal) 
 	switch {
 	case m.level < feature.ReplaceRecords:
 		return nil, refuse(ErrUnknown, "a member of this group is too old to replace records: upgrade its agent")
-	case m.founded || m.restoring != "":
+	case m.isHeadquarters || m.restoreID != "":
 		return nil, refuse(ErrFounded, "headquarters imports nothing")
 	}
 	for _, c := range r.GetRecords() {

@@ -35,9 +35,9 @@ func (m *Machine) restoreCatalog(r *catalogv1.RestoreCatalog) ([]Ref, *Refusal) 
 		m.rollouts.Clear()
 		m.position = &catalogv1.Position{}
 		m.ancestors = nil
-		m.founded = false
-		m.restoring = r.Id
-		m.accepted = ""
+		m.isHeadquarters = false
+		m.restoreID = r.Id
+		m.acceptedEpoch = ""
 		m.demand = nil
 		m.freezesAbove = nil
 		m.tokens = nil
@@ -68,13 +68,13 @@ func (m *Machine) restoreCatalog(r *catalogv1.RestoreCatalog) ([]Ref, *Refusal) 
 	for i, a := range r.Ancestors {
 		m.ancestors[i] = proto.CloneOf(a)
 	}
-	m.founded = true
-	m.restoring = ""
-	m.pruned = min(r.Pruned, saved.Revision)
+	m.isHeadquarters = true
+	m.restoreID = ""
+	m.prunedThrough = min(r.Pruned, saved.Revision)
 	if m.level >= feature.Lifecycle {
-		m.prunedEarly = min(r.PrunedEarly, m.pruned)
+		m.prunedEarly = min(r.PrunedEarly, m.prunedThrough)
 	}
-	m.moveTo(&catalogv1.Position{Epoch: r.Epoch, Revision: saved.Revision, Sum: saved.Sum})
+	m.setPosition(&catalogv1.Position{Epoch: r.Epoch, Revision: saved.Revision, Sum: saved.Sum})
 	if len(r.Policies) > 0 { // otherwise the policies that an operator has already set stay
 		m.policies = copyPolicies(r.Policies)
 	}
@@ -135,13 +135,13 @@ func (m *Machine) validateRestore(r *catalogv1.RestoreCatalog) *Refusal {
 		return err
 	}
 	switch {
-	case m.position.Epoch != "" && !m.founded:
+	case m.position.Epoch != "" && !m.isHeadquarters:
 		return refuse(ErrNotHeadquarters, "this group follows epoch %s: a catalog is restored at headquarters",
 			m.position.Epoch)
-	case m.founded && m.position.Revision > 0 && !recovery.IsPending(m.recovery):
+	case m.isHeadquarters && m.position.Revision > 0 && !recovery.IsPending(m.recovery):
 		return refuse(ErrFounded, "this catalog is at revision %d: a saved one is restored into an empty "+
 			"headquarters only", m.position.Revision)
-	case !r.Begin && m.restoring != r.Id:
+	case !r.Begin && m.restoreID != r.Id:
 		return refuse(ErrStale, "restore %s is not in progress: start again", r.Id)
 	case m.groups.Len()+len(r.Groups) > maxGroups:
 		return refuse(ErrInvalid, "more than %d groups", maxGroups)

@@ -59,11 +59,11 @@ func (v View) resyncFor(id string, at *catalogv1.Position, c Child) *Resync {
 	r := &Resync{
 		ID:     id,
 		at:     &catalogv1.Position{Epoch: v.snap.position.Epoch, Scope: v.hash},
-		pruned: v.snap.pruned,
+		pruned: v.snap.prunedThrough,
 	}
 	follows := v.snap.relationTo(at) == RelationFollows
 	h := c.Holding
-	difference := follows && v.exact && h.GetDemand() != nil && v.snap.pruned <= h.Revision && h.Revision <= at.GetRevision()
+	difference := follows && v.exact && h.GetDemand() != nil && v.snap.prunedThrough <= h.Revision && h.Revision <= at.GetRevision()
 	// To name what a child has and needs may take fewer records than the changes since its position.
 	few := v.partial != nil && c.Refs != nil
 	switch {
@@ -111,7 +111,7 @@ func (v View) resumeFor(p *catalogv1.ResyncProgress, c Child) *Resync {
 // Continues reports whether a view can send the rest of a resync.
 func (r *Resync) Continues(v View) bool {
 	// A tombstone that was pruned since and did not reach the child may belong to a record that did.
-	complete := v.snap.pruned <= r.at.GetRevision() || v.snap.pruned == r.pruned
+	complete := v.snap.prunedThrough <= r.at.GetRevision() || v.snap.prunedThrough == r.pruned
 	return complete && r.at.GetEpoch() == v.snap.position.Epoch && r.at.GetScope() == v.hash
 }
 
@@ -120,7 +120,7 @@ func (r *Resync) Continues(v View) bool {
 func (r *Resync) Next(v View, fits func(*catalogv1.Record) bool) ResyncPart {
 	records, at := v.fill(r.at.GetRevision(), fits)
 	r.at = at
-	r.pruned = v.snap.pruned
+	r.pruned = v.snap.prunedThrough
 	newest := len(records) > 0
 	current := at.Revision == v.snap.position.Revision
 	known := r.lack.read(v, r.from)
@@ -185,14 +185,14 @@ func (v View) holding(at *catalogv1.Position) *catalogv1.Holding {
 // beginResync stores what was complete before the first import of a resync changes it.
 func (m *Machine) beginResync(im *catalogv1.Import) {
 	m.wasComplete = m.level >= feature.Lifecycle && m.holds()
-	m.difference = im.Difference
-	if m.resync == "" && m.complete() && m.partial == nil {
+	m.resyncIsDifference = im.Difference
+	if m.resyncID == "" && m.complete() && m.partial == nil {
 		m.served = &catalogv1.Served{Position: m.position, Demand: m.demand}
 	}
 	// A new resync replaces an unfinished one. What the old one named says nothing about this parent. Records
 	// that it brought stay until the end of this one, since they are not older than those that it may name.
-	m.resync = im.Resync
-	m.resyncSeen = newSeen()
+	m.resyncID = im.Resync
+	m.resyncSeen = newRefSet()
 	m.progress = nil
 	m.served = narrowed(m.served, im.Demand)
 }
@@ -218,7 +218,7 @@ func (m *Machine) noteProgress(im *catalogv1.Import) {
 			Since:      *im.Since,
 			Demand:     demandOf(im),
 			Pruned:     im.Pruned,
-			Difference: m.difference,
+			Difference: m.resyncIsDifference,
 		}
 	}
 	s := m.served
@@ -255,13 +255,13 @@ func (s *Snapshot) Reached() *catalogv1.Position {
 // Served returns the catalog from which the groups below are served: this one or, during a resync, what was
 // complete before it, with the changes since.
 func (s *Snapshot) Served() *Snapshot {
-	if s.resync == "" || s.served == nil {
+	if s.resyncID == "" || s.served == nil {
 		return s
 	}
 	c := *s
 	c.position = s.served.Position
 	c.demand = s.served.Demand
-	c.resync = ""
+	c.resyncID = ""
 	c.progress = nil
 	c.served = nil
 	return &c
@@ -272,7 +272,7 @@ func (s *Snapshot) Served() *Snapshot {
 func (s *Snapshot) Received(demand *catalogv1.Scope) *catalogv1.Scope {
 	s = s.Served()
 	switch {
-	case s.resync != "", s.lacksKept():
+	case s.resyncID != "", s.mayLackKeptTags():
 		return &catalogv1.Scope{}
 	case s.position.Scope == "", !s.complete(), proto.Equal(s.demand, demand), covers(s.demand, demand):
 		return nil
@@ -290,7 +290,7 @@ func (m *Machine) restoreResync(h *catalogv1.SnapshotHeader) error {
 	}
 	m.partial = h.Partial
 	m.wasComplete = h.WasComplete
-	m.difference = h.Difference
+	m.resyncIsDifference = h.Difference
 	if h.Progress == nil && h.Served == nil {
 		return nil
 	}

@@ -94,7 +94,7 @@ func (l *lack) holds(repo string) bool { return MatchScope(l.Holding.GetDemand()
 func (l *lack) read(v View, from uint64) bool {
 	before := len(l.owed)
 	if v.partial != nil {
-		for repo := range v.changed(l.checked) {
+		for repo := range v.changedRepositories(l.checked) {
 			if !l.holds(repo) || l.Holding.Partial != nil {
 				l.oweNeeded(v, v.snap.recordsIn(repo), from, l.has(v, repo))
 			}
@@ -149,7 +149,7 @@ func deletedAfter(rec *catalogv1.Record, t time.Time) bool {
 }
 
 func (l *lack) oweNeeded(v View, records []*catalogv1.Record, through uint64, has func(*catalogv1.Record) bool) {
-	for _, rec := range v.snap.needed(v.partial, records) {
+	for _, rec := range v.snap.neededRecords(v.partial, records) {
 		if rec.Revision <= through && !l.listed[rec.Revision] && !has(rec) {
 			l.owed = append(l.owed, rec.Revision)
 			l.listed[rec.Revision] = true
@@ -164,7 +164,7 @@ func (l *lack) unchanged(v View, repo string) bool {
 			return false
 		}
 	}
-	return v.snap.pruned <= l.Holding.Revision
+	return v.snap.prunedThrough <= l.Holding.Revision
 }
 
 // has returns a function that reports whether the child surely has a record of a repository, if its catalog is partial.
@@ -173,9 +173,9 @@ func (l *lack) has(v View, repo string) func(*catalogv1.Record) bool {
 	case !l.holds(repo):
 		return func(*catalogv1.Record) bool { return false }
 	case l.unchanged(v, repo):
-		return v.snap.needs(l.Holding.Partial, repo)
+		return v.snap.neededPredicate(l.Holding.Partial, repo)
 	}
-	return neverShed(l.Holding.Partial, repo)
+	return alwaysNeededPredicate(l.Holding.Partial, repo)
 }
 
 // take returns the newest of the owed records that fit, in revision order.

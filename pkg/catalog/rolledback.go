@@ -134,7 +134,7 @@ func UndoneOf(r *catalogv1.Rollout) *catalogv1.Undone {
 func DescribeUndone(u *catalogv1.Undone) string {
 	text := "rolled back by " + u.GetBy()
 	if u.GetAt() != nil {
-		text += " at " + stamp(u.At.AsTime())
+		text += " at " + formatTime(u.At.AsTime())
 	}
 	if u.GetReason() != "" {
 		text += " (" + u.Reason + ")"

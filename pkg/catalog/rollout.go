@@ -142,7 +142,7 @@ func (s *Snapshot) Changes(p *catalogv1.Plan, it *catalogv1.RolloutItem) bool {
 	}
 	for _, c := range Content(rec) {
 		if sameTarget(c.Descriptor, it.GetTarget()) {
-			return len(unite(c.Referrers, it.GetReferrers())) > len(c.Referrers)
+			return len(uniteDescriptors(c.Referrers, it.GetReferrers())) > len(c.Referrers)
 		}
 	}
 	return true

@@ -455,7 +455,7 @@ func (a *walk) addToRelease(g *catalogv1.RolloutGroup) {
 	g.Attempts++
 	g.Released = a.now()
 	g.Moved = a.r.Version
-	a.decideAgain(a.r)
+	a.renewDecisions(a.r)
 	a.warnLeftOut(g)
 }
 

@@ -184,7 +184,7 @@ func LeftOut(g *catalogv1.RolloutGroup) bool {
 func (a *walk) warnLeftOut(g *catalogv1.RolloutGroup) {
 	left := map[string][]string{}
 	for _, it := range a.r.Items {
-		if !a.m.covered(it) || a.layerOf(a.r, it) == nil || len(a.toName(a.r, it, []string{g.Group})) == 0 {
+		if !a.m.covered(it) || a.layerOf(a.r, it) == nil || len(a.groupsToName(a.r, it, []string{g.Group})) == 0 {
 			continue
 		}
 		if top := a.readRollout(it.SupersededBy); LeftOut(groupOf(top, g.Group)) {
@@ -295,7 +295,7 @@ func (e *edit) uncover(r *catalogv1.Rollout) {
 		if !e.m.mayReturn(it) || top != nil && top.Phase != RolloutRolledBack && !releasedNothing(top) {
 			continue
 		}
-		e.cover(it, e.above(r, it))
+		e.cover(it, e.rolloutAbove(r, it))
 		if it.SupersededBy == "" {
 			back = append(back, itemRef(it).String())
 		}

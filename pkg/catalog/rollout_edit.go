@@ -137,7 +137,7 @@ func (e *edit) commit(first Ref) []Ref {
 		}
 		if !Tombstone(rec) {
 			rec.RemovalTraceparent = ""
-			endPurge(rec)
+			clearPurge(rec)
 		}
 		reviveBase(held, rec)
 		e.keepOrder(held, rec)

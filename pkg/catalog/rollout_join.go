@@ -37,7 +37,7 @@ func (current) takeIn(e *edit, r *catalogv1.Rollout, joined []*catalogv1.JoinedG
 			g.Phase = GroupStaging
 		}
 		for _, it := range r.Items {
-			g.Before = append(g.Before, servedDigest(e.below(r, it), j.Group))
+			g.Before = append(g.Before, servedDigest(e.recordBelow(r, it), j.Group))
 		}
 		w.Groups = slices.Insert(w.Groups, at, j.Group)
 		r.Groups = slices.Insert(r.Groups, before+at, g)

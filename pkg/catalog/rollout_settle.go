@@ -47,7 +47,7 @@ func (s *state) settleDue(r *catalogv1.Rollout, now time.Time) bool {
 func (e *edit) settleOld() bool {
 	var due []string
 	e.m.rollouts.Scan(func(r *catalogv1.Rollout) bool {
-		if !e.m.doubted && e.m.settleDue(r, e.m.clock) {
+		if !e.m.timeDoubted && e.m.settleDue(r, e.m.clock) {
 			due = append(due, r.Id)
 		}
 		return true
@@ -133,7 +133,7 @@ func (e *edit) limitEnded() {
 	if len(ended) <= maxEnded {
 		return
 	}
-	slices.SortFunc(ended, byEnd)
+	slices.SortFunc(ended, compareByEnd)
 	for i, r := range ended[:len(ended)-maxEnded] {
 		e.settle(r.Id)
 		e.rules.dropEnded(e, r, len(ended)-i)
@@ -211,8 +211,8 @@ func (e *edit) fold(rec *catalogv1.Record, r *catalogv1.Rollout) {
 	}
 	for _, l := range rec.Releases[free:i] { // layers with the same image become one
 		if sameTarget(l.Target, own.Target) && len(own.Groups) > 0 {
-			own.Groups = merge(own.Groups, l.Groups)
-			own.Referrers = unite(own.Referrers, l.Referrers)
+			own.Groups = mergeSorted(own.Groups, l.Groups)
+			own.Referrers = uniteDescriptors(own.Referrers, l.Referrers)
 			l.Groups = nil
 		}
 	}
@@ -254,7 +254,7 @@ func rebase(rec *catalogv1.Record, l *layer) {
 	case l.Target == nil:
 		rec.Deleted = true
 	case !rec.Deleted && sameTarget(rec.Target, l.Target):
-		rec.Referrers = unite(rec.Referrers, l.Referrers)
+		rec.Referrers = uniteDescriptors(rec.Referrers, l.Referrers)
 	default:
 		rec.Target = l.Target
 		rec.Referrers = l.Referrers
@@ -275,7 +275,7 @@ func (e *edit) tidy(rec *catalogv1.Record) {
 		case e.marksRelease(rec, l):
 			i++
 		case l.Target.GetDigest() == TagDigest(rec) && !e.rules.isNewest(rec, i) && !e.mayHide(rec, i):
-			rec.Referrers = unite(rec.Referrers, l.Referrers)
+			rec.Referrers = uniteDescriptors(rec.Referrers, l.Referrers)
 			rec.Releases = slices.Delete(rec.Releases, i, i+1)
 		default:
 			i++

@@ -79,7 +79,7 @@ func (e *edit) share(r *catalogv1.Rollout, repeated []*catalogv1.Rollout) {
 		}
 		reach := own.Groups
 		for _, x := range repeated {
-			reach = merge(reach, e.layerOf(x, it).GetGroups())
+			reach = mergeSorted(reach, e.layerOf(x, it).GetGroups())
 		}
 		keepers := e.insertLayers(r, it, reach, users[i])
 		it.Shared = len(keepers) > 0
@@ -88,7 +88,7 @@ func (e *edit) share(r *catalogv1.Rollout, repeated []*catalogv1.Rollout) {
 		}
 		for _, x := range append(keepers, r) {
 			if own := itemOf(x, itemRef(it)); own != nil {
-				e.cover(own, e.above(x, own))
+				e.cover(own, e.rolloutAbove(x, own))
 			}
 		}
 		e.rules.setCover(it, &catalogv1.Cover{Kind: catalogv1.Cover_KIND_SHARED})
@@ -102,7 +102,7 @@ func (e *edit) insertLayers(
 ) (keepers []*catalogv1.Rollout) {
 	rec := e.record(itemRef(it))
 	own := e.layerOf(r, it)
-	below := e.below(r, it)
+	below := e.recordBelow(r, it)
 	var settled *layer // all settled users have one layer together, since a record has no room for one each
 	for _, x := range users {
 		var groups []string
@@ -113,7 +113,7 @@ func (e *edit) insertLayers(
 		}
 		groups = sortedOnce(groups)
 		if x.Settled && settled != nil {
-			settled.Groups = merge(settled.Groups, groups)
+			settled.Groups = mergeSorted(settled.Groups, groups)
 			continue
 		}
 		if !overlaps(reach, groups) && Ended(x) || len(rec.Releases) >= maxReleases {

@@ -18,7 +18,7 @@ func (m *Machine) checkHeadquarters() *Refusal {
 	switch {
 	case m.position.Epoch == "":
 		return refuse(ErrNoEpoch, "nothing was founded here")
-	case !m.founded:
+	case !m.isHeadquarters:
 		return refuse(ErrNotHeadquarters, "rollouts exist at headquarters only")
 	}
 	return m.checkPublishes()
@@ -139,7 +139,7 @@ func (e *edit) newRollout(given *catalogv1.Rollout, actor string) *catalogv1.Rol
 	e.rollouts[r.Id] = r
 	for _, it := range given.Items {
 		it = proto.CloneOf(it)
-		it.Referrers = unite(nil, it.Referrers)
+		it.Referrers = uniteDescriptors(nil, it.Referrers)
 		r.Items = append(r.Items, it)
 	}
 	for i, w := range r.Plan.Waves {

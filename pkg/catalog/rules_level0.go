@@ -149,7 +149,7 @@ func (level0) isNewest(*catalogv1.Record, int) bool       { return false }
 
 // reached reads only the first ref, because all layers of a rollout name the same groups.
 func (level0) reached(e *edit, r *catalogv1.Rollout) map[string]bool {
-	return e.namedBy(r, r.Items[:min(1, len(r.Items))])
+	return e.groupsNamedBy(r, r.Items[:min(1, len(r.Items))])
 }
 
 // dropEnded drops a rollout as soon as it is not one of the last maxEnded. There is no archive.

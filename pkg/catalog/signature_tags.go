@@ -20,7 +20,7 @@ func (s *Snapshot) SignaturesOf(
 
 	subjects := partsOf(rec, image, children)
 	for i := 0; i < len(subjects); i++ { // the list grows
-		for signature := range s.records.opened(s.records.withPrefix(repo, fallbackPrefix+subjects[i])) {
+		for signature := range s.records.decodeAll(s.records.withPrefix(repo, fallbackPrefix+subjects[i])) {
 			if SignedDigest(signature.GetTag()) == "" || Tombstone(signature) {
 				continue
 			}

@@ -14,7 +14,7 @@ import (
 // shared: read only.
 type Snapshot struct {
 	state
-	sums sorted.Set[sumAt]
+	sums sorted.Set[revisionSum]
 }
 
 // Position returns the position in headquarters' catalog. Its epoch is empty if nothing was founded or
@@ -28,23 +28,23 @@ func (s *Snapshot) Ancestors() []*catalogv1.Ancestor { return s.ancestors }
 func (s *Snapshot) Clock() time.Time { return s.clock }
 
 // Founded reports whether the catalog was founded here, so that the group is headquarters.
-func (s *Snapshot) Founded() bool { return s.founded }
+func (s *Snapshot) Founded() bool { return s.isHeadquarters }
 
 // Resyncing returns the ID of the current resync, or "".
-func (s *Snapshot) Resyncing() string { return s.resync }
+func (s *Snapshot) Resyncing() string { return s.resyncID }
 
 // Restoring reports whether a saved catalog is only partly restored.
-func (s *Snapshot) Restoring() bool { return s.restoring != "" }
+func (s *Snapshot) Restoring() bool { return s.restoreID != "" }
 
 // Accepted returns the epoch that an operator accepted and that has not been received completely; "" if there
 // is none.
-func (s *Snapshot) Accepted() string { return s.accepted }
+func (s *Snapshot) Accepted() string { return s.acceptedEpoch }
 
 // EpochOf returns the epoch to which the revision of a record belongs that came from this catalog, now or
 // earlier; "" if it is not known: while an accepted epoch replaces the catalog, and for records that are gone
 // because of that.
 func (s *Snapshot) EpochOf(rec *catalogv1.Record) string {
-	if s.founded {
+	if s.isHeadquarters {
 		// Headquarters' epoch never changes, and its answers may be newer than this snapshot.
 		return s.position.Epoch
 	}
@@ -62,7 +62,7 @@ func (s *Snapshot) EpochOf(rec *catalogv1.Record) string {
 func (s *Snapshot) Demand() *catalogv1.Scope { return s.demand }
 
 // Pruned returns the revision up to which tombstones were removed.
-func (s *Snapshot) Pruned() uint64 { return s.pruned }
+func (s *Snapshot) Pruned() uint64 { return s.prunedThrough }
 
 // PrunedEarly returns the revision of this group's last prune that did not wait for every site; 0: there was none.
 func (s *Snapshot) PrunedEarly() uint64 { return s.prunedEarly }
@@ -70,7 +70,7 @@ func (s *Snapshot) PrunedEarly() uint64 { return s.prunedEarly }
 // Whole reports whether the catalog has all records of headquarters, up to its position.
 func (s *Snapshot) Whole() bool {
 	all := &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: []string{everything}}}}
-	return s.founded || s.position.Scope == scopeHash("", all)
+	return s.isHeadquarters || s.position.Scope == scopeHash("", all)
 }
 
 // NeverLostRecords reports whether a ref that was published and has no record at headquarters must have been deleted.
@@ -120,7 +120,7 @@ func (s *Snapshot) SumAt(revision uint64) ([]byte, bool) {
 	if revision == s.position.Revision {
 		return s.position.Sum, true
 	}
-	if at, ok := s.sums.Get(sumAt{revision: revision}); ok {
+	if at, ok := s.sums.Get(revisionSum{revision: revision}); ok {
 		return at.sum, true
 	}
 	sum := s.at(revision).GetSum()
@@ -135,7 +135,7 @@ func (s *Snapshot) Foreign(position *catalogv1.Position) bool {
 // relationTo returns the relation of a child's position, without comparing scopes.
 func (s *Snapshot) relationTo(child *catalogv1.Position) Relation {
 	switch {
-	case s.position.Epoch == "" || s.resync != "" || s.partial != nil:
+	case s.position.Epoch == "" || s.resyncID != "" || s.partial != nil:
 		return RelationAhead // this catalog is incomplete, so it can neither be sent nor be called foreign
 	case child.GetEpoch() == "":
 		return RelationFollows

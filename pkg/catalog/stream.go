@@ -53,13 +53,13 @@ func (s *Snapshot) items(put func(*catalogv1.SnapshotItem)) {
 		Position:     s.position,
 		Ancestors:    s.ancestors,
 		Settings:     s.settings,
-		Resync:       s.resync,
-		Founded:      s.founded,
+		Resync:       s.resyncID,
+		Founded:      s.isHeadquarters,
 		Demand:       s.demand,
-		Pruned:       s.pruned,
-		Accepted:     s.accepted,
-		Replacing:    s.replacing,
-		Restoring:    s.restoring,
+		Pruned:       s.prunedThrough,
+		Accepted:     s.acceptedEpoch,
+		Replacing:    s.replacingEpoch,
+		Restoring:    s.restoreID,
 		Policies:     s.policies,
 		Freeze:       s.freeze,
 		FreezesAbove: s.freezesAbove,
@@ -69,13 +69,13 @@ func (s *Snapshot) items(put func(*catalogv1.SnapshotItem)) {
 		Access:       s.access,
 		Tokens:       s.tokens,
 		Plans:        s.plans,
-		Archived:     lastArchived(s.archived, maxArchiveSaved),
+		Archived:     lastArchived(s.archived, maxSavedArchiveBytes),
 		Released:     s.released,
 		Undone:       s.undone,
 		RateOverride: s.rateOverride,
 		Partial:      s.partial,
 		WasComplete:  s.wasComplete,
-		Difference:   s.difference,
+		Difference:   s.resyncIsDifference,
 		PrunedEarly:  s.prunedEarly,
 		Recovery:     s.recovery,
 	}
@@ -322,7 +322,7 @@ func (m *Machine) restore(item *catalogv1.SnapshotItem, first bool) error {
 	case *catalogv1.SnapshotItem_Rollout:
 		refusal = validateRollout(k.Rollout)
 		if refusal == nil {
-			if !m.founded && m.restoring == "" {
+			if !m.isHeadquarters && m.restoreID == "" {
 				return corrupt("a rollout below headquarters")
 			}
 			m.rollouts.Set(k.Rollout)
@@ -419,19 +419,19 @@ func (m *Machine) restoreHeader(h *catalogv1.SnapshotHeader) error {
 		return err
 	}
 	m.ancestors = h.Ancestors
-	m.founded = h.Founded
-	m.resync = h.Resync
+	m.isHeadquarters = h.Founded
+	m.resyncID = h.Resync
 	m.demand = h.Demand
-	m.pruned = h.Pruned
-	m.accepted = h.Accepted
-	m.replacing = h.Replacing
-	m.restoring = h.Restoring
+	m.prunedThrough = h.Pruned
+	m.acceptedEpoch = h.Accepted
+	m.replacingEpoch = h.Replacing
+	m.restoreID = h.Restoring
 	m.groupLevel = h.Level
 	m.prunedEarly = h.PrunedEarly
 	m.recovery = h.Recovery
 	m.position = p
 	if len(p.Sum) == sumSize {
-		m.moveTo(p)
+		m.setPosition(p)
 	}
 	return nil
 }
@@ -512,13 +512,13 @@ func (m *Machine) finish(in *itemReader, t *catalogv1.SnapshotTrailer, sum []byt
 		return corrupt("%d items instead of %d", in.items, t.Items)
 	case !bytes.Equal(t.Sha256, sum):
 		return corrupt("its checksum does not match")
-	case m.resync == "" && m.resyncSeen.Len() > 0:
+	case m.resyncID == "" && m.resyncSeen.Len() > 0:
 		return corrupt("refs of a resync without its ID")
 	}
 	if err := validateArchived(m.archived...); err != nil {
 		return corrupt("%v", err)
 	}
-	if m.restoring == "" { // otherwise its records may still follow
+	if m.restoreID == "" { // otherwise its records may still follow
 		if err := m.checkRollouts(); err != nil {
 			return err
 		}

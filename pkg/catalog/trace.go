@@ -14,7 +14,7 @@ import (
 // restored from a snapshot removes the tag in a trace of its own.
 
 // editable reports whether records are edited here. Only then are there rollouts.
-func (s *state) editable() bool { return s.founded || s.restoring != "" }
+func (s *state) editable() bool { return s.isHeadquarters || s.restoreID != "" }
 
 // withoutTraces returns a record as snapshots contain it.
 func (s *state) withoutTraces(rec *catalogv1.Record) *catalogv1.Record {

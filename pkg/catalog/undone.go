@@ -42,7 +42,7 @@ func (m *Machine) keepUndone(r *catalogv1.Rollout) {
 
 // archivedOutline returns an archived rollout without its groups and steps; nil if it is not kept.
 func (s *state) archivedOutline(id string) *catalogv1.Rollout {
-	at := s.archivedAt(id)
+	at := s.archivedIndex(id)
 	if at < 0 {
 		return nil
 	}
@@ -74,7 +74,7 @@ func (s *state) undoneImage(
 			r.Undone = nil
 			r.Waves = []*catalogv1.RolloutWave{{Name: x.Wave, Reason: x.Undone.Reason, Gates: []*catalogv1.RolloutGate{{Result: GateFailed}}}}
 		}
-		if at := s.archivedAt(x.Rollout); at >= 0 {
+		if at := s.archivedIndex(x.Rollout); at >= 0 {
 			if whole, err := Unarchive(s.archived[at]); err == nil && failed(whole) {
 				r = whole
 			}

@@ -98,7 +98,7 @@ func (v View) Position() *catalogv1.Position {
 }
 
 // Pruned returns the revision up to which tombstones may be missing from the view.
-func (v View) Pruned() uint64 { return v.snap.pruned }
+func (v View) Pruned() uint64 { return v.snap.prunedThrough }
 
 // Match reports whether a record of the snapshot is in the view.
 func (v View) Match(rec *catalogv1.Record) bool {
@@ -111,14 +111,14 @@ func (v View) Match(rec *catalogv1.Record) bool {
 // including tombstones. Each ref appears once.
 func (v View) Since(revision uint64) iter.Seq[*catalogv1.Record] {
 	return func(yield func(*catalogv1.Record) bool) {
-		for p := range since(v.snap.records.byRevision, revision) {
+		for p := range afterRevision(v.snap.records.byRevision, revision) {
 			if p.revision() > v.snap.position.Revision {
 				return
 			}
 			if !v.all && !MatchScope(v.scope, p.ref().Repository) { // without unpacking it
 				continue
 			}
-			if rec := v.snap.records.open(p); v.Match(rec) && !yield(Within(rec, v.group)) {
+			if rec := v.snap.records.decode(p); v.Match(rec) && !yield(Within(rec, v.group)) {
 				return
 			}
 		}
@@ -156,7 +156,7 @@ func (v View) fill(after uint64, fits func(*catalogv1.Record) bool) (records []*
 func (v View) Relation(child *catalogv1.Position) Relation {
 	r := v.snap.relationTo(child)
 	if r == RelationFollows && (child.GetEpoch() != "" || v.partial != nil) &&
-		(child.GetScope() != v.hash || child.GetRevision() < v.snap.pruned) {
+		(child.GetScope() != v.hash || child.GetRevision() < v.snap.prunedThrough) {
 		return RelationResync // the scope was another, or a tombstone that the child has not seen may be pruned
 	}
 	return r
