@@ -18,125 +18,125 @@ import (
 
 // Who may do what is decided at headquarters. Heartbeats carry the table down, and every group stores it.
 
-// checkAccessLevel refuses a change that a member could not apply. Such an entry would stop that member.
-func (l *leadership) checkAccessLevel(c *catalogv1.Change) error {
-	if c.GetReplaceRecords() != nil && l.n.Catalog().Level() < feature.ReplaceRecords {
-		return refused("a member of group %s is too old to replace records: upgrade all of its agents", l.n.cfg.Group)
+// checkChangeLevel refuses a change that a member could not apply. Such an entry would stop that member.
+func (l *leadership) checkChangeLevel(change *catalogv1.Change) error {
+	if change.GetReplaceRecords() != nil && l.node.Catalog().Level() < feature.ReplaceRecords {
+		return refused("a member of group %s is too old to replace records: upgrade all of its agents", l.node.cfg.Group)
 	}
-	if c.GetSetPlan() != nil && l.n.Catalog().Level() < feature.Plans {
-		return refused("plans can't be stored yet: upgrade all members of %s first", l.n.cfg.Group)
+	if change.GetSetPlan() != nil && l.node.Catalog().Level() < feature.Plans {
+		return refused("plans can't be stored yet: upgrade all members of %s first", l.node.cfg.Group)
 	}
-	if c.GetAddFreezeException() != nil && l.n.Catalog().Level() < feature.FreezeExceptions {
-		return refused("a rollback can't pass the freeze of %s yet: upgrade all of its agents", l.n.cfg.Group)
+	if change.GetAddFreezeException() != nil && l.node.Catalog().Level() < feature.FreezeExceptions {
+		return refused("a rollback can't pass the freeze of %s yet: upgrade all of its agents", l.node.cfg.Group)
 	}
-	if c.GetUnpublish().GetPurge() && l.n.Catalog().Level() < feature.Lifecycle {
-		return refused("images can't be purged yet: upgrade all members of %s first", l.n.cfg.Group)
+	if change.GetUnpublish().GetPurge() && l.node.Catalog().Level() < feature.Lifecycle {
+		return refused("images can't be purged yet: upgrade all members of %s first", l.node.cfg.Group)
 	}
-	if (c.GetSetBudgets() != nil || c.GetSetRateOverride() != nil) && l.n.Catalog().Level() < feature.Lifecycle {
-		return refused("budgets can't be stored yet: upgrade all members of %s first", l.n.cfg.Group)
+	if (change.GetSetBudgets() != nil || change.GetSetRateOverride() != nil) && l.node.Catalog().Level() < feature.Lifecycle {
+		return refused("budgets can't be stored yet: upgrade all members of %s first", l.node.cfg.Group)
 	}
-	if c.GetSetGroupConfigs() != nil && l.n.Catalog().Level() < feature.GroupConfigs {
-		return refused("the settings of groups can't be stored yet: upgrade all members of %s first", l.n.cfg.Group)
+	if change.GetSetGroupConfigs() != nil && l.node.Catalog().Level() < feature.GroupConfigs {
+		return refused("the settings of groups can't be stored yet: upgrade all members of %s first", l.node.cfg.Group)
 	}
-	if c.GetApplySettings() != nil && l.n.Catalog().Level() < feature.ApplySettings {
-		return refused("settings can't be changed in one step yet: upgrade all members of %s first", l.n.cfg.Group)
+	if change.GetApplySettings() != nil && l.node.Catalog().Level() < feature.ApplySettings {
+		return refused("settings can't be changed in one step yet: upgrade all members of %s first", l.node.cfg.Group)
 	}
-	if c.GetSetPullAccess() != nil && l.n.Catalog().Level() < feature.PullAccounts {
-		return refused("pull accounts can't be stored yet: upgrade all members of %s first", l.n.cfg.Group)
+	if change.GetSetPullAccess() != nil && l.node.Catalog().Level() < feature.PullAccounts {
+		return refused("pull accounts can't be stored yet: upgrade all members of %s first", l.node.cfg.Group)
 	}
-	isRecovery := c.GetSetRecovery() != nil || c.GetTakeBack() != nil || c.GetRestoreAccess() != nil
-	if isRecovery && l.n.Catalog().Level() < feature.Recovery {
-		return refused("a decision about a restore can't be stored yet: upgrade all members of %s first", l.n.cfg.Group)
+	isRecovery := change.GetSetRecovery() != nil || change.GetTakeBack() != nil || change.GetRestoreAccess() != nil
+	if isRecovery && l.node.Catalog().Level() < feature.Recovery {
+		return refused("a decision about a restore can't be stored yet: upgrade all members of %s first", l.node.cfg.Group)
 	}
-	switch c.GetKind().(type) {
+	switch change.GetKind().(type) {
 	case *catalogv1.Change_SetAccess, *catalogv1.Change_AddToken, *catalogv1.Change_DeleteToken,
 		*catalogv1.Change_UseToken, *catalogv1.Change_SetRevocation, *catalogv1.Change_SetAuthority:
 	default:
 		return nil
 	}
-	if l.n.Catalog().Level() >= feature.Access {
+	if l.node.Catalog().Level() >= feature.Access {
 		return nil
 	}
 	return refused("a member of group %s is too old to store who may do what: upgrade all of its agents",
-		l.n.cfg.Group)
+		l.node.cfg.Group)
 }
 
 // changedAccess returns the access table for a heartbeat; nil if it is as last sent.
 func (s *childSender) changedAccess() *catalogv1.Access {
-	n := s.l.n
-	snap := n.Catalog()
-	if s.l.restores.Load() > 0 || recovery.IsPending(snap.Recovery()) {
+	node := s.leader.node
+	snap := node.Catalog()
+	if s.leader.activeRestores.Load() > 0 || recovery.IsPending(snap.Recovery()) {
 		return nil // the saved table comes last, and a child may still return a newer one
 	}
-	now := s.tableFor(s.l.tableToPassOn(snap))
-	if epoch := snap.Position().GetEpoch(); n.cfg.headquarters() && now.GetEpoch() != epoch {
+	table := s.narrowAccess(s.leader.tableToPassOn(snap))
+	if epoch := snap.Position().GetEpoch(); node.cfg.isHeadquarters() && table.GetEpoch() != epoch {
 		// Even an empty table replaces that of an earlier headquarters. One that a restore has left unchanged still
 		// names the epoch before it, which is no ancestor.
-		now = proto.CloneOf(cmp.Or(now, &catalogv1.Access{}))
-		now.Epoch = epoch
+		table = proto.CloneOf(cmp.Or(table, &catalogv1.Access{}))
+		table.Epoch = epoch
 	}
-	if len(now.GetPeople())+len(now.GetMerged()) > 0 { // only this group uses them, and they are not signed
-		now = proto.CloneOf(now)
-		now.People = nil
-		now.Merged = nil
+	if len(table.GetPeople())+len(table.GetMerged()) > 0 { // only this group uses them, and they are not signed
+		table = proto.CloneOf(table)
+		table.People = nil
+		table.Merged = nil
 	}
-	if n.cfg.headquarters() {
-		now = n.trust.signAccess(now, n.Catalog())
+	if node.cfg.isHeadquarters() {
+		table = node.trust.signAccess(table, node.Catalog())
 	}
-	if now == nil || s.access != nil && proto.Equal(now, s.access) {
+	if table == nil || s.sentAccess != nil && proto.Equal(table, s.sentAccess) {
 		return nil
 	}
-	s.access = now
-	return now
+	s.sentAccess = table
+	return table
 }
 
-// tableFor returns an access table with only those hashes of pull accounts that the child needs.
-func (s *childSender) tableFor(table *catalogv1.Access) *catalogv1.Access {
-	if table != s.whole { // each heartbeat asks
-		s.whole = table
-		s.narrowed = pull.Narrow(table, s.group)
+// narrowAccess returns an access table with only those hashes of pull accounts that the child needs.
+func (s *childSender) narrowAccess(table *catalogv1.Access) *catalogv1.Access {
+	if table != s.fullAccess { // each heartbeat asks
+		s.fullAccess = table
+		s.narrowedAccess = pull.Narrow(table, s.group)
 	}
-	return s.narrowed
+	return s.narrowedAccess
 }
 
 // checkGrants ends the stream if headquarters now grants more or less to the child, which then attaches again.
 func (s *childSender) checkGrants() error {
-	if proto.Equal(catalog.Union(s.l.n.Catalog().Cut(s.group, s.asked)), s.demand) {
+	if proto.Equal(catalog.Union(s.leader.node.Catalog().Cut(s.group, s.requested)), s.granted) {
 		return nil
 	}
 	return fmt.Errorf("%w: headquarters has changed what %s may have", errAgain, s.group)
 }
 
-// noteAccess stores the table that the parent reported, if it is newer. A group that has a member of an older
+// storeAccess stores the table that the parent reported, if it is newer. A group that has a member of an older
 // version stores it as soon as that member is upgraded.
-func (a *attachClient) noteAccess(ctx context.Context, w *treev1.Welcome, received *catalogv1.Access) error {
-	n := a.l.n
-	snap := n.Catalog()
+func (a *attachClient) storeAccess(ctx context.Context, welcome *treev1.Welcome, received *catalogv1.Access) error {
+	node := a.l.node
+	snap := node.Catalog()
 	a.mu.Lock()
 	a.offered.access = received
-	outdated := received.GetEpoch() == w.GetPosition().GetEpoch() && received.GetVersion() < a.offered.accessVersion
+	isOutdated := received.GetEpoch() == welcome.GetPosition().GetEpoch() && received.GetVersion() < a.offered.accessVersion
 	a.mu.Unlock()
 	// A new headquarters knows no revocations until it is restored, and has been reminded of the later ones.
-	otherEpoch := snap.Access() != nil && received.GetEpoch() != snap.Access().GetEpoch()
-	if otherEpoch && (w.GetForeignEpoch() || w.GetPosition().GetEpoch() == "" || outdated) {
+	changesEpoch := snap.Access() != nil && received.GetEpoch() != snap.Access().GetEpoch()
+	if changesEpoch && (welcome.GetForeignEpoch() || welcome.GetPosition().GetEpoch() == "" || isOutdated) {
 		return nil
 	}
 	if received == nil || snap.Level() < feature.Access {
 		return nil
 	}
-	if held := snap.Access(); !catalog.NewerAccess(received, held) && !differsInOrigins(received, held) && !n.trust.provesAccess(received, held) {
+	if held := snap.Access(); !catalog.NewerAccess(received, held) && !differsInOrigins(received, held) && !node.trust.provesAccess(received, held) {
 		return nil
 	}
-	if err := n.trust.acceptAccess(received, snap.Access()); err != nil {
-		n.trust.refuseAccess(n.log, err)
+	if err := node.trust.acceptAccess(received, snap.Access()); err != nil {
+		node.trust.refuseAccess(node.log, err)
 		return nil
 	}
-	received = keepNewerSettings(snap, received, w.GetAncestors())
-	received = pull.Narrow(received, n.cfg.Group) // an older parent passes on all hashes that it has
+	received = keepNewerSettings(snap, received, welcome.GetAncestors())
+	received = pull.Narrow(received, node.cfg.Group) // an older parent passes on all hashes that it has
 	if proto.Equal(received, snap.Access()) {
 		return nil
 	}
-	results, err := a.l.propose(ctx, actor, []*catalogv1.Change{
+	results, err := a.l.propose(ctx, leaderActor, []*catalogv1.Change{
 		{Kind: &catalogv1.Change_SetAccess{SetAccess: &catalogv1.SetAccess{Access: received}}}})
 	if err != nil {
 		return fmt.Errorf("storing who may do what: %w", err)

@@ -52,8 +52,8 @@ func (b *addressBook) setFound(id raft.ServerID, addr string) {
 	}
 }
 
-// hear records the addresses that a member has named, by site.
-func (b *addressBook) hear(member string, addrs map[string]string) {
+// noteReported records the addresses that a member has named, by site.
+func (b *addressBook) noteReported(member string, addrs map[string]string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.reported == nil {
@@ -70,8 +70,8 @@ func (b *addressBook) hear(member string, addrs map[string]string) {
 	}
 }
 
-// heardOf returns the addresses that members have named for a site. The one that the site named itself is first.
-func (b *addressBook) heardOf(site string) []string {
+// reportedFor returns the addresses that members have named for a site. The one that the site named itself is first.
+func (b *addressBook) reportedFor(site string) []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	out := []string{b.reported[site][site]}
@@ -114,11 +114,11 @@ func (n *Node) locateMembers(ctx context.Context, r *raft.Raft) {
 
 // locate returns the address at which a server's site answers; "" if there is none, or only the stored one is known.
 // The stored address comes first, so that a copy of a server does not replace one that still runs.
-func (n *Node) locate(ctx context.Context, s raft.Server) string {
-	site, _ := splitID(s.ID)
+func (n *Node) locate(ctx context.Context, server raft.Server) string {
+	site, _ := splitID(server.ID)
 	var candidates []string
-	for _, addr := range append([]string{string(s.Address), n.addressOf(s), n.cfg.Members[site],
-		n.Catalog().Member(site).GetRaftAddress()}, n.book.heardOf(site)...) {
+	for _, addr := range append([]string{string(server.Address), n.addressOf(server), n.cfg.Members[site],
+		n.Catalog().Member(site).GetRaftAddress()}, n.book.reportedFor(site)...) {
 		if addr != "" && !slices.Contains(candidates, addr) {
 			candidates = append(candidates, addr)
 		}
@@ -127,14 +127,14 @@ func (n *Node) locate(ctx context.Context, s raft.Server) string {
 		return ""
 	}
 	for _, addr := range candidates {
-		id := n.probe(ctx, addr, site)
-		if id == nil {
+		identity := n.probe(ctx, addr, site)
+		if identity == nil {
 			continue
 		}
 		// An agent that listens on several addresses may still answer at one that it no longer advertises.
-		if own := id.GetFounding()[site]; own != addr && own != "" && !isWildcard(own) {
-			if there := n.probe(ctx, own, site); there != nil && there.GetRun() == id.GetRun() {
-				return own
+		if advertised := identity.GetFounding()[site]; advertised != addr && advertised != "" && !isWildcard(advertised) {
+			if there := n.probe(ctx, advertised, site); there != nil && there.GetRun() == identity.GetRun() {
+				return advertised
 			}
 		}
 		return addr
@@ -156,41 +156,41 @@ func (n *Node) probe(ctx context.Context, addr, site string) *treev1.IdentifyRes
 	return id
 }
 
-// advertisedIn returns the raft address of a caller. An older agent names it only when it asks to join.
-func advertisedIn(h *treev1.RaftHello) string {
-	return cmp.Or(h.GetRaftAddress(), h.GetJoin().GetMember().GetRaftAddress())
+// callerRaftAddress returns the raft address of a caller. An older agent names it only when it asks to join.
+func callerRaftAddress(hello *treev1.RaftHello) string {
+	return cmp.Or(hello.GetRaftAddress(), hello.GetJoin().GetMember().GetRaftAddress())
 }
 
 // storeAddresses writes the current addresses of the servers to raft's configuration. No server's vote changes.
 func (l *leadership) storeAddresses() error {
-	done, err := l.lockMembers(l.ctx) // else a server that was just removed could be added again
+	unlock, err := l.lockMembers(l.ctx) // else a server that was just removed could be added again
 	if err != nil {
 		return err
 	}
-	defer done()
+	defer unlock()
 	servers, err := l.servers()
 	if err != nil {
 		return err
 	}
 	servers = slices.Clone(servers)
-	for i, s := range servers {
-		addr := raft.ServerAddress(l.n.addressOf(s))
+	for i, server := range servers {
+		addr := raft.ServerAddress(l.node.addressOf(server))
 		// Raft refuses an address twice. While another server still has it, as when two have swapped theirs, a zero
 		// before the port makes it another text for the same address.
-		for slices.ContainsFunc(servers, func(o raft.Server) bool { return o.ID != s.ID && o.Address == addr }) {
+		for slices.ContainsFunc(servers, func(o raft.Server) bool { return o.ID != server.ID && o.Address == addr }) {
 			host, port, _ := net.SplitHostPort(string(addr))
 			addr = raft.ServerAddress(net.JoinHostPort(host, "0"+port))
 		}
-		if addr == s.Address {
+		if addr == server.Address {
 			continue
 		}
 		// For a server that has a vote, AddNonvoter changes only the address.
-		if err := l.raft.AddNonvoter(s.ID, addr, 0, l.n.cfg.Timeouts.Call).Error(); err != nil {
-			return fmt.Errorf("server %s: %w", s.ID, err)
+		if err := l.raft.AddNonvoter(server.ID, addr, 0, l.node.cfg.Timeouts.Call).Error(); err != nil {
+			return fmt.Errorf("server %s: %w", server.ID, err)
 		}
 		servers[i].Address = addr
-		site, _ := splitID(s.ID)
-		l.n.log.Info("a member has a new address", "member", site, "address", string(addr))
+		site, _ := splitID(server.ID)
+		l.node.log.Info("a member has a new address", "member", site, "address", string(addr))
 	}
 	return nil
 }

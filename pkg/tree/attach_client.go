@@ -30,30 +30,30 @@ import (
 
 // Bounds of what a parent may send.
 const (
-	maxRedirects   = 3
-	maxRecvRecords = 4 * maxSendRecords
-	maxManifests   = 4096
-	maxManifest    = 4 << 20
-	maxParents     = 64
+	maxRedirects     = 3
+	maxRecvRecords   = 4 * maxSendRecords
+	maxManifests     = 4096
+	maxManifestBytes = 4 << 20
+	maxParents       = 64
 )
 
 type attachClientStream = grpc.BidiStreamingClient[treev1.AttachRequest, treev1.AttachResponse]
 
 // run attaches to a parent again and again until the term ends.
 func (a *attachClient) run() {
-	cfg := &a.l.n.cfg
+	cfg := &a.l.node.cfg
 	ctx := a.l.ctx
 	defer a.set(func() {
 		a.group = ""
 		a.foreignEpoch = ""
 	})
-	refusals := a.l.n.backoff(cfg.Timeouts.Backoff)
-	away := a.l.n.backoff(cfg.Timeouts.Away)
+	refusedBackoff := a.l.node.backoff(cfg.Timeouts.Backoff)
+	awayBackoff := a.l.node.backoff(cfg.Timeouts.Away)
 	// At an older parent, two roots of a group with the same path replace each other's stream again and again:
 	// slow them down.
-	replaced := a.l.n.backoff(cfg.Timeouts.Backoff)
-	logged := ""       // the error in the last log line
-	var lost time.Time // since when no parent could be reached
+	replacedBackoff := a.l.node.backoff(cfg.Timeouts.Backoff)
+	lastLogged := ""               // the error in the last log line
+	var unreachableSince time.Time // since when no parent could be reached
 	a.answerTimeout = cfg.Timeouts.Call
 	a.awaitLevel()
 	parents := a.newProber(ctx, known.Parent)
@@ -61,50 +61,50 @@ func (a *attachClient) run() {
 	defer parents.stop()
 	defer fallbacks.stop()
 	for first := 0; ctx.Err() == nil; {
-		tr := parents.attach(first)
-		first = tr.next
-		if tr.attached {
-			lost = time.Time{}
-		} else if lost.IsZero() {
-			lost = time.Now()
+		attempt := parents.attach(first)
+		first = attempt.next
+		if attempt.attached {
+			unreachableSince = time.Time{}
+		} else if unreachableSince.IsZero() {
+			unreachableSince = time.Now()
 		}
-		if !tr.attached && len(a.l.n.fallbackParents()) > 0 && time.Since(lost) >= cfg.Timeouts.Fallback &&
+		if !attempt.attached && len(a.l.node.fallbackParents()) > 0 && time.Since(unreachableSince) >= cfg.Timeouts.Fallback &&
 			ctx.Err() == nil {
-			tr = fallbacks.attach(0)
+			attempt = fallbacks.attach(0)
 		}
-		err := tr.err
+		err := attempt.err
 		if ctx.Err() != nil {
 			return
 		}
-		if tr.attached {
+		if attempt.attached {
 			a.answerTimeout = cfg.Timeouts.Call
 			parents.discardResults()
 			fallbacks.discardResults()
 		} else if errors.Is(err, errSilent) { // the answer may be on its way, behind a long queue
 			a.answerTimeout = max(min(2*a.answerTimeout, cfg.Timeouts.Silence), cfg.Timeouts.Call)
 		}
-		pauses := &away
+		pauses := &awayBackoff
 		switch {
-		case tr.refused:
-			pauses = &refusals
-		case tr.attached && errors.Is(err, errReplaced):
-			pauses = &replaced
-		case tr.attached:
-			refusals.reset()
-			away.reset()
-			replaced.reset()
+		case attempt.refused:
+			pauses = &refusedBackoff
+		case attempt.attached && errors.Is(err, errReplaced):
+			pauses = &replacedBackoff
+		case attempt.attached:
+			refusedBackoff.reset()
+			awayBackoff.reset()
+			replacedBackoff.reset()
 		}
 		a.noteDetached(err)
 		level := slog.LevelWarn
 		switch {
-		case err.Error() == logged:
+		case err.Error() == lastLogged:
 			level = slog.LevelDebug
 		case errors.Is(err, errAgain):
 			level = slog.LevelInfo
 		}
-		logged = err.Error()
-		a.l.n.log.Log(ctx, level, "not attached to a parent", "error", err)
-		if !a.l.n.pauseForParents(ctx, pauses.step(), pauses == &away) {
+		lastLogged = err.Error()
+		a.l.node.log.Log(ctx, level, "not attached to a parent", "error", err)
+		if !a.l.node.pauseForParents(ctx, pauses.step(), pauses == &awayBackoff) {
 			return
 		}
 	}
@@ -119,8 +119,8 @@ func isRefusal(err error) bool {
 	return !errors.Is(err, errAgain) && (errors.Is(err, ErrRefused) || errors.Is(err, ErrRubbish))
 }
 
-// attempt is the result of trying a list of addresses.
-type attempt struct {
+// attachAttempt is the result of trying a list of addresses.
+type attachAttempt struct {
 	// attached: one address led to a root, and the stream worked.
 	attached bool
 	// refused: every address answered, and each refused or sent invalid messages. Only a person can change
@@ -135,7 +135,7 @@ type attempt struct {
 
 // attachToAny attaches to the first address, beginning at first, that leads to a root. It returns when that
 // stream ends. If the root can't be reached where members redirect to, they are asked to relay.
-func (a *attachClient) attachToAny(ctx context.Context, addrs []string, first int, fallback bool) attempt {
+func (a *attachClient) attachToAny(ctx context.Context, addrs []string, first int, fallback bool) attachAttempt {
 	var errs []error
 	refusals := 0
 	var order []int // of the addresses: first all, then those that are asked to relay
@@ -143,40 +143,40 @@ func (a *attachClient) attachToAny(ctx context.Context, addrs []string, first in
 		order = append(order, (first+i)%len(addrs))
 	}
 	for i := 0; i < len(order); i++ {
-		at := order[i]
+		index := order[i]
 		relay := i >= len(addrs)
-		addr := addrs[at]
-		path := addrs[at]
+		addr := addrs[index]
+		route := addrs[index]
 		if relay {
-			path += " as a relay"
+			route += " as a relay"
 		}
 		for hop := range maxRedirects {
-			attached, redirect, err := a.session(ctx, addr, fallback, relay)
+			attached, redirect, err := a.runSession(ctx, addr, fallback, relay)
 			if ctx.Err() != nil || attached && !isParentFailure(err) {
-				if attached && addr == addrs[at] && !errors.Is(err, errAgain) {
-					at = (at + 1) % len(addrs)
+				if attached && addr == addrs[index] && !errors.Is(err, errAgain) {
+					index = (index + 1) % len(addrs)
 				}
-				return attempt{attached: attached, next: at, err: err}
+				return attachAttempt{attached: attached, next: index, err: err}
 			}
 			if attached {
 				a.head.Store(0) // its revision of headquarters may be invalid too
-				a.noteDetached(fmt.Errorf("%s: %w", path, err))
+				a.noteDetached(fmt.Errorf("%s: %w", route, err))
 			}
 			if redirect != "" && hop == 0 && !relay {
-				order = append(order, at)
+				order = append(order, index)
 			}
 			if relay && redirect != "" {
 				err = errors.New("it does not relay now, or its agent is too old for that")
 			}
 			if redirect == "" || redirect == addr || relay {
-				errs = append(errs, fmt.Errorf("%s: %w", path, err))
+				errs = append(errs, fmt.Errorf("%s: %w", route, err))
 				if isRefusal(err) {
 					refusals++
 				}
 				break
 			}
 			addr = redirect
-			path = addrs[at] + ", which leads to " + message.Shorten(addr)
+			route = addrs[index] + ", which leads to " + message.Shorten(addr)
 		}
 	}
 	if len(errs) == 0 {
@@ -184,39 +184,39 @@ func (a *attachClient) attachToAny(ctx context.Context, addrs []string, first in
 	}
 	// Sorted, so that the same errors give the same text and are not logged again.
 	slices.SortFunc(errs, func(x, y error) int { return strings.Compare(x.Error(), y.Error()) })
-	return attempt{refused: refusals == len(errs), next: (first + 1) % len(addrs), err: errors.Join(errs...)}
+	return attachAttempt{refused: refusals == len(errs), next: (first + 1) % len(addrs), err: errors.Join(errs...)}
 }
 
-// session attaches to one address and serves the stream until it ends.
-func (a *attachClient) session(ctx context.Context, addr string,
+// runSession attaches to one address and serves the stream until it ends.
+func (a *attachClient) runSession(ctx context.Context, addr string,
 	fallback, relay bool) (attached bool, redirect string, err error) {
-	n := a.l.n
-	h := newLiveStream(ctx)
+	node := a.l.node
+	live := newLiveStream(ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	defer h.cancel(nil)
-	answer := time.AfterFunc(a.answerTimeout, func() { h.cancel(fmt.Errorf("%w: no answer", errSilent)) })
-	defer answer.Stop()
-	why := func(err error) error {
-		if cause := context.Cause(h.ctx); cause != nil {
+	defer live.cancel(nil)
+	answerTimer := time.AfterFunc(a.answerTimeout, func() { live.cancel(fmt.Errorf("%w: no answer", errSilent)) })
+	defer answerTimer.Stop()
+	endReason := func(err error) error {
+		if cause := context.Cause(live.ctx); cause != nil {
 			return cause
 		}
 		return fromStream(err)
 	}
-	conn, err := n.cfg.Dial(h.ctx, addr)
+	conn, err := node.cfg.Dial(live.ctx, addr)
 	if err != nil {
-		return false, "", why(err)
+		return false, "", endReason(err)
 	}
-	hello := a.hello()
+	hello := a.newHello()
 	hello.Relay = relay
 	plain, conn := conn, deflate.Conn(conn)
-	stream, resp, err := greet(h.ctx, conn, hello)
+	stream, resp, err := openAttachStream(live.ctx, conn, hello)
 	if status.Code(err) == codes.Unimplemented { // an older agent lacks the compressor
 		conn = plain
-		stream, resp, err = greet(h.ctx, conn, hello)
+		stream, resp, err = openAttachStream(live.ctx, conn, hello)
 	}
 	if err != nil {
-		return false, "", why(err)
+		return false, "", endReason(err)
 	}
 	if r := resp.GetRedirect(); r != nil {
 		return false, r.GetFabricAddress(), fmt.Errorf("group %q has no root now",
@@ -226,82 +226,82 @@ func (a *attachClient) session(ctx context.Context, addr string,
 	if err := a.checkWelcome(stream, welcome); err != nil {
 		return false, "", err
 	}
-	answer.Stop()
-	if err := a.checkSuccessor(h.ctx, welcome); err != nil {
+	answerTimer.Stop()
+	if err := a.checkSuccessor(live.ctx, welcome); err != nil {
 		return errors.Is(err, errAgain), "", err
 	}
-	h.call = stream.Context()
-	h.touch()
-	defer a.noteHeard(h, welcome, addr)
+	live.call = stream.Context()
+	live.touch()
+	defer a.noteHeadquartersContact(live, welcome, addr)
 	routes := a.newRoutes(welcome, addr, fallback)
-	a.welcomed(welcome, addr, fallback)
-	wg.Go(func() { routes.run(h.ctx) })
-	wg.Go(func() { h.watch(n.cfg.Timeouts.Silence) })
-	wg.Go(func() { a.watchDemand(h, hello) })
-	wg.Go(func() { a.keepTunnel(h, addr, hello.GetStream()) })
-	wg.Go(func() { a.watchAccepted(h, hello.GetAccepted()) })
-	wg.Go(func() { a.acceptIfEmpty(h.ctx, welcome) })
+	a.noteAttached(welcome, addr, fallback)
+	wg.Go(func() { routes.run(live.ctx) })
+	wg.Go(func() { live.watch(node.cfg.Timeouts.Silence) })
+	wg.Go(func() { a.watchDemand(live, hello) })
+	wg.Go(func() { a.keepTunnel(live, addr, hello.GetStream()) })
+	wg.Go(func() { a.watchAccepted(live, hello.GetAccepted()) })
+	wg.Go(func() { a.acceptIfEmpty(live.ctx, welcome) })
 	if grouppath.Parent(welcome.GetGroup()) == "" && !fallback {
-		wg.Go(func() { a.watchHeadquarters(h, welcome, addr) })
+		wg.Go(func() { a.watchHeadquarters(live, welcome, addr) })
 	}
-	report := sync.OnceFunc(func() {
+	startUpdates := sync.OnceFunc(func() {
 		wg.Go(func() {
-			if err := a.sendUpdates(h.ctx, stream); !errors.Is(err, io.EOF) { // Recv returns the reason
-				h.cancel(err)
+			if err := a.sendUpdates(live.ctx, stream); !errors.Is(err, io.EOF) { // Recv returns the reason
+				live.cancel(err)
 			}
 		})
 	})
 	if hello.GetPosition().GetEpoch() != "" { // the first heartbeat may change what a new group subscribes to
-		report()
+		startUpdates()
 	}
 	if fallback {
-		wg.Go(func() { a.watchForParent(h) })
+		wg.Go(func() { a.watchForParent(live) })
 	} else {
-		wg.Go(func() { a.watchForNextLeader(h, routes, welcome.GetSite()) })
+		wg.Go(func() { a.watchForNextLeader(live, routes, welcome.GetSite()) })
 	}
-	if err := a.remind(h, conn, welcome); err != nil {
-		return true, "", why(err)
+	if err := a.remind(live, conn, welcome); err != nil {
+		return true, "", endReason(err)
 	}
 	if !welcome.GetForeignEpoch() { // the records of another history replace none of this one
-		wg.Go(func() { a.keepSigned(h, conn) })
+		wg.Go(func() { a.keepSigned(live, conn) })
 	}
-	return true, "", why(a.receive(h, stream, welcome, routes, hello, report))
+	return true, "", endReason(a.receive(live, stream, welcome, routes, hello, startUpdates))
 }
 
-// noteHeard remembers the last message of a stream that has ended, if that came from the group's own headquarters.
-func (a *attachClient) noteHeard(h *liveStream, w *treev1.Welcome, addr string) {
-	if grouppath.Parent(w.GetGroup()) == "" && isFollowed(w) {
-		a.heard.Store(&contact{addr, *h.lastReceived.Load()})
+// noteHeadquartersContact remembers the last message of a stream that has ended, if that came from the group's own headquarters.
+func (a *attachClient) noteHeadquartersContact(live *liveStream, welcome *treev1.Welcome, addr string) {
+	if grouppath.Parent(welcome.GetGroup()) == "" && sendsRecords(welcome) {
+		a.heard.Store(&contact{addr, *live.lastReceived.Load()})
 	}
 }
 
 // newRoutes returns the routes to the parent that has sent a welcome.
-func (a *attachClient) newRoutes(w *treev1.Welcome, addr string, fallback bool) *parentRoutes {
-	cfg := &a.l.n.cfg
+func (a *attachClient) newRoutes(welcome *treev1.Welcome, addr string, fallback bool) *parentRoutes {
+	cfg := &a.l.node.cfg
 	routes := &parentRoutes{
 		a:          a,
-		group:      w.GetGroup(),
-		gate:       Peer{Site: gateOf(w), Addr: addr},
+		group:      welcome.GetGroup(),
+		gate:       Peer{Site: connectedSite(welcome), Addr: addr},
 		role:       known.Parent,
 		configured: cfg.Parents,
-		unfollowed: !isFollowed(w) && a.isOtherHeadquarters(w),
+		unfollowed: !sendsRecords(welcome) && a.isOtherHeadquarters(welcome),
 	}
 	if fallback {
 		routes.role = known.Fallback
 		routes.configured = cfg.FallbackParents
 	}
-	routes.setMembers(w.GetParents())
-	routes.publish(w.GetParents().GetMembers(), nil) // before the first record needs a source
+	routes.setMembers(welcome.GetParents())
+	routes.publish(welcome.GetParents().GetMembers(), nil) // before the first record needs a source
 	return routes
 }
 
-// isFollowed reports whether a child takes the records of the parent that has sent a welcome.
-func isFollowed(w *treev1.Welcome) bool {
-	return !w.GetForeignEpoch() && w.GetPosition().GetEpoch() != ""
+// sendsRecords reports whether a child takes the records of the parent that has sent a welcome.
+func sendsRecords(welcome *treev1.Welcome) bool {
+	return !welcome.GetForeignEpoch() && welcome.GetPosition().GetEpoch() != ""
 }
 
-// greet opens a stream, and returns it with the answer to a hello.
-func greet(ctx context.Context, conn grpc.ClientConnInterface, hello *treev1.Hello) (
+// openAttachStream opens a stream, and returns it with the answer to a hello.
+func openAttachStream(ctx context.Context, conn grpc.ClientConnInterface, hello *treev1.Hello) (
 	attachClientStream, *treev1.AttachResponse, error,
 ) {
 	stream, err := treev1.NewTreeServiceClient(conn).Attach(ctx)
@@ -317,48 +317,48 @@ func greet(ctx context.Context, conn grpc.ClientConnInterface, hello *treev1.Hel
 	return stream, resp, err
 }
 
-func (a *attachClient) hello() *treev1.Hello {
-	n := a.l.n
-	snap := n.Catalog()
+func (a *attachClient) newHello() *treev1.Hello {
+	node := a.l.node
+	snap := node.Catalog()
 	hello := &treev1.Hello{
-		Group:         n.cfg.Group,
-		Site:          n.cfg.Site,
-		Version:       n.cfg.Version,
+		Group:         node.cfg.Group,
+		Site:          node.cfg.Site,
+		Version:       node.cfg.Version,
 		Labels:        snap.Settings().GetLabels(),
 		Position:      snap.Reached(),
-		Demand:        n.demand(),
+		Demand:        node.demand(),
 		Accepted:      snap.Accepted(),
 		Progress:      snap.Progress(),
 		Stream:        randomID(),
-		FabricAddress: n.cfg.FabricAdvertise,
+		FabricAddress: node.cfg.FabricAdvertise,
 		Cloned:        a.clonedReason(),
 		Rests:         true,
 		Holding:       snap.Holding(),
-		Partial:       n.wantedPartial(snap),
+		Partial:       node.wantedPartial(snap),
 	}
-	if c := a.heard.Load(); c != nil {
-		hello.HeardHeadquarters = durationpb.New(time.Since(c.at))
-		hello.HeadquartersAddress = c.addr
+	if contact := a.heard.Load(); contact != nil {
+		hello.HeardHeadquarters = durationpb.New(time.Since(contact.at))
+		hello.HeadquartersAddress = contact.addr
 	}
 	if hello.Partial != nil {
-		hello.Refs = n.refsToReport(snap, hello.Demand)
+		hello.Refs = node.refsToReport(snap, hello.Demand)
 	}
 	return hello
 }
 
-func (a *attachClient) checkWelcome(stream attachClientStream, w *treev1.Welcome) error {
+func (a *attachClient) checkWelcome(stream attachClientStream, welcome *treev1.Welcome) error {
 	switch {
-	case w == nil:
+	case welcome == nil:
 		return message.Errorf("the first answer is neither a welcome nor a redirect")
-	case !grouppath.Below(a.l.n.cfg.Group, w.GetGroup()):
-		return refused("group %.80q is not above %s: correct fabric.parents", w.GetGroup(), a.l.n.cfg.Group)
-	case !message.ValidText(w.GetGroup(), w.GetSite(), w.GetRelay()):
+	case !grouppath.Below(a.l.node.cfg.Group, welcome.GetGroup()):
+		return refused("group %.80q is not above %s: correct fabric.parents", welcome.GetGroup(), a.l.node.cfg.Group)
+	case !message.ValidText(welcome.GetGroup(), welcome.GetSite(), welcome.GetRelay()):
 		return message.Errorf("malformed welcome")
 	}
-	if err := a.l.n.cfg.AuthorizePeer(stream.Context(), w.GetGroup(), gateOf(w)); err != nil {
+	if err := a.l.node.cfg.AuthorizePeer(stream.Context(), welcome.GetGroup(), connectedSite(welcome)); err != nil {
 		return refused("parent: %v", err)
 	}
-	return checkParents(w.GetParents())
+	return checkParents(welcome.GetParents())
 }
 
 func checkParents(p *treev1.Parents) error {
@@ -373,52 +373,54 @@ func checkParents(p *treev1.Parents) error {
 	return checkGroupAddresses(p.GetAll(), p.GetAbove())
 }
 
-// gateOf returns the site from which a welcome has arrived: the parent's root, or a member that relays.
-func gateOf(w *treev1.Welcome) string { return cmp.Or(w.GetRelay(), w.GetSite()) }
+// connectedSite returns the site from which a welcome has arrived: the parent's root, or a member that relays.
+func connectedSite(welcome *treev1.Welcome) string {
+	return cmp.Or(welcome.GetRelay(), welcome.GetSite())
+}
 
-func (a *attachClient) welcomed(w *treev1.Welcome, addr string, fallback bool) {
-	a.l.n.metrics.attachments.Inc()
-	a.l.n.log.Info("attached to a parent", "parent", w.GetGroup(), "peer", w.GetSite(), "address", addr,
+func (a *attachClient) noteAttached(welcome *treev1.Welcome, addr string, fallback bool) {
+	a.l.node.metrics.attachments.Inc()
+	a.l.node.log.Info("attached to a parent", "parent", welcome.GetGroup(), "peer", welcome.GetSite(), "address", addr,
 		"fallback", fallback)
 	a.heartbeat.Store(0)
 	a.pause.Store(0)
-	a.head.Store(w.GetPosition().GetRevision()) // replaces what an earlier parent reported
+	a.head.Store(welcome.GetPosition().GetRevision()) // replaces what an earlier parent reported
 	a.set(func() {
-		a.group = w.GetGroup()
+		a.group = welcome.GetGroup()
 		a.state = ""
 		a.reason = ""
 		a.whyDetached = ""
 		a.foreignEpoch = ""
 		a.detached = time.Time{}
-		a.attached = a.l.n.cfg.Env.Now()
+		a.attached = a.l.node.cfg.Env.Now()
 		a.cutOff = nil
 		a.unpublished = nil
-		a.offered = offeredCatalog{ancestors: w.GetAncestors()}
+		a.offered = offeredCatalog{ancestors: welcome.GetAncestors()}
 		switch {
-		case w.GetRecovering():
-			a.foreignEpoch = w.GetPosition().GetEpoch()
+		case welcome.GetRecovering():
+			a.foreignEpoch = welcome.GetPosition().GetEpoch()
 			a.setEpochProblem("the restore of headquarters is not finished", "run this there: fanoutctl restore --finish")
-		case w.GetForeignEpoch():
-			a.foreignEpoch = w.GetPosition().GetEpoch()
-			a.setEpochProblem(a.l.n.describeForeignEpoch(a.group, a.foreignEpoch))
+		case welcome.GetForeignEpoch():
+			a.foreignEpoch = welcome.GetPosition().GetEpoch()
+			a.setEpochProblem(a.l.node.describeForeignEpoch(a.group, a.foreignEpoch))
 		case fallback:
 			a.state = string(states.Degraded)
-			a.reason = "attached to the fallback parent " + w.GetGroup() + ": no parent answers"
+			a.reason = "attached to the fallback parent " + welcome.GetGroup() + ": no parent answers"
 		}
 	})
-	a.notifyParent(w.GetGroup(), w.GetSite(), fallback, "")
+	a.notifyParent(welcome.GetGroup(), welcome.GetSite(), fallback, "")
 }
 
 // sendUpdates sends acknowledgements and health to the parent: after changes, and to show that it is alive.
 func (a *attachClient) sendUpdates(ctx context.Context, stream attachClientStream) error {
-	t := a.l.n.cfg.Timeouts
+	timeouts := a.l.node.cfg.Timeouts
 	acked, stopAcked := a.acked.Watch()
 	defer stopAcked()
 	changed, stopChanged := a.l.table.Changed.Watch()
 	defer stopChanged()
-	tick := time.NewTicker(t.Stream)
+	tick := time.NewTicker(timeouts.Stream)
 	defer tick.Stop()
-	var c health.Cursor
+	var cursor health.Cursor
 	acks := acknowledger{a: a}
 	for {
 		if ack := acks.next(); ack != nil {
@@ -427,11 +429,11 @@ func (a *attachClient) sendUpdates(ctx context.Context, stream attachClientStrea
 			}
 		}
 		for more := true; more; {
-			var u *treev1.HealthUpdate
-			u, more = a.l.table.Diff(&c)
-			if u != nil {
+			var update *treev1.HealthUpdate
+			update, more = a.l.table.Diff(&cursor)
+			if update != nil {
 				if err := stream.Send(&treev1.AttachRequest{
-					Kind: &treev1.AttachRequest_Health{Health: u}}); err != nil {
+					Kind: &treev1.AttachRequest_Health{Health: update}}); err != nil {
 					return err
 				}
 			}
@@ -443,7 +445,7 @@ func (a *attachClient) sendUpdates(ctx context.Context, stream attachClientStrea
 		case <-acked:
 		case <-changed:
 		}
-		if !pause(ctx, t.Settle) {
+		if !pause(ctx, timeouts.Settle) {
 			return context.Cause(ctx)
 		}
 	}
@@ -451,24 +453,24 @@ func (a *attachClient) sendUpdates(ctx context.Context, stream attachClientStrea
 
 // watchDemand ends the stream when the demand of this group and those below it has changed for some time. The
 // next stream asks for the new one.
-func (a *attachClient) watchDemand(h *liveStream, asked *treev1.Hello) {
-	n := a.l.n
-	changed, stop := n.fsm.changed.Watch()
+func (a *attachClient) watchDemand(live *liveStream, hello *treev1.Hello) {
+	node := a.l.node
+	changed, stop := node.fsm.changed.Watch()
 	defer stop()
 	for {
-		if now, partial := n.demand(), n.wantedPartial(n.Catalog()); !proto.Equal(now, asked.GetDemand()) ||
-			!proto.Equal(partial, asked.GetPartial()) {
-			if !pause(h.ctx, n.cfg.Timeouts.Demand) {
+		if now, partial := node.demand(), node.wantedPartial(node.Catalog()); !proto.Equal(now, hello.GetDemand()) ||
+			!proto.Equal(partial, hello.GetPartial()) {
+			if !pause(live.ctx, node.cfg.Timeouts.Demand) {
 				return
 			}
-			if proto.Equal(now, n.demand()) {
-				h.cancel(fmt.Errorf("%w: the group's demand changed", errAgain))
+			if proto.Equal(now, node.demand()) {
+				live.cancel(fmt.Errorf("%w: the group's demand changed", errAgain))
 				return
 			}
 			continue
 		}
 		select {
-		case <-h.ctx.Done():
+		case <-live.ctx.Done():
 			return
 		case <-changed:
 		}
@@ -477,17 +479,17 @@ func (a *attachClient) watchDemand(h *liveStream, asked *treev1.Hello) {
 
 // watchAccepted ends the stream when an operator accepts an epoch, as the next stream reports it to the
 // parent. When that epoch arrives, no new stream is needed.
-func (a *attachClient) watchAccepted(h *liveStream, sent string) {
-	n := a.l.n
+func (a *attachClient) watchAccepted(live *liveStream, sent string) {
+	n := a.l.node
 	changed, stop := n.fsm.changed.Watch()
 	defer stop()
 	for {
-		if now := n.Catalog().Accepted(); now != "" && now != sent {
-			h.cancel(fmt.Errorf("%w: epoch %s was accepted", errAgain, now))
+		if accepted := n.Catalog().Accepted(); accepted != "" && accepted != sent {
+			live.cancel(fmt.Errorf("%w: epoch %s was accepted", errAgain, accepted))
 			return
 		}
 		select {
-		case <-h.ctx.Done():
+		case <-live.ctx.Done():
 			return
 		case <-changed:
 		}

@@ -20,12 +20,12 @@ import (
 
 // receive processes the parent's messages. Each is committed before the next is read, so flow control bounds
 // what is in flight. It calls report when it knows the settings from headquarters.
-func (a *attachClient) receive(h *liveStream, stream attachClientStream, w *treev1.Welcome, routes *parentRoutes,
-	hello *treev1.Hello, report func()) error {
-	if err := a.restoreFreezes(h.ctx, w.GetFreezes()); err != nil {
+func (a *attachClient) receive(live *liveStream, stream attachClientStream, welcome *treev1.Welcome, routes *parentRoutes,
+	hello *treev1.Hello, startUpdates func()) error {
+	if err := a.restoreFreezes(live.ctx, welcome.GetFreezes()); err != nil {
 		return err
 	}
-	ancestors := w.GetAncestors()
+	ancestors := welcome.GetAncestors()
 	demand := hello.GetDemand()
 	var access *catalogv1.Access // as the parent reported it last
 	var keys *treev1.Trust       // the same
@@ -35,96 +35,96 @@ func (a *attachClient) receive(h *liveStream, stream attachClientStream, w *tree
 		if err != nil {
 			return err
 		}
-		h.touch()
-		switch k := resp.GetKind().(type) {
+		live.touch()
+		switch kind := resp.GetKind().(type) {
 		case *treev1.AttachResponse_Records:
-			if w.GetForeignEpoch() {
+			if welcome.GetForeignEpoch() {
 				return message.Errorf("records of a foreign epoch")
 			}
-			if d := k.Records.GetDemand(); d != nil {
+			if d := kind.Records.GetDemand(); d != nil {
 				if err := catalog.ValidateScope(d); err != nil {
 					return message.Errorf("the demand of the records: %v", err)
 				}
 				demand = d
 			}
-			h.busy.Store(true)
-			im := importOf(k.Records, ancestors, demand)
-			if k.Records.GetPartial() {
-				im.Partial = catalog.GrantedPartial(hello.GetPartial(), im)
+			live.busy.Store(true)
+			imp := importOf(kind.Records, ancestors, demand)
+			if kind.Records.GetPartial() {
+				imp.Partial = catalog.GrantedPartial(hello.GetPartial(), imp)
 			}
-			err := a.importRecords(h.ctx, k.Records, im)
-			h.busy.Store(false)
+			err := a.importRecords(live.ctx, kind.Records, imp)
+			live.busy.Store(false)
 			if err != nil {
 				return err
 			}
 			ancestors = nil
-			h.touch()
+			live.touch()
 			a.acked.Notify()
 		case *treev1.AttachResponse_Heartbeat:
-			rest.restore(k.Heartbeat)
-			a.noteHeartbeat(k.Heartbeat)
-			a.noteCloned(k.Heartbeat.GetCloned())
-			a.noteHead(k.Heartbeat.GetHead())
-			keys = cmp.Or(k.Heartbeat.GetTrust(), keys)
-			if err := a.noteTrust(h.ctx, w, keys); err != nil {
+			rest.restore(kind.Heartbeat)
+			a.noteHeartbeat(kind.Heartbeat)
+			a.noteCloned(kind.Heartbeat.GetCloned())
+			a.noteHead(kind.Heartbeat.GetHead())
+			keys = cmp.Or(kind.Heartbeat.GetTrust(), keys)
+			if err := a.noteTrust(live.ctx, welcome, keys); err != nil {
 				return err
 			}
-			a.checkParentBehind(w, k.Heartbeat.GetPosition())
-			if err := a.noteCutOff(w.GetGroup(), k.Heartbeat.GetCutOff()); err != nil {
+			a.checkParentBehind(welcome, kind.Heartbeat.GetPosition())
+			if err := a.noteCutOff(welcome.GetGroup(), kind.Heartbeat.GetCutOff()); err != nil {
 				return err
 			}
-			if err := a.noteUnpublished(k.Heartbeat.GetUnpublished()); err != nil {
+			if err := a.noteUnpublished(kind.Heartbeat.GetUnpublished()); err != nil {
 				return err
 			}
-			if err := a.noteFreezes(h.ctx, w, k.Heartbeat); err != nil {
+			if err := a.storeFreezesAbove(live.ctx, welcome, kind.Heartbeat); err != nil {
 				return err
 			}
-			if received := k.Heartbeat.GetAccess(); received != nil {
+			if received := kind.Heartbeat.GetAccess(); received != nil {
 				access = received
 			}
-			if err := a.noteAccess(h.ctx, w, access); err != nil {
+			if err := a.storeAccess(live.ctx, welcome, access); err != nil {
 				return err
 			}
-			if hello.GetPartial() != nil && a.l.n.fillsFrozen(a.l.n.Catalog()) {
+			if hello.GetPartial() != nil && a.l.node.fillsFrozen(a.l.node.Catalog()) {
 				return fmt.Errorf("%w: the group is frozen, and needs the records of older tags", errAgain)
 			}
-			report()
+			startUpdates()
 		case *treev1.AttachResponse_Parents:
-			if err := checkParents(k.Parents); err != nil {
+			if err := checkParents(kind.Parents); err != nil {
 				return err
 			}
-			routes.setMembers(k.Parents)
+			routes.setMembers(kind.Parents)
 		case *treev1.AttachResponse_Redirect:
 			return errAgain
 		default:
-			return message.Errorf("%T after the welcome", k)
+			return message.Errorf("%T after the welcome", kind)
 		}
 	}
 }
 
 // noteTrust takes over the keys that the parent has sent last. Those of a foreign epoch can only prove a successor.
-func (a *attachClient) noteTrust(ctx context.Context, w *treev1.Welcome, keys *treev1.Trust) error {
-	if w.GetForeignEpoch() {
-		return a.followSuccessor(ctx, w, keys)
+func (a *attachClient) noteTrust(ctx context.Context, welcome *treev1.Welcome, keys *treev1.Trust) error {
+	if welcome.GetForeignEpoch() {
+		return a.followSuccessor(ctx, welcome, keys)
 	}
-	a.l.n.trust.note(keys)
+	a.l.node.trust.note(keys)
 	return nil
 }
 
-// noteFreezes stores the freezes above this group if they changed. A parent knows its own freeze and those
+// storeFreezesAbove stores the freezes above this group if they changed. A parent knows its own freeze and those
 // above it. Freezes of groups between the parent and this one, as when this one is attached to a fallback
 // parent, stay. A parent without a catalog may have lost its data, so it ends no freeze.
-func (a *attachClient) noteFreezes(ctx context.Context, w *treev1.Welcome, h *treev1.Heartbeat) error {
-	n := a.l.n
-	now := a.l.n.cfg.Env.Now()
-	parent := w.GetGroup()
-	if w.GetForeignEpoch() && grouppath.Parent(parent) == "" {
+func (a *attachClient) storeFreezesAbove(ctx context.Context, welcome *treev1.Welcome, heartbeat *treev1.Heartbeat) error {
+	n := a.l.node
+	now := a.l.node.cfg.Env.Now()
+	parent := welcome.GetGroup()
+	if welcome.GetForeignEpoch() && grouppath.Parent(parent) == "" {
 		return nil // this headquarters may not know the freeze of the one that the group follows
 	}
-	known := slices.DeleteFunc(n.Catalog().Freezes(now),
+	stored := slices.DeleteFunc(n.Catalog().Freezes(now),
 		func(f *catalogv1.Freeze) bool { return f.GetGroup() == n.cfg.Group })
 	var above []*catalogv1.Freeze
-	for _, f := range h.GetFreezes() {
+	for _, f := range heartbeat.GetFreezes() {
 		switch {
 		case !grouppath.Within(parent, f.GetGroup()):
 			return message.Errorf("group %.80q reports a freeze of %.80q, which is not above it", parent,
@@ -133,9 +133,9 @@ func (a *attachClient) noteFreezes(ctx context.Context, w *treev1.Welcome, h *tr
 			above = append(above, f)
 		}
 	}
-	for _, f := range known {
-		reported := slices.ContainsFunc(above, func(o *catalogv1.Freeze) bool { return o.GetGroup() == f.GetGroup() })
-		mayBeLost := !reported && h.GetPosition().GetEpoch() == ""
+	for _, f := range stored {
+		isReported := slices.ContainsFunc(above, func(o *catalogv1.Freeze) bool { return o.GetGroup() == f.GetGroup() })
+		mayBeLost := !isReported && heartbeat.GetPosition().GetEpoch() == ""
 		if mayBeLost || grouppath.Below(f.GetGroup(), parent) {
 			above = append(above, f)
 		}
@@ -143,10 +143,10 @@ func (a *attachClient) noteFreezes(ctx context.Context, w *treev1.Welcome, h *tr
 	slices.SortFunc(above, func(x, y *catalogv1.Freeze) int {
 		return strings.Compare(x.GetGroup(), y.GetGroup())
 	})
-	if sameFreezes(above, known) {
+	if sameFreezes(above, stored) {
 		return nil
 	}
-	results, err := a.l.propose(ctx, actor, []*catalogv1.Change{
+	results, err := a.l.propose(ctx, leaderActor, []*catalogv1.Change{
 		{Kind: &catalogv1.Change_SetFreezesAbove{SetFreezesAbove: &catalogv1.SetFreezesAbove{Freezes: above}}}})
 	if err != nil {
 		return fmt.Errorf("storing freezes: %w", err)
@@ -159,38 +159,38 @@ func (a *attachClient) noteFreezes(ctx context.Context, w *treev1.Welcome, h *tr
 
 // importRecords commits one message of records. Manifests are stored first, so that they are available when a
 // record appears.
-func (a *attachClient) importRecords(ctx context.Context, r *treev1.Records, im *catalogv1.Import) error {
-	n := a.l.n
-	if len(r.GetRecords()) > maxRecvRecords || len(r.GetManifests()) > maxManifests {
-		return message.Errorf("%d records and %d manifests in one message", len(r.GetRecords()),
-			len(r.GetManifests()))
+func (a *attachClient) importRecords(ctx context.Context, msg *treev1.Records, imp *catalogv1.Import) error {
+	node := a.l.node
+	if len(msg.GetRecords()) > maxRecvRecords || len(msg.GetManifests()) > maxManifests {
+		return message.Errorf("%d records and %d manifests in one message", len(msg.GetRecords()),
+			len(msg.GetManifests()))
 	}
-	if err := checkManifests(r.GetManifests()); err != nil {
+	if err := checkManifests(msg.GetManifests()); err != nil {
 		return err
 	}
-	if len(r.GetManifests()) > 0 && n.cfg.Manifests != nil {
-		if err := n.cfg.Manifests.Put(r.GetManifests()); err != nil {
-			n.log.Warn("storing manifests that came with records", "error", err) // they are fetched when needed
+	if len(msg.GetManifests()) > 0 && node.cfg.Manifests != nil {
+		if err := node.cfg.Manifests.Put(msg.GetManifests()); err != nil {
+			node.log.Warn("storing manifests that came with records", "error", err) // they are fetched when needed
 		}
 	}
-	if im.End {
-		if err := a.keepTombstones(ctx, im); err != nil {
+	if imp.End {
+		if err := a.keepTombstones(ctx, imp); err != nil {
 			return err
 		}
 	}
-	reached := n.Catalog().Reached().GetRevision()
-	if err := a.commit(ctx, im); err != nil {
+	reached := node.Catalog().Reached().GetRevision()
+	if err := a.commitImport(ctx, imp); err != nil {
 		return err
 	}
-	n.trust.imported(im.Records, reached, n.Catalog())
-	n.metrics.received.Add(float64(len(r.GetRecords())))
-	a.noteHead(r.GetPosition().GetRevision())
+	node.trust.imported(imp.Records, reached, node.Catalog())
+	node.metrics.received.Add(float64(len(msg.GetRecords())))
+	a.noteHead(msg.GetPosition().GetRevision())
 	return nil
 }
 
-// commit commits one import.
-func (a *attachClient) commit(ctx context.Context, im *catalogv1.Import) error {
-	results, err := a.l.propose(ctx, actor, []*catalogv1.Change{{Kind: &catalogv1.Change_Import{Import: im}}})
+// commitImport commits one import.
+func (a *attachClient) commitImport(ctx context.Context, imp *catalogv1.Import) error {
+	results, err := a.l.propose(ctx, leaderActor, []*catalogv1.Change{{Kind: &catalogv1.Change_Import{Import: imp}}})
 	if err != nil {
 		return fmt.Errorf("importing records: %w", err)
 	}
@@ -204,25 +204,25 @@ func (a *attachClient) commit(ctx context.Context, im *catalogv1.Import) error {
 	}
 }
 
-func importOf(r *treev1.Records, ancestors []*catalogv1.Ancestor, demand *catalogv1.Scope) *catalogv1.Import {
+func importOf(msg *treev1.Records, ancestors []*catalogv1.Ancestor, demand *catalogv1.Scope) *catalogv1.Import {
 	return &catalogv1.Import{
-		Records:    r.GetRecords(),
-		Position:   r.GetPosition(),
+		Records:    msg.GetRecords(),
+		Position:   msg.GetPosition(),
 		Ancestors:  ancestors,
 		Demand:     demand,
-		Resync:     r.GetResync(),
-		End:        r.GetEnd(),
-		Pruned:     r.GetPruned(),
-		Since:      r.Since,
-		Difference: r.GetDifference(),
-		FrozenTags: r.GetFrozenTags(),
+		Resync:     msg.GetResync(),
+		End:        msg.GetEnd(),
+		Pruned:     msg.GetPruned(),
+		Since:      msg.Since,
+		Difference: msg.GetDifference(),
+		FrozenTags: msg.GetFrozenTags(),
 	}
 }
 
 func checkManifests(list []*transferv1.Manifest) error {
 	for _, m := range list {
 		sum := sha256.Sum256(m.GetContent())
-		if len(m.GetContent()) > maxManifest || m.GetDigest() != "sha256:"+hex.EncodeToString(sum[:]) {
+		if len(m.GetContent()) > maxManifestBytes || m.GetDigest() != "sha256:"+hex.EncodeToString(sum[:]) {
 			return message.Errorf("a manifest does not match its digest %.80q", m.GetDigest())
 		}
 	}
@@ -239,19 +239,19 @@ func (a *attachClient) keepTombstones(ctx context.Context, end *catalogv1.Import
 		Resync:    end.Resync,
 		Demand:    end.Demand,
 	}
-	more := a.l.n.messageBudget(1)
-	for rec := range a.l.n.Catalog().UnnamedTombstones(end) {
-		if !more(rec) {
-			if err := a.commit(ctx, part); err != nil {
+	fits := a.l.node.messageBudget(1)
+	for rec := range a.l.node.Catalog().UnnamedTombstones(end) {
+		if !fits(rec) {
+			if err := a.commitImport(ctx, part); err != nil {
 				return err
 			}
-			part.Records, more = nil, a.l.n.messageBudget(1)
-			more(rec)
+			part.Records, fits = nil, a.l.node.messageBudget(1)
+			fits(rec)
 		}
 		part.Records = append(part.Records, rec)
 	}
 	if len(part.Records) == 0 {
 		return nil
 	}
-	return a.commit(ctx, part)
+	return a.commitImport(ctx, part)
 }

@@ -23,16 +23,16 @@ type attachServerStream = grpc.BidiStreamingServer[treev1.AttachRequest, treev1.
 type child struct {
 	claimant // its root
 	group    string
-	id       string // of the stream; "" with an older agent
+	streamID string // of the stream; "" with an older agent
 	known    bool   // the site is known as one of the group's
 	demand   *catalogv1.Scope
-	src      *health.Source
+	source   *health.Source
 	stream   *liveStream
 	// The rest is guarded by leadership.mu.
-	tunnel    *tunnel  // to the child's root; nil if there is none
-	rivals    []*rival // earlier streams of the group, the newest first
-	confirmed uint64   // the number of the last heartbeat that it has confirmed
-	below     uint32   // how many groups are attached to it
+	tunnel             *tunnel  // to the child's root; nil if there is none
+	rivals             []*rival // earlier streams of the group, the newest first
+	confirmedHeartbeat uint64   // the number of the last heartbeat that it has confirmed
+	childCount         uint32   // how many groups are attached to it
 }
 
 // Attach implements the tree service.
@@ -46,111 +46,111 @@ func (s *service) Attach(stream attachServerStream) error {
 		func(h *liveStream) error { return l.serveChild(h, stream) })
 }
 
-func (l *leadership) serveChild(h *liveStream, stream attachServerStream) (err error) {
+func (l *leadership) serveChild(live *liveStream, stream attachServerStream) (err error) {
 	req, err := stream.Recv()
 	if err != nil {
 		return err
 	}
 	hello := req.GetHello()
-	if err := l.checkHello(h.ctx, hello); err != nil {
+	if err := l.checkHello(live.ctx, hello); err != nil {
 		return err
 	}
 	if _, err := l.recognize(hello.GetGroup(), hello.GetSite()); err != nil {
 		return err // before anything is stored
 	}
-	if err := l.admit(h.ctx, hello); err != nil {
+	if err := l.admitChild(live.ctx, hello); err != nil {
 		return err
 	}
-	if err := l.yieldIfChildHeardFormer(h.ctx, hello); err != nil {
+	if err := l.yieldIfChildHeardFormer(live.ctx, hello); err != nil {
 		return err
 	}
-	c, err := l.addChild(hello, h)
+	child, err := l.addChild(hello, live)
 	if err != nil {
 		return err
 	}
-	defer func() { l.removeChild(c, context.Cause(h.ctx)) }()
-	l.n.log.Info("a group attached", "child", c.group, "peer", hello.GetSite(),
+	defer func() { l.removeChild(child, context.Cause(live.ctx)) }()
+	l.node.log.Info("a group attached", "child", child.group, "peer", hello.GetSite(),
 		"revision", hello.GetPosition().GetRevision())
-	defer l.superviseNewcomer(c)()
+	defer l.superviseNewcomer(child)()
 	l.inheritClone(hello)
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	defer func() { h.cancel(err) }() // with the cause, which the child receives and the log shows
-	s := newChildSender(l, stream, hello, c.src)
-	wg.Go(func() { h.cancel(s.run(h.ctx)) })
+	defer func() { live.cancel(err) }() // with the cause, which the child receives and the log shows
+	sender := newChildSender(l, stream, hello, child.source)
+	wg.Go(func() { live.cancel(sender.run(live.ctx)) })
 	for {
-		h.touch()
-		l.table.NoteContact(c.src)
+		live.touch()
+		l.table.NoteContact(child.source)
 		if req, err = stream.Recv(); err != nil {
 			return err
 		}
-		if s.welcomedFirstFollower.Swap(false) { // it answers, so it has not refused the welcome
-			if err := l.stopAwaiting(h.ctx); err != nil {
+		if sender.welcomedFirstFollower.Swap(false) { // it answers, so it has not refused the welcome
+			if err := l.stopAwaiting(live.ctx); err != nil {
 				return err
 			}
 		}
-		switch k := req.GetKind().(type) {
+		switch kind := req.GetKind().(type) {
 		case *treev1.AttachRequest_Ack:
-			l.noteAck(c, k.Ack)
+			l.noteAck(child, kind.Ack)
 		case *treev1.AttachRequest_Health:
-			if !l.isNewest(c) {
+			if !l.isNewest(child) {
 				continue
 			}
-			ignored, err := l.table.Merge(c.src, k.Health)
+			ignored, err := l.table.Merge(child.source, kind.Health)
 			if err != nil {
 				return err
 			}
 			if ignored > 0 {
-				l.n.log.Debug("ignored health that a group may not report, or that a closer source reports",
-					"child", c.group, "count", ignored)
+				l.node.log.Debug("ignored health that a group may not report, or that a closer source reports",
+					"child", child.group, "count", ignored)
 			}
-			for _, problem := range l.table.Notes(c.src) {
-				l.n.log.Warn("a part of a group's health is ignored", "child", c.group, "reason", problem)
+			for _, problem := range l.table.Notes(child.source) {
+				l.node.log.Warn("a part of a group's health is ignored", "child", child.group, "reason", problem)
 			}
-			l.noteSites(c, k.Health)
+			l.noteSites(child, kind.Health)
 		default:
-			return message.Errorf("%T after the hello", k)
+			return message.Errorf("%T after the hello", kind)
 		}
 	}
 }
 
-func (l *leadership) checkHello(ctx context.Context, h *treev1.Hello) error {
+func (l *leadership) checkHello(ctx context.Context, hello *treev1.Hello) error {
 	switch {
-	case h == nil:
+	case hello == nil:
 		return message.Errorf("the first message is not a hello")
-	case !message.ValidText(h.GetGroup(), h.GetSite(), h.GetVersion(), h.GetPosition().GetEpoch(),
-		h.GetPosition().GetScope(), h.GetAccepted(), h.GetStream(), h.GetFabricAddress(), h.GetHeadquartersAddress()) ||
-		len(h.GetPosition().GetSum()) > 64:
+	case !message.ValidText(hello.GetGroup(), hello.GetSite(), hello.GetVersion(), hello.GetPosition().GetEpoch(),
+		hello.GetPosition().GetScope(), hello.GetAccepted(), hello.GetStream(), hello.GetFabricAddress(), hello.GetHeadquartersAddress()) ||
+		len(hello.GetPosition().GetSum()) > 64:
 		return message.Errorf("malformed hello")
-	case h.GetSite() == "":
+	case hello.GetSite() == "":
 		return message.Errorf("a hello without a site")
-	case !grouppath.Below(h.GetGroup(), l.n.cfg.Group):
-		return refused("group %q is not below %s: check group and fabric.parents", h.GetGroup(), l.n.cfg.Group)
+	case !grouppath.Below(hello.GetGroup(), l.node.cfg.Group):
+		return refused("group %q is not below %s: check group and fabric.parents", hello.GetGroup(), l.node.cfg.Group)
 	}
-	if err := catalog.ValidateScope(h.GetDemand()); err != nil {
-		return message.Errorf("demand of %s: %v", h.GetGroup(), err)
+	if err := catalog.ValidateScope(hello.GetDemand()); err != nil {
+		return message.Errorf("demand of %s: %v", hello.GetGroup(), err)
 	}
-	if err := checkHeld(h); err != nil {
+	if err := checkHeld(hello); err != nil {
 		return err
 	}
-	return l.n.authorizeChild(ctx, h.GetGroup(), h.GetSite())
+	return l.node.authorizeChild(ctx, hello.GetGroup(), hello.GetSite())
 }
 
-func (l *leadership) addChild(hello *treev1.Hello, h *liveStream) (*child, error) {
+func (l *leadership) addChild(hello *treev1.Hello, live *liveStream) (*child, error) {
 	group := hello.GetGroup()
 	site := hello.GetSite()
 	known, err := l.recognize(group, site)
 	if err != nil {
 		return nil, err
 	}
-	c := &child{
-		claimant: claimant{site: site, addr: hello.GetFabricAddress(), from: callerHost(h.ctx)},
+	added := &child{
+		claimant: claimant{site: site, addr: hello.GetFabricAddress(), sourceHost: callerHost(live.ctx)},
 		group:    group,
-		id:       hello.GetStream(),
+		streamID: hello.GetStream(),
 		known:    known,
 		demand:   hello.GetDemand(),
-		src:      l.table.JoinChild(group, site, known),
-		stream:   h,
+		source:   l.table.JoinChild(group, site, known),
+		stream:   live,
 	}
 	l.mu.Lock()
 	old := l.children[group]
@@ -158,16 +158,16 @@ func (l *leadership) addChild(hello *treev1.Hello, h *liveStream) (*child, error
 		l.mu.Unlock()
 		return nil, refuseNewcomer(group, site, old.site)
 	}
-	l.children[group] = c
+	l.children[group] = added
 	if old != nil {
-		l.replaceChild(old, c)
+		l.replaceChild(old, added)
 	}
-	l.n.metrics.children.Set(float64(len(l.children)))
+	l.node.metrics.children.Set(float64(len(l.children)))
 	l.mu.Unlock()
 	if old != nil {
-		l.table.Leave(old.src, "no contact with the root of "+group)
+		l.table.Leave(old.source, "no contact with the root of "+group)
 	}
-	return c, nil
+	return added, nil
 }
 
 // isNewest reports whether a stream is the one that speaks for its group.
@@ -178,35 +178,35 @@ func (l *leadership) isNewest(c *child) bool {
 }
 
 // removeChild ends the attachment of a child whose stream has ended.
-func (l *leadership) removeChild(c *child, cause error) {
+func (l *leadership) removeChild(removed *child, cause error) {
 	l.mu.Lock()
-	var above []*child
-	newest := l.children[c.group] == c
-	l.dropRival(c)
-	if newest {
-		delete(l.children, c.group)
+	var between []*child
+	isNewest := l.children[removed.group] == removed
+	l.dropRival(removed)
+	if isNewest {
+		delete(l.children, removed.group)
 		for _, other := range l.children {
-			if grouppath.Below(c.group, other.group) {
-				above = append(above, other)
+			if grouppath.Below(removed.group, other.group) {
+				between = append(between, other)
 			}
 		}
 	}
-	l.n.metrics.children.Set(float64(len(l.children)))
+	l.node.metrics.children.Set(float64(len(l.children)))
 	l.mu.Unlock()
-	reason := "no contact with the root of " + c.group
+	reason := "no contact with the root of " + removed.group
 	level := slog.LevelInfo
-	if !newest {
+	if !isNewest {
 		level = slog.LevelDebug // the group is still attached
 	} else if isRefusal(cause) {
 		reason = fmt.Sprintf("%s; this root closed its stream: %s", reason, wording.Of(cause))
 		level = slog.LevelWarn
 	}
-	l.table.Leave(c.src, message.Shorten(reason))
-	for _, other := range above {
+	l.table.Leave(removed.source, message.Shorten(reason))
+	for _, other := range between {
 		// While the child was attached here, reports of the group between about it were ignored. With a new
 		// stream that group reports everything again.
-		other.stream.cancel(fmt.Errorf("%w: %s must be reported again", errAgain, c.group))
+		other.stream.cancel(fmt.Errorf("%w: %s must be reported again", errAgain, removed.group))
 	}
-	l.n.log.Log(l.ctx, level, "a group is no longer attached", "child", c.group, "error", cause)
+	l.node.log.Log(l.ctx, level, "a group is no longer attached", "child", removed.group, "error", cause)
 	l.wake.Notify()
 }

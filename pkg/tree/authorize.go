@@ -17,7 +17,7 @@ func (n *Node) authorizeMember(ctx context.Context, group, site string) error {
 		return fmt.Errorf("%w: site %s was removed from group %s; 'fanoutctl member add %s RAFT-ADDRESS' "+
 			"lets it in again", ErrRemoved, site, group, site)
 	}
-	if !n.memberSite(site) {
+	if !n.isMemberSite(site) {
 		return refused("site %s is not a member of group %s: raft.members at %s does not list it, and "+
 			"'fanoutctl member add %s RAFT-ADDRESS' was not called", site, group, n.cfg.Site, site)
 	}
@@ -27,23 +27,23 @@ func (n *Node) authorizeMember(ctx context.Context, group, site string) error {
 	return nil
 }
 
-// memberSite reports whether a site belongs to this group: never if the catalog has it as removed; otherwise
+// isMemberSite reports whether a site belongs to this group: never if the catalog has it as removed; otherwise
 // if the catalog, this agent's configuration or its raft log lists it. A new member has only its
 // configuration, and also accepts sites that the members in it report.
-func (n *Node) memberSite(site string) bool {
+func (n *Node) isMemberSite(site string) bool {
 	if m := n.Catalog().Member(site); m != nil {
 		return !m.Removed
 	}
 	if _, ok := n.cfg.Members[site]; ok {
 		return true
 	}
-	if vouched := n.reportedMembers.Load(); vouched != nil && (*vouched)[site] {
+	if reported := n.reportedMembers.Load(); reported != nil && (*reported)[site] {
 		return true
 	}
 	return slices.ContainsFunc(n.Servers(), func(s Server) bool { return s.Site == site })
 }
 
-// memberSites returns all sites for which memberSite is true.
+// memberSites returns all sites for which isMemberSite is true.
 func (n *Node) memberSites() []string {
 	sites := map[string]bool{}
 	for site := range n.cfg.Members {

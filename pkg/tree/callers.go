@@ -11,28 +11,28 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// callers are unknown sites of this group whose raft calls this site. A member that has lost its data, or was away
+// unknownCallers are unknown sites of this group whose raft calls this site. A member that has lost its data, or was away
 // while the others were replaced, may know none of today's members. But their root still calls it.
 //
 // A caller gets no rights by calling. It is only asked, and its answer counts if it has a root.
-type callers struct {
+type unknownCallers struct {
 	mu    sync.Mutex
 	addrs map[string]string // raft addresses by site
 }
 
 // noteCaller records the sender of a hello for a channel, if it is such a site.
-func (n *Node) noteCaller(ctx context.Context, h *treev1.RaftHello) {
-	site := h.GetSite()
-	addr := h.GetRaftAddress()
-	called, _ := splitID(raft.ServerID(h.GetChannel().GetTo()))
+func (n *Node) noteCaller(ctx context.Context, hello *treev1.RaftHello) {
+	site := hello.GetSite()
+	addr := hello.GetRaftAddress()
+	calledSite, _ := splitID(raft.ServerID(hello.GetChannel().GetTo()))
 	switch {
-	case h.GetGroup() != n.cfg.Group, called != n.cfg.Site:
+	case hello.GetGroup() != n.cfg.Group, calledSite != n.cfg.Site:
 		return
-	case h.GetChannel().GetNonvoter() && len(n.cfg.Members) == 1:
+	case hello.GetChannel().GetNonvoter() && len(n.cfg.Members) == 1:
 		return // this site was the caller's standby, and has become headquarters
 	case site == "", addr == "", !message.ValidText(site, addr):
 		return
-	case n.memberSite(site), n.Catalog().Member(site).GetRemoved():
+	case n.isMemberSite(site), n.Catalog().Member(site).GetRemoved():
 		return
 	case n.cfg.AuthorizePeer(ctx, n.cfg.Group, site) != nil:
 		return
@@ -54,9 +54,9 @@ func (n *Node) askCallers(ctx context.Context) map[string]*treev1.IdentifyRespon
 	c.mu.Unlock()
 	answers := map[string]*treev1.IdentifyResponse{}
 	for site, addr := range addrs {
-		id := n.probe(ctx, addr, site)
-		if id.GetRootRaftAddress() != "" && !n.Catalog().Member(site).GetRemoved() {
-			answers[site] = id
+		identity := n.probe(ctx, addr, site)
+		if identity.GetRootRaftAddress() != "" && !n.Catalog().Member(site).GetRemoved() {
+			answers[site] = identity
 			continue
 		}
 		c.mu.Lock()

@@ -41,17 +41,17 @@ type checksumRequest struct {
 }
 
 // requestChecksums replaces the pending request, if there is one. f.mu is held.
-func (f *fsm) requestChecksums(a checksumRequest) {
+func (f *fsm) requestChecksums(req checksumRequest) {
 	select {
 	case <-f.checksumRequests:
 	default:
 	}
-	f.checksumRequests <- a
+	f.checksumRequests <- req
 }
 
 // requestChecksums commits, at intervals, the entry that requests checksums.
 func (l *leadership) requestChecksums() {
-	tick := time.NewTicker(l.n.cfg.Timeouts.Checksum)
+	tick := time.NewTicker(l.node.cfg.Timeouts.Checksum)
 	defer tick.Stop()
 	for {
 		select {
@@ -62,9 +62,9 @@ func (l *leadership) requestChecksums() {
 		if servers, _, err := l.countServers(); err != nil || servers < 2 {
 			continue
 		}
-		if _, err := l.apply(&catalogv1.Command{Actor: actor, Checksum: randomID()}); err != nil &&
+		if _, err := l.apply(&catalogv1.Command{Actor: leaderActor, Checksum: randomID()}); err != nil &&
 			l.ctx.Err() == nil {
-			l.n.log.Debug("requesting the members' checksums failed", "error", err)
+			l.node.log.Debug("requesting the members' checksums failed", "error", err)
 		}
 	}
 }
@@ -74,50 +74,50 @@ func (l *leadership) requestChecksums() {
 func (n *Node) compareState(ctx context.Context) {
 	changed, stop := n.rosterChanged.Watch()
 	defer stop()
-	var same uint64 // the last index at which the state agreed
+	var lastAgreedIndex uint64 // the last index at which the state agreed
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case a := <-n.fsm.checksumRequests:
+		case req := <-n.fsm.checksumRequests:
 			if strings.HasSuffix(n.cfg.Version, Unversioned) {
 				continue
 			}
 			n.checksums.Store(&treev1.Checksums{
-				Id:      a.id,
-				Index:   a.index,
+				Id:      req.id,
+				Index:   req.index,
 				Version: n.cfg.Version,
-				Parts:   a.snap.Checksums(),
+				Parts:   req.snap.Checksums(),
 			})
 		case <-changed:
 		}
 		own := n.checksums.Load()
 		majority := n.currentRoster().GetChecksums()
-		if parts := differing(own, majority); len(parts) > 0 {
-			why := fmt.Sprintf("in %s, at raft index %d", strings.Join(parts, ", "), own.Index)
-			if same > 0 {
-				why += fmt.Sprintf(" and not yet at %d", same)
+		if parts := differingParts(own, majority); len(parts) > 0 {
+			reason := fmt.Sprintf("in %s, at raft index %d", strings.Join(parts, ", "), own.Index)
+			if lastAgreedIndex > 0 {
+				reason += fmt.Sprintf(" and not yet at %d", lastAgreedIndex)
 			}
-			n.stopDiverged(why)
+			n.stopDiverged(reason)
 			return
 		}
 		if own.GetId() == majority.GetId() {
-			same = own.GetIndex()
+			lastAgreedIndex = own.GetIndex()
 		}
 	}
 }
 
 // stopDiverged makes Run end, and New fail while the file exists.
-func (n *Node) stopDiverged(why string) {
-	why += fmt.Sprintf("; the others continue. To get their state, stop this agent, move 'raft' and 'store' out of %s "+
+func (n *Node) stopDiverged(reason string) {
+	reason += fmt.Sprintf("; the others continue. To get their state, stop this agent, move 'raft' and 'store' out of %s "+
 		"and start it again", n.cfg.DataDir)
-	if err := os.WriteFile(filepath.Join(n.cfg.DataDir, "raft", divergedFile), []byte(why), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(n.cfg.DataDir, "raft", divergedFile), []byte(reason), 0o600); err != nil {
 		n.log.Error("this member may start again with a state that differs from that of the others",
 			"error", err)
 	}
 	n.fsm.mu.Lock()
 	defer n.fsm.mu.Unlock()
-	_ = n.fsm.fail(fmt.Errorf("%w: %s", ErrDiverged, why)) // Run returns it
+	_ = n.fsm.fail(fmt.Errorf("%w: %s", ErrDiverged, reason)) // Run returns it
 }
 
 // divergedReason is the root's reason for a member that stopped because of its state. Older agents compare
@@ -133,15 +133,15 @@ func divergedFromText(reason string) bool { return reason == divergedReason }
 
 // checkDiverged returns why this member has stopped; nil if it has not.
 func checkDiverged(dataDir string) error {
-	why, err := os.ReadFile(filepath.Join(dataDir, "raft", divergedFile))
+	reason, err := os.ReadFile(filepath.Join(dataDir, "raft", divergedFile))
 	if err != nil {
 		return nil
 	}
-	return fmt.Errorf("%w: %s", ErrDiverged, why)
+	return fmt.Errorf("%w: %s", ErrDiverged, reason)
 }
 
-// differing returns the parts in which two states differ; none if they can't be compared.
-func differing(a, b *treev1.Checksums) (parts []string) {
+// differingParts returns the parts in which two states differ; none if they can't be compared.
+func differingParts(a, b *treev1.Checksums) (parts []string) {
 	if a.GetId() != b.GetId() || a.GetVersion() != b.GetVersion() {
 		return nil
 	}
@@ -162,8 +162,8 @@ func differing(a, b *treev1.Checksums) (parts []string) {
 // majorityChecksums returns the checksums of the majority of voters. Without a majority, split names the
 // members that differ. While some members are still computing theirs, both are as before.
 func (l *leadership) majorityChecksums() (majority *treev1.Checksums, split string) {
-	last := l.roster.Load()
-	own := l.n.checksums.Load()
+	lastRoster := l.roster.Load()
+	own := l.node.checksums.Load()
 	servers, err := l.servers()
 	if err != nil || own == nil {
 		return nil, ""
@@ -171,50 +171,50 @@ func (l *leadership) majorityChecksums() (majority *treev1.Checksums, split stri
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	voters := 0
-	have := map[string]*treev1.Checksums{}
-	for _, s := range servers {
-		if s.Suffrage != raft.Voter {
+	bySite := map[string]*treev1.Checksums{}
+	for _, server := range servers {
+		if server.Suffrage != raft.Voter {
 			continue
 		}
 		voters++
-		site, incarnation := splitID(s.ID)
-		c := own
-		if s.ID != l.n.id {
+		site, incarnation := splitID(server.ID)
+		sums := own
+		if server.ID != l.node.id {
 			f := l.followers[site]
 			if f == nil || f.checksums == nil || f.member.GetIncarnation() != incarnation {
 				continue
 			}
-			c = f.checksums
+			sums = f.checksums
 		}
 		switch {
-		case c.Id != own.Id:
-			return last.GetChecksums(), last.GetSplit()
-		case c.Version != own.Version:
+		case sums.Id != own.Id:
+			return lastRoster.GetChecksums(), lastRoster.GetSplit()
+		case sums.Version != own.Version:
 			return nil, ""
 		}
-		have[site] = c
+		bySite[site] = sums
 	}
-	others := l.differingStandbys(own)
-	for _, site := range slices.Sorted(maps.Keys(have)) {
-		same := 0
-		for _, c := range have {
-			if len(differing(have[site], c)) == 0 {
-				same++
+	differing := l.differingStandbys(own)
+	for _, site := range slices.Sorted(maps.Keys(bySite)) {
+		agreeing := 0
+		for _, sums := range bySite {
+			if len(differingParts(bySite[site], sums)) == 0 {
+				agreeing++
 			}
 		}
-		if same > max(1, voters/2) {
-			return have[site], ""
+		if agreeing > max(1, voters/2) {
+			return bySite[site], ""
 		}
-		if len(differing(have[site], own)) > 0 {
-			others[site] = have[site]
+		if len(differingParts(bySite[site], own)) > 0 {
+			differing[site] = bySite[site]
 		}
 	}
-	if len(others) == 0 {
+	if len(differing) == 0 {
 		return nil, ""
 	}
-	sites := slices.Sorted(maps.Keys(others))
+	sites := slices.Sorted(maps.Keys(differing))
 	return nil, fmt.Sprintf("the state of %s differs from that of %s at raft index %d (%s), and no majority "+
 		"says which is right",
-		strings.Join(sites, ", "), l.n.cfg.Site, own.Index,
-		strings.Join(differing(others[sites[0]], own), ", "))
+		strings.Join(sites, ", "), l.node.cfg.Site, own.Index,
+		strings.Join(differingParts(differing[sites[0]], own), ", "))
 }

@@ -23,77 +23,77 @@ import (
 
 // Bounds of one message of records. They are small because a slow link carries nothing else meanwhile.
 const (
-	maxSendRecords     = 500
-	maxSendRecordBytes = 256 << 10
-	maxSendManifests   = 1 << 20   // bytes of manifests with one message
-	maxRecordManifests = 512 << 10 // of which for one record; the rest is fetched when needed
-	maxRemembered      = 8192      // digests of sent manifests that a stream remembers
+	maxSendRecords         = 500
+	maxSendRecordBytes     = 256 << 10
+	maxSendManifestBytes   = 1 << 20   // bytes of manifests with one message
+	maxRecordManifestBytes = 512 << 10 // of which for one record; the rest is fetched when needed
+	maxSentDigests         = 8192      // digests of sent manifests that a stream remembers
 )
 
 // A message that is cut by a broken link is lost as a whole. So a series of messages begins with a part of the
 // bounds above, which a link of 64 kbit/s carries in ten seconds, and grows while the link keeps up.
 const (
-	firstShare = 16
-	quickSend  = time.Second
-	slowSend   = 4 * time.Second
+	initialSizeDivisor = 16
+	quickSend          = time.Second
+	slowSend           = 4 * time.Second
 )
 
 // childSender sends a child the records that it lacks. It reads snapshots and only ever waits for its own
 // stream, so a slow child delays no other.
 type childSender struct {
-	l       *leadership
-	stream  attachServerStream
-	group   string             // the child
-	asked   *catalogv1.Scope   // demand of the child
-	demand  *catalogv1.Scope   // the part of it that headquarters grants
-	partial *catalogv1.Partial // that it asks for; nil: all records
-	feed    catalog.Feed
-	offer   offer
-	// accepted is the epoch that an operator accepted in place of the child's.
-	accepted string
-	epoch    string
-	foreign  bool
-	// recovering means that the welcome has said so.
-	recovering bool
-	parents    *treev1.Parents
-	freezes    []*catalogv1.Freeze // as last sent
-	// unpublished pushes at headquarters, as last sent.
-	unpublished *treev1.Unpublished
-	access      *catalogv1.Access // as last sent
-	grants      *catalogv1.Access // with which the demand was cut
-	// whole is this group's access table, and narrowed is what the child gets of it.
-	whole, narrowed *catalogv1.Access
-	trust           *treev1.Trust // as last sent
-	sent            map[string]bool
-	share           int // the next message may have 1/share of the most bytes
-	// rests: the child understands Heartbeat.next, so rest chooses its heartbeats.
-	rests bool
-	rest  restingSender
-	src   *health.Source // of the child's reports
+	leader    *leadership
+	stream    attachServerStream
+	group     string             // the child
+	requested *catalogv1.Scope   // demand of the child
+	granted   *catalogv1.Scope   // the part of it that headquarters grants
+	partial   *catalogv1.Partial // that it asks for; nil: all records
+	feed      catalog.Feed
+	offer     offer
+	// acceptedEpoch is the epoch that an operator accepted in place of the child's.
+	acceptedEpoch string
+	epoch         string
+	isForeign     bool
+	// isRecovering means that the welcome has said so.
+	isRecovering bool
+	sentParents  *treev1.Parents
+	sentFreezes  []*catalogv1.Freeze // as last sent
+	// sentUnpublished pushes at headquarters, as last sent.
+	sentUnpublished *treev1.Unpublished
+	sentAccess      *catalogv1.Access // as last sent
+	checkedAccess   *catalogv1.Access // with which the demand was cut
+	// fullAccess is this group's access table, and narrowed is what the child gets of it.
+	fullAccess, narrowedAccess *catalogv1.Access
+	sentTrust                  *treev1.Trust // as last sent
+	sentManifests              map[string]bool
+	sizeDivisor                int // the next message may have 1/share of the most bytes
+	// canRest: the child understands Heartbeat.next, so rest chooses its heartbeats.
+	canRest bool
+	rest    restingSender
+	source  *health.Source // of the child's reports
 	// welcomedFirstFollower means that the child may be the first to follow a restored headquarters. The receiver reads it.
 	welcomedFirstFollower atomic.Bool
 }
 
-func newChildSender(l *leadership, stream attachServerStream, hello *treev1.Hello, src *health.Source) *childSender {
-	asked := catalog.Union(hello.GetDemand())
+func newChildSender(l *leadership, stream attachServerStream, hello *treev1.Hello, source *health.Source) *childSender {
+	requested := catalog.Union(hello.GetDemand())
 	s := &childSender{
-		l:      l,
-		stream: stream,
-		group:  hello.GetGroup(),
-		asked:  asked,
-		demand: catalog.Union(l.n.Catalog().Cut(hello.GetGroup(), asked)),
+		leader:    l,
+		stream:    stream,
+		group:     hello.GetGroup(),
+		requested: requested,
+		granted:   catalog.Union(l.node.Catalog().Cut(hello.GetGroup(), requested)),
 		feed: catalog.Feed{
 			At:       hello.GetPosition(),
 			Progress: resyncOf(hello),
 			Child:    catalog.Child{Holding: hello.GetHolding(), Refs: hello.GetRefs()},
 		},
-		accepted: hello.GetAccepted(),
-		partial:  hello.GetPartial(),
-		rests:    hello.GetRests(),
-		rest:     restingSender{timeouts: &l.n.cfg.Timeouts},
-		src:      src,
+		acceptedEpoch: hello.GetAccepted(),
+		partial:       hello.GetPartial(),
+		canRest:       hello.GetRests(),
+		rest:          restingSender{timeouts: &l.node.cfg.Timeouts},
+		source:        source,
 	}
-	s.offer = offer{demand: s.demand, announced: s.asked}
+	s.offer = offer{demand: s.granted, announced: s.requested}
 	if p := s.feed.Progress; p != nil {
 		s.offer.demand = catalog.Union(p.Demand)
 	}
@@ -101,37 +101,37 @@ func newChildSender(l *leadership, stream attachServerStream, hello *treev1.Hell
 }
 
 func (s *childSender) run(ctx context.Context) error {
-	n := s.l.n
-	changed, stop := n.fsm.changed.Watch()
+	node := s.leader.node
+	changed, stop := node.fsm.changed.Watch()
 	defer stop()
-	rosters, stopRosters := n.rosterChanged.Watch()
+	rosters, stopRosters := node.rosterChanged.Watch()
 	defer stopRosters()
-	tick := time.NewTicker(n.cfg.Timeouts.Stream)
+	tick := time.NewTicker(node.cfg.Timeouts.Stream)
 	defer tick.Stop()
-	if err := s.welcome(); err != nil {
+	if err := s.sendWelcome(); err != nil {
 		return err
 	}
-	if err := s.heartbeat(); err != nil { // replaces what the child learned from another stream
+	if err := s.sendHeartbeat(); err != nil { // replaces what the child learned from another stream
 		return err
 	}
-	for whole := true; ; {
-		s.share = firstShare
+	for sendPosition := true; ; {
+		s.sizeDivisor = initialSizeDivisor
 		for more := true; more; {
 			if err := ctx.Err(); err != nil {
 				return context.Cause(ctx)
 			}
 			var err error
-			if more, err = s.step(whole); err != nil {
+			if more, err = s.sendNext(sendPosition); err != nil {
 				return err
 			}
 		}
-		whole = false
+		sendPosition = false
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-changed:
-			if !sameFreezes(n.Catalog().Freezes(s.l.n.cfg.Env.Now()), s.freezes) || s.accessChanged() {
-				if err := s.heartbeat(); err != nil {
+			if !sameFreezes(node.Catalog().Freezes(s.leader.node.cfg.Env.Now()), s.sentFreezes) || s.accessChanged() {
+				if err := s.sendHeartbeat(); err != nil {
 					return err
 				}
 			}
@@ -147,53 +147,53 @@ func (s *childSender) run(ctx context.Context) error {
 				return err
 			}
 			s.rest.tick()
-			if s.l.hasRivals(s.group) {
+			if s.leader.hasRivals(s.group) {
 				s.rest.wake() // heartbeats show whether they are clones
 			}
-			if err := s.heartbeat(); err != nil {
+			if err := s.sendHeartbeat(); err != nil {
 				return err
 			}
-			whole = true
+			sendPosition = true
 		}
 	}
 }
 
 // accessChanged reports whether the child lacks the newest version of the access table.
 func (s *childSender) accessChanged() bool {
-	return s.l.n.Catalog().Access().GetVersion() != s.access.GetVersion()
+	return s.leader.node.Catalog().Access().GetVersion() != s.sentAccess.GetVersion()
 }
 
-func (s *childSender) welcome() error {
-	n := s.l.n
-	snap := n.Catalog().Served()
-	v := s.offer.view(snap).For(s.group).Partial(s.partial)
+func (s *childSender) sendWelcome() error {
+	node := s.leader.node
+	snap := node.Catalog().Served()
+	view := s.offer.view(snap).For(s.group).Partial(s.partial)
 	s.epoch = snap.Position().GetEpoch()
 	if err := checkNotReplaced(snap); err != nil {
 		return err
 	}
-	s.recovering = recovery.IsPending(snap.Recovery())
-	s.foreign = s.relation(v) == catalog.RelationForeign
-	s.welcomedFirstFollower.Store(!s.foreign && awaitsGroup(snap.Recovery(), s.group))
-	s.parents = s.l.parentMembers()
-	if s.foreign && !s.recovering {
-		n.log.Warn("a group holds a foreign epoch", "epoch", s.feed.At.GetEpoch(), "revision", s.feed.At.GetRevision())
+	s.isRecovering = recovery.IsPending(snap.Recovery())
+	s.isForeign = s.relation(view) == catalog.RelationForeign
+	s.welcomedFirstFollower.Store(!s.isForeign && awaitsGroup(snap.Recovery(), s.group))
+	s.sentParents = s.leader.parentMembers()
+	if s.isForeign && !s.isRecovering {
+		node.log.Warn("a group holds a foreign epoch", "epoch", s.feed.At.GetEpoch(), "revision", s.feed.At.GetRevision())
 	}
-	w := &treev1.Welcome{
-		Group:        n.cfg.Group,
-		Site:         n.cfg.Site,
-		Position:     v.Position(),
+	welcome := &treev1.Welcome{
+		Group:        node.cfg.Group,
+		Site:         node.cfg.Site,
+		Position:     view.Position(),
 		Ancestors:    snap.Ancestors(),
-		Parents:      s.parents,
-		ForeignEpoch: s.foreign,
+		Parents:      s.sentParents,
+		ForeignEpoch: s.isForeign,
 		Relay:        relayOf(s.stream.Context()),
 		Freezes:      s.lostFreezes(snap),
-		Recovering:   s.recovering,
+		Recovering:   s.isRecovering,
 	}
 	if successionOf(snap) > 0 && s.feed.At.GetEpoch() != s.epoch {
-		n.trust.renew(snap)
-		w.Trust = cmp.Or(n.trust.current(), &treev1.Trust{})
+		node.trust.renew(snap)
+		welcome.Trust = cmp.Or(node.trust.current(), &treev1.Trust{})
 	}
-	return s.stream.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Welcome{Welcome: w}})
+	return s.stream.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Welcome{Welcome: welcome}})
 }
 
 func checkNotReplaced(snap *catalog.Snapshot) error {
@@ -205,127 +205,127 @@ func checkNotReplaced(snap *catalog.Snapshot) error {
 
 // relation returns how the child must be served. A child that accepted this group's epoch gets the whole
 // catalog, whatever it has.
-func (s *childSender) relation(v catalog.View) catalog.Relation {
-	if s.recovering {
+func (s *childSender) relation(view catalog.View) catalog.Relation {
+	if s.isRecovering {
 		return catalog.RelationForeign // which older children understand, too
 	}
-	r := v.Relation(s.feed.At)
-	if r == catalog.RelationFollows && s.feed.At.GetEpoch() == "" && s.concernsFreeze() {
+	relation := view.Relation(s.feed.At)
+	if relation == catalog.RelationFollows && s.feed.At.GetEpoch() == "" && s.isAffectedByFreeze() {
 		return catalog.RelationResync // only a resync sends all frozen tags, and tells the child when it is complete
 	}
-	if r == catalog.RelationForeign && s.accepted != "" && s.accepted == v.Position().GetEpoch() {
+	if relation == catalog.RelationForeign && s.acceptedEpoch != "" && s.acceptedEpoch == view.Position().GetEpoch() {
 		return catalog.RelationResync
 	}
-	return r
+	return relation
 }
 
-// step sends the next records, if there are any; more: there may be others. Changes outside the child's scope
+// sendNext sends the next records, if there are any; more: there may be others. Changes outside the child's scope
 // only move its position. That is sent only if whole is set, from time to time, since each position is a
 // commit in the child's group.
-func (s *childSender) step(whole bool) (more bool, err error) {
-	if table := s.l.n.Catalog().Access(); table != s.grants { // before anything that it does not grant is sent
+func (s *childSender) sendNext(sendPosition bool) (more bool, err error) {
+	if table := s.leader.node.Catalog().Access(); table != s.checkedAccess { // before anything that it does not grant is sent
 		if err := s.checkGrants(); err != nil {
 			return false, err
 		}
-		s.grants = table
+		s.checkedAccess = table
 	}
-	snap := s.l.n.Catalog().Served()
+	snap := s.leader.node.Catalog().Served()
 	if err := checkNotReplaced(snap); err != nil {
 		return false, err
 	}
-	if snap.Position().GetEpoch() != s.epoch || recovery.IsPending(snap.Recovery()) != s.recovering {
+	if snap.Position().GetEpoch() != s.epoch || recovery.IsPending(snap.Recovery()) != s.isRecovering {
 		return false, fmt.Errorf("%w: the epoch changed", errAgain)
 	}
-	v := s.offer.view(snap).For(s.group).Partial(s.partial)
+	view := s.offer.view(snap).For(s.group).Partial(s.partial)
 	if s.partial != nil && s.offer.hasGrown() { // only a hello says which tags the child still shows in the new repositories
 		return false, fmt.Errorf("%w: more of the child's demand is here now", errAgain)
 	}
-	relation := s.relation(v)
-	if (relation == catalog.RelationForeign) != s.foreign {
+	relation := s.relation(view)
+	if (relation == catalog.RelationForeign) != s.isForeign {
 		return false, fmt.Errorf("%w: the child's relation to this epoch changed", errAgain)
 	}
 	switch relation {
 	case catalog.RelationResync:
-		return true, s.resync(v)
+		return true, s.sendResyncPart(view)
 	case catalog.RelationFollows:
 	case catalog.RelationForeign, catalog.RelationAhead:
 		return false, nil
 	}
-	share := s.share
-	if v.IsPartial() {
-		share = 1 // its changes can't be split
+	sizeDivisor := s.sizeDivisor
+	if view.IsPartial() {
+		sizeDivisor = 1 // its changes can't be split
 	}
-	records, reached, ok := s.feed.Changes(v, s.budget(share))
+	records, reached, ok := s.feed.Changes(view, s.budget(sizeDivisor))
 	if !ok {
-		return true, s.resync(v)
+		return true, s.sendResyncPart(view)
 	}
-	if len(records) == 0 && (!whole || proto.Equal(reached, s.feed.At)) {
+	if len(records) == 0 && (!sendPosition || proto.Equal(reached, s.feed.At)) {
 		return false, nil
 	}
-	if err := s.send(&treev1.Records{
+	if err := s.sendRecords(&treev1.Records{
 		Records:   records,
-		Manifests: s.manifests(records),
+		Manifests: s.unsentManifests(records),
 		Position:  reached,
 	}); err != nil {
 		return false, err
 	}
-	s.feed.Sent(v, reached)
+	s.feed.Sent(view, reached)
 	return true, nil
 }
 
-func (s *childSender) send(r *treev1.Records) error {
-	s.offer.announceDemand(r)
-	r.FrozenTags = s.frozenTags(r)
-	r.Records = s.l.n.trust.signRecords(r.Records, s.group, s.l.n.Catalog())
+func (s *childSender) sendRecords(msg *treev1.Records) error {
+	s.offer.announceDemand(msg)
+	msg.FrozenTags = s.frozenTags(msg)
+	msg.Records = s.leader.node.trust.signRecords(msg.Records, s.group, s.leader.node.Catalog())
 	// The child needs a new signing key before the records that it has signed. And it must know that a repository
 	// needs a login before it gets the next image there.
-	if s.l.n.trust.current() != s.trust || s.accessChanged() {
-		if err := s.heartbeat(); err != nil {
+	if s.leader.node.trust.current() != s.sentTrust || s.accessChanged() {
+		if err := s.sendHeartbeat(); err != nil {
 			return err
 		}
 	}
-	if len(r.Records) > 0 {
+	if len(msg.Records) > 0 {
 		s.rest.wake() // more may follow, so the child should soon notice if this root hangs
 	}
-	s.l.n.metrics.sent.Add(float64(len(r.Records)))
+	s.leader.node.metrics.sent.Add(float64(len(msg.Records)))
 	began := time.Now()
-	err := s.stream.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Records{Records: r}})
+	err := s.stream.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Records{Records: msg}})
 	switch took := time.Since(began); { // Send waits until earlier messages have left
 	case took < quickSend:
-		s.share = max(s.share/2, 1)
+		s.sizeDivisor = max(s.sizeDivisor/2, 1)
 	case took > slowSend:
-		s.share = min(s.share*2, firstShare)
+		s.sizeDivisor = min(s.sizeDivisor*2, initialSizeDivisor)
 	}
 	return err
 }
 
-// manifests returns the available manifests below records, without those that this stream has sent already.
-func (s *childSender) manifests(records []*catalogv1.Record) []*transferv1.Manifest {
-	store := s.l.n.cfg.Manifests
+// unsentManifests returns the available manifests below records, without those that this stream has sent already.
+func (s *childSender) unsentManifests(records []*catalogv1.Record) []*transferv1.Manifest {
+	store := s.leader.node.cfg.Manifests
 	if store == nil {
 		return nil
 	}
 	var out []*transferv1.Manifest
-	total := 0
+	totalBytes := 0
 	for _, rec := range records {
 		if catalog.Tombstone(rec) {
 			continue
 		}
-		if len(s.sent) > maxRemembered || s.sent == nil {
-			s.sent = map[string]bool{}
+		if len(s.sentManifests) > maxSentDigests || s.sentManifests == nil {
+			s.sentManifests = map[string]bool{}
 		}
-		under := 0
+		recordBytes := 0
 		for _, m := range store.Closure(rec) {
 			size := len(m.GetContent())
-			if s.sent[m.GetDigest()] || under+size > maxRecordManifests {
+			if s.sentManifests[m.GetDigest()] || recordBytes+size > maxRecordManifestBytes {
 				continue
 			}
-			if total+size > maxSendManifests/s.share {
+			if totalBytes+size > maxSendManifestBytes/s.sizeDivisor {
 				return out
 			}
-			under += size
-			total += size
-			s.sent[m.GetDigest()] = true
+			recordBytes += size
+			totalBytes += size
+			s.sentManifests[m.GetDigest()] = true
 			out = append(out, m)
 		}
 	}
@@ -333,110 +333,110 @@ func (s *childSender) manifests(records []*catalogv1.Record) []*transferv1.Manif
 }
 
 func (s *childSender) sendParents() error {
-	now := s.l.parentMembers()
-	if proto.Equal(now, s.parents) {
+	parents := s.leader.parentMembers()
+	if proto.Equal(parents, s.sentParents) {
 		return nil
 	}
-	s.parents = now
-	return s.stream.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Parents{Parents: now}})
+	s.sentParents = parents
+	return s.stream.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Parents{Parents: parents}})
 }
 
-// heartbeat sends a heartbeat, unless the stream rests and there is no news.
-func (s *childSender) heartbeat() error {
-	snap := s.l.n.Catalog().Served()
-	s.freezes = snap.Freezes(s.l.n.cfg.Env.Now())
-	h := &treev1.Heartbeat{
+// sendHeartbeat sends a heartbeat, unless the stream rests and there is no news.
+func (s *childSender) sendHeartbeat() error {
+	snap := s.leader.node.Catalog().Served()
+	s.sentFreezes = snap.Freezes(s.leader.node.cfg.Env.Now())
+	heartbeat := &treev1.Heartbeat{
 		Position:    snap.Position(),
-		Time:        timestamppb.New(s.l.n.cfg.Env.Now()),
-		Head:        s.l.head(),
-		Freezes:     s.freezes,
-		CutOff:      s.l.attach.currentCutOff(),
+		Time:        timestamppb.New(s.leader.node.cfg.Env.Now()),
+		Head:        s.leader.head(),
+		Freezes:     s.sentFreezes,
+		CutOff:      s.leader.attach.currentCutOff(),
 		Unpublished: s.changedUnpublished(),
 		Access:      s.changedAccess(),
 		Trust:       s.changedTrust(),
-		Cloned:      s.l.clonedReason(s.group),
+		Cloned:      s.leader.clonedReason(s.group),
 	}
-	if s.rests {
-		h = s.rest.shorten(h)
-		if h == nil {
+	if s.canRest {
+		heartbeat = s.rest.shorten(heartbeat)
+		if heartbeat == nil {
 			return nil
 		}
-		s.l.table.NoteRest(s.src, s.rest.pause)
+		s.leader.table.NoteRest(s.source, s.rest.pause)
 	}
-	h.Number = s.l.heartbeats.Add(1)
-	return s.stream.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Heartbeat{Heartbeat: h}})
+	heartbeat.Number = s.leader.heartbeatCount.Add(1)
+	return s.stream.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Heartbeat{Heartbeat: heartbeat}})
 }
 
 // changedTrust returns the keys of headquarters for a heartbeat; nil if they are as last sent.
 func (s *childSender) changedTrust() *treev1.Trust {
-	now := s.l.n.trust.current()
-	if now == s.trust || s.recovering {
+	current := s.leader.node.trust.current()
+	if current == s.sentTrust || s.isRecovering {
 		return nil
 	}
-	s.trust = now
-	return now
+	s.sentTrust = current
+	return current
 }
 
 func sameFreezes(a, b []*catalogv1.Freeze) bool {
 	return slices.EqualFunc(a, b, func(x, y *catalogv1.Freeze) bool { return proto.Equal(x, y) })
 }
 
-// resync sends the next part of a resync: first the newest changes, then the older records. Those come without
+// sendResyncPart sends the next part of a resync: first the newest changes, then the older records. Those come without
 // manifests if the child probably has most of their content.
-func (s *childSender) resync(v catalog.View) error {
-	if !s.feed.Resume(v) {
-		if s.offer.demand != s.demand {
-			s.offer.set(s.demand)
+func (s *childSender) sendResyncPart(view catalog.View) error {
+	if !s.feed.Resume(view) {
+		if s.offer.demand != s.granted {
+			s.offer.set(s.granted)
 			return nil
 		}
-		s.feed.Begin(v, randomID())
-		s.l.n.metrics.resyncs.Inc()
+		s.feed.Begin(view, randomID())
+		s.leader.node.metrics.resyncs.Inc()
 	}
-	id, part := s.feed.Next(v, s.budget(s.share))
-	r := &treev1.Records{
+	id, part := s.feed.Next(view, s.budget(s.sizeDivisor))
+	msg := &treev1.Records{
 		Records:    part.Records,
 		Position:   part.Position,
 		Resync:     id,
 		End:        part.End,
-		Pruned:     v.Pruned(),
+		Pruned:     view.Pruned(),
 		Since:      &part.Since,
 		Difference: part.Difference,
-		Partial:    v.IsPartial(),
+		Partial:    view.IsPartial(),
 	}
 	// A child that takes the catalog of a restored headquarters gets all records as new ones, but has their manifests.
-	replacesCatalog := s.accepted != "" && s.accepted == s.epoch
-	if !replacesCatalog && (part.Newest || part.Difference || r.Partial) {
-		r.Manifests = s.manifests(part.Records)
+	replacesCatalog := s.acceptedEpoch != "" && s.acceptedEpoch == s.epoch
+	if !replacesCatalog && (part.Newest || part.Difference || msg.Partial) {
+		msg.Manifests = s.unsentManifests(part.Records)
 	}
-	err := s.send(r)
+	err := s.sendRecords(msg)
 	if part.End {
-		s.offer.set(s.demand)
+		s.offer.set(s.granted)
 	}
 	return err
 }
 
 // messageBudget returns a function that reports for one record after another whether it fits into the same
 // message, which may have 1/share of maxSendRecordBytes.
-func (n *Node) messageBudget(share int) func(*catalogv1.Record) bool {
-	left := env.Bound(n.cfg.Env, maxSendRecords)
+func (n *Node) messageBudget(sizeDivisor int) func(*catalogv1.Record) bool {
+	recordsLeft := env.Bound(n.cfg.Env, maxSendRecords)
 	size := 0
 	return func(rec *catalogv1.Record) bool {
-		more := proto.Size(rec)
-		if left == 0 || size > 0 && size+more > maxSendRecordBytes/share {
+		recordSize := proto.Size(rec)
+		if recordsLeft == 0 || size > 0 && size+recordSize > maxSendRecordBytes/sizeDivisor {
 			return false
 		}
-		left--
-		size += more
+		recordsLeft--
+		size += recordSize
 		return true
 	}
 }
 
 // changedUnpublished returns the unpublished pushes for a heartbeat; nil if they are as last sent.
 func (s *childSender) changedUnpublished() *treev1.Unpublished {
-	now := health.InScope(s.l.roster.Load().GetUnpublished(), s.demand)
-	if s.unpublished != nil && proto.Equal(now, s.unpublished) {
+	current := health.InScope(s.leader.roster.Load().GetUnpublished(), s.granted)
+	if s.sentUnpublished != nil && proto.Equal(current, s.sentUnpublished) {
 		return nil
 	}
-	s.unpublished = now
-	return now
+	s.sentUnpublished = current
+	return current
 }

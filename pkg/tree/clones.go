@@ -27,9 +27,9 @@ const (
 
 // claimant is one of the agents that have the same name.
 type claimant struct {
-	site string
-	addr string // as it advertises it
-	from string // the host from which it connects; "" if that is not known
+	site       string
+	addr       string // as it advertises it
+	sourceHost string // the host from which it connects; "" if that is not known
 }
 
 // describeClones names two claimants, in the same order whichever came first.
@@ -40,34 +40,34 @@ func describeClones(group string, x, y claimant) string {
 		if x.site != y.site {
 			place = c.site + " " + place
 		}
-		if x.addr == y.addr && c.from != "" { // a copy whose file was not changed
-			place += " (connecting from " + c.from + ")"
+		if x.addr == y.addr && c.sourceHost != "" { // a copy whose file was not changed
+			place += " (connecting from " + c.sourceHost + ")"
 		}
 		places = append(places, place)
 	}
 	slices.Sort(places)
-	what := "be site " + x.site
+	claim := "be site " + x.site
 	if x.site != y.site {
-		what = "lead group " + group
+		claim = "lead group " + group
 	}
-	return message.Shorten("two agents claim to " + what + ", " + strings.Join(places, " and "))
+	return message.Shorten("two agents claim to " + claim + ", " + strings.Join(places, " and "))
 }
 
-// clone is what a root has seen of two agents with one name.
-type clone struct {
+// cloneEvidence is what a root has seen of two agents with one name.
+type cloneEvidence struct {
 	reason string
 	until  time.Time // it is reported until then
-	// run identifies the agent that connected as a member while another one answered at that member's address.
+	// callerRun identifies the agent that connected as a member while another one answered at that member's address.
 	// asked is when it first did so.
-	run   string
-	asked time.Time
+	callerRun string
+	firstCall time.Time
 }
 
 // noteClone reports a site of this group, or a child group, as cloned until a time. l.mu is held.
 func (l *leadership) noteClone(name, reason string, until time.Time) {
 	c := l.clones[name]
 	if c.reason != reason || c.until.IsZero() {
-		l.n.log.Warn("a machine was cloned; nothing counts as delivered there until one agent is stopped",
+		l.node.log.Warn("a machine was cloned; nothing counts as delivered there until one agent is stopped",
 			"reason", reason)
 		l.wake.Notify()
 	}
@@ -87,56 +87,56 @@ func (l *leadership) clonedReason(name string) string {
 // concerns this group itself; "" if there is none.
 func (l *leadership) reportClones() string {
 	now := time.Now()
-	own := l.attach.clonedReason()
+	ownReason := l.attach.clonedReason()
 	reasons := map[string]string{}
-	if own != "" {
-		reasons[l.n.cfg.Group] = own
+	if ownReason != "" {
+		reasons[l.node.cfg.Group] = ownReason
 	}
 	l.mu.Lock()
 	for _, name := range slices.Sorted(maps.Keys(l.clones)) {
 		switch c := l.clones[name]; {
 		case c.reason == "": // seen once
 		case now.After(c.until) && !l.hasProvedRival(name):
-			l.n.log.Info("a cloned machine is gone", "reason", c.reason)
+			l.node.log.Info("a cloned machine is gone", "reason", c.reason)
 			delete(l.clones, name)
 		default:
 			reasons[name] = c.reason
 			if !strings.Contains(name, "/") {
-				own = cmp.Or(own, c.reason)
+				ownReason = cmp.Or(ownReason, c.reason)
 			}
 		}
 	}
 	l.mu.Unlock()
 	l.table.SetCloned(reasons)
-	return own
+	return ownReason
 }
 
-// refuseNamesake returns an error if another agent than the caller answers at the address of the caller's site. A root
+// refuseClone returns an error if another agent than the caller answers at the address of the caller's site. A root
 // reports the two when the same caller comes again later: a single hello may be that of an agent that has ended since.
-func (n *Node) refuseNamesake(ctx context.Context, h *treev1.RaftHello) error {
-	original, found := n.namesake(ctx, h)
+func (n *Node) refuseClone(ctx context.Context, hello *treev1.RaftHello) error {
+	original, found := n.findOriginal(ctx, hello)
 	if !found {
 		return nil
 	}
-	caller := claimant{site: h.GetSite(), addr: advertisedIn(h), from: callerHost(ctx)}
-	reason := describeClones(n.cfg.Group, claimant{site: h.GetSite(), addr: original}, caller)
+	caller := claimant{site: hello.GetSite(), addr: callerRaftAddress(hello), sourceHost: callerHost(ctx)}
+	reason := describeClones(n.cfg.Group, claimant{site: hello.GetSite(), addr: original}, caller)
 	if l := n.leadership.Load(); l != nil {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		switch c, now := l.clones[h.GetSite()], time.Now(); {
-		case c.asked.IsZero() || c.run != h.GetRun():
-			c.run = h.GetRun()
-			c.asked = now
-			l.clones[h.GetSite()] = c
-		case now.Sub(c.asked) > n.cfg.Timeouts.Heartbeat:
-			l.noteClone(h.GetSite(), reason, now.Add(n.cfg.Timeouts.Grace))
+		switch c, now := l.clones[hello.GetSite()], time.Now(); {
+		case c.firstCall.IsZero() || c.callerRun != hello.GetRun():
+			c.callerRun = hello.GetRun()
+			c.firstCall = now
+			l.clones[hello.GetSite()] = c
+		case now.Sub(c.firstCall) > n.cfg.Timeouts.Heartbeat:
+			l.noteClone(hello.GetSite(), reason, now.Add(n.cfg.Timeouts.Grace))
 		}
 	}
 	return refused("%s: stop one of them", reason)
 }
 
-// namesake returns the address of the caller's site, if another agent than the caller answers there.
-func (n *Node) namesake(ctx context.Context, caller *treev1.RaftHello) (addr string, found bool) {
+// findOriginal returns the address of the caller's site, if another agent than the caller answers there.
+func (n *Node) findOriginal(ctx context.Context, caller *treev1.RaftHello) (addr string, found bool) {
 	if caller.GetSite() == n.cfg.Site {
 		return n.cfg.RaftAdvertise, caller.GetRun() != "" && caller.GetRun() != n.run
 	}
@@ -159,10 +159,10 @@ func (n *Node) namesake(ctx context.Context, caller *treev1.RaftHello) (addr str
 type rival struct {
 	*child
 	// A round ends when both streams have confirmed a heartbeat with a higher number than mark.
-	mark   uint64
-	rounds int
-	// ahead is since when only this stream has done so; zero if it has not.
-	ahead time.Time
+	roundStart uint64
+	rounds     int
+	// aheadSince is since when only this stream has done so; zero if it has not.
+	aheadSince time.Time
 }
 
 // isProved reports whether a rival has been seen to run beside the stream that replaced it.
@@ -185,63 +185,63 @@ func (l *leadership) hasRivals(group string) bool {
 }
 
 // replaceChild makes the earlier streams of a group the rivals of a new one, or ends them. l.mu is held.
-func (l *leadership) replaceChild(old, c *child) {
+func (l *leadership) replaceChild(old, newest *child) {
 	earlier := []*child{old}
 	for _, r := range old.rivals {
 		earlier = append(earlier, r.child)
 	}
 	old.rivals = nil
-	for _, o := range earlier {
-		if !o.known || o.id == "" || c.id == "" || len(c.rivals) == maxRivals { // without an ID it confirms nothing
-			o.stream.cancel(fmt.Errorf("%w: another root of %s attached", errReplaced, c.group))
+	for _, stream := range earlier {
+		if !stream.known || stream.streamID == "" || newest.streamID == "" || len(newest.rivals) == maxRivals { // without an ID it confirms nothing
+			stream.stream.cancel(fmt.Errorf("%w: another root of %s attached", errReplaced, newest.group))
 			continue
 		}
-		c.rivals = append(c.rivals, &rival{child: o, mark: l.heartbeats.Load()})
+		newest.rivals = append(newest.rivals, &rival{child: stream, roundStart: l.heartbeatCount.Load()})
 	}
 }
 
-// errNotReplaced makes the agent of a rival attach again, since only the newest stream reports for a group.
-var errNotReplaced = fmt.Errorf("%w: this agent should report for its group", errAgain)
+// errRivalMustReattach makes the agent of a rival attach again, since only the newest stream reports for a group.
+var errRivalMustReattach = fmt.Errorf("%w: this agent should report for its group", errAgain)
 
 // noteAck records what a stream of a child group has confirmed, and compares the streams of that group.
 func (l *leadership) noteAck(from *child, ack *treev1.Ack) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	from.confirmed = ack.GetHeartbeat()
-	from.below = ack.GetChildren()
-	c := l.children[from.group]
-	if c == nil {
+	from.confirmedHeartbeat = ack.GetHeartbeat()
+	from.childCount = ack.GetChildren()
+	newest := l.children[from.group]
+	if newest == nil {
 		return
 	}
-	named := false // with three agents, the reason stays that of two
-	for _, r := range c.rivals {
+	isCloneReported := false // with three agents, the reason stays that of two
+	for _, rival := range newest.rivals {
 		switch {
-		case r.confirmed <= r.mark:
-		case c.confirmed > r.mark:
-			r.mark = l.heartbeats.Load()
-			r.ahead = time.Time{}
-			r.rounds++
-			if !r.isProved(c) || named {
+		case rival.confirmedHeartbeat <= rival.roundStart:
+		case newest.confirmedHeartbeat > rival.roundStart:
+			rival.roundStart = l.heartbeatCount.Load()
+			rival.aheadSince = time.Time{}
+			rival.rounds++
+			if !rival.isProved(newest) || isCloneReported {
 				break
 			}
-			l.noteClone(c.group, describeClones(c.group, r.claimant, c.claimant),
-				time.Now().Add(l.n.cfg.Timeouts.Grace))
-			if r.below > c.below { // the groups below would look unreachable
-				r.stream.cancel(errNotReplaced)
+			l.noteClone(newest.group, describeClones(newest.group, rival.claimant, newest.claimant),
+				time.Now().Add(l.node.cfg.Timeouts.Grace))
+			if rival.childCount > newest.childCount { // the groups below would look unreachable
+				rival.stream.cancel(errRivalMustReattach)
 			}
-		case r.ahead.IsZero():
-			r.ahead = time.Now()
-		case !r.isProved(c) && time.Since(r.ahead) > l.n.cfg.Timeouts.Call:
-			r.stream.cancel(errNotReplaced) // the newest stream is the one whose agent has ended
+		case rival.aheadSince.IsZero():
+			rival.aheadSince = time.Now()
+		case !rival.isProved(newest) && time.Since(rival.aheadSince) > l.node.cfg.Timeouts.Call:
+			rival.stream.cancel(errRivalMustReattach) // the newest stream is the one whose agent has ended
 		}
-		named = named || r.isProved(c)
+		isCloneReported = isCloneReported || rival.isProved(newest)
 	}
 }
 
 // dropRival ends what is left of a child group's stream among the others of that group. l.mu is held.
 func (l *leadership) dropRival(c *child) {
 	for _, r := range c.rivals {
-		r.stream.cancel(errNotReplaced)
+		r.stream.cancel(errRivalMustReattach)
 	}
 	if newest := l.children[c.group]; newest != nil {
 		newest.rivals = slices.DeleteFunc(newest.rivals, func(r *rival) bool { return r.child == c })
@@ -252,7 +252,7 @@ func (l *leadership) dropRival(c *child) {
 func (l *leadership) inheritClone(hello *treev1.Hello) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	until := l.began.Add(l.n.cfg.Timeouts.Grace)
+	until := l.began.Add(l.node.cfg.Timeouts.Grace)
 	if reason := hello.GetCloned(); reason != "" && time.Now().Before(until) &&
 		l.clones[hello.GetGroup()].reason == "" {
 		l.noteClone(hello.GetGroup(), message.Shorten(reason), until)
@@ -266,7 +266,7 @@ func (a *attachClient) noteCloned(reason string) {
 		return
 	}
 	if reason != "" {
-		a.l.n.log.Warn("the parent says that this machine was cloned; stop one of the agents", "reason", reason)
+		a.l.node.log.Warn("the parent says that this machine was cloned; stop one of the agents", "reason", reason)
 	}
 	a.set(func() { a.cloned = reason })
 }
@@ -275,7 +275,7 @@ func (a *attachClient) noteCloned(reason string) {
 func (a *attachClient) clonedReason() string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if !a.detached.IsZero() && a.l.n.cfg.Env.Since(a.detached) > a.l.n.cfg.Timeouts.Silence {
+	if !a.detached.IsZero() && a.l.node.cfg.Env.Since(a.detached) > a.l.node.cfg.Timeouts.Silence {
 		a.cloned = ""
 	}
 	return a.cloned

@@ -207,7 +207,7 @@ func (t Timeouts) withDefaults() Timeouts {
 // silence is how long a member's stream to its root may be silent.
 func (t Timeouts) silence() time.Duration { return 5 * t.Stream }
 
-func (c *Config) headquarters() bool { return !strings.Contains(c.Group, "/") }
+func (c *Config) isHeadquarters() bool { return !strings.Contains(c.Group, "/") }
 
 // Check returns the errors that New would return for a configuration. It opens nothing.
 func Check(cfg Config) error {
@@ -218,28 +218,28 @@ func Check(cfg Config) error {
 // validate checks the configuration and fills in defaults.
 func (c *Config) validate() error {
 	var errs []error
-	bad := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
+	addError := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 	if c.Site == "" || strings.ContainsAny(c.Site, "/ |") {
-		bad("site %q: write a name without slashes and spaces", c.Site)
+		addError("site %q: write a name without slashes and spaces", c.Site)
 	}
 	if c.Group == "" || slices.Contains(strings.Split(c.Group, "/"), "") {
-		bad("group %q: write a path such as hq/guangdong", c.Group)
+		addError("group %q: write a path such as hq/guangdong", c.Group)
 	}
 	if c.Incarnation == "" || strings.ContainsAny(c.Incarnation, "/ |") {
-		bad("incarnation %q: it must be the ID kept in the data directory", c.Incarnation)
+		addError("incarnation %q: it must be the ID kept in the data directory", c.Incarnation)
 	}
 	if c.DataDir == "" {
-		bad("dataDir is missing")
+		addError("dataDir is missing")
 	}
 	if _, ok := c.Members[c.Site]; !ok {
-		bad("raft.members: this site, %s, is not among the founding members %v", c.Site,
+		addError("raft.members: this site, %s, is not among the founding members %v", c.Site,
 			slices.Sorted(maps.Keys(c.Members)))
 	}
 	if len(c.Members) > MaxMembers {
-		bad("raft.members: %d members, at most %d can be", len(c.Members), MaxMembers)
+		addError("raft.members: %d members, at most %d can be", len(c.Members), MaxMembers)
 	}
 	if c.RaftListen == "" && len(c.Members) > 1 {
-		bad("raft.listen is missing: the group has %d members", len(c.Members))
+		addError("raft.listen is missing: the group has %d members", len(c.Members))
 	}
 	if c.RaftAdvertise == "" {
 		c.RaftAdvertise = c.RaftListen
@@ -254,19 +254,19 @@ func (c *Config) validate() error {
 		c.Members = map[string]string{c.Site: c.RaftAdvertise}
 	}
 	switch parents := len(c.Parents) + len(c.FallbackParents); {
-	case c.headquarters() && parents > 0:
-		bad("fabric.parents: group %s is headquarters and has none; a group below is named by its path, such "+
+	case c.isHeadquarters() && parents > 0:
+		addError("fabric.parents: group %s is headquarters and has none; a group below is named by its path, such "+
 			"as %s/guangdong", c.Group, c.Group)
-	case !c.headquarters() && len(c.Parents) == 0:
-		bad("fabric.parents is missing: group %s lies below %s", c.Group, grouppath.Parent(c.Group))
+	case !c.isHeadquarters() && len(c.Parents) == 0:
+		addError("fabric.parents is missing: group %s lies below %s", c.Group, grouppath.Parent(c.Group))
 	}
 	if c.Dial == nil {
-		bad("no Dial")
+		addError("no Dial")
 	}
 	if c.Settings != nil {
 		if err := catalog.ValidateScope(&catalogv1.Scope{
 			AnyOf: []*catalogv1.Subscription{subscriptionOf(c.Settings)}}); err != nil {
-			bad("subscribe: %w", err)
+			addError("subscribe: %w", err)
 		}
 	}
 	if c.SnapshotBytes <= 0 {

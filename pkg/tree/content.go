@@ -34,10 +34,10 @@ func decodeCommand(data []byte) (*catalogv1.Command, error) {
 
 // checkSnapshot reads a snapshot up to its records. They come last, and take long to read.
 func checkSnapshot(r io.Reader) error {
-	enough := errors.New("the records begin")
-	_, err := catalog.Scan(r, func(*catalogv1.Record) error { return enough })
+	errReachedRecords := errors.New("the records begin")
+	_, err := catalog.Scan(r, func(*catalogv1.Record) error { return errReachedRecords })
 	switch {
-	case errors.Is(err, enough):
+	case errors.Is(err, errReachedRecords):
 		return nil
 	case errors.Is(err, catalog.ErrNewer):
 		return asNewer(err)

@@ -78,16 +78,16 @@ func storedConfiguration(dir string) (conf raft.Configuration, err error) {
 		}
 	}
 	files, err := filepath.Glob(filepath.Join(dir, "snapshots", "*", "meta.json"))
-	newest := uint64(0)
+	newestIndex := uint64(0)
 	for _, file := range files {
 		var meta raft.SnapshotMeta
 		data, err := os.ReadFile(file)
 		if err == nil {
 			err = json.Unmarshal(data, &meta)
 		}
-		if err == nil && meta.Index > newest && filepath.Ext(filepath.Dir(file)) != ".tmp" {
+		if err == nil && meta.Index > newestIndex && filepath.Ext(filepath.Dir(file)) != ".tmp" {
 			conf = meta.Configuration
-			newest = meta.Index
+			newestIndex = meta.Index
 		}
 	}
 	return conf, err

@@ -31,27 +31,27 @@ func (n *Node) demand() *catalogv1.Scope {
 
 // demandOf returns the demand of a snapshot, and reports whether a parent accepts it.
 func (n *Node) demandOf(snap *catalog.Snapshot) (*catalogv1.Scope, bool) {
-	parts := []any{snap.Settings(), snap.GroupConfigs(), snap.Level()}
+	inputs := []any{snap.Settings(), snap.GroupConfigs(), snap.Level()}
 	for g := range snap.Groups() {
-		parts = append(parts, g)
+		inputs = append(inputs, g)
 	}
-	return n.lastDemand.get(parts, func() (*catalogv1.Scope, bool) { return n.demands(snap).union() })
+	return n.lastDemand.get(inputs, func() (*catalogv1.Scope, bool) { return n.demands(snap).union() })
 }
 
 // demandCache caches the last demand: it is read at every commit and rarely changes.
 type demandCache struct {
-	mu    sync.Mutex
-	parts []any // pointers to messages of the catalog, which are replaced but never modified
-	scope *catalogv1.Scope
-	fits  bool
+	mu     sync.Mutex
+	inputs []any // pointers to messages of the catalog, which are replaced but never modified
+	scope  *catalogv1.Scope
+	fits   bool
 }
 
-func (c *demandCache) get(parts []any, union func() (*catalogv1.Scope, bool)) (*catalogv1.Scope, bool) {
+func (c *demandCache) get(inputs []any, compute func() (*catalogv1.Scope, bool)) (*catalogv1.Scope, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.scope == nil || !slices.Equal(c.parts, parts) {
-		c.scope, c.fits = union()
-		c.parts = parts
+	if c.scope == nil || !slices.Equal(c.inputs, inputs) {
+		c.scope, c.fits = compute()
+		c.inputs = inputs
 	}
 	return c.scope, c.fits
 }
@@ -91,10 +91,10 @@ func (d demands) fits() bool {
 	return ok
 }
 
-// admit stores a child and its demand before it is served. From then on this group demands the same from its
+// admitChild stores a child and its demand before it is served. From then on this group demands the same from its
 // own parent, even while the child is away. A child whose demand does not fit is refused.
-func (l *leadership) admit(ctx context.Context, h *treev1.Hello) error {
-	ctx, cancel := context.WithTimeout(ctx, l.n.cfg.Timeouts.Call)
+func (l *leadership) admitChild(ctx context.Context, hello *treev1.Hello) error {
+	ctx, cancel := context.WithTimeout(ctx, l.node.cfg.Timeouts.Call)
 	defer cancel()
 	select {
 	case l.demandLock <- struct{}{}: // two children could fit separately and exceed the bound together
@@ -102,36 +102,36 @@ func (l *leadership) admit(ctx context.Context, h *treev1.Hello) error {
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-	snap := l.n.Catalog()
-	known, _ := snap.Group(h.GetGroup())
-	g := &catalogv1.Group{
-		Path:     h.GetGroup(),
-		Labels:   h.GetLabels(),
-		Demand:   catalog.Union(snap.Cut(h.GetGroup(), h.GetDemand())),
-		Sites:    known.GetSites(),
-		Keep:     known.GetKeep(),
-		KeepRule: known.GetKeepRule(),
-		Own:      known.GetOwn(),
+	snap := l.node.Catalog()
+	stored, _ := snap.Group(hello.GetGroup())
+	group := &catalogv1.Group{
+		Path:     hello.GetGroup(),
+		Labels:   hello.GetLabels(),
+		Demand:   catalog.Union(snap.Cut(hello.GetGroup(), hello.GetDemand())),
+		Sites:    stored.GetSites(),
+		Keep:     stored.GetKeep(),
+		KeepRule: stored.GetKeepRule(),
+		Own:      stored.GetOwn(),
 	}
-	if v := groupconfig.Resolve(nil, snap.GroupConfigs(), g.Path); h.GetPosition().GetEpoch() == "" &&
+	if v := groupconfig.Resolve(nil, snap.GroupConfigs(), group.Path); hello.GetPosition().GetEpoch() == "" &&
 		(v.GetRepositories() != nil || v.GetExclude() != nil) {
-		g.Demand = known.GetDemand() // a new group may not know its subscription yet, so its report counts
+		group.Demand = stored.GetDemand() // a new group may not know its subscription yet, so its report counts
 	}
-	g.Leftovers = l.leftoversOf(known, g)
-	changes, refusal := l.makeSpace(snap, g)
+	group.Leftovers = l.leftoversOf(stored, group)
+	changes, refusal := l.makeRoomForDemand(snap, group)
 	switch {
-	case refusal == nil && !proto.Equal(known, g):
-		changes = append(changes, setGroup(g))
-	case refusal != nil && (known == nil || known.GetDemand() != nil && !l.n.demandFits(snap)):
+	case refusal == nil && !proto.Equal(stored, group):
+		changes = append(changes, setGroup(group))
+	case refusal != nil && (stored == nil || stored.GetDemand() != nil && !l.node.demandFits(snap)):
 		// The group is stored so that it is listed with the reason. If an earlier version accepted more than
 		// fits, its old demand must not get this whole group refused.
-		changes = append(changes, withoutDemand(g))
+		changes = append(changes, setGroupWithoutDemand(group))
 	}
 	if err := l.proposeAll(ctx, changes); err != nil {
-		return fmt.Errorf("storing group %s: %w", h.GetGroup(), err)
+		return fmt.Errorf("storing group %s: %w", hello.GetGroup(), err)
 	}
-	if refusal != nil && l.table.Refuse(&catalogv1.Group{Path: g.Path, Labels: g.Labels}, refusal.Error()) {
-		l.n.log.Warn("refused a group", "child", g.Path, "error", refusal)
+	if refusal != nil && l.table.Refuse(&catalogv1.Group{Path: group.Path, Labels: group.Labels}, refusal.Error()) {
+		l.node.log.Warn("refused a group", "child", group.Path, "error", refusal)
 	}
 	return refusal
 }
@@ -141,7 +141,7 @@ func (l *leadership) proposeAll(ctx context.Context, changes []*catalogv1.Change
 	if len(changes) == 0 {
 		return nil
 	}
-	results, err := l.propose(ctx, actor, changes)
+	results, err := l.propose(ctx, leaderActor, changes)
 	for _, r := range results {
 		err = cmp.Or(err, r.Err)
 	}
@@ -150,32 +150,32 @@ func (l *leadership) proposeAll(ctx context.Context, changes []*catalogv1.Change
 
 // groupChanges returns changes, at most limit, that update the catalog to what the groups below report.
 func (l *leadership) groupChanges(snap *catalog.Snapshot, limit int) (changes []*catalogv1.Change) {
-	n := l.n
-	var d demands
-	fits := func(g *catalogv1.Group) bool {
-		if n.cfg.headquarters() {
+	node := l.node
+	var current demands
+	tryDemand := func(g *catalogv1.Group) bool {
+		if node.cfg.isHeadquarters() {
 			return true
 		}
-		if d == nil {
-			d = n.demands(snap)
+		if current == nil {
+			current = node.demands(snap)
 		}
-		before := d[g.Path]
-		d[g.Path] = g.Demand
-		if d.fits() {
+		before := current[g.Path]
+		current[g.Path] = g.Demand
+		if current.fits() {
 			return true
 		}
-		d[g.Path] = before
+		current[g.Path] = before
 		return false
 	}
-	for _, g := range l.table.GroupsBelow(n.cfg.Group) {
-		known, _ := snap.Group(g.Path)
+	for _, g := range l.table.GroupsBelow(node.cfg.Group) {
+		stored, _ := snap.Group(g.Path)
 		g.Demand = snap.Cut(g.Path, g.Demand)
-		if !proto.Equal(known.GetDemand(), g.Demand) && !fits(g) {
+		if !proto.Equal(stored.GetDemand(), g.Demand) && !tryDemand(g) {
 			// The child attaches again with the new demand, and gets the refusal then.
-			g.Demand = known.GetDemand()
+			g.Demand = stored.GetDemand()
 		}
-		g.Leftovers = l.leftoversOf(known, g)
-		if proto.Equal(known, g) {
+		g.Leftovers = l.leftoversOf(stored, g)
+		if proto.Equal(stored, g) {
 			continue
 		}
 		if len(changes) == limit {
@@ -183,64 +183,64 @@ func (l *leadership) groupChanges(snap *catalog.Snapshot, limit int) (changes []
 		}
 		changes = append(changes, setGroup(g))
 	}
-	if len(changes) > 0 || n.cfg.headquarters() || time.Since(l.began) < n.cfg.Timeouts.Grace {
+	if len(changes) > 0 || node.cfg.isHeadquarters() || time.Since(l.began) < node.cfg.Timeouts.Grace {
 		return changes
 	}
 	// An earlier version accepted more than fits. Groups that are away don't attach again, so their demands
 	// are dropped first.
-	if !n.demandFits(snap) {
-		changes, _ = l.dropDemands(snap, n.demands(snap), "", 0)
+	if !node.demandFits(snap) {
+		changes, _ = l.dropDemands(snap, node.demands(snap), "", 0)
 	}
 	return changes
 }
 
-// makeSpace returns the changes after which a child's demand fits, or an error if no changes are enough.
-func (l *leadership) makeSpace(snap *catalog.Snapshot, g *catalogv1.Group) ([]*catalogv1.Change, error) {
-	known, _ := snap.Group(g.Path)
-	if l.n.cfg.headquarters() || proto.Equal(known.GetDemand(), g.Demand) && l.n.demandFits(snap) {
+// makeRoomForDemand returns the changes after which a child's demand fits, or an error if no changes are enough.
+func (l *leadership) makeRoomForDemand(snap *catalog.Snapshot, group *catalogv1.Group) ([]*catalogv1.Change, error) {
+	stored, _ := snap.Group(group.Path)
+	if l.node.cfg.isHeadquarters() || proto.Equal(stored.GetDemand(), group.Demand) && l.node.demandFits(snap) {
 		return nil, nil
 	}
-	d := l.n.demands(snap)
-	d[g.Path] = g.Demand
-	if d.fits() {
+	wanted := l.node.demands(snap)
+	wanted[group.Path] = group.Demand
+	if wanted.fits() {
 		return nil, nil
 	}
-	changes, ok := l.dropDemands(snap, d, g.Path, l.n.cfg.Timeouts.Gone)
+	changes, ok := l.dropDemands(snap, wanted, group.Path, l.node.cfg.Timeouts.Gone)
 	if ok {
 		return changes, nil
 	}
-	all, _ := d.union()
+	all, _ := wanted.union()
 	return nil, refused("%s subscribes to %d patterns, and with those of the other groups below %s there are "+
 		"%d; at most %d fit: "+
 		"write fewer and wider patterns in its subscribe.repositories, or forget groups that are gone",
-		g.Path, catalog.Patterns(g.Demand), l.n.cfg.Group, catalog.Patterns(all), catalog.MaxPatterns)
+		group.Path, catalog.Patterns(group.Demand), l.node.cfg.Group, catalog.Patterns(all), catalog.MaxPatterns)
 }
 
 // dropDemands returns the changes that drop the demands of absent groups until the rest fits, beginning with
 // those absent the longest. Such a group stays in the catalog and is admitted again like a new one. ok is
 // false if dropping is not enough. The group except and those below it keep theirs.
-func (l *leadership) dropDemands(snap *catalog.Snapshot, d demands, except string,
-	away time.Duration) (changes []*catalogv1.Change, ok bool) {
+func (l *leadership) dropDemands(snap *catalog.Snapshot, remaining demands, except string,
+	minAbsence time.Duration) (changes []*catalogv1.Change, ok bool) {
 	type absent struct {
 		group *catalogv1.Group
 		since time.Time
 	}
-	var gone []absent
+	var candidates []absent
 	for g := range snap.Groups() {
 		since, isAway := l.awaySince(g.Path)
 		if isAway && len(g.GetDemand().GetAnyOf()) > 0 && !grouppath.Within(g.Path, except) &&
-			l.n.cfg.Env.Since(since) >= away {
-			gone = append(gone, absent{g, since})
+			l.node.cfg.Env.Since(since) >= minAbsence {
+			candidates = append(candidates, absent{g, since})
 		}
 	}
-	slices.SortFunc(gone, func(a, b absent) int {
+	slices.SortFunc(candidates, func(a, b absent) int {
 		return cmp.Or(a.since.Compare(b.since), strings.Compare(a.group.Path, b.group.Path))
 	})
-	d = maps.Clone(d)
-	for _, a := range gone {
-		delete(d, a.group.Path)
-		changes = append(changes, withoutDemand(a.group))
-		if d.fits() {
+	remaining = maps.Clone(remaining)
+	for _, a := range candidates {
+		delete(remaining, a.group.Path)
+		changes = append(changes, setGroupWithoutDemand(a.group))
+		if remaining.fits() {
 			return changes, true
 		}
 	}
@@ -256,10 +256,10 @@ func (l *leadership) awaySince(group string) (since time.Time, away bool) {
 	if h.GetLastContact().IsValid() {
 		return h.GetLastContact().AsTime(), true
 	}
-	return l.n.cfg.Env.Now().Add(-time.Since(l.began)), true
+	return l.node.cfg.Env.Now().Add(-time.Since(l.began)), true
 }
 
-func withoutDemand(g *catalogv1.Group) *catalogv1.Change {
+func setGroupWithoutDemand(g *catalogv1.Group) *catalogv1.Change {
 	g = proto.CloneOf(g)
 	if len(g.Sites) > 0 {
 		g.Leftovers = catalog.Union(g.Leftovers, g.Demand)

@@ -14,8 +14,8 @@ import (
 // ReportDown implements the tree service.
 func (s *service) ReportDown(ctx context.Context, req *treev1.ReportDownRequest) (*treev1.ReportDownResponse, error) {
 	n := s.n
-	t := req.GetProblem()
-	if t.GetSummary() == "" || !message.ValidText(req.GetGroup(), req.GetSite(), t.GetCause(), t.GetExactCause()) {
+	problem := req.GetProblem()
+	if problem.GetSummary() == "" || !message.ValidText(req.GetGroup(), req.GetSite(), problem.GetCause(), problem.GetExactCause()) {
 		return nil, toStatus(message.Errorf("a malformed report"))
 	}
 	l := n.leadership.Load()
@@ -29,7 +29,7 @@ func (s *service) ReportDown(ctx context.Context, req *treev1.ReportDownRequest)
 	if err := n.authorizeChild(ctx, req.GetGroup(), req.GetSite()); err != nil {
 		return nil, toStatus(err)
 	}
-	if !l.table.NoteDown(req.GetGroup(), req.GetSite(), t) {
+	if !l.table.NoteDown(req.GetGroup(), req.GetSite(), problem) {
 		return nil, status.Errorf(codes.Unavailable, "%s does not count as unreachable", req.GetSite())
 	}
 	return &treev1.ReportDownResponse{}, nil

@@ -45,8 +45,8 @@ var (
 	errKilled = errors.New("killed")
 )
 
-// refusals maps the names by which the catalog's refusals are sent to their errors.
-var refusals = map[string]error{
+// refusalErrors maps the names by which the catalog's refusals are sent to their errors.
+var refusalErrors = map[string]error{
 	"stale":            catalog.ErrStale,
 	"conflict":         catalog.ErrConflict,
 	"unchanged":        catalog.ErrUnchanged,
@@ -71,9 +71,9 @@ func toResult(r catalog.Result) *treev1.ChangeResult {
 	out.Revision = 0
 	out.Refusal = "refused"
 	out.Message = r.Err.Error()
-	for word, kind := range refusals {
+	for name, kind := range refusalErrors {
 		if errors.Is(r.Err, kind) {
-			out.Refusal = word
+			out.Refusal = name
 		}
 	}
 	var refusal *catalog.Refusal
@@ -89,7 +89,7 @@ func fromResult(r *treev1.ChangeResult) catalog.Result {
 	if r.GetRefusal() == "" {
 		return out
 	}
-	kind, known := refusals[r.GetRefusal()]
+	kind, known := refusalErrors[r.GetRefusal()]
 	if !known {
 		kind = ErrRefused
 	}
@@ -129,16 +129,16 @@ func toStatus(err error) error {
 
 // fromStatus decodes the error of a call that may have changed something.
 func fromStatus(err error) error {
-	st := status.Convert(err)
-	switch st.Code() {
+	rpcStatus := status.Convert(err)
+	switch rpcStatus.Code() {
 	case codes.OK:
 		return nil
 	case codes.FailedPrecondition:
-		return fmt.Errorf("%w: %s", ErrNotRoot, st.Message())
+		return fmt.Errorf("%w: %s", ErrNotRoot, rpcStatus.Message())
 	case codes.PermissionDenied, codes.Unauthenticated:
-		return fmt.Errorf("%w: %s", ErrRefused, st.Message())
+		return fmt.Errorf("%w: %s", ErrRefused, rpcStatus.Message())
 	case codes.InvalidArgument, codes.ResourceExhausted:
-		return fmt.Errorf("%w: %s", ErrRubbish, st.Message())
+		return fmt.Errorf("%w: %s", ErrRubbish, rpcStatus.Message())
 	}
 	return fmt.Errorf("%w: %s", ErrUnknownOutcome, wording.Of(err))
 }
@@ -148,24 +148,24 @@ func fromStream(err error) error {
 	if errors.Is(err, io.EOF) {
 		return errors.New("the parent ended the stream")
 	}
-	st, ok := status.FromError(err)
+	rpcStatus, ok := status.FromError(err)
 	if !ok {
 		return err
 	}
-	switch st.Code() {
+	switch rpcStatus.Code() {
 	case codes.OK:
 		return err
 	case codes.Aborted:
-		return &kindError{errAgain, st.Message()}
+		return &kindError{errAgain, rpcStatus.Message()}
 	case codes.FailedPrecondition:
 		return errParentNotLeader
 	case codes.AlreadyExists:
-		return &kindError{errReplaced, st.Message()}
+		return &kindError{errReplaced, rpcStatus.Message()}
 	case codes.PermissionDenied, codes.Unauthenticated:
-		return fmt.Errorf("%w: %s", ErrRefused, st.Message())
+		return fmt.Errorf("%w: %s", ErrRefused, rpcStatus.Message())
 	case codes.InvalidArgument, codes.ResourceExhausted, codes.Internal:
 		// Internal: the message could not be decoded.
-		return fmt.Errorf("%w: %s", ErrRubbish, st.Message())
+		return fmt.Errorf("%w: %s", ErrRubbish, rpcStatus.Message())
 	}
 	return err
 }

@@ -20,8 +20,8 @@ func (n *Node) watchFallbackSetting(ctx context.Context) {
 	for {
 		if snap := n.Catalog(); snap.Access() != seen {
 			seen = snap.Access()
-			on := groupconfig.Fallback(snap.GroupConfigs(), n.cfg.Group)
-			n.known.EnableFallback(on)
+			enabled := groupconfig.Fallback(snap.GroupConfigs(), n.cfg.Group)
+			n.known.EnableFallback(enabled)
 		}
 		select {
 		case <-ctx.Done():

@@ -16,10 +16,10 @@ import (
 )
 
 const (
-	// maxFound bounds the records that a search for a digest returns.
-	maxFound = 4
-	// maxSearched bounds the images whose manifests it reads. The digest of an image itself is found among any number.
-	maxSearched = 1000
+	// maxFoundRecords bounds the records that a search for a digest returns.
+	maxFoundRecords = 4
+	// maxSearchedImages bounds the images whose manifests it reads. The digest of an image itself is found among any number.
+	maxSearchedImages = 1000
 )
 
 // FindRecords returns the record of a tag, or a few records whose images for this group probably have a digest. A group
@@ -46,7 +46,7 @@ func (n *Node) FindRecords(ctx context.Context, repository, reference string) ([
 		if err != nil {
 			return nil, err
 		}
-		records := resp.GetRecords()[:min(len(resp.GetRecords()), maxFound)]
+		records := resp.GetRecords()[:min(len(resp.GetRecords()), maxFoundRecords)]
 		for _, rec := range records {
 			isAsked := rec.GetRepository() == repository && (rec.GetTag() == reference || catalog.ValidDigest(reference))
 			if !isAsked {
@@ -109,16 +109,16 @@ func (n *Node) searchRecords(snap *catalog.Snapshot, group, repository, referenc
 		}
 	}
 	if len(found) > 0 || n.cfg.Manifests == nil {
-		return found[:min(len(found), maxFound)]
+		return found[:min(len(found), maxFoundRecords)]
 	}
 
 	// The caller reads the manifests itself, so a search in their text is exact enough.
-	mentions := func(m *transferv1.Manifest) bool {
+	mentionsDigest := func(m *transferv1.Manifest) bool {
 		return m.GetDigest() == reference || bytes.Contains(m.GetContent(), []byte(reference))
 	}
 	slices.SortFunc(others, catalog.CompareAge)
-	for _, rec := range others[:min(len(others), maxSearched)] {
-		if len(found) < maxFound && slices.ContainsFunc(n.cfg.Manifests.Closure(catalog.Project(rec, group)), mentions) {
+	for _, rec := range others[:min(len(others), maxSearchedImages)] {
+		if len(found) < maxFoundRecords && slices.ContainsFunc(n.cfg.Manifests.Closure(catalog.Project(rec, group)), mentionsDigest) {
 			found = append(found, rec)
 		}
 	}

@@ -63,33 +63,33 @@ func (n *Node) followOnce(ctx context.Context, r *raft.Raft, site, raftAddr stri
 		n.identifiedLeader.Store(&identifiedLeader{site, raftAddr, addr})
 		n.rosterChanged.Notify()
 	}
-	h := newLiveStream(ctx)
+	live := newLiveStream(ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	defer h.cancel(nil)
-	conn, err := n.cfg.Dial(h.ctx, addr)
+	defer live.cancel(nil)
+	conn, err := n.cfg.Dial(live.ctx, addr)
 	if err != nil {
 		return fmt.Errorf("dialling %s: %w", addr, err)
 	}
-	stream, err := treev1.NewTreeServiceClient(conn).Follow(h.ctx)
+	stream, err := treev1.NewTreeServiceClient(conn).Follow(live.ctx)
 	if err != nil {
 		return err
 	}
 	interval, silence := n.cfg.Timeouts.ofFollower(n.cfg.Standby)
-	wg.Go(func() { h.watch(silence) })
-	wg.Go(func() { n.watchLeader(h, r, site) })
+	wg.Go(func() { live.watch(silence) })
+	wg.Go(func() { n.watchLeader(live, r, site) })
 	wg.Go(func() {
 		var announced *catalogv1.Member
-		var sent *treev1.Checksums
-		n.sendOwnHealth(h.ctx, interval, n.cfg.Timeouts.Settle, func(u *treev1.HealthUpdate) error {
+		var sentChecksums *treev1.Checksums
+		n.sendOwnHealth(live.ctx, interval, n.cfg.Timeouts.Settle, func(u *treev1.HealthUpdate) error {
 			req := &treev1.FollowRequest{Health: u}
 			if member := n.member(); !proto.Equal(member, announced) {
 				req.Member = member
 				announced = member
 			}
-			if sums := n.checksums.Load(); sums != sent {
+			if sums := n.checksums.Load(); sums != sentChecksums {
 				req.Checksums = sums
-				sent = sums
+				sentChecksums = sums
 			}
 			return stream.Send(req)
 		})
@@ -97,7 +97,7 @@ func (n *Node) followOnce(ctx context.Context, r *raft.Raft, site, raftAddr stri
 	for first := true; ; first = false {
 		resp, err := stream.Recv()
 		if err != nil {
-			if cause := context.Cause(h.ctx); cause != nil {
+			if cause := context.Cause(live.ctx); cause != nil {
 				return cause
 			}
 			return err
@@ -107,7 +107,7 @@ func (n *Node) followOnce(ctx context.Context, r *raft.Raft, site, raftAddr stri
 				return refused("root %s at %s: %v", site, addr, err)
 			}
 		}
-		h.touch()
+		live.touch()
 		n.removedByPeer.Store(false)
 		n.lag.note(resp.GetLastIndex(), r.LastIndex())
 		if roster := resp.GetRoster(); roster != nil && !proto.Equal(n.lastRoster.Load(), roster) {
@@ -132,16 +132,16 @@ func checkRoster(r *treev1.Roster) error {
 }
 
 // watchLeader ends a stream when the member at its other end is no longer the root.
-func (n *Node) watchLeader(h *liveStream, r *raft.Raft, site string) {
+func (n *Node) watchLeader(live *liveStream, r *raft.Raft, site string) {
 	changed, stop := n.rosterChanged.Watch()
 	defer stop()
 	for {
-		if now, _ := n.leader(r); now != site {
-			h.cancel(fmt.Errorf("%w: the root changed", errReplaced))
+		if leader, _ := n.leader(r); leader != site {
+			live.cancel(fmt.Errorf("%w: the root changed", errReplaced))
 			return
 		}
 		select {
-		case <-h.ctx.Done():
+		case <-live.ctx.Done():
 			return
 		case <-changed:
 		}
@@ -152,7 +152,7 @@ func (n *Node) watchLeader(h *liveStream, r *raft.Raft, site string) {
 type follower struct {
 	member    *catalogv1.Member // replaced, never modified; guarded by leadership.mu
 	checksums *treev1.Checksums // likewise; nil if none were reported
-	src       *health.Source
+	source    *health.Source
 	stream    *liveStream
 }
 
@@ -166,56 +166,56 @@ func (s *service) Follow(stream grpc.BidiStreamingServer[treev1.FollowRequest, t
 		func(h *liveStream) error { return l.serveFollower(h, stream) })
 }
 
-func (l *leadership) serveFollower(h *liveStream, stream grpc.BidiStreamingServer[treev1.FollowRequest,
+func (l *leadership) serveFollower(live *liveStream, stream grpc.BidiStreamingServer[treev1.FollowRequest,
 	treev1.FollowResponse]) (err error) {
 	req, err := stream.Recv()
 	if err != nil {
 		return err
 	}
-	m := req.GetMember()
-	if err := l.checkMember(h.ctx, m); err != nil {
+	member := req.GetMember()
+	if err := l.checkMember(live.ctx, member); err != nil {
 		return err
 	}
-	if err := l.checkMemberLevel(m); err != nil {
-		l.rejectMember(m.GetSite(), err)
+	if err := l.checkMemberLevel(member); err != nil {
+		l.rejectMember(member.GetSite(), err)
 		return err
 	}
-	f := &follower{member: m, src: l.table.Join(l.n.cfg.Group, m.GetSite()), stream: h}
+	added := &follower{member: member, source: l.table.Join(l.node.cfg.Group, member.GetSite()), stream: live}
 	l.mu.Lock()
-	old := l.followers[m.Site]
-	l.followers[m.Site] = f
+	old := l.followers[member.Site]
+	l.followers[member.Site] = added
 	l.mu.Unlock()
 	if old != nil {
 		old.stream.cancel(errReplaced)
 	}
-	defer l.removeFollower(f, m.Site)
+	defer l.removeFollower(added, member.Site)
 	l.wake.Notify()
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	defer func() { h.cancel(err) }() // with the cause, which is sent to the member
-	_, silence := l.n.cfg.Timeouts.ofFollower(m.GetStandby())
-	h.grace.Store(int64(silence))
-	wg.Go(func() { h.cancel(l.sendRosters(h.ctx, m.GetStandby(), stream)) })
+	defer func() { live.cancel(err) }() // with the cause, which is sent to the member
+	_, silence := l.node.cfg.Timeouts.ofFollower(member.GetStandby())
+	live.grace.Store(int64(silence))
+	wg.Go(func() { live.cancel(l.sendRosters(live.ctx, member.GetStandby(), stream)) })
 	for {
-		h.touch()
-		l.table.NoteContact(f.src)
+		live.touch()
+		l.table.NoteContact(added.source)
 		if next := req.GetMember(); next != nil {
-			if next.GetSite() != m.Site {
-				return message.Errorf("the stream of %s speaks of %s", m.Site, next.GetSite())
+			if next.GetSite() != member.Site {
+				return message.Errorf("the stream of %s speaks of %s", member.Site, next.GetSite())
 			}
 			l.mu.Lock()
-			f.member = next
+			added.member = next
 			l.mu.Unlock()
 			l.wake.Notify()
 		}
 		if sums := req.GetChecksums(); sums != nil {
 			l.mu.Lock()
-			f.checksums = sums
+			added.checksums = sums
 			l.mu.Unlock()
 			l.wake.Notify()
 		}
 		if u := req.GetHealth(); u != nil {
-			if _, err := l.table.Merge(f.src, u); err != nil {
+			if _, err := l.table.Merge(added.source, u); err != nil {
 				return err
 			}
 		}
@@ -230,7 +230,7 @@ func (l *leadership) checkMember(ctx context.Context, m *catalogv1.Member) error
 		m.GetFabricAddress(), m.GetRegistryType(), m.GetShared()) {
 		return message.Errorf("a member without a name")
 	}
-	return l.n.authorizeMember(ctx, l.n.cfg.Group, m.GetSite())
+	return l.node.authorizeMember(ctx, l.node.cfg.Group, m.GetSite())
 }
 
 func (l *leadership) removeFollower(f *follower, site string) {
@@ -239,10 +239,10 @@ func (l *leadership) removeFollower(f *follower, site string) {
 		delete(l.followers, site)
 	}
 	l.mu.Unlock()
-	if parts := differing(f.checksums, l.roster.Load().GetChecksums()); len(parts) > 0 {
-		l.table.LeaveDiverged(f.src, divergedReason)
+	if parts := differingParts(f.checksums, l.roster.Load().GetChecksums()); len(parts) > 0 {
+		l.table.LeaveDiverged(f.source, divergedReason)
 	} else {
-		l.table.Leave(f.src, "no contact with "+l.n.cfg.Site+", the root of its group")
+		l.table.Leave(f.source, "no contact with "+l.node.cfg.Site+", the root of its group")
 	}
 	l.wake.Notify()
 }
@@ -251,9 +251,9 @@ func (l *leadership) removeFollower(f *follower, site string) {
 // alive.
 func (l *leadership) sendRosters(ctx context.Context, toStandby bool,
 	stream grpc.BidiStreamingServer[treev1.FollowRequest, treev1.FollowResponse]) error {
-	changed, stop := l.n.rosterChanged.Watch()
+	changed, stop := l.node.rosterChanged.Watch()
 	defer stop()
-	interval, _ := l.n.cfg.Timeouts.ofFollower(toStandby)
+	interval, _ := l.node.cfg.Timeouts.ofFollower(toStandby)
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	var sent *treev1.Roster
@@ -275,7 +275,7 @@ func (l *leadership) sendRosters(ctx context.Context, toStandby bool,
 			return context.Cause(ctx)
 		case <-tick.C:
 		case <-changed:
-			if !pause(ctx, l.n.cfg.Timeouts.Settle/4) {
+			if !pause(ctx, l.node.cfg.Timeouts.Settle/4) {
 				return errors.New("stream ended")
 			}
 		}

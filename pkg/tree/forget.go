@@ -31,23 +31,23 @@ func (n *Node) Gone(group string) error {
 	if l == nil {
 		return ErrNotRoot
 	}
-	return l.gone(group)
+	return l.checkGone(group)
 }
 
-func (l *leadership) gone(group string) error {
-	if !grouppath.Below(group, l.n.cfg.Group) {
-		return refused("%s is not below %s", group, l.n.cfg.Group)
+func (l *leadership) checkGone(group string) error {
+	if !grouppath.Below(group, l.node.cfg.Group) {
+		return refused("%s is not below %s", group, l.node.cfg.Group)
 	}
-	for _, t := range l.n.Tunnels() {
+	for _, t := range l.node.Tunnels() {
 		if grouppath.Within(t.Group, group) {
 			return refused("%s is attached: stop its agents first", t.Group)
 		}
 	}
-	for _, g := range l.n.Subtree(group) {
+	for _, g := range l.node.Subtree(group) {
 		switch h, _ := l.table.Group(g.Path); {
 		case h == nil || h.GetState() == health.Unknown:
 			return refused("no heartbeat of %s yet since %s became root, %s ago: try again later", g.Path,
-				l.n.cfg.Site, time.Since(l.began).Round(time.Second))
+				l.node.cfg.Site, time.Since(l.began).Round(time.Second))
 		case h.GetState() != health.Unreachable:
 			return refused("%s is %s: stop its agents first", g.Path, h.GetState())
 		}
@@ -59,11 +59,11 @@ func (l *leadership) gone(group string) error {
 // health. The groups between this one and that group must remove it first, or they report it again. Removing
 // it twice is not an error.
 func (n *Node) ForgetGroup(ctx context.Context, actor, group string) error {
-	l := n.leadership.Load()
-	if l == nil {
+	leader := n.leadership.Load()
+	if leader == nil {
 		return ErrNotRoot
 	}
-	if err := l.gone(group); err != nil {
+	if err := leader.checkGone(group); err != nil {
 		return err
 	}
 	for groups := n.Subtree(group); len(groups) > 0; groups = groups[min(len(groups), maxBatch):] {
@@ -73,8 +73,8 @@ func (n *Node) ForgetGroup(ctx context.Context, actor, group string) error {
 				Kind: &catalogv1.Change_ForgetGroup{ForgetGroup: &catalogv1.ForgetGroup{Path: g.Path}}})
 		}
 		// Also before the proposal: a live group between may have reported it, and it would be stored again.
-		l.table.Forget(group)
-		results, err := l.propose(ctx, actor, changes)
+		leader.table.Forget(group)
+		results, err := leader.propose(ctx, actor, changes)
 		if err != nil {
 			return err
 		}
@@ -84,7 +84,7 @@ func (n *Node) ForgetGroup(ctx context.Context, actor, group string) error {
 			}
 		}
 	}
-	l.table.Forget(group)
-	l.n.healthChanged.Notify()
+	leader.table.Forget(group)
+	leader.node.healthChanged.Notify()
 	return nil
 }

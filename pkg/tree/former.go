@@ -18,11 +18,11 @@ import (
 // each member keeps them in a file of its own. A member that joins long after such a change doesn't know them.
 type formerSites map[string][]string
 
-// formerFile is the name of that file, in the directory of the snapshots.
-const formerFile = "former-sites"
+// formerSitesFile is the name of that file, in the directory of the snapshots.
+const formerSitesFile = "former-sites"
 
-// readFormer returns what the file has. Without a usable one, the former sites of earlier changes are not known.
-func readFormer(path string) formerSites {
+// readFormerSites returns what the file has. Without a usable one, the former sites of earlier changes are not known.
+func readFormerSites(path string) formerSites {
 	f := formerSites{}
 	if data, err := os.ReadFile(path); err != nil || json.Unmarshal(data, &f) != nil || f == nil {
 		return formerSites{}
@@ -46,24 +46,24 @@ func (f formerSites) write(path string) error {
 	return nil
 }
 
-// compare notes how the sites of some groups have changed.
-func (f formerSites) compare(before, after *catalog.Snapshot, groups []string) {
+// update notes how the sites of some groups have changed.
+func (f formerSites) update(before, after *catalog.Snapshot, groups []string) {
 	for _, path := range groups {
 		old, _ := before.Group(path)
-		now, known := after.Group(path)
-		was := siteNames(old.GetSites())
-		is := siteNames(now.GetSites())
+		current, exists := after.Group(path)
+		oldSites := siteNames(old.GetSites())
+		newSites := siteNames(current.GetSites())
 		former := f[path]
 		switch {
-		case !known, former != nil && overlap(former, is): // forgotten, or back
+		case !exists, former != nil && haveCommonSite(former, newSites): // forgotten, or back
 			delete(f, path)
-		case former == nil && len(was) > 0 && !overlap(was, is):
-			f[path] = was
+		case former == nil && len(oldSites) > 0 && !haveCommonSite(oldSites, newSites):
+			f[path] = oldSites
 		}
 	}
 }
 
-func overlap(a, b []string) bool {
+func haveCommonSite(a, b []string) bool {
 	return slices.ContainsFunc(a, func(site string) bool { return slices.Contains(b, site) })
 }
 
@@ -88,12 +88,12 @@ func (f *fsm) apply(cmd *catalogv1.Command) []catalog.Result {
 	}
 	before := f.machine.Snapshot()
 	results := f.machine.Apply(cmd)
-	f.former.compare(before, f.machine.Snapshot(), groups)
+	f.former.update(before, f.machine.Snapshot(), groups)
 	return results
 }
 
-// replace sets the catalog to that of a snapshot. f.mu is held.
-func (f *fsm) replace(m *catalog.Machine) {
+// replaceMachine sets the catalog to that of a snapshot. f.mu is held.
+func (f *fsm) replaceMachine(m *catalog.Machine) {
 	var groups []string
 	before := f.machine.Snapshot()
 	for g := range before.Groups() {
@@ -102,7 +102,7 @@ func (f *fsm) replace(m *catalog.Machine) {
 	for path := range f.former { // after a start, before has no groups
 		groups = append(groups, path)
 	}
-	f.former.compare(before, m.Snapshot(), groups)
+	f.former.update(before, m.Snapshot(), groups)
 	f.machine = m
 	_ = f.former.write(f.formerPath) // the next snapshot tries again
 }

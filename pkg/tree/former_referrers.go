@@ -21,8 +21,8 @@ import (
 // FindRecords with the reference TAG@DIGEST. The answer is a signed tombstone with that reference as its tag. No catalog
 // accepts such a tag, so the answer can't pass for a change. An older agent finds no record.
 
-// formerTimeout bounds how long headquarters waits for the registry of one member.
-const formerTimeout = 20 * time.Second
+// formerReferrersTimeout bounds how long headquarters waits for the registry of one member.
+const formerReferrersTimeout = 20 * time.Second
 
 // formerImage is an image that a tag had earlier.
 type formerImage struct {
@@ -77,8 +77,8 @@ func (n *Node) answerFormer(ctx context.Context, req *treev1.FindRecordsRequest,
 
 // describeFormer returns the signed answer of headquarters.
 func (n *Node) describeFormer(ctx context.Context, image formerImage) (*catalogv1.Record, error) {
-	if !n.cfg.headquarters() {
-		ctx, cancel := context.WithTimeout(ctx, 2*formerTimeout)
+	if !n.cfg.isHeadquarters() {
+		ctx, cancel := context.WithTimeout(ctx, 2*formerReferrersTimeout)
 		defer cancel()
 		return known.Ask(ctx, n.Above().InOrder(), func(ctx context.Context, addr string) (*catalogv1.Record, error) {
 			return n.askForFormer(ctx, addr, image)
@@ -101,7 +101,7 @@ func (n *Node) describeFormer(ctx context.Context, image formerImage) (*catalogv
 
 // describeFormerInGroup unites the answers of the members that have the image, since one may have missed a referrer.
 func (n *Node) describeFormerInGroup(ctx context.Context, image formerImage) (*catalogv1.Record, error) {
-	ctx, cancel := context.WithTimeout(ctx, formerTimeout)
+	ctx, cancel := context.WithTimeout(ctx, formerReferrersTimeout)
 	defer cancel()
 	others := n.Roster().Members
 	answers := make([]*catalogv1.Record, len(others)+1)

@@ -25,49 +25,49 @@ const (
 	// maxNotedFreezes and maxNotedTags bound one change. The rest follows in the next round.
 	maxNotedFreezes = 8
 	maxNotedTags    = 500
-	// frozenTagsEvery is the least time between two comparisons of the tags that frozen groups report. The pause grows
+	// frozenTagsInterval is the least time between two comparisons of the tags that frozen groups report. The pause grows
 	// by frozenTagCost for each tag, so that a large tree does not keep its root busy.
-	frozenTagsEvery = time.Second
-	frozenTagCost   = time.Millisecond
-	// tidyEvery is the least time between two attempts to drop the frozen tags while nothing is frozen.
-	tidyEvery = time.Minute
+	frozenTagsInterval = time.Second
+	frozenTagCost      = time.Millisecond
+	// tidyInterval is the least time between two attempts to drop the frozen tags while nothing is frozen.
+	tidyInterval = time.Minute
 	// reportDelay is how long a site may take to report that a tag has moved.
 	reportDelay = 2 * time.Second
 )
 
-// freezeNotes is what a root remembers between two rounds of upkeep.
-type freezeNotes struct {
-	tidied   time.Time           // when the frozen tags were tidied last
-	active   []*catalogv1.Freeze // at that time
-	nextTags time.Time
+// freezeUpkeep is what a root remembers between two rounds of upkeep.
+type freezeUpkeep struct {
+	lastTidy     time.Time           // when the frozen tags were tidied last
+	activeAtTidy []*catalogv1.Freeze // at that time
+	nextTagCheck time.Time
 }
 
 // rememberFreezes updates the catalog to what the frozen groups report.
-func (l *leadership) rememberFreezes(last *freezeNotes) error {
-	snap := l.n.Catalog()
+func (l *leadership) rememberFreezes(state *freezeUpkeep) error {
+	snap := l.node.Catalog()
 	if snap.Level() < feature.FreezeMemory {
 		return nil
 	}
-	active := snap.AllFreezes(l.n.cfg.Env.Believed())
+	active := snap.AllFreezes(l.node.cfg.Env.Believed())
 	note := l.changedFreezes(snap)
-	if len(active) > 0 && !time.Now().Before(last.nextTags) {
+	if len(active) > 0 && !time.Now().Before(state.nextTagCheck) {
 		var compared int
 		note.Tags, compared = l.unexpectedTags(snap, active)
-		last.nextTags = time.Now().Add(frozenTagsEvery + time.Duration(compared)*frozenTagCost)
+		state.nextTagCheck = time.Now().Add(frozenTagsInterval + time.Duration(compared)*frozenTagCost)
 	}
 	// Frozen tags can still arrive after the last freeze, from a parent that has not heard of its end.
-	mayBeLeftOver := len(active) == 0 && time.Since(last.tidied) >= tidyEvery
-	mustTidy := snap.HasFrozenTags() && (mayBeLeftOver || !slices.Equal(active, last.active))
+	mayBeLeftOver := len(active) == 0 && time.Since(state.lastTidy) >= tidyInterval
+	mustTidy := snap.HasFrozenTags() && (mayBeLeftOver || !slices.Equal(active, state.activeAtTidy))
 	if proto.Size(note) == 0 && !mustTidy {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(l.ctx, l.n.cfg.Timeouts.Call)
+	ctx, cancel := context.WithTimeout(l.ctx, l.node.cfg.Timeouts.Call)
 	defer cancel()
 	if err := l.proposeAll(ctx, []*catalogv1.Change{noteFreezesChange(note)}); err != nil {
 		return err
 	}
-	last.tidied = time.Now()
-	last.active = active
+	state.lastTidy = time.Now()
+	state.activeAtTidy = active
 	return nil
 }
 
@@ -78,7 +78,7 @@ func noteFreezesChange(note *catalogv1.NoteFreezes) *catalogv1.Change {
 // changedFreezes returns the freezes below that have started, changed or ended.
 func (l *leadership) changedFreezes(snap *catalog.Snapshot) *catalogv1.NoteFreezes {
 	note := &catalogv1.NoteFreezes{}
-	now := l.n.cfg.Env.Believed()
+	now := l.node.cfg.Env.Believed()
 	stored := map[string]*catalogv1.Freeze{}
 	for _, f := range snap.FreezesBelow() {
 		if f.GetUntil().AsTime().After(now) {
@@ -88,17 +88,17 @@ func (l *leadership) changedFreezes(snap *catalog.Snapshot) *catalogv1.NoteFreez
 		}
 	}
 	for g := range snap.Groups() {
-		h, live := l.table.Group(g.Path)
+		groupHealth, live := l.table.Group(g.Path)
 		// A group without a catalog may not have got its freeze back yet.
-		if !live || h.GetLost() || h.GetPosition().GetEpoch() == "" {
+		if !live || groupHealth.GetLost() || groupHealth.GetPosition().GetEpoch() == "" {
 			continue
 		}
-		f := h.GetFreeze()
-		frozen := f.GetGroup() == g.Path && f.GetUntil().AsTime().After(now)
+		f := groupHealth.GetFreeze()
+		isFrozen := f.GetGroup() == g.Path && f.GetUntil().AsTime().After(now)
 		switch {
-		case !frozen && stored[g.Path] != nil:
+		case !isFrozen && stored[g.Path] != nil:
 			note.Thawed = append(note.Thawed, g.Path)
-		case !frozen, proto.Equal(f, stored[g.Path]):
+		case !isFrozen, proto.Equal(f, stored[g.Path]):
 		case len(note.Below) < maxNotedFreezes && catalog.ValidFreeze(f):
 			note.Below = append(note.Below, f)
 		}
@@ -111,8 +111,8 @@ func (l *leadership) changedFreezes(snap *catalog.Snapshot) *catalogv1.NoteFreez
 func (l *leadership) unexpectedTags(
 	snap *catalog.Snapshot, active []*catalogv1.Freeze,
 ) (tags []*catalogv1.FrozenTag, compared int) {
-	own := &catalogv1.Group{Path: l.n.cfg.Group, Sites: l.n.groupSites(snap)}
-	now := l.n.cfg.Env.Now()
+	own := &catalogv1.Group{Path: l.node.cfg.Group, Sites: l.node.groupSites(snap)}
+	now := l.node.cfg.Env.Now()
 	for _, g := range append(slices.Collect(snap.Groups()), own) {
 		freezes := slices.DeleteFunc(slices.Clone(active), func(f *catalogv1.Freeze) bool {
 			return !grouppath.Within(g.Path, f.GetGroup())
@@ -137,30 +137,30 @@ func (l *leadership) unexpectedTags(
 
 // unexpectedTag returns the report to store for a pending ref of a frozen group, or nil.
 func (l *leadership) unexpectedTag(
-	snap *catalog.Snapshot, freezes []*catalogv1.Freeze, g *catalogv1.Group, p *treev1.PendingRef, now time.Time,
+	snap *catalog.Snapshot, freezes []*catalogv1.Freeze, frozenGroup *catalogv1.Group, pending *treev1.PendingRef, now time.Time,
 ) *catalogv1.FrozenTag {
-	if p.GetDigest() == "" || states.Of(p).Is(states.Drifted, states.Accepted) || Unpublished(p) {
+	if pending.GetDigest() == "" || states.Of(pending).Is(states.Drifted, states.Accepted) || Unpublished(pending) {
 		return nil
 	}
-	ref := catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}
-	group := g.GetPath()
+	ref := catalog.Ref{Repository: pending.GetRepository(), Tag: pending.GetTag()}
+	group := frozenGroup.GetPath()
 	rec, ok := snap.Get(ref)
-	f := catalog.FirstFreeze(freezes, rec, now)
-	if !ok || f == nil || snap.ReportedFrozen(f, ref, group) != "" {
+	freeze := catalog.FirstFreeze(freezes, rec, now)
+	if !ok || freeze == nil || snap.ReportedFrozen(freeze, ref, group) != "" {
 		return nil
 	}
 	// The report may be older than the freeze, and the tag may have moved just in time.
-	if now.Sub(f.GetSince().AsTime()) < reportDelay {
+	if now.Sub(freeze.GetSince().AsTime()) < reportDelay {
 		return nil
 	}
-	then, _ := snap.AtFreeze(f, rec)
+	recAtFreeze, _ := snap.AtFreeze(freeze, rec)
 	wanted := catalog.Project(rec, group)
 	newestFirst := append([]string{wanted.GetTarget().GetDigest()}, wanted.GetHistory()...)
-	digest := p.GetDigest()
-	if digest == catalog.ShownBy(then, group) || !slices.Contains(newestFirst, digest) {
+	digest := pending.GetDigest()
+	if digest == catalog.ShownBy(recAtFreeze, group) || !slices.Contains(newestFirst, digest) {
 		return nil
 	}
-	if len(g.GetSites()) > 1 {
+	if len(frozenGroup.GetSites()) > 1 {
 		// A group has one report. If only some of its sites were behind, the others must not go back when they lose the tag.
 		// Even the expected image is stored then, since such a loss also ends the report of that site.
 		served := append(l.servedImages(snap, rec, group), digest)
@@ -169,7 +169,7 @@ func (l *leadership) unexpectedTag(
 	return &catalogv1.FrozenTag{
 		Repository: ref.Repository,
 		Tag:        ref.Tag,
-		Reports:    []*catalogv1.FrozenReport{{Group: group, Digest: digest, Since: f.GetSince()}},
+		Reports:    []*catalogv1.FrozenReport{{Group: group, Digest: digest, Since: freeze.GetSince()}},
 	}
 }
 
@@ -177,14 +177,14 @@ func (l *leadership) unexpectedTag(
 func (l *leadership) servedImages(snap *catalog.Snapshot, rec *catalogv1.Record, group string) (digests []string) {
 	ref := catalog.RefOf(rec)
 	_, sites, pending := l.table.Read([]catalog.Ref{ref})
-	for _, h := range sites {
-		if h.GetGroup() != group || h.GetRegistry() == "" || h.GetStarting() {
+	for _, site := range sites {
+		if site.GetGroup() != group || site.GetRegistry() == "" || site.GetStarting() {
 			continue
 		}
-		switch p := pending.Get(h.GetSite(), ref, snap); {
+		switch p := pending.Get(site.GetSite(), ref, snap); {
 		case p != nil && !states.Of(p).Is(states.Drifted, states.Accepted):
 			digests = append(digests, p.GetDigest())
-		case p == nil && health.Processed(h, rec.GetRevision()) && !health.HasGaps(h):
+		case p == nil && health.Processed(site, rec.GetRevision()) && !health.HasGaps(site):
 			digests = append(digests, catalog.ShownBy(rec, group))
 		}
 	}
@@ -204,46 +204,46 @@ func (s *childSender) lostFreezes(snap *catalog.Snapshot) (lost []*catalogv1.Fre
 	return lost
 }
 
-// concernsFreeze reports whether the child, or a group below it, is frozen.
-func (s *childSender) concernsFreeze() bool {
-	snap := s.l.n.Catalog()
-	return slices.ContainsFunc(snap.AllFreezes(s.l.n.cfg.Env.Now()), func(f *catalogv1.Freeze) bool {
+// isAffectedByFreeze reports whether the child, or a group below it, is frozen.
+func (s *childSender) isAffectedByFreeze() bool {
+	snap := s.leader.node.Catalog()
+	return slices.ContainsFunc(snap.AllFreezes(s.leader.node.cfg.Env.Now()), func(f *catalogv1.Freeze) bool {
 		return grouppath.Within(f.GetGroup(), s.group) || grouppath.Within(s.group, f.GetGroup())
 	})
 }
 
 // frozenTags returns what the child lacks of the frozen tags of a message's records.
-func (s *childSender) frozenTags(r *treev1.Records) (tags []*catalogv1.FrozenTag) {
-	snap := s.l.n.Catalog()
+func (s *childSender) frozenTags(msg *treev1.Records) (tags []*catalogv1.FrozenTag) {
+	snap := s.leader.node.Catalog()
 	seen := s.feed.At.GetRevision()
-	if r.GetResync() != "" {
+	if msg.GetResync() != "" {
 		seen = 0
 	}
-	for _, rec := range r.GetRecords() {
-		t := snap.FrozenTagFor(catalog.RefOf(rec), s.group, seen)
-		if t == nil {
+	for _, rec := range msg.GetRecords() {
+		tag := snap.FrozenTagFor(catalog.RefOf(rec), s.group, seen)
+		if tag == nil {
 			continue
 		}
-		for _, former := range t.Former {
+		for _, former := range tag.Former {
 			if former.Record != nil {
-				former.Record = s.l.n.trust.signRecords([]*catalogv1.Record{former.Record}, s.group, snap)[0]
+				former.Record = s.leader.node.trust.signRecords([]*catalogv1.Record{former.Record}, s.group, snap)[0]
 			}
 		}
-		tags = append(tags, t)
+		tags = append(tags, tag)
 	}
 	return tags
 }
 
 // budget is like messageBudget. It also ends a message when its frozen tags exceed the size limit for records.
-func (s *childSender) budget(share int) func(*catalogv1.Record) bool {
-	snap := s.l.n.Catalog()
-	fits := s.l.n.messageBudget(share)
-	frozen := 0
+func (s *childSender) budget(sizeDivisor int) func(*catalogv1.Record) bool {
+	snap := s.leader.node.Catalog()
+	fits := s.leader.node.messageBudget(sizeDivisor)
+	frozenTagBytes := 0
 	return func(rec *catalogv1.Record) bool {
-		if frozen > maxSendRecordBytes/share || !fits(rec) {
+		if frozenTagBytes > maxSendRecordBytes/sizeDivisor || !fits(rec) {
 			return false
 		}
-		frozen += proto.Size(snap.FrozenTagFor(catalog.RefOf(rec), s.group, 0))
+		frozenTagBytes += proto.Size(snap.FrozenTagFor(catalog.RefOf(rec), s.group, 0))
 		return true
 	}
 }
@@ -251,26 +251,26 @@ func (s *childSender) budget(share int) func(*catalogv1.Record) bool {
 // restoreFreezes stores the freezes that the parent has remembered, if this group has no catalog. It must end before
 // the first record is imported.
 func (a *attachClient) restoreFreezes(ctx context.Context, lost []*catalogv1.Freeze) error {
-	n := a.l.n
-	if len(lost) == 0 || n.Catalog().Position().GetEpoch() != "" {
+	node := a.l.node
+	if len(lost) == 0 || node.Catalog().Position().GetEpoch() != "" {
 		return nil
 	}
-	for _, f := range lost {
+	for _, freeze := range lost {
 		var change *catalogv1.Change
 		switch {
-		case !grouppath.Within(f.GetGroup(), n.cfg.Group):
-			return message.Errorf("the parent returns a freeze of %.80q, which is not within this group", f.GetGroup())
-		case !f.GetUntil().AsTime().After(n.cfg.Env.Now()):
+		case !grouppath.Within(freeze.GetGroup(), node.cfg.Group):
+			return message.Errorf("the parent returns a freeze of %.80q, which is not within this group", freeze.GetGroup())
+		case !freeze.GetUntil().AsTime().After(node.cfg.Env.Now()):
 			continue
-		case f.GetGroup() == n.cfg.Group:
-			change = &catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: &catalogv1.SetFreeze{Freeze: f, Restored: true}}}
-		case n.Catalog().Level() >= feature.FreezeMemory:
-			change = noteFreezesChange(&catalogv1.NoteFreezes{Below: []*catalogv1.Freeze{f}})
+		case freeze.GetGroup() == node.cfg.Group:
+			change = &catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: &catalogv1.SetFreeze{Freeze: freeze, Restored: true}}}
+		case node.Catalog().Level() >= feature.FreezeMemory:
+			change = noteFreezesChange(&catalogv1.NoteFreezes{Below: []*catalogv1.Freeze{freeze}})
 		default:
 			continue
 		}
 		if err := a.l.proposeAll(ctx, []*catalogv1.Change{change}); err != nil {
-			return fmt.Errorf("restoring the freeze of %s: %w", f.GetGroup(), err)
+			return fmt.Errorf("restoring the freeze of %s: %w", freeze.GetGroup(), err)
 		}
 	}
 	return nil

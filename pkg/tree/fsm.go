@@ -31,8 +31,8 @@ type fsm struct {
 	logRead atomic.Bool
 	// reconfigured notifies when a change of the servers or their votes was applied.
 	reconfigured notify.Notifier
-	// full receives when enough log was applied for a snapshot.
-	full             chan struct{}
+	// snapshotDue receives when enough log was applied for a snapshot.
+	snapshotDue      chan struct{}
 	broken           chan struct{}        // closed when err is set
 	checksumRequests chan checksumRequest // the latest pending request
 
@@ -40,26 +40,26 @@ type fsm struct {
 	machine *catalog.Machine
 	former  formerSites
 	// formerPath is the file of former.
-	formerPath string
-	err        error
-	bytes      int64  // applied since the last snapshot
-	lastSize   int64  // of the last snapshot
-	index      uint64 // raft index of the last applied command or restored snapshot
-	restored   bool   // no command was applied since a snapshot was restored
-	limit      int64
+	formerPath        string
+	err               error
+	appliedBytes      int64  // applied since the last snapshot
+	lastSnapshotBytes int64  // of the last snapshot
+	index             uint64 // raft index of the last applied command or restored snapshot
+	restored          bool   // no command was applied since a snapshot was restored
+	minSnapshotBytes  int64
 
 	// configuration is the last one of raft before which everything is applied; nil if there is none yet.
 	configuration atomic.Pointer[raft.Configuration]
 }
 
-func newFSM(dataDir string, limit int64) *fsm {
-	path := filepath.Join(dataDir, "raft", formerFile)
+func newFSM(dataDir string, minSnapshotBytes int64) *fsm {
+	path := filepath.Join(dataDir, "raft", formerSitesFile)
 	return &fsm{
 		machine:          catalog.New(),
-		former:           readFormer(path),
+		former:           readFormerSites(path),
 		formerPath:       path,
-		limit:            limit,
-		full:             make(chan struct{}, 1),
+		minSnapshotBytes: minSnapshotBytes,
+		snapshotDue:      make(chan struct{}, 1),
 		broken:           make(chan struct{}),
 		checksumRequests: make(chan checksumRequest, 1),
 	}
@@ -80,16 +80,16 @@ func (f *fsm) snapshotWithIndex() (*catalog.Snapshot, uint64) {
 	return f.machine.Snapshot(), f.index
 }
 
-// reached returns the raft index of the state.
-func (f *fsm) reached() uint64 {
+// appliedIndex returns the raft index of the state.
+func (f *fsm) appliedIndex() uint64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.index
 }
 
-// fromSnapshot reports whether the state is that of a restored snapshot. The last entry in it may not have
+// isFromSnapshot reports whether the state is that of a restored snapshot. The last entry in it may not have
 // been a command, and then other members never report its index.
-func (f *fsm) fromSnapshot() bool {
+func (f *fsm) isFromSnapshot() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.restored
@@ -118,22 +118,22 @@ func (f *fsm) Apply(log *raft.Log) any {
 	if id := cmd.GetChecksum(); id != "" {
 		f.requestChecksums(checksumRequest{id, log.Index, f.machine.Snapshot()})
 	}
-	f.bytes += int64(len(log.Data))
-	if f.bytes > max(f.limit, f.lastSize) {
+	f.appliedBytes += int64(len(log.Data))
+	if f.appliedBytes > max(f.minSnapshotBytes, f.lastSnapshotBytes) {
 		select {
-		case f.full <- struct{}{}:
+		case f.snapshotDue <- struct{}{}:
 		default:
 		}
 	}
 	f.applied.Notify()
 	// Nobody acts on the history of problems. But after a start, watchers wait for the last entry of the log.
-	if !onlyEpisodes(cmd) || !f.logRead.Load() {
+	if !hasOnlyEpisodes(cmd) || !f.logRead.Load() {
 		f.changed.Notify()
 	}
 	return results
 }
 
-func onlyEpisodes(cmd *catalogv1.Command) bool {
+func hasOnlyEpisodes(cmd *catalogv1.Command) bool {
 	return len(cmd.GetChanges()) == 1 && cmd.GetChanges()[0].GetNoteEpisodes() != nil
 }
 
@@ -161,7 +161,7 @@ func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
 	if f.err != nil {
 		return nil, f.err
 	}
-	f.bytes = 0
+	f.appliedBytes = 0
 	return &fsmSnapshot{fsm: f, snap: f.machine.Snapshot(), former: maps.Clone(f.former)}, nil
 }
 
@@ -169,7 +169,7 @@ func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
 // the fsm but is not returned as an error, since raft would then use an older snapshot or request the same
 // one again and again.
 func (f *fsm) Restore(r io.ReadCloser) error {
-	m, err := catalog.Restore(r)
+	machine, err := catalog.Restore(r)
 	if errors.Is(err, catalog.ErrNewer) {
 		f.mu.Lock()
 		defer f.mu.Unlock()
@@ -181,9 +181,9 @@ func (f *fsm) Restore(r io.ReadCloser) error {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.replace(m)
+	f.replaceMachine(machine)
 	meta := raftio.MetaOf(r)
-	f.bytes = 0
+	f.appliedBytes = 0
 	f.index = meta.Index
 	f.restored = true
 	f.configuration.Store(&meta.Configuration)
@@ -202,9 +202,9 @@ type fsmSnapshot struct {
 // Persist implements raft.FSMSnapshot. It runs concurrently with Apply; the snapshot is immutable.
 func (s *fsmSnapshot) Persist(sink raft.SnapshotSink) error {
 	err := s.former.write(s.fsm.formerPath) // before the log ends from which they were learned
-	var n int64
+	var size int64
 	if err == nil {
-		n, err = s.snap.WriteTo(sink)
+		size, err = s.snap.WriteTo(sink)
 	}
 	if err != nil {
 		_ = sink.Cancel() // the first error matters
@@ -214,7 +214,7 @@ func (s *fsmSnapshot) Persist(sink raft.SnapshotSink) error {
 		return fmt.Errorf("closing the snapshot: %w", err)
 	}
 	s.fsm.mu.Lock()
-	s.fsm.lastSize = n
+	s.fsm.lastSnapshotBytes = size
 	s.fsm.mu.Unlock()
 	return nil
 }

@@ -18,10 +18,10 @@ import (
 
 // reportSelf adds this site's reports to the group's health.
 func (l *leadership) reportSelf() {
-	s := l.table.Join(l.n.cfg.Group, l.n.cfg.Site)
-	l.n.sendOwnHealth(l.ctx, l.n.cfg.Timeouts.Stream, 0, func(u *treev1.HealthUpdate) error {
-		l.table.NoteContact(s)
-		_, err := l.table.Merge(s, u)
+	source := l.table.Join(l.node.cfg.Group, l.node.cfg.Site)
+	l.node.sendOwnHealth(l.ctx, l.node.cfg.Timeouts.Stream, 0, func(u *treev1.HealthUpdate) error {
+		l.table.NoteContact(source)
+		_, err := l.table.Merge(source, u)
 		return err
 	})
 }
@@ -31,17 +31,17 @@ func (l *leadership) reportSelf() {
 func (n *Node) sendOwnHealth(ctx context.Context, interval, settle time.Duration, send func(*treev1.HealthUpdate) error) {
 	changed, stop := n.own.Changed.Watch()
 	defer stop()
-	var c health.Cursor
+	var cursor health.Cursor
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	for {
 		for more := true; more; {
-			var u *treev1.HealthUpdate
-			u, more = n.own.Diff(&c)
-			if u == nil {
-				u = &treev1.HealthUpdate{} // shows that this site is alive
+			var update *treev1.HealthUpdate
+			update, more = n.own.Diff(&cursor)
+			if update == nil {
+				update = &treev1.HealthUpdate{} // shows that this site is alive
 			}
-			if err := send(u); err != nil {
+			if err := send(update); err != nil {
 				return
 			}
 		}
@@ -66,7 +66,7 @@ func (l *leadership) forwardHealth() {
 		case <-l.ctx.Done():
 			return
 		case <-changed:
-			l.n.healthChanged.Notify()
+			l.node.healthChanged.Notify()
 			l.wake.Notify()
 		}
 	}
@@ -74,83 +74,83 @@ func (l *leadership) forwardHealth() {
 
 // groupHealth returns this root's report on its own group.
 func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
-	n := l.n
-	h := &treev1.GroupHealth{
-		Group:             n.cfg.Group,
+	node := l.node
+	report := &treev1.GroupHealth{
+		Group:             node.cfg.Group,
 		Parent:            l.attach.parent(),
-		Root:              n.cfg.Site,
+		Root:              node.cfg.Site,
 		Term:              l.raft.CurrentTerm(),
 		Position:          snap.Position(),
 		Labels:            snap.Settings().GetLabels(),
 		State:             string(states.Synced),
 		Carrier:           l.roster.Load().GetCarrier(),
-		FollowsSuccessors: n.followsSuccessors(snap),
-		Demand:            n.demand(),
-		Received:          n.Received(snap),
-		Sites:             n.groupSites(snap),
+		FollowsSuccessors: node.followsSuccessors(snap),
+		Demand:            node.demand(),
+		Received:          node.Received(snap),
+		Sites:             node.groupSites(snap),
 		Keep:              snap.Keep(),
 		KeepRule:          snap.KeepRule(),
 		Own:               ownValues(snap),
-		Removals:          unrevokedRemovals(snap, n.cfg.Group),
+		Removals:          unrevokedRemovals(snap, node.cfg.Group),
 		DetachedSince:     l.attach.detachedSince(),
-		Parents:           n.cfg.Parents,
-		FallbackParents:   n.fallbackParents(),
+		Parents:           node.cfg.Parents,
+		FallbackParents:   node.fallbackParents(),
 	}
-	if f := snap.Freeze(); f != nil && f.Until.AsTime().After(n.cfg.Env.Now()) {
-		h.Freeze = f
+	if f := snap.Freeze(); f != nil && f.Until.AsTime().After(node.cfg.Env.Now()) {
+		report.Freeze = f
 	}
-	if o := snap.RateOverride(); o.GetUntil().AsTime().After(n.cfg.Env.Now()) {
-		h.RateOverride = o
+	if o := snap.RateOverride(); o.GetUntil().AsTime().After(node.cfg.Env.Now()) {
+		report.RateOverride = o
 	}
-	for _, s := range h.Sites {
+	for _, s := range report.Sites {
 		site, _ := l.table.Site(s.Site)
 		state := site.GetState()
 		reason := site.GetReason()
 		if site == nil {
 			state = health.Unknown
-			reason = fmt.Sprintf("no report yet since %s became root", n.cfg.Site)
+			reason = fmt.Sprintf("no report yet since %s became root", node.cfg.Site)
 		}
-		if states.Site(state).Worse(states.OfSite(h)) {
-			h.State = state
-			h.Reason = s.Site + ": " + reason
+		if states.Site(state).Worse(states.OfSite(report)) {
+			report.State = state
+			report.Reason = s.Site + ": " + reason
 		}
 	}
 	// What concerns the whole group is reported here alone, so no site's reason hides it: sites have lines of
 	// their own.
-	own := func(cause, state, reason string) {
+	addCondition := func(cause, state, reason string) {
 		if states.Site(state) == states.Degraded {
-			h.Troubles = append(h.Troubles, &treev1.Trouble{Cause: cause, Summary: message.Shorten(reason)})
+			report.Troubles = append(report.Troubles, &treev1.Trouble{Cause: cause, Summary: message.Shorten(reason)})
 		}
-		if worse := states.Site(state).Worse(states.OfSite(h)); worse || states.Site(state).Worse(states.SiteUnknown) {
-			h.Reason = reason
+		if worse := states.Site(state).Worse(states.OfSite(report)); worse || states.Site(state).Worse(states.SiteUnknown) {
+			report.Reason = reason
 			if worse {
-				h.State = state
+				report.State = state
 			}
 		}
 	}
 	state, reason := l.attach.status()
-	own(l.attach.cause(), state, reason)
-	if why := n.Withheld(); why != "" {
-		own(cause.Withheld, string(states.Degraded), why)
+	addCondition(l.attach.cause(), state, reason)
+	if why := node.Withheld(); why != "" {
+		addCondition(cause.Withheld, string(states.Degraded), why)
 	}
 	if split := l.roster.Load().GetSplit(); split != "" {
-		own(cause.StateDiffers, string(states.Degraded), split)
+		addCondition(cause.StateDiffers, string(states.Degraded), split)
 	}
-	if h.Reason == "" {
-		h.Reason = l.redundancyWarning()
+	if report.Reason == "" {
+		report.Reason = l.redundancyWarning()
 	}
-	h.Reason = message.Shorten(h.Reason)
-	return h
+	report.Reason = message.Shorten(report.Reason)
+	return report
 }
 
 // redundancyWarning returns a warning for a group of two voters: it works, but stops when either is down.
 func (l *leadership) redundancyWarning() string {
-	conf, err := l.servers()
+	servers, err := l.servers()
 	if err != nil {
 		return ""
 	}
 	voters, witnesses := 0, 0
-	for _, s := range conf {
+	for _, s := range servers {
 		if s.Suffrage != raft.Voter {
 			continue
 		}
@@ -159,16 +159,16 @@ func (l *leadership) redundancyWarning() string {
 			witnesses++
 		}
 	}
-	what := "no new record gets here"
-	if l.n.cfg.headquarters() {
-		what = "nothing is published"
+	consequence := "no new record gets here"
+	if l.node.cfg.isHeadquarters() {
+		consequence = "nothing is published"
 	}
 	switch {
 	case voters != 2:
 		return ""
 	case witnesses == 0:
-		return "two members and no witness: while either is down, " + what +
+		return "two members and no witness: while either is down, " + consequence +
 			"; a third member, such as a witness, ends that"
 	}
-	return "two members with a vote: while either is down, " + what + "; a third member ends that"
+	return "two members with a vote: while either is down, " + consequence + "; a third member ends that"
 }

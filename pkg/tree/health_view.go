@@ -49,8 +49,8 @@ func (v HealthView) Children(index *catalogv1.Descriptor) []string {
 	return children
 }
 
-// maxIndexes bounds the indexes whose children a member remembers.
-const maxIndexes = 4096
+// maxCachedIndexes bounds the indexes whose children a member remembers.
+const maxCachedIndexes = 4096
 
 // Pending returns a ref if it is pending at a site, or nil. The view knows only the refs that were passed to
 // Health, and their signatures. If the site has very many pending refs, the result may have only the state.
@@ -121,39 +121,39 @@ func (n *Node) ownHealth(site *treev1.SiteHealth) *treev1.SiteHealth {
 
 // Health returns the health of groups and sites, and the given refs where they are pending, at one moment.
 func (n *Node) Health(refs ...catalog.Ref) HealthView {
-	l := n.leadership.Load()
-	t := n.own
-	if l != nil {
-		t = l.table
+	leader := n.leadership.Load()
+	table := n.own
+	if leader != nil {
+		table = leader.table
 	}
-	v := HealthView{AsOf: n.cfg.Env.Now(), node: n}
-	v.Groups, v.Sites, v.pending = t.Read(v.withSignatures(n.Catalog(), refs))
+	view := HealthView{AsOf: n.cfg.Env.Now(), node: n}
+	view.Groups, view.Sites, view.pending = table.Read(view.withSignatures(n.Catalog(), refs))
 	snap := n.Catalog() // after the reports, so that it has the records that they are about
-	v.records = snap
-	groups := map[string]bool{}
-	sites := map[string]bool{}
-	for _, g := range v.Groups {
-		groups[g.Group] = true
+	view.records = snap
+	reportedGroups := map[string]bool{}
+	reportedSites := map[string]bool{}
+	for _, g := range view.Groups {
+		reportedGroups[g.Group] = true
 	}
-	for _, s := range v.Sites {
-		sites[s.Site] = true
+	for _, s := range view.Sites {
+		reportedSites[s.Site] = true
 	}
 	reason := "only the root of " + n.cfg.Group + " knows the health of others"
-	if l != nil {
+	if leader != nil {
 		reason = fmt.Sprintf("no report yet since %s became root of %s %s ago; agents that run report "+
-			"within seconds", n.cfg.Site, n.cfg.Group, time.Since(l.began).Round(time.Second))
+			"within seconds", n.cfg.Site, n.cfg.Group, time.Since(leader.began).Round(time.Second))
 	}
-	add := func(g *catalogv1.Group) {
-		if !groups[g.Path] {
+	addUnreported := func(g *catalogv1.Group) {
+		if !reportedGroups[g.Path] {
 			h := health.OfGroup(g)
 			h.State = health.Unknown
 			h.Reason = reason
 			h.Lost = g.Path != n.cfg.Group
-			v.Groups = append(v.Groups, h)
+			view.Groups = append(view.Groups, h)
 		}
 		for _, m := range g.Sites {
-			if !sites[m.Site] {
-				v.Sites = append(v.Sites, &treev1.SiteHealth{
+			if !reportedSites[m.Site] {
+				view.Sites = append(view.Sites, &treev1.SiteHealth{
 					Site:         m.Site,
 					Group:        g.Path,
 					State:        health.Unknown,
@@ -163,7 +163,7 @@ func (n *Node) Health(refs ...catalog.Ref) HealthView {
 			}
 		}
 	}
-	add(&catalogv1.Group{
+	addUnreported(&catalogv1.Group{
 		Path:     n.cfg.Group,
 		Labels:   snap.Settings().GetLabels(),
 		Sites:    n.groupSites(snap),
@@ -172,10 +172,10 @@ func (n *Node) Health(refs ...catalog.Ref) HealthView {
 		Own:      ownValues(snap),
 	})
 	for g := range snap.Groups() {
-		add(g)
+		addUnreported(g)
 	}
-	v.sort()
-	return v
+	view.sort()
+	return view
 }
 
 // withSignatures adds to some refs the signatures of their images that have cosign's tags.
@@ -211,14 +211,14 @@ func (n *Node) PendingAt(site string) []*treev1.PendingRef { return n.healthTabl
 
 // PendingRefsAt returns at most limit refs that are pending at a site. Those that the site lists come first.
 func (n *Node) PendingRefsAt(site string, limit int) (refs []catalog.Ref) {
-	t := n.healthTable()
+	table := n.healthTable()
 	listed := map[catalog.Ref]bool{}
-	for _, p := range t.PendingRefs(site) {
+	for _, p := range table.PendingRefs(site) {
 		ref := catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}
 		refs = append(refs, ref)
 		listed[ref] = true
 	}
-	for _, ref := range t.IndexedRefs(site, n.Catalog(), limit) {
+	for _, ref := range table.IndexedRefs(site, n.Catalog(), limit) {
 		if !listed[ref] {
 			refs = append(refs, ref)
 		}

@@ -25,7 +25,7 @@ import (
 func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {
 	pauses := n.backoff(3 * n.cfg.Timeouts.Heartbeat)
 	electionTimeout := 4 * (n.cfg.Timeouts.Heartbeat + n.cfg.Timeouts.Election)
-	led := time.Now() // when there was a root last, or may have been
+	lastLeaderAt := time.Now() // when there was a root last, or may have been
 	reconfigured, stop := n.fsm.reconfigured.Watch()
 	defer stop()
 	for {
@@ -39,7 +39,7 @@ func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {
 			}
 			n.checkOtherGroup(ctx)
 			pauses.reset()
-			led = time.Now()
+			lastLeaderAt = time.Now()
 			select {
 			case <-ctx.Done():
 				return
@@ -53,17 +53,17 @@ func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {
 		}
 		if n.isStalled() {
 			n.setWaiting("the disk of the agent fails")
-			led = time.Now()
-		} else if r.LastIndex() > 0 && time.Since(led) < electionTimeout && !n.Removed() && n.FormerName() == "" {
+			lastLeaderAt = time.Now()
+		} else if r.LastIndex() > 0 && time.Since(lastLeaderAt) < electionTimeout && !n.Removed() && n.FormerName() == "" {
 			n.setWaiting(electingReason)
 		} else if err := n.foundOrJoin(ctx, r); err != nil && ctx.Err() == nil {
 			n.removedByPeer.Store(errors.Is(err, ErrRemoved))
-			why := wording.Of(err)
+			reason := wording.Of(err)
 			if n.Removed() {
-				why = fmt.Sprintf("this site was removed from group %s; 'fanoutctl member add %s %s' at a "+
+				reason = fmt.Sprintf("this site was removed from group %s; 'fanoutctl member add %s %s' at a "+
 					"member lets it in again", n.cfg.Group, n.cfg.Site, n.cfg.RaftAdvertise)
 			}
-			n.setWaiting(why)
+			n.setWaiting(reason)
 		}
 		if !pause(ctx, n.cfg.Timeouts.Heartbeat/4+pauses.step()) {
 			return
@@ -83,17 +83,17 @@ func (n *Node) Waiting() string {
 	return n.waiting
 }
 
-func (n *Node) setWaiting(why string) {
+func (n *Node) setWaiting(reason string) {
 	n.mu.Lock()
-	changed := n.waiting != why
-	n.waiting = why
+	changed := n.waiting != reason
+	n.waiting = reason
 	n.mu.Unlock()
 	switch {
-	case !changed || why == "" || why == electingReason:
+	case !changed || reason == "" || reason == electingReason:
 	case n.Removed():
-		n.log.Warn("this site was removed from its group", "reason", why)
+		n.log.Warn("this site was removed from its group", "reason", reason)
 	default:
-		n.log.Warn("the group has no root yet", "reason", why)
+		n.log.Warn("the group has no root yet", "reason", reason)
 	}
 }
 
@@ -108,14 +108,14 @@ func (n *Node) isNotInConfiguration(r *raft.Raft) bool {
 // immediately.
 func (n *Node) isOnlyVoter(r *raft.Raft) bool {
 	voters := 0
-	own := false
+	isVoter := false
 	for _, s := range n.Servers() {
 		if s.Voter {
 			voters++
-			own = own || s.ID == string(n.id)
+			isVoter = isVoter || s.ID == string(n.id)
 		}
 	}
-	return own && voters == 1 && r.State() == raft.Follower
+	return isVoter && voters == 1 && r.State() == raft.Follower
 }
 
 func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
@@ -124,20 +124,20 @@ func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 	n.noteMembers(answers)
 	mayFound := r.LastIndex() == 0 && !n.cfg.Standby
 	if mayFound {
-		occupied := false
+		anyHasLog := false
 		for _, id := range answers {
-			occupied = occupied || !id.GetEmpty()
+			anyHasLog = anyHasLog || !id.GetEmpty()
 		}
-		if !occupied && len(n.formerVoters()) > 0 {
+		if !anyHasLog && len(n.formerVoters()) > 0 {
 			return errors.Join(errors.New("this member has lost its raft log, and no member that answers has one: start "+
 				"the others, or create the group again"), err)
 		}
-		if missing := n.missingLaterMembers(answers); !occupied && len(missing) > 0 {
+		if missing := n.missingLaterMembers(answers); !anyHasLog && len(missing) > 0 {
 			return errors.Join(fmt.Errorf("this member has lost its data, and waits for the other members (%s): start "+
 				"them, or if they are gone for good, delete %s and restart this agent",
 				strings.Join(missing, ", "), n.known.Path()), err)
 		}
-		if !occupied {
+		if !anyHasLog {
 			if err != nil {
 				return fmt.Errorf("a group is founded when all its founding members answer: %w", err)
 			}
@@ -155,7 +155,7 @@ func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 		hello.Purpose = &treev1.RaftHello_Join{Join: &treev1.JoinRequest{
 			Member:    n.member(),
 			LastIndex: r.LastIndex(),
-			Servers:   n.ownServers(),
+			Servers:   n.ownServerIDs(),
 		}}
 		_, err := n.ask(ctx, leaderAddr, "", hello)
 		if err == nil {
@@ -164,11 +164,11 @@ func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 		errs = append(errs, fmt.Errorf("asking the root at %s to join the group: %w", leaderAddr, err))
 	}
 	if len(errs) == 0 {
-		switch was := n.FormerName(); {
+		switch formerName := n.FormerName(); {
 		case errors.Is(err, ErrRemoved):
-		case was != "":
+		case formerName != "":
 			return fmt.Errorf("this agent's dataDir has the data of site %s, which was alone in its group: call this site "+
-				"%s again, or stop this agent, move 'raft' and 'store' out of its dataDir, and start it again", was, was)
+				"%s again, or stop this agent, move 'raft' and 'store' out of its dataDir, and start it again", formerName, formerName)
 		case mayFound && len(n.formerVoters()) == 1:
 			errs = append(errs, errors.New("this member lost its raft log while a third member was joining: start all "+
 				"members, and if they elect no root, create the group again"))
@@ -213,9 +213,9 @@ func (n *Node) noteMembers(answers map[string]*treev1.IdentifyResponse) {
 	n.reportedMembers.Store(&sites)
 }
 
-// addresses returns the raft addresses of the other members: for servers where they were found, and for the
+// memberRaftAddresses returns the raft addresses of the other members: for servers where they were found, and for the
 // others as in the configuration or else in the catalog.
-func (n *Node) addresses() map[string]string {
+func (n *Node) memberRaftAddresses() map[string]string {
 	out := map[string]string{}
 	maps.Copy(out, n.known.Members())
 	maps.Copy(out, n.formerVoters())
@@ -241,18 +241,18 @@ func (n *Node) askMembers(ctx context.Context) (map[string]*treev1.IdentifyRespo
 	}
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.Timeouts.Call)
 	defer cancel()
-	ch := make(chan answer)
-	members := n.addresses()
+	results := make(chan answer)
+	members := n.memberRaftAddresses()
 	for site, addr := range members {
 		go func() { // ends with ctx at the latest; the loop below waits for it
 			id, err := n.identifyAt(ctx, addr, site)
-			ch <- answer{site, id, err}
+			results <- answer{site, id, err}
 		}()
 	}
 	answers := map[string]*treev1.IdentifyResponse{}
 	var errs []error
 	for range members {
-		a := <-ch
+		a := <-results
 		if a.err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", a.site, a.err))
 			continue
@@ -270,16 +270,16 @@ func (n *Node) foundGroup(ctx context.Context, r *raft.Raft,
 	for _, site := range slices.Sorted(maps.Keys(n.cfg.Members)) {
 		incarnation := n.cfg.Incarnation
 		if site != n.cfg.Site {
-			id := answers[site]
-			if !maps.Equal(id.GetFounding(), n.cfg.Members) {
+			identity := answers[site]
+			if !maps.Equal(identity.GetFounding(), n.cfg.Members) {
 				return fmt.Errorf("raft.members differs: %s lists %s, %s lists %s: write the same list at "+
-					"all members", site, formatMembers(id.GetFounding()), n.cfg.Site,
+					"all members", site, formatMembers(identity.GetFounding()), n.cfg.Site,
 					formatMembers(n.cfg.Members))
 			}
-			if id.GetStandby() {
+			if identity.GetStandby() {
 				continue // it joins afterwards
 			}
-			incarnation = id.GetIncarnation()
+			incarnation = identity.GetIncarnation()
 			if incarnation == "" || strings.ContainsAny(incarnation, "/ |") {
 				return fmt.Errorf("%s has incarnation %q", site, incarnation)
 			}
@@ -317,32 +317,32 @@ func formatMembers(members map[string]string) string {
 // another root, it belongs to another group with the same path, and this agent's disk has an old one: as that
 // group's only member this agent elected itself, and would never ask to join.
 func (n *Node) checkOtherGroup(ctx context.Context) {
-	why := ""
+	reason := ""
 	if n.IsRoot() {
-		ours := map[string]bool{n.cfg.RaftAdvertise: true}
+		inGroup := map[string]bool{n.cfg.RaftAdvertise: true}
 		for _, s := range n.Servers() {
-			ours[s.Site], ours[s.Addr] = true, true
+			inGroup[s.Site], inGroup[s.Addr] = true, true
 		}
 		ctx, cancel := context.WithTimeout(ctx, n.cfg.Timeouts.Call)
 		defer cancel()
 		for site, addr := range n.cfg.Members {
-			if ours[site] || n.Catalog().Member(site).GetRemoved() {
+			if inGroup[site] || n.Catalog().Member(site).GetRemoved() {
 				continue
 			}
 			id, err := n.identifyAt(ctx, addr, site)
-			if leaderAddr := id.GetRootRaftAddress(); err == nil && leaderAddr != "" && !ours[leaderAddr] {
-				why = fmt.Sprintf("raft.members lists %s, which belongs to another group %s, led from %s, "+
+			if leaderAddr := id.GetRootRaftAddress(); err == nil && leaderAddr != "" && !inGroup[leaderAddr] {
+				reason = fmt.Sprintf("raft.members lists %s, which belongs to another group %s, led from %s, "+
 					"and this agent's dataDir has a group of its own: to join the other one, stop this "+
 					"agent, move 'raft' and 'store' out of its dataDir, and start it again",
 					site, n.cfg.Group, leaderAddr)
 			}
 		}
-		if why == "" && len(n.Servers()) == 1 {
-			why = n.calledByOtherGroup(ctx)
+		if reason == "" && len(n.Servers()) == 1 {
+			reason = n.calledByOtherGroup(ctx)
 		}
 	}
-	if old := n.otherGroup.Swap(&why); why != "" && (old == nil || *old != why) {
-		n.log.Warn("this agent's disk has another group than the configured one", "reason", why)
+	if old := n.otherGroup.Swap(&reason); reason != "" && (old == nil || *old != reason) {
+		n.log.Warn("this agent's disk has another group than the configured one", "reason", reason)
 	}
 }
 
@@ -354,7 +354,7 @@ func (n *Node) calledByOtherGroup(ctx context.Context) string {
 		return ""
 	}
 	site := slices.Min(slices.Collect(maps.Keys(answers)))
-	if n.Catalog().Recovery() != nil && n.cfg.headquarters() {
+	if n.Catalog().Recovery() != nil && n.cfg.isHeadquarters() {
 		return formerMemberRuns(site)
 	}
 	return fmt.Sprintf("this agent has founded a second group %s, although it is a member of that of %s: add that member "+
@@ -370,8 +370,8 @@ func (n *Node) Estranged() string {
 	return ""
 }
 
-// ownServers returns the servers in the raft configuration of this member's log.
-func (n *Node) ownServers() []string {
+// ownServerIDs returns the servers in the raft configuration of this member's log.
+func (n *Node) ownServerIDs() []string {
 	var out []string
 	for _, s := range n.Servers() {
 		out = append(out, s.ID)

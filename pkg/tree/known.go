@@ -15,7 +15,7 @@ import (
 
 // This file fills the node's book of addresses. Package known has the model.
 
-func openKnown(cfg *Config) *known.Book {
+func openKnownAddresses(cfg *Config) *known.Book {
 	path := filepath.Join(cmp.Or(cfg.PeersDir, cfg.DataDir), "peers-"+cfg.Site+".json") // sites may share PeersDir
 	return known.Open(path, known.Config{
 		Group:     cfg.Group,
@@ -39,11 +39,11 @@ func (n *Node) Above() known.Above {
 // StoredAddresses returns the fabric addresses of the other members and of the groups above, as a site last knew them.
 // It is for a site whose node can't start, and does not need the raft log.
 func StoredAddresses(cfg Config) (members, above []string) {
-	return readServers(cfg.DataDir).Fabric, openKnown(&cfg).Above().InOrder()
+	return readServers(cfg.DataDir).Fabric, openKnownAddresses(&cfg).Above().InOrder()
 }
 
-// saveKnown writes the book after each change, until ctx ends.
-func (n *Node) saveKnown(ctx context.Context) {
+// saveKnownAddresses writes the book after each change, until ctx ends.
+func (n *Node) saveKnownAddresses(ctx context.Context) {
 	for failing := false; ctx.Err() == nil; {
 		var retry <-chan time.Time
 		if failing {
@@ -65,15 +65,15 @@ func (n *Node) saveKnown(ctx context.Context) {
 // parentMembers returns what children are told about the members of this group, and of its parent.
 func (l *leadership) parentMembers() *treev1.Parents {
 	var all []string
-	for _, m := range l.n.Catalog().Members() {
+	for _, m := range l.node.Catalog().Members() {
 		if !isWildcard(m.GetFabricAddress()) { // also skips a member that has never run
 			all = append(all, m.GetFabricAddress())
 		}
 	}
-	above := l.n.known.Addresses(known.Parent)
+	above := l.node.known.Addresses(known.Parent)
 	return &treev1.Parents{
 		Members: l.roster.Load().GetMembers(),
-		All:     groupAddresses(l.n.cfg.Group, all),
+		All:     groupAddresses(l.node.cfg.Group, all),
 		Above:   groupAddresses(above.Group, above.Advertised),
 	}
 }

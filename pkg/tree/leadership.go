@@ -21,18 +21,18 @@ import (
 )
 
 const (
-	// actor of the changes that a root proposes by itself.
-	actor = "fanout"
-	// clockWarning is how far a new leader's clock may be behind that of an earlier one before a warning is
+	// leaderActor of the changes that a root proposes by itself.
+	leaderActor = "fanout"
+	// maxClockLag is how far a new leader's clock may be behind that of an earlier one before a warning is
 	// logged.
-	clockWarning = 10 * time.Second
+	maxClockLag = 10 * time.Second
 )
 
 // leadership is one term of this member as the root of its group. Everything that only a root does runs in
 // its context, which ends with the cause ErrNotRoot when the term ends. Its state is in memory only: the next
 // root learns it again from its members, children and parent.
 type leadership struct {
-	n             *Node
+	node          *Node
 	raft          *raft.Raft
 	ctx           context.Context
 	cancel        context.CancelCauseFunc
@@ -42,92 +42,92 @@ type leadership struct {
 	proposals     chan *proposal
 	confirmations chan chan error
 	table         *health.Table
-	group         *health.Source // this root's reports on its own group
+	groupSource   *health.Source // this root's reports on its own group
 	attach        *attachClient
 	roster        atomic.Pointer[treev1.Roster]
-	// heartbeats counts those that were sent to children.
-	heartbeats atomic.Uint64
-	// restores counts the restores that are being written to the log.
-	restores atomic.Int32
-	// restoring is held while a catalog is restored, or a restore is finished.
-	restoring wait.Lock
-	// reminded is held while the revocations of a child are taken over.
-	reminded wait.Lock
+	// heartbeatCount counts those that were sent to children.
+	heartbeatCount atomic.Uint64
+	// activeRestores counts the restores that are being written to the log.
+	activeRestores atomic.Int32
+	// restoreLock is held while a catalog is restored, or a restore is finished.
+	restoreLock wait.Lock
+	// remindLock is held while the revocations of a child are taken over.
+	remindLock wait.Lock
 	// wake triggers reconcile.
 	wake notify.Notifier
-	// joined triggers membership.
-	joined notify.Notifier
+	// joinRequested triggers membership.
+	joinRequested notify.Notifier
 	// membersLock is held while the set of members is checked and changed.
 	membersLock chan struct{}
 	// demandLock is held while it is decided whether a child's demand fits.
 	demandLock chan struct{}
-	// refused changes by changeKey; used by reconcile only.
-	refused map[string]bool
-	// pruneNext is when tombstones are checked again, and prune what the last check has found. Only reconcile uses them.
-	pruneNext time.Time
-	prune     *catalogv1.Prune
-	// groupsAgree is what groupChanges has read when it last found none; used by reconcile only.
-	groupsAgree []any
+	// refusedChanges changes by changeKey; used by reconcile only.
+	refusedChanges map[string]bool
+	// nextPruneCheck is when tombstones are checked again, and prune what the last check has found. Only reconcile uses them.
+	nextPruneCheck time.Time
+	prune          *catalogv1.Prune
+	// settledGroupInputs is what groupChanges has read when it last found none; used by reconcile only.
+	settledGroupInputs []any
 
-	mu        sync.Mutex
-	followers map[string]*follower
-	children  map[string]*child
-	joins     map[string]*catalogv1.Member
-	claims    map[string]*claim // by child group
-	clones    map[string]clone  // by site of this group, or by child group
-	answers   *answers          // see answersFor
+	mu              sync.Mutex
+	followers       map[string]*follower
+	children        map[string]*child
+	joinRequests    map[string]*catalogv1.Member
+	claims          map[string]*claim        // by child group
+	clones          map[string]cloneEvidence // by site of this group, or by child group
+	recoveryAnswers *answers                 // see answersFor
 }
 
 // leadWhenElected runs a leadership for each term in which raft elects this member.
 func (n *Node) leadWhenElected(ctx context.Context, r *raft.Raft) {
-	var l *leadership
-	end := func() {
-		if l != nil {
-			l.cancel(ErrNotRoot)
-			<-l.done
-			l = nil
+	var current *leadership
+	endTerm := func() {
+		if current != nil {
+			current.cancel(ErrNotRoot)
+			<-current.done
+			current = nil
 		}
 	}
-	defer end()
+	defer endTerm()
 	changed, stop := n.rosterChanged.Watch()
 	defer stop()
-	for leads := false; ; {
+	for isElected := false; ; {
 		select {
 		case <-ctx.Done():
 			return
 		case <-changed:
-		case leads = <-r.LeaderCh():
+		case isElected = <-r.LeaderCh():
 			// A lost election followed by a won one may arrive as a single "leads". It is a new term all the
 			// same.
-			end()
+			endTerm()
 		}
 		if n.isStalled() {
-			end()
-		} else if leads && l == nil {
-			l = n.newLeadership(ctx, r)
-			go l.run()
+			endTerm()
+		} else if isElected && current == nil {
+			current = n.newLeadership(ctx, r)
+			go current.run()
 		}
 	}
 }
 
 func (n *Node) newLeadership(ctx context.Context, r *raft.Raft) *leadership {
 	l := &leadership{
-		n:             n,
-		raft:          r,
-		done:          make(chan struct{}),
-		began:         time.Now(),
-		elected:       n.cfg.Env.Now(),
-		proposals:     make(chan *proposal),
-		confirmations: make(chan chan error),
-		table:         health.NewTable(n.memberSite),
-		followers:     map[string]*follower{},
-		children:      map[string]*child{},
-		joins:         map[string]*catalogv1.Member{},
-		claims:        map[string]*claim{},
-		clones:        map[string]clone{},
-		refused:       map[string]bool{},
-		membersLock:   make(chan struct{}, 1),
-		demandLock:    make(chan struct{}, 1),
+		node:           n,
+		raft:           r,
+		done:           make(chan struct{}),
+		began:          time.Now(),
+		elected:        n.cfg.Env.Now(),
+		proposals:      make(chan *proposal),
+		confirmations:  make(chan chan error),
+		table:          health.NewTable(n.isMemberSite),
+		followers:      map[string]*follower{},
+		children:       map[string]*child{},
+		joinRequests:   map[string]*catalogv1.Member{},
+		claims:         map[string]*claim{},
+		clones:         map[string]cloneEvidence{},
+		refusedChanges: map[string]bool{},
+		membersLock:    make(chan struct{}, 1),
+		demandLock:     make(chan struct{}, 1),
 	}
 	l.ctx, l.cancel = context.WithCancelCause(ctx)
 	l.table.InCatalog = func(group, site string) bool {
@@ -138,10 +138,10 @@ func (n *Node) newLeadership(ctx context.Context, r *raft.Raft) *leadership {
 	l.table.GroupsOf = n.siteGroups.get
 	l.table.Gone = n.cfg.Timeouts.Gone
 	l.table.Env = n.cfg.Env
-	if n.cfg.headquarters() {
+	if n.cfg.isHeadquarters() {
 		l.table.Newest = func() *catalogv1.Position { return n.Catalog().Position() }
 	}
-	l.group = l.table.Join(n.cfg.Group, "")
+	l.groupSource = l.table.Join(n.cfg.Group, "")
 	l.attach = newAttachClient(l)
 	l.roster.Store(&treev1.Roster{})
 	return l
@@ -149,20 +149,20 @@ func (n *Node) newLeadership(ctx context.Context, r *raft.Raft) *leadership {
 
 func (l *leadership) run() {
 	defer close(l.done)
-	if !l.barrier() {
+	if !l.awaitBarrier() {
 		return
 	}
-	n := l.n
-	n.log.Info("this site is now the root", "term", l.raft.CurrentTerm())
-	if ahead := n.Catalog().Clock().Sub(n.cfg.Env.Now()); ahead > clockWarning {
-		n.log.Warn("the clock here is behind the times in the catalog", "reason",
+	node := l.node
+	node.log.Info("this site is now the root", "term", l.raft.CurrentTerm())
+	if ahead := node.Catalog().Clock().Sub(node.cfg.Env.Now()); ahead > maxClockLag {
+		node.log.Warn("the clock here is behind the times in the catalog", "reason",
 			fmt.Sprintf("by %s: it is wrong, or that of an earlier leader was", ahead.Round(time.Second)))
 	}
-	_ = n.storeServers() // before the log has anything of value; joinGroup tries again
-	n.metrics.isLeader.Set(1)
-	n.leadership.Store(l)
-	n.removedByPeer.Store(false)
-	n.rosterChanged.Notify()
+	_ = node.storeServers() // before the log has anything of value; joinGroup tries again
+	node.metrics.isLeader.Set(1)
+	node.leadership.Store(l)
+	node.removedByPeer.Store(false)
+	node.rosterChanged.Notify()
 	var wg sync.WaitGroup
 	wg.Go(l.proposer)
 	wg.Go(l.confirmer)
@@ -170,28 +170,28 @@ func (l *leadership) run() {
 	wg.Go(l.reconcile)
 	wg.Go(l.membership)
 	wg.Go(l.requestChecksums)
-	if n.cfg.headquarters() {
+	if node.cfg.isHeadquarters() {
 		wg.Go(l.finishByItself)
 		wg.Go(l.watchOtherHeadquarters)
 	} else {
 		wg.Go(l.attach.run)
 	}
 	l.forwardHealth() // until the term ends
-	n.leadership.Store(nil)
-	n.lastRoster.Store(l.roster.Load()) // kept until the next root sends its own
+	node.leadership.Store(nil)
+	node.lastRoster.Store(l.roster.Load()) // kept until the next root sends its own
 	wg.Wait()
-	n.metrics.isLeader.Set(0)
-	n.rosterChanged.Notify()
-	n.healthChanged.Notify()
-	n.log.Info("this site is no longer the root")
+	node.metrics.isLeader.Set(0)
+	node.rosterChanged.Notify()
+	node.healthChanged.Notify()
+	node.log.Info("this site is no longer the root")
 }
 
-// barrier waits until everything that earlier terms committed is applied here.
-func (l *leadership) barrier() bool {
+// awaitBarrier waits until everything that earlier terms committed is applied here.
+func (l *leadership) awaitBarrier() bool {
 	for l.ctx.Err() == nil {
-		err := l.raft.Barrier(l.n.cfg.Timeouts.Call).Error()
+		err := l.raft.Barrier(l.node.cfg.Timeouts.Call).Error()
 		if err == nil {
-			return l.n.fsm.failure() == nil && l.ctx.Err() == nil
+			return l.node.fsm.failure() == nil && l.ctx.Err() == nil
 		}
 		if !pause(l.ctx, retryPause) {
 			return false
@@ -207,15 +207,15 @@ func (n *Node) RootContext(ctx context.Context) (context.Context, bool) {
 	if l == nil {
 		return nil, false
 	}
-	rooted, cancel := context.WithCancelCause(ctx)
+	termCtx, cancel := context.WithCancelCause(ctx)
 	stop := context.AfterFunc(l.ctx, func() { cancel(ErrNotRoot) })
-	context.AfterFunc(rooted, func() { stop() })
-	return rooted, true
+	context.AfterFunc(termCtx, func() { stop() })
+	return termCtx, true
 }
 
 // head returns the newest known revision of headquarters' catalog.
 func (l *leadership) head() uint64 {
-	return max(l.attach.head.Load(), l.n.Catalog().Position().GetRevision())
+	return max(l.attach.head.Load(), l.node.Catalog().Position().GetRevision())
 }
 
 // randomID returns a new random ID.

@@ -14,18 +14,18 @@ const maxLeftoverPatterns = 256
 
 // leftoversOf returns the value of that field for a group that replaces the stored one. Reports are lost in an election.
 // Without this field, every site that is switched off might then serve any image.
-func (l *leadership) leftoversOf(stored, g *catalogv1.Group) *catalogv1.Scope {
+func (l *leadership) leftoversOf(stored, group *catalogv1.Group) *catalogv1.Scope {
 	var repositories []string
 	var suspected *catalogv1.Scope
-	for _, site := range g.GetSites() {
-		h := l.table.ReadSite(site.GetSite())
-		repositories = append(repositories, h.GetLeftovers().GetUnlisted()...)
-		for _, tag := range h.GetLeftovers().GetTags() {
+	for _, site := range group.GetSites() {
+		siteHealth := l.table.ReadSite(site.GetSite())
+		repositories = append(repositories, siteHealth.GetLeftovers().GetUnlisted()...)
+		for _, tag := range siteHealth.GetLeftovers().GetTags() {
 			repositories = append(repositories, tag.GetRepository())
 		}
-		if site.GetRegistryType() != "none" && !hasSearched(h, g) {
+		if site.GetRegistryType() != "none" && !hasListedLeftovers(siteHealth, group) {
 			suspected = stored.GetLeftovers()
-			if wantsLess(stored, g) {
+			if subscribesToLess(stored, group) {
 				suspected = catalog.Union(suspected, stored.GetDemand())
 			}
 		}
@@ -44,19 +44,19 @@ func (l *leadership) leftoversOf(stored, g *catalogv1.Group) *catalogv1.Scope {
 	}
 }
 
-// wantsLess reports whether a group's new demand or subscribe.tags may leave out tags that it has wanted before.
-func wantsLess(before, now *catalogv1.Group) bool {
-	tags := now.GetKeepRule().GetTags()
+// subscribesToLess reports whether a group's new demand or subscribe.tags may leave out tags that it has wanted before.
+func subscribesToLess(before, after *catalogv1.Group) bool {
+	tags := after.GetKeepRule().GetTags()
 	hasNewFilter := tags != nil && !proto.Equal(tags, before.GetKeepRule().GetTags())
-	return hasNewFilter || !catalog.Covers(now.GetDemand(), before.GetDemand())
+	return hasNewFilter || !catalog.Covers(after.GetDemand(), before.GetDemand())
 }
 
-// hasSearched reports whether a site has listed its leftovers under the present subscription of its group.
-func hasSearched(h *treev1.SiteHealth, g *catalogv1.Group) bool {
-	report := h.GetLeftovers()
+// hasListedLeftovers reports whether a site has listed its leftovers under the present subscription of its group.
+func hasListedLeftovers(site *treev1.SiteHealth, group *catalogv1.Group) bool {
+	report := site.GetLeftovers()
 	if report == nil {
-		return h.GetRevision() > 0 // an older agent never lists any
+		return site.GetRevision() > 0 // an older agent never lists any
 	}
-	return report.GetFollowed() != nil && catalog.Covers(g.GetDemand(), report.GetFollowed()) &&
-		report.GetFilterSum() == tagfilter.Sum(g.GetKeepRule().GetTags())
+	return report.GetFollowed() != nil && catalog.Covers(group.GetDemand(), report.GetFollowed()) &&
+		report.GetFilterSum() == tagfilter.Sum(group.GetKeepRule().GetTags())
 }

@@ -14,17 +14,17 @@ func (l *leadership) commonLevel(snap *catalog.Snapshot) uint32 {
 	if err != nil || len(servers) == 0 {
 		return snap.Level()
 	}
-	known := map[string]uint32{}
-	note := func(members []*catalogv1.Member) {
+	levels := map[string]uint32{}
+	addLevels := func(members []*catalogv1.Member) {
 		for _, m := range members {
-			known[string(serverID(m.Site, m.Incarnation))] = m.Level
+			levels[string(serverID(m.Site, m.Incarnation))] = m.Level
 		}
 	}
-	note(snap.Members())
-	note(l.connected())
-	lowest := known[string(servers[0].ID)]
+	addLevels(snap.Members())
+	addLevels(l.connected())
+	lowest := levels[string(servers[0].ID)]
 	for _, s := range servers[1:] {
-		lowest = min(lowest, known[string(s.ID)])
+		lowest = min(lowest, levels[string(s.ID)])
 	}
 	return lowest
 }
@@ -32,7 +32,7 @@ func (l *leadership) commonLevel(snap *catalog.Snapshot) uint32 {
 // raiseLevel returns the change that raises the group's feature level to what all members support; nil if
 // none is needed.
 func (l *leadership) raiseLevel(snap *catalog.Snapshot) *catalogv1.Change {
-	level := min(l.commonLevel(snap), l.n.level)
+	level := min(l.commonLevel(snap), l.node.level)
 	if level <= snap.Level() {
 		return nil
 	}
@@ -41,24 +41,24 @@ func (l *leadership) raiseLevel(snap *catalog.Snapshot) *catalogv1.Change {
 
 // checkMemberLevel refuses a member that can't apply this group's commands.
 func (l *leadership) checkMemberLevel(m *catalogv1.Member) error {
-	need := l.n.Catalog().Level()
-	if m.GetLevel() >= need {
+	required := l.node.Catalog().Level()
+	if m.GetLevel() >= required {
 		return nil
 	}
 	return refused("the agent of %s is too old for group %s: it knows feature level %d, and the group is at "+
 		"%d; upgrade it",
-		m.GetSite(), l.n.cfg.Group, m.GetLevel(), need)
+		m.GetSite(), l.node.cfg.Group, m.GetLevel(), required)
 }
 
 // rejectMember records in the group's health why a member can't follow. A request that is late changes nothing: the member
 // may have been upgraded meanwhile, and it sends its health only once.
-func (l *leadership) rejectMember(site string, why error) {
+func (l *leadership) rejectMember(site string, reason error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.followers[site] != nil {
 		return
 	}
-	if l.table.MarkUnreachable(l.n.cfg.Group, site, why.Error()) {
-		l.n.log.Warn("a member can't follow", "member", site, "error", why)
+	if l.table.MarkUnreachable(l.node.cfg.Group, site, reason.Error()) {
+		l.node.log.Warn("a member can't follow", "member", site, "error", reason)
 	}
 }

@@ -19,64 +19,64 @@ import (
 // join. The call may be repeated. It returns ErrNotRoot if this member is not the root. If the site can't be
 // added, it returns ErrRefused or the catalog's ErrInvalid, with the reason.
 func (n *Node) AddMember(ctx context.Context, actor, site, addr string) (*catalogv1.Member, error) {
-	l := n.leadership.Load()
-	if l == nil {
+	leader := n.leadership.Load()
+	if leader == nil {
 		return nil, ErrNotRoot
 	}
 	if host, port, err := net.SplitHostPort(addr); err != nil || host == "" || port == "" {
 		return nil, fmt.Errorf("%w: raft address %q: write HOST:PORT", catalog.ErrInvalid, addr)
 	}
-	done, err := l.lockMembers(ctx)
+	unlock, err := leader.lockMembers(ctx)
 	if err != nil {
 		return nil, err
 	}
-	defer done()
-	conf, err := l.servers()
+	defer unlock()
+	servers, err := leader.servers()
 	if err != nil {
 		return nil, err
 	}
 	snap := n.Catalog()
-	present, err := l.mayBeAdded(snap, conf, site, addr)
-	if present != nil || err != nil {
-		return present, err
+	existing, err := leader.checkAddition(snap, servers, site, addr)
+	if existing != nil || err != nil {
+		return existing, err
 	}
 	m := &catalogv1.Member{Site: site, RaftAddress: addr}
-	if err := l.setMember(ctx, actor, m); err != nil {
+	if err := leader.setMember(ctx, actor, m); err != nil {
 		return nil, fmt.Errorf("adding %s: %w", site, err)
 	}
 	n.log.Info("a site is allowed to join the group", "member", site, "address", addr, "actor", actor)
 	return m, nil
 }
 
-// mayBeAdded returns the member if the site already is one, at that address.
-func (l *leadership) mayBeAdded(snap *catalog.Snapshot, conf []raft.Server, site,
+// checkAddition returns the member if the site already is one, at that address.
+func (l *leadership) checkAddition(snap *catalog.Snapshot, servers []raft.Server, site,
 	addr string) (*catalogv1.Member, error) {
-	known := map[string]*catalogv1.Member{}
+	members := map[string]*catalogv1.Member{}
 	for _, m := range snap.Members() {
-		known[m.Site] = m
+		members[m.Site] = m
 	}
-	for _, s := range conf { // raft has the current address of a server
+	for _, s := range servers { // raft has the current address of a server
 		name, incarnation := splitID(s.ID)
 		if snap.Member(name).GetRemoved() {
 			continue // it is being removed
 		}
-		m := &catalogv1.Member{Site: name, Incarnation: incarnation, RaftAddress: l.n.addressOf(s)}
-		if k := known[name]; k != nil {
-			m.FabricAddress = k.FabricAddress
-			m.RegistryType = k.RegistryType
-			m.Shared = k.Shared
+		m := &catalogv1.Member{Site: name, Incarnation: incarnation, RaftAddress: l.node.addressOf(s)}
+		if stored := members[name]; stored != nil {
+			m.FabricAddress = stored.FabricAddress
+			m.RegistryType = stored.RegistryType
+			m.Shared = stored.Shared
 		}
-		known[name] = m
+		members[name] = m
 	}
-	if m := known[site]; m != nil {
+	if m := members[site]; m != nil {
 		if m.RaftAddress == addr {
 			return m, nil
 		}
 		return nil, refused("site %s is a member of %s at %s. If its agent moved, start it with its new "+
 			"raft.advertise; if it never joined, remove it first",
-			site, l.n.cfg.Group, m.RaftAddress)
+			site, l.node.cfg.Group, m.RaftAddress)
 	}
-	for name, m := range known {
+	for name, m := range members {
 		if m.RaftAddress == addr {
 			return nil, refused("raft address %s is that of site %s", addr, name)
 		}
@@ -88,9 +88,9 @@ func (l *leadership) mayBeAdded(snap *catalog.Snapshot, conf []raft.Server, site
 			}
 		}
 	}
-	if len(known) >= MaxMembers {
-		return nil, refused("group %s has %d members, which is the maximum: remove one first", l.n.cfg.Group,
-			len(known))
+	if len(members) >= MaxMembers {
+		return nil, refused("group %s has %d members, which is the maximum: remove one first", l.node.cfg.Group,
+			len(members))
 	}
 	return nil, nil
 }
@@ -102,82 +102,82 @@ func (l *leadership) mayBeAdded(snap *catalog.Snapshot, conf []raft.Server, site
 // leadership and returns ErrNotRoot, so that the caller asks the next root. It returns ErrNotMember if there
 // is no such site, and ErrRefused with the reason if the group needs the site.
 func (n *Node) RemoveMember(ctx context.Context, actor, site string) error {
-	l := n.leadership.Load()
-	if l == nil {
+	leader := n.leadership.Load()
+	if leader == nil {
 		return ErrNotRoot
 	}
-	done, err := l.lockMembers(ctx)
+	unlock, err := leader.lockMembers(ctx)
 	if err != nil {
 		return err
 	}
-	defer done()
-	conf, err := l.servers()
+	defer unlock()
+	servers, err := leader.servers()
 	if err != nil {
 		return err
 	}
 	entry := n.Catalog().Member(site)
-	i := slices.IndexFunc(conf, func(s raft.Server) bool { return isServerOf(s, site) })
-	if i < 0 && entry == nil {
+	serverIndex := slices.IndexFunc(servers, func(s raft.Server) bool { return isServerOf(s, site) })
+	if serverIndex < 0 && entry == nil {
 		return notMember(site, n.cfg.Group)
 	}
-	if i >= 0 {
-		if err := l.mayBeRemoved(ctx, conf, site); err != nil {
+	if serverIndex >= 0 {
+		if err := leader.checkRemoval(ctx, servers, site); err != nil {
 			return err
 		}
 		if site == n.cfg.Site {
-			if err := l.transferAway(ctx, conf); err != nil {
+			if err := leader.transferAway(ctx, servers); err != nil {
 				return err
 			}
 			return fmt.Errorf("%w: leadership was transferred, and the next root removes %s", ErrNotRoot, site)
 		}
 	}
 	if !entry.GetRemoved() {
-		gone := &catalogv1.Member{
+		removed := &catalogv1.Member{
 			Site:          site,
 			RaftAddress:   entry.GetRaftAddress(),
 			FabricAddress: entry.GetFabricAddress(),
 			RegistryType:  entry.GetRegistryType(),
 			Removed:       true,
 		}
-		gone.Shared = entry.GetShared() // its records still came from that storage
-		gone.RemovedAt = timestamppb.New(n.cfg.Env.Now())
-		if i >= 0 {
-			_, gone.Incarnation = splitID(conf[i].ID)
-			gone.RaftAddress = string(conf[i].Address)
+		removed.Shared = entry.GetShared() // its records still came from that storage
+		removed.RemovedAt = timestamppb.New(n.cfg.Env.Now())
+		if serverIndex >= 0 {
+			_, removed.Incarnation = splitID(servers[serverIndex].ID)
+			removed.RaftAddress = string(servers[serverIndex].Address)
 		}
 		// First of all: from now on no root adds the site again, and each finishes its removal.
-		if err := l.setMember(ctx, actor, gone); err != nil {
+		if err := leader.setMember(ctx, actor, removed); err != nil {
 			return fmt.Errorf("removing %s: %w", site, err)
 		}
 		n.log.Info("removed a site from the group", "member", site, "actor", actor)
 	}
-	return l.removeServers(site)
+	return leader.removeServers(site)
 }
 
-// mayBeRemoved returns an error if the group could not commit changes without a site.
-func (l *leadership) mayBeRemoved(ctx context.Context, conf []raft.Server, site string) error {
-	var stay []raft.Server
-	voted := false
-	for _, s := range conf {
+// checkRemoval returns an error if the group could not commit changes without a site.
+func (l *leadership) checkRemoval(ctx context.Context, servers []raft.Server, site string) error {
+	var otherVoters []raft.Server
+	isVoter := false
+	for _, s := range servers {
 		switch {
 		case isServerOf(s, site):
-			voted = voted || s.Suffrage == raft.Voter
+			isVoter = isVoter || s.Suffrage == raft.Voter
 		case s.Suffrage == raft.Voter:
-			stay = append(stay, s)
+			otherVoters = append(otherVoters, s)
 		}
 	}
-	if len(stay) == 0 {
+	if len(otherVoters) == 0 {
 		return refused("%s is the last member of %s with a vote, and the catalog would be lost: add another "+
-			"member first, or stop the agent to end the group", site, l.n.cfg.Group)
+			"member first, or stop the agent to end the group", site, l.node.cfg.Group)
 	}
-	if !voted {
+	if !isVoter {
 		return nil
 	}
-	silent := l.n.unreachableServers(ctx, stay)
-	if need, answer := len(stay)/2+1, len(stay)-len(silent); answer < need {
+	unreachable := l.node.unreachableServers(ctx, otherVoters)
+	if need, answer := len(otherVoters)/2+1, len(otherVoters)-len(unreachable); answer < need {
 		return refused("without %s, %[3]d of the other %[2]d members with a vote must be up, and %[4]s can't "+
 			"be reached: nothing could be committed any more. Start that agent again, or remove it first",
-			site, len(stay), need, strings.Join(silent, ", "))
+			site, len(otherVoters), need, strings.Join(unreachable, ", "))
 	}
 	return nil
 }
@@ -189,19 +189,19 @@ func (l *leadership) removeServers(site string) error {
 		if err := future.Error(); err != nil {
 			return l.raftError(err)
 		}
-		conf := future.Configuration().Servers
-		i := slices.IndexFunc(conf, func(s raft.Server) bool { return isServerOf(s, site) })
+		servers := future.Configuration().Servers
+		i := slices.IndexFunc(servers, func(s raft.Server) bool { return isServerOf(s, site) })
 		if i < 0 {
 			break
 		}
-		if err := l.raft.RemoveServer(conf[i].ID, future.Index(), l.n.cfg.Timeouts.Call).Error(); err != nil {
-			return fmt.Errorf("removing server %s: %w", conf[i].ID, l.raftError(err))
+		if err := l.raft.RemoveServer(servers[i].ID, future.Index(), l.node.cfg.Timeouts.Call).Error(); err != nil {
+			return fmt.Errorf("removing server %s: %w", servers[i].ID, l.raftError(err))
 		}
-		l.n.log.Info("removed a server from the group", "member", site, "server", string(conf[i].ID))
+		l.node.log.Info("removed a server from the group", "member", site, "server", string(servers[i].ID))
 	}
 	l.mu.Lock()
 	f := l.followers[site]
-	delete(l.joins, site)
+	delete(l.joinRequests, site)
 	l.mu.Unlock()
 	if f != nil {
 		f.stream.cancel(fmt.Errorf("%w from the group", ErrRemoved))
@@ -212,26 +212,26 @@ func (l *leadership) removeServers(site string) error {
 
 // finishRemovals completes the removals that an earlier root began.
 func (l *leadership) finishRemovals() error {
-	done, err := l.lockMembers(l.ctx)
+	unlock, err := l.lockMembers(l.ctx)
 	if err != nil {
 		return err
 	}
-	defer done()
-	conf, err := l.servers()
+	defer unlock()
+	servers, err := l.servers()
 	if err != nil {
 		return err
 	}
-	snap := l.n.Catalog()
-	for _, s := range conf {
+	snap := l.node.Catalog()
+	for _, s := range servers {
 		site, _ := splitID(s.ID)
 		if !snap.Member(site).GetRemoved() {
 			continue
 		}
-		if site == l.n.cfg.Site {
+		if site == l.node.cfg.Site {
 			// Members that know of the removal no longer answer this site, so it can't choose the next root.
 			return l.raft.LeadershipTransfer().Error()
 		}
-		if err := l.mayBeRemoved(l.ctx, conf, site); err != nil {
+		if err := l.checkRemoval(l.ctx, servers, site); err != nil {
 			return err
 		}
 		if err := l.removeServers(site); err != nil {
@@ -243,7 +243,7 @@ func (l *leadership) finishRemovals() error {
 
 // lockMembers is called before the set of members is checked and changed, so that no one else changes it in
 // between.
-func (l *leadership) lockMembers(ctx context.Context) (done func(), err error) {
+func (l *leadership) lockMembers(ctx context.Context) (unlock func(), err error) {
 	select {
 	case l.membersLock <- struct{}{}:
 		return func() { <-l.membersLock }, nil
@@ -285,19 +285,19 @@ func (l *leadership) isOwnLog(join *treev1.JoinRequest) bool {
 	if join.GetLastIndex() == 0 {
 		return true
 	}
-	known := map[string]bool{}
-	conf, err := l.servers()
+	knownIDs := map[string]bool{}
+	servers, err := l.servers()
 	if err != nil {
 		return false
 	}
-	for _, s := range conf {
-		known[string(s.ID)] = true
+	for _, s := range servers {
+		knownIDs[string(s.ID)] = true
 	}
-	snap := l.n.Catalog()
+	snap := l.node.Catalog()
 	for _, m := range snap.Members() {
 		if m.Incarnation != "" {
-			known[string(serverID(m.Site, m.Incarnation))] = true
+			knownIDs[string(serverID(m.Site, m.Incarnation))] = true
 		}
 	}
-	return slices.ContainsFunc(join.GetServers(), func(id string) bool { return known[id] })
+	return slices.ContainsFunc(join.GetServers(), func(id string) bool { return knownIDs[id] })
 }

@@ -47,39 +47,39 @@ func (n *Node) acceptJoin(join *treev1.JoinRequest) error {
 		return refused("%s", why)
 	}
 	l.mu.Lock()
-	l.joins[m.GetSite()] = m // known sites only, so bounded by the number of members
+	l.joinRequests[m.GetSite()] = m // known sites only, so bounded by the number of members
 	l.mu.Unlock()
-	l.joined.Notify()
+	l.joinRequested.Notify()
 	return nil
 }
 
 // membership changes raft's configuration, one change at a time: it stores changed addresses, adds servers that
 // asked to join, gives a vote to those that have caught up, and transfers leadership away from a witness.
 func (l *leadership) membership() {
-	joined, stop := l.joined.Watch()
+	joined, stop := l.joinRequested.Watch()
 	defer stop()
-	tick := time.NewTicker(2 * l.n.cfg.Timeouts.Stream)
+	tick := time.NewTicker(2 * l.node.cfg.Timeouts.Stream)
 	defer tick.Stop()
 	for {
 		l.mu.Lock()
-		joins := l.joins
-		l.joins = map[string]*catalogv1.Member{}
+		joins := l.joinRequests
+		l.joinRequests = map[string]*catalogv1.Member{}
 		l.mu.Unlock()
 		if err := l.storeAddresses(); err != nil && l.ctx.Err() == nil {
-			l.n.log.Warn("storing the address of a member", "error", err)
+			l.node.log.Warn("storing the address of a member", "error", err)
 		}
 		for _, site := range slices.Sorted(maps.Keys(joins)) {
 			if err := l.addServer(joins[site]); err != nil && l.ctx.Err() == nil {
-				l.n.log.Warn("adding a member", "member", site, "error", err)
+				l.node.log.Warn("adding a member", "member", site, "error", err)
 			}
 		}
 		if err := l.promote(); err != nil && l.ctx.Err() == nil {
-			l.n.log.Warn("giving a vote to a member", "error", err)
+			l.node.log.Warn("giving a vote to a member", "error", err)
 		}
 		if err := l.finishRemovals(); err != nil && l.ctx.Err() == nil {
-			l.n.log.Warn("finishing the removal of a member", "error", err)
+			l.node.log.Warn("finishing the removal of a member", "error", err)
 		}
-		if l.n.cfg.RegistryType == health.Witness {
+		if l.node.cfg.RegistryType == health.Witness {
 			l.transferFromWitness()
 		}
 		select {
@@ -98,7 +98,7 @@ func (l *leadership) addServer(m *catalogv1.Member) error {
 		return err
 	}
 	defer done()
-	if !l.n.memberSite(m.Site) {
+	if !l.node.isMemberSite(m.Site) {
 		return nil
 	}
 	if err := l.checkMemberLevel(m); err != nil { // the level may have risen since it asked
@@ -124,13 +124,13 @@ func (l *leadership) addServerLocked(m *catalogv1.Member) error {
 		case site == m.Site:
 			// Only a server that is gone for good may be replaced: two agents with the same name must not
 			// replace each other in turn.
-			was, err := l.n.identifyAt(l.ctx, l.n.addressOf(s), site)
+			was, err := l.node.identifyAt(l.ctx, l.node.addressOf(s), site)
 			if err == nil && was.GetIncarnation() == incarnation {
 				return fmt.Errorf("site %s is up at %s with another data directory (incarnation %s): two "+
 					"agents have this name", site, s.Address, incarnation)
 			}
-			l.n.log.Info("replacing a member that lost its data", "member", site, "incarnation", m.Incarnation)
-			if err := l.raft.RemoveServer(s.ID, future.Index(), l.n.cfg.Timeouts.Call).Error(); err != nil {
+			l.node.log.Info("replacing a member that lost its data", "member", site, "incarnation", m.Incarnation)
+			if err := l.raft.RemoveServer(s.ID, future.Index(), l.node.cfg.Timeouts.Call).Error(); err != nil {
 				return fmt.Errorf("removing server %s: %w", s.ID, err)
 			}
 			return l.addServerLocked(m)
@@ -138,10 +138,10 @@ func (l *leadership) addServerLocked(m *catalogv1.Member) error {
 			return fmt.Errorf("raft address %s is that of site %s", addr, site)
 		}
 	}
-	if err := l.raft.AddNonvoter(id, addr, future.Index(), l.n.cfg.Timeouts.Call).Error(); err != nil {
+	if err := l.raft.AddNonvoter(id, addr, future.Index(), l.node.cfg.Timeouts.Call).Error(); err != nil {
 		return fmt.Errorf("adding server %s: %w", id, err)
 	}
-	l.n.log.Info("added a server to the group, without a vote until it has caught up", "member", m.Site,
+	l.node.log.Info("added a server to the group, without a vote until it has caught up", "member", m.Site,
 		"server", string(id))
 	return nil
 }
@@ -154,10 +154,10 @@ func (l *leadership) promote() error {
 		return err
 	}
 	for _, s := range future.Configuration().Servers {
-		if s.Suffrage == raft.Voter || l.n.isStandby(s.ID) || !l.hasLog(l.ctx, s, max(l.raft.LastIndex(), catchUp)-catchUp) {
+		if s.Suffrage == raft.Voter || l.node.isStandby(s.ID) || !l.hasLog(l.ctx, s, max(l.raft.LastIndex(), catchUp)-catchUp) {
 			continue
 		}
-		if err := l.raft.AddVoter(s.ID, s.Address, future.Index(), l.n.cfg.Timeouts.Call).Error(); err != nil {
+		if err := l.raft.AddVoter(s.ID, s.Address, future.Index(), l.node.cfg.Timeouts.Call).Error(); err != nil {
 			return fmt.Errorf("server %s: %w", s.ID, err)
 		}
 		return nil // one change at a time
@@ -169,7 +169,7 @@ func (l *leadership) promote() error {
 // not count. It says itself that it is one, since the catalog learns that only after it has joined.
 func (l *leadership) hasLog(ctx context.Context, s raft.Server, index uint64) bool {
 	site, incarnation := splitID(s.ID)
-	id, err := l.n.identifyAt(ctx, l.n.addressOf(s), site)
+	id, err := l.node.identifyAt(ctx, l.node.addressOf(s), site)
 	if id.GetStandby() {
 		return false
 	}

@@ -30,9 +30,9 @@ type claim struct {
 // recognize reports whether a site is known as one of a child group's. It returns an error for a newcomer while
 // a known site speaks for the group.
 func (l *leadership) recognize(group, site string) (known bool, err error) {
-	g, _ := l.n.Catalog().Group(group)
+	g, _ := l.node.Catalog().Group(group)
 	_, away := l.awaySince(group)
-	former := l.n.fsm.formerSites(group)
+	former := l.node.fsm.formerSites(group)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	listed := siteNames(g.GetSites())
@@ -69,7 +69,7 @@ func (l *leadership) recognize(group, site string) (known bool, err error) {
 	case c.since.IsZero():
 		c.since = time.Now()
 	}
-	if time.Since(c.since) < l.n.cfg.Timeouts.Newcomer {
+	if time.Since(c.since) < l.node.cfg.Timeouts.Newcomer {
 		return false, nil
 	}
 	c.since = (time.Time{})
@@ -113,13 +113,13 @@ func (l *leadership) superviseNewcomer(c *child) (done func()) {
 	if c.known {
 		return func() {}
 	}
-	until := time.Now().Add(l.n.cfg.Timeouts.Newcomer)
+	until := time.Now().Add(l.node.cfg.Timeouts.Newcomer)
 	l.mu.Lock()
 	if claim := l.claims[c.group]; claim != nil && !claim.since.IsZero() {
-		until = claim.since.Add(l.n.cfg.Timeouts.Newcomer)
+		until = claim.since.Add(l.node.cfg.Timeouts.Newcomer)
 	}
 	l.mu.Unlock()
-	g, stored := l.n.Catalog().Group(c.group)
+	g, stored := l.node.Catalog().Group(c.group)
 	if !stored {
 		g = &catalogv1.Group{Path: c.group} // it was forgotten just now
 	}
@@ -127,7 +127,7 @@ func (l *leadership) superviseNewcomer(c *child) (done func()) {
 		"of those returns, the new site represents the group from %s UTC", c.site, strings.Join(siteNames(g.GetSites()), ", "),
 		until.UTC().Format(time.TimeOnly))
 	l.table.Refuse(g, reason)
-	l.n.log.Warn("an unknown site attached for a group", "child", c.group, "peer", c.site,
+	l.node.log.Warn("an unknown site attached for a group", "child", c.group, "peer", c.site,
 		"reason", reason)
 	timer := time.AfterFunc(time.Until(until), func() {
 		c.stream.cancel(fmt.Errorf("%w: site %s may represent %s now", errAgain, c.site, c.group))
@@ -166,7 +166,7 @@ type siteGroups struct {
 func (s *siteGroups) get() map[string][]string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	index := s.n.fsm.reached()
+	index := s.n.fsm.appliedIndex()
 	if s.groups != nil && index == s.index {
 		return s.groups
 	}

@@ -78,7 +78,7 @@ type Node struct {
 	siteGroups siteGroups
 	book       addressBook
 	known      *known.Book
-	callers    callers
+	callers    unknownCallers
 	lag        standbyLag
 
 	raft atomic.Pointer[raft.Raft] // while Run runs
@@ -150,8 +150,8 @@ func New(cfg Config) (*Node, error) {
 		waiting: "starting",
 		level:   feature.Latest,
 	}
-	n.known = openKnown(&cfg)
-	n.indexChildren = lru.New[string, []string](maxIndexes)
+	n.known = openKnownAddresses(&cfg)
+	n.indexChildren = lru.New[string, []string](maxCachedIndexes)
 	n.own.Env = cfg.Env
 	n.stored.Store(new(readServers(cfg.DataDir)))
 	n.self = n.own.Join(cfg.Group, cfg.Site)
@@ -237,7 +237,7 @@ func (n *Node) live(ctx context.Context, r *raft.Raft, disk *raftio.Disk) error 
 	wg.Go(func() { n.follow(inner, r) })
 	wg.Go(func() { n.joinGroup(inner, r) })
 	wg.Go(func() { n.locateMembers(inner, r) })
-	wg.Go(func() { n.saveKnown(inner) })
+	wg.Go(func() { n.saveKnownAddresses(inner) })
 	wg.Go(func() { n.watchFallbackSetting(inner) })
 	wg.Go(func() { n.compareState(inner) })
 	select {

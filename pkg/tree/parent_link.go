@@ -66,10 +66,10 @@ type attachClient struct {
 
 func newAttachClient(l *leadership) *attachClient {
 	a := &attachClient{l: l}
-	if !l.n.cfg.headquarters() {
+	if !l.node.cfg.isHeadquarters() {
 		a.state = string(states.Behind)
 		a.reason = "attaching to the parent"
-		a.detached = l.n.cfg.Env.Now()
+		a.detached = l.node.cfg.Env.Now()
 		a.whyDetached = a.reason
 	}
 	return a
@@ -109,7 +109,7 @@ func (a *attachClient) currentCutOff() *treev1.CutOff {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if !a.detached.IsZero() {
-		return &treev1.CutOff{Group: a.l.n.cfg.Group, Since: timestamppb.New(a.detached)}
+		return &treev1.CutOff{Group: a.l.node.cfg.Group, Since: timestamppb.New(a.detached)}
 	}
 	return a.cutOff
 }
@@ -161,9 +161,9 @@ func (a *attachClient) set(change func()) {
 	attached := a.group != ""
 	a.mu.Unlock()
 	if attached {
-		a.l.n.metrics.attached.Set(1)
+		a.l.node.metrics.attached.Set(1)
 	} else {
-		a.l.n.metrics.attached.Set(0)
+		a.l.node.metrics.attached.Set(0)
 	}
 	a.l.wake.Notify()
 }
@@ -175,7 +175,7 @@ func (a *attachClient) noteDetached(err error) {
 	a.mu.Unlock()
 	a.set(func() {
 		if a.detached.IsZero() {
-			a.detached = a.l.n.cfg.Env.Now()
+			a.detached = a.l.node.cfg.Env.Now()
 		}
 		a.group = ""
 		a.foreignEpoch = ""
@@ -210,8 +210,8 @@ func (a *attachClient) notifyParent(parent, peer string, fallback bool, why stri
 	news := a.lastNotified == nil || *a.lastNotified != parent
 	a.lastNotified = &parent
 	a.mu.Unlock()
-	if news && a.l.n.cfg.OnParent != nil {
-		a.l.n.cfg.OnParent(parent, peer, fallback, why)
+	if news && a.l.node.cfg.OnParent != nil {
+		a.l.node.cfg.OnParent(parent, peer, fallback, why)
 	}
 }
 
@@ -232,7 +232,7 @@ func (a *attachClient) noteHead(revision uint64) {
 // checkParentBehind shows in the link's state whether the parent is behind this group.
 func (a *attachClient) checkParentBehind(w *treev1.Welcome, parent *catalogv1.Position) {
 	const behind = "the parent is behind this group: "
-	held := a.l.n.Catalog().Position()
+	held := a.l.node.Catalog().Position()
 	is := parent.GetEpoch() == held.GetEpoch() && parent.GetRevision() < held.GetRevision()
 	state, _ := a.status()
 	was := states.Site(state) == states.Behind // an attached link has this state for no other reason

@@ -55,7 +55,7 @@ func (p *prober) discardResults() {
 
 // probe asks at each address that has no pending probe, except for one.
 func (p *prober) probe(addrs known.Addresses, except string) {
-	cfg := &p.a.l.n.cfg
+	cfg := &p.a.l.node.cfg
 	for _, addr := range slices.Concat(addrs.Configured, addrs.Learned) {
 		if p.pending[addr] || addr == except {
 			continue
@@ -80,8 +80,8 @@ func (p *prober) probe(addrs known.Addresses, except string) {
 
 // attach makes one attempt to attach to the group, and returns when its stream has ended. If all members are
 // configured, it begins with the address of the index first.
-func (p *prober) attach(first int) attempt {
-	addrs := p.a.l.n.known.Addresses(p.role)
+func (p *prober) attach(first int) attachAttempt {
+	addrs := p.a.l.node.known.Addresses(p.role)
 	fallback := p.role == known.Fallback
 	if own := p.a.preferred.Swap(nil); own != nil && !fallback {
 		return p.a.attachToAny(p.ctx, []string{*own}, 0, false)
@@ -122,7 +122,7 @@ func (p *prober) candidates(addrs known.Addresses) []string {
 func (p *prober) collect(configured []string) map[string]bool {
 	answered := map[string]bool{}
 	hasLeader := false
-	timeout := time.After(p.a.l.n.cfg.Timeouts.Stream)
+	timeout := time.After(p.a.l.node.cfg.Timeouts.Stream)
 	for len(p.pending) > 0 {
 		select {
 		case <-p.ctx.Done():
@@ -149,14 +149,14 @@ func (p *prober) collect(configured []string) map[string]bool {
 func (a *attachClient) watchForParent(h *liveStream) {
 	p := a.newProber(h.ctx, known.Parent)
 	defer p.stop()
-	tick := time.NewTicker(a.l.n.cfg.Timeouts.Probe)
+	tick := time.NewTicker(a.l.node.cfg.Timeouts.Probe)
 	defer tick.Stop()
 	for {
 		select {
 		case <-h.ctx.Done():
 			return
 		case <-tick.C:
-			p.probe(a.l.n.known.Addresses(known.Parent), "")
+			p.probe(a.l.node.known.Addresses(known.Parent), "")
 		case r := <-p.results:
 			delete(p.pending, r.addr)
 			if r.leaderAddr != "" {
@@ -169,7 +169,7 @@ func (a *attachClient) watchForParent(h *liveStream) {
 // watchForNextLeader ends a silent stream when another parent names a new root. Silence alone may be a slow
 // link, so it ends a stream much later.
 func (a *attachClient) watchForNextLeader(h *liveStream, routes *parentRoutes, leader string) {
-	timeouts := a.l.n.cfg.Timeouts
+	timeouts := a.l.node.cfg.Timeouts
 	p := a.newProber(h.ctx, known.Parent)
 	defer p.stop()
 	tick := time.NewTicker(timeouts.Stream)
@@ -180,7 +180,7 @@ func (a *attachClient) watchForNextLeader(h *liveStream, routes *parentRoutes, l
 			return
 		case <-tick.C:
 			if h.quiet() >= max(timeouts.silence(), a.overdue()) {
-				p.probe(a.l.n.known.Addresses(known.Parent), routes.gate.Addr)
+				p.probe(a.l.node.known.Addresses(known.Parent), routes.gate.Addr)
 			}
 		case r := <-p.results:
 			delete(p.pending, r.addr)

@@ -36,7 +36,7 @@ type parentRoutes struct {
 // setMembers stores the members that the parent reports.
 func (p *parentRoutes) setMembers(members *treev1.Parents) {
 	p.members.Store(members)
-	n := p.a.l.n
+	n := p.a.l.node
 	n.known.NoteRoute(p.gate.Addr, p.advertised(p.gate.Site))
 	if !p.unfollowed {
 		n.learnFromParent(p.role, members)
@@ -58,7 +58,7 @@ func (p *parentRoutes) advertised(site string) string {
 func (p *parentRoutes) run(ctx context.Context) {
 	changed, stop := p.changed.Watch()
 	defer stop()
-	pauses := p.a.l.n.backoff(20 * p.a.l.n.cfg.Timeouts.Probe)
+	pauses := p.a.l.node.backoff(20 * p.a.l.node.cfg.Timeouts.Probe)
 	var found map[string]string
 	for {
 		members := p.members.Load().GetMembers()
@@ -106,7 +106,7 @@ func (p *parentRoutes) search(ctx context.Context, members []*treev1.ParentMembe
 	answers := make([]*treev1.IdentifyResponse, len(addrs))
 	var wg sync.WaitGroup
 	for i, addr := range addrs {
-		wg.Go(func() { answers[i] = p.a.identify(ctx, addr, p.a.l.n.cfg.Timeouts.Call) })
+		wg.Go(func() { answers[i] = p.a.identify(ctx, addr, p.a.l.node.cfg.Timeouts.Call) })
 	}
 	wg.Wait()
 	found := map[string]string{}
@@ -146,9 +146,9 @@ func (p *parentRoutes) publish(members []*treev1.ParentMember, found map[string]
 func (a *attachClient) identify(ctx context.Context, addr string, timeout time.Duration) *treev1.IdentifyResponse {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	id := a.l.n.identifyPeer(ctx, addr, &treev1.IdentifyRequest{})
-	if grouppath.Below(a.l.n.cfg.Group, id.GetGroup()) && message.ValidText(id.GetFabricAddress()) {
-		a.l.n.known.NoteRoute(addr, id.GetFabricAddress())
+	id := a.l.node.identifyPeer(ctx, addr, &treev1.IdentifyRequest{})
+	if grouppath.Below(a.l.node.cfg.Group, id.GetGroup()) && message.ValidText(id.GetFabricAddress()) {
+		a.l.node.known.NoteRoute(addr, id.GetFabricAddress())
 	}
 	return id
 }

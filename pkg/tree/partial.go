@@ -26,7 +26,7 @@ func (n *Node) fillsFrozen(snap *catalog.Snapshot) bool {
 // not store what limits them: budgets, Group documents, frozen tags and partial catalogs. The level stays low while a member
 // is old or has never answered, so the wait is bounded.
 func (a *attachClient) awaitLevel() {
-	n := a.l.n
+	n := a.l.node
 	changed, stop := n.fsm.changed.Watch()
 	defer stop()
 	timeout := time.After(n.cfg.Timeouts.Call)

@@ -199,7 +199,7 @@ func (l *leadership) propose(ctx context.Context, actor string,
 		if c.GetKind() == nil {
 			return nil, message.Errorf("change %d has no kind", i+1)
 		}
-		if err := l.checkAccessLevel(c); err != nil {
+		if err := l.checkChangeLevel(c); err != nil {
 			return nil, err
 		}
 		if c.GetImport() == nil {
@@ -213,7 +213,7 @@ func (l *leadership) propose(ctx context.Context, actor string,
 	select {
 	case l.proposals <- p: // unbuffered: the proposer has received it
 	case <-ctx.Done():
-		if err := l.n.DiskTrouble(); err != nil {
+		if err := l.node.DiskTrouble(); err != nil {
 			return nil, fmt.Errorf("the raft log can't be written: %w: %w", err, context.Cause(ctx))
 		}
 		return nil, context.Cause(ctx)
@@ -224,7 +224,7 @@ func (l *leadership) propose(ctx context.Context, actor string,
 	case out := <-p.done:
 		return out.results, out.err
 	case <-ctx.Done():
-		if err := l.n.DiskTrouble(); err != nil {
+		if err := l.node.DiskTrouble(); err != nil {
 			return nil, fmt.Errorf("%w: the raft log can't be written: %w: %w", ErrUnknownOutcome, err,
 				context.Cause(ctx))
 		}
@@ -305,9 +305,9 @@ func (l *leadership) commitEntry(run []*proposal) {
 			kind = ErrNotRoot
 		}
 		err = fmt.Errorf("%w: %w", kind, err)
-		l.n.metrics.proposals("failed")
+		l.node.metrics.proposals("failed")
 	} else {
-		l.n.metrics.proposals("committed")
+		l.node.metrics.proposals("committed")
 	}
 	for _, p := range run {
 		out := outcome{err: err}
@@ -329,10 +329,10 @@ func (l *leadership) applyAll(actor string, slots []*slot) (begun bool, err erro
 	for rounds := len(slots); len(slots) > 0; rounds-- {
 		l.assign(slots)
 		cmd := &catalogv1.Command{
-			Time:        timestamppb.New(l.n.cfg.Env.Now()),
-			TimeDoubted: l.n.cfg.Env.ClockDoubt() != nil,
+			Time:        timestamppb.New(l.node.cfg.Env.Now()),
+			TimeDoubted: l.node.cfg.Env.ClockDoubt() != nil,
 			Actor:       actor,
-			Level:       l.n.Catalog().Level(),
+			Level:       l.node.Catalog().Level(),
 		}
 		for _, s := range slots {
 			cmd.Changes = append(cmd.Changes, s.change)
@@ -360,7 +360,7 @@ func (l *leadership) apply(cmd *catalogv1.Command) ([]catalog.Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	future := l.raft.Apply(data, l.n.cfg.Timeouts.Call)
+	future := l.raft.Apply(data, l.node.cfg.Timeouts.Call)
 	if err := future.Error(); err != nil {
 		return nil, err
 	}
@@ -382,7 +382,7 @@ func hasRevision(c *catalogv1.Change) bool { return c.GetPublish() != nil || c.G
 // assign gives consecutive revisions to the changes that will probably be accepted. Those that will be
 // refused use none.
 func (l *leadership) assign(slots []*slot) {
-	snap := l.n.Catalog()
+	snap := l.node.Catalog()
 	next := snap.Position().GetRevision() + 1
 	ahead := map[catalog.Ref]uint64{} // revisions assigned in this entry
 	for _, s := range slots {
@@ -395,7 +395,7 @@ func (l *leadership) assign(slots []*slot) {
 		case s.change.GetPublish() != nil:
 			p := s.change.GetPublish()
 			p.Revision = next
-			p.Group = l.n.cfg.Group
+			p.Group = l.node.cfg.Group
 			ref = catalog.Ref{Repository: p.Repository, Tag: p.Tag}
 			expect = p.Expect
 			held, _ := snap.Get(ref)

@@ -178,7 +178,7 @@ func (n *Node) takeSnapshots(ctx context.Context, r *raft.Raft) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-n.fsm.full:
+		case <-n.fsm.snapshotDue:
 		}
 		if err := r.Snapshot().Error(); err != nil && !errors.Is(err, raft.ErrNothingNewToSnapshot) &&
 			!errors.Is(err, raft.ErrRaftShutdown) {

@@ -134,6 +134,6 @@ func (n *Node) identifyAt(ctx context.Context, addr, site string) (*treev1.Ident
 	case site != "" && id.GetSite() != site:
 		return nil, refused("at %s is site %s, not %s: check raft.members", addr, id.GetSite(), site)
 	}
-	n.book.hear(site, id.GetRaftAddresses())
+	n.book.noteReported(site, id.GetRaftAddresses())
 	return id, nil
 }

@@ -211,8 +211,8 @@ func (l *raftListener) admit(ctx context.Context, h *treev1.RaftHello) error {
 	if err != nil {
 		return err
 	}
-	l.n.book.hear(h.GetSite(), map[string]string{h.GetSite(): advertisedIn(h)})
-	return l.n.refuseNamesake(ctx, h)
+	l.n.book.noteReported(h.GetSite(), map[string]string{h.GetSite(): callerRaftAddress(h)})
+	return l.n.refuseClone(ctx, h)
 }
 
 // answer returns the response to a hello that doesn't open a channel.
@@ -220,7 +220,7 @@ func (l *raftListener) answer(ctx context.Context, h *treev1.RaftHello) *treev1.
 	if err := l.n.authorizeMember(ctx, h.GetGroup(), h.GetSite()); err != nil {
 		return &treev1.RaftReply{Refusal: err.Error(), Removed: errors.Is(err, ErrRemoved)}
 	}
-	l.n.book.hear(h.GetSite(), map[string]string{h.GetSite(): advertisedIn(h)})
+	l.n.book.noteReported(h.GetSite(), map[string]string{h.GetSite(): callerRaftAddress(h)})
 	switch {
 	case h.GetIdentify() != nil:
 		return &treev1.RaftReply{Identify: l.n.identity()}
@@ -229,7 +229,7 @@ func (l *raftListener) answer(ctx context.Context, h *treev1.RaftHello) *treev1.
 		if m.GetSite() != h.GetSite() || m.GetIncarnation() != h.GetIncarnation() {
 			return &treev1.RaftReply{Refusal: "a site joins for itself only"}
 		}
-		err := l.n.refuseNamesake(ctx, h)
+		err := l.n.refuseClone(ctx, h)
 		if err == nil {
 			err = l.n.acceptJoin(h.GetJoin())
 		}
@@ -282,7 +282,7 @@ func (n *Node) identity() *treev1.IdentifyResponse {
 		_, id.RootRaftAddress = n.leader(r)
 		id.Root = n.leaderAddr()
 		if !id.Empty {
-			id.Members, id.RaftAddresses = n.memberSites(), n.addresses()
+			id.Members, id.RaftAddresses = n.memberSites(), n.memberRaftAddresses()
 			id.RaftAddresses[n.cfg.Site] = n.cfg.RaftAdvertise
 		}
 	}

@@ -53,10 +53,10 @@ type answers struct {
 func (l *leadership) answersFor(snap *catalog.Snapshot) *answers {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if epoch := snap.Position().GetEpoch(); l.answers == nil || l.answers.epoch != epoch {
-		l.answers = &answers{epoch: epoch, records: lost.Records{}, byGroup: map[string]*treev1.RecoveryAnswer{}}
+	if epoch := snap.Position().GetEpoch(); l.recoveryAnswers == nil || l.recoveryAnswers.epoch != epoch {
+		l.recoveryAnswers = &answers{epoch: epoch, records: lost.Records{}, byGroup: map[string]*treev1.RecoveryAnswer{}}
 	}
-	return l.answers
+	return l.recoveryAnswers
 }
 
 // collect stores the verified records of a child, and its answer if it has sent all.
@@ -208,17 +208,17 @@ func (n *Node) FinishRestore(ctx context.Context, actor string, order *treev1.Re
 
 // applyRecoveryOrder carries out an order, and returns the report of the restore itself.
 func (l *leadership) applyRecoveryOrder(ctx context.Context, actor string, order *treev1.RecoveryOrder) (*treev1.RecoveryReport, error) {
-	n := l.n
-	if err := l.restoring.Lock(ctx); err != nil {
+	n := l.node
+	if err := l.restoreLock.Lock(ctx); err != nil {
 		return nil, err
 	}
-	defer l.restoring.Unlock()
+	defer l.restoreLock.Unlock()
 	snap := n.Catalog()
 	state := snap.Recovery()
 	switch {
 	case recovery.IsReplaced(state):
 		return nil, checkNotReplaced(snap)
-	case state == nil || !n.cfg.headquarters():
+	case state == nil || !n.cfg.isHeadquarters():
 		return nil, refused("no catalog was restored at %s; run 'fanoutctl restore FILE' on the new machine first", n.cfg.Site)
 	case state.GetPhase() == catalogv1.Recovery_PHASE_LOADING:
 		return nil, refused("the restore was interrupted; run 'fanoutctl catalog restore FILE' again")
@@ -244,12 +244,12 @@ func (l *leadership) finishRestore(
 		defer a.mu.Unlock()
 		return proto.CloneOf(cmp.Or(a.report, &treev1.RecoveryReport{Finished: true})), nil
 	}
-	former := l.n.findFormer(ctx, snap, &treev1.IdentifyRequest{})
+	former := l.node.findFormer(ctx, snap, &treev1.IdentifyRequest{})
 	if ctx.Err() != nil { // the search was cut short
 		return nil, context.Cause(ctx)
 	}
-	snap = l.n.Catalog() // more purges and groups may have arrived
-	report, changes := a.plan(snap, l.n.expectedGroups(snap), l.n.cfg.Group)
+	snap = l.node.Catalog() // more purges and groups may have arrived
+	report, changes := a.plan(snap, l.node.expectedGroups(snap), l.node.cfg.Group)
 	report.Former = former
 	if order.GetDryRun() {
 		return report, nil
@@ -264,8 +264,8 @@ func (l *leadership) finishRestore(
 		r.Phase = catalogv1.Recovery_PHASE_UNSPECIFIED
 		r.FormerAlive = ""
 		if snap.Level() >= feature.UndecidedTags {
-			r.AwaitedGroups = l.n.possibleFollowers(snap, report)
-			r.FinishedAt = timestamppb.New(l.n.cfg.Env.Now())
+			r.AwaitedGroups = l.node.possibleFollowers(snap, report)
+			r.FinishedAt = timestamppb.New(l.node.cfg.Env.Now())
 		}
 		if len(r.AwaitedGroups) == 0 {
 			r.FormerAddresses = nil
@@ -299,7 +299,7 @@ func (l *leadership) takeBack(ctx context.Context, actor string, changes []*cata
 		}
 		for _, r := range results {
 			if r.Err != nil {
-				l.n.log.Warn("a change since the backup is not taken back", "error", r.Err)
+				l.node.log.Warn("a change since the backup is not taken back", "error", r.Err)
 			}
 		}
 	}
@@ -342,20 +342,20 @@ func (l *leadership) amendRecovery(ctx context.Context, actor string, order *tre
 
 // describeBlockers adds to a report what needs a person even after the end of the restore.
 func (l *leadership) describeBlockers(report *treev1.RecoveryReport) {
-	snap := l.n.Catalog()
+	snap := l.node.Catalog()
 	report.Succession = max(report.GetSuccession(), snap.Recovery().GetSuccession())
 	report.Held = slices.DeleteFunc(slices.Clone(snap.Recovery().GetHeld()), func(repo string) bool { return hasPolicy(snap, repo) })
 	report.Settings = append(report.Settings, snap.Access().GetMerged()...)
 	if report.GetFinished() && snap.Level() >= feature.UndecidedTags {
 		listUndecided(report, snap)
 	}
-	signs := l.n.trust.signingKey(snap) != nil
-	for _, g := range l.n.Health().Groups {
+	signs := l.node.trust.signingKey(snap) != nil
+	for _, g := range l.node.Health().Groups {
 		if report.GetFinished() && g.GetPosition().GetEpoch() == snap.Position().GetEpoch() { // it may have answered late
 			report.Missing = slices.DeleteFunc(report.Missing, func(group string) bool { return group == g.GetGroup() })
 		}
 		switch {
-		case g.GetGroup() == l.n.cfg.Group || g.GetPosition().GetEpoch() == "" || !snap.Foreign(g.GetPosition()):
+		case g.GetGroup() == l.node.cfg.Group || g.GetPosition().GetEpoch() == "" || !snap.Foreign(g.GetPosition()):
 		case g.FollowsSuccessors == nil:
 			report.TooOld = append(report.TooOld, g.GetGroup())
 		case !g.GetFollowsSuccessors() || !signs:
@@ -396,7 +396,7 @@ func hold(r *catalogv1.Recovery, snap *catalog.Snapshot, rec *catalogv1.Record) 
 // changeRecovery commits a change of the group's Recovery. It may call change several times.
 func (l *leadership) changeRecovery(ctx context.Context, actor string, change func(*catalogv1.Recovery)) error {
 	for {
-		stored := l.n.Catalog().Recovery()
+		stored := l.node.Catalog().Recovery()
 		before := cmp.Or(stored, &catalogv1.Recovery{})
 		next := proto.CloneOf(before)
 		change(next)
@@ -417,7 +417,7 @@ func (l *leadership) changeRecovery(ctx context.Context, actor string, change fu
 // finishWhenAnswered finishes a restore that waits for no person, when all groups have answered or have had the time to.
 // It returns nil at once if there is no such restore.
 func (l *leadership) finishWhenAnswered(ctx context.Context) error {
-	n := l.n
+	n := l.node
 	began := time.Now()
 	for ready := false; ; {
 		snap := n.Catalog()
@@ -437,13 +437,13 @@ func (l *leadership) finishWhenAnswered(ctx context.Context) error {
 			return context.Cause(ctx)
 		}
 	}
-	_, err := n.FinishRestore(ctx, actor, &treev1.RecoveryOrder{SkipOffline: true})
+	_, err := n.FinishRestore(ctx, leaderActor, &treev1.RecoveryOrder{SkipOffline: true})
 	if !errors.Is(err, ErrRefused) {
 		return err
 	}
 	// This may be a drill, which must not finish by itself when production has a short outage.
 	n.log.Warn("the restore waits for 'fanoutctl restore --finish'", "error", err)
-	return l.changeRecovery(ctx, actor, func(r *catalogv1.Recovery) {
+	return l.changeRecovery(ctx, leaderActor, func(r *catalogv1.Recovery) {
 		if r.Phase == catalogv1.Recovery_PHASE_FINISHING {
 			r.Phase = catalogv1.Recovery_PHASE_WAITING
 		}
@@ -454,9 +454,9 @@ func (l *leadership) finishWhenAnswered(ctx context.Context) error {
 func (l *leadership) finishByItself() {
 	for {
 		err := l.finishWhenAnswered(l.ctx)
-		if err == nil || !pause(l.ctx, l.n.cfg.Timeouts.Backoff) {
+		if err == nil || !pause(l.ctx, l.node.cfg.Timeouts.Backoff) {
 			return
 		}
-		l.n.log.Warn("finishing the restore", "error", err)
+		l.node.log.Warn("finishing the restore", "error", err)
 	}
 }

@@ -30,7 +30,7 @@ func (l *leadership) restoreOrigins(ctx context.Context, actor string, saved *ca
 		next.Origins = recovery.RestoredOrigins(saved, table)
 		next.Merged = nil
 		next.ChangedBy = actor
-		next.Epoch = l.n.Catalog().Position().GetEpoch()
+		next.Epoch = l.node.Catalog().Position().GetEpoch()
 		pull.RestoreProjects(next, pull.TableOf(table))
 		return next
 	})
@@ -40,7 +40,7 @@ func (l *leadership) restoreOrigins(ctx context.Context, actor string, saved *ca
 // restoreAccess commits what change makes of a copy of the access table. It may call change several times.
 func (l *leadership) restoreAccess(ctx context.Context, change func(*catalogv1.Access) *catalogv1.Access) (changed bool, _ error) {
 	for {
-		before := cmp.Or(l.n.Catalog().Access(), &catalogv1.Access{})
+		before := cmp.Or(l.node.Catalog().Access(), &catalogv1.Access{})
 		next := change(proto.CloneOf(before))
 		if proto.Equal(before, next) {
 			return false, nil
@@ -60,11 +60,11 @@ func (l *leadership) restoreAccess(ctx context.Context, change func(*catalogv1.A
 
 // takeSettings takes back what is newer in the child's table, and the hashes that only the child has.
 func (r *reminder) takeSettings(ctx context.Context) error {
-	n := r.l.n
+	n := r.l.node
 	reported := r.req.GetAccess()
 	snap := n.Catalog()
 	isReplaced := slices.Contains(snap.Recovery().GetReplaces(), reported.GetEpoch())
-	if !n.cfg.headquarters() || ancestorOf(snap.Ancestors(), reported.GetEpoch()) == nil && !isReplaced {
+	if !n.cfg.isHeadquarters() || ancestorOf(snap.Ancestors(), reported.GetEpoch()) == nil && !isReplaced {
 		return nil
 	}
 	if r.keys.VerifyAccess(reported, n.cfg.Env.Now()) != nil {
@@ -98,7 +98,7 @@ func keepNewerSettings(snap *catalog.Snapshot, received *catalogv1.Access, ances
 // so they get that of the parent, and keep their own.
 func (l *leadership) tableToPassOn(snap *catalog.Snapshot) *catalogv1.Access {
 	table := snap.Access()
-	if l.n.cfg.headquarters() || len(table.GetMerged()) == 0 || table.GetSignature() == nil {
+	if l.node.cfg.isHeadquarters() || len(table.GetMerged()) == 0 || table.GetSignature() == nil {
 		return table
 	}
 	l.attach.mu.Lock()
@@ -122,16 +122,16 @@ func differsInOrigins(received, held *catalogv1.Access) bool {
 
 // takeRevocations repeats the revocations that takeSettings has left. It also works while a member is too old for that.
 func (r *reminder) takeRevocations(ctx context.Context) error {
-	n := r.l.n
+	n := r.l.node
 	reported := r.req.GetAccess()
 	if ancestorOf(n.Catalog().Ancestors(), reported.GetEpoch()) == nil {
 		return nil
 	}
 	// Two children may return different revocations of one name, and the later one must stay.
-	if err := r.l.reminded.Lock(ctx); err != nil {
+	if err := r.l.remindLock.Lock(ctx); err != nil {
 		return err
 	}
-	defer r.l.reminded.Unlock()
+	defer r.l.remindLock.Unlock()
 	own := n.Catalog().Access()
 	invalid := r.keys.VerifyAccess(reported, n.cfg.Env.Now())
 	for _, revocation := range lostRevocations(reported, own) {

@@ -53,7 +53,7 @@ func ancestorOf(ancestors []*catalogv1.Ancestor, epoch string) *catalogv1.Positi
 // remind returns what this group knows beyond the backup to a parent whose catalog was restored. After an error the
 // stream must not be read.
 func (a *attachClient) remind(h *liveStream, conn grpc.ClientConnInterface, w *treev1.Welcome) error {
-	n := a.l.n
+	n := a.l.node
 	h.busy.Store(true)
 	defer h.busy.Store(false)
 	defer h.touch()
@@ -99,7 +99,7 @@ func (n *Node) reminders(w *treev1.Welcome) (parts []*treev1.RemindRequest) {
 	}
 	for len(records) > 0 {
 		count := 0
-		fits := n.messageBudget(firstShare)
+		fits := n.messageBudget(initialSizeDivisor)
 		for count < len(records) && fits(records[count]) {
 			count++
 		}
@@ -175,7 +175,7 @@ func (s *service) Remind(ctx context.Context, req *treev1.RemindRequest) (*treev
 	if err := n.authorizeChild(ctx, req.GetGroup(), req.GetSite()); err != nil {
 		return nil, toStatus(err)
 	}
-	if l.restores.Load() > 0 { // the saved revocations would replace newer ones
+	if l.activeRestores.Load() > 0 { // the saved revocations would replace newer ones
 		return nil, toStatus(errAgain)
 	}
 	if req.GetSuccessor() != nil {
@@ -204,7 +204,7 @@ func (s *service) Remind(ctx context.Context, req *treev1.RemindRequest) (*treev
 	} else if err := r.takeLate(ctx, verified); err != nil {
 		return nil, toStatus(err)
 	}
-	if n.cfg.headquarters() { // another parent may still have the table of the old epoch
+	if n.cfg.isHeadquarters() { // another parent may still have the table of the old epoch
 		r.resp.AccessVersion = n.Catalog().Access().GetVersion()
 	}
 	return r.resp, nil
@@ -220,7 +220,7 @@ type reminder struct {
 
 // verifiedRecords returns the records of the request that headquarters has signed for the child and the groups below it.
 func (r *reminder) verifiedRecords() (verified []*catalogv1.Record) {
-	n := r.l.n
+	n := r.l.node
 	child := r.req.GetGroup()
 	var invalid error
 	for _, rec := range r.req.GetRecords() {
@@ -246,29 +246,29 @@ func (r *reminder) verifiedRecords() (verified []*catalogv1.Record) {
 
 // takeLate takes the records of a child that answers after the end of the restore.
 func (r *reminder) takeLate(ctx context.Context, verified []*catalogv1.Record) error {
-	n := r.l.n
+	n := r.l.node
 	if len(verified) == 0 || successionOf(n.Catalog()) == 0 {
 		return nil
 	}
-	if err := r.l.restoring.Lock(ctx); err != nil { // two answers may concern the same tag
+	if err := r.l.restoreLock.Lock(ctx); err != nil { // two answers may concern the same tag
 		return err
 	}
-	defer r.l.restoring.Unlock()
+	defer r.l.restoreLock.Unlock()
 	snap := n.Catalog()
 	late := lost.Records{}
 	for _, rec := range verified {
 		late.Add(recovery.HistoryOf(snap), r.req.GetGroup(), rec)
 	}
-	return r.l.takeBack(ctx, actor, changesFor(late.DecideLate(snap, n.cfg.Group, n.expectedGroups(snap))))
+	return r.l.takeBack(ctx, leaderActor, changesFor(late.DecideLate(snap, n.cfg.Group, n.expectedGroups(snap))))
 }
 
 // holdRepositories lets the pushes wait that a lost policy might have staged.
 func (r *reminder) holdRepositories(ctx context.Context) error {
-	snap := r.l.n.Catalog()
+	snap := r.l.node.Catalog()
 	if !snap.Founded() || snap.Recovery() == nil {
 		return nil
 	}
-	return r.l.changeRecovery(ctx, actor, func(state *catalogv1.Recovery) {
+	return r.l.changeRecovery(ctx, leaderActor, func(state *catalogv1.Recovery) {
 		for _, rec := range r.req.GetRecords() {
 			if catalog.RefOf(rec).Validate() == nil && catalog.MayHave(snap.Access(), r.req.GetGroup(), rec.GetRepository()) {
 				hold(state, snap, rec)
@@ -278,7 +278,7 @@ func (r *reminder) holdRepositories(ctx context.Context) error {
 }
 
 func (r *reminder) takePurges(ctx context.Context, verified []*catalogv1.Record) error {
-	n := r.l.n
+	n := r.l.node
 	for _, rec := range verified {
 		if u, by := lostPurge(n.Catalog(), rec); u != nil {
 			if err := r.repeat(ctx, "the purge of "+catalog.RefOf(rec).String(), by,
@@ -297,7 +297,7 @@ func (r *reminder) takePurges(ctx context.Context, verified []*catalogv1.Record)
 
 // repeat proposes a decision again at headquarters. A refusal is no error, since the child must attach nevertheless.
 func (r *reminder) repeat(ctx context.Context, what, by string, c *catalogv1.Change) error {
-	if !r.l.n.cfg.headquarters() {
+	if !r.l.node.cfg.isHeadquarters() {
 		return nil
 	}
 	results, err := r.l.propose(ctx, by, []*catalogv1.Change{c})
@@ -312,13 +312,13 @@ func (r *reminder) repeat(ctx context.Context, what, by string, c *catalogv1.Cha
 		r.skip(what, results[0].Err)
 	default:
 		r.resp.Changed = true
-		r.l.n.log.Info("took over a decision that the restored catalog lacked", "child", r.req.GetGroup(), "reason", what)
+		r.l.node.log.Info("took over a decision that the restored catalog lacked", "child", r.req.GetGroup(), "reason", what)
 	}
 	return nil
 }
 
 func (r *reminder) skip(what string, err error) {
-	r.l.n.log.Warn("decisions since the backup are not taken over; repeat them at headquarters", "child", r.req.GetGroup(),
+	r.l.node.log.Warn("decisions since the backup are not taken over; repeat them at headquarters", "child", r.req.GetGroup(),
 		"reason", what, "error", err)
 }
 

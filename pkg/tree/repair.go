@@ -48,7 +48,7 @@ func (s storedServers) canReplaceLog(cfg *Config) bool {
 	case s.ID == "" && cfg.RaftListen != "": // more members may have joined
 		return len(cfg.Members) > 2
 	}
-	return len(s.Others) == 0 && !cfg.headquarters()
+	return len(s.Others) == 0 && !cfg.isHeadquarters()
 }
 
 // mayHaveGrownToThree reports whether a group of two voters may have a third one by now. The other voter and the new one
@@ -163,7 +163,7 @@ func Repair(cfg Config) (incarnation string, err error) {
 	case !stored.canReplaceLog(&cfg) && !stored.mayHaveGrownToThree():
 		return "", fmt.Errorf("%w: %w", ErrLogNeeded, damage)
 	}
-	for _, name := range []string{markFile, formerFile, "snapshots", "raft.db"} { // a crash in between leaves it damaged
+	for _, name := range []string{markFile, formerSitesFile, "snapshots", "raft.db"} { // a crash in between leaves it damaged
 		if err := boltfile.MoveAside(filepath.Join(dir, name)); err != nil {
 			return "", err
 		}

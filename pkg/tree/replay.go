@@ -51,7 +51,7 @@ func (n *Node) LogRead() bool {
 	if r == nil || disk == nil {
 		return false
 	}
-	reached := n.fsm.reached()
+	reached := n.fsm.appliedIndex()
 	// The log may have become shorter, if its end was never committed.
 	for i := min(n.lastIndexAtStart, r.LastIndex()); i > reached; i-- {
 		var entry raft.Log

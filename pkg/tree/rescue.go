@@ -62,7 +62,7 @@ func (n *Node) BeginRestore(ctx context.Context, actor string, saved *catalog.Sn
 // restore writes a saved catalog to the log, and leaves headquarters in a phase.
 func (n *Node) restore(ctx context.Context, actor string, saved *catalog.Snapshot,
 	records iter.Seq2[*catalogv1.Record, error], phase catalogv1.Recovery_Phase) (*catalogv1.Position, error) {
-	if !n.cfg.headquarters() {
+	if !n.cfg.isHeadquarters() {
 		return nil, refused("group %s follows %s: a catalog is restored at headquarters, %s", n.cfg.Group,
 			grouppath.Parent(n.cfg.Group), grouppath.Headquarters(n.cfg.Group))
 	}
@@ -73,10 +73,10 @@ func (n *Node) restore(ctx context.Context, actor string, saved *catalog.Snapsho
 	if err := restorable(saved); err != nil {
 		return nil, err
 	}
-	if err := l.restoring.Lock(ctx); err != nil {
+	if err := l.restoreLock.Lock(ctx); err != nil {
 		return nil, err
 	}
-	defer l.restoring.Unlock()
+	defer l.restoreLock.Unlock()
 	settings, err := n.restoredSettings(l, saved)
 	if err != nil {
 		return nil, err
@@ -97,8 +97,8 @@ func (n *Node) restore(ctx context.Context, actor string, saved *catalog.Snapsho
 		return nil, err
 	}
 	runtime.GC() // or the trial stays in memory while the catalog grows again
-	l.restores.Add(1)
-	defer l.restores.Add(-1)
+	l.activeRestores.Add(1)
+	defer l.activeRestores.Add(-1)
 	done := 0
 	for part, err := range parts {
 		// One after the other: each part builds on the one before.
@@ -238,7 +238,7 @@ func (n *Node) restoredSettings(l *leadership, saved *catalog.Snapshot) (parts [
 			SetPlan: &catalogv1.SetPlan{Name: p.GetName(), File: p.GetFile()}}})
 	}
 	for _, part := range parts {
-		if err := l.checkAccessLevel(part); err != nil {
+		if err := l.checkChangeLevel(part); err != nil {
 			return nil, err
 		}
 	}
@@ -362,7 +362,7 @@ func restoreChange(r *catalogv1.RestoreCatalog) *catalogv1.Change {
 //
 // After ErrNotRoot nothing was done. ErrRefused gives the reason why there is nothing to accept.
 func (n *Node) AcceptEpoch(ctx context.Context, actor, epoch string) (string, *catalogv1.Position, error) {
-	if n.cfg.headquarters() {
+	if n.cfg.isHeadquarters() {
 		return "", nil, refused("group %s is headquarters, which follows only its own epoch; accept the "+
 			"epoch at the group that reports \"foreign epoch\"", n.cfg.Group)
 	}
@@ -405,14 +405,14 @@ func (n *Node) AcceptEpoch(ctx context.Context, actor, epoch string) (string, *c
 // lose: headquarters was created again before it published anything.
 func (a *attachClient) acceptIfEmpty(ctx context.Context, w *treev1.Welcome) {
 	epoch := w.GetPosition().GetEpoch()
-	snap := a.l.n.Catalog()
+	snap := a.l.node.Catalog()
 	if !w.GetForeignEpoch() || w.GetRecovering() || snap.Len() > 0 || epoch == snap.Position().GetEpoch() || epoch == snap.Accepted() {
 		return
 	}
 	if table := snap.Access(); len(table.GetRevocations()) > 0 && ancestorOf(w.GetAncestors(), table.GetEpoch()) == nil {
 		return // a restore may follow, and needs them
 	}
-	if _, _, err := a.l.n.AcceptEpoch(ctx, "fanoutd", epoch); err != nil && ctx.Err() == nil {
-		a.l.n.log.Warn("the parent's new catalog was not accepted", "error", err) // the next attachment tries again
+	if _, _, err := a.l.node.AcceptEpoch(ctx, "fanoutd", epoch); err != nil && ctx.Err() == nil {
+		a.l.node.log.Warn("the parent's new catalog was not accepted", "error", err) // the next attachment tries again
 	}
 }

@@ -24,7 +24,7 @@ const maxAsked = 500
 
 // keepSigned replaces records that can't be verified, as long as the stream to the parent is open.
 func (a *attachClient) keepSigned(h *liveStream, conn grpc.ClientConnInterface) {
-	n := a.l.n
+	n := a.l.node
 	changed, stop := n.fsm.changed.Watch()
 	defer stop()
 	recheck, stopRecheck := n.trust.recheck.Watch()
@@ -95,7 +95,7 @@ func (s *trustState) unverified(snap *catalog.Snapshot, after uint64) (bad []*ca
 // replace asks the parent for records, and stores those that verify.
 func (a *attachClient) replace(ctx context.Context, conn grpc.ClientConnInterface,
 	bad []*catalogv1.Record) (replaced int, err error) {
-	n := a.l.n
+	n := a.l.node
 	for len(bad) > 0 {
 		req := &treev1.GetRecordsRequest{Group: n.cfg.Group, Site: n.cfg.Site}
 		held := map[catalog.Ref]*catalogv1.Record{}
@@ -127,7 +127,7 @@ func (a *attachClient) replace(ctx context.Context, conn grpc.ClientConnInterfac
 			change.Records = append(change.Records, &catalogv1.ReplaceRecord{Record: rec, Expect: old.GetRevision()})
 		}
 		if len(change.Records) > 0 {
-			results, err := a.l.propose(ctx, actor, []*catalogv1.Change{
+			results, err := a.l.propose(ctx, leaderActor, []*catalogv1.Change{
 				{Kind: &catalogv1.Change_ReplaceRecords{ReplaceRecords: change}}})
 			if err == nil {
 				err = results[0].Err

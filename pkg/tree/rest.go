@@ -91,7 +91,7 @@ func (r *restingReceiver) restore(h *treev1.Heartbeat) {
 
 // noteHeartbeat records the number of a heartbeat, and when the next one is due.
 func (a *attachClient) noteHeartbeat(h *treev1.Heartbeat) {
-	a.pause.Store(int64(min(max(h.GetNext().AsDuration(), 0), a.l.n.cfg.Timeouts.Silence/2)))
+	a.pause.Store(int64(min(max(h.GetNext().AsDuration(), 0), a.l.node.cfg.Timeouts.Silence/2)))
 	// The first one is confirmed at once, so that a clone is noticed before its reports count for long.
 	if first := a.heartbeat.Swap(h.GetNumber()) == 0 && h.GetNumber() > 0; first || h.GetNext() != nil {
 		a.acked.Notify()
@@ -100,7 +100,7 @@ func (a *attachClient) noteHeartbeat(h *treev1.Heartbeat) {
 
 // overdue returns after how much silence the parent's next heartbeat is late.
 func (a *attachClient) overdue() time.Duration {
-	return time.Duration(a.pause.Load()) + 2*a.l.n.cfg.Timeouts.Stream
+	return time.Duration(a.pause.Load()) + 2*a.l.node.cfg.Timeouts.Stream
 }
 
 // acknowledger makes the acknowledgements of one stream.
@@ -117,7 +117,7 @@ func (k *acknowledger) next() *treev1.Ack {
 	l.mu.Lock()
 	children := uint32(len(l.children))
 	l.mu.Unlock()
-	ack := &treev1.Ack{Position: l.n.Catalog().Position(), Heartbeat: k.a.heartbeat.Load(), Children: children}
+	ack := &treev1.Ack{Position: l.node.Catalog().Position(), Heartbeat: k.a.heartbeat.Load(), Children: children}
 	rests := k.a.pause.Load() > 0
 	last := k.last
 	if rests && proto.Equal(ack, last) && time.Since(k.sent) < k.a.overdue() {

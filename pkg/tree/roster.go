@@ -196,7 +196,7 @@ type identifiedLeader struct {
 // else the first member by name with a working registry, else a substitute. A group without any registry only
 // passes content on: there the root is the carrier.
 func (l *leadership) makeRoster() *treev1.Roster {
-	n := l.n
+	n := l.node
 	r := &treev1.Roster{
 		Parent:      l.attach.parent(),
 		Parents:     l.attach.parents(),
@@ -244,8 +244,8 @@ func (l *leadership) makeRoster() *treev1.Roster {
 // failing are the members whose registries fail. The last carrier keeps its role, so that a registry that fails
 // again and again moves no transfers to another member.
 func (l *leadership) substitute(failing []string) string {
-	last := cmp.Or(l.roster.Load().GetCarrier(), l.n.lastRoster.Load().GetCarrier())
-	for _, site := range []string{last, l.n.cfg.Site} {
+	last := cmp.Or(l.roster.Load().GetCarrier(), l.node.lastRoster.Load().GetCarrier())
+	for _, site := range []string{last, l.node.cfg.Site} {
 		if slices.Contains(failing, site) {
 			return site
 		}
@@ -264,7 +264,7 @@ func onlyWitnesses(members []*catalogv1.Member) bool {
 
 // connected returns this member and those that follow it, ordered by site.
 func (l *leadership) connected() []*catalogv1.Member {
-	out := []*catalogv1.Member{l.n.member()}
+	out := []*catalogv1.Member{l.node.member()}
 	l.mu.Lock()
 	for _, f := range l.followers {
 		if f.member != nil {
@@ -299,9 +299,9 @@ func (l *leadership) publishRoster(r *treev1.Roster) {
 		return
 	}
 	if r.Split != "" && r.Split != last.GetSplit() {
-		l.n.log.Warn("members of the group differ in their state", "reason", r.Split)
+		l.node.log.Warn("members of the group differ in their state", "reason", r.Split)
 	}
 	l.roster.Store(r)
-	l.n.metrics.head.Set(float64(r.Head))
-	l.n.rosterChanged.Notify()
+	l.node.metrics.head.Set(float64(r.Head))
+	l.node.rosterChanged.Notify()
 }

@@ -59,7 +59,7 @@ func (l *raftListener) closeNonvoters() {
 func (l *leadership) differingStandbys(own *treev1.Checksums) map[string]*treev1.Checksums {
 	found := map[string]*treev1.Checksums{}
 	for site, f := range l.followers {
-		if f.member.GetStandby() && len(differing(f.checksums, own)) > 0 {
+		if f.member.GetStandby() && len(differingParts(f.checksums, own)) > 0 {
 			found[site] = f.checksums
 		}
 	}

@@ -64,7 +64,7 @@ func (s *trustState) newerKeys(signed []byte) *trust.Document {
 
 // isOtherHeadquarters reports whether a welcome comes from a headquarters whose epoch this group neither has nor has accepted.
 func (a *attachClient) isOtherHeadquarters(w *treev1.Welcome) bool {
-	snap := a.l.n.Catalog()
+	snap := a.l.node.Catalog()
 	offered := w.GetPosition().GetEpoch()
 	own := snap.Position().GetEpoch()
 	isAccepted := offered != "" && offered == snap.Accepted()
@@ -77,7 +77,7 @@ func (a *attachClient) checkSuccessor(ctx context.Context, w *treev1.Welcome) er
 	if w.GetForeignEpoch() || w.GetTrust() == nil || !a.isOtherHeadquarters(w) {
 		return nil
 	}
-	if _, err := a.l.n.trust.open(w.GetTrust()); err != nil && a.l.n.cfg.Trust.Signed {
+	if _, err := a.l.node.trust.open(w.GetTrust()); err != nil && a.l.node.cfg.Trust.Signed {
 		return refused("%s; %s", unprovenSuccessor(err), fixUnprovenSuccessor)
 	}
 	return a.checkOwnHeadquarters(ctx, w)
@@ -92,7 +92,7 @@ const fixUnprovenSuccessor = "give it the current signing key, or repeat 'fanout
 // checkOwnHeadquarters returns an error if the headquarters that this group follows still answers. The next stream then
 // goes there.
 func (a *attachClient) checkOwnHeadquarters(ctx context.Context, w *treev1.Welcome) error {
-	n := a.l.n
+	n := a.l.node
 	own := n.Catalog().Position().GetEpoch()
 	parents := n.known.Addresses(known.Parent)
 	offeredByCurrentAgent := w.GetRecovering() || w.GetTrust() != nil
@@ -143,7 +143,7 @@ func (n *Node) identifyPeer(ctx context.Context, addr string, req *treev1.Identi
 // followSuccessor accepts a foreign epoch if headquarters has signed that it takes the place of the group's own. told is
 // what the parent has sent last.
 func (a *attachClient) followSuccessor(ctx context.Context, w *treev1.Welcome, received *treev1.Trust) error {
-	n := a.l.n
+	n := a.l.node
 	snap := n.Catalog()
 	offered := w.GetPosition().GetEpoch()
 	if received == nil || w.GetRecovering() || len(n.cfg.Trust.Roots) == 0 || snap.Accepted() == offered {
@@ -172,14 +172,14 @@ func (a *attachClient) followSuccessor(ctx context.Context, w *treev1.Welcome, r
 		}
 	}
 	n.log.Info("following a restored headquarters", "epoch", offered)
-	_, _, err = n.AcceptEpoch(ctx, actor, offered)
+	_, _, err = n.AcceptEpoch(ctx, leaderActor, offered)
 	return err
 }
 
 // watchHeadquarters runs beside a stream to headquarters. While that is not the group's own, it looks for the right one.
 // After the group has followed a successor, it tells the former headquarters if that returns.
 func (a *attachClient) watchHeadquarters(h *liveStream, w *treev1.Welcome, addr string) {
-	n := a.l.n
+	n := a.l.node
 	others := slices.Compact(slices.Sorted(slices.Values(slices.Concat(n.cfg.Parents, n.known.Departed()))))
 	others = slices.DeleteFunc(others, func(other string) bool { return other == addr })
 	for {
@@ -206,7 +206,7 @@ func (a *attachClient) watchHeadquarters(h *liveStream, w *treev1.Welcome, addr 
 // notifyFormer proves to the agent at an address that this group follows a successor, if that agent belongs to a former
 // headquarters. It reports whether nothing is left to tell there.
 func (a *attachClient) notifyFormer(ctx context.Context, addr, successor string) (done bool) {
-	n := a.l.n
+	n := a.l.node
 	_, newest := n.trust.known()
 	if newest == nil || newest.Succession == 0 || newest.Epoch != n.Catalog().Position().GetEpoch() {
 		return false

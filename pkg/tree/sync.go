@@ -78,7 +78,7 @@ func (n *Node) syncOnce(ctx context.Context) (uint64, error) {
 func (n *Node) waitApplied(ctx context.Context, index uint64) error {
 	changed, stop := n.fsm.applied.Watch()
 	defer stop()
-	for n.fsm.reached() < index {
+	for n.fsm.appliedIndex() < index {
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("this member has not applied the group's latest changes yet: %w",
@@ -120,7 +120,7 @@ func (l *leadership) confirm(ctx context.Context) (uint64, error) {
 	}
 	select {
 	case err := <-done:
-		return l.n.fsm.reached(), err
+		return l.node.fsm.appliedIndex(), err
 	case <-ctx.Done():
 		return 0, context.Cause(ctx)
 	}
@@ -161,13 +161,13 @@ func (l *leadership) checkStillLeader() error {
 	case err != nil:
 	case servers == 1:
 		// No other member can be elected, and a write could fail on a full disk.
-	case l.n.fsm.fromSnapshot():
+	case l.node.fsm.isFromSnapshot():
 		var data []byte
-		if data, err = encodeCommand(&catalogv1.Command{Actor: actor}); err == nil {
-			err = l.raft.Apply(data, l.n.cfg.Timeouts.Call).Error()
+		if data, err = encodeCommand(&catalogv1.Command{Actor: leaderActor}); err == nil {
+			err = l.raft.Apply(data, l.node.cfg.Timeouts.Call).Error()
 		}
 	case voters > 1:
-		err = l.raft.Barrier(l.n.cfg.Timeouts.Call).Error()
+		err = l.raft.Barrier(l.node.cfg.Timeouts.Call).Error()
 	}
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrNotRoot, err)

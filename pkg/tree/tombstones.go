@@ -22,10 +22,10 @@ const (
 
 // prunableNow checks from time to time which tombstones can be dropped. It returns nil if there are none.
 func (l *leadership) prunableNow(snap *catalog.Snapshot) *catalogv1.Prune {
-	if now := time.Now(); !now.Before(l.pruneNext) {
+	if now := time.Now(); !now.Before(l.nextPruneCheck) {
 		var read int
-		l.prune, read = l.prunable(snap, l.n.cfg.Env.Believed(), maxWaiting)
-		l.pruneNext = now.Add(max(min(time.Minute, l.n.cfg.Timeouts.Tombstone), time.Duration(read)*pruneCheckEach))
+		l.prune, read = l.prunable(snap, l.node.cfg.Env.Believed(), maxWaiting)
+		l.nextPruneCheck = now.Add(max(min(time.Minute, l.node.cfg.Timeouts.Tombstone), time.Duration(read)*pruneCheckEach))
 	}
 	if l.prune.GetThrough() <= snap.Pruned() {
 		return nil
@@ -45,7 +45,7 @@ func (l *leadership) prunable(snap *catalog.Snapshot, now time.Time, limit int) 
 	current := snap.Level() >= feature.Lifecycle
 	var old []uint64 // of which the first are due
 	due, needless := 0, passed
-	least := max(l.n.cfg.Timeouts.Tombstone, snap.Settings().GetHoldTime().AsDuration())
+	least := max(l.node.cfg.Timeouts.Tombstone, snap.Settings().GetHoldTime().AsDuration())
 	for rec := range snap.Marked() {
 		read++
 		if rec.Revision > snap.Position().GetRevision() {
@@ -63,14 +63,14 @@ func (l *leadership) prunable(snap *catalog.Snapshot, now time.Time, limit int) 
 			needless = min(needless, rec.Revision-1)
 			break
 		}
-		if due == len(old) && (rec.Revision <= passed || age >= l.n.cfg.Timeouts.Absence) {
+		if due == len(old) && (rec.Revision <= passed || age >= l.node.cfg.Timeouts.Absence) {
 			due++
 		}
 		old = append(old, rec.Revision)
 	}
 	if current && snap.NeverLostRecords() {
 		beyond := len(old) - limit
-		if l.n.cfg.headquarters() {
+		if l.node.cfg.isHeadquarters() {
 			// A member of headquarters that has missed a tombstone keeps the tag.
 			applied, _ := slices.BinarySearch(old, l.applied(snap)+1)
 			beyond = min(beyond, applied)
@@ -92,7 +92,7 @@ func (l *leadership) prunable(snap *catalog.Snapshot, now time.Time, limit int) 
 func (l *leadership) passed(snap *catalog.Snapshot) uint64 {
 	least := l.applied(snap)
 	for g := range snap.Groups() {
-		if !grouppath.Below(g.Path, l.n.cfg.Group) {
+		if !grouppath.Below(g.Path, l.node.cfg.Group) {
 			continue
 		}
 		h, live := l.table.Group(g.Path)
@@ -108,7 +108,7 @@ func (l *leadership) passed(snap *catalog.Snapshot) uint64 {
 // reached now.
 func (l *leadership) applied(snap *catalog.Snapshot) uint64 {
 	least := snap.Position().GetRevision()
-	for _, s := range l.n.groupSites(snap) {
+	for _, s := range l.node.groupSites(snap) {
 		h, live := l.table.Site(s.Site)
 		switch {
 		case s.RegistryType == health.Witness:

@@ -117,7 +117,7 @@ func (n *Node) answerTombstones(ctx context.Context, req *treev1.GetTombstonesRe
 			texts = append(texts, text)
 		}
 	}
-	if !n.cfg.headquarters() {
+	if !n.cfg.isHeadquarters() {
 		return n.askForTombstones(ctx, req.GetEpoch(), texts)
 	}
 	signer := n.trust.signingKey(snap)

@@ -62,7 +62,7 @@ func (l *leadership) transferToAny(ctx context.Context, conf []raft.Server, witn
 	var fit [3][]raft.Server
 	for _, s := range conf {
 		site, _ := splitID(s.ID)
-		if site == l.n.cfg.Site || s.Suffrage != raft.Voter {
+		if site == l.node.cfg.Site || s.Suffrage != raft.Voter {
 			continue
 		}
 		h, live := l.table.Site(site)
@@ -79,9 +79,9 @@ func (l *leadership) transferToAny(ctx context.Context, conf []raft.Server, witn
 		fit[2] = nil
 	}
 	err := refused("group %s has no other member that can lead: it must have a vote and be reachable, and "+
-		"have a registry unless none works", l.n.cfg.Group)
+		"have a registry unless none works", l.node.cfg.Group)
 	for _, s := range slices.Concat(fit[0], fit[1], fit[2]) {
-		if len(l.n.unreachableServers(ctx, []raft.Server{s})) > 0 {
+		if len(l.node.unreachableServers(ctx, []raft.Server{s})) > 0 {
 			continue
 		}
 		site, e := l.transferTo(ctx, s)
@@ -96,15 +96,15 @@ func (l *leadership) transferToAny(ctx context.Context, conf []raft.Server, witn
 // transferTo transfers leadership to a server, and waits until this member knows that it leads, or that
 // another does.
 func (l *leadership) transferTo(ctx context.Context, s raft.Server) (string, error) {
-	changed, stop := l.n.rosterChanged.Watch()
+	changed, stop := l.node.rosterChanged.Watch()
 	defer stop()
 	site, _ := splitID(s.ID)
 	if err := l.askTransfer(ctx, s); err != nil {
 		return "", err
 	}
 	for {
-		now, _ := l.n.leader(l.raft)
-		if now != "" && (now != l.n.cfg.Site || l.ctx.Err() != nil) {
+		now, _ := l.node.leader(l.raft)
+		if now != "" && (now != l.node.cfg.Site || l.ctx.Err() != nil) {
 			if now != site {
 				return "", refused("leadership was transferred to %s, but %s leads", site, now)
 			}
@@ -114,7 +114,7 @@ func (l *leadership) transferTo(ctx context.Context, s raft.Server) (string, err
 		case <-ctx.Done():
 			return "", fmt.Errorf("%w: leadership was being transferred to %s: %w", ErrUnknownOutcome, site,
 				context.Cause(ctx))
-		case <-l.n.stopped:
+		case <-l.node.stopped:
 			return "", ErrStopped
 		case <-changed:
 		}
@@ -129,17 +129,17 @@ func (l *leadership) transferTo(ctx context.Context, s raft.Server) (string, err
 func (l *leadership) askTransfer(ctx context.Context, s raft.Server) error {
 	site, _ := splitID(s.ID)
 	last := l.raft.LastIndex()
-	timeout := l.n.cfg.Timeouts.Election
+	timeout := l.node.cfg.Timeouts.Election
 	for end := time.Now().Add(timeout); !l.hasLog(ctx, s, last); {
 		if !pause(ctx, timeout/10) {
 			return context.Cause(ctx)
 		}
 		if time.Now().After(end) {
 			return refused("site %s does not answer, or lacks the newest changes of group %s; 'fanoutctl doctor' "+
-				"checks its members", site, l.n.cfg.Group)
+				"checks its members", site, l.node.cfg.Group)
 		}
 	}
-	l.n.log.Info("transferring leadership", "member", site)
+	l.node.log.Info("transferring leadership", "member", site)
 	if err := l.raft.LeadershipTransferToServer(s.ID, s.Address).Error(); err != nil {
 		return fmt.Errorf("transferring leadership to %s: %w", site, l.raftError(err))
 	}
@@ -148,13 +148,13 @@ func (l *leadership) askTransfer(ctx context.Context, s raft.Server) error {
 
 // isWitness reports whether a member has no registry.
 func (l *leadership) isWitness(site string) bool {
-	if site == l.n.cfg.Site {
-		return l.n.cfg.RegistryType == health.Witness
+	if site == l.node.cfg.Site {
+		return l.node.cfg.RegistryType == health.Witness
 	}
 	if h, _ := l.table.Site(site); h.GetRegistryType() != "" {
 		return h.GetRegistryType() == health.Witness
 	}
-	return l.n.Catalog().Member(site).GetRegistryType() == health.Witness
+	return l.node.Catalog().Member(site).GetRegistryType() == health.Witness
 }
 
 // anyRegistry reports whether any connected member, including this one, has a working registry.
@@ -171,16 +171,16 @@ func (l *leadership) transferFromWitness() {
 	for _, s := range conf {
 		site, _ := splitID(s.ID)
 		h, live := l.table.Site(site)
-		if site == l.n.cfg.Site || s.Suffrage != raft.Voter || !live || h.GetRegistryType() == health.Witness ||
+		if site == l.node.cfg.Site || s.Suffrage != raft.Voter || !live || h.GetRegistryType() == health.Witness ||
 			!h.GetRegistryOk() {
 			continue
 		}
-		l.n.log.Info("a witness transfers its leadership", "member", site)
+		l.node.log.Info("a witness transfers its leadership", "member", site)
 		err := l.askTransfer(l.ctx, s)
 		if err == nil {
 			return
 		}
-		l.n.log.Warn("transferring leadership", "member", site, "error", err)
+		l.node.log.Warn("transferring leadership", "member", site, "error", err)
 	}
 }
 

@@ -18,7 +18,7 @@ import (
 // CheckRecord returns nil if this site may apply a record of its group's catalog. Otherwise the error wraps
 // trust.ErrUnsigned or trust.ErrForged. The record must be as it is in the catalog.
 func (n *Node) CheckRecord(rec *catalogv1.Record) error {
-	if rec == nil || n.cfg.headquarters() || len(n.cfg.Trust.Roots) == 0 {
+	if rec == nil || n.cfg.isHeadquarters() || len(n.cfg.Trust.Roots) == 0 {
 		return nil
 	}
 	err := n.trust.checkRecord(rec, n.Catalog())

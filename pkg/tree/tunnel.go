@@ -123,7 +123,7 @@ func (l *leadership) serveTunnel(h *liveStream, stream grpc.BidiStreamingServer[
 	if hello.GetGroup() == "" || hello.GetSite() == "" || !message.ValidText(hello.GetGroup(), hello.GetSite()) {
 		return message.Errorf("malformed hello of a tunnel")
 	}
-	if err := l.n.authorizeChild(h.ctx, hello.GetGroup(), hello.GetSite()); err != nil {
+	if err := l.node.authorizeChild(h.ctx, hello.GetGroup(), hello.GetSite()); err != nil {
 		return err
 	}
 	h.busy.Store(true) // a tunnel may be idle forever; the connection and Attach detect when the child is gone
@@ -136,7 +136,7 @@ func (l *leadership) serveTunnel(h *liveStream, stream grpc.BidiStreamingServer[
 		}
 		return liveness.Conn(near), nil
 	}
-	opts := slices.Concat(l.n.cfg.TunnelOptions, callerr.Options(dial, insecure.NewCredentials()),
+	opts := slices.Concat(l.node.cfg.TunnelOptions, callerr.Options(dial, insecure.NewCredentials()),
 		[]grpc.DialOption{grpc.WithIdleTimeout(0)})
 	cc, err := grpc.NewClient("passthrough:///"+hello.GetGroup(), opts...)
 	if err != nil {
@@ -177,10 +177,10 @@ func (l *leadership) setTunnel(group, stream string, t *tunnel) *child {
 	if c == nil {
 		return nil
 	}
-	if i := slices.IndexFunc(c.rivals, func(r *rival) bool { return r.id == stream }); i >= 0 {
+	if i := slices.IndexFunc(c.rivals, func(r *rival) bool { return r.streamID == stream }); i >= 0 {
 		c = c.rivals[i].child
 	}
-	if c.site != t.site || stream != "" && c.id != stream {
+	if c.site != t.site || stream != "" && c.streamID != stream {
 		return nil
 	}
 	earlier = c.tunnel
@@ -248,11 +248,11 @@ func carry(ctx context.Context, pipe net.Conn, stop func(), recv func() ([]byte,
 // keepTunnel keeps a tunnel open while the group is attached, through which the parent can call this member.
 // attached is the ID of that stream. It stops if the parent doesn't support tunnels.
 func (a *attachClient) keepTunnel(h *liveStream, addr, attached string) {
-	cfg := &a.l.n.cfg
+	cfg := &a.l.node.cfg
 	if cfg.ServeTunnel == nil {
 		return
 	}
-	pauses := a.l.n.backoff(cfg.Timeouts.Backoff)
+	pauses := a.l.node.backoff(cfg.Timeouts.Backoff)
 	for h.ctx.Err() == nil {
 		stood, err := a.tunnel(h.ctx, addr, attached)
 		if h.ctx.Err() != nil || status.Code(err) == codes.Unimplemented {
@@ -261,7 +261,7 @@ func (a *attachClient) keepTunnel(h *liveStream, addr, attached string) {
 		if stood {
 			pauses.reset()
 		}
-		a.l.n.log.Debug("the tunnel to the parent ended", "error", err)
+		a.l.node.log.Debug("the tunnel to the parent ended", "error", err)
 		if !pause(h.ctx, pauses.step()) {
 			return
 		}
@@ -271,7 +271,7 @@ func (a *attachClient) keepTunnel(h *liveStream, addr, attached string) {
 func (a *attachClient) tunnel(ctx context.Context, addr, attached string) (stood bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	conn, err := a.l.n.cfg.DialTunnel(ctx, addr)
+	conn, err := a.l.node.cfg.DialTunnel(ctx, addr)
 	if err != nil {
 		return false, err
 	}
@@ -279,7 +279,7 @@ func (a *attachClient) tunnel(ctx context.Context, addr, attached string) (stood
 	if err != nil {
 		return false, err
 	}
-	cfg := &a.l.n.cfg
+	cfg := &a.l.node.cfg
 	hello := &treev1.TunnelHello{Group: cfg.Group, Site: cfg.Site, Stream: attached}
 	if err := stream.Send(&treev1.TunnelRequest{Kind: &treev1.TunnelRequest_Hello{Hello: hello}}); err != nil &&
 		!errors.Is(err, io.EOF) {

@@ -25,9 +25,9 @@ type contact struct {
 
 // watchOtherHeadquarters runs at the root of headquarters until its term ends.
 func (l *leadership) watchOtherHeadquarters() {
-	for pause(l.ctx, l.n.cfg.Timeouts.Probe) { // the groups need a moment to find a new root
+	for pause(l.ctx, l.node.cfg.Timeouts.Probe) { // the groups need a moment to find a new root
 		var err error
-		snap := l.n.Catalog()
+		snap := l.node.Catalog()
 		switch state := snap.Recovery(); {
 		case recovery.IsReplaced(state):
 			return
@@ -37,7 +37,7 @@ func (l *leadership) watchOtherHeadquarters() {
 			err = l.lookForSuccessor(l.ctx, snap)
 		}
 		if err != nil && l.ctx.Err() == nil {
-			l.n.log.Warn("looking for another headquarters", "error", err)
+			l.node.log.Warn("looking for another headquarters", "error", err)
 		}
 	}
 }
@@ -53,13 +53,13 @@ func (n *Node) findFormer(ctx context.Context, snap *catalog.Snapshot, req *tree
 // The request also tells the old headquarters that this successor exists.
 func (l *leadership) lookForFormer(ctx context.Context, snap *catalog.Snapshot) error {
 	ancestors := snap.Ancestors()
-	req := &treev1.IdentifyRequest{Claimant: l.n.cfg.FabricAdvertise, ClaimedEpoch: ancestors[len(ancestors)-1].GetPosition().GetEpoch()}
-	if addr := l.n.findFormer(ctx, snap, req); addr != "" {
+	req := &treev1.IdentifyRequest{Claimant: l.node.cfg.FabricAdvertise, ClaimedEpoch: ancestors[len(ancestors)-1].GetPosition().GetEpoch()}
+	if addr := l.node.findFormer(ctx, snap, req); addr != "" {
 		return l.yieldToFormer(ctx, addr)
 	}
 	isAwaited := func(g *catalogv1.Group) bool { return slices.Contains(snap.Recovery().GetAwaitedGroups(), g.GetPath()) }
-	awaitsAnyGroup := slices.Contains(snap.Recovery().GetAwaitedGroups(), l.n.cfg.Group)
-	if awaitsAnyGroup || slices.ContainsFunc(l.n.expectedGroups(snap), isAwaited) {
+	awaitsAnyGroup := slices.Contains(snap.Recovery().GetAwaitedGroups(), l.node.cfg.Group)
+	if awaitsAnyGroup || slices.ContainsFunc(l.node.expectedGroups(snap), isAwaited) {
 		return nil
 	}
 	return l.stopAwaiting(ctx) // a person has forgotten or revoked them all
@@ -67,7 +67,7 @@ func (l *leadership) lookForFormer(ctx context.Context, snap *catalog.Snapshot) 
 
 // yieldToFormer takes back the end of the restore, unless a group has followed meanwhile.
 func (l *leadership) yieldToFormer(ctx context.Context, addr string) error {
-	return l.changeRecovery(ctx, actor, func(r *catalogv1.Recovery) {
+	return l.changeRecovery(ctx, leaderActor, func(r *catalogv1.Recovery) {
 		if recovery.IsUnfollowed(r) {
 			r.Phase = catalogv1.Recovery_PHASE_WAITING
 			r.FormerAlive = addr
@@ -76,7 +76,7 @@ func (l *leadership) yieldToFormer(ctx context.Context, addr string) error {
 }
 
 func (l *leadership) stopAwaiting(ctx context.Context) error {
-	return l.changeRecovery(ctx, actor, func(r *catalogv1.Recovery) {
+	return l.changeRecovery(ctx, leaderActor, func(r *catalogv1.Recovery) {
 		if recovery.IsUnfollowed(r) {
 			r.AwaitedGroups = nil
 			r.FormerAddresses = nil
@@ -87,13 +87,13 @@ func (l *leadership) stopAwaiting(ctx context.Context) error {
 // yieldIfChildHeardFormer suspends a successor that no group follows if a child has heard the old headquarters since the end of the
 // restore. The successor itself may have no way there. It comes before the welcome, which the child would follow.
 func (l *leadership) yieldIfChildHeardFormer(ctx context.Context, hello *treev1.Hello) error {
-	snap := l.n.Catalog()
+	snap := l.node.Catalog()
 	isOfFormer := ancestorOf(snap.Ancestors(), hello.GetPosition().GetEpoch()) != nil && hello.GetAccepted() != snap.Position().GetEpoch()
 	if !recovery.IsUnfollowed(snap.Recovery()) || !isOfFormer || hello.GetHeardHeadquarters() == nil {
 		return nil
 	}
 	// The hello may have waited for its connection.
-	heard := l.n.cfg.Env.Now().Add(-hello.GetHeardHeadquarters().AsDuration() - l.n.cfg.Timeouts.Call)
+	heard := l.node.cfg.Env.Now().Add(-hello.GetHeardHeadquarters().AsDuration() - l.node.cfg.Timeouts.Call)
 	if heard.Before(snap.Recovery().GetFinishedAt().AsTime()) {
 		return nil
 	}
@@ -124,9 +124,9 @@ func awaitsGroup(r *catalogv1.Recovery, group string) bool {
 
 // awaitFollower gives the groups a moment to follow, so that the next command finds a headquarters that works.
 func (l *leadership) awaitFollower(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, l.n.cfg.Timeouts.Call)
+	ctx, cancel := context.WithTimeout(ctx, l.node.cfg.Timeouts.Call)
 	defer cancel()
-	for recovery.IsUnfollowed(l.n.Catalog().Recovery()) && pause(ctx, l.n.cfg.Timeouts.Settle) {
+	for recovery.IsUnfollowed(l.node.Catalog().Recovery()) && pause(ctx, l.node.cfg.Timeouts.Settle) {
 	}
 }
 
@@ -143,7 +143,7 @@ func (l *leadership) isDeserted(snap *catalog.Snapshot) bool {
 // lookForSuccessor asks at the addresses of all members. This member's address may be a DNS name that now leads to the
 // successor. The provinces then no longer reach the old headquarters to tell it.
 func (l *leadership) lookForSuccessor(ctx context.Context, snap *catalog.Snapshot) error {
-	if len(l.n.cfg.Trust.Roots) == 0 {
+	if len(l.node.cfg.Trust.Roots) == 0 {
 		return nil // nothing could prove one
 	}
 	var addrs []string
@@ -153,8 +153,8 @@ func (l *leadership) lookForSuccessor(ctx context.Context, snap *catalog.Snapsho
 		}
 	}
 	var proof atomic.Pointer[treev1.Trust]
-	addr := l.n.findLeader(ctx, addrs, nil, func(id *treev1.IdentifyResponse) bool {
-		newest, _ := l.n.trust.open(id.GetSuccessor())
+	addr := l.node.findLeader(ctx, addrs, nil, func(id *treev1.IdentifyResponse) bool {
+		newest, _ := l.node.trust.open(id.GetSuccessor())
 		return succeeds(newest, snap.Position().GetEpoch()) && proof.CompareAndSwap(nil, id.GetSuccessor())
 	})
 	if addr == "" {
@@ -165,15 +165,15 @@ func (l *leadership) lookForSuccessor(ctx context.Context, snap *catalog.Snapsho
 
 // noteSuccessor stops this headquarters for good, if a signed revision proves that it has a successor.
 func (l *leadership) noteSuccessor(ctx context.Context, proof *treev1.Trust, addr string) error {
-	newest, err := l.n.trust.open(proof)
+	newest, err := l.node.trust.open(proof)
 	if err != nil {
 		return refused("the proof of a successor: %v", err)
 	}
-	if !l.n.cfg.headquarters() || !succeeds(newest, l.n.Catalog().Position().GetEpoch()) {
+	if !l.node.cfg.isHeadquarters() || !succeeds(newest, l.node.Catalog().Position().GetEpoch()) {
 		return refused("epoch %.40q is no successor of this catalog", newest.Epoch)
 	}
-	l.n.log.Warn("another headquarters has replaced this one, which publishes nothing more", "address", addr)
-	return l.changeRecovery(ctx, actor, func(r *catalogv1.Recovery) {
+	l.node.log.Warn("another headquarters has replaced this one, which publishes nothing more", "address", addr)
+	return l.changeRecovery(ctx, leaderActor, func(r *catalogv1.Recovery) {
 		r.Phase = catalogv1.Recovery_PHASE_REPLACED
 		r.Successor = addr
 	})

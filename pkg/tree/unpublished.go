@@ -13,10 +13,10 @@ import (
 
 // unpublishedAtHeadquarters returns what this group's leader knows of unpublished pushes at headquarters.
 func (l *leadership) unpublishedAtHeadquarters() *treev1.Unpublished {
-	if !l.n.cfg.headquarters() {
+	if !l.node.cfg.isHeadquarters() {
 		return l.attach.unpublishedAbove()
 	}
-	known := l.table.Unpublished(l.n.cfg.Group)
+	known := l.table.Unpublished(l.node.cfg.Group)
 	for _, r := range known.GetUnread() {
 		if r.GetSince() == nil { // the member has never reported to this leader
 			r.Since = timestamppb.New(l.elected)

@@ -18,25 +18,25 @@ import (
 // below, and outside of it the roster and the group's health. After each change it compares everything from
 // scratch, so it depends on no event.
 func (l *leadership) reconcile() {
-	n := l.n
+	n := l.node
 	wake, stopWake := l.wake.Watch()
 	defer stopWake()
 	changed, stopChanged := n.fsm.changed.Watch()
 	defer stopChanged()
 	tick := time.NewTicker(n.cfg.Timeouts.Stream)
 	defer tick.Stop()
-	var freezes freezeNotes
+	var freezes freezeUpkeep
 	for {
 		snap := n.Catalog()
-		l.table.NoteContact(l.group)
+		l.table.NoteContact(l.groupSource)
 		n.trust.renew(snap)
 		cloned := l.reportClones()
 		roster := l.makeRoster()
 		roster.Cloned = cloned
 		l.publishRoster(roster)
-		l.table.SetGroup(l.groupHealth(snap), l.group)
-		l.table.NoteContact(l.group) // this root reports on its own group, so that contact is now
-		l.table.KeepSites(n.cfg.Group, n.memberSite)
+		l.table.SetGroup(l.groupHealth(snap), l.groupSource)
+		l.table.NoteContact(l.groupSource) // this root reports on its own group, so that contact is now
+		l.table.KeepSites(n.cfg.Group, n.isMemberSite)
 		if time.Since(l.began) > n.cfg.Timeouts.Grace {
 			l.markMissing(snap)
 		}
@@ -65,9 +65,9 @@ func (l *leadership) reconcile() {
 // markMissing reports as unreachable what has not reported since this root's term began. Members that follow this root and
 // have nothing to report yet are not missing.
 func (l *leadership) markMissing(snap *catalog.Snapshot) {
-	cfg := &l.n.cfg
+	cfg := &l.node.cfg
 	l.mu.Lock()
-	others := slices.DeleteFunc(l.n.groupSites(snap),
+	others := slices.DeleteFunc(l.node.groupSites(snap),
 		func(s *catalogv1.GroupSite) bool { return s.Site == cfg.Site || l.followers[s.Site] != nil })
 	l.mu.Unlock()
 	l.table.MarkMissing(snap, cfg.Group, others, fmt.Sprintf(
@@ -78,7 +78,7 @@ func (l *leadership) markMissing(snap *catalog.Snapshot) {
 // applyUpkeep proposes the changes of upkeep. A change that the catalog refuses is not proposed again in this
 // term.
 func (l *leadership) applyUpkeep() error {
-	ctx, cancel := context.WithTimeout(l.ctx, l.n.cfg.Timeouts.Call)
+	ctx, cancel := context.WithTimeout(l.ctx, l.node.cfg.Timeouts.Call)
 	defer cancel()
 	// Without the lock, a member that is being removed could be added again because it was connected before.
 	done, err := l.lockMembers(ctx)
@@ -86,14 +86,14 @@ func (l *leadership) applyUpkeep() error {
 		return err
 	}
 	defer done()
-	changes := l.upkeep(l.n.Catalog())
+	changes := l.upkeep(l.node.Catalog())
 	if len(changes) == 0 {
 		return nil
 	}
-	results, err := l.propose(ctx, actor, changes)
+	results, err := l.propose(ctx, leaderActor, changes)
 	for i, r := range results {
 		if r.Err != nil {
-			l.refused[changeKey(changes[i])] = true
+			l.refusedChanges[changeKey(changes[i])] = true
 			err = errors.Join(err, fmt.Errorf("change %d of %d: %w", i+1, len(changes), r.Err))
 		}
 	}
@@ -112,15 +112,15 @@ func changeKey(c *catalogv1.Change) string {
 // upkeep returns the changes that update the catalog to what this root knows.
 func (l *leadership) upkeep(snap *catalog.Snapshot) []*catalogv1.Change {
 	return slices.DeleteFunc(l.differences(snap), func(c *catalogv1.Change) bool {
-		return len(l.refused) > 0 && l.refused[changeKey(c)]
+		return len(l.refusedChanges) > 0 && l.refusedChanges[changeKey(c)]
 	})
 }
 
 func (l *leadership) differences(snap *catalog.Snapshot) []*catalogv1.Change {
-	n := l.n
+	n := l.node
 	var changes []*catalogv1.Change
 	awaitsRestore := snap.Restoring() || n.cfg.AwaitsRestore != nil && n.cfg.AwaitsRestore()
-	if n.cfg.headquarters() && snap.Position().GetEpoch() == "" && !awaitsRestore {
+	if n.cfg.isHeadquarters() && snap.Position().GetEpoch() == "" && !awaitsRestore {
 		changes = append(changes, &catalogv1.Change{
 			Kind: &catalogv1.Change_Found{Found: &catalogv1.Found{Epoch: randomID()}}})
 	}
@@ -164,16 +164,16 @@ func keepExternalURL(announced, stored *catalogv1.Member) *catalogv1.Member {
 // newGroupChanges is groupChanges, unless that has found none and nothing that it reads has changed since. Each push
 // changes the health of all groups, and comparing them takes long.
 func (l *leadership) newGroupChanges(snap *catalog.Snapshot, limit int) []*catalogv1.Change {
-	inputs := []any{l.table.Shape(), snap.Settings(), snap.Access(), time.Since(l.began) < l.n.cfg.Timeouts.Grace}
+	inputs := []any{l.table.Shape(), snap.Settings(), snap.Access(), time.Since(l.began) < l.node.cfg.Timeouts.Grace}
 	for g := range snap.Groups() {
 		inputs = append(inputs, g)
 	}
-	if limit <= 0 || slices.Equal(inputs, l.groupsAgree) {
+	if limit <= 0 || slices.Equal(inputs, l.settledGroupInputs) {
 		return nil
 	}
 	changes := l.groupChanges(snap, limit)
 	if len(changes) == 0 {
-		l.groupsAgree = inputs
+		l.settledGroupInputs = inputs
 	}
 	return changes
 }
