@@ -11,14 +11,14 @@ import (
 // clearly wider, such as app/*-web and app/w*.
 func Common(scope, other *catalogv1.Scope) *catalogv1.Scope {
 	others := Union(other).AnyOf
-	coverage_ := newCoverage(others)
+	patterns := newCoverage(others)
 	anyPattern := func(int, string) bool { return true }
 	var whole, parts []*catalogv1.Subscription
 	for _, s := range Union(scope).AnyOf {
 		covered := &catalogv1.Subscription{Exclude: s.Exclude, Keep: s.Keep}
 		var uncovered []string
 		for _, p := range s.Repositories {
-			if coverage_.covers(p, s, anyPattern) {
+			if patterns.covers(p, s, anyPattern) {
 				covered.Repositories = append(covered.Repositories, p)
 			} else {
 				uncovered = append(uncovered, p)
@@ -41,7 +41,7 @@ func Common(scope, other *catalogv1.Scope) *catalogv1.Scope {
 	}
 	// A part that is covered by another would only change the hash of the scope.
 	all := Union(&catalogv1.Scope{AnyOf: slices.Concat(whole, parts)}).AnyOf
-	coverage_ = newCoverage(all)
+	patterns = newCoverage(all)
 	kept := Union(&catalogv1.Scope{AnyOf: whole}).AnyOf
 	for i, s := range all {
 		if _, found := slices.BinarySearchFunc(kept, s, compareSubscriptions); found {
@@ -49,7 +49,7 @@ func Common(scope, other *catalogv1.Scope) *catalogv1.Scope {
 		}
 		remaining := &catalogv1.Subscription{Exclude: s.Exclude, Keep: s.Keep}
 		for _, p := range s.Repositories {
-			if !coverage_.covers(p, s, func(by int, pattern string) bool { return pattern != p || by < i }) {
+			if !patterns.covers(p, s, func(by int, pattern string) bool { return pattern != p || by < i }) {
 				remaining.Repositories = append(remaining.Repositories, p)
 			}
 		}

@@ -93,7 +93,7 @@ func hasOneImage(rec *catalogv1.Record) bool { return len(knownDigests(rec)) <= 
 
 // AtFreeze returns the record that the tag of rec had when a freeze started, or nil if the tag is newer. known is false
 // if that record was replaced before this catalog learned of the freeze.
-func (s *Snapshot) AtFreeze(f *catalogv1.Freeze, rec *catalogv1.Record) (former_ *catalogv1.Record, known bool) {
+func (s *Snapshot) AtFreeze(f *catalogv1.Freeze, rec *catalogv1.Record) (atFreeze *catalogv1.Record, known bool) {
 	if recordPrecedes(rec, f) {
 		return rec, true
 	}

@@ -208,28 +208,28 @@ func validateReleases(where string, rec *catalogv1.Record) *Refusal {
 		return refuse(ErrInvalid, "%s: %d releases, at most %d", where, len(rec.Releases), maxReleases)
 	}
 	pathBytes := 0
-	for _, release_ := range rec.Releases {
-		if release_.GetTarget() != nil {
-			if err := validateDescriptor(where, release_.Target); err != nil {
+	for _, release := range rec.Releases {
+		if release.GetTarget() != nil {
+			if err := validateDescriptor(where, release.Target); err != nil {
 				return err
 			}
 		}
-		if err := validateReferrers(where, release_.GetReferrers()); err != nil {
+		if err := validateReferrers(where, release.GetReferrers()); err != nil {
 			return err
 		}
-		if err := validateText(release_.GetTraceparent()); err != nil {
+		if err := validateText(release.GetTraceparent()); err != nil {
 			return err
 		}
-		if release_.GetRollout() != "" {
-			if err := validateID("rollout", release_.Rollout); err != nil {
+		if release.GetRollout() != "" {
+			if err := validateID("rollout", release.Rollout); err != nil {
 				return err
 			}
 		}
-		for i, g := range release_.GetGroups() {
+		for i, g := range release.GetGroups() {
 			if err := validateGroupPath(g); err != nil {
 				return err
 			}
-			if i > 0 && release_.Groups[i-1] >= g {
+			if i > 0 && release.Groups[i-1] >= g {
 				return refuse(ErrInvalid, "%s: the groups of a release are not sorted", where)
 			}
 			pathBytes += len(g)
