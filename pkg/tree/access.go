@@ -104,7 +104,7 @@ func (s *childSender) checkGrants() error {
 	if proto.Equal(catalog.Union(s.leader.node.Catalog().Cut(s.group, s.requested)), s.granted) {
 		return nil
 	}
-	return fmt.Errorf("%w: headquarters has changed what %s may have", errAgain, s.group)
+	return fmt.Errorf("%w: headquarters has changed what %s may have", errAttachAgain, s.group)
 }
 
 // storeAccess stores the table that the parent reported, if it is newer. A group that has a member of an older
@@ -124,11 +124,11 @@ func (a *attachClient) storeAccess(ctx context.Context, welcome *treev1.Welcome,
 	if received == nil || snap.Level() < feature.Access {
 		return nil
 	}
-	if held := snap.Access(); !catalog.NewerAccess(received, held) && !differsInOrigins(received, held) && !node.trust.provesAccess(received, held) {
+	if held := snap.Access(); !catalog.NewerAccess(received, held) && !differsInOrigins(received, held) && !node.trust.addsValidSignature(received, held) {
 		return nil
 	}
-	if err := node.trust.acceptAccess(received, snap.Access()); err != nil {
-		node.trust.refuseAccess(node.log, err)
+	if err := node.trust.checkReceivedAccess(received, snap.Access()); err != nil {
+		node.trust.logRefusedAccess(node.log, err)
 		return nil
 	}
 	received = keepNewerSettings(snap, received, welcome.GetAncestors())

@@ -99,7 +99,7 @@ func (a *attachClient) run() {
 		switch {
 		case err.Error() == lastLogged:
 			level = slog.LevelDebug
-		case errors.Is(err, errAgain):
+		case errors.Is(err, errAttachAgain):
 			level = slog.LevelInfo
 		}
 		lastLogged = err.Error()
@@ -116,7 +116,7 @@ func isParentFailure(err error) bool { return isRefusal(err) || errors.Is(err, e
 
 // isRefusal reports whether trying again soon would fail again.
 func isRefusal(err error) bool {
-	return !errors.Is(err, errAgain) && (errors.Is(err, ErrRefused) || errors.Is(err, ErrRubbish))
+	return !errors.Is(err, errAttachAgain) && (errors.Is(err, ErrRefused) || errors.Is(err, ErrRubbish))
 }
 
 // attachAttempt is the result of trying a list of addresses.
@@ -153,7 +153,7 @@ func (a *attachClient) attachToAny(ctx context.Context, addrs []string, first in
 		for hop := range maxRedirects {
 			attached, redirect, err := a.runSession(ctx, addr, fallback, relay)
 			if ctx.Err() != nil || attached && !isParentFailure(err) {
-				if attached && addr == addrs[index] && !errors.Is(err, errAgain) {
+				if attached && addr == addrs[index] && !errors.Is(err, errAttachAgain) {
 					index = (index + 1) % len(addrs)
 				}
 				return attachAttempt{attached: attached, next: index, err: err}
@@ -228,15 +228,15 @@ func (a *attachClient) runSession(ctx context.Context, addr string,
 	}
 	answerTimer.Stop()
 	if err := a.checkSuccessor(live.ctx, welcome); err != nil {
-		return errors.Is(err, errAgain), "", err
+		return errors.Is(err, errAttachAgain), "", err
 	}
-	live.call = stream.Context()
+	live.callCtx = stream.Context()
 	live.touch()
 	defer a.noteHeadquartersContact(live, welcome, addr)
 	routes := a.newRoutes(welcome, addr, fallback)
 	a.noteAttached(welcome, addr, fallback)
 	wg.Go(func() { routes.run(live.ctx) })
-	wg.Go(func() { live.watch(node.cfg.Timeouts.Silence) })
+	wg.Go(func() { live.cancelWhenSilent(node.cfg.Timeouts.Silence) })
 	wg.Go(func() { a.watchDemand(live, hello) })
 	wg.Go(func() { a.keepTunnel(live, addr, hello.GetStream()) })
 	wg.Go(func() { a.watchAccepted(live, hello.GetAccepted()) })
@@ -464,7 +464,7 @@ func (a *attachClient) watchDemand(live *liveStream, hello *treev1.Hello) {
 				return
 			}
 			if proto.Equal(now, node.demand()) {
-				live.cancel(fmt.Errorf("%w: the group's demand changed", errAgain))
+				live.cancel(fmt.Errorf("%w: the group's demand changed", errAttachAgain))
 				return
 			}
 			continue
@@ -485,7 +485,7 @@ func (a *attachClient) watchAccepted(live *liveStream, sent string) {
 	defer stop()
 	for {
 		if accepted := n.Catalog().Accepted(); accepted != "" && accepted != sent {
-			live.cancel(fmt.Errorf("%w: epoch %s was accepted", errAgain, accepted))
+			live.cancel(fmt.Errorf("%w: epoch %s was accepted", errAttachAgain, accepted))
 			return
 		}
 		select {

@@ -86,7 +86,7 @@ func (a *attachClient) receive(live *liveStream, stream attachClientStream, welc
 				return err
 			}
 			if hello.GetPartial() != nil && a.l.node.fillsFrozen(a.l.node.Catalog()) {
-				return fmt.Errorf("%w: the group is frozen, and needs the records of older tags", errAgain)
+				return fmt.Errorf("%w: the group is frozen, and needs the records of older tags", errAttachAgain)
 			}
 			startUpdates()
 		case *treev1.AttachResponse_Parents:
@@ -95,7 +95,7 @@ func (a *attachClient) receive(live *liveStream, stream attachClientStream, welc
 			}
 			routes.setMembers(kind.Parents)
 		case *treev1.AttachResponse_Redirect:
-			return errAgain
+			return errAttachAgain
 		default:
 			return message.Errorf("%T after the welcome", kind)
 		}
@@ -107,7 +107,7 @@ func (a *attachClient) noteTrust(ctx context.Context, welcome *treev1.Welcome, k
 	if welcome.GetForeignEpoch() {
 		return a.followSuccessor(ctx, welcome, keys)
 	}
-	a.l.node.trust.note(keys)
+	a.l.node.trust.receive(keys)
 	return nil
 }
 
@@ -182,7 +182,7 @@ func (a *attachClient) importRecords(ctx context.Context, msg *treev1.Records, i
 	if err := a.commitImport(ctx, imp); err != nil {
 		return err
 	}
-	node.trust.imported(imp.Records, reached, node.Catalog())
+	node.trust.checkImported(imp.Records, reached, node.Catalog())
 	node.metrics.received.Add(float64(len(msg.GetRecords())))
 	a.noteHead(msg.GetPosition().GetRevision())
 	return nil
@@ -198,7 +198,7 @@ func (a *attachClient) commitImport(ctx context.Context, imp *catalogv1.Import) 
 	case err == nil:
 		return nil
 	case errors.Is(err, catalog.ErrResync):
-		return fmt.Errorf("%w: %w", errAgain, err)
+		return fmt.Errorf("%w: %w", errAttachAgain, err)
 	default:
 		return fmt.Errorf("%w: the parent's records are refused: %w", ErrRefused, err)
 	}

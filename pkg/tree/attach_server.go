@@ -37,7 +37,7 @@ type child struct {
 
 // Attach implements the tree service.
 func (s *service) Attach(stream attachServerStream) error {
-	n := s.n
+	n := s.node
 	l := n.leadership.Load()
 	if l == nil {
 		return n.relayAttach(stream)
@@ -205,7 +205,7 @@ func (l *leadership) removeChild(removed *child, cause error) {
 	for _, other := range between {
 		// While the child was attached here, reports of the group between about it were ignored. With a new
 		// stream that group reports everything again.
-		other.stream.cancel(fmt.Errorf("%w: %s must be reported again", errAgain, removed.group))
+		other.stream.cancel(fmt.Errorf("%w: %s must be reported again", errAttachAgain, removed.group))
 	}
 	l.node.log.Log(l.ctx, level, "a group is no longer attached", "child", removed.group, "error", cause)
 	l.wake.Notify()

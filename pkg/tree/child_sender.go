@@ -234,15 +234,15 @@ func (s *childSender) sendNext(sendPosition bool) (more bool, err error) {
 		return false, err
 	}
 	if snap.Position().GetEpoch() != s.epoch || recovery.IsPending(snap.Recovery()) != s.isRecovering {
-		return false, fmt.Errorf("%w: the epoch changed", errAgain)
+		return false, fmt.Errorf("%w: the epoch changed", errAttachAgain)
 	}
 	view := s.offer.view(snap).For(s.group).Partial(s.partial)
 	if s.partial != nil && s.offer.hasGrown() { // only a hello says which tags the child still shows in the new repositories
-		return false, fmt.Errorf("%w: more of the child's demand is here now", errAgain)
+		return false, fmt.Errorf("%w: more of the child's demand is here now", errAttachAgain)
 	}
 	relation := s.relation(view)
 	if (relation == catalog.RelationForeign) != s.isForeign {
-		return false, fmt.Errorf("%w: the child's relation to this epoch changed", errAgain)
+		return false, fmt.Errorf("%w: the child's relation to this epoch changed", errAttachAgain)
 	}
 	switch relation {
 	case catalog.RelationResync:

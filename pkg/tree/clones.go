@@ -201,7 +201,7 @@ func (l *leadership) replaceChild(old, newest *child) {
 }
 
 // errRivalMustReattach makes the agent of a rival attach again, since only the newest stream reports for a group.
-var errRivalMustReattach = fmt.Errorf("%w: this agent should report for its group", errAgain)
+var errRivalMustReattach = fmt.Errorf("%w: this agent should report for its group", errAttachAgain)
 
 // noteAck records what a stream of a child group has confirmed, and compares the streams of that group.
 func (l *leadership) noteAck(from *child, ack *treev1.Ack) {

@@ -13,7 +13,7 @@ import (
 
 // ReportDown implements the tree service.
 func (s *service) ReportDown(ctx context.Context, req *treev1.ReportDownRequest) (*treev1.ReportDownResponse, error) {
-	n := s.n
+	n := s.node
 	problem := req.GetProblem()
 	if problem.GetSummary() == "" || !message.ValidText(req.GetGroup(), req.GetSite(), problem.GetCause(), problem.GetExactCause()) {
 		return nil, toStatus(message.Errorf("a malformed report"))

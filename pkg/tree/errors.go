@@ -115,7 +115,7 @@ func toStatus(err error) error {
 		code = codes.PermissionDenied
 	case errors.Is(err, ErrRubbish), errors.Is(err, catalog.ErrInvalid):
 		code = codes.InvalidArgument
-	case errors.Is(err, errAgain):
+	case errors.Is(err, errAttachAgain):
 		code = codes.Aborted
 	case errors.Is(err, errReplaced):
 		code = codes.AlreadyExists
@@ -156,7 +156,7 @@ func fromStream(err error) error {
 	case codes.OK:
 		return err
 	case codes.Aborted:
-		return &kindError{errAgain, rpcStatus.Message()}
+		return &kindError{errAttachAgain, rpcStatus.Message()}
 	case codes.FailedPrecondition:
 		return errParentNotLeader
 	case codes.AlreadyExists:

@@ -88,12 +88,12 @@ func (n *Node) InterruptRestore(ctx context.Context, saved *catalog.Snapshot) (p
 
 // PrunableAt returns the revision up to which tombstones could be dropped at a time.
 func (n *Node) PrunableAt(now time.Time) uint64 {
-	return n.PruneAt(now, maxWaiting).GetThrough()
+	return n.PruneAt(now, maxWaitingTombstones).GetThrough()
 }
 
 // PruneAt returns the prune that would be due at a time, if only some tombstones may wait.
 func (n *Node) PruneAt(now time.Time, limit int) *catalogv1.Prune {
-	prune, _ := n.leadership.Load().prunable(n.Catalog(), now, limit)
+	prune, _ := n.leadership.Load().planPrune(n.Catalog(), now, limit)
 	return prune
 }
 
@@ -128,5 +128,5 @@ func (n *Node) Verified() int { return n.trust.verified.Len() }
 func (n *Node) VerifiedThrough() uint64 {
 	n.trust.mark.mu.Lock()
 	defer n.trust.mark.mu.Unlock()
-	return n.trust.mark.now.Revision
+	return n.trust.mark.current.Revision
 }

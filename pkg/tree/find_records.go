@@ -62,7 +62,7 @@ func (n *Node) FindRecords(ctx context.Context, repository, reference string) ([
 
 // FindRecords implements the tree service.
 func (s *service) FindRecords(ctx context.Context, req *treev1.FindRecordsRequest) (*treev1.FindRecordsResponse, error) {
-	n, snap := s.n, s.n.Catalog()
+	n, snap := s.node, s.node.Catalog()
 	if !message.ValidText(req.GetGroup(), req.GetSite(), req.GetEpoch(), req.GetRepository(), req.GetReference()) {
 		return nil, toStatus(message.Errorf("a search for records"))
 	}

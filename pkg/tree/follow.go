@@ -75,8 +75,8 @@ func (n *Node) followOnce(ctx context.Context, r *raft.Raft, site, raftAddr stri
 	if err != nil {
 		return err
 	}
-	interval, silence := n.cfg.Timeouts.ofFollower(n.cfg.Standby)
-	wg.Go(func() { live.watch(silence) })
+	interval, silence := n.cfg.Timeouts.followerTiming(n.cfg.Standby)
+	wg.Go(func() { live.cancelWhenSilent(silence) })
 	wg.Go(func() { n.watchLeader(live, r, site) })
 	wg.Go(func() {
 		var announced *catalogv1.Member
@@ -109,12 +109,12 @@ func (n *Node) followOnce(ctx context.Context, r *raft.Raft, site, raftAddr stri
 		}
 		live.touch()
 		n.removedByPeer.Store(false)
-		n.lag.note(resp.GetLastIndex(), r.LastIndex())
+		n.lag.update(resp.GetLastIndex(), r.LastIndex())
 		if roster := resp.GetRoster(); roster != nil && !proto.Equal(n.lastRoster.Load(), roster) {
 			if err := checkRoster(roster); err != nil {
 				return err
 			}
-			n.trust.note(roster.GetTrust())
+			n.trust.receive(roster.GetTrust())
 			n.learnFromLeader(roster)
 			n.lastRoster.Store(roster)
 			n.metrics.head.Set(float64(roster.GetHead()))
@@ -158,11 +158,11 @@ type follower struct {
 
 // Follow implements the tree service.
 func (s *service) Follow(stream grpc.BidiStreamingServer[treev1.FollowRequest, treev1.FollowResponse]) error {
-	l := s.n.leadership.Load()
+	l := s.node.leadership.Load()
 	if l == nil {
 		return toStatus(ErrNotRoot)
 	}
-	return s.n.serveStream(l, stream.Context(), s.n.cfg.Timeouts.silence(),
+	return s.node.serveStream(l, stream.Context(), s.node.cfg.Timeouts.silence(),
 		func(h *liveStream) error { return l.serveFollower(h, stream) })
 }
 
@@ -193,8 +193,8 @@ func (l *leadership) serveFollower(live *liveStream, stream grpc.BidiStreamingSe
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer func() { live.cancel(err) }() // with the cause, which is sent to the member
-	_, silence := l.node.cfg.Timeouts.ofFollower(member.GetStandby())
-	live.grace.Store(int64(silence))
+	_, silence := l.node.cfg.Timeouts.followerTiming(member.GetStandby())
+	live.extendedSilence.Store(int64(silence))
 	wg.Go(func() { live.cancel(l.sendRosters(live.ctx, member.GetStandby(), stream)) })
 	for {
 		live.touch()
@@ -253,7 +253,7 @@ func (l *leadership) sendRosters(ctx context.Context, toStandby bool,
 	stream grpc.BidiStreamingServer[treev1.FollowRequest, treev1.FollowResponse]) error {
 	changed, stop := l.node.rosterChanged.Watch()
 	defer stop()
-	interval, _ := l.node.cfg.Timeouts.ofFollower(toStandby)
+	interval, _ := l.node.cfg.Timeouts.followerTiming(toStandby)
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	var sent *treev1.Roster

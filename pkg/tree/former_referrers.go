@@ -93,7 +93,7 @@ func (n *Node) describeFormer(ctx context.Context, image formerImage) (*catalogv
 	if signer != nil {
 		return catalog.WithSignature(answer, signer.SignRecord(answer, snap.Position().GetEpoch())), nil
 	}
-	if document, _ := n.trust.known(); document != nil {
+	if document, _ := n.trust.keysAndNewest(); document != nil {
 		return nil, refused("%s has no signing key", n.cfg.Site)
 	}
 	return answer, nil

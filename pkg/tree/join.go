@@ -355,7 +355,7 @@ func (n *Node) calledByOtherGroup(ctx context.Context) string {
 	}
 	site := slices.Min(slices.Collect(maps.Keys(answers)))
 	if n.Catalog().Recovery() != nil && n.cfg.isHeadquarters() {
-		return formerMemberRuns(site)
+		return formerMemberMessage(site)
 	}
 	return fmt.Sprintf("this agent has founded a second group %s, although it is a member of that of %s: add that member "+
 		"to raft.members, stop this agent, move 'raft' and 'store' out of its dataDir, and start it again",

@@ -165,7 +165,7 @@ func (l *leadership) run() {
 	node.rosterChanged.Notify()
 	var wg sync.WaitGroup
 	wg.Go(l.proposer)
-	wg.Go(l.confirmer)
+	wg.Go(l.runConfirmer)
 	wg.Go(l.reportSelf)
 	wg.Go(l.reconcile)
 	wg.Go(l.membership)

@@ -130,7 +130,7 @@ func (l *leadership) superviseNewcomer(c *child) (done func()) {
 	l.node.log.Warn("an unknown site attached for a group", "child", c.group, "peer", c.site,
 		"reason", reason)
 	timer := time.AfterFunc(time.Until(until), func() {
-		c.stream.cancel(fmt.Errorf("%w: site %s may represent %s now", errAgain, c.site, c.group))
+		c.stream.cancel(fmt.Errorf("%w: site %s may represent %s now", errAttachAgain, c.site, c.group))
 	})
 	return func() {
 		timer.Stop()

@@ -181,13 +181,13 @@ func (a *attachClient) noteDetached(err error) {
 		a.foreignEpoch = ""
 		a.cutOff = nil
 		a.unpublished = nil
-		if !errors.Is(err, errAgain) {
+		if !errors.Is(err, errAttachAgain) {
 			a.whyDetached = message.Shorten(why)
 			a.state = string(states.Degraded)
 			a.reason = message.Shorten(errNotAttached.Error() + ": " + why)
 		}
 	})
-	if !errors.Is(err, errAgain) {
+	if !errors.Is(err, errAttachAgain) {
 		a.notifyParent("", "", false, why)
 	}
 }
@@ -326,7 +326,7 @@ func (n *Node) describeForeignEpoch(parent, epoch string) (problem, fix string) 
 		return problem, fmt.Sprintf("stop all agents of %s, move 'raft' and 'store' out of each dataDir, and start "+
 			"them: they receive the catalog again", n.cfg.Group)
 	}
-	if _, newest := n.trust.known(); succeeds(newest, epoch) {
+	if _, newest := n.trust.keysAndNewest(); isSuccessorOf(newest, epoch) {
 		return parent + " has the catalog of a headquarters that was replaced", "let it connect to the new one, or stop it"
 	}
 	problem = fmt.Sprintf("%s has epoch %s, this group has epoch %s up to revision %d, which it "+

@@ -160,7 +160,7 @@ func (a *attachClient) watchForParent(h *liveStream) {
 		case r := <-p.results:
 			delete(p.pending, r.addr)
 			if r.leaderAddr != "" {
-				h.cancel(fmt.Errorf("%w: a parent is back", errAgain))
+				h.cancel(fmt.Errorf("%w: a parent is back", errAttachAgain))
 			}
 		}
 	}
@@ -179,7 +179,7 @@ func (a *attachClient) watchForNextLeader(h *liveStream, routes *parentRoutes, l
 		case <-h.ctx.Done():
 			return
 		case <-tick.C:
-			if h.quiet() >= max(timeouts.silence(), a.overdue()) {
+			if h.silentFor() >= max(timeouts.silence(), a.overdue()) {
 				p.probe(a.l.node.known.Addresses(known.Parent), routes.gate.Addr)
 			}
 		case r := <-p.results:

@@ -127,7 +127,7 @@ func (n *Node) untilLeaderChanges(ctx context.Context, site string) (_ context.C
 
 // Propose implements the tree service.
 func (s *service) Propose(ctx context.Context, req *treev1.ProposeRequest) (*treev1.ProposeResponse, error) {
-	if err := s.n.authorizeMember(ctx, s.n.cfg.Group, req.GetSite()); err != nil {
+	if err := s.node.authorizeMember(ctx, s.node.cfg.Group, req.GetSite()); err != nil {
 		return nil, toStatus(err)
 	}
 	if len(req.GetChanges()) > maxForwarded {
@@ -139,7 +139,7 @@ func (s *service) Propose(ctx context.Context, req *treev1.ProposeRequest) (*tre
 			return nil, toStatus(message.Errorf("change %d: %T is not proposed by members", i+1, c.GetKind()))
 		}
 	}
-	l := s.n.leadership.Load()
+	l := s.node.leadership.Load()
 	if l == nil {
 		return nil, toStatus(ErrNotRoot)
 	}

@@ -136,7 +136,7 @@ func (n *Node) startRaft(s *raftStores, layer raft.StreamLayer) (*raft.Raft, err
 	conf := raft.DefaultConfig()
 	conf.LocalID = n.id
 	conf.HeartbeatTimeout = n.cfg.Timeouts.Heartbeat
-	interval, silence := n.cfg.Timeouts.ofFollower(true)
+	interval, silence := n.cfg.Timeouts.followerTiming(true)
 	if n.cfg.Standby {
 		conf.HeartbeatTimeout = max(conf.HeartbeatTimeout, silence)
 	}

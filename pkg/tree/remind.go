@@ -77,7 +77,7 @@ func (a *attachClient) remind(h *liveStream, conn grpc.ClientConnInterface, w *t
 		a.mu.Unlock()
 	}
 	if changed && !w.GetRecovering() { // the earlier answers, and what the stream holds already, are out of date
-		return errAgain
+		return errAttachAgain
 	}
 	return nil
 }
@@ -117,7 +117,7 @@ func (n *Node) reminders(w *treev1.Welcome) (parts []*treev1.RemindRequest) {
 	case related && len(table.GetOrigins()) > 0 && ancestorOf(offered.Ancestors, table.GetEpoch()) == nil:
 		answer.Rival = table.GetEpoch() // a successor's table arrives before its records
 	}
-	if _, newest := n.trust.known(); newest != nil {
+	if _, newest := n.trust.keysAndNewest(); newest != nil {
 		answer.Succession = newest.Succession
 	}
 	return append(parts, &treev1.RemindRequest{Answer: answer})
@@ -159,7 +159,7 @@ func lostRecords(snap *catalog.Snapshot, saved uint64, w *treev1.Welcome) []*cat
 
 // Remind implements the tree service.
 func (s *service) Remind(ctx context.Context, req *treev1.RemindRequest) (*treev1.RemindResponse, error) {
-	n := s.n
+	n := s.node
 	validText := message.ValidText(req.GetGroup(), req.GetSite(), req.GetSuccessorAddress(), req.GetAnswer().GetRival())
 	if len(req.GetRecords()) > maxSendRecords || !validText {
 		return nil, toStatus(message.Errorf("a malformed reminder of %d records", len(req.GetRecords())))
@@ -176,7 +176,7 @@ func (s *service) Remind(ctx context.Context, req *treev1.RemindRequest) (*treev
 		return nil, toStatus(err)
 	}
 	if l.activeRestores.Load() > 0 { // the saved revocations would replace newer ones
-		return nil, toStatus(errAgain)
+		return nil, toStatus(errAttachAgain)
 	}
 	if req.GetSuccessor() != nil {
 		if err := l.noteSuccessor(ctx, req.GetSuccessor(), req.GetSuccessorAddress()); err != nil {
@@ -307,7 +307,7 @@ func (r *reminder) repeat(ctx context.Context, what, by string, c *catalogv1.Cha
 	case err != nil:
 		return err
 	case errors.Is(results[0].Err, catalog.ErrConflict): // another child has returned it at the same time
-		return errAgain
+		return errAttachAgain
 	case results[0].Err != nil:
 		r.skip(what, results[0].Err)
 	default:

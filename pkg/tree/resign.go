@@ -34,7 +34,7 @@ func (a *attachClient) keepSigned(h *liveStream, conn grpc.ClientConnInterface) 
 	left := false              // left: not all up to checked could be replaced
 	var again <-chan time.Time // when those are asked for again
 	for {
-		if document, _ := n.trust.known(); document != nil && n.Catalog().Level() >= feature.ReplaceRecords {
+		if document, _ := n.trust.keysAndNewest(); document != nil && n.Catalog().Level() >= feature.ReplaceRecords {
 			snap := n.Catalog()
 			mark := n.trust.currentMark(snap)
 			if !left {
@@ -153,7 +153,7 @@ func belongsTo(snap *catalog.Snapshot, rec *catalogv1.Record) bool {
 
 // GetRecords implements the tree service.
 func (s *service) GetRecords(ctx context.Context, req *treev1.GetRecordsRequest) (*treev1.GetRecordsResponse, error) {
-	n := s.n
+	n := s.node
 	if len(req.GetRefs()) > maxAsked || !message.ValidText(req.GetGroup(), req.GetSite()) {
 		return nil, toStatus(message.Errorf("a request for %d records", len(req.GetRefs())))
 	}

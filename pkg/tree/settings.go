@@ -50,7 +50,7 @@ func (a *attachClient) obey(ctx context.Context, before *catalog.Snapshot) error
 		return fmt.Errorf("storing the settings from headquarters: %w", err)
 	}
 	if !proto.Equal(s.GetSubscribe(), cmp.Or(before.Settings(), n.cfg.Settings).GetSubscribe()) {
-		return fmt.Errorf("%w: headquarters has changed the group's subscription", errAgain)
+		return fmt.Errorf("%w: headquarters has changed the group's subscription", errAttachAgain)
 	}
 	return nil
 }

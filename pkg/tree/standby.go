@@ -21,10 +21,10 @@ import (
 // maxStandbyLag is how long a standby may lack an entry of the log before that is a problem.
 const maxStandbyLag = time.Minute
 
-// ofFollower returns the interval of heartbeats between a member and its root, and how long either may be silent. The
+// followerTiming returns the interval of heartbeats between a member and its root, and how long either may be silent. The
 // link of a standby is like one between groups.
-func (t Timeouts) ofFollower(standby bool) (interval, silence time.Duration) {
-	if standby {
+func (t Timeouts) followerTiming(isStandby bool) (interval, silence time.Duration) {
+	if isStandby {
 		return t.Silence / 3, t.Silence
 	}
 	return t.Stream, t.silence()
@@ -68,25 +68,25 @@ func (l *leadership) differingStandbys(own *treev1.Checksums) map[string]*treev1
 
 // standbyLag remembers an index of the root's log until the standby has it.
 type standbyLag struct {
-	mu    sync.Mutex
-	index uint64
-	since time.Time
+	mu           sync.Mutex
+	awaitedIndex uint64
+	since        time.Time
 }
 
-// note takes the last indexes of the root's log and of the standby's own.
-func (s *standbyLag) note(leaderIndex, own uint64) {
+// update takes the last indexes of the root's log and of the standby's own.
+func (s *standbyLag) update(leaderIndex, ownIndex uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if own >= s.index || leaderIndex < s.index { // the log of a new root may be shorter
-		s.index = leaderIndex
+	if ownIndex >= s.awaitedIndex || leaderIndex < s.awaitedIndex { // the log of a new root may be shorter
+		s.awaitedIndex = leaderIndex
 		s.since = time.Now()
 	}
 }
 
-func (s *standbyLag) isTooLong(own uint64) bool {
+func (s *standbyLag) isTooLong(ownIndex uint64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return own < s.index && time.Since(s.since) > maxStandbyLag
+	return ownIndex < s.awaitedIndex && time.Since(s.since) > maxStandbyLag
 }
 
 // StandbyProblem returns why this standby is not ready to replace headquarters. It returns nil if it is, and at other
@@ -108,7 +108,7 @@ func (n *Node) StandbyProblem() *treev1.Sentence {
 
 // hasCurrentKey reports whether this member's file has the newest list of signing keys, or headquarters signs nothing.
 func (s *trustState) hasCurrentKey() bool {
-	current, _ := s.known()
+	current, _ := s.keysAndNewest()
 	if current == nil {
 		return true
 	}

@@ -22,7 +22,7 @@ func TestLiveStream_CountsBytes(t *testing.T) {
 		conn := liveness.Conn(near)
 		go func() { _, _ = io.Copy(io.Discard, conn) }()
 		h := newLiveStream(peer.NewContext(t.Context(), &peer.Peer{LocalAddr: conn.LocalAddr()}))
-		go h.watch(Timeouts{}.withDefaults().Silence)
+		go h.cancelWhenSilent(Timeouts{}.withDefaults().Silence)
 		send := func(bytesPerSecond int, d time.Duration) {
 			for range d / time.Second {
 				_, _ = far.Write(make([]byte, bytesPerSecond))

@@ -29,27 +29,27 @@ func (n *Node) Sync(ctx context.Context) error {
 		if ctx.Err() == nil && !errors.Is(err, ErrNotRoot) && !errors.Is(err, ErrUnknownOutcome) {
 			return fmt.Errorf("asking the root of %s for its position: %w", n.cfg.Group, err)
 		}
-		t := time.NewTimer(pauses.step())
+		timer := time.NewTimer(pauses.step())
 		select {
 		case <-ctx.Done():
-			t.Stop()
+			timer.Stop()
 			return fmt.Errorf("asking the root of %s for its position: %w: %w", n.cfg.Group, ErrNoRoot,
 				context.Cause(ctx))
 		case <-n.stopped:
-			t.Stop()
+			timer.Stop()
 			return ErrStopped
 		case <-changed:
 			pauses.reset()
-		case <-t.C:
+		case <-timer.C:
 		}
-		t.Stop()
+		timer.Stop()
 	}
 }
 
 // syncOnce returns the log index that this member must have applied.
 func (n *Node) syncOnce(ctx context.Context) (uint64, error) {
 	if l := n.leadership.Load(); l != nil {
-		return l.confirm(ctx)
+		return l.confirmLeadership(ctx)
 	}
 	site, _ := n.leaderSite()
 	addr := n.leaderAddr()
@@ -93,23 +93,23 @@ func (n *Node) waitApplied(ctx context.Context, index uint64) error {
 
 // Vouch implements the tree service.
 func (s *service) Vouch(ctx context.Context, req *treev1.VouchRequest) (*treev1.VouchResponse, error) {
-	if err := s.n.authorizeMember(ctx, s.n.cfg.Group, req.GetSite()); err != nil {
+	if err := s.node.authorizeMember(ctx, s.node.cfg.Group, req.GetSite()); err != nil {
 		return nil, toStatus(err)
 	}
-	l := s.n.leadership.Load()
+	l := s.node.leadership.Load()
 	if l == nil {
 		return nil, toStatus(ErrNotRoot)
 	}
-	index, err := l.confirm(ctx)
+	index, err := l.confirmLeadership(ctx)
 	if err != nil {
 		return nil, toStatus(err)
 	}
 	return &treev1.VouchResponse{Index: index}, nil
 }
 
-// confirm returns the index of the last command that this root has applied, once it is certain that no other
+// confirmLeadership returns the index of the last command that this root has applied, once it is certain that no other
 // root had committed anything before the call. ErrNotRoot: it is no longer the root.
-func (l *leadership) confirm(ctx context.Context) (uint64, error) {
+func (l *leadership) confirmLeadership(ctx context.Context) (uint64, error) {
 	done := make(chan error, 1)
 	select {
 	case l.confirmations <- done: // unbuffered: the confirmer has received it
@@ -126,11 +126,11 @@ func (l *leadership) confirm(ctx context.Context) (uint64, error) {
 	}
 }
 
-// confirmer answers all waiting calls with one entry of the log, which only a root can commit. Raft's
+// runConfirmer answers all waiting calls with one entry of the log, which only a root can commit. Raft's
 // VerifyLeader would cost no entry, but it accepts a follower's response to a heartbeat sent before the call.
 // A process that was stopped and continues has such responses in its buffers, while another member is the
 // root.
-func (l *leadership) confirmer() {
+func (l *leadership) runConfirmer() {
 	for {
 		select {
 		case <-l.ctx.Done():

@@ -14,18 +14,18 @@ import (
 const (
 	// TombstoneAge is the minimum time for which a tombstone is kept. During it, a deletion can be undone.
 	TombstoneAge = 7 * 24 * time.Hour
-	// maxWaiting bounds the tombstones that are old enough, and wait only for groups and members that are away.
-	maxWaiting = 50_000
-	// pruneCheckEach is the time between two checks for each record that a check reads.
-	pruneCheckEach = 10 * time.Millisecond
+	// maxWaitingTombstones bounds the tombstones that are old enough, and wait only for groups and members that are away.
+	maxWaitingTombstones = 50_000
+	// pruneCheckPausePerRecord is the time between two checks for each record that a check reads.
+	pruneCheckPausePerRecord = 10 * time.Millisecond
 )
 
-// prunableNow checks from time to time which tombstones can be dropped. It returns nil if there are none.
-func (l *leadership) prunableNow(snap *catalog.Snapshot) *catalogv1.Prune {
+// duePrune checks from time to time which tombstones can be dropped. It returns nil if there are none.
+func (l *leadership) duePrune(snap *catalog.Snapshot) *catalogv1.Prune {
 	if now := time.Now(); !now.Before(l.nextPruneCheck) {
 		var read int
-		l.prune, read = l.prunable(snap, l.node.cfg.Env.Believed(), maxWaiting)
-		l.nextPruneCheck = now.Add(max(min(time.Minute, l.node.cfg.Timeouts.Tombstone), time.Duration(read)*pruneCheckEach))
+		l.prune, read = l.planPrune(snap, l.node.cfg.Env.Believed(), maxWaitingTombstones)
+		l.nextPruneCheck = now.Add(max(min(time.Minute, l.node.cfg.Timeouts.Tombstone), time.Duration(read)*pruneCheckPausePerRecord))
 	}
 	if l.prune.GetThrough() <= snap.Pruned() {
 		return nil
@@ -33,92 +33,92 @@ func (l *leadership) prunableNow(snap *catalog.Snapshot) *catalogv1.Prune {
 	return l.prune
 }
 
-// prunable returns the prune that is due, or nil, and how many records it has read. A tombstone can be dropped when it
+// planPrune returns the prune that is due, or nil, and how many records it has read. A tombstone can be dropped when it
 // is old enough, every group below has passed it, and every member's registry has applied it. It is dropped early when
 // it is a year old, or when more than limit wait: see Tombstones. The revision is as low as possible, since a group
 // below that has not reached it needs a full resync.
-func (l *leadership) prunable(snap *catalog.Snapshot, now time.Time, limit int) (_ *catalogv1.Prune, read int) {
+func (l *leadership) planPrune(snap *catalog.Snapshot, now time.Time, limit int) (_ *catalogv1.Prune, recordsRead int) {
 	if snap.Position().GetEpoch() == "" || snap.Resyncing() != "" {
 		return nil, 0
 	}
-	passed := l.passed(snap)
-	current := snap.Level() >= feature.Lifecycle
-	var old []uint64 // of which the first are due
-	due, needless := 0, passed
-	least := max(l.node.cfg.Timeouts.Tombstone, snap.Settings().GetHoldTime().AsDuration())
+	reachedByAll := l.revisionReachedByAll(snap)
+	hasLifecycle := snap.Level() >= feature.Lifecycle
+	var oldEnough []uint64 // of which the first are due
+	dueCount, safeThrough := 0, reachedByAll
+	minAge := max(l.node.cfg.Timeouts.Tombstone, snap.Settings().GetHoldTime().AsDuration())
 	for rec := range snap.Marked() {
-		read++
+		recordsRead++
 		if rec.Revision > snap.Position().GetRevision() {
 			break
 		}
-		if !catalog.Tombstone(rec) || current && catalog.StillPurges(rec, now) {
+		if !catalog.Tombstone(rec) || hasLifecycle && catalog.StillPurges(rec, now) {
 			continue
 		}
 		age := now.Sub(rec.GetPublishedAt().AsTime())
-		young := age < least
+		isTooYoung := age < minAge
 		if catalog.Optional(rec) { // no site has the image, so there is nothing to undo
-			young = age < min(least, snap.HoldTime())
+			isTooYoung = age < min(minAge, snap.HoldTime())
 		}
-		if young {
-			needless = min(needless, rec.Revision-1)
+		if isTooYoung {
+			safeThrough = min(safeThrough, rec.Revision-1)
 			break
 		}
-		if due == len(old) && (rec.Revision <= passed || age >= l.node.cfg.Timeouts.Absence) {
-			due++
+		if dueCount == len(oldEnough) && (rec.Revision <= reachedByAll || age >= l.node.cfg.Timeouts.Absence) {
+			dueCount++
 		}
-		old = append(old, rec.Revision)
+		oldEnough = append(oldEnough, rec.Revision)
 	}
-	if current && snap.NeverLostRecords() {
-		beyond := len(old) - limit
+	if hasLifecycle && snap.NeverLostRecords() {
+		excess := len(oldEnough) - limit
 		if l.node.cfg.isHeadquarters() {
 			// A member of headquarters that has missed a tombstone keeps the tag.
-			applied, _ := slices.BinarySearch(old, l.applied(snap)+1)
-			beyond = min(beyond, applied)
+			appliedCount, _ := slices.BinarySearch(oldEnough, l.revisionAppliedByMembers(snap)+1)
+			excess = min(excess, appliedCount)
 		}
-		due = max(due, beyond)
+		dueCount = max(dueCount, excess)
 	}
-	if due == 0 {
-		return nil, read
+	if dueCount == 0 {
+		return nil, recordsRead
 	}
-	if due < len(old) {
-		needless = min(needless, old[due]-1)
+	if dueCount < len(oldEnough) {
+		safeThrough = min(safeThrough, oldEnough[dueCount]-1)
 	}
 	// Tombstones that a resync kept are before the last prune. They go with a prune that ends just after it.
-	return &catalogv1.Prune{Through: max(old[due-1], min(needless, snap.Pruned()+1)), Early: current && old[due-1] > passed}, read
+	return &catalogv1.Prune{Through: max(oldEnough[dueCount-1], min(safeThrough, snap.Pruned()+1)), Early: hasLifecycle && oldEnough[dueCount-1] > reachedByAll}, recordsRead
 }
 
-// passed returns the revision that every group below, and every member's registry, is known to have reached.
+// revisionReachedByAll returns the revision that every group below, and every member's registry, is known to have reached.
 // It is 0 if one of them can't be reached now.
-func (l *leadership) passed(snap *catalog.Snapshot) uint64 {
-	least := l.applied(snap)
+func (l *leadership) revisionReachedByAll(snap *catalog.Snapshot) uint64 {
+	lowest := l.revisionAppliedByMembers(snap)
 	for g := range snap.Groups() {
 		if !grouppath.Below(g.Path, l.node.cfg.Group) {
 			continue
 		}
-		h, live := l.table.Group(g.Path)
-		if !live || h.GetPosition().GetEpoch() != snap.Position().GetEpoch() {
+		report, live := l.table.Group(g.Path)
+		if !live || report.GetPosition().GetEpoch() != snap.Position().GetEpoch() {
 			return 0
 		}
-		least = min(least, h.GetPosition().GetRevision())
+		lowest = min(lowest, report.GetPosition().GetRevision())
 	}
-	return least
+	return lowest
 }
 
-// applied returns the revision that every member's registry is known to have applied. It is 0 if one of them can't be
+// revisionAppliedByMembers returns the revision that every member's registry is known to have applied. It is 0 if one of them can't be
 // reached now.
-func (l *leadership) applied(snap *catalog.Snapshot) uint64 {
-	least := snap.Position().GetRevision()
-	for _, s := range l.node.groupSites(snap) {
-		h, live := l.table.Site(s.Site)
+func (l *leadership) revisionAppliedByMembers(snap *catalog.Snapshot) uint64 {
+	lowest := snap.Position().GetRevision()
+	for _, member := range l.node.groupSites(snap) {
+		report, live := l.table.Site(member.Site)
 		switch {
-		case s.RegistryType == health.Witness:
+		case member.RegistryType == health.Witness:
 		case !live:
 			return 0
-		case h.GetPendingFrom() > 0:
-			least = min(least, h.GetRevision(), h.GetPendingFrom()-1)
+		case report.GetPendingFrom() > 0:
+			lowest = min(lowest, report.GetRevision(), report.GetPendingFrom()-1)
 		default:
-			least = min(least, h.GetRevision())
+			lowest = min(lowest, report.GetRevision())
 		}
 	}
-	return least
+	return lowest
 }

@@ -23,9 +23,9 @@ func (n *Node) Tombstones(ctx context.Context, delivered map[catalog.Ref]uint64)
 		refs = append(refs, ref.String())
 	}
 	slices.Sort(refs)
-	var list []*catalogv1.Record
-	for part := range slices.Chunk(refs, maxAsked) {
-		resp, err := n.askForTombstones(ctx, n.Catalog().Position().GetEpoch(), part)
+	var tombstones []*catalogv1.Record
+	for batch := range slices.Chunk(refs, maxAsked) {
+		resp, err := n.askForTombstones(ctx, n.Catalog().Position().GetEpoch(), batch)
 		if err != nil {
 			return nil, err
 		}
@@ -39,10 +39,10 @@ func (n *Node) Tombstones(ctx context.Context, delivered map[catalog.Ref]uint64)
 			if err := n.CheckRecord(rec); err != nil {
 				return nil, fmt.Errorf("the deletion of %s: %w", catalog.RefOf(rec), err)
 			}
-			list = append(list, rec)
+			tombstones = append(tombstones, rec)
 		}
 	}
-	return list, nil
+	return tombstones, nil
 }
 
 // askForTombstones returns the answer of the first parent that has one.
@@ -67,7 +67,7 @@ func (n *Node) askForTombstones(ctx context.Context, epoch string, refs []string
 
 // GetTombstones implements the tree service.
 func (s *service) GetTombstones(ctx context.Context, req *treev1.GetTombstonesRequest) (*treev1.GetTombstonesResponse, error) {
-	resp, err := s.n.answerTombstones(ctx, req)
+	resp, err := s.node.answerTombstones(ctx, req)
 	if err != nil {
 		return nil, toStatus(err)
 	}
@@ -106,7 +106,7 @@ func (n *Node) answerTombstones(ctx context.Context, req *treev1.GetTombstonesRe
 		return nil, err
 	}
 	var refs []catalog.Ref
-	var texts []string
+	var refNames []string
 	for _, text := range req.GetRefs() {
 		ref, err := catalog.ParseRef(text)
 		if err != nil {
@@ -114,14 +114,14 @@ func (n *Node) answerTombstones(ctx context.Context, req *treev1.GetTombstonesRe
 		}
 		if catalog.MatchScope(demand, ref.Repository) {
 			refs = append(refs, ref)
-			texts = append(texts, text)
+			refNames = append(refNames, text)
 		}
 	}
 	if !n.cfg.isHeadquarters() {
-		return n.askForTombstones(ctx, req.GetEpoch(), texts)
+		return n.askForTombstones(ctx, req.GetEpoch(), refNames)
 	}
 	signer := n.trust.signingKey(snap)
-	if document, _ := n.trust.known(); document != nil && signer == nil {
+	if document, _ := n.trust.keysAndNewest(); document != nil && signer == nil {
 		return nil, refused("%s has no signing key", n.cfg.Site)
 	}
 	resp := &treev1.GetTombstonesResponse{PrunedEarly: snap.PrunedEarly()}

@@ -23,44 +23,44 @@ func (n *Node) Lead(ctx context.Context, site string) (string, error) {
 	if site == n.cfg.Site {
 		return site, nil
 	}
-	conf, err := l.servers()
+	servers, err := l.servers()
 	if err != nil {
 		return "", err
 	}
 	if site == "" {
-		return l.transferToAny(ctx, conf, false)
+		return l.transferToAny(ctx, servers, false)
 	}
-	i := slices.IndexFunc(conf, func(s raft.Server) bool { return isServerOf(s, site) })
+	i := slices.IndexFunc(servers, func(s raft.Server) bool { return isServerOf(s, site) })
 	switch {
 	case i < 0 && slices.ContainsFunc(n.Catalog().Members(),
 		func(m *catalogv1.Member) bool { return m.Site == site }):
 		return "", refused("site %s was added to group %s, but its agent has not joined yet", site, n.cfg.Group)
 	case i < 0:
 		return "", notMember(site, n.cfg.Group)
-	case n.isStandby(conf[i].ID):
+	case n.isStandby(servers[i].ID):
 		return "", refused("site %s is a standby, which never leads: see docs/standby.md", site)
-	case conf[i].Suffrage != raft.Voter:
+	case servers[i].Suffrage != raft.Voter:
 		return "", refused("site %s has no vote yet: it gets one when it has caught up", site)
-	case l.isWitness(site) && l.anyRegistry():
+	case l.isWitness(site) && l.hasWorkingRegistry():
 		return "", refused("site %s is a witness, and would transfer leadership again immediately: a member "+
 			"with a working registry is up", site)
-	case len(n.unreachableServers(ctx, conf[i:i+1])) > 0:
-		return "", refused("site %s can't be reached at %s", site, conf[i].Address)
+	case len(n.unreachableServers(ctx, servers[i:i+1])) > 0:
+		return "", refused("site %s can't be reached at %s", site, servers[i].Address)
 	}
-	return l.transferTo(ctx, conf[i])
+	return l.transferTo(ctx, servers[i])
 }
 
 // transferAway transfers leadership to any other member.
-func (l *leadership) transferAway(ctx context.Context, conf []raft.Server) error {
-	_, err := l.transferToAny(ctx, conf, true)
+func (l *leadership) transferAway(ctx context.Context, servers []raft.Server) error {
+	_, err := l.transferToAny(ctx, servers, true)
 	return err
 }
 
 // transferToAny transfers leadership to the most suitable other member: one with a working registry, else one
 // with a registry. A witness is chosen only if witnesses is set or no registry works.
-func (l *leadership) transferToAny(ctx context.Context, conf []raft.Server, witnesses bool) (string, error) {
+func (l *leadership) transferToAny(ctx context.Context, servers []raft.Server, allowWitnesses bool) (string, error) {
 	var fit [3][]raft.Server
-	for _, s := range conf {
+	for _, s := range servers {
 		site, _ := splitID(s.ID)
 		if site == l.node.cfg.Site || s.Suffrage != raft.Voter {
 			continue
@@ -75,7 +75,7 @@ func (l *leadership) transferToAny(ctx context.Context, conf []raft.Server, witn
 			fit[1] = append(fit[1], s)
 		}
 	}
-	if !witnesses && l.anyRegistry() {
+	if !allowWitnesses && l.hasWorkingRegistry() {
 		fit[2] = nil
 	}
 	err := refused("group %s has no other member that can lead: it must have a vote and be reachable, and "+
@@ -95,18 +95,18 @@ func (l *leadership) transferToAny(ctx context.Context, conf []raft.Server, witn
 
 // transferTo transfers leadership to a server, and waits until this member knows that it leads, or that
 // another does.
-func (l *leadership) transferTo(ctx context.Context, s raft.Server) (string, error) {
+func (l *leadership) transferTo(ctx context.Context, target raft.Server) (string, error) {
 	changed, stop := l.node.rosterChanged.Watch()
 	defer stop()
-	site, _ := splitID(s.ID)
-	if err := l.askTransfer(ctx, s); err != nil {
+	site, _ := splitID(target.ID)
+	if err := l.requestTransfer(ctx, target); err != nil {
 		return "", err
 	}
 	for {
-		now, _ := l.node.leader(l.raft)
-		if now != "" && (now != l.node.cfg.Site || l.ctx.Err() != nil) {
-			if now != site {
-				return "", refused("leadership was transferred to %s, but %s leads", site, now)
+		leader, _ := l.node.leader(l.raft)
+		if leader != "" && (leader != l.node.cfg.Site || l.ctx.Err() != nil) {
+			if leader != site {
+				return "", refused("leadership was transferred to %s, but %s leads", site, leader)
 			}
 			return site, nil
 		}
@@ -121,16 +121,16 @@ func (l *leadership) transferTo(ctx context.Context, s raft.Server) (string, err
 	}
 }
 
-// askTransfer asks raft to transfer leadership to a server, once that has the whole log.
+// requestTransfer asks raft to transfer leadership to a server, once that has the whole log.
 //
 // Raft must not be asked earlier. A transfer to a server that takes no entries leaves a request in raft's queue, and the
 // next transfer blocks on that queue. Raft then refuses all entries. If the term ends first, it refuses them in all
 // later terms, too.
-func (l *leadership) askTransfer(ctx context.Context, s raft.Server) error {
-	site, _ := splitID(s.ID)
-	last := l.raft.LastIndex()
+func (l *leadership) requestTransfer(ctx context.Context, target raft.Server) error {
+	site, _ := splitID(target.ID)
+	lastIndex := l.raft.LastIndex()
 	timeout := l.node.cfg.Timeouts.Election
-	for end := time.Now().Add(timeout); !l.hasLog(ctx, s, last); {
+	for end := time.Now().Add(timeout); !l.hasLog(ctx, target, lastIndex); {
 		if !pause(ctx, timeout/10) {
 			return context.Cause(ctx)
 		}
@@ -140,7 +140,7 @@ func (l *leadership) askTransfer(ctx context.Context, s raft.Server) error {
 		}
 	}
 	l.node.log.Info("transferring leadership", "member", site)
-	if err := l.raft.LeadershipTransferToServer(s.ID, s.Address).Error(); err != nil {
+	if err := l.raft.LeadershipTransferToServer(target.ID, target.Address).Error(); err != nil {
 		return fmt.Errorf("transferring leadership to %s: %w", site, l.raftError(err))
 	}
 	return nil
@@ -157,8 +157,8 @@ func (l *leadership) isWitness(site string) bool {
 	return l.node.Catalog().Member(site).GetRegistryType() == health.Witness
 }
 
-// anyRegistry reports whether any connected member, including this one, has a working registry.
-func (l *leadership) anyRegistry() bool {
+// hasWorkingRegistry reports whether any connected member, including this one, has a working registry.
+func (l *leadership) hasWorkingRegistry() bool {
 	return slices.ContainsFunc(l.connected(), func(m *catalogv1.Member) bool {
 		h, live := l.table.Site(m.Site)
 		return live && m.RegistryType != health.Witness && h.GetRegistryOk()
@@ -167,8 +167,8 @@ func (l *leadership) anyRegistry() bool {
 
 // transferFromWitness transfers leadership to a connected member with a working registry, if there is one.
 func (l *leadership) transferFromWitness() {
-	conf, _ := l.servers() // it fails only if raft has stopped
-	for _, s := range conf {
+	servers, _ := l.servers() // it fails only if raft has stopped
+	for _, s := range servers {
 		site, _ := splitID(s.ID)
 		h, live := l.table.Site(site)
 		if site == l.node.cfg.Site || s.Suffrage != raft.Voter || !live || h.GetRegistryType() == health.Witness ||
@@ -176,7 +176,7 @@ func (l *leadership) transferFromWitness() {
 			continue
 		}
 		l.node.log.Info("a witness transfers its leadership", "member", site)
-		err := l.askTransfer(l.ctx, s)
+		err := l.requestTransfer(l.ctx, s)
 		if err == nil {
 			return
 		}

@@ -49,8 +49,8 @@ const (
 // member has it, and can become the root. It is stored, since a site must not go back to older keys, and must
 // verify while its parent is away.
 type trustState struct {
-	cfg  *Config
-	sent lru.Cache[signedKey, *catalogv1.Signature]
+	cfg        *Config
+	signatures lru.Cache[signatureCacheKey, *catalogv1.Signature]
 	// verified has the keys with which a record was verified, by the hash of the record.
 	verified lru.Cache[[sha256.Size]byte, *trust.Document]
 	mark     verifiedMark
@@ -61,22 +61,22 @@ type trustState struct {
 	announced *treev1.Trust   // as it is passed on; nil: headquarters does not sign
 	document  *trust.Document // in told
 	newest    *trust.Newest   // in told
-	// owed is a newest revision that this group had not reached when it was told; nil: none.
-	owed *trust.Newest
+	// awaited is a newest revision that this group had not reached when it was told; nil: none.
+	awaited *trust.Newest
 	// err is why the last keys that were told or configured can't be used.
 	err error
-	// access is why the last table of who may do what was refused; "" if it was not.
-	access string
+	// accessRefusal is why the last table of who may do what was refused; "" if it was not.
+	accessRefusal string
 
-	signer *trust.Signer // at the root of headquarters
-	asked  time.Time     // when Config.Trust.Signing was last called
+	signer      *trust.Signer // at the root of headquarters
+	lastRenewal time.Time     // when Config.Trust.Signing was last called
 }
 
 func newTrustState(cfg *Config, log *slog.Logger) *trustState {
 	s := &trustState{
-		cfg:      cfg,
-		sent:     lru.New[signedKey, *catalogv1.Signature](maxSignatures),
-		verified: lru.New[[sha256.Size]byte, *trust.Document](maxSignatures),
+		cfg:        cfg,
+		signatures: lru.New[signatureCacheKey, *catalogv1.Signature](maxSignatures),
+		verified:   lru.New[[sha256.Size]byte, *trust.Document](maxSignatures),
 	}
 	s.mark.load(filepath.Join(cfg.DataDir, "raft", markFile), env.Bound(cfg.Env, markStep), log)
 	data, err := os.ReadFile(s.path())
@@ -85,7 +85,7 @@ func newTrustState(cfg *Config, log *slog.Logger) *trustState {
 	}
 	t := &treev1.Trust{}
 	if err := proto.Unmarshal(data, t); err == nil {
-		s.note(t)
+		s.receive(t)
 		s.err = nil
 	}
 	return s
@@ -100,35 +100,35 @@ func (s *trustState) current() *treev1.Trust {
 	return s.announced
 }
 
-// note takes over the keys and the newest revision of headquarters from the parent or from this group's root.
+// receive takes over the keys and the newest revision of headquarters from the parent or from this group's root.
 // Older or invalid ones change nothing. Without root keys everything is taken over, since only the groups below
 // can judge it.
-func (s *trustState) note(t *treev1.Trust) {
-	if t == nil {
+func (s *trustState) receive(received *treev1.Trust) {
+	if received == nil {
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !proto.Equal(t, s.announced) {
-		s.err = s.take(t)
+	if !proto.Equal(received, s.announced) {
+		s.err = s.adoptLocked(received)
 	}
 }
 
-func (s *trustState) take(t *treev1.Trust) error {
+func (s *trustState) adoptLocked(received *treev1.Trust) error {
 	document := s.document
 	signed := s.announced.GetDocument()
-	if !bytes.Equal(t.Document, signed) {
-		d, err := trust.OpenDocument(s.cfg.Trust.Roots, t.Document)
+	if !bytes.Equal(received.Document, signed) {
+		opened, err := trust.OpenDocument(s.cfg.Trust.Roots, received.Document)
 		if err != nil {
 			return err
 		}
-		if document == nil || d.Version > document.Version || len(s.cfg.Trust.Roots) == 0 {
-			document = d
-			signed = t.Document
+		if document == nil || opened.Version > document.Version || len(s.cfg.Trust.Roots) == 0 {
+			document = opened
+			signed = received.Document
 		}
 	}
-	newest, err := document.OpenNewest(t.Newest, s.cfg.Env.Now())
-	announced := &treev1.Trust{Document: signed, Newest: t.Newest}
+	newest, err := document.OpenNewest(received.Newest, s.cfg.Env.Now())
+	announced := &treev1.Trust{Document: signed, Newest: received.Newest}
 	if err != nil || isOlder(newest, s.newest) && len(s.cfg.Trust.Roots) > 0 {
 		newest = s.newest
 		announced.Newest = s.announced.GetNewest()
@@ -147,7 +147,7 @@ func (s *trustState) take(t *treev1.Trust) error {
 
 // isOlder reports whether a signed revision is older than a known one. The clocks of two headquarters do not count.
 func isOlder(received, known *trust.Newest) bool {
-	if known == nil || succeeds(received, known.Epoch) {
+	if known == nil || isSuccessorOf(received, known.Epoch) {
 		return false
 	}
 	return received.At.Before(known.At)
@@ -177,31 +177,31 @@ func (s *trustState) renew(snap *catalog.Snapshot) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.cfg.Env.Now()
-	every := s.cfg.Timeouts.Newest / 10
-	same := s.signer != nil && s.newest != nil && s.newest.Epoch == snap.Position().GetEpoch() &&
+	interval := s.cfg.Timeouts.Newest / 10
+	isUpToDate := s.signer != nil && s.newest != nil && s.newest.Epoch == snap.Position().GetEpoch() &&
 		s.newest.Succession == successionOf(snap)
-	if now.Sub(s.asked).Abs() < every && (same || s.err != nil) {
+	if now.Sub(s.lastRenewal).Abs() < interval && (isUpToDate || s.err != nil) {
 		return
 	}
-	s.asked = now
-	s.err = s.sign(snap, now)
+	s.lastRenewal = now
+	s.err = s.signNewest(snap, now)
 }
 
-func (s *trustState) sign(snap *catalog.Snapshot, now time.Time) error {
+func (s *trustState) signNewest(snap *catalog.Snapshot, now time.Time) error {
 	signer, signed, err := s.cfg.Trust.Signing()
 	if err != nil {
 		return fmt.Errorf("reading trust.key: %w", err)
 	}
-	d, err := trust.OpenDocument(s.cfg.Trust.Roots, signed)
+	document, err := trust.OpenDocument(s.cfg.Trust.Roots, signed)
 	if err != nil {
 		return fmt.Errorf("trust.key: %w", err)
 	}
-	replaced := s.document == nil || s.document.Version < d.Version
-	if !replaced {
-		d = s.document
+	isNewerList := s.document == nil || s.document.Version < document.Version
+	if !isNewerList {
+		document = s.document
 		signed = s.announced.GetDocument() // another member may have a newer file
 	}
-	if !d.Names(signer.ID()) {
+	if !document.Names(signer.ID()) {
 		s.signer = nil
 		return fmt.Errorf("trust.key: key %s is no longer valid: copy the file from another member", signer.ID())
 	}
@@ -211,11 +211,11 @@ func (s *trustState) sign(snap *catalog.Snapshot, now time.Time) error {
 	if err != nil {
 		return err
 	}
-	if replaced && s.cfg.Trust.Replaced != nil {
-		s.cfg.Trust.Replaced(signer, d)
+	if isNewerList && s.cfg.Trust.Replaced != nil {
+		s.cfg.Trust.Replaced(signer, document)
 	}
 	s.signer = signer
-	s.document = d
+	s.document = document
 	s.newest = newest
 	s.announced = &treev1.Trust{Document: signed, Newest: data}
 	return s.store()
@@ -229,11 +229,11 @@ func successionOf(snap *catalog.Snapshot) uint32 {
 	return snap.Recovery().GetSuccession()
 }
 
-// signedKey identifies a signature. Only records with releases are signed for each child.
-type signedKey struct {
-	key, epoch, child string
-	ref               catalog.Ref
-	revision          uint64
+// signatureCacheKey identifies a signature. Only records with releases are signed for each child.
+type signatureCacheKey struct {
+	signerID, epoch, child string
+	ref                    catalog.Ref
+	revision               uint64
 }
 
 // signRecords returns records with the signatures of headquarters, as a child receives them. Elsewhere, and
@@ -247,14 +247,14 @@ func (s *trustState) signRecords(records []*catalogv1.Record, child string,
 	epoch := snap.Position().GetEpoch()
 	out := make([]*catalogv1.Record, len(records))
 	for i, rec := range records {
-		k := signedKey{key: signer.ID(), epoch: epoch, ref: catalog.RefOf(rec), revision: rec.GetRevision()}
+		key := signatureCacheKey{signerID: signer.ID(), epoch: epoch, ref: catalog.RefOf(rec), revision: rec.GetRevision()}
 		if len(rec.GetReleases()) > 0 {
-			k.child = child
+			key.child = child
 		}
-		sig, ok := s.sent.Get(k)
+		sig, ok := s.signatures.Get(key)
 		if !ok {
 			sig = signer.SignRecord(rec, epoch)
-			s.sent.Add(k, sig)
+			s.signatures.Add(key, sig)
 		}
 		out[i] = catalog.WithSignature(rec, sig)
 	}
@@ -262,14 +262,14 @@ func (s *trustState) signRecords(records []*catalogv1.Record, child string,
 }
 
 // signAccess returns the access table with the signature of headquarters.
-func (s *trustState) signAccess(a *catalogv1.Access, snap *catalog.Snapshot) *catalogv1.Access {
+func (s *trustState) signAccess(table *catalogv1.Access, snap *catalog.Snapshot) *catalogv1.Access {
 	signer := s.signingKey(snap)
-	if signer == nil || a == nil {
-		return a
+	if signer == nil || table == nil {
+		return table
 	}
-	a = proto.CloneOf(a)
-	a.Signature = signer.SignAccess(a)
-	return a
+	table = proto.CloneOf(table)
+	table.Signature = signer.SignAccess(table)
+	return table
 }
 
 func (s *trustState) signingKey(snap *catalog.Snapshot) *trust.Signer {

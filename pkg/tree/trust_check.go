@@ -23,20 +23,20 @@ func (n *Node) CheckRecord(rec *catalogv1.Record) error {
 	}
 	err := n.trust.checkRecord(rec, n.Catalog())
 	if err != nil {
-		n.trust.failed(rec)
+		n.trust.noteUnverified(rec)
 	}
-	return n.trust.tolerate(err)
+	return n.trust.tolerateUnsigned(err)
 }
 
-// tolerate returns nil for content that is not signed, if that is allowed.
-func (s *trustState) tolerate(err error) error {
+// tolerateUnsigned returns nil for content that is not signed, if that is allowed.
+func (s *trustState) tolerateUnsigned(err error) error {
 	if !s.cfg.Trust.Signed && errors.Is(err, trust.ErrUnsigned) {
 		return nil
 	}
 	return err
 }
 
-func (s *trustState) known() (*trust.Document, *trust.Newest) {
+func (s *trustState) keysAndNewest() (*trust.Document, *trust.Newest) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.document, s.newest
@@ -44,7 +44,7 @@ func (s *trustState) known() (*trust.Document, *trust.Newest) {
 
 // checkRecord verifies that headquarters signed a record for this group, in a history that is still valid.
 func (s *trustState) checkRecord(rec *catalogv1.Record, snap *catalog.Snapshot) error {
-	document, newest := s.known()
+	document, newest := s.keysAndNewest()
 	now := s.cfg.Env.Now()
 	wire, err := proto.Marshal(rec)
 	if err != nil {
@@ -71,59 +71,59 @@ func (s *trustState) checkRecord(rec *catalogv1.Record, snap *catalog.Snapshot) 
 
 // checkAccess verifies that headquarters signed a table of who may do what, and that the table is not one of an
 // earlier epoch.
-func (s *trustState) checkAccess(a *catalogv1.Access) error {
-	document, newest := s.known()
-	if err := document.VerifyAccess(a, s.cfg.Env.Now()); err != nil {
+func (s *trustState) checkAccess(table *catalogv1.Access) error {
+	document, newest := s.keysAndNewest()
+	if err := document.VerifyAccess(table, s.cfg.Env.Now()); err != nil {
 		return err
 	}
-	if valid, known := newest.Has(a.GetEpoch(), math.MaxUint64); known && !valid {
-		return fmt.Errorf("%w: it belongs to an earlier history, epoch %.40q", trust.ErrForged, a.GetEpoch())
+	if valid, known := newest.Has(table.GetEpoch(), math.MaxUint64); known && !valid {
+		return fmt.Errorf("%w: it belongs to an earlier history, epoch %.40q", trust.ErrForged, table.GetEpoch())
 	}
 	return nil
 }
 
-// acceptAccess returns why this group must not store a table of who may do what, or nil.
-func (s *trustState) acceptAccess(a, held *catalogv1.Access) error {
+// checkReceivedAccess returns why this group must not store a table of who may do what, or nil.
+func (s *trustState) checkReceivedAccess(received, stored *catalogv1.Access) error {
 	if len(s.cfg.Trust.Roots) == 0 {
 		return nil
 	}
 	// A headquarters that has had settings of groups also signs that it has none.
-	if len(held.GetGroupConfigs()) > 0 && held.GetSignature() != nil && a.GetSignature() != nil &&
-		a.GetEpoch() == held.GetEpoch() && len(a.GetSignature().GetGroupConfigs()) == 0 {
+	if len(stored.GetGroupConfigs()) > 0 && stored.GetSignature() != nil && received.GetSignature() != nil &&
+		received.GetEpoch() == stored.GetEpoch() && len(received.GetSignature().GetGroupConfigs()) == 0 {
 		return fmt.Errorf("%w: the settings of groups were left out", trust.ErrForged)
 	}
-	return s.tolerate(s.checkAccess(a))
+	return s.tolerateUnsigned(s.checkAccess(received))
 }
 
-// provesAccess reports whether a table is the version that the group has, with a signature that it lacked.
-func (s *trustState) provesAccess(received, held *catalogv1.Access) bool {
-	return held != nil && received.GetEpoch() == held.GetEpoch() && received.GetVersion() == held.GetVersion() &&
-		s.checkAccess(held) != nil && s.checkAccess(received) == nil
+// addsValidSignature reports whether a table is the version that the group has, with a signature that it lacked.
+func (s *trustState) addsValidSignature(received, stored *catalogv1.Access) bool {
+	return stored != nil && received.GetEpoch() == stored.GetEpoch() && received.GetVersion() == stored.GetVersion() &&
+		s.checkAccess(stored) != nil && s.checkAccess(received) == nil
 }
 
-// withheld returns why the group does not have the newest revision of headquarters, although it has been attached
+// withheldReason returns why the group does not have the newest revision of headquarters, although it has been attached
 // to a parent since a time; "" if it has it, or headquarters does not sign.
-func (s *trustState) withheld(snap *catalog.Snapshot, parent string, since, now time.Time) string {
+func (s *trustState) withheldReason(snap *catalog.Snapshot, parent string, attachedAt, now time.Time) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	valid := s.cfg.Timeouts.Newest
-	if len(s.cfg.Trust.Roots) == 0 || s.newest == nil || parent == "" || now.Sub(since) < valid/10 {
+	validity := s.cfg.Timeouts.Newest
+	if len(s.cfg.Trust.Roots) == 0 || s.newest == nil || parent == "" || now.Sub(attachedAt) < validity/10 {
 		return ""
 	}
 	if now.After(s.newest.Ends) {
 		return fmt.Sprintf("withheld: %s has passed on nothing that headquarters signed since %s; check the agents of "+
 			"%s, the signing key at headquarters, and the clocks", parent, s.newest.At.Format(time.RFC3339), parent)
 	}
-	at := snap.Reached()
-	if s.owed == nil || at.GetEpoch() != s.owed.Epoch || at.GetRevision() >= s.owed.Revision || snap.Resyncing() != "" {
-		s.owed = s.newest
+	reached := snap.Reached()
+	if s.awaited == nil || reached.GetEpoch() != s.awaited.Epoch || reached.GetRevision() >= s.awaited.Revision || snap.Resyncing() != "" {
+		s.awaited = s.newest
 		return ""
 	}
-	if now.Sub(s.owed.At) < valid {
+	if now.Sub(s.awaited.At) < validity {
 		return ""
 	}
 	return fmt.Sprintf("withheld: %s has not passed on revision %d, which headquarters signed on %s; check the agents "+
-		"of %s", parent, s.owed.Revision, s.owed.At.Format(time.RFC3339), parent)
+		"of %s", parent, s.awaited.Revision, s.awaited.At.Format(time.RFC3339), parent)
 }
 
 // Withheld returns an explanation if the group is attached, but its parent holds back new records from
@@ -134,17 +134,17 @@ func (n *Node) Withheld() string {
 		return ""
 	}
 	parent := roster.GetParent()
-	since := time.Time{}
+	attachedAt := time.Time{}
 	if l := n.leadership.Load(); l != nil {
 		l.attach.mu.Lock()
 		parent = l.attach.group
-		since = l.attach.attached
+		attachedAt = l.attach.attached
 		if l.attach.foreignEpoch != "" {
 			parent = ""
 		}
 		l.attach.mu.Unlock()
 	}
-	return n.trust.withheld(n.Catalog(), parent, since, n.cfg.Env.Now())
+	return n.trust.withheldReason(n.Catalog(), parent, attachedAt, n.cfg.Env.Now())
 }
 
 // TrustStatus is what a member knows of the keys of headquarters.
@@ -168,12 +168,12 @@ func (n *Node) TrustStatus() TrustStatus {
 	return st
 }
 
-// refuseAccess logs why a table of who may do what is not used. Every heartbeat brings it again.
-func (s *trustState) refuseAccess(log *slog.Logger, err error) {
+// logRefusedAccess logs why a table of who may do what is not used. Every heartbeat brings it again.
+func (s *trustState) logRefusedAccess(log *slog.Logger, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if why := err.Error(); why != s.access {
-		s.access = why
+	if why := err.Error(); why != s.accessRefusal {
+		s.accessRefusal = why
 		log.Warn("who may do what, as the parent reported it, is not used", "error", err)
 	}
 }

@@ -26,9 +26,9 @@ type verifiedMark struct {
 	step uint64 // see markStep
 	log  *slog.Logger
 
-	mu          sync.Mutex
-	now, stored markState
-	failing     bool // the last write has failed
+	mu              sync.Mutex
+	current, stored markState
+	failing         bool // the last write has failed
 }
 
 type markState struct {
@@ -43,22 +43,22 @@ func (m *verifiedMark) load(path string, step int, log *slog.Logger) {
 	m.path = path
 	m.step = uint64(step)
 	m.log = log
-	if data, err := os.ReadFile(path); err != nil || json.Unmarshal(data, &m.now) != nil {
-		m.now = markState{}
+	if data, err := os.ReadFile(path); err != nil || json.Unmarshal(data, &m.current) != nil {
+		m.current = markState{}
 	}
-	m.stored = m.now
+	m.stored = m.current
 }
 
 // set changes the mark. m.mu is held.
-func (m *verifiedMark) set(to markState) {
-	m.now = to
-	if to.Basis == m.stored.Basis && m.stored.Revision <= to.Revision && to.Revision < m.stored.Revision+m.step {
+func (m *verifiedMark) set(state markState) {
+	m.current = state
+	if state.Basis == m.stored.Basis && m.stored.Revision <= state.Revision && state.Revision < m.stored.Revision+m.step {
 		return
 	}
-	data, _ := json.Marshal(to) // a string and a number
+	data, _ := json.Marshal(state) // a string and a number
 	err := os.WriteFile(m.path, data, 0o600)
 	if err == nil {
-		m.stored = to
+		m.stored = state
 	} else if !m.failing {
 		m.log.Warn("storing which records are verified failed; a restart verifies them again", "error", err)
 	}
@@ -69,7 +69,7 @@ func (m *verifiedMark) set(to markState) {
 func (m *verifiedMark) raise(from markState, revision uint64) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.now != from {
+	if m.current != from {
 		return false
 	}
 	from.Revision = max(from.Revision, revision)
@@ -80,40 +80,40 @@ func (m *verifiedMark) raise(from markState, revision uint64) bool {
 // currentMark returns the mark. Other keys or another epoch reset it.
 func (s *trustState) currentMark(snap *catalog.Snapshot) markState {
 	epoch := ""
-	if _, newest := s.known(); newest != nil {
+	if _, newest := s.keysAndNewest(); newest != nil {
 		epoch = newest.Epoch
 	}
 	basis := fmt.Sprintf("%x %s %s", sha256.Sum256(s.current().GetDocument()), epoch, snap.Position().GetEpoch())
 	s.mark.mu.Lock()
 	defer s.mark.mu.Unlock()
-	if s.mark.now.Basis != basis {
+	if s.mark.current.Basis != basis {
 		s.mark.set(markState{Basis: basis})
 	}
-	return s.mark.now
+	return s.mark.current
 }
 
-// failed lowers the mark below a record of the catalog that does not verify, so that the record is requested again.
-func (s *trustState) failed(rec *catalogv1.Record) {
+// noteUnverified lowers the mark below a record of the catalog that does not verify, so that the record is requested again.
+func (s *trustState) noteUnverified(rec *catalogv1.Record) {
 	s.mark.mu.Lock()
 	defer s.mark.mu.Unlock()
-	to := s.mark.now
-	to.failures++
-	if rec.GetRevision() <= to.Revision && to.Revision > 0 {
-		to.Revision = max(rec.GetRevision(), 1) - 1
+	state := s.mark.current
+	state.failures++
+	if rec.GetRevision() <= state.Revision && state.Revision > 0 {
+		state.Revision = max(rec.GetRevision(), 1) - 1
 		defer s.recheck.Notify()
 	}
-	s.mark.set(to)
+	s.mark.set(state)
 }
 
-// imported checks the records of an import that are older than what the group had reached before, since keepSigned may
+// checkImported checks the records of an import that are older than what the group had reached before, since keepSigned may
 // have passed their revisions.
-func (s *trustState) imported(records []*catalogv1.Record, reached uint64, snap *catalog.Snapshot) {
-	if document, _ := s.known(); document == nil {
+func (s *trustState) checkImported(records []*catalogv1.Record, reached uint64, snap *catalog.Snapshot) {
+	if document, _ := s.keysAndNewest(); document == nil {
 		return
 	}
 	for _, rec := range records {
 		if rec.GetRevision() <= reached && s.checkRecord(rec, snap) != nil {
-			s.failed(rec)
+			s.noteUnverified(rec)
 		}
 	}
 }

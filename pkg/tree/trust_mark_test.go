@@ -15,13 +15,13 @@ func TestMark_FailedWrite(t *testing.T) {
 	var mark, restarted verifiedMark
 	path, log := filepath.Join(t.TempDir(), "raft", markFile), slog.New(slog.NewTextHandler(&logged, nil))
 	mark.load(path, markStep, log)
-	mark.raise(mark.now, markStep)
-	mark.raise(mark.now, markStep+1)
+	mark.raise(mark.current, markStep)
+	mark.raise(mark.current, markStep+1)
 	if err := os.Mkdir(filepath.Dir(path), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	mark.raise(mark.now, markStep+2)
-	if restarted.load(path, markStep, log); restarted.now != mark.now || strings.Count(logged.String(), "WARN") != 1 {
-		t.Errorf("stored %+v of %+v, and logged %q", restarted.now, mark.now, logged.String())
+	mark.raise(mark.current, markStep+2)
+	if restarted.load(path, markStep, log); restarted.current != mark.current || strings.Count(logged.String(), "WARN") != 1 {
+		t.Errorf("stored %+v of %+v, and logged %q", restarted.current, mark.current, logged.String())
 	}
 }

@@ -38,7 +38,7 @@ type Tunnel struct {
 // tunnel is the root's end of a tunnel.
 type tunnel struct {
 	site string
-	cc   *grpc.ClientConn
+	conn *grpc.ClientConn
 }
 
 // Tunnels returns the tunnels to the attached groups, ordered by group; none at members that are not the
@@ -53,7 +53,7 @@ func (n *Node) Tunnels() []Tunnel {
 	var out []Tunnel
 	for group, c := range l.children {
 		if c.tunnel != nil {
-			out = append(out, Tunnel{Group: group, Site: c.tunnel.site, Conn: c.tunnel.cc})
+			out = append(out, Tunnel{Group: group, Site: c.tunnel.site, Conn: c.tunnel.conn})
 		}
 	}
 	slices.SortFunc(out, func(x, y Tunnel) int { return cmp.Compare(x.Group, y.Group) })
@@ -105,15 +105,15 @@ func (c tunnelCredentials) Clone() credentials.TransportCredentials {
 
 // Tunnel implements the tree service.
 func (s *service) Tunnel(stream grpc.BidiStreamingServer[treev1.TunnelRequest, treev1.TunnelResponse]) error {
-	l := s.n.leadership.Load()
+	l := s.node.leadership.Load()
 	if l == nil {
-		return s.n.relayTunnel(stream)
+		return s.node.relayTunnel(stream)
 	}
-	return s.n.serveStream(l, stream.Context(), s.n.cfg.Timeouts.Silence,
+	return s.node.serveStream(l, stream.Context(), s.node.cfg.Timeouts.Silence,
 		func(h *liveStream) error { return l.serveTunnel(h, stream) })
 }
 
-func (l *leadership) serveTunnel(h *liveStream, stream grpc.BidiStreamingServer[treev1.TunnelRequest,
+func (l *leadership) serveTunnel(live *liveStream, stream grpc.BidiStreamingServer[treev1.TunnelRequest,
 	treev1.TunnelResponse]) error {
 	req, err := stream.Recv()
 	if err != nil {
@@ -123,40 +123,40 @@ func (l *leadership) serveTunnel(h *liveStream, stream grpc.BidiStreamingServer[
 	if hello.GetGroup() == "" || hello.GetSite() == "" || !message.ValidText(hello.GetGroup(), hello.GetSite()) {
 		return message.Errorf("malformed hello of a tunnel")
 	}
-	if err := l.node.authorizeChild(h.ctx, hello.GetGroup(), hello.GetSite()); err != nil {
+	if err := l.node.authorizeChild(live.ctx, hello.GetGroup(), hello.GetSite()); err != nil {
 		return err
 	}
-	h.busy.Store(true) // a tunnel may be idle forever; the connection and Attach detect when the child is gone
-	near, far := net.Pipe()
-	defer far.Close()
-	var used atomic.Bool
+	live.busy.Store(true) // a tunnel may be idle forever; the connection and Attach detect when the child is gone
+	clientEnd, streamEnd := net.Pipe()
+	defer streamEnd.Close()
+	var dialed atomic.Bool
 	dial := func(context.Context, string) (net.Conn, error) {
-		if used.Swap(true) {
+		if dialed.Swap(true) {
 			return nil, errors.New("the tunnel has ended")
 		}
-		return liveness.Conn(near), nil
+		return liveness.Conn(clientEnd), nil
 	}
 	opts := slices.Concat(l.node.cfg.TunnelOptions, callerr.Options(dial, insecure.NewCredentials()),
 		[]grpc.DialOption{grpc.WithIdleTimeout(0)})
-	cc, err := grpc.NewClient("passthrough:///"+hello.GetGroup(), opts...)
+	conn, err := grpc.NewClient("passthrough:///"+hello.GetGroup(), opts...)
 	if err != nil {
 		return fmt.Errorf("tunnel to %s: %w", hello.GetGroup(), err)
 	}
-	defer cc.Close()
-	defer near.Close()
-	t := &tunnel{site: hello.GetSite(), cc: cc}
+	defer conn.Close()
+	defer clientEnd.Close()
+	t := &tunnel{site: hello.GetSite(), conn: conn}
 	c := l.setTunnel(hello.GetGroup(), hello.GetStream(), t)
 	if c == nil {
 		return status.Errorf(codes.FailedPrecondition, "site %s of %s is not attached here", hello.GetSite(),
 			hello.GetGroup())
 	}
 	defer l.dropTunnel(c, t)
-	defer context.AfterFunc(c.stream.ctx, func() { far.Close() })()
+	defer context.AfterFunc(c.stream.ctx, func() { streamEnd.Close() })()
 	if err := stream.Send(&treev1.TunnelResponse{}); err != nil {
 		return err
 	}
-	cc.Connect()
-	return carry(h.ctx, far, func() { h.cancel(errAgain) }, func() ([]byte, error) {
+	conn.Connect()
+	return copyBothWays(live.ctx, streamEnd, func() { live.cancel(errAttachAgain) }, func() ([]byte, error) {
 		req, err := stream.Recv()
 		return req.GetData(), err
 	}, func(data []byte) error { return stream.Send(&treev1.TunnelResponse{Data: data}) })
@@ -164,11 +164,11 @@ func (l *leadership) serveTunnel(h *liveStream, stream grpc.BidiStreamingServer[
 
 // setTunnel stores a tunnel in place of an earlier one. It returns nil if the group is not attached, or through
 // another site or stream.
-func (l *leadership) setTunnel(group, stream string, t *tunnel) *child {
+func (l *leadership) setTunnel(group, streamID string, t *tunnel) *child {
 	var earlier *tunnel
 	defer func() { // after the unlock, since closing waits for seconds if the tunnel is stalled
 		if earlier != nil {
-			_ = earlier.cc.Close()
+			_ = earlier.conn.Close()
 		}
 	}()
 	l.mu.Lock()
@@ -177,10 +177,10 @@ func (l *leadership) setTunnel(group, stream string, t *tunnel) *child {
 	if c == nil {
 		return nil
 	}
-	if i := slices.IndexFunc(c.rivals, func(r *rival) bool { return r.streamID == stream }); i >= 0 {
+	if i := slices.IndexFunc(c.rivals, func(r *rival) bool { return r.streamID == streamID }); i >= 0 {
 		c = c.rivals[i].child
 	}
-	if c.site != t.site || stream != "" && c.streamID != stream {
+	if c.site != t.site || streamID != "" && c.streamID != streamID {
 		return nil
 	}
 	earlier = c.tunnel
@@ -196,16 +196,16 @@ func (l *leadership) dropTunnel(c *child, t *tunnel) {
 	}
 }
 
-// carry copies bytes between a pipe and a stream until one of them or ctx ends. It closes the pipe and calls
+// copyBothWays copies bytes between a pipe and a stream until one of them or ctx ends. It closes the pipe and calls
 // stop, which must end blocked calls on the stream.
-func carry(ctx context.Context, pipe net.Conn, stop func(), recv func() ([]byte, error),
+func copyBothWays(ctx context.Context, pipe net.Conn, stop func(), recv func() ([]byte, error),
 	send func([]byte) error) error {
 	defer context.AfterFunc(ctx, func() { pipe.Close() })()
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer stop()
 	defer pipe.Close()
-	up := make(chan error, 1)
+	sendErr := make(chan error, 1)
 	wg.Go(func() {
 		buf := make([]byte, maxTunnelData/4) // a parent has one for each child, and most calls are small
 		for {
@@ -214,12 +214,12 @@ func carry(ctx context.Context, pipe net.Conn, stop func(), recv func() ([]byte,
 				err = send(slices.Clone(buf[:n]))
 			}
 			if err != nil {
-				up <- err
+				sendErr <- err
 				return
 			}
 		}
 	})
-	down := make(chan error, 1)
+	recvErr := make(chan error, 1)
 	go func() { // ends with the stream's context, at the latest
 		for {
 			data, err := recv()
@@ -230,15 +230,15 @@ func carry(ctx context.Context, pipe net.Conn, stop func(), recv func() ([]byte,
 				_, err = pipe.Write(data)
 			}
 			if err != nil {
-				down <- err
+				recvErr <- err
 				return
 			}
 		}
 	}()
 	select {
-	case err := <-up:
+	case err := <-sendErr:
 		return err
-	case err := <-down:
+	case err := <-recvErr:
 		return err
 	case <-ctx.Done():
 		return context.Cause(ctx)
@@ -247,28 +247,28 @@ func carry(ctx context.Context, pipe net.Conn, stop func(), recv func() ([]byte,
 
 // keepTunnel keeps a tunnel open while the group is attached, through which the parent can call this member.
 // attached is the ID of that stream. It stops if the parent doesn't support tunnels.
-func (a *attachClient) keepTunnel(h *liveStream, addr, attached string) {
+func (a *attachClient) keepTunnel(live *liveStream, addr, streamID string) {
 	cfg := &a.l.node.cfg
 	if cfg.ServeTunnel == nil {
 		return
 	}
 	pauses := a.l.node.backoff(cfg.Timeouts.Backoff)
-	for h.ctx.Err() == nil {
-		stood, err := a.tunnel(h.ctx, addr, attached)
-		if h.ctx.Err() != nil || status.Code(err) == codes.Unimplemented {
+	for live.ctx.Err() == nil {
+		established, err := a.runTunnel(live.ctx, addr, streamID)
+		if live.ctx.Err() != nil || status.Code(err) == codes.Unimplemented {
 			return
 		}
-		if stood {
+		if established {
 			pauses.reset()
 		}
 		a.l.node.log.Debug("the tunnel to the parent ended", "error", err)
-		if !pause(h.ctx, pauses.step()) {
+		if !pause(live.ctx, pauses.step()) {
 			return
 		}
 	}
 }
 
-func (a *attachClient) tunnel(ctx context.Context, addr, attached string) (stood bool, err error) {
+func (a *attachClient) runTunnel(ctx context.Context, addr, streamID string) (established bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	conn, err := a.l.node.cfg.DialTunnel(ctx, addr)
@@ -280,7 +280,7 @@ func (a *attachClient) tunnel(ctx context.Context, addr, attached string) (stood
 		return false, err
 	}
 	cfg := &a.l.node.cfg
-	hello := &treev1.TunnelHello{Group: cfg.Group, Site: cfg.Site, Stream: attached}
+	hello := &treev1.TunnelHello{Group: cfg.Group, Site: cfg.Site, Stream: streamID}
 	if err := stream.Send(&treev1.TunnelRequest{Kind: &treev1.TunnelRequest_Hello{Hello: hello}}); err != nil &&
 		!errors.Is(err, io.EOF) {
 		return false, err
@@ -288,20 +288,20 @@ func (a *attachClient) tunnel(ctx context.Context, addr, attached string) (stood
 	if _, err := stream.Recv(); err != nil {
 		return false, err
 	}
-	near, far := net.Pipe()
-	c := &TunnelConn{Conn: near}
+	serverEnd, streamEnd := net.Pipe()
+	tunnelConn := &TunnelConn{Conn: serverEnd}
 	if p, ok := peer.FromContext(stream.Context()); ok {
-		c.auth = p.AuthInfo
+		tunnelConn.auth = p.AuthInfo
 	}
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
-	defer near.Close()
+	defer serverEnd.Close()
 	wg.Go(func() {
-		defer far.Close()
-		cfg.ServeTunnel(ctx, c)
+		defer streamEnd.Close()
+		cfg.ServeTunnel(ctx, tunnelConn)
 	})
-	return true, carry(ctx, far, cancel, func() ([]byte, error) {
+	return true, copyBothWays(ctx, streamEnd, cancel, func() ([]byte, error) {
 		resp, err := stream.Recv()
 		return resp.GetData(), err
 	}, func(data []byte) error {

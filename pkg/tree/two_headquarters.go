@@ -33,7 +33,7 @@ func (l *leadership) watchOtherHeadquarters() {
 			return
 		case recovery.IsUnfollowed(state) || state.GetFormerAlive() != "":
 			err = l.lookForFormer(l.ctx, snap)
-		case !recovery.IsPending(state) && l.isDeserted(snap):
+		case !recovery.IsPending(state) && l.hasOnlyDetachedGroups(snap):
 			err = l.lookForSuccessor(l.ctx, snap)
 		}
 		if err != nil && l.ctx.Err() == nil {
@@ -93,8 +93,8 @@ func (l *leadership) yieldIfChildHeardFormer(ctx context.Context, hello *treev1.
 		return nil
 	}
 	// The hello may have waited for its connection.
-	heard := l.node.cfg.Env.Now().Add(-hello.GetHeardHeadquarters().AsDuration() - l.node.cfg.Timeouts.Call)
-	if heard.Before(snap.Recovery().GetFinishedAt().AsTime()) {
+	heardAt := l.node.cfg.Env.Now().Add(-hello.GetHeardHeadquarters().AsDuration() - l.node.cfg.Timeouts.Call)
+	if heardAt.Before(snap.Recovery().GetFinishedAt().AsTime()) {
 		return nil
 	}
 	return l.yieldToFormer(ctx, cmp.Or(message.Shorten(hello.GetHeadquartersAddress()), hello.GetGroup()))
@@ -130,8 +130,8 @@ func (l *leadership) awaitFollower(ctx context.Context) {
 	}
 }
 
-// isDeserted reports whether this headquarters has groups, and none of them is attached.
-func (l *leadership) isDeserted(snap *catalog.Snapshot) bool {
+// hasOnlyDetachedGroups reports whether this headquarters has groups, and none of them is attached.
+func (l *leadership) hasOnlyDetachedGroups(snap *catalog.Snapshot) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for range snap.Groups() {
@@ -154,8 +154,8 @@ func (l *leadership) lookForSuccessor(ctx context.Context, snap *catalog.Snapsho
 	}
 	var proof atomic.Pointer[treev1.Trust]
 	addr := l.node.findLeader(ctx, addrs, nil, func(id *treev1.IdentifyResponse) bool {
-		newest, _ := l.node.trust.open(id.GetSuccessor())
-		return succeeds(newest, snap.Position().GetEpoch()) && proof.CompareAndSwap(nil, id.GetSuccessor())
+		newest, _ := l.node.trust.verifyNewest(id.GetSuccessor())
+		return isSuccessorOf(newest, snap.Position().GetEpoch()) && proof.CompareAndSwap(nil, id.GetSuccessor())
 	})
 	if addr == "" {
 		return nil
@@ -165,11 +165,11 @@ func (l *leadership) lookForSuccessor(ctx context.Context, snap *catalog.Snapsho
 
 // noteSuccessor stops this headquarters for good, if a signed revision proves that it has a successor.
 func (l *leadership) noteSuccessor(ctx context.Context, proof *treev1.Trust, addr string) error {
-	newest, err := l.node.trust.open(proof)
+	newest, err := l.node.trust.verifyNewest(proof)
 	if err != nil {
 		return refused("the proof of a successor: %v", err)
 	}
-	if !l.node.cfg.isHeadquarters() || !succeeds(newest, l.node.Catalog().Position().GetEpoch()) {
+	if !l.node.cfg.isHeadquarters() || !isSuccessorOf(newest, l.node.Catalog().Position().GetEpoch()) {
 		return refused("epoch %.40q is no successor of this catalog", newest.Epoch)
 	}
 	l.node.log.Warn("another headquarters has replaced this one, which publishes nothing more", "address", addr)

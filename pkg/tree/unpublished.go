@@ -16,11 +16,11 @@ func (l *leadership) unpublishedAtHeadquarters() *treev1.Unpublished {
 	if !l.node.cfg.isHeadquarters() {
 		return l.attach.unpublishedAbove()
 	}
-	known := l.table.Unpublished(l.node.cfg.Group)
-	for _, r := range known.GetUnread() {
+	unpublished := l.table.Unpublished(l.node.cfg.Group)
+	for _, r := range unpublished.GetUnread() {
 		if r.GetSince() == nil { // the member has never reported to this leader
 			r.Since = timestamppb.New(l.elected)
 		}
 	}
-	return known
+	return unpublished
 }

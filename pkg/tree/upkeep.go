@@ -40,7 +40,7 @@ func (l *leadership) reconcile() {
 		if time.Since(l.began) > n.cfg.Timeouts.Grace {
 			l.markMissing(snap)
 		}
-		if len(l.upkeep(snap)) > 0 {
+		if len(l.upkeepChanges(snap)) > 0 {
 			if err := l.applyUpkeep(); err != nil && l.ctx.Err() == nil {
 				n.log.Warn("updating the group's catalog", "error", err)
 			}
@@ -81,12 +81,12 @@ func (l *leadership) applyUpkeep() error {
 	ctx, cancel := context.WithTimeout(l.ctx, l.node.cfg.Timeouts.Call)
 	defer cancel()
 	// Without the lock, a member that is being removed could be added again because it was connected before.
-	done, err := l.lockMembers(ctx)
+	unlock, err := l.lockMembers(ctx)
 	if err != nil {
 		return err
 	}
-	defer done()
-	changes := l.upkeep(l.node.Catalog())
+	defer unlock()
+	changes := l.upkeepChanges(l.node.Catalog())
 	if len(changes) == 0 {
 		return nil
 	}
@@ -109,14 +109,14 @@ func changeKey(c *catalogv1.Change) string {
 	return string(data)
 }
 
-// upkeep returns the changes that update the catalog to what this root knows.
-func (l *leadership) upkeep(snap *catalog.Snapshot) []*catalogv1.Change {
-	return slices.DeleteFunc(l.differences(snap), func(c *catalogv1.Change) bool {
+// upkeepChanges returns the changes that update the catalog to what this root knows.
+func (l *leadership) upkeepChanges(snap *catalog.Snapshot) []*catalogv1.Change {
+	return slices.DeleteFunc(l.catalogUpdates(snap), func(c *catalogv1.Change) bool {
 		return len(l.refusedChanges) > 0 && l.refusedChanges[changeKey(c)]
 	})
 }
 
-func (l *leadership) differences(snap *catalog.Snapshot) []*catalogv1.Change {
+func (l *leadership) catalogUpdates(snap *catalog.Snapshot) []*catalogv1.Change {
 	n := l.node
 	var changes []*catalogv1.Change
 	awaitsRestore := snap.Restoring() || n.cfg.AwaitsRestore != nil && n.cfg.AwaitsRestore()
@@ -124,13 +124,13 @@ func (l *leadership) differences(snap *catalog.Snapshot) []*catalogv1.Change {
 		changes = append(changes, &catalogv1.Change{
 			Kind: &catalogv1.Change_Found{Found: &catalogv1.Found{Epoch: randomID()}}})
 	}
-	held := map[string]*catalogv1.Member{}
+	stored := map[string]*catalogv1.Member{}
 	for _, m := range snap.Members() {
-		held[m.Site] = m
+		stored[m.Site] = m
 	}
 	for _, m := range l.connected() {
-		m = keepExternalURL(m, held[m.Site])
-		if !proto.Equal(held[m.Site], m) && !snap.Member(m.Site).GetRemoved() {
+		m = keepExternalURL(m, stored[m.Site])
+		if !proto.Equal(stored[m.Site], m) && !snap.Member(m.Site).GetRemoved() {
 			changes = append(changes, &catalogv1.Change{
 				Kind: &catalogv1.Change_SetMember{SetMember: &catalogv1.SetMember{Member: m}}})
 		}
@@ -141,19 +141,19 @@ func (l *leadership) differences(snap *catalog.Snapshot) []*catalogv1.Change {
 	if c := l.raiseLevel(snap); c != nil {
 		changes = append(changes, c)
 	}
-	if prune := l.prunableNow(snap); prune != nil {
+	if prune := l.duePrune(snap); prune != nil {
 		changes = append(changes, &catalogv1.Change{Kind: &catalogv1.Change_Prune{Prune: prune}})
 	}
-	return append(changes, l.newGroupChanges(snap, maxBatch-len(changes))...)
+	return append(changes, l.groupChangesIfNeeded(snap, maxBatch-len(changes))...)
 }
 
 // keepExternalURL returns a member with its stored external URL, if it announces none for the same registry. An agent
 // that starts while its registry is down does not know that address.
 func keepExternalURL(announced, stored *catalogv1.Member) *catalogv1.Member {
-	forgotten := announced.GetExternalUrl() == "" && stored.GetExternalUrl() != ""
+	lacksURL := announced.GetExternalUrl() == "" && stored.GetExternalUrl() != ""
 	sameRegistry := announced.GetRegistryType() == stored.GetRegistryType() &&
 		slices.Equal(announced.GetRegistryUrls(), stored.GetRegistryUrls())
-	if !forgotten || !sameRegistry {
+	if !lacksURL || !sameRegistry {
 		return announced
 	}
 	m := proto.CloneOf(announced)
@@ -161,9 +161,9 @@ func keepExternalURL(announced, stored *catalogv1.Member) *catalogv1.Member {
 	return m
 }
 
-// newGroupChanges is groupChanges, unless that has found none and nothing that it reads has changed since. Each push
+// groupChangesIfNeeded is groupChanges, unless that has found none and nothing that it reads has changed since. Each push
 // changes the health of all groups, and comparing them takes long.
-func (l *leadership) newGroupChanges(snap *catalog.Snapshot, limit int) []*catalogv1.Change {
+func (l *leadership) groupChangesIfNeeded(snap *catalog.Snapshot, limit int) []*catalogv1.Change {
 	inputs := []any{l.table.Shape(), snap.Settings(), snap.Access(), time.Since(l.began) < l.node.cfg.Timeouts.Grace}
 	for g := range snap.Groups() {
 		inputs = append(inputs, g)
