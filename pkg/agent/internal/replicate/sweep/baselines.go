@@ -10,7 +10,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
 )
 
-// listRepositories lists the registry's repositories. After an error it returns those that came before it.
+// The baseline of a repository is the list of the tags that it had before the agent was installed. These old tags
+// must not be mistaken for pushes. So at headquarters, a sweep lists the baseline of a repository before it examines
+// the repository's tags. Package history stores the baselines.
+
+// listRepositories lists the registry's repositories, by their names in the catalog. If the list fails
+// halfway, it returns the error together with the repositories that it has read so far.
 func (s *Sweeper) listRepositories(ctx context.Context) (repos []string, err error) {
 	for name, err := range s.Registry.Repositories(ctx) {
 		if err != nil {
@@ -23,10 +28,14 @@ func (s *Sweeper) listRepositories(ctx context.Context) (repos []string, err err
 	return repos, nil
 }
 
-// discoverRepositories returns those to sweep besides those of the catalog's records: the ones that the registry
-// lists, those that the configuration names, and, if the list can't be read, those that are known already. At
-// headquarters the baseline of each is made first. Below it only the first sweep reads all of them, to find
-// blobs to mount.
+// discoverRepositories returns the repositories to sweep in addition to those that have records in the
+// catalog.
+//
+// At headquarters, these are the repositories that the registry lists, those that the configuration names and,
+// if the list can't be read, those that are already known. It lists their baselines before it returns.
+//
+// Below headquarters, only the first sweep reads all repositories of the registry. Its purpose is to find
+// blobs that deliveries can mount instead of fetching them.
 func (s *Sweeper) discoverRepositories(ctx context.Context) []string {
 	if !s.Config.Headquarters() {
 		if !s.isFirstSweep {
@@ -38,10 +47,12 @@ func (s *Sweeper) discoverRepositories(ctx context.Context) []string {
 		}
 		return found
 	}
+
 	if err := s.Baseline.NoteInstalled(ctx); err != nil {
 		s.noteFailure(ctx, "", err)
 		return nil
 	}
+
 	losses, named := s.Baseline.LastLoss().Losses, s.Config.Registry.Repositories.List()
 	found, err := s.listRepositories(ctx)
 	switch {
@@ -56,9 +67,11 @@ func (s *Sweeper) discoverRepositories(ctx context.Context) []string {
 	if s.unavailableErr != nil {
 		return nil
 	}
+
 	if err != nil || !s.Baseline.ReposListed() {
 		found = append(found, s.knownRepositories()...)
 	}
+
 	complete := err == nil && losses == s.Baseline.LastLoss().Losses
 	if err := s.Baseline.EnterBaseline(found, named, complete); err != nil {
 		s.noteFailure(ctx, "", err)
@@ -69,15 +82,18 @@ func (s *Sweeper) discoverRepositories(ctx context.Context) []string {
 	return slices.Concat(found, named, pending)
 }
 
-// listBaselines lists the old tags of repositories, some at a time. What can't be listed stays pending. When
-// no list has ended for listTimeout, the sweep continues without the rest; lists that have begun go on.
+// listBaselines lists the baselines of repositories, several at a time. A baseline that can't be listed stays
+// pending. If no list has finished for listTimeout, it returns without waiting for the rest. The lists that
+// have already begun then continue in the background.
 func (s *Sweeper) listBaselines(ctx context.Context, repos []string) {
 	type result struct {
 		repo string
 		err  error
 	}
+
 	startCtx, stop := context.WithCancel(ctx)
 	defer stop()
+
 	results := make(chan result, len(repos))
 	unfinished := map[string]bool{}
 	for _, repo := range repos {
@@ -86,6 +102,7 @@ func (s *Sweeper) listBaselines(ctx context.Context, repos []string) {
 	for repo := range unfinished { // in no order, so that the same ones are not always last
 		s.baselineLists.Go(func() { results <- result{repo, s.Baseline.ListBaseline(ctx, startCtx, repo)} })
 	}
+
 	timer := time.NewTimer(s.listTimeout)
 	defer timer.Stop()
 	for len(unfinished) > 0 {
@@ -110,8 +127,8 @@ func (s *Sweeper) listBaselines(ctx context.Context, repos []string) {
 	}
 }
 
-// knownRepositories returns those that are known without the registry's list: from records, notifications and
-// publishes.
+// knownRepositories returns the sorted repositories that are known without the registry's list, from records,
+// notifications and publishes.
 func (s *Sweeper) knownRepositories() []string {
 	repos, err := s.Store.Repositories()
 	if err != nil {
@@ -119,12 +136,14 @@ func (s *Sweeper) knownRepositories() []string {
 	}
 	repos = slices.AppendSeq(repos, s.Desired.Catalog().Repositories("**"))
 	repos = append(repos, s.Baseline.EnteredRepositories()...)
+
 	slices.Sort(repos)
 	return slices.Compact(repos)
 }
 
-// makeFirstBaseline makes the baseline of a registry that the agent has never seen, before the group has a
-// catalog. That may take long, and what is pushed meanwhile is a push. It returns false when ctx ended first.
+// makeFirstBaseline lists the baselines of a registry that the agent has never seen, while the group is still
+// waiting for its catalog. That wait may be long, and a tag that is pushed during it must count as a push. It
+// retries until it succeeds or the catalog arrives, and returns false if ctx has ended.
 func (s *Sweeper) makeFirstBaseline(ctx context.Context) bool {
 	changed, stop := s.Node.Watch()
 	defer stop()
@@ -140,6 +159,7 @@ func (s *Sweeper) makeFirstBaseline(ctx context.Context) bool {
 		if s.Baseline.ReposListed() {
 			break
 		}
+
 		select {
 		case <-ctx.Done():
 			return false

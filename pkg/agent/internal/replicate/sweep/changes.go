@@ -13,42 +13,51 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// What the requests of a sweep show, from cheap to dear:
+// This file lets a sweep skip the repositories of a Harbor that have not changed.
 //
-//   - Harbor's list of repositories, a hundred in a request: which of them changed since the last sweep, by a
-//     push, a signature, a retention rule, or a tag that someone created, moved or deleted. Not what changed.
-//     Pulls count as changes. Before version 2.15.2 it does not show pushes, and is not used.
-//   - Harbor's list of artifacts, a hundred in a request: what each tag shows. Not tags of signatures, and not
-//     whether the storage has lost a manifest. The regular check of all content finds that.
-//   - The list of tags, in every registry: which tags there are. Not what they show.
-//   - A HEAD for one tag: what it shows, and that its manifest can be read.
+// A sweep can use these requests, from the cheapest to the most expensive:
 //
-// A whole sweep trusts no list and asks for each tag, since the registry may have been restored or replaced.
+//   - Harbor's list of repositories has 100 entries per request. It shows which repositories have changed since
+//     the last sweep: by a push, a signature, a retention rule, or a tag that somebody has created, moved or
+//     deleted. Pulls count as changes, too. It does not show what has changed. Before Harbor 2.15.2 it does not
+//     reflect pushes, and is not used.
+//   - Harbor's list of artifacts has 100 entries per request. It shows the digest of each tag. It omits the tags of
+//     signatures, and does not reveal that the storage has lost a manifest. The scrub finds such losses.
+//   - The list of tags, which every registry has, shows which tags exist, but not their digests.
+//   - A HEAD request for one tag shows its digest, and that its manifest can be read.
+//
+// A whole sweep trusts no list and requests each tag, because the registry may have been restored or replaced.
 
-// rereadInterval is the time in which each repository is read once although Harbor shows no change, in case it
-// failed to note one.
+// rereadInterval is the time within which each repository is read once even if Harbor shows no change, in case
+// Harbor has failed to record one.
 const rereadInterval = 24 * time.Hour
 
-// changeTracker knows which repositories of a Harbor have changed since all of their tags were asked for.
+// changeTracker tracks which repositories of a Harbor have changed since a sweep last read all their tags.
 type changeTracker struct {
-	// RereadEvery is rereadInterval in sweeps.
+	// RereadEvery is rereadInterval as a number of sweeps.
 	RereadEvery uint32
-	// settings of the catalog, and what this site has taken over, when the tags were asked for.
+
+	// settings is an encoding of the catalog's settings and of this site's takeovers, as the last sweep saw
+	// them.
 	settings string
-	// sameSettings means that these are as they were in the last sweep.
+	// sameSettings is set if the settings have not changed since the previous sweep.
 	sameSettings bool
-	// states are those in Harbor's list at the beginning of the last whole sweep. It is empty if the list does
-	// not show changes.
+
+	// states contains the state of each repository in Harbor's list at the beginning of the last sweep. A
+	// state is an opaque value that changes whenever the repository changes. The map is empty if the list does
+	// not reflect changes.
 	states map[string]string
-	// lastRead has each repository whose tags were all asked for.
+	// lastRead has an entry for each repository whose tags have all been read.
 	lastRead map[string]repositoryRead
 }
 
+// repositoryRead describes the last time that a sweep read all tags of a repository.
 type repositoryRead struct {
 	state string // in Harbor's list before the tags were asked for
-	// referrerSweepsLeft is in how many further sweeps some of its refs are asked for their referrers.
+	// referrerSweepsLeft is the number of further sweeps that must check the referrers of some of its refs.
 	referrerSweepsLeft int
-	// referrersPostponed: a quick sweep has read it, and its refs were not asked for their referrers since.
+	// referrersPostponed is set if a quick sweep has read the repository, and its referrers have not been
+	// checked since.
 	referrersPostponed bool
 }
 
@@ -57,29 +66,33 @@ func newChangeTracker(interval time.Duration) changeTracker {
 	return changeTracker{RereadEvery: uint32(sweeps), lastRead: map[string]repositoryRead{}} //nolint:gosec // bounded above
 }
 
-// isUnchanged reports whether Harbor shows that a repository is as it was when its tags were last asked for, so
-// that they need not be asked for in a sweep.
+// isUnchanged reports whether the sweep with the given number may skip the tags of a repository, because
+// Harbor shows no change since they were last read.
 func (c *changeTracker) isUnchanged(repo string, sweep uint32) bool {
 	state := c.states[repo]
 	return state != "" && c.lastRead[repo].state == state && !c.isRereadDue(repo, sweep)
 }
 
-// isRereadDue reports whether a sweep reads a repository whatever the lists show.
+// isRereadDue reports whether the sweep with the given number must read a repository even if the lists show no
+// change. That is true once in RereadEvery sweeps, and the hash spreads the repositories over these sweeps.
 func (c *changeTracker) isRereadDue(repo string, sweep uint32) bool {
 	return hashOf(repo)%c.RereadEvery == sweep%c.RereadEvery
 }
 
-// referrersMayHaveChanged reports whether referrers in a repository may have changed since all of its refs were asked for them.
+// referrersMayHaveChanged reports whether the referrers in a repository may have changed since they were last
+// checked for all of its refs.
 func (c *changeTracker) referrersMayHaveChanged(repo string) bool {
 	r := c.lastRead[repo]
 	return r.state == "" || r.state != c.states[repo] || r.referrerSweepsLeft > 0
 }
 
-// recordRead notes that a sweep has asked for all tags of a repository, or put them into the queue for that. whole:
-// also for all referrers.
+// recordRead records that a sweep has read all tags of a repository, or has queued them to be read. If
+// withReferrers is set, no further sweeps need to check its referrers. Otherwise a change of the repository
+// starts ReferrersEvery sweeps that each check the referrers of some refs.
 func (c *changeTracker) recordRead(repo string, withReferrers bool) {
 	state := c.states[repo]
 	read := c.lastRead[repo]
+
 	switch {
 	case state == "":
 		delete(c.lastRead, repo)
@@ -89,16 +102,20 @@ func (c *changeTracker) recordRead(repo string, withReferrers bool) {
 	case read.state != state:
 		read.referrerSweepsLeft = ReferrersEvery
 	}
+
 	read.referrerSweepsLeft = max(0, read.referrerSweepsLeft-1)
 	read.state = state
 	c.lastRead[repo] = read
 }
 
-// noteRead notes that the sweep has read a repository. The referrers that a quick one leaves out are asked for within
-// rereadInterval, and not those of all repositories at once.
+// noteRead records that the current sweep has read a repository.
+//
+// A quick sweep leaves out most referrers. They are checked when the repository's reread is due. That happens
+// within rereadInterval, and not for all repositories at once.
 func (s *Sweeper) noteRead(repo string) {
 	changes := &s.Changes
 	changes.recordRead(repo, s.depth != depthRegular)
+
 	read, ok := changes.lastRead[repo]
 	switch {
 	case !ok:
@@ -112,11 +129,13 @@ func (s *Sweeper) noteRead(repo string) {
 	changes.lastRead[repo] = read
 }
 
-// readRepositoryStates asks Harbor which repositories have changed. Without an answer, all are read.
+// readRepositoryStates asks Harbor for the state of each repository, to learn which have changed. If the
+// registry gives no such list, the sweep reads all repositories.
 func (s *Sweeper) readRepositoryStates(ctx context.Context) {
 	changes := &s.Changes
 	s.compareSettings()
 	changes.states = map[string]string{}
+
 	found, err := s.Registry.RepositoryStates(ctx)
 	s.harborListsChanges.Store(err == nil)
 	if err != nil {
@@ -126,13 +145,16 @@ func (s *Sweeper) readRepositoryStates(ctx context.Context) {
 		clear(changes.lastRead)
 		return
 	}
+
 	s.pace.Asked += 2 + len(found)/100
 	s.share.begin(true) // few tags must be asked for
+
 	for name, state := range found {
 		if repo, known := s.Names.CatalogName(name); known {
 			changes.states[repo] = state
 		}
 	}
+
 	for repo := range changes.lastRead {
 		if changes.states[repo] == "" {
 			delete(changes.lastRead, repo)
@@ -140,12 +162,14 @@ func (s *Sweeper) readRepositoryStates(ctx context.Context) {
 	}
 }
 
-// compareSettings finds out whether tags that have not changed must be judged again, since other settings may want
-// something else of them.
+// compareSettings checks whether the settings have changed since the last sweep. If they have, it discards the
+// results of earlier sweeps, because the new settings may require something else of a tag that has not
+// changed.
 func (s *Sweeper) compareSettings() {
 	changes := &s.Changes
 	encoded, err := proto.MarshalOptions{Deterministic: true}.Marshal(s.Desired.Catalog().Settings())
 	settings := string(encoded) + s.Desired.Takeovers()
+
 	changes.sameSettings = err == nil && changes.settings == settings
 	if !changes.sameSettings {
 		clear(changes.lastRead)
@@ -154,19 +178,22 @@ func (s *Sweeper) compareSettings() {
 	changes.settings = settings
 }
 
-// isShadowResultCurrent reports whether it is known what fanout would do about a tag in shadow mode, given what the registry lists for it
-// now. A change of the record brings the ref into the queue by itself.
+// isShadowResultCurrent reports whether a ref in shadow mode needs no new check. In shadow mode, the agent
+// only records what it would do about a tag. That result stays valid while the settings and served, the digest
+// that the registry lists for the tag, are the same. If the record changes, the ref is queued without the
+// sweep.
 func (s *Sweeper) isShadowResultCurrent(ref catalog.Ref, served string) bool {
 	p := s.Refs.Pending(ref)
 	return s.depth == depthRegular && s.Changes.sameSettings && s.Desired.Shadows(ref.Repository) && p.GetState() == refs.Accepted && p.GetDigest() == served && !s.Reconciler.HasOpenWork(ref)
 }
 
-// sweepUnchangedRepository sweeps a repository that has not changed: only refs that wait for something go into the
-// queue, and those whose referrers are to be asked for.
+// sweepUnchangedRepository sweeps a repository that has not changed, without listing its tags. It queues only
+// the refs that have open work, and the refs whose referrers are due for a check.
 func (s *Sweeper) sweepUnchangedRepository(ctx context.Context, repo string) {
 	if !s.busy[repo] && !s.Changes.referrersMayHaveChanged(repo) {
 		return
 	}
+
 	for record := range s.Desired.Catalog().Repository(repo) {
 		ref := catalog.RefOf(record)
 		cause := queue.Swept
@@ -178,9 +205,11 @@ func (s *Sweeper) sweepUnchangedRepository(ctx context.Context, repo string) {
 				requests = requestsWithReferrers
 			}
 		}
+
 		if cause == queue.Swept && !s.Reconciler.HasOpenWork(ref) {
 			continue
 		}
+
 		if s.pace.Wait(ctx, requests) != nil {
 			return
 		}
@@ -189,8 +218,9 @@ func (s *Sweeper) sweepUnchangedRepository(ctx context.Context, repo string) {
 	s.Changes.recordRead(repo, false)
 }
 
-// needsPullRuleCheck reports whether this sweep asks for all tags of a repository because a rule may refuse them. No list shows
-// that, and a new scan report or a new rule changes no repository.
+// needsPullRuleCheck reports whether this sweep must check the tags of a repository because a rule of its
+// Harbor project may refuse their pulls. No list shows such a refusal, and neither a new scan report nor a new
+// rule changes the state of a repository. So this is checked whenever the repository's reread is due.
 func (s *Sweeper) needsPullRuleCheck(ctx context.Context, repo string) bool {
 	if s.Config.Registry.Type != registry.TypeHarbor || s.depth != depthRegular || !s.Changes.isRereadDue(repo, s.number) {
 		return false

@@ -17,34 +17,44 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// depth says for which tags a sweep asks, besides those in which the lists show a difference. DESIGN.md has the reasons.
+// depth determines which tags a sweep requests from the registry, in addition to the tags for which the lists
+// show a difference. DESIGN.md has the reasons. A quick or a whole sweep is also called urgent.
 type depth int
 
 const (
-	// depthRegular asks for a share of the tags, slowly.
+	// depthRegular requests a share of the tags, spread over time.
 	depthRegular depth = iota
-	// depthQuick asks at once for those that are likely to have changed. It follows a start or an outage.
+	// depthQuick requests, without delay, the tags that are likely to have changed. It follows a start or an
+	// outage.
 	depthQuick
-	// depthWhole asks at once for all. It takes the place of quick if there are few, or if the store can't be trusted.
+	// depthWhole requests all tags without delay. It replaces depthQuick if there are few tags, or if the
+	// store can't be trusted.
 	depthWhole
 )
 
 const (
-	// maxMovable is for how many tags of a repository a quick sweep asks because they are known to move.
+	// maxMovable is how many tags of each repository a quick sweep requests because they are likely to move.
+	// See noteMovable.
 	maxMovable = 8
-	// maxSiblingTags is for how many tags a quick sweep asks because their repositories have new tags.
+	// maxSiblingTags is how many tags a quick sweep requests in total because their repositories have new
+	// tags.
 	maxSiblingTags = 5000
-	// fewDifferences is how many names may differ in a repository that is swept although the queue is full.
+	// fewDifferences is the maximum number of differing tag names with which a repository is still swept while
+	// the queue is full.
 	fewDifferences = 10
 )
 
-// chooseDepth sets the depth of a sweep that has just checked the marker.
+// chooseDepth decides whether an urgent sweep is quick or whole, and prepares the state that depends on the
+// depth. Call it after the marker has been checked.
 func (s *Sweeper) chooseDepth(neverSwept bool) {
 	snap := s.Desired.Catalog()
+
+	// The store can be trusted if the marker shows no loss of the registry since all tags were last compared.
 	isStoreTrusted := !neverSwept && s.Baseline.HasMarker() && s.Baseline.LastLoss().Losses == s.stored.Losses
 	if s.depth == depthWhole && isStoreTrusted && max(snap.Len(), s.share.Tags) > s.Desired.Few {
 		s.depth = depthQuick
 	}
+
 	switch s.depth {
 	case depthQuick:
 		s.changedAfter = s.Desired.BeforeRecent(snap)
@@ -55,8 +65,11 @@ func (s *Sweeper) chooseDepth(neverSwept bool) {
 		s.changedAfter = s.sweptRevision
 		s.share.begin(true)
 	}
+
 	s.share.Tags = 0
 	s.siblingBudget = env.Bound(s.Env, maxSiblingTags)
+
+	// A repository is busy if it has a pending ref, or an open deletion that this site has reported.
 	s.busy = map[string]bool{}
 	pending, _ := s.Refs.AllPending()
 	for _, p := range pending {
@@ -69,7 +82,8 @@ func (s *Sweeper) chooseDepth(neverSwept bool) {
 	}
 }
 
-// listing is the repository that is being swept.
+// listing is the result of comparing one repository's list of tags with the catalog, and the state of its
+// sweep.
 type listing struct {
 	tags         map[string]string // with the digests that they show, if that is known; nil: they could not be listed
 	hasRecord    map[string]bool   // the tags that have records
@@ -83,9 +97,11 @@ type listing struct {
 	movable      []*catalogv1.Record
 }
 
+// checksumSeed is the seed for listing.checksum. The checksums are kept only in memory.
 var checksumSeed = maphash.MakeSeed()
 
-// compareNames compares the names in a list of tags with the catalog. It decodes no record, and reads no stored state.
+// compareNames compares the names in a repository's list of tags with the catalog. It is cheap, because it
+// decodes no record and reads no stored state. It also adds the repository to the count of tags in s.share.
 func (s *Sweeper) compareNames(repo string, tags map[string]string) listing {
 	type entry struct {
 		tag, served string
@@ -116,8 +132,8 @@ func (s *Sweeper) compareNames(repo string, tags map[string]string) listing {
 	return l
 }
 
-// isDue reports whether the registry is asked for a tag although the lists show no difference. revision is 0 for a tag
-// without a record.
+// isDue reports whether this sweep requests a tag of the current repository even if the lists show no
+// difference. revision is the revision of the tag's record, or 0 if it has none.
 func (s *Sweeper) isDue(ref catalog.Ref, revision uint64) bool {
 	switch {
 	case s.depth == depthWhole, revision > s.changedAfter, s.current.hasNewTags:
@@ -128,7 +144,9 @@ func (s *Sweeper) isDue(ref catalog.Ref, revision uint64) bool {
 	return s.share.includes(ref, s.current.size)
 }
 
-// notePush notes that the repository has a new tag without a notification. The same build may have moved others.
+// notePush records that the current repository has a pushed tag for which no notification came. The same build
+// may have moved other tags. So a quick sweep then requests all tags of the repository, as long as
+// maxSiblingTags allows.
 func (s *Sweeper) notePush() {
 	s.current.foundWork = true
 	if s.depth == depthQuick && !s.current.hasNewTags && s.current.size <= s.siblingBudget {
@@ -137,10 +155,12 @@ func (s *Sweeper) notePush() {
 	}
 }
 
-// isFloating reports whether a tag has a name like "latest" or "stable".
+// isFloating reports whether a tag has no digit in its name, like "latest" or "stable". Such tags are meant to
+// move.
 func isFloating(tag string) bool { return !strings.ContainsAny(tag, "0123456789") }
 
-// noteMovable keeps the newest records of the repository whose tags have moved before, or are meant to.
+// noteMovable adds a record to l.movable if its tag has moved before or is floating. Only the newest
+// maxMovable records are kept.
 func (l *listing) noteMovable(rec *catalogv1.Record) {
 	if len(rec.GetHistory()) > 0 || isFloating(rec.GetTag()) {
 		l.movable = append(l.movable, rec)
@@ -149,12 +169,14 @@ func (l *listing) noteMovable(rec *catalogv1.Record) {
 	}
 }
 
-// isQueueFull reports whether a repository with much to do must wait until the queue has drained.
+// isQueueFull reports whether a repository with much work must be postponed until the queue has drained. It is
+// false during drain, which does its own check.
 func (s *Sweeper) isQueueFull() bool {
 	return !s.draining && (len(s.missing) >= s.Queue.Backlog || s.Queue.Full())
 }
 
-// postpone leaves a repository to drain, or to the next sweep.
+// postpone leaves a repository to drain or to the next sweep. If this sweep is urgent, the repository is later
+// swept with the same depth.
 func (s *Sweeper) postpone(repo string) {
 	s.postponed[repo] = true
 	if s.depth != depthRegular {
@@ -162,8 +184,9 @@ func (s *Sweeper) postpone(repo string) {
 	}
 }
 
-// drain sweeps the repositories that were left as the queue drains, and waits until the workers have compared what an
-// urgent sweep has found. It ends early at a time, or if the next sweep must begin.
+// drain runs between two sweeps. It sweeps the postponed repositories whenever the queue has room, and waits
+// until the workers have checked all refs that an urgent sweep has queued. It ends early at the deadline, if
+// the registry stops answering, or if the next sweep must begin.
 func (s *Sweeper) drain(ctx context.Context, deadline time.Time) {
 	tags := s.share.Tags
 	s.draining = true
@@ -194,13 +217,16 @@ func (s *Sweeper) drain(ctx context.Context, deadline time.Time) {
 	}
 }
 
-// advanceComparison takes the steps of the comparison that follow an urgent sweep.
+// advanceComparison advances the comparison that an urgent sweep has begun (see Comparing), unless a
+// repository that the sweep has postponed is still waiting. When the comparison is complete, it stores that
+// the last loss of the registry has been handled.
 func (s *Sweeper) advanceComparison() {
 	for repo := range s.postponed {
 		if s.owedDepth[repo] != depthRegular {
 			return
 		}
 	}
+
 	s.comparisonStep.CompareAndSwap(stepSweeping, stepQueued)
 	if s.losses > s.stored.Losses && !s.Comparing() {
 		s.stored.Losses = s.losses
@@ -208,26 +234,33 @@ func (s *Sweeper) advanceComparison() {
 	}
 }
 
-// progress is what a restart must not forget.
+// progress is the state of the sweeps that is kept over a restart. It is stored as JSON.
 type progress struct {
-	// Losses is the number of the last loss of the registry after which all tags were compared; -1: none.
+	// Losses is the number of the last loss of the registry, such as a wipe or a restore, after which all tags
+	// were compared. It is -1 if they must be compared again in any case.
 	Losses int
-	Round  round
+	// Round is the position within the round of regular sweeps.
+	Round round
 }
 
+// loadProgress reads the progress from the store.
 func (s *Sweeper) loadProgress() {
 	if err := s.Store.ReadValue(history.SweepKey, &s.stored); err != nil {
 		s.Logger.Warn("reading the progress of the sweeps failed; they start from the beginning", "error", err)
 		s.stored = progress{}
 	}
 	s.share.round = s.stored.Round
+
 	if s.Config.Mode == config.ModeShadow {
-		s.stored.Losses = -1 // others change the registry, and the marker stays as it is
+		// In shadow mode, others change the registry and the marker is not updated. So the store can't be
+		// trusted.
+		s.stored.Losses = -1
 		s.saveProgress()
 	}
 	s.losses = s.stored.Losses
 }
 
+// saveProgress writes the progress to the store.
 func (s *Sweeper) saveProgress() {
 	s.stored.Round = s.share.round
 	if err := s.Store.WriteValue(history.SweepKey, s.stored); err != nil {

@@ -15,29 +15,32 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Harbor sends no webhook for a tag that is added through its API. So between sweeps, headquarters asks it which
-// repositories changed last. That is one request. Missing tags are left to the sweep, which sees whether they are many.
+// Harbor sends no webhook for a tag that is added through its API. So between sweeps, headquarters polls
+// Harbor for the repositories that have changed most recently, which takes one request. It then looks for new
+// and moved tags in them. Missing tags are left to the sweep, which can see whether many are missing at once.
 
 const (
-	// recentPollInterval is the time between two such questions.
+	// recentPollInterval is the time between two polls.
 	recentPollInterval = 15 * time.Second
-	// maxRecentRequests bounds the requests with which the repositories of one answer are read. Harbor counts a pull as a
-	// change, so in a busy one most of them have no new tag.
+	// maxRecentRequests limits the requests that are spent on the repositories of one poll. Harbor counts a
+	// pull as a change, so in a busy Harbor most of these repositories have no new tag.
 	maxRecentRequests = 15
 )
 
-// recentTracker knows which of the repositories that changed last must be read.
+// recentTracker tracks which of the recently changed repositories must be read.
 type recentTracker struct {
 	listed map[string]registry.RecentRepository // the last answer, by their names in the registry
 	due    map[string]dueRepository
 }
 
+// dueRepository is a repository that is waiting to be read.
 type dueRepository struct {
 	since          time.Time
 	mayBeOnlyPulls bool // pulls may explain all of its changes
 }
 
-// update compares an answer with the last one. Of the first one, all repositories are due.
+// update compares the result of a poll with the previous one, and marks the changed repositories as due. After
+// the first poll, all listed repositories are due.
 func (r *recentTracker) update(list []registry.RecentRepository) {
 	listed := make(map[string]registry.RecentRepository, len(list))
 	for _, now := range list {
@@ -55,7 +58,8 @@ func (r *recentTracker) update(list []registry.RecentRepository) {
 	maps.DeleteFunc(r.due, func(name string, _ dueRepository) bool { return listed[name].Name == "" })
 }
 
-// dueInOrder returns the due repositories. Those that were pulled come last, and else those first that waited longest.
+// dueInOrder returns the names of the due repositories in the order in which to read them. The repositories
+// that may only have been pulled come last. Otherwise, those that have waited longest come first.
 func (r *recentTracker) dueInOrder() []string {
 	rank := map[bool]int{true: 1}
 	return slices.SortedFunc(maps.Keys(r.due), func(x, y string) int {
@@ -65,23 +69,27 @@ func (r *recentTracker) dueInOrder() []string {
 	})
 }
 
-// WatchRecent queues the tags that were added or moved in headquarters' Harbor since the last sweep, until ctx ends.
+// WatchRecent queues the tags that are added or moved in headquarters' Harbor between sweeps, until ctx ends.
+// At any other site it returns at once.
 func (s *Sweeper) WatchRecent(ctx context.Context) {
 	if !s.Config.Headquarters() || s.Config.Registry.Type != registry.TypeHarbor {
 		return
 	}
+
 	tracker := recentTracker{due: map[string]dueRepository{}}
 	for pause := recentPollInterval; wait.Sleep(ctx, pause); {
 		pause = recentPollInterval
 		if !s.harborListsChanges.Load() || s.Comparing() || s.Checks.State().Err != nil {
 			continue
 		}
+
 		list, err := s.Registry.RecentRepositories(ctx)
 		if err != nil {
 			s.Logger.Debug("Harbor did not list which repositories changed", "error", err)
 			continue
 		}
 		tracker.update(list)
+
 		requests := 0
 		for _, name := range tracker.dueInOrder() {
 			if requests >= maxRecentRequests {
@@ -94,12 +102,15 @@ func (s *Sweeper) WatchRecent(ctx context.Context) {
 				s.Logger.Debug("a changed repository is left to the next sweep", "repository", name, "error", err)
 			}
 		}
+
+		// If one large repository has exceeded the limit, a longer pause keeps the average rate of requests.
 		pause = max(pause, recentPollInterval*time.Duration(requests)/maxRecentRequests)
 	}
 }
 
-// queueChanged queues the tags of a repository that differ from what this site has stored. It returns about how many
-// requests that took.
+// queueChanged queues the tags of a repository that are new, or that differ from both the stored state and the
+// record. name is the repository's name in the registry. It returns an estimate of the number of requests that
+// this causes.
 func (s *Sweeper) queueChanged(ctx context.Context, name string) (requests int, err error) {
 	repo, known := s.Names.CatalogName(name)
 	if !known || desired.OwnRepository(repo) || s.Registry.InProxyCache(repo) || !s.Baseline.HasBaseline(repo) {

@@ -15,18 +15,26 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// ReferrersEvery is in how many sweeps a registry with a referrers API is asked once for the referrers of
-// every ref: in each sweep for a part of them, since nothing shows that they changed. So a referrer without a
-// notification is found after that many intervals at the latest, and at once by a whole sweep. Only
-// Harbor shows that nothing changed: see changes.
+// Referrers are manifests that refer to an image, such as its signatures. A registry lists them either through the
+// referrers API, or in an index under a fallback tag, whose name contains the digest of the image. This file decides
+// for which refs a sweep has the referrers checked.
+
+// ReferrersEvery is the number of sweeps within which the referrers of every ref are checked once, in a
+// registry with a referrers API. Nothing shows there that referrers have changed, so each sweep checks a part
+// of the refs. A referrer for which no notification came is found after that many intervals at the latest, and
+// at once by a whole sweep. Only Harbor can show that a repository has not changed at all: see changeTracker.
 const ReferrersEvery = 12
 
-// requestsWithReferrers is about how many requests a worker needs for a ref and its referrers.
+// requestsWithReferrers is about how many requests a worker needs to check a ref and its referrers.
 const requestsWithReferrers = 3
 
-// queueCauseOf returns SweptWhole if a ref's referrers must be asked for, else Swept. Without a referrers API they
-// are in the fallback tags, whose digests change with them. With one, nothing shows a change: a sweep asks
-// for a part of the refs, and an urgent one for all.
+// queueCauseOf returns the cause with which a ref is queued: queue.SweptWhole if its referrers must be
+// checked, and otherwise queue.Swept. tags is the repository's list of tags, which is nil if it could not be
+// read. fallbacks contains the digest of each fallback tag, by the digest of its subject.
+//
+// Without a referrers API, the digests of the fallback tags change whenever the referrers do. With the API,
+// nothing shows a change. So a regular sweep checks a part of the refs, and an urgent sweep checks all that it
+// examines.
 func (s *Sweeper) queueCauseOf(ctx context.Context, rec *catalogv1.Record, tags, fallbacks map[string]string) queue.Cause {
 	if rec.GetDeleted() {
 		return queue.Swept
@@ -34,12 +42,16 @@ func (s *Sweeper) queueCauseOf(ctx context.Context, rec *catalogv1.Record, tags,
 	if tags == nil {
 		return queue.SweptWhole
 	}
+
+	// The fingerprint contains everything that the lists show about the referrers.
 	ref := catalog.RefOf(rec)
 	fingerprint := s.fallbackTagsUnder(ctx, rec, fallbacks)
 	s.probeReferrersAPI(ctx, rec)
 	if !s.hasReferrersAPI && len(rec.GetReferrers()) > 0 {
-		fingerprint += " signed" // so the loss of all fallback tags is a change, also after a start
+		// With this suffix, the loss of all fallback tags counts as a change, even after a restart.
+		fingerprint += " signed"
 	}
+
 	lastFingerprint, _ := s.referrerFingerprints.Get(ref)
 	s.referrerFingerprints.Remove(ref)
 	if fingerprint != "" {
@@ -52,22 +64,27 @@ func (s *Sweeper) queueCauseOf(ctx context.Context, rec *catalogv1.Record, tags,
 	return queue.Swept
 }
 
-// isReferrerCheckDue reports whether a ref's referrers and platforms are asked for in this sweep.
+// isReferrerCheckDue reports whether this sweep checks the referrers and the platforms of a ref. Each ref has
+// its turn once in ReferrersEvery rounds, unless Harbor shows that its repository has not changed.
 func (s *Sweeper) isReferrerCheckDue(ref catalog.Ref) bool {
 	return hashOf(ref.String())%ReferrersEvery == s.share.Number%ReferrersEvery && s.Changes.referrersMayHaveChanged(ref.Repository)
 }
 
+// hashOf returns a hash that spreads names evenly over sweeps. It stays the same over a restart.
 func hashOf(name string) uint32 {
 	h := fnv.New32a()
 	_, _ = io.WriteString(h, name)
 	return h.Sum32()
 }
 
-// fallbackTagsUnder lists the fallback tags of what is under a record, with the digests that they show.
+// fallbackTagsUnder returns a string that describes the fallback tags of all manifests under a record. It
+// contains a sorted "subject=digest" pair for each. fallbacks contains the digest of each fallback tag, by the
+// digest of its subject.
 func (s *Sweeper) fallbackTagsUnder(ctx context.Context, rec *catalogv1.Record, fallbacks map[string]string) string {
 	if len(fallbacks) == 0 {
 		return ""
 	}
+
 	var found []string
 	add := func(subject string) {
 		if served := fallbacks[subject]; served != "" {
@@ -78,25 +95,31 @@ func (s *Sweeper) fallbackTagsUnder(ctx context.Context, rec *catalogv1.Record, 
 		m, err := s.Content.ReadManifest(ctx, rec.GetRepository(), d)
 		return registry.Manifest(m), err
 	}
+
 	for _, target := range desired.Targets(rec) {
 		closure, err := s.Content.Closure(ctx, target, getManifest)
 		if err != nil {
-			add(target.GetDigest()) // what is under it is not known here
+			// The manifests under the target are not known at this site, so only the target itself is looked
+			// up.
+			add(target.GetDigest())
 			continue
 		}
 		for digest := range closure {
 			add(digest)
 		}
 	}
+
 	slices.Sort(found)
 	return strings.Join(slices.Compact(found), " ")
 }
 
-// probeReferrersAPI finds out, once a sweep, whether the registry may have a referrers API.
+// probeReferrersAPI sets s.hasReferrersAPI, with at most one request in each sweep. If the request fails, it
+// assumes that the registry has the API.
 func (s *Sweeper) probeReferrersAPI(ctx context.Context, rec *catalogv1.Record) {
 	if s.referrersAPIProbed {
 		return
 	}
+
 	has, err := s.Registry.HasReferrersAPI(ctx, rec.GetRepository(), rec.GetTarget().GetDigest())
 	if err != nil {
 		s.Logger.Debug("it is not known whether the registry has a referrers API", "error", err)

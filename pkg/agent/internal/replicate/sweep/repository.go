@@ -15,7 +15,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// sweepRepository sweeps all tags of a repository, and all of its records.
+// sweepRepository compares the tags of one repository with its records, and queues the refs that may differ.
+// It postpones the repository if the queue is too full for it.
 func (s *Sweeper) sweepRepository(ctx context.Context, repo string) {
 	defer func(d depth) { s.depth = d }(s.depth)
 	s.depth = max(s.depth, s.owedDepth[repo])
@@ -29,6 +30,7 @@ func (s *Sweeper) sweepRepository(ctx context.Context, repo string) {
 		s.sweepUnchangedRepository(ctx, repo)
 		return
 	}
+
 	tags, err := s.listTags(ctx, repo)
 	if local.IsClosed(err) {
 		for ref := range s.Desired.Catalog().Refs(repo) { // so that they are reported
@@ -37,11 +39,14 @@ func (s *Sweeper) sweepRepository(ctx context.Context, repo string) {
 		s.noteRead(repo)
 		return
 	}
+
 	s.current = s.compareNames(repo, tags)
 	if err == nil && !s.current.isQuiet && s.current.differences > fewDifferences && s.isQueueFull() {
 		s.postpone(repo)
 		return
 	}
+
+	// The records are swept even if the tags could not be listed.
 	var fallbacks map[string]string
 	if err == nil {
 		s.current.hasPullRules = s.needsPullRuleCheck(ctx, repo)
@@ -49,6 +54,7 @@ func (s *Sweeper) sweepRepository(ctx context.Context, repo string) {
 	}
 	err = cmp.Or(err, s.sweepRecords(ctx, repo, fallbacks))
 	delete(s.quietChecksums, repo)
+
 	if err != nil {
 		if s.depth != depthRegular {
 			s.owedDepth[repo] = s.depth
@@ -56,6 +62,7 @@ func (s *Sweeper) sweepRepository(ctx context.Context, repo string) {
 		s.noteFailure(ctx, repo, err)
 		return
 	}
+
 	if !s.current.foundWork && s.depth != depthWhole {
 		s.quietChecksums[repo] = s.current.checksum
 	}
@@ -63,7 +70,8 @@ func (s *Sweeper) sweepRepository(ctx context.Context, repo string) {
 	s.noteRead(repo)
 }
 
-// sweepRecords sweeps the records of the repository that was just listed.
+// sweepRecords sweeps the records of the repository whose listing is in s.current. fallbacks is the result of
+// sweepTags.
 func (s *Sweeper) sweepRecords(ctx context.Context, repo string, fallbacks map[string]string) error {
 	snap := s.Desired.Catalog()
 	for ref, revision := range snap.Refs(repo) {
@@ -71,11 +79,14 @@ func (s *Sweeper) sweepRecords(ctx context.Context, repo string, fallbacks map[s
 		if _, listed := s.current.tags[ref.Tag]; s.current.isQuiet && !(due && listed) {
 			continue
 		}
+
 		rec, _ := snap.Get(ref)
 		if err := s.sweepRecord(ctx, rec, due, fallbacks); err != nil {
 			return err
 		}
 	}
+
+	// A quick sweep also checks the tags that are likely to have moved.
 	for _, rec := range s.current.movable {
 		s.pace.Asked++
 		s.Queue.AddFor(queue.KeyOf(catalog.RefOf(rec)), queue.Swept)
@@ -83,7 +94,8 @@ func (s *Sweeper) sweepRecords(ctx context.Context, repo string, fallbacks map[s
 	return nil
 }
 
-// listTags lists all tags of a repository, with the digests that they show. An empty one is not known.
+// listTags returns all tags of a repository with their digests. A digest is empty if the list does not show
+// it. A repository that does not exist has no tags.
 func (s *Sweeper) listTags(ctx context.Context, repo string) (map[string]string, error) {
 	if err := s.unread[repo]; err != nil {
 		return nil, err // found a moment ago
@@ -91,6 +103,7 @@ func (s *Sweeper) listTags(ctx context.Context, repo string) (map[string]string,
 	if err := s.pace.Wait(ctx, 1); err != nil {
 		return nil, err
 	}
+
 	tags, err := s.readTags(ctx, repo)
 	if errors.Is(err, registry.ErrNotFound) {
 		return map[string]string{}, nil // the repository was deleted meanwhile, or has no tag left
@@ -98,6 +111,8 @@ func (s *Sweeper) listTags(ctx context.Context, repo string) (map[string]string,
 	return tags, err
 }
 
+// readTags requests the list of a repository's tags. A whole sweep and the first sweep read only the names.
+// Other sweeps also read the digests, if the registry lists them.
 func (s *Sweeper) readTags(ctx context.Context, repo string) (map[string]string, error) {
 	if s.depth != depthWhole && !s.isFirstSweep {
 		tags, err := s.Registry.TagDigests(ctx, repo)
@@ -106,6 +121,7 @@ func (s *Sweeper) readTags(ctx context.Context, repo string) (map[string]string,
 		}
 		return tags, err
 	}
+
 	tags := map[string]string{}
 	for tag, err := range s.Registry.Tags(ctx, repo) {
 		if err != nil {
@@ -116,8 +132,11 @@ func (s *Sweeper) readTags(ctx context.Context, repo string) (map[string]string,
 	return tags, nil
 }
 
-// sweepTags puts the tags of a repository into the queue that the catalog does not know. It returns the
-// digest that each fallback tag shows, by subject. One that can't be read delays no other.
+// sweepTags handles the listed tags of a repository that have no record: hold tags, fallback tags and, at
+// headquarters, tags that may need to be published.
+//
+// It returns the digest of each fallback tag, by the digest of its subject. If a fallback tag can't be read,
+// it continues with the other tags, and returns the first such error at the end.
 func (s *Sweeper) sweepTags(ctx context.Context, repo string, tags map[string]string) (fallbacks map[string]string, firstErr error) {
 	fallbacks = map[string]string{}
 	for tag, served := range tags {
@@ -125,16 +144,19 @@ func (s *Sweeper) sweepTags(ctx context.Context, repo string, tags map[string]st
 		if s.isFirstSweep {
 			s.Reconciler.Index(ctx, ref)
 		}
+
 		subject, isFallback := registry.IsFallbackTag(tag)
 		if s.current.isQuiet && !isFallback && !s.isDue(ref, 0) {
 			continue
 		}
+
 		if registry.IsHoldTag(tag) {
 			if err := s.Holds.ObserveHoldTag(ctx, ref, func() (string, error) { return s.readHoldTag(ctx, ref, served) }); err != nil {
 				s.Logger.Debug("a hold can't be read", "ref", ref.String(), "error", err)
 			}
 			continue
 		}
+
 		if isFallback {
 			digest, err := s.readFallbackTag(ctx, ref, served)
 			if ctx.Err() != nil {
@@ -142,12 +164,15 @@ func (s *Sweeper) sweepTags(ctx context.Context, repo string, tags map[string]st
 			}
 			if err != nil {
 				firstErr = cmp.Or(firstErr, fmt.Errorf("reading %s: %w", ref, err))
-				digest = fmt.Sprint("not read in sweep ", s.number) // differs from the last sweep's
+				// This placeholder differs from the value of any other sweep, so the referrers count as
+				// changed.
+				digest = fmt.Sprint("not read in sweep ", s.number)
 			}
 			fallbacks[subject] = digest
 			s.Registry.NoteSubject(repo, subject)
 			continue
 		}
+
 		if s.current.hasRecord[tag] || !s.Config.Headquarters() {
 			continue
 		}
@@ -155,10 +180,13 @@ func (s *Sweeper) sweepTags(ctx context.Context, repo string, tags map[string]st
 			return nil, err
 		}
 	}
+
 	if !s.Config.Headquarters() || s.current.isQuiet || s.depth == depthQuick {
 		return fallbacks, firstErr
 	}
-	// An old image whose tag was deleted is forgotten.
+
+	// Queue the old tags that have been deleted, so that their stored states are removed. A tag is old if the
+	// registry had it before the agent was installed.
 	err := s.Refs.EachOf(repo, func(tag string, st refs.Stored) bool {
 		if _, listed := tags[tag]; st.IsOld() && !listed {
 			s.Queue.AddFor(queue.Key{Repository: repo, Tag: tag}, queue.Swept)
@@ -168,7 +196,9 @@ func (s *Sweeper) sweepTags(ctx context.Context, repo string, tags map[string]st
 	return fallbacks, cmp.Or(firstErr, err)
 }
 
-// readFallbackTag returns the digest of a fallback tag.
+// readFallbackTag returns the digest of a fallback tag. served is its digest in the list of tags, or empty. If
+// the list has no digest and the tag is not due, it returns the digest that an earlier sweep has read, or a
+// placeholder.
 func (s *Sweeper) readFallbackTag(ctx context.Context, ref catalog.Ref, served string) (digest string, err error) {
 	switch last, _ := s.fallbackDigests.Peek(ref); {
 	case served != "":
@@ -187,14 +217,17 @@ func (s *Sweeper) readFallbackTag(ctx context.Context, ref catalog.Ref, served s
 	return digest, nil
 }
 
-// sweepTagWithoutRecord puts a tag of headquarters into the queue that the catalog does not know, unless the lists show
-// that there is nothing to do. One that this site does not know either was pushed since the last sweep, so it
-// does not wait behind all old tags.
+// sweepTagWithoutRecord queues a tag of headquarters that has no record, unless the lists show that there is
+// nothing to do. served is the tag's digest in the list, or empty.
+//
+// If the store has no state for the tag either, it was pushed since the last sweep. It then gets a higher
+// priority, so that it does not wait behind all the old tags from before the agent was installed.
 func (s *Sweeper) sweepTagWithoutRecord(ctx context.Context, ref catalog.Ref, served string) error {
 	stored, err := s.Refs.Stored(ref)
 	if err != nil {
 		return err
 	}
+
 	isNew := !stored.Known && s.Baseline.HasBaseline(ref.Repository) && s.Desired.Publishes(ref)
 	pushed := isNew || stored.Known && !stored.IsOld() && s.Desired.Publishes(ref)
 	if !pushed && served == "" && !s.isDue(ref, 0) {
@@ -205,9 +238,11 @@ func (s *Sweeper) sweepTagWithoutRecord(ctx context.Context, ref catalog.Ref, se
 			return err
 		}
 	}
+
 	if pushed {
 		s.notePush()
 	}
+
 	if err := s.pace.Wait(ctx, 1); err != nil {
 		return err
 	}
@@ -219,7 +254,8 @@ func (s *Sweeper) sweepTagWithoutRecord(ctx context.Context, ref catalog.Ref, se
 	return nil
 }
 
-// sweepRecord puts a ref of the catalog into the queue, unless the lists show that there is nothing to do.
+// sweepRecord queues the ref of a record, unless the lists show that there is nothing to do. due is the result
+// of isDue for the ref, and fallbacks is the result of sweepTags.
 func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bool, fallbacks map[string]string) error {
 	ref := catalog.RefOf(rec)
 	tags := s.current.tags
@@ -272,15 +308,16 @@ func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bo
 	return nil
 }
 
-// mayDiffer reports whether a listed tag is known to differ from its record, or did so before.
+// mayDiffer reports whether a listed tag differs from its record according to the list, or was found to differ
+// before. served is the tag's digest in the list, or empty.
 func (s *Sweeper) mayDiffer(rec *catalogv1.Record, served string) bool {
 	ref := catalog.RefOf(rec)
 	return rec.GetDeleted() || served != "" && served != catalog.TagDigest(rec) || s.Config.Headquarters() && catalog.Optional(rec) ||
 		s.Refs.Pending(ref) != nil || s.Desired.Catalog().Deletion(ref, s.Config.Site) != nil
 }
 
-// sweepMissing puts a ref of the catalog into the queue whose tag the registry does not list, unless it
-// should be missing and this site knows that.
+// sweepMissing handles a record whose tag the registry does not list. It queues the ref, unless the tag should
+// be missing and the stored state already agrees with that.
 func (s *Sweeper) sweepMissing(ref catalog.Ref, rec *catalogv1.Record, due bool) error {
 	if key := queue.KeyOf(ref); s.Refs.Pending(ref).GetDigest() != "" && s.Queue.WaitsFor(key, queue.Thaw) {
 		s.Queue.Add(key) // a frozen tag was lost, which must not wait for the end of the freeze
@@ -310,8 +347,9 @@ func (s *Sweeper) sweepMissing(ref catalog.Ref, rec *catalogv1.Record, due bool)
 	return err
 }
 
-// CheckPlatforms checks that the registry still has the manifests under an index that it shows. A clean-up
-// that deletes untagged manifests takes them, and the tag shows the same digest as before.
+// CheckPlatforms checks that the registry still has the manifests of all platforms under the index of a
+// record, and starts a repair if one is missing. A clean-up that deletes untagged manifests removes them,
+// while the tag keeps its digest.
 func (s *Sweeper) CheckPlatforms(ctx context.Context, rec *catalogv1.Record) error {
 	repo := rec.GetRepository()
 	target := rec.GetTarget()
@@ -336,7 +374,8 @@ func (s *Sweeper) CheckPlatforms(ctx context.Context, rec *catalogv1.Record) err
 	return ctx.Err()
 }
 
-// readHoldTag returns the digest of a hold's tag. Only Harbor's list has shown it.
+// readHoldTag returns the digest of a hold tag. served is its digest in the list of tags, which only Harbor
+// provides. If served is empty, it asks the registry.
 func (s *Sweeper) readHoldTag(ctx context.Context, ref catalog.Ref, served string) (string, error) {
 	if served != "" {
 		return served, nil

@@ -8,22 +8,23 @@ import (
 )
 
 const (
-	// maxTagsPerSecond is how many tags a sweep asks for in a second on average at most.
+	// maxTagsPerSecond limits the average number of tags that a sweep requests per second.
 	maxTagsPerSecond = 100
-	// minShare is how many tags a sweep may always ask for, however short the interval.
+	// minShare is the number of tags that a sweep may always request, however short the interval is.
 	minShare = 1000
 )
 
-// share spreads the requests for the tags of a large registry over several sweeps, which make a round. Each
-// sweep still lists all tags, so new and missing ones are found at once. Only a tag that moved without a
-// notification is found later, when its turn comes.
+// share selects the tags that a regular sweep requests. It spreads the requests for the tags of a large
+// registry over several sweeps, which together make a round. Each sweep still lists all tags, so it finds new
+// and missing tags at once. Only a tag that has moved without a notification is found later, when its turn
+// comes.
 type share struct {
 	limit       int  // tags that a sweep asks for at most
 	includesAll bool // this sweep asks for all tags, however many
 	round
 }
 
-// round is the state of a share.
+// round is the progress of the current round. It is stored as JSON, so that a restart continues the round.
 type round struct {
 	Tags        int       // that were found so far in this sweep
 	Part, Parts uint32    // this sweep, and how many there are
@@ -32,11 +33,13 @@ type round struct {
 	Since       time.Time // all tags were asked for since then; zero: not yet
 }
 
+// newShare returns a share for sweeps that spread their requests over the given time.
 func newShare(e *env.Env, spread time.Duration) share {
 	return share{limit: env.Bound(e, max(minShare, int(maxTagsPerSecond*spread.Seconds())))}
 }
 
-// begin begins a sweep. A whole one asks for all tags.
+// begin starts a sweep. If it is the first sweep of a round, the round is planned for the number of tags that
+// the previous sweep has found. If whole is set, the sweep requests all tags, and is a round of its own.
 func (r *share) begin(whole bool) {
 	if whole || r.Part == 0 {
 		r.Part = 0
@@ -46,16 +49,16 @@ func (r *share) begin(whole bool) {
 			r.Parts = uint32(max(1, (r.Tags+r.limit-1)/r.limit)) //nolint:gosec // no registry has so many tags
 		}
 	}
+
 	r.Tags = 0
 	r.includesAll = whole
 }
 
-// isOutgrown reports whether this sweep has found far more tags than the round was planned for, as after a site was filled.
-// Then it asks for no more of them, and a new round begins.
+// isOutgrown reports whether this sweep has found more than twice as many tags as the round was planned for,
+// for example after a new site was filled. The sweep then requests no more tags, and a new round begins.
 func (r *share) isOutgrown() bool { return !r.includesAll && r.Tags > 2*r.limit*int(max(r.Parts, 1)) }
 
-// includes reports whether this sweep asks for a tag of a repository with so many tags. The tags of a repository take their
-// turn together unless they are many, since their stored states lie together on the disk.
+// includes reports whether this sweep requests a tag. tags is the number of tags in its repository.
 func (r *share) includes(ref catalog.Ref, tags int) bool {
 	name := ref.Repository
 	if tags > r.limit/10 {
@@ -64,7 +67,7 @@ func (r *share) includes(ref catalog.Ref, tags int) bool {
 	return !r.isOutgrown() && (r.Parts <= 1 || hashOf(name)/ReferrersEvery%r.Parts == r.Part)
 }
 
-// end ends a sweep that the registry answered.
+// end completes a sweep during which the registry has answered, and advances the round.
 func (r *share) end() {
 	if r.isOutgrown() {
 		r.Part = 0

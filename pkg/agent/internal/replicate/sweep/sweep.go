@@ -1,5 +1,8 @@
-// Package sweep compares a whole registry with the catalog at an interval, and queues the refs that may differ.
-// It changes no tag itself, but has the holds reconciled.
+// Package sweep regularly compares all tags of a registry with the catalog, and queues the refs that may
+// differ. One such comparison is a sweep. It finds the changes for which no notification came.
+//
+// A sweep changes no tag itself: the reconciler's workers process the queued refs. At its end, a sweep runs a
+// pass of holds.Reconciler. DESIGN.md explains which tags a sweep checks, and when.
 package sweep
 
 import (
@@ -26,12 +29,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// minSweepPause is the least time between two sweeps.
+// minSweepPause is the minimum time between two sweeps.
 const minSweepPause = 2 * time.Second
 
-// Run compares the whole registry with the catalog: at the start, at an interval, and after the
-// registry was unavailable. Notifications make fanout fast; the sweep finds what they missed. What one sweep
-// could not read is soon tried again alone.
+// Run sweeps the registry until ctx ends: at the start, at an interval, and after the registry was
+// unavailable. If a sweep can't read some repositories, only those are tried again soon.
 func (s *Sweeper) Run(ctx context.Context) {
 	defer s.baselineLists.Wait()
 	if !s.makeFirstBaseline(ctx) || !s.Node.WaitForCatalog(ctx) {
@@ -40,6 +42,7 @@ func (s *Sweeper) Run(ctx context.Context) {
 	s.Node.UnlessSuspended(ctx, s.sweepForever)
 }
 
+// sweepForever runs sweeps and the retries between them, until ctx ends. The first sweep is urgent.
 func (s *Sweeper) sweepForever(ctx context.Context) {
 	s.loadProgress()
 	urgent := true
@@ -110,12 +113,14 @@ func (s *Sweeper) sweepForever(ctx context.Context) {
 	}
 }
 
-// reportCost reports what a sweep has cost, and how old the knowledge of the registry is.
+// reportCost publishes the cost of a sweep. If the sweep has covered all repositories, it also publishes the
+// time since which every tag has been compared.
 func (s *Sweeper) reportCost(err error, took time.Duration) {
 	s.Counts.Sweep.Observe(took.Seconds())
 	if err != nil && UnreadOf(err) == nil {
 		return
 	}
+
 	s.Checks.Update(func(r *local.RegistryState) {
 		r.Sweep = local.SweepCost{Requests: s.requests, Took: took, Tags: s.share.Tags, Sweeps: int(s.share.Parts)}
 		if !IsListingFailure(err) && !s.skipped && len(s.postponed) == 0 {
@@ -124,15 +129,16 @@ func (s *Sweeper) reportCost(err error, took time.Duration) {
 	})
 }
 
-// The steps of the comparison after a start, an outage or a loss of the registry. Earlier results don't count then.
+// These are the steps of the comparison that follows a start, an outage or a loss of the registry. Until it is
+// complete, the results of earlier sweeps do not count.
 const (
 	stepSweeping int32 = iota // the sweep has not ended
 	stepQueued                // workers check the tags that it has queued
 	stepCompared
 )
 
-// Comparing reports whether the registry may lack images that are not pending yet, since it was not compared with
-// the catalog after the start, an outage or a loss.
+// Comparing reports whether the comparison after a start, an outage or a loss is still in progress. Until it
+// ends, the registry may lack images that are not marked as pending yet. It is safe for concurrent use.
 func (s *Sweeper) Comparing() bool {
 	step := &s.comparisonStep
 	if step.Load() == stepQueued && !s.Queue.HasSwept() {
@@ -141,79 +147,97 @@ func (s *Sweeper) Comparing() bool {
 	return s.Registry != nil && step.Load() != stepCompared
 }
 
-// Sweeper compares the registry with the catalog and puts what may differ into the queue. Where nothing
-// changed it sends few requests, spread over time: a list of tags for each repository, and one request for
-// each tag of its share, which in a small registry is all of them: see share. Harbor shows in a few
-// requests what changed: see changes. Referrers are asked for only if something suggests that they changed:
-// see queueCauseOf. One sweep runs at a time.
+// Sweeper compares the registry with the catalog, and queues the refs that may differ. One sweep runs at a
+// time.
+//
+// If nothing has changed, a sweep sends few requests, and spreads them over time:
+//
+//   - It lists the tags of each repository. Harbor shows in a few requests which repositories have changed, so
+//     the others are skipped there: see changeTracker.
+//   - It requests each tag of its share. In a small registry, the share is all tags: see share.
+//   - It has referrers checked only if they may have changed: see queueCauseOf.
 type Sweeper struct {
 	Deps
+
 	// Spread is the time over which the requests of a sweep are spread.
 	Spread time.Duration
-	// listTimeout is how long a sweep waits for the next list of a baseline to end.
+	// listTimeout is how long a sweep waits for the next list of a baseline to finish.
 	listTimeout time.Duration
-	// baselineLists are the lists of baselines that are in progress, also those of earlier sweeps.
+
+	// baselineLists tracks the running lists of baselines, including those that earlier sweeps have started.
 	baselineLists sync.WaitGroup
-	// comparisonStep is the step of the last urgent sweep.
+	// comparisonStep is the step that the comparison of the last urgent sweep has reached.
 	comparisonStep atomic.Int32
-	// harborListsChanges: the last sweep found a Harbor whose list of repositories shows changes.
+	// harborListsChanges is set if the last sweep has found a Harbor whose list of repositories reflects
+	// changes.
 	harborListsChanges atomic.Bool
-	// number of this sweep.
+
+	// number counts the sweeps since the start, including the current one.
 	number uint32
 	// requests of the last sweep, and of the last whole one.
 	requests, lastSweepRequests int
-	// share is the part of the tags that this sweep asks for.
+	// share selects the tags that a regular sweep requests.
 	share share
-	// Changes is what Harbor shows of its repositories.
+	// Changes tracks which repositories of a Harbor have changed.
 	Changes changeTracker
-	// referrerFingerprints is what suggested the state of a ref's referrers when these were last asked for, if anything did.
+
+	// referrerFingerprints contains what the lists showed about the referrers of each ref when it was last
+	// examined. See queueCauseOf.
 	referrerFingerprints lru.Cache[catalog.Ref, string]
-	// fallbackDigests has the digest that a fallback tag showed.
+	// fallbackDigests contains the digest that each fallback tag had when it was last read.
 	fallbackDigests lru.Cache[catalog.Ref, string]
-	// quietChecksums has the sums of the repositories in which the lists showed nothing to do: see listing.
+	// quietChecksums contains the listing.checksum of each repository in which the last sweep found nothing to
+	// do.
 	quietChecksums map[string]uint64
-	// sweptRevision is the revision at which the last sweep began.
+	// sweptRevision is the revision that the catalog had when the last sweep began.
 	sweptRevision uint64
-	// losses is the number of losses of the registry before the last whole sweep.
+	// losses is the number of losses of the registry, such as wipes and restores, before the last whole sweep.
 	losses int
+	// stored is the progress that is kept over a restart.
 	stored progress
-	// unread has the errors of what this sweep can't read, by repository; "" is the list of repositories.
+
+	// unread contains the errors of the repositories that this sweep can't read. The key "" stands for the
+	// list of repositories.
 	unread map[string]error
-	// unreadBefore is unread of the sweep before.
+	// unreadBefore is the value that unread had in the previous sweep.
 	unreadBefore map[string]error
-	// owedDepth are the repositories that an urgent sweep did not read, so that the next one must be as deep for them.
+	// owedDepth contains the repositories that an urgent sweep did not read, with the depth of that sweep.
+	// Their next sweep must be at least as deep.
 	owedDepth map[string]depth
-	// postponed are the repositories that were not swept, since the queue was full. draining: it is their turn.
+	// postponed is the set of repositories that were not swept, usually because the queue was full.
 	postponed map[string]bool
-	draining  bool
+	// draining is set while drain is sweeping the postponed repositories.
+	draining bool
 
-	// The rest is about the sweep in progress.
+	// The remaining fields describe the sweep in progress.
 
+	// pace counts the requests, and spreads them over time.
 	pace *wait.Pace
-	// isFirstSweep: this site, below headquarters, has no record of an earlier sweep.
+	// isFirstSweep is set if this site is below headquarters, and has never completed a sweep.
 	isFirstSweep bool
-	// depth is regular, unless notifications may have been missed.
+	// depth is depthRegular, unless notifications may have been missed.
 	depth depth
 	// changedAfter is the revision after which records count as changed.
 	changedAfter uint64
-	// siblingBudget is what is left of maxSiblingTags.
+	// siblingBudget is how many of maxSiblingTags this sweep may still request.
 	siblingBudget int
-	// busy are the repositories with refs that wait for something.
+	// busy is the set of repositories that have pending refs or open deletions.
 	busy map[string]bool
-	// current is the repository that is being swept.
+	// current describes the repository that is being swept.
 	current listing
 	// referrersAPIProbed: it is known whether the registry may have a referrers API, and hasReferrersAPI says so.
 	referrersAPIProbed, hasReferrersAPI bool
-	// missing are refs that the registry should show and does not list. They go into the queue together at
-	// the end, so that many deletions are seen to be many.
+	// missing contains the records whose tags should exist, but are not listed. They are queued together at
+	// the end, so that a mass deletion can be recognized as such.
 	missing []*catalogv1.Record
-	// skipped: below headquarters, something could not be read. It is not in unread.
+	// skipped is set if a site below headquarters could not read something. Such errors are not in unread.
 	skipped bool
-	// unavailableErr is the error of a registry that does not answer. It gets no more requests in this sweep.
+	// unavailableErr is set if the registry does not answer. It then gets no more requests in this sweep.
 	unavailableErr error
 }
 
-// maxRemembered bounds the refs and fallback tags in memory. The others cost more requests when it is their turn.
+// maxRemembered is the capacity of referrerFingerprints and fallbackDigests. An entry that was evicted costs
+// additional requests when its turn comes.
 const maxRemembered = 30_000
 
 // New returns a Sweeper that has not swept yet.
@@ -236,30 +260,37 @@ func New(deps Deps) *Sweeper {
 	}
 }
 
-// Sweep puts every ref that the registry or the catalog has into the queue, unless nothing can have changed.
-// What it can't read delays nothing else, and is returned as an unreadError. Another error means that the
-// registry does not answer. At headquarters the baseline comes first, so that old tags are not taken for
-// pushes.
+// Sweep runs one sweep. It queues every ref of the registry or the catalog that may have changed. An urgent
+// sweep is quick or whole (see depth), and does not spread its requests over time.
+//
+// A repository that can't be read does not delay the others, and is reported in an unreadError. Any other
+// error means that the sweep has failed as a whole, usually because the registry does not answer.
+//
+// At headquarters, the baselines are listed first, so that old tags are not mistaken for pushes.
 func (s *Sweeper) Sweep(ctx context.Context, urgent bool) error {
 	_, err := s.Store.Value(history.BaselineKey)
 	neverSwept := errors.Is(err, store.ErrNotFound)
 	if err != nil && !neverSwept {
 		return err
 	}
+
 	s.isFirstSweep = neverSwept && !s.Config.Headquarters()
 	s.Begin(urgent)
 	if _, err := s.CheckMarker(ctx); err != nil {
 		s.noteFailure(ctx, registry.MarkerRepository, fmt.Errorf("checking the marker: %w", err))
 	}
+
 	losses, head := s.Baseline.LastLoss().Losses, s.Desired.Catalog().Position().GetRevision()
 	s.chooseDepth(neverSwept)
 	s.readRepositoryStates(ctx)
+
 	if err := s.sweepRepositories(ctx, s.discoverRepositories(ctx)); err != nil {
 		return err
 	}
 	s.queueMissing()
 	s.requests = s.pace.Asked
 	s.lastSweepRequests = s.pace.Asked
+
 	if err := s.Publisher.DropOrphanedDeletions(ctx); err != nil && ctx.Err() == nil {
 		s.Logger.Warn("deletions of removed sites stay listed until the next sweep", "error", err)
 	}
@@ -267,6 +298,7 @@ func (s *Sweeper) Sweep(ctx context.Context, urgent bool) error {
 		s.unread = map[string]error{}
 		return s.unavailableErr
 	}
+
 	if err := s.Holds.Reconcile(ctx, urgent); err != nil {
 		s.Logger.Warn("holds are released at the next sweep", "error", err)
 	}
@@ -279,8 +311,8 @@ func (s *Sweeper) Sweep(ctx context.Context, urgent bool) error {
 	return s.unreadErr()
 }
 
-// sweepRepositories sweeps the given repositories and those of all records. Those that the last sweep could
-// not read come last, since each may take long again.
+// sweepRepositories sweeps the given repositories, and all repositories that have records. It returns an error
+// only if ctx has ended.
 func (s *Sweeper) sweepRepositories(ctx context.Context, repos []string) error {
 	repos = slices.AppendSeq(repos, s.Desired.Catalog().Repositories("**"))
 	swept := map[string]bool{}
@@ -289,6 +321,7 @@ func (s *Sweeper) sweepRepositories(ctx context.Context, repos []string) error {
 			continue
 		}
 		swept[repo] = true
+
 		if s.unreadBefore[repo] != nil {
 			continue
 		}
@@ -298,6 +331,8 @@ func (s *Sweeper) sweepRepositories(ctx context.Context, repos []string) error {
 		}
 	}
 	maps.DeleteFunc(s.quietChecksums, func(repo string, _ uint64) bool { return !swept[repo] })
+
+	// The repositories that the last sweep could not read come last, because each may take a long time again.
 	deadline := time.Now().Add(maxRetryTime)
 	for repo, lastErr := range s.unreadBefore {
 		if !swept[repo] {
@@ -316,7 +351,8 @@ func (s *Sweeper) sweepRepositories(ctx context.Context, repos []string) error {
 	return nil
 }
 
-// Begin prepares the state of a new sweep.
+// Begin resets the state for a new sweep. An urgent sweep begins as a whole one, which chooseDepth may reduce
+// to a quick one.
 func (s *Sweeper) Begin(urgent bool) {
 	s.depth = depthRegular
 	s.referrersAPIProbed = false
@@ -326,6 +362,7 @@ func (s *Sweeper) Begin(urgent bool) {
 	if urgent {
 		s.depth = depthWhole
 	}
+
 	s.unreadBefore = s.unread
 	s.unread = map[string]error{}
 	s.skipped = false
@@ -335,12 +372,14 @@ func (s *Sweeper) Begin(urgent bool) {
 	s.pace.Rushed = urgent
 }
 
-// end ends a sweep that the registry answered, and that began at a revision and after some losses of the registry.
+// end completes a sweep during which the registry has answered, and stores the progress. revision and losses
+// are the catalog's revision and the number of the registry's losses when the sweep began.
 func (s *Sweeper) end(revision uint64, losses int) {
 	s.sweptRevision = revision
 	if s.depth == depthWhole && s.Config.Mode != config.ModeShadow {
 		s.losses = losses
-		s.Refs.OldChanged.Set() // a crash may have left an old count
+		// Have the old tags counted again, because a crash may have left an outdated count.
+		s.Refs.OldChanged.Set()
 	}
 	if s.depth != depthQuick {
 		s.share.end()
@@ -348,7 +387,8 @@ func (s *Sweeper) end(revision uint64, losses int) {
 	s.saveProgress()
 }
 
-// queueMissing queues the missing refs, oldest first.
+// queueMissing queues the refs in s.missing, oldest first. It marks all of them as pending before it queues
+// any, so that the workers put their tags in the right order.
 func (s *Sweeper) queueMissing() {
 	slices.SortFunc(s.missing, func(a, b *catalogv1.Record) int { return catalog.CompareAge(b, a) })
 	for _, rec := range s.missing {

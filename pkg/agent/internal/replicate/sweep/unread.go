@@ -12,13 +12,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 )
 
-// unreadError lists what a sweep could not read of a registry that answers. Everything else was read.
+// unreadError is the error of a sweep that could not read some parts of a registry that answers. Everything
+// else was read.
 type unreadError struct {
-	// parts are errors by repository; "" is the list of repositories.
+	// parts contains the errors by repository. The key "" stands for the list of repositories.
 	parts map[string]error
 }
 
-// Error returns the first error, and how many there are besides it.
+// Error returns the text of the first error, and how many others there are.
 func (e *unreadError) Error() string {
 	text := e.Unwrap().Error()
 	if len(e.parts) > 1 {
@@ -27,28 +28,30 @@ func (e *unreadError) Error() string {
 	return text
 }
 
-// Unwrap returns the error of the first part.
+// Unwrap returns the error of the part whose name sorts first.
 func (e *unreadError) Unwrap() error { return e.parts[slices.Min(slices.Collect(maps.Keys(e.parts)))] }
 
-// UnreadOf returns the unreadError in err, or nil.
+// UnreadOf returns the unreadError that err wraps, or nil if there is none.
 func UnreadOf(err error) *unreadError {
 	var e *unreadError
 	errors.As(err, &e)
 	return e
 }
 
-// IsListingFailure reports whether a sweep with this error could not even list the repositories of the registry.
+// IsListingFailure reports whether the error of a sweep means that it could not even list the repositories of
+// the registry.
 func IsListingFailure(err error) bool {
 	e := UnreadOf(err)
 	return err != nil && (e == nil || e.parts[""] != nil)
 }
 
-// readAttempts is how often a part that fails is tried before the agent counts as ready without it. One that is
-// refused is tried once.
+// readAttempts is how often a part that is temporarily unavailable is tried before the agent counts as ready
+// without it. A part that the registry refuses is tried only once.
 const readAttempts = 3
 
-// allowsReadiness reports whether the rest is all that can be read now, after so many failed sweeps before this
-// one.
+// allowsReadiness reports whether the agent may count as ready although these parts were not read, because
+// each was refused or has used up its attempts. failures is the number of sweeps that have failed before this
+// one. It returns false if e is nil.
 func (e *unreadError) allowsReadiness(failures int) bool {
 	if e == nil {
 		return false
@@ -61,14 +64,15 @@ func (e *unreadError) allowsReadiness(failures int) bool {
 	return true
 }
 
-// maxRetryTime bounds the time that one sweep spends on what an earlier one could not read: each try may take a
-// minute.
+// maxRetryTime limits the time that one sweep spends on the parts that an earlier sweep could not read. A
+// single attempt may take a minute.
 const maxRetryTime = time.Minute
 
-// errListReadable means that the list of repositories can be read again, so a whole sweep is due.
+// errListReadable means that the list of repositories can be read again, so a complete sweep is due.
 var errListReadable = errors.New("the list of repositories can be read again")
 
-// noteFailure notes that a part can't be read, and whether the registry does not answer at all.
+// noteFailure records that a part of the registry can't be read. The part is a repository, or "" for the list
+// of repositories. If the registry does not even answer a ping, it also sets s.unavailableErr.
 func (s *Sweeper) noteFailure(ctx context.Context, part string, err error) {
 	if errors.Is(err, registry.ErrUnavailable) && s.unavailableErr == nil {
 		pctx, cancel := context.WithTimeout(ctx, local.CheckEvery)
@@ -77,8 +81,10 @@ func (s *Sweeper) noteFailure(ctx context.Context, part string, err error) {
 			s.unavailableErr = err
 		}
 	}
+
 	if !s.Config.Headquarters() && part != registry.MarkerRepository {
-		// Below headquarters a sweep only looks for blobs to mount. Each ref reports its own failure.
+		// Below headquarters, this does not fail the sweep. Each ref reports its own failure, and other
+		// repositories are only read to find blobs to mount.
 		s.skipped = true
 		s.Logger.Debug("a sweep could not read everything", "repository", part, "error", err)
 		return
@@ -86,7 +92,7 @@ func (s *Sweeper) noteFailure(ctx context.Context, part string, err error) {
 	s.unread[part] = err
 }
 
-// unreadErr returns what could not be read as an error.
+// unreadErr returns an unreadError for the parts that this sweep could not read, or nil if there are none.
 func (s *Sweeper) unreadErr() error {
 	if len(s.unread) == 0 {
 		return nil
@@ -94,8 +100,8 @@ func (s *Sweeper) unreadErr() error {
 	return &unreadError{maps.Clone(s.unread)}
 }
 
-// retryUnread reads what the last sweep could not read, and nothing else. It returns errListReadable if a whole
-// sweep is needed instead.
+// retryUnread reads only the parts that the last sweep could not read. It returns errListReadable if a
+// complete sweep is needed instead.
 func (s *Sweeper) retryUnread(ctx context.Context) error {
 	number := s.number
 	share := s.share
@@ -109,6 +115,7 @@ func (s *Sweeper) retryUnread(ctx context.Context) error {
 			s.unread[part] = lastErr
 			continue
 		}
+
 		switch part {
 		case "":
 			_, err := s.listRepositories(ctx)
@@ -123,6 +130,7 @@ func (s *Sweeper) retryUnread(ctx context.Context) error {
 		default:
 			s.retryRepository(ctx, part)
 		}
+
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
@@ -130,12 +138,14 @@ func (s *Sweeper) retryUnread(ctx context.Context) error {
 			return s.unavailableErr
 		}
 	}
+
 	s.queueMissing()
 	s.requests = s.pace.Asked
 	return s.unreadErr()
 }
 
-// retryRepository sweeps a repository that could not be read before, and may have no baseline yet.
+// retryRepository sweeps a repository that could not be read before. It first lists the baseline, if that is
+// still pending.
 func (s *Sweeper) retryRepository(ctx context.Context, repo string) {
 	if e, ok := s.Baseline.BaselineOf(repo); ok && e.Pending {
 		s.listBaselines(ctx, []string{repo})
