@@ -53,12 +53,14 @@ func (s *Sweeper) discoverRepositories(ctx context.Context) []string {
 		return nil
 	}
 
-	losses, named := s.Baseline.LastLoss().Losses, s.Config.Registry.Repositories.List()
+	lossesBefore := s.Baseline.LastLoss().Losses
+	configured := s.Config.Registry.Repositories.List()
 	found, err := s.listRepositories(ctx)
 	switch {
 	case err == nil:
-	case causes.Refuses(err) && len(named) > 0:
-		s.Logger.Debug("the registry does not list its repositories; those in registry.repositories are swept", "error", err)
+	case causes.Refuses(err) && len(configured) > 0:
+		s.Logger.Debug("the registry does not list its repositories; those in registry.repositories are swept",
+			"error", err)
 	case causes.Refuses(err):
 		s.noteFailure(ctx, "", fmt.Errorf("%w; if it can't be allowed, name the repositories in registry.repositories", err))
 	default:
@@ -72,14 +74,18 @@ func (s *Sweeper) discoverRepositories(ctx context.Context) []string {
 		found = append(found, s.knownRepositories()...)
 	}
 
-	complete := err == nil && losses == s.Baseline.LastLoss().Losses
-	if err := s.Baseline.EnterBaseline(found, named, complete); err != nil {
+	// The list is not complete if the registry has lost its content while it was being read.
+	isComplete := err == nil && lossesBefore == s.Baseline.LastLoss().Losses
+	if err := s.Baseline.EnterBaseline(found, configured, isComplete); err != nil {
 		s.noteFailure(ctx, "", err)
 		return nil
 	}
+
+	// The repositories that the last sweep could not read are left to retryRepository.
 	pending := s.Baseline.PendingBaselines()
-	s.listBaselines(ctx, slices.DeleteFunc(slices.Clone(pending), func(repo string) bool { return s.unreadBefore[repo] != nil }))
-	return slices.Concat(found, named, pending)
+	toList := slices.DeleteFunc(slices.Clone(pending), func(repo string) bool { return s.unreadBefore[repo] != nil })
+	s.listBaselines(ctx, toList)
+	return slices.Concat(found, configured, pending)
 }
 
 // listBaselines lists the baselines of repositories, several at a time. A baseline that can't be listed stays
@@ -99,8 +105,13 @@ func (s *Sweeper) listBaselines(ctx context.Context, repos []string) {
 	for _, repo := range repos {
 		unfinished[repo] = true
 	}
-	for repo := range unfinished { // in no order, so that the same ones are not always last
-		s.baselineLists.Go(func() { results <- result{repo, s.Baseline.ListBaseline(ctx, startCtx, repo)} })
+
+	// The order of a map is random, so that the same repositories are not always last.
+	for repo := range unfinished {
+		s.baselineLists.Go(func() {
+			err := s.Baseline.ListBaseline(ctx, startCtx, repo)
+			results <- result{repo: repo, err: err}
+		})
 	}
 
 	timer := time.NewTimer(s.listTimeout)
@@ -147,11 +158,16 @@ func (s *Sweeper) knownRepositories() []string {
 func (s *Sweeper) makeFirstBaseline(ctx context.Context) bool {
 	changed, stop := s.Node.Watch()
 	defer stop()
-	needed := func() bool {
-		waits := !s.Node.HasCatalog() || s.Node.Suspended()
-		return s.Config.Headquarters() && waits && !s.Baseline.ReposListed() && s.Baseline.LastLoss().At.IsZero()
+
+	isNeeded := func() bool {
+		isWaitingForCatalog := !s.Node.HasCatalog() || s.Node.Suspended()
+		if !s.Config.Headquarters() || !isWaitingForCatalog {
+			return false
+		}
+		return !s.Baseline.ReposListed() && s.Baseline.LastLoss().At.IsZero()
 	}
-	for failures := 0; needed(); failures++ {
+
+	for failures := 0; isNeeded(); failures++ {
 		s.Begin(true)
 		s.unreadBefore = nil
 		s.unread = map[string]error{}

@@ -32,6 +32,12 @@ import (
 // Harbor has failed to record one.
 const rereadInterval = 24 * time.Hour
 
+// maxRereadSweeps limits the number of sweeps over which these reads are spread.
+const maxRereadSweeps = 1000
+
+// harborPageSize is the number of entries that one request for a list of Harbor returns.
+const harborPageSize = 100
+
 // changeTracker tracks which repositories of a Harbor have changed since a sweep last read all their tags.
 type changeTracker struct {
 	// RereadEvery is rereadInterval as a number of sweeps.
@@ -53,7 +59,8 @@ type changeTracker struct {
 
 // repositoryRead describes the last time that a sweep read all tags of a repository.
 type repositoryRead struct {
-	state string // in Harbor's list before the tags were asked for
+	// state is the repository's state in Harbor's list before the tags were read.
+	state string
 	// referrerSweepsLeft is the number of further sweeps that must check the referrers of some of its refs.
 	referrerSweepsLeft int
 	// referrersPostponed is set if a quick sweep has read the repository, and its referrers have not been
@@ -62,8 +69,12 @@ type repositoryRead struct {
 }
 
 func newChangeTracker(interval time.Duration) changeTracker {
-	sweeps := max(1, min(rereadInterval/max(interval, time.Second), 1000))
-	return changeTracker{RereadEvery: uint32(sweeps), lastRead: map[string]repositoryRead{}} //nolint:gosec // bounded above
+	sweeps := rereadInterval / max(interval, time.Second)
+	sweeps = max(1, min(sweeps, maxRereadSweeps))
+	return changeTracker{
+		RereadEvery: uint32(sweeps), //nolint:gosec // bounded above
+		lastRead:    map[string]repositoryRead{},
+	}
 }
 
 // isUnchanged reports whether the sweep with the given number may skip the tags of a repository, because
@@ -82,8 +93,8 @@ func (c *changeTracker) isRereadDue(repo string, sweep uint32) bool {
 // referrersMayHaveChanged reports whether the referrers in a repository may have changed since they were last
 // checked for all of its refs.
 func (c *changeTracker) referrersMayHaveChanged(repo string) bool {
-	r := c.lastRead[repo]
-	return r.state == "" || r.state != c.states[repo] || r.referrerSweepsLeft > 0
+	read := c.lastRead[repo]
+	return read.state == "" || read.state != c.states[repo] || read.referrerSweepsLeft > 0
 }
 
 // recordRead records that a sweep has read all tags of a repository, or has queued them to be read. If
@@ -146,8 +157,9 @@ func (s *Sweeper) readRepositoryStates(ctx context.Context) {
 		return
 	}
 
-	s.pace.Asked += 2 + len(found)/100
-	s.share.begin(true) // few tags must be asked for
+	s.pace.Asked += 2 + len(found)/harborPageSize
+	// Harbor's lists leave few tags to request, so they need not be spread over several sweeps.
+	s.share.begin(true)
 
 	for name, state := range found {
 		if repo, known := s.Names.CatalogName(name); known {
@@ -183,8 +195,12 @@ func (s *Sweeper) compareSettings() {
 // that the registry lists for the tag, are the same. If the record changes, the ref is queued without the
 // sweep.
 func (s *Sweeper) isShadowResultCurrent(ref catalog.Ref, served string) bool {
-	p := s.Refs.Pending(ref)
-	return s.depth == depthRegular && s.Changes.sameSettings && s.Desired.Shadows(ref.Repository) && p.GetState() == refs.Accepted && p.GetDigest() == served && !s.Reconciler.HasOpenWork(ref)
+	pending := s.Refs.Pending(ref)
+	if s.depth != depthRegular || !s.Changes.sameSettings || !s.Desired.Shadows(ref.Repository) {
+		return false
+	}
+	hasResult := pending.GetState() == refs.Accepted && pending.GetDigest() == served
+	return hasResult && !s.Reconciler.HasOpenWork(ref)
 }
 
 // sweepUnchangedRepository sweeps a repository that has not changed, without listing its tags. It queues only
@@ -198,7 +214,7 @@ func (s *Sweeper) sweepUnchangedRepository(ctx context.Context, repo string) {
 		ref := catalog.RefOf(record)
 		cause := queue.Swept
 		requests := 1
-		if !record.GetDeleted() && !catalog.Optional(record) && s.isReferrerCheckDue(ref) {
+		if isRequired(record) && s.isReferrerCheckDue(ref) {
 			s.probeReferrersAPI(ctx, record)
 			if s.hasReferrersAPI {
 				cause = queue.SweptWhole
@@ -222,10 +238,17 @@ func (s *Sweeper) sweepUnchangedRepository(ctx context.Context, repo string) {
 // Harbor project may refuse their pulls. No list shows such a refusal, and neither a new scan report nor a new
 // rule changes the state of a repository. So this is checked whenever the repository's reread is due.
 func (s *Sweeper) needsPullRuleCheck(ctx context.Context, repo string) bool {
-	if s.Config.Registry.Type != registry.TypeHarbor || s.depth != depthRegular || !s.Changes.isRereadDue(repo, s.number) {
+	if s.Config.Registry.Type != registry.TypeHarbor || s.depth != depthRegular {
 		return false
 	}
+	if !s.Changes.isRereadDue(repo, s.number) {
+		return false
+	}
+
 	s.pace.Asked++
 	rules, err := s.Registry.PullRules(ctx, repo)
-	return err == nil && (rules.Scanned || rules.Signed)
+	if err != nil {
+		return false
+	}
+	return rules.Scanned || rules.Signed
 }

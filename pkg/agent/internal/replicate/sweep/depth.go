@@ -51,7 +51,8 @@ func (s *Sweeper) chooseDepth(neverSwept bool) {
 
 	// The store can be trusted if the marker shows no loss of the registry since all tags were last compared.
 	isStoreTrusted := !neverSwept && s.Baseline.HasMarker() && s.Baseline.LastLoss().Losses == s.stored.Losses
-	if s.depth == depthWhole && isStoreTrusted && max(snap.Len(), s.share.Tags) > s.Desired.Few {
+	tagCount := max(snap.Len(), s.share.Tags)
+	if s.depth == depthWhole && isStoreTrusted && tagCount > s.Desired.Few {
 		s.depth = depthQuick
 	}
 
@@ -85,16 +86,30 @@ func (s *Sweeper) chooseDepth(neverSwept bool) {
 // listing is the result of comparing one repository's list of tags with the catalog, and the state of its
 // sweep.
 type listing struct {
-	tags         map[string]string // with the digests that they show, if that is known; nil: they could not be listed
-	hasRecord    map[string]bool   // the tags that have records
-	size         int               // names that the registry or the catalog has
-	differences  int               // names that only the registry or only the catalog has
-	checksum     uint64            // of the tags and of the revisions of the records
-	isQuiet      bool              // the sum is that of an earlier sweep, which found nothing to do
-	foundWork    bool              // the lists show something to do
-	hasNewTags   bool              // it has new tags, so all of its tags are asked for
-	hasPullRules bool              // its project has rules that refuse pulls, so all of its tags are asked for
-	movable      []*catalogv1.Record
+	// tags contains the listed tags with their digests. A digest is empty if the list does not show it. The map
+	// is nil if the tags could not be listed.
+	tags map[string]string
+	// hasRecord is the set of listed tags that have a record.
+	hasRecord map[string]bool
+
+	// size is the number of tag names that the registry or the catalog has.
+	size int
+	// differences is the number of tag names that only one of the two has.
+	differences int
+	// checksum covers the listed tags and the revisions of the records.
+	checksum uint64
+
+	// isQuiet is set if an earlier sweep had the same checksum and found nothing to do. Only the tags that are
+	// due need to be examined then.
+	isQuiet bool
+	// foundWork is set if the lists show something to do.
+	foundWork bool
+	// hasNewTags is set if a quick sweep has found new tags. All tags of the repository are then requested.
+	hasNewTags bool
+	// hasPullRules is set if the project has rules that refuse pulls. Its tags are then checked in full.
+	hasPullRules bool
+	// movable contains the newest records whose tags are likely to move. See noteMovable.
+	movable []*catalogv1.Record
 }
 
 // checksumSeed is the seed for listing.checksum. The checksums are kept only in memory.
@@ -107,29 +122,39 @@ func (s *Sweeper) compareNames(repo string, tags map[string]string) listing {
 		tag, served string
 		revision    uint64
 	}
-	l := listing{tags: tags, hasRecord: make(map[string]bool, len(tags))}
-	served := 0
+
+	// The checksum is a sum of hashes, so it does not depend on the order.
+	result := listing{tags: tags, hasRecord: make(map[string]bool, len(tags))}
+	withDigest := 0
 	for tag, digest := range tags {
-		l.checksum += maphash.Comparable(checksumSeed, entry{tag: tag, served: digest})
+		result.checksum += maphash.Comparable(checksumSeed, entry{tag: tag, served: digest})
 		if digest != "" {
-			served++
+			withDigest++
 		}
 	}
+
+	onlyInCatalog := 0
 	for ref, revision := range s.Desired.Catalog().Refs(repo) {
-		l.checksum += maphash.Comparable(checksumSeed, entry{tag: ref.Tag, revision: revision})
+		result.checksum += maphash.Comparable(checksumSeed, entry{tag: ref.Tag, revision: revision})
 		if _, listed := tags[ref.Tag]; listed {
-			l.hasRecord[ref.Tag] = true
+			result.hasRecord[ref.Tag] = true
 		} else {
-			l.differences++
+			onlyInCatalog++
 		}
 	}
-	l.size = len(tags) + l.differences
-	l.differences = l.size - len(l.hasRecord)
-	s.share.Tags += len(tags) - served + served*requestsWithReferrers/ReferrersEvery // a listed digest leaves only the referrers
-	was, known := s.quietChecksums[repo]
-	l.isQuiet = known && was == l.checksum && tags != nil && s.depth == depthRegular && !s.busy[repo] &&
-		!s.Changes.isRereadDue(repo, s.number)
-	return l
+	result.size = len(tags) + onlyInCatalog
+	result.differences = result.size - len(result.hasRecord)
+
+	// A tag whose digest is listed counts less, because it only needs the occasional check of its referrers.
+	withoutDigest := len(tags) - withDigest
+	s.share.Tags += withoutDigest + withDigest*requestsWithReferrers/ReferrersEvery
+
+	lastChecksum, wasQuiet := s.quietChecksums[repo]
+	isUnchanged := wasQuiet && lastChecksum == result.checksum && tags != nil
+	if isUnchanged && s.depth == depthRegular {
+		result.isQuiet = !s.busy[repo] && !s.Changes.isRereadDue(repo, s.number)
+	}
+	return result
 }
 
 // isDue reports whether this sweep requests a tag of the current repository even if the lists show no
@@ -162,17 +187,24 @@ func isFloating(tag string) bool { return !strings.ContainsAny(tag, "0123456789"
 // noteMovable adds a record to l.movable if its tag has moved before or is floating. Only the newest
 // maxMovable records are kept.
 func (l *listing) noteMovable(rec *catalogv1.Record) {
-	if len(rec.GetHistory()) > 0 || isFloating(rec.GetTag()) {
-		l.movable = append(l.movable, rec)
-		slices.SortFunc(l.movable, func(a, b *catalogv1.Record) int { return cmp.Compare(b.GetRevision(), a.GetRevision()) })
-		l.movable = l.movable[:min(len(l.movable), maxMovable)]
+	if len(rec.GetHistory()) == 0 && !isFloating(rec.GetTag()) {
+		return
 	}
+
+	l.movable = append(l.movable, rec)
+	slices.SortFunc(l.movable, func(a, b *catalogv1.Record) int {
+		return cmp.Compare(b.GetRevision(), a.GetRevision())
+	})
+	l.movable = l.movable[:min(len(l.movable), maxMovable)]
 }
 
 // isQueueFull reports whether a repository with much work must be postponed until the queue has drained. It is
 // false during drain, which does its own check.
 func (s *Sweeper) isQueueFull() bool {
-	return !s.draining && (len(s.missing) >= s.Queue.Backlog || s.Queue.Full())
+	if s.draining {
+		return false
+	}
+	return len(s.missing) >= s.Queue.Backlog || s.Queue.Full()
 }
 
 // postpone leaves a repository to drain or to the next sweep. If this sweep is urgent, the repository is later
@@ -188,30 +220,42 @@ func (s *Sweeper) postpone(repo string) {
 // until the workers have checked all refs that an urgent sweep has queued. It ends early at the deadline, if
 // the registry stops answering, or if the next sweep must begin.
 func (s *Sweeper) drain(ctx context.Context, deadline time.Time) {
-	tags := s.share.Tags
+	// The postponed repositories must not change the count of tags that the sweep has found.
+	tagCount := s.share.Tags
 	s.draining = true
 	s.pace.Rushed = true
 	s.depth = depthRegular
 	defer func() {
 		s.draining = false
-		s.share.Tags = tags
+		s.share.Tags = tagCount
 	}()
-	goesOn := func() bool {
-		return ctx.Err() == nil && s.unavailableErr == nil && len(s.Stale) == 0 && time.Now().Before(deadline)
+
+	canContinue := func() bool {
+		if ctx.Err() != nil || s.unavailableErr != nil {
+			return false
+		}
+		isSweepRequested := len(s.Stale) > 0
+		return !isSweepRequested && time.Now().Before(deadline)
 	}
+
 	for {
 		for repo := range s.postponed {
 			if s.Refs.IsDeferred(repo) {
 				continue
 			}
-			if !goesOn() || !s.Queue.Admits() {
+			if !canContinue() || !s.Queue.Admits() {
 				break
 			}
 			s.sweepRepository(ctx, repo)
 			s.queueMissing()
 		}
 		s.advanceComparison()
-		if len(s.postponed) == 0 && !s.Comparing() || !goesOn() || !wait.Sleep(ctx, time.Second) {
+
+		isFinished := len(s.postponed) == 0 && !s.Comparing()
+		if isFinished || !canContinue() {
+			return
+		}
+		if !wait.Sleep(ctx, time.Second) {
 			return
 		}
 	}

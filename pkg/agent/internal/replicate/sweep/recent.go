@@ -29,43 +29,54 @@ const (
 
 // recentTracker tracks which of the recently changed repositories must be read.
 type recentTracker struct {
-	listed map[string]registry.RecentRepository // the last answer, by their names in the registry
-	due    map[string]dueRepository
+	// Both maps are keyed by the repository's name in the registry.
+	listed map[string]registry.RecentRepository // the result of the last poll
+	due    map[string]dueRepository             // the repositories that have changed and have not been read since
 }
 
 // dueRepository is a repository that is waiting to be read.
 type dueRepository struct {
 	since          time.Time
-	mayBeOnlyPulls bool // pulls may explain all of its changes
+	mayBeOnlyPulls bool // whether pulls may explain all of its changes
 }
 
 // update compares the result of a poll with the previous one, and marks the changed repositories as due. After
 // the first poll, all listed repositories are due.
 func (r *recentTracker) update(list []registry.RecentRepository) {
 	listed := make(map[string]registry.RecentRepository, len(list))
-	for _, now := range list {
-		listed[now.Name] = now
-		if was, known := r.listed[now.Name]; was != now {
-			due, waits := r.due[now.Name]
-			if !waits {
-				due = dueRepository{since: time.Now(), mayBeOnlyPulls: true}
-			}
-			due.mayBeOnlyPulls = due.mayBeOnlyPulls && known && was.Pulls != now.Pulls
-			r.due[now.Name] = due
+	for _, current := range list {
+		listed[current.Name] = current
+		previous, wasListed := r.listed[current.Name]
+		if previous == current {
+			continue
 		}
+
+		due, isDue := r.due[current.Name]
+		if !isDue {
+			due = dueRepository{since: time.Now(), mayBeOnlyPulls: true}
+		}
+		wasPulled := wasListed && previous.Pulls != current.Pulls
+		due.mayBeOnlyPulls = due.mayBeOnlyPulls && wasPulled
+		r.due[current.Name] = due
 	}
 	r.listed = listed
+
+	// A repository that has dropped out of the list is left to the sweep.
 	maps.DeleteFunc(r.due, func(name string, _ dueRepository) bool { return listed[name].Name == "" })
 }
 
 // dueInOrder returns the names of the due repositories in the order in which to read them. The repositories
 // that may only have been pulled come last. Otherwise, those that have waited longest come first.
 func (r *recentTracker) dueInOrder() []string {
-	rank := map[bool]int{true: 1}
-	return slices.SortedFunc(maps.Keys(r.due), func(x, y string) int {
-		a := r.due[x]
-		b := r.due[y]
-		return cmp.Or(rank[a.mayBeOnlyPulls]-rank[b.mayBeOnlyPulls], a.since.Compare(b.since), cmp.Compare(x, y))
+	rank := map[bool]int{false: 0, true: 1}
+	return slices.SortedFunc(maps.Keys(r.due), func(nameA, nameB string) int {
+		a := r.due[nameA]
+		b := r.due[nameB]
+		return cmp.Or(
+			rank[a.mayBeOnlyPulls]-rank[b.mayBeOnlyPulls],
+			a.since.Compare(b.since),
+			cmp.Compare(nameA, nameB),
+		)
 	})
 }
 
@@ -77,7 +88,8 @@ func (s *Sweeper) WatchRecent(ctx context.Context) {
 	}
 
 	tracker := recentTracker{due: map[string]dueRepository{}}
-	for pause := recentPollInterval; wait.Sleep(ctx, pause); {
+	pause := recentPollInterval
+	for wait.Sleep(ctx, pause) {
 		pause = recentPollInterval
 		if !s.harborListsChanges.Load() || s.Comparing() || s.Checks.State().Err != nil {
 			continue
@@ -113,23 +125,33 @@ func (s *Sweeper) WatchRecent(ctx context.Context) {
 // this causes.
 func (s *Sweeper) queueChanged(ctx context.Context, name string) (requests int, err error) {
 	repo, known := s.Names.CatalogName(name)
-	if !known || desired.OwnRepository(repo) || s.Registry.InProxyCache(repo) || !s.Baseline.HasBaseline(repo) {
+	if !known || desired.OwnRepository(repo) {
 		return 0, nil
 	}
+	if s.Registry.InProxyCache(repo) || !s.Baseline.HasBaseline(repo) {
+		return 0, nil
+	}
+
 	tags, err := s.Registry.TagDigests(ctx, repo)
-	requests = 2 + len(tags)/100
+	requests = 2 + len(tags)/harborPageSize
 	for tag, served := range tags {
 		ref := catalog.Ref{Repository: repo, Tag: tag}
-		if _, fallback := registry.IsFallbackTag(tag); fallback || !s.Desired.Publishes(ref) {
+		if _, isFallback := registry.IsFallbackTag(tag); isFallback || !s.Desired.Publishes(ref) {
 			continue
 		}
+
 		stored, err := s.Refs.Stored(ref)
 		if err != nil {
 			return requests, err
 		}
 		_, rec := s.Desired.Record(ref)
-		differs := served != "" && served != stored.Base && served != catalog.TagDigest(rec)
-		if isNew := stored.Base == "" && catalog.TagDigest(rec) == ""; !stored.Existing && (isNew || differs) {
+		if stored.Existing {
+			continue // The registry had the tag before the agent was installed.
+		}
+
+		isNew := stored.Base == "" && catalog.TagDigest(rec) == ""
+		hasMoved := served != "" && served != stored.Base && served != catalog.TagDigest(rec)
+		if isNew || hasMoved {
 			requests++
 			s.Queue.AddUnlessWaiting(queue.KeyOf(ref))
 		}

@@ -35,7 +35,9 @@ const requestsWithReferrers = 3
 // Without a referrers API, the digests of the fallback tags change whenever the referrers do. With the API,
 // nothing shows a change. So a regular sweep checks a part of the refs, and an urgent sweep checks all that it
 // examines.
-func (s *Sweeper) queueCauseOf(ctx context.Context, rec *catalogv1.Record, tags, fallbacks map[string]string) queue.Cause {
+func (s *Sweeper) queueCauseOf(
+	ctx context.Context, rec *catalogv1.Record, tags, fallbacks map[string]string,
+) queue.Cause {
 	if rec.GetDeleted() {
 		return queue.Swept
 	}
@@ -57,8 +59,14 @@ func (s *Sweeper) queueCauseOf(ctx context.Context, rec *catalogv1.Record, tags,
 	if fingerprint != "" {
 		s.referrerFingerprints.Add(ref, fingerprint)
 	}
+
 	changed := lastFingerprint != fingerprint || rec.GetRevision() > s.changedAfter
-	if s.hasReferrersAPI && (s.depth != depthRegular || changed || s.isReferrerCheckDue(ref)) || changed && fingerprint != "" {
+	if s.hasReferrersAPI {
+		if s.depth != depthRegular || changed || s.isReferrerCheckDue(ref) {
+			return queue.SweptWhole
+		}
+	}
+	if changed && fingerprint != "" {
 		return queue.SweptWhole
 	}
 	return queue.Swept
@@ -67,7 +75,8 @@ func (s *Sweeper) queueCauseOf(ctx context.Context, rec *catalogv1.Record, tags,
 // isReferrerCheckDue reports whether this sweep checks the referrers and the platforms of a ref. Each ref has
 // its turn once in ReferrersEvery rounds, unless Harbor shows that its repository has not changed.
 func (s *Sweeper) isReferrerCheckDue(ref catalog.Ref) bool {
-	return hashOf(ref.String())%ReferrersEvery == s.share.Number%ReferrersEvery && s.Changes.referrersMayHaveChanged(ref.Repository)
+	hasTurn := hashOf(ref.String())%ReferrersEvery == s.share.Number%ReferrersEvery
+	return hasTurn && s.Changes.referrersMayHaveChanged(ref.Repository)
 }
 
 // hashOf returns a hash that spreads names evenly over sweeps. It stays the same over a restart.

@@ -18,10 +18,17 @@ import (
 // sweepRepository compares the tags of one repository with its records, and queues the refs that may differ.
 // It postpones the repository if the queue is too full for it.
 func (s *Sweeper) sweepRepository(ctx context.Context, repo string) {
-	defer func(d depth) { s.depth = d }(s.depth)
+	// If an urgent sweep has skipped this repository, it is now swept with the depth of that sweep.
+	sweepDepth := s.depth
+	defer func() { s.depth = sweepDepth }()
 	s.depth = max(s.depth, s.owedDepth[repo])
 	delete(s.postponed, repo)
-	if s.Refs.IsDeferred(repo) || s.unavailableErr != nil || s.depth == depthWhole && s.isQueueFull() {
+
+	if s.Refs.IsDeferred(repo) || s.unavailableErr != nil {
+		s.postpone(repo)
+		return
+	}
+	if s.depth == depthWhole && s.isQueueFull() {
 		s.postpone(repo)
 		return
 	}
@@ -33,7 +40,8 @@ func (s *Sweeper) sweepRepository(ctx context.Context, repo string) {
 
 	tags, err := s.listTags(ctx, repo)
 	if local.IsClosed(err) {
-		for ref := range s.Desired.Catalog().Refs(repo) { // so that they are reported
+		// The registry can't have this repository. Its refs are queued, so that the workers report that.
+		for ref := range s.Desired.Catalog().Refs(repo) {
 			s.Queue.AddUnlessWaiting(queue.KeyOf(ref))
 		}
 		s.noteRead(repo)
@@ -41,7 +49,8 @@ func (s *Sweeper) sweepRepository(ctx context.Context, repo string) {
 	}
 
 	s.current = s.compareNames(repo, tags)
-	if err == nil && !s.current.isQuiet && s.current.differences > fewDifferences && s.isQueueFull() {
+	hasMuchWork := err == nil && !s.current.isQuiet && s.current.differences > fewDifferences
+	if hasMuchWork && s.isQueueFull() {
 		s.postpone(repo)
 		return
 	}
@@ -52,7 +61,8 @@ func (s *Sweeper) sweepRepository(ctx context.Context, repo string) {
 		s.current.hasPullRules = s.needsPullRuleCheck(ctx, repo)
 		fallbacks, err = s.sweepTags(ctx, repo, tags)
 	}
-	err = cmp.Or(err, s.sweepRecords(ctx, repo, fallbacks))
+	recordsErr := s.sweepRecords(ctx, repo, fallbacks)
+	err = cmp.Or(err, recordsErr)
 	delete(s.quietChecksums, repo)
 
 	if err != nil {
@@ -76,7 +86,9 @@ func (s *Sweeper) sweepRecords(ctx context.Context, repo string, fallbacks map[s
 	snap := s.Desired.Catalog()
 	for ref, revision := range snap.Refs(repo) {
 		due := s.isDue(ref, revision)
-		if _, listed := s.current.tags[ref.Tag]; s.current.isQuiet && !(due && listed) {
+		_, listed := s.current.tags[ref.Tag]
+		isDueAndListed := due && listed
+		if s.current.isQuiet && !isDueAndListed {
 			continue
 		}
 
@@ -98,7 +110,7 @@ func (s *Sweeper) sweepRecords(ctx context.Context, repo string, fallbacks map[s
 // it. A repository that does not exist has no tags.
 func (s *Sweeper) listTags(ctx context.Context, repo string) (map[string]string, error) {
 	if err := s.unread[repo]; err != nil {
-		return nil, err // found a moment ago
+		return nil, err // This sweep has already failed to read the repository.
 	}
 	if err := s.pace.Wait(ctx, 1); err != nil {
 		return nil, err
@@ -106,7 +118,7 @@ func (s *Sweeper) listTags(ctx context.Context, repo string) (map[string]string,
 
 	tags, err := s.readTags(ctx, repo)
 	if errors.Is(err, registry.ErrNotFound) {
-		return map[string]string{}, nil // the repository was deleted meanwhile, or has no tag left
+		return map[string]string{}, nil // The repository has been deleted, or has no tag left.
 	}
 	return tags, err
 }
@@ -117,7 +129,7 @@ func (s *Sweeper) readTags(ctx context.Context, repo string) (map[string]string,
 	if s.depth != depthWhole && !s.isFirstSweep {
 		tags, err := s.Registry.TagDigests(ctx, repo)
 		if s.Config.Registry.Type == registry.TypeHarbor {
-			s.pace.Asked += 1 + len(tags)/100
+			s.pace.Asked += 1 + len(tags)/harborPageSize
 		}
 		return tags, err
 	}
@@ -137,7 +149,9 @@ func (s *Sweeper) readTags(ctx context.Context, repo string) (map[string]string,
 //
 // It returns the digest of each fallback tag, by the digest of its subject. If a fallback tag can't be read,
 // it continues with the other tags, and returns the first such error at the end.
-func (s *Sweeper) sweepTags(ctx context.Context, repo string, tags map[string]string) (fallbacks map[string]string, firstErr error) {
+func (s *Sweeper) sweepTags(
+	ctx context.Context, repo string, tags map[string]string,
+) (fallbacks map[string]string, firstErr error) {
 	fallbacks = map[string]string{}
 	for tag, served := range tags {
 		ref := catalog.Ref{Repository: repo, Tag: tag}
@@ -151,7 +165,8 @@ func (s *Sweeper) sweepTags(ctx context.Context, repo string, tags map[string]st
 		}
 
 		if registry.IsHoldTag(tag) {
-			if err := s.Holds.ObserveHoldTag(ctx, ref, func() (string, error) { return s.readHoldTag(ctx, ref, served) }); err != nil {
+			readDigest := func() (string, error) { return s.readHoldTag(ctx, ref, served) }
+			if err := s.Holds.ObserveHoldTag(ctx, ref, readDigest); err != nil {
 				s.Logger.Debug("a hold can't be read", "ref", ref.String(), "error", err)
 			}
 			continue
@@ -200,18 +215,20 @@ func (s *Sweeper) sweepTags(ctx context.Context, repo string, tags map[string]st
 // the list has no digest and the tag is not due, it returns the digest that an earlier sweep has read, or a
 // placeholder.
 func (s *Sweeper) readFallbackTag(ctx context.Context, ref catalog.Ref, served string) (digest string, err error) {
-	switch last, _ := s.fallbackDigests.Peek(ref); {
-	case served != "":
+	lastDigest, _ := s.fallbackDigests.Peek(ref)
+	if served != "" {
 		return served, nil
-	case !s.isDue(ref, 0):
-		return cmp.Or(last, "not read"), nil
-	default:
-		if err := s.pace.Wait(ctx, 1); err != nil {
-			return "", err
-		}
-		if digest, err = s.Registry.Observe(ctx, ref); err != nil {
-			return "", err
-		}
+	}
+	if !s.isDue(ref, 0) {
+		return cmp.Or(lastDigest, "not read"), nil
+	}
+
+	if err := s.pace.Wait(ctx, 1); err != nil {
+		return "", err
+	}
+	digest, err = s.Registry.Observe(ctx, ref)
+	if err != nil {
+		return "", err
 	}
 	s.fallbackDigests.Add(ref, digest)
 	return digest, nil
@@ -229,17 +246,18 @@ func (s *Sweeper) sweepTagWithoutRecord(ctx context.Context, ref catalog.Ref, se
 	}
 
 	isNew := !stored.Known && s.Baseline.HasBaseline(ref.Repository) && s.Desired.Publishes(ref)
-	pushed := isNew || stored.Known && !stored.IsOld() && s.Desired.Publishes(ref)
-	if !pushed && served == "" && !s.isDue(ref, 0) {
+	isUnpublishedPush := stored.Known && !stored.IsOld() && s.Desired.Publishes(ref)
+	isPush := isNew || isUnpublishedPush
+	if !isPush && served == "" && !s.isDue(ref, 0) {
 		return nil
 	}
 	if !isNew {
-		if agrees, err := s.Reconciler.IsUpToDate(ref, served); agrees || err != nil {
+		if isUpToDate, err := s.Reconciler.IsUpToDate(ref, served); isUpToDate || err != nil {
 			return err
 		}
 	}
 
-	if pushed {
+	if isPush {
 		s.notePush()
 	}
 
@@ -259,19 +277,27 @@ func (s *Sweeper) sweepTagWithoutRecord(ctx context.Context, ref catalog.Ref, se
 func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bool, fallbacks map[string]string) error {
 	ref := catalog.RefOf(rec)
 	tags := s.current.tags
-	if lost, err := s.Holds.RestoreLostHolds(ctx, rec, tags); err != nil || lost {
+	lostHolds, err := s.Holds.RestoreLostHolds(ctx, rec, tags)
+	if err != nil || lostHolds {
 		s.current.foundWork = true
 		s.Queue.Add(queue.KeyOf(ref))
 		return err
 	}
+
+	// From here on, rec describes the tag as this site's group should have it.
 	rec = s.Desired.Project(rec)
 	served, listed := tags[ref.Tag]
 	if tags != nil && !listed {
 		return s.sweepMissing(ref, rec, due)
 	}
-	if unserved := s.Refs.Unserved(ref); listed && unserved != "" && (served == "" || served == unserved) {
-		return nil // it is asked for at a rate of its own
+
+	// A tag whose image the registry has not been seen to serve is checked separately, at its own rate.
+	unserved := s.Refs.Unserved(ref)
+	mayBeSameImage := served == "" || served == unserved
+	if listed && unserved != "" && mayBeSameImage {
+		return nil
 	}
+
 	if listed && s.mayDiffer(rec, served) {
 		s.current.foundWork = true
 	} else if !due {
@@ -280,6 +306,8 @@ func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bo
 		}
 		return nil
 	}
+
+	// Unless the referrers or the pull rules must be checked, the lists may already show that all is well.
 	cause := s.queueCauseOf(ctx, rec, tags, fallbacks)
 	if s.current.hasPullRules && !rec.GetDeleted() {
 		cause = queue.SweptWhole
@@ -288,10 +316,12 @@ func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bo
 		if served != "" && s.isShadowResultCurrent(ref, served) {
 			return nil
 		}
-		if agrees, err := s.Reconciler.IsUpToDate(ref, served); agrees || err != nil {
+		if isUpToDate, err := s.Reconciler.IsUpToDate(ref, served); isUpToDate || err != nil {
 			return err
 		}
 	}
+
+	// A worker sends the requests, but the sweep limits their rate by the pace at which it queues refs.
 	requests := 1
 	if cause == queue.SweptWhole {
 		requests = requestsWithReferrers
@@ -299,7 +329,8 @@ func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bo
 	if err := s.pace.Wait(ctx, requests); err != nil {
 		return err
 	}
-	if tags != nil && !rec.GetDeleted() && !catalog.Optional(rec) && s.isReferrerCheckDue(ref) {
+
+	if tags != nil && isRequired(rec) && s.isReferrerCheckDue(ref) {
 		if err := s.CheckPlatforms(ctx, rec); err != nil {
 			return err
 		}
@@ -308,42 +339,66 @@ func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bo
 	return nil
 }
 
+// isRequired reports whether a record requires its tag to exist: it is neither deleted nor expired.
+func isRequired(rec *catalogv1.Record) bool {
+	return !rec.GetDeleted() && !catalog.Optional(rec)
+}
+
 // mayDiffer reports whether a listed tag differs from its record according to the list, or was found to differ
 // before. served is the tag's digest in the list, or empty.
 func (s *Sweeper) mayDiffer(rec *catalogv1.Record, served string) bool {
+	if rec.GetDeleted() {
+		return true
+	}
+	if served != "" && served != catalog.TagDigest(rec) {
+		return true
+	}
+	if s.Config.Headquarters() && catalog.Optional(rec) {
+		return true // The record has expired, but headquarters has the tag.
+	}
+
 	ref := catalog.RefOf(rec)
-	return rec.GetDeleted() || served != "" && served != catalog.TagDigest(rec) || s.Config.Headquarters() && catalog.Optional(rec) ||
-		s.Refs.Pending(ref) != nil || s.Desired.Catalog().Deletion(ref, s.Config.Site) != nil
+	return s.Refs.Pending(ref) != nil || s.Desired.Catalog().Deletion(ref, s.Config.Site) != nil
 }
 
 // sweepMissing handles a record whose tag the registry does not list. It queues the ref, unless the tag should
 // be missing and the stored state already agrees with that.
 func (s *Sweeper) sweepMissing(ref catalog.Ref, rec *catalogv1.Record, due bool) error {
-	if key := queue.KeyOf(ref); s.Refs.Pending(ref).GetDigest() != "" && s.Queue.WaitsFor(key, queue.Thaw) {
-		s.Queue.Add(key) // a frozen tag was lost, which must not wait for the end of the freeze
+	// If a frozen tag was lost, its repair must not wait for the end of the freeze.
+	key := queue.KeyOf(ref)
+	if s.Refs.Pending(ref).GetDigest() != "" && s.Queue.WaitsFor(key, queue.Thaw) {
+		s.Queue.Add(key)
 	}
+
 	if s.isShadowResultCurrent(ref, "") || s.Desired.Rests(ref) {
 		return nil
 	}
-	if !rec.GetDeleted() && !catalog.Optional(rec) && s.Desired.Keeps(ref) {
+	if isRequired(rec) && s.Desired.Keeps(ref) {
+		// The tag should exist. queueMissing queues it later, together with the other missing tags.
 		s.missing = append(s.missing, rec)
 		s.current.foundWork = true
 		return nil
 	}
 	if s.depth == depthQuick && !due && !catalog.Optional(rec) {
-		return nil // it should be missing, and the bookmark says that this site knows
+		// The tag should be missing, and the record is older than the bookmark up to which this site has
+		// processed the catalog (see DESIGN.md).
+		return nil
 	}
+
 	stored, err := s.Refs.Stored(ref)
 	switch {
 	case catalog.Optional(rec) && !stored.TagMayExist():
+		return err // The record has expired, and this site did not have the tag.
+	case !rec.GetDeleted() && err != nil:
 		return err
-	case !rec.GetDeleted() && (err != nil || !stored.Known):
-		return err // the group keeps newer tags, and this one was never here
+	case !rec.GetDeleted() && !stored.Known:
+		return nil // The group keeps only newer tags, and this tag was never here.
 	case rec.GetDeleted() && stored.Base == "" && stored.HasApplied(s.Desired.Catalog(), rec):
-		return nil // this site has removed it
+		return nil // This site has deleted the tag itself.
 	}
+
 	s.current.foundWork = true
-	s.Queue.AddFor(queue.KeyOf(ref), queue.Swept)
+	s.Queue.AddFor(key, queue.Swept)
 	return err
 }
 
@@ -353,15 +408,17 @@ func (s *Sweeper) sweepMissing(ref catalog.Ref, rec *catalogv1.Record, due bool)
 func (s *Sweeper) CheckPlatforms(ctx context.Context, rec *catalogv1.Record) error {
 	repo := rec.GetRepository()
 	target := rec.GetTarget()
-	set, err := s.Content.Closure(ctx, target, func(_ context.Context, digest string) (registry.Manifest, error) {
+	getCached := func(_ context.Context, digest string) (registry.Manifest, error) {
 		m, err := s.Store.Manifest(digest)
 		return registry.Manifest(m), err
-	})
-	if err != nil || s.Refs.Pending(catalog.RefOf(rec)) != nil {
-		return nil //nolint:nilerr // it is not known here, or is being delivered
 	}
-	for digest, manifest := range set {
-		if !manifest || digest == target.GetDigest() || !registry.ValidDigest(digest) {
+	closure, err := s.Content.Closure(ctx, target, getCached)
+	if err != nil || s.Refs.Pending(catalog.RefOf(rec)) != nil {
+		return nil //nolint:nilerr // the index is not cached here, or the image is still being delivered
+	}
+
+	for digest, isManifest := range closure {
+		if !isManifest || digest == target.GetDigest() || !registry.ValidDigest(digest) {
 			continue
 		}
 		if err := s.pace.Wait(ctx, 1); err != nil {

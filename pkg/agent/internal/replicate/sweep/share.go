@@ -19,23 +19,30 @@ const (
 // and missing tags at once. Only a tag that has moved without a notification is found later, when its turn
 // comes.
 type share struct {
-	limit       int  // tags that a sweep asks for at most
-	includesAll bool // this sweep asks for all tags, however many
+	limit       int  // the number of tags that one sweep should request at most
+	includesAll bool // whether this sweep requests all tags, however many there are
 	round
 }
 
 // round is the progress of the current round. It is stored as JSON, so that a restart continues the round.
 type round struct {
-	Tags        int       // that were found so far in this sweep
-	Part, Parts uint32    // this sweep, and how many there are
-	Number      uint32    // how many rounds there were before
-	Began       time.Time // this round
-	Since       time.Time // all tags were asked for since then; zero: not yet
+	// Tags is the number of tags that the current sweep has found so far.
+	Tags int
+	// Part is the index of the current sweep within the round, and Parts is the number of sweeps in the round.
+	Part, Parts uint32
+	// Number is the number of rounds that were completed before this one.
+	Number uint32
+	// Began is when this round began.
+	Began time.Time
+	// Since is when the last completed round began, so every tag has been requested since then. It is zero if no
+	// round has been completed.
+	Since time.Time
 }
 
 // newShare returns a share for sweeps that spread their requests over the given time.
 func newShare(e *env.Env, spread time.Duration) share {
-	return share{limit: env.Bound(e, max(minShare, int(maxTagsPerSecond*spread.Seconds())))}
+	limit := max(minShare, int(maxTagsPerSecond*spread.Seconds()))
+	return share{limit: env.Bound(e, limit)}
 }
 
 // begin starts a sweep. If it is the first sweep of a round, the round is planned for the number of tags that
@@ -56,22 +63,41 @@ func (r *share) begin(whole bool) {
 
 // isOutgrown reports whether this sweep has found more than twice as many tags as the round was planned for,
 // for example after a new site was filled. The sweep then requests no more tags, and a new round begins.
-func (r *share) isOutgrown() bool { return !r.includesAll && r.Tags > 2*r.limit*int(max(r.Parts, 1)) }
+func (r *share) isOutgrown() bool {
+	planned := r.limit * int(max(r.Parts, 1))
+	return !r.includesAll && r.Tags > 2*planned
+}
 
 // includes reports whether this sweep requests a tag. tags is the number of tags in its repository.
 func (r *share) includes(ref catalog.Ref, tags int) bool {
+	if r.isOutgrown() {
+		return false
+	}
+	if r.Parts <= 1 {
+		return true
+	}
+
+	// The tags of a repository take their turn together, because their stored states lie together on the disk.
+	// Only a repository that would fill more than a tenth of a sweep is divided.
 	name := ref.Repository
 	if tags > r.limit/10 {
 		name = ref.String()
 	}
-	return !r.isOutgrown() && (r.Parts <= 1 || hashOf(name)/ReferrersEvery%r.Parts == r.Part)
+
+	// The division makes the part independent of the remainder that isReferrerCheckDue uses.
+	part := hashOf(name) / ReferrersEvery % r.Parts
+	return part == r.Part
 }
 
 // end completes a sweep during which the registry has answered, and advances the round.
 func (r *share) end() {
 	if r.isOutgrown() {
 		r.Part = 0
-	} else if r.Part++; r.Part >= r.Parts {
+		return
+	}
+
+	r.Part++
+	if r.Part >= r.Parts {
 		r.Part = 0
 		r.Since = r.Began
 		r.Number++

@@ -46,70 +46,102 @@ func (s *Sweeper) Run(ctx context.Context) {
 func (s *Sweeper) sweepForever(ctx context.Context) {
 	s.loadProgress()
 	urgent := true
-	next := time.Now() // next is when the next whole sweep is due
-	for failures := 0; ; {
+	nextSweep := time.Now() // when the next complete sweep is due
+	failures := 0           // how many sweeps or retries have failed in a row
+
+	for {
+		// Before the next sweep is due, only retry what the last one could not read.
 		began := time.Now()
+		isSweepDue := !began.Before(nextSweep)
 		var err error
-		if began.Before(next) {
+		if !isSweepDue {
 			err = s.retryUnread(ctx)
 		}
-		if !began.Before(next) || errors.Is(err, errListReadable) {
+		if isSweepDue || errors.Is(err, errListReadable) {
 			if urgent {
 				s.comparisonStep.Store(stepSweeping)
 			}
 			err = s.Sweep(ctx, urgent)
-			wait := s.Config.Sweep.Interval
-			wait = s.Env.Between(wait-wait/10, wait+wait/10)
-			next = began.Add(max(wait, time.Since(began)+wait/2)) // a long sweep does not follow the last at once
+			nextSweep = s.nextSweepTime(began)
 			s.reportCost(err, time.Since(began))
 		}
 		if ctx.Err() != nil {
 			return
 		}
 		s.Counts.Questions.Add(float64(s.requests))
-		wait := time.Until(next)
+
+		// After an error, try again with a backoff. If the whole sweep has failed, the whole sweep is repeated.
+		delay := time.Until(nextSweep)
 		unread := UnreadOf(err)
+		failedEntirely := err != nil && unread == nil
 		if err != nil {
-			wait = max(min(wait, queue.Delay(s.Env, failures, queue.BackoffMax, 0)), registry.RetryAfter(err))
-			if unread == nil {
-				next = time.Now().Add(wait)
-			}
+			backoff := queue.Delay(s.Env, failures, queue.BackoffMax, 0)
+			delay = max(min(delay, backoff), registry.RetryAfter(err))
 		}
-		s.advanceComparison() // before the report, so that a sweep that leaves nothing is over when it is reported
-		until := time.Now().Add(wait)
+		if failedEntirely {
+			nextSweep = time.Now().Add(delay)
+		}
+
+		// This comes before the report, so that a sweep that leaves no work is already over when it is reported.
+		s.advanceComparison()
+		wakeAt := time.Now().Add(delay)
 		wasQuick := s.depth == depthQuick
-		more := len(s.postponed) > 0 || wasQuick || s.losses > s.stored.Losses
-		s.Checks.Update(func(r *local.RegistryState) {
-			r.SweepErr = err
-			r.NextSweep = s.Env.Now().Add(wait)
-			if !r.Swept() && (err == nil || unread.allowsReadiness(failures)) {
-				r.SweptSince = time.Now()
-			}
-		})
+		needsDrain := len(s.postponed) > 0 || wasQuick || s.losses > s.stored.Losses
+		s.reportResult(err, failures, delay)
 		if err != nil {
 			failures++
-			s.Report.Set()
-			s.Logger.Warn("sweep failed", "error", s.Explainer.Summarize(err), "retry_in", wait)
-			s.Logger.Debug("sweep failed: the error in full", "error", err)
 		} else {
 			failures = 0
 		}
-		if more {
-			s.drain(ctx, until)
+
+		if needsDrain {
+			s.drain(ctx, wakeAt)
 		}
-		if wasQuick && err == nil { // the rest is asked for from now on
-			next = time.Now()
-			until = time.Now().Add(minSweepPause)
+		if wasQuick && err == nil {
+			// A regular sweep follows at once, and begins to request the tags that the quick sweep has left out.
+			nextSweep = time.Now()
+			wakeAt = time.Now().Add(minSweepPause)
 		}
-		nudged, alive := s.Stale.Wait(ctx, minSweepPause, time.Until(until))
+
+		isRequested, alive := s.Stale.Wait(ctx, minSweepPause, time.Until(wakeAt))
 		if !alive {
 			return
 		}
-		urgent = nudged || err != nil && unread == nil && urgent
-		if nudged {
-			next = time.Now()
+
+		// A requested sweep is urgent, and so is the repetition of an urgent sweep that has failed.
+		urgent = urgent && failedEntirely
+		if isRequested {
+			urgent = true
+			nextSweep = time.Now()
 		}
 		s.advanceComparison()
+	}
+}
+
+// nextSweepTime returns when the next sweep is due, after a sweep that began at the given time has just ended. The
+// interval varies by a tenth. Even after a long sweep, there is a pause of half an interval.
+func (s *Sweeper) nextSweepTime(began time.Time) time.Time {
+	jitter := s.Config.Sweep.Interval / 10
+	interval := s.Env.Between(s.Config.Sweep.Interval-jitter, s.Config.Sweep.Interval+jitter)
+	return began.Add(max(interval, time.Since(began)+interval/2))
+}
+
+// reportResult publishes the result of a sweep or a retry in the state of the registry, and logs its error. failures
+// is the number of attempts that have failed before this one, and delay is the time until the next one.
+func (s *Sweeper) reportResult(err error, failures int, delay time.Duration) {
+	s.Checks.Update(func(r *local.RegistryState) {
+		r.SweepErr = err
+		r.NextSweep = s.Env.Now().Add(delay)
+		countsAsSwept := err == nil || UnreadOf(err).allowsReadiness(failures)
+		if countsAsSwept && !r.Swept() {
+			r.SweptSince = time.Now()
+		}
+	})
+
+	if err != nil {
+		s.Report.Set()
+		s.Logger.Warn("sweep failed", "error", s.Explainer.Summarize(err), "retry_in", delay)
+		s.Logger.Debug("sweep failed: the error in full", "error", err)
 	}
 }
 
@@ -132,9 +164,9 @@ func (s *Sweeper) reportCost(err error, took time.Duration) {
 // These are the steps of the comparison that follows a start, an outage or a loss of the registry. Until it is
 // complete, the results of earlier sweeps do not count.
 const (
-	stepSweeping int32 = iota // the sweep has not ended
-	stepQueued                // workers check the tags that it has queued
-	stepCompared
+	stepSweeping int32 = iota // the urgent sweep has not ended
+	stepQueued                // the workers are checking the refs that it has queued
+	stepCompared              // the comparison is complete
 )
 
 // Comparing reports whether the comparison after a start, an outage or a loss is still in progress. Until it
@@ -174,8 +206,10 @@ type Sweeper struct {
 
 	// number counts the sweeps since the start, including the current one.
 	number uint32
-	// requests of the last sweep, and of the last whole one.
-	requests, lastSweepRequests int
+	// requests is the number of requests of the last sweep or retry.
+	requests int
+	// lastSweepRequests is the number of requests of the last complete sweep.
+	lastSweepRequests int
 	// share selects the tags that a regular sweep requests.
 	share share
 	// Changes tracks which repositories of a Harbor have changed.
@@ -225,8 +259,11 @@ type Sweeper struct {
 	busy map[string]bool
 	// current describes the repository that is being swept.
 	current listing
-	// referrersAPIProbed: it is known whether the registry may have a referrers API, and hasReferrersAPI says so.
+
+	// hasReferrersAPI is set if the registry has, or may have, a referrers API. It is valid only if
+	// referrersAPIProbed is set.
 	referrersAPIProbed, hasReferrersAPI bool
+
 	// missing contains the records whose tags should exist, but are not listed. They are queued together at
 	// the end, so that a mass deletion can be recognized as such.
 	missing []*catalogv1.Record
@@ -280,11 +317,13 @@ func (s *Sweeper) Sweep(ctx context.Context, urgent bool) error {
 		s.noteFailure(ctx, registry.MarkerRepository, fmt.Errorf("checking the marker: %w", err))
 	}
 
-	losses, head := s.Baseline.LastLoss().Losses, s.Desired.Catalog().Position().GetRevision()
+	losses := s.Baseline.LastLoss().Losses
+	revision := s.Desired.Catalog().Position().GetRevision()
 	s.chooseDepth(neverSwept)
 	s.readRepositoryStates(ctx)
 
-	if err := s.sweepRepositories(ctx, s.discoverRepositories(ctx)); err != nil {
+	repos := s.discoverRepositories(ctx)
+	if err := s.sweepRepositories(ctx, repos); err != nil {
 		return err
 	}
 	s.queueMissing()
@@ -302,9 +341,11 @@ func (s *Sweeper) Sweep(ctx context.Context, urgent bool) error {
 	if err := s.Holds.Reconcile(ctx, urgent); err != nil {
 		s.Logger.Warn("holds are released at the next sweep", "error", err)
 	}
-	s.end(head, losses)
+
+	s.end(revision, losses)
 	if neverSwept {
-		if err := s.Store.PutValue(history.BaselineKey, []byte(s.Env.Now().UTC().Format(time.RFC3339))); err != nil {
+		now := s.Env.Now().UTC().Format(time.RFC3339)
+		if err := s.Store.PutValue(history.BaselineKey, []byte(now)); err != nil {
 			return err
 		}
 	}
@@ -341,8 +382,9 @@ func (s *Sweeper) sweepRepositories(ctx context.Context, repos []string) error {
 		if time.Now().Before(deadline) {
 			s.retryRepository(ctx, repo)
 		} else {
+			// There is no time to list it again. But its records are still queued.
 			s.unread[repo] = lastErr
-			s.sweepRepository(ctx, repo) // its records go into the queue all the same
+			s.sweepRepository(ctx, repo)
 		}
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -367,8 +409,12 @@ func (s *Sweeper) Begin(urgent bool) {
 	s.unread = map[string]error{}
 	s.skipped = false
 	s.number++
-	expected := max(s.lastSweepRequests, min(s.Desired.Catalog().Len(), s.share.limit)+len(s.quietChecksums))
-	s.pace = wait.NewPace(expected, s.Spread, s.Stale)
+
+	// The pace needs an estimate of the requests: one for each tag of the share, and one list for each quiet
+	// repository, but no fewer than the last sweep has sent.
+	shareSize := min(s.Desired.Catalog().Len(), s.share.limit)
+	expectedRequests := max(s.lastSweepRequests, shareSize+len(s.quietChecksums))
+	s.pace = wait.NewPace(expectedRequests, s.Spread, s.Stale)
 	s.pace.Rushed = urgent
 }
 

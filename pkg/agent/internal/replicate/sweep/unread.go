@@ -29,7 +29,10 @@ func (e *unreadError) Error() string {
 }
 
 // Unwrap returns the error of the part whose name sorts first.
-func (e *unreadError) Unwrap() error { return e.parts[slices.Min(slices.Collect(maps.Keys(e.parts)))] }
+func (e *unreadError) Unwrap() error {
+	names := slices.Collect(maps.Keys(e.parts))
+	return e.parts[slices.Min(names)]
+}
 
 // UnreadOf returns the unreadError that err wraps, or nil if there is none.
 func UnreadOf(err error) *unreadError {
@@ -41,8 +44,11 @@ func UnreadOf(err error) *unreadError {
 // IsListingFailure reports whether the error of a sweep means that it could not even list the repositories of
 // the registry.
 func IsListingFailure(err error) bool {
-	e := UnreadOf(err)
-	return err != nil && (e == nil || e.parts[""] != nil)
+	if err == nil {
+		return false
+	}
+	unread := UnreadOf(err)
+	return unread == nil || unread.parts[""] != nil
 }
 
 // readAttempts is how often a part that is temporarily unavailable is tried before the agent counts as ready
@@ -75,9 +81,9 @@ var errListReadable = errors.New("the list of repositories can be read again")
 // of repositories. If the registry does not even answer a ping, it also sets s.unavailableErr.
 func (s *Sweeper) noteFailure(ctx context.Context, part string, err error) {
 	if errors.Is(err, registry.ErrUnavailable) && s.unavailableErr == nil {
-		pctx, cancel := context.WithTimeout(ctx, local.CheckEvery)
+		pingCtx, cancel := context.WithTimeout(ctx, local.CheckEvery)
 		defer cancel()
-		if perr := s.Registry.Ping(pctx); errors.Is(perr, registry.ErrUnavailable) {
+		if pingErr := s.Registry.Ping(pingCtx); errors.Is(pingErr, registry.ErrUnavailable) {
 			s.unavailableErr = err
 		}
 	}
@@ -103,13 +109,15 @@ func (s *Sweeper) unreadErr() error {
 // retryUnread reads only the parts that the last sweep could not read. It returns errListReadable if a
 // complete sweep is needed instead.
 func (s *Sweeper) retryUnread(ctx context.Context) error {
-	number := s.number
-	share := s.share
+	// A retry does not count as a sweep, so it must change neither the number of the sweep nor the round.
+	savedNumber := s.number
+	savedShare := s.share
 	deadline := time.Now().Add(maxRetryTime)
 	s.Begin(false)
-	s.number = number
+	s.number = savedNumber
 	s.share.begin(true)
-	defer func() { s.share = share }()
+	defer func() { s.share = savedShare }()
+
 	for part, lastErr := range s.unreadBefore {
 		if time.Now().After(deadline) {
 			s.unread[part] = lastErr
@@ -147,7 +155,7 @@ func (s *Sweeper) retryUnread(ctx context.Context) error {
 // retryRepository sweeps a repository that could not be read before. It first lists the baseline, if that is
 // still pending.
 func (s *Sweeper) retryRepository(ctx context.Context, repo string) {
-	if e, ok := s.Baseline.BaselineOf(repo); ok && e.Pending {
+	if baseline, ok := s.Baseline.BaselineOf(repo); ok && baseline.Pending {
 		s.listBaselines(ctx, []string{repo})
 	}
 	s.sweepRepository(ctx, repo)
