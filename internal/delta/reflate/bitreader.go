@@ -5,11 +5,14 @@ import (
 	"math/bits"
 )
 
-// maxOverrun is the number of bytes that a parser may read before it checks for the end of its input. A dynamic header
-// has at most 290.
+// maxOverrun is the number of bytes that a parser may read before it checks for the end of its input. It is
+// enough for the header of a dynamic block, which has at most 290 bytes.
 const maxOverrun = 400
 
-// A bitReader reads a deflate stream. After the end it yields arbitrary bits, so its user must check short.
+// A bitReader reads the bits of a deflate stream, starting with the lowest bit of each byte.
+//
+// For speed, peek and take neither refill the buffer nor check for the end. The user calls fill, reads up to
+// maxOverrun bytes, and must then check isPastEnd, because the bits after the end of the input are arbitrary.
 type bitReader struct {
 	src       io.Reader
 	err       error  // of src
@@ -19,12 +22,14 @@ type bitReader struct {
 	discarded int64  // bytes of input before buf
 }
 
-// fill buffers at least overrun bytes, if the input has them.
+// fill makes sure that at least maxOverrun unread bytes are in the buffer, unless the input ends sooner.
 func (r *bitReader) fill() {
 	from := r.pos >> 3
 	if r.end-from >= maxOverrun || r.err != nil {
 		return
 	}
+
+	// Move the unread bytes to the front of the buffer.
 	r.end = copy(r.buf, r.buf[from:r.end])
 	r.pos = r.pos & 7
 	r.discarded += int64(from)
@@ -33,17 +38,24 @@ func (r *bitReader) fill() {
 	}
 }
 
-func (r *bitReader) isPastEnd() bool  { return r.pos > 8*r.end }
-func (r *bitReader) bitOffset() int64 { return 8*r.discarded + int64(r.pos) }
-func (r *bitReader) peek() uint64     { return load64(r.buf, r.pos>>3) >> (r.pos & 7) }
+// isPastEnd reports whether more bits have been consumed than the input has.
+func (r *bitReader) isPastEnd() bool { return r.pos > 8*r.end }
 
+// bitOffset returns the number of bits that have been consumed since the start of the input.
+func (r *bitReader) bitOffset() int64 { return 8*r.discarded + int64(r.pos) }
+
+// peek returns at least the next 57 bits, without consuming them.
+func (r *bitReader) peek() uint64 { return load64(r.buf, r.pos>>3) >> (r.pos & 7) }
+
+// take consumes n bits, and returns them as a number.
 func (r *bitReader) take(n int) int {
 	v := r.peek() & (1<<n - 1)
 	r.pos += n
 	return int(v)
 }
 
-// appendBytes appends n bytes from a byte boundary, or fewer if the input is short.
+// appendBytes consumes n bytes, and appends them to the slice. The reader must be at the start of a byte. If
+// the input ends sooner, it appends fewer bytes, and isPastEnd then reports true.
 func (r *bitReader) appendBytes(to []byte, n int) []byte {
 	for n > 0 && !r.isPastEnd() {
 		r.fill()
@@ -51,20 +63,26 @@ func (r *bitReader) appendBytes(to []byte, n int) []byte {
 		part := r.buf[from:min(from+n, r.end)]
 		to = append(to, part...)
 		n -= len(part)
+
+		// If no byte was left, advance anyway, so that the position is past the end.
 		r.pos += 8 * max(len(part), 1)
 	}
 	return to
 }
 
-// headerSymbolOrder is the order in which a dynamic header lists the code for its code lengths.
+// headerSymbolOrder is the order in which a header lists the code lengths of the header symbols.
 var headerSymbolOrder = [19]uint8{16, 17, 18, 0, 8, 7, 9, 6, 10, 5, 11, 4, 12, 3, 13, 2, 14, 1, 15}
 
-// repeatSpans has the shortest run and the extra bits of the symbols 16, 17 and 18 of a dynamic header.
+// repeatSpans has the shortest run and the number of extra bits for repeatPrevious, repeatZeroShort and
+// repeatZeroLong.
 var repeatSpans = [3]symbolSpan{{3, 2}, {3, 3}, {11, 7}}
 
-// readDynamicHeader reads a dynamic header after the block type, and reports whether it is valid.
+// readDynamicHeader reads the header of a dynamic block, from after the block type, and stores the code
+// lengths in lengths. It reports whether the header is valid.
 func (r *bitReader) readDynamicHeader(lengths *codeLengths) bool {
 	litCount, distCount, headerCount := r.take(5)+257, r.take(5)+1, r.take(4)+4
+
+	// Read the code for the header symbols.
 	var headerLengths [len(headerSymbolOrder)]uint8
 	for _, s := range headerSymbolOrder[:headerCount] {
 		headerLengths[s] = uint8(r.take(3))
@@ -73,6 +91,8 @@ func (r *bitReader) readDynamicHeader(lengths *codeLengths) bool {
 	if !headerDecoder.init(headerLengths[:]) {
 		return false
 	}
+
+	// Read the code lengths. Those for distances follow the others directly, and a run may cross that border.
 	var all codeLengths
 	for i := 0; i < litCount+distCount; {
 		entry := headerDecoder.lookup(r.peek())
@@ -97,26 +117,35 @@ func (r *bitReader) readDynamicHeader(lengths *codeLengths) bool {
 			all[i] = length
 		}
 	}
+
 	clear(lengths[:])
 	copy(lengths[:], all[:litCount])
 	copy(lengths[litSymbols:], all[litCount:litCount+distCount])
 	return lengths[endOfBlock] > 0 && !r.isPastEnd()
 }
 
+// tableBits is the length of the longest code that a huffmanDecoder finds with one lookup.
 const tableBits = 10
 
-// A huffmanDecoder decodes a Huffman code, which may be incomplete. An entry is symbol<<4 | length, or 0 for an unused code.
+// A huffmanDecoder decodes a Huffman code. The code may be incomplete, so that some bit patterns stand for no
+// symbol.
+//
+// Its tables hold entries of the form symbol<<4 | length, where length is the number of bits in the symbol's
+// code. The entry 0 means that there is no such code.
 type huffmanDecoder struct {
 	table      [1 << tableBits]uint16
 	long       [litSymbols]uint16 // the entries of the longer codes, in the order of their codes
 	longRanges [16]struct{ code, count, index uint16 }
 }
 
+// init builds the tables from the code length of each symbol. It reports whether the lengths form a valid
+// code.
 func (d *huffmanDecoder) init(lengths []uint8) bool {
 	var codes [litSymbols]uint16
 	if !assignCodes(lengths, codes[:]) {
 		return false
 	}
+
 	*d = huffmanDecoder{}
 	for s, n := range lengths {
 		if n > tableBits {
@@ -126,6 +155,8 @@ func (d *huffmanDecoder) init(lengths []uint8) bool {
 			}
 			continue
 		}
+
+		// A short code fills all entries whose index begins with its bits.
 		for i := int(codes[s]); n > 0 && i < len(d.table); i += 1 << n {
 			d.table[i] = uint16(s<<4) | uint16(n)
 		}
@@ -141,6 +172,7 @@ func (d *huffmanDecoder) init(lengths []uint8) bool {
 	return true
 }
 
+// lookup returns the entry for the code in the low bits of b, or 0 if these bits are no code.
 func (d *huffmanDecoder) lookup(b uint64) uint16 {
 	if e := d.table[b%(1<<tableBits)]; e != 0 {
 		return e
@@ -148,6 +180,8 @@ func (d *huffmanDecoder) lookup(b uint64) uint16 {
 	return d.lookupLong(b)
 }
 
+// lookupLong is like lookup, for the codes that are longer than tableBits. It tries one length after another.
+//
 //go:noinline
 func (d *huffmanDecoder) lookupLong(b uint64) uint16 {
 	code := bits.Reverse16(uint16(b))

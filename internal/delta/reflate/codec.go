@@ -7,9 +7,15 @@ import (
 	"slices"
 )
 
+// errMisfit ends a pass whose model is not that of the blob's encoder.
 var errMisfit = errors.New("the model predicts too many tokens wrongly")
 
-// A codec turns segments into their bodies in the recipe, and back. It keeps no state from one segment to the next.
+// A codec encodes a segment of a blob to its body in the recipe, or decodes the body again. It keeps no state
+// from one segment to the next.
+//
+// The methods whose names begin with "code" work in both directions, like those of coder. When encoding, they
+// write the values that they are given. When decoding, they ignore these values, and return or set what they
+// have read. A pass is one run over all items of a segment, with one model of the encoder.
 type codec struct {
 	checkStop func() error // returns an error when the work must end
 	coder
@@ -20,7 +26,7 @@ type codec struct {
 	matcher
 }
 
-// allOdds has everything that the coder learns within a segment.
+// allOdds has all probabilities that the coder learns within a segment. Each kind of value has its own.
 type allOdds struct {
 	tokenOdds
 	number                   numberOdds
@@ -42,6 +48,8 @@ type progress struct {
 	err                      error
 }
 
+// poll returns an error if the pass must end: because the recipe is invalid or would be too large, or because
+// checkStop fails.
 func (c *codec) poll() error {
 	switch {
 	case c.err != nil:
@@ -54,8 +62,10 @@ func (c *codec) poll() error {
 	return c.checkStop()
 }
 
-// encode chooses a model, and sets the segment's body. A model that does not fit usually fails within some hundred
-// tokens, and a model that fits needs only one pass.
+// encode chooses the model that predicts the segment's tokens, and sets s.body and s.crc.
+//
+// It finds the model by trial. That is cheap, since a model that does not fit usually fails within a few
+// hundred tokens, and the pass with a model that fits already yields the body.
 func (c *codec) encode(s *segment) error {
 	s.crc = crc32.ChecksumIEEE(s.plain())
 	if m := likelyModel(s); m != genericModel {
@@ -63,6 +73,8 @@ func (c *codec) encode(s *segment) error {
 			return err
 		}
 	}
+
+	// Try the models in order, until the failed passes together have taken twice the work of a complete pass.
 	bestModel := genericModel
 	maxTokensReached := -1
 	lastModel := goFastModel - 1
@@ -85,7 +97,8 @@ func (c *codec) encode(s *segment) error {
 	return c.encodeWith(s, genericModel, 0)
 }
 
-// likelyModel returns the model that a segment shows without a trial, or other.
+// likelyModel returns the model that is evident from the segment without a trial, or genericModel if there is
+// none.
 func likelyModel(s *segment) int {
 	switch {
 	case s.recipeKind == guidedRecipe:
@@ -96,10 +109,13 @@ func likelyModel(s *segment) int {
 	return genericModel
 }
 
+// encodeWith makes one pass with the given model, and sets s.body. It returns errMisfit if too many
+// predictions are wrong for the tolerance.
 func (c *codec) encodeWith(s *segment, model, tolerance int) error {
 	c.coder = coder{high: 1<<32 - 1, buf: s.body[:0]}
 	_, err := c.beginPass(s, model, len(s.items))
 	c.tolerance = tolerance
+
 	for i := 0; i < len(s.items) && err == nil; i++ {
 		it := s.items[i]
 		err = c.codeItem(s, &it, s.tokens[c.tokenCount:][:it.tokenCount])
@@ -107,15 +123,18 @@ func (c *codec) encodeWith(s *segment, model, tolerance int) error {
 	if err == nil {
 		err = c.poll()
 	}
+
 	s.body = c.finish()
 	return err
 }
 
-// decode sets the segment's output. Its body starts with the checksum.
+// decode rebuilds the segment's part of the blob in s.out, from s.text and s.body. The first 4 bytes of s.body
+// are the checksum of the text, which the caller has verified.
 func (c *codec) decode(s *segment) error {
 	c.coder = newDecodingCoder(s.body[4:])
 	items, err := c.beginPass(s, 0, 0)
 	s.out = bitWriter{buf: s.out.buf[:0], accBits: uint(s.bitPhase)}
+
 	for i := 0; i < items && err == nil; i++ {
 		err = c.codeItem(s, &item{}, c.decoded[:0])
 	}
@@ -125,26 +144,30 @@ func (c *codec) decode(s *segment) error {
 	return err
 }
 
-// beginPass starts a pass, and codes what precedes the items. It returns their number.
+// beginPass resets the state for a pass, and codes the values that precede the items. It returns the number of
+// items.
 func (c *codec) beginPass(s *segment, model, items int) (int, error) {
 	c.progress = progress{at: s.start}
 	c.odds = allOdds{}
+
 	for _, v := range []*int{&model, &s.bitPhase, &s.floor, &items} {
 		*v = c.codeNumber(&c.odds.number, *v)
 	}
 	if model >= len(models) || s.bitPhase > 7 || s.floor > s.start || items == 0 || items > maxItems {
 		return 0, errRecipe
 	}
+
 	clear(c.marks[:])
 	c.reset(model, s)
 	return items, nil
 }
 
-// codeItem codes an item. When it decodes, it also writes the item to the segment's output.
+// codeItem codes an item with its tokens. When decoding, it also writes the item's bits to s.out.
 func (c *codec) codeItem(s *segment, it *item, tokens []token) error {
 	if err := c.poll(); err != nil {
 		return err
 	}
+
 	o := &c.odds
 	out := &s.out
 	it.kind = c.codeSymbol(o.kind[c.lastKind][:], it.kind)
@@ -166,6 +189,9 @@ func (c *codec) codeItem(s *segment, it *item, tokens []token) error {
 	if it.kind != stored {
 		return c.codeHuffman(it, tokens, out)
 	}
+
+	// A stored block has padding up to the next byte, its size, the complement of its size, and then the text
+	// itself.
 	it.pad = c.codeSymbol(o.pad[:], it.pad)
 	if c.decoding {
 		out.put(bit(it.final), 3)
@@ -178,12 +204,14 @@ func (c *codec) codeItem(s *segment, it *item, tokens []token) error {
 	return nil
 }
 
-// codeUncompressed codes text that is not compressed.
+// codeUncompressed codes an item for the bytes between two deflate streams of a file. They are part of the
+// plain text, so the recipe needs only their number.
 func (c *codec) codeUncompressed(s *segment, it *item) error {
 	it.pad, it.size = c.codeSymbol(c.odds.pad[:], it.pad), c.codeNumber(&c.odds.number, it.size)
 	if it.size > len(s.text)-c.at {
 		return errRecipe
 	}
+
 	if c.decoding {
 		s.out.align(it.pad)
 		s.out.buf = append(reserve(s.out.buf, it.size, maxOutput), s.text[c.at:][:it.size]...)
@@ -193,7 +221,8 @@ func (c *codec) codeUncompressed(s *segment, it *item) error {
 	return nil
 }
 
-// codeBytes codes 1 to most bytes. Each of the first bytes has its own odds.
+// codeBytes codes a slice of 1 to maxLen bytes. Byte i uses the odds in trees[i], and all bytes beyond these
+// use the last tree. It sets c.err if the length is invalid.
 func (c *codec) codeBytes(b []byte, trees [][256]odds, maxLen int) []byte {
 	n := c.codeNumber(&c.odds.number, len(b))
 	c.rawSize += n
@@ -201,6 +230,7 @@ func (c *codec) codeBytes(b []byte, trees [][256]odds, maxLen int) []byte {
 		c.err = errRecipe
 		return nil
 	}
+
 	if c.decoding {
 		b = make([]byte, n)
 	}
@@ -212,13 +242,15 @@ func (c *codec) codeBytes(b []byte, trees [][256]odds, maxLen int) []byte {
 	return b
 }
 
-// codeHuffman codes the rest of a fixed or dynamic item. The header follows the tokens, since it is predicted from them.
+// codeHuffman codes the rest of an item that is a fixed or dynamic block. In the recipe, the block's header
+// follows its tokens, because the header is predicted from them.
 func (c *codec) codeHuffman(it *item, tokens []token, out *bitWriter) error {
 	it.hasHeader, it.hasEnd = c.codeFlag(&c.odds.hasHeader, it.hasHeader), c.codeFlag(&c.odds.hasEnd, it.hasEnd)
 	tokens, err := c.codeTokens(tokens, c.at+it.size)
 	if err != nil {
 		return err
 	}
+
 	var counts histogram
 	if !c.decoding {
 		if it.kind == dynamic {
@@ -227,6 +259,9 @@ func (c *codec) codeHuffman(it *item, tokens []token, out *bitWriter) error {
 		}
 		return c.err
 	}
+
+	// Write the header. If an earlier segment has written it, only its code lengths are needed, and its bits
+	// are discarded.
 	c.decoded = tokens
 	counts.count(tokens)
 	lengths, header := fixedCodes, out
@@ -237,6 +272,8 @@ func (c *codec) codeHuffman(it *item, tokens []token, out *bitWriter) error {
 	if it.kind == dynamic && !c.decodeHeader(&counts, &lengths, header) {
 		return errRecipe
 	}
+
+	// Each symbol that occurs must have a code.
 	for s, n := range counts {
 		if n > 0 && lengths[s] == 0 {
 			return errRecipe
@@ -248,6 +285,8 @@ func (c *codec) codeHuffman(it *item, tokens []token, out *bitWriter) error {
 	return nil
 }
 
+// encodeHeader codes the header of a dynamic block whose symbols have the counts h. If a style predicts the
+// header exactly, it codes only that style. Otherwise it codes the header's bits.
 func (c *codec) encodeHeader(it *item, h *histogram) {
 	for _, style := range []int{c.lastStyle, goStyle + zlibStyle - c.lastStyle} {
 		w := bitWriter{buf: make([]byte, 0, maxOverrun)}
@@ -258,16 +297,20 @@ func (c *codec) encodeHeader(it *item, h *histogram) {
 			return
 		}
 	}
+
 	c.codeSymbol(c.odds.style[:], rawStyle)
 	c.codeBytes(it.raw, c.odds.rawBytes[:1], maxOverrun)
 }
 
+// decodeHeader is the inverse of encodeHeader. It writes the header to w, and stores its code lengths in
+// lengths. It reports whether the header is valid.
 func (c *codec) decodeHeader(h *histogram, lengths *codeLengths, w *bitWriter) bool {
 	style := c.codeSymbol(c.odds.style[:], 0)
 	if style < rawStyle {
 		*lengths = predictHeader(style, *h, w)
 		return true
 	}
+
 	r := bitReader{buf: make([]byte, maxOverrun+8)}
 	r.end = copy(r.buf, c.codeBytes(nil, c.odds.rawBytes[:1], maxOverrun))
 	if style != rawStyle || !r.readDynamicHeader(lengths) {

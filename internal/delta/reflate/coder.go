@@ -5,8 +5,18 @@ import (
 	"math/bits"
 )
 
-// A coder is an adaptive binary arithmetic coder for both directions. Each method takes a value and returns it. When the
-// coder decodes, it ignores the argument and returns what it has read. So the same code writes and reads the format.
+// A coder is an adaptive binary arithmetic coder. It stores a sequence of flags, and needs much less than one
+// bit for a flag whose value was likely.
+//
+// The coder keeps a range of numbers, from low to high. For each flag it divides the range in proportion to
+// the flag's probability, and keeps the lower part for true or the upper part for false. Once low and high
+// have the same top byte, that byte is final, and is moved to the output. So the output is a number that lies
+// within all ranges. The decoder divides the range in the same way, and learns each flag from the part in
+// which that number lies.
+//
+// One coder works in either direction. Each of its code methods takes a value and returns it. When decoding,
+// it ignores the argument and returns the value that it has read. So the same code writes and reads the
+// format.
 type coder struct {
 	decoding         bool
 	low, high, input uint32
@@ -14,12 +24,14 @@ type coder struct {
 	pos              int // of the next byte to decode, which may be after the end
 }
 
-// odds estimates the probability of true. Its zero value means 1/2.
+// odds estimates the probability that a flag is true, from the earlier flags that were coded with it. Its zero
+// value stands for 1/2.
 type odds struct {
 	bias    int32 // (probability - 1/2) * 2^24
 	updates uint8
 }
 
+// newDecodingCoder returns a coder that decodes body.
 func newDecodingCoder(body []byte) coder {
 	c := coder{decoding: true, high: 1<<32 - 1, buf: body}
 	for range 4 {
@@ -28,6 +40,7 @@ func newDecodingCoder(body []byte) coder {
 	return c
 }
 
+// readByte shifts the next byte into c.input. After the end of the input it shifts in zeros.
 func (c *coder) readByte() {
 	c.input <<= 8
 	if c.pos < len(c.buf) {
@@ -36,8 +49,10 @@ func (c *coder) readByte() {
 	c.pos++
 }
 
+// finish ends the encoding, and returns the complete output.
 func (c *coder) finish() []byte { return binary.BigEndian.AppendUint32(c.buf, c.low) }
 
+// codeFlag codes one flag with the probability in o, and adapts that probability.
 func (c *coder) codeFlag(o *odds, v bool) bool {
 	mid := c.low + uint32(uint64(c.high-c.low)*uint64(o.bias+1<<23)>>24)
 	if c.decoding {
@@ -48,6 +63,8 @@ func (c *coder) codeFlag(o *odds, v bool) bool {
 		o.updates++
 		rate = bits.Len8(o.updates)
 	}
+
+	// The mask does not change the rate. It lets the compiler omit the check for a shift that is too large.
 	if v {
 		c.high = mid
 		o.bias += (1<<23 - 64 - o.bias) >> (rate & 7)
@@ -55,6 +72,8 @@ func (c *coder) codeFlag(o *odds, v bool) bool {
 		c.low = mid + 1
 		o.bias -= (1<<23 - 64 + o.bias) >> (rate & 7)
 	}
+
+	// Shift out the top bytes on which low and high agree.
 	for (c.low^c.high)>>24 == 0 {
 		if c.decoding {
 			c.readByte()
@@ -67,16 +86,23 @@ func (c *coder) codeFlag(o *odds, v bool) bool {
 	return v
 }
 
-// codeTrueFlags codes up to most flags that are true, and returns their number. It is a shortcut for flag, and leaves the rare
-// cases to that: new odds, a flag that completes a byte, and a decoded flag that is false.
+// codeTrueFlags codes up to limit flags that are true, and returns how many it has coded. The result is the
+// same as from that many calls of codeFlag, but it is faster.
+//
+// It stops at the rare cases, which the caller must pass to codeFlag: odds that have not settled, a flag that
+// completes a byte, and a decoded flag that is false.
 func (c *coder) codeTrueFlags(o *odds, limit int) (n int) {
 	if o.updates < 63 {
 		return 0
 	}
-	minWidth := uint64(c.low|(1<<24-1)) + 1 - uint64(c.low) // a narrower range completes a byte
+
+	// A true flag only lowers high. Below minWidth, high would get the same top byte as low, or fall below the
+	// input.
+	minWidth := uint64(c.low|(1<<24-1)) + 1 - uint64(c.low)
 	if c.decoding {
 		minWidth = max(minWidth, uint64(c.input-c.low))
 	}
+
 	width := uint64(c.high - c.low)
 	bias := o.bias
 	for ; n < limit; n++ {
@@ -87,12 +113,14 @@ func (c *coder) codeTrueFlags(o *odds, limit int) (n int) {
 		width = next
 		bias += (1<<23 - 64 - bias) >> 7
 	}
+
 	c.high = c.low + uint32(width)
 	o.bias = bias
 	return n
 }
 
-// codeSymbol codes a value below len(tree), which is a power of 2.
+// codeSymbol codes a value below len(tree), which must be a power of 2. It codes the bits from the highest one
+// down. tree is a binary tree with its root at index 1, so the odds of each bit depend on all bits before it.
 func (c *coder) codeSymbol(tree []odds, v int) int {
 	i := 1
 	for bit := len(tree) / 2; bit > 0; bit /= 2 {
@@ -105,13 +133,14 @@ func (c *coder) codeSymbol(tree []odds, v int) int {
 	return i - len(tree)
 }
 
-// numberOdds has the odds for the size of a number in bits, and for each bit at each size.
+// numberOdds has the odds for codeNumber.
 type numberOdds struct {
 	size [32]odds
 	bits [32][32]odds
 }
 
-// codeNumber codes a value below 2^31.
+// codeNumber codes a value below 2^31. It codes the value's length in bits, and then the bits after the
+// leading 1.
 func (c *coder) codeNumber(o *numberOdds, v int) int {
 	size := c.codeSymbol(o.size[:], bits.Len(uint(v)))
 	n := min(size, 1)
@@ -124,6 +153,7 @@ func (c *coder) codeNumber(o *numberOdds, v int) int {
 	return n
 }
 
+// bit returns 1 for true, and 0 for false.
 func bit(b bool) int {
 	if b {
 		return 1

@@ -1,7 +1,11 @@
 package reflate
 
-// The model of level 1 in Go up to 1.26, with which its linker compresses debug sections. That encoder remembers one
-// position for each hash, and only the positions at which it has searched. It searches less often the longer it finds nothing.
+// This file has the model of Go's encoder at level 1, up to Go 1.26. Go's linker compresses debug sections
+// with it.
+//
+// That encoder has no hash chains. For each hash of 4 bytes it remembers only the last position, and only of
+// the positions at which it has searched. The longer it finds no match, the more positions it skips between
+// searches. The model repeats these steps, so it predicts the same tokens.
 
 const (
 	fastBlockSize = 0xffff // the size of its blocks
@@ -9,6 +13,7 @@ const (
 	fastHashBits  = 14
 )
 
+// fastSearch is the state of that encoder.
 type fastSearch struct {
 	afterMatch bool                      // the last token of this block was a match
 	next       int                       // the position of the next search
@@ -16,13 +21,14 @@ type fastSearch struct {
 	table      [1 << fastHashBits]uint32 // for each hash, 1 + the last position
 }
 
+// begin starts a block at the given position. The table is kept from one block to the next.
 func (f *fastSearch) begin(at int) {
 	f.afterMatch = false
 	f.next = at
 	f.skip = 32
 }
 
-// visit remembers a position, and returns the previous one with its hash, or -1.
+// visit records a position in the table. It returns the previous position with the same hash, or -1.
 func (f *fastSearch) visit(text []byte, at int) int {
 	slot := &f.table[load32(text, at)*0x1e35a7bd>>(32-fastHashBits)]
 	previous := int(*slot) - 1
@@ -30,7 +36,8 @@ func (f *fastSearch) visit(text []byte, at int) int {
 	return previous
 }
 
-// warmUp guesses what the encoder has remembered of the text before a segment.
+// warmUp fills the table by running the model over the history, which is the text before start. A segment is
+// coded on its own, so this is only an approximation of the real encoder's table.
 func (m *matcher) warmUp(start int) {
 	clear(m.fast.table[:])
 	m.fast.begin(m.floor)
@@ -40,6 +47,7 @@ func (m *matcher) warmUp(start int) {
 	}
 }
 
+// predictFast is predict for goFastModel. The caller must set m.fast.afterMatch after each token.
 func (m *matcher) predictFast(at, end int) token {
 	search := &m.fast
 	literal := token(m.text[at])
@@ -58,6 +66,7 @@ func (m *matcher) predictFast(at, end int) token {
 			return literal
 		}
 	}
+
 	candidate := search.visit(m.text, at)
 	if candidate < max(at-window, m.floor) || load32(m.text, candidate) != load32(m.text, at) {
 		return literal

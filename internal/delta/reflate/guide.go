@@ -6,11 +6,13 @@ import (
 	"io"
 )
 
-// guidedWorkers leaves memory for the hints, and for the library that writes the guide.
+// guidedWorkers is the maximum number of workers with a guide. It is lower than maxWorkers, to leave memory
+// for the hints and for the library that writes the guide.
 const guidedWorkers = 2
 
-// SplitGuided is Split with a guide: another gzip blob of the same text, whose matches are the predictions. The recipe is
-// small if the two differ mostly in their Huffman codes.
+// SplitGuided is like Split, but takes its predictions from a guide instead of a model. The guide is another
+// gzip blob of the same plain text, and its matches are the predicted matches. The recipe is small if the two
+// blobs differ mostly in their Huffman codes, as those from two releases of one library do.
 func SplitGuided(ctx context.Context, blob, guide io.Reader, plain, recipe io.Writer, workers int) error {
 	in := newInflater(blob, fullLimits)
 	in.recipeKind = guidedRecipe
@@ -18,18 +20,20 @@ func SplitGuided(ctx context.Context, blob, guide io.Reader, plain, recipe io.Wr
 	return split(ctx, in, plain, recipe, min(workers, guidedWorkers))
 }
 
-// JoinGuided is Join for a recipe of SplitGuided. It takes the plain text from the guide.
+// JoinGuided is like Join, for a recipe of SplitGuided. It takes the plain text from the guide.
 func JoinGuided(ctx context.Context, guide, recipe io.Reader, blob io.Writer, workers int) error {
 	return Join(ctx, newGuide(guide), recipe, blob, min(workers, guidedWorkers))
 }
 
-// Disagreement returns the part of a blob's matches that a guide lacks. Both may be cut anywhere. It is not known if they
-// have too little text in common.
+// Disagreement returns the share of a blob's matches that a guide does not have. Both inputs may be cut off at
+// any byte, and only the text that both cover is compared. known is false if that text has too few matches to
+// judge.
 func Disagreement(blob, guide []byte) (share float64, known bool) {
 	fromBlob := newGuide(bytes.NewReader(blob))
 	fromGuide := newGuide(bytes.NewReader(guide))
 	_, _ = io.Copy(io.Discard, fromGuide)
 	_, _ = io.CopyN(io.Discard, fromBlob, fromGuide.bytesRead)
+
 	missing := 0
 	guideHints := fromGuide.hints
 	for _, h := range fromBlob.hints[:fromBlob.hintsRead] {
@@ -41,13 +45,16 @@ func Disagreement(blob, guide []byte) (share float64, known bool) {
 	return float64(missing) / float64(max(fromBlob.hintsRead, 1)), fromBlob.hintsRead >= 64
 }
 
-// A hint is a match of a guide.
+// A hint is a match that the guide has.
 type hint struct {
-	at    uint32 // the low bits of its position in the whole text, or its position in a segment
+	// at is the position of the match. In guide.hints, it is the low 32 bits of the position in the whole
+	// text. In segment.hints, it is the position in the segment's text.
+	at    uint32
 	token token
 }
 
-// A guide reads the plain text of a blob, and keeps its matches until a segment takes them.
+// A guide is a reader of the plain text of a gzip blob. It collects the blob's matches as hints, and keeps
+// them until giveHints moves them to a segment.
 type guide struct {
 	in        *inflater
 	parsed    segment
@@ -67,20 +74,26 @@ func (g *guide) Read(p []byte) (int, error) {
 		}
 		g.parseSegment()
 	}
+
 	n := copy(p, g.unread)
 	g.unread = g.unread[n:]
 	g.bytesRead += int64(n)
+
+	// The positions wrap around at 32 bits, so compare them by the sign of their difference.
 	for g.hintsRead < len(g.hints) && int32(g.hints[g.hintsRead].at-uint32(g.bytesRead)) < 0 {
 		g.hintsRead++
 	}
 	return n, nil
 }
 
+// parseSegment parses the next part of the blob, and adds its text to g.unread and its matches to g.hints. If
+// the blob is cut off, the part before the cut is still used.
 func (g *guide) parseSegment() {
 	s := &g.parsed
 	if g.err = g.in.next(s); g.err != nil && g.err != errTruncated {
 		return
 	}
+
 	at := uint32(g.bytesRead)
 	tokens := s.tokens
 	for _, it := range s.items {
@@ -97,7 +110,8 @@ func (g *guide) parseSegment() {
 	g.unread = s.plain()
 }
 
-// skipSegment reads past the text of a segment, and gives it its hints.
+// skipSegment reads past the text of a segment, and gives the segment its hints. Split uses it, since it takes
+// the text from the blob itself.
 func (g *guide) skipSegment(s *segment) error {
 	if _, err := io.CopyN(io.Discard, g, int64(len(s.plain()))); err != nil {
 		return readError("guide", err)
@@ -106,7 +120,8 @@ func (g *guide) skipSegment(s *segment) error {
 	return nil
 }
 
-// giveHints moves the hints for the text that was read to the segment that ends with it.
+// giveHints moves the hints for the text that has been read to a segment, and converts their positions. The
+// segment's text must end where the guide has stopped reading.
 func (g *guide) giveHints(s *segment) {
 	s.hints = append(s.hints[:0], g.hints[:g.hintsRead]...)
 	for i := range s.hints {
@@ -116,11 +131,14 @@ func (g *guide) giveHints(s *segment) {
 	g.hintsRead = 0
 }
 
+// predictGuided is predict for guidedModel. It returns the guide's match at this position, or else a literal.
 func (m *matcher) predictGuided(at, end int) token {
 	for len(m.hints) > 0 && int(m.hints[0].at) < at {
 		m.hints = m.hints[1:]
 	}
+
 	if len(m.hints) > 0 {
+		// The match must fit into this block, and may not begin before the current gzip member.
 		if h := m.hints[0]; int(h.at) == at && h.token.length() <= end-at && h.token.dist() <= at-m.floor {
 			return h.token
 		}

@@ -2,19 +2,24 @@ package reflate
 
 import "slices"
 
-// The styles of dynamic headers. The first two follow from the frequencies of the block's symbols.
+// The header of a dynamic block describes its Huffman codes. An encoder derives these codes from how often
+// each symbol occurs in the block. So the header can be predicted from the block's tokens, by running the same
+// algorithm with the same rules for ties. A style names such an algorithm.
 const (
 	goStyle = iota
 	zlibStyle
 	rawStyle
 )
 
-// predictHeader returns the code lengths that an encoder chooses, and writes its header after the block type.
+// predictHeader returns the code lengths that an encoder of the given style chooses for a block with these
+// counts of symbols. It also writes the header that the encoder would write, from after the block type.
+// bitreader.go describes the form of a header.
 func predictHeader(style int, counts histogram, w *bitWriter) (lengths codeLengths) {
 	buildLengths := huffmanLengths
 	if style == goStyle {
 		buildLengths = packageMergeLengths
 		if slices.Max(counts[litSymbols:]) == 0 {
+			// Go gives one distance a code even if the block has no matches.
 			counts[litSymbols] = 1
 		}
 	}
@@ -28,6 +33,8 @@ func predictHeader(style int, counts histogram, w *bitWriter) (lengths codeLengt
 	} else {
 		runs = appendRuns(appendRuns(runs, lit), dist)
 	}
+
+	// Build the code for the header symbols.
 	var (
 		headerCounts             [len(headerSymbolOrder)]uint32
 		headerLengths, reordered [len(headerSymbolOrder)]uint8
@@ -56,6 +63,7 @@ func predictHeader(style int, counts histogram, w *bitWriter) (lengths codeLengt
 	return lengths
 }
 
+// trimZeros removes the zeros at the end of b, but keeps at least minLen elements.
 func trimZeros(b []uint8, minLen int) []uint8 {
 	for len(b) > minLen && b[len(b)-1] == 0 {
 		b = b[:len(b)-1]
@@ -63,10 +71,11 @@ func trimZeros(b []uint8, minLen int) []uint8 {
 	return b
 }
 
-// A run is a symbol of a dynamic header, which stands for count code lengths.
+// A run is one header symbol, which stands for count equal code lengths.
 type run struct{ symbol, count uint8 }
 
-// appendRuns codes lengths with the longest runs first.
+// appendRuns appends the header symbols for a list of code lengths. At each position it takes the longest
+// possible run.
 func appendRuns(runs []run, lengths []uint8) []run {
 	for i := 0; i < len(lengths); {
 		length := lengths[i]
@@ -74,6 +83,7 @@ func appendRuns(runs []run, lengths []uint8) []run {
 		for n < 138 && i+n < len(lengths) && lengths[i+n] == length {
 			n++
 		}
+
 		r := run{length, 1}
 		switch {
 		case length == 0 && n >= 11:
@@ -89,8 +99,16 @@ func appendRuns(runs []run, lengths []uint8) []run {
 	return runs
 }
 
-// packageMergeLengths chooses code lengths by the package-merge algorithm. It breaks ties as Go does: a package comes before a
-// symbol, and a lower symbol before a higher one.
+// packageMergeLengths sets the best code lengths of at most limit bits for symbols with the given counts.
+// lengths must be all zero.
+//
+// It uses the package-merge algorithm, which builds one sorted list for each bit of the limit. The first list
+// has the n symbols that occur, called leaves. Each further list has the leaves again, merged with packages:
+// the sums of neighbouring pairs in the previous list. The algorithm selects the first 2n-2 entries of the
+// last list, and each selected package selects its pair in the previous list. The code length of a symbol is
+// the number of lists in which it is selected.
+//
+// It breaks ties as Go does: a package comes before a leaf, and a lower symbol before a higher one.
 func packageMergeLengths(counts []uint32, limit int, lengths []uint8) {
 	leaves := make([]uint32, 0, litSymbols) // count<<9 | symbol
 	for s, n := range counts {
@@ -130,12 +148,17 @@ func packageMergeLengths(counts []uint32, limit int, lengths []uint8) {
 	}
 }
 
-// A node of a Huffman tree has a weight, which is its count above its height.
+// A node is a leaf or an inner node of a Huffman tree.
 type node struct {
+	// weight is count<<8 | height. So of two nodes with equal counts, the one with the flatter subtree is
+	// lighter.
 	weight uint32
-	id     uint16
+	// id is the symbol of a leaf. Inner nodes are numbered from litSymbols on.
+	id uint16
 }
 
+// siftDown moves heap[i] down to its place in a min-heap. It resolves equal weights as zlib does, which
+// container/heap would not.
 func siftDown(heap []node, i int) {
 	v := heap[i]
 	for j := 2*i + 1; j < len(heap); i, j = j, 2*j+1 {
@@ -150,7 +173,12 @@ func siftDown(heap []node, i int) {
 	heap[i] = v
 }
 
-// huffmanLengths chooses code lengths by Huffman's algorithm. It breaks ties and shortens long codes as zlib does.
+// huffmanLengths sets code lengths of at most limit bits for symbols with the given counts. lengths must be
+// all zero.
+//
+// It uses Huffman's algorithm: join the two lightest nodes under a new parent, until one tree is left. The
+// code length of a symbol is its depth in that tree. It breaks ties, and shortens codes that are too long,
+// exactly as zlib does.
 func huffmanLengths(counts []uint32, limit int, lengths []uint8) {
 	heap := make([]node, 0, litSymbols)
 	maxSymbol := -1
@@ -160,7 +188,9 @@ func huffmanLengths(counts []uint32, limit int, lengths []uint8) {
 			maxSymbol = s
 		}
 	}
-	for len(heap) < 2 { // zlib adds unused symbols, so that the code is complete
+
+	// If fewer than two symbols occur, zlib adds unused ones, so that the code is complete.
+	for len(heap) < 2 {
 		s := 0
 		if maxSymbol < 2 {
 			maxSymbol++
@@ -168,9 +198,12 @@ func huffmanLengths(counts []uint32, limit int, lengths []uint8) {
 		}
 		heap = append(heap, node{1 << 8, uint16(s)})
 	}
+
 	for i := len(heap)/2 - 1; i >= 0; i-- {
 		siftDown(heap, i)
 	}
+
+	// Build the tree. order lists the nodes as they are joined, so the lightest comes first.
 	var parent, depth [2 * litSymbols]uint16
 	order := make([]uint16, 0, 2*litSymbols) // the nodes, from the lightest one
 	for id := uint16(litSymbols); len(heap) > 1; id++ {
@@ -182,6 +215,9 @@ func huffmanLengths(counts []uint32, limit int, lengths []uint8) {
 		heap[0] = node{a.weight&^255 + b.weight&^255 + max(a.weight&255, b.weight&255) + 1, id}
 		siftDown(heap, 0)
 	}
+
+	// Compute the depths from the root down, and cut them off at the limit. perLength counts the codes of each
+	// length.
 	var perLength [17]int
 	excess := 0
 	for _, id := range slices.Backward(order) {
@@ -198,6 +234,9 @@ func huffmanLengths(counts []uint32, limit int, lengths []uint8) {
 	if excess == 0 {
 		return
 	}
+
+	// The cut has left more codes than there is room for. Each round makes room by moving a shorter code one
+	// level down, where one of the excess codes becomes its sibling.
 	for ; excess > 0; excess -= 2 {
 		n := limit - 1
 		for perLength[n] == 0 {
@@ -207,6 +246,8 @@ func huffmanLengths(counts []uint32, limit int, lengths []uint8) {
 		perLength[n+1] += 2
 		perLength[limit]--
 	}
+
+	// Hand out the corrected lengths, the longest to the lightest symbols.
 	for _, id := range order {
 		if id < litSymbols {
 			for perLength[limit] == 0 {

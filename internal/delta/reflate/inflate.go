@@ -7,14 +7,21 @@ import (
 	"io"
 )
 
+// errTruncated means that the input ends in the middle of a gzip member or a stream.
 var errTruncated = decline("it is truncated")
 
-// A segmentLimits says where segments end: between blocks once they have enough bytes or tokens, or else within a block.
+// segmentLimits determines where the inflater ends a segment.
 type segmentLimits struct{ enoughPlain, enoughTokens, maxPlain, maxTokens int }
 
+// fullLimits gives the largest segments that the format allows.
 var fullLimits = segmentLimits{maxPlain * 3 / 4, maxTokens * 3 / 4, maxPlain, maxTokens}
 
-// An inflater parses a gzip blob, or the streams of a file, into segments.
+// An inflater decompresses a gzip blob, or the deflate streams in a file, into segments. Unlike an ordinary
+// decompressor, it also keeps all choices of the encoder: the blocks, their headers and their tokens.
+//
+// It is a state machine. Each of its parse methods handles one item of the input, and sets step to the method
+// for the next item. If the input ends within an item, a parse method may return any result, since next checks
+// for that first.
 type inflater struct {
 	bitReader
 	recipeKind byte
@@ -30,17 +37,20 @@ type inflater struct {
 	lit, dist  huffmanDecoder
 }
 
+// newInflater returns an inflater for a gzip blob.
 func newInflater(blob io.Reader, limits segmentLimits) *inflater {
 	f := &inflater{bitReader: bitReader{src: blob, buf: make([]byte, 32<<10)}, recipeKind: gzipRecipe, limits: limits}
 	f.step = f.parseGzipHeader
 	return f
 }
 
-// next fills a segment, or returns io.EOF. After errTruncated the segment has the items before the cut.
+// next fills s with the next segment, or returns io.EOF after the last one. If it returns errTruncated, s has
+// the items before the cut.
 func (f *inflater) next(s *segment) error {
 	if f.step == nil {
 		return io.EOF
 	}
+
 	s.begin(f.recipeKind, f.history, 0)
 	s.bitPhase = f.pos & 7
 	s.floor = int(max(0, int64(s.start)-f.memberSize))
@@ -57,9 +67,11 @@ func (f *inflater) next(s *segment) error {
 		} else if err != nil {
 			return err
 		}
+
 		f.memberCRC = crc32.Update(f.memberCRC, crc32.IEEETable, s.text[from:])
 		f.memberSize += int64(len(s.text) - from)
 	}
+
 	f.history = append(f.history[:0], s.tail()...)
 	if f.guide != nil {
 		return f.guide.skipSegment(s)
@@ -67,7 +79,10 @@ func (f *inflater) next(s *segment) error {
 	return nil
 }
 
-// invalidBitsError returns the error for bits that make no sense. Near the end of the input they may be the arbitrary ones.
+// invalidBitsError returns the error for bits that are not valid deflate.
+//
+// Near the end of the input, the parser may have looked at the arbitrary bits after the end. In that case it
+// moves the position past the end, so that next reports a truncated input instead.
 func (f *inflater) invalidBitsError(why string) error {
 	if f.err != nil && f.pos+48 > 8*f.end {
 		f.pos = 8*f.end + 1
@@ -80,6 +95,7 @@ func (f *inflater) addItem(s *segment, it item) {
 	f.rawSize += len(it.raw)
 }
 
+// parseGzipHeader parses the header of a gzip member (RFC 1952). The item keeps its bytes as they are.
 func (f *inflater) parseGzipHeader(s *segment) error {
 	const hasSum, hasExtra, hasName, hasComment = 2, 4, 8, 16
 	header := f.appendBytes(nil, 10)
@@ -91,6 +107,9 @@ func (f *inflater) parseGzipHeader(s *segment) error {
 	} else if f.isPastEnd() {
 		return nil
 	}
+
+	// Read the optional fields. The extra field begins with its size, and the name and the comment end with a
+	// zero byte.
 	if header[3]&hasExtra != 0 {
 		header = f.appendBytes(header, 2)
 		header = f.appendBytes(header, int(binary.LittleEndian.Uint16(header[len(header)-2:])))
@@ -106,11 +125,13 @@ func (f *inflater) parseGzipHeader(s *segment) error {
 	if len(header) > maxGzipHeader {
 		return decline("a gzip header is longer than 128 KiB")
 	}
+
 	f.addItem(s, item{kind: framing, raw: header})
 	f.step = f.parseBlockHeader
 	return nil
 }
 
+// parseGzipTrailer parses the end of a gzip member, and checks its checksum and size.
 func (f *inflater) parseGzipTrailer(s *segment) error {
 	it := item{kind: framing, pad: f.take(-f.pos & 7)}
 	it.raw = f.appendBytes(nil, 8)
@@ -120,6 +141,8 @@ func (f *inflater) parseGzipTrailer(s *segment) error {
 		return decline("a gzip member has a wrong checksum or size")
 	}
 	f.addItem(s, it)
+
+	// Another member follows, unless the input ends here.
 	f.step = f.parseGzipHeader
 	f.memberCRC = 0
 	f.memberSize = 0
@@ -130,21 +153,28 @@ func (f *inflater) parseGzipTrailer(s *segment) error {
 	return nil
 }
 
-// parseUncompressed copies a part of the file up to its next stream.
+// parseUncompressed copies bytes that lie between the streams of a file to the plain text. It copies up to the
+// next stream, but at most 64 KiB at a time.
 func (f *inflater) parseUncompressed(s *segment) error {
 	pad := f.take(-f.pos & 7)
 	left := f.streams[0] - f.bitOffset()/8
 	if left < 0 {
 		return decline("its streams overlap")
 	}
+
 	n := int(min(left, 64<<10))
 	s.text = f.appendBytes(reserve(s.text, n+slack, maxText), n)
-	f.memberSize = int64(-n) // a new window begins after it
+
+	// The matches of the next stream may not refer to these bytes. next adds n, which leaves a size of 0.
+	f.memberSize = int64(-n)
+
+	// Consecutive parts share one item.
 	if last := len(s.items) - 1; last >= 0 && s.items[last].kind == framing {
 		s.items[last].size += n
 	} else {
 		f.addItem(s, item{kind: framing, pad: pad, size: n})
 	}
+
 	if int64(n) == left {
 		f.streams, f.step = f.streams[1:], f.parseBlockHeader
 		if len(f.streams) == 0 {
@@ -154,6 +184,7 @@ func (f *inflater) parseUncompressed(s *segment) error {
 	return nil
 }
 
+// endBlock chooses the step after a block. final is set if that block is the last one of its stream.
 func (f *inflater) endBlock(final bool) {
 	switch {
 	case !final:
@@ -165,6 +196,8 @@ func (f *inflater) endBlock(final bool) {
 	}
 }
 
+// parseBlockHeader parses the start of a deflate block. It handles a stored block completely. For a fixed or
+// dynamic block, it prepares the decoders for parseHuffmanBlock.
 func (f *inflater) parseBlockHeader(s *segment) error {
 	it := item{final: f.take(1) == 1, kind: f.take(2), hasHeader: true}
 	lengths := fixedCodes
@@ -175,12 +208,14 @@ func (f *inflater) parseBlockHeader(s *segment) error {
 		if n != f.take(16)^0xffff {
 			return decline("a stored block has a wrong length")
 		}
+
 		from := len(s.text)
 		s.text = f.appendBytes(reserve(s.text, n+slack, maxText), n)
 		it.size = len(s.text) - from
 		f.addItem(s, it)
 		f.endBlock(it.final)
 		return nil
+
 	case dynamic:
 		headerStart := f.bitReader
 		if !f.readDynamicHeader(&lengths) {
@@ -189,9 +224,13 @@ func (f *inflater) parseBlockHeader(s *segment) error {
 		for it.raw = make([]byte, 0, (f.pos-headerStart.pos+7)/8); headerStart.pos < f.pos; {
 			it.raw = append(it.raw, byte(headerStart.take(min(8, f.pos-headerStart.pos))))
 		}
+
 	case framing:
+		// Deflate does not use this block type.
 		return decline("a block has an invalid type")
 	}
+
+	// All fixed blocks have the same codes, so the decoders of a previous fixed block are still valid.
 	hasDecoders := it.kind == fixed && f.openBlock.kind == fixed
 	if !hasDecoders && (!f.lit.init(lengths[:litSymbols]) || !f.dist.init(lengths[litSymbols:])) {
 		return decline("a block has too many codes")
@@ -200,23 +239,28 @@ func (f *inflater) parseBlockHeader(s *segment) error {
 	return nil
 }
 
-// parseHuffmanBlock parses the open block until it ends, or the segment is full.
+// parseHuffmanBlock parses the tokens of the open block, until the block ends or the segment is full. In the
+// second case, the next segment continues with the rest of the block, as an item without a header.
 func (f *inflater) parseHuffmanBlock(s *segment) (err error) {
 	it := f.openBlock
 	from := len(s.text)
 	firstToken := len(s.tokens)
 	floor := int(max(0, int64(from)-f.memberSize))
+
+	// Decode in portions, so that the buffers grow only as far as needed.
 	for !it.hasEnd && err == nil && !f.isPastEnd() {
 		room := min(s.start+f.limits.maxPlain-len(s.text), 16<<10)
 		count := min(f.limits.maxTokens-len(s.tokens), 4<<10)
 		if room < maxMatch || count == 0 {
 			break
 		}
+
 		f.fill()
 		s.text = reserve(s.text, room+slack, maxText)
 		s.tokens = reserve(s.tokens, count, maxTokens)
 		it.hasEnd, err = f.decodeTokens(s, floor, len(s.text)+room-maxMatch, count)
 	}
+
 	it.size = len(s.text) - from
 	it.tokenCount = len(s.tokens) - firstToken
 	f.openBlock.hasHeader = false
@@ -227,7 +271,12 @@ func (f *inflater) parseHuffmanBlock(s *segment) (err error) {
 	return err
 }
 
-// decodeTokens decodes up to count tokens that start at or before the position stop. It reports whether the block has ended.
+// decodeTokens decodes up to count tokens, and appends them and their text to the segment. It reports whether
+// the block has ended. It also returns early when the text has passed the position stop, or the buffered input
+// runs low. A match may not refer to text before the position floor.
+//
+// The caller must have reserved the memory in the segment. This is the inner loop of Split, so it works on
+// local variables, and has the fast path of huffmanDecoder.lookup written out.
 func (f *inflater) decodeTokens(s *segment, floor, stop, count int) (last bool, err error) {
 	text := s.text[:cap(s.text)]
 	at := len(s.text)
@@ -235,12 +284,18 @@ func (f *inflater) decodeTokens(s *segment, floor, stop, count int) (last bool, 
 	n := len(s.tokens)
 	in := f.buf
 	pos := f.pos
+
+	// A token is decoded from one word of 64 bits. While more input may come, that whole word must be in the
+	// buffer.
 	lastSafePos := 8 * f.end
 	if f.err == nil {
 		lastSafePos -= 64
 	}
+
 	valid := true
 	for ; n < len(tokens) && at <= stop && pos <= lastSafePos; n++ {
+		// Decode a symbol for a literal or a length. An entry of a decoder is symbol<<4 | the length of its
+		// code.
 		word := load64(in, pos>>3) >> (pos & 7)
 		entry := f.lit.table[word%(1<<tableBits)]
 		if entry == 0 {
@@ -252,6 +307,7 @@ func (f *inflater) decodeTokens(s *segment, floor, stop, count int) (last bool, 
 		}
 		pos += int(entry & 15)
 		symbol := entry >> 4
+
 		if symbol < endOfBlock {
 			text[at] = byte(symbol)
 			tokens[n] = token(symbol)
@@ -263,6 +319,8 @@ func (f *inflater) decodeTokens(s *segment, floor, stop, count int) (last bool, 
 			valid = symbol == endOfBlock
 			break
 		}
+
+		// The token is a match. Add the extra bits to its length.
 		word >>= entry & 15
 		lengthSpan := valueSpan[symbol]
 		value := int(lengthSpan.base) + int(word&(1<<(lengthSpan.extra&15)-1))
@@ -270,6 +328,9 @@ func (f *inflater) decodeTokens(s *segment, floor, stop, count int) (last bool, 
 		if length == maxMatch && symbol == 284 {
 			value = altLength258
 		}
+
+		// Decode the symbol and the extra bits of its distance. A symbol that deflate does not use gives the
+		// distance 0.
 		word >>= lengthSpan.extra & 15
 		entry = f.dist.table[word%(1<<tableBits)]
 		if entry == 0 {
@@ -283,6 +344,10 @@ func (f *inflater) decodeTokens(s *segment, floor, stop, count int) (last bool, 
 			break
 		}
 		tokens[n] = token(dist<<16 | value)
+
+		// Copy the text of the match. Whole words may write up to 7 bytes too many, for which the text has
+		// spare capacity. For a short distance, source and destination overlap, and each round copies all that
+		// has been written so far.
 		if dist >= 8 {
 			for i := at; i < at+length; i += 8 {
 				binary.LittleEndian.PutUint64(text[i:i+8:i+8], load64(text, i-dist))
@@ -294,6 +359,7 @@ func (f *inflater) decodeTokens(s *segment, floor, stop, count int) (last bool, 
 		}
 		at += length
 	}
+
 	s.text = text[:at]
 	s.tokens = tokens[:n]
 	f.pos = pos

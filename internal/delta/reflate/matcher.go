@@ -2,7 +2,13 @@ package reflate
 
 import "math/bits"
 
-// A model describes a lazy match finder with hash chains.
+// A model has the parameters of one compression level of an encoder, such as zlib at level 6. With them, a
+// matcher finds the same matches as that encoder.
+//
+// These encoders use hash chains. A chain links all positions of the text whose first bytes have the same
+// hash, from the nearest one backwards. To find a match, the encoder tries the positions in the chain as
+// candidates, and keeps the longest. The search is lazy: before the encoder takes a match, it also searches at
+// the next position. If the match there is longer, it writes a literal instead.
 type model struct {
 	name       string
 	minLength  int // the length of the shortest match: 4 with Go's hash and window, 3 with zlib's
@@ -19,7 +25,8 @@ const (
 	guidedModel  = 14 // see guide.go
 )
 
-// A recipe names a model by its index. Split tries them in this order.
+// models lists all models. A recipe names a model by its index, so the list is part of the format. Split tries
+// the models in this order.
 var models = [...]model{
 	genericModel: {name: "another encoder", minLength: 4},
 	{"Go, default level", 4, neverGood, 16, 128, 128},
@@ -38,7 +45,7 @@ var models = [...]model{
 	guidedModel: {name: "a guide", minLength: 4},
 }
 
-// A matcher predicts the tokens of a text.
+// A matcher predicts the tokens that an encoder has chosen for the text of a segment.
 type matcher struct {
 	model
 	modelID     int    // of the model
@@ -57,6 +64,7 @@ type matcher struct {
 	rank [1 << 16]uint16 // for each position, 1 + the rank of the previous one in its chain
 }
 
+// reset prepares the matcher for a pass over a segment, with the model that has the given index.
 func (m *matcher) reset(id int, s *segment) {
 	m.model = models[id]
 	m.text = s.text[:len(s.text)+slack]
@@ -68,6 +76,7 @@ func (m *matcher) reset(id int, s *segment) {
 	if id == goFastModel {
 		m.warmUp(s.start)
 	}
+
 	m.maxDistance = window
 	m.hashMask = 1<<32 - 1
 	if m.minLength == 3 {
@@ -77,23 +86,30 @@ func (m *matcher) reset(id int, s *segment) {
 	clear(m.head[:])
 }
 
-// extendChains extends the chains beyond all matches at a position and the next one. It works in batches, so that its cache
-// misses overlap, and skips text that is out of reach.
+// extendChains adds positions to the chains, up to chainBatch positions after at. Before a search at some
+// position, the chains must cover the longest possible match there and at the next position.
+//
+// It works in batches, so that the processor can wait for several cache misses at once. It skips text that is
+// too far back for any match.
 func (m *matcher) extendChains(at int) {
 	text := m.text
 	from := max(m.indexedEnd, at-window)
 	to := min(at+4096, len(m.text)-slack)
 	m.indexedEnd = at + 4096
+
 	if m.minLength == 3 {
+		// This is zlib's hash of 3 bytes: (b0<<10 ^ b1<<5 ^ b2) & 0x7fff.
 		for i := from; i < to; i++ {
 			v := load32(text, i)
 			m.insert(i, (v<<10^v>>3&0x1fe0^v>>16&255)&0x7fff)
 		}
 	} else {
+		// This is Go's hash of 4 bytes.
 		for i := from; i < to; i++ {
 			m.insert(i, bits.ReverseBytes32(load32(text, i))*0x1e35a7bd>>15)
 		}
 	}
+
 	if m.maxTries > 0 {
 		for i, end := uint16(from), uint16(max(from, to)); i != end; i++ {
 			m.rank[i] = m.rank[i-m.link[i]] + 1
@@ -101,6 +117,7 @@ func (m *matcher) extendChains(at int) {
 	}
 }
 
+// insert adds position i to the front of the chain for its hash.
 func (m *matcher) insert(i int, hash uint32) {
 	previous := m.head[hash]
 	current := uint32(i + 1<<16)
@@ -108,7 +125,8 @@ func (m *matcher) insert(i int, hash uint32) {
 	m.link[uint16(i)] = uint16(min(current-previous, 1<<16-1))
 }
 
-// matchLength returns the length of the match between two positions, up to most.
+// matchLength returns the number of equal bytes at the positions a and b of text, up to maxLen. It reads whole
+// words, so text needs its slack.
 func matchLength(text []byte, a, b, maxLen int) int {
 	for n := 0; n < maxLen; n += 8 {
 		if x := load64(text, a+n) ^ load64(text, b+n); x != 0 {
@@ -118,26 +136,35 @@ func matchLength(text []byte, a, b, maxLen int) int {
 	return maxLen
 }
 
-// find returns the nearest of the longest matches among the first tries candidates, or 0 if none is longer than best.
+// find searches a match at the position at that is longer than best bytes, and has at most maxLen. It
+// considers the first tries candidates in the chain, and returns the nearest of their longest matches. It
+// returns 0 if there is none.
 //
-// A longer match must be in two chains: that of the first bytes, and that of the bytes which end at offset best. So find
-// walks both at once, and stops at the end of the shorter one. The ranks tell how many candidates it has skipped. The
-// result is the same as that of a walk along the first chain alone.
+// The result is the same as from a plain walk along the chain, but find takes a shortcut. A longer match must
+// agree in its first bytes, and also in its tail: the minLength bytes that end at the offset best. So it must
+// be in the chain of the first bytes, and its tail must be in the chain of the tail. find walks both chains at
+// once, and stops at the end of the shorter one. When the second chain lets it jump ahead in the first, the
+// ranks show how many tries the plain walk would have used up.
 func (m *matcher) find(at, best, maxLen, tries int) (found token) {
 	text := m.text
 	mask := m.hashMask
 	lowest := max(at-m.maxDistance, m.floor)
+
+	// Both candidates are positions at which a match would begin, so the tail is tailOffset bytes after them.
 	candidate := at - int(m.link[uint16(at)])
 	tailOffset := best + 1 - m.minLength
 	tailCandidate := at - int(m.link[uint16(at+tailOffset)])
 	if min(candidate, tailCandidate) < lowest || best >= maxLen {
 		return 0
 	}
+
 	firstWord := load32(text, at)
 	tailWord := load32(text, at+tailOffset)
 	for triesLeft := tries; min(candidate, tailCandidate) >= lowest && triesLeft > 0; triesLeft-- {
 		m.steps++
 		if (load32(text, candidate+tailOffset)^tailWord)&mask != 0 {
+			// The candidate has the wrong tail. Jump to tailCandidate if that has the right first bytes and is
+			// further back. Otherwise advance in both chains.
 			if (load32(text, tailCandidate)^firstWord)&mask != 0 || tailCandidate >= candidate {
 				candidate -= int(m.link[uint16(candidate)])
 				tailCandidate -= int(m.link[uint16(tailCandidate+tailOffset)])
@@ -145,10 +172,12 @@ func (m *matcher) find(at, best, maxLen, tries int) (found token) {
 			}
 			candidate = tailCandidate
 		}
+
 		triesLeft = tries + 1 - int(m.rank[uint16(at)]-m.rank[uint16(candidate)])
 		if triesLeft <= 0 {
 			break
 		}
+
 		if n := matchLength(text, candidate, at, maxLen); n > best {
 			if n > m.minLength || at-candidate <= 4096 {
 				found = matchToken(n, at-candidate)
@@ -156,6 +185,8 @@ func (m *matcher) find(at, best, maxLen, tries int) (found token) {
 			if n >= min(m.niceLength, maxLen) {
 				break
 			}
+
+			// From now on a match must be longer than this one, so it has another tail.
 			best = n
 			tailOffset = n + 1 - m.minLength
 			tailCandidate, tailWord = at-int(m.link[uint16(at+tailOffset)]), load32(text, at+tailOffset)
@@ -167,12 +198,16 @@ func (m *matcher) find(at, best, maxLen, tries int) (found token) {
 	return found
 }
 
-// countUnmatched returns how many positions in a row certainly have no match, up to most. It looks only at the first candidate
-// of each, and has no branch that is hard to predict.
+// countUnmatched returns how many consecutive positions, from at on, certainly have no match. It returns at
+// most limit.
+//
+// To be fast, it compares only the first candidate of each position, and stops at any position that has a
+// second one. So it has no branch that is hard to predict.
 func (m *matcher) countUnmatched(at, limit int) int {
 	text := m.text
 	mask := m.hashMask
 	reach := m.maxDistance
+
 	for i := at; i < at+limit; i++ {
 		distance := int(m.link[uint16(i)])
 		candidate := max(i-distance, 0)
@@ -184,7 +219,8 @@ func (m *matcher) countUnmatched(at, limit int) int {
 	return limit
 }
 
-// predict returns the token at a position of a block that ends at end.
+// predict returns the token that the model's encoder would write at the position at, in a block that ends at
+// end. It must be called for the tokens in order.
 func (m *matcher) predict(at, end int) token {
 	switch m.modelID {
 	case goFastModel:
@@ -192,6 +228,8 @@ func (m *matcher) predict(at, end int) token {
 	case guidedModel:
 		return m.predictGuided(at, end)
 	}
+
+	// Find the match at this position, unless the previous call has already found it.
 	current := m.deferred
 	m.deferred = 0
 	if current == 0 {
@@ -203,6 +241,9 @@ func (m *matcher) predict(at, end int) token {
 			return token(m.text[at])
 		}
 	}
+
+	// If the next position has a longer match, the encoder writes a literal now, and considers that match
+	// next.
 	if n := current.length(); n < m.lazyLength {
 		tries := m.maxTries
 		if n >= m.goodLength {

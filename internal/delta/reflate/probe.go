@@ -8,7 +8,8 @@ import (
 	"github.com/fanout-io/fanout/internal/delta/cores"
 )
 
-// The nominal costs on one core, in nanoseconds.
+// The nominal costs of the work on one core, in nanoseconds. Probe adds these up instead of measuring time, so
+// that its results depend only on its input.
 const (
 	storedCost = 2  // of a byte of plain text in a stored block
 	byteCost   = 4  // of any other byte
@@ -30,10 +31,14 @@ var (
 	errEnough   = errors.New("the probe has done enough work")
 )
 
-// Probe looks at the start of a blob, up to 1 MiB and cut anywhere. It takes about 20 ms at most. Its results depend on
-// head alone: model is a name for people such as "zlib, level 9", share is the expected size of the recipe as a part of
-// the blob, and speed is the nominal number of plain bytes that Split or Join handles in a second on one core. Even the
-// smallest recipe has about 40 bytes, which share leaves out.
+// Probe estimates how well Split will do on a gzip blob, by encoding some samples from its start. head may be
+// cut off at any byte, and only its first 1 MiB is used. Probe takes about 20 ms at most, and its results
+// depend only on head:
+//
+//   - model names the encoder for people, such as "zlib, level 9".
+//   - share is the expected size of the recipe, as a share of the blob's size. It leaves out the roughly 40 bytes that
+//     even the smallest recipe has.
+//   - speed is the nominal number of bytes of plain text that Split or Join handles in a second, on one core.
 func Probe(head []byte) (model string, share, speed float64, err error) {
 	p := probe{votes: map[string]int{}}
 	if err := cores.Run(func() error { return p.sample(head[:min(len(head), 1<<20)]) }); err != nil {
@@ -42,6 +47,8 @@ func Probe(head []byte) (model string, share, speed float64, err error) {
 	if p.plainBytes == 0 { // nothing is known, so expect a bad case
 		return models[genericModel].name, 0.3, 20e6, nil
 	}
+
+	// Report the model that has encoded the most tokens.
 	model = "no compression"
 	maxVotes := 0
 	for _, m := range models {
@@ -53,7 +60,7 @@ func Probe(head []byte) (model string, share, speed float64, err error) {
 	return model, float64(p.recipeBytes) / p.blobBytes, float64(p.plainBytes) * 1e9 / float64(p.cost), nil
 }
 
-// A probe sums up samples.
+// A probe has the totals of all samples.
 type probe struct {
 	votes                   map[string]int // tokens, by model
 	plainBytes, recipeBytes int
@@ -61,6 +68,7 @@ type probe struct {
 	cost                    int64
 }
 
+// sample parses head into segments, encodes some of them, and adds the results to the totals.
 func (p *probe) sample(head []byte) error {
 	in := newInflater(bytes.NewReader(head), probeLimits)
 	seg := new(segment)
@@ -100,7 +108,7 @@ func (p *probe) sample(head []byte) error {
 	return nil
 }
 
-// passCost returns the nominal cost of the current pass so far.
+// passCost returns the nominal cost of the current pass so far, in nanoseconds.
 func (c *codec) passCost(s *segment) int64 {
 	perByte := int64(byteCost)
 	if len(s.tokens) == 0 {

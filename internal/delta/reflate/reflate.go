@@ -1,11 +1,16 @@
 // Package reflate splits a gzip blob, or a file with deflate streams in it, into its plain text and a recipe. It joins
-// them again, bit for bit.
+// the two to the same blob again, bit for bit.
 //
-// It needs no particular encoder. It predicts the tokens and the headers of the deflate blocks from the plain text, and
-// the recipe corrects the predictions. Recipes are a frozen format, which DESIGN.md describes.
+// The same text can be compressed in many ways. An encoder chooses where blocks end, which Huffman codes they use, and
+// their tokens: the literal bytes, and the matches that repeat earlier text. The recipe records these choices. It is
+// small because most encoders choose by simple rules. This package predicts the tokens and the headers of the blocks from
+// the plain text, and the recipe only corrects the predictions. A bad prediction costs bytes but never exactness, so
+// the package works for any encoder.
 //
-// Split and Join use at most 4 workers and 48 MiB, whatever their input. Their output does not depend on the number of
-// workers.
+// The blob is cut into segments of about 1 MiB of plain text, which workers handle in parallel. Recipes are a frozen
+// format, which DESIGN.md describes.
+//
+// Split and Join use at most 4 workers and 48 MiB for any input. Their output does not depend on the number of workers.
 package reflate
 
 import (
@@ -23,7 +28,7 @@ import (
 
 const maxWorkers = 4
 
-// The first byte of a recipe says what it describes.
+// The first byte of a recipe is its kind.
 const (
 	gzipRecipe    = 1
 	streamsRecipe = 2
@@ -38,28 +43,35 @@ var (
 	errPlain  = errors.New("the plain text does not belong to the recipe")
 )
 
+// decline returns an error that wraps ErrDeclined, with the given reason.
 func decline(why string) error { return fmt.Errorf("%w: %s", ErrDeclined, why) }
 
-// Split reads a gzip blob, and writes the plain text of all its members and a recipe. Errors about the blob's form wrap
-// ErrDeclined.
+// Split reads a gzip blob, and writes the plain text of all its members and a recipe for Join. If the blob is
+// invalid or not supported, the error wraps ErrDeclined.
 func Split(ctx context.Context, blob io.Reader, plain, recipe io.Writer, workers int) error {
 	return split(ctx, newInflater(blob, fullLimits), plain, recipe, workers)
 }
 
-// SplitStreams is Split for a file of some size that has raw deflate streams at some offsets, in ascending order. Its
-// plain text is the file with each of these streams replaced by its text.
+// SplitStreams is like Split, for a file of the given size that contains raw deflate streams. offsets has the
+// start of each stream, in ascending order. The plain text is the file with each of these streams replaced by
+// its text.
 func SplitStreams(ctx context.Context, file io.Reader, size int64, offsets []int64, plain, recipe io.Writer, workers int) error {
 	in := newInflater(file, fullLimits)
 	in.recipeKind, in.streams, in.step = streamsRecipe, append(slices.Clip(offsets), size), in.parseUncompressed
 	return split(ctx, in, plain, recipe, workers)
 }
 
+// split takes segments from the inflater, encodes them in parallel, and writes their text and their parts of
+// the recipe in order.
 func split(ctx context.Context, in *inflater, plain, recipe io.Writer, workers int) error {
 	free := newFreeList()
 	next := func() (*segment, error) {
 		s := free.get()
 		return s, in.next(s)
 	}
+
+	// frame collects the bytes that precede a segment's body. Before the first segment, that includes the
+	// recipe's kind.
 	frame := []byte{in.recipeKind}
 	emit := func(s *segment) error {
 		defer free.put(s)
@@ -70,14 +82,17 @@ func split(ctx context.Context, in *inflater, plain, recipe io.Writer, workers i
 		frame = frame[:0]
 		return err
 	}
+
 	if err := cores.Map(ctx, min(workers, maxWorkers), next, workerFactory(ctx, (*codec).encode), emit); err != nil {
 		return err
 	}
+	// A body size of 0 marks the end.
 	return write(recipe, []byte{0})
 }
 
-// Join writes the blob again, bit for bit. It reads plain and recipe to their ends, and fails if either has too much or
-// too little. A false recipe may yield another blob without an error, so the caller must check the digest.
+// Join writes the blob from which the plain text and the recipe were made, bit for bit. It reads both to their
+// ends, and fails if either is too long or too short. A wrong recipe may yield another blob without an error,
+// so the caller must check the blob's digest.
 func Join(ctx context.Context, plain, recipe io.Reader, blob io.Writer, workers int) error {
 	in := &recipeReader{recipe: bufio.NewReader(recipe), plain: plain}
 	in.guide, _ = plain.(*guide)
@@ -87,27 +102,34 @@ func Join(ctx context.Context, plain, recipe io.Reader, blob io.Writer, workers 
 	} else if in.recipeKind < gzipRecipe || in.recipeKind > guidedRecipe || (in.recipeKind == guidedRecipe) != (in.guide != nil) {
 		return fmt.Errorf("the recipe has the unknown kind %d", in.recipeKind)
 	}
+
 	free := newFreeList()
 	next := func() (*segment, error) {
 		s := free.get()
 		return s, in.next(s)
 	}
-	var partialByte bitWriter // the bits of an incomplete byte, which the next segment completes
+
+	// A segment may end in the middle of a byte. partialByte keeps the bits of that byte, and the next segment
+	// leaves room for them in its first byte.
+	var partialByte bitWriter
 	hasSegments := false
 	emit := func(s *segment) error {
 		defer free.put(s)
 		if s.bitPhase != int(partialByte.accBits) {
 			return errRecipe
 		}
+
 		if len(s.out.buf) > 0 {
 			s.out.buf[0] |= byte(partialByte.acc)
 			partialByte.acc = 0
 		}
 		partialByte.acc = partialByte.acc | s.out.acc
 		partialByte.accBits = s.out.accBits
+
 		hasSegments = true
 		return write(blob, s.out.buf)
 	}
+
 	err = cores.Map(ctx, min(workers, maxWorkers), next, workerFactory(ctx, (*codec).decode), emit)
 	if err == nil && (partialByte.accBits != 0 || !hasSegments) {
 		return errRecipe
@@ -115,6 +137,8 @@ func Join(ctx context.Context, plain, recipe io.Reader, blob io.Writer, workers 
 	return err
 }
 
+// workerFactory returns the function with which cores.Map creates its workers. Each worker has its own codec,
+// and calls work with it for each segment.
 func workerFactory(ctx context.Context, work func(*codec, *segment) error) func() func(*segment) (*segment, error) {
 	return func() func(*segment) (*segment, error) {
 		c := &codec{checkStop: func() error { return context.Cause(ctx) }}
@@ -122,6 +146,7 @@ func workerFactory(ctx context.Context, work func(*codec, *segment) error) func(
 	}
 }
 
+// write writes the parts that are not empty, in order.
 func write(w io.Writer, parts ...[]byte) error {
 	for _, p := range parts {
 		if len(p) == 0 {
@@ -143,6 +168,8 @@ type recipeReader struct {
 	history    []byte
 }
 
+// next fills s with the body and the plain text of the next segment, and verifies the checksum of the text. It
+// returns io.EOF after the last segment.
 func (r *recipeReader) next(s *segment) error {
 	bodySize, err := binary.ReadUvarint(r.recipe)
 	if err != nil {
@@ -156,11 +183,14 @@ func (r *recipeReader) next(s *segment) error {
 	} else if bodySize > maxBody || size > maxPlain {
 		return errRecipe
 	}
+
+	// The body is read together with the 4 bytes of the checksum before it.
 	s.body = reserve(s.body[:0], 4+int(bodySize), 4+maxBody)[:4+bodySize]
 	if _, err := io.ReadFull(r.recipe, s.body); err != nil {
 		return readError("recipe", err)
 	}
 	s.crc = binary.LittleEndian.Uint32(s.body)
+
 	s.begin(r.recipeKind, r.history, int(size))
 	s.text = s.text[:s.start+int(size)]
 	if _, err := io.ReadFull(r.plain, s.plain()); err != nil {
@@ -168,6 +198,7 @@ func (r *recipeReader) next(s *segment) error {
 	} else if crc32.ChecksumIEEE(s.plain()) != s.crc {
 		return errPlain
 	}
+
 	if r.guide != nil {
 		r.guide.giveHints(s)
 	}
@@ -175,13 +206,15 @@ func (r *recipeReader) next(s *segment) error {
 	return nil
 }
 
-// checkEnd returns io.EOF if both inputs are at their ends.
+// checkEnd returns io.EOF if both the recipe and the plain text are at their ends, and another error
+// otherwise.
 func (r *recipeReader) checkEnd() error {
 	if _, err := r.recipe.ReadByte(); err == nil {
 		return errors.New("the recipe continues after its end")
 	} else if err != io.EOF {
 		return readError("recipe", err)
 	}
+
 	if _, err := io.ReadFull(r.plain, make([]byte, 1)); err == nil {
 		return errors.New("the plain text is longer than the recipe says")
 	} else if err != io.EOF {
@@ -190,6 +223,8 @@ func (r *recipeReader) checkEnd() error {
 	return io.EOF
 }
 
+// readError wraps the error of a read that needed more bytes, so io.EOF becomes io.ErrUnexpectedEOF. what
+// names the input.
 func readError(what string, err error) error {
 	if err == io.EOF {
 		err = io.ErrUnexpectedEOF

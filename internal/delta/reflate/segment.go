@@ -17,7 +17,9 @@ const (
 	maxText  = window + maxPlain + slack
 )
 
-// A segment is a part of a blob that can be coded on its own, given the plain text before it.
+// A segment is a part of a blob that can be encoded and decoded independently of the other parts. It needs
+// only its own plain text, and the history: up to 32 KiB of the text before it, to which its matches may
+// refer.
 type segment struct {
 	recipeKind byte
 	text       []byte // up to 32 KiB of history, and then the segment's own plain text
@@ -33,10 +35,13 @@ type segment struct {
 	out    bitWriter // in Join
 }
 
+// plain returns the segment's own plain text, without the history.
 func (s *segment) plain() []byte { return s.text[s.start:] }
-func (s *segment) tail() []byte  { return s.text[max(0, len(s.text)-window):] }
 
-// begin empties the segment, and makes room for size bytes of text.
+// tail returns the end of the text, which is the history for the next segment.
+func (s *segment) tail() []byte { return s.text[max(0, len(s.text)-window):] }
+
+// begin empties the segment, copies the history into it, and makes room for size bytes of its own text.
 func (s *segment) begin(recipeKind byte, history []byte, size int) {
 	s.text = append(reserve(s.text[:0], len(history)+size+slack, maxText), history...)
 	s.recipeKind = recipeKind
@@ -45,7 +50,9 @@ func (s *segment) begin(recipeKind byte, history []byte, size int) {
 	s.tokens = s.tokens[:0]
 }
 
-// reserve makes room for n more elements. A large buffer gets its usual limit at once, which leaves little garbage.
+// reserve returns s with the capacity for n more elements. limit is the size that the slice usually does not
+// exceed. A small slice grows to twice the needed size. A large one gets the capacity limit at once, which
+// leaves little garbage.
 func reserve[T any](s []T, n, limit int) []T {
 	n += len(s)
 	if n <= cap(s) {
@@ -58,7 +65,7 @@ func reserve[T any](s []T, n, limit int) []T {
 	return append(make([]T, 0, n), s...)
 }
 
-// The first three kinds of items are the block types of deflate.
+// The kinds of items. The first three are the block types of deflate, with the same numbers.
 const (
 	stored = iota
 	fixed
@@ -66,7 +73,8 @@ const (
 	framing // a gzip header or trailer, or the text between two streams of a file
 )
 
-// An item is a deflate block, the part of a block that is in one segment, or the bytes around a deflate stream.
+// An item is one element of a segment: a deflate block, the part of a block that lies in this segment, or the
+// bytes around a deflate stream.
 type item struct {
 	kind              int
 	final             bool   // the block is the last one of its member
@@ -77,11 +85,12 @@ type item struct {
 	raw               []byte // the framing, or the bits of a dynamic header after the block type
 }
 
-// A freeList keeps the segments of one call for reuse.
+// A freeList keeps finished segments, so that one call of Split or Join can reuse their buffers.
 type freeList chan *segment
 
 func newFreeList() freeList { return make(freeList, maxWorkers+3) }
 
+// get returns a free segment, or a new one if there is none.
 func (f freeList) get() *segment {
 	select {
 	case s := <-f:
@@ -91,6 +100,7 @@ func (f freeList) get() *segment {
 	}
 }
 
+// put keeps a segment for reuse, or drops it if the list is full.
 func (f freeList) put(s *segment) {
 	select {
 	case f <- s:

@@ -1,7 +1,8 @@
 package reflate
 
-// The numMarks say what an encoder did at a position. Fast encoders remember only some positions, mostly near the ends of
-// tokens, so the mark of a candidate tells much about its chances.
+// A mark records where a position of the text lies within its token. Fast encoders put only some positions
+// into their hash tables, mostly those near the ends of tokens. So the mark of a candidate is a good predictor
+// of whether such an encoder has used it for a match.
 const (
 	markInside = iota
 	markLiteral
@@ -12,7 +13,7 @@ const (
 	numMarks
 )
 
-// maxCandidates is the number of positions of a chain that spell offers.
+// maxCandidates is the maximum number of positions in a hash chain that spellToken considers.
 const maxCandidates = 48
 
 const (
@@ -20,10 +21,11 @@ const (
 	minLiteralRun = 8   // after so many literals, more are likely to follow
 )
 
-// lengthClass groups the lengths of candidates.
+// lengthClass maps the length of a candidate's match, up to 32, to one of 8 classes that share their odds.
 var lengthClass = [33]uint8{5: 1, 2, 3, 4, 4, 4, 4, 5, 5, 5, 5, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6, 7}
 
-// tokenOdds has the odds for tokens.
+// tokenOdds has the probabilities for coding tokens. Each array index is a fact that both the encoder and the
+// decoder have at that point, so the coder learns a separate probability for each combination of facts.
 type tokenOdds struct {
 	predictionRight [2]odds // by whether the previous prediction was wrong
 	candidate       [2][2][3][2][3][numMarks][8]odds
@@ -33,7 +35,11 @@ type tokenOdds struct {
 	dist, length    numberOdds
 }
 
-// codeTokens codes the tokens of the text from c.at to end. When it decodes, it appends them to tokens.
+// codeTokens codes the tokens for the text from c.at to end. When encoding, tokens has them. When decoding, it
+// appends them to tokens. It returns errMisfit if too many predictions are wrong.
+//
+// For each token, it codes a flag that states whether the model's prediction is right. Only if it is wrong, or
+// the model makes no predictions, does spellToken code the token itself.
 func (c *codec) codeTokens(tokens []token, end int) ([]token, error) {
 	m := &c.matcher
 	missed := 0
@@ -53,15 +59,18 @@ func (c *codec) codeTokens(tokens []token, end int) ([]token, error) {
 		if at+maxMatch+1 >= m.indexedEnd {
 			m.extendChains(at)
 		}
+
 		inRun := at-lastMatchEnd >= minLiteralRun && missed == 0 && m.deferred == 0
 		if inRun && m.maxTries > 0 {
-			// One more token follows before the end of the block, the next poll and the next call of index.
+			// Leave room for one more token before the end of the block, the next poll, and the next call of
+			// extendChains.
 			limit := min(end-at, pollEvery-i%pollEvery, m.indexedEnd-maxMatch-1-at) - 1
 			var n int
 			tokens, n = c.codeLiteralRun(tokens, i, at, limit)
 			i += n
 			at += n
 		}
+
 		var t token
 		if !c.decoding {
 			t = tokens[i]
@@ -81,6 +90,7 @@ func (c *codec) codeTokens(tokens []token, end int) ([]token, error) {
 				return nil, errMisfit
 			}
 		}
+
 		if c.decoding {
 			tokens = append(tokens, t)
 		}
@@ -90,14 +100,20 @@ func (c *codec) codeTokens(tokens []token, end int) ([]token, error) {
 		}
 		c.tokenCount++
 	}
+
 	c.at = end
 	return tokens, c.err
 }
 
-// codeLiteralRun codes up to most literals that a model with chains predicts rightly, from the i-th token on. It returns their
-// number. This shortcut gives the same recipe, and matters for text that is compressed already, such as a jar.
+// codeLiteralRun codes up to limit literals that a model with hash chains predicts correctly. The run begins
+// with token i, at the position at. It returns tokens, with the literals appended when decoding, and their
+// number.
+//
+// This is only a shortcut, and gives the same recipe as the loop in codeTokens. It matters for text that is
+// already compressed, such as a jar, which is almost all literals.
 func (c *codec) codeLiteralRun(tokens []token, i, at, limit int) (_ []token, n int) {
 	n = c.countUnmatched(at, limit)
+	// Where no match is possible, the model predicts a literal. The run ends where the real token is a match.
 	if !c.decoding {
 		for k, t := range tokens[i:min(i+n, len(tokens))] {
 			if t.dist() > 0 {
@@ -106,6 +122,7 @@ func (c *codec) codeLiteralRun(tokens []token, i, at, limit int) (_ []token, n i
 			}
 		}
 	}
+
 	n = c.codeTrueFlags(&c.odds.predictionRight[0], n)
 	if c.decoding {
 		for _, b := range c.text[at : at+n] {
@@ -116,8 +133,12 @@ func (c *codec) codeLiteralRun(tokens []token, i, at, limit int) (_ []token, n i
 	return tokens, n
 }
 
-// spellToken codes a token without a prediction. It offers the candidates in the chain one by one, then a literal, and then
-// any distance.
+// spellToken codes the token at the position at without a prediction, as a series of questions with a flag for
+// each answer. First it offers the candidates in the hash chain one by one: is the token a match with this
+// candidate? If all are refused, it asks whether the token is a literal. If not, it codes the distance as a
+// number.
+//
+// Like all methods that code, it ignores t when decoding, and returns the token.
 func (c *codec) spellToken(t token, at, end int) token {
 	m := &c.matcher
 	o := &c.odds.tokenOdds
@@ -125,6 +146,8 @@ func (c *codec) spellToken(t token, at, end int) token {
 	maxLen := min(maxMatch, end-at)
 	lowest := max(at-window, m.floor)
 	afterLiteral := bit(c.marks[uint16(at-1)] == markLiteral)
+
+	// These describe the candidates that were refused so far: see tokenOdds.candidate.
 	refused := 0
 	refusedMark := 0
 	longest := 0
@@ -137,6 +160,7 @@ func (c *codec) spellToken(t token, at, end int) token {
 			if c.codeFlag(&odds[mark][lengthClass[n]], t.dist() == at-candidate) {
 				return c.codeLength(t, at, at-candidate, maxLen, &o.longest[0])
 			}
+
 			refused++
 			longest = max(longest, n)
 			refusedMark |= bit(mark == markLiteral || mark == markStart || mark == markLast)
@@ -146,6 +170,7 @@ func (c *codec) spellToken(t token, at, end int) token {
 	if c.codeFlag(&o.literal[afterLiteral][min(refused, 1)+2*bit(candidate >= lowest && maxLen >= m.minLength)], t.dist() == 0) {
 		return token(text[at])
 	}
+
 	dist := c.codeNumber(&o.dist, t.dist())
 	if dist == 0 || dist > at-lowest {
 		c.err = errRecipe
@@ -154,7 +179,8 @@ func (c *codec) spellToken(t token, at, end int) token {
 	return c.codeLength(t, at, dist, maxLen, &o.longest[1])
 }
 
-// codeLength codes the length of a match, which is usually as long as possible.
+// codeLength codes the length of a match with a known distance, and returns the token. A match is usually as
+// long as the text allows, so that takes only a flag. Otherwise the difference follows as a number.
 func (c *codec) codeLength(t token, at, dist, maxLen int, longest *[2]odds) token {
 	n := matchLength(c.text, at-dist, at, maxLen)
 	if !c.codeFlag(&longest[bit(n == maxMatch)], t.length() == n) {
@@ -164,18 +190,21 @@ func (c *codec) codeLength(t token, at, dist, maxLen int, longest *[2]odds) toke
 		c.err = errRecipe
 		return token(c.text[at])
 	}
+
 	if n == maxMatch && c.codeFlag(&c.odds.altLength258, t.value() == altLength258) {
 		return token(dist<<16 | altLength258)
 	}
 	return matchToken(n, dist)
 }
 
+// markToken records the marks for the positions that a token covers.
 func (c *codec) markToken(t token, at int) {
 	n := t.length()
 	if n == 1 {
 		c.marks[uint16(at)] = markLiteral
 		return
 	}
+
 	for i := at + 2; i < at+n-2; i++ {
 		c.marks[uint16(i)] = markInside
 	}
