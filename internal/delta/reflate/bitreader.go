@@ -14,12 +14,13 @@ const maxOverrun = 400
 // For speed, peek and take neither refill the buffer nor check for the end. The user calls fill, reads up to
 // maxOverrun bytes, and must then check isPastEnd, because the bits after the end of the input are arbitrary.
 type bitReader struct {
-	src       io.Reader
-	err       error  // of src
-	buf       []byte // has room for overrun bytes and a word after end
-	end       int    // bytes of input in buf
-	pos       int    // in bits
-	discarded int64  // bytes of input before buf
+	src io.Reader
+	err error // the first error of src, which is io.EOF at its end
+
+	buf       []byte // has room for maxOverrun+8 more bytes after end
+	end       int    // the number of bytes of input in buf
+	pos       int    // the position of the next bit in buf
+	discarded int64  // the number of bytes of input before buf
 }
 
 // fill makes sure that at least maxOverrun unread bytes are in the buffer, unless the input ends sooner.
@@ -33,8 +34,11 @@ func (r *bitReader) fill() {
 	r.end = copy(r.buf, r.buf[from:r.end])
 	r.pos = r.pos & 7
 	r.discarded += int64(from)
-	for n := 0; r.end < maxOverrun && r.err == nil; r.end += n {
+
+	for r.end < maxOverrun && r.err == nil {
+		var n int
 		n, r.err = r.src.Read(r.buf[r.end : len(r.buf)-maxOverrun-8])
+		r.end += n
 	}
 }
 
@@ -70,6 +74,22 @@ func (r *bitReader) appendBytes(to []byte, n int) []byte {
 	return to
 }
 
+// The header of a dynamic block lists the length of the Huffman code for each symbol of the block. That list is itself
+// compressed, with a small Huffman code of 19 header symbols. The header symbols 0 to 15 stand for one code length, and
+// the other three for a run of equal lengths (RFC 1951, section 3.2.7).
+const (
+	repeatPrevious  = 16 // the previous length, 3 to 6 times
+	repeatZeroShort = 17 // the length 0, 3 to 10 times
+	repeatZeroLong  = 18 // the length 0, 11 to 138 times
+)
+
+// A header begins with three counts, each stored as its difference from one of these minimums.
+const (
+	minLitCount    = 257 // of the lengths for literals and match lengths
+	minDistCount   = 1   // of the lengths for distances
+	minHeaderCount = 4   // of the lengths for header symbols
+)
+
 // headerSymbolOrder is the order in which a header lists the code lengths of the header symbols.
 var headerSymbolOrder = [19]uint8{16, 17, 18, 0, 8, 7, 9, 6, 10, 5, 11, 4, 12, 3, 13, 2, 14, 1, 15}
 
@@ -80,7 +100,9 @@ var repeatSpans = [3]symbolSpan{{3, 2}, {3, 3}, {11, 7}}
 // readDynamicHeader reads the header of a dynamic block, from after the block type, and stores the code
 // lengths in lengths. It reports whether the header is valid.
 func (r *bitReader) readDynamicHeader(lengths *codeLengths) bool {
-	litCount, distCount, headerCount := r.take(5)+257, r.take(5)+1, r.take(4)+4
+	litCount := r.take(5) + minLitCount
+	distCount := r.take(5) + minDistCount
+	headerCount := r.take(4) + minHeaderCount
 
 	// Read the code for the header symbols.
 	var headerLengths [len(headerSymbolOrder)]uint8
@@ -97,24 +119,31 @@ func (r *bitReader) readDynamicHeader(lengths *codeLengths) bool {
 	for i := 0; i < litCount+distCount; {
 		entry := headerDecoder.lookup(r.peek())
 		r.pos += int(entry & 15)
-		s := int(entry >> 4)
-		run := 1
-		if entry == 0 || s == 16 && i == 0 {
+		symbol := int(entry >> 4)
+		if entry == 0 {
 			return false
 		}
-		length := uint8(s)
-		if s >= 16 {
-			length = 0
-			run = int(repeatSpans[s-16].base) + r.take(int(repeatSpans[s-16].extra))
+		if symbol == repeatPrevious && i == 0 {
+			return false
 		}
-		if s == 16 {
+
+		length := uint8(symbol)
+		run := 1
+		if symbol >= repeatPrevious {
+			span := repeatSpans[symbol-repeatPrevious]
+			length = 0
+			run = int(span.base) + r.take(int(span.extra))
+		}
+		if symbol == repeatPrevious {
 			length = all[i-1]
 		}
 		if i+run > litCount+distCount {
 			return false
 		}
-		for ; run > 0; i, run = i+1, run-1 {
+
+		for range run {
 			all[i] = length
+			i++
 		}
 	}
 
@@ -133,9 +162,13 @@ const tableBits = 10
 // Its tables hold entries of the form symbol<<4 | length, where length is the number of bits in the symbol's
 // code. The entry 0 means that there is no such code.
 type huffmanDecoder struct {
-	table      [1 << tableBits]uint16
-	long       [litSymbols]uint16 // the entries of the longer codes, in the order of their codes
-	longRanges [16]struct{ code, count, index uint16 }
+	// table is indexed by the next tableBits bits of the input. It has 0 where the code is longer than that.
+	table [1 << tableBits]uint16
+
+	// long has the entries of the longer codes, in the order of their codes. The codes of one length are consecutive
+	// numbers. For each length, longRanges has the first of them, their count, and the index of the first one in long.
+	long       [litSymbols]uint16
+	longRanges [maxCodeLength + 1]struct{ code, count, index uint16 }
 }
 
 // init builds the tables from the code length of each symbol. It reports whether the lengths form a valid
@@ -161,12 +194,16 @@ func (d *huffmanDecoder) init(lengths []uint8) bool {
 			d.table[i] = uint16(s<<4) | uint16(n)
 		}
 	}
-	for n := tableBits + 1; n < 15; n++ {
+
+	// Place the long codes, now that their counts are known.
+	for n := tableBits + 1; n < maxCodeLength; n++ {
 		d.longRanges[n+1].index = d.longRanges[n].index + d.longRanges[n].count
 	}
 	for s, n := range lengths {
-		if r := d.longRanges[n]; n > tableBits {
-			d.long[r.index+bits.Reverse16(codes[s])>>(16-n)-r.code] = uint16(s<<4) | uint16(n)
+		if n > tableBits {
+			r := d.longRanges[n]
+			code := bits.Reverse16(codes[s]) >> (16 - n)
+			d.long[r.index+code-r.code] = uint16(s<<4) | uint16(n)
 		}
 	}
 	return true
@@ -185,7 +222,7 @@ func (d *huffmanDecoder) lookup(b uint64) uint16 {
 //go:noinline
 func (d *huffmanDecoder) lookupLong(b uint64) uint16 {
 	code := bits.Reverse16(uint16(b))
-	for n := tableBits + 1; n < 16; n++ {
+	for n := tableBits + 1; n <= maxCodeLength; n++ {
 		if r := &d.longRanges[n]; code>>(16-n)-r.code < r.count {
 			return d.long[r.index+code>>(16-n)-r.code]
 		}

@@ -10,6 +10,14 @@ import (
 // errMisfit ends a pass whose model is not that of the blob's encoder.
 var errMisfit = errors.New("the model predicts too many tokens wrongly")
 
+// The tolerances of the passes in encode. A pass gives up if more than one prediction in so many is wrong.
+const (
+	likelyTolerance    = 8    // for the result of likelyModel
+	exactTolerance     = 1024 // in the search for a model that fits
+	bestTolerance      = 16   // for the best model, if none fits
+	unlimitedTolerance = 0    // the pass never gives up
+)
+
 // A codec encodes a segment of a blob to its body in the recipe, or decodes the body again. It keeps no state
 // from one segment to the next.
 //
@@ -17,22 +25,24 @@ var errMisfit = errors.New("the model predicts too many tokens wrongly")
 // write the values that they are given. When decoding, they ignore these values, and return or set what they
 // have read. A pass is one run over all items of a segment, with one model of the encoder.
 type codec struct {
-	checkStop func() error // returns an error when the work must end
+	// checkStop is called regularly, and returns an error when the work must end.
+	checkStop func() error
+
 	coder
 	progress
 	odds    allOdds
-	marks   [1 << 16]uint8
-	decoded []token
+	marks   [1 << 16]uint8 // by the low 16 bits of a position in the text: see markToken
+	decoded []token        // a reused buffer for the tokens of one block
 	matcher
 }
 
 // allOdds has all probabilities that the coder learns within a segment. Each kind of value has its own.
 type allOdds struct {
 	tokenOdds
-	number                   numberOdds
-	size                     [2]numberOdds // of Huffman and of stored blocks
-	kind                     [4][4]odds    // by the previous kind
-	rawBytes                 [12][256]odds // for dynamic headers, and then for framing by position
+	number                   numberOdds    // for all numbers without odds of their own
+	size                     [2]numberOdds // for the sizes of Huffman blocks and of stored blocks
+	kind                     [4][4]odds    // for the kind of an item, by the kind of the previous item
+	rawBytes                 [12][256]odds // [0] for dynamic headers, and the rest for gzip headers and trailers, by position
 	pad                      [128]odds
 	style                    [4]odds
 	final, hasHeader, hasEnd odds
@@ -40,12 +50,17 @@ type allOdds struct {
 
 // progress is the state of one pass over a segment.
 type progress struct {
-	at                       int // the position in the text
-	tokenCount, mispredicted int
-	offers, rawSize          int
-	lastKind, lastStyle      int // of the previous item, and of the last header that was predicted
-	tolerance                int // if it is not 0, the pass ends when more than one token in so many is wrong
-	err                      error
+	at  int   // the position in the text
+	err error // set when a decoded value is invalid
+
+	tokenCount   int // the number of tokens so far
+	mispredicted int // how many of them the model has predicted wrongly
+	tolerance    int // unless it is 0, the pass ends when more than one token in so many is mispredicted
+
+	offers    int // the number of candidates that spellToken has offered, which Probe uses as a measure of work
+	rawSize   int // the number of bytes that codeBytes has coded
+	lastKind  int // the kind of the previous item
+	lastStyle int // the style of the last dynamic header that was predicted
 }
 
 // poll returns an error if the pass must end: because the recipe is invalid or would be too large, or because
@@ -68,8 +83,9 @@ func (c *codec) poll() error {
 // hundred tokens, and the pass with a model that fits already yields the body.
 func (c *codec) encode(s *segment) error {
 	s.crc = crc32.ChecksumIEEE(s.plain())
+
 	if m := likelyModel(s); m != genericModel {
-		if err := c.encodeWith(s, m, 8); err != errMisfit {
+		if err := c.encodeWith(s, m, likelyTolerance); err != errMisfit {
 			return err
 		}
 	}
@@ -81,8 +97,9 @@ func (c *codec) encode(s *segment) error {
 	if s.recipeKind != gzipRecipe {
 		lastModel = goFastModel
 	}
-	for m, spent := genericModel+1, 0; m <= lastModel && spent <= 2*len(s.tokens); m++ {
-		if err := c.encodeWith(s, m, 1024); err != errMisfit {
+	spent := 0
+	for m := genericModel + 1; m <= lastModel && spent <= 2*len(s.tokens); m++ {
+		if err := c.encodeWith(s, m, exactTolerance); err != errMisfit {
 			return err
 		}
 		spent += c.tokenCount
@@ -91,19 +108,23 @@ func (c *codec) encode(s *segment) error {
 			maxTokensReached = c.tokenCount
 		}
 	}
-	if err := c.encodeWith(s, bestModel, 16); err != errMisfit {
+
+	// No model fits exactly. The one that came farthest may still be better than no predictions at all.
+	if err := c.encodeWith(s, bestModel, bestTolerance); err != errMisfit {
 		return err
 	}
-	return c.encodeWith(s, genericModel, 0)
+	return c.encodeWith(s, genericModel, unlimitedTolerance)
 }
 
 // likelyModel returns the model that is evident from the segment without a trial, or genericModel if there is
 // none.
 func likelyModel(s *segment) int {
-	switch {
-	case s.recipeKind == guidedRecipe:
+	if s.recipeKind == guidedRecipe {
 		return guidedModel
-	case s.recipeKind == streamsRecipe && slices.ContainsFunc(s.items, func(it item) bool { return it.tokenCount > 0 && it.size == fastBlockSize }):
+	}
+
+	isFastBlock := func(it item) bool { return it.tokenCount > 0 && it.size == fastBlockSize }
+	if s.recipeKind == streamsRecipe && slices.ContainsFunc(s.items, isFastBlock) {
 		return goFastModel
 	}
 	return genericModel
@@ -118,7 +139,8 @@ func (c *codec) encodeWith(s *segment, model, tolerance int) error {
 
 	for i := 0; i < len(s.items) && err == nil; i++ {
 		it := s.items[i]
-		err = c.codeItem(s, &it, s.tokens[c.tokenCount:][:it.tokenCount])
+		tokens := s.tokens[c.tokenCount:][:it.tokenCount]
+		err = c.codeItem(s, &it, tokens)
 	}
 	if err == nil {
 		err = c.poll()
@@ -138,10 +160,15 @@ func (c *codec) decode(s *segment) error {
 	for i := 0; i < items && err == nil; i++ {
 		err = c.codeItem(s, &item{}, c.decoded[:0])
 	}
-	if err == nil && (c.at != len(s.text) || c.pos != len(c.buf) || c.tokenCount > maxTokens) {
+	if err != nil {
+		return err
+	}
+
+	// The items must use up both the text and the body exactly.
+	if c.at != len(s.text) || c.pos != len(c.buf) || c.tokenCount > maxTokens {
 		return errRecipe
 	}
-	return err
+	return nil
 }
 
 // beginPass resets the state for a pass, and codes the values that precede the items. It returns the number of
@@ -153,7 +180,10 @@ func (c *codec) beginPass(s *segment, model, items int) (int, error) {
 	for _, v := range []*int{&model, &s.bitPhase, &s.floor, &items} {
 		*v = c.codeNumber(&c.odds.number, *v)
 	}
-	if model >= len(models) || s.bitPhase > 7 || s.floor > s.start || items == 0 || items > maxItems {
+	if model >= len(models) || s.bitPhase > 7 || s.floor > s.start {
+		return 0, errRecipe
+	}
+	if items == 0 || items > maxItems {
 		return 0, errRecipe
 	}
 
@@ -174,16 +204,25 @@ func (c *codec) codeItem(s *segment, it *item, tokens []token) error {
 	c.lastKind = it.kind
 	if it.kind == framing && s.recipeKind == streamsRecipe {
 		return c.codeUncompressed(s, it)
-	} else if it.kind == framing {
-		it.pad, it.raw, c.floor = c.codeSymbol(o.pad[:], it.pad), c.codeBytes(it.raw, o.rawBytes[1:], maxGzipHeader), c.at
+	}
+	if it.kind == framing {
+		it.pad = c.codeSymbol(o.pad[:], it.pad)
+		it.raw = c.codeBytes(it.raw, o.rawBytes[1:], maxGzipHeader)
+		c.floor = c.at // no match reaches back into an earlier gzip member
 		if c.decoding {
 			out.align(it.pad)
 			out.buf = append(reserve(out.buf, len(it.raw), maxOutput), it.raw...)
 		}
 		return c.err
 	}
-	it.final, it.size = c.codeFlag(&o.final, it.final), c.codeNumber(&o.size[bit(it.kind == stored)], it.size)
-	if it.size > len(s.text)-c.at || it.kind == stored && it.size > 0xffff {
+
+	// The item is a deflate block.
+	it.final = c.codeFlag(&o.final, it.final)
+	it.size = c.codeNumber(&o.size[bit(it.kind == stored)], it.size)
+	if it.size > len(s.text)-c.at {
+		return errRecipe
+	}
+	if it.kind == stored && it.size > maxStoredSize {
 		return errRecipe
 	}
 	if it.kind != stored {
@@ -207,7 +246,8 @@ func (c *codec) codeItem(s *segment, it *item, tokens []token) error {
 // codeUncompressed codes an item for the bytes between two deflate streams of a file. They are part of the
 // plain text, so the recipe needs only their number.
 func (c *codec) codeUncompressed(s *segment, it *item) error {
-	it.pad, it.size = c.codeSymbol(c.odds.pad[:], it.pad), c.codeNumber(&c.odds.number, it.size)
+	it.pad = c.codeSymbol(c.odds.pad[:], it.pad)
+	it.size = c.codeNumber(&c.odds.number, it.size)
 	if it.size > len(s.text)-c.at {
 		return errRecipe
 	}
@@ -235,8 +275,9 @@ func (c *codec) codeBytes(b []byte, trees [][256]odds, maxLen int) []byte {
 		b = make([]byte, n)
 	}
 	for i, v := range b {
-		if v := c.codeSymbol(trees[min(i, len(trees)-1)][:], int(v)); c.decoding {
-			b[i] = byte(v)
+		coded := c.codeSymbol(trees[min(i, len(trees)-1)][:], int(v))
+		if c.decoding {
+			b[i] = byte(coded)
 		}
 	}
 	return b
@@ -245,7 +286,8 @@ func (c *codec) codeBytes(b []byte, trees [][256]odds, maxLen int) []byte {
 // codeHuffman codes the rest of an item that is a fixed or dynamic block. In the recipe, the block's header
 // follows its tokens, because the header is predicted from them.
 func (c *codec) codeHuffman(it *item, tokens []token, out *bitWriter) error {
-	it.hasHeader, it.hasEnd = c.codeFlag(&c.odds.hasHeader, it.hasHeader), c.codeFlag(&c.odds.hasEnd, it.hasEnd)
+	it.hasHeader = c.codeFlag(&c.odds.hasHeader, it.hasHeader)
+	it.hasEnd = c.codeFlag(&c.odds.hasEnd, it.hasEnd)
 	tokens, err := c.codeTokens(tokens, c.at+it.size)
 	if err != nil {
 		return err
@@ -264,9 +306,10 @@ func (c *codec) codeHuffman(it *item, tokens []token, out *bitWriter) error {
 	// are discarded.
 	c.decoded = tokens
 	counts.count(tokens)
-	lengths, header := fixedCodes, out
+	lengths := fixedCodes
+	header := out
 	if !it.hasHeader {
-		header = new(bitWriter) // an earlier segment has written it
+		header = new(bitWriter)
 	}
 	header.put(bit(it.final)|it.kind<<1, 3)
 	if it.kind == dynamic && !c.decodeHeader(&counts, &lengths, header) {
@@ -279,7 +322,12 @@ func (c *codec) codeHuffman(it *item, tokens []token, out *bitWriter) error {
 			return errRecipe
 		}
 	}
-	if !it.hasHeader && !it.hasEnd && it.size == 0 || !out.writeTokens(tokens, &lengths, it.hasEnd) {
+
+	isEmpty := !it.hasHeader && !it.hasEnd && it.size == 0
+	if isEmpty {
+		return errRecipe
+	}
+	if !out.writeTokens(tokens, &lengths, it.hasEnd) {
 		return errRecipe
 	}
 	return nil
@@ -288,7 +336,8 @@ func (c *codec) codeHuffman(it *item, tokens []token, out *bitWriter) error {
 // encodeHeader codes the header of a dynamic block whose symbols have the counts h. If a style predicts the
 // header exactly, it codes only that style. Otherwise it codes the header's bits.
 func (c *codec) encodeHeader(it *item, h *histogram) {
-	for _, style := range []int{c.lastStyle, goStyle + zlibStyle - c.lastStyle} {
+	otherStyle := goStyle + zlibStyle - c.lastStyle
+	for _, style := range []int{c.lastStyle, otherStyle} {
 		w := bitWriter{buf: make([]byte, 0, maxOverrun)}
 		predictHeader(style, *h, &w)
 		w.align(0)
@@ -312,7 +361,8 @@ func (c *codec) decodeHeader(h *histogram, lengths *codeLengths, w *bitWriter) b
 	}
 
 	r := bitReader{buf: make([]byte, maxOverrun+8)}
-	r.end = copy(r.buf, c.codeBytes(nil, c.odds.rawBytes[:1], maxOverrun))
+	raw := c.codeBytes(nil, c.odds.rawBytes[:1], maxOverrun)
+	r.end = copy(r.buf, raw)
 	if style != rawStyle || !r.readDynamicHeader(lengths) {
 		return false
 	}

@@ -5,6 +5,19 @@ import (
 	"math/bits"
 )
 
+// Probabilities are fixed-point numbers with probabilityBits bits.
+const (
+	probabilityBits = 24
+	oneHalf         = 1 << (probabilityBits - 1)
+	// maxBias keeps a probability away from 0 and 1, so that both values of a flag can always be coded.
+	maxBias = oneHalf - 64
+
+	// After each flag, its probability moves towards the coded value by 1/2^rate of the distance. The rate rises to
+	// settledRate during the first settledUpdates flags, so new odds learn faster.
+	settledRate    = 7
+	settledUpdates = 63
+)
+
 // A coder is an adaptive binary arithmetic coder. It stores a sequence of flags, and needs much less than one
 // bit for a flag whose value was likely.
 //
@@ -18,17 +31,20 @@ import (
 // it ignores the argument and returns the value that it has read. So the same code writes and reads the
 // format.
 type coder struct {
-	decoding         bool
-	low, high, input uint32
-	buf              []byte
-	pos              int // of the next byte to decode, which may be after the end
+	decoding bool
+
+	low, high uint32 // the current range, including both ends
+	input     uint32 // when decoding, the 4 bytes of the input that correspond to low and high
+
+	buf []byte // the output when encoding, or the input when decoding
+	pos int    // the position in buf of the next byte to decode, which may be after the end
 }
 
 // odds estimates the probability that a flag is true, from the earlier flags that were coded with it. Its zero
 // value stands for 1/2.
 type odds struct {
-	bias    int32 // (probability - 1/2) * 2^24
-	updates uint8
+	bias    int32 // the probability minus oneHalf
+	updates uint8 // the number of flags so far, up to settledUpdates
 }
 
 // newDecodingCoder returns a coder that decodes body.
@@ -54,12 +70,13 @@ func (c *coder) finish() []byte { return binary.BigEndian.AppendUint32(c.buf, c.
 
 // codeFlag codes one flag with the probability in o, and adapts that probability.
 func (c *coder) codeFlag(o *odds, v bool) bool {
-	mid := c.low + uint32(uint64(c.high-c.low)*uint64(o.bias+1<<23)>>24)
+	mid := c.low + uint32(uint64(c.high-c.low)*uint64(o.bias+oneHalf)>>probabilityBits)
 	if c.decoding {
 		v = c.input <= mid
 	}
-	rate := 7
-	if o.updates < 63 { // new odds learn faster
+
+	rate := settledRate
+	if o.updates < settledUpdates {
 		o.updates++
 		rate = bits.Len8(o.updates)
 	}
@@ -67,10 +84,10 @@ func (c *coder) codeFlag(o *odds, v bool) bool {
 	// The mask does not change the rate. It lets the compiler omit the check for a shift that is too large.
 	if v {
 		c.high = mid
-		o.bias += (1<<23 - 64 - o.bias) >> (rate & 7)
+		o.bias += (maxBias - o.bias) >> (rate & 7)
 	} else {
 		c.low = mid + 1
-		o.bias -= (1<<23 - 64 + o.bias) >> (rate & 7)
+		o.bias -= (maxBias + o.bias) >> (rate & 7)
 	}
 
 	// Shift out the top bytes on which low and high agree.
@@ -92,7 +109,7 @@ func (c *coder) codeFlag(o *odds, v bool) bool {
 // It stops at the rare cases, which the caller must pass to codeFlag: odds that have not settled, a flag that
 // completes a byte, and a decoded flag that is false.
 func (c *coder) codeTrueFlags(o *odds, limit int) (n int) {
-	if o.updates < 63 {
+	if o.updates < settledUpdates {
 		return 0
 	}
 
@@ -106,12 +123,12 @@ func (c *coder) codeTrueFlags(o *odds, limit int) (n int) {
 	width := uint64(c.high - c.low)
 	bias := o.bias
 	for ; n < limit; n++ {
-		next := width * uint64(bias+1<<23) >> 24
+		next := width * uint64(bias+oneHalf) >> probabilityBits
 		if next < minWidth {
 			break
 		}
 		width = next
-		bias += (1<<23 - 64 - bias) >> 7
+		bias += (maxBias - bias) >> settledRate
 	}
 
 	c.high = c.low + uint32(width)
@@ -135,8 +152,8 @@ func (c *coder) codeSymbol(tree []odds, v int) int {
 
 // numberOdds has the odds for codeNumber.
 type numberOdds struct {
-	size [32]odds
-	bits [32][32]odds
+	size [32]odds     // for the length of the number in bits
+	bits [32][32]odds // for each bit, by that length and the bit's position
 }
 
 // codeNumber codes a value below 2^31. It codes the value's length in bits, and then the bits after the

@@ -19,36 +19,58 @@ import (
 // bits hold its value: the byte of a literal, or firstLength + length - minMatch for a match, or altLength258.
 type token uint32
 
+// The values of tokens.
 const (
-	firstLength  = 256
-	altLength258 = 512 // the length 258, written as 227 + 31 although it has its own symbol
+	// firstLength is the value of the shortest match. All lower values are literals.
+	firstLength = 256
+	// altLength258 is the value of a match of 258 bytes that is written in an unusual way: as the symbol for 227 with 31
+	// in its extra bits, although that length has a symbol of its own.
+	altLength258 = 512
 	numValues    = 513
-
-	endOfBlock  = 256
-	litSymbols  = 288
-	distSymbols = 32
-	noDistance  = 30 // the distance symbol of a literal, which takes no bits
 )
 
-func matchToken(length, dist int) token { return token(dist<<16 | (firstLength + length - 3)) }
-func (t token) dist() int               { return int(t >> 16) }
-func (t token) value() int              { return int(t & 1023) }
-func (t token) length() int             { return int(valueInfo[t.value()].length) }
+// The symbols and codes of deflate.
+const (
+	litSymbols       = 288 // the size of the alphabet for literals and lengths
+	endOfBlock       = 256
+	lastLengthSymbol = 285 // stands for the length 258
+
+	distSymbols = 32 // the size of the alphabet for distances
+	noDistance  = 30 // a symbol that deflate does not use. Here it is the distance of a literal, and takes no bits.
+
+	maxCodeLength = 15     // in bits
+	maxStoredSize = 0xffff // the most bytes in a stored block
+	minMatch      = 3      // the length of the shortest match
+)
+
+// matchToken returns the token for a match.
+func matchToken(length, dist int) token { return token(dist<<16 | (firstLength + length - minMatch)) }
+
+// dist returns the distance of a match, or 0 for a literal.
+func (t token) dist() int { return int(t >> 16) }
+
+func (t token) value() int { return int(t & 1023) }
+
+// length returns the number of bytes of text that the token stands for.
+func (t token) length() int { return int(valueInfo[t.value()].length) }
 
 // A symbolSpan is the range of values or distances that one symbol stands for. It begins at base, and extra is
 // the number of extra bits that select a value in it.
 type symbolSpan struct{ base, extra uint16 }
 
+// These lookup tables are filled by init. Some are larger than necessary, so that their indexes need no bounds checks.
 var (
-	valueSpan  [litSymbols]symbolSpan
-	distSpan   [distSymbols]symbolSpan
-	valueInfo  [1024]struct{ symbol, length uint16 }
-	distSymbol [1 << 16]uint8
-	fixedCodes codeLengths
+	valueSpan  [litSymbols]symbolSpan                // by the symbol for a literal or a length
+	distSpan   [distSymbols]symbolSpan               // by the symbol for a distance
+	valueInfo  [1024]struct{ symbol, length uint16 } // by the value of a token
+	distSymbol [1 << 16]uint8                        // by the distance of a token
+	fixedCodes codeLengths                           // the code lengths of a fixed block
 )
 
 func init() {
-	for s, v := 0, 0; s < 285; s++ {
+	// Literals and the first 8 lengths have no extra bits. After them, the number of extra bits grows every 4 symbols.
+	v := 0
+	for s := range lastLengthSymbol {
 		if s == endOfBlock {
 			continue
 		}
@@ -57,28 +79,35 @@ func init() {
 			valueInfo[v].symbol = uint16(s)
 			valueInfo[v].length = 1
 			if v >= firstLength {
-				valueInfo[v].length = uint16(v - firstLength + 3)
+				valueInfo[v].length = uint16(v - firstLength + minMatch)
 			}
 			v++
 		}
 	}
-	valueSpan[285].base = altLength258 - 1
+
+	// The loop has given the length 258 to the symbol before the last. Keep that form as altLength258, and give the
+	// usual value its own symbol.
+	valueSpan[lastLengthSymbol].base = altLength258 - 1
 	valueInfo[altLength258] = valueInfo[altLength258-1]
-	valueInfo[altLength258-1].symbol = 285
+	valueInfo[altLength258-1].symbol = lastLengthSymbol
 
 	// The first 4 distances have no extra bits. After them, the number of extra bits grows every 2 symbols.
 	distSymbol[0] = noDistance
-	for s, d := 0, 1; s < noDistance; s++ {
+	d := 1
+	for s := range noDistance {
 		distSpan[s] = symbolSpan{uint16(d), uint16(max(s-2, 0) / 2)}
 		for range 1 << distSpan[s].extra {
 			distSymbol[d] = uint8(s)
 			d++
 		}
 	}
+
+	// The fixed codes are defined by ranges of symbols (RFC 1951, section 3.2.6).
+	fixedRanges := []struct{ end, length int }{{144, 8}, {256, 9}, {280, 7}, {litSymbols, 8}, {len(fixedCodes), 5}}
 	s := 0
-	for _, r := range [][2]int{{144, 8}, {256, 9}, {280, 7}, {litSymbols, 8}, {len(fixedCodes), 5}} {
-		for ; s < r[0]; s++ {
-			fixedCodes[s] = uint8(r[1])
+	for _, r := range fixedRanges {
+		for ; s < r.end; s++ {
+			fixedCodes[s] = uint8(r.length)
 		}
 	}
 }
@@ -128,9 +157,9 @@ func load64(b []byte, i int) uint64 { return binary.LittleEndian.Uint64(b[i : i+
 
 // A bitWriter writes bits, starting with the lowest bit of each byte.
 type bitWriter struct {
-	buf     []byte
-	acc     uint64
-	accBits uint
+	buf     []byte // the complete bytes
+	acc     uint64 // the bits after them, which do not fill a byte yet
+	accBits uint   // the number of those bits, which is below 8 between calls
 }
 
 // maxOutput is the maximum number of bytes of the blob for one segment: 48 bits for each token, the text of
@@ -139,8 +168,12 @@ const maxOutput = 6*maxTokens + (maxPlain - 3*maxTokens) + maxItems*maxOverrun +
 
 // put writes v as n bits. v must fit into them.
 func (w *bitWriter) put(v int, n uint) {
-	for w.acc, w.accBits = w.acc|uint64(v)<<w.accBits, w.accBits+n; w.accBits >= 8; w.acc, w.accBits = w.acc>>8, w.accBits-8 {
+	w.acc |= uint64(v) << w.accBits
+	w.accBits += n
+	for w.accBits >= 8 {
 		w.buf = append(w.buf, byte(w.acc))
+		w.acc >>= 8
+		w.accBits -= 8
 	}
 }
 
@@ -152,8 +185,10 @@ func (w *bitWriter) align(pad int) {
 
 // copyBits writes the first n bits of b.
 func (w *bitWriter) copyBits(b []byte, n int) {
-	for i := 0; n > 0; i, n = i+1, n-8 {
-		w.put(int(b[i])&(1<<min(n, 8)-1), uint(min(n, 8)))
+	for i := 0; n > 0; i++ {
+		count := min(n, 8)
+		w.put(int(b[i])&(1<<count-1), uint(count))
+		n -= 8
 	}
 }
 
@@ -170,7 +205,7 @@ func (w *bitWriter) writeTokens(tokens []token, lengths *codeLengths, last bool)
 	//
 	// An entry of valueCodes has the number of bits in its low byte. Above that, it has the code and then the
 	// extra bits.
-	var valueCodes [1024]uint32 // the code and its extra bits, above their number
+	var valueCodes [1024]uint32
 	for v := range numValues {
 		s := valueInfo[v].symbol
 		extra := uint32(min(v, altLength258-1)) - uint32(valueSpan[s].base)
@@ -198,7 +233,8 @@ func (w *bitWriter) writeTokens(tokens []token, lengths *codeLengths, last bool)
 	for k := 0; k < len(tokens); {
 		t := tokens[k]
 		threeLiterals := k+2 < len(tokens) && (t|tokens[k+1]|tokens[k+2]).dist() == 0
-		if threeLiterals { // they take at most 45 bits
+		if threeLiterals {
+			// Three literals take at most 45 bits, so they fit into acc together.
 			a := valueCodes[uint8(t)]
 			b := valueCodes[uint8(tokens[k+1])]
 			c := valueCodes[uint8(tokens[k+2])]
@@ -208,7 +244,8 @@ func (w *bitWriter) writeTokens(tokens []token, lengths *codeLengths, last bool)
 			accBits += uint((a + b + c) & 255)
 			k += 3
 		} else {
-			v, d := valueCodes[t.value()], &distCodes[distSymbol[t.dist()]%distSymbols]
+			v := valueCodes[t.value()]
+			d := &distCodes[distSymbol[t.dist()]%distSymbols]
 			acc |= uint64(v>>8) << (accBits & 63)
 			accBits += uint(v & 255)
 			acc |= (uint64(d.code) | uint64(uint16(t.dist())-d.base)<<(d.size&63)) << (accBits & 63)

@@ -8,24 +8,27 @@ package reflate
 // searches. The model repeats these steps, so it predicts the same tokens.
 
 const (
-	fastBlockSize = 0xffff // the size of its blocks
-	fastMargin    = 15     // bytes at the end of a block in which it does not search
+	fastBlockSize = 0xffff // the number of bytes of text in each of its full blocks
+	fastMargin    = 15     // the number of bytes at the end of a block in which it does not search
 	fastHashBits  = 14
+	fastSkipScale = 32 // see fastSearch.skip
 )
 
 // fastSearch is the state of that encoder.
 type fastSearch struct {
-	afterMatch bool                      // the last token of this block was a match
-	next       int                       // the position of the next search
-	skip       int                       // 32 times the distance from one search to the next
-	table      [1 << fastHashBits]uint32 // for each hash, 1 + the last position
+	afterMatch bool // the previous token of this block was a match
+	next       int  // the position of the next search
+	skip       int  // the distance from one search to the next, times fastSkipScale
+
+	// table has the last position plus 1 for each hash, or 0 if there is none.
+	table [1 << fastHashBits]uint32
 }
 
 // begin starts a block at the given position. The table is kept from one block to the next.
 func (f *fastSearch) begin(at int) {
 	f.afterMatch = false
 	f.next = at
-	f.skip = 32
+	f.skip = fastSkipScale
 }
 
 // visit records a position in the table. It returns the previous position with the same hash, or -1.
@@ -43,7 +46,8 @@ func (m *matcher) warmUp(start int) {
 	m.fast.begin(m.floor)
 	for at := m.floor; at < start; {
 		t := m.predictFast(at, start)
-		at, m.fast.afterMatch = at+t.length(), t.dist() > 0
+		at += t.length()
+		m.fast.afterMatch = t.dist() > 0
 	}
 }
 
@@ -51,16 +55,21 @@ func (m *matcher) warmUp(start int) {
 func (m *matcher) predictFast(at, end int) token {
 	search := &m.fast
 	literal := token(m.text[at])
-	switch {
-	case at >= end-fastMargin, !search.afterMatch && at < search.next:
+	if at >= end-fastMargin {
 		return literal
+	}
+
+	switch {
 	case search.afterMatch:
+		// After a match, the encoder records the match's last byte, and searches again at once.
 		search.visit(m.text, at-1)
 		search.next = at + 1
-		search.skip = 32
+		search.skip = fastSkipScale
+	case at < search.next:
+		return literal
 	default:
-		search.next = at + search.skip/32
-		search.skip += search.skip / 32
+		search.next = at + search.skip/fastSkipScale
+		search.skip += search.skip / fastSkipScale
 		if search.next > end-fastMargin {
 			search.next = end
 			return literal
@@ -71,5 +80,6 @@ func (m *matcher) predictFast(at, end int) token {
 	if candidate < max(at-window, m.floor) || load32(m.text, candidate) != load32(m.text, at) {
 		return literal
 	}
-	return matchToken(matchLength(m.text, candidate, at, min(maxMatch, end-at)), at-candidate)
+	length := matchLength(m.text, candidate, at, min(maxMatch, end-at))
+	return matchToken(length, at-candidate)
 }

@@ -29,6 +29,9 @@ func JoinGuided(ctx context.Context, guide, recipe io.Reader, blob io.Writer, wo
 // any byte, and only the text that both cover is compared. known is false if that text has too few matches to
 // judge.
 func Disagreement(blob, guide []byte) (share float64, known bool) {
+	const minMatches = 64
+
+	// Collect the matches of both. Errors are expected, since the inputs are cut off.
 	fromBlob := newGuide(bytes.NewReader(blob))
 	fromGuide := newGuide(bytes.NewReader(guide))
 	_, _ = io.Copy(io.Discard, fromGuide)
@@ -42,7 +45,9 @@ func Disagreement(blob, guide []byte) (share float64, known bool) {
 		}
 		missing += bit(len(guideHints) == 0 || guideHints[0] != h)
 	}
-	return float64(missing) / float64(max(fromBlob.hintsRead, 1)), fromBlob.hintsRead >= 64
+
+	share = float64(missing) / float64(max(fromBlob.hintsRead, 1))
+	return share, fromBlob.hintsRead >= minMatches
 }
 
 // A hint is a match that the guide has.
@@ -56,13 +61,15 @@ type hint struct {
 // A guide is a reader of the plain text of a gzip blob. It collects the blob's matches as hints, and keeps
 // them until giveHints moves them to a segment.
 type guide struct {
-	in        *inflater
-	parsed    segment
-	unread    []byte // that is parsed and not read
-	bytesRead int64
+	in     *inflater
+	parsed segment // a reused buffer for the output of in
+	err    error   // the error of in, which Read returns after the unread text
+
+	unread    []byte // the text that is parsed, but that Read has not returned yet
+	bytesRead int64  // the number of bytes that Read has returned
+
 	hints     []hint
-	hintsRead int // how many of them are in the text that was read
-	err       error
+	hintsRead int // how many of the hints begin in the text that Read has returned
 }
 
 func newGuide(blob io.Reader) *guide { return &guide{in: newInflater(blob, probeLimits)} }
@@ -90,7 +97,8 @@ func (g *guide) Read(p []byte) (int, error) {
 // the blob is cut off, the part before the cut is still used.
 func (g *guide) parseSegment() {
 	s := &g.parsed
-	if g.err = g.in.next(s); g.err != nil && g.err != errTruncated {
+	g.err = g.in.next(s)
+	if g.err != nil && g.err != errTruncated {
 		return
 	}
 

@@ -6,9 +6,20 @@ import "slices"
 // each symbol occurs in the block. So the header can be predicted from the block's tokens, by running the same
 // algorithm with the same rules for ties. A style names such an algorithm.
 const (
-	goStyle = iota
-	zlibStyle
-	rawStyle
+	goStyle   = iota // as in Go's compress/flate
+	zlibStyle        // as in zlib
+	rawStyle         // no prediction: the recipe contains the header's bits
+)
+
+const (
+	// maxHeaderCodeLength is the length of the longest code for a header symbol.
+	maxHeaderCodeLength = 7
+
+	// These are the limits for the runs that the header symbols stand for.
+	minRun         = 3
+	maxPreviousRun = 6
+	minLongZeroRun = 11
+	maxLongZeroRun = 138
 )
 
 // predictHeader returns the code lengths that an encoder of the given style chooses for a block with these
@@ -23,15 +34,18 @@ func predictHeader(style int, counts histogram, w *bitWriter) (lengths codeLengt
 			counts[litSymbols] = 1
 		}
 	}
-	buildLengths(counts[:litSymbols], 15, lengths[:litSymbols])
-	buildLengths(counts[litSymbols:], 15, lengths[litSymbols:])
-	lit := trimZeros(lengths[:litSymbols], 257)
-	dist := trimZeros(lengths[litSymbols:], 1)
+	buildLengths(counts[:litSymbols], maxCodeLength, lengths[:litSymbols])
+	buildLengths(counts[litSymbols:], maxCodeLength, lengths[litSymbols:])
+
+	// Turn the code lengths into header symbols. In Go's style, a run may continue from one alphabet into the other.
+	lit := trimZeros(lengths[:litSymbols], minLitCount)
+	dist := trimZeros(lengths[litSymbols:], minDistCount)
 	runs := make([]run, 0, len(lengths))
 	if style == goStyle {
 		runs = appendRuns(runs, slices.Concat(lit, dist))
 	} else {
-		runs = appendRuns(appendRuns(runs, lit), dist)
+		runs = appendRuns(runs, lit)
+		runs = appendRuns(runs, dist)
 	}
 
 	// Build the code for the header symbols.
@@ -43,20 +57,22 @@ func predictHeader(style int, counts histogram, w *bitWriter) (lengths codeLengt
 	for _, r := range runs {
 		headerCounts[r.symbol]++
 	}
-	buildLengths(headerCounts[:], 7, headerLengths[:])
+	buildLengths(headerCounts[:], maxHeaderCodeLength, headerLengths[:])
 	assignCodes(headerLengths[:], headerCodes[:])
 	for i, s := range headerSymbolOrder {
 		reordered[i] = headerLengths[s]
 	}
-	list := trimZeros(reordered[:], 4)
-	w.put((len(lit)-257)|(len(dist)-1)<<5|(len(list)-4)<<10, 14)
+	list := trimZeros(reordered[:], minHeaderCount)
+
+	// Write the three counts of 5, 5 and 4 bits, the code for the header symbols, and then these symbols.
+	w.put((len(lit)-minLitCount)|(len(dist)-minDistCount)<<5|(len(list)-minHeaderCount)<<10, 14)
 	for _, n := range list {
 		w.put(int(n), 3)
 	}
 	for _, r := range runs {
 		w.put(int(headerCodes[r.symbol]), uint(headerLengths[r.symbol]))
-		if r.symbol >= 16 {
-			span := repeatSpans[r.symbol-16]
+		if r.symbol >= repeatPrevious {
+			span := repeatSpans[r.symbol-repeatPrevious]
 			w.put(int(r.count)-int(span.base), uint(span.extra))
 		}
 	}
@@ -80,18 +96,18 @@ func appendRuns(runs []run, lengths []uint8) []run {
 	for i := 0; i < len(lengths); {
 		length := lengths[i]
 		n := 1
-		for n < 138 && i+n < len(lengths) && lengths[i+n] == length {
+		for n < maxLongZeroRun && i+n < len(lengths) && lengths[i+n] == length {
 			n++
 		}
 
 		r := run{length, 1}
 		switch {
-		case length == 0 && n >= 11:
-			r = run{18, uint8(n)}
-		case length == 0 && n >= 3:
-			r = run{17, uint8(n)}
-		case n >= 3 && i > 0 && lengths[i-1] == length:
-			r = run{16, uint8(min(n, 6))}
+		case length == 0 && n >= minLongZeroRun:
+			r = run{repeatZeroLong, uint8(n)}
+		case length == 0 && n >= minRun:
+			r = run{repeatZeroShort, uint8(n)}
+		case n >= minRun && i > 0 && lengths[i-1] == length:
+			r = run{repeatPrevious, uint8(min(n, maxPreviousRun))}
 		}
 		runs = append(runs, r)
 		i += int(r.count)
@@ -110,10 +126,12 @@ func appendRuns(runs []run, lengths []uint8) []run {
 //
 // It breaks ties as Go does: a package comes before a leaf, and a lower symbol before a higher one.
 func packageMergeLengths(counts []uint32, limit int, lengths []uint8) {
-	leaves := make([]uint32, 0, litSymbols) // count<<9 | symbol
+	// A leaf has its count above its symbol, so that sorting orders the leaves by both.
+	const symbolBits = 9
+	leaves := make([]uint32, 0, litSymbols)
 	for s, n := range counts {
 		if n > 0 {
-			leaves = append(leaves, n<<9|uint32(s))
+			leaves = append(leaves, n<<symbolBits|uint32(s))
 			lengths[s] = 1
 		}
 	}
@@ -123,28 +141,39 @@ func packageMergeLengths(counts []uint32, limit int, lengths []uint8) {
 	}
 	slices.Sort(leaves)
 	limit = min(limit, n-1)
-	var leavesBefore [15][2 * litSymbols]uint16 // for each level and i, the leaves among its first i entries
+
+	// Build the lists. leavesBefore[level][i] is the number of leaves among the first i entries of that level's list.
+	var leavesBefore [maxCodeLength][2 * litSymbols]uint16
 	previous := make([]uint32, 0, 2*litSymbols)
 	list := make([]uint32, 0, 2*litSymbols)
 	for level := range limit {
 		for leaf, pair := 0, 0; leaf < n || pair+1 < len(previous); {
-			if pair+1 < len(previous) && (leaf == n || previous[pair]+previous[pair+1] <= leaves[leaf]>>9) {
+			takesPackage := pair+1 < len(previous)
+			if takesPackage && leaf < n {
+				takesPackage = previous[pair]+previous[pair+1] <= leaves[leaf]>>symbolBits
+			}
+
+			if takesPackage {
 				list = append(list, previous[pair]+previous[pair+1])
 				pair += 2
 			} else {
-				list = append(list, leaves[leaf]>>9)
+				list = append(list, leaves[leaf]>>symbolBits)
 				leaf++
 			}
 			leavesBefore[level][len(list)] = uint16(leaf)
 		}
 		previous, list = list, previous[:0]
 	}
-	for level, take := limit-1, 2*n-2; level >= 0; level-- {
-		taken := int(leavesBefore[level][take])
-		for _, leaf := range leaves[:taken] {
-			lengths[leaf&511] = uint8(limit - level)
+
+	// Select entries, from the last list to the first. A leaf that is selected in one list is also selected in all later
+	// lists, so the last assignment to its length counts all of them.
+	selected := 2*n - 2
+	for level := limit - 1; level >= 0; level-- {
+		selectedLeaves := int(leavesBefore[level][selected])
+		for _, leaf := range leaves[:selectedLeaves] {
+			lengths[leaf&(1<<symbolBits-1)] = uint8(limit - level)
 		}
-		take = 2 * (take - taken)
+		selected = 2 * (selected - selectedLeaves)
 	}
 }
 
@@ -205,14 +234,21 @@ func huffmanLengths(counts []uint32, limit int, lengths []uint8) {
 
 	// Build the tree. order lists the nodes as they are joined, so the lightest comes first.
 	var parent, depth [2 * litSymbols]uint16
-	order := make([]uint16, 0, 2*litSymbols) // the nodes, from the lightest one
+	order := make([]uint16, 0, 2*litSymbols)
 	for id := uint16(litSymbols); len(heap) > 1; id++ {
 		a := heap[0]
-		heap[0], heap = heap[len(heap)-1], heap[:len(heap)-1]
+		heap[0] = heap[len(heap)-1]
+		heap = heap[:len(heap)-1]
 		siftDown(heap, 0)
 		b := heap[0]
-		order, parent[a.id], parent[b.id] = append(order, a.id, b.id), id, id
-		heap[0] = node{a.weight&^255 + b.weight&^255 + max(a.weight&255, b.weight&255) + 1, id}
+
+		order = append(order, a.id, b.id)
+		parent[a.id] = id
+		parent[b.id] = id
+
+		count := a.weight&^255 + b.weight&^255
+		height := max(a.weight&255, b.weight&255) + 1
+		heap[0] = node{count + height, id}
 		siftDown(heap, 0)
 	}
 
@@ -248,13 +284,14 @@ func huffmanLengths(counts []uint32, limit int, lengths []uint8) {
 	}
 
 	// Hand out the corrected lengths, the longest to the lightest symbols.
+	length := limit
 	for _, id := range order {
 		if id < litSymbols {
-			for perLength[limit] == 0 {
-				limit--
+			for perLength[length] == 0 {
+				length--
 			}
-			lengths[id] = uint8(limit)
-			perLength[limit]--
+			lengths[id] = uint8(length)
+			perLength[length]--
 		}
 	}
 }

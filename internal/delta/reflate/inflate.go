@@ -11,10 +11,20 @@ import (
 var errTruncated = decline("it is truncated")
 
 // segmentLimits determines where the inflater ends a segment.
-type segmentLimits struct{ enoughPlain, enoughTokens, maxPlain, maxTokens int }
+type segmentLimits struct {
+	// A segment ends at the next border between blocks, once it has this many bytes of plain text or tokens.
+	enoughPlain, enoughTokens int
+	// A segment ends even within a block, before it would exceed one of these.
+	maxPlain, maxTokens int
+}
 
 // fullLimits gives the largest segments that the format allows.
-var fullLimits = segmentLimits{maxPlain * 3 / 4, maxTokens * 3 / 4, maxPlain, maxTokens}
+var fullLimits = segmentLimits{
+	enoughPlain:  maxPlain * 3 / 4,
+	enoughTokens: maxTokens * 3 / 4,
+	maxPlain:     maxPlain,
+	maxTokens:    maxTokens,
+}
 
 // An inflater decompresses a gzip blob, or the deflate streams in a file, into segments. Unlike an ordinary
 // decompressor, it also keeps all choices of the encoder: the blocks, their headers and their tokens.
@@ -25,16 +35,21 @@ var fullLimits = segmentLimits{maxPlain * 3 / 4, maxTokens * 3 / 4, maxPlain, ma
 type inflater struct {
 	bitReader
 	recipeKind byte
-	streams    []int64 // the offsets of the streams that follow, and then the end of the file
-	guide      *guide
 	limits     segmentLimits
-	step       func(*segment) error // parses the next item; it is nil after the last one
-	history    []byte
-	rawSize    int    // bytes of item.raw in this segment
-	memberSize int64  // bytes of plain text in this member
-	memberCRC  uint32 // their CRC-32
-	openBlock  item   // the current Huffman block
-	lit, dist  huffmanDecoder
+	streams    []int64 // for streamsRecipe: the offsets of the remaining streams, and then the size of the file
+	guide      *guide  // for guidedRecipe
+
+	step    func(*segment) error // parses the next item, or is nil after the last one
+	history []byte               // the end of the text before the next segment, to which matches may refer
+	rawSize int                  // the total size of item.raw in the current segment
+
+	// These are the size and the CRC-32 of the plain text so far, in the current gzip member or stream.
+	memberSize int64
+	memberCRC  uint32
+
+	// These are the current fixed or dynamic block, and the decoders for its two alphabets.
+	openBlock item
+	lit, dist huffmanDecoder
 }
 
 // newInflater returns an inflater for a gzip blob.
@@ -55,16 +70,18 @@ func (f *inflater) next(s *segment) error {
 	s.bitPhase = f.pos & 7
 	s.floor = int(max(0, int64(s.start)-f.memberSize))
 	f.rawSize = 0
-	for f.step != nil && len(s.plain()) < f.limits.enoughPlain && len(s.tokens) < f.limits.enoughTokens &&
-		len(s.items) < maxItems && f.rawSize < maxRaw-maxGzipHeader {
+
+	for f.step != nil && f.hasRoom(s) {
 		f.fill()
 		from := len(s.text)
 		err := f.step(s)
 		if f.isPastEnd() && f.err != io.EOF {
 			return readError("blob", f.err)
-		} else if f.isPastEnd() {
+		}
+		if f.isPastEnd() {
 			return errTruncated
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 
@@ -79,12 +96,21 @@ func (f *inflater) next(s *segment) error {
 	return nil
 }
 
+// hasRoom reports whether another item may be added to the segment.
+func (f *inflater) hasRoom(s *segment) bool {
+	if len(s.plain()) >= f.limits.enoughPlain || len(s.tokens) >= f.limits.enoughTokens {
+		return false
+	}
+	return len(s.items) < maxItems && f.rawSize < maxRaw-maxGzipHeader
+}
+
 // invalidBitsError returns the error for bits that are not valid deflate.
 //
 // Near the end of the input, the parser may have looked at the arbitrary bits after the end. In that case it
 // moves the position past the end, so that next reports a truncated input instead.
 func (f *inflater) invalidBitsError(why string) error {
-	if f.err != nil && f.pos+48 > 8*f.end {
+	const maxTokenBits = 48
+	if f.err != nil && f.pos+maxTokenBits > 8*f.end {
 		f.pos = 8*f.end + 1
 	}
 	return decline(why)
@@ -97,14 +123,18 @@ func (f *inflater) addItem(s *segment, it item) {
 
 // parseGzipHeader parses the header of a gzip member (RFC 1952). The item keeps its bytes as they are.
 func (f *inflater) parseGzipHeader(s *segment) error {
-	const hasSum, hasExtra, hasName, hasComment = 2, 4, 8, 16
-	header := f.appendBytes(nil, 10)
+	const hasSum, hasExtra, hasName, hasComment = 2, 4, 8, 16 // the flags in header[3]
+	const fixedSize = 10
+
+	header := f.appendBytes(nil, fixedSize)
 	if len(header) == 0 || !bytes.HasPrefix([]byte{0x1f, 0x8b, 8}, header[:min(len(header), 3)]) {
 		if f.err == nil || f.err == io.EOF {
-			f.pos = 0 // it is wrong, however short it is
+			// More input could not make these bytes valid, so keep next from reporting them as truncated.
+			f.pos = 0
 		}
 		return decline("it has bytes that are not a gzip member")
-	} else if f.isPastEnd() {
+	}
+	if f.isPastEnd() {
 		return nil
 	}
 
@@ -112,11 +142,18 @@ func (f *inflater) parseGzipHeader(s *segment) error {
 	// zero byte.
 	if header[3]&hasExtra != 0 {
 		header = f.appendBytes(header, 2)
-		header = f.appendBytes(header, int(binary.LittleEndian.Uint16(header[len(header)-2:])))
+		extraSize := int(binary.LittleEndian.Uint16(header[len(header)-2:]))
+		header = f.appendBytes(header, extraSize)
 	}
 	for _, flag := range []byte{hasName, hasComment} {
-		for more := header[3]&flag != 0; more && !f.isPastEnd() && len(header) <= maxGzipHeader; more = header[len(header)-1] != 0 {
+		if header[3]&flag == 0 {
+			continue
+		}
+		for !f.isPastEnd() && len(header) <= maxGzipHeader {
 			header = f.appendBytes(header, 1)
+			if header[len(header)-1] == 0 {
+				break
+			}
 		}
 	}
 	if header[3]&hasSum != 0 {
@@ -133,11 +170,13 @@ func (f *inflater) parseGzipHeader(s *segment) error {
 
 // parseGzipTrailer parses the end of a gzip member, and checks its checksum and size.
 func (f *inflater) parseGzipTrailer(s *segment) error {
-	it := item{kind: framing, pad: f.take(-f.pos & 7)}
+	pad := f.take(-f.pos & 7) // the bits up to the next byte
+	it := item{kind: framing, pad: pad}
 	it.raw = f.appendBytes(nil, 8)
 	if f.isPastEnd() {
 		return nil
-	} else if load32(it.raw, 0) != f.memberCRC || load32(it.raw, 4) != uint32(f.memberSize) {
+	}
+	if load32(it.raw, 0) != f.memberCRC || load32(it.raw, 4) != uint32(f.memberSize) {
 		return decline("a gzip member has a wrong checksum or size")
 	}
 	f.addItem(s, it)
@@ -156,7 +195,7 @@ func (f *inflater) parseGzipTrailer(s *segment) error {
 // parseUncompressed copies bytes that lie between the streams of a file to the plain text. It copies up to the
 // next stream, but at most 64 KiB at a time.
 func (f *inflater) parseUncompressed(s *segment) error {
-	pad := f.take(-f.pos & 7)
+	pad := f.take(-f.pos & 7) // the bits up to the next byte
 	left := f.streams[0] - f.bitOffset()/8
 	if left < 0 {
 		return decline("its streams overlap")
@@ -176,7 +215,8 @@ func (f *inflater) parseUncompressed(s *segment) error {
 	}
 
 	if int64(n) == left {
-		f.streams, f.step = f.streams[1:], f.parseBlockHeader
+		f.streams = f.streams[1:]
+		f.step = f.parseBlockHeader
 		if len(f.streams) == 0 {
 			f.step = nil
 		}
@@ -199,13 +239,17 @@ func (f *inflater) endBlock(final bool) {
 // parseBlockHeader parses the start of a deflate block. It handles a stored block completely. For a fixed or
 // dynamic block, it prepares the decoders for parseHuffmanBlock.
 func (f *inflater) parseBlockHeader(s *segment) error {
-	it := item{final: f.take(1) == 1, kind: f.take(2), hasHeader: true}
+	it := item{hasHeader: true}
+	it.final = f.take(1) == 1
+	it.kind = f.take(2)
+
 	lengths := fixedCodes
 	switch it.kind {
 	case stored:
-		it.pad = f.take(-f.pos & 7)
+		it.pad = f.take(-f.pos & 7) // the bits up to the next byte
 		n := f.take(16)
-		if n != f.take(16)^0xffff {
+		complement := f.take(16)
+		if n != complement^0xffff {
 			return decline("a stored block has a wrong length")
 		}
 
@@ -221,8 +265,12 @@ func (f *inflater) parseBlockHeader(s *segment) error {
 		if !f.readDynamicHeader(&lengths) {
 			return f.invalidBitsError("a block has an invalid header")
 		}
-		for it.raw = make([]byte, 0, (f.pos-headerStart.pos+7)/8); headerStart.pos < f.pos; {
-			it.raw = append(it.raw, byte(headerStart.take(min(8, f.pos-headerStart.pos))))
+
+		// Read the header a second time, with a copy of the reader, to keep its bits.
+		it.raw = make([]byte, 0, (f.pos-headerStart.pos+7)/8)
+		for headerStart.pos < f.pos {
+			count := min(8, f.pos-headerStart.pos)
+			it.raw = append(it.raw, byte(headerStart.take(count)))
 		}
 
 	case framing:
@@ -232,10 +280,15 @@ func (f *inflater) parseBlockHeader(s *segment) error {
 
 	// All fixed blocks have the same codes, so the decoders of a previous fixed block are still valid.
 	hasDecoders := it.kind == fixed && f.openBlock.kind == fixed
-	if !hasDecoders && (!f.lit.init(lengths[:litSymbols]) || !f.dist.init(lengths[litSymbols:])) {
-		return decline("a block has too many codes")
+	if !hasDecoders {
+		isValid := f.lit.init(lengths[:litSymbols]) && f.dist.init(lengths[litSymbols:])
+		if !isValid {
+			return decline("a block has too many codes")
+		}
 	}
-	f.openBlock, f.step = it, f.parseHuffmanBlock
+
+	f.openBlock = it
+	f.step = f.parseHuffmanBlock
 	return nil
 }
 
@@ -314,7 +367,7 @@ func (f *inflater) decodeTokens(s *segment, floor, stop, count int) (last bool, 
 			at++
 			continue
 		}
-		if symbol == endOfBlock || symbol > 285 {
+		if symbol == endOfBlock || symbol > lastLengthSymbol {
 			last = symbol == endOfBlock
 			valid = symbol == endOfBlock
 			break
@@ -324,8 +377,8 @@ func (f *inflater) decodeTokens(s *segment, floor, stop, count int) (last bool, 
 		word >>= entry & 15
 		lengthSpan := valueSpan[symbol]
 		value := int(lengthSpan.base) + int(word&(1<<(lengthSpan.extra&15)-1))
-		length := value - firstLength + 3
-		if length == maxMatch && symbol == 284 {
+		length := value - firstLength + minMatch
+		if length == maxMatch && symbol == lastLengthSymbol-1 {
 			value = altLength258
 		}
 

@@ -11,16 +11,27 @@ import "math/bits"
 // the next position. If the match there is longer, it writes a literal instead.
 type model struct {
 	name       string
-	minLength  int // the length of the shortest match: 4 with Go's hash and window, 3 with zlib's
-	goodLength int // after a match of this length, the next position gets a quarter of the tries
-	lazyLength int // a match of this length is taken without a look at the next position
+	minLength  int // the length of the shortest match, which also selects the hash and window: 4 for Go, 3 for zlib
+	goodLength int // after a match of this length, the search at the next position gets a quarter of the tries
+	lazyLength int // a match of this length is taken without a search at the next position
 	niceLength int // a match of this length ends the search
-	maxTries   int // the most candidates of a search; 0: the model has no such search
+	maxTries   int // the maximum number of candidates in a search, or 0 if the model does not search chains
 }
 
 const (
-	neverGood    = maxMatch + 1
-	genericModel = 0  // the model for encoders that no other model fits
+	// neverGood is a goodLength that no match reaches.
+	neverGood = maxMatch + 1
+	// zlibLookahead is the part of the window that zlib does not use for distances.
+	zlibLookahead = 262
+	// maxShortDistance is the longest distance at which the encoders take a match of only minLength bytes.
+	maxShortDistance = 4096
+	// chainBatch is the number of positions by which extendChains works ahead.
+	chainBatch = 4096
+)
+
+// The indexes of the models that do not search chains.
+const (
+	genericModel = 0  // predicts nothing, for encoders that no other model fits: see codec.spellToken
 	goFastModel  = 13 // see fast.go
 	guidedModel  = 14 // see guide.go
 )
@@ -48,20 +59,28 @@ var models = [...]model{
 // A matcher predicts the tokens that an encoder has chosen for the text of a segment.
 type matcher struct {
 	model
-	modelID     int    // of the model
-	hints       []hint // those that predict has not passed
-	fast        fastSearch
-	text        []byte // with its slack
-	floor       int    // no match starts before it
-	maxDistance int    // the longest distance
-	hashMask    uint32 // selects the bytes of a word that are hashed
-	indexedEnd  int    // the chains have the positions before it
-	deferred    token  // the match that made predict return a literal
-	steps       int    // work done, in candidates
+	modelID int // the index of the model in models
 
-	head [1 << 17]uint32 // for each hash, 65536 + the last position
-	link [1 << 16]uint16 // for each position, the distance to the previous one in its chain
-	rank [1 << 16]uint16 // for each position, 1 + the rank of the previous one in its chain
+	hints []hint     // for guidedModel: the hints that predict has not passed yet
+	fast  fastSearch // for goFastModel
+
+	text        []byte // the segment's text, and slack more bytes
+	floor       int    // the first position to which a match may refer
+	maxDistance int
+	hashMask    uint32 // selects the bytes of a word that are hashed
+	indexedEnd  int    // the chains contain the positions before this one
+	deferred    token  // the longer match at the next position, if predict has just returned a literal because of it
+	steps       int    // the number of candidates tried, which Probe uses as a measure of work
+
+	// These tables form the hash chains. link and rank are indexed by the low 16 bits of a position.
+
+	// head has the last position for each hash, plus 65536. So an empty entry is too far away for any match.
+	head [1 << 17]uint32
+	// link has the distance from each position to the previous one in its chain.
+	link [1 << 16]uint16
+	// rank numbers the positions of each chain consecutively. The difference of two ranks is the number of links between
+	// the two positions.
+	rank [1 << 16]uint16
 }
 
 // reset prepares the matcher for a pass over a segment, with the model that has the given index.
@@ -80,7 +99,7 @@ func (m *matcher) reset(id int, s *segment) {
 	m.maxDistance = window
 	m.hashMask = 1<<32 - 1
 	if m.minLength == 3 {
-		m.maxDistance = window - 262
+		m.maxDistance = window - zlibLookahead
 		m.hashMask = 1<<24 - 1
 	}
 	clear(m.head[:])
@@ -94,8 +113,8 @@ func (m *matcher) reset(id int, s *segment) {
 func (m *matcher) extendChains(at int) {
 	text := m.text
 	from := max(m.indexedEnd, at-window)
-	to := min(at+4096, len(m.text)-slack)
-	m.indexedEnd = at + 4096
+	to := min(at+chainBatch, len(m.text)-slack)
+	m.indexedEnd = at + chainBatch
 
 	if m.minLength == 3 {
 		// This is zlib's hash of 3 bytes: (b0<<10 ^ b1<<5 ^ b2) & 0x7fff.
@@ -179,7 +198,7 @@ func (m *matcher) find(at, best, maxLen, tries int) (found token) {
 		}
 
 		if n := matchLength(text, candidate, at, maxLen); n > best {
-			if n > m.minLength || at-candidate <= 4096 {
+			if n > m.minLength || at-candidate <= maxShortDistance {
 				found = matchToken(n, at-candidate)
 			}
 			if n >= min(m.niceLength, maxLen) {
@@ -189,7 +208,8 @@ func (m *matcher) find(at, best, maxLen, tries int) (found token) {
 			// From now on a match must be longer than this one, so it has another tail.
 			best = n
 			tailOffset = n + 1 - m.minLength
-			tailCandidate, tailWord = at-int(m.link[uint16(at+tailOffset)]), load32(text, at+tailOffset)
+			tailCandidate = at - int(m.link[uint16(at+tailOffset)])
+			tailWord = load32(text, at+tailOffset)
 		} else if tailCandidate >= candidate {
 			tailCandidate -= int(m.link[uint16(tailCandidate+tailOffset)])
 		}

@@ -11,25 +11,44 @@ import (
 // The nominal costs of the work on one core, in nanoseconds. Probe adds these up instead of measuring time, so
 // that its results depend only on its input.
 const (
-	storedCost = 2  // of a byte of plain text in a stored block
-	byteCost   = 4  // of any other byte
-	tokenCost  = 40 // of a token
-	stepCost   = 5  // of a candidate in a search
-	offerCost  = 15 // of a candidate that spell offers
+	storedCost    = 2     // for each byte of plain text in a stored block
+	byteCost      = 4     // for each other byte of plain text
+	tokenCost     = 40    // for each token
+	stepCost      = 5     // for each candidate that matcher.find tries
+	offerCost     = 15    // for each candidate that codec.spellToken offers
+	passStartCost = 150e3 // for the start of each pass over a segment
 )
 
 const (
-	probeWork     = 7e6     // nanoseconds of nominal work, after which no further sample starts
-	passStartCost = 150e3   // nanoseconds to start a pass
-	learningBytes = 30      // bytes that each body needs for its odds, which matter little in a segment of full size
-	probeText     = 2 << 20 // bytes of plain text that Probe parses
-	sampleEvery   = 4       // one segment in so many is a sample
+	// probeWork is the nominal work in nanoseconds after which Probe starts no further sample. At twice that, it also
+	// stops within a sample, once that has minSampleTokens tokens.
+	probeWork       = 7e6
+	minSampleTokens = 256
+
+	// Probe parses at most probeHead bytes of the blob, probeText bytes of plain text, and probeSegments segments.
+	probeHead     = 1 << 20
+	probeText     = 2 << 20
+	probeSegments = 8 * sampleEvery
+
+	// sampleEvery is the number of parsed segments for each one that is encoded as a sample.
+	sampleEvery = 4
+
+	// learningBytes is roughly what each body spends until its odds have adapted. Probe subtracts it from its small
+	// samples, since it matters little in a segment of full size.
+	learningBytes = 30
 )
 
-var (
-	probeLimits = segmentLimits{enoughPlain: 128 << 10, enoughTokens: 12 << 10, maxPlain: 384 << 10, maxTokens: 48 << 10}
-	errEnough   = errors.New("the probe has done enough work")
+// If Probe finds no text to sample, it reports these pessimistic values.
+const (
+	unknownShare = 0.3
+	unknownSpeed = 20e6
 )
+
+// probeLimits gives small segments, so that a sample is cheap.
+var probeLimits = segmentLimits{enoughPlain: 128 << 10, enoughTokens: 12 << 10, maxPlain: 384 << 10, maxTokens: 48 << 10}
+
+// errEnough ends the encoding of a sample early. It is no failure.
+var errEnough = errors.New("the probe has done enough work")
 
 // Probe estimates how well Split will do on a gzip blob, by encoding some samples from its start. head may be
 // cut off at any byte, and only its first 1 MiB is used. Probe takes about 20 ms at most, and its results
@@ -41,11 +60,11 @@ var (
 //   - speed is the nominal number of bytes of plain text that Split or Join handles in a second, on one core.
 func Probe(head []byte) (model string, share, speed float64, err error) {
 	p := probe{votes: map[string]int{}}
-	if err := cores.Run(func() error { return p.sample(head[:min(len(head), 1<<20)]) }); err != nil {
+	if err := cores.Run(func() error { return p.sample(head[:min(len(head), probeHead)]) }); err != nil {
 		return "", 0, 0, err
 	}
-	if p.plainBytes == 0 { // nothing is known, so expect a bad case
-		return models[genericModel].name, 0.3, 20e6, nil
+	if p.plainBytes == 0 {
+		return models[genericModel].name, unknownShare, unknownSpeed, nil
 	}
 
 	// Report the model that has encoded the most tokens.
@@ -57,15 +76,21 @@ func Probe(head []byte) (model string, share, speed float64, err error) {
 			maxVotes = p.votes[m.name]
 		}
 	}
-	return model, float64(p.recipeBytes) / p.blobBytes, float64(p.plainBytes) * 1e9 / float64(p.cost), nil
+
+	share = float64(p.recipeBytes) / p.blobBytes
+	speed = float64(p.plainBytes) * 1e9 / float64(p.cost)
+	return model, share, speed, nil
 }
 
 // A probe has the totals of all samples.
 type probe struct {
-	votes                   map[string]int // tokens, by model
+	votes map[string]int // the number of tokens that each model has encoded, by the model's name
+
+	// These are the sizes of the samples as plain text, in the recipe, and in the blob.
 	plainBytes, recipeBytes int
 	blobBytes               float64
-	cost                    int64
+
+	cost int64 // the nominal cost of the last pass over each sample, in nanoseconds
 }
 
 // sample parses head into segments, encodes some of them, and adds the results to the totals.
@@ -73,39 +98,60 @@ func (p *probe) sample(head []byte) error {
 	in := newInflater(bytes.NewReader(head), probeLimits)
 	seg := new(segment)
 	sampler := new(codec)
-	var finishedWork, currentWork int64 // of the finished passes, including those of models that did not fit, and of the current one
+
+	// The codec calls checkStop regularly, which keeps track of the work. finishedWork is that of all earlier passes,
+	// including those with models that did not fit. currentWork is that of the current pass.
+	var finishedWork, currentWork int64
 	sampler.checkStop = func() error {
-		if sampler.at == seg.start && currentWork > 0 {
+		isNewPass := sampler.at == seg.start && currentWork > 0
+		if isNewPass {
 			finishedWork += currentWork + passStartCost
 		}
 		currentWork = sampler.passCost(seg)
-		if finishedWork+currentWork > 2*probeWork && sampler.tokenCount >= 256 {
+		if finishedWork+currentWork > 2*probeWork && sampler.tokenCount >= minSampleTokens {
 			return errEnough
 		}
 		return nil
 	}
-	for i, text := 0, 0; text < probeText && finishedWork+currentWork < probeWork && i < 8*sampleEvery; i++ {
+
+	textSize := 0
+	for i := 0; i < probeSegments && textSize < probeText && finishedWork+currentWork < probeWork; i++ {
 		from := in.bitOffset()
 		parseErr := in.next(seg)
 		if parseErr == io.EOF {
 			break
-		} else if parseErr != nil && parseErr != errTruncated {
+		}
+		if parseErr != nil && parseErr != errTruncated {
 			return parseErr
 		}
-		text += len(seg.plain())
-		if len(seg.plain()) > 0 && (i%sampleEvery == 0 && parseErr == nil || p.plainBytes == 0) {
+		textSize += len(seg.plain())
+
+		// Any segment will do while there is no sample yet, even a truncated one.
+		isRegularSample := i%sampleEvery == 0 && parseErr == nil
+		isWanted := isRegularSample || p.plainBytes == 0
+		if isWanted && len(seg.plain()) > 0 {
 			if err := sampler.encode(seg); err != nil && err != errEnough {
 				return err
 			}
-			p.votes[sampler.name] += sampler.tokenCount
-			p.plainBytes, p.recipeBytes, p.cost = p.plainBytes+sampler.at-seg.start, p.recipeBytes+max(len(seg.body)-learningBytes, 4), p.cost+sampler.passCost(seg)
-			p.blobBytes += float64(in.bitOffset()-from) / 8 * float64(sampler.at-seg.start) / float64(len(seg.plain()))
+			p.addSample(sampler, seg, in.bitOffset()-from)
 		}
+
 		if parseErr != nil {
 			break
 		}
 	}
 	return nil
+}
+
+// addSample adds a segment that c has just encoded to the totals. blobBits is the size of the segment in the blob. The
+// codec may have stopped early, so only the part that it has covered is counted.
+func (p *probe) addSample(c *codec, seg *segment, blobBits int64) {
+	covered := c.at - seg.start
+	p.votes[c.name] += c.tokenCount
+	p.plainBytes += covered
+	p.recipeBytes += max(len(seg.body)-learningBytes, 4)
+	p.cost += c.passCost(seg)
+	p.blobBytes += float64(blobBits) / 8 * float64(covered) / float64(len(seg.plain()))
 }
 
 // passCost returns the nominal cost of the current pass so far, in nanoseconds.

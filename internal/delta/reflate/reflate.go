@@ -30,9 +30,9 @@ const maxWorkers = 4
 
 // The first byte of a recipe is its kind.
 const (
-	gzipRecipe    = 1
-	streamsRecipe = 2
-	guidedRecipe  = 3
+	gzipRecipe    = 1 // from Split
+	streamsRecipe = 2 // from SplitStreams
+	guidedRecipe  = 3 // from SplitGuided
 )
 
 // ErrDeclined means that a blob is not a gzip stream that this package can rebuild.
@@ -55,9 +55,13 @@ func Split(ctx context.Context, blob io.Reader, plain, recipe io.Writer, workers
 // SplitStreams is like Split, for a file of the given size that contains raw deflate streams. offsets has the
 // start of each stream, in ascending order. The plain text is the file with each of these streams replaced by
 // its text.
-func SplitStreams(ctx context.Context, file io.Reader, size int64, offsets []int64, plain, recipe io.Writer, workers int) error {
+func SplitStreams(
+	ctx context.Context, file io.Reader, size int64, offsets []int64, plain, recipe io.Writer, workers int,
+) error {
 	in := newInflater(file, fullLimits)
-	in.recipeKind, in.streams, in.step = streamsRecipe, append(slices.Clip(offsets), size), in.parseUncompressed
+	in.recipeKind = streamsRecipe
+	in.streams = append(slices.Clip(offsets), size)
+	in.step = in.parseUncompressed
 	return split(ctx, in, plain, recipe, workers)
 }
 
@@ -95,13 +99,19 @@ func split(ctx context.Context, in *inflater, plain, recipe io.Writer, workers i
 // so the caller must check the blob's digest.
 func Join(ctx context.Context, plain, recipe io.Reader, blob io.Writer, workers int) error {
 	in := &recipeReader{recipe: bufio.NewReader(recipe), plain: plain}
-	in.guide, _ = plain.(*guide)
-	var err error
-	if in.recipeKind, err = in.recipe.ReadByte(); err != nil {
+	in.guide, _ = plain.(*guide) // JoinGuided passes its guide as the plain text
+
+	kind, err := in.recipe.ReadByte()
+	if err != nil {
 		return readError("recipe", err)
-	} else if in.recipeKind < gzipRecipe || in.recipeKind > guidedRecipe || (in.recipeKind == guidedRecipe) != (in.guide != nil) {
-		return fmt.Errorf("the recipe has the unknown kind %d", in.recipeKind)
 	}
+	isKnown := kind >= gzipRecipe && kind <= guidedRecipe
+	needsGuide := kind == guidedRecipe
+	hasGuide := in.guide != nil
+	if !isKnown || needsGuide != hasGuide {
+		return fmt.Errorf("the recipe has the unknown kind %d", kind)
+	}
+	in.recipeKind = kind
 
 	free := newFreeList()
 	next := func() (*segment, error) {
@@ -131,10 +141,13 @@ func Join(ctx context.Context, plain, recipe io.Reader, blob io.Writer, workers 
 	}
 
 	err = cores.Map(ctx, min(workers, maxWorkers), next, workerFactory(ctx, (*codec).decode), emit)
-	if err == nil && (partialByte.accBits != 0 || !hasSegments) {
+	if err != nil {
+		return err
+	}
+	if partialByte.accBits != 0 || !hasSegments {
 		return errRecipe
 	}
-	return err
+	return nil
 }
 
 // workerFactory returns the function with which cores.Map creates its workers. Each worker has its own codec,
@@ -164,8 +177,8 @@ type recipeReader struct {
 	recipe     *bufio.Reader
 	recipeKind byte
 	plain      io.Reader
-	guide      *guide // it is plain, or nil
-	history    []byte
+	guide      *guide // the same reader as plain for guidedRecipe, and otherwise nil
+	history    []byte // the end of the text before the next segment
 }
 
 // next fills s with the body and the plain text of the next segment, and verifies the checksum of the text. It
@@ -174,13 +187,15 @@ func (r *recipeReader) next(s *segment) error {
 	bodySize, err := binary.ReadUvarint(r.recipe)
 	if err != nil {
 		return readError("recipe", err)
-	} else if bodySize == 0 {
+	}
+	if bodySize == 0 {
 		return r.checkEnd()
 	}
 	size, err := binary.ReadUvarint(r.recipe)
 	if err != nil {
 		return readError("recipe", err)
-	} else if bodySize > maxBody || size > maxPlain {
+	}
+	if bodySize > maxBody || size > maxPlain {
 		return errRecipe
 	}
 
@@ -195,7 +210,8 @@ func (r *recipeReader) next(s *segment) error {
 	s.text = s.text[:s.start+int(size)]
 	if _, err := io.ReadFull(r.plain, s.plain()); err != nil {
 		return readError("plain text", err)
-	} else if crc32.ChecksumIEEE(s.plain()) != s.crc {
+	}
+	if crc32.ChecksumIEEE(s.plain()) != s.crc {
 		return errPlain
 	}
 

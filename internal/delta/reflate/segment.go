@@ -2,19 +2,23 @@ package reflate
 
 // The limits of a segment. They are part of the format, and they bound the memory.
 const (
-	maxPlain      = 1280 << 10
+	maxPlain      = 1280 << 10 // bytes of plain text
 	maxTokens     = 320 << 10
 	maxItems      = 2048
-	maxGzipHeader = 128 << 10 // bytes of one gzip header
-	maxRaw        = 2 * maxGzipHeader
-	maxBody       = 1536 << 10
+	maxGzipHeader = 128 << 10         // bytes of one gzip header
+	maxRaw        = 2 * maxGzipHeader // bytes of item.raw, for all items together
+	maxBody       = 1536 << 10        // bytes in the recipe
 )
 
 const (
+	// window is the longest distance of a match in deflate, and maxMatch is the length of the longest match.
 	window   = 32768
 	maxMatch = 258
-	slack    = 16 // bytes of capacity after a text, so that its last bytes can be read and written as words
-	maxText  = window + maxPlain + slack
+
+	// slack is the spare capacity after a text. It allows the last bytes to be read and written as whole words.
+	slack = 16
+	// maxText is the largest capacity that segment.text needs.
+	maxText = window + maxPlain + slack
 )
 
 // A segment is a part of a blob that can be encoded and decoded independently of the other parts. It needs
@@ -22,17 +26,22 @@ const (
 // refer.
 type segment struct {
 	recipeKind byte
-	text       []byte // up to 32 KiB of history, and then the segment's own plain text
-	start      int    // where its own text starts
-	floor      int    // where the current gzip member starts, or 0 if that is before the history
-	bitPhase   int    // the position of the segment's first bit in its byte of the blob
-	crc        uint32 // the CRC-32 of its own text
-	body       []byte // its part of the recipe
 
-	hints  []hint // of a guide
-	items  []item // in Split
+	text  []byte // the history, and then the segment's own plain text
+	start int    // the position in text at which its own text starts
+	floor int    // the position at which the current gzip member starts, or 0 if that is before the history
+	crc   uint32 // the CRC-32 of its own text
+
+	bitPhase int    // the position of the segment's first bit within its byte of the blob, from 0 to 7
+	body     []byte // its part of the recipe
+	hints    []hint // the matches of the guide in its text, if there is a guide
+
+	// Split parses the blob into these. The tokens of all items are in one slice.
+	items  []item
 	tokens []token
-	out    bitWriter // in Join
+
+	// Join writes the segment's part of the blob to out.
+	out bitWriter
 }
 
 // plain returns the segment's own plain text, without the history.
@@ -43,7 +52,8 @@ func (s *segment) tail() []byte { return s.text[max(0, len(s.text)-window):] }
 
 // begin empties the segment, copies the history into it, and makes room for size bytes of its own text.
 func (s *segment) begin(recipeKind byte, history []byte, size int) {
-	s.text = append(reserve(s.text[:0], len(history)+size+slack, maxText), history...)
+	s.text = reserve(s.text[:0], len(history)+size+slack, maxText)
+	s.text = append(s.text, history...)
 	s.recipeKind = recipeKind
 	s.start = len(history)
 	s.items = s.items[:0]
@@ -54,35 +64,40 @@ func (s *segment) begin(recipeKind byte, history []byte, size int) {
 // exceed. A small slice grows to twice the needed size. A large one gets the capacity limit at once, which
 // leaves little garbage.
 func reserve[T any](s []T, n, limit int) []T {
-	n += len(s)
-	if n <= cap(s) {
+	needed := len(s) + n
+	if needed <= cap(s) {
 		return s
 	}
-	n *= 2
-	if n > limit/8 {
-		n = max(limit, n/2)
+
+	capacity := 2 * needed
+	if capacity > limit/8 {
+		capacity = max(limit, needed)
 	}
-	return append(make([]T, 0, n), s...)
+	return append(make([]T, 0, capacity), s...)
 }
 
 // The kinds of items. The first three are the block types of deflate, with the same numbers.
 const (
-	stored = iota
-	fixed
-	dynamic
-	framing // a gzip header or trailer, or the text between two streams of a file
+	stored  = iota // a block that contains its text uncompressed
+	fixed          // a block of tokens with predefined Huffman codes
+	dynamic        // a block of tokens with a header that describes its Huffman codes
+	framing        // a gzip header or trailer, or the bytes between two streams of a file
 )
 
 // An item is one element of a segment: a deflate block, the part of a block that lies in this segment, or the
 // bytes around a deflate stream.
 type item struct {
-	kind              int
-	final             bool   // the block is the last one of its member
-	hasHeader, hasEnd bool   // the item has the block's header, and its end
-	pad               int    // the bits that fill the byte before stored data or framing
-	size              int    // bytes of plain text
-	tokenCount        int    // how many tokens it has
-	raw               []byte // the framing, or the bits of a dynamic header after the block type
+	kind  int
+	final bool // the block is the last one of its gzip member or stream
+
+	// These report whether the block begins, and whether it ends, in this item. One of them is false if the block
+	// crosses the border of the segment.
+	hasHeader, hasEnd bool
+
+	pad        int // the value of the bits that fill up the byte before stored data or framing
+	size       int // the number of bytes of plain text
+	tokenCount int
+	raw        []byte // a gzip header or trailer, or the bits of a dynamic header after the block type
 }
 
 // A freeList keeps finished segments, so that one call of Split or Join can reuse their buffers.

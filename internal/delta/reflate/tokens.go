@@ -4,12 +4,12 @@ package reflate
 // into their hash tables, mostly those near the ends of tokens. So the mark of a candidate is a good predictor
 // of whether such an encoder has used it for a match.
 const (
-	markInside = iota
-	markLiteral
-	markStart
-	markAfterStart
-	markBeforeLast
-	markLast
+	markInside     = iota // in a match, but none of the following
+	markLiteral           // a literal
+	markStart             // the first byte of a match
+	markAfterStart        // the second byte of a match
+	markBeforeLast        // the byte before the last of a match
+	markLast              // the last byte of a match
 	numMarks
 )
 
@@ -17,8 +17,12 @@ const (
 const maxCandidates = 48
 
 const (
-	pollEvery     = 256 // tokens
-	minLiteralRun = 8   // after so many literals, more are likely to follow
+	// pollEvery is the number of tokens between two calls of codec.poll.
+	pollEvery = 256
+	// minLiteralRun is the number of literals in a row after which more of them are likely.
+	minLiteralRun = 8
+	// freeMisses is the number of wrong predictions that a pass may have beyond its tolerance.
+	freeMisses = 16
 )
 
 // lengthClass maps the length of a candidate's match, up to 32, to one of 8 classes that share their odds.
@@ -27,12 +31,30 @@ var lengthClass = [33]uint8{5: 1, 2, 3, 4, 4, 4, 4, 5, 5, 5, 5, 6, 6, 6, 6, 6, 6
 // tokenOdds has the probabilities for coding tokens. Each array index is a fact that both the encoder and the
 // decoder have at that point, so the coder learns a separate probability for each combination of facts.
 type tokenOdds struct {
-	predictionRight [2]odds // by whether the previous prediction was wrong
-	candidate       [2][2][3][2][3][numMarks][8]odds
-	literal         [2][4]odds
-	longest         [2][2]odds
-	altLength258    odds
-	dist, length    numberOdds
+	// predictionRight is for the flag that the model's prediction is right, by whether the previous one was wrong.
+	predictionRight [2]odds
+
+	// candidate is for the flag that the token is a match with the offered candidate. Its indexes are:
+	//   - whether the previous token was a literal,
+	//   - whether the bytes before the candidate and before the token are equal too,
+	//   - how many candidates were refused before: 0, 1 or more,
+	//   - whether one of those had a mark that encoders prefer,
+	//   - whether this match is shorter than, as long as, or longer than the longest refused one,
+	//   - the mark of the candidate,
+	//   - the lengthClass of its match.
+	candidate [2][2][3][2][3][numMarks][8]odds
+
+	// literal is for the flag that the token is a literal. The first index is whether the previous token was one. The
+	// second combines whether any candidate was refused, and whether the chain has further candidates.
+	literal [2][4]odds
+
+	// longest is for the flag that a match is as long as possible. The first index is 0 for an offered candidate, and 1
+	// for any other distance. The second is whether the possible length is maxMatch.
+	longest [2][2]odds
+
+	altLength258 odds       // for the flag that a match has this value
+	dist         numberOdds // for a distance that was not offered
+	length       numberOdds // for the number of bytes by which a match is shorter than possible
 }
 
 // codeTokens codes the tokens for the text from c.at to end. When encoding, tokens has them. When decoding, it
@@ -42,10 +64,11 @@ type tokenOdds struct {
 // the model makes no predictions, does spellToken code the token itself.
 func (c *codec) codeTokens(tokens []token, end int) ([]token, error) {
 	m := &c.matcher
-	missed := 0
+	missed := 0 // 1 if the previous prediction was wrong
 	m.deferred = 0
 	m.fast.begin(c.at)
-	lastMatchEnd := c.at // where it ended
+
+	lastMatchEnd := c.at
 	for i, at := 0, c.at; at < end; i++ {
 		if i%pollEvery == 0 {
 			c.at = at
@@ -78,23 +101,28 @@ func (c *codec) codeTokens(tokens []token, end int) ([]token, error) {
 		if m.modelID == genericModel {
 			t = c.spellToken(t, at, end)
 			c.markToken(t, at)
-		} else if predicted := m.predict(at, end); c.codeFlag(&c.odds.predictionRight[missed], t == predicted) {
-			t = predicted
-			missed = 0
 		} else {
-			t = c.spellToken(t, at, end)
-			missed = 1
-			m.deferred = 0
-			c.mispredicted++
-			if c.tolerance > 0 && c.mispredicted > 16+c.tokenCount/c.tolerance {
-				return nil, errMisfit
+			predicted := m.predict(at, end)
+			isRight := c.codeFlag(&c.odds.predictionRight[missed], t == predicted)
+			if isRight {
+				t = predicted
+				missed = 0
+			} else {
+				t = c.spellToken(t, at, end)
+				missed = 1
+				m.deferred = 0
+				c.mispredicted++
+				if c.tolerance > 0 && c.mispredicted > freeMisses+c.tokenCount/c.tolerance {
+					return nil, errMisfit
+				}
 			}
 		}
 
 		if c.decoding {
 			tokens = append(tokens, t)
 		}
-		at, m.fast.afterMatch = at+t.length(), t.dist() > 0
+		at += t.length()
+		m.fast.afterMatch = t.dist() > 0
 		if t.dist() > 0 {
 			lastMatchEnd = at
 		}
@@ -155,8 +183,10 @@ func (c *codec) spellToken(t token, at, end int) token {
 	for left := maxCandidates; candidate >= lowest && left > 0 && maxLen >= m.minLength; left-- {
 		if n := matchLength(text, candidate, at, min(maxLen, 32)); n >= m.minLength {
 			c.offers++
-			mark, extends := c.marks[uint16(candidate)], bit(candidate > 0 && text[candidate-1] == text[at-1])
-			odds := &o.candidate[afterLiteral][extends][min(refused, 2)][refusedMark][bit(n >= longest)+bit(n > longest)]
+			mark := c.marks[uint16(candidate)]
+			extendsBack := bit(candidate > 0 && text[candidate-1] == text[at-1])
+			lengthRank := bit(n >= longest) + bit(n > longest)
+			odds := &o.candidate[afterLiteral][extendsBack][min(refused, 2)][refusedMark][lengthRank]
 			if c.codeFlag(&odds[mark][lengthClass[n]], t.dist() == at-candidate) {
 				return c.codeLength(t, at, at-candidate, maxLen, &o.longest[0])
 			}
@@ -167,7 +197,9 @@ func (c *codec) spellToken(t token, at, end int) token {
 		}
 		candidate -= int(m.link[uint16(candidate)])
 	}
-	if c.codeFlag(&o.literal[afterLiteral][min(refused, 1)+2*bit(candidate >= lowest && maxLen >= m.minLength)], t.dist() == 0) {
+
+	hasMoreCandidates := bit(candidate >= lowest && maxLen >= m.minLength)
+	if c.codeFlag(&o.literal[afterLiteral][min(refused, 1)+2*hasMoreCandidates], t.dist() == 0) {
 		return token(text[at])
 	}
 
@@ -186,7 +218,7 @@ func (c *codec) codeLength(t token, at, dist, maxLen int, longest *[2]odds) toke
 	if !c.codeFlag(&longest[bit(n == maxMatch)], t.length() == n) {
 		n -= c.codeNumber(&c.odds.length, n-t.length())
 	}
-	if n < 3 {
+	if n < minMatch {
 		c.err = errRecipe
 		return token(c.text[at])
 	}
@@ -208,6 +240,10 @@ func (c *codec) markToken(t token, at int) {
 	for i := at + 2; i < at+n-2; i++ {
 		c.marks[uint16(i)] = markInside
 	}
-	c.marks[uint16(at+n-2)], c.marks[uint16(at+n-1)] = markBeforeLast, markLast
-	c.marks[uint16(at)], c.marks[uint16(at+1)] = markStart, markAfterStart
+
+	// The order matters: in a match of 3 bytes, the middle one gets markAfterStart.
+	c.marks[uint16(at+n-2)] = markBeforeLast
+	c.marks[uint16(at+n-1)] = markLast
+	c.marks[uint16(at)] = markStart
+	c.marks[uint16(at+1)] = markAfterStart
 }
