@@ -16,9 +16,11 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// Who may do what is decided at headquarters. Heartbeats carry the table down, and every group stores it.
+// The access table defines who may do what in the fabric. Headquarters decides its content. Heartbeats carry
+// the table from each parent to its children, and every group stores it in its catalog.
 
-// checkChangeLevel refuses a change that a member could not apply. Such an entry would stop that member.
+// checkChangeLevel refuses a change that requires a higher feature level than the group has. A member with an
+// older agent could not apply the log entry of such a change, and would stop.
 func (l *leadership) checkChangeLevel(change *catalogv1.Change) error {
 	if change.GetReplaceRecords() != nil && l.node.Catalog().Level() < feature.ReplaceRecords {
 		return refused("a member of group %s is too old to replace records: upgrade all of its agents", l.node.cfg.Group)
@@ -32,6 +34,7 @@ func (l *leadership) checkChangeLevel(change *catalogv1.Change) error {
 	if change.GetUnpublish().GetPurge() && l.node.Catalog().Level() < feature.Lifecycle {
 		return refused("images can't be purged yet: upgrade all members of %s first", l.node.cfg.Group)
 	}
+
 	if (change.GetSetBudgets() != nil || change.GetSetRateOverride() != nil) && l.node.Catalog().Level() < feature.Lifecycle {
 		return refused("budgets can't be stored yet: upgrade all members of %s first", l.node.cfg.Group)
 	}
@@ -44,16 +47,20 @@ func (l *leadership) checkChangeLevel(change *catalogv1.Change) error {
 	if change.GetSetPullAccess() != nil && l.node.Catalog().Level() < feature.PullAccounts {
 		return refused("pull accounts can't be stored yet: upgrade all members of %s first", l.node.cfg.Group)
 	}
+
 	isRecovery := change.GetSetRecovery() != nil || change.GetTakeBack() != nil || change.GetRestoreAccess() != nil
 	if isRecovery && l.node.Catalog().Level() < feature.Recovery {
 		return refused("a decision about a restore can't be stored yet: upgrade all members of %s first", l.node.cfg.Group)
 	}
+
+	// Of the remaining changes, only those that concern access require a feature level.
 	switch change.GetKind().(type) {
 	case *catalogv1.Change_SetAccess, *catalogv1.Change_AddToken, *catalogv1.Change_DeleteToken,
 		*catalogv1.Change_UseToken, *catalogv1.Change_SetRevocation, *catalogv1.Change_SetAuthority:
 	default:
 		return nil
 	}
+
 	if l.node.Catalog().Level() >= feature.Access {
 		return nil
 	}
@@ -61,28 +68,36 @@ func (l *leadership) checkChangeLevel(change *catalogv1.Change) error {
 		l.node.cfg.Group)
 }
 
-// changedAccess returns the access table for a heartbeat; nil if it is as last sent.
+// changedAccess returns the access table for the next heartbeat, and records it as sent. It returns nil if the
+// child already has that table, or if no table may be sent now.
 func (s *childSender) changedAccess() *catalogv1.Access {
 	node := s.leader.node
 	snap := node.Catalog()
 	if s.leader.activeRestores.Load() > 0 || recovery.IsPending(snap.Recovery()) {
-		return nil // the saved table comes last, and a child may still return a newer one
+		// No table is sent during a restore. The table from the backup is written last, and a child may still
+		// return a newer table.
+		return nil
 	}
+
 	table := s.narrowAccess(s.leader.tableToPassOn(snap))
 	if epoch := snap.Position().GetEpoch(); node.cfg.isHeadquarters() && table.GetEpoch() != epoch {
-		// Even an empty table replaces that of an earlier headquarters. One that a restore has left unchanged still
-		// names the epoch before it, which is no ancestor.
+		// Headquarters always sends a table with its own epoch. Even an empty table must replace the table of
+		// an earlier headquarters. And a table that a restore has left unchanged still names the epoch from
+		// before the restore, which is not an ancestor of the current epoch.
 		table = proto.CloneOf(cmp.Or(table, &catalogv1.Access{}))
 		table.Epoch = epoch
 	}
-	if len(table.GetPeople())+len(table.GetMerged()) > 0 { // only this group uses them, and they are not signed
+	// People and Merged are not sent, because only this group uses them and they are not signed.
+	if len(table.GetPeople())+len(table.GetMerged()) > 0 {
 		table = proto.CloneOf(table)
 		table.People = nil
 		table.Merged = nil
 	}
+
 	if node.cfg.isHeadquarters() {
 		table = node.trust.signAccess(table, node.Catalog())
 	}
+
 	if table == nil || s.sentAccess != nil && proto.Equal(table, s.sentAccess) {
 		return nil
 	}
@@ -90,16 +105,18 @@ func (s *childSender) changedAccess() *catalogv1.Access {
 	return table
 }
 
-// narrowAccess returns an access table with only those hashes of pull accounts that the child needs.
+// narrowAccess returns the access table without the hashes of the pull accounts that the child does not need.
+// It caches the last result, because it is called for every heartbeat.
 func (s *childSender) narrowAccess(table *catalogv1.Access) *catalogv1.Access {
-	if table != s.fullAccess { // each heartbeat asks
+	if table != s.fullAccess {
 		s.fullAccess = table
 		s.narrowedAccess = pull.Narrow(table, s.group)
 	}
 	return s.narrowedAccess
 }
 
-// checkGrants ends the stream if headquarters now grants more or less to the child, which then attaches again.
+// checkGrants returns an error if the part of the child's demand that headquarters grants has changed since
+// the stream began. The error ends the stream, and makes the child attach again.
 func (s *childSender) checkGrants() error {
 	if proto.Equal(catalog.Union(s.leader.node.Catalog().Cut(s.group, s.requested)), s.granted) {
 		return nil
@@ -107,35 +124,44 @@ func (s *childSender) checkGrants() error {
 	return fmt.Errorf("%w: headquarters has changed what %s may have", errAttachAgain, s.group)
 }
 
-// storeAccess stores the table that the parent reported, if it is newer. A group that has a member of an older
-// version stores it as soon as that member is upgraded.
+// storeAccess stores the access table that the parent has sent, if it is newer than the group's own. received
+// is nil if the parent has sent no table yet. It is called for every heartbeat, so a group whose feature level
+// is too low stores the table as soon as its last old member is upgraded.
 func (a *attachClient) storeAccess(ctx context.Context, welcome *treev1.Welcome, received *catalogv1.Access) error {
 	node := a.l.node
 	snap := node.Catalog()
+
 	a.mu.Lock()
 	a.offered.access = received
 	isOutdated := received.GetEpoch() == welcome.GetPosition().GetEpoch() && received.GetVersion() < a.offered.accessVersion
 	a.mu.Unlock()
-	// A new headquarters knows no revocations until it is restored, and has been reminded of the later ones.
+
+	// The table of another epoch must wait. A new headquarters has no revocations until it is restored, and it
+	// lacks those that are newer than its backup until its children have returned them (see service.Remind).
 	changesEpoch := snap.Access() != nil && received.GetEpoch() != snap.Access().GetEpoch()
 	if changesEpoch && (welcome.GetForeignEpoch() || welcome.GetPosition().GetEpoch() == "" || isOutdated) {
 		return nil
 	}
+
 	if received == nil || snap.Level() < feature.Access {
 		return nil
 	}
 	if held := snap.Access(); !catalog.NewerAccess(received, held) && !differsInOrigins(received, held) && !node.trust.addsValidSignature(received, held) {
 		return nil
 	}
+
 	if err := node.trust.checkReceivedAccess(received, snap.Access()); err != nil {
 		node.trust.logRefusedAccess(node.log, err)
 		return nil
 	}
+
 	received = keepNewerSettings(snap, received, welcome.GetAncestors())
-	received = pull.Narrow(received, node.cfg.Group) // an older parent passes on all hashes that it has
+	// An older parent sends all hashes of pull accounts that it has, so they are narrowed here too.
+	received = pull.Narrow(received, node.cfg.Group)
 	if proto.Equal(received, snap.Access()) {
 		return nil
 	}
+
 	results, err := a.l.propose(ctx, leaderActor, []*catalogv1.Change{
 		{Kind: &catalogv1.Change_SetAccess{SetAccess: &catalogv1.SetAccess{Access: received}}}})
 	if err != nil {
@@ -144,5 +170,7 @@ func (a *attachClient) storeAccess(ctx context.Context, welcome *treev1.Welcome,
 	if err := results[0].Err; err != nil && !errors.Is(err, catalog.ErrUnchanged) {
 		return fmt.Errorf("%w: the access table that the parent reported: %w", ErrRefused, err)
 	}
+
+	// The table also carries the settings that headquarters has for this group.
 	return a.obey(ctx, snap)
 }

@@ -17,19 +17,22 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// addressBook has the raft addresses of servers that may have moved. A wrong address does no harm, since a listener
-// accepts only messages for its own server ID.
+// addressBook has the raft addresses of the servers of this group that may have moved, so that the address in
+// raft's configuration is out of date. A wrong address does no harm, because a raft listener accepts only
+// messages for its own server ID.
 type addressBook struct {
-	changed notify.Notifier // when told changes
+	// changed notifies when an address in reported changes.
+	changed notify.Notifier
 
 	mu sync.Mutex
-	// found is where servers answered last. Those that are missing are dialled as in raft's configuration.
+	// found has the address at which each server answered last. A server without an entry is dialled at its
+	// address in raft's configuration.
 	found map[raft.ServerID]string
 	// reported has the addresses that other members have reported, by member and then by site.
 	reported map[string]map[string]string
 }
 
-// address returns the address to dial for a server. stored is the one in raft's configuration.
+// address returns the address to dial for a server. stored is the server's address in raft's configuration.
 func (b *addressBook) address(id raft.ServerID, stored string) string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -39,7 +42,8 @@ func (b *addressBook) address(id raft.ServerID, stored string) string {
 	return stored
 }
 
-// setFound records where a server answers; "": nowhere, or there was no reason to look.
+// setFound records the address at which a server answers. An empty addr removes the entry: either the server
+// answers nowhere, or there was no reason to search for it.
 func (b *addressBook) setFound(id raft.ServerID, addr string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -52,16 +56,18 @@ func (b *addressBook) setFound(id raft.ServerID, addr string) {
 	}
 }
 
-// noteReported records the addresses that a member has named, by site.
+// noteReported records the raft addresses that a member has reported. addrs is keyed by site.
 func (b *addressBook) noteReported(member string, addrs map[string]string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	if b.reported == nil {
 		b.reported = map[string]map[string]string{}
 	}
 	if b.reported[member] == nil || len(b.reported[member]) > 4*MaxMembers {
 		b.reported[member] = map[string]string{}
 	}
+
 	for site, addr := range addrs {
 		if addr != "" && addr != b.reported[member][site] && message.ValidText(site, addr) {
 			b.reported[member][site] = addr
@@ -70,7 +76,8 @@ func (b *addressBook) noteReported(member string, addrs map[string]string) {
 	}
 }
 
-// reportedFor returns the addresses that members have named for a site. The one that the site named itself is first.
+// reportedFor returns the addresses that members have reported for a site, beginning with the site's own
+// report. The result may contain duplicates and empty strings.
 func (b *addressBook) reportedFor(site string) []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -89,12 +96,14 @@ func (n *Node) addressOf(s raft.Server) string {
 	return n.book.address(s.ID, string(s.Address))
 }
 
-// locateMembers looks for the servers that may have moved, until ctx ends.
+// locateMembers searches for the servers that may have moved, and records in the address book where they
+// answer. It searches at intervals and whenever a member reports a new address, until ctx ends.
 func (n *Node) locateMembers(ctx context.Context, r *raft.Raft) {
 	changed, stop := n.book.changed.Watch()
 	defer stop()
 	tick := time.NewTicker(2 * n.cfg.Timeouts.Stream)
 	defer tick.Stop()
+
 	for {
 		var wg sync.WaitGroup
 		for _, s := range r.GetConfiguration().Configuration().Servers {
@@ -103,6 +112,7 @@ func (n *Node) locateMembers(ctx context.Context, r *raft.Raft) {
 			}
 		}
 		wg.Wait()
+
 		select {
 		case <-ctx.Done():
 			return
@@ -112,8 +122,9 @@ func (n *Node) locateMembers(ctx context.Context, r *raft.Raft) {
 	}
 }
 
-// locate returns the address at which a server's site answers; "" if there is none, or only the stored one is known.
-// The stored address comes first, so that a copy of a server does not replace one that still runs.
+// locate returns the address at which the site of a server answers. It returns "" if the site answers nowhere,
+// or if the address in raft's configuration is the only candidate. That address is tried first, so that a copy
+// of a server does not replace an original that still runs.
 func (n *Node) locate(ctx context.Context, server raft.Server) string {
 	site, _ := splitID(server.ID)
 	var candidates []string
@@ -126,12 +137,15 @@ func (n *Node) locate(ctx context.Context, server raft.Server) string {
 	if len(candidates) < 2 {
 		return ""
 	}
+
 	for _, addr := range candidates {
 		identity := n.probe(ctx, addr, site)
 		if identity == nil {
 			continue
 		}
-		// An agent that listens on several addresses may still answer at one that it no longer advertises.
+
+		// An agent that listens on several addresses may still answer at an address that it no longer
+		// advertises. Prefer the advertised address, if the same process answers there.
 		if advertised := identity.GetFounding()[site]; advertised != addr && advertised != "" && !isWildcard(advertised) {
 			if there := n.probe(ctx, advertised, site); there != nil && there.GetRun() == identity.GetRun() {
 				return advertised
@@ -148,7 +162,8 @@ func isWildcard(addr string) bool {
 	return host == "" || net.ParseIP(host).IsUnspecified()
 }
 
-// probe returns the identity of a site at a raft address; nil if it does not answer there soon.
+// probe returns the identity of a site at a raft address. It returns nil if the site does not answer there
+// within a short time.
 func (n *Node) probe(ctx context.Context, addr, site string) *treev1.IdentifyResponse {
 	ctx, cancel := context.WithTimeout(ctx, min(n.cfg.Timeouts.silence(), n.cfg.Timeouts.Call/2))
 	defer cancel()
@@ -156,27 +171,32 @@ func (n *Node) probe(ctx context.Context, addr, site string) *treev1.IdentifyRes
 	return id
 }
 
-// callerRaftAddress returns the raft address of a caller. An older agent names it only when it asks to join.
+// callerRaftAddress returns the raft address that the sender of a hello advertises. An older agent sends it
+// only in a request to join.
 func callerRaftAddress(hello *treev1.RaftHello) string {
 	return cmp.Or(hello.GetRaftAddress(), hello.GetJoin().GetMember().GetRaftAddress())
 }
 
 // storeAddresses writes the current addresses of the servers to raft's configuration. No server's vote changes.
 func (l *leadership) storeAddresses() error {
-	unlock, err := l.lockMembers(l.ctx) // else a server that was just removed could be added again
+	// Without the lock, a server that was just removed could be added again.
+	unlock, err := l.lockMembers(l.ctx)
 	if err != nil {
 		return err
 	}
 	defer unlock()
+
 	servers, err := l.servers()
 	if err != nil {
 		return err
 	}
 	servers = slices.Clone(servers)
+
 	for i, server := range servers {
 		addr := raft.ServerAddress(l.node.addressOf(server))
-		// Raft refuses an address twice. While another server still has it, as when two have swapped theirs, a zero
-		// before the port makes it another text for the same address.
+		// Raft refuses two servers with the same address. Another server may still have this address, for
+		// example when two servers have swapped theirs. A zero before the port then makes a different string
+		// for the same address.
 		for slices.ContainsFunc(servers, func(o raft.Server) bool { return o.ID != server.ID && o.Address == addr }) {
 			host, port, _ := net.SplitHostPort(string(addr))
 			addr = raft.ServerAddress(net.JoinHostPort(host, "0"+port))
@@ -184,6 +204,7 @@ func (l *leadership) storeAddresses() error {
 		if addr == server.Address {
 			continue
 		}
+
 		// For a server that has a vote, AddNonvoter changes only the address.
 		if err := l.raft.AddNonvoter(server.ID, addr, 0, l.node.cfg.Timeouts.Call).Error(); err != nil {
 			return fmt.Errorf("server %s: %w", server.ID, err)
