@@ -35,7 +35,8 @@ func (l *leadership) checkChangeLevel(change *catalogv1.Change) error {
 		return refused("images can't be purged yet: upgrade all members of %s first", l.node.cfg.Group)
 	}
 
-	if (change.GetSetBudgets() != nil || change.GetSetRateOverride() != nil) && l.node.Catalog().Level() < feature.Lifecycle {
+	changesBudgets := change.GetSetBudgets() != nil || change.GetSetRateOverride() != nil
+	if changesBudgets && l.node.Catalog().Level() < feature.Lifecycle {
 		return refused("budgets can't be stored yet: upgrade all members of %s first", l.node.cfg.Group)
 	}
 	if change.GetSetGroupConfigs() != nil && l.node.Catalog().Level() < feature.GroupConfigs {
@@ -98,7 +99,10 @@ func (s *childSender) changedAccess() *catalogv1.Access {
 		table = node.trust.signAccess(table, node.Catalog())
 	}
 
-	if table == nil || s.sentAccess != nil && proto.Equal(table, s.sentAccess) {
+	if table == nil {
+		return nil
+	}
+	if s.sentAccess != nil && proto.Equal(table, s.sentAccess) {
 		return nil
 	}
 	s.sentAccess = table
@@ -139,14 +143,19 @@ func (a *attachClient) storeAccess(ctx context.Context, welcome *treev1.Welcome,
 	// The table of another epoch must wait. A new headquarters has no revocations until it is restored, and it
 	// lacks those that are newer than its backup until its children have returned them (see service.Remind).
 	changesEpoch := snap.Access() != nil && received.GetEpoch() != snap.Access().GetEpoch()
-	if changesEpoch && (welcome.GetForeignEpoch() || welcome.GetPosition().GetEpoch() == "" || isOutdated) {
+	mayLackRevocations := welcome.GetForeignEpoch() || welcome.GetPosition().GetEpoch() == "" || isOutdated
+	if changesEpoch && mayLackRevocations {
 		return nil
 	}
 
 	if received == nil || snap.Level() < feature.Access {
 		return nil
 	}
-	if held := snap.Access(); !catalog.NewerAccess(received, held) && !differsInOrigins(received, held) && !node.trust.addsValidSignature(received, held) {
+	held := snap.Access()
+	isUpdate := catalog.NewerAccess(received, held) ||
+		differsInOrigins(received, held) ||
+		node.trust.addsValidSignature(received, held)
+	if !isUpdate {
 		return nil
 	}
 

@@ -17,6 +17,10 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
+// maxReportedAddresses limits the addresses that an addressBook keeps from one member. Above the limit, the
+// book forgets what that member has reported, and starts again.
+const maxReportedAddresses = 4 * MaxMembers
+
 // addressBook has the raft addresses of the servers of this group that may have moved, so that the address in
 // raft's configuration is out of date. A wrong address does no harm, because a raft listener accepts only
 // messages for its own server ID.
@@ -64,12 +68,13 @@ func (b *addressBook) noteReported(member string, addrs map[string]string) {
 	if b.reported == nil {
 		b.reported = map[string]map[string]string{}
 	}
-	if b.reported[member] == nil || len(b.reported[member]) > 4*MaxMembers {
+	if b.reported[member] == nil || len(b.reported[member]) > maxReportedAddresses {
 		b.reported[member] = map[string]string{}
 	}
 
 	for site, addr := range addrs {
-		if addr != "" && addr != b.reported[member][site] && message.ValidText(site, addr) {
+		isNew := addr != "" && addr != b.reported[member][site]
+		if isNew && message.ValidText(site, addr) {
 			b.reported[member][site] = addr
 			b.changed.Notify()
 		}
@@ -127,9 +132,14 @@ func (n *Node) locateMembers(ctx context.Context, r *raft.Raft) {
 // of a server does not replace an original that still runs.
 func (n *Node) locate(ctx context.Context, server raft.Server) string {
 	site, _ := splitID(server.ID)
+	likely := []string{
+		string(server.Address),
+		n.addressOf(server),
+		n.cfg.Members[site],
+		n.Catalog().Member(site).GetRaftAddress(),
+	}
 	var candidates []string
-	for _, addr := range append([]string{string(server.Address), n.addressOf(server), n.cfg.Members[site],
-		n.Catalog().Member(site).GetRaftAddress()}, n.book.reportedFor(site)...) {
+	for _, addr := range append(likely, n.book.reportedFor(site)...) {
 		if addr != "" && !slices.Contains(candidates, addr) {
 			candidates = append(candidates, addr)
 		}
@@ -146,8 +156,10 @@ func (n *Node) locate(ctx context.Context, server raft.Server) string {
 
 		// An agent that listens on several addresses may still answer at an address that it no longer
 		// advertises. Prefer the advertised address, if the same process answers there.
-		if advertised := identity.GetFounding()[site]; advertised != addr && advertised != "" && !isWildcard(advertised) {
-			if there := n.probe(ctx, advertised, site); there != nil && there.GetRun() == identity.GetRun() {
+		advertised := identity.GetFounding()[site]
+		if advertised != addr && advertised != "" && !isWildcard(advertised) {
+			there := n.probe(ctx, advertised, site)
+			if there != nil && there.GetRun() == identity.GetRun() {
 				return advertised
 			}
 		}
@@ -197,7 +209,8 @@ func (l *leadership) storeAddresses() error {
 		// Raft refuses two servers with the same address. Another server may still have this address, for
 		// example when two servers have swapped theirs. A zero before the port then makes a different string
 		// for the same address.
-		for slices.ContainsFunc(servers, func(o raft.Server) bool { return o.ID != server.ID && o.Address == addr }) {
+		isTaken := func(other raft.Server) bool { return other.ID != server.ID && other.Address == addr }
+		for slices.ContainsFunc(servers, isTaken) {
 			host, port, _ := net.SplitHostPort(string(addr))
 			addr = raft.ServerAddress(net.JoinHostPort(host, "0"+port))
 		}
