@@ -8,42 +8,81 @@
 //		// the new rule
 //	}
 //
-// Texts that are stored in the state, such as the steps and reasons of rollouts, are rules, too. The old rule
-// stays in the code, since old entries are applied again after a restart. Rollouts have too many such rules for
-// branches, so they keep the old ones apart: see pkg/catalog/rules.go.
+// Texts that are stored in the state, such as the steps and reasons of rollouts, count as rules, too. The old
+// rule stays in the code, since old entries are applied again after a restart. Rollouts have so many changed
+// rules that if statements would hide their logic, so their old rules are in files of their own: see
+// pkg/catalog/rules.go.
 //
 // # What each level changes
 //
-// The files and names in this list are those of pkg/catalog.
+// The files and names in this list are in pkg/catalog. "The machine" is its state machine, and
+// docs/glossary.md explains the other terms.
 //
-//   - 0: the rules of the first release.
-//   - 1: a command's own time counts if it is clearly behind the machine's clock: see Machine.time.
-//   - 2: who may do what is stored: see SetAccess. So are tokens, revocations and the authority: see AddToken.
-//     Records that can't be verified are replaced: see ReplaceRecords.
-//   - 3: a rollback moves all groups at once; a rollout can lose a ref to another and continue, and take in groups
-//     that join; gates have conditions; ended rollouts are archived, and plans are stored; a rollback can be an
-//     exception from a freeze: see the fields of feature level 3 in catalog.proto.
-//   - 4: rollouts store in typed fields what only the text of their steps said before: see migrate.go. An
-//     unapproved release for headquarters alone does not become the base: see Snapshot.Withholds.
-//   - 5: records have a lifecycle: see lifecycle.go. The reason for too many failed groups has other words.
-//     Links have budgets, and deadlines wait for them: see budget.go. Records can be urgent: see urgent.go.
-//     A resync can be a difference, and a catalog can be partial: see resync.go and partial.go.
-//   - 6: the groups of a rollout store their obstacle, and its steps their reason: see ObstacleOf and StepReason.
-//   - 7: a clock that is far ahead goes back, and a time that the leader doubts counts less: see setClock.
-//   - 8: headquarters stores settings for groups, and a group obeys them: see group_config.go.
-//   - 9: a record remembers its promotion, and subscribe.keep spares live and pinned images: see live.go.
-//     A registry's deletion of a live release waits for an approval: see deletion_live.go.
-//     A wave waits for its canaries: see rollout_canary.go. A rollback notices that a skipped group has returned.
-//     Settings of several kinds change in one step: see apply_settings.go.
-//     A catalog remembers the freezes below it, and what frozen tags show: see freeze_memory.go.
-//     A group stores the history of its problems: see episodes.go. Headquarters stores pull accounts: see pull.go.
-//   - 10: a restored headquarters takes back what its groups know, and dates older images: see recovery.go and decisions.go.
-//     A group stores its clusters: see clusters.go. Waves await health, and a soak needs contact: see rollout_running.go.
-//   - 11: a restore can take back a tag although a purge lists its image: see recovery.go.
-//     The reasons and steps of rollouts have IDs: see edit.store. The end of a pin resumes a purge: see edit.resumePurge.
-//     A repeated purge ends the rollbacks that keep its image: see edit.repeatPurge.
-//     A policy can name a plan. A group stores its workloads, and has its own soak: see rollout_soak.go.
-//     A restore keeps undecided tags, takes late answers, and awaits a follower. The rollback of a restored rollout
-//     waits for all its groups. A group with nothing to stage replaces no canary: see servesRelease.
-//   - 12: the reason of a failed wave has the cause: see walk.failures.
+// Level 0 has the rules of the first release.
+//
+// Level 1 uses the time of a command, and not the machine's clock, if that time is clearly behind the clock:
+// see Machine.time.
+//
+// Level 2:
+//   - A group stores the access table, which defines who may do what: see SetAccess.
+//   - It stores join tokens, revocations and the certificate authority: see AddToken.
+//   - It replaces records whose signatures can't be verified: see ReplaceRecords.
+//
+// Level 3 (see the fields of feature level 3 in catalog.proto):
+//   - A rollback moves all groups at once, and can be an exception from a freeze.
+//   - A rollout can continue after another rollout has taken over some of its refs.
+//   - A rollout includes groups that join while it runs, and its gates can have conditions.
+//   - Headquarters archives ended rollouts, and stores plans.
+//
+// Level 4:
+//   - Rollouts have typed fields for facts that were only in the text of their steps: see migrate.go.
+//   - An unapproved release for headquarters alone does not become the base of a record, which all groups
+//     would serve: see Snapshot.Withholds.
+//
+// Level 5:
+//   - Records can expire, be pinned and be purged: see lifecycle.go. They can be urgent: see urgent.go.
+//   - The reason that a rollout stores when too many groups have failed has a new wording.
+//   - Links have budgets, and a deadline does not run while a budget stops the content: see budget.go.
+//   - A resync can leave out the records that the child already has: see resync.go.
+//   - A group can store only the records that it needs: see partial.go.
+//
+// Level 6 adds typed fields for what blocks each group of a rollout, and for the reason of each step: see
+// ObstacleOf and StepReason.
+//
+// Level 7 turns the machine's clock back if it is far ahead of the leader's time, unless the leader doubts
+// its own time: see Machine.setClock.
+//
+// Level 8 lets headquarters store settings for groups, which these groups obey: see group_config.go.
+//
+// Level 9:
+//   - A record stores when it was promoted, and subscribe.keep spares live and pinned images: see live.go.
+//   - If a registry deletes a live release, the deletion waits for an approval: see deletion_live.go.
+//   - A wave waits for its canaries: see rollout_canary.go.
+//   - A rollback notices that a skipped group has returned.
+//   - Settings of several kinds change in one step: see apply_settings.go.
+//   - A catalog stores the freezes of the groups below it, and the images of their frozen tags: see
+//     freeze_memory.go.
+//   - A group stores the history of its problems: see episodes.go.
+//   - Headquarters stores pull accounts: see pull.go.
+//
+// Level 10:
+//   - A restored headquarters takes back the newer records that its groups have: see recovery.go.
+//   - After a restore, a record stores when its older images were chosen: see decisions.go.
+//   - A group stores its clusters: see clusters.go.
+//   - A wave can wait until the release is healthy, and its soak requires contact with the groups: see
+//     rollout_running.go.
+//
+// Level 11:
+//   - A restore can take back a tag although a purge lists its image: see recovery.go.
+//   - A restored headquarters keeps the tags for which a person must choose an image, accepts late answers
+//     of its groups, and waits until a group follows it.
+//   - The rollback of a restored rollout waits for all its groups.
+//   - The reasons and steps of rollouts have IDs, so that they can be translated: see edit.store.
+//   - The end of a pin resumes the purge of its image: see edit.resumePurge.
+//   - A repeated purge ends the rollbacks that keep its image: see edit.repeatPurge.
+//   - A policy can name a plan.
+//   - A group stores its workloads, and has its own soak: see rollout_soak.go.
+//   - A group that had no images to receive does not count as a canary: see servesRelease.
+//
+// Level 12 adds the cause of the failure to the reason of a failed wave: see walk.failures.
 package feature

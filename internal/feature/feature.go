@@ -1,7 +1,7 @@
 package feature
 
-// Latest is the highest level that this version supports. Level 11 was released with version 0.7.0. Raise the
-// constant when a released level would need another rule.
+// Latest is the highest level that this version supports. Level 11 was released with version 0.7.0. A released
+// level never changes, so raise this constant if a rule must change and the latest level has been released.
 const Latest = 12
 
 // Each constant is the lowest level that has the feature. Levels are stored in logs and snapshots, so a released
@@ -13,30 +13,32 @@ const (
 	// CommandTime lets a command's own time count if it is clearly behind the machine's clock.
 	CommandTime = 1
 
-	// Access lets a group store who may do what, and its tokens, revocations and authority.
+	// Access lets a group store who may do what, and also join tokens, revocations and the certificate
+	// authority.
 	Access = 2
-	// ReplaceRecords lets a group replace records that it can't verify.
+	// ReplaceRecords lets a group replace records whose signatures it can't verify.
 	ReplaceRecords = 2
 
-	// FlexibleRollouts lets a rollout continue after a takeover or past a gate, take in groups that join, have
-	// unchanged refs, and wait for signatures.
+	// FlexibleRollouts lets a rollout continue after another rollout has taken over some of its refs, continue
+	// past a gate, include groups that join while it runs, list refs that it does not change, and wait for
+	// signatures.
 	FlexibleRollouts = 3
-	// GateConditions lets gates have conditions.
+	// GateConditions lets a gate evaluate conditions on the answer to its check.
 	GateConditions = 3
-	// RolloutArchive lets headquarters keep ended rollouts for a year, in little space.
+	// RolloutArchive lets headquarters keep ended rollouts for a year, in compressed form.
 	RolloutArchive = 3
 	// Plans lets headquarters store plans and remember release files.
 	Plans = 3
 	// FreezeExceptions lets a rollback change tags in spite of a freeze.
 	FreezeExceptions = 3
 
-	// TypedRollouts lets rollouts store in typed fields what only the text of their steps said before.
+	// TypedRollouts gives rollouts typed fields for facts that were only in the text of their steps.
 	TypedRollouts = 4
 
 	// Lifecycle allows expiry, pins and purges of records, and also budgets, urgent records and partial catalogs.
 	Lifecycle = 5
 
-	// TypedReasons lets a rollout store the Obstacle of each group and the reason of each step.
+	// TypedReasons lets a rollout store what blocks each group (its Obstacle), and the reason of each step.
 	TypedReasons = 6
 
 	// ClockCorrection lets the machine's clock go back if it is far ahead of the leader's time.
@@ -44,20 +46,23 @@ const (
 
 	// GroupConfigs lets headquarters store settings for groups, and makes a group obey them.
 	GroupConfigs = 8
-	// LastMonthTraffic lets a site report last month's traffic, of which an older leader would pass on the
-	// carrier's part as the sum.
+	// LastMonthTraffic lets a site report last month's traffic. An older leader would pass on the traffic of
+	// the carrier alone as if it were the sum for the group.
 	LastMonthTraffic = 8
 
-	// LiveImages lets a record remember its promotion, and a group fetch its live images.
+	// LiveImages lets a record store when it was promoted, and a group fetch its live images however old they
+	// are.
 	LiveImages = 9
-	// Canaries makes a wave wait for its canaries.
+	// Canaries makes a wave wait for its canaries, the first groups to get a release, instead of skipping them
+	// all.
 	Canaries = 9
 	// LeftBehindGroups lets a rollback notice that a skipped group has returned, or that a group has received the
 	// same images from a later release.
 	LeftBehindGroups = 9
 	// ApplySettings lets the machine change settings of several kinds in one step.
 	ApplySettings = 9
-	// FreezeMemory lets a catalog remember the freezes below it, and what frozen tags serve.
+	// FreezeMemory lets a catalog store the freezes of the groups below it, and the images of their frozen
+	// tags.
 	FreezeMemory = 9
 	// Episodes lets a group store the history of its problems.
 	Episodes = 9
@@ -66,16 +71,17 @@ const (
 
 	// Recovery lets a group store a Recovery after a restore of headquarters, and its sites keep newer tags.
 	Recovery = 10
-	// Clusters lets a group store its clusters, and a rollout ask them.
+	// Clusters lets a group store its clusters, and a rollout wait for their reports.
 	Clusters = 10
 
-	// UndecidedTags lets a restored headquarters keep undecided tags, and know whether a group has followed it.
+	// UndecidedTags lets a restored headquarters keep the tags for which a person must choose an image, and
+	// store whether a group has followed it since the restore.
 	UndecidedTags = 11
 	// RecoverKeptImages lets a restore take back a record although a purge lists its image.
 	RecoverKeptImages = 11
 	// Workloads lets a group store its workloads and have its own soak.
 	Workloads = 11
-	// TextIDs lets a rollout store its texts with their IDs.
+	// TextIDs lets a rollout store its texts with their IDs, so that they can be translated.
 	TextIDs = 11
 	// ResumePurge lets the end of a pin resume a purge, and a repeated purge end the rollbacks that keep its
 	// image.
@@ -85,6 +91,6 @@ const (
 	// NothingToStage prevents a group with nothing to stage from counting as one that has the images.
 	NothingToStage = 11
 
-	// WaveFailureCause makes each failed wave name the cause in its first failed group.
+	// WaveFailureCause adds the cause of the first failed group to the reason of a failed wave.
 	WaveFailureCause = 12
 )

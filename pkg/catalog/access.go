@@ -13,6 +13,10 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// The access table (catalogv1.Access) defines who may do what. Its bindings give roles to people, and its grants
+// limit the repositories that groups may have. Headquarters decides the table, and every group below stores a
+// copy. For that reason it also carries other settings that all groups need, such as budgets and revocations.
+
 // Roles that a binding can give.
 const (
 	RoleViewer    = "viewer"
@@ -22,26 +26,29 @@ const (
 	RoleAdmin     = "admin"
 )
 
-// Roles are all roles.
+// Roles lists all roles.
 var Roles = []string{RoleViewer, RoleOperator, RolePublisher, RoleApprover, RoleAdmin}
 
 const (
-	// maxBindings bounds the bindings and the grants, which every call may scan.
+	// maxBindings is the maximum number of bindings, and also of grants. Every call to an agent may scan them.
 	maxBindings = 1024
-	// maxAccessBytes is the largest table in bytes, since every heartbeat that announces a change contains it.
+	// maxAccessBytes is the maximum size of the table. Every heartbeat that announces a change contains the
+	// table.
 	maxAccessBytes = 256 << 10
 )
 
-// setAccess replaces the table of who may do what. Headquarters counts its versions; below it the table is as
-// the parent reported it.
+// setAccess replaces the access table. Headquarters gives the new table the next version. Any other group
+// stores the table as its parent sent it.
 func (m *Machine) setAccess(set *catalogv1.SetAccess, actor string) *Refusal {
 	if m.level < feature.Access {
 		return refuse(ErrUnknown, "a member of this group is too old to know who may do what: upgrade its agent")
 	}
+
 	next := &catalogv1.Access{}
 	if set.GetAccess() != nil {
 		next = proto.CloneOf(set.GetAccess())
 	}
+
 	if m.isHeadquarters {
 		if expected := set.GetExpect(); expected != 0 && expected != m.access.GetVersion() {
 			return refuse(ErrConflict, "the access table is at version %d, and version %d was expected",
@@ -56,6 +63,7 @@ func (m *Machine) setAccess(set *catalogv1.SetAccess, actor string) *Refusal {
 		if m.access.GetDecided() || len(next.Revocations) == 0 {
 			next.Revocations = m.access.GetRevocations()
 		}
+
 		if m.level >= feature.Lifecycle {
 			next.Budgets = m.access.GetBudgets()
 		}
@@ -71,21 +79,27 @@ func (m *Machine) setAccess(set *catalogv1.SetAccess, actor string) *Refusal {
 			next.Merged = m.access.GetMerged()
 			recovery.NoteChanges(m.access, next)
 		}
+
 		next.Decided = true
 	}
+
 	if err := validateAccess(next); err != nil {
 		return err
 	}
 	if m.isHeadquarters && m.access.GetDecided() && sameAccess(m.access, next) || proto.Equal(m.access, next) {
 		return refuse(ErrUnchanged, "this table already applies")
 	}
+
 	m.putAccess(next)
 	return nil
 }
 
-// AccessChanges returns the changes that replace the access table at headquarters, for one proposal. Members of older
-// versions don't know the people in a table: if it differs in nothing else, they refuse it as unchanged, and all
-// members must decide alike. Then a table that also differs in something else comes first.
+// AccessChanges returns the changes that replace the stored access table at headquarters with next. The caller
+// must propose them together.
+//
+// Usually that is one change. But members of older versions ignore the field People, so they refuse a table
+// that differs in nothing else as unchanged, and all members must decide alike. In that case the first change
+// sets an intermediate table that also differs in another field, and the second change sets next.
 func AccessChanges(stored, next *catalogv1.Access) []*catalogv1.Change {
 	tables := []*catalogv1.Access{{}}
 	if next != nil {
@@ -95,11 +109,13 @@ func AccessChanges(stored, next *catalogv1.Access) []*catalogv1.Change {
 		tables[0].Pull = nil
 		tables[0].PullHashes = nil
 	}
+
 	if stored.GetDecided() && sameAccess(stored, tables[0]) && !samePeople(stored, tables[0]) {
 		intermediate := proto.CloneOf(tables[0])
 		intermediate.AllowSelfApproval = !intermediate.AllowSelfApproval
 		tables = append([]*catalogv1.Access{intermediate}, tables...)
 	}
+
 	changes := make([]*catalogv1.Change, len(tables))
 	for i, t := range tables {
 		set := &catalogv1.SetAccess{Access: t}
@@ -115,7 +131,8 @@ func samePeople(a, b *catalogv1.Access) bool {
 	return proto.Equal(&catalogv1.Access{People: a.GetPeople()}, &catalogv1.Access{People: b.GetPeople()})
 }
 
-// sameAccess reports whether two tables allow the same. It leaves out the people: see AccessChanges.
+// sameAccess reports whether two tables allow the same actions. It ignores the field People: see
+// AccessChanges.
 func sameAccess(a, b *catalogv1.Access) bool {
 	rules := func(t *catalogv1.Access) *catalogv1.Access {
 		return &catalogv1.Access{Bindings: t.Bindings, Grants: t.Grants, AllowSelfApproval: t.AllowSelfApproval}
@@ -131,6 +148,7 @@ func validateAccess(table *catalogv1.Access) *Refusal {
 		return refuse(ErrInvalid, "%d bindings and %d grants, at most %d of each", len(table.Bindings),
 			len(table.Grants), maxBindings)
 	}
+
 	for i, b := range table.Bindings {
 		switch {
 		case b == nil || !slices.Contains(Roles, b.Role):
@@ -145,6 +163,7 @@ func validateAccess(table *catalogv1.Access) *Refusal {
 			return err
 		}
 	}
+
 	for i, g := range table.Grants {
 		if g == nil || len(g.Groups) == 0 {
 			return refuse(ErrInvalid, "grant %d: no groups", i+1)
@@ -153,6 +172,7 @@ func validateAccess(table *catalogv1.Access) *Refusal {
 			return err
 		}
 	}
+
 	if err := validateTime("access table", table.ChangedAt); err != nil {
 		return err
 	}
@@ -162,12 +182,12 @@ func validateAccess(table *catalogv1.Access) *Refusal {
 	return validateText(table.ChangedBy, table.Epoch)
 }
 
-// Access returns who may do what; nil if headquarters never decided it. Then, and without bindings, everybody
-// may do everything.
+// Access returns the access table, or nil if headquarters has never set one. Without a table, or with a table
+// that has no bindings, everybody may do everything.
 func (s *Snapshot) Access() *catalogv1.Access { return s.access }
 
-// NewerAccess reports whether a table that a parent reports replaces the one that a group has. A version never
-// goes back within an epoch.
+// NewerAccess reports whether the table that a group has received from its parent replaces the stored table.
+// Within an epoch, only a higher version does.
 func NewerAccess(received, stored *catalogv1.Access) bool {
 	switch {
 	case received == nil:
@@ -180,11 +200,11 @@ func NewerAccess(received, stored *catalogv1.Access) bool {
 	return received.Version > stored.Version
 }
 
-// Granted returns the repositories that a group may have; nil: all. A group that no grant names may have what
-// the group above it may have.
+// Granted returns the repositories that a group may have, or nil if it may have all. A group that no grant
+// names inherits the grants of the group above it.
 //
-// Earlier releases stored grants whose patterns no group can match. Such a grant limits the groups that it was
-// probably meant for, and never gives them more.
+// Earlier releases stored grants with invalid patterns, which no group can match. Such a grant limits the
+// groups that it was probably meant for, but never gives them more repositories.
 func Granted(table *catalogv1.Access, group string) *catalogv1.Subscription {
 	groups := pattern.Groups(grouppath.Headquarters(group))
 	literal := grantedWith(table, group, func(p string) []string { return []string{p} })
@@ -197,6 +217,7 @@ func Granted(table *catalogv1.Access, group string) *catalogv1.Subscription {
 	if literal == nil || intended == nil {
 		return cmp.Or(literal, intended)
 	}
+
 	both := &catalogv1.Subscription{}
 	scope := func(s *catalogv1.Subscription) *catalogv1.Scope {
 		return &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{s}}
@@ -207,7 +228,9 @@ func Granted(table *catalogv1.Access, group string) *catalogv1.Subscription {
 	return both
 }
 
-// grantedWith is Granted for one way to read the patterns of groups.
+// grantedWith returns the repositories in the grants that name a group or, if there are none, the nearest
+// group above it. It returns nil if no grant applies. interpret converts a group pattern of a grant to the
+// patterns that are matched.
 func grantedWith(table *catalogv1.Access, group string, interpret func(string) []string) *catalogv1.Subscription {
 	for path := group; path != ""; path = grouppath.Parent(path) {
 		var allowed *catalogv1.Subscription
@@ -232,8 +255,8 @@ func MayHave(table *catalogv1.Access, group, repository string) bool {
 	return s == nil || MatchSubscription(s, repository)
 }
 
-// Cut returns the part of a group's demand that headquarters grants. The group also receives what it only
-// passes on to the groups below it.
+// Cut returns the part of a group's demand, the repositories that it asks for, that headquarters grants. That
+// includes the repositories that are granted only to groups below it, since the group must pass them on.
 func (s *Snapshot) Cut(group string, demand *catalogv1.Scope) *catalogv1.Scope {
 	if len(s.access.GetGrants()) == 0 {
 		return demand
@@ -242,6 +265,7 @@ func (s *Snapshot) Cut(group string, demand *catalogv1.Scope) *catalogv1.Scope {
 	if own == nil {
 		return demand
 	}
+
 	granted := &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{own}}
 	for g := range s.Groups() {
 		if !grouppath.Below(g.Path, group) {

@@ -15,9 +15,11 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// CompareAge orders the records of a repository by age, the newest first. It is a total order. OrderedAt decides. Of
-// equal times, records with ordered_at come first, by version and then by name, so that a later signature changes
-// nothing. The others follow by revision.
+// CompareAge orders the records of a repository by age, the newest first. It is a total order.
+//
+// It compares the times that OrderedAt returns. If these are equal, records with the field ordered_at come
+// first. They are ordered by the version in the tag and then by name, so that a later signature does not
+// change their order. Records without that field follow, ordered by revision.
 func CompareAge(a, b *catalogv1.Record) int { return AgeOf(a).Compare(AgeOf(b)) }
 
 // Age is what CompareAge reads of a record.
@@ -33,11 +35,12 @@ func AgeOf(rec *catalogv1.Record) Age {
 	return Age{rec.GetTag(), rec.GetRevision(), OrderedAt(rec), rec.GetLifecycle().GetOrderedAt() != nil}
 }
 
-// Compare is CompareAge.
+// Compare orders ages in the same way as CompareAge orders records: the newest first.
 func (a Age) Compare(b Age) int {
 	if c := b.orderedAt.Compare(a.orderedAt); c != 0 {
 		return c
 	}
+
 	switch {
 	case a.hasOrderedAt && b.hasOrderedAt:
 		return cmp.Or(tagorder.Compare(b.Tag, a.Tag), strings.Compare(b.Tag, a.Tag))
@@ -49,13 +52,14 @@ func (a Age) Compare(b Age) int {
 	return cmp.Or(cmp.Compare(b.Revision, a.Revision), strings.Compare(b.Tag, a.Tag))
 }
 
-// OrderedAt returns the time that gives a record its place among the releases of its repository. Before feature
-// level 5 that is when its target was pushed, or published if that is not known.
+// OrderedAt returns the time that gives a record its place among the releases of its repository. For a record
+// from before feature level 5, that is when its target was pushed or, if that is not known, when it was
+// published.
 func OrderedAt(rec *catalogv1.Record) time.Time {
 	return cmp.Or(rec.GetLifecycle().GetOrderedAt(), rec.GetPushedAt(), rec.GetPublishedAt()).AsTime()
 }
 
-// setOrderedAt sets ordered_at of a record that this edit changes.
+// setOrderedAt sets the field ordered_at of a record that this edit changes.
 func (e *edit) setOrderedAt(rec *catalogv1.Record, at *timestamppb.Timestamp) {
 	if e.m.level < feature.Lifecycle {
 		return
@@ -64,15 +68,18 @@ func (e *edit) setOrderedAt(rec *catalogv1.Record, at *timestamppb.Timestamp) {
 	rec.Lifecycle.OrderedAt = proto.CloneOf(at)
 }
 
-// keepOrder keeps a record from before feature level 5 in its place, although a change renews published_at.
+// keepOrder keeps a record from before feature level 5 in its place among the releases. Such a record may be
+// ordered by published_at, which every change renews. rec is the changed record, and stored is the record that
+// it replaces, or nil.
 func (e *edit) keepOrder(stored, rec *catalogv1.Record) {
 	if stored != nil && rec.GetLifecycle().GetOrderedAt() == nil {
 		e.setOrderedAt(rec, timestamppb.New(OrderedAt(stored)))
 	}
 }
 
-// orderPromotion makes a record the newest if a rollout brings it an image from another ref, since that is a push to
-// its repository. A rollout that brings the same image to more groups changes nothing.
+// orderPromotion makes a record the newest of its repository if a rollout gives it an image from another ref,
+// since that is like a push. A rollout that brings an image of the record to more groups does not change the
+// order.
 func (e *edit) orderPromotion(rec *catalogv1.Record, item *catalogv1.RolloutItem) {
 	hasImage := slices.ContainsFunc(Content(rec), func(t Target) bool { return sameTarget(t.Descriptor, item.Target) })
 	if !hasImage && (item.SourceRepository != item.Repository || item.SourceTag != item.Tag) {
@@ -80,7 +87,8 @@ func (e *edit) orderPromotion(rec *catalogv1.Record, item *catalogv1.RolloutItem
 	}
 }
 
-// IsRelease reports whether a tag has a place in the order of releases. Signatures and pins have none.
+// IsRelease reports whether a tag has a place in the order of releases. That is true for all tags except those
+// of signatures and pins.
 func IsRelease(tag string) bool { return SignedDigest(tag) == "" && PinnedDigest(tag) == "" }
 
 // Releases yields the records of a repository for which IsRelease is true, without tombstones.

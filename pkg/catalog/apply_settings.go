@@ -10,11 +10,12 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// The settings of a fabric are its budgets, policies, plans, roles and the settings of groups. Each kind has its own
-// change. A SettingsDraft tries such changes on a snapshot, with the rules of the machine, so a dry run refuses what the
-// machine would. ApplySettings then makes them in one step, unless the settings differ from those of that snapshot.
+// The settings of a fabric are its budgets, policies, plans, roles and the settings of groups. Each kind of
+// setting has its own kind of change. A SettingsDraft tries such changes on a snapshot with the machine's own
+// code, so a dry run refuses the same changes as the machine. The change ApplySettings then makes them all in
+// one step, unless the settings have changed since that snapshot.
 
-// applySettings makes all changes or none.
+// applySettings makes all changes in set, or none of them if one is refused.
 func (m *Machine) applySettings(set *catalogv1.ApplySettings, actor string) *Refusal {
 	switch {
 	case m.level < feature.ApplySettings:
@@ -36,7 +37,7 @@ func (m *Machine) applySettings(set *catalogv1.ApplySettings, actor string) *Ref
 	return nil
 }
 
-// changeSetting makes a change of one kind of settings.
+// changeSetting applies a change of one kind of settings, and refuses any other change.
 func (m *Machine) changeSetting(c *catalogv1.Change, actor string) *Refusal {
 	switch k := c.GetKind().(type) {
 	case *catalogv1.Change_SetBudgets:
@@ -55,6 +56,7 @@ func (m *Machine) changeSetting(c *catalogv1.Change, actor string) *Refusal {
 	return refuse(ErrInvalid, "only settings can be changed in one step")
 }
 
+// plansSum returns a SHA-256 checksum of the names and files of the plans.
 func plansSum(plans []*catalogv1.StoredPlan) []byte {
 	h := sha256.New()
 	for _, p := range plans {
@@ -71,12 +73,14 @@ type SettingsDraft struct {
 	changes []*catalogv1.Change
 }
 
-// DraftSettings returns a draft without changes. actor is the user who makes them.
+// DraftSettings returns an empty draft that is based on this snapshot. actor is the user who makes the
+// changes.
 func (s *Snapshot) DraftSettings(actor string) *SettingsDraft {
 	return &SettingsDraft{base: s, actor: actor, machine: Machine{state: s.state, level: s.groupLevel}}
 }
 
-// Add adds a change, or returns the *Refusal that the machine would. It leaves out a change that has no effect.
+// Add adds a change to the draft. If the machine would refuse the change, Add returns that *Refusal. A change
+// that has no effect is left out, without an error.
 func (d *SettingsDraft) Add(c *catalogv1.Change) error {
 	switch err := d.machine.changeSetting(c, d.actor); {
 	case err == nil:
@@ -90,15 +94,16 @@ func (d *SettingsDraft) Add(c *catalogv1.Change) error {
 // Changes returns the changes that have an effect.
 func (d *SettingsDraft) Changes() []*catalogv1.Change { return d.changes }
 
-// Result returns the snapshot with the changes.
+// Result returns the snapshot as it would be after the changes.
 func (d *SettingsDraft) Result() *Snapshot {
 	result := *d.base
 	result.state = d.machine.state
 	return &result
 }
 
-// Proposal returns what to propose in one call. Below feature.ApplySettings the machine does not compare the
-// settings with those that were read, so the caller must not let another change of settings come in between.
+// Proposal returns the changes that apply the draft. The caller must propose them in one call. Below
+// feature.ApplySettings, the machine does not check that the settings are still those of the snapshot, so the
+// caller must prevent other changes of settings in between.
 func (d *SettingsDraft) Proposal() []*catalogv1.Change {
 	if len(d.changes) == 0 || d.base.groupLevel < feature.ApplySettings {
 		return d.changes

@@ -8,16 +8,18 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// ApprovalRequired is the value of Policy.approval with which a plan needs an approval.
+// ApprovalRequired is the value of Policy.approval that requires a person's approval before any group below
+// headquarters gets a release.
 const ApprovalRequired = "required"
 
-// refuseUnapproved refuses a plan with which groups below headquarters would get the images before a person has approved
-// them, where a policy demands that.
+// refuseUnapproved refuses a rollout if a policy requires an approval for one of its images, but its plan
+// would give them to groups below headquarters without one.
 func (m *Machine) refuseUnapproved(rollout *catalogv1.Rollout) *Refusal {
 	wave := firstUnapprovedWave(rollout.Plan)
 	if wave == nil {
 		return nil
 	}
+
 	plan := "the plan"
 	if rollout.Plan.Name != "" {
 		plan += " " + rollout.Plan.Name
@@ -31,8 +33,9 @@ func (m *Machine) refuseUnapproved(rollout *catalogv1.Rollout) *Refusal {
 	return nil
 }
 
-// firstUnapprovedWave returns the first wave that releases to groups below headquarters without an approval before; nil if there
-// is none. Headquarters itself shows a push at once.
+// firstUnapprovedWave returns the first wave that releases to groups below headquarters although no approval
+// gate comes before it. It returns nil if there is no such wave. A wave for headquarters alone needs no
+// approval, since headquarters serves a push at once anyway.
 func firstUnapprovedWave(p *catalogv1.Plan) *catalogv1.Wave {
 	isApproval := func(g *catalogv1.Gate) bool { return g.GetApproval() != nil }
 	mayBeBelowHeadquarters := func(path string) bool { return strings.ContainsAny(path, "/*?[{") } // or a pattern that may match such a path
@@ -50,9 +53,11 @@ func firstUnapprovedWave(p *catalogv1.Plan) *catalogv1.Wave {
 	return nil
 }
 
-// Withholds returns the policy that keeps a release from groups that join later, or nil if none does. A plan that
-// names only headquarters needs no approval, but it counts as a plan for all groups while no other group exists.
-// The catalog refuses all other plans that lack a required approval.
+// Withholds returns the policy that keeps a release from the groups that join later, or nil if no policy does.
+//
+// A plan that names only headquarters needs no approval. But while no other group exists, it counts as a plan
+// for all groups, so groups that join later would get an unapproved release. Only this case needs the check,
+// since the catalog refuses all other plans that lack a required approval.
 func (s *Snapshot) Withholds(p *catalogv1.Plan, items []*catalogv1.RolloutItem) *catalogv1.Policy {
 	return s.withholds(p, items)
 }
@@ -65,6 +70,7 @@ func (s *state) withholds(p *catalogv1.Plan, items []*catalogv1.RolloutItem) *ca
 			return nil
 		}
 	}
+
 	for _, it := range items {
 		if policy := s.policyFor(it.GetRepository()); policy.GetApproval() == ApprovalRequired {
 			return policy

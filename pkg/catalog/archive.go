@@ -48,6 +48,7 @@ func (s *Snapshot) Archivable() (out []*catalogv1.Rollout) {
 		}
 		return true
 	})
+
 	unfinished := 0
 	for _, r := range slices.Backward(ended[:max(len(ended)-keepUnarchived, 0)]) {
 		leftBehind := func(g *catalogv1.RolloutGroup) bool {
@@ -61,11 +62,12 @@ func (s *Snapshot) Archivable() (out []*catalogv1.Rollout) {
 			out = append(out, r)
 		}
 	}
+
 	slices.Reverse(out)
 	return out
 }
 
-// endedRollouts returns the ended rollouts that are stored whole, ordered by their end.
+// endedRollouts returns the ended rollouts that are not archived, ordered by their end.
 func (s *state) endedRollouts() (ended []*catalogv1.Rollout) {
 	s.rollouts.Scan(func(r *catalogv1.Rollout) bool {
 		if Ended(r) {
@@ -87,6 +89,7 @@ func Archive(r *catalogv1.Rollout) (*catalogv1.ArchivedRollout, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var compressed bytes.Buffer
 	w, _ := gzip.NewWriterLevel(&compressed, gzip.BestCompression)
 	if _, err := w.Write(data); err != nil {
@@ -98,7 +101,7 @@ func Archive(r *catalogv1.Rollout) (*catalogv1.ArchivedRollout, error) {
 	return &catalogv1.ArchivedRollout{Id: r.GetId(), Ended: r.GetEnded(), Data: compressed.Bytes()}, nil
 }
 
-// Unarchive returns the rollout of an archived form.
+// Unarchive decodes an archived rollout. It reverses Archive, except that some precision is lost.
 func Unarchive(a *catalogv1.ArchivedRollout) (*catalogv1.Rollout, error) {
 	r, err := decodeArchived(a)
 	if err != nil {
@@ -108,12 +111,13 @@ func Unarchive(a *catalogv1.ArchivedRollout) (*catalogv1.Rollout, error) {
 	return r, nil
 }
 
-// Outline returns the rollout of an archived form without its groups and steps. That takes much less time than Unarchive.
+// Outline decodes an archived rollout without its groups and steps. That takes much less time than Unarchive.
 func Outline(a *catalogv1.ArchivedRollout) (*catalogv1.Rollout, error) {
 	return decodeArchived(a, "groups", "steps")
 }
 
-// decodeArchived returns an archived rollout as it was stored, without the given fields.
+// decodeArchived decompresses and decodes an archived rollout, and skips the fields that without names. The
+// result is still in the form that compactRollout returns.
 func decodeArchived(archived *catalogv1.ArchivedRollout, without ...protoreflect.Name) (*catalogv1.Rollout, error) {
 	reader, err := gzip.NewReader(bytes.NewReader(archived.GetData()))
 	if err != nil {
@@ -123,6 +127,8 @@ func decodeArchived(archived *catalogv1.ArchivedRollout, without ...protoreflect
 	if err == nil && len(data) > maxUnpackedRolloutBytes {
 		err = fmt.Errorf("more than %d bytes", maxUnpackedRolloutBytes)
 	}
+
+	// The unwanted fields are removed from the wire format, in place, so that they are never decoded.
 	rollout := &catalogv1.Rollout{}
 	fields := rollout.ProtoReflect().Descriptor().Fields()
 	kept := data[:0]
@@ -137,6 +143,7 @@ func decodeArchived(archived *catalogv1.ArchivedRollout, without ...protoreflect
 		}
 		rest = rest[n:]
 	}
+
 	if err == nil {
 		err = proto.Unmarshal(kept, rollout)
 	}
@@ -146,8 +153,9 @@ func decodeArchived(archived *catalogv1.ArchivedRollout, without ...protoreflect
 	return rollout, nil
 }
 
-// compactRollout returns a copy of a rollout without what compresses badly: what follows from the plan or from the group before,
-// and parts of seconds.
+// compactRollout returns a copy of a rollout without the data that compresses badly. It clears the fields of
+// each group that follow from the plan or from the previous group, the version in which the group last moved,
+// and the fractions of seconds.
 func compactRollout(r *catalogv1.Rollout) *catalogv1.Rollout {
 	r = proto.CloneOf(r)
 	for i, g := range slices.Backward(r.GetGroups()) {
@@ -157,6 +165,7 @@ func compactRollout(r *catalogv1.Rollout) *catalogv1.Rollout {
 		g.Group = ""
 		g.Wave = 0
 		g.Moved = 0
+
 		if g.Waited != nil {
 			g.Waited.Nanos = 0
 		}
@@ -173,8 +182,10 @@ func compactRollout(r *catalogv1.Rollout) *catalogv1.Rollout {
 	return r
 }
 
-// expandRollout adds what compact has left out. An archived rollout may have it: the first ones were stored whole.
+// expandRollout restores the fields that compactRollout has cleared and that follow from the plan or from the
+// previous group. They may be set already, since the first archived rollouts were stored without compaction.
 func expandRollout(r *catalogv1.Rollout) {
+	// The groups of a rollout are in the same order as the groups of its plan.
 	next := 0
 	for i, w := range r.GetPlan().GetWaves() {
 		for _, path := range w.Groups {
@@ -195,7 +206,8 @@ func expandRollout(r *catalogv1.Rollout) {
 // Archived returns the archived rollouts, ordered by their end.
 func (s *Snapshot) Archived() []*catalogv1.ArchivedRollout { return s.archived }
 
-// FindRollout returns a rollout, also if it is archived; nil if it is not kept.
+// FindRollout returns the rollout with an ID, even if it is archived. It returns nil if the catalog does not
+// have that rollout.
 func (s *Snapshot) FindRollout(id string) (*catalogv1.Rollout, error) {
 	if r := s.rollout(id); r != nil {
 		return r, nil
@@ -207,12 +219,13 @@ func (s *Snapshot) FindRollout(id string) (*catalogv1.Rollout, error) {
 	return Unarchive(s.archived[i])
 }
 
-// archivedIndex returns the index of an archived rollout, or -1.
+// archivedIndex returns the index of a rollout in the archive, or -1 if it is not there.
 func (s *state) archivedIndex(id string) int {
 	return slices.IndexFunc(s.archived, func(a *catalogv1.ArchivedRollout) bool { return a.Id == id })
 }
 
-// archive stores the archived form of a rollout in place of the whole one. A restore brings only the archived form.
+// archive replaces a rollout with its archived form. During a restore it only adds the archived form, since
+// the saved catalog has no other.
 func (m *Machine) archive(archived *catalogv1.ArchivedRollout) *Refusal {
 	switch {
 	case m.level < feature.RolloutArchive:
@@ -225,6 +238,7 @@ func (m *Machine) archive(archived *catalogv1.ArchivedRollout) *Refusal {
 	if err := validateArchived(archived); err != nil {
 		return err
 	}
+
 	rollout := m.rollout(archived.Id)
 	if rollout != nil && !(Ended(rollout) && rollout.Settled) {
 		return refuse(ErrInvalid, "rollout %s is %s, and can still change", rollout.Id, rollout.Phase)
@@ -234,11 +248,15 @@ func (m *Machine) archive(archived *catalogv1.ArchivedRollout) *Refusal {
 			rollout = saved
 		}
 	}
+
 	m.keepUndone(rollout)
 	m.rollouts.Delete(&catalogv1.Rollout{Id: archived.Id})
+
 	kept := append(slices.Clone(m.archived), archived)
 	slices.SortFunc(kept, compareArchived)
 	kept = lastArchived(kept, maxArchiveBytes)
+
+	// Drop the rollouts that ended too long ago.
 	expired := 0
 	for expired < len(kept) && m.clock.Sub(kept[expired].Ended.AsTime()) > archiveRetention {
 		expired++
@@ -247,7 +265,7 @@ func (m *Machine) archive(archived *catalogv1.ArchivedRollout) *Refusal {
 	return nil
 }
 
-// lastArchived returns the last rollouts of a list that have at most size bytes.
+// lastArchived returns the longest suffix of list whose rollouts have at most size bytes together.
 func lastArchived(list []*catalogv1.ArchivedRollout, size int) []*catalogv1.ArchivedRollout {
 	for i, x := range slices.Backward(list) {
 		size -= len(x.Data)
@@ -280,6 +298,7 @@ func validateArchived(list ...*catalogv1.ArchivedRollout) *Refusal {
 		}
 		size += len(a.Data)
 	}
+
 	if size > maxArchiveBytes {
 		return refuse(ErrInvalid, "archived rollouts of %d bytes, at most %d are stored", size, maxArchiveBytes)
 	}

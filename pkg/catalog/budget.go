@@ -13,17 +13,20 @@ import (
 const (
 	// MaxRateOverride is the longest time for which a group can override its budget.
 	MaxRateOverride = 7 * 24 * time.Hour
-	// WaitsForBudget begins the reason of a group in a rollout whose content a budget stops. Headquarters' root
-	// observes that only from feature.Lifecycle on. Below feature level 6, these words stop the group's deadline.
+	// WaitsForBudget is the prefix of a group's reason in a rollout while a budget stops its content. The
+	// leader of headquarters observes this state only from feature.Lifecycle on. Below feature level 6, this
+	// prefix is what stops the group's deadline.
 	WaitsForBudget = "waits for a budget: "
-	// MaxBudgetBytes bounds the budgets, so that they leave room in the access table for roles and revocations.
+	// MaxBudgetBytes is the maximum size of all budgets. It leaves room in the access table for roles and
+	// revocations.
 	MaxBudgetBytes = maxAccessBytes / 4
 	// maxPeriods bounds a schedule.
 	maxPeriods    = 64
 	minutesPerDay = 24 * 60
 )
 
-// setBudgets replaces the budgets. They are a part of the access table, which takes them to all groups.
+// setBudgets replaces the budgets, which limit the bandwidth of links. They are stored in the access table,
+// since that is sent to all groups.
 func (m *Machine) setBudgets(list []*catalogv1.Budget, actor string) *Refusal {
 	next := proto.CloneOf(&catalogv1.SetBudgets{Budgets: list})
 	switch {
@@ -37,6 +40,7 @@ func (m *Machine) setBudgets(list []*catalogv1.Budget, actor string) *Refusal {
 		return refuse(ErrInvalid, "budgets of %d bytes, at most %d are kept: select groups by patterns or labels",
 			proto.Size(next), MaxBudgetBytes)
 	}
+
 	seen := map[string]bool{}
 	for _, b := range next.Budgets {
 		if b.GetName() == "" || seen[b.Name] {
@@ -47,11 +51,12 @@ func (m *Machine) setBudgets(list []*catalogv1.Budget, actor string) *Refusal {
 			return err
 		}
 	}
+
 	return m.changeAccess(actor, func(a *catalogv1.Access) { a.Budgets = next.Budgets })
 }
 
-// validateBudget checks a budget at headquarters. Other groups store budgets unchecked, since their older members
-// do, and all members must decide alike.
+// validateBudget checks a budget at headquarters. Other groups store budgets without a check, since their
+// older members can't check them, and all members must decide alike.
 func validateBudget(b *catalogv1.Budget) *Refusal {
 	where := "budget " + quote(b.Name)
 	if err := validateText(b.Name, b.Timezone); err != nil {
@@ -60,6 +65,7 @@ func validateBudget(b *catalogv1.Budget) *Refusal {
 	if err := validatePatterns(where, b.Groups); err != nil {
 		return err
 	}
+
 	if len(b.Link) > maxPeriods || len(b.Children) > maxPeriods {
 		return refuse(ErrInvalid, "%s: a schedule has more than %d periods", where, maxPeriods)
 	}
@@ -71,7 +77,8 @@ func validateBudget(b *catalogv1.Budget) *Refusal {
 	return validateLabels(b.MatchLabels)
 }
 
-// setRateOverride replaces the budget of this group's link for some time. nil ends the override.
+// setRateOverride replaces the budget of this group's link for a limited time. If override is nil, it ends the
+// current override.
 func (m *Machine) setRateOverride(override *catalogv1.RateOverride) *Refusal {
 	switch {
 	case m.level < feature.Lifecycle:
@@ -84,6 +91,7 @@ func (m *Machine) setRateOverride(override *catalogv1.RateOverride) *Refusal {
 		m.rateOverride = nil
 		return nil
 	}
+
 	if err := validateRateOverride(override); err != nil {
 		return err
 	}
@@ -94,6 +102,7 @@ func (m *Machine) setRateOverride(override *catalogv1.RateOverride) *Refusal {
 		return refuse(ErrInvalid, "an override until %s: at most %d days are allowed; for longer, change the budget "+
 			"at headquarters", formatTime(until), MaxRateOverride/(24*time.Hour))
 	}
+
 	m.rateOverride = proto.CloneOf(override)
 	return nil
 }
@@ -112,5 +121,6 @@ func validateRateOverride(o *catalogv1.RateOverride) *Refusal {
 // Budgets returns the budgets of all links, in the order in which they are tried.
 func (s *Snapshot) Budgets() []*catalogv1.Budget { return s.access.GetBudgets() }
 
-// RateOverride returns the override of this group's budget, even if it has ended; nil if there is none.
+// RateOverride returns the override of this group's budget, even if it has ended. It returns nil if there is
+// none.
 func (s *Snapshot) RateOverride() *catalogv1.RateOverride { return s.rateOverride }
