@@ -50,15 +50,20 @@ func (m *Machine) setAccess(set *catalogv1.SetAccess, actor string) *Refusal {
 	}
 
 	if m.isHeadquarters {
-		if expected := set.GetExpect(); expected != 0 && expected != m.access.GetVersion() {
+		expected := set.GetExpect()
+		if expected != 0 && expected != m.access.GetVersion() {
 			return refuse(ErrConflict, "the access table is at version %d, and version %d was expected",
 				m.access.GetVersion(), expected)
 		}
+
 		next.Version = m.access.GetVersion() + 1
 		next.Epoch = m.position.GetEpoch()
-		next.ChangedBy, next.ChangedAt = actor, m.now()
-		next.Signature = nil // it is signed when it is sent
-		// These have changes of their own. Only a restored catalog brings revocations.
+		next.ChangedBy = actor
+		next.ChangedAt = m.now()
+		next.Signature = nil // The table is signed when it is sent.
+
+		// Other kinds of changes set the following fields, so they keep their values. The exception is the first
+		// table of a restored catalog, which may bring its revocations.
 		next.Authority = m.access.GetAuthority()
 		if m.access.GetDecided() || len(next.Revocations) == 0 {
 			next.Revocations = m.access.GetRevocations()
@@ -86,7 +91,8 @@ func (m *Machine) setAccess(set *catalogv1.SetAccess, actor string) *Refusal {
 	if err := validateAccess(next); err != nil {
 		return err
 	}
-	if m.isHeadquarters && m.access.GetDecided() && sameAccess(m.access, next) || proto.Equal(m.access, next) {
+	hasSameRules := m.isHeadquarters && m.access.GetDecided() && sameAccess(m.access, next)
+	if hasSameRules || proto.Equal(m.access, next) {
 		return refuse(ErrUnchanged, "this table already applies")
 	}
 
@@ -104,8 +110,10 @@ func AccessChanges(stored, next *catalogv1.Access) []*catalogv1.Change {
 	tables := []*catalogv1.Access{{}}
 	if next != nil {
 		tables[0] = proto.CloneOf(next)
+
+		// Other kinds of changes set these fields. Older members would store them as they come.
 		tables[0].Budgets = nil
-		tables[0].GroupConfigs = nil // older members would keep them
+		tables[0].GroupConfigs = nil
 		tables[0].Pull = nil
 		tables[0].PullHashes = nil
 	}
@@ -208,11 +216,13 @@ func NewerAccess(received, stored *catalogv1.Access) bool {
 func Granted(table *catalogv1.Access, group string) *catalogv1.Subscription {
 	groups := pattern.Groups(grouppath.Headquarters(group))
 	literal := grantedWith(table, group, func(p string) []string { return []string{p} })
-	if !slices.ContainsFunc(table.GetGrants(), func(g *catalogv1.Grant) bool {
-		return slices.ContainsFunc(g.GetGroups(), func(p string) bool { return groups.Check(p) != nil })
-	}) {
+	isInvalid := func(p string) bool { return groups.Check(p) != nil }
+	hasInvalidPattern := func(g *catalogv1.Grant) bool { return slices.ContainsFunc(g.GetGroups(), isInvalid) }
+	if !slices.ContainsFunc(table.GetGrants(), hasInvalidPattern) {
 		return literal
 	}
+
+	// The group gets only the repositories that both the literal and the intended patterns allow.
 	intended := grantedWith(table, group, groups.Meant)
 	if literal == nil || intended == nil {
 		return cmp.Or(literal, intended)
@@ -233,9 +243,10 @@ func Granted(table *catalogv1.Access, group string) *catalogv1.Subscription {
 // patterns that are matched.
 func grantedWith(table *catalogv1.Access, group string, interpret func(string) []string) *catalogv1.Subscription {
 	for path := group; path != ""; path = grouppath.Parent(path) {
+		matchesPath := func(p string) bool { return MatchPatterns(interpret(p), nil, path) }
 		var allowed *catalogv1.Subscription
 		for _, g := range table.GetGrants() {
-			if slices.ContainsFunc(g.GetGroups(), func(p string) bool { return MatchPatterns(interpret(p), nil, path) }) {
+			if slices.ContainsFunc(g.GetGroups(), matchesPath) {
 				if allowed == nil {
 					allowed = &catalogv1.Subscription{}
 				}

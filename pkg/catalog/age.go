@@ -22,17 +22,24 @@ import (
 // change their order. Records without that field follow, ordered by revision.
 func CompareAge(a, b *catalogv1.Record) int { return AgeOf(a).Compare(AgeOf(b)) }
 
-// Age is what CompareAge reads of a record.
+// Age contains the fields of a record that CompareAge compares.
 type Age struct {
-	Tag          string
-	Revision     uint64
-	orderedAt    time.Time
-	hasOrderedAt bool // it has ordered_at
+	Tag      string
+	Revision uint64
+	// orderedAt is the result of OrderedAt.
+	orderedAt time.Time
+	// hasOrderedAt is true if the record has the field ordered_at.
+	hasOrderedAt bool
 }
 
 // AgeOf returns the age of a record.
 func AgeOf(rec *catalogv1.Record) Age {
-	return Age{rec.GetTag(), rec.GetRevision(), OrderedAt(rec), rec.GetLifecycle().GetOrderedAt() != nil}
+	return Age{
+		Tag:          rec.GetTag(),
+		Revision:     rec.GetRevision(),
+		orderedAt:    OrderedAt(rec),
+		hasOrderedAt: rec.GetLifecycle().GetOrderedAt() != nil,
+	}
 }
 
 // Compare orders ages in the same way as CompareAge orders records: the newest first.
@@ -81,8 +88,10 @@ func (e *edit) keepOrder(stored, rec *catalogv1.Record) {
 // since that is like a push. A rollout that brings an image of the record to more groups does not change the
 // order.
 func (e *edit) orderPromotion(rec *catalogv1.Record, item *catalogv1.RolloutItem) {
-	hasImage := slices.ContainsFunc(Content(rec), func(t Target) bool { return sameTarget(t.Descriptor, item.Target) })
-	if !hasImage && (item.SourceRepository != item.Repository || item.SourceTag != item.Tag) {
+	isItemTarget := func(t Target) bool { return sameTarget(t.Descriptor, item.Target) }
+	hasImage := slices.ContainsFunc(Content(rec), isItemTarget)
+	isFromOtherRef := item.SourceRepository != item.Repository || item.SourceTag != item.Tag
+	if !hasImage && isFromOtherRef {
 		e.setOrderedAt(rec, e.now())
 	}
 }
@@ -95,7 +104,10 @@ func IsRelease(tag string) bool { return SignedDigest(tag) == "" && PinnedDigest
 func (s *Snapshot) Releases(repo string) iter.Seq[*catalogv1.Record] {
 	return func(yield func(*catalogv1.Record) bool) {
 		for rec := range s.Repository(repo) {
-			if !Tombstone(rec) && IsRelease(rec.Tag) && !yield(rec) {
+			if Tombstone(rec) || !IsRelease(rec.Tag) {
+				continue
+			}
+			if !yield(rec) {
 				return
 			}
 		}

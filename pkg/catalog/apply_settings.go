@@ -27,7 +27,9 @@ func (m *Machine) applySettings(set *catalogv1.ApplySettings, actor string) *Ref
 		!bytes.Equal(set.GetPlansSum(), plansSum(m.plans)):
 		return refuse(ErrConflict, "the settings have changed since they were read")
 	}
-	before := m.state // settings are replaced, never modified
+
+	// A shallow copy is enough to undo the changes, since they replace settings and never modify them.
+	before := m.state
 	for _, c := range set.GetChanges() {
 		if err := m.changeSetting(c, actor); err != nil {
 			m.state = before
@@ -67,9 +69,12 @@ func plansSum(plans []*catalogv1.StoredPlan) []byte {
 
 // SettingsDraft collects changes of the settings in a snapshot. It is not safe for concurrent use.
 type SettingsDraft struct {
-	base    *Snapshot
-	actor   string
-	machine Machine // it shares the trees of base, which no change of settings touches
+	// base is the snapshot from which the draft started.
+	base  *Snapshot
+	actor string
+	// machine has the state with the changes so far. It shares its trees with base, which is safe because no
+	// change of settings modifies them.
+	machine Machine
 	changes []*catalogv1.Change
 }
 
@@ -82,7 +87,8 @@ func (s *Snapshot) DraftSettings(actor string) *SettingsDraft {
 // Add adds a change to the draft. If the machine would refuse the change, Add returns that *Refusal. A change
 // that has no effect is left out, without an error.
 func (d *SettingsDraft) Add(c *catalogv1.Change) error {
-	switch err := d.machine.changeSetting(c, d.actor); {
+	err := d.machine.changeSetting(c, d.actor)
+	switch {
 	case err == nil:
 		d.changes = append(d.changes, c)
 	case !errors.Is(err, ErrUnchanged):
@@ -108,10 +114,12 @@ func (d *SettingsDraft) Proposal() []*catalogv1.Change {
 	if len(d.changes) == 0 || d.base.groupLevel < feature.ApplySettings {
 		return d.changes
 	}
-	return []*catalogv1.Change{{Kind: &catalogv1.Change_ApplySettings{ApplySettings: &catalogv1.ApplySettings{
+
+	apply := &catalogv1.ApplySettings{
 		Changes:       d.changes,
 		AccessVersion: d.base.access.GetVersion(),
 		Policies:      d.base.policies,
 		PlansSum:      plansSum(d.base.plans),
-	}}}}
+	}
+	return []*catalogv1.Change{{Kind: &catalogv1.Change_ApplySettings{ApplySettings: apply}}}
 }

@@ -37,13 +37,17 @@ func (m *Machine) refuseUnapproved(rollout *catalogv1.Rollout) *Refusal {
 // gate comes before it. It returns nil if there is no such wave. A wave for headquarters alone needs no
 // approval, since headquarters serves a push at once anyway.
 func firstUnapprovedWave(p *catalogv1.Plan) *catalogv1.Wave {
-	isApproval := func(g *catalogv1.Gate) bool { return g.GetApproval() != nil }
-	mayBeBelowHeadquarters := func(path string) bool { return strings.ContainsAny(path, "/*?[{") } // or a pattern that may match such a path
+	// The path of a group below headquarters contains a slash, and a pattern with a wildcard may match such a path.
+	mayBeBelowHeadquarters := func(path string) bool { return strings.ContainsAny(path, "/*?[{") }
+
 	for _, w := range p.GetWaves() {
 		if slices.ContainsFunc(w.Before, isApproval) {
 			return nil
 		}
-		if slices.ContainsFunc(w.Groups, mayBeBelowHeadquarters) || slices.ContainsFunc(w.Patterns, mayBeBelowHeadquarters) || len(w.MatchLabels) > 0 {
+		mayReleaseBelow := slices.ContainsFunc(w.Groups, mayBeBelowHeadquarters) ||
+			slices.ContainsFunc(w.Patterns, mayBeBelowHeadquarters) ||
+			len(w.MatchLabels) > 0
+		if mayReleaseBelow {
 			return w
 		}
 		if slices.ContainsFunc(w.After, isApproval) {
@@ -52,6 +56,8 @@ func firstUnapprovedWave(p *catalogv1.Plan) *catalogv1.Wave {
 	}
 	return nil
 }
+
+func isApproval(g *catalogv1.Gate) bool { return g.GetApproval() != nil }
 
 // Withholds returns the policy that keeps a release from the groups that join later, or nil if no policy does.
 //
@@ -64,9 +70,7 @@ func (s *Snapshot) Withholds(p *catalogv1.Plan, items []*catalogv1.RolloutItem) 
 
 func (s *state) withholds(p *catalogv1.Plan, items []*catalogv1.RolloutItem) *catalogv1.Policy {
 	for _, w := range p.GetWaves() {
-		if len(w.GetGroups()) != 1 || grouppath.Parent(w.GetGroups()[0]) != "" || len(w.GetMatchLabels()) > 0 ||
-			slices.ContainsFunc(w.GetPatterns(), func(pattern string) bool { return pattern != w.GetGroups()[0] }) ||
-			slices.ContainsFunc(w.GetBefore(), func(g *catalogv1.Gate) bool { return g.GetApproval() != nil }) {
+		if !isOnlyForHeadquarters(w) || slices.ContainsFunc(w.GetBefore(), isApproval) {
 			return nil
 		}
 	}
@@ -77,4 +81,14 @@ func (s *state) withholds(p *catalogv1.Plan, items []*catalogv1.RolloutItem) *ca
 		}
 	}
 	return nil
+}
+
+// isOnlyForHeadquarters reports whether a wave names headquarters, and can't select any other group.
+func isOnlyForHeadquarters(w *catalogv1.Wave) bool {
+	if len(w.GetGroups()) != 1 || len(w.GetMatchLabels()) > 0 {
+		return false
+	}
+	group := w.GetGroups()[0]
+	isOtherPattern := func(pattern string) bool { return pattern != group }
+	return grouppath.Parent(group) == "" && !slices.ContainsFunc(w.GetPatterns(), isOtherPattern)
 }

@@ -19,19 +19,26 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// Headquarters moves old rollouts into an archive, where they are compressed. The leader chooses them with
+// Archivable, compresses them with Archive and proposes the result, so that all members store the same bytes.
+
 const (
+	// archiveRetention is how long a rollout stays in the archive after its end.
 	archiveRetention = 366 * 24 * time.Hour
-	// keepUnarchived is how many ended rollouts are not archived: the last ones, which people look at.
+	// keepUnarchived is the number of most recently ended rollouts that are not archived, since people still
+	// look at them.
 	keepUnarchived = 50
-	// maxUnfinishedRollbacks is how many older ones are not archived because their rollback has left a group behind. The root
-	// keeps observing those, and status names their groups.
+	// maxUnfinishedRollbacks is the maximum number of older rollouts that are not archived because their rollback
+	// has left a group behind. The leader keeps observing them, and the status names their groups.
 	maxUnfinishedRollbacks = 32
-	// maxArchivedRolloutBytes bounds one archived rollout, and maxArchiveBytes all of them, in bytes. The oldest are dropped if there
-	// are more. maxSavedArchiveBytes bounds those in a saved catalog: they are in its header.
+
+	// maxArchivedRolloutBytes is the maximum size of one compressed rollout.
 	maxArchivedRolloutBytes = 256 << 10
-	maxArchiveBytes         = 32 << 20
-	maxSavedArchiveBytes    = 8 << 20
-	// maxUnpackedRolloutBytes bounds a rollout when it is unpacked.
+	// maxArchiveBytes is the maximum size of the archive. If it grows larger, the oldest rollouts are dropped.
+	maxArchiveBytes = 32 << 20
+	// maxSavedArchiveBytes is the maximum size of the archive in a saved catalog, which has it in its header.
+	maxSavedArchiveBytes = 8 << 20
+	// maxUnpackedRolloutBytes is the maximum size of an archived rollout after it is decompressed.
 	maxUnpackedRolloutBytes = MaxItem
 )
 
@@ -40,8 +47,10 @@ func (s *Snapshot) Archivable() (out []*catalogv1.Rollout) {
 	if s.groupLevel < feature.RolloutArchive {
 		return nil
 	}
+
+	// A rollout is still needed if it has taken over a ref from another rollout that can still change.
 	ended := s.endedRollouts()
-	needed := map[string]bool{} // by rollouts that lost refs to them and can still change
+	needed := map[string]bool{}
 	s.rollouts.Scan(func(r *catalogv1.Rollout) bool {
 		for _, it := range r.Items {
 			needed[it.SupersededBy] = needed[it.SupersededBy] || !r.Settled
@@ -50,7 +59,8 @@ func (s *Snapshot) Archivable() (out []*catalogv1.Rollout) {
 	})
 
 	unfinished := 0
-	for _, r := range slices.Backward(ended[:max(len(ended)-keepUnarchived, 0)]) {
+	older := ended[:max(len(ended)-keepUnarchived, 0)]
+	for _, r := range slices.Backward(older) {
 		leftBehind := func(g *catalogv1.RolloutGroup) bool {
 			stillRuns := r.Phase == RolloutRolledBack && g.Running != nil
 			return stillRuns || LeftBehind(r, g)
@@ -91,7 +101,7 @@ func Archive(r *catalogv1.Rollout) (*catalogv1.ArchivedRollout, error) {
 	}
 
 	var compressed bytes.Buffer
-	w, _ := gzip.NewWriterLevel(&compressed, gzip.BestCompression)
+	w, _ := gzip.NewWriterLevel(&compressed, gzip.BestCompression) // It fails only for an invalid level.
 	if _, err := w.Write(data); err != nil {
 		return nil, err
 	}
@@ -243,7 +253,8 @@ func (m *Machine) archive(archived *catalogv1.ArchivedRollout) *Refusal {
 	if rollout != nil && !(Ended(rollout) && rollout.Settled) {
 		return refuse(ErrInvalid, "rollout %s is %s, and can still change", rollout.Id, rollout.Phase)
 	}
-	if rollout == nil { // a restore
+	if rollout == nil {
+		// This is a restore. Decode the rollout, so that the images that it rolled back are remembered.
 		if saved, err := Unarchive(archived); err == nil && validateRollout(saved) == nil {
 			rollout = saved
 		}
@@ -284,7 +295,8 @@ func validateArchived(list ...*catalogv1.ArchivedRollout) *Refusal {
 	size := 0
 	for i, a := range list {
 		switch {
-		case a.GetId() == "" || a.Ended == nil || i > 0 && compareArchived(list[i-1], a) >= 0:
+		case a.GetId() == "" || a.Ended == nil,
+			i > 0 && compareArchived(list[i-1], a) >= 0:
 			return refuse(ErrInvalid, "archived rollout %s has no ID or no end, or is out of order", quote(a.GetId()))
 		case len(a.Data) == 0 || len(a.Data) > maxArchivedRolloutBytes:
 			return refuse(ErrInvalid, "archived rollout %s has %d bytes, and 1 to %d are stored", quote(a.Id), len(a.Data),

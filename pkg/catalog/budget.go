@@ -20,9 +20,11 @@ const (
 	// MaxBudgetBytes is the maximum size of all budgets. It leaves room in the access table for roles and
 	// revocations.
 	MaxBudgetBytes = maxAccessBytes / 4
-	// maxPeriods bounds a schedule.
-	maxPeriods    = 64
+	// maxPeriods is the maximum number of periods in a schedule.
+	maxPeriods = 64
+
 	minutesPerDay = 24 * 60
+	daysPerWeek   = 7
 )
 
 // setBudgets replaces the budgets, which limit the bandwidth of links. They are stored in the access table,
@@ -70,7 +72,9 @@ func validateBudget(b *catalogv1.Budget) *Refusal {
 		return refuse(ErrInvalid, "%s: a schedule has more than %d periods", where, maxPeriods)
 	}
 	for _, p := range slices.Concat(b.Link, b.Children) {
-		if p.GetDays() == 0 || p.Days >= 1<<7 || p.From >= minutesPerDay || p.To > minutesPerDay {
+		// Days has one bit for each day of the week. From and To count the minutes since midnight.
+		hasValidDays := p.GetDays() != 0 && p.Days < 1<<daysPerWeek
+		if !hasValidDays || p.From >= minutesPerDay || p.To > minutesPerDay {
 			return refuse(ErrInvalid, "%s: a period has no days, or times that are not in a day", where)
 		}
 	}
@@ -95,7 +99,9 @@ func (m *Machine) setRateOverride(override *catalogv1.RateOverride) *Refusal {
 	if err := validateRateOverride(override); err != nil {
 		return err
 	}
-	switch until, now := override.Until.AsTime(), m.time(); {
+	until := override.Until.AsTime()
+	now := m.time()
+	switch {
 	case !until.After(now):
 		return refuse(ErrInvalid, "an override until %s, which is past: it is %s", formatTime(until), formatTime(now))
 	case until.Sub(now) > MaxRateOverride+time.Minute: // the caller's clock may be a little ahead
