@@ -37,7 +37,7 @@ copy. Until a file is applied, everybody with a user certificate may do everythi
 		Example:           "  fanoutctl access list\n  fanoutctl access list -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				r, err := accessTable(ctx, c)
+				r, err := fetchAccess(ctx, c)
 				if err != nil {
 					return err
 				}
@@ -58,7 +58,7 @@ copy. Until a file is applied, everybody with a user certificate may do everythi
 	return cmd
 }
 
-func accessTable(ctx context.Context, c *client.Client) (*adminv1.AccessResponse, error) {
+func fetchAccess(ctx context.Context, c *client.Client) (*adminv1.AccessResponse, error) {
 	return client.Call(ctx, c.Access, &adminv1.AccessRequest{})
 }
 
@@ -85,14 +85,14 @@ machine may always do everything there, through its socket.`,
 		Example: `  fanoutctl access apply -f access.yaml`,
 	}
 	cmd.Flags().BoolVar(&req.Force, "force", false, "apply the file even if you lose the role admin, or no roles are left")
-	return a.applyKind(cmd, settings.KindAccess, "roles", func(ctx context.Context, s settings.Settings) error {
+	return a.makeApplyCommand(cmd, settings.KindAccess, "roles", func(ctx context.Context, s settings.Settings) error {
 		req.Access = s.Access
 		return a.setAccess(ctx, req)
 	})
 }
 
-// actions has what each command needs, by the method that it calls. Commands that only read need the role viewer.
-var actions = map[string]string{
+// commandMethods has what each command needs, by the method that it calls. Commands that only read need the role viewer.
+var commandMethods = map[string]string{
 	"publish":                 "Publish",
 	"unpublish":               "Unpublish",
 	"undo":                    "Undo",
@@ -156,10 +156,10 @@ var actions = map[string]string{
 	"restore --from-standby":  "CheckStandby",
 }
 
-// verbOf returns what a command needs in a group.
-func verbOf(command, group string) access.Verb {
-	method, changes := actions[command]
-	if !changes {
+// requiredVerb returns what a command needs in a group.
+func requiredVerb(command, group string) access.Verb {
+	method, isListed := commandMethods[command]
+	if !isListed {
 		return access.View
 	}
 	request := map[string]any{
@@ -199,20 +199,20 @@ for the user. The exit code is 0 if the command is allowed, and 1 if not.`,
 		Args:              args(2, 4, "a USER, a COMMAND, and at most one REF or GROUP"),
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			command, about, err := a.splitCommand(cmd.Root(), args[1:])
+			command, subject, err := a.splitCommand(cmd.Root(), args[1:])
 			if err != nil {
 				return err
 			}
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				r, err := accessTable(ctx, c)
+				resp, err := fetchAccess(ctx, c)
 				if err != nil {
 					return err
 				}
-				v, err := client.Call(ctx, c.Version, &adminv1.VersionRequest{})
+				version, err := client.Call(ctx, c.Version, &adminv1.VersionRequest{})
 				if err != nil {
 					return err
 				}
-				doc := permission(r.GetAccess(), access.Person{Name: args[0], Teams: teams}, command, about, v.GetGroup())
+				doc := checkPermission(resp.GetAccess(), access.Person{Name: args[0], Teams: teams}, command, subject, version.GetGroup())
 				if err := a.print(doc); err != nil || doc.Allowed {
 					return err
 				}
@@ -225,14 +225,14 @@ for the user. The exit code is 0 if the command is allowed, and 1 if not.`,
 }
 
 // splitCommand divides arguments into the name of a command and what it is about.
-func (a *app) splitCommand(root *cobra.Command, args []string) (command, about string, err error) {
+func (a *app) splitCommand(root *cobra.Command, args []string) (command, subject string, err error) {
 	fields := slices.Concat(strings.Fields(args[0]), args[1:])
 	found, rest, err := root.Find(fields)
 	if err != nil || found == root {
 		return "", "", wrongUsage(`there is no command "`+fields[0]+`"`, "To list the commands, run: fanoutctl help")
 	}
 	command = strings.TrimPrefix(found.CommandPath(), root.Name()+" ")
-	if len(rest) > 0 && actions[command+" "+rest[0]] != "" {
+	if len(rest) > 0 && commandMethods[command+" "+rest[0]] != "" {
 		command = command + " " + rest[0]
 		rest = rest[1:]
 	}
@@ -242,19 +242,19 @@ func (a *app) splitCommand(root *cobra.Command, args []string) (command, about s
 	return command, strings.Join(rest, ""), nil
 }
 
-// permission answers whether a person may run a command. Commands about images name a ref, the others a group.
-func permission(t *catalogv1.Access, p access.Person, command, about, group string) view.Permission {
-	act := access.Action{Verb: verbOf(command, cmp.Or(about, group)), Group: group}
+// checkPermission answers whether a person may run a command. Commands about images name a ref, the others a group.
+func checkPermission(table *catalogv1.Access, person access.Person, command, subject, agentGroup string) view.Permission {
+	action := access.Action{Verb: requiredVerb(command, cmp.Or(subject, agentGroup)), Group: agentGroup}
 	switch {
-	case about == "", command == "ca revoke user", command == "token create --user":
-	case act.Verb == access.Publish || act.Verb == access.Approve:
-		repository, _, _ := strings.Cut(about, ":")
-		act.Repositories = []string{repository}
-	case !strings.Contains(about, ":"):
-		act.Group = about
+	case subject == "", command == "ca revoke user", command == "token create --user":
+	case action.Verb == access.Publish || action.Verb == access.Approve:
+		repository, _, _ := strings.Cut(subject, ":")
+		action.Repositories = []string{repository}
+	case !strings.Contains(subject, ":"):
+		action.Group = subject
 	}
-	doc := view.Permission{SchemaVersion: view.SchemaVersion, User: p.Name, Command: command, Allowed: true}
-	if err := access.Check(t, p, act); err != nil {
+	doc := view.Permission{SchemaVersion: view.SchemaVersion, User: person.Name, Command: command, Allowed: true}
+	if err := access.Check(table, person, action); err != nil {
 		doc.Allowed = false
 		doc.Reason = err.Error()
 	}

@@ -93,14 +93,14 @@ func TestActions_NameCommands(t *testing.T) {
 		}
 	}
 	walk(root)
-	for name := range actions {
+	for name := range commandMethods {
 		if strings.Contains(name, " --") || name == "ca revoke user" {
 			continue
 		}
 		if commands[name] == nil {
 			t.Errorf("there is no command %q", name)
 		}
-		if v := verbOf(name, "hq/gd"); v == "" || v == access.View {
+		if v := requiredVerb(name, "hq/gd"); v == "" || v == access.View {
 			t.Errorf("%s needs %q", name, v)
 		}
 	}
@@ -108,7 +108,7 @@ func TestActions_NameCommands(t *testing.T) {
 		for _, c := range commands[parent].Commands() {
 			name := parent + " " + c.Name()
 			reads := map[string]bool{"list": true, "show": true, "watch": true, "report": true, "status": true, "schema": true, "can": true}[c.Name()]
-			if _, decided := actions[name]; decided == reads {
+			if _, decided := commandMethods[name]; decided == reads {
 				t.Errorf("%s: it reads: %v, and actions has it: %v", name, reads, decided)
 			}
 		}

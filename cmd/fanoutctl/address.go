@@ -12,22 +12,22 @@ import (
 // route, or else the first one. Without any it is the loopback address.
 func ownAddress() string {
 	routes, _ := os.ReadFile("/proc/net/route") // exists only on Linux
-	outside := defaultInterface(string(routes))
+	defaultName := defaultInterface(string(routes))
 	first := ""
 	interfaces, _ := net.Interfaces()
-	for _, i := range interfaces {
-		if i.Flags&net.FlagRunning == 0 { // such as the bridge of Docker without containers
+	for _, iface := range interfaces {
+		if iface.Flags&net.FlagRunning == 0 { // such as the bridge of Docker without containers
 			continue
 		}
-		addrs, _ := i.Addrs()
-		for _, a := range addrs {
-			n, ok := a.(*net.IPNet)
+		addrs, _ := iface.Addrs()
+		for _, addr := range addrs {
+			network, ok := addr.(*net.IPNet)
 			switch {
-			case !ok || !n.IP.IsGlobalUnicast():
-			case i.Name == outside:
-				return n.IP.String()
+			case !ok || !network.IP.IsGlobalUnicast():
+			case iface.Name == defaultName:
+				return network.IP.String()
 			case first == "":
-				first = n.IP.String()
+				first = network.IP.String()
 			}
 		}
 	}
@@ -45,15 +45,15 @@ func defaultInterface(table string) (name string) {
 		metric      = 6
 		mask        = 7
 	)
-	best := uint64(math.MaxUint64)
+	lowestMetric := uint64(math.MaxUint64)
 	for line := range strings.Lines(table) {
-		f := strings.Fields(line)
-		if len(f) <= mask || f[destination] != "00000000" || f[mask] != "00000000" {
+		fields := strings.Fields(line)
+		if len(fields) <= mask || fields[destination] != "00000000" || fields[mask] != "00000000" {
 			continue
 		}
-		if m, err := strconv.ParseUint(f[metric], 10, 32); err == nil && m < best {
-			name = f[0]
-			best = m
+		if m, err := strconv.ParseUint(fields[metric], 10, 32); err == nil && m < lowestMetric {
+			name = fields[0]
+			lowestMetric = m
 		}
 	}
 	return name

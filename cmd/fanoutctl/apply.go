@@ -23,7 +23,7 @@ type applyFlags struct {
 }
 
 func (a *app) applyCommand() *cobra.Command {
-	var o applyFlags
+	var opts applyFlags
 	cmd := &cobra.Command{
 		Use:   "apply -f PATH",
 		Short: "Apply the settings of the fabric from files",
@@ -43,112 +43,112 @@ their names, and a new one comes as early as that order allows.
 		Args:              noArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			files, err := a.readSettings(o)
+			files, err := a.readSettings(opts)
 			if err != nil {
 				return err
 			}
-			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error { return a.apply(ctx, c, files, o) })
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error { return a.apply(ctx, c, files, opts) })
 		},
 	}
 	f := cmd.Flags()
-	f.StringArrayVarP(&o.paths, "file", "f", nil, "file or directory, or - for stdin; may be repeated (required)")
-	f.BoolVar(&o.dryRun, "dry-run", false, "check the files and show the differences, but change nothing")
-	f.BoolVar(&o.prune, "prune", false, "delete what the files lack, of the kinds that they have")
-	f.BoolVar(&o.pruneAll, "prune-all", false, "the files are everything: delete what they lack, of all kinds except Access")
-	f.BoolVar(&o.yes, "yes", false, "do not ask before deleting")
-	f.BoolVar(&o.allowRemovals, "allow-removals", false, "approve all tags that the Group documents remove from registries")
-	f.BoolVar(&o.force, "force", false, "apply the roles even if you lose the role admin, or no roles are left")
-	require(cmd, "file")
+	f.StringArrayVarP(&opts.paths, "file", "f", nil, "file or directory, or - for stdin; may be repeated (required)")
+	f.BoolVar(&opts.dryRun, "dry-run", false, "check the files and show the differences, but change nothing")
+	f.BoolVar(&opts.prune, "prune", false, "delete what the files lack, of the kinds that they have")
+	f.BoolVar(&opts.pruneAll, "prune-all", false, "the files are everything: delete what they lack, of all kinds except Access")
+	f.BoolVar(&opts.yes, "yes", false, "do not ask before deleting")
+	f.BoolVar(&opts.allowRemovals, "allow-removals", false, "approve all tags that the Group documents remove from registries")
+	f.BoolVar(&opts.force, "force", false, "apply the roles even if you lose the role admin, or no roles are left")
+	requireFlags(cmd, "file")
 	return cmd
 }
 
-func (a *app) readSettings(o applyFlags) (settings.Settings, error) {
-	var r settings.Reader
+func (a *app) readSettings(opts applyFlags) (settings.Settings, error) {
+	var reader settings.Reader
 	var errs []error
-	for _, path := range o.paths {
-		files, err := r.Files(path, o.paths...)
+	for _, path := range opts.paths {
+		files, err := reader.Files(path, opts.paths...)
 		errs = append(errs, err)
 		for _, file := range files {
 			data, err := a.readInput(file)
 			if err == nil {
-				err = r.Add(file, data)
+				err = reader.Add(file, data)
 			}
 			errs = append(errs, err)
-			if err := r.CheckLimits(); err != nil {
-				return r.Settings, fmt.Errorf("%s: %w", file, err)
+			if err := reader.CheckLimits(); err != nil {
+				return reader.Settings, fmt.Errorf("%s: %w", file, err)
 			}
 		}
 	}
-	if o.pruneAll {
-		for _, link := range r.BrokenLinks {
+	if opts.pruneAll {
+		for _, link := range reader.BrokenLinks {
 			errs = append(errs, fmt.Errorf("%s is a broken link, and --prune-all would delete the documents behind it; "+
 				"check out its target, or remove the link", link))
 		}
 	}
 	if err := errors.Join(errs...); err != nil {
-		return r.Settings, err
-	} else if len(r.Documents()) == 0 {
-		return r.Settings, errors.New("the files have no settings; to print the current ones, run: fanoutctl get -o yaml")
+		return reader.Settings, err
+	} else if len(reader.Documents()) == 0 {
+		return reader.Settings, errors.New("the files have no settings; to print the current ones, run: fanoutctl get -o yaml")
 	}
-	return a.warnOf(r), nil
+	return a.warnAndGetSettings(reader), nil
 }
 
-// warnOf prints the warnings about some files, and returns their settings.
-func (a *app) warnOf(r settings.Reader) settings.Settings {
-	for _, w := range r.Warnings {
+// warnAndGetSettings prints the warnings about some files, and returns their settings.
+func (a *app) warnAndGetSettings(reader settings.Reader) settings.Settings {
+	for _, w := range reader.Warnings {
 		a.printWarnings([]string{w.String()})
 	}
-	return r.Settings
+	return reader.Settings
 }
 
-// applyKind completes a command that applies one file of one kind. what names its content in the help.
-func (a *app) applyKind(cmd *cobra.Command, kind, what string, send func(context.Context, settings.Settings) error) *cobra.Command {
-	file := cmd.Flags().StringP("file", "f", "", "file with the "+what+", or - for stdin (required)")
-	require(cmd, "file")
+// makeApplyCommand completes a command that applies one file of one kind. what names its content in the help.
+func (a *app) makeApplyCommand(cmd *cobra.Command, kind, contentName string, send func(context.Context, settings.Settings) error) *cobra.Command {
+	file := cmd.Flags().StringP("file", "f", "", "file with the "+contentName+", or - for stdin (required)")
+	requireFlags(cmd, "file")
 	cmd.Args = noArgs
 	cmd.ValidArgsFunction = cobra.NoFileCompletions
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		var r settings.Reader
+		var reader settings.Reader
 		data, err := a.readInput(*file)
 		if err == nil {
-			_, err = r.Parse(kind, *file, data)
+			_, err = reader.Parse(kind, *file, data)
 		}
 		if err != nil {
 			return err
 		}
-		return send(cmd.Context(), a.warnOf(r))
+		return send(cmd.Context(), a.warnAndGetSettings(reader))
 	}
 	return cmd
 }
 
-// storedSettings returns the settings that the agent has, and the name of the user.
-func storedSettings(ctx context.Context, c *client.Client) (s settings.Settings, user string, err error) {
-	if s.Budgets, err = budgets(ctx, c); err != nil {
-		return s, "", err
+// fetchSettings returns the settings that the agent has, and the name of the user.
+func fetchSettings(ctx context.Context, c *client.Client) (stored settings.Settings, user string, err error) {
+	if stored.Budgets, err = fetchBudgets(ctx, c); err != nil {
+		return stored, "", err
 	}
-	if s.Policies, err = policies(ctx, c); err != nil {
-		return s, "", err
+	if stored.Policies, err = fetchPolicies(ctx, c); err != nil {
+		return stored, "", err
 	}
-	list, err := plans(ctx, c)
+	storedPlans, err := fetchPlans(ctx, c)
 	if err != nil {
-		return s, "", err
+		return stored, "", err
 	}
 	groups, err := client.Call(ctx, c.GroupConfigs, &adminv1.GroupConfigsRequest{})
 	if err != nil && status.Code(err) != codes.Unimplemented { // an older agent has none
-		return s, "", err
+		return stored, "", err
 	}
-	s.Groups = groups.GetConfigs().GetConfigs()
-	s.RemovalsAllowed = groups.GetConfigs().GetAllowRemovals()
-	table, err := accessTable(ctx, c)
-	s.Plans = settings.StoredPlans(list)
-	s.Access = table.GetAccess()
-	return s, table.GetCaller(), err
+	stored.Groups = groups.GetConfigs().GetConfigs()
+	stored.RemovalsAllowed = groups.GetConfigs().GetAllowRemovals()
+	table, err := fetchAccess(ctx, c)
+	stored.Plans = settings.StoredPlans(storedPlans)
+	stored.Access = table.GetAccess()
+	return stored, table.GetCaller(), err
 }
 
 // applyFunc is the method ApplySettings, or its substitute for an older headquarters.
 type applyFunc func(*adminv1.ApplySettingsRequest) (*adminv1.ApplySettingsResponse, error)
 
-func (a *app) apply(ctx context.Context, c *client.Client, files settings.Settings, o applyFlags) error {
+func (a *app) apply(ctx context.Context, c *client.Client, files settings.Settings, opts applyFlags) error {
 	call := func(req *adminv1.ApplySettingsRequest) (*adminv1.ApplySettingsResponse, error) {
 		resp, err := client.Call(ctx, c.ApplySettings, req)
 		if status.Code(err) == codes.Unimplemented {
@@ -157,7 +157,7 @@ func (a *app) apply(ctx context.Context, c *client.Client, files settings.Settin
 		return resp, err
 	}
 	for {
-		if err := a.applyOnce(ctx, call, files, o); status.Code(err) != codes.Aborted {
+		if err := a.applyOnce(ctx, call, files, opts); status.Code(err) != codes.Aborted {
 			return err
 		}
 		fmt.Fprintln(a.stderr, "Somebody has changed the settings meanwhile. Comparing the files with them again.")
@@ -166,35 +166,35 @@ func (a *app) apply(ctx context.Context, c *client.Client, files settings.Settin
 
 // applyOnce makes a dry run, asks if it must, and applies the files. Without --yes, it must delete only what the dry
 // run has shown. So a command that can delete returns the code Aborted if the settings have changed since then.
-func (a *app) applyOnce(ctx context.Context, call applyFunc, files settings.Settings, o applyFlags) error {
+func (a *app) applyOnce(ctx context.Context, call applyFunc, files settings.Settings, opts applyFlags) error {
 	req := files.Request()
-	req.Prune = o.prune
-	req.PruneAll = o.pruneAll
-	req.AllowRemovals = o.allowRemovals
-	req.Force = o.force
+	req.Prune = opts.prune
+	req.PruneAll = opts.pruneAll
+	req.AllowRemovals = opts.allowRemovals
+	req.Force = opts.force
 	req.DryRun = true
 	preview, err := call(req)
 	if err != nil {
 		return err
 	}
-	if o.allowRemovals && changesGroups(preview) {
+	if opts.allowRemovals && changesGroups(preview) {
 		a.printWarnings([]string{"--allow-removals approves all that the changed Group documents remove, even a live release; " +
 			"do not keep this flag in a pipeline, where it approves every mistake"})
 	}
-	if o.dryRun || !changesSettings(preview) {
+	if opts.dryRun || !changesSettings(preview) {
 		a.printWarnings(preview.GetWarnings())
-		return a.print(view.AppliedOf(preview, o.dryRun))
+		return a.print(view.AppliedOf(preview, opts.dryRun))
 	}
 
-	deletes := slices.ContainsFunc(preview.GetChanges(), func(c *adminv1.SettingChange) bool {
+	hasDeletions := slices.ContainsFunc(preview.GetChanges(), func(c *adminv1.SettingChange) bool {
 		return c.GetAction() == view.SettingDeleted
 	})
-	mayDelete := deletes || o.prune || o.pruneAll
-	if mayDelete && !o.yes {
+	mayDelete := hasDeletions || opts.prune || opts.pruneAll
+	if mayDelete && !opts.yes {
 		req.Expect = preview.GetChecksum()
 	}
 	var displayed []string
-	if deletes && !o.yes {
+	if hasDeletions && !opts.yes {
 		if err := a.confirmApply(ctx, preview); err != nil {
 			return err
 		}

@@ -21,7 +21,7 @@ import (
 func (a *app) applyByKind(
 	ctx context.Context, c *client.Client, req *adminv1.ApplySettingsRequest,
 ) (*adminv1.ApplySettingsResponse, error) {
-	stored, user, err := storedSettings(ctx, c)
+	stored, user, err := fetchSettings(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -33,8 +33,8 @@ func (a *app) applyByKind(
 		return nil, status.Error(codes.FailedPrecondition, "settings that require a login for pulls can't be stored yet: "+
 			"upgrade all members of headquarters first")
 	}
-	admin := access.Check(stored.Access, access.Person{Name: user}, access.Action{Verb: access.Administer}) == nil
-	if merged.Requests.Access != nil && req.GetDryRun() && !admin { // a viewer has no role admin to lose
+	isAdmin := access.Check(stored.Access, access.Person{Name: user}, access.Action{Verb: access.Administer}) == nil
+	if merged.Requests.Access != nil && req.GetDryRun() && !isAdmin { // a viewer has no role admin to lose
 		merged.Requests.Access.Force = true
 	}
 	checked, err := client.Call(ctx, c.CheckSettings, merged.Requests)
@@ -50,15 +50,15 @@ func (a *app) applyByKind(
 	if !merged.SetsGroups {
 		merged.Requests.Groups = nil
 	}
-	err = a.send(ctx, c, merged.Requests)
+	err = a.sendByKind(ctx, c, merged.Requests)
 	if err != nil && status.Code(err) != codes.PermissionDenied { // all changes need the same role
 		fmt.Fprintln(a.stderr, "Some changes may have been made. The same command makes the rest.")
 	}
 	return resp, err
 }
 
-// send makes the requests in the order of settings.Kinds. It prints the warnings that the check does not have.
-func (a *app) send(ctx context.Context, c *client.Client, req *adminv1.CheckSettingsRequest) error {
+// sendByKind makes the requests in the order of settings.Kinds. It prints the warnings that the check does not have.
+func (a *app) sendByKind(ctx context.Context, c *client.Client, req *adminv1.CheckSettingsRequest) error {
 	if req.GetBudgets() != nil {
 		if _, err := client.Call(ctx, c.SetBudgets, req.GetBudgets()); err != nil {
 			return err
@@ -71,8 +71,8 @@ func (a *app) send(ctx context.Context, c *client.Client, req *adminv1.CheckSett
 			return err
 		}
 	}
-	for _, one := range req.GetPlans() {
-		if _, err := client.Call(ctx, c.SetPlan, one); err != nil {
+	for _, planReq := range req.GetPlans() {
+		if _, err := client.Call(ctx, c.SetPlan, planReq); err != nil {
 			return err
 		}
 	}

@@ -28,7 +28,7 @@ see "fanoutctl events". The command needs the role operator.`,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if since != "" {
-				at, err := past(since, time.Now())
+				at, err := parseSinceFlag(since, time.Now())
 				if err != nil {
 					return err
 				}
@@ -61,8 +61,8 @@ see "fanoutctl events". The command needs the role operator.`,
 	return cmd
 }
 
-// past parses an RFC 3339 time or a duration before now.
-func past(text string, now time.Time) (time.Time, error) {
+// parseSinceFlag parses an RFC 3339 time or a duration before now.
+func parseSinceFlag(text string, now time.Time) (time.Time, error) {
 	if d, err := duration.Parse(text); err == nil && d >= 0 {
 		return now.Add(-d), nil
 	}

@@ -42,20 +42,20 @@ user. To restore, run "fanoutctl restore FILE" on the new machine, start the age
 	return cmd
 }
 
-func (a *app) backUp(ctx context.Context, config, name string) error {
-	const where = "Run the command on a machine of headquarters, as root or as the agent's user. --config names the agent's file."
+func (a *app) backUp(ctx context.Context, configFile, name string) error {
+	const whereHint = "Run the command on a machine of headquarters, as root or as the agent's user. --config names the agent's file."
 	if name == "-" && screen.Keyboard(a.stdout) {
 		return wrongUsage("a backup is not written to a terminal", `Add "> FILE". With kubectl exec, leave out -t.`)
 	}
-	contents, err := backup.List(config, os.LookupEnv)
+	contents, err := backup.List(configFile, os.LookupEnv)
 	if err != nil {
-		return &advice.Problem{What: err.Error(), Hint: where, Err: err}
+		return &advice.Problem{What: err.Error(), Hint: whereHint, Err: err}
 	}
 	cfg := contents.Config
 	socket := "unix:" + cfg.Fabric.Socket
 	switch path, _ := filepath.Abs(name); {
 	case !cfg.Headquarters():
-		return &advice.Problem{What: cfg.Group + " is not headquarters, and gets its catalog from its parent", Hint: where}
+		return &advice.Problem{What: cfg.Group + " is not headquarters, and gets its catalog from its parent", Hint: whereHint}
 	case cfg.Raft.Standby:
 		return &advice.Problem{
 			What: cfg.Site + " is a standby, whose configuration can't run a headquarters",
@@ -79,14 +79,14 @@ func (a *app) backUp(ctx context.Context, config, name string) error {
 func (a *app) writeBackup(ctx context.Context, contents *backup.Contents, name string) error {
 	cfg := contents.Config
 	toStdout := name == "-"
-	temp, done, err := tempCatalog(cfg.DataDir) // an archive needs the size of the catalog before its content
+	temp, cleanUp, err := createTempCatalog(cfg.DataDir) // an archive needs the size of the catalog before its content
 	if err != nil {
 		return err
 	}
-	defer done()
+	defer cleanUp()
 	var saved *checkedCatalog
 	if err := a.withClient(ctx, func(ctx context.Context, c *client.Client) (err error) {
-		saved, err = a.download(ctx, c, temp)
+		saved, err = a.downloadCatalog(ctx, c, temp)
 		return err
 	}); err != nil {
 		return err

@@ -37,7 +37,7 @@ a group applies.`,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				list, err := budgets(ctx, c)
+				list, err := fetchBudgets(ctx, c)
 				if err != nil {
 					return err
 				}
@@ -51,14 +51,14 @@ a group applies.`,
 have no limit.`,
 		Example:           "  fanoutctl budget delete offices",
 		Args:              args(1, unlimitedArgs, "at least one NAME"),
-		ValidArgsFunction: completeNames(a, budgets),
+		ValidArgsFunction: completeSettingNames(a, fetchBudgets),
 		RunE: func(cmd *cobra.Command, names []string) error {
 			return a.setBudgets(cmd.Context(), &adminv1.SetBudgetsRequest{Upsert: true, Remove: names})
 		},
 	}, a.budgetOverrideCommand(), a.schemaCommand("budget", "a budget", schemas.Budget))
 }
 
-func budgets(ctx context.Context, c *client.Client) ([]*catalogv1.Budget, error) {
+func fetchBudgets(ctx context.Context, c *client.Client) ([]*catalogv1.Budget, error) {
 	r, err := client.Call(ctx, c.Budgets, &adminv1.BudgetsRequest{})
 	return r.GetBudgets(), err
 }
@@ -87,14 +87,14 @@ that are running. The command refuses a budget that could never apply.`,
   fanoutctl budget apply -f budgets.yaml --prune`,
 	}
 	cmd.Flags().BoolVar(&prune, "prune", false, "delete all budgets that are not in the file")
-	return a.applyKind(cmd, settings.KindBudget, "budgets", func(ctx context.Context, s settings.Settings) error {
+	return a.makeApplyCommand(cmd, settings.KindBudget, "budgets", func(ctx context.Context, s settings.Settings) error {
 		return a.setBudgets(ctx, &adminv1.SetBudgetsRequest{Budgets: s.Budgets, Upsert: !prune})
 	})
 }
 
 func (a *app) budgetOverrideCommand() *cobra.Command {
 	var rate, reason string
-	var lasts time.Duration
+	var period time.Duration
 	var end bool
 	cmd := &cobra.Command{
 		Use:   "override GROUP --rate RATE --for DURATION",
@@ -113,21 +113,21 @@ unreachable.`,
 			req := &adminv1.OverrideRateRequest{Group: args[0]}
 			bits, err := budget.ParseRate(rate)
 			switch {
-			case end && (rate != "" || lasts != 0):
+			case end && (rate != "" || period != 0):
 				return wrongUsage("--end can't be combined with --rate or --for", "")
 			case end:
-			case rate == "" || lasts == 0:
+			case rate == "" || period == 0:
 				return wrongUsage("an override needs --rate and --for", "To end one, use --end.")
 			case err != nil:
 				return wrongUsage("--rate "+err.Error(), "")
-			case lasts < time.Second || lasts > catalog.MaxRateOverride:
-				return wrongUsage(fmt.Sprintf("--for %v is not between 1s and %.0fh", lasts, catalog.MaxRateOverride.Hours()),
+			case period < time.Second || period > catalog.MaxRateOverride:
+				return wrongUsage(fmt.Sprintf("--for %v is not between 1s and %.0fh", period, catalog.MaxRateOverride.Hours()),
 					"For a longer time, change the budget at headquarters.")
 			default:
 				req.Override = &catalogv1.RateOverride{
 					Rate:   bits,
 					Reason: reason,
-					Until:  timestamppb.New(time.Now().Add(lasts)),
+					Until:  timestamppb.New(time.Now().Add(period)),
 				}
 			}
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
@@ -140,7 +140,7 @@ unreachable.`,
 		},
 	}
 	cmd.Flags().StringVar(&rate, "rate", "", "rate such as 10Mbps, 0 to stop content, or unlimited")
-	durationFlag(cmd.Flags(), &lasts, "for", "how long the rate applies, such as 2h")
+	durationFlag(cmd.Flags(), &period, "for", "how long the rate applies, such as 2h")
 	cmd.Flags().StringVar(&reason, "reason", "", "reason for the override")
 	cmd.Flags().BoolVar(&end, "end", false, "end the override, so that the budget applies again")
 	return cmd

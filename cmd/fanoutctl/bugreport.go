@@ -16,10 +16,10 @@ import (
 )
 
 const (
-	// bugReportSilence is how long a site may take to make its report, or to send a part of it over a busy link.
-	bugReportSilence = 2 * time.Minute
-	// maxBugReport bounds what is accepted from a site. It leaves room for larger reports of later versions.
-	maxBugReport = 16 << 20
+	// bugReportIdleTimeout is how long a site may take to make its report, or to send a part of it over a busy link.
+	bugReportIdleTimeout = 2 * time.Minute
+	// maxBugReportBytes bounds what is accepted from a site. It leaves room for larger reports of later versions.
+	maxBugReportBytes = 16 << 20
 )
 
 func (a *app) bugReportCommand() *cobra.Command {
@@ -57,16 +57,16 @@ report is about the agent itself. You need the role operator for the site's grou
 func fetchBugReport(
 	ctx context.Context, c *client.Client, req *adminv1.BugReportRequest,
 ) (site string, archive []byte, err error) {
-	err = client.Each(ctx, bugReportSilence, c.BugReport, req, func(r *adminv1.BugReportResponse) error {
+	err = client.Each(ctx, bugReportIdleTimeout, c.BugReport, req, func(r *adminv1.BugReportResponse) error {
 		site = url.PathEscape(r.GetSite()) // it becomes a part of a file name
 		archive = append(archive, r.GetData()...)
-		if len(archive) > maxBugReport {
+		if len(archive) > maxBugReportBytes {
 			return fmt.Errorf("the report of %s is too large", site)
 		}
 		return nil
 	})
 	if errors.Is(err, client.ErrSilence) {
-		err = fmt.Errorf("the site has sent nothing for %s; try again, or run this command on its machine", bugReportSilence)
+		err = fmt.Errorf("the site has sent nothing for %s; try again, or run this command on its machine", bugReportIdleTimeout)
 	}
 	return site, archive, err
 }

@@ -66,7 +66,7 @@ issue certificates, which those at headquarters do with authority.dir.`,
 	// It hides the global flag of the same name, which is the expected trust domain of the agent.
 	cmd.Flags().StringVar(&trustDomain, "trust-domain", "", "trust domain of the fabric, such as example.com (required)")
 	cmd.Flags().BoolVar(&ifMissing, "if-missing", false, "keep the CA that the directory has already")
-	require(cmd, "dir", "trust-domain")
+	requireFlags(cmd, "dir", "trust-domain")
 	return cmd
 }
 
@@ -74,7 +74,7 @@ func (a *app) caIssueCommand() *cobra.Command {
 	var (
 		caDir, out string
 		id         identity.ID
-		ttl        days
+		ttl        validityValue
 		dns        []string
 		ips        []net.IP
 	)
@@ -104,7 +104,7 @@ a certificate, issue it again to the same directory; agents reload the files aut
 			}); err != nil {
 				return err
 			}
-			doc, err := certificateIn(out)
+			doc, err := describeCertificate(out)
 			if err != nil {
 				return err
 			}
@@ -120,36 +120,36 @@ a certificate, issue it again to the same directory; agents reload the files aut
 	f.StringSliceVar(&dns, "dns", nil, "additional DNS names, for clients that check them")
 	f.IPSliceVar(&ips, "ip", nil, "additional IP addresses")
 	f.StringVar(&out, "out", "", "directory to write to (required)")
-	require(cmd, "ca-dir", "out")
+	requireFlags(cmd, "ca-dir", "out")
 	exclusive(cmd, "site", "user")
 	return cmd
 }
 
-// certificateIn describes the certificate in a directory, after checking that its files can be loaded.
-func certificateIn(dir string) (view.Certificate, error) {
-	f := identity.Files{
+// describeCertificate describes the certificate in a directory, after checking that its files can be loaded.
+func describeCertificate(dir string) (view.Certificate, error) {
+	paths := identity.Files{
 		Cert: filepath.Join(dir, identity.CertFile),
 		Key:  filepath.Join(dir, identity.KeyFile),
 		CA:   filepath.Join(dir, identity.CACertFile),
 	}
-	s, err := identity.Load(f, nil)
+	source, err := identity.Load(paths, nil)
 	if err != nil {
 		return view.Certificate{}, err
 	}
-	uri, err := s.ID().URI(s.TrustDomain())
-	end := s.NotAfter().UTC()
+	uri, err := source.ID().URI(source.TrustDomain())
+	end := source.NotAfter().UTC()
 	return view.Certificate{
 		SchemaVersion: view.SchemaVersion,
 		ID:            uri,
-		Cert:          f.Cert,
-		Key:           f.Key,
-		CA:            f.CA,
+		Cert:          paths.Cert,
+		Key:           paths.Key,
+		CA:            paths.CA,
 		NotAfter:      &end,
 	}, err
 }
 
-// require marks flags as required. They must exist.
-func require(cmd *cobra.Command, names ...string) {
+// requireFlags marks flags as required. They must exist.
+func requireFlags(cmd *cobra.Command, names ...string) {
 	for _, name := range names {
 		if err := cmd.MarkFlagRequired(name); err != nil {
 			panic(err)
@@ -157,23 +157,23 @@ func require(cmd *cobra.Command, names ...string) {
 	}
 }
 
-// days is a duration that can also be given in days.
-type days time.Duration
+// validityValue is a duration that can also be given in days.
+type validityValue time.Duration
 
-func (d *days) Type() string { return "duration" }
+func (d *validityValue) Type() string { return "duration" }
 
-func (d *days) String() string {
+func (d *validityValue) String() string {
 	if *d == 0 {
 		return "" // then the help shows no default
 	}
 	return time.Duration(*d).String()
 }
 
-func (d *days) Set(s string) error {
+func (d *validityValue) Set(s string) error {
 	v, err := duration.Parse(s)
 	if err != nil || v <= 0 {
 		return fmt.Errorf("%q is not a valid duration, such as 90d or 12h", s)
 	}
-	*d = days(v)
+	*d = validityValue(v)
 	return nil
 }

@@ -18,7 +18,7 @@ type retirement struct {
 	leaked  bool // certificates of the old authorities can't be renewed
 }
 
-func retirementOf(authority *identity.Authority, leaked bool) retirement {
+func newRetirement(authority *identity.Authority, leaked bool) retirement {
 	current := keyid.Short(authority.Key())
 	trusted := keyid.Subjects(identity.Trusted(authority.Certificates()))
 	old := slices.DeleteFunc(trusted, func(id uint32) bool { return id == current })
@@ -46,31 +46,31 @@ func (r retirement) mayAffect(tree *adminv1.TreeResponse) bool {
 	return hasCertificates && !hasReports
 }
 
-// sitesOf returns the sites that need a person. A site that is offline is judged by its last report.
-func (r retirement) sitesOf(tree *adminv1.TreeResponse) (out view.RotationSites) {
-	for _, g := range tree.GetGroups() {
-		if len(g.GetMembers()) == 0 { // it has not reported since headquarters' leader changed
-			out.Unknown = append(out.Unknown, view.RotationSite{Group: g.GetGroup()})
+// affectedSites returns the sites that need a person. A site that is offline is judged by its last report.
+func (r retirement) affectedSites(tree *adminv1.TreeResponse) (sites view.RotationSites) {
+	for _, group := range tree.GetGroups() {
+		if len(group.GetMembers()) == 0 { // it has not reported since headquarters' leader changed
+			sites.Unknown = append(sites.Unknown, view.RotationSite{Group: group.GetGroup()})
 		}
-		for _, m := range g.GetMembers() {
-			keys := m.GetAuthorities()
-			hasNew := slices.Contains(keys.GetIssuers(), r.current)
-			canRenew := m.GetCertificateRenews() && (hasNew || !r.leaked)
-			isRevoked := m.GetTrouble().GetExactCause() == cause.Revoked
+		for _, member := range group.GetMembers() {
+			authorities := member.GetAuthorities()
+			hasNewCertificate := slices.Contains(authorities.GetIssuers(), r.current)
+			canRenew := member.GetCertificateRenews() && (hasNewCertificate || !r.leaked)
+			isRevoked := member.GetTrouble().GetExactCause() == cause.Revoked
 			if canRenew || isRevoked {
 				continue
 			}
-			site := view.RotationSite{Site: m.GetSite(), Group: g.GetGroup()}
+			site := view.RotationSite{Site: member.GetSite(), Group: group.GetGroup()}
 			switch {
-			case keys == nil:
-				out.Unknown = append(out.Unknown, site)
-			case !hasNew:
-				out.CutOff = append(out.CutOff, site)
+			case authorities == nil:
+				sites.Unknown = append(sites.Unknown, site)
+			case !hasNewCertificate:
+				sites.CutOff = append(sites.CutOff, site)
 			}
-			if keys == nil || r.hasOld(keys.GetTrusted()) {
-				out.TrustOld = append(out.TrustOld, site)
+			if authorities == nil || r.hasOld(authorities.GetTrusted()) {
+				sites.TrustOld = append(sites.TrustOld, site)
 			}
 		}
 	}
-	return out
+	return sites
 }

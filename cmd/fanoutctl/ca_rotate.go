@@ -25,8 +25,8 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// siteCheckTime is how long `ca rotate --finish` waits for an agent, unless --timeout is set.
-const siteCheckTime = 10 * time.Second
+// siteCheckTimeout is how long `ca rotate --finish` waits for an agent, unless --timeout is set.
+const siteCheckTimeout = 10 * time.Second
 
 func (a *app) caRotateCommand() *cobra.Command {
 	var dir string
@@ -70,7 +70,7 @@ prevent that, run the second command immediately after the first, and let all si
 	cmd.Flags().BoolVar(&finish, "finish", false, "end the trust in the CAs before the current one")
 	cmd.Flags().BoolVar(&leaked, "leaked", false, "with --finish: do not renew certificates of the old CA either")
 	cmd.Flags().BoolVar(&yes, "yes", false, "with --finish: go ahead even if sites may be cut off")
-	require(cmd, "dir")
+	requireFlags(cmd, "dir")
 	return cmd
 }
 
@@ -80,7 +80,7 @@ func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) 
 	if err != nil {
 		return err
 	}
-	retiring := retirementOf(authority, leaked)
+	retiring := newRetirement(authority, leaked)
 	if len(retiring.old) == 0 {
 		return &advice.Problem{
 			What: dir + " has no authority but the current one",
@@ -94,13 +94,13 @@ func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) 
 		a.flags.server = "unix:" + socket
 		mustCheck = true
 	}
-	goAhead := yes || leaked
+	isForced := yes || leaked
 	sites, err := a.checkSites(ctx, retiring)
 	mayCutOff := len(sites.CutOff) > 0 || len(sites.Unknown) > 0
 	switch {
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
-	case err != nil && mustCheck && !goAhead:
+	case err != nil && mustCheck && !isForced:
 		return &advice.Problem{
 			What: "can't tell which sites would be cut off: " + err.Error(),
 			Hint: "Nothing was changed. Start the agent, or name another one of headquarters with --server. To finish anyway, use --yes.",
@@ -108,7 +108,7 @@ func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) 
 	case err != nil:
 		fmt.Fprintln(a.stderr, "Warning: the sites were not checked: "+screen.Clean(err.Error())+"\n"+
 			"A site that does not renew its certificate needs one from the new CA, and the new ca.crt.")
-	case mayCutOff && !goAhead:
+	case mayCutOff && !isForced:
 		return refuseToFinish(dir, sites)
 	}
 	if err := identity.RetireCA(dir, leaked); err != nil {
@@ -146,7 +146,7 @@ func socketOfIssuer(dir string) string {
 func (a *app) checkSites(ctx context.Context, retiring retirement) (view.RotationSites, error) {
 	if a.flags.timeout == 0 {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeoutCause(ctx, siteCheckTime, fmt.Errorf("no agent answered within %s", siteCheckTime))
+		ctx, cancel = context.WithTimeoutCause(ctx, siteCheckTimeout, fmt.Errorf("no agent answered within %s", siteCheckTimeout))
 		defer cancel()
 	}
 	var tree *adminv1.TreeResponse
@@ -165,7 +165,7 @@ func (a *app) checkSites(ctx context.Context, retiring retirement) (view.Rotatio
 	case !retiring.mayAffect(tree):
 		return view.RotationSites{}, errors.New("the agent belongs to a fabric that does not use this CA")
 	}
-	return retiring.sitesOf(tree), nil
+	return retiring.affectedSites(tree), nil
 }
 
 // refuseToFinish names the sites that keep a rotation from finishing, and what to do.

@@ -86,7 +86,7 @@ If the restore is interrupted, nothing can be published until you run it again.`
 			defer in.Close()
 			saved, err := backup.CatalogIn(in)
 			if err != nil {
-				return damagedCatalog(inputName(args[0]), err)
+				return damagedCatalogError(inputName(args[0]), err)
 			}
 			return a.restoreCatalog(cmd.Context(), saved, inputName(args[0]), yes)
 		},
@@ -113,15 +113,15 @@ the command reports which part it is and requires --yes.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx, cancel := a.bounded(cmd.Context())
 			defer cancel()
-			file, done, err := tempCatalog(service.DataDir)
+			file, cleanUp, err := createTempCatalog(service.DataDir)
 			if err != nil {
 				return err
 			}
-			defer done()
+			defer cleanUp()
 			server := a.flags.server
 			a.flags.server = from
 			err = a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
-				_, err := a.download(ctx, c, file)
+				_, err := a.downloadCatalog(ctx, c, file)
 				return err
 			})
 			a.flags.server = server
@@ -136,7 +136,7 @@ the command reports which part it is and requires --yes.`,
 	}
 	cmd.Flags().StringVar(&from, "from", "", "address of the agent that has the catalog: HOST:PORT or unix:PATH (required)")
 	cmd.Flags().BoolVar(&yes, "yes", false, "restore the catalog even if the group has only a part of it")
-	require(cmd, "from")
+	requireFlags(cmd, "from")
 	return cmd
 }
 
@@ -207,44 +207,44 @@ func checkCatalog(r io.Reader) (c checkedCatalog, err error) {
 	return c, err
 }
 
-// download writes an agent's catalog to w, and checks at the same time that it is complete.
-func (a *app) download(ctx context.Context, c *client.Client, w io.Writer) (*checkedCatalog, error) {
+// downloadCatalog writes an agent's catalog to w, and checks at the same time that it is complete.
+func (a *app) downloadCatalog(ctx context.Context, c *client.Client, w io.Writer) (*checkedCatalog, error) {
 	mayBeStale := a.catchUp(ctx, c)
-	type read struct {
+	type checkResult struct {
 		saved checkedCatalog
 		err   error
 	}
-	in, out := io.Pipe()
-	result := make(chan read, 1)
+	pipeReader, pipeWriter := io.Pipe()
+	result := make(chan checkResult, 1)
 	go func() {
-		saved, err := checkCatalog(in)
-		in.CloseWithError(err) // never fails
-		result <- read{saved, err}
+		saved, err := checkCatalog(pipeReader)
+		pipeReader.CloseWithError(err) // never fails
+		result <- checkResult{saved, err}
 	}()
 	err := client.Each(ctx, client.Silence, c.SaveCatalog, &adminv1.SaveCatalogRequest{}, func(r *adminv1.SaveCatalogResponse) error {
 		if _, err := w.Write(r.GetData()); err != nil {
 			return err
 		}
-		_, err := out.Write(r.GetData())
+		_, err := pipeWriter.Write(r.GetData())
 		return err
 	})
-	out.CloseWithError(err) // never fails; nil is the end
-	got := <-result
+	pipeWriter.CloseWithError(err) // never fails; nil is the end
+	checked := <-result
 	switch {
 	case err != nil:
 		return nil, err
-	case got.err != nil:
-		return nil, fmt.Errorf("the agent sent an incomplete or damaged catalog: %w", got.err)
+	case checked.err != nil:
+		return nil, fmt.Errorf("the agent sent an incomplete or damaged catalog: %w", checked.err)
 	}
-	got.saved.mayBeStale = mayBeStale
-	return &got.saved, nil
+	checked.saved.mayBeStale = mayBeStale
+	return &checked.saved, nil
 }
 
 func (a *app) saveCatalog(ctx context.Context, c *client.Client, name string) error {
-	doc := func(snap *checkedCatalog) view.SavedCatalog {
+	summarize := func(snap *checkedCatalog) view.SavedCatalog {
 		if snap.Partial() != nil {
 			fmt.Fprintf(a.stderr, "Warning: this catalog has only %s. Save that of a group above to get all tags.\n",
-				screen.Clean(keptOnly(snap.Partial())))
+				screen.Clean(describeKeptTags(snap.Partial())))
 		}
 		at := snap.Position()
 		return view.SavedCatalog{
@@ -256,15 +256,15 @@ func (a *app) saveCatalog(ctx context.Context, c *client.Client, name string) er
 		}
 	}
 	if name == "-" {
-		snap, err := a.download(ctx, c, a.stdout)
+		snap, err := a.downloadCatalog(ctx, c, a.stdout)
 		if err == nil {
-			fmt.Fprint(a.stderr, doc(snap).Text(a.style()))
+			fmt.Fprint(a.stderr, summarize(snap).Text(a.style()))
 		}
 		return err
 	}
 	var snap *checkedCatalog
 	err := replaceFile(name, func(w io.Writer) (err error) {
-		snap, err = a.download(ctx, c, w)
+		snap, err = a.downloadCatalog(ctx, c, w)
 		if err != nil {
 			return err
 		}
@@ -273,7 +273,7 @@ func (a *app) saveCatalog(ctx context.Context, c *client.Client, name string) er
 	if err != nil {
 		return err
 	}
-	return a.print(doc(snap))
+	return a.print(summarize(snap))
 }
 
 // replaceFile replaces a file atomically and durably. Of a symbolic link, it replaces the target.
@@ -283,22 +283,22 @@ func replaceFile(name string, write func(io.Writer) error) error {
 		return err
 	}
 	dir := filepath.Dir(name)
-	f, err := os.CreateTemp(dir, "."+filepath.Base(name)+".*")
-	var named *fs.PathError
-	if errors.As(err, &named) {
-		return &fs.PathError{Op: "write", Path: name, Err: named.Err} // the user doesn't know the temporary name
+	temp, err := os.CreateTemp(dir, "."+filepath.Base(name)+".*")
+	var pathErr *fs.PathError
+	if errors.As(err, &pathErr) {
+		return &fs.PathError{Op: "write", Path: name, Err: pathErr.Err} // the user doesn't know the temporary name
 	}
 	if err != nil {
 		return err
 	}
-	if err = write(f); err == nil {
-		err = f.Sync()
+	if err = write(temp); err == nil {
+		err = temp.Sync()
 	}
-	if err = errors.Join(err, f.Close()); err == nil {
-		err = os.Rename(f.Name(), name)
+	if err = errors.Join(err, temp.Close()); err == nil {
+		err = os.Rename(temp.Name(), name)
 	}
 	if err != nil {
-		return errors.Join(err, os.Remove(f.Name()))
+		return errors.Join(err, os.Remove(temp.Name()))
 	}
 	return atomicfile.SyncDir(dir)
 }
@@ -330,15 +330,15 @@ func fileToReplace(name string) (string, error) {
 	return filepath.EvalSymlinks(name)
 }
 
-// tempCatalog creates a temporary file. It uses dataDir if the usual directory can't be written, as in a read-only
+// createTempCatalog creates a temporary file. It uses dataDir if the usual directory can't be written, as in a read-only
 // container. done closes and removes the file.
-func tempCatalog(dataDir string) (f *os.File, done func(), err error) {
+func createTempCatalog(dataDir string) (f *os.File, cleanUp func(), err error) {
 	const prefix = "fanout-catalog-"
 	f, err = os.CreateTemp("", prefix)
 	if err != nil {
-		var errInData error
-		f, errInData = os.CreateTemp(dataDir, prefix)
-		if errInData != nil {
+		var dataDirErr error
+		f, dataDirErr = os.CreateTemp(dataDir, prefix)
+		if dataDirErr != nil {
 			return nil, nil, &advice.Problem{
 				What: "creating a temporary file: " + err.Error(),
 				Err:  err,
@@ -356,11 +356,11 @@ func tempCatalog(dataDir string) (f *os.File, done func(), err error) {
 // restoreCatalog sends a saved catalog to headquarters. If it is incomplete, yes is required.
 func (a *app) restoreCatalog(ctx context.Context, in io.Reader, name string, yes bool) error {
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
-		own := currentAuthority(ctx, c) // the restored roles may not let this user ask
+		currentCA := currentAuthority(ctx, c) // the restored roles may not let this user ask
 		var saved checkedCatalog
-		r, err := upload(ctx, c, in, func(r io.Reader) (err error) {
+		r, err := uploadCatalog(ctx, c, in, func(r io.Reader) (err error) {
 			if saved, err = checkCatalog(r); err != nil {
-				return damagedCatalog(name, err)
+				return damagedCatalogError(name, err)
 			}
 			return a.acceptCatalog(saved, name, yes)
 		})
@@ -375,12 +375,12 @@ func (a *app) restoreCatalog(ctx context.Context, in io.Reader, name string, yes
 				"Repeat them before the groups accept the epoch.")
 		}
 		a.listStoppedRollouts(saved)
-		a.warnOfOtherAuthority(saved.Access().GetAuthority(), own)
+		a.warnOfOtherAuthority(saved.Access().GetAuthority(), currentCA)
 		return a.print(view.RestoredOf(r))
 	})
 }
 
-func damagedCatalog(name string, err error) error {
+func damagedCatalogError(name string, err error) error {
 	return &advice.Problem{
 		What: name + ": " + err.Error(),
 		Hint: "Nothing was changed. Use another backup, or run: fanoutctl catalog adopt",
@@ -390,7 +390,7 @@ func damagedCatalog(name string, err error) error {
 
 // acceptCatalog warns of what a saved catalog lacks. Without yes, it refuses one that lacks records.
 func (a *app) acceptCatalog(saved checkedCatalog, name string, yes bool) error {
-	if part := partOnly(saved.Snapshot); part != "" {
+	if part := describeCatalogPart(saved.Snapshot); part != "" {
 		warning := fmt.Sprintf("%s has only a part of the catalog: %s. Headquarters will lose everything else", screen.Clean(name), screen.Clean(part))
 		if !yes {
 			return &advice.Problem{What: warning, Hint: "Nothing was changed. To restore it anyway, use --yes."}
@@ -404,31 +404,31 @@ func (a *app) acceptCatalog(saved checkedCatalog, name string, yes bool) error {
 	return nil
 }
 
-// partOnly describes which part of the catalog was saved, or returns "" if it is complete.
-func partOnly(saved *catalog.Snapshot) string {
+// describeCatalogPart describes which part of the catalog was saved, or returns "" if it is complete.
+func describeCatalogPart(saved *catalog.Snapshot) string {
 	if saved.Whole() {
 		return ""
 	}
-	var subs []string
+	var subscriptions []string
 	for _, s := range saved.Demand().GetAnyOf() {
 		text := strings.Join(s.GetRepositories(), " ")
 		if len(s.GetExclude()) > 0 {
 			text += " except " + strings.Join(s.GetExclude(), " ")
 		}
-		subs = append(subs, text)
+		subscriptions = append(subscriptions, text)
 	}
-	if len(subs) == 0 {
+	if len(subscriptions) == 0 {
 		return "its repositories are unknown"
 	}
-	text := strings.Join(subs, ", ") + ", as far as the groups above it had them"
+	text := strings.Join(subscriptions, ", ") + ", as far as the groups above it had them"
 	if p := saved.Partial(); p != nil {
-		text += ", and of these only " + keptOnly(p)
+		text += ", and of these only " + describeKeptTags(p)
 	}
 	return text
 }
 
-// keptOnly describes the tags that a partial catalog has.
-func keptOnly(p *catalogv1.Partial) string {
+// describeKeptTags describes the tags that a partial catalog has.
+func describeKeptTags(p *catalogv1.Partial) string {
 	text := "the tags"
 	if p.GetKeep() > 0 {
 		text = "the newest " + view.Plural(int(p.GetKeep()), "image") + " of each repository"

@@ -34,28 +34,28 @@ func (a *app) catchUp(ctx context.Context, c *client.Client) (mayBeStale bool) {
 // After that, the file gets another name, because the operator may have restored the wrong one. So does a file
 // without images: it may have settings, or be from the time between the loss and the restore.
 func (a *app) protectFile(name string, next *checkedCatalog) error {
-	saved := savedIn(name)
+	saved := readSavedCatalog(name)
 	if saved == nil || saved.Position().GetEpoch() == "" {
 		return nil
 	}
 	inFile := saved.Position()
 	atAgent := next.Position()
-	var what string
+	var reason string
 	switch {
 	case inFile.GetRevision() > 0 && !next.sharesHistory(saved):
-		what = fmt.Sprintf("%s has a catalog of epoch %s, and the agent's catalog does not continue that one", name, inFile.GetEpoch())
+		reason = fmt.Sprintf("%s has a catalog of epoch %s, and the agent's catalog does not continue that one", name, inFile.GetEpoch())
 	case saved.Founded() && !next.Founded():
-		what = name + " has the catalog of headquarters, and this agent does not"
+		reason = name + " has the catalog of headquarters, and this agent does not"
 	case inFile.GetEpoch() != atAgent.GetEpoch():
 		return a.moveAside(name, inFile)
 	case next.mayBeStale && atAgent.GetRevision() < inFile.GetRevision():
-		what = fmt.Sprintf("%s has the catalog at revision %d, but the agent has only revision %d",
+		reason = fmt.Sprintf("%s has the catalog at revision %d, but the agent has only revision %d",
 			name, inFile.GetRevision(), atAgent.GetRevision())
 	default:
 		return nil
 	}
 	return &advice.Problem{
-		What: what,
+		What: reason,
 		Hint: "The file was kept. If headquarters has lost its data, restore it: see docs/backup.md.\n" +
 			"To save the agent's catalog anyway, move the file away, or name another one.",
 	}
@@ -91,8 +91,8 @@ func (c *checkedCatalog) epochs() []string {
 	return epochs
 }
 
-// savedIn returns the catalog in a file, or nil if the file has none that could be restored.
-func savedIn(name string) *checkedCatalog {
+// readSavedCatalog returns the catalog in a file, or nil if the file has none that could be restored.
+func readSavedCatalog(name string) *checkedCatalog {
 	if info, err := os.Stat(name); err != nil || !info.Mode().IsRegular() {
 		return nil
 	}
@@ -132,8 +132,8 @@ func currentAuthority(ctx context.Context, c *client.Client) *catalogv1.Authorit
 
 // warnOfOtherAuthority warns if a catalog was restored at a headquarters with another CA, as after a new "init". That
 // is no error: the CA may have been rotated, or its key may be lost.
-func (a *app) warnOfOtherAuthority(saved, own *catalogv1.Authority) {
-	if saved == nil || own == nil || bytes.Equal(saved.GetKey(), own.GetKey()) {
+func (a *app) warnOfOtherAuthority(saved, current *catalogv1.Authority) {
+	if saved == nil || current == nil || bytes.Equal(saved.GetKey(), current.GetKey()) {
 		return
 	}
 	fmt.Fprintln(a.stderr, `Warning: this headquarters has another CA than the saved one. Unless "fanoutctl ca rotate" made it,

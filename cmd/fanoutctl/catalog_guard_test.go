@@ -67,7 +67,7 @@ func TestSave_KeepsTheBetterFile(t *testing.T) {
 				p.must(os.WriteFile(file, yesterday, 0o600))
 				r := runCtl(t, args...)
 				warned := strings.Contains(r.err, "may be out of date: no leader")
-				if got := savedIn(file).Position().GetRevision(); r.code != tt.code || got != tt.kept || warned != (tt.unavailable != "") {
+				if got := readSavedCatalog(file).Position().GetRevision(); r.code != tt.code || got != tt.kept || warned != (tt.unavailable != "") {
 					t.Errorf("%s: %+v, and the file has revision %d", args[0], r, got)
 				}
 			}
@@ -166,7 +166,7 @@ func TestSave_LinksAndSpecialFiles(t *testing.T) {
 	if err := os.WriteFile(target, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if r := runCtl(t, "--server", server, "catalog", "save", link); r.code != exitOK || savedIn(target).Position().GetRevision() != 2 {
-		t.Errorf("the target of the link has revision %d: %+v", savedIn(target).Position().GetRevision(), r)
+	if r := runCtl(t, "--server", server, "catalog", "save", link); r.code != exitOK || readSavedCatalog(target).Position().GetRevision() != 2 {
+		t.Errorf("the target of the link has revision %d: %+v", readSavedCatalog(target).Position().GetRevision(), r)
 	}
 }

@@ -48,82 +48,82 @@ func completePaths(cmd *cobra.Command) {
 	}
 }
 
-// completeNames returns the names of what headquarters keeps, without those that were given already.
-func completeNames[T interface{ GetName() string }](a *app, list func(context.Context, *client.Client) ([]T, error)) completer {
-	return func(cmd *cobra.Command, args []string, start string) ([]string, cobra.ShellCompDirective) {
+// completeSettingNames returns the names of what headquarters keeps, without those that were given already.
+func completeSettingNames[T interface{ GetName() string }](a *app, list func(context.Context, *client.Client) ([]T, error)) completer {
+	return func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 		var names []string
-		a.ask(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-			kept, err := list(ctx, c)
-			for _, x := range kept {
-				if !slices.Contains(args, x.GetName()) {
-					names = append(names, x.GetName())
+		a.withCompletionClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			items, err := list(ctx, c)
+			for _, item := range items {
+				if !slices.Contains(args, item.GetName()) {
+					names = append(names, item.GetName())
 				}
 			}
 			return err
 		})
-		return withPrefix(names, start), noFiles
+		return withPrefix(names, prefix), noFiles
 	}
 }
 
 // completeContexts returns the contexts. It needs no agent.
-func (a *app) completeContexts(_ *cobra.Command, args []string, start string) ([]string, cobra.ShellCompDirective) {
+func (a *app) completeContexts(_ *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 	conf, err := userconf.Load(userconf.Path(a.env))
 	if err != nil || len(args) > 0 {
 		return nil, noFiles
 	}
-	return withPrefix(conf.Names(), start), noFiles
+	return withPrefix(conf.Names(), prefix), noFiles
 }
 
 // completeRefs returns refs of the catalog, for a command with at most most arguments.
 func (a *app) completeRefs(maxArgs int) completer {
-	return func(cmd *cobra.Command, args []string, start string) ([]string, cobra.ShellCompDirective) {
+	return func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 		if len(args) >= maxArgs {
 			return nil, noFiles
 		}
-		return withPrefix(a.refs(cmd.Context(), start), start), noFiles
+		return withPrefix(a.refsWithPrefix(cmd.Context(), prefix), prefix), noFiles
 	}
 }
 
-func (a *app) completeRepositories(cmd *cobra.Command, args []string, start string) ([]string, cobra.ShellCompDirective) {
+func (a *app) completeRepositories(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 	if len(args) > 0 {
 		return nil, noFiles
 	}
 	var repositories []string
-	for _, ref := range a.refs(cmd.Context(), start) {
+	for _, ref := range a.refsWithPrefix(cmd.Context(), prefix) {
 		repository := ref[:max(strings.LastIndexByte(ref, ':'), 0)]
 		if len(repositories) == 0 || repositories[len(repositories)-1] != repository { // refs are sorted
 			repositories = append(repositories, repository)
 		}
 	}
-	return withPrefix(repositories, start), noFiles
+	return withPrefix(repositories, prefix), noFiles
 }
 
-func (a *app) completeGroups(cmd *cobra.Command, args []string, start string) ([]string, cobra.ShellCompDirective) {
+func (a *app) completeGroups(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 	if len(args) > 0 {
 		return nil, noFiles
 	}
 	var groups []string
-	a.ask(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+	a.withCompletionClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 		tree, err := oneTree(ctx, c)
 		for _, g := range tree.GetGroups() {
 			groups = append(groups, g.GetGroup())
 		}
 		return err
 	})
-	return withPrefix(groups, start), noFiles
+	return withPrefix(groups, prefix), noFiles
 }
 
-// refs returns the refs in the catalog with a prefix.
-func (a *app) refs(ctx context.Context, start string) (refs []string) {
-	a.ask(ctx, func(ctx context.Context, c *client.Client) error {
+// refsWithPrefix returns the refs in the catalog with a prefix.
+func (a *app) refsWithPrefix(ctx context.Context, prefix string) (refs []string) {
+	a.withCompletionClient(ctx, func(ctx context.Context, c *client.Client) error {
 		req := &adminv1.ImagesRequest{Local: true}
-		if repository, _, tagged := strings.Cut(start, ":"); tagged {
+		if repository, _, hasTag := strings.Cut(prefix, ":"); hasTag {
 			req.Repository = repository
-		} else if start != "" {
-			req.Repository = "{" + start + "*," + start + "*/**}"
+		} else if prefix != "" {
+			req.Repository = "{" + prefix + "*," + prefix + "*/**}"
 		}
 		return client.Each(ctx, 0, c.Images, req, func(r *adminv1.ImagesResponse) error {
-			if strings.HasPrefix(r.GetRef(), start) {
+			if strings.HasPrefix(r.GetRef(), prefix) {
 				refs = append(refs, r.GetRef())
 			}
 			if len(refs) >= maxCompletions {
@@ -138,8 +138,8 @@ func (a *app) refs(ctx context.Context, start string) (refs []string) {
 // errEnough ends a stream after enough results.
 var errEnough = &exitError{}
 
-// ask is like talk, but ignores errors: a completion must not print messages.
-func (a *app) ask(ctx context.Context, f func(context.Context, *client.Client) error) {
+// withCompletionClient is like talk, but ignores errors: a completion must not print messages.
+func (a *app) withCompletionClient(ctx context.Context, f func(context.Context, *client.Client) error) {
 	if ctx == nil {
 		ctx = context.Background()
 	}
@@ -148,10 +148,10 @@ func (a *app) ask(ctx context.Context, f func(context.Context, *client.Client) e
 	_ = a.withClient(ctx, f)
 }
 
-func withPrefix(words []string, start string) []string {
+func withPrefix(words []string, prefix string) []string {
 	var out []string
 	for _, w := range words {
-		if strings.HasPrefix(w, start) && len(out) < maxCompletions {
+		if strings.HasPrefix(w, prefix) && len(out) < maxCompletions {
 			out = append(out, w)
 		}
 	}

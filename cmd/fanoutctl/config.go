@@ -43,18 +43,18 @@ func (a *app) configViewCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.print(viewDoc{conf, a.contextsDoc(conf)})
+			return a.print(configDoc{conf, a.contextsDoc(conf)})
 		},
 	}
 }
 
-// viewDoc is the file as text, and the contexts as a document.
-type viewDoc struct {
+// configDoc is the file as text, and the contexts as a document.
+type configDoc struct {
 	conf *userconf.File
 	view.Contexts
 }
 
-func (d viewDoc) Text(view.Style) string {
+func (d configDoc) Text(view.Style) string {
 	b, err := d.conf.Marshal()
 	if err != nil {
 		return err.Error() + "\n"
@@ -144,7 +144,7 @@ domain of the certificate, or else that of the CA.`,
 			}
 			return a.changeConfig(func(conf *userconf.File) error {
 				c := conf.Contexts[name]
-				if err := a.fill(cmd, &c); err != nil {
+				if err := a.updateContext(cmd, &c); err != nil {
 					return err
 				}
 				conf.Contexts[name] = c
@@ -157,9 +157,9 @@ domain of the certificate, or else that of the CA.`,
 	}
 }
 
-// fill copies the given flags to the context. Paths become absolute, because the context is used from other
+// updateContext copies the given flags to the context. Paths become absolute, because the context is used from other
 // directories.
-func (a *app) fill(cmd *cobra.Command, c *userconf.Context) error {
+func (a *app) updateContext(cmd *cobra.Command, c *userconf.Context) error {
 	if cmd.Flags().Changed("server") {
 		c.Server = a.flags.server
 	}

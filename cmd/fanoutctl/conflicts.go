@@ -82,6 +82,6 @@ conflicts of REF. After that, registries may garbage-collect the other images.`,
 		},
 	}
 	cmd.Flags().StringVar(&keep, "keep", "", "digest that the tag should have (required)")
-	require(cmd, "keep")
+	requireFlags(cmd, "keep")
 	return cmd
 }

@@ -26,16 +26,16 @@ const (
 
 // target has the addresses of the agents, and the files to authenticate with.
 type target struct {
-	servers  client.Addresses
-	members  *userconf.MemberCache // nil unless the addresses are those of a context
-	tls      userconf.TLS
-	noDomain error // why the files give no trust domain; it matters only if they are used
+	servers        client.Addresses
+	members        *userconf.MemberCache // nil unless the addresses are those of a context
+	tls            userconf.TLS
+	trustDomainErr error // why the files give no trust domain; it matters only if they are used
 }
 
-// target determines the agent from the flags, the environment, the current context or the default socket. The
+// resolveTarget determines the agent from the flags, the environment, the current context or the default socket. The
 // certificate of a context is for its own server. For another server, it is only used if that one requires
 // TLS.
-func (a *app) target() (target, error) {
+func (a *app) resolveTarget() (target, error) {
 	conf, err := userconf.Load(userconf.Path(a.env))
 	if err != nil {
 		return target{}, &advice.Problem{What: err.Error(), Hint: "Fix the file, or delete it.", Err: err}
@@ -44,8 +44,8 @@ func (a *app) target() (target, error) {
 	if name == "" {
 		name = conf.Current
 	}
-	ctx, known := conf.Contexts[name]
-	if a.flags.context != "" && !known {
+	saved, hasContext := conf.Contexts[name]
+	if a.flags.context != "" && !hasContext {
 		return target{}, &advice.Problem{
 			What:  fmt.Sprintf("context %q does not exist", a.flags.context),
 			Hint:  "To list the contexts, run: fanoutctl config contexts",
@@ -64,13 +64,13 @@ func (a *app) target() (target, error) {
 	if server == "" && a.flags.context == "" {
 		server = a.env("FANOUT_SERVER")
 	}
-	if server == "" && known {
-		server = ctx.Server
+	if server == "" && hasContext {
+		server = saved.Server
 		fromContext = true
 	}
-	if own := pod.Find(a.env); own != nil && server == "" {
-		if !own.IsSite() {
-			return target{}, &advice.Problem{What: "this pod is not a site yet", Hint: "To see what it waits for, run kubectl logs " + own.Name}
+	if ownPod := pod.Find(a.env); ownPod != nil && server == "" {
+		if !ownPod.IsSite() {
+			return target{}, &advice.Problem{What: "this pod is not a site yet", Hint: "To see what it waits for, run kubectl logs " + ownPod.Name}
 		}
 		server = "unix:" + dataSocket // also while the agent starts
 	}
@@ -81,18 +81,18 @@ func (a *app) target() (target, error) {
 		return target{}, &advice.Problem{What: err.Error(), Usage: true, Err: err}
 	}
 	if fromContext && !t.isSocket() {
-		t.members = userconf.MembersOf(userconf.Path(a.env), name, ctx)
+		t.members = userconf.MembersOf(userconf.Path(a.env), name, saved)
 	}
-	if known && (fromContext || !t.servers.Loopback()) {
-		t.tls.Cert = cmp.Or(t.tls.Cert, ctx.TLS.Cert)
-		t.tls.Key = cmp.Or(t.tls.Key, ctx.TLS.Key)
-		t.tls.CA = cmp.Or(t.tls.CA, ctx.TLS.CA)
-		if t.tls.Cert != "" && t.tls.Cert == ctx.TLS.Cert || t.tls.CA == ctx.TLS.CA { // otherwise the files may be of another fabric
-			t.tls.TrustDomain = cmp.Or(t.tls.TrustDomain, ctx.TLS.TrustDomain)
+	if hasContext && (fromContext || !t.servers.Loopback()) {
+		t.tls.Cert = cmp.Or(t.tls.Cert, saved.TLS.Cert)
+		t.tls.Key = cmp.Or(t.tls.Key, saved.TLS.Key)
+		t.tls.CA = cmp.Or(t.tls.CA, saved.TLS.CA)
+		if t.tls.Cert != "" && t.tls.Cert == saved.TLS.Cert || t.tls.CA == saved.TLS.CA { // otherwise the files may be of another fabric
+			t.tls.TrustDomain = cmp.Or(t.tls.TrustDomain, saved.TLS.TrustDomain)
 		}
 	}
 	if t.tls.TrustDomain == "" {
-		t.tls.TrustDomain, t.noDomain = trustDomainOf(t.tls)
+		t.tls.TrustDomain, t.trustDomainErr = trustDomainOf(t.tls)
 	}
 	return t, nil
 }
@@ -149,7 +149,7 @@ func (a *app) clientConfig(t target) client.Config {
 }
 
 func (a *app) connect() (*client.Client, error) {
-	t, err := a.target()
+	t, err := a.resolveTarget()
 	if err != nil {
 		return nil, err
 	}
@@ -158,7 +158,7 @@ func (a *app) connect() (*client.Client, error) {
 
 func (a *app) connectTo(t target) (_ *client.Client, err error) {
 	cfg := a.clientConfig(t)
-	if !t.isSocket() && t.logsIn() {
+	if !t.isSocket() && t.usesLogin() {
 		cfg.Login, err = a.savedLogin(t.tls)
 		if err != nil {
 			return nil, err
@@ -177,8 +177,8 @@ func (a *app) connectTo(t target) (_ *client.Client, err error) {
 				}
 			}
 		}
-		if t.noDomain != nil {
-			return nil, t.noDomain
+		if t.trustDomainErr != nil {
+			return nil, t.trustDomainErr
 		}
 		cfg.Identity, err = identity.Load(identity.Files{
 			Cert:        t.tls.Cert,

@@ -8,10 +8,10 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// decimal is a flag with a whole number that reads 010 as ten. pflag itself reads it as eight.
-type decimal struct{ pflag.Value }
+// decimalValue is a flag with a whole number that reads 010 as ten. pflag itself reads it as eight.
+type decimalValue struct{ pflag.Value }
 
-func (d decimal) Set(text string) error {
+func (d decimalValue) Set(text string) error {
 	n, err := strconv.ParseInt(text, 10, 64)
 	if err != nil {
 		return err // flagError explains it
@@ -19,14 +19,14 @@ func (d decimal) Set(text string) error {
 	return d.Value.Set(strconv.FormatInt(n, 10))
 }
 
-// readDecimals makes all whole numbers in the flags of a command and its subcommands decimal.
-func readDecimals(cmd *cobra.Command) {
+// useDecimalFlags makes all whole numbers in the flags of a command and its subcommands decimal.
+func useDecimalFlags(cmd *cobra.Command) {
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		if kind := strings.TrimRight(f.Value.Type(), "0123456789"); kind == "int" || kind == "uint" {
-			f.Value = decimal{f.Value}
+			f.Value = decimalValue{f.Value}
 		}
 	})
-	for _, below := range cmd.Commands() {
-		readDecimals(below)
+	for _, child := range cmd.Commands() {
+		useDecimalFlags(child)
 	}
 }

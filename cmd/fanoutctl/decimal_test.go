@@ -11,7 +11,7 @@ func TestReadDecimals(t *testing.T) {
 	root, below := &cobra.Command{}, &cobra.Command{}
 	root.AddCommand(below)
 	port := below.Flags().Uint16("port", 0, "")
-	readDecimals(root)
+	useDecimalFlags(root)
 	if err := below.Flags().Set("port", "010"); err != nil || *port != 10 {
 		t.Errorf("010 is %d, %v", *port, err)
 	}

@@ -15,8 +15,8 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// deletionsPage is the number of deletions that are asked for at once.
-const deletionsPage = 5000
+// deletionsPageSize is the number of deletions that are asked for at once.
+const deletionsPageSize = 5000
 
 func (a *app) deletionsCommand() *cobra.Command {
 	var group string
@@ -24,9 +24,9 @@ func (a *app) deletionsCommand() *cobra.Command {
 		return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 			all := &adminv1.DeletionsResponse{}
 			for more := true; more; more = all.Next != "" {
-				req := &adminv1.DeletionsRequest{Limit: deletionsPage, After: all.Next, Group: group}
+				req := &adminv1.DeletionsRequest{Limit: deletionsPageSize, After: all.Next, Group: group}
 				page, err := callInRegion(ctx, c, c.Deletions, req, &req.Group)
-				if err := cmp.Or(err, knowsGroup(req.GetGroup(), page.GetGroup())); err != nil {
+				if err := cmp.Or(err, checkGroupSupport(req.GetGroup(), page.GetGroup())); err != nil {
 					return err
 				}
 				all.Group = page.GetGroup()
@@ -98,25 +98,25 @@ the repositories left its subscription. Tags that were pushed at its sites stay.
 			// An older agent ignores the group, and must not allow the deletions of headquarters instead.
 			r, err := client.Call(ctx, c.AllowDeletions,
 				&adminv1.AllowDeletionsRequest{Refs: refs, All: all && *group == "", Group: *group})
-			what := "deleted at every site"
+			outcome := "deleted at every site"
 			if r.GetGroup() != "" && len(refs) > 0 {
-				what = "removed at " + r.GetGroup()
+				outcome = "removed at " + r.GetGroup()
 				fmt.Fprintln(a.stderr, "Warning: the images can still be pulled by their digests until the registries collect them, and no\n"+
 					"purge will report that. If one has leaked, let the group get the repository again until the purge is done.")
 			} else if r.GetGroup() != "" {
-				what = "will be removed at " + r.GetGroup()
+				outcome = "will be removed at " + r.GetGroup()
 			}
-			return &view.Settled{Settled: r.GetSettled(), Changed: r.GetChanged(), What: what},
-				cmp.Or(err, knowsGroup(*group, r.GetGroup()))
+			return &view.Settled{Settled: r.GetSettled(), Changed: r.GetChanged(), What: outcome},
+				cmp.Or(err, checkGroupSupport(*group, r.GetGroup()))
 		})
 	allow.Example += "\n  fanoutctl deletions allow --group hq/guangdong 'tools/**'"
 	return allow
 }
 
-// knowsGroup returns an error if an agent has ignored the group of a request.
-func knowsGroup(asked, answered string) error {
-	if asked != "" && answered == "" {
-		return errors.New("the agent is too old for --group; upgrade it, or ask an agent of " + asked)
+// checkGroupSupport returns an error if an agent has ignored the group of a request.
+func checkGroupSupport(requested, answered string) error {
+	if requested != "" && answered == "" {
+		return errors.New("the agent is too old for --group; upgrade it, or ask an agent of " + requested)
 	}
 	return nil
 }

@@ -30,7 +30,7 @@ its group and below, even if headquarters is unreachable.`,
   fanoutctl describe team/app:1.4
   fanoutctl describe site/gd-a -o json | jq '.pending[] | {ref, cause, mend}'`,
 		Args:              args(1, 1, "one GROUP, SITE or REF"),
-		ValidArgsFunction: a.completeNames,
+		ValidArgsFunction: a.completeAnyName,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := client.Call(ctx, c.Describe, &adminv1.DescribeRequest{Name: args[0]})
@@ -43,10 +43,10 @@ its group and below, even if headquarters is unreachable.`,
 	}
 }
 
-// completeNames returns groups, sites and refs.
-func (a *app) completeNames(cmd *cobra.Command, args []string, start string) ([]string, cobra.ShellCompDirective) {
-	groups, _ := a.completeGroups(cmd, args, start)
-	sites, _ := a.completeSites(1)(cmd, args, start)
-	refs, _ := a.completeRefs(1)(cmd, args, start)
+// completeAnyName returns groups, sites and refs.
+func (a *app) completeAnyName(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
+	groups, _ := a.completeGroups(cmd, args, prefix)
+	sites, _ := a.completeSites(1)(cmd, args, prefix)
+	refs, _ := a.completeRefs(1)(cmd, args, prefix)
 	return slices.Concat(groups, sites, refs), noFiles
 }

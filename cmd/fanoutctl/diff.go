@@ -58,18 +58,18 @@ func (a *app) diff(ctx context.Context, c *client.Client, nameA, nameB string) (
 	}
 	var sites [2]string
 	for i, name := range []string{nameA, nameB} {
-		if sites[i], err = siteNamed(tree, name); err != nil {
+		if sites[i], err = resolveSite(tree, name); err != nil {
 			return view.Diff{}, err
 		}
 	}
-	within, err := a.scopes(ctx, c, sites)
+	within, err := a.differingScopes(ctx, c, sites)
 	if err != nil {
 		return view.Diff{}, err
 	}
-	compare := func(list bool) (view.Diff, error) {
+	compare := func(listRefs bool) (view.Diff, error) {
 		var both [2]view.VerifiedSite
 		for i, site := range sites {
-			if both[i], err = a.tagsOf(ctx, c, &adminv1.VerifyRequest{Site: site, List: list, Within: within}); err != nil {
+			if both[i], err = a.fetchSiteTags(ctx, c, &adminv1.VerifyRequest{Site: site, List: listRefs, Within: within}); err != nil {
 				return view.Diff{}, err
 			}
 		}
@@ -82,36 +82,36 @@ func (a *app) diff(ctx context.Context, c *client.Client, nameA, nameB string) (
 	return compare(true)
 }
 
-// tagsOf returns the tags of a site. If the site can't be reached, the error has its own exit code.
-func (a *app) tagsOf(ctx context.Context, c *client.Client, req *adminv1.VerifyRequest) (view.VerifiedSite, error) {
+// fetchSiteTags returns the tags of a site. If the site can't be reached, the error has its own exit code.
+func (a *app) fetchSiteTags(ctx context.Context, c *client.Client, req *adminv1.VerifyRequest) (view.VerifiedSite, error) {
 	req.TagsOnly = true
 	doc, err := a.verify(ctx, c, req)
 	switch {
 	case err != nil:
 		return view.VerifiedSite{}, err
 	case len(doc.Sites) != 1 || doc.Sites[0].State == view.VerifyUnknown && doc.Sites[0].Reason == "":
-		return view.VerifiedSite{}, awayError(req.GetSite(), "its answer was incomplete")
+		return view.VerifiedSite{}, uncheckedSiteError(req.GetSite(), "its answer was incomplete")
 	case doc.Sites[0].State == view.VerifyUnreachable:
-		return view.VerifiedSite{}, awayError(req.GetSite(), doc.Sites[0].Reason)
+		return view.VerifiedSite{}, uncheckedSiteError(req.GetSite(), doc.Sites[0].Reason)
 	}
 	for _, d := range doc.Sites[0].Differences {
 		if d.Ref == "" && d.Kind == "unreadable" { // the registry was not checked
-			return view.VerifiedSite{}, awayError(req.GetSite(), d.Reason)
+			return view.VerifiedSite{}, uncheckedSiteError(req.GetSite(), d.Reason)
 		}
 	}
 	return doc.Sites[0], nil
 }
 
-func awayError(site, why string) error {
+func uncheckedSiteError(site, reason string) error {
 	return &exitError{
 		code: exitPartial,
-		text: site + " could not be checked: " + why,
+		text: site + " could not be checked: " + reason,
 		hint: "To see the state of all sites, run: fanoutctl tree",
 	}
 }
 
-// siteNamed returns the site with a name, or a site that represents the group with that name.
-func siteNamed(tree *adminv1.TreeResponse, name string) (string, error) {
+// resolveSite returns the site with a name, or a site that represents the group with that name.
+func resolveSite(tree *adminv1.TreeResponse, name string) (string, error) {
 	for _, g := range tree.GetGroups() {
 		for _, m := range g.GetMembers() {
 			if m.GetSite() == name {
@@ -137,16 +137,16 @@ func siteNamed(tree *adminv1.TreeResponse, name string) (string, error) {
 	return "", &advice.Problem{What: fmt.Sprintf("no site or group is named %q", name), Hint: "To list the sites and groups, run: fanoutctl tree"}
 }
 
-// scopes returns the subscriptions of both sites, or nil if they are equal.
-func (a *app) scopes(ctx context.Context, c *client.Client, sites [2]string) ([]*catalogv1.Scope, error) {
+// differingScopes returns the subscriptions of both sites, or nil if they are equal.
+func (a *app) differingScopes(ctx context.Context, c *client.Client, sites [2]string) ([]*catalogv1.Scope, error) {
 	var within []*catalogv1.Scope
 	var both [2]*catalogv1.Scope
 	for i, site := range sites {
 		v, err := client.Call(ctx, c.View, &adminv1.ViewRequest{Site: site})
 		if client.Lost(err) {
 			// Find out if the site or the agent is unreachable.
-			if _, away := a.tagsOf(ctx, c, &adminv1.VerifyRequest{Site: site}); away != nil {
-				return nil, away
+			if _, siteErr := a.fetchSiteTags(ctx, c, &adminv1.VerifyRequest{Site: site}); siteErr != nil {
+				return nil, siteErr
 			}
 		}
 		if err != nil {

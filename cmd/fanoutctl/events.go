@@ -24,18 +24,18 @@ import (
 )
 
 const (
-	// defaultHistory is how far back problems are shown without --since.
-	defaultHistory = 24 * time.Hour
+	// defaultHistoryPeriod is how far back problems are shown without --since.
+	defaultHistoryPeriod = 24 * time.Hour
 	// historyTimeout is how long the leader is waited for if the history was not asked for by --since.
 	historyTimeout = 5 * time.Second
-	// historyEvery is how often --follow asks for the history.
-	historyEvery = 2 * time.Second
+	// historyInterval is how often --follow asks for the history.
+	historyInterval = 2 * time.Second
 	// historyOverlap is how much of the previous answer it asks for again, since the clocks of two leaders may differ.
 	historyOverlap = 10 * time.Minute
 )
 
 func (a *app) eventsCommand() *cobra.Command {
-	l := &eventList{app: a}
+	events := &eventList{app: a}
 	cmd := &cobra.Command{
 		Use:   "events",
 		Short: "Show recent events, and when problems began and ended",
@@ -59,25 +59,25 @@ listed as a NotAsked event. If a name is ambiguous, write group/NAME, site/NAME 
 		Args:              noArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := l.parseSince(); err != nil {
+			if err := events.parseSince(); err != nil {
 				return err
 			}
 			err := a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				p := a.newDisplay()
-				p.frame = nil
-				return a.persist(ctx, c, &l.came, p.note, func(ctx context.Context) error { return l.show(ctx, c) })
+				output := a.newDisplay()
+				output.frame = nil
+				return a.persist(ctx, c, &events.responded, output.note, func(ctx context.Context) error { return events.printEvents(ctx, c) })
 			})
-			if l.follow && errors.Is(err, errTimeout) {
+			if events.follow && errors.Is(err, errTimeout) {
 				return nil
 			}
 			return err
 		},
 	}
-	cmd.Flags().BoolVarP(&l.follow, "follow", "f", false, "continue with new events")
-	cmd.Flags().StringVar(&l.next.Of, "for", "", "show only events about this group, site or ref, from all agents concerned")
-	cmd.Flags().StringVar(&l.since, "since", "", "show the problems since an RFC 3339 time, or of the last duration, such as 12h or 7d")
-	cmd.Flags().BoolVar(&l.all, "all", false, "with --since, also show the events that are not about problems")
-	a.completeFlag(cmd, "for", a.completeNames)
+	cmd.Flags().BoolVarP(&events.follow, "follow", "f", false, "continue with new events")
+	cmd.Flags().StringVar(&events.historyReq.Of, "for", "", "show only events about this group, site or ref, from all agents concerned")
+	cmd.Flags().StringVar(&events.since, "since", "", "show the problems since an RFC 3339 time, or of the last duration, such as 12h or 7d")
+	cmd.Flags().BoolVar(&events.all, "all", false, "with --since, also show the events that are not about problems")
+	a.completeFlag(cmd, "for", a.completeAnyName)
 	return cmd
 }
 
@@ -87,38 +87,38 @@ type eventList struct {
 	follow, all bool
 	since       string
 
-	next  adminv1.EpisodesRequest // asks for the part of the history that may have news
-	first *view.History           // the first answer
+	historyReq   adminv1.EpisodesRequest // asks for the part of the history that may have news
+	firstHistory *view.History           // the first answer
 
-	mu        sync.Mutex // guards the output, and the following fields
-	came      bool       // the agent has answered on this connection
-	history   view.HistoryCursor
-	waiting   []view.Event // of the history; each is printed before the first later event of an agent
-	displayed view.EventCursor
+	mu            sync.Mutex // guards the output, and the following fields
+	responded     bool       // the agent has answered on this connection
+	historyCursor view.HistoryCursor
+	pending       []view.Event // of the history; each is printed before the first later event of an agent
+	agentCursor   view.EventCursor
 }
 
 // parseSince leaves a duration to the agent, since the clock of this machine may differ.
 func (l *eventList) parseSince() error {
 	if l.since == "" {
-		l.next.Last = durationpb.New(defaultHistory)
+		l.historyReq.Last = durationpb.New(defaultHistoryPeriod)
 		return nil
 	}
 	if at, err := time.Parse(time.RFC3339, l.since); err == nil {
-		l.next.Since = timestamppb.New(at)
+		l.historyReq.Since = timestamppb.New(at)
 		return nil
 	}
 	now := time.Now()
-	at, err := past(l.since, now)
-	l.next.Last = durationpb.New(now.Sub(at))
+	at, err := parseSinceFlag(l.since, now)
+	l.historyReq.Last = durationpb.New(now.Sub(at))
 	return err
 }
 
-// show prints events until the end, or until the connection is lost.
-func (l *eventList) show(ctx context.Context, c *client.Client) error {
-	r, err := l.askHistory(ctx, c)
+// printEvents prints events until the end, or until the connection is lost.
+func (l *eventList) printEvents(ctx context.Context, c *client.Client) error {
+	history, err := l.fetchHistory(ctx, c)
 	switch {
 	case err != nil && l.since == "": // an agent has its own events even if it is older, or has no leader
-		return l.showAgents(ctx, c, false)
+		return l.printAgentEvents(ctx, c, false)
 	case status.Code(err) == codes.Unimplemented:
 		return &advice.Problem{
 			What: "the agent or the leader of its group is too old for --since",
@@ -127,18 +127,18 @@ func (l *eventList) show(ctx context.Context, c *client.Client) error {
 	case err != nil:
 		return err
 	}
-	if l.first == nil {
-		l.first = new(view.HistoryOf(r))
-		if l.since != "" && r.GetGroup() != "" {
-			noteLimits(l.app.stderr, *l.first)
+	if l.firstHistory == nil {
+		l.firstHistory = new(view.HistoryOf(history))
+		if l.since != "" && history.GetGroup() != "" {
+			printHistoryLimits(l.app.stderr, *l.firstHistory)
 		}
 	}
-	if r.GetGroup() == "" { // the name is that of a ref, or the agent will refuse it
-		return l.showAgents(ctx, c, false)
+	if history.GetGroup() == "" { // the name is that of a ref, or the agent will refuse it
+		return l.printAgentEvents(ctx, c, false)
 	}
 	g, ctx := errgroup.WithContext(ctx)
 	if l.since == "" || l.all {
-		g.Go(func() error { return l.showAgents(ctx, c, l.namesGroup(r.GetGroup())) })
+		g.Go(func() error { return l.printAgentEvents(ctx, c, l.selectsWholeGroup(history.GetGroup())) })
 	} else if err := l.flush(); err != nil {
 		return err
 	}
@@ -151,14 +151,14 @@ func (l *eventList) show(ctx context.Context, c *client.Client) error {
 	return l.flush()
 }
 
-// namesGroup reports whether --for means a whole group, and not one of its sites.
-func (l *eventList) namesGroup(path string) bool {
-	name := strings.TrimPrefix(l.next.GetOf(), "group/")
+// selectsWholeGroup reports whether --for means a whole group, and not one of its sites.
+func (l *eventList) selectsWholeGroup(path string) bool {
+	name := strings.TrimPrefix(l.historyReq.GetOf(), "group/")
 	return name == "" || strings.HasSuffix("/"+path, "/"+name)
 }
 
-// noteLimits says what the history can't know, so that few lines are not taken for a quiet night.
-func noteLimits(out io.Writer, h view.History) {
+// printHistoryLimits says what the history can't know, so that few lines are not taken for a quiet night.
+func printHistoryLimits(out io.Writer, h view.History) {
 	if h.RecordedSince.After(h.Since) {
 		fmt.Fprintf(out, "The history begins at %s.\n", h.RecordedSince.Format(time.DateTime+"Z"))
 	}
@@ -170,32 +170,32 @@ func noteLimits(out io.Writer, h view.History) {
 	}
 }
 
-// askHistory adds the news of the history to the waiting events.
-func (l *eventList) askHistory(ctx context.Context, c *client.Client) (*adminv1.EpisodesResponse, error) {
+// fetchHistory adds the news of the history to the waiting events.
+func (l *eventList) fetchHistory(ctx context.Context, c *client.Client) (*adminv1.EpisodesResponse, error) {
 	if l.since == "" && !l.follow {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, historyTimeout)
 		defer cancel()
 	}
-	r, err := client.Call(ctx, c.Episodes, &l.next)
+	r, err := client.Call(ctx, c.Episodes, &l.historyReq)
 	if err != nil {
 		return nil, err
 	}
-	l.next.Last = nil
-	l.next.Since = r.GetSince()
+	l.historyReq.Last = nil
+	l.historyReq.Since = r.GetSince()
 	if recent := r.GetAsOf().AsTime().Add(-historyOverlap); recent.After(r.GetSince().AsTime()) {
-		l.next.Since = timestamppb.New(recent)
+		l.historyReq.Since = timestamppb.New(recent)
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.came = l.came || l.follow // only then is it worth waiting for an agent that fails later
-	l.waiting = append(l.waiting, l.history.Events(r)...)
+	l.responded = l.responded || l.follow // only then is it worth waiting for an agent that fails later
+	l.pending = append(l.pending, l.historyCursor.Events(r)...)
 	return r, nil
 }
 
 func (l *eventList) followHistory(ctx context.Context, c *client.Client) error {
-	for wait.Sleep(ctx, historyEvery) {
-		_, err := l.askHistory(ctx, c)
+	for wait.Sleep(ctx, historyInterval) {
+		_, err := l.fetchHistory(ctx, c)
 		if status.Code(err) == codes.Unimplemented { // an older member leads now, so begin again
 			return status.Error(codes.Unavailable, "the leader of the group has changed")
 		}
@@ -212,46 +212,46 @@ func (l *eventList) followHistory(ctx context.Context, c *client.Client) error {
 	return ctx.Err()
 }
 
-// showAgents prints the events that agents have in memory. withHistory leaves out the outages that the history tells.
-func (l *eventList) showAgents(ctx context.Context, c *client.Client, withHistory bool) error {
-	before := l.displayed.Clone() // events up to here were shown before the connection was lost
-	req := &adminv1.EventsRequest{Follow: l.follow, Of: l.next.GetOf()}
-	show := func(r *adminv1.EventsResponse) error {
+// printAgentEvents prints the events that agents have in memory. withHistory leaves out the outages that the history tells.
+func (l *eventList) printAgentEvents(ctx context.Context, c *client.Client, withHistory bool) error {
+	resumeAt := l.agentCursor.Clone() // events up to here were shown before the connection was lost
+	req := &adminv1.EventsRequest{Follow: l.follow, Of: l.historyReq.GetOf()}
+	printEvent := func(r *adminv1.EventsResponse) error {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		l.came = true
-		if !before.Before(r) {
+		l.responded = true
+		if !resumeAt.Before(r) {
 			return nil
 		}
-		l.displayed.Note(r)
-		e := view.EventOf(r)
+		l.agentCursor.Note(r)
+		event := view.EventOf(r)
 		at := r.GetTime().AsTime()
-		reportedByHistory := withHistory && l.first.Tells(e)
-		tooOld := l.since != "" && at.Before(l.first.Since)
+		reportedByHistory := withHistory && l.firstHistory.Tells(event)
+		tooOld := l.since != "" && at.Before(l.firstHistory.Since)
 		if reportedByHistory || tooOld {
 			return nil
 		}
-		if err := l.printWaiting(func(w view.Event) bool { return !w.Time.After(at) }); err != nil {
+		if err := l.printPending(func(w view.Event) bool { return !w.Time.After(at) }); err != nil {
 			return err
 		}
-		return l.app.printLine(e)
+		return l.app.printLine(event)
 	}
-	return inRegion(ctx, c, &req.Of, func() error { return client.Each(ctx, limit(l.follow), c.Events, req, show) })
+	return inRegion(ctx, c, &req.Of, func() error { return client.Each(ctx, limit(l.follow), c.Events, req, printEvent) })
 }
 
 func (l *eventList) flush() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.printWaiting(func(view.Event) bool { return true })
+	return l.printPending(func(view.Event) bool { return true })
 }
 
-// printWaiting prints the waiting events as long as they are due. The caller holds mu.
-func (l *eventList) printWaiting(due func(view.Event) bool) error {
-	for len(l.waiting) > 0 && due(l.waiting[0]) {
-		if err := l.app.printLine(l.waiting[0]); err != nil {
+// printPending prints the waiting events as long as they are due. The caller holds mu.
+func (l *eventList) printPending(isDue func(view.Event) bool) error {
+	for len(l.pending) > 0 && isDue(l.pending[0]) {
+		if err := l.app.printLine(l.pending[0]); err != nil {
 			return err
 		}
-		l.waiting = l.waiting[1:]
+		l.pending = l.pending[1:]
 	}
 	return nil
 }

@@ -29,8 +29,8 @@ var kindNames = map[string]string{
 	"groups":   settings.KindGroup,
 }
 
-// otherLists has the commands for what users of kubectl may also try to get.
-var otherLists = map[string]string{
+// listCommands has the commands for what users of kubectl may also try to get.
+var listCommands = map[string]string{
 	"rollout": "rollout list",
 	"site":    "tree",
 	"node":    "tree",
@@ -56,14 +56,14 @@ print them as "fanoutctl apply" reads them. Only an agent of headquarters has al
 				args = args[1:]
 				if kind == "" {
 					hint := "Use groups, budgets, policies, plans or access."
-					if other := otherLists[strings.TrimSuffix(word, "s")]; other != "" {
+					if other := listCommands[strings.TrimSuffix(word, "s")]; other != "" {
 						hint = "Run: fanoutctl " + other
 					}
 					return wrongUsage(fmt.Sprintf("%q is no kind of setting", word), hint)
 				}
 			}
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				stored, _, err := storedSettings(ctx, c)
+				stored, _, err := fetchSettings(ctx, c)
 				if err != nil {
 					return err
 				}

@@ -56,16 +56,16 @@ func (a *app) forgetGroup(ctx context.Context, group string, yes bool) error {
 		return wrongUsage("confirmation is required, but this is not a terminal", "To remove the group without confirmation, use --yes.")
 	}
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
-		forget := func(dry bool) (view.ForgottenGroups, error) {
-			r, err := client.Call(ctx, c.ForgetGroup, &adminv1.ForgetGroupRequest{Group: group, DryRun: dry})
-			return view.ForgottenOf(r, dry), err
+		forget := func(dryRun bool) (view.ForgottenGroups, error) {
+			r, err := client.Call(ctx, c.ForgetGroup, &adminv1.ForgetGroupRequest{Group: group, DryRun: dryRun})
+			return view.ForgottenOf(r, dryRun), err
 		}
 		if !yes {
-			would, err := forget(true)
+			preview, err := forget(true)
 			if err != nil {
 				return err
 			}
-			if _, err := fmt.Fprint(a.stderr, a.textOf(would, a.err)); err != nil {
+			if _, err := fmt.Fprint(a.stderr, a.textOf(preview, a.err)); err != nil {
 				return err
 			}
 			if err := a.confirm(ctx, "Remove these groups?", "nothing was removed"); err != nil {

@@ -17,8 +17,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
-// harborPassword is the environment variable with the password of an administrator.
-const harborPassword = harborsetup.PasswordVariable
+// harborPasswordVariable is the environment variable with the password of an administrator.
+const harborPasswordVariable = harborsetup.PasswordVariable
 
 // harborCommand has the commands that use Harbor's own API with an administrator's login. It is never stored.
 func (a *app) harborCommand() *cobra.Command {
@@ -26,7 +26,7 @@ func (a *app) harborCommand() *cobra.Command {
 		Use:   "harbor",
 		Short: "Set up Harbor, and replace its replication rules",
 		Long: `Work with a Harbor as its administrator. The login is used for this command only, and stored nowhere. The
-password comes from --password-file, from the environment variable ` + harborPassword + `, or you are asked.`,
+password comes from --password-file, from the environment variable ` + harborPasswordVariable + `, or you are asked.`,
 		Example: `  fanoutctl harbor setup --url https://harbor.example.com
   fanoutctl harbor import-rules --url https://harbor.example.com
   fanoutctl harbor cutover to-guangdong --url https://harbor.example.com`,
@@ -40,44 +40,44 @@ type harborFlags struct {
 	usernames, passwordFiles []string
 }
 
-// harborLogin adds the flags for the address and the login to a command.
-func (a *app) harborLogin(cmd *cobra.Command) *harborFlags {
-	f := harborAccount(cmd)
-	a.harborAddress(cmd, f)
+// addHarborFlags adds the flags for the address and the login to a command.
+func (a *app) addHarborFlags(cmd *cobra.Command) *harborFlags {
+	f := addHarborLoginFlags(cmd)
+	a.addHarborAddressFlags(cmd, f)
 	return f
 }
 
-// harborAccount adds the flags for the login to a command.
-func harborAccount(cmd *cobra.Command) *harborFlags {
+// addHarborLoginFlags adds the flags for the login to a command.
+func addHarborLoginFlags(cmd *cobra.Command) *harborFlags {
 	f := &harborFlags{usernames: make([]string, 1), passwordFiles: make([]string, 1)}
 	cmd.Flags().StringVar(&f.usernames[0], "username", "admin", "name of an administrator")
-	cmd.Flags().StringVar(&f.passwordFiles[0], "password-file", "", "file with the password (default: $"+harborPassword+", or you are asked)")
+	cmd.Flags().StringVar(&f.passwordFiles[0], "password-file", "", "file with the password (default: $"+harborPasswordVariable+", or you are asked)")
 	return f
 }
 
-// harborLogins is harborLogin for a command that takes several addresses.
-func (a *app) harborLogins(cmd *cobra.Command) *harborFlags {
+// addMultiHarborFlags is addHarborFlags for a command that takes several addresses.
+func (a *app) addMultiHarborFlags(cmd *cobra.Command) *harborFlags {
 	f := &harborFlags{}
 	cmd.Flags().StringArrayVar(&f.usernames, "username", []string{"admin"}, "name of an administrator; for several Harbors, one for each or one for all")
-	cmd.Flags().StringArrayVar(&f.passwordFiles, "password-file", nil, "file with the password, as for --username (default: $"+harborPassword+", or you are asked)")
-	a.harborAddress(cmd, f)
+	cmd.Flags().StringArrayVar(&f.passwordFiles, "password-file", nil, "file with the password, as for --username (default: $"+harborPasswordVariable+", or you are asked)")
+	a.addHarborAddressFlags(cmd, f)
 	return f
 }
 
-func (a *app) harborAddress(cmd *cobra.Command, f *harborFlags) {
+func (a *app) addHarborAddressFlags(cmd *cobra.Command, f *harborFlags) {
 	cmd.Flags().StringVar(&f.url, "url", "", "address of Harbor, such as https://harbor.example.com (required)")
 	cmd.Flags().StringVar(&f.caFile, "ca-file", "", "CA of Harbor's certificate, if the system does not trust it")
-	require(cmd, "url")
+	requireFlags(cmd, "url")
 }
 
 // harborClients returns a client for each address.
-func (a *app) harborClients(f *harborFlags, urls ...string) ([]*harbor.Client, error) {
+func (a *app) harborClients(flags *harborFlags, urls ...string) ([]*harbor.Client, error) {
 	for _, u := range urls {
 		if _, err := harbor.CleanURL(u); err != nil { // before a question that would be in vain
 			return nil, wrongUsage(err.Error(), "")
 		}
 	}
-	for _, given := range [][]string{f.usernames, f.passwordFiles} {
+	for _, given := range [][]string{flags.usernames, flags.passwordFiles} {
 		if len(given) > 1 && len(given) != len(urls) {
 			return nil, wrongUsage(fmt.Sprintf("there are %d logins, and the number of Harbors is %d", len(given), len(urls)),
 				"Give --username and --password-file once for all Harbors, or once for each, in the order of their addresses.")
@@ -86,12 +86,12 @@ func (a *app) harborClients(f *harborFlags, urls ...string) ([]*harbor.Client, e
 	var clients []*harbor.Client
 	password := ""
 	for i, u := range urls {
-		username := nth(f.usernames, i)
+		username := valueForHarbor(flags.usernames, i)
 		var err error
-		if password, err = a.harborPassword(username, nth(f.passwordFiles, i), u, i+1, password); err != nil {
+		if password, err = a.harborPassword(username, valueForHarbor(flags.passwordFiles, i), u, i+1, password); err != nil {
 			return nil, err
 		}
-		c, err := harbor.New(harbor.Config{URL: u, Username: username, Password: password, CAFile: f.caFile})
+		c, err := harbor.New(harbor.Config{URL: u, Username: username, Password: password, CAFile: flags.caFile})
 		if err != nil {
 			return nil, err
 		}
@@ -100,8 +100,8 @@ func (a *app) harborClients(f *harborFlags, urls ...string) ([]*harbor.Client, e
 	return clients, nil
 }
 
-// migrate calls f with the Harbor that the flags name, and the fabric.
-func (a *app) migrate(ctx context.Context, flags *harborFlags, f func(context.Context, replication.Migration) error) error {
+// withMigration calls f with the Harbor that the flags name, and the fabric.
+func (a *app) withMigration(ctx context.Context, flags *harborFlags, f func(context.Context, replication.Migration) error) error {
 	clients, err := a.harborClients(flags, flags.url)
 	if err != nil {
 		return err
@@ -116,8 +116,8 @@ func (a *app) migrate(ctx context.Context, flags *harborFlags, f func(context.Co
 	})
 }
 
-// nth returns an element of a list, or its only one.
-func nth(list []string, i int) string {
+// valueForHarbor returns an element of a list, or its only one.
+func valueForHarbor(list []string, i int) string {
 	switch len(list) {
 	case 0:
 		return ""
@@ -128,25 +128,25 @@ func nth(list []string, i int) string {
 }
 
 // harborPassword returns the password for the n-th Harbor. last is the one of the Harbor before.
-func (a *app) harborPassword(username, file, url string, n int, last string) (string, error) {
+func (a *app) harborPassword(username, file, url string, number int, previous string) (string, error) {
 	if file != "" {
 		b, err := files.ReadFile(file)
 		return textfile.Value(b), err
 	}
-	if p := cmp.Or(a.env(fmt.Sprintf("%s_%d", harborPassword, n)), a.env(harborPassword)); p != "" {
+	if p := cmp.Or(a.env(fmt.Sprintf("%s_%d", harborPasswordVariable, number)), a.env(harborPasswordVariable)); p != "" {
 		return p, nil
 	}
 	if !a.asks {
 		return "", &advice.Problem{
 			What:  "the password of " + username + " at " + url + " is missing",
 			Usage: true,
-			Hint:  "Set --password-file, or the environment variable " + harborPassword + ".",
+			Hint:  "Set --password-file, or the environment variable " + harborPasswordVariable + ".",
 		}
 	}
-	same := ""
-	if last != "" {
-		same = " (empty: the same)"
+	reuseHint := ""
+	if previous != "" {
+		reuseHint = " (empty: the same)"
 	}
-	p, err := screen.Password(a.stdin, a.stderr, fmt.Sprintf("Password of %s at %s%s: ", username, url, same))
-	return cmp.Or(p, last), err
+	p, err := screen.Password(a.stdin, a.stderr, fmt.Sprintf("Password of %s at %s%s: ", username, url, reuseHint))
+	return cmp.Or(p, previous), err
 }

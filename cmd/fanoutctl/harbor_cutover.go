@@ -10,7 +10,7 @@ import (
 )
 
 func (a *app) harborCutoverCommand() *cobra.Command {
-	var f *harborFlags
+	var flags *harborFlags
 	var req replication.Request
 	var undo, yes bool
 	cmd := &cobra.Command{
@@ -33,7 +33,7 @@ If another Harbor sends the same repositories back, cut its rule over, too.`,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req.Rules = args
-			return a.migrate(cmd.Context(), f, func(ctx context.Context, m replication.Migration) (err error) {
+			return a.withMigration(cmd.Context(), flags, func(ctx context.Context, m replication.Migration) (err error) {
 				var docs []view.Cutover
 				if undo {
 					docs, err = m.Undo(ctx, req)
@@ -52,7 +52,7 @@ If another Harbor sends the same repositories back, cut its rule over, too.`,
 			})
 		},
 	}
-	f = a.harborLogin(cmd)
+	flags = a.addHarborFlags(cmd)
 	cmd.Flags().StringSliceVar(&req.Sites, "site", nil, "sites to which the rule sends images (default: those with the registry that it names)")
 	cmd.Flags().BoolVar(&undo, "undo", false, "give the repositories back to the rule")
 	cmd.Flags().BoolVar(&yes, "yes", false, "replace the rule even if fanout delivers more or less")

@@ -7,7 +7,7 @@ import (
 )
 
 func (a *app) harborImportCommand() *cobra.Command {
-	var f *harborFlags
+	var flags *harborFlags
 	var dir string
 	cmd := &cobra.Command{
 		Use:   "import-rules --url URL [URL...]",
@@ -17,14 +17,14 @@ rules connect become sites. Harbor is not changed. Each file says how to use it,
 what fanout does differently. Rules that fanout has replaced already are only named.
 
 If other Harbors have rules too, give their addresses as arguments. If their logins differ, repeat --username and
---password-file in the order of the addresses, or set ` + harborPassword + `_2 for the second one, and so on.`,
+--password-file in the order of the addresses, or set ` + harborPasswordVariable + `_2 for the second one, and so on.`,
 		Example: `  fanoutctl harbor import-rules --url https://harbor.example.com
   fanoutctl harbor import-rules --url https://harbor.example.com https://harbor.gd.example.com --dir rules
   fanoutctl harbor import-rules --url https://harbor.example.com --password-file hq \
     https://harbor.gd.example.com --password-file gd`,
 		ValidArgsFunction: cobra.NoFileCompletions,
-		RunE: func(cmd *cobra.Command, others []string) error {
-			clients, err := a.harborClients(f, append([]string{f.url}, others...)...)
+		RunE: func(cmd *cobra.Command, otherURLs []string) error {
+			clients, err := a.harborClients(flags, append([]string{flags.url}, otherURLs...)...)
 			if err != nil {
 				return err
 			}
@@ -40,7 +40,7 @@ If other Harbors have rules too, give their addresses as arguments. If their log
 			return a.print(doc)
 		},
 	}
-	f = a.harborLogins(cmd)
+	flags = a.addMultiHarborFlags(cmd)
 	cmd.Flags().StringVar(&dir, "dir", "fanout-rules", "directory to write to")
 	return cmd
 }

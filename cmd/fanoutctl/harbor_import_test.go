@@ -135,8 +135,8 @@ func TestHarborImportRules_Logins(t *testing.T) {
 		want string
 	}{
 		{nil, []string{"--password-file", files[0], "--password-file", files[1]}, 0, ""},
-		{map[string]string{harborPassword: harbortest.AdministratorPassword, harborPassword + "_2": second}, nil, 0, ""},
-		{map[string]string{harborPassword + "_2": second}, []string{"--username", "admin"}, exitUsage, "the password of admin at " + url + " is missing"},
+		{map[string]string{harborPasswordVariable: harbortest.AdministratorPassword, harborPasswordVariable + "_2": second}, nil, 0, ""},
+		{map[string]string{harborPasswordVariable + "_2": second}, []string{"--username", "admin"}, exitUsage, "the password of admin at " + url + " is missing"},
 		{nil, []string{"--password-file", files[0]}, exitFailed, other.URL},
 		{nil, []string{"--password-file", files[0], "--username", "a", "--username", "b", "--username", "c"}, exitUsage, "there are 3 logins"},
 	} {

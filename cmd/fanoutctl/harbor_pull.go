@@ -41,20 +41,20 @@ type setupAgent struct {
 	socket string // of the agent's configuration; empty: it has none
 }
 
-// named reports whether the user has chosen an agent for this command.
-func (s setupAgent) named() bool {
+// isChosenByUser reports whether the user has chosen an agent for this command.
+func (s setupAgent) isChosenByUser() bool {
 	return s.app.flags.server != "" || s.app.flags.context != "" || s.app.env("FANOUT_SERVER") != ""
 }
 
 // Expected implements harborsetup.Fabric.
 func (s setupAgent) Expected() bool {
 	_, err := os.Stat(s.socket)
-	return s.named() || !errors.Is(err, fs.ErrNotExist)
+	return s.isChosenByUser() || !errors.Is(err, fs.ErrNotExist)
 }
 
 // withClient is app.talk, but prefers the agent of the configuration to that of the current context.
 func (s setupAgent) withClient(ctx context.Context, f func(context.Context, *client.Client) error) error {
-	if s.socket != "" && !s.named() {
+	if s.socket != "" && !s.isChosenByUser() {
 		s.app.flags.server = "unix:" + s.socket
 	}
 	return s.app.withClient(ctx, f)

@@ -47,7 +47,7 @@ machine is lost, run the command on another one, and name the site with --site.`
 func (a *app) harborSetupCommand() *cobra.Command {
 	var login *harborFlags
 	var pullAccounts, pullSecretFiles []string
-	o := harborsetup.Options{
+	opts := harborsetup.Options{
 		FindService: service.Find,
 		Env: func(name string) (string, bool) {
 			value := a.env(name)
@@ -71,13 +71,13 @@ func (a *app) harborSetupCommand() *cobra.Command {
 					Hint: "Run it on your own machine, with --secrets-dir: see \"Beside Harbor\" in docs/kubernetes.md.",
 				}
 			}
-			o.NeedConfig = cmd.Flags().Changed("config")
-			o.Waiting = func(why string) { fmt.Fprintln(a.stderr, screen.Clean(why)) }
+			opts.NeedConfig = cmd.Flags().Changed("config")
+			opts.Waiting = func(why string) { fmt.Fprintln(a.stderr, screen.Clean(why)) }
 			var err error
-			if o.PullAccounts, err = a.harborPullAccounts(pullAccounts, pullSecretFiles); err != nil {
+			if opts.PullAccounts, err = a.harborPullAccounts(pullAccounts, pullSecretFiles); err != nil {
 				return err
 			}
-			setup, err := harborsetup.New(o)
+			setup, err := harborsetup.New(opts)
 			if err != nil {
 				return err
 			}
@@ -96,22 +96,22 @@ func (a *app) harborSetupCommand() *cobra.Command {
 			return err
 		},
 	}
-	login = harborAccount(cmd)
+	login = addHarborLoginFlags(cmd)
 	f := cmd.Flags()
-	f.StringVar(&o.URL, "url", "", "address of Harbor, such as https://harbor.example.com (default: that of the configuration)")
-	f.StringVar(&o.CAFile, "ca-file", "", "CA of Harbor's certificate, if the system does not trust it (default: that of the configuration)")
-	f.StringVar(&o.Robot, "robot", "", "name of the robot account, without Harbor's prefix (default: that of the configuration, or fanout-SITE)")
-	f.StringVar(&o.PasswordFile, "registry-password-file", "", "file for the secret of the robot account (default: that of the configuration, or /etc/fanout/registry-password)")
-	f.StringVar(&o.SecretsDir, "secrets-dir", "", "directory for this secret and that of the webhooks (default: that of the configuration)")
-	f.StringVar(&o.Webhook, "webhook", "", "address at which Harbor reaches the agent, such as http://HOST:7402/hooks/harbor (default: from the configuration)")
-	f.StringVar(&o.ConfigFile, "config", harbor.AgentConfig, "configuration of the agent")
-	f.BoolVar(&o.Write, "write", false, "set the lines that are missing in the configuration")
-	f.BoolVar(&o.DryRun, "dry-run", false, "show what would change, and change nothing")
-	f.BoolVar(&o.Remove, "remove", false, "delete the account and its webhooks")
-	f.StringVar(&o.Site, "site", "", "with --remove: the site whose account and webhooks are deleted (default: that of the configuration)")
+	f.StringVar(&opts.URL, "url", "", "address of Harbor, such as https://harbor.example.com (default: that of the configuration)")
+	f.StringVar(&opts.CAFile, "ca-file", "", "CA of Harbor's certificate, if the system does not trust it (default: that of the configuration)")
+	f.StringVar(&opts.Robot, "robot", "", "name of the robot account, without Harbor's prefix (default: that of the configuration, or fanout-SITE)")
+	f.StringVar(&opts.PasswordFile, "registry-password-file", "", "file for the secret of the robot account (default: that of the configuration, or /etc/fanout/registry-password)")
+	f.StringVar(&opts.SecretsDir, "secrets-dir", "", "directory for this secret and that of the webhooks (default: that of the configuration)")
+	f.StringVar(&opts.Webhook, "webhook", "", "address at which Harbor reaches the agent, such as http://HOST:7402/hooks/harbor (default: from the configuration)")
+	f.StringVar(&opts.ConfigFile, "config", harbor.AgentConfig, "configuration of the agent")
+	f.BoolVar(&opts.Write, "write", false, "set the lines that are missing in the configuration")
+	f.BoolVar(&opts.DryRun, "dry-run", false, "show what would change, and change nothing")
+	f.BoolVar(&opts.Remove, "remove", false, "delete the account and its webhooks")
+	f.StringVar(&opts.Site, "site", "", "with --remove: the site whose account and webhooks are deleted (default: that of the configuration)")
 	f.StringArrayVar(&pullAccounts, "pull-account", nil, "pull account that gets a robot in this Harbor; can be repeated")
 	f.StringArrayVar(&pullSecretFiles, "pull-secret-file", nil, "file with its secret, or - for stdin; one for each --pull-account")
-	f.BoolVar(&o.FollowPrivate, "follow-private", false, "let the agent make projects private that need a login; later runs keep that right")
+	f.BoolVar(&opts.FollowPrivate, "follow-private", false, "let the agent make projects private that need a login; later runs keep that right")
 	for _, flag := range []string{"write", "pull-account", "follow-private"} {
 		cmd.MarkFlagsMutuallyExclusive(flag, "remove")
 	}

@@ -240,7 +240,7 @@ func newShadowed(t *testing.T, rule harbortest.Rule) (h *harbortest.Harbor, c *h
 // run runs a command as an administrator of the Harbor that it names.
 func (s *shadowed) run(t *testing.T, args ...string) result {
 	t.Helper()
-	env := map[string]string{"HOME": t.TempDir(), harborPassword: harbortest.AdministratorPassword}
+	env := map[string]string{"HOME": t.TempDir(), harborPasswordVariable: harbortest.AdministratorPassword}
 	return runWith(s.ctx, env, append([]string{"--server", s.server}, args...)...)
 }
 

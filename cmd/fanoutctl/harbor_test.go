@@ -22,7 +22,7 @@ func startHarbor(t *testing.T) (h *harbortest.Harbor, url string) {
 // asAdministrator runs a command with the administrator's password in the environment.
 func asAdministrator(t *testing.T, args ...string) result {
 	t.Helper()
-	return runWith(t.Context(), map[string]string{"HOME": t.TempDir(), harborPassword: harbortest.AdministratorPassword}, args...)
+	return runWith(t.Context(), map[string]string{"HOME": t.TempDir(), harborPasswordVariable: harbortest.AdministratorPassword}, args...)
 }
 
 func TestHarborLogin(t *testing.T) {

@@ -9,14 +9,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// dailyCommands is the title of the commands with which the help begins.
-const dailyCommands = "Daily Commands:"
+// dailyCommandsTitle is the title of the commands with which the help begins.
+const dailyCommandsTitle = "Daily Commands:"
 
 // helpWidth is the number of columns that the help of the program fits.
 const helpWidth = 80
 
-// habits has the commands for words that users know from kubectl, Helm and others.
-var habits = map[string]string{
+// commandSuggestions has the commands for words that users know from kubectl, Helm and others.
+var commandSuggestions = map[string]string{
 	"rollback":               "rollout rollback",
 	"approve":                "rollout approve",
 	"pause":                  "rollout pause",
@@ -37,9 +37,9 @@ var habits = map[string]string{
 	"config current-context": "config contexts",
 }
 
-// meantCommand returns the command that a user probably means with words that are no subcommand of parent. It returns
+// suggestCommand returns the command that a user probably means with words that are no subcommand of parent. It returns
 // an empty string if the words are no known habit.
-func meantCommand(parent *cobra.Command, words []string) string {
+func suggestCommand(parent *cobra.Command, words []string) string {
 	// kubectl puts the verb first, as in "delete plan", and accepts the plural.
 	if !parent.HasParent() && len(words) > 1 {
 		verb := words[0]
@@ -52,34 +52,34 @@ func meantCommand(parent *cobra.Command, words []string) string {
 	}
 
 	typed := strings.TrimPrefix(parent.CommandPath()+" "+words[0], "fanoutctl ")
-	return habits[typed]
+	return commandSuggestions[typed]
 }
 
 // setRootHelp makes the help of the program begin with the daily commands. It lists the others by name only.
 func setRootHelp(root *cobra.Command, daily []*cobra.Command) {
-	usual := root.HelpFunc()
+	defaultHelp := root.HelpFunc()
 	root.SetHelpFunc(func(cmd *cobra.Command, args []string) {
 		if cmd != root {
-			usual(cmd, args)
+			defaultHelp(cmd, args)
 			return
 		}
-		var b strings.Builder
-		b.WriteString("Usage: fanoutctl COMMAND [flags]\n\n" + dailyCommands + "\n")
-		for _, one := range daily {
-			fmt.Fprintf(&b, "  %-8s %s\n", one.Name(), one.Short)
+		var help strings.Builder
+		help.WriteString("Usage: fanoutctl COMMAND [flags]\n\n" + dailyCommandsTitle + "\n")
+		for _, child := range daily {
+			fmt.Fprintf(&help, "  %-8s %s\n", child.Name(), child.Short)
 		}
 		for _, group := range append(root.Groups()[1:], &cobra.Group{Title: "Other Commands:"}) {
 			var names []string
-			for _, one := range root.Commands() {
-				if one.GroupID == group.ID && one.IsAvailableCommand() {
-					names = append(names, one.Name())
+			for _, child := range root.Commands() {
+				if child.GroupID == group.ID && child.IsAvailableCommand() {
+					names = append(names, child.Name())
 				}
 			}
 			list := view.Fit("  "+strings.Join(names, ", ")+"\n", helpWidth)
-			b.WriteString("\n" + group.Title + "\n" + strings.ReplaceAll(list, "\n    ", "\n  "))
+			help.WriteString("\n" + group.Title + "\n" + strings.ReplaceAll(list, "\n    ", "\n  "))
 		}
-		fmt.Fprintf(&b, "\nFor more about a command, run: fanoutctl COMMAND --help\n\nExamples:\n%s\n\n%s\n\nFlags:\n%s",
+		fmt.Fprintf(&help, "\nFor more about a command, run: fanoutctl COMMAND --help\n\nExamples:\n%s\n\n%s\n\nFlags:\n%s",
 			root.Example, root.Long, root.LocalFlags().FlagUsagesWrapped(helpWidth))
-		fmt.Fprint(root.OutOrStdout(), view.Fit(b.String(), helpWidth))
+		fmt.Fprint(root.OutOrStdout(), view.Fit(help.String(), helpWidth))
 	})
 }

@@ -25,7 +25,7 @@ func TestRootHelp(t *testing.T) {
 }
 
 func TestHabits(t *testing.T) {
-	for habit, command := range habits {
+	for habit, command := range commandSuggestions {
 		r := runCtl(t, append(strings.Fields(habit), "x", "--yes")...)
 		if r.code != exitUsage || !strings.Contains(r.err, `did you mean "fanoutctl `+command+`"?`) {
 			t.Errorf("%s: %+v", habit, r)

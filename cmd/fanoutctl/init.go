@@ -38,13 +38,13 @@ const adminTTL = 90 * 24 * time.Hour
 // firstSite is what the user decides for the first site of a fabric.
 type firstSite struct {
 	join.Site
-	user     string
-	password string // of the registry, as typed; it is written to a file
-	// pushPassword is the file with the user's password for the agent's own registry; "": none is created.
-	pushPassword string
-	// print only the configuration.
-	print              bool
-	asked              bool // the user answers questions
+	user             string
+	registryPassword string // of the registry, as typed; it is written to a file
+	// pushPasswordFile is the file with the user's password for the agent's own registry; "": none is created.
+	pushPasswordFile string
+	// printOnly only the configuration.
+	printOnly          bool
+	interactive        bool // the user answers questions
 	noService, noStart bool
 	ifMissing          bool             // a site that exists is no error, if it matches the flags
 	systemd            *service.Systemd // runs the agent; nil: nothing does
@@ -56,16 +56,18 @@ type firstSite struct {
 	harborResult *view.HarborSetup
 }
 
-// file returns the path of the configuration.
-func (s *firstSite) file() string { return filepath.Join(s.Dir, join.ConfigFile) }
+// configFile returns the path of the configuration.
+func (s *firstSite) configFile() string { return filepath.Join(s.Dir, join.ConfigFile) }
 
 // startCommand returns what a user types to run the agent without a service.
-func (s *firstSite) startCommand() string { return "fanoutd --config " + phrase.ShellQuote(s.file()) }
+func (s *firstSite) startCommand() string {
+	return "fanoutd --config " + phrase.ShellQuote(s.configFile())
+}
 
 // initCommand creates the first site of a fabric.
 func (a *app) initCommand() *cobra.Command {
 	s := &firstSite{}
-	var settings string
+	var settingsFile string
 	cmd := &cobra.Command{
 		Use:   "init [--site SITE]",
 		Short: "Create the first site of a new fabric",
@@ -102,8 +104,8 @@ In a pod of the Helm chart, the chart's values describe the site: see docs/kuber
 			if own := pod.Find(a.env); own != nil {
 				return a.createFirstPod(cmd.Context(), s, own, cmd.Flags())
 			}
-			if settings != "" {
-				if err := s.ReadSettings(settings); err != nil {
+			if settingsFile != "" {
+				if err := s.ReadSettings(settingsFile); err != nil {
 					return err
 				}
 			}
@@ -126,8 +128,8 @@ In a pod of the Helm chart, the chart's values describe the site: see docs/kuber
 	registryFlags(f, &s.Registry)
 	s.harbor.AddFlags(f)
 	f.StringSliceVar(&s.RegistryHosts, "registry-host", nil, registryHostHelp)
-	f.StringVar(&settings, "settings", "", `file with further keys of the configuration, such as one of "fanoutctl harbor import-rules"`)
-	f.BoolVar(&s.print, "print", false, "write the configuration to standard output, and nothing else")
+	f.StringVar(&settingsFile, "settings", "", `file with further keys of the configuration, such as one of "fanoutctl harbor import-rules"`)
+	f.BoolVar(&s.printOnly, "print", false, "write the configuration to standard output, and nothing else")
 	f.BoolVar(&s.noStart, "no-start", false, "do not start the service")
 	f.BoolVar(&s.noService, "no-service", false, "do not set up a service")
 	f.BoolVar(&s.ifMissing, "if-missing", false, "succeed if the site exists already and matches the flags")
@@ -156,8 +158,8 @@ func defaultUser(env func(string) string) string {
 }
 
 // createFirstSite asks and finds out everything before it writes anything. given reports whether a flag was set.
-func (a *app) createFirstSite(ctx context.Context, s *firstSite, given func(flag string) bool) error {
-	if err := s.place(); err != nil {
+func (a *app) createFirstSite(ctx context.Context, s *firstSite, isFlagSet func(flag string) bool) error {
+	if err := s.preparePaths(); err != nil {
 		return err
 	}
 	if s.ifMissing {
@@ -166,41 +168,41 @@ func (a *app) createFirstSite(ctx context.Context, s *firstSite, given func(flag
 			return err
 		}
 		if site != nil {
-			return a.keepFirstSite(ctx, s, site, given)
+			return a.resumeFirstSite(ctx, s, site, isFlagSet)
 		}
 	}
-	if err := a.checkFlags(s); err != nil {
+	if err := a.checkInitFlags(s); err != nil {
 		return err
 	}
-	if err := a.askFirstSite(ctx, s, given); err != nil {
+	if err := a.askFirstSite(ctx, s, isFlagSet); err != nil {
 		return err
 	}
 	if err := s.checkNames(); err != nil {
 		return err
 	}
-	if err := a.findAuthority(s, given("trust-domain")); err != nil {
+	if err := a.adoptTrustDomain(s, isFlagSet("trust-domain")); err != nil {
 		return err
 	}
-	if !s.print {
+	if !s.printOnly {
 		if err := agent.CheckData(s.DataDir, s.Name, true); err != nil {
 			return err
 		}
 	}
-	if err := s.harbor.Check(s.Registry, given); err != nil {
+	if err := s.harbor.Check(s.Registry, isFlagSet); err != nil {
 		return err
 	}
-	if err := a.findRegistry(ctx, s); err != nil {
+	if err := a.discoverRegistry(ctx, s); err != nil {
 		return err
 	}
 	if s.Host == "" {
 		s.Host = ownAddress()
 	}
-	found, err := s.FindPorts()
+	notes, err := s.FindPorts()
 	if err != nil {
 		return err
 	}
-	for _, note := range found {
-		a.found(s, note)
+	for _, note := range notes {
+		a.addNote(s, note)
 	}
 	if err := a.adoptFiles(ctx, s); err != nil {
 		return err
@@ -210,7 +212,7 @@ func (a *app) createFirstSite(ctx context.Context, s *firstSite, given func(flag
 	if err != nil {
 		return err
 	}
-	if s.print {
+	if s.printOnly {
 		return a.printFirstSite(ctx, s, text)
 	}
 	if err := ctx.Err(); err != nil {
@@ -224,7 +226,7 @@ func (a *app) createFirstSite(ctx context.Context, s *firstSite, given func(flag
 		SchemaVersion: view.SchemaVersion,
 		Site:          s.Name,
 		Group:         s.Group,
-		Config:        s.file(),
+		Config:        s.configFile(),
 		User:          s.user,
 		Address:       s.Host,
 		Registry:      s.RegistryAddress(),
@@ -232,11 +234,11 @@ func (a *app) createFirstSite(ctx context.Context, s *firstSite, given func(flag
 		Changed:       true,
 	}
 	doc.Clients = serving.Clients(s.config)
-	doc.PasswordFile = s.pushPassword
+	doc.PasswordFile = s.pushPasswordFile
 	doc.Harbor = s.harborResult
-	doc.HarborCommand = harborsetup.NextCommand(s.file(), s.config.Registry)
+	doc.HarborCommand = harborsetup.NextCommand(s.configFile(), s.config.Registry)
 	s.addNextSteps(&doc)
-	a.flags.server, a.flags.context, a.flags.tls = s.FabricAddress(), "", s.certificate() // there may be no context
+	a.flags.server, a.flags.context, a.flags.tls = s.FabricAddress(), "", s.adminTLS() // there may be no context
 	if err := a.startFirstSite(ctx, s, &doc); err != nil {
 		return err
 	}
@@ -263,24 +265,24 @@ func (a *app) printFirstSite(ctx context.Context, s *firstSite, text []byte) err
 func (s *firstSite) addPushLogin() {
 	if len(s.RegistryHosts) > 0 && !s.Registry.Auth.Enabled() {
 		s.Registry.Auth.Htpasswd = filepath.Join(s.Dir, htpasswd.FileName)
-		s.pushPassword = filepath.Join(filepath.Dir(s.certificate().Cert), "password")
+		s.pushPasswordFile = filepath.Join(filepath.Dir(s.adminTLS().Cert), "password")
 	}
 }
 
-// checkFlags checks what is used late, and the user's own file, before anything is asked or written.
-func (a *app) checkFlags(s *firstSite) error {
-	const name = "Use letters, digits, and . _ -"
+// checkInitFlags checks what is used late, and the user's own file, before anything is asked or written.
+func (a *app) checkInitFlags(s *firstSite) error {
+	const nameHint = "Use letters, digits, and . _ -"
 	user := identity.ID{User: s.user}
 	if err := user.Validate(); err != nil {
-		return wrongUsage(fmt.Sprintf("--user %q can't be in a certificate", s.user), name+", at most 63.")
+		return wrongUsage(fmt.Sprintf("--user %q can't be in a certificate", s.user), nameHint+", at most 63.")
 	}
 	if _, err := user.URI(s.TrustDomain); err != nil {
-		return wrongUsage(fmt.Sprintf("--trust-domain %q can't be in a certificate", s.TrustDomain), name+", such as example.com. Letters are lower-case.")
+		return wrongUsage(fmt.Sprintf("--trust-domain %q can't be in a certificate", s.TrustDomain), nameHint+", such as example.com. Letters are lower-case.")
 	}
 	if s.Host != "" && !config.ValidHost(s.Host) {
 		return wrongUsage(fmt.Sprintf("--host %q is neither a host name nor an IP address", s.Host), "Write it without a scheme and a port, such as hq-a.example.com.")
 	}
-	if s.print {
+	if s.printOnly {
 		return nil
 	}
 	_, err := userconf.Load(userconf.Path(a.env))
@@ -300,15 +302,15 @@ func (s *firstSite) checkNames() error {
 		return wrongUsage("--group "+s.Group+" is not headquarters", `Use a name without a slash. Other groups join with "fanoutctl token create".`)
 	}
 	for _, x := range []struct{ flag, name string }{{"--site", s.Name}, {"--group", s.Group}} {
-		if err := validName(x.name); err != nil {
+		if err := validateName(x.name); err != nil {
 			return wrongUsage(x.flag+": "+err.Error(), "")
 		}
 	}
 	return nil
 }
 
-// findAuthority uses the trust domain of an authority that is there already, unless the user chose another one.
-func (a *app) findAuthority(s *firstSite, chosen bool) error {
+// adoptTrustDomain uses the trust domain of an authority that is there already, unless the user chose another one.
+func (a *app) adoptTrustDomain(s *firstSite, isDomainGiven bool) error {
 	authority, err := identity.LoadAuthority(s.Authority, "")
 	if err != nil {
 		return nil // there is none, or its first certificate reports the error
@@ -316,9 +318,9 @@ func (a *app) findAuthority(s *firstSite, chosen bool) error {
 	domain := authority.Certificates()[0].URIs[0].Host
 	switch {
 	case domain == s.TrustDomain:
-	case !chosen:
+	case !isDomainGiven:
 		s.TrustDomain = domain
-		a.found(s, "The authority in "+s.Authority+" is used. Its trust domain is "+domain+".")
+		a.addNote(s, "The authority in "+s.Authority+" is used. Its trust domain is "+domain+".")
 	default:
 		remove := "rm -r"
 		for _, name := range []string{s.Authority, filepath.Join(s.Dir, identity.CACertFile), filepath.Join(s.Dir, "users")} {
@@ -341,31 +343,31 @@ func (a *app) adoptFiles(ctx context.Context, s *firstSite) error {
 	}
 	notes, err := s.systemd.Adopt(ctx, s.Dir, service.Login(&s.Registry.PasswordFile, &s.Registry.CAFile))
 	for _, note := range notes {
-		a.found(s, note)
+		a.addNote(s, note)
 	}
 	return err
 }
 
-// found tells the user what was found out.
-func (a *app) found(s *firstSite, note string) {
+// addNote tells the user what was found out.
+func (a *app) addNote(s *firstSite, note string) {
 	switch {
 	case note == "":
-	case s.print:
+	case s.printOnly:
 		s.notes = append(s.notes, note)
 	default:
 		fmt.Fprintln(a.stderr, screen.Clean(note))
 	}
 }
 
-// place sets the paths of the site, and checks that it can be written there.
-func (s *firstSite) place() error {
+// preparePaths sets the paths of the site, and checks that it can be written there.
+func (s *firstSite) preparePaths() error {
 	if err := files.Abs(&s.Dir, &s.DataDir, &s.Registry.Data); err != nil {
 		return err
 	}
 	in := func(parts ...string) string { return filepath.Join(append([]string{s.Dir}, parts...)...) }
 	s.Authority, s.Trust, s.TrustKey, s.Access = in("ca"), filepath.Join("trust", rootPublicFile), in("trust", signingKeyFile), in("access.yaml")
 	s.Lifetime = validity.NewFabric
-	if s.print {
+	if s.printOnly {
 		return nil
 	}
 	start := s.startCommand()
@@ -375,7 +377,7 @@ func (s *firstSite) place() error {
 	if s.systemd != nil {
 		start, _ = s.systemd.StartCommand()
 	}
-	_, err := os.Lstat(s.file())
+	_, err := os.Lstat(s.configFile())
 	if err == nil && s.ifMissing {
 		return nil
 	}
@@ -385,9 +387,9 @@ func (s *firstSite) place() error {
 		if site, _ := existing.Read(s.Dir, os.LookupEnv); site != nil { // a file that is not valid gets no further hint
 			hint = strings.TrimSpace(hint + "\n" + site.RegistryHint(s.Registry))
 		}
-		return &advice.Problem{What: s.file() + " exists; it is not overwritten", Hint: hint, Err: err}
+		return &advice.Problem{What: s.configFile() + " exists; it is not overwritten", Hint: hint, Err: err}
 	}
-	if err := writable(s.Dir); err != nil {
+	if err := checkWritable(s.Dir); err != nil {
 		return &advice.Problem{
 			What: err.Error(),
 			Hint: "Run the command as root, or choose another directory with --dir.",
@@ -397,8 +399,8 @@ func (s *firstSite) place() error {
 	return nil
 }
 
-// writable returns an error if nothing can be created at a path. It leaves nothing there.
-func writable(dir string) error {
+// checkWritable returns an error if nothing can be created at a path. It leaves nothing there.
+func checkWritable(dir string) error {
 	for {
 		if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) || filepath.Dir(dir) == dir {
 			break

@@ -12,22 +12,22 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// keepFirstSite is "init --if-missing" for a site that exists. It writes files only for a missing account at Harbor. It
+// resumeFirstSite is "init --if-missing" for a site that exists. It writes files only for a missing account at Harbor. It
 // starts a service that does not run, since the first run may have ended before that step.
-func (a *app) keepFirstSite(ctx context.Context, s *firstSite, site *existing.Site, given func(flag string) bool) error {
-	if err := s.harbor.Check(s.Registry, given); err != nil {
+func (a *app) resumeFirstSite(ctx context.Context, s *firstSite, site *existing.Site, isFlagSet func(flag string) bool) error {
+	if err := s.harbor.Check(s.Registry, isFlagSet); err != nil {
 		return err
 	}
 
 	want := s.Site
-	if !given("trust-domain") {
+	if !isFlagSet("trust-domain") {
 		want.TrustDomain = ""
 	}
-	if !given("data-dir") && want.DataDir == service.DataDir {
+	if !isFlagSet("data-dir") && want.DataDir == service.DataDir {
 		want.DataDir = ""
 	}
 	differences := site.Differences(want)
-	if given("user") && s.createdForOtherUser() {
+	if isFlagSet("user") && s.createdForOtherUser() {
 		differences = append(differences, "--user is "+s.user+", but the site was created for another administrator")
 	}
 	if err := site.Conflict(differences, want.Registry); err != nil {

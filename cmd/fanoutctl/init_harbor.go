@@ -12,7 +12,7 @@ import (
 
 // offerHarborSetup asks whether the command should create the agent's account in the Harbor that it has found.
 func (a *app) offerHarborSetup(ctx context.Context, s *firstSite) error {
-	answer, err := a.question(ctx, "Create the agent's account and webhooks there now, as an administrator of Harbor? (yes or no)", "yes", validYesOrNo)
+	answer, err := a.question(ctx, "Create the agent's account and webhooks there now, as an administrator of Harbor? (yes or no)", "yes", validateYesOrNo)
 	if err != nil {
 		return err
 	}
@@ -25,7 +25,7 @@ func (a *app) offerHarborSetup(ctx context.Context, s *firstSite) error {
 	return err
 }
 
-func validYesOrNo(answer string) error {
+func validateYesOrNo(answer string) error {
 	switch strings.ToLower(answer) {
 	case "y", "yes", "n", "no":
 		return nil
@@ -59,6 +59,6 @@ func (a *app) setUpHarbor(ctx context.Context, s *firstSite, text []byte) (_ []b
 
 	ctx, cancel := a.bounded(ctx)
 	defer cancel()
-	text, s.harborResult, err = s.installer.Complete(ctx, s.file(), text, s.systemd, s.print)
+	text, s.harborResult, err = s.installer.Complete(ctx, s.configFile(), text, s.systemd, s.printOnly)
 	return text, err
 }

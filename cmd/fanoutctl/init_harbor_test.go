@@ -17,7 +17,7 @@ import (
 // machineWithPassword returns a machine whose environment has the password of Harbor's administrator.
 func machineWithPassword(t *testing.T) *newMachine {
 	m := aMachine(t)
-	m.env = map[string]string{harborPassword: harbortest.AdministratorPassword}
+	m.env = map[string]string{harborPasswordVariable: harbortest.AdministratorPassword}
 	return m
 }
 
@@ -114,7 +114,7 @@ func TestInit_HarborSetupRefused(t *testing.T) {
 		{"a login without the flag", right, "--harbor-setup=false --harbor-username admin", "needs --harbor-setup", exitUsage},
 	} {
 		m := aMachine(t)
-		m.env = map[string]string{harborPassword: tt.password}
+		m.env = map[string]string{harborPasswordVariable: tt.password}
 		r := m.init("", strings.Fields("--site hq-a --harbor-setup "+tt.flags)...)
 		if r.code != tt.code || !strings.Contains(r.err, tt.want) {
 			t.Errorf("%s: %+v", tt.name, r)

@@ -20,44 +20,44 @@ import (
 
 // createFirstPod creates the first site of a fabric in a pod that waits for it. The chart's values describe the site, and
 // a secret has the keys for signed records. So the root key is never in the cluster.
-func (a *app) createFirstPod(ctx context.Context, s *firstSite, own *pod.Pod, flags *pflag.FlagSet) error {
-	var others []string
+func (a *app) createFirstPod(ctx context.Context, s *firstSite, ownPod *pod.Pod, flags *pflag.FlagSet) error {
+	var unsupported []string
 	flags.Visit(func(f *pflag.Flag) {
 		if f.Name != "user" && f.Name != "trust-domain" && f.Name != "output" {
-			others = append(others, "--"+f.Name)
+			unsupported = append(unsupported, "--"+f.Name)
 		}
 	})
-	if len(others) > 0 {
-		return wrongUsage("in a pod, the chart's values replace "+strings.Join(others, ", "), "Give only --user and --trust-domain.")
+	if len(unsupported) > 0 {
+		return wrongUsage("in a pod, the chart's values replace "+strings.Join(unsupported, ", "), "Give only --user and --trust-domain.")
 	}
-	release, err := own.Release()
+	release, err := ownPod.Release()
 	if err != nil {
 		return err
 	}
-	if own.IsSite() {
-		return &advice.Problem{What: own.Name + " is a site already", Hint: "To check it, run: fanoutctl doctor"}
+	if ownPod.IsSite() {
+		return &advice.Problem{What: ownPod.Name + " is a site already", Hint: "To check it, run: fanoutctl doctor"}
 	}
 	if !release.MayCreateFabric() {
 		return &advice.Problem{
-			What: "the release of " + own.Name + " belongs to a fabric already",
-			Hint: "To let this pod join it, run at headquarters: " + release.TokenCommand(own.Name),
+			What: "the release of " + ownPod.Name + " belongs to a fabric already",
+			Hint: "To let this pod join it, run at headquarters: " + release.TokenCommand(ownPod.Name),
 		}
 	}
-	s.Name = own.Name
+	s.Name = ownPod.Name
 	s.Group = release.Group
-	s.Dir = own.Dir
-	s.Host = own.Host(release)
+	s.Dir = ownPod.Dir
+	s.Host = ownPod.Host(release)
 	s.RegistryHosts = release.RegistryHosts
 	s.noService = true
-	if err := s.place(); err != nil {
+	if err := s.preparePaths(); err != nil {
 		return err
 	}
 	s.Trust = ""
 	s.TrustKey = "" // the chart names the keys in its secret
-	if err := a.checkFlags(s); err != nil {
+	if err := a.checkInitFlags(s); err != nil {
 		return err
 	}
-	if err := a.findAuthority(s, flags.Changed("trust-domain")); err != nil {
+	if err := a.adoptTrustDomain(s, flags.Changed("trust-domain")); err != nil {
 		return err
 	}
 	s.addPushLogin()
@@ -69,8 +69,8 @@ func (a *app) createFirstPod(ctx context.Context, s *firstSite, own *pod.Pod, fl
 		return err
 	}
 	doc := view.FirstPod{SchemaVersion: view.SchemaVersion, Site: s.Name, Group: s.Group, User: s.user}
-	if s.pushPassword != "" {
-		password, err := os.ReadFile(s.pushPassword)
+	if s.pushPasswordFile != "" {
+		password, err := os.ReadFile(s.pushPasswordFile)
 		if err != nil {
 			return fmt.Errorf("the site was created, but its password for pushes can't be read: %w", err)
 		}
@@ -89,12 +89,12 @@ func (a *app) createFirstPod(ctx context.Context, s *firstSite, own *pod.Pod, fl
 // awaitPod waits until the pod has noticed its new files, and its agent leads. The user's next command needs that.
 func (a *app) awaitPod(ctx context.Context) error {
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
-		for began := time.Now(); time.Since(began) < serviceTime; {
+		for began := time.Now(); time.Since(began) < agentStartTimeout; {
 			r, err := client.Call(ctx, c.Version, &adminv1.VersionRequest{Members: true, Confirm: true})
 			if err == nil && r.GetUnavailable() == "" {
 				return nil
 			}
-			if err := wait.For(ctx, serviceTime/100); err != nil {
+			if err := wait.For(ctx, agentStartTimeout/100); err != nil {
 				return err
 			}
 		}

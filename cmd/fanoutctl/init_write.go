@@ -28,8 +28,8 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// serviceTime is how long the agent may take to answer after its service has started.
-const serviceTime = 30 * time.Second
+// agentStartTimeout is how long the agent may take to answer after its service has started.
+const agentStartTimeout = 30 * time.Second
 
 // writeFirstSite writes all files and prepares the service. The configuration comes last: it never names a file that is
 // missing, and until it is there, the command can run again.
@@ -46,10 +46,10 @@ func (a *app) writeFirstSite(ctx context.Context, s *firstSite, text []byte) err
 		return err
 	}
 	if err := identity.Issue(s.Authority, identity.ID{User: s.user},
-		identity.IssueOptions{OutDir: filepath.Dir(s.certificate().Cert), TTL: adminTTL}); err != nil {
+		identity.IssueOptions{OutDir: filepath.Dir(s.adminTLS().Cert), TTL: adminTTL}); err != nil {
 		return err
 	}
-	if err := s.writeLogin(); err != nil {
+	if err := s.writePushLogin(); err != nil {
 		return err
 	}
 	if _, err := os.Lstat(s.TrustKey); s.TrustKey != "" && errors.Is(err, fs.ErrNotExist) {
@@ -62,13 +62,13 @@ func (a *app) writeFirstSite(ctx context.Context, s *firstSite, text []byte) err
 	if err := atomicfile.Replace(s.Access, []byte(roles), 0o600); err != nil {
 		return err
 	}
-	if s.password != "" {
-		old, err := atomicfile.Supersede(s.Registry.PasswordFile, []byte(s.password+"\n"))
+	if s.registryPassword != "" {
+		old, err := atomicfile.Supersede(s.Registry.PasswordFile, []byte(s.registryPassword+"\n"))
 		if err != nil {
 			return err
 		}
 		if old != "" {
-			a.found(s, "The earlier content of "+s.Registry.PasswordFile+" is in "+old+".")
+			a.addNote(s, "The earlier content of "+s.Registry.PasswordFile+" is in "+old+".")
 		}
 	}
 
@@ -83,8 +83,8 @@ func (a *app) writeFirstSite(ctx context.Context, s *firstSite, text []byte) err
 	if err := s.checkConfig(text); err != nil {
 		return err
 	}
-	for _, doubt := range agent.Doubts(s.config) {
-		a.found(s, "Warning: "+doubt)
+	for _, warning := range agent.Doubts(s.config) {
+		a.addNote(s, "Warning: "+warning)
 	}
 
 	if s.systemd != nil {
@@ -96,17 +96,17 @@ func (a *app) writeFirstSite(ctx context.Context, s *firstSite, text []byte) err
 			}
 		}
 		if err := s.systemd.EnableBackups(ctx); err != nil {
-			a.found(s, "Warning: "+err.Error())
+			a.addNote(s, "Warning: "+err.Error())
 		}
 	}
-	return atomicfile.Create(s.file(), text, 0o600)
+	return atomicfile.Create(s.configFile(), text, 0o600)
 }
 
-// writeLogin gives the administrator a password for the agent's own registry, unless there is a file of users.
-func (s *firstSite) writeLogin() error {
-	if _, err := os.Lstat(s.Registry.Auth.Htpasswd); s.pushPassword == "" || err == nil {
-		if config.Readable(s.pushPassword) != nil { // it is not from an earlier attempt
-			s.pushPassword = ""
+// writePushLogin gives the administrator a password for the agent's own registry, unless there is a file of users.
+func (s *firstSite) writePushLogin() error {
+	if _, err := os.Lstat(s.Registry.Auth.Htpasswd); s.pushPasswordFile == "" || err == nil {
+		if config.Readable(s.pushPasswordFile) != nil { // it is not from an earlier attempt
+			s.pushPasswordFile = ""
 		}
 		return nil
 	}
@@ -115,14 +115,14 @@ func (s *firstSite) writeLogin() error {
 	if err != nil {
 		return err
 	}
-	if err := atomicfile.Replace(s.pushPassword, []byte(password+"\n"), 0o600); err != nil {
+	if err := atomicfile.Replace(s.pushPasswordFile, []byte(password+"\n"), 0o600); err != nil {
 		return err
 	}
 	return atomicfile.Create(s.Registry.Auth.Htpasswd, fmt.Appendf(nil, "%s:%s\n", s.user, hash), 0o600)
 }
 
-// certificate returns the files of the administrator's certificate.
-func (s *firstSite) certificate() userconf.TLS {
+// adminTLS returns the files of the administrator's certificate.
+func (s *firstSite) adminTLS() userconf.TLS {
 	in := func(name string) string { return filepath.Join(s.Dir, "users", s.user, name) }
 	return userconf.TLS{
 		Cert:        in(identity.CertFile),
@@ -134,20 +134,20 @@ func (s *firstSite) certificate() userconf.TLS {
 
 // addContext gives fanoutctl a context for the new site. The site works without one, so an error is only reported.
 func (a *app) addContext(s *firstSite) {
-	name, err := a.useContext(s.Name, userconf.Context{Server: s.FabricAddress(), TLS: s.certificate()})
+	name, err := a.useContext(s.Name, userconf.Context{Server: s.FabricAddress(), TLS: s.adminTLS()})
 	switch {
 	case err != nil:
-		a.found(s, fmt.Sprintf("fanoutctl has no context for the new site: %v. On this machine, use it with --server unix:%s",
+		a.addNote(s, fmt.Sprintf("fanoutctl has no context for the new site: %v. On this machine, use it with --server unix:%s",
 			err, phrase.ShellQuote(filepath.Join(s.DataDir, "fanoutd.sock"))))
 	case name != s.Name:
-		a.found(s, fmt.Sprintf("fanoutctl has another context %s already, so that of the new site is %s.", s.Name, name))
+		a.addNote(s, fmt.Sprintf("fanoutctl has another context %s already, so that of the new site is %s.", s.Name, name))
 	}
 }
 
 // useContext adds a context and makes it the current one. It returns its name, which differs if the wanted one is taken.
-func (a *app) useContext(want string, c userconf.Context) (name string, err error) {
+func (a *app) useContext(preferredName string, c userconf.Context) (name string, err error) {
 	err = a.changeConfig(func(conf *userconf.File) error {
-		name = freeContext(conf, want, c.TLS.Cert)
+		name = freeContextName(conf, preferredName, c.TLS.Cert)
 		conf.Contexts[name] = c
 		conf.Current = name
 		return nil
@@ -163,15 +163,15 @@ func (a *app) useContext(want string, c userconf.Context) (name string, err erro
 	return name, nil
 }
 
-// freeContext returns the name for the context of a new site. It replaces only one with the same certificate, which is from an
+// freeContextName returns the name for the context of a new site. It replaces only one with the same certificate, which is from an
 // earlier attempt.
-func freeContext(conf *userconf.File, site, cert string) string {
+func freeContextName(conf *userconf.File, site, cert string) string {
 	for name, n := site, 2; ; n++ {
 		if c, taken := conf.Contexts[name]; !taken || c.TLS.Cert == cert {
 			return name
 		}
-		end := "-" + strconv.Itoa(n)
-		name = site[:min(len(site), userconf.MaxName-len(end))] + end
+		suffix := "-" + strconv.Itoa(n)
+		name = site[:min(len(site), userconf.MaxName-len(suffix))] + suffix
 	}
 }
 
@@ -184,14 +184,14 @@ func (s *firstSite) checkConfig(text []byte) error {
 		}
 		return err
 	}
-	cfg, err := config.Check(s.file(), text, func(string) (string, bool) { return "", false }, readable)
+	cfg, err := config.Check(s.configFile(), text, func(string) (string, bool) { return "", false }, readable)
 	if err == nil {
 		err = agent.Check(cfg)
 	}
 	if err != nil {
 		return &advice.Problem{
 			What: err.Error(),
-			Hint: "There is no " + s.file() + " yet. Correct that, and run the command again.",
+			Hint: "There is no " + s.configFile() + " yet. Correct that, and run the command again.",
 			Err:  err,
 		}
 	}
@@ -230,13 +230,13 @@ func (a *app) awaitAgent(ctx context.Context, s *firstSite) error {
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		for began := time.Now(); ; {
 			_, err := client.Call(ctx, c.Version, &adminv1.VersionRequest{})
-			if !client.Lost(err) || time.Since(began) > serviceTime {
+			if !client.Lost(err) || time.Since(began) > agentStartTimeout {
 				return err
 			}
-			if why := s.systemd.Failure(ctx); why != "" {
-				return errors.New(why)
+			if reason := s.systemd.Failure(ctx); reason != "" {
+				return errors.New(reason)
 			}
-			if err := wait.For(ctx, serviceTime/100); err != nil {
+			if err := wait.For(ctx, agentStartTimeout/100); err != nil {
 				return err
 			}
 		}

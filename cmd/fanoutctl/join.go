@@ -24,7 +24,7 @@ import (
 
 func (a *app) joinCommand() *cobra.Command {
 	var user, token, tokenFile, out string
-	var sums []string
+	var checksums []string
 	cmd := &cobra.Command{
 		Use:   "join ADDRESS... --user USER --token TOKEN --authority CHECKSUM",
 		Short: "Get the certificate of a person or a pipeline",
@@ -41,7 +41,7 @@ If you can't reach headquarters, replace the addresses by that of any other agen
 		ValidArgsFunction: cobra.NoFileCompletions,
 		PreRun: func(cmd *cobra.Command, _ []string) {
 			if tokenFile == "" {
-				require(cmd, "token")
+				requireFlags(cmd, "token")
 			}
 		},
 		RunE: func(cmd *cobra.Command, addresses []string) error {
@@ -53,39 +53,39 @@ If you can't reach headquarters, replace the addresses by that of any other agen
 				token = textfile.Value(content)
 			}
 			addresses = userconf.SplitServers(strings.Join(addresses, ",")) // accept a value of --server, too
-			e := &join.Enrollment{Addresses: addresses, Dial: agent.Dial()}
-			if err := e.ParseFlags(token, sums); err != nil {
+			enrollment := &join.Enrollment{Addresses: addresses, Dial: agent.Dial()}
+			if err := enrollment.ParseFlags(token, checksums); err != nil {
 				return wrongUsage(err.Error(), "")
 			}
 			ctx, cancel := a.bounded(cmd.Context())
 			defer cancel()
-			return a.joinAs(ctx, e, user, out)
+			return a.joinAs(ctx, enrollment, user, out)
 		},
 	}
 	f := cmd.Flags()
 	f.StringVar(&user, "user", "", "name of the user (required)")
 	f.StringVar(&token, "token", "", "token for this user (required, or --token-file)")
 	f.StringVar(&tokenFile, "token-file", "", "file with the token, or - for stdin")
-	f.StringArrayVar(&sums, "authority", nil, "checksum of the fabric's CA (required)")
+	f.StringArrayVar(&checksums, "authority", nil, "checksum of the fabric's CA (required)")
 	f.StringVar(&out, "out", "", "directory to write to, instead of adding a context")
-	require(cmd, "user", "authority")
+	requireFlags(cmd, "user", "authority")
 	cmd.MarkFlagsMutuallyExclusive("token", "token-file")
 	return cmd
 }
 
 // joinAs gets a user's certificate. Without a directory for it, it adds a context.
-func (a *app) joinAs(ctx context.Context, e *join.Enrollment, user, out string) error {
-	dir := out
-	if path := userconf.Path(a.env); out == "" {
+func (a *app) joinAs(ctx context.Context, enrollment *join.Enrollment, user, outDir string) error {
+	dir := outDir
+	if path := userconf.Path(a.env); outDir == "" {
 		if path == "" {
 			return wrongUsage("HOME is not set, so there is no place for a context", "Choose a directory with --out.")
 		}
 		if _, err := userconf.Load(path); err != nil { // before the token is used
 			return &advice.Problem{What: err.Error(), Hint: "Fix the file, or delete it.", Err: err}
 		}
-		dir = filepath.Join(filepath.Dir(path), "users", fmt.Sprintf("%s-%.4x", user, e.Authorities[0])) // one for each fabric
+		dir = filepath.Join(filepath.Dir(path), "users", fmt.Sprintf("%s-%.4x", user, enrollment.Authorities[0])) // one for each fabric
 	}
-	server, err := e.EnrollUser(ctx, user, dir)
+	server, err := enrollment.EnrollUser(ctx, user, dir)
 	if errors.Is(err, join.ErrNoAnswer) {
 		return &advice.Problem{
 			What: err.Error(),
@@ -96,7 +96,7 @@ func (a *app) joinAs(ctx context.Context, e *join.Enrollment, user, out string) 
 	if err != nil {
 		return err
 	}
-	doc, err := certificateIn(dir)
+	doc, err := describeCertificate(dir)
 	if err != nil {
 		return err
 	}
@@ -105,17 +105,17 @@ func (a *app) joinAs(ctx context.Context, e *join.Enrollment, user, out string) 
 	}
 	_, domain, _ := identity.ParseID(doc.ID)
 	files := userconf.TLS{Cert: doc.Cert, Key: doc.Key, CA: doc.CA, TrustDomain: domain}
-	members := a.askMembers(ctx, server, files)
-	if out != "" {
+	members := a.fetchMembers(ctx, server, files)
+	if outDir != "" {
 		fmt.Fprintf(a.stderr, "In the pipeline, set FANOUT_SERVER=%s, and name these files in\nFANOUT_TLS_CERT, FANOUT_TLS_KEY and FANOUT_TLS_CA.\n",
-			screen.Clean(serverList(server, slices.Concat(e.Addresses, members.Addresses))))
+			screen.Clean(serverList(server, slices.Concat(enrollment.Addresses, members.Addresses))))
 		return nil
 	}
 
 	// The members' own addresses are only learned, so that the context forgets those that are removed. Any other address
 	// of the command is a way to them that only the user knows, such as a forwarded port.
-	ownWays := slices.DeleteFunc(slices.Clone(e.Addresses), func(addr string) bool { return slices.Contains(members.Addresses, addr) })
-	joined := userconf.Context{Server: serverList(server, ownWays), TLS: files}
+	extraAddresses := slices.DeleteFunc(slices.Clone(enrollment.Addresses), func(addr string) bool { return slices.Contains(members.Addresses, addr) })
+	joined := userconf.Context{Server: serverList(server, extraAddresses), TLS: files}
 	name, err := a.useContext(cmp.Or(strings.TrimLeft(user, "._-"), "user"), joined)
 	if err != nil {
 		return err
@@ -125,8 +125,8 @@ func (a *app) joinAs(ctx context.Context, e *join.Enrollment, user, out string) 
 	return nil
 }
 
-// askMembers returns the members of an agent's group, or none if it does not name them now.
-func (a *app) askMembers(ctx context.Context, server string, files userconf.TLS) userconf.Members {
+// fetchMembers returns the members of an agent's group, or none if it does not name them now.
+func (a *app) fetchMembers(ctx context.Context, server string, files userconf.TLS) userconf.Members {
 	c, err := a.connectTo(target{servers: client.Addresses{{HostPort: server}}, tls: files})
 	if err != nil {
 		return userconf.Members{}

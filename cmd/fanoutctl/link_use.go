@@ -12,8 +12,8 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// linksEvery is the time between two questions for links. Each one crosses the links that it is about.
-const linksEvery = 30 * time.Second
+// linksInterval is the time between two questions for links. Each one crosses the links that it is about.
+const linksInterval = 30 * time.Second
 
 func (a *app) linksCommand() *cobra.Command {
 	var watch bool
@@ -50,7 +50,7 @@ The agents are asked now. A group that doesn't answer is listed with its budget 
 					if err := show(view.LinksOf(r)); err != nil || !watch {
 						return err
 					}
-					if err := wait.For(ctx, linksEvery); err != nil {
+					if err := wait.For(ctx, linksInterval); err != nil {
 						return err
 					}
 				}

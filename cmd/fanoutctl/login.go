@@ -41,7 +41,7 @@ type loginFlags struct {
 }
 
 func (a *app) loginCommand() *cobra.Command {
-	var f loginFlags
+	var opts loginFlags
 	cmd := &cobra.Command{
 		Use:   "login",
 		Short: "Log in with OpenID Connect, instead of a certificate",
@@ -57,21 +57,21 @@ login, and renew it, for all agents of the trust domain. It is in $XDG_CONFIG_HO
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx, cancel := a.bounded(cmd.Context())
 			defer cancel()
-			err := a.login(ctx, f)
+			err := a.login(ctx, opts)
 			if errors.Is(err, context.DeadlineExceeded) {
 				return context.Cause(ctx)
 			}
 			return err
 		},
 	}
-	cmd.Flags().StringVar(&f.conf.Issuer, "issuer", "", "address of the OpenID Connect server (default: the agent's)")
-	cmd.Flags().StringVar(&f.conf.ClientID, "client-id", "", "ID of fanout there (default: the agent's)")
-	cmd.Flags().StringVar(&f.conf.Scopes, "scopes", "",
+	cmd.Flags().StringVar(&opts.conf.Issuer, "issuer", "", "address of the OpenID Connect server (default: the agent's)")
+	cmd.Flags().StringVar(&opts.conf.ClientID, "client-id", "", "ID of fanout there (default: the agent's)")
+	cmd.Flags().StringVar(&opts.conf.Scopes, "scopes", "",
 		"scopes to ask for, separated by spaces (default: the agent's, unless you set --issuer and --client-id)")
-	cmd.Flags().StringVar(&f.secretFile, "client-secret-file", "", "file with the secret of that ID, if it has one")
-	cmd.Flags().StringVar(&f.conf.CAFile, "issuer-ca", "", "CA of the server's certificate, if the system does not trust it")
-	cmd.Flags().BoolVar(&f.device, "device", false, "log in with a code on another device")
-	cmd.Flags().Uint16Var(&f.port, "port", 0, "port for the answer of the browser, if the server allows only one (default: any)")
+	cmd.Flags().StringVar(&opts.secretFile, "client-secret-file", "", "file with the secret of that ID, if it has one")
+	cmd.Flags().StringVar(&opts.conf.CAFile, "issuer-ca", "", "CA of the server's certificate, if the system does not trust it")
+	cmd.Flags().BoolVar(&opts.device, "device", false, "log in with a code on another device")
+	cmd.Flags().Uint16Var(&opts.port, "port", 0, "port for the answer of the browser, if the server allows only one (default: any)")
 	a.completeFlag(cmd, "issuer-ca", completeFiles)
 	return cmd
 }
@@ -85,15 +85,15 @@ func (a *app) logoutCommand() *cobra.Command {
 		Long:              `Delete the login for the trust domain of the current context, or of --trust-domain, from this machine.`,
 		Example:           "  fanoutctl logout",
 		RunE: func(*cobra.Command, []string) error {
-			t, err := a.target()
-			if err = cmp.Or(err, t.noDomain); err != nil {
+			t, err := a.resolveTarget()
+			if err = cmp.Or(err, t.trustDomainErr); err != nil {
 				return err
 			}
-			there, err := userconf.RemoveLogin(userconf.LoginPath(a.env, t.tls.TrustDomain))
+			existed, err := userconf.RemoveLogin(userconf.LoginPath(a.env, t.tls.TrustDomain))
 			if err != nil {
 				return err
 			}
-			if !there {
+			if !existed {
 				fmt.Fprintln(a.stderr, "You were not logged in.")
 				return nil
 			}
@@ -103,19 +103,19 @@ func (a *app) logoutCommand() *cobra.Command {
 	}
 }
 
-// logsIn reports whether the user is identified by a login.
-func (t target) logsIn() bool {
+// usesLogin reports whether the user is identified by a login.
+func (t target) usesLogin() bool {
 	return t.tls.Cert == "" && t.tls.Key == "" && t.tls.CA != "" && t.tls.TrustDomain != ""
 }
 
 // savedLogin returns the login for a trust domain.
 func (a *app) savedLogin(t userconf.TLS) (*client.Login, error) {
 	path := userconf.LoginPath(a.env, t.TrustDomain)
-	held, err := userconf.LoadLogin(path)
+	saved, err := userconf.LoadLogin(path)
 	if err != nil {
 		return nil, &advice.Problem{What: err.Error(), Hint: "Run: fanoutctl login", Err: err}
 	}
-	if held == nil {
+	if saved == nil {
 		return nil, &advice.Problem{
 			What:  "you are not logged in to " + t.TrustDomain,
 			Hint:  "Run: fanoutctl login. Or use a certificate: --tls-cert and --tls-key.",
@@ -128,45 +128,45 @@ func (a *app) savedLogin(t userconf.TLS) (*client.Login, error) {
 
 // validToken returns the token in a file, and renews it before it ends.
 func validToken(ctx context.Context, path string) (string, error) {
-	usable := func(l *userconf.Login) bool { return l != nil && time.Until(login.Expiry(l.IDToken)) > renewBefore }
-	held, err := userconf.LoadLogin(path)
-	if err != nil || usable(held) {
-		return tokenOf(held), err
+	isFresh := func(l *userconf.Login) bool { return l != nil && time.Until(login.Expiry(l.IDToken)) > renewBefore }
+	saved, err := userconf.LoadLogin(path)
+	if err != nil || isFresh(saved) {
+		return tokenOf(saved), err
 	}
-	if held != nil && held.RefreshToken == "" { // the agent says when it has ended
-		return held.IDToken, nil
+	if saved != nil && saved.RefreshToken == "" { // the agent says when it has ended
+		return saved.IDToken, nil
 	}
 	unlock, err := userconf.LockLogin(path)
 	if err != nil {
 		return "", err
 	}
 	defer unlock()
-	if held, err = userconf.LoadLogin(path); err != nil || usable(held) { // another process has renewed it
-		return tokenOf(held), err
+	if saved, err = userconf.LoadLogin(path); err != nil || isFresh(saved) { // another process has renewed it
+		return tokenOf(saved), err
 	}
-	if held == nil {
+	if saved == nil {
 		return "", errors.New("you are not logged in")
 	}
-	p, err := login.New(login.Config{
-		Issuer:       held.Issuer,
-		ClientID:     held.ClientID,
-		ClientSecret: held.ClientSecret,
-		CAFile:       held.CAFile,
+	provider, err := login.New(login.Config{
+		Issuer:       saved.Issuer,
+		ClientID:     saved.ClientID,
+		ClientSecret: saved.ClientSecret,
+		CAFile:       saved.CAFile,
 	})
 	if err != nil {
 		return "", err
 	}
-	defer p.Close()
-	tokens, _, err := p.Refresh(ctx, held.RefreshToken)
-	if errors.Is(err, login.ErrUnavailable) && time.Until(login.Expiry(held.IDToken)) > 0 {
-		return held.IDToken, nil
+	defer provider.Close()
+	tokens, _, err := provider.Refresh(ctx, saved.RefreshToken)
+	if errors.Is(err, login.ErrUnavailable) && time.Until(login.Expiry(saved.IDToken)) > 0 {
+		return saved.IDToken, nil
 	}
 	if err != nil {
 		return "", err
 	}
-	held.IDToken = tokens.ID
-	held.RefreshToken = tokens.Refresh
-	return held.IDToken, held.Save(path)
+	saved.IDToken = tokens.ID
+	saved.RefreshToken = tokens.Refresh
+	return saved.IDToken, saved.Save(path)
 }
 
 func tokenOf(l *userconf.Login) string {
@@ -176,15 +176,15 @@ func tokenOf(l *userconf.Login) string {
 	return l.IDToken
 }
 
-func (a *app) login(ctx context.Context, f loginFlags) error {
-	t, err := a.target()
+func (a *app) login(ctx context.Context, opts loginFlags) error {
+	t, err := a.resolveTarget()
 	if err != nil {
 		return err
 	}
-	if t.noDomain != nil {
-		return t.noDomain
+	if t.trustDomainErr != nil {
+		return t.trustDomainErr
 	}
-	if t.isSocket() || !t.logsIn() {
+	if t.isSocket() || !t.usesLogin() {
 		what := "login needs an agent's address and its certificate authority"
 		if t.tls.Cert != "" {
 			what = "you use a certificate for " + t.servers.String() + ", so no login is needed"
@@ -195,35 +195,35 @@ func (a *app) login(ctx context.Context, f loginFlags) error {
 			Hint:  "Set --server HOST:PORT and --tls-ca without a certificate, or use a context that has them (fanoutctl config set).",
 		}
 	}
-	if err := files.Abs(&f.conf.CAFile); err != nil {
+	if err := files.Abs(&opts.conf.CAFile); err != nil {
 		return err
 	}
-	if f.secretFile != "" {
-		secret, err := files.ReadFile(f.secretFile)
+	if opts.secretFile != "" {
+		secret, err := files.ReadFile(opts.secretFile)
 		if err != nil {
 			return err
 		}
-		f.conf.ClientSecret = textfile.Value(secret)
+		opts.conf.ClientSecret = textfile.Value(secret)
 	}
-	if f.conf.Issuer == "" || f.conf.ClientID == "" {
-		if err := a.findIssuer(ctx, t, &f.conf); err != nil {
+	if opts.conf.Issuer == "" || opts.conf.ClientID == "" {
+		if err := a.findIssuer(ctx, t, &opts.conf); err != nil {
 			return err
 		}
 	}
-	p, err := login.New(f.conf)
+	provider, err := login.New(opts.conf)
 	if err != nil {
 		return err
 	}
-	defer p.Close()
-	tokens, person, err := a.authenticate(ctx, p, f)
+	defer provider.Close()
+	tokens, person, err := a.authenticate(ctx, provider, opts)
 	if err != nil {
 		return err
 	}
 	saved := userconf.Login{
-		Issuer:       f.conf.Issuer,
-		ClientID:     f.conf.ClientID,
-		ClientSecret: f.conf.ClientSecret,
-		CAFile:       f.conf.CAFile,
+		Issuer:       opts.conf.Issuer,
+		ClientID:     opts.conf.ClientID,
+		ClientSecret: opts.conf.ClientSecret,
+		CAFile:       opts.conf.CAFile,
 		IDToken:      tokens.ID,
 		RefreshToken: tokens.Refresh,
 	}
@@ -231,7 +231,7 @@ func (a *app) login(ctx context.Context, f loginFlags) error {
 		return err
 	}
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
-		r, err := accessTable(ctx, c)
+		r, err := fetchAccess(ctx, c)
 		if err != nil {
 			return err
 		}
@@ -258,14 +258,14 @@ func (a *app) login(ctx context.Context, f loginFlags) error {
 // findIssuer asks the agent where to log in.
 func (a *app) findIssuer(ctx context.Context, t target, conf *login.Config) error {
 	cfg := a.clientConfig(t)
-	nobody := func(context.Context) (string, error) { return "", nil }
-	cfg.Login = &client.Login{CAFile: t.tls.CA, TrustDomain: t.tls.TrustDomain, Token: nobody}
+	emptyToken := func(context.Context) (string, error) { return "", nil }
+	cfg.Login = &client.Login{CAFile: t.tls.CA, TrustDomain: t.tls.TrustDomain, Token: emptyToken}
 	c, err := client.New(cfg)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	_, err = accessTable(ctx, c)
+	_, err = fetchAccess(ctx, c)
 	for _, d := range status.Convert(err).Details() {
 		if r, ok := d.(*adminv1.LoginRequired); ok {
 			if conf.Issuer == "" {
@@ -287,33 +287,33 @@ func (a *app) findIssuer(ctx context.Context, t target, conf *login.Config) erro
 }
 
 // authenticate logs in with a browser, or on another device.
-func (a *app) authenticate(ctx context.Context, p *login.Provider, f loginFlags) (login.Tokens, *login.Person, error) {
-	if f.device || !a.hasBrowser() {
-		d, err := p.BeginDevice(ctx)
+func (a *app) authenticate(ctx context.Context, provider *login.Provider, opts loginFlags) (login.Tokens, *login.Person, error) {
+	if opts.device || !a.hasBrowser() {
+		device, err := provider.BeginDevice(ctx)
 		if err == nil {
-			fmt.Fprintf(a.stderr, "Open %s on any device, and enter the code %s\n", screen.Clean(d.Address()), screen.Clean(d.Code()))
-			return p.FinishDevice(ctx, d)
+			fmt.Fprintf(a.stderr, "Open %s on any device, and enter the code %s\n", screen.Clean(device.Address()), screen.Clean(device.Code()))
+			return provider.FinishDevice(ctx, device)
 		}
-		if f.device || !errors.Is(err, login.ErrNoDeviceFlow) {
+		if opts.device || !errors.Is(err, login.ErrNoDeviceFlow) {
 			return login.Tokens{}, nil, err
 		}
 	}
-	l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", f.port))
+	listener, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", opts.port))
 	if err != nil {
 		return login.Tokens{}, nil, err
 	}
-	attempt, err := p.Begin(ctx, "http://"+l.Addr().String()+"/callback")
+	attempt, err := provider.Begin(ctx, "http://"+listener.Addr().String()+"/callback")
 	if err != nil {
-		return login.Tokens{}, nil, errors.Join(err, l.Close())
+		return login.Tokens{}, nil, errors.Join(err, listener.Close())
 	}
 	answers := make(chan url.Values, 1)
-	server := &http.Server{ReadHeaderTimeout: 10 * time.Second, Handler: callback(attempt, answers)}
+	server := &http.Server{ReadHeaderTimeout: 10 * time.Second, Handler: callbackHandler(attempt, answers)}
 	done := make(chan error, 1)
-	go func() { done <- server.Serve(l) }()
+	go func() { done <- server.Serve(listener) }()
 	defer func() {
-		sctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 3*time.Second)
+		shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 3*time.Second)
 		defer cancel()
-		if server.Shutdown(sctx) != nil {
+		if server.Shutdown(shutdownCtx) != nil {
 			_ = server.Close()
 		}
 		<-done
@@ -322,14 +322,14 @@ func (a *app) authenticate(ctx context.Context, p *login.Provider, f loginFlags)
 	a.openBrowser(ctx, attempt.URL)
 	select {
 	case answer := <-answers:
-		return p.Finish(ctx, attempt, answer)
+		return provider.Finish(ctx, attempt, answer)
 	case <-ctx.Done():
 		return login.Tokens{}, nil, context.Cause(ctx)
 	}
 }
 
-// callback receives the answer to a login. It ignores those to others.
-func callback(attempt *login.Attempt, answers chan<- url.Values) http.Handler {
+// callbackHandler receives the answer to a login. It ignores those to others.
+func callbackHandler(attempt *login.Attempt, answers chan<- url.Values) http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /callback", func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "text/plain; charset=utf-8")

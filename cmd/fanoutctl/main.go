@@ -52,7 +52,7 @@ func (a *app) run(ctx context.Context, args []string) int {
 	a.command = cmd
 	code := a.exitCode(ctx, err)
 	if err != nil {
-		a.complain(ctx, err)
+		a.printError(ctx, err)
 	}
 	return code
 }
@@ -89,7 +89,7 @@ func (a *app) exitCode(ctx context.Context, err error) int {
 	return exitFailed
 }
 
-func (a *app) complain(ctx context.Context, err error) {
+func (a *app) printError(ctx context.Context, err error) {
 	var (
 		exit    *exitError
 		problem *advice.Problem

@@ -38,7 +38,7 @@ joins, and gets its vote when it has caught up.`,
 		Args:              noArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.memberCall(cmd.Context(), func(ctx context.Context, c *client.Client) (texter, error) {
+			return a.callAndPrint(cmd.Context(), func(ctx context.Context, c *client.Client) (texter, error) {
 				req := &adminv1.MembersRequest{}
 				r, err := callInRegion(ctx, c, c.Members, req, &req.Group)
 				return view.MembersOf(r), err
@@ -62,7 +62,7 @@ You don't need this command to replace a dead machine by one with the same name 
 		Args:              args(2, 2, "SITE and RAFT-ADDRESS"),
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.memberCall(cmd.Context(), func(ctx context.Context, c *client.Client) (texter, error) {
+			return a.callAndPrint(cmd.Context(), func(ctx context.Context, c *client.Client) (texter, error) {
 				r, err := client.Call(ctx, c.AddMember, &adminv1.AddMemberRequest{Site: args[0], RaftAddress: args[1]})
 				return view.MemberAdded{SchemaVersion: view.SchemaVersion, Member: view.MemberInfoOf(r.GetMember())}, err
 			})
@@ -86,14 +86,14 @@ dead one, is up.`,
 		Args:              args(1, 1, "one SITE"),
 		ValidArgsFunction: a.completeMembers,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.memberCall(cmd.Context(), func(ctx context.Context, c *client.Client) (texter, error) {
+			return a.callAndPrint(cmd.Context(), func(ctx context.Context, c *client.Client) (texter, error) {
 				// The removal can change the leader, and a new one does not know yet which groups are away.
-				away := absentChildWarnings(ctx, c)
+				childWarnings := absentChildWarnings(ctx, c)
 				r, err := client.Call(ctx, c.RemoveMember, &adminv1.RemoveMemberRequest{Site: args[0]})
 				if err != nil {
 					return nil, err
 				}
-				a.printWarnings(append(r.GetWarnings(), away...))
+				a.printWarnings(append(r.GetWarnings(), childWarnings...))
 				return view.MemberRemoved{SchemaVersion: view.SchemaVersion, Site: args[0]}, nil
 			})
 		},
@@ -140,7 +140,7 @@ leads only while no member has a working registry.`,
 			if len(args) > 0 {
 				req.Site = args[0]
 			}
-			return a.memberCall(cmd.Context(), func(ctx context.Context, c *client.Client) (texter, error) {
+			return a.callAndPrint(cmd.Context(), func(ctx context.Context, c *client.Client) (texter, error) {
 				r, err := client.Call(ctx, c.Lead, req)
 				return view.Lead{SchemaVersion: view.SchemaVersion, Site: r.GetSite()}, err
 			})
@@ -148,8 +148,8 @@ leads only while no member has a working registry.`,
 	}
 }
 
-// memberCall makes a call and prints the result.
-func (a *app) memberCall(ctx context.Context, call func(context.Context, *client.Client) (texter, error)) error {
+// callAndPrint makes a call and prints the result.
+func (a *app) callAndPrint(ctx context.Context, call func(context.Context, *client.Client) (texter, error)) error {
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		doc, err := call(ctx, c)
 		if err != nil {
@@ -160,17 +160,17 @@ func (a *app) memberCall(ctx context.Context, call func(context.Context, *client
 }
 
 // completeMembers returns the sites of the agent's group.
-func (a *app) completeMembers(cmd *cobra.Command, args []string, start string) ([]string, cobra.ShellCompDirective) {
+func (a *app) completeMembers(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 	if len(args) > 0 {
 		return nil, noFiles
 	}
 	var sites []string
-	a.ask(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+	a.withCompletionClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 		r, err := c.Members(ctx, &adminv1.MembersRequest{})
 		for _, m := range r.GetMembers() {
 			sites = append(sites, m.GetSite())
 		}
 		return err
 	})
-	return withPrefix(sites, start), noFiles
+	return withPrefix(sites, prefix), noFiles
 }

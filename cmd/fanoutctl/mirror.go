@@ -19,11 +19,11 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// authorityTime is how long a site may take to name its certificate authority.
-const authorityTime = 15 * time.Second
+// registryQueryTimeout is how long a site may take to name its certificate authority.
+const registryQueryTimeout = 15 * time.Second
 
 func (a *app) mirrorCommand() *cobra.Command {
-	var o mirror.Options
+	var opts mirror.Options
 	var dir string
 	var script bool
 	runtimes := strings.Join(mirror.Runtimes(), ", ")
@@ -52,18 +52,18 @@ A runtime can ignore the files without a message. To find that out, run "fanoutc
 		Args:              args(1, 1, "one SITE"),
 		ValidArgsFunction: a.completeSites(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			o.Site = args[0]
-			if !slices.Contains(mirror.Runtimes(), o.Runtime) {
-				return unknownRuntime(o.Runtime)
+			opts.Site = args[0]
+			if !slices.Contains(mirror.Runtimes(), opts.Runtime) {
+				return unknownRuntimeError(opts.Runtime)
 			}
 			if script && (dir != "" || cmd.Flags().Changed("output")) {
 				return wrongUsage("--script prints only the script", "Leave out --dir and --output.")
 			}
-			if o.PullAccount != "" && !script {
+			if opts.PullAccount != "" && !script {
 				return wrongUsage("--pull-account needs --script", "Only the script reads the secret on the node.")
 			}
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				m, err := askMirror(ctx, c, o)
+				m, err := buildMirror(ctx, c, opts)
 				if err == nil && dir != "" {
 					err = m.Write(dir)
 				}
@@ -80,21 +80,21 @@ A runtime can ignore the files without a message. To find that out, run "fanoutc
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&o.Runtime, "runtime", "", "container runtime of the nodes: "+runtimes+" (required)")
+	f.StringVar(&opts.Runtime, "runtime", "", "container runtime of the nodes: "+runtimes+" (required)")
 	f.StringVar(&dir, "dir", "", "write the files below this directory")
 	f.BoolVar(&script, "script", false, "print a shell script that writes the files on a node")
-	f.StringSliceVar(&o.Names, "name", nil, "registry in the names of your images, as HOST[:PORT], or as HOST[:PORT]=PROJECT "+
+	f.StringSliceVar(&opts.Names, "name", nil, "registry in the names of your images, as HOST[:PORT], or as HOST[:PORT]=PROJECT "+
 		"for a foreign one; can be repeated (default: those of headquarters)")
-	f.StringVar(&o.PullAccount, "pull-account", "", "pull account with which the nodes themselves log in; needs --script")
-	f.StringVar(&o.Address, "address", "", "address at which the nodes reach the site's registry (default: what the site reports)")
-	f.BoolVar(&o.Parent, "parent", false, "let nodes pull from the group above what the site lacks; that bypasses the site's wave, freezes and budget")
-	require(cmd, "runtime")
+	f.StringVar(&opts.PullAccount, "pull-account", "", "pull account with which the nodes themselves log in; needs --script")
+	f.StringVar(&opts.Address, "address", "", "address at which the nodes reach the site's registry (default: what the site reports)")
+	f.BoolVar(&opts.Parent, "parent", false, "let nodes pull from the group above what the site lacks; that bypasses the site's wave, freezes and budget")
+	requireFlags(cmd, "runtime")
 	a.completeFlag(cmd, "runtime", cobra.FixedCompletions(mirror.Runtimes(), noFiles))
 	return cmd
 }
 
-// askMirror asks an agent for what the files need.
-func askMirror(ctx context.Context, c *client.Client, o mirror.Options) (*mirror.Mirror, error) {
+// buildMirror asks an agent for what the files need.
+func buildMirror(ctx context.Context, c *client.Client, opts mirror.Options) (*mirror.Mirror, error) {
 	tree, err := oneTree(ctx, c)
 	if status.Code(err) == codes.PermissionDenied {
 		return nil, &advice.Problem{
@@ -105,30 +105,30 @@ func askMirror(ctx context.Context, c *client.Client, o mirror.Options) (*mirror
 	if err != nil {
 		return nil, err
 	}
-	o.Authority = func(site string) ([][]byte, error) {
-		r, err := askRegistry(ctx, c, &adminv1.RegistryAuthorityRequest{Site: site})
+	opts.Authority = func(site string) ([][]byte, error) {
+		r, err := queryRegistry(ctx, c, &adminv1.RegistryAuthorityRequest{Site: site})
 		return r.GetCertificates(), err
 	}
-	o.Logins = func(site string, projects []string) (*adminv1.NodeLogins, error) {
-		r, err := askRegistry(ctx, c, &adminv1.RegistryAuthorityRequest{
+	opts.Logins = func(site string, projects []string) (*adminv1.NodeLogins, error) {
+		r, err := queryRegistry(ctx, c, &adminv1.RegistryAuthorityRequest{
 			Site:        site,
 			Projects:    projects,
-			PullAccount: o.PullAccount,
+			PullAccount: opts.PullAccount,
 		})
 		if err == nil && r.GetLogins() == nil {
 			return nil, errors.New("its agent is too old; upgrade it")
 		}
 		return r.GetLogins(), err
 	}
-	m, err := mirror.New(tree.GetGroups(), o)
+	m, err := mirror.New(tree.GetGroups(), opts)
 	return m, cmp.Or(ctx.Err(), err)
 }
 
-// askRegistry asks a site what the clients of its registry need.
-func askRegistry(
+// queryRegistry asks a site what the clients of its registry need.
+func queryRegistry(
 	ctx context.Context, c *client.Client, req *adminv1.RegistryAuthorityRequest,
 ) (*adminv1.RegistryAuthorityResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, authorityTime)
+	ctx, cancel := context.WithTimeout(ctx, registryQueryTimeout)
 	defer cancel()
 	r, err := c.RegistryAuthority(ctx, req)
 	switch status.Code(err) {

@@ -22,7 +22,7 @@ func (a *app) nodeCommand() *cobra.Command {
 }
 
 func (a *app) nodeCheckCommand() *cobra.Command {
-	var o node.Options
+	var opts node.Options
 	var passwordFile string
 	cmd := &cobra.Command{
 		Use:   "check",
@@ -45,10 +45,10 @@ Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
 		Args:              noArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if o.Runtime != "" && !slices.Contains(mirror.Runtimes(), o.Runtime) {
-				return unknownRuntime(o.Runtime)
+			if opts.Runtime != "" && !slices.Contains(mirror.Runtimes(), opts.Runtime) {
+				return unknownRuntimeError(opts.Runtime)
 			}
-			if (o.User == "") != (passwordFile == "") {
+			if (opts.User == "") != (passwordFile == "") {
 				return wrongUsage("a login needs a user and a password", "Pass both --username and --password-file.")
 			}
 			if passwordFile != "" {
@@ -56,11 +56,11 @@ Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
 				if err != nil {
 					return err
 				}
-				o.Password = textfile.Value(password)
+				opts.Password = textfile.Value(password)
 			}
 			ctx, cancel := a.bounded(cmd.Context())
 			defer cancel()
-			doc, err := node.Check(ctx, o)
+			doc, err := node.Check(ctx, opts)
 			if err != nil {
 				return err
 			}
@@ -74,15 +74,15 @@ Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&o.Runtime, "runtime", "", "check only this runtime (default: each one for which the node has files)")
-	f.StringVar(&o.Socket, "socket", "", "path of the runtime's CRI socket (default: the usual one)")
-	f.StringVar(&o.ContainerdConfig, "containerd-config", "", "file with containerd's configuration (default: /etc/containerd/config.toml)")
-	f.StringVar(&o.User, "username", "", "account at the site's registry that may pull fanout/marker")
+	f.StringVar(&opts.Runtime, "runtime", "", "check only this runtime (default: each one for which the node has files)")
+	f.StringVar(&opts.Socket, "socket", "", "path of the runtime's CRI socket (default: the usual one)")
+	f.StringVar(&opts.ContainerdConfig, "containerd-config", "", "file with containerd's configuration (default: /etc/containerd/config.toml)")
+	f.StringVar(&opts.User, "username", "", "account at the site's registry that may pull fanout/marker")
 	f.StringVar(&passwordFile, "password-file", "", "file with the password of that account, or - for stdin")
 	a.completeFlag(cmd, "runtime", cobra.FixedCompletions(mirror.Runtimes(), noFiles))
 	return cmd
 }
 
-func unknownRuntime(name string) error {
+func unknownRuntimeError(name string) error {
 	return wrongUsage(fmt.Sprintf("--runtime %q is not known", name), "Use one of "+strings.Join(mirror.Runtimes(), ", ")+".")
 }

@@ -17,9 +17,9 @@ const learnTimeout = 2 * time.Second
 // peer is the agent at an address of another machine. It must be the same one as before, or another member of its
 // group if the address is that of a balancer.
 type peer struct {
-	known userconf.Known
-	addr  string
-	id    atomic.Pointer[identity.ID] // who answered last
+	known  userconf.Known
+	addr   string
+	lastID atomic.Pointer[identity.ID] // who answered last
 }
 
 // peers are the agents at the configured addresses.
@@ -41,20 +41,20 @@ func (all peers) allow(addr client.Address, id identity.ID) error {
 	if p == nil {
 		return nil
 	}
-	p.id.Store(&id)
+	p.lastID.Store(&id)
 	return p.known.Check(p.addr, id.Group, id.Site)
 }
 
 // learn finds out whether the address in use is that of one site, if it is not known yet.
 func (all peers) learn(ctx context.Context, c *client.Client) {
 	p := all[c.Server()]
-	if p == nil || p.id.Load() == nil || p.known.Complete(p.addr) {
+	if p == nil || p.lastID.Load() == nil || p.known.Complete(p.addr) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, learnTimeout)
 	defer cancel()
 	v, err := c.Version(ctx, &adminv1.VersionRequest{})
-	if id := p.id.Load(); err == nil && v.GetSite() == id.Site {
+	if id := p.lastID.Load(); err == nil && v.GetSite() == id.Site {
 		p.known.Learn(p.addr, id.Group, id.Site, v.GetFabricAddress())
 	}
 }

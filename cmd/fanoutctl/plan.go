@@ -33,7 +33,7 @@ which it started; a change applies to the next one.`,
 		Example:           "  fanoutctl plan list\n  fanoutctl plan list -o json | jq -r '.plans[] | select(.name == \"canary\") | .file'",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				list, err := plans(ctx, c)
+				list, err := fetchPlans(ctx, c)
 				if err != nil {
 					return err
 				}
@@ -44,7 +44,7 @@ which it started; a change applies to the next one.`,
 	return cmd
 }
 
-func plans(ctx context.Context, c *client.Client) ([]*catalogv1.StoredPlan, error) {
+func fetchPlans(ctx context.Context, c *client.Client) ([]*catalogv1.StoredPlan, error) {
 	r, err := client.Call(ctx, c.Plans, &adminv1.PlansRequest{})
 	return r.GetPlans(), err
 }
@@ -72,7 +72,7 @@ same name. Only administrators can do this, since others rely on the gates of a 
 still promote with a plan of their own.`,
 		Example: "  fanoutctl plan apply -f canary.yaml",
 	}
-	return a.applyKind(cmd, settings.KindPlan, "plan", func(ctx context.Context, s settings.Settings) error {
+	return a.makeApplyCommand(cmd, settings.KindPlan, "plan", func(ctx context.Context, s settings.Settings) error {
 		return a.setPlan(ctx, &adminv1.SetPlanRequest{File: s.Plans[0].Text, FileName: s.Plans[0].File})
 	})
 }
@@ -84,7 +84,7 @@ func (a *app) planDeleteCommand() *cobra.Command {
 		Long:              `Delete plans that headquarters keeps. Rollouts that started with them continue.`,
 		Example:           "  fanoutctl plan delete canary",
 		Args:              args(1, unlimitedArgs, "at least one NAME"),
-		ValidArgsFunction: completeNames(a, plans),
+		ValidArgsFunction: completeSettingNames(a, fetchPlans),
 		RunE: func(cmd *cobra.Command, names []string) error {
 			return a.setPlan(cmd.Context(), &adminv1.SetPlanRequest{Remove: names})
 		},
@@ -92,7 +92,7 @@ func (a *app) planDeleteCommand() *cobra.Command {
 }
 
 // completePlanOrFile completes the names of plans, and files if no plan matches.
-func (a *app) completePlanOrFile(cmd *cobra.Command, _ []string, start string) ([]string, cobra.ShellCompDirective) {
-	names, _ := completeNames(a, plans)(cmd, nil, start)
+func (a *app) completePlanOrFile(cmd *cobra.Command, _ []string, prefix string) ([]string, cobra.ShellCompDirective) {
+	names, _ := completeSettingNames(a, fetchPlans)(cmd, nil, prefix)
 	return names, cobra.ShellCompDirectiveDefault
 }

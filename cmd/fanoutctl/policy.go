@@ -21,7 +21,7 @@ import (
 func (a *app) policyCommand() *cobra.Command {
 	list := func(cmd *cobra.Command, _ []string) error {
 		return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-			r, err := policies(ctx, c)
+			r, err := fetchPolicies(ctx, c)
 			if err != nil {
 				return err
 			}
@@ -52,7 +52,7 @@ updates the tag. The first policy that matches a repository applies.`,
 	return cmd
 }
 
-func policies(ctx context.Context, c *client.Client) ([]*catalogv1.Policy, error) {
+func fetchPolicies(ctx context.Context, c *client.Client) ([]*catalogv1.Policy, error) {
 	r, err := client.Call(ctx, c.Policies, &adminv1.PoliciesRequest{})
 	return r.GetPolicies(), err
 }
@@ -80,7 +80,7 @@ repository can match it or because earlier policies match all its repositories.`
   fanoutctl policy apply -f policies.yaml --prune`,
 	}
 	cmd.Flags().BoolVar(&prune, "prune", false, "delete all policies that are not in the file")
-	return a.applyKind(cmd, settings.KindPolicy, "policies", func(ctx context.Context, s settings.Settings) error {
+	return a.makeApplyCommand(cmd, settings.KindPolicy, "policies", func(ctx context.Context, s settings.Settings) error {
 		return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 			return a.setPolicies(ctx, c, &adminv1.SetPoliciesRequest{Policies: s.Policies, Upsert: !prune})
 		})
@@ -95,7 +95,7 @@ func (a *app) policyDeleteCommand() *cobra.Command {
 delivered as with "cascade". Images that are already published are not affected.`,
 		Example:           "  fanoutctl policy delete releases",
 		Args:              args(1, unlimitedArgs, "at least one NAME"),
-		ValidArgsFunction: completeNames(a, policies),
+		ValidArgsFunction: completeSettingNames(a, fetchPolicies),
 		RunE: func(cmd *cobra.Command, names []string) error {
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				return a.setPolicies(ctx, c, &adminv1.SetPoliciesRequest{Upsert: true, Remove: names})
@@ -135,7 +135,7 @@ Run the command at an agent of GROUP or of a group above it, such as headquarter
 	}
 	cmd.Flags().StringVar(&req.Reason, "reason", "", "reason for the freeze (required)")
 	cmd.Flags().StringVar(&until, "until", "", "end of the freeze: an RFC 3339 time or a duration (required)")
-	require(cmd, "reason", "until")
+	requireFlags(cmd, "reason", "until")
 	return cmd
 }
 

@@ -17,12 +17,12 @@ const maxBars = 100
 // progress shows the progress of publishes on stderr: as bars on a terminal, otherwise as a few lines for each
 // ref. It is safe for concurrent use.
 type progress struct {
-	a            *app
+	app          *app
 	refs         []string
 	wait         bool
 	board        *screen.Board
 	logs         []refLog // by ref
-	said         seen     // notes that concern all refs
+	printedNotes textSet  // notes that concern all refs
 	mu           sync.Mutex
 	maxBytesLeft []int64 // largest number of bytes left so far
 }
@@ -30,25 +30,25 @@ type progress struct {
 // refLog is the progress of one ref without a terminal.
 type refLog struct {
 	screen.Pacer
-	said seen
+	printedNotes textSet
 }
 
-// seen is a set of the texts that were printed. It is safe for concurrent use.
-type seen struct{ texts sync.Map }
+// textSet is a set of the texts that were printed. It is safe for concurrent use.
+type textSet struct{ texts sync.Map }
 
-// first adds a text, and reports whether it is new.
-func (s *seen) first(text string) bool {
+// add adds a text, and reports whether it is new.
+func (s *textSet) add(text string) bool {
 	_, had := s.texts.LoadOrStore(text, true)
 	return !had
 }
 
-// newNotes adds the notes in an agent's message, and returns the new ones.
-func (s *seen) newNotes(message string) string {
-	return strings.Join(slices.DeleteFunc(strings.Split(message, "; "), func(n string) bool { return !s.first(n) }), "; ")
+// addNotes adds the notes in an agent's message, and returns the new ones.
+func (s *textSet) addNotes(message string) string {
+	return strings.Join(slices.DeleteFunc(strings.Split(message, "; "), func(n string) bool { return !s.add(n) }), "; ")
 }
 
 func (a *app) newProgress(refs []string, wait bool) *progress {
-	p := &progress{a: a, refs: refs, wait: wait, logs: make([]refLog, len(refs)), maxBytesLeft: make([]int64, len(refs))}
+	p := &progress{app: a, refs: refs, wait: wait, logs: make([]refLog, len(refs)), maxBytesLeft: make([]int64, len(refs))}
 	if a.err.Terminal && len(refs) <= maxBars {
 		p.board = screen.NewBoard(a.stderr, a.err, refs)
 	}
@@ -62,16 +62,16 @@ func (p *progress) update(i int, r *adminv1.PublishResponse) {
 	p.mu.Unlock()
 	switch text, log := progressText(r, p.wait), &p.logs[i]; {
 	case p.board != nil:
-		p.show(i, fraction(r, p.wait, maxBytesLeft), withNotes(text, r.GetMessage()), r.GetBytesLeft())
+		p.show(i, completedFraction(r, p.wait, maxBytesLeft), withNotes(text, r.GetMessage()), r.GetBytesLeft())
 	case !r.GetDone() && (r.GetRevision() > 0 || r.GetMessage() != ""):
-		log.Set(text+r.GetMessage(), func() { p.line(i, withNotes(text, log.said.newNotes(r.GetMessage()))) })
+		log.Set(text+r.GetMessage(), func() { p.printLine(i, withNotes(text, log.printedNotes.addNotes(r.GetMessage()))) })
 	}
 }
 
 // show shows the progress of the i-th ref, from 0 to 1.
 func (p *progress) show(i int, done float64, text string, bytesLeft int64) {
 	if p.board == nil {
-		p.logs[i].Set(text, func() { p.line(i, text) })
+		p.logs[i].Set(text, func() { p.printLine(i, text) })
 		return
 	}
 	if bytesLeft > 0 {
@@ -86,21 +86,21 @@ func (p *progress) show(i int, done float64, text string, bytesLeft int64) {
 func (p *progress) note(i int, text string) {
 	if p.board != nil {
 		p.show(i, 0, text, 0)
-	} else if p.said.first(text) {
-		p.line(i, text)
+	} else if p.printedNotes.add(text) {
+		p.printLine(i, text)
 	}
 }
 
-func (p *progress) line(i int, text string) {
+func (p *progress) printLine(i int, text string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	fmt.Fprintln(p.a.stderr, p.refs[i]+": "+screen.Clean(text))
+	fmt.Fprintln(p.app.stderr, p.refs[i]+": "+screen.Clean(text))
 }
 
 // finish ends the log of a ref, and returns the notes of its last message that the log does not have.
 func (p *progress) finish(i int, message string) string {
 	p.logs[i].Stop()
-	return p.logs[i].said.newNotes(message)
+	return p.logs[i].printedNotes.addNotes(message)
 }
 
 func (p *progress) close() {
@@ -138,8 +138,8 @@ func withNotes(text, notes string) string {
 	return text
 }
 
-// fraction returns the share of completed sites or copies. It includes the bytes of transfers in progress.
-func fraction(r *adminv1.PublishResponse, wait bool, maxBytesLeft int64) float64 {
+// completedFraction returns the share of completed sites or copies. It includes the bytes of transfers in progress.
+func completedFraction(r *adminv1.PublishResponse, wait bool, maxBytesLeft int64) float64 {
 	if r.GetDone() {
 		return 1
 	}
@@ -152,9 +152,9 @@ func fraction(r *adminv1.PublishResponse, wait bool, maxBytesLeft int64) float64
 	if r.GetRevision() == 0 || want == 0 {
 		return 0
 	}
-	whole := min(float64(have)/float64(want), 1)
+	completed := min(float64(have)/float64(want), 1)
 	if maxBytesLeft > 0 {
-		whole += (1 - whole) * (1 - float64(r.GetBytesLeft())/float64(maxBytesLeft))
+		completed += (1 - completed) * (1 - float64(r.GetBytesLeft())/float64(maxBytesLeft))
 	}
-	return min(whole, 0.999)
+	return min(completed, 0.999)
 }

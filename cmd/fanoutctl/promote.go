@@ -94,7 +94,7 @@ With --skip-offline, offline sites are named, and are no reason for exit code 3.
 	f.BoolVar(&p.wait, "wait", false, "return when the rollout has ended")
 	f.BoolVar(&p.req.Supersede, "supersede", false, "replace active rollouts of these refs")
 	skipOfflineFlag(cmd, p)
-	despiteRollback(cmd, p.req)
+	despiteRollbackFlag(cmd, p.req)
 	urgentFlag(cmd, &p.req.Urgent)
 	a.foldFlag(cmd, "list every ref, group and site in the preview")
 	f.BoolVar(&p.schema, "schema", false, "print the JSON Schema of plans")
@@ -104,8 +104,8 @@ With --skip-offline, offline sites are named, and are no reason for exit code 3.
 	return cmd
 }
 
-// despiteRollback adds the flag that allows images which a policy refuses.
-func despiteRollback(cmd *cobra.Command, req *adminv1.StartRolloutRequest) {
+// despiteRollbackFlag adds the flag that allows images which a policy refuses.
+func despiteRollbackFlag(cmd *cobra.Command, req *adminv1.StartRolloutRequest) {
 	cmd.Flags().StringVar(&req.DespiteRollback, "despite-rollback", "",
 		"reason to promote images that were rolled back, although a policy forbids it; kept in the history")
 }
@@ -129,7 +129,7 @@ func (a *app) preparePromotion(p *promotion, args []string) error {
 			return wrongUsage(fmt.Sprintf("--to %q is not a repository", to), "Write a repository without a tag, such as prod/web.")
 		}
 	}
-	if err := a.mayAsk(p, p.plan); err != nil {
+	if err := a.checkCanConfirm(p, p.plan); err != nil {
 		return err
 	}
 	if p.plan == "" {
@@ -153,8 +153,8 @@ func (a *app) preparePromotion(p *promotion, args []string) error {
 	return err
 }
 
-// mayAsk returns an error if the user has to confirm the rollout and can't be asked. file is read from stdin if it is "-".
-func (a *app) mayAsk(p *promotion, file string) error {
+// checkCanConfirm returns an error if the user has to confirm the rollout and can't be asked. file is read from stdin if it is "-".
+func (a *app) checkCanConfirm(p *promotion, file string) error {
 	const hint = "Check the rollout with --dry-run, then start it with --yes."
 	switch {
 	case p.req.GetDryRun() || p.yes:
@@ -195,26 +195,26 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 	}
 	p.req.AcceptRunning = p.wait
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
-		table := a.flags.output == "table"
+		isTable := a.flags.output == "table"
 		var previewed []string // warnings
-		if p.req.GetDryRun() || !p.yes || table {
+		if p.req.GetDryRun() || !p.yes || isTable {
 			req := proto.CloneOf(p.req)
 			req.DryRun = true
 			req.PublishReferrers = !p.req.GetDryRun()
-			look, err := a.startRollout(ctx, c, req)
+			preview, err := a.startRollout(ctx, c, req)
 			if err != nil {
 				return err
 			}
-			if look.GetExisting() {
-				return a.finishExisting(ctx, c, p, look)
+			if preview.GetExisting() {
+				return a.finishExisting(ctx, c, p, preview)
 			}
 			now := time.Now()
-			doc := view.PromotionOf(look, true, &now)
+			doc := view.PromotionOf(preview, true, &now)
 			previewed = doc.Warnings
 			switch {
 			case p.req.GetDryRun():
 				return a.print(doc)
-			case table:
+			case isTable:
 				err = a.print(doc)
 			default: // stdout is for the document of the started rollout
 				_, err = io.WriteString(a.stderr, a.textOf(doc, a.err))
@@ -223,17 +223,17 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 				return err
 			}
 			if !p.yes {
-				if err := a.confirmAgain(ctx, doc.RolledBack); err != nil {
+				if err := a.confirmRolledBack(ctx, doc.RolledBack); err != nil {
 					return err
 				}
-				if err := a.askOthers(ctx, p.req, look.GetSuperseded()); err != nil {
+				if err := a.askOthers(ctx, p.req, preview.GetSuperseded()); err != nil {
 					return err
 				}
 				if err := a.confirm(ctx, "Start the rollout?", "the rollout was not started"); err != nil {
 					return err
 				}
 			}
-			fixDigests(p.req, look.GetRollout())
+			pinDigests(p.req, preview.GetRollout())
 		}
 		r, err := a.startRollout(ctx, c, p.req)
 		if client.Lost(err) {
@@ -251,14 +251,14 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 		}
 		now := time.Now()
 		doc := view.PromotionOf(r, false, &now)
-		if table {
+		if isTable {
 			a.printWarnings(slices.DeleteFunc(doc.Warnings, func(w string) bool { return slices.Contains(previewed, w) }))
 			doc.Warnings = nil
 		} else if p.yes && p.wait { // the document at the end has no warnings
 			a.printWarnings(doc.Warnings)
 		} else if p.yes {
-			for _, list := range byRollout(doc.RolledBack) {
-				fmt.Fprintf(a.stderr, "Warning: %s\n", describeBack(list))
+			for _, list := range groupByRollout(doc.RolledBack) {
+				fmt.Fprintf(a.stderr, "Warning: %s\n", describeRolledBack(list))
 			}
 		}
 		if !p.wait {
@@ -293,50 +293,50 @@ func (a *app) startRollout(ctx context.Context, c *client.Client, req *adminv1.S
 	return r, err
 }
 
-// fixDigests sets the digests that were shown, so that the rollout ignores later pushes.
-func fixDigests(req *adminv1.StartRolloutRequest, displayed *catalogv1.Rollout) {
+// pinDigests sets the digests that were shown, so that the rollout ignores later pushes.
+func pinDigests(req *adminv1.StartRolloutRequest, displayed *catalogv1.Rollout) {
 	if req.GetRelease() != nil { // its patterns may match more by now
 		req.Refs = nil
-		for _, it := range slices.Concat(displayed.GetItems(), displayed.GetUnchanged()) {
-			req.Refs = append(req.Refs, it.GetSourceRepository()+":"+it.GetSourceTag()+"@"+it.GetTarget().GetDigest())
+		for _, item := range slices.Concat(displayed.GetItems(), displayed.GetUnchanged()) {
+			req.Refs = append(req.Refs, item.GetSourceRepository()+":"+item.GetSourceTag()+"@"+item.GetTarget().GetDigest())
 		}
 		return
 	}
 	for i, ref := range req.GetRefs() {
 		name, _, pinned := strings.Cut(ref, "@")
-		for _, it := range slices.Concat(displayed.GetItems(), displayed.GetUnchanged()) {
-			if !pinned && it.GetSourceRepository()+":"+it.GetSourceTag() == name && it.GetTarget().GetDigest() != "" {
-				req.Refs[i] = name + "@" + it.GetTarget().GetDigest()
+		for _, item := range slices.Concat(displayed.GetItems(), displayed.GetUnchanged()) {
+			if !pinned && item.GetSourceRepository()+":"+item.GetSourceTag() == name && item.GetTarget().GetDigest() != "" {
+				req.Refs[i] = name + "@" + item.GetTarget().GetDigest()
 			}
 		}
 	}
 }
 
-// confirmAgain asks whether images that were rolled back may be promoted again.
-func (a *app) confirmAgain(ctx context.Context, list []view.RolledBack) error {
+// confirmRolledBack asks whether images that were rolled back may be promoted again.
+func (a *app) confirmRolledBack(ctx context.Context, list []view.RolledBack) error {
 	if len(list) == 0 {
 		return nil
 	}
-	return a.confirm(ctx, describeBack(list)+".\nPromote it again?", "the rollout was not started")
+	return a.confirm(ctx, describeRolledBack(list)+".\nPromote it again?", "the rollout was not started")
 }
 
-// byRollout separates images by the rollout that they were rolled back with.
-func byRollout(list []view.RolledBack) (out [][]view.RolledBack) {
-	at := map[string]int{}
-	for _, b := range list {
-		i, ok := at[b.Rollout]
+// groupByRollout separates images by the rollout that they were rolled back with.
+func groupByRollout(list []view.RolledBack) (out [][]view.RolledBack) {
+	indexOf := map[string]int{}
+	for _, image := range list {
+		i, ok := indexOf[image.Rollout]
 		if !ok {
 			i = len(out)
-			at[b.Rollout] = i
+			indexOf[image.Rollout] = i
 			out = append(out, nil)
 		}
-		out[i] = append(out[i], b)
+		out[i] = append(out[i], image)
 	}
 	return out
 }
 
-// describeBack describes the first of some images that were rolled back, and counts the others.
-func describeBack(list []view.RolledBack) string {
+// describeRolledBack describes the first of some images that were rolled back, and counts the others.
+func describeRolledBack(list []view.RolledBack) string {
 	text := screen.Clean(list[0].Text())
 	if n := len(list); n > 1 {
 		text += fmt.Sprintf(", and so were %d more", n-1)
@@ -344,19 +344,19 @@ func describeBack(list []view.RolledBack) string {
 	return text
 }
 
-// errNo means that the user did not confirm.
-var errNo = errors.New("not confirmed")
+// errNotConfirmed means that the user did not confirm.
+var errNotConfirmed = errors.New("not confirmed")
 
 // confirm asks a question on the terminal.
-func (a *app) confirm(ctx context.Context, question, otherwise string) error {
+func (a *app) confirm(ctx context.Context, question, declinedText string) error {
 	fmt.Fprintf(a.stderr, "\n%s [y/N] ", question)
-	word, err := a.readLine(ctx)
+	answer, err := a.readLine(ctx)
 	if err != nil && ctx.Err() != nil {
 		return err
 	}
-	word = strings.ToLower(word)
-	if word == "y" || word == "yes" {
+	answer = strings.ToLower(answer)
+	if answer == "y" || answer == "yes" {
 		return nil
 	}
-	return &advice.Problem{What: otherwise, Err: errNo}
+	return &advice.Problem{What: declinedText, Err: errNotConfirmed}
 }

@@ -107,7 +107,7 @@ func (a *app) awaitSignatures(
 	}
 	isOnItsWay := func(s *adminv1.SiteRef) bool { return !s.GetOffline() && !isStuck(s) }
 
-	said := seen{}
+	said := textSet{}
 	for {
 		w, err := client.One(ctx, c.Where, &adminv1.WhereRequest{Ref: image.GetRef(), Reported: true})
 		lacking := slices.DeleteFunc(w.GetSites(), isComplete)
@@ -119,7 +119,7 @@ func (a *app) awaitSignatures(
 			return nil, err
 		case isCurrent && !slices.ContainsFunc(lacking, isOnItsWay):
 			return lacking, nil
-		case isCurrent && said.first(image.GetRef()):
+		case isCurrent && said.add(image.GetRef()):
 			fmt.Fprintf(a.stderr, "Waiting for %s with its signatures at %s\n", screen.Clean(image.GetRef()), nameSitesOf(lacking))
 		}
 		if !wait.Sleep(ctx, offlinePoll) {

@@ -35,7 +35,7 @@ const (
 // pinFlags are the flags to pin digests.
 type pinFlags struct {
 	file string
-	time days
+	time validityValue
 }
 
 func (f *pinFlags) add(cmd *cobra.Command) {
@@ -120,9 +120,9 @@ func (a *app) pinFile(ctx context.Context, f *pinFlags) error {
 	err = a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		for part := range slices.Chunk(ids, idsPerCall) {
 			req := &adminv1.PublishRequest{ImageIds: part, PinFor: f.duration()}
-			reported := seen{} // a member that takes over reports all images again
+			reported := textSet{} // a member that takes over reports all images again
 			err := client.Each(ctx, 0, c.Publish, req, func(r *adminv1.PublishResponse) error {
-				if !reported.first(r.GetImageId() + " " + r.GetRef()) {
+				if !reported.add(r.GetImageId() + " " + r.GetRef()) {
 					return nil
 				}
 				counts[r.GetOutcome()]++

@@ -77,7 +77,7 @@ To keep the pull secrets that your clusters have, use the name and the secret of
 Harbor. Put the name in single quotes, because it has a dollar sign.`,
 		Example: `  fanoutctl pull-account create 'robot$clusters' --repository 'shop/**' --group 'hq/**' --secret-file secret
   fanoutctl pull-account create guangdong --repository 'payroll/**' --group 'hq/guangdong/**' > secret`,
-		PreRun: func(cmd *cobra.Command, _ []string) { require(cmd, "repository", "group") },
+		PreRun: func(cmd *cobra.Command, _ []string) { requireFlags(cmd, "repository", "group") },
 	}
 	change := a.changesPullAccount(cmd, pull.Create)
 	a.scopeFlags(cmd, change.req)

@@ -30,7 +30,7 @@ func inRegion(ctx context.Context, c *client.Client, group *string, ask func() e
 	if *group != "" || status.Code(err) != codes.PermissionDenied {
 		return err
 	}
-	own, _ := accessTable(ctx, c) // such a user gets only their own bindings
+	own, _ := fetchAccess(ctx, c) // such a user gets only their own bindings
 	var regions []string
 	for _, b := range own.GetAccess().GetBindings() {
 		for _, pattern := range b.GetGroups() {

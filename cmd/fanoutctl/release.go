@@ -35,7 +35,7 @@ groups. Keep it in git, so that each release is reviewed. docs/rollouts.md descr
 // releaseFileFlag adds the flag for the release file.
 func releaseFileFlag(cmd *cobra.Command, file *string) {
 	cmd.Flags().StringVarP(file, "file", "f", "", "file with the release, or - for stdin (required)")
-	require(cmd, "file")
+	requireFlags(cmd, "file")
 }
 
 const againHelp = "release the file again, although it was released before"
@@ -66,7 +66,7 @@ rollout continues. With --skip-offline, offline sites are named, and are no reas
 			if err := a.prepareRelease(p.req, file); err != nil {
 				return err
 			}
-			if err := a.mayAsk(p, file); err != nil {
+			if err := a.checkCanConfirm(p, file); err != nil {
 				return err
 			}
 			return a.promote(cmd.Context(), p)
@@ -80,7 +80,7 @@ rollout continues. With --skip-offline, offline sites are named, and are no reas
 	f.BoolVar(&p.req.Supersede, "supersede", false, "replace the active rollout of this product, and those of the same refs")
 	f.BoolVar(&p.req.Again, "again", false, againHelp)
 	skipOfflineFlag(cmd, p)
-	despiteRollback(cmd, p.req)
+	despiteRollbackFlag(cmd, p.req)
 	urgentFlag(cmd, &p.req.Urgent)
 	a.foldFlag(cmd, "list every ref, group and site in the preview")
 	a.othersFlag(cmd, p.req)

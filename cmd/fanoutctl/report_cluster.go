@@ -208,7 +208,7 @@ func (a *app) connectReporter(tokenFile string) (*client.Client, error) {
 			Hint: "To get a token, run: fanoutctl token create --reporter NAME --group GROUP",
 		}
 	}
-	t, err := a.target()
+	t, err := a.resolveTarget()
 	if err != nil {
 		return nil, err
 	}

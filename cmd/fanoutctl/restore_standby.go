@@ -171,7 +171,7 @@ func (a *app) leaveStandby(ctx context.Context, c *client.Client, s *standbySite
 		}
 	}
 	if problem := state.GetProblem(); problem != "" {
-		a.found(&s.firstSite, "Warning: "+problem)
+		a.addNote(&s.firstSite, "Warning: "+problem)
 	}
 	if err := a.chooseRegistry(ctx, s); err != nil {
 		return err
@@ -218,7 +218,7 @@ func (a *app) chooseRegistry(ctx context.Context, s *standbySite) error {
 			Hint: "Nothing was changed. Check --registry, --registry-username, --registry-password-file and --registry-ca-file.",
 		}
 	}
-	a.found(&s.firstSite, found.String())
+	a.addNote(&s.firstSite, found.String())
 	if _, err := s.FindPorts(); err != nil { // only that of the registry is used
 		return err
 	}
@@ -242,7 +242,7 @@ func (a *app) saveStandbyCatalog(ctx context.Context, c *client.Client, s *stand
 	s.Settings = groupconfig.Configured(saved.Settings())
 	if publish := s.Settings.GetPublish(); s.Registry.URL != "" && publish != nil && publish.Existing != "ignore" {
 		publish.Existing = "ignore"
-		a.found(&s.firstSite, "publish.existing is set to ignore, so that the old tags of that registry are not taken for pushes.")
+		a.addNote(&s.firstSite, "publish.existing is set to ignore, so that the old tags of that registry are not taken for pushes.")
 	}
 	return atomicfile.Replace(filepath.Join(s.DataDir, backup.StandbyCatalog), data.Bytes(), 0o600)
 }
@@ -252,10 +252,10 @@ func (s *standbySite) protectRegistry() error {
 	if len(s.RegistryHosts) == 0 {
 		return nil
 	}
-	if err := os.MkdirAll(filepath.Dir(s.pushPassword), 0o700); err != nil {
+	if err := os.MkdirAll(filepath.Dir(s.pushPasswordFile), 0o700); err != nil {
 		return err
 	}
-	return errors.Join(s.certifyHosts(), s.writeLogin())
+	return errors.Join(s.certifyHosts(), s.writePushLogin())
 }
 
 // certifyHosts adds the hosts of the registry to the site's certificate. The key stays, since the agent uses it.
@@ -309,8 +309,8 @@ func (s *standbySite) changesForPipelines() []string {
 	cfg := s.config
 	lines := []string{"", cfg.Site + " is headquarters now. Change this in your pipelines:",
 		"  Push to:    " + cmp.Or(strings.Join(serving.URLs(cfg), ", "), cfg.Registry.Listen)}
-	if config.Readable(s.pushPassword) == nil {
-		lines = append(lines, "  Log in as:  "+s.user+", with the password in "+s.pushPassword)
+	if config.Readable(s.pushPasswordFile) == nil {
+		lines = append(lines, "  Log in as:  "+s.user+", with the password in "+s.pushPasswordFile)
 	} else if cfg.Registry.Auth.Htpasswd != "" {
 		lines = append(lines, "  Log in:     with the same passwords")
 	}

@@ -50,9 +50,9 @@ func TestRoles_AsDocumented(t *testing.T) {
 		for command, role := range documentedRoles(t, group == "hq") {
 			want[command] = slices.Compact([]string{role, catalog.RoleAdmin})
 		}
-		for command := range actions {
+		for command := range commandMethods {
 			for _, role := range catalog.Roles {
-				if permission(table, access.Person{Name: role}, command, "", group).Allowed {
+				if checkPermission(table, access.Person{Name: role}, command, "", group).Allowed {
 					got[command] = append(got[command], role)
 				}
 			}
@@ -61,7 +61,7 @@ func TestRoles_AsDocumented(t *testing.T) {
 			t.Errorf("in %s: -docs/security.md +access.Methods\n%s", group, diff)
 		}
 	}
-	listed := append(slices.Collect(maps.Values(actions)), "SetGroupConfigs") // apply calls it at older agents
+	listed := append(slices.Collect(maps.Values(commandMethods)), "SetGroupConfigs") // apply calls it at older agents
 	for name, m := range access.Methods {
 		needsMore := m.Verb != "" && m.Verb != access.View || m.VerbOf != nil
 		if needsMore != slices.Contains(listed, path.Base(name)) {

@@ -199,11 +199,11 @@ func (a *app) follow(ctx context.Context, c *client.Client, id string, mode foll
 		w.display = a.newDisplay()
 	}
 	came := false
-	said := seen{}
+	said := textSet{}
 	note := func(text string) {
 		if w.display != nil && w.display.frame != nil {
 			w.display.note(text)
-		} else if said.first(text) {
+		} else if said.add(text) {
 			fmt.Fprintln(a.stderr, screen.Clean(text))
 		}
 	}
@@ -379,7 +379,7 @@ func (a *app) completeRollouts(which func(*catalogv1.Rollout) bool, groups bool)
 			return nil, noFiles
 		}
 		var words []string
-		a.ask(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+		a.withCompletionClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 			id, err := rolloutID(ctx, c, strings.Join(args, ""))
 			if err != nil {
 				return err

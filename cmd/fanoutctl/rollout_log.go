@@ -18,7 +18,7 @@ const maxFailuresLogged = 5
 // first groups that failed or whose workloads need attention. It only counts the other groups.
 type rolloutLog struct {
 	pacer     screen.Pacer
-	said      seen
+	said      textSet
 	failed    []string
 	unhealthy []string
 	last      *view.Rollout // with only the groups that are named
@@ -68,7 +68,7 @@ func (l *rolloutLog) changes(doc view.Rollout, progress io.Writer) (lines []stri
 	stamped := doc.Changes(l.last)
 	doc.AsOf = nil
 	for i, text := range doc.Changes(l.last) {
-		if l.said.first(text) {
+		if l.said.add(text) {
 			lines = append(lines, stamped[i])
 		}
 	}

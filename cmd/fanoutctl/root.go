@@ -75,7 +75,7 @@ type commandGroup struct {
 
 func (a *app) commands() []commandGroup {
 	return []commandGroup{
-		{dailyCommands, []*cobra.Command{
+		{dailyCommandsTitle, []*cobra.Command{
 			a.statusCommand(), a.uiCommand(), a.treeCommand(), a.whereCommand(), a.whyCommand(),
 			a.publishCommand(), a.promoteCommand(), a.rolloutCommand(), a.applyCommand(), a.getCommand(),
 		}},
@@ -183,7 +183,7 @@ func (a *app) root() *cobra.Command {
 	describeCompletion(root)
 	setRootHelp(root, groups[0].commands)
 	completePaths(root)
-	readDecimals(root)
+	useDecimalFlags(root)
 	a.noteStart(root)
 	return root
 }
@@ -265,7 +265,7 @@ func noArgs(cmd *cobra.Command, args []string) error {
 	if cmd.HasAvailableSubCommands() {
 		cmd.SuggestionsMinimumDistance = 2
 		text := fmt.Sprintf("unknown command %q for %q", args[0], cmd.CommandPath())
-		if other := meantCommand(cmd, args); other != "" {
+		if other := suggestCommand(cmd, args); other != "" {
 			text += fmt.Sprintf("; did you mean %q?", "fanoutctl "+other)
 		} else if near := cmd.SuggestionsFor(args[0]); len(near) > 0 {
 			text += fmt.Sprintf("; did you mean %q?", near[0])

@@ -78,7 +78,7 @@ The exit code is 1 if the disk is full, or if something could not be read.`,
 	}
 	cmd.Flags().StringVar(&group, "for", "", "group that gets the disk (required)")
 	cmd.Flags().StringArrayVar(&after, "after", nil, "directory of an earlier disk, or its file "+seed.InventoryFile+"; can be repeated")
-	require(cmd, "for")
+	requireFlags(cmd, "for")
 	return cmd
 }
 

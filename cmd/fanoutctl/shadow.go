@@ -21,7 +21,7 @@ beside Harbor's replication rules until you cut them over, one by one: see "fano
 
 func (a *app) shadowReportCommand() *cobra.Command {
 	var f *harborFlags
-	since := days(24 * time.Hour)
+	since := validityValue(24 * time.Hour)
 	cmd := &cobra.Command{
 		Use:   "report --url URL",
 		Short: "Show what each rule of Harbor has not delivered, and fanout would",
@@ -37,7 +37,7 @@ not compared, such as those of a site that does not answer.`,
 		Args:              noArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.migrate(cmd.Context(), f, func(ctx context.Context, m replication.Migration) error {
+			return a.withMigration(cmd.Context(), f, func(ctx context.Context, m replication.Migration) error {
 				doc, err := m.Report(ctx, time.Now().Add(-time.Duration(since)))
 				if err != nil {
 					return err
@@ -55,7 +55,7 @@ not compared, such as those of a site that does not answer.`,
 			})
 		},
 	}
-	f = a.harborLogin(cmd)
+	f = a.addHarborFlags(cmd)
 	cmd.Flags().Var(&since, "since", "how far back to look for failed runs, such as 7d or 12h")
 	return cmd
 }

@@ -62,7 +62,7 @@ func statusOf(ctx context.Context, c *client.Client, group string) (_ view.Statu
 			conflicts, err = client.Call(ctx, c.Conflicts, &adminv1.ConflictsRequest{})
 		}
 		if err == nil {
-			deletions, err = client.Call(ctx, c.Deletions, &adminv1.DeletionsRequest{Limit: deletionsPage})
+			deletions, err = client.Call(ctx, c.Deletions, &adminv1.DeletionsRequest{Limit: deletionsPageSize})
 		}
 	} else if group != "" && noLeaderReason == "" && len(tree.Groups) > 0 {
 		rollouts, err = rolloutsIn(ctx, c, tree.Groups[0].Group)

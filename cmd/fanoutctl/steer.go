@@ -177,7 +177,7 @@ func (a *app) steerCommand(s steer) *cobra.Command {
 	cmd.Flags().StringVar(&req.Reason, "reason", "", "reason to show in the history of the rollout")
 	if len(s.past) > 0 {
 		cmd.Flags().StringVar(&req.Past, "past", "", "what to ignore: "+strings.Join(s.past, ", ")+" (required)")
-		require(cmd, "past", "reason")
+		requireFlags(cmd, "past", "reason")
 		a.completeFlag(cmd, "past", fixedCompletion(s.past...))
 	}
 	if s.verb == catalog.SteerRollback {

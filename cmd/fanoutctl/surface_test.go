@@ -20,7 +20,7 @@ func TestSurface(t *testing.T) {
 		return ""
 	})
 	now := surface.Commands(a.root())
-	if _, err := a.target(); err != nil {
+	if _, err := a.resolveTarget(); err != nil {
 		t.Fatal(err)
 	}
 	a.traced(t.Context())

@@ -57,7 +57,7 @@ With --reporter, it prints a token for "fanoutctl report" instead. That can only
 to the agent's own group, and does not expire.`
 
 func (a *app) tokenCreateCommand() *cobra.Command {
-	var ttl, certTTL days
+	var ttl, certTTL validityValue
 	var helm helmLine
 	var reporter string
 	req := &adminv1.CreateTokenRequest{}
@@ -75,9 +75,9 @@ func (a *app) tokenCreateCommand() *cobra.Command {
 		ValidArgsFunction: cobra.NoFileCompletions,
 		PreRun: func(cmd *cobra.Command, _ []string) {
 			if req.Standby {
-				require(cmd, "site")
+				requireFlags(cmd, "site")
 			} else if req.User == "" && reporter == "" {
-				require(cmd, "group", "site")
+				requireFlags(cmd, "group", "site")
 			}
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error {

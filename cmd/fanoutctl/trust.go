@@ -74,7 +74,7 @@ Records that were signed with older keys are signed again by themselves.`,
 func (a *app) trustFileCommand(use, short, long string, run func(dir string, ttl time.Duration) (view.SigningKeys, error)) *cobra.Command {
 	var (
 		dir string
-		ttl days
+		ttl validityValue
 	)
 	cmd := &cobra.Command{
 		Use:               use,
@@ -85,7 +85,7 @@ func (a *app) trustFileCommand(use, short, long string, run func(dir string, ttl
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(*cobra.Command, []string) error {
 			if ttl == 0 {
-				ttl = days(defaultKeysTTL)
+				ttl = validityValue(defaultKeysTTL)
 			}
 			keys, err := run(dir, time.Duration(ttl))
 			if err != nil {
@@ -96,7 +96,7 @@ func (a *app) trustFileCommand(use, short, long string, run func(dir string, ttl
 	}
 	cmd.Flags().StringVar(&dir, "dir", "", "directory of the keys (required)")
 	cmd.Flags().Var(&ttl, "ttl", "validity of the signing keys, such as 365d (default 730d)")
-	require(cmd, "dir")
+	requireFlags(cmd, "dir")
 	return cmd
 }
 

@@ -82,6 +82,6 @@ func pageUser(ctx context.Context, c *client.Client, region string) (*web.Reader
 		return nil, err
 	}
 	agent.Group = v.GetGroup()
-	roles, err := accessTable(ctx, c)
+	roles, err := fetchAccess(ctx, c)
 	return &web.Reader{User: roles.GetCaller(), Fabric: agent, Changes: agent}, err
 }

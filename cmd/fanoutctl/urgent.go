@@ -14,7 +14,7 @@ func urgentFlag(cmd *cobra.Command, urgent *bool) {
 
 // isUrgent reports whether a publish has made its image urgent. An older agent ignores the request for that.
 func isUrgent(r *adminv1.PublishResponse) bool {
-	return r.GetUrgent() || urgentFromText(r.GetMessage())
+	return r.GetUrgent() || isUrgentMessage(r.GetMessage())
 }
 
 // warnNotUrgent says that --urgent had no effect. The command continues, since a fix must not fail for that.

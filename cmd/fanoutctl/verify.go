@@ -124,7 +124,7 @@ func (a *app) completeSites(maxArgs int) completer {
 			return nil, noFiles
 		}
 		var sites []string
-		a.ask(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+		a.withCompletionClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 			t, err := oneTree(ctx, c)
 			for _, g := range t.GetGroups() {
 				for _, m := range g.GetMembers() {
