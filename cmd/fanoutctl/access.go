@@ -18,7 +18,7 @@ import (
 )
 
 func (a *app) accessCommand() *cobra.Command {
-	cmd := parent(&cobra.Command{
+	cmd := parentCommand(&cobra.Command{
 		Use:   "access",
 		Short: "Manage who may do what",
 		Long: `Give roles to people, and repositories to groups. The roles are viewer, operator (of a subtree),
@@ -196,7 +196,7 @@ for the user. The exit code is 0 if the command is allowed, and 1 if not.`,
 		Example: `  fanoutctl access can ci promote app/web:1.4
   fanoutctl access can hq/guangdong/bob freeze hq/guangdong/foshan
   fanoutctl access can carol "rollout approve" app/web:1.4`,
-		Args:              args(2, 4, "a USER, a COMMAND, and at most one REF or GROUP"),
+		Args:              argsBetween(2, 4, "a USER, a COMMAND, and at most one REF or GROUP"),
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			command, subject, err := a.splitCommand(cmd.Root(), args[1:])

@@ -85,7 +85,7 @@ func TestAccess(t *testing.T) {
 func TestActions_NameCommands(t *testing.T) {
 	commands := map[string]*cobra.Command{}
 	var walk func(*cobra.Command)
-	root := newApp(strings.NewReader(""), io.Discard, io.Discard, func(string) string { return "" }).root()
+	root := newApp(strings.NewReader(""), io.Discard, io.Discard, func(string) string { return "" }).rootCommand()
 	walk = func(c *cobra.Command) {
 		commands[strings.TrimPrefix(c.CommandPath(), root.Name()+" ")] = c
 		for _, sub := range c.Commands() {

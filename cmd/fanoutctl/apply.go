@@ -224,9 +224,9 @@ func changesGroups(r *adminv1.ApplySettingsResponse) bool {
 
 // confirmApply shows a dry run, and asks. The warnings come last, next to the question.
 func (a *app) confirmApply(ctx context.Context, preview *adminv1.ApplySettingsResponse) error {
-	fmt.Fprint(a.stderr, a.textOf(view.AppliedOf(preview, true), a.err))
+	fmt.Fprint(a.stderr, a.textOf(view.AppliedOf(preview, true), a.stderrCaps))
 	a.printWarnings(preview.GetWarnings())
-	if !a.asks {
+	if !a.canAsk {
 		return wrongUsage("confirmation is required, but this is not a terminal", "To delete these without confirmation, use --yes.")
 	}
 	return a.confirm(ctx, "Make these changes?", "nothing was changed")

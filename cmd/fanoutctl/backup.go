@@ -34,7 +34,7 @@ user. To restore, run "fanoutctl restore FILE" on the new machine, start the age
 "fanoutctl restore --finish". docs/backup.md has all steps.`,
 		Example: `  fanoutctl backup /backup/headquarters.tar
   kubectl -n fanout exec hq-0 -- fanoutctl backup - > headquarters.tar`,
-		Args:              args(1, 1, "one FILE"),
+		Args:              argsBetween(1, 1, "one FILE"),
 		ValidArgsFunction: completeFiles,
 		RunE:              func(cmd *cobra.Command, args []string) error { return a.backUp(cmd.Context(), config, args[0]) },
 	}

@@ -20,7 +20,7 @@ import (
 )
 
 func (a *app) budgetCommand() *cobra.Command {
-	return parent(&cobra.Command{
+	return parentCommand(&cobra.Command{
 		Use:   "budget",
 		Short: "Manage how fast content may cross links",
 		Long: `A budget is a bandwidth limit for the links of some groups, with a weekly schedule. A rate of 0
@@ -50,7 +50,7 @@ a group applies.`,
 		Long: `Delete budgets. The next budget that selects a group then applies to it; without one, its links
 have no limit.`,
 		Example:           "  fanoutctl budget delete offices",
-		Args:              args(1, unlimitedArgs, "at least one NAME"),
+		Args:              argsBetween(1, unlimitedArgs, "at least one NAME"),
 		ValidArgsFunction: completeSettingNames(a, fetchBudgets),
 		RunE: func(cmd *cobra.Command, names []string) error {
 			return a.setBudgets(cmd.Context(), &adminv1.SetBudgetsRequest{Upsert: true, Remove: names})
@@ -107,7 +107,7 @@ Run the command at an agent of GROUP or of a group above it. It works while head
 unreachable.`,
 		Example: `  fanoutctl budget override hq/guangdong --rate unlimited --for 2h --reason "new servers"
   fanoutctl budget override hq/guangdong --end`,
-		Args:              args(1, 1, "one GROUP"),
+		Args:              argsBetween(1, 1, "one GROUP"),
 		ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &adminv1.OverrideRateRequest{Group: args[0]}

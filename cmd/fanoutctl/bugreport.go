@@ -34,7 +34,7 @@ SITE is a site of the agent's group or of a group below. It needs no open port. 
 report is about the agent itself. You need the role operator for the site's group.`,
 		Example: `  fanoutctl bug-report sz-a
   fanoutctl bug-report sz-a --out - | tar -xz`,
-		Args:              args(0, 1, "at most one SITE"),
+		Args:              argsBetween(0, 1, "at most one SITE"),
 		ValidArgsFunction: a.completeSites(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &adminv1.BugReportRequest{ClientVersion: clientVersion()}

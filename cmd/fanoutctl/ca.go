@@ -16,7 +16,7 @@ import (
 )
 
 func (a *app) caCommand() *cobra.Command {
-	return parent(&cobra.Command{
+	return parentCommand(&cobra.Command{
 		Use:   "ca",
 		Short: "Create certificates with a small certificate authority (CA)",
 		Long: `Create the certificates (SPIFFE IDs) that agents and users authenticate with, if you don't have
@@ -121,7 +121,7 @@ a certificate, issue it again to the same directory; agents reload the files aut
 	f.IPSliceVar(&ips, "ip", nil, "additional IP addresses")
 	f.StringVar(&out, "out", "", "directory to write to (required)")
 	requireFlags(cmd, "ca-dir", "out")
-	exclusive(cmd, "site", "user")
+	markExclusive(cmd, "site", "user")
 	return cmd
 }
 

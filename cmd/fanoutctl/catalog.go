@@ -26,7 +26,7 @@ import (
 )
 
 func (a *app) catalogCommand() *cobra.Command {
-	return parent(&cobra.Command{
+	return parentCommand(&cobra.Command{
 		Use:   "catalog",
 		Short: "Save and restore the catalog",
 		Long: `The catalog records which image every site should have. Headquarters writes it; other groups have
@@ -49,7 +49,7 @@ Save the catalog regularly and before each upgrade. It contains no keys: "fanout
 those, too.`,
 		Example: `  fanoutctl catalog save /backup/catalog
   fanoutctl catalog save - | gzip > /backup/catalog.gz`,
-		Args:              args(1, 1, "one FILE"),
+		Args:              argsBetween(1, 1, "one FILE"),
 		ValidArgsFunction: completeFiles,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error { return a.saveCatalog(ctx, c, args[0]) })
@@ -76,7 +76,7 @@ If the restore is interrupted, nothing can be published until you run it again.`
 		Example: `  fanoutctl --server hq-a:7400 catalog restore /backup/catalog
   gunzip < /backup/catalog.gz | fanoutctl catalog restore -
   kubectl -n fanout exec -i hq-0 -- fanoutctl catalog restore - < headquarters.tar`,
-		Args:              args(1, 1, "one FILE"),
+		Args:              argsBetween(1, 1, "one FILE"),
 		ValidArgsFunction: completeFiles,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			in, err := a.openBackup(args[0])
@@ -111,7 +111,7 @@ the command reports which part it is and requires --yes.`,
 		Args:              noArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			ctx, cancel := a.bounded(cmd.Context())
+			ctx, cancel := a.withTimeout(cmd.Context())
 			defer cancel()
 			file, cleanUp, err := createTempCatalog(service.DataDir)
 			if err != nil {
@@ -141,7 +141,7 @@ the command reports which part it is and requires --yes.`,
 }
 
 func (a *app) epochCommand() *cobra.Command {
-	return parent(&cobra.Command{
+	return parentCommand(&cobra.Command{
 		Use:   "epoch",
 		Short: "Accept the catalog of a new headquarters",
 		Long: `An epoch is one history of headquarters' catalog. A group doesn't follow an epoch that doesn't
@@ -168,7 +168,7 @@ The command says what the group loses in any case; "fanoutctl doctor" shows that
 
 To withdraw an acceptance, accept the epoch that the group already has.`,
 		Example:           `  fanoutctl --server gd-a:7400 epoch accept`,
-		Args:              args(0, 1, "at most one EPOCH"),
+		Args:              argsBetween(0, 1, "at most one EPOCH"),
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
@@ -368,7 +368,7 @@ func (a *app) restoreCatalog(ctx context.Context, in io.Reader, name string, yes
 			return err
 		}
 		if r.GetReport() != nil {
-			fmt.Fprint(a.stderr, a.textOf(restored.Of(r.GetReport()), a.err))
+			fmt.Fprint(a.stderr, a.textOf(restored.Of(r.GetReport()), a.stderrCaps))
 			fmt.Fprintln(a.stderr, "Warning: policies, plans and budgets since the backup are lost. Apply them again.")
 		} else if len(saved.Rollouts()) > 0 || saved.Access() != nil {
 			fmt.Fprintln(a.stderr, "Warning: headquarters has an older agent, so settings, promotions and rollbacks since the backup are lost.\n"+

@@ -12,7 +12,7 @@ import (
 )
 
 func (a *app) clockCommand() *cobra.Command {
-	return parent(&cobra.Command{
+	return parentCommand(&cobra.Command{
 		Use:   "clock",
 		Short: "Confirm the clock of an agent's machine",
 		Long: `An agent does not believe a clock that has jumped, or that says that the machine was off for more
@@ -27,7 +27,7 @@ rollbacks end too early, and headquarters issues certificates that nobody accept
 
 The command affects only the agent that it calls. Other agents then learn the time from that one.`,
 		Example:           `  fanoutctl --server hq-a:7400 clock accept`,
-		Args:              args(0, 0, "no arguments"),
+		Args:              argsBetween(0, 0, "no arguments"),
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {

@@ -104,7 +104,7 @@ func (a *app) completeGroups(cmd *cobra.Command, args []string, prefix string) (
 	}
 	var groups []string
 	a.withCompletionClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-		tree, err := oneTree(ctx, c)
+		tree, err := getTree(ctx, c)
 		for _, g := range tree.GetGroups() {
 			groups = append(groups, g.GetGroup())
 		}

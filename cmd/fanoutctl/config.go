@@ -15,7 +15,7 @@ import (
 )
 
 func (a *app) configCommand() *cobra.Command {
-	return parent(&cobra.Command{
+	return parentCommand(&cobra.Command{
 		Use:   "config",
 		Short: "Manage contexts: agents and the certificates to use with them",
 		Long: `A context stores the address of an agent, and the certificate to use with it, under a name.
@@ -106,7 +106,7 @@ func (a *app) configUseCommand() *cobra.Command {
 		Short:             "Set the current context",
 		Long:              `Set the current context.`,
 		Example:           `  fanoutctl config use prod`,
-		Args:              args(1, 1, "the NAME of a context"),
+		Args:              argsBetween(1, 1, "the NAME of a context"),
 		ValidArgsFunction: a.completeContexts,
 		RunE: func(_ *cobra.Command, args []string) error {
 			return a.changeConfig(func(conf *userconf.File) error {
@@ -135,7 +135,7 @@ domain of the certificate, or else that of the CA.`,
 		Example: `  fanoutctl config set lab --server 127.0.0.1:7400
   fanoutctl config set prod --server hq-a.example.com:7400,hq-b.example.com:7400
   fanoutctl config set here --server unix:/run/fanoutd/fanoutd.sock`,
-		Args:              args(1, 1, "the NAME of a context"),
+		Args:              argsBetween(1, 1, "the NAME of a context"),
 		ValidArgsFunction: a.completeContexts,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name := args[0]

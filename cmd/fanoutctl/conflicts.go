@@ -55,7 +55,7 @@ func (a *app) settleCommand() *cobra.Command {
 		Long: `Publish the digest given with --keep, if the tag doesn't have it already, and resolve all
 conflicts of REF. After that, registries may garbage-collect the other images.`,
 		Example:           `  fanoutctl conflicts settle team/app:1.4 --keep sha256:…`,
-		Args:              args(1, 1, "one REF"),
+		Args:              argsBetween(1, 1, "one REF"),
 		ValidArgsFunction: a.completeRefs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ref, err := parseRef(args[0])

@@ -142,7 +142,7 @@ func (a *app) decideDeletionsCommand(name, short, long string, decide func(conte
 				return errors.New("give one or more refs, or --all")
 			}
 			for _, text := range given {
-				if err := tagged(cmd, []string{text}); err != nil {
+				if err := requireTaggedRef(cmd, []string{text}); err != nil {
 					return err
 				}
 			}

@@ -15,7 +15,7 @@ import (
 )
 
 func (a *app) demoCommand() *cobra.Command {
-	opts := demo.Options{Version: clientVersion(), Out: a.stdout, Screen: a.out, Bound: a.bounded, Run: a.runInDemo}
+	opts := demo.Options{Version: clientVersion(), Out: a.stdout, Screen: a.stdoutCaps, Bound: a.withTimeout, Run: a.runInDemo}
 	cmd := &cobra.Command{
 		Use:   "demo",
 		Short: "Run a demo fabric on this machine",
@@ -35,10 +35,10 @@ data is kept in that directory and used again by the next run, which skips the
 story. DIR/fabric.json lists the name, group and addresses of each site.`,
 		Example: `  fanoutctl demo
   fanoutctl demo --story=false --dir ~/fanout-demo`,
-		Args: args(0, 0, "no arguments"),
+		Args: argsBetween(0, 0, "no arguments"),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if !cmd.Flags().Changed("story") {
-				opts.Story = a.out.Terminal
+				opts.Story = a.stdoutCaps.Terminal
 			}
 			// The demo also cleans up if its pipe or its terminal is closed.
 			signal.Ignore(syscall.SIGPIPE)
@@ -60,9 +60,9 @@ story. DIR/fabric.json lists the name, group and addresses of each site.`,
 // runInDemo runs another command of this program. It ignores the variables that are for the user's own fabric.
 func (a *app) runInDemo(ctx context.Context, out io.Writer, caps screen.Caps, args []string) error {
 	sub := &app{
-		stdout: out,
-		stderr: io.Discard,
-		out:    caps,
+		stdout:     out,
+		stderr:     io.Discard,
+		stdoutCaps: caps,
 		env: func(name string) string {
 			if strings.HasPrefix(name, "FANOUT_") {
 				return ""
@@ -72,9 +72,9 @@ func (a *app) runInDemo(ctx context.Context, out io.Writer, caps screen.Caps, ar
 	}
 	if caps.Terminal { // for progress bars
 		sub.stderr = out
-		sub.err = caps
+		sub.stderrCaps = caps
 	}
-	root := sub.root()
+	root := sub.rootCommand()
 	root.SetArgs(args)
 	return root.ExecuteContext(ctx)
 }

@@ -29,7 +29,7 @@ its group and below, even if headquarters is unreachable.`,
   fanoutctl describe gd-a
   fanoutctl describe team/app:1.4
   fanoutctl describe site/gd-a -o json | jq '.pending[] | {ref, cause, mend}'`,
-		Args:              args(1, 1, "one GROUP, SITE or REF"),
+		Args:              argsBetween(1, 1, "one GROUP, SITE or REF"),
 		ValidArgsFunction: a.completeAnyName,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {

@@ -30,7 +30,7 @@ registry, so only its catalog is compared.
 Exit codes: 0 equal, 4 different, 3 one of the sites could not be checked.`,
 		Example: `  fanoutctl diff hq-a hq-b
   fanoutctl diff hq hq/guangdong -o json`,
-		Args:              args(2, 2, "two sites or groups"),
+		Args:              argsBetween(2, 2, "two sites or groups"),
 		ValidArgsFunction: a.completeSites(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
@@ -52,7 +52,7 @@ Exit codes: 0 equal, 4 different, 3 one of the sites could not be checked.`,
 
 // diff compares the digests of two sites, and lists the refs only if they differ.
 func (a *app) diff(ctx context.Context, c *client.Client, nameA, nameB string) (view.Diff, error) {
-	tree, err := oneTree(ctx, c)
+	tree, err := getTree(ctx, c)
 	if err != nil {
 		return view.Diff{}, err
 	}

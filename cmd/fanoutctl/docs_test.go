@@ -19,7 +19,7 @@ var update = flag.Bool("update", false, "write the help to docs/reference/comman
 
 // TestDocs_Reference: the reference of commands has the current help.
 func TestDocs_Reference(t *testing.T) {
-	manual.CheckCommands(t, newApp(nil, nil, nil, func(string) string { return "" }).root(), *update)
+	manual.CheckCommands(t, newApp(nil, nil, nil, func(string) string { return "" }).rootCommand(), *update)
 }
 
 // words splits a command as a shell does, as far as the documents need it: quotes, a comment, a pipe.
@@ -38,7 +38,7 @@ func words(line string) (out []string) {
 // parses says what is wrong with a command's arguments, without running it.
 func parses(args []string) error {
 	a := newApp(strings.NewReader(""), io.Discard, io.Discard, func(string) string { return "" })
-	root := a.root()
+	root := a.rootCommand()
 	cmd, rest, err := root.Find(args)
 	if err != nil {
 		return err

@@ -39,19 +39,19 @@ Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
   fanoutctl doctor -o json | jq '.sites[] | {site, checks: [.checks[] | select(.state != "ok")]}'`,
 		Args: func(cmd *cobra.Command, given []string) error {
 			if req.GetTestNotify() {
-				return args(0, 0, "no SITE with --test-notify")(cmd, given)
+				return argsBetween(0, 0, "no SITE with --test-notify")(cmd, given)
 			}
 			if req.GetHere() {
-				return args(0, 0, "no SITE with --here")(cmd, given)
+				return argsBetween(0, 0, "no SITE with --here")(cmd, given)
 			}
-			return args(0, 1, "at most one SITE or GROUP")(cmd, given)
+			return argsBetween(0, 1, "at most one SITE or GROUP")(cmd, given)
 		},
 		ValidArgsFunction: a.completeSites(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				var doc *view.Doctor
 				name := strings.Join(args, "")
-				err := inRegion(ctx, c, &name, func() (err error) {
+				err := retryInRegion(ctx, c, &name, func() (err error) {
 					doc, err = runChecks(ctx, c, req, name)
 					return err
 				})
@@ -70,7 +70,7 @@ Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
 	}
 	cmd.Flags().BoolVar(&req.Here, "here", false, "check only this agent, not the other members of its group")
 	cmd.Flags().BoolVar(&req.TestNotify, "test-notify", false, "send a test message to each target in notify")
-	a.foldFlag(cmd, "show the checks that are ok too")
+	a.addFoldFlag(cmd, "show the checks that are ok too")
 	return cmd
 }
 

@@ -65,7 +65,7 @@ listed as a NotAsked event. If a name is ambiguous, write group/NAME, site/NAME 
 			err := a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				output := a.newDisplay()
 				output.frame = nil
-				return a.persist(ctx, c, &events.responded, output.note, func(ctx context.Context) error { return events.printEvents(ctx, c) })
+				return a.retryOnDisconnect(ctx, c, &events.responded, output.note, func(ctx context.Context) error { return events.printEvents(ctx, c) })
 			})
 			if events.follow && errors.Is(err, errTimeout) {
 				return nil
@@ -236,7 +236,7 @@ func (l *eventList) printAgentEvents(ctx context.Context, c *client.Client, with
 		}
 		return l.app.printLine(event)
 	}
-	return inRegion(ctx, c, &req.Of, func() error { return client.Each(ctx, limit(l.follow), c.Events, req, printEvent) })
+	return retryInRegion(ctx, c, &req.Of, func() error { return client.Each(ctx, silenceLimit(l.follow), c.Events, req, printEvent) })
 }
 
 func (l *eventList) flush() error {

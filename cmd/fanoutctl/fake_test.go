@@ -453,7 +453,7 @@ func runTyping(t *testing.T, typed string, args ...string) result {
 	t.Helper()
 	out, errs := newLocked(), newLocked()
 	a := newApp(strings.NewReader(typed), out, errs, func(string) string { return "" })
-	a.asks = true
+	a.canAsk = true
 	return result{a.run(t.Context(), args), out.String(), errs.String()}
 }
 

@@ -67,7 +67,7 @@ func TestFold(t *testing.T) {
 		out, errs := newLocked(), newLocked()
 		a := newApp(strings.NewReader(""), out, errs, func(string) string { return "" })
 		if terminal {
-			a.out = screen.Fixed(120, 40, false)
+			a.stdoutCaps = screen.Fixed(120, 40, false)
 		}
 		a.run(t.Context(), append([]string{"--server", server}, strings.Fields(command)...))
 		if errs.String() != "" {

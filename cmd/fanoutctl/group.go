@@ -12,7 +12,7 @@ import (
 )
 
 func (a *app) groupCommand() *cobra.Command {
-	return parent(&cobra.Command{
+	return parentCommand(&cobra.Command{
 		Use:     "group",
 		Short:   "Manage groups",
 		Long:    `Manage whole groups. To add or remove members of a group, use "fanoutctl member".`,
@@ -41,7 +41,7 @@ Run the command at an agent of headquarters. On a terminal it lists the groups a
 confirmation; in a script, use --yes.`,
 		Example: `  fanoutctl group forget hq/guangdong/shenzhen
   fanoutctl group forget hq/hunan --yes`,
-		Args:              args(1, 1, "one GROUP"),
+		Args:              argsBetween(1, 1, "one GROUP"),
 		ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.forgetGroup(cmd.Context(), args[0], yes)
@@ -52,7 +52,7 @@ confirmation; in a script, use --yes.`,
 }
 
 func (a *app) forgetGroup(ctx context.Context, group string, yes bool) error {
-	if !yes && !a.asks {
+	if !yes && !a.canAsk {
 		return wrongUsage("confirmation is required, but this is not a terminal", "To remove the group without confirmation, use --yes.")
 	}
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
@@ -65,7 +65,7 @@ func (a *app) forgetGroup(ctx context.Context, group string, yes bool) error {
 			if err != nil {
 				return err
 			}
-			if _, err := fmt.Fprint(a.stderr, a.textOf(preview, a.err)); err != nil {
+			if _, err := fmt.Fprint(a.stderr, a.textOf(preview, a.stderrCaps)); err != nil {
 				return err
 			}
 			if err := a.confirm(ctx, "Remove these groups?", "nothing was removed"); err != nil {

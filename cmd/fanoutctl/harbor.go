@@ -22,7 +22,7 @@ const harborPasswordVariable = harborsetup.PasswordVariable
 
 // harborCommand has the commands that use Harbor's own API with an administrator's login. It is never stored.
 func (a *app) harborCommand() *cobra.Command {
-	return parent(&cobra.Command{
+	return parentCommand(&cobra.Command{
 		Use:   "harbor",
 		Short: "Set up Harbor, and replace its replication rules",
 		Long: `Work with a Harbor as its administrator. The login is used for this command only, and stored nowhere. The
@@ -136,7 +136,7 @@ func (a *app) harborPassword(username, file, url string, number int, previous st
 	if p := cmp.Or(a.env(fmt.Sprintf("%s_%d", harborPasswordVariable, number)), a.env(harborPasswordVariable)); p != "" {
 		return p, nil
 	}
-	if !a.asks {
+	if !a.canAsk {
 		return "", &advice.Problem{
 			What:  "the password of " + username + " at " + url + " is missing",
 			Usage: true,

@@ -29,7 +29,7 @@ If another Harbor sends the same repositories back, cut its rule over, too.`,
 		Example: `  fanoutctl harbor cutover to-guangdong --url https://harbor.example.com
   fanoutctl harbor cutover to-guangdong nightly --url https://harbor.example.com
   fanoutctl harbor cutover to-guangdong --url https://harbor.example.com --undo`,
-		Args:              args(1, unlimitedArgs, "the name of at least one RULE"),
+		Args:              argsBetween(1, unlimitedArgs, "the name of at least one RULE"),
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req.Rules = args
@@ -44,7 +44,7 @@ If another Harbor sends the same repositories back, cut its rule over, too.`,
 					return err
 				}
 				for _, doc := range docs {
-					if err := a.emit(doc, len(docs) == 1); err != nil { // several take one line of JSON each
+					if err := a.writeDocument(doc, len(docs) == 1); err != nil { // several take one line of JSON each
 						return err
 					}
 				}

@@ -31,7 +31,7 @@ If other Harbors have rules too, give their addresses as arguments. If their log
 			for _, c := range clients {
 				defer c.Close()
 			}
-			ctx, cancel := a.bounded(cmd.Context())
+			ctx, cancel := a.withTimeout(cmd.Context())
 			defer cancel()
 			doc, err := replication.Import(ctx, dir, clients)
 			if err != nil {

@@ -87,7 +87,7 @@ func (a *app) harborSetupCommand() *cobra.Command {
 				return err
 			}
 			defer clients[0].Close()
-			ctx, cancel := a.bounded(cmd.Context())
+			ctx, cancel := a.withTimeout(cmd.Context())
 			defer cancel()
 			doc, err := setup.Run(ctx, clients[0], setupAgent{app: a, socket: setup.Socket()})
 			if doc != nil {

@@ -17,7 +17,7 @@ func TestRootHelp(t *testing.T) {
 			t.Errorf("too wide: %s", line)
 		}
 	}
-	for _, cmd := range newApp(nil, nil, nil, func(string) string { return "" }).root().Commands() {
+	for _, cmd := range newApp(nil, nil, nil, func(string) string { return "" }).rootCommand().Commands() {
 		if cmd.IsAvailableCommand() && !strings.Contains(r.out, " "+cmd.Name()) {
 			t.Errorf("%s is not listed", cmd.Name())
 		}

@@ -110,8 +110,8 @@ In a pod of the Helm chart, the chart's values describe the site: see docs/kuber
 				}
 			}
 			s.harbor.Env = a.env
-			if a.asks {
-				s.harbor.Ask = a.questionSecret
+			if a.canAsk {
+				s.harbor.Ask = a.askSecret
 			}
 			return a.createFirstSite(cmd.Context(), s, cmd.Flags().Changed)
 		},

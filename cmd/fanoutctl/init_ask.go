@@ -30,21 +30,21 @@ func (a *app) askFirstSite(ctx context.Context, s *firstSite, isFlagSet func(fla
 	if s.Name != "" {
 		return nil
 	}
-	if !a.asks {
+	if !a.canAsk {
 		return wrongUsage("--site is missing", "Name the site, as in: fanoutctl init --site hq-a. On a terminal you are asked.")
 	}
 	s.interactive = true
 	fmt.Fprintln(a.stderr, "Press Enter to accept the answer in brackets, Ctrl-C to leave everything as it is.")
-	if s.Name, err = a.question(ctx, "Name of this site", siteNameOf(os.Hostname()), validateName); err != nil {
+	if s.Name, err = a.askQuestion(ctx, "Name of this site", siteNameOf(os.Hostname()), validateName); err != nil {
 		return err
 	}
 	if !isFlagSet("group") {
-		if s.Group, err = a.question(ctx, "Name of headquarters", s.Group, validateName); err != nil {
+		if s.Group, err = a.askQuestion(ctx, "Name of headquarters", s.Group, validateName); err != nil {
 			return err
 		}
 	}
 	if s.Registry.URL == "" && !isFlagSet("registry") && !isFlagSet("registry-type") {
-		s.Registry.URL, err = a.question(ctx, "Address of your registry here, or embedded if the agent is to run one", "embedded", validateRegistry)
+		s.Registry.URL, err = a.askQuestion(ctx, "Address of your registry here, or embedded if the agent is to run one", "embedded", validateRegistry)
 	}
 	return err
 }
@@ -94,7 +94,7 @@ func (a *app) discoverRegistry(ctx context.Context, s *firstSite) error {
 		switch {
 		case mayAsk && finding.Untrusted && reg.CAFile == "":
 			a.addNote(s, finding.Text)
-			if reg.CAFile, err = a.question(ctx, "File with the certificate of that authority, or Enter to add it later", "", validateOptionalFile); err != nil {
+			if reg.CAFile, err = a.askQuestion(ctx, "File with the certificate of that authority, or Enter to add it later", "", validateOptionalFile); err != nil {
 				return err
 			}
 			if reg.CAFile != "" {
@@ -135,11 +135,11 @@ func (a *app) discoverRegistry(ctx context.Context, s *firstSite) error {
 // askLogin asks for the login at the registry. It returns false if the user has none yet.
 func (a *app) askLogin(ctx context.Context, s *firstSite) (bool, error) {
 	reg := &s.Registry
-	user, err := a.question(ctx, "Account of the agent there, or Enter to add it later", reg.Username, func(string) error { return nil })
+	user, err := a.askQuestion(ctx, "Account of the agent there, or Enter to add it later", reg.Username, func(string) error { return nil })
 	if err != nil || user == "" {
 		return false, err
 	}
-	if s.registryPassword, err = a.questionSecret(ctx, "Its password, which is not shown"); err != nil || s.registryPassword == "" {
+	if s.registryPassword, err = a.askSecret(ctx, "Its password, which is not shown"); err != nil || s.registryPassword == "" {
 		return false, err
 	}
 	reg.Username = user

@@ -12,7 +12,7 @@ import (
 
 // offerHarborSetup asks whether the command should create the agent's account in the Harbor that it has found.
 func (a *app) offerHarborSetup(ctx context.Context, s *firstSite) error {
-	answer, err := a.question(ctx, "Create the agent's account and webhooks there now, as an administrator of Harbor? (yes or no)", "yes", validateYesOrNo)
+	answer, err := a.askQuestion(ctx, "Create the agent's account and webhooks there now, as an administrator of Harbor? (yes or no)", "yes", validateYesOrNo)
 	if err != nil {
 		return err
 	}
@@ -21,7 +21,7 @@ func (a *app) offerHarborSetup(ctx context.Context, s *firstSite) error {
 		return nil
 	}
 
-	s.harbor.Username, err = a.question(ctx, "Name of the administrator", s.harbor.Username, func(string) error { return nil })
+	s.harbor.Username, err = a.askQuestion(ctx, "Name of the administrator", s.harbor.Username, func(string) error { return nil })
 	return err
 }
 
@@ -46,7 +46,7 @@ func (a *app) resumeHarbor(ctx context.Context, s *firstSite, site *existing.Sit
 		return nil, err
 	}
 
-	ctx, cancel := a.bounded(ctx)
+	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
 	return installer.Update(ctx, site.File, s.systemd)
 }
@@ -57,7 +57,7 @@ func (a *app) setUpHarbor(ctx context.Context, s *firstSite, text []byte) (_ []b
 		return text, nil
 	}
 
-	ctx, cancel := a.bounded(ctx)
+	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
 	text, s.harborResult, err = s.installer.Complete(ctx, s.configFile(), text, s.systemd, s.printOnly)
 	return text, err

@@ -32,7 +32,7 @@ func (m *newMachine) init(typed string, args ...string) result {
 		}
 		return map[string]string{"HOME": m.home, "USER": "alice"}[k]
 	})
-	a.asks = typed != ""
+	a.canAsk = typed != ""
 	args = append([]string{"init", "--host", m.host, "--dir", m.dir(), "--data-dir", filepath.Join(m.home, "data")}, args...)
 	return result{a.run(m.t.Context(), args), out.String(), errs.String()}
 }

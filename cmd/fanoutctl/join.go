@@ -37,7 +37,7 @@ It prints the value for FANOUT_SERVER, with all members of the group.
 If you can't reach headquarters, replace the addresses by that of any other agent.`,
 		Example: `  fanoutctl join hq-a.example.com:7400 --user carol \
     --token 3f9a01c2de5b7a886f2c4d1e0b9a7c35 --authority sha256:5d0c...`,
-		Args:              args(1, 64, "the ADDRESS of an agent"),
+		Args:              argsBetween(1, 64, "the ADDRESS of an agent"),
 		ValidArgsFunction: cobra.NoFileCompletions,
 		PreRun: func(cmd *cobra.Command, _ []string) {
 			if tokenFile == "" {
@@ -57,7 +57,7 @@ If you can't reach headquarters, replace the addresses by that of any other agen
 			if err := enrollment.ParseFlags(token, checksums); err != nil {
 				return wrongUsage(err.Error(), "")
 			}
-			ctx, cancel := a.bounded(cmd.Context())
+			ctx, cancel := a.withTimeout(cmd.Context())
 			defer cancel()
 			return a.joinAs(ctx, enrollment, user, out)
 		},

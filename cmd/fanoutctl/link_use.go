@@ -33,7 +33,7 @@ The agents are asked now. A group that doesn't answer is listed with its budget 
 		Example: `  fanoutctl links
   fanoutctl links hq/guangdong
   fanoutctl links -o json | jq '.links[] | {group, bytesLastMonth}'`,
-		Args:              args(0, 1, "at most one GROUP"),
+		Args:              argsBetween(0, 1, "at most one GROUP"),
 		ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &adminv1.LinksRequest{}
@@ -41,7 +41,7 @@ The agents are asked now. A group that doesn't answer is listed with its budget 
 				req.Group = args[0]
 				req.Day = true
 			}
-			return a.stream(cmd.Context(), watch, func(ctx context.Context, c *client.Client, show func(texter) error) error {
+			return a.streamDocuments(cmd.Context(), watch, func(ctx context.Context, c *client.Client, show func(document) error) error {
 				for {
 					r, err := callInRegion(ctx, c, c.Links, req, &req.Group)
 					if err != nil {

@@ -30,7 +30,7 @@ to list what this agent has, which may be out of date.`,
 		Example: `  fanoutctl images
   fanoutctl images 'team/**' --all
   fanoutctl images -o json | jq -r '.images[] | .ref + " " + .digest'`,
-		Args:              args(0, 1, "at most one REPOSITORY"),
+		Args:              argsBetween(0, 1, "at most one REPOSITORY"),
 		ValidArgsFunction: a.completeRepositories,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &adminv1.ImagesRequest{All: all, Local: local}

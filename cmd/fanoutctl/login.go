@@ -55,7 +55,7 @@ login, and renew it, for all agents of the trust domain. It is in $XDG_CONFIG_HO
 		Args:              noArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			ctx, cancel := a.bounded(cmd.Context())
+			ctx, cancel := a.withTimeout(cmd.Context())
 			defer cancel()
 			err := a.login(ctx, opts)
 			if errors.Is(err, context.DeadlineExceeded) {
@@ -283,7 +283,7 @@ func (a *app) findIssuer(ctx context.Context, t target, conf *login.Config) erro
 	if err == nil {
 		err = errors.New("the agent did not say where to log in; set --issuer and --client-id")
 	}
-	return explain(ctx, c, err)
+	return explainError(ctx, c, err)
 }
 
 // authenticate logs in with a browser, or on another device.

@@ -46,7 +46,7 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 }
 
 func (a *app) run(ctx context.Context, args []string) int {
-	root := a.root()
+	root := a.rootCommand()
 	root.SetArgs(pasted.WithoutPull(args))
 	cmd, err := root.ExecuteContextC(ctx)
 	a.command = cmd
@@ -83,7 +83,7 @@ func (a *app) exitCode(ctx context.Context, err error) int {
 		return exit.code
 	case errors.Is(err, errTimeout):
 		return exitTimeout
-	case errors.As(err, &problem) && problem.Usage, !a.started: // cobra rejected the flags, the arguments or the command
+	case errors.As(err, &problem) && problem.Usage, !a.commandStarted: // cobra rejected the flags, the arguments or the command
 		return exitUsage
 	}
 	return exitFailed
@@ -105,7 +105,7 @@ func (a *app) printError(ctx context.Context, err error) {
 		text = fmt.Sprintf("timed out after %s (--timeout)", a.flags.timeout)
 	case errors.As(err, &problem):
 		hint = problem.Hint
-	case !a.started:
+	case !a.commandStarted:
 		hint = "For help, run: " + a.helpCommand()
 	}
 	if text == "" {

@@ -15,7 +15,7 @@ import (
 )
 
 func (a *app) memberCommand() *cobra.Command {
-	return parent(&cobra.Command{
+	return parentCommand(&cobra.Command{
 		Use:   "member",
 		Short: "Manage the members of the agent's group",
 		Long: `Manage the raft members of the agent's group. You can ask any member; it forwards changes to the
@@ -38,7 +38,7 @@ joins, and gets its vote when it has caught up.`,
 		Args:              noArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.callAndPrint(cmd.Context(), func(ctx context.Context, c *client.Client) (texter, error) {
+			return a.callAndPrint(cmd.Context(), func(ctx context.Context, c *client.Client) (document, error) {
 				req := &adminv1.MembersRequest{}
 				r, err := callInRegion(ctx, c, c.Members, req, &req.Group)
 				return view.MembersOf(r), err
@@ -59,10 +59,10 @@ The new member gets its vote when it has caught up.
 You don't need this command to replace a dead machine by one with the same name and address.`,
 		Example: `  fanoutctl member add gd-d 127.0.0.1:7401
   fanoutctl member list`,
-		Args:              args(2, 2, "SITE and RAFT-ADDRESS"),
+		Args:              argsBetween(2, 2, "SITE and RAFT-ADDRESS"),
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.callAndPrint(cmd.Context(), func(ctx context.Context, c *client.Client) (texter, error) {
+			return a.callAndPrint(cmd.Context(), func(ctx context.Context, c *client.Client) (document, error) {
 				r, err := client.Call(ctx, c.AddMember, &adminv1.AddMemberRequest{Site: args[0], RaftAddress: args[1]})
 				return view.MemberAdded{SchemaVersion: view.SchemaVersion, Member: view.MemberInfoOf(r.GetMember())}, err
 			})
@@ -83,10 +83,10 @@ The command fails for the last member, and if too few of the remaining members a
 form a majority. You can remove a dead member as long as a majority of all members, including the
 dead one, is up.`,
 		Example:           `  fanoutctl member remove gd-c`,
-		Args:              args(1, 1, "one SITE"),
+		Args:              argsBetween(1, 1, "one SITE"),
 		ValidArgsFunction: a.completeMembers,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.callAndPrint(cmd.Context(), func(ctx context.Context, c *client.Client) (texter, error) {
+			return a.callAndPrint(cmd.Context(), func(ctx context.Context, c *client.Client) (document, error) {
 				// The removal can change the leader, and a new one does not know yet which groups are away.
 				childWarnings := absentChildWarnings(ctx, c)
 				r, err := client.Call(ctx, c.RemoveMember, &adminv1.RemoveMemberRequest{Site: args[0]})
@@ -133,14 +133,14 @@ that has a vote and a working registry. The command returns when the new leader 
 leads only while no member has a working registry.`,
 		Example: `  fanoutctl member lead gd-b
   fanoutctl member lead`,
-		Args:              args(0, 1, "at most one SITE"),
+		Args:              argsBetween(0, 1, "at most one SITE"),
 		ValidArgsFunction: a.completeMembers,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &adminv1.LeadRequest{}
 			if len(args) > 0 {
 				req.Site = args[0]
 			}
-			return a.callAndPrint(cmd.Context(), func(ctx context.Context, c *client.Client) (texter, error) {
+			return a.callAndPrint(cmd.Context(), func(ctx context.Context, c *client.Client) (document, error) {
 				r, err := client.Call(ctx, c.Lead, req)
 				return view.Lead{SchemaVersion: view.SchemaVersion, Site: r.GetSite()}, err
 			})
@@ -149,7 +149,7 @@ leads only while no member has a working registry.`,
 }
 
 // callAndPrint makes a call and prints the result.
-func (a *app) callAndPrint(ctx context.Context, call func(context.Context, *client.Client) (texter, error)) error {
+func (a *app) callAndPrint(ctx context.Context, call func(context.Context, *client.Client) (document, error)) error {
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		doc, err := call(ctx, c)
 		if err != nil {

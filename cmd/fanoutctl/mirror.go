@@ -49,7 +49,7 @@ A runtime can ignore the files without a message. To find that out, run "fanoutc
   fanoutctl mirror sz-a --runtime k3s --script | ssh root@node1 sh
   fanoutctl mirror sz-a --runtime containerd --name docker.io=hub --dir sz-nodes
   fanoutctl mirror sz-a --runtime podman --name harbor.example.com --dir /`,
-		Args:              args(1, 1, "one SITE"),
+		Args:              argsBetween(1, 1, "one SITE"),
 		ValidArgsFunction: a.completeSites(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			opts.Site = args[0]
@@ -95,7 +95,7 @@ A runtime can ignore the files without a message. To find that out, run "fanoutc
 
 // buildMirror asks an agent for what the files need.
 func buildMirror(ctx context.Context, c *client.Client, opts mirror.Options) (*mirror.Mirror, error) {
-	tree, err := oneTree(ctx, c)
+	tree, err := getTree(ctx, c)
 	if status.Code(err) == codes.PermissionDenied {
 		return nil, &advice.Problem{
 			What: status.Convert(err).Message(),

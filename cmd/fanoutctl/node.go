@@ -13,7 +13,7 @@ import (
 )
 
 func (a *app) nodeCommand() *cobra.Command {
-	return parent(&cobra.Command{
+	return parentCommand(&cobra.Command{
 		Use:     "node",
 		Short:   "Check a node of a cluster",
 		Long:    `Commands that run on a node of a cluster. To set up a node, see "fanoutctl mirror".`,
@@ -58,7 +58,7 @@ Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
 				}
 				opts.Password = textfile.Value(password)
 			}
-			ctx, cancel := a.bounded(cmd.Context())
+			ctx, cancel := a.withTimeout(cmd.Context())
 			defer cancel()
 			doc, err := node.Check(ctx, opts)
 			if err != nil {

@@ -15,7 +15,7 @@ import (
 )
 
 func (a *app) planCommand() *cobra.Command {
-	cmd := parent(&cobra.Command{
+	cmd := parentCommand(&cobra.Command{
 		Use:   "plan",
 		Short: "Manage the plans that headquarters keeps for rollouts",
 		Long: `A plan defines the waves of a rollout. Headquarters can keep plans, so that promotions and releases
@@ -83,7 +83,7 @@ func (a *app) planDeleteCommand() *cobra.Command {
 		Short:             "Delete plans",
 		Long:              `Delete plans that headquarters keeps. Rollouts that started with them continue.`,
 		Example:           "  fanoutctl plan delete canary",
-		Args:              args(1, unlimitedArgs, "at least one NAME"),
+		Args:              argsBetween(1, unlimitedArgs, "at least one NAME"),
 		ValidArgsFunction: completeSettingNames(a, fetchPlans),
 		RunE: func(cmd *cobra.Command, names []string) error {
 			return a.setPlan(cmd.Context(), &adminv1.SetPlanRequest{Remove: names})

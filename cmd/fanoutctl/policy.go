@@ -30,7 +30,7 @@ func (a *app) policyCommand() *cobra.Command {
 	}
 	schema := a.schemaCommand("policy", "a policy", schemas.Policy)
 	schema.Long += " A file may contain several policies, each in its\nown YAML document."
-	cmd := parent(&cobra.Command{
+	cmd := parentCommand(&cobra.Command{
 		Use:   "policy",
 		Short: "Manage which repositories need a promotion",
 		Long: `A policy applies to repositories by pattern. With "cascade", a push updates the tag at every site
@@ -94,7 +94,7 @@ func (a *app) policyDeleteCommand() *cobra.Command {
 		Long: `Delete policies. The next policy that matches a repository then applies to it; without one, it is
 delivered as with "cascade". Images that are already published are not affected.`,
 		Example:           "  fanoutctl policy delete releases",
-		Args:              args(1, unlimitedArgs, "at least one NAME"),
+		Args:              argsBetween(1, unlimitedArgs, "at least one NAME"),
 		ValidArgsFunction: completeSettingNames(a, fetchPolicies),
 		RunE: func(cmd *cobra.Command, names []string) error {
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
@@ -118,7 +118,7 @@ plan says about offline groups. A policy can limit how long a freeze may last.
 Run the command at an agent of GROUP or of a group above it, such as headquarters.`,
 		Example: `  fanoutctl freeze hq/guangdong --reason "stocktaking" --until 36h
   fanoutctl freeze hq/guangdong --reason "stocktaking" --until 2026-10-08T06:00:00+08:00`,
-		Args:              args(1, 1, "one GROUP"),
+		Args:              argsBetween(1, 1, "one GROUP"),
 		ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			at, err := parseTimeOrDuration(until, time.Now())
@@ -166,7 +166,7 @@ If a group above it is frozen, that freeze still applies.
 
 Run the command at an agent of GROUP or of a group above it, such as headquarters.`,
 		Example:           "  fanoutctl thaw hq/guangdong",
-		Args:              args(1, 1, "one GROUP"),
+		Args:              argsBetween(1, 1, "one GROUP"),
 		ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.setFreeze(cmd.Context(), &adminv1.SetFreezeRequest{Group: args[0], Thaw: true})

@@ -49,8 +49,8 @@ func (s *textSet) addNotes(message string) string {
 
 func (a *app) newProgress(refs []string, wait bool) *progress {
 	p := &progress{app: a, refs: refs, wait: wait, logs: make([]refLog, len(refs)), maxBytesLeft: make([]int64, len(refs))}
-	if a.err.Terminal && len(refs) <= maxBars {
-		p.board = screen.NewBoard(a.stderr, a.err, refs)
+	if a.stderrCaps.Terminal && len(refs) <= maxBars {
+		p.board = screen.NewBoard(a.stderr, a.stderrCaps, refs)
 	}
 	return p
 }

@@ -71,7 +71,7 @@ With --skip-offline, offline sites are named, and are no reason for exit code 3.
 			if p.schema {
 				return noArgs(cmd, given)
 			}
-			return args(1, unlimitedArgs, "at least one REF")(cmd, given)
+			return argsBetween(1, unlimitedArgs, "at least one REF")(cmd, given)
 		},
 		ValidArgsFunction: a.completeRefs(unlimitedArgs),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -93,14 +93,14 @@ With --skip-offline, offline sites are named, and are no reason for exit code 3.
 	f.BoolVar(&p.yes, "yes", false, "start the rollout without asking for confirmation")
 	f.BoolVar(&p.wait, "wait", false, "return when the rollout has ended")
 	f.BoolVar(&p.req.Supersede, "supersede", false, "replace active rollouts of these refs")
-	skipOfflineFlag(cmd, p)
+	addSkipOfflineFlag(cmd, p)
 	despiteRollbackFlag(cmd, p.req)
-	urgentFlag(cmd, &p.req.Urgent)
-	a.foldFlag(cmd, "list every ref, group and site in the preview")
+	addUrgentFlag(cmd, &p.req.Urgent)
+	a.addFoldFlag(cmd, "list every ref, group and site in the preview")
 	f.BoolVar(&p.schema, "schema", false, "print the JSON Schema of plans")
 	a.completeFlag(cmd, "to", a.completeRepositories)
 	a.completeFlag(cmd, "plan", a.completePlanOrFile)
-	a.othersFlag(cmd, p.req)
+	a.addOthersFlag(cmd, p.req)
 	return cmd
 }
 
@@ -159,7 +159,7 @@ func (a *app) checkCanConfirm(p *promotion, file string) error {
 	switch {
 	case p.req.GetDryRun() || p.yes:
 		return nil
-	case !a.asks:
+	case !a.canAsk:
 		return wrongUsage("confirmation is required, but this is not a terminal", hint)
 	case file == "-":
 		return wrongUsage("confirmation is required, but stdin is used for the file", hint)
@@ -217,7 +217,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 			case isTable:
 				err = a.print(doc)
 			default: // stdout is for the document of the started rollout
-				_, err = io.WriteString(a.stderr, a.textOf(doc, a.err))
+				_, err = io.WriteString(a.stderr, a.textOf(doc, a.stderrCaps))
 			}
 			if err != nil {
 				return err
@@ -265,7 +265,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 			return a.print(doc)
 		}
 		fmt.Fprintf(a.stderr, "Rollout %s has started.\n", screen.Clean(doc.ID))
-		return a.finishPromotion(ctx, c, p, r, a.follow(ctx, c, doc.ID, awaitSuccess))
+		return a.finishPromotion(ctx, c, p, r, a.followRollout(ctx, c, doc.ID, awaitSuccess))
 	})
 }
 
@@ -281,7 +281,7 @@ func startTimeout(req *adminv1.StartRolloutRequest) time.Duration {
 }
 
 func (a *app) startRollout(ctx context.Context, c *client.Client, req *adminv1.StartRolloutRequest) (*adminv1.StartRolloutResponse, error) {
-	r, err := client.CallWithin(a.traced(ctx), startTimeout(req), c.StartRollout, req)
+	r, err := client.CallWithin(a.withTrace(ctx), startTimeout(req), c.StartRollout, req)
 	if err == nil && req.GetUrgent() && !r.GetRollout().GetUrgent() {
 		if r.GetExisting() {
 			fmt.Fprintln(a.stderr, "Warning: the rollout exists already, and is not urgent. To raise its images, run: fanoutctl publish REF --urgent")

@@ -23,23 +23,23 @@ import (
 )
 
 const (
-	// offlinePoll is the time between two questions about the sites of a rollout that has ended.
-	offlinePoll = time.Second
+	// sitePollInterval is the time between two questions about the sites of a rollout that has ended.
+	sitePollInterval = time.Second
 	// outageTimeout is how long a site may fail as in an outage without becoming offline. Then the image is the reason.
 	outageTimeout = 10 * time.Minute
 	// maxSitesNamed bounds the sites in one line of output.
 	maxSitesNamed = 10
 )
 
-func skipOfflineFlag(cmd *cobra.Command, p *promotion) {
+func addSkipOfflineFlag(cmd *cobra.Command, p *promotion) {
 	cmd.Flags().BoolVar(&p.req.SkipOffline, "skip-offline", false, "with --wait: succeed if only offline sites lack the release")
 }
 
-// skipOffline applies --skip-offline to the result of a promotion.
+// applySkipOffline applies --skip-offline to the result of a promotion.
 //
 // A rollout does not wait for a group of which one member is offline. Clients use the other members, so the command
 // waits for those.
-func (a *app) skipOffline(
+func (a *app) applySkipOffline(
 	ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse, result error,
 ) error {
 	partial, isExit := errors.AsType[*exitError](result)
@@ -47,18 +47,18 @@ func (a *app) skipOffline(
 		return result
 	}
 	id := started.GetRollout().GetId()
-	lack, err := a.awaitOnlineSites(ctx, c, id)
+	missing, err := a.awaitOnlineSites(ctx, c, id)
 	switch {
 	case err != nil:
 		return err
-	case lack.hasOtherFailure:
+	case missing.hasOtherFailure:
 		return partial
-	case !lack.someGroupSucceeded: // the release may be in a single registry
+	case !missing.someGroupSucceeded: // the release may be in a single registry
 		partial.hint = "--skip-offline needs one group whose sites all have the release. " + partial.hint
 		return partial
-	case len(lack.offline) > 0:
-		fmt.Fprintln(a.stderr, "Left out (offline): "+nameSites(lack.offline))
-		for _, outage := range lack.outages[:min(len(lack.outages), maxSitesNamed)] {
+	case len(missing.offline) > 0:
+		fmt.Fprintln(a.stderr, "Left out (offline): "+formatSiteNames(missing.offline))
+		for _, outage := range missing.outages[:min(len(missing.outages), maxSitesNamed)] {
 			fmt.Fprintln(a.stderr, "  "+screen.Clean(outage))
 		}
 	}
@@ -67,29 +67,29 @@ func (a *app) skipOffline(
 
 // awaitOnlineSites waits until the release of a rollout that has ended is on its way to no site that is online.
 func (a *app) awaitOnlineSites(ctx context.Context, c *client.Client, id string) (missingSites, error) {
-	lastCalm := time.Now()
+	lastWithoutOutage := time.Now()
 	for first := true; ; first = false {
-		r, err := rollouts(ctx, c, id)
-		lack := missingSitesOf(r)
-		if !lack.hasFailingRegistry {
-			lastCalm = time.Now()
+		resp, err := getRollouts(ctx, c, id)
+		missing := missingSitesOf(resp)
+		if !missing.hasFailingRegistry {
+			lastWithoutOutage = time.Now()
 		}
-		if time.Since(lastCalm) > outageTimeout {
-			lack.hasOtherFailure = true
+		if time.Since(lastWithoutOutage) > outageTimeout {
+			missing.hasOtherFailure = true
 		}
-		if err != nil || lack.hasOtherFailure || len(lack.online) == 0 {
-			return lack, err
+		if err != nil || missing.hasOtherFailure || len(missing.online) == 0 {
+			return missing, err
 		}
 		if first {
-			fmt.Fprintln(a.stderr, "Waiting for "+nameSites(lack.online))
+			fmt.Fprintln(a.stderr, "Waiting for "+formatSiteNames(missing.online))
 		}
-		if !wait.Sleep(ctx, offlinePoll) {
-			return lack, context.Cause(ctx)
+		if !wait.Sleep(ctx, sitePollInterval) {
+			return missing, context.Cause(ctx)
 		}
 	}
 }
 
-func nameSites(sites []string) string { return screen.Clean(phrase.List(sites, maxSitesNamed)) }
+func formatSiteNames(sites []string) string { return screen.Clean(phrase.List(sites, maxSitesNamed)) }
 
 // missingSites says who lacks the release of a rollout that has ended.
 type missingSites struct {
@@ -101,52 +101,52 @@ type missingSites struct {
 }
 
 // missingSitesOf reads the response about one rollout.
-func missingSitesOf(r *adminv1.RolloutsResponse) (lack missingSites) {
-	notAwaited := map[string]bool{} // by group
-	for _, rollout := range r.GetRollouts() {
+func missingSitesOf(resp *adminv1.RolloutsResponse) (result missingSites) {
+	offlineGroups := map[string]bool{} // by group
+	for _, rollout := range resp.GetRollouts() {
 		for _, g := range rollout.GetGroups() {
 			frozen := catalog.ObstacleOf(g) == catalogv1.Obstacle_OBSTACLE_FREEZE
 			switch {
 			case running.AwaitsHealth(rollout, g) && g.GetRunning().GetState() == running.Failing:
-				lack.hasOtherFailure = true
+				result.hasOtherFailure = true
 			case g.GetPhase() == catalog.GroupSucceeded:
-				lack.someGroupSucceeded = true
+				result.someGroupSucceeded = true
 			case g.GetPhase() == catalog.GroupOffline && !frozen:
-				notAwaited[g.GetGroup()] = true
+				offlineGroups[g.GetGroup()] = true
 			default:
-				lack.hasOtherFailure = true
+				result.hasOtherFailure = true
 			}
 		}
 	}
-	for _, site := range r.GetSites() {
-		missing := slices.DeleteFunc(slices.Clone(site.GetRefs()), servesRelease)
+	for _, site := range resp.GetSites() {
+		missingRefs := slices.DeleteFunc(slices.Clone(site.GetRefs()), servesRelease)
 		switch {
-		case len(missing) == 0:
-		case missing[0].GetOffline():
-			lack.offline = append(lack.offline, site.GetSite())
-			if outage := missing[0].GetOutage(); outage != "" {
-				lack.outages = append(lack.outages, site.GetSite()+": "+outage)
+		case len(missingRefs) == 0:
+		case missingRefs[0].GetOffline():
+			result.offline = append(result.offline, site.GetSite())
+			if outage := missingRefs[0].GetOutage(); outage != "" {
+				result.outages = append(result.outages, site.GetSite()+": "+outage)
 			}
-		case slices.ContainsFunc(missing, meetsOutage): // it is soon offline, or gets the release
-			lack.hasFailingRegistry = true
-			lack.online = append(lack.online, site.GetSite())
-		case notAwaited[site.GetGroup()] && !slices.ContainsFunc(missing, isStuck):
-			lack.online = append(lack.online, site.GetSite())
-		case notAwaited[site.GetGroup()], slices.ContainsFunc(missing, isUnserved):
-			lack.hasOtherFailure = true
+		case slices.ContainsFunc(missingRefs, hasOutage): // it is soon offline, or gets the release
+			result.hasFailingRegistry = true
+			result.online = append(result.online, site.GetSite())
+		case offlineGroups[site.GetGroup()] && !slices.ContainsFunc(missingRefs, isStuck):
+			result.online = append(result.online, site.GetSite())
+		case offlineGroups[site.GetGroup()], slices.ContainsFunc(missingRefs, isUnserved):
+			result.hasOtherFailure = true
 		}
 	}
-	return lack
+	return result
 }
 
 // servesRelease reports whether a site has nothing left to do for a ref.
 func servesRelease(s *adminv1.SiteRef) bool {
-	shows := states.Of(s).HasContent() && s.GetDigest() == s.GetWant() && !isUnserved(s)
-	return shows || states.Of(s) == states.Unsubscribed
+	isServed := states.Of(s).HasContent() && s.GetDigest() == s.GetWant() && !isUnserved(s)
+	return isServed || states.Of(s) == states.Unsubscribed
 }
 
-// meetsOutage reports whether a ref waits for a registry that fails as a whole, or has just done so.
-func meetsOutage(s *adminv1.SiteRef) bool {
+// hasOutage reports whether a ref waits for a registry that fails as a whole, or has just done so.
+func hasOutage(s *adminv1.SiteRef) bool {
 	exact := cmp.Or(s.GetTrouble().GetExactCause(), s.GetTrouble().GetCause())
 	return s.GetOutage() != "" || cause.IsOutage(exact)
 }

@@ -25,7 +25,7 @@ import (
 func (a *app) finishPromotion(
 	ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse, result error,
 ) error {
-	if err := a.skipOffline(ctx, c, p, started, result); err != nil {
+	if err := a.applySkipOffline(ctx, c, p, started, result); err != nil {
 		return err
 	}
 	return a.checkSignatures(ctx, c, p, started)
@@ -38,12 +38,12 @@ func (a *app) finishExisting(ctx context.Context, c *client.Client, p *promotion
 	}
 
 	// Wait first. Otherwise the output would name the sites that are just getting a signature as not serving the image.
-	lack := a.checkSignatures(ctx, c, p, started)
+	signaturesErr := a.checkSignatures(ctx, c, p, started)
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	result := a.skipOffline(ctx, c, p, started, a.continueRelease(ctx, c, p, started))
-	return cmp.Or(result, lack)
+	result := a.applySkipOffline(ctx, c, p, started, a.continueRelease(ctx, c, p, started))
+	return cmp.Or(result, signaturesErr)
 }
 
 // checkSignatures waits for the images that were promoted before, and returns an error if a site still lacks a part.
@@ -51,7 +51,7 @@ func (a *app) checkSignatures(ctx context.Context, c *client.Client, p *promotio
 	if !p.wait || p.req.GetDryRun() {
 		return nil
 	}
-	for _, image := range promotedBefore(started) {
+	for _, image := range imagesPromotedBefore(started) {
 		lacking, err := a.awaitSignatures(ctx, c, started.GetRollout(), image)
 		if err != nil {
 			return err
@@ -61,11 +61,11 @@ func (a *app) checkSignatures(ctx context.Context, c *client.Client, p *promotio
 		switch {
 		case len(lacking) == 0:
 		case p.req.GetSkipOffline() && !slices.ContainsFunc(lacking, isOnline):
-			fmt.Fprintf(a.stderr, "Not seen to have %s with its signatures (offline): %s\n", ref, nameSitesOf(lacking))
+			fmt.Fprintf(a.stderr, "Not seen to have %s with its signatures (offline): %s\n", ref, formatSitesOf(lacking))
 		default:
 			return &exitError{
 				code: exitPartial,
-				text: fmt.Sprintf("not all sites have %s with its signatures: %s", ref, nameSitesOf(lacking)),
+				text: fmt.Sprintf("not all sites have %s with its signatures: %s", ref, formatSitesOf(lacking)),
 				hint: "To see the reason, run: fanoutctl where " + ref,
 			}
 		}
@@ -73,23 +73,23 @@ func (a *app) checkSignatures(ctx context.Context, c *client.Client, p *promotio
 	return nil
 }
 
-// promotedBefore returns the images of a promotion that no new rollout brings.
-func promotedBefore(started *adminv1.StartRolloutResponse) []*adminv1.VersionChange {
-	r := started.GetRollout()
+// imagesPromotedBefore returns the images of a promotion that no new rollout brings.
+func imagesPromotedBefore(started *adminv1.StartRolloutResponse) []*adminv1.VersionChange {
+	rollout := started.GetRollout()
 	switch {
 	case !started.GetExisting():
-		return imagesOfItems(r.GetUnchanged())
+		return imagesOfItems(rollout.GetUnchanged())
 	case len(started.GetVersions()) > 0: // the rollout may have more refs than the command, or fewer
 		return started.GetVersions()
 	}
-	return imagesOfItems(slices.Concat(r.GetItems(), r.GetUnchanged()))
+	return imagesOfItems(slices.Concat(rollout.GetItems(), rollout.GetUnchanged()))
 }
 
 func imagesOfItems(items []*catalogv1.RolloutItem) (images []*adminv1.VersionChange) {
-	for _, it := range items {
+	for _, item := range items {
 		images = append(images, &adminv1.VersionChange{
-			Ref: it.GetRepository() + ":" + it.GetTag(),
-			To:  &adminv1.ImageVersion{Digest: it.GetTarget().GetDigest()},
+			Ref: item.GetRepository() + ":" + item.GetTag(),
+			To:  &adminv1.ImageVersion{Digest: item.GetTarget().GetDigest()},
 		})
 	}
 	return images
@@ -98,20 +98,20 @@ func imagesOfItems(items []*catalogv1.RolloutItem) (images []*adminv1.VersionCha
 // awaitSignatures waits until nothing of an image is on its way to the sites of a rollout. It returns those that still
 // lack something, because they are offline or have failed.
 func (a *app) awaitSignatures(
-	ctx context.Context, c *client.Client, r *catalogv1.Rollout, image *adminv1.VersionChange,
+	ctx context.Context, c *client.Client, rollout *catalogv1.Rollout, image *adminv1.VersionChange,
 ) ([]*adminv1.SiteRef, error) {
 	isComplete := func(s *adminv1.SiteRef) bool {
-		inPlan := slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == s.GetGroup() })
+		inPlan := slices.ContainsFunc(rollout.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == s.GetGroup() })
 		isPending := states.Of(s).Is(states.Waiting, states.Delivering, states.Failed)
 		return !inPlan || !isPending || s.GetWant() != image.GetTo().GetDigest()
 	}
 	isOnItsWay := func(s *adminv1.SiteRef) bool { return !s.GetOffline() && !isStuck(s) }
 
-	said := textSet{}
+	printed := textSet{}
 	for {
-		w, err := client.One(ctx, c.Where, &adminv1.WhereRequest{Ref: image.GetRef(), Reported: true})
-		lacking := slices.DeleteFunc(w.GetSites(), isComplete)
-		isCurrent := err == nil && w.GetNoRoot() == ""
+		resp, err := client.One(ctx, c.Where, &adminv1.WhereRequest{Ref: image.GetRef(), Reported: true})
+		lacking := slices.DeleteFunc(resp.GetSites(), isComplete)
+		isCurrent := err == nil && resp.GetNoRoot() == ""
 		switch {
 		case status.Code(err) == codes.NotFound:
 			return nil, nil // it was deleted since
@@ -119,19 +119,19 @@ func (a *app) awaitSignatures(
 			return nil, err
 		case isCurrent && !slices.ContainsFunc(lacking, isOnItsWay):
 			return lacking, nil
-		case isCurrent && said.add(image.GetRef()):
-			fmt.Fprintf(a.stderr, "Waiting for %s with its signatures at %s\n", screen.Clean(image.GetRef()), nameSitesOf(lacking))
+		case isCurrent && printed.add(image.GetRef()):
+			fmt.Fprintf(a.stderr, "Waiting for %s with its signatures at %s\n", screen.Clean(image.GetRef()), formatSitesOf(lacking))
 		}
-		if !wait.Sleep(ctx, offlinePoll) {
+		if !wait.Sleep(ctx, sitePollInterval) {
 			return nil, context.Cause(ctx)
 		}
 	}
 }
 
-func nameSitesOf(list []*adminv1.SiteRef) string {
+func formatSitesOf(list []*adminv1.SiteRef) string {
 	var names []string
 	for _, s := range list {
 		names = append(names, s.GetSite())
 	}
-	return nameSites(names)
+	return formatSiteNames(names)
 }

@@ -25,10 +25,10 @@ import (
 )
 
 const (
-	// publishAtOnce is how many refs are published at a time.
-	publishAtOnce = 4
-	// followAtOnce is how many published refs are watched at a time. The others are delivered too.
-	followAtOnce = 64
+	// maxConcurrentPublishes is how many refs are published at a time.
+	maxConcurrentPublishes = 4
+	// maxWatchedRefs is how many published refs are watched at a time. The others are delivered too.
+	maxWatchedRefs = 64
 )
 
 const publishHelp = `Publish the image that the registry at headquarters has for each REF (REPOSITORY:TAG). The command
@@ -69,7 +69,7 @@ both cases.`
 
 func (a *app) publishCommand() *cobra.Command {
 	var wait, urgent bool
-	var old existingFlags
+	var existing existingFlags
 	var pins pinFlags
 	var goals goalFlags
 	cmd := &cobra.Command{
@@ -85,10 +85,10 @@ func (a *app) publishCommand() *cobra.Command {
   kubectl get pods -A -o jsonpath='{..imageID}' | fanoutctl publish -f - --for 30d
   fanoutctl publish --existing --dry-run
   fanoutctl publish --existing 'team/**' --wait`,
-		Args:              pins.args(old.args(args(1, unlimitedArgs, "at least one REF, or --existing"))),
+		Args:              pins.wrapArgsCheck(existing.wrapArgsCheck(argsBetween(1, unlimitedArgs, "at least one REF, or --existing"))),
 		ValidArgsFunction: a.completeRefs(unlimitedArgs),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if urgent && (old.existing || pins.file != "") {
+			if urgent && (existing.enabled || pins.file != "") {
 				return wrongUsage("--urgent can't be combined with --existing or --file", "Name each urgent image as a REF.")
 			}
 			goal, err := goals.parse(cmd, wait)
@@ -96,8 +96,8 @@ func (a *app) publishCommand() *cobra.Command {
 				return err
 			}
 			options := &adminv1.PublishRequest{Wait: wait, Goal: goal, PinFor: pins.duration(), Urgent: urgent}
-			if old.existing {
-				return a.publishExisting(cmd.Context(), args, old.dryRun, options)
+			if existing.enabled {
+				return a.publishExisting(cmd.Context(), args, existing.dryRun, options)
 			}
 			if pins.file != "" {
 				return a.pinFile(cmd.Context(), &pins)
@@ -108,7 +108,7 @@ func (a *app) publishCommand() *cobra.Command {
 				if err != nil {
 					return err
 				}
-				if pins.time > 0 && hasTagAndDigest(ref) {
+				if pins.period > 0 && hasTagAndDigest(ref) {
 					fmt.Fprintf(a.stderr, "%s: --for pins the digest; the tag is not published.\n", ref)
 				}
 				if !slices.Contains(refs, ref) {
@@ -119,70 +119,70 @@ func (a *app) publishCommand() *cobra.Command {
 		},
 	}
 	cmd.Flags().BoolVar(&wait, "wait", false, "return when every site has the image")
-	urgentFlag(cmd, &urgent)
-	old.add(cmd)
+	addUrgentFlag(cmd, &urgent)
+	existing.add(cmd)
 	pins.add(cmd)
 	goals.add(cmd)
 	return cmd
 }
 
-// published is the result for one ref.
-type published struct {
-	last   *adminv1.PublishResponse // nil if there was no response
-	sites  *[]view.Site
-	asOf   time.Time        // time of sites
-	goal   *waitgoal.Result // nil without a goal, or without sites
-	staged bool             // the goal counts sites that have only the content
-	err    error
+// publishResult is the result for one ref.
+type publishResult struct {
+	lastResponse *adminv1.PublishResponse // nil if there was no response
+	sites        *[]view.Site
+	asOf         time.Time        // time of sites
+	goal         *waitgoal.Result // nil without a goal, or without sites
+	staged       bool             // the goal counts sites that have only the content
+	err          error
 }
 
 // publish publishes each ref with the options of a request.
 func (a *app) publish(ctx context.Context, refs []string, options *adminv1.PublishRequest) error {
-	results := make([]published, len(refs))
+	results := make([]publishResult, len(refs))
 	wait := options.GetWait()
 	err := a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		if err := checkGoal(ctx, c, options.GetGoal()); err != nil {
 			return err
 		}
 		progress := a.newProgress(refs, wait)
-		out := &inOrder{
+		emitter := &orderedEmitter{
 			ready: make([]bool, len(refs)),
 			emit: func(i int) error {
-				return a.printPublished(refs[i], results[i], progress.finish(i, results[i].last.GetMessage()))
+				return a.printPublished(refs[i], results[i], progress.finish(i, results[i].lastResponse.GetMessage()))
 			},
 		}
-		var g errgroup.Group
-		publishing := make(slots, publishAtOnce)
-		following := make(slots, followAtOnce)
+		var group errgroup.Group
+		publishSlots := make(semaphore, maxConcurrentPublishes)
+		watchSlots := make(semaphore, maxWatchedRefs)
 		for i, ref := range refs {
-			published := func() {} // lets the next ref start
-			if publishing.take(ctx) == nil {
-				published = sync.OnceFunc(publishing.leave)
+			releaseSlot := func() {} // lets the next ref start
+			if publishSlots.acquire(ctx) == nil {
+				releaseSlot = sync.OnceFunc(publishSlots.release)
 			}
-			g.Go(func() error {
-				defer published()
+			group.Go(func() error {
+				defer releaseSlot()
 				req := proto.CloneOf(options)
 				req.Ref = ref
 				if hasTagAndDigest(ref) && req.GetPinFor() == nil {
 					req.Ref = ""
 					req.ExactRef = ref
 				}
-				results[i] = a.publishOne(ctx, c, req, published, following,
+				results[i] = a.publishOne(ctx, c, req, releaseSlot, watchSlots,
 					func(r *adminv1.PublishResponse) { progress.update(i, r) }, func(text string) { progress.note(i, text) })
 				if progress.board != nil {
 					return nil // the progress bars use the terminal until all refs are done
 				}
-				return out.done(i)
+				return emitter.markReady(i)
 			})
 		}
-		err := g.Wait()
+		err := group.Wait()
 		progress.close()
 		for i := range refs {
-			if last := results[i].last; options.GetUrgent() && last.GetRevision() > 0 && !isUrgent(last) {
+			if last := results[i].lastResponse; options.GetUrgent() && last.GetRevision() > 0 && !isUrgent(last) {
 				a.warnNotUrgent(refs[i])
 			}
 			if err == nil {
-				err = out.done(i)
+				err = emitter.markReady(i)
 			}
 		}
 		return err
@@ -191,18 +191,18 @@ func (a *app) publish(ctx context.Context, refs []string, options *adminv1.Publi
 		return err
 	}
 	if ctx.Err() != nil {
-		if slices.ContainsFunc(results, func(p published) bool { return p.last.GetRevision() > 0 }) {
+		if slices.ContainsFunc(results, func(p publishResult) bool { return p.lastResponse.GetRevision() > 0 }) {
 			fmt.Fprintln(a.stderr, "Published images are still delivered to all sites.")
 		}
 		return ctx.Err()
 	}
-	return verdict(refs, results, wait)
+	return publishVerdict(refs, results, wait)
 }
 
-// slots limits how many goroutines do something at a time.
-type slots chan struct{}
+// semaphore limits how many goroutines do something at a time.
+type semaphore chan struct{}
 
-func (s slots) take(ctx context.Context) error {
+func (s semaphore) acquire(ctx context.Context) error {
 	select {
 	case s <- struct{}{}:
 		return nil
@@ -211,7 +211,7 @@ func (s slots) take(ctx context.Context) error {
 	}
 }
 
-func (s slots) try() bool {
+func (s semaphore) tryAcquire() bool {
 	select {
 	case s <- struct{}{}:
 		return true
@@ -220,17 +220,17 @@ func (s slots) try() bool {
 	}
 }
 
-func (s slots) leave() { <-s }
+func (s semaphore) release() { <-s }
 
 // errNoSlot ends the stream of a published ref until a slot is free to watch it.
 var errNoSlot = errors.New("too many refs are followed")
 
 // publishOne publishes a ref, calls done, and watches the delivery in one of the slots. If the connection is
 // lost after the ref was published, it reconnects and continues: publishing the same ref again is harmless.
-func (a *app) publishOne(ctx context.Context, c *client.Client, req *adminv1.PublishRequest, done func(), slots slots,
+func (a *app) publishOne(ctx context.Context, c *client.Client, req *adminv1.PublishRequest, onPublished func(), watchSlots semaphore,
 	update func(*adminv1.PublishResponse), note func(string),
-) (p published) {
-	whole := ctx
+) (result publishResult) {
+	outerCtx := ctx
 	ref := cmp.Or(req.GetRef(), req.GetExactRef())
 	wait := req.GetWait()
 	if deadline, ok := ctx.Deadline(); ok && wait {
@@ -240,43 +240,43 @@ func (a *app) publishOne(ctx context.Context, c *client.Client, req *adminv1.Pub
 		ctx, cancel = context.WithTimeoutCause(ctx, left-min(left/5, 2*time.Second), errTimeout)
 		defer cancel()
 	}
-	came := false
-	followed := false
+	responded := false
+	holdsSlot := false
 	defer func() {
-		if followed {
-			slots.leave()
+		if holdsSlot {
+			watchSlots.release()
 		}
 	}()
-	once := func(ctx context.Context) error {
-		return client.Each(a.traced(ctx), 0, c.Publish, req, func(r *adminv1.PublishResponse) error {
-			came = wait && r.GetRevision() > 0
-			p.last = r
-			if r.GetRevision() > 0 {
+	callPublish := func(ctx context.Context) error {
+		return client.Each(a.withTrace(ctx), 0, c.Publish, req, func(resp *adminv1.PublishResponse) error {
+			responded = wait && resp.GetRevision() > 0
+			result.lastResponse = resp
+			if resp.GetRevision() > 0 {
 				req.Resumed = true // for each further attempt, also those that the client makes by itself
 			}
-			update(r)
-			if came && req.GetGoal() != nil && r.GetSitesWanted() == 0 && !r.GetDone() {
+			update(resp)
+			if responded && req.GetGoal() != nil && resp.GetSitesWanted() == 0 && !resp.GetDone() {
 				note("an agent of headquarters is too old to wait for fewer sites, so it waits for all; upgrade it")
 			}
-			if r.GetRevision() == 0 || r.GetDone() || followed {
+			if resp.GetRevision() == 0 || resp.GetDone() || holdsSlot {
 				return nil
 			}
-			done()
-			followed = slots.try()
-			if !followed {
+			onPublished()
+			holdsSlot = watchSlots.tryAcquire()
+			if !holdsSlot {
 				return errNoSlot
 			}
 			return nil
 		})
 	}
-	p.err = explain(ctx, c, a.persist(ctx, c, &came, note, func(ctx context.Context) error {
-		err := once(ctx)
+	result.err = explainError(ctx, c, a.retryOnDisconnect(ctx, c, &responded, note, func(ctx context.Context) error {
+		err := callPublish(ctx)
 		if errors.Is(err, errNoSlot) {
-			if err := slots.take(ctx); err != nil {
+			if err := watchSlots.acquire(ctx); err != nil {
 				return err
 			}
-			followed = true
-			err = once(ctx)
+			holdsSlot = true
+			err = callPublish(ctx)
 		}
 		if req.GetExactRef() != "" && status.Code(err) == codes.InvalidArgument { // an older agent sees no ref
 			return &advice.Problem{
@@ -284,31 +284,31 @@ func (a *app) publishOne(ctx context.Context, c *client.Client, req *adminv1.Pub
 				Hint: "Upgrade all agents of headquarters. Or write REPOSITORY:TAG to publish the tag, or REPOSITORY@DIGEST to pin the image.",
 			}
 		}
-		if err == nil && !p.last.GetDone() {
+		if err == nil && !result.lastResponse.GetDone() {
 			err = errors.New("the agent closed the connection before the publish was complete; to see its state, run: fanoutctl where " + ref)
 		}
 		return err
 	}))
-	if !wait || p.last.GetRevision() == 0 {
-		return p
+	if !wait || result.lastResponse.GetRevision() == 0 {
+		return result
 	}
-	where := p.last.GetWhere()
-	if len(where) == 0 && (p.err == nil || errors.Is(p.err, errTimeout)) {
-		where = askWhere(whole, c, cmp.Or(p.last.GetRef(), ref))
+	siteStates := result.lastResponse.GetWhere()
+	if len(siteStates) == 0 && (result.err == nil || errors.Is(result.err, errTimeout)) {
+		siteStates = getSiteStates(outerCtx, c, cmp.Or(result.lastResponse.GetRef(), ref))
 	}
-	if len(where) > 0 {
-		p.sites = new(view.SitesOf(where))
-		p.asOf = time.Now()
+	if len(siteStates) > 0 {
+		result.sites = new(view.SitesOf(siteStates))
+		result.asOf = time.Now()
 		if req.GetGoal() != nil {
-			p.goal = new(waitgoal.Judge(req.GetGoal(), where))
-			p.staged = req.GetGoal().GetStaged()
+			result.goal = new(waitgoal.Judge(req.GetGoal(), siteStates))
+			result.staged = req.GetGoal().GetStaged()
 		}
 	}
-	return p
+	return result
 }
 
-// askWhere returns the state at each site, or nil if that fails.
-func askWhere(ctx context.Context, c *client.Client, ref string) []*adminv1.SiteRef {
+// getSiteStates returns the state at each site, or nil if that fails.
+func getSiteStates(ctx context.Context, c *client.Client, ref string) []*adminv1.SiteRef {
 	r, err := client.One(ctx, c.Where, &adminv1.WhereRequest{Ref: ref})
 	if err != nil || r.GetNoRoot() != "" {
 		return nil
@@ -317,20 +317,20 @@ func askWhere(ctx context.Context, c *client.Client, ref string) []*adminv1.Site
 }
 
 // printPublished prints a result. Its text has only the given notes, and a document has all.
-func (a *app) printPublished(ref string, p published, notes string) error {
-	if p.last.GetRevision() == 0 {
+func (a *app) printPublished(ref string, result publishResult, notes string) error {
+	if result.lastResponse.GetRevision() == 0 {
 		return nil // the error has the reason
 	}
-	doc := view.PublishOf(p.last, p.sites)
+	doc := view.PublishOf(result.lastResponse, result.sites)
 	doc.Ref = cmp.Or(doc.Ref, ref)
-	if p.sites != nil {
-		asOf := p.asOf.UTC().Truncate(time.Second)
+	if result.sites != nil {
+		asOf := result.asOf.UTC().Truncate(time.Second)
 		doc.AsOf = &asOf
 	}
-	if p.goal != nil {
-		doc.Wait = waitOf(p.goal)
-		doc.Wait.Staged = p.staged
-		doc.Wait.CopiesBelow = p.last.GetCopiesBelow()
+	if result.goal != nil {
+		doc.Wait = publishWaitOf(result.goal)
+		doc.Wait.Staged = result.staged
+		doc.Wait.CopiesBelow = result.lastResponse.GetCopiesBelow()
 	}
 	if a.flags.output == "table" {
 		doc.Message = notes
@@ -338,15 +338,15 @@ func (a *app) printPublished(ref string, p published, notes string) error {
 	if err := a.printLine(doc); err != nil {
 		return err
 	}
-	if a.flags.output == "table" && p.goal == nil && p.sites != nil && missing(*p.sites) > 0 {
-		_, err := fmt.Fprintln(a.stdout, "\n"+view.SitesText(a.style(), *p.sites, nil))
+	if a.flags.output == "table" && result.goal == nil && result.sites != nil && countMissingSites(*result.sites) > 0 {
+		_, err := fmt.Fprintln(a.stdout, "\n"+view.SitesText(a.style(), *result.sites, nil))
 		return err
 	}
 	return nil
 }
 
-// missing counts the sites that don't have a ref although they subscribe to it.
-func missing(sites []view.Site) (n int) {
+// countMissingSites counts the sites that don't have a ref although they subscribe to it.
+func countMissingSites(sites []view.Site) (n int) {
 	for _, s := range sites {
 		if states.Ref(s.State).Missing() {
 			n++
@@ -355,19 +355,19 @@ func missing(sites []view.Site) (n int) {
 	return n
 }
 
-// verdict returns one error for all refs. A failure takes precedence over a timeout, and that over missing
+// publishVerdict returns one error for all refs. A failure takes precedence over a timeout, and that over missing
 // sites.
-func verdict(refs []string, results []published, wait bool) error {
+func publishVerdict(refs []string, results []publishResult, wait bool) error {
 	var lines []string
 	worst := &exitError{code: exitOK}
-	order := []int{exitOK, exitPartial, exitTimeout, exitFailed}
-	for i, p := range results {
-		code, text, hint := p.verdict(refs[i], wait)
+	precedence := []int{exitOK, exitPartial, exitTimeout, exitFailed}
+	for i, result := range results {
+		code, text, hint := result.verdict(refs[i], wait)
 		if code == exitOK {
 			continue
 		}
 		lines = append(lines, refs[i]+": "+text)
-		if slices.Index(order, code) > slices.Index(order, worst.code) {
+		if slices.Index(precedence, code) > slices.Index(precedence, worst.code) {
 			worst.code = code
 			worst.hint = hint
 		}
@@ -379,24 +379,24 @@ func verdict(refs []string, results []published, wait bool) error {
 	return worst
 }
 
-func (p published) verdict(ref string, wait bool) (code int, text, hint string) {
-	t := tally{Count: states.Count{
-		Sites:     int(p.last.GetSites()),
-		Delivered: int(p.last.GetDelivered()),
-		Failed:    int(p.last.GetFailed()),
-		Left:      int(p.last.GetLeft()),
+func (p publishResult) verdict(ref string, wait bool) (code int, text, hint string) {
+	counts := siteTally{Count: states.Count{
+		Sites:     int(p.lastResponse.GetSites()),
+		Delivered: int(p.lastResponse.GetDelivered()),
+		Failed:    int(p.lastResponse.GetFailed()),
+		Left:      int(p.lastResponse.GetLeft()),
 	}}
 	if p.sites != nil {
-		t = tallyOf(*p.sites)
+		counts = tallyOf(*p.sites)
 	}
-	where := "To see the reason, run: fanoutctl where " + ref
-	some := fmt.Sprintf("published as revision %d and delivered to %d of %s; ", p.last.GetRevision(), t.Delivered, view.Plural(t.Sites, "site"))
+	whereHint := "To see the reason, run: fanoutctl where " + ref
+	summary := fmt.Sprintf("published as revision %d and delivered to %d of %s; ", p.lastResponse.GetRevision(), counts.Delivered, view.Plural(counts.Sites, "site"))
 	switch {
-	case p.goal != nil && p.last.GetCopies() >= p.last.GetCopiesWanted():
+	case p.goal != nil && p.lastResponse.GetCopies() >= p.lastResponse.GetCopiesWanted():
 		code, text = p.goalVerdict()
-		return code, text, where
-	case p.err == nil && wait && !t.Complete():
-		return exitPartial, some + t.rest(), where
+		return code, text, whereHint
+	case p.err == nil && wait && !counts.Complete():
+		return exitPartial, summary + counts.describeUndelivered(), whereHint
 	case p.err == nil:
 		return exitOK, "", ""
 	case !errors.Is(p.err, errTimeout):
@@ -405,32 +405,32 @@ func (p published) verdict(ref string, wait bool) (code int, text, hint string) 
 			hint = problem.Hint
 		}
 		text := p.err.Error()
-		if p.last.GetRevision() > 0 {
-			text = fmt.Sprintf("published as revision %d, but: %s", p.last.GetRevision(), text)
+		if p.lastResponse.GetRevision() > 0 {
+			text = fmt.Sprintf("published as revision %d, but: %s", p.lastResponse.GetRevision(), text)
 		}
 		return exitFailed, text, hint
-	case p.last.GetRevision() == 0:
+	case p.lastResponse.GetRevision() == 0:
 		return exitTimeout, "timed out before the image was published", "It may still be published; to check, run: fanoutctl where " + ref
 	case !wait || p.goal != nil:
 		return exitTimeout, fmt.Sprintf("published as revision %d, but timed out with %d of %s at headquarters (publish.copies)",
-			p.last.GetRevision(), p.last.GetCopies(), view.Plural(int(p.last.GetCopiesWanted()), "copy", "copies")), where
-	case t.onlyRetries():
-		return exitPartial, some + t.rest() + "; failed sites are retried", where
-	case t.Sites > 0 && t.Complete() && p.last.GetSitesWanted() == 0:
+			p.lastResponse.GetRevision(), p.lastResponse.GetCopies(), view.Plural(int(p.lastResponse.GetCopiesWanted()), "copy", "copies")), whereHint
+	case counts.hasOnlyRetriesLeft():
+		return exitPartial, summary + counts.describeUndelivered() + "; failed sites are retried", whereHint
+	case counts.Sites > 0 && counts.Complete() && p.lastResponse.GetSitesWanted() == 0:
 		return exitOK, "", "" // the last site was completed in the meantime
 	}
-	return exitTimeout, "timed out: " + some + "delivery to the others continues", where
+	return exitTimeout, "timed out: " + summary + "delivery to the others continues", whereHint
 }
 
-// inOrder emits results in order, each as soon as it and all earlier ones are ready.
-type inOrder struct {
+// orderedEmitter emits results in order, each as soon as it and all earlier ones are ready.
+type orderedEmitter struct {
 	emit  func(int) error
 	mu    sync.Mutex
 	ready []bool
 	next  int
 }
 
-func (o *inOrder) done(i int) error {
+func (o *orderedEmitter) markReady(i int) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.ready[i] = true

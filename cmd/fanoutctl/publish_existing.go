@@ -20,22 +20,22 @@ import (
 
 // existingFlags are the flags to publish images from before fanout was installed.
 type existingFlags struct {
-	existing, dryRun bool
+	enabled, dryRun bool
 }
 
 func (f *existingFlags) add(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&f.existing, "existing", false, "publish images from before fanout was installed; arguments are repository patterns")
+	cmd.Flags().BoolVar(&f.enabled, "existing", false, "publish images from before fanout was installed; arguments are repository patterns")
 	cmd.Flags().BoolVar(&f.dryRun, "dry-run", false, "with --existing: list the images without publishing them")
 }
 
-// args checks repository patterns with --existing, and otherwise refs.
-func (f *existingFlags) args(refs cobra.PositionalArgs) cobra.PositionalArgs {
+// wrapArgsCheck checks repository patterns with --existing, and otherwise refs.
+func (f *existingFlags) wrapArgsCheck(checkRefs cobra.PositionalArgs) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, given []string) error {
-		if !f.existing {
+		if !f.enabled {
 			if f.dryRun {
 				return errors.New("--dry-run requires --existing")
 			}
-			return refs(cmd, given)
+			return checkRefs(cmd, given)
 		}
 		for _, p := range given {
 			if err := pattern.Repositories.Check(p); err != nil {
@@ -59,7 +59,7 @@ func (a *app) publishExisting(ctx context.Context, patterns []string, dryRun boo
 	case len(refs) == 0:
 		fmt.Fprintln(a.stderr, "All images from before fanout was installed are published.")
 	default:
-		slices.SortStableFunc(refs, lowestVersionFirst) // sites put the tags as they come
+		slices.SortStableFunc(refs, compareRefsByVersion) // sites put the tags as they come
 		err = a.publish(ctx, refs, options)
 	}
 	if err == nil && message != "" {
@@ -72,7 +72,7 @@ func (a *app) publishExisting(ctx context.Context, patterns []string, dryRun boo
 	return err
 }
 
-func lowestVersionFirst(a, b string) int {
+func compareRefsByVersion(a, b string) int {
 	repoA, tagA, _ := strings.Cut(a, ":")
 	repoB, tagB, _ := strings.Cut(b, ":")
 	return cmp.Or(strings.Compare(repoA, repoB), tagorder.Compare(tagA, tagB))

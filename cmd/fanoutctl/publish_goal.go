@@ -84,8 +84,8 @@ func checkGoal(ctx context.Context, c *client.Client, goal *adminv1.WaitGoal) er
 	})
 }
 
-// waitOf returns the result of a goal as it is printed.
-func waitOf(r *waitgoal.Result) *view.PublishWait {
+// publishWaitOf returns the result of a goal as it is printed.
+func publishWaitOf(result *waitgoal.Result) *view.PublishWait {
 	names := func(sites []*adminv1.SiteRef) []string {
 		all := []string{}
 		for _, s := range sites {
@@ -94,13 +94,13 @@ func waitOf(r *waitgoal.Result) *view.PublishWait {
 		return all
 	}
 	return &view.PublishWait{
-		Met:         r.Met(),
-		Ready:       r.Delivered,
-		Wanted:      r.Wanted,
-		Missing:     names(r.Missing),
-		Offline:     names(r.Offline),
-		OtherGroups: names(r.Outside),
-		Outages:     outagesOf(r.Offline),
+		Met:         result.Met(),
+		Ready:       result.Delivered,
+		Wanted:      result.Wanted,
+		Missing:     names(result.Missing),
+		Offline:     names(result.Offline),
+		OtherGroups: names(result.Outside),
+		Outages:     outagesOf(result.Offline),
 	}
 }
 
@@ -116,9 +116,9 @@ func outagesOf(sites []*adminv1.SiteRef) map[string]string {
 }
 
 // goalVerdict returns the exit code of a wait for a goal that has ended or timed out, and the text of its error.
-func (p published) goalVerdict() (code int, text string) {
+func (p publishResult) goalVerdict() (code int, text string) {
 	r, missing := p.goal, tallyOf(view.SitesOf(p.goal.Missing))
-	text = fmt.Sprintf("published as revision %d, but ", p.last.GetRevision())
+	text = fmt.Sprintf("published as revision %d, but ", p.lastResponse.GetRevision())
 	switch {
 	case r.Met():
 		return exitOK, ""
@@ -127,10 +127,10 @@ func (p published) goalVerdict() (code int, text string) {
 	}
 	text += fmt.Sprintf("it is ready at %s instead of %d; ", view.Plural(r.Delivered, "site"), r.Wanted)
 	switch {
-	case errors.Is(p.err, errTimeout) && !r.Ended() && !missing.onlyRetries():
+	case errors.Is(p.err, errTimeout) && !r.Ended() && !missing.hasOnlyRetriesLeft():
 		return exitTimeout, "timed out: " + text + "delivery to the others continues"
 	case missing.Failed+missing.Left > 0:
-		return exitPartial, text + missing.rest()
+		return exitPartial, text + missing.describeUndelivered()
 	}
 	return exitPartial, text + "the others are offline or don't subscribe to the image"
 }

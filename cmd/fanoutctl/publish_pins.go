@@ -34,17 +34,17 @@ const (
 
 // pinFlags are the flags to pin digests.
 type pinFlags struct {
-	file string
-	time validityValue
+	file   string
+	period validityValue
 }
 
 func (f *pinFlags) add(cmd *cobra.Command) {
 	cmd.Flags().StringVarP(&f.file, "file", "f", "", "file with image IDs to pin, as kubectl prints them, or - for stdin")
-	cmd.Flags().Var(&f.time, "for", "pin the digests for at least this time, such as 30d (default: without an end)")
+	cmd.Flags().Var(&f.period, "for", "pin the digests for at least this time, such as 30d (default: without an end)")
 }
 
-// args checks the arguments beside these flags, and leaves the rest to others.
-func (f *pinFlags) args(others cobra.PositionalArgs) cobra.PositionalArgs {
+// wrapArgsCheck checks the arguments beside these flags, and leaves the rest to others.
+func (f *pinFlags) wrapArgsCheck(next cobra.PositionalArgs) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, given []string) error {
 		set := cmd.Flags().Changed
 		switch {
@@ -52,28 +52,28 @@ func (f *pinFlags) args(others cobra.PositionalArgs) cobra.PositionalArgs {
 			return errors.New("--file can't be combined with a REF, --existing, --dry-run or --wait")
 		case f.file != "":
 			return nil
-		case f.time > 0 && (set("existing") || slices.ContainsFunc(given, func(ref string) bool { return pasted.Parse(ref).Digest == "" })):
+		case f.period > 0 && (set("existing") || slices.ContainsFunc(given, func(ref string) bool { return pasted.Parse(ref).Digest == "" })):
 			return errors.New("--for is only for digests; write REPOSITORY@DIGEST, or use --file")
 		}
-		return others(cmd, given)
+		return next(cmd, given)
 	}
 }
 
 // duration returns the time of the pins, or nil if they don't end.
 func (f *pinFlags) duration() *durationpb.Duration {
-	if f.time == 0 {
+	if f.period == 0 {
 		return nil
 	}
-	return durationpb.New(time.Duration(f.time))
+	return durationpb.New(time.Duration(f.period))
 }
 
-// imageIDs returns the different image IDs in a text, without the prefixes of container runtimes.
-func imageIDs(text []byte) (ids []string) {
+// parseImageIDs returns the different image IDs in a text, without the prefixes of container runtimes.
+func parseImageIDs(text []byte) (ids []string) {
 	seen := map[string]bool{"": true, "<none>": true}
-	separates := func(r rune) bool { return unicode.IsSpace(r) || strings.ContainsRune("\"',;\uFEFF\u200B", r) }
+	isSeparator := func(r rune) bool { return unicode.IsSpace(r) || strings.ContainsRune("\"',;\uFEFF\u200B", r) }
 	for line := range bytes.Lines(text) {
 		line, _, _ = bytes.Cut(line, []byte("#"))
-		for field := range bytes.FieldsFuncSeq(line, separates) {
+		for field := range bytes.FieldsFuncSeq(line, isSeparator) {
 			id := strings.ToValidUTF8(string(field[:min(len(field), maxIDLength)]), "")
 			if _, rest, ok := strings.Cut(id, "://"); ok {
 				id = rest
@@ -103,7 +103,7 @@ func (a *app) readImageIDs(name string) ([]string, error) {
 	if invalid != nil {
 		return nil, fmt.Errorf("%s: line %d %s", name, invalid.Line, invalid.Text)
 	}
-	ids := imageIDs(text)
+	ids := parseImageIDs(text)
 	if len(ids) == 0 { // the command before it may have failed, and pins would end unnoticed
 		return nil, &advice.Problem{What: name + " has no image IDs", Hint: "To list them, run: kubectl get pods -A -o jsonpath='{..imageID}'"}
 	}
@@ -111,15 +111,15 @@ func (a *app) readImageIDs(name string) ([]string, error) {
 }
 
 // pinFile pins the images that a file lists.
-func (a *app) pinFile(ctx context.Context, f *pinFlags) error {
-	ids, err := a.readImageIDs(f.file)
+func (a *app) pinFile(ctx context.Context, flags *pinFlags) error {
+	ids, err := a.readImageIDs(flags.file)
 	if err != nil {
 		return err
 	}
 	counts := map[string]int{}
 	err = a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
-		for part := range slices.Chunk(ids, idsPerCall) {
-			req := &adminv1.PublishRequest{ImageIds: part, PinFor: f.duration()}
+		for batch := range slices.Chunk(ids, idsPerCall) {
+			req := &adminv1.PublishRequest{ImageIds: batch, PinFor: flags.duration()}
 			reported := textSet{} // a member that takes over reports all images again
 			err := client.Each(ctx, 0, c.Publish, req, func(r *adminv1.PublishResponse) error {
 				if !reported.add(r.GetImageId() + " " + r.GetRef()) {

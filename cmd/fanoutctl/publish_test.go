@@ -65,7 +65,7 @@ func TestPublish_LineForEach(t *testing.T) {
 // TestPublish_AllBeforeWaiting: all refs are published before the command waits for any delivery, even if
 // there are more refs than can be watched at a time.
 func TestPublish_AllBeforeWaiting(t *testing.T) {
-	const refs = followAtOnce + 2*publishAtOnce
+	const refs = maxWatchedRefs + 2*maxConcurrentPublishes
 	var (
 		mu   sync.Mutex
 		seen = map[string]bool{}

@@ -20,14 +20,14 @@ import (
 )
 
 const (
-	// minSecret is the length that Harbor requires of a secret, and maxSecret is the most that bcrypt reads.
-	minSecret, maxSecret = 8, 72
+	// minSecretLength is the length that Harbor requires of a secret, and maxSecretLength is the most that bcrypt reads.
+	minSecretLength, maxSecretLength = 8, 72
 
 	secretFileHelp = "file with the secret, or - for stdin (default: a new one, which is printed once)"
 )
 
 func (a *app) pullAccountCommand() *cobra.Command {
-	return parent(&cobra.Command{
+	return parentCommand(&cobra.Command{
 		Use:   "pull-account",
 		Short: "Manage the accounts with which nodes pull private images",
 		Long: `Manage accounts that may only pull. An account works at the embedded registries of its groups, also while their
@@ -47,10 +47,10 @@ type pullAccountChange struct {
 	secretFile string
 }
 
-// changesPullAccount makes a command send a change for the account that is its argument.
-func (a *app) changesPullAccount(cmd *cobra.Command, verb string) *pullAccountChange {
+// setUpPullAccountChange makes a command send a change for the account that is its argument.
+func (a *app) setUpPullAccountChange(cmd *cobra.Command, verb string) *pullAccountChange {
 	change := &pullAccountChange{req: &adminv1.ChangePullAccountRequest{Verb: verb}}
-	cmd.Args = args(1, 1, "the NAME of an account")
+	cmd.Args = argsBetween(1, 1, "the NAME of an account")
 	cmd.ValidArgsFunction = cobra.NoFileCompletions
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		change.req.Name = args[0]
@@ -59,7 +59,7 @@ func (a *app) changesPullAccount(cmd *cobra.Command, verb string) *pullAccountCh
 	return change
 }
 
-func (a *app) scopeFlags(cmd *cobra.Command, req *adminv1.ChangePullAccountRequest) {
+func (a *app) addScopeFlags(cmd *cobra.Command, req *adminv1.ChangePullAccountRequest) {
 	f := cmd.Flags()
 	f.StringArrayVar(&req.Repositories, "repository", nil, "pattern of the repositories that it may pull; can be repeated")
 	f.StringArrayVar(&req.Groups, "group", nil, "path or pattern of the groups at which it is valid; can be repeated")
@@ -79,8 +79,8 @@ Harbor. Put the name in single quotes, because it has a dollar sign.`,
   fanoutctl pull-account create guangdong --repository 'payroll/**' --group 'hq/guangdong/**' > secret`,
 		PreRun: func(cmd *cobra.Command, _ []string) { requireFlags(cmd, "repository", "group") },
 	}
-	change := a.changesPullAccount(cmd, pull.Create)
-	a.scopeFlags(cmd, change.req)
+	change := a.setUpPullAccountChange(cmd, pull.Create)
+	a.addScopeFlags(cmd, change.req)
 	cmd.Flags().StringVar(&change.secretFile, "secret-file", "", secretFileHelp)
 	return cmd
 }
@@ -92,7 +92,7 @@ func (a *app) pullAccountUpdateCommand() *cobra.Command {
 		Long:    "Replace all repositories of an account, or all its groups, or both. Its secrets stay.",
 		Example: "  fanoutctl pull-account update guangdong --repository 'payroll/**' --repository 'shop/**'",
 	}
-	a.scopeFlags(cmd, a.changesPullAccount(cmd, pull.Update).req)
+	a.addScopeFlags(cmd, a.setUpPullAccountChange(cmd, pull.Update).req)
 	return cmd
 }
 
@@ -108,7 +108,7 @@ If the second secret is lost or has leaked, withdraw it with --abort. The older 
 		Example: `  fanoutctl pull-account rotate 'robot$clusters' --secret-file new-secret
   fanoutctl pull-account rotate 'robot$clusters' --finish`,
 	}
-	change := a.changesPullAccount(cmd, pull.Rotate)
+	change := a.setUpPullAccountChange(cmd, pull.Rotate)
 	cmd.PreRun = func(*cobra.Command, []string) {
 		if finish {
 			change.req.Verb = pull.Finish
@@ -132,7 +132,7 @@ func (a *app) pullAccountRevokeCommand() *cobra.Command {
 You can create an account of the same name again.`,
 		Example: "  fanoutctl pull-account revoke guangdong",
 	}
-	a.changesPullAccount(cmd, pull.Revoke)
+	a.setUpPullAccountChange(cmd, pull.Revoke)
 	return cmd
 }
 
@@ -159,10 +159,10 @@ named while a robot there is missing, or differs from its account.`,
 
 func (a *app) changePullAccount(ctx context.Context, change *pullAccountChange) error {
 	req := change.req
-	made := ""
-	lostDollar := req.Name == "robot" || strings.HasPrefix(req.Name, "robot+")
+	generatedSecret := ""
+	isCutAtDollar := req.Name == "robot" || strings.HasPrefix(req.Name, "robot+")
 	switch {
-	case req.Verb == pull.Create && lostDollar:
+	case req.Verb == pull.Create && isCutAtDollar:
 		return wrongUsage(fmt.Sprintf("the name is %q, so the shell has probably removed a part of it", req.Name),
 			"Put the name in single quotes, as in 'robot$clusters'.")
 	case req.Verb == pull.Update && len(req.Groups)+len(req.Repositories) == 0:
@@ -174,7 +174,7 @@ func (a *app) changePullAccount(ctx context.Context, change *pullAccountChange) 
 			return err
 		}
 		if change.secretFile == "" {
-			made = secret
+			generatedSecret = secret
 		}
 		if req.Hash, err = bcrypt.GenerateFromPassword([]byte(secret), bcrypt.DefaultCost); err != nil {
 			return err
@@ -186,8 +186,8 @@ func (a *app) changePullAccount(ctx context.Context, change *pullAccountChange) 
 			return err
 		}
 		a.printWarnings(r.GetWarnings())
-		doc := view.ChangedPullAccountOf(req.Name, r, made)
-		if made != "" {
+		doc := view.ChangedPullAccountOf(req.Name, r, generatedSecret)
+		if generatedSecret != "" {
 			fmt.Fprintln(a.stderr, doc.Summary(), "Store the new secret now, since it is not shown again.")
 		}
 		return a.print(doc)
@@ -209,11 +209,11 @@ func (a *app) pullSecret(file string) (string, error) {
 			What: file + " has more than a secret",
 			Hint: "Write only the secret into it. In a file that Harbor has exported, that is the value of \"secret\".",
 		}
-	case len(secret) < minSecret || len(secret) > maxSecret:
+	case len(secret) < minSecretLength || len(secret) > maxSecretLength:
 		return "", &advice.Problem{
 			What: fmt.Sprintf("the secret in %s has %d bytes", file, len(secret)),
 			Hint: fmt.Sprintf("It needs %d to %d. To get a new secret, run 'fanoutctl pull-account create' or 'rotate' "+
-				"without --secret-file.", minSecret, maxSecret),
+				"without --secret-file.", minSecretLength, maxSecretLength),
 		}
 	default:
 		return secret, nil

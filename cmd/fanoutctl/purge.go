@@ -27,7 +27,7 @@ func (a *app) purge(ctx context.Context, ref string, wait, ask bool) error {
 				return err
 			}
 		}
-		r, err := client.Call(a.traced(ctx), c.Purge, &adminv1.PurgeRequest{Ref: ref})
+		r, err := client.Call(a.withTrace(ctx), c.Purge, &adminv1.PurgeRequest{Ref: ref})
 		if err != nil {
 			return err
 		}
@@ -62,39 +62,39 @@ func (a *app) awaitPurge(ctx context.Context, c *client.Client, ref string, doc 
 	if repository, _, ok := strings.Cut(doc.Ref, ":"); ok && len(doc.Purged) == 1 && !strings.Contains(doc.Ref, "@") {
 		ref = catalog.PinRef(repository, doc.Purged[0]).String() // a push to the tag does not replace this one
 	}
-	p := a.newProgress([]string{doc.Ref}, true)
-	defer p.close()
-	came := false
-	over := errors.New("over")
-	err := a.persist(ctx, c, &came, func(text string) { p.note(0, text) }, func(ctx context.Context) error {
-		return client.Each(ctx, 0, c.Where, &adminv1.WhereRequest{Ref: ref, Watch: true}, func(w *adminv1.WhereResponse) error {
-			came = true
-			if w.GetNoRoot() != "" || w.GetRevision() < doc.Revision {
+	progress := a.newProgress([]string{doc.Ref}, true)
+	defer progress.close()
+	responded := false
+	errDone := errors.New("over")
+	err := a.retryOnDisconnect(ctx, c, &responded, func(text string) { progress.note(0, text) }, func(ctx context.Context) error {
+		return client.Each(ctx, 0, c.Where, &adminv1.WhereRequest{Ref: ref, Watch: true}, func(resp *adminv1.WhereResponse) error {
+			responded = true
+			if resp.GetNoRoot() != "" || resp.GetRevision() < doc.Revision {
 				return nil
 			}
-			if len(w.GetPurged()) == 0 {
-				return fmt.Errorf("it was published again in the meantime, as revision %d", w.GetRevision())
+			if len(resp.GetPurged()) == 0 {
+				return fmt.Errorf("it was published again in the meantime, as revision %d", resp.GetRevision())
 			}
-			sites := view.SitesOf(w.GetSites())
-			asOf := w.GetAsOf().AsTime().Truncate(time.Second)
+			sites := view.SitesOf(resp.GetSites())
+			asOf := resp.GetAsOf().AsTime().Truncate(time.Second)
 			doc.Sites = &sites
 			doc.AsOf = &asOf
 			t := tallyOf(sites)
-			p.show(0, share(t.Delivered, t.Sites), view.PurgeSummary(sites), 0)
+			progress.show(0, completedShare(t.Delivered, t.Sites), view.PurgeSummary(sites), 0)
 			if slices.ContainsFunc(sites, func(s view.Site) bool {
 				return states.Ref(s.State) != states.Unsubscribed && (s.Purge == "" || s.Purge == view.PurgeWaits)
 			}) {
 				return nil
 			}
-			return over
+			return errDone
 		})
 	})
-	if errors.Is(err, over) {
+	if errors.Is(err, errDone) {
 		return nil
 	} else if err == nil {
 		err = errors.New("the agent closed the connection")
 	}
-	return explain(ctx, c, err)
+	return explainError(ctx, c, err)
 }
 
 // purgeVerdict returns the error for the result of a purge, with the exit code. err is that of the wait.
@@ -113,9 +113,9 @@ func purgeVerdict(doc view.Unpublish, err error) error {
 		return fail(exitTimeout, "not all sites had carried it out at the timeout; they continue")
 	case err != nil:
 		return fail(exitFailed, "the wait ended: "+err.Error())
-	case len(doc.SharedWith) > 0 && (doc.Sites == nil || missing(*doc.Sites) > 0):
+	case len(doc.SharedWith) > 0 && (doc.Sites == nil || countMissingSites(*doc.Sites) > 0):
 		return fail(exitPartial, "a part of the image stays, since "+doc.SharedWith[0]+" has it, too")
-	case doc.Sites != nil && missing(*doc.Sites) > 0:
+	case doc.Sites != nil && countMissingSites(*doc.Sites) > 0:
 		return fail(exitPartial, "it is "+view.PurgeSummary(*doc.Sites))
 	}
 	return nil

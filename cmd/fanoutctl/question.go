@@ -14,8 +14,8 @@ import (
 	"github.com/fanout-io/fanout/internal/text/advice"
 )
 
-// maxAnswer is the maximum length of an answer, in bytes.
-const maxAnswer = 4096
+// maxAnswerLength is the maximum length of an answer, in bytes.
+const maxAnswerLength = 4096
 
 // readLine reads a line from the terminal, without its end. The error is io.EOF if there is none.
 func (a *app) readLine(ctx context.Context) (string, error) {
@@ -28,17 +28,17 @@ func (a *app) readLine(ctx context.Context) (string, error) {
 				return strings.TrimSpace(string(line)), nil
 			case err != nil:
 				return "", err
-			case n > 0 && len(line) < maxAnswer:
+			case n > 0 && len(line) < maxAnswerLength:
 				line = append(line, b[0])
 			}
 		}
 	})
 }
 
-// question asks the user on the terminal until the answer is valid. Enter alone means the default.
-func (a *app) question(ctx context.Context, text, otherwise string, valid func(string) error) (string, error) {
-	if otherwise != "" {
-		text += " [" + otherwise + "]"
+// askQuestion asks the user on the terminal until the answer is valid. Enter alone means the default.
+func (a *app) askQuestion(ctx context.Context, text, defaultAnswer string, validate func(string) error) (string, error) {
+	if defaultAnswer != "" {
+		text += " [" + defaultAnswer + "]"
 	}
 	for {
 		fmt.Fprint(a.stderr, screen.Clean(text)+": ")
@@ -50,16 +50,16 @@ func (a *app) question(ctx context.Context, text, otherwise string, valid func(s
 		if err != nil {
 			return "", err
 		}
-		line = cmp.Or(line, otherwise)
-		if err = valid(line); err == nil {
+		line = cmp.Or(line, defaultAnswer)
+		if err = validate(line); err == nil {
 			return line, nil
 		}
 		fmt.Fprintln(a.stderr, screen.Clean(err.Error()))
 	}
 }
 
-// questionSecret asks for a password, which the terminal does not show. It is empty if the user gives none.
-func (a *app) questionSecret(ctx context.Context, text string) (string, error) {
+// askSecret asks for a password, which the terminal does not show. It is empty if the user gives none.
+func (a *app) askSecret(ctx context.Context, text string) (string, error) {
 	fmt.Fprint(a.stderr, screen.Clean(text)+": ")
 	f, ok := a.stdin.(*os.File)
 	if !ok {

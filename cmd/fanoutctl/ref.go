@@ -17,22 +17,22 @@ import (
 
 // parseRef parses a ref as people paste it. The default tag is "latest". An error is a usage error.
 func parseRef(text string) (string, error) {
-	ref, tagged, err := untaggedRef(text)
+	ref, tagged, err := parseRefWithoutDefault(text)
 	if err != nil || tagged {
 		return ref, err
 	}
 	return ref + ":latest", nil
 }
 
-// untaggedRef is parseRef without a default tag. What only the agent can tell stays: whether the first part of a name
+// parseRefWithoutDefault is parseRef without a default tag. What only the agent can tell stays: whether the first part of a name
 // is a host, which tag has a digest, and which project a page of Harbor is about.
-func untaggedRef(text string) (ref string, tagged bool, err error) {
-	p := pasted.Parse(text)
-	tagged = p.Tag != "" || p.Digest != ""
-	if p.Digest != "" && !registry.ValidDigest(p.Digest) {
-		err = fmt.Errorf("%q: %q is not a digest (sha256: and 64 hexadecimal digits)", text, p.Digest)
-	} else if whole := p.Whole(); whole != "" || p.Digest == "" {
-		_, _, err = registry.ParseRef(pasted.Join(whole, p.Tag, ""))
+func parseRefWithoutDefault(text string) (ref string, tagged bool, err error) {
+	name := pasted.Parse(text)
+	tagged = name.Tag != "" || name.Digest != ""
+	if name.Digest != "" && !registry.ValidDigest(name.Digest) {
+		err = fmt.Errorf("%q: %q is not a digest (sha256: and 64 hexadecimal digits)", text, name.Digest)
+	} else if whole := name.Whole(); whole != "" || name.Digest == "" {
+		_, _, err = registry.ParseRef(pasted.Join(whole, name.Tag, ""))
 	}
 	if err != nil {
 		return "", false, &advice.Problem{
@@ -42,7 +42,7 @@ func untaggedRef(text string) (ref string, tagged bool, err error) {
 			Err:   err,
 		}
 	}
-	return p.String(), tagged || p.Page, nil
+	return name.String(), tagged || name.Page, nil
 }
 
 // hasTagAndDigest reports whether a ref has the form REPOSITORY:TAG@DIGEST.
@@ -51,43 +51,43 @@ func hasTagAndDigest(ref string) bool {
 	return p.Tag != "" && p.Digest != ""
 }
 
-// where shows a ref at every site. Without a tag, it shows the tags of the repository.
-func (a *app) where(ctx context.Context, c *client.Client, req *adminv1.WhereRequest, tagged bool, show func(texter) error) error {
+// displayWhere shows a ref at every site. Without a tag, it shows the tags of the repository.
+func (a *app) displayWhere(ctx context.Context, c *client.Client, req *adminv1.WhereRequest, tagged bool, show func(document) error) error {
 	ref := req.GetRef()
 	watch := req.GetWatch()
 	if tagged {
-		findPushes(ctx, c, ref) // it may have only a digest
+		discoverPushes(ctx, c, ref) // it may have only a digest
 	} else if req.GetGroup() == "" { // otherwise the agent chooses a tag, because the list of tags counts all sites
 		tags := tagsOf(ctx, c, ref)
-		latest := slices.ContainsFunc(tags, func(x view.Image) bool { return x.Ref == ref+":latest" })
+		hasLatest := slices.ContainsFunc(tags, func(x view.Image) bool { return x.Ref == ref+":latest" })
 		switch {
-		case len(tags) > 1 && !watch && (a.flags.output == "table" || !latest):
+		case len(tags) > 1 && !watch && (a.flags.output == "table" || !hasLatest):
 			return show(view.Where{SchemaVersion: view.SchemaVersion, Ref: ref, Sites: []view.Site{}, Tags: tags})
-		case len(tags) > 0 && !latest:
+		case len(tags) > 0 && !hasLatest:
 			req.Ref = tags[0].Ref
 		default:
 			req.Ref = ref + ":latest"
 		}
 		if len(tags) > 1 && !watch {
-			inner := show
-			show = func(doc texter) error {
+			showWithoutTags := show
+			show = func(doc document) error {
 				w, _ := doc.(view.Where)
 				w.Tags = tags
-				return inner(w)
+				return showWithoutTags(w)
 			}
 		}
 	}
-	return client.Each(ctx, limit(watch), c.Where, req, func(r *adminv1.WhereResponse) error {
+	return client.Each(ctx, silenceLimit(watch), c.Where, req, func(r *adminv1.WhereResponse) error {
 		if err := show(view.WhereOf(r)); err != nil {
 			return err
 		}
-		return partly(watch, r.GetNoRoot())
+		return partialAnswerError(watch, r.GetNoRoot())
 	})
 }
 
-// findPushes lets headquarters look for new pushes to the repository of a name with a digest or without a tag: the
+// discoverPushes lets headquarters look for new pushes to the repository of a name with a digest or without a tag: the
 // agent can't tell before which tag is meant, or whether it has the digest.
-func findPushes(ctx context.Context, c *client.Client, ref string) {
+func discoverPushes(ctx context.Context, c *client.Client, ref string) {
 	if p := pasted.Parse(ref); (p.Tag == "" || p.Digest != "") && !p.Page && p.Whole() != "" {
 		tagsOf(ctx, c, p.Whole())
 	}

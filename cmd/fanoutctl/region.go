@@ -24,15 +24,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// inRegion calls ask. If no group is named and the user may view only one region, it names that and calls ask again.
-func inRegion(ctx context.Context, c *client.Client, group *string, ask func() error) error {
-	err := ask()
+// retryInRegion calls ask. If no group is named and the user may view only one region, it names that and calls ask again.
+func retryInRegion(ctx context.Context, c *client.Client, group *string, call func() error) error {
+	err := call()
 	if *group != "" || status.Code(err) != codes.PermissionDenied {
 		return err
 	}
-	own, _ := fetchAccess(ctx, c) // such a user gets only their own bindings
+	access, _ := fetchAccess(ctx, c) // such a user gets only their own bindings
 	var regions []string
-	for _, b := range own.GetAccess().GetBindings() {
+	for _, b := range access.GetAccess().GetBindings() {
 		for _, pattern := range b.GetGroups() {
 			if path := strings.TrimSuffix(pattern, "/**"); !plan.IsPattern(path) {
 				regions = append(regions, path)
@@ -48,7 +48,7 @@ func inRegion(ctx context.Context, c *client.Client, group *string, ask func() e
 		return err
 	case 1:
 		*group = regions[0]
-		return ask()
+		return call()
 	}
 	return &advice.Problem{
 		What: "permission denied: you may view several regions, but not all groups",
@@ -60,44 +60,44 @@ func inRegion(ctx context.Context, c *client.Client, group *string, ask func() e
 // regionalRollouts is the answer to "rollout list" of an agent below headquarters, which knows no phases and waves.
 type regionalRollouts []*adminv1.RegionalRollout
 
-func listRegional(ctx context.Context, c *client.Client) (regionalRollouts, error) {
+func listRegionalRollouts(ctx context.Context, c *client.Client) (regionalRollouts, error) {
 	r, err := client.One(ctx, c.Rollouts, &adminv1.RolloutsRequest{Regional: true})
 	return r.GetRegional(), err
 }
 
 // Text returns a row for each rollout.
 func (d regionalRollouts) Text(view.Style) string {
-	const more = "An agent of headquarters also shows phases, waves and earlier rollouts.\n"
+	const footer = "An agent of headquarters also shows phases, waves and earlier rollouts.\n"
 	if len(d) == 0 {
-		return "No recent rollout concerns this region. " + more
+		return "No recent rollout concerns this region. " + footer
 	}
-	var b strings.Builder
-	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "ID\tREFS\tVERSION\tGROUPS")
-	for _, r := range d {
+	var text strings.Builder
+	table := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(table, "ID\tREFS\tVERSION\tGROUPS")
+	for _, rollout := range d {
 		counts := map[string]int{}
-		for _, state := range r.Groups {
+		for _, state := range rollout.Groups {
 			counts[state]++
 		}
 		var refs, groups []string
 		version := ""
-		for _, ref := range r.GetRefs() {
+		for _, ref := range rollout.GetRefs() {
 			refs = append(refs, ref.GetRef())
 			version = cmp.Or(version, ref.GetVersion())
 		}
 		for _, state := range slices.Sorted(maps.Keys(counts)) {
 			groups = append(groups, fmt.Sprintf("%d %s", counts[state], view.Clean(state)))
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n",
-			view.Clean(r.GetId()), view.Clean(phrase.List(refs, 1)), view.Clean(version), strings.Join(groups, ", "))
+		fmt.Fprintf(table, "%s\t%s\t%s\t%s\n",
+			view.Clean(rollout.GetId()), view.Clean(phrase.List(refs, 1)), view.Clean(version), strings.Join(groups, ", "))
 	}
-	_ = w.Flush() // a Builder never fails
-	return b.String() + "\n" + more
+	_ = table.Flush() // a Builder never fails
+	return text.String() + "\n" + footer
 }
 
-// rolloutsIn returns the rollouts that concern the groups of a region. It returns nil if the agent can't tell: it is below
+// rolloutsInRegion returns the rollouts that concern the groups of a region. It returns nil if the agent can't tell: it is below
 // headquarters, or too old to answer a regional user.
-func rolloutsIn(ctx context.Context, c *client.Client, region string) (*adminv1.RolloutsResponse, error) {
+func rolloutsInRegion(ctx context.Context, c *client.Client, region string) (*adminv1.RolloutsResponse, error) {
 	all, err := listRollouts(ctx, c, false)
 	if code := status.Code(err); code == codes.FailedPrecondition || code == codes.PermissionDenied {
 		return nil, nil
@@ -109,12 +109,12 @@ func rolloutsIn(ctx context.Context, c *client.Client, region string) (*adminv1.
 	return all, err
 }
 
-// callInRegion is inRegion for a call with one answer. group is a field of the request.
+// callInRegion is retryInRegion for a call with one answer. group is a field of the request.
 func callInRegion[Request, Response any](
 	ctx context.Context, c *client.Client, method func(context.Context, *Request, ...grpc.CallOption) (*Response, error),
 	req *Request, group *string,
 ) (resp *Response, err error) {
-	err = inRegion(ctx, c, group, func() error {
+	err = retryInRegion(ctx, c, group, func() error {
 		resp, err = client.Call(ctx, method, req)
 		return err
 	})

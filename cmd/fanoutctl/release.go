@@ -21,7 +21,7 @@ import (
 )
 
 func (a *app) releaseCommand() *cobra.Command {
-	return parent(&cobra.Command{
+	return parentCommand(&cobra.Command{
 		Use:   "release",
 		Short: "Roll out a product from a release file",
 		Long: `A release file lists the images of one version of a product, and the plan by which they reach the
@@ -32,13 +32,13 @@ groups. Keep it in git, so that each release is reviewed. docs/rollouts.md descr
 	}, a.releaseApplyCommand(), a.releaseDiffCommand(), a.releaseStatusCommand(), a.schemaCommand("release", "a release file", schemas.Release))
 }
 
-// releaseFileFlag adds the flag for the release file.
-func releaseFileFlag(cmd *cobra.Command, file *string) {
+// addReleaseFileFlag adds the flag for the release file.
+func addReleaseFileFlag(cmd *cobra.Command, file *string) {
 	cmd.Flags().StringVarP(file, "file", "f", "", "file with the release, or - for stdin (required)")
 	requireFlags(cmd, "file")
 }
 
-const againHelp = "release the file again, although it was released before"
+const againFlagHelp = "release the file again, although it was released before"
 
 func (a *app) releaseApplyCommand() *cobra.Command {
 	p := &promotion{req: &adminv1.StartRolloutRequest{}}
@@ -72,18 +72,18 @@ rollout continues. With --skip-offline, offline sites are named, and are no reas
 			return a.promote(cmd.Context(), p)
 		},
 	}
-	releaseFileFlag(cmd, &file)
+	addReleaseFileFlag(cmd, &file)
 	f := cmd.Flags()
 	f.BoolVar(&p.req.DryRun, "dry-run", false, "show what would happen without starting the rollout")
 	f.BoolVar(&p.yes, "yes", false, "start the rollout without asking for confirmation")
 	f.BoolVar(&p.wait, "wait", false, "return when the rollout has ended")
 	f.BoolVar(&p.req.Supersede, "supersede", false, "replace the active rollout of this product, and those of the same refs")
-	f.BoolVar(&p.req.Again, "again", false, againHelp)
-	skipOfflineFlag(cmd, p)
+	f.BoolVar(&p.req.Again, "again", false, againFlagHelp)
+	addSkipOfflineFlag(cmd, p)
 	despiteRollbackFlag(cmd, p.req)
-	urgentFlag(cmd, &p.req.Urgent)
-	a.foldFlag(cmd, "list every ref, group and site in the preview")
-	a.othersFlag(cmd, p.req)
+	addUrgentFlag(cmd, &p.req.Urgent)
+	a.addFoldFlag(cmd, "list every ref, group and site in the preview")
+	a.addOthersFlag(cmd, p.req)
 	return cmd
 }
 
@@ -94,15 +94,15 @@ func (a *app) prepareRelease(req *adminv1.StartRolloutRequest, file string) erro
 		return err
 	}
 	name := inputName(file)
-	r, err := plan.ParseRelease(name, data, time.LoadLocation)
+	release, err := plan.ParseRelease(name, data, time.LoadLocation)
 	if err != nil {
 		return err
 	}
-	req.Refs = r.Refs
-	req.As = r.As
-	req.StoredPlan = r.StoredPlan
-	req.Release = &catalogv1.ReleaseFile{Name: r.Name, Version: r.Version, Sha256: r.Sum, Notes: r.Notes}
-	if r.Plan != nil {
+	req.Refs = release.Refs
+	req.As = release.As
+	req.StoredPlan = release.StoredPlan
+	req.Release = &catalogv1.ReleaseFile{Name: release.Name, Version: release.Version, Sha256: release.Sum, Notes: release.Notes}
+	if release.Plan != nil {
 		req.Plan = data
 		req.PlanName = name
 	}
@@ -110,32 +110,32 @@ func (a *app) prepareRelease(req *adminv1.StartRolloutRequest, file string) erro
 }
 
 // continueRunning shows the running rollout that has the images of a promotion, or waits for its end.
-func (a *app) continueRunning(ctx context.Context, c *client.Client, p *promotion, r *adminv1.StartRolloutResponse) error {
-	x := r.GetRollout()
-	id := screen.Clean(x.GetId())
-	if f := x.GetRelease(); f != nil {
-		name := screen.Clean(f.GetName() + " " + f.GetVersion())
-		fmt.Fprintf(a.stderr, "Release %s was applied before; its rollout %s %s.\n", name, id, underWay(x.GetPhase(), id))
+func (a *app) continueRunning(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
+	rollout := started.GetRollout()
+	id := screen.Clean(rollout.GetId())
+	if release := rollout.GetRelease(); release != nil {
+		name := screen.Clean(release.GetName() + " " + release.GetVersion())
+		fmt.Fprintf(a.stderr, "Release %s was applied before; its rollout %s %s.\n", name, id, describeActivePhase(rollout.GetPhase(), id))
 	} else {
-		fmt.Fprintf(a.stderr, "These images were promoted before; their rollout %s %s.\n", id, underWay(x.GetPhase(), id))
+		fmt.Fprintf(a.stderr, "These images were promoted before; their rollout %s %s.\n", id, describeActivePhase(rollout.GetPhase(), id))
 	}
 	if p.wait && !p.req.GetDryRun() {
-		a.printWarnings(r.GetWarnings())
-		return a.follow(ctx, c, x.GetId(), awaitSuccess)
+		a.printWarnings(started.GetWarnings())
+		return a.followRollout(ctx, c, rollout.GetId(), awaitSuccess)
 	}
 	now := time.Now()
-	return a.print(view.PromotionOf(r, false, &now))
+	return a.print(view.PromotionOf(started, false, &now))
 }
 
 // continueRelease shows the rollout that was started from the same release file, or with the same images.
 func (a *app) continueRelease(ctx context.Context, c *client.Client, p *promotion, r *adminv1.StartRolloutResponse) error {
-	x := r.GetRollout()
-	if !catalog.Ended(x) {
+	rollout := r.GetRollout()
+	if !catalog.Ended(rollout) {
 		return a.continueRunning(ctx, c, p, r)
 	}
 	if p.req.GetRelease() == nil { // an ordinary promotion
-		unserved, failure := askUnserved(ctx, c, x, r.GetVersions())
-		fmt.Fprintln(a.stderr, cmp.Or(unserved, "Nothing to do: rollout "+screen.Clean(x.GetId())+" has brought these images."))
+		unserved, failure := checkImagesServed(ctx, c, rollout, r.GetVersions())
+		fmt.Fprintln(a.stderr, cmp.Or(unserved, "Nothing to do: rollout "+screen.Clean(rollout.GetId())+" has brought these images."))
 		now := time.Now()
 		doc := view.PromotionOf(r, p.req.GetDryRun(), &now)
 		if err := a.print(doc); err != nil || p.req.GetDryRun() {
@@ -146,20 +146,20 @@ func (a *app) continueRelease(ctx context.Context, c *client.Client, p *promotio
 		}
 		return rolloutVerdict(doc.Rollout) // some groups may still be away
 	}
-	name := screen.Clean(x.GetRelease().GetName() + " " + x.GetRelease().GetVersion())
-	id := screen.Clean(x.GetId())
+	name := screen.Clean(rollout.GetRelease().GetName() + " " + rollout.GetRelease().GetVersion())
+	id := screen.Clean(rollout.GetId())
 	wait := p.wait && !p.req.GetDryRun()
 	var failure error
-	if x.GetPhase() == catalog.RolloutSucceeded {
+	if rollout.GetPhase() == catalog.RolloutSucceeded {
 		var text string
-		text, failure = askUnserved(ctx, c, x, nil)
+		text, failure = checkImagesServed(ctx, c, rollout, nil)
 		text = cmp.Or(text, fmt.Sprintf("Nothing to do: release %s has succeeded with rollout %s.", name, id))
-		if left := view.LeftOut(x); len(left) > 0 {
+		if left := view.LeftOut(rollout); len(left) > 0 {
 			text = fmt.Sprintf("Release %s has succeeded with rollout %s, which left out %s.%s", name, id, screen.Clean(strings.Join(left, ", ")),
-				releaseAgain)
+				releaseAgainHint)
 		}
-		if r, err := rollouts(ctx, c, x.GetId()); err == nil {
-			text = cmp.Or(changedSince(r), text)
+		if r, err := getRollouts(ctx, c, rollout.GetId()); err == nil {
+			text = cmp.Or(describeReplacedImages(r), text)
 		}
 		fmt.Fprintln(a.stderr, text)
 	}
@@ -168,10 +168,10 @@ func (a *app) continueRelease(ctx context.Context, c *client.Client, p *promotio
 	if err := a.print(doc); err != nil {
 		return err
 	}
-	if x.GetPhase() != catalog.RolloutSucceeded {
+	if rollout.GetPhase() != catalog.RolloutSucceeded {
 		return &exitError{
 			code: exitFailed,
-			text: fmt.Sprintf("release %s was applied before, and its rollout %s is %s", name, id, x.GetPhase()),
+			text: fmt.Sprintf("release %s was applied before, and its rollout %s is %s", name, id, rollout.GetPhase()),
 			hint: "To release the same file again, add --again.",
 		}
 	}
@@ -181,22 +181,22 @@ func (a *app) continueRelease(ctx context.Context, c *client.Client, p *promotio
 	return nil
 }
 
-// changedSince says which images of a release that succeeded were replaced at some sites since, and how to release it
+// describeReplacedImages says which images of a release that succeeded were replaced at some sites since, and how to release it
 // again; "" if none was.
-func changedSince(r *adminv1.RolloutsResponse) string {
-	refs := view.ChangedSince(r)
+func describeReplacedImages(resp *adminv1.RolloutsResponse) string {
+	refs := view.ChangedSince(resp)
 	if len(refs) == 0 {
 		return ""
 	}
-	x := r.GetRollouts()[0]
-	return screen.Clean(fmt.Sprintf("Release %s %s succeeded with rollout %s, but other images replaced %s since.", x.GetRelease().GetName(),
-		x.GetRelease().GetVersion(), x.GetId(), strings.Join(refs, ", "))) + releaseAgain
+	rollout := resp.GetRollouts()[0]
+	return screen.Clean(fmt.Sprintf("Release %s %s succeeded with rollout %s, but other images replaced %s since.", rollout.GetRelease().GetName(),
+		rollout.GetRelease().GetVersion(), rollout.GetId(), strings.Join(refs, ", "))) + releaseAgainHint
 }
 
-const releaseAgain = "\nTo release the same file again, run: fanoutctl release apply -f FILE --again"
+const releaseAgainHint = "\nTo release the same file again, run: fanoutctl release apply -f FILE --again"
 
-// underWay continues a sentence about a rollout that has not ended, with the command if it waits for a person.
-func underWay(phase, id string) string {
+// describeActivePhase continues a sentence about a rollout that has not ended, with the command if it waits for a person.
+func describeActivePhase(phase, id string) string {
 	switch phase {
 	case catalog.RolloutPaused:
 		return "is paused; to see why, run: fanoutctl rollout show " + id + "; to continue it: fanoutctl rollout resume " + id
@@ -234,7 +234,7 @@ Exit codes: 0 no difference, 4 different.`,
 				}
 				doc := view.ReleaseDiffOf(req.GetRelease(), r)
 				if doc.Different && doc.Phase == catalog.RolloutSucceeded {
-					if full, err := rollouts(ctx, c, doc.Rollout); err == nil { // else it only doesn't say why
+					if full, err := getRollouts(ctx, c, doc.Rollout); err == nil { // else it only doesn't say why
 						doc.ChangedSince = view.ChangedSince(full)
 					}
 				}
@@ -245,7 +245,7 @@ Exit codes: 0 no difference, 4 different.`,
 			})
 		},
 	}
-	releaseFileFlag(cmd, &file)
+	addReleaseFileFlag(cmd, &file)
 	cmd.Flags().BoolVar(&req.Again, "again", false, "compare with a new release of the file, although it was released before")
 	return cmd
 }
@@ -273,62 +273,62 @@ offline, skipped or failed; 4 not applied, or not at its end yet.`,
 			})
 		},
 	}
-	releaseFileFlag(cmd, &file)
+	addReleaseFileFlag(cmd, &file)
 	return cmd
 }
 
-func (a *app) releaseStatus(ctx context.Context, c *client.Client, f *catalogv1.ReleaseFile) error {
+func (a *app) releaseStatus(ctx context.Context, c *client.Client, release *catalogv1.ReleaseFile) error {
 	var last, found *catalogv1.Rollout // the last one of this release, and that from this file
 	req := &adminv1.RolloutsRequest{Archived: true, Parts: true}
-	err := eachRollouts(ctx, c, req, func(r *adminv1.RolloutsResponse) error {
-		for _, x := range r.GetRollouts() { // newest first
-			if x.GetRelease().GetName() != f.GetName() {
+	err := streamRollouts(ctx, c, req, func(r *adminv1.RolloutsResponse) error {
+		for _, rollout := range r.GetRollouts() { // newest first
+			if rollout.GetRelease().GetName() != release.GetName() {
 				continue
 			}
 			if last == nil {
-				last = x
+				last = rollout
 			}
-			if x.GetRelease().GetSha256() == f.GetSha256() {
-				found = x
+			if rollout.GetRelease().GetSha256() == release.GetSha256() {
+				found = rollout
 				return errFound
 			}
 		}
 		return nil
 	})
 	if found != nil {
-		return a.showRelease(ctx, c, found.GetId(), last)
+		return a.printRelease(ctx, c, found.GetId(), last)
 	}
 	if err != nil {
 		return err
 	}
-	e := &exitError{
+	notApplied := &exitError{
 		code: exitNotEqual,
-		text: fmt.Sprintf("no rollout of release %s %s is known", f.GetName(), f.GetVersion()),
+		text: fmt.Sprintf("no rollout of release %s %s is known", release.GetName(), release.GetVersion()),
 		hint: "To see what it would change, run: fanoutctl release diff -f FILE",
 	}
 	if last != nil {
-		e.text += fmt.Sprintf("; the last one is %s, whose rollout %s is %s", last.GetRelease().GetVersion(), last.GetId(), last.GetPhase())
+		notApplied.text += fmt.Sprintf("; the last one is %s, whose rollout %s is %s", last.GetRelease().GetVersion(), last.GetId(), last.GetPhase())
 	}
-	return e
+	return notApplied
 }
 
 // errFound ends a search.
 var errFound = errors.New("found")
 
-// showRelease shows the rollout of a release. last is the last one of the same product.
-func (a *app) showRelease(ctx context.Context, c *client.Client, id string, last *catalogv1.Rollout) error {
-	r, err := rollouts(ctx, c, id)
+// printRelease shows the rollout of a release. last is the last one of the same product.
+func (a *app) printRelease(ctx context.Context, c *client.Client, id string, last *catalogv1.Rollout) error {
+	resp, err := getRollouts(ctx, c, id)
 	if err != nil {
 		return err
 	}
-	doc, err := oneRollout(r, id)
+	doc, err := rolloutDocument(resp, id)
 	if err != nil {
 		return err
 	}
 	if last.GetId() != id {
 		fmt.Fprintf(a.stderr, "A later release followed: %s, with rollout %s, which is %s.\n", screen.Clean(last.GetRelease().GetVersion()),
 			screen.Clean(last.GetId()), screen.Clean(last.GetPhase()))
-	} else if text := changedSince(r); text != "" {
+	} else if text := describeReplacedImages(resp); text != "" {
 		fmt.Fprintln(a.stderr, text)
 	}
 	if err := a.print(doc); err != nil {

@@ -10,8 +10,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// moreFormats is the annotation of a command with further values of --output.
-const moreFormats = "formats"
+// extraFormatsAnnotation is the annotation of a command with further values of --output.
+const extraFormatsAnnotation = "formats"
 
 func (a *app) rolloutReportCommand() *cobra.Command {
 	return &cobra.Command{
@@ -24,16 +24,16 @@ The report is in Markdown, or with -o html a page that needs no other files. Wit
 same document as that of "fanoutctl rollout show".`,
 		Example: `  fanoutctl rollout report 7f3a9c > report.md
   fanoutctl rollout report 7f3a9c -o html > report.html`,
-		Args:              args(1, 1, "the ID of a rollout"),
-		Annotations:       map[string]string{moreFormats: "md html"},
+		Args:              argsBetween(1, 1, "the ID of a rollout"),
+		Annotations:       map[string]string{extraFormatsAnnotation: "md html"},
 		ValidArgsFunction: a.completeRollouts(func(*catalogv1.Rollout) bool { return true }, false),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withRollout(cmd.Context(), args[0], func(ctx context.Context, c *client.Client, id string) error {
-				r, err := rollouts(ctx, c, id)
+				r, err := getRollouts(ctx, c, id)
 				if err != nil {
 					return err
 				}
-				doc, err := oneRollout(r, id)
+				doc, err := rolloutDocument(r, id)
 				if err != nil {
 					return err
 				}

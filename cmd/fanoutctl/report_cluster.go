@@ -37,7 +37,7 @@ type reportFlags struct {
 }
 
 func (a *app) reportCommand() *cobra.Command {
-	var r reportFlags
+	var flags reportFlags
 	cmd := &cobra.Command{
 		Use:   "report",
 		Short: "Tell a site which images run at a cluster",
@@ -57,40 +57,40 @@ It needs a token from "fanoutctl token create --reporter", the role operator, or
 		Args:              noArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if r.kubernetes || len(r.namespaces) > 0 || r.grace != 0 {
-				return a.reportKubernetes(cmd, &r)
+			if flags.kubernetes || len(flags.namespaces) > 0 || flags.grace != 0 {
+				return a.reportKubernetes(cmd, &flags)
 			}
-			return a.reportOnce(cmd.Context(), &r)
+			return a.reportOnce(cmd.Context(), &flags)
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&r.cluster, "cluster", "", "name of the cluster, unique in its group (default: the host name)")
-	f.StringVar(&r.tokenFile, "token-file", "", "file with the token of a reporter, instead of a certificate")
-	durationFlag(f, &r.ttl, "ttl", "how long the report counts, up to 1h")
+	f.StringVar(&flags.cluster, "cluster", "", "name of the cluster, unique in its group (default: the host name)")
+	f.StringVar(&flags.tokenFile, "token-file", "", "file with the token of a reporter, instead of a certificate")
+	durationFlag(f, &flags.ttl, "ttl", "how long the report counts, up to 1h")
 	f.Lookup("ttl").DefValue = "3m" // the agent applies it
-	f.StringArrayVar(&r.healthy, "healthy", nil, "image that runs well, as `NAME@DIGEST`; can be repeated")
-	f.StringArrayVar(&r.starting, "starting", nil, "image that is not ready yet, as `NAME@DIGEST`; can be repeated")
-	f.StringArrayVar(&r.failing, "failing", nil, "image that crashes or can't be pulled, as `NAME@DIGEST`; can be repeated")
-	f.StringVar(&r.reason, "reason", "", "why the images are starting or failing")
-	f.BoolVar(&r.empty, "empty", false, "report that nothing runs at the cluster now")
-	f.BoolVar(&r.retire, "retire", false, "report that the cluster is gone, so that no wave waits for it")
-	f.BoolVar(&r.kubernetes, "kubernetes", false, "keep reporting what runs in the Kubernetes cluster of this pod")
-	f.StringSliceVar(&r.namespaces, "namespace", nil, "with --kubernetes: namespace whose workloads count; can be repeated")
-	durationFlag(f, &r.grace, "grace", "with --kubernetes: how long failures may continue before an image fails")
+	f.StringArrayVar(&flags.healthy, "healthy", nil, "image that runs well, as `NAME@DIGEST`; can be repeated")
+	f.StringArrayVar(&flags.starting, "starting", nil, "image that is not ready yet, as `NAME@DIGEST`; can be repeated")
+	f.StringArrayVar(&flags.failing, "failing", nil, "image that crashes or can't be pulled, as `NAME@DIGEST`; can be repeated")
+	f.StringVar(&flags.reason, "reason", "", "why the images are starting or failing")
+	f.BoolVar(&flags.empty, "empty", false, "report that nothing runs at the cluster now")
+	f.BoolVar(&flags.retire, "retire", false, "report that the cluster is gone, so that no wave waits for it")
+	f.BoolVar(&flags.kubernetes, "kubernetes", false, "keep reporting what runs in the Kubernetes cluster of this pod")
+	f.StringSliceVar(&flags.namespaces, "namespace", nil, "with --kubernetes: namespace whose workloads count; can be repeated")
+	durationFlag(f, &flags.grace, "grace", "with --kubernetes: how long failures may continue before an image fails")
 	f.Lookup("grace").DefValue = "1m"
 	return cmd
 }
 
 // reportOnce sends the report that the flags describe.
-func (a *app) reportOnce(ctx context.Context, r *reportFlags) error {
-	req, err := r.request()
+func (a *app) reportOnce(ctx context.Context, flags *reportFlags) error {
+	req, err := flags.request()
 	if err != nil {
 		return err
 	}
-	if req.Images, err = r.images(); err != nil {
+	if req.Images, err = flags.images(); err != nil {
 		return err
 	}
-	resp, err := a.sendReport(ctx, r.tokenFile, req)
+	resp, err := a.sendReport(ctx, flags.tokenFile, req)
 	if err != nil {
 		return err
 	}
@@ -98,10 +98,10 @@ func (a *app) reportOnce(ctx context.Context, r *reportFlags) error {
 		SchemaVersion: view.SchemaVersion,
 		Group:         resp.GetGroup(),
 		Cluster:       req.Cluster,
-		Retired:       r.retire,
-		Healthy:       len(r.healthy),
-		Starting:      len(r.starting),
-		Failing:       len(r.failing),
+		Retired:       flags.retire,
+		Healthy:       len(flags.healthy),
+		Starting:      len(flags.starting),
+		Failing:       len(flags.failing),
 		Dropped:       resp.GetDropped(),
 	}
 	if len(doc.Dropped) > 0 && len(req.Images) > 0 {
@@ -137,33 +137,33 @@ func (r *reportFlags) images() (images []*adminv1.ReportedImage, _ error) {
 	}{{running.Healthy, "", r.healthy}, {running.Starting, r.reason, r.starting}, {running.Failing, r.reason, r.failing}} {
 		for _, ref := range flag.refs {
 			name, digest, _ := strings.Cut(ref, "@")
-			im := &adminv1.ReportedImage{
+			image := &adminv1.ReportedImage{
 				Name:   name,
 				Digest: digest,
 				State:  flag.state,
 				Reason: running.ShortText(flag.reason),
 			}
-			_, err := running.ReadImage(im)
+			_, err := running.ReadImage(image)
 			if err := cmp.Or(checkReportedName(name, digest), err); err != nil {
 				return nil, wrongUsage("--"+flag.state+": "+err.Error(), "Write NAME@DIGEST, and repeat the flag for each image.")
 			}
-			images = append(images, im)
+			images = append(images, image)
 		}
 	}
-	saysNone := r.empty || r.retire
+	nothingRuns := r.empty || r.retire
 	switch {
-	case len(images) == 0 && !saysNone:
+	case len(images) == 0 && !nothingRuns:
 		return nil, wrongUsage("the report names no image",
 			"Name all images with --healthy, --starting and --failing. If nothing runs here, use --empty or --retire.")
-	case len(images) > 0 && saysNone:
+	case len(images) > 0 && nothingRuns:
 		return nil, wrongUsage("--empty and --retire say that nothing runs, but the report names images", "Leave out one or the other.")
 	}
 	return images, nil
 }
 
 var (
-	imageID   = regexp.MustCompile(`^(sha\d+:.*|[0-9a-f]{12}|[0-9a-f]{64})$`)
-	imageName = regexp.MustCompile(`^([\w.:\[\]-]+/)?[a-z0-9][a-z0-9._/-]*(:\w[\w.-]*)?$`)
+	imageIDPattern   = regexp.MustCompile(`^(sha\d+:.*|[0-9a-f]{12}|[0-9a-f]{64})$`)
+	imageNamePattern = regexp.MustCompile(`^([\w.:\[\]-]+/)?[a-z0-9][a-z0-9._/-]*(:\w[\w.-]*)?$`)
 )
 
 // checkReportedName refuses a name by which the site would find no image, so that a failure would go unnoticed. A digest counts
@@ -174,9 +174,9 @@ func checkReportedName(name, digest string) error {
 		return fmt.Errorf("%.80q names more than one image", name)
 	case digest != "":
 		return nil
-	case imageID.MatchString(name):
+	case imageIDPattern.MatchString(name):
 		return fmt.Errorf("%.80q is a digest or an ID without a name", name)
-	case !imageName.MatchString(name):
+	case !imageNamePattern.MatchString(name):
 		return fmt.Errorf("%.80q is not a valid image name", name)
 	}
 	return nil
@@ -190,10 +190,10 @@ func (a *app) sendReport(ctx context.Context, tokenFile string, req *adminv1.Rep
 		return nil, err
 	}
 	defer c.Close()
-	ctx, cancel := a.bounded(ctx)
+	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
 	resp, err := client.Call(ctx, c.ReportCluster, req)
-	return resp, explain(ctx, c, err)
+	return resp, explainError(ctx, c, err)
 }
 
 func (a *app) connectReporter(tokenFile string) (*client.Client, error) {

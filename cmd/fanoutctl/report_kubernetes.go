@@ -17,27 +17,27 @@ import (
 )
 
 // reportKubernetes reports what runs in the pod's cluster until the command is stopped.
-func (a *app) reportKubernetes(cmd *cobra.Command, r *reportFlags) error {
-	if err := r.checkKubernetes(cmd); err != nil {
+func (a *app) reportKubernetes(cmd *cobra.Command, flags *reportFlags) error {
+	if err := flags.checkKubernetes(cmd); err != nil {
 		return err
 	}
-	req, err := r.request()
+	req, err := flags.request()
 	if err != nil {
 		return err
 	}
-	cluster, err := kubereport.InPod(r.namespaces, a.env)
+	cluster, err := kubereport.InPod(flags.namespaces, a.env)
 	if err != nil {
 		return err
 	}
 	send := func(ctx context.Context, report *adminv1.ReportClusterRequest) error {
 		report.Cluster = req.Cluster
-		_, err := a.sendReport(ctx, r.tokenFile, report)
+		_, err := a.sendReport(ctx, flags.tokenFile, report)
 		if p, ok := errors.AsType[*advice.Problem](err); ok && p.Hint != "" {
 			return fmt.Errorf("%w. %s", err, p.Hint)
 		}
 		return err
 	}
-	cluster.Report(cmd.Context(), cmp.Or(r.grace, kubereport.DefaultGrace), send, slog.New(slog.NewTextHandler(a.stderr, nil)))
+	cluster.Report(cmd.Context(), cmp.Or(flags.grace, kubereport.DefaultGrace), send, slog.New(slog.NewTextHandler(a.stderr, nil)))
 	return nil
 }
 

@@ -64,7 +64,7 @@ starts an empty catalog instead, without policies, roles and revocations. docs/b
 			case finish || fresh:
 				return noArgs(cmd, given)
 			}
-			return args(1, 1, "one FILE")(cmd, given)
+			return argsBetween(1, 1, "one FILE")(cmd, given)
 		},
 		ValidArgsFunction: completeFiles,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -83,23 +83,23 @@ starts an empty catalog instead, without policies, roles and revocations. docs/b
 	cmd.Flags().BoolVar(&finish, "finish", false, "take back what the tree knows beyond the backup, and let the groups follow")
 	cmd.Flags().BoolVar(&fresh, "fresh", false, "start an empty catalog at a headquarters that has lost its data")
 	finishing.add(cmd)
-	a.addFromStandby(cmd, &finishing)
+	a.addFromStandbyFlags(cmd, &finishing)
 	return cmd
 }
 
 func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noService bool) error {
-	archive, saved, err := a.readBackup(name)
+	archive, savedCatalog, err := a.readBackup(name)
 	if err != nil {
 		return err
 	}
-	file := archive.Config.Path
+	configFile := archive.Config.Path
 	changes, err := archive.StartAlone()
 	if err != nil {
-		return &advice.Problem{What: "reading " + file + " in the backup: " + err.Error(), Hint: useAnotherBackup, Err: err}
+		return &advice.Problem{What: "reading " + configFile + " in the backup: " + err.Error(), Hint: useAnotherBackupHint, Err: err}
 	}
-	own := pod.Find(a.env)
-	if own != nil {
-		if err := checkBackupOfPod(archive, own); err != nil {
+	ownPod := pod.Find(a.env)
+	if ownPod != nil {
+		if err := checkBackupOfPod(archive, ownPod); err != nil {
 			return err
 		}
 	}
@@ -109,14 +109,14 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 	}
 	doc := view.RestoredFiles{
 		SchemaVersion: view.SchemaVersion,
-		Config:        file,
+		Config:        configFile,
 		Written:       []string{},
 		Kept:          plan.Kept,
 		Changes:       changes,
-		Start:         "fanoutd --config " + phrase.ShellQuote(file),
+		Start:         "fanoutd --config " + phrase.ShellQuote(configFile),
 	}
 	var dataDirs []string
-	cfg, err := config.Parse(file, archive.Config.Data, os.LookupEnv)
+	cfg, err := config.Parse(configFile, archive.Config.Data, os.LookupEnv)
 	if err != nil {
 		fmt.Fprintln(a.stderr, "Warning: the catalog is not restored. Correct this before you start the agent: "+screen.Clean(err.Error()))
 		cfg = nil
@@ -124,7 +124,7 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 		dataDirs = []string{cfg.DataDir, cfg.Registry.Data}
 	}
 	doc.Next = nextRestoreCommand(cfg, name)
-	if systemd := service.Find(filepath.Dir(file)); systemd != nil && !noService {
+	if systemd := service.Find(filepath.Dir(configFile)); systemd != nil && !noService {
 		// The service comes before the files, because its account must exist to own them.
 		if err := prepareService(ctx, systemd, dataDirs); err != nil {
 			return err
@@ -135,7 +135,7 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 		doc.Start, _ = systemd.StartCommand()
 	}
 	if cfg != nil { // first, because an agent may start as soon as its configuration exists
-		path, err := archive.PlaceCatalog(cfg, saved)
+		path, err := archive.PlaceCatalog(cfg, savedCatalog)
 		if err != nil {
 			return &advice.Problem{
 				What: "restoring the catalog: " + err.Error(),
@@ -157,7 +157,7 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 		}
 		doc.Written = append(doc.Written, f.Path)
 	}
-	if own == nil {
+	if ownPod == nil {
 		a.warnOfMissingAddress(cfg)
 		return a.print(doc)
 	}
@@ -214,12 +214,12 @@ func (a *app) startFresh(ctx context.Context, c *client.Client) error {
 
 // checkBackupOfPod refuses a backup with which a pod would not start, or might publish the old tags of its registry. Nobody
 // could remove its files again.
-func checkBackupOfPod(archive *backup.Archive, own *pod.Pod) error {
-	release, err := own.Release()
+func checkBackupOfPod(archive *backup.Archive, ownPod *pod.Pod) error {
+	release, err := ownPod.Release()
 	if err != nil {
 		return err
 	}
-	publishes, err := own.PublishesExisting()
+	publishes, err := ownPod.PublishesExisting()
 	if err != nil {
 		return err
 	}
@@ -231,19 +231,19 @@ func checkBackupOfPod(archive *backup.Archive, own *pod.Pod) error {
 	}
 	cfg, err := config.Parse(archive.Config.Path, archive.Config.Data, os.LookupEnv)
 	if err != nil {
-		return &advice.Problem{What: err.Error(), Hint: useAnotherBackup, Err: err}
+		return &advice.Problem{What: err.Error(), Hint: useAnotherBackupHint, Err: err}
 	}
-	if cfg.Site != own.Name || cfg.Group != release.Group || archive.Config.Path != own.ConfigFile() {
+	if cfg.Site != ownPod.Name || cfg.Group != release.Group || archive.Config.Path != ownPod.ConfigFile() {
 		return &advice.Problem{
-			Hint: useAnotherBackup,
+			Hint: useAnotherBackupHint,
 			What: fmt.Sprintf("the backup has %s of site %s in group %s, but this pod needs "+
-				"%s of site %s in group %s", archive.Config.Path, cfg.Site, cfg.Group, own.ConfigFile(), own.Name, release.Group),
+				"%s of site %s in group %s", archive.Config.Path, cfg.Site, cfg.Group, ownPod.ConfigFile(), ownPod.Name, release.Group),
 		}
 	}
 	return nil
 }
 
-const useAnotherBackup = "Nothing was changed. Use another backup."
+const useAnotherBackupHint = "Nothing was changed. Use another backup."
 
 // readBackup reads a backup to its end, so that a damaged one is noticed before anything is written. It also returns the
 // saved catalog.
@@ -253,15 +253,15 @@ func (a *app) readBackup(name string) (*backup.Archive, []byte, error) {
 		return nil, nil, err
 	}
 	defer in.Close()
-	var saved bytes.Buffer
+	var savedCatalog bytes.Buffer
 	archive, err := backup.Read(in)
 	if err == nil {
-		_, err = checkCatalog(io.TeeReader(archive.Catalog, &saved))
+		_, err = checkCatalog(io.TeeReader(archive.Catalog, &savedCatalog))
 	}
 	if err != nil {
-		return nil, nil, &advice.Problem{What: inputName(name) + ": " + err.Error(), Hint: useAnotherBackup, Err: err}
+		return nil, nil, &advice.Problem{What: inputName(name) + ": " + err.Error(), Hint: useAnotherBackupHint, Err: err}
 	}
-	return archive, saved.Bytes(), nil
+	return archive, savedCatalog.Bytes(), nil
 }
 
 // openBackup opens a backup or a saved catalog. "-" is stdin.

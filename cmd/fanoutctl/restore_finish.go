@@ -14,8 +14,8 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// answerTime is how long the groups may take to find a headquarters that has just started.
-const answerTime = 30 * time.Second
+// groupAnswerTimeout is how long the groups may take to find a headquarters that has just started.
+const groupAnswerTimeout = 30 * time.Second
 
 // finishFlags are the flags of "restore --finish".
 type finishFlags struct {
@@ -32,20 +32,20 @@ func (f *finishFlags) add(cmd *cobra.Command) {
 }
 
 // finishRestore shows what the tree knows beyond the backup, asks, and finishes the restore.
-func (a *app) finishRestore(ctx context.Context, c *client.Client, f *finishFlags) error {
+func (a *app) finishRestore(ctx context.Context, c *client.Client, flags *finishFlags) error {
 	report, err := a.awaitAnswers(ctx, c)
 	if err != nil {
 		return err
 	}
-	if f.order.DryRun {
+	if flags.order.DryRun {
 		return a.print(restored.Of(report))
 	}
-	willRefuse := report.GetFormer() != "" || len(report.GetMissing()) > 0 && !f.order.SkipOffline
-	if !report.GetFinished() && (willRefuse || !f.yes) {
-		fmt.Fprint(a.stderr, a.textOf(restored.Of(report), a.err))
+	willRefuse := report.GetFormer() != "" || len(report.GetMissing()) > 0 && !flags.order.SkipOffline
+	if !report.GetFinished() && (willRefuse || !flags.yes) {
+		fmt.Fprint(a.stderr, a.textOf(restored.Of(report), a.stderrCaps))
 	}
-	if !report.GetFinished() && !willRefuse && !f.yes {
-		if !a.asks {
+	if !report.GetFinished() && !willRefuse && !flags.yes {
+		if !a.canAsk {
 			return wrongUsage("confirmation is required, but this is not a terminal", "To finish without confirmation, use --yes.")
 		}
 		if err := a.confirm(ctx, "Are the settings complete, and should all groups follow this headquarters?",
@@ -53,7 +53,7 @@ func (a *app) finishRestore(ctx context.Context, c *client.Client, f *finishFlag
 			return err
 		}
 	}
-	r, err := client.Call(ctx, c.FinishRestore, &adminv1.FinishRestoreRequest{Order: &f.order})
+	r, err := client.Call(ctx, c.FinishRestore, &adminv1.FinishRestoreRequest{Order: &flags.order})
 	if err != nil {
 		return err
 	}
@@ -62,12 +62,12 @@ func (a *app) finishRestore(ctx context.Context, c *client.Client, f *finishFlag
 
 // awaitAnswers returns the report when all groups have answered, or have had the time to.
 func (a *app) awaitAnswers(ctx context.Context, c *client.Client) (*treev1.RecoveryReport, error) {
-	deadline := time.Now().Add(answerTime)
+	deadline := time.Now().Add(groupAnswerTimeout)
 	for first := true; ; first = false {
 		r, err := client.Call(ctx, c.FinishRestore, &adminv1.FinishRestoreRequest{Order: &treev1.RecoveryOrder{DryRun: true}})
 		report := r.GetReport()
 		if r.GetLoading() { // the time of the groups begins after that
-			deadline = time.Now().Add(answerTime)
+			deadline = time.Now().Add(groupAnswerTimeout)
 		}
 		moreMayCome := len(report.GetMissing()) > 0 && !report.GetFinished() && report.GetFormer() == ""
 		if !r.GetLoading() && !moreMayCome || time.Now().After(deadline) {

@@ -38,25 +38,25 @@ import (
 
 // This file makes a standby headquarters. Package backup describes the steps.
 
-// restartTime is how long the agent of a standby may take to stop, and to start as headquarters.
-const restartTime = time.Minute
+// restartTimeout is how long the agent of a standby may take to stop, and to start as headquarters.
+const restartTimeout = time.Minute
 
 // standbySite is a standby that becomes the first site of a new headquarters.
 type standbySite struct {
 	firstSite
 	configFile string
-	text       []byte // of configFile
+	configText []byte // of configFile
 }
 
-// addFromStandby adds --from-standby and its flags to the command "restore".
-func (a *app) addFromStandby(cmd *cobra.Command, finishing *finishFlags) {
-	s := &standbySite{}
-	own := pflag.NewFlagSet("", pflag.ContinueOnError)
-	own.StringVar(&s.configFile, "config", filepath.Join(service.ConfigDir, join.ConfigFile), "configuration file of the standby")
-	own.StringSliceVar(&s.RegistryHosts, "registry-host", nil, registryHostHelp)
-	registryFlags(own, &s.Registry)
-	cmd.Flags().AddFlagSet(own)
-	wanted := cmd.Flags().Bool("from-standby", false, "make the standby on this machine headquarters, and finish")
+// addFromStandbyFlags adds --from-standby and its flags to the command "restore".
+func (a *app) addFromStandbyFlags(cmd *cobra.Command, finishing *finishFlags) {
+	standby := &standbySite{}
+	standbyFlags := pflag.NewFlagSet("", pflag.ContinueOnError)
+	standbyFlags.StringVar(&standby.configFile, "config", filepath.Join(service.ConfigDir, join.ConfigFile), "configuration file of the standby")
+	standbyFlags.StringSliceVar(&standby.RegistryHosts, "registry-host", nil, registryHostHelp)
+	registryFlags(standbyFlags, &standby.Registry)
+	cmd.Flags().AddFlagSet(standbyFlags)
+	fromStandby := cmd.Flags().Bool("from-standby", false, "make the standby on this machine headquarters, and finish")
 	for _, other := range []string{"finish", "fresh", "dry-run", "dir", "no-service"} {
 		cmd.MarkFlagsMutuallyExclusive("from-standby", other)
 	}
@@ -67,10 +67,10 @@ its registry are those of "fanoutctl init". See docs/standby.md.`
 	checkArgs := cmd.Args
 	run := cmd.RunE
 	cmd.Args = func(cmd *cobra.Command, given []string) (err error) {
-		if *wanted {
+		if *fromStandby {
 			return noArgs(cmd, given)
 		}
-		own.VisitAll(func(f *pflag.Flag) {
+		standbyFlags.VisitAll(func(f *pflag.Flag) {
 			if f.Changed {
 				err = errors.New("--" + f.Name + " needs --from-standby")
 			}
@@ -78,70 +78,70 @@ its registry are those of "fanoutctl init". See docs/standby.md.`
 		return cmp.Or(err, checkArgs(cmd, given))
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if *wanted {
-			return a.restoreFromStandby(cmd.Context(), s, finishing)
+		if *fromStandby {
+			return a.restoreFromStandby(cmd.Context(), standby, finishing)
 		}
 		return run(cmd, args)
 	}
 }
 
-func (a *app) restoreFromStandby(ctx context.Context, s *standbySite, finishing *finishFlags) error {
-	const where = "Run the command on the machine of the standby, as root or as the agent's user. --config names the agent's file."
-	if err := s.read(defaultUser(a.env)); err != nil {
-		return &advice.Problem{What: err.Error(), Hint: where, Err: err}
+func (a *app) restoreFromStandby(ctx context.Context, standby *standbySite, finishing *finishFlags) error {
+	const whereToRunHint = "Run the command on the machine of the standby, as root or as the agent's user. --config names the agent's file."
+	if err := standby.readConfig(defaultUser(a.env)); err != nil {
+		return &advice.Problem{What: err.Error(), Hint: whereToRunHint, Err: err}
 	}
-	socket := "unix:" + s.config.Fabric.Socket
+	socket := "unix:" + standby.config.Fabric.Socket
 	if a.flags.context != "" || a.flags.server != "" && a.flags.server != socket {
 		return wrongUsage("--from-standby uses only the agent on this machine", "Leave out --server and --context.")
 	}
 	a.flags.server = socket
 	var err error
 	switch {
-	case !finishing.yes && !a.asks:
+	case !finishing.yes && !a.canAsk:
 		err = wrongUsage("confirmation is required, but this is not a terminal", "To finish without confirmation, use --yes.")
-	case s.config.Raft.Standby:
-		err = a.withClient(ctx, func(ctx context.Context, c *client.Client) error { return a.leaveStandby(ctx, c, s) })
-	case backup.WasStandby(s.config): // the command is repeated
-		site := existing.Site{File: s.configFile, Config: s.config}
-		err = site.Conflict(site.Differences(join.Site{Registry: s.Registry}), s.Registry)
-		if len(s.RegistryHosts) > 0 && serving.CertFile(s.config) == "" {
-			err = site.Conflict([]string{"its registry was set up without --registry-host"}, s.Registry)
+	case standby.config.Raft.Standby:
+		err = a.withClient(ctx, func(ctx context.Context, c *client.Client) error { return a.leaveStandby(ctx, c, standby) })
+	case backup.WasStandby(standby.config): // the command is repeated
+		site := existing.Site{File: standby.configFile, Config: standby.config}
+		err = site.Conflict(site.Differences(join.Site{Registry: standby.Registry}), standby.Registry)
+		if len(standby.RegistryHosts) > 0 && serving.CertFile(standby.config) == "" {
+			err = site.Conflict([]string{"its registry was set up without --registry-host"}, standby.Registry)
 		}
 	default:
-		err = &advice.Problem{What: s.Name + " is no standby", Hint: where}
+		err = &advice.Problem{What: standby.Name + " is no standby", Hint: whereToRunHint}
 	}
 	if err != nil {
 		return err
 	}
-	if err := a.awaitRestart(ctx, s); err != nil {
+	if err := a.awaitRestart(ctx, standby); err != nil {
 		return err
 	}
-	if err := s.certifyHosts(); err != nil { // the standby may have renewed its certificate in its last second
+	if err := standby.certifyHosts(); err != nil { // the standby may have renewed its certificate in its last second
 		return err
 	}
 	if err := a.withClient(ctx, func(ctx context.Context, c *client.Client) error { return a.finishRestore(ctx, c, finishing) }); err != nil {
 		return err
 	}
-	if s.systemd != nil && s.systemd.HasUnit(ctx) {
-		if err := s.systemd.EnableBackups(ctx); err != nil {
+	if standby.systemd != nil && standby.systemd.HasUnit(ctx) {
+		if err := standby.systemd.EnableBackups(ctx); err != nil {
 			fmt.Fprintln(a.stderr, "Warning: "+err.Error())
 		}
 	}
-	for _, line := range s.changesForPipelines() {
+	for _, line := range standby.changesForPipelines() {
 		fmt.Fprintln(a.stderr, screen.Clean(line))
 	}
 	return nil
 }
 
-// read reads the site's configuration. user gets the password of an embedded registry.
-func (s *standbySite) read(user string) (err error) {
+// readConfig reads the site's configuration. user gets the password of an embedded registry.
+func (s *standbySite) readConfig(user string) (err error) {
 	if err := files.Abs(&s.configFile); err != nil {
 		return err
 	}
-	if s.text, err = files.ReadFileUpTo(s.configFile, config.MaxBytes); err != nil {
+	if s.configText, err = files.ReadFileUpTo(s.configFile, config.MaxBytes); err != nil {
 		return err
 	}
-	if s.config, err = config.Parse(s.configFile, s.text, os.LookupEnv); err != nil {
+	if s.config, err = config.Parse(s.configFile, s.configText, os.LookupEnv); err != nil {
 		return err
 	}
 	s.Name = s.config.Site
@@ -158,7 +158,7 @@ func (s *standbySite) read(user string) (err error) {
 
 // leaveStandby checks everything, and writes the files of headquarters. Until the configuration, which comes last, the site
 // stays a standby.
-func (a *app) leaveStandby(ctx context.Context, c *client.Client, s *standbySite) error {
+func (a *app) leaveStandby(ctx context.Context, c *client.Client, standby *standbySite) error {
 	fmt.Fprintln(a.stderr, "Checking that the old headquarters is gone.")
 	state, err := client.Call(ctx, c.CheckStandby, &adminv1.CheckStandbyRequest{})
 	if err != nil {
@@ -171,26 +171,26 @@ func (a *app) leaveStandby(ctx context.Context, c *client.Client, s *standbySite
 		}
 	}
 	if problem := state.GetProblem(); problem != "" {
-		a.addNote(&s.firstSite, "Warning: "+problem)
+		a.addNote(&standby.firstSite, "Warning: "+problem)
 	}
-	if err := a.chooseRegistry(ctx, s); err != nil {
+	if err := a.chooseRegistry(ctx, standby); err != nil {
 		return err
 	}
-	if err := a.saveStandbyCatalog(ctx, c, s); err != nil {
+	if err := a.saveStandbyCatalog(ctx, c, standby); err != nil {
 		return err
 	}
-	text, err := s.Config()
+	text, err := standby.Config()
 	if err == nil {
-		text, err = backup.AsHeadquarters(s.text, text)
+		text, err = backup.AsHeadquarters(standby.configText, text)
 	}
 	if err == nil {
-		err = s.protectRegistry()
+		err = standby.protectRegistry()
 	}
 	if err == nil {
-		s.config, err = config.Check(s.configFile, text, os.LookupEnv, config.Readable)
+		standby.config, err = config.Check(standby.configFile, text, os.LookupEnv, config.Readable)
 	}
 	if err == nil {
-		err = agent.Check(s.config)
+		err = agent.Check(standby.config)
 	}
 	if err != nil {
 		return &advice.Problem{
@@ -200,33 +200,33 @@ func (a *app) leaveStandby(ctx context.Context, c *client.Client, s *standbySite
 		}
 	}
 	fmt.Fprintln(a.stderr, "Restarting the agent as headquarters.")
-	return atomicfile.Replace(s.configFile, text, 0o600)
+	return atomicfile.Replace(standby.configFile, text, 0o600)
 }
 
 // chooseRegistry completes the flags of the registry. Unlike init, it refuses one that does not work, since the tree waits.
-func (a *app) chooseRegistry(ctx context.Context, s *standbySite) error {
-	found, err := discover.Registry(ctx, &s.Registry, "", s.configFile)
+func (a *app) chooseRegistry(ctx context.Context, standby *standbySite) error {
+	found, err := discover.Registry(ctx, &standby.Registry, "", standby.configFile)
 	works := found.Login == discover.LoginWorks || found.Login == discover.LoginNotNeeded
 	switch {
 	case err != nil:
 		return err
-	case s.Registry.Type == "none":
+	case standby.Registry.Type == "none":
 		return wrongUsage("headquarters needs a registry", "Name one with --registry, or leave that out for the embedded one.")
-	case s.Registry.URL != "" && !works:
+	case standby.Registry.URL != "" && !works:
 		return &advice.Problem{
 			What: found.Text,
 			Hint: "Nothing was changed. Check --registry, --registry-username, --registry-password-file and --registry-ca-file.",
 		}
 	}
-	a.addNote(&s.firstSite, found.String())
-	if _, err := s.FindPorts(); err != nil { // only that of the registry is used
+	a.addNote(&standby.firstSite, found.String())
+	if _, err := standby.FindPorts(); err != nil { // only that of the registry is used
 		return err
 	}
-	return a.adoptFiles(ctx, &s.firstSite)
+	return a.adoptFiles(ctx, &standby.firstSite)
 }
 
 // saveStandbyCatalog saves the catalog in the data directory, and takes the group's current settings from it.
-func (a *app) saveStandbyCatalog(ctx context.Context, c *client.Client, s *standbySite) error {
+func (a *app) saveStandbyCatalog(ctx context.Context, c *client.Client, standby *standbySite) error {
 	var data bytes.Buffer
 	err := client.Each(ctx, client.Silence, c.SaveCatalog, &adminv1.SaveCatalogRequest{}, func(r *adminv1.SaveCatalogResponse) error {
 		_, err := data.Write(r.GetData())
@@ -239,12 +239,12 @@ func (a *app) saveStandbyCatalog(ctx context.Context, c *client.Client, s *stand
 	if err != nil {
 		return fmt.Errorf("the agent sent an incomplete or damaged catalog: %w", err)
 	}
-	s.Settings = groupconfig.Configured(saved.Settings())
-	if publish := s.Settings.GetPublish(); s.Registry.URL != "" && publish != nil && publish.Existing != "ignore" {
+	standby.Settings = groupconfig.Configured(saved.Settings())
+	if publish := standby.Settings.GetPublish(); standby.Registry.URL != "" && publish != nil && publish.Existing != "ignore" {
 		publish.Existing = "ignore"
-		a.addNote(&s.firstSite, "publish.existing is set to ignore, so that the old tags of that registry are not taken for pushes.")
+		a.addNote(&standby.firstSite, "publish.existing is set to ignore, so that the old tags of that registry are not taken for pushes.")
 	}
-	return atomicfile.Replace(filepath.Join(s.DataDir, backup.StandbyCatalog), data.Bytes(), 0o600)
+	return atomicfile.Replace(filepath.Join(standby.DataDir, backup.StandbyCatalog), data.Bytes(), 0o600)
 }
 
 // protectRegistry gives an embedded registry that serves its network a certificate and a login, as init does.
@@ -281,22 +281,22 @@ func (s *standbySite) certifyHosts() error {
 }
 
 // awaitRestart waits until the agent runs as headquarters.
-func (a *app) awaitRestart(ctx context.Context, s *standbySite) error {
+func (a *app) awaitRestart(ctx context.Context, standby *standbySite) error {
 	askMembers := func(ctx context.Context, c *client.Client) error {
 		_, err := client.Call(ctx, c.Members, &adminv1.MembersRequest{})
 		return err
 	}
-	for began := time.Now(); time.Since(began) < restartTime; {
-		if !backup.IsLeavingStandby(s.config) && a.withClient(ctx, askMembers) == nil {
+	for began := time.Now(); time.Since(began) < restartTimeout; {
+		if !backup.IsLeavingStandby(standby.config) && a.withClient(ctx, askMembers) == nil {
 			return nil
 		}
 		if err := wait.For(ctx, time.Second/4); err != nil {
 			return err
 		}
 	}
-	start := "fanoutd --config " + phrase.ShellQuote(s.configFile)
-	if s.systemd != nil {
-		start, _ = s.systemd.StartCommand()
+	start := "fanoutd --config " + phrase.ShellQuote(standby.configFile)
+	if standby.systemd != nil {
+		start, _ = standby.systemd.StartCommand()
 	}
 	return &advice.Problem{
 		What: "the agent has not started as headquarters",

@@ -35,7 +35,7 @@ these from issuing new ones.
 A site of headquarters has the CA, too. If it was stolen, then replace that with "fanoutctl ca rotate".`,
 		Example: `  fanoutctl ca revoke site gd-a
   fanoutctl ca revoke user hq/guangdong/bob`,
-		Args:              args(2, 2, "site or user, and a NAME"),
+		Args:              argsBetween(2, 2, "site or user, and a NAME"),
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch args[0] {

@@ -22,7 +22,7 @@ import (
 )
 
 func (a *app) rolloutCommand() *cobra.Command {
-	cmd := parent(&cobra.Command{
+	cmd := parentCommand(&cobra.Command{
 		Use:   "rollout",
 		Short: "Show and control rollouts",
 		Long: `A rollout is a promotion in progress. It follows its plan; use these commands to watch it, and to
@@ -35,7 +35,7 @@ A ref stands for its newest rollout. It is refused if an older rollout of that r
   fanoutctl rollout watch prod/web:live
   fanoutctl rollout rollback 7f3a9c --reason "login is slow"`,
 	}, a.rolloutListCommand(), a.rolloutShowCommand(), a.rolloutWatchCommand(), a.rolloutReportCommand())
-	for _, verb := range steering {
+	for _, verb := range steerActions {
 		cmd.AddCommand(a.steerCommand(verb))
 	}
 	return cmd
@@ -61,7 +61,7 @@ An agent below headquarters lists how far the recent rollouts are in its region,
 				isBelow := status.Code(err) == codes.FailedPrecondition
 				isForScript := a.flags.output == "json" || a.flags.output == "yaml" // it would find no phase, and go on
 				if isBelow && !archived && !isForScript {
-					doc, err := listRegional(ctx, c)
+					doc, err := listRegionalRollouts(ctx, c)
 					if err != nil {
 						return err
 					}
@@ -78,10 +78,10 @@ An agent below headquarters lists how far the recent rollouts are in its region,
 	return cmd
 }
 
-// rollouts returns the current state of one rollout, or of all if id is "".
-func rollouts(ctx context.Context, c *client.Client, id string) (*adminv1.RolloutsResponse, error) {
+// getRollouts returns the current state of one rollout, or of all if id is "".
+func getRollouts(ctx context.Context, c *client.Client, id string) (*adminv1.RolloutsResponse, error) {
 	var last *adminv1.RolloutsResponse
-	err := eachRollouts(ctx, c, &adminv1.RolloutsRequest{Id: id}, func(r *adminv1.RolloutsResponse) error {
+	err := streamRollouts(ctx, c, &adminv1.RolloutsRequest{Id: id}, func(r *adminv1.RolloutsResponse) error {
 		last = r
 		return nil
 	})
@@ -91,7 +91,7 @@ func rollouts(ctx context.Context, c *client.Client, id string) (*adminv1.Rollou
 // listRollouts returns all rollouts, newest first, with archived also those that ended up to a year ago.
 func listRollouts(ctx context.Context, c *client.Client, archived bool) (*adminv1.RolloutsResponse, error) {
 	all := &adminv1.RolloutsResponse{}
-	err := eachRollouts(ctx, c, &adminv1.RolloutsRequest{Archived: archived, Parts: archived}, func(r *adminv1.RolloutsResponse) error {
+	err := streamRollouts(ctx, c, &adminv1.RolloutsRequest{Archived: archived, Parts: archived}, func(r *adminv1.RolloutsResponse) error {
 		all.Rollouts = append(all.Rollouts, r.GetRollouts()...)
 		all.AsOf = r.GetAsOf()
 		return nil
@@ -99,18 +99,18 @@ func listRollouts(ctx context.Context, c *client.Client, archived bool) (*adminv
 	return all, err
 }
 
-func eachRollouts(ctx context.Context, c *client.Client, req *adminv1.RolloutsRequest, f func(*adminv1.RolloutsResponse) error) error {
+func streamRollouts(ctx context.Context, c *client.Client, req *adminv1.RolloutsRequest, f func(*adminv1.RolloutsResponse) error) error {
 	return client.Each(ctx, client.Silence, c.Rollouts, req, f)
 }
 
-// oneRollout converts the response about one rollout.
-func oneRollout(r *adminv1.RolloutsResponse, id string) (view.Rollout, error) {
-	for _, x := range r.GetRollouts() {
-		if x.GetId() == id {
-			doc := view.RolloutOf(x, r.GetSites(), view.RolloutsOf(r).AsOf)
-			doc.SharedWith = r.GetShared()
-			doc.WithoutWave = r.GetWithoutWave()
-			doc.HalfWay = r.GetHalfWay()
+// rolloutDocument converts the response about one rollout.
+func rolloutDocument(resp *adminv1.RolloutsResponse, id string) (view.Rollout, error) {
+	for _, rollout := range resp.GetRollouts() {
+		if rollout.GetId() == id {
+			doc := view.RolloutOf(rollout, resp.GetSites(), view.RolloutsOf(resp).AsOf)
+			doc.SharedWith = resp.GetShared()
+			doc.WithoutWave = resp.GetWithoutWave()
+			doc.HalfWay = resp.GetHalfWay()
 			return doc, nil
 		}
 	}
@@ -134,15 +134,15 @@ The JSON and YAML output also has every group, the history (steps), and the deli
 		Example: `  fanoutctl rollout show 7f3a9c
   fanoutctl rollout show 7f3a9c -o json > receipt.json
   fanoutctl rollout show 7f3a9c -o json | jq -r '.sites[] | [.site, .ref, .digest, .state, .time] | @csv'`,
-		Args:              args(1, 1, "the ID of a rollout"),
+		Args:              argsBetween(1, 1, "the ID of a rollout"),
 		ValidArgsFunction: a.completeRollouts(func(*catalogv1.Rollout) bool { return true }, false),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withRollout(cmd.Context(), args[0], func(ctx context.Context, c *client.Client, id string) error {
-				r, err := rollouts(ctx, c, id)
+				r, err := getRollouts(ctx, c, id)
 				if err != nil {
 					return err
 				}
-				doc, err := oneRollout(r, id)
+				doc, err := rolloutDocument(r, id)
 				if err != nil {
 					return err
 				}
@@ -165,18 +165,18 @@ Exit codes: 0 succeeded; 1 failed, aborted or rolled back; 3 succeeded, except f
 were offline, skipped or failed; 5 timed out (--timeout).`,
 		Example: `  fanoutctl rollout watch 7f3a9c
   fanoutctl rollout watch 7f3a9c --timeout 2h`,
-		Args:              args(1, 1, "the ID of a rollout"),
-		ValidArgsFunction: a.completeRollouts(going, false),
+		Args:              argsBetween(1, 1, "the ID of a rollout"),
+		ValidArgsFunction: a.completeRollouts(isActiveRollout, false),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withRollout(cmd.Context(), args[0], func(ctx context.Context, c *client.Client, id string) error {
-				return a.follow(ctx, c, id, watchAll)
+				return a.followRollout(ctx, c, id, watchAll)
 			})
 		},
 	}
 }
 
-// errOver ends a watch when the rollout has ended.
-var errOver = errors.New("the rollout has ended")
+// errRolloutEnded ends a watch when the rollout has ended.
+var errRolloutEnded = errors.New("the rollout has ended")
 
 // followMode is the reason for which a command follows a rollout.
 type followMode int
@@ -188,37 +188,37 @@ const (
 	awaitFrozen                     // like awaitRollback, for frozen groups that return after the rollback has ended
 )
 
-// follow shows a rollout until it ends, and returns an error with the exit code for the result.
-func (a *app) follow(ctx context.Context, c *client.Client, id string, mode followMode) error {
-	w := &watched{a: a, documents: mode == watchAll || a.flags.output == "table"}
+// followRollout shows a rollout until it ends, and returns an error with the exit code for the result.
+func (a *app) followRollout(ctx context.Context, c *client.Client, id string, mode followMode) error {
+	watcher := &rolloutWatcher{app: a, printsProgress: mode == watchAll || a.flags.output == "table"}
 	if mode != watchAll {
-		w.log = &rolloutLog{}
-		defer w.log.pacer.Stop()
+		watcher.log = &rolloutLog{}
+		defer watcher.log.pacer.Stop()
 	}
-	if w.documents {
-		w.display = a.newDisplay()
+	if watcher.printsProgress {
+		watcher.display = a.newDisplay()
 	}
-	came := false
-	said := textSet{}
+	responded := false
+	printed := textSet{}
 	note := func(text string) {
-		if w.display != nil && w.display.frame != nil {
-			w.display.note(text)
-		} else if said.add(text) {
+		if watcher.display != nil && watcher.display.frame != nil {
+			watcher.display.note(text)
+		} else if printed.add(text) {
 			fmt.Fprintln(a.stderr, screen.Clean(text))
 		}
 	}
-	err := explain(ctx, c, a.persist(ctx, c, &came, note, func(ctx context.Context) error {
+	err := explainError(ctx, c, a.retryOnDisconnect(ctx, c, &responded, note, func(ctx context.Context) error {
 		err := client.Each(ctx, 0, c.Rollouts, &adminv1.RolloutsRequest{Id: id, Watch: true}, func(r *adminv1.RolloutsResponse) error {
-			doc, err := oneRollout(r, id)
+			doc, err := rolloutDocument(r, id)
 			if err != nil {
 				return err
 			}
-			came = true
-			if err := w.show(doc); err != nil {
+			responded = true
+			if err := watcher.show(doc); err != nil {
 				return err
 			}
-			if doc.Over() && (mode != awaitFrozen || len(notBack(doc, catalog.GroupFailed)) == 0) {
-				return errOver
+			if doc.Over() && (mode != awaitFrozen || len(groupsNotRolledBack(doc, catalog.GroupFailed)) == 0) {
+				return errRolloutEnded
 			}
 			return nil
 		})
@@ -227,64 +227,64 @@ func (a *app) follow(ctx context.Context, c *client.Client, id string, mode foll
 		}
 		return err
 	}))
-	if errors.Is(err, errOver) {
-		if !w.documents {
-			if err := a.print(*w.last); err != nil {
+	if errors.Is(err, errRolloutEnded) {
+		if !watcher.printsProgress {
+			if err := a.print(*watcher.last); err != nil {
 				return err
 			}
 		}
-		a.printHealth(*w.last)
+		a.printHealth(*watcher.last)
 		if mode == awaitRollback || mode == awaitFrozen {
-			a.printFailedGroups(*w.last)
-			return rollbackVerdict(*w.last)
+			a.printFailedGroups(*watcher.last)
+			return rollbackVerdict(*watcher.last)
 		}
-		return rolloutVerdict(*w.last)
+		return rolloutVerdict(*watcher.last)
 	}
-	if w.last != nil && mode == awaitFrozen && errors.Is(err, errTimeout) {
-		return rollbackVerdict(*w.last)
+	if watcher.last != nil && mode == awaitFrozen && errors.Is(err, errTimeout) {
+		return rollbackVerdict(*watcher.last)
 	}
-	if w.last != nil && errors.Is(err, errTimeout) {
+	if watcher.last != nil && errors.Is(err, errTimeout) {
 		return &exitError{
 			code: exitTimeout,
-			text: fmt.Sprintf("timed out after %s (--timeout): rollout %s is %s and continues", a.flags.timeout, id, w.last.Phase),
+			text: fmt.Sprintf("timed out after %s (--timeout): rollout %s is %s and continues", a.flags.timeout, id, watcher.last.Phase),
 			hint: "To watch it, run: fanoutctl rollout watch " + screen.Clean(id),
 		}
 	}
-	if w.last != nil && ctx.Err() != nil {
+	if watcher.last != nil && ctx.Err() != nil {
 		fmt.Fprintf(a.stderr, "Rollout %s continues. To watch it, run: fanoutctl rollout watch %s\n", screen.Clean(id), screen.Clean(id))
 	}
 	return err
 }
 
-// watched is the state of a watch.
-type watched struct {
-	a         *app
-	documents bool
-	display   *display
-	log       *rolloutLog // nil: each change is printed
-	last      *view.Rollout
+// rolloutWatcher is the state of a watch.
+type rolloutWatcher struct {
+	app            *app
+	printsProgress bool
+	display        *display
+	log            *rolloutLog // nil: each change is printed
+	last           *view.Rollout
 }
 
-func (w *watched) show(doc view.Rollout) error {
+func (w *rolloutWatcher) show(doc view.Rollout) error {
 	old := w.last
 	w.last = &doc
 	switch {
 	case w.display != nil && w.display.frame != nil:
 		return w.display.show(doc)
-	case w.documents && w.a.flags.output != "table":
+	case w.printsProgress && w.app.flags.output != "table":
 		changed := old == nil || len(doc.Changes(old)) > 0 || len(old.Steps) != len(doc.Steps)
 		if !changed && !doc.Over() {
 			return nil
 		}
-		return w.a.printLine(doc)
+		return w.app.printLine(doc)
 	}
-	out := w.a.stdout
-	if !w.documents {
-		out = w.a.stderr
+	out := w.app.stdout
+	if !w.printsProgress {
+		out = w.app.stderr
 	}
 	lines := doc.Changes(old)
 	if w.log != nil {
-		lines = w.log.changes(doc, w.a.stderr)
+		lines = w.log.changes(doc, w.app.stderr)
 	}
 	for _, line := range lines {
 		if _, err := fmt.Fprintln(out, line); err != nil {
@@ -294,8 +294,8 @@ func (w *watched) show(doc view.Rollout) error {
 	return nil
 }
 
-// notBack returns the groups that got a release and have not returned, except those in some phases.
-func notBack(r view.Rollout, except ...string) (groups []string) {
+// groupsNotRolledBack returns the groups that got a release and have not returned, except those in some phases.
+func groupsNotRolledBack(r view.Rollout, except ...string) (groups []string) {
 	for _, w := range r.Waves {
 		for _, g := range w.Groups {
 			if g.Attempts > 0 && g.Phase != catalog.GroupRolledBack && !slices.Contains(except, g.Phase) {
@@ -328,77 +328,77 @@ func rolloutVerdict(r view.Rollout) error {
 
 // rollbackVerdict is rolloutVerdict for a user who has asked for the rollback.
 func rollbackVerdict(r view.Rollout) error {
-	return endVerdict(r, catalog.RolloutRolledBack, "was rolled back", notBack(r))
+	return endVerdict(r, catalog.RolloutRolledBack, "was rolled back", groupsNotRolledBack(r))
 }
 
-// keptVerdict returns an error if a rollback leaves the release in some groups.
-func keptVerdict(r view.Rollout) error {
+// keptImageVerdict returns an error if a rollback leaves the release in some groups.
+func keptImageVerdict(r view.Rollout) error {
 	if len(r.KeptBy) == 0 {
 		return nil
 	}
 	return &exitError{
 		code: exitPartial,
 		hint: "To take the image back, run: " + screen.Clean(r.KeptFix),
-		text: fmt.Sprintf("the image of rollout %s stays at %s, which had it before the rollout", r.ID, firstOf(r.KeptBy)),
+		text: fmt.Sprintf("the image of rollout %s stays at %s, which had it before the rollout", r.ID, shortList(r.KeptBy)),
 	}
 }
 
 // endVerdict returns an error unless a rollout is in the wanted phase, and has left out no groups.
-func endVerdict(r view.Rollout, want, result string, groups []string) error {
+func endVerdict(rollout view.Rollout, wantPhase, result string, leftOut []string) error {
 	keptHint := ""
-	if len(r.KeptBy) > 0 {
-		keptHint = "\nThe image stays at " + screen.Clean(firstOf(r.KeptBy)+". To take it back, run: "+r.KeptFix)
+	if len(rollout.KeptBy) > 0 {
+		keptHint = "\nThe image stays at " + screen.Clean(shortList(rollout.KeptBy)+". To take it back, run: "+rollout.KeptFix)
 	}
-	if r.Phase != want {
-		text := fmt.Sprintf("rollout %s is %s", r.ID, r.Phase)
-		if r.Reason != "" {
-			text += ": " + r.Reason
+	if rollout.Phase != wantPhase {
+		text := fmt.Sprintf("rollout %s is %s", rollout.ID, rollout.Phase)
+		if rollout.Reason != "" {
+			text += ": " + rollout.Reason
 		}
 		return &exitError{
 			code: exitFailed,
 			text: text,
-			hint: "For details, run: fanoutctl rollout show " + screen.Clean(r.ID) + keptHint,
+			hint: "For details, run: fanoutctl rollout show " + screen.Clean(rollout.ID) + keptHint,
 		}
 	}
-	if len(groups) == 0 {
-		return keptVerdict(r)
+	if len(leftOut) == 0 {
+		return keptImageVerdict(rollout)
 	}
 	return &exitError{
 		code: exitPartial,
-		text: fmt.Sprintf("rollout %s %s, except for: %s", r.ID, result, firstOf(groups)),
-		hint: "To see the reasons, run: fanoutctl rollout show " + screen.Clean(r.ID) + keptHint,
+		text: fmt.Sprintf("rollout %s %s, except for: %s", rollout.ID, result, shortList(leftOut)),
+		hint: "To see the reasons, run: fanoutctl rollout show " + screen.Clean(rollout.ID) + keptHint,
 	}
 }
 
-func going(r *catalogv1.Rollout) bool { return !catalog.Ended(r) }
+func isActiveRollout(r *catalogv1.Rollout) bool { return !catalog.Ended(r) }
 
 // completeRollouts returns rollouts, and with groups also the groups of the given rollout.
-func (a *app) completeRollouts(which func(*catalogv1.Rollout) bool, groups bool) completer {
+func (a *app) completeRollouts(include func(*catalogv1.Rollout) bool, withGroups bool) completer {
 	return func(cmd *cobra.Command, args []string, start string) ([]string, cobra.ShellCompDirective) {
-		if len(args) > 1 || len(args) == 1 && !groups {
+		if len(args) > 1 || len(args) == 1 && !withGroups {
 			return nil, noFiles
 		}
 		var words []string
 		a.withCompletionClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-			id, err := rolloutID(ctx, c, strings.Join(args, ""))
+			id, err := resolveRolloutID(ctx, c, strings.Join(args, ""))
 			if err != nil {
 				return err
 			}
-			r, err := rollouts(ctx, c, id)
-			for _, x := range r.GetRollouts() {
+			r, err := getRollouts(ctx, c, id)
+			for _, rollout := range r.GetRollouts() {
 				switch {
-				case len(args) == 1 && x.GetId() == id:
-					for _, g := range x.GetGroups() {
+				case len(args) == 1 && rollout.GetId() == id:
+					for _, g := range rollout.GetGroups() {
 						words = append(words, g.GetGroup())
 					}
-				case len(args) == 0 && which(x):
-					word := x.GetId() + "\t" + x.GetPhase()
-					if len(x.GetItems()) > 0 {
-						word += ": " + x.GetItems()[0].GetRepository() + ":" + x.GetItems()[0].GetTag()
+				case len(args) == 0 && include(rollout):
+					word := rollout.GetId() + "\t" + rollout.GetPhase()
+					if len(rollout.GetItems()) > 0 {
+						word += ": " + rollout.GetItems()[0].GetRepository() + ":" + rollout.GetItems()[0].GetTag()
 					}
 					words = append(words, word)
-					for _, it := range x.GetItems() {
-						if ref := it.GetRepository() + ":" + it.GetTag(); start != "" && !slices.Contains(words, ref) {
+					for _, item := range rollout.GetItems() {
+						if ref := item.GetRepository() + ":" + item.GetTag(); start != "" && !slices.Contains(words, ref) {
 							words = append(words, ref)
 						}
 					}

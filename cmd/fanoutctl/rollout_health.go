@@ -11,9 +11,9 @@ import (
 
 // printHealth names the groups in which a release is not healthy at the end of its rollout, or still runs after its
 // rollback.
-func (a *app) printHealth(r view.Rollout) {
+func (a *app) printHealth(rollout view.Rollout) {
 	var lines, unused []string
-	for _, w := range r.Waves {
+	for _, w := range rollout.Waves {
 		for _, g := range w.Groups {
 			if g.Running == nil {
 				continue
@@ -22,19 +22,19 @@ func (a *app) printHealth(r view.Rollout) {
 				unused = append(unused, g.Group)
 				continue
 			}
-			if what := healthWarning(g.Running.State, r.Undone != nil); what != "" {
-				lines = append(lines, fmt.Sprintf("Warning: the release %s in %s: %s", what, g.Group, g.Running.Summary))
+			if warning := healthWarning(g.Running.State, rollout.Undone != nil); warning != "" {
+				lines = append(lines, fmt.Sprintf("Warning: the release %s in %s: %s", warning, g.Group, g.Running.Summary))
 			}
 		}
 	}
 	if more := len(lines) - maxSitesNamed; more > 0 {
-		lines = append(lines[:maxSitesNamed], fmt.Sprintf("… and %d more; to see them, run: fanoutctl rollout show %s", more, r.ID))
+		lines = append(lines[:maxSitesNamed], fmt.Sprintf("… and %d more; to see them, run: fanoutctl rollout show %s", more, rollout.ID))
 	}
-	if len(unused) > 0 && r.Undone == nil {
-		lines = append(lines, "These groups do not run the release: "+nameSites(unused))
+	if len(unused) > 0 && rollout.Undone == nil {
+		lines = append(lines, "These groups do not run the release: "+formatSiteNames(unused))
 	}
-	if len(r.Untested) > 0 && r.Undone == nil {
-		lines = append(lines, "Warning: no canary ran these images: "+strings.Join(r.Untested, ", "))
+	if len(rollout.Untested) > 0 && rollout.Undone == nil {
+		lines = append(lines, "Warning: no canary ran these images: "+strings.Join(rollout.Untested, ", "))
 	}
 	for _, line := range lines {
 		fmt.Fprintln(a.stderr, screen.Clean(line))

@@ -17,16 +17,16 @@ const maxFailuresLogged = 5
 // rolloutLog is the progress of --wait without a terminal. It has each phase of the rollout and its waves once, and the
 // first groups that failed or whose workloads need attention. It only counts the other groups.
 type rolloutLog struct {
-	pacer     screen.Pacer
-	said      textSet
-	failed    []string
-	unhealthy []string
-	last      *view.Rollout // with only the groups that are named
+	pacer           screen.Pacer
+	printed         textSet
+	failedGroups    []string
+	unhealthyGroups []string
+	last            *view.Rollout // with only the groups that are named
 }
 
 // changes returns the lines for a new state. It writes the number of completed groups to progress from time to time.
 func (l *rolloutLog) changes(doc view.Rollout, progress io.Writer) (lines []string) {
-	phases := map[string]int{}
+	groupsByPhase := map[string]int{}
 	total := 0
 	wasUndone := l.last != nil && l.last.Undone != nil // the end of a rollback says what still runs
 	doc.Waves = slices.Clone(doc.Waves)
@@ -34,21 +34,21 @@ func (l *rolloutLog) changes(doc view.Rollout, progress io.Writer) (lines []stri
 		doc.Waves[i].Groups, total = nil, total+len(w.Groups)
 		for _, g := range w.Groups {
 			if !slices.Contains(doc.Awaited, g.Group) { // it may have succeeded before it fell silent
-				phases[g.Phase]++
+				groupsByPhase[g.Phase]++
 			}
-			if l.namesFailure(g) || !wasUndone && l.namesWorkloads(w, g) {
+			if l.admitFailedGroup(g) || !wasUndone && l.admitUnhealthyGroup(w, g) {
 				doc.Waves[i].Groups = append(doc.Waves[i].Groups, g)
 			}
 		}
 	}
-	done := catalog.GroupSucceeded
+	donePhase := catalog.GroupSucceeded
 	if doc.Phase == catalog.RolloutRollingBack {
-		done = catalog.GroupRolledBack
+		donePhase = catalog.GroupRolledBack
 	}
 	if doc.Over() {
 		l.pacer.Stop()
-	} else if phases[done] > 0 {
-		text := screen.Clean(fmt.Sprintf("rollout %s: %d of %s %s", doc.ID, phases[done], view.Plural(total, "group"), done))
+	} else if groupsByPhase[donePhase] > 0 {
+		text := screen.Clean(fmt.Sprintf("rollout %s: %d of %s %s", doc.ID, groupsByPhase[donePhase], view.Plural(total, "group"), donePhase))
 		l.pacer.Set(text, func() { fmt.Fprintln(progress, text) })
 	}
 	if l.last == nil && doc.Undone != nil {
@@ -58,42 +58,42 @@ func (l *rolloutLog) changes(doc view.Rollout, progress io.Writer) (lines []stri
 			l.last.Reason = doc.Reason
 		}
 		if l.last.Phase == catalog.RolloutPaused && doc.Phase != l.last.Phase {
-			l.said.texts.Clear() // a person has acted, so the same phase is news again
+			l.printed.texts.Clear() // a person has acted, so the same phase is news again
 		}
 		isStopped := func(w view.RolloutWave) bool { return w.SoakStopped }
 		if slices.ContainsFunc(doc.Waves, isStopped) && !slices.ContainsFunc(l.last.Waves, isStopped) {
-			l.said.texts.Clear() // or the last line could say that the soak continues
+			l.printed.texts.Clear() // or the last line could say that the soak continues
 		}
 	}
-	stamped := doc.Changes(l.last)
+	withTime := doc.Changes(l.last)
 	doc.AsOf = nil
 	for i, text := range doc.Changes(l.last) {
-		if l.said.add(text) {
-			lines = append(lines, stamped[i])
+		if l.printed.add(text) {
+			lines = append(lines, withTime[i])
 		}
 	}
 	l.last = &doc
 	return lines
 }
 
-// namesFailure reports whether a group is one of the first that failed, and was not named yet.
-func (l *rolloutLog) namesFailure(g view.RolloutGroup) bool {
-	if g.Phase != catalog.GroupFailed || len(l.failed) >= maxFailuresLogged || slices.Contains(l.failed, g.Group) {
+// admitFailedGroup reports whether a group is one of the first that failed, and was not named yet.
+func (l *rolloutLog) admitFailedGroup(g view.RolloutGroup) bool {
+	if g.Phase != catalog.GroupFailed || len(l.failedGroups) >= maxFailuresLogged || slices.Contains(l.failedGroups, g.Group) {
 		return false
 	}
-	l.failed = append(l.failed, g.Group)
+	l.failedGroups = append(l.failedGroups, g.Group)
 	return true
 }
 
-// namesWorkloads reports whether the log follows the workloads of a group. It does that for the first groups in which they
+// admitUnhealthyGroup reports whether the log follows the workloads of a group. It does that for the first groups in which they
 // fail, or hold up a wave.
-func (l *rolloutLog) namesWorkloads(w view.RolloutWave, g view.RolloutGroup) bool {
+func (l *rolloutLog) admitUnhealthyGroup(w view.RolloutWave, g view.RolloutGroup) bool {
 	if g.Running == nil {
 		return false
 	}
 	needsAttention := g.Running.State == running.Failing || w.AwaitHealthy && !running.IsDone(g.Running.State)
-	if needsAttention && len(l.unhealthy) < maxFailuresLogged && !slices.Contains(l.unhealthy, g.Group) {
-		l.unhealthy = append(l.unhealthy, g.Group)
+	if needsAttention && len(l.unhealthyGroups) < maxFailuresLogged && !slices.Contains(l.unhealthyGroups, g.Group) {
+		l.unhealthyGroups = append(l.unhealthyGroups, g.Group)
 	}
-	return slices.Contains(l.unhealthy, g.Group)
+	return slices.Contains(l.unhealthyGroups, g.Group)
 }

@@ -11,13 +11,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// An ID has idLength characters. From minPrefix characters, its start names a rollout.
-const idLength, minPrefix = 10, 3
+// An ID has rolloutIDLength characters. From minIDPrefixLength characters, its start names a rollout.
+const rolloutIDLength, minIDPrefixLength = 10, 3
 
-// withRollout is talk for a command about one rollout, which is named as rolloutID accepts it.
+// withRollout is talk for a command about one rollout, which is named as resolveRolloutID accepts it.
 func (a *app) withRollout(ctx context.Context, name string, f func(ctx context.Context, c *client.Client, id string) error) error {
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
-		id, err := rolloutID(ctx, c, name)
+		id, err := resolveRolloutID(ctx, c, name)
 		if err != nil {
 			return err
 		}
@@ -25,11 +25,11 @@ func (a *app) withRollout(ctx context.Context, name string, f func(ctx context.C
 	})
 }
 
-// rolloutID returns the ID for an ID, its start, a ref or a repository. It reads the archive only if no recent rollout
+// resolveRolloutID returns the ID for an ID, its start, a ref or a repository. It reads the archive only if no recent rollout
 // matches. An unknown ID is returned as it is, for the agent to refuse.
-func rolloutID(ctx context.Context, c *client.Client, name string) (string, error) {
+func resolveRolloutID(ctx context.Context, c *client.Client, name string) (string, error) {
 	isRef := strings.ContainsAny(name, ":/")
-	if !isRef && (len(name) < minPrefix || len(name) >= idLength) {
+	if !isRef && (len(name) < minIDPrefixLength || len(name) >= rolloutIDLength) {
 		return name, nil
 	}
 	for _, archived := range []bool{false, true} {
@@ -37,11 +37,11 @@ func rolloutID(ctx context.Context, c *client.Client, name string) (string, erro
 		if err != nil {
 			return "", err
 		}
-		switch ids := rolloutsNamed(view.RolloutsOf(list).Rollouts, name); {
+		switch ids := matchingRolloutIDs(view.RolloutsOf(list).Rollouts, name); {
 		case len(ids) == 1:
 			return ids[0], nil
 		case len(ids) > 1:
-			return "", wrongUsage(fmt.Sprintf("%s matches %d rollouts", name, len(ids)), "Use one of: "+view.Clean(firstOf(ids)))
+			return "", wrongUsage(fmt.Sprintf("%s matches %d rollouts", name, len(ids)), "Use one of: "+view.Clean(shortList(ids)))
 		}
 	}
 	if isRef {
@@ -54,8 +54,8 @@ func rolloutID(ctx context.Context, c *client.Client, name string) (string, erro
 	return name, nil
 }
 
-// rolloutsNamed returns the IDs that a name may mean. For a ref these are the newest rollout, and all that are active.
-func rolloutsNamed(newestFirst []view.RolloutSummary, name string) (ids []string) {
+// matchingRolloutIDs returns the IDs that a name may mean. For a ref these are the newest rollout, and all that are active.
+func matchingRolloutIDs(newestFirst []view.RolloutSummary, name string) (ids []string) {
 	named := func(x view.RolloutRef) bool {
 		return x.Ref == name || x.Source == name || strings.Contains(name, "/") && strings.HasPrefix(x.Ref, name+":")
 	}

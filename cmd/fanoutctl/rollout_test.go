@@ -284,7 +284,7 @@ func TestRollout_WatchDrawsOnATerminal(t *testing.T) {
 	}})
 	out, errs := newLocked(), newLocked()
 	a := newApp(strings.NewReader(""), out, errs, func(string) string { return "" })
-	a.out = screen.Fixed(80, 40, false)
+	a.stdoutCaps = screen.Fixed(80, 40, false)
 	if code := a.run(t.Context(), []string{"--server", server, "rollout", "watch", "7f3a9c2e4b"}); code != exitOK {
 		t.Fatalf("%d: %s", code, errs)
 	}

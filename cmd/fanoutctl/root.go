@@ -24,24 +24,24 @@ import (
 
 // app has the state that all commands share.
 type app struct {
-	stdin  io.Reader
-	stdout io.Writer
-	stderr io.Writer
-	env    func(string) string
-	out    screen.Caps // of stdout
-	err    screen.Caps // of stderr
-	asks   bool        // the user can be asked: stdin and stderr are terminals
-	flags  globalFlags
-	peers  peers
+	stdin      io.Reader
+	stdout     io.Writer
+	stderr     io.Writer
+	env        func(string) string
+	stdoutCaps screen.Caps // of stdout
+	stderrCaps screen.Caps // of stderr
+	canAsk     bool        // the user can be asked: stdin and stderr are terminals
+	flags      globalFlags
+	peers      peers
 
 	expiryWarning sync.Once
 
 	dial client.DialFunc // nil, except in tests in virtual time
 
-	started bool           // the command line was valid
-	command *cobra.Command // the running command
-	printed bool           // a document was printed
-	folds   bool           // the running command folds what is healthy
+	commandStarted bool           // the command line was valid
+	command        *cobra.Command // the running command
+	hasPrinted     bool           // a document was printed
+	foldsHealthy   bool           // the running command folds what is healthy
 }
 
 type globalFlags struct {
@@ -49,21 +49,21 @@ type globalFlags struct {
 	context string
 	output  string
 	timeout time.Duration
-	all     bool // only commands that call foldFlag have it
+	all     bool // only commands that call addFoldFlag have it
 	tls     userconf.TLS
 }
 
 func newApp(stdin io.Reader, stdout, stderr io.Writer, env func(string) string) *app {
-	out := screen.Of(stdout, env)
-	err := screen.Of(stderr, env)
+	stdoutCaps := screen.Of(stdout, env)
+	stderrCaps := screen.Of(stderr, env)
 	return &app{
-		stdin:  stdin,
-		stdout: stdout,
-		stderr: stderr,
-		env:    env,
-		out:    out,
-		err:    err,
-		asks:   screen.Keyboard(stdin) && screen.Keyboard(stderr), // also with TERM=dumb
+		stdin:      stdin,
+		stdout:     stdout,
+		stderr:     stderr,
+		env:        env,
+		stdoutCaps: stdoutCaps,
+		stderrCaps: stderrCaps,
+		canAsk:     screen.Keyboard(stdin) && screen.Keyboard(stderr), // also with TERM=dumb
 	}
 }
 
@@ -125,7 +125,7 @@ alone, you log in instead of showing a certificate: see "fanoutctl login".
 Exit codes: 0 success, 1 failure, 2 usage error, 3 success at some sites only,
 4 sites differ, 5 timeout, 130 interrupted.`
 
-func (a *app) root() *cobra.Command {
+func (a *app) rootCommand() *cobra.Command {
 	root := &cobra.Command{
 		Use:     "fanoutctl",
 		Short:   "Manage a fanout fabric",
@@ -143,7 +143,7 @@ func (a *app) root() *cobra.Command {
 				a.flags.output = "table"
 				_ = cmd.Flags().Set("wide", "true") // a command without that flag shows all columns anyway
 			}
-			formats := append([]string{"table", "json", "yaml"}, strings.Fields(cmd.Annotations[moreFormats])...)
+			formats := append([]string{"table", "json", "yaml"}, strings.Fields(cmd.Annotations[extraFormatsAnnotation])...)
 			if !slices.Contains(formats, a.flags.output) {
 				return fmt.Errorf("--output %q is not valid: use %s or %s", a.flags.output,
 					strings.Join(formats[:len(formats)-1], ", "), formats[len(formats)-1])
@@ -184,7 +184,7 @@ func (a *app) root() *cobra.Command {
 	setRootHelp(root, groups[0].commands)
 	completePaths(root)
 	useDecimalFlags(root)
-	a.noteStart(root)
+	a.recordStart(root)
 	return root
 }
 
@@ -194,7 +194,7 @@ func describeCompletion(root *cobra.Command) {
 		if cmd.Name() == "completion" {
 			cmd.Short = "Generate a shell completion script for bash, zsh, fish or powershell"
 			cmd.Example = "  source <(fanoutctl completion bash)"
-			parent(cmd)
+			parentCommand(cmd)
 		}
 	}
 }
@@ -214,16 +214,16 @@ func flagError(cmd *cobra.Command, err error) error {
 	return err
 }
 
-// noteStart wraps the commands to note that one has started. Earlier errors are usage errors.
-func (a *app) noteStart(cmd *cobra.Command) {
+// recordStart wraps the commands to note that one has started. Earlier errors are usage errors.
+func (a *app) recordStart(cmd *cobra.Command) {
 	if f := cmd.RunE; f != nil {
 		cmd.RunE = func(cmd *cobra.Command, args []string) error {
-			a.started = true
+			a.commandStarted = true
 			return f(cmd, args)
 		}
 	}
 	for _, child := range cmd.Commands() {
-		a.noteStart(child)
+		a.recordStart(child)
 	}
 }
 
@@ -234,8 +234,8 @@ func (a *app) helpCommand() string {
 	return a.command.CommandPath() + " --help"
 }
 
-// parent makes a command that only has subcommands.
-func parent(cmd *cobra.Command, children ...*cobra.Command) *cobra.Command {
+// parentCommand makes a command that only has subcommands.
+func parentCommand(cmd *cobra.Command, children ...*cobra.Command) *cobra.Command {
 	cmd.Args = noArgs
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
 	cmd.AddCommand(children...)
@@ -243,14 +243,14 @@ func parent(cmd *cobra.Command, children ...*cobra.Command) *cobra.Command {
 }
 
 // schemaCommand prints the JSON Schema of the files that another command reads.
-func (a *app) schemaCommand(of, file, schema string) *cobra.Command {
+func (a *app) schemaCommand(command, file, schema string) *cobra.Command {
 	return &cobra.Command{
 		Use:               "schema",
 		Short:             "Print the JSON Schema of " + file,
 		Args:              noArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		Long:              "Print the JSON Schema of " + file + ", for editors.",
-		Example:           "  fanoutctl " + of + " schema > " + of + ".schema.json",
+		Example:           "  fanoutctl " + command + " schema > " + command + ".schema.json",
 		RunE: func(*cobra.Command, []string) error {
 			_, err := io.WriteString(a.stdout, schema)
 			return err
@@ -267,16 +267,16 @@ func noArgs(cmd *cobra.Command, args []string) error {
 		text := fmt.Sprintf("unknown command %q for %q", args[0], cmd.CommandPath())
 		if other := suggestCommand(cmd, args); other != "" {
 			text += fmt.Sprintf("; did you mean %q?", "fanoutctl "+other)
-		} else if near := cmd.SuggestionsFor(args[0]); len(near) > 0 {
-			text += fmt.Sprintf("; did you mean %q?", near[0])
+		} else if suggestions := cmd.SuggestionsFor(args[0]); len(suggestions) > 0 {
+			text += fmt.Sprintf("; did you mean %q?", suggestions[0])
 		}
 		return errors.New(text)
 	}
 	return fmt.Errorf("%s takes no arguments, but got %q", cmd.CommandPath(), args[0])
 }
 
-// args requires between least and most arguments. what describes them in errors.
-func args(minArgs, maxArgs int, what string) cobra.PositionalArgs {
+// argsBetween requires between least and most arguments. what describes them in errors.
+func argsBetween(minArgs, maxArgs int, what string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, given []string) error {
 		switch {
 		case len(given) < minArgs:
@@ -288,8 +288,8 @@ func args(minArgs, maxArgs int, what string) cobra.PositionalArgs {
 	}
 }
 
-// exclusive makes two flags mutually exclusive.
-func exclusive(cmd *cobra.Command, a, b string) {
+// markExclusive makes two flags mutually exclusive.
+func markExclusive(cmd *cobra.Command, a, b string) {
 	cmd.MarkFlagsMutuallyExclusive(a, b) // for completions
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
 		if cmd.Flags().Changed(a) && cmd.Flags().Changed(b) {
@@ -299,8 +299,8 @@ func exclusive(cmd *cobra.Command, a, b string) {
 	}
 }
 
-// bounded applies --timeout.
-func (a *app) bounded(ctx context.Context) (context.Context, context.CancelFunc) {
+// withTimeout applies --timeout.
+func (a *app) withTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	if a.flags.timeout == 0 {
 		return context.WithCancel(ctx)
 	}
@@ -314,18 +314,18 @@ func (a *app) withClient(ctx context.Context, f func(context.Context, *client.Cl
 		return err
 	}
 	defer c.Close()
-	ctx, cancel := a.bounded(ctx)
+	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
 	if err := f(ctx, c); err != nil {
-		return explain(ctx, c, err)
+		return explainError(ctx, c, err)
 	}
 	a.peers.learn(ctx, c)
 	return nil
 }
 
-// explain explains the error of a call. If the command was canceled or timed out, it returns that as the
+// explainError explains the error of a call. If the command was canceled or timed out, it returns that as the
 // cause.
-func explain(ctx context.Context, c *client.Client, err error) error {
+func explainError(ctx context.Context, c *client.Client, err error) error {
 	if err == nil {
 		return nil
 	}
@@ -352,76 +352,76 @@ func explain(ctx context.Context, c *client.Client, err error) error {
 // maxRetryDelay is the longest wait before connecting again.
 const maxRetryDelay = 5 * time.Second
 
-// persist calls once again each time the connection is lost, provided that the agent has responded before.
+// retryOnDisconnect calls once again each time the connection is lost, provided that the agent has responded before.
 // Otherwise it returns the error.
-func (a *app) persist(ctx context.Context, c *client.Client, came *bool, lost func(reason string), once func(context.Context) error) error {
-	pause := maxRetryDelay / 10
-	ever := false
+func (a *app) retryOnDisconnect(ctx context.Context, c *client.Client, responded *bool, onDisconnect func(reason string), call func(context.Context) error) error {
+	delay := maxRetryDelay / 10
+	everResponded := false
 	for {
-		*came = false
-		err := once(ctx)
-		if *came {
-			ever = true
-			pause = maxRetryDelay / 10
+		*responded = false
+		err := call(ctx)
+		if *responded {
+			everResponded = true
+			delay = maxRetryDelay / 10
 		}
-		if err == nil || !ever || !client.Lost(err) {
+		if err == nil || !everResponded || !client.Lost(err) {
 			return err
 		}
 		if ctx.Err() != nil {
 			return context.Cause(ctx) // not that the connection was lost when the time was over
 		}
-		lost(c.Explain(err).Error() + "; retrying")
-		if wait.For(ctx, pause) != nil {
+		onDisconnect(c.Explain(err).Error() + "; retrying")
+		if wait.For(ctx, delay) != nil {
 			return context.Cause(ctx)
 		}
-		pause = min(2*pause, maxRetryDelay)
+		delay = min(2*delay, maxRetryDelay)
 	}
 }
 
-func (a *app) style() view.Style { return styleOf(a.out) }
+func (a *app) style() view.Style { return styleOf(a.stdoutCaps) }
 
-func styleOf(c screen.Caps) view.Style {
-	width, _ := c.Size()
-	return view.Style{Color: c.Color, Width: width}
+func styleOf(caps screen.Caps) view.Style {
+	width, _ := caps.Size()
+	return view.Style{Color: caps.Color, Width: width}
 }
 
 // textOf returns the text of a document as it fits on an output.
-func (a *app) textOf(doc texter, c screen.Caps) string {
-	s := styleOf(c)
-	s.All = a.flags.all
-	s.Fold = c.Terminal && !s.All && a.folds
+func (a *app) textOf(doc document, caps screen.Caps) string {
+	style := styleOf(caps)
+	style.All = a.flags.all
+	style.Fold = caps.Terminal && !style.All && a.foldsHealthy
 	switch doc.(type) {
 	case view.NewToken, view.FirstSite, *mirror.Mirror: // people copy these lines, so only the terminal may break them
-		return doc.Text(s)
+		return doc.Text(style)
 	}
-	return view.Fit(doc.Text(s), s.Width)
+	return view.Fit(doc.Text(style), style.Width)
 }
 
-// foldFlag lets a command fold what is healthy on a terminal, and adds the flag that shows everything.
-func (a *app) foldFlag(cmd *cobra.Command, help string) {
-	cmd.PreRun = func(*cobra.Command, []string) { a.folds = true }
+// addFoldFlag lets a command fold what is healthy on a terminal, and adds the flag that shows everything.
+func (a *app) addFoldFlag(cmd *cobra.Command, help string) {
+	cmd.PreRun = func(*cobra.Command, []string) { a.foldsHealthy = true }
 	cmd.Flags().BoolVar(&a.flags.all, "all", false, help)
 }
 
-// texter is a document with a text form.
-type texter interface{ Text(view.Style) string }
+// document is a document with a text form.
+type document interface{ Text(view.Style) string }
 
 // print prints a single document.
-func (a *app) print(doc texter) error { return a.emit(doc, true) }
+func (a *app) print(doc document) error { return a.writeDocument(doc, true) }
 
 // printLine prints one of several documents. JSON takes one line.
-func (a *app) printLine(doc texter) error { return a.emit(doc, false) }
+func (a *app) printLine(doc document) error { return a.writeDocument(doc, false) }
 
-func (a *app) emit(doc texter, indent bool) error {
-	defer func() { a.printed = true }()
+func (a *app) writeDocument(doc document, indent bool) error {
+	defer func() { a.hasPrinted = true }()
 	switch a.flags.output {
 	case "json":
 		return view.JSON(a.stdout, doc, indent)
 	case "yaml":
 		return view.YAML(a.stdout, doc)
 	}
-	text := a.textOf(doc, a.out)
-	if a.printed && indent {
+	text := a.textOf(doc, a.stdoutCaps)
+	if a.hasPrinted && indent {
 		text = "\n" + text
 	}
 	_, err := io.WriteString(a.stdout, text)
@@ -431,36 +431,36 @@ func (a *app) emit(doc texter, indent bool) error {
 // display shows the documents of a watch: on a terminal in place of each other, otherwise one after the
 // other.
 type display struct {
-	a     *app
-	frame *screen.Frame
-	last  string
+	app      *app
+	frame    *screen.Frame
+	lastText string
 }
 
 func (a *app) newDisplay() *display {
-	p := &display{a: a}
-	if a.flags.output == "table" && a.out.Terminal {
-		p.frame = screen.NewFrame(a.stdout, a.out)
+	p := &display{app: a}
+	if a.flags.output == "table" && a.stdoutCaps.Terminal {
+		p.frame = screen.NewFrame(a.stdout, a.stdoutCaps)
 	}
 	return p
 }
 
-func (p *display) show(doc texter) error {
+func (p *display) show(doc document) error {
 	if p.frame == nil {
-		if p.a.flags.output == "table" {
-			return p.a.print(doc)
+		if p.app.flags.output == "table" {
+			return p.app.print(doc)
 		}
-		return p.a.printLine(doc)
+		return p.app.printLine(doc)
 	}
-	p.last = p.a.textOf(doc, p.a.out)
-	return p.frame.Draw(p.last)
+	p.lastText = p.app.textOf(doc, p.app.stdoutCaps)
+	return p.frame.Draw(p.lastText)
 }
 
 // note shows a message below the document.
 func (p *display) note(text string) {
 	if p.frame == nil {
-		fmt.Fprintln(p.a.stderr, screen.Clean(text))
+		fmt.Fprintln(p.app.stderr, screen.Clean(text))
 		return
 	}
 	// if this fails, the next write to the terminal fails too
-	_ = p.frame.Draw(p.last + "\n" + screen.Clean(text) + "\n")
+	_ = p.frame.Draw(p.lastText + "\n" + screen.Clean(text) + "\n")
 }

@@ -77,7 +77,7 @@ func TestWrongNumbers(t *testing.T) {
 
 func TestHelp_EveryCommandHasAnExample(t *testing.T) {
 	a := newApp(nil, nil, nil, func(string) string { return "" })
-	root := a.root()
+	root := a.rootCommand()
 	hint := root.Commands()
 	for len(hint) > 0 {
 		cmd := hint[0]

@@ -27,15 +27,15 @@ A site that has other images may find better bases in them. On a fast link witho
 may fetch whole layers instead, because they arrive sooner.`,
 		Example: `  fanoutctl savings harbor.example.com/team/app:1.4 harbor.example.com/team/app:1.5
   fanoutctl savings nginx:1.27.3 nginx:1.27.4 --platform linux/amd64 -o json`,
-		Args:              args(2, 2, "two images, OLD and NEW"),
+		Args:              argsBetween(2, 2, "two images, OLD and NEW"),
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			ctx, cancel := a.bounded(cmd.Context())
+			ctx, cancel := a.withTimeout(cmd.Context())
 			defer cancel()
 			var board *screen.Board // nil until there is something to download
 			job.Progress = func(done float64, text string) {
-				if board == nil && a.err.Terminal {
-					board = screen.NewBoard(a.stderr, a.err, []string{"deltas"})
+				if board == nil && a.stderrCaps.Terminal {
+					board = screen.NewBoard(a.stderr, a.stderrCaps, []string{"deltas"})
 				}
 				if board != nil {
 					board.Set(0, done, text)

@@ -20,7 +20,7 @@ import (
 )
 
 func (a *app) seedCommand() *cobra.Command {
-	return parent(&cobra.Command{
+	return parentCommand(&cobra.Command{
 		Use:   "seed",
 		Short: "Fill a group from a disk instead of over its link",
 		Long: `Write the content that a group lacks to a disk, carry the disk there, and import it. Records still
@@ -46,7 +46,7 @@ ones. If the disk is full, run it with the next disk and --after for each earlie
 The exit code is 1 if the disk is full, or if something could not be read.`,
 		Example: `  fanoutctl seed export --for hq/guangdong /mnt/disk1/seed
   fanoutctl seed export --for hq/guangdong --after /mnt/disk1/seed /mnt/disk2/seed`,
-		Args:              args(1, 1, "one DIR"),
+		Args:              argsBetween(1, 1, "one DIR"),
 		ValidArgsFunction: completeFiles,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if group == "" {
@@ -93,7 +93,7 @@ link or from another disk. Disks can be imported in any order.
 After an interruption, run the same command again. The exit code is 1 if the registry refused something,
 or if the disk was written for another group and this one needed nothing from it.`,
 		Example:           `  fanoutctl seed import /mnt/disk/seed`,
-		Args:              args(1, 1, "one DIR"),
+		Args:              argsBetween(1, 1, "one DIR"),
 		ValidArgsFunction: completeFiles,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			refused := false
@@ -128,20 +128,20 @@ func (a *app) runSeed(
 	if dir == "" {
 		return doc, errors.New("the name of the directory is empty")
 	}
-	var p *progress // nil until there is something to copy
+	var bar *progress // nil until there is something to copy
 	show := func(done, total int64) {
 		if total == 0 {
 			return
 		}
-		if p == nil {
-			p = a.newProgress([]string{dir}, false)
+		if bar == nil {
+			bar = a.newProgress([]string{dir}, false)
 		}
 		text := "of " + view.Bytes(total)
-		if p.board == nil {
-			p.note(0, fmt.Sprintf("%d%% %s", 10*(10*done/total), text))
+		if bar.board == nil {
+			bar.note(0, fmt.Sprintf("%d%% %s", 10*(10*done/total), text))
 			return
 		}
-		p.show(0, float64(done)/float64(total), text, total-done)
+		bar.show(0, float64(done)/float64(total), text, total-done)
 	}
 	err = a.withClient(ctx, func(ctx context.Context, c *client.Client) (err error) {
 		agent, err := client.Call(ctx, c.Version, &adminv1.VersionRequest{})
@@ -151,8 +151,8 @@ func (a *app) runSeed(
 		doc, err = run(ctx, &seed.Job{Agent: c.Seed(), Group: agent.GetGroup(), Dir: dir, Progress: show})
 		return err
 	})
-	if p != nil {
-		p.close()
+	if bar != nil {
+		bar.close()
 		if err != nil {
 			fmt.Fprintln(a.stderr, "What was copied is kept. To continue, run the same command again.")
 		}

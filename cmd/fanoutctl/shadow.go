@@ -10,7 +10,7 @@ import (
 )
 
 func (a *app) shadowCommand() *cobra.Command {
-	return parent(&cobra.Command{
+	return parentCommand(&cobra.Command{
 		Use:   "shadow",
 		Short: "Compare fanout with Harbor's replication, before it replaces that",
 		Long: `Agents with "mode: shadow" in their configuration watch and compare, and change no registry. So fanout can run
@@ -20,7 +20,7 @@ beside Harbor's replication rules until you cut them over, one by one: see "fano
 }
 
 func (a *app) shadowReportCommand() *cobra.Command {
-	var f *harborFlags
+	var flags *harborFlags
 	since := validityValue(24 * time.Hour)
 	cmd := &cobra.Command{
 		Use:   "report --url URL",
@@ -37,7 +37,7 @@ not compared, such as those of a site that does not answer.`,
 		Args:              noArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withMigration(cmd.Context(), f, func(ctx context.Context, m replication.Migration) error {
+			return a.withMigration(cmd.Context(), flags, func(ctx context.Context, m replication.Migration) error {
 				doc, err := m.Report(ctx, time.Now().Add(-time.Duration(since)))
 				if err != nil {
 					return err
@@ -55,7 +55,7 @@ not compared, such as those of a site that does not answer.`,
 			})
 		},
 	}
-	f = a.addHarborFlags(cmd)
+	flags = a.addHarborFlags(cmd)
 	cmd.Flags().Var(&since, "since", "how far back to look for failed runs, such as 7d or 12h")
 	return cmd
 }

@@ -24,7 +24,7 @@ as in "fanoutctl tree --unhealthy". Otherwise it is 3, or 1 if the agent's group
 With GROUP, show only that group and those below it. If you may view only your own region, that is
 the default. Only headquarters shows rollouts, and it shows conflicts only for the whole fabric.`,
 		Example:           "  fanoutctl status\n  fanoutctl status hq/guangdong -o json",
-		Args:              args(0, 1, "at most one GROUP"),
+		Args:              argsBetween(0, 1, "at most one GROUP"),
 		ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
@@ -44,7 +44,7 @@ the default. Only headquarters shows rollouts, and it shows conflicts only for t
 // statusOf asks for all that `status` shows. noRoot is set if the agent knows only about itself.
 func statusOf(ctx context.Context, c *client.Client, group string) (_ view.Status, noLeaderReason string, err error) {
 	var tree view.Tree
-	err = inRegion(ctx, c, &group, func() error {
+	err = retryInRegion(ctx, c, &group, func() error {
 		return client.Each(ctx, client.Silence, c.Tree, &adminv1.TreeRequest{Group: group}, func(r *adminv1.TreeResponse) error {
 			tree = view.TreeOf(r)
 			noLeaderReason = r.GetNoRoot()
@@ -65,7 +65,7 @@ func statusOf(ctx context.Context, c *client.Client, group string) (_ view.Statu
 			deletions, err = client.Call(ctx, c.Deletions, &adminv1.DeletionsRequest{Limit: deletionsPageSize})
 		}
 	} else if group != "" && noLeaderReason == "" && len(tree.Groups) > 0 {
-		rollouts, err = rolloutsIn(ctx, c, tree.Groups[0].Group)
+		rollouts, err = rolloutsInRegion(ctx, c, tree.Groups[0].Group)
 	}
 	return view.StatusOf(tree, view.RolloutsOf(rollouts), view.ConflictsOf(conflicts), view.DeletionsOf(deletions)), noLeaderReason, err
 }

@@ -18,48 +18,48 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// steer is a command that controls a rollout.
-type steer struct {
+// steerAction is a command that controls a rollout.
+type steerAction struct {
 	verb, short, long string
-	group             bool     // it applies to one group
-	asks              string   // question before it runs; empty if there is none
-	past              []string // what it can continue without; empty: it has no such flag
-	which             func(*catalogv1.Rollout) bool
+	takesGroup        bool     // it applies to one group
+	confirmation      string   // question before it runs; empty if there is none
+	pastValues        []string // what it can continue without; empty: it has no such flag
+	appliesTo         func(*catalogv1.Rollout) bool
 }
 
-var steering = []steer{
+var steerActions = []steerAction{
 	{
-		verb:  catalog.SteerPause,
-		short: "Pause a rollout",
-		which: inPhase(catalog.RolloutPaused, false),
+		verb:      catalog.SteerPause,
+		short:     "Pause a rollout",
+		appliesTo: phaseFilter(catalog.RolloutPaused, false),
 		long: `Pause the rollout. Groups that have already started are completed; no other group starts until you
 resume the rollout.`,
 	},
 	{
-		verb:  catalog.SteerResume,
-		short: "Resume a paused rollout",
-		which: inPhase(catalog.RolloutPaused, true),
+		verb:      catalog.SteerResume,
+		short:     "Resume a paused rollout",
+		appliesTo: phaseFilter(catalog.RolloutPaused, true),
 		long: `Resume the rollout where it was paused. Failures that caused the pause are accepted; a failed gate
 is tried again.`,
 	},
 	{
-		verb:  catalog.SteerApprove,
-		short: "Approve a gate that waits for approval",
-		which: inPhase(catalog.RolloutAwaitingApproval, true),
-		long:  `Approve the gate that waits for approval, before or after the current wave.`,
+		verb:      catalog.SteerApprove,
+		short:     "Approve a gate that waits for approval",
+		appliesTo: phaseFilter(catalog.RolloutAwaitingApproval, true),
+		long:      `Approve the gate that waits for approval, before or after the current wave.`,
 	},
 	{
-		verb:  catalog.SteerReject,
-		short: "Reject a gate that waits for approval",
-		which: inPhase(catalog.RolloutAwaitingApproval, true),
+		verb:      catalog.SteerReject,
+		short:     "Reject a gate that waits for approval",
+		appliesTo: phaseFilter(catalog.RolloutAwaitingApproval, true),
 		long: `Reject the gate that waits for approval. The gate fails, and the plan's onFailure setting applies:
 pause, abort or rollback.`,
 	},
 	{
-		verb:  catalog.SteerContinue,
-		short: "Continue without a check, a window or in spite of failures",
-		which: going,
-		past:  []string{catalog.PastCheck, catalog.PastWindow, catalog.PastFailures},
+		verb:       catalog.SteerContinue,
+		short:      "Continue without a check, a window or in spite of failures",
+		appliesTo:  isActiveRollout,
+		pastValues: []string{catalog.PastCheck, catalog.PastWindow, catalog.PastFailures},
 		long: `Continue the rollout although its current wave waits for something, or had failures:
 
   --past check     ignores the check that the wave waits for, or that has failed
@@ -69,35 +69,35 @@ pause, abort or rollback.`,
 This needs the role approver. The history of the rollout records who did it, when and why.`,
 	},
 	{
-		verb:  catalog.SteerSkip,
-		short: "Skip a group",
-		group: true,
-		which: going,
+		verb:       catalog.SteerSkip,
+		short:      "Skip a group",
+		takesGroup: true,
+		appliesTo:  isActiveRollout,
 		long: `Continue the rollout without waiting for the group. If the rollout has not reached the group yet,
 the group keeps its current images. Otherwise it still gets the new ones as soon as it can.`,
 	},
 	{
-		verb:  catalog.SteerRetry,
-		short: "Retry a group that failed or was skipped",
-		group: true,
-		which: going,
+		verb:       catalog.SteerRetry,
+		short:      "Retry a group that failed or was skipped",
+		takesGroup: true,
+		appliesTo:  isActiveRollout,
 		long: `Retry the group while its wave is active; its soak then starts again. A skipped
 group whose wave has not started is included again.`,
 	},
 	{
-		verb:  catalog.SteerAbort,
-		short: "Stop a rollout and keep what it changed",
-		which: going,
-		asks:  "Abort rollout %s? Groups that have the release keep it.",
+		verb:         catalog.SteerAbort,
+		short:        "Stop a rollout and keep what it changed",
+		appliesTo:    isActiveRollout,
+		confirmation: "Abort rollout %s? Groups that have the release keep it.",
 		long: `Stop the rollout. Groups that have the release keep it, and all other groups keep their current
 images. The next promotion starts from there.
 While a rollout is being rolled back, this only ends the wait: all groups still return to their previous images.`,
 	},
 	{
-		verb:  catalog.SteerRollback,
-		short: "Undo a rollout in all groups",
-		asks:  "Roll back rollout %s? All groups return to their previous images.",
-		which: func(r *catalogv1.Rollout) bool { return !r.GetSettled() && r.GetPhase() != catalog.RolloutRollingBack },
+		verb:         catalog.SteerRollback,
+		short:        "Undo a rollout in all groups",
+		confirmation: "Roll back rollout %s? All groups return to their previous images.",
+		appliesTo:    func(r *catalogv1.Rollout) bool { return !r.GetSettled() && r.GetPhase() != catalog.RolloutRollingBack },
 		long: `Return all groups that have the release to their previous images, all at once. A group that does not
 answer returns when it can, and no other group waits for it. The content is still there, so nothing
 is transferred. Tags that the rollout created are deleted.
@@ -115,110 +115,110 @@ with 3. Even without --wait, the exit code is 3 if groups had the image before t
 	},
 }
 
-func inPhase(phase string, in bool) func(*catalogv1.Rollout) bool {
-	return func(r *catalogv1.Rollout) bool { return going(r) && (r.GetPhase() == phase) == in }
+func phaseFilter(phase string, wantInPhase bool) func(*catalogv1.Rollout) bool {
+	return func(r *catalogv1.Rollout) bool { return isActiveRollout(r) && (r.GetPhase() == phase) == wantInPhase }
 }
 
-func (a *app) steerCommand(s steer) *cobra.Command {
-	req := &adminv1.SteerRolloutRequest{Verb: s.verb}
+func (a *app) steerCommand(action steerAction) *cobra.Command {
+	req := &adminv1.SteerRolloutRequest{Verb: action.verb}
 	var yes, frozen, wait bool
-	use := s.verb + " ID"
-	what := "the ID of a rollout"
-	n := 1
-	example := "7f3a9c"
-	if s.group {
+	use := action.verb + " ID"
+	argsText := "the ID of a rollout"
+	argCount := 1
+	exampleArgs := "7f3a9c"
+	if action.takesGroup {
 		use += " GROUP"
-		what = "the ID of a rollout and a GROUP"
-		n = 2
-		example = "7f3a9c hq/guangdong"
+		argsText = "the ID of a rollout and a GROUP"
+		argCount = 2
+		exampleArgs = "7f3a9c hq/guangdong"
 	}
-	if len(s.past) > 0 {
-		use = use + " --past " + strings.Join(s.past, "|") + " --reason R"
-		example = example + " --past " + s.past[0]
+	if len(action.pastValues) > 0 {
+		use = use + " --past " + strings.Join(action.pastValues, "|") + " --reason R"
+		exampleArgs = exampleArgs + " --past " + action.pastValues[0]
 	}
 	cmd := &cobra.Command{
 		Use:               use,
-		Short:             s.short,
-		Long:              s.long,
-		Example:           s.example(example),
-		Args:              args(n, n, what),
-		ValidArgsFunction: a.completeRollouts(s.which, s.group),
+		Short:             action.short,
+		Long:              action.long,
+		Example:           action.example(exampleArgs),
+		Args:              argsBetween(argCount, argCount, argsText),
+		ValidArgsFunction: a.completeRollouts(action.appliesTo, action.takesGroup),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if s.group {
+			if action.takesGroup {
 				req.Group = args[1]
 			}
 			if frozen {
 				req.Past = catalog.PastFreezes
-				s.asks = "Roll back rollout %s? All groups return to their previous images, also frozen ones."
+				action.confirmation = "Roll back rollout %s? All groups return to their previous images, also frozen ones."
 			}
-			if len(s.past) > 0 && strings.TrimSpace(req.GetReason()) == "" {
+			if len(action.pastValues) > 0 && strings.TrimSpace(req.GetReason()) == "" {
 				return wrongUsage("--reason is empty", "Say why the rollout continues; the reason stays in its history.")
 			}
-			if s.asks != "" && !yes && !a.asks {
-				return wrongUsage("confirmation is required, but this is not a terminal", "To "+strings.Replace(s.verb, "rollback", "roll back", 1)+" without confirmation, use --yes.")
+			if action.confirmation != "" && !yes && !a.canAsk {
+				return wrongUsage("confirmation is required, but this is not a terminal", "To "+strings.Replace(action.verb, "rollback", "roll back", 1)+" without confirmation, use --yes.")
 			}
 			return a.withRollout(cmd.Context(), args[0], func(ctx context.Context, c *client.Client, id string) error {
 				if id != args[0] {
 					fmt.Fprintf(a.stderr, "%s names rollout %s.\n", screen.Clean(args[0]), screen.Clean(id))
 				}
 				req.Id = id
-				if s.asks != "" && !yes {
-					if err := a.confirmSteer(ctx, c, s, req.GetId()); err != nil {
+				if action.confirmation != "" && !yes {
+					if err := a.confirmSteer(ctx, c, action, req.GetId()); err != nil {
 						return err
 					}
 				}
-				if yes && s.verb == catalog.SteerRollback {
+				if yes && action.verb == catalog.SteerRollback {
 					a.warnOfHalfWay(ctx, c, id)
 				}
-				return a.steer(ctx, c, req, wait)
+				return a.steerRollout(ctx, c, req, wait)
 			})
 		},
 	}
 	cmd.Flags().StringVar(&req.Reason, "reason", "", "reason to show in the history of the rollout")
-	if len(s.past) > 0 {
-		cmd.Flags().StringVar(&req.Past, "past", "", "what to ignore: "+strings.Join(s.past, ", ")+" (required)")
+	if len(action.pastValues) > 0 {
+		cmd.Flags().StringVar(&req.Past, "past", "", "what to ignore: "+strings.Join(action.pastValues, ", ")+" (required)")
 		requireFlags(cmd, "past", "reason")
-		a.completeFlag(cmd, "past", fixedCompletion(s.past...))
+		a.completeFlag(cmd, "past", fixedCompletion(action.pastValues...))
 	}
-	if s.verb == catalog.SteerRollback {
+	if action.verb == catalog.SteerRollback {
 		cmd.Aliases = []string{"undo"}
 		cmd.Flags().BoolVar(&frozen, "frozen", false, "also roll back groups that are frozen; needs the role operator, too")
 		cmd.Flags().BoolVar(&wait, "wait", false, "return when the rollback has ended")
 	}
-	help := "accepted for scripts; this command asks for no confirmation"
-	if s.asks != "" {
-		help = "do not ask for confirmation"
+	yesHelp := "accepted for scripts; this command asks for no confirmation"
+	if action.confirmation != "" {
+		yesHelp = "do not ask for confirmation"
 	}
-	cmd.Flags().BoolVar(&yes, "yes", false, help)
+	cmd.Flags().BoolVar(&yes, "yes", false, yesHelp)
 	return cmd
 }
 
 // example returns the examples of a command.
-func (s steer) example(args string) string {
-	with := fmt.Sprintf("  fanoutctl rollout %s %s --reason \"seen on the dashboard\"", s.verb, args)
-	if len(s.past) > 0 {
-		return with
+func (s steerAction) example(args string) string {
+	withReason := fmt.Sprintf("  fanoutctl rollout %s %s --reason \"seen on the dashboard\"", s.verb, args)
+	if len(s.pastValues) > 0 {
+		return withReason
 	}
-	return fmt.Sprintf("  fanoutctl rollout %s %s\n", s.verb, args) + with
+	return fmt.Sprintf("  fanoutctl rollout %s %s\n", s.verb, args) + withReason
 }
 
 // confirmSteer shows the rollout and asks for confirmation.
-func (a *app) confirmSteer(ctx context.Context, c *client.Client, s steer, id string) error {
-	r, err := rollouts(ctx, c, id)
+func (a *app) confirmSteer(ctx context.Context, c *client.Client, action steerAction, id string) error {
+	r, err := getRollouts(ctx, c, id)
 	if err != nil {
 		return err
 	}
-	doc, err := oneRollout(r, id)
+	doc, err := rolloutDocument(r, id)
 	if err != nil {
 		return err
 	}
-	if s.verb == catalog.SteerRollback && doc.Settled && doc.Undone == nil {
+	if action.verb == catalog.SteerRollback && doc.Settled && doc.Undone == nil {
 		return nil // the agent says why it is too late
 	}
-	fmt.Fprint(a.stderr, a.textOf(doc, a.err))
-	question := fmt.Sprintf(s.question(doc), id)
-	if s.verb == catalog.SteerRollback {
-		question += staying(doc)
+	fmt.Fprint(a.stderr, a.textOf(doc, a.stderrCaps))
+	question := fmt.Sprintf(action.question(doc), id)
+	if action.verb == catalog.SteerRollback {
+		question += describeRollbackEffects(doc)
 	}
 	return a.confirm(ctx, question, "the rollout was not changed")
 }
@@ -226,7 +226,7 @@ func (a *app) confirmSteer(ctx context.Context, c *client.Client, s steer, id st
 // warnOfHalfWay tells a script what the confirmation tells a person: a rollback returns some groups to a release that
 // did not reach all, and so may be bad, too.
 func (a *app) warnOfHalfWay(ctx context.Context, c *client.Client, id string) {
-	r, err := rollouts(ctx, c, id)
+	r, err := getRollouts(ctx, c, id)
 	if err != nil {
 		return // a warning must not prevent a rollback
 	}
@@ -247,101 +247,101 @@ func (a *app) warnOfKeptImages(r *catalogv1.Rollout) {
 	for _, ref := range slices.Sorted(maps.Keys(keptBy)) {
 		fmt.Fprintf(a.stderr, "Warning: this image of %s stays at %s, which had it before the rollout.\n"+
 			"To replace it there, promote the earlier image after the rollback: fanoutctl promote %[1]s@DIGEST\n",
-			screen.Clean(ref), screen.Clean(firstOf(keptBy[ref])))
+			screen.Clean(ref), screen.Clean(shortList(keptBy[ref])))
 	}
 }
 
-// staying names the refs that do not go back with a rollout where another one has changed them since, or needs the same image.
-func staying(r view.Rollout) string {
-	refs := map[string][]string{}
-	for _, ref := range slices.Sorted(maps.Keys(r.SharedWith)) {
-		refs[r.SharedWith[ref]] = append(refs[r.SharedWith[ref]], ref)
+// describeRollbackEffects names the refs that do not go back with a rollout where another one has changed them since, or needs the same image.
+func describeRollbackEffects(rollout view.Rollout) string {
+	refsByRollout := map[string][]string{}
+	for _, ref := range slices.Sorted(maps.Keys(rollout.SharedWith)) {
+		refsByRollout[rollout.SharedWith[ref]] = append(refsByRollout[rollout.SharedWith[ref]], ref)
 	}
-	for _, x := range r.Refs {
+	for _, x := range rollout.Refs {
 		if x.SupersededBy != "" {
-			refs[x.SupersededBy] = append(refs[x.SupersededBy], x.Ref)
+			refsByRollout[x.SupersededBy] = append(refsByRollout[x.SupersededBy], x.Ref)
 		}
 	}
 	var out strings.Builder
-	for _, id := range slices.Sorted(maps.Keys(refs)) {
-		fmt.Fprintf(&out, " Groups that have rollout %s keep its %s.", id, firstOf(refs[id]))
+	for _, id := range slices.Sorted(maps.Keys(refsByRollout)) {
+		fmt.Fprintf(&out, " Groups that have rollout %s keep its %s.", id, shortList(refsByRollout[id]))
 	}
-	if added := addedBy(r); len(added) > 0 {
-		fmt.Fprintf(&out, " New tags are deleted: %s.", firstOf(added))
+	if added := refsAddedBy(rollout); len(added) > 0 {
+		fmt.Fprintf(&out, " New tags are deleted: %s.", shortList(added))
 	}
-	for _, id := range r.HalfWay {
+	for _, id := range rollout.HalfWay {
 		fmt.Fprintf(&out, " Groups that had rollout %s, which did not reach all, return to its images; it can be rolled back, too.", id)
 	}
 	return screen.Clean(out.String())
 }
 
-// addedBy returns the refs that are deleted in a rollback: some groups had none before the rollout, and none had another image.
+// refsAddedBy returns the refs that are deleted in a rollback: some groups had none before the rollout, and none had another image.
 // Headquarters has had the image since its push.
-func addedBy(r view.Rollout) (refs []string) {
-	for i, x := range r.Refs {
+func refsAddedBy(rollout view.Rollout) (refs []string) {
+	for i, ref := range rollout.Refs {
 		added := false
-		replaced := x.SupersededBy != "" || r.SharedWith[x.Ref] != ""
-		for _, w := range r.Waves {
+		replaced := ref.SupersededBy != "" || rollout.SharedWith[ref.Ref] != ""
+		for _, w := range rollout.Waves {
 			for _, g := range w.Groups {
 				if i < len(g.Before) {
 					added = added || g.Before[i] == ""
-					replaced = replaced || g.Before[i] != "" && g.Before[i] != x.Digest
+					replaced = replaced || g.Before[i] != "" && g.Before[i] != ref.Digest
 				}
 			}
 		}
 		if added && !replaced {
-			refs = append(refs, x.Ref)
+			refs = append(refs, ref.Ref)
 		}
 	}
 	return refs
 }
 
-// firstOf lists some refs, shortened.
-func firstOf(refs []string) string {
+// shortList lists some refs, shortened.
+func shortList(names []string) string {
 	const limit = 5
-	if n := len(refs); n > limit {
-		refs = append(refs[:limit:limit], fmt.Sprintf("and %d more", n-limit))
+	if n := len(names); n > limit {
+		names = append(names[:limit:limit], fmt.Sprintf("and %d more", n-limit))
 	}
-	return strings.Join(refs, ", ")
+	return strings.Join(names, ", ")
 }
 
 // question returns what is asked before the command changes a rollout.
-func (s steer) question(r view.Rollout) string {
-	back := r.Phase == catalog.RolloutRollingBack || r.ResumePhase == catalog.RolloutRollingBack
+func (s steerAction) question(rollout view.Rollout) string {
+	isRollingBack := rollout.Phase == catalog.RolloutRollingBack || rollout.ResumePhase == catalog.RolloutRollingBack
 	switch {
-	case s.verb != catalog.SteerAbort || !back:
-		return s.asks
-	case r.Undone == nil: // headquarters has an older version
+	case s.verb != catalog.SteerAbort || !isRollingBack:
+		return s.confirmation
+	case rollout.Undone == nil: // headquarters has an older version
 		return "Abort the rollback of rollout %s? Groups that have not gone back keep the release."
 	}
 	return "Stop waiting for rollout %s? All groups still return to their previous images, the last ones when they can."
 }
 
-func (a *app) steer(ctx context.Context, c *client.Client, req *adminv1.SteerRolloutRequest, wait bool) error {
-	r, err := client.Call(ctx, c.SteerRollout, req)
+func (a *app) steerRollout(ctx context.Context, c *client.Client, req *adminv1.SteerRolloutRequest, wait bool) error {
+	resp, err := client.Call(ctx, c.SteerRollout, req)
 	if err != nil {
 		return err
 	}
-	if r.GetUnchanged() != "" {
-		fmt.Fprintln(a.stderr, "Nothing was changed: "+screen.Clean(r.GetUnchanged())+".")
+	if resp.GetUnchanged() != "" {
+		fmt.Fprintln(a.stderr, "Nothing was changed: "+screen.Clean(resp.GetUnchanged())+".")
 	}
-	if req.GetPast() == catalog.PastFreezes && r.GetUnchanged() == "" && r.GetRollout().GetUndone().GetFrozen() == nil {
+	if req.GetPast() == catalog.PastFreezes && resp.GetUnchanged() == "" && resp.GetRollout().GetUndone().GetFrozen() == nil {
 		fmt.Fprintln(a.stderr, "Frozen groups keep their tags: headquarters is too old to take them back. Upgrade its agents.")
 	}
-	if req.GetVerb() == catalog.SteerRollback && len(r.GetRollout().GetKept()) == 0 { // otherwise keptVerdict reports them
-		a.warnOfKeptImages(r.GetRollout())
+	if req.GetVerb() == catalog.SteerRollback && len(resp.GetRollout().GetKept()) == 0 { // otherwise keptImageVerdict reports them
+		a.warnOfKeptImages(resp.GetRollout())
 	}
 	if wait {
 		mode := awaitRollback
-		if r.GetUnchanged() == "" && catalog.Ended(r.GetRollout()) && r.GetRollout().GetUndone().GetFrozen() != nil {
+		if resp.GetUnchanged() == "" && catalog.Ended(resp.GetRollout()) && resp.GetRollout().GetUndone().GetFrozen() != nil {
 			mode = awaitFrozen
 		}
-		return a.follow(ctx, c, req.GetId(), mode)
+		return a.followRollout(ctx, c, req.GetId(), mode)
 	}
 	now := time.Now()
-	doc := view.RolloutOf(r.GetRollout(), nil, &now)
+	doc := view.RolloutOf(resp.GetRollout(), nil, &now)
 	if err := a.print(doc); err != nil || req.GetVerb() != catalog.SteerRollback {
 		return err
 	}
-	return keptVerdict(doc)
+	return keptImageVerdict(doc)
 }

@@ -13,11 +13,11 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// leave is the answer that leaves the other refs of a superseded rollout as they are.
-const leave = "leave"
+// leaveAnswer is the answer that leaves the other refs of a superseded rollout as they are.
+const leaveAnswer = "leave"
 
-// othersFlag adds the flag for the other refs of superseded rollouts.
-func (a *app) othersFlag(cmd *cobra.Command, req *adminv1.StartRolloutRequest) {
+// addOthersFlag adds the flag for the other refs of superseded rollouts.
+func (a *app) addOthersFlag(cmd *cobra.Command, req *adminv1.StartRolloutRequest) {
 	cmd.Flags().StringVar(&req.Others, "others", "", "with --supersede: finish or rollback the other refs of these rollouts (default: they stay as they are)")
 	a.completeFlag(cmd, "others", fixedCompletion(catalog.OthersFinish, catalog.OthersRollback))
 }
@@ -27,21 +27,21 @@ func (a *app) askOthers(ctx context.Context, req *adminv1.StartRolloutRequest, s
 	if req.GetOthers() != "" {
 		return nil
 	}
-	var half []string
+	var halfWay []string
 	for _, s := range superseded {
 		if s.GetReleased() > 0 && len(s.GetLeft()) > 0 {
-			half = append(half, fmt.Sprintf("%s, which rollout %s released to %d of %d groups", strings.Join(s.GetLeft(), ", "),
+			halfWay = append(halfWay, fmt.Sprintf("%s, which rollout %s released to %d of %d groups", strings.Join(s.GetLeft(), ", "),
 				s.GetId(), s.GetReleased(), s.GetGroups()))
 		}
 	}
-	if len(half) == 0 {
+	if len(halfWay) == 0 {
 		return nil
 	}
-	fmt.Fprintf(a.stderr, "\nHalf way are %s.\n", screen.Clean(strings.Join(half, "; ")))
-	answer, err := a.question(ctx, "Write finish to complete them, rollback to undo them, or leave to keep them as they are", "",
+	fmt.Fprintf(a.stderr, "\nHalf way are %s.\n", screen.Clean(strings.Join(halfWay, "; ")))
+	answer, err := a.askQuestion(ctx, "Write finish to complete them, rollback to undo them, or leave to keep them as they are", "",
 		func(text string) error {
 			switch text {
-			case catalog.OthersFinish, catalog.OthersRollback, leave:
+			case catalog.OthersFinish, catalog.OthersRollback, leaveAnswer:
 				return nil
 			}
 			return errors.New("write finish, rollback or leave")
@@ -49,7 +49,7 @@ func (a *app) askOthers(ctx context.Context, req *adminv1.StartRolloutRequest, s
 	if err != nil {
 		return err
 	}
-	if answer != leave {
+	if answer != leaveAnswer {
 		req.Others = answer
 	}
 	return nil

@@ -19,11 +19,11 @@ func TestSurface(t *testing.T) {
 		asked = append(asked, name)
 		return ""
 	})
-	now := surface.Commands(a.root())
+	now := surface.Commands(a.rootCommand())
 	if _, err := a.resolveTarget(); err != nil {
 		t.Fatal(err)
 	}
-	a.traced(t.Context())
+	a.withTrace(t.Context())
 	for _, name := range asked {
 		now.Add("environment variable " + name)
 	}

@@ -20,7 +20,7 @@ import (
 )
 
 func (a *app) tokenCommand() *cobra.Command {
-	return parent(&cobra.Command{
+	return parentCommand(&cobra.Command{
 		Use:   "token",
 		Short: "Admit new sites, users and reporters",
 		Long: `Let new sites, people and pipelines join the fabric. Headquarters needs a CA for that: see
@@ -111,7 +111,7 @@ func (a *app) tokenCreateCommand() *cobra.Command {
 	cmd.Flags().StringSliceVar(&req.RegistryHosts, "registry-host", nil, registryHostHelp)
 	cmd.Flags().StringVar(&req.User, "user", "", "name of a person or a pipeline, instead of a site")
 	cmd.Flags().Var(&certTTL, "cert-ttl", "how long the user's certificate is valid (default 90d)")
-	helm.flags(cmd.Flags())
+	helm.addFlags(cmd.Flags())
 	cmd.Flags().BoolVar(&req.Standby, "standby", false, "make the site a standby, which gets the keys of headquarters")
 	for _, other := range []string{"user", "registry-host", "helm"} {
 		cmd.MarkFlagsMutuallyExclusive("standby", other)
@@ -128,28 +128,28 @@ func (a *app) tokenCreateCommand() *cobra.Command {
 func (a *app) printNewToken(ctx context.Context, c *client.Client, req *adminv1.CreateTokenRequest, helm *helmLine) error {
 	token := join.NewToken()
 	req.Key = token.Key()
-	if helm.wanted {
+	if helm.enabled {
 		if err := helm.complete(ctx, c, req); err != nil {
 			return err
 		}
 	}
-	r, err := a.createToken(ctx, c, req)
+	resp, err := a.createToken(ctx, c, req)
 	if err != nil {
 		return err
 	}
-	if req.Standby && !r.GetToken().GetStandby() {
+	if req.Standby && !resp.GetToken().GetStandby() {
 		return &advice.Problem{What: "the root of headquarters is too old for --standby", Hint: "Upgrade the agents of headquarters."}
 	}
-	if hosts := r.GetToken().GetRegistryHosts(); len(hosts) > 0 {
+	if hosts := resp.GetToken().GetRegistryHosts(); len(hosts) > 0 {
 		fmt.Fprintln(a.stderr, screen.Clean("Anybody on the site's network will be able to pull from "+strings.Join(hosts, ", ")+
 			", except for what needs a login by the settings."))
 	} else if len(req.RegistryHosts) > 0 {
 		return &advice.Problem{What: "the root of headquarters is too old for --registry-host", Hint: "Upgrade the agents of headquarters."}
 	}
-	a.printWarnings(r.GetWarnings())
-	doc := view.NewTokenOf(r, string(token))
-	if helm.wanted {
-		doc.Command = helm.command(r, token)
+	a.printWarnings(resp.GetWarnings())
+	doc := view.NewTokenOf(resp, string(token))
+	if helm.enabled {
+		doc.Command = helm.command(resp, token)
 	}
 	return a.print(doc)
 }
@@ -160,14 +160,14 @@ const startTime = 10 * time.Second
 // createToken creates a token. Headquarters was often started a moment before, so it gets some time to answer.
 func (a *app) createToken(ctx context.Context, c *client.Client, req *adminv1.CreateTokenRequest) (*adminv1.CreateTokenResponse, error) {
 	began := time.Now()
-	said := false
+	printedNote := false
 	for {
 		r, err := client.Call(ctx, c.CreateToken, req)
 		if !client.Lost(err) || time.Since(began) > startTime {
 			return r, err
 		}
-		if !said {
-			said = true
+		if !printedNote {
+			printedNote = true
 			fmt.Fprintf(a.stderr, "Waiting for headquarters to start: %v\n", c.Explain(err))
 		}
 		if wait.For(ctx, startTime/50) != nil {
@@ -217,7 +217,7 @@ func (a *app) tokenDeleteCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "delete ID",
 		Short:             "Delete a token",
-		Args:              args(1, 1, "the ID of a token"),
+		Args:              argsBetween(1, 1, "the ID of a token"),
 		ValidArgsFunction: cobra.NoFileCompletions,
 		Long: `Delete the token with an ID from "fanoutctl token list". A site that has used it stays: see "fanoutctl member
 remove". A reporter that has it can report no more.`,
@@ -228,7 +228,7 @@ remove". A reporter that has it can report no more.`,
 				if err != nil {
 					return err
 				}
-				req := tokenDeletion(r, args[0])
+				req := deleteTokenRequest(r, args[0])
 				if req == nil {
 					return &advice.Problem{
 						What: "there is no token " + args[0] + "; it may have ended",
@@ -247,8 +247,8 @@ remove". A reporter that has it can report no more.`,
 	return cmd
 }
 
-// tokenDeletion returns the request that deletes a token, or nil if the list has none with that ID.
-func tokenDeletion(list *adminv1.TokensResponse, id string) *adminv1.DeleteTokenRequest {
+// deleteTokenRequest returns the request that deletes a token, or nil if the list has none with that ID.
+func deleteTokenRequest(list *adminv1.TokensResponse, id string) *adminv1.DeleteTokenRequest {
 	for _, t := range list.GetTokens() {
 		if join.TokenID(t.GetKey()) == id {
 			return &adminv1.DeleteTokenRequest{Key: t.GetKey(), Group: t.GetGroup()}

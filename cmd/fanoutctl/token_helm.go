@@ -20,21 +20,21 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// podName matches the names that the chart gives its pods: that of the release, and a number.
-var podName = regexp.MustCompile(`^([a-z](?:[a-z0-9-]{0,48}[a-z0-9])?)-(0|[1-9][0-9]?)$`)
+// podNamePattern matches the names that the chart gives its pods: that of the release, and a number.
+var podNamePattern = regexp.MustCompile(`^([a-z](?:[a-z0-9-]{0,48}[a-z0-9])?)-(0|[1-9][0-9]?)$`)
 
 // helmLine builds the helm command that gives a pod its token. With an image it installs a release, and otherwise it
 // changes the one that exists.
 type helmLine struct {
-	wanted                           bool
+	enabled                          bool
 	image, chart, release, namespace string
 
-	prefix   string // of the names of the pods
-	replicas int
+	podPrefix string // of the names of the pods
+	replicas  int
 }
 
-func (h *helmLine) flags(f *pflag.FlagSet) {
-	f.BoolVar(&h.wanted, "helm", false, "print a helm command, for a site that is a pod such as sz-0")
+func (h *helmLine) addFlags(f *pflag.FlagSet) {
+	f.BoolVar(&h.enabled, "helm", false, "print a helm command, for a site that is a pod such as sz-0")
 	f.StringVar(&h.image, "image", "", "with --helm: fanout's image, to install a new release (default: change the release that exists)")
 	f.StringVar(&h.chart, "chart", "deploy/helm/fanout", "with --helm: where helm finds the chart")
 	f.StringVar(&h.release, "release", "", "with --helm: name of the Helm release (default: that of the site, without its number)")
@@ -46,7 +46,7 @@ func (h *helmLine) installs() bool { return h.image != "" }
 
 // check checks the flags.
 func (h *helmLine) check(f *pflag.FlagSet, req *adminv1.CreateTokenRequest) error {
-	if !h.wanted {
+	if !h.enabled {
 		if slices.ContainsFunc([]string{"image", "chart", "release", "namespace"}, f.Changed) {
 			return wrongUsage("--image, --chart, --release and --namespace are only for --helm", "Add --helm.")
 		}
@@ -66,14 +66,14 @@ func (h *helmLine) check(f *pflag.FlagSet, req *adminv1.CreateTokenRequest) erro
 	if h.installs() && number > 0 {
 		return wrongUsage("a new release begins with the pod "+prefix+"-0", "To add "+req.GetSite()+" to its release, leave out --image.")
 	}
-	h.prefix = prefix
+	h.podPrefix = prefix
 	h.release = cmp.Or(h.release, prefix)
 	h.replicas = number + 1
 	return nil
 }
 
 func splitPodName(name string) (prefix string, number int, ok bool) {
-	parts := podName.FindStringSubmatch(name)
+	parts := podNamePattern.FindStringSubmatch(name)
 	if parts == nil {
 		return "", 0, false
 	}
@@ -85,7 +85,7 @@ func splitPodName(name string) (prefix string, number int, ok bool) {
 // since one Service is in front of all of them.
 func (h *helmLine) complete(ctx context.Context, c *client.Client, req *adminv1.CreateTokenRequest) error {
 	req.ShareHosts = true
-	fabric, err := oneTree(ctx, c)
+	fabric, err := getTree(ctx, c)
 	if err != nil {
 		return err
 	}
@@ -97,7 +97,7 @@ func (h *helmLine) complete(ctx context.Context, c *client.Client, req *adminv1.
 	}
 	for _, m := range members {
 		prefix, number, _ := splitPodName(m.GetSite())
-		if prefix != h.prefix {
+		if prefix != h.podPrefix {
 			return &advice.Problem{
 				What: fmt.Sprintf("%s has the member %s, which is not a pod of the release %s", req.GetGroup(), m.GetSite(), h.release),
 				Hint: "A group is one release. Correct --group or --site. If that member is gone, run: fanoutctl group forget " + req.GetGroup(),
@@ -114,7 +114,7 @@ func (h *helmLine) complete(ctx context.Context, c *client.Client, req *adminv1.
 	case !h.installs() && len(members) == 0:
 		return &advice.Problem{
 			What: req.GetGroup() + " has no pod yet",
-			Hint: "To install its release, name fanout's image with --image. If you have done that, wait until " + h.prefix + "-0 has joined.",
+			Hint: "To install its release, name fanout's image with --image. If you have done that, wait until " + h.podPrefix + "-0 has joined.",
 		}
 	case h.installs() && h.replicas > 1:
 		return &advice.Problem{
@@ -132,43 +132,43 @@ func commonHosts(members []*adminv1.TreeMember) (common []string, err error) {
 		if m.GetRegistryType() != "embedded" {
 			continue
 		}
-		var own []string
+		var memberHosts []string
 		for _, url := range m.GetRegistryUrls() {
 			if host := hosts.OfURL(url); !strings.HasSuffix(host, ".svc") {
-				own = append(own, host)
+				memberHosts = append(memberHosts, host)
 			}
 		}
-		if len(own) == 0 || common != nil && !slices.Equal(common, own) {
+		if len(memberHosts) == 0 || common != nil && !slices.Equal(common, memberHosts) {
 			return nil, wrongUsage("--registry-host is missing, and the pods of the group don't all have the same hosts",
 				"Name the hosts under which the nodes pull.")
 		}
-		common = own
+		common = memberHosts
 	}
 	return common, nil
 }
 
 // command returns the line for a token that headquarters has stored.
-func (h *helmLine) command(r *adminv1.CreateTokenResponse, token join.Token) string {
-	t := r.GetToken()
+func (h *helmLine) command(resp *adminv1.CreateTokenResponse, token join.Token) string {
+	stored := resp.GetToken()
 	list := func(items []string) string { return "{" + strings.Join(items, ",") + "}" }
 	words := []string{"helm", "upgrade", h.release, h.chart, "-n", h.namespace, "--reuse-values"}
 	var stringValues []string // a token can look like a number
 	if h.installs() {
 		words = []string{"helm", "install", h.release, h.chart, "-n", h.namespace, "--create-namespace"}
-		stringValues = append(stringValues, "image="+h.image, "fullnameOverride="+h.prefix, "group="+t.GetGroup())
-		if len(t.GetRegistryHosts()) > 0 {
+		stringValues = append(stringValues, "image="+h.image, "fullnameOverride="+h.podPrefix, "group="+stored.GetGroup())
+		if len(stored.GetRegistryHosts()) > 0 {
 			stringValues = append(stringValues, "registry.type=embedded")
 		}
 	}
-	if len(t.GetRegistryHosts()) > 0 {
-		stringValues = append(stringValues, "expose.hosts="+list(t.GetRegistryHosts()))
+	if len(stored.GetRegistryHosts()) > 0 {
+		stringValues = append(stringValues, "expose.hosts="+list(stored.GetRegistryHosts()))
 	}
 	var sums []string
-	for _, sum := range r.GetAuthorities() {
+	for _, sum := range resp.GetAuthorities() {
 		sums = append(sums, join.FormatChecksum(sum))
 	}
-	stringValues = append(stringValues, "join.addresses="+list(r.GetAddresses()), "join.authorities="+list(sums),
-		"join.tokens."+t.GetSite()+"="+string(token))
+	stringValues = append(stringValues, "join.addresses="+list(resp.GetAddresses()), "join.authorities="+list(sums),
+		"join.tokens."+stored.GetSite()+"="+string(token))
 	words = append(words, "--set", fmt.Sprintf("join.enabled=true,replicas=%d", h.replicas), "--set-string", strings.Join(stringValues, ","))
 	for i, word := range words {
 		words[i] = phrase.ShellQuote(word)

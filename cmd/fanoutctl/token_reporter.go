@@ -17,17 +17,17 @@ import (
 func (a *app) printReporterToken(ctx context.Context, c *client.Client, name, group string) error {
 	token := reporter.NewToken()
 	req := &adminv1.CreateTokenRequest{Group: group, Reporter: token.Stored(name)}
-	r, err := client.Call(ctx, c.CreateToken, req)
+	resp, err := client.Call(ctx, c.CreateToken, req)
 	if err != nil {
 		return err
 	}
 	doc := view.NewToken{
 		SchemaVersion: view.SchemaVersion,
 		ID:            join.TokenID(req.Reporter.Key),
-		Group:         r.GetToken().GetGroup(),
+		Group:         resp.GetToken().GetGroup(),
 		Site:          "reporter/" + name,
 		Token:         string(token),
-		Command:       "fanoutctl report --server " + strings.Join(r.GetAddresses(), ",") + " --token-file reporter.token",
+		Command:       "fanoutctl report --server " + strings.Join(resp.GetAddresses(), ",") + " --token-file reporter.token",
 	}
 	if a.flags.output != "table" {
 		return a.print(doc)

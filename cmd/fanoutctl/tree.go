@@ -51,7 +51,7 @@ this agent knows itself, and the exit code is 1.`,
   fanoutctl tree hq/guangdong --watch
   fanoutctl tree --unhealthy
   fanoutctl tree -o json | jq '.groups[].members[] | select(.state != "synced")'`,
-		Args:              args(0, 1, "at most one GROUP"),
+		Args:              argsBetween(0, 1, "at most one GROUP"),
 		ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &adminv1.TreeRequest{Watch: watch}
@@ -61,18 +61,18 @@ this agent knows itself, and the exit code is 1.`,
 			if displayed.Depth < 0 {
 				return wrongUsage(fmt.Sprintf("--depth %d is negative: use a number of levels, such as 2, or 0 for all", displayed.Depth), "")
 			}
-			noted := false
-			return a.stream(cmd.Context(), watch, func(ctx context.Context, c *client.Client, show func(texter) error) error {
-				each := func(r *adminv1.TreeResponse) error {
+			printedNote := false
+			return a.streamDocuments(cmd.Context(), watch, func(ctx context.Context, c *client.Client, show func(document) error) error {
+				showTree := func(r *adminv1.TreeResponse) error {
 					displayed.Tree = view.TreeOf(r)
-					if top := displayed.Groups; !noted && len(top) > 0 && strings.HasPrefix(top[0].Group, req.GetGroup()+"/") {
-						noted = true
+					if top := displayed.Groups; !printedNote && len(top) > 0 && strings.HasPrefix(top[0].Group, req.GetGroup()+"/") {
+						printedNote = true
 						fmt.Fprintf(a.stderr, "This agent only knows %s and the groups below it. To see all of %s, "+
 							"connect to an agent of %[2]s.\n", screen.Clean(top[0].Group), screen.Clean(req.GetGroup()))
 					}
-					return errors.Join(show(displayed), partly(watch, r.GetNoRoot()))
+					return errors.Join(show(displayed), partialAnswerError(watch, r.GetNoRoot()))
 				}
-				return inRegion(ctx, c, &req.Group, func() error { return client.Each(ctx, limit(watch), c.Tree, req, each) })
+				return retryInRegion(ctx, c, &req.Group, func() error { return client.Each(ctx, silenceLimit(watch), c.Tree, req, showTree) })
 			})
 		},
 	}
@@ -81,13 +81,13 @@ this agent knows itself, and the exit code is 1.`,
 	f.IntVar(&displayed.Depth, "depth", 0, "number of levels to show; 0 means all")
 	f.BoolVar(&displayed.Unhealthy, "unhealthy", false, "show only what needs attention")
 	f.BoolVar(&displayed.Wide, "wide", false, "also show registries, disks, certificates and versions")
-	a.foldFlag(cmd, "show healthy subtrees in a large tree too")
+	a.addFoldFlag(cmd, "show healthy subtrees in a large tree too")
 	return cmd
 }
 
-// partly returns an error if the output shows only what one agent knows. A watch continues instead, until
+// partialAnswerError returns an error if the output shows only what one agent knows. A watch continues instead, until
 // there is a root again.
-func partly(watch bool, noLeaderReason string) error {
+func partialAnswerError(watch bool, noLeaderReason string) error {
 	if watch {
 		return nil
 	}
@@ -137,16 +137,16 @@ code is 1.`,
   fanoutctl where harbor.example.com/team/app:1.4
   fanoutctl where team/app:1.4 --watch
   fanoutctl where team/app:1.4 -o json | jq '.sites[] | select(.state == "failed") | {site, reason}'`,
-		Args:              args(1, 1, "one REF"),
+		Args:              argsBetween(1, 1, "one REF"),
 		ValidArgsFunction: a.completeRefs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			ref, tagged, err := untaggedRef(args[0])
+			ref, tagged, err := parseRefWithoutDefault(args[0])
 			if err != nil {
 				return err
 			}
-			return a.stream(cmd.Context(), watch, func(ctx context.Context, c *client.Client, show func(texter) error) error {
-				return inRegion(ctx, c, &group, func() error {
-					return a.where(ctx, c, &adminv1.WhereRequest{
+			return a.streamDocuments(cmd.Context(), watch, func(ctx context.Context, c *client.Client, show func(document) error) error {
+				return retryInRegion(ctx, c, &group, func() error {
+					return a.displayWhere(ctx, c, &adminv1.WhereRequest{
 						Ref:     ref,
 						Group:   group,
 						Watch:   watch,
@@ -161,36 +161,36 @@ code is 1.`,
 	a.completeFlag(cmd, "group", func(cmd *cobra.Command, _ []string, start string) ([]string, cobra.ShellCompDirective) {
 		return a.completeGroups(cmd, nil, start)
 	})
-	a.foldFlag(cmd, "show healthy sites in a long table too")
+	a.addFoldFlag(cmd, "show healthy sites in a long table too")
 	return cmd
 }
 
-// stream shows the documents of a call: the first one, or with watch all of them until the user ends the
+// streamDocuments shows the documents of a call: the first one, or with watch all of them until the user ends the
 // command.
-func (a *app) stream(ctx context.Context, watch bool, call func(context.Context, *client.Client, func(texter) error) error) error {
+func (a *app) streamDocuments(ctx context.Context, watch bool, call func(context.Context, *client.Client, func(document) error) error) error {
 	if !watch {
 		return a.withClient(ctx, func(ctx context.Context, c *client.Client) error { return call(ctx, c, a.print) })
 	}
-	came := false
-	ever := false
+	responded := false
+	everResponded := false
 	err := a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
-		p := a.newDisplay()
-		return a.persist(ctx, c, &came, p.note, func(ctx context.Context) error {
-			return call(ctx, c, func(doc texter) error {
-				came = true
-				ever = true
-				return p.show(doc)
+		output := a.newDisplay()
+		return a.retryOnDisconnect(ctx, c, &responded, output.note, func(ctx context.Context) error {
+			return call(ctx, c, func(doc document) error {
+				responded = true
+				everResponded = true
+				return output.show(doc)
 			})
 		})
 	})
-	if ever && errors.Is(err, errTimeout) {
+	if everResponded && errors.Is(err, errTimeout) {
 		return nil // a timeout is the normal end of a watch
 	}
 	return err
 }
 
-// limit is the limit for silence. A watch has none, because nothing may change for a long time.
-func limit(watch bool) time.Duration {
+// silenceLimit is the limit for silence. A watch has none, because nothing may change for a long time.
+func silenceLimit(watch bool) time.Duration {
 	if watch {
 		return 0
 	}

@@ -35,7 +35,7 @@ func (a *app) trustCommand() *cobra.Command {
 			return changeKeys(dir, ttl, keys)
 		})
 	}
-	return parent(&cobra.Command{
+	return parentCommand(&cobra.Command{
 		Use:   "trust",
 		Short: "Create the keys with which headquarters signs its records",
 		Long: `Create and change the keys for signed records, so that no group between headquarters and a site can
@@ -114,11 +114,11 @@ func createKeys(dir string, ttl time.Duration) (view.SigningKeys, error) {
 			}
 		}
 	}
-	public, rootKey, err := ed25519.GenerateKey(nil)
+	rootPublic, rootKey, err := ed25519.GenerateKey(nil)
 	if err != nil {
 		return view.SigningKeys{}, err
 	}
-	signingPublic, signing, err := ed25519.GenerateKey(nil)
+	signingPublic, signingKey, err := ed25519.GenerateKey(nil)
 	if err != nil {
 		return view.SigningKeys{}, err
 	}
@@ -126,22 +126,22 @@ func createKeys(dir string, ttl time.Duration) (view.SigningKeys, error) {
 	if err != nil {
 		return view.SigningKeys{}, err
 	}
-	publicFile, err := trust.EncodePublic(public)
+	encodedRootPublic, err := trust.EncodePublic(rootPublic)
 	if err != nil {
 		return view.SigningKeys{}, err
 	}
 	if err := errors.Join(writeKeyFile(filepath.Join(dir, rootKeyFile), encodedRootKey),
-		writeKeyFile(filepath.Join(dir, rootPublicFile), publicFile),
+		writeKeyFile(filepath.Join(dir, rootPublicFile), encodedRootPublic),
 		os.Chmod(filepath.Join(dir, rootPublicFile), 0o644)); err != nil {
 		return view.SigningKeys{}, err
 	}
-	d := &trust.Document{Version: 1, Ends: time.Now().Add(ttl), Keys: []ed25519.PublicKey{signingPublic}}
-	return writeSigning(dir, rootKey, signing, d)
+	keyList := &trust.Document{Version: 1, Ends: time.Now().Add(ttl), Keys: []ed25519.PublicKey{signingPublic}}
+	return writeSigningKey(dir, rootKey, signingKey, keyList)
 }
 
 // changeKeys writes a new list of signing keys. keys returns them, and may replace the signing key.
 func changeKeys(dir string, ttl time.Duration,
-	keys func(signing *ed25519.PrivateKey, old []ed25519.PublicKey) ([]ed25519.PublicKey, error)) (none view.SigningKeys, err error) {
+	change func(signingKey *ed25519.PrivateKey, old []ed25519.PublicKey) ([]ed25519.PublicKey, error)) (none view.SigningKeys, err error) {
 	data, err := files.ReadFile(filepath.Join(dir, rootKeyFile))
 	if err != nil {
 		return none, fmt.Errorf("reading the root key: %w", err)
@@ -154,24 +154,24 @@ func changeKeys(dir string, ttl time.Duration,
 	if data, err = files.ReadFile(path); err != nil {
 		return none, fmt.Errorf("reading the signing key: %w", err)
 	}
-	_, _, d, err := trust.DecodeSigning([]ed25519.PublicKey{rootKey.Public().(ed25519.PublicKey)}, data)
+	_, _, current, err := trust.DecodeSigning([]ed25519.PublicKey{rootKey.Public().(ed25519.PublicKey)}, data)
 	if err != nil {
 		return none, fmt.Errorf("%s: %w", path, err)
 	}
-	signing, _, err := trust.DecodePrivate(data)
+	signingKey, _, err := trust.DecodePrivate(data)
 	if err != nil {
 		return none, err
 	}
-	next := &trust.Document{Version: d.Version + 1, Ends: time.Now().Add(ttl)}
-	if next.Keys, err = keys(&signing, slices.Clone(d.Keys)); err != nil {
+	next := &trust.Document{Version: current.Version + 1, Ends: time.Now().Add(ttl)}
+	if next.Keys, err = change(&signingKey, slices.Clone(current.Keys)); err != nil {
 		return none, err
 	}
-	return writeSigning(dir, rootKey, signing, next)
+	return writeSigningKey(dir, rootKey, signingKey, next)
 }
 
-func writeSigning(dir string, rootKey, signingKey ed25519.PrivateKey, d *trust.Document) (none view.SigningKeys, err error) {
-	d.Ends = d.Ends.UTC().Truncate(time.Second)
-	signed, err := d.Sign(rootKey)
+func writeSigningKey(dir string, rootKey, signingKey ed25519.PrivateKey, keyList *trust.Document) (none view.SigningKeys, err error) {
+	keyList.Ends = keyList.Ends.UTC().Truncate(time.Second)
+	signed, err := keyList.Sign(rootKey)
 	if err != nil {
 		return none, err
 	}
@@ -183,17 +183,17 @@ func writeSigning(dir string, rootKey, signingKey ed25519.PrivateKey, d *trust.D
 	if err := writeKeyFile(path, file); err != nil {
 		return none, err
 	}
-	out := view.SigningKeys{
+	doc := view.SigningKeys{
 		SchemaVersion: view.SchemaVersion,
 		Root:          filepath.Join(dir, rootPublicFile),
 		Key:           path,
-		Version:       d.Version,
-		NotAfter:      d.Ends,
+		Version:       keyList.Version,
+		NotAfter:      keyList.Ends,
 	}
-	for _, k := range d.Keys {
-		out.Valid = append(out.Valid, trust.KeyID(k))
+	for _, k := range keyList.Keys {
+		doc.Valid = append(doc.Valid, trust.KeyID(k))
 	}
-	return out, nil
+	return doc, nil
 }
 
 // writeKeyFile replaces a file, which only its owner can read.

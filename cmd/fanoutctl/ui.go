@@ -32,7 +32,7 @@ it. For another browser, run the command again with --no-browser.
 With GROUP, show only the sites of that group and of those below it. If you may view only your own
 region, that is the default.`,
 		Example:           "  fanoutctl ui\n  fanoutctl ui --no-browser --port 7403",
-		Args:              args(0, 1, "at most one GROUP"),
+		Args:              argsBetween(0, 1, "at most one GROUP"),
 		ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
@@ -45,7 +45,7 @@ region, that is the default.`,
 				if err != nil {
 					return err
 				}
-				l, err := net.Listen("tcp", "127.0.0.1:"+strconv.Itoa(int(port)))
+				listener, err := net.Listen("tcp", "127.0.0.1:"+strconv.Itoa(int(port)))
 				if err != nil {
 					return &advice.Problem{
 						What: "can't serve the page: " + err.Error(),
@@ -54,11 +54,11 @@ region, that is the default.`,
 					}
 				}
 				fmt.Fprintf(a.stderr, "The page acts as %s at %s until you press Ctrl-C. This address works once:\n", screen.Clean(user.User), c.Server())
-				fmt.Fprintln(a.stdout, page.URL(l.Addr()))
+				fmt.Fprintln(a.stdout, page.URL(listener.Addr()))
 				if !noBrowser {
-					go a.openBrowser(context.WithoutCancel(ctx), page.URL(l.Addr())) // the browser outlives the command
+					go a.openBrowser(context.WithoutCancel(ctx), page.URL(listener.Addr())) // the browser outlives the command
 				}
-				return page.Serve(ctx, l)
+				return page.Serve(ctx, listener)
 			})
 		},
 	}
@@ -70,7 +70,7 @@ region, that is the default.`,
 // pageUser returns the user as a reader of the page. It fails if they may not view the region.
 func pageUser(ctx context.Context, c *client.Client, region string) (*web.Reader, error) {
 	agent := &ui.Agent{Client: c, Region: region}
-	err := inRegion(ctx, c, &agent.Region, func() error {
+	err := retryInRegion(ctx, c, &agent.Region, func() error {
 		_, err := client.One(ctx, c.Tree, &adminv1.TreeRequest{Group: agent.Region})
 		return err
 	})

@@ -59,13 +59,13 @@ because all others had failed at the --timeout; 5 if deletions were still in pro
 			case skipOffline:
 				return errors.New("--skip-offline needs --lost")
 			}
-			return tagged(cmd, given)
+			return requireTaggedRef(cmd, given)
 		},
 		ValidArgsFunction: a.completeRefs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if lost {
 				return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-					return a.unpublishLost(ctx, c, skipOffline, !yes && a.asks)
+					return a.unpublishLost(ctx, c, skipOffline, !yes && a.canAsk)
 				})
 			}
 			ref, err := parseRef(args[0])
@@ -73,9 +73,9 @@ because all others had failed at the --timeout; 5 if deletions were still in pro
 				return err
 			}
 			if purge {
-				return a.purge(cmd.Context(), ref, wait, !yes && a.asks)
+				return a.purge(cmd.Context(), ref, wait, !yes && a.canAsk)
 			}
-			return a.unpublish(cmd.Context(), ref, wait, !yes && a.asks)
+			return a.unpublish(cmd.Context(), ref, wait, !yes && a.canAsk)
 		},
 	}
 	cmd.Flags().BoolVar(&wait, "wait", false, "return when every site has deleted the tag")
@@ -88,9 +88,9 @@ because all others had failed at the --timeout; 5 if deletions were still in pro
 	return cmd
 }
 
-// tagged requires a ref with a tag: the tag to delete has no default.
-func tagged(cmd *cobra.Command, given []string) error {
-	if err := args(1, 1, "one REF")(cmd, given); err != nil {
+// requireTaggedRef requires a ref with a tag: the tag to delete has no default.
+func requireTaggedRef(cmd *cobra.Command, given []string) error {
+	if err := argsBetween(1, 1, "one REF")(cmd, given); err != nil {
 		return err
 	}
 	if i := strings.LastIndexByte(given[0], ':'); i <= strings.LastIndexByte(given[0], '/') {
@@ -108,7 +108,7 @@ sites still have the content and nothing is transferred. If a policy stages the 
 headquarters has the tag again, and the command says which sites need a promotion.`,
 		Example: `  fanoutctl undo team/app:1.4
   fanoutctl undo team/app:1.4 -o json`,
-		Args:              args(1, 1, "one REF"),
+		Args:              argsBetween(1, 1, "one REF"),
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ref, err := parseRef(args[0])
@@ -116,7 +116,7 @@ headquarters has the tag again, and the command says which sites need a promotio
 				return err
 			}
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				r, err := client.Call(a.traced(ctx), c.Undo, &adminv1.UndoRequest{Ref: ref})
+				r, err := client.Call(a.withTrace(ctx), c.Undo, &adminv1.UndoRequest{Ref: ref})
 				if err != nil {
 					return err
 				}
@@ -134,23 +134,23 @@ func (a *app) unpublish(ctx context.Context, ref string, wait, ask bool) error {
 				return err
 			}
 		}
-		r, err := client.Call(a.traced(ctx), c.Unpublish, &adminv1.UnpublishRequest{Ref: ref})
+		resp, err := client.Call(a.withTrace(ctx), c.Unpublish, &adminv1.UnpublishRequest{Ref: ref})
 		if err != nil {
 			return err
 		}
-		doc := view.UnpublishOf(r)
+		doc := view.UnpublishOf(resp)
 		if !wait {
 			return a.print(doc)
 		}
-		p := a.newProgress([]string{ref}, true)
-		last, err := a.awaitGone(ctx, c, cmp.Or(r.GetRef(), ref), r.GetRevision(), func(t tally) {
-			text := fmt.Sprintf("revision %d, deleted at %d of %s", r.GetRevision(), t.Delivered, view.Plural(t.Sites, "site"))
+		progress := a.newProgress([]string{ref}, true)
+		last, err := a.awaitDeletion(ctx, c, cmp.Or(resp.GetRef(), ref), resp.GetRevision(), func(t siteTally) {
+			text := fmt.Sprintf("revision %d, deleted at %d of %s", resp.GetRevision(), t.Delivered, view.Plural(t.Sites, "site"))
 			if t.Failed > 0 {
 				text += fmt.Sprintf(", %d failed", t.Failed)
 			}
-			p.show(0, share(t.Delivered, t.Sites), text, 0)
-		}, func(text string) { p.note(0, text) })
-		p.close()
+			progress.show(0, completedShare(t.Delivered, t.Sites), text, 0)
+		}, func(text string) { progress.note(0, text) })
+		progress.close()
 		if last != nil {
 			sites := view.SitesOf(last.GetSites())
 			asOf := last.GetAsOf().AsTime().Truncate(time.Second)
@@ -160,14 +160,14 @@ func (a *app) unpublish(ctx context.Context, ref string, wait, ask bool) error {
 		if err := a.printDeletion(doc); err != nil {
 			return err
 		}
-		return goneVerdict(ref, r, last, err)
+		return deletionVerdict(ref, resp, last, err)
 	})
 }
 
 // printDeletion prints the result of a deletion or a purge. A table also lists the sites, unless all are done.
 func (a *app) printDeletion(doc view.Unpublish) error {
 	err := a.print(doc)
-	if err == nil && a.flags.output == "table" && doc.Sites != nil && missing(*doc.Sites) > 0 {
+	if err == nil && a.flags.output == "table" && doc.Sites != nil && countMissingSites(*doc.Sites) > 0 {
 		_, err = fmt.Fprintln(a.stdout, "\n"+view.SitesText(a.style(), *doc.Sites, nil))
 	}
 	return err
@@ -179,13 +179,13 @@ func (a *app) confirmUnpublish(ctx context.Context, c *client.Client, ref string
 		fmt.Fprintf(a.stderr, "Warning: this digest is not pinned, so it stands for the tag %s.\n", tag)
 		ref = tag
 	}
-	if id := underRollout(ctx, c, ref); id != "" {
+	if id := activeRolloutOf(ctx, c, ref); id != "" {
 		return &advice.Problem{
 			What: fmt.Sprintf("%s is under rollout %s", ref, id),
 			Hint: "Wait for its end, or end it: fanoutctl rollout abort " + id,
 		}
 	}
-	sites := askWhere(ctx, c, ref)
+	sites := getSiteStates(ctx, c, ref)
 	if sites == nil {
 		return a.confirm(ctx, fmt.Sprintf("Delete %s at every site?", ref), "the tag was not deleted")
 	}
@@ -212,19 +212,19 @@ func tagBehindDigest(ctx context.Context, c *client.Client, ref string) string {
 		found, _ := client.One(ctx, c.Where, &adminv1.WhereRequest{Ref: ref})
 		return found
 	}
-	meant := pasted.Parse(lookUp(ref).GetRef())
-	if meant.Tag == "" {
+	resolved := pasted.Parse(lookUp(ref).GetRef())
+	if resolved.Tag == "" {
 		return ""
 	}
 	// For a deletion, the agent also prefers a pin that has ended.
-	if pin := catalog.PinRef(meant.Whole(), given.Digest); lookUp(pin.String()).GetRevision() > 0 {
+	if pin := catalog.PinRef(resolved.Whole(), given.Digest); lookUp(pin.String()).GetRevision() > 0 {
 		return ""
 	}
-	return view.Clean(meant.String())
+	return view.Clean(resolved.String())
 }
 
-// underRollout returns the ID of the running rollout that has a ref; empty if there is none, or if that is not known here.
-func underRollout(ctx context.Context, c *client.Client, ref string) (id string) {
+// activeRolloutOf returns the ID of the running rollout that has a ref; empty if there is none, or if that is not known here.
+func activeRolloutOf(ctx context.Context, c *client.Client, ref string) (id string) {
 	all, err := listRollouts(ctx, c, false)
 	if err != nil {
 		return "" // the agent refuses the deletion

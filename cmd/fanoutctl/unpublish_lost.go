@@ -58,25 +58,25 @@ func (a *app) unpublishLost(ctx context.Context, c *client.Client, skipOffline, 
 		return err
 	}
 	doc := lostImages{SchemaVersion: view.SchemaVersion, Deleted: []string{}, Spared: []sparedTag{}}
-	var doomed []string
+	var toDelete []string
 	for _, ref := range refs {
-		reason, err := doc.whySpared(ctx, c, ref, skipOffline)
+		reason, err := doc.reasonToSpare(ctx, c, ref, skipOffline)
 		switch {
 		case err != nil:
 			return err
 		case reason != "":
 			doc.Spared = append(doc.Spared, sparedTag{ref, reason})
 		default:
-			doomed = append(doomed, ref)
+			toDelete = append(toDelete, ref)
 		}
 	}
-	if ask && len(doomed) > 0 {
-		if err := a.confirm(ctx, "Delete "+phrase.List(doomed, maxNamedLost)+"?", "no tag was deleted"); err != nil {
+	if ask && len(toDelete) > 0 {
+		if err := a.confirm(ctx, "Delete "+phrase.List(toDelete, maxNamedLost)+"?", "no tag was deleted"); err != nil {
 			return err
 		}
 	}
-	for _, ref := range doomed {
-		if err := doc.delete(a.traced(ctx), c, ref, skipOffline); err != nil {
+	for _, ref := range toDelete {
+		if err := doc.deleteIfStillLost(a.withTrace(ctx), c, ref, skipOffline); err != nil {
 			return cmp.Or(a.print(doc), err)
 		}
 	}
@@ -86,9 +86,9 @@ func (a *app) unpublishLost(ctx context.Context, c *client.Client, skipOffline, 
 	return &exitError{code: exitPartial, text: "spared " + phrase.Count(len(doc.Spared), "tag")}
 }
 
-// delete looks at a tag again, since somebody may have pushed it while the question was open.
-func (d *lostImages) delete(ctx context.Context, c *client.Client, ref string, skipOffline bool) error {
-	reason, err := d.whySpared(ctx, c, ref, skipOffline)
+// deleteIfStillLost looks at a tag again, since somebody may have pushed it while the question was open.
+func (d *lostImages) deleteIfStillLost(ctx context.Context, c *client.Client, ref string, skipOffline bool) error {
+	reason, err := d.reasonToSpare(ctx, c, ref, skipOffline)
 	if err != nil {
 		return err
 	}
@@ -136,10 +136,10 @@ func lostAtHeadquarters(ctx context.Context, c *client.Client) (refs []string, _
 	return slices.Compact(slices.Sorted(slices.Values(refs))), nil
 }
 
-const pushAgain = "push or promote an image to this tag"
+const pushAgainHint = "push or promote an image to this tag"
 
-// whySpared returns why a lost tag must stay and what to do, or "". It notes the sites that do not answer.
-func (d *lostImages) whySpared(ctx context.Context, c *client.Client, ref string, skipOffline bool) (string, error) {
+// reasonToSpare returns why a lost tag must stay and what to do, or "". It notes the sites that do not answer.
+func (d *lostImages) reasonToSpare(ctx context.Context, c *client.Client, ref string, skipOffline bool) (string, error) {
 	where, err := client.One(ctx, c.Where, &adminv1.WhereRequest{Ref: ref})
 	if err != nil {
 		return "", err
@@ -148,25 +148,25 @@ func (d *lostImages) whySpared(ctx context.Context, c *client.Client, ref string
 		return "", &advice.Problem{What: "headquarters has no leader, so it can't ask the sites", Hint: "Try again later."}
 	}
 	var silent []string
-	for _, s := range where.GetSites() {
+	for _, site := range where.GetSites() {
 		// A site with a read-only or full registry is offline, but still knows what that serves.
-		knowsImage := s.GetOutage() != "" && s.GetDigest() != ""
-		isSilent := s.GetOffline() && !knowsImage
-		switch state := states.Of(s); {
+		knowsImage := site.GetOutage() != "" && site.GetDigest() != ""
+		isSilent := site.GetOffline() && !knowsImage
+		switch state := states.Of(site); {
 		case state == states.Unsubscribed:
 		case isSilent || state == states.Unknown:
-			silent = append(silent, s.GetSite())
+			silent = append(silent, site.GetSite())
 		case state.Is(states.Delivered, states.Held):
-			return s.GetSite() + " has the image; see: fanoutctl where " + ref, nil
-		case s.GetDigest() != "":
-			return s.GetSite() + " serves an earlier image; " + pushAgain, nil
+			return site.GetSite() + " has the image; see: fanoutctl where " + ref, nil
+		case site.GetDigest() != "":
+			return site.GetSite() + " serves an earlier image; " + pushAgainHint, nil
 		}
 	}
 	d.Silent = slices.Compact(slices.Sorted(slices.Values(append(d.Silent, silent...))))
 	if len(silent) > 0 && !skipOffline {
 		return phrase.List(silent, maxNamedLost) + " may have it; wait, or add --skip-offline", nil
 	}
-	if id := underRollout(ctx, c, ref); id != "" {
+	if id := activeRolloutOf(ctx, c, ref); id != "" {
 		return "it is under a rollout; repeat this command after: fanoutctl rollout rollback " + id, nil
 	}
 	if len(silent) == 0 {
@@ -177,7 +177,7 @@ func (d *lostImages) whySpared(ctx context.Context, c *client.Client, ref string
 		return "", err
 	}
 	if rec := described.GetRecord(); len(rec.GetHistory()) > 0 || len(catalog.Content(rec)) > 1 {
-		return phrase.List(silent, maxNamedLost) + " may serve an earlier image; " + pushAgain, nil
+		return phrase.List(silent, maxNamedLost) + " may serve an earlier image; " + pushAgainHint, nil
 	}
 	return "", nil
 }

@@ -18,21 +18,21 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// askUnserved asks the sites of a rollout that has succeeded whether they still serve some images; without any, all of
+// checkImagesServed asks the sites of a rollout that has succeeded whether they still serve some images; without any, all of
 // its own. text names those that don't, and is empty if there are none. failure is set if one of them has failed.
-func askUnserved(
-	ctx context.Context, c *client.Client, x *catalogv1.Rollout, images []*adminv1.VersionChange,
+func checkImagesServed(
+	ctx context.Context, c *client.Client, rollout *catalogv1.Rollout, images []*adminv1.VersionChange,
 ) (text string, failure error) {
 	const atOnce, maxLines = 8, 10
 	if len(images) == 0 {
-		images = imagesOfItems(slices.Concat(x.GetItems(), x.GetUnchanged()))
+		images = imagesOfItems(slices.Concat(rollout.GetItems(), rollout.GetUnchanged()))
 	}
 	answers := make([][]view.Site, len(images))
 	var g errgroup.Group
 	g.SetLimit(atOnce)
 	for i, image := range images {
 		g.Go(func() error {
-			answers[i] = view.SitesOf(askWhere(ctx, c, image.GetRef()))
+			answers[i] = view.SitesOf(getSiteStates(ctx, c, image.GetRef()))
 			return nil
 		})
 	}
@@ -43,7 +43,7 @@ func askUnserved(
 			state := states.Ref(s.State)
 			refused := s.Cause == cause.PullRule
 			if state.Is(states.Unsubscribed, states.NoRegistry) || s.Digest == image.GetTo().GetDigest() && !refused ||
-				!slices.ContainsFunc(x.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == s.Group }) {
+				!slices.ContainsFunc(rollout.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == s.Group }) {
 				continue
 			}
 			line := screen.Clean(fmt.Sprintf("%s at %s: %s", image.GetRef(), s.Site, cmp.Or(s.Reason, s.State)))
@@ -54,7 +54,7 @@ func askUnserved(
 			failed = append(failed, line)
 			failure = &exitError{
 				code: exitPartial,
-				text: "not all sites serve the images of rollout " + screen.Clean(x.GetId()),
+				text: "not all sites serve the images of rollout " + screen.Clean(rollout.GetId()),
 				hint: "To see what to do, run: fanoutctl where " + screen.Clean(image.GetRef()),
 			}
 		}
@@ -67,5 +67,5 @@ func askUnserved(
 		lines = append(lines[:maxLines], fmt.Sprintf("and %d more", more))
 	}
 	return fmt.Sprintf("No rollout starts: rollout %s has brought these images. But some sites are not seen to serve them now:\n  %s",
-		screen.Clean(x.GetId()), strings.Join(lines, "\n  ")), failure
+		screen.Clean(rollout.GetId()), strings.Join(lines, "\n  ")), failure
 }

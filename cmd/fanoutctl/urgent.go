@@ -8,7 +8,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-func urgentFlag(cmd *cobra.Command, urgent *bool) {
+func addUrgentFlag(cmd *cobra.Command, urgent *bool) {
 	cmd.Flags().BoolVar(urgent, "urgent", false, "send the images before all other content, for 72 hours")
 }
 

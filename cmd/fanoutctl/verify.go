@@ -34,7 +34,7 @@ leader doesn't answer; 1 unknown site, or the agent can't answer.`,
 		Example: `  fanoutctl verify
   fanoutctl verify gd-a --deep --repair --timeout 1h
   fanoutctl verify -o json | jq '.sites[] | select(.state != "equal") | .differences[]'`,
-		Args:              args(0, 1, "at most one SITE"),
+		Args:              argsBetween(0, 1, "at most one SITE"),
 		ValidArgsFunction: a.completeSites(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
@@ -48,7 +48,7 @@ leader doesn't answer; 1 unknown site, or the agent can't answer.`,
 				if err := a.print(doc); err != nil {
 					return err
 				}
-				return verifyExit(doc)
+				return verifyVerdict(doc)
 			})
 		},
 	}
@@ -58,10 +58,10 @@ leader doesn't answer; 1 unknown site, or the agent can't answer.`,
 	return cmd
 }
 
-// verifyExit returns the error for the result, with the exit code.
-func verifyExit(doc *view.Verify) error {
+// verifyVerdict returns the error for the result, with the exit code.
+func verifyVerdict(doc *view.Verify) error {
 	different := doc.Count(view.VerifyDifferent)
-	away := doc.Count(view.VerifyUnreachable)
+	unreachable := doc.Count(view.VerifyUnreachable)
 	unknown := doc.Count(view.VerifyUnknown)
 	switch {
 	case different > 0:
@@ -74,12 +74,12 @@ func verifyExit(doc *view.Verify) error {
 		return &exitError{
 			code: exitPartial,
 			text: fmt.Sprintf("%d of %s could not be checked completely",
-				away+unknown, view.Plural(len(doc.Sites), "site")),
+				unreachable+unknown, view.Plural(len(doc.Sites), "site")),
 		}
-	case away > 0:
+	case unreachable > 0:
 		return &exitError{
 			code: exitPartial,
-			text: fmt.Sprintf("%d of %s could not be checked", away,
+			text: fmt.Sprintf("%d of %s could not be checked", unreachable,
 				view.Plural(len(doc.Sites), "site")),
 		}
 	}
@@ -91,7 +91,7 @@ func (a *app) verify(ctx context.Context, c *client.Client, req *adminv1.VerifyR
 	doc := &view.Verify{SchemaVersion: view.SchemaVersion, Sites: []view.VerifiedSite{}}
 	err := client.Each(ctx, client.Silence, c.Verify, req, func(m *adminv1.VerifyResponse) error {
 		if p := m.GetProgress(); p != nil {
-			a.verifyProgress(m.GetSite(), p)
+			a.printVerifyProgress(m.GetSite(), p)
 			return nil
 		}
 		doc.Add(m)
@@ -101,16 +101,16 @@ func (a *app) verify(ctx context.Context, c *client.Client, req *adminv1.VerifyR
 	return doc, err
 }
 
-// verifyProgress shows the progress on stderr.
-func (a *app) verifyProgress(site string, p *adminv1.VerifyProgress) {
+// printVerifyProgress shows the progress on stderr.
+func (a *app) printVerifyProgress(site string, p *adminv1.VerifyProgress) {
 	if a.flags.output != "table" {
 		return
 	}
-	what := "checked"
+	verb := "checked"
 	if p.GetRepairing() {
-		what = "repaired"
+		verb = "repaired"
 	}
-	text := fmt.Sprintf("%s: %d of %s %s", screen.Clean(site), p.GetRefs(), view.Plural(int(p.GetRefsTotal()), "ref"), what)
+	text := fmt.Sprintf("%s: %d of %s %s", screen.Clean(site), p.GetRefs(), view.Plural(int(p.GetRefsTotal()), "ref"), verb)
 	if n := p.GetBytes(); n > 0 {
 		text += ", " + phrase.Bytes(n) + " read"
 	}
@@ -125,7 +125,7 @@ func (a *app) completeSites(maxArgs int) completer {
 		}
 		var sites []string
 		a.withCompletionClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-			t, err := oneTree(ctx, c)
+			t, err := getTree(ctx, c)
 			for _, g := range t.GetGroups() {
 				for _, m := range g.GetMembers() {
 					sites = append(sites, m.GetSite())
@@ -137,10 +137,10 @@ func (a *app) completeSites(maxArgs int) completer {
 	}
 }
 
-// oneTree returns the current tree, as far as the user may view it.
-func oneTree(ctx context.Context, c *client.Client) (tree *adminv1.TreeResponse, err error) {
+// getTree returns the current tree, as far as the user may view it.
+func getTree(ctx context.Context, c *client.Client) (tree *adminv1.TreeResponse, err error) {
 	req := &adminv1.TreeRequest{}
-	err = inRegion(ctx, c, &req.Group, func() error {
+	err = retryInRegion(ctx, c, &req.Group, func() error {
 		return client.Each(ctx, client.Silence, c.Tree, req, func(t *adminv1.TreeResponse) error {
 			tree = t
 			return client.Partial(t.GetNoRoot())

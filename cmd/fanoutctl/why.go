@@ -12,8 +12,8 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// topEvery is the interval at which transfers are updated.
-const topEvery = time.Second
+// topInterval is the interval at which transfers are updated.
+const topInterval = time.Second
 
 func (a *app) whyCommand() *cobra.Command {
 	return &cobra.Command{
@@ -36,7 +36,7 @@ Exit codes: 0 answered, whatever the answer is; 1 unknown image or site (similar
 suggested).`,
 		Example: `  fanoutctl why team/app:1.4 sz-a
   fanoutctl why team/app:1.4 sz-a -o json | jq '{answer, mend}'`,
-		Args: args(2, 2, "a REF and a SITE"),
+		Args: argsBetween(2, 2, "a REF and a SITE"),
 		ValidArgsFunction: func(cmd *cobra.Command, given []string, start string) ([]string, cobra.ShellCompDirective) {
 			if len(given) == 1 {
 				return a.completeSites(2)(cmd, given, start)
@@ -44,12 +44,12 @@ suggested).`,
 			return a.completeRefs(1)(cmd, given, start)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			ref, _, err := untaggedRef(args[0])
+			ref, _, err := parseRefWithoutDefault(args[0])
 			if err != nil {
 				return err
 			}
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				findPushes(ctx, c, ref)
+				discoverPushes(ctx, c, ref)
 				r, err := client.Call(ctx, c.Why, &adminv1.WhyRequest{Ref: ref, Site: args[1]})
 				if err != nil {
 					return err
@@ -77,12 +77,12 @@ once, unless you use --watch.`,
 		Args:              noArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			again := watch
+			repeat := watch
 			if !cmd.Flags().Changed("watch") {
-				again = a.out.Terminal && a.flags.output == "table"
+				repeat = a.stdoutCaps.Terminal && a.flags.output == "table"
 			}
-			return a.stream(cmd.Context(), again, func(ctx context.Context, c *client.Client, show func(texter) error) error {
-				return a.top(ctx, c, again, show)
+			return a.streamDocuments(cmd.Context(), repeat, func(ctx context.Context, c *client.Client, show func(document) error) error {
+				return a.top(ctx, c, repeat, show)
 			})
 		},
 	}
@@ -91,16 +91,16 @@ once, unless you use --watch.`,
 }
 
 // top shows the transfers once, or again and again.
-func (a *app) top(ctx context.Context, c *client.Client, again bool, show func(texter) error) error {
+func (a *app) top(ctx context.Context, c *client.Client, repeat bool, show func(document) error) error {
 	for {
 		r, err := client.Call(ctx, c.Top, &adminv1.TopRequest{})
 		if err != nil {
 			return err
 		}
-		if err := show(view.TopOf(r)); err != nil || !again {
+		if err := show(view.TopOf(r)); err != nil || !repeat {
 			return err
 		}
-		if err := wait.For(ctx, topEvery); err != nil {
+		if err := wait.For(ctx, topInterval); err != nil {
 			return err
 		}
 	}

@@ -40,7 +40,7 @@ func TestTop(t *testing.T) {
 		t.Errorf("asked %d times: %+v", asked, r)
 	}
 	asked = 0
-	if r := runInVirtualTime(t, agent, "top", "--watch", "--timeout", (topEvery + 500*time.Millisecond).String(), "-o", "json"); r.code != 0 || strings.Count(r.out, "\n") != 2 || asked != 2 {
+	if r := runInVirtualTime(t, agent, "top", "--watch", "--timeout", (topInterval + 500*time.Millisecond).String(), "-o", "json"); r.code != 0 || strings.Count(r.out, "\n") != 2 || asked != 2 {
 		t.Errorf("asked %d times: %+v", asked, r)
 	}
 }
