@@ -209,9 +209,9 @@ func (p *pass) gatherFacts(h hold) (holdFacts, error) {
 // Members that share their storage with the same layout need the same holds. So each of them may release the
 // holds of a member that is gone.
 func (p *pass) othersMayNeed(h hold, replaced bool) bool {
-	onlyWatched := !h.private && p.Desired.Shadows(h.repo)
+	isShadowed := !h.private && p.Desired.Shadows(h.repo)
 	lostConflict := !replaced && p.conflictLosers[hold{repo: h.repo, digest: h.digest}]
-	if p.Desired.SharesDifferently() || onlyWatched || lostConflict {
+	if p.Desired.SharesDifferently() || isShadowed || lostConflict {
 		return true
 	}
 	return !p.hasNewestCatalog() || !p.isOnlyFabricOnce()

@@ -280,16 +280,16 @@ const maxRemembered = 30_000
 // New returns a Sweeper that has not swept yet.
 func New(deps Deps) *Sweeper {
 	interval := deps.Config.Sweep.Interval
-	referrers := lru.NewUnlocked[catalog.Ref, string](maxRemembered, nil)
-	indexes := lru.NewUnlocked[catalog.Ref, string](maxRemembered, nil)
+	fingerprints := lru.NewUnlocked[catalog.Ref, string](maxRemembered, nil)
+	fallbackDigests := lru.NewUnlocked[catalog.Ref, string](maxRemembered, nil)
 	return &Sweeper{
 		Deps:                 deps,
 		Spread:               interval / 2,
 		listTimeout:          min(history.ListTimeout, interval),
 		share:                newShare(deps.Env, interval/2),
 		Changes:              newChangeTracker(interval),
-		referrerFingerprints: referrers,
-		fallbackDigests:      indexes,
+		referrerFingerprints: fingerprints,
+		fallbackDigests:      fallbackDigests,
 		quietChecksums:       map[string]uint64{},
 		unread:               map[string]error{},
 		owedDepth:            map[string]depth{},
