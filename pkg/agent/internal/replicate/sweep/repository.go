@@ -15,6 +15,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// This file sweeps one repository in three steps. listTags reads the registry's list of tags, sweepTags handles the
+// tags that have no record in the catalog, and sweepRecords handles the records. A ref that may differ is only
+// queued here. A worker then requests the tag from the registry, and corrects any difference.
+//
+// A tag is "due" if this sweep checks it although the lists show no difference (see isDue and depth). A "fallback
+// tag" is the tag under which a registry without a referrers API lists the referrers of an image, its subject.
+
 // sweepRepository compares the tags of one repository with its records, and queues the refs that may differ.
 // It postpones the repository if the queue is too full for it.
 func (s *Sweeper) sweepRepository(ctx context.Context, repo string) {
@@ -291,7 +298,8 @@ func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bo
 		return s.sweepMissing(ref, rec, due)
 	}
 
-	// A tag whose image the registry has not been seen to serve is checked separately, at its own rate.
+	// If the tag exists, but the registry has not served its image yet, that image is polled outside the
+	// sweep.
 	unserved := s.Refs.Unserved(ref)
 	mayBeSameImage := served == "" || served == unserved
 	if listed && unserved != "" && mayBeSameImage {
@@ -307,7 +315,8 @@ func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bo
 		return nil
 	}
 
-	// Unless the referrers or the pull rules must be checked, the lists may already show that all is well.
+	// Unless the referrers or the pull rules must be checked, the list may be enough to show that the ref is
+	// up to date.
 	cause := s.queueCauseOf(ctx, rec, tags, fallbacks)
 	if s.current.hasPullRules && !rec.GetDeleted() {
 		cause = queue.SweptWhole

@@ -70,7 +70,7 @@ func (s *Sweeper) sweepForever(ctx context.Context) {
 		}
 		s.Counts.Questions.Add(float64(s.requests))
 
-		// After an error, try again with a backoff. If the whole sweep has failed, the whole sweep is repeated.
+		// After an error, try again with a backoff. If the sweep has failed entirely, all of it is repeated.
 		delay := time.Until(nextSweep)
 		unread := UnreadOf(err)
 		failedEntirely := err != nil && unread == nil
@@ -126,8 +126,9 @@ func (s *Sweeper) nextSweepTime(began time.Time) time.Time {
 	return began.Add(max(interval, time.Since(began)+interval/2))
 }
 
-// reportResult publishes the result of a sweep or a retry in the state of the registry, and logs its error. failures
-// is the number of attempts that have failed before this one, and delay is the time until the next one.
+// reportResult records the result of a sweep or a retry in the state of the registry, and logs its error.
+// failures is the number of attempts that have failed before this one, and delay is the time until the next
+// one.
 func (s *Sweeper) reportResult(err error, failures int, delay time.Duration) {
 	s.Checks.Update(func(r *local.RegistryState) {
 		r.SweepErr = err
@@ -145,8 +146,8 @@ func (s *Sweeper) reportResult(err error, failures int, delay time.Duration) {
 	}
 }
 
-// reportCost publishes the cost of a sweep. If the sweep has covered all repositories, it also publishes the
-// time since which every tag has been compared.
+// reportCost records the cost of a sweep in the state of the registry. If the sweep has covered all
+// repositories, it also records the time since which every tag has been compared.
 func (s *Sweeper) reportCost(err error, took time.Duration) {
 	s.Counts.Sweep.Observe(took.Seconds())
 	if err != nil && UnreadOf(err) == nil {
@@ -161,8 +162,8 @@ func (s *Sweeper) reportCost(err error, took time.Duration) {
 	})
 }
 
-// These are the steps of the comparison that follows a start, an outage or a loss of the registry. Until it is
-// complete, the results of earlier sweeps do not count.
+// These are the steps of the comparison that follows a start, an outage, or a loss of the registry's content
+// by a wipe or a restore. Until the comparison is complete, the results of earlier sweeps do not count.
 const (
 	stepSweeping int32 = iota // the urgent sweep has not ended
 	stepQueued                // the workers are checking the refs that it has queued
@@ -196,7 +197,8 @@ type Sweeper struct {
 	// listTimeout is how long a sweep waits for the next list of a baseline to finish.
 	listTimeout time.Duration
 
-	// baselineLists tracks the running lists of baselines, including those that earlier sweeps have started.
+	// baselineLists tracks the running lists of baselines (see baselines.go), including those that earlier
+	// sweeps have started.
 	baselineLists sync.WaitGroup
 	// comparisonStep is the step that the comparison of the last urgent sweep has reached.
 	comparisonStep atomic.Int32
@@ -301,9 +303,10 @@ func New(deps Deps) *Sweeper {
 // sweep is quick or whole (see depth), and does not spread its requests over time.
 //
 // A repository that can't be read does not delay the others, and is reported in an unreadError. Any other
-// error means that the sweep has failed as a whole, usually because the registry does not answer.
+// error means that the sweep has failed entirely, usually because the registry does not answer.
 //
-// At headquarters, the baselines are listed first, so that old tags are not mistaken for pushes.
+// At headquarters, it first lists the baselines, which are the tags from before the agent was installed, so
+// that they are not mistaken for pushes.
 func (s *Sweeper) Sweep(ctx context.Context, urgent bool) error {
 	_, err := s.Store.Value(history.BaselineKey)
 	neverSwept := errors.Is(err, store.ErrNotFound)
