@@ -27,20 +27,24 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// Node is this site's member of its raft group. *tree.Node implements it.
+// Node is this site's member of its raft group.
 type Node interface {
-	// Roster returns the group's view of the tree, including the state of its link to headquarters.
+	// Roster returns the members of the group, and the state of its connection to headquarters.
 	Roster() tree.Roster
 	// Sync waits until this member's catalog has everything that the group has committed.
 	Sync(context.Context) error
 }
 
-// Reconciler makes the holds in a registry match the stages of their images: it puts missing holds, and
-// releases holds that are no longer needed. Each sweep calls Reconcile, which runs one pass.
+// Reconciler maintains the holds in a registry, which are the extra tags that protect images from garbage
+// collection. The stage of an image (see refs.Stage) determines whether it needs a hold. The Reconciler puts
+// missing holds, and releases holds that are no longer needed. Each sweep calls Reconcile, which runs one
+// pass.
 //
-// The store records the holds that this site has put, and the unknown holds outside registry.HeldRepository.
-// An unknown hold is a hold tag that this site has not put. All other state is in memory, so a restart only
-// delays a release by one pass.
+// A private hold is in registry.HeldRepository, and any other hold is in the image's own repository. An
+// unknown hold is a hold tag that this site has not put.
+//
+// The store records the holds that this site has put, and the unknown holds that are not private. All other
+// state is in memory, so a restart only delays a release by one pass.
 type Reconciler struct {
 	Config    *config.Config
 	Env       *env.Env
@@ -188,7 +192,8 @@ func (p *pass) gatherFacts(h hold) (holdFacts, error) {
 	facts.needed = stage.NeedsHold()
 	facts.belongsPrivate = p.Refs.BelongsPrivate(stage)
 
-	// A running image is held in its own repository. If it has no private hold, a record may need that, too.
+	// A running image is held in its own repository. If it has no private hold yet, check whether a record
+	// needs one in addition.
 	if stage == refs.InUse && p.Registry.LocationOf(h.repo, h.digest) == h.repo {
 		privateStage, err := p.Refs.StageOfHold(p.Desired.Catalog(), h.repo, h.digest, true)
 		facts.needsPrivateCopy = privateStage.NeedsHold() && p.Refs.BelongsPrivate(privateStage)
