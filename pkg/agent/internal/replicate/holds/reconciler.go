@@ -234,7 +234,7 @@ func (r *Reconciler) put(ctx context.Context, h hold, state local.HoldState) err
 		if err := r.Registry.NoteLostHold(h.location(), h.repo, h.digest); err != nil {
 			return err
 		}
-		r.Refs.SetAhead(ref, 0)
+		r.Refs.SetAhead(ref, 0) // The content of the ref no longer counts as present.
 		r.Queue.Add(queue.KeyOf(ref))
 	}
 	return nil
