@@ -17,6 +17,10 @@ import (
 	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
+// The scrub, which reads all content of the registry in the background, checks the manifests and blobs of a repository
+// in the order of their digests. This file sorts them. It collects them in a window (see window.go), a buffer of
+// limited size that has one scrubItem for each digest.
+
 // listSorted calls walk, which adds digests to a window, and yields an item for each digest that is greater
 // than after, in ascending order.
 //
