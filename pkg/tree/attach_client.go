@@ -28,18 +28,27 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 )
 
-// Bounds of what a parent may send.
+// This file has the child's side of the Attach stream. The leader of a child group connects to the leader of
+// its parent group and sends a hello. The parent answers with a welcome, and then sends records and heartbeats
+// (see attach_receive.go). The child sends acknowledgements and its health.
+
+// These constants limit what a child accepts from a parent.
 const (
-	maxRedirects     = 3
-	maxRecvRecords   = 4 * maxSendRecords
-	maxManifests     = 4096
+	// maxRedirects limits the agents that are tried for one address, when they redirect to each other.
+	maxRedirects = 3
+	// maxRecvRecords and maxManifests limit the records and the manifests in one message.
+	maxRecvRecords = 4 * maxSendRecords
+	maxManifests   = 4096
+	// maxManifestBytes limits the size of one manifest.
 	maxManifestBytes = 4 << 20
-	maxParents       = 64
+	// maxParents limits the length of a list of the members or addresses of a group above.
+	maxParents = 64
 )
 
 type attachClientStream = grpc.BidiStreamingClient[treev1.AttachRequest, treev1.AttachResponse]
 
-// run attaches to a parent again and again until the term ends.
+// run keeps the group attached to a parent until the leader's term ends. Whenever a stream ends or an attempt
+// fails, it pauses and tries again.
 func (a *attachClient) run() {
 	cfg := &a.l.node.cfg
 	ctx := a.l.ctx
@@ -47,19 +56,27 @@ func (a *attachClient) run() {
 		a.group = ""
 		a.foreignEpoch = ""
 	})
+
+	// Each kind of failure has its own backoff: the parents refuse this group, or they do not answer, or they
+	// replace its stream.
 	refusedBackoff := a.l.node.backoff(cfg.Timeouts.Backoff)
 	awayBackoff := a.l.node.backoff(cfg.Timeouts.Away)
-	// At an older parent, two roots of a group with the same path replace each other's stream again and again:
-	// slow them down.
+	// At an older parent, the leaders of two groups with the same path replace each other's stream again and
+	// again. This backoff slows them down.
 	replacedBackoff := a.l.node.backoff(cfg.Timeouts.Backoff)
-	lastLogged := ""               // the error in the last log line
-	var unreachableSince time.Time // since when no parent could be reached
+
+	// lastLogged is the error in the last log line.
+	lastLogged := ""
+	// unreachableSince is when the attempts to reach a parent began to fail.
+	var unreachableSince time.Time
+
 	a.answerTimeout = cfg.Timeouts.Call
 	a.awaitLevel()
 	parents := a.newProber(ctx, known.Parent)
 	fallbacks := a.newProber(ctx, known.Fallback)
 	defer parents.stop()
 	defer fallbacks.stop()
+
 	for first := 0; ctx.Err() == nil; {
 		attempt := parents.attach(first)
 		first = attempt.next
@@ -76,6 +93,7 @@ func (a *attachClient) run() {
 		if ctx.Err() != nil {
 			return
 		}
+
 		if attempt.attached {
 			a.answerTimeout = cfg.Timeouts.Call
 			parents.discardResults()
@@ -83,6 +101,7 @@ func (a *attachClient) run() {
 		} else if errors.Is(err, errSilent) { // the answer may be on its way, behind a long queue
 			a.answerTimeout = max(min(2*a.answerTimeout, cfg.Timeouts.Silence), cfg.Timeouts.Call)
 		}
+
 		pauses := &awayBackoff
 		switch {
 		case attempt.refused:
@@ -94,6 +113,7 @@ func (a *attachClient) run() {
 			awayBackoff.reset()
 			replacedBackoff.reset()
 		}
+
 		a.noteDetached(err)
 		level := slog.LevelWarn
 		switch {
@@ -104,6 +124,7 @@ func (a *attachClient) run() {
 		}
 		lastLogged = err.Error()
 		a.l.node.log.Log(ctx, level, "not attached to a parent", "error", err)
+
 		if !a.l.node.pauseForParents(ctx, pauses.step(), pauses == &awayBackoff) {
 			return
 		}
@@ -114,34 +135,43 @@ func (a *attachClient) run() {
 // parent may do better.
 func isParentFailure(err error) bool { return isRefusal(err) || errors.Is(err, errSilent) }
 
-// isRefusal reports whether trying again soon would fail again.
+// isRefusal reports whether err means that one side has refused the other or has sent an invalid message.
+// Trying again soon would then fail in the same way.
 func isRefusal(err error) bool {
 	return !errors.Is(err, errAttachAgain) && (errors.Is(err, ErrRefused) || errors.Is(err, ErrRubbish))
 }
 
-// attachAttempt is the result of trying a list of addresses.
+// attachAttempt is the result of an attempt to attach at a list of addresses.
 type attachAttempt struct {
-	// attached: one address led to a root, and the stream worked.
+	// attached is set if an address led to the parent's leader, and the stream worked.
 	attached bool
-	// refused: every address answered, and each refused or sent invalid messages. Only a person can change
-	// that.
+	// refused is set if every address answered, and each one refused or sent invalid messages. Only a person
+	// can change that.
 	refused bool
-	// next is the address to begin with next time: the one that worked, or the one after it if it failed or
-	// its connection was lost, since it may hang.
+	// next is the index of the address at which the next attempt begins. It is the address that worked. If
+	// that address failed or its connection was lost, it is the following address, because the agent may hang.
 	next int
-	// err is how the stream ended, or why there was none.
+	// err is the reason why the stream ended, or why there was no stream.
 	err error
 }
 
-// attachToAny attaches to the first address, beginning at first, that leads to a root. It returns when that
-// stream ends. If the root can't be reached where members redirect to, they are asked to relay.
+// attachToAny tries the addresses in turn, beginning at the index first, and attaches at the first address
+// that leads to the parent's leader. It returns when that stream ends, or when all addresses have failed.
+// fallback is set if the addresses belong to a fallback parent.
+//
+// A member that is not the leader answers with a redirect to the leader. If the leader can't be reached there,
+// that member is tried again after all other addresses, and is asked to relay the stream.
 func (a *attachClient) attachToAny(ctx context.Context, addrs []string, first int, fallback bool) attachAttempt {
 	var errs []error
 	refusals := 0
-	var order []int // of the addresses: first all, then those that are asked to relay
+
+	// order has indexes into addrs. It starts with all addresses, and the loop appends the addresses that will
+	// be asked to relay.
+	var order []int
 	for i := range addrs {
 		order = append(order, (first+i)%len(addrs))
 	}
+
 	for i := 0; i < len(order); i++ {
 		index := order[i]
 		relay := i >= len(addrs)
@@ -150,6 +180,7 @@ func (a *attachClient) attachToAny(ctx context.Context, addrs []string, first in
 		if relay {
 			route += " as a relay"
 		}
+
 		for hop := range maxRedirects {
 			attached, redirect, err := a.runSession(ctx, addr, fallback, relay)
 			if ctx.Err() != nil || attached && !isParentFailure(err) {
@@ -158,10 +189,14 @@ func (a *attachClient) attachToAny(ctx context.Context, addrs []string, first in
 				}
 				return attachAttempt{attached: attached, next: index, err: err}
 			}
+
 			if attached {
-				a.head.Store(0) // its revision of headquarters may be invalid too
+				// The parent has failed, so the revision of headquarters that it has reported may be invalid
+				// too.
+				a.head.Store(0)
 				a.noteDetached(fmt.Errorf("%s: %w", route, err))
 			}
+
 			if redirect != "" && hop == 0 && !relay {
 				order = append(order, index)
 			}
@@ -175,19 +210,25 @@ func (a *attachClient) attachToAny(ctx context.Context, addrs []string, first in
 				}
 				break
 			}
+
 			addr = redirect
 			route = addrs[index] + ", which leads to " + message.Shorten(addr)
 		}
 	}
+
 	if len(errs) == 0 {
 		errs = append(errs, errors.New("the parents redirect to each other"))
 	}
-	// Sorted, so that the same errors give the same text and are not logged again.
+	// The errors are sorted, so that the same errors give the same text and are not logged again.
 	slices.SortFunc(errs, func(x, y error) int { return strings.Compare(x.Error(), y.Error()) })
 	return attachAttempt{refused: refusals == len(errs), next: (first + 1) % len(addrs), err: errors.Join(errs...)}
 }
 
-// runSession attaches to one address and serves the stream until it ends.
+// runSession attaches at one address, and serves the stream until it ends. If relay is set, it asks a member
+// that is not the leader to relay the stream.
+//
+// attached reports whether the group was attached. redirect is the address of the parent's leader, if the
+// agent at addr has named another agent. err is the reason why the stream ended.
 func (a *attachClient) runSession(ctx context.Context, addr string,
 	fallback, relay bool) (attached bool, redirect string, err error) {
 	node := a.l.node
@@ -197,12 +238,15 @@ func (a *attachClient) runSession(ctx context.Context, addr string,
 	defer live.cancel(nil)
 	answerTimer := time.AfterFunc(a.answerTimeout, func() { live.cancel(fmt.Errorf("%w: no answer", errSilent)) })
 	defer answerTimer.Stop()
+
+	// If this side has cancelled the stream, the cause explains more than the error of gRPC.
 	endReason := func(err error) error {
 		if cause := context.Cause(live.ctx); cause != nil {
 			return cause
 		}
 		return fromStream(err)
 	}
+
 	conn, err := node.cfg.Dial(live.ctx, addr)
 	if err != nil {
 		return false, "", endReason(err)
@@ -211,13 +255,15 @@ func (a *attachClient) runSession(ctx context.Context, addr string,
 	hello.Relay = relay
 	plain, conn := conn, deflate.Conn(conn)
 	stream, resp, err := openAttachStream(live.ctx, conn, hello)
-	if status.Code(err) == codes.Unimplemented { // an older agent lacks the compressor
+	// An older agent does not have the compressor, and refuses the call.
+	if status.Code(err) == codes.Unimplemented {
 		conn = plain
 		stream, resp, err = openAttachStream(live.ctx, conn, hello)
 	}
 	if err != nil {
 		return false, "", endReason(err)
 	}
+
 	if r := resp.GetRedirect(); r != nil {
 		return false, r.GetFabricAddress(), fmt.Errorf("group %q has no root now",
 			message.Shorten(r.GetGroup()))
@@ -230,11 +276,14 @@ func (a *attachClient) runSession(ctx context.Context, addr string,
 	if err := a.checkSuccessor(live.ctx, welcome); err != nil {
 		return errors.Is(err, errAttachAgain), "", err
 	}
+
 	live.callCtx = stream.Context()
 	live.touch()
 	defer a.noteHeadquartersContact(live, welcome, addr)
 	routes := a.newRoutes(welcome, addr, fallback)
 	a.noteAttached(welcome, addr, fallback)
+
+	// These goroutines run as long as the stream. The watchers end it when the group must attach again.
 	wg.Go(func() { routes.run(live.ctx) })
 	wg.Go(func() { live.cancelWhenSilent(node.cfg.Timeouts.Silence) })
 	wg.Go(func() { a.watchDemand(live, hello) })
@@ -244,6 +293,9 @@ func (a *attachClient) runSession(ctx context.Context, addr string,
 	if grouppath.Parent(welcome.GetGroup()) == "" && !fallback {
 		wg.Go(func() { a.watchHeadquarters(live, welcome, addr) })
 	}
+
+	// A group with a catalog starts its updates at once. A new group waits for the first heartbeat, because
+	// that may change what the group subscribes to.
 	startUpdates := sync.OnceFunc(func() {
 		wg.Go(func() {
 			if err := a.sendUpdates(live.ctx, stream); !errors.Is(err, io.EOF) { // Recv returns the reason
@@ -251,31 +303,36 @@ func (a *attachClient) runSession(ctx context.Context, addr string,
 			}
 		})
 	})
-	if hello.GetPosition().GetEpoch() != "" { // the first heartbeat may change what a new group subscribes to
+	if hello.GetPosition().GetEpoch() != "" {
 		startUpdates()
 	}
+
 	if fallback {
 		wg.Go(func() { a.watchForParent(live) })
 	} else {
 		wg.Go(func() { a.watchForNextLeader(live, routes, welcome.GetSite()) })
 	}
+
 	if err := a.remind(live, conn, welcome); err != nil {
 		return true, "", endReason(err)
 	}
-	if !welcome.GetForeignEpoch() { // the records of another history replace none of this one
+	// The records of a foreign epoch must not replace any record of this group.
+	if !welcome.GetForeignEpoch() {
 		wg.Go(func() { a.keepSigned(live, conn) })
 	}
 	return true, "", endReason(a.receive(live, stream, welcome, routes, hello, startUpdates))
 }
 
-// noteHeadquartersContact remembers the last message of a stream that has ended, if that came from the group's own headquarters.
+// noteHeadquartersContact is called when a stream has ended. If the parent was the headquarters that this
+// group follows, it records the address and the time of the last message. The next hello reports them.
 func (a *attachClient) noteHeadquartersContact(live *liveStream, welcome *treev1.Welcome, addr string) {
 	if grouppath.Parent(welcome.GetGroup()) == "" && sendsRecords(welcome) {
 		a.heard.Store(&contact{addr, *live.lastReceived.Load()})
 	}
 }
 
-// newRoutes returns the routes to the parent that has sent a welcome.
+// newRoutes returns the routes to the members of the parent group that has sent a welcome. addr is the address
+// to which the stream is connected.
 func (a *attachClient) newRoutes(welcome *treev1.Welcome, addr string, fallback bool) *parentRoutes {
 	cfg := &a.l.node.cfg
 	routes := &parentRoutes{
@@ -290,17 +347,20 @@ func (a *attachClient) newRoutes(welcome *treev1.Welcome, addr string, fallback 
 		routes.role = known.Fallback
 		routes.configured = cfg.FallbackParents
 	}
+
 	routes.setMembers(welcome.GetParents())
-	routes.publish(welcome.GetParents().GetMembers(), nil) // before the first record needs a source
+	// The sources of content must be known before the first record arrives.
+	routes.publish(welcome.GetParents().GetMembers(), nil)
 	return routes
 }
 
-// sendsRecords reports whether a child takes the records of the parent that has sent a welcome.
+// sendsRecords reports whether the child takes records from the parent that has sent a welcome. It does if the
+// parent has a catalog whose epoch is not foreign to the child.
 func sendsRecords(welcome *treev1.Welcome) bool {
 	return !welcome.GetForeignEpoch() && welcome.GetPosition().GetEpoch() != ""
 }
 
-// openAttachStream opens a stream, and returns it with the answer to a hello.
+// openAttachStream opens an Attach stream and sends the hello. It returns the stream and the first answer.
 func openAttachStream(ctx context.Context, conn grpc.ClientConnInterface, hello *treev1.Hello) (
 	attachClientStream, *treev1.AttachResponse, error,
 ) {
@@ -308,7 +368,8 @@ func openAttachStream(ctx context.Context, conn grpc.ClientConnInterface, hello 
 	if err != nil {
 		return nil, nil, err
 	}
-	// If the stream has already ended, Recv returns the reason or the redirect.
+
+	// Send returns io.EOF if the stream has already ended. Recv then returns the reason or the redirect.
 	if err := stream.Send(&treev1.AttachRequest{Kind: &treev1.AttachRequest_Hello{Hello: hello}}); err != nil &&
 		!errors.Is(err, io.EOF) {
 		return nil, nil, err
@@ -317,6 +378,8 @@ func openAttachStream(ctx context.Context, conn grpc.ClientConnInterface, hello 
 	return stream, resp, err
 }
 
+// newHello returns the first message of a stream. It describes this group, what its catalog has, and which
+// records it requests.
 func (a *attachClient) newHello() *treev1.Hello {
 	node := a.l.node
 	snap := node.Catalog()
@@ -336,6 +399,7 @@ func (a *attachClient) newHello() *treev1.Hello {
 		Holding:       snap.Holding(),
 		Partial:       node.wantedPartial(snap),
 	}
+
 	if contact := a.heard.Load(); contact != nil {
 		hello.HeardHeadquarters = durationpb.New(time.Since(contact.at))
 		hello.HeadquartersAddress = contact.addr
@@ -346,6 +410,8 @@ func (a *attachClient) newHello() *treev1.Hello {
 	return hello
 }
 
+// checkWelcome returns an error if the welcome is missing or malformed, or if its sender may not act as a
+// parent of this group.
 func (a *attachClient) checkWelcome(stream attachClientStream, welcome *treev1.Welcome) error {
 	switch {
 	case welcome == nil:
@@ -355,12 +421,14 @@ func (a *attachClient) checkWelcome(stream attachClientStream, welcome *treev1.W
 	case !message.ValidText(welcome.GetGroup(), welcome.GetSite(), welcome.GetRelay()):
 		return message.Errorf("malformed welcome")
 	}
+
 	if err := a.l.node.cfg.AuthorizePeer(stream.Context(), welcome.GetGroup(), connectedSite(welcome)); err != nil {
 		return refused("parent: %v", err)
 	}
 	return checkParents(welcome.GetParents())
 }
 
+// checkParents returns an error if the parent's list of its members is too long or malformed.
 func checkParents(p *treev1.Parents) error {
 	if len(p.GetMembers()) > maxParents {
 		return message.Errorf("%d parents", len(p.GetMembers()))
@@ -373,18 +441,23 @@ func checkParents(p *treev1.Parents) error {
 	return checkGroupAddresses(p.GetAll(), p.GetAbove())
 }
 
-// connectedSite returns the site from which a welcome has arrived: the parent's root, or a member that relays.
+// connectedSite returns the site at the other end of the stream's connection. That is the member that relays
+// the stream, or else the parent's leader.
 func connectedSite(welcome *treev1.Welcome) string {
 	return cmp.Or(welcome.GetRelay(), welcome.GetSite())
 }
 
+// noteAttached records that a parent has accepted this group, and resets the state of the previous stream.
 func (a *attachClient) noteAttached(welcome *treev1.Welcome, addr string, fallback bool) {
 	a.l.node.metrics.attachments.Inc()
 	a.l.node.log.Info("attached to a parent", "parent", welcome.GetGroup(), "peer", welcome.GetSite(), "address", addr,
 		"fallback", fallback)
+
 	a.heartbeat.Store(0)
 	a.pause.Store(0)
-	a.head.Store(welcome.GetPosition().GetRevision()) // replaces what an earlier parent reported
+	// The revision replaces the one that an earlier parent has reported, even if it is lower.
+	a.head.Store(welcome.GetPosition().GetRevision())
+
 	a.set(func() {
 		a.group = welcome.GetGroup()
 		a.state = ""
@@ -396,6 +469,7 @@ func (a *attachClient) noteAttached(welcome *treev1.Welcome, addr string, fallba
 		a.cutOff = nil
 		a.unpublished = nil
 		a.offered = offeredCatalog{ancestors: welcome.GetAncestors()}
+
 		switch {
 		case welcome.GetRecovering():
 			a.foreignEpoch = welcome.GetPosition().GetEpoch()
@@ -411,7 +485,8 @@ func (a *attachClient) noteAttached(welcome *treev1.Welcome, addr string, fallba
 	a.notifyParent(welcome.GetGroup(), welcome.GetSite(), fallback, "")
 }
 
-// sendUpdates sends acknowledgements and health to the parent: after changes, and to show that it is alive.
+// sendUpdates sends acknowledgements and health to the parent, until ctx ends or the stream fails. It sends
+// them after each change, and at intervals to show that this leader is alive.
 func (a *attachClient) sendUpdates(ctx context.Context, stream attachClientStream) error {
 	timeouts := a.l.node.cfg.Timeouts
 	acked, stopAcked := a.acked.Watch()
@@ -420,6 +495,7 @@ func (a *attachClient) sendUpdates(ctx context.Context, stream attachClientStrea
 	defer stopChanged()
 	tick := time.NewTicker(timeouts.Stream)
 	defer tick.Stop()
+
 	var cursor health.Cursor
 	acks := acknowledger{a: a}
 	for {
@@ -428,6 +504,7 @@ func (a *attachClient) sendUpdates(ctx context.Context, stream attachClientStrea
 				return err
 			}
 		}
+
 		for more := true; more; {
 			var update *treev1.HealthUpdate
 			update, more = a.l.table.Diff(&cursor)
@@ -438,6 +515,7 @@ func (a *attachClient) sendUpdates(ctx context.Context, stream attachClientStrea
 				}
 			}
 		}
+
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
@@ -451,12 +529,15 @@ func (a *attachClient) sendUpdates(ctx context.Context, stream attachClientStrea
 	}
 }
 
-// watchDemand ends the stream when the demand of this group and those below it has changed for some time. The
-// next stream asks for the new one.
+// watchDemand ends the stream when the group needs other records than its hello has requested, so that the
+// next stream can request them. That happens when the demand changes (the subscriptions of this group and of
+// the groups below it), or the wanted partial catalog. A new demand costs a resync, so it must first be stable
+// for Timeouts.Demand.
 func (a *attachClient) watchDemand(live *liveStream, hello *treev1.Hello) {
 	node := a.l.node
 	changed, stop := node.fsm.changed.Watch()
 	defer stop()
+
 	for {
 		if now, partial := node.demand(), node.wantedPartial(node.Catalog()); !proto.Equal(now, hello.GetDemand()) ||
 			!proto.Equal(partial, hello.GetPartial()) {
@@ -469,6 +550,7 @@ func (a *attachClient) watchDemand(live *liveStream, hello *treev1.Hello) {
 			}
 			continue
 		}
+
 		select {
 		case <-live.ctx.Done():
 			return
@@ -477,12 +559,14 @@ func (a *attachClient) watchDemand(live *liveStream, hello *treev1.Hello) {
 	}
 }
 
-// watchAccepted ends the stream when an operator accepts an epoch, as the next stream reports it to the
-// parent. When that epoch arrives, no new stream is needed.
+// watchAccepted ends the stream when an operator accepts a foreign epoch, because only the hello of the next
+// stream can report that to the parent. sent is the accepted epoch in this stream's hello. When the accepted
+// epoch has arrived completely, the catalog clears it, and that needs no new stream.
 func (a *attachClient) watchAccepted(live *liveStream, sent string) {
 	n := a.l.node
 	changed, stop := n.fsm.changed.Watch()
 	defer stop()
+
 	for {
 		if accepted := n.Catalog().Accepted(); accepted != "" && accepted != sent {
 			live.cancel(fmt.Errorf("%w: epoch %s was accepted", errAttachAgain, accepted))
