@@ -77,7 +77,8 @@ func (a *attachClient) run() {
 	defer parents.stop()
 	defer fallbacks.stop()
 
-	for first := 0; ctx.Err() == nil; {
+	first := 0 // the index of the address to try first
+	for ctx.Err() == nil {
 		attempt := parents.attach(first)
 		first = attempt.next
 		if attempt.attached {
@@ -85,8 +86,11 @@ func (a *attachClient) run() {
 		} else if unreachableSince.IsZero() {
 			unreachableSince = time.Now()
 		}
-		if !attempt.attached && len(a.l.node.fallbackParents()) > 0 && time.Since(unreachableSince) >= cfg.Timeouts.Fallback &&
-			ctx.Err() == nil {
+
+		needsFallback := !attempt.attached &&
+			len(a.l.node.fallbackParents()) > 0 &&
+			time.Since(unreachableSince) >= cfg.Timeouts.Fallback
+		if needsFallback && ctx.Err() == nil {
 			attempt = fallbacks.attach(0)
 		}
 		err := attempt.err
@@ -98,7 +102,8 @@ func (a *attachClient) run() {
 			a.answerTimeout = cfg.Timeouts.Call
 			parents.discardResults()
 			fallbacks.discardResults()
-		} else if errors.Is(err, errSilent) { // the answer may be on its way, behind a long queue
+		} else if errors.Is(err, errSilent) {
+			// The answer may be on its way, behind a long queue on the link. Wait longer next time.
 			a.answerTimeout = max(min(2*a.answerTimeout, cfg.Timeouts.Silence), cfg.Timeouts.Call)
 		}
 
@@ -125,7 +130,8 @@ func (a *attachClient) run() {
 		lastLogged = err.Error()
 		a.l.node.log.Log(ctx, level, "not attached to a parent", "error", err)
 
-		if !a.l.node.pauseForParents(ctx, pauses.step(), pauses == &awayBackoff) {
+		delay := pauses.step()
+		if !a.l.node.pauseForParents(ctx, delay, pauses == &awayBackoff) {
 			return
 		}
 	}
@@ -138,7 +144,10 @@ func isParentFailure(err error) bool { return isRefusal(err) || errors.Is(err, e
 // isRefusal reports whether err means that one side has refused the other or has sent an invalid message.
 // Trying again soon would then fail in the same way.
 func isRefusal(err error) bool {
-	return !errors.Is(err, errAttachAgain) && (errors.Is(err, ErrRefused) || errors.Is(err, ErrRubbish))
+	if errors.Is(err, errAttachAgain) {
+		return false
+	}
+	return errors.Is(err, ErrRefused) || errors.Is(err, ErrRubbish)
 }
 
 // attachAttempt is the result of an attempt to attach at a list of addresses.
@@ -183,8 +192,11 @@ func (a *attachClient) attachToAny(ctx context.Context, addrs []string, first in
 
 		for hop := range maxRedirects {
 			attached, redirect, err := a.runSession(ctx, addr, fallback, relay)
-			if ctx.Err() != nil || attached && !isParentFailure(err) {
-				if attached && addr == addrs[index] && !errors.Is(err, errAttachAgain) {
+			streamWorked := attached && !isParentFailure(err)
+			if ctx.Err() != nil || streamWorked {
+				// Unless the stream ended on purpose, the agent at this address may hang.
+				mayHang := attached && addr == addrs[index] && !errors.Is(err, errAttachAgain)
+				if mayHang {
 					index = (index + 1) % len(addrs)
 				}
 				return attachAttempt{attached: attached, next: index, err: err}
@@ -229,14 +241,18 @@ func (a *attachClient) attachToAny(ctx context.Context, addrs []string, first in
 //
 // attached reports whether the group was attached. redirect is the address of the parent's leader, if the
 // agent at addr has named another agent. err is the reason why the stream ended.
-func (a *attachClient) runSession(ctx context.Context, addr string,
-	fallback, relay bool) (attached bool, redirect string, err error) {
+func (a *attachClient) runSession(
+	ctx context.Context, addr string, fallback, relay bool,
+) (attached bool, redirect string, err error) {
 	node := a.l.node
 	live := newLiveStream(ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer live.cancel(nil)
-	answerTimer := time.AfterFunc(a.answerTimeout, func() { live.cancel(fmt.Errorf("%w: no answer", errSilent)) })
+
+	answerTimer := time.AfterFunc(a.answerTimeout, func() {
+		live.cancel(fmt.Errorf("%w: no answer", errSilent))
+	})
 	defer answerTimer.Stop()
 
 	// If this side has cancelled the stream, the cause explains more than the error of gRPC.
@@ -253,7 +269,9 @@ func (a *attachClient) runSession(ctx context.Context, addr string,
 	}
 	hello := a.newHello()
 	hello.Relay = relay
-	plain, conn := conn, deflate.Conn(conn)
+
+	plain := conn
+	conn = deflate.Conn(plain)
 	stream, resp, err := openAttachStream(live.ctx, conn, hello)
 	// An older agent does not have the compressor, and refuses the call.
 	if status.Code(err) == codes.Unimplemented {
@@ -320,7 +338,8 @@ func (a *attachClient) runSession(ctx context.Context, addr string,
 	if !welcome.GetForeignEpoch() {
 		wg.Go(func() { a.keepSigned(live, conn) })
 	}
-	return true, "", endReason(a.receive(live, stream, welcome, routes, hello, startUpdates))
+	err = a.receive(live, stream, welcome, routes, hello, startUpdates)
+	return true, "", endReason(err)
 }
 
 // noteHeadquartersContact is called when a stream has ended. If the parent was the headquarters that this
@@ -370,8 +389,8 @@ func openAttachStream(ctx context.Context, conn grpc.ClientConnInterface, hello 
 	}
 
 	// Send returns io.EOF if the stream has already ended. Recv then returns the reason or the redirect.
-	if err := stream.Send(&treev1.AttachRequest{Kind: &treev1.AttachRequest_Hello{Hello: hello}}); err != nil &&
-		!errors.Is(err, io.EOF) {
+	err = stream.Send(&treev1.AttachRequest{Kind: &treev1.AttachRequest_Hello{Hello: hello}})
+	if err != nil && !errors.Is(err, io.EOF) {
 		return nil, nil, err
 	}
 	resp, err := stream.Recv()
@@ -500,7 +519,8 @@ func (a *attachClient) sendUpdates(ctx context.Context, stream attachClientStrea
 	acks := acknowledger{a: a}
 	for {
 		if ack := acks.next(); ack != nil {
-			if err := stream.Send(&treev1.AttachRequest{Kind: &treev1.AttachRequest_Ack{Ack: ack}}); err != nil {
+			req := &treev1.AttachRequest{Kind: &treev1.AttachRequest_Ack{Ack: ack}}
+			if err := stream.Send(req); err != nil {
 				return err
 			}
 		}
@@ -509,8 +529,8 @@ func (a *attachClient) sendUpdates(ctx context.Context, stream attachClientStrea
 			var update *treev1.HealthUpdate
 			update, more = a.l.table.Diff(&cursor)
 			if update != nil {
-				if err := stream.Send(&treev1.AttachRequest{
-					Kind: &treev1.AttachRequest_Health{Health: update}}); err != nil {
+				req := &treev1.AttachRequest{Kind: &treev1.AttachRequest_Health{Health: update}}
+				if err := stream.Send(req); err != nil {
 					return err
 				}
 			}
@@ -539,12 +559,13 @@ func (a *attachClient) watchDemand(live *liveStream, hello *treev1.Hello) {
 	defer stop()
 
 	for {
-		if now, partial := node.demand(), node.wantedPartial(node.Catalog()); !proto.Equal(now, hello.GetDemand()) ||
-			!proto.Equal(partial, hello.GetPartial()) {
+		demand := node.demand()
+		partial := node.wantedPartial(node.Catalog())
+		if !proto.Equal(demand, hello.GetDemand()) || !proto.Equal(partial, hello.GetPartial()) {
 			if !pause(live.ctx, node.cfg.Timeouts.Demand) {
 				return
 			}
-			if proto.Equal(now, node.demand()) {
+			if proto.Equal(demand, node.demand()) {
 				live.cancel(fmt.Errorf("%w: the group's demand changed", errAttachAgain))
 				return
 			}
