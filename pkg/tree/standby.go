@@ -16,13 +16,15 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// This file has what is special about a standby. DESIGN.md has the model.
+// This file has the code that is specific to a standby: a witness of headquarters that receives the raft log
+// over a distant link and never votes. An operator can turn it into headquarters. See "A standby" in
+// DESIGN.md.
 
-// maxStandbyLag is how long a standby may lack an entry of the log before that is a problem.
+// maxStandbyLag is how long a standby may lack an entry of the leader's log before it reports a problem.
 const maxStandbyLag = time.Minute
 
-// followerTiming returns the interval of heartbeats between a member and its root, and how long either may be silent. The
-// link of a standby is like one between groups.
+// followerTiming returns the interval of heartbeats between a member and its leader, and how long either side
+// may be silent. A standby is far away, so it gets the longer times of a link between groups.
 func (t Timeouts) followerTiming(isStandby bool) (interval, silence time.Duration) {
 	if isStandby {
 		return t.Silence / 3, t.Silence
@@ -30,6 +32,8 @@ func (t Timeouts) followerTiming(isStandby bool) (interval, silence time.Duratio
 	return t.Stream, t.silence()
 }
 
+// isNonvoter reports whether raft's configuration lists the server without a vote. It returns false if raft is
+// not running.
 func (n *Node) isNonvoter(id raft.ServerID) bool {
 	r := n.raft.Load()
 	return r != nil && slices.ContainsFunc(r.GetConfiguration().Configuration().Servers, func(s raft.Server) bool {
@@ -37,17 +41,20 @@ func (n *Node) isNonvoter(id raft.ServerID) bool {
 	})
 }
 
-// isStandby reports whether a server is a standby. One with a vote is not, whatever it says.
+// isStandby reports whether a server is a standby. A server that has a vote is not a standby, even if it has
+// announced itself as one.
 func (n *Node) isStandby(id raft.ServerID) bool {
 	site, _ := splitID(id)
 	return n.isNonvoter(id) && n.Catalog().Member(site).GetStandby()
 }
 
-// closeNonvoters ends the transfers to servers without a vote. They may take minutes, and raft's shutdown would wait.
+// closeNonvoters closes the connections to servers without a vote. A transfer to such a server may take
+// minutes, and raft's shutdown would wait for it.
 func (l *raftListener) closeNonvoters() {
 	l.mu.Lock()
 	conns := slices.Collect(maps.Keys(l.conns))
 	l.mu.Unlock()
+
 	for _, conn := range conns {
 		if _, isSlow := conn.(*trackedConn).Conn.(*raftio.SlowConn); isSlow {
 			_ = conn.Close()
@@ -55,7 +62,8 @@ func (l *raftListener) closeNonvoters() {
 	}
 }
 
-// differingStandbys returns the checksums of the standbys whose state is not that of this root, by site. l.mu is held.
+// differingStandbys returns, by site, the checksums of the standbys whose state differs from that of this
+// leader. own has the leader's checksums. The caller must hold l.mu.
 func (l *leadership) differingStandbys(own *treev1.Checksums) map[string]*treev1.Checksums {
 	found := map[string]*treev1.Checksums{}
 	for site, f := range l.followers {
@@ -66,14 +74,16 @@ func (l *leadership) differingStandbys(own *treev1.Checksums) map[string]*treev1
 	return found
 }
 
-// standbyLag remembers an index of the root's log until the standby has it.
+// standbyLag measures how far a standby is behind its leader. It remembers one index of the leader's log, and
+// when the standby learned of it, until the standby's own log has reached that index.
 type standbyLag struct {
 	mu           sync.Mutex
 	awaitedIndex uint64
 	since        time.Time
 }
 
-// update takes the last indexes of the root's log and of the standby's own.
+// update compares the last indexes of the leader's log and of the standby's log. If the standby has reached
+// the awaited index, it begins to wait for the leader's current one.
 func (s *standbyLag) update(leaderIndex, ownIndex uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -83,14 +93,16 @@ func (s *standbyLag) update(leaderIndex, ownIndex uint64) {
 	}
 }
 
+// isTooLong reports whether the standby, whose log ends at ownIndex, has lacked the awaited index for longer
+// than maxStandbyLag.
 func (s *standbyLag) isTooLong(ownIndex uint64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return ownIndex < s.awaitedIndex && time.Since(s.since) > maxStandbyLag
 }
 
-// StandbyProblem returns why this standby is not ready to replace headquarters. It returns nil if it is, and at other
-// members.
+// StandbyProblem returns why this standby is not ready to replace headquarters. It returns nil if the standby
+// is ready, or if this member is not a standby.
 func (n *Node) StandbyProblem() *treev1.Sentence {
 	r := n.raft.Load()
 	switch {
@@ -106,7 +118,8 @@ func (n *Node) StandbyProblem() *treev1.Sentence {
 	return nil
 }
 
-// hasCurrentKey reports whether this member's file has the newest list of signing keys, or headquarters signs nothing.
+// hasCurrentKey reports whether this member's key file (trust.key) has the newest list of signing keys. It
+// also returns true if headquarters signs nothing, since no key is needed then.
 func (s *trustState) hasCurrentKey() bool {
 	current, _ := s.keysAndNewest()
 	if current == nil {
@@ -115,6 +128,7 @@ func (s *trustState) hasCurrentKey() bool {
 	if s.cfg.Trust.Signing == nil {
 		return false
 	}
+
 	_, signed, err := s.cfg.Trust.Signing()
 	if err != nil {
 		return false
@@ -122,17 +136,20 @@ func (s *trustState) hasCurrentKey() bool {
 	if bytes.Equal(signed, s.current().GetDocument()) {
 		return true
 	}
+
+	// The file's list differs from the announced one. That is fine only if the file is newer.
 	own, err := trust.OpenDocument(s.cfg.Trust.Roots, signed)
 	return err == nil && own.Version > current.Version
 }
 
-// FindHeadquarters returns the fabric address of another member of this headquarters that has a leader and a catalog, or
-// "" if none answers. This member needs no leader.
+// FindHeadquarters returns the fabric address of another member of this headquarters that has a leader and a
+// catalog. It returns "" if no such member answers. It also works while this member has no leader.
 func (n *Node) FindHeadquarters(ctx context.Context) (string, error) {
 	snap, err := n.CatalogToSave()
 	if err != nil {
 		return "", err
 	}
+
 	var addrs []string
 	for _, m := range snap.Members() {
 		if m.GetSite() != n.cfg.Site && !isWildcard(m.GetFabricAddress()) {

@@ -16,9 +16,11 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
+// These errors are reasons for which a stream between two agents ends.
 var (
-	errSilent      = errors.New("no message for too long")
-	errReplaced    = errors.New("another stream replaced this one")
+	errSilent   = errors.New("no message for too long")
+	errReplaced = errors.New("another stream replaced this one")
+	// errAttachAgain tells a child group to open a new stream to its parent. It is not a failure.
 	errAttachAgain = errors.New("attach again")
 )
 
@@ -28,19 +30,22 @@ type service struct {
 	node *Node
 }
 
-// Register registers the tree service. It may be called before Run. Outside of Run, callers get the answer
-// that this member is not the root.
+// Register registers the tree service. It may be called before Run. While Run is not running, the service
+// answers that this member is not the leader.
 func (n *Node) Register(r grpc.ServiceRegistrar) {
 	treev1.RegisterTreeServiceServer(r, &service{node: n})
 }
 
-// Identify implements the tree service. Members learn everything. The groups below look for a parent: they
-// learn whether this group has a root, and nothing about its other members. With TLS, no one else gets an
-// answer.
+// Identify implements the tree service. It tells the caller who this agent is.
+//
+// Members of this group get the full answer. Sites of the groups below call it to find a parent, so they learn
+// whether this group has a leader, but nothing about its other members. With TLS, all other callers are
+// refused.
 func (s *service) Identify(ctx context.Context, req *treev1.IdentifyRequest) (*treev1.IdentifyResponse, error) {
 	self := s.node.identity()
 	snap := s.node.Catalog()
 	self.Epoch = new(snap.Position().GetEpoch())
+
 	isReplaced := recovery.IsReplaced(snap.Recovery())
 	if isReplaced {
 		self.Epoch = new("")
@@ -66,20 +71,26 @@ func (s *service) Identify(ctx context.Context, req *treev1.IdentifyRequest) (*t
 			Epoch:         self.Epoch,
 		}, nil
 	}
+
 	return nil, toStatus(refused("%s is not a site of %s or of a group below it", caller, self.GetGroup()))
 }
 
-// liveStream is an open stream. Its context ends with the reason as its cause.
+// liveStream is the state of an open gRPC stream between two agents. It tracks when the peer was last heard,
+// so that a silent stream can be ended.
 type liveStream struct {
+	// ctx ends when the stream ends. Its cause is the reason.
 	ctx    context.Context
 	cancel context.CancelCauseFunc
+
 	// lastReceived is when the last message arrived.
 	lastReceived atomic.Pointer[time.Time]
-	// busy is set while a message is processed. No other is read meanwhile, so silence means nothing.
+	// busy is set while a message is being processed. No other message is read during that time, so it does
+	// not count as silence.
 	busy atomic.Bool
-	// callCtx is the context of the gRPC call, which leads to its connection.
+	// callCtx is the context of the gRPC call. It identifies the connection that carries the stream.
 	callCtx context.Context
-	// extendedSilence is a duration. It extends the silence that watch allows, when the peer turns out to be distant.
+	// extendedSilence is a time.Duration that replaces the limit of cancelWhenSilent if it is longer. It is
+	// set when the peer turns out to be far away.
 	extendedSilence atomic.Int64
 }
 
@@ -90,11 +101,11 @@ func newLiveStream(ctx context.Context) *liveStream {
 	return s
 }
 
-// touch notes that a message arrived.
+// touch records that a message has just arrived.
 func (s *liveStream) touch() { s.lastReceived.Store(new(time.Now())) }
 
-// silentFor returns for how long nothing has arrived. On a slow link one message may take minutes, so its bytes
-// count, too.
+// silentFor returns for how long nothing has arrived. On a slow link one message may take minutes, so any
+// bytes that arrive on the connection also end the silence.
 func (s *liveStream) silentFor() time.Duration {
 	if s.busy.Load() {
 		s.touch()
@@ -102,10 +113,12 @@ func (s *liveStream) silentFor() time.Duration {
 	return min(time.Since(*s.lastReceived.Load()), time.Since(liveness.Moved(s.callCtx)))
 }
 
-// cancelWhenSilent ends the stream when nothing arrives for too long. It returns when the stream's context ends.
+// cancelWhenSilent ends the stream with errSilent when nothing has arrived for longer than maxSilence. It
+// blocks until the stream's context ends.
 func (s *liveStream) cancelWhenSilent(maxSilence time.Duration) {
 	tick := time.NewTicker(maxSilence / 15)
 	defer tick.Stop()
+
 	for {
 		select {
 		case <-s.ctx.Done():
@@ -119,9 +132,11 @@ func (s *liveStream) cancelWhenSilent(maxSilence time.Duration) {
 	}
 }
 
-// serveStream runs the body of a stream's handler. It returns when the body has ended, the root's term has
-// ended, or the other side is silent. A blocked Send or Recv ends only after the handler has returned, so the
-// body runs in a goroutine of its own, and Run waits for it.
+// serveStream runs body as the handler of a stream, and returns a gRPC status error. It returns when body has
+// ended, when the leader's term has ended, or when the peer has been silent for longer than maxSilence.
+//
+// A blocked Send or Recv ends only after the gRPC handler has returned. So body runs in its own goroutine,
+// which may outlive this call. Run waits for that goroutine.
 func (n *Node) serveStream(l *leadership, ctx context.Context, maxSilence time.Duration,
 	body func(h *liveStream) error) error {
 	h := newLiveStream(ctx)
@@ -133,6 +148,7 @@ func (n *Node) serveStream(l *leadership, ctx context.Context, maxSilence time.D
 	if !n.goTracked(func() { h.cancelWhenSilent(maxSilence) }) {
 		return toStatus(ErrStopped)
 	}
+
 	select {
 	case err := <-result:
 		return toStatus(err)
@@ -144,7 +160,7 @@ func (n *Node) serveStream(l *leadership, ctx context.Context, maxSilence time.D
 	}
 }
 
-// goTracked runs f in a goroutine that Run waits for. It returns false if Run has ended.
+// goTracked runs f in a goroutine that Run waits for. If Run has ended, it does not start f and returns false.
 func (n *Node) goTracked(f func()) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()

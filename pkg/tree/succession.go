@@ -17,9 +17,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/trust"
 )
 
-// This file decides which headquarters a group follows after a restore. internal/rules/recovery has the model.
+// This file decides which headquarters a group follows after headquarters was restored from a backup.
+//
+// A restore starts a new epoch. The restored headquarters is the successor, and the one from before the
+// restore is the former headquarters. The successor proves its claim with its signed newest revision
+// (trust.Newest), which lists the epochs that it continues or replaces. The whole model is in
+// internal/rules/recovery/DESIGN.md.
 
-// isSuccessorOf reports whether a signed revision comes from a finished restore that takes the place of an epoch.
+// isSuccessorOf reports whether newest was signed by a headquarters whose restore is finished, and which
+// continues or replaces epoch. It returns false if newest is nil.
 func isSuccessorOf(newest *trust.Newest, epoch string) bool {
 	if newest == nil || newest.Succession == 0 || newest.Epoch == epoch {
 		return false
@@ -28,7 +34,9 @@ func isSuccessorOf(newest *trust.Newest, epoch string) bool {
 	return isEarlier || slices.Contains(newest.Replaces, epoch)
 }
 
-// followsSuccessors returns the value of that field in the group's health.
+// followsSuccessors returns the value of GroupHealth.FollowsSuccessors: whether this group has root keys, with
+// which it can verify a successor and then follow it by itself. It returns nil if the group's feature level is
+// too low for that.
 func (n *Node) followsSuccessors(snap *catalog.Snapshot) *bool {
 	if snap.Level() < feature.Recovery {
 		return nil
@@ -36,12 +44,14 @@ func (n *Node) followsSuccessors(snap *catalog.Snapshot) *bool {
 	return new(len(n.cfg.Trust.Roots) > 0)
 }
 
-// verifyNewest verifies a signed revision by the newest list of keys, which may be this member's own. It stores nothing.
+// verifyNewest verifies the signed newest revision in received, and returns it. It uses the newer of two lists
+// of signing keys: the received one and this member's own. It stores nothing.
 func (s *trustState) verifyNewest(received *treev1.Trust) (*trust.Newest, error) {
 	keys := s.newerKeys(received.GetDocument())
 	if len(s.cfg.Trust.Roots) == 0 || len(received.GetDocument()) == 0 || keys == nil {
 		return nil, trust.ErrUnsigned
 	}
+
 	newest, err := keys.OpenNewest(received.GetNewest(), s.cfg.Env.Now())
 	if err != nil {
 		return nil, fmt.Errorf("by version %d of the keys: %w", keys.Version, err)
@@ -49,7 +59,8 @@ func (s *trustState) verifyNewest(received *treev1.Trust) (*trust.Newest, error)
 	return newest, nil
 }
 
-// newerKeys returns a list of keys if a root key has signed it and it is newer than this member's own, or else that one.
+// newerKeys returns the list of signing keys in signed, if a root key has signed it and it is newer than this
+// member's own list. Otherwise it returns the member's own list, which may be nil.
 func (s *trustState) newerKeys(signed []byte) *trust.Document {
 	own, _ := s.keysAndNewest()
 	if len(s.cfg.Trust.Roots) == 0 {
@@ -62,7 +73,9 @@ func (s *trustState) newerKeys(signed []byte) *trust.Document {
 	return other
 }
 
-// isOtherHeadquarters reports whether a welcome comes from a headquarters whose epoch this group neither has nor has accepted.
+// isOtherHeadquarters reports whether a welcome comes from a headquarters other than the one that this group
+// follows. That is so if the group has an epoch, and the welcome offers a different one that the group has not
+// accepted.
 func (a *attachClient) isOtherHeadquarters(welcome *treev1.Welcome) bool {
 	snap := a.l.node.Catalog()
 	offered := welcome.GetPosition().GetEpoch()
@@ -71,26 +84,30 @@ func (a *attachClient) isOtherHeadquarters(welcome *treev1.Welcome) bool {
 	return grouppath.Parent(welcome.GetGroup()) == "" && own != "" && offered != own && !isAccepted
 }
 
-// checkSuccessor returns an error if the group must not take the records of a restored headquarters, although they
-// continue its own.
+// checkSuccessor checks a welcome from a restored headquarters whose catalog continues that of this group. It
+// returns an error if the group must not take its records anyway: because a required signature is not valid,
+// or because the group's own headquarters still answers. For any other welcome it returns nil.
 func (a *attachClient) checkSuccessor(ctx context.Context, welcome *treev1.Welcome) error {
 	if welcome.GetForeignEpoch() || welcome.GetTrust() == nil || !a.isOtherHeadquarters(welcome) {
 		return nil
 	}
+
 	if _, err := a.l.node.trust.verifyNewest(welcome.GetTrust()); err != nil && a.l.node.cfg.Trust.Signed {
 		return refused("%s; %s", unprovenSuccessorMessage(err), fixUnprovenSuccessor)
 	}
 	return a.checkOwnHeadquarters(ctx, welcome)
 }
 
+// unprovenSuccessorMessage describes a restored headquarters whose signature failed to verify with err.
 func unprovenSuccessorMessage(err error) string {
 	return fmt.Sprintf("the restored headquarters has no valid signature (%v)", err)
 }
 
+// fixUnprovenSuccessor is the advice that goes with unprovenSuccessorMessage.
 const fixUnprovenSuccessor = "give it the current signing key, or repeat 'fanoutctl trust rotate' until its version is higher"
 
-// checkOwnHeadquarters returns an error if the headquarters that this group follows still answers. The next stream then
-// goes there.
+// checkOwnHeadquarters returns an error that wraps errAttachAgain if the headquarters that this group follows
+// still answers. The next stream then goes to that address. welcome is from the other headquarters.
 func (a *attachClient) checkOwnHeadquarters(ctx context.Context, welcome *treev1.Welcome) error {
 	n := a.l.node
 	ownEpoch := n.Catalog().Position().GetEpoch()
@@ -102,18 +119,21 @@ func (a *attachClient) checkOwnHeadquarters(ctx context.Context, welcome *treev1
 	if addr == "" {
 		return context.Cause(ctx) // a search that was cut short proves nothing
 	}
+
 	a.heard.Store(&contact{addr, time.Now()})
 	a.preferred.Store(&addr)
 	return fmt.Errorf("%w: this group's own headquarters answers at %s", errAttachAgain, addr)
 }
 
-// findLeader returns one of the addresses at which a matching member of headquarters answers that it has a leader, or "".
-// req may be nil.
+// findLeader sends Identify to all addresses at once. It returns the first address at which a member of
+// headquarters answers that it has a leader, and whose answer satisfies matches. It returns "" if there is
+// none. req may be nil, and matches is called concurrently.
 func (n *Node) findLeader(
 	ctx context.Context, addrs []string, req *treev1.IdentifyRequest, matches func(*treev1.IdentifyResponse) bool,
 ) string {
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.Timeouts.Call)
 	defer cancel()
+
 	found := make(chan string, len(addrs))
 	var wg sync.WaitGroup
 	for _, addr := range addrs {
@@ -125,12 +145,13 @@ func (n *Node) findLeader(
 			}
 		})
 	}
+
 	wg.Wait()
 	close(found)
 	return <-found
 }
 
-// identifyPeer returns who answers at a fabric address, or nil.
+// identifyPeer returns the identity of the agent at a fabric address. It returns nil if the call fails.
 func (n *Node) identifyPeer(ctx context.Context, addr string, req *treev1.IdentifyRequest) *treev1.IdentifyResponse {
 	conn, err := n.cfg.Dial(ctx, addr)
 	if err != nil {
@@ -140,8 +161,12 @@ func (n *Node) identifyPeer(ctx context.Context, addr string, req *treev1.Identi
 	return id
 }
 
-// followSuccessor accepts a foreign epoch if headquarters has signed that it takes the place of the group's own. told is
-// what the parent has sent last.
+// followSuccessor accepts the foreign epoch that welcome offers, if the restored headquarters has signed that
+// it takes the place of the group's own epoch. received has the keys and the signed revision that the parent
+// sent last, and may be nil.
+//
+// If the group can't follow, followSuccessor returns nil. Where an operator must act, it records the reason
+// and the fix.
 func (a *attachClient) followSuccessor(ctx context.Context, welcome *treev1.Welcome, received *treev1.Trust) error {
 	n := a.l.node
 	snap := n.Catalog()
@@ -149,8 +174,11 @@ func (a *attachClient) followSuccessor(ctx context.Context, welcome *treev1.Welc
 	if received == nil || welcome.GetRecovering() || len(n.cfg.Trust.Roots) == 0 || snap.Accepted() == offered {
 		return nil
 	}
+
 	newest, err := n.trust.verifyNewest(received)
 	_, own := n.trust.keysAndNewest()
+	// A rival comes from another restore, and its succession number is not higher than that of the
+	// headquarters which this group has followed.
 	isRival := err == nil && own != nil && own.Epoch != offered && own.Succession >= newest.Succession
 	switch {
 	case err != nil:
@@ -166,22 +194,28 @@ func (a *attachClient) followSuccessor(ctx context.Context, welcome *treev1.Welc
 		a.explainForeignEpoch("an older member of this group would move its tags back", "upgrade all agents of "+n.cfg.Group)
 		return nil
 	}
+
 	if a.isOtherHeadquarters(welcome) {
 		if err := a.checkOwnHeadquarters(ctx, welcome); err != nil {
 			return err
 		}
 	}
+
 	n.log.Info("following a restored headquarters", "epoch", offered)
 	_, _, err = n.AcceptEpoch(ctx, leaderActor, offered)
 	return err
 }
 
-// watchHeadquarters runs beside a stream to headquarters. While that is not the group's own, it looks for the right one.
-// After the group has followed a successor, it tells the former headquarters if that returns.
+// watchHeadquarters runs while a stream to the headquarters at addr is open. It has two tasks.
+//
+// If that headquarters is not the group's own, watchHeadquarters keeps looking for the group's own one, and
+// ends the stream when it answers. If the group has followed a successor, watchHeadquarters keeps trying the
+// other addresses of the parent, to notify the former headquarters in case it returns.
 func (a *attachClient) watchHeadquarters(live *liveStream, welcome *treev1.Welcome, addr string) {
 	n := a.l.node
 	formerAddrs := slices.Compact(slices.Sorted(slices.Values(slices.Concat(n.cfg.Parents, n.known.Departed()))))
 	formerAddrs = slices.DeleteFunc(formerAddrs, func(other string) bool { return other == addr })
+
 	for {
 		interval := n.cfg.Timeouts.Probe
 		_, newest := n.trust.keysAndNewest()
@@ -197,20 +231,26 @@ func (a *attachClient) watchHeadquarters(live *liveStream, welcome *treev1.Welco
 			formerAddrs = slices.DeleteFunc(formerAddrs, func(other string) bool { return a.notifyFormer(live.ctx, other, addr) })
 			interval *= 4 // the address may stay silent for years, and the link is metered
 		}
+
 		if !pause(live.ctx, interval) {
 			return
 		}
 	}
 }
 
-// notifyFormer proves to the agent at an address that this group follows a successor, if that agent belongs to a former
-// headquarters. It reports whether nothing is left to tell there.
+// notifyFormer proves to the agent at addr that this group follows a successor, if that agent belongs to a
+// former headquarters. successorAddr is the address of the successor. If it is empty, an address that the
+// parent has advertised is sent.
+//
+// It reports whether addr needs no further attempt: the agent has accepted the proof, or it belongs to the
+// successor itself.
 func (a *attachClient) notifyFormer(ctx context.Context, addr, successorAddr string) (done bool) {
 	n := a.l.node
 	_, newest := n.trust.keysAndNewest()
 	if newest == nil || newest.Succession == 0 || newest.Epoch != n.Catalog().Position().GetEpoch() {
 		return false
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.Timeouts.Call)
 	defer cancel()
 	id := n.identifyPeer(ctx, addr, &treev1.IdentifyRequest{})
@@ -220,6 +260,7 @@ func (a *attachClient) notifyFormer(ctx context.Context, addr, successorAddr str
 	if learned := n.known.Addresses(known.Parent).Advertised; successorAddr == "" && len(learned) > 0 {
 		successorAddr = learned[0]
 	}
+
 	conn, err := n.cfg.Dial(ctx, addr)
 	if err != nil {
 		return false
@@ -233,16 +274,17 @@ func (a *attachClient) notifyFormer(ctx context.Context, addr, successorAddr str
 	return err == nil
 }
 
-// formerMemberMessage is the problem of a restored headquarters whose old members have elected a leader again.
+// formerMemberMessage returns the text that a restored headquarters reports when its old members have elected
+// a leader again. site is one of the old members.
 func formerMemberMessage(site string) string {
 	return fmt.Sprintf("%s belongs to the headquarters from before the restore, and runs again: stop all old members, and let "+
 		"them join this one as new members", site)
 }
 
-// MoveBack gives up this group's tags and settings that are newer than those of an epoch. It is for the epoch that the
-// group has, or has accepted.
+// MoveBack lets this group give up its tags and settings that are newer than those of a restored headquarters.
+// epoch is the epoch of that headquarters, which the group must already have, or have accepted.
 //
-// After ErrNotRoot nothing was done.
+// If it returns ErrNotRoot, nothing was changed.
 func (n *Node) MoveBack(ctx context.Context, actor, epoch string) error {
 	l := n.leadership.Load()
 	if l == nil {

@@ -13,13 +13,18 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// Sync returns nil when this member's Catalog contains every change that was reported as committed before the
-// call. It asks the group's root, which first confirms its leadership: a deposed root that doesn't know it
-// yet can't. While the group has no root, Sync waits until ctx ends and then returns ErrNoRoot. It changes
-// nothing, and many calls are cheap: the root answers all waiting ones with one entry of its log.
+// Sync waits until this member's Catalog contains every change that was reported as committed before the call.
+//
+// It asks the group's leader how far the log is applied. The leader first confirms its leadership, which a
+// deposed leader can't do, even if it has not noticed the election. While the group has no leader, Sync waits
+// until ctx ends and then returns ErrNoRoot.
+//
+// Sync changes nothing. Many calls are cheap, because the leader answers all waiting calls with one entry of
+// its log.
 func (n *Node) Sync(ctx context.Context) error {
 	changed, stop := n.rosterChanged.Watch()
 	defer stop()
+
 	pauses := n.backoff(maxRetryPause)
 	for {
 		index, err := n.syncOnce(ctx)
@@ -29,6 +34,8 @@ func (n *Node) Sync(ctx context.Context) error {
 		if ctx.Err() == nil && !errors.Is(err, ErrNotRoot) && !errors.Is(err, ErrUnknownOutcome) {
 			return fmt.Errorf("asking the root of %s for its position: %w", n.cfg.Group, err)
 		}
+
+		// Try again after a pause, or as soon as the roster changes, since there may be a new leader then.
 		timer := time.NewTimer(pauses.step())
 		select {
 		case <-ctx.Done():
@@ -46,11 +53,13 @@ func (n *Node) Sync(ctx context.Context) error {
 	}
 }
 
-// syncOnce returns the log index that this member must have applied.
+// syncOnce asks the leader once for the log index that this member must have applied to be up to date. It
+// returns ErrNotRoot if no leader is known, or if it can't be dialed.
 func (n *Node) syncOnce(ctx context.Context) (uint64, error) {
 	if l := n.leadership.Load(); l != nil {
 		return l.confirmLeadership(ctx)
 	}
+
 	site, _ := n.leaderSite()
 	addr := n.leaderAddr()
 	if site == "" || site == n.cfg.Site || addr == "" {
@@ -60,12 +69,13 @@ func (n *Node) syncOnce(ctx context.Context) (uint64, error) {
 	if err != nil {
 		return 0, fmt.Errorf("%w: dialling %s: %w", ErrNotRoot, addr, err)
 	}
+
 	ctx, cancel := n.untilLeaderChanges(ctx, site)
 	defer cancel()
 	resp, err := treev1.NewTreeServiceClient(conn).Vouch(ctx, &treev1.VouchRequest{Site: n.cfg.Site})
 	if status.Code(err) == codes.Unimplemented {
-		// The root runs a version without this call, as during an upgrade. This member's own catalog has to
-		// do.
+		// The leader runs an older version without this call, for example during an upgrade. This member's own
+		// catalog must be enough then, and index 0 means that there is nothing to wait for.
 		return 0, nil
 	}
 	if err != nil {
@@ -74,10 +84,11 @@ func (n *Node) syncOnce(ctx context.Context) (uint64, error) {
 	return resp.GetIndex(), nil
 }
 
-// waitApplied waits until this member has applied an index of the log.
+// waitApplied waits until this member has applied the raft log up to index.
 func (n *Node) waitApplied(ctx context.Context, index uint64) error {
 	changed, stop := n.fsm.applied.Watch()
 	defer stop()
+
 	for n.fsm.appliedIndex() < index {
 		select {
 		case <-ctx.Done():
@@ -91,11 +102,12 @@ func (n *Node) waitApplied(ctx context.Context, index uint64) error {
 	return nil
 }
 
-// Vouch implements the tree service.
+// Vouch implements the tree service. It is the leader's side of Sync.
 func (s *service) Vouch(ctx context.Context, req *treev1.VouchRequest) (*treev1.VouchResponse, error) {
 	if err := s.node.authorizeMember(ctx, s.node.cfg.Group, req.GetSite()); err != nil {
 		return nil, toStatus(err)
 	}
+
 	l := s.node.leadership.Load()
 	if l == nil {
 		return nil, toStatus(ErrNotRoot)
@@ -107,8 +119,9 @@ func (s *service) Vouch(ctx context.Context, req *treev1.VouchRequest) (*treev1.
 	return &treev1.VouchResponse{Index: index}, nil
 }
 
-// confirmLeadership returns the index of the last command that this root has applied, once it is certain that no other
-// root had committed anything before the call. ErrNotRoot: it is no longer the root.
+// confirmLeadership makes sure that no other leader had committed anything before the call. It then returns
+// the index of the last command that this leader has applied. It returns ErrNotRoot if this member is no
+// longer the leader.
 func (l *leadership) confirmLeadership(ctx context.Context) (uint64, error) {
 	done := make(chan error, 1)
 	select {
@@ -118,6 +131,7 @@ func (l *leadership) confirmLeadership(ctx context.Context) (uint64, error) {
 	case <-l.ctx.Done():
 		return 0, ErrNotRoot
 	}
+
 	select {
 	case err := <-done:
 		return l.node.fsm.appliedIndex(), err
@@ -126,16 +140,19 @@ func (l *leadership) confirmLeadership(ctx context.Context) (uint64, error) {
 	}
 }
 
-// runConfirmer answers all waiting calls with one entry of the log, which only a root can commit. Raft's
-// VerifyLeader would cost no entry, but it accepts a follower's response to a heartbeat sent before the call.
-// A process that was stopped and continues has such responses in its buffers, while another member is the
-// root.
+// runConfirmer serves the calls of confirmLeadership until the term ends. It answers all waiting calls with
+// one entry of the log, which only a leader can commit.
+//
+// Raft's VerifyLeader would need no entry, but it accepts a follower's response to a heartbeat that was sent
+// before the call. A process that was suspended and then continues has such responses in its buffers, although
+// another member may be the leader by now.
 func (l *leadership) runConfirmer() {
 	for {
 		select {
 		case <-l.ctx.Done():
 			return
 		case done := <-l.confirmations:
+			// Collect the other calls that are already waiting.
 			waiting := []chan error{done}
 			for more := true; more; {
 				select {
@@ -145,6 +162,7 @@ func (l *leadership) runConfirmer() {
 					more = false
 				}
 			}
+
 			err := l.checkStillLeader()
 			for _, done := range waiting {
 				done <- err
@@ -153,8 +171,8 @@ func (l *leadership) runConfirmer() {
 	}
 }
 
-// checkStillLeader returns nil if this member was the root at some time after the call began, and its fsm has
-// an index that all members reach.
+// checkStillLeader returns nil if this member was the leader at some time after the call began. It also makes
+// sure that the index of its state machine is one that all members will reach. Any error wraps ErrNotRoot.
 func (l *leadership) checkStillLeader() error {
 	servers, voters, err := l.countServers()
 	switch {
@@ -169,6 +187,7 @@ func (l *leadership) checkStillLeader() error {
 	case voters > 1:
 		err = l.raft.Barrier(l.node.cfg.Timeouts.Call).Error()
 	}
+
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrNotRoot, err)
 	}

@@ -11,16 +11,24 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// A tombstone is the record of a deleted ref. This file decides when the leader prunes tombstones, which removes
+// them from the catalog. A prune is "early" if it does not wait for all sites. tombstones_pruned.go shows how a site
+// then learns of the deletions that it has missed.
+
 const (
-	// TombstoneAge is the minimum time for which a tombstone is kept. During it, a deletion can be undone.
+	// TombstoneAge is the minimum time for which a tombstone is kept. During that time, a deletion can be
+	// undone.
 	TombstoneAge = 7 * 24 * time.Hour
-	// maxWaitingTombstones bounds the tombstones that are old enough, and wait only for groups and members that are away.
+	// maxWaitingTombstones limits the tombstones that are old enough to be pruned, and are kept only for
+	// groups and members that are away.
 	maxWaitingTombstones = 50_000
-	// pruneCheckPausePerRecord is the time between two checks for each record that a check reads.
+	// pruneCheckPausePerRecord spaces out the checks in a large catalog: the pause after a check is at least
+	// this long for each record that the check has read.
 	pruneCheckPausePerRecord = 10 * time.Millisecond
 )
 
-// duePrune checks from time to time which tombstones can be dropped. It returns nil if there are none.
+// duePrune returns the prune that the leader should propose, or nil if there is none. The check reads many
+// records, so it runs only from time to time, and its result is reused in between.
 func (l *leadership) duePrune(snap *catalog.Snapshot) *catalogv1.Prune {
 	if now := time.Now(); !now.Before(l.nextPruneCheck) {
 		var read int
@@ -33,14 +41,20 @@ func (l *leadership) duePrune(snap *catalog.Snapshot) *catalogv1.Prune {
 	return l.prune
 }
 
-// planPrune returns the prune that is due, or nil, and how many records it has read. A tombstone can be dropped when it
-// is old enough, every group below has passed it, and every member's registry has applied it. It is dropped early when
-// it is a year old, or when more than limit wait: see Tombstones. The revision is as low as possible, since a group
-// below that has not reached it needs a full resync.
+// planPrune returns the prune that is due, or nil if there is none. It also returns how many records it has
+// read.
+//
+// A tombstone is due when it is old enough, every group below has received it, and every member's registry has
+// applied it. It is pruned early when it is a year old (Timeouts.Absence), or when more than limit tombstones
+// are waiting. See Node.Tombstones for the sites that miss it.
+//
+// The revision of the prune is as low as possible, since a group below that has not reached it needs a full
+// resync.
 func (l *leadership) planPrune(snap *catalog.Snapshot, now time.Time, limit int) (_ *catalogv1.Prune, recordsRead int) {
 	if snap.Position().GetEpoch() == "" || snap.Resyncing() != "" {
 		return nil, 0
 	}
+
 	reachedByAll := l.revisionReachedByAll(snap)
 	hasLifecycle := snap.Level() >= feature.Lifecycle
 	var oldEnough []uint64 // of which the first are due
@@ -68,15 +82,20 @@ func (l *leadership) planPrune(snap *catalog.Snapshot, now time.Time, limit int)
 		}
 		oldEnough = append(oldEnough, rec.Revision)
 	}
+
+	// If too many tombstones are waiting, the oldest are due as well. That is safe only if a missing record
+	// proves that a ref was deleted.
 	if hasLifecycle && snap.NeverLostRecords() {
 		excess := len(oldEnough) - limit
 		if l.node.cfg.isHeadquarters() {
-			// A member of headquarters that has missed a tombstone keeps the tag.
+			// A member of headquarters that has missed a tombstone would keep the tag. So prune only what all
+			// members have applied.
 			appliedCount, _ := slices.BinarySearch(oldEnough, l.revisionAppliedByMembers(snap)+1)
 			excess = min(excess, appliedCount)
 		}
 		dueCount = max(dueCount, excess)
 	}
+
 	if dueCount == 0 {
 		return nil, recordsRead
 	}
@@ -87,14 +106,15 @@ func (l *leadership) planPrune(snap *catalog.Snapshot, now time.Time, limit int)
 	return &catalogv1.Prune{Through: max(oldEnough[dueCount-1], min(safeThrough, snap.Pruned()+1)), Early: hasLifecycle && oldEnough[dueCount-1] > reachedByAll}, recordsRead
 }
 
-// revisionReachedByAll returns the revision that every group below, and every member's registry, is known to have reached.
-// It is 0 if one of them can't be reached now.
+// revisionReachedByAll returns the revision that every group below, and every member's registry, is known to
+// have reached. It returns 0 if one of them can't be reached now, or if a group has another epoch.
 func (l *leadership) revisionReachedByAll(snap *catalog.Snapshot) uint64 {
 	lowest := l.revisionAppliedByMembers(snap)
 	for g := range snap.Groups() {
 		if !grouppath.Below(g.Path, l.node.cfg.Group) {
 			continue
 		}
+
 		report, live := l.table.Group(g.Path)
 		if !live || report.GetPosition().GetEpoch() != snap.Position().GetEpoch() {
 			return 0
@@ -104,14 +124,15 @@ func (l *leadership) revisionReachedByAll(snap *catalog.Snapshot) uint64 {
 	return lowest
 }
 
-// revisionAppliedByMembers returns the revision that every member's registry is known to have applied. It is 0 if one of them can't be
-// reached now.
+// revisionAppliedByMembers returns the revision that every member's registry is known to have applied. It
+// returns 0 if a member with a registry can't be reached now.
 func (l *leadership) revisionAppliedByMembers(snap *catalog.Snapshot) uint64 {
 	lowest := snap.Position().GetRevision()
 	for _, member := range l.node.groupSites(snap) {
 		report, live := l.table.Site(member.Site)
 		switch {
 		case member.RegistryType == health.Witness:
+			// A witness has no registry, so it has nothing to apply.
 		case !live:
 			return 0
 		case report.GetPendingFrom() > 0:

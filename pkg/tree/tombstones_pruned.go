@@ -14,21 +14,25 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// Tombstones asks headquarters for the tombstones that this site has missed because of an early prune. delivered has
-// refs without a record, each with the revision that the site has delivered. The result is verified. It has nothing for
-// a ref that may still exist.
+// Tombstones asks headquarters for the tombstones that this site has missed, because they were pruned early
+// while the site was away. delivered has the refs that the site has delivered and that have no record any
+// more, each with the delivered revision.
+//
+// The returned records are verified. The result has no record for a ref that may still exist.
 func (n *Node) Tombstones(ctx context.Context, delivered map[catalog.Ref]uint64) ([]*catalogv1.Record, error) {
 	var refs []string
 	for ref := range delivered {
 		refs = append(refs, ref.String())
 	}
 	slices.Sort(refs)
+
 	var tombstones []*catalogv1.Record
 	for batch := range slices.Chunk(refs, maxAsked) {
 		resp, err := n.askForTombstones(ctx, n.Catalog().Position().GetEpoch(), batch)
 		if err != nil {
 			return nil, err
 		}
+
 		for _, rec := range resp.GetTombstones() {
 			// Without an early prune nothing was missed. Then the group was forgotten, or did not subscribe to the
 			// repository, and the site may have the last copy of an image that has only expired.
@@ -45,7 +49,8 @@ func (n *Node) Tombstones(ctx context.Context, delivered map[catalog.Ref]uint64)
 	return tombstones, nil
 }
 
-// askForTombstones returns the answer of the first parent that has one.
+// askForTombstones asks the parents about refs, and returns the first answer. It raises the answer's
+// PrunedEarly to the revision of this group's own last early prune.
 func (n *Node) askForTombstones(ctx context.Context, epoch string, refs []string) (*treev1.GetTombstonesResponse, error) {
 	req := &treev1.GetTombstonesRequest{Group: n.cfg.Group, Site: n.cfg.Site, Epoch: epoch, Refs: refs}
 	ask := func(ctx context.Context, addr string) (*treev1.GetTombstonesResponse, error) {
@@ -57,15 +62,17 @@ func (n *Node) askForTombstones(ctx context.Context, epoch string, refs []string
 		}
 		return treev1.NewTreeServiceClient(conn).GetTombstones(ctx, req)
 	}
+
 	resp, err := known.Ask(ctx, n.Above().InOrder(), ask)
 	if err != nil {
 		return nil, errors.Join(errors.New("no parent says which tags were deleted"), err)
 	}
+
 	resp.PrunedEarly = max(resp.PrunedEarly, n.Catalog().PrunedEarly())
 	return resp, nil
 }
 
-// GetTombstones implements the tree service.
+// GetTombstones implements the tree service. It is the parent's side of Node.Tombstones.
 func (s *service) GetTombstones(ctx context.Context, req *treev1.GetTombstonesRequest) (*treev1.GetTombstonesResponse, error) {
 	resp, err := s.node.answerTombstones(ctx, req)
 	if err != nil {
@@ -81,11 +88,14 @@ type memberRequest interface {
 	GetEpoch() string
 }
 
-// demandOfCaller returns the repositories about which the sender of a request may ask.
+// demandOfCaller authorizes the sender of a request, and returns the repositories about which it may ask: the
+// part of its group's demand that headquarters grants. It refuses a sender that is not in a known group below
+// this one, or that has another epoch.
 func (n *Node) demandOfCaller(ctx context.Context, snap *catalog.Snapshot, req memberRequest) (*catalogv1.Scope, error) {
 	if err := n.cfg.AuthorizePeer(ctx, req.GetGroup(), req.GetSite()); err != nil {
 		return nil, refused("%v", err)
 	}
+
 	group, known := snap.Group(req.GetGroup())
 	switch {
 	case !known || !grouppath.Below(req.GetGroup(), n.cfg.Group):
@@ -96,15 +106,19 @@ func (n *Node) demandOfCaller(ctx context.Context, snap *catalog.Snapshot, req m
 	return snap.Cut(req.GetGroup(), group.GetDemand()), nil
 }
 
+// answerTombstones returns the tombstones of the requested refs that the caller may ask about. Only
+// headquarters can tell that a ref was deleted, so any other group forwards the question to its own parents.
 func (n *Node) answerTombstones(ctx context.Context, req *treev1.GetTombstonesRequest) (*treev1.GetTombstonesResponse, error) {
 	if len(req.GetRefs()) > maxAsked || !message.ValidText(req.GetGroup(), req.GetSite(), req.GetEpoch()) {
 		return nil, message.Errorf("a request for %d tombstones", len(req.GetRefs()))
 	}
+
 	snap := n.Catalog()
 	demand, err := n.demandOfCaller(ctx, snap, req)
 	if err != nil {
 		return nil, err
 	}
+
 	var refs []catalog.Ref
 	var refNames []string
 	for _, text := range req.GetRefs() {
@@ -117,13 +131,16 @@ func (n *Node) answerTombstones(ctx context.Context, req *treev1.GetTombstonesRe
 			refNames = append(refNames, text)
 		}
 	}
+
 	if !n.cfg.isHeadquarters() {
 		return n.askForTombstones(ctx, req.GetEpoch(), refNames)
 	}
+
 	signer := n.trust.signingKey(snap)
 	if document, _ := n.trust.keysAndNewest(); document != nil && signer == nil {
 		return nil, refused("%s has no signing key", n.cfg.Site)
 	}
+
 	resp := &treev1.GetTombstonesResponse{PrunedEarly: snap.PrunedEarly()}
 	for _, ref := range refs {
 		rec, ok := snap.Get(ref)
