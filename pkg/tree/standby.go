@@ -36,7 +36,12 @@ func (t Timeouts) followerTiming(isStandby bool) (interval, silence time.Duratio
 // not running.
 func (n *Node) isNonvoter(id raft.ServerID) bool {
 	r := n.raft.Load()
-	return r != nil && slices.ContainsFunc(r.GetConfiguration().Configuration().Servers, func(s raft.Server) bool {
+	if r == nil {
+		return false
+	}
+
+	servers := r.GetConfiguration().Configuration().Servers
+	return slices.ContainsFunc(servers, func(s raft.Server) bool {
 		return s.ID == id && s.Suffrage != raft.Voter
 	})
 }
@@ -87,7 +92,9 @@ type standbyLag struct {
 func (s *standbyLag) update(leaderIndex, ownIndex uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if ownIndex >= s.awaitedIndex || leaderIndex < s.awaitedIndex { // the log of a new root may be shorter
+
+	// The log of a new leader may end before the awaited index, which the standby might then never reach.
+	if ownIndex >= s.awaitedIndex || leaderIndex < s.awaitedIndex {
 		s.awaitedIndex = leaderIndex
 		s.since = time.Now()
 	}
@@ -156,6 +163,8 @@ func (n *Node) FindHeadquarters(ctx context.Context) (string, error) {
 			addrs = append(addrs, m.GetFabricAddress())
 		}
 	}
-	found := n.findLeader(ctx, addrs, nil, func(id *treev1.IdentifyResponse) bool { return id.GetEpoch() != "" })
+
+	hasCatalog := func(id *treev1.IdentifyResponse) bool { return id.GetEpoch() != "" }
+	found := n.findLeader(ctx, addrs, nil, hasCatalog)
 	return found, ctx.Err()
 }

@@ -51,11 +51,13 @@ func (s *service) Identify(ctx context.Context, req *treev1.IdentifyRequest) (*t
 		self.Epoch = new("")
 	}
 	if s.node.cfg.Standby {
-		self.Root = "" // it does not answer for headquarters
+		self.Root = "" // a standby does not answer for headquarters
 	}
+
 	caller, secure := identity.PeerID(ctx)
+	isMember := caller.IsSite() && caller.Group == self.GetGroup()
 	switch {
-	case !secure || caller.IsSite() && caller.Group == self.GetGroup():
+	case !secure || isMember:
 		s.node.noteClaimant(snap, req)
 		self.Successor = s.node.successorProof(snap)
 		return self, nil
@@ -110,13 +112,17 @@ func (s *liveStream) silentFor() time.Duration {
 	if s.busy.Load() {
 		s.touch()
 	}
-	return min(time.Since(*s.lastReceived.Load()), time.Since(liveness.Moved(s.callCtx)))
+
+	sinceLastMessage := time.Since(*s.lastReceived.Load())
+	sinceLastBytes := time.Since(liveness.Moved(s.callCtx))
+	return min(sinceLastMessage, sinceLastBytes)
 }
 
 // cancelWhenSilent ends the stream with errSilent when nothing has arrived for longer than maxSilence. It
 // blocks until the stream's context ends.
 func (s *liveStream) cancelWhenSilent(maxSilence time.Duration) {
-	tick := time.NewTicker(maxSilence / 15)
+	const checksPerSilence = 15
+	tick := time.NewTicker(maxSilence / checksPerSilence)
 	defer tick.Stop()
 
 	for {
@@ -124,8 +130,10 @@ func (s *liveStream) cancelWhenSilent(maxSilence time.Duration) {
 		case <-s.ctx.Done():
 			return
 		case <-tick.C:
-			if quiet := s.silentFor(); quiet > max(maxSilence, time.Duration(s.extendedSilence.Load())) {
-				s.cancel(fmt.Errorf("%w: %s", errSilent, quiet.Round(time.Millisecond)))
+			silence := s.silentFor()
+			limit := max(maxSilence, time.Duration(s.extendedSilence.Load()))
+			if silence > limit {
+				s.cancel(fmt.Errorf("%w: %s", errSilent, silence.Round(time.Millisecond)))
 				return
 			}
 		}
@@ -138,14 +146,15 @@ func (s *liveStream) cancelWhenSilent(maxSilence time.Duration) {
 // A blocked Send or Recv ends only after the gRPC handler has returned. So body runs in its own goroutine,
 // which may outlive this call. Run waits for that goroutine.
 func (n *Node) serveStream(l *leadership, ctx context.Context, maxSilence time.Duration,
-	body func(h *liveStream) error) error {
-	h := newLiveStream(ctx)
-	defer h.cancel(nil)
+	body func(live *liveStream) error) error {
+	live := newLiveStream(ctx)
+	defer live.cancel(nil)
+
 	result := make(chan error, 1)
-	if !n.goTracked(func() { result <- body(h) }) {
+	if !n.goTracked(func() { result <- body(live) }) {
 		return toStatus(ErrStopped)
 	}
-	if !n.goTracked(func() { h.cancelWhenSilent(maxSilence) }) {
+	if !n.goTracked(func() { live.cancelWhenSilent(maxSilence) }) {
 		return toStatus(ErrStopped)
 	}
 
@@ -153,10 +162,10 @@ func (n *Node) serveStream(l *leadership, ctx context.Context, maxSilence time.D
 	case err := <-result:
 		return toStatus(err)
 	case <-l.ctx.Done():
-		h.cancel(ErrNotRoot)
+		live.cancel(ErrNotRoot)
 		return toStatus(ErrNotRoot)
-	case <-h.ctx.Done():
-		return toStatus(context.Cause(h.ctx))
+	case <-live.ctx.Done():
+		return toStatus(context.Cause(live.ctx))
 	}
 }
 

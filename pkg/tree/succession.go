@@ -66,8 +66,12 @@ func (s *trustState) newerKeys(signed []byte) *trust.Document {
 	if len(s.cfg.Trust.Roots) == 0 {
 		return own
 	}
+
 	other, err := trust.OpenDocument(s.cfg.Trust.Roots, signed)
-	if err != nil || own != nil && own.Version >= other.Version {
+	if err != nil {
+		return own
+	}
+	if own != nil && own.Version >= other.Version {
 		return own
 	}
 	return other
@@ -80,8 +84,11 @@ func (a *attachClient) isOtherHeadquarters(welcome *treev1.Welcome) bool {
 	snap := a.l.node.Catalog()
 	offered := welcome.GetPosition().GetEpoch()
 	own := snap.Position().GetEpoch()
+
+	isFromHeadquarters := grouppath.Parent(welcome.GetGroup()) == ""
+	isOtherEpoch := own != "" && offered != own
 	isAccepted := offered != "" && offered == snap.Accepted()
-	return grouppath.Parent(welcome.GetGroup()) == "" && own != "" && offered != own && !isAccepted
+	return isFromHeadquarters && isOtherEpoch && !isAccepted
 }
 
 // checkSuccessor checks a welcome from a restored headquarters whose catalog continues that of this group. It
@@ -112,10 +119,17 @@ func (a *attachClient) checkOwnHeadquarters(ctx context.Context, welcome *treev1
 	n := a.l.node
 	ownEpoch := n.Catalog().Position().GetEpoch()
 	parents := n.known.Addresses(known.Parent)
+
+	// An older agent does not report its epoch. If the welcome came from a current agent, an older one is taken to
+	// belong to the group's own headquarters.
 	offeredByCurrentAgent := welcome.GetRecovering() || welcome.GetTrust() != nil
-	addr := n.findLeader(ctx, slices.Concat(parents.Configured, parents.Learned), nil, func(id *treev1.IdentifyResponse) bool {
-		return id.GetEpoch() == ownEpoch || id.Epoch == nil && offeredByCurrentAgent
-	})
+	isOwnHeadquarters := func(id *treev1.IdentifyResponse) bool {
+		if id.GetEpoch() == ownEpoch {
+			return true
+		}
+		return id.Epoch == nil && offeredByCurrentAgent
+	}
+	addr := n.findLeader(ctx, slices.Concat(parents.Configured, parents.Learned), nil, isOwnHeadquarters)
 	if addr == "" {
 		return context.Cause(ctx) // a search that was cut short proves nothing
 	}
@@ -213,7 +227,8 @@ func (a *attachClient) followSuccessor(ctx context.Context, welcome *treev1.Welc
 // other addresses of the parent, to notify the former headquarters in case it returns.
 func (a *attachClient) watchHeadquarters(live *liveStream, welcome *treev1.Welcome, addr string) {
 	n := a.l.node
-	formerAddrs := slices.Compact(slices.Sorted(slices.Values(slices.Concat(n.cfg.Parents, n.known.Departed()))))
+	candidates := slices.Concat(n.cfg.Parents, n.known.Departed())
+	formerAddrs := slices.Compact(slices.Sorted(slices.Values(candidates)))
 	formerAddrs = slices.DeleteFunc(formerAddrs, func(other string) bool { return other == addr })
 
 	for {
@@ -226,10 +241,15 @@ func (a *attachClient) watchHeadquarters(live *liveStream, welcome *treev1.Welco
 				live.cancel(err)
 			}
 		case len(welcome.GetAncestors()) == 0 || len(formerAddrs) == 0:
-			return
+			return // there was no restore, or no address is left to notify
 		case newest != nil && newest.Succession > 0:
-			formerAddrs = slices.DeleteFunc(formerAddrs, func(other string) bool { return a.notifyFormer(live.ctx, other, addr) })
-			interval *= 4 // the address may stay silent for years, and the link is metered
+			formerAddrs = slices.DeleteFunc(formerAddrs, func(other string) bool {
+				return a.notifyFormer(live.ctx, other, addr)
+			})
+
+			// An address may stay silent for years, and the link is metered, so try less often.
+			const slowdown = 4
+			interval *= slowdown
 		}
 
 		if !pause(live.ctx, interval) {
@@ -257,7 +277,9 @@ func (a *attachClient) notifyFormer(ctx context.Context, addr, successorAddr str
 	if !isSuccessorOf(newest, id.GetEpoch()) {
 		return id.GetEpoch() == newest.Epoch
 	}
-	if learned := n.known.Addresses(known.Parent).Advertised; successorAddr == "" && len(learned) > 0 {
+
+	learned := n.known.Addresses(known.Parent).Advertised
+	if successorAddr == "" && len(learned) > 0 {
 		successorAddr = learned[0]
 	}
 

@@ -31,7 +31,8 @@ func (n *Node) Sync(ctx context.Context) error {
 		if err == nil {
 			return n.waitApplied(ctx, index)
 		}
-		if ctx.Err() == nil && !errors.Is(err, ErrNotRoot) && !errors.Is(err, ErrUnknownOutcome) {
+		isRetryable := errors.Is(err, ErrNotRoot) || errors.Is(err, ErrUnknownOutcome)
+		if ctx.Err() == nil && !isRetryable {
 			return fmt.Errorf("asking the root of %s for its position: %w", n.cfg.Group, err)
 		}
 
@@ -125,7 +126,7 @@ func (s *service) Vouch(ctx context.Context, req *treev1.VouchRequest) (*treev1.
 func (l *leadership) confirmLeadership(ctx context.Context) (uint64, error) {
 	done := make(chan error, 1)
 	select {
-	case l.confirmations <- done: // unbuffered: the confirmer has received it
+	case l.confirmations <- done: // the channel is unbuffered, so runConfirmer has the request now
 	case <-ctx.Done():
 		return 0, context.Cause(ctx)
 	case <-l.ctx.Done():
@@ -180,8 +181,11 @@ func (l *leadership) checkStillLeader() error {
 	case servers == 1:
 		// No other member can be elected, and a write could fail on a full disk.
 	case l.node.fsm.isFromSnapshot():
+		// The last entry of the snapshot may not be a command, and then other members would never reach its
+		// index. An empty command gives the state machine an index that they do reach.
 		var data []byte
-		if data, err = encodeCommand(&catalogv1.Command{Actor: leaderActor}); err == nil {
+		data, err = encodeCommand(&catalogv1.Command{Actor: leaderActor})
+		if err == nil {
 			err = l.raft.Apply(data, l.node.cfg.Timeouts.Call).Error()
 		}
 	case voters > 1:

@@ -34,12 +34,18 @@ func (n *Node) Tombstones(ctx context.Context, delivered map[catalog.Ref]uint64)
 		}
 
 		for _, rec := range resp.GetTombstones() {
-			// Without an early prune nothing was missed. Then the group was forgotten, or did not subscribe to the
-			// repository, and the site may have the last copy of an image that has only expired.
-			revision, asked := delivered[catalog.RefOf(rec)]
-			if !asked || !catalog.Tombstone(rec) || catalog.Optional(rec) || revision >= min(rec.GetRevision(), resp.GetPrunedEarly()) {
+			revision, wasAsked := delivered[catalog.RefOf(rec)]
+			if !wasAsked || !catalog.Tombstone(rec) || catalog.Optional(rec) {
 				continue
 			}
+
+			// The site has missed a tombstone only if it delivered the ref before the deletion and before an early
+			// prune. Otherwise the record is missing because the group was forgotten, or did not subscribe to the
+			// repository. The site may then have the last copy of an image that has only expired.
+			if revision >= min(rec.GetRevision(), resp.GetPrunedEarly()) {
+				continue
+			}
+
 			if err := n.CheckRecord(rec); err != nil {
 				return nil, fmt.Errorf("the deletion of %s: %w", catalog.RefOf(rec), err)
 			}
@@ -145,6 +151,7 @@ func (n *Node) answerTombstones(ctx context.Context, req *treev1.GetTombstonesRe
 	for _, ref := range refs {
 		rec, ok := snap.Get(ref)
 		if !ok && snap.NeverLostRecords() {
+			// The tombstone was pruned. Make a new one with the revision of the last prune.
 			rec = &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Deleted: true, Revision: snap.Pruned()}
 		}
 		if rec == nil || !catalog.Tombstone(rec) {
