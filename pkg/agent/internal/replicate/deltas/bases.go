@@ -10,9 +10,9 @@ import (
 )
 
 const (
-	// maxSketched bounds the layers that one search reads to make their sketches. It reads no more once it has found
-	// one that is goodEnough.
-	maxSketched, goodEnough = 8, 0.8
+	// maxNewSketches bounds the layers that one search reads to make their sketches. It reads no more once it has found
+	// one that is goodSimilarity.
+	maxNewSketches, goodSimilarity = 8, 0.8
 	// maxLookups bounds the layers that it looks up in the store.
 	maxLookups = 256
 )
@@ -42,40 +42,40 @@ func (c candidate) compare(other candidate) int {
 
 // candidates returns the layers that this site probably has or is fetching, the most similar to a blob first. Among
 // equals, the earlier layers of its repository come first. sketching bounds the time for sketches that are missing.
-func (s *Site) candidates(ctx, sketching context.Context, req transfer.Request) (list []candidate) {
+func (s *Site) candidates(ctx, sketchCtx context.Context, req transfer.Request) (list []candidate) {
 	target := layerOf(req)
-	earlier := map[string]bool{}
+	isEarlier := map[string]bool{}
 	target.Sketch = s.sketches.get(req.Digest)
 	for _, l := range s.earlierLayers(ctx, req) {
 		l.Sketch = s.sketches.get(l.Digest)
-		earlier[l.Digest] = true
+		isEarlier[l.Digest] = true
 		list = append(list, candidateOf(l, target))
 	}
 	if target.Sketch == nil {
 		return list
 	}
-	others := s.sketches.like(target)
+	others := s.sketches.findSimilar(target)
 	for _, c := range others[:min(len(others), maxLookups)] {
-		if !earlier[c.Digest] && s.locate(&c.layer) {
+		if !isEarlier[c.Digest] && s.locate(&c.layer) {
 			list = append(list, c)
 		}
 	}
-	found := func(c candidate) bool { return c.similarity >= goodEnough }
-	if len(earlier) == 0 && !slices.ContainsFunc(list, found) {
+	isGood := func(c candidate) bool { return c.similarity >= goodSimilarity }
+	if len(isEarlier) == 0 && !slices.ContainsFunc(list, isGood) {
 		for _, l := range s.siblingLayers(req) {
 			if !slices.ContainsFunc(list, func(c candidate) bool { return c.Digest == l.Digest }) {
 				list = append(list, candidate{layer: l})
 			}
 		}
 	}
-	for i, made := 0, 0; i < len(list) && made < maxSketched && !slices.ContainsFunc(list, found); i++ {
-		if l := list[i].layer; l.Sketch == nil && s.localSize(sketching, l) == l.Size {
-			l.Sketch = s.localSketch(sketching, l)
-			made++
+	for i, newSketches := 0, 0; i < len(list) && newSketches < maxNewSketches && !slices.ContainsFunc(list, isGood); i++ {
+		if l := list[i].layer; l.Sketch == nil && s.usableBaseSize(sketchCtx, l) == l.Size {
+			l.Sketch = s.localSketch(sketchCtx, l)
+			newSketches++
 			list[i] = candidateOf(l, target)
 		}
 	}
-	list = slices.DeleteFunc(list, func(c candidate) bool { return c.similarity == 0 && !earlier[c.Digest] })
+	list = slices.DeleteFunc(list, func(c candidate) bool { return c.similarity == 0 && !isEarlier[c.Digest] })
 	slices.SortStableFunc(list, candidate.compare)
 	return list
 }
@@ -86,10 +86,10 @@ func (s *Site) locate(l *layer) bool {
 	local := s.Content.Local
 	_, arriving := s.flightOf(l.Digest) // a layer goes from its flight to the spool, and then to the registry
 	arriving = arriving || s.inSpool(l.Digest)
-	has, _ := local.Store.HasBlob(l.Repository, l.Digest)
-	held, _ := local.Registry.HasHold(l.Repository, l.Root)
+	hasBlob, _ := local.Store.HasBlob(l.Repository, l.Digest)
+	hasHold, _ := local.Registry.HasHold(l.Repository, l.Root)
 	purged := s.Content.Desired.Catalog().Purged(l.Repository, l.Root)
-	if (arriving || has || held) && !purged {
+	if (arriving || hasBlob || hasHold) && !purged {
 		return true
 	}
 	repos, _ := local.Store.BlobRepositories(l.Digest) // by their names in the registry

@@ -18,11 +18,11 @@ const (
 	basePoll, baseStall = 250 * time.Millisecond, time.Minute
 )
 
-// choose returns the best candidates that this site has. It may wait for one that is arriving.
-func (a *attempt) choose(ctx context.Context, candidates []candidate) (bases []candidate) {
+// chooseBases returns the best candidates that this site has. It may wait for one that is arriving.
+func (a *attempt) chooseBases(ctx context.Context, candidates []candidate) (bases []candidate) {
 	a.SetStep(transferv1.DeltaStep_DELTA_STEP_BASE)
 	for _, c := range candidates {
-		if a.has(ctx, c) || len(bases) == 0 && a.awaitBase(ctx, c) {
+		if a.hasBase(ctx, c) || len(bases) == 0 && a.awaitBase(ctx, c) {
 			bases = append(bases, c)
 		}
 		if len(bases) == maxBases {
@@ -32,12 +32,12 @@ func (a *attempt) choose(ctx context.Context, candidates []candidate) (bases []c
 	return bases
 }
 
-// has reports whether this site can read a candidate now. One that has just arrived may be only in the spool.
-func (a *attempt) has(ctx context.Context, c candidate) bool {
+// hasBase reports whether this site can read a candidate now. One that has just arrived may be only in the spool.
+func (a *attempt) hasBase(ctx context.Context, c candidate) bool {
 	if a.inSpool(c.Digest) && !a.Content.Desired.Catalog().Purged(c.Repository, c.Root) {
 		return true
 	}
-	return a.localSize(ctx, c.layer) == c.Size
+	return a.usableBaseSize(ctx, c.layer) == c.Size
 }
 
 // awaitBase waits for a candidate that this site is fetching, if that pays, and reports whether the site has it then.
@@ -45,12 +45,12 @@ func (a *attempt) has(ctx context.Context, c candidate) bool {
 func (a *attempt) awaitBase(ctx context.Context, c candidate) bool {
 	flight, arriving := a.flightOf(c.Digest)
 	if !arriving {
-		return c.similarity > 0 && a.has(ctx, c) // it may have arrived just now
+		return c.similarity > 0 && a.hasBase(ctx, c) // it may have arrived just now
 	}
-	if !a.worthWaiting(c, flight) || !a.waitFor(c.Digest) {
+	if !a.isWorthWaiting(c, flight) || !a.setAwaited(c.Digest) {
 		return false
 	}
-	defer a.waitFor("")
+	defer a.setAwaited("")
 
 	lastProgress := time.Now()
 	for time.Since(lastProgress) < baseStall && wait.Sleep(ctx, basePoll) {
@@ -58,10 +58,10 @@ func (a *attempt) awaitBase(ctx context.Context, c candidate) bool {
 		before := flight.Have
 		flight, arriving = a.flightOf(c.Digest)
 		arrived := !arriving || flight.Have == flight.Size
-		if arrived && a.has(ctx, c) {
+		if arrived && a.hasBase(ctx, c) {
 			return true
 		}
-		if !arriving || !a.worthWaiting(c, flight) {
+		if !arriving || !a.isWorthWaiting(c, flight) {
 			return false
 		}
 		if flight.Have > before || flight.Rate > 0 || a.attemptFor(c.Digest) != nil {
@@ -71,15 +71,15 @@ func (a *attempt) awaitBase(ctx context.Context, c candidate) bool {
 	return false
 }
 
-// worthWaiting reports whether the layer should wait for a candidate that is in a flight.
-func (a *attempt) worthWaiting(c candidate, flight transfer.Progress) bool {
-	priority, left := a.Content.Refs.Priority(catalog.Ref{Repository: flight.Request.Repository, Tag: flight.Request.Tag})
-	neededHere := left > 0 || flight.Have == flight.Size // and not only by other sites
-	return neededHere && !flight.Queued && a.facts().awaitsBase(priority, flight.Size-flight.Have, a.expect(c))
+// isWorthWaiting reports whether the layer should wait for a candidate that is in a flight.
+func (a *attempt) isWorthWaiting(c candidate, flight transfer.Progress) bool {
+	priority, bytesLeft := a.Content.Refs.Priority(catalog.Ref{Repository: flight.Request.Repository, Tag: flight.Request.Tag})
+	neededHere := bytesLeft > 0 || flight.Have == flight.Size // and not only by other sites
+	return neededHere && !flight.Queued && a.facts().shouldAwaitBase(priority, flight.Size-flight.Have, a.expectedDeltaSize(c))
 }
 
-// waitFor notes the layer for which this attempt waits, or none. It refuses a layer that waits for this one.
-func (a *attempt) waitFor(digest string) bool {
+// setAwaited notes the layer for which this attempt waits, or none. It refuses a layer that waits for this one.
+func (a *attempt) setAwaited(digest string) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for other := a.attempts[digest]; other != nil; other = a.attempts[other.awaited] {
@@ -91,7 +91,7 @@ func (a *attempt) waitFor(digest string) bool {
 	return true
 }
 
-// expect returns the size of the delta from a base, by their sketches.
-func (a *attempt) expect(c candidate) int64 {
+// expectedDeltaSize returns the size of the delta from a base, by their sketches.
+func (a *attempt) expectedDeltaSize(c candidate) int64 {
 	return int64((1 - c.similarity) * float64(a.Request.Size))
 }

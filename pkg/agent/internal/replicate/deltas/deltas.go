@@ -46,30 +46,30 @@ type Site struct {
 	Deps
 	scratch  layerdelta.Scratch
 	lanes    lanes
-	sketches sketches
+	sketches sketchCache
 	// These limit concurrent work. A sketch takes much longer than an estimate.
-	estimating, sketching chan struct{}
-	unpackingEarly        chan struct{}
-	rebuilds              *prometheus.CounterVec
-	made                  *prometheus.CounterVec
+	estimateSlots, sketchSlots chan struct{}
+	earlyUnpackSlot            chan struct{}
+	layersMetric               *prometheus.CounterVec
+	madeMetric                 *prometheus.CounterVec
 
 	ctx  context.Context // of the jobs
 	stop context.CancelFunc
 	wg   sync.WaitGroup
 
-	mu     sync.Mutex
-	offers map[offerKey]*offer
-	failed map[string]time.Time // when the rebuild of a layer last failed, by its digest
+	mu              sync.Mutex
+	offers          map[offerKey]*offer
+	rebuildFailures map[string]time.Time // when the rebuild of a layer last failed, by its digest
 	// attempts are those that are running, by the digest of their layer.
-	attempts map[string]*attempt
-	costs    map[string][]cost  // of recent layers, by repository
-	askers   map[string]uint64  // the libraries of the groups below that have asked for deltas
-	ahead    []transfer.Request // images whose deltas are to be made; the first is being worked on
+	attempts       map[string]*attempt
+	costs          map[string][]layerCost // of recent layers, by repository
+	groupLibraries map[string]uint64      // the libraries of the groups below that have asked for deltas
+	pendingImages  []transfer.Request     // images whose deltas are to be made; the first is being worked on
 }
 
 // New returns the deltas of a site. Close must follow.
-func New(d Deps) (*Site, error) {
-	counter := func(name, help string, results ...string) *prometheus.CounterVec {
+func New(deps Deps) (*Site, error) {
+	newCounter := func(name, help string, results ...string) *prometheus.CounterVec {
 		c := prometheus.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, []string{"result"})
 		for _, r := range results {
 			c.WithLabelValues(r)
@@ -77,26 +77,26 @@ func New(d Deps) (*Site, error) {
 		return c
 	}
 	s := &Site{
-		Deps:           d,
-		estimating:     make(chan struct{}, 2),
-		sketching:      make(chan struct{}, 2),
-		unpackingEarly: make(chan struct{}, 1),
-		offers:         map[offerKey]*offer{},
-		failed:         map[string]time.Time{},
-		attempts:       map[string]*attempt{},
-		costs:          map[string][]cost{},
-		askers:         map[string]uint64{},
-		sketches:       sketches{store: d.Content.Local.Store.Store, logger: d.Logger},
-		rebuilds: counter("fanout_delta_layers_total", "Layers for which this site considered a delta, by result.",
+		Deps:            deps,
+		estimateSlots:   make(chan struct{}, 2),
+		sketchSlots:     make(chan struct{}, 2),
+		earlyUnpackSlot: make(chan struct{}, 1),
+		offers:          map[offerKey]*offer{},
+		rebuildFailures: map[string]time.Time{},
+		attempts:        map[string]*attempt{},
+		costs:           map[string][]layerCost{},
+		groupLibraries:  map[string]uint64{},
+		sketches:        sketchCache{store: deps.Content.Local.Store.Store, logger: deps.Logger},
+		layersMetric: newCounter("fanout_delta_layers_total", "Layers for which this site considered a delta, by result.",
 			resultRebuilt, resultFailed, resultNoBase, resultNoOffer, resultNoGain),
-		made: counter("fanout_delta_made_total", "Deltas that this site has begun to make, by result.",
+		madeMetric: newCounter("fanout_delta_made_total", "Deltas that this site has begun to make, by result.",
 			resultMade, resultFailed, resultUnwanted),
 	}
-	s.scratch.Dir = d.Config.DataDir
-	s.scratch.Limit = int64(cmp.Or(d.Config.Limits.DeltaScratch, config.DefaultDeltaScratch))
-	s.scratch.Full = d.DiskFull
+	s.scratch.Dir = deps.Config.DataDir
+	s.scratch.Limit = int64(cmp.Or(deps.Config.Limits.DeltaScratch, config.DefaultDeltaScratch))
+	s.scratch.Full = deps.DiskFull
 	s.ctx, s.stop = context.WithCancel(context.Background())
-	return s, errors.Join(d.Metrics.Register(s.rebuilds), d.Metrics.Register(s.made))
+	return s, errors.Join(deps.Metrics.Register(s.layersMetric), deps.Metrics.Register(s.madeMetric))
 }
 
 // Values of the label "result".
@@ -118,10 +118,10 @@ func (s *Site) Close() {
 	s.wg.Wait()
 }
 
-func workers() int { return min(runtime.GOMAXPROCS(0), maxWorkers) }
+func workerCount() int { return min(runtime.GOMAXPROCS(0), maxWorkers) }
 
-// bounded makes room in a map that is full, and returns it.
-func bounded[K comparable, V any](m map[K]V) map[K]V {
+// makeRoom makes room in a map that is full, and returns it.
+func makeRoom[K comparable, V any](m map[K]V) map[K]V {
 	for k := range m {
 		if len(m) < maxCached {
 			break
@@ -153,9 +153,9 @@ func layerOf(req transfer.Request) layer {
 	return layer{Blob: layerdelta.Blob{Digest: req.Digest, Size: req.Size}, Repository: req.Repository, Root: req.Root}
 }
 
-// localSize returns the size of a layer if this site's registry has it for its repository, and its image is not purged.
+// usableBaseSize returns the size of a layer if this site's registry has it for its repository, and its image is not purged.
 // Otherwise it returns 0. The registry itself may still have purged blobs, so the store or an image must name the layer.
-func (s *Site) localSize(ctx context.Context, l layer) int64 {
+func (s *Site) usableBaseSize(ctx context.Context, l layer) int64 {
 	local := s.Content.Local
 	if local.Registry == nil || s.Content.Desired.Catalog().Purged(l.Repository, l.Root) {
 		return 0
@@ -163,11 +163,11 @@ func (s *Site) localSize(ctx context.Context, l layer) int64 {
 	if has, _ := local.Store.HasBlob(l.Repository, l.Digest); !has && (l.Root == "" || !s.Content.IsPartOf(ctx, l.Repository, l.Root, l.Digest)) {
 		return 0
 	}
-	return s.sizeOf(ctx, l)
+	return s.sizeInRegistry(ctx, l)
 }
 
-// sizeOf returns the size of a layer in this site's registry, or 0.
-func (s *Site) sizeOf(ctx context.Context, l layer) int64 {
+// sizeInRegistry returns the size of a layer in this site's registry, or 0.
+func (s *Site) sizeInRegistry(ctx context.Context, l layer) int64 {
 	if s.Content.Local.Registry != nil {
 		if size, err := s.Content.StatBlob(ctx, l.Repository, l.Digest); err == nil {
 			return size
@@ -194,8 +194,8 @@ func (s *Site) opener(ctx context.Context, l layer) layerdelta.Opener {
 	}
 }
 
-// unpack copies the tar of a base into a temporary file, where no clean-up of the registry removes it.
-func (s *Site) unpack(ctx context.Context, base layer) (layerdelta.File, error) {
+// unpackBase copies the tar of a base into a temporary file, where no clean-up of the registry removes it.
+func (s *Site) unpackBase(ctx context.Context, base layer) (layerdelta.File, error) {
 	blob, err := s.opener(ctx, base)()
 	if err != nil {
 		return nil, fmt.Errorf("reading the base: %w", err)
@@ -211,8 +211,8 @@ func (s *Site) unpack(ctx context.Context, base layer) (layerdelta.File, error) 
 	return tar, nil
 }
 
-// head returns the first bytes of a blob of the registry.
-func (s *Site) head(ctx context.Context, l layer, limit int64) ([]byte, error) {
+// readHead returns the first bytes of a blob of the registry.
+func (s *Site) readHead(ctx context.Context, l layer, limit int64) ([]byte, error) {
 	head := make([]byte, min(l.Size, limit))
 	r, err := s.Content.OpenBlob(ctx, l.Repository, l.Digest, 0, int64(len(head)))
 	if err != nil {

@@ -228,7 +228,7 @@ func TestCandidates_MostSimilarThenNewest(t *testing.T) {
 		if got := order(); !slices.Equal(got, []int{2, 1, 0, 3}) || s.sketches.get(layers[1]) != nil {
 			t.Errorf("the order is %v, or the search has read more than it needed", got)
 		}
-		again := sketches{store: s.sketches.store}
+		again := sketchCache{store: s.sketches.store}
 		if !bytes.Equal(again.get(layers[2]), s.sketches.get(layers[2])) || again.get(layers[2]) == nil {
 			t.Error("a restart loses the sketches")
 		}
@@ -241,7 +241,7 @@ func TestWaitFor_RefusesCircles(t *testing.T) {
 		s.attempts[digest] = &attempt{Site: s}
 	}
 	a, b, c := s.attempts["a"], s.attempts["b"], s.attempts["c"]
-	if !a.waitFor("b") || !b.waitFor("c") || c.waitFor("a") || !c.waitFor("whole") {
+	if !a.setAwaited("b") || !b.setAwaited("c") || c.setAwaited("a") || !c.setAwaited("whole") {
 		t.Errorf("they wait for %q, %q and %q", a.awaited, b.awaited, c.awaited)
 	}
 }
@@ -260,7 +260,7 @@ func TestLanes_Order(t *testing.T) {
 			wg.Go(func() { _ = l.run(t.Context(), j, func() error { time.Sleep(j.cost); return nil }) })
 			synctest.Wait()
 		}
-		if got := l.until(jobs[2]); got != 3*time.Second {
+		if got := l.timeUntilDone(jobs[2]); got != 3*time.Second {
 			t.Errorf("the last short job is expected to end in %v, want 3s", got)
 		}
 		wg.Wait()
@@ -277,13 +277,13 @@ func TestLanes_LearnSpeed(t *testing.T) {
 		var l lanes
 		_ = l.run(t.Context(), &job{cost: time.Second}, func() error { time.Sleep(5 * time.Second); return nil })
 		_ = l.run(t.Context(), &job{cost: time.Second}, func() error { return errBehind })
-		if got := l.until(&job{cost: time.Second}); got != 3*time.Second {
+		if got := l.timeUntilDone(&job{cost: time.Second}); got != 3*time.Second {
 			t.Errorf("after a slow job and a quick failure, the estimate is %v, want 3s", got)
 		}
 		for range 100 {
 			l.decay()
 		}
-		if got := l.until(&job{cost: time.Second}); got.Round(time.Millisecond) != time.Second {
+		if got := l.timeUntilDone(&job{cost: time.Second}); got.Round(time.Millisecond) != time.Second {
 			t.Errorf("the estimate has decayed to %v, want 1s", got)
 		}
 	})

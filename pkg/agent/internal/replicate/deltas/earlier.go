@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// maxImages bounds the earlier images of a repository whose layers are candidates, and maxEarlier those layers.
-	maxImages, maxEarlier = 8, 64
+	// maxEarlierImages bounds the earlier images of a repository whose layers are candidates, and maxEarlierLayers those layers.
+	maxEarlierImages, maxEarlierLayers = 8, 64
 	// maxRecords bounds the records of a repository that are read for that, and maxTags the tags of the registry.
 	maxRecords, maxTags = 256, 1000
 )
@@ -31,19 +31,19 @@ func (s *Site) earlierLayers(ctx context.Context, req transfer.Request) (found [
 	if at < 0 {
 		return nil
 	}
-	targets := s.catalogImages(req)
-	if targets == nil {
-		targets = s.registryImages(ctx, req)
+	earlierDigests := s.catalogImages(req)
+	if earlierDigests == nil {
+		earlierDigests = s.registryImages(ctx, req)
 	}
-	next := images[at]
+	newImage := images[at]
 	rank := map[string]int{}
-	for _, earlier := range targets {
-		olds, _ := layerdelta.Images(earlier, next.Platform, func(digest string) ([]byte, error) {
+	for _, earlier := range earlierDigests {
+		oldImages, _ := layerdelta.Images(earlier, newImage.Platform, func(digest string) ([]byte, error) {
 			m, _ := local.ReadManifest(ctx, req.Repository, digest)
 			return m.Content, nil
 		})
-		for _, old := range olds {
-			for i, b := range layerdelta.Candidates(old, next, slices.Index(next.Layers, target)) {
+		for _, old := range oldImages {
+			for i, b := range layerdelta.Candidates(old, newImage, slices.Index(newImage.Layers, target)) {
 				if _, seen := rank[b.Digest]; !seen {
 					rank[b.Digest] = i
 					found = append(found, layer{Blob: b, Repository: req.Repository, Root: earlier})
@@ -52,41 +52,41 @@ func (s *Site) earlierLayers(ctx context.Context, req transfer.Request) (found [
 		}
 	}
 	slices.SortStableFunc(found, func(a, b layer) int { return cmp.Compare(rank[a.Digest], rank[b.Digest]) })
-	return found[:min(len(found), maxEarlier)]
+	return found[:min(len(found), maxEarlierLayers)]
 }
 
 // siblingLayers returns the layers of about a blob's size in the last images that this site shows of the repositories
 // beside the blob's. The site may have had them before its agent did, so that nothing else names them.
 func (s *Site) siblingLayers(req transfer.Request) (found []layer) {
 	snap := s.Content.Desired.Catalog()
-	read := 0
+	repoCount := 0
 	for repo := range snap.Repositories(path.Join(path.Dir(req.Repository), "*")) {
-		read++
-		if read > maxRecords {
+		repoCount++
+		if repoCount > maxRecords {
 			break
 		}
-		var last catalog.Ref
-		var newest uint64
+		var newestRef catalog.Ref
+		var newestRevision uint64
 		for ref, revision := range snap.Refs(repo) {
-			if revision > newest && catalog.SignedDigest(ref.Tag) == "" {
-				last = ref
-				newest = revision
+			if revision > newestRevision && catalog.SignedDigest(ref.Tag) == "" {
+				newestRef = ref
+				newestRevision = revision
 			}
 		}
-		st, err := s.Content.Refs.Stored(last)
-		if err != nil || st.Base == "" {
+		state, err := s.Content.Refs.Stored(newestRef)
+		if err != nil || state.Base == "" {
 			continue
 		}
-		for _, image := range s.imagesOf(st.Base) {
+		for _, image := range s.imagesOf(state.Base) {
 			for _, b := range image.Layers {
-				if b.Digest != req.Digest && sizeRatio(b.Size, req.Size) < sameLayer && s.sketches.get(b.Digest) == nil {
-					found = append(found, layer{Blob: b, Repository: repo, Root: st.Base})
+				if b.Digest != req.Digest && sizeRatio(b.Size, req.Size) < similarSizeRatio && s.sketches.get(b.Digest) == nil {
+					found = append(found, layer{Blob: b, Repository: repo, Root: state.Base})
 				}
 			}
 		}
 	}
 	slices.SortStableFunc(found, func(a, b layer) int { return cmp.Compare(sizeRatio(a.Size, req.Size), sizeRatio(b.Size, req.Size)) })
-	return found[:min(len(found), maxEarlier)]
+	return found[:min(len(found), maxEarlierLayers)]
 }
 
 // imagesOf returns the images under a root, as far as the store has their manifests.
@@ -102,8 +102,8 @@ func (s *Site) imagesOf(target string) []layerdelta.Image {
 // the newest first.
 func (s *Site) catalogImages(req transfer.Request) (targets []string) {
 	local, snap := s.Content.Local, s.Content.Desired.Catalog()
-	own, _ := snap.Get(catalog.Ref{Repository: req.Repository, Tag: req.Tag})
-	for _, rec := range append([]*catalogv1.Record{own}, recentRecords(snap, req.Repository)...) {
+	ownRecord, _ := snap.Get(catalog.Ref{Repository: req.Repository, Tag: req.Tag})
+	for _, rec := range append([]*catalogv1.Record{ownRecord}, recentRecords(snap, req.Repository)...) {
 		var digests []string
 		for _, t := range slices.Backward(catalog.Content(rec)) {
 			digests = append(digests, t.Descriptor.GetDigest())
@@ -111,17 +111,17 @@ func (s *Site) catalogImages(req transfer.Request) (targets []string) {
 		if st, err := s.Content.Refs.Stored(catalog.RefOf(rec)); err == nil && st.Base != "" {
 			digests = append(digests, st.Base)
 		}
-		if rec == own {
+		if rec == ownRecord {
 			digests = append(digests, rec.GetHistory()...)
 		}
 		for _, digest := range digests {
 			has, _ := local.Store.MayHold(req.Repository, digest)
 			held, _ := local.Registry.HasHold(req.Repository, digest)
-			if digest == req.Root || slices.Contains(targets, digest) || !has && !held && !(rec == own && s.isImported(req.Repository, digest)) {
+			if digest == req.Root || slices.Contains(targets, digest) || !has && !held && !(rec == ownRecord && s.isImported(req.Repository, digest)) {
 				continue
 			}
 			targets = append(targets, digest)
-			if len(targets) == maxImages {
+			if len(targets) == maxEarlierImages {
 				return targets
 			}
 		}
@@ -182,7 +182,7 @@ func (s *Site) registryImages(ctx context.Context, req transfer.Request) (target
 	}
 	tags = slices.DeleteFunc(tags, func(tag string) bool { return tag == req.Tag || catalog.SignedDigest(tag) != "" })
 	slices.SortFunc(tags, func(a, b string) int { return tagorder.Compare(b, a) })
-	for _, tag := range append([]string{req.Tag}, tags[:min(len(tags), maxImages)]...) {
+	for _, tag := range append([]string{req.Tag}, tags[:min(len(tags), maxEarlierImages)]...) {
 		if d, err := reg.Resolve(ctx, req.Repository, tag); err == nil && d.GetDigest() != req.Root {
 			targets = append(targets, d.GetDigest())
 		}

@@ -8,7 +8,7 @@ import (
 
 // earlyBase is a base that a site unpacks while the source is still making the delta.
 type earlyBase struct {
-	slot   chan struct{}
+	slot0  chan struct{}
 	cancel context.CancelFunc
 	done   chan struct{}
 	tar    layerdelta.File // nil after a failure, and once it is taken
@@ -18,15 +18,15 @@ type earlyBase struct {
 // Many layers may wait for a busy source, and their bases must not take the space of those that can be rebuilt.
 func (s *Site) unpackEarly(ctx context.Context, base layer) *earlyBase {
 	select {
-	case s.unpackingEarly <- struct{}{}:
+	case s.earlyUnpackSlot <- struct{}{}:
 	default:
 		return nil
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	e := &earlyBase{slot: s.unpackingEarly, cancel: cancel, done: make(chan struct{})}
+	e := &earlyBase{slot0: s.earlyUnpackSlot, cancel: cancel, done: make(chan struct{})}
 	go func() {
 		defer close(e.done)
-		e.tar, _ = s.unpack(ctx, base) // takeBase tries again, and reports the error
+		e.tar, _ = s.unpackBase(ctx, base) // takeBase tries again, and reports the error
 	}()
 	return e
 }
@@ -48,7 +48,7 @@ func (e *earlyBase) close() {
 	if e.tar != nil {
 		_ = e.tar.Close()
 	}
-	<-e.slot
+	<-e.slot0
 }
 
 // takeBase returns the tar of the attempt's base.
@@ -59,7 +59,7 @@ func (a *attempt) takeBase(ctx context.Context) (layerdelta.File, error) {
 			return tar, nil
 		}
 	}
-	return a.unpack(ctx, a.base.layer)
+	return a.unpackBase(ctx, a.base.layer)
 }
 
 func (a *attempt) dropEarlyBase() {

@@ -23,14 +23,14 @@ type lanes struct {
 }
 
 type job struct {
-	priority transferv1.Priority
-	cost     time.Duration // nominal
-	worked   time.Duration // likewise, if the job knows better once it has run
-	began    time.Time
-	ready    chan struct{}
+	priority   transferv1.Priority
+	cost       time.Duration // nominal
+	actualCost time.Duration // likewise, if the job knows better once it has run
+	began      time.Time
+	ready      chan struct{}
 }
 
-func (l *lanes) queue(j *job) *[]*job { return &l.queues[min(j.cost/longJob, 1)] }
+func (l *lanes) queueFor(j *job) *[]*job { return &l.queues[min(j.cost/longJob, 1)] }
 
 // positionOf returns where a job is in its queue, or where it would go.
 func positionOf(queue []*job, j *job) int {
@@ -47,11 +47,11 @@ func positionOf(queue []*job, j *job) int {
 // run calls fn when it is the turn of a job.
 func (l *lanes) run(ctx context.Context, j *job, fn func() error) (err error) {
 	j.ready = make(chan struct{})
-	l.change(j, func(queue []*job) []*job { return slices.Insert(queue, positionOf(queue, j), j) })
-	defer l.change(j, func(queue []*job) []*job {
-		took := time.Since(j.began).Seconds() / cmp.Or(j.worked, j.cost).Seconds()
-		if !j.began.IsZero() && j.cost > 200*time.Millisecond && (err == nil || took > l.pace()) {
-			l.slowness = (l.pace() + min(max(took, 0.1), 8*l.pace())) / 2
+	l.updateQueue(j, func(queue []*job) []*job { return slices.Insert(queue, positionOf(queue, j), j) })
+	defer l.updateQueue(j, func(queue []*job) []*job {
+		took := time.Since(j.began).Seconds() / cmp.Or(j.actualCost, j.cost).Seconds()
+		if !j.began.IsZero() && j.cost > 200*time.Millisecond && (err == nil || took > l.currentSlowness()) {
+			l.slowness = (l.currentSlowness() + min(max(took, 0.1), 8*l.currentSlowness())) / 2
 		}
 		return slices.DeleteFunc(queue, func(other *job) bool { return other == j })
 	})
@@ -63,11 +63,11 @@ func (l *lanes) run(ctx context.Context, j *job, fn func() error) (err error) {
 	}
 }
 
-// change edits the queue of a job, and starts the first one in it.
-func (l *lanes) change(j *job, edit func([]*job) []*job) {
+// updateQueue edits the queue of a job, and starts the first one in it.
+func (l *lanes) updateQueue(j *job, edit func([]*job) []*job) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	queue := l.queue(j)
+	queue := l.queueFor(j)
 	*queue = edit(*queue)
 	if len(*queue) > 0 && (*queue)[0].began.IsZero() {
 		(*queue)[0].began = time.Now()
@@ -75,20 +75,20 @@ func (l *lanes) change(j *job, edit func([]*job) []*job) {
 	}
 }
 
-func (l *lanes) pace() float64 { return cmp.Or(l.slowness, 1) }
+func (l *lanes) currentSlowness() float64 { return cmp.Or(l.slowness, 1) }
 
-// until estimates the time until a job ends, including the jobs before it. A running job is expected to need at
+// timeUntilDone estimates the time until a job ends, including the jobs before it. A running job is expected to need at
 // least another quarter of the time that it has run.
-func (l *lanes) until(j *job) (sum time.Duration) {
+func (l *lanes) timeUntilDone(j *job) (sum time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	queue := *l.queue(j)
-	for _, one := range append(slices.Clone(queue[:positionOf(queue, j)]), j) {
-		takes := time.Duration(float64(one.cost) * l.pace())
-		if !one.began.IsZero() {
-			takes = max(takes-time.Since(one.began), time.Since(one.began)/4)
+	queue := *l.queueFor(j)
+	for _, queued := range append(slices.Clone(queue[:positionOf(queue, j)]), j) {
+		remaining := time.Duration(float64(queued.cost) * l.currentSlowness())
+		if !queued.began.IsZero() {
+			remaining = max(remaining-time.Since(queued.began), time.Since(queued.began)/4)
 		}
-		sum += takes
+		sum += remaining
 	}
 	return sum
 }

@@ -31,7 +31,7 @@ var errUnwanted = errors.New("nobody asks for it any more")
 type build struct {
 	estimated, ended chan struct{}
 	wanted           chan transferv1.Priority
-	idle             *time.Timer // ends the work
+	idleTimer        *time.Timer // ends the work
 
 	// Site.mu guards the rest.
 	estimate layerdelta.Estimate
@@ -40,8 +40,8 @@ type build struct {
 	endedAt  time.Time
 }
 
-// pair is what a delta is made of.
-type pair struct {
+// blobPair is what a delta is made of.
+type blobPair struct {
 	base, target layer
 	libraries    recompress.Set
 }
@@ -49,59 +49,59 @@ type pair struct {
 // offerOwn answers a request for a delta whose two blobs are here.
 func (s *Site) offerOwn(ctx context.Context, base layer, req *transferv1.OfferDeltaRequest) (*transferv1.OfferDeltaResponse, error) {
 	key := keyOf(req.GetPurpose(), req.GetDelta())
-	o := s.begin(key, pair{base, targetOf(req.GetPurpose(), req.GetDelta()), recompress.Set(key.Libraries)})
-	_, shared := s.sharedBy(key.repository, base.Repository)
-	b := o.build
-	until := b.estimated
-	limit := estimateTimeout
+	entry := s.startBuild(key, blobPair{base, targetOf(req.GetPurpose(), req.GetDelta()), recompress.Set(key.Libraries)})
+	_, shared := s.commonLibraries(key.repository, base.Repository)
+	work := entry.build
+	awaited := work.estimated
+	timeout := estimateTimeout
 	if req.GetMake() {
-		until = b.ended
-		limit = longPoll
+		awaited = work.ended
+		timeout = longPoll
 		select {
-		case b.wanted <- req.GetPriority():
+		case work.wanted <- req.GetPriority():
 		default:
 		}
 	}
-	poll := time.NewTimer(limit)
-	defer poll.Stop()
+	timer := time.NewTimer(timeout)
+	defer timer.Stop()
 	select {
-	case <-until:
-	case <-b.ended:
-	case <-poll.C:
+	case <-awaited:
+	case <-work.ended:
+	case <-timer.C:
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case o.answer != nil:
-		return o.answer, nil
-	case b.err != nil:
-		return nil, fmt.Errorf("%w: %s can't make the delta: %v", transfer.ErrNotFound, s.Config.Site, b.err)
-	case b.estimate.Tar == 0:
+	case entry.answer != nil:
+		return entry.answer, nil
+	case work.err != nil:
+		return nil, fmt.Errorf("%w: %s can't make the delta: %v", transfer.ErrNotFound, s.Config.Site, work.err)
+	case work.estimate.Tar == 0:
 		return nil, fmt.Errorf("%w: %s is too busy for a delta", transfer.ErrNotFound, s.Config.Site)
 	}
-	j := b.job
+	j := work.job
 	if j == nil {
-		j = &job{priority: req.GetPriority(), cost: b.estimate.Make}
+		j = &job{priority: req.GetPriority(), cost: work.estimate.Make}
 	}
 	return &transferv1.OfferDeltaResponse{
-		Size:           b.estimate.Size,
-		WaitSeconds:    s.lanes.until(j).Seconds(),
-		RebuildSeconds: b.estimate.Rebuild.Seconds(),
+		Size:           work.estimate.Size,
+		WaitSeconds:    s.lanes.timeUntilDone(j).Seconds(),
+		RebuildSeconds: work.estimate.Rebuild.Seconds(),
 		Shared:         shared,
 	}, nil
 }
 
-// begin returns the offer for a delta. It starts a build, unless one is running, has its result in the spool, or
+// startBuild returns the offer for a delta. It starts a build, unless one is running, has its result in the spool, or
 // has failed recently.
-func (s *Site) begin(key offerKey, p pair) *offer {
+func (s *Site) startBuild(key offerKey, pair blobPair) *offer {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if o := s.offers[key]; o != nil && o.build != nil {
 		b := o.build
 		if b.endedAt.IsZero() {
-			b.idle.Reset(idleTimeout)
+			b.idleTimer.Reset(idleTimeout)
 			return o
 		}
 		if o.answer != nil && s.inSpool(o.answer.GetDigest()) || b.err != nil && b.err != errUnwanted && time.Since(b.endedAt) < makeBackoff {
@@ -113,24 +113,24 @@ func (s *Site) begin(key offerKey, p pair) *offer {
 		estimated: make(chan struct{}),
 		ended:     make(chan struct{}),
 		wanted:    make(chan transferv1.Priority, 1),
-		idle:      time.AfterFunc(idleTimeout, func() { cancel(errUnwanted) }),
+		idleTimer: time.AfterFunc(idleTimeout, func() { cancel(errUnwanted) }),
 	}
 	o := &offer{build: b}
-	bounded(s.offers)[key] = o
+	makeRoom(s.offers)[key] = o
 	work := func() {
-		answer, err := s.work(ctx, p, b)
+		answer, err := s.runBuild(ctx, pair, b)
 		if ctx.Err() != nil && err != nil {
 			err = context.Cause(ctx)
 		}
 		cancel(nil)
-		if err == nil && s.Content.Desired.Catalog().Purged(key.repository, p.target.Root) { // it was purged meanwhile
+		if err == nil && s.Content.Desired.Catalog().Purged(key.repository, pair.target.Root) { // it was purged meanwhile
 			_ = s.Content.Local.Store.Spool().Remove(answer.GetDigest(), nil)
 			answer = nil
 			err = errUnwanted
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		b.idle.Stop()
+		b.idleTimer.Stop()
 		o.answer = answer
 		b.err = err
 		b.endedAt = time.Now()
@@ -144,10 +144,10 @@ func (s *Site) begin(key offerKey, p pair) *offer {
 	return o
 }
 
-func (s *Site) work(ctx context.Context, p pair, b *build) (answer *transferv1.OfferDeltaResponse, err error) {
+func (s *Site) runBuild(ctx context.Context, pair blobPair, b *build) (answer *transferv1.OfferDeltaResponse, err error) {
 	var estimate layerdelta.Estimate
-	err = withSlot(ctx, s.estimating, func() (err error) {
-		estimate, err = s.estimate(ctx, p)
+	err = withSlot(ctx, s.estimateSlots, func() (err error) {
+		estimate, err = s.estimateDelta(ctx, pair)
 		return err
 	})
 	if err != nil {
@@ -168,46 +168,46 @@ func (s *Site) work(ctx context.Context, p pair, b *build) (answer *transferv1.O
 	b.job = j
 	s.mu.Unlock()
 	err = s.lanes.run(ctx, j, func() (err error) {
-		answer, err = s.make(ctx, p, j)
+		answer, err = s.makeDelta(ctx, pair, j)
 		return err
 	})
 	switch {
 	case err == nil:
-		s.made.WithLabelValues(resultMade).Inc()
-		s.Logger.Debug("made a delta", "target", p.target.Digest, "size", p.target.Size, "delta", answer.GetSize(),
+		s.madeMetric.WithLabelValues(resultMade).Inc()
+		s.Logger.Debug("made a delta", "target", pair.target.Digest, "size", pair.target.Size, "delta", answer.GetSize(),
 			"estimate", estimate.Size, "builder", estimate.Builder, "took", time.Since(j.began), "nominal", j.cost)
 	case ctx.Err() != nil:
-		s.made.WithLabelValues(resultUnwanted).Inc()
+		s.madeMetric.WithLabelValues(resultUnwanted).Inc()
 	default:
-		s.made.WithLabelValues(resultFailed).Inc()
-		s.Logger.Info("a delta could not be made, so its layer travels whole", "repository", p.target.Repository,
-			"digest", p.target.Digest, "base", p.base.Digest, "error", err)
+		s.madeMetric.WithLabelValues(resultFailed).Inc()
+		s.Logger.Info("a delta could not be made, so its layer travels whole", "repository", pair.target.Repository,
+			"digest", pair.target.Digest, "base", pair.base.Digest, "error", err)
 	}
 	return answer, err
 }
 
-func (s *Site) estimate(ctx context.Context, p pair) (e layerdelta.Estimate, err error) {
-	old, err := s.head(ctx, p.base, layerdelta.BaseHeadSize)
+func (s *Site) estimateDelta(ctx context.Context, pair blobPair) (estimate layerdelta.Estimate, err error) {
+	baseHead, err := s.readHead(ctx, pair.base, layerdelta.BaseHeadSize)
 	if err != nil {
-		return e, err
+		return estimate, err
 	}
-	next, err := s.head(ctx, p.target, layerdelta.TargetHeadSize)
+	targetHead, err := s.readHead(ctx, pair.target, layerdelta.TargetHeadSize)
 	if err != nil {
-		return e, err
+		return estimate, err
 	}
-	if e, err = layerdelta.EstimateFromHeads(ctx, old, next, p.target.Size, p.libraries); e.Tar > s.scratch.Limit {
-		err = fmt.Errorf("%w: it takes about %d bytes, more than limits.deltaScratch", layerdelta.ErrNoScratch, e.Tar)
+	if estimate, err = layerdelta.EstimateFromHeads(ctx, baseHead, targetHead, pair.target.Size, pair.libraries); estimate.Tar > s.scratch.Limit {
+		err = fmt.Errorf("%w: it takes about %d bytes, more than limits.deltaScratch", layerdelta.ErrNoScratch, estimate.Tar)
 	}
-	return e, err
+	return estimate, err
 }
 
-// make makes a delta, and puts it into the spool.
-func (s *Site) make(ctx context.Context, p pair, j *job) (*transferv1.OfferDeltaResponse, error) {
-	unpack := func(ctx context.Context) (layerdelta.File, error) { return s.unpack(ctx, p.base) }
-	delta, err := layerdelta.UnpackAndMake(ctx, unpack, s.opener(ctx, p.target), layerdelta.Options{
-		Target:    p.target.Digest,
-		Libraries: p.libraries,
-		Workers:   workers(),
+// makeDelta makes a delta, and puts it into the spool.
+func (s *Site) makeDelta(ctx context.Context, pair blobPair, j *job) (*transferv1.OfferDeltaResponse, error) {
+	unpack := func(ctx context.Context) (layerdelta.File, error) { return s.unpackBase(ctx, pair.base) }
+	delta, err := layerdelta.UnpackAndMake(ctx, unpack, s.opener(ctx, pair.target), layerdelta.Options{
+		Target:    pair.target.Digest,
+		Libraries: pair.libraries,
+		Workers:   workerCount(),
 		Scratch:   s.scratch.File,
 		Memory:    int64(cmp.Or(s.Config.Limits.DeltaMemory, 2*config.LeastDeltaMemory)),
 	})
@@ -215,16 +215,16 @@ func (s *Site) make(ctx context.Context, p pair, j *job) (*transferv1.OfferDelta
 		return nil, err
 	}
 	defer delta.Close()
-	j.worked = delta.Make
-	digest, err := s.spool(delta)
+	j.actualCost = delta.Make
+	digest, err := s.spoolDelta(delta)
 	if err != nil {
 		return nil, err
 	}
 	return &transferv1.OfferDeltaResponse{Digest: digest, Size: delta.Size, RebuildSeconds: delta.Rebuild.Seconds()}, nil
 }
 
-// spool puts a delta into the spool, and returns its digest.
-func (s *Site) spool(delta *layerdelta.Delta) (string, error) {
+// spoolDelta puts a delta into the spool, and returns its digest.
+func (s *Site) spoolDelta(delta *layerdelta.Delta) (string, error) {
 	hash := digests.New("")
 	if _, err := io.Copy(hash, delta.Reader()); err != nil {
 		return "", err

@@ -37,7 +37,7 @@ func (a *attempt) negotiate(ctx context.Context, bases []candidate) error {
 // compareEstimates asks the source about one base after another, and accepts the best offer.
 func (a *attempt) compareEstimates(ctx context.Context, bases []candidate) error {
 	began := time.Now()
-	deadline := began.Add(a.facts().answerTime())
+	deadline := began.Add(a.facts().answerTimeout())
 	for _, base := range bases {
 		offer, err := a.requestOffer(ctx, base, false, deadline)
 		if err != nil {
@@ -69,12 +69,12 @@ func (a *attempt) hasGoodOffer() bool {
 	if a.offer == nil {
 		return false
 	}
-	nextBasesAreWorse := a.base.similarity > 0 || a.base.unrelated && !a.always()
+	nextBasesAreWorse := a.base.similarity > 0 || a.base.unrelated && !a.isAlways()
 	return nextBasesAreWorse || a.offer.GetSize() < a.Request.Size/2
 }
 
 func (a *attempt) searchedLongEnough(began time.Time) bool {
-	return !a.always() && time.Since(began) > a.facts().slack()/3
+	return !a.isAlways() && time.Since(began) > a.facts().slack()/3
 }
 
 // accept makes an offer the current one.
@@ -90,25 +90,25 @@ func (a *attempt) offerRequest(d transfer.Delta) *transferv1.OfferDeltaRequest {
 }
 
 // requestOffer returns the offer of the source, or nil if it has none.
-func (a *attempt) requestOffer(ctx context.Context, base candidate, makeIt bool, deadline time.Time) (
+func (a *attempt) requestOffer(ctx context.Context, base candidate, shouldMake bool, deadline time.Time) (
 	offer *transferv1.OfferDeltaResponse, err error) {
-	err = a.ask(ctx, deadline, func(ctx context.Context) (err error) {
-		req := a.offerRequest(a.delta(base))
-		req.Make = makeIt
+	err = a.askWithRetry(ctx, deadline, func(ctx context.Context) (err error) {
+		req := a.offerRequest(a.deltaFrom(base))
+		req.Make = shouldMake
 		offer, err = a.askSource(ctx, a.Source, req)
 		return err
 	})
 	if offer != nil && !isMade(offer) { // the source has estimated it from the starts of the layers
-		offer.Size = min(offer.GetSize(), a.expect(base))
+		offer.Size = min(offer.GetSize(), a.expectedDeltaSize(base))
 	}
 	return offer, err
 }
 
-// ask calls a function that asks the source, as race does. A refusal is no error.
-func (a *attempt) ask(ctx context.Context, deadline time.Time, question func(context.Context) error) error {
+// askWithRetry calls a function that asks the source, as race does. A refusal is no error.
+func (a *attempt) askWithRetry(ctx context.Context, deadline time.Time, question func(context.Context) error) error {
 	var refusal error
 	askOnce := func() error {
-		return a.race(ctx, deadline, func(ctx context.Context) { refusal = question(ctx) })
+		return a.raceWithDownload(ctx, deadline, func(ctx context.Context) { refusal = question(ctx) })
 	}
 	if err := askOnce(); err != nil || !errors.Is(refusal, transfer.ErrUnavailable) {
 		return err
@@ -125,19 +125,19 @@ func (a *attempt) ask(ctx context.Context, deadline time.Time, question func(con
 	return askOnce()
 }
 
-// race runs ask. If the source has not answered by the deadline, and the layer has no patience left, race also starts to
+// raceWithDownload runs ask. If the source has not answered by the deadline, and the layer has no patience left, race also starts to
 // download the whole layer, so that a slow source can't delay the image. The first to finish cancels the other. With a
 // zero deadline the download starts at once, and with "delta: always" it never does.
-func (a *attempt) race(ctx context.Context, deadline time.Time, ask func(context.Context)) (err error) {
-	asking, stop := context.WithCancel(ctx)
+func (a *attempt) raceWithDownload(ctx context.Context, deadline time.Time, ask func(context.Context)) (err error) {
+	askCtx, stop := context.WithCancel(ctx)
 	answered := make(chan struct{})
 	go func() {
 		defer close(answered)
 		defer stop()
-		ask(asking)
+		ask(askCtx)
 	}()
-	if a.waitUntilOverdue(asking, deadline) {
-		err = a.Download(ctx, func() bool { return asking.Err() != nil })
+	if a.waitUntilOverdue(askCtx, deadline) {
+		err = a.Download(ctx, func() bool { return askCtx.Err() != nil })
 		stop()
 	}
 	<-answered
@@ -147,7 +147,7 @@ func (a *attempt) race(ctx context.Context, deadline time.Time, ask func(context
 // waitUntilOverdue waits until a deadline has passed and no patience is left. It returns false if ctx ends first, and at
 // once with "delta: always". A zero deadline is overdue at once.
 func (a *attempt) waitUntilOverdue(ctx context.Context, deadline time.Time) bool {
-	if a.always() {
+	if a.isAlways() {
 		return false
 	}
 	if deadline.IsZero() {

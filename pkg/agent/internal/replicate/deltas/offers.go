@@ -50,17 +50,17 @@ func targetOf(p *transferv1.Purpose, d *transferv1.Delta) layer {
 
 // baseOf returns the base of a delta without its size, if the caller may read it. The error is the same as for a base
 // that does not exist.
-func (s *Site) baseOf(c *transferv1.Caller, p *transferv1.Purpose, d *transferv1.Delta) (layer, error) {
-	repo := cmp.Or(d.GetBaseRepository(), p.GetRepository())
+func (s *Site) baseOf(caller *transferv1.Caller, purpose *transferv1.Purpose, delta *transferv1.Delta) (layer, error) {
+	repo := cmp.Or(delta.GetBaseRepository(), purpose.GetRepository())
 	snap := s.Content.Desired.Catalog()
-	if snap.Purged(repo, d.GetBaseRoot()) || repo != p.GetRepository() && (!c.GetChecksBases() || !registry.ValidRepository(repo) ||
-		repo == registry.HeldRepository || !s.Content.InScope(snap, c.GetGroup(), repo)) {
-		return layer{}, s.errLacks()
+	if snap.Purged(repo, delta.GetBaseRoot()) || repo != purpose.GetRepository() && (!caller.GetChecksBases() || !registry.ValidRepository(repo) ||
+		repo == registry.HeldRepository || !s.Content.InScope(snap, caller.GetGroup(), repo)) {
+		return layer{}, s.missingBlobError()
 	}
-	return layer{Blob: layerdelta.Blob{Digest: d.GetBase()}, Repository: repo, Root: d.GetBaseRoot()}, nil
+	return layer{Blob: layerdelta.Blob{Digest: delta.GetBase()}, Repository: repo, Root: delta.GetBaseRoot()}, nil
 }
 
-func (s *Site) errLacks() error {
+func (s *Site) missingBlobError() error {
 	return fmt.Errorf("%w: %s lacks one of the two blobs", transfer.ErrNotFound, s.Config.Site)
 }
 
@@ -82,15 +82,15 @@ func (s *Site) Offer(ctx context.Context, req *transferv1.OfferDeltaRequest) (*t
 	if err != nil {
 		return nil, err
 	}
-	s.noteAsker(req)
+	s.recordGroupLibraries(req)
 	key := keyOf(req.GetPurpose(), req.GetDelta())
 	// Nobody fetches a delta that gains nothing. Sites that wait for its layer ask again and again, and that must not cost
 	// the link above.
-	if answer := s.known(key); answer != nil &&
+	if answer := s.cachedAnswer(key); answer != nil &&
 		(s.inSpool(answer.GetDigest()) || float64(answer.GetSize()) >= layerdelta.MaxDeltaShare*float64(key.TargetSize)) {
 		return answer, nil
 	}
-	base.Size = s.localSize(ctx, base)
+	base.Size = s.usableBaseSize(ctx, base)
 	if base.Size > 0 {
 		if has, err := s.hasTarget(ctx, req); has {
 			return s.offerOwn(ctx, base, req)
@@ -102,7 +102,7 @@ func (s *Site) Offer(ctx context.Context, req *transferv1.OfferDeltaRequest) (*t
 	if answer.GetDigest() != "" {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		bounded(s.offers)[key] = &offer{answer: answer}
+		makeRoom(s.offers)[key] = &offer{answer: answer}
 	}
 	return answer, err
 }
@@ -110,15 +110,15 @@ func (s *Site) Offer(ctx context.Context, req *transferv1.OfferDeltaRequest) (*t
 // hasTarget reports whether this site's registry has the target of a delta. It returns an error if no site above can.
 func (s *Site) hasTarget(ctx context.Context, req *transferv1.OfferDeltaRequest) (bool, error) {
 	target := targetOf(req.GetPurpose(), req.GetDelta())
-	has := s.hasSmall(ctx, target) || s.sizeOf(ctx, target) == target.Size
+	has := s.hasSmallLayer(ctx, target) || s.sizeInRegistry(ctx, target) == target.Size
 	if !has && s.Config.Headquarters() { // another member may have it, or this one in a moment
 		return false, fmt.Errorf("%w: %s lacks %s", transfer.ErrUnavailable, s.Config.Site, target.Digest)
 	}
 	return has, nil
 }
 
-// hasSmall reports whether this site's registry has a small layer. It reads the layer, which is needed next in any case.
-func (s *Site) hasSmall(ctx context.Context, l layer) bool {
+// hasSmallLayer reports whether this site's registry has a small layer. It reads the layer, which is needed next in any case.
+func (s *Site) hasSmallLayer(ctx context.Context, l layer) bool {
 	if s.Content.Local.Registry == nil {
 		return false
 	}
@@ -129,7 +129,7 @@ func (s *Site) hasSmall(ctx context.Context, l layer) bool {
 // offerSketch answers with the sketch of the target. The first site on the way that has the target makes it.
 func (s *Site) offerSketch(ctx context.Context, req *transferv1.OfferDeltaRequest) (*transferv1.OfferDeltaResponse, error) {
 	target := targetOf(req.GetPurpose(), req.GetDelta())
-	sketch, err := s.sketches.obtain(ctx, target, func() (layerdelta.Sketch, error) {
+	sketch, err := s.sketches.getOrCreate(ctx, target, func() (layerdelta.Sketch, error) {
 		if has, err := s.hasTarget(ctx, req); err != nil {
 			return nil, err
 		} else if has {
@@ -147,7 +147,7 @@ func (s *Site) Confirm(ctx context.Context, req *transferv1.FetchRequest) (err e
 	if _, err := s.baseOf(req.GetCaller(), req.GetPurpose(), req.GetDelta()); err != nil {
 		return err
 	}
-	answer := s.known(keyOf(req.GetPurpose(), req.GetDelta()))
+	answer := s.cachedAnswer(keyOf(req.GetPurpose(), req.GetDelta()))
 	if answer.GetDigest() != req.GetDigest() { // another member has offered it, or this one before a restart
 		answer, err = s.Offer(ctx, &transferv1.OfferDeltaRequest{
 			Caller:  req.GetCaller(),
@@ -161,8 +161,8 @@ func (s *Site) Confirm(ctx context.Context, req *transferv1.FetchRequest) (err e
 	return err
 }
 
-// known returns the last offer of a delta that is made, or nil.
-func (s *Site) known(key offerKey) *transferv1.OfferDeltaResponse {
+// cachedAnswer returns the last offer of a delta that is made, or nil.
+func (s *Site) cachedAnswer(key offerKey) *transferv1.OfferDeltaResponse {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if o := s.offers[key]; o != nil {
@@ -179,25 +179,25 @@ func (s *Site) inSpool(digest string) bool {
 // forward asks the site through which this one would fetch the target. A member's request leaves the group, so no
 // request goes in a circle.
 func (s *Site) forward(ctx context.Context, req *transferv1.OfferDeltaRequest) (*transferv1.OfferDeltaResponse, error) {
-	p := req.GetPurpose()
+	purpose := req.GetPurpose()
 	fromMember := req.GetCaller().GetGroup() == s.Config.Group
 	if fromMember && !s.Content.Node.Roster().IsCarrier || s.Config.Headquarters() {
-		return nil, s.errLacks()
+		return nil, s.missingBlobError()
 	}
 	if err := s.Content.Fetcher.Stops(req.GetPriority()); err != nil {
 		return nil, err
 	}
 	sources, err := s.Content.Sources(ctx, transfer.Request{
-		Repository: p.GetRepository(),
-		Tag:        p.GetTag(),
-		Revision:   p.GetRevision(),
-		Root:       p.GetRoot(),
+		Repository: purpose.GetRepository(),
+		Tag:        purpose.GetTag(),
+		Revision:   purpose.GetRevision(),
+		Root:       purpose.GetRoot(),
 		Delta:      transfer.DeltaOf(req.GetDelta()),
 	})
 	if err != nil {
 		return nil, err
 	}
-	all := &transfer.SourcesError{Digest: req.GetDelta().GetTarget()}
+	failures := &transfer.SourcesError{Digest: req.GetDelta().GetTarget()}
 	for _, src := range sources {
 		if !src.ReadThrough || fromMember && !src.Upstream {
 			continue
@@ -208,10 +208,10 @@ func (s *Site) forward(ctx context.Context, req *transferv1.OfferDeltaRequest) (
 		} else if !errors.Is(err, transfer.ErrUnavailable) {
 			return nil, fmt.Errorf("%w: %s: %v", transfer.ErrNotFound, src.Site, err)
 		}
-		all.Sources = append(all.Sources, src)
-		all.Errs = append(all.Errs, err)
+		failures.Sources = append(failures.Sources, src)
+		failures.Errs = append(failures.Errs, err)
 	}
-	return nil, all
+	return nil, failures
 }
 
 // askSource returns the offer of a source.

@@ -53,7 +53,7 @@ func (s *Site) Rebuild(ctx context.Context, r *transfer.Rebuild) error {
 	}
 	s.unregister(a, result)
 	if result != "" {
-		s.rebuilds.WithLabelValues(result).Inc()
+		s.layersMetric.WithLabelValues(result).Inc()
 		s.Logger.Debug("considered a delta", "digest", digest, "result", result, "base", a.base.Digest, "similarity", a.base.similarity)
 	}
 	return err
@@ -63,7 +63,7 @@ func (s *Site) Rebuild(ctx context.Context, r *transfer.Rebuild) error {
 func (s *Site) register(a *attempt) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if time.Since(s.failed[a.Request.Digest]) < rebuildBackoff {
+	if time.Since(s.rebuildFailures[a.Request.Digest]) < rebuildBackoff {
 		return false
 	}
 	s.attempts[a.Request.Digest] = a
@@ -78,7 +78,7 @@ func (s *Site) unregister(a *attempt, result string) {
 	case resultRebuilt:
 		s.addCost(a.Request, a.offer.GetSize())
 	case resultFailed:
-		bounded(s.failed)[a.Request.Digest] = time.Now()
+		makeRoom(s.rebuildFailures)[a.Request.Digest] = time.Now()
 	case resultNoGain, resultNoOffer, resultNoBase:
 		s.addCost(a.Request, a.Request.Size)
 	}
@@ -93,21 +93,21 @@ func (s *Site) attemptFor(digest string) *attempt {
 // facts returns what the rules need to know now.
 func (a *attempt) facts() facts {
 	f := facts{
-		always:      a.always(),
+		always:      a.isAlways(),
 		rate:        a.rate(),
 		limited:     a.Limited(),
 		priority:    a.Priority(),
 		clientWaits: a.ClientWaits(),
 		overtakes:   a.Overtakes(),
-		waited:      time.Since(a.graceStart),
+		graceUsed:   time.Since(a.graceStart),
 	}
-	f.layer, f.others = a.Left()
+	f.layerBytes, f.otherBytes = a.Left()
 	if a.offer != nil {
 		f.base = &a.base
 		f.offer = &offerFacts{
-			made:    isMade(a.offer),
-			size:    a.offer.GetSize() - a.received(a.offer.GetDigest()),
-			compute: seconds(a.offer.GetWaitSeconds()) + a.lanes.until(a.job()),
+			made:        isMade(a.offer),
+			size:        a.offer.GetSize() - a.spooledBytes(a.offer.GetDigest()),
+			computeTime: seconds(a.offer.GetWaitSeconds()) + a.lanes.timeUntilDone(a.rebuildJob()),
 		}
 	}
 	return f
@@ -122,7 +122,7 @@ func (a *attempt) rate() int64 {
 	return a.lastRate.Load()
 }
 
-func (a *attempt) always() bool { return a.Config.Delta == "always" }
+func (a *attempt) isAlways() bool { return a.Config.Delta == "always" }
 
 // isComplete reports whether the layer has arrived whole, while the attempt was asking.
 func (a *attempt) isComplete() bool {
@@ -133,8 +133,8 @@ func (a *attempt) isComplete() bool {
 // restartGrace gives the layer all its patience again, which begins to run after some time.
 func (a *attempt) restartGrace(after time.Duration) { a.graceStart = time.Now().Add(after) }
 
-// received returns how many bytes of a blob the spool has.
-func (s *Site) received(digest string) int64 {
+// spooledBytes returns how many bytes of a blob the spool has.
+func (s *Site) spooledBytes(digest string) int64 {
 	st, _ := s.Content.Local.Store.Spool().Stat(digest) // zero if it is not there
 	return st.Received
 }
@@ -153,7 +153,7 @@ func (a *attempt) run(ctx context.Context) (result string, err error) {
 	if len(candidates) == 0 {
 		return resultNoGain, nil
 	}
-	bases := a.choose(ctx, candidates)
+	bases := a.chooseBases(ctx, candidates)
 	if len(bases) == 0 {
 		return resultNoBase, context.Cause(ctx)
 	}
@@ -175,11 +175,11 @@ func (a *attempt) rebuildFrom(ctx context.Context, bases []candidate) (result st
 	return a.apply(ctx)
 }
 
-func (a *attempt) delta(base candidate) transfer.Delta {
+func (a *attempt) deltaFrom(base candidate) transfer.Delta {
 	return deltaOf(base.layer, a.Request, uint64(a.libraries))
 }
 
-func (a *attempt) job() *job {
+func (a *attempt) rebuildJob() *job {
 	return &job{priority: a.Priority(), cost: seconds(a.offer.GetRebuildSeconds())}
 }
 
@@ -188,8 +188,8 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 	var tar layerdelta.File
 	var baseErr error
 	a.SetStep(transferv1.DeltaStep_DELTA_STEP_UNSPECIFIED)
-	delta, err := a.Fetch(ctx, a.delta(a.base), a.offer.GetDigest(), a.offer.GetSize(), func() error {
-		baseErr = a.runUnlessBehind(ctx, timeFor(a.offer.GetSize(), a.rate())+a.job().cost/2, func(ctx context.Context) (err error) {
+	delta, err := a.Fetch(ctx, a.deltaFrom(a.base), a.offer.GetDigest(), a.offer.GetSize(), func() error {
+		baseErr = a.runUnlessBehind(ctx, timeFor(a.offer.GetSize(), a.rate())+a.rebuildJob().cost/2, func(ctx context.Context) (err error) {
 			tar, err = a.takeBase(ctx)
 			return err
 		})
@@ -205,13 +205,13 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 		return "", err // another attempt continues the delta
 	}
 	var saved int64
-	if j := a.job(); err == nil {
+	if j := a.rebuildJob(); err == nil {
 		a.SetStep(transferv1.DeltaStep_DELTA_STEP_REBUILD)
-		err = a.runUnlessBehind(ctx, a.lanes.until(j), func(ctx context.Context) error {
+		err = a.runUnlessBehind(ctx, a.lanes.timeUntilDone(j), func(ctx context.Context) error {
 			return a.lanes.run(ctx, j, func() (err error) {
 				saved, err = a.Write(ctx, delta.Size(), func(w io.Writer) error {
 					return layerdelta.Apply(ctx, tar, io.NewSectionReader(delta, 0, delta.Size()), a.Request.Size, w,
-						layerdelta.Options{Workers: workers(), Scratch: a.scratch.File})
+						layerdelta.Options{Workers: workerCount(), Scratch: a.scratch.File})
 				})
 				return err
 			})
@@ -248,13 +248,13 @@ var errBehind = errors.New("the link is faster than the processor")
 func (a *attempt) runUnlessBehind(ctx context.Context, planned time.Duration, step func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	began := time.Now()
-	watched := make(chan struct{})
-	before, _ := a.Left()
+	watcherDone := make(chan struct{})
+	missingAtStart, _ := a.Left()
 	go func() {
-		defer close(watched)
-		for !a.always() && wait.Sleep(ctx, minSlack/2) {
+		defer close(watcherDone)
+		for !a.isAlways() && wait.Sleep(ctx, minSlack/2) {
 			f := a.facts()
-			lag := time.Since(began) - f.transferTime(before-f.layer)
+			lag := time.Since(began) - f.transferTime(missingAtStart-f.layerBytes)
 			if lag > planned+f.slack() && f.graceLeft() == 0 {
 				cancel(errBehind)
 			}
@@ -262,7 +262,7 @@ func (a *attempt) runUnlessBehind(ctx context.Context, planned time.Duration, st
 	}()
 	defer func() {
 		cancel(nil)
-		<-watched // it reads the attempt, which the caller goes on to change
+		<-watcherDone // it reads the attempt, which the caller goes on to change
 	}()
 	err := step(ctx)
 	if err == nil || errors.Is(err, transfer.ErrCorrupt) {

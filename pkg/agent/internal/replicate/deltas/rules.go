@@ -31,9 +31,9 @@ const (
 	guessTime   = 100 * time.Millisecond
 	guessSpeed  = 50e6
 	guessFactor = 5
-	// leastUnrelated is the smallest layer for which an unrelated base is tried. On a busy machine every link seems slow, and
+	// minUnrelatedLayer is the smallest layer for which an unrelated base is tried. On a busy machine every link seems slow, and
 	// the first question costs an agent the test of all its encoders.
-	leastUnrelated = 1 << 20
+	minUnrelatedLayer = 1 << 20
 )
 
 // facts is what is known about a layer at one moment.
@@ -44,9 +44,9 @@ type facts struct {
 	priority    transferv1.Priority
 	clientWaits bool          // a client waits for the layer
 	overtakes   bool          // blobs of a lower priority are being fetched
-	waited      time.Duration // how much of the patience is used
-	layer       int64         // the bytes that the layer still lacks
-	others      int64         // the bytes of the other blobs that do not come after it
+	graceUsed   time.Duration // how much of the patience is used
+	layerBytes  int64         // the bytes that the layer still lacks
+	otherBytes  int64         // the bytes of the other blobs that do not come after it
 
 	base  *candidate  // nil: none is chosen yet
 	offer *offerFacts // nil: the source has not been asked about the base yet
@@ -54,9 +54,9 @@ type facts struct {
 
 // offerFacts is what a source has said about a delta.
 type offerFacts struct {
-	made    bool          // otherwise the other fields are estimates
-	size    int64         // the bytes that this site still lacks of it
-	compute time.Duration // until it is made and applied
+	made        bool          // otherwise the other fields are estimates
+	size        int64         // the bytes that this site still lacks of it
+	computeTime time.Duration // until it is made and applied
 }
 
 // verdict says how a layer continues.
@@ -74,54 +74,54 @@ const (
 // decide returns how a layer continues.
 func decide(f facts) verdict {
 	switch {
-	case f.layer == 0:
+	case f.layerBytes == 0:
 		return takeLayer
 	case f.offer != nil:
-		return f.judgeOffer()
+		return f.decideByOffer()
 	case f.always:
 		return takeDelta
 	case f.base != nil:
-		return f.judgeBase()
+		return f.decideByBase()
 	}
-	return f.judgeLink()
+	return f.decideByLink()
 }
 
-// judgeLink decides whether to look for a base at all.
-func (f facts) judgeLink() verdict {
-	whole := f.transferTime(f.layer)
+// decideByLink decides whether to look for a base at all.
+func (f facts) decideByLink() verdict {
+	layerTime := f.transferTime(f.layerBytes)
 	switch {
 	case f.rate == 0:
 		return takeLayer
-	case f.overtakes && whole < minSlack: // each answer waits behind the backlog, and would take longer than the layer
+	case f.overtakes && layerTime < minSlack: // each answer waits behind the backlog, and would take longer than the layer
 		return takeLayer
 	case f.graceLeft() > 0:
 		return takeDelta
-	case f.rate > fastLink || whole < shortTransfer:
+	case f.rate > fastLink || layerTime < shortTransfer:
 		return takeLayer
 	}
 	return takeDelta
 }
 
-// judgeBase decides whether to ask the source about a base.
-func (f facts) judgeBase() verdict {
-	guess := guessTime + timeFor(f.base.Size, guessSpeed)
+// decideByBase decides whether to ask the source about a base.
+func (f facts) decideByBase() verdict {
+	tryTime := guessTime + timeFor(f.base.Size, guessSpeed)
 	switch {
 	case f.base.similarity > 0:
 		return takeDelta
-	case f.base.unrelated && (f.priority == transferv1.Priority_PRIORITY_URGENT || f.layer < leastUnrelated):
+	case f.base.unrelated && (f.priority == transferv1.Priority_PRIORITY_URGENT || f.layerBytes < minUnrelatedLayer):
 		return takeLayer // such a delta only compresses the layer a little better
-	case f.transferTime(f.layer) < guessFactor*guess:
+	case f.transferTime(f.layerBytes) < guessFactor*tryTime:
 		return takeLayer
 	}
 	return takeDelta
 }
 
-// judgeOffer decides whether to wait for an offered delta, or to fetch one that is made.
-func (f facts) judgeOffer() verdict {
+// decideByOffer decides whether to wait for an offered delta, or to fetch one that is made.
+func (f facts) decideByOffer() verdict {
 	// An estimate is made from the starts of both layers, so a delta may be much smaller than it says.
-	mayBeSmaller := !f.offer.made && f.pays(0)
+	mayBeSmaller := !f.offer.made && f.deltaPays(0)
 	switch {
-	case f.pays(f.offer.size):
+	case f.deltaPays(f.offer.size):
 		return takeDelta
 	case !mayBeSmaller:
 		return takeLayer
@@ -129,24 +129,24 @@ func (f facts) judgeOffer() verdict {
 		return takeDelta
 	case f.base.similarity > 0:
 		return tryBoth
-	case f.base.unrelated || f.offer.compute > f.transferTime(f.layer):
+	case f.base.unrelated || f.offer.computeTime > f.transferTime(f.layerBytes):
 		return takeLayer
 	}
 	return tryBoth
 }
 
-// pays reports whether a delta of the given size is better than the rest of the layer.
-func (f facts) pays(size int64) bool {
-	if float64(size) >= layerdelta.MaxDeltaShare*float64(f.layer) {
+// deltaPays reports whether a delta of the given size is better than the rest of the layer.
+func (f facts) deltaPays(size int64) bool {
+	if float64(size) >= layerdelta.MaxDeltaShare*float64(f.layerBytes) {
 		return false
 	}
 	if f.always {
 		return true
 	}
-	takes := f.offer.compute + f.transferTime(size)
+	deltaTime := f.offer.computeTime + f.transferTime(size)
 	// While the processors work, the link carries the other blobs.
-	aboutAsSoon := float64(takes) <= maxSlowdown*float64(f.transferTime(f.layer+f.others))
-	worthWaiting := size < f.layer/2 && takes <= f.transferTime(f.layer)+f.graceLeft()
+	aboutAsSoon := float64(deltaTime) <= maxSlowdown*float64(f.transferTime(f.layerBytes+f.otherBytes))
+	worthWaiting := size < f.layerBytes/2 && deltaTime <= f.transferTime(f.layerBytes)+f.graceLeft()
 	return aboutAsSoon || worthWaiting
 }
 
@@ -157,17 +157,17 @@ func (f facts) downloadsDuringSearch(isUpdate func() bool) bool {
 	return f.bytesAreFree() && !isUpdate()
 }
 
-// awaitsBase reports whether a layer waits for its base, which is arriving with some priority and lacks some bytes. That
+// shouldAwaitBase reports whether a layer waits for its base, which is arriving with some priority and lacks some bytes. That
 // must save most of the layer's bytes, and the base must come about as soon as the layer would.
-func (f facts) awaitsBase(priority transferv1.Priority, lacks, expectedDelta int64) bool {
+func (f facts) shouldAwaitBase(basePriority transferv1.Priority, baseBytesLeft, expectedDelta int64) bool {
 	// On a fast link, a limit justifies this wait only while the layer has patience.
 	bytesMatter := f.always || f.rate < slowLink || f.graceLeft() > 0
-	ranksAsHigh := priority >= f.priority
+	ranksAsHigh := basePriority >= f.priority
 	if f.clientWaits {
-		ranksAsHigh = priority > f.priority
+		ranksAsHigh = basePriority > f.priority
 	}
-	comesAsSoon := ranksAsHigh && lacks <= 2*f.layer
-	return bytesMatter && comesAsSoon && expectedDelta < f.layer/2
+	comesAsSoon := ranksAsHigh && baseBytesLeft <= 2*f.layerBytes
+	return bytesMatter && comesAsSoon && expectedDelta < f.layerBytes/2
 }
 
 // graceLeft returns how much later than without a delta the layer may still arrive. Pulls, rollouts and urgent layers have none.
@@ -176,18 +176,20 @@ func (f facts) graceLeft() time.Duration {
 	if f.clientWaits || isRolloutOrUrgent || f.bytesAreFree() {
 		return 0
 	}
-	return max(maxGrace-f.waited, 0)
+	return max(maxGrace-f.graceUsed, 0)
 }
 
 // bytesAreFree reports whether the time matters more than the bytes on this link.
 func (f facts) bytesAreFree() bool { return !f.always && f.rate >= slowLink && !f.limited }
 
 // slack returns how much later than planned a step may end, once there is no patience left.
-func (f facts) slack() time.Duration { return minSlack + f.transferTime(f.layer/10+f.others) }
+func (f facts) slack() time.Duration { return minSlack + f.transferTime(f.layerBytes/10+f.otherBytes) }
 
-// answerTime returns how long a layer without patience waits for the answer to a question. On a busy link each answer waits
+// answerTimeout returns how long a layer without patience waits for the answer to a question. On a busy link each answer waits
 // behind content. So it waits no longer than the whole layer would take.
-func (f facts) answerTime() time.Duration { return min(f.slack(), f.transferTime(f.layer+f.others)) }
+func (f facts) answerTimeout() time.Duration {
+	return min(f.slack(), f.transferTime(f.layerBytes+f.otherBytes))
+}
 
 func (f facts) transferTime(bytes int64) time.Duration { return timeFor(bytes, f.rate) }
 

@@ -29,7 +29,7 @@ func (a *attempt) search(ctx context.Context) (found []candidate, searched bool,
 		}
 	}
 	a.SetStep(transferv1.DeltaStep_DELTA_STEP_BASE)
-	if err := a.ask(ctx, time.Now().Add(a.facts().answerTime()), a.getSketch); err != nil || a.isComplete() {
+	if err := a.askWithRetry(ctx, time.Now().Add(a.facts().answerTimeout()), a.getSketch); err != nil || a.isComplete() {
 		return nil, false, err
 	}
 	return a.findCandidates(ctx), true, nil
@@ -38,28 +38,28 @@ func (a *attempt) search(ctx context.Context) (found []candidate, searched bool,
 // searchWhileDownloading downloads the layer until the link is measured. Then the rules choose one of three ways: finish the
 // download, search while it continues and stop it for a promising base, or stop it so that the caller searches.
 func (a *attempt) searchWhileDownloading(ctx context.Context, isUpdate func() bool) (found []candidate, searched bool, err error) {
-	searching, stop := context.WithCancel(ctx)
+	searchCtx, stop := context.WithCancel(ctx)
 	var running sync.WaitGroup
-	var enough atomic.Bool
-	measured := sync.OnceFunc(func() {
+	var stopDownload atomic.Bool
+	onMeasured := sync.OnceFunc(func() {
 		switch f := a.facts(); {
 		case decide(f) == takeLayer: // the download runs to its end
 		case f.downloadsDuringSearch(isUpdate):
 			running.Go(func() {
-				_ = a.getSketch(searching) // without it there are no candidates
-				found = a.findCandidates(searching)
+				_ = a.getSketch(searchCtx) // without it there are no candidates
+				found = a.findCandidates(searchCtx)
 				searched = true
-				enough.Store(slices.ContainsFunc(found, a.isWorthAsking))
+				stopDownload.Store(slices.ContainsFunc(found, a.isWorthAsking))
 			})
 		default:
-			enough.Store(true)
+			stopDownload.Store(true)
 		}
 	})
 	err = a.Download(ctx, func() bool {
 		if a.rate() > 0 {
-			measured()
+			onMeasured()
 		}
-		return enough.Load()
+		return stopDownload.Load()
 	})
 	stop()
 	running.Wait()
@@ -69,7 +69,7 @@ func (a *attempt) searchWhileDownloading(ctx context.Context, isUpdate func() bo
 // getSketch gets the sketch of the layer from the source, unless this site has it.
 func (a *attempt) getSketch(ctx context.Context) error {
 	target := layerOf(a.Request)
-	_, err := a.sketches.obtain(ctx, target, func() (layerdelta.Sketch, error) {
+	_, err := a.sketches.getOrCreate(ctx, target, func() (layerdelta.Sketch, error) {
 		answer, err := a.askSource(ctx, a.Source, a.offerRequest(transfer.Delta{Target: target.Digest, TargetSize: target.Size}))
 		return answer.GetSketch(), err
 	})
@@ -78,17 +78,17 @@ func (a *attempt) getSketch(ctx context.Context) error {
 
 // findCandidates is Site.candidates, with as much time for missing sketches as the layer has.
 func (a *attempt) findCandidates(ctx context.Context) []candidate {
-	sketching, cancel := context.WithCancel(ctx)
-	deadline := time.Now().Add(a.facts().answerTime())
+	sketchCtx, cancel := context.WithCancel(ctx)
+	deadline := time.Now().Add(a.facts().answerTimeout())
 	var watching sync.WaitGroup
 	watching.Go(func() {
-		if a.waitUntilOverdue(sketching, deadline) {
+		if a.waitUntilOverdue(sketchCtx, deadline) {
 			cancel()
 		}
 	})
 	defer watching.Wait()
 	defer cancel()
-	return a.candidates(ctx, sketching, a.Request)
+	return a.candidates(ctx, sketchCtx, a.Request)
 }
 
 // isWorthAsking reports whether the rules want to ask the source about a candidate.

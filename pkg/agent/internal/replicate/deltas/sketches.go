@@ -18,9 +18,9 @@ import (
 // maxSketches bounds the sketches of a site, and with them the time of a search. Each takes about 800 bytes.
 const maxSketches = 16384
 
-// sketches has the layers that this site has seen most recently, each with its sketch if that was needed. The registry
+// sketchCache has the layers that this site has seen most recently, each with its sketch if that was needed. The registry
 // need not have them.
-type sketches struct {
+type sketchCache struct {
 	store       *store.Store
 	logger      *slog.Logger
 	lookupLocks wait.Locks // by digest
@@ -30,7 +30,7 @@ type sketches struct {
 }
 
 // lock locks mu. The first call reads the store.
-func (c *sketches) lock() {
+func (c *sketchCache) lock() {
 	c.mu.Lock()
 	if c.layers != nil {
 		return
@@ -45,7 +45,7 @@ func (c *sketches) lock() {
 }
 
 // add remembers a layer, unless it is known and brings no sketch.
-func (c *sketches) add(l layer) {
+func (c *sketchCache) add(l layer) {
 	c.lock()
 	defer c.mu.Unlock()
 	if l.Sketch == nil && c.layers.Contains(l.Digest) {
@@ -59,7 +59,7 @@ func (c *sketches) add(l layer) {
 }
 
 // get returns the sketch of a layer, or nil.
-func (c *sketches) get(digest string) layerdelta.Sketch {
+func (c *sketchCache) get(digest string) layerdelta.Sketch {
 	c.lock()
 	defer c.mu.Unlock()
 	if l, known := c.layers.Peek(digest); known {
@@ -68,33 +68,33 @@ func (c *sketches) get(digest string) layerdelta.Sketch {
 	return nil
 }
 
-// obtain returns the sketch of a layer. If there is none, one caller at a time calls find for it.
-func (c *sketches) obtain(ctx context.Context, l layer, find func() (layerdelta.Sketch, error)) (_ layerdelta.Sketch, err error) {
-	done, err := c.lookupLocks.Lock(ctx, l.Digest)
+// getOrCreate returns the sketch of a layer. If there is none, one caller at a time calls find for it.
+func (c *sketchCache) getOrCreate(ctx context.Context, l layer, create func() (layerdelta.Sketch, error)) (_ layerdelta.Sketch, err error) {
+	unlock, err := c.lookupLocks.Lock(ctx, l.Digest)
 	if err != nil {
 		return nil, err
 	}
-	defer done()
+	defer unlock()
 	if known := c.get(l.Digest); known != nil {
 		return known, nil
 	}
-	if l.Sketch, err = find(); err != nil || len(l.Sketch) == 0 {
+	if l.Sketch, err = create(); err != nil || len(l.Sketch) == 0 {
 		return nil, err
 	}
 	c.add(l)
 	return l.Sketch, nil
 }
 
-// like returns the other layers that are similar to one, and those of about its size that have no sketch. The most
+// findSimilar returns the other layers that are similar to one, and those of about its size that have no sketch. The most
 // similar come first, then those closest in size, and then the newest.
-func (c *sketches) like(target layer) (found []candidate) {
+func (c *sketchCache) findSimilar(target layer) (found []candidate) {
 	c.lock()
 	all := c.layers.Values()
 	c.mu.Unlock()
 	for _, l := range slices.Backward(all) {
-		one := candidateOf(*l, target)
-		if l.Digest != target.Digest && (one.similarity > 0 || l.Sketch == nil && sizeRatio(l.Size, target.Size) < 2) {
-			found = append(found, one)
+		found1 := candidateOf(*l, target)
+		if l.Digest != target.Digest && (found1.similarity > 0 || l.Sketch == nil && sizeRatio(l.Size, target.Size) < 2) {
+			found = append(found, found1)
 		}
 	}
 	slices.SortStableFunc(found, func(a, b candidate) int {
@@ -118,7 +118,7 @@ func (s *Site) Delivered(req transfer.Request) {
 
 // makeSketch reads a layer of this site's registry.
 func (s *Site) makeSketch(ctx context.Context, l layer) (sketch layerdelta.Sketch, err error) {
-	err = withSlot(ctx, s.sketching, func() error {
+	err = withSlot(ctx, s.sketchSlots, func() error {
 		sketch, err = layerdelta.SketchOf(ctx, s.opener(ctx, l))
 		return err
 	})
@@ -127,6 +127,6 @@ func (s *Site) makeSketch(ctx context.Context, l layer) (sketch layerdelta.Sketc
 
 // localSketch returns the sketch of a layer of this site's registry, or nil.
 func (s *Site) localSketch(ctx context.Context, l layer) layerdelta.Sketch {
-	sketch, _ := s.sketches.obtain(ctx, l, func() (layerdelta.Sketch, error) { return s.makeSketch(ctx, l) })
+	sketch, _ := s.sketches.getOrCreate(ctx, l, func() (layerdelta.Sketch, error) { return s.makeSketch(ctx, l) })
 	return sketch
 }
