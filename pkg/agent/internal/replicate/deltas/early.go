@@ -8,7 +8,7 @@ import (
 
 // earlyBase is a base that a site unpacks while the source is still making the delta.
 type earlyBase struct {
-	slot0  chan struct{}
+	slot   chan struct{}
 	cancel context.CancelFunc
 	done   chan struct{}
 	tar    layerdelta.File // nil after a failure, and once it is taken
@@ -23,7 +23,7 @@ func (s *Site) unpackEarly(ctx context.Context, base layer) *earlyBase {
 		return nil
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	e := &earlyBase{slot0: s.earlyUnpackSlot, cancel: cancel, done: make(chan struct{})}
+	e := &earlyBase{slot: s.earlyUnpackSlot, cancel: cancel, done: make(chan struct{})}
 	go func() {
 		defer close(e.done)
 		e.tar, _ = s.unpackBase(ctx, base) // takeBase tries again, and reports the error
@@ -48,7 +48,7 @@ func (e *earlyBase) close() {
 	if e.tar != nil {
 		_ = e.tar.Close()
 	}
-	<-e.slot0
+	<-e.slot
 }
 
 // takeBase returns the tar of the attempt's base.

@@ -92,9 +92,9 @@ func (c *sketchCache) findSimilar(target layer) (found []candidate) {
 	all := c.layers.Values()
 	c.mu.Unlock()
 	for _, l := range slices.Backward(all) {
-		found1 := candidateOf(*l, target)
-		if l.Digest != target.Digest && (found1.similarity > 0 || l.Sketch == nil && sizeRatio(l.Size, target.Size) < 2) {
-			found = append(found, found1)
+		other := candidateOf(*l, target)
+		if l.Digest != target.Digest && (other.similarity > 0 || l.Sketch == nil && sizeRatio(l.Size, target.Size) < 2) {
+			found = append(found, other)
 		}
 	}
 	slices.SortStableFunc(found, func(a, b candidate) int {
