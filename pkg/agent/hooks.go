@@ -84,7 +84,7 @@ func (a *Agent) handleEvent(ctx context.Context, ev registry.Event) {
 		a.Registry.InProxyCache(ev.Repository) {
 		return
 	}
-	a.pins.Notice(ev)
+	a.pins.RecordPush(ev)
 	at := ev.Time
 	if now := a.env.Now(); at.IsZero() || at.After(now) {
 		at = now

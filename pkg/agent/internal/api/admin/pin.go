@@ -17,7 +17,7 @@ func (s *PublishHandlers) pin(
 	req *adminv1.PublishRequest, ref catalog.Ref, actor string, out grpc.ServerStreamingServer[adminv1.PublishResponse],
 ) error {
 	ctx := out.Context()
-	r, err := s.Pins.Begin(actor, req.GetPinFor().AsDuration())
+	r, err := s.Pins.NewRequest(actor, req.GetPinFor().AsDuration())
 	if err != nil {
 		return err
 	}
@@ -72,7 +72,7 @@ func (s *PublishHandlers) pinIDs(
 
 // lookForPin answers a look with the image that this site's registry has for a pin. That is never a push.
 func (s *PublishHandlers) lookForPin(ctx context.Context, ref catalog.Ref) (*adminv1.PublishResponse, error) {
-	image, err := s.Pins.Read(ctx, ref)
+	image, err := s.Pins.ReadImage(ctx, ref)
 	return &adminv1.PublishResponse{
 		Ref:       ref.String(),
 		Found:     promotion.FoundNothing,

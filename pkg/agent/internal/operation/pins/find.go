@@ -22,22 +22,22 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// find returns the image of a pin: from a live record, from a registry of headquarters, or from the sites below.
+// findImage returns the image of a pin: from a live record, from a registry of headquarters, or from the sites below.
 // codes.NotFound means that the image is unknown.
-func (r *Request) find(ctx context.Context, snap *catalog.Snapshot, pin catalog.Ref) (catalog.Target, error) {
+func (r *Request) findImage(ctx context.Context, snap *catalog.Snapshot, pin catalog.Ref) (catalog.Target, error) {
 	digest := catalog.PinnedDigest(pin.Tag)
 	var former *catalogv1.Record          // a record that once had the image
 	var referrers []*catalogv1.Descriptor // of the image in that record
 	onlyInHistory := true                 // which does not list referrers
 	for rec := range snap.Repository(pin.Repository) {
-		for _, t := range catalog.Images(rec) {
+		for _, image := range catalog.Images(rec) {
 			switch {
-			case t.Descriptor.GetDigest() != digest:
+			case image.Descriptor.GetDigest() != digest:
 			case !catalog.Tombstone(rec) && !catalog.Expired(rec):
-				return t, nil
-			case len(t.Referrers) >= len(referrers):
+				return image, nil
+			case len(image.Referrers) >= len(referrers):
 				former = rec
-				referrers = t.Referrers
+				referrers = image.Referrers
 				onlyInHistory = false
 			}
 		}
@@ -48,12 +48,12 @@ func (r *Request) find(ctx context.Context, snap *catalog.Snapshot, pin catalog.
 	if snap.Purged(pin.Repository, digest) {
 		return catalog.Target{}, status.Errorf(codes.FailedPrecondition, "%s was purged, and can't be pinned", pin)
 	}
-	image, failure := r.Read(ctx, pin)
-	for _, m := range r.Node.Roster().Members {
-		if image.Descriptor == nil && m.Site != r.Config.Site {
+	image, readErr := r.ReadImage(ctx, pin)
+	for _, member := range r.Node.Roster().Members {
+		if image.Descriptor == nil && member.Site != r.Config.Site {
 			var err error
-			image, err = r.readAt(ctx, m.Site, pin)
-			failure = cmp.Or(failure, err)
+			image, err = r.readImageAt(ctx, member.Site, pin)
+			readErr = cmp.Or(readErr, err)
 		}
 	}
 	if image.Descriptor == nil && former != nil {
@@ -71,8 +71,8 @@ func (r *Request) find(ctx context.Context, snap *catalog.Snapshot, pin catalog.
 	switch {
 	case image.Descriptor != nil:
 		return image, nil
-	case failure != nil:
-		return image, failure
+	case readErr != nil:
+		return image, readErr
 	case former != nil:
 		return image, status.Errorf(codes.FailedPrecondition, "%s had this image, but no registry that answers, at "+
 			"headquarters or below, still has all of it; push it again", catalog.RefOf(former))
@@ -81,16 +81,16 @@ func (r *Request) find(ctx context.Context, snap *catalog.Snapshot, pin catalog.
 		overview.HostHint(pin))
 }
 
-// images returns the digests of the images that a record has or had, the current ones first.
-func images(rec *catalogv1.Record) (digests []string) {
+// imageDigests returns the digests of the images that a record has or had, the current ones first.
+func imageDigests(rec *catalogv1.Record) (digests []string) {
 	for _, t := range catalog.Images(rec) {
 		digests = append(digests, t.Descriptor.GetDigest())
 	}
 	return append(digests, rec.GetHistory()...)
 }
 
-// Read reads the image of a pin from this site's registry. It has no descriptor if the registry does not have it.
-func (p *Pinner) Read(ctx context.Context, pin catalog.Ref) (catalog.Target, error) {
+// ReadImage reads the image of a pin from this site's registry. It has no descriptor if the registry does not have it.
+func (p *Pinner) ReadImage(ctx context.Context, pin catalog.Ref) (catalog.Target, error) {
 	if p.Registry == nil {
 		return catalog.Target{}, nil
 	}
@@ -113,8 +113,8 @@ func (p *Pinner) Read(ctx context.Context, pin catalog.Ref) (catalog.Target, err
 	return catalog.Target{Descriptor: target, Referrers: referrers}, nil
 }
 
-// readAt is Read at another member.
-func (r *Request) readAt(ctx context.Context, site string, pin catalog.Ref) (catalog.Target, error) {
+// readImageAt is Read at another member.
+func (r *Request) readImageAt(ctx context.Context, site string, pin catalog.Ref) (catalog.Target, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream, err := r.Router.Site(ctx, site).Publish(peers.OnBehalf(ctx, r.actor),
@@ -131,27 +131,27 @@ func (r *Request) readAt(ctx context.Context, site string, pin catalog.Ref) (cat
 func (p *Pinner) findBelow(ctx context.Context, former *catalogv1.Record, digest string) *catalogv1.Descriptor {
 	repo := former.GetRepository()
 	purpose := &transferv1.Purpose{Repository: repo, Tag: former.GetTag(), Revision: former.GetRevision(), Root: digest}
-	get := func(ctx context.Context, d string) (registry.Manifest, error) {
+	getManifest := func(ctx context.Context, d string) (registry.Manifest, error) {
 		m, err := p.Sites.AskManifests(ctx, p.Sites.ChildrenWith(repo), purpose, d, false)
 		return registry.Manifest(m), err
 	}
-	m, err := get(ctx, digest)
+	m, err := getManifest(ctx, digest)
 	if err != nil {
 		return nil
 	}
 	target := &catalogv1.Descriptor{MediaType: m.MediaType, Digest: digest, Size: int64(len(m.Content))}
-	closure, err := registry.PlatformSelector{}.Survey(ctx, get, target)
+	closure, err := registry.PlatformSelector{}.Survey(ctx, getManifest, target)
 	if err != nil {
 		return nil
 	}
-	for _, b := range closure.Blobs {
+	for _, blob := range closure.Blobs {
 		found, _ := p.Sites.FindBelow(ctx, transfer.Request{
 			Repository: repo,
 			Tag:        former.GetTag(),
 			Revision:   former.GetRevision(),
 			Root:       digest,
-			Digest:     b.GetDigest(),
-			Size:       b.GetSize(),
+			Digest:     blob.GetDigest(),
+			Size:       blob.GetSize(),
 		})
 		if len(found) == 0 {
 			return nil
@@ -163,33 +163,33 @@ func (p *Pinner) findBelow(ctx context.Context, former *catalogv1.Record, digest
 // wholeImages maps each manifest that the records of a repository have or had to the image that it belongs to: itself, or
 // the index above it. A pinned index comes before others. An index that can't be read maps only itself.
 func (p *Pinner) wholeImages(ctx context.Context, repo string) map[string]string {
-	whole := map[string]string{}
+	imageOf := map[string]string{}
 	var pinned, others []string // indexes
 	for rec := range p.Node.Catalog().Repository(repo) {
-		for _, d := range images(rec) {
-			whole[d] = d
+		for _, d := range imageDigests(rec) {
+			imageOf[d] = d
 		}
 		switch {
 		case !slices.ContainsFunc(desired.Targets(rec), desired.IsIndex):
 			others = append(others, rec.GetHistory()...) // a record does not say which of these were indexes
 		case catalog.IsPin(rec):
-			pinned = append(pinned, images(rec)...)
+			pinned = append(pinned, imageDigests(rec)...)
 		default:
-			others = append(others, images(rec)...)
+			others = append(others, imageDigests(rec)...)
 		}
 	}
 	for _, index := range append(pinned, others...) {
-		parts, _ := p.parts(ctx, repo, index)
+		parts, _ := p.nestedManifests(ctx, repo, index)
 		for _, part := range parts {
-			whole[part] = cmp.Or(whole[part], index)
+			imageOf[part] = cmp.Or(imageOf[part], index)
 		}
 	}
-	return whole
+	return imageOf
 }
 
-// parts returns the manifests below a manifest, each once. It stops at the size of the largest image that can be
+// nestedManifests returns the manifests below a manifest, each once. It stops at the size of the largest image that can be
 // published, since nothing has checked a push yet.
-func (p *Pinner) parts(ctx context.Context, repo, digest string) (digests []string, err error) {
+func (p *Pinner) nestedManifests(ctx context.Context, repo, digest string) (digests []string, err error) {
 	seen := map[string]bool{digest: true}
 	for indexes := []string{digest}; len(indexes) > 0; indexes = indexes[1:] {
 		children, err := p.children(ctx, repo, indexes[0])

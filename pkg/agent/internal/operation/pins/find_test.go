@@ -27,7 +27,7 @@ func TestParts_NestedIndexes(t *testing.T) {
 		}
 	}
 	p := &Pinner{Content: content}
-	if parts, err := p.parts(t.Context(), "app", top.Digest); err != nil || len(parts) != levels {
+	if parts, err := p.nestedManifests(t.Context(), "app", top.Digest); err != nil || len(parts) != levels {
 		t.Errorf("%d parts, want %d: %v", len(parts), levels, err)
 	}
 }

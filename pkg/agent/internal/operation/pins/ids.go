@@ -30,8 +30,8 @@ const parallelIDs = 16
 
 // repository is a repository of the catalog in which an image ID may be found.
 type repository struct {
-	name  string
-	whole func() map[string]string // see wholeImages
+	name        string
+	wholeImages func() map[string]string // see wholeImages
 }
 
 // PinIDs pins the images that clusters report, and sends at least one response for each ID. groups has the sites, whose
@@ -42,14 +42,14 @@ type repository struct {
 func (r *Request) PinIDs(
 	ctx context.Context, ids []string, groups []*adminv1.TreeGroup, send func(*adminv1.PublishResponse) error,
 ) (added []*adminv1.PublishResponse, err error) {
-	names := r.names(ctx, groups)
-	matches := r.matches(ids)
+	reposByName := r.repositoriesByName(ctx, groups)
+	matches := r.catalogMatches(ids)
 	results := make([][]*adminv1.PublishResponse, len(ids))
 	var g errgroup.Group
 	g.SetLimit(parallelIDs)
 	for i, id := range ids {
 		g.Go(func() error {
-			results[i] = r.pinID(ctx, id, names, matches)
+			results[i] = r.pinID(ctx, id, reposByName, matches)
 			for _, res := range results[i] {
 				res.ImageId = id
 			}
@@ -70,13 +70,13 @@ func (r *Request) PinIDs(
 
 // match is the image that an ID stands for in one repository.
 type match struct {
-	image string // the digest to pin
-	live  bool   // a tag or a pin has it now, so nothing should prevent a pin
+	image  string // the digest to pin
+	isLive bool   // a tag or a pin has it now, so nothing should prevent a pin
 }
 
-// matches returns the repositories whose records have or had the digests of some IDs, by digest and repository. It
+// catalogMatches returns the repositories whose records have or had the digests of some IDs, by digest and repository. It
 // reads the catalog once for all of them.
-func (r *Request) matches(ids []string) map[string]map[string]match {
+func (r *Request) catalogMatches(ids []string) map[string]map[string]match {
 	matches := map[string]map[string]match{}
 	for _, id := range ids {
 		if digest := pasted.Parse(id).Digest; registry.ValidDigest(digest) {
@@ -85,20 +85,20 @@ func (r *Request) matches(ids []string) map[string]map[string]match {
 	}
 	for rec := range r.Node.Catalog().Mentioning(slices.Collect(maps.Keys(matches))...) {
 		repo := rec.GetRepository()
-		all := images(rec)
+		all := imageDigests(rec)
 		for i, digest := range all {
 			if found := matches[digest]; found != nil {
 				live := i < len(all)-len(rec.GetHistory()) && !catalog.Tombstone(rec) && !catalog.Expired(rec) &&
 					r.Desired.Publishes(catalog.Ref{Repository: repo}) && !r.Desired.Shadows(repo)
-				found[repo] = match{digest, live || found[repo].live}
+				found[repo] = match{digest, live || found[repo].isLive}
 			}
 		}
 	}
 	return matches
 }
 
-// names returns the repositories of the catalog by each name that they have in any registry.
-func (r *Request) names(ctx context.Context, groups []*adminv1.TreeGroup) map[string][]*repository {
+// repositoriesByName returns the repositories of the catalog by each name that they have in any registry.
+func (r *Request) repositoriesByName(ctx context.Context, groups []*adminv1.TreeGroup) map[string][]*repository {
 	rules := map[string]*rename.Map{"": nil}
 	for _, g := range groups {
 		for _, m := range g.GetMembers() {
@@ -107,63 +107,63 @@ func (r *Request) names(ctx context.Context, groups []*adminv1.TreeGroup) map[st
 			}
 		}
 	}
-	names := map[string][]*repository{}
+	reposByName := map[string][]*repository{}
 	for name := range r.Node.Catalog().Repositories("**") {
 		repo := &repository{name, sync.OnceValue(func() map[string]string { return r.wholeImages(ctx, name) })}
 		for _, m := range rules {
-			if there := m.Name(name); !slices.Contains(names[there], repo) {
-				names[there] = append(names[there], repo)
+			if there := m.Name(name); !slices.Contains(reposByName[there], repo) {
+				reposByName[there] = append(reposByName[there], repo)
 			}
 		}
 	}
-	return names
+	return reposByName
 }
 
 // pinID pins one image, and returns a response for each repository.
 func (r *Request) pinID(
-	ctx context.Context, id string, names map[string][]*repository, matches map[string]map[string]match,
+	ctx context.Context, id string, reposByName map[string][]*repository, matches map[string]map[string]match,
 ) []*adminv1.PublishResponse {
-	only := func(outcome, message string) []*adminv1.PublishResponse {
+	singleResponse := func(outcome, message string) []*adminv1.PublishResponse {
 		return []*adminv1.PublishResponse{{Outcome: outcome, Message: message}}
 	}
 	name := pasted.Parse(id)
 	switch {
 	case registry.ValidDigest(id), registry.ValidDigest("sha256:" + id): // CRI-O leaves out the algorithm
-		return only(Skipped, "it is the node's own ID of an image; to pin that image, write REPOSITORY@sha256:…")
+		return singleResponse(Skipped, "it is the node's own ID of an image; to pin that image, write REPOSITORY@sha256:…")
 	case !registry.ValidDigest(name.Digest) || name.Repository == "":
-		return only(Failed, "it is not an image ID; write REPOSITORY@sha256:…")
+		return singleResponse(Failed, "it is not an image ID; write REPOSITORY@sha256:…")
 	}
-	named := slices.Concat(names[name.Whole()], names[name.Repository])
+	namedRepos := slices.Concat(reposByName[name.Whole()], reposByName[name.Repository])
 	if name.Host == "" { // Docker reports docker.io/library/nginx as nginx, also if it came from a mirror
-		named = append(named, names["library/"+name.Repository]...)
+		namedRepos = append(namedRepos, reposByName["library/"+name.Repository]...)
 	}
 	found := maps.Clone(matches[name.Digest])
 	// A runtime may report the manifest of its platform, while the pod names the index.
-	for _, repo := range slices.Concat(named, r.withConfigOf(name.Digest, names)) {
-		if _, has := found[repo.name]; !has && mayPublish(ctx, repo.name) == nil && repo.whole()[name.Digest] != "" {
-			found[repo.name] = match{image: repo.whole()[name.Digest]}
+	for _, repo := range slices.Concat(namedRepos, r.repositoriesWithConfigOf(name.Digest, reposByName)) {
+		if _, has := found[repo.name]; !has && mayPublish(ctx, repo.name) == nil && repo.wholeImages()[name.Digest] != "" {
+			found[repo.name] = match{image: repo.wholeImages()[name.Digest]}
 		}
 	}
 	maps.DeleteFunc(found, func(repo string, _ match) bool { return mayPublish(ctx, repo) != nil })
 	var results []*adminv1.PublishResponse
-	if !slices.ContainsFunc(named, func(repo *repository) bool { return found[repo.name].image != "" }) {
-		results = r.pinUnrecorded(ctx, name, named)
+	if !slices.ContainsFunc(namedRepos, func(repo *repository) bool { return found[repo.name].image != "" }) {
+		results = r.pinUnrecorded(ctx, name, namedRepos)
 	}
 	results = r.pinFound(ctx, found, results)
 	if len(results) > 0 {
 		return results
 	}
-	for _, repo := range named { // the answer must not reveal whether it has the image
+	for _, repo := range namedRepos { // the answer must not reveal whether it has the image
 		if err := mayPublish(ctx, repo.name); err != nil {
-			return only(Failed, wording.Of(err))
+			return singleResponse(Failed, wording.Of(err))
 		}
 	}
-	return only(Skipped, "it is foreign: no repository that you may publish has this image")
+	return singleResponse(Skipped, "it is foreign: no repository that you may publish has this image")
 }
 
-// withConfigOf returns the repositories in which this site has seen the config of a manifest. The catalog does not know
+// repositoriesWithConfigOf returns the repositories in which this site has seen the config of a manifest. The catalog does not know
 // the parts of an index, and it would take too long to read all indexes.
-func (r *Request) withConfigOf(digest string, names map[string][]*repository) (repos []*repository) {
+func (r *Request) repositoriesWithConfigOf(digest string, reposByName map[string][]*repository) (repos []*repository) {
 	m, err := r.Store.PeekManifest(digest)
 	if err != nil {
 		return nil
@@ -171,7 +171,7 @@ func (r *Request) withConfigOf(digest string, names map[string][]*repository) (r
 	if p, err := registry.ParseManifest(registry.Manifest(m)); err == nil && len(p.Blobs) > 0 {
 		localNames, _ := r.Store.BlobRepositories(p.Blobs[0].GetDigest()) // they are only hints
 		for _, name := range localNames {
-			repos = append(repos, names[name]...)
+			repos = append(repos, reposByName[name]...)
 		}
 	}
 	return repos
@@ -184,9 +184,9 @@ func (r *Request) pinFound(
 ) []*adminv1.PublishResponse {
 	var lost []*adminv1.PublishResponse
 	for _, repo := range slices.Sorted(maps.Keys(found)) {
-		res, err := r.respond(ctx, catalog.PinRef(repo, found[repo].image))
+		res, err := r.pinAndDescribe(ctx, catalog.PinRef(repo, found[repo].image))
 		results = append(results, res)
-		if !found[repo].live && status.Code(err) == codes.FailedPrecondition {
+		if !found[repo].isLive && status.Code(err) == codes.FailedPrecondition {
 			lost = append(lost, res)
 		}
 	}
@@ -200,17 +200,17 @@ func (r *Request) pinFound(
 
 // pinUnrecorded pins an image that the catalog does not remember under its name, if a registry of headquarters has it
 // there. It returns at most one response.
-func (r *Request) pinUnrecorded(ctx context.Context, name pasted.Name, named []*repository) []*adminv1.PublishResponse {
+func (r *Request) pinUnrecorded(ctx context.Context, name pasted.Name, namedRepos []*repository) []*adminv1.PublishResponse {
 	var tried []string
-	for _, repo := range append(named, &repository{name: name.Whole()}, &repository{name: name.Repository}) {
+	for _, repo := range append(namedRepos, &repository{name: name.Whole()}, &repository{name: name.Repository}) {
 		if slices.Contains(tried, repo.name) || !registry.ValidRepository(repo.name) ||
 			!r.Desired.Publishes(catalog.Ref{Repository: repo.name}) || mayPublish(ctx, repo.name) != nil {
 			continue
 		}
 		tried = append(tried, repo.name)
-		res, err := r.respond(ctx, catalog.PinRef(repo.name, name.Digest))
+		res, err := r.pinAndDescribe(ctx, catalog.PinRef(repo.name, name.Digest))
 		// Registries refuse names that they don't have in many ways.
-		unknown := repo.whole == nil && status.Code(err) != codes.Unavailable
+		unknown := repo.wholeImages == nil && status.Code(err) != codes.Unavailable
 		if err == nil || status.Code(err) != codes.NotFound && !unknown {
 			return []*adminv1.PublishResponse{res}
 		}
@@ -223,8 +223,8 @@ func mayPublish(ctx context.Context, repo string) error {
 	return guard.Allow(ctx, access.Action{Verb: access.Publish, Repositories: []string{repo}})
 }
 
-// respond pins a digest. The response describes the error too.
-func (r *Request) respond(ctx context.Context, pin catalog.Ref) (*adminv1.PublishResponse, error) {
+// pinAndDescribe pins a digest. The response describes the error too.
+func (r *Request) pinAndDescribe(ctx context.Context, pin catalog.Ref) (*adminv1.PublishResponse, error) {
 	rec, outcome, err := r.Pin(ctx, pin)
 	res := &adminv1.PublishResponse{
 		Ref:         pin.String(),

@@ -90,26 +90,26 @@ type Request struct {
 	*Pinner
 	actor    string
 	duration time.Duration // 0: the pins do not end
-	// showed returns the groups that showed each image by a rollout. It reads all archived rollouts.
-	showed func() map[catalog.Ref][]string
+	// formerGroups returns the groups that showed each image by a rollout. It reads all archived rollouts.
+	formerGroups func() map[catalog.Ref][]string
 	// unknownReferrers has the pins whose images were found only below headquarters, and without a list of their referrers.
 	unknownReferrers sync.Map
 }
 
-// Begin starts a request for pins with a minimum duration. With 0, the pins do not end.
-func (p *Pinner) Begin(actor string, least time.Duration) (*Request, error) {
+// NewRequest starts a request for pins with a minimum duration. With 0, the pins do not end.
+func (p *Pinner) NewRequest(actor string, minDuration time.Duration) (*Request, error) {
 	snap := p.Node.Catalog()
 	switch {
-	case least < 0 || least > maxDuration:
-		return nil, status.Errorf(codes.InvalidArgument, "a pin can't last %v", least)
+	case minDuration < 0 || minDuration > maxDuration:
+		return nil, status.Errorf(codes.InvalidArgument, "a pin can't last %v", minDuration)
 	case snap.Settings() == nil:
 		return nil, overview.NoSettings()
 	case snap.Level() < feature.Lifecycle:
 		return nil, status.Error(codes.FailedPrecondition,
 			"digests can't be pinned yet: upgrade all agents of headquarters")
 	}
-	showed := sync.OnceValue(func() map[catalog.Ref][]string { return showedByRollouts(p.Node.Catalog()) })
-	return &Request{Pinner: p, actor: actor, duration: least, showed: showed}, nil
+	formerGroups := sync.OnceValue(func() map[catalog.Ref][]string { return groupsByRolloutImage(p.Node.Catalog()) })
+	return &Request{Pinner: p, actor: actor, duration: minDuration, formerGroups: formerGroups}, nil
 }
 
 // Pin creates or extends a pin, and returns its record and the outcome.
@@ -122,7 +122,7 @@ func (r *Request) Pin(ctx context.Context, ref catalog.Ref) (rec *catalogv1.Reco
 			"%s is in shadow mode, and a pin needs a tag in the registry; cut the repository over first", ref.Repository)
 	}
 	rec, err = reconciler.WhileChanged(ctx, r.Env, r.Node.DiskTrouble, func() (rec *catalogv1.Record, err error) {
-		rec, outcome, err = r.attempt(ctx, ref)
+		rec, outcome, err = r.tryPin(ctx, ref)
 		return rec, err
 	})
 	if err == nil {
@@ -142,7 +142,7 @@ func (r *Request) reviveSignatures(ctx context.Context, pin *catalogv1.Record) {
 	snap := r.Node.Catalog()
 	for _, rec := range r.expiredSignatures(snap, pin) {
 		rec = r.Desired.Project(rec)
-		_, err := r.find(ctx, snap, catalog.PinRef(rec.GetRepository(), rec.GetTarget().GetDigest()))
+		_, err := r.findImage(ctx, snap, catalog.PinRef(rec.GetRepository(), rec.GetTarget().GetDigest()))
 		if err == nil {
 			_, err = r.Publisher.Undo(ctx, rec, r.actor)
 		}
@@ -152,24 +152,24 @@ func (r *Request) reviveSignatures(ctx context.Context, pin *catalogv1.Record) {
 	}
 }
 
-func (r *Request) attempt(ctx context.Context, ref catalog.Ref) (*catalogv1.Record, string, error) {
+func (r *Request) tryPin(ctx context.Context, ref catalog.Ref) (*catalogv1.Record, string, error) {
 	snap := r.Node.Catalog()
 	existing, _ := snap.Get(ref)
 	pin := &catalogv1.Pin{Until: catalog.PinnedUntil(existing)}
 	outcome := Pinned
 	if catalog.TagDigest(existing) == "" {
-		pin.Groups, pin.AllGroups = r.approved(snap, ref)
+		pin.Groups, pin.AllGroups = r.approvedGroups(snap, ref)
 	}
-	var least, until *timestamppb.Timestamp
+	var minEnd, until *timestamppb.Timestamp
 	if r.duration > 0 {
 		end := r.Env.Latest().Add(r.duration)
-		least = timestamppb.New(end)
+		minEnd = timestamppb.New(end)
 		until = timestamppb.New(end.Add(r.duration / marginDivisor))
 	}
 	switch {
 	case !catalog.IsPin(existing):
 		pin.Until = until
-	case pin.Until != nil && (least == nil || pin.Until.AsTime().Before(least.AsTime())):
+	case pin.Until != nil && (minEnd == nil || pin.Until.AsTime().Before(minEnd.AsTime())):
 		pin.Until = until
 		outcome = Extended
 	case catalog.LacksGroups(existing, pin) && snap.ActiveRollout(ref) == nil:
@@ -177,7 +177,7 @@ func (r *Request) attempt(ctx context.Context, ref catalog.Ref) (*catalogv1.Reco
 	default:
 		return existing, Unchanged, nil
 	}
-	image, err := r.find(ctx, snap, ref)
+	image, err := r.findImage(ctx, snap, ref)
 	if err != nil {
 		return nil, "", err
 	}
@@ -196,9 +196,9 @@ func (r *Request) attempt(ctx context.Context, ref catalog.Ref) (*catalogv1.Reco
 	return rec, outcome, err
 }
 
-// approved returns the groups below headquarters that may have a pin. With staged delivery those are the groups that
+// approvedGroups returns the groups below headquarters that may have a pin. With staged delivery those are the groups that
 // show the image by a promotion, or showed it and were not rolled back from it.
-func (r *Request) approved(snap *catalog.Snapshot, pin catalog.Ref) (groups []string, all bool) {
+func (r *Request) approvedGroups(snap *catalog.Snapshot, pin catalog.Ref) (groups []string, all bool) {
 	if snap.PolicyFor(pin.Repository).GetDelivery() != catalog.DeliveryStaged {
 		return nil, true
 	}
@@ -218,26 +218,26 @@ func (r *Request) approved(snap *catalog.Snapshot, pin catalog.Ref) (groups []st
 		}
 	}
 	if !rolledBack {
-		groups = append(groups, r.showed()[pin]...)
+		groups = append(groups, r.formerGroups()[pin]...)
 	}
 	slices.Sort(groups)
 	return slices.Compact(groups), false
 }
 
-// showedByRollouts returns the groups that showed each image, before a rollout or as its result. The key is the
+// groupsByRolloutImage returns the groups that showed each image, before a rollout or as its result. The key is the
 // ref of the image's pin.
-func showedByRollouts(snap *catalog.Snapshot) map[catalog.Ref][]string {
-	showed := map[catalog.Ref][]string{}
+func groupsByRolloutImage(snap *catalog.Snapshot) map[catalog.Ref][]string {
+	groups := map[catalog.Ref][]string{}
 	add := func(r *catalogv1.Rollout) {
-		for i, it := range r.GetItems() {
+		for i, item := range r.GetItems() {
 			for _, g := range r.GetGroups() {
 				if i < len(g.GetBefore()) && g.GetBefore()[i] != "" {
-					pin := catalog.PinRef(it.GetRepository(), g.GetBefore()[i])
-					showed[pin] = append(showed[pin], g.GetGroup())
+					pin := catalog.PinRef(item.GetRepository(), g.GetBefore()[i])
+					groups[pin] = append(groups[pin], g.GetGroup())
 				}
-				if g.GetPhase() == catalog.GroupSucceeded && it.GetSupersededBy() == "" {
-					pin := catalog.PinRef(it.GetRepository(), it.GetTarget().GetDigest())
-					showed[pin] = append(showed[pin], g.GetGroup())
+				if g.GetPhase() == catalog.GroupSucceeded && item.GetSupersededBy() == "" {
+					pin := catalog.PinRef(item.GetRepository(), item.GetTarget().GetDigest())
+					groups[pin] = append(groups[pin], g.GetGroup())
 				}
 			}
 		}
@@ -250,12 +250,12 @@ func showedByRollouts(snap *catalog.Snapshot) map[catalog.Ref][]string {
 			add(r)
 		}
 	}
-	return showed
+	return groups
 }
 
 // Note returns what the caller must know about a pin that it has got, or "".
 func (r *Request) Note(rec *catalogv1.Record) string {
-	note := r.limitsOf(rec)
+	note := r.describeLimits(rec)
 	if _, unknown := r.unknownReferrers.Load(catalog.RefOf(rec)); unknown {
 		const lost = "headquarters had lost this image, so the pin brings none of its referrers; if it was signed, sign it again"
 		return strings.TrimSuffix(lost+"; "+note, "; ")
@@ -263,25 +263,25 @@ func (r *Request) Note(rec *catalogv1.Record) string {
 	return note
 }
 
-// limitsOf returns what a person should know about the reach of a pin. It may be empty.
-func (p *Pinner) limitsOf(rec *catalogv1.Record) string {
+// describeLimits returns what a person should know about the reach of a pin. It may be empty.
+func (p *Pinner) describeLimits(rec *catalogv1.Record) string {
 	snap := p.Node.Catalog()
 	if expired := p.expiredSignatures(snap, rec); catalog.IsPin(rec) && len(expired) > 0 {
 		return "its signature " + expired[0].GetTag() + " has expired, and could not be fetched from any site: " +
 			"pin the image again when all sites answer, or sign it again"
 	}
-	lacks := func(g *catalogv1.Group) bool { return catalog.ShownBy(rec, g.GetPath()) == "" }
-	if !catalog.IsPin(rec) || !rec.GetDeleted() || !slices.ContainsFunc(slices.Collect(snap.Groups()), lacks) {
+	lacksPin := func(g *catalogv1.Group) bool { return catalog.ShownBy(rec, g.GetPath()) == "" }
+	if !catalog.IsPin(rec) || !rec.GetDeleted() || !slices.ContainsFunc(slices.Collect(snap.Groups()), lacksPin) {
 		return ""
 	}
-	if back := snap.RolledBack(catalog.PinnedDigest(rec.GetTag())); back != nil {
-		return "it was " + catalog.DescribeFault(back) + ", so it is pinned only in groups that still show it"
+	if rolledBack := snap.RolledBack(catalog.PinnedDigest(rec.GetTag())); rolledBack != nil {
+		return "it was " + catalog.DescribeFault(rolledBack) + ", so it is pinned only in groups that still show it"
 	}
 	return "delivery is staged, so it is pinned only at headquarters and in groups that it was promoted to"
 }
 
-// endRetry is the wait between two attempts to end a pin.
-const endRetry = time.Minute
+// endRetryInterval is the wait between two attempts to end a pin.
+const endRetryInterval = time.Minute
 
 // EndPins unpublishes pins whose time has passed, until ctx ends. Only the root does that.
 func (p *Pinner) EndPins(ctx context.Context) {
@@ -290,7 +290,7 @@ func (p *Pinner) EndPins(ctx context.Context) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	var seen *catalogv1.Position // up to which the records are included in next
-	var next time.Time           // no pin ends before it; zero: none ends
+	var nextCheck time.Time      // no pin ends before it; zero: none ends
 	for {
 		select {
 		case <-ctx.Done():
@@ -302,22 +302,22 @@ func (p *Pinner) EndPins(ctx context.Context) {
 		snap := p.Node.Catalog()
 		if seen.GetEpoch() != snap.Position().GetEpoch() {
 			seen = nil
-			next = time.Time{}
+			nextCheck = time.Time{}
 		}
 		for rec := range snap.MarkedSince(seen.GetRevision()) {
-			if at, ends := p.endIfDue(ctx, rec); ends && (next.IsZero() || at.Before(next)) {
-				next = at
+			if at, ends := p.endIfDue(ctx, rec); ends && (nextCheck.IsZero() || at.Before(nextCheck)) {
+				nextCheck = at
 			}
 		}
 		seen = snap.Position()
-		if !next.IsZero() {
-			timer.Reset(p.Env.Pause(next))
+		if !nextCheck.IsZero() {
+			timer.Reset(p.Env.Pause(nextCheck))
 		}
 	}
 }
 
 // endIfDue ends a pin whose time has passed. If the record is still a pin with an end, it returns when to try again.
-func (p *Pinner) endIfDue(ctx context.Context, rec *catalogv1.Record) (again time.Time, ends bool) {
+func (p *Pinner) endIfDue(ctx context.Context, rec *catalogv1.Record) (nextCheck time.Time, hasEnd bool) {
 	until := catalog.PinnedUntil(rec)
 	if until == nil || p.Env.Believed().Before(until.AsTime()) {
 		return until.AsTime(), until != nil
@@ -331,5 +331,5 @@ func (p *Pinner) endIfDue(ctx context.Context, rec *catalogv1.Record) (again tim
 			p.Logger.Debug("a pin can't be ended now", "ref", catalog.RefOf(rec).String(), "error", err)
 		}
 	}
-	return p.Env.Now().Add(endRetry), true
+	return p.Env.Now().Add(endRetryInterval), true
 }

@@ -89,7 +89,7 @@ func (s *site) pushIndex(tag string, children ...registry.Manifest) registry.Man
 
 func (s *site) request(d time.Duration) *Request {
 	s.t.Helper()
-	r, err := s.Begin("anna", d)
+	r, err := s.NewRequest("anna", d)
 	s.must(err)
 	return r
 }
@@ -105,7 +105,7 @@ func (s *site) pin(m registry.Manifest, d time.Duration, want string) *catalogv1
 
 // notice reports the push of a manifest, as the registry's webhook does.
 func (s *site) notice(tag string, m registry.Manifest) registry.Manifest {
-	s.Notice(registry.Event{Action: registry.ActionPush, Repository: "app", Tag: tag, Digest: m.Digest})
+	s.RecordPush(registry.Event{Action: registry.ActionPush, Repository: "app", Tag: tag, Digest: m.Digest})
 	return m
 }
 
@@ -159,7 +159,7 @@ func TestPin_Refusals(t *testing.T) {
 			}
 		}
 		for _, d := range []time.Duration{-1, maxDuration + 1} {
-			if _, err := s.Begin("anna", d); status.Code(err) != codes.InvalidArgument {
+			if _, err := s.NewRequest("anna", d); status.Code(err) != codes.InvalidArgument {
 				t.Errorf("pinning for %v: %v", d, err)
 			}
 		}
@@ -219,7 +219,7 @@ func TestPinPushes_PinsOnlyWholeImagesWithoutTags(t *testing.T) {
 		s.notice("", signature.Manifest)
 		s.wantPins(quietTime / 2)
 		s.wantPins(quietTime, image, index)
-		if left, err := s.Store.Values(pushedKeys); len(left) > 0 || err != nil {
+		if left, err := s.Store.Values(pushKeyPrefix); len(left) > 0 || err != nil {
 			t.Errorf("%d pushes stay in the store: %v", len(left), err)
 		}
 	})

@@ -30,21 +30,21 @@ const (
 	// gracePeriod is how long a failed pin is retried. It is also how long an index may arrive after one of its
 	// manifests, and still end that manifest's pin.
 	gracePeriod = 24 * time.Hour
-	// overlap is how far each search for missed pushes reaches back before the last one. It allows for the registry's clock.
-	overlap = time.Hour
+	// searchOverlap is how far each search for missed pushes reaches back before the last one. It allows for the registry's clock.
+	searchOverlap = time.Hour
 
-	// pushedKeys is the prefix of the store's keys for pushes. The repository, "@" and the digest follow, and taggedMark
+	// pushKeyPrefix is the prefix of the store's keys for pushes. The repository, "@" and the digest follow, and taggedSuffix
 	// if the push had a tag. The value is its time.
-	pushedKeys = "pushed/"
-	taggedMark = "+"
-	searchKey  = "untagged pushes"
+	pushKeyPrefix = "pushed/"
+	taggedSuffix  = "+"
+	searchKey     = "untagged pushes"
 
-	automatic = "publish.digests" // the actor
+	automaticActor = "publish.digests" // the actor
 )
 
-// search is the stored state of searchMissed. In repositories that match Patterns, it looks for pushes after
+// searchState is the stored state of searchMissed. In repositories that match Patterns, it looks for pushes after
 // From.
-type search struct {
+type searchState struct {
 	Patterns []string
 	From     time.Time
 }
@@ -53,14 +53,14 @@ func (p *Pinner) pinsPushes(repo string) bool {
 	return catalog.MatchPatterns(p.Config.Publish.Digests, nil, repo) && p.Desired.Publishes(catalog.Ref{Repository: repo})
 }
 
-// Notice lists a push that the registry has reported.
-func (p *Pinner) Notice(ev registry.Event) {
+// RecordPush lists a push that the registry has reported.
+func (p *Pinner) RecordPush(ev registry.Event) {
 	if ev.Action != registry.ActionPush || ev.Digest == "" || !p.pinsPushes(ev.Repository) {
 		return
 	}
-	key := pushedKeys + ev.Repository + "@" + ev.Digest
+	key := pushKeyPrefix + ev.Repository + "@" + ev.Digest
 	if ev.Tag != "" {
-		key += taggedMark
+		key += taggedSuffix
 	}
 	if err := p.Store.WriteValue(key, p.Env.Now()); err != nil {
 		p.Logger.Warn("storing a push by digest failed", "repository", ev.Repository, "digest", ev.Digest, "error", err)
@@ -70,39 +70,39 @@ func (p *Pinner) Notice(ev registry.Event) {
 
 // PinPushes pins images that are pushed without a tag, until ctx ends.
 func (p *Pinner) PinPushes(ctx context.Context) {
-	var searched time.Time
-	every := 3 * time.Duration(p.Config.Sweep.Interval)
+	var lastSearch time.Time
+	searchInterval := 3 * time.Duration(p.Config.Sweep.Interval)
 	for alive := true; alive; {
 		var err error
-		if time.Since(searched) >= every {
-			searched = time.Now()
+		if time.Since(lastSearch) >= searchInterval {
+			lastSearch = time.Now()
 			err = p.searchMissed(ctx)
 		}
 		waiting, processErr := p.processPushes(ctx)
 		if err = errors.Join(err, processErr); err != nil && ctx.Err() == nil {
 			p.Logger.Warn("pushes by digest can't be published now", "error", err)
 		}
-		wait := every - time.Since(searched)
+		timeout := searchInterval - time.Since(lastSearch)
 		if waiting {
-			wait = min(wait, quietTime/4)
+			timeout = min(timeout, quietTime/4)
 		} else if len(p.Config.Publish.Digests) == 0 {
 			return
 		}
-		_, alive = p.Pushed.Wait(ctx, time.Second, wait)
+		_, alive = p.Pushed.Wait(ctx, time.Second, timeout)
 	}
 }
 
 // searchMissed adds the pushes whose notification was lost. Only Harbor can list images without a tag.
 func (p *Pinner) searchMissed(ctx context.Context) error {
-	var s search
-	if err := p.Store.ReadValue(searchKey, &s); err != nil {
+	var state searchState
+	if err := p.Store.ReadValue(searchKey, &state); err != nil {
 		return err
 	}
 	now := p.Env.Now()
-	if !slices.Equal(s.Patterns, p.Config.Publish.Digests) {
-		return p.Store.WriteValue(searchKey, search{p.Config.Publish.Digests, now}) // older images are no pushes
+	if !slices.Equal(state.Patterns, p.Config.Publish.Digests) {
+		return p.Store.WriteValue(searchKey, searchState{p.Config.Publish.Digests, now}) // older images are no pushes
 	}
-	if len(s.Patterns) == 0 || p.Config.Registry.Type != registry.TypeHarbor || p.Node.Catalog().Settings() == nil {
+	if len(state.Patterns) == 0 || p.Config.Registry.Type != registry.TypeHarbor || p.Node.Catalog().Settings() == nil {
 		return nil
 	}
 	var errs []error
@@ -118,21 +118,21 @@ func (p *Pinner) searchMissed(ctx context.Context) error {
 		if !errors.Is(err, registry.ErrProxyCache) {
 			errs = append(errs, err)
 		}
-		for digest, at := range untagged {
-			if _, pinned := p.Node.Catalog().Get(catalog.PinRef(repo, digest)); !pinned && at.After(s.From) {
-				errs = append(errs, p.Store.WriteValue(pushedKeys+repo+"@"+digest, slices.MinFunc([]time.Time{at, now}, time.Time.Compare)))
+		for digest, pushedAt := range untagged {
+			if _, pinned := p.Node.Catalog().Get(catalog.PinRef(repo, digest)); !pinned && pushedAt.After(state.From) {
+				errs = append(errs, p.Store.WriteValue(pushKeyPrefix+repo+"@"+digest, slices.MinFunc([]time.Time{pushedAt, now}, time.Time.Compare)))
 			}
 		}
 	}
-	if err := errors.Join(errs...); err != nil || now.Sub(s.From) < overlap {
+	if err := errors.Join(errs...); err != nil || now.Sub(state.From) < searchOverlap {
 		return err
 	}
-	return p.Store.WriteValue(searchKey, search{s.Patterns, now.Add(-overlap)})
+	return p.Store.WriteValue(searchKey, searchState{state.Patterns, now.Add(-searchOverlap)})
 }
 
 // processPushes processes the pushes to repositories that are quiet, and reports whether any pushes may still wait.
 func (p *Pinner) processPushes(ctx context.Context) (waiting bool, err error) {
-	stored, err := p.Store.Values(pushedKeys)
+	stored, err := p.Store.Values(pushKeyPrefix)
 	repos := map[string]map[string]time.Time{}
 	for key, value := range stored {
 		var at time.Time
@@ -154,7 +154,7 @@ func (p *Pinner) processPushes(ctx context.Context) (waiting bool, err error) {
 
 // processRepository pins those pushes to a repository that are images of their own, and removes them from the list.
 func (p *Pinner) processRepository(ctx context.Context, repo string, pushes map[string]time.Time) error {
-	r, err := p.Begin(automatic, 0)
+	request, err := p.NewRequest(automaticActor, 0)
 	if err != nil {
 		return err
 	}
@@ -163,8 +163,8 @@ func (p *Pinner) processRepository(ctx context.Context, repo string, pushes map[
 		covered[c.GetTarget().GetDigest()] = "a conflict"
 	}
 	for push := range pushes {
-		digest, tagged := strings.CutSuffix(push, taggedMark)
-		parts, err := p.parts(ctx, repo, digest)
+		digest, tagged := strings.CutSuffix(push, taggedSuffix)
+		parts, err := p.nestedManifests(ctx, repo, digest)
 		if errors.Is(err, transfer.ErrUnavailable) {
 			return err
 		}
@@ -173,7 +173,7 @@ func (p *Pinner) processRepository(ctx context.Context, repo string, pushes map[
 		}
 		for _, part := range parts {
 			covered[part] = digest
-			if err := p.withdraw(ctx, catalog.PinRef(repo, part)); err != nil {
+			if err := p.endAutomaticPin(ctx, catalog.PinRef(repo, part)); err != nil {
 				return err
 			}
 		}
@@ -184,14 +184,14 @@ func (p *Pinner) processRepository(ctx context.Context, repo string, pushes map[
 		return listErr
 	}
 	var errs []error
-	for push, at := range pushes {
-		if p.Env.Since(at) < quietTime {
+	for push, pushedAt := range pushes {
+		if p.Env.Since(pushedAt) < quietTime {
 			continue
 		}
 		_, listed := untagged[push]
-		if covered[push] == "" && !strings.HasSuffix(push, taggedMark) && (listed || listErr != nil) && p.pinsPushes(repo) {
+		if covered[push] == "" && !strings.HasSuffix(push, taggedSuffix) && (listed || listErr != nil) && p.pinsPushes(repo) {
 			pin := catalog.PinRef(repo, push)
-			if err := r.pinPush(ctx, pin); err != nil && p.Env.Since(at) < gracePeriod {
+			if err := request.pinPush(ctx, pin); err != nil && p.Env.Since(pushedAt) < gracePeriod {
 				errs = append(errs, err)
 				continue
 			} else if err != nil {
@@ -199,7 +199,7 @@ func (p *Pinner) processRepository(ctx context.Context, repo string, pushes map[
 					"pinned: %s", wording.Of(err)))
 			}
 		}
-		errs = append(errs, p.Store.PutValue(pushedKeys+repo+"@"+push, nil))
+		errs = append(errs, p.Store.PutValue(pushKeyPrefix+repo+"@"+push, nil))
 	}
 	return errors.Join(errs...)
 }
@@ -217,12 +217,12 @@ func (r *Request) pinPush(ctx context.Context, pin catalog.Ref) error {
 	return nil
 }
 
-// withdraw ends the automatic pin of a manifest whose index has come late.
-func (p *Pinner) withdraw(ctx context.Context, pin catalog.Ref) error {
+// endAutomaticPin ends the automatic pin of a manifest whose index has come late.
+func (p *Pinner) endAutomaticPin(ctx context.Context, pin catalog.Ref) error {
 	rec, _ := p.Node.Catalog().Get(pin)
-	if !catalog.IsPin(rec) || rec.GetPublishedBy() != automatic || p.Env.Since(rec.GetPublishedAt().AsTime()) > gracePeriod {
+	if !catalog.IsPin(rec) || rec.GetPublishedBy() != automaticActor || p.Env.Since(rec.GetPublishedAt().AsTime()) > gracePeriod {
 		return nil
 	}
-	_, err := p.Publisher.Unpublish(ctx, pin, rec, "", automatic)
+	_, err := p.Publisher.Unpublish(ctx, pin, rec, "", automaticActor)
 	return err
 }
