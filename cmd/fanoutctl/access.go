@@ -28,6 +28,7 @@ copy. Until a file is applied, everybody with a user certificate may do everythi
   fanoutctl access list
   fanoutctl access can ci promote app/web:1.4`,
 	}, a.accessApplyCommand(), a.accessCanCommand())
+
 	cmd.AddCommand(&cobra.Command{
 		Use:               "list",
 		Short:             "List roles and grants",
@@ -58,10 +59,12 @@ copy. Until a file is applied, everybody with a user certificate may do everythi
 	return cmd
 }
 
+// fetchAccess returns the roles and grants that the agent has, and the name of the calling user.
 func fetchAccess(ctx context.Context, c *client.Client) (*adminv1.AccessResponse, error) {
 	return client.Call(ctx, c.Access, &adminv1.AccessRequest{})
 }
 
+// setAccess replaces the roles and grants, and prints the result. An empty request deletes all of them.
 func (a *app) setAccess(ctx context.Context, req *adminv1.SetAccessRequest) error {
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		r, err := client.Call(ctx, c.SetAccess, req)
@@ -69,6 +72,7 @@ func (a *app) setAccess(ctx context.Context, req *adminv1.SetAccessRequest) erro
 			return err
 		}
 		a.printWarnings(r.GetWarnings())
+
 		return a.print(view.AccessOf(r.GetAccess()))
 	})
 }
@@ -91,7 +95,8 @@ machine may always do everything there, through its socket.`,
 	})
 }
 
-// commandMethods has what each command needs, by the method that it calls. Commands that only read need the role viewer.
+// commandMethods maps each command to the gRPC method that decides which permission it needs. A key includes a
+// flag if that flag changes the permission. Commands that are not listed only read, and need the role viewer.
 var commandMethods = map[string]string{
 	"publish":                 "Publish",
 	"unpublish":               "Unpublish",
@@ -156,12 +161,15 @@ var commandMethods = map[string]string{
 	"restore --from-standby":  "CheckStandby",
 }
 
-// requiredVerb returns what a command needs in a group.
+// requiredVerb returns the permission that a user needs to run command in group.
 func requiredVerb(command, group string) access.Verb {
 	method, isListed := commandMethods[command]
 	if !isListed {
 		return access.View
 	}
+
+	// For some methods the permission depends on the request, so build a request like the one that the command
+	// sends.
 	request := map[string]any{
 		"CreateToken":  &adminv1.CreateTokenRequest{Group: group},
 		"AddMember":    &adminv1.AddMemberRequest{Group: group},
@@ -178,6 +186,7 @@ func requiredVerb(command, group string) access.Verb {
 	case "token create --user":
 		request = &adminv1.CreateTokenRequest{User: "anybody"}
 	}
+
 	service := "/fanout.admin.v1.AdminService/"
 	if strings.HasPrefix(command, "seed ") {
 		service = "/fanout.seed.v1.SeedService/"
@@ -203,6 +212,7 @@ for the user. The exit code is 0 if the command is allowed, and 1 if not.`,
 			if err != nil {
 				return err
 			}
+
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				resp, err := fetchAccess(ctx, c)
 				if err != nil {
@@ -212,6 +222,7 @@ for the user. The exit code is 0 if the command is allowed, and 1 if not.`,
 				if err != nil {
 					return err
 				}
+
 				doc := checkPermission(resp.GetAccess(), access.Person{Name: args[0], Teams: teams}, command, subject, version.GetGroup())
 				if err := a.print(doc); err != nil || doc.Allowed {
 					return err
@@ -220,29 +231,36 @@ for the user. The exit code is 0 if the command is allowed, and 1 if not.`,
 			})
 		},
 	}
+
 	cmd.Flags().StringSliceVar(&teams, "team", nil, "group that the OIDC provider reports for the user")
 	return cmd
 }
 
-// splitCommand divides arguments into the name of a command and what it is about.
+// splitCommand splits the arguments of "access can" into the name of a command, such as "rollout approve", and
+// its subject, which is a ref or a group. The subject is empty if the arguments have none.
 func (a *app) splitCommand(root *cobra.Command, args []string) (command, subject string, err error) {
 	fields := slices.Concat(strings.Fields(args[0]), args[1:])
 	found, rest, err := root.Find(fields)
 	if err != nil || found == root {
 		return "", "", wrongUsage(`there is no command "`+fields[0]+`"`, "To list the commands, run: fanoutctl help")
 	}
+
 	command = strings.TrimPrefix(found.CommandPath(), root.Name()+" ")
+	// A flag can be part of the command's name, as in "verify --repair".
 	if len(rest) > 0 && commandMethods[command+" "+rest[0]] != "" {
 		command = command + " " + rest[0]
 		rest = rest[1:]
 	}
+
 	if found.HasSubCommands() || len(rest) > 1 {
 		return "", "", wrongUsage(`"`+strings.Join(fields, " ")+`" is not one command with one REF or GROUP`, "To see the commands, run: fanoutctl help "+command)
 	}
 	return command, strings.Join(rest, ""), nil
 }
 
-// checkPermission answers whether a person may run a command. Commands about images name a ref, the others a group.
+// checkPermission reports in a document whether the roles in table allow person to run command. subject is a
+// ref for commands about images, and a group for the others. Unless subject names a group, the check is for
+// agentGroup, the group of the agent that was called.
 func checkPermission(table *catalogv1.Access, person access.Person, command, subject, agentGroup string) view.Permission {
 	action := access.Action{Verb: requiredVerb(command, cmp.Or(subject, agentGroup)), Group: agentGroup}
 	switch {
@@ -253,6 +271,7 @@ func checkPermission(table *catalogv1.Access, person access.Person, command, sub
 	case !strings.Contains(subject, ":"):
 		action.Group = subject
 	}
+
 	doc := view.Permission{SchemaVersion: view.SchemaVersion, User: person.Name, Command: command, Allowed: true}
 	if err := access.Check(table, person, action); err != nil {
 		doc.Allowed = false

@@ -17,6 +17,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
+// applyFlags holds the flags of "fanoutctl apply".
 type applyFlags struct {
 	paths                                              []string
 	dryRun, prune, pruneAll, yes, force, allowRemovals bool
@@ -50,6 +51,7 @@ their names, and a new one comes as early as that order allows.
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error { return a.apply(ctx, c, files, opts) })
 		},
 	}
+
 	f := cmd.Flags()
 	f.StringArrayVarP(&opts.paths, "file", "f", nil, "file or directory, or - for stdin; may be repeated (required)")
 	f.BoolVar(&opts.dryRun, "dry-run", false, "check the files and show the differences, but change nothing")
@@ -62,6 +64,8 @@ their names, and a new one comes as early as that order allows.
 	return cmd
 }
 
+// readSettings reads the documents in all files that opts.paths names, and prints the warnings about them. It
+// continues after an invalid file, so that the user sees all errors at once.
 func (a *app) readSettings(opts applyFlags) (settings.Settings, error) {
 	var reader settings.Reader
 	var errs []error
@@ -79,6 +83,7 @@ func (a *app) readSettings(opts applyFlags) (settings.Settings, error) {
 			}
 		}
 	}
+
 	if opts.pruneAll {
 		for _, link := range reader.BrokenLinks {
 			errs = append(errs, fmt.Errorf("%s is a broken link, and --prune-all would delete the documents behind it; "+
@@ -93,7 +98,7 @@ func (a *app) readSettings(opts applyFlags) (settings.Settings, error) {
 	return a.warnAndGetSettings(reader), nil
 }
 
-// warnAndGetSettings prints the warnings about some files, and returns their settings.
+// warnAndGetSettings prints the warnings that reader has collected, and returns the settings that it has read.
 func (a *app) warnAndGetSettings(reader settings.Reader) settings.Settings {
 	for _, w := range reader.Warnings {
 		a.printWarnings([]string{w.String()})
@@ -101,12 +106,14 @@ func (a *app) warnAndGetSettings(reader settings.Reader) settings.Settings {
 	return reader.Settings
 }
 
-// makeApplyCommand completes a command that applies one file of one kind. what names its content in the help.
+// makeApplyCommand turns cmd into a command such as "plan apply", which reads one file with documents of one
+// kind and passes them to send. contentName describes the content of the file in the help of the flag --file.
 func (a *app) makeApplyCommand(cmd *cobra.Command, kind, contentName string, send func(context.Context, settings.Settings) error) *cobra.Command {
 	file := cmd.Flags().StringP("file", "f", "", "file with the "+contentName+", or - for stdin (required)")
 	requireFlags(cmd, "file")
 	cmd.Args = noArgs
 	cmd.ValidArgsFunction = cobra.NoFileCompletions
+
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		var reader settings.Reader
 		data, err := a.readInput(*file)
@@ -121,7 +128,7 @@ func (a *app) makeApplyCommand(cmd *cobra.Command, kind, contentName string, sen
 	return cmd
 }
 
-// fetchSettings returns the settings that the agent has, and the name of the user.
+// fetchSettings returns the settings of all kinds that the agent has stored, and the name of the calling user.
 func fetchSettings(ctx context.Context, c *client.Client) (stored settings.Settings, user string, err error) {
 	if stored.Budgets, err = fetchBudgets(ctx, c); err != nil {
 		return stored, "", err
@@ -129,25 +136,31 @@ func fetchSettings(ctx context.Context, c *client.Client) (stored settings.Setti
 	if stored.Policies, err = fetchPolicies(ctx, c); err != nil {
 		return stored, "", err
 	}
+
 	storedPlans, err := fetchPlans(ctx, c)
 	if err != nil {
 		return stored, "", err
 	}
+
 	groups, err := client.Call(ctx, c.GroupConfigs, &adminv1.GroupConfigsRequest{})
-	if err != nil && status.Code(err) != codes.Unimplemented { // an older agent has none
+	// An older agent lacks the method, and has no Group documents.
+	if err != nil && status.Code(err) != codes.Unimplemented {
 		return stored, "", err
 	}
 	stored.Groups = groups.GetConfigs().GetConfigs()
 	stored.RemovalsAllowed = groups.GetConfigs().GetAllowRemovals()
+
 	table, err := fetchAccess(ctx, c)
 	stored.Plans = settings.StoredPlans(storedPlans)
 	stored.Access = table.GetAccess()
 	return stored, table.GetCaller(), err
 }
 
-// applyFunc is the method ApplySettings, or its substitute for an older headquarters.
+// applyFunc calls the gRPC method ApplySettings, or applyByKind if headquarters is too old for that method.
 type applyFunc func(*adminv1.ApplySettingsRequest) (*adminv1.ApplySettingsResponse, error)
 
+// apply sends the settings in files to headquarters. It starts again if somebody else changes the settings
+// between the preview and the real call.
 func (a *app) apply(ctx context.Context, c *client.Client, files settings.Settings, opts applyFlags) error {
 	call := func(req *adminv1.ApplySettingsRequest) (*adminv1.ApplySettingsResponse, error) {
 		resp, err := client.Call(ctx, c.ApplySettings, req)
@@ -156,6 +169,7 @@ func (a *app) apply(ctx context.Context, c *client.Client, files settings.Settin
 		}
 		return resp, err
 	}
+
 	for {
 		if err := a.applyOnce(ctx, call, files, opts); status.Code(err) != codes.Aborted {
 			return err
@@ -164,8 +178,10 @@ func (a *app) apply(ctx context.Context, c *client.Client, files settings.Settin
 	}
 }
 
-// applyOnce makes a dry run, asks if it must, and applies the files. Without --yes, it must delete only what the dry
-// run has shown. So a command that can delete returns the code Aborted if the settings have changed since then.
+// applyOnce makes a dry run, asks for confirmation if documents would be deleted, and then applies the files.
+//
+// Without --yes, it must delete only the documents that the dry run has listed. So if the command can delete
+// documents, it returns the gRPC code Aborted when the stored settings have changed since the dry run.
 func (a *app) applyOnce(ctx context.Context, call applyFunc, files settings.Settings, opts applyFlags) error {
 	req := files.Request()
 	req.Prune = opts.prune
@@ -173,10 +189,12 @@ func (a *app) applyOnce(ctx context.Context, call applyFunc, files settings.Sett
 	req.AllowRemovals = opts.allowRemovals
 	req.Force = opts.force
 	req.DryRun = true
+
 	preview, err := call(req)
 	if err != nil {
 		return err
 	}
+
 	if opts.allowRemovals && changesGroups(preview) {
 		a.printWarnings([]string{"--allow-removals approves all that the changed Group documents remove, even a live release; " +
 			"do not keep this flag in a pipeline, where it approves every mistake"})
@@ -210,19 +228,22 @@ func (a *app) applyOnce(ctx context.Context, call applyFunc, files settings.Sett
 	return a.print(view.AppliedOf(resp, false))
 }
 
+// changesSettings reports whether the response changes a document or approves removals.
 func changesSettings(r *adminv1.ApplySettingsResponse) bool {
 	return r.GetAllowsRemovals() || slices.ContainsFunc(r.GetChanges(), func(c *adminv1.SettingChange) bool {
 		return c.GetAction() != view.SettingUnchanged
 	})
 }
 
+// changesGroups reports whether the response changes a document of the kind Group.
 func changesGroups(r *adminv1.ApplySettingsResponse) bool {
 	return slices.ContainsFunc(r.GetChanges(), func(c *adminv1.SettingChange) bool {
 		return c.GetKind() == settings.KindGroup && c.GetAction() != view.SettingUnchanged
 	})
 }
 
-// confirmApply shows a dry run, and asks. The warnings come last, next to the question.
+// confirmApply prints the result of a dry run and asks the user to confirm it. The warnings come last, so that
+// they are next to the question.
 func (a *app) confirmApply(ctx context.Context, preview *adminv1.ApplySettingsResponse) error {
 	fmt.Fprint(a.stderr, a.textOf(view.AppliedOf(preview, true), a.stderrCaps))
 	a.printWarnings(preview.GetWarnings())

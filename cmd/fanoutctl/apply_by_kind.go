@@ -16,8 +16,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/access"
 )
 
-// applyByKind does the work of ApplySettings for agents up to 0.4.0, which lack that method. They take one request for
-// each kind, so the change is not atomic.
+// applyByKind does the work of the gRPC method ApplySettings for agents up to version 0.4.0, which lack that
+// method. These agents take a separate request for each kind of setting, so the change is not atomic.
 func (a *app) applyByKind(
 	ctx context.Context, c *client.Client, req *adminv1.ApplySettingsRequest,
 ) (*adminv1.ApplySettingsResponse, error) {
@@ -29,41 +29,55 @@ func (a *app) applyByKind(
 	if err != nil {
 		return nil, err
 	}
-	if pull.AnyCloses(merged.Requests.GetGroups().GetConfigs()) { // newer sites would obey, and no account could exist
+
+	// Newer sites would enforce a login for pulls, but this headquarters can't have any pull account to log in
+	// with.
+	if pull.AnyCloses(merged.Requests.GetGroups().GetConfigs()) {
 		return nil, status.Error(codes.FailedPrecondition, "settings that require a login for pulls can't be stored yet: "+
 			"upgrade all members of headquarters first")
 	}
+
+	// The agent refuses roles that would take the role admin from the caller. A viewer who makes a dry run has
+	// no such role to lose, so that check is turned off.
 	isAdmin := access.Check(stored.Access, access.Person{Name: user}, access.Action{Verb: access.Administer}) == nil
 	if merged.Requests.Access != nil && req.GetDryRun() && !isAdmin { // a viewer has no role admin to lose
 		merged.Requests.Access.Force = true
 	}
+
 	checked, err := client.Call(ctx, c.CheckSettings, merged.Requests)
 	if err != nil {
 		return nil, err
 	}
+
 	resp := merged.Response
 	resp.Effects = checked.GetEffects()
 	resp.Warnings = slices.Concat(settings.RemovedProtections(stored, merged.Next, nil), checked.GetWarnings())
 	if req.GetDryRun() {
 		return resp, nil
 	}
+
+	// The requests include unchanged Group documents only to get the warnings about them.
 	if !merged.SetsGroups {
 		merged.Requests.Groups = nil
 	}
 	err = a.sendByKind(ctx, c, merged.Requests)
-	if err != nil && status.Code(err) != codes.PermissionDenied { // all changes need the same role
+	// All requests need the same role, so after PermissionDenied nothing was changed.
+	if err != nil && status.Code(err) != codes.PermissionDenied {
 		fmt.Fprintln(a.stderr, "Some changes may have been made. The same command makes the rest.")
 	}
 	return resp, err
 }
 
-// sendByKind makes the requests in the order of settings.Kinds. It prints the warnings that the check does not have.
+// sendByKind sends the requests in req one by one, in the order of settings.Kinds, and stops at the first
+// error. It prints only the warnings about policies and roles, because CheckSettings has already returned the
+// others.
 func (a *app) sendByKind(ctx context.Context, c *client.Client, req *adminv1.CheckSettingsRequest) error {
 	if req.GetBudgets() != nil {
 		if _, err := client.Call(ctx, c.SetBudgets, req.GetBudgets()); err != nil {
 			return err
 		}
 	}
+
 	if req.GetPolicies() != nil {
 		r, err := client.Call(ctx, c.SetPolicies, req.GetPolicies())
 		a.printWarnings(r.GetWarnings())
@@ -71,16 +85,19 @@ func (a *app) sendByKind(ctx context.Context, c *client.Client, req *adminv1.Che
 			return err
 		}
 	}
+
 	for _, planReq := range req.GetPlans() {
 		if _, err := client.Call(ctx, c.SetPlan, planReq); err != nil {
 			return err
 		}
 	}
+
 	if req.GetGroups() != nil {
 		if _, err := client.Call(ctx, c.SetGroupConfigs, req.GetGroups()); err != nil {
 			return err
 		}
 	}
+
 	if req.GetAccess() == nil {
 		return nil
 	}

@@ -34,6 +34,7 @@ see "fanoutctl events". The command needs the role operator.`,
 				}
 				req.Since = timestamppb.New(at)
 			}
+
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				doc := &view.Calls{SchemaVersion: view.SchemaVersion, Calls: []view.Call{}}
 				err := client.Each(ctx, client.Silence, c.Calls, req, func(r *adminv1.CallsResponse) error {
@@ -43,6 +44,7 @@ see "fanoutctl events". The command needs the role operator.`,
 				if err != nil {
 					return err
 				}
+
 				if err := a.print(doc); err != nil {
 					return err
 				}
@@ -53,6 +55,7 @@ see "fanoutctl events". The command needs the role operator.`,
 			})
 		},
 	}
+
 	cmd.Flags().StringVar(&since, "since", "", "only calls since an RFC 3339 time, or of the last duration, such as 24h")
 	cmd.Flags().StringVar(&req.User, "user", "", "only calls of this user")
 	cmd.Flags().StringVar(&req.Ref, "ref", "", "only calls about this ref or repository")
@@ -61,7 +64,7 @@ see "fanoutctl events". The command needs the role operator.`,
 	return cmd
 }
 
-// parseSinceFlag parses an RFC 3339 time or a duration before now.
+// parseSinceFlag parses the value of --since, which is an RFC 3339 time or a duration before now.
 func parseSinceFlag(text string, now time.Time) (time.Time, error) {
 	if d, err := duration.Parse(text); err == nil && d >= 0 {
 		return now.Add(-d), nil

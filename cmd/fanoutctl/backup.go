@@ -42,11 +42,15 @@ user. To restore, run "fanoutctl restore FILE" on the new machine, start the age
 	return cmd
 }
 
+// backUp checks that the agent with configFile is a member of headquarters that can be backed up, and writes
+// its backup to the file name, or to stdout if name is "-". If writing fails, it records the failure in the
+// agent's data directory, so that the agent can report it.
 func (a *app) backUp(ctx context.Context, configFile, name string) error {
 	const whereHint = "Run the command on a machine of headquarters, as root or as the agent's user. --config names the agent's file."
 	if name == "-" && screen.Keyboard(a.stdout) {
 		return wrongUsage("a backup is not written to a terminal", `Add "> FILE". With kubectl exec, leave out -t.`)
 	}
+
 	contents, err := backup.List(configFile, os.LookupEnv)
 	if err != nil {
 		return &advice.Problem{What: err.Error(), Hint: whereHint, Err: err}
@@ -66,6 +70,7 @@ func (a *app) backUp(ctx context.Context, configFile, name string) error {
 	case slices.Contains(contents.Files, path):
 		return wrongUsage("a backup needs a file of its own", "Name one, such as /backup/headquarters.tar.")
 	}
+
 	a.flags.server = socket
 	err = a.writeBackup(ctx, contents, name)
 	if err != nil {
@@ -76,14 +81,20 @@ func (a *app) backUp(ctx context.Context, configFile, name string) error {
 	return err
 }
 
+// writeBackup downloads the catalog, and writes an archive with it and the files in contents to the file name,
+// or to stdout if name is "-".
 func (a *app) writeBackup(ctx context.Context, contents *backup.Contents, name string) error {
 	cfg := contents.Config
 	toStdout := name == "-"
-	temp, cleanUp, err := createTempCatalog(cfg.DataDir) // an archive needs the size of the catalog before its content
+
+	// A tar archive needs the size of the catalog before its content, so the catalog goes to a temporary file
+	// first.
+	temp, cleanUp, err := createTempCatalog(cfg.DataDir)
 	if err != nil {
 		return err
 	}
 	defer cleanUp()
+
 	var saved *checkedCatalog
 	if err := a.withClient(ctx, func(ctx context.Context, c *client.Client) (err error) {
 		saved, err = a.downloadCatalog(ctx, c, temp)
@@ -94,6 +105,7 @@ func (a *app) writeBackup(ctx context.Context, contents *backup.Contents, name s
 	if saved.Access().GetAuthority() != nil && cfg.Authority.Dir == "" {
 		fmt.Fprintln(a.stderr, "Warning: this site does not have the certificate authority. Back up a member that has authority.dir.")
 	}
+
 	if toStdout {
 		err = contents.Write(a.stdout, temp)
 	} else {
@@ -107,6 +119,8 @@ func (a *app) writeBackup(ctx context.Context, contents *backup.Contents, name s
 	if err != nil {
 		return err
 	}
+
+	// Record the time of the backup for "fanoutctl doctor".
 	if saved.mayBeStale {
 		fmt.Fprintln(a.stderr, "fanoutctl doctor does not count this backup, since it may be out of date.")
 	} else if err := backup.Note(cfg.DataDir); err != nil {
@@ -114,6 +128,7 @@ func (a *app) writeBackup(ctx context.Context, contents *backup.Contents, name s
 	}
 	fmt.Fprintln(a.stderr, "The backup is secret: it has the configuration and the keys of headquarters. Keep it safe, on another machine.\n"+
 		"It has neither root.key nor images.")
+
 	doc := view.SavedCatalog{
 		SchemaVersion: view.SchemaVersion,
 		File:          name,

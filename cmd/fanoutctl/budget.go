@@ -58,11 +58,13 @@ have no limit.`,
 	}, a.budgetOverrideCommand(), a.schemaCommand("budget", "a budget", schemas.Budget))
 }
 
+// fetchBudgets returns the stored budgets in order of precedence.
 func fetchBudgets(ctx context.Context, c *client.Client) ([]*catalogv1.Budget, error) {
 	r, err := client.Call(ctx, c.Budgets, &adminv1.BudgetsRequest{})
 	return r.GetBudgets(), err
 }
 
+// setBudgets changes the budgets, and prints all budgets that exist afterwards.
 func (a *app) setBudgets(ctx context.Context, req *adminv1.SetBudgetsRequest) error {
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		r, err := client.Call(ctx, c.SetBudgets, req)
@@ -130,6 +132,7 @@ unreachable.`,
 					Until:  timestamppb.New(time.Now().Add(period)),
 				}
 			}
+
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := client.Call(ctx, c.OverrideRate, req)
 				if err != nil {
@@ -139,6 +142,7 @@ unreachable.`,
 			})
 		},
 	}
+
 	cmd.Flags().StringVar(&rate, "rate", "", "rate such as 10Mbps, 0 to stop content, or unlimited")
 	durationFlag(cmd.Flags(), &period, "for", "how long the rate applies, such as 2h")
 	cmd.Flags().StringVar(&reason, "reason", "", "reason for the override")
@@ -146,7 +150,7 @@ unreachable.`,
 	return cmd
 }
 
-// printWarnings prints an agent's warnings about the settings that were applied.
+// printWarnings prints each warning on its own line on stderr.
 func (a *app) printWarnings(warnings []string) {
 	for _, w := range warnings {
 		fmt.Fprintln(a.stderr, "Warning: "+screen.Clean(w))

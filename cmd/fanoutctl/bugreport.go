@@ -16,9 +16,12 @@ import (
 )
 
 const (
-	// bugReportIdleTimeout is how long a site may take to make its report, or to send a part of it over a busy link.
+	// bugReportIdleTimeout is how long a site may take to create its report, or to send one part of it over a
+	// busy link.
 	bugReportIdleTimeout = 2 * time.Minute
-	// maxBugReportBytes bounds what is accepted from a site. It leaves room for larger reports of later versions.
+
+	// maxBugReportBytes is the size of the largest archive that is accepted from a site. It leaves room for
+	// the larger reports of later versions.
 	maxBugReportBytes = 16 << 20
 )
 
@@ -41,6 +44,7 @@ report is about the agent itself. You need the role operator for the site's grou
 			if len(args) > 0 {
 				req.Site = args[0]
 			}
+
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				site, archive, err := fetchBugReport(ctx, c, req)
 				if err != nil {
@@ -50,10 +54,13 @@ report is about the agent itself. You need the role operator for the site's grou
 			})
 		},
 	}
+
 	cmd.Flags().StringVar(&file, "out", "", "file to write, or \"-\" for stdout (default fanout-SITE-TIME.tar.gz)")
 	return cmd
 }
 
+// fetchBugReport downloads the archive of a bug report. It also returns the name of the site, escaped for use
+// in a file name.
 func fetchBugReport(
 	ctx context.Context, c *client.Client, req *adminv1.BugReportRequest,
 ) (site string, archive []byte, err error) {
@@ -65,20 +72,25 @@ func fetchBugReport(
 		}
 		return nil
 	})
+
 	if errors.Is(err, client.ErrSilence) {
 		err = fmt.Errorf("the site has sent nothing for %s; try again, or run this command on its machine", bugReportIdleTimeout)
 	}
 	return site, archive, err
 }
 
+// saveBugReport writes the archive to file, or to stdout if file is "-". If file is empty, it makes up a name
+// from the site and the current time.
 func (a *app) saveBugReport(site string, archive []byte, file string) error {
 	write := func(w io.Writer) error {
 		_, err := w.Write(archive)
 		return err
 	}
+
 	if file == "-" {
 		return write(a.stdout)
 	}
+
 	if file == "" {
 		file = fmt.Sprintf("fanout-%s-%s.tar.gz", site, time.Now().UTC().Format("20060102-150405"))
 	}

@@ -46,6 +46,7 @@ issue certificates, which those at headquarters do with authority.dir.`,
 			if err != nil && !(ifMissing && errors.Is(err, identity.ErrExists)) {
 				return err
 			}
+
 			authority, err := identity.LoadAuthority(dir, trustDomain)
 			if err != nil {
 				return err
@@ -62,8 +63,9 @@ issue certificates, which those at headquarters do with authority.dir.`,
 			})
 		},
 	}
+
 	cmd.Flags().StringVar(&dir, "dir", "", "directory to write to (required)")
-	// It hides the global flag of the same name, which is the expected trust domain of the agent.
+	// This flag hides the global --trust-domain, which is the trust domain that the agent is expected to have.
 	cmd.Flags().StringVar(&trustDomain, "trust-domain", "", "trust domain of the fabric, such as example.com (required)")
 	cmd.Flags().BoolVar(&ifMissing, "if-missing", false, "keep the CA that the directory has already")
 	requireFlags(cmd, "dir", "trust-domain")
@@ -104,6 +106,7 @@ a certificate, issue it again to the same directory; agents reload the files aut
 			}); err != nil {
 				return err
 			}
+
 			doc, err := describeCertificate(out)
 			if err != nil {
 				return err
@@ -111,6 +114,7 @@ a certificate, issue it again to the same directory; agents reload the files aut
 			return a.print(doc)
 		},
 	}
+
 	f := cmd.Flags()
 	f.StringVar(&caDir, "ca-dir", "", "directory of the CA (required)")
 	f.StringVar(&id.Group, "group", "", "path of the site's group, such as hq/guangdong")
@@ -125,7 +129,8 @@ a certificate, issue it again to the same directory; agents reload the files aut
 	return cmd
 }
 
-// describeCertificate describes the certificate in a directory, after checking that its files can be loaded.
+// describeCertificate loads the certificate, its key and the CA from dir, and returns a document that
+// describes them.
 func describeCertificate(dir string) (view.Certificate, error) {
 	paths := identity.Files{
 		Cert: filepath.Join(dir, identity.CertFile),
@@ -136,6 +141,7 @@ func describeCertificate(dir string) (view.Certificate, error) {
 	if err != nil {
 		return view.Certificate{}, err
 	}
+
 	uri, err := source.ID().URI(source.TrustDomain())
 	end := source.NotAfter().UTC()
 	return view.Certificate{
@@ -148,7 +154,7 @@ func describeCertificate(dir string) (view.Certificate, error) {
 	}, err
 }
 
-// requireFlags marks flags as required. They must exist.
+// requireFlags marks flags of cmd as required. It panics if one of them does not exist.
 func requireFlags(cmd *cobra.Command, names ...string) {
 	for _, name := range names {
 		if err := cmd.MarkFlagRequired(name); err != nil {
@@ -157,7 +163,8 @@ func requireFlags(cmd *cobra.Command, names ...string) {
 	}
 }
 
-// validityValue is a duration that can also be given in days.
+// validityValue is the pflag.Value for the validity of a certificate: a positive duration, which may be given
+// in days.
 type validityValue time.Duration
 
 func (d *validityValue) Type() string { return "duration" }

@@ -10,8 +10,9 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// retirement describes what "ca rotate --finish" will do: the fabric stops trusting the old authorities. Its methods
-// find the sites that this affects. Authorities are named by their short IDs from package keyid.
+// retirement describes the effect of "ca rotate --finish", after which the fabric no longer trusts its old
+// certificate authorities (CAs). Its methods find the sites that this affects. CAs are identified by their
+// short IDs from package keyid.
 type retirement struct {
 	current uint32
 	old     []uint32
@@ -25,12 +26,13 @@ func newRetirement(authority *identity.Authority, leaked bool) retirement {
 	return retirement{current: current, old: old, leaked: leaked}
 }
 
+// hasOld reports whether ids contains one of the old CAs.
 func (r retirement) hasOld(ids []uint32) bool {
 	return slices.ContainsFunc(ids, func(id uint32) bool { return slices.Contains(r.old, id) })
 }
 
-// mayAffect reports whether a fabric may use these authorities. Older agents don't report theirs. So the answer is also
-// true if sites have certificates, but none of them has reported its authorities.
+// mayAffect reports whether the fabric in tree may use the current CA or an old one. Older agents don't report
+// their CAs. So the result is also true if sites have certificates, but no site has reported its CAs.
 func (r retirement) mayAffect(tree *adminv1.TreeResponse) bool {
 	var hasCertificates, hasReports bool
 	for _, g := range tree.GetGroups() {
@@ -46,12 +48,16 @@ func (r retirement) mayAffect(tree *adminv1.TreeResponse) bool {
 	return hasCertificates && !hasReports
 }
 
-// affectedSites returns the sites that need a person. A site that is offline is judged by its last report.
+// affectedSites returns the sites for which a person must act: those that would be cut off, those whose CA is
+// unknown, and those that would continue to trust an old CA. For a site that is offline, it uses the last
+// report.
 func (r retirement) affectedSites(tree *adminv1.TreeResponse) (sites view.RotationSites) {
 	for _, group := range tree.GetGroups() {
-		if len(group.GetMembers()) == 0 { // it has not reported since headquarters' leader changed
+		// A group without members has not reported since the leader of headquarters changed.
+		if len(group.GetMembers()) == 0 {
 			sites.Unknown = append(sites.Unknown, view.RotationSite{Group: group.GetGroup()})
 		}
+
 		for _, member := range group.GetMembers() {
 			authorities := member.GetAuthorities()
 			hasNewCertificate := slices.Contains(authorities.GetIssuers(), r.current)
@@ -60,6 +66,7 @@ func (r retirement) affectedSites(tree *adminv1.TreeResponse) (sites view.Rotati
 			if canRenew || isRevoked {
 				continue
 			}
+
 			site := view.RotationSite{Site: member.GetSite(), Group: group.GetGroup()}
 			switch {
 			case authorities == nil:

@@ -25,7 +25,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// siteCheckTimeout is how long `ca rotate --finish` waits for an agent, unless --timeout is set.
+// siteCheckTimeout is how long "ca rotate --finish" waits for an agent, unless --timeout is set.
 const siteCheckTimeout = 10 * time.Second
 
 func (a *app) caRotateCommand() *cobra.Command {
@@ -60,12 +60,14 @@ prevent that, run the second command immediately after the first, and let all si
 			case leaked:
 				return wrongUsage("--leaked is only for --finish", "First rotate the authority without it.")
 			}
+
 			if err := identity.RotateCA(dir); err != nil {
 				return err
 			}
 			return a.print(view.RotatedAuthority{SchemaVersion: view.SchemaVersion, Dir: dir})
 		},
 	}
+
 	cmd.Flags().StringVar(&dir, "dir", "", "directory of the CA (required)")
 	cmd.Flags().BoolVar(&finish, "finish", false, "end the trust in the CAs before the current one")
 	cmd.Flags().BoolVar(&leaked, "leaked", false, "with --finish: do not renew certificates of the old CA either")
@@ -74,7 +76,8 @@ prevent that, run the second command immediately after the first, and let all si
 	return cmd
 }
 
-// finishRotation ends the trust in the old authorities, if that cuts off no site. A leaked key must go in any case.
+// finishRotation ends the trust in the old CAs in dir. It refuses if that may cut off a site, unless yes or
+// leaked is set: a leaked key must be retired in any case.
 func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) error {
 	authority, err := identity.LoadAuthority(dir, "")
 	if err != nil {
@@ -87,6 +90,7 @@ func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) 
 			Hint: "To see whether a site still trusts an earlier one, run: fanoutctl doctor SITE",
 		}
 	}
+
 	// The sites must be checked if the user has chosen an agent, or if one is known to use the directory.
 	mustCheck := a.flags.server != "" || a.flags.context != ""
 	socket := socketOfIssuer(dir)
@@ -94,6 +98,7 @@ func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) 
 		a.flags.server = "unix:" + socket
 		mustCheck = true
 	}
+
 	isForced := yes || leaked
 	sites, err := a.checkSites(ctx, retiring)
 	mayCutOff := len(sites.CutOff) > 0 || len(sites.Unknown) > 0
@@ -111,6 +116,7 @@ func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) 
 	case mayCutOff && !isForced:
 		return refuseToFinish(dir, sites)
 	}
+
 	if err := identity.RetireCA(dir, leaked); err != nil {
 		return err
 	}
@@ -124,17 +130,20 @@ func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) 
 	})
 }
 
-// socketOfIssuer returns the socket of the agent that issues certificates from dir, or "". It looks for that agent's
-// configuration beside dir, where init and join write it.
+// socketOfIssuer returns the socket of the agent that issues certificates with the CA in dir. It looks for
+// that agent's configuration in the parent directory of dir, where "init" and "join" write it. The result is
+// empty if it finds no such agent.
 func socketOfIssuer(dir string) string {
 	if err := files.Abs(&dir); err != nil {
 		return ""
 	}
+
 	file := filepath.Join(filepath.Dir(dir), join.ConfigFile)
 	text, err := files.ReadFile(file)
 	if err != nil {
 		return ""
 	}
+
 	cfg, err := config.Parse(file, text, os.LookupEnv)
 	if err != nil || filepath.Clean(cfg.Authority.Dir) != dir {
 		return ""
@@ -142,18 +151,21 @@ func socketOfIssuer(dir string) string {
 	return cfg.Fabric.Socket
 }
 
-// checkSites asks an agent of headquarters what the end of the old authorities means for the sites.
+// checkSites gets the tree from an agent of headquarters, and returns the sites that the retirement affects.
+// It returns an error if the agent does not know all sites, or belongs to another fabric.
 func (a *app) checkSites(ctx context.Context, retiring retirement) (view.RotationSites, error) {
 	if a.flags.timeout == 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeoutCause(ctx, siteCheckTimeout, fmt.Errorf("no agent answered within %s", siteCheckTimeout))
 		defer cancel()
 	}
+
 	var tree *adminv1.TreeResponse
 	err := a.withClient(ctx, func(ctx context.Context, c *client.Client) (err error) {
 		tree, err = client.One(ctx, c.Tree, &adminv1.TreeRequest{})
 		return err
 	})
+
 	isHeadquarters := func(g *adminv1.TreeGroup) bool { return g.GetTier() == 0 }
 	switch {
 	case err != nil:
@@ -168,7 +180,8 @@ func (a *app) checkSites(ctx context.Context, retiring retirement) (view.Rotatio
 	return retiring.affectedSites(tree), nil
 }
 
-// refuseToFinish names the sites that keep a rotation from finishing, and what to do.
+// refuseToFinish returns an error that lists the sites that prevent the end of a rotation, with a hint on how
+// to fix them.
 func refuseToFinish(dir string, sites view.RotationSites) error {
 	var what, hint []string
 	if len(sites.CutOff) > 0 {
@@ -180,11 +193,13 @@ func refuseToFinish(dir string, sites view.RotationSites) error {
 		hint = append(hint, "Give each a new certificate, with the --dns and --ip of its old one. "+
 			"For example, copy the files from this command to the site:", screen.Clean(example))
 	}
+
 	if len(sites.Unknown) > 0 {
 		what = append(what, "these sites may be cut off, because they have not reported which CA their certificates are from: "+
 			sites.Unknown.String())
 		hint = append(hint, "A site reports its CA when it is online, unless its agent is older. Wait for it, upgrade it, or check its tls.crt yourself.")
 	}
+
 	return &advice.Problem{
 		What: strings.Join(what, "\n"),
 		Hint: "Nothing was changed.\n" + strings.Join(hint, "\n") + "\nThen run the command again. To finish anyway, use --yes.",

@@ -84,6 +84,7 @@ If the restore is interrupted, nothing can be published until you run it again.`
 				return err
 			}
 			defer in.Close()
+
 			saved, err := backup.CatalogIn(in)
 			if err != nil {
 				return damagedCatalogError(inputName(args[0]), err)
@@ -91,6 +92,7 @@ If the restore is interrupted, nothing can be published until you run it again.`
 			return a.restoreCatalog(cmd.Context(), saved, inputName(args[0]), yes)
 		},
 	}
+
 	cmd.Flags().BoolVar(&yes, "yes", false, "restore FILE even if it has only a part of the catalog")
 	return cmd
 }
@@ -113,11 +115,15 @@ the command reports which part it is and requires --yes.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx, cancel := a.withTimeout(cmd.Context())
 			defer cancel()
+
 			file, cleanUp, err := createTempCatalog(service.DataDir)
 			if err != nil {
 				return err
 			}
 			defer cleanUp()
+
+			// withClient connects to the agent that --server names, so point that flag at the source during
+			// the download.
 			server := a.flags.server
 			a.flags.server = from
 			err = a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
@@ -128,12 +134,14 @@ the command reports which part it is and requires --yes.`,
 			if err != nil {
 				return err
 			}
+
 			if _, err := file.Seek(0, io.SeekStart); err != nil {
 				return err
 			}
 			return a.restoreCatalog(ctx, file, from, yes)
 		},
 	}
+
 	cmd.Flags().StringVar(&from, "from", "", "address of the agent that has the catalog: HOST:PORT or unix:PATH (required)")
 	cmd.Flags().BoolVar(&yes, "yes", false, "restore the catalog even if the group has only a part of it")
 	requireFlags(cmd, "from")
@@ -183,22 +191,26 @@ To withdraw an acceptance, accept the epoch that the group already has.`,
 			})
 		},
 	}
+
 	cmd.Flags().BoolVar(&req.MoveBack, "move-back", false, "give up the tags and settings that are newer than the backup of headquarters")
 	return cmd
 }
 
+// completeFiles lets the shell complete file names.
 func completeFiles(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
 	return nil, cobra.ShellCompDirectiveDefault
 }
 
-// checkedCatalog is a saved catalog without its records.
+// checkedCatalog is a saved catalog that checkCatalog has read to its end. It keeps only the number of the
+// records, not the records themselves.
 type checkedCatalog struct {
 	*catalog.Snapshot
 	records uint64
-	// mayBeStale is set if the agent that sent it could not catch up with a leader.
+	// mayBeStale is set if the agent that sent the catalog could not catch up with the leader of its group.
 	mayBeStale bool
 }
 
+// checkCatalog reads a saved catalog from r. It returns an error if the catalog is incomplete or damaged.
 func checkCatalog(r io.Reader) (c checkedCatalog, err error) {
 	c.Snapshot, err = catalog.Scan(r, func(*catalogv1.Record) error {
 		c.records++
@@ -207,9 +219,11 @@ func checkCatalog(r io.Reader) (c checkedCatalog, err error) {
 	return c, err
 }
 
-// downloadCatalog writes an agent's catalog to w, and checks at the same time that it is complete.
+// downloadCatalog writes the agent's catalog to w, and checks at the same time that it is complete.
 func (a *app) downloadCatalog(ctx context.Context, c *client.Client, w io.Writer) (*checkedCatalog, error) {
 	mayBeStale := a.catchUp(ctx, c)
+
+	// A goroutine checks a copy of the data, which it reads from a pipe.
 	type checkResult struct {
 		saved checkedCatalog
 		err   error
@@ -229,6 +243,7 @@ func (a *app) downloadCatalog(ctx context.Context, c *client.Client, w io.Writer
 		return err
 	})
 	pipeWriter.CloseWithError(err) // never fails; nil is the end
+
 	checked := <-result
 	switch {
 	case err != nil:
@@ -240,12 +255,14 @@ func (a *app) downloadCatalog(ctx context.Context, c *client.Client, w io.Writer
 	return &checked.saved, nil
 }
 
+// saveCatalog writes the agent's catalog to the file name, or to stdout if name is "-", and prints a summary.
 func (a *app) saveCatalog(ctx context.Context, c *client.Client, name string) error {
 	summarize := func(snap *checkedCatalog) view.SavedCatalog {
 		if snap.Partial() != nil {
 			fmt.Fprintf(a.stderr, "Warning: this catalog has only %s. Save that of a group above to get all tags.\n",
 				screen.Clean(describeKeptTags(snap.Partial())))
 		}
+
 		at := snap.Position()
 		return view.SavedCatalog{
 			SchemaVersion: view.SchemaVersion,
@@ -255,6 +272,7 @@ func (a *app) saveCatalog(ctx context.Context, c *client.Client, name string) er
 			Records:       snap.records,
 		}
 	}
+
 	if name == "-" {
 		snap, err := a.downloadCatalog(ctx, c, a.stdout)
 		if err == nil {
@@ -262,6 +280,7 @@ func (a *app) saveCatalog(ctx context.Context, c *client.Client, name string) er
 		}
 		return err
 	}
+
 	var snap *checkedCatalog
 	err := replaceFile(name, func(w io.Writer) (err error) {
 		snap, err = a.downloadCatalog(ctx, c, w)
@@ -276,21 +295,25 @@ func (a *app) saveCatalog(ctx context.Context, c *client.Client, name string) er
 	return a.print(summarize(snap))
 }
 
-// replaceFile replaces a file atomically and durably. Of a symbolic link, it replaces the target.
+// replaceFile replaces a file atomically and durably with the content that write produces. If write fails, the
+// file is not replaced. If name is a symbolic link, the target of the link is replaced.
 func replaceFile(name string, write func(io.Writer) error) error {
 	name, err := fileToReplace(name)
 	if err != nil {
 		return err
 	}
+
 	dir := filepath.Dir(name)
 	temp, err := os.CreateTemp(dir, "."+filepath.Base(name)+".*")
 	var pathErr *fs.PathError
 	if errors.As(err, &pathErr) {
-		return &fs.PathError{Op: "write", Path: name, Err: pathErr.Err} // the user doesn't know the temporary name
+		// Report the name that the user gave, not that of the temporary file.
+		return &fs.PathError{Op: "write", Path: name, Err: pathErr.Err}
 	}
 	if err != nil {
 		return err
 	}
+
 	if err = write(temp); err == nil {
 		err = temp.Sync()
 	}
@@ -303,8 +326,9 @@ func replaceFile(name string, write func(io.Writer) error) error {
 	return atomicfile.SyncDir(dir)
 }
 
-// fileToReplace follows symbolic links, and refuses anything but a regular or a new file. A rename would replace the
-// link, pipe or device itself, and nothing would arrive where the user expects it.
+// fileToReplace returns the path that a rename must replace in order to write to name. It follows symbolic
+// links, and returns an error unless the path is a regular file or does not exist yet. A rename onto a link,
+// pipe or device would replace that entry itself, and the data would not arrive where the user expects it.
 func fileToReplace(name string) (string, error) {
 	entry, err := os.Lstat(name)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -316,6 +340,7 @@ func fileToReplace(name string) (string, error) {
 	if entry.Mode().IsRegular() {
 		return name, nil
 	}
+
 	target, err := os.Stat(name)
 	if err != nil {
 		return "", &advice.Problem{
@@ -330,8 +355,8 @@ func fileToReplace(name string) (string, error) {
 	return filepath.EvalSymlinks(name)
 }
 
-// createTempCatalog creates a temporary file. It uses dataDir if the usual directory can't be written, as in a read-only
-// container. done closes and removes the file.
+// createTempCatalog creates a temporary file for a catalog. It uses dataDir if the system's temporary
+// directory is not writable, as in a read-only container. cleanUp closes and removes the file.
 func createTempCatalog(dataDir string) (f *os.File, cleanUp func(), err error) {
 	const prefix = "fanout-catalog-"
 	f, err = os.CreateTemp("", prefix)
@@ -346,17 +371,23 @@ func createTempCatalog(dataDir string) (f *os.File, cleanUp func(), err error) {
 			}
 		}
 	}
-	_ = os.Remove(f.Name()) // so that a killed process leaves nothing behind, if the system can remove an open file
+
+	// Remove the file at once, so that a killed process leaves nothing behind. Some systems can't remove an
+	// open file, so cleanUp tries again.
+	_ = os.Remove(f.Name())
 	return f, func() {
 		_ = f.Close() // nothing more is written to it
 		_ = os.Remove(f.Name())
 	}, nil
 }
 
-// restoreCatalog sends a saved catalog to headquarters. If it is incomplete, yes is required.
+// restoreCatalog sends the saved catalog from in to headquarters, and prints the result. name identifies the
+// source in messages. A catalog that has only a part of the records is refused unless yes is set.
 func (a *app) restoreCatalog(ctx context.Context, in io.Reader, name string, yes bool) error {
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
-		currentCA := currentAuthority(ctx, c) // the restored roles may not let this user ask
+		// Get the CA before the restore, because the restored roles may not allow this user to ask for it.
+		currentCA := currentAuthority(ctx, c)
+
 		var saved checkedCatalog
 		r, err := uploadCatalog(ctx, c, in, func(r io.Reader) (err error) {
 			if saved, err = checkCatalog(r); err != nil {
@@ -367,6 +398,7 @@ func (a *app) restoreCatalog(ctx context.Context, in io.Reader, name string, yes
 		if err != nil {
 			return err
 		}
+
 		if r.GetReport() != nil {
 			fmt.Fprint(a.stderr, a.textOf(restored.Of(r.GetReport()), a.stderrCaps))
 			fmt.Fprintln(a.stderr, "Warning: policies, plans and budgets since the backup are lost. Apply them again.")
@@ -380,6 +412,7 @@ func (a *app) restoreCatalog(ctx context.Context, in io.Reader, name string, yes
 	})
 }
 
+// damagedCatalogError returns the error for a saved catalog that can't be read. name identifies its source.
 func damagedCatalogError(name string, err error) error {
 	return &advice.Problem{
 		What: name + ": " + err.Error(),
@@ -388,7 +421,8 @@ func damagedCatalogError(name string, err error) error {
 	}
 }
 
-// acceptCatalog warns of what a saved catalog lacks. Without yes, it refuses one that lacks records.
+// acceptCatalog prints warnings about the data that a saved catalog lacks. If it lacks records and yes is not
+// set, acceptCatalog returns an error instead.
 func (a *app) acceptCatalog(saved checkedCatalog, name string, yes bool) error {
 	if part := describeCatalogPart(saved.Snapshot); part != "" {
 		warning := fmt.Sprintf("%s has only a part of the catalog: %s. Headquarters will lose everything else", screen.Clean(name), screen.Clean(part))
@@ -397,6 +431,7 @@ func (a *app) acceptCatalog(saved checkedCatalog, name string, yes bool) error {
 		}
 		fmt.Fprintln(a.stderr, "Warning: "+warning+".")
 	}
+
 	if !saved.Founded() {
 		fmt.Fprintln(a.stderr, "Warning: "+screen.Clean(name)+" is the catalog of a group below headquarters. It has no policies and no rollouts.\n"+
 			"Apply your policies again.")
@@ -404,11 +439,13 @@ func (a *app) acceptCatalog(saved checkedCatalog, name string, yes bool) error {
 	return nil
 }
 
-// describeCatalogPart describes which part of the catalog was saved, or returns "" if it is complete.
+// describeCatalogPart describes which repositories and tags a saved catalog has. The result is empty if it is
+// the whole catalog.
 func describeCatalogPart(saved *catalog.Snapshot) string {
 	if saved.Whole() {
 		return ""
 	}
+
 	var subscriptions []string
 	for _, s := range saved.Demand().GetAnyOf() {
 		text := strings.Join(s.GetRepositories(), " ")
@@ -420,6 +457,7 @@ func describeCatalogPart(saved *catalog.Snapshot) string {
 	if len(subscriptions) == 0 {
 		return "its repositories are unknown"
 	}
+
 	text := strings.Join(subscriptions, ", ") + ", as far as the groups above it had them"
 	if p := saved.Partial(); p != nil {
 		text += ", and of these only " + describeKeptTags(p)
@@ -427,7 +465,8 @@ func describeCatalogPart(saved *catalog.Snapshot) string {
 	return text
 }
 
-// describeKeptTags describes the tags that a partial catalog has.
+// describeKeptTags describes the tags in a partial catalog, which is the catalog of a group that keeps only
+// some tags of each repository.
 func describeKeptTags(p *catalogv1.Partial) string {
 	text := "the tags"
 	if p.GetKeep() > 0 {

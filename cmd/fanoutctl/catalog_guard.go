@@ -17,27 +17,34 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// catchUp lets the agent catch up with the leader of its group. If the agent says that it can't, catchUp warns and
-// reports that its catalog may be stale. That is no error, since this member may be the last one that is left.
+// catchUp asks the agent to catch up with the leader of its group. If the agent answers that it can't, catchUp
+// prints a warning and returns true. That is not an error, because this member may be the last one that is
+// left.
 func (a *app) catchUp(ctx context.Context, c *client.Client) (mayBeStale bool) {
 	v, err := client.Call(ctx, c.Version, &adminv1.VersionRequest{Members: true, Confirm: true})
 	if err != nil || v.GetUnavailable() == "" {
 		return false // the download reports an agent that does not answer
 	}
+
 	fmt.Fprintf(a.stderr, "Warning: the catalog of %s may be out of date: %s\nIf another member works, run the command there.\n",
 		screen.Clean(v.GetSite()), screen.Clean(v.GetUnavailable()))
 	return true
 }
 
-// protectFile runs before next replaces a file, which may have what next lacks. A daily job keeps running after
-// headquarters has lost its data, and would destroy the file that the restore needs. So the job fails until the restore.
-// After that, the file gets another name, because the operator may have restored the wrong one. So does a file
-// without images: it may have settings, or be from the time between the loss and the restore.
+// protectFile is called before the catalog next replaces the file name. It keeps the old file from being lost
+// if that file may contain data that next lacks. A daily backup job keeps running after headquarters has lost
+// its data, and would otherwise destroy the very file that the restore needs.
+//
+// Until the catalog is restored, protectFile returns an error, so the job fails. After the restore, the
+// catalog has a new epoch (the ID of its history), and protectFile renames the old file, because the operator
+// may have restored the wrong backup. It also renames a file of another epoch that has no images: that file
+// may contain settings, or date from the time between the loss and the restore.
 func (a *app) protectFile(name string, next *checkedCatalog) error {
 	saved := readSavedCatalog(name)
 	if saved == nil || saved.Position().GetEpoch() == "" {
 		return nil
 	}
+
 	inFile := saved.Position()
 	atAgent := next.Position()
 	var reason string
@@ -54,6 +61,7 @@ func (a *app) protectFile(name string, next *checkedCatalog) error {
 	default:
 		return nil
 	}
+
 	return &advice.Problem{
 		What: reason,
 		Hint: "The file was kept. If headquarters has lost its data, restore it: see docs/backup.md.\n" +
@@ -61,16 +69,19 @@ func (a *app) protectFile(name string, next *checkedCatalog) error {
 	}
 }
 
-// moveAside adds the position of its catalog to the name of a file.
+// moveAside renames a saved catalog by appending its epoch and revision to the file name, and prints the new
+// name.
 func (a *app) moveAside(name string, at *catalogv1.Position) error {
 	name, err := fileToReplace(name)
 	if err != nil {
 		return err
 	}
+
 	aside := fmt.Sprintf("%s.%s-%d", name, url.QueryEscape(at.GetEpoch()), at.GetRevision())
 	if err := os.Rename(name, aside); err != nil {
 		return err
 	}
+
 	fmt.Fprintf(a.stderr, "The earlier file is of another epoch, and may have what this catalog lacks.\n"+
 		"It was kept as %s. Delete it when you no longer need it.\n", screen.Clean(aside))
 	return nil
@@ -82,7 +93,7 @@ func (c *checkedCatalog) sharesHistory(other *checkedCatalog) bool {
 	return slices.ContainsFunc(other.epochs(), func(epoch string) bool { return slices.Contains(own, epoch) })
 }
 
-// epochs returns the epoch of the catalog, and those from which it was restored.
+// epochs returns the current epoch of the catalog, and the earlier epochs from which it was restored.
 func (c *checkedCatalog) epochs() []string {
 	epochs := []string{c.Position().GetEpoch()}
 	for _, a := range c.Ancestors() {
@@ -91,16 +102,19 @@ func (c *checkedCatalog) epochs() []string {
 	return epochs
 }
 
-// readSavedCatalog returns the catalog in a file, or nil if the file has none that could be restored.
+// readSavedCatalog returns the catalog in a file from "backup" or "catalog save". It returns nil if the file
+// has no catalog that could be restored.
 func readSavedCatalog(name string) *checkedCatalog {
 	if info, err := os.Stat(name); err != nil || !info.Mode().IsRegular() {
 		return nil
 	}
+
 	f, err := os.Open(name)
 	if err != nil {
 		return nil
 	}
 	defer f.Close()
+
 	in, err := backup.CatalogIn(f)
 	if err != nil {
 		return nil
@@ -112,7 +126,7 @@ func readSavedCatalog(name string) *checkedCatalog {
 	return &saved
 }
 
-// listStoppedRollouts names the rollouts that were running when a catalog was saved.
+// listStoppedRollouts prints the rollouts that were running when the catalog was saved. A restore stops them.
 func (a *app) listStoppedRollouts(saved checkedCatalog) {
 	for _, r := range saved.Rollouts() {
 		if !catalog.Ended(r) {
@@ -130,8 +144,9 @@ func currentAuthority(ctx context.Context, c *client.Client) *catalogv1.Authorit
 	return r.GetAccess().GetAuthority()
 }
 
-// warnOfOtherAuthority warns if a catalog was restored at a headquarters with another CA, as after a new "init". That
-// is no error: the CA may have been rotated, or its key may be lost.
+// warnOfOtherAuthority prints a warning if the CA in the restored catalog differs from the current CA of
+// headquarters, as it does after a new "init". That is not an error: the CA may have been rotated, or its key
+// may be lost.
 func (a *app) warnOfOtherAuthority(saved, current *catalogv1.Authority) {
 	if saved == nil || current == nil || bytes.Equal(saved.GetKey(), current.GetKey()) {
 		return

@@ -10,11 +10,12 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// catalogPartBytes is the size of the data in one message.
+// catalogPartBytes is the largest amount of catalog data in one gRPC message.
 const catalogPartBytes = 1 << 20
 
-// uploadCatalog sends a saved catalog while check reads it, so that it needs no copy on a disk. The last part is sent only if
-// check succeeds. An agent changes nothing before it has the whole catalog.
+// uploadCatalog sends a saved catalog to the agent while check reads it, so that no copy on disk is needed.
+// The last part is sent only if check succeeds. That is safe because an agent changes nothing until it has the
+// whole catalog.
 func uploadCatalog(ctx context.Context, c *client.Client, saved io.Reader, check func(io.Reader) error) (*adminv1.RestoreCatalogResponse, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -22,6 +23,7 @@ func uploadCatalog(ctx context.Context, c *client.Client, saved io.Reader, check
 	if err != nil {
 		return nil, err
 	}
+
 	parts := &partWriter{stream: stream}
 	err = check(io.TeeReader(saved, parts))
 	if parts.err != nil {
@@ -30,11 +32,13 @@ func uploadCatalog(ctx context.Context, c *client.Client, saved io.Reader, check
 	if err != nil {
 		return nil, err
 	}
+
 	parts.send(len(parts.unsent))
 	return stream.CloseAndRecv()
 }
 
-// partWriter sends what is written in parts, and always holds back the last one.
+// partWriter is an io.Writer that sends its data to a stream in parts of catalogPartBytes. It always holds
+// back the last part, which the caller must send.
 type partWriter struct {
 	stream grpc.ClientStreamingClient[adminv1.RestoreCatalogRequest, adminv1.RestoreCatalogResponse]
 	unsent []byte
@@ -49,6 +53,7 @@ func (w *partWriter) Write(p []byte) (int, error) {
 	return len(p), w.err
 }
 
+// send sends the first n unsent bytes in one message.
 func (w *partWriter) send(n int) {
 	w.err = w.stream.Send(&adminv1.RestoreCatalogRequest{Data: w.unsent[:n]})
 	w.unsent = w.unsent[n:]

@@ -14,28 +14,33 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// Limits of a completion, because the user is waiting.
+// These limits keep shell completion fast, because the user is waiting for it.
 const (
 	completionTimeout = time.Second
 	maxCompletions    = 500
 )
 
+// completer is cobra's type for a shell completion function. Its arguments are the command, the arguments so
+// far, and the prefix of the word that is being completed.
 type completer = func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective)
 
+// noFiles keeps the shell from offering file names.
 const noFiles = cobra.ShellCompDirectiveNoFileComp
 
+// fixedCompletion returns a completer that always offers the same words.
 func fixedCompletion(words ...string) completer {
 	return func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) { return words, noFiles }
 }
 
-// completeFlag registers a completion. The flag must exist.
+// completeFlag registers f as the completer of a flag. It panics if the flag does not exist.
 func (a *app) completeFlag(cmd *cobra.Command, flag string, f completer) {
 	if err := cmd.RegisterFlagCompletionFunc(flag, f); err != nil {
 		panic(err)
 	}
 }
 
-// completePaths lets all flags for files and directories complete their names.
+// completePaths registers the completion of file names for all flags of cmd and its subcommands that take a
+// path and have no completer yet.
 func completePaths(cmd *cobra.Command) {
 	cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
 		_, given := cmd.GetFlagCompletionFunc(f.Name)
@@ -65,7 +70,7 @@ func completeSettingNames[T interface{ GetName() string }](a *app, list func(con
 	}
 }
 
-// completeContexts returns the contexts. It needs no agent.
+// completeContexts completes the name of a context. It needs no agent.
 func (a *app) completeContexts(_ *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 	conf, err := userconf.Load(userconf.Path(a.env))
 	if err != nil || len(args) > 0 {
@@ -74,7 +79,8 @@ func (a *app) completeContexts(_ *cobra.Command, args []string, prefix string) (
 	return withPrefix(conf.Names(), prefix), noFiles
 }
 
-// completeRefs returns refs of the catalog, for a command with at most most arguments.
+// completeRefs returns a completer for the refs in the catalog. The completer offers nothing once the command
+// has maxArgs arguments.
 func (a *app) completeRefs(maxArgs int) completer {
 	return func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 		if len(args) >= maxArgs {
@@ -84,24 +90,29 @@ func (a *app) completeRefs(maxArgs int) completer {
 	}
 }
 
+// completeRepositories completes the first argument with the repositories in the catalog.
 func (a *app) completeRepositories(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 	if len(args) > 0 {
 		return nil, noFiles
 	}
+
 	var repositories []string
 	for _, ref := range a.refsWithPrefix(cmd.Context(), prefix) {
 		repository := ref[:max(strings.LastIndexByte(ref, ':'), 0)]
-		if len(repositories) == 0 || repositories[len(repositories)-1] != repository { // refs are sorted
+		// The refs are sorted, so comparing with the previous repository is enough to skip duplicates.
+		if len(repositories) == 0 || repositories[len(repositories)-1] != repository {
 			repositories = append(repositories, repository)
 		}
 	}
 	return withPrefix(repositories, prefix), noFiles
 }
 
+// completeGroups completes the first argument with the paths of the groups that the agent knows.
 func (a *app) completeGroups(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 	if len(args) > 0 {
 		return nil, noFiles
 	}
+
 	var groups []string
 	a.withCompletionClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 		tree, err := getTree(ctx, c)
@@ -113,15 +124,17 @@ func (a *app) completeGroups(cmd *cobra.Command, args []string, prefix string) (
 	return withPrefix(groups, prefix), noFiles
 }
 
-// refsWithPrefix returns the refs in the catalog with a prefix.
+// refsWithPrefix returns up to maxCompletions refs of the agent's catalog that start with prefix.
 func (a *app) refsWithPrefix(ctx context.Context, prefix string) (refs []string) {
 	a.withCompletionClient(ctx, func(ctx context.Context, c *client.Client) error {
 		req := &adminv1.ImagesRequest{Local: true}
 		if repository, _, hasTag := strings.Cut(prefix, ":"); hasTag {
 			req.Repository = repository
 		} else if prefix != "" {
+			// This pattern matches the repositories that start with prefix, at any depth.
 			req.Repository = "{" + prefix + "*," + prefix + "*/**}"
 		}
+
 		return client.Each(ctx, 0, c.Images, req, func(r *adminv1.ImagesResponse) error {
 			if strings.HasPrefix(r.GetRef(), prefix) {
 				refs = append(refs, r.GetRef())
@@ -135,10 +148,11 @@ func (a *app) refsWithPrefix(ctx context.Context, prefix string) (refs []string)
 	return refs
 }
 
-// errEnough ends a stream after enough results.
+// errEnough is returned by a callback to stop reading a stream once it has enough results.
 var errEnough = &exitError{}
 
-// withCompletionClient is like talk, but ignores errors: a completion must not print messages.
+// withCompletionClient is like withClient, but gives up after completionTimeout and ignores errors, because a
+// completion must not print messages.
 func (a *app) withCompletionClient(ctx context.Context, f func(context.Context, *client.Client) error) {
 	if ctx == nil {
 		ctx = context.Background()
@@ -148,6 +162,7 @@ func (a *app) withCompletionClient(ctx context.Context, f func(context.Context, 
 	_ = a.withClient(ctx, f)
 }
 
+// withPrefix returns the words that start with prefix, up to maxCompletions of them.
 func withPrefix(words []string, prefix string) []string {
 	var out []string
 	for _, w := range words {

@@ -48,7 +48,8 @@ func (a *app) configViewCommand() *cobra.Command {
 	}
 }
 
-// configDoc is the file as text, and the contexts as a document.
+// configDoc is the output of "config view". Its text form is the configuration file, and its JSON and YAML
+// forms are the list of contexts.
 type configDoc struct {
 	conf *userconf.File
 	view.Contexts
@@ -82,6 +83,7 @@ FANOUT_SERVER or --context. JSON and YAML also have the members that each contex
 	}
 }
 
+// contextsDoc returns the document that lists the contexts in conf.
 func (a *app) contextsDoc(conf *userconf.File) view.Contexts {
 	doc := view.Contexts{SchemaVersion: view.SchemaVersion, Contexts: []view.Context{}}
 	for _, name := range conf.Names() {
@@ -142,6 +144,7 @@ domain of the certificate, or else that of the CA.`,
 			if err := userconf.ValidName(name); err != nil {
 				return &advice.Problem{What: err.Error(), Usage: true, Err: err}
 			}
+
 			return a.changeConfig(func(conf *userconf.File) error {
 				c := conf.Contexts[name]
 				if err := a.updateContext(cmd, &c); err != nil {
@@ -157,8 +160,8 @@ domain of the certificate, or else that of the CA.`,
 	}
 }
 
-// updateContext copies the given flags to the context. Paths become absolute, because the context is used from other
-// directories.
+// updateContext copies the connection flags that the user has set into c. It makes paths absolute, because the
+// context will be used from other directories.
 func (a *app) updateContext(cmd *cobra.Command, c *userconf.Context) error {
 	if cmd.Flags().Changed("server") {
 		c.Server = a.flags.server
@@ -166,6 +169,7 @@ func (a *app) updateContext(cmd *cobra.Command, c *userconf.Context) error {
 	if c.Server == "" {
 		return &advice.Problem{What: "a new context requires --server", Usage: true}
 	}
+
 	server, err := client.ParseAddresses(c.Server)
 	if err != nil {
 		return &advice.Problem{What: err.Error(), Usage: true, Err: err}
@@ -183,21 +187,25 @@ func (a *app) updateContext(cmd *cobra.Command, c *userconf.Context) error {
 			return err
 		}
 	}
+
 	if cmd.Flags().Changed("trust-domain") {
 		c.TLS.TrustDomain = a.flags.tls.TrustDomain
 	} else if cmd.Flags().Changed("tls-cert") || cmd.Flags().Changed("tls-ca") {
-		domain, _ := trustDomainOf(c.TLS) // the files need not exist yet
+		// Ignore an error, because the files need not exist yet.
+		domain, _ := trustDomainOf(c.TLS)
 		c.TLS.TrustDomain = cmp.Or(domain, c.TLS.TrustDomain)
 	}
 	return nil
 }
 
+// changeConfig loads the user's configuration file, calls change, and saves the file if change succeeds.
 func (a *app) changeConfig(change func(*userconf.File) error) error {
 	path := userconf.Path(a.env)
 	conf, err := userconf.Load(path)
 	if err != nil {
 		return err
 	}
+
 	if err := change(conf); err != nil {
 		return err
 	}

@@ -22,6 +22,7 @@ func (a *app) conflictsCommand() *cobra.Command {
 			return a.print(view.ConflictsOf(r))
 		})
 	}
+
 	cmd := &cobra.Command{
 		Use:   "conflicts",
 		Short: "List conflicting pushes to the same tag at headquarters",
@@ -35,6 +36,7 @@ delivers one of them. The other one is kept and listed here until you resolve th
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE:              list,
 	}
+
 	cmd.AddCommand(a.settleCommand(), &cobra.Command{
 		Use:               "list",
 		Short:             "List the conflicts",
@@ -65,6 +67,7 @@ conflicts of REF. After that, registries may garbage-collect the other images.`,
 			if !registry.ValidDigest(keep) {
 				return wrongUsage(fmt.Sprintf("--keep %q is not a digest (sha256: and 64 hexadecimal digits)", keep), "To list the digests, run: fanoutctl conflicts")
 			}
+
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := client.Call(ctx, c.SettleConflict, &adminv1.SettleConflictRequest{Ref: ref, Keep: keep})
 				if err != nil {
@@ -81,6 +84,7 @@ conflicts of REF. After that, registries may garbage-collect the other images.`,
 			})
 		},
 	}
+
 	cmd.Flags().StringVar(&keep, "keep", "", "digest that the tag should have (required)")
 	requireFlags(cmd, "keep")
 	return cmd

@@ -18,13 +18,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// Default sockets of agents.
+// These are the default paths of an agent's socket, in order of preference.
 const (
 	runSocket  = "/run/fanoutd/fanoutd.sock"
 	dataSocket = "/var/lib/fanoutd/fanoutd.sock"
 )
 
-// target has the addresses of the agents, and the files to authenticate with.
+// target describes where fanoutctl connects to: the addresses of the agents, and the files with which the user
+// authenticates.
 type target struct {
 	servers        client.Addresses
 	members        *userconf.MemberCache // nil unless the addresses are those of a context
@@ -32,14 +33,17 @@ type target struct {
 	trustDomainErr error // why the files give no trust domain; it matters only if they are used
 }
 
-// resolveTarget determines the agent from the flags, the environment, the current context or the default socket. The
-// certificate of a context is for its own server. For another server, it is only used if that one requires
-// TLS.
+// resolveTarget determines the agent to connect to. It takes the address from the first of these that is set:
+// the flags, the environment, the current context, and the default socket.
+//
+// The certificate of a context is meant for the context's own server. It is used for another server only if
+// that server requires TLS, which means that its address is not local.
 func (a *app) resolveTarget() (target, error) {
 	conf, err := userconf.Load(userconf.Path(a.env))
 	if err != nil {
 		return target{}, &advice.Problem{What: err.Error(), Hint: "Fix the file, or delete it.", Err: err}
 	}
+
 	name := a.flags.context
 	if name == "" {
 		name = conf.Current
@@ -53,12 +57,14 @@ func (a *app) resolveTarget() (target, error) {
 			Err:   userconf.ErrNoContext,
 		}
 	}
+
 	t := target{tls: userconf.TLS{
 		Cert:        cmp.Or(a.flags.tls.Cert, a.env("FANOUT_TLS_CERT")),
 		Key:         cmp.Or(a.flags.tls.Key, a.env("FANOUT_TLS_KEY")),
 		CA:          cmp.Or(a.flags.tls.CA, a.env("FANOUT_TLS_CA")),
 		TrustDomain: cmp.Or(a.flags.tls.TrustDomain, a.env("FANOUT_TRUST_DOMAIN")),
 	}}
+
 	server := a.flags.server
 	fromContext := false
 	if server == "" && a.flags.context == "" {
@@ -80,6 +86,7 @@ func (a *app) resolveTarget() (target, error) {
 	if t.servers, err = client.ParseAddresses(server); err != nil {
 		return target{}, &advice.Problem{What: err.Error(), Usage: true, Err: err}
 	}
+
 	if fromContext && !t.isSocket() {
 		t.members = userconf.MembersOf(userconf.Path(a.env), name, saved)
 	}
@@ -91,6 +98,7 @@ func (a *app) resolveTarget() (target, error) {
 			t.tls.TrustDomain = cmp.Or(t.tls.TrustDomain, saved.TLS.TrustDomain)
 		}
 	}
+
 	if t.tls.TrustDomain == "" {
 		t.tls.TrustDomain, t.trustDomainErr = trustDomainOf(t.tls)
 	}
@@ -99,12 +107,14 @@ func (a *app) resolveTarget() (target, error) {
 
 func (t target) isSocket() bool { return t.servers[0].Socket != "" }
 
-// trustDomainOf reads the trust domain from the user's certificate, or from the authority's if the user has none.
+// trustDomainOf reads the trust domain from the user's certificate, or from the certificate of the CA if the
+// user has none. The result is empty if t names neither file.
 func trustDomainOf(t userconf.TLS) (string, error) {
 	file := cmp.Or(t.Cert, t.CA)
 	if file == "" {
 		return "", nil
 	}
+
 	certs, err := serving.ReadCertificates(file)
 	if err != nil {
 		return "", &advice.Problem{
@@ -113,6 +123,7 @@ func trustDomainOf(t userconf.TLS) (string, error) {
 			Hint: "--tls-cert and --tls-ca, or FANOUT_TLS_CERT and FANOUT_TLS_CA, must be the names of files.",
 		}
 	}
+
 	for _, c := range certs {
 		if len(c.URIs) == 1 && c.URIs[0].Scheme == "spiffe" {
 			return c.URIs[0].Host, nil
@@ -121,7 +132,8 @@ func trustDomainOf(t userconf.TLS) (string, error) {
 	return "", wrongUsage(file+" has no certificate that names a trust domain", "Check the file, or set --trust-domain.")
 }
 
-// defaultSocket returns the first socket that exists or that this user may not see, and else the first.
+// defaultSocket returns the first socket that is not known to be missing. That includes a socket that this
+// user has no permission to see. If all are missing, it returns the first.
 func defaultSocket(sockets ...string) string {
 	for _, s := range sockets {
 		if _, err := os.Stat(s); !errors.Is(err, fs.ErrNotExist) {
@@ -131,7 +143,8 @@ func defaultSocket(sockets ...string) string {
 	return sockets[0]
 }
 
-// clientConfig returns how to reach a target, without the user's identity.
+// clientConfig returns the configuration of a client for t, without the user's certificate or login. It also
+// sets a.peers.
 func (a *app) clientConfig(t target) client.Config {
 	a.peers = newPeers(userconf.KnownIn(userconf.Path(a.env)), t.servers)
 	cfg := client.Config{
@@ -141,6 +154,7 @@ func (a *app) clientConfig(t target) client.Config {
 		Allow:   a.peers.allow,
 		Note:    func(text string) { fmt.Fprintln(a.stderr, screen.Clean(text)) },
 	}
+
 	if t.members != nil {
 		cfg.Known = t.members.Load()
 		cfg.Learn = t.members.Store
@@ -148,6 +162,7 @@ func (a *app) clientConfig(t target) client.Config {
 	return cfg
 }
 
+// connect returns a client for the agent that resolveTarget chooses.
 func (a *app) connect() (*client.Client, error) {
 	t, err := a.resolveTarget()
 	if err != nil {
@@ -156,6 +171,8 @@ func (a *app) connect() (*client.Client, error) {
 	return a.connectTo(t)
 }
 
+// connectTo returns a client for t. On a socket it uses no credentials. Otherwise it authenticates with the
+// user's saved login or certificate, if t names the files for one of them.
 func (a *app) connectTo(t target) (_ *client.Client, err error) {
 	cfg := a.clientConfig(t)
 	if !t.isSocket() && t.usesLogin() {
@@ -165,6 +182,7 @@ func (a *app) connectTo(t target) (_ *client.Client, err error) {
 		}
 		return client.New(cfg)
 	}
+
 	if !t.isSocket() && t.tls != (userconf.TLS{}) {
 		for _, x := range []struct{ flag, value string }{
 			{"--tls-cert", t.tls.Cert}, {"--tls-key", t.tls.Key}, {"--tls-ca", t.tls.CA},
@@ -180,6 +198,7 @@ func (a *app) connectTo(t target) (_ *client.Client, err error) {
 		if t.trustDomainErr != nil {
 			return nil, t.trustDomainErr
 		}
+
 		cfg.Identity, err = identity.Load(identity.Files{
 			Cert:        t.tls.Cert,
 			Key:         t.tls.Key,

@@ -8,7 +8,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// decimalValue is a flag with a whole number that reads 010 as ten. pflag itself reads it as eight.
+// decimalValue wraps the value of an integer flag so that it is always parsed in base 10. pflag itself would
+// read 010 as the octal number 8.
 type decimalValue struct{ pflag.Value }
 
 func (d decimalValue) Set(text string) error {
@@ -19,7 +20,7 @@ func (d decimalValue) Set(text string) error {
 	return d.Value.Set(strconv.FormatInt(n, 10))
 }
 
-// useDecimalFlags makes all whole numbers in the flags of a command and its subcommands decimal.
+// useDecimalFlags wraps all integer flags of cmd and its subcommands in decimalValue.
 func useDecimalFlags(cmd *cobra.Command) {
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		if kind := strings.TrimRight(f.Value.Type(), "0123456789"); kind == "int" || kind == "uint" {
