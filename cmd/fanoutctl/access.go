@@ -224,10 +224,13 @@ for the user. The exit code is 0 if the command is allowed, and 1 if not.`,
 				}
 
 				doc := checkPermission(resp.GetAccess(), access.Person{Name: args[0], Teams: teams}, command, subject, version.GetGroup())
-				if err := a.print(doc); err != nil || doc.Allowed {
+				if err := a.print(doc); err != nil {
 					return err
 				}
-				return &exitError{code: exitFailed}
+				if !doc.Allowed {
+					return &exitError{code: exitFailed}
+				}
+				return nil
 			})
 		},
 	}
@@ -265,6 +268,7 @@ func checkPermission(table *catalogv1.Access, person access.Person, command, sub
 	action := access.Action{Verb: requiredVerb(command, cmp.Or(subject, agentGroup)), Group: agentGroup}
 	switch {
 	case subject == "", command == "ca revoke user", command == "token create --user":
+		// There is no subject, or the command is about a user, so neither a repository nor another group applies.
 	case action.Verb == access.Publish || action.Verb == access.Approve:
 		repository, _, _ := strings.Cut(subject, ":")
 		action.Repositories = []string{repository}

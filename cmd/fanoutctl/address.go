@@ -26,11 +26,13 @@ func ownAddress() string {
 		addrs, _ := iface.Addrs()
 		for _, addr := range addrs {
 			network, ok := addr.(*net.IPNet)
-			switch {
-			case !ok || !network.IP.IsGlobalUnicast():
-			case iface.Name == defaultName:
+			if !ok || !network.IP.IsGlobalUnicast() {
+				continue
+			}
+			if iface.Name == defaultName {
 				return network.IP.String()
-			case first == "":
+			}
+			if first == "" {
 				first = network.IP.String()
 			}
 		}
@@ -55,7 +57,11 @@ func defaultInterface(table string) (name string) {
 	lowestMetric := uint64(math.MaxUint64)
 	for line := range strings.Lines(table) {
 		fields := strings.Fields(line)
-		if len(fields) <= mask || fields[destination] != "00000000" || fields[mask] != "00000000" {
+		if len(fields) <= mask {
+			continue
+		}
+		isDefaultRoute := fields[destination] == "00000000" && fields[mask] == "00000000"
+		if !isDefaultRoute {
 			continue
 		}
 

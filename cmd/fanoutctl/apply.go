@@ -19,8 +19,13 @@ import (
 
 // applyFlags holds the flags of "fanoutctl apply".
 type applyFlags struct {
-	paths                                              []string
-	dryRun, prune, pruneAll, yes, force, allowRemovals bool
+	paths         []string
+	dryRun        bool
+	prune         bool
+	pruneAll      bool
+	yes           bool
+	force         bool
+	allowRemovals bool
 }
 
 func (a *app) applyCommand() *cobra.Command {
@@ -48,7 +53,9 @@ their names, and a new one comes as early as that order allows.
 			if err != nil {
 				return err
 			}
-			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error { return a.apply(ctx, c, files, opts) })
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+				return a.apply(ctx, c, files, opts)
+			})
 		},
 	}
 
@@ -90,9 +97,11 @@ func (a *app) readSettings(opts applyFlags) (settings.Settings, error) {
 				"check out its target, or remove the link", link))
 		}
 	}
+
 	if err := errors.Join(errs...); err != nil {
 		return reader.Settings, err
-	} else if len(reader.Documents()) == 0 {
+	}
+	if len(reader.Documents()) == 0 {
 		return reader.Settings, errors.New("the files have no settings; to print the current ones, run: fanoutctl get -o yaml")
 	}
 	return a.warnAndGetSettings(reader), nil
@@ -108,7 +117,9 @@ func (a *app) warnAndGetSettings(reader settings.Reader) settings.Settings {
 
 // makeApplyCommand turns cmd into a command such as "plan apply", which reads one file with documents of one
 // kind and passes them to send. contentName describes the content of the file in the help of the flag --file.
-func (a *app) makeApplyCommand(cmd *cobra.Command, kind, contentName string, send func(context.Context, settings.Settings) error) *cobra.Command {
+func (a *app) makeApplyCommand(
+	cmd *cobra.Command, kind, contentName string, send func(context.Context, settings.Settings) error,
+) *cobra.Command {
 	file := cmd.Flags().StringP("file", "f", "", "file with the "+contentName+", or - for stdin (required)")
 	requireFlags(cmd, "file")
 	cmd.Args = noArgs
@@ -117,10 +128,10 @@ func (a *app) makeApplyCommand(cmd *cobra.Command, kind, contentName string, sen
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		var reader settings.Reader
 		data, err := a.readInput(*file)
-		if err == nil {
-			_, err = reader.Parse(kind, *file, data)
-		}
 		if err != nil {
+			return err
+		}
+		if _, err := reader.Parse(kind, *file, data); err != nil {
 			return err
 		}
 		return send(cmd.Context(), a.warnAndGetSettings(reader))
@@ -224,7 +235,11 @@ func (a *app) applyOnce(ctx context.Context, call applyFunc, files settings.Sett
 	if err != nil {
 		return err
 	}
-	a.printWarnings(slices.DeleteFunc(slices.Clone(resp.GetWarnings()), func(w string) bool { return slices.Contains(displayed, w) }))
+
+	// Do not repeat the warnings that the user saw before confirming.
+	wasDisplayed := func(warning string) bool { return slices.Contains(displayed, warning) }
+	newWarnings := slices.DeleteFunc(slices.Clone(resp.GetWarnings()), wasDisplayed)
+	a.printWarnings(newWarnings)
 	return a.print(view.AppliedOf(resp, false))
 }
 

@@ -40,7 +40,7 @@ func (a *app) applyByKind(
 	// The agent refuses roles that would take the role admin from the caller. A viewer who makes a dry run has
 	// no such role to lose, so that check is turned off.
 	isAdmin := access.Check(stored.Access, access.Person{Name: user}, access.Action{Verb: access.Administer}) == nil
-	if merged.Requests.Access != nil && req.GetDryRun() && !isAdmin { // a viewer has no role admin to lose
+	if merged.Requests.Access != nil && req.GetDryRun() && !isAdmin {
 		merged.Requests.Access.Force = true
 	}
 

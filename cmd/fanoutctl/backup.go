@@ -18,7 +18,7 @@ import (
 )
 
 func (a *app) backupCommand() *cobra.Command {
-	var config string
+	var configFile string
 	cmd := &cobra.Command{
 		Use:   "backup FILE",
 		Short: "Save the catalog, configuration and keys of headquarters",
@@ -36,9 +36,11 @@ user. To restore, run "fanoutctl restore FILE" on the new machine, start the age
   kubectl -n fanout exec hq-0 -- fanoutctl backup - > headquarters.tar`,
 		Args:              argsBetween(1, 1, "one FILE"),
 		ValidArgsFunction: completeFiles,
-		RunE:              func(cmd *cobra.Command, args []string) error { return a.backUp(cmd.Context(), config, args[0]) },
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.backUp(cmd.Context(), configFile, args[0])
+		},
 	}
-	cmd.Flags().StringVar(&config, "config", "/etc/fanout/fanoutd.yaml", "configuration file of the agent")
+	cmd.Flags().StringVar(&configFile, "config", "/etc/fanout/fanoutd.yaml", "configuration file of the agent")
 	return cmd
 }
 
@@ -55,9 +57,12 @@ func (a *app) backUp(ctx context.Context, configFile, name string) error {
 	if err != nil {
 		return &advice.Problem{What: err.Error(), Hint: whereHint, Err: err}
 	}
+
 	cfg := contents.Config
 	socket := "unix:" + cfg.Fabric.Socket
-	switch path, _ := filepath.Abs(name); {
+	namesOtherServer := a.flags.server != "" && a.flags.server != socket
+	path, _ := filepath.Abs(name)
+	switch {
 	case !cfg.Headquarters():
 		return &advice.Problem{What: cfg.Group + " is not headquarters, and gets its catalog from its parent", Hint: whereHint}
 	case cfg.Raft.Standby:
@@ -65,7 +70,7 @@ func (a *app) backUp(ctx context.Context, configFile, name string) error {
 			What: cfg.Site + " is a standby, whose configuration can't run a headquarters",
 			Hint: "Back up another member, or save only the catalog: fanoutctl catalog save FILE",
 		}
-	case a.flags.context != "" || a.flags.server != "" && a.flags.server != socket:
+	case a.flags.context != "" || namesOtherServer:
 		return wrongUsage("a backup uses only the agent on this machine", "Leave out --server and --context.")
 	case slices.Contains(contents.Files, path):
 		return wrongUsage("a backup needs a file of its own", "Name one, such as /backup/headquarters.tar.")
@@ -96,10 +101,11 @@ func (a *app) writeBackup(ctx context.Context, contents *backup.Contents, name s
 	defer cleanUp()
 
 	var saved *checkedCatalog
-	if err := a.withClient(ctx, func(ctx context.Context, c *client.Client) (err error) {
+	err = a.withClient(ctx, func(ctx context.Context, c *client.Client) (err error) {
 		saved, err = a.downloadCatalog(ctx, c, temp)
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 	if saved.Access().GetAuthority() != nil && cfg.Authority.Dir == "" {

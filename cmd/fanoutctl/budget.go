@@ -114,10 +114,12 @@ unreachable.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &adminv1.OverrideRateRequest{Group: args[0]}
 			bits, err := budget.ParseRate(rate)
+			hasRateOrPeriod := rate != "" || period != 0
 			switch {
-			case end && (rate != "" || period != 0):
+			case end && hasRateOrPeriod:
 				return wrongUsage("--end can't be combined with --rate or --for", "")
 			case end:
+				// A request without an override ends the current one.
 			case rate == "" || period == 0:
 				return wrongUsage("an override needs --rate and --for", "To end one, use --end.")
 			case err != nil:

@@ -65,7 +65,7 @@ func fetchBugReport(
 	ctx context.Context, c *client.Client, req *adminv1.BugReportRequest,
 ) (site string, archive []byte, err error) {
 	err = client.Each(ctx, bugReportIdleTimeout, c.BugReport, req, func(r *adminv1.BugReportResponse) error {
-		site = url.PathEscape(r.GetSite()) // it becomes a part of a file name
+		site = url.PathEscape(r.GetSite())
 		archive = append(archive, r.GetData()...)
 		if len(archive) > maxBugReportBytes {
 			return fmt.Errorf("the report of %s is too large", site)

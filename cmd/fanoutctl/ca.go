@@ -43,7 +43,8 @@ issue certificates, which those at headquarters do with authority.dir.`,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(*cobra.Command, []string) error {
 			err := identity.InitCA(dir, trustDomain)
-			if err != nil && !(ifMissing && errors.Is(err, identity.ErrExists)) {
+			keepsExisting := ifMissing && errors.Is(err, identity.ErrExists)
+			if err != nil && !keepsExisting {
 				return err
 			}
 
@@ -98,12 +99,14 @@ a certificate, issue it again to the same directory; agents reload the files aut
 					Err:   err,
 				}
 			}
-			if err := identity.Issue(caDir, id, identity.IssueOptions{
+
+			opts := identity.IssueOptions{
 				TTL:    time.Duration(ttl),
 				DNS:    dns,
 				IPs:    ips,
 				OutDir: out,
-			}); err != nil {
+			}
+			if err := identity.Issue(caDir, id, opts); err != nil {
 				return err
 			}
 
@@ -171,7 +174,7 @@ func (d *validityValue) Type() string { return "duration" }
 
 func (d *validityValue) String() string {
 	if *d == 0 {
-		return "" // then the help shows no default
+		return "" // With an empty string, the help prints no default.
 	}
 	return time.Duration(*d).String()
 }

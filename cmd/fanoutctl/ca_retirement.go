@@ -14,9 +14,12 @@ import (
 // certificate authorities (CAs). Its methods find the sites that this affects. CAs are identified by their
 // short IDs from package keyid.
 type retirement struct {
+	// current is the CA that issues certificates now.
 	current uint32
-	old     []uint32
-	leaked  bool // certificates of the old authorities can't be renewed
+	// old lists the earlier CAs, which are still trusted.
+	old []uint32
+	// leaked is set by --leaked. Certificates of the old CAs can then no longer be renewed.
+	leaked bool
 }
 
 func newRetirement(authority *identity.Authority, leaked bool) retirement {
@@ -61,7 +64,8 @@ func (r retirement) affectedSites(tree *adminv1.TreeResponse) (sites view.Rotati
 		for _, member := range group.GetMembers() {
 			authorities := member.GetAuthorities()
 			hasNewCertificate := slices.Contains(authorities.GetIssuers(), r.current)
-			canRenew := member.GetCertificateRenews() && (hasNewCertificate || !r.leaked)
+			renewalAllowed := hasNewCertificate || !r.leaked
+			canRenew := member.GetCertificateRenews() && renewalAllowed
 			isRevoked := member.GetTrouble().GetExactCause() == cause.Revoked
 			if canRenew || isRevoked {
 				continue

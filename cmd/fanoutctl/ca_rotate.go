@@ -123,8 +123,10 @@ func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) 
 	fmt.Fprintln(a.stderr, "Warning: users and pipelines with a certificate of the old CA can't connect any more, which may include you.\n"+
 		"To give one a new certificate, run this on a machine of headquarters:\n"+
 		"  fanoutctl token create --user NAME --server "+phrase.ShellQuote("unix:"+cmp.Or(socket, dataSocket)))
+
+	rotated := view.RotatedAuthority{SchemaVersion: view.SchemaVersion, Dir: dir, Finished: true}
 	return a.print(view.FinishedRotation{
-		RotatedAuthority: view.RotatedAuthority{SchemaVersion: view.SchemaVersion, Dir: dir, Finished: true},
+		RotatedAuthority: rotated,
 		Checked:          err == nil,
 		RotationSites:    sites,
 	})

@@ -52,7 +52,9 @@ those, too.`,
 		Args:              argsBetween(1, 1, "one FILE"),
 		ValidArgsFunction: completeFiles,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error { return a.saveCatalog(ctx, c, args[0]) })
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+				return a.saveCatalog(ctx, c, args[0])
+			})
 		},
 	}
 }
@@ -235,14 +237,16 @@ func (a *app) downloadCatalog(ctx context.Context, c *client.Client, w io.Writer
 		pipeReader.CloseWithError(err) // never fails
 		result <- checkResult{saved, err}
 	}()
-	err := client.Each(ctx, client.Silence, c.SaveCatalog, &adminv1.SaveCatalogRequest{}, func(r *adminv1.SaveCatalogResponse) error {
+
+	writePart := func(r *adminv1.SaveCatalogResponse) error {
 		if _, err := w.Write(r.GetData()); err != nil {
 			return err
 		}
 		_, err := pipeWriter.Write(r.GetData())
 		return err
-	})
-	pipeWriter.CloseWithError(err) // never fails; nil is the end
+	}
+	err := client.Each(ctx, client.Silence, c.SaveCatalog, &adminv1.SaveCatalogRequest{}, writePart)
+	pipeWriter.CloseWithError(err) // This never fails. If err is nil, the reader gets io.EOF.
 
 	checked := <-result
 	switch {

@@ -23,7 +23,7 @@ import (
 func (a *app) catchUp(ctx context.Context, c *client.Client) (mayBeStale bool) {
 	v, err := client.Call(ctx, c.Version, &adminv1.VersionRequest{Members: true, Confirm: true})
 	if err != nil || v.GetUnavailable() == "" {
-		return false // the download reports an agent that does not answer
+		return false // If the agent does not answer, the download that follows reports the error.
 	}
 
 	fmt.Fprintf(a.stderr, "Warning: the catalog of %s may be out of date: %s\nIf another member works, run the command there.\n",
@@ -139,7 +139,7 @@ func (a *app) listStoppedRollouts(saved checkedCatalog) {
 func currentAuthority(ctx context.Context, c *client.Client) *catalogv1.Authority {
 	r, err := client.Call(ctx, c.Access, &adminv1.AccessRequest{})
 	if err != nil {
-		return nil // it serves only a warning, which must not prevent a restore
+		return nil // The CA is needed only for a warning, which must not prevent a restore.
 	}
 	return r.GetAccess().GetAuthority()
 }

@@ -16,7 +16,9 @@ const catalogPartBytes = 1 << 20
 // uploadCatalog sends a saved catalog to the agent while check reads it, so that no copy on disk is needed.
 // The last part is sent only if check succeeds. That is safe because an agent changes nothing until it has the
 // whole catalog.
-func uploadCatalog(ctx context.Context, c *client.Client, saved io.Reader, check func(io.Reader) error) (*adminv1.RestoreCatalogResponse, error) {
+func uploadCatalog(
+	ctx context.Context, c *client.Client, saved io.Reader, check func(io.Reader) error,
+) (*adminv1.RestoreCatalogResponse, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream, err := c.RestoreCatalog(ctx)
@@ -27,7 +29,7 @@ func uploadCatalog(ctx context.Context, c *client.Client, saved io.Reader, check
 	parts := &partWriter{stream: stream}
 	err = check(io.TeeReader(saved, parts))
 	if parts.err != nil {
-		return stream.CloseAndRecv() // the response has the reason
+		return stream.CloseAndRecv() // This returns the reason why the stream has failed.
 	}
 	if err != nil {
 		return nil, err
@@ -41,8 +43,10 @@ func uploadCatalog(ctx context.Context, c *client.Client, saved io.Reader, check
 // back the last part, which the caller must send.
 type partWriter struct {
 	stream grpc.ClientStreamingClient[adminv1.RestoreCatalogRequest, adminv1.RestoreCatalogResponse]
+	// unsent is the data that was written but not sent yet.
 	unsent []byte
-	err    error // of the stream
+	// err is the error of the latest Send on the stream.
+	err error
 }
 
 func (w *partWriter) Write(p []byte) (int, error) {

@@ -29,7 +29,9 @@ const noFiles = cobra.ShellCompDirectiveNoFileComp
 
 // fixedCompletion returns a completer that always offers the same words.
 func fixedCompletion(words ...string) completer {
-	return func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) { return words, noFiles }
+	return func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
+		return words, noFiles
+	}
 }
 
 // completeFlag registers f as the completer of a flag. It panics if the flag does not exist.
@@ -43,9 +45,9 @@ func (a *app) completeFlag(cmd *cobra.Command, flag string, f completer) {
 // path and have no completer yet.
 func completePaths(cmd *cobra.Command) {
 	cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
-		_, given := cmd.GetFlagCompletionFunc(f.Name)
-		if !given && (strings.HasSuffix(f.Name, "-file") || strings.HasPrefix(f.Usage, "file ") || strings.HasPrefix(f.Usage, "directory ")) {
-			_ = cmd.RegisterFlagCompletionFunc(f.Name, completeFiles) // fails only for a flag that does not exist
+		_, hasCompleter := cmd.GetFlagCompletionFunc(f.Name)
+		if !hasCompleter && takesPath(f) {
+			_ = cmd.RegisterFlagCompletionFunc(f.Name, completeFiles) // This fails only for a flag that does not exist.
 		}
 	})
 	for _, c := range cmd.Commands() {
@@ -53,8 +55,18 @@ func completePaths(cmd *cobra.Command) {
 	}
 }
 
-// completeSettingNames returns the names of what headquarters keeps, without those that were given already.
-func completeSettingNames[T interface{ GetName() string }](a *app, list func(context.Context, *client.Client) ([]T, error)) completer {
+// takesPath reports whether the name or the help of a flag shows that its value is a file or a directory.
+func takesPath(f *pflag.Flag) bool {
+	return strings.HasSuffix(f.Name, "-file") ||
+		strings.HasPrefix(f.Usage, "file ") ||
+		strings.HasPrefix(f.Usage, "directory ")
+}
+
+// completeSettingNames returns a completer for the names of the settings that list returns, such as plans or
+// budgets. It leaves out names that are already on the command line.
+func completeSettingNames[T interface{ GetName() string }](
+	a *app, list func(context.Context, *client.Client) ([]T, error),
+) completer {
 	return func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 		var names []string
 		a.withCompletionClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {

@@ -88,6 +88,7 @@ func (a *app) contextsDoc(conf *userconf.File) view.Contexts {
 	doc := view.Contexts{SchemaVersion: view.SchemaVersion, Contexts: []view.Context{}}
 	for _, name := range conf.Names() {
 		c := conf.Contexts[name]
+		learned := userconf.MembersOf(userconf.Path(a.env), name, c).Load()
 		doc.Contexts = append(doc.Contexts, view.Context{
 			Name:        name,
 			Current:     name == conf.Current,
@@ -96,7 +97,7 @@ func (a *app) contextsDoc(conf *userconf.File) view.Contexts {
 			Key:         c.TLS.Key,
 			CA:          c.TLS.CA,
 			TrustDomain: c.TLS.TrustDomain,
-			Members:     strings.Join(userconf.MembersOf(userconf.Path(a.env), name, c).Load().Addresses, ","),
+			Members:     strings.Join(learned.Addresses, ","),
 		})
 	}
 	return doc
@@ -175,15 +176,22 @@ func (a *app) updateContext(cmd *cobra.Command, c *userconf.Context) error {
 		return &advice.Problem{What: err.Error(), Usage: true, Err: err}
 	}
 	c.Server = server.String()
-	for _, x := range []struct {
-		flag, value string
-		to          *string
-	}{{"tls-cert", a.flags.tls.Cert, &c.TLS.Cert}, {"tls-key", a.flags.tls.Key, &c.TLS.Key}, {"tls-ca", a.flags.tls.CA, &c.TLS.CA}} {
-		if !cmd.Flags().Changed(x.flag) {
+
+	pathFlags := []struct {
+		name  string
+		value string
+		field *string
+	}{
+		{"tls-cert", a.flags.tls.Cert, &c.TLS.Cert},
+		{"tls-key", a.flags.tls.Key, &c.TLS.Key},
+		{"tls-ca", a.flags.tls.CA, &c.TLS.CA},
+	}
+	for _, flag := range pathFlags {
+		if !cmd.Flags().Changed(flag.name) {
 			continue
 		}
-		*x.to = x.value
-		if err := files.Abs(x.to); err != nil {
+		*flag.field = flag.value
+		if err := files.Abs(flag.field); err != nil {
 			return err
 		}
 	}

@@ -27,10 +27,15 @@ const (
 // target describes where fanoutctl connects to: the addresses of the agents, and the files with which the user
 // authenticates.
 type target struct {
-	servers        client.Addresses
-	members        *userconf.MemberCache // nil unless the addresses are those of a context
-	tls            userconf.TLS
-	trustDomainErr error // why the files give no trust domain; it matters only if they are used
+	servers client.Addresses
+	// members caches the addresses of the other members of the agent's group. It is nil unless servers are the network
+	// addresses of a context.
+	members *userconf.MemberCache
+
+	tls userconf.TLS
+	// trustDomainErr is the reason why the trust domain could not be read from the files in tls. It matters only if
+	// the connection uses these files.
+	trustDomainErr error
 }
 
 // resolveTarget determines the agent to connect to. It takes the address from the first of these that is set:
@@ -74,11 +79,16 @@ func (a *app) resolveTarget() (target, error) {
 		server = saved.Server
 		fromContext = true
 	}
-	if ownPod := pod.Find(a.env); ownPod != nil && server == "" {
+	ownPod := pod.Find(a.env)
+	if ownPod != nil && server == "" {
 		if !ownPod.IsSite() {
-			return target{}, &advice.Problem{What: "this pod is not a site yet", Hint: "To see what it waits for, run kubectl logs " + ownPod.Name}
+			return target{}, &advice.Problem{
+				What: "this pod is not a site yet",
+				Hint: "To see what it waits for, run kubectl logs " + ownPod.Name,
+			}
 		}
-		server = "unix:" + dataSocket // also while the agent starts
+		// In a pod, use this socket even if it does not exist yet, because the agent may be starting.
+		server = "unix:" + dataSocket
 	}
 	if server == "" {
 		server = "unix:" + defaultSocket(runSocket, dataSocket)
@@ -90,11 +100,16 @@ func (a *app) resolveTarget() (target, error) {
 	if fromContext && !t.isSocket() {
 		t.members = userconf.MembersOf(userconf.Path(a.env), name, saved)
 	}
-	if hasContext && (fromContext || !t.servers.Loopback()) {
+	usesContextTLS := fromContext || !t.servers.Loopback()
+	if hasContext && usesContextTLS {
 		t.tls.Cert = cmp.Or(t.tls.Cert, saved.TLS.Cert)
 		t.tls.Key = cmp.Or(t.tls.Key, saved.TLS.Key)
 		t.tls.CA = cmp.Or(t.tls.CA, saved.TLS.CA)
-		if t.tls.Cert != "" && t.tls.Cert == saved.TLS.Cert || t.tls.CA == saved.TLS.CA { // otherwise the files may be of another fabric
+
+		// The context's trust domain applies only to the context's files. Other files may belong to another fabric.
+		hasSameCert := t.tls.Cert != "" && t.tls.Cert == saved.TLS.Cert
+		hasSameCA := t.tls.CA == saved.TLS.CA
+		if hasSameCert || hasSameCA {
 			t.tls.TrustDomain = cmp.Or(t.tls.TrustDomain, saved.TLS.TrustDomain)
 		}
 	}
@@ -184,12 +199,17 @@ func (a *app) connectTo(t target) (_ *client.Client, err error) {
 	}
 
 	if !t.isSocket() && t.tls != (userconf.TLS{}) {
-		for _, x := range []struct{ flag, value string }{
-			{"--tls-cert", t.tls.Cert}, {"--tls-key", t.tls.Key}, {"--tls-ca", t.tls.CA},
-		} {
-			if x.value == "" && t.tls != (userconf.TLS{CA: t.tls.CA}) { // an authority alone is for a login
+		// A CA without a certificate and a key is valid, because that is what a login uses.
+		hasOnlyCA := t.tls == userconf.TLS{CA: t.tls.CA}
+		required := []struct{ name, value string }{
+			{"--tls-cert", t.tls.Cert},
+			{"--tls-key", t.tls.Key},
+			{"--tls-ca", t.tls.CA},
+		}
+		for _, flag := range required {
+			if flag.value == "" && !hasOnlyCA {
 				return nil, &advice.Problem{
-					What:  x.flag + " is missing",
+					What:  flag.name + " is missing",
 					Hint:  "TLS requires --tls-cert, --tls-key and --tls-ca, or a context that has them.",
 					Usage: true,
 				}

@@ -15,7 +15,7 @@ type decimalValue struct{ pflag.Value }
 func (d decimalValue) Set(text string) error {
 	n, err := strconv.ParseInt(text, 10, 64)
 	if err != nil {
-		return err // flagError explains it
+		return err // flagError turns this into a readable message.
 	}
 	return d.Value.Set(strconv.FormatInt(n, 10))
 }
@@ -23,7 +23,8 @@ func (d decimalValue) Set(text string) error {
 // useDecimalFlags wraps all integer flags of cmd and its subcommands in decimalValue.
 func useDecimalFlags(cmd *cobra.Command) {
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
-		if kind := strings.TrimRight(f.Value.Type(), "0123456789"); kind == "int" || kind == "uint" {
+		kind := strings.TrimRight(f.Value.Type(), "0123456789") // For example, "uint16" becomes "uint".
+		if kind == "int" || kind == "uint" {
 			f.Value = decimalValue{f.Value}
 		}
 	})
