@@ -30,8 +30,8 @@ import (
 const (
 	// roundsPerHold is how often the tree is asked, and a store is tidied, within the time of a hold.
 	roundsPerHold = 28
-	// expireAtOnce bounds the records in one change.
-	expireAtOnce = 500
+	// expireBatchSize bounds the records in one change.
+	expireBatchSize = 500
 )
 
 // Node is this site's member of its group. *member.Member implements it.
@@ -65,22 +65,22 @@ type Collector struct {
 	Events    *telemetry.Events
 	Logger    *slog.Logger
 
-	mu    sync.Mutex
-	lacks map[peer][]uint64 // the expired records that a peer is known to lack, as runs
+	mu          sync.Mutex
+	knownAbsent map[peer][]uint64 // the expired records that a peer is known to lack, as runs
 
-	tidied string // the digest up to which the last round has checked the index
+	indexCursor string // the digest up to which the last round has checked the index
 }
 
 // Run works until ctx ends. The site must have its catalog.
 func (c *Collector) Run(ctx context.Context) {
-	var parts sync.WaitGroup
-	defer parts.Wait()
+	var workers sync.WaitGroup
+	defer workers.Wait()
 	if c.Config.Headquarters() {
-		parts.Go(func() { c.watch(ctx) })
+		workers.Go(func() { c.runExpiry(ctx) })
 	} else {
-		parts.Go(func() { c.keepPartial(ctx) })
+		workers.Go(func() { c.runShedding(ctx) })
 		if c.Registry != nil {
-			parts.Go(func() { c.applyMissed(ctx) })
+			workers.Go(func() { c.applyMissed(ctx) })
 		}
 	}
 	// The first round comes soon, since an agent may be restarted more often than the rounds are.
@@ -97,13 +97,13 @@ func (c *Collector) warn(ctx context.Context, err error) {
 	}
 }
 
-// decides reports whether this site is the root of a headquarters whose records can expire.
-func (c *Collector) decides() bool {
+// canExpire reports whether this site is the root of a headquarters whose records can expire.
+func (c *Collector) canExpire() bool {
 	return c.Config.Headquarters() && c.Node.IsRoot() && c.Node.Catalog().Level() >= feature.Lifecycle
 }
 
-// watch lets records and clusters expire soon after they are due. It waits a moment, so that many go into one change.
-func (c *Collector) watch(ctx context.Context) {
+// runExpiry lets records and clusters expire soon after they are due. It waits a moment, so that many go into one change.
+func (c *Collector) runExpiry(ctx context.Context) {
 	changed, stop := c.Node.Watch()
 	defer stop()
 	for wait.Sleep(ctx, catalog.DeletionGrace) {
@@ -119,19 +119,19 @@ func (c *Collector) watch(ctx context.Context) {
 
 // expire lets the records expire that are due.
 func (c *Collector) expire(ctx context.Context) error {
-	if !c.decides() {
+	if !c.canExpire() {
 		return nil
 	}
 	snap := c.Node.Catalog()
 	rules := snap.Expiry()
 	var due []uint64
-	for d := range snap.AllDeletions() {
-		if rec, _ := snap.Get(catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}); rules.Due(rec) {
+	for deletion := range snap.AllDeletions() {
+		if rec, _ := snap.Get(catalog.Ref{Repository: deletion.GetRepository(), Tag: deletion.GetTag()}); rules.Due(rec) {
 			due = append(due, rec.GetRevision())
 		}
 	}
 	due = slices.Compact(due) // the deletions of one ref follow each other
-	n, err := c.propose(ctx, due, false)
+	n, err := c.proposeExpire(ctx, due, false)
 	if n > 0 {
 		c.Events.Normal("Expired", "", phrase.Count(n, "tag")+" that the registries of headquarters have deleted")
 	}
@@ -140,7 +140,7 @@ func (c *Collector) expire(ctx context.Context) error {
 
 // removeUnused turns the expired records into tombstones that no site has.
 func (c *Collector) removeUnused(ctx context.Context) error {
-	if !c.decides() {
+	if !c.canExpire() {
 		return nil
 	}
 	snap := c.Node.Catalog()
@@ -151,27 +151,27 @@ func (c *Collector) removeUnused(ctx context.Context) error {
 			expired = append(expired, rec.GetRevision())
 		}
 	}
-	for part := range slices.Chunk(expired, maxAsked) {
-		unused = append(unused, c.unused(ctx, snap.Position().GetEpoch(), part, false)...)
+	for batch := range slices.Chunk(expired, maxRevisionsPerRequest) {
+		unused = append(unused, c.findUnused(ctx, snap.Position().GetEpoch(), batch, false)...)
 	}
-	n, err := c.propose(ctx, unused, true)
+	n, err := c.proposeExpire(ctx, unused, true)
 	if n > 0 {
 		c.Events.Normal("ExpiredRemoved", "", phrase.Count(n, "tag")+" that no site has any more")
 	}
 	return err
 }
 
-// propose proposes Expire for the records with some revisions, and counts those in the changes that had an effect.
-func (c *Collector) propose(ctx context.Context, revisions []uint64, unused bool) (n int, err error) {
-	for part := range slices.Chunk(revisions, expireAtOnce) {
-		change := &catalogv1.Change_Expire{Expire: &catalogv1.Expire{Revisions: part, Unused: unused}}
+// proposeExpire proposes Expire for the records with some revisions, and counts those in the changes that had an effect.
+func (c *Collector) proposeExpire(ctx context.Context, revisions []uint64, unused bool) (count int, err error) {
+	for batch := range slices.Chunk(revisions, expireBatchSize) {
+		change := &catalogv1.Change_Expire{Expire: &catalogv1.Expire{Revisions: batch, Unused: unused}}
 		unchanged, err := c.Node.ChangeOrReason(ctx, "retention", &catalogv1.Change{Kind: change})
 		if err != nil {
-			return n, err
+			return count, err
 		}
 		if unchanged == "" {
-			n += len(part)
+			count += len(batch)
 		}
 	}
-	return n, nil
+	return count, nil
 }

@@ -14,53 +14,53 @@ import (
 )
 
 const (
-	// missedEvery is the time between two checks whether tombstones were missed.
-	missedEvery = 15 * time.Second
-	// missedRetry is the longest wait after headquarters could not be asked.
-	missedRetry = 10 * time.Minute
-	// missedAgain is the least time between two searches because of the group's own early prunes.
-	missedAgain = 6 * time.Hour
-	// checkedKey is the key in the store of the last checked that left nothing to remove.
-	checkedKey = "tombstones-checked"
+	// missedCheckInterval is the time between two checks whether tombstones were missed.
+	missedCheckInterval = 15 * time.Second
+	// maxMissedRetryDelay is the longest wait after headquarters could not be asked.
+	maxMissedRetryDelay = 10 * time.Minute
+	// minSearchInterval is the least time between two searches because of the group's own early prunes.
+	minSearchInterval = 6 * time.Hour
+	// searchProgressKey is the key in the store of the last checked that left nothing to remove.
+	searchProgressKey = "tombstones-checked"
 )
 
-// checked says how far this site has looked for missed tombstones.
-type checked struct {
+// searchProgress says how far this site has looked for missed tombstones.
+type searchProgress struct {
 	Epoch, Scope string // of the catalog's position
 	Seen         uint64 // the catalog had the tombstones of all refs that were deleted before, or a search found them
 	Early        uint64 // the group's last early prune at the last search
 }
 
 // covers reports whether a catalog needs no further search.
-func (k checked) covers(snap *catalog.Snapshot) bool {
-	p := snap.Position()
-	return k.Epoch == p.GetEpoch() && k.Scope == p.GetScope() && k.Seen >= snap.Pruned() && k.Early == snap.PrunedEarly()
+func (k searchProgress) covers(snap *catalog.Snapshot) bool {
+	pos := snap.Position()
+	return k.Epoch == pos.GetEpoch() && k.Scope == pos.GetScope() && k.Seen >= snap.Pruned() && k.Early == snap.PrunedEarly()
 }
 
 // applyMissed lets the keeper remove the tags whose tombstones were pruned before this site applied them, until ctx ends.
 // A search reads all stored states, so it stores how far it has looked.
 func (c *Collector) applyMissed(ctx context.Context) {
-	var stored checked
-	if err := c.Store.ReadValue(checkedKey, &stored); err != nil {
+	var stored searchProgress
+	if err := c.Store.ReadValue(searchProgressKey, &stored); err != nil {
 		c.warn(ctx, err)
-		stored = checked{}
+		stored = searchProgress{}
 	}
 	var missed map[catalog.Ref]*catalogv1.Record
-	var searched time.Time
-	at := stored
+	var searchedAt time.Time
+	progress := stored
 	for pause := time.Second; wait.Sleep(ctx, pause); {
 		snap := c.Node.Catalog()
 		// A search skips what the group does not subscribe to, so it says nothing about another scope.
-		if p := snap.Position(); p.GetEpoch() != at.Epoch || p.GetScope() != at.Scope {
-			at = checked{Epoch: p.GetEpoch(), Scope: p.GetScope()}
+		if p := snap.Position(); p.GetEpoch() != progress.Epoch || p.GetScope() != progress.Scope {
+			progress = searchProgress{Epoch: p.GetEpoch(), Scope: p.GetScope()}
 			missed = nil
 		}
 		// A member that runs may have failed to apply a tombstone until its group pruned it.
-		if desired.IsComplete(snap) && (at.Seen < snap.Pruned() || at.Early != snap.PrunedEarly() && time.Since(searched) > missedAgain) {
+		if desired.IsComplete(snap) && (progress.Seen < snap.Pruned() || progress.Early != snap.PrunedEarly() && time.Since(searchedAt) > minSearchInterval) {
 			found, err := c.findMissed(ctx, snap)
 			if err != nil {
 				c.warn(ctx, err)
-				pause = min(max(2*pause, missedEvery), missedRetry)
+				pause = min(max(2*pause, missedCheckInterval), maxMissedRetryDelay)
 				continue
 			}
 			c.Desired.SetMissed(found)
@@ -69,21 +69,21 @@ func (c *Collector) applyMissed(ctx context.Context) {
 				c.Queue.Renew(queue.KeyOf(ref))
 			}
 			missed = found
-			at.Early = snap.PrunedEarly()
-			searched = time.Now()
+			progress.Early = snap.PrunedEarly()
+			searchedAt = time.Now()
 		}
 		if desired.IsComplete(snap) {
-			at.Seen = snap.Position().GetRevision()
+			progress.Seen = snap.Position().GetRevision()
 		}
 		missed = c.stillMissed(missed)
-		pause = missedEvery
+		pause = missedCheckInterval
 		c.Desired.SetMissed(missed)
 		// A start must find again what is not removed yet. Seen moves often, so only a write that saves a search is done.
-		if len(missed) == 0 && at.covers(snap) && !stored.covers(snap) {
-			err := c.Store.WriteValue(checkedKey, at)
+		if len(missed) == 0 && progress.covers(snap) && !stored.covers(snap) {
+			err := c.Store.WriteValue(searchProgressKey, progress)
 			c.warn(ctx, err)
 			if err == nil {
-				stored = at
+				stored = progress
 			}
 		}
 	}
@@ -105,9 +105,9 @@ func (c *Collector) findMissed(ctx context.Context, snap *catalog.Snapshot) (map
 	if err != nil {
 		return nil, err
 	}
-	list, err := c.Node.Tombstones(ctx, delivered)
+	tombstones, err := c.Node.Tombstones(ctx, delivered)
 	found := map[catalog.Ref]*catalogv1.Record{}
-	for _, rec := range list {
+	for _, rec := range tombstones {
 		found[catalog.RefOf(rec)] = rec
 	}
 	return found, err
@@ -115,14 +115,14 @@ func (c *Collector) findMissed(ctx context.Context, snap *catalog.Snapshot) (map
 
 // stillMissed returns the tombstones that are not applied yet, and forgets the refs of the others.
 func (c *Collector) stillMissed(missed map[catalog.Ref]*catalogv1.Record) map[catalog.Ref]*catalogv1.Record {
-	left := map[catalog.Ref]*catalogv1.Record{}
+	remaining := map[catalog.Ref]*catalogv1.Record{}
 	for ref, rec := range missed {
 		if _, pushed := c.Node.Catalog().Get(ref); pushed {
 			continue
 		}
 		if st, err := c.Refs.Stored(ref); err != nil || st.TagMayExist() || c.Refs.Pending(ref) != nil || c.Refs.Forget(ref) != nil {
-			left[ref] = rec
+			remaining[ref] = rec
 		}
 	}
-	return left
+	return remaining
 }

@@ -12,25 +12,25 @@ import (
 )
 
 const (
-	// shedEvery is the time between two looks at the repositories that have changed.
-	shedEvery = time.Minute
-	// shedAgain is the time after which a repository is looked at again, if a member still had one of its tags.
-	shedAgain = 30 * time.Minute
-	// shedAtOnce is the most records in one question and one change.
-	shedAtOnce = 5000
+	// shedInterval is the time between two looks at the repositories that have changed.
+	shedInterval = time.Minute
+	// shedRetryDelay is the time after which a repository is looked at again, if a member still had one of its tags.
+	shedRetryDelay = 30 * time.Minute
+	// shedBatchSize is the most records in one question and one change.
+	shedBatchSize = 5000
 )
 
-// keepPartial drops the records that a partial catalog no longer needs, until ctx ends. A record leaves only when no
+// runShedding drops the records that a partial catalog no longer needs, until ctx ends. A record leaves only when no
 // member has its tag, since a site removes no tag without a record. It also lets clusters expire.
-func (c *Collector) keepPartial(ctx context.Context) {
+func (c *Collector) runShedding(ctx context.Context) {
 	var seen *catalogv1.Position
-	waiting := map[string]time.Time{} // repositories, with the time of the next look
-	for wait.Sleep(ctx, shedEvery) {
+	nextCheck := map[string]time.Time{} // repositories, with the time of the next look
+	for wait.Sleep(ctx, shedInterval) {
 		c.warn(ctx, c.ForgetClusters(ctx))
 		snap := c.Node.Catalog()
 		if snap.Partial() == nil || snap.Resyncing() != "" || !c.Node.IsRoot() {
 			seen = nil
-			clear(waiting)
+			clear(nextCheck)
 			continue
 		}
 		after := seen.GetRevision()
@@ -38,23 +38,23 @@ func (c *Collector) keepPartial(ctx context.Context) {
 			after = 0
 		}
 		for rec := range snap.Since(after) {
-			waiting[rec.GetRepository()] = time.Time{}
+			nextCheck[rec.GetRepository()] = time.Time{}
 		}
 		seen = snap.Position()
-		var asked []uint64
-		for _, repo := range slices.Sorted(maps.Keys(waiting)) {
-			if time.Now().Before(waiting[repo]) {
+		var candidates []uint64
+		for _, repo := range slices.Sorted(maps.Keys(nextCheck)) {
+			if time.Now().Before(nextCheck[repo]) {
 				continue
 			}
 			needless := snap.Needless(repo, seen.GetRevision())
-			waiting[repo] = time.Now().Add(shedAgain)
+			nextCheck[repo] = time.Now().Add(shedRetryDelay)
 			if len(needless) == 0 {
-				delete(waiting, repo)
+				delete(nextCheck, repo)
 			}
-			asked = append(asked, needless...)
+			candidates = append(candidates, needless...)
 		}
-		for part := range slices.Chunk(asked, shedAtOnce) { // by repository, since the machine reads each that it names
-			c.warn(ctx, c.shed(ctx, seen, part))
+		for batch := range slices.Chunk(candidates, shedBatchSize) { // by repository, since the machine reads each that it names
+			c.warn(ctx, c.shed(ctx, seen, batch))
 		}
 	}
 }
@@ -62,7 +62,7 @@ func (c *Collector) keepPartial(ctx context.Context) {
 // shed proposes to drop those of some records that no member has.
 func (c *Collector) shed(ctx context.Context, seen *catalogv1.Position, revisions []uint64) error {
 	slices.Sort(revisions)
-	change := &catalogv1.Shed{Revisions: c.unused(ctx, seen.GetEpoch(), revisions, false), Seen: seen.GetRevision()}
+	change := &catalogv1.Shed{Revisions: c.findUnused(ctx, seen.GetEpoch(), revisions, false), Seen: seen.GetRevision()}
 	if len(change.Revisions) == 0 {
 		return nil
 	}

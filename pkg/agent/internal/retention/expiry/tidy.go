@@ -18,11 +18,11 @@ import (
 )
 
 const (
-	// maxChecked is the number of entries of the index that the registry is asked for in one part.
-	maxChecked = 10_000
-	// maxParts bounds the parts of one round. Another part follows while the registry has lost most of the entries, so
+	// indexBatchSize is the number of entries of the index that the registry is asked for in one part.
+	indexBatchSize = 10_000
+	// maxIndexBatches bounds the parts of one round. Another part follows while the registry has lost most of the entries, so
 	// the index shrinks faster than pushes can fill it.
-	maxParts = 10
+	maxIndexBatches = 10
 )
 
 // tidy removes from the store what is about images that are gone. The index and the manifests are caches, so an entry
@@ -35,7 +35,7 @@ func (c *Collector) tidy(ctx context.Context) error {
 	if err := c.Refs.ForgetPruned(snap); err != nil {
 		return err
 	}
-	used := usage{c.Store.Store, maphash.MakeSeed(), map[uint64]bool{}}
+	used := usedDigests{c.Store.Store, maphash.MakeSeed(), map[uint64]bool{}}
 	err := c.Refs.Each(func(_ catalog.Ref, st refs.Stored) bool {
 		used.add(st.Base)
 		return ctx.Err() == nil
@@ -43,17 +43,17 @@ func (c *Collector) tidy(ctx context.Context) error {
 	if err = cmp.Or(err, used.addRecords(ctx, snap, 0), ctx.Err()); err != nil {
 		return err
 	}
-	for part, more := 0, true; more && part < maxParts && c.Registry != nil && !c.Comparing(); part++ {
+	for part, more := 0, true; more && part < maxIndexBatches && c.Registry != nil && !c.Comparing(); part++ {
 		if more, err = c.tidyIndex(ctx, used.has); err != nil {
 			return err
 		}
 	}
-	now := c.Node.Catalog()
-	known := snap.Position().GetRevision()
-	if at := now.Position(); at.GetEpoch() != snap.Position().GetEpoch() || at.GetScope() != snap.Position().GetScope() {
-		known = 0
+	latest := c.Node.Catalog()
+	addedThrough := snap.Position().GetRevision()
+	if at := latest.Position(); at.GetEpoch() != snap.Position().GetEpoch() || at.GetScope() != snap.Position().GetScope() {
+		addedThrough = 0
 	}
-	if err := used.addRecords(ctx, now, known); err != nil {
+	if err := used.addRecords(ctx, latest, addedThrough); err != nil {
 		return err
 	}
 	if c.OnDemand != nil {
@@ -64,23 +64,23 @@ func (c *Collector) tidy(ctx context.Context) error {
 	return c.Store.DropManifests(used.has)
 }
 
-// usage has the digests under some images, as far as the stored manifests tell. It keeps only hashes, since there may be
+// usedDigests has the digests under some images, as far as the stored manifests tell. It keeps only hashes, since there may be
 // millions.
-type usage struct {
-	store *store.Store
-	seed  maphash.Seed
-	read  map[uint64]bool // true for a manifest that was read
+type usedDigests struct {
+	store  *store.Store
+	seed   maphash.Seed
+	hashes map[uint64]bool // true for a manifest that was read
 }
 
-func (u usage) hash(digest string) uint64 { return maphash.String(u.seed, store.Stored(digest)) }
+func (u usedDigests) hash(digest string) uint64 { return maphash.String(u.seed, store.Stored(digest)) }
 
-func (u usage) has(digest string) bool {
-	_, ok := u.read[u.hash(digest)]
+func (u usedDigests) has(digest string) bool {
+	_, ok := u.hashes[u.hash(digest)]
 	return ok
 }
 
 // addRecords adds the images of the records after a revision.
-func (u usage) addRecords(ctx context.Context, snap *catalog.Snapshot, after uint64) error {
+func (u usedDigests) addRecords(ctx context.Context, snap *catalog.Snapshot, after uint64) error {
 	for rec := range snap.Since(after) {
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -90,7 +90,7 @@ func (u usage) addRecords(ctx context.Context, snap *catalog.Snapshot, after uin
 	return nil
 }
 
-func (u usage) addRecord(rec *catalogv1.Record) {
+func (u usedDigests) addRecord(rec *catalogv1.Record) {
 	u.add(rec.GetHistory()...)
 	for _, target := range desired.Targets(rec) {
 		u.add(target.GetDigest())
@@ -98,20 +98,20 @@ func (u usage) addRecord(rec *catalogv1.Record) {
 }
 
 // add adds manifests with everything under them.
-func (u usage) add(digests ...string) {
+func (u usedDigests) add(digests ...string) {
 	for open := slices.Clone(digests); len(open) > 0; open = open[1:] {
-		if u.read[u.hash(open[0])] {
+		if u.hashes[u.hash(open[0])] {
 			continue
 		}
-		u.read[u.hash(open[0])] = true
+		u.hashes[u.hash(open[0])] = true
 		m, _ := u.store.PeekManifest(open[0])
 		p, _ := registry.ParseManifest(registry.Manifest(m)) // nothing is known under one that can't be read
 		for _, child := range p.Children {
 			open = append(open, child.GetDigest())
 		}
 		for _, b := range slices.Concat(p.Blobs, p.Foreign) {
-			if h := u.hash(b.GetDigest()); !u.read[h] {
-				u.read[h] = false
+			if h := u.hash(b.GetDigest()); !u.hashes[h] {
+				u.hashes[h] = false
 			}
 		}
 	}
@@ -120,43 +120,43 @@ func (u usage) add(digests ...string) {
 // tidyIndex forgets the blobs and manifests that are not in use, and that the registry no longer has. What it still has
 // can be mounted instead of fetched. It reports whether another part should follow.
 func (c *Collector) tidyIndex(ctx context.Context, inUse func(string) bool) (more bool, _ error) {
-	places, err := c.Store.Places(c.tidied, maxChecked, inUse)
+	places, err := c.Store.Places(c.indexCursor, indexBatchSize, inUse)
 	if err != nil {
 		return false, err
 	}
-	pace := wait.NewPace(maxChecked, c.Config.Sweep.Interval, nil)
+	pace := wait.NewPace(indexBatchSize, c.Config.Sweep.Interval, nil)
 	gone := map[string][]string{}
-	for _, p := range places {
+	for _, place := range places {
 		if err = pace.Wait(ctx, 1); err != nil {
 			break
 		}
-		if err = c.find(ctx, p); errors.Is(err, registry.ErrUnavailable) {
+		if err = c.checkExists(ctx, place); errors.Is(err, registry.ErrUnavailable) {
 			break
 		}
 		if errors.Is(err, registry.ErrNotFound) {
-			gone[p.Repository] = append(gone[p.Repository], p.Digest)
+			gone[place.Repository] = append(gone[place.Repository], place.Digest)
 		}
-		c.tidied = p.Digest
+		c.indexCursor = place.Digest
 		err = nil
 	}
-	if err == nil && len(places) < maxChecked {
-		c.tidied = ""
+	if err == nil && len(places) < indexBatchSize {
+		c.indexCursor = ""
 	}
 	forgotten := 0
 	for name, digests := range gone {
 		forgotten += len(digests)
 		err = errors.Join(err, c.Store.ForgetAll(name, digests...))
 	}
-	return c.tidied != "" && forgotten > maxChecked/2, err
+	return c.indexCursor != "" && forgotten > indexBatchSize/2, err
 }
 
-// find returns ErrNotFound if the registry does not have what an entry of the index says.
-func (c *Collector) find(ctx context.Context, p store.Place) (err error) {
-	repo, _ := c.Names.CatalogName(p.Repository)
-	if p.Manifest {
-		_, err = c.Registry.Resolve(ctx, repo, p.Digest)
+// checkExists returns ErrNotFound if the registry does not have what an entry of the index says.
+func (c *Collector) checkExists(ctx context.Context, place store.Place) (err error) {
+	repo, _ := c.Names.CatalogName(place.Repository)
+	if place.Manifest {
+		_, err = c.Registry.Resolve(ctx, repo, place.Digest)
 	} else {
-		_, err = c.Registry.StatBlob(ctx, repo, p.Digest)
+		_, err = c.Registry.StatBlob(ctx, repo, place.Digest)
 	}
 	return err
 }

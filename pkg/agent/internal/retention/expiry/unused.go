@@ -28,8 +28,8 @@ import (
 // never all connected at the same time.
 
 const (
-	// maxAsked bounds the revisions in one question.
-	maxAsked = 50_000
+	// maxRevisionsPerRequest bounds the revisions in one question.
+	maxRevisionsPerRequest = 50_000
 	// askTimeout bounds the wait for a child of headquarters. Each tier below waits half as long as the one above.
 	askTimeout = 4 * time.Minute
 )
@@ -39,50 +39,50 @@ type peer struct{ epoch, site, group string }
 
 // Unused answers the question of another agent.
 func (c *Collector) Unused(ctx context.Context, req *adminv1.UnusedRequest) (*adminv1.UnusedResponse, error) {
-	asked, ok := fromRuns(req.GetRuns(), maxAsked)
+	asked, ok := fromRuns(req.GetRuns(), maxRevisionsPerRequest)
 	if !ok {
-		return nil, status.Errorf(codes.InvalidArgument, "runs must be pairs that name at most %d revisions", maxAsked)
+		return nil, status.Errorf(codes.InvalidArgument, "runs must be pairs that name at most %d revisions", maxRevisionsPerRequest)
 	}
-	return &adminv1.UnusedResponse{Runs: toRuns(c.unused(ctx, req.GetEpoch(), asked, req.GetHere()))}, nil
+	return &adminv1.UnusedResponse{Runs: toRuns(c.findUnused(ctx, req.GetEpoch(), asked, req.GetHere()))}, nil
 }
 
-// unused returns those of some sorted revisions whose records no site of this group, or below it, has. With here, only
+// findUnused returns those of some sorted revisions whose records no site of this group, or below it, has. With here, only
 // this site counts.
-func (c *Collector) unused(ctx context.Context, epoch string, asked []uint64, here bool) []uint64 {
+func (c *Collector) findUnused(ctx context.Context, epoch string, candidates []uint64, onlyThisSite bool) []uint64 {
 	snap := c.Node.Catalog()
-	if snap.Position().GetEpoch() != epoch || !desired.IsComplete(snap) || !here && !c.Node.IsRoot() {
+	if snap.Position().GetEpoch() != epoch || !desired.IsComplete(snap) || !onlyThisSite && !c.Node.IsRoot() {
 		return nil
 	}
-	listed := c.lister(ctx)
-	asked = slices.DeleteFunc(slices.Clone(asked), func(r uint64) bool { return c.mayHave(snap, r, listed) })
-	if here {
-		return asked
+	isListed := c.newTagChecker(ctx)
+	candidates = slices.DeleteFunc(slices.Clone(candidates), func(r uint64) bool { return c.mayHave(snap, r, isListed) })
+	if onlyThisSite {
+		return candidates
 	}
 	// What a silent peer may have stays in the question, so that the others' answers are known in the next round.
-	var unknown []uint64
-	all := c.peers(snap)
-	for _, p := range all {
-		open := c.notLacking(snap, p, asked)
-		if len(open) == 0 {
+	var unanswered []uint64
+	allPeers := c.peers(snap)
+	for _, p := range allPeers {
+		toAsk := c.possiblyPresentAt(snap, p, candidates)
+		if len(toAsk) == 0 {
 			continue
 		}
-		lacks, err := c.ask(ctx, p, open)
+		absent, err := c.askAbsent(ctx, p, toAsk)
 		if err != nil {
 			c.Logger.Debug("expired records stay, since a site may have them", "error", err)
-			unknown = union(unknown, open)
+			unanswered = union(unanswered, toAsk)
 			continue
 		}
-		c.remember(snap, p, lacks)
-		asked = without(asked, without(open, lacks))
+		c.rememberAbsent(snap, p, absent)
+		candidates = without(candidates, without(toAsk, absent))
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	maps.DeleteFunc(c.lacks, func(p peer, _ []uint64) bool { return !slices.Contains(all, p) })
-	return without(asked, unknown)
+	maps.DeleteFunc(c.knownAbsent, func(p peer, _ []uint64) bool { return !slices.Contains(allPeers, p) })
+	return without(candidates, unanswered)
 }
 
 // mayHave reports whether this site's registry may have the tag of the record with a revision.
-func (c *Collector) mayHave(snap *catalog.Snapshot, revision uint64, listed func(catalog.Ref) bool) bool {
+func (c *Collector) mayHave(snap *catalog.Snapshot, revision uint64, isListed func(catalog.Ref) bool) bool {
 	if revision > snap.Position().GetRevision() {
 		return true
 	}
@@ -105,11 +105,11 @@ func (c *Collector) mayHave(snap *catalog.Snapshot, revision uint64, listed func
 	}
 	// An agent that has lost its data has indexed the registry's images, but takes over an expired tag only in a later sweep.
 	indexed, err := c.Store.MayHold(rec.GetRepository(), catalog.TagDigest(rec))
-	return err != nil || indexed && listed(catalog.RefOf(rec))
+	return err != nil || indexed && isListed(catalog.RefOf(rec))
 }
 
-// lister returns a function that reports whether the registry lists a tag, or fails. It lists each repository once.
-func (c *Collector) lister(ctx context.Context) func(catalog.Ref) bool {
+// newTagChecker returns a function that reports whether the registry lists a tag, or fails. It lists each repository once.
+func (c *Collector) newTagChecker(ctx context.Context) func(catalog.Ref) bool {
 	failed := map[string]bool{}
 	tags := map[catalog.Ref]bool{}
 	return func(ref catalog.Ref) bool {
@@ -148,35 +148,35 @@ func (c *Collector) peers(snap *catalog.Snapshot) (all []peer) {
 	return all
 }
 
-// notLacking returns the revisions of which it is not known that a peer lacks them.
-func (c *Collector) notLacking(snap *catalog.Snapshot, p peer, asked []uint64) []uint64 {
-	g, isGroup := snap.Group(p.group)
-	return slices.DeleteFunc(without(asked, c.lacking(p)), func(r uint64) bool {
+// possiblyPresentAt returns the revisions of which it is not known that a peer lacks them.
+func (c *Collector) possiblyPresentAt(snap *catalog.Snapshot, p peer, revisions []uint64) []uint64 {
+	group, isGroup := snap.Group(p.group)
+	return slices.DeleteFunc(without(revisions, c.knownAbsentAt(p)), func(r uint64) bool {
 		rec := snap.At(r)
-		return rec == nil || isGroup && !catalog.MatchScope(g.GetDemand(), rec.GetRepository())
+		return rec == nil || isGroup && !catalog.MatchScope(group.GetDemand(), rec.GetRepository())
 	})
 }
 
-func (c *Collector) lacking(p peer) []uint64 {
+func (c *Collector) knownAbsentAt(p peer) []uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	known, _ := fromRuns(c.lacks[p], -1)
+	known, _ := fromRuns(c.knownAbsent[p], -1)
 	return known
 }
 
-// remember notes that a peer lacks some records, and forgets those that have changed.
-func (c *Collector) remember(snap *catalog.Snapshot, p peer, lacks []uint64) {
-	known := slices.DeleteFunc(union(c.lacking(p), lacks), func(r uint64) bool { return !catalog.Expired(snap.At(r)) })
+// rememberAbsent notes that a peer lacks some records, and forgets those that have changed.
+func (c *Collector) rememberAbsent(snap *catalog.Snapshot, p peer, absent []uint64) {
+	known := slices.DeleteFunc(union(c.knownAbsentAt(p), absent), func(r uint64) bool { return !catalog.Expired(snap.At(r)) })
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.lacks == nil {
-		c.lacks = map[peer][]uint64{}
+	if c.knownAbsent == nil {
+		c.knownAbsent = map[peer][]uint64{}
 	}
-	c.lacks[p] = toRuns(known)
+	c.knownAbsent[p] = toRuns(known)
 }
 
-// ask returns those of some revisions that a peer lacks. An older agent returns an error.
-func (c *Collector) ask(ctx context.Context, p peer, asked []uint64) ([]uint64, error) {
+// askAbsent returns those of some revisions that a peer lacks. An older agent returns an error.
+func (c *Collector) askAbsent(ctx context.Context, p peer, asked []uint64) ([]uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout>>min(strings.Count(c.Config.Group, "/"), 5))
 	defer cancel()
 	client := c.Router.Child(p.group)
@@ -185,6 +185,6 @@ func (c *Collector) ask(ctx context.Context, p peer, asked []uint64) ([]uint64, 
 	}
 	resp, err := client.Unused(peers.OnBehalf(ctx, "site "+c.Config.Site),
 		&adminv1.UnusedRequest{Epoch: p.epoch, Runs: toRuns(asked), Here: p.site != ""})
-	lacks, _ := fromRuns(resp.GetRuns(), maxAsked)
-	return without(asked, without(asked, lacks)), err
+	absent, _ := fromRuns(resp.GetRuns(), maxRevisionsPerRequest)
+	return without(asked, without(asked, absent)), err
 }
