@@ -1,6 +1,11 @@
-// Package expiry keeps the catalog and the stores from growing. The root of headquarters lets records expire, and
-// removes those that no site has any more. Each site answers what it has, and forgets what is gone.
-// ../refs/DESIGN.md has the model.
+// Package expiry keeps the catalog and the sites' stores from growing without limit.
+//
+// A record expires when all registries of headquarters have deleted its tag: sites that have the image keep
+// it, and no other site gets it. The leader of headquarters marks such records as expired, and removes them
+// once no site has their images. Each site reports which expired images it still has, and removes from its
+// store the data about images that are gone.
+//
+// See ../../site/refs/DESIGN.md for the life cycle of an image.
 package expiry
 
 import (
@@ -28,9 +33,10 @@ import (
 )
 
 const (
-	// roundsPerHold is how often the tree is asked, and a store is tidied, within the time of a hold.
+	// roundsPerHold is the number of clean-up rounds within the catalog's hold time, which is how long images
+	// are kept for an undo or a rollback. Each round asks the sites for unused records and tidies the store.
 	roundsPerHold = 28
-	// expireBatchSize bounds the records in one change.
+	// expireBatchSize is the maximum number of records in one Expire change.
 	expireBatchSize = 500
 )
 
@@ -44,37 +50,48 @@ type Node interface {
 	ChangeOrReason(ctx context.Context, actor string, changes ...*catalogv1.Change) (unchanged string, err error)
 }
 
-// Collector does the work of this package at one site.
+// Collector runs the clean-up of the catalog and the store at one site.
 type Collector struct {
-	// OnDemand returns the records of the images that the site serves beyond its catalog. It may be nil.
+	// OnDemand returns the records of the images that the site serves on demand, in addition to its catalog.
+	// It may be nil.
 	OnDemand func() []*catalogv1.Record
 
-	Config   *config.Config
-	Node     Node
-	Desired  *desired.View
-	Refs     *refs.Table
-	Queue    *queue.Queue
-	Registry *local.Registry // nil at a witness
+	Config  *config.Config
+	Node    Node
+	Desired *desired.View
+	Refs    *refs.Table
+	Queue   *queue.Queue
+	// Registry is nil at a witness, which has no registry.
+	Registry *local.Registry
 	Store    naming.Store
 	Names    *naming.Names
+
 	// ForgetClusters forgets the clusters that have been silent for too long.
 	ForgetClusters func(context.Context) error
-	// Comparing reports whether the stored states may differ from the registry.
+	// Comparing reports whether the registry still has to be compared with the catalog. Until that is done,
+	// the stored states of the refs may differ from the registry.
 	Comparing func() bool
-	Router    *route.Router
-	Events    *telemetry.Events
-	Logger    *slog.Logger
 
-	mu          sync.Mutex
-	knownAbsent map[peer][]uint64 // the expired records that a peer is known to lack, as runs
+	Router *route.Router
+	Events *telemetry.Events
+	Logger *slog.Logger
 
-	indexCursor string // the digest up to which the last round has checked the index
+	// mu guards knownAbsent.
+	mu sync.Mutex
+	// knownAbsent contains, for each peer, the revisions of the expired records whose tags the peer does not
+	// have. They are encoded by toRuns.
+	knownAbsent map[peer][]uint64
+
+	// indexCursor is the digest up to which tidyIndex has checked the store's index. It is empty if the next
+	// check starts at the beginning.
+	indexCursor string
 }
 
-// Run works until ctx ends. The site must have its catalog.
+// Run runs the clean-up until ctx ends. The site must already have its catalog.
 func (c *Collector) Run(ctx context.Context) {
 	var workers sync.WaitGroup
 	defer workers.Wait()
+
 	if c.Config.Headquarters() {
 		workers.Go(func() { c.runExpiry(ctx) })
 	} else {
@@ -83,7 +100,9 @@ func (c *Collector) Run(ctx context.Context) {
 			workers.Go(func() { c.applyMissed(ctx) })
 		}
 	}
-	// The first round comes soon, since an agent may be restarted more often than the rounds are.
+
+	// The first round starts after only one sweep interval. Otherwise an agent that is restarted often might
+	// never reach it.
 	for pause := c.Config.Sweep.Interval; wait.Sleep(ctx, pause); {
 		c.warn(ctx, c.removeUnused(ctx))
 		c.warn(ctx, c.tidy(ctx))
@@ -91,37 +110,44 @@ func (c *Collector) Run(ctx context.Context) {
 	}
 }
 
+// warn logs err, unless err is nil or ctx has ended.
 func (c *Collector) warn(ctx context.Context, err error) {
 	if err != nil && ctx.Err() == nil {
 		c.Logger.Warn("what has expired is cleaned up later", "error", err)
 	}
 }
 
-// canExpire reports whether this site is the root of a headquarters whose records can expire.
+// canExpire reports whether this site may let records expire. It must be the leader of headquarters, and the
+// group's feature level must support expiry.
 func (c *Collector) canExpire() bool {
 	return c.Config.Headquarters() && c.Node.IsRoot() && c.Node.Catalog().Level() >= feature.Lifecycle
 }
 
-// runExpiry lets records and clusters expire soon after they are due. It waits a moment, so that many go into one change.
+// runExpiry lets records and silent clusters expire soon after they are due, until ctx ends. It pauses briefly
+// before each pass, so that many records go into one change.
 func (c *Collector) runExpiry(ctx context.Context) {
 	changed, stop := c.Node.Watch()
 	defer stop()
+
 	for wait.Sleep(ctx, catalog.DeletionGrace) {
 		c.warn(ctx, c.expire(ctx))
 		c.warn(ctx, c.ForgetClusters(ctx))
+
 		select {
 		case <-ctx.Done():
 		case <-changed:
-		case <-time.After(c.Config.Sweep.Interval): // this site may have become the root
+			// This site may have become the leader.
+		case <-time.After(c.Config.Sweep.Interval):
 		}
 	}
 }
 
-// expire lets the records expire that are due.
+// expire marks the records that are due as expired.
 func (c *Collector) expire(ctx context.Context) error {
 	if !c.canExpire() {
 		return nil
 	}
+
 	snap := c.Node.Catalog()
 	rules := snap.Expiry()
 	var due []uint64
@@ -130,7 +156,9 @@ func (c *Collector) expire(ctx context.Context) error {
 			due = append(due, rec.GetRevision())
 		}
 	}
-	due = slices.Compact(due) // the deletions of one ref follow each other
+	// A ref can have several deletions, which are adjacent in the list.
+	due = slices.Compact(due)
+
 	n, err := c.proposeExpire(ctx, due, false)
 	if n > 0 {
 		c.Events.Normal("Expired", "", phrase.Count(n, "tag")+" that the registries of headquarters have deleted")
@@ -138,11 +166,12 @@ func (c *Collector) expire(ctx context.Context) error {
 	return err
 }
 
-// removeUnused turns the expired records into tombstones that no site has.
+// removeUnused turns expired records into tombstones if no site has their tags any more.
 func (c *Collector) removeUnused(ctx context.Context) error {
 	if !c.canExpire() {
 		return nil
 	}
+
 	snap := c.Node.Catalog()
 	rules := snap.Expiry()
 	var expired, unused []uint64
@@ -151,9 +180,11 @@ func (c *Collector) removeUnused(ctx context.Context) error {
 			expired = append(expired, rec.GetRevision())
 		}
 	}
+
 	for batch := range slices.Chunk(expired, maxRevisionsPerRequest) {
 		unused = append(unused, c.findUnused(ctx, snap.Position().GetEpoch(), batch, false)...)
 	}
+
 	n, err := c.proposeExpire(ctx, unused, true)
 	if n > 0 {
 		c.Events.Normal("ExpiredRemoved", "", phrase.Count(n, "tag")+" that no site has any more")
@@ -161,7 +192,9 @@ func (c *Collector) removeUnused(ctx context.Context) error {
 	return err
 }
 
-// proposeExpire proposes Expire for the records with some revisions, and counts those in the changes that had an effect.
+// proposeExpire proposes Expire changes for the records with the given revisions. If unused is true, no site
+// has the records, and they become tombstones. It returns the number of records in the changes that had an
+// effect.
 func (c *Collector) proposeExpire(ctx context.Context, revisions []uint64, unused bool) (count int, err error) {
 	for batch := range slices.Chunk(revisions, expireBatchSize) {
 		change := &catalogv1.Change_Expire{Expire: &catalogv1.Expire{Revisions: batch, Unused: unused}}

@@ -13,44 +13,57 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// A tombstone is the record of a deleted tag. The catalog may prune a tombstone before every site has applied it, for
+// example if a site was offline for a long time. Such a site has missed the tombstone, and would keep the tag forever.
+// So it searches for delivered tags that have no record, and asks headquarters for their tombstones.
+
 const (
-	// missedCheckInterval is the time between two checks whether tombstones were missed.
+	// missedCheckInterval is the time between two checks for missed tombstones.
 	missedCheckInterval = 15 * time.Second
-	// maxMissedRetryDelay is the longest wait after headquarters could not be asked.
+	// maxMissedRetryDelay is the longest wait after a failed request to headquarters.
 	maxMissedRetryDelay = 10 * time.Minute
-	// minSearchInterval is the least time between two searches because of the group's own early prunes.
+	// minSearchInterval is the minimum time between two searches that the group's own early prunes cause. An
+	// early prune removes tombstones without waiting for every site.
 	minSearchInterval = 6 * time.Hour
-	// searchProgressKey is the key in the store of the last checked that left nothing to remove.
+	// searchProgressKey is the store's key for the last searchProgress that left no tag to remove.
 	searchProgressKey = "tombstones-checked"
 )
 
-// searchProgress says how far this site has looked for missed tombstones.
+// searchProgress records how far this site has searched for missed tombstones. It is saved in the store.
 type searchProgress struct {
-	Epoch, Scope string // of the catalog's position
-	Seen         uint64 // the catalog had the tombstones of all refs that were deleted before, or a search found them
-	Early        uint64 // the group's last early prune at the last search
+	// Epoch and Scope are taken from the catalog's position. The other fields are valid only for them.
+	Epoch, Scope string
+	// Seen is the revision up to which this site has seen every tombstone, either in its catalog or through a
+	// search.
+	Seen uint64
+	// Early is the revision of the group's last early prune at the time of the last search.
+	Early uint64
 }
 
-// covers reports whether a catalog needs no further search.
+// covers reports whether the catalog in snap needs no further search.
 func (k searchProgress) covers(snap *catalog.Snapshot) bool {
 	pos := snap.Position()
 	return k.Epoch == pos.GetEpoch() && k.Scope == pos.GetScope() && k.Seen >= snap.Pruned() && k.Early == snap.PrunedEarly()
 }
 
-// applyMissed lets the keeper remove the tags whose tombstones were pruned before this site applied them, until ctx ends.
-// A search reads all stored states, so it stores how far it has looked.
+// applyMissed finds the tombstones that were pruned before this site applied them, and has the reconciler
+// remove their tags. It runs until ctx ends. A search reads the stored states of all refs, so its progress is
+// saved to avoid repeating it after a restart.
 func (c *Collector) applyMissed(ctx context.Context) {
 	var stored searchProgress
 	if err := c.Store.ReadValue(searchProgressKey, &stored); err != nil {
 		c.warn(ctx, err)
 		stored = searchProgress{}
 	}
+
 	var missed map[catalog.Ref]*catalogv1.Record
 	var searchedAt time.Time
 	progress := stored
 	for pause := time.Second; wait.Sleep(ctx, pause); {
 		snap := c.Node.Catalog()
-		// A search skips what the group does not subscribe to, so it says nothing about another scope.
+
+		// A search skips the repositories to which the group does not subscribe, so its result is not valid
+		// for another scope.
 		if p := snap.Position(); p.GetEpoch() != progress.Epoch || p.GetScope() != progress.Scope {
 			progress = searchProgress{Epoch: p.GetEpoch(), Scope: p.GetScope()}
 			missed = nil
@@ -63,6 +76,7 @@ func (c *Collector) applyMissed(ctx context.Context) {
 				pause = min(max(2*pause, missedCheckInterval), maxMissedRetryDelay)
 				continue
 			}
+
 			c.Desired.SetMissed(found)
 			for ref, rec := range found {
 				c.Refs.Want(ref, rec.GetRevision())
@@ -75,10 +89,13 @@ func (c *Collector) applyMissed(ctx context.Context) {
 		if desired.IsComplete(snap) {
 			progress.Seen = snap.Position().GetRevision()
 		}
+
 		missed = c.stillMissed(missed)
 		pause = missedCheckInterval
 		c.Desired.SetMissed(missed)
-		// A start must find again what is not removed yet. Seen moves often, so only a write that saves a search is done.
+
+		// The progress is saved only when all missed tombstones are applied, because a restarted agent must
+		// find the remaining ones again. Seen changes often, so it is written only if that avoids a search.
 		if len(missed) == 0 && progress.covers(snap) && !stored.covers(snap) {
 			err := c.Store.WriteValue(searchProgressKey, progress)
 			c.warn(ctx, err)
@@ -89,8 +106,8 @@ func (c *Collector) applyMissed(ctx context.Context) {
 	}
 }
 
-// findMissed returns the tombstones of the tags that this site has delivered, and whose records are gone although the
-// group subscribes to them.
+// findMissed asks headquarters for the tombstones that this site may have missed. It asks about each tag that
+// this site has delivered and that has no record, although the group subscribes to its repository.
 func (c *Collector) findMissed(ctx context.Context, snap *catalog.Snapshot) (map[catalog.Ref]*catalogv1.Record, error) {
 	delivered := map[catalog.Ref]uint64{}
 	err := c.Refs.Each(func(ref catalog.Ref, st refs.Stored) bool {
@@ -105,6 +122,7 @@ func (c *Collector) findMissed(ctx context.Context, snap *catalog.Snapshot) (map
 	if err != nil {
 		return nil, err
 	}
+
 	tombstones, err := c.Node.Tombstones(ctx, delivered)
 	found := map[catalog.Ref]*catalogv1.Record{}
 	for _, rec := range tombstones {
@@ -113,7 +131,8 @@ func (c *Collector) findMissed(ctx context.Context, snap *catalog.Snapshot) (map
 	return found, err
 }
 
-// stillMissed returns the tombstones that are not applied yet, and forgets the refs of the others.
+// stillMissed returns the tombstones in missed that are not applied yet. For each tombstone that is applied,
+// it removes the stored state of the ref. It leaves out the refs that were pushed again.
 func (c *Collector) stillMissed(missed map[catalog.Ref]*catalogv1.Record) map[catalog.Ref]*catalogv1.Record {
 	remaining := map[catalog.Ref]*catalogv1.Record{}
 	for ref, rec := range missed {

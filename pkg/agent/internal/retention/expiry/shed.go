@@ -12,27 +12,37 @@ import (
 )
 
 const (
-	// shedInterval is the time between two looks at the repositories that have changed.
+	// shedInterval is the time between two checks of the repositories that have changed.
 	shedInterval = time.Minute
-	// shedRetryDelay is the time after which a repository is looked at again, if a member still had one of its tags.
+	// shedRetryDelay is the time after which a repository is checked again if a member still had one of its
+	// tags.
 	shedRetryDelay = 30 * time.Minute
-	// shedBatchSize is the most records in one question and one change.
+	// shedBatchSize is the maximum number of records in one request to the members, and in one Shed change.
 	shedBatchSize = 5000
 )
 
-// runShedding drops the records that a partial catalog no longer needs, until ctx ends. A record leaves only when no
-// member has its tag, since a site removes no tag without a record. It also lets clusters expire.
+// runShedding drops the records that a partial catalog no longer needs, until ctx ends. A partial catalog has
+// only the records that the group's subscribe.keep and subscribe.tags require. A record is dropped only when
+// no member has its tag, because a site never removes a tag for which it has no record.
+//
+// runShedding also lets silent clusters expire.
 func (c *Collector) runShedding(ctx context.Context) {
+	// seen is the catalog's position in the previous pass.
 	var seen *catalogv1.Position
-	nextCheck := map[string]time.Time{} // repositories, with the time of the next look
+	// nextCheck contains the repositories to check, each with the earliest time for that.
+	nextCheck := map[string]time.Time{}
+
 	for wait.Sleep(ctx, shedInterval) {
 		c.warn(ctx, c.ForgetClusters(ctx))
+
 		snap := c.Node.Catalog()
 		if snap.Partial() == nil || snap.Resyncing() != "" || !c.Node.IsRoot() {
 			seen = nil
 			clear(nextCheck)
 			continue
 		}
+
+		// Repositories that have changed since the previous pass are checked at once.
 		after := seen.GetRevision()
 		if snap.Position().GetScope() != seen.GetScope() || snap.Position().GetEpoch() != seen.GetEpoch() {
 			after = 0
@@ -41,6 +51,7 @@ func (c *Collector) runShedding(ctx context.Context) {
 			nextCheck[rec.GetRepository()] = time.Time{}
 		}
 		seen = snap.Position()
+
 		var candidates []uint64
 		for _, repo := range slices.Sorted(maps.Keys(nextCheck)) {
 			if time.Now().Before(nextCheck[repo]) {
@@ -53,19 +64,24 @@ func (c *Collector) runShedding(ctx context.Context) {
 			}
 			candidates = append(candidates, needless...)
 		}
+
+		// The candidates are ordered by repository. That keeps the number of repositories in a batch low,
+		// which matters because the catalog's state machine reads each of them.
 		for batch := range slices.Chunk(candidates, shedBatchSize) { // by repository, since the machine reads each that it names
 			c.warn(ctx, c.shed(ctx, seen, batch))
 		}
 	}
 }
 
-// shed proposes to drop those of some records that no member has.
+// shed proposes to drop the records with the given revisions, except those whose tags a member still has. seen
+// is the catalog's position at which the records were found to be needless.
 func (c *Collector) shed(ctx context.Context, seen *catalogv1.Position, revisions []uint64) error {
 	slices.Sort(revisions)
 	change := &catalogv1.Shed{Revisions: c.findUnused(ctx, seen.GetEpoch(), revisions, false), Seen: seen.GetRevision()}
 	if len(change.Revisions) == 0 {
 		return nil
 	}
+
 	_, err := c.Node.ChangeOrReason(ctx, "retention", &catalogv1.Change{Kind: &catalogv1.Change_Shed{Shed: change}})
 	return err
 }

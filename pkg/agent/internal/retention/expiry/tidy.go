@@ -18,15 +18,20 @@ import (
 )
 
 const (
-	// indexBatchSize is the number of entries of the index that the registry is asked for in one part.
+	// indexBatchSize is the number of entries of the store's index that are compared with the registry in one
+	// batch.
 	indexBatchSize = 10_000
-	// maxIndexBatches bounds the parts of one round. Another part follows while the registry has lost most of the entries, so
-	// the index shrinks faster than pushes can fill it.
+	// maxIndexBatches is the maximum number of batches in one round. Another batch follows as long as the
+	// registry has lost most entries of the previous one, so that the index shrinks faster than pushes can
+	// fill it.
 	maxIndexBatches = 10
 )
 
-// tidy removes from the store what is about images that are gone. The index and the manifests are caches, so an entry
-// that is removed just when it is needed again costs only a request.
+// tidy removes from the store the data about images that are gone: the states of their refs, their cached
+// manifests, and their entries in the index of the registry's content.
+//
+// The index and the manifests are only caches. If an entry is removed just when it is needed again, that costs
+// only one more request.
 func (c *Collector) tidy(ctx context.Context) error {
 	snap := c.Node.Catalog()
 	if !desired.IsComplete(snap) {
@@ -48,6 +53,8 @@ func (c *Collector) tidy(ctx context.Context) error {
 			return err
 		}
 	}
+
+	// Checking the index takes time, so add the records that have arrived meanwhile.
 	latest := c.Node.Catalog()
 	addedThrough := snap.Position().GetRevision()
 	if at := latest.Position(); at.GetEpoch() != snap.Position().GetEpoch() || at.GetScope() != snap.Position().GetScope() {
@@ -61,15 +68,18 @@ func (c *Collector) tidy(ctx context.Context) error {
 			used.addRecord(rec)
 		}
 	}
+
 	return c.Store.DropManifests(used.has)
 }
 
-// usedDigests has the digests under some images, as far as the stored manifests tell. It keeps only hashes, since there may be
-// millions.
+// usedDigests is the set of the manifests and blobs that belong to some images, as far as the cached manifests
+// list them. It stores only hashes of the digests, since there may be millions.
 type usedDigests struct {
-	store  *store.Store
-	seed   maphash.Seed
-	hashes map[uint64]bool // true for a manifest that was read
+	store *store.Store
+	seed  maphash.Seed
+	// hashes has a key for each digest in the set. The value is true for a manifest that was read, and false
+	// for a blob.
+	hashes map[uint64]bool
 }
 
 func (u usedDigests) hash(digest string) uint64 { return maphash.String(u.seed, store.Stored(digest)) }
@@ -79,7 +89,7 @@ func (u usedDigests) has(digest string) bool {
 	return ok
 }
 
-// addRecords adds the images of the records after a revision.
+// addRecords adds the images of the records whose revisions are greater than after.
 func (u usedDigests) addRecords(ctx context.Context, snap *catalog.Snapshot, after uint64) error {
 	for rec := range snap.Since(after) {
 		if ctx.Err() != nil {
@@ -90,6 +100,7 @@ func (u usedDigests) addRecords(ctx context.Context, snap *catalog.Snapshot, aft
 	return nil
 }
 
+// addRecord adds the current and the former images of a record.
 func (u usedDigests) addRecord(rec *catalogv1.Record) {
 	u.add(rec.GetHistory()...)
 	for _, target := range desired.Targets(rec) {
@@ -97,7 +108,7 @@ func (u usedDigests) addRecord(rec *catalogv1.Record) {
 	}
 }
 
-// add adds manifests with everything under them.
+// add adds the given manifests, and all manifests and blobs to which they refer directly or indirectly.
 func (u usedDigests) add(digests ...string) {
 	for open := slices.Clone(digests); len(open) > 0; open = open[1:] {
 		if u.hashes[u.hash(open[0])] {
@@ -117,13 +128,15 @@ func (u usedDigests) add(digests ...string) {
 	}
 }
 
-// tidyIndex forgets the blobs and manifests that are not in use, and that the registry no longer has. What it still has
-// can be mounted instead of fetched. It reports whether another part should follow.
+// tidyIndex checks the next batch of the store's index. It removes the entries of the blobs and manifests that
+// are not in use and that the registry no longer has. The other entries stay, because content that the
+// registry still has can be mounted instead of fetched. It reports whether another batch should follow.
 func (c *Collector) tidyIndex(ctx context.Context, inUse func(string) bool) (more bool, _ error) {
 	places, err := c.Store.Places(c.indexCursor, indexBatchSize, inUse)
 	if err != nil {
 		return false, err
 	}
+
 	pace := wait.NewPace(indexBatchSize, c.Config.Sweep.Interval, nil)
 	gone := map[string][]string{}
 	for _, place := range places {
@@ -142,6 +155,7 @@ func (c *Collector) tidyIndex(ctx context.Context, inUse func(string) bool) (mor
 	if err == nil && len(places) < indexBatchSize {
 		c.indexCursor = ""
 	}
+
 	forgotten := 0
 	for name, digests := range gone {
 		forgotten += len(digests)
@@ -150,7 +164,8 @@ func (c *Collector) tidyIndex(ctx context.Context, inUse func(string) bool) (mor
 	return c.indexCursor != "" && forgotten > indexBatchSize/2, err
 }
 
-// checkExists returns ErrNotFound if the registry does not have what an entry of the index says.
+// checkExists asks the registry for the blob or manifest of an index entry. It returns registry.ErrNotFound if
+// the registry does not have it.
 func (c *Collector) checkExists(ctx context.Context, place store.Place) (err error) {
 	repo, _ := c.Names.CatalogName(place.Repository)
 	if place.Manifest {

@@ -20,24 +20,28 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A question names records by their revisions: expired ones, or those that a partial catalog does not need.
-// A root removes from it what its own registry has, then what
-// each member has, and then what each child has. So it asks nobody about an image that it has found already.
+// This file finds the records whose tags no site has. The candidates are expired records, or records that a
+// partial catalog does not need, and requests name them by their revisions. A group's leader first removes the
+// candidates that its own registry has. Then it asks each member and each child group about the remaining
+// ones. So it never asks about an image that it has already found.
 //
-// No site gets an expired image, so a root remembers who lacks which. A record thus leaves although the sites are
-// never all connected at the same time.
+// An expired image is not delivered to any further site, so the leader remembers which peer does not have
+// which expired image. A record can thus be removed even if the sites are never all connected at the same
+// time.
 
 const (
-	// maxRevisionsPerRequest bounds the revisions in one question.
+	// maxRevisionsPerRequest is the maximum number of revisions in one Unused request.
 	maxRevisionsPerRequest = 50_000
-	// askTimeout bounds the wait for a child of headquarters. Each tier below waits half as long as the one above.
+	// askTimeout is how long headquarters waits for the answer of a peer. Each tier of groups below it waits
+	// half as long as the tier above.
 	askTimeout = 4 * time.Minute
 )
 
-// peer is another member, or a child group with all groups below it.
+// peer is another member of this group if site is set, or a child group with all groups below it if group is
+// set. It includes the catalog's epoch, because revisions are valid only within an epoch.
 type peer struct{ epoch, site, group string }
 
-// Unused answers the question of another agent.
+// Unused handles another agent's request for the records that are unused here. See findUnused.
 func (c *Collector) Unused(ctx context.Context, req *adminv1.UnusedRequest) (*adminv1.UnusedResponse, error) {
 	asked, ok := fromRuns(req.GetRuns(), maxRevisionsPerRequest)
 	if !ok {
@@ -46,19 +50,23 @@ func (c *Collector) Unused(ctx context.Context, req *adminv1.UnusedRequest) (*ad
 	return &adminv1.UnusedResponse{Runs: toRuns(c.findUnused(ctx, req.GetEpoch(), asked, req.GetHere()))}, nil
 }
 
-// findUnused returns those of some sorted revisions whose records no site of this group, or below it, has. With here, only
-// this site counts.
+// findUnused returns the candidates whose tags no site in this group or below it has. The candidates are
+// sorted revisions of records in the given epoch. If onlyThisSite is true, no other site is considered.
+// Otherwise this site must be the leader. It returns nil if this site can't answer.
 func (c *Collector) findUnused(ctx context.Context, epoch string, candidates []uint64, onlyThisSite bool) []uint64 {
 	snap := c.Node.Catalog()
 	if snap.Position().GetEpoch() != epoch || !desired.IsComplete(snap) || !onlyThisSite && !c.Node.IsRoot() {
 		return nil
 	}
+
 	isListed := c.newTagChecker(ctx)
 	candidates = slices.DeleteFunc(slices.Clone(candidates), func(r uint64) bool { return c.mayHave(snap, r, isListed) })
 	if onlyThisSite {
 		return candidates
 	}
-	// What a silent peer may have stays in the question, so that the others' answers are known in the next round.
+
+	// If a peer does not answer, the revisions that it may have are excluded only at the end. The other peers
+	// are still asked about them, so that their answers are known in the next round.
 	var unanswered []uint64
 	allPeers := c.peers(snap)
 	for _, p := range allPeers {
@@ -66,6 +74,7 @@ func (c *Collector) findUnused(ctx context.Context, epoch string, candidates []u
 		if len(toAsk) == 0 {
 			continue
 		}
+
 		absent, err := c.askAbsent(ctx, p, toAsk)
 		if err != nil {
 			c.Logger.Debug("expired records stay, since a site may have them", "error", err)
@@ -75,13 +84,16 @@ func (c *Collector) findUnused(ctx context.Context, epoch string, candidates []u
 		c.rememberAbsent(snap, p, absent)
 		candidates = without(candidates, without(toAsk, absent))
 	}
+
+	// Forget the peers that no longer exist.
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	maps.DeleteFunc(c.knownAbsent, func(p peer, _ []uint64) bool { return !slices.Contains(allPeers, p) })
 	return without(candidates, unanswered)
 }
 
-// mayHave reports whether this site's registry may have the tag of the record with a revision.
+// mayHave reports whether this site's registry may have the tag of the record with the given revision. It
+// returns true when in doubt. isListed comes from newTagChecker.
 func (c *Collector) mayHave(snap *catalog.Snapshot, revision uint64, isListed func(catalog.Ref) bool) bool {
 	if revision > snap.Position().GetRevision() {
 		return true
@@ -108,10 +120,12 @@ func (c *Collector) mayHave(snap *catalog.Snapshot, revision uint64, isListed fu
 	return err != nil || indexed && isListed(catalog.RefOf(rec))
 }
 
-// newTagChecker returns a function that reports whether the registry lists a tag, or fails. It lists each repository once.
+// newTagChecker returns a function that reports whether the registry lists a tag. The function lists each
+// repository only once, and returns true if that fails.
 func (c *Collector) newTagChecker(ctx context.Context) func(catalog.Ref) bool {
 	failed := map[string]bool{}
 	tags := map[catalog.Ref]bool{}
+
 	return func(ref catalog.Ref) bool {
 		repo := ref.Repository
 		if _, asked := failed[repo]; !asked {
@@ -125,8 +139,8 @@ func (c *Collector) newTagChecker(ctx context.Context) func(catalog.Ref) bool {
 	}
 }
 
-// peers returns the other members with a registry, and the children. A group is also a child if it is attached here,
-// or if no group between the two is known.
+// peers returns the other members that have a registry, and the child groups. A group further down also counts
+// as a child if it is attached directly to this site, or if its own parent is unknown.
 func (c *Collector) peers(snap *catalog.Snapshot) (all []peer) {
 	epoch := snap.Position().GetEpoch()
 	for _, m := range snap.Members() {
@@ -134,10 +148,12 @@ func (c *Collector) peers(snap *catalog.Snapshot) (all []peer) {
 			all = append(all, peer{epoch: epoch, site: m.GetSite()})
 		}
 	}
+
 	attached := map[string]bool{}
 	for _, t := range c.Node.Tunnels() {
 		attached[t.Group] = true
 	}
+
 	for g := range snap.Groups() {
 		_, hasParent := snap.Group(grouppath.Parent(g.GetPath()))
 		isChild := !hasParent || grouppath.Parent(g.GetPath()) == c.Config.Group || attached[g.GetPath()]
@@ -148,7 +164,9 @@ func (c *Collector) peers(snap *catalog.Snapshot) (all []peer) {
 	return all
 }
 
-// possiblyPresentAt returns the revisions of which it is not known that a peer lacks them.
+// possiblyPresentAt returns the revisions about which a peer must be asked. It leaves out the revisions that
+// the peer is known not to have, those without a record, and those outside the repositories that a child group
+// gets.
 func (c *Collector) possiblyPresentAt(snap *catalog.Snapshot, p peer, revisions []uint64) []uint64 {
 	group, isGroup := snap.Group(p.group)
 	return slices.DeleteFunc(without(revisions, c.knownAbsentAt(p)), func(r uint64) bool {
@@ -157,6 +175,7 @@ func (c *Collector) possiblyPresentAt(snap *catalog.Snapshot, p peer, revisions 
 	})
 }
 
+// knownAbsentAt returns the revisions of the expired records whose tags a peer is known not to have.
 func (c *Collector) knownAbsentAt(p peer) []uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -164,7 +183,8 @@ func (c *Collector) knownAbsentAt(p peer) []uint64 {
 	return known
 }
 
-// rememberAbsent notes that a peer lacks some records, and forgets those that have changed.
+// rememberAbsent records that a peer does not have the tags of the revisions in absent. It keeps only the
+// revisions of records that are currently expired.
 func (c *Collector) rememberAbsent(snap *catalog.Snapshot, p peer, absent []uint64) {
 	known := slices.DeleteFunc(union(c.knownAbsentAt(p), absent), func(r uint64) bool { return !catalog.Expired(snap.At(r)) })
 	c.mu.Lock()
@@ -175,10 +195,12 @@ func (c *Collector) rememberAbsent(snap *catalog.Snapshot, p peer, absent []uint
 	c.knownAbsent[p] = toRuns(known)
 }
 
-// askAbsent returns those of some revisions that a peer lacks. An older agent returns an error.
+// askAbsent asks a peer about the given revisions, and returns those whose tags it does not have. It returns
+// an error if the peer runs an older version that does not support the request.
 func (c *Collector) askAbsent(ctx context.Context, p peer, asked []uint64) ([]uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout>>min(strings.Count(c.Config.Group, "/"), 5))
 	defer cancel()
+
 	client := c.Router.Child(p.group)
 	if p.site != "" {
 		client = c.Router.Site(ctx, p.site)
