@@ -152,7 +152,8 @@ func (c *Collector) expire(ctx context.Context) error {
 	rules := snap.Expiry()
 	var due []uint64
 	for deletion := range snap.AllDeletions() {
-		if rec, _ := snap.Get(catalog.Ref{Repository: deletion.GetRepository(), Tag: deletion.GetTag()}); rules.Due(rec) {
+		ref := catalog.Ref{Repository: deletion.GetRepository(), Tag: deletion.GetTag()}
+		if rec, _ := snap.Get(ref); rules.Due(rec) {
 			due = append(due, rec.GetRevision())
 		}
 	}

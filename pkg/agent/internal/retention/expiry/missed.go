@@ -41,9 +41,12 @@ type searchProgress struct {
 }
 
 // covers reports whether the catalog in snap needs no further search.
-func (k searchProgress) covers(snap *catalog.Snapshot) bool {
+func (p searchProgress) covers(snap *catalog.Snapshot) bool {
 	pos := snap.Position()
-	return k.Epoch == pos.GetEpoch() && k.Scope == pos.GetScope() && k.Seen >= snap.Pruned() && k.Early == snap.PrunedEarly()
+	if p.Epoch != pos.GetEpoch() || p.Scope != pos.GetScope() {
+		return false
+	}
+	return p.Seen >= snap.Pruned() && p.Early == snap.PrunedEarly()
 }
 
 // applyMissed finds the tombstones that were pruned before this site applied them, and has the reconciler
@@ -68,8 +71,12 @@ func (c *Collector) applyMissed(ctx context.Context) {
 			progress = searchProgress{Epoch: p.GetEpoch(), Scope: p.GetScope()}
 			missed = nil
 		}
-		// A member that runs may have failed to apply a tombstone until its group pruned it.
-		if desired.IsComplete(snap) && (progress.Seen < snap.Pruned() || progress.Early != snap.PrunedEarly() && time.Since(searchedAt) > minSearchInterval) {
+
+		isBehindPrune := progress.Seen < snap.Pruned()
+		// Even a member that was online may have failed to apply a tombstone until its own group pruned it.
+		isRecheckDue := progress.Early != snap.PrunedEarly() && time.Since(searchedAt) > minSearchInterval
+		needsSearch := isBehindPrune || isRecheckDue
+		if desired.IsComplete(snap) && needsSearch {
 			found, err := c.findMissed(ctx, snap)
 			if err != nil {
 				c.warn(ctx, err)
@@ -112,7 +119,8 @@ func (c *Collector) findMissed(ctx context.Context, snap *catalog.Snapshot) (map
 	delivered := map[catalog.Ref]uint64{}
 	err := c.Refs.Each(func(ref catalog.Ref, st refs.Stored) bool {
 		st = st.InEpochOf(snap)
-		if revision := max(st.BaseRevision, st.IntentRevision); st.TagMayExist() && revision > 0 && revision < snap.Pruned() {
+		revision := max(st.BaseRevision, st.IntentRevision)
+		if st.TagMayExist() && revision > 0 && revision < snap.Pruned() {
 			if _, ok := snap.Get(ref); !ok && catalog.MatchScope(snap.Demand(), ref.Repository) {
 				delivered[ref] = revision
 			}
@@ -139,7 +147,14 @@ func (c *Collector) stillMissed(missed map[catalog.Ref]*catalogv1.Record) map[ca
 		if _, pushed := c.Node.Catalog().Get(ref); pushed {
 			continue
 		}
-		if st, err := c.Refs.Stored(ref); err != nil || st.TagMayExist() || c.Refs.Pending(ref) != nil || c.Refs.Forget(ref) != nil {
+
+		st, err := c.Refs.Stored(ref)
+		isApplied := err == nil && !st.TagMayExist() && c.Refs.Pending(ref) == nil
+		if !isApplied {
+			remaining[ref] = rec
+			continue
+		}
+		if err := c.Refs.Forget(ref); err != nil {
 			remaining[ref] = rec
 		}
 	}

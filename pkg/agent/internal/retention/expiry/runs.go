@@ -34,11 +34,13 @@ func fromRuns(runs []uint64, limit int) (revisions []uint64, ok bool) {
 
 	next := uint64(0)
 	for pair := range slices.Chunk(runs, 2) {
-		if pair[0] > math.MaxInt64 || next > math.MaxInt64 {
+		skip, count := pair[0], pair[1]
+		if skip > math.MaxInt64 || next > math.MaxInt64 {
 			return nil, false
 		}
-		next += pair[0]
-		for range pair[1] {
+
+		next += skip
+		for range count {
 			if len(revisions) == limit {
 				return nil, false
 			}

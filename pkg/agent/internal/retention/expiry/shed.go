@@ -67,7 +67,7 @@ func (c *Collector) runShedding(ctx context.Context) {
 
 		// The candidates are ordered by repository. That keeps the number of repositories in a batch low,
 		// which matters because the catalog's state machine reads each of them.
-		for batch := range slices.Chunk(candidates, shedBatchSize) { // by repository, since the machine reads each that it names
+		for batch := range slices.Chunk(candidates, shedBatchSize) {
 			c.warn(ctx, c.shed(ctx, seen, batch))
 		}
 	}
@@ -77,7 +77,8 @@ func (c *Collector) runShedding(ctx context.Context) {
 // is the catalog's position at which the records were found to be needless.
 func (c *Collector) shed(ctx context.Context, seen *catalogv1.Position, revisions []uint64) error {
 	slices.Sort(revisions)
-	change := &catalogv1.Shed{Revisions: c.findUnused(ctx, seen.GetEpoch(), revisions, false), Seen: seen.GetRevision()}
+	unused := c.findUnused(ctx, seen.GetEpoch(), revisions, false)
+	change := &catalogv1.Shed{Revisions: unused, Seen: seen.GetRevision()}
 	if len(change.Revisions) == 0 {
 		return nil
 	}

@@ -40,24 +40,35 @@ func (c *Collector) tidy(ctx context.Context) error {
 	if err := c.Refs.ForgetPruned(snap); err != nil {
 		return err
 	}
-	used := usedDigests{c.Store.Store, maphash.MakeSeed(), map[uint64]bool{}}
+
+	used := usedDigests{store: c.Store.Store, seed: maphash.MakeSeed(), hashes: map[uint64]bool{}}
 	err := c.Refs.Each(func(_ catalog.Ref, st refs.Stored) bool {
 		used.add(st.Base)
 		return ctx.Err() == nil
 	})
-	if err = cmp.Or(err, used.addRecords(ctx, snap, 0), ctx.Err()); err != nil {
+	err = cmp.Or(err, used.addRecords(ctx, snap, 0), ctx.Err())
+	if err != nil {
 		return err
 	}
-	for part, more := 0, true; more && part < maxIndexBatches && c.Registry != nil && !c.Comparing(); part++ {
-		if more, err = c.tidyIndex(ctx, used.has); err != nil {
+
+	for range maxIndexBatches {
+		if c.Registry == nil || c.Comparing() {
+			break
+		}
+		more, err := c.tidyIndex(ctx, used.has)
+		if err != nil {
 			return err
+		}
+		if !more {
+			break
 		}
 	}
 
 	// Checking the index takes time, so add the records that have arrived meanwhile.
 	latest := c.Node.Catalog()
 	addedThrough := snap.Position().GetRevision()
-	if at := latest.Position(); at.GetEpoch() != snap.Position().GetEpoch() || at.GetScope() != snap.Position().GetScope() {
+	before, now := snap.Position(), latest.Position()
+	if now.GetEpoch() != before.GetEpoch() || now.GetScope() != before.GetScope() {
 		addedThrough = 0
 	}
 	if err := used.addRecords(ctx, latest, addedThrough); err != nil {
@@ -110,18 +121,21 @@ func (u usedDigests) addRecord(rec *catalogv1.Record) {
 
 // add adds the given manifests, and all manifests and blobs to which they refer directly or indirectly.
 func (u usedDigests) add(digests ...string) {
-	for open := slices.Clone(digests); len(open) > 0; open = open[1:] {
-		if u.hashes[u.hash(open[0])] {
+	for queue := slices.Clone(digests); len(queue) > 0; queue = queue[1:] {
+		digest := queue[0]
+		if u.hashes[u.hash(digest)] {
 			continue
 		}
-		u.hashes[u.hash(open[0])] = true
-		m, _ := u.store.PeekManifest(open[0])
-		p, _ := registry.ParseManifest(registry.Manifest(m)) // nothing is known under one that can't be read
-		for _, child := range p.Children {
-			open = append(open, child.GetDigest())
+		u.hashes[u.hash(digest)] = true
+
+		// A manifest that can't be read is treated as empty.
+		manifest, _ := u.store.PeekManifest(digest)
+		parsed, _ := registry.ParseManifest(registry.Manifest(manifest))
+		for _, child := range parsed.Children {
+			queue = append(queue, child.GetDigest())
 		}
-		for _, b := range slices.Concat(p.Blobs, p.Foreign) {
-			if h := u.hash(b.GetDigest()); !u.hashes[h] {
+		for _, blob := range slices.Concat(parsed.Blobs, parsed.Foreign) {
+			if h := u.hash(blob.GetDigest()); !u.hashes[h] {
 				u.hashes[h] = false
 			}
 		}
@@ -143,7 +157,8 @@ func (c *Collector) tidyIndex(ctx context.Context, inUse func(string) bool) (mor
 		if err = pace.Wait(ctx, 1); err != nil {
 			break
 		}
-		if err = c.checkExists(ctx, place); errors.Is(err, registry.ErrUnavailable) {
+		err = c.checkExists(ctx, place)
+		if errors.Is(err, registry.ErrUnavailable) {
 			break
 		}
 		if errors.Is(err, registry.ErrNotFound) {
@@ -153,7 +168,7 @@ func (c *Collector) tidyIndex(ctx context.Context, inUse func(string) bool) (mor
 		err = nil
 	}
 	if err == nil && len(places) < indexBatchSize {
-		c.indexCursor = ""
+		c.indexCursor = "" // The end of the index is reached.
 	}
 
 	forgotten := 0

@@ -35,6 +35,8 @@ const (
 	// askTimeout is how long headquarters waits for the answer of a peer. Each tier of groups below it waits
 	// half as long as the tier above.
 	askTimeout = 4 * time.Minute
+	// maxTimeoutHalvings limits how often askTimeout is halved in a deep tree.
+	maxTimeoutHalvings = 5
 )
 
 // peer is another member of this group if site is set, or a child group with all groups below it if group is
@@ -47,7 +49,9 @@ func (c *Collector) Unused(ctx context.Context, req *adminv1.UnusedRequest) (*ad
 	if !ok {
 		return nil, status.Errorf(codes.InvalidArgument, "runs must be pairs that name at most %d revisions", maxRevisionsPerRequest)
 	}
-	return &adminv1.UnusedResponse{Runs: toRuns(c.findUnused(ctx, req.GetEpoch(), asked, req.GetHere()))}, nil
+
+	unused := c.findUnused(ctx, req.GetEpoch(), asked, req.GetHere())
+	return &adminv1.UnusedResponse{Runs: toRuns(unused)}, nil
 }
 
 // findUnused returns the candidates whose tags no site in this group or below it has. The candidates are
@@ -55,7 +59,10 @@ func (c *Collector) Unused(ctx context.Context, req *adminv1.UnusedRequest) (*ad
 // Otherwise this site must be the leader. It returns nil if this site can't answer.
 func (c *Collector) findUnused(ctx context.Context, epoch string, candidates []uint64, onlyThisSite bool) []uint64 {
 	snap := c.Node.Catalog()
-	if snap.Position().GetEpoch() != epoch || !desired.IsComplete(snap) || !onlyThisSite && !c.Node.IsRoot() {
+	if snap.Position().GetEpoch() != epoch || !desired.IsComplete(snap) {
+		return nil
+	}
+	if !onlyThisSite && !c.Node.IsRoot() {
 		return nil
 	}
 
@@ -82,7 +89,8 @@ func (c *Collector) findUnused(ctx context.Context, epoch string, candidates []u
 			continue
 		}
 		c.rememberAbsent(snap, p, absent)
-		candidates = without(candidates, without(toAsk, absent))
+		present := without(toAsk, absent)
+		candidates = without(candidates, present)
 	}
 
 	// Forget the peers that no longer exist.
@@ -99,25 +107,39 @@ func (c *Collector) mayHave(snap *catalog.Snapshot, revision uint64, isListed fu
 		return true
 	}
 	rec := snap.At(revision)
-	if rec == nil || c.Registry == nil { // the group does not subscribe to it, or it has changed since
+	if rec == nil || c.Registry == nil {
+		// Without a record, the group does not subscribe to the ref, or the record has changed since.
 		return false
 	}
 	if c.Comparing() {
 		return true
 	}
-	if !catalog.Optional(rec) && (revision > c.Refs.Reached() || c.Refs.Pending(catalog.RefOf(rec)) != nil) {
-		return true // it may be on its way
+
+	ref := catalog.RefOf(rec)
+	if !catalog.Optional(rec) {
+		if revision > c.Refs.Reached() || c.Refs.Pending(ref) != nil {
+			return true // The image may be on its way.
+		}
 	}
-	if c.Refs.IsRunning(catalog.RefOf(rec)) {
-		return true // it gets its tag, although it is no longer kept
+	if c.Refs.IsRunning(ref) {
+		return true // The running delivery sets the tag, even if the group no longer keeps it.
 	}
-	st, err := c.Refs.Stored(catalog.RefOf(rec))
-	if err != nil || st.Known || !catalog.Expired(rec) {
-		return err != nil || st.TagMayExist()
+
+	st, err := c.Refs.Stored(ref)
+	if err != nil {
+		return true
 	}
-	// An agent that has lost its data has indexed the registry's images, but takes over an expired tag only in a later sweep.
+	if st.Known || !catalog.Expired(rec) {
+		return st.TagMayExist()
+	}
+
+	// The ref has no stored state, but the registry may still have the tag. An agent that has lost its data has
+	// indexed the registry's images, but it takes over an expired tag only in a later sweep.
 	indexed, err := c.Store.MayHold(rec.GetRepository(), catalog.TagDigest(rec))
-	return err != nil || indexed && isListed(catalog.RefOf(rec))
+	if err != nil {
+		return true
+	}
+	return indexed && isListed(ref)
 }
 
 // newTagChecker returns a function that reports whether the registry lists a tag. The function lists each
@@ -171,7 +193,10 @@ func (c *Collector) possiblyPresentAt(snap *catalog.Snapshot, p peer, revisions 
 	group, isGroup := snap.Group(p.group)
 	return slices.DeleteFunc(without(revisions, c.knownAbsentAt(p)), func(r uint64) bool {
 		rec := snap.At(r)
-		return rec == nil || isGroup && !catalog.MatchScope(group.GetDemand(), rec.GetRepository())
+		if rec == nil {
+			return true
+		}
+		return isGroup && !catalog.MatchScope(group.GetDemand(), rec.GetRepository())
 	})
 }
 
@@ -186,7 +211,9 @@ func (c *Collector) knownAbsentAt(p peer) []uint64 {
 // rememberAbsent records that a peer does not have the tags of the revisions in absent. It keeps only the
 // revisions of records that are currently expired.
 func (c *Collector) rememberAbsent(snap *catalog.Snapshot, p peer, absent []uint64) {
-	known := slices.DeleteFunc(union(c.knownAbsentAt(p), absent), func(r uint64) bool { return !catalog.Expired(snap.At(r)) })
+	known := union(c.knownAbsentAt(p), absent)
+	known = slices.DeleteFunc(known, func(r uint64) bool { return !catalog.Expired(snap.At(r)) })
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.knownAbsent == nil {
@@ -198,15 +225,19 @@ func (c *Collector) rememberAbsent(snap *catalog.Snapshot, p peer, absent []uint
 // askAbsent asks a peer about the given revisions, and returns those whose tags it does not have. It returns
 // an error if the peer runs an older version that does not support the request.
 func (c *Collector) askAbsent(ctx context.Context, p peer, asked []uint64) ([]uint64, error) {
-	ctx, cancel := context.WithTimeout(ctx, askTimeout>>min(strings.Count(c.Config.Group, "/"), 5))
+	depth := strings.Count(c.Config.Group, "/")
+	ctx, cancel := context.WithTimeout(ctx, askTimeout>>min(depth, maxTimeoutHalvings))
 	defer cancel()
 
 	client := c.Router.Child(p.group)
 	if p.site != "" {
 		client = c.Router.Site(ctx, p.site)
 	}
-	resp, err := client.Unused(peers.OnBehalf(ctx, "site "+c.Config.Site),
-		&adminv1.UnusedRequest{Epoch: p.epoch, Runs: toRuns(asked), Here: p.site != ""})
+	req := &adminv1.UnusedRequest{Epoch: p.epoch, Runs: toRuns(asked), Here: p.site != ""}
+	resp, err := client.Unused(peers.OnBehalf(ctx, "site "+c.Config.Site), req)
+
+	// Ignore revisions in the answer that were not in the request.
 	absent, _ := fromRuns(resp.GetRuns(), maxRevisionsPerRequest)
-	return without(asked, without(asked, absent)), err
+	present := without(asked, absent)
+	return without(asked, present), err
 }
