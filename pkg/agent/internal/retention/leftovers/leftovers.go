@@ -34,12 +34,12 @@ import (
 )
 
 const (
-	// maxTags and maxUnlisted bound the lists, and maxDemand the bytes of the demand, since each report repeats them.
-	maxTags     = 32
-	maxUnlisted = 32
-	maxDemand   = 2 << 10
-	// recheckAfter is the shortest time after which the tags are checked again.
-	recheckAfter = time.Second
+	// maxTags and maxUnlisted bound the lists, and maxDemandBytes the bytes of the demand, since each report repeats them.
+	maxTags        = 32
+	maxUnlisted    = 32
+	maxDemandBytes = 2 << 10
+	// minRecheckDelay is the shortest time after which the tags are checked again.
+	minRecheckDelay = time.Second
 	// registryTimeout bounds all requests of one search.
 	registryTimeout = 30 * time.Second
 )
@@ -60,25 +60,27 @@ type Tracker struct {
 	report atomic.Pointer[treev1.Leftovers]
 
 	// Only Run uses the rest.
-	seen     *catalog.Snapshot // nil: all must be searched
-	dropped  []tag             // in repositories outside the demand
-	outdated map[string][]tag  // by repository
-	pause    time.Duration
-	due      time.Time // of the next search for dropped
+	searched           *catalog.Snapshot         // nil: all must be searched
+	dropped            []deliveredTag            // in repositories outside the demand
+	outdated           map[string][]deliveredTag // by repository
+	droppedSearchDelay time.Duration
+	nextDroppedSearch  time.Time // of the next search for dropped
 }
 
-// tag is a tag that this site has delivered.
-type tag struct {
+// deliveredTag is a tag that this site has delivered.
+type deliveredTag struct {
 	catalog.Ref
 	digest   string
 	revision uint64
 }
 
-func tagOf(ref catalog.Ref, st refs.Stored) tag {
-	return tag{ref, cmp.Or(st.Intent, st.Base), max(st.BaseRevision, st.IntentRevision)}
+func tagOf(ref catalog.Ref, st refs.Stored) deliveredTag {
+	return deliveredTag{ref, cmp.Or(st.Intent, st.Base), max(st.BaseRevision, st.IntentRevision)}
 }
 
-func newestFirst(x, y tag) int { return cmp.Or(cmp.Compare(y.revision, x.revision), x.Compare(y.Ref)) }
+func newestFirst(x, y deliveredTag) int {
+	return cmp.Or(cmp.Compare(y.revision, x.revision), x.Compare(y.Ref))
+}
 
 func isDelivered(st refs.Stored) bool { return st.TagMayExist() && !st.IsOld() }
 
@@ -103,53 +105,53 @@ func (t *Tracker) Run(ctx context.Context) {
 			t.report.Store(report)
 			t.Changed.Set()
 		}
-		next := time.Until(t.due)
-		if t.seen == nil || len(t.outdated) > 0 {
-			next = recheckAfter
+		delay := time.Until(t.nextDroppedSearch)
+		if t.searched == nil || len(t.outdated) > 0 {
+			delay = minRecheckDelay
 		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-changes:
 		case <-t.Removed:
-			t.seen = nil
-		case <-time.After(next):
+			t.searched = nil
+		case <-time.After(delay):
 		}
 	}
 }
 
 // update searches what may have changed. It returns nil if the leftovers are not known.
 func (t *Tracker) update(ctx context.Context, snap *catalog.Snapshot) (_ *treev1.Leftovers, err error) {
-	before := t.seen
-	t.seen = nil
+	previous := t.searched
+	t.searched = nil
 	if !desired.IsComplete(snap) {
 		return nil, nil
 	}
-	if before == nil || !sameSelection(before, snap) {
-		before = nil
-		t.pause = recheckAfter
-		t.due = time.Time{}
+	if previous == nil || !isSameSelection(previous, snap) {
+		previous = nil
+		t.droppedSearchDelay = minRecheckDelay
+		t.nextDroppedSearch = time.Time{}
 		t.report.Store(nil) // the search may take a while
 	}
-	if !time.Now().Before(t.due) {
+	if !time.Now().Before(t.nextDroppedSearch) {
 		t.dropped, err = t.findDropped(ctx, snap)
 		if err != nil {
 			return nil, err
 		}
 		// The first pauses are short, since a delivery or a deletion may still have been under way.
-		t.due = time.Now().Add(t.pause)
-		t.pause = min(2*t.pause, cmp.Or(t.Config.Sweep.Interval, config.DefaultSweep))
+		t.nextDroppedSearch = time.Now().Add(t.droppedSearchDelay)
+		t.droppedSearchDelay = min(2*t.droppedSearchDelay, cmp.Or(t.Config.Sweep.Interval, config.DefaultSweep))
 	}
-	if err := t.updateOutdated(before, snap); err != nil {
+	if err := t.updateOutdated(previous, snap); err != nil {
 		return nil, err
 	}
-	t.seen = snap
+	t.searched = snap
 
 	outdated := slices.Concat(slices.Collect(maps.Values(t.outdated))...)
 	slices.SortFunc(outdated, newestFirst)
 	report := summarize(slices.Concat(outdated, t.dropped)) // readers rely on this order
 	report.Followed = snap.Demand()
-	if report.Followed == nil || proto.Size(report.Followed) > maxDemand {
+	if report.Followed == nil || proto.Size(report.Followed) > maxDemandBytes {
 		report.Followed = &catalogv1.Scope{} // readers then rely on the demand that the group reports
 	}
 	report.FilterSum = tagfilter.Sum(snap.KeepRule().GetTags())
@@ -159,16 +161,16 @@ func (t *Tracker) update(ctx context.Context, snap *catalog.Snapshot) (_ *treev1
 	return report, nil
 }
 
-func keepsSome(snap *catalog.Snapshot) bool { return snap.Keep() != 0 || snap.KeepRule() != nil }
+func hasKeepRule(snap *catalog.Snapshot) bool { return snap.Keep() != 0 || snap.KeepRule() != nil }
 
-// sameSelection reports whether two catalogs differ only in their records.
-func sameSelection(x, y *catalog.Snapshot) bool {
+// isSameSelection reports whether two catalogs differ only in their records.
+func isSameSelection(x, y *catalog.Snapshot) bool {
 	return x.Position().GetEpoch() == y.Position().GetEpoch() && x.Position().GetScope() == y.Position().GetScope() &&
 		x.Keep() == y.Keep() && proto.Equal(x.KeepRule(), y.KeepRule())
 }
 
-// delivered returns the tags that this site has delivered to a repository.
-func (t *Tracker) delivered(repo string) (tags []tag, err error) {
+// deliveredTags returns the tags that this site has delivered to a repository.
+func (t *Tracker) deliveredTags(repo string) (tags []deliveredTag, err error) {
 	err = t.Refs.EachOf(repo, func(name string, st refs.Stored) bool {
 		if isDelivered(st) {
 			tags = append(tags, tagOf(catalog.Ref{Repository: repo, Tag: name}, st))
@@ -179,7 +181,7 @@ func (t *Tracker) delivered(repo string) (tags []tag, err error) {
 }
 
 // findDropped returns the delivered tags outside the demand. If the registry does not answer, the stored states count.
-func (t *Tracker) findDropped(ctx context.Context, snap *catalog.Snapshot) (found []tag, _ error) {
+func (t *Tracker) findDropped(ctx context.Context, snap *catalog.Snapshot) (found []deliveredTag, _ error) {
 	if snap.Whole() {
 		return nil, nil
 	}
@@ -193,7 +195,7 @@ func (t *Tracker) findDropped(ctx context.Context, snap *catalog.Snapshot) (foun
 		if !desired.IsDropped(snap, repo) {
 			continue
 		}
-		tags, err := t.delivered(repo)
+		tags, err := t.deliveredTags(repo)
 		if err != nil {
 			return nil, err
 		}
@@ -207,13 +209,13 @@ func (t *Tracker) findDropped(ctx context.Context, snap *catalog.Snapshot) (foun
 	}
 	// Of the other tags, a report needs only one for each repository.
 	others := found[listed:]
-	slices.SortFunc(others, func(x, y tag) int { return x.Compare(y.Ref) })
-	others = slices.CompactFunc(others, func(x, y tag) bool { return x.Repository == y.Repository })
+	slices.SortFunc(others, func(x, y deliveredTag) int { return x.Compare(y.Ref) })
+	others = slices.CompactFunc(others, func(x, y deliveredTag) bool { return x.Repository == y.Repository })
 	return slices.Concat(found[:listed], others), nil
 }
 
 // stillListed leaves out the tags that were deleted in the registry.
-func (t *Tracker) stillListed(ctx context.Context, repo string, tags []tag) []tag {
+func (t *Tracker) stillListed(ctx context.Context, repo string, tags []deliveredTag) []deliveredTag {
 	if len(tags) == 0 {
 		return nil
 	}
@@ -221,8 +223,8 @@ func (t *Tracker) stillListed(ctx context.Context, repo string, tags []tag) []ta
 	if err != nil && !errors.Is(err, registry.ErrNotFound) {
 		return tags
 	}
-	return slices.DeleteFunc(tags, func(x tag) bool {
-		_, exists := listed[x.Tag]
+	return slices.DeleteFunc(tags, func(tag deliveredTag) bool {
+		_, exists := listed[tag.Tag]
 		return !exists
 	})
 }
@@ -230,28 +232,28 @@ func (t *Tracker) stillListed(ctx context.Context, repo string, tags []tag) []ta
 // updateOutdated finds the tags that subscribe.tags leaves out, and those beyond subscribe.keep that show another image
 // than their records. They stay during a freeze, and until newer images have arrived. before is the catalog of the last
 // search, or nil.
-func (t *Tracker) updateOutdated(before, snap *catalog.Snapshot) error {
-	if before == nil {
-		t.outdated = map[string][]tag{}
+func (t *Tracker) updateOutdated(previous, snap *catalog.Snapshot) error {
+	if previous == nil {
+		t.outdated = map[string][]deliveredTag{}
 	}
-	if !keepsSome(snap) {
+	if !hasKeepRule(snap) {
 		return nil
 	}
 	repos := slices.Collect(maps.Keys(t.outdated))
-	if before == nil {
+	if previous == nil {
 		repos = slices.Collect(snap.Repositories("**"))
 	} else {
-		for record := range snap.Since(before.Position().GetRevision()) {
+		for record := range snap.Since(previous.Position().GetRevision()) {
 			repos = append(repos, record.GetRepository())
 		}
 	}
 	slices.Sort(repos)
 	for _, repo := range slices.Compact(repos) {
-		tags, err := t.delivered(repo)
+		tags, err := t.deliveredTags(repo)
 		if err != nil {
 			return err
 		}
-		t.outdated[repo] = slices.DeleteFunc(tags, func(x tag) bool { return !t.isOutdated(snap, x) })
+		t.outdated[repo] = slices.DeleteFunc(tags, func(x deliveredTag) bool { return !t.isOutdated(snap, x) })
 		if len(t.outdated[repo]) == 0 {
 			delete(t.outdated, repo)
 		}
@@ -259,28 +261,28 @@ func (t *Tracker) updateOutdated(before, snap *catalog.Snapshot) error {
 	return nil
 }
 
-func (t *Tracker) isOutdated(snap *catalog.Snapshot, x tag) bool {
-	record, ok := snap.Get(x.Ref)
-	differs := ok && !catalog.Tombstone(record) && catalog.ShownBy(record, t.Config.Group) != x.digest
-	unselected := ok && !t.Desired.SelectedAt(t.Config.Group, x.Ref)
-	return (differs || unselected) && !t.Desired.KeepsIn(snap, x.Ref)
+func (t *Tracker) isOutdated(snap *catalog.Snapshot, tag deliveredTag) bool {
+	record, ok := snap.Get(tag.Ref)
+	differs := ok && !catalog.Tombstone(record) && catalog.ShownBy(record, t.Config.Group) != tag.digest
+	unselected := ok && !t.Desired.SelectedAt(t.Config.Group, tag.Ref)
+	return (differs || unselected) && !t.Desired.KeepsIn(snap, tag.Ref)
 }
 
 // summarize lists the first tags, and the repositories of the others. For too many of these, it names their projects.
-func summarize(tags []tag) *treev1.Leftovers {
+func summarize(tags []deliveredTag) *treev1.Leftovers {
 	report := &treev1.Leftovers{}
 	repos := map[string]bool{}
 	projects := map[string]bool{}
-	for i, x := range tags {
+	for i, tag := range tags {
 		if i < maxTags {
-			report.Tags = append(report.Tags, &treev1.LeftoverTag{Repository: x.Repository, Tag: x.Tag, Digest: x.digest})
+			report.Tags = append(report.Tags, &treev1.LeftoverTag{Repository: tag.Repository, Tag: tag.Tag, Digest: tag.digest})
 			continue
 		}
-		project, _, nested := strings.Cut(x.Repository, "/")
+		project, _, nested := strings.Cut(tag.Repository, "/")
 		if nested {
 			project += "/**"
 		}
-		repos[x.Repository], projects[project] = true, true
+		repos[tag.Repository], projects[project] = true, true
 	}
 	switch {
 	case len(repos) <= maxUnlisted:

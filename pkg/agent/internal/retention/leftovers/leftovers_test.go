@@ -20,9 +20,9 @@ func TestSummarize(t *testing.T) {
 		{"a/r%d", 1000, []string{"a/**"}},
 		{"p%d/r", 1000, []string{"**"}},
 	} {
-		var tags []tag
+		var tags []deliveredTag
 		for i := range c.tags {
-			tags = append(tags, tag{Ref: catalog.Ref{Repository: fmt.Sprintf(c.name, i), Tag: "1"}})
+			tags = append(tags, deliveredTag{Ref: catalog.Ref{Repository: fmt.Sprintf(c.name, i), Tag: "1"}})
 		}
 		got := summarize(tags)
 		if len(got.GetTags()) != maxTags || !slices.Equal(got.GetUnlisted(), c.unlisted) {

@@ -22,14 +22,14 @@ func (t *Tracker) Remove(ctx context.Context, patterns []string) (removed uint32
 		if !catalog.MatchPatterns(patterns, nil, repo) || !desired.IsDropped(t.Desired.Catalog(), repo) {
 			continue
 		}
-		tags, err := t.delivered(repo)
+		tags, err := t.deliveredTags(repo)
 		if err != nil {
 			return removed, err
 		}
-		for _, x := range tags {
-			deleted, err := t.remove(ctx, x.Ref)
+		for _, tag := range tags {
+			deleted, err := t.removeTag(ctx, tag.Ref)
 			if err != nil {
-				return removed, fmt.Errorf("%s: %w", x.Ref, err)
+				return removed, fmt.Errorf("%s: %w", tag.Ref, err)
 			}
 			if deleted {
 				removed++
@@ -39,9 +39,9 @@ func (t *Tracker) Remove(ctx context.Context, patterns []string) (removed uint32
 	return removed, nil
 }
 
-// remove deletes a tag, unless somebody else has set it. Then it forgets the tag, so that it is delivered like a new one
+// removeTag deletes a tag, unless somebody else has set it. Then it forgets the tag, so that it is delivered like a new one
 // if its repository returns.
-func (t *Tracker) remove(ctx context.Context, ref catalog.Ref) (deleted bool, _ error) {
+func (t *Tracker) removeTag(ctx context.Context, ref catalog.Ref) (deleted bool, _ error) {
 	served, err := t.Registry.Observe(ctx, ref)
 	if err != nil {
 		return false, err
@@ -71,8 +71,8 @@ func (t *Tracker) checkUnwanted(repo string) error {
 	if !desired.IsComplete(snap) || !desired.IsDropped(snap, repo) {
 		return errors.New("the subscription is just changing")
 	}
-	own := snap.Settings().GetSubscribe()
-	subscribed := catalog.MatchPatterns(own.GetRepositories(), own.GetExclude(), repo)
+	subscription := snap.Settings().GetSubscribe()
+	subscribed := catalog.MatchPatterns(subscription.GetRepositories(), subscription.GetExclude(), repo)
 	withheld := !catalog.MayHave(snap.Access(), t.Config.Group, repo) && t.Config.Trust.Records != "signed"
 	if subscribed && !withheld {
 		return errors.New("the group still subscribes to the repository; add it to subscribe.exclude")

@@ -11,18 +11,18 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// content is a set of manifests and blobs. Unlike a closure it may have gaps: a site may have only some platforms of an
+// contentSet is a set of manifests and blobs. Unlike a closure it may have gaps: a site may have only some platforms of an
 // image, or only a part of it.
-type content struct {
+type contentSet struct {
 	manifests, blobs []string // in the order in which they were added
 	has              map[string]bool
 }
 
-// reader returns a manifest. It has no content if this site can't read it.
-type reader func(ctx context.Context, digest string) (registry.Manifest, error)
+// manifestReader returns a manifest. It has no content if this site can't read it.
+type manifestReader func(ctx context.Context, digest string) (registry.Manifest, error)
 
 // include adds digests.
-func (c *content) include(manifests, blobs []string) {
+func (c *contentSet) include(manifests, blobs []string) {
 	if c.has == nil {
 		c.has = map[string]bool{}
 	}
@@ -38,10 +38,10 @@ func (c *content) include(manifests, blobs []string) {
 	add(&c.blobs, blobs)
 }
 
-// add adds manifests and everything under them.
-func (c *content) add(ctx context.Context, read reader, roots ...string) error {
+// addRecursive adds manifests and everything under them.
+func (c *contentSet) addRecursive(ctx context.Context, read manifestReader, digests ...string) error {
 	next := len(c.manifests)
-	for c.include(roots, nil); next < len(c.manifests); next++ {
+	for c.include(digests, nil); next < len(c.manifests); next++ {
 		m, err := read(ctx, c.manifests[next])
 		if err != nil {
 			return err
@@ -53,8 +53,8 @@ func (c *content) add(ctx context.Context, read reader, roots ...string) error {
 	return nil
 }
 
-// without returns the digests that are not in the set.
-func (c *content) without(digests []string) []string {
+// notContained returns the digests that are not in the set.
+func (c *contentSet) notContained(digests []string) []string {
 	return slices.DeleteFunc(slices.Clone(digests), func(d string) bool { return c.has[d] })
 }
 
@@ -74,18 +74,18 @@ func liveTargets(rec *catalogv1.Record) (targets []string) {
 }
 
 // neededByCatalog returns the given digests that any record still needs. It reads only cached manifests.
-func (p *Purger) neededByCatalog(digests []string) *content {
-	asked := new(content)
-	needed := new(content)
+func (p *Purger) neededByCatalog(digests []string) *contentSet {
+	asked := new(contentSet)
+	needed := new(contentSet)
 	asked.include(nil, digests)
-	cached := func(_ context.Context, digest string) (registry.Manifest, error) {
+	readCached := func(_ context.Context, digest string) (registry.Manifest, error) {
 		m, _ := p.Store.Manifest(digest)
 		return registry.Manifest(m), nil
 	}
 	for rec := range p.Node.Catalog().Records() {
-		var under content
-		_ = under.add(context.Background(), cached, liveTargets(rec)...) // cached returns no error
-		for d := range under.has {
+		var recordContent contentSet
+		_ = recordContent.addRecursive(context.Background(), readCached, liveTargets(rec)...) // cached returns no error
+		for d := range recordContent.has {
 			if asked.has[d] {
 				needed.include(nil, []string{d})
 			}
@@ -94,8 +94,8 @@ func (p *Purger) neededByCatalog(digests []string) *content {
 	return needed
 }
 
-// read is the reader for the cache and the repository. It adds nothing to the cache.
-func (i *image) read(ctx context.Context, digest string) (registry.Manifest, error) {
+// readManifest is the reader for the cache and the repository. It adds nothing to the cache.
+func (i *removal) readManifest(ctx context.Context, digest string) (registry.Manifest, error) {
 	if m, err := i.Store.Manifest(digest); err == nil || i.Registry == nil {
 		return registry.Manifest(m), nil
 	}
@@ -103,5 +103,5 @@ func (i *image) read(ctx context.Context, digest string) (registry.Manifest, err
 	if errors.Is(err, registry.ErrPullRule) || errors.Is(err, registry.ErrInvalid) || errors.Is(err, registry.ErrDigest) {
 		return registry.Manifest{}, nil
 	}
-	return m, unlessAbsent(err)
+	return m, ignoreAbsent(err)
 }

@@ -16,10 +16,10 @@ import (
 
 // inUseError lists the refs and images that still need a manifest of the purged image.
 type inUseError struct {
-	records []string // published refs
-	tags    []string // other tags in the registry
-	images  []string // without a tag, as repository@digest: those that are held, and indexes
-	whole   bool     // they need the image itself, so nothing was deleted
+	records         []string // published refs
+	tags            []string // other tags in the registry
+	images          []string // without a tag, as repository@digest: those that are held, and indexes
+	needsWholeImage bool     // they need the image itself, so nothing was deleted
 }
 
 func (e *inUseError) all() []string { return slices.Concat(e.records, e.tags, e.images) }
@@ -27,7 +27,7 @@ func (e *inUseError) Error() string { return "the image is used by " + strings.J
 
 // deleteManifests deletes the manifests that nothing else in the repository needs. Their tags go with them. It returns a
 // *inUseError if any is left. Blobs are left to the registry, which alone knows all that needs them.
-func (i *image) deleteManifests(ctx context.Context) error {
+func (i *removal) deleteManifests(ctx context.Context) error {
 	tags, err := i.readTags(ctx)
 	if err != nil {
 		return err
@@ -37,7 +37,7 @@ func (i *image) deleteManifests(ctx context.Context) error {
 	case err != nil:
 		return err
 	case needed.has[i.digest]:
-		users.whole = true
+		users.needsWholeImage = true
 		return users
 	case i.isKept(): // it was pushed again meanwhile
 		return errBusy
@@ -45,7 +45,7 @@ func (i *image) deleteManifests(ctx context.Context) error {
 	for _, ref := range own {
 		defer i.Queue.Add(queue.KeyOf(ref))
 	}
-	for _, digest := range needed.without(i.note.Manifests) {
+	for _, digest := range needed.notContained(i.note.Manifests) {
 		err := i.deleteManifest(ctx, tags[registry.FallbackTag(digest)])
 		if err == nil {
 			err = i.deleteManifest(ctx, digest)
@@ -77,20 +77,20 @@ func (i *image) deleteManifests(ctx context.Context) error {
 
 // deleteManifest deletes a manifest, and checks that it is gone. It looks first, because a registry that can't
 // delete also refuses for a missing manifest.
-func (i *image) deleteManifest(ctx context.Context, digest string) error {
+func (i *removal) deleteManifest(ctx context.Context, digest string) error {
 	if digest == "" {
 		return nil
 	}
-	has, err := i.has(ctx, digest)
-	if has {
-		if err = unlessAbsent(i.Registry.DeleteManifest(ctx, i.repo, digest)); err == nil {
-			has, err = i.has(ctx, digest)
+	exists, err := i.hasManifest(ctx, digest)
+	if exists {
+		if err = ignoreAbsent(i.Registry.DeleteManifest(ctx, i.repo, digest)); err == nil {
+			exists, err = i.hasManifest(ctx, digest)
 		}
 	}
 	if err != nil {
 		return err
 	}
-	if has {
+	if exists {
 		return fmt.Errorf("%s: %w", digest, errNotDeleted)
 	}
 	return i.Store.Forget(i.repo, digest)
@@ -98,7 +98,7 @@ func (i *image) deleteManifest(ctx context.Context, digest string) error {
 
 // indexesWith returns the other indexes in the repository that list a manifest. Some registries refuse to delete
 // such a manifest. Only Harbor lists indexes without a tag, so the histories of the records are searched, too.
-func (i *image) indexesWith(ctx context.Context, digest string) (indexes []string) {
+func (i *removal) indexesWith(ctx context.Context, digest string) (indexes []string) {
 	untagged, _ := i.Registry.Untagged(ctx, i.repo) // it only explains a refusal
 	candidates := slices.Collect(maps.Keys(untagged))
 	for rec := range i.Node.Catalog().Repository(i.repo) {
@@ -106,11 +106,11 @@ func (i *image) indexesWith(ctx context.Context, digest string) (indexes []strin
 	}
 	slices.Sort(candidates)
 	for _, index := range slices.Compact(candidates) {
-		var under content
-		if slices.Contains(i.note.Manifests, index) || under.add(ctx, i.read, index) != nil || !under.has[digest] {
+		var indexContent contentSet
+		if slices.Contains(i.note.Manifests, index) || indexContent.addRecursive(ctx, i.readManifest, index) != nil || !indexContent.has[digest] {
 			continue
 		}
-		if has, _ := i.has(ctx, index); has {
+		if exists, _ := i.hasManifest(ctx, index); exists {
 			indexes = append(indexes, index)
 		}
 	}
@@ -118,10 +118,10 @@ func (i *image) indexesWith(ctx context.Context, digest string) (indexes []strin
 }
 
 // readTags returns the tags of the repository with their digests.
-func (i *image) readTags(ctx context.Context) (map[string]string, error) {
+func (i *removal) readTags(ctx context.Context) (map[string]string, error) {
 	tags, err := i.Registry.TagDigests(ctx, i.repo)
 	if err != nil {
-		return nil, unlessAbsent(err)
+		return nil, ignoreAbsent(err)
 	}
 	for tag, digest := range tags {
 		if digest == "" {
@@ -136,29 +136,29 @@ func (i *image) readTags(ctx context.Context) (map[string]string, error) {
 // classifyTags finds out what may be deleted. own are the tags that are deleted with the image. needed are the
 // manifests under the repository's other tags, records and holds. users are those tags, records and holds that
 // share a manifest with the image.
-func (i *image) classifyTags(
+func (i *removal) classifyTags(
 	ctx context.Context, tags map[string]string,
-) (own []catalog.Ref, needed *content, users *inUseError, err error) {
-	needed = new(content)
+) (own []catalog.Ref, needed *contentSet, users *inUseError, err error) {
+	needed = new(contentSet)
 	users = new(inUseError)
 	holds, err := i.Registry.HoldsFor(i.repo)
 	if err != nil {
 		return nil, nil, nil, err
 	}
-	need := func(list *[]string, name string, targets ...string) {
+	addUser := func(list *[]string, name string, targets ...string) {
 		if err != nil {
 			return
 		}
-		var under content
-		err = under.add(ctx, i.read, targets...)
-		needed.include(under.manifests, nil)
-		if len(under.without(i.note.Manifests)) < len(i.note.Manifests) && !slices.Contains(users.all(), name) {
+		var userContent contentSet
+		err = userContent.addRecursive(ctx, i.readManifest, targets...)
+		needed.include(userContent.manifests, nil)
+		if len(userContent.notContained(i.note.Manifests)) < len(i.note.Manifests) && !slices.Contains(users.all(), name) {
 			*list = append(*list, name)
 		}
 	}
-	var live content
+	var live contentSet
 	for rec := range i.Node.Catalog().Repository(i.repo) {
-		need(&users.records, pasted.Pins(catalog.RefOf(rec).String()), liveTargets(rec)...)
+		addUser(&users.records, pasted.Pins(catalog.RefOf(rec).String()), liveTargets(rec)...)
 		live.include(liveTargets(rec), nil)
 	}
 	for _, tag := range slices.Sorted(maps.Keys(tags)) {
@@ -176,16 +176,16 @@ func (i *image) classifyTags(
 				return nil, nil, nil, err
 			} else if managed {
 				own = append(own, ref)
-				i.named = ref
+				i.displayRef = ref
 				continue
 			}
 			i.Queue.Add(queue.KeyOf(ref))
 		}
-		need(&users.tags, pasted.Pins(ref.String()), served)
+		addUser(&users.tags, pasted.Pins(ref.String()), served)
 	}
-	for _, held := range live.without(slices.Sorted(maps.Keys(holds))) {
+	for _, held := range live.notContained(slices.Sorted(maps.Keys(holds))) {
 		if !i.endsHold(held) {
-			need(&users.images, i.repo+"@"+held, held)
+			addUser(&users.images, i.repo+"@"+held, held)
 		}
 	}
 	return own, needed, users, err
@@ -193,7 +193,7 @@ func (i *image) classifyTags(
 
 // endsHold reports whether the purge ends the hold of a manifest. A part of the image stays only if a record needs its hold,
 // and not because a cluster runs it.
-func (i *image) endsHold(held string) bool {
+func (i *removal) endsHold(held string) bool {
 	if held == i.digest || !slices.Contains(i.note.Manifests, held) {
 		return held == i.digest
 	}
@@ -203,7 +203,7 @@ func (i *image) endsHold(held string) bool {
 
 // isManaged reports whether a tag shows the image because of a record. At headquarters, a tag that this site has not
 // delivered or published may be a new push, and the keeper decides about it.
-func (i *image) isManaged(ref catalog.Ref) (bool, error) {
+func (i *removal) isManaged(ref catalog.Ref) (bool, error) {
 	snap := i.Node.Catalog()
 	rec, hasRecord := snap.Get(ref)
 	if !hasRecord && !i.Config.Headquarters() {
@@ -213,5 +213,5 @@ func (i *image) isManaged(ref catalog.Ref) (bool, error) {
 	}
 	st, err := i.Refs.Stored(ref)
 	delivered := st.IsOwn(i.digest) && !st.IsOld() && st.InEpochOf(snap).BaseRevision <= snap.Position().GetRevision()
-	return delivered || !i.Config.Headquarters() && i.had(rec), err
+	return delivered || !i.Config.Headquarters() && i.isFormerImageOf(rec), err
 }

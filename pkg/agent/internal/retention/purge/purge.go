@@ -31,8 +31,8 @@ import (
 )
 
 const (
-	// maxDelay bounds the wait after a failed attempt.
-	maxDelay = time.Minute
+	// maxRetryDelay bounds the wait after a failed attempt.
+	maxRetryDelay = time.Minute
 	// attemptsBeforeRefusal is how often a purge is tried before another tag of the image counts as a refusal. The
 	// keeper may be about to remove that tag, or to publish it.
 	attemptsBeforeRefusal = 5
@@ -40,8 +40,8 @@ const (
 	maxDescribed = 20
 )
 
-// bestFirst has the states from best to worst. A record has the worst state of its images.
-var bestFirst = []string{states.Purged, states.PurgeAwaitsGC, states.PurgeKept, states.PurgeWaits, states.PurgeRefused}
+// statesBestFirst has the states from best to worst. A record has the worst state of its images.
+var statesBestFirst = []string{states.Purged, states.PurgeAwaitsGC, states.PurgeKept, states.PurgeWaits, states.PurgeRefused}
 
 // Node is this site's member of its group. *tree.Node implements it.
 type Node interface {
@@ -75,11 +75,11 @@ type Purger struct {
 
 // task is one record that is a purge.
 type task struct {
-	rec      *catalogv1.Record
-	state    string
-	problem  *treev1.Trouble
-	failures int
-	due      time.Time
+	rec       *catalogv1.Record
+	state     string
+	condition *treev1.Trouble
+	failures  int
+	due       time.Time
 }
 
 // Run carries out purges until ctx ends. The site must have its catalog.
@@ -89,7 +89,7 @@ func (p *Purger) Run(ctx context.Context) {
 	for {
 		var due <-chan time.Time
 		if snap := p.Node.Catalog(); desired.IsComplete(snap) {
-			p.follow(snap)
+			p.syncTasks(snap)
 			if len(p.tasks) > 0 {
 				next := slices.MinFunc(slices.Collect(maps.Values(p.tasks)), func(x, y *task) int {
 					return cmp.Or(x.due.Compare(y.due), cmp.Compare(y.rec.GetRevision(), x.rec.GetRevision()))
@@ -110,9 +110,9 @@ func (p *Purger) Run(ctx context.Context) {
 	}
 }
 
-// follow makes the tasks equal to the purges of a catalog. A change in its repository makes a task due, since that may
+// syncTasks makes the tasks equal to the purges of a catalog. A change in its repository makes a task due, since that may
 // keep the image, or no longer keep it.
-func (p *Purger) follow(snap *catalog.Snapshot) {
+func (p *Purger) syncTasks(snap *catalog.Snapshot) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	pos := snap.Position()
@@ -143,7 +143,7 @@ func (p *Purger) follow(snap *catalog.Snapshot) {
 		}
 	}
 	if ended || replaced {
-		if err := p.forgetEnded(); err != nil {
+		if err := p.removeEndedNotes(); err != nil {
 			p.Logger.Warn("the notes of ended purges stay in the store", "error", err)
 		}
 	}
@@ -154,39 +154,39 @@ func (p *Purger) follow(snap *catalog.Snapshot) {
 func (p *Purger) attempt(ctx context.Context, t *task) {
 	worst := states.Purged
 	ref := catalog.RefOf(t.rec)
-	var problem *treev1.Trouble
+	var condition *treev1.Trouble
 	for _, digest := range t.rec.GetLifecycle().GetPurged() {
-		img := &image{Purger: p, rec: t.rec, repo: ref.Repository, digest: digest, named: ref}
+		img := &removal{Purger: p, rec: t.rec, repo: ref.Repository, digest: digest, displayRef: ref}
 		state, err := img.remove(ctx)
 		if ctx.Err() != nil {
 			return
 		}
-		var why *treev1.Trouble
+		var imageCondition *treev1.Trouble
 		if err != nil {
 			p.Logger.Debug("a purge is not complete", "ref", ref.String(), "digest", digest, "error", err)
-			state, why = p.explain(img.named, err, t.failures)
+			state, imageCondition = p.explain(img.displayRef, err, t.failures)
 		}
-		if slices.Index(bestFirst, state) > slices.Index(bestFirst, worst) {
+		if slices.Index(statesBestFirst, state) > slices.Index(statesBestFirst, worst) {
 			worst = state
-			problem = why
+			condition = imageCondition
 		}
 	}
 	if worst == states.PurgeRefused && t.state != worst {
-		p.Events.Warning("PurgeRefused", ref.String(), problem.GetSummary())
+		p.Events.Warning("PurgeRefused", ref.String(), condition.GetSummary())
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	t.state = worst
-	t.problem = problem
+	t.condition = condition
 	if worst == states.PurgeWaits || worst == states.PurgeRefused {
-		t.due = time.Now().Add(queue.Delay(p.Env, t.failures, maxDelay, 0))
+		t.due = time.Now().Add(queue.Delay(p.Env, t.failures, maxRetryDelay, 0))
 		t.failures++
 	} else {
-		wait := cmp.Or(p.Config.Sweep.Interval, config.DefaultSweep)
+		delay := cmp.Or(p.Config.Sweep.Interval, config.DefaultSweep)
 		if worst == states.PurgeAwaitsGC {
-			wait = min(wait, max(p.blobCheckInterval(), time.Second))
+			delay = min(delay, max(p.blobCheckInterval(), time.Second))
 		}
-		t.due = time.Now().Add(wait)
+		t.due = time.Now().Add(delay)
 		t.failures = 0
 	}
 	p.Changed.Set()
@@ -194,21 +194,21 @@ func (p *Purger) attempt(ctx context.Context, t *task) {
 
 // explain returns the state after an error, and what a person can do. A refusal needs a person.
 func (p *Purger) explain(ref catalog.Ref, err error, failures int) (string, *treev1.Trouble) {
-	var used *inUseError
+	var inUse *inUseError
 	switch {
 	case errors.Is(err, errBusy):
 		return states.PurgeWaits, nil
-	case errors.As(err, &used) && len(used.records) == len(used.all()):
-		if used.whole {
-			return states.PurgeKept, causes.PurgeShared(used.records)
+	case errors.As(err, &inUse) && len(inUse.records) == len(inUse.all()):
+		if inUse.needsWholeImage {
+			return states.PurgeKept, causes.PurgeShared(inUse.records)
 		}
-		return states.PurgeKept, causes.PurgePartStays(used.records)
-	case failures < attemptsBeforeRefusal && (used != nil || errors.Is(err, errNotDeleted)):
+		return states.PurgeKept, causes.PurgePartStays(inUse.records)
+	case failures < attemptsBeforeRefusal && (inUse != nil || errors.Is(err, errNotDeleted)):
 		return states.PurgeWaits, nil
-	case used != nil && len(used.images) == 0:
-		return states.PurgeRefused, causes.PurgeBlocked(used.all())
-	case used != nil:
-		return states.PurgeRefused, causes.PurgeShared(used.all())
+	case inUse != nil && len(inUse.images) == 0:
+		return states.PurgeRefused, causes.PurgeBlocked(inUse.all())
+	case inUse != nil:
+		return states.PurgeRefused, causes.PurgeShared(inUse.all())
 	case errors.Is(err, registry.ErrReferenced):
 		return states.PurgeRefused, causes.PurgeReferenced(ref.Repository)
 	case errors.Is(err, errNotDeleted):
@@ -236,8 +236,8 @@ func (p *Purger) Report() *treev1.PurgeReport {
 			continue
 		}
 		open := &treev1.OpenPurge{Revision: t.rec.GetRevision(), State: t.state}
-		if t.problem != nil && described[t.state] < maxDescribed {
-			open.Trouble = t.problem
+		if t.condition != nil && described[t.state] < maxDescribed {
+			open.Trouble = t.condition
 			described[t.state]++
 		}
 		report.Open = append(report.Open, open)

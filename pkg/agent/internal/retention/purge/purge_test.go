@@ -129,7 +129,7 @@ func TestPurge_RemovesImageAndReferrers(t *testing.T) {
 
 		s.remote.CollectGarbage()
 		s.wantState(3*time.Hour, purge, states.PurgeAwaitsGC) // a request for a layer would delay Harbor's collection
-		s.wantState(externalBlobCheck, purge, states.Purged)
+		s.wantState(externalBlobCheckInterval, purge, states.Purged)
 	})
 }
 
@@ -169,7 +169,7 @@ func TestPurge_AwaitsRecordOfDeliveredTag(t *testing.T) {
 		s.wantPresent(true, leak)
 
 		s.must(s.Registry.DeleteTag(t.Context(), "app", "live")) // as the keeper does if the tag was deleted
-		s.wantState(2*maxDelay, purge, states.PurgeAwaitsGC)
+		s.wantState(2*maxRetryDelay, purge, states.PurgeAwaitsGC)
 	})
 }
 
@@ -190,13 +190,13 @@ func TestPurge_LeavesTagOfUser(t *testing.T) {
 		s.remote.SetTag("app", "mine", leak.Digest)
 		purge := s.purge(leak)
 		s.wantState(time.Second, purge, states.PurgeWaits)
-		if why := s.wantState(5*maxDelay, purge, states.PurgeRefused); !strings.Contains(why, "app:mine") {
+		if why := s.wantState(5*maxRetryDelay, purge, states.PurgeRefused); !strings.Contains(why, "app:mine") {
 			t.Errorf("the refusal does not name the tag: %s", why)
 		}
 		s.wantPresent(true, leak)
 
 		s.must(s.Registry.DeleteTag(t.Context(), "app", "mine"))
-		s.wantState(2*maxDelay, purge, states.PurgeAwaitsGC)
+		s.wantState(2*maxRetryDelay, purge, states.PurgeAwaitsGC)
 	})
 }
 
@@ -222,7 +222,7 @@ func TestPurge_Obstacles(t *testing.T) {
 			atSite(t, func(t *testing.T, s *site) {
 				leak := s.push("leak")
 				c.prepare(s, leak.Digest)
-				s.wantState(5*maxDelay, s.purge(leak), c.want)
+				s.wantState(5*maxRetryDelay, s.purge(leak), c.want)
 				s.wantPresent(true, leak)
 				if removed, err := s.HasRemoved("app", leak.Digest); removed || err != nil {
 					t.Errorf("HasRemoved = %t, %v", removed, err)
