@@ -10,18 +10,21 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Remove deletes the tags that this site has delivered to the repositories that match some patterns, and that the group
-// no longer gets. After an error or a crash, another call does the rest.
+// Remove deletes the delivered tags of each repository that matches the patterns and that the group no longer
+// gets. It returns the number of deleted tags. After an error or a crash, it can be called again to delete the
+// rest.
 func (t *Tracker) Remove(ctx context.Context, patterns []string) (removed uint32, _ error) {
 	defer t.Removed.Set()
 	repos, err := t.Repositories()
 	if err != nil {
 		return 0, err
 	}
+
 	for _, repo := range repos {
 		if !catalog.MatchPatterns(patterns, nil, repo) || !desired.IsDropped(t.Desired.Catalog(), repo) {
 			continue
 		}
+
 		tags, err := t.deliveredTags(repo)
 		if err != nil {
 			return removed, err
@@ -39,8 +42,8 @@ func (t *Tracker) Remove(ctx context.Context, patterns []string) (removed uint32
 	return removed, nil
 }
 
-// removeTag deletes a tag, unless somebody else has set it. Then it forgets the tag, so that it is delivered like a new one
-// if its repository returns.
+// removeTag deletes a tag from the registry, unless somebody else has set it. In both cases it resets the
+// tag's stored state, so that the tag is delivered like a new one if the group gets the repository again.
 func (t *Tracker) removeTag(ctx context.Context, ref catalog.Ref) (deleted bool, _ error) {
 	served, err := t.Registry.Observe(ctx, ref)
 	if err != nil {
@@ -53,9 +56,11 @@ func (t *Tracker) removeTag(ctx context.Context, ref catalog.Ref) (deleted bool,
 	if err := t.checkUnwanted(ref.Repository); err != nil {
 		return false, err
 	}
+
 	if served == "" || !st.IsOwn(served) {
 		return false, t.Refs.Forget(ref)
 	}
+
 	err = t.Registry.DeleteTag(ctx, ref.Repository, ref.Tag)
 	if err != nil && !errors.Is(err, registry.ErrNotFound) {
 		return false, err
@@ -64,13 +69,16 @@ func (t *Tracker) removeTag(ctx context.Context, ref catalog.Ref) (deleted bool,
 	return true, t.Refs.MarkTrimmed(ref, 0)
 }
 
-// checkUnwanted returns an error if the group may still want a repository whose records its parent does not send. With
-// signed records, a grant proves nothing: the parent could have changed it.
+// checkUnwanted returns an error if the group may still want a repository, although its parent sends no
+// records of it. A repository is unwanted if the group does not subscribe to it, or if the group has no grant
+// for it. But if the site trusts only signed records, a missing grant proves nothing, because the parent could
+// have changed the grants.
 func (t *Tracker) checkUnwanted(repo string) error {
 	snap := t.Desired.Catalog()
 	if !desired.IsComplete(snap) || !desired.IsDropped(snap, repo) {
 		return errors.New("the subscription is just changing")
 	}
+
 	subscription := snap.Settings().GetSubscribe()
 	subscribed := catalog.MatchPatterns(subscription.GetRepositories(), subscription.GetExclude(), repo)
 	withheld := !catalog.MayHave(snap.Access(), t.Config.Group, repo) && t.Config.Trust.Records != "signed"

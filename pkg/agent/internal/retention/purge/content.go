@@ -11,21 +11,26 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// contentSet is a set of manifests and blobs. Unlike a closure it may have gaps: a site may have only some platforms of an
-// image, or only a part of it.
+// contentSet is a set of digests of manifests and blobs. It need not contain everything to which its manifests
+// refer, because a site may have only some platforms of an image, or only a part of it. The zero value is an
+// empty set.
 type contentSet struct {
-	manifests, blobs []string // in the order in which they were added
-	has              map[string]bool
+	// manifests and blobs list the digests in the order in which they were added.
+	manifests, blobs []string
+	// has is true for each digest in either list.
+	has map[string]bool
 }
 
-// manifestReader returns a manifest. It has no content if this site can't read it.
+// manifestReader returns the manifest with a digest. It returns an empty manifest and no error if this site
+// can't read it.
 type manifestReader func(ctx context.Context, digest string) (registry.Manifest, error)
 
-// include adds digests.
+// include adds the given digests, without reading the manifests.
 func (c *contentSet) include(manifests, blobs []string) {
 	if c.has == nil {
 		c.has = map[string]bool{}
 	}
+
 	add := func(to *[]string, digests []string) {
 		for _, d := range digests {
 			if !c.has[d] {
@@ -38,7 +43,8 @@ func (c *contentSet) include(manifests, blobs []string) {
 	add(&c.blobs, blobs)
 }
 
-// addRecursive adds manifests and everything under them.
+// addRecursive adds the given manifests, and all manifests and blobs to which they refer directly or
+// indirectly.
 func (c *contentSet) addRecursive(ctx context.Context, read manifestReader, digests ...string) error {
 	next := len(c.manifests)
 	for c.include(digests, nil); next < len(c.manifests); next++ {
@@ -53,7 +59,7 @@ func (c *contentSet) addRecursive(ctx context.Context, read manifestReader, dige
 	return nil
 }
 
-// notContained returns the digests that are not in the set.
+// notContained returns the given digests that are not in the set.
 func (c *contentSet) notContained(digests []string) []string {
 	return slices.DeleteFunc(slices.Clone(digests), func(d string) bool { return c.has[d] })
 }
@@ -65,7 +71,7 @@ func digestsOf(list []*catalogv1.Descriptor) (digests []string) {
 	return digests
 }
 
-// liveTargets returns the images that a record has for any group, and their referrers.
+// liveTargets returns the digests of the images that a record assigns to any group, and of their referrers.
 func liveTargets(rec *catalogv1.Record) (targets []string) {
 	for _, t := range catalog.Content(rec) {
 		targets = append(append(targets, t.Descriptor.GetDigest()), digestsOf(t.Referrers)...)
@@ -73,15 +79,18 @@ func liveTargets(rec *catalogv1.Record) (targets []string) {
 	return targets
 }
 
-// neededByCatalog returns the given digests that any record still needs. It reads only cached manifests.
+// neededByCatalog returns the subset of the given digests that some record still needs. It reads only cached
+// manifests.
 func (p *Purger) neededByCatalog(digests []string) *contentSet {
 	asked := new(contentSet)
 	needed := new(contentSet)
 	asked.include(nil, digests)
+
 	readCached := func(_ context.Context, digest string) (registry.Manifest, error) {
 		m, _ := p.Store.Manifest(digest)
 		return registry.Manifest(m), nil
 	}
+
 	for rec := range p.Node.Catalog().Records() {
 		var recordContent contentSet
 		_ = recordContent.addRecursive(context.Background(), readCached, liveTargets(rec)...) // cached returns no error
@@ -94,11 +103,13 @@ func (p *Purger) neededByCatalog(digests []string) *contentSet {
 	return needed
 }
 
-// readManifest is the reader for the cache and the repository. It adds nothing to the cache.
+// readManifest is a manifestReader that tries the store's cache first, and then the image's repository. It
+// adds nothing to the cache.
 func (i *removal) readManifest(ctx context.Context, digest string) (registry.Manifest, error) {
 	if m, err := i.Store.Manifest(digest); err == nil || i.Registry == nil {
 		return registry.Manifest(m), nil
 	}
+
 	m, err := i.Registry.Manifest(ctx, i.repo, digest)
 	if errors.Is(err, registry.ErrPullRule) || errors.Is(err, registry.ErrInvalid) || errors.Is(err, registry.ErrDigest) {
 		return registry.Manifest{}, nil

@@ -25,13 +25,15 @@ type inUseError struct {
 func (e *inUseError) all() []string { return slices.Concat(e.records, e.tags, e.images) }
 func (e *inUseError) Error() string { return "the image is used by " + strings.Join(e.all(), ", ") }
 
-// deleteManifests deletes the manifests that nothing else in the repository needs. Their tags go with them. It returns a
-// *inUseError if any is left. Blobs are left to the registry, which alone knows all that needs them.
+// deleteManifests deletes the image's manifests, except those that something else in the repository needs.
+// Deleting a manifest also deletes its tags. It returns an *inUseError if a manifest remains. It deletes no
+// blobs, because only the registry can determine whether anything else needs them.
 func (i *removal) deleteManifests(ctx context.Context) error {
 	tags, err := i.readTags(ctx)
 	if err != nil {
 		return err
 	}
+
 	own, needed, users, err := i.classifyTags(ctx, tags)
 	switch {
 	case err != nil:
@@ -42,10 +44,15 @@ func (i *removal) deleteManifests(ctx context.Context) error {
 	case i.isKept(): // it was pushed again meanwhile
 		return errBusy
 	}
+
+	// Afterwards, the reconciler checks the tags that were deleted with the image.
 	for _, ref := range own {
 		defer i.Queue.Add(queue.KeyOf(ref))
 	}
+
 	for _, digest := range needed.notContained(i.note.Manifests) {
+		// A registry without the referrers API lists a manifest's referrers under a fallback tag. That list is
+		// deleted first.
 		err := i.deleteManifest(ctx, tags[registry.FallbackTag(digest)])
 		if err == nil {
 			err = i.deleteManifest(ctx, digest)
@@ -56,6 +63,8 @@ func (i *removal) deleteManifests(ctx context.Context) error {
 		if errors.Is(err, registry.ErrUnavailable) || errors.Is(err, errNotDeleted) {
 			return err
 		}
+
+		// The registry may have refused because another index lists the manifest.
 		indexes := i.indexesWith(ctx, digest)
 		if len(indexes) == 0 {
 			return err
@@ -69,14 +78,16 @@ func (i *removal) deleteManifests(ctx context.Context) error {
 			break // its parts can't be deleted either
 		}
 	}
+
 	if len(users.all()) > 0 {
 		return users
 	}
 	return nil
 }
 
-// deleteManifest deletes a manifest, and checks that it is gone. It looks first, because a registry that can't
-// delete also refuses for a missing manifest.
+// deleteManifest deletes a manifest, and verifies that it is gone. It does nothing for an empty digest. It
+// first checks whether the manifest exists, because a registry that does not support deletions returns an
+// error even for a missing manifest.
 func (i *removal) deleteManifest(ctx context.Context, digest string) error {
 	if digest == "" {
 		return nil
@@ -93,18 +104,21 @@ func (i *removal) deleteManifest(ctx context.Context, digest string) error {
 	if exists {
 		return fmt.Errorf("%s: %w", digest, errNotDeleted)
 	}
+
 	return i.Store.Forget(i.repo, digest)
 }
 
 // indexesWith returns the other indexes in the repository that list a manifest. Some registries refuse to delete
 // such a manifest. Only Harbor lists indexes without a tag, so the histories of the records are searched, too.
 func (i *removal) indexesWith(ctx context.Context, digest string) (indexes []string) {
-	untagged, _ := i.Registry.Untagged(ctx, i.repo) // it only explains a refusal
+	// An error is ignored, since the result only serves to explain a refusal.
+	untagged, _ := i.Registry.Untagged(ctx, i.repo)
 	candidates := slices.Collect(maps.Keys(untagged))
 	for rec := range i.Node.Catalog().Repository(i.repo) {
 		candidates = append(append(candidates, rec.GetTarget().GetDigest()), rec.GetHistory()...)
 	}
 	slices.Sort(candidates)
+
 	for _, index := range slices.Compact(candidates) {
 		var indexContent contentSet
 		if slices.Contains(i.note.Manifests, index) || indexContent.addRecursive(ctx, i.readManifest, index) != nil || !indexContent.has[digest] {
@@ -123,6 +137,8 @@ func (i *removal) readTags(ctx context.Context) (map[string]string, error) {
 	if err != nil {
 		return nil, ignoreAbsent(err)
 	}
+
+	// Not every registry lists the digests together with the tags.
 	for tag, digest := range tags {
 		if digest == "" {
 			if tags[tag], err = i.Registry.Observe(ctx, catalog.Ref{Repository: i.repo, Tag: tag}); err != nil {
@@ -133,9 +149,12 @@ func (i *removal) readTags(ctx context.Context) (map[string]string, error) {
 	return tags, nil
 }
 
-// classifyTags finds out what may be deleted. own are the tags that are deleted with the image. needed are the
-// manifests under the repository's other tags, records and holds. users are those tags, records and holds that
-// share a manifest with the image.
+// classifyTags determines what may be deleted. tags maps each tag of the repository to its digest. The results
+// are:
+//
+//   - own: the tags that are deleted together with the image.
+//   - needed: the manifests that the repository's other tags, records and holds need.
+//   - users: those of the other tags, records and holds that share a manifest with the image.
 func (i *removal) classifyTags(
 	ctx context.Context, tags map[string]string,
 ) (own []catalog.Ref, needed *contentSet, users *inUseError, err error) {
@@ -145,6 +164,9 @@ func (i *removal) classifyTags(
 	if err != nil {
 		return nil, nil, nil, err
 	}
+
+	// addUser marks the manifests under targets as needed. If one of them belongs to the purged image, it also
+	// adds name to list. It stores a failure in err, and does nothing after that.
 	addUser := func(list *[]string, name string, targets ...string) {
 		if err != nil {
 			return
@@ -156,11 +178,15 @@ func (i *removal) classifyTags(
 			*list = append(*list, name)
 		}
 	}
+
+	// The records of the repository.
 	var live contentSet
 	for rec := range i.Node.Catalog().Repository(i.repo) {
 		addUser(&users.records, pasted.Pins(catalog.RefOf(rec).String()), liveTargets(rec)...)
 		live.include(liveTargets(rec), nil)
 	}
+
+	// The tags in the registry.
 	for _, tag := range slices.Sorted(maps.Keys(tags)) {
 		ref := catalog.Ref{Repository: i.repo, Tag: tag}
 		served := tags[tag]
@@ -183,6 +209,8 @@ func (i *removal) classifyTags(
 		}
 		addUser(&users.tags, pasted.Pins(ref.String()), served)
 	}
+
+	// The held images that no record has.
 	for _, held := range live.notContained(slices.Sorted(maps.Keys(holds))) {
 		if !i.endsHold(held) {
 			addUser(&users.images, i.repo+"@"+held, held)
@@ -191,8 +219,9 @@ func (i *removal) classifyTags(
 	return own, needed, users, err
 }
 
-// endsHold reports whether the purge ends the hold of a manifest. A part of the image stays only if a record needs its hold,
-// and not because a cluster runs it.
+// endsHold reports whether the purge ends the hold of a manifest. The hold of the image itself always ends.
+// The hold of a part of the image stays only if a record needs it, and not merely because a cluster runs that
+// part.
 func (i *removal) endsHold(held string) bool {
 	if held == i.digest || !slices.Contains(i.note.Manifests, held) {
 		return held == i.digest
@@ -201,8 +230,9 @@ func (i *removal) endsHold(held string) bool {
 	return err == nil && !stage.NeedsHold()
 }
 
-// isManaged reports whether a tag shows the image because of a record. At headquarters, a tag that this site has not
-// delivered or published may be a new push, and the keeper decides about it.
+// isManaged reports whether a tag points to the image because of a record, so that the purge may delete it. At
+// headquarters, a tag that this site has neither delivered nor published may be a new push, which is left to
+// the reconciler.
 func (i *removal) isManaged(ref catalog.Ref) (bool, error) {
 	snap := i.Node.Catalog()
 	rec, hasRecord := snap.Get(ref)
@@ -211,6 +241,7 @@ func (i *removal) isManaged(ref catalog.Ref) (bool, error) {
 		// the record that keeps the image.
 		return false, nil
 	}
+
 	st, err := i.Refs.Stored(ref)
 	delivered := st.IsOwn(i.digest) && !st.IsOld() && st.InEpochOf(snap).BaseRevision <= snap.Position().GetRevision()
 	return delivered || !i.Config.Headquarters() && i.isFormerImageOf(rec), err

@@ -20,11 +20,11 @@ import (
 )
 
 const (
-	// noteKeyPrefix is the prefix of the store's keys for notes. The repository, "@" and the digest follow.
+	// noteKeyPrefix begins the store's key of each purgeNote. The repository, "@" and the digest follow.
 	noteKeyPrefix = "purge/"
-	// externalBlobCheckInterval is the interval at which an external registry is asked for the layers of a purged image.
-	// Harbor does not collect a blob within two hours after a request for it. So the requests must be rare, and not
-	// at the same time each day.
+	// externalBlobCheckInterval is the interval at which an external registry is asked for the layers of a
+	// purged image. Harbor does not collect a blob within two hours after a request for it. So the requests
+	// must be rare, and must not come at the same time each day.
 	externalBlobCheckInterval = 7 * time.Hour
 )
 
@@ -34,33 +34,46 @@ var errBusy = errors.New("the image is in use")
 // errNotDeleted means that the registry still has a manifest after it has accepted its deletion.
 var errNotDeleted = errors.New("the registry still serves a manifest that it has deleted")
 
-// purgeNote is what the store has of a purged image. It is written before anything is deleted, since only the manifests say
-// what belongs to the image.
+// purgeNote is the stored progress of the removal of one image. It is written before anything is deleted,
+// because only the manifests list what belongs to the image.
 type purgeNote struct {
-	Manifests []string // each before its children
-	Blobs     []string // after the removal: those that the registry may still have
-	Removed   bool
-	Checked   bool      // after the removal, the registry had none of the manifests; releases up to 0.3.0 did not ask
-	Returned  bool      // it was removed, and the registry has had it again since
-	AskAt     time.Time // when the registry is asked for the blobs
+	// Manifests lists the manifests of the image and its referrers, each before its children.
+	Manifests []string
+	// Blobs lists the blobs of the image. After the removal, it lists only those that the registry may still
+	// have.
+	Blobs []string
+	// Removed is true once the image was removed.
+	Removed bool
+	// Checked is true if the registry had none of the manifests after the removal. Versions up to 0.3.0 did
+	// not check that.
+	Checked bool
+	// Returned is true if the image was removed, and has appeared in the registry again since.
+	Returned bool
+	// AskAt is the time at which the registry is next asked for the blobs.
+	AskAt time.Time
 }
 
-// removal is one attempt to remove one image.
+// removal is one attempt to remove one purged image from this site.
 type removal struct {
 	*Purger
+	// rec is the record that orders the purge.
 	rec          *catalogv1.Record
 	repo, digest string
-	displayRef   catalog.Ref // for messages: a tag that shows the image, if there is one
-	note         purgeNote
+	// displayRef names the image in messages. It is a tag that points to the image if there is one, and
+	// otherwise the ref of rec.
+	displayRef catalog.Ref
+	note       purgeNote
 }
 
-// remove removes what is left of the image, and returns its state.
+// remove removes what is left of the image, and returns the state of the purge. See statesBestFirst for the
+// states.
 func (i *removal) remove(ctx context.Context) (string, error) {
 	if !i.Config.Headquarters() {
 		if err := i.Node.CheckRecord(i.rec); err != nil {
 			return "", err
 		}
 	}
+
 	hasLeftover, err := i.hasLeftoverTag()
 	if err != nil {
 		return "", err
@@ -68,12 +81,14 @@ func (i *removal) remove(ctx context.Context) (string, error) {
 	if i.isKept() || hasLeftover {
 		return states.PurgeKept, i.Store.PutValue(i.noteKey(), nil)
 	}
+
 	if err := i.Store.ReadValue(i.noteKey(), &i.note); err != nil {
 		return "", err
 	}
 	if err := i.stopDeliveries(); err != nil {
 		return "", err
 	}
+
 	present, err := i.isPresent(ctx)
 	if err == nil && (present || !i.note.Checked) {
 		err = i.removeAll(ctx, present)
@@ -81,6 +96,7 @@ func (i *removal) remove(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	return i.checkCollected(ctx)
 }
 
@@ -94,7 +110,7 @@ func (p *Purger) HasRemoved(repo, digest string) (bool, error) {
 	return i.note.Removed || i.note.Returned, err
 }
 
-// isKept reports whether a record has the image now.
+// isKept reports whether a record currently needs the image.
 func (i *removal) isKept() bool {
 	for rec := range i.Node.Catalog().Repository(i.repo) {
 		if desired.HasContent(rec, i.digest) {
@@ -104,13 +120,15 @@ func (i *removal) isKept() bool {
 	return false
 }
 
-// hasLeftoverTag reports whether a tag shows the image whose record the group no longer gets. Nobody is known to have
-// purged that tag. If somebody has, the groups above see that in the report of leftovers.
+// hasLeftoverTag reports whether the image has a tag whose record the group no longer gets. This site can't
+// know whether that tag was purged, too. If it was, the groups above find it in the site's report of
+// leftovers.
 func (i *removal) hasLeftoverTag() (found bool, _ error) {
 	snap := i.Node.Catalog()
 	if !desired.IsDropped(snap, i.repo) {
 		return false, nil
 	}
+
 	err := i.Refs.EachOf(i.repo, func(tag string, st refs.Stored) bool {
 		_, hasRecord := snap.Get(catalog.Ref{Repository: i.repo, Tag: tag})
 		found = !hasRecord && st.TagMayExist() && st.IsOwn(i.digest)
@@ -119,18 +137,20 @@ func (i *removal) hasLeftoverTag() (found bool, _ error) {
 	return found, err
 }
 
-// isFormerImageOf reports whether a record had the image before.
+// isFormerImageOf reports whether the image is the target of rec, or is in its history.
 func (i *removal) isFormerImageOf(rec *catalogv1.Record) bool {
 	return rec.GetTarget().GetDigest() == i.digest || slices.Contains(rec.GetHistory(), i.digest)
 }
 
-// stopDeliveries returns errBusy while a delivery of the image runs, and ends it. No new one begins.
+// stopDeliveries cancels the running deliveries of the image, and returns errBusy as long as there is one. No
+// new delivery of a purged image begins.
 func (i *removal) stopDeliveries() error {
 	underway := map[string]bool{}
 	i.Underway(i.repo, underway)
 	if !underway[i.digest] {
 		return nil
 	}
+
 	for rec := range i.Node.Catalog().Repository(i.repo) {
 		if i.isFormerImageOf(rec) {
 			i.Refs.CancelDelivery(catalog.RefOf(rec))
@@ -150,7 +170,8 @@ func (i *removal) isPresent(ctx context.Context) (bool, error) {
 	return i.hasManifest(ctx, i.digest)
 }
 
-// hasManifest reports whether the repository has a manifest.
+// hasManifest reports whether the repository has a manifest. A manifest that a rule of the registry forbids to
+// pull exists, too.
 func (i *removal) hasManifest(ctx context.Context, digest string) (bool, error) {
 	_, err := i.Registry.Resolve(ctx, i.repo, digest)
 	if err == nil || errors.Is(err, registry.ErrPullRule) {
@@ -159,7 +180,7 @@ func (i *removal) hasManifest(ctx context.Context, digest string) (bool, error) 
 	return false, ignoreAbsent(err)
 }
 
-// ignoreAbsent returns an error, unless it says that there is nothing to remove.
+// ignoreAbsent returns nil if err means that there is nothing to remove, and otherwise err.
 func ignoreAbsent(err error) error {
 	if errors.Is(err, registry.ErrNotFound) || errors.Is(err, store.ErrNotFound) || local.IsClosed(err) {
 		return nil
@@ -167,11 +188,13 @@ func ignoreAbsent(err error) error {
 	return err
 }
 
-// removeAll removes the image from the caches, and from the registry even if that fails.
+// removeAll removes the image from the caches and from the registry, and updates the note. It tries the
+// registry even if clearing the caches fails. present is the result of isPresent.
 func (i *removal) removeAll(ctx context.Context, present bool) error {
 	if err := i.recordContents(ctx); err != nil {
 		return err
 	}
+
 	needed, err := i.dropCached()
 	if i.Registry != nil {
 		err = errors.Join(i.deleteManifests(ctx), i.Registry.Releaser().Release(ctx, i.repo, i.digest), err)
@@ -179,6 +202,7 @@ func (i *removal) removeAll(ctx context.Context, present bool) error {
 	if err != nil {
 		return err
 	}
+
 	i.note.Removed = true
 	i.note.Checked = true
 	i.note.AskAt = i.Env.Now()
@@ -186,6 +210,7 @@ func (i *removal) removeAll(ctx context.Context, present bool) error {
 		i.note.AskAt = i.Env.Now().Add(i.blobCheckInterval())
 		i.Events.Normal("Purged", catalog.RefOf(i.rec).String(), i.digest)
 	}
+
 	i.note.Blobs = needed.notContained(i.note.Blobs)
 	if err := i.Store.Forget(i.repo, i.note.Blobs...); err != nil {
 		return err
@@ -193,7 +218,7 @@ func (i *removal) removeAll(ctx context.Context, present bool) error {
 	return i.Store.WriteValue(i.noteKey(), i.note)
 }
 
-// recordContents adds everything under the image and its referrers to the note, and stores that.
+// recordContents adds all manifests and blobs of the image and its referrers to the note, and stores the note.
 func (i *removal) recordContents(ctx context.Context) error {
 	var found contentSet
 	targets := []string{i.digest}
@@ -212,16 +237,20 @@ func (i *removal) recordContents(ctx context.Context) error {
 			targets = append(targets, digestsOf(referrers)...)
 		}
 	}
+
+	// Keep what earlier attempts have found, since some manifests may be deleted already.
 	found.include(i.note.Manifests, i.note.Blobs)
 	i.note = purgeNote{Manifests: found.manifests, Blobs: found.blobs, Returned: i.note.Removed || i.note.Returned}
 	return i.Store.WriteValue(i.noteKey(), i.note)
 }
 
-// dropCached removes from the spool and the cache of manifests what only this image needs. If its manifest is not known
-// here, any complete blob that no record needs may be one of its layers.
+// dropCached removes from the spool and from the cache of manifests everything that only this image needs. It
+// returns the digests that stay because a record needs them.
 func (i *removal) dropCached() (needed *contentSet, _ error) {
 	spool := i.Store.Spool()
 	blobs := i.note.Blobs
+	// If the image's manifest is not known here, any complete blob that no record needs may be one of its
+	// layers.
 	if len(blobs) == 0 {
 		for _, b := range spool.List() {
 			if b.Committed {
@@ -229,6 +258,7 @@ func (i *removal) dropCached() (needed *contentSet, _ error) {
 			}
 		}
 	}
+
 	needed = i.neededByCatalog(slices.Concat(blobs, i.note.Manifests))
 	var errs []error
 	for _, digest := range i.withDeltas(needed.notContained(blobs)) {
@@ -241,11 +271,13 @@ func (i *removal) dropCached() (needed *contentSet, _ error) {
 	return needed, errors.Join(append(errs, i.Store.RemoveManifests(needed.notContained(i.note.Manifests)...))...)
 }
 
-// withDeltas adds the deltas in the spool that lead to some blobs, unless an earlier pass has removed them.
+// withDeltas returns the given blobs, preceded by the deltas in the spool from which one of them can be built.
+// It skips the search for deltas if an earlier attempt has removed the image.
 func (i *removal) withDeltas(blobs []string) (all []string) {
 	if i.note.Removed || len(blobs) == 0 {
 		return blobs
 	}
+
 	for _, b := range i.Store.Spool().List() {
 		if r, err := i.Store.Spool().Open(b.Digest); err == nil {
 			if layerdelta.LeadsTo(r, blobs) {
@@ -257,7 +289,9 @@ func (i *removal) withDeltas(blobs []string) (all []string) {
 	return append(all, blobs...)
 }
 
-// checkCollected returns the state of an image whose manifests are gone.
+// checkCollected returns the state of an image whose manifests are gone: states.PurgeAwaitsGC while the
+// registry may still have one of its blobs, and otherwise states.Purged. It asks the registry only when the
+// note's AskAt has passed.
 func (i *removal) checkCollected(ctx context.Context) (string, error) {
 	note := &i.note
 	if i.Registry != nil && len(note.Blobs) > 0 && !i.Env.Now().Before(note.AskAt) {
@@ -271,19 +305,21 @@ func (i *removal) checkCollected(ctx context.Context) (string, error) {
 				return "", fmt.Errorf("asking for the layers of %s: %w", i.digest, err)
 			}
 		}
+
 		note.AskAt = i.Env.Now().Add(i.blobCheckInterval())
 		if err := i.Store.WriteValue(i.noteKey(), note); err != nil {
 			return "", err
 		}
 	}
+
 	if i.Registry != nil && len(note.Blobs) > 0 {
 		return states.PurgeAwaitsGC, nil
 	}
 	return states.Purged, nil
 }
 
-// blobCheckInterval returns the time between two requests for purged blobs. In the embedded registry, too, a
-// request delays the collection of a blob.
+// blobCheckInterval returns the time between two requests for purged blobs. As in Harbor, a request to the
+// embedded registry delays the garbage collection of the blob.
 func (p *Purger) blobCheckInterval() time.Duration {
 	if r := p.Config.Registry; r.Type == "embedded" {
 		return r.GC.Grace + 2*r.GC.Interval
@@ -291,7 +327,7 @@ func (p *Purger) blobCheckInterval() time.Duration {
 	return externalBlobCheckInterval
 }
 
-// removeEndedNotes removes the notes of the images that no task lists.
+// removeEndedNotes removes from the store the notes of the images that no task lists any more.
 func (p *Purger) removeEndedNotes() error {
 	notes, err := p.Store.Values(noteKeyPrefix)
 	for ref, t := range p.tasks {

@@ -1,5 +1,8 @@
-// Package purge removes purged images from this site: from its registry, its spool and its cache of manifests. It runs at
-// witnesses too, and beside the keeper, so that neither a freeze nor a setting for drift delays it.
+// Package purge removes purged images from this site: from its registry, its spool and its cache of manifests.
+// A purge is a record in the catalog that orders every site to remove an image for good.
+//
+// The package also runs at witnesses. It is independent of the reconciler, so that neither a freeze nor a
+// setting for drift delays a purge.
 package purge
 
 import (
@@ -31,16 +34,16 @@ import (
 )
 
 const (
-	// maxRetryDelay bounds the wait after a failed attempt.
+	// maxRetryDelay is the longest wait after a failed attempt.
 	maxRetryDelay = time.Minute
-	// attemptsBeforeRefusal is how often a purge is tried before another tag of the image counts as a refusal. The
-	// keeper may be about to remove that tag, or to publish it.
+	// attemptsBeforeRefusal is how often a purge is tried before it is reported as refused because the image
+	// has another tag. The reconciler may be about to remove that tag, or to publish it.
 	attemptsBeforeRefusal = 5
-	// maxDescribed limits the problems that a report describes for each state.
+	// maxDescribed is the maximum number of purges in each state for which a report includes an explanation.
 	maxDescribed = 20
 )
 
-// statesBestFirst has the states from best to worst. A record has the worst state of its images.
+// statesBestFirst lists the states of a purge from best to worst. A record has the worst state of its images.
 var statesBestFirst = []string{states.Purged, states.PurgeAwaitsGC, states.PurgeKept, states.PurgeWaits, states.PurgeRefused}
 
 // Node is this site's member of its group. *tree.Node implements it.
@@ -53,19 +56,22 @@ type Node interface {
 
 // Purger carries out the purges in the catalog, and checks regularly that their images have not returned.
 type Purger struct {
-	Config   *config.Config
-	Env      *env.Env
-	Node     Node
-	Registry *local.Registry // nil at a witness
+	Config *config.Config
+	Env    *env.Env
+	Node   Node
+	// Registry is nil at a witness, which has no registry.
+	Registry *local.Registry
 	Store    naming.Store
 	Refs     *refs.Table
 	Queue    *queue.Queue
-	// Underway adds the digests that deliveries in progress put into a repository.
+
+	// Underway adds to digests the images that running deliveries are writing to a repository.
 	Underway  func(repo string, digests map[string]bool)
 	Explainer *causes.Explainer
-	Changed   wait.Notifier // set when the site has something new to report
-	Events    *telemetry.Events
-	Logger    *slog.Logger
+	// Changed is set when the site has something new to report.
+	Changed wait.Notifier
+	Events  *telemetry.Events
+	Logger  *slog.Logger
 
 	// Only Run changes these. It holds mu for what Report reads.
 	mu       sync.Mutex
@@ -73,24 +79,30 @@ type Purger struct {
 	tasks    map[catalog.Ref]*task
 }
 
-// task is one record that is a purge.
+// task is the progress of one purge record at this site.
 type task struct {
-	rec       *catalogv1.Record
-	state     string
+	rec *catalogv1.Record
+	// state is one of statesBestFirst.
+	state string
+	// condition explains why the purge is not complete. It may be nil.
 	condition *treev1.Trouble
-	failures  int
-	due       time.Time
+	// failures is the number of consecutive failed attempts.
+	failures int
+	// due is the time of the next attempt.
+	due time.Time
 }
 
-// Run carries out purges until ctx ends. The site must have its catalog.
+// Run carries out purges until ctx ends. The site must already have its catalog.
 func (p *Purger) Run(ctx context.Context) {
 	changes, stop := p.Node.Watch()
 	defer stop()
+
 	for {
 		var due <-chan time.Time
 		if snap := p.Node.Catalog(); desired.IsComplete(snap) {
 			p.syncTasks(snap)
 			if len(p.tasks) > 0 {
+				// Take the task that is due first, and among equals the newest purge.
 				next := slices.MinFunc(slices.Collect(maps.Values(p.tasks)), func(x, y *task) int {
 					return cmp.Or(x.due.Compare(y.due), cmp.Compare(y.rec.GetRevision(), x.rec.GetRevision()))
 				})
@@ -101,6 +113,7 @@ func (p *Purger) Run(ctx context.Context) {
 				due = time.After(time.Until(next.due))
 			}
 		}
+
 		select {
 		case <-ctx.Done():
 			return
@@ -110,11 +123,12 @@ func (p *Purger) Run(ctx context.Context) {
 	}
 }
 
-// syncTasks makes the tasks equal to the purges of a catalog. A change in its repository makes a task due, since that may
-// keep the image, or no longer keep it.
+// syncTasks updates the tasks to match the purges in snap. A task becomes due when a record in its repository
+// changes, because that record may now need the image, or no longer need it.
 func (p *Purger) syncTasks(snap *catalog.Snapshot) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	pos := snap.Position()
 	seen := p.position.GetRevision()
 	replaced := pos.GetEpoch() != p.position.GetEpoch() || pos.GetScope() != p.position.GetScope()
@@ -122,17 +136,20 @@ func (p *Purger) syncTasks(snap *catalog.Snapshot) {
 		p.tasks = map[catalog.Ref]*task{}
 		seen = 0
 	}
+
 	for rec := range snap.MarkedSince(seen) {
 		if catalog.IsPurge(rec) && rec.GetRevision() <= pos.GetRevision() {
 			p.tasks[catalog.RefOf(rec)] = &task{rec: rec, state: states.PurgeWaits}
 		}
 	}
+
 	changed := map[string]bool{}
 	if !replaced { // otherwise all tasks are new
 		for rec := range snap.Since(seen) {
 			changed[rec.GetRepository()] = true
 		}
 	}
+
 	ended := false
 	for ref, t := range p.tasks {
 		if rec, _ := snap.Get(ref); !catalog.IsPurge(rec) {
@@ -142,6 +159,7 @@ func (p *Purger) syncTasks(snap *catalog.Snapshot) {
 			t.due = time.Now()
 		}
 	}
+
 	if ended || replaced {
 		if err := p.removeEndedNotes(); err != nil {
 			p.Logger.Warn("the notes of ended purges stay in the store", "error", err)
@@ -150,7 +168,7 @@ func (p *Purger) syncTasks(snap *catalog.Snapshot) {
 	p.position = pos
 }
 
-// attempt removes what is left of the images of a task.
+// attempt removes what is left of a task's images, updates the task's state, and schedules its next attempt.
 func (p *Purger) attempt(ctx context.Context, t *task) {
 	worst := states.Purged
 	ref := catalog.RefOf(t.rec)
@@ -161,6 +179,7 @@ func (p *Purger) attempt(ctx context.Context, t *task) {
 		if ctx.Err() != nil {
 			return
 		}
+
 		var imageCondition *treev1.Trouble
 		if err != nil {
 			p.Logger.Debug("a purge is not complete", "ref", ref.String(), "digest", digest, "error", err)
@@ -171,9 +190,11 @@ func (p *Purger) attempt(ctx context.Context, t *task) {
 			condition = imageCondition
 		}
 	}
+
 	if worst == states.PurgeRefused && t.state != worst {
 		p.Events.Warning("PurgeRefused", ref.String(), condition.GetSummary())
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	t.state = worst
@@ -182,6 +203,7 @@ func (p *Purger) attempt(ctx context.Context, t *task) {
 		t.due = time.Now().Add(queue.Delay(p.Env, t.failures, maxRetryDelay, 0))
 		t.failures++
 	} else {
+		// Even a complete purge is checked again, since the image may return.
 		delay := cmp.Or(p.Config.Sweep.Interval, config.DefaultSweep)
 		if worst == states.PurgeAwaitsGC {
 			delay = min(delay, max(p.blobCheckInterval(), time.Second))
@@ -192,7 +214,9 @@ func (p *Purger) attempt(ctx context.Context, t *task) {
 	p.Changed.Set()
 }
 
-// explain returns the state after an error, and what a person can do. A refusal needs a person.
+// explain returns the state of a purge after an attempt has failed with err, and a condition that tells a
+// person what to do. The condition is nil if the purge only has to wait. The state is states.PurgeRefused if a
+// person must act. failures is the number of earlier failed attempts.
 func (p *Purger) explain(ref catalog.Ref, err error, failures int) (string, *treev1.Trouble) {
 	var inUse *inUseError
 	switch {
@@ -223,18 +247,21 @@ func (p *Purger) explain(ref catalog.Ref, err error, failures int) (string, *tre
 	return states.PurgeWaits, p.Explainer.Explain(ref, err)
 }
 
-// Report returns how far this site is with each purge.
+// Report returns this site's progress with each purge.
 func (p *Purger) Report() *treev1.PurgeReport {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	report := &treev1.PurgeReport{Revision: p.position.GetRevision()}
-	described := map[string]int{} // by state, so that kept parts can't hide a refusal
+	// The explanations are counted by state, so that many kept images can't crowd out a refusal.
+	described := map[string]int{}
 	newestFirst := func(x, y *task) int { return cmp.Compare(y.rec.GetRevision(), x.rec.GetRevision()) }
 	for _, t := range slices.SortedFunc(maps.Values(p.tasks), newestFirst) {
 		if t.state == states.Purged {
 			report.Done = append(report.Done, t.rec.GetRevision())
 			continue
 		}
+
 		open := &treev1.OpenPurge{Revision: t.rec.GetRevision(), State: t.state}
 		if t.condition != nil && described[t.state] < maxDescribed {
 			open.Trouble = t.condition
