@@ -47,13 +47,17 @@ func (c *contentSet) include(manifests, blobs []string) {
 // indirectly.
 func (c *contentSet) addRecursive(ctx context.Context, read manifestReader, digests ...string) error {
 	next := len(c.manifests)
-	for c.include(digests, nil); next < len(c.manifests); next++ {
-		m, err := read(ctx, c.manifests[next])
+	c.include(digests, nil)
+
+	// The list grows while it is read, since the children of each manifest are appended to it.
+	for ; next < len(c.manifests); next++ {
+		manifest, err := read(ctx, c.manifests[next])
 		if err != nil {
 			return err
 		}
-		if p, err := registry.ParseManifest(m); err == nil {
-			c.include(digestsOf(p.Children), digestsOf(slices.Concat(p.Blobs, p.Foreign)))
+		if parsed, err := registry.ParseManifest(manifest); err == nil {
+			blobs := slices.Concat(parsed.Blobs, parsed.Foreign)
+			c.include(digestsOf(parsed.Children), digestsOf(blobs))
 		}
 	}
 	return nil
@@ -74,7 +78,8 @@ func digestsOf(list []*catalogv1.Descriptor) (digests []string) {
 // liveTargets returns the digests of the images that a record assigns to any group, and of their referrers.
 func liveTargets(rec *catalogv1.Record) (targets []string) {
 	for _, t := range catalog.Content(rec) {
-		targets = append(append(targets, t.Descriptor.GetDigest()), digestsOf(t.Referrers)...)
+		targets = append(targets, t.Descriptor.GetDigest())
+		targets = append(targets, digestsOf(t.Referrers)...)
 	}
 	return targets
 }
@@ -93,7 +98,7 @@ func (p *Purger) neededByCatalog(digests []string) *contentSet {
 
 	for rec := range p.Node.Catalog().Records() {
 		var recordContent contentSet
-		_ = recordContent.addRecursive(context.Background(), readCached, liveTargets(rec)...) // cached returns no error
+		_ = recordContent.addRecursive(context.Background(), readCached, liveTargets(rec)...) // readCached never fails.
 		for d := range recordContent.has {
 			if asked.has[d] {
 				needed.include(nil, []string{d})

@@ -16,10 +16,14 @@ import (
 
 // inUseError lists the refs and images that still need a manifest of the purged image.
 type inUseError struct {
-	records         []string // published refs
-	tags            []string // other tags in the registry
-	images          []string // without a tag, as repository@digest: those that are held, and indexes
-	needsWholeImage bool     // they need the image itself, so nothing was deleted
+	// records are published refs.
+	records []string
+	// tags are other tags in the registry.
+	tags []string
+	// images are held images and indexes that have no tag, in the form repository@digest.
+	images []string
+	// needsWholeImage is true if the image itself is needed, and not only a part of it. Nothing was deleted then.
+	needsWholeImage bool
 }
 
 func (e *inUseError) all() []string { return slices.Concat(e.records, e.tags, e.images) }
@@ -41,7 +45,8 @@ func (i *removal) deleteManifests(ctx context.Context) error {
 	case needed.has[i.digest]:
 		users.needsWholeImage = true
 		return users
-	case i.isKept(): // it was pushed again meanwhile
+	case i.isKept():
+		// The image was pushed again meanwhile.
 		return errBusy
 	}
 
@@ -75,7 +80,7 @@ func (i *removal) deleteManifests(ctx context.Context) error {
 			}
 		}
 		if digest == i.digest {
-			break // its parts can't be deleted either
+			break // The parts of the image can't be deleted either.
 		}
 	}
 
@@ -92,9 +97,11 @@ func (i *removal) deleteManifest(ctx context.Context, digest string) error {
 	if digest == "" {
 		return nil
 	}
+
 	exists, err := i.hasManifest(ctx, digest)
 	if exists {
-		if err = ignoreAbsent(i.Registry.DeleteManifest(ctx, i.repo, digest)); err == nil {
+		err = ignoreAbsent(i.Registry.DeleteManifest(ctx, i.repo, digest))
+		if err == nil {
 			exists, err = i.hasManifest(ctx, digest)
 		}
 	}
@@ -115,13 +122,17 @@ func (i *removal) indexesWith(ctx context.Context, digest string) (indexes []str
 	untagged, _ := i.Registry.Untagged(ctx, i.repo)
 	candidates := slices.Collect(maps.Keys(untagged))
 	for rec := range i.Node.Catalog().Repository(i.repo) {
-		candidates = append(append(candidates, rec.GetTarget().GetDigest()), rec.GetHistory()...)
+		candidates = append(candidates, rec.GetTarget().GetDigest())
+		candidates = append(candidates, rec.GetHistory()...)
 	}
 	slices.Sort(candidates)
 
 	for _, index := range slices.Compact(candidates) {
+		if slices.Contains(i.note.Manifests, index) {
+			continue
+		}
 		var indexContent contentSet
-		if slices.Contains(i.note.Manifests, index) || indexContent.addRecursive(ctx, i.readManifest, index) != nil || !indexContent.has[digest] {
+		if err := indexContent.addRecursive(ctx, i.readManifest, index); err != nil || !indexContent.has[digest] {
 			continue
 		}
 		if exists, _ := i.hasManifest(ctx, index); exists {
@@ -141,7 +152,8 @@ func (i *removal) readTags(ctx context.Context) (map[string]string, error) {
 	// Not every registry lists the digests together with the tags.
 	for tag, digest := range tags {
 		if digest == "" {
-			if tags[tag], err = i.Registry.Observe(ctx, catalog.Ref{Repository: i.repo, Tag: tag}); err != nil {
+			tags[tag], err = i.Registry.Observe(ctx, catalog.Ref{Repository: i.repo, Tag: tag})
+			if err != nil {
 				return nil, err
 			}
 		}
@@ -174,7 +186,8 @@ func (i *removal) classifyTags(
 		var userContent contentSet
 		err = userContent.addRecursive(ctx, i.readManifest, targets...)
 		needed.include(userContent.manifests, nil)
-		if len(userContent.notContained(i.note.Manifests)) < len(i.note.Manifests) && !slices.Contains(users.all(), name) {
+		sharesManifest := len(userContent.notContained(i.note.Manifests)) < len(i.note.Manifests)
+		if sharesManifest && !slices.Contains(users.all(), name) {
 			*list = append(*list, name)
 		}
 	}
@@ -198,9 +211,11 @@ func (i *removal) classifyTags(
 			continue
 		}
 		if served == i.digest {
-			if managed, err := i.isManaged(ref); err != nil {
+			managed, err := i.isManaged(ref)
+			if err != nil {
 				return nil, nil, nil, err
-			} else if managed {
+			}
+			if managed {
 				own = append(own, ref)
 				i.displayRef = ref
 				continue
@@ -223,9 +238,13 @@ func (i *removal) classifyTags(
 // The hold of a part of the image stays only if a record needs it, and not merely because a cluster runs that
 // part.
 func (i *removal) endsHold(held string) bool {
-	if held == i.digest || !slices.Contains(i.note.Manifests, held) {
-		return held == i.digest
+	if held == i.digest {
+		return true
 	}
+	if !slices.Contains(i.note.Manifests, held) {
+		return false
+	}
+
 	stage, err := i.Refs.Stage(i.Node.Catalog(), i.repo, held)
 	return err == nil && !stage.NeedsHold()
 }
@@ -243,6 +262,10 @@ func (i *removal) isManaged(ref catalog.Ref) (bool, error) {
 	}
 
 	st, err := i.Refs.Stored(ref)
-	delivered := st.IsOwn(i.digest) && !st.IsOld() && st.InEpochOf(snap).BaseRevision <= snap.Position().GetRevision()
-	return delivered || !i.Config.Headquarters() && i.isFormerImageOf(rec), err
+	isOwn := st.IsOwn(i.digest) && !st.IsOld()
+	delivered := isOwn && st.InEpochOf(snap).BaseRevision <= snap.Position().GetRevision()
+	if delivered {
+		return true, err
+	}
+	return !i.Config.Headquarters() && i.isFormerImageOf(rec), err
 }

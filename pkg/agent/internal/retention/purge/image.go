@@ -90,11 +90,13 @@ func (i *removal) remove(ctx context.Context) (string, error) {
 	}
 
 	present, err := i.isPresent(ctx)
-	if err == nil && (present || !i.note.Checked) {
-		err = i.removeAll(ctx, present)
-	}
 	if err != nil {
 		return "", err
+	}
+	if present || !i.note.Checked {
+		if err := i.removeAll(ctx, present); err != nil {
+			return "", err
+		}
 	}
 
 	return i.checkCollected(ctx)
@@ -197,7 +199,9 @@ func (i *removal) removeAll(ctx context.Context, present bool) error {
 
 	needed, err := i.dropCached()
 	if i.Registry != nil {
-		err = errors.Join(i.deleteManifests(ctx), i.Registry.Releaser().Release(ctx, i.repo, i.digest), err)
+		deleteErr := i.deleteManifests(ctx)
+		releaseErr := i.Registry.Releaser().Release(ctx, i.repo, i.digest)
+		err = errors.Join(deleteErr, releaseErr, err)
 	}
 	if err != nil {
 		return err
@@ -225,11 +229,16 @@ func (i *removal) recordContents(ctx context.Context) error {
 	if i.rec.GetTarget().GetDigest() == i.digest {
 		targets = digestsOf(desired.Targets(i.rec))
 	}
-	for asked := 0; len(targets) > 0; {
+
+	// A referrer can have referrers of its own, so repeat until no new ones are found.
+	asked := 0 // The number of manifests in found whose referrers were requested.
+	for len(targets) > 0 {
 		if err := found.addRecursive(ctx, i.readManifest, targets...); err != nil {
 			return err
 		}
-		for targets = nil; i.Registry != nil && asked < len(found.manifests); asked++ {
+
+		targets = nil
+		for ; i.Registry != nil && asked < len(found.manifests); asked++ {
 			referrers, err := i.Registry.Referrers(ctx, i.repo, found.manifests[asked])
 			if err := ignoreAbsent(err); err != nil && !errors.Is(err, registry.ErrPullRule) {
 				return err
@@ -262,13 +271,17 @@ func (i *removal) dropCached() (needed *contentSet, _ error) {
 	needed = i.neededByCatalog(slices.Concat(blobs, i.note.Manifests))
 	var errs []error
 	for _, digest := range i.withDeltas(needed.notContained(blobs)) {
-		if err := spool.Remove(digest, nil); errors.Is(err, store.ErrBusy) {
+		err := spool.Remove(digest, nil)
+		if errors.Is(err, store.ErrBusy) {
 			errs = append(errs, errBusy)
 		} else {
 			errs = append(errs, ignoreAbsent(err))
 		}
 	}
-	return needed, errors.Join(append(errs, i.Store.RemoveManifests(needed.notContained(i.note.Manifests)...))...)
+
+	unneededManifests := needed.notContained(i.note.Manifests)
+	errs = append(errs, i.Store.RemoveManifests(unneededManifests...))
+	return needed, errors.Join(errs...)
 }
 
 // withDeltas returns the given blobs, preceded by the deltas in the spool from which one of them can be built.
@@ -296,7 +309,10 @@ func (i *removal) checkCollected(ctx context.Context) (string, error) {
 	note := &i.note
 	if i.Registry != nil && len(note.Blobs) > 0 && !i.Env.Now().Before(note.AskAt) {
 		// The image that replaces this one usually shares some of its layers.
-		for note.Blobs = i.neededByCatalog(note.Blobs).notContained(note.Blobs); len(note.Blobs) > 0; note.Blobs = note.Blobs[1:] {
+		note.Blobs = i.neededByCatalog(note.Blobs).notContained(note.Blobs)
+
+		// Drop the blobs that are gone from the list, and stop at the first one that still exists.
+		for ; len(note.Blobs) > 0; note.Blobs = note.Blobs[1:] {
 			_, err := i.Registry.StatBlob(ctx, i.repo, note.Blobs[0])
 			if err == nil {
 				break

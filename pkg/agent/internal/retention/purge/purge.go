@@ -73,9 +73,10 @@ type Purger struct {
 	Events  *telemetry.Events
 	Logger  *slog.Logger
 
-	// Only Run changes these. It holds mu for what Report reads.
-	mu       sync.Mutex
-	position *catalogv1.Position // up to which tasks has every purge
+	// Only Run changes the following fields. It holds mu while it changes anything that Report reads.
+	mu sync.Mutex
+	// position is the position in the catalog up to which tasks contains every purge.
+	position *catalogv1.Position
 	tasks    map[catalog.Ref]*task
 }
 
@@ -144,7 +145,7 @@ func (p *Purger) syncTasks(snap *catalog.Snapshot) {
 	}
 
 	changed := map[string]bool{}
-	if !replaced { // otherwise all tasks are new
+	if !replaced { // Otherwise all tasks are new, and already due.
 		for rec := range snap.Since(seen) {
 			changed[rec.GetRepository()] = true
 		}
@@ -152,10 +153,14 @@ func (p *Purger) syncTasks(snap *catalog.Snapshot) {
 
 	ended := false
 	for ref, t := range p.tasks {
-		if rec, _ := snap.Get(ref); !catalog.IsPurge(rec) {
+		rec, _ := snap.Get(ref)
+		if !catalog.IsPurge(rec) {
 			delete(p.tasks, ref)
 			ended = true
-		} else if t.rec = rec; changed[ref.Repository] && t.due.After(time.Now()) {
+			continue
+		}
+		t.rec = rec
+		if changed[ref.Repository] && t.due.After(time.Now()) {
 			t.due = time.Now()
 		}
 	}
@@ -219,27 +224,39 @@ func (p *Purger) attempt(ctx context.Context, t *task) {
 // person must act. failures is the number of earlier failed attempts.
 func (p *Purger) explain(ref catalog.Ref, err error, failures int) (string, *treev1.Trouble) {
 	var inUse *inUseError
+	isInUse := errors.As(err, &inUse)
+	mayBeTemporary := isInUse || errors.Is(err, errNotDeleted)
+
 	switch {
 	case errors.Is(err, errBusy):
 		return states.PurgeWaits, nil
-	case errors.As(err, &inUse) && len(inUse.records) == len(inUse.all()):
+	case isInUse && len(inUse.records) == len(inUse.all()):
+		// Only published refs need the image.
 		if inUse.needsWholeImage {
 			return states.PurgeKept, causes.PurgeShared(inUse.records)
 		}
 		return states.PurgeKept, causes.PurgePartStays(inUse.records)
-	case failures < attemptsBeforeRefusal && (inUse != nil || errors.Is(err, errNotDeleted)):
+	case failures < attemptsBeforeRefusal && mayBeTemporary:
 		return states.PurgeWaits, nil
-	case inUse != nil && len(inUse.images) == 0:
+	case isInUse && len(inUse.images) == 0:
 		return states.PurgeRefused, causes.PurgeBlocked(inUse.all())
-	case inUse != nil:
+	case isInUse:
 		return states.PurgeRefused, causes.PurgeShared(inUse.all())
 	case errors.Is(err, registry.ErrReferenced):
 		return states.PurgeRefused, causes.PurgeReferenced(ref.Repository)
 	case errors.Is(err, errNotDeleted):
 		return states.PurgeRefused, causes.PurgeIgnored()
 	}
-	for _, refusal := range []error{registry.ErrImmutable, registry.ErrDenied, registry.ErrUnauthorized,
-		registry.ErrUnsupported, registry.ErrReadOnly, registry.ErrShadow} {
+
+	refusals := []error{
+		registry.ErrImmutable,
+		registry.ErrDenied,
+		registry.ErrUnauthorized,
+		registry.ErrUnsupported,
+		registry.ErrReadOnly,
+		registry.ErrShadow,
+	}
+	for _, refusal := range refusals {
 		if errors.Is(err, refusal) {
 			return states.PurgeRefused, p.Explainer.Explain(ref, err)
 		}
