@@ -18,13 +18,16 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// receive processes the parent's messages. Each is committed before the next is read, so flow control bounds
-// what is in flight. It calls report when it knows the settings from headquarters.
+// receive processes the messages that the parent sends after its welcome, until the stream ends. It commits
+// each message before it reads the next, so the flow control of gRPC limits the data in flight.
+//
+// It calls startUpdates after each heartbeat. By then the group has the settings from headquarters.
 func (a *attachClient) receive(live *liveStream, stream attachClientStream, welcome *treev1.Welcome, routes *parentRoutes,
 	hello *treev1.Hello, startUpdates func()) error {
 	if err := a.restoreFreezes(live.ctx, welcome.GetFreezes()); err != nil {
 		return err
 	}
+
 	ancestors := welcome.GetAncestors()
 	demand := hello.GetDemand()
 	var access *catalogv1.Access // as the parent reported it last
@@ -36,6 +39,7 @@ func (a *attachClient) receive(live *liveStream, stream attachClientStream, welc
 			return err
 		}
 		live.touch()
+
 		switch kind := resp.GetKind().(type) {
 		case *treev1.AttachResponse_Records:
 			if welcome.GetForeignEpoch() {
@@ -47,6 +51,7 @@ func (a *attachClient) receive(live *liveStream, stream attachClientStream, welc
 				}
 				demand = d
 			}
+
 			live.busy.Store(true)
 			imp := importOf(kind.Records, ancestors, demand)
 			if kind.Records.GetPartial() {
@@ -57,6 +62,7 @@ func (a *attachClient) receive(live *liveStream, stream attachClientStream, welc
 			if err != nil {
 				return err
 			}
+
 			ancestors = nil
 			live.touch()
 			a.acked.Notify()
@@ -102,7 +108,8 @@ func (a *attachClient) receive(live *liveStream, stream attachClientStream, welc
 	}
 }
 
-// noteTrust takes over the keys that the parent has sent last. Those of a foreign epoch can only prove a successor.
+// noteTrust adopts the signing keys that the parent has sent last. If the parent has a foreign epoch, its keys
+// are used only to check whether it is the successor of this group's headquarters.
 func (a *attachClient) noteTrust(ctx context.Context, welcome *treev1.Welcome, keys *treev1.Trust) error {
 	if welcome.GetForeignEpoch() {
 		return a.followSuccessor(ctx, welcome, keys)
@@ -111,18 +118,20 @@ func (a *attachClient) noteTrust(ctx context.Context, welcome *treev1.Welcome, k
 	return nil
 }
 
-// storeFreezesAbove stores the freezes above this group if they changed. A parent knows its own freeze and those
-// above it. Freezes of groups between the parent and this one, as when this one is attached to a fallback
-// parent, stay. A parent without a catalog may have lost its data, so it ends no freeze.
+// storeFreezesAbove stores the freezes of the groups above this one, if the heartbeat shows that they have
+// changed. The parent reports its own freeze and the freezes of the groups above it.
 func (a *attachClient) storeFreezesAbove(ctx context.Context, welcome *treev1.Welcome, heartbeat *treev1.Heartbeat) error {
 	n := a.l.node
 	now := a.l.node.cfg.Env.Now()
 	parent := welcome.GetGroup()
 	if welcome.GetForeignEpoch() && grouppath.Parent(parent) == "" {
-		return nil // this headquarters may not know the freeze of the one that the group follows
+		// This headquarters may not have the freeze of the headquarters that the group follows.
+		return nil
 	}
+
 	stored := slices.DeleteFunc(n.Catalog().Freezes(now),
 		func(f *catalogv1.Freeze) bool { return f.GetGroup() == n.cfg.Group })
+
 	var above []*catalogv1.Freeze
 	for _, f := range heartbeat.GetFreezes() {
 		switch {
@@ -133,6 +142,10 @@ func (a *attachClient) storeFreezesAbove(ctx context.Context, welcome *treev1.We
 			above = append(above, f)
 		}
 	}
+
+	// Two kinds of stored freezes stay although the parent does not report them. A parent without a catalog
+	// may have lost its data, so it ends no freeze. And a fallback parent can't report the freezes of the
+	// groups between itself and this group.
 	for _, f := range stored {
 		isReported := slices.ContainsFunc(above, func(o *catalogv1.Freeze) bool { return o.GetGroup() == f.GetGroup() })
 		mayBeLost := !isReported && heartbeat.GetPosition().GetEpoch() == ""
@@ -140,12 +153,14 @@ func (a *attachClient) storeFreezesAbove(ctx context.Context, welcome *treev1.We
 			above = append(above, f)
 		}
 	}
+
 	slices.SortFunc(above, func(x, y *catalogv1.Freeze) int {
 		return strings.Compare(x.GetGroup(), y.GetGroup())
 	})
 	if sameFreezes(above, stored) {
 		return nil
 	}
+
 	results, err := a.l.propose(ctx, leaderActor, []*catalogv1.Change{
 		{Kind: &catalogv1.Change_SetFreezesAbove{SetFreezesAbove: &catalogv1.SetFreezesAbove{Freezes: above}}}})
 	if err != nil {
@@ -157,8 +172,8 @@ func (a *attachClient) storeFreezesAbove(ctx context.Context, welcome *treev1.We
 	return nil
 }
 
-// importRecords commits one message of records. Manifests are stored first, so that they are available when a
-// record appears.
+// importRecords commits one message of records. imp is the import that was built from msg. The manifests are
+// stored first, so that they are available when a record appears in the catalog.
 func (a *attachClient) importRecords(ctx context.Context, msg *treev1.Records, imp *catalogv1.Import) error {
 	node := a.l.node
 	if len(msg.GetRecords()) > maxRecvRecords || len(msg.GetManifests()) > maxManifests {
@@ -168,32 +183,40 @@ func (a *attachClient) importRecords(ctx context.Context, msg *treev1.Records, i
 	if err := checkManifests(msg.GetManifests()); err != nil {
 		return err
 	}
+
 	if len(msg.GetManifests()) > 0 && node.cfg.Manifests != nil {
 		if err := node.cfg.Manifests.Put(msg.GetManifests()); err != nil {
-			node.log.Warn("storing manifests that came with records", "error", err) // they are fetched when needed
+			// The import continues, because missing manifests are fetched when they are needed.
+			node.log.Warn("storing manifests that came with records", "error", err)
 		}
 	}
+
 	if imp.End {
 		if err := a.keepTombstones(ctx, imp); err != nil {
 			return err
 		}
 	}
+
 	reached := node.Catalog().Reached().GetRevision()
 	if err := a.commitImport(ctx, imp); err != nil {
 		return err
 	}
+
 	node.trust.checkImported(imp.Records, reached, node.Catalog())
 	node.metrics.received.Add(float64(len(msg.GetRecords())))
 	a.noteHead(msg.GetPosition().GetRevision())
 	return nil
 }
 
-// commitImport commits one import.
+// commitImport commits one import to the group's catalog. The error wraps errAttachAgain if the import does
+// not continue the catalog, so that a resync is needed. It wraps ErrRefused if the catalog refuses the import
+// for another reason.
 func (a *attachClient) commitImport(ctx context.Context, imp *catalogv1.Import) error {
 	results, err := a.l.propose(ctx, leaderActor, []*catalogv1.Change{{Kind: &catalogv1.Change_Import{Import: imp}}})
 	if err != nil {
 		return fmt.Errorf("importing records: %w", err)
 	}
+
 	switch err := results[0].Err; {
 	case err == nil:
 		return nil
@@ -204,6 +227,7 @@ func (a *attachClient) commitImport(ctx context.Context, imp *catalogv1.Import) 
 	}
 }
 
+// importOf converts a message of records into an import for the catalog.
 func importOf(msg *treev1.Records, ancestors []*catalogv1.Ancestor, demand *catalogv1.Scope) *catalogv1.Import {
 	return &catalogv1.Import{
 		Records:    msg.GetRecords(),
@@ -219,6 +243,7 @@ func importOf(msg *treev1.Records, ancestors []*catalogv1.Ancestor, demand *cata
 	}
 }
 
+// checkManifests returns an error if a manifest is too large or does not match its digest.
 func checkManifests(list []*transferv1.Manifest) error {
 	for _, m := range list {
 		sum := sha256.Sum256(m.GetContent())
@@ -229,9 +254,12 @@ func checkManifests(list []*transferv1.Manifest) error {
 	return nil
 }
 
-// keepTombstones adds the group's own tombstones to a resync that is about to end. The end drops every record
-// that the resync did not name, and the parent may already have dropped these tombstones. But a member that
-// is away must still apply them, so only the group itself may prune them.
+// keepTombstones adds the group's own tombstones to a resync that is about to end. end is the last import of
+// the resync, which is not committed yet.
+//
+// The end of a resync drops every record that the resync did not contain, and the parent may already have
+// pruned these tombstones. But a member of this group that is away must still apply them, so only the group
+// itself may prune them.
 func (a *attachClient) keepTombstones(ctx context.Context, end *catalogv1.Import) error {
 	part := &catalogv1.Import{
 		Position:  end.Position,
@@ -239,6 +267,7 @@ func (a *attachClient) keepTombstones(ctx context.Context, end *catalogv1.Import
 		Resync:    end.Resync,
 		Demand:    end.Demand,
 	}
+
 	fits := a.l.node.messageBudget(1)
 	for rec := range a.l.node.Catalog().UnnamedTombstones(end) {
 		if !fits(rec) {
@@ -250,6 +279,7 @@ func (a *attachClient) keepTombstones(ctx context.Context, end *catalogv1.Import
 		}
 		part.Records = append(part.Records, rec)
 	}
+
 	if len(part.Records) == 0 {
 		return nil
 	}

@@ -19,23 +19,35 @@ import (
 
 type attachServerStream = grpc.BidiStreamingServer[treev1.AttachRequest, treev1.AttachResponse]
 
-// child is a group that is attached to this one.
+// child is a group that is attached to this one with one stream.
 type child struct {
-	claimant // its root
-	group    string
-	streamID string // of the stream; "" with an older agent
-	known    bool   // the site is known as one of the group's
-	demand   *catalogv1.Scope
-	source   *health.Source
-	stream   *liveStream
-	// The rest is guarded by leadership.mu.
-	tunnel             *tunnel  // to the child's root; nil if there is none
-	rivals             []*rival // earlier streams of the group, the newest first
-	confirmedHeartbeat uint64   // the number of the last heartbeat that it has confirmed
-	childCount         uint32   // how many groups are attached to it
+	// claimant is the agent that has opened the stream, as the leader of the child group.
+	claimant
+	group string
+	// streamID is the random ID in the hello. It is empty if the child has an older agent.
+	streamID string
+	// known is set if the agent's site is a known member of the child group. Otherwise the site is a newcomer,
+	// which may report only on itself (see newcomer.go).
+	known  bool
+	demand *catalogv1.Scope
+	// source identifies the reports of this stream in the health table.
+	source *health.Source
+	stream *liveStream
+
+	// The fields below are guarded by leadership.mu.
+
+	// tunnel carries this leader's calls to the child's leader. It is nil if there is no tunnel.
+	tunnel *tunnel
+	// rivals are the earlier streams of the same group that are still open, the newest first.
+	rivals []*rival
+	// confirmedHeartbeat is the number of the last heartbeat that the child has acknowledged.
+	confirmedHeartbeat uint64
+	// childCount is the number of groups that are attached to the child.
+	childCount uint32
 }
 
-// Attach implements the tree service.
+// Attach implements the tree service. The leader serves the child. Any other member redirects the child to the
+// leader, or relays its stream.
 func (s *service) Attach(stream attachServerStream) error {
 	n := s.node
 	l := n.leadership.Load()
@@ -46,17 +58,20 @@ func (s *service) Attach(stream attachServerStream) error {
 		func(h *liveStream) error { return l.serveChild(h, stream) })
 }
 
+// serveChild serves the stream of one child group until it ends, and returns the reason.
 func (l *leadership) serveChild(live *liveStream, stream attachServerStream) (err error) {
 	req, err := stream.Recv()
 	if err != nil {
 		return err
 	}
+
 	hello := req.GetHello()
 	if err := l.checkHello(live.ctx, hello); err != nil {
 		return err
 	}
+	// A newcomer that may not attach is refused here, before anything is stored for it.
 	if _, err := l.recognize(hello.GetGroup(), hello.GetSite()); err != nil {
-		return err // before anything is stored
+		return err
 	}
 	if err := l.admitChild(live.ctx, hello); err != nil {
 		return err
@@ -64,6 +79,7 @@ func (l *leadership) serveChild(live *liveStream, stream attachServerStream) (er
 	if err := l.yieldIfChildHeardFormer(live.ctx, hello); err != nil {
 		return err
 	}
+
 	child, err := l.addChild(hello, live)
 	if err != nil {
 		return err
@@ -73,11 +89,14 @@ func (l *leadership) serveChild(live *liveStream, stream attachServerStream) (er
 		"revision", hello.GetPosition().GetRevision())
 	defer l.superviseNewcomer(child)()
 	l.inheritClone(hello)
+
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	defer func() { live.cancel(err) }() // with the cause, which the child receives and the log shows
+	// The stream ends with err as its cause, which the child receives and the log shows.
+	defer func() { live.cancel(err) }()
 	sender := newChildSender(l, stream, hello, child.source)
 	wg.Go(func() { live.cancel(sender.run(live.ctx)) })
+
 	for {
 		live.touch()
 		l.table.NoteContact(child.source)
@@ -89,6 +108,7 @@ func (l *leadership) serveChild(live *liveStream, stream attachServerStream) (er
 				return err
 			}
 		}
+
 		switch kind := req.GetKind().(type) {
 		case *treev1.AttachRequest_Ack:
 			l.noteAck(child, kind.Ack)
@@ -114,6 +134,8 @@ func (l *leadership) serveChild(live *liveStream, stream attachServerStream) (er
 	}
 }
 
+// checkHello returns an error if the hello is missing or malformed, or if its sender may not attach to this
+// group.
 func (l *leadership) checkHello(ctx context.Context, hello *treev1.Hello) error {
 	switch {
 	case hello == nil:
@@ -127,6 +149,7 @@ func (l *leadership) checkHello(ctx context.Context, hello *treev1.Hello) error 
 	case !grouppath.Below(hello.GetGroup(), l.node.cfg.Group):
 		return refused("group %q is not below %s: check group and fabric.parents", hello.GetGroup(), l.node.cfg.Group)
 	}
+
 	if err := catalog.ValidateScope(hello.GetDemand()); err != nil {
 		return message.Errorf("demand of %s: %v", hello.GetGroup(), err)
 	}
@@ -136,6 +159,8 @@ func (l *leadership) checkHello(ctx context.Context, hello *treev1.Hello) error 
 	return l.node.authorizeChild(ctx, hello.GetGroup(), hello.GetSite())
 }
 
+// addChild registers a stream as the newest of its group, in the place of an earlier stream. It returns an
+// error if the sender is a newcomer while a known site represents the group.
 func (l *leadership) addChild(hello *treev1.Hello, live *liveStream) (*child, error) {
 	group := hello.GetGroup()
 	site := hello.GetSite()
@@ -143,6 +168,7 @@ func (l *leadership) addChild(hello *treev1.Hello, live *liveStream) (*child, er
 	if err != nil {
 		return nil, err
 	}
+
 	added := &child{
 		claimant: claimant{site: site, addr: hello.GetFabricAddress(), sourceHost: callerHost(live.ctx)},
 		group:    group,
@@ -152,6 +178,7 @@ func (l *leadership) addChild(hello *treev1.Hello, live *liveStream) (*child, er
 		source:   l.table.JoinChild(group, site, known),
 		stream:   live,
 	}
+
 	l.mu.Lock()
 	old := l.children[group]
 	if old != nil && old.known && !known { // it has attached just now
@@ -164,13 +191,14 @@ func (l *leadership) addChild(hello *treev1.Hello, live *liveStream) (*child, er
 	}
 	l.node.metrics.children.Set(float64(len(l.children)))
 	l.mu.Unlock()
+
 	if old != nil {
 		l.table.Leave(old.source, "no contact with the root of "+group)
 	}
 	return added, nil
 }
 
-// isNewest reports whether a stream is the one that speaks for its group.
+// isNewest reports whether a stream is the newest of its group. Only the reports of that stream count.
 func (l *leadership) isNewest(c *child) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -180,6 +208,8 @@ func (l *leadership) isNewest(c *child) bool {
 // removeChild ends the attachment of a child whose stream has ended.
 func (l *leadership) removeChild(removed *child, cause error) {
 	l.mu.Lock()
+	// between are the attached groups between this group and the removed child, which has used this group as
+	// its fallback parent.
 	var between []*child
 	isNewest := l.children[removed.group] == removed
 	l.dropRival(removed)
@@ -193,6 +223,7 @@ func (l *leadership) removeChild(removed *child, cause error) {
 	}
 	l.node.metrics.children.Set(float64(len(l.children)))
 	l.mu.Unlock()
+
 	reason := "no contact with the root of " + removed.group
 	level := slog.LevelInfo
 	if !isNewest {
@@ -202,11 +233,13 @@ func (l *leadership) removeChild(removed *child, cause error) {
 		level = slog.LevelWarn
 	}
 	l.table.Leave(removed.source, message.Shorten(reason))
+
 	for _, other := range between {
-		// While the child was attached here, reports of the group between about it were ignored. With a new
-		// stream that group reports everything again.
+		// While the child was attached here, this leader ignored what the group in between reported about it.
+		// On a new stream, that group reports everything again.
 		other.stream.cancel(fmt.Errorf("%w: %s must be reported again", errAttachAgain, removed.group))
 	}
+
 	l.node.log.Log(l.ctx, level, "a group is no longer attached", "child", removed.group, "error", cause)
 	l.wake.Notify()
 }

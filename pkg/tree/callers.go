@@ -11,20 +11,24 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// unknownCallers are unknown sites of this group whose raft calls this site. A member that has lost its data, or was away
-// while the others were replaced, may know none of today's members. But their root still calls it.
+// unknownCallers remembers the sites that send raft messages to this site in the name of its group, although
+// this member does not know them. A member that has lost its data, or was away while the others were replaced,
+// may know none of today's members. But their leader still calls it, and so it can find its group.
 //
-// A caller gets no rights by calling. It is only asked, and its answer counts if it has a root.
+// A caller gets no rights by calling. This member only asks it for its identity, and uses the answer if it
+// names a leader.
 type unknownCallers struct {
 	mu    sync.Mutex
 	addrs map[string]string // raft addresses by site
 }
 
-// noteCaller records the sender of a hello for a channel, if it is such a site.
+// noteCaller records the sender of a hello that opens a raft channel, if the sender is an authorized site of
+// this group that this member does not know.
 func (n *Node) noteCaller(ctx context.Context, hello *treev1.RaftHello) {
 	site := hello.GetSite()
 	addr := hello.GetRaftAddress()
 	calledSite, _ := splitID(raft.ServerID(hello.GetChannel().GetTo()))
+
 	switch {
 	case hello.GetGroup() != n.cfg.Group, calledSite != n.cfg.Site:
 		return
@@ -37,6 +41,7 @@ func (n *Node) noteCaller(ctx context.Context, hello *treev1.RaftHello) {
 	case n.cfg.AuthorizePeer(ctx, n.cfg.Group, site) != nil:
 		return
 	}
+
 	c := &n.callers
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -46,12 +51,14 @@ func (n *Node) noteCaller(ctx context.Context, hello *treev1.RaftHello) {
 	c.addrs[site] = addr
 }
 
-// askCallers returns the identities of the callers that have a root, by site. It forgets the others.
+// askCallers asks the unknown callers for their identities, and returns the answers that name a leader, by
+// site. It forgets the other callers, and those that were removed from the group.
 func (n *Node) askCallers(ctx context.Context) map[string]*treev1.IdentifyResponse {
 	c := &n.callers
 	c.mu.Lock()
 	addrs := maps.Clone(c.addrs)
 	c.mu.Unlock()
+
 	answers := map[string]*treev1.IdentifyResponse{}
 	for site, addr := range addrs {
 		identity := n.probe(ctx, addr, site)

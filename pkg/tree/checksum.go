@@ -17,30 +17,35 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// The members of a group have the same state, unless one of them has a fault. They compare it like this:
+// The members of a group have the same state, unless a bug or damaged data has changed the state of a member.
+// They compare their states like this:
 //
-//   - The root commits an entry that requests checksums. Each member takes a snapshot when it applies that
-//     entry, computes the checksums in the background, and reports them to the root.
-//   - The root puts the checksums of the majority into the roster. A member with different ones stops for
-//     good, even if it is the root. The majority is connected, so the group continues without it.
-//   - Without a majority, as in a group of two, the root reports the members that differ, and none stops.
+//   - The leader commits a log entry that requests checksums. Each member takes a snapshot when it applies
+//     that entry, computes the checksums in the background, and reports them to the leader.
+//   - The leader puts the checksums of the majority into the roster, which it sends to all members. A member
+//     with different checksums stops for good, even if it is the leader. The majority is connected, so the
+//     group continues without that member.
+//   - Without a majority, as in a group of two, the leader reports the members that differ, and none stops.
 //
-// Versions may encode the same state differently, so members are compared only while all that report run the
-// same one. The first release applies the entry, which changes nothing, and reports nothing. A build without
-// a version reports nothing either.
+// Different versions may encode the same state differently, so members are compared only while all members
+// that report run the same version. An agent of the first release applies the entry, which changes nothing,
+// and reports no checksums. A build without a version reports none either.
 
-// divergedFile, in the directory of the raft log, contains the reason why a member stopped. While it exists
-// the member doesn't start: it would take part with a wrong state until the next comparison.
+// divergedFile is the name of a file in the directory of the raft log. It contains the reason why the member
+// has stopped. While the file exists, the member doesn't start, because it would take part with a wrong state
+// until the next comparison.
 const divergedFile = "diverged"
 
-// checksumRequest is a state whose checksums were requested.
+// checksumRequest is a request for the checksums of the state after one log entry.
 type checksumRequest struct {
+	// id is the random ID in that entry, and index is its raft index.
 	id    string
 	index uint64
 	snap  *catalog.Snapshot
 }
 
-// requestChecksums replaces the pending request, if there is one. f.mu is held.
+// requestChecksums hands a request to compareState without blocking. It replaces a request that is still
+// waiting. The caller must hold f.mu.
 func (f *fsm) requestChecksums(req checksumRequest) {
 	select {
 	case <-f.checksumRequests:
@@ -49,16 +54,19 @@ func (f *fsm) requestChecksums(req checksumRequest) {
 	f.checksumRequests <- req
 }
 
-// requestChecksums commits, at intervals, the entry that requests checksums.
+// requestChecksums commits a log entry that requests checksums at intervals, until the term ends. It commits
+// none while the group has only one member.
 func (l *leadership) requestChecksums() {
 	tick := time.NewTicker(l.node.cfg.Timeouts.Checksum)
 	defer tick.Stop()
+
 	for {
 		select {
 		case <-l.ctx.Done():
 			return
 		case <-tick.C:
 		}
+
 		if servers, _, err := l.countServers(); err != nil || servers < 2 {
 			continue
 		}
@@ -69,12 +77,14 @@ func (l *leadership) requestChecksums() {
 	}
 }
 
-// compareState computes this member's checksums on request, and stops the member if those of most others
-// differ.
+// compareState computes this member's checksums on request, and stops the member if they differ from the
+// checksums of the majority. It returns when ctx ends or the member stops.
 func (n *Node) compareState(ctx context.Context) {
 	changed, stop := n.rosterChanged.Watch()
 	defer stop()
-	var lastAgreedIndex uint64 // the last index at which the state agreed
+
+	// lastAgreedIndex is the last raft index at which this member agreed with the majority.
+	var lastAgreedIndex uint64
 	for {
 		select {
 		case <-ctx.Done():
@@ -91,6 +101,7 @@ func (n *Node) compareState(ctx context.Context) {
 			})
 		case <-changed:
 		}
+
 		own := n.checksums.Load()
 		majority := n.currentRoster().GetChecksums()
 		if parts := differingParts(own, majority); len(parts) > 0 {
@@ -107,7 +118,8 @@ func (n *Node) compareState(ctx context.Context) {
 	}
 }
 
-// stopDiverged makes Run end, and New fail while the file exists.
+// stopDiverged stops this member because its state differs from the majority's. It makes Run return
+// ErrDiverged, and writes divergedFile, so that New fails too.
 func (n *Node) stopDiverged(reason string) {
 	reason += fmt.Sprintf("; the others continue. To get their state, stop this agent, move 'raft' and 'store' out of %s "+
 		"and start it again", n.cfg.DataDir)
@@ -115,23 +127,26 @@ func (n *Node) stopDiverged(reason string) {
 		n.log.Error("this member may start again with a state that differs from that of the others",
 			"error", err)
 	}
+
 	n.fsm.mu.Lock()
 	defer n.fsm.mu.Unlock()
 	_ = n.fsm.fail(fmt.Errorf("%w: %s", ErrDiverged, reason)) // Run returns it
 }
 
-// divergedReason is the root's reason for a member that stopped because of its state. Older agents compare
-// the text, so it must not change.
+// divergedReason is the reason that the leader puts into the health of a member that has stopped because of
+// its state. Older agents compare the text, so it must not change.
 const divergedReason = "its agent has stopped, as its state differs from that of the other members: its log " +
 	"says what to do"
 
 // Diverged reports whether a site's agent has stopped because its state differs from that of the other members.
 func Diverged(h *treev1.SiteHealth) bool { return h.GetDiverged() || divergedFromText(h.GetReason()) }
 
-// divergedFromText reads the reason from a root of a release up to 0.3.0, which does not set the field.
+// divergedFromText recognizes a diverged member by the reason in its health. A leader of a release up to 0.3.0
+// does not set the field SiteHealth.Diverged.
 func divergedFromText(reason string) bool { return reason == divergedReason }
 
-// checkDiverged returns why this member has stopped; nil if it has not.
+// checkDiverged returns ErrDiverged with the reason if the data directory has a divergedFile, and nil
+// otherwise.
 func checkDiverged(dataDir string) error {
 	reason, err := os.ReadFile(filepath.Join(dataDir, "raft", divergedFile))
 	if err != nil {
@@ -140,11 +155,13 @@ func checkDiverged(dataDir string) error {
 	return fmt.Errorf("%w: %s", ErrDiverged, reason)
 }
 
-// differingParts returns the parts in which two states differ; none if they can't be compared.
+// differingParts returns the sorted names of the parts of the state whose checksums differ. It returns nil if
+// the checksums can't be compared, because they belong to different requests or versions.
 func differingParts(a, b *treev1.Checksums) (parts []string) {
 	if a.GetId() != b.GetId() || a.GetVersion() != b.GetVersion() {
 		return nil
 	}
+
 	for part, sum := range a.GetParts() {
 		if other, ok := b.GetParts()[part]; !ok || other != sum {
 			parts = append(parts, part)
@@ -155,12 +172,16 @@ func differingParts(a, b *treev1.Checksums) (parts []string) {
 			parts = append(parts, part)
 		}
 	}
+
 	slices.Sort(parts)
 	return parts
 }
 
-// majorityChecksums returns the checksums of the majority of voters. Without a majority, split names the
-// members that differ. While some members are still computing theirs, both are as before.
+// majorityChecksums returns the checksums on which a majority of the voters agrees. If there is no such
+// majority and some members differ from this leader, split is a text that names them.
+//
+// While some members are still computing their checksums, it returns the results in the last roster. Both
+// results are empty if the members run different versions.
 func (l *leadership) majorityChecksums() (majority *treev1.Checksums, split string) {
 	lastRoster := l.roster.Load()
 	own := l.node.checksums.Load()
@@ -168,8 +189,11 @@ func (l *leadership) majorityChecksums() (majority *treev1.Checksums, split stri
 	if err != nil || own == nil {
 		return nil, ""
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
+	// Collect the checksums of the voters that are connected and have reported.
 	voters := 0
 	bySite := map[string]*treev1.Checksums{}
 	for _, server := range servers {
@@ -178,6 +202,7 @@ func (l *leadership) majorityChecksums() (majority *treev1.Checksums, split stri
 		}
 		voters++
 		site, incarnation := splitID(server.ID)
+
 		sums := own
 		if server.ID != l.node.id {
 			f := l.followers[site]
@@ -186,6 +211,7 @@ func (l *leadership) majorityChecksums() (majority *treev1.Checksums, split stri
 			}
 			sums = f.checksums
 		}
+
 		switch {
 		case sums.Id != own.Id:
 			return lastRoster.GetChecksums(), lastRoster.GetSplit()
@@ -194,6 +220,8 @@ func (l *leadership) majorityChecksums() (majority *treev1.Checksums, split stri
 		}
 		bySite[site] = sums
 	}
+
+	// Look for checksums that a majority shares. One member alone is never a majority.
 	differing := l.differingStandbys(own)
 	for _, site := range slices.Sorted(maps.Keys(bySite)) {
 		agreeing := 0
@@ -209,6 +237,7 @@ func (l *leadership) majorityChecksums() (majority *treev1.Checksums, split stri
 			differing[site] = bySite[site]
 		}
 	}
+
 	if len(differing) == 0 {
 		return nil, ""
 	}

@@ -21,25 +21,34 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree/internal/health"
 )
 
-// Bounds of one message of records. They are small because a slow link carries nothing else meanwhile.
+// These constants limit one message of records. They are small, because a slow link carries nothing else while
+// it carries the message.
 const (
-	maxSendRecords         = 500
-	maxSendRecordBytes     = 256 << 10
-	maxSendManifestBytes   = 1 << 20   // bytes of manifests with one message
-	maxRecordManifestBytes = 512 << 10 // of which for one record; the rest is fetched when needed
-	maxSentDigests         = 8192      // digests of sent manifests that a stream remembers
+	maxSendRecords     = 500
+	maxSendRecordBytes = 256 << 10
+	// maxSendManifestBytes limits the manifests that are sent with one message.
+	maxSendManifestBytes = 1 << 20
+	// maxRecordManifestBytes limits the manifests of one record. The child fetches the others when it needs
+	// them.
+	maxRecordManifestBytes = 512 << 10
+	// maxSentDigests limits the digests of sent manifests that a stream remembers.
+	maxSentDigests = 8192
 )
 
-// A message that is cut by a broken link is lost as a whole. So a series of messages begins with a part of the
-// bounds above, which a link of 64 kbit/s carries in ten seconds, and grows while the link keeps up.
+// A message that is cut by a broken link is lost as a whole. So a series of messages begins with small
+// messages, which grow while the link keeps up.
 const (
+	// initialSizeDivisor divides the limits in bytes for the first message of a series. A link of 64 kbit/s
+	// carries such a message in ten seconds.
 	initialSizeDivisor = 16
-	quickSend          = time.Second
-	slowSend           = 4 * time.Second
+	// The size doubles after a send that took less than quickSend, and halves after a send that took more than
+	// slowSend.
+	quickSend = time.Second
+	slowSend  = 4 * time.Second
 )
 
-// childSender sends a child the records that it lacks. It reads snapshots and only ever waits for its own
-// stream, so a slow child delays no other.
+// childSender sends a child group the welcome, the records that the child does not have yet, and heartbeats.
+// It reads snapshots of the catalog and waits only for its own stream, so a slow child delays no other child.
 type childSender struct {
 	leader    *leadership
 	stream    attachServerStream
@@ -93,6 +102,7 @@ func newChildSender(l *leadership, stream attachServerStream, hello *treev1.Hell
 		rest:          restingSender{timeouts: &l.node.cfg.Timeouts},
 		source:        source,
 	}
+
 	s.offer = offer{demand: s.granted, announced: s.requested}
 	if p := s.feed.Progress; p != nil {
 		s.offer.demand = catalog.Union(p.Demand)
@@ -100,6 +110,8 @@ func newChildSender(l *leadership, stream attachServerStream, hello *treev1.Hell
 	return s
 }
 
+// run sends the welcome, and then records and heartbeats, until ctx ends or the stream must end. It returns
+// the reason.
 func (s *childSender) run(ctx context.Context) error {
 	node := s.leader.node
 	changed, stop := node.fsm.changed.Watch()
@@ -108,10 +120,12 @@ func (s *childSender) run(ctx context.Context) error {
 	defer stopRosters()
 	tick := time.NewTicker(node.cfg.Timeouts.Stream)
 	defer tick.Stop()
+
 	if err := s.sendWelcome(); err != nil {
 		return err
 	}
-	if err := s.sendHeartbeat(); err != nil { // replaces what the child learned from another stream
+	// The first heartbeat replaces what the child has learned from another stream.
+	if err := s.sendHeartbeat(); err != nil {
 		return err
 	}
 	for sendPosition := true; ; {
@@ -126,6 +140,7 @@ func (s *childSender) run(ctx context.Context) error {
 			}
 		}
 		sendPosition = false
+
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
@@ -143,12 +158,15 @@ func (s *childSender) run(ctx context.Context) error {
 			if err := s.checkGrants(); err != nil {
 				return err
 			}
-			if err := s.sendParents(); err != nil { // the roster does not show all changes of the members
+			// Some changes of the members do not change the roster, so they are also checked here.
+			if err := s.sendParents(); err != nil {
 				return err
 			}
+
 			s.rest.tick()
 			if s.leader.hasRivals(s.group) {
-				s.rest.wake() // heartbeats show whether they are clones
+				// Frequent heartbeats show whether the group's streams come from clones.
+				s.rest.wake()
 			}
 			if err := s.sendHeartbeat(); err != nil {
 				return err
@@ -158,11 +176,14 @@ func (s *childSender) run(ctx context.Context) error {
 	}
 }
 
-// accessChanged reports whether the child lacks the newest version of the access table.
+// accessChanged reports whether the group's access table has another version than the table that was sent
+// last.
 func (s *childSender) accessChanged() bool {
 	return s.leader.node.Catalog().Access().GetVersion() != s.sentAccess.GetVersion()
 }
 
+// sendWelcome sends the first message of the stream. It has this group's position and members, and reports
+// whether the child will get records.
 func (s *childSender) sendWelcome() error {
 	node := s.leader.node
 	snap := node.Catalog().Served()
@@ -171,6 +192,7 @@ func (s *childSender) sendWelcome() error {
 	if err := checkNotReplaced(snap); err != nil {
 		return err
 	}
+
 	s.isRecovering = recovery.IsPending(snap.Recovery())
 	s.isForeign = s.relation(view) == catalog.RelationForeign
 	s.welcomedFirstFollower.Store(!s.isForeign && awaitsGroup(snap.Recovery(), s.group))
@@ -178,6 +200,7 @@ func (s *childSender) sendWelcome() error {
 	if s.isForeign && !s.isRecovering {
 		node.log.Warn("a group holds a foreign epoch", "epoch", s.feed.At.GetEpoch(), "revision", s.feed.At.GetRevision())
 	}
+
 	welcome := &treev1.Welcome{
 		Group:        node.cfg.Group,
 		Site:         node.cfg.Site,
@@ -189,6 +212,8 @@ func (s *childSender) sendWelcome() error {
 		Freezes:      s.lostFreezes(snap),
 		Recovering:   s.isRecovering,
 	}
+
+	// A restored headquarters sends its signed succession, with which a child of another epoch can verify it.
 	if successionOf(snap) > 0 && s.feed.At.GetEpoch() != s.epoch {
 		node.trust.renew(snap)
 		welcome.Trust = cmp.Or(node.trust.current(), &treev1.Trust{})
@@ -196,6 +221,7 @@ func (s *childSender) sendWelcome() error {
 	return s.stream.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Welcome{Welcome: welcome}})
 }
 
+// checkNotReplaced returns an error if this group is a headquarters that a restored one has replaced.
 func checkNotReplaced(snap *catalog.Snapshot) error {
 	if r := snap.Recovery(); recovery.IsReplaced(r) {
 		return refused("the headquarters at %s has replaced this one", r.GetSuccessor())
@@ -203,12 +229,14 @@ func checkNotReplaced(snap *catalog.Snapshot) error {
 	return nil
 }
 
-// relation returns how the child must be served. A child that accepted this group's epoch gets the whole
-// catalog, whatever it has.
+// relation returns how the child must be served, given its position. A child that has accepted this group's
+// epoch gets the whole catalog in a resync, whatever it has.
 func (s *childSender) relation(view catalog.View) catalog.Relation {
 	if s.isRecovering {
-		return catalog.RelationForeign // which older children understand, too
+		// The child must get no records yet. Older children also understand a foreign epoch in that way.
+		return catalog.RelationForeign
 	}
+
 	relation := view.Relation(s.feed.At)
 	if relation == catalog.RelationFollows && s.feed.At.GetEpoch() == "" && s.isAffectedByFreeze() {
 		return catalog.RelationResync // only a resync sends all frozen tags, and tells the child when it is complete
@@ -219,16 +247,22 @@ func (s *childSender) relation(view catalog.View) catalog.Relation {
 	return relation
 }
 
-// sendNext sends the next records, if there are any; more: there may be others. Changes outside the child's scope
-// only move its position. That is sent only if whole is set, from time to time, since each position is a
-// commit in the child's group.
+// sendNext sends the next message of records, if there is one. more reports whether the caller should call it
+// again.
+//
+// Changes outside the child's scope only move the child's position. Each new position costs a commit in the
+// child's group, so a position without records is sent only if sendPosition is set. run sets it once for each
+// tick.
 func (s *childSender) sendNext(sendPosition bool) (more bool, err error) {
-	if table := s.leader.node.Catalog().Access(); table != s.checkedAccess { // before anything that it does not grant is sent
+	// Check the grants first, so that nothing is sent that a new access table does not grant.
+	if table := s.leader.node.Catalog().Access(); table != s.checkedAccess {
 		if err := s.checkGrants(); err != nil {
 			return false, err
 		}
 		s.checkedAccess = table
 	}
+
+	// End the stream if a fact has changed on which the welcome was based.
 	snap := s.leader.node.Catalog().Served()
 	if err := checkNotReplaced(snap); err != nil {
 		return false, err
@@ -244,6 +278,7 @@ func (s *childSender) sendNext(sendPosition bool) (more bool, err error) {
 	if (relation == catalog.RelationForeign) != s.isForeign {
 		return false, fmt.Errorf("%w: the child's relation to this epoch changed", errAttachAgain)
 	}
+
 	switch relation {
 	case catalog.RelationResync:
 		return true, s.sendResyncPart(view)
@@ -251,9 +286,11 @@ func (s *childSender) sendNext(sendPosition bool) (more bool, err error) {
 	case catalog.RelationForeign, catalog.RelationAhead:
 		return false, nil
 	}
+
 	sizeDivisor := s.sizeDivisor
 	if view.IsPartial() {
-		sizeDivisor = 1 // its changes can't be split
+		// The changes of a partial catalog can't be split, so they get the full size.
+		sizeDivisor = 1
 	}
 	records, reached, ok := s.feed.Changes(view, s.budget(sizeDivisor))
 	if !ok {
@@ -262,6 +299,7 @@ func (s *childSender) sendNext(sendPosition bool) (more bool, err error) {
 	if len(records) == 0 && (!sendPosition || proto.Equal(reached, s.feed.At)) {
 		return false, nil
 	}
+
 	if err := s.sendRecords(&treev1.Records{
 		Records:   records,
 		Manifests: s.unsentManifests(records),
@@ -273,24 +311,32 @@ func (s *childSender) sendNext(sendPosition bool) (more bool, err error) {
 	return true, nil
 }
 
+// sendRecords completes a message with the demand, the frozen tags and the signatures, and sends it. It adapts
+// the size of the next message to the time that this one took.
 func (s *childSender) sendRecords(msg *treev1.Records) error {
 	s.offer.announceDemand(msg)
 	msg.FrozenTags = s.frozenTags(msg)
 	msg.Records = s.leader.node.trust.signRecords(msg.Records, s.group, s.leader.node.Catalog())
-	// The child needs a new signing key before the records that it has signed. And it must know that a repository
-	// needs a login before it gets the next image there.
+
+	// Two things must arrive before the records, so a heartbeat goes first. The child needs a new signing key
+	// before the records that this key has signed. And it must know that a repository needs a login before it
+	// gets the next image there.
 	if s.leader.node.trust.current() != s.sentTrust || s.accessChanged() {
 		if err := s.sendHeartbeat(); err != nil {
 			return err
 		}
 	}
+
 	if len(msg.Records) > 0 {
-		s.rest.wake() // more may follow, so the child should soon notice if this root hangs
+		// More records may follow, so the child should soon notice if this leader hangs.
+		s.rest.wake()
 	}
 	s.leader.node.metrics.sent.Add(float64(len(msg.Records)))
+
 	began := time.Now()
 	err := s.stream.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Records{Records: msg}})
-	switch took := time.Since(began); { // Send waits until earlier messages have left
+	// Send waits until earlier messages have left, so its duration shows whether the link keeps up.
+	switch took := time.Since(began); {
 	case took < quickSend:
 		s.sizeDivisor = max(s.sizeDivisor/2, 1)
 	case took > slowSend:
@@ -299,12 +345,15 @@ func (s *childSender) sendRecords(msg *treev1.Records) error {
 	return err
 }
 
-// unsentManifests returns the available manifests below records, without those that this stream has sent already.
+// unsentManifests returns the manifests to send with some records, and remembers them as sent. It returns the
+// manifests of the records' images that this member has, that this stream has not sent yet, and that fit into
+// the limits.
 func (s *childSender) unsentManifests(records []*catalogv1.Record) []*transferv1.Manifest {
 	store := s.leader.node.cfg.Manifests
 	if store == nil {
 		return nil
 	}
+
 	var out []*transferv1.Manifest
 	totalBytes := 0
 	for _, rec := range records {
@@ -314,6 +363,7 @@ func (s *childSender) unsentManifests(records []*catalogv1.Record) []*transferv1
 		if len(s.sentManifests) > maxSentDigests || s.sentManifests == nil {
 			s.sentManifests = map[string]bool{}
 		}
+
 		recordBytes := 0
 		for _, m := range store.Closure(rec) {
 			size := len(m.GetContent())
@@ -332,6 +382,7 @@ func (s *childSender) unsentManifests(records []*catalogv1.Record) []*transferv1
 	return out
 }
 
+// sendParents sends the members of this group, if they have changed since they were sent last.
 func (s *childSender) sendParents() error {
 	parents := s.leader.parentMembers()
 	if proto.Equal(parents, s.sentParents) {
@@ -341,7 +392,8 @@ func (s *childSender) sendParents() error {
 	return s.stream.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Parents{Parents: parents}})
 }
 
-// sendHeartbeat sends a heartbeat, unless the stream rests and there is no news.
+// sendHeartbeat sends a heartbeat. If the child allows it, a heartbeat is skipped while nothing has changed
+// and none is due.
 func (s *childSender) sendHeartbeat() error {
 	snap := s.leader.node.Catalog().Served()
 	s.sentFreezes = snap.Freezes(s.leader.node.cfg.Env.Now())
@@ -356,6 +408,7 @@ func (s *childSender) sendHeartbeat() error {
 		Trust:       s.changedTrust(),
 		Cloned:      s.leader.clonedReason(s.group),
 	}
+
 	if s.canRest {
 		heartbeat = s.rest.shorten(heartbeat)
 		if heartbeat == nil {
@@ -363,11 +416,13 @@ func (s *childSender) sendHeartbeat() error {
 		}
 		s.leader.table.NoteRest(s.source, s.rest.pause)
 	}
+
 	heartbeat.Number = s.leader.heartbeatCount.Add(1)
 	return s.stream.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Heartbeat{Heartbeat: heartbeat}})
 }
 
-// changedTrust returns the keys of headquarters for a heartbeat; nil if they are as last sent.
+// changedTrust returns the signing keys of headquarters for the next heartbeat, and records them as sent. It
+// returns nil if the child already has them, or while the restore of this headquarters is not finished.
 func (s *childSender) changedTrust() *treev1.Trust {
 	current := s.leader.node.trust.current()
 	if current == s.sentTrust || s.isRecovering {
@@ -381,8 +436,10 @@ func sameFreezes(a, b []*catalogv1.Freeze) bool {
 	return slices.EqualFunc(a, b, func(x, y *catalogv1.Freeze) bool { return proto.Equal(x, y) })
 }
 
-// sendResyncPart sends the next part of a resync: first the newest changes, then the older records. Those come without
-// manifests if the child probably has most of their content.
+// sendResyncPart sends the next part of a resync, and begins a resync if none can be continued. A resync
+// brings a child up to date that can't simply follow the changes since its position. It sends the newest
+// changes first, and then the older records. The older records come without manifests if the child probably
+// has most of their content.
 func (s *childSender) sendResyncPart(view catalog.View) error {
 	if !s.feed.Resume(view) {
 		if s.offer.demand != s.granted {
@@ -392,6 +449,7 @@ func (s *childSender) sendResyncPart(view catalog.View) error {
 		s.feed.Begin(view, randomID())
 		s.leader.node.metrics.resyncs.Inc()
 	}
+
 	id, part := s.feed.Next(view, s.budget(s.sizeDivisor))
 	msg := &treev1.Records{
 		Records:    part.Records,
@@ -403,11 +461,14 @@ func (s *childSender) sendResyncPart(view catalog.View) error {
 		Difference: part.Difference,
 		Partial:    view.IsPartial(),
 	}
-	// A child that takes the catalog of a restored headquarters gets all records as new ones, but has their manifests.
+
+	// A child that takes the catalog of a restored headquarters gets all records as new ones, but it already
+	// has their manifests.
 	replacesCatalog := s.acceptedEpoch != "" && s.acceptedEpoch == s.epoch
 	if !replacesCatalog && (part.Newest || part.Difference || msg.Partial) {
 		msg.Manifests = s.unsentManifests(part.Records)
 	}
+
 	err := s.sendRecords(msg)
 	if part.End {
 		s.offer.set(s.granted)
@@ -415,8 +476,9 @@ func (s *childSender) sendResyncPart(view catalog.View) error {
 	return err
 }
 
-// messageBudget returns a function that reports for one record after another whether it fits into the same
-// message, which may have 1/share of maxSendRecordBytes.
+// messageBudget returns a function that is called for one record after another, and reports whether the record
+// still fits into the same message. The message may have maxSendRecords records, and
+// maxSendRecordBytes/sizeDivisor bytes. The first record always fits.
 func (n *Node) messageBudget(sizeDivisor int) func(*catalogv1.Record) bool {
 	recordsLeft := env.Bound(n.cfg.Env, maxSendRecords)
 	size := 0
@@ -431,7 +493,8 @@ func (n *Node) messageBudget(sizeDivisor int) func(*catalogv1.Record) bool {
 	}
 }
 
-// changedUnpublished returns the unpublished pushes for a heartbeat; nil if they are as last sent.
+// changedUnpublished returns the unpublished pushes at headquarters that are in the child's scope, for the
+// next heartbeat. It returns nil if they have not changed since they were sent last.
 func (s *childSender) changedUnpublished() *treev1.Unpublished {
 	current := health.InScope(s.leader.roster.Load().GetUnpublished(), s.granted)
 	if s.sentUnpublished != nil && proto.Equal(current, s.sentUnpublished) {
