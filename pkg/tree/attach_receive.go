@@ -22,17 +22,17 @@ import (
 // each message before it reads the next, so the flow control of gRPC limits the data in flight.
 //
 // It calls startUpdates after each heartbeat. By then the group has the settings from headquarters.
-func (a *attachClient) receive(live *liveStream, stream attachClientStream, welcome *treev1.Welcome, routes *parentRoutes,
-	hello *treev1.Hello, startUpdates func()) error {
+func (a *attachClient) receive(
+	live *liveStream, stream attachClientStream, welcome *treev1.Welcome, routes *parentRoutes,
+	hello *treev1.Hello, startUpdates func(),
+) error {
 	if err := a.restoreFreezes(live.ctx, welcome.GetFreezes()); err != nil {
 		return err
 	}
 
 	ancestors := welcome.GetAncestors()
 	demand := hello.GetDemand()
-	var access *catalogv1.Access // as the parent reported it last
-	var keys *treev1.Trust       // the same
-	var rest restingReceiver
+	var heartbeats heartbeatState
 	for {
 		resp, err := stream.Recv()
 		if err != nil {
@@ -63,32 +63,11 @@ func (a *attachClient) receive(live *liveStream, stream attachClientStream, welc
 				return err
 			}
 
-			ancestors = nil
+			ancestors = nil // only the first import needs them
 			live.touch()
 			a.acked.Notify()
 		case *treev1.AttachResponse_Heartbeat:
-			rest.restore(kind.Heartbeat)
-			a.noteHeartbeat(kind.Heartbeat)
-			a.noteCloned(kind.Heartbeat.GetCloned())
-			a.noteHead(kind.Heartbeat.GetHead())
-			keys = cmp.Or(kind.Heartbeat.GetTrust(), keys)
-			if err := a.noteTrust(live.ctx, welcome, keys); err != nil {
-				return err
-			}
-			a.checkParentBehind(welcome, kind.Heartbeat.GetPosition())
-			if err := a.noteCutOff(welcome.GetGroup(), kind.Heartbeat.GetCutOff()); err != nil {
-				return err
-			}
-			if err := a.noteUnpublished(kind.Heartbeat.GetUnpublished()); err != nil {
-				return err
-			}
-			if err := a.storeFreezesAbove(live.ctx, welcome, kind.Heartbeat); err != nil {
-				return err
-			}
-			if received := kind.Heartbeat.GetAccess(); received != nil {
-				access = received
-			}
-			if err := a.storeAccess(live.ctx, welcome, access); err != nil {
+			if err := a.applyHeartbeat(live.ctx, welcome, kind.Heartbeat, &heartbeats); err != nil {
 				return err
 			}
 			if hello.GetPartial() != nil && a.l.node.fillsFrozen(a.l.node.Catalog()) {
@@ -106,6 +85,49 @@ func (a *attachClient) receive(live *liveStream, stream attachClientStream, welc
 			return message.Errorf("%T after the welcome", kind)
 		}
 	}
+}
+
+// heartbeatState has the contents of the earlier heartbeats of one stream. A heartbeat leaves out the parts
+// that have not changed.
+type heartbeatState struct {
+	// access is the last access table that the parent has sent.
+	access *catalogv1.Access
+	// keys are the last signing keys that the parent has sent.
+	keys *treev1.Trust
+	// rest restores the fields that the parent leaves out while the stream is idle.
+	rest restingReceiver
+}
+
+// applyHeartbeat records everything that a heartbeat reports, and updates state with it. An error ends the
+// stream.
+func (a *attachClient) applyHeartbeat(
+	ctx context.Context, welcome *treev1.Welcome, heartbeat *treev1.Heartbeat, state *heartbeatState,
+) error {
+	state.rest.restore(heartbeat)
+	a.noteHeartbeat(heartbeat)
+	a.noteCloned(heartbeat.GetCloned())
+	a.noteHead(heartbeat.GetHead())
+
+	state.keys = cmp.Or(heartbeat.GetTrust(), state.keys)
+	if err := a.noteTrust(ctx, welcome, state.keys); err != nil {
+		return err
+	}
+
+	a.checkParentBehind(welcome, heartbeat.GetPosition())
+	if err := a.noteCutOff(welcome.GetGroup(), heartbeat.GetCutOff()); err != nil {
+		return err
+	}
+	if err := a.noteUnpublished(heartbeat.GetUnpublished()); err != nil {
+		return err
+	}
+	if err := a.storeFreezesAbove(ctx, welcome, heartbeat); err != nil {
+		return err
+	}
+
+	if received := heartbeat.GetAccess(); received != nil {
+		state.access = received
+	}
+	return a.storeAccess(ctx, welcome, state.access)
 }
 
 // noteTrust adopts the signing keys that the parent has sent last. If the parent has a foreign epoch, its keys
@@ -212,7 +234,8 @@ func (a *attachClient) importRecords(ctx context.Context, msg *treev1.Records, i
 // not continue the catalog, so that a resync is needed. It wraps ErrRefused if the catalog refuses the import
 // for another reason.
 func (a *attachClient) commitImport(ctx context.Context, imp *catalogv1.Import) error {
-	results, err := a.l.propose(ctx, leaderActor, []*catalogv1.Change{{Kind: &catalogv1.Change_Import{Import: imp}}})
+	change := &catalogv1.Change{Kind: &catalogv1.Change_Import{Import: imp}}
+	results, err := a.l.propose(ctx, leaderActor, []*catalogv1.Change{change})
 	if err != nil {
 		return fmt.Errorf("importing records: %w", err)
 	}
@@ -274,8 +297,9 @@ func (a *attachClient) keepTombstones(ctx context.Context, end *catalogv1.Import
 			if err := a.commitImport(ctx, part); err != nil {
 				return err
 			}
-			part.Records, fits = nil, a.l.node.messageBudget(1)
-			fits(rec)
+			part.Records = nil
+			fits = a.l.node.messageBudget(1)
+			fits(rec) // counts the record in the next part, where the first record always fits
 		}
 		part.Records = append(part.Records, rec)
 	}

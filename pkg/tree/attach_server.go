@@ -17,6 +17,12 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
+// This file has the parent's side of the Attach stream. The leader admits a child group, and then reads its
+// acknowledgements and its health. A childSender sends the records and the heartbeats.
+
+// maxPositionSumBytes limits the checksum in the position that a child reports.
+const maxPositionSumBytes = 64
+
 type attachServerStream = grpc.BidiStreamingServer[treev1.AttachRequest, treev1.AttachResponse]
 
 // child is a group that is attached to this one with one stream.
@@ -87,7 +93,8 @@ func (l *leadership) serveChild(live *liveStream, stream attachServerStream) (er
 	defer func() { l.removeChild(child, context.Cause(live.ctx)) }()
 	l.node.log.Info("a group attached", "child", child.group, "peer", hello.GetSite(),
 		"revision", hello.GetPosition().GetRevision())
-	defer l.superviseNewcomer(child)()
+	stopSupervising := l.superviseNewcomer(child)
+	defer stopSupervising()
 	l.inheritClone(hello)
 
 	var wg sync.WaitGroup
@@ -103,7 +110,11 @@ func (l *leadership) serveChild(live *liveStream, stream attachServerStream) (er
 		if req, err = stream.Recv(); err != nil {
 			return err
 		}
-		if sender.welcomedFirstFollower.Swap(false) { // it answers, so it has not refused the welcome
+
+		// The child answers, so it has not refused the welcome. If it is the first group that follows this
+		// restored headquarters, the wait for such a group is over.
+		isFirstFollower := sender.welcomedFirstFollower.Swap(false)
+		if isFirstFollower {
 			if err := l.stopAwaiting(live.ctx); err != nil {
 				return err
 			}
@@ -113,36 +124,52 @@ func (l *leadership) serveChild(live *liveStream, stream attachServerStream) (er
 		case *treev1.AttachRequest_Ack:
 			l.noteAck(child, kind.Ack)
 		case *treev1.AttachRequest_Health:
-			if !l.isNewest(child) {
-				continue
-			}
-			ignored, err := l.table.Merge(child.source, kind.Health)
-			if err != nil {
+			if err := l.mergeChildHealth(child, kind.Health); err != nil {
 				return err
 			}
-			if ignored > 0 {
-				l.node.log.Debug("ignored health that a group may not report, or that a closer source reports",
-					"child", child.group, "count", ignored)
-			}
-			for _, problem := range l.table.Notes(child.source) {
-				l.node.log.Warn("a part of a group's health is ignored", "child", child.group, "reason", problem)
-			}
-			l.noteSites(child, kind.Health)
 		default:
 			return message.Errorf("%T after the hello", kind)
 		}
 	}
 }
 
+// mergeChildHealth adds a child's health update to the health table. It ignores the update if a newer stream
+// of the same group has replaced this one.
+func (l *leadership) mergeChildHealth(c *child, update *treev1.HealthUpdate) error {
+	if !l.isNewest(c) {
+		return nil
+	}
+
+	ignored, err := l.table.Merge(c.source, update)
+	if err != nil {
+		return err
+	}
+	if ignored > 0 {
+		l.node.log.Debug("ignored health that a group may not report, or that a closer source reports",
+			"child", c.group, "count", ignored)
+	}
+	for _, problem := range l.table.Notes(c.source) {
+		l.node.log.Warn("a part of a group's health is ignored", "child", c.group, "reason", problem)
+	}
+
+	l.noteSites(c, update)
+	return nil
+}
+
 // checkHello returns an error if the hello is missing or malformed, or if its sender may not attach to this
 // group.
 func (l *leadership) checkHello(ctx context.Context, hello *treev1.Hello) error {
-	switch {
-	case hello == nil:
+	if hello == nil {
 		return message.Errorf("the first message is not a hello")
-	case !message.ValidText(hello.GetGroup(), hello.GetSite(), hello.GetVersion(), hello.GetPosition().GetEpoch(),
-		hello.GetPosition().GetScope(), hello.GetAccepted(), hello.GetStream(), hello.GetFabricAddress(), hello.GetHeadquartersAddress()) ||
-		len(hello.GetPosition().GetSum()) > 64:
+	}
+
+	position := hello.GetPosition()
+	hasValidText := message.ValidText(
+		hello.GetGroup(), hello.GetSite(), hello.GetVersion(), position.GetEpoch(), position.GetScope(),
+		hello.GetAccepted(), hello.GetStream(), hello.GetFabricAddress(), hello.GetHeadquartersAddress(),
+	)
+	switch {
+	case !hasValidText || len(position.GetSum()) > maxPositionSumBytes:
 		return message.Errorf("malformed hello")
 	case hello.GetSite() == "":
 		return message.Errorf("a hello without a site")
@@ -170,7 +197,11 @@ func (l *leadership) addChild(hello *treev1.Hello, live *liveStream) (*child, er
 	}
 
 	added := &child{
-		claimant: claimant{site: site, addr: hello.GetFabricAddress(), sourceHost: callerHost(live.ctx)},
+		claimant: claimant{
+			site:       site,
+			addr:       hello.GetFabricAddress(),
+			sourceHost: callerHost(live.ctx),
+		},
 		group:    group,
 		streamID: hello.GetStream(),
 		known:    known,
@@ -181,7 +212,8 @@ func (l *leadership) addChild(hello *treev1.Hello, live *liveStream) (*child, er
 
 	l.mu.Lock()
 	old := l.children[group]
-	if old != nil && old.known && !known { // it has attached just now
+	if old != nil && old.known && !known {
+		// A known site has attached since the check above.
 		l.mu.Unlock()
 		return nil, refuseNewcomer(group, site, old.site)
 	}

@@ -31,13 +31,13 @@ func (n *Node) noteCaller(ctx context.Context, hello *treev1.RaftHello) {
 
 	switch {
 	case hello.GetGroup() != n.cfg.Group, calledSite != n.cfg.Site:
-		return
+		return // the call is for another group or site
 	case hello.GetChannel().GetNonvoter() && len(n.cfg.Members) == 1:
 		return // this site was the caller's standby, and has become headquarters
 	case site == "", addr == "", !message.ValidText(site, addr):
 		return
 	case n.isMemberSite(site), n.Catalog().Member(site).GetRemoved():
-		return
+		return // the caller is not unknown
 	case n.cfg.AuthorizePeer(ctx, n.cfg.Group, site) != nil:
 		return
 	}

@@ -70,8 +70,8 @@ func (l *leadership) requestChecksums() {
 		if servers, _, err := l.countServers(); err != nil || servers < 2 {
 			continue
 		}
-		if _, err := l.apply(&catalogv1.Command{Actor: leaderActor, Checksum: randomID()}); err != nil &&
-			l.ctx.Err() == nil {
+		_, err := l.apply(&catalogv1.Command{Actor: leaderActor, Checksum: randomID()})
+		if err != nil && l.ctx.Err() == nil {
 			l.node.log.Debug("requesting the members' checksums failed", "error", err)
 		}
 	}
@@ -123,7 +123,8 @@ func (n *Node) compareState(ctx context.Context) {
 func (n *Node) stopDiverged(reason string) {
 	reason += fmt.Sprintf("; the others continue. To get their state, stop this agent, move 'raft' and 'store' out of %s "+
 		"and start it again", n.cfg.DataDir)
-	if err := os.WriteFile(filepath.Join(n.cfg.DataDir, "raft", divergedFile), []byte(reason), 0o600); err != nil {
+	path := filepath.Join(n.cfg.DataDir, "raft", divergedFile)
+	if err := os.WriteFile(path, []byte(reason), 0o600); err != nil {
 		n.log.Error("this member may start again with a state that differs from that of the others",
 			"error", err)
 	}
@@ -206,7 +207,8 @@ func (l *leadership) majorityChecksums() (majority *treev1.Checksums, split stri
 		sums := own
 		if server.ID != l.node.id {
 			f := l.followers[site]
-			if f == nil || f.checksums == nil || f.member.GetIncarnation() != incarnation {
+			hasReported := f != nil && f.checksums != nil && f.member.GetIncarnation() == incarnation
+			if !hasReported {
 				continue
 			}
 			sums = f.checksums

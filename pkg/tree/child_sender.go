@@ -50,40 +50,60 @@ const (
 // childSender sends a child group the welcome, the records that the child does not have yet, and heartbeats.
 // It reads snapshots of the catalog and waits only for its own stream, so a slow child delays no other child.
 type childSender struct {
-	leader    *leadership
-	stream    attachServerStream
-	group     string             // the child
-	requested *catalogv1.Scope   // demand of the child
-	granted   *catalogv1.Scope   // the part of it that headquarters grants
-	partial   *catalogv1.Partial // that it asks for; nil: all records
-	feed      catalog.Feed
-	offer     offer
-	// acceptedEpoch is the epoch that an operator accepted in place of the child's.
+	leader *leadership
+	stream attachServerStream
+	// group is the path of the child group.
+	group string
+	// source identifies the child's reports in the health table.
+	source *health.Source
+
+	// requested is the child's demand: the repositories that it and the groups below it subscribe to.
+	requested *catalogv1.Scope
+	// granted is the part of requested that headquarters grants to the child.
+	granted *catalogv1.Scope
+	// checkedAccess is the access table against which granted was last checked.
+	checkedAccess *catalogv1.Access
+	// partial is the partial catalog that the child has requested. It is nil if the child needs all records.
+	partial *catalogv1.Partial
+	// offer is the part of the child's demand that this group can serve.
+	offer offer
+	// feed has the child's position, and chooses the records to send next.
+	feed catalog.Feed
+	// acceptedEpoch is the epoch that an operator of the child has accepted in place of the child's own.
 	acceptedEpoch string
-	epoch         string
-	isForeign     bool
-	// isRecovering means that the welcome has said so.
-	isRecovering bool
-	sentParents  *treev1.Parents
-	sentFreezes  []*catalogv1.Freeze // as last sent
-	// sentUnpublished pushes at headquarters, as last sent.
+
+	// These fields have what the welcome has reported. If one of the facts changes, the stream ends.
+	epoch        string // the epoch of this group's catalog
+	isForeign    bool   // the child gets no records, because it has a foreign epoch or isRecovering is set
+	isRecovering bool   // this group is a restored headquarters whose restore is not finished
+
+	// These fields have the values that were sent last, so that changes can be detected.
+	sentParents     *treev1.Parents
+	sentFreezes     []*catalogv1.Freeze
 	sentUnpublished *treev1.Unpublished
-	sentAccess      *catalogv1.Access // as last sent
-	checkedAccess   *catalogv1.Access // with which the demand was cut
-	// fullAccess is this group's access table, and narrowed is what the child gets of it.
+	sentAccess      *catalogv1.Access
+	sentTrust       *treev1.Trust
+	// sentManifests has the digests of the manifests that this stream has sent.
+	sentManifests map[string]bool
+
+	// fullAccess and narrowedAccess are the argument and the result of the last call of narrowAccess.
 	fullAccess, narrowedAccess *catalogv1.Access
-	sentTrust                  *treev1.Trust // as last sent
-	sentManifests              map[string]bool
-	sizeDivisor                int // the next message may have 1/share of the most bytes
-	// canRest: the child understands Heartbeat.next, so rest chooses its heartbeats.
+
+	// sizeDivisor divides the limits in bytes for the next message. See initialSizeDivisor.
+	sizeDivisor int
+	// canRest is set if the child understands Heartbeat.next. Then rest sends fewer and shorter heartbeats
+	// while nothing happens.
 	canRest bool
 	rest    restingSender
-	source  *health.Source // of the child's reports
-	// welcomedFirstFollower means that the child may be the first to follow a restored headquarters. The receiver reads it.
+
+	// welcomedFirstFollower is set by the welcome if the child may be the first group that follows a restored
+	// headquarters. leadership.serveChild reads it in another goroutine.
 	welcomedFirstFollower atomic.Bool
 }
 
-func newChildSender(l *leadership, stream attachServerStream, hello *treev1.Hello, source *health.Source) *childSender {
+func newChildSender(
+	l *leadership, stream attachServerStream, hello *treev1.Hello, source *health.Source,
+) *childSender {
 	requested := catalog.Union(hello.GetDemand())
 	s := &childSender{
 		leader:    l,
@@ -104,6 +124,7 @@ func newChildSender(l *leadership, stream attachServerStream, hello *treev1.Hell
 	}
 
 	s.offer = offer{demand: s.granted, announced: s.requested}
+	// An unfinished resync keeps its own demand, so that a change of the subscriptions does not restart it.
 	if p := s.feed.Progress; p != nil {
 		s.offer.demand = catalog.Union(p.Demand)
 	}
@@ -128,7 +149,10 @@ func (s *childSender) run(ctx context.Context) error {
 	if err := s.sendHeartbeat(); err != nil {
 		return err
 	}
-	for sendPosition := true; ; {
+
+	sendPosition := true // see sendNext
+	for {
+		// Send all records that the child does not have yet.
 		s.sizeDivisor = initialSizeDivisor
 		for more := true; more; {
 			if err := ctx.Err(); err != nil {
@@ -145,7 +169,8 @@ func (s *childSender) run(ctx context.Context) error {
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-changed:
-			if !sameFreezes(node.Catalog().Freezes(s.leader.node.cfg.Env.Now()), s.sentFreezes) || s.accessChanged() {
+			freezesChanged := !sameFreezes(node.Catalog().Freezes(node.cfg.Env.Now()), s.sentFreezes)
+			if freezesChanged || s.accessChanged() {
 				if err := s.sendHeartbeat(); err != nil {
 					return err
 				}
@@ -238,10 +263,13 @@ func (s *childSender) relation(view catalog.View) catalog.Relation {
 	}
 
 	relation := view.Relation(s.feed.At)
-	if relation == catalog.RelationFollows && s.feed.At.GetEpoch() == "" && s.isAffectedByFreeze() {
-		return catalog.RelationResync // only a resync sends all frozen tags, and tells the child when it is complete
+	isNewChild := relation == catalog.RelationFollows && s.feed.At.GetEpoch() == ""
+	if isNewChild && s.isAffectedByFreeze() {
+		// Only a resync sends all frozen tags, and has an end at which the child's catalog is complete.
+		return catalog.RelationResync
 	}
-	if relation == catalog.RelationForeign && s.acceptedEpoch != "" && s.acceptedEpoch == view.Position().GetEpoch() {
+	hasAcceptedEpoch := s.acceptedEpoch != "" && s.acceptedEpoch == view.Position().GetEpoch()
+	if relation == catalog.RelationForeign && hasAcceptedEpoch {
 		return catalog.RelationResync
 	}
 	return relation
@@ -271,7 +299,8 @@ func (s *childSender) sendNext(sendPosition bool) (more bool, err error) {
 		return false, fmt.Errorf("%w: the epoch changed", errAttachAgain)
 	}
 	view := s.offer.view(snap).For(s.group).Partial(s.partial)
-	if s.partial != nil && s.offer.hasGrown() { // only a hello says which tags the child still shows in the new repositories
+	if s.partial != nil && s.offer.hasGrown() {
+		// Only a new hello can report which tags the child still has in the additional repositories.
 		return false, fmt.Errorf("%w: more of the child's demand is here now", errAttachAgain)
 	}
 	relation := s.relation(view)
@@ -296,15 +325,17 @@ func (s *childSender) sendNext(sendPosition bool) (more bool, err error) {
 	if !ok {
 		return true, s.sendResyncPart(view)
 	}
-	if len(records) == 0 && (!sendPosition || proto.Equal(reached, s.feed.At)) {
+	positionIsDue := sendPosition && !proto.Equal(reached, s.feed.At)
+	if len(records) == 0 && !positionIsDue {
 		return false, nil
 	}
 
-	if err := s.sendRecords(&treev1.Records{
+	msg := &treev1.Records{
 		Records:   records,
 		Manifests: s.unsentManifests(records),
 		Position:  reached,
-	}); err != nil {
+	}
+	if err := s.sendRecords(msg); err != nil {
 		return false, err
 	}
 	s.feed.Sent(view, reached)
@@ -443,6 +474,8 @@ func sameFreezes(a, b []*catalogv1.Freeze) bool {
 func (s *childSender) sendResyncPart(view catalog.View) error {
 	if !s.feed.Resume(view) {
 		if s.offer.demand != s.granted {
+			// The offer still has the demand of a resync that can't be continued. The next call begins a new
+			// resync, with a view of the current demand.
 			s.offer.set(s.granted)
 			return nil
 		}
@@ -465,7 +498,8 @@ func (s *childSender) sendResyncPart(view catalog.View) error {
 	// A child that takes the catalog of a restored headquarters gets all records as new ones, but it already
 	// has their manifests.
 	replacesCatalog := s.acceptedEpoch != "" && s.acceptedEpoch == s.epoch
-	if !replacesCatalog && (part.Newest || part.Difference || msg.Partial) {
+	needsManifests := part.Newest || part.Difference || msg.Partial
+	if needsManifests && !replacesCatalog {
 		msg.Manifests = s.unsentManifests(part.Records)
 	}
 
@@ -484,7 +518,8 @@ func (n *Node) messageBudget(sizeDivisor int) func(*catalogv1.Record) bool {
 	size := 0
 	return func(rec *catalogv1.Record) bool {
 		recordSize := proto.Size(rec)
-		if recordsLeft == 0 || size > 0 && size+recordSize > maxSendRecordBytes/sizeDivisor {
+		isTooLarge := size > 0 && size+recordSize > maxSendRecordBytes/sizeDivisor
+		if recordsLeft == 0 || isTooLarge {
 			return false
 		}
 		recordsLeft--
