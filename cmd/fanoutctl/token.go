@@ -154,8 +154,8 @@ func (a *app) printNewToken(ctx context.Context, c *client.Client, req *adminv1.
 	return a.print(doc)
 }
 
-// startTime is how long an agent may take to start and to have a root.
-const startTime = 10 * time.Second
+// headquartersStartTimeout is how long an agent may take to start and to have a root.
+const headquartersStartTimeout = 10 * time.Second
 
 // createToken creates a token. Headquarters was often started a moment before, so it gets some time to answer.
 func (a *app) createToken(ctx context.Context, c *client.Client, req *adminv1.CreateTokenRequest) (*adminv1.CreateTokenResponse, error) {
@@ -163,14 +163,14 @@ func (a *app) createToken(ctx context.Context, c *client.Client, req *adminv1.Cr
 	printedNote := false
 	for {
 		r, err := client.Call(ctx, c.CreateToken, req)
-		if !client.Lost(err) || time.Since(began) > startTime {
+		if !client.Lost(err) || time.Since(began) > headquartersStartTimeout {
 			return r, err
 		}
 		if !printedNote {
 			printedNote = true
 			fmt.Fprintf(a.stderr, "Waiting for headquarters to start: %v\n", c.Explain(err))
 		}
-		if wait.For(ctx, startTime/50) != nil {
+		if wait.For(ctx, headquartersStartTimeout/50) != nil {
 			return nil, err
 		}
 	}
