@@ -23,22 +23,25 @@ import (
 )
 
 const (
-	// sitePollInterval is the time between two questions about the sites of a rollout that has ended.
+	// sitePollInterval is the time between two requests for the state of the sites, after a rollout has ended.
 	sitePollInterval = time.Second
-	// outageTimeout is how long a site may fail as in an outage without becoming offline. Then the image is the reason.
+	// outageTimeout is how long a site may report an outage of its registry while it still counts as online.
+	// After that, the failure is attributed to the image, and the command stops waiting.
 	outageTimeout = 10 * time.Minute
-	// maxSitesNamed bounds the sites in one line of output.
+	// maxSitesNamed is the maximum number of sites that one line of output names.
 	maxSitesNamed = 10
 )
 
+// addSkipOfflineFlag adds --skip-offline to a command that starts a rollout.
 func addSkipOfflineFlag(cmd *cobra.Command, p *promotion) {
 	cmd.Flags().BoolVar(&p.req.SkipOffline, "skip-offline", false, "with --wait: succeed if only offline sites lack the release")
 }
 
-// applySkipOffline applies --skip-offline to the result of a promotion.
+// applySkipOffline applies --skip-offline to result, the outcome of a promotion. It turns a partial success
+// into a success (nil) if only offline sites lack the release. Any other result is returned unchanged.
 //
-// A rollout does not wait for a group of which one member is offline. Clients use the other members, so the command
-// waits for those.
+// A rollout does not wait for a group that has an offline member. But clients pull from the other members of
+// that group, so this function waits until they have the release.
 func (a *app) applySkipOffline(
 	ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse, result error,
 ) error {
@@ -46,6 +49,7 @@ func (a *app) applySkipOffline(
 	if !p.req.SkipOffline || !isExit || partial.code != exitPartial {
 		return result
 	}
+
 	id := started.GetRollout().GetId()
 	missing, err := a.awaitOnlineSites(ctx, c, id)
 	switch {
@@ -62,24 +66,30 @@ func (a *app) applySkipOffline(
 			fmt.Fprintln(a.stderr, "  "+screen.Clean(outage))
 		}
 	}
+
 	return nil
 }
 
-// awaitOnlineSites waits until the release of a rollout that has ended is on its way to no site that is online.
+// awaitOnlineSites waits until no online site is still receiving the release of a rollout that has ended, and
+// returns the sites that lack the release then. It returns earlier if there is a failure that --skip-offline
+// does not excuse.
 func (a *app) awaitOnlineSites(ctx context.Context, c *client.Client, id string) (missingSites, error) {
 	lastWithoutOutage := time.Now()
 	for first := true; ; first = false {
 		resp, err := getRollouts(ctx, c, id)
 		missing := missingSitesOf(resp)
+
 		if !missing.hasFailingRegistry {
 			lastWithoutOutage = time.Now()
 		}
 		if time.Since(lastWithoutOutage) > outageTimeout {
 			missing.hasOtherFailure = true
 		}
+
 		if err != nil || missing.hasOtherFailure || len(missing.online) == 0 {
 			return missing, err
 		}
+
 		if first {
 			fmt.Fprintln(a.stderr, "Waiting for "+formatSiteNames(missing.online))
 		}
@@ -89,6 +99,7 @@ func (a *app) awaitOnlineSites(ctx context.Context, c *client.Client, id string)
 	}
 }
 
+// formatSiteNames lists up to maxSitesNamed sites for a message.
 func formatSiteNames(sites []string) string { return screen.Clean(phrase.List(sites, maxSitesNamed)) }
 
 // missingSites says who lacks the release of a rollout that has ended.
@@ -100,9 +111,10 @@ type missingSites struct {
 	someGroupSucceeded bool
 }
 
-// missingSitesOf reads the response about one rollout.
+// missingSitesOf classifies the groups and sites in a response about one rollout.
 func missingSitesOf(resp *adminv1.RolloutsResponse) (result missingSites) {
-	offlineGroups := map[string]bool{} // by group
+	// offlineGroups has the groups for which the rollout did not wait, because a member is offline.
+	offlineGroups := map[string]bool{}
 	for _, rollout := range resp.GetRollouts() {
 		for _, g := range rollout.GetGroups() {
 			frozen := catalog.ObstacleOf(g) == catalogv1.Obstacle_OBSTACLE_FREEZE
@@ -118,6 +130,7 @@ func missingSitesOf(resp *adminv1.RolloutsResponse) (result missingSites) {
 			}
 		}
 	}
+
 	for _, site := range resp.GetSites() {
 		missingRefs := slices.DeleteFunc(slices.Clone(site.GetRefs()), servesRelease)
 		switch {
@@ -136,6 +149,7 @@ func missingSitesOf(resp *adminv1.RolloutsResponse) (result missingSites) {
 			result.hasOtherFailure = true
 		}
 	}
+
 	return result
 }
 
@@ -145,7 +159,8 @@ func servesRelease(s *adminv1.SiteRef) bool {
 	return isServed || states.Of(s) == states.Unsubscribed
 }
 
-// hasOutage reports whether a ref waits for a registry that fails as a whole, or has just done so.
+// hasOutage reports whether a ref waits because the site's whole registry is failing, or was failing at the
+// last attempt.
 func hasOutage(s *adminv1.SiteRef) bool {
 	exact := cmp.Or(s.GetTrouble().GetExactCause(), s.GetTrouble().GetCause())
 	return s.GetOutage() != "" || cause.IsOutage(exact)

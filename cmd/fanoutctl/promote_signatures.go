@@ -18,10 +18,12 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// A rollout waits for the signatures that its images had at its start. This file waits for the others: those of images
-// that were promoted before, and may have been signed since.
+// A rollout waits for the signatures that its images had when it started. A promotion can also name images
+// that were promoted earlier, and that may have been signed since. No new rollout delivers those images, so
+// the functions in this file wait for their signatures.
 
-// finishPromotion returns the result of a promotion, given that of its rollout.
+// finishPromotion returns the final result of a promotion, given the result of its rollout. It applies
+// --skip-offline, and then waits for the signatures of the images that were promoted earlier.
 func (a *app) finishPromotion(
 	ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse, result error,
 ) error {
@@ -31,31 +33,38 @@ func (a *app) finishPromotion(
 	return a.checkSignatures(ctx, c, p, started)
 }
 
-// finishExisting shows a rollout that another command has started, and returns the result of the promotion.
+// finishExisting handles a promotion whose rollout an earlier command has started. It prints that rollout, and
+// returns the result of the promotion.
 func (a *app) finishExisting(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
 	if started.GetRollout().GetPhase() != catalog.RolloutSucceeded {
 		return a.finishPromotion(ctx, c, p, started, a.continueRelease(ctx, c, p, started))
 	}
 
-	// Wait first. Otherwise the output would name the sites that are just getting a signature as not serving the image.
+	// Wait for the signatures first. Otherwise the output would report that a site does not serve the image,
+	// although the site is only receiving a signature.
 	signaturesErr := a.checkSignatures(ctx, c, p, started)
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
+
 	result := a.applySkipOffline(ctx, c, p, started, a.continueRelease(ctx, c, p, started))
 	return cmp.Or(result, signaturesErr)
 }
 
-// checkSignatures waits for the images that were promoted before, and returns an error if a site still lacks a part.
+// checkSignatures waits until the images that were promoted earlier are at the sites with their signatures. It
+// returns an error if a site still lacks a part, unless --skip-offline excuses that site. It does nothing
+// without --wait, or in a dry run.
 func (a *app) checkSignatures(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
 	if !p.wait || p.req.GetDryRun() {
 		return nil
 	}
+
 	for _, image := range imagesPromotedBefore(started) {
 		lacking, err := a.awaitSignatures(ctx, c, started.GetRollout(), image)
 		if err != nil {
 			return err
 		}
+
 		isOnline := func(s *adminv1.SiteRef) bool { return !s.GetOffline() }
 		ref := screen.Clean(image.GetRef())
 		switch {
@@ -73,7 +82,8 @@ func (a *app) checkSignatures(ctx context.Context, c *client.Client, p *promotio
 	return nil
 }
 
-// imagesPromotedBefore returns the images of a promotion that no new rollout brings.
+// imagesPromotedBefore returns the images of a promotion that no new rollout delivers, because they were
+// promoted earlier.
 func imagesPromotedBefore(started *adminv1.StartRolloutResponse) []*adminv1.VersionChange {
 	rollout := started.GetRollout()
 	switch {
@@ -85,6 +95,7 @@ func imagesPromotedBefore(started *adminv1.StartRolloutResponse) []*adminv1.Vers
 	return imagesOfItems(slices.Concat(rollout.GetItems(), rollout.GetUnchanged()))
 }
 
+// imagesOfItems returns the ref and the target digest of each item of a rollout.
 func imagesOfItems(items []*catalogv1.RolloutItem) (images []*adminv1.VersionChange) {
 	for _, item := range items {
 		images = append(images, &adminv1.VersionChange{
@@ -95,8 +106,8 @@ func imagesOfItems(items []*catalogv1.RolloutItem) (images []*adminv1.VersionCha
 	return images
 }
 
-// awaitSignatures waits until nothing of an image is on its way to the sites of a rollout. It returns those that still
-// lack something, because they are offline or have failed.
+// awaitSignatures waits until no site of a rollout is still receiving a part of an image, such as a signature.
+// It returns the sites that lack a part then, because they are offline or have failed.
 func (a *app) awaitSignatures(
 	ctx context.Context, c *client.Client, rollout *catalogv1.Rollout, image *adminv1.VersionChange,
 ) ([]*adminv1.SiteRef, error) {
@@ -111,6 +122,8 @@ func (a *app) awaitSignatures(
 	for {
 		resp, err := client.One(ctx, c.Where, &adminv1.WhereRequest{Ref: image.GetRef(), Reported: true})
 		lacking := slices.DeleteFunc(resp.GetSites(), isComplete)
+
+		// An agent whose group has no leader does not have the current state of the other sites.
 		isCurrent := err == nil && resp.GetNoRoot() == ""
 		switch {
 		case status.Code(err) == codes.NotFound:
@@ -122,12 +135,14 @@ func (a *app) awaitSignatures(
 		case isCurrent && printed.add(image.GetRef()):
 			fmt.Fprintf(a.stderr, "Waiting for %s with its signatures at %s\n", screen.Clean(image.GetRef()), formatSitesOf(lacking))
 		}
+
 		if !wait.Sleep(ctx, sitePollInterval) {
 			return nil, context.Cause(ctx)
 		}
 	}
 }
 
+// formatSitesOf lists the names of the sites for a message.
 func formatSitesOf(list []*adminv1.SiteRef) string {
 	var names []string
 	for _, s := range list {

@@ -25,9 +25,10 @@ import (
 )
 
 const (
-	// maxConcurrentPublishes is how many refs are published at a time.
+	// maxConcurrentPublishes is the maximum number of refs that are being published at the same time.
 	maxConcurrentPublishes = 4
-	// maxWatchedRefs is how many published refs are watched at a time. The others are delivered too.
+	// maxWatchedRefs is the maximum number of published refs whose delivery the command watches at the same
+	// time. The limit does not delay the delivery of the other refs.
 	maxWatchedRefs = 64
 )
 
@@ -72,6 +73,7 @@ func (a *app) publishCommand() *cobra.Command {
 	var existing existingFlags
 	var pins pinFlags
 	var goals goalFlags
+
 	cmd := &cobra.Command{
 		Use:   "publish REF… | --existing [PATTERN…]",
 		Short: "Publish images to all sites",
@@ -91,17 +93,20 @@ func (a *app) publishCommand() *cobra.Command {
 			if urgent && (existing.enabled || pins.file != "") {
 				return wrongUsage("--urgent can't be combined with --existing or --file", "Name each urgent image as a REF.")
 			}
+
 			goal, err := goals.parse(cmd, wait)
 			if err != nil {
 				return err
 			}
 			options := &adminv1.PublishRequest{Wait: wait, Goal: goal, PinFor: pins.duration(), Urgent: urgent}
+
 			if existing.enabled {
 				return a.publishExisting(cmd.Context(), args, existing.dryRun, options)
 			}
 			if pins.file != "" {
 				return a.pinFile(cmd.Context(), &pins)
 			}
+
 			var refs []string
 			for _, arg := range args {
 				ref, err := parseRef(arg)
@@ -118,6 +123,7 @@ func (a *app) publishCommand() *cobra.Command {
 			return a.publish(cmd.Context(), refs, options)
 		},
 	}
+
 	cmd.Flags().BoolVar(&wait, "wait", false, "return when every site has the image")
 	addUrgentFlag(cmd, &urgent)
 	existing.add(cmd)
@@ -136,10 +142,12 @@ type publishResult struct {
 	err          error
 }
 
-// publish publishes each ref with the options of a request.
+// publish publishes the refs concurrently, and prints their results in the order of refs. options is the
+// template for the request of each ref. The returned error covers all refs, and has the exit code.
 func (a *app) publish(ctx context.Context, refs []string, options *adminv1.PublishRequest) error {
 	results := make([]publishResult, len(refs))
 	wait := options.GetWait()
+
 	err := a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		if err := checkGoal(ctx, c, options.GetGoal()); err != nil {
 			return err
@@ -155,12 +163,15 @@ func (a *app) publish(ctx context.Context, refs []string, options *adminv1.Publi
 		publishSlots := make(semaphore, maxConcurrentPublishes)
 		watchSlots := make(semaphore, maxWatchedRefs)
 		for i, ref := range refs {
-			releaseSlot := func() {} // lets the next ref start
+			// The next ref may start as soon as this one is published, even if its delivery is still watched.
+			releaseSlot := func() {}
 			if publishSlots.acquire(ctx) == nil {
 				releaseSlot = sync.OnceFunc(publishSlots.release)
 			}
+
 			group.Go(func() error {
 				defer releaseSlot()
+
 				req := proto.CloneOf(options)
 				req.Ref = ref
 				if hasTagAndDigest(ref) && req.GetPinFor() == nil {
@@ -175,8 +186,11 @@ func (a *app) publish(ctx context.Context, refs []string, options *adminv1.Publi
 				return emitter.markReady(i)
 			})
 		}
+
 		err := group.Wait()
 		progress.close()
+
+		// The terminal is free now, so print the results that are not printed yet.
 		for i := range refs {
 			if last := results[i].lastResponse; options.GetUrgent() && last.GetRevision() > 0 && !isUrgent(last) {
 				a.warnNotUrgent(refs[i])
@@ -199,9 +213,10 @@ func (a *app) publish(ctx context.Context, refs []string, options *adminv1.Publi
 	return publishVerdict(refs, results, wait)
 }
 
-// semaphore limits how many goroutines do something at a time.
+// semaphore limits how many goroutines do something at the same time. Its capacity is the number of slots.
 type semaphore chan struct{}
 
+// acquire waits for a free slot and takes it. It returns the cause of ctx if ctx ends first.
 func (s semaphore) acquire(ctx context.Context) error {
 	select {
 	case s <- struct{}{}:
@@ -211,6 +226,7 @@ func (s semaphore) acquire(ctx context.Context) error {
 	}
 }
 
+// tryAcquire takes a slot if one is free, and reports whether it did.
 func (s semaphore) tryAcquire() bool {
 	select {
 	case s <- struct{}{}:
@@ -220,9 +236,11 @@ func (s semaphore) tryAcquire() bool {
 	}
 }
 
+// release frees a slot that was acquired.
 func (s semaphore) release() { <-s }
 
-// errNoSlot ends the stream of a published ref until a slot is free to watch it.
+// errNoSlot ends the stream of a published ref when maxWatchedRefs refs are watched already. The stream is
+// opened again when a slot is free.
 var errNoSlot = errors.New("too many refs are followed")
 
 // publishOne publishes a ref, calls done, and watches the delivery in one of the slots. If the connection is
@@ -234,12 +252,14 @@ func (a *app) publishOne(ctx context.Context, c *client.Client, req *adminv1.Pub
 	ref := cmp.Or(req.GetRef(), req.GetExactRef())
 	wait := req.GetWait()
 	if deadline, ok := ctx.Deadline(); ok && wait {
-		// Some time is reserved to ask which sites are missing.
+		// End the wait a little before the deadline, so that there is time left to ask which sites lack the
+		// ref.
 		left := time.Until(deadline)
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeoutCause(ctx, left-min(left/5, 2*time.Second), errTimeout)
 		defer cancel()
 	}
+
 	responded := false
 	holdsSlot := false
 	defer func() {
@@ -247,6 +267,7 @@ func (a *app) publishOne(ctx context.Context, c *client.Client, req *adminv1.Pub
 			watchSlots.release()
 		}
 	}()
+
 	callPublish := func(ctx context.Context) error {
 		return client.Each(a.withTrace(ctx), 0, c.Publish, req, func(resp *adminv1.PublishResponse) error {
 			responded = wait && resp.GetRevision() > 0
@@ -258,9 +279,12 @@ func (a *app) publishOne(ctx context.Context, c *client.Client, req *adminv1.Pub
 			if responded && req.GetGoal() != nil && resp.GetSitesWanted() == 0 && !resp.GetDone() {
 				note("an agent of headquarters is too old to wait for fewer sites, so it waits for all; upgrade it")
 			}
+
 			if resp.GetRevision() == 0 || resp.GetDone() || holdsSlot {
 				return nil
 			}
+
+			// The ref is published, and the rest of the stream only reports its progress.
 			onPublished()
 			holdsSlot = watchSlots.tryAcquire()
 			if !holdsSlot {
@@ -292,6 +316,8 @@ func (a *app) publishOne(ctx context.Context, c *client.Client, req *adminv1.Pub
 	if !wait || result.lastResponse.GetRevision() == 0 {
 		return result
 	}
+
+	// Only the last response of a wait has the state of each site. If it is missing, ask for it separately.
 	siteStates := result.lastResponse.GetWhere()
 	if len(siteStates) == 0 && (result.err == nil || errors.Is(result.err, errTimeout)) {
 		siteStates = getSiteStates(outerCtx, c, cmp.Or(result.lastResponse.GetRef(), ref))
@@ -307,7 +333,8 @@ func (a *app) publishOne(ctx context.Context, c *client.Client, req *adminv1.Pub
 	return result
 }
 
-// getSiteStates returns the state at each site, or nil if that fails.
+// getSiteStates returns the state of a ref at each site. It returns nil if the request fails, or if the
+// agent's group has no leader.
 func getSiteStates(ctx context.Context, c *client.Client, ref string) []*adminv1.SiteRef {
 	r, err := client.One(ctx, c.Where, &adminv1.WhereRequest{Ref: ref})
 	if err != nil || r.GetNoRoot() != "" {
@@ -316,11 +343,13 @@ func getSiteStates(ctx context.Context, c *client.Client, ref string) []*adminv1
 	return r.GetSites()
 }
 
-// printPublished prints a result. Its text has only the given notes, and a document has all.
+// printPublished prints the result for one ref. The text output includes only the given notes, which the
+// progress log has not printed yet. JSON and YAML output includes the agent's whole message.
 func (a *app) printPublished(ref string, result publishResult, notes string) error {
 	if result.lastResponse.GetRevision() == 0 {
 		return nil // the error has the reason
 	}
+
 	doc := view.PublishOf(result.lastResponse, result.sites)
 	doc.Ref = cmp.Or(doc.Ref, ref)
 	if result.sites != nil {
@@ -335,6 +364,7 @@ func (a *app) printPublished(ref string, result publishResult, notes string) err
 	if a.flags.output == "table" {
 		doc.Message = notes
 	}
+
 	if err := a.printLine(doc); err != nil {
 		return err
 	}
@@ -355,23 +385,27 @@ func countMissingSites(sites []view.Site) (n int) {
 	return n
 }
 
-// publishVerdict returns one error for all refs. A failure takes precedence over a timeout, and that over missing
-// sites.
+// publishVerdict combines the results of all refs into one error, with a line for each ref that did not
+// succeed. It returns nil if all succeeded. The exit code is that of the worst result: a failure is worse than
+// a timeout, and a timeout is worse than missing sites.
 func publishVerdict(refs []string, results []publishResult, wait bool) error {
 	var lines []string
 	worst := &exitError{code: exitOK}
 	precedence := []int{exitOK, exitPartial, exitTimeout, exitFailed}
+
 	for i, result := range results {
 		code, text, hint := result.verdict(refs[i], wait)
 		if code == exitOK {
 			continue
 		}
+
 		lines = append(lines, refs[i]+": "+text)
 		if slices.Index(precedence, code) > slices.Index(precedence, worst.code) {
 			worst.code = code
 			worst.hint = hint
 		}
 	}
+
 	if worst.code == exitOK {
 		return nil
 	}
@@ -379,6 +413,8 @@ func publishVerdict(refs []string, results []publishResult, wait bool) error {
 	return worst
 }
 
+// verdict returns the exit code for one ref, with the text and the hint of its error. The text and the hint
+// have no meaning if the code is exitOK.
 func (p publishResult) verdict(ref string, wait bool) (code int, text, hint string) {
 	counts := siteTally{Count: states.Count{
 		Sites:     int(p.lastResponse.GetSites()),
@@ -430,9 +466,12 @@ type orderedEmitter struct {
 	next  int
 }
 
+// markReady marks result i as ready, and emits the results whose turn has come. No result is emitted twice,
+// even if it is marked again.
 func (o *orderedEmitter) markReady(i int) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	o.ready[i] = true
 	for o.next < len(o.ready) && o.ready[o.next] {
 		o.next++

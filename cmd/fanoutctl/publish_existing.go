@@ -18,7 +18,8 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// existingFlags are the flags to publish images from before fanout was installed.
+// existingFlags are the flags of "publish --existing", which publishes the images that were in the registries
+// of headquarters before fanout was installed.
 type existingFlags struct {
 	enabled, dryRun bool
 }
@@ -28,7 +29,8 @@ func (f *existingFlags) add(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&f.dryRun, "dry-run", false, "with --existing: list the images without publishing them")
 }
 
-// wrapArgsCheck checks repository patterns with --existing, and otherwise refs.
+// wrapArgsCheck returns the check of the command's arguments. With --existing, the arguments must be
+// repository patterns. Otherwise checkRefs checks them.
 func (f *existingFlags) wrapArgsCheck(checkRefs cobra.PositionalArgs) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, given []string) error {
 		if !f.enabled {
@@ -37,6 +39,7 @@ func (f *existingFlags) wrapArgsCheck(checkRefs cobra.PositionalArgs) cobra.Posi
 			}
 			return checkRefs(cmd, given)
 		}
+
 		for _, p := range given {
 			if err := pattern.Repositories.Check(p); err != nil {
 				return err
@@ -46,22 +49,26 @@ func (f *existingFlags) wrapArgsCheck(checkRefs cobra.PositionalArgs) cobra.Posi
 	}
 }
 
-// publishExisting publishes images from before fanout was installed, if their repositories match. Published
-// images are not listed again, so an interrupted command can be run again.
+// publishExisting publishes the images from before fanout was installed, in the repositories that match the
+// patterns. The agent does not list images that are published already, so an interrupted command can be run
+// again.
 func (a *app) publishExisting(ctx context.Context, patterns []string, dryRun bool, options *adminv1.PublishRequest) error {
 	refs, message, err := a.listExisting(ctx, patterns)
 	if err != nil {
 		return err
 	}
+
 	switch {
 	case dryRun:
 		err = a.print(view.Existing{SchemaVersion: view.SchemaVersion, Refs: refs})
 	case len(refs) == 0:
 		fmt.Fprintln(a.stderr, "All images from before fanout was installed are published.")
 	default:
-		slices.SortStableFunc(refs, compareRefsByVersion) // sites put the tags as they come
+		// Sites create the tags in the order in which they arrive.
+		slices.SortStableFunc(refs, compareRefsByVersion)
 		err = a.publish(ctx, refs, options)
 	}
+
 	if err == nil && message != "" {
 		return &exitError{
 			code: exitPartial,
@@ -72,13 +79,15 @@ func (a *app) publishExisting(ctx context.Context, patterns []string, dryRun boo
 	return err
 }
 
+// compareRefsByVersion orders refs by repository, and then by the version in the tag, the lowest first.
 func compareRefsByVersion(a, b string) int {
 	repoA, tagA, _ := strings.Cut(a, ":")
 	repoB, tagB, _ := strings.Cut(b, ":")
 	return cmp.Or(strings.Compare(repoA, repoB), tagorder.Compare(tagA, tagB))
 }
 
-// listExisting returns the refs. If the list may be incomplete, message has the reason.
+// listExisting returns the unpublished refs from before fanout was installed. If the list may be incomplete,
+// message gives the reason.
 func (a *app) listExisting(ctx context.Context, patterns []string) (refs []string, message string, err error) {
 	refs = []string{}
 	err = a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
@@ -91,6 +100,7 @@ func (a *app) listExisting(ctx context.Context, patterns []string) (refs []strin
 			}
 			return nil
 		})
+
 		if err == nil && !done {
 			return errors.New("the agent closed the connection before the list was complete")
 		}

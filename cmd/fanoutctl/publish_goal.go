@@ -16,10 +16,12 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// goalFlags are the flags that say what publish --wait waits for.
+// goalFlags are the flags that set the goal of "publish --wait": which sites, and how many of them, must have
+// the image before the command returns. Without a goal, it waits for all sites.
 type goalFlags struct {
 	goal adminv1.WaitGoal
-	min  string
+	// min is the value of --min: a number of sites, or a percentage.
+	min string
 }
 
 func (f *goalFlags) add(cmd *cobra.Command) {
@@ -58,11 +60,13 @@ func (f *goalFlags) parse(cmd *cobra.Command, wait bool) (*adminv1.WaitGoal, err
 
 const groupHint = "Write the whole path of a group, such as 'hq/guangdong/**'. To list the groups, run: fanoutctl tree"
 
-// checkGoal refuses a goal that the fabric can't meet for any image.
+// checkGoal returns a usage error if the fabric can't meet the goal for any image: a pattern of --group
+// matches no site, or --min is higher than the number of sites.
 func checkGoal(ctx context.Context, c *client.Client, goal *adminv1.WaitGoal) error {
 	if len(goal.GetGroups()) == 0 && goal.GetMinSites() == 0 {
 		return nil
 	}
+
 	return client.Each(ctx, client.Silence, c.Tree, &adminv1.TreeRequest{}, func(t *adminv1.TreeResponse) error {
 		var sites []*adminv1.SiteRef
 		for _, g := range t.GetGroups() {
@@ -84,7 +88,7 @@ func checkGoal(ctx context.Context, c *client.Client, goal *adminv1.WaitGoal) er
 	})
 }
 
-// publishWaitOf returns the result of a goal as it is printed.
+// publishWaitOf converts the result of a goal for the output.
 func publishWaitOf(result *waitgoal.Result) *view.PublishWait {
 	names := func(sites []*adminv1.SiteRef) []string {
 		all := []string{}
@@ -93,6 +97,7 @@ func publishWaitOf(result *waitgoal.Result) *view.PublishWait {
 		}
 		return all
 	}
+
 	return &view.PublishWait{
 		Met:         result.Met(),
 		Ready:       result.Delivered,
@@ -104,7 +109,7 @@ func publishWaitOf(result *waitgoal.Result) *view.PublishWait {
 	}
 }
 
-// outagesOf returns why the registries of some sites can store nothing, by site.
+// outagesOf maps each site whose registry can store nothing to the reason for that.
 func outagesOf(sites []*adminv1.SiteRef) map[string]string {
 	outages := map[string]string{}
 	for _, s := range sites {
@@ -115,7 +120,8 @@ func outagesOf(sites []*adminv1.SiteRef) map[string]string {
 	return outages
 }
 
-// goalVerdict returns the exit code of a wait for a goal that has ended or timed out, and the text of its error.
+// goalVerdict returns the exit code and the error text for a wait with a goal, after the wait has ended or
+// timed out.
 func (p publishResult) goalVerdict() (code int, text string) {
 	r, missing := p.goal, tallyOf(view.SitesOf(p.goal.Missing))
 	text = fmt.Sprintf("published as revision %d, but ", p.lastResponse.GetRevision())
@@ -125,6 +131,7 @@ func (p publishResult) goalVerdict() (code int, text string) {
 	case r.Unmatched != "":
 		return exitPartial, text + fmt.Sprintf("--group %q leaves no site: its sites are offline or don't subscribe to the image", r.Unmatched)
 	}
+
 	text += fmt.Sprintf("it is ready at %s instead of %d; ", view.Plural(r.Delivered, "site"), r.Wanted)
 	switch {
 	case errors.Is(p.err, errTimeout) && !r.Ended() && !missing.hasOnlyRetriesLeft():
