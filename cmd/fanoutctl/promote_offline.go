@@ -57,7 +57,8 @@ func (a *app) applySkipOffline(
 		return err
 	case missing.hasOtherFailure:
 		return partial
-	case !missing.someGroupSucceeded: // the release may be in a single registry
+	case !missing.someGroupSucceeded:
+		// The release may be in only one registry.
 		partial.hint = "--skip-offline needs one group whose sites all have the release. " + partial.hint
 		return partial
 	case len(missing.offline) > 0:
@@ -102,12 +103,21 @@ func (a *app) awaitOnlineSites(ctx context.Context, c *client.Client, id string)
 // formatSiteNames lists up to maxSitesNamed sites for a message.
 func formatSiteNames(sites []string) string { return screen.Clean(phrase.List(sites, maxSitesNamed)) }
 
-// missingSites says who lacks the release of a rollout that has ended.
+// missingSites describes the sites that lack the release of a rollout that has ended.
 type missingSites struct {
-	offline, online    []string // sites; those that are online get it by themselves
-	outages            []string // a line for each offline site whose registry is the reason
-	hasOtherFailure    bool     // a group was skipped or is frozen, or a site has failed or stays as it is
-	hasFailingRegistry bool     // a site is online, but fails as in an outage
+	// offline has the names of the offline sites.
+	offline []string
+	// online has the names of the online sites that will get the release without help.
+	online []string
+	// outages has a line of text for each site that counts as offline because its registry can store nothing.
+	outages []string
+
+	// hasOtherFailure is true for a failure that --skip-offline does not excuse. For example, a group was skipped or
+	// is frozen, or a site has failed or will not change its tag.
+	hasOtherFailure bool
+	// hasFailingRegistry is true if a site is still online, but reports an outage of its registry.
+	hasFailingRegistry bool
+	// someGroupSucceeded is true if the rollout has succeeded in at least one group.
 	someGroupSucceeded bool
 }
 
@@ -135,12 +145,14 @@ func missingSitesOf(resp *adminv1.RolloutsResponse) (result missingSites) {
 		missingRefs := slices.DeleteFunc(slices.Clone(site.GetRefs()), servesRelease)
 		switch {
 		case len(missingRefs) == 0:
+			// The site has the whole release.
 		case missingRefs[0].GetOffline():
 			result.offline = append(result.offline, site.GetSite())
 			if outage := missingRefs[0].GetOutage(); outage != "" {
 				result.outages = append(result.outages, site.GetSite()+": "+outage)
 			}
-		case slices.ContainsFunc(missingRefs, hasOutage): // it is soon offline, or gets the release
+		case slices.ContainsFunc(missingRefs, hasOutage):
+			// The site will soon either count as offline or get the release.
 			result.hasFailingRegistry = true
 			result.online = append(result.online, site.GetSite())
 		case offlineGroups[site.GetGroup()] && !slices.ContainsFunc(missingRefs, isStuck):
@@ -166,9 +178,11 @@ func hasOutage(s *adminv1.SiteRef) bool {
 	return s.GetOutage() != "" || cause.IsOutage(exact)
 }
 
-// isStuck reports whether a ref will not arrive without a person.
+// isStuck reports whether a ref will not arrive at a site unless a person acts.
 func isStuck(s *adminv1.SiteRef) bool {
-	return states.Of(s).Left() || states.Of(s) == states.Failed && s.GetAttempts() >= states.FailedAttempts
+	state := states.Of(s)
+	keepsFailing := state == states.Failed && s.GetAttempts() >= states.FailedAttempts
+	return state.Left() || keepsFailing
 }
 
 // isUnserved reports whether a site has failed to store an image, or refuses to serve it.

@@ -89,7 +89,8 @@ func imagesPromotedBefore(started *adminv1.StartRolloutResponse) []*adminv1.Vers
 	switch {
 	case !started.GetExisting():
 		return imagesOfItems(rollout.GetUnchanged())
-	case len(started.GetVersions()) > 0: // the rollout may have more refs than the command, or fewer
+	case len(started.GetVersions()) > 0:
+		// The existing rollout may have more refs than this command names, or fewer.
 		return started.GetVersions()
 	}
 	return imagesOfItems(slices.Concat(rollout.GetItems(), rollout.GetUnchanged()))
@@ -112,7 +113,9 @@ func (a *app) awaitSignatures(
 	ctx context.Context, c *client.Client, rollout *catalogv1.Rollout, image *adminv1.VersionChange,
 ) ([]*adminv1.SiteRef, error) {
 	isComplete := func(s *adminv1.SiteRef) bool {
-		inPlan := slices.ContainsFunc(rollout.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == s.GetGroup() })
+		inPlan := slices.ContainsFunc(rollout.GetGroups(), func(g *catalogv1.RolloutGroup) bool {
+			return g.GetGroup() == s.GetGroup()
+		})
 		isPending := states.Of(s).Is(states.Waiting, states.Delivering, states.Failed)
 		return !inPlan || !isPending || s.GetWant() != image.GetTo().GetDigest()
 	}
@@ -127,7 +130,7 @@ func (a *app) awaitSignatures(
 		isCurrent := err == nil && resp.GetNoRoot() == ""
 		switch {
 		case status.Code(err) == codes.NotFound:
-			return nil, nil // it was deleted since
+			return nil, nil // The ref was deleted in the meantime.
 		case err != nil && !client.Lost(err) && ctx.Err() == nil:
 			return nil, err
 		case isCurrent && !slices.ContainsFunc(lacking, isOnItsWay):

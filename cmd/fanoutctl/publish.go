@@ -90,7 +90,8 @@ func (a *app) publishCommand() *cobra.Command {
 		Args:              pins.wrapArgsCheck(existing.wrapArgsCheck(argsBetween(1, unlimitedArgs, "at least one REF, or --existing"))),
 		ValidArgsFunction: a.completeRefs(unlimitedArgs),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if urgent && (existing.enabled || pins.file != "") {
+			namesNoRefs := existing.enabled || pins.file != ""
+			if urgent && namesNoRefs {
 				return wrongUsage("--urgent can't be combined with --existing or --file", "Name each urgent image as a REF.")
 			}
 
@@ -132,14 +133,23 @@ func (a *app) publishCommand() *cobra.Command {
 	return cmd
 }
 
-// publishResult is the result for one ref.
+// publishResult is the outcome of publishing one ref.
 type publishResult struct {
-	lastResponse *adminv1.PublishResponse // nil if there was no response
-	sites        *[]view.Site
-	asOf         time.Time        // time of sites
-	goal         *waitgoal.Result // nil without a goal, or without sites
-	staged       bool             // the goal counts sites that have only the content
-	err          error
+	// lastResponse is the agent's last response. It is nil if there was none.
+	lastResponse *adminv1.PublishResponse
+	// sites is the state of the ref at each site, at the time asOf. It is nil without --wait, and if the state could
+	// not be fetched.
+	sites *[]view.Site
+	asOf  time.Time
+
+	// goal compares the sites with the goal of the wait (see goalFlags). It is nil if there is no goal, or if sites is
+	// nil.
+	goal *waitgoal.Result
+	// staged is true if the goal also counts sites that have the content, but not yet the tag.
+	staged bool
+
+	// err is the error that ended the publish or the wait.
+	err error
 }
 
 // publish publishes the refs concurrently, and prints their results in the order of refs. options is the
@@ -152,13 +162,16 @@ func (a *app) publish(ctx context.Context, refs []string, options *adminv1.Publi
 		if err := checkGoal(ctx, c, options.GetGoal()); err != nil {
 			return err
 		}
+
 		progress := a.newProgress(refs, wait)
 		emitter := &orderedEmitter{
 			ready: make([]bool, len(refs)),
 			emit: func(i int) error {
-				return a.printPublished(refs[i], results[i], progress.finish(i, results[i].lastResponse.GetMessage()))
+				notes := progress.finish(i, results[i].lastResponse.GetMessage())
+				return a.printPublished(refs[i], results[i], notes)
 			},
 		}
+
 		var group errgroup.Group
 		publishSlots := make(semaphore, maxConcurrentPublishes)
 		watchSlots := make(semaphore, maxWatchedRefs)
@@ -178,10 +191,12 @@ func (a *app) publish(ctx context.Context, refs []string, options *adminv1.Publi
 					req.Ref = ""
 					req.ExactRef = ref
 				}
-				results[i] = a.publishOne(ctx, c, req, releaseSlot, watchSlots,
-					func(r *adminv1.PublishResponse) { progress.update(i, r) }, func(text string) { progress.note(i, text) })
+
+				update := func(resp *adminv1.PublishResponse) { progress.update(i, resp) }
+				note := func(text string) { progress.note(i, text) }
+				results[i] = a.publishOne(ctx, c, req, releaseSlot, watchSlots, update, note)
 				if progress.board != nil {
-					return nil // the progress bars use the terminal until all refs are done
+					return nil // The progress bars occupy the terminal until all refs are done.
 				}
 				return emitter.markReady(i)
 			})
@@ -192,7 +207,8 @@ func (a *app) publish(ctx context.Context, refs []string, options *adminv1.Publi
 
 		// The terminal is free now, so print the results that are not printed yet.
 		for i := range refs {
-			if last := results[i].lastResponse; options.GetUrgent() && last.GetRevision() > 0 && !isUrgent(last) {
+			last := results[i].lastResponse
+			if options.GetUrgent() && last.GetRevision() > 0 && !isUrgent(last) {
 				a.warnNotUrgent(refs[i])
 			}
 			if err == nil {
@@ -204,8 +220,10 @@ func (a *app) publish(ctx context.Context, refs []string, options *adminv1.Publi
 	if err != nil {
 		return err
 	}
+
 	if ctx.Err() != nil {
-		if slices.ContainsFunc(results, func(p publishResult) bool { return p.lastResponse.GetRevision() > 0 }) {
+		isPublished := func(result publishResult) bool { return result.lastResponse.GetRevision() > 0 }
+		if slices.ContainsFunc(results, isPublished) {
 			fmt.Fprintln(a.stderr, "Published images are still delivered to all sites.")
 		}
 		return ctx.Err()
@@ -243,9 +261,15 @@ func (s semaphore) release() { <-s }
 // opened again when a slot is free.
 var errNoSlot = errors.New("too many refs are followed")
 
-// publishOne publishes a ref, calls done, and watches the delivery in one of the slots. If the connection is
-// lost after the ref was published, it reconnects and continues: publishing the same ref again is harmless.
-func (a *app) publishOne(ctx context.Context, c *client.Client, req *adminv1.PublishRequest, onPublished func(), watchSlots semaphore,
+// publishOne publishes one ref, and watches its progress until the agent reports that it is done.
+//
+// If the agent has more to report after the ref is published, publishOne calls onPublished, and needs a slot of
+// watchSlots to continue. It calls update with each response, and note with messages for the user.
+//
+// With --wait, it reconnects and continues if the connection is lost after the ref was published. That is safe because
+// publishing the same ref again is harmless.
+func (a *app) publishOne(
+	ctx context.Context, c *client.Client, req *adminv1.PublishRequest, onPublished func(), watchSlots semaphore,
 	update func(*adminv1.PublishResponse), note func(string),
 ) (result publishResult) {
 	outerCtx := ctx
@@ -273,10 +297,13 @@ func (a *app) publishOne(ctx context.Context, c *client.Client, req *adminv1.Pub
 			responded = wait && resp.GetRevision() > 0
 			result.lastResponse = resp
 			if resp.GetRevision() > 0 {
-				req.Resumed = true // for each further attempt, also those that the client makes by itself
+				// This marks all further attempts, including those that the client makes by itself.
+				req.Resumed = true
 			}
 			update(resp)
-			if responded && req.GetGoal() != nil && resp.GetSitesWanted() == 0 && !resp.GetDone() {
+
+			ignoresGoal := req.GetGoal() != nil && resp.GetSitesWanted() == 0
+			if responded && ignoresGoal && !resp.GetDone() {
 				note("an agent of headquarters is too old to wait for fewer sites, so it waits for all; upgrade it")
 			}
 
@@ -293,7 +320,8 @@ func (a *app) publishOne(ctx context.Context, c *client.Client, req *adminv1.Pub
 			return nil
 		})
 	}
-	result.err = explainError(ctx, c, a.retryOnDisconnect(ctx, c, &responded, note, func(ctx context.Context) error {
+
+	attempt := func(ctx context.Context) error {
 		err := callPublish(ctx)
 		if errors.Is(err, errNoSlot) {
 			if err := watchSlots.acquire(ctx); err != nil {
@@ -302,7 +330,9 @@ func (a *app) publishOne(ctx context.Context, c *client.Client, req *adminv1.Pub
 			holdsSlot = true
 			err = callPublish(ctx)
 		}
-		if req.GetExactRef() != "" && status.Code(err) == codes.InvalidArgument { // an older agent sees no ref
+
+		// An older agent ignores ExactRef, so it rejects the request for having no ref.
+		if req.GetExactRef() != "" && status.Code(err) == codes.InvalidArgument {
 			return &advice.Problem{
 				What: fmt.Sprintf("the agent at %s is too old to publish a tag with its digest", c.Server()),
 				Hint: "Upgrade all agents of headquarters. Or write REPOSITORY:TAG to publish the tag, or REPOSITORY@DIGEST to pin the image.",
@@ -312,14 +342,16 @@ func (a *app) publishOne(ctx context.Context, c *client.Client, req *adminv1.Pub
 			err = errors.New("the agent closed the connection before the publish was complete; to see its state, run: fanoutctl where " + ref)
 		}
 		return err
-	}))
+	}
+	result.err = explainError(ctx, c, a.retryOnDisconnect(ctx, c, &responded, note, attempt))
 	if !wait || result.lastResponse.GetRevision() == 0 {
 		return result
 	}
 
 	// Only the last response of a wait has the state of each site. If it is missing, ask for it separately.
 	siteStates := result.lastResponse.GetWhere()
-	if len(siteStates) == 0 && (result.err == nil || errors.Is(result.err, errTimeout)) {
+	doneOrTimedOut := result.err == nil || errors.Is(result.err, errTimeout)
+	if len(siteStates) == 0 && doneOrTimedOut {
 		siteStates = getSiteStates(outerCtx, c, cmp.Or(result.lastResponse.GetRef(), ref))
 	}
 	if len(siteStates) > 0 {
@@ -347,7 +379,7 @@ func getSiteStates(ctx context.Context, c *client.Client, ref string) []*adminv1
 // progress log has not printed yet. JSON and YAML output includes the agent's whole message.
 func (a *app) printPublished(ref string, result publishResult, notes string) error {
 	if result.lastResponse.GetRevision() == 0 {
-		return nil // the error has the reason
+		return nil // The ref was not published, and the command's error gives the reason.
 	}
 
 	doc := view.PublishOf(result.lastResponse, result.sites)
@@ -368,7 +400,9 @@ func (a *app) printPublished(ref string, result publishResult, notes string) err
 	if err := a.printLine(doc); err != nil {
 		return err
 	}
-	if a.flags.output == "table" && result.goal == nil && result.sites != nil && countMissingSites(*result.sites) > 0 {
+
+	listsSites := a.flags.output == "table" && result.goal == nil && result.sites != nil
+	if listsSites && countMissingSites(*result.sites) > 0 {
 		_, err := fmt.Fprintln(a.stdout, "\n"+view.SitesText(a.style(), *result.sites, nil))
 		return err
 	}
@@ -425,8 +459,11 @@ func (p publishResult) verdict(ref string, wait bool) (code int, text, hint stri
 	if p.sites != nil {
 		counts = tallyOf(*p.sites)
 	}
+
 	whereHint := "To see the reason, run: fanoutctl where " + ref
-	summary := fmt.Sprintf("published as revision %d and delivered to %d of %s; ", p.lastResponse.GetRevision(), counts.Delivered, view.Plural(counts.Sites, "site"))
+	summary := fmt.Sprintf("published as revision %d and delivered to %d of %s; ",
+		p.lastResponse.GetRevision(), counts.Delivered, view.Plural(counts.Sites, "site"))
+
 	switch {
 	case p.goal != nil && p.lastResponse.GetCopies() >= p.lastResponse.GetCopiesWanted():
 		code, text = p.goalVerdict()
@@ -445,25 +482,33 @@ func (p publishResult) verdict(ref string, wait bool) (code int, text, hint stri
 			text = fmt.Sprintf("published as revision %d, but: %s", p.lastResponse.GetRevision(), text)
 		}
 		return exitFailed, text, hint
+
+	// In the remaining cases, the command has timed out.
 	case p.lastResponse.GetRevision() == 0:
-		return exitTimeout, "timed out before the image was published", "It may still be published; to check, run: fanoutctl where " + ref
+		return exitTimeout, "timed out before the image was published",
+			"It may still be published; to check, run: fanoutctl where " + ref
 	case !wait || p.goal != nil:
+		copiesWanted := view.Plural(int(p.lastResponse.GetCopiesWanted()), "copy", "copies")
 		return exitTimeout, fmt.Sprintf("published as revision %d, but timed out with %d of %s at headquarters (publish.copies)",
-			p.lastResponse.GetRevision(), p.lastResponse.GetCopies(), view.Plural(int(p.lastResponse.GetCopiesWanted()), "copy", "copies")), whereHint
+			p.lastResponse.GetRevision(), p.lastResponse.GetCopies(), copiesWanted), whereHint
 	case counts.hasOnlyRetriesLeft():
 		return exitPartial, summary + counts.describeUndelivered() + "; failed sites are retried", whereHint
 	case counts.Sites > 0 && counts.Complete() && p.lastResponse.GetSitesWanted() == 0:
-		return exitOK, "", "" // the last site was completed in the meantime
+		return exitOK, "", "" // The last site got the ref just after the wait ended.
 	}
 	return exitTimeout, "timed out: " + summary + "delivery to the others continues", whereHint
 }
 
-// orderedEmitter emits results in order, each as soon as it and all earlier ones are ready.
+// orderedEmitter emits numbered results in order, each as soon as it and all earlier ones are ready. It is safe for
+// concurrent use.
 type orderedEmitter struct {
-	emit  func(int) error
+	// emit outputs the result with the given index. It is called with mu held.
+	emit func(int) error
+
 	mu    sync.Mutex
 	ready []bool
-	next  int
+	// next is the index of the first result that was not emitted yet.
+	next int
 }
 
 // markReady marks result i as ready, and emits the results whose turn has come. No result is emitted twice,

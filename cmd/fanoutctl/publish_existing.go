@@ -92,7 +92,8 @@ func (a *app) listExisting(ctx context.Context, patterns []string) (refs []strin
 	refs = []string{}
 	err = a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		done := false
-		err := client.Each(ctx, 0, c.Publish, &adminv1.PublishRequest{Existing: true, Repositories: patterns}, func(r *adminv1.PublishResponse) error {
+		req := &adminv1.PublishRequest{Existing: true, Repositories: patterns}
+		err := client.Each(ctx, 0, c.Publish, req, func(r *adminv1.PublishResponse) error {
 			done = r.GetDone()
 			message = r.GetMessage()
 			if r.GetRef() != "" {

@@ -36,8 +36,10 @@ func (f *goalFlags) add(cmd *cobra.Command) {
 func (f *goalFlags) parse(cmd *cobra.Command, wait bool) (*adminv1.WaitGoal, error) {
 	if cmd.Flags().Changed("min") {
 		number, percent := strings.CutSuffix(f.min, "%")
-		switch n, err := strconv.ParseUint(number, 10, 31); {
-		case err != nil || n == 0 || percent && n > 100:
+		n, err := strconv.ParseUint(number, 10, 31)
+		isOver100Percent := percent && n > 100
+		switch {
+		case err != nil || n == 0 || isOver100Percent:
 			return nil, wrongUsage(fmt.Sprintf("--min %q is not valid", f.min),
 				"Use a number of sites, such as 300, or a whole percentage from 1% to 100%.")
 		case percent:
@@ -46,7 +48,9 @@ func (f *goalFlags) parse(cmd *cobra.Command, wait bool) (*adminv1.WaitGoal, err
 			f.goal.MinSites = uint32(n)
 		}
 	}
-	switch err := waitgoal.Check(&f.goal); {
+
+	err := waitgoal.Check(&f.goal)
+	switch {
 	case proto.Size(&f.goal) == 0:
 		return nil, nil
 	case !wait:
@@ -76,13 +80,17 @@ func checkGoal(ctx context.Context, c *client.Client, goal *adminv1.WaitGoal) er
 				}
 			}
 		}
-		switch r := waitgoal.Judge(goal, sites); {
-		case t.GetNoRoot() != "" || len(sites) == 0 || t.GetGroups()[0].GetTier() > 0: // publishing fails with the reason
-		case r.Unmatched != "":
-			return wrongUsage(fmt.Sprintf("--group %q matches no site; nothing was published", r.Unmatched), groupHint)
-		case r.Wanted > r.Sites:
-			return wrongUsage(fmt.Sprintf("--min %d is more than the %s to wait for; nothing was published", r.Wanted,
-				view.Plural(r.Sites, "site")), "Use a lower number, or a percentage such as 95%.")
+
+		seesWholeFabric := t.GetNoRoot() == "" && len(sites) > 0 && t.GetGroups()[0].GetTier() == 0
+		result := waitgoal.Judge(goal, sites)
+		switch {
+		case !seesWholeFabric:
+		// The goal can't be checked. The publish itself will fail, and report the reason.
+		case result.Unmatched != "":
+			return wrongUsage(fmt.Sprintf("--group %q matches no site; nothing was published", result.Unmatched), groupHint)
+		case result.Wanted > result.Sites:
+			return wrongUsage(fmt.Sprintf("--min %d is more than the %s to wait for; nothing was published", result.Wanted,
+				view.Plural(result.Sites, "site")), "Use a lower number, or a percentage such as 95%.")
 		}
 		return nil
 	})
@@ -123,7 +131,9 @@ func outagesOf(sites []*adminv1.SiteRef) map[string]string {
 // goalVerdict returns the exit code and the error text for a wait with a goal, after the wait has ended or
 // timed out.
 func (p publishResult) goalVerdict() (code int, text string) {
-	r, missing := p.goal, tallyOf(view.SitesOf(p.goal.Missing))
+	r := p.goal
+	missing := tallyOf(view.SitesOf(p.goal.Missing))
+
 	text = fmt.Sprintf("published as revision %d, but ", p.lastResponse.GetRevision())
 	switch {
 	case r.Met():
