@@ -43,7 +43,8 @@ func (f *pinFlags) add(cmd *cobra.Command) {
 	cmd.Flags().Var(&f.period, "for", "pin the digests for at least this time, such as 30d (default: without an end)")
 }
 
-// wrapArgsCheck checks the arguments beside these flags, and leaves the rest to others.
+// wrapArgsCheck returns a check that rejects the arguments and flags that can't be combined with --file or
+// --for. Without --file, it then calls next.
 func (f *pinFlags) wrapArgsCheck(next cobra.PositionalArgs) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, given []string) error {
 		set := cmd.Flags().Changed
@@ -59,7 +60,7 @@ func (f *pinFlags) wrapArgsCheck(next cobra.PositionalArgs) cobra.PositionalArgs
 	}
 }
 
-// duration returns the time of the pins, or nil if they don't end.
+// duration returns how long the pins last, or nil if they don't end.
 func (f *pinFlags) duration() *durationpb.Duration {
 	if f.period == 0 {
 		return nil
@@ -67,10 +68,13 @@ func (f *pinFlags) duration() *durationpb.Duration {
 	return durationpb.New(time.Duration(f.period))
 }
 
-// parseImageIDs returns the different image IDs in a text, without the prefixes of container runtimes.
+// parseImageIDs returns the distinct image IDs in a text, without the prefixes of container runtimes, such as
+// "docker-pullable://". IDs are separated by spaces, quotes, commas or semicolons, and "#" starts a comment.
 func parseImageIDs(text []byte) (ids []string) {
+	// The initial entries are placeholders that must not be returned as IDs.
 	seen := map[string]bool{"": true, "<none>": true}
 	isSeparator := func(r rune) bool { return unicode.IsSpace(r) || strings.ContainsRune("\"',;\uFEFF\u200B", r) }
+
 	for line := range bytes.Lines(text) {
 		line, _, _ = bytes.Cut(line, []byte("#"))
 		for field := range bytes.FieldsFuncSeq(line, isSeparator) {
@@ -80,6 +84,7 @@ func parseImageIDs(text []byte) (ids []string) {
 			} else if !strings.Contains(id, "]:") { // the brackets of a list, and not of an IPv6 address
 				id = strings.Trim(id, "[]")
 			}
+
 			if !seen[id] {
 				ids = append(ids, id)
 				seen[id] = true
@@ -89,6 +94,8 @@ func parseImageIDs(text []byte) (ids []string) {
 	return ids
 }
 
+// readImageIDs reads the image IDs in a file, or in stdin if name is "-". It returns an error if there are
+// none.
 func (a *app) readImageIDs(name string) ([]string, error) {
 	read := func() ([]byte, error) { return files.ReadFileUpTo(name, maxIDBytes) }
 	if name == "-" {
@@ -99,10 +106,12 @@ func (a *app) readImageIDs(name string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	text, invalid := textfile.Decode(data)
 	if invalid != nil {
 		return nil, fmt.Errorf("%s: line %d %s", name, invalid.Line, invalid.Text)
 	}
+
 	ids := parseImageIDs(text)
 	if len(ids) == 0 { // the command before it may have failed, and pins would end unnoticed
 		return nil, &advice.Problem{What: name + " has no image IDs", Hint: "To list them, run: kubectl get pods -A -o jsonpath='{..imageID}'"}
@@ -110,17 +119,20 @@ func (a *app) readImageIDs(name string) ([]string, error) {
 	return ids, nil
 }
 
-// pinFile pins the images that a file lists.
+// pinFile pins the images that the file of --file lists. It prints a line for each image, and then a summary.
 func (a *app) pinFile(ctx context.Context, flags *pinFlags) error {
 	ids, err := a.readImageIDs(flags.file)
 	if err != nil {
 		return err
 	}
+
+	// counts has the number of responses for each outcome.
 	counts := map[string]int{}
 	err = a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		for batch := range slices.Chunk(ids, idsPerCall) {
 			req := &adminv1.PublishRequest{ImageIds: batch, PinFor: flags.duration()}
-			reported := textSet{} // a member that takes over reports all images again
+			// If another member takes over the call, it reports all images again.
+			reported := textSet{}
 			err := client.Each(ctx, 0, c.Publish, req, func(r *adminv1.PublishResponse) error {
 				if !reported.add(r.GetImageId() + " " + r.GetRef()) {
 					return nil
@@ -145,6 +157,7 @@ func (a *app) pinFile(ctx context.Context, flags *pinFlags) error {
 	if err != nil {
 		return err
 	}
+
 	summary := fmt.Sprintf("%s: %d pinned, %d extended, %d unchanged, %d skipped, %d failed", view.Plural(len(ids), "image ID"),
 		counts["pinned"], counts["extended"], counts["unchanged"], counts["skipped"], counts["failed"])
 	if counts["failed"] > 0 {

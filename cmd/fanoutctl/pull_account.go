@@ -41,13 +41,15 @@ those above them. A Harbor does not follow by itself: see "fanoutctl harbor setu
 		a.pullAccountRevokeCommand())
 }
 
-// pullAccountChange is a command that changes one pull account.
+// pullAccountChange has the request and the flags of a command that changes one pull account.
 type pullAccountChange struct {
-	req        *adminv1.ChangePullAccountRequest
+	req *adminv1.ChangePullAccountRequest
+	// secretFile is the value of --secret-file. If it is empty, a command that needs a secret generates one.
 	secretFile string
 }
 
-// setUpPullAccountChange makes a command send a change for the account that is its argument.
+// setUpPullAccountChange makes cmd a command that applies verb, such as pull.Create, to the account named by
+// its argument. The caller binds its flags to the returned change.
 func (a *app) setUpPullAccountChange(cmd *cobra.Command, verb string) *pullAccountChange {
 	change := &pullAccountChange{req: &adminv1.ChangePullAccountRequest{Verb: verb}}
 	cmd.Args = argsBetween(1, 1, "the NAME of an account")
@@ -59,6 +61,7 @@ func (a *app) setUpPullAccountChange(cmd *cobra.Command, verb string) *pullAccou
 	return change
 }
 
+// addScopeFlags adds the flags that set which repositories an account may pull, and at which groups.
 func (a *app) addScopeFlags(cmd *cobra.Command, req *adminv1.ChangePullAccountRequest) {
 	f := cmd.Flags()
 	f.StringArrayVar(&req.Repositories, "repository", nil, "pattern of the repositories that it may pull; can be repeated")
@@ -79,6 +82,7 @@ Harbor. Put the name in single quotes, because it has a dollar sign.`,
   fanoutctl pull-account create guangdong --repository 'payroll/**' --group 'hq/guangdong/**' > secret`,
 		PreRun: func(cmd *cobra.Command, _ []string) { requireFlags(cmd, "repository", "group") },
 	}
+
 	change := a.setUpPullAccountChange(cmd, pull.Create)
 	a.addScopeFlags(cmd, change.req)
 	cmd.Flags().StringVar(&change.secretFile, "secret-file", "", secretFileHelp)
@@ -108,6 +112,7 @@ If the second secret is lost or has leaked, withdraw it with --abort. The older 
 		Example: `  fanoutctl pull-account rotate 'robot$clusters' --secret-file new-secret
   fanoutctl pull-account rotate 'robot$clusters' --finish`,
 	}
+
 	change := a.setUpPullAccountChange(cmd, pull.Rotate)
 	cmd.PreRun = func(*cobra.Command, []string) {
 		if finish {
@@ -117,6 +122,7 @@ If the second secret is lost or has leaked, withdraw it with --abort. The older 
 			change.req.Verb = pull.Abort
 		}
 	}
+
 	cmd.Flags().StringVar(&change.secretFile, "secret-file", "", secretFileHelp)
 	cmd.Flags().BoolVar(&finish, "finish", false, "revoke the older of the two secrets")
 	cmd.Flags().BoolVar(&abort, "abort", false, "withdraw the newer of the two secrets")
@@ -157,9 +163,14 @@ named while a robot there is missing, or differs from its account.`,
 	}
 }
 
+// changePullAccount sends a change to headquarters, and prints the result. Only the hash of a new secret is
+// sent. If the secret was generated here, the output includes it.
 func (a *app) changePullAccount(ctx context.Context, change *pullAccountChange) error {
 	req := change.req
 	generatedSecret := ""
+
+	// Harbor's robots have names such as "robot$clusters". Without single quotes, the shell takes the part
+	// after the dollar sign as a variable, and removes it.
 	isCutAtDollar := req.Name == "robot" || strings.HasPrefix(req.Name, "robot+")
 	switch {
 	case req.Verb == pull.Create && isCutAtDollar:
@@ -168,6 +179,7 @@ func (a *app) changePullAccount(ctx context.Context, change *pullAccountChange) 
 	case req.Verb == pull.Update && len(req.Groups)+len(req.Repositories) == 0:
 		return wrongUsage("nothing to change", "Pass --repository, --group, or both.")
 	}
+
 	if req.Verb == pull.Create || req.Verb == pull.Rotate {
 		secret, err := a.pullSecret(change.secretFile)
 		if err != nil {
@@ -180,11 +192,13 @@ func (a *app) changePullAccount(ctx context.Context, change *pullAccountChange) 
 			return err
 		}
 	}
+
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		r, err := client.Call(ctx, c.ChangePullAccount, req)
 		if err != nil {
 			return err
 		}
+
 		a.printWarnings(r.GetWarnings())
 		doc := view.ChangedPullAccountOf(req.Name, r, generatedSecret)
 		if generatedSecret != "" {
@@ -194,11 +208,12 @@ func (a *app) changePullAccount(ctx context.Context, change *pullAccountChange) 
 	})
 }
 
-// pullSecret returns the secret in a file, or a new one if no file is named.
+// pullSecret reads the secret from a file, and checks it. If file is empty, it generates a new secret.
 func (a *app) pullSecret(file string) (string, error) {
 	if file == "" {
 		return newPullSecret(), nil
 	}
+
 	content, err := a.readInput(file)
 	if err != nil {
 		return "", err

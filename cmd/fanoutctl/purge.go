@@ -16,7 +16,9 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// purge removes the images of a ref everywhere. With ask, it first asks on the terminal.
+// purge runs "unpublish --purge": it removes the images of a ref from all sites for good. If ask is true, it
+// first asks for confirmation on the terminal. If wait is true, it waits until the sites have removed the
+// images.
 func (a *app) purge(ctx context.Context, ref string, wait, ask bool) error {
 	if p := pasted.Parse(ref); p.Digest != "" && p.Whole() != "" { // the image is meant, whatever its tag shows now
 		ref = catalog.PinRef(p.Whole(), p.Digest).String()
@@ -27,6 +29,7 @@ func (a *app) purge(ctx context.Context, ref string, wait, ask bool) error {
 				return err
 			}
 		}
+
 		r, err := client.Call(a.withTrace(ctx), c.Purge, &adminv1.PurgeRequest{Ref: ref})
 		if err != nil {
 			return err
@@ -42,12 +45,14 @@ func (a *app) purge(ctx context.Context, ref string, wait, ask bool) error {
 	})
 }
 
-// confirmPurge shows what a purge removes and what it does not, and asks.
+// confirmPurge prints what a purge would remove and what it would leave, and asks for confirmation. It does
+// not ask if the ref is purged already.
 func (a *app) confirmPurge(ctx context.Context, c *client.Client, ref string) error {
 	r, err := client.Call(ctx, c.Purge, &adminv1.PurgeRequest{Ref: ref, DryRun: true})
 	if err != nil || r.GetDeletion().GetAlready() {
 		return err
 	}
+
 	fmt.Fprintln(a.stderr, "Images: "+view.Clean(strings.Join(r.GetPurged(), ", ")))
 	for _, line := range view.PurgeOf(r).Warnings() {
 		fmt.Fprintln(a.stderr, view.Clean(line))
@@ -56,8 +61,8 @@ func (a *app) confirmPurge(ctx context.Context, c *client.Client, ref string) er
 		view.Clean(r.GetDeletion().GetRef())), "nothing was purged")
 }
 
-// awaitPurge watches a purge until no site will do more by itself, except its garbage collection. It adds the last state
-// to doc.
+// awaitPurge watches a purge until every site has done what it can do by itself. It does not wait for the
+// garbage collection of the registries. It stores the last state of the sites in doc.
 func (a *app) awaitPurge(ctx context.Context, c *client.Client, ref string, doc *view.Unpublish) error {
 	if repository, _, ok := strings.Cut(doc.Ref, ":"); ok && len(doc.Purged) == 1 && !strings.Contains(doc.Ref, "@") {
 		ref = catalog.PinRef(repository, doc.Purged[0]).String() // a push to the tag does not replace this one
@@ -97,7 +102,8 @@ func (a *app) awaitPurge(ctx context.Context, c *client.Client, ref string, doc 
 	return explainError(ctx, c, err)
 }
 
-// purgeVerdict returns the error for the result of a purge, with the exit code. err is that of the wait.
+// purgeVerdict returns an error with the exit code if a purge is not complete, and otherwise nil. err is the
+// error that ended the wait, if there was one.
 func purgeVerdict(doc view.Unpublish, err error) error {
 	fail := func(code int, text string) error {
 		return &exitError{

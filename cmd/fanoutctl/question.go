@@ -14,10 +14,11 @@ import (
 	"github.com/fanout-io/fanout/internal/text/advice"
 )
 
-// maxAnswerLength is the maximum length of an answer, in bytes.
+// maxAnswerLength is the maximum length of an answer, in bytes. The rest of a longer line is discarded.
 const maxAnswerLength = 4096
 
-// readLine reads a line from the terminal, without its end. The error is io.EOF if there is none.
+// readLine reads a line from the terminal, and returns it without the line break and the surrounding spaces.
+// It returns io.EOF if the input ends before a line begins.
 func (a *app) readLine(ctx context.Context) (string, error) {
 	return terminal.Await(ctx, a.stderr, func() (string, error) {
 		var line []byte
@@ -35,11 +36,13 @@ func (a *app) readLine(ctx context.Context) (string, error) {
 	})
 }
 
-// askQuestion asks the user on the terminal until the answer is valid. Enter alone means the default.
+// askQuestion asks a question on the terminal, and repeats it until validate accepts the answer. An empty
+// answer stands for defaultAnswer.
 func (a *app) askQuestion(ctx context.Context, text, defaultAnswer string, validate func(string) error) (string, error) {
 	if defaultAnswer != "" {
 		text += " [" + defaultAnswer + "]"
 	}
+
 	for {
 		fmt.Fprint(a.stderr, screen.Clean(text)+": ")
 		line, err := a.readLine(ctx)
@@ -50,6 +53,7 @@ func (a *app) askQuestion(ctx context.Context, text, defaultAnswer string, valid
 		if err != nil {
 			return "", err
 		}
+
 		line = cmp.Or(line, defaultAnswer)
 		if err = validate(line); err == nil {
 			return line, nil
@@ -58,7 +62,8 @@ func (a *app) askQuestion(ctx context.Context, text, defaultAnswer string, valid
 	}
 }
 
-// askSecret asks for a password, which the terminal does not show. It is empty if the user gives none.
+// askSecret asks for a password, which the terminal does not display. The result is empty if the user enters
+// none.
 func (a *app) askSecret(ctx context.Context, text string) (string, error) {
 	fmt.Fprint(a.stderr, screen.Clean(text)+": ")
 	f, ok := a.stdin.(*os.File)

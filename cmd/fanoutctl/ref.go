@@ -15,7 +15,8 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// parseRef parses a ref as people paste it. The default tag is "latest". An error is a usage error.
+// parseRef parses a ref in any form that people paste, such as with the host of a registry or as the address
+// of a Harbor page. The default tag is "latest". Every error that it returns is a usage error.
 func parseRef(text string) (string, error) {
 	ref, tagged, err := parseRefWithoutDefault(text)
 	if err != nil || tagged {
@@ -24,11 +25,15 @@ func parseRef(text string) (string, error) {
 	return ref + ":latest", nil
 }
 
-// parseRefWithoutDefault is parseRef without a default tag. What only the agent can tell stays: whether the first part of a name
-// is a host, which tag has a digest, and which project a page of Harbor is about.
+// parseRefWithoutDefault is like parseRef, but adds no default tag. tagged reports whether the text has a tag
+// or a digest, or is the address of a Harbor page.
+//
+// Some questions are left for the agent to resolve: whether the first part of the name is a host, which tag
+// has a given digest, and which project a Harbor page belongs to.
 func parseRefWithoutDefault(text string) (ref string, tagged bool, err error) {
 	name := pasted.Parse(text)
 	tagged = name.Tag != "" || name.Digest != ""
+
 	if name.Digest != "" && !registry.ValidDigest(name.Digest) {
 		err = fmt.Errorf("%q: %q is not a digest (sha256: and 64 hexadecimal digits)", text, name.Digest)
 	} else if whole := name.Whole(); whole != "" || name.Digest == "" {
@@ -42,6 +47,7 @@ func parseRefWithoutDefault(text string) (ref string, tagged bool, err error) {
 			Err:   err,
 		}
 	}
+
 	return name.String(), tagged || name.Page, nil
 }
 
@@ -51,7 +57,9 @@ func hasTagAndDigest(ref string) bool {
 	return p.Tag != "" && p.Digest != ""
 }
 
-// displayWhere shows a ref at every site. Without a tag, it shows the tags of the repository.
+// displayWhere runs the "where" command: it calls show with the state of a ref at every site. If tagged is
+// false, the request names only a repository. Then it shows the tags of that repository, or chooses one of
+// them.
 func (a *app) displayWhere(ctx context.Context, c *client.Client, req *adminv1.WhereRequest, tagged bool, show func(document) error) error {
 	ref := req.GetRef()
 	watch := req.GetWatch()
@@ -85,16 +93,17 @@ func (a *app) displayWhere(ctx context.Context, c *client.Client, req *adminv1.W
 	})
 }
 
-// discoverPushes lets headquarters look for new pushes to the repository of a name with a digest or without a tag: the
-// agent can't tell before which tag is meant, or whether it has the digest.
+// discoverPushes makes headquarters look for new pushes to the repository of ref, if ref has a digest or has
+// no tag. Until the agent has seen those pushes, it can't determine which tag is meant, or whether it has the
+// digest.
 func discoverPushes(ctx context.Context, c *client.Client, ref string) {
 	if p := pasted.Parse(ref); (p.Tag == "" || p.Digest != "") && !p.Page && p.Whole() != "" {
 		tagsOf(ctx, c, p.Whole())
 	}
 }
 
-// tagsOf returns the images of a repository, the newest first. If they can't be listed, it returns none: the question
-// about "latest" then says why.
+// tagsOf returns the images of a repository, the newest first. It returns nil if they can't be listed. The
+// caller then asks about the tag "latest", and that request reports the reason.
 func tagsOf(ctx context.Context, c *client.Client, repository string) []view.Image {
 	doc, err := listImages(ctx, c, &adminv1.ImagesRequest{Repository: repository})
 	if err != nil {
@@ -104,12 +113,15 @@ func tagsOf(ctx context.Context, c *client.Client, repository string) []view.Ima
 	return doc.Images
 }
 
+// listImages collects the images that the agent streams for a request into one document.
 func listImages(ctx context.Context, c *client.Client, req *adminv1.ImagesRequest, opts ...grpc.CallOption) (view.Images, error) {
+	// client.Each takes no call options, so this wrapper adds them.
 	call := func(
 		ctx context.Context, req *adminv1.ImagesRequest, _ ...grpc.CallOption,
 	) (grpc.ServerStreamingClient[adminv1.ImagesResponse], error) {
 		return c.Images(ctx, req, opts...)
 	}
+
 	doc := view.Images{SchemaVersion: view.SchemaVersion, Images: []view.Image{}}
 	err := client.Each(ctx, client.Silence, call, req, func(r *adminv1.ImagesResponse) error {
 		doc.Images = append(doc.Images, view.ImageOf(r))

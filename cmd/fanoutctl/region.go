@@ -24,13 +24,20 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// retryInRegion calls ask. If no group is named and the user may view only one region, it names that and calls ask again.
+// retryInRegion runs call, and repeats it for the user's own region if the user may not view the whole fabric.
+// A region is a group together with all groups below it.
+//
+// call must take the group of its request from *group. If *group is empty and the agent denies permission,
+// retryInRegion looks up the regions that the user has a role for. If there is exactly one, it sets *group to
+// that region and runs call again. If there are several, it returns an error that asks the user to choose.
 func retryInRegion(ctx context.Context, c *client.Client, group *string, call func() error) error {
 	err := call()
 	if *group != "" || status.Code(err) != codes.PermissionDenied {
 		return err
 	}
-	access, _ := fetchAccess(ctx, c) // such a user gets only their own bindings
+
+	// For a regional user, the agent returns only that user's own bindings.
+	access, _ := fetchAccess(ctx, c)
 	var regions []string
 	for _, b := range access.GetAccess().GetBindings() {
 		for _, pattern := range b.GetGroups() {
@@ -43,6 +50,7 @@ func retryInRegion(ctx context.Context, c *client.Client, group *string, call fu
 	regions = slices.DeleteFunc(slices.Compact(slices.Clone(regions)), func(path string) bool {
 		return slices.ContainsFunc(regions, func(above string) bool { return above != path && grouppath.Within(path, above) })
 	})
+
 	switch len(regions) {
 	case 0:
 		return err
@@ -57,20 +65,23 @@ func retryInRegion(ctx context.Context, c *client.Client, group *string, call fu
 	}
 }
 
-// regionalRollouts is the answer to "rollout list" of an agent below headquarters, which knows no phases and waves.
+// regionalRollouts is the document of "rollout list" at an agent below headquarters. Such an agent has the
+// state of each group in its region, but not the phases and waves of a rollout.
 type regionalRollouts []*adminv1.RegionalRollout
 
+// listRegionalRollouts asks an agent below headquarters for the recent rollouts in its region.
 func listRegionalRollouts(ctx context.Context, c *client.Client) (regionalRollouts, error) {
 	r, err := client.One(ctx, c.Rollouts, &adminv1.RolloutsRequest{Regional: true})
 	return r.GetRegional(), err
 }
 
-// Text returns a row for each rollout.
+// Text returns a table with a row for each rollout.
 func (d regionalRollouts) Text(view.Style) string {
 	const footer = "An agent of headquarters also shows phases, waves and earlier rollouts.\n"
 	if len(d) == 0 {
 		return "No recent rollout concerns this region. " + footer
 	}
+
 	var text strings.Builder
 	table := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "ID\tREFS\tVERSION\tGROUPS")
@@ -79,15 +90,18 @@ func (d regionalRollouts) Text(view.Style) string {
 		for _, state := range rollout.Groups {
 			counts[state]++
 		}
+
 		var refs, groups []string
 		version := ""
 		for _, ref := range rollout.GetRefs() {
 			refs = append(refs, ref.GetRef())
 			version = cmp.Or(version, ref.GetVersion())
 		}
+
 		for _, state := range slices.Sorted(maps.Keys(counts)) {
 			groups = append(groups, fmt.Sprintf("%d %s", counts[state], view.Clean(state)))
 		}
+
 		fmt.Fprintf(table, "%s\t%s\t%s\t%s\n",
 			view.Clean(rollout.GetId()), view.Clean(phrase.List(refs, 1)), view.Clean(version), strings.Join(groups, ", "))
 	}
@@ -95,13 +109,14 @@ func (d regionalRollouts) Text(view.Style) string {
 	return text.String() + "\n" + footer
 }
 
-// rolloutsInRegion returns the rollouts that concern the groups of a region. It returns nil if the agent can't tell: it is below
-// headquarters, or too old to answer a regional user.
+// rolloutsInRegion returns the rollouts that include a group of a region. It returns nil and no error if the
+// agent can't list rollouts, because it is below headquarters or is too old to answer a regional user.
 func rolloutsInRegion(ctx context.Context, c *client.Client, region string) (*adminv1.RolloutsResponse, error) {
 	all, err := listRollouts(ctx, c, false)
 	if code := status.Code(err); code == codes.FailedPrecondition || code == codes.PermissionDenied {
 		return nil, nil
 	}
+
 	isInside := func(g *catalogv1.RolloutGroup) bool { return grouppath.Within(g.GetGroup(), region) }
 	all.Rollouts = slices.DeleteFunc(all.Rollouts, func(r *catalogv1.Rollout) bool {
 		return !slices.ContainsFunc(r.GetGroups(), isInside)
@@ -109,7 +124,8 @@ func rolloutsInRegion(ctx context.Context, c *client.Client, region string) (*ad
 	return all, err
 }
 
-// callInRegion is retryInRegion for a call with one answer. group is a field of the request.
+// callInRegion is retryInRegion for a call with a single response. group must point to the field of req that
+// names the group.
 func callInRegion[Request, Response any](
 	ctx context.Context, c *client.Client, method func(context.Context, *Request, ...grpc.CallOption) (*Response, error),
 	req *Request, group *string,

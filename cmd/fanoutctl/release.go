@@ -32,7 +32,7 @@ groups. Keep it in git, so that each release is reviewed. docs/rollouts.md descr
 	}, a.releaseApplyCommand(), a.releaseDiffCommand(), a.releaseStatusCommand(), a.schemaCommand("release", "a release file", schemas.Release))
 }
 
-// addReleaseFileFlag adds the flag for the release file.
+// addReleaseFileFlag adds the required flag --file, which names the release file.
 func addReleaseFileFlag(cmd *cobra.Command, file *string) {
 	cmd.Flags().StringVarP(file, "file", "f", "", "file with the release, or - for stdin (required)")
 	requireFlags(cmd, "file")
@@ -72,6 +72,7 @@ rollout continues. With --skip-offline, offline sites are named, and are no reas
 			return a.promote(cmd.Context(), p)
 		},
 	}
+
 	addReleaseFileFlag(cmd, &file)
 	f := cmd.Flags()
 	f.BoolVar(&p.req.DryRun, "dry-run", false, "show what would happen without starting the rollout")
@@ -87,17 +88,19 @@ rollout continues. With --skip-offline, offline sites are named, and are no reas
 	return cmd
 }
 
-// prepareRelease fills a request from a release file.
+// prepareRelease reads a release file, and fills in the request that starts its rollout.
 func (a *app) prepareRelease(req *adminv1.StartRolloutRequest, file string) error {
 	data, err := a.readInput(file)
 	if err != nil {
 		return err
 	}
+
 	name := inputName(file)
 	release, err := plan.ParseRelease(name, data, time.LoadLocation)
 	if err != nil {
 		return err
 	}
+
 	req.Refs = release.Refs
 	req.As = release.As
 	req.StoredPlan = release.StoredPlan
@@ -109,7 +112,8 @@ func (a *app) prepareRelease(req *adminv1.StartRolloutRequest, file string) erro
 	return nil
 }
 
-// continueRunning shows the running rollout that has the images of a promotion, or waits for its end.
+// continueRunning handles a promotion whose rollout was started earlier, and has not ended. With --wait, it
+// follows the rollout to its end. Otherwise it prints the current state.
 func (a *app) continueRunning(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
 	rollout := started.GetRollout()
 	id := screen.Clean(rollout.GetId())
@@ -119,6 +123,7 @@ func (a *app) continueRunning(ctx context.Context, c *client.Client, p *promotio
 	} else {
 		fmt.Fprintf(a.stderr, "These images were promoted before; their rollout %s %s.\n", id, describeActivePhase(rollout.GetPhase(), id))
 	}
+
 	if p.wait && !p.req.GetDryRun() {
 		a.printWarnings(started.GetWarnings())
 		return a.followRollout(ctx, c, rollout.GetId(), awaitSuccess)
@@ -181,8 +186,8 @@ func (a *app) continueRelease(ctx context.Context, c *client.Client, p *promotio
 	return nil
 }
 
-// describeReplacedImages says which images of a release that succeeded were replaced at some sites since, and how to release it
-// again; "" if none was.
+// describeReplacedImages returns a message that names the images of a successful release that have since been
+// replaced at some sites, and explains how to release them again. It returns "" if no image was replaced.
 func describeReplacedImages(resp *adminv1.RolloutsResponse) string {
 	refs := view.ChangedSince(resp)
 	if len(refs) == 0 {
@@ -195,7 +200,8 @@ func describeReplacedImages(resp *adminv1.RolloutsResponse) string {
 
 const releaseAgainHint = "\nTo release the same file again, run: fanoutctl release apply -f FILE --again"
 
-// describeActivePhase continues a sentence about a rollout that has not ended, with the command if it waits for a person.
+// describeActivePhase returns the end of a sentence whose subject is a rollout that has not ended. If the
+// rollout waits for a person, the text includes the command to run.
 func describeActivePhase(phase, id string) string {
 	switch phase {
 	case catalog.RolloutPaused:
@@ -227,17 +233,20 @@ Exit codes: 0 no difference, 4 different.`,
 			if err := a.prepareRelease(req, file); err != nil {
 				return err
 			}
+
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := a.startRollout(ctx, c, req)
 				if err != nil {
 					return err
 				}
+
 				doc := view.ReleaseDiffOf(req.GetRelease(), r)
 				if doc.Different && doc.Phase == catalog.RolloutSucceeded {
 					if full, err := getRollouts(ctx, c, doc.Rollout); err == nil { // else it only doesn't say why
 						doc.ChangedSince = view.ChangedSince(full)
 					}
 				}
+
 				if err := a.print(doc); err != nil || !doc.Different {
 					return err
 				}
@@ -245,6 +254,7 @@ Exit codes: 0 no difference, 4 different.`,
 			})
 		},
 	}
+
 	addReleaseFileFlag(cmd, &file)
 	cmd.Flags().BoolVar(&req.Again, "again", false, "compare with a new release of the file, although it was released before")
 	return cmd
@@ -277,6 +287,8 @@ offline, skipped or failed; 4 not applied, or not at its end yet.`,
 	return cmd
 }
 
+// releaseStatus finds the newest rollout that was started from a release file, and prints it. It returns an
+// error with the exit code for the state of that rollout, or for the lack of one.
 func (a *app) releaseStatus(ctx context.Context, c *client.Client, release *catalogv1.ReleaseFile) error {
 	var last, found *catalogv1.Rollout // the last one of this release, and that from this file
 	req := &adminv1.RolloutsRequest{Archived: true, Parts: true}
@@ -295,12 +307,14 @@ func (a *app) releaseStatus(ctx context.Context, c *client.Client, release *cata
 		}
 		return nil
 	})
+
 	if found != nil {
 		return a.printRelease(ctx, c, found.GetId(), last)
 	}
 	if err != nil {
 		return err
 	}
+
 	notApplied := &exitError{
 		code: exitNotEqual,
 		text: fmt.Sprintf("no rollout of release %s %s is known", release.GetName(), release.GetVersion()),
@@ -312,10 +326,11 @@ func (a *app) releaseStatus(ctx context.Context, c *client.Client, release *cata
 	return notApplied
 }
 
-// errFound ends a search.
+// errFound stops reading a stream of rollouts when the wanted one is found.
 var errFound = errors.New("found")
 
-// printRelease shows the rollout of a release. last is the last one of the same product.
+// printRelease prints the rollout with the given ID, and returns an error with the exit code for its state.
+// last is the newest rollout of the same product, which may be the same one.
 func (a *app) printRelease(ctx context.Context, c *client.Client, id string, last *catalogv1.Rollout) error {
 	resp, err := getRollouts(ctx, c, id)
 	if err != nil {
@@ -325,15 +340,18 @@ func (a *app) printRelease(ctx context.Context, c *client.Client, id string, las
 	if err != nil {
 		return err
 	}
+
 	if last.GetId() != id {
 		fmt.Fprintf(a.stderr, "A later release followed: %s, with rollout %s, which is %s.\n", screen.Clean(last.GetRelease().GetVersion()),
 			screen.Clean(last.GetId()), screen.Clean(last.GetPhase()))
 	} else if text := describeReplacedImages(resp); text != "" {
 		fmt.Fprintln(a.stderr, text)
 	}
+
 	if err := a.print(doc); err != nil {
 		return err
 	}
+
 	if !doc.Over() {
 		return &exitError{code: exitNotEqual}
 	}

@@ -10,7 +10,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// extraFormatsAnnotation is the annotation of a command with further values of --output.
+// extraFormatsAnnotation is the key of a command's annotation that lists, separated by spaces, the values of
+// --output that the command accepts in addition to table, json and yaml.
 const extraFormatsAnnotation = "formats"
 
 func (a *app) rolloutReportCommand() *cobra.Command {
@@ -37,6 +38,7 @@ same document as that of "fanoutctl rollout show".`,
 				if err != nil {
 					return err
 				}
+
 				switch a.flags.output {
 				case "table", "md":
 					_, err = io.WriteString(a.stdout, doc.Markdown())
