@@ -25,16 +25,20 @@ import (
 )
 
 const (
-	// maxIDBytes bounds a list of image IDs. It has one for each container of all clusters.
+	// maxIDBytes is the maximum size of a list of image IDs. Such a list has an ID for each container of all clusters.
 	maxIDBytes = 256 << 20
-	// maxIDLength bounds one ID, and idsPerCall the IDs in one request.
+	// maxIDLength is the maximum length of one image ID. A longer ID is cut off.
 	maxIDLength = 1024
-	idsPerCall  = 1000
+	// idsPerCall is the maximum number of image IDs in one request.
+	idsPerCall = 1000
 )
 
-// pinFlags are the flags to pin digests.
+// pinFlags are the flags of "publish" that pin images. A pin publishes an image by its digest, so that every site keeps
+// it whatever happens to its tags.
 type pinFlags struct {
-	file   string
+	// file is the name of a file with image IDs, or "-" for stdin.
+	file string
+	// period is how long the pins last. Zero means that they don't end.
 	period validityValue
 }
 
@@ -47,13 +51,16 @@ func (f *pinFlags) add(cmd *cobra.Command) {
 // --for. Without --file, it then calls next.
 func (f *pinFlags) wrapArgsCheck(next cobra.PositionalArgs) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, given []string) error {
-		set := cmd.Flags().Changed
+		isSet := cmd.Flags().Changed
+		conflictsWithFile := len(given) > 0 || slices.ContainsFunc([]string{"existing", "dry-run", "wait"}, isSet)
+		lacksDigest := func(ref string) bool { return pasted.Parse(ref).Digest == "" }
+
 		switch {
-		case set("file") && (len(given) > 0 || set("existing") || set("dry-run") || set("wait")):
+		case isSet("file") && conflictsWithFile:
 			return errors.New("--file can't be combined with a REF, --existing, --dry-run or --wait")
 		case f.file != "":
 			return nil
-		case f.period > 0 && (set("existing") || slices.ContainsFunc(given, func(ref string) bool { return pasted.Parse(ref).Digest == "" })):
+		case f.period > 0 && isSet("existing"), f.period > 0 && slices.ContainsFunc(given, lacksDigest):
 			return errors.New("--for is only for digests; write REPOSITORY@DIGEST, or use --file")
 		}
 		return next(cmd, given)
@@ -81,7 +88,8 @@ func parseImageIDs(text []byte) (ids []string) {
 			id := strings.ToValidUTF8(string(field[:min(len(field), maxIDLength)]), "")
 			if _, rest, ok := strings.Cut(id, "://"); ok {
 				id = rest
-			} else if !strings.Contains(id, "]:") { // the brackets of a list, and not of an IPv6 address
+			} else if !strings.Contains(id, "]:") {
+				// The brackets belong to a list, and not to an IPv6 address.
 				id = strings.Trim(id, "[]")
 			}
 
@@ -113,7 +121,8 @@ func (a *app) readImageIDs(name string) ([]string, error) {
 	}
 
 	ids := parseImageIDs(text)
-	if len(ids) == 0 { // the command before it may have failed, and pins would end unnoticed
+	if len(ids) == 0 {
+		// The command that should have listed them may have failed. Without an error, the pins would expire unnoticed.
 		return nil, &advice.Problem{What: name + " has no image IDs", Hint: "To list them, run: kubectl get pods -A -o jsonpath='{..imageID}'"}
 	}
 	return ids, nil
@@ -137,18 +146,23 @@ func (a *app) pinFile(ctx context.Context, flags *pinFlags) error {
 				if !reported.add(r.GetImageId() + " " + r.GetRef()) {
 					return nil
 				}
+
 				counts[r.GetOutcome()]++
-				if r.GetDone() || r.GetOutcome() == "unchanged" && a.flags.output == "table" {
+				isOmitted := r.GetOutcome() == "unchanged" && a.flags.output == "table"
+				if r.GetDone() || isOmitted {
 					return nil
 				}
 				return a.printLine(view.PinOf(r))
 			})
-			if status.Code(err) == codes.InvalidArgument { // it finds no ref
+
+			// An older agent ignores ImageIds, so it rejects the request for having no ref.
+			if status.Code(err) == codes.InvalidArgument {
 				return &advice.Problem{
 					What: fmt.Sprintf("the agent at %s is too old to pin digests", c.Server()),
 					Hint: "Upgrade all agents of headquarters.",
 				}
-			} else if err != nil {
+			}
+			if err != nil {
 				return err
 			}
 		}

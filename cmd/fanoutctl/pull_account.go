@@ -20,8 +20,10 @@ import (
 )
 
 const (
-	// minSecretLength is the length that Harbor requires of a secret, and maxSecretLength is the most that bcrypt reads.
-	minSecretLength, maxSecretLength = 8, 72
+	// minSecretLength is the minimum length that Harbor requires of a secret.
+	minSecretLength = 8
+	// maxSecretLength is the maximum number of bytes that bcrypt reads.
+	maxSecretLength = 72
 
 	secretFileHelp = "file with the secret, or - for stdin (default: a new one, which is printed once)"
 )
@@ -188,7 +190,9 @@ func (a *app) changePullAccount(ctx context.Context, change *pullAccountChange) 
 		if change.secretFile == "" {
 			generatedSecret = secret
 		}
-		if req.Hash, err = bcrypt.GenerateFromPassword([]byte(secret), bcrypt.DefaultCost); err != nil {
+
+		req.Hash, err = bcrypt.GenerateFromPassword([]byte(secret), bcrypt.DefaultCost)
+		if err != nil {
 			return err
 		}
 	}
@@ -218,7 +222,9 @@ func (a *app) pullSecret(file string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	switch secret := textfile.Value(content); {
+
+	secret := textfile.Value(content)
+	switch {
 	case strings.ContainsAny(secret, "\r\n") || strings.HasPrefix(secret, "{"):
 		return "", &advice.Problem{
 			What: file + " has more than a secret",
@@ -238,8 +244,8 @@ func (a *app) pullSecret(file string) (string, error) {
 // newPullSecret returns 32 random letters and digits that Harbor accepts as a secret.
 func newPullSecret() string {
 	for {
-		random := make([]byte, 24)
-		_, _ = rand.Read(random) // never fails
+		random := make([]byte, 24) // 24 bytes are 32 characters in base64.
+		_, _ = rand.Read(random)   // rand.Read never fails.
 		secret := base64.StdEncoding.EncodeToString(random)
 		if harborsetup.HarborAccepts(secret) && !strings.ContainsAny(secret, "+/") {
 			return secret

@@ -20,9 +20,12 @@ import (
 // first asks for confirmation on the terminal. If wait is true, it waits until the sites have removed the
 // images.
 func (a *app) purge(ctx context.Context, ref string, wait, ask bool) error {
-	if p := pasted.Parse(ref); p.Digest != "" && p.Whole() != "" { // the image is meant, whatever its tag shows now
-		ref = catalog.PinRef(p.Whole(), p.Digest).String()
+	// A digest identifies the image to purge, even if the tag now points to another image.
+	name := pasted.Parse(ref)
+	if name.Digest != "" && name.Whole() != "" {
+		ref = catalog.PinRef(name.Whole(), name.Digest).String()
 	}
+
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		if ask {
 			if err := a.confirmPurge(ctx, c, ref); err != nil {
@@ -34,14 +37,18 @@ func (a *app) purge(ctx context.Context, ref string, wait, ask bool) error {
 		if err != nil {
 			return err
 		}
+
+		// If other refs keep the image, the sites do not remove it, so there is nothing to wait for.
 		doc := view.PurgeOf(r)
+		var waitErr error
 		if wait && len(doc.KeptBy) == 0 {
-			err = a.awaitPurge(ctx, c, ref, &doc)
+			waitErr = a.awaitPurge(ctx, c, ref, &doc)
 		}
+
 		if err := a.printDeletion(doc); err != nil {
 			return err
 		}
-		return purgeVerdict(doc, err)
+		return purgeVerdict(doc, waitErr)
 	})
 }
 
@@ -64,42 +71,60 @@ func (a *app) confirmPurge(ctx context.Context, c *client.Client, ref string) er
 // awaitPurge watches a purge until every site has done what it can do by itself. It does not wait for the
 // garbage collection of the registries. It stores the last state of the sites in doc.
 func (a *app) awaitPurge(ctx context.Context, c *client.Client, ref string, doc *view.Unpublish) error {
-	if repository, _, ok := strings.Cut(doc.Ref, ":"); ok && len(doc.Purged) == 1 && !strings.Contains(doc.Ref, "@") {
-		ref = catalog.PinRef(repository, doc.Purged[0]).String() // a push to the tag does not replace this one
+	// Watch the image by its digest if possible. Unlike the record of the tag, the record of the digest is not replaced
+	// by a push to the tag.
+	repository, _, hasColon := strings.Cut(doc.Ref, ":")
+	isTagRef := hasColon && !strings.Contains(doc.Ref, "@")
+	if isTagRef && len(doc.Purged) == 1 {
+		ref = catalog.PinRef(repository, doc.Purged[0]).String()
 	}
+
 	progress := a.newProgress([]string{doc.Ref}, true)
 	defer progress.close()
+
 	responded := false
 	errDone := errors.New("over")
-	err := a.retryOnDisconnect(ctx, c, &responded, func(text string) { progress.note(0, text) }, func(ctx context.Context) error {
-		return client.Each(ctx, 0, c.Where, &adminv1.WhereRequest{Ref: ref, Watch: true}, func(resp *adminv1.WhereResponse) error {
-			responded = true
-			if resp.GetNoRoot() != "" || resp.GetRevision() < doc.Revision {
-				return nil
-			}
-			if len(resp.GetPurged()) == 0 {
-				return fmt.Errorf("it was published again in the meantime, as revision %d", resp.GetRevision())
-			}
-			sites := view.SitesOf(resp.GetSites())
-			asOf := resp.GetAsOf().AsTime().Truncate(time.Second)
-			doc.Sites = &sites
-			doc.AsOf = &asOf
-			t := tallyOf(sites)
-			progress.show(0, completedShare(t.Delivered, t.Sites), view.PurgeSummary(sites), 0)
-			if slices.ContainsFunc(sites, func(s view.Site) bool {
-				return states.Ref(s.State) != states.Unsubscribed && (s.Purge == "" || s.Purge == view.PurgeWaits)
-			}) {
-				return nil
-			}
-			return errDone
-		})
+	onResponse := func(resp *adminv1.WhereResponse) error {
+		responded = true
+		if resp.GetNoRoot() != "" || resp.GetRevision() < doc.Revision {
+			return nil // The agent's group has no leader, or the agent does not have the purge yet.
+		}
+		if len(resp.GetPurged()) == 0 {
+			return fmt.Errorf("it was published again in the meantime, as revision %d", resp.GetRevision())
+		}
+
+		sites := view.SitesOf(resp.GetSites())
+		asOf := resp.GetAsOf().AsTime().Truncate(time.Second)
+		doc.Sites = &sites
+		doc.AsOf = &asOf
+
+		counts := tallyOf(sites)
+		progress.show(0, completedShare(counts.Delivered, counts.Sites), view.PurgeSummary(sites), 0)
+		if slices.ContainsFunc(sites, isPurgePending) {
+			return nil
+		}
+		return errDone
+	}
+
+	note := func(text string) { progress.note(0, text) }
+	err := a.retryOnDisconnect(ctx, c, &responded, note, func(ctx context.Context) error {
+		return client.Each(ctx, 0, c.Where, &adminv1.WhereRequest{Ref: ref, Watch: true}, onResponse)
 	})
 	if errors.Is(err, errDone) {
 		return nil
-	} else if err == nil {
+	}
+	if err == nil {
 		err = errors.New("the agent closed the connection")
 	}
 	return explainError(ctx, c, err)
+}
+
+// isPurgePending reports whether a site subscribes to the purged ref, and has not acted on the purge yet.
+func isPurgePending(site view.Site) bool {
+	if states.Ref(site.State) == states.Unsubscribed {
+		return false
+	}
+	return site.Purge == "" || site.Purge == view.PurgeWaits
 }
 
 // purgeVerdict returns an error with the exit code if a purge is not complete, and otherwise nil. err is the
@@ -112,6 +137,12 @@ func purgeVerdict(doc view.Unpublish, err error) error {
 			hint: "To see each site, run: fanoutctl where " + doc.Ref,
 		}
 	}
+
+	// Without --wait, the state of the sites is unknown.
+	sitesUnknown := doc.Sites == nil
+	someSitesPending := !sitesUnknown && countMissingSites(*doc.Sites) > 0
+	mayBeIncomplete := sitesUnknown || someSitesPending
+
 	switch {
 	case len(doc.KeptBy) > 0:
 		return fail(exitPartial, "the image stays, since it is also "+doc.KeptBy[0])
@@ -119,9 +150,9 @@ func purgeVerdict(doc view.Unpublish, err error) error {
 		return fail(exitTimeout, "not all sites had carried it out at the timeout; they continue")
 	case err != nil:
 		return fail(exitFailed, "the wait ended: "+err.Error())
-	case len(doc.SharedWith) > 0 && (doc.Sites == nil || countMissingSites(*doc.Sites) > 0):
+	case len(doc.SharedWith) > 0 && mayBeIncomplete:
 		return fail(exitPartial, "a part of the image stays, since "+doc.SharedWith[0]+" has it, too")
-	case doc.Sites != nil && countMissingSites(*doc.Sites) > 0:
+	case someSitesPending:
 		return fail(exitPartial, "it is "+view.PurgeSummary(*doc.Sites))
 	}
 	return nil

@@ -22,10 +22,13 @@ const maxAnswerLength = 4096
 func (a *app) readLine(ctx context.Context) (string, error) {
 	return terminal.Await(ctx, a.stderr, func() (string, error) {
 		var line []byte
-		for b := make([]byte, 1); ; {
+		b := make([]byte, 1)
+		for {
 			n, err := a.stdin.Read(b)
+			endsLine := n > 0 && b[0] == '\n'
+			endsInput := err != nil && len(line) > 0
 			switch {
-			case n > 0 && b[0] == '\n', err != nil && len(line) > 0:
+			case endsLine, endsInput:
 				return strings.TrimSpace(string(line)), nil
 			case err != nil:
 				return "", err

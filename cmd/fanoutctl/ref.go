@@ -60,23 +60,33 @@ func hasTagAndDigest(ref string) bool {
 // displayWhere runs the "where" command: it calls show with the state of a ref at every site. If tagged is
 // false, the request names only a repository. Then it shows the tags of that repository, or chooses one of
 // them.
-func (a *app) displayWhere(ctx context.Context, c *client.Client, req *adminv1.WhereRequest, tagged bool, show func(document) error) error {
+func (a *app) displayWhere(
+	ctx context.Context, c *client.Client, req *adminv1.WhereRequest, tagged bool, show func(document) error,
+) error {
 	ref := req.GetRef()
 	watch := req.GetWatch()
+
 	if tagged {
-		discoverPushes(ctx, c, ref) // it may have only a digest
-	} else if req.GetGroup() == "" { // otherwise the agent chooses a tag, because the list of tags counts all sites
+		discoverPushes(ctx, c, ref) // The ref may have only a digest.
+	} else if req.GetGroup() == "" {
+		// The list of tags counts the sites of all groups. So a request for one group does not use it, and lets the
+		// agent choose a tag.
 		tags := tagsOf(ctx, c, ref)
 		hasLatest := slices.ContainsFunc(tags, func(x view.Image) bool { return x.Ref == ref+":latest" })
+		listsTags := len(tags) > 1 && !watch
+		// JSON and YAML output has the sites of "latest" too, if that tag exists.
+		omitsSites := a.flags.output == "table" || !hasLatest
+
 		switch {
-		case len(tags) > 1 && !watch && (a.flags.output == "table" || !hasLatest):
+		case listsTags && omitsSites:
 			return show(view.Where{SchemaVersion: view.SchemaVersion, Ref: ref, Sites: []view.Site{}, Tags: tags})
 		case len(tags) > 0 && !hasLatest:
 			req.Ref = tags[0].Ref
 		default:
 			req.Ref = ref + ":latest"
 		}
-		if len(tags) > 1 && !watch {
+
+		if listsTags {
 			showWithoutTags := show
 			show = func(doc document) error {
 				w, _ := doc.(view.Where)
@@ -85,6 +95,7 @@ func (a *app) displayWhere(ctx context.Context, c *client.Client, req *adminv1.W
 			}
 		}
 	}
+
 	return client.Each(ctx, silenceLimit(watch), c.Where, req, func(r *adminv1.WhereResponse) error {
 		if err := show(view.WhereOf(r)); err != nil {
 			return err
@@ -97,8 +108,11 @@ func (a *app) displayWhere(ctx context.Context, c *client.Client, req *adminv1.W
 // no tag. Until the agent has seen those pushes, it can't determine which tag is meant, or whether it has the
 // digest.
 func discoverPushes(ctx context.Context, c *client.Client, ref string) {
-	if p := pasted.Parse(ref); (p.Tag == "" || p.Digest != "") && !p.Page && p.Whole() != "" {
-		tagsOf(ctx, c, p.Whole())
+	name := pasted.Parse(ref)
+	needsResolving := name.Tag == "" || name.Digest != ""
+	if needsResolving && !name.Page && name.Whole() != "" {
+		// Listing the tags triggers the search. The list itself is not needed.
+		tagsOf(ctx, c, name.Whole())
 	}
 }
 

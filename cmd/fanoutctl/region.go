@@ -46,10 +46,14 @@ func retryInRegion(ctx context.Context, c *client.Client, group *string, call fu
 			}
 		}
 	}
+
+	// Remove duplicates, and regions that lie inside another one.
 	slices.Sort(regions)
-	regions = slices.DeleteFunc(slices.Compact(slices.Clone(regions)), func(path string) bool {
+	isNested := func(path string) bool {
 		return slices.ContainsFunc(regions, func(above string) bool { return above != path && grouppath.Within(path, above) })
-	})
+	}
+	distinct := slices.Compact(slices.Clone(regions))
+	regions = slices.DeleteFunc(distinct, isNested)
 
 	switch len(regions) {
 	case 0:
@@ -105,7 +109,8 @@ func (d regionalRollouts) Text(view.Style) string {
 		fmt.Fprintf(table, "%s\t%s\t%s\t%s\n",
 			view.Clean(rollout.GetId()), view.Clean(phrase.List(refs, 1)), view.Clean(version), strings.Join(groups, ", "))
 	}
-	_ = table.Flush() // a Builder never fails
+
+	_ = table.Flush() // Writing to a strings.Builder never fails.
 	return text.String() + "\n" + footer
 }
 

@@ -29,7 +29,8 @@ groups. Keep it in git, so that each release is reviewed. docs/rollouts.md descr
 		Example: `  fanoutctl release diff -f shop.yaml
   fanoutctl release apply -f shop.yaml --yes --wait
   fanoutctl release status -f shop.yaml`,
-	}, a.releaseApplyCommand(), a.releaseDiffCommand(), a.releaseStatusCommand(), a.schemaCommand("release", "a release file", schemas.Release))
+	}, a.releaseApplyCommand(), a.releaseDiffCommand(), a.releaseStatusCommand(),
+		a.schemaCommand("release", "a release file", schemas.Release))
 }
 
 // addReleaseFileFlag adds the required flag --file, which names the release file.
@@ -132,47 +133,67 @@ func (a *app) continueRunning(ctx context.Context, c *client.Client, p *promotio
 	return a.print(view.PromotionOf(started, false, &now))
 }
 
-// continueRelease shows the rollout that was started from the same release file, or with the same images.
-func (a *app) continueRelease(ctx context.Context, c *client.Client, p *promotion, r *adminv1.StartRolloutResponse) error {
-	rollout := r.GetRollout()
-	if !catalog.Ended(rollout) {
-		return a.continueRunning(ctx, c, p, r)
+// continueRelease handles a promotion that starts no rollout, because one was started earlier from the same release file
+// or with the same images. It prints that rollout, and returns an error with the exit code for its result.
+func (a *app) continueRelease(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
+	if !catalog.Ended(started.GetRollout()) {
+		return a.continueRunning(ctx, c, p, started)
 	}
-	if p.req.GetRelease() == nil { // an ordinary promotion
-		unserved, failure := checkImagesServed(ctx, c, rollout, r.GetVersions())
-		fmt.Fprintln(a.stderr, cmp.Or(unserved, "Nothing to do: rollout "+screen.Clean(rollout.GetId())+" has brought these images."))
-		now := time.Now()
-		doc := view.PromotionOf(r, p.req.GetDryRun(), &now)
-		if err := a.print(doc); err != nil || p.req.GetDryRun() {
-			return err
-		}
-		if failure != nil || !p.wait {
-			return failure
-		}
-		return rolloutVerdict(doc.Rollout) // some groups may still be away
+	if p.req.GetRelease() == nil {
+		return a.reportEndedPromotion(ctx, c, p, started)
 	}
+	return a.reportEndedRelease(ctx, c, p, started)
+}
+
+// reportEndedPromotion is continueRelease for a promotion without a release file, if the earlier rollout has ended.
+func (a *app) reportEndedPromotion(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
+	rollout := started.GetRollout()
+	unserved, failure := checkImagesServed(ctx, c, rollout, started.GetVersions())
+	fmt.Fprintln(a.stderr, cmp.Or(unserved, "Nothing to do: rollout "+screen.Clean(rollout.GetId())+" has brought these images."))
+
+	now := time.Now()
+	doc := view.PromotionOf(started, p.req.GetDryRun(), &now)
+	if err := a.print(doc); err != nil || p.req.GetDryRun() {
+		return err
+	}
+
+	if failure != nil || !p.wait {
+		return failure
+	}
+	// The rollout may have left out groups that are still offline.
+	return rolloutVerdict(doc.Rollout)
+}
+
+// reportEndedRelease is continueRelease for a release file, if the earlier rollout has ended.
+func (a *app) reportEndedRelease(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
+	rollout := started.GetRollout()
 	name := screen.Clean(rollout.GetRelease().GetName() + " " + rollout.GetRelease().GetVersion())
 	id := screen.Clean(rollout.GetId())
 	wait := p.wait && !p.req.GetDryRun()
+
 	var failure error
 	if rollout.GetPhase() == catalog.RolloutSucceeded {
+		// Only one message is printed. Replaced images take precedence over groups that were left out, and those over
+		// sites that don't serve the images.
 		var text string
 		text, failure = checkImagesServed(ctx, c, rollout, nil)
 		text = cmp.Or(text, fmt.Sprintf("Nothing to do: release %s has succeeded with rollout %s.", name, id))
 		if left := view.LeftOut(rollout); len(left) > 0 {
-			text = fmt.Sprintf("Release %s has succeeded with rollout %s, which left out %s.%s", name, id, screen.Clean(strings.Join(left, ", ")),
-				releaseAgainHint)
+			text = fmt.Sprintf("Release %s has succeeded with rollout %s, which left out %s.%s",
+				name, id, screen.Clean(strings.Join(left, ", ")), releaseAgainHint)
 		}
-		if r, err := getRollouts(ctx, c, rollout.GetId()); err == nil {
-			text = cmp.Or(describeReplacedImages(r), text)
+		if resp, err := getRollouts(ctx, c, rollout.GetId()); err == nil {
+			text = cmp.Or(describeReplacedImages(resp), text)
 		}
 		fmt.Fprintln(a.stderr, text)
 	}
+
 	now := time.Now()
-	doc := view.PromotionOf(r, false, &now)
+	doc := view.PromotionOf(started, false, &now)
 	if err := a.print(doc); err != nil {
 		return err
 	}
+
 	if rollout.GetPhase() != catalog.RolloutSucceeded {
 		return &exitError{
 			code: exitFailed,
@@ -193,9 +214,12 @@ func describeReplacedImages(resp *adminv1.RolloutsResponse) string {
 	if len(refs) == 0 {
 		return ""
 	}
+
 	rollout := resp.GetRollouts()[0]
-	return screen.Clean(fmt.Sprintf("Release %s %s succeeded with rollout %s, but other images replaced %s since.", rollout.GetRelease().GetName(),
-		rollout.GetRelease().GetVersion(), rollout.GetId(), strings.Join(refs, ", "))) + releaseAgainHint
+	release := rollout.GetRelease()
+	text := fmt.Sprintf("Release %s %s succeeded with rollout %s, but other images replaced %s since.",
+		release.GetName(), release.GetVersion(), rollout.GetId(), strings.Join(refs, ", "))
+	return screen.Clean(text) + releaseAgainHint
 }
 
 const releaseAgainHint = "\nTo release the same file again, run: fanoutctl release apply -f FILE --again"
@@ -242,7 +266,8 @@ Exit codes: 0 no difference, 4 different.`,
 
 				doc := view.ReleaseDiffOf(req.GetRelease(), r)
 				if doc.Different && doc.Phase == catalog.RolloutSucceeded {
-					if full, err := getRollouts(ctx, c, doc.Rollout); err == nil { // else it only doesn't say why
+					// An error is ignored: the output then only lacks the reason for the difference.
+					if full, err := getRollouts(ctx, c, doc.Rollout); err == nil {
 						doc.ChangedSince = view.ChangedSince(full)
 					}
 				}
@@ -290,10 +315,12 @@ offline, skipped or failed; 4 not applied, or not at its end yet.`,
 // releaseStatus finds the newest rollout that was started from a release file, and prints it. It returns an
 // error with the exit code for the state of that rollout, or for the lack of one.
 func (a *app) releaseStatus(ctx context.Context, c *client.Client, release *catalogv1.ReleaseFile) error {
-	var last, found *catalogv1.Rollout // the last one of this release, and that from this file
+	// last is the newest rollout of the same product, and found is the newest one from this exact file. The agent sends
+	// the newest rollouts first.
+	var last, found *catalogv1.Rollout
 	req := &adminv1.RolloutsRequest{Archived: true, Parts: true}
 	err := streamRollouts(ctx, c, req, func(r *adminv1.RolloutsResponse) error {
-		for _, rollout := range r.GetRollouts() { // newest first
+		for _, rollout := range r.GetRollouts() {
 			if rollout.GetRelease().GetName() != release.GetName() {
 				continue
 			}
@@ -321,7 +348,8 @@ func (a *app) releaseStatus(ctx context.Context, c *client.Client, release *cata
 		hint: "To see what it would change, run: fanoutctl release diff -f FILE",
 	}
 	if last != nil {
-		notApplied.text += fmt.Sprintf("; the last one is %s, whose rollout %s is %s", last.GetRelease().GetVersion(), last.GetId(), last.GetPhase())
+		notApplied.text += fmt.Sprintf("; the last one is %s, whose rollout %s is %s",
+			last.GetRelease().GetVersion(), last.GetId(), last.GetPhase())
 	}
 	return notApplied
 }
