@@ -1,37 +1,49 @@
-// Package catalog is the replicated state of a group as a deterministic state machine: commands go in,
-// results come out, and all replicas that apply the same commands have the same state, byte for byte. The
-// state has the records (what each ref should be), the position in headquarters' catalog, the group's members
-// and settings, and the groups below; at headquarters also rollouts and delivery policies.
+// Package catalog implements the replicated state of a group as a deterministic state machine. Commands go in
+// and results come out, and all replicas that apply the same commands have the same state, byte for byte.
+//
+// The state contains the records, each of which defines the image that a ref (a repository and a tag) should
+// have. It also contains the group's position in the catalog of headquarters, its members and settings, and the
+// groups below it. At headquarters it contains the rollouts and the delivery policies, too. docs/glossary.md
+// explains the terms, and DESIGN.md the model.
 //
 // The package is neither a store nor a protocol: it does no I/O, reads no clock, starts no goroutine and uses
-// no randomness. Time comes with the commands, and the machine's clock follows them: see clock.go. pkg/tree
-// applies commands from a raft log; all others read snapshots.
+// no randomness. Each command carries a time, and the machine's clock follows these times: see clock.go.
+// pkg/tree applies the commands from a raft log. All other packages only read snapshots.
 //
 // A Machine is not safe for concurrent use. A Snapshot is immutable, and any number of goroutines may read it
 // at any time. Messages in a Snapshot or a Result are shared and must not be modified. The machine copies
-// what it is given.
+// the messages that it is given.
 //
 // # Roles
 //
 // A machine starts empty. [catalogv1.Found] makes it headquarters, the only role that accepts Publish and
-// Unpublish. The first Import makes it a follower, which accepts only imports. It never leaves either role. A
-// machine that is empty, or headquarters before its first publish, can restore a saved catalog
-// ([catalogv1.RestoreCatalog]) and is then headquarters.
+// Unpublish. The first Import makes it a follower, which gets its records only by imports from its parent. A
+// machine never leaves either role. A machine that is empty, or headquarters before its first publish, can
+// restore a saved catalog ([catalogv1.RestoreCatalog]) and is then headquarters.
+//
+// # Positions and resyncs
+//
+// A follower receives only the records in its scope, the repositories to which it and the groups below it
+// subscribe. Its position consists of the epoch, the revision up to which it has received all changes, a hash
+// of these changes (the sum), and a hash of the scope. If the parent can't simply continue from that position,
+// for example because the scope has changed, it sends a resync: a series of imports with the records of the
+// scope. The end of a resync removes the records that no longer belong to the catalog.
 //
 // # Invariants
 //
-//   - The record of a ref never goes back to a lower revision. A resync may remove it if it left the scope,
-//     pruning removes tombstones, and a partial catalog sheds what it does not need. Only a resync of an epoch
-//     that an operator accepted replaces records regardless of their revisions.
-//   - At headquarters, each revision from one up to the position's belongs to exactly one change, and the sum
-//     is a hash over all of them.
-//   - At a follower, outside of a resync, every change in scope up to the position's revision was received.
-//     Records newer than the position exist only during a resync, or after one from a parent that was behind;
-//     views leave them out until the position reaches them. A partial catalog has the records that it needs at
-//     its position, and none of its live records is out of date.
-//   - During a resync the position's scope is "resync:" and the ID of the resync, which no parent's scope
-//     hash equals. So the next parent continues that resync or starts a new one; none continues from a partly
-//     replaced catalog.
+//   - The record of a ref never goes back to a lower revision, but it may be removed. A resync removes a record
+//     that has left the scope, pruning removes tombstones, and a partial catalog drops the records that it does
+//     not need. Only the resync of an epoch that an operator has accepted replaces records regardless of their
+//     revisions.
+//   - At headquarters, each revision from 1 up to the revision of the position belongs to exactly one change,
+//     and the sum is a hash over all these changes.
+//   - Outside of a resync, a follower has received every change in its scope up to the revision of its position.
+//     Records that are newer than the position exist only during a resync, or after a resync from a parent that
+//     was behind. Views leave them out until the position reaches them. A partial catalog has the records that
+//     it needs at its position, and none of its live records is out of date.
+//   - During a resync, the scope of the position is "resync:" followed by the ID of the resync, which differs
+//     from the scope hash of every parent. So the next parent either continues that resync or starts a new one.
+//     It never sends ordinary changes to a catalog that is partly replaced.
 package catalog
 
 import (
@@ -57,7 +69,8 @@ type Ref struct {
 // RefOf returns the ref of a record.
 func RefOf(rec *catalogv1.Record) Ref { return Ref{rec.GetRepository(), rec.GetTag()} }
 
-// TagDigest returns the digest that a tag should have by its record, or "" if the tag should not exist.
+// TagDigest returns the digest that a tag should have according to its record, or "" if the tag should not
+// exist. It ignores the releases, which give some groups another image: see ShownBy.
 func TagDigest(rec *catalogv1.Record) string {
 	if rec.GetDeleted() {
 		return ""
@@ -182,6 +195,7 @@ type state struct {
 	resyncedAt uint64 // see ResyncedAt; it is not saved
 }
 
+// revisionSum is the sum of the catalog, the hash over all its changes, at a revision.
 type revisionSum struct {
 	revision uint64
 	sum      []byte
@@ -227,6 +241,7 @@ func DecodeCommand(data []byte) (*catalogv1.Command, error) {
 	return cmd, nil
 }
 
+// indexOfUnknownChange returns the index of the first change whose kind this version doesn't know, or -1.
 func indexOfUnknownChange(cmd *catalogv1.Command) int {
 	return slices.IndexFunc(cmd.GetChanges(), func(c *catalogv1.Change) bool { return c.GetKind() == nil })
 }
@@ -251,6 +266,7 @@ func (m *Machine) Apply(cmd *catalogv1.Command) []Result {
 		}
 		return results
 	}
+
 	m.level = cmd.GetLevel()
 	defer func() { m.level = 0 }()
 	m.snap = nil
@@ -353,6 +369,7 @@ func (m *Machine) apply(change *catalogv1.Change, actor string) Result {
 	default:
 		err = refuse(ErrUnknown, "%T", k)
 	}
+
 	res := Result{Revision: m.position.Revision, Refs: refs}
 	if err != nil {
 		res.Err = err // assigned only here, since a nil *Refusal in an error is not nil
@@ -366,7 +383,7 @@ func (m *Machine) apply(change *catalogv1.Change, actor string) Result {
 // put stores rec, which must not be modified any more, as the record of its ref.
 func (m *Machine) put(rec *catalogv1.Record) { m.records.put(rec) }
 
-// setPosition sets the position, which must not be modified any more, and keeps its sum.
+// setPosition sets the position, and adds its sum to the recent sums. p must not be modified afterwards.
 func (m *Machine) setPosition(p *catalogv1.Position) {
 	m.position = p
 	m.sums.Set(revisionSum{p.Revision, p.Sum})

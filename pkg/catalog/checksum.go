@@ -9,13 +9,15 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Checksums returns a checksum for each kind of item in the state. They are equal in all replicas that have
-// applied the same commands, whether or not a replica was restored from a snapshot. What different versions
-// may legitimately store differently is left out.
+// Checksums returns a checksum for each kind of item in the state. The checksums are equal in all replicas
+// that have applied the same commands, whether or not a replica was restored from a snapshot. They leave out
+// the fields that different versions may legitimately store differently.
 func (s *Snapshot) Checksums() map[string]uint64 {
 	normalized := *s
 	normalized.progress = nil
 	normalized.served = nil // the first release stores neither
+
+	// The items are encoded as for a snapshot, but each kind goes into a hash of its own.
 	writers := map[string]*itemWriter{}
 	normalized.items(func(item *catalogv1.SnapshotItem) {
 		m := item.ProtoReflect()
@@ -25,6 +27,7 @@ func (s *Snapshot) Checksums() map[string]uint64 {
 		}
 		writers[kind].put(item)
 	})
+
 	sums := make(map[string]uint64, len(writers))
 	for kind, w := range writers {
 		sums[kind] = binary.BigEndian.Uint64(w.sum.Sum(nil))

@@ -12,16 +12,18 @@ import (
 )
 
 const (
-	// clockSlack is how much the clocks of two leaders may differ without consequences. Within it, time never
-	// goes back.
+	// clockSlack is how much the clocks of two leaders may differ without consequences. If a command's time is
+	// behind the machine's clock by no more than that, the clock is used, so time never goes back.
 	clockSlack = 10 * time.Second
-	// maxClockLead is how far the clock may be ahead of a leader's time before it goes back.
+	// maxClockLead is how far the machine's clock may be ahead of a leader's time before it is turned back.
 	maxClockLead = 10 * time.Minute
 )
 
-// setClock advances the machine's clock. A single command of a leader whose clock was ahead would stop it for as long.
-// So from feature.CommandTime on, a leader's own time counts if it is clearly behind the clock: see time. From
-// feature.ClockCorrection on, the clock itself goes back.
+// setClock advances the machine's clock to the time of a command.
+//
+// If the clock only ever advanced, a single command from a leader whose time is a day ahead would stop it for
+// a day. So from feature.CommandTime on, the command's own time is used if it is clearly behind the clock: see
+// Machine.time. From feature.ClockCorrection on, the clock itself goes back if it is far ahead.
 func (m *Machine) setClock(cmd *catalogv1.Command) {
 	m.commandTime = time.Time{}
 	m.timeDoubted = m.level >= feature.ClockCorrection && cmd.GetTimeDoubted()
@@ -39,8 +41,9 @@ func (m *Machine) setClock(cmd *catalogv1.Command) {
 	}
 }
 
-// turnClockBack moves the clock, and all later times in rollouts, to just after now. Each second after now becomes a
-// nanosecond, so that rollouts and their steps keep their order. Records keep their times, since sites have them already.
+// turnClockBack moves the clock, and all times in rollouts that are after now, to just after now. Each second
+// after now becomes a nanosecond, so that rollouts and their steps keep their order. Records keep their times,
+// since sites have them already.
 func (m *Machine) turnClockBack(now time.Time) {
 	squeeze := func(t time.Time) time.Time { return now.Add(t.Sub(now) / time.Second) }
 	for _, r := range m.rollouts.Items() {
@@ -57,12 +60,14 @@ func (m *Machine) turnClockBack(now time.Time) {
 	m.clock = squeeze(m.clock).Add(1)
 }
 
-// eachTime visits the times in a message that has no maps of messages.
+// eachTime calls visit for every timestamp in a message, at any depth. It skips map fields, so the message
+// must not have maps of messages.
 func eachTime(msg protoreflect.Message, visit func(*timestamppb.Timestamp)) {
 	if t, ok := msg.Interface().(*timestamppb.Timestamp); ok {
 		visit(t)
 		return
 	}
+
 	msg.Range(func(field protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		switch {
 		case field.Message() == nil || field.IsMap():
@@ -77,8 +82,9 @@ func eachTime(msg protoreflect.Message, visit func(*timestamppb.Timestamp)) {
 	})
 }
 
-// time returns the current command's time for records, deletions, conflicts and freezes. Rollouts use the
-// clock, since they depend on the order of their steps.
+// time returns the time that the current command uses for records, deletions, conflicts and freezes. That is
+// the machine's clock, unless the command's own time is clearly behind it. Rollouts always use the clock,
+// since they depend on the order of their steps.
 func (m *Machine) time() time.Time {
 	if m.level >= feature.CommandTime && !m.commandTime.IsZero() && m.clock.Sub(m.commandTime) > clockSlack {
 		return m.commandTime
@@ -86,7 +92,8 @@ func (m *Machine) time() time.Time {
 	return m.clock
 }
 
-// now returns the same as a message; nil if there was no time yet.
+// now returns the result of Machine.time as a protobuf timestamp. It returns nil if no command has had a time
+// yet.
 func (m *Machine) now() *timestamppb.Timestamp {
 	now := m.time()
 	if now.IsZero() {

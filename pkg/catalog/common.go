@@ -6,9 +6,9 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Common returns what two scopes have in common: the subscriptions of the first, as they are, that the second
-// covers. It never selects more than either scope. It may select less where patterns overlap and neither is
-// clearly wider, such as app/*-web and app/w*.
+// Common returns the intersection of two scopes. The subscriptions of scope that other covers stay as they
+// are. The result never selects more than either scope. It may select less where two patterns overlap and
+// neither is clearly wider, such as app/*-web and app/w*.
 func Common(scope, other *catalogv1.Scope) *catalogv1.Scope {
 	others := Union(other).AnyOf
 	patterns := newCoverage(others)
@@ -47,6 +47,7 @@ func Common(scope, other *catalogv1.Scope) *catalogv1.Scope {
 		if _, found := slices.BinarySearchFunc(kept, s, compareSubscriptions); found {
 			continue
 		}
+
 		remaining := &catalogv1.Subscription{Exclude: s.Exclude, Keep: s.Keep}
 		for _, p := range s.Repositories {
 			if !patterns.covers(p, s, func(by int, pattern string) bool { return pattern != p || by < i }) {

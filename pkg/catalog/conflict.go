@@ -11,11 +11,15 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// maxConflicts bounds the list of unresolved conflicts.
+// If two registries of headquarters get different pushes to the same tag, one of them becomes the record. The other
+// is listed as a conflict until a person decides between them.
+
+// maxConflicts is the maximum number of unresolved conflicts.
 const maxConflicts = 10_000
 
 func lessConflict(a, b *catalogv1.Conflict) bool { return compareConflicts(a, b) < 0 }
 
+// compareConflicts orders conflicts by ref, by the digest that lost, and by site.
 func compareConflicts(a, b *catalogv1.Conflict) int {
 	if c := (Ref{a.Repository, a.Tag}).Compare(Ref{b.Repository, b.Tag}); c != 0 {
 		return c
@@ -26,8 +30,8 @@ func compareConflicts(a, b *catalogv1.Conflict) int {
 	return strings.Compare(a.Site, b.Site)
 }
 
-// noteConflict lists a push that lost against another. It changes no record, since the order of the catalog
-// has decided.
+// noteConflict adds a conflict to the list, or updates it. It changes no record, since the order of the
+// changes in the catalog has already decided which push wins.
 func (m *Machine) noteConflict(note *catalogv1.NoteConflict) *Refusal {
 	if !m.isHeadquarters {
 		return refuse(ErrNotHeadquarters, "conflicts are listed at headquarters only")
@@ -54,10 +58,13 @@ func (m *Machine) noteConflict(note *catalogv1.NoteConflict) *Refusal {
 	return nil
 }
 
+// resolveConflict removes the conflicts of a ref from the list: those that the given digest lost, or all if
+// the digest is empty.
 func (m *Machine) resolveConflict(s *catalogv1.SettleConflict) *Refusal {
 	if !m.isHeadquarters {
 		return refuse(ErrNotHeadquarters, "conflicts are resolved at headquarters only")
 	}
+
 	ref := Ref{s.GetRepository(), s.GetTag()}
 	var resolved []*catalogv1.Conflict
 	for c := range m.conflictsOf(ref) {
@@ -68,13 +75,16 @@ func (m *Machine) resolveConflict(s *catalogv1.SettleConflict) *Refusal {
 	if len(resolved) == 0 {
 		return refuse(ErrUnchanged, "no such conflict over %s is listed", quote(ref.String()))
 	}
+
 	for _, c := range resolved {
 		m.conflicts.Delete(c)
 	}
 	return nil
 }
 
-// conflictsResolvedBy returns the conflicts of a ref that a publish resolves.
+// conflictsResolvedBy returns the conflicts of a ref that a publish resolves. Only a publish that carries a
+// person's decision, in p.Settles, resolves any: the conflicts over its target and over the digests that it
+// settles.
 func (m *Machine) conflictsResolvedBy(ref Ref, p *catalogv1.Publish) (list []*catalogv1.Conflict) {
 	if len(p.Settles) == 0 {
 		return nil
@@ -92,6 +102,7 @@ func validateConflict(c *catalogv1.Conflict) *Refusal {
 	if err := ref.validate(); err != nil {
 		return err
 	}
+
 	where := "conflict over " + ref.String()
 	if err := validateDescriptor(where, c.Target); err != nil {
 		return err
@@ -99,6 +110,7 @@ func validateConflict(c *catalogv1.Conflict) *Refusal {
 	if err := validateSite(c.Site); err != nil {
 		return err
 	}
+
 	if !ValidDigest(c.Winner) {
 		return refuse(ErrInvalid, "%s: winner %s", where, quote(c.Winner))
 	}

@@ -11,27 +11,32 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// A tag that vanishes from a registry of headquarters may have been deleted on purpose, or with many others
-// by accident. So the deletion is first listed. It becomes a tombstone only after a grace period, if there
-// were not too many. If there were, all listed deletions are held until an operator allows each one, as a
-// deletion of their own, or has the tag restored. A release that is in use is held even if it is the only one,
-// because a retention rule does not know what is live: see deletion_live.go.
+// A tag that vanishes from a registry of headquarters may have been deleted on purpose, or by accident together
+// with many others. So its deletion is first added to a list. After a grace period it is propagated: the record
+// becomes a tombstone, and all sites remove the tag.
 //
-// Deletions that are not propagated are listed too: see expiry.go.
+// If there are too many deletions, all listed deletions are held. An operator must then either allow each one,
+// which counts as a deletion by that person, or have the tag restored. The deletion of a release that is in use is
+// held even if it is the only one, because the retention rules of a registry ignore which release is live: see
+// deletion_live.go.
+//
+// The list also has deletions that are never propagated. They have the field Expires: see expiry.go.
 
 const (
 	// DeletionGrace is how long a listed deletion waits, so that others can be counted with it.
 	DeletionGrace = 5 * time.Second
 	// deletionWindow is how long a propagated deletion counts against the limit.
 	deletionWindow = time.Hour
-	// minDeletionLimit is the number of deletions that may always be propagated within the window.
+	// minDeletionLimit is the number of deletions that the default limit allows within the window, however
+	// small the catalog is.
 	minDeletionLimit = 10
-	// refsPerDeletion: one of this many live refs may be deleted within the window.
+	// refsPerDeletion defines the default limit of a larger catalog: one deletion within the window for this
+	// many live refs.
 	refsPerDeletion = 20
-	// manyRepositories is the number of repositories whose newest images are not deleted within the window without
-	// an approval, whatever the limit is.
+	// manyRepositories is a second limit, which applies whatever the first one is. If this many repositories
+	// lose their newest release within the window, the deletions need an approval.
 	manyRepositories = 5
-	// maxDeletions bounds the list of deletions.
+	// maxDeletions is the maximum length of the list of deletions.
 	maxDeletions = 1 << 20
 )
 
@@ -42,15 +47,18 @@ func lessDeletion(a, b *catalogv1.Deletion) bool {
 	return a.Site < b.Site
 }
 
+// deletionKey returns a deletion with only the fields by which the list is sorted.
 func deletionKey(ref Ref, site string) *catalogv1.Deletion {
 	return &catalogv1.Deletion{Repository: ref.Repository, Tag: ref.Tag, Site: site}
 }
 
-// noteDeletion lists a deletion. It changes no record.
+// noteDeletion adds a deletion to the list, and holds all listed deletions if there are too many. It changes
+// no record.
 func (m *Machine) noteDeletion(note *catalogv1.NoteDeletion) *Refusal {
 	if !m.isHeadquarters {
 		return refuse(ErrNotHeadquarters, "deletions are listed at headquarters only")
 	}
+
 	ref := Ref{note.GetRepository(), note.GetTag()}
 	deletion := deletionKey(ref, note.GetSite())
 	deletion.NotedAt = m.now()
@@ -58,6 +66,7 @@ func (m *Machine) noteDeletion(note *catalogv1.NoteDeletion) *Refusal {
 	if err := validateDeletion(deletion); err != nil {
 		return err
 	}
+
 	rec, ok := m.get(ref)
 	switch {
 	case !ok || Tombstone(rec) || Optional(rec):
@@ -70,6 +79,7 @@ func (m *Machine) noteDeletion(note *catalogv1.NoteDeletion) *Refusal {
 	if old, listed := m.deletions.Get(deletion); listed && !m.wasNotedInFuture(old) && old.Expires == deletion.Expires {
 		return refuse(ErrUnchanged, "the deletion of %s at %s is listed", ref, note.Site)
 	}
+
 	if m.level >= feature.LiveImages && !deletion.Expires {
 		deletion.Held = m.isInUse(rec)
 	}
@@ -80,10 +90,12 @@ func (m *Machine) noteDeletion(note *catalogv1.NoteDeletion) *Refusal {
 	return nil
 }
 
-// tooManyDeletions reports whether the listed deletions, of which that of rec is the last, need an approval.
+// tooManyDeletions reports whether the listed deletions need an approval. rec is the record whose deletion has
+// just been listed.
 func (m *Machine) tooManyDeletions(rec *catalogv1.Record) bool {
 	recent := m.recentDeletions()
 	recent.noteDeleted(rec)
+
 	total := m.deletions.vanishedRefs + len(recent.propagated)
 	limit := max(minDeletionLimit, (m.records.live+len(recent.propagated))/refsPerDeletion)
 	if m.level < feature.Lifecycle {
@@ -96,13 +108,14 @@ func (m *Machine) tooManyDeletions(rec *catalogv1.Record) bool {
 	return (anyHeld || IsRelease(rec.Tag) && recent.isNewest(&m.state, agedRelease{rec.Repository, AgeOf(rec)})) && recent.manyLoseNewest(&m.state)
 }
 
-// wasNotedInFuture reports whether a leader whose clock was ahead listed a deletion. It may then be listed again,
-// since its grace period would last until that time.
+// wasNotedInFuture reports whether a deletion that waits for its grace period was listed by a leader whose
+// clock was ahead. Such a deletion may be listed again, since its grace period would otherwise last until that
+// future time.
 func (m *Machine) wasNotedInFuture(d *catalogv1.Deletion) bool {
 	return m.level >= feature.CommandTime && !d.Held && !d.Restore && d.NotedAt.AsTime().Sub(m.time()) > clockSlack
 }
 
-// holdDeletions holds all listed deletions except those that will be restored.
+// holdDeletions holds all listed deletions that are to be propagated.
 func (m *Machine) holdDeletions() {
 	for _, d := range m.deletions.unheld.Items() {
 		d = proto.CloneOf(d)
@@ -111,7 +124,8 @@ func (m *Machine) holdDeletions() {
 	}
 }
 
-// checkMayPropagate returns an error if the deletion that a site observed must not become a tombstone.
+// checkMayPropagate returns a refusal if the deletion that a site has observed must not become a tombstone, or
+// not yet.
 func (m *Machine) checkMayPropagate(ref Ref, site string) *Refusal {
 	d, listed := m.deletions.Get(deletionKey(ref, site))
 	switch {
@@ -128,10 +142,14 @@ func (m *Machine) checkMayPropagate(ref Ref, site string) *Refusal {
 	return nil
 }
 
+// resolveDeletion resolves the deletions of a ref without propagating them. If settle.Restore is set, it marks
+// them, so that their sites restore the tag. Otherwise it removes them from the list. An empty site stands for
+// all sites.
 func (m *Machine) resolveDeletion(settle *catalogv1.SettleDeletion) *Refusal {
 	if !m.isHeadquarters {
 		return refuse(ErrNotHeadquarters, "deletions are decided at headquarters only")
 	}
+
 	ref := Ref{settle.GetRepository(), settle.GetTag()}
 	if !settle.GetRestore() {
 		if m.forgetDeletions(ref, settle.GetSite()) == 0 {
@@ -139,6 +157,7 @@ func (m *Machine) resolveDeletion(settle *catalogv1.SettleDeletion) *Refusal {
 		}
 		return nil
 	}
+
 	var marked []*catalogv1.Deletion
 	for d := range m.deletionsOf(ref) {
 		if !d.Restore && (settle.GetSite() == "" || settle.GetSite() == d.Site) {
@@ -151,14 +170,15 @@ func (m *Machine) resolveDeletion(settle *catalogv1.SettleDeletion) *Refusal {
 		return refuse(ErrUnchanged, "no deletion of %s is listed that is not being restored already",
 			quote(ref.String()))
 	}
+
 	for _, d := range marked {
 		m.deletions.Set(d)
 	}
 	return nil
 }
 
-// forgetDeletions removes the deletions of a ref from the list, all or those at one site, and returns their
-// number.
+// forgetDeletions removes the deletions of a ref at a site from the list, or at all sites if site is empty. It
+// returns how many it removed.
 func (m *Machine) forgetDeletions(ref Ref, site string) int {
 	var gone []*catalogv1.Deletion
 	for d := range m.deletionsOf(ref) {
@@ -166,6 +186,7 @@ func (m *Machine) forgetDeletions(ref Ref, site string) int {
 			gone = append(gone, d)
 		}
 	}
+
 	for _, d := range gone {
 		m.deletions.Delete(d)
 	}
@@ -191,7 +212,7 @@ func (s *Snapshot) AllDeletions() iter.Seq[*catalogv1.Deletion] {
 	return func(yield func(*catalogv1.Deletion) bool) { s.deletions.Scan(yield) }
 }
 
-// DeletionsAfter yields those of AllDeletions whose refs come after one.
+// DeletionsAfter is like AllDeletions, but yields only the deletions whose refs sort after ref.
 func (s *Snapshot) DeletionsAfter(ref Ref) iter.Seq[*catalogv1.Deletion] {
 	ref.Tag += "\x00"
 	return func(yield func(*catalogv1.Deletion) bool) { s.deletions.Ascend(deletionKey(ref, ""), yield) }

@@ -20,19 +20,23 @@ func (m *Machine) isInUse(rec *catalogv1.Record) bool {
 	if !mayBeInUse {
 		return false
 	}
-	// A retention rule deletes thousands of tags at once, and each must not read the whole repository.
+
+	// A retention rule deletes thousands of tags at once, so the repository is read only for the first of
+	// them.
 	cache := m.recentDeletions().inUse
 	used, known := cache[rec.Repository]
 	if !known {
 		used = (&Snapshot{state: m.state}).releasesInUseOf(rec.Repository)
 		cache[rec.Repository] = used
 	}
+
 	if signed != "" {
 		return used.images[shortDigest(signed)]
 	}
 	return used.tags[rec.Tag]
 }
 
+// releasesInUseOf returns the releases of a repository that are in use in any group.
 func (s *Snapshot) releasesInUseOf(repo string) releasesInUse {
 	promoted := onlyPromoted(slices.Collect(s.Repository(repo)))
 	groups := map[string]bool{"": true} // "" stands for the groups that show the base
@@ -43,17 +47,20 @@ func (s *Snapshot) releasesInUseOf(repo string) releasesInUse {
 			}
 		}
 	}
+
 	used := releasesInUse{tags: map[string]bool{}, images: map[string]bool{}}
 	for group := range groups {
 		for _, t := range s.Newest(0).For(group).tagsAmong(promoted, nil).SparedReleases() {
 			used.tags[t.Name] = true
 		}
 	}
+
+	// All images of these tags are in use, since a rollback can bring back each of them.
 	for _, rec := range promoted {
 		if !used.tags[rec.Tag] {
 			continue
 		}
-		for _, c := range Content(rec) { // a rollback can bring back each of them
+		for _, c := range Content(rec) {
 			used.images[shortDigest(c.Descriptor.GetDigest())] = true
 		}
 		for _, index := range rec.GetLifecycle().GetIndexes() {
@@ -67,7 +74,7 @@ func (s *Snapshot) releasesInUseOf(repo string) releasesInUse {
 	return used
 }
 
-// isOutdatedBy reports whether a new record of the repository may change what is in use.
+// isOutdatedBy reports whether a new record of the repository may change which releases are in use.
 func (u releasesInUse) isOutdatedBy(rec *catalogv1.Record) bool {
 	isPromoted := !Tombstone(rec) && !promotedAt(rec).IsZero()
 	return isPromoted || u.tags[rec.Tag]

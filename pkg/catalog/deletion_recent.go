@@ -31,21 +31,26 @@ type recentDeletions struct {
 	inUse map[string]releasesInUse // of some repositories
 }
 
+// datedRevision is a revision with the time at which it was published.
 type datedRevision struct {
 	at       time.Time
 	revision uint64
 }
 
+// refAtRevision identifies one version of the record of a ref.
 type refAtRevision struct {
 	Ref
 	revision uint64
 }
 
+// agedRelease identifies a release, and has its place in the order of its repository.
 type agedRelease struct {
 	repository string
 	Age
 }
 
+// lessRelease orders releases by repository, and then newest first. A release with an empty tag is a search
+// key, which sorts before all releases of its repository.
 func lessRelease(a, b agedRelease) bool {
 	if c := strings.Compare(a.repository, b.repository); c != 0 || a.Tag == "" || b.Tag == "" {
 		return c < 0 || c == 0 && b.Tag != "" // an empty tag searches for the first of a repository
@@ -79,6 +84,8 @@ func (m *Machine) recentDeletions() *recentDeletions {
 	return cache
 }
 
+// newRecentDeletions returns a cache for the window that starts at since. It contains the listed deletions,
+// but the caller must still add the records in the window.
 func (m *Machine) newRecentDeletions(since time.Time) *recentDeletions {
 	cache := &recentDeletions{
 		byTime: sorted.New(func(a, b datedRevision) bool {
@@ -90,6 +97,8 @@ func (m *Machine) newRecentDeletions(since time.Time) *recentDeletions {
 		suspects:   map[string]bool{},
 		inUse:      map[string]releasesInUse{},
 	}
+
+	// Find the last record that was published before the window.
 	for rec := range m.records.decodeAll(m.records.byRevision.Reverse) {
 		if rec.PublishedAt.AsTime().Before(since) {
 			cache.afterRevision = rec.Revision
@@ -97,6 +106,7 @@ func (m *Machine) newRecentDeletions(since time.Time) *recentDeletions {
 			break
 		}
 	}
+
 	m.deletions.Scan(func(d *catalogv1.Deletion) bool {
 		if !d.Expires {
 			rec, _ := m.get(Ref{d.Repository, d.Tag})
@@ -107,12 +117,15 @@ func (m *Machine) newRecentDeletions(since time.Time) *recentDeletions {
 	return cache
 }
 
-// addRecord reads the next record.
+// addRecord adds the record with the next revision to the window. listed is true if a deletion of its ref is
+// listed, and is to be propagated.
 func (r *recentDeletions) addRecord(rec *catalogv1.Record, listed bool) {
 	ref := RefOf(rec)
 	age := AgeOf(rec)
 	r.throughRevision = rec.Revision
 	r.byTime.Set(datedRevision{rec.PublishedAt.AsTime(), rec.Revision})
+
+	// A tombstone has an origin only if a registry deleted the tag, and not a person.
 	delete(r.propagated, ref)
 	if Tombstone(rec) && rec.Origin != "" {
 		r.propagated[ref] = rec.Revision
@@ -121,6 +134,8 @@ func (r *recentDeletions) addRecord(rec *catalogv1.Record, listed bool) {
 	if listed || r.propagated[ref] > 0 {
 		r.noteDeleted(rec)
 	}
+
+	// Update or drop the cached facts about the repository.
 	if r.inUse[ref.Repository].isOutdatedBy(rec) {
 		delete(r.inUse, ref.Repository)
 	}
@@ -137,7 +152,8 @@ func isLiveRelease(rec *catalogv1.Record) bool {
 	return IsRelease(rec.Tag) && !Tombstone(rec) && !Optional(rec)
 }
 
-// noteDeleted notes that a record is listed or propagated.
+// noteDeleted notes that the deletion of a record is listed or propagated. It ignores nil, and records that
+// are not releases.
 func (r *recentDeletions) noteDeleted(rec *catalogv1.Record) {
 	if rec != nil && IsRelease(rec.Tag) {
 		r.deleted.Set(agedRelease{rec.Repository, AgeOf(rec)})
@@ -145,7 +161,7 @@ func (r *recentDeletions) noteDeleted(rec *catalogv1.Record) {
 	}
 }
 
-// isNewest reports whether a release has no newer one that is live.
+// isNewest reports whether the repository of candidate has no live release that is newer.
 func (r *recentDeletions) isNewest(s *state, candidate agedRelease) bool {
 	newest, known := r.newest[candidate.repository]
 	if !known {
@@ -159,7 +175,7 @@ func (r *recentDeletions) isNewest(s *state, candidate agedRelease) bool {
 	return newest == nil || newest.Compare(candidate.Age) >= 0
 }
 
-// manyLoseNewest reports whether manyRepositories repositories lose their newest release.
+// manyLoseNewest reports whether at least manyRepositories repositories lose their newest release.
 func (r *recentDeletions) manyLoseNewest(s *state) bool {
 	n := 0
 	for repo := range r.suspects {
@@ -172,8 +188,11 @@ func (r *recentDeletions) manyLoseNewest(s *state) bool {
 	return false
 }
 
+// losesNewest reports whether the deletion of the newest release of a repository is listed, or was propagated
+// within the window. It drops the entries of r.deleted that it finds out of date.
 func (r *recentDeletions) losesNewest(s *state, repo string) bool {
 	for {
+		// Find the newest of the deleted releases.
 		var first agedRelease
 		r.deleted.Ascend(agedRelease{repository: repo}, func(x agedRelease) bool {
 			first = x
@@ -182,6 +201,7 @@ func (r *recentDeletions) losesNewest(s *state, repo string) bool {
 		if first.repository != repo {
 			return false
 		}
+
 		ref := Ref{repo, first.Tag}
 		if rec, _ := s.get(ref); rec.GetRevision() == first.Revision && (r.propagated[ref] > 0 || s.deletions.hasVanished(ref)) {
 			return r.isNewest(s, first)

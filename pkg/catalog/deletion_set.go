@@ -7,6 +7,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// deletions is an alias, which gives the embedded field of deletionSet its name.
 type deletions = sorted.Set[*catalogv1.Deletion]
 
 // deletionSet is the list of deletions, with what follows from it. A clean-up may list a million, so nothing that runs
@@ -19,6 +20,7 @@ type deletionSet struct {
 	lastRestore  *catalogv1.Deletion // see Snapshot.LastRestore
 }
 
+// deletionKind contains the fields of a deletion by which deletions are counted.
 type deletionKind struct {
 	site                   string
 	held, restore, expires bool
@@ -32,12 +34,14 @@ func newDeletionSet() *deletionSet {
 	}
 }
 
+// Copy returns an independent copy. It is cheap, since the trees are copied on write.
 func (s *deletionSet) Copy() *deletionSet {
 	return &deletionSet{s.deletions.Copy(), s.unheld.Copy(), maps.Clone(s.countByKind), s.vanishedRefs, s.lastRestore}
 }
 
 func (s *deletionSet) Clear() { *s = *newDeletionSet() }
 
+// Set adds a deletion, or replaces the deletion with the same ref and site.
 func (s *deletionSet) Set(d *catalogv1.Deletion) {
 	s.Delete(d)
 	s.adjustCounts(d, 1)
@@ -50,6 +54,7 @@ func (s *deletionSet) Set(d *catalogv1.Deletion) {
 	}
 }
 
+// Delete removes the deletion with the ref and the site of d, if there is one.
 func (s *deletionSet) Delete(d *catalogv1.Deletion) {
 	if old, listed := s.deletions.Delete(d); listed {
 		s.unheld.Delete(old)
@@ -57,7 +62,8 @@ func (s *deletionSet) Delete(d *catalogv1.Deletion) {
 	}
 }
 
-// adjustCounts counts a deletion that is not in the list at the moment.
+// adjustCounts adds delta to the counts that include a deletion. The deletion must not be in the list during
+// the call, so that hasVanished sees only the other deletions of its ref.
 func (s *deletionSet) adjustCounts(d *catalogv1.Deletion, delta int) {
 	kind := deletionKind{d.Site, d.Held, d.Restore, d.Expires}
 	s.countByKind[kind] += delta
@@ -79,6 +85,7 @@ func (s *deletionSet) hasVanished(ref Ref) (has bool) {
 	return has
 }
 
+// countWhere implements Snapshot.CountDeletions.
 func (s *deletionSet) countWhere(match func(*catalogv1.Deletion) bool) (sum int) {
 	for k, n := range s.countByKind {
 		if match(&catalogv1.Deletion{Site: k.site, Held: k.held, Restore: k.restore, Expires: k.expires}) {
@@ -88,10 +95,12 @@ func (s *deletionSet) countWhere(match func(*catalogv1.Deletion) bool) (sum int)
 	return sum
 }
 
-// CountDeletions counts listed deletions without reading them. match gets only Site, Held, Restore and Expires.
+// CountDeletions returns the number of listed deletions for which match returns true. It does not scan the
+// list, so the argument of match has only the fields Site, Held, Restore and Expires.
 func (s *Snapshot) CountDeletions(match func(*catalogv1.Deletion) bool) int {
 	return s.deletions.countWhere(match)
 }
 
-// LastRestore returns a value that changes whenever another deletion is to be restored. Compare it with ==.
+// LastRestore returns a pointer that changes whenever another deletion is marked to be restored. Compare it
+// with == to an earlier result to notice that.
 func (s *Snapshot) LastRestore() *catalogv1.Deletion { return s.deletions.lastRestore }

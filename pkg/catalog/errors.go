@@ -5,42 +5,45 @@ import (
 	"fmt"
 )
 
-// Reasons for which the machine refuses a change. A refused change modifies nothing but the clock.
+// These errors are the reasons for which the machine refuses a change or a snapshot. A refused change modifies
+// nothing but the clock.
 var (
-	// ErrStale: the revision in the change is not the next one, because others proposed changes too; the
-	// proposer reads the state and tries again. For an import: the parent has a later epoch but is behind
-	// this group.
+	// ErrStale means that the revision in the change is not the next one, because others have proposed
+	// changes, too. The proposer should read the state and try again. For an import, it means that the parent
+	// has a later epoch but is behind this group.
 	ErrStale = errors.New("stale revision")
-	// ErrConflict: the record is not at the revision that the proposer has seen.
+	// ErrConflict means that the record is not at the revision that the proposer has seen.
 	ErrConflict = errors.New("record changed meanwhile")
-	// ErrUnchanged: the change would have no effect. It uses no revision.
+	// ErrUnchanged means that the change would have no effect. Such a change uses no revision.
 	ErrUnchanged = errors.New("nothing would change")
-	// ErrNoEpoch: nothing has been founded or imported here yet.
+	// ErrNoEpoch means that no catalog has been founded or imported here yet.
 	ErrNoEpoch = errors.New("no catalog yet")
-	// ErrFounded: this group is headquarters already. It can't be founded again, and imports nothing.
+	// ErrFounded means that this group is headquarters already. It can't be founded again, and imports
+	// nothing.
 	ErrFounded = errors.New("catalog was founded here")
-	// ErrForeign: the imported catalog does not continue this one.
+	// ErrForeign means that the imported catalog does not continue the history of this one.
 	ErrForeign = errors.New("foreign epoch")
-	// ErrResync: only a resync can follow, because one is unfinished or the scope changed.
+	// ErrResync means that only a resync can follow, because a resync is unfinished or the scope has changed.
 	ErrResync = errors.New("resync needed")
-	// ErrNotHeadquarters: only headquarters can apply the change, and this group follows a parent.
+	// ErrNotHeadquarters means that only headquarters can apply the change, and this group follows a parent.
 	ErrNotHeadquarters = errors.New("not headquarters")
-	// ErrHeld: the deletion is not propagated: it is too recent, or one of too many and waits for an
-	// operator's approval.
+	// ErrHeld means that a deletion is not propagated. Either it is too recent, or it is one of too many and
+	// waits for an operator's approval.
 	ErrHeld = errors.New("held")
 
-	// ErrToken: a site can't join with this token.
+	// ErrToken means that a site can't join with this token.
 	ErrToken = errors.New("token not accepted")
-	// ErrUnderRollout: a rollout controls the ref, and nothing else may change it until its end.
+	// ErrUnderRollout means that a rollout controls the ref. Nothing else may change the ref until the rollout
+	// ends.
 	ErrUnderRollout = errors.New("under rollout")
-	// ErrInvalid: the change is malformed.
+	// ErrInvalid means that the change is malformed.
 	ErrInvalid = errors.New("invalid change")
-	// ErrUnknown: the command has a kind of change that this version doesn't know. It must not be skipped:
-	// the agent stops.
+	// ErrUnknown means that the command has a kind of change that this version doesn't know. The agent must
+	// stop, since it must not skip the command.
 	ErrUnknown = errors.New("unknown kind of change")
-	// ErrCorrupt: a snapshot is truncated, modified, or from an unsupported version.
+	// ErrCorrupt means that a snapshot is truncated, modified, or from an unsupported version.
 	ErrCorrupt = errors.New("corrupt snapshot")
-	// ErrNewer: a snapshot was written by a newer version. It wraps ErrCorrupt.
+	// ErrNewer means that a snapshot was written by a newer version. It wraps ErrCorrupt.
 	ErrNewer = fmt.Errorf("%w: written by a newer version", ErrCorrupt)
 )
 
@@ -48,7 +51,7 @@ var (
 type Refusal struct {
 	// Kind is one of the sentinel errors of this package.
 	Kind error
-	// Message says what is wrong, with which object, and how to fix it.
+	// Message explains what is wrong, with which object, and how to fix it.
 	Message string
 }
 

@@ -10,15 +10,18 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// A deletion that is not propagated is listed, too. When all registries of headquarters have deleted a tag, its
-// record expires. When no site has the image any more, the record becomes a tombstone.
+// Headquarters can be configured not to propagate the deletions in its registries. Such a deletion is still listed
+// (see deletion.go), and the tag has then "lapsed" at that site. When a tag has lapsed in all registries of
+// headquarters, its record expires: sites that have the image keep it, and no other site gets it. When no site has
+// the image any more, the record becomes a tombstone.
 
-// Optional reports whether a record asks nothing of any site: it has expired, or has become a tombstone after
-// that. A site keeps the tag if it has it.
+// Optional reports whether a record requires nothing of any site, because it has expired, or has become a
+// tombstone after it expired. A site that has the tag keeps it.
 func Optional(rec *catalogv1.Record) bool { return rec.GetLifecycle().GetExpiredAt().GetSeconds() != 0 }
 
-// ExpiredBase returns the base of a record if only that has expired, or else "". A staged push or a promotion has put a
-// layer on an expired record then, and its time of expiry is zero. For groups that show the base, it is still Optional.
+// ExpiredBase returns the digest of a record's base if only the base has expired, and "" otherwise. That
+// happens when a staged push or a promotion puts a layer on an expired record. Its field expired_at is then
+// present, but zero. For the groups that serve the base, the record is still Optional: see Project.
 func ExpiredBase(rec *catalogv1.Record) string {
 	if rec.GetLifecycle().GetExpiredAt() == nil || Optional(rec) {
 		return ""
@@ -26,18 +29,22 @@ func ExpiredBase(rec *catalogv1.Record) string {
 	return TagDigest(rec)
 }
 
-// expireOnlyBase is for a record that gets a new layer. If held has expired, its base stays so.
+// expireOnlyBase must be called when rec gets a new layer. If the stored record has expired, it marks rec so
+// that its base stays expired, but the layer is not: see ExpiredBase.
 func expireOnlyBase(stored, rec *catalogv1.Record) {
 	if stored.GetLifecycle().GetExpiredAt() != nil {
 		setExpiry(rec, &timestamppb.Timestamp{})
 	}
 }
 
-// reviveBase ends the expiry of a base that was replaced, that a layer has, or to which a rollback returns a group.
+// reviveBase reverses expireOnlyBase when the expiry of the base no longer applies. That is the case if the
+// base was replaced or deleted, if no layer is left, if a layer has the same image, or if a rollback returns a
+// group to the base. rec is the changed record, and stored is the record that it replaces.
 func reviveBase(stored, rec *catalogv1.Record) {
 	if rec.GetLifecycle().GetExpiredAt() == nil || Optional(rec) {
 		return
 	}
+
 	base := TagDigest(rec)
 	hasBase := func(l *layer) bool { return l.Target.GetDigest() == base }
 	lostGroup := func(l *layer) bool {
@@ -49,15 +56,15 @@ func reviveBase(stored, rec *catalogv1.Record) {
 	}
 }
 
-// Lapsed reports whether the registry of a site has deleted a tag that stays deleted there, although the record
-// has not expired. Only headquarters knows that.
+// Lapsed reports whether the registry of a site has deleted a tag that stays deleted there, although the
+// record has not expired. Only the catalog of headquarters has this information.
 func (s *Snapshot) Lapsed(ref Ref, site string) bool {
 	d := s.Deletion(ref, site)
 	return d.GetExpires() && !d.GetRestore()
 }
 
-// SitesKeeping returns the members that have a registry in which a tag has not lapsed. Members that share a storage count
-// as one registry.
+// SitesKeeping returns the names of the members that have a registry in which a tag has not lapsed. Members
+// that share a storage count as one registry.
 func (s *Snapshot) SitesKeeping(ref Ref) (sites []string) {
 	members := s.Members()
 	for _, m := range members {
@@ -79,12 +86,13 @@ type Expiry struct {
 	liveByRepository map[string]map[string]bool // by repository, the digests of its live releases
 }
 
-// Expiry returns the rules of expiry for this state.
+// Expiry returns an Expiry that decides on the basis of this snapshot.
 func (s *Snapshot) Expiry() *Expiry {
 	return &Expiry{snap: s, liveByRepository: map[string]map[string]bool{}}
 }
 
-// Lasts reports whether a record must not expire: it is a pin, shows a live release, or is a signature of either.
+// Lasts reports whether a record must not expire. That is true if it is a pin, if a rollout can still change
+// it, if it has the image of a live release, or if it is the signature of a pinned image or of a live release.
 func (x *Expiry) Lasts(rec *catalogv1.Record) bool {
 	if signed := SignedDigest(rec.GetTag()); signed != "" && x.needsImage(rec.Repository, signed) {
 		return true
@@ -94,13 +102,13 @@ func (x *Expiry) Lasts(rec *catalogv1.Record) bool {
 		slices.ContainsFunc(Content(rec), func(t Target) bool { return live[t.Descriptor.GetDigest()] })
 }
 
-// needsImage reports whether an image is pinned, or a live release.
+// needsImage reports whether an image is pinned, or is a live release.
 func (x *Expiry) needsImage(repo, digest string) bool {
 	pin, ok := x.snap.get(PinRef(repo, digest))
 	return ok && !Tombstone(pin) || x.liveReleases(repo)[digest]
 }
 
-// hasUnsettledRollout reports whether a rollout moves the tag of a record, or can still move it back.
+// hasUnsettledRollout reports whether a rollout is moving the tag of a record, or can still move it back.
 func (x *Expiry) hasUnsettledRollout(rec *catalogv1.Record) bool {
 	return slices.ContainsFunc(rec.GetReleases(), func(l *layer) bool {
 		r := x.snap.rollout(l.Rollout)
@@ -108,8 +116,8 @@ func (x *Expiry) hasUnsettledRollout(rec *catalogv1.Record) bool {
 	})
 }
 
-// liveReleases returns the images of rollouts that have not settled, and the live ones of the others. For a staged
-// repository it adds the newest other image of each group, which is the newest of all after a rollback.
+// liveReleases returns the digests of the images in a repository that must not expire because a group runs
+// them, or may return to them.
 func (x *Expiry) liveReleases(repo string) map[string]bool {
 	if live, ok := x.liveByRepository[repo]; ok {
 		return live
@@ -131,6 +139,9 @@ func (x *Expiry) liveReleases(repo string) map[string]bool {
 			settled = append(settled, rec)
 		}
 	}
+
+	// In a staged repository, the newest of the other images of each group is live, too. After a rollback, it
+	// is the newest image that the group has.
 	if x.snap.staged(repo) {
 		slices.SortFunc(settled, CompareAge)
 		for g := range groups {
@@ -139,6 +150,8 @@ func (x *Expiry) liveReleases(repo string) map[string]bool {
 			}
 		}
 	}
+
+	// Add the images of the channels and of the last promoted version: see package keep.
 	if x.snap.groupLevel >= feature.LiveImages {
 		promoted := onlyPromoted(settled)
 		for g := range groups {
@@ -147,11 +160,13 @@ func (x *Expiry) liveReleases(repo string) map[string]bool {
 			}
 		}
 	}
+
 	x.liveByRepository[repo] = live
 	return live
 }
 
-// Due reports whether a record expires now. Members that share a storage count as one registry.
+// Due reports whether a record should expire now: its tag has lapsed in all registries of headquarters, and
+// Lasts is false for it. Members that share a storage count as one registry.
 func (x *Expiry) Due(rec *catalogv1.Record) bool {
 	if rec == nil || Tombstone(rec) || Optional(rec) {
 		return false
@@ -160,7 +175,8 @@ func (x *Expiry) Due(rec *catalogv1.Record) bool {
 	return slices.ContainsFunc(x.snap.Members(), lapsed) && len(x.snap.SitesKeeping(RefOf(rec))) == 0 && !x.Lasts(rec)
 }
 
-// MayLeave reports whether a record has expired, and neither a pin nor a live release has or needs its image.
+// MayLeave reports whether a record may become a tombstone: it has expired, and it neither has nor signs an
+// image that is pinned or a live release.
 func (x *Expiry) MayLeave(rec *catalogv1.Record) bool {
 	if signed := SignedDigest(rec.GetTag()); signed != "" && x.needsImage(rec.Repository, signed) {
 		return false
@@ -169,7 +185,9 @@ func (x *Expiry) MayLeave(rec *catalogv1.Record) bool {
 		!slices.ContainsFunc(Content(rec), func(t Target) bool { return x.needsImage(rec.Repository, t.Descriptor.GetDigest()) })
 }
 
-// expire lets records expire, or leave the catalog.
+// expire lets the records with the revisions in c expire. If c.Unused is set, they have expired already and no
+// site has their images, so it turns them into tombstones. It skips the records that have changed, or must
+// stay.
 func (m *Machine) expire(c *catalogv1.Expire, actor string) ([]Ref, *Refusal) {
 	if !m.isHeadquarters {
 		return nil, refuse(ErrNotHeadquarters, "records expire at headquarters only")
@@ -195,13 +213,15 @@ func (m *Machine) expire(c *catalogv1.Expire, actor string) ([]Ref, *Refusal) {
 			}
 		}
 	}
+
 	if len(e.records) == 0 {
 		return nil, refuse(ErrUnchanged, "none of the records is due")
 	}
 	return e.commit(Ref{}), nil
 }
 
-// setExpiry sets when a record expired; nil: it has not.
+// setExpiry sets the time at which a record expired. If at is nil, the record is no longer expired. It
+// replaces the lifecycle with a copy, since other records may share it.
 func setExpiry(rec *catalogv1.Record, at *timestamppb.Timestamp) {
 	if at == nil && rec.GetLifecycle().GetExpiredAt() == nil {
 		return
@@ -211,8 +231,8 @@ func setExpiry(rec *catalogv1.Record, at *timestamppb.Timestamp) {
 	l.ExpiredAt, rec.Lifecycle = at, l
 }
 
-// forgetLapses removes the deletions of a ref from the list that are not propagated. Each site decides again for a
-// new revision.
+// forgetLapses removes a ref's deletions that are not propagated from the list. It is called for each new
+// revision of the record, for which each site must decide again.
 func (m *Machine) forgetLapses(ref Ref) {
 	for _, d := range slices.Collect(m.deletionsOf(ref)) {
 		if d.Expires {

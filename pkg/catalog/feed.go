@@ -15,8 +15,9 @@ type Feed struct {
 	lastView View    // at which the child was last
 }
 
-// Changes returns the next changes for a child that follows a view, and the position after them. If the child needs
-// a resync instead, ok is false. Call Sent when the records are sent.
+// Changes returns the next changes for a child that follows a view, and the position that the child reaches
+// with them. fits reports for one record after another whether it fits into the message. If the child needs a
+// resync instead, ok is false. The caller must call Sent after it has sent the records.
 func (f *Feed) Changes(v View, fits func(*catalogv1.Record) bool) (
 	records []*catalogv1.Record, reached *catalogv1.Position, ok bool,
 ) {
@@ -24,6 +25,7 @@ func (f *Feed) Changes(v View, fits func(*catalogv1.Record) bool) (
 		records, reached = v.fill(f.At.GetRevision(), fits)
 		return records, reached, true
 	}
+
 	if f.At.GetRevision() == v.snap.position.Revision {
 		f.lastView = v
 	}
@@ -31,7 +33,7 @@ func (f *Feed) Changes(v View, fits func(*catalogv1.Record) bool) (
 	return records, v.Position(), ok
 }
 
-// Sent notes that the child has all of a view up to a position.
+// Sent notes that the child has been sent all records of a view up to a position. That also ends any resync.
 func (f *Feed) Sent(v View, at *catalogv1.Position) {
 	f.At = at
 	f.Progress = nil
@@ -46,7 +48,8 @@ func (f *Feed) Sent(v View, at *catalogv1.Position) {
 	}
 }
 
-// Resume reports whether there is a resync that a view can continue.
+// Resume reports whether there is a resync that the view can continue with Next. If it returns false, the
+// caller must start a new resync with Begin.
 func (f *Feed) Resume(v View) bool {
 	if f.Progress != nil {
 		f.resync = v.resumeFor(f.Progress, f.Child)
@@ -59,10 +62,11 @@ func (f *Feed) Resume(v View) bool {
 	return f.resync != nil
 }
 
-// Begin starts a resync.
+// Begin starts a resync of a view, with the given ID.
 func (f *Feed) Begin(v View, id string) { f.resync = v.resyncFor(id, f.At, f.Child) }
 
-// Next returns the ID and the next part of the resync, which must be sent.
+// Next returns the ID of the current resync and its next part. It counts the part as sent, so the caller must
+// send it. fits is as for Changes.
 func (f *Feed) Next(v View, fits func(*catalogv1.Record) bool) (string, ResyncPart) {
 	id, part := f.resync.ID, f.resync.Next(v, fits)
 	if p := part.Position; part.End {

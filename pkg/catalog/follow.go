@@ -10,13 +10,17 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// This file has the changes with which a group follows the catalog of its parent. The package comment explains
+// positions and resyncs.
+
 // resyncScopePrefix is the prefix of the position's scope during a resync.
 const resyncScopePrefix = "resync:"
 
 // ResyncScope returns the scope of a group's position during a resync.
 func ResyncScope(id string) string { return resyncScopePrefix + id }
 
-// applyImport applies records that a parent sent. Everything is checked before anything is changed.
+// applyImport applies the records that a parent sent, and returns the refs that changed. It checks everything
+// before it changes anything.
 func (m *Machine) applyImport(im *catalogv1.Import) ([]Ref, *Refusal) {
 	if m.isHeadquarters || m.restoreID != "" {
 		return nil, refuse(ErrFounded, "headquarters imports nothing")
@@ -30,6 +34,8 @@ func (m *Machine) applyImport(im *catalogv1.Import) ([]Ref, *Refusal) {
 	if err := validateFrozenTags(im.FrozenTags...); err != nil && m.level >= feature.FreezeMemory {
 		return nil, err
 	}
+
+	// An epoch that an operator has accepted need not continue this group's history. Any other import must.
 	if m.mayReplace(im) {
 		return m.importResync(im), nil
 	}
@@ -41,13 +47,15 @@ func (m *Machine) applyImport(im *catalogv1.Import) ([]Ref, *Refusal) {
 	if im.Resync != "" {
 		return m.importResync(im), nil
 	}
+
 	if err := m.validateOrdinary(im); err != nil {
 		return nil, err
 	}
 	refs := m.applyRecords(im, nil)
 	m.adoptAncestors(im)
-	// The same batch may arrive twice, from an old root and a new one: the position stays where the later of
-	// them left it.
+
+	// The same batch may arrive twice, from an old leader and from a new one. The position must not go back
+	// then.
 	if im.Position.Epoch != m.position.Epoch || im.Position.Revision >= m.position.Revision {
 		m.setPosition(proto.CloneOf(im.Position))
 		m.demand = demandOf(im)
@@ -61,6 +69,7 @@ func (m *Machine) mayReplace(im *catalogv1.Import) bool {
 	return im.Resync != "" && m.acceptedEpoch != "" && im.Position.Epoch == m.acceptedEpoch
 }
 
+// demandOf returns the demand of an import in canonical form, or nil if the import has none.
 func demandOf(im *catalogv1.Import) *catalogv1.Scope {
 	if im.Demand == nil {
 		return nil
@@ -77,6 +86,7 @@ func (m *Machine) acceptEpoch(epoch string) *Refusal {
 	if err := validateEpoch(epoch); err != nil {
 		return err
 	}
+
 	if epoch == m.position.Epoch && !m.replacingEpoch {
 		epoch = ""
 	}
@@ -84,7 +94,8 @@ func (m *Machine) acceptEpoch(epoch string) *Refusal {
 	return nil
 }
 
-// validateOrdinary checks an import that continues from the position.
+// validateOrdinary checks an import that is not part of a resync, and so must continue from the group's
+// position.
 func (m *Machine) validateOrdinary(im *catalogv1.Import) *Refusal {
 	own := m.position
 	offered := im.Position
@@ -104,13 +115,13 @@ func (m *Machine) validateOrdinary(im *catalogv1.Import) *Refusal {
 	return nil
 }
 
-// importResync applies one part of a resync.
+// importResync applies one part of a resync, and returns the refs that changed.
 func (m *Machine) importResync(im *catalogv1.Import) []Ref {
 	if m.resyncID != im.Resync {
 		m.beginResync(im)
 	}
 	if m.mayReplace(im) && im.Position.Epoch != m.position.Epoch {
-		// From now on the old records are only shown until they are replaced.
+		// From now on, the records of the old epoch are only served until they are replaced.
 		m.replacingEpoch = true
 		m.position = &catalogv1.Position{}
 		m.sums.Clear()
@@ -118,11 +129,12 @@ func (m *Machine) importResync(im *catalogv1.Import) []Ref {
 		m.served = nil
 		m.wasComplete = false
 	}
+
 	m.adoptAncestors(im)
 	refs := m.applyRecords(im, func(ref Ref) { m.resyncSeen.Set(ref) })
 	if !im.End {
-		// The epoch changes immediately, since the new records belong to it. The revision stays: everything
-		// up to it was received.
+		// The epoch changes immediately, since the new records belong to it. The revision stays until the end
+		// of the resync, since the group has received everything only up to there.
 		m.position = &catalogv1.Position{
 			Epoch:    im.Position.Epoch,
 			Revision: m.position.Revision,
@@ -132,11 +144,14 @@ func (m *Machine) importResync(im *catalogv1.Import) []Ref {
 		m.noteProgress(im)
 		return refs
 	}
+
+	// This part ends the resync.
 	gone := m.refsDroppedByResync(im)
 	for _, ref := range gone {
 		m.records.drop(ref)
 	}
 	refs = append(refs, gone...)
+
 	m.resyncID = ""
 	m.resyncSeen = newRefSet()
 	m.progress = nil
@@ -145,26 +160,33 @@ func (m *Machine) importResync(im *catalogv1.Import) []Ref {
 	m.wasComplete = false
 	m.resyncIsDifference = false
 	m.resyncedAt = im.Position.Revision
+
 	if m.replacingEpoch {
 		m.acceptedEpoch = ""
 		m.replacingEpoch = false
 		m.prunedThrough = 0
 		m.prunedEarly = 0
 	}
+
 	m.prunedThrough = max(m.prunedThrough, min(im.Pruned, im.Position.Revision))
 	m.setPosition(proto.CloneOf(im.Position))
 	m.demand = demandOf(im)
 	return refs
 }
 
-// refsDroppedByResync returns the refs that the end of a resync removes. A difference leaves the repositories alone that stay in
-// the scope, and also the tombstones that a member may still have to apply.
+// refsDroppedByResync returns the refs whose records the end of a resync removes: those that the resync has
+// not sent.
+//
+// A resync that is a difference does not send the records that the group already had. So it removes nothing
+// from the repositories that stay in the scope. It also keeps the tombstones, which a member may still have to
+// apply.
 func (m *Machine) refsDroppedByResync(end *catalogv1.Import) (gone []Ref) {
 	snap := &Snapshot{state: m.state}
 	for repo := range snap.Repositories(everything) {
 		if m.resyncIsDifference && MatchScope(m.demand, repo) && MatchScope(end.Demand, repo) {
 			continue
 		}
+
 		for ref, revision := range snap.Refs(repo) {
 			if _, seen := m.resyncSeen.Get(ref); seen {
 				continue
@@ -192,12 +214,14 @@ func (m *Machine) adoptAncestors(im *catalogv1.Import) {
 	m.ancestors = ancestors
 }
 
-// applyRecords applies the records that are newer than the current ones, and calls named for each record.
-// Records of an epoch that is being replaced are older than any other.
+// applyRecords stores the imported records that are newer than the group's own, and returns their refs. A
+// record of an epoch that is being replaced counts as older than any other. If visit is not nil, it is called
+// for every imported ref, whether or not its record is stored.
 func (m *Machine) applyRecords(im *catalogv1.Import, visit func(Ref)) []Ref {
 	if m.level >= feature.FreezeMemory {
 		m.addFrozenTags(im.FrozenTags...)
 	}
+
 	var refs []Ref
 	for _, rec := range im.Records {
 		ref := RefOf(rec)
@@ -213,14 +237,17 @@ func (m *Machine) applyRecords(im *catalogv1.Import, visit func(Ref)) []Ref {
 	return refs
 }
 
-// Continues reports whether a child's position is in the history of current: in one of the ancestors of
-// current's epoch (line, oldest first), or in the epoch itself. An empty position is in every history. So is
-// a later position in current's own epoch, as a parent may be behind its child for a while. Sums are compared
-// at the ancestors only; see Snapshot.Relation.
+// Continues reports whether the position of a child is in the history that leads to the position current. That
+// history consists of the epoch of current and its ancestors, which are given oldest first.
+//
+// An empty position is in every history. So is any position in the epoch of current, even a later one, since a
+// parent may be behind its child for a while. Continues compares sums only where an ancestor ended: see also
+// Snapshot.Relation.
 func Continues(ancestors []*catalogv1.Ancestor, current *catalogv1.Position, child *catalogv1.Position) bool {
 	if child.GetEpoch() == "" || child.GetEpoch() == current.GetEpoch() {
 		return true
 	}
+
 	for _, a := range ancestors {
 		last := a.GetPosition()
 		if last.GetEpoch() != child.GetEpoch() {
@@ -238,16 +265,17 @@ func Continues(ancestors []*catalogv1.Ancestor, current *catalogv1.Position, chi
 // Relation describes how a child's position relates to this catalog.
 type Relation int
 
-// The relations.
+// These are the values of Relation.
 const (
-	// RelationForeign: the position is not in this catalog's history. Nothing is sent.
+	// RelationForeign means that the position is not in this catalog's history. The child gets nothing.
 	RelationForeign Relation = iota
-	// RelationAhead: the position is later than this catalog, or this catalog is partial, or incomplete during
-	// a resync. The child waits.
+	// RelationAhead means that the position is later than this catalog, or that this catalog is partial, or is
+	// incomplete during a resync. The child must wait.
 	RelationAhead
-	// RelationResync: the position is in the history, but had another scope, or is older than a prune. See Resync.
+	// RelationResync means that the position is in the history, but has another scope, or is older than
+	// tombstones that were pruned. The child needs a Resync.
 	RelationResync
-	// RelationFollows: the changes after the position are sent.
+	// RelationFollows means that the child can get the changes after its position.
 	RelationFollows
 )
 
@@ -264,8 +292,8 @@ func (r Relation) String() string {
 	return "foreign"
 }
 
-// outdated reports whether the record of a ref belongs to the epoch that is being replaced. Records that the
-// resync has named belong to the new one.
+// outdated reports whether the record of a ref belongs to an epoch that the current resync is replacing. The
+// records that this resync has sent belong to the new epoch.
 func (s *state) outdated(ref Ref) bool {
 	if !s.replacingEpoch {
 		return false
@@ -274,10 +302,12 @@ func (s *state) outdated(ref Ref) bool {
 	return !seen
 }
 
-// UnnamedTombstones yields, in revision order, the tombstones that the end of a resync would remove although
-// headquarters still has the refs deleted: a parent that has pruned them does not name them. It leaves out
-// those of an epoch that the resync replaces, and those newer than the group's position, which may not be
-// valid any more.
+// UnnamedTombstones yields, in revision order, the tombstones that the current resync has not sent, and that
+// its last import, end, would therefore remove. Their refs are still deleted at headquarters, but a parent
+// that has pruned a tombstone does not send it.
+//
+// It leaves out the tombstones of an epoch that the resync replaces. It also leaves out those that are newer
+// than the group's position, since they may not be valid any more.
 func (s *Snapshot) UnnamedTombstones(end *catalogv1.Import) iter.Seq[*catalogv1.Record] {
 	return func(yield func(*catalogv1.Record) bool) {
 		through := min(s.Reached().Revision, end.GetPosition().GetRevision())
@@ -302,7 +332,9 @@ func (s *Snapshot) UnnamedTombstones(end *catalogv1.Import) iter.Seq[*catalogv1.
 	}
 }
 
-// prune removes tombstones up to a revision, except recent purges, and those of tags that a frozen group still has.
+// prune removes the tombstones up to a revision, and returns their refs. It keeps recent purges, and the
+// tombstones of tags that a frozen group still has. early is true if some site may not have applied the
+// tombstones yet.
 func (m *Machine) prune(through uint64, early bool) ([]Ref, *Refusal) {
 	switch {
 	case m.position.Epoch == "" || m.resyncID != "":
@@ -313,6 +345,7 @@ func (m *Machine) prune(through uint64, early bool) ([]Ref, *Refusal) {
 	case through <= m.prunedThrough:
 		return nil, refuse(ErrUnchanged, "pruned through revision %d already", m.prunedThrough)
 	}
+
 	refs := []Ref{}
 	for rec := range m.records.decodeAll(m.records.marked.Scan) {
 		if rec.Revision > through {
@@ -325,6 +358,7 @@ func (m *Machine) prune(through uint64, early bool) ([]Ref, *Refusal) {
 			refs = append(refs, RefOf(rec))
 		}
 	}
+
 	for _, ref := range refs {
 		m.records.drop(ref)
 	}
