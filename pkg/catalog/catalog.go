@@ -104,95 +104,137 @@ func (r Ref) Compare(o Ref) int {
 
 // Result is the outcome of one change.
 type Result struct {
-	// Revision of the machine's position after the change.
+	// Revision is the revision of the machine's position after the change.
 	Revision uint64
-	// Err is nil, or a *Refusal.
+	// Err is nil if the change was accepted. Otherwise it is a *Refusal.
 	Err error
-	// Record of the change's ref after the change, even if it was refused; nil if there is none, or the
-	// change names no ref. Read only.
+	// Record is the record of the change's ref after the change, even if the change was refused. It is nil if
+	// the ref has no record, or if the change names no ref. It must not be modified.
 	Record *catalogv1.Record
-	// Refs whose records this change set or removed. An import may set records with revisions older than the
-	// position, so readers that follow changes must use this list, not revisions.
+	// Refs lists the refs whose records this change set or removed. An import may set records with revisions
+	// older than the position, so readers that follow changes must use this list, not revisions.
 	Refs []Ref
 }
 
-// Machine is the state of a group. Not safe for concurrent use.
+// Machine is the state machine of a group. It is not safe for concurrent use.
 type Machine struct {
 	state
-	// sums of recent revisions. They are not replicated: a restored machine starts without them, and no
-	// result depends on them.
+
+	// sums contains the sums of recent revisions. It is not replicated: a restored machine starts without it, and
+	// no result depends on it.
 	sums sorted.Set[revisionSum]
-	// recent is nil until a deletion needs it, and after records were removed.
+	// recent is a cache for the limits of deletions. It is nil until a deletion needs it, and again after records
+	// were removed.
 	recent *recentDeletions
-	// snap is the last snapshot, while nothing has changed since.
+	// snap caches the last snapshot. It is nil if a command has been applied since.
 	snap *Snapshot
-	// level of the current command: see package feature. It is set during Apply only.
+
+	// level is the feature level of the current command: see package feature. It is set only during Apply.
 	level uint32
-	// commandTime is the time of the current command; zero if it has none.
+	// commandTime is the time of the current command. It is zero if the command has none.
 	commandTime time.Time
-	// timeDoubted means that the true time may be later than that.
+	// timeDoubted is true if the leader doubts its clock, so that the true time may be later than commandTime.
 	timeDoubted bool
 }
 
-// state is the replicated state. It points only to immutable values and copy-on-write trees, so it can be
-// copied cheaply.
+// state is the replicated state. It can be copied cheaply, because it points only to copy-on-write trees and to
+// immutable values. So a change must replace a slice or a message in it, and never modify it.
 type state struct {
-	records        recordSet
-	members        []*catalogv1.Member          // by site; the slice is replaced, never modified
-	groups         sorted.Set[*catalogv1.Group] // by path
-	settings       *catalogv1.GroupSettings     // nil until set
-	position       *catalogv1.Position          // replaced, never modified
-	ancestors      []*catalogv1.Ancestor        // replaced, never modified
-	clock          time.Time                    // zero until the first command
+	records recordSet
+	// position is the point in the history of headquarters' catalog that this group has reached.
+	position *catalogv1.Position
+	// ancestors are the earlier epochs that the current epoch continues, oldest first.
+	ancestors []*catalogv1.Ancestor
+	// clock is zero until the first command: see clock.go.
+	clock time.Time
+	// groupLevel is the feature level of the group: see Snapshot.Level.
+	groupLevel uint32
+	// isHeadquarters is true if the catalog was founded or restored here, and not imported from a parent.
 	isHeadquarters bool
-	resyncID       string                    // ID of the current resync
-	resyncSeen     sorted.Set[Ref]           // refs that it has named
-	progress       *catalogv1.ResyncProgress // of the current resync; nil: not known; replaced, never modified
-	// What the groups below are served during the resync; nil: nothing; replaced, never modified.
-	served             *catalogv1.Served
-	demand             *catalogv1.Scope   // for which the position's scope hash was computed; nil: not known
-	partial            *catalogv1.Partial // for which it was computed, too; nil: the catalog has all records in scope
-	wasComplete        bool               // the group had all of demand and partial when the current resync began
-	resyncIsDifference bool               // the current resync leaves that out
-	prunedThrough      uint64             // revision up to which tombstones were dropped
-	prunedEarly        uint64             // up to which some were dropped that not every site had applied
-	acceptedEpoch      string             // epoch that the next resync may bring in place of the current one
-	replacingEpoch     bool               // the current resync brings the accepted epoch
-	restoreID          string             // ID of the current restore
-	conflicts          sorted.Set[*catalogv1.Conflict]
-	deletions          *deletionSet
 
-	rollouts sorted.Set[*catalogv1.Rollout] // by ID
-	policies []*catalogv1.Policy            // in their order; replaced, never modified
+	// members are the members of this group, sorted by site.
+	members []*catalogv1.Member
+	// groups are the groups below this one, sorted by path.
+	groups sorted.Set[*catalogv1.Group]
+	// settings is nil until the settings of this group are set.
+	settings *catalogv1.GroupSettings
 
-	freeze       *catalogv1.Freeze   // of this group; nil if none
-	freezesAbove []*catalogv1.Freeze // by group; replaced, never modified
-	freezesBelow []*catalogv1.Freeze // the same
-	frozenTags   sorted.Set[*catalogv1.FrozenTag]
+	// demand is the scope from which the scope hash in position was computed. It is nil if that is not known.
+	demand *catalogv1.Scope
+	// partial describes which records a partial catalog has, and is also a part of that hash. It is nil if the
+	// catalog has all records in its scope.
+	partial *catalogv1.Partial
+	// prunedThrough is the revision up to which tombstones were dropped.
+	prunedThrough uint64
+	// prunedEarly is the revision up to which tombstones were dropped before every site had applied them.
+	prunedEarly uint64
 
-	rateOverride *catalogv1.RateOverride // of this group; nil if none
+	// resyncID is the ID of the current resync. It is empty if there is none.
+	resyncID string
+	// resyncSeen contains the refs whose records the current resync has sent.
+	resyncSeen sorted.Set[Ref]
+	// progress describes how far the current resync has come. It is nil if that is not known.
+	progress *catalogv1.ResyncProgress
+	// served describes the records that the groups below can get during the resync. It is nil if they get none.
+	served *catalogv1.Served
+	// wasComplete is true if the group had all records that demand and partial select when the current resync
+	// began.
+	wasComplete bool
+	// resyncIsDifference is true if the current resync leaves out the records that the group had then.
+	resyncIsDifference bool
+	// resyncedAt is the result of Snapshot.ResyncedAt. It is not saved in snapshots.
+	resyncedAt uint64
 
-	access *catalogv1.Access      // nil: never set; replaced, never modified
-	tokens []*catalogv1.JoinToken // by group and site; replaced, never modified
+	// acceptedEpoch is the epoch with which the next resync may replace the current one, or "".
+	acceptedEpoch string
+	// replacingEpoch is true if the current resync brings the accepted epoch.
+	replacingEpoch bool
+	// restoreID is the ID of the current restore. It is empty if there is none.
+	restoreID string
+	// recovery is nil if this group stores nothing about a restore of headquarters.
+	recovery *catalogv1.Recovery
 
-	groupConfigs *catalogv1.GroupConfigs // those of access, decoded
+	// conflicts are the pushes that lost against another push, and wait for a person's decision.
+	conflicts sorted.Set[*catalogv1.Conflict]
+	// deletions are the tags that have vanished from a registry of headquarters, but still have a record.
+	deletions *deletionSet
 
-	plans    []*catalogv1.StoredPlan // by name; replaced, never modified
-	released []*catalogv1.Released   // by their start; replaced, never modified
+	// rollouts are the rollouts that are not archived, sorted by ID.
+	rollouts sorted.Set[*catalogv1.Rollout]
+	// archived are the archived rollouts, sorted by their end.
+	archived []*catalogv1.ArchivedRollout
+	// undone are the images that were rolled back by rollouts that are no longer in rollouts.
+	undone []*catalogv1.UndoneImage
+	// released are the release files that were applied, sorted by the start of their rollouts.
+	released []*catalogv1.Released
+	// policies are in the order in which they are tried.
+	policies []*catalogv1.Policy
+	// plans are sorted by name.
+	plans []*catalogv1.StoredPlan
 
-	archived []*catalogv1.ArchivedRollout // by end; replaced, never modified
-	undone   []*catalogv1.UndoneImage     // of rollouts that are not in rollouts; replaced, never modified
+	// freeze is the freeze of this group, or nil.
+	freeze *catalogv1.Freeze
+	// freezesAbove and freezesBelow are the freezes of the groups above and below this one, sorted by group.
+	freezesAbove []*catalogv1.Freeze
+	freezesBelow []*catalogv1.Freeze
+	// frozenTags stores the earlier images that frozen groups still serve: see freeze_memory.go.
+	frozenTags sorted.Set[*catalogv1.FrozenTag]
 
-	episodes sorted.Set[*catalogv1.Episode] // by number
-	clusters []*catalogv1.Cluster           // by name; replaced, never modified
+	// access is the access table. It is nil if it was never set.
+	access *catalogv1.Access
+	// groupConfigs is the decoded form of access.GroupConfigs.
+	groupConfigs *catalogv1.GroupConfigs
+	// rateOverride replaces the budget of this group's link. It is nil if there is no override.
+	rateOverride *catalogv1.RateOverride
+	// tokens are the join tokens, sorted by group and site.
+	tokens []*catalogv1.JoinToken
 
-	reporterTokens []*catalogv1.ReporterToken // oldest first; replaced, never modified
-
-	recovery *catalogv1.Recovery // nil: this group stores nothing about a restore; replaced, never modified
-
-	groupLevel uint32 // see Snapshot.Level
-
-	resyncedAt uint64 // see ResyncedAt; it is not saved
+	// episodes is the history of problems, sorted by number.
+	episodes sorted.Set[*catalogv1.Episode]
+	// clusters are the clusters that report to this group, sorted by name.
+	clusters []*catalogv1.Cluster
+	// reporterTokens are the tokens of their reporters, oldest first.
+	reporterTokens []*catalogv1.ReporterToken
 }
 
 // revisionSum is the sum of the catalog, the hash over all its changes, at a revision.
@@ -372,7 +414,7 @@ func (m *Machine) apply(change *catalogv1.Change, actor string) Result {
 
 	res := Result{Revision: m.position.Revision, Refs: refs}
 	if err != nil {
-		res.Err = err // assigned only here, since a nil *Refusal in an error is not nil
+		res.Err = err // Only assigned here, since an error that contains a nil *Refusal is not nil.
 	}
 	if ref != (Ref{}) {
 		res.Record, _ = m.get(ref)

@@ -13,15 +13,17 @@ import (
 // that have applied the same commands, whether or not a replica was restored from a snapshot. They leave out
 // the fields that different versions may legitimately store differently.
 func (s *Snapshot) Checksums() map[string]uint64 {
+	// The first release stores neither of these fields.
 	normalized := *s
 	normalized.progress = nil
-	normalized.served = nil // the first release stores neither
+	normalized.served = nil
 
 	// The items are encoded as for a snapshot, but each kind goes into a hash of its own.
 	writers := map[string]*itemWriter{}
 	normalized.items(func(item *catalogv1.SnapshotItem) {
-		m := item.ProtoReflect()
-		kind := string(m.WhichOneof(m.Descriptor().Oneofs().Get(0)).Name())
+		msg := item.ProtoReflect()
+		kindField := msg.WhichOneof(msg.Descriptor().Oneofs().Get(0))
+		kind := string(kindField.Name())
 		if writers[kind] == nil {
 			writers[kind] = &itemWriter{w: bufio.NewWriter(io.Discard), sum: sha256.New()}
 		}

@@ -31,10 +31,13 @@ func (m *Machine) setClock(cmd *catalogv1.Command) {
 	if t == nil || !t.IsValid() {
 		return
 	}
-	switch m.commandTime = t.AsTime(); {
+
+	m.commandTime = t.AsTime()
+	switch {
 	case m.commandTime.After(m.clock):
 		m.clock = m.commandTime
-	case m.timeDoubted: // a revocation with that time would miss the certificates since then
+	case m.timeDoubted:
+		// The time may be too early. A revocation with that time would miss the certificates issued since then.
 		m.commandTime = m.clock
 	case m.level >= feature.ClockCorrection && m.clock.Sub(m.commandTime) > maxClockLead:
 		m.turnClockBack(m.commandTime)
@@ -86,7 +89,8 @@ func eachTime(msg protoreflect.Message, visit func(*timestamppb.Timestamp)) {
 // the machine's clock, unless the command's own time is clearly behind it. Rollouts always use the clock,
 // since they depend on the order of their steps.
 func (m *Machine) time() time.Time {
-	if m.level >= feature.CommandTime && !m.commandTime.IsZero() && m.clock.Sub(m.commandTime) > clockSlack {
+	isBehindClock := !m.commandTime.IsZero() && m.clock.Sub(m.commandTime) > clockSlack
+	if m.level >= feature.CommandTime && isBehindClock {
 		return m.commandTime
 	}
 	return m.clock

@@ -13,6 +13,9 @@ func Common(scope, other *catalogv1.Scope) *catalogv1.Scope {
 	others := Union(other).AnyOf
 	patterns := newCoverage(others)
 	anyPattern := func(int, string) bool { return true }
+
+	// whole gets the patterns of scope that other covers completely. parts gets the patterns of other that lie
+	// within one of the remaining patterns of scope, with the exclusions of both.
 	var whole, parts []*catalogv1.Subscription
 	for _, s := range Union(scope).AnyOf {
 		covered := &catalogv1.Subscription{Exclude: s.Exclude, Keep: s.Keep}
@@ -28,20 +31,26 @@ func Common(scope, other *catalogv1.Scope) *catalogv1.Scope {
 		if len(uncovered) == 0 {
 			continue
 		}
+
+		isUncovered := func(p string) bool { return slices.Contains(uncovered, p) }
 		for _, o := range others {
 			part := &catalogv1.Subscription{Exclude: slices.Concat(s.Exclude, o.Exclude), Keep: s.Keep}
-			for _, q := range o.Repositories {
-				if slices.ContainsFunc(append(widerThan(q), q),
-					func(p string) bool { return slices.Contains(uncovered, p) }) {
-					part.Repositories = append(part.Repositories, q)
+			for _, narrow := range o.Repositories {
+				if slices.ContainsFunc(append(widerThan(narrow), narrow), isUncovered) {
+					part.Repositories = append(part.Repositories, narrow)
 				}
 			}
 			parts = append(parts, part)
 		}
 	}
-	// A part that is covered by another would only change the hash of the scope.
+	return unionWithoutCovered(whole, parts)
+}
+
+// unionWithoutCovered returns the union of two lists of subscriptions, without the patterns in parts that another
+// pattern covers. Such a pattern selects nothing more, and would only change the hash of the scope.
+func unionWithoutCovered(whole, parts []*catalogv1.Subscription) *catalogv1.Scope {
 	all := Union(&catalogv1.Scope{AnyOf: slices.Concat(whole, parts)}).AnyOf
-	patterns = newCoverage(all)
+	patterns := newCoverage(all)
 	kept := Union(&catalogv1.Scope{AnyOf: whole}).AnyOf
 	for i, s := range all {
 		if _, found := slices.BinarySearchFunc(kept, s, compareSubscriptions); found {
@@ -50,7 +59,9 @@ func Common(scope, other *catalogv1.Scope) *catalogv1.Scope {
 
 		remaining := &catalogv1.Subscription{Exclude: s.Exclude, Keep: s.Keep}
 		for _, p := range s.Repositories {
-			if !patterns.covers(p, s, func(by int, pattern string) bool { return pattern != p || by < i }) {
+			// A pattern does not cover itself. Of equal patterns, the first covers the later ones.
+			isOtherOrEarlier := func(by int, pattern string) bool { return pattern != p || by < i }
+			if !patterns.covers(p, s, isOtherOrEarlier) {
 				remaining.Repositories = append(remaining.Repositories, p)
 			}
 		}

@@ -40,16 +40,21 @@ func (m *Machine) noteConflict(note *catalogv1.NoteConflict) *Refusal {
 	if err := validateConflict(conflict); err != nil {
 		return err
 	}
-	if held, _ := m.get(Ref{conflict.Repository, conflict.Tag}); note.Current && held.GetRevision() != conflict.Revision {
-		return refuse(ErrConflict, "%s: the record is at revision %d, not %d", Ref{conflict.Repository, conflict.Tag},
-			held.GetRevision(), conflict.Revision)
+
+	// If note.Current is set, the record that won must still be the current one.
+	ref := Ref{conflict.Repository, conflict.Tag}
+	rec, _ := m.get(ref)
+	if note.Current && rec.GetRevision() != conflict.Revision {
+		return refuse(ErrConflict, "%s: the record is at revision %d, not %d", ref,
+			rec.GetRevision(), conflict.Revision)
 	}
+
 	conflict = proto.CloneOf(conflict)
 	conflict.NotedAt = m.now()
-	if held, ok := m.conflicts.Get(conflict); ok {
-		conflict.NotedAt = held.NotedAt
-		if proto.Equal(held, conflict) {
-			return refuse(ErrUnchanged, "the conflict over %s is listed", Ref{conflict.Repository, conflict.Tag})
+	if listed, ok := m.conflicts.Get(conflict); ok {
+		conflict.NotedAt = listed.NotedAt
+		if proto.Equal(listed, conflict) {
+			return refuse(ErrUnchanged, "the conflict over %s is listed", ref)
 		}
 	} else if m.conflicts.Len() >= maxConflicts {
 		return refuse(ErrInvalid, "%d conflicts are already listed: resolve some", m.conflicts.Len())
@@ -90,7 +95,8 @@ func (m *Machine) conflictsResolvedBy(ref Ref, p *catalogv1.Publish) (list []*ca
 		return nil
 	}
 	for c := range m.conflictsOf(ref) {
-		if d := c.GetTarget().GetDigest(); d == p.GetTarget().GetDigest() || slices.Contains(p.Settles, d) {
+		digest := c.GetTarget().GetDigest()
+		if digest == p.GetTarget().GetDigest() || slices.Contains(p.Settles, digest) {
 			list = append(list, c)
 		}
 	}

@@ -76,7 +76,8 @@ func (m *Machine) noteDeletion(note *catalogv1.NoteDeletion) *Refusal {
 	case m.deletions.Len() >= maxDeletions:
 		return refuse(ErrInvalid, "%d deletions are listed already: allow or restore some", m.deletions.Len())
 	}
-	if old, listed := m.deletions.Get(deletion); listed && !m.wasNotedInFuture(old) && old.Expires == deletion.Expires {
+	old, listed := m.deletions.Get(deletion)
+	if listed && !m.wasNotedInFuture(old) && old.Expires == deletion.Expires {
 		return refuse(ErrUnchanged, "the deletion of %s at %s is listed", ref, note.Site)
 	}
 
@@ -104,15 +105,27 @@ func (m *Machine) tooManyDeletions(rec *catalogv1.Record) bool {
 	if total > cmp.Or(int(m.settings.GetPublish().GetDeleteLimit()), limit) {
 		return true
 	}
+
+	// Apply the second limit only if some deletions are held already, or if this one removes the newest release of
+	// its repository.
 	anyHeld := m.deletions.countWhere((*catalogv1.Deletion).GetHeld) > 0
-	return (anyHeld || IsRelease(rec.Tag) && recent.isNewest(&m.state, agedRelease{rec.Repository, AgeOf(rec)})) && recent.manyLoseNewest(&m.state)
+	if !anyHeld {
+		isNewestRelease := IsRelease(rec.Tag) && recent.isNewest(&m.state, agedRelease{rec.Repository, AgeOf(rec)})
+		if !isNewestRelease {
+			return false
+		}
+	}
+	return recent.manyLoseNewest(&m.state)
 }
 
 // wasNotedInFuture reports whether a deletion that waits for its grace period was listed by a leader whose
 // clock was ahead. Such a deletion may be listed again, since its grace period would otherwise last until that
 // future time.
 func (m *Machine) wasNotedInFuture(d *catalogv1.Deletion) bool {
-	return m.level >= feature.CommandTime && !d.Held && !d.Restore && d.NotedAt.AsTime().Sub(m.time()) > clockSlack
+	if m.level < feature.CommandTime || d.Held || d.Restore {
+		return false
+	}
+	return d.NotedAt.AsTime().Sub(m.time()) > clockSlack
 }
 
 // holdDeletions holds all listed deletions that are to be propagated.
@@ -160,7 +173,8 @@ func (m *Machine) resolveDeletion(settle *catalogv1.SettleDeletion) *Refusal {
 
 	var marked []*catalogv1.Deletion
 	for d := range m.deletionsOf(ref) {
-		if !d.Restore && (settle.GetSite() == "" || settle.GetSite() == d.Site) {
+		isAtSite := settle.GetSite() == "" || settle.GetSite() == d.Site
+		if isAtSite && !d.Restore {
 			d = proto.CloneOf(d)
 			d.Restore = true
 			marked = append(marked, d)
@@ -214,7 +228,7 @@ func (s *Snapshot) AllDeletions() iter.Seq[*catalogv1.Deletion] {
 
 // DeletionsAfter is like AllDeletions, but yields only the deletions whose refs sort after ref.
 func (s *Snapshot) DeletionsAfter(ref Ref) iter.Seq[*catalogv1.Deletion] {
-	ref.Tag += "\x00"
+	ref.Tag += "\x00" // This is the smallest tag that sorts after ref.Tag.
 	return func(yield func(*catalogv1.Deletion) bool) { s.deletions.Ascend(deletionKey(ref, ""), yield) }
 }
 

@@ -6,11 +6,12 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// releasesInUse has the releases of a repository that some group runs, or needs for a rollback. These are the promoted tags that
-// subscribe.keep spares, too.
+// releasesInUse contains the releases of a repository that some group runs, or needs for a rollback. The deletion of
+// such a release always waits for an approval. These are the same promoted tags that subscribe.keep spares.
 type releasesInUse struct {
-	tags   map[string]bool
-	images map[string]bool // the short digests of all images of these tags, and of their platforms
+	tags map[string]bool
+	// images contains the short digests of all images of these tags, and of the platforms of these images.
+	images map[string]bool
 }
 
 // isInUse reports whether a record is a release that is in use, or a signature of one.
@@ -39,7 +40,9 @@ func (m *Machine) isInUse(rec *catalogv1.Record) bool {
 // releasesInUseOf returns the releases of a repository that are in use in any group.
 func (s *Snapshot) releasesInUseOf(repo string) releasesInUse {
 	promoted := onlyPromoted(slices.Collect(s.Repository(repo)))
-	groups := map[string]bool{"": true} // "" stands for the groups that show the base
+
+	// Only the groups that a layer names can differ. The empty path stands for all others, which serve the base.
+	groups := map[string]bool{"": true}
 	for _, rec := range promoted {
 		for _, l := range rec.Releases {
 			for _, group := range l.Groups {
@@ -50,7 +53,8 @@ func (s *Snapshot) releasesInUseOf(repo string) releasesInUse {
 
 	used := releasesInUse{tags: map[string]bool{}, images: map[string]bool{}}
 	for group := range groups {
-		for _, t := range s.Newest(0).For(group).tagsAmong(promoted, nil).SparedReleases() {
+		tags := s.Newest(0).For(group).tagsAmong(promoted, nil)
+		for _, t := range tags.SparedReleases() {
 			used.tags[t.Name] = true
 		}
 	}

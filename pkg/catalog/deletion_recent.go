@@ -9,26 +9,36 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// recentDeletions is a cache for the limits of deletions. It is not replicated: a new one gives the same answers. It
-// reads each new record once, and checks its entries only when it uses them.
+// recentDeletions is a cache from which the machine checks the limits of deletions. It is not replicated, since a
+// new cache gives the same answers. It reads each new record once. Entries may become out of date, and are checked
+// only when they are used.
 //
-// The window has the records after the last one that was published before since. So a record of a leader whose clock
-// was ahead is not newer than those after it.
+// The limits apply to a window of time, which the cache converts to a range of revisions. The window contains all
+// records after the last one that was published before its start. So a record from a leader whose clock was ahead
+// does not stay in the window for longer than the records after it.
 type recentDeletions struct {
-	since                          time.Time
-	afterRevision, throughRevision uint64                    // the window is the revisions after before, up to through
-	byTime                         sorted.Set[datedRevision] // its records
+	// since is the time at which the window starts.
+	since time.Time
+	// The window contains the revisions after afterRevision, up to and including throughRevision.
+	afterRevision, throughRevision uint64
+	// byTime contains the revisions in the window, sorted by the time of their publication.
+	byTime sorted.Set[datedRevision]
 
-	// The tombstones in the window that come from deletions observed at a registry. Those that a person requested have
-	// no origin.
-	propagated        map[Ref]uint64
+	// propagated maps a ref to the revision of its tombstone, for the tombstones in the window that come from
+	// deletions at a registry. Deletions that a person requested do not count.
+	propagated map[Ref]uint64
+	// propagatedInOrder lists these tombstones by revision, so that they can be dropped when they leave the window.
 	propagatedInOrder []refAtRevision
 
-	deleted  sorted.Set[agedRelease] // the propagated and the listed releases, by repository and newest first
-	newest   map[string]*Age         // the newest live release of some repositories; nil: there is none
-	suspects map[string]bool         // repositories whose newest release may be deleted
+	// deleted contains the releases whose deletions are listed or propagated, by repository and newest first.
+	deleted sorted.Set[agedRelease]
+	// newest caches the age of the newest live release of each repository. A nil value means that there is none.
+	newest map[string]*Age
+	// suspects contains the repositories whose newest release may be deleted.
+	suspects map[string]bool
 
-	inUse map[string]releasesInUse // of some repositories
+	// inUse caches the releases that are in use, by repository.
+	inUse map[string]releasesInUse
 }
 
 // datedRevision is a revision with the time at which it was published.
@@ -52,8 +62,11 @@ type agedRelease struct {
 // lessRelease orders releases by repository, and then newest first. A release with an empty tag is a search
 // key, which sorts before all releases of its repository.
 func lessRelease(a, b agedRelease) bool {
-	if c := strings.Compare(a.repository, b.repository); c != 0 || a.Tag == "" || b.Tag == "" {
-		return c < 0 || c == 0 && b.Tag != "" // an empty tag searches for the first of a repository
+	if c := strings.Compare(a.repository, b.repository); c != 0 {
+		return c < 0
+	}
+	if a.Tag == "" || b.Tag == "" {
+		return b.Tag != ""
 	}
 	return cmp.Or(a.Compare(b.Age), cmp.Compare(b.Revision, a.Revision)) < 0
 }
@@ -63,25 +76,47 @@ func (m *Machine) recentDeletions() *recentDeletions {
 	since := m.time().Add(-deletionWindow)
 	cache := m.recent
 	snap := &Snapshot{state: m.state}
-	if cache == nil || since.Before(cache.since) || cache.afterRevision > 0 && snap.At(cache.afterRevision) == nil {
+
+	// The window can only move forward. It would have to move back if the time has gone back, or if the last record
+	// before the window has been replaced.
+	isUnusable := cache == nil || since.Before(cache.since)
+	if !isUnusable && cache.afterRevision > 0 {
+		isUnusable = snap.At(cache.afterRevision) == nil
+	}
+	if isUnusable {
 		cache = m.newRecentDeletions(since)
 	}
+
 	for rec := range snap.Since(cache.throughRevision) {
 		cache.addRecord(rec, m.deletions.hasVanished(RefOf(rec)))
 	}
-	for s, ok := cache.byTime.Min(); ok && s.at.Before(since); s, ok = cache.byTime.Min() {
-		cache.byTime.Delete(s)
-		if s.revision > cache.afterRevision && snap.At(s.revision) != nil {
-			cache.afterRevision = s.revision
-		}
-	}
-	for ; len(cache.propagatedInOrder) > 0 && cache.propagatedInOrder[0].revision <= cache.afterRevision; cache.propagatedInOrder = cache.propagatedInOrder[1:] {
-		if old := cache.propagatedInOrder[0]; cache.propagated[old.Ref] == old.revision {
-			delete(cache.propagated, old.Ref)
-		}
-	}
-	cache.since, m.recent = since, cache
+	cache.moveStart(since, snap)
+	m.recent = cache
 	return cache
+}
+
+// moveStart moves the start of the window forward to since, and drops the entries that leave the window.
+func (r *recentDeletions) moveStart(since time.Time, snap *Snapshot) {
+	for {
+		oldest, ok := r.byTime.Min()
+		if !ok || !oldest.at.Before(since) {
+			break
+		}
+		r.byTime.Delete(oldest)
+		// A record that has been replaced does not count, since a new cache would not find it.
+		if oldest.revision > r.afterRevision && snap.At(oldest.revision) != nil {
+			r.afterRevision = oldest.revision
+		}
+	}
+
+	for len(r.propagatedInOrder) > 0 && r.propagatedInOrder[0].revision <= r.afterRevision {
+		oldest := r.propagatedInOrder[0]
+		if r.propagated[oldest.Ref] == oldest.revision {
+			delete(r.propagated, oldest.Ref)
+		}
+		r.propagatedInOrder = r.propagatedInOrder[1:]
+	}
+	r.since = since
 }
 
 // newRecentDeletions returns a cache for the window that starts at since. It contains the listed deletions,
@@ -139,15 +174,20 @@ func (r *recentDeletions) addRecord(rec *catalogv1.Record, listed bool) {
 	if r.inUse[ref.Repository].isOutdatedBy(rec) {
 		delete(r.inUse, ref.Repository)
 	}
-	switch newest, known := r.newest[ref.Repository]; {
+	newest, known := r.newest[ref.Repository]
+	switch {
 	case newest != nil && newest.Tag == ref.Tag:
 		delete(r.newest, ref.Repository)
 		r.suspects[ref.Repository] = true
-	case known && isLiveRelease(rec) && (newest == nil || age.Compare(*newest) < 0):
+	case known && isLiveRelease(rec) && isNewer(age, newest):
 		r.newest[ref.Repository] = &age
 	}
 }
 
+// isNewer reports whether age is newer than other. It is true if other is nil.
+func isNewer(age Age, other *Age) bool { return other == nil || age.Compare(*other) < 0 }
+
+// isLiveRelease reports whether a record is a release that is neither deleted nor expired.
 func isLiveRelease(rec *catalogv1.Record) bool {
 	return IsRelease(rec.Tag) && !Tombstone(rec) && !Optional(rec)
 }
@@ -166,7 +206,8 @@ func (r *recentDeletions) isNewest(s *state, candidate agedRelease) bool {
 	newest, known := r.newest[candidate.repository]
 	if !known {
 		for rec := range s.records.decodeAll(s.records.inRepository(candidate.repository)) {
-			if age := AgeOf(rec); isLiveRelease(rec) && (newest == nil || age.Compare(*newest) < 0) {
+			age := AgeOf(rec)
+			if isLiveRelease(rec) && isNewer(age, newest) {
 				newest = &age
 			}
 		}
@@ -181,7 +222,10 @@ func (r *recentDeletions) manyLoseNewest(s *state) bool {
 	for repo := range r.suspects {
 		if !r.losesNewest(s, repo) {
 			delete(r.suspects, repo)
-		} else if n++; n == manyRepositories {
+			continue
+		}
+		n++
+		if n == manyRepositories {
 			return true
 		}
 	}
@@ -203,7 +247,10 @@ func (r *recentDeletions) losesNewest(s *state, repo string) bool {
 		}
 
 		ref := Ref{repo, first.Tag}
-		if rec, _ := s.get(ref); rec.GetRevision() == first.Revision && (r.propagated[ref] > 0 || s.deletions.hasVanished(ref)) {
+		rec, _ := s.get(ref)
+		isSameRecord := rec.GetRevision() == first.Revision
+		isStillDeleted := r.propagated[ref] > 0 || s.deletions.hasVanished(ref)
+		if isSameRecord && isStillDeleted {
 			return r.isNewest(s, first)
 		}
 		r.deleted.Delete(first)

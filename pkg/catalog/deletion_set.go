@@ -10,14 +10,18 @@ import (
 // deletions is an alias, which gives the embedded field of deletionSet its name.
 type deletions = sorted.Set[*catalogv1.Deletion]
 
-// deletionSet is the list of deletions, with what follows from it. A clean-up may list a million, so nothing that runs
-// for each of them reads the list.
+// deletionSet is the list of deletions, with an index and counts that are derived from it. A clean-up may list a
+// million deletions, so the code that runs for each of them must not scan the list.
 type deletionSet struct {
 	deletions
-	unheld       sorted.Set[*catalogv1.Deletion] // those that are to be propagated, and are not held
-	countByKind  map[deletionKind]int
-	vanishedRefs int                 // refs with a deletion that is to be propagated
-	lastRestore  *catalogv1.Deletion // see Snapshot.LastRestore
+	// unheld contains the deletions that are to be propagated, and are not held.
+	unheld sorted.Set[*catalogv1.Deletion]
+	// countByKind is the number of listed deletions of each kind.
+	countByKind map[deletionKind]int
+	// vanishedRefs is the number of refs with a deletion that is to be propagated.
+	vanishedRefs int
+	// lastRestore is the result of Snapshot.LastRestore.
+	lastRestore *catalogv1.Deletion
 }
 
 // deletionKind contains the fields of a deletion by which deletions are counted.
@@ -36,7 +40,13 @@ func newDeletionSet() *deletionSet {
 
 // Copy returns an independent copy. It is cheap, since the trees are copied on write.
 func (s *deletionSet) Copy() *deletionSet {
-	return &deletionSet{s.deletions.Copy(), s.unheld.Copy(), maps.Clone(s.countByKind), s.vanishedRefs, s.lastRestore}
+	return &deletionSet{
+		deletions:    s.deletions.Copy(),
+		unheld:       s.unheld.Copy(),
+		countByKind:  maps.Clone(s.countByKind),
+		vanishedRefs: s.vanishedRefs,
+		lastRestore:  s.lastRestore,
+	}
 }
 
 func (s *deletionSet) Clear() { *s = *newDeletionSet() }

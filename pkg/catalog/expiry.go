@@ -50,8 +50,12 @@ func reviveBase(stored, rec *catalogv1.Record) {
 	lostGroup := func(l *layer) bool {
 		return slices.ContainsFunc(l.Groups, func(g string) bool { return releaseOf(rec, g) == nil })
 	}
-	if base == "" || base != TagDigest(stored) || len(rec.Releases) == 0 || slices.ContainsFunc(rec.Releases, hasBase) ||
-		slices.ContainsFunc(stored.Releases, lostGroup) {
+	isBaseGone := base == "" || base != TagDigest(stored)
+	if isBaseGone || len(rec.Releases) == 0 {
+		setExpiry(rec, nil)
+		return
+	}
+	if slices.ContainsFunc(rec.Releases, hasBase) || slices.ContainsFunc(stored.Releases, lostGroup) {
 		setExpiry(rec, nil)
 	}
 }
@@ -69,8 +73,9 @@ func (s *Snapshot) SitesKeeping(ref Ref) (sites []string) {
 	members := s.Members()
 	for _, m := range members {
 		lapsedThere := func(other *catalogv1.Member) bool {
-			sameStorage := other.Site == m.Site || m.Shared != "" && other.Shared == m.Shared
-			return sameStorage && s.Lapsed(ref, other.Site)
+			sharesStorage := m.Shared != "" && other.Shared == m.Shared
+			isSameRegistry := other.Site == m.Site || sharesStorage
+			return isSameRegistry && s.Lapsed(ref, other.Site)
 		}
 		hasRegistry := m.Incarnation != "" && m.RegistryType != "none"
 		if hasRegistry && !slices.ContainsFunc(members, lapsedThere) {
@@ -82,8 +87,9 @@ func (s *Snapshot) SitesKeeping(ref Ref) (sites []string) {
 
 // Expiry decides which records of headquarters expire. It caches its results, and is not safe for concurrent use.
 type Expiry struct {
-	snap             *Snapshot
-	liveByRepository map[string]map[string]bool // by repository, the digests of its live releases
+	snap *Snapshot
+	// liveByRepository caches the results of liveReleases.
+	liveByRepository map[string]map[string]bool
 }
 
 // Expiry returns an Expiry that decides on the basis of this snapshot.
@@ -97,15 +103,17 @@ func (x *Expiry) Lasts(rec *catalogv1.Record) bool {
 	if signed := SignedDigest(rec.GetTag()); signed != "" && x.needsImage(rec.Repository, signed) {
 		return true
 	}
+
 	live := x.liveReleases(rec.GetRepository())
-	return PinnedDigest(rec.GetTag()) != "" || x.hasUnsettledRollout(rec) ||
-		slices.ContainsFunc(Content(rec), func(t Target) bool { return live[t.Descriptor.GetDigest()] })
+	isLive := func(t Target) bool { return live[t.Descriptor.GetDigest()] }
+	return PinnedDigest(rec.GetTag()) != "" || x.hasUnsettledRollout(rec) || slices.ContainsFunc(Content(rec), isLive)
 }
 
 // needsImage reports whether an image is pinned, or is a live release.
 func (x *Expiry) needsImage(repo, digest string) bool {
 	pin, ok := x.snap.get(PinRef(repo, digest))
-	return ok && !Tombstone(pin) || x.liveReleases(repo)[digest]
+	isPinned := ok && !Tombstone(pin)
+	return isPinned || x.liveReleases(repo)[digest]
 }
 
 // hasUnsettledRollout reports whether a rollout is moving the tag of a record, or can still move it back.
@@ -122,8 +130,11 @@ func (x *Expiry) liveReleases(repo string) map[string]bool {
 	if live, ok := x.liveByRepository[repo]; ok {
 		return live
 	}
+
+	// All images of a record with an unsettled rollout are live. The loop also collects the other releases, and the
+	// groups that a layer names. The empty path stands for all other groups, which serve the base.
 	live := map[string]bool{}
-	groups := map[string]bool{"": true} // "" stands for the groups that show the base
+	groups := map[string]bool{"": true}
 	var settled []*catalogv1.Record
 	for rec := range x.snap.Repository(repo) {
 		for _, l := range rec.Releases {
@@ -135,7 +146,7 @@ func (x *Expiry) liveReleases(repo string) map[string]bool {
 			for _, t := range Content(rec) {
 				live[t.Descriptor.GetDigest()] = true
 			}
-		} else if IsRelease(rec.Tag) && !Tombstone(rec) && !Optional(rec) {
+		} else if isLiveRelease(rec) {
 			settled = append(settled, rec)
 		}
 	}
@@ -145,7 +156,8 @@ func (x *Expiry) liveReleases(repo string) map[string]bool {
 	if x.snap.staged(repo) {
 		slices.SortFunc(settled, CompareAge)
 		for g := range groups {
-			if i := slices.IndexFunc(settled, func(rec *catalogv1.Record) bool { return servedDigest(rec, g) != "" }); i >= 0 {
+			isServed := func(rec *catalogv1.Record) bool { return servedDigest(rec, g) != "" }
+			if i := slices.IndexFunc(settled, isServed); i >= 0 {
 				live[servedDigest(settled[i], g)] = true
 			}
 		}
@@ -155,7 +167,8 @@ func (x *Expiry) liveReleases(repo string) map[string]bool {
 	if x.snap.groupLevel >= feature.LiveImages {
 		promoted := onlyPromoted(settled)
 		for g := range groups {
-			for _, t := range x.snap.Newest(0).For(g).tagsAmong(promoted, nil).Live() {
+			tags := x.snap.Newest(0).For(g).tagsAmong(promoted, nil)
+			for _, t := range tags.Live() {
 				live[t.Image] = true
 			}
 		}
@@ -172,7 +185,8 @@ func (x *Expiry) Due(rec *catalogv1.Record) bool {
 		return false
 	}
 	lapsed := func(m *catalogv1.Member) bool { return x.snap.Lapsed(RefOf(rec), m.Site) }
-	return slices.ContainsFunc(x.snap.Members(), lapsed) && len(x.snap.SitesKeeping(RefOf(rec))) == 0 && !x.Lasts(rec)
+	lapsedEverywhere := slices.ContainsFunc(x.snap.Members(), lapsed) && len(x.snap.SitesKeeping(RefOf(rec))) == 0
+	return lapsedEverywhere && !x.Lasts(rec)
 }
 
 // MayLeave reports whether a record may become a tombstone: it has expired, and it neither has nor signs an
@@ -181,8 +195,8 @@ func (x *Expiry) MayLeave(rec *catalogv1.Record) bool {
 	if signed := SignedDigest(rec.GetTag()); signed != "" && x.needsImage(rec.Repository, signed) {
 		return false
 	}
-	return Expired(rec) &&
-		!slices.ContainsFunc(Content(rec), func(t Target) bool { return x.needsImage(rec.Repository, t.Descriptor.GetDigest()) })
+	isNeeded := func(t Target) bool { return x.needsImage(rec.Repository, t.Descriptor.GetDigest()) }
+	return Expired(rec) && !slices.ContainsFunc(Content(rec), isNeeded)
 }
 
 // expire lets the records with the revisions in c expire. If c.Unused is set, they have expired already and no
@@ -195,11 +209,14 @@ func (m *Machine) expire(c *catalogv1.Expire, actor string) ([]Ref, *Refusal) {
 	if err := validateText(actor); err != nil {
 		return nil, err
 	}
-	snap := &Snapshot{state: m.state} // nothing changes until the commit
+
+	// The snapshot can share the machine's trees, since nothing changes until the commit.
+	snap := &Snapshot{state: m.state}
 	expiry := snap.Expiry()
 	e := m.edit(actor)
 	for _, revision := range c.GetRevisions() {
-		switch stored := snap.At(revision); {
+		stored := snap.At(revision)
+		switch {
 		case c.Unused && expiry.MayLeave(stored):
 			rec := e.record(RefOf(stored))
 			rec.Deleted = true
@@ -209,7 +226,8 @@ func (m *Machine) expire(c *catalogv1.Expire, actor string) ([]Ref, *Refusal) {
 			rec := e.record(RefOf(stored))
 			setExpiry(rec, m.now())
 			if rec.PushedAt == nil {
-				rec.PushedAt = stored.PublishedAt // else the new revision would make it the newest image
+				// Otherwise the time of the new revision would make it the newest image.
+				rec.PushedAt = stored.PublishedAt
 			}
 		}
 	}
@@ -226,9 +244,10 @@ func setExpiry(rec *catalogv1.Record, at *timestamppb.Timestamp) {
 	if at == nil && rec.GetLifecycle().GetExpiredAt() == nil {
 		return
 	}
-	l := &catalogv1.Lifecycle{}
-	proto.Merge(l, rec.Lifecycle)
-	l.ExpiredAt, rec.Lifecycle = at, l
+	lifecycle := &catalogv1.Lifecycle{}
+	proto.Merge(lifecycle, rec.Lifecycle)
+	lifecycle.ExpiredAt = at
+	rec.Lifecycle = lifecycle
 }
 
 // forgetLapses removes a ref's deletions that are not propagated from the list. It is called for each new

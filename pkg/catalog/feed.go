@@ -4,15 +4,19 @@ import catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 // Feed decides which records a parent sends on one stream to a child. It is not safe for concurrent use.
 type Feed struct {
-	// At is the child's position once it has received everything that was sent.
+	// At is the position that the child has once it has received everything that was sent.
 	At *catalogv1.Position
-	// Child is what it has then.
+	// Child describes the records that the child has at that position.
 	Child Child
-	// Progress is that of the child's unfinished resync, until Resume has tried it; nil: none.
+	// Progress is the progress of a resync that the child has not finished, or nil. Resume tries to continue that
+	// resync, and clears the field.
 	Progress *catalogv1.ResyncProgress
 
-	resync   *Resync // nil: none
-	lastView View    // at which the child was last
+	// resync is the resync that is being sent, or nil.
+	resync *Resync
+	// lastView is the last view that a child with a partial catalog has received completely. It shows which older
+	// records that child has.
+	lastView View
 }
 
 // Changes returns the next changes for a child that follows a view, and the position that the child reaches
@@ -42,7 +46,8 @@ func (f *Feed) Sent(v View, at *catalogv1.Position) {
 	if f.Child.Holding != nil {
 		f.Child.Holding = v.holding(at)
 	}
-	f.lastView = (View{})
+
+	f.lastView = View{}
 	if v.partial != nil {
 		f.lastView = v
 	}
@@ -57,7 +62,7 @@ func (f *Feed) Resume(v View) bool {
 	}
 	if f.resync != nil && !f.resync.Continues(v) {
 		f.resync = nil
-		f.Child.Refs = nil // it has brought more refs
+		f.Child.Refs = nil // The abandoned resync has given the child more refs, so this list is out of date.
 	}
 	return f.resync != nil
 }
@@ -68,8 +73,11 @@ func (f *Feed) Begin(v View, id string) { f.resync = v.resyncFor(id, f.At, f.Chi
 // Next returns the ID of the current resync and its next part. It counts the part as sent, so the caller must
 // send it. fits is as for Changes.
 func (f *Feed) Next(v View, fits func(*catalogv1.Record) bool) (string, ResyncPart) {
-	id, part := f.resync.ID, f.resync.Next(v, fits)
-	if p := part.Position; part.End {
+	id := f.resync.ID
+	part := f.resync.Next(v, fits)
+
+	p := part.Position
+	if part.End {
 		f.Sent(v, p)
 	} else {
 		f.At = &catalogv1.Position{Epoch: p.Epoch, Revision: p.Revision, Sum: p.Sum, Scope: ResyncScope(id)}

@@ -31,8 +31,10 @@ func (m *Machine) applyImport(im *catalogv1.Import) ([]Ref, *Refusal) {
 	if err := m.validateDifference(im); err != nil {
 		return nil, err
 	}
-	if err := validateFrozenTags(im.FrozenTags...); err != nil && m.level >= feature.FreezeMemory {
-		return nil, err
+	if m.level >= feature.FreezeMemory {
+		if err := validateFrozenTags(im.FrozenTags...); err != nil {
+			return nil, err
+		}
 	}
 
 	// An epoch that an operator has accepted need not continue this group's history. Any other import must.
@@ -225,7 +227,8 @@ func (m *Machine) applyRecords(im *catalogv1.Import, visit func(Ref)) []Ref {
 	var refs []Ref
 	for _, rec := range im.Records {
 		ref := RefOf(rec)
-		if held, ok := m.get(ref); !ok || held.Revision < rec.Revision || m.outdated(ref) {
+		held, ok := m.get(ref)
+		if !ok || held.Revision < rec.Revision || m.outdated(ref) {
 			m.keepForFreezes(rec)
 			m.put(proto.CloneOf(rec))
 			refs = append(refs, ref)
@@ -254,8 +257,8 @@ func Continues(ancestors []*catalogv1.Ancestor, current *catalogv1.Position, chi
 			continue
 		}
 		if child.GetRevision() == last.GetRevision() {
-			return len(child.GetSum()) == 0 || len(last.GetSum()) == 0 ||
-				bytes.Equal(child.GetSum(), last.GetSum())
+			isSumUnknown := len(child.GetSum()) == 0 || len(last.GetSum()) == 0
+			return isSumUnknown || bytes.Equal(child.GetSum(), last.GetSum())
 		}
 		return child.GetRevision() < last.GetRevision()
 	}
@@ -311,12 +314,15 @@ func (s *state) outdated(ref Ref) bool {
 func (s *Snapshot) UnnamedTombstones(end *catalogv1.Import) iter.Seq[*catalogv1.Record] {
 	return func(yield func(*catalogv1.Record) bool) {
 		through := min(s.Reached().Revision, end.GetPosition().GetRevision())
-		if s.replacingEpoch || s.acceptedEpoch != "" && s.acceptedEpoch == end.GetPosition().GetEpoch() {
+		bringsAcceptedEpoch := s.acceptedEpoch != "" && s.acceptedEpoch == end.GetPosition().GetEpoch()
+		if s.replacingEpoch || bringsAcceptedEpoch {
 			return
 		}
-		if end.GetDifference() || s.resyncIsDifference && s.resyncID == end.GetResync() {
-			return // it removes none
+		endsCurrentDifference := s.resyncIsDifference && s.resyncID == end.GetResync()
+		if end.GetDifference() || endsCurrentDifference {
+			return // A difference removes none of these tombstones.
 		}
+
 		for rec := range s.Marked() {
 			if rec.Revision > through {
 				return
@@ -354,7 +360,8 @@ func (m *Machine) prune(through uint64, early bool) ([]Ref, *Refusal) {
 		if m.frozenTag(RefOf(rec)) != nil {
 			continue
 		}
-		if Tombstone(rec) && (m.level < feature.Lifecycle || !StillPurges(rec, m.time())) {
+		isRecentPurge := m.level >= feature.Lifecycle && StillPurges(rec, m.time())
+		if Tombstone(rec) && !isRecentPurge {
 			refs = append(refs, RefOf(rec))
 		}
 	}
