@@ -12,9 +12,11 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Lead transfers leadership to a member, or to the most suitable one if site is empty. It returns the new
-// root once this member knows it. It returns ErrNotRoot if this member is not the root, ErrNotMember if there
-// is no such site, and ErrRefused if the site can't or must not lead now.
+// Lead transfers leadership to the member site, or to the most suitable member if site is empty. It returns
+// the site of the new leader once this member has learned of it.
+//
+// It returns ErrNotRoot if this member is not the leader, ErrNotMember if there is no such site, and
+// ErrRefused if the site can't or must not lead now.
 func (n *Node) Lead(ctx context.Context, site string) (string, error) {
 	l := n.leadership.Load()
 	if l == nil {
@@ -23,6 +25,7 @@ func (n *Node) Lead(ctx context.Context, site string) (string, error) {
 	if site == n.cfg.Site {
 		return site, nil
 	}
+
 	servers, err := l.servers()
 	if err != nil {
 		return "", err
@@ -30,6 +33,7 @@ func (n *Node) Lead(ctx context.Context, site string) (string, error) {
 	if site == "" {
 		return l.transferToAny(ctx, servers, false)
 	}
+
 	i := slices.IndexFunc(servers, func(s raft.Server) bool { return isServerOf(s, site) })
 	switch {
 	case i < 0 && slices.ContainsFunc(n.Catalog().Members(),
@@ -47,17 +51,19 @@ func (n *Node) Lead(ctx context.Context, site string) (string, error) {
 	case len(n.unreachableServers(ctx, servers[i:i+1])) > 0:
 		return "", refused("site %s can't be reached at %s", site, servers[i].Address)
 	}
+
 	return l.transferTo(ctx, servers[i])
 }
 
-// transferAway transfers leadership to any other member.
+// transferAway transfers leadership to any other voter, even to a witness.
 func (l *leadership) transferAway(ctx context.Context, servers []raft.Server) error {
 	_, err := l.transferToAny(ctx, servers, true)
 	return err
 }
 
-// transferToAny transfers leadership to the most suitable other member: one with a working registry, else one
-// with a registry. A witness is chosen only if witnesses is set or no registry works.
+// transferToAny transfers leadership to the most suitable other voter, and returns its site. It prefers
+// members with a working registry, then other members with a registry. It tries witnesses last, and only if
+// allowWitnesses is set or no member has a working registry.
 func (l *leadership) transferToAny(ctx context.Context, servers []raft.Server, allowWitnesses bool) (string, error) {
 	var fit [3][]raft.Server
 	for _, s := range servers {
@@ -65,6 +71,7 @@ func (l *leadership) transferToAny(ctx context.Context, servers []raft.Server, a
 		if site == l.node.cfg.Site || s.Suffrage != raft.Voter {
 			continue
 		}
+
 		h, live := l.table.Site(site)
 		switch {
 		case l.isWitness(site):
@@ -78,6 +85,8 @@ func (l *leadership) transferToAny(ctx context.Context, servers []raft.Server, a
 	if !allowWitnesses && l.hasWorkingRegistry() {
 		fit[2] = nil
 	}
+
+	// If no transfer succeeds, the result is the last failure, or this error if no candidate was reachable.
 	err := refused("group %s has no other member that can lead: it must have a vote and be reachable, and "+
 		"have a registry unless none works", l.node.cfg.Group)
 	for _, s := range slices.Concat(fit[0], fit[1], fit[2]) {
@@ -93,15 +102,17 @@ func (l *leadership) transferToAny(ctx context.Context, servers []raft.Server, a
 	return "", err
 }
 
-// transferTo transfers leadership to a server, and waits until this member knows that it leads, or that
-// another does.
+// transferTo transfers leadership to target, and waits until this member has learned who the new leader is. It
+// returns the site of target, or an error if another member was elected.
 func (l *leadership) transferTo(ctx context.Context, target raft.Server) (string, error) {
 	changed, stop := l.node.rosterChanged.Watch()
 	defer stop()
+
 	site, _ := splitID(target.ID)
 	if err := l.requestTransfer(ctx, target); err != nil {
 		return "", err
 	}
+
 	for {
 		leader, _ := l.node.leader(l.raft)
 		if leader != "" && (leader != l.node.cfg.Site || l.ctx.Err() != nil) {
@@ -110,6 +121,7 @@ func (l *leadership) transferTo(ctx context.Context, target raft.Server) (string
 			}
 			return site, nil
 		}
+
 		select {
 		case <-ctx.Done():
 			return "", fmt.Errorf("%w: leadership was being transferred to %s: %w", ErrUnknownOutcome, site,
@@ -121,11 +133,12 @@ func (l *leadership) transferTo(ctx context.Context, target raft.Server) (string
 	}
 }
 
-// requestTransfer asks raft to transfer leadership to a server, once that has the whole log.
+// requestTransfer waits until target has the whole log, and then asks raft to transfer leadership to it. It
+// gives up if target has not caught up within the election timeout.
 //
-// Raft must not be asked earlier. A transfer to a server that takes no entries leaves a request in raft's queue, and the
-// next transfer blocks on that queue. Raft then refuses all entries. If the term ends first, it refuses them in all
-// later terms, too.
+// Raft must not be asked earlier. A transfer to a server that takes no entries leaves a request in raft's
+// queue, and the next transfer blocks on that queue. Raft then refuses all entries. If the term ends first, it
+// refuses them in all later terms, too.
 func (l *leadership) requestTransfer(ctx context.Context, target raft.Server) error {
 	site, _ := splitID(target.ID)
 	lastIndex := l.raft.LastIndex()
@@ -139,6 +152,7 @@ func (l *leadership) requestTransfer(ctx context.Context, target raft.Server) er
 				"checks its members", site, l.node.cfg.Group)
 		}
 	}
+
 	l.node.log.Info("transferring leadership", "member", site)
 	if err := l.raft.LeadershipTransferToServer(target.ID, target.Address).Error(); err != nil {
 		return fmt.Errorf("transferring leadership to %s: %w", site, l.raftError(err))
@@ -146,7 +160,8 @@ func (l *leadership) requestTransfer(ctx context.Context, target raft.Server) er
 	return nil
 }
 
-// isWitness reports whether a member has no registry.
+// isWitness reports whether a member has no registry. The member's own report takes precedence over the
+// catalog.
 func (l *leadership) isWitness(site string) bool {
 	if site == l.node.cfg.Site {
 		return l.node.cfg.RegistryType == health.Witness
@@ -184,12 +199,14 @@ func (l *leadership) transferFromWitness() {
 	}
 }
 
-// transferLeadershipOnStop spares the group an election when its root stops.
+// transferLeadershipOnStop hands leadership to another voter when the leader stops, so that the group does not
+// have to wait for an election.
 func (n *Node) transferLeadershipOnStop(r *raft.Raft) {
 	if r.State() != raft.Leader || n.countVoters() < 2 {
 		return
 	}
-	// Raft answers within its election timeout.
+
+	// The call needs no timeout, because raft answers within its election timeout.
 	if err := r.LeadershipTransfer().Error(); err != nil {
 		n.log.Info("leadership was not transferred", "error", err)
 		return

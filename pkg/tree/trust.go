@@ -24,54 +24,75 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// Trust configures the signatures of headquarters.
+// Trust configures the signatures with which headquarters proves that records and access tables are its own.
+//
+// A root key, which is kept offline, signs a list of signing keys. Headquarters signs with one of those keys.
 type Trust struct {
-	// Roots are the public root keys. None: this member verifies nothing, and passes signatures on.
+	// Roots are the public root keys. If there are none, this member verifies nothing, and only forwards the
+	// signatures.
 	Roots []ed25519.PublicKey
-	// Signed: records and access tables without a valid signature are refused. Otherwise only wrong ones are.
+	// Signed makes this member refuse records and access tables without a valid signature. If it is false, the
+	// member accepts unsigned ones, and refuses only those with a wrong signature.
 	Signed bool
-	// Signing returns the signing key and the signed list that names it. The root of headquarters calls it
-	// about once a minute, so that the key can be replaced at runtime. Nil: headquarters signs nothing.
+	// Signing returns the signing key and the signed list that names it. The leader of headquarters calls it
+	// about once a minute, so that the key can be replaced at runtime. If it is nil, headquarters signs
+	// nothing.
 	Signing func() (*trust.Signer, []byte, error)
-	// Replaced is called by the root of headquarters before it uses another list of signing keys from Signing: once for
-	// each list, also if it restarts or another member becomes the root. Nil: it is not called. It must not call the node.
+	// Replaced is called by the leader of headquarters before it uses a new list of signing keys from Signing.
+	// It is called once for each list, even if the leader restarts or another member becomes the leader. It
+	// must not call the Node. It may be nil.
 	Replaced func(*trust.Signer, *trust.Document)
 }
 
 const (
-	// maxSignatures bounds the signatures that headquarters keeps, since it sends most records to many children, and
-	// the records that a site remembers as verified.
+	// maxSignatures is the size of two caches. Headquarters caches its signatures, since it sends most records
+	// to many children. The other sites cache which records they have verified.
 	maxSignatures = 1 << 15
-	trustFile     = "trust"
+	// trustFile is the name of the file in the raft directory that stores trustState.announced.
+	trustFile = "trust"
 )
 
-// trustState is what a member knows of the keys of headquarters. Heartbeats and rosters bring it, so every
-// member has it, and can become the root. It is stored, since a site must not go back to older keys, and must
-// verify while its parent is away.
+// trustState has a member's copy of two things that headquarters announces: the list of signing keys, and the
+// signed newest revision of its catalog. At headquarters it also has the signing key.
+//
+// Both arrive in the parent's heartbeats and in the leader's rosters, so every member has them and can become
+// the leader. They are stored on disk, because a site must not go back to older keys, and must be able to
+// verify records while its parent is away.
 type trustState struct {
-	cfg        *Config
+	cfg *Config
+	// signatures caches the signatures that headquarters has made.
 	signatures lru.Cache[signatureCacheKey, *catalogv1.Signature]
-	// verified has the keys with which a record was verified, by the hash of the record.
+	// verified maps the hash of a record to the list of keys with which the record was verified.
 	verified lru.Cache[[sha256.Size]byte, *trust.Document]
 	mark     verifiedMark
-	// recheck notifies of other signing keys, and of a lower mark.
+	// recheck is notified when the signing keys change, or when mark is lowered. Records must then be verified
+	// again.
 	recheck notify.Notifier
 
-	mu        sync.Mutex
-	announced *treev1.Trust   // as it is passed on; nil: headquarters does not sign
-	document  *trust.Document // in told
-	newest    *trust.Newest   // in told
-	// awaited is a newest revision that this group had not reached when it was told; nil: none.
+	mu sync.Mutex
+	// announced has the keys and the newest revision in their signed form, as they are sent to the members and
+	// to the groups below. It is nil if headquarters does not sign.
+	announced *treev1.Trust
+	// document is the list of signing keys, decoded from announced.
+	document *trust.Document
+	// newest is the newest revision of headquarters, decoded from announced.
+	newest *trust.Newest
+	// awaited is an announced revision that the group is expected to reach. withheldReason uses it to notice a
+	// parent that holds back records. It is nil at first.
 	awaited *trust.Newest
-	// err is why the last keys that were told or configured can't be used.
+	// err is why the last received or configured keys can't be used. It is nil if they can.
 	err error
-	// accessRefusal is why the last table of who may do what was refused; "" if it was not.
+	// accessRefusal is why the last access table was refused, as it was logged. It is empty if none was
+	// refused.
 	accessRefusal string
 
-	signer      *trust.Signer // at the root of headquarters
-	lastRenewal time.Time     // when Config.Trust.Signing was last called
+	// signer is the signing key. Only the leader of headquarters sets it.
+	signer *trust.Signer
+	// lastRenewal is when renew last called Config.Trust.Signing.
+	lastRenewal time.Time
 }
 
+// newTrustState returns the state that is stored in the data directory, or an empty one if that can't be read.
 func newTrustState(cfg *Config, log *slog.Logger) *trustState {
 	s := &trustState{
 		cfg:        cfg,
@@ -79,6 +100,7 @@ func newTrustState(cfg *Config, log *slog.Logger) *trustState {
 		verified:   lru.New[[sha256.Size]byte, *trust.Document](maxSignatures),
 	}
 	s.mark.load(filepath.Join(cfg.DataDir, "raft", markFile), env.Bound(cfg.Env, markStep), log)
+
 	data, err := os.ReadFile(s.path())
 	if err != nil {
 		return s // the parent tells it again
@@ -93,20 +115,22 @@ func newTrustState(cfg *Config, log *slog.Logger) *trustState {
 
 func (s *trustState) path() string { return filepath.Join(s.cfg.DataDir, "raft", trustFile) }
 
-// current returns what the members and the groups below are told.
+// current returns the signed keys and newest revision to send to the members and to the groups below. It
+// returns nil if headquarters does not sign.
 func (s *trustState) current() *treev1.Trust {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.announced
 }
 
-// receive takes over the keys and the newest revision of headquarters from the parent or from this group's root.
-// Older or invalid ones change nothing. Without root keys everything is taken over, since only the groups below
-// can judge it.
+// receive adopts the keys and the newest revision of headquarters that the parent or this group's leader has
+// sent. It ignores older or invalid ones. A member without root keys adopts everything, since only the groups
+// below it can verify it. received may be nil.
 func (s *trustState) receive(received *treev1.Trust) {
 	if received == nil {
 		return
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !proto.Equal(received, s.announced) {
@@ -114,6 +138,8 @@ func (s *trustState) receive(received *treev1.Trust) {
 	}
 }
 
+// adoptLocked adopts the list of keys and the newest revision in received, each only if it is valid and not
+// older than the current one, and stores the result. The caller must hold s.mu.
 func (s *trustState) adoptLocked(received *treev1.Trust) error {
 	document := s.document
 	signed := s.announced.GetDocument()
@@ -127,6 +153,8 @@ func (s *trustState) adoptLocked(received *treev1.Trust) error {
 			signed = received.Document
 		}
 	}
+
+	// Choose the newest revision. A new list of keys is adopted even if the revision does not verify.
 	newest, err := document.OpenNewest(received.Newest, s.cfg.Env.Now())
 	announced := &treev1.Trust{Document: signed, Newest: received.Newest}
 	if err != nil || isOlder(newest, s.newest) && len(s.cfg.Trust.Roots) > 0 {
@@ -136,6 +164,7 @@ func (s *trustState) adoptLocked(received *treev1.Trust) error {
 	if proto.Equal(announced, s.announced) {
 		return err
 	}
+
 	if document != s.document {
 		defer s.recheck.Notify()
 	}
@@ -145,7 +174,8 @@ func (s *trustState) adoptLocked(received *treev1.Trust) error {
 	return errors.Join(err, s.store())
 }
 
-// isOlder reports whether a signed revision is older than a known one. The clocks of two headquarters do not count.
+// isOlder reports whether the received revision was signed before the known one, which may be nil. The
+// revision of a successor is never older, because the clocks of two headquarters can't be compared.
 func isOlder(received, known *trust.Newest) bool {
 	if known == nil || isSuccessorOf(received, known.Epoch) {
 		return false
@@ -153,12 +183,13 @@ func isOlder(received, known *trust.Newest) bool {
 	return received.At.Before(known.At)
 }
 
-// store writes what this member knows. s.mu is held.
+// store writes s.announced to disk. The caller must hold s.mu.
 func (s *trustState) store() error {
 	data, err := proto.Marshal(s.announced)
 	if err != nil {
 		return err
 	}
+
 	if err := os.MkdirAll(filepath.Dir(s.path()), 0o700); err != nil {
 		return err
 	}
@@ -169,11 +200,14 @@ func (s *trustState) store() error {
 	return os.Rename(temp, s.path())
 }
 
-// renew signs the newest revision of headquarters again, if it is time to. It also reads the signing key again.
+// renew reads the signing key and signs the newest revision of headquarters again, if that is due. It is due
+// after a tenth of the signature's validity, and at once when the epoch or the succession has changed. After a
+// failure, renew always waits for the interval. It does nothing at a member without Config.Trust.Signing.
 func (s *trustState) renew(snap *catalog.Snapshot) {
 	if s.cfg.Trust.Signing == nil || snap.Position().GetEpoch() == "" {
 		return
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.cfg.Env.Now()
@@ -183,10 +217,13 @@ func (s *trustState) renew(snap *catalog.Snapshot) {
 	if now.Sub(s.lastRenewal).Abs() < interval && (isUpToDate || s.err != nil) {
 		return
 	}
+
 	s.lastRenewal = now
 	s.err = s.signNewest(snap, now)
 }
 
+// signNewest reads the signing key, signs the newest revision of snap with it, and stores the result. The
+// caller must hold s.mu.
 func (s *trustState) signNewest(snap *catalog.Snapshot, now time.Time) error {
 	signer, signed, err := s.cfg.Trust.Signing()
 	if err != nil {
@@ -196,6 +233,9 @@ func (s *trustState) signNewest(snap *catalog.Snapshot, now time.Time) error {
 	if err != nil {
 		return fmt.Errorf("trust.key: %w", err)
 	}
+
+	// Keep the announced list unless this member's file has a newer one. Another member may have had a newer
+	// file.
 	isNewerList := s.document == nil || s.document.Version < document.Version
 	if !isNewerList {
 		document = s.document
@@ -205,12 +245,14 @@ func (s *trustState) signNewest(snap *catalog.Snapshot, now time.Time) error {
 		s.signer = nil
 		return fmt.Errorf("trust.key: key %s is no longer valid: copy the file from another member", signer.ID())
 	}
+
 	newest := trust.NewestOf(snap.Position(), snap.Ancestors(), now, s.cfg.Timeouts.Newest)
 	newest.Succession, newest.Replaces = successionOf(snap), snap.Recovery().GetReplaces()
 	data, err := newest.Sign(signer)
 	if err != nil {
 		return err
 	}
+
 	if isNewerList && s.cfg.Trust.Replaced != nil {
 		s.cfg.Trust.Replaced(signer, document)
 	}
@@ -221,7 +263,8 @@ func (s *trustState) signNewest(snap *catalog.Snapshot, now time.Time) error {
 	return s.store()
 }
 
-// successionOf returns the number that a headquarters signs. It is 0 until its restore is finished.
+// successionOf returns the succession number that headquarters signs, which counts the finished restores that
+// have led to its epoch. It returns 0 while a restore is not finished.
 func successionOf(snap *catalog.Snapshot) uint32 {
 	if recovery.IsPending(snap.Recovery()) {
 		return 0
@@ -229,21 +272,22 @@ func successionOf(snap *catalog.Snapshot) uint32 {
 	return snap.Recovery().GetSuccession()
 }
 
-// signatureCacheKey identifies a signature. Only records with releases are signed for each child.
+// signatureCacheKey identifies a signature in trustState.signatures.
 type signatureCacheKey struct {
 	signerID, epoch, child string
 	ref                    catalog.Ref
 	revision               uint64
 }
 
-// signRecords returns records with the signatures of headquarters, as a child receives them. Elsewhere, and
-// without a signing key, they stay as they are.
+// signRecords returns the records with the signatures of headquarters, for sending them to the group child.
+// Below headquarters, and without a signing key, it returns them unchanged.
 func (s *trustState) signRecords(records []*catalogv1.Record, child string,
 	snap *catalog.Snapshot) []*catalogv1.Record {
 	signer := s.signingKey(snap)
 	if signer == nil {
 		return records
 	}
+
 	epoch := snap.Position().GetEpoch()
 	out := make([]*catalogv1.Record, len(records))
 	for i, rec := range records {
@@ -251,6 +295,7 @@ func (s *trustState) signRecords(records []*catalogv1.Record, child string,
 		if len(rec.GetReleases()) > 0 {
 			key.child = child
 		}
+
 		sig, ok := s.signatures.Get(key)
 		if !ok {
 			sig = signer.SignRecord(rec, epoch)
@@ -261,7 +306,8 @@ func (s *trustState) signRecords(records []*catalogv1.Record, child string,
 	return out
 }
 
-// signAccess returns the access table with the signature of headquarters.
+// signAccess returns a copy of the access table with the signature of headquarters. Without a signing key, it
+// returns the table unchanged.
 func (s *trustState) signAccess(table *catalogv1.Access, snap *catalog.Snapshot) *catalogv1.Access {
 	signer := s.signingKey(snap)
 	if signer == nil || table == nil {
@@ -272,6 +318,8 @@ func (s *trustState) signAccess(table *catalogv1.Access, snap *catalog.Snapshot)
 	return table
 }
 
+// signingKey returns the current signing key, after reading it again if that is due. It returns nil if this
+// member has no valid key.
 func (s *trustState) signingKey(snap *catalog.Snapshot) *trust.Signer {
 	s.renew(snap)
 	s.mu.Lock()

@@ -16,11 +16,12 @@ import (
 )
 
 // CheckRecord returns nil if this site may apply a record of its group's catalog. Otherwise the error wraps
-// trust.ErrUnsigned or trust.ErrForged. The record must be as it is in the catalog.
+// trust.ErrUnsigned or trust.ErrForged. The record must be unchanged, exactly as it is in the catalog.
 func (n *Node) CheckRecord(rec *catalogv1.Record) error {
 	if rec == nil || n.cfg.isHeadquarters() || len(n.cfg.Trust.Roots) == 0 {
 		return nil
 	}
+
 	err := n.trust.checkRecord(rec, n.Catalog())
 	if err != nil {
 		n.trust.noteUnverified(rec)
@@ -28,7 +29,8 @@ func (n *Node) CheckRecord(rec *catalogv1.Record) error {
 	return n.trust.tolerateUnsigned(err)
 }
 
-// tolerateUnsigned returns nil for content that is not signed, if that is allowed.
+// tolerateUnsigned returns nil if err is trust.ErrUnsigned and the configuration allows unsigned content.
+// Otherwise it returns err.
 func (s *trustState) tolerateUnsigned(err error) error {
 	if !s.cfg.Trust.Signed && errors.Is(err, trust.ErrUnsigned) {
 		return nil
@@ -36,13 +38,16 @@ func (s *trustState) tolerateUnsigned(err error) error {
 	return err
 }
 
+// keysAndNewest returns the list of signing keys and the newest revision of headquarters. Each is nil if this
+// member has not received it.
 func (s *trustState) keysAndNewest() (*trust.Document, *trust.Newest) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.document, s.newest
 }
 
-// checkRecord verifies that headquarters signed a record for this group, in a history that is still valid.
+// checkRecord verifies that headquarters signed a record for this group, and that the record belongs to the
+// history of the current catalog. A record that a restore has discarded does not.
 func (s *trustState) checkRecord(rec *catalogv1.Record, snap *catalog.Snapshot) error {
 	document, newest := s.keysAndNewest()
 	now := s.cfg.Env.Now()
@@ -57,6 +62,7 @@ func (s *trustState) checkRecord(rec *catalogv1.Record, snap *catalog.Snapshot) 
 		}
 		s.verified.Add(id, document)
 	}
+
 	epoch := rec.GetSignature().GetEpoch()
 	valid, known := newest.Has(epoch, rec.GetRevision())
 	if !known { // an operator has not accepted the present epoch of headquarters yet
@@ -69,20 +75,23 @@ func (s *trustState) checkRecord(rec *catalogv1.Record, snap *catalog.Snapshot) 
 	return nil
 }
 
-// checkAccess verifies that headquarters signed a table of who may do what, and that the table is not one of an
-// earlier epoch.
+// checkAccess verifies that headquarters signed an access table, and that the table is not from an earlier
+// epoch.
 func (s *trustState) checkAccess(table *catalogv1.Access) error {
 	document, newest := s.keysAndNewest()
 	if err := document.VerifyAccess(table, s.cfg.Env.Now()); err != nil {
 		return err
 	}
+
+	// Only the current epoch contains the highest possible revision.
 	if valid, known := newest.Has(table.GetEpoch(), math.MaxUint64); known && !valid {
 		return fmt.Errorf("%w: it belongs to an earlier history, epoch %.40q", trust.ErrForged, table.GetEpoch())
 	}
 	return nil
 }
 
-// checkReceivedAccess returns why this group must not store a table of who may do what, or nil.
+// checkReceivedAccess returns an error if this group must not replace its stored access table with the
+// received one.
 func (s *trustState) checkReceivedAccess(received, stored *catalogv1.Access) error {
 	if len(s.cfg.Trust.Roots) == 0 {
 		return nil
@@ -92,17 +101,22 @@ func (s *trustState) checkReceivedAccess(received, stored *catalogv1.Access) err
 		received.GetEpoch() == stored.GetEpoch() && len(received.GetSignature().GetGroupConfigs()) == 0 {
 		return fmt.Errorf("%w: the settings of groups were left out", trust.ErrForged)
 	}
+
 	return s.tolerateUnsigned(s.checkAccess(received))
 }
 
-// addsValidSignature reports whether a table is the version that the group has, with a signature that it lacked.
+// addsValidSignature reports whether the received access table is the same version as the stored one, but has
+// a valid signature that the stored one lacks.
 func (s *trustState) addsValidSignature(received, stored *catalogv1.Access) bool {
 	return stored != nil && received.GetEpoch() == stored.GetEpoch() && received.GetVersion() == stored.GetVersion() &&
 		s.checkAccess(stored) != nil && s.checkAccess(received) == nil
 }
 
-// withheldReason returns why the group does not have the newest revision of headquarters, although it has been attached
-// to a parent since a time; "" if it has it, or headquarters does not sign.
+// withheldReason returns an explanation if the parent seems to hold back what headquarters sends. There are
+// two signs of that: the signed newest revision has expired, or the group has not reached an announced
+// revision within the time for which its signature was valid. attachedAt is when the group attached to parent.
+//
+// It returns "" if there is no such sign, or if headquarters does not sign.
 func (s *trustState) withheldReason(snap *catalog.Snapshot, parent string, attachedAt, now time.Time) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -119,6 +133,7 @@ func (s *trustState) withheldReason(snap *catalog.Snapshot, parent string, attac
 		s.awaited = s.newest
 		return ""
 	}
+
 	if now.Sub(s.awaited.At) < validity {
 		return ""
 	}
@@ -127,7 +142,7 @@ func (s *trustState) withheldReason(snap *catalog.Snapshot, parent string, attac
 }
 
 // Withheld returns an explanation if the group is attached, but its parent holds back new records from
-// headquarters. It returns "" if the parent does not, or if this member can't know.
+// headquarters. It returns "" if the parent does not, or if this member can't tell.
 func (n *Node) Withheld() string {
 	roster := n.currentRoster()
 	if roster.GetCutOff() != nil { // that is reported already
@@ -144,22 +159,25 @@ func (n *Node) Withheld() string {
 		}
 		l.attach.mu.Unlock()
 	}
+
 	return n.trust.withheldReason(n.Catalog(), parent, attachedAt, n.cfg.Env.Now())
 }
 
-// TrustStatus is what a member knows of the keys of headquarters.
+// TrustStatus describes the signing keys of headquarters that a member has.
 type TrustStatus struct {
-	// Version of the signed list of signing keys, and when it ends; 0: headquarters does not sign.
+	// Version is the version of the signed list of signing keys. It is 0 if headquarters does not sign.
 	Version uint64
-	Ends    time.Time
-	// Err is why the last keys that were told or configured are not used; nil: they are.
+	// Ends is when that list expires.
+	Ends time.Time
+	// Err is why the last received or configured keys are not used. It is nil if they are used.
 	Err error
 }
 
-// TrustStatus returns what this member knows of the keys of headquarters.
+// TrustStatus returns the status of the signing keys of headquarters at this member.
 func (n *Node) TrustStatus() TrustStatus {
 	n.trust.mu.Lock()
 	defer n.trust.mu.Unlock()
+
 	st := TrustStatus{Err: n.trust.err}
 	if d := n.trust.document; d != nil {
 		st.Version = d.Version
@@ -168,7 +186,8 @@ func (n *Node) TrustStatus() TrustStatus {
 	return st
 }
 
-// logRefusedAccess logs why a table of who may do what is not used. Every heartbeat brings it again.
+// logRefusedAccess logs why an access table is not used. It does not repeat the same reason, since every
+// heartbeat brings the table again.
 func (s *trustState) logRefusedAccess(log *slog.Logger, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -13,14 +13,18 @@ import (
 )
 
 const (
+	// markFile is the name of the file in the raft directory that stores the verifiedMark.
 	markFile = "verified"
-	// markStep is how many revisions the mark rises before it is written again.
+	// markStep is by how many revisions the mark must rise before the file is written again.
 	markStep = 1000
 )
 
-// verifiedMark is the revision up to which this member has found no record that needs replacing. It saves keepSigned from
-// verifying the whole catalog after each reconnect and restart. No site relies on it: CheckRecord verifies each record
-// before it is applied. So the file is not synced, and without it the mark is zero.
+// verifiedMark is the revision up to which all records of the catalog have a signature that this member has
+// verified. The leader requests records that do not verify from its parent again. With the mark, it does not
+// have to verify the whole catalog after each reconnect and restart.
+//
+// The mark only saves work. No site relies on it, because CheckRecord verifies each record before it is
+// applied. So the file is not synced, and a missing file means that the mark is zero.
 type verifiedMark struct {
 	path string
 	step uint64 // see markStep
@@ -31,14 +35,17 @@ type verifiedMark struct {
 	failing         bool // the last write has failed
 }
 
+// markState is the value of a verifiedMark. Its exported fields are stored as JSON.
 type markState struct {
-	// Basis names the keys and the epochs for which the mark holds.
+	// Basis identifies the signing keys and the epochs for which the mark is valid.
 	Basis    string `json:"basis"`
 	Revision uint64 `json:"revision"`
-	// failures counts the records that did not verify, so that a pass notices those that it has not seen.
+	// failures counts the records that have failed to verify. Each failure thus changes the state, so a pass
+	// over the catalog that has missed it can't raise the mark.
 	failures uint64
 }
 
+// load initializes the mark from the file at path. If the file is missing or damaged, the mark is zero.
 func (m *verifiedMark) load(path string, step int, log *slog.Logger) {
 	m.path = path
 	m.step = uint64(step)
@@ -49,7 +56,8 @@ func (m *verifiedMark) load(path string, step int, log *slog.Logger) {
 	m.stored = m.current
 }
 
-// set changes the mark. m.mu is held.
+// set changes the mark, and writes the file unless the mark has only risen by less than m.step. The caller
+// must hold m.mu.
 func (m *verifiedMark) set(state markState) {
 	m.current = state
 	if state.Basis == m.stored.Basis && m.stored.Revision <= state.Revision && state.Revision < m.stored.Revision+m.step {
@@ -65,10 +73,12 @@ func (m *verifiedMark) set(state markState) {
 	m.failing = err != nil
 }
 
-// raise moves the mark, unless it has changed since it was read as from, and reports whether it has not.
+// raise raises the mark to revision, if its state is still from, which the caller read before it verified the
+// records. If the state has changed since then, raise does nothing and returns false.
 func (m *verifiedMark) raise(from markState, revision uint64) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	if m.current != from {
 		return false
 	}
@@ -77,13 +87,15 @@ func (m *verifiedMark) raise(from markState, revision uint64) bool {
 	return true
 }
 
-// currentMark returns the mark. Other keys or another epoch reset it.
+// currentMark returns the state of the mark. It first resets the mark to zero if the signing keys, the epoch
+// of headquarters or the epoch of the catalog have changed.
 func (s *trustState) currentMark(snap *catalog.Snapshot) markState {
 	epoch := ""
 	if _, newest := s.keysAndNewest(); newest != nil {
 		epoch = newest.Epoch
 	}
 	basis := fmt.Sprintf("%x %s %s", sha256.Sum256(s.current().GetDocument()), epoch, snap.Position().GetEpoch())
+
 	s.mark.mu.Lock()
 	defer s.mark.mu.Unlock()
 	if s.mark.current.Basis != basis {
@@ -92,10 +104,12 @@ func (s *trustState) currentMark(snap *catalog.Snapshot) markState {
 	return s.mark.current
 }
 
-// noteUnverified lowers the mark below a record of the catalog that does not verify, so that the record is requested again.
+// noteUnverified records that a record of the catalog has failed to verify. It lowers the mark below the
+// record, so that the record is requested again.
 func (s *trustState) noteUnverified(rec *catalogv1.Record) {
 	s.mark.mu.Lock()
 	defer s.mark.mu.Unlock()
+
 	state := s.mark.current
 	state.failures++
 	if rec.GetRevision() <= state.Revision && state.Revision > 0 {
@@ -105,12 +119,13 @@ func (s *trustState) noteUnverified(rec *catalogv1.Record) {
 	s.mark.set(state)
 }
 
-// checkImported checks the records of an import that are older than what the group had reached before, since keepSigned may
-// have passed their revisions.
+// checkImported verifies the imported records that are not newer than reached, the revision that the group had
+// before the import. The mark may already be above such records, so nothing else would look at them.
 func (s *trustState) checkImported(records []*catalogv1.Record, reached uint64, snap *catalog.Snapshot) {
 	if document, _ := s.keysAndNewest(); document == nil {
 		return
 	}
+
 	for _, rec := range records {
 		if rec.GetRevision() <= reached && s.checkRecord(rec, snap) != nil {
 			s.noteUnverified(rec)
