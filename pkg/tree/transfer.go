@@ -35,9 +35,9 @@ func (n *Node) Lead(ctx context.Context, site string) (string, error) {
 	}
 
 	i := slices.IndexFunc(servers, func(s raft.Server) bool { return isServerOf(s, site) })
+	isSite := func(m *catalogv1.Member) bool { return m.Site == site }
 	switch {
-	case i < 0 && slices.ContainsFunc(n.Catalog().Members(),
-		func(m *catalogv1.Member) bool { return m.Site == site }):
+	case i < 0 && slices.ContainsFunc(n.Catalog().Members(), isSite):
 		return "", refused("site %s was added to group %s, but its agent has not joined yet", site, n.cfg.Group)
 	case i < 0:
 		return "", notMember(site, n.cfg.Group)
@@ -65,7 +65,7 @@ func (l *leadership) transferAway(ctx context.Context, servers []raft.Server) er
 // members with a working registry, then other members with a registry. It tries witnesses last, and only if
 // allowWitnesses is set or no member has a working registry.
 func (l *leadership) transferToAny(ctx context.Context, servers []raft.Server, allowWitnesses bool) (string, error) {
-	var fit [3][]raft.Server
+	var withWorkingRegistry, withOtherRegistry, witnesses []raft.Server
 	for _, s := range servers {
 		site, _ := splitID(s.ID)
 		if site == l.node.cfg.Site || s.Suffrage != raft.Voter {
@@ -75,29 +75,30 @@ func (l *leadership) transferToAny(ctx context.Context, servers []raft.Server, a
 		h, live := l.table.Site(site)
 		switch {
 		case l.isWitness(site):
-			fit[2] = append(fit[2], s)
+			witnesses = append(witnesses, s)
 		case live && h.GetRegistryOk():
-			fit[0] = append(fit[0], s)
+			withWorkingRegistry = append(withWorkingRegistry, s)
 		default:
-			fit[1] = append(fit[1], s)
+			withOtherRegistry = append(withOtherRegistry, s)
 		}
 	}
 	if !allowWitnesses && l.hasWorkingRegistry() {
-		fit[2] = nil
+		witnesses = nil
 	}
 
 	// If no transfer succeeds, the result is the last failure, or this error if no candidate was reachable.
 	err := refused("group %s has no other member that can lead: it must have a vote and be reachable, and "+
 		"have a registry unless none works", l.node.cfg.Group)
-	for _, s := range slices.Concat(fit[0], fit[1], fit[2]) {
+	for _, s := range slices.Concat(withWorkingRegistry, withOtherRegistry, witnesses) {
 		if len(l.node.unreachableServers(ctx, []raft.Server{s})) > 0 {
 			continue
 		}
-		site, e := l.transferTo(ctx, s)
-		if e == nil || ctx.Err() != nil || l.ctx.Err() != nil {
-			return site, e
+
+		site, transferErr := l.transferTo(ctx, s)
+		if transferErr == nil || ctx.Err() != nil || l.ctx.Err() != nil {
+			return site, transferErr
 		}
-		err = e
+		err = transferErr
 	}
 	return "", err
 }
@@ -115,7 +116,9 @@ func (l *leadership) transferTo(ctx context.Context, target raft.Server) (string
 
 	for {
 		leader, _ := l.node.leader(l.raft)
-		if leader != "" && (leader != l.node.cfg.Site || l.ctx.Err() != nil) {
+		// Raft may still name this member as the leader. That counts as the outcome only after this term has ended.
+		isUnchanged := leader == l.node.cfg.Site && l.ctx.Err() == nil
+		if leader != "" && !isUnchanged {
 			if leader != site {
 				return "", refused("leadership was transferred to %s, but %s leads", site, leader)
 			}
@@ -143,11 +146,14 @@ func (l *leadership) requestTransfer(ctx context.Context, target raft.Server) er
 	site, _ := splitID(target.ID)
 	lastIndex := l.raft.LastIndex()
 	timeout := l.node.cfg.Timeouts.Election
-	for end := time.Now().Add(timeout); !l.hasLog(ctx, target, lastIndex); {
-		if !pause(ctx, timeout/10) {
+
+	const checksPerTimeout = 10
+	deadline := time.Now().Add(timeout)
+	for !l.hasLog(ctx, target, lastIndex) {
+		if !pause(ctx, timeout/checksPerTimeout) {
 			return context.Cause(ctx)
 		}
-		if time.Now().After(end) {
+		if time.Now().After(deadline) {
 			return refused("site %s does not answer, or lacks the newest changes of group %s; 'fanoutctl doctor' "+
 				"checks its members", site, l.node.cfg.Group)
 		}
@@ -186,10 +192,12 @@ func (l *leadership) transferFromWitness() {
 	for _, s := range servers {
 		site, _ := splitID(s.ID)
 		h, live := l.table.Site(site)
-		if site == l.node.cfg.Site || s.Suffrage != raft.Voter || !live || h.GetRegistryType() == health.Witness ||
-			!h.GetRegistryOk() {
+		isOtherVoter := site != l.node.cfg.Site && s.Suffrage == raft.Voter
+		hasWorkingRegistry := live && h.GetRegistryType() != health.Witness && h.GetRegistryOk()
+		if !isOtherVoter || !hasWorkingRegistry {
 			continue
 		}
+
 		l.node.log.Info("a witness transfers its leadership", "member", site)
 		err := l.requestTransfer(l.ctx, s)
 		if err == nil {

@@ -50,6 +50,9 @@ const (
 	maxSignatures = 1 << 15
 	// trustFile is the name of the file in the raft directory that stores trustState.announced.
 	trustFile = "trust"
+	// renewalsPerValidity is how often headquarters signs its newest revision within Timeouts.Newest, the time for
+	// which one signature is valid.
+	renewalsPerValidity = 10
 )
 
 // trustState has a member's copy of two things that headquarters announces: the list of signing keys, and the
@@ -103,12 +106,13 @@ func newTrustState(cfg *Config, log *slog.Logger) *trustState {
 
 	data, err := os.ReadFile(s.path())
 	if err != nil {
-		return s // the parent tells it again
+		return s // the parent will send the keys again
 	}
-	t := &treev1.Trust{}
-	if err := proto.Unmarshal(data, t); err == nil {
-		s.receive(t)
-		s.err = nil
+
+	stored := &treev1.Trust{}
+	if err := proto.Unmarshal(data, stored); err == nil {
+		s.receive(stored)
+		s.err = nil // errors in the stored copy are not reported
 	}
 	return s
 }
@@ -141,6 +145,9 @@ func (s *trustState) receive(received *treev1.Trust) {
 // adoptLocked adopts the list of keys and the newest revision in received, each only if it is valid and not
 // older than the current one, and stores the result. The caller must hold s.mu.
 func (s *trustState) adoptLocked(received *treev1.Trust) error {
+	hasRootKeys := len(s.cfg.Trust.Roots) > 0
+
+	// Choose the list of keys.
 	document := s.document
 	signed := s.announced.GetDocument()
 	if !bytes.Equal(received.Document, signed) {
@@ -148,7 +155,7 @@ func (s *trustState) adoptLocked(received *treev1.Trust) error {
 		if err != nil {
 			return err
 		}
-		if document == nil || opened.Version > document.Version || len(s.cfg.Trust.Roots) == 0 {
+		if document == nil || opened.Version > document.Version || !hasRootKeys {
 			document = opened
 			signed = received.Document
 		}
@@ -157,7 +164,8 @@ func (s *trustState) adoptLocked(received *treev1.Trust) error {
 	// Choose the newest revision. A new list of keys is adopted even if the revision does not verify.
 	newest, err := document.OpenNewest(received.Newest, s.cfg.Env.Now())
 	announced := &treev1.Trust{Document: signed, Newest: received.Newest}
-	if err != nil || isOlder(newest, s.newest) && len(s.cfg.Trust.Roots) > 0 {
+	isOutdated := err == nil && hasRootKeys && isOlder(newest, s.newest)
+	if err != nil || isOutdated {
 		newest = s.newest
 		announced.Newest = s.announced.GetNewest()
 	}
@@ -211,10 +219,12 @@ func (s *trustState) renew(snap *catalog.Snapshot) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.cfg.Env.Now()
-	interval := s.cfg.Timeouts.Newest / 10
-	isUpToDate := s.signer != nil && s.newest != nil && s.newest.Epoch == snap.Position().GetEpoch() &&
-		s.newest.Succession == successionOf(snap)
-	if now.Sub(s.lastRenewal).Abs() < interval && (isUpToDate || s.err != nil) {
+	interval := s.cfg.Timeouts.Newest / renewalsPerValidity
+	wasRecent := now.Sub(s.lastRenewal).Abs() < interval
+	hasSigned := s.signer != nil && s.newest != nil
+	isUpToDate := hasSigned && s.newest.Epoch == snap.Position().GetEpoch() && s.newest.Succession == successionOf(snap)
+	canWait := isUpToDate || s.err != nil
+	if wasRecent && canWait {
 		return
 	}
 
@@ -239,7 +249,7 @@ func (s *trustState) signNewest(snap *catalog.Snapshot, now time.Time) error {
 	isNewerList := s.document == nil || s.document.Version < document.Version
 	if !isNewerList {
 		document = s.document
-		signed = s.announced.GetDocument() // another member may have a newer file
+		signed = s.announced.GetDocument()
 	}
 	if !document.Names(signer.ID()) {
 		s.signer = nil
@@ -247,7 +257,8 @@ func (s *trustState) signNewest(snap *catalog.Snapshot, now time.Time) error {
 	}
 
 	newest := trust.NewestOf(snap.Position(), snap.Ancestors(), now, s.cfg.Timeouts.Newest)
-	newest.Succession, newest.Replaces = successionOf(snap), snap.Recovery().GetReplaces()
+	newest.Succession = successionOf(snap)
+	newest.Replaces = snap.Recovery().GetReplaces()
 	data, err := newest.Sign(signer)
 	if err != nil {
 		return err
@@ -274,9 +285,12 @@ func successionOf(snap *catalog.Snapshot) uint32 {
 
 // signatureCacheKey identifies a signature in trustState.signatures.
 type signatureCacheKey struct {
-	signerID, epoch, child string
-	ref                    catalog.Ref
-	revision               uint64
+	signerID string
+	epoch    string
+	// child is the receiving group. It is set only for a record with releases, which is signed for each child.
+	child    string
+	ref      catalog.Ref
+	revision uint64
 }
 
 // signRecords returns the records with the signatures of headquarters, for sending them to the group child.
@@ -291,7 +305,12 @@ func (s *trustState) signRecords(records []*catalogv1.Record, child string,
 	epoch := snap.Position().GetEpoch()
 	out := make([]*catalogv1.Record, len(records))
 	for i, rec := range records {
-		key := signatureCacheKey{signerID: signer.ID(), epoch: epoch, ref: catalog.RefOf(rec), revision: rec.GetRevision()}
+		key := signatureCacheKey{
+			signerID: signer.ID(),
+			epoch:    epoch,
+			ref:      catalog.RefOf(rec),
+			revision: rec.GetRevision(),
+		}
 		if len(rec.GetReleases()) > 0 {
 			key.child = child
 		}

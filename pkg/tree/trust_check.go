@@ -55,8 +55,11 @@ func (s *trustState) checkRecord(rec *catalogv1.Record, snap *catalog.Snapshot) 
 	if err != nil {
 		return fmt.Errorf("%w: %w", trust.ErrForged, err)
 	}
+
+	// An earlier verification counts only if it used the same list of keys, and that list has not expired.
 	id := sha256.Sum256(wire)
-	if keys, ok := s.verified.Get(id); !ok || keys != document || now.After(document.Ends) {
+	verifiedWith, isCached := s.verified.Get(id)
+	if !isCached || verifiedWith != document || now.After(document.Ends) {
 		if err := document.VerifyRecord(rec, s.cfg.Group, now); err != nil {
 			return err
 		}
@@ -65,7 +68,9 @@ func (s *trustState) checkRecord(rec *catalogv1.Record, snap *catalog.Snapshot) 
 
 	epoch := rec.GetSignature().GetEpoch()
 	valid, known := newest.Has(epoch, rec.GetRevision())
-	if !known { // an operator has not accepted the present epoch of headquarters yet
+	if !known {
+		// The group may have an epoch that headquarters does not continue, until an operator accepts the new one. The
+		// group's own history decides then.
 		own := trust.NewestOf(snap.Position(), snap.Ancestors(), time.Time{}, 0)
 		valid, _ = own.Has(epoch, rec.GetRevision())
 	}
@@ -96,9 +101,12 @@ func (s *trustState) checkReceivedAccess(received, stored *catalogv1.Access) err
 	if len(s.cfg.Trust.Roots) == 0 {
 		return nil
 	}
-	// A headquarters that has had settings of groups also signs that it has none.
-	if len(stored.GetGroupConfigs()) > 0 && stored.GetSignature() != nil && received.GetSignature() != nil &&
-		received.GetEpoch() == stored.GetEpoch() && len(received.GetSignature().GetGroupConfigs()) == 0 {
+
+	// Once headquarters has had settings for groups, it signs them even if there are none. So within one epoch, a
+	// signature without that part means that the settings were removed on the way.
+	hadSignedSettings := len(stored.GetGroupConfigs()) > 0 && stored.GetSignature() != nil
+	omitsSettings := received.GetSignature() != nil && len(received.GetSignature().GetGroupConfigs()) == 0
+	if hadSignedSettings && omitsSettings && received.GetEpoch() == stored.GetEpoch() {
 		return fmt.Errorf("%w: the settings of groups were left out", trust.ErrForged)
 	}
 
@@ -108,8 +116,12 @@ func (s *trustState) checkReceivedAccess(received, stored *catalogv1.Access) err
 // addsValidSignature reports whether the received access table is the same version as the stored one, but has
 // a valid signature that the stored one lacks.
 func (s *trustState) addsValidSignature(received, stored *catalogv1.Access) bool {
-	return stored != nil && received.GetEpoch() == stored.GetEpoch() && received.GetVersion() == stored.GetVersion() &&
-		s.checkAccess(stored) != nil && s.checkAccess(received) == nil
+	if stored == nil {
+		return false
+	}
+
+	isSameVersion := received.GetEpoch() == stored.GetEpoch() && received.GetVersion() == stored.GetVersion()
+	return isSameVersion && s.checkAccess(stored) != nil && s.checkAccess(received) == nil
 }
 
 // withheldReason returns an explanation if the parent seems to hold back what headquarters sends. There are
@@ -120,16 +132,24 @@ func (s *trustState) addsValidSignature(received, stored *catalogv1.Access) bool
 func (s *trustState) withheldReason(snap *catalog.Snapshot, parent string, attachedAt, now time.Time) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	validity := s.cfg.Timeouts.Newest
-	if len(s.cfg.Trust.Roots) == 0 || s.newest == nil || parent == "" || now.Sub(attachedAt) < validity/10 {
+
+	if len(s.cfg.Trust.Roots) == 0 || s.newest == nil || parent == "" {
 		return ""
 	}
+	validity := s.cfg.Timeouts.Newest
+	if now.Sub(attachedAt) < validity/renewalsPerValidity {
+		return "" // the group has only just attached
+	}
+
 	if now.After(s.newest.Ends) {
 		return fmt.Sprintf("withheld: %s has passed on nothing that headquarters signed since %s; check the agents of "+
 			"%s, the signing key at headquarters, and the clocks", parent, s.newest.At.Format(time.RFC3339), parent)
 	}
+
+	// If the group is not behind the awaited revision, begin to wait for the newest one.
 	reached := snap.Reached()
-	if s.awaited == nil || reached.GetEpoch() != s.awaited.Epoch || reached.GetRevision() >= s.awaited.Revision || snap.Resyncing() != "" {
+	isBehind := s.awaited != nil && reached.GetEpoch() == s.awaited.Epoch && reached.GetRevision() < s.awaited.Revision
+	if !isBehind || snap.Resyncing() != "" {
 		s.awaited = s.newest
 		return ""
 	}
@@ -145,9 +165,11 @@ func (s *trustState) withheldReason(snap *catalog.Snapshot, parent string, attac
 // headquarters. It returns "" if the parent does not, or if this member can't tell.
 func (n *Node) Withheld() string {
 	roster := n.currentRoster()
-	if roster.GetCutOff() != nil { // that is reported already
-		return ""
+	if roster.GetCutOff() != nil {
+		return "" // a broken link to headquarters is already reported as such
 	}
+
+	// The leader has the state of the link itself. The other members have only what the roster reports.
 	parent := roster.GetParent()
 	attachedAt := time.Time{}
 	if l := n.leadership.Load(); l != nil {

@@ -30,9 +30,10 @@ type verifiedMark struct {
 	step uint64 // see markStep
 	log  *slog.Logger
 
-	mu              sync.Mutex
-	current, stored markState
-	failing         bool // the last write has failed
+	mu      sync.Mutex
+	current markState
+	stored  markState // the content of the file
+	failing bool      // whether the last write has failed
 }
 
 // markState is the value of a verifiedMark. Its exported fields are stored as JSON.
@@ -50,7 +51,12 @@ func (m *verifiedMark) load(path string, step int, log *slog.Logger) {
 	m.path = path
 	m.step = uint64(step)
 	m.log = log
-	if data, err := os.ReadFile(path); err != nil || json.Unmarshal(data, &m.current) != nil {
+
+	data, err := os.ReadFile(path)
+	if err == nil {
+		err = json.Unmarshal(data, &m.current)
+	}
+	if err != nil {
 		m.current = markState{}
 	}
 	m.stored = m.current
@@ -60,10 +66,12 @@ func (m *verifiedMark) load(path string, step int, log *slog.Logger) {
 // must hold m.mu.
 func (m *verifiedMark) set(state markState) {
 	m.current = state
-	if state.Basis == m.stored.Basis && m.stored.Revision <= state.Revision && state.Revision < m.stored.Revision+m.step {
+	isSmallRise := m.stored.Revision <= state.Revision && state.Revision < m.stored.Revision+m.step
+	if state.Basis == m.stored.Basis && isSmallRise {
 		return
 	}
-	data, _ := json.Marshal(state) // a string and a number
+
+	data, _ := json.Marshal(state) // a string and a number can't fail
 	err := os.WriteFile(m.path, data, 0o600)
 	if err == nil {
 		m.stored = state
