@@ -25,29 +25,36 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
+// A parent can't dial its children, so a child opens a tunnel through which the parent can call it. The tunnel is a
+// gRPC stream from the child's leader to the parent's leader. It carries the bytes of an HTTP/2 connection on which
+// the child is the server. At each end, a net.Pipe turns the stream into a net.Conn.
+
 // maxTunnelData is the maximum size of the data in one message.
 const maxTunnelData = 64 << 10
 
-// Tunnel is a connection to the root of a child group. It exists while the child is attached.
+// Tunnel is a connection on which a parent can call the leader of a child group. It exists while the child is
+// attached.
 type Tunnel struct {
-	// Group and Site of the child's root.
+	// Group is the child group, and Site is the site of its leader.
 	Group, Site string
 	Conn        grpc.ClientConnInterface
 }
 
-// tunnel is the root's end of a tunnel.
+// tunnel is the parent's end of a tunnel.
 type tunnel struct {
+	// site is the site of the child's leader.
 	site string
 	conn *grpc.ClientConn
 }
 
-// Tunnels returns the tunnels to the attached groups, ordered by group; none at members that are not the
-// root.
+// Tunnels returns the tunnels to the attached child groups, ordered by group. It returns nil if this member is
+// not the leader.
 func (n *Node) Tunnels() []Tunnel {
 	l := n.leadership.Load()
 	if l == nil {
 		return nil
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	var out []Tunnel
@@ -56,11 +63,13 @@ func (n *Node) Tunnels() []Tunnel {
 			out = append(out, Tunnel{Group: group, Site: c.tunnel.site, Conn: c.tunnel.conn})
 		}
 	}
+
 	slices.SortFunc(out, func(x, y Tunnel) int { return cmp.Compare(x.Group, y.Group) })
 	return out
 }
 
-// Toward returns the tunnel that leads to a group: to the group itself, or to one above it.
+// Toward returns the tunnel that leads to a group: the one to the group itself, or else to its closest
+// ancestor that is attached here. It returns false if there is no such tunnel.
 func (n *Node) Toward(group string) (Tunnel, bool) {
 	var found Tunnel
 	for _, t := range n.Tunnels() {
@@ -74,11 +83,12 @@ func (n *Node) Toward(group string) (Tunnel, bool) {
 // TunnelConn is the child's end of a tunnel.
 type TunnelConn struct {
 	net.Conn
+	// auth is the parent's identity on the connection that carries the tunnel. It may be nil.
 	auth credentials.AuthInfo
 }
 
-// tunnelCredentials tell a server on a TunnelConn the parent's identity, as proved on the connection that
-// carries the tunnel. That connection also protects the data.
+// tunnelCredentials give a server on a TunnelConn the identity that the parent has proved on the connection
+// that carries the tunnel. They encrypt nothing, because that connection already protects the data.
 type tunnelCredentials struct {
 	credentials.TransportCredentials
 }
@@ -88,6 +98,7 @@ func TunnelCredentials() credentials.TransportCredentials {
 	return tunnelCredentials{insecure.NewCredentials()}
 }
 
+// ServerHandshake implements credentials.TransportCredentials. conn must be a TunnelConn.
 func (c tunnelCredentials) ServerHandshake(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	t, ok := conn.(*TunnelConn)
 	if !ok {
@@ -99,11 +110,12 @@ func (c tunnelCredentials) ServerHandshake(conn net.Conn) (net.Conn, credentials
 	return conn, t.auth, nil
 }
 
+// Clone implements credentials.TransportCredentials.
 func (c tunnelCredentials) Clone() credentials.TransportCredentials {
 	return tunnelCredentials{c.TransportCredentials.Clone()}
 }
 
-// Tunnel implements the tree service.
+// Tunnel implements the tree service. A member that is not the leader relays the stream to the leader.
 func (s *service) Tunnel(stream grpc.BidiStreamingServer[treev1.TunnelRequest, treev1.TunnelResponse]) error {
 	l := s.node.leadership.Load()
 	if l == nil {
@@ -144,6 +156,8 @@ func (l *leadership) serveTunnel(live *liveStream, stream grpc.BidiStreamingServ
 	}
 	defer conn.Close()
 	defer clientEnd.Close()
+
+	// The tunnel belongs to the child's Attach stream, and ends with it.
 	t := &tunnel{site: hello.GetSite(), conn: conn}
 	c := l.setTunnel(hello.GetGroup(), hello.GetStream(), t)
 	if c == nil {
@@ -152,6 +166,8 @@ func (l *leadership) serveTunnel(live *liveStream, stream grpc.BidiStreamingServ
 	}
 	defer l.dropTunnel(c, t)
 	defer context.AfterFunc(c.stream.ctx, func() { streamEnd.Close() })()
+
+	// An empty message confirms that the tunnel is open.
 	if err := stream.Send(&treev1.TunnelResponse{}); err != nil {
 		return err
 	}
@@ -162,32 +178,39 @@ func (l *leadership) serveTunnel(live *liveStream, stream grpc.BidiStreamingServ
 	}, func(data []byte) error { return stream.Send(&treev1.TunnelResponse{Data: data}) })
 }
 
-// setTunnel stores a tunnel in place of an earlier one. It returns nil if the group is not attached, or through
-// another site or stream.
+// setTunnel makes t the tunnel of an attached child, closes the child's earlier tunnel, and returns the child.
+// streamID is the ID of the child's Attach stream, which an older agent leaves empty. setTunnel returns nil if
+// the group is not attached, or is attached through another site or stream.
 func (l *leadership) setTunnel(group, streamID string, t *tunnel) *child {
 	var earlier *tunnel
-	defer func() { // after the unlock, since closing waits for seconds if the tunnel is stalled
+	// The earlier tunnel is closed after the unlock, since closing a stalled tunnel takes seconds.
+	defer func() {
 		if earlier != nil {
 			_ = earlier.conn.Close()
 		}
 	}()
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	c := l.children[group]
 	if c == nil {
 		return nil
 	}
+
+	// The stream may be one that a newer stream has replaced, and that stays open to detect a clone.
 	if i := slices.IndexFunc(c.rivals, func(r *rival) bool { return r.streamID == streamID }); i >= 0 {
 		c = c.rivals[i].child
 	}
 	if c.site != t.site || streamID != "" && c.streamID != streamID {
 		return nil
 	}
+
 	earlier = c.tunnel
 	c.tunnel = t
 	return c
 }
 
+// dropTunnel removes t from the child, unless a newer tunnel has replaced it.
 func (l *leadership) dropTunnel(c *child, t *tunnel) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -196,8 +219,9 @@ func (l *leadership) dropTunnel(c *child, t *tunnel) {
 	}
 }
 
-// copyBothWays copies bytes between a pipe and a stream until one of them or ctx ends. It closes the pipe and calls
-// stop, which must end blocked calls on the stream.
+// copyBothWays copies bytes between a pipe and a stream, until either of them fails or ctx ends. recv and send
+// read from and write to the stream. Before it returns, it closes the pipe and calls stop, which must end any
+// blocked calls on the stream.
 func copyBothWays(ctx context.Context, pipe net.Conn, stop func(), recv func() ([]byte, error),
 	send func([]byte) error) error {
 	defer context.AfterFunc(ctx, func() { pipe.Close() })()
@@ -205,9 +229,12 @@ func copyBothWays(ctx context.Context, pipe net.Conn, stop func(), recv func() (
 	defer wg.Wait()
 	defer stop()
 	defer pipe.Close()
+
+	// Copy from the pipe to the stream.
 	sendErr := make(chan error, 1)
 	wg.Go(func() {
-		buf := make([]byte, maxTunnelData/4) // a parent has one for each child, and most calls are small
+		// The buffer is small, because a parent has one for each child, and most calls are small.
+		buf := make([]byte, maxTunnelData/4)
 		for {
 			n, err := pipe.Read(buf)
 			if err == nil {
@@ -219,6 +246,9 @@ func copyBothWays(ctx context.Context, pipe net.Conn, stop func(), recv func() (
 			}
 		}
 	})
+
+	// Copy from the stream to the pipe. Nothing waits for this goroutine. It ends with the stream's context at
+	// the latest.
 	recvErr := make(chan error, 1)
 	go func() { // ends with the stream's context, at the latest
 		for {
@@ -235,6 +265,7 @@ func copyBothWays(ctx context.Context, pipe net.Conn, stop func(), recv func() (
 			}
 		}
 	}()
+
 	select {
 	case err := <-sendErr:
 		return err
@@ -245,19 +276,22 @@ func copyBothWays(ctx context.Context, pipe net.Conn, stop func(), recv func() (
 	}
 }
 
-// keepTunnel keeps a tunnel open while the group is attached, through which the parent can call this member.
-// attached is the ID of that stream. It stops if the parent doesn't support tunnels.
+// keepTunnel keeps a tunnel to the parent at addr open, so that the parent can call this member. live is the
+// group's Attach stream, and streamID is its ID. keepTunnel returns when that stream ends, or if the parent
+// does not support tunnels.
 func (a *attachClient) keepTunnel(live *liveStream, addr, streamID string) {
 	cfg := &a.l.node.cfg
 	if cfg.ServeTunnel == nil {
 		return
 	}
+
 	pauses := a.l.node.backoff(cfg.Timeouts.Backoff)
 	for live.ctx.Err() == nil {
 		established, err := a.runTunnel(live.ctx, addr, streamID)
 		if live.ctx.Err() != nil || status.Code(err) == codes.Unimplemented {
 			return
 		}
+
 		if established {
 			pauses.reset()
 		}
@@ -268,9 +302,12 @@ func (a *attachClient) keepTunnel(live *liveStream, addr, streamID string) {
 	}
 }
 
+// runTunnel opens one tunnel to the parent at addr, and serves the parent's calls until the tunnel ends.
+// established reports whether the parent had accepted the tunnel.
 func (a *attachClient) runTunnel(ctx context.Context, addr, streamID string) (established bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	conn, err := a.l.node.cfg.DialTunnel(ctx, addr)
 	if err != nil {
 		return false, err
@@ -288,11 +325,13 @@ func (a *attachClient) runTunnel(ctx context.Context, addr, streamID string) (es
 	if _, err := stream.Recv(); err != nil {
 		return false, err
 	}
+
 	serverEnd, streamEnd := net.Pipe()
 	tunnelConn := &TunnelConn{Conn: serverEnd}
 	if p, ok := peer.FromContext(stream.Context()); ok {
 		tunnelConn.auth = p.AuthInfo
 	}
+
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()

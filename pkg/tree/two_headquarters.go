@@ -15,17 +15,26 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// This file is how an old headquarters and a restored one learn of each other. internal/rules/recovery has the model.
+// After a restore from a backup, two headquarters may run at the same time: the former one, from which the
+// backup was made, and the restored one, its successor. This file lets each of them find the other, so that
+// only one keeps publishing.
+//
+// A successor that no group has followed yet gives way to the former headquarters. Once a group has followed
+// the successor, the former headquarters stops for good. The whole model is in
+// internal/rules/recovery/DESIGN.md.
 
-// contact is where and when another agent was heard.
+// contact records at which address, and when, another agent was last heard.
 type contact struct {
 	addr string
 	at   time.Time
 }
 
-// watchOtherHeadquarters runs at the root of headquarters until its term ends.
+// watchOtherHeadquarters runs at the leader of headquarters until its term ends. A successor that no group
+// follows looks for the former headquarters. A headquarters that all its groups have left looks for a
+// successor.
 func (l *leadership) watchOtherHeadquarters() {
-	for pause(l.ctx, l.node.cfg.Timeouts.Probe) { // the groups need a moment to find a new root
+	// The loop begins with a pause, because the groups need some time to find a new leader.
+	for pause(l.ctx, l.node.cfg.Timeouts.Probe) {
 		var err error
 		snap := l.node.Catalog()
 		switch state := snap.Recovery(); {
@@ -36,21 +45,23 @@ func (l *leadership) watchOtherHeadquarters() {
 		case !recovery.IsPending(state) && l.hasOnlyDetachedGroups(snap):
 			err = l.lookForSuccessor(l.ctx, snap)
 		}
+
 		if err != nil && l.ctx.Err() == nil {
 			l.node.log.Warn("looking for another headquarters", "error", err)
 		}
 	}
 }
 
-// findFormer returns an address at which the saved headquarters answers, or "".
+// findFormer returns an address at which the former headquarters answers and has a leader, or "" if there is
+// none. An older agent does not report its epoch, and counts as a member of the former headquarters.
 func (n *Node) findFormer(ctx context.Context, snap *catalog.Snapshot, req *treev1.IdentifyRequest) string {
 	return n.findLeader(ctx, snap.Recovery().GetFormerAddresses(), req, func(id *treev1.IdentifyResponse) bool {
 		return id.Epoch == nil || ancestorOf(snap.Ancestors(), id.GetEpoch()) != nil
 	})
 }
 
-// lookForFormer suspends a successor that no group follows if the old headquarters answers.
-// The request also tells the old headquarters that this successor exists.
+// lookForFormer runs at a successor that no group follows yet. It suspends the successor if the former
+// headquarters answers. Its request also tells the former headquarters that this successor exists.
 func (l *leadership) lookForFormer(ctx context.Context, snap *catalog.Snapshot) error {
 	ancestors := snap.Ancestors()
 	req := &treev1.IdentifyRequest{Claimant: l.node.cfg.FabricAdvertise, ClaimedEpoch: ancestors[len(ancestors)-1].GetPosition().GetEpoch()}
@@ -65,7 +76,8 @@ func (l *leadership) lookForFormer(ctx context.Context, snap *catalog.Snapshot) 
 	return l.stopAwaiting(ctx) // a person has forgotten or revoked them all
 }
 
-// yieldToFormer takes back the end of the restore, unless a group has followed meanwhile.
+// yieldToFormer makes the restore unfinished again, because the former headquarters is alive at addr. That
+// suspends this successor. It does nothing if a group has followed in the meantime.
 func (l *leadership) yieldToFormer(ctx context.Context, addr string) error {
 	return l.changeRecovery(ctx, leaderActor, func(r *catalogv1.Recovery) {
 		if recovery.IsUnfollowed(r) {
@@ -75,6 +87,8 @@ func (l *leadership) yieldToFormer(ctx context.Context, addr string) error {
 	})
 }
 
+// stopAwaiting ends a successor's wait for the first group that follows it. The successor then no longer looks
+// for the former headquarters.
 func (l *leadership) stopAwaiting(ctx context.Context) error {
 	return l.changeRecovery(ctx, leaderActor, func(r *catalogv1.Recovery) {
 		if recovery.IsUnfollowed(r) {
@@ -84,26 +98,35 @@ func (l *leadership) stopAwaiting(ctx context.Context) error {
 	})
 }
 
-// yieldIfChildHeardFormer suspends a successor that no group follows if a child has heard the old headquarters since the end of the
-// restore. The successor itself may have no way there. It comes before the welcome, which the child would follow.
+// yieldIfChildHeardFormer suspends a successor that no group follows, if a child's hello shows that the child
+// has heard from the former headquarters since the restore was finished. The successor itself may be unable to
+// reach the former headquarters. Call this before the welcome is sent, because the welcome would make the
+// child follow.
 func (l *leadership) yieldIfChildHeardFormer(ctx context.Context, hello *treev1.Hello) error {
 	snap := l.node.Catalog()
 	isOfFormer := ancestorOf(snap.Ancestors(), hello.GetPosition().GetEpoch()) != nil && hello.GetAccepted() != snap.Position().GetEpoch()
 	if !recovery.IsUnfollowed(snap.Recovery()) || !isOfFormer || hello.GetHeardHeadquarters() == nil {
 		return nil
 	}
-	// The hello may have waited for its connection.
+
+	// The hello may have waited for its connection, so the contact may be older by up to the timeout of a
+	// call.
 	heardAt := l.node.cfg.Env.Now().Add(-hello.GetHeardHeadquarters().AsDuration() - l.node.cfg.Timeouts.Call)
 	if heardAt.Before(snap.Recovery().GetFinishedAt().AsTime()) {
 		return nil
 	}
+
 	return l.yieldToFormer(ctx, cmp.Or(message.Shorten(hello.GetHeadquartersAddress()), hello.GetGroup()))
 }
 
-// possibleFollowers returns the groups of which one must follow a finished restore.
+// possibleFollowers returns the groups that a successor waits for when its restore is finished. One of them
+// must follow it. A result with the name of headquarters itself stands for any group.
 func (n *Node) possibleFollowers(snap *catalog.Snapshot, report *treev1.RecoveryReport) []string {
 	health := n.Health()
 	ancestors := snap.Ancestors()
+
+	// A drill is a restore that only tests a backup. A group that has answered without a catalog may have
+	// joined only the drill, so it counts only if there are no other groups.
 	mayHaveJoinedDrill := func(group string) bool { return health.Group(group).GetPosition().GetEpoch() == "" }
 	provinces := slices.Concat(slices.DeleteFunc(slices.Clone(report.GetAnswered()), mayHaveJoinedDrill), report.GetMissing())
 	switch {
@@ -115,14 +138,15 @@ func (n *Node) possibleFollowers(snap *catalog.Snapshot, report *treev1.Recovery
 	return report.GetAnswered()
 }
 
-// awaitsGroup reports whether a successor has no follower yet, and a group would count as one. One that has only joined a
-// drill does not.
+// awaitsGroup reports whether a successor is still waiting for its first follower, and group would count as
+// that follower. A group that has only joined a drill does not count: see possibleFollowers.
 func awaitsGroup(r *catalogv1.Recovery, group string) bool {
 	isWithin := func(province string) bool { return grouppath.Within(group, province) }
 	return recovery.IsUnfollowed(r) && slices.ContainsFunc(r.GetAwaitedGroups(), isWithin)
 }
 
-// awaitFollower gives the groups a moment to follow, so that the next command finds a headquarters that works.
+// awaitFollower waits a short time for the first group to follow, so that the operator's next command finds a
+// headquarters that works.
 func (l *leadership) awaitFollower(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, l.node.cfg.Timeouts.Call)
 	defer cancel()
@@ -130,7 +154,7 @@ func (l *leadership) awaitFollower(ctx context.Context) {
 	}
 }
 
-// hasOnlyDetachedGroups reports whether this headquarters has groups, and none of them is attached.
+// hasOnlyDetachedGroups reports whether the catalog has at least one group, and no group is attached.
 func (l *leadership) hasOnlyDetachedGroups(snap *catalog.Snapshot) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -140,18 +164,23 @@ func (l *leadership) hasOnlyDetachedGroups(snap *catalog.Snapshot) bool {
 	return false
 }
 
-// lookForSuccessor asks at the addresses of all members. This member's address may be a DNS name that now leads to the
-// successor. The provinces then no longer reach the old headquarters to tell it.
+// lookForSuccessor asks at the addresses of all members for a successor, and stops this headquarters if it
+// finds one. It includes this member's own address, which may be a DNS name that now leads to the successor.
+// In that case the provinces no longer reach this headquarters, and can't notify it.
 func (l *leadership) lookForSuccessor(ctx context.Context, snap *catalog.Snapshot) error {
 	if len(l.node.cfg.Trust.Roots) == 0 {
 		return nil // nothing could prove one
 	}
+
 	var addrs []string
 	for _, m := range snap.Members() {
 		if !isWildcard(m.GetFabricAddress()) {
 			addrs = append(addrs, m.GetFabricAddress())
 		}
 	}
+
+	// The function runs concurrently for all addresses. Only the first valid proof matches, so that the proof
+	// and the address belong together.
 	var proof atomic.Pointer[treev1.Trust]
 	addr := l.node.findLeader(ctx, addrs, nil, func(id *treev1.IdentifyResponse) bool {
 		newest, _ := l.node.trust.verifyNewest(id.GetSuccessor())
@@ -160,10 +189,12 @@ func (l *leadership) lookForSuccessor(ctx context.Context, snap *catalog.Snapsho
 	if addr == "" {
 		return nil
 	}
+
 	return l.noteSuccessor(ctx, proof.Load(), addr)
 }
 
-// noteSuccessor stops this headquarters for good, if a signed revision proves that it has a successor.
+// noteSuccessor stops this headquarters for good, if the signed revision in proof shows that the headquarters
+// at addr is its successor. Otherwise it returns an error that wraps ErrRefused.
 func (l *leadership) noteSuccessor(ctx context.Context, proof *treev1.Trust, addr string) error {
 	newest, err := l.node.trust.verifyNewest(proof)
 	if err != nil {
@@ -172,6 +203,7 @@ func (l *leadership) noteSuccessor(ctx context.Context, proof *treev1.Trust, add
 	if !l.node.cfg.isHeadquarters() || !isSuccessorOf(newest, l.node.Catalog().Position().GetEpoch()) {
 		return refused("epoch %.40q is no successor of this catalog", newest.Epoch)
 	}
+
 	l.node.log.Warn("another headquarters has replaced this one, which publishes nothing more", "address", addr)
 	return l.changeRecovery(ctx, leaderActor, func(r *catalogv1.Recovery) {
 		r.Phase = catalogv1.Recovery_PHASE_REPLACED
@@ -179,14 +211,16 @@ func (l *leadership) noteSuccessor(ctx context.Context, proof *treev1.Trust, add
 	})
 }
 
-// noteClaimant remembers a restored headquarters that would take the place of this one.
+// noteClaimant remembers the sender of req if it is a restored headquarters that claims to take the place of
+// this one. SecondHeadquarters reports it.
 func (n *Node) noteClaimant(snap *catalog.Snapshot, req *treev1.IdentifyRequest) {
 	if req.GetClaimedEpoch() == snap.Position().GetEpoch() && req.GetClaimant() != "" && message.ValidText(req.GetClaimant()) {
 		n.claimant.Store(&contact{req.GetClaimant(), time.Now()})
 	}
 }
 
-// successorProof returns the signed revision of a restored headquarters that awaits no follower any more, or nil.
+// successorProof returns the signed revision with which this headquarters proves that it is a successor. It
+// returns nil unless its restore is finished and it no longer waits for a group to follow.
 func (n *Node) successorProof(snap *catalog.Snapshot) *treev1.Trust {
 	r := snap.Recovery()
 	if r.GetPhase() != catalogv1.Recovery_PHASE_UNSPECIFIED || r.GetFinishedAt() == nil || recovery.IsUnfollowed(r) {
@@ -195,7 +229,8 @@ func (n *Node) successorProof(snap *catalog.Snapshot) *treev1.Trust {
 	return n.trust.current()
 }
 
-// SecondHeadquarters returns the address of a restored headquarters that runs beside this one, or "".
+// SecondHeadquarters returns the address of a restored headquarters that runs beside this one. It returns ""
+// if no such headquarters has called recently.
 func (n *Node) SecondHeadquarters() string {
 	if c := n.claimant.Load(); c != nil && time.Since(c.at) < 4*n.cfg.Timeouts.Probe {
 		return c.addr

@@ -6,16 +6,18 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// Heartbeats carry downward what headquarters' registries have and the catalog does not, so that a site below
-// can report that there may be something newer. This is not stored in the catalog, because it is true only at
-// the moment. An older agent between two newer ones does not forward it: the groups below it then report as
-// before.
+// A registry of headquarters may have pushes that the catalog does not have yet. Heartbeats carry that fact
+// down the tree, so that a site below can report that a newer image may exist. It is not stored in the
+// catalog, because it describes only the present. An older agent does not forward it, so the groups below such
+// an agent do not report it.
 
-// unpublishedAtHeadquarters returns what this group's leader knows of unpublished pushes at headquarters.
+// unpublishedAtHeadquarters returns the unpublished pushes at headquarters. The leader of headquarters takes
+// them from its members' reports, and any other leader from its parent's heartbeats.
 func (l *leadership) unpublishedAtHeadquarters() *treev1.Unpublished {
 	if !l.node.cfg.isHeadquarters() {
 		return l.attach.unpublishedAbove()
 	}
+
 	unpublished := l.table.Unpublished(l.node.cfg.Group)
 	for _, r := range unpublished.GetUnread() {
 		if r.GetSince() == nil { // the member has never reported to this leader
