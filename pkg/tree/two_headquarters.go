@@ -37,7 +37,8 @@ func (l *leadership) watchOtherHeadquarters() {
 	for pause(l.ctx, l.node.cfg.Timeouts.Probe) {
 		var err error
 		snap := l.node.Catalog()
-		switch state := snap.Recovery(); {
+		state := snap.Recovery()
+		switch {
 		case recovery.IsReplaced(state):
 			return
 		case recovery.IsUnfollowed(state) || state.GetFormerAlive() != "":
@@ -64,16 +65,24 @@ func (n *Node) findFormer(ctx context.Context, snap *catalog.Snapshot, req *tree
 // headquarters answers. Its request also tells the former headquarters that this successor exists.
 func (l *leadership) lookForFormer(ctx context.Context, snap *catalog.Snapshot) error {
 	ancestors := snap.Ancestors()
-	req := &treev1.IdentifyRequest{Claimant: l.node.cfg.FabricAdvertise, ClaimedEpoch: ancestors[len(ancestors)-1].GetPosition().GetEpoch()}
+	req := &treev1.IdentifyRequest{
+		Claimant:     l.node.cfg.FabricAdvertise,
+		ClaimedEpoch: ancestors[len(ancestors)-1].GetPosition().GetEpoch(),
+	}
 	if addr := l.node.findFormer(ctx, snap, req); addr != "" {
 		return l.yieldToFormer(ctx, addr)
 	}
-	isAwaited := func(g *catalogv1.Group) bool { return slices.Contains(snap.Recovery().GetAwaitedGroups(), g.GetPath()) }
-	awaitsAnyGroup := slices.Contains(snap.Recovery().GetAwaitedGroups(), l.node.cfg.Group)
+
+	// Keep waiting while a group may still follow. The name of headquarters itself stands for any group.
+	awaited := snap.Recovery().GetAwaitedGroups()
+	isAwaited := func(g *catalogv1.Group) bool { return slices.Contains(awaited, g.GetPath()) }
+	awaitsAnyGroup := slices.Contains(awaited, l.node.cfg.Group)
 	if awaitsAnyGroup || slices.ContainsFunc(l.node.expectedGroups(snap), isAwaited) {
 		return nil
 	}
-	return l.stopAwaiting(ctx) // a person has forgotten or revoked them all
+
+	// An operator has forgotten or revoked all awaited groups.
+	return l.stopAwaiting(ctx)
 }
 
 // yieldToFormer makes the restore unfinished again, because the former headquarters is alive at addr. That
@@ -104,8 +113,9 @@ func (l *leadership) stopAwaiting(ctx context.Context) error {
 // child follow.
 func (l *leadership) yieldIfChildHeardFormer(ctx context.Context, hello *treev1.Hello) error {
 	snap := l.node.Catalog()
-	isOfFormer := ancestorOf(snap.Ancestors(), hello.GetPosition().GetEpoch()) != nil && hello.GetAccepted() != snap.Position().GetEpoch()
-	if !recovery.IsUnfollowed(snap.Recovery()) || !isOfFormer || hello.GetHeardHeadquarters() == nil {
+	hasFormerEpoch := ancestorOf(snap.Ancestors(), hello.GetPosition().GetEpoch()) != nil
+	followsFormer := hasFormerEpoch && hello.GetAccepted() != snap.Position().GetEpoch()
+	if !recovery.IsUnfollowed(snap.Recovery()) || !followsFormer || hello.GetHeardHeadquarters() == nil {
 		return nil
 	}
 
@@ -128,11 +138,14 @@ func (n *Node) possibleFollowers(snap *catalog.Snapshot, report *treev1.Recovery
 	// A drill is a restore that only tests a backup. A group that has answered without a catalog may have
 	// joined only the drill, so it counts only if there are no other groups.
 	mayHaveJoinedDrill := func(group string) bool { return health.Group(group).GetPosition().GetEpoch() == "" }
-	provinces := slices.Concat(slices.DeleteFunc(slices.Clone(report.GetAnswered()), mayHaveJoinedDrill), report.GetMissing())
+	answered := slices.DeleteFunc(slices.Clone(report.GetAnswered()), mayHaveJoinedDrill)
+	provinces := slices.Concat(answered, report.GetMissing())
+
 	switch {
 	case len(provinces) > 0:
 		return provinces
-	case ancestors[len(ancestors)-1].GetAdopted(): // it has provinces, but does not know them
+	case ancestors[len(ancestors)-1].GetAdopted():
+		// The catalog was adopted from a group below. So headquarters has provinces, but has no list of them.
 		return []string{n.cfg.Group}
 	}
 	return report.GetAnswered()
@@ -150,7 +163,11 @@ func awaitsGroup(r *catalogv1.Recovery, group string) bool {
 func (l *leadership) awaitFollower(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, l.node.cfg.Timeouts.Call)
 	defer cancel()
-	for recovery.IsUnfollowed(l.node.Catalog().Recovery()) && pause(ctx, l.node.cfg.Timeouts.Settle) {
+
+	for recovery.IsUnfollowed(l.node.Catalog().Recovery()) {
+		if !pause(ctx, l.node.cfg.Timeouts.Settle) {
+			return
+		}
 	}
 }
 
@@ -169,7 +186,7 @@ func (l *leadership) hasOnlyDetachedGroups(snap *catalog.Snapshot) bool {
 // In that case the provinces no longer reach this headquarters, and can't notify it.
 func (l *leadership) lookForSuccessor(ctx context.Context, snap *catalog.Snapshot) error {
 	if len(l.node.cfg.Trust.Roots) == 0 {
-		return nil // nothing could prove one
+		return nil // without root keys, no proof can be verified
 	}
 
 	var addrs []string
@@ -184,7 +201,10 @@ func (l *leadership) lookForSuccessor(ctx context.Context, snap *catalog.Snapsho
 	var proof atomic.Pointer[treev1.Trust]
 	addr := l.node.findLeader(ctx, addrs, nil, func(id *treev1.IdentifyResponse) bool {
 		newest, _ := l.node.trust.verifyNewest(id.GetSuccessor())
-		return isSuccessorOf(newest, snap.Position().GetEpoch()) && proof.CompareAndSwap(nil, id.GetSuccessor())
+		if !isSuccessorOf(newest, snap.Position().GetEpoch()) {
+			return false
+		}
+		return proof.CompareAndSwap(nil, id.GetSuccessor())
 	})
 	if addr == "" {
 		return nil
@@ -214,7 +234,8 @@ func (l *leadership) noteSuccessor(ctx context.Context, proof *treev1.Trust, add
 // noteClaimant remembers the sender of req if it is a restored headquarters that claims to take the place of
 // this one. SecondHeadquarters reports it.
 func (n *Node) noteClaimant(snap *catalog.Snapshot, req *treev1.IdentifyRequest) {
-	if req.GetClaimedEpoch() == snap.Position().GetEpoch() && req.GetClaimant() != "" && message.ValidText(req.GetClaimant()) {
+	claimsThisEpoch := req.GetClaimedEpoch() == snap.Position().GetEpoch()
+	if claimsThisEpoch && req.GetClaimant() != "" && message.ValidText(req.GetClaimant()) {
 		n.claimant.Store(&contact{req.GetClaimant(), time.Now()})
 	}
 }
@@ -223,7 +244,8 @@ func (n *Node) noteClaimant(snap *catalog.Snapshot, req *treev1.IdentifyRequest)
 // returns nil unless its restore is finished and it no longer waits for a group to follow.
 func (n *Node) successorProof(snap *catalog.Snapshot) *treev1.Trust {
 	r := snap.Recovery()
-	if r.GetPhase() != catalogv1.Recovery_PHASE_UNSPECIFIED || r.GetFinishedAt() == nil || recovery.IsUnfollowed(r) {
+	isFinished := r.GetPhase() == catalogv1.Recovery_PHASE_UNSPECIFIED && r.GetFinishedAt() != nil
+	if !isFinished || recovery.IsUnfollowed(r) {
 		return nil
 	}
 	return n.trust.current()
@@ -232,7 +254,9 @@ func (n *Node) successorProof(snap *catalog.Snapshot) *treev1.Trust {
 // SecondHeadquarters returns the address of a restored headquarters that runs beside this one. It returns ""
 // if no such headquarters has called recently.
 func (n *Node) SecondHeadquarters() string {
-	if c := n.claimant.Load(); c != nil && time.Since(c.at) < 4*n.cfg.Timeouts.Probe {
+	// The restored headquarters calls once in each probe interval.
+	const maxMissedProbes = 4
+	if c := n.claimant.Load(); c != nil && time.Since(c.at) < maxMissedProbes*n.cfg.Timeouts.Probe {
 		return c.addr
 	}
 	return ""
