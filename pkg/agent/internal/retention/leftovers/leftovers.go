@@ -1,9 +1,10 @@
-// Package leftovers finds the tags that this site has delivered and no longer updates, and removes them when a person
-// asks for that.
+// Package leftovers finds the tags that this site has delivered but no longer updates, and removes them when a
+// person asks for that. A leftover tag is either dropped, which means that the group no longer gets its
+// repository, or outdated, which means that the group's subscribe.keep or subscribe.tags leaves it out.
 //
-// The site reports them, and the groups above compare them with their records. So the site learns nothing about a
-// repository that it may no longer read. The package stores nothing: the list follows from the stored states of the
-// refs, the catalog and the registry.
+// The site only reports its leftovers, and the groups above compare them with their records. So the site
+// learns nothing about a repository that it may no longer read. The package stores nothing: it derives the
+// list from the stored states of the refs, the catalog and the registry.
 package leftovers
 
 import (
@@ -40,11 +41,12 @@ const (
 	maxDemandBytes = 2 << 10
 	// minRecheckDelay is the shortest time after which the tags are checked again.
 	minRecheckDelay = time.Second
-	// registryTimeout bounds all requests of one search.
+	// registryTimeout limits the total time of all registry requests in one search.
 	registryTimeout = 30 * time.Second
 )
 
-// Tracker keeps the list of this site's leftovers. It runs below headquarters, at a site with a registry.
+// Tracker maintains the list of this site's leftover tags. It runs at the sites below headquarters that have a
+// registry.
 type Tracker struct {
 	Config       *config.Config
 	Desired      *desired.View
@@ -57,6 +59,7 @@ type Tracker struct {
 	Events       *telemetry.Events
 	Logger       *slog.Logger
 
+	// report is the result of the last search. It is nil while the leftovers are not known.
 	report atomic.Pointer[treev1.Leftovers]
 
 	// Only Run uses the rest.
@@ -74,6 +77,8 @@ type deliveredTag struct {
 	revision uint64
 }
 
+// tagOf describes a delivered tag by its stored state. If the site has begun to move the tag, it uses the new
+// digest.
 func tagOf(ref catalog.Ref, st refs.Stored) deliveredTag {
 	return deliveredTag{ref, cmp.Or(st.Intent, st.Base), max(st.BaseRevision, st.IntentRevision)}
 }
@@ -82,9 +87,12 @@ func newestFirst(x, y deliveredTag) int {
 	return cmp.Or(cmp.Compare(y.revision, x.revision), x.Compare(y.Ref))
 }
 
+// isDelivered reports whether the registry may have a tag that this agent has set. Tags that were in the
+// registry before the agent was installed do not count.
 func isDelivered(st refs.Stored) bool { return st.TagMayExist() && !st.IsOld() }
 
-// Report returns the leftovers. An empty message means that they are not known yet.
+// Report returns the leftovers. It returns an empty message if they are not known yet, and nil at headquarters
+// and at a witness.
 func (t *Tracker) Report() *treev1.Leftovers {
 	if t.Config.Headquarters() || t.Config.Witness() {
 		return nil
@@ -92,10 +100,11 @@ func (t *Tracker) Report() *treev1.Leftovers {
 	return cmp.Or(t.report.Load(), &treev1.Leftovers{})
 }
 
-// Run keeps the report up to date until ctx ends. The site must have its catalog.
+// Run keeps the report up to date until ctx ends. The site must already have its catalog.
 func (t *Tracker) Run(ctx context.Context) {
 	changes, stop := t.Watch()
 	defer stop()
+
 	for {
 		report, err := t.update(ctx, t.Desired.Catalog())
 		if err != nil {
@@ -105,6 +114,7 @@ func (t *Tracker) Run(ctx context.Context) {
 			t.report.Store(report)
 			t.Changed.Set()
 		}
+
 		delay := time.Until(t.nextDroppedSearch)
 		if t.searched == nil || len(t.outdated) > 0 {
 			delay = minRecheckDelay
@@ -120,19 +130,23 @@ func (t *Tracker) Run(ctx context.Context) {
 	}
 }
 
-// update searches what may have changed. It returns nil if the leftovers are not known.
+// update searches for the leftovers that may have changed since the last search, and returns the new report.
+// It returns nil if the leftovers are not known.
 func (t *Tracker) update(ctx context.Context, snap *catalog.Snapshot) (_ *treev1.Leftovers, err error) {
 	previous := t.searched
 	t.searched = nil
 	if !desired.IsComplete(snap) {
 		return nil, nil
 	}
+
 	if previous == nil || !isSameSelection(previous, snap) {
 		previous = nil
 		t.droppedSearchDelay = minRecheckDelay
 		t.nextDroppedSearch = time.Time{}
-		t.report.Store(nil) // the search may take a while
+		// The search may take a while, and the old report is no longer valid.
+		t.report.Store(nil)
 	}
+
 	if !time.Now().Before(t.nextDroppedSearch) {
 		t.dropped, err = t.findDropped(ctx, snap)
 		if err != nil {
@@ -142,6 +156,7 @@ func (t *Tracker) update(ctx context.Context, snap *catalog.Snapshot) (_ *treev1
 		t.nextDroppedSearch = time.Now().Add(t.droppedSearchDelay)
 		t.droppedSearchDelay = min(2*t.droppedSearchDelay, cmp.Or(t.Config.Sweep.Interval, config.DefaultSweep))
 	}
+
 	if err := t.updateOutdated(previous, snap); err != nil {
 		return nil, err
 	}
@@ -149,10 +164,13 @@ func (t *Tracker) update(ctx context.Context, snap *catalog.Snapshot) (_ *treev1
 
 	outdated := slices.Concat(slices.Collect(maps.Values(t.outdated))...)
 	slices.SortFunc(outdated, newestFirst)
-	report := summarize(slices.Concat(outdated, t.dropped)) // readers rely on this order
+	// The readers of the report rely on the outdated tags coming first.
+	report := summarize(slices.Concat(outdated, t.dropped))
+
 	report.Followed = snap.Demand()
 	if report.Followed == nil || proto.Size(report.Followed) > maxDemandBytes {
-		report.Followed = &catalogv1.Scope{} // readers then rely on the demand that the group reports
+		// With an empty scope, the readers use the demand that the group reports.
+		report.Followed = &catalogv1.Scope{}
 	}
 	report.FilterSum = tagfilter.Sum(snap.KeepRule().GetTags())
 	if snap.Keep() != 0 {
@@ -161,9 +179,11 @@ func (t *Tracker) update(ctx context.Context, snap *catalog.Snapshot) (_ *treev1
 	return report, nil
 }
 
+// hasKeepRule reports whether subscribe.keep or subscribe.tags limits the tags that the group keeps.
 func hasKeepRule(snap *catalog.Snapshot) bool { return snap.Keep() != 0 || snap.KeepRule() != nil }
 
-// isSameSelection reports whether two catalogs differ only in their records.
+// isSameSelection reports whether two catalogs have the same epoch and scope, and the same rules for which
+// tags the group keeps.
 func isSameSelection(x, y *catalog.Snapshot) bool {
 	return x.Position().GetEpoch() == y.Position().GetEpoch() && x.Position().GetScope() == y.Position().GetScope() &&
 		x.Keep() == y.Keep() && proto.Equal(x.KeepRule(), y.KeepRule())
@@ -180,7 +200,9 @@ func (t *Tracker) deliveredTags(repo string) (tags []deliveredTag, err error) {
 	return tags, err
 }
 
-// findDropped returns the delivered tags outside the demand. If the registry does not answer, the stored states count.
+// findDropped returns the delivered tags in the repositories that the group no longer gets. The result has the
+// newest maxTags of them, followed by one tag for each repository that has more. If the registry does not
+// answer, findDropped relies on the stored states.
 func (t *Tracker) findDropped(ctx context.Context, snap *catalog.Snapshot) (found []deliveredTag, _ error) {
 	if snap.Whole() {
 		return nil, nil
@@ -189,6 +211,7 @@ func (t *Tracker) findDropped(ctx context.Context, snap *catalog.Snapshot) (foun
 	if err != nil {
 		return nil, err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, registryTimeout)
 	defer cancel()
 	for _, repo := range repos {
@@ -201,24 +224,29 @@ func (t *Tracker) findDropped(ctx context.Context, snap *catalog.Snapshot) (foun
 		}
 		found = append(found, t.stillListed(ctx, repo, tags)...)
 	}
+
+	// The tags that the report lists get the digests that the registry serves now.
 	slices.SortFunc(found, newestFirst)
 	listed := min(len(found), maxTags)
 	for i := range listed {
 		served, _ := t.Registry.Observe(ctx, found[i].Ref)
 		found[i].digest = cmp.Or(served, found[i].digest)
 	}
-	// Of the other tags, a report needs only one for each repository.
+
+	// The report names only the repositories of the other tags, so one tag for each repository is enough.
 	others := found[listed:]
 	slices.SortFunc(others, func(x, y deliveredTag) int { return x.Compare(y.Ref) })
 	others = slices.CompactFunc(others, func(x, y deliveredTag) bool { return x.Repository == y.Repository })
 	return slices.Concat(found[:listed], others), nil
 }
 
-// stillListed leaves out the tags that were deleted in the registry.
+// stillListed returns the tags that the registry still lists in a repository. It returns all of them if the
+// registry does not answer. It modifies tags in place.
 func (t *Tracker) stillListed(ctx context.Context, repo string, tags []deliveredTag) []deliveredTag {
 	if len(tags) == 0 {
 		return nil
 	}
+
 	listed, err := t.Registry.TagDigests(ctx, repo)
 	if err != nil && !errors.Is(err, registry.ErrNotFound) {
 		return tags
@@ -229,9 +257,9 @@ func (t *Tracker) stillListed(ctx context.Context, repo string, tags []delivered
 	})
 }
 
-// updateOutdated finds the tags that subscribe.tags leaves out, and those beyond subscribe.keep that show another image
-// than their records. They stay during a freeze, and until newer images have arrived. before is the catalog of the last
-// search, or nil.
+// updateOutdated updates t.outdated. Outdated tags stay in the registry during a freeze, and until newer
+// images have arrived. previous is the catalog of the last search. If it is nil, all repositories are
+// searched.
 func (t *Tracker) updateOutdated(previous, snap *catalog.Snapshot) error {
 	if previous == nil {
 		t.outdated = map[string][]deliveredTag{}
@@ -239,6 +267,8 @@ func (t *Tracker) updateOutdated(previous, snap *catalog.Snapshot) error {
 	if !hasKeepRule(snap) {
 		return nil
 	}
+
+	// Check the repositories that had outdated tags, and those that have changed.
 	repos := slices.Collect(maps.Keys(t.outdated))
 	if previous == nil {
 		repos = slices.Collect(snap.Repositories("**"))
@@ -248,6 +278,7 @@ func (t *Tracker) updateOutdated(previous, snap *catalog.Snapshot) error {
 		}
 	}
 	slices.Sort(repos)
+
 	for _, repo := range slices.Compact(repos) {
 		tags, err := t.deliveredTags(repo)
 		if err != nil {
@@ -261,6 +292,8 @@ func (t *Tracker) updateOutdated(previous, snap *catalog.Snapshot) error {
 	return nil
 }
 
+// isOutdated reports whether a delivered tag is outdated. That is the case if the group no longer keeps the
+// tag, and either subscribe.tags leaves it out or it points to another image than its record does.
 func (t *Tracker) isOutdated(snap *catalog.Snapshot, tag deliveredTag) bool {
 	record, ok := snap.Get(tag.Ref)
 	differs := ok && !catalog.Tombstone(record) && catalog.ShownBy(record, t.Config.Group) != tag.digest
@@ -268,7 +301,9 @@ func (t *Tracker) isOutdated(snap *catalog.Snapshot, tag deliveredTag) bool {
 	return (differs || unselected) && !t.Desired.KeepsIn(snap, tag.Ref)
 }
 
-// summarize lists the first tags, and the repositories of the others. For too many of these, it names their projects.
+// summarize returns a report that lists the first maxTags tags. For the other tags it names only their
+// repositories. If there are too many repositories, it names their projects, and if there are too many
+// projects, the pattern "**".
 func summarize(tags []deliveredTag) *treev1.Leftovers {
 	report := &treev1.Leftovers{}
 	repos := map[string]bool{}
@@ -278,12 +313,14 @@ func summarize(tags []deliveredTag) *treev1.Leftovers {
 			report.Tags = append(report.Tags, &treev1.LeftoverTag{Repository: tag.Repository, Tag: tag.Tag, Digest: tag.digest})
 			continue
 		}
+
 		project, _, nested := strings.Cut(tag.Repository, "/")
 		if nested {
 			project += "/**"
 		}
 		repos[tag.Repository], projects[project] = true, true
 	}
+
 	switch {
 	case len(repos) <= maxUnlisted:
 		report.Unlisted = slices.Sorted(maps.Keys(repos))
