@@ -35,10 +35,16 @@ import (
 )
 
 const (
-	// maxTags and maxUnlisted bound the lists, and maxDemandBytes the bytes of the demand, since each report repeats them.
-	maxTags        = 32
-	maxUnlisted    = 32
+	// The first three limits keep the list of leftovers small, since every report of the site repeats it.
+
+	// maxTags is the maximum number of tags that a report lists.
+	maxTags = 32
+	// maxUnlisted is the maximum number of repositories or projects that a report names for the remaining tags.
+	maxUnlisted = 32
+	// maxDemandBytes is the maximum size of the group's demand in a report. The demand is the set of repositories
+	// that the group requests from its parent.
 	maxDemandBytes = 2 << 10
+
 	// minRecheckDelay is the shortest time after which the tags are checked again.
 	minRecheckDelay = time.Second
 	// registryTimeout limits the total time of all registry requests in one search.
@@ -48,26 +54,39 @@ const (
 // Tracker maintains the list of this site's leftover tags. It runs at the sites below headquarters that have a
 // registry.
 type Tracker struct {
-	Config       *config.Config
-	Desired      *desired.View
-	Refs         *refs.Table
-	Registry     *local.Registry
-	Repositories func() ([]string, error) // those with stored states
-	Watch        func() (changed <-chan struct{}, stop func())
-	Removed      wait.Notifier // set when tags were removed
-	Changed      wait.Notifier // set when the site has something new to report
-	Events       *telemetry.Events
-	Logger       *slog.Logger
+	Config   *config.Config
+	Desired  *desired.View
+	Refs     *refs.Table
+	Registry *local.Registry
+
+	// Repositories returns the repositories for which the site has stored states of refs.
+	Repositories func() ([]string, error)
+	// Watch subscribes to changes of the catalog.
+	Watch func() (changed <-chan struct{}, stop func())
+	// Removed is set when tags were removed, which causes a full search.
+	Removed wait.Notifier
+	// Changed is set when the site has something new to report.
+	Changed wait.Notifier
+
+	Events *telemetry.Events
+	Logger *slog.Logger
 
 	// report is the result of the last search. It is nil while the leftovers are not known.
 	report atomic.Pointer[treev1.Leftovers]
 
-	// Only Run uses the rest.
-	searched           *catalog.Snapshot         // nil: all must be searched
-	dropped            []deliveredTag            // in repositories outside the demand
-	outdated           map[string][]deliveredTag // by repository
+	// Only Run uses the remaining fields.
+
+	// searched is the catalog of the last successful search. It is nil if the next search must cover everything.
+	searched *catalog.Snapshot
+	// dropped contains the leftover tags in repositories that the group no longer gets.
+	dropped []deliveredTag
+	// outdated contains, by repository, the leftover tags that subscribe.keep or subscribe.tags leaves out.
+	outdated map[string][]deliveredTag
+	// droppedSearchDelay is the pause that follows the next search for dropped tags. It doubles after each search, up
+	// to the sweep interval.
 	droppedSearchDelay time.Duration
-	nextDroppedSearch  time.Time // of the next search for dropped
+	// nextDroppedSearch is the time at which the next search for dropped tags is due.
+	nextDroppedSearch time.Time
 }
 
 // deliveredTag is a tag that this site has delivered.
@@ -80,7 +99,11 @@ type deliveredTag struct {
 // tagOf describes a delivered tag by its stored state. If the site has begun to move the tag, it uses the new
 // digest.
 func tagOf(ref catalog.Ref, st refs.Stored) deliveredTag {
-	return deliveredTag{ref, cmp.Or(st.Intent, st.Base), max(st.BaseRevision, st.IntentRevision)}
+	return deliveredTag{
+		Ref:      ref,
+		digest:   cmp.Or(st.Intent, st.Base),
+		revision: max(st.BaseRevision, st.IntentRevision),
+	}
 }
 
 func newestFirst(x, y deliveredTag) int {
@@ -185,8 +208,10 @@ func hasKeepRule(snap *catalog.Snapshot) bool { return snap.Keep() != 0 || snap.
 // isSameSelection reports whether two catalogs have the same epoch and scope, and the same rules for which
 // tags the group keeps.
 func isSameSelection(x, y *catalog.Snapshot) bool {
-	return x.Position().GetEpoch() == y.Position().GetEpoch() && x.Position().GetScope() == y.Position().GetScope() &&
-		x.Keep() == y.Keep() && proto.Equal(x.KeepRule(), y.KeepRule())
+	if x.Position().GetEpoch() != y.Position().GetEpoch() || x.Position().GetScope() != y.Position().GetScope() {
+		return false
+	}
+	return x.Keep() == y.Keep() && proto.Equal(x.KeepRule(), y.KeepRule())
 }
 
 // deliveredTags returns the tags that this site has delivered to a repository.
@@ -298,7 +323,10 @@ func (t *Tracker) isOutdated(snap *catalog.Snapshot, tag deliveredTag) bool {
 	record, ok := snap.Get(tag.Ref)
 	differs := ok && !catalog.Tombstone(record) && catalog.ShownBy(record, t.Config.Group) != tag.digest
 	unselected := ok && !t.Desired.SelectedAt(t.Config.Group, tag.Ref)
-	return (differs || unselected) && !t.Desired.KeepsIn(snap, tag.Ref)
+	if !differs && !unselected {
+		return false
+	}
+	return !t.Desired.KeepsIn(snap, tag.Ref)
 }
 
 // summarize returns a report that lists the first maxTags tags. For the other tags it names only their
@@ -310,7 +338,8 @@ func summarize(tags []deliveredTag) *treev1.Leftovers {
 	projects := map[string]bool{}
 	for i, tag := range tags {
 		if i < maxTags {
-			report.Tags = append(report.Tags, &treev1.LeftoverTag{Repository: tag.Repository, Tag: tag.Tag, Digest: tag.digest})
+			listed := &treev1.LeftoverTag{Repository: tag.Repository, Tag: tag.Tag, Digest: tag.digest}
+			report.Tags = append(report.Tags, listed)
 			continue
 		}
 
@@ -318,7 +347,8 @@ func summarize(tags []deliveredTag) *treev1.Leftovers {
 		if nested {
 			project += "/**"
 		}
-		repos[tag.Repository], projects[project] = true, true
+		repos[tag.Repository] = true
+		projects[project] = true
 	}
 
 	switch {
