@@ -65,7 +65,7 @@ func TestAgain(t *testing.T) {
 	t.Parallel()
 	const web, api = "prod/web:live@" + digestNew, "prod/api:live@" + digestNew
 	many := []string{"prod/web:live"}
-	for i := range maxAgain {
+	for i := range maxRefsInCommand {
 		many = append(many, fmt.Sprintf("prod/s%d:live", i))
 	}
 	both := []string{"prod/web:live", "prod/api:live"}
@@ -91,14 +91,14 @@ func TestAgain(t *testing.T) {
 			p.start("r2", "", "", tc.fixed)
 		}
 		raw, _ := p.m.Snapshot().Get(catalog.Ref{Repository: "prod/web", Tag: "live"})
-		if got := Again(p.m.Snapshot(), raw, "hq"); !got.Promotes || got.Fix.GetText() != tc.want {
+		if got := AdviseRepromotion(p.m.Snapshot(), raw, "hq"); !got.Promotes || got.Fix.GetText() != tc.want {
 			t.Errorf("%s:\n%v\n%s", tc.name, got, tc.want)
 		}
-		if got := Again(catalog.New().Snapshot(), raw, "hq"); !got.Promotes || got.Fix.GetText() != "run fanoutctl promote "+web {
+		if got := AdviseRepromotion(catalog.New().Snapshot(), raw, "hq"); !got.Promotes || got.Fix.GetText() != "run fanoutctl promote "+web {
 			t.Errorf("%s, forgotten: %v", tc.name, got)
 		}
 		shown := &catalogv1.Record{Repository: "prod/web", Tag: "live", Target: describe(digestNew), Releases: raw.GetReleases()}
-		if got := Again(catalog.New().Snapshot(), shown, "hq"); !got.Promotes || got.Fix.GetText() != "run fanoutctl promote prod/web:live" {
+		if got := AdviseRepromotion(catalog.New().Snapshot(), shown, "hq"); !got.Promotes || got.Fix.GetText() != "run fanoutctl promote prod/web:live" {
 			t.Errorf("%s, headquarters shows it: %v", tc.name, got)
 		}
 	}

@@ -61,7 +61,7 @@ func TestReadersAgree(t *testing.T) {
 		where := o.verdict(v.Sites[0], web).SiteRef()
 		state, wait := states.Of(where), states.Count{}
 		wait.Add(state)
-		wave := o.group(rollout, &catalogv1.RolloutGroup{Group: "hq/sz", Phase: catalog.GroupRunning, Attempts: 1}).GetState()
+		wave := o.observeGroup(rollout, &catalogv1.RolloutGroup{Group: "hq/sz", Phase: catalog.GroupRunning, Attempts: 1}).GetState()
 		seen[state]++
 
 		// A wave also passes a site that holds a later release, or whose settings accept a difference.

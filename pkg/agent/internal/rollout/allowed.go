@@ -17,10 +17,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// notAsked is the error for an address that a check does not ask.
-type notAsked string
+// checkError is the error for an address that a check does not ask.
+type checkError string
 
-func (e notAsked) Error() string { return string(e) }
+func (e checkError) Error() string { return string(e) }
 
 // allowedTransport sends requests to allowed origins only, redirected ones too; nil allows all. It logs in where the
 // configuration has a login.
@@ -34,8 +34,8 @@ type allowedTransport struct {
 // RoundTrip implements http.RoundTripper.
 func (t *allowedTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	if t.allowed == nil || origin.Allows(t.allowed, req.URL) {
-		if l := loginFor(t.logins, req); l != nil {
-			return roundTripWith(t.env, l, req)
+		if login := loginFor(t.logins, req); login != nil {
+			return roundTripWithLogin(t.env, login, req)
 		}
 		return t.RoundTripper.RoundTrip(req)
 	}
@@ -43,31 +43,31 @@ func (t *allowedTransport) RoundTrip(req *http.Request) (*http.Response, error) 
 	if req.Response != nil {
 		text = "redirected, but " + text
 	}
-	return nil, notAsked(text)
+	return nil, checkError(text)
 }
 
 // AllowedChecks returns an error that names the addresses of a plan's checks that headquarters would not ask. A nil list
 // allows all, but for checks whose answers are judged: people see a part of them. Those need a feature level, too.
 func AllowedChecks(allowed []string, level uint32, p *catalogv1.Plan) error {
-	var refused, missing []string
-	for _, w := range p.GetWaves() {
-		for _, g := range slices.Concat(w.GetBefore(), w.GetAfter()) {
-			check := g.GetCheck().GetUrl()
-			judged := catalog.Conditional(g.GetCheck())
-			if judged && level < feature.GateConditions {
+	var refused, missingOrigins []string
+	for _, wave := range p.GetWaves() {
+		for _, gate := range slices.Concat(wave.GetBefore(), wave.GetAfter()) {
+			address := gate.GetCheck().GetUrl()
+			isConditional := catalog.Conditional(gate.GetCheck())
+			if isConditional && level < feature.GateConditions {
 				return errors.New("the plan has gates with conditions, which older versions don't know; " +
 					"upgrade all members of headquarters first")
 			}
-			if allowed == nil && !judged || check == "" || slices.Contains(refused, check) {
+			if allowed == nil && !isConditional || address == "" || slices.Contains(refused, address) {
 				continue
 			}
-			u, err := url.Parse(check)
+			u, err := url.Parse(address)
 			if err == nil && origin.Allows(allowed, u) {
 				continue
 			}
-			refused = append(refused, check)
-			if err == nil && !slices.Contains(missing, origin.Text(u)) {
-				missing = append(missing, origin.Text(u))
+			refused = append(refused, address)
+			if err == nil && !slices.Contains(missingOrigins, origin.Text(u)) {
+				missingOrigins = append(missingOrigins, origin.Text(u))
 			}
 		}
 	}
@@ -76,5 +76,5 @@ func AllowedChecks(allowed []string, level uint32, p *catalogv1.Plan) error {
 	}
 	return fmt.Errorf("the plan has checks of addresses that headquarters may not ask: %s; "+
 		"use another address, or add %s to rollouts.checks in the configuration of headquarters' agents",
-		strings.Join(refused, ", "), strings.Join(missing, ", "))
+		strings.Join(refused, ", "), strings.Join(missingOrigins, ", "))
 }

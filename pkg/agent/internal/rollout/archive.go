@@ -16,24 +16,24 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// archiveEvery is how often it is checked which rollouts are to be archived.
-const archiveEvery = time.Minute
+// archiveInterval is how often it is checked which rollouts are to be archived.
+const archiveInterval = time.Minute
 
 // archiver compresses rollouts that ended long ago, so that headquarters can keep them for a year.
 type archiver struct {
 	propose func(ctx context.Context, actor string, c *catalogv1.Change) error
 	logger  *slog.Logger
-	next    time.Time
-	refused map[string]bool // by ID: they stay whole until too many have ended
+	nextRun time.Time
+	failed  map[string]bool // by ID: they stay whole until too many have ended
 }
 
 func (a *archiver) update(ctx context.Context, now time.Time, snap *catalog.Snapshot) {
-	if now.Before(a.next) {
+	if now.Before(a.nextRun) {
 		return
 	}
-	a.next = now.Add(archiveEvery)
+	a.nextRun = now.Add(archiveInterval)
 	for _, r := range snap.Archivable() {
-		if a.refused[r.GetId()] {
+		if a.failed[r.GetId()] {
 			continue
 		}
 		packed, err := catalog.Archive(r)
@@ -45,17 +45,17 @@ func (a *archiver) update(ctx context.Context, now time.Time, snap *catalog.Snap
 			return
 		}
 		if err != nil {
-			if a.refused == nil {
-				a.refused = map[string]bool{}
+			if a.failed == nil {
+				a.failed = map[string]bool{}
 			}
-			a.refused[r.GetId()] = true // by this root; the next one tries again
+			a.failed[r.GetId()] = true // by this root; the next one tries again
 			a.logger.Warn("a rollout can't be archived", "rollout", r.GetId(), "error", err)
 		}
 	}
 }
 
-// Past yields the archived rollouts, newest first, without their groups and history. Each is unpacked when its turn comes.
-func Past(snap *catalog.Snapshot, logger *slog.Logger) iter.Seq[*catalogv1.Rollout] {
+// ArchivedOutlines yields the archived rollouts, newest first, without their groups and history. Each is unpacked when its turn comes.
+func ArchivedOutlines(snap *catalog.Snapshot, logger *slog.Logger) iter.Seq[*catalogv1.Rollout] {
 	return func(yield func(*catalogv1.Rollout) bool) {
 		for _, a := range slices.Backward(snap.Archived()) {
 			r, err := catalog.Outline(a)
@@ -87,9 +87,9 @@ func Past(snap *catalog.Snapshot, logger *slog.Logger) iter.Seq[*catalogv1.Rollo
 }
 
 const (
-	// listPart is about how many bytes of rollouts a message has if the list comes in parts, and listWhole if it does not.
-	listPart  = 1 << 20
-	listWhole = 8 << 20
+	// maxListPartBytes is about how many bytes of rollouts a message has if the list comes in parts, and maxListBytes if it does not.
+	maxListPartBytes = 1 << 20
+	maxListBytes     = 8 << 20
 )
 
 // List sends all rollouts, newest first: in one message, or in parts. The archived ones may need hundreds of MiB in all.
@@ -105,17 +105,17 @@ func List(
 	if !req.GetArchived() {
 		return send(resp)
 	}
-	parts := req.GetParts() && !req.GetWatch()
+	inParts := req.GetParts() && !req.GetWatch()
 	size := 0
-	for r := range Past(snap, logger) {
+	for r := range ArchivedOutlines(snap, logger) {
 		size += proto.Size(r)
-		if parts && size > listPart {
+		if inParts && size > maxListPartBytes {
 			if err := send(resp); err != nil {
 				return err
 			}
 			resp = &adminv1.RolloutsResponse{AsOf: resp.GetAsOf()}
 			size = 0
-		} else if size > listWhole {
+		} else if size > maxListBytes {
 			break
 		}
 		resp.Rollouts = append(resp.Rollouts, r)

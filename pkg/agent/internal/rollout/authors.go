@@ -31,27 +31,27 @@ func movesForward(r *catalogv1.Rollout) bool {
 		r.GetResumePhase() != catalog.RolloutRollingBack
 }
 
-// lost returns why the person who started or approved a rollout at some time no longer has that right. It returns ""
+// whyRightLost returns why the person who started or approved a rollout at some time no longer has that right. It returns ""
 // if the person still has it, or if somebody who has it resumed the rollout since.
-func lost(t *catalogv1.Access, hq string, r *catalogv1.Rollout, verb access.Verb, by string, at time.Time) string {
+func whyRightLost(rules *catalogv1.Access, hq string, r *catalogv1.Rollout, verb access.Verb, person string, actedAt time.Time) string {
 	action := Action(verb, r.GetItems())
 	action.Group = hq
-	why := guard.AuthorOf(t, by, at).Lost(t, hq, action)
+	why := guard.AuthorOf(rules, person, actedAt).Lost(rules, hq, action)
 	if why == "" {
 		return ""
 	}
-	paused := false // for this person
-	for _, s := range r.GetSteps() {
-		s = catalog.TypedStep(s)
-		paused = paused || s.GetLostRight() == by
-		resumed := s.GetKind() == catalogv1.RolloutStep_KIND_RESUMED || s.GetKind() == catalogv1.RolloutStep_KIND_CONTINUED
-		when := s.GetAt().AsTime()
-		if !resumed || when.Before(at) || !paused && !when.After(t.GetChangedAt().AsTime()) {
+	pausedForPerson := false // for this person
+	for _, step := range r.GetSteps() {
+		step = catalog.TypedStep(step)
+		pausedForPerson = pausedForPerson || step.GetLostRight() == person
+		resumed := step.GetKind() == catalogv1.RolloutStep_KIND_RESUMED || step.GetKind() == catalogv1.RolloutStep_KIND_CONTINUED
+		stepAt := step.GetAt().AsTime()
+		if !resumed || stepAt.Before(actedAt) || !pausedForPerson && !stepAt.After(rules.GetChangedAt().AsTime()) {
 			continue // a resume counts only after the loss
 		}
-		next := guard.AuthorOf(t, s.GetActor(), when)
-		if next.Lost(t, hq, action) == "" &&
-			(verb != access.Approve || access.MayApprove(t, next.Person, r.GetActor()) == nil) {
+		successor := guard.AuthorOf(rules, step.GetActor(), stepAt)
+		if successor.Lost(rules, hq, action) == "" &&
+			(verb != access.Approve || access.MayApprove(rules, successor.Person, r.GetActor()) == nil) {
 			return ""
 		}
 	}
@@ -59,43 +59,43 @@ func lost(t *catalogv1.Access, hq string, r *catalogv1.Rollout, verb access.Verb
 }
 
 // LostApproval returns why the last approval of a rollout no longer counts; "" if it does, or if none is needed.
-func LostApproval(t *catalogv1.Access, hq string, r *catalogv1.Rollout) string {
-	_, why := lostApprover(t, hq, r)
+func LostApproval(rules *catalogv1.Access, hq string, r *catalogv1.Rollout) string {
+	_, why := lostApprover(rules, hq, r)
 	return why
 }
 
 // lostApprover is LostApproval, and also returns the person who approved.
-func lostApprover(t *catalogv1.Access, hq string, r *catalogv1.Rollout) (person, why string) {
+func lostApprover(rules *catalogv1.Access, hq string, r *catalogv1.Rollout) (person, why string) {
 	var last *catalogv1.RolloutGate
-	for i, w := range r.GetWaves() {
+	for i, wave := range r.GetWaves() {
 		plan := r.GetPlan().GetWaves()[i]
-		for _, g := range w.GetGates() {
+		for _, gate := range wave.GetGates() {
 			gates := plan.GetBefore()
-			if g.GetAfter() {
+			if gate.GetAfter() {
 				gates = plan.GetAfter()
 			}
-			if gates[g.GetIndex()].GetApproval() != nil {
-				last = g
+			if gates[gate.GetIndex()].GetApproval() != nil {
+				last = gate
 			}
 		}
 	}
 	if last.GetResult() != catalog.GatePassed || !movesForward(r) { // or the next approval is being asked for
 		return "", ""
 	}
-	if why := lost(t, hq, r, access.Approve, last.GetBy(), last.GetAt().AsTime()); why != "" {
+	if why := whyRightLost(rules, hq, r, access.Approve, last.GetBy(), last.GetAt().AsTime()); why != "" {
 		return last.GetBy(), fmt.Sprintf("%s, who approved it, %s; it needs a new approval: fanoutctl rollout approve %s",
 			last.GetBy(), why, r.GetId())
 	}
 	return "", ""
 }
 
-// pauseWithoutAuthor pauses a rollout if nobody is responsible for it any more, and reports whether that is the case.
-func (c *Controller) pauseWithoutAuthor(ctx context.Context, t *catalogv1.Access, r *catalogv1.Rollout) bool {
+// pauseIfUnauthorized pauses a rollout if nobody is responsible for it any more, and reports whether that is the case.
+func (c *Controller) pauseIfUnauthorized(ctx context.Context, rules *catalogv1.Access, r *catalogv1.Rollout) bool {
 	if !movesForward(r) || r.GetPhase() == catalog.RolloutPaused {
 		return false
 	}
-	person, reason := lostApprover(t, c.Group, r)
-	if why := lost(t, c.Group, r, access.Publish, r.GetActor(), r.GetStarted().AsTime()); reason == "" && why != "" {
+	person, reason := lostApprover(rules, c.Group, r)
+	if why := whyRightLost(rules, c.Group, r, access.Publish, r.GetActor(), r.GetStarted().AsTime()); reason == "" && why != "" {
 		person = r.GetActor()
 		reason = fmt.Sprintf("%s, who started it, %s; check the release, then resume it or roll it back",
 			r.GetActor(), why)

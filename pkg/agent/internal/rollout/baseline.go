@@ -15,9 +15,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// beforeRelease returns the last known time at which no group had a release. All waves are compared with it: compared
+// baselineTime returns the last known time at which no group had a release. All waves are compared with it: compared
 // with the wave before, each could be a little worse, and the last much.
-func beforeRelease(r *catalogv1.Rollout) time.Time {
+func baselineTime(r *catalogv1.Rollout) time.Time {
 	opened := r.GetWaves()[0].GetOpened()
 	if opened == nil {
 		return r.GetStarted().AsTime()
@@ -37,13 +37,13 @@ func beforeRelease(r *catalogv1.Rollout) time.Time {
 	return first
 }
 
-// before returns the answer before the release with which a check compares its own. Prometheus is asked for it. A JSON
+// loadBaseline returns the answer before the release with which a check compares its own. Prometheus is asked for it. A JSON
 // document was measured by a gate of the rollout.
-func before(
-	ctx context.Context, client *http.Client, r *catalogv1.Rollout, check *catalogv1.Check, limit time.Duration,
+func loadBaseline(
+	ctx context.Context, client *http.Client, r *catalogv1.Rollout, check *catalogv1.Check, timeout time.Duration,
 ) (any, condition.Answer, error) {
 	if check.GetQuery() != "" {
-		return value(ctx, client, check, beforeRelease(r), limit)
+		return fetchValue(ctx, client, check, baselineTime(r), timeout)
 	}
 	var document any
 	measured := catalog.Baseline(r, check.GetUrl()).GetAnswers()
@@ -55,9 +55,9 @@ func before(
 
 // measureBaseline makes one attempt to measure the document with which the checks of a plan will compare later ones.
 func measureBaseline(
-	ctx context.Context, client *http.Client, p *catalogv1.Plan, check *catalogv1.Check, limit time.Duration,
+	ctx context.Context, client *http.Client, p *catalogv1.Plan, check *catalogv1.Check, timeout time.Duration,
 ) (answer *catalogv1.GateAnswer, detail string) {
-	document, _, err := value(ctx, client, check, time.Time{}, limit)
+	document, _, err := fetchValue(ctx, client, check, time.Time{}, timeout)
 	if err != nil {
 		return nil, err.Error()
 	}
@@ -79,23 +79,23 @@ func measureBaseline(
 // baselineFor returns what checks need of a document to compare later ones with it. Their conditions must be able to
 // judge it: otherwise they would fail after the release.
 func baselineFor(document any, checks ...*catalogv1.Check) (*catalogv1.GateAnswer, error) {
-	var all []*condition.Condition
-	var failed error
+	var allConditions []*condition.Condition
+	var evalErr error
 	for _, c := range checks {
-		success, failure, err := conditions(c, condition.Document)
+		success, failure, err := parseConditions(c, condition.Document)
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, given(success, failure)...)
-		if _, _, err := judge(success, failure, document, document); err != nil {
-			failed = err
+		allConditions = append(allConditions, nonNil(success, failure)...)
+		if _, _, err := evaluate(success, failure, document, document); err != nil {
+			evalErr = err
 		}
 	}
-	answer := &catalogv1.GateAnswer{Value: condition.SeenBefore(document, all...), Verdict: catalog.AnswerGood}
-	if failed != nil {
-		return nil, fmt.Errorf("baseline %s: %w", answer.Value, failed)
+	answer := &catalogv1.GateAnswer{Value: condition.SeenBefore(document, allConditions...), Verdict: catalog.AnswerGood}
+	if evalErr != nil {
+		return nil, fmt.Errorf("baseline %s: %w", answer.Value, evalErr)
 	}
-	data, err := json.Marshal(condition.Before(document, all...))
+	data, err := json.Marshal(condition.Before(document, allConditions...))
 	if err != nil {
 		return nil, err
 	}

@@ -47,7 +47,7 @@ func TestMeasureBaseline(t *testing.T) {
 		measure, compare := baselineGates(s.URL+c.path, c.condition)
 		_, other := baselineGates(s.URL+"/other", "result.x == baseline.x")
 		p := &catalogv1.Plan{Waves: []*catalogv1.Wave{{Name: "a", Before: []*catalogv1.Gate{measure}}, {Name: "b", After: []*catalogv1.Gate{approval(), compare, other}}}}
-		answer, detail := measureBaseline(t.Context(), newMeasureClient(nil, []string{s.URL}), p, measure.GetCheck(), checkAttempt)
+		answer, detail := measureBaseline(t.Context(), newMeasureClient(nil, []string{s.URL}), p, measure.GetCheck(), maxAttemptTime)
 		if !strings.HasPrefix(detail, c.want) || string(answer.GetDocument()) != c.kept || (answer == nil) != (c.kept == "") {
 			t.Errorf("%s: %s, and %s is kept; want %s, %s", c.condition, detail, answer.GetDocument(), c.want, c.kept)
 		}

@@ -13,9 +13,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// waitsForBudget returns the reason of a group that waits for content of a rollout which a budget stops, or nil. The
+// budgetBlocker returns the reason of a group that waits for content of a rollout which a budget stops, or nil. The
 // catalog does not count that time for the group's deadline.
-func (o *observer) waitsForBudget(r *catalogv1.Rollout, group string) *sentence.Sentence {
+func (o *observer) budgetBlocker(r *catalogv1.Rollout, group string) *sentence.Sentence {
 	if o.snap.Level() < feature.Lifecycle {
 		return nil
 	}
@@ -24,7 +24,7 @@ func (o *observer) waitsForBudget(r *catalogv1.Rollout, group string) *sentence.
 		rec, _ := o.snap.Get(catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
 		urgent = urgent && catalog.Urgent(rec, o.now)
 	}
-	lacks := func(group string) bool {
+	groupLacksContent := func(group string) bool {
 		for _, h := range o.sites[group] {
 			if states.OfSite(h) != states.Unreachable && !o.lacksContent(r, h) {
 				return false // the other members get it from this one
@@ -32,7 +32,7 @@ func (o *observer) waitsForBudget(r *catalogv1.Rollout, group string) *sentence.
 		}
 		return true
 	}
-	if why, stops := o.limits.To(group, urgent, lacks).Explain(o.now); stops && lacks(group) {
+	if why, stops := o.limits.To(group, urgent, groupLacksContent).Explain(o.now); stops && groupLacksContent(group) {
 		return sentence.New("waits-for-budget", "waits for a budget: %s", causes.Summary(why)) // see catalog.WaitsForBudget
 	}
 	return nil

@@ -23,12 +23,12 @@ import (
 )
 
 const (
-	// checkAttempt bounds one attempt of a check, so that an address that hangs is tried again. The last attempt has
-	// what is left of the check's time, and at least lastAttempt.
-	checkAttempt = 10 * time.Second
-	lastAttempt  = time.Second
-	// measureRetry is how soon a measurement without an answer is repeated, if the interval is longer.
-	measureRetry = 10 * time.Second
+	// maxAttemptTime bounds one attempt of a check, so that an address that hangs is tried again. The last attempt has
+	// what is left of the check's time, and at least minAttemptTime.
+	maxAttemptTime = 10 * time.Second
+	minAttemptTime = time.Second
+	// measureRetryDelay is how soon a measurement without an answer is repeated, if the interval is longer.
+	measureRetryDelay = 10 * time.Second
 	// maxCheckText bounds the text that is kept of an attempt, in characters.
 	maxCheckText = 120
 	// maxGroupReason bounds the reason that is kept for the state of a group, in characters.
@@ -45,9 +45,9 @@ func newCheckClient(e *env.Env, allowed []string, logins ...config.CheckLogin) *
 		CheckRedirect: func(req *http.Request, via []*http.Request) error {
 			switch {
 			case req.URL.Scheme != via[0].URL.Scheme:
-				return notAsked(fmt.Sprintf("redirected from %s to %s", via[0].URL.Scheme, req.URL.Scheme))
+				return checkError(fmt.Sprintf("redirected from %s to %s", via[0].URL.Scheme, req.URL.Scheme))
 			case len(via) > maxRedirects:
-				return notAsked(fmt.Sprintf("more than %d redirects", maxRedirects))
+				return checkError(fmt.Sprintf("more than %d redirects", maxRedirects))
 			}
 			return nil
 		},
@@ -68,94 +68,94 @@ type gateKey struct {
 	index   uint32
 }
 
-// checkDue returns the check that a rollout waits for, or nil.
-func checkDue(r *catalogv1.Rollout) (gateKey, *catalogv1.RolloutGate, *catalogv1.Check) {
+// dueCheck returns the check that a rollout waits for, or nil.
+func dueCheck(r *catalogv1.Rollout) (gateKey, *catalogv1.RolloutGate, *catalogv1.Check) {
 	if r.GetPhase() == catalog.RolloutPaused || r.GetPhase() == catalog.RolloutRollingBack || catalog.Ended(r) ||
 		int(r.GetWave()) >= len(r.GetWaves()) {
 		return gateKey{}, nil, nil
 	}
-	w := r.GetWaves()[r.GetWave()]
+	wave := r.GetWaves()[r.GetWave()]
 	plan := r.GetPlan().GetWaves()[r.GetWave()]
-	if w.GetPhase() != catalog.WaveChecking {
+	if wave.GetPhase() != catalog.WaveChecking {
 		return gateKey{}, nil, nil
 	}
-	for _, g := range w.GetGates() {
+	for _, gate := range wave.GetGates() {
 		gates := plan.GetBefore()
-		if g.GetAfter() {
+		if gate.GetAfter() {
 			gates = plan.GetAfter()
 		}
-		if check := gates[g.GetIndex()].GetCheck(); check != nil && g.GetResult() == catalog.GateWaiting {
-			return gateKey{r.GetId(), r.GetWave(), g.GetAfter(), g.GetIndex()}, g, check
+		if check := gates[gate.GetIndex()].GetCheck(); check != nil && gate.GetResult() == catalog.GateWaiting {
+			return gateKey{r.GetId(), r.GetWave(), gate.GetAfter(), gate.GetIndex()}, gate, check
 		}
 	}
 	return gateKey{}, nil, nil
 }
 
-// check starts the next attempt of the check that a rollout waits for. An attempt for another gate is canceled.
-func (c *Controller) check(ctx context.Context, p *progress, now time.Time, r *catalogv1.Rollout) {
-	key, gate, check := checkDue(r)
+// startDueCheck starts the next attempt of the check that a rollout waits for. An attempt for another gate is canceled.
+func (c *Controller) startDueCheck(ctx context.Context, p *progress, now time.Time, r *catalogv1.Rollout) {
+	key, gate, check := dueCheck(r)
 	if key != p.gate {
 		p.stopCheck()
 		p.gate = key
-		p.next = now
+		p.nextAttemptAt = now
 		if gate.GetGood()+gate.GetBad() > 0 { // counted in an earlier term
-			p.next = now.Add(check.GetInterval().AsDuration())
+			p.nextAttemptAt = now.Add(check.GetInterval().AsDuration())
 		}
 	}
-	if check == nil || p.cancel != nil || p.result != nil || now.Before(p.next) {
+	if check == nil || p.cancelAttempt != nil || p.result != nil || now.Before(p.nextAttemptAt) {
 		return
 	}
-	p.next = now.Add(check.GetInterval().AsDuration())
-	left := check.GetTimeout().AsDuration() - gate.GetWaited().AsDuration()
-	if !p.at.IsZero() {
-		left -= now.Sub(p.at)
+	p.nextAttemptAt = now.Add(check.GetInterval().AsDuration())
+	timeLeft := check.GetTimeout().AsDuration() - gate.GetWaited().AsDuration()
+	if !p.proposedAt.IsZero() {
+		timeLeft -= now.Sub(p.proposedAt)
 	}
 	p.attempt++
 	attempt := p.attempt
-	actx, cancel := context.WithCancel(ctx)
-	p.cancel = cancel
-	c.checking.Go(func() {
+	attemptCtx, cancel := context.WithCancel(ctx)
+	p.cancelAttempt = cancel
+	c.background.Go(func() {
 		defer cancel()
-		out := c.runCheck(actx, r, key, check, min(checkAttempt, max(left, lastAttempt)))
+		out := c.runCheck(attemptCtx, r, key, check, min(maxAttemptTime, max(timeLeft, minAttemptTime)))
 		select {
-		case c.results <- checkResult{key.rollout, attempt, out, catalog.Conditional(check) && out.Answer == nil}:
-		case <-actx.Done():
+		case c.checkResults <- checkResult{key.rollout, attempt, out, catalog.Conditional(check) && out.Answer == nil}:
+		case <-attemptCtx.Done():
 		}
 	})
 }
 
 // stopCheck cancels the attempt of a check that is running.
 func (p *progress) stopCheck() {
-	if p.cancel != nil {
-		p.cancel()
+	if p.cancelAttempt != nil {
+		p.cancelAttempt()
 	}
-	p.cancel = nil
+	p.cancelAttempt = nil
 	p.result = nil
 }
 
 // runCheck makes one attempt of a check.
 func (c *Controller) runCheck(
-	ctx context.Context, r *catalogv1.Rollout, key gateKey, check *catalogv1.Check, limit time.Duration,
+	ctx context.Context, r *catalogv1.Rollout, key gateKey, check *catalogv1.Check, timeout time.Duration,
 ) *catalogv1.ObservedCheck {
 	out := &catalogv1.ObservedCheck{Wave: key.wave, After: key.after, Index: key.index}
 	begin := time.Now()
 	switch {
 	case check.GetBaseline() == catalog.BaselineMeasure:
-		out.Answer, out.Detail = measureBaseline(ctx, c.MeasureClient, r.GetPlan(), check, limit)
+		out.Answer, out.Detail = measureBaseline(ctx, c.MeasureClient, r.GetPlan(), check, timeout)
 	case catalog.Conditional(check):
-		out.Answer, out.Detail = measure(ctx, c.MeasureClient, r, check, limit)
+		out.Answer, out.Detail = measure(ctx, c.MeasureClient, r, check, timeout)
 	default:
-		out.Passed, out.Detail = ask(ctx, c.Client, check.GetUrl(), limit)
+		out.Passed, out.Detail = checkStatus(ctx, c.Client, check.GetUrl(), timeout)
 	}
 	out.Took = durationpb.New(time.Since(begin))
 	return out
 }
 
-func ask(ctx context.Context, client *http.Client, url string, limit time.Duration) (passed bool, detail string) {
-	err := get(ctx, client, url, limit, func(resp *http.Response) error {
+func checkStatus(ctx context.Context, client *http.Client, url string, timeout time.Duration) (passed bool, detail string) {
+	err := httpGet(ctx, client, url, timeout, func(resp *http.Response) error {
 		passed, detail = resp.StatusCode >= 200 && resp.StatusCode < 300, fmt.Sprintf("status %d", resp.StatusCode)
 		if passed && isRedirectedElsewhere(resp) && isWebPage(resp) {
-			return notAsked("redirected to a web page, probably a login: set rollouts.logins, or check the final address")
+			return checkError("redirected to a web page, probably a login: set rollouts.logins, or check the final address")
 		}
 		return nil
 	})
@@ -172,8 +172,8 @@ func isRedirectedElsewhere(resp *http.Response) bool {
 	for first != nil && first.Response != nil {
 		first = first.Response.Request
 	}
-	place := func(r *http.Request) string { return r.URL.Host + strings.TrimSuffix(r.URL.Path, "/") }
-	return first != resp.Request && place(first) != place(resp.Request)
+	location := func(r *http.Request) string { return r.URL.Host + strings.TrimSuffix(r.URL.Path, "/") }
+	return first != resp.Request && location(first) != location(resp.Request)
 }
 
 func isWebPage(resp *http.Response) bool {
@@ -185,9 +185,9 @@ func isWebPage(resp *http.Response) bool {
 	return strings.Contains(strings.ToLower(contentType), "html")
 }
 
-// get requests an address, and calls read with the answer. Its errors can be read by people.
-func get(ctx context.Context, client *http.Client, url string, limit time.Duration, read func(*http.Response) error) error {
-	ctx, cancel := context.WithTimeout(ctx, limit)
+// httpGet requests an address, and calls read with the answer. Its errors can be read by people.
+func httpGet(ctx context.Context, client *http.Client, url string, timeout time.Duration, read func(*http.Response) error) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
@@ -203,20 +203,20 @@ func get(ctx context.Context, client *http.Client, url string, limit time.Durati
 	case err == nil:
 		return nil
 	case errors.Is(err, context.DeadlineExceeded):
-		return fmt.Errorf("no answer within %s", limit.Round(100*time.Millisecond))
+		return fmt.Errorf("no answer within %s", timeout.Round(100*time.Millisecond))
 	}
-	return errors.New(oneLine(failure(wording.WithoutURL(err))))
+	return errors.New(oneLine(describeRequestError(wording.WithoutURL(err))))
 }
 
-// failure describes why a check got no status. Everybody can read it, so it quotes nothing of what was answered: errors
+// describeRequestError describes why a check got no status. Everybody can read it, so it quotes nothing of what was answered: errors
 // of net/http do that with an answer that is not valid.
-func failure(err error) string {
+func describeRequestError(err error) string {
 	var (
 		connection  net.Error
 		certificate *tls.CertificateVerificationError
-		own         notAsked
+		checkErr    checkError
 	)
-	if errors.As(err, &connection) || errors.As(err, &certificate) || errors.As(err, &own) ||
+	if errors.As(err, &connection) || errors.As(err, &certificate) || errors.As(err, &checkErr) ||
 		errors.Is(err, http.ErrSchemeMismatch) || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		return wording.Of(err)
 	}

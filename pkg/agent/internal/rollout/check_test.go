@@ -56,7 +56,7 @@ func TestAsk(t *testing.T) {
 		"http://" + talks(t, "secret\r\n"):   "the answer is not valid HTTP",
 		"http://" + talks(t, "HTTP/1.1 x\r"): "the answer is not valid HTTP",
 	} {
-		passed, detail := ask(t.Context(), newCheckClient(nil, nil), address, checkAttempt)
+		passed, detail := checkStatus(t.Context(), newCheckClient(nil, nil), address, maxAttemptTime)
 		if passed != (want == "status 200") || !strings.Contains(detail, want) || strings.HasPrefix(want, "status") && detail != want {
 			t.Errorf("%s: %v %q, want %s", address, passed, detail, want)
 		}
@@ -100,7 +100,7 @@ func TestAsk_Allowed(t *testing.T) {
 		{open.URL + "/elsewhere", "redirected, but " + closed.URL + " is not in rollouts.checks of headquarters' configuration"},
 		{closed.URL + "/", closed.URL + " is not in rollouts.checks of headquarters' configuration"},
 	} {
-		passed, detail := ask(t.Context(), newCheckClient(nil, []string{open.URL}), c.address, checkAttempt)
+		passed, detail := checkStatus(t.Context(), newCheckClient(nil, []string{open.URL}), c.address, maxAttemptTime)
 		if passed != (detail == "status 200") || detail != c.detail {
 			t.Errorf("%s: %v %q", c.address, passed, detail)
 		}
@@ -144,7 +144,7 @@ func TestAsk_Login(t *testing.T) {
 		{a.URL, []string{"Bearer first"}}, {b.URL, []string{basic}},
 		{a.URL + "/elsewhere", []string{"Bearer first", ""}}, {b.URL + "/elsewhere", []string{basic, ""}},
 	} {
-		if passed, detail := ask(t.Context(), client, c.address, checkAttempt); !passed {
+		if passed, detail := checkStatus(t.Context(), client, c.address, maxAttemptTime); !passed {
 			t.Fatalf("%s: %s", c.address, detail)
 		}
 		for _, want := range c.want {
@@ -154,11 +154,11 @@ func TestAsk_Login(t *testing.T) {
 		}
 	}
 	write("token", "second\n")
-	if passed, detail := ask(t.Context(), client, a.URL, checkAttempt); !passed || <-got != "Bearer second" {
+	if passed, detail := checkStatus(t.Context(), client, a.URL, maxAttemptTime); !passed || <-got != "Bearer second" {
 		t.Errorf("after the token was renewed: %s", detail)
 	}
 	write("token", "\n")
-	if passed, detail := ask(t.Context(), client, a.URL, checkAttempt); passed || !strings.HasPrefix(detail, "rollouts.logins: ") || len(got) > 0 {
+	if passed, detail := checkStatus(t.Context(), client, a.URL, maxAttemptTime); passed || !strings.HasPrefix(detail, "rollouts.logins: ") || len(got) > 0 {
 		t.Errorf("without a token: %v, %s", passed, detail)
 	}
 }
@@ -206,7 +206,7 @@ func TestDeadConnection(t *testing.T) {
 	client := newCheckClient(nil, nil)
 	client.Transport.(*allowedTransport).RoundTripper.(*http.Transport).TLSClientConfig = s.Client().Transport.(*http.Transport).TLSClientConfig
 	for range 2 {
-		if passed, detail := ask(t.Context(), client, s.URL, 20*time.Second); !passed {
+		if passed, detail := checkStatus(t.Context(), client, s.URL, 20*time.Second); !passed {
 			t.Fatal(detail)
 		}
 		s.FailOver()

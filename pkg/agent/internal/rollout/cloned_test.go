@@ -24,7 +24,7 @@ func TestCloned_NotDelivered(t *testing.T) {
 			RegistryType: "oci", Revision: snap.Position().GetRevision()}},
 		Pending: func(string, catalog.Ref) *treev1.PendingRef { return nil },
 	}, &failureCounter{earlier: map[failureKey]uint32{}})
-	got := o.group(&catalogv1.Rollout{Items: []*catalogv1.RolloutItem{{Repository: web.Repository, Tag: web.Tag}}},
+	got := o.observeGroup(&catalogv1.Rollout{Items: []*catalogv1.RolloutItem{{Repository: web.Repository, Tag: web.Tag}}},
 		&catalogv1.RolloutGroup{Group: "hq/sz", Phase: catalog.GroupRunning, Attempts: 1})
 	if got.GetState() != catalog.ObservedPending || got.GetReason() != reason {
 		t.Errorf("the group is %s: %q", got.GetState(), got.GetReason())

@@ -25,12 +25,12 @@ import (
 )
 
 const (
-	// observeEvery is how often rollouts are observed at least: soaks, deadlines and windows end without an event.
-	observeEvery = time.Second
-	// observePause is the shortest time between two observations.
-	observePause = 100 * time.Millisecond
-	// joinEvery is how often all rollouts are checked for groups that joined since, also those that have succeeded.
-	joinEvery = 5 * time.Second
+	// observeInterval is how often rollouts are observed at least: soaks, deadlines and windows end without an event.
+	observeInterval = time.Second
+	// minObservePause is the shortest time between two observations.
+	minObservePause = 100 * time.Millisecond
+	// joinCheckInterval is how often all rollouts are checked for groups that joined since, also those that have succeeded.
+	joinCheckInterval = 5 * time.Second
 )
 
 // Controller observes the groups of all rollouts, asks the addresses of checks, checks windows and measures time, and
@@ -44,45 +44,45 @@ type Controller struct {
 	Health  func(refs ...catalog.Ref) FabricView
 	Propose func(context.Context, *catalogv1.Change) error
 	// AskRunning asks a group how some images run, and verifies its answer.
-	AskRunning func(context.Context, *adminv1.RunningRequest) (*adminv1.RunningAnswer, error)
-	zone       func(string) (*time.Location, error)
-	Client     *http.Client // for checks
+	AskRunning   func(context.Context, *adminv1.RunningRequest) (*adminv1.RunningAnswer, error)
+	loadLocation func(string) (*time.Location, error)
+	Client       *http.Client // for checks
 	// MeasureClient is for checks whose answers are judged.
 	MeasureClient *http.Client
 	Logger        *slog.Logger
 
-	signatures *signatures // nil: none are followed
-	exceptions exceptions
+	signatures *signaturePublisher // nil: none are followed
+	exceptions exceptionRequests
 	running    *runningWatch
 	promoted   promotedTags
 	outages    map[string]outage // by group
 
-	active   map[string]*progress // by rollout
-	joinedAt time.Time            // when rollouts that have succeeded were checked last
-	failures *failureCounter
-	results  chan checkResult
-	checking sync.WaitGroup
+	active        map[string]*progress // by rollout
+	joinCheckedAt time.Time            // when rollouts that have succeeded were checked last
+	failures      *failureCounter
+	checkResults  chan checkResult
+	background    sync.WaitGroup
 }
 
 // progress is what the controller knows of one rollout.
 type progress struct {
-	soakEnds map[string]time.Time // since when a group's soak only waits for it to confirm its health
+	soakEndedAt map[string]time.Time // since when a group's soak only waits for it to confirm its health
 
-	// at is when an observation was proposed last, by the monotonic clock; zero if none was in this term.
-	at time.Time
+	// proposedAt is when an observation was proposed last, by the monotonic clock; zero if none was in this term.
+	proposedAt time.Time
 	// The last complete observation: of which version of the rollout it was, and when.
-	groups  []*catalogv1.ObservedGroup
-	version uint64
-	whole   time.Time
-	wave    uint32
-	window  bool
-	joined  []*catalogv1.JoinedGroup
+	groups         []*catalogv1.ObservedGroup
+	version        uint64
+	fullProposedAt time.Time
+	wave           uint32
+	windowOpen     bool
+	joined         []*catalogv1.JoinedGroup
 
-	gate    gateKey // of the check that is due
-	next    time.Time
-	cancel  context.CancelFunc // ends the attempt that is running; nil if there is none
-	attempt int                // counts attempts, to recognise results of those that were canceled
-	result  *catalogv1.ObservedCheck
+	gate          gateKey // of the check that is due
+	nextAttemptAt time.Time
+	cancelAttempt context.CancelFunc // ends the attempt that is running; nil if there is none
+	attempt       int                // counts attempts, to recognise results of those that were canceled
+	result        *catalogv1.ObservedCheck
 }
 
 type checkResult struct {
@@ -95,7 +95,7 @@ type checkResult struct {
 
 func (c *Controller) init() *Controller {
 	c.active = map[string]*progress{}
-	c.results = make(chan checkResult)
+	c.checkResults = make(chan checkResult)
 	c.failures = &failureCounter{earlier: map[failureKey]uint32{}}
 	c.running = newRunningWatch(c.AskRunning)
 	c.outages = map[string]outage{}
@@ -104,19 +104,19 @@ func (c *Controller) init() *Controller {
 }
 
 // Run observes the rollouts until ctx ends. It calls observed with each catalog that it works with.
-func (c *Controller) Run(ctx context.Context, changed, health <-chan struct{}, observed func(*catalog.Snapshot)) {
+func (c *Controller) Run(ctx context.Context, catalogChanged, healthChanged <-chan struct{}, onSnapshot func(*catalog.Snapshot)) {
 	ctx, stop := context.WithCancel(ctx)
-	defer c.checking.Wait()
-	defer c.running.asking.Wait()
+	defer c.background.Wait()
+	defer c.running.pollers.Wait()
 	defer stop()
-	tick := time.NewTicker(observeEvery)
+	tick := time.NewTicker(observeInterval)
 	defer tick.Stop()
 	for {
 		snap := c.Catalog()
 		if c.signatures.publish(ctx, snap) {
 			snap = c.Catalog()
 		}
-		observed(snap)
+		onSnapshot(snap)
 		if groups := c.observeAll(ctx, snap); !wait.Sleep(ctx, pauseFor(groups)) {
 			return
 		}
@@ -124,15 +124,15 @@ func (c *Controller) Run(ctx context.Context, changed, health <-chan struct{}, o
 		case <-ctx.Done():
 			return
 		case <-tick.C:
-		case <-changed:
-		case <-health:
-		case r := <-c.results:
-			if p := c.active[r.rollout]; p != nil && p.cancel != nil && p.attempt == r.attempt {
-				p.cancel()
-				p.cancel = nil
-				p.result = r.check
-				if retry := time.Now().Add(measureRetry); r.unanswered && retry.Before(p.next) {
-					p.next = retry
+		case <-catalogChanged:
+		case <-healthChanged:
+		case result := <-c.checkResults:
+			if p := c.active[result.rollout]; p != nil && p.cancelAttempt != nil && p.attempt == result.attempt {
+				p.cancelAttempt()
+				p.cancelAttempt = nil
+				p.result = result.check
+				if retry := time.Now().Add(measureRetryDelay); result.unanswered && retry.Before(p.nextAttemptAt) {
+					p.nextAttemptAt = retry
 				}
 			}
 		}
@@ -142,7 +142,7 @@ func (c *Controller) Run(ctx context.Context, changed, health <-chan struct{}, o
 // pauseFor returns the time between two observations of some groups. Each step of a wave sends its records to all sites,
 // so a large tree gets the time to answer together. Otherwise each few answers would lead to another step.
 func pauseFor(groups int) time.Duration {
-	return min(observeEvery, observePause*time.Duration(1+groups/50))
+	return min(observeInterval, minObservePause*time.Duration(1+groups/50))
 }
 
 // observeAll observes all rollouts that need it, and returns the number of groups that it looked at. The catalog must be
@@ -151,25 +151,25 @@ func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) (gr
 	defer c.running.commit(ctx)
 	now := time.Now()
 	believed := c.Env.Believed()
-	var todo []*catalogv1.Rollout
+	var toObserve []*catalogv1.Rollout
 	var refs []catalog.Ref
 	active := map[string]bool{}
-	signed := map[string][]catalog.Ref{}
-	late := snap.Level() >= feature.FlexibleRollouts && now.Sub(c.joinedAt) >= joinEvery
-	if late {
-		c.joinedAt = now
+	signatureRefs := map[string][]catalog.Ref{}
+	checksJoins := snap.Level() >= feature.FlexibleRollouts && now.Sub(c.joinCheckedAt) >= joinCheckInterval
+	if checksJoins {
+		c.joinCheckedAt = now
 	}
 	for _, r := range snap.Rollouts() {
-		if !isActive(snap, r, believed) && !(late && catalog.TakesIn(r)) {
+		if !isActive(snap, r, believed) && !(checksJoins && catalog.TakesIn(r)) {
 			continue
 		}
-		todo = append(todo, r)
+		toObserve = append(toObserve, r)
 		active[r.GetId()] = true
 		for _, it := range r.GetItems() {
 			refs = append(refs, catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
 		}
-		signed[r.GetId()] = c.signatures.of(snap, r)
-		refs = append(refs, signed[r.GetId()]...)
+		signatureRefs[r.GetId()] = c.signatures.requiredRefs(snap, r)
+		refs = append(refs, signatureRefs[r.GetId()]...)
 	}
 	for id, p := range c.active {
 		if !active[id] {
@@ -177,17 +177,17 @@ func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) (gr
 			delete(c.active, id)
 		}
 	}
-	c.failures.keep(active)
-	c.exceptions.keep(active)
-	if len(todo) == 0 {
+	c.failures.retain(active)
+	c.exceptions.retain(active)
+	if len(toObserve) == 0 {
 		return 0
 	}
 	o := NewObserver(c.Group, c.Env.Now(), snap, c.Health(refs...), c.failures)
-	o.signatures = signed
-	o.late = late
+	o.signatureRefs = signatureRefs
+	o.checksJoins = checksJoins
 	o.believed = believed
-	o.instant = now
-	for _, r := range slices.Backward(todo) { // a group that joined gets a hotfix before the release that it corrects
+	o.monotonic = now
+	for _, r := range slices.Backward(toObserve) { // a group that joined gets a hotfix before the release that it corrects
 		if ctx.Err() != nil {
 			break
 		}
@@ -206,12 +206,12 @@ func isActive(snap *catalog.Snapshot, r *catalogv1.Rollout, now time.Time) bool 
 		return false
 	}
 	return slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool {
-		return unfinished(r, g) || isAskedAfterRollback(r, g, now)
+		return isGroupUnfinished(r, g) || isAskedAfterRollback(r, g, now)
 	})
 }
 
-// unfinished reports whether the state of a group may still change after its rollout has ended.
-func unfinished(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
+// isGroupUnfinished reports whether the state of a group may still change after its rollout has ended.
+func isGroupUnfinished(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	switch g.GetPhase() {
 	case catalog.GroupRunning, catalog.GroupRollingBack:
 		return true
@@ -228,48 +228,48 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 		p = &progress{}
 		c.active[r.GetId()] = p
 	}
-	if c.pauseWithoutAuthor(ctx, o.snap.Access(), r) {
+	if c.pauseIfUnauthorized(ctx, o.snap.Access(), r) {
 		return
 	}
-	c.check(ctx, p, o.instant, r)
-	seen := &catalogv1.ObserveRollout{
+	c.startDueCheck(ctx, p, o.monotonic, r)
+	observation := &catalogv1.ObserveRollout{
 		Id:         r.GetId(),
 		Seen:       r.GetVersion(),
 		Check:      p.result,
-		WindowOpen: c.windowOpen(r, o.now),
+		WindowOpen: c.isWindowOpen(r, o.now),
 	}
 	var confirmed map[string]bool
-	if !p.at.IsZero() {
+	if !p.proposedAt.IsZero() {
 		var elapsed time.Duration
-		elapsed, confirmed = c.confirmSoaks(p, r, o.instant)
-		seen.Elapsed = durationpb.New(elapsed)
+		elapsed, confirmed = c.confirmSoaks(p, r, o.monotonic)
+		observation.Elapsed = durationpb.New(elapsed)
 	}
 	for _, g := range r.GetGroups() {
-		group := o.group(r, g)
-		c.passFreezes(ctx, o, r, g, group)
+		group := o.observeGroup(r, g)
+		c.requestFreezeExceptions(ctx, o, r, g, group)
 		c.addRunning(o, r, g, group)
 		group.Confirmed = confirmed[g.GetGroup()]
 		group.Reason, group.Why = storedtext.Fields(phrase.PrintableLine(group.GetReason(), maxGroupReason), group.GetWhy())
-		seen.Groups = append(seen.Groups, group)
+		observation.Groups = append(observation.Groups, group)
 	}
-	if c.skipWatched(ctx, r, seen.GetGroups()) {
+	if c.skipShadowGroups(ctx, r, observation.GetGroups()) {
 		return
 	}
-	seen.Joined = p.joined
-	if o.late {
-		seen.Joined = o.joined(r)
+	observation.Joined = p.joined
+	if o.checksJoins {
+		observation.Joined = o.joinedGroups(r)
 	}
-	news := p.news(o, r, seen)
-	if news == noNews {
+	kind := p.neededProposal(o, r, observation)
+	if kind == proposeNothing {
 		return
 	}
-	sent := seen
-	if news == timePassed {
+	sent := observation
+	if kind == proposeElapsed {
 		sent = &catalogv1.ObserveRollout{
-			Id:         seen.Id,
-			Seen:       seen.Seen,
-			Elapsed:    seen.Elapsed,
-			WindowOpen: seen.WindowOpen,
+			Id:         observation.Id,
+			Seen:       observation.Seen,
+			Elapsed:    observation.Elapsed,
+			WindowOpen: observation.WindowOpen,
 		}
 	}
 	err := c.Propose(ctx, &catalogv1.Change{Kind: &catalogv1.Change_ObserveRollout{ObserveRollout: sent}})
@@ -279,7 +279,7 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 	case errors.As(err, &refusal): // the same observation would be refused again, so it counts as proposed
 		c.Logger.Warn("the catalog refused an update of a rollout", "rollout", r.GetId(), "error", err)
 	case errors.Is(err, tree.ErrUnknownOutcome): // it may be in the catalog, and no time may count twice
-		p.at = o.instant
+		p.proposedAt = o.monotonic
 		return
 	default:
 		if ctx.Err() == nil {
@@ -288,20 +288,20 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 		}
 		return
 	}
-	p.at = o.instant
-	if news == somethingNew {
-		p.groups = seen.Groups
-		p.version = seen.Seen
-		p.whole = o.instant
+	p.proposedAt = o.monotonic
+	if kind == proposeAll {
+		p.groups = observation.Groups
+		p.version = observation.Seen
+		p.fullProposedAt = o.monotonic
 		p.wave = r.GetWave()
-		p.window = seen.WindowOpen
+		p.windowOpen = observation.WindowOpen
 		p.result = nil
-		p.joined = seen.GetJoined()
+		p.joined = observation.GetJoined()
 	}
 }
 
-// windowOpen reports whether the window of the current or next wave is open.
-func (c *Controller) windowOpen(r *catalogv1.Rollout, now time.Time) bool {
+// isWindowOpen reports whether the window of the current or next wave is open.
+func (c *Controller) isWindowOpen(r *catalogv1.Rollout, now time.Time) bool {
 	if int(r.GetWave()) >= len(r.GetWaves()) {
 		return false
 	}
@@ -309,7 +309,7 @@ func (c *Controller) windowOpen(r *catalogv1.Rollout, now time.Time) bool {
 	if window == nil {
 		return false // it is not used
 	}
-	tz, err := c.zone(r.GetPlan().GetTimezone())
+	tz, err := c.loadLocation(r.GetPlan().GetTimezone())
 	if err != nil {
 		c.Logger.Error("the time zone of a rollout is not known here; its windows stay closed", "rollout",
 			r.GetId(), "error", err)

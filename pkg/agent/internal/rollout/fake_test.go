@@ -79,7 +79,7 @@ func (f *fakeFabric) elect() {
 	}
 	ctx, cancel := context.WithCancel(f.t.Context())
 	c := (&Controller{
-		Group: "hq", Catalog: f.catalog, Health: f.view, Propose: f.propose, zone: time.LoadLocation,
+		Group: "hq", Catalog: f.catalog, Health: f.view, Propose: f.propose, loadLocation: time.LoadLocation,
 		Client: &http.Client{Transport: f}, MeasureClient: &http.Client{Transport: f}, Logger: slog.New(slog.DiscardHandler),
 	}).init()
 	c.exceptions.ask = f.except

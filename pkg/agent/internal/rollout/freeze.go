@@ -14,49 +14,49 @@ import (
 // freezeReporter adds events for freezes of the groups below headquarters, so that users who wait for such a group
 // see why. It does so for overrides of their budgets, too.
 type freezeReporter struct {
-	reported, overrides map[string]string // by group
-	at                  time.Time
+	freezes, overrides map[string]string // by group
+	updatedAt          time.Time
 }
 
-// reportedBefore is the age of a freeze that the last root has reported.
-const reportedBefore = time.Minute
+// reportedFreezeAge is the age of a freeze that the last root has reported.
+const reportedFreezeAge = time.Minute
 
 // update reports freezes that have begun or ended, at most once a second. At the first update in a term of
 // leadership, older freezes count as reported.
 func (f *freezeReporter) update(
-	now time.Time, own string, groups func() []*treev1.GroupHealth, events Events,
+	now time.Time, ownGroup string, groups func() []*treev1.GroupHealth, events Events,
 ) {
-	if now.Sub(f.at).Abs() < observeEvery {
+	if now.Sub(f.updatedAt).Abs() < observeInterval {
 		return
 	}
-	first := f.at.IsZero()
-	f.at = now
+	isFirstUpdate := f.updatedAt.IsZero()
+	f.updatedAt = now
 	current := map[string]string{}
 	overrides := map[string]string{}
 	for _, g := range groups() {
 		freeze := g.GetFreeze()
 		group := g.GetGroup()
-		if o := g.GetRateOverride(); o.GetUntil().AsTime().After(now) {
-			overrides[group] = budgets.DescribeOverride(o)
+		if override := g.GetRateOverride(); override.GetUntil().AsTime().After(now) {
+			overrides[group] = budgets.DescribeOverride(override)
 			if overrides[group] != f.overrides[group] {
 				events.Normal("GroupRateOverridden", "", group+": "+overrides[group])
 			}
 		}
-		if group == own || !freeze.GetUntil().AsTime().After(now) {
+		if group == ownGroup || !freeze.GetUntil().AsTime().After(now) {
 			continue
 		}
 		text := fmt.Sprintf("%s is frozen until %s by %s: %s", group,
 			freeze.GetUntil().AsTime().UTC().Format(time.RFC3339), freeze.GetBy(), freeze.GetReason())
 		current[group] = text
-		if f.reported[group] != text && !(first && now.Sub(freeze.GetSince().AsTime()) > reportedBefore) {
+		if f.freezes[group] != text && !(isFirstUpdate && now.Sub(freeze.GetSince().AsTime()) > reportedFreezeAge) {
 			events.Warning("GroupFrozen", "", text)
 		}
 	}
-	for _, group := range slices.Sorted(maps.Keys(f.reported)) {
+	for _, group := range slices.Sorted(maps.Keys(f.freezes)) {
 		if current[group] == "" {
 			events.Normal("GroupThawed", "", group+" is no longer frozen: its tags change again")
 		}
 	}
-	f.reported = current
+	f.freezes = current
 	f.overrides = overrides
 }

@@ -29,13 +29,13 @@ import (
 
 const (
 	exceptionTimeout = 10 * time.Second
-	// exceptionAgain is the pause before a group is asked again, and exceptionRefused that after it has refused.
-	exceptionAgain   = 5 * time.Second
-	exceptionRefused = 5 * time.Minute
+	// exceptionRetryDelay is the pause before a group is asked again, and exceptionRefusalDelay that after it has refused.
+	exceptionRetryDelay   = 5 * time.Second
+	exceptionRefusalDelay = 5 * time.Minute
 )
 
-// exceptions asks frozen groups for exceptions.
-type exceptions struct {
+// exceptionRequests asks frozen groups for exceptions.
+type exceptionRequests struct {
 	ask func(ctx context.Context, group, by string, x *catalogv1.FreezeException) error
 
 	mu     sync.Mutex
@@ -45,13 +45,13 @@ type exceptions struct {
 type exceptionKey struct{ group, rollout string }
 
 type exceptionState struct {
-	busy bool
-	next time.Time
-	why  string // why the last attempt failed
+	inFlight  bool
+	retryAt   time.Time
+	lastError string // lastError the last attempt failed
 }
 
-// keep forgets all rollouts that are not active any more.
-func (e *exceptions) keep(active map[string]bool) {
+// retain forgets all rollouts that are not active any more.
+func (e *exceptionRequests) retain(active map[string]bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	for k := range e.groups {
@@ -61,82 +61,82 @@ func (e *exceptions) keep(active map[string]bool) {
 	}
 }
 
-// passFreezes asks for the exceptions that a group needs to go back, if a person wants that, and corrects what was
+// requestFreezeExceptions asks for the exceptions that a group needs to go back, if a person wants that, and corrects what was
 // observed: a group that is asked is not away.
-func (c *Controller) passFreezes(
-	ctx context.Context, o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, seen *catalogv1.ObservedGroup,
+func (c *Controller) requestFreezeExceptions(
+	ctx context.Context, o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup,
 ) {
-	past := r.GetUndone().GetFrozen()
-	frozen := seen.GetState() == catalog.ObservedFrozen
-	if past == nil || g.GetAttempts() == 0 || !frozen && !o.keepsImage(r, g.GetGroup()) {
+	order := r.GetUndone().GetFrozen()
+	frozen := observed.GetState() == catalog.ObservedFrozen
+	if order == nil || g.GetAttempts() == 0 || !frozen && !o.groupKeepsImage(r, g.GetGroup()) {
 		return
 	}
-	isUnfinished := func(g *catalogv1.RolloutGroup) bool { return unfinished(r, g) }
+	isUnfinished := func(g *catalogv1.RolloutGroup) bool { return isGroupUnfinished(r, g) }
 	if catalog.Ended(r) && !slices.ContainsFunc(r.GetGroups(), isUnfinished) {
 		return // it is only observed for its clusters, and a later freeze is not its business
 	}
-	why := ""
+	lastError := ""
 	for path := g.GetGroup(); path != ""; path = grouppath.Parent(path) {
 		f := o.fabric.Freeze(path)
 		if !f.GetUntil().AsTime().After(o.now) || catalog.Excepts(f, r.GetId()) {
 			continue
 		}
-		why = cmp.Or(why, c.askException(ctx, path, past.GetBy(), &catalogv1.FreezeException{
+		lastError = cmp.Or(lastError, c.askException(ctx, path, order.GetBy(), &catalogv1.FreezeException{
 			Rollout: r.GetId(),
-			Reason:  past.GetReason(),
-			Returns: returnsOf(r, path),
+			Reason:  order.GetReason(),
+			Returns: frozenReturnsOf(r, path),
 		}))
 	}
-	switch freeze := sentence.Stored(seen.GetReason(), seen.GetWhy()); {
+	switch freeze := sentence.Stored(observed.GetReason(), observed.GetWhy()); {
 	case !frozen:
-	case why == "":
-		see(seen, catalog.ObservedPending, sentence.New("despite-freeze", "in spite of the freeze %s", freeze))
-		seen.Obstacle = catalogv1.Obstacle_OBSTACLE_NONE
+	case lastError == "":
+		setState(observed, catalog.ObservedPending, sentence.New("despite-freeze", "in spite of the freeze %s", freeze))
+		observed.Obstacle = catalogv1.Obstacle_OBSTACLE_NONE
 	default:
-		see(seen, seen.GetState(), sentence.Join(freeze, sentence.Quote(why)))
+		setState(observed, observed.GetState(), sentence.Join(freeze, sentence.Quote(lastError)))
 	}
 }
 
-// keepsImage reports whether a site of a group keeps an image of a rollout that was rolled back.
-func (o *observer) keepsImage(r *catalogv1.Rollout, group string) bool {
+// groupKeepsImage reports whether a site of a group keeps an image of a rollout that was rolled back.
+func (o *observer) groupKeepsImage(r *catalogv1.Rollout, group string) bool {
 	return slices.ContainsFunc(o.sites[group], func(h *treev1.SiteHealth) bool {
-		return slices.ContainsFunc(r.GetItems(), func(it *catalogv1.RolloutItem) bool { return o.keeps(h, r, it) })
+		return slices.ContainsFunc(r.GetItems(), func(it *catalogv1.RolloutItem) bool { return o.siteKeepsImage(h, r, it) })
 	})
 }
 
-// keeps reports whether a frozen site still shows an image of a rollout that was rolled back, and holds back what it should
+// siteKeepsImage reports whether a frozen site still shows an image of a rollout that was rolled back, and holds back what it should
 // show instead. That may be the image of another rollout, which took over the ref.
-func (o *observer) keeps(h *treev1.SiteHealth, r *catalogv1.Rollout, it *catalogv1.RolloutItem) bool {
+func (o *observer) siteKeepsImage(site *treev1.SiteHealth, r *catalogv1.Rollout, it *catalogv1.RolloutItem) bool {
 	ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
-	p := o.verdict(h, ref).Pending
+	pending := o.verdict(site, ref).Pending
 	digest := it.GetTarget().GetDigest()
-	mayShow := p.GetDigest() == digest || p.GetDigestUnknown()
-	if states.Of(p) != states.Held || p.GetPushed() || !mayShow || catalog.UndoneOf(r) == nil {
+	mayServe := pending.GetDigest() == digest || pending.GetDigestUnknown()
+	if states.Of(pending) != states.Held || pending.GetPushed() || !mayServe || catalog.UndoneOf(r) == nil {
 		return false
 	}
 	rec, _ := o.snap.Get(ref)
-	return catalog.ShownBy(rec, h.GetGroup()) != digest
+	return catalog.ShownBy(rec, site.GetGroup()) != digest
 }
 
-// returnsOf returns what the tags of a group, and of those below it, showed before a rollout that changed them. Another
+// frozenReturnsOf returns what the tags of a group, and of those below it, showed before a rollout that changed them. Another
 // rollout may have taken over some. Those that it has not changed here go back with the others.
-func returnsOf(r *catalogv1.Rollout, group string) (out []*catalogv1.FrozenReturn) {
+func frozenReturnsOf(r *catalogv1.Rollout, group string) (out []*catalogv1.FrozenReturn) {
 	for i, it := range r.GetItems() {
 		digest := it.GetTarget().GetDigest()
 		changed := false
-		by := map[string][]string{}
+		groupsByDigest := map[string][]string{}
 		for _, g := range r.GetGroups() {
 			if grouppath.Within(g.GetGroup(), group) {
 				before := g.GetBefore()[i]
-				by[before] = append(by[before], g.GetGroup())
+				groupsByDigest[before] = append(groupsByDigest[before], g.GetGroup())
 				changed = changed || g.GetAttempts() > 0 && before != digest
 			}
 		}
 		if !changed {
 			continue
 		}
-		byFrequency := slices.SortedFunc(maps.Keys(by), func(a, b string) int {
-			return cmp.Or(cmp.Compare(len(by[b]), len(by[a])), cmp.Compare(a, b))
+		byFrequency := slices.SortedFunc(maps.Keys(groupsByDigest), func(a, b string) int {
+			return cmp.Or(cmp.Compare(len(groupsByDigest[b]), len(groupsByDigest[a])), cmp.Compare(a, b))
 		})
 		for n, before := range byFrequency {
 			back := &catalogv1.FrozenReturn{
@@ -146,7 +146,7 @@ func returnsOf(r *catalogv1.Rollout, group string) (out []*catalogv1.FrozenRetur
 				Before:     before,
 			}
 			if n > 0 { // the image that most groups had needs no list of them
-				back.Groups = slices.Sorted(slices.Values(by[before]))
+				back.Groups = slices.Sorted(slices.Values(groupsByDigest[before]))
 			}
 			out = append(out, back)
 		}
@@ -156,49 +156,49 @@ func returnsOf(r *catalogv1.Rollout, group string) (out []*catalogv1.FrozenRetur
 
 // askException asks a group for an exception, unless it was asked a moment ago. It returns why the last attempt failed;
 // "" if none did.
-func (c *Controller) askException(ctx context.Context, group, by string, x *catalogv1.FreezeException) string {
-	e := &c.exceptions
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	key := exceptionKey{group, x.GetRollout()}
-	s := e.groups[key]
-	if s == nil {
-		s = &exceptionState{}
-		e.groups[key] = s
+func (c *Controller) askException(ctx context.Context, group, by string, exception *catalogv1.FreezeException) string {
+	requests := &c.exceptions
+	requests.mu.Lock()
+	defer requests.mu.Unlock()
+	key := exceptionKey{group, exception.GetRollout()}
+	state := requests.groups[key]
+	if state == nil {
+		state = &exceptionState{}
+		requests.groups[key] = state
 	}
-	if s.busy || time.Now().Before(s.next) {
-		return s.why
+	if state.inFlight || time.Now().Before(state.retryAt) {
+		return state.lastError
 	}
-	s.busy = true
-	c.checking.Go(func() {
-		actx, cancel := context.WithTimeout(ctx, exceptionTimeout)
+	state.inFlight = true
+	c.background.Go(func() {
+		requestCtx, cancel := context.WithTimeout(ctx, exceptionTimeout)
 		defer cancel()
-		err := e.ask(actx, group, by, x)
-		e.mu.Lock()
-		defer e.mu.Unlock()
-		s.busy = false
-		s.next = time.Now().Add(exceptionAgain)
+		err := requests.ask(requestCtx, group, by, exception)
+		requests.mu.Lock()
+		defer requests.mu.Unlock()
+		state.inFlight = false
+		state.retryAt = time.Now().Add(exceptionRetryDelay)
 		why := ""
 		if err != nil {
 			why = wording.Of(err)
 		}
 		if code := status.Code(err); code == codes.FailedPrecondition || code == codes.InvalidArgument {
-			s.next = time.Now().Add(exceptionRefused)
+			state.retryAt = time.Now().Add(exceptionRefusalDelay)
 		}
-		if why != "" && why != s.why && ctx.Err() == nil {
-			c.Logger.Warn("a frozen group does not go back yet; retrying", "child", group, "rollout", x.GetRollout(), "error", err)
+		if why != "" && why != state.lastError && ctx.Err() == nil {
+			c.Logger.Warn("a frozen group does not go back yet; retrying", "child", group, "rollout", exception.GetRollout(), "error", err)
 		}
-		s.why = why
+		state.lastError = why
 	})
-	return s.why
+	return state.lastError
 }
 
 // askException asks this group, or one below it, to add an exception to its freeze in a person's name.
-func (r *Runner) askException(ctx context.Context, group, by string, x *catalogv1.FreezeException) error {
+func (r *Runner) askException(ctx context.Context, group, by string, exception *catalogv1.FreezeException) error {
 	if group == r.Group {
-		return r.Node.Change(ctx, by, &catalogv1.Change{Kind: &catalogv1.Change_AddFreezeException{AddFreezeException: x}})
+		return r.Node.Change(ctx, by, &catalogv1.Change{Kind: &catalogv1.Change_AddFreezeException{AddFreezeException: exception}})
 	}
-	_, err := route.ChangeGroup(ctx, r.Router, group, by, &adminv1.SetFreezeRequest{Group: group, Exception: x},
+	_, err := route.ChangeGroup(ctx, r.Router, group, by, &adminv1.SetFreezeRequest{Group: group, Exception: exception},
 		adminv1.AdminServiceClient.SetFreeze)
 	return err
 }

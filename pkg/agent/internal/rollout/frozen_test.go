@@ -167,10 +167,10 @@ func TestPastFreezes_Later(t *testing.T) {
 			t.Errorf("asked: %s", got)
 		}
 		groups.refuse(nil)
-		time.Sleep(2 * exceptionAgain)
+		time.Sleep(2 * exceptionRetryDelay)
 		f.freeze("hq/gd") // thawed and frozen again, and the site has not changed its tag yet
 		groups.requests()
-		time.Sleep(2 * exceptionAgain)
+		time.Sleep(2 * exceptionRetryDelay)
 		if got := groups.requests(); got != "hq/gd by anna: at once" {
 			t.Errorf("asked after another freeze: %s", got)
 		}
@@ -207,7 +207,7 @@ func TestPastFreezes_Refused(t *testing.T) {
 			t.Errorf("the province: %s", got)
 		}
 		groups.refuse(nil)
-		time.Sleep(2 * exceptionRefused)
+		time.Sleep(2 * exceptionRefusalDelay)
 		f.follow("hq/gd")
 		time.Sleep(10 * time.Second)
 		if got := f.phase("hq/gd"); got != catalog.GroupRolledBack {

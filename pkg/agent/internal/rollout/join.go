@@ -28,30 +28,30 @@ func LeavesOut(snap *catalog.Snapshot, r *catalogv1.Rollout, group string, label
 	return waveFor(snap, r, plan.Group{Path: group, Labels: labels}) < 0
 }
 
-// joined returns the groups that joined since a rollout started and that belong to one of its waves.
-func (o *observer) joined(r *catalogv1.Rollout) (out []*catalogv1.JoinedGroup) {
+// joinedGroups returns the groups that joined since a rollout started and that belong to one of its waves.
+func (o *observer) joinedGroups(r *catalogv1.Rollout) (out []*catalogv1.JoinedGroup) {
 	if !catalog.TakesIn(r) {
 		return nil
 	}
-	has := map[string]bool{}
+	inRollout := map[string]bool{}
 	for _, g := range r.GetGroups() {
-		has[g.GetGroup()] = true
+		inRollout[g.GetGroup()] = true
 	}
 	for _, path := range slices.Sorted(maps.Keys(o.groups)) {
 		g := plan.Group{Path: path, Labels: Labels(o.snap, o.groups[path])}
-		if wave := waveFor(o.snap, r, g); wave >= 0 && !has[path] && !o.hotfixFirst(r, g) {
+		if wave := waveFor(o.snap, r, g); wave >= 0 && !inRollout[path] && !o.needsHotfixFirst(r, g) {
 			out = append(out, &catalogv1.JoinedGroup{Group: path, Wave: uint32(wave)})
 		}
 	}
 	return out
 }
 
-// hotfixFirst reports whether a new group must first get a hotfix of this rollout. Otherwise it would get the images
+// needsHotfixFirst reports whether a new group must first get a hotfix of this rollout. Otherwise it would get the images
 // that are being replaced. The catalog keeps that order itself if this rollout runs and the hotfix has the group.
-func (o *observer) hotfixFirst(r *catalogv1.Rollout, g plan.Group) bool {
-	return slices.ContainsFunc(hotfixes(o.snap, r), func(over *catalogv1.Rollout) bool {
-		has, reaches := willReach(o.snap, over, g)
-		return reaches && (!has || catalog.Ended(r))
+func (o *observer) needsHotfixFirst(r *catalogv1.Rollout, g plan.Group) bool {
+	return slices.ContainsFunc(hotfixes(o.snap, r), func(hotfix *catalogv1.Rollout) bool {
+		isMember, reaches := willReach(o.snap, hotfix, g)
+		return reaches && (!isMember || catalog.Ended(r))
 	})
 }
 
@@ -65,8 +65,8 @@ func hotfixes(snap *catalog.Snapshot, r *catalogv1.Rollout) (out []*catalogv1.Ro
 		}
 		if id := it.GetSupersededBy(); !seen[id] && !it.GetReplaced() {
 			seen[id] = true
-			if over := snap.Rollout(id); over != nil && !catalog.Ended(over) {
-				out = append(out, over)
+			if hotfix := snap.Rollout(id); hotfix != nil && !catalog.Ended(hotfix) {
+				out = append(out, hotfix)
 			}
 		}
 	}
@@ -75,16 +75,16 @@ func hotfixes(snap *catalog.Snapshot, r *catalogv1.Rollout) (out []*catalogv1.Ro
 
 // willReach reports whether a group is in a rollout, and whether the rollout will still release to it. A group that
 // is not in it may join it soon.
-func willReach(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group) (has, reaches bool) {
+func willReach(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group) (isMember, reaches bool) {
 	if slices.ContainsFunc(r.GetGroups(), func(x *catalogv1.RolloutGroup) bool { return x.GetGroup() == g.Path }) {
 		return true, catalog.Unreached(r)[g.Path]
 	}
 	return false, waveFor(snap, r, g) >= 0
 }
 
-// behind returns the rollout for which a group waits although its wave of r is open, or nil if there is none. waiting
+// blockingHotfix returns the rollout for which a group waits although its wave of r is open, or nil if there is none. waiting
 // has the rollouts that wait for r, because covers can form a cycle.
-func behind(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group, waiting ...string) *catalogv1.Rollout {
+func blockingHotfix(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group, waiting ...string) *catalogv1.Rollout {
 	wave := waveFor(snap, r, g)
 	for _, x := range r.GetGroups() {
 		if x.GetGroup() == g.Path {
@@ -94,14 +94,14 @@ func behind(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group, waiting 
 	if !catalog.TakesIn(r) || wave < 0 || wave >= len(r.GetWaves()) || r.GetWaves()[wave].GetOpened() == nil {
 		return nil
 	}
-	for _, over := range hotfixes(snap, r) {
-		if _, reaches := willReach(snap, over, g); !reaches || slices.Contains(waiting, over.GetId()) {
+	for _, hotfix := range hotfixes(snap, r) {
+		if _, reaches := willReach(snap, hotfix, g); !reaches || slices.Contains(waiting, hotfix.GetId()) {
 			continue
 		}
-		if first := behind(snap, over, g, append(waiting, r.GetId())...); first != nil {
+		if first := blockingHotfix(snap, hotfix, g, append(waiting, r.GetId())...); first != nil {
 			return first
 		}
-		return over
+		return hotfix
 	}
 	return nil
 }

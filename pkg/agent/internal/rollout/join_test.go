@@ -45,9 +45,9 @@ func TestRollouts_Joined(t *testing.T) {
 		}
 		time.Sleep(time.Hour)
 		f.follow("hq/late")
-		time.Sleep(2 * joinEvery)
+		time.Sleep(2 * joinCheckInterval)
 		f.follow("hq/late")
-		time.Sleep(2 * joinEvery)
+		time.Sleep(2 * joinCheckInterval)
 		r := f.catalog().Rollout("r1")
 		if last := r.GetGroups()[3]; f.shownAt("hq/late") != digestNew || r.GetPhase() != catalog.RolloutSucceeded ||
 			last.GetGroup() != "hq/late" && last.GetGroup() != "hq/new" || last.GetPhase() != catalog.GroupSucceeded {
@@ -169,7 +169,7 @@ func TestRollouts_JoinedWithoutApproval(t *testing.T) {
 			}
 			r := f.await(catalog.RolloutSucceeded, time.Minute, "hq")
 			f.follow("hq/gd")
-			time.Sleep(3 * joinEvery)
+			time.Sleep(3 * joinCheckInterval)
 			if got := f.shownAt("hq/gd"); got != c.want || LeavesOut(f.catalog(), r, "hq/gd", nil) != (got == digestOld) {
 				t.Errorf("policy %q, %d approvals: the province shows %s", c.policy, len(c.before), got)
 			}
@@ -215,7 +215,7 @@ func TestRollouts_JoinedDuringTheNextRelease(t *testing.T) {
 			release("r3", next, 2*time.Minute)
 			steer(tc.before)
 			groups = append(groups, "hq/new")
-			pass(3 * joinEvery)
+			pass(3 * joinCheckInterval)
 			if got := f.shownAt("hq/new"); got != stable {
 				t.Errorf("%+v: before its wave, the new group shows %s", tc, got)
 			}

@@ -64,8 +64,8 @@ func isPromotedAgain(snap *catalog.Snapshot, r *catalogv1.Rollout, it *catalogv1
 		return sameRef && x.GetTarget().GetDigest() == it.GetTarget().GetDigest()
 	}
 	return slices.ContainsFunc(snap.Rollouts(), func(later *catalogv1.Rollout) bool {
-		counts := later.GetUndone() == nil && later.GetStarted().AsTime().After(r.GetStarted().AsTime())
-		return counts && slices.ContainsFunc(slices.Concat(later.GetItems(), later.GetUnchanged()), isSame)
+		isNewer := later.GetUndone() == nil && later.GetStarted().AsTime().After(r.GetStarted().AsTime())
+		return isNewer && slices.ContainsFunc(slices.Concat(later.GetItems(), later.GetUnchanged()), isSame)
 	})
 }
 

@@ -30,19 +30,19 @@ func loginFor(list []config.CheckLogin, req *http.Request) *config.CheckLogin {
 	return nil
 }
 
-// roundTripWith sends a request with a login. The files are read each time, since secrets and authorities are renewed.
-func roundTripWith(e *env.Env, l *config.CheckLogin, req *http.Request) (*http.Response, error) {
-	t := newCheckTransport(e)
-	if l.CAFile != "" {
-		pool, err := files.ReadCertPool(l.CAFile)
+// roundTripWithLogin sends a request with a login. The files are read each time, since secrets and authorities are renewed.
+func roundTripWithLogin(e *env.Env, login *config.CheckLogin, req *http.Request) (*http.Response, error) {
+	transport := newCheckTransport(e)
+	if login.CAFile != "" {
+		pool, err := files.ReadCertPool(login.CAFile)
 		if err != nil {
-			return nil, notAsked("rollouts.logins: " + err.Error())
+			return nil, checkError("rollouts.logins: " + err.Error())
 		}
-		t.TLSClientConfig.RootCAs = pool
+		transport.TLSClientConfig.RootCAs = pool
 	}
-	file := l.TokenFile + l.PasswordFile // only one is set
+	file := login.TokenFile + login.PasswordFile // only one is set
 	if req.Response != nil || file == "" {
-		return t.RoundTrip(req) // another server chose the address of a redirected request, so it gets no login
+		return transport.RoundTrip(req) // another server chose the address of a redirected request, so it gets no login
 	}
 	data, err := files.ReadFile(file)
 	secret := textfile.Value(data)
@@ -50,13 +50,13 @@ func roundTripWith(e *env.Env, l *config.CheckLogin, req *http.Request) (*http.R
 		err = errors.New(file + " is empty")
 	}
 	if err != nil {
-		return nil, notAsked("rollouts.logins: " + err.Error())
+		return nil, checkError("rollouts.logins: " + err.Error())
 	}
 	req = req.Clone(req.Context())
-	if l.TokenFile != "" {
+	if login.TokenFile != "" {
 		req.Header.Set("Authorization", "Bearer "+secret)
 	} else {
-		req.SetBasicAuth(l.Username, secret)
+		req.SetBasicAuth(login.Username, secret)
 	}
-	return t.RoundTrip(req)
+	return transport.RoundTrip(req)
 }

@@ -22,9 +22,9 @@ import (
 )
 
 const (
-	// maxDocument and maxSeries bound the answers that conditions judge, in bytes.
-	maxDocument = 64 << 10
-	maxSeries   = 1 << 20
+	// maxDocumentBytes and maxSeriesBytes bound the answers that conditions judge, in bytes.
+	maxDocumentBytes = 64 << 10
+	maxSeriesBytes   = 1 << 20
 )
 
 // inconclusive ends the text about an answer that is neither good nor bad because data is missing.
@@ -36,35 +36,35 @@ var errPartial = errors.New("the answer has warnings or is partial: a store may 
 
 // measure makes one attempt of a check with conditions. Without an answer, detail describes why.
 func measure(
-	ctx context.Context, client *http.Client, r *catalogv1.Rollout, check *catalogv1.Check, limit time.Duration,
+	ctx context.Context, client *http.Client, r *catalogv1.Rollout, check *catalogv1.Check, timeout time.Duration,
 ) (answer *catalogv1.GateAnswer, detail string) {
-	ctx, cancel := context.WithTimeout(ctx, limit)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	now, about, err := value(ctx, client, check, time.Time{}, limit)
+	result, form, err := fetchValue(ctx, client, check, time.Time{}, timeout)
 	if err != nil {
 		return nil, err.Error()
 	}
-	success, failure, err := conditions(check, about)
+	success, failure, err := parseConditions(check, form)
 	if err != nil {
 		return nil, err.Error()
 	}
-	answer = &catalogv1.GateAnswer{Value: condition.Seen(now, given(success, failure)...)}
+	answer = &catalogv1.GateAnswer{Value: condition.Seen(result, nonNil(success, failure)...)}
 	detail = reasons.GateResult(answer.Value)
-	var earlier any
+	var baseline any
 	if success.Baseline() || failure.Baseline() {
-		var then condition.Answer
-		if earlier, then, err = before(ctx, client, r, check, limit); err != nil {
+		var baselineForm condition.Answer
+		if baseline, baselineForm, err = loadBaseline(ctx, client, r, check, timeout); err != nil {
 			return nil, "the baseline: " + err.Error()
-		} else if then != about {
+		} else if baselineForm != form {
 			return nil, "the baseline is not like the result"
 		}
-		answer.Baseline = condition.SeenBefore(earlier, given(success, failure)...)
+		answer.Baseline = condition.SeenBefore(baseline, nonNil(success, failure)...)
 		detail += ", baseline " + answer.Baseline
 	}
-	verdict, why, err := judge(success, failure, now, earlier)
+	verdict, why, err := evaluate(success, failure, result, baseline)
 	if err != nil {
 		if errors.As(err, new(*condition.NoData)) { // its text names the value
-			return nil, oneLine(cmp.Or(noValue(now, earlier), err.Error())) + inconclusive
+			return nil, oneLine(cmp.Or(describeEmptyAnswer(result, baseline), err.Error())) + inconclusive
 		}
 		return nil, oneLine(detail + ": " + err.Error())
 	}
@@ -72,21 +72,21 @@ func measure(
 	return answer, detail + why
 }
 
-// conditions parses the conditions of a check for the form of its answer. One of them may be nil.
-func conditions(check *catalogv1.Check, about condition.Answer) (success, failure *condition.Condition, err error) {
+// parseConditions parses the conditions of a check for the form of its answer. One of them may be nil.
+func parseConditions(check *catalogv1.Check, form condition.Answer) (success, failure *condition.Condition, err error) {
 	var parsed [2]*condition.Condition
 	for i, text := range []string{check.GetSuccessCondition(), check.GetFailureCondition()} {
 		if text == "" {
 			continue
 		}
-		if parsed[i], err = condition.Parse(text, about); err != nil {
+		if parsed[i], err = condition.Parse(text, form); err != nil {
 			return nil, nil, errors.New("the condition does not fit the answer: " + oneLine(err.Error()))
 		}
 	}
 	return parsed[0], parsed[1], nil
 }
 
-func given(list ...*condition.Condition) (out []*condition.Condition) {
+func nonNil(list ...*condition.Condition) (out []*condition.Condition) {
 	for _, c := range list {
 		if c != nil {
 			out = append(out, c)
@@ -95,13 +95,13 @@ func given(list ...*condition.Condition) (out []*condition.Condition) {
 	return out
 }
 
-// judge decides like Argo Rollouts: with one condition, an answer is good or bad; with two, it can be neither.
+// evaluate decides like Argo Rollouts: with one condition, an answer is good or bad; with two, it can be neither.
 // An answer that lacks data for a condition is neither, unless the conditions test for that.
-func judge(success, failure *condition.Condition, now, before any) (verdict, why string, err error) {
+func evaluate(success, failure *condition.Condition, result, baseline any) (verdict, why string, err error) {
 	if failure != nil {
-		bad, err := failure.Holds(now, before)
-		var missed *condition.NoData
-		expected := errors.As(err, &missed) && success != nil && success.Expects(missed, now, before)
+		bad, err := failure.Holds(result, baseline)
+		var noData *condition.NoData
+		expected := errors.As(err, &noData) && success != nil && success.Expects(noData, result, baseline)
 		if !expected && (err != nil || bad) {
 			return catalog.AnswerBad, ": the failure condition holds", err
 		}
@@ -109,7 +109,7 @@ func judge(success, failure *condition.Condition, now, before any) (verdict, why
 			return catalog.AnswerGood, "", nil
 		}
 	}
-	switch good, err := success.Holds(now, before); {
+	switch good, err := success.Holds(result, baseline); {
 	case err != nil || good:
 		return catalog.AnswerGood, "", err
 	case failure == nil:
@@ -118,25 +118,25 @@ func judge(success, failure *condition.Condition, now, before any) (verdict, why
 	return "", ": neither condition holds", nil
 }
 
-// noValue says which answer has no value; "" if both have one. Prometheus has none for what was never counted, such as the
+// describeEmptyAnswer says which answer has no value; "" if both have one. Prometheus has none for what was never counted, such as the
 // errors of an app without errors.
-func noValue(now, before any) string {
-	if list, ok := now.([]float64); ok && len(list) == 0 {
+func describeEmptyAnswer(result, baseline any) string {
+	if list, ok := result.([]float64); ok && len(list) == 0 {
 		return "the query returned no value; if that means 0, end it with: or vector(0)"
 	}
-	if list, ok := before.([]float64); ok && len(list) == 0 {
+	if list, ok := baseline.([]float64); ok && len(list) == 0 {
 		return "the query returned no value for the baseline; if that means 0, end it with: or vector(0)"
 	}
 	return ""
 }
 
-// value asks for what conditions judge: a JSON document, or the answer to a query at a time; zero means now.
-func value(
-	ctx context.Context, client *http.Client, check *catalogv1.Check, at time.Time, limit time.Duration,
+// fetchValue asks for what conditions judge: a JSON document, or the answer to a query at a time; zero means now.
+func fetchValue(
+	ctx context.Context, client *http.Client, check *catalogv1.Check, at time.Time, timeout time.Duration,
 ) (any, condition.Answer, error) {
 	if check.GetQuery() == "" {
 		var document any
-		status, body, err := fetch(ctx, client, check.GetUrl(), limit, maxDocument)
+		status, body, err := fetchBody(ctx, client, check.GetUrl(), timeout, maxDocumentBytes)
 		switch {
 		case err != nil:
 			return nil, 0, err
@@ -158,22 +158,22 @@ func value(
 		q.Set("time", at.UTC().Format(time.RFC3339Nano))
 	}
 	u.RawQuery = q.Encode()
-	status, body, err := fetch(ctx, client, u.String(), limit, maxSeries)
+	status, body, err := fetchBody(ctx, client, u.String(), timeout, maxSeriesBytes)
 	if err != nil {
 		return nil, 0, err
 	}
-	return series(status, body)
+	return parsePrometheusAnswer(status, body)
 }
 
-// fetch returns the status and the content of an answer. Its errors can be read by people.
-func fetch(ctx context.Context, client *http.Client, address string, limit time.Duration, maxBytes int64) (status int, body []byte, err error) {
-	err = get(ctx, client, address, limit, func(resp *http.Response) error {
+// fetchBody returns the status and the content of an answer. Its errors can be read by people.
+func fetchBody(ctx context.Context, client *http.Client, address string, timeout time.Duration, maxBytes int64) (status int, body []byte, err error) {
+	err = httpGet(ctx, client, address, timeout, func(resp *http.Response) error {
 		status = resp.StatusCode
 		if body, err = io.ReadAll(io.LimitReader(resp.Body, maxBytes+1)); err != nil {
 			return err
 		}
 		if int64(len(body)) > maxBytes {
-			return notAsked(fmt.Sprintf("the answer has more than %d KiB", maxBytes>>10))
+			return checkError(fmt.Sprintf("the answer has more than %d KiB", maxBytes>>10))
 		}
 		return nil
 	})
@@ -188,8 +188,8 @@ func statusError(status int) error {
 	return fmt.Errorf("status %d", status)
 }
 
-// mistakes are the types of errors of Prometheus that are not explained by the status alone.
-var mistakes = map[string]string{
+// prometheusErrors are the types of errors of Prometheus that are not explained by the status alone.
+var prometheusErrors = map[string]string{
 	"bad_data":  "the query is not valid",
 	"execution": "the query can't be evaluated",
 	"timeout":   "the query took too long",
@@ -198,8 +198,8 @@ var mistakes = map[string]string{
 // sample is a time and a number, which is a string. A histogram has none.
 type sample []any
 
-// series reads the answer of a Prometheus server: a list of numbers, or one.
-func series(status int, body []byte) (any, condition.Answer, error) {
+// parsePrometheusAnswer reads the answer of a Prometheus server: a list of numbers, or one.
+func parsePrometheusAnswer(status int, body []byte) (any, condition.Answer, error) {
 	var doc struct {
 		Status, ErrorType string
 		Warnings          []string
@@ -210,7 +210,7 @@ func series(status int, body []byte) (any, condition.Answer, error) {
 		}
 	}
 	if json.Unmarshal(body, &doc) != nil || doc.Status != "success" {
-		if text := mistakes[doc.ErrorType]; text != "" {
+		if text := prometheusErrors[doc.ErrorType]; text != "" {
 			return nil, 0, fmt.Errorf("status %d: %s", status, text)
 		}
 		if status >= 200 && status < 300 {
@@ -219,8 +219,8 @@ func series(status int, body []byte) (any, condition.Answer, error) {
 		return nil, 0, statusError(status)
 	}
 	// Some versions of Prometheus also send hints about the style of a query as warnings.
-	warns := func(text string) bool { return !strings.HasPrefix(text, "PromQL info:") }
-	if doc.IsPartial || slices.ContainsFunc(doc.Warnings, warns) {
+	isWarning := func(text string) bool { return !strings.HasPrefix(text, "PromQL info:") }
+	if doc.IsPartial || slices.ContainsFunc(doc.Warnings, isWarning) {
 		return nil, 0, errPartial
 	}
 	var samples []sample
@@ -235,10 +235,10 @@ func series(status int, body []byte) (any, condition.Answer, error) {
 			Values []sample
 		}
 		err = json.Unmarshal(doc.Data.Result, &list)
-		for _, one := range list {
-			samples = append(samples, one.Values...)
+		for _, series := range list {
+			samples = append(samples, series.Values...)
 			if doc.Data.ResultType == "vector" {
-				samples = append(samples, one.Value)
+				samples = append(samples, series.Value)
 			}
 		}
 	default:

@@ -47,7 +47,7 @@ func metricsServer(t *testing.T, opened time.Time) *httptest.Server {
 			"partial":        strings.Replace(vector("0"), "{", `{"isPartial":true,`, 1),
 			"hint":           strings.Replace(vector("0"), "{", `{"warnings":["PromQL info: not a counter"],"infos":["x"],`, 1),
 			"down before":    vector("0"),
-			"huge":           vector(strings.Repeat("1", maxSeries)),
+			"huge":           vector(strings.Repeat("1", maxSeriesBytes)),
 		}
 		if at := r.URL.Query().Get("time"); at != "" {
 			if at != opened.Format(time.RFC3339Nano) {
@@ -108,7 +108,7 @@ func TestMeasure_Prometheus(t *testing.T) {
 		{"erors", "result[0] < 1", "", "no answer: status 400: the query is not valid"},
 	} {
 		check := &catalogv1.Check{Url: s.URL + "/prefix/", Query: c.query, SuccessCondition: c.success, FailureCondition: c.failure}
-		answer, detail := measure(t.Context(), newMeasureClient(nil, []string{s.URL}), r, check, checkAttempt)
+		answer, detail := measure(t.Context(), newMeasureClient(nil, []string{s.URL}), r, check, maxAttemptTime)
 		got := "no answer: " + detail
 		if answer != nil {
 			got = answer.Verdict + ": " + detail
@@ -173,7 +173,7 @@ func TestMeasure_HTTP(t *testing.T) {
 		{"/", "result.ok", "no answer: status 503"},
 	} {
 		check := &catalogv1.Check{Url: s.URL + c.path, SuccessCondition: c.condition}
-		answer, detail := measure(t.Context(), newMeasureClient(nil, []string{s.URL}), nil, check, checkAttempt)
+		answer, detail := measure(t.Context(), newMeasureClient(nil, []string{s.URL}), nil, check, maxAttemptTime)
 		got := "no answer: " + detail
 		if answer != nil {
 			got = answer.Verdict + ": " + detail
@@ -184,7 +184,7 @@ func TestMeasure_HTTP(t *testing.T) {
 	}
 	check := &catalogv1.Check{Url: s.URL + "/health", SuccessCondition: "result.ok"}
 	for _, allowed := range [][]string{nil, {}, {"http://metrics.example.com"}} {
-		if answer, detail := measure(t.Context(), newMeasureClient(nil, allowed), nil, check, checkAttempt); answer != nil || !strings.Contains(detail, "is not in rollouts.checks") {
+		if answer, detail := measure(t.Context(), newMeasureClient(nil, allowed), nil, check, maxAttemptTime); answer != nil || !strings.Contains(detail, "is not in rollouts.checks") {
 			t.Errorf("with the list %v: %v, %s", allowed, answer, detail)
 		}
 	}

@@ -21,36 +21,36 @@ const (
 	// Bounds of what others wrote in a message, in characters.
 	maxMessageRefs   = 120
 	maxMessageReason = 240
-	// handover is how old a step may be that a new root reports in a chat. The previous root has probably reported
+	// maxHandoverAge is how old a step may be that a new root reports in a chat. The previous root has probably reported
 	// older ones, and people should not get a message twice.
-	handover = 2 * time.Minute
+	maxHandoverAge = 2 * time.Minute
 )
 
-// stepNews is what a chat is told about a step.
-type stepNews struct {
-	what, reason *sentence.Sentence
-	todo         []*sentence.Sentence
-	asks, waits  bool // it asks a person, and is not answered yet
+// stepMessage is what a chat is told about a step.
+type stepMessage struct {
+	headline, reason         *sentence.Sentence
+	actions                  []*sentence.Sentence
+	isQuestion, isUnanswered bool // it asks a person, and is not answered yet
 }
 
 // messageOf returns the chat message for a step: a few lines on what happened, and who must do what. It is empty for
 // steps that need no attention.
 func messageOf(s Step, names notify.Names, now time.Time) notify.Message {
-	n := questionOf(s)
-	if !n.asks {
-		n = outcomeOf(s, names)
+	msg := questionOf(s)
+	if !msg.isQuestion {
+		msg = outcomeOf(s, names)
 	}
-	isOutdated := !n.waits && (n.asks || now.Sub(s.step.GetAt().AsTime()) > handover)
-	if n.what == nil || !s.fresh && isOutdated {
+	isOutdated := !msg.isUnanswered && (msg.isQuestion || now.Sub(s.step.GetAt().AsTime()) > maxHandoverAge)
+	if msg.headline == nil || !s.inThisTerm && isOutdated {
 		return nil
 	}
-	reason := cmp.Or(n.reason, sentence.Stored(phrase.PrintableLine(catalog.StepReason(s.step), maxMessageReason), s.rollout.GetWhy()))
-	title := sentence.New("chat-step", "fanout: %s %s", titleOf(s.rollout), n.what)
-	return append(notify.Message{title, reason, healthOf(s.rollout, reason.GetText(), names)}, n.todo...)
+	reason := cmp.Or(msg.reason, sentence.Stored(phrase.PrintableLine(catalog.StepReason(s.step), maxMessageReason), s.rollout.GetWhy()))
+	title := sentence.New("chat-step", "fanout: %s %s", titleOf(s.rollout), msg.headline)
+	return append(notify.Message{title, reason, healthOf(s.rollout, reason.GetText(), names)}, msg.actions...)
 }
 
-// by names the person who has caused a step. It returns nil for fanout's own steps.
-func (s Step) by() *sentence.Sentence {
+// byActor names the person who has caused a step. It returns nil for fanout's own steps.
+func (s Step) byActor() *sentence.Sentence {
 	if s.step.GetActor() == "fanout" {
 		return nil
 	}
@@ -64,89 +64,89 @@ func (s Step) command(purpose *sentence.Sentence, verb string, args ...string) *
 }
 
 // questionOf describes a step that asks a person.
-func questionOf(s Step) (n stepNews) {
+func questionOf(s Step) (msg stepMessage) {
 	r := s.rollout
 	wave := s.step.GetWave()
 	switch {
 	case catalog.TypedStep(s.step).GetWavePhase() == catalog.WaveAwaitingApproval:
-		n.waits = r.GetPhase() == catalog.RolloutAwaitingApproval
-		n.what = sentence.New("chat-approval", "waits for approval")
-		n.reason = sentence.New("chat-wave", "wave %s; %s", wave, progressOf(r, nil))
-		n.todo = append(n.todo, s.command(sentence.New("chat-approve", "An approver has to decide"), "approve"),
+		msg.isUnanswered = r.GetPhase() == catalog.RolloutAwaitingApproval
+		msg.headline = sentence.New("chat-approval", "waits for approval")
+		msg.reason = sentence.New("chat-wave", "wave %s; %s", wave, progressOf(r, nil))
+		msg.actions = append(msg.actions, s.command(sentence.New("chat-approve", "An approver has to decide"), "approve"),
 			s.command(sentence.New("chat-or", "or"), "reject"))
 	case s.step.GetAwaited() != "":
-		n.waits = slices.ContainsFunc(r.GetGroups(), (*catalogv1.RolloutGroup).GetAwaited)
-		n.what = sentence.New("chat-waits", "waits in wave %s", wave)
-		n.todo = append(n.todo, s.command(sentence.New("chat-skip", "To continue without that group"), "skip", s.step.GetAwaited()))
+		msg.isUnanswered = slices.ContainsFunc(r.GetGroups(), (*catalogv1.RolloutGroup).GetAwaited)
+		msg.headline = sentence.New("chat-waits", "waits in wave %s", wave)
+		msg.actions = append(msg.actions, s.command(sentence.New("chat-skip", "To continue without that group"), "skip", s.step.GetAwaited()))
 	case s.Kind == "paused":
-		n.waits = r.GetPhase() == catalog.RolloutPaused
-		n.what = sentence.New("chat-paused", "is paused%s", s.by())
-		if s.by() == nil {
-			n.todo = append(n.todo, s.command(sentence.New("chat-find-cause", "Somebody has to find the cause"), "show"))
+		msg.isUnanswered = r.GetPhase() == catalog.RolloutPaused
+		msg.headline = sentence.New("chat-paused", "is paused%s", s.byActor())
+		if s.byActor() == nil {
+			msg.actions = append(msg.actions, s.command(sentence.New("chat-find-cause", "Somebody has to find the cause"), "show"))
 		}
 		if catalog.FailedCheck(r) {
-			n.todo = append(n.todo, s.command(sentence.New("chat-repeat-check", "Then repeat the check"), "resume"),
+			msg.actions = append(msg.actions, s.command(sentence.New("chat-repeat-check", "Then repeat the check"), "resume"),
 				s.command(sentence.New("chat-past-check", "or continue without it"), "continue", "--past check --reason WHY"))
 		} else {
-			n.todo = append(n.todo, s.command(sentence.New("chat-resume", "Then continue"), "resume"))
+			msg.actions = append(msg.actions, s.command(sentence.New("chat-resume", "Then continue"), "resume"))
 		}
-		n.todo = append(n.todo, s.command(sentence.New("chat-or-back", "or go back"), "rollback"))
+		msg.actions = append(msg.actions, s.command(sentence.New("chat-or-back", "or go back"), "rollback"))
 	}
-	n.asks, n.waits = n.what != nil, n.waits && isLast(s)
-	return n
+	msg.isQuestion, msg.isUnanswered = msg.headline != nil, msg.isUnanswered && isLastOfKind(s)
+	return msg
 }
 
 // outcomeOf describes the other steps that people hear of.
-func outcomeOf(s Step, names notify.Names) (n stepNews) {
+func outcomeOf(s Step, names notify.Names) (msg stepMessage) {
 	r := s.rollout
 	follow := sentence.New("chat-follow", "Follow it")
 	rolledBack := sentence.New("step-rolled-back", "rolled back")
 	facts := problem.RolloutOf(r)
 	switch {
-	case len(facts.KeptBy) > 0 && (s.Kind == "rolled-back" || s.Kind == "back" && isLast(s)):
-		n.what = sentence.New("chat-kept", "is still served after its rollback")
-		n.reason = sentence.New("chat-kept-by", "%s had the image before the rollout", names.List(facts.KeptBy))
-		n.todo = append(n.todo, sentence.New("chat-rollback-kept", "to take the image back, run: %s", facts.KeptFix))
+	case len(facts.KeptBy) > 0 && (s.Kind == "rolled-back" || s.Kind == "back" && isLastOfKind(s)):
+		msg.headline = sentence.New("chat-kept", "is still served after its rollback")
+		msg.reason = sentence.New("chat-kept-by", "%s had the image before the rollout", names.List(facts.KeptBy))
+		msg.actions = append(msg.actions, sentence.New("chat-rollback-kept", "to take the image back, run: %s", facts.KeptFix))
 	case s.Kind == "started":
-		n.what = sentence.New("chat-started", "started%s", s.by())
-		n.reason = sentence.New("chat-waves", "waves %s", waveNames(r))
-		n.todo = append(n.todo, s.command(follow, "watch"))
+		msg.headline = sentence.New("chat-started", "started%s", s.byActor())
+		msg.reason = sentence.New("chat-waves", "waves %s", waveNames(r))
+		msg.actions = append(msg.actions, s.command(follow, "watch"))
 	case s.Kind == "failed":
-		n.what = sentence.New("chat-failed", "has failed; groups keep what they show")
+		msg.headline = sentence.New("chat-failed", "has failed; groups keep what they show")
 		next := sentence.New("chat-promote-again", "Somebody has to promote it again, or go back")
 		if catalog.RefusedBy(r) != nil {
 			next = sentence.New("chat-promote-fix", "Somebody has to promote a fixed image, or go back")
 		}
-		n.todo = append(n.todo, s.command(next, "rollback"))
+		msg.actions = append(msg.actions, s.command(next, "rollback"))
 	case s.Kind == "rolling-back" && s.step.GetPhase() == catalog.RolloutRolledBack: // with --frozen, later
-		n.what = sentence.New("chat-frozen-back", "also goes back in frozen groups%s", s.by())
-		n.todo = append(n.todo, s.command(follow, "show"))
-	case s.Kind == "back" && r.GetPhase() == catalog.RolloutRolledBack && len(leftOut(r)) == 0 && isLast(s):
-		n.what = rolledBack
-		n.reason = progressOf(r, names)
+		msg.headline = sentence.New("chat-frozen-back", "also goes back in frozen groups%s", s.byActor())
+		msg.actions = append(msg.actions, s.command(follow, "show"))
+	case s.Kind == "back" && r.GetPhase() == catalog.RolloutRolledBack && len(leftOutGroups(r)) == 0 && isLastOfKind(s):
+		msg.headline = rolledBack
+		msg.reason = progressOf(r, names)
 	case s.Kind == "rolling-back":
-		n.what = sentence.New("chat-rolling-back", "is being rolled back%s", s.by())
-		n.todo = append(n.todo, s.command(follow, "watch"))
+		msg.headline = sentence.New("chat-rolling-back", "is being rolled back%s", s.byActor())
+		msg.actions = append(msg.actions, s.command(follow, "watch"))
 	case s.Kind == "rolled-back" || s.Kind == "succeeded":
-		n.what = rolledBack
-		n.reason = progressOf(r, names)
+		msg.headline = rolledBack
+		msg.reason = progressOf(r, names)
 		if s.Kind == "succeeded" {
-			n.what = sentence.State(catalog.RolloutSucceeded)
+			msg.headline = sentence.State(catalog.RolloutSucceeded)
 			if refs := running.Untested(r); len(refs) > 0 {
-				n.todo = append(n.todo, sentence.New("chat-untested", "No canary ran %s", sentence.List(refs, 5)))
+				msg.actions = append(msg.actions, sentence.New("chat-untested", "No canary ran %s", sentence.List(refs, 5)))
 			}
 		}
-		if len(leftOut(r)) > 0 {
-			n.todo = append(n.todo, s.command(sentence.New("chat-left-out", "See the groups that are left out"), "show"))
+		if len(leftOutGroups(r)) > 0 {
+			msg.actions = append(msg.actions, s.command(sentence.New("chat-left-out", "See the groups that are left out"), "show"))
 		}
 	case s.Kind == "aborted":
-		n.what = sentence.New("chat-aborted", "was aborted%s; groups keep what they show", s.by())
-		n.todo = append(n.todo, s.command(sentence.New("chat-go-back", "To go back"), "rollback"))
+		msg.headline = sentence.New("chat-aborted", "was aborted%s; groups keep what they show", s.byActor())
+		msg.actions = append(msg.actions, s.command(sentence.New("chat-go-back", "To go back"), "rollback"))
 	case s.Kind == "superseded":
-		n.what = sentence.New("chat-superseded", "is %s", sentence.Stored(s.step.GetText(), s.step.GetWhat()))
-		n.reason = sentence.New("chat-newer", "the newer rollout was started%s", s.by())
+		msg.headline = sentence.New("chat-superseded", "is %s", sentence.Stored(s.step.GetText(), s.step.GetWhat()))
+		msg.reason = sentence.New("chat-newer", "the newer rollout was started%s", s.byActor())
 	}
-	return n
+	return msg
 }
 
 func countGroups(n int) *sentence.Sentence {
@@ -181,15 +181,15 @@ func healthOf(r *catalogv1.Rollout, reason string, names notify.Names) *sentence
 		return running.Compare(a.GetRunning(), b.GetRunning())
 	})
 	group := names.Of(worst.GetGroup())
-	words := reasons.Running(worst.GetRunning())
-	line := sentence.New("chat-workloads", "Workloads in %s: %s", group, words)
+	description := reasons.Running(worst.GetRunning())
+	line := sentence.New("chat-workloads", "Workloads in %s: %s", group, description)
 	switch {
-	case strings.Contains(reason, words.GetText()):
+	case strings.Contains(reason, description.GetText()):
 		return nil
 	case rolledBack && worst.GetRunning().GetState() == running.Unknown:
-		line = sentence.New("chat-may-run", "It may still run in %s: %s", group, words)
+		line = sentence.New("chat-may-run", "It may still run in %s: %s", group, description)
 	case rolledBack:
-		line = sentence.New("chat-still-runs", "It still runs in %s: %s", group, words)
+		line = sentence.New("chat-still-runs", "It still runs in %s: %s", group, description)
 	}
 	switch others := len(concerned) - 1; {
 	case others == 0:
@@ -201,8 +201,8 @@ func healthOf(r *catalogv1.Rollout, reason string, names notify.Names) *sentence
 	}
 }
 
-// isLast reports whether no later step of the rollout is of the same kind.
-func isLast(s Step) bool {
+// isLastOfKind reports whether no later step of the rollout is of the same kind.
+func isLastOfKind(s Step) bool {
 	steps := s.rollout.GetSteps()
 	for i := len(steps) - 1; i >= 0 && steps[i] != s.step; i-- {
 		if stepKind(steps[i]) == s.Kind {
@@ -225,8 +225,8 @@ func waveNames(r *catalogv1.Rollout) string {
 	return strings.Join(names, ", ")
 }
 
-// leftOut returns the groups that don't have what the rollout should bring.
-func leftOut(r *catalogv1.Rollout) (out []string) {
+// leftOutGroups returns the groups that don't have what the rollout should bring.
+func leftOutGroups(r *catalogv1.Rollout) (out []string) {
 	want := catalog.GroupSucceeded
 	if r.GetPhase() == catalog.RolloutRolledBack {
 		want = catalog.GroupRolledBack
@@ -241,7 +241,7 @@ func leftOut(r *catalogv1.Rollout) (out []string) {
 
 // progressOf returns how many groups have what they should have, and which do not after the end.
 func progressOf(r *catalogv1.Rollout, names notify.Names) *sentence.Sentence {
-	out := leftOut(r)
+	out := leftOutGroups(r)
 	all := len(r.GetGroups())
 	switch {
 	case !catalog.Ended(r):

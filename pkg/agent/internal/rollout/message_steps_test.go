@@ -61,7 +61,7 @@ func TestMessages(t *testing.T) {
 			{Actor: "fanout", Text: "back: hq/gd: shows again what it did", Phase: catalog.RolloutRolledBack, At: timestamppb.Now()}}}
 	for i, want := range []string{"fanout: prod/web:1 also goes back in frozen groups by anna\nFollow it: fanoutctl rollout show r1",
 		"fanout: prod/web:1 rolled back\nin all groups"} {
-		if got := messageOf(Step{Kind: stepKind(later.Steps[i]), rollout: later, fresh: true, step: later.Steps[i]}, nil, time.Now()).String(); got != want {
+		if got := messageOf(Step{Kind: stepKind(later.Steps[i]), rollout: later, inThisTerm: true, step: later.Steps[i]}, nil, time.Now()).String(); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 		later.Groups[0].Phase = catalog.GroupRolledBack
@@ -74,16 +74,16 @@ func TestMessages(t *testing.T) {
 	}
 	long := strings.Repeat("页", 600)
 	r := &catalogv1.Rollout{Id: strings.Repeat("r", 64), Phase: catalog.RolloutPaused, Items: []*catalogv1.RolloutItem{{Repository: long, Tag: "1"}}}
-	m := messageOf(Step{Kind: "paused", rollout: r, fresh: true, step: &catalogv1.RolloutStep{Actor: long, Text: "pause: " + long + "\n<@all>", At: timestamppb.Now()}}, nil, time.Now()).String()
+	m := messageOf(Step{Kind: "paused", rollout: r, inThisTerm: true, step: &catalogv1.RolloutStep{Actor: long, Text: "pause: " + long + "\n<@all>", At: timestamppb.Now()}}, nil, time.Now()).String()
 	if len(m+"\nDelayed since 2000-01-01 00:00 +0545") > 2048 || strings.Count(m, "\n") != 3 {
 		t.Errorf("%d bytes in %q", len(m), m)
 	}
 	r.Release, r.Items[0].Repository = &catalogv1.ReleaseFile{Name: "shop", Version: "2.4.1"}, "prod/web"
-	m = messageOf(Step{Kind: "aborted", rollout: r, fresh: true, step: &catalogv1.RolloutStep{Actor: "anna", Text: "abort", At: timestamppb.Now()}}, nil, time.Now()).String()
+	m = messageOf(Step{Kind: "aborted", rollout: r, inThisTerm: true, step: &catalogv1.RolloutStep{Actor: "anna", Text: "abort", At: timestamppb.Now()}}, nil, time.Now()).String()
 	if !strings.HasPrefix(m, "fanout: shop 2.4.1: prod/web:1 was aborted by anna") {
 		t.Errorf("without the release: %q", m)
 	}
-	failed := Step{Kind: "failed", rollout: r, fresh: true, step: &catalogv1.RolloutStep{Actor: "fanout", Text: "failed", At: timestamppb.Now()}}
+	failed := Step{Kind: "failed", rollout: r, inThisTerm: true, step: &catalogv1.RolloutStep{Actor: "fanout", Text: "failed", At: timestamppb.Now()}}
 	if m = messageOf(failed, nil, time.Now()).String(); !strings.Contains(m, "Somebody has to promote it again, or go back: ") {
 		t.Errorf("after a failure: %q", m)
 	}

@@ -27,7 +27,7 @@ func TestMessages_Health(t *testing.T) {
 	} {
 		r := &catalogv1.Rollout{Id: "r1", Phase: c.phase, Items: []*catalogv1.RolloutItem{{Repository: long, Tag: "1"}},
 			Groups: []*catalogv1.RolloutGroup{{Group: "hq/gd", Running: c.gd}, {Group: "hq/sz", Running: c.sz}}}
-		step := Step{Kind: c.phase, rollout: r, fresh: true, step: &catalogv1.RolloutStep{Actor: long, Reason: c.reason}}
+		step := Step{Kind: c.phase, rollout: r, inThisTerm: true, step: &catalogv1.RolloutStep{Actor: long, Reason: c.reason}}
 		if m := messageOf(step, nil, time.Now()).String(); strings.Count(m, c.once) != 1 || len(m) > 2000 {
 			t.Errorf("want %q once in these %d bytes: %s", c.once, len(m), m)
 		}

@@ -12,33 +12,33 @@ import (
 	"github.com/fanout-io/fanout/pkg/plan"
 )
 
-// Missed explains, at headquarters, why a group will not get the newest release of a record, or only after another rollout, for
+// ExplainMissed explains, at headquarters, why a group will not get the newest release of a record, or only after another rollout, for
 // the site there and for others; nil: it waits for its wave. r is the rollout of that release; nil if it ended so long ago that it
 // is not stored whole. again returns what Again does, which takes longer.
-func Missed(
+func ExplainMissed(
 	snap *catalog.Snapshot, raw *catalogv1.Record, r *catalogv1.Rollout, group string, labels map[string]string,
-	again func() causes.Advice,
-) (here string, t *treev1.Trouble) {
+	advise func() causes.Advice,
+) (reason string, t *treev1.Trouble) {
 	id := raw.GetReleases()[len(raw.GetReleases())-1].GetRollout()
 	if id == "" || recovery.IsUndecided(raw) {
 		return "", nil // it waits for a promotion
 	}
-	first := behind(snap, r, plan.Group{Path: group, Labels: labels})
+	hotfix := blockingHotfix(snap, r, plan.Group{Path: group, Labels: labels})
 	i := slices.IndexFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == group })
 	switch {
 	case catalog.UndoneOf(r) != nil: // other groups have not returned yet
 		t := causes.Undone(r)
 		return t.GetSummary() + "; its content is here", t
 	case LeavesOut(snap, r, group, labels):
-		return "its group is in no wave of rollout " + id + "; its content is here", causes.NoWave(r, again())
+		return "its group is in no wave of rollout " + id + "; its content is here", causes.NoWave(r, advise())
 	case i >= 0 && catalog.LeftOut(r.GetGroups()[i]) && catalog.RefusedBy(r) == nil:
-		return "rollout " + id + " left out its group; its content is here", causes.LeftOut(r, r.GetGroups()[i], again)
-	case first != nil:
-		return "waits for rollout " + first.GetId() + ", which took over a part of rollout " + id + "; its content is here", causes.Behind(r, first)
+		return "rollout " + id + " left out its group; its content is here", causes.LeftOut(r, r.GetGroups()[i], advise)
+	case hotfix != nil:
+		return "waits for rollout " + hotfix.GetId() + ", which took over a part of rollout " + id + "; its content is here", causes.Behind(r, hotfix)
 	case i < 0 && r != nil && catalog.TakesIn(r): // the group joined, and gets the release soon
 		return "", nil
 	case r == nil || catalog.Ended(r): // groups that it did not reach wait for nothing
-		return "rollout " + id + " ended before it got here; its content is here", causes.WaveEnded(id, r, again)
+		return "rollout " + id + " ended before it got here; its content is here", causes.WaveEnded(id, r, advise)
 	}
 	return "", nil
 }

@@ -54,7 +54,7 @@ func TestMissed(t *testing.T) {
 			"rollout r1, which is aborted, ended before it got there; its content is there|AGAIN"},
 		{"ended long ago", nil, "rollout r1 ended before it got there; its content is there|AGAIN"},
 	} {
-		here, got := Missed(snap, raw, tc.r, "hq/gd", nil, promoteAgain)
+		here, got := ExplainMissed(snap, raw, tc.r, "hq/gd", nil, promoteAgain)
 		if got.GetSummary()+"|"+got.GetMend() != tc.want || (got == nil) != (here == "") || here != "" && !strings.HasSuffix(here, "; its content is here") {
 			t.Errorf("%s: %s\n%v", tc.name, here, got)
 		}
@@ -86,7 +86,7 @@ func TestMissed_BehindAHotfix(t *testing.T) {
 				for range 20 {
 					snap := f.catalog()
 					rec, _ := snap.Get(db)
-					here, why := Missed(snap, rec, snap.Rollout("r1"), "hq/new", nil, promoteAgain)
+					here, why := ExplainMissed(snap, rec, snap.Rollout("r1"), "hq/new", nil, promoteAgain)
 					if here != want || want != "" && !strings.Contains(why.GetSummary(), "is awaiting-approval") {
 						t.Fatalf("%q, %v\n%s", here, why, rolloutText(snap.Rollout("r1")))
 					}

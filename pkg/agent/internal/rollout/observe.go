@@ -36,56 +36,56 @@ type FabricView struct {
 
 // observer finds out the state of groups in a rollout, from the catalog and from reports that came after it was read.
 type observer struct {
-	own      string    // headquarters
-	now      time.Time // the time of day
-	believed time.Time // see env.Env.Believed
-	instant  time.Time // for durations, since the time of day can jump
-	snap     *catalog.Snapshot
-	fabric   status.Fabric
-	groups   map[string]*treev1.GroupHealth
-	sites    map[string][]*treev1.SiteHealth // by group
-	limits   *budgets.Limits
-	failures *failureCounter
-	receipt  func(*treev1.SiteHealth, *catalogv1.Record) string
+	ownGroup       string    // headquarters
+	now            time.Time // the time of day
+	believed       time.Time // see env.Env.Believed
+	monotonic      time.Time // for durations, since the time of day can jump
+	snap           *catalog.Snapshot
+	fabric         status.Fabric
+	groups         map[string]*treev1.GroupHealth
+	sites          map[string][]*treev1.SiteHealth // by group
+	limits         *budgets.Limits
+	failures       *failureCounter
+	missingReceipt func(*treev1.SiteHealth, *catalogv1.Record) string
 	// takeovers are the repositories that sites in shadow mode change
 	takeovers []catalog.Takeover
-	// signatures of what is still to be released, by rollout
-	signatures map[string][]catalog.Ref
-	// late is set if rollouts take in groups that joined
-	late bool
+	// signatureRefs of what is still to be released, by rollout
+	signatureRefs map[string][]catalog.Ref
+	// checksJoins is set if rollouts take in groups that joined
+	checksJoins bool
 }
 
 // NewObserver returns an observer for one moment.
 func NewObserver(
-	own string, now time.Time, snap *catalog.Snapshot, v FabricView, failures *failureCounter,
+	ownGroup string, now time.Time, snap *catalog.Snapshot, view FabricView, failures *failureCounter,
 ) *observer {
 	o := &observer{
-		own:       own,
-		now:       now,
-		believed:  now,
-		instant:   now,
-		snap:      snap,
-		failures:  failures,
-		receipt:   v.Receipt,
-		groups:    map[string]*treev1.GroupHealth{},
-		sites:     map[string][]*treev1.SiteHealth{},
-		takeovers: catalog.Takeovers(snap.Access()),
-		limits:    budgets.NewLimits(snap, own, v.Groups),
+		ownGroup:       ownGroup,
+		now:            now,
+		believed:       now,
+		monotonic:      now,
+		snap:           snap,
+		failures:       failures,
+		missingReceipt: view.Receipt,
+		groups:         map[string]*treev1.GroupHealth{},
+		sites:          map[string][]*treev1.SiteHealth{},
+		takeovers:      catalog.Takeovers(snap.Access()),
+		limits:         budgets.NewLimits(snap, ownGroup, view.Groups),
 	}
-	other := map[*treev1.GroupHealth]bool{}
+	hasOtherHistory := map[*treev1.GroupHealth]bool{}
 	o.fabric = status.Fabric{
-		OwnGroup:     own,
+		OwnGroup:     ownGroup,
 		Now:          now,
-		Desired:      desired.At(snap, own),
-		Reports:      reports{o.groups, v.Pending},
-		OtherHistory: func(g *treev1.GroupHealth) bool { return other[g] },
+		Desired:      desired.At(snap, ownGroup),
+		Reports:      reports{o.groups, view.Pending},
+		OtherHistory: func(g *treev1.GroupHealth) bool { return hasOtherHistory[g] },
 	}
-	for _, g := range v.Groups {
+	for _, g := range view.Groups {
 		o.groups[g.GetGroup()] = g
-		other[g] = v.Other != nil && v.Other(g)
+		hasOtherHistory[g] = view.Other != nil && view.Other(g)
 	}
-	for _, h := range v.Sites {
-		if g := o.groups[h.GetGroup()]; status.CountsInRollouts(h, g, v.Sites) && isListed(g, h.GetSite()) {
+	for _, h := range view.Sites {
+		if g := o.groups[h.GetGroup()]; status.CountsInRollouts(h, g, view.Sites) && isListed(g, h.GetSite()) {
 			o.sites[h.GetGroup()] = append(o.sites[h.GetGroup()], h)
 		}
 	}
@@ -148,8 +148,8 @@ func (c *failureCounter) restart(k failureKey, reported uint32) {
 	c.earlier[k] = reported
 }
 
-// keep forgets all rollouts that are not active any more.
-func (c *failureCounter) keep(active map[string]bool) {
+// retain forgets all rollouts that are not active any more.
+func (c *failureCounter) retain(active map[string]bool) {
 	for k := range c.earlier {
 		if !active[k.rollout] {
 			delete(c.earlier, k)
@@ -166,10 +166,10 @@ var observedRank = map[string]int{
 	catalog.ObservedFailed:    4,
 }
 
-// group returns the state of a group. Before its release, a group that is unreachable or frozen has that state even
+// observeGroup returns the state of a group. Before its release, a group that is unreachable or frozen has that state even
 // if all content is there, since it would not show the release. A group that shows what it should is delivered,
 // whatever happened since.
-func (o *observer) group(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catalogv1.ObservedGroup {
+func (o *observer) observeGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catalogv1.ObservedGroup {
 	out := &catalogv1.ObservedGroup{
 		Group:    g.GetGroup(),
 		State:    catalog.ObservedDelivered,
@@ -177,7 +177,7 @@ func (o *observer) group(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catal
 	}
 	health := o.groups[g.GetGroup()]
 	if why := o.whyUnknown(r, g); why != nil {
-		see(out, catalog.ObservedOffline, why)
+		setState(out, catalog.ObservedOffline, why)
 		return out
 	}
 	if catalog.Ended(r) {
@@ -185,52 +185,52 @@ func (o *observer) group(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catal
 			rec, _ := o.snap.Get(ref)
 			return rec
 		}); !stands {
-			if r.GetPhase() != catalog.RolloutRolledBack || !o.isBack(r, g) {
-				see(out, catalog.ObservedPending, sentence.New("shows-newer", "it shows something newer than this rollout"))
+			if r.GetPhase() != catalog.RolloutRolledBack || !o.isRolledBack(r, g) {
+				setState(out, catalog.ObservedPending, sentence.New("shows-newer", "it shows something newer than this rollout"))
 			}
 			return out
 		}
 	}
-	sites, onlyWatched := o.takingPart(r, health)
-	if onlyWatched {
-		out = o.watched(r, g)
+	sites, allInShadow := o.participatingSites(r, health)
+	if allInShadow {
+		out = o.observeShadowGroup(r, g)
 		if out.GetState() == catalog.ObservedDelivered { // of the tags that the group wants
-			o.addWatchers(out, r, g, nil)
+			o.addShadowSites(out, r, g, nil)
 		}
 		return out
 	}
 	unreleased := isUnreleased(g)
 	out.NothingToStage = unreleased && !o.wantsAny(r, g)
 	var unreachable *sentence.Sentence
-	for _, h := range sites {
-		unreachable = cmp.Or(unreachable, o.whyOffline(h))
-		note := func(state string, reason *sentence.Sentence) {
+	for _, site := range sites {
+		unreachable = cmp.Or(unreachable, o.whyOffline(site))
+		record := func(state string, reason *sentence.Sentence) {
 			namesSite := state == catalog.ObservedOffline
 			if len(sites) > 1 && reason != nil && !namesSite {
-				reason = sentence.Colon(h.GetSite(), reason)
+				reason = sentence.Colon(site.GetSite(), reason)
 			}
 			if observedRank[state] > observedRank[out.GetState()] {
-				see(out, state, reason)
+				setState(out, state, reason)
 			}
 		}
 		if unreleased {
-			if states.OfSite(h) == states.SiteUnknown { // it may not be there to show the release
-				note(catalog.ObservedPending, noReport)
+			if states.OfSite(site) == states.SiteUnknown { // it may not be there to show the release
+				record(catalog.ObservedPending, noReport)
 			}
-			for _, ref := range o.signatures[r.GetId()] {
-				note(o.signature(r, g, h, ref))
+			for _, ref := range o.signatureRefs[r.GetId()] {
+				record(o.signatureState(r, g, site, ref))
 			}
 		}
-		shows := o.items(r, g, h, note)
-		if shows && !unreleased && g.GetAttempts() > 0 {
-			out.Sites = append(out.Sites, h.GetSite())
+		servesAll := o.observeItems(r, g, site, record)
+		if servesAll && !unreleased && g.GetAttempts() > 0 {
+			out.Sites = append(out.Sites, site.GetSite())
 		}
 	}
-	o.addWatchers(out, r, g, sites)
+	o.addShadowSites(out, r, g, sites)
 	slices.Sort(out.Sites)
 	if g.GetPhase() == catalog.GroupStaged && out.GetState() == catalog.ObservedPending {
 		// The records change whenever another group gets the release, and need no other content here.
-		see(out, catalog.ObservedStaged, nil)
+		setState(out, catalog.ObservedStaged, nil)
 	}
 	if out.GetState() != catalog.ObservedDelivered || unreleased {
 		o.addBlocker(out, r, g, unreachable)
@@ -248,44 +248,44 @@ func (o *observer) wantsAny(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) boo
 	})
 }
 
-// see sets the state of an observed group, and the reason for it.
-func see(g *catalogv1.ObservedGroup, state string, reason *sentence.Sentence) {
+// setState sets the state of an observed group, and the reason for it.
+func setState(g *catalogv1.ObservedGroup, state string, reason *sentence.Sentence) {
 	g.State = state
 	g.Reason = reason.GetText()
 	g.Why = sentence.ToStore(reason)
 }
 
-// items notes the state of each item of a rollout at a site. It reports whether the site wants some, and shows all as it
+// observeItems notes the state of each item of a rollout at a site. It reports whether the site wants some, and shows all as it
 // should.
-func (o *observer) items(
-	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, h *treev1.SiteHealth, note func(state string, reason *sentence.Sentence),
+func (o *observer) observeItems(
+	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, site *treev1.SiteHealth, record func(state string, reason *sentence.Sentence),
 ) bool {
-	shows := true
-	wants := false
+	servesAll := true
+	wantsAny := false
 	for _, it := range r.GetItems() {
-		if state, reason := o.outOfReach(r, g, h, it); state != "" {
-			shows = false
-			note(state, reason)
+		if state, reason := o.leftoverState(r, g, site, it); state != "" {
+			servesAll = false
+			record(state, reason)
 			continue
 		}
 		if it.GetSupersededBy() != "" { // another rollout moves it
-			if o.keeps(h, r, it) {
-				shows = false
-				note(catalog.ObservedStaged, nil)
+			if o.siteKeepsImage(site, r, it) {
+				servesAll = false
+				record(catalog.ObservedStaged, nil)
 			}
 			continue
 		}
 		ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
-		if o.watches(h, ref) {
-			shows = shows && o.verdict(h, ref).IsTagCorrect()
+		if o.onlyWatches(site, ref) {
+			servesAll = servesAll && o.verdict(site, ref).IsTagCorrect()
 			continue
 		}
-		state, reason := o.confirmed(r, g, h, ref)
-		shows = shows && state == catalog.ObservedDelivered
-		wants = wants || o.fabric.Wants(g.GetGroup(), ref)
-		note(state, reason)
+		state, reason := o.confirmedRefState(r, g, site, ref)
+		servesAll = servesAll && state == catalog.ObservedDelivered
+		wantsAny = wantsAny || o.fabric.Wants(g.GetGroup(), ref)
+		record(state, reason)
 	}
-	return shows && wants
+	return servesAll && wantsAny
 }
 
 // whyUnknown returns why the sites of a group can't be judged, or nil. A group without sites would count as delivered.
@@ -295,16 +295,16 @@ func (o *observer) whyUnknown(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *
 	switch {
 	case health == nil:
 		return sentence.New("group-unknown", "the group is no longer known")
-	case o.isNew(health) && (catalog.UndoneOf(r) != nil || catalog.IsCanary(r, g)):
+	case o.isNewGroup(health) && (catalog.UndoneOf(r) != nil || catalog.IsCanary(r, g)):
 		return sentence.New("no-report-yet", "no report yet")
 	}
 	return nil
 }
 
-// isNew reports whether a group has attached, but its sites or its subscription are not known yet.
-func (o *observer) isNew(h *treev1.GroupHealth) bool {
+// isNewGroup reports whether a group has attached, but its sites or its subscription are not known yet.
+func (o *observer) isNewGroup(h *treev1.GroupHealth) bool {
 	if len(h.GetSites()) == 0 {
-		return h.GetGroup() != o.own && len(o.sites[h.GetGroup()]) == 0
+		return h.GetGroup() != o.ownGroup && len(o.sites[h.GetGroup()]) == 0
 	}
 	stored, ok := o.snap.Group(h.GetGroup())
 	return ok && len(stored.GetSites()) == 0
@@ -313,9 +313,9 @@ func (o *observer) isNew(h *treev1.GroupHealth) bool {
 // testsWithOtherSites reports whether a canary has lost only some of its sites. It does not count as offline until one
 // of the others has the release.
 func (o *observer) testsWithOtherSites(
-	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, seen *catalogv1.ObservedGroup, sites []*treev1.SiteHealth,
+	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup, sites []*treev1.SiteHealth,
 ) bool {
-	if seen.GetState() != catalog.ObservedOffline || len(seen.GetSites()) > 0 {
+	if observed.GetState() != catalog.ObservedOffline || len(observed.GetSites()) > 0 {
 		return false
 	}
 	isOnline := func(h *treev1.SiteHealth) bool {
@@ -327,39 +327,39 @@ func (o *observer) testsWithOtherSites(
 // addBlocker names what keeps the release from a group: a freeze, a site that is unreachable, or a budget.
 func (o *observer) addBlocker(out *catalogv1.ObservedGroup, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, unreachable *sentence.Sentence) {
 	if why := o.Frozen(r, g.GetGroup()); why != nil {
-		see(out, catalog.ObservedFrozen, why)
+		setState(out, catalog.ObservedFrozen, why)
 		out.Obstacle = catalogv1.Obstacle_OBSTACLE_FREEZE
 	} else if isUnreleased(g) && unreachable != nil && out.GetState() != catalog.ObservedFailed {
-		see(out, catalog.ObservedOffline, unreachable)
+		setState(out, catalog.ObservedOffline, unreachable)
 	} else if out.GetState() == catalog.ObservedPending {
-		if why := o.waitsForBudget(r, g.GetGroup()); why != nil {
-			see(out, catalog.ObservedPending, why)
+		if why := o.budgetBlocker(r, g.GetGroup()); why != nil {
+			setState(out, catalog.ObservedPending, why)
 			out.Obstacle = catalogv1.Obstacle_OBSTACLE_BUDGET
 		}
 	}
 }
 
-// isBack reports whether all sites of a group say that they no longer show an image of a rollout that was rolled back. Something
+// isRolledBack reports whether all sites of a group say that they no longer show an image of a rollout that was rolled back. Something
 // newer was published since, so a frozen group does not show what it should. An image may stay if a later release has it, too.
-func (o *observer) isBack(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
-	for _, h := range o.sites[g.GetGroup()] {
+func (o *observer) isRolledBack(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
+	for _, site := range o.sites[g.GetGroup()] {
 		for _, it := range r.GetItems() {
 			ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
-			unreached, _ := o.outOfReach(r, g, h, it)
-			if unreached != "" || o.keeps(h, r, it) {
+			leftover, _ := o.leftoverState(r, g, site, it)
+			if leftover != "" || o.siteKeepsImage(site, r, it) {
 				return false
 			}
-			v := o.verdict(h, ref)
-			if it.GetSupersededBy() != "" || v.State == states.Unsubscribed {
+			verdict := o.verdict(site, ref)
+			if it.GetSupersededBy() != "" || verdict.State == states.Unsubscribed {
 				continue
 			}
-			known := v.Received && v.State.Is(states.Delivered, states.Held, states.Accepted, states.Expired)
-			if !known || v.Pending.GetDigestUnknown() {
+			known := verdict.Received && verdict.State.Is(states.Delivered, states.Held, states.Accepted, states.Expired)
+			if !known || verdict.Pending.GetDigestUnknown() {
 				return false
 			}
 			rec, _ := o.snap.Get(ref)
-			releasedAgain := o.snap.Level() >= feature.LeftBehindGroups && catalog.ShownBy(rec, g.GetGroup()) == v.Digest
-			if v.Digest == it.GetTarget().GetDigest() && !releasedAgain {
+			releasedAgain := o.snap.Level() >= feature.LeftBehindGroups && catalog.ShownBy(rec, g.GetGroup()) == verdict.Digest
+			if verdict.Digest == it.GetTarget().GetDigest() && !releasedAgain {
 				return false
 			}
 		}
@@ -386,32 +386,32 @@ func (o *observer) whyOffline(h *treev1.SiteHealth) *sentence.Sentence {
 	return nil
 }
 
-// confirmed is site, but after the release a ref is delivered only if the site itself has confirmed that, where this is required.
-func (o *observer) confirmed(
-	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, h *treev1.SiteHealth, ref catalog.Ref,
+// confirmedRefState is site, but after the release a ref is delivered only if the site itself has confirmed that, where this is required.
+func (o *observer) confirmedRefState(
+	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, site *treev1.SiteHealth, ref catalog.Ref,
 ) (state string, reason *sentence.Sentence) {
-	v := o.verdict(h, ref)
-	state, reason = o.site(r, g, h, ref, v)
-	if state != catalog.ObservedDelivered || o.receipt == nil || isUnreleased(g) || g.GetGroup() == o.own ||
-		v.State == states.Unsubscribed {
+	verdict := o.verdict(site, ref)
+	state, reason = o.refState(r, g, site, ref, verdict)
+	if state != catalog.ObservedDelivered || o.missingReceipt == nil || isUnreleased(g) || g.GetGroup() == o.ownGroup ||
+		verdict.State == states.Unsubscribed {
 		return state, reason
 	}
 	rec, _ := o.snap.Get(ref)
-	if why := o.receipt(h, rec); why != "" {
+	if why := o.missingReceipt(site, rec); why != "" {
 		return catalog.ObservedPending, sentence.Quote(why)
 	}
 	return state, reason
 }
 
-// signature returns whether a site has a signature that must be there before the image. What somebody changed there stays.
-func (o *observer) signature(
-	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, h *treev1.SiteHealth, ref catalog.Ref,
+// signatureState returns whether a site has a signature that must be there before the image. What somebody changed there stays.
+func (o *observer) signatureState(
+	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, site *treev1.SiteHealth, ref catalog.Ref,
 ) (state string, reason *sentence.Sentence) {
-	v := o.verdict(h, ref)
-	if v.Received && states.Of(v.Pending).Left() || v.Cause == status.LeftUnlisted {
+	verdict := o.verdict(site, ref)
+	if verdict.Received && states.Of(verdict.Pending).Left() || verdict.Cause == status.LeftUnlisted {
 		return catalog.ObservedDelivered, nil
 	}
-	state, reason = o.site(r, g, h, ref, v)
+	state, reason = o.refState(r, g, site, ref, verdict)
 	if state != catalog.ObservedDelivered {
 		reason = sentence.New("waits-for-signature", "waits for a signature: %s", reason)
 	}
@@ -421,77 +421,77 @@ func (o *observer) signature(
 // noReport is the reason of a site whose state is not known.
 var noReport = sentence.New("no-report-since-election", "no report since the root of headquarters was elected")
 
-// site returns what the verdict about a ref at a site means for a rollout.
-func (o *observer) site(
-	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, h *treev1.SiteHealth, ref catalog.Ref, v status.Verdict,
+// refState returns what the verdict about a ref at a site means for a rollout.
+func (o *observer) refState(
+	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, site *treev1.SiteHealth, ref catalog.Ref, verdict status.Verdict,
 ) (state string, reason *sentence.Sentence) {
-	p := v.Pending
-	outage := cmp.Or(status.Outage(h, o.sites[h.GetGroup()]), o.sourceOutage(h, p))
+	pending := verdict.Pending
+	outage := cmp.Or(status.Outage(site, o.sites[site.GetGroup()]), o.sourceOutage(site, pending))
 
 	// What fails in an outage of a registry says nothing about the release.
 	var failures uint32
-	key := failureKey{r.GetId(), h.GetSite(), ref, g.GetMoved()}
+	key := failureKey{r.GetId(), site.GetSite(), ref, g.GetMoved()}
 	if outage != nil {
-		o.failures.restart(key, p.GetAttempts())
-	} else if v.Received {
-		failures = o.failures.since(key, p.GetAttempts())
+		o.failures.restart(key, pending.GetAttempts())
+	} else if verdict.Received {
+		failures = o.failures.since(key, pending.GetAttempts())
 	}
 
-	accepted := v.Received && v.State.Is(states.Accepted, states.Expired) // by the settings, so no wave waits for it
+	accepted := verdict.Received && verdict.State.Is(states.Accepted, states.Expired) // by the settings, so no wave waits for it
 	switch {
-	case accepted && causes.IsShadow(p.GetTrouble()) && !Watches(o.takeovers, h, ref.Repository):
+	case accepted && causes.IsShadow(pending.GetTrouble()) && !OnlyWatches(o.takeovers, site, ref.Repository):
 		return catalog.ObservedPending, sentence.New("takeover-unknown", "does not know yet that fanout took over %s", ref.Repository)
-	case v.IsTagCorrect() && g.GetAttempts() > 0 && causes.IsPullRule(p.GetTrouble()):
+	case verdict.IsTagCorrect() && g.GetAttempts() > 0 && causes.IsPullRule(pending.GetTrouble()):
 		// The site can't tell a rollback from a wave that will replace the refused image, so it reports the ref as held.
-		return catalog.ObservedPending, sentence.Colon(ref, causes.ReasonField(p))
-	case v.State == states.Unsubscribed, v.IsTagCorrect(), accepted:
+		return catalog.ObservedPending, sentence.Colon(ref, causes.ReasonField(pending))
+	case verdict.State == states.Unsubscribed, verdict.IsTagCorrect(), accepted:
 		return catalog.ObservedDelivered, nil
-	case v.Cause == status.Cloned:
-		return catalog.ObservedPending, causes.ReasonField(h)
-	case states.OfSite(h) == states.SiteUnknown:
+	case verdict.Cause == status.Cloned:
+		return catalog.ObservedPending, causes.ReasonField(site)
+	case states.OfSite(site) == states.SiteUnknown:
 		return catalog.ObservedPending, noReport
-	case v.Cause == status.OtherHistory:
+	case verdict.Cause == status.OtherHistory:
 		return catalog.ObservedPending,
 			sentence.New("must-accept-history", "the group has the catalog of another history, and must accept this one first")
-	case o.whyOffline(h) != nil:
-		return catalog.ObservedOffline, o.whyOffline(h)
+	case o.whyOffline(site) != nil:
+		return catalog.ObservedOffline, o.whyOffline(site)
 	case outage != nil: // the registry is soon back, or its site is offline
 		return catalog.ObservedPending, outage
-	case !v.Received:
+	case !verdict.Received:
 		return catalog.ObservedPending, sentence.New("lacks-record", "has not received the record yet")
-	case v.Cause == status.LeftUnlisted, v.Cause == status.Unread: // nothing is left to fetch, but the tag is not known
-		return catalog.ObservedStaged, causes.ReasonField(v.SiteRef())
-	case !v.Certain:
-		return catalog.ObservedPending, causes.ReasonField(v.SiteRef())
-	case (v.State == states.Held && p.GetPushed() || v.State == states.Unpublished) && g.GetAttempts() > 0:
+	case verdict.Cause == status.LeftUnlisted, verdict.Cause == status.Unread: // nothing is left to fetch, but the tag is not known
+		return catalog.ObservedStaged, causes.ReasonField(verdict.SiteRef())
+	case !verdict.Certain:
+		return catalog.ObservedPending, causes.ReasonField(verdict.SiteRef())
+	case (verdict.State == states.Held && pending.GetPushed() || verdict.State == states.Unpublished) && g.GetAttempts() > 0:
 		// The registry had the release, and a user pushed something else over it. No agent reverts that during the
 		// rollout.
 		return catalog.ObservedFailed, sentence.New("pushed-over-release", "%s was changed there meanwhile, and shows %s: push the "+
 			"release there again, or continue without it",
-			ref, sentence.Quote(servedIn(p)))
-	case v.State.Is(states.Held, states.Unpublished), isUnreleased(g) && o.waitsForRefill(g.GetGroup(), ref, p):
-		return catalog.ObservedStaged, causes.ReasonField(p)
-	case v.State == states.Drifted && g.GetAttempts() == 0 && causes.Exact(p.GetTrouble()) == cause.NewerThanBackup:
-		return catalog.ObservedStaged, causes.ReasonField(p) // its wave will move the tag
-	case v.State == states.Drifted:
+			ref, sentence.Quote(describeServed(pending)))
+	case verdict.State.Is(states.Held, states.Unpublished), isUnreleased(g) && o.waitsForRefill(g.GetGroup(), ref, pending):
+		return catalog.ObservedStaged, causes.ReasonField(pending)
+	case verdict.State == states.Drifted && g.GetAttempts() == 0 && causes.Exact(pending.GetTrouble()) == cause.NewerThanBackup:
+		return catalog.ObservedStaged, causes.ReasonField(pending) // its wave will move the tag
+	case verdict.State == states.Drifted:
 		return catalog.ObservedFailed, sentence.New("changed-not-reverted", "%s was changed there, and that is not reverted: %s", ref,
-			causes.ReasonField(p))
-	case v.State == states.Failed && failures >= states.FailedAttempts && causes.Exact(p.GetTrouble()) == cause.Quota:
+			causes.ReasonField(pending))
+	case verdict.State == states.Failed && failures >= states.FailedAttempts && causes.Exact(pending.GetTrouble()) == cause.Quota:
 		// Harbor's own words are longer than a reason may be, and do not name the quota.
-		return catalog.ObservedFailed, sentence.Colon(ref, causes.Reason(p))
-	case v.State == states.Failed && failures >= allowedFailures(p):
-		return catalog.ObservedFailed, sentence.Colon(ref, causes.ReasonField(p))
+		return catalog.ObservedFailed, sentence.Colon(ref, causes.Reason(pending))
+	case verdict.State == states.Failed && failures >= allowedFailures(pending):
+		return catalog.ObservedFailed, sentence.Colon(ref, causes.ReasonField(pending))
 	}
-	return catalog.ObservedPending, sentence.Colon(ref, cmp.Or(causes.ReasonField(p), sentence.State(p.GetState())))
+	return catalog.ObservedPending, sentence.Colon(ref, cmp.Or(causes.ReasonField(pending), sentence.State(pending.GetState())))
 }
 
 // sourceOutage returns why a site can't fetch a pending ref, if a registry from which it may need the content is down. It
 // returns nil otherwise.
-func (o *observer) sourceOutage(h *treev1.SiteHealth, p *treev1.PendingRef) *sentence.Sentence {
-	if !causes.IsSourceProblem(p.GetTrouble()) {
+func (o *observer) sourceOutage(site *treev1.SiteHealth, pending *treev1.PendingRef) *sentence.Sentence {
+	if !causes.IsSourceProblem(pending.GetTrouble()) {
 		return nil
 	}
-	for group := h.GetGroup(); group != ""; group = grouppath.Parent(group) {
+	for group := site.GetGroup(); group != ""; group = grouppath.Parent(group) {
 		for _, source := range o.sites[group] {
 			outage := status.Outage(source, o.sites[group])
 			if outage != nil && source.GetRegistryFailingSince() != nil {
@@ -520,11 +520,11 @@ func (o *observer) waitsForRefill(group string, ref catalog.Ref, p *treev1.Pendi
 	rec, _ := o.snap.Get(ref)
 	previous := catalog.ShownBy(rec, group)
 	lacksPrevious := previous != "" && p.GetDigest() != previous && recovery.HistoryOf(o.snap).IsSuperseded(rec, previous)
-	return lacksPrevious && (group == o.own || cause.IsContentLost(causes.Exact(p.GetTrouble())))
+	return lacksPrevious && (group == o.ownGroup || cause.IsContentLost(causes.Exact(p.GetTrouble())))
 }
 
-// servedIn names what the tag of a pending ref shows.
-func servedIn(p *treev1.PendingRef) string {
+// describeServed names what the tag of a pending ref shows.
+func describeServed(p *treev1.PendingRef) string {
 	if p.GetDigestUnknown() {
 		return "another image"
 	}

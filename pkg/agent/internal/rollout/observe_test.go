@@ -32,7 +32,7 @@ func TestObserve_NewGroup(t *testing.T) {
 		r := &catalogv1.Rollout{Phase: x.phase, Plan: &catalogv1.Plan{Waves: []*catalogv1.Wave{{NeedsCanary: x.canary}}}}
 		for _, path := range []string{"hq/silent", "hq/new"} {
 			g := &catalogv1.RolloutGroup{Group: path, Phase: catalog.GroupOffline, Attempts: 1}
-			if got := o.group(r, g).GetState(); got != x.want {
+			if got := o.observeGroup(r, g).GetState(); got != x.want {
 				t.Errorf("%v: %s is %s", x, path, got)
 			}
 		}

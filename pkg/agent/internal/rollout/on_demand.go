@@ -34,9 +34,9 @@ func (o *observer) canPull(group string, ref catalog.Ref) bool {
 // servesOnDemand reports whether a site serves the tags of a repository that it leaves out. The settings stand in for a site
 // that has not reported to this leader.
 func (o *observer) servesOnDemand(h *treev1.SiteHealth, repository string) bool {
-	on := h.GetPull().GetOnDemand()
+	enabled := h.GetPull().GetOnDemand()
 	if h.GetPull() == nil {
-		on = groupconfig.OnDemand(o.snap.GroupConfigs(), h.GetGroup())
+		enabled = groupconfig.OnDemand(o.snap.GroupConfigs(), h.GetGroup())
 	}
-	return on && o.fabric.Desired.SubscribedAt(h.GetGroup(), repository)
+	return enabled && o.fabric.Desired.SubscribedAt(h.GetGroup(), repository)
 }

@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// reasonEvery is how often an observation is proposed only because reasons have changed.
-	reasonEvery = 5 * time.Second
+	// reasonInterval is how often an observation is proposed only because reasons have changed.
+	reasonInterval = 5 * time.Second
 	// checkStep is how often the time that a check has waited is proposed. For a soak it is a 600th of its time, within
 	// soakStep, and for a deadline a 100th, within deadlineStep.
 	checkStep     = 10 * time.Second
@@ -30,123 +30,123 @@ var (
 
 type stepBounds struct{ lower, upper time.Duration }
 
-func (b stepBounds) of(d time.Duration) time.Duration { return min(max(d, b.lower), b.upper) }
+func (b stepBounds) clamp(d time.Duration) time.Duration { return min(max(d, b.lower), b.upper) }
 
-// news says what of an observation must be proposed.
-type news int
+// proposalKind says what of an observation must be proposed.
+type proposalKind int
 
 const (
-	noNews news = iota
-	timePassed
-	somethingNew // the whole observation
+	proposeNothing proposalKind = iota
+	proposeElapsed
+	proposeAll // the whole observation
 )
 
-func (p *progress) news(o *observer, r *catalogv1.Rollout, seen *catalogv1.ObserveRollout) news {
-	if len(seen.GetJoined()) > 0 && !slices.EqualFunc(p.joined, seen.GetJoined(),
+func (p *progress) neededProposal(o *observer, r *catalogv1.Rollout, observation *catalogv1.ObserveRollout) proposalKind {
+	if len(observation.GetJoined()) > 0 && !slices.EqualFunc(p.joined, observation.GetJoined(),
 		func(a, b *catalogv1.JoinedGroup) bool { return proto.Equal(a, b) }) {
-		return somethingNew
+		return proposeAll
 	}
-	states, reasons := changes(p.groups, seen.GetGroups())
+	statesChanged, reasonsChanged := compareObservations(p.groups, observation.GetGroups())
 	if catalog.Ended(r) {
 		finished := false
 		for i, g := range r.GetGroups() {
-			now := seen.GetGroups()[i]
-			runsDifferently := !runsAlike(g.GetRunning(), now.GetRunning())
-			finished = finished || runsDifferently || unfinished(r, g) && finishes(g, now)
+			observed := observation.GetGroups()[i]
+			runsDifferently := !isSameRunningState(g.GetRunning(), observed.GetRunning())
+			finished = finished || runsDifferently || isGroupUnfinished(r, g) && finishesGroup(g, observed)
 		}
-		if o.snap.SettleDue(r, o.believed) || finished && (states || p.version != r.GetVersion()) {
-			return somethingNew
+		if o.snap.SettleDue(r, o.believed) || finished && (statesChanged || p.version != r.GetVersion()) {
+			return proposeAll
 		}
-		return noNews
+		return proposeNothing
 	}
 	moved := slices.ContainsFunc(r.GetGroups(),
 		func(g *catalogv1.RolloutGroup) bool { return g.GetMoved() > p.version })
 	switch {
-	case p.at.IsZero(), r.GetVersion() != r.GetObserved(), moved, states, seen.GetCheck() != nil,
-		reasons && o.instant.Sub(p.whole) >= reasonEvery,
-		seen.GetWindowOpen() != p.window, seen.GetWindowOpen() && p.wave != r.GetWave():
-		return somethingNew
+	case p.proposedAt.IsZero(), r.GetVersion() != r.GetObserved(), moved, statesChanged, observation.GetCheck() != nil,
+		reasonsChanged && o.monotonic.Sub(p.fullProposedAt) >= reasonInterval,
+		observation.GetWindowOpen() != p.windowOpen, observation.GetWindowOpen() && p.wave != r.GetWave():
+		return proposeAll
 	}
-	return timeNews(r, seen.GetElapsed().AsDuration(), p.cancel != nil)
+	return proposalForElapsed(r, observation.GetElapsed().AsDuration(), p.cancelAttempt != nil)
 }
 
-// finishes reports whether an observation completes what a group was doing when its rollout ended.
-func finishes(g *catalogv1.RolloutGroup, seen *catalogv1.ObservedGroup) bool {
-	if seen.GetState() == catalog.ObservedDelivered {
+// finishesGroup reports whether an observation completes what a group was doing when its rollout ended.
+func finishesGroup(g *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) bool {
+	if observed.GetState() == catalog.ObservedDelivered {
 		return true
 	}
-	waits := g.GetPhase() == catalog.GroupRunning || g.GetPhase() == catalog.GroupRollingBack
-	return waits && slices.Contains([]string{catalog.ObservedFailed, catalog.ObservedOffline,
-		catalog.ObservedFrozen}, seen.GetState())
+	isMoving := g.GetPhase() == catalog.GroupRunning || g.GetPhase() == catalog.GroupRollingBack
+	return isMoving && slices.Contains([]string{catalog.ObservedFailed, catalog.ObservedOffline,
+		catalog.ObservedFrozen}, observed.GetState())
 }
 
-// changes reports whether states or reasons differ between two observations of the same groups.
-func changes(before, now []*catalogv1.ObservedGroup) (states, reasons bool) {
+// compareObservations reports whether states or reasons differ between two observations of the same groups.
+func compareObservations(before, now []*catalogv1.ObservedGroup) (statesChanged, reasonsChanged bool) {
 	if len(before) != len(now) {
 		return true, true
 	}
 	for i := range now {
-		was := before[i]
-		is := now[i]
-		sameTags := was.GetState() == is.GetState() && slices.Equal(was.GetSites(), is.GetSites())
-		sameHealth := was.GetContact() == is.GetContact() && runsAlike(was.GetRunning(), is.GetRunning())
-		states = states || !sameTags || !sameHealth || is.GetConfirmed()
-		reasons = reasons || was.GetReason() != is.GetReason() || !proto.Equal(was.GetRunning(), is.GetRunning())
+		old := before[i]
+		current := now[i]
+		sameTags := old.GetState() == current.GetState() && slices.Equal(old.GetSites(), current.GetSites())
+		sameHealth := old.GetContact() == current.GetContact() && isSameRunningState(old.GetRunning(), current.GetRunning())
+		statesChanged = statesChanged || !sameTags || !sameHealth || current.GetConfirmed()
+		reasonsChanged = reasonsChanged || old.GetReason() != current.GetReason() || !proto.Equal(old.GetRunning(), current.GetRunning())
 	}
-	return states, reasons
+	return statesChanged, reasonsChanged
 }
 
-func runsAlike(a, b *catalogv1.Running) bool {
+func isSameRunningState(a, b *catalogv1.Running) bool {
 	return a.GetState() == b.GetState() && len(a.GetWithoutTag()) == len(b.GetWithoutTag())
 }
 
-// timeNews reports whether the time that has passed matters. The last attempt of a check may end after the check's
+// proposalForElapsed reports whether the time that has passed matters. The last attempt of a check may end after the check's
 // time: it ends soon, and its result is the reason that people read.
-func timeNews(r *catalogv1.Rollout, elapsed time.Duration, checkRuns bool) news {
-	left, step, counts := deadline(r)
-	waits := false // for the attempt of a check
-	if !counts {   // no wave ends while a deadline counts
+func proposalForElapsed(r *catalogv1.Rollout, elapsed time.Duration, isCheckRunning bool) proposalKind {
+	left, step, hasDeadline := nextDeadline(r)
+	awaitsAttempt := false // for the attempt of a check
+	if !hasDeadline {      // no wave ends while a deadline counts
 		if r.GetPhase() == catalog.RolloutPaused || r.GetPhase() == catalog.RolloutRollingBack ||
 			int(r.GetWave()) >= len(r.GetWaves()) {
-			return noNews
+			return proposeNothing
 		}
-		w := r.GetWaves()[r.GetWave()]
-		if w.GetPhase() == catalog.WaveSoaking && !running.SoakIsStopped(r) {
+		wave := r.GetWaves()[r.GetWave()]
+		if wave.GetPhase() == catalog.WaveSoaking && !running.SoakIsStopped(r) {
 			soak := r.GetPlan().GetWaves()[r.GetWave()].GetSoak().AsDuration()
-			left, step = soak-w.GetSoaked().AsDuration(), soakStep.of(soak/soakParts)
-		} else if _, g, check := checkDue(r); check != nil {
+			left, step = soak-wave.GetSoaked().AsDuration(), soakStep.clamp(soak/soakParts)
+		} else if _, g, check := dueCheck(r); check != nil {
 			left = check.GetTimeout().AsDuration() - g.GetWaited().AsDuration()
 			step = checkStep
-			waits = checkRuns
+			awaitsAttempt = isCheckRunning
 		} else {
-			return noNews
+			return proposeNothing
 		}
 	}
 	switch {
-	case elapsed >= left && !waits:
-		return somethingNew
+	case elapsed >= left && !awaitsAttempt:
+		return proposeAll
 	case elapsed >= step && elapsed < left:
-		return timePassed
+		return proposeElapsed
 	}
-	return noNews
+	return proposeNothing
 }
 
-// deadline returns the time until the first deadline of a group, by the catalog, and how often the passed time is
+// nextDeadline returns the time until the first deadline of a group, by the catalog, and how often the passed time is
 // proposed. counts is false if no deadline is running now.
-func deadline(r *catalogv1.Rollout) (left, step time.Duration, counts bool) {
+func nextDeadline(r *catalogv1.Rollout) (left, step time.Duration, found bool) {
 	for _, g := range r.GetGroups() {
 		limit := r.GetPlan().GetWaves()[g.GetWave()].GetDeadline().AsDuration()
 		if limit <= 0 || !catalog.DeadlineCounts(r, g) {
 			continue
 		}
-		l, s := limit-g.GetWaited().AsDuration(), deadlineStep.of(limit/deadlineParts)
-		if !counts {
+		l, s := limit-g.GetWaited().AsDuration(), deadlineStep.clamp(limit/deadlineParts)
+		if !found {
 			left = l
 			step = s
-			counts = true
+			found = true
 		}
 		left = min(left, l)
 		step = min(step, s)
 	}
-	return left, step, counts
+	return left, step, found
 }

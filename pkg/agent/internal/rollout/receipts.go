@@ -22,18 +22,18 @@ import (
 
 const (
 	receiptTimeout = 10 * time.Second
-	// receiptAgain is the pause before a site is asked again that has not confirmed everything.
-	receiptAgain = 5 * time.Second
-	// receiptsAtOnce bounds the sites that are asked at the same time.
-	receiptsAtOnce = 32
+	// receiptRetryDelay is the pause before a site is asked again that has not confirmed everything.
+	receiptRetryDelay = 5 * time.Second
+	// maxReceiptRequests bounds the sites that are asked at the same time.
+	maxReceiptRequests = 32
 	// maxConfirmed bounds the receipts in memory, and maxReceiptRefs the refs in one request.
 	maxConfirmed   = 100_000
 	maxReceiptRefs = 1000
 )
 
-// receipts has the receipts that sites have signed. Health passes through the groups above a site, and any of these
+// receiptCache has the receipts that sites have signed. Health passes through the groups above a site, and any of these
 // could report that the site has a release. The signature of the site can't be forged there.
-type receipts struct {
+type receiptCache struct {
 	ctx    context.Context
 	ask    func(ctx context.Context, site string, refs []string) (*adminv1.ReceiptsResponse, error)
 	verify func(message, signature []byte, certificates [][]byte) (identity.ID, error)
@@ -43,7 +43,7 @@ type receipts struct {
 
 	mu        sync.Mutex
 	confirmed map[receiptKey]bool
-	sites     map[string]*asked
+	sites     map[string]*receiptRequest
 }
 
 // receiptKey identifies what a site has confirmed. Revisions are unique within an epoch, and a term has one epoch.
@@ -53,74 +53,74 @@ type receiptKey struct {
 	revision    uint64
 }
 
-// asked is a site that is asked for receipts.
-type asked struct {
-	wants map[catalog.Ref]*catalogv1.Record
-	busy  bool
-	next  time.Time
-	why   string // why it did not confirm everything the last time
+// receiptRequest is a site that is asked for receipts.
+type receiptRequest struct {
+	records     map[catalog.Ref]*catalogv1.Record
+	inFlight    bool
+	retryAt     time.Time
+	lastFailure string // lastFailure it did not confirm everything the last time
 }
 
-// newReceipts returns the receipts for one term of leadership, which ends with ctx; nil if none are required.
-func (r *Runner) newReceipts(ctx context.Context) *receipts {
+// newReceiptCache returns the receipts for one term of leadership, which ends with ctx; nil if none are required.
+func (r *Runner) newReceiptCache(ctx context.Context) *receiptCache {
 	if r.VerifySigned == nil {
 		return nil
 	}
-	return &receipts{
+	return &receiptCache{
 		ctx:       ctx,
 		ask:       r.AskReceipts,
 		verify:    r.VerifySigned,
-		slots:     make(chan struct{}, receiptsAtOnce),
+		slots:     make(chan struct{}, maxReceiptRequests),
 		epoch:     func() string { return r.Node.Catalog().Position().GetEpoch() },
 		confirmed: map[receiptKey]bool{},
-		sites:     map[string]*asked{},
+		sites:     map[string]*receiptRequest{},
 	}
 }
 
-func (s *receipts) wait() {
+func (s *receiptCache) wait() {
 	if s != nil {
 		s.wg.Wait()
 	}
 }
 
-// check returns the function for FabricView.Receipt.
-func (s *receipts) check() func(*treev1.SiteHealth, *catalogv1.Record) string {
+// missingFunc returns the function for FabricView.Receipt.
+func (s *receiptCache) missingFunc() func(*treev1.SiteHealth, *catalogv1.Record) string {
 	if s == nil {
 		return nil
 	}
-	return s.missing
+	return s.whyMissing
 }
 
-// missing returns why a site has not confirmed a record yet, and asks the site for that.
-func (s *receipts) missing(h *treev1.SiteHealth, rec *catalogv1.Record) string {
+// whyMissing returns why a site has not confirmed a record yet, and asks the site for that.
+func (s *receiptCache) whyMissing(h *treev1.SiteHealth, rec *catalogv1.Record) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	ref := catalog.RefOf(rec)
 	if s.confirmed[receiptKey{h.GetGroup(), h.GetSite(), ref, rec.GetRevision()}] {
 		return ""
 	}
-	a := s.sites[h.GetSite()]
-	if a == nil {
-		a = &asked{wants: map[catalog.Ref]*catalogv1.Record{}}
-		s.sites[h.GetSite()] = a
+	request := s.sites[h.GetSite()]
+	if request == nil {
+		request = &receiptRequest{records: map[catalog.Ref]*catalogv1.Record{}}
+		s.sites[h.GetSite()] = request
 	}
-	if len(a.wants) < maxReceiptRefs {
-		a.wants[ref] = rec
+	if len(request.records) < maxReceiptRefs {
+		request.records[ref] = rec
 	}
-	if !a.busy && time.Now().After(a.next) {
-		a.busy = true
+	if !request.inFlight && time.Now().After(request.retryAt) {
+		request.inFlight = true
 		group := h.GetGroup()
 		site := h.GetSite()
 		s.wg.Go(func() { s.fetch(group, site) })
 	}
-	if a.why != "" {
-		return a.why
+	if request.lastFailure != "" {
+		return request.lastFailure
 	}
 	return "waits for the signed receipt of " + h.GetSite()
 }
 
 // fetch asks a site for what is missing.
-func (s *receipts) fetch(group, site string) {
+func (s *receiptCache) fetch(group, site string) {
 	select {
 	case s.slots <- struct{}{}:
 		defer func() { <-s.slots }()
@@ -128,39 +128,39 @@ func (s *receipts) fetch(group, site string) {
 		return
 	}
 	s.mu.Lock()
-	a := s.sites[site]
-	wants := a.wants
-	a.wants = map[catalog.Ref]*catalogv1.Record{}
+	request := s.sites[site]
+	records := request.records
+	request.records = map[catalog.Ref]*catalogv1.Record{}
 	s.mu.Unlock()
 	var refs []string
-	for ref := range wants {
+	for ref := range records {
 		refs = append(refs, ref.String())
 	}
 	slices.Sort(refs)
 	ctx, cancel := context.WithTimeout(s.ctx, receiptTimeout)
 	defer cancel()
 	resp, err := s.ask(ctx, site, refs)
-	var got []trust.Receipt
+	var verified []trust.Receipt
 	if err == nil {
-		got, err = ReadReceipts(s.verify, group, site, nil, resp)
+		verified, err = ReadReceipts(s.verify, group, site, nil, resp)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.confirmed) > maxConfirmed {
 		clear(s.confirmed)
 	}
-	for _, r := range got {
-		ref, err := catalog.ParseRef(r.Ref)
-		if rec := wants[ref]; err == nil && rec != nil && r.Epoch == s.epoch() && confirms(r, rec, group) {
+	for _, receipt := range verified {
+		ref, err := catalog.ParseRef(receipt.Ref)
+		if rec := records[ref]; err == nil && rec != nil && receipt.Epoch == s.epoch() && confirmsRecord(receipt, rec, group) {
 			s.confirmed[receiptKey{group, site, ref, rec.GetRevision()}] = true
-			delete(wants, ref)
+			delete(records, ref)
 		}
 	}
-	a.busy = false
-	a.why = ""
-	if len(wants) > 0 {
-		a.next = time.Now().Add(receiptAgain)
-		a.why = unconfirmed(site, err)
+	request.inFlight = false
+	request.lastFailure = ""
+	if len(records) > 0 {
+		request.retryAt = time.Now().Add(receiptRetryDelay)
+		request.lastFailure = describeUnconfirmed(site, err)
 	}
 }
 
@@ -205,13 +205,13 @@ func ReadReceipts(
 	return list, nil
 }
 
-// confirms reports whether a receipt says that a site of a group shows a record.
-func confirms(r trust.Receipt, rec *catalogv1.Record, group string) bool {
+// confirmsRecord reports whether a receipt says that a site of a group shows a record.
+func confirmsRecord(r trust.Receipt, rec *catalogv1.Record, group string) bool {
 	return r.Revision >= rec.GetRevision() && (r.Accepted || r.Digest == catalog.ShownBy(rec, group))
 }
 
-// unconfirmed describes why a site has not confirmed everything.
-func unconfirmed(site string, err error) string {
+// describeUnconfirmed describes why a site has not confirmed everything.
+func describeUnconfirmed(site string, err error) string {
 	switch {
 	case err == nil:
 		return site + " has not confirmed with its signature that it shows the release"

@@ -60,8 +60,8 @@ func TestReceipts(t *testing.T) {
 		}, "too old to sign receipts"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			s := &receipts{ctx: t.Context(), verify: hq.VerifySigned, epoch: func() string { return "e" }, slots: make(chan struct{}, 1),
-				confirmed: map[receiptKey]bool{}, sites: map[string]*asked{},
+			s := &receiptCache{ctx: t.Context(), verify: hq.VerifySigned, epoch: func() string { return "e" }, slots: make(chan struct{}, 1),
+				confirmed: map[receiptKey]bool{}, sites: map[string]*receiptRequest{},
 				ask: func(_ context.Context, site string, refs []string) (*adminv1.ReceiptsResponse, error) {
 					if site != "sz-a" || len(refs) != 1 || refs[0] != "app:1" {
 						t.Errorf("%s was asked for %v", site, refs)
@@ -69,11 +69,11 @@ func TestReceipts(t *testing.T) {
 					return tt.answer()
 				}}
 			h := &treev1.SiteHealth{Group: "hq/gd/sz", Site: "sz-a"}
-			if why := s.missing(h, rec); why == "" {
+			if why := s.whyMissing(h, rec); why == "" {
 				t.Error("confirmed before the site was asked")
 			}
 			s.wait()
-			if why := s.missing(h, rec); (why == "") != (tt.want == "") || !strings.Contains(why, tt.want) {
+			if why := s.whyMissing(h, rec); (why == "") != (tt.want == "") || !strings.Contains(why, tt.want) {
 				t.Errorf("got %q, want %q", why, tt.want)
 			}
 			s.wait()

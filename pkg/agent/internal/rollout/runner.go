@@ -101,7 +101,7 @@ func (r *Runner) runTerm(ctx context.Context) {
 	defer stopChanged()
 	health, stopHealth := r.Node.WatchHealth()
 	defer stopHealth()
-	receipts := r.newReceipts(ctx)
+	receipts := r.newReceiptCache(ctx)
 	defer receipts.wait()
 	checks := r.Rollouts
 	c := (&Controller{
@@ -109,7 +109,7 @@ func (r *Runner) runTerm(ctx context.Context) {
 		Group:         r.Group,
 		Catalog:       r.Node.Catalog,
 		AskRunning:    r.AskRunning,
-		zone:          time.LoadLocation,
+		loadLocation:  time.LoadLocation,
 		Client:        newCheckClient(r.Env, checks.Checks, checks.Logins...),
 		MeasureClient: newMeasureClient(r.Env, checks.Checks, checks.Logins...),
 		Logger:        r.Logger,
@@ -121,12 +121,12 @@ func (r *Runner) runTerm(ctx context.Context) {
 				Sites:   v.Sites,
 				Pending: v.Pending,
 				Other:   r.Node.OtherHistory,
-				Receipt: receipts.check(),
+				Receipt: receipts.missingFunc(),
 			}
 		},
-		exceptions: exceptions{ask: r.askException},
-		signatures: &signatures{
-			own:        r.Group,
+		exceptions: exceptionRequests{ask: r.askException},
+		signatures: &signaturePublisher{
+			ownGroup:   r.Group,
 			manifest:   r.Store.Manifest,
 			propose:    r.Node.Change,
 			promotions: r.Promotions,

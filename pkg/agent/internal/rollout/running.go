@@ -46,18 +46,18 @@ func isAskedAfterRollback(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, now t
 }
 
 // addRunning adds to the observation of a group's tags whether the group answers, and how the release runs there.
-func (c *Controller) addRunning(o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, seen *catalogv1.ObservedGroup) {
+func (c *Controller) addRunning(o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) {
 	if o.snap.Level() < feature.Clusters || g.GetAttempts() == 0 {
 		return
 	}
 	rolledBack := r.GetUndone() != nil
 	awaited := running.AwaitsHealth(r, g) && !rolledBack
 	if !awaited && !rolledBack && r.GetPlan().GetWaves()[g.GetWave()].GetSoakNeedsContact() {
-		seen.Contact = c.contact(o, g.GetGroup())
+		observed.Contact = c.contactWithGrace(o, g.GetGroup())
 	}
-	isFinal := catalog.Ended(r) && !unfinished(r, g) && !isAskedAfterRollback(r, g, o.believed)
+	isFinal := catalog.Ended(r) && !isGroupUnfinished(r, g) && !isAskedAfterRollback(r, g, o.believed)
 	if isFinal {
-		seen.Running = g.GetRunning()
+		observed.Running = g.GetRunning()
 		return
 	}
 	if !awaited && g.GetRunning() == nil && !o.hasClusters(g.GetGroup()) {
@@ -72,17 +72,17 @@ func (c *Controller) addRunning(o *observer, r *catalogv1.Rollout, g *catalogv1.
 		return
 	}
 	if !awaited {
-		seen.Running = o.printable(lastKnown(g.GetRunning(), state, err))
+		observed.Running = o.sanitizeRunning(lastKnown(g.GetRunning(), state, err))
 		return
 	}
-	ofOthers, testedOthers, othersErr := c.askRunning(o, r, g, others)
-	state = withOthers(g, state, ofOthers)
+	othersState, testedOthers, othersErr := c.askRunning(o, r, g, others)
+	state = withOthers(g, state, othersState)
 	err = cmp.Or(err, othersErr)
-	seen.Running = o.printable(o.awaitedState(r, g, changed, state, err))
+	observed.Running = o.sanitizeRunning(o.awaitedState(r, g, changed, state, err))
 	isKnown := func(item uint32) bool { return slices.Contains(r.GetWaves()[g.GetWave()].GetTested(), item) }
-	seen.Tested = slices.DeleteFunc(append(tested, testedOthers...), isKnown)
+	observed.Tested = slices.DeleteFunc(append(tested, testedOthers...), isKnown)
 	if !isUnreleased(g) {
-		judgeByHealth(g, seen, err)
+		applyHealth(g, observed, err)
 	}
 }
 
@@ -90,7 +90,7 @@ func (c *Controller) addRunning(o *observer, r *catalogv1.Rollout, g *catalogv1.
 func (c *Controller) askRunning(
 	o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, subjects []subject,
 ) (state *catalogv1.Running, healthy []uint32, err error) {
-	switch contact := c.contact(o, g.GetGroup()); {
+	switch contact := c.contactWithGrace(o, g.GetGroup()); {
 	case o.groups[g.GetGroup()] == nil && r.GetUndone() != nil: // a person has removed it
 		return nil, nil, nil
 	case contact == catalogv1.Contact_CONTACT_LOST:
@@ -100,9 +100,9 @@ func (c *Controller) askRunning(
 	case !o.hasClusters(g.GetGroup()):
 		return nil, nil, errNoReporter
 	}
-	q := question{subjects, longWait}
-	advances := slices.Contains([]string{catalog.RolloutStaging, catalog.RolloutRunning, catalog.RolloutSoaking}, r.GetPhase())
-	if advances && running.AwaitsHealth(r, g) && g.GetWave() == r.GetWave() {
+	q := runningQuery{subjects, longWait}
+	isAdvancing := slices.Contains([]string{catalog.RolloutStaging, catalog.RolloutRunning, catalog.RolloutSoaking}, r.GetPhase())
+	if isAdvancing && running.AwaitsHealth(r, g) && g.GetWave() == r.GetWave() {
 		q.wait = shortWait
 	}
 	return c.running.get(g.GetGroup(), q)
@@ -120,7 +120,7 @@ func lastKnown(stored, state *catalogv1.Running, err error) *catalogv1.Running {
 	case errors.Is(err, errNotAnswered):
 		return stored
 	}
-	return unknown(stored, err)
+	return unknownState(stored, err)
 }
 
 // withOthers adds the state of the images that a release does not change. They must be healthy, too. But until the group has
@@ -146,7 +146,7 @@ func (o *observer) awaitedState(
 	missing := &catalogv1.Running{State: running.NotDeployed, Reason: reasons.NoDigest.Text}
 	switch {
 	case err != nil:
-		return unknown(stored, err)
+		return unknownState(stored, err)
 	case state != nil && state.State != running.Unused:
 		return state
 	case !running.SoaksByGroup(r, g): // older members of headquarters know no unused groups
@@ -172,7 +172,7 @@ func (o *observer) mayYetDeploy(r *catalogv1.Rollout, g *catalogv1.RolloutGroup,
 	return isFirst && o.believed.Sub(g.GetReleased().AsTime()).Abs() < limit
 }
 
-func unknown(stored *catalogv1.Running, err error) *catalogv1.Running {
+func unknownState(stored *catalogv1.Running, err error) *catalogv1.Running {
 	return &catalogv1.Running{
 		State:   running.Unknown,
 		Cluster: stored.GetCluster(),
@@ -181,8 +181,8 @@ func unknown(stored *catalogv1.Running, err error) *catalogv1.Running {
 	}
 }
 
-// printable returns a state with texts that the catalog accepts, so that no group can make it refuse an observation.
-func (o *observer) printable(r *catalogv1.Running) *catalogv1.Running {
+// sanitizeRunning returns a state with texts that the catalog accepts, so that no group can make it refuse an observation.
+func (o *observer) sanitizeRunning(r *catalogv1.Running) *catalogv1.Running {
 	if r == nil {
 		return nil
 	}
@@ -208,42 +208,42 @@ func (o *observer) printable(r *catalogv1.Running) *catalogv1.Running {
 	return out
 }
 
-// judgeByHealth lets a group whose tags have moved count as delivered only if the release is healthy there.
-func judgeByHealth(g *catalogv1.RolloutGroup, seen *catalogv1.ObservedGroup, askErr error) {
-	moved := seen.GetState() == catalog.ObservedDelivered || len(seen.GetSites()) > 0 || len(g.GetReceipts()) > 0
-	health := seen.GetRunning().GetState()
+// applyHealth lets a group whose tags have moved count as delivered only if the release is healthy there.
+func applyHealth(g *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup, askErr error) {
+	moved := observed.GetState() == catalog.ObservedDelivered || len(observed.GetSites()) > 0 || len(g.GetReceipts()) > 0
+	health := observed.GetRunning().GetState()
 	staysOffline := g.GetPhase() == catalog.GroupOffline && errors.Is(askErr, errNotAnswered)
-	if !moved || running.IsDone(health) || seen.GetState() == catalog.ObservedFailed {
+	if !moved || running.IsDone(health) || observed.GetState() == catalog.ObservedFailed {
 		return
 	}
-	seen.Obstacle = catalogv1.Obstacle_OBSTACLE_NONE
+	observed.Obstacle = catalogv1.Obstacle_OBSTACLE_NONE
 	switch {
 	case errors.Is(askErr, errUnreachable), staysOffline:
-		see(seen, catalog.ObservedOffline, sentence.New("running-lost", "unreachable since it got the release"))
+		setState(observed, catalog.ObservedOffline, sentence.New("running-lost", "unreachable since it got the release"))
 	case health == running.Failing:
-		see(seen, catalog.ObservedFailed, reasons.Running(seen.GetRunning()))
+		setState(observed, catalog.ObservedFailed, reasons.Running(observed.GetRunning()))
 	default:
-		see(seen, catalog.ObservedPending, reasons.Running(seen.GetRunning()))
+		setState(observed, catalog.ObservedPending, reasons.Running(observed.GetRunning()))
 	}
 }
 
 // outage is a time in which each observation has found a group unreachable.
 type outage struct{ first, last time.Time }
 
-// contact is observer.contact, but gives a group the time to connect again.
-func (c *Controller) contact(o *observer, group string) catalogv1.Contact {
+// contactWithGrace is observer.contact, but gives a group the time to connect again.
+func (c *Controller) contactWithGrace(o *observer, group string) catalogv1.Contact {
 	contact := o.contact(group)
 	if contact != catalogv1.Contact_CONTACT_LOST {
 		delete(c.outages, group)
 		return contact
 	}
-	out := c.outages[group]
-	if o.instant.Sub(out.last) > time.Minute { // nobody has looked meanwhile
-		out.first = o.instant
+	current := c.outages[group]
+	if o.monotonic.Sub(current.last) > time.Minute { // nobody has looked meanwhile
+		current.first = o.monotonic
 	}
-	out.last = o.instant
-	c.outages[group] = out
-	if out.last.Sub(out.first) < reconnectTime {
+	current.last = o.monotonic
+	c.outages[group] = current
+	if current.last.Sub(current.first) < reconnectTime {
 		return catalogv1.Contact_CONTACT_UNKNOWN
 	}
 	return contact

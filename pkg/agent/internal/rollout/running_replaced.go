@@ -12,30 +12,30 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// surroundings are the other releases in the repository of an item.
-type surroundings struct {
+// relatedReleases are the other releases in the repository of an item.
+type relatedReleases struct {
 	// earlier are the tags that were promoted before, the most likely predecessor first.
 	earlier []*catalogv1.Record
-	// beside are the digests that other tags get at the same time, separated by spaces.
-	beside string
+	// concurrent are the digests that other tags get at the same time, separated by spaces.
+	concurrent string
 	// unfinished are the digests that workloads may have since earlier rollouts did not succeed, separated by spaces.
 	unfinished string
 }
 
 type itemKey struct{ rollout, repository, tag string }
 
-func (p *promotedTags) around(snap *catalog.Snapshot, r *catalogv1.Rollout, it *catalogv1.RolloutItem) surroundings {
-	p.forgetOld(snap)
+func (p *promotedTags) related(snap *catalog.Snapshot, r *catalogv1.Rollout, it *catalogv1.RolloutItem) relatedReleases {
+	p.resetIfStale(snap)
 	key := itemKey{r.GetId(), it.GetRepository(), it.GetTag()}
 	if _, known := p.items[key]; !known {
 		earlier := promotedBefore(snap, r.GetStarted().AsTime(), it)
-		p.items[key] = surroundings{earlier, releasedBeside(snap, r, it), strings.Join(unfinishedBefore(snap, r, it, earlier), " ")}
+		p.items[key] = relatedReleases{earlier, concurrentDigests(snap, r, it), strings.Join(unfinishedBefore(snap, r, it, earlier), " ")}
 	}
 	return p.items[key]
 }
 
 // replacedIn returns the image that a new tag replaces in a group, or "" for a first release.
-func (s surroundings) replacedIn(group string) string {
+func (s relatedReleases) replacedIn(group string) string {
 	for _, rec := range s.earlier {
 		if digest := catalog.ShownBy(rec, group); digest != "" {
 			return digest
@@ -47,7 +47,7 @@ func (s surroundings) replacedIn(group string) string {
 // Replaced returns a function that gives the image which an item would replace in a group, if its rollout started now.
 func Replaced(snap *catalog.Snapshot, now time.Time, it *catalogv1.RolloutItem) func(group string) string {
 	own, _ := snap.Get(catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
-	return surroundings{earlier: append([]*catalogv1.Record{own}, promotedBefore(snap, now, it)...)}.replacedIn
+	return relatedReleases{earlier: append([]*catalogv1.Record{own}, promotedBefore(snap, now, it)...)}.replacedIn
 }
 
 // promotedBefore sorts by name, version and time. So 1.5 replaces 1.4 even after 2.0 or 1.3.1, and web-7 does not replace api-9.
@@ -74,13 +74,13 @@ func comparePredecessors(tag, a, b string) int {
 		}
 		return ""
 	}
-	return cmp.Or(commonParts(b, tag)-commonParts(a, tag), tagorder.Compare(lowerVersion(b), lowerVersion(a)))
+	return cmp.Or(commonPrefixParts(b, tag)-commonPrefixParts(a, tag), tagorder.Compare(lowerVersion(b), lowerVersion(a)))
 }
 
 // unfinishedBefore returns the images of the rollouts since the last successful one, and those that they replaced.
 func unfinishedBefore(snap *catalog.Snapshot, r *catalogv1.Rollout, it *catalogv1.RolloutItem, earlier []*catalogv1.Record) []string {
 	digests, _ := attemptsBefore(snap, r, it.GetRepository(), it.GetTag())
-	if item := slices.Index(r.GetItems(), it); item < 0 || otherBefore(r, item) != "" {
+	if item := slices.Index(r.GetItems(), it); item < 0 || previousImage(r, item) != "" {
 		return digests
 	}
 	for _, rec := range earlier { // the tag is new
@@ -105,13 +105,13 @@ func attemptsBefore(snap *catalog.Snapshot, r *catalogv1.Rollout, repository, ta
 		if other.GetPhase() == catalog.RolloutSucceeded {
 			return digests, true
 		}
-		digests = append(digests, other.GetItems()[item].GetTarget().GetDigest(), otherBefore(other, item))
+		digests = append(digests, other.GetItems()[item].GetTarget().GetDigest(), previousImage(other, item))
 	}
 	return digests, false
 }
 
-// commonParts counts the words and numbers with which two tags begin alike.
-func commonParts(a, b string) (n int) {
+// commonPrefixParts counts the words and numbers with which two tags begin alike.
+func commonPrefixParts(a, b string) (n int) {
 	for i := 0; i < min(len(a), len(b)) && a[i] == b[i]; i++ {
 		if strings.IndexByte(".-_", a[i]) >= 0 {
 			n++
@@ -120,7 +120,7 @@ func commonParts(a, b string) (n int) {
 	return n
 }
 
-func releasedBeside(snap *catalog.Snapshot, r *catalogv1.Rollout, it *catalogv1.RolloutItem) string {
+func concurrentDigests(snap *catalog.Snapshot, r *catalogv1.Rollout, it *catalogv1.RolloutItem) string {
 	var beside []string
 	for _, other := range snap.Rollouts() {
 		endedBefore := catalog.Ended(other) && !other.GetEnded().AsTime().After(r.GetStarted().AsTime())

@@ -14,18 +14,18 @@ import (
 // open question looks the same whether all is well or the link drops its packets. It also returns the time since the last
 // proposal. Call it before the groups are observed, so that the observation has those answers.
 func (c *Controller) confirmSoaks(p *progress, r *catalogv1.Rollout, now time.Time) (elapsed time.Duration, confirmed map[string]bool) {
-	elapsed = now.Sub(p.at)
+	elapsed = now.Sub(p.proposedAt)
 	confirmed = map[string]bool{}
-	asked := p.soakEnds
-	p.soakEnds = map[string]time.Time{}
+	endedAt := p.soakEndedAt
+	p.soakEndedAt = map[string]time.Time{}
 	for _, g := range r.GetGroups() {
 		left := running.SoakLeft(r, g)
 		group := g.GetGroup()
-		if left <= 0 || now.Sub(p.at) < left || !soaksHealthy(r, g) {
+		if left <= 0 || now.Sub(p.proposedAt) < left || !isSoakingHealthy(r, g) {
 			continue
 		}
-		p.soakEnds[group] = cmp.Or(asked[group], now)
-		confirmed[group] = c.running.confirm(group, p.soakEnds[group])
+		p.soakEndedAt[group] = cmp.Or(endedAt[group], now)
+		confirmed[group] = c.running.confirm(group, p.soakEndedAt[group])
 		if !confirmed[group] && !running.SoaksByGroup(r, g) { // the wave has one soak, whose last moment must not count yet
 			elapsed = left - time.Nanosecond
 		}
@@ -33,8 +33,8 @@ func (c *Controller) confirmSoaks(p *progress, r *catalogv1.Rollout, now time.Ti
 	return elapsed, confirmed
 }
 
-// soaksHealthy reports whether a group's health is awaited, and time counts for its soak.
-func soaksHealthy(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
+// isSoakingHealthy reports whether a group's health is awaited, and time counts for its soak.
+func isSoakingHealthy(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	isOpen := g.GetWave() == r.GetWave() && !catalog.Ended(r) && r.GetUndone() == nil && r.GetPhase() != catalog.RolloutPaused
 	if !isOpen || !running.AwaitsHealth(r, g) || g.GetRunning().GetState() != running.Healthy {
 		return false

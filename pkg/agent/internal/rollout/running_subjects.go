@@ -31,20 +31,20 @@ func (c *Controller) subjects(o *observer, r *catalogv1.Rollout, g *catalogv1.Ro
 			continue
 		}
 		before := g.GetBefore()[i]
-		hadImage := before == s.digest || before == "" && c.promoted.showsElsewhere(o.snap, r, g.GetGroup(), s)
+		hadImage := before == s.digest || before == "" && c.promoted.isServedUnderOtherTag(o.snap, r, g.GetGroup(), s)
 		s.item = i
-		s.released = g.GetReleasedRevision()
+		s.releasedRevision = g.GetReleasedRevision()
 		s.replaced = before
-		facts := c.promoted.around(o.snap, r, it)
-		s.beside = facts.beside
+		related := c.promoted.related(o.snap, r, it)
+		s.concurrent = related.concurrent
 		switch before {
 		case "":
-			s.replaced = facts.replacedIn(g.GetGroup())
+			s.replaced = related.replacedIn(g.GetGroup())
 		case s.digest: // an earlier attempt has moved the tag, but perhaps not all workloads
-			s.replaced = cmp.Or(otherBefore(r, i), facts.replacedIn(g.GetGroup()))
+			s.replaced = cmp.Or(previousImage(r, i), related.replacedIn(g.GetGroup()))
 		}
 		if s.replaced != "" {
-			s.unfinished = facts.unfinished
+			s.unfinished = related.unfinished
 		}
 		if hadImage {
 			others = append(others, s)
@@ -60,7 +60,7 @@ func (c *Controller) subjects(o *observer, r *catalogv1.Rollout, g *catalogv1.Ro
 	}
 	for _, it := range r.GetUnchanged() {
 		s := subjectOf(it)
-		s.released, s.replaced, s.beside = g.GetReleasedRevision(), s.digest, c.promoted.around(o.snap, r, it).beside
+		s.releasedRevision, s.replaced, s.concurrent = g.GetReleasedRevision(), s.digest, c.promoted.related(o.snap, r, it).concurrent
 		rec, _ := o.snap.Get(s.ref) // the rollout does not hold it, so it may have moved
 		if o.canPull(g.GetGroup(), s.ref) && catalog.ShownBy(rec, g.GetGroup()) == s.digest {
 			others = append(others, s)
@@ -69,8 +69,8 @@ func (c *Controller) subjects(o *observer, r *catalogv1.Rollout, g *catalogv1.Ro
 	return changed, others
 }
 
-// otherBefore returns an image that the tag of an item had in some group, other than the item's own. It may be empty.
-func otherBefore(r *catalogv1.Rollout, item int) string {
+// previousImage returns an image that the tag of an item had in some group, other than the item's own. It may be empty.
+func previousImage(r *catalogv1.Rollout, item int) string {
 	for _, g := range slices.Backward(r.GetGroups()) {
 		if before := g.GetBefore()[item]; before != "" && before != r.GetItems()[item].GetTarget().GetDigest() {
 			return before
@@ -83,20 +83,20 @@ func otherBefore(r *catalogv1.Rollout, item int) string {
 type promotedTags struct {
 	revision uint64
 	records  map[subject][]*catalogv1.Record
-	items    map[itemKey]surroundings
+	items    map[itemKey]relatedReleases
 }
 
-func (p *promotedTags) forgetOld(snap *catalog.Snapshot) {
+func (p *promotedTags) resetIfStale(snap *catalog.Snapshot) {
 	if revision := snap.Position().GetRevision(); p.records == nil || revision != p.revision {
 		p.revision = revision
 		p.records = map[subject][]*catalogv1.Record{}
-		p.items = map[itemKey]surroundings{}
+		p.items = map[itemKey]relatedReleases{}
 	}
 }
 
-// showsElsewhere reports whether another rollout has given a group an image under another tag, such as the last version.
-func (p *promotedTags) showsElsewhere(snap *catalog.Snapshot, r *catalogv1.Rollout, group string, s subject) bool {
-	return slices.ContainsFunc(p.of(snap, s), func(rec *catalogv1.Record) bool {
+// isServedUnderOtherTag reports whether another rollout has given a group an image under another tag, such as the last version.
+func (p *promotedTags) isServedUnderOtherTag(snap *catalog.Snapshot, r *catalogv1.Rollout, group string, s subject) bool {
+	return slices.ContainsFunc(p.recordsWithImage(snap, s), func(rec *catalogv1.Record) bool {
 		isItem := func(it *catalogv1.RolloutItem) bool {
 			return it.GetRepository() == rec.GetRepository() && it.GetTag() == rec.GetTag()
 		}
@@ -104,8 +104,8 @@ func (p *promotedTags) showsElsewhere(snap *catalog.Snapshot, r *catalogv1.Rollo
 	})
 }
 
-func (p *promotedTags) of(snap *catalog.Snapshot, s subject) []*catalogv1.Record {
-	p.forgetOld(snap)
+func (p *promotedTags) recordsWithImage(snap *catalog.Snapshot, s subject) []*catalogv1.Record {
+	p.resetIfStale(snap)
 	found, known := p.records[s]
 	if known {
 		return found

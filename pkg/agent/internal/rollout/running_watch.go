@@ -37,29 +37,29 @@ var errNotAnswered = errors.New(reasons.NotAnswered.Text)
 
 // subject is an adminv1.RunningSubject that can be compared.
 type subject struct {
-	ref        catalog.Ref
-	digest     string
-	sourceTag  string
-	rolledBack bool
-	onDemand   bool // the group leaves the ref out, so it need not deploy it
-	item       int  // the index in its rollout, or -1 for an unchanged ref
-	released   uint64
-	replaced   string
-	// unfinished and beside are those of surroundings.
-	unfinished, beside string
+	ref              catalog.Ref
+	digest           string
+	sourceTag        string
+	rolledBack       bool
+	onDemand         bool // the group leaves the ref out, so it need not deploy it
+	item             int  // the index in its rollout, or -1 for an unchanged ref
+	releasedRevision uint64
+	replaced         string
+	// unfinished and concurrent are those of surroundings.
+	unfinished, concurrent string
 }
 
-// question is what all rollouts want to know of a group.
-type question struct {
+// runningQuery is what all rollouts want to know of a group.
+type runningQuery struct {
 	subjects []subject
 	wait     time.Duration
 }
 
 // groupAnswer is the last answer of a group.
 type groupAnswer struct {
-	running map[subject]*catalogv1.Running
-	err     error
-	opened  time.Time // of its question
+	running       map[subject]*catalogv1.Running
+	err           error
+	queryOpenedAt time.Time // of its question
 }
 
 // runningWatch keeps one question open at each group whose clusters matter to a rollout. It lives for one term of
@@ -67,16 +67,16 @@ type groupAnswer struct {
 type runningWatch struct {
 	ask func(context.Context, *adminv1.RunningRequest) (*adminv1.RunningAnswer, error)
 
-	wanted map[string]question // by the current observation
-	open   map[string]openQuestion
-	asking sync.WaitGroup
+	wanted  map[string]runningQuery // by the current observation
+	open    map[string]openQuery
+	pollers sync.WaitGroup
 
 	mu      sync.Mutex
 	answers map[string]groupAnswer
 }
 
-type openQuestion struct {
-	question
+type openQuery struct {
+	runningQuery
 	opened time.Time
 	cancel context.CancelFunc
 }
@@ -84,18 +84,18 @@ type openQuestion struct {
 func newRunningWatch(ask func(context.Context, *adminv1.RunningRequest) (*adminv1.RunningAnswer, error)) *runningWatch {
 	return &runningWatch{
 		ask:     ask,
-		wanted:  map[string]question{},
-		open:    map[string]openQuestion{},
+		wanted:  map[string]runningQuery{},
+		open:    map[string]openQuery{},
 		answers: map[string]groupAnswer{},
 	}
 }
 
 // get returns how the subjects of a question run in a group, and the items that are healthy there.
 // The state is nil if no cluster runs them.
-func (w *runningWatch) get(group string, q question) (sum *catalogv1.Running, healthy []uint32, err error) {
+func (w *runningWatch) get(group string, q runningQuery) (worst *catalogv1.Running, healthy []uint32, err error) {
 	all := q
 	if earlier, ok := w.wanted[group]; ok {
-		all = question{slices.Concat(earlier.subjects, q.subjects), min(earlier.wait, q.wait)}
+		all = runningQuery{slices.Concat(earlier.subjects, q.subjects), min(earlier.wait, q.wait)}
 	}
 	if len(all.subjects) > clusters.MaxSubjects {
 		return nil, nil, errors.New(reasons.TooManyImages.Text)
@@ -119,9 +119,9 @@ func (w *runningWatch) get(group string, q question) (sum *catalogv1.Running, he
 		if state.GetState() == running.Healthy && s.item >= 0 {
 			healthy = append(healthy, uint32(s.item))
 		}
-		sum = running.Worst(sum, state)
+		worst = running.Worst(worst, state)
 	}
-	return sum, healthy, nil
+	return worst, healthy, nil
 }
 
 // confirm reports whether a group has answered a question that was opened at a time or later. It ends an older question, so
@@ -134,7 +134,7 @@ func (w *runningWatch) confirm(group string, since time.Time) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	answer := w.answers[group]
-	return answer.err == nil && !answer.opened.Before(since)
+	return answer.err == nil && !answer.queryOpenedAt.Before(since)
 }
 
 // commit opens the questions of the last observation, and ends all others.
@@ -155,21 +155,21 @@ func (w *runningWatch) commit(ctx context.Context) {
 			continue
 		}
 		q := w.wanted[group]
-		asking, cancel := context.WithCancel(ctx)
-		w.open[group] = openQuestion{q, time.Now(), cancel}
-		w.asking.Go(func() { w.follow(asking, group, q) })
+		queryCtx, cancel := context.WithCancel(ctx)
+		w.open[group] = openQuery{q, time.Now(), cancel}
+		w.pollers.Go(func() { w.poll(queryCtx, group, q) })
 	}
 	clear(w.wanted)
 }
 
-// follow asks a group one question again and again, until ctx ends.
-func (w *runningWatch) follow(ctx context.Context, group string, q question) {
+// poll asks a group one question again and again, until ctx ends.
+func (w *runningWatch) poll(ctx context.Context, group string, q runningQuery) {
 	var last *adminv1.RunningAnswer
 	opened := time.Now()
 	for pause := minAskPause; ; {
 		var err error
 		last, err = w.askOnce(ctx, group, q, last)
-		answer := groupAnswer{running: map[subject]*catalogv1.Running{}, err: err, opened: opened}
+		answer := groupAnswer{running: map[subject]*catalogv1.Running{}, err: err, queryOpenedAt: opened}
 		for i, result := range last.GetResults() {
 			answer.running[q.subjects[i]] = result.GetRunning()
 		}
@@ -191,7 +191,7 @@ func (w *runningWatch) follow(ctx context.Context, group string, q question) {
 
 // askOnce returns the answer that follows the last one. If there was none, the group answers at once.
 func (w *runningWatch) askOnce(
-	ctx context.Context, group string, q question, last *adminv1.RunningAnswer,
+	ctx context.Context, group string, q runningQuery, last *adminv1.RunningAnswer,
 ) (*adminv1.RunningAnswer, error) {
 	req := &adminv1.RunningRequest{Group: group}
 	if last != nil {
@@ -205,9 +205,9 @@ func (w *runningWatch) askOnce(
 			Digest:           s.digest,
 			SourceTag:        s.sourceTag,
 			RolledBack:       s.rolledBack,
-			ReleasedRevision: s.released,
+			ReleasedRevision: s.releasedRevision,
 			Replaced:         strings.Fields(s.replaced + " " + s.unfinished),
-			Beside:           strings.Fields(s.beside),
+			Beside:           strings.Fields(s.concurrent),
 		})
 	}
 	ctx, cancel := context.WithTimeout(ctx, req.GetWait().AsDuration()+answerTimeout)

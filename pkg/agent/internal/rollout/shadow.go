@@ -20,44 +20,44 @@ import (
 // inShadowMode is the reason why such a group is skipped.
 var inShadowMode = sentence.New("sites-in-shadow", "its sites are in shadow mode: fanout changes no tags there")
 
-// Watches reports whether a site leaves the tags of a repository alone, since it is in shadow mode.
-func Watches(takeovers []catalog.Takeover, h *treev1.SiteHealth, repository string) bool {
+// OnlyWatches reports whether a site leaves the tags of a repository alone, since it is in shadow mode.
+func OnlyWatches(takeovers []catalog.Takeover, h *treev1.SiteHealth, repository string) bool {
 	return h.GetShadow() != nil &&
 		!slices.ContainsFunc(takeovers, func(t catalog.Takeover) bool { return t.Has(h.GetSite(), repository) })
 }
 
-// watches reports whether a site should show a ref, but leaves its tag alone.
-func (o *observer) watches(h *treev1.SiteHealth, ref catalog.Ref) bool {
-	return Watches(o.takeovers, h, ref.Repository) && o.fabric.Wants(h.GetGroup(), ref)
+// onlyWatches reports whether a site should show a ref, but leaves its tag alone.
+func (o *observer) onlyWatches(h *treev1.SiteHealth, ref catalog.Ref) bool {
+	return OnlyWatches(o.takeovers, h, ref.Repository) && o.fabric.Wants(h.GetGroup(), ref)
 }
 
-// takingPart returns the sites of a group for which a rollout waits. onlyWatched means that there are others, but none
+// participatingSites returns the sites of a group for which a rollout waits. onlyWatched means that there are others, but none
 // of these.
-func (o *observer) takingPart(
+func (o *observer) participatingSites(
 	r *catalogv1.Rollout, group *treev1.GroupHealth,
-) (sites []*treev1.SiteHealth, onlyWatched bool) {
+) (sites []*treev1.SiteHealth, allInShadow bool) {
 	all := o.sites[group.GetGroup()]
 	for _, h := range all {
-		watched := false
-		changed := false
+		watchesSome := false
+		changesSome := false
 		for _, it := range r.GetItems() {
 			ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
 			if it.GetSupersededBy() == "" && o.fabric.Wants(h.GetGroup(), ref) {
-				w := o.watches(h, ref)
-				watched = watched || w
-				changed = changed || !w
+				isWatched := o.onlyWatches(h, ref)
+				watchesSome = watchesSome || isWatched
+				changesSome = changesSome || !isWatched
 			}
 		}
-		if changed || !watched {
+		if changesSome || !watchesSome {
 			sites = append(sites, h)
 		}
 	}
 	return sites, len(sites) == 0 && len(all) > 0
 }
 
-// watched returns the state of a group whose sites are all in shadow mode. It has the release if something else put it
+// observeShadowGroup returns the state of a group whose sites are all in shadow mode. It has the release if something else put it
 // there, such as Harbor's replication. Otherwise the group is to be skipped.
-func (o *observer) watched(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catalogv1.ObservedGroup {
+func (o *observer) observeShadowGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catalogv1.ObservedGroup {
 	out := &catalogv1.ObservedGroup{
 		Group:    g.GetGroup(),
 		State:    catalog.ObservedStaged,
@@ -68,34 +68,34 @@ func (o *observer) watched(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *cat
 		return out
 	}
 	out.State = catalog.ObservedDelivered
-	lacks := false
-	for _, h := range o.sites[g.GetGroup()] {
-		shows := true
+	lacksRelease := false
+	for _, site := range o.sites[g.GetGroup()] {
+		servesAll := true
 		for _, it := range r.GetItems() {
 			ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
-			if it.GetSupersededBy() != "" || !o.fabric.Wants(h.GetGroup(), ref) {
-				shows = shows && it.GetSupersededBy() == ""
+			if it.GetSupersededBy() != "" || !o.fabric.Wants(site.GetGroup(), ref) {
+				servesAll = servesAll && it.GetSupersededBy() == ""
 				continue
 			}
-			v := o.verdict(h, ref)
-			switch state, reason := o.site(r, g, h, ref, v); {
-			case v.IsTagCorrect() && (o.receipt == nil || g.GetGroup() == o.own): // a site signs only what it did itself
+			verdict := o.verdict(site, ref)
+			switch state, reason := o.refState(r, g, site, ref, verdict); {
+			case verdict.IsTagCorrect() && (o.missingReceipt == nil || g.GetGroup() == o.ownGroup): // a site signs only what it did itself
 				continue
-			case state == catalog.ObservedPending && v.Pending.GetAttempts() == 0 && states.OfSite(h) != states.Unreachable:
+			case state == catalog.ObservedPending && verdict.Pending.GetAttempts() == 0 && states.OfSite(site) != states.Unreachable:
 				// It will compare the tag.
-				see(out, state, reason)
+				setState(out, state, reason)
 			default:
-				lacks = true
+				lacksRelease = true
 			}
-			shows = false
+			servesAll = false
 		}
-		if shows && g.GetAttempts() > 0 {
-			out.Sites = append(out.Sites, h.GetSite())
+		if servesAll && g.GetAttempts() > 0 {
+			out.Sites = append(out.Sites, site.GetSite())
 		}
 	}
 	slices.Sort(out.Sites)
-	if lacks {
-		see(out, catalog.ObservedPending, inShadowMode)
+	if lacksRelease {
+		setState(out, catalog.ObservedPending, inShadowMode)
 		out.Obstacle = catalogv1.Obstacle_OBSTACLE_SHADOW
 		if catalog.Ended(r) || catalog.IsCanary(r, g) { // then it is not skipped, or not yet
 			out.State = catalog.ObservedOffline
@@ -104,15 +104,15 @@ func (o *observer) watched(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *cat
 	return out
 }
 
-// skipWatched skips the groups that get no tags since their sites are in shadow mode. It reports whether it changed the
+// skipShadowGroups skips the groups that get no tags since their sites are in shadow mode. It reports whether it changed the
 // rollout, which must be observed again then.
-func (c *Controller) skipWatched(ctx context.Context, r *catalogv1.Rollout, seen []*catalogv1.ObservedGroup) (changed bool) {
+func (c *Controller) skipShadowGroups(ctx context.Context, r *catalogv1.Rollout, observed []*catalogv1.ObservedGroup) (changed bool) {
 	if catalog.Ended(r) {
 		return false
 	}
 	for i, g := range r.GetGroups() {
 		released := slices.Contains([]string{catalog.GroupRunning, catalog.GroupRollingBack, catalog.GroupOffline}, g.GetPhase())
-		if seen[i].GetObstacle() != catalogv1.Obstacle_OBSTACLE_SHADOW || !released || catalog.IsCanary(r, g) {
+		if observed[i].GetObstacle() != catalogv1.Obstacle_OBSTACLE_SHADOW || !released || catalog.IsCanary(r, g) {
 			continue
 		}
 		err := c.Propose(ctx, &catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{

@@ -142,7 +142,7 @@ func TestShadow_State(t *testing.T) {
 			Pending: func(site string, ref catalog.Ref) *treev1.PendingRef { return tt.pending[site+" "+ref.Repository] },
 		}, &failureCounter{earlier: map[failureKey]uint32{}})
 		o.takeovers = tt.takeovers
-		if got := o.group(r, g); got.GetState() != tt.state || got.GetReason() != tt.reason ||
+		if got := o.observeGroup(r, g); got.GetState() != tt.state || got.GetReason() != tt.reason ||
 			(got.GetObstacle() == catalogv1.Obstacle_OBSTACLE_SHADOW) != (tt.reason == inShadowMode.Text) {
 			t.Errorf("%s: %s %q, want %s %q", tt.name, got.GetState(), got.GetReason(), tt.state, tt.reason)
 		}

@@ -24,27 +24,27 @@ import (
 // sends both to all sites, whatever a wave shows. What is left to do here: after a promotion into another repository
 // they belong there, too, also those that are made later; and no group gets an image before its signatures.
 
-// signatures publishes the signatures of released images. It belongs to one term of leadership.
-type signatures struct {
-	own      string // headquarters
+// signaturePublisher publishes the signatures of released images. It belongs to one term of leadership.
+type signaturePublisher struct {
+	ownGroup string // headquarters
 	manifest func(digest string) (store.Manifest, error)
 	propose  func(ctx context.Context, actor string, c *catalogv1.Change) error
 	logger   *slog.Logger
 	// promotions are followed as long as a site shows their image.
 	promotions *desired.Promotions
 
-	seen   uint64                        // the revision up to which the catalog was processed
-	placed map[desired.PromotionKey]bool // those whose signatures were looked for
-	under  map[string][]string           // by image: the digests that signatures may name
+	processedRevision uint64                        // the revision up to which the catalog was processed
+	searched          map[desired.PromotionKey]bool // those whose signatures were looked for
+	digestCache       map[string][]string           // by image: the digests that signatures may name
 }
 
-// maxUnder bounds the images in under.
-const maxUnder = 50_000
+// maxDigestCacheSize bounds the images in under.
+const maxDigestCacheSize = 50_000
 
-// signed returns the digests that signatures of an image may name: its own and those of its platforms, as far as its
+// imageDigests returns the digests that signatures of an image may name: its own and those of its platforms, as far as its
 // index is here.
-func (s *signatures) signed(image *catalogv1.Descriptor) []string {
-	if list := s.under[image.GetDigest()]; list != nil {
+func (s *signaturePublisher) imageDigests(image *catalogv1.Descriptor) []string {
+	if list := s.digestCache[image.GetDigest()]; list != nil {
 		return list
 	}
 	list := []string{image.GetDigest()}
@@ -57,26 +57,26 @@ func (s *signatures) signed(image *catalogv1.Descriptor) []string {
 			list = append(list, c.GetDigest())
 		}
 	}
-	if s.under == nil || len(s.under) > maxUnder {
-		s.under = map[string][]string{}
+	if s.digestCache == nil || len(s.digestCache) > maxDigestCacheSize {
+		s.digestCache = map[string][]string{}
 	}
-	s.under[image.GetDigest()] = list
+	s.digestCache[image.GetDigest()] = list
 	return list
 }
 
-// allSigned returns the digests that signatures of an image in a repository may name: also its referrers, signatures,
+// signableDigests returns the digests that signatures of an image in a repository may name: also its referrers, signatures,
 // attestations and SBOMs can be signed. Unlike Snapshot.SignaturesOf, it includes those that have no signature yet, since
 // a later one must follow the promotion.
-func (s *signatures) allSigned(
+func (s *signaturePublisher) signableDigests(
 	snap *catalog.Snapshot, repo string, image *catalogv1.Descriptor, referrers []*catalogv1.Descriptor,
 ) []string {
-	list := slices.Clone(s.signed(image))
+	list := slices.Clone(s.imageDigests(image))
 	for _, referrer := range referrers {
 		list = append(list, referrer.GetDigest())
 	}
 	for i := 0; i < len(list); i++ { // the list grows
-		for _, rec := range tagsOf(snap, repo, list[i]) {
-			if digest := catalog.ShownBy(rec, s.own); digest != "" && !slices.Contains(list, digest) {
+		for _, rec := range signatureRecords(snap, repo, list[i]) {
+			if digest := catalog.ShownBy(rec, s.ownGroup); digest != "" && !slices.Contains(list, digest) {
 				list = append(list, digest)
 			}
 		}
@@ -95,8 +95,8 @@ func sourceReferrers(snap *catalog.Snapshot, p desired.Promotion) []*catalogv1.D
 	return nil
 }
 
-// tagsOf returns the records of the signatures of a digest that have their own tags.
-func tagsOf(snap *catalog.Snapshot, repo, digest string) (recs []*catalogv1.Record) {
+// signatureRecords returns the records of the signatures of a digest that have their own tags.
+func signatureRecords(snap *catalog.Snapshot, repo, digest string) (recs []*catalogv1.Record) {
 	for _, tag := range catalog.SignatureTags(digest) {
 		if rec, ok := snap.Get(catalog.Ref{Repository: repo, Tag: tag}); ok {
 			recs = append(recs, rec)
@@ -105,14 +105,14 @@ func tagsOf(snap *catalog.Snapshot, repo, digest string) (recs []*catalogv1.Reco
 	return recs
 }
 
-// of returns the signatures, with a tag each, of what a rollout still has to release.
-func (s *signatures) of(snap *catalog.Snapshot, r *catalogv1.Rollout) (refs []catalog.Ref) {
+// requiredRefs returns the signatures, with a tag each, of what a rollout still has to release.
+func (s *signaturePublisher) requiredRefs(snap *catalog.Snapshot, r *catalogv1.Rollout) (refs []catalog.Ref) {
 	if s == nil || snap.Level() < feature.FlexibleRollouts || !slices.ContainsFunc(r.GetGroups(), isUnreleased) {
 		return nil
 	}
 	for _, it := range r.GetItems() {
-		for _, digest := range s.allSigned(snap, it.GetRepository(), it.GetTarget(), it.GetReferrers()) {
-			for _, rec := range tagsOf(snap, it.GetRepository(), digest) {
+		for _, digest := range s.signableDigests(snap, it.GetRepository(), it.GetTarget(), it.GetReferrers()) {
+			for _, rec := range signatureRecords(snap, it.GetRepository(), digest) {
 				if catalog.TagDigest(rec) != "" {
 					refs = append(refs, catalog.RefOf(rec))
 				}
@@ -122,37 +122,37 @@ func (s *signatures) of(snap *catalog.Snapshot, r *catalogv1.Rollout) (refs []ca
 	return refs
 }
 
-// wanted is a publish that is to be proposed, with its publisher.
-type wanted struct {
+// pendingPublish is a publish that is to be proposed, with its publisher.
+type pendingPublish struct {
 	*catalogv1.Publish
-	by string
+	publisher string
 }
 
 // publish publishes the signatures that are missing where rollouts have brought their images. It reports whether it
 // changed the catalog.
-func (s *signatures) publish(ctx context.Context, snap *catalog.Snapshot) (changed bool) {
+func (s *signaturePublisher) publish(ctx context.Context, snap *catalog.Snapshot) (changed bool) {
 	revision := snap.Position().GetRevision()
-	if s == nil || snap.Level() < feature.FlexibleRollouts || revision == s.seen {
+	if s == nil || snap.Level() < feature.FlexibleRollouts || revision == s.processedRevision {
 		return false
 	}
-	todo, placed := s.missing(snap)
-	whole := true
-	for _, p := range todo {
-		err := s.propose(ctx, p.by, &catalogv1.Change{Kind: &catalogv1.Change_Publish{Publish: p.Publish}})
+	pending, searched := s.findMissing(snap)
+	isComplete := true
+	for _, p := range pending {
+		err := s.propose(ctx, p.publisher, &catalogv1.Change{Kind: &catalogv1.Change_Publish{Publish: p.Publish}})
 		refusal := new(catalog.Refusal)
 		switch {
 		case err == nil:
 			changed = true
 		case !errors.As(err, &refusal), errors.Is(err, catalog.ErrConflict):
-			whole = false // it is tried again
+			isComplete = false // it is tried again
 		default:
 			s.logger.Warn("the catalog refused the signature of a release", "ref", p.GetRepository()+":"+p.GetTag(),
 				"error", err)
 		}
 	}
-	if whole {
-		s.seen = revision
-		s.placed = placed
+	if isComplete {
+		s.processedRevision = revision
+		s.searched = searched
 	}
 	return changed
 }
@@ -160,91 +160,91 @@ func (s *signatures) publish(ctx context.Context, snap *catalog.Snapshot) (chang
 // publisher returns the publisher of what follows from a promotion.
 func publisher(p desired.Promotion) string { return catalog.RolloutPublisher(p.Rollout) }
 
-// missing returns what is to be published, and the promotions whose signatures were looked for.
-func (s *signatures) missing(snap *catalog.Snapshot) (todo []wanted, placed map[desired.PromotionKey]bool) {
-	asked := map[catalog.Ref]bool{}
+// findMissing returns what is to be published, and the promotions whose signatures were looked for.
+func (s *signaturePublisher) findMissing(snap *catalog.Snapshot) (pending []pendingPublish, searched map[desired.PromotionKey]bool) {
+	added := map[catalog.Ref]bool{}
 	add := func(p *catalogv1.Publish, by string) {
-		if ref := (catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}); p != nil && !asked[ref] {
-			todo = append(todo, wanted{p, by})
-			asked[ref] = true
+		if ref := (catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}); p != nil && !added[ref] {
+			pending = append(pending, pendingPublish{p, by})
+			added[ref] = true
 		}
 	}
-	follow := func(p desired.Promotion, signed []string) {
+	copySignatures := func(p desired.Promotion, signed []string) {
 		for _, digest := range signed {
-			for _, rec := range tagsOf(snap, p.From.Repository, digest) {
-				add(s.tagAt(snap, rec, p), publisher(p))
+			for _, rec := range signatureRecords(snap, p.From.Repository, digest) {
+				add(s.signatureTagPublish(snap, rec, p), publisher(p))
 			}
 		}
 	}
-	changed, signed := s.changed(snap)
-	placed = maps.Clone(s.placed)
-	if placed == nil {
-		placed = map[desired.PromotionKey]bool{}
+	changed, signed := s.changedRepositories(snap)
+	searched = maps.Clone(s.searched)
+	if searched == nil {
+		searched = map[desired.PromotionKey]bool{}
 	}
-	maps.DeleteFunc(placed, func(k desired.PromotionKey, _ bool) bool {
+	maps.DeleteFunc(searched, func(k desired.PromotionKey, _ bool) bool {
 		return changed[k.From.Repository] || changed[k.To.Repository]
 	})
-	images := map[string][]desired.Promotion{}
-	refs := map[catalog.Ref][]desired.Promotion{}
+	byDigest := map[string][]desired.Promotion{}
+	byRef := map[catalog.Ref][]desired.Promotion{}
 	for _, p := range s.promotions.Of(snap, changed) {
-		placed[p.Key()] = true
-		refs[p.From], refs[p.To] = append(refs[p.From], p), append(refs[p.To], p)
-		if s.placed[p.Key()] && !signed[p.From.Repository] {
+		searched[p.Key()] = true
+		byRef[p.From], byRef[p.To] = append(byRef[p.From], p), append(byRef[p.To], p)
+		if s.searched[p.Key()] && !signed[p.From.Repository] {
 			continue
 		}
-		all := s.allSigned(snap, p.From.Repository, p.Target, sourceReferrers(snap, p))
+		all := s.signableDigests(snap, p.From.Repository, p.Target, sourceReferrers(snap, p))
 		for _, digest := range all {
-			images[digest] = append(images[digest], p)
+			byDigest[digest] = append(byDigest[digest], p)
 		}
-		if !s.placed[p.Key()] {
-			follow(p, all)
+		if !s.searched[p.Key()] {
+			copySignatures(p, all)
 		}
 	}
-	for rec := range s.news(snap, refs) {
+	for rec := range s.changedRecords(snap, byRef) {
 		ref := catalog.RefOf(rec)
 		digest := catalog.SignedDigest(rec.GetTag())
-		for _, p := range refs[ref] {
-			add(s.referrersAt(snap, p), publisher(p))
+		for _, p := range byRef[ref] {
+			add(s.referrersPublish(snap, p), publisher(p))
 			if ref == p.From { // a signature may have been published before the referrer that it signs
-				follow(p, s.allSigned(snap, ref.Repository, p.Target, sourceReferrers(snap, p)))
+				copySignatures(p, s.signableDigests(snap, ref.Repository, p.Target, sourceReferrers(snap, p)))
 			}
 		}
-		for _, p := range images[digest] {
-			if s.placed[p.Key()] && p.From.Repository == ref.Repository {
-				add(s.tagAt(snap, rec, p), publisher(p))
-				follow(p, s.allSigned(snap, ref.Repository, rec.GetTarget(), rec.GetReferrers())) // may have been published before it
+		for _, p := range byDigest[digest] {
+			if s.searched[p.Key()] && p.From.Repository == ref.Repository {
+				add(s.signatureTagPublish(snap, rec, p), publisher(p))
+				copySignatures(p, s.signableDigests(snap, ref.Repository, rec.GetTarget(), rec.GetReferrers())) // may have been published before it
 			}
 		}
-		if digest != "" && snap.ActiveRollout(ref) == nil && catalog.TagDigest(rec) != catalog.ShownBy(rec, s.own) {
+		if digest != "" && snap.ActiveRollout(ref) == nil && catalog.TagDigest(rec) != catalog.ShownBy(rec, s.ownGroup) {
 			add(s.publishOf(rec, rec, ref), rec.GetPublishedBy()) // pushed before feature level 3
 		}
 	}
-	return todo, placed
+	return pending, searched
 }
 
-// changed returns the repositories that have changed since the last time, and those of them with new signatures. The
+// changedRepositories returns the repositories that have changed since the last time, and those of them with new signatures. The
 // first time all have changed, and all signatures are looked for anyway.
-func (s *signatures) changed(snap *catalog.Snapshot) (changed, signed map[string]bool) {
+func (s *signaturePublisher) changedRepositories(snap *catalog.Snapshot) (changed, newlySigned map[string]bool) {
 	changed = map[string]bool{}
-	signed = map[string]bool{}
-	if s.seen == 0 {
+	newlySigned = map[string]bool{}
+	if s.processedRevision == 0 {
 		for repo := range snap.Repositories("**") {
 			changed[repo] = true
 		}
-		return changed, signed
+		return changed, newlySigned
 	}
-	for rec := range snap.Since(s.seen) {
+	for rec := range snap.Since(s.processedRevision) {
 		changed[rec.GetRepository()] = true
-		signed[rec.GetRepository()] = signed[rec.GetRepository()] || catalog.SignedDigest(rec.GetTag()) != ""
+		newlySigned[rec.GetRepository()] = newlySigned[rec.GetRepository()] || catalog.SignedDigest(rec.GetTag()) != ""
 	}
-	return changed, signed
+	return changed, newlySigned
 }
 
-// news yields the records that have changed since the last time. The first time only those of promotions and those with
+// changedRecords yields the records that have changed since the last time. The first time only those of promotions and those with
 // releases matter. Rollouts would wait for seconds after each election if all were decoded.
-func (s *signatures) news(snap *catalog.Snapshot, refs map[catalog.Ref][]desired.Promotion) iter.Seq[*catalogv1.Record] {
-	if s.seen > 0 {
-		return snap.Since(s.seen)
+func (s *signaturePublisher) changedRecords(snap *catalog.Snapshot, refs map[catalog.Ref][]desired.Promotion) iter.Seq[*catalogv1.Record] {
+	if s.processedRevision > 0 {
+		return snap.Since(s.processedRevision)
 	}
 	return func(yield func(*catalogv1.Record) bool) {
 		for _, ref := range slices.SortedFunc(maps.Keys(refs), catalog.Ref.Compare) {
@@ -256,33 +256,33 @@ func (s *signatures) news(snap *catalog.Snapshot, refs map[catalog.Ref][]desired
 	}
 }
 
-// tagAt returns the publish of a signature tag in the repository to which its image was promoted; nil if that has it, or
+// signatureTagPublish returns the publish of a signature tag in the repository to which its image was promoted; nil if that has it, or
 // has another one that did not come from the source.
-func (s *signatures) tagAt(snap *catalog.Snapshot, rec *catalogv1.Record, p desired.Promotion) *catalogv1.Publish {
+func (s *signaturePublisher) signatureTagPublish(snap *catalog.Snapshot, rec *catalogv1.Record, p desired.Promotion) *catalogv1.Publish {
 	to := catalog.Ref{Repository: p.To.Repository, Tag: rec.GetTag()}
-	held, _ := snap.Get(to)
-	from := catalog.Project(rec, s.own)
-	served := catalog.ShownBy(held, s.own)
+	existing, _ := snap.Get(to)
+	from := catalog.Project(rec, s.ownGroup)
+	served := catalog.ShownBy(existing, s.ownGroup)
 	switch {
 	case from.GetDeleted(), served == from.GetTarget().GetDigest():
 		return nil
-	case held != nil && served == "" && held.GetPublishedAt().AsTime().After(p.Started),
-		held == nil && p.Archived && rec.GetRevision() <= snap.Pruned(): // no record says so any more
+	case existing != nil && served == "" && existing.GetPublishedAt().AsTime().After(p.Started),
+		existing == nil && p.Archived && rec.GetRevision() <= snap.Pruned(): // no record says so any more
 		return nil // it was deleted there since
 	case served != "" && !slices.Contains(from.GetHistory(), served):
 		return nil
 	}
-	return s.publishOf(rec, held, to)
+	return s.publishOf(rec, existing, to)
 }
 
 // publishOf returns the publish of what headquarters shows for a record, under a ref.
-func (s *signatures) publishOf(rec, held *catalogv1.Record, to catalog.Ref) *catalogv1.Publish {
-	from := catalog.Project(rec, s.own)
+func (s *signaturePublisher) publishOf(rec, existing *catalogv1.Record, to catalog.Ref) *catalogv1.Publish {
+	from := catalog.Project(rec, s.ownGroup)
 	if from.GetDeleted() {
 		return nil
 	}
 	return &catalogv1.Publish{
-		Expect:     held.GetRevision(),
+		Expect:     existing.GetRevision(),
 		Repository: to.Repository,
 		Tag:        to.Tag,
 		Target:     from.GetTarget(),
@@ -291,31 +291,31 @@ func (s *signatures) publishOf(rec, held *catalogv1.Record, to catalog.Ref) *cat
 	}
 }
 
-// referrersAt returns the publish of referrers that an image got at its source since it was promoted; nil: there are
+// referrersPublish returns the publish of referrers that an image got at its source since it was promoted; nil: there are
 // none, or headquarters does not show the image.
-func (s *signatures) referrersAt(snap *catalog.Snapshot, p desired.Promotion) *catalogv1.Publish {
+func (s *signaturePublisher) referrersPublish(snap *catalog.Snapshot, p desired.Promotion) *catalogv1.Publish {
 	source, _ := snap.Get(p.From)
-	held, _ := snap.Get(p.To)
+	destination, _ := snap.Get(p.To)
 	digest := p.Target.GetDigest()
-	if catalog.ShownBy(held, s.own) != digest {
+	if catalog.ShownBy(destination, s.ownGroup) != digest {
 		return nil
 	}
-	has := catalog.Project(held, s.own).GetReferrers()
+	present := catalog.Project(destination, s.ownGroup).GetReferrers()
 	for _, t := range catalog.Content(source) {
 		if t.Descriptor.GetDigest() != digest || !slices.ContainsFunc(t.Referrers, func(d *catalogv1.Descriptor) bool {
-			return !slices.ContainsFunc(has, func(h *catalogv1.Descriptor) bool { return h.GetDigest() == d.GetDigest() })
+			return !slices.ContainsFunc(present, func(h *catalogv1.Descriptor) bool { return h.GetDigest() == d.GetDigest() })
 		}) {
 			continue
 		}
 		return &catalogv1.Publish{
-			Expect:      held.GetRevision(),
-			Repository:  held.GetRepository(),
-			Tag:         held.GetTag(),
+			Expect:      destination.GetRevision(),
+			Repository:  destination.GetRepository(),
+			Tag:         destination.GetTag(),
 			Target:      t.Descriptor,
 			Referrers:   t.Referrers,
-			Origin:      held.GetOrigin(),
-			PushedAt:    held.GetPushedAt(),
-			Traceparent: held.GetTraceparent(),
+			Origin:      destination.GetOrigin(),
+			PushedAt:    destination.GetPushedAt(),
+			Traceparent: destination.GetTraceparent(),
 		}
 	}
 	return nil

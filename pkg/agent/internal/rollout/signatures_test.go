@@ -25,14 +25,14 @@ type signedCatalog struct {
 	t       *testing.T
 	machine *catalog.Machine
 	at      int64
-	*signatures
+	*signaturePublisher
 }
 
 func newSignedCatalog(t *testing.T) *signedCatalog {
 	c := &signedCatalog{t: t, machine: catalog.New()}
 	index := store.Manifest{MediaType: registry.MediaTypeOCIIndex, Digest: digestNew,
 		Content: []byte(`{"schemaVersion":2,"manifests":[{"digest":"` + digestOld + `","size":1,"mediaType":"` + registry.MediaTypeOCIManifest + `"}]}`)}
-	c.signatures = &signatures{own: "hq", logger: slog.New(slog.DiscardHandler), propose: c.propose,
+	c.signaturePublisher = &signaturePublisher{ownGroup: "hq", logger: slog.New(slog.DiscardHandler), propose: c.propose,
 		promotions: &desired.Promotions{},
 		manifest: func(digest string) (store.Manifest, error) {
 			if digest == digestNew {
@@ -192,7 +192,7 @@ func TestSignatures_OfSBOMs(t *testing.T) {
 		check(number("a"))
 		add(number("b"))
 		check(number("b"))
-		if refs := c.of(c.machine.Snapshot(), c.machine.Snapshot().Rollout("r1")); len(refs) != 2 {
+		if refs := c.requiredRefs(c.machine.Snapshot(), c.machine.Snapshot().Rollout("r1")); len(refs) != 2 {
 			t.Errorf("%s: groups wait for %v", when, refs)
 		}
 	}
@@ -223,8 +223,8 @@ func TestSignatures_BeforeTheImage(t *testing.T) {
 				}
 				return &treev1.PendingRef{State: "held"}
 			}}, &failureCounter{earlier: map[failureKey]uint32{}})
-		o.signatures = map[string][]catalog.Ref{"r1": c.of(snap, r)}
-		return o.group(r, r.GetGroups()[0])
+		o.signatureRefs = map[string][]catalog.Ref{"r1": c.requiredRefs(snap, r)}
+		return o.observeGroup(r, r.GetGroups()[0])
 	}
 	if got := look(); got.GetState() != catalog.ObservedPending || !strings.Contains(got.GetReason(), "waits for a signature") {
 		t.Error(got)
@@ -265,7 +265,7 @@ func TestSignatures_AfterManyRollouts(t *testing.T) {
 		t.Errorf("a signature after the rollout was archived: %q", got)
 	}
 	c.push("stage/web", tags[2], number("b"))
-	c.signatures = &signatures{own: "hq", logger: c.logger, propose: c.propose, manifest: c.manifest, promotions: &desired.Promotions{}}
+	c.signaturePublisher = &signaturePublisher{ownGroup: "hq", logger: c.logger, propose: c.propose, manifest: c.manifest, promotions: &desired.Promotions{}}
 	if a, b := c.shows("prod/web", tags[2]), c.shows("prod/web", tags[1]); a != number("b") || b != "" {
 		t.Errorf("under a new root: %q, and what was deleted: %q", a, b)
 	}

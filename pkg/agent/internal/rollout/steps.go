@@ -18,48 +18,48 @@ import (
 // StepFinder finds the steps of rollouts that were not reported in this term of leadership. It begins an hour before
 // the last change of the catalog, so that each step is reported at least once, even if the root changes.
 type StepFinder struct {
-	report func(Step)
-	began  time.Time             // the time of the catalog at the first update
-	last   map[string]*stepPlace // by rollout
+	report  func(Step)
+	began   time.Time              // the time of the catalog at the first update
+	cursors map[string]*stepCursor // by rollout
 }
 
-// stepPlace is a place in the history of a rollout: the time of the last reported step, and the IDs of the reported
+// stepCursor is a place in the history of a rollout: the time of the last reported step, and the IDs of the reported
 // steps with that time.
-type stepPlace struct {
+type stepCursor struct {
 	at       time.Time
 	reported map[string]bool
 }
 
 // Step is one step of a rollout. Its ID is the same at every root.
 type Step struct {
-	Id      string
-	Kind    string
-	rollout *catalogv1.Rollout
-	step    *catalogv1.RolloutStep
-	fresh   bool // it happened in this term
+	Id         string
+	Kind       string
+	rollout    *catalogv1.Rollout
+	step       *catalogv1.RolloutStep
+	inThisTerm bool // it happened in this term
 }
 
 func newStepFinder(report func(Step)) *StepFinder {
-	return &StepFinder{report: report, last: map[string]*stepPlace{}}
+	return &StepFinder{report: report, cursors: map[string]*stepCursor{}}
 }
 
 // Update reports the steps that are new.
 func (f *StepFinder) Update(snap *catalog.Snapshot) {
 	if f.began.IsZero() || snap.Clock().Before(f.began) { // the clock was turned back, and the steps with it
-		clear(f.last)
+		clear(f.cursors)
 		f.began = snap.Clock()
 		for _, r := range endedSince(snap, f.began.Add(-notify.StepAge)) {
-			f.update(snap, r)
+			f.updateRollout(snap, r)
 		}
 	}
 	kept := map[string]bool{}
 	for _, r := range snap.Rollouts() {
 		kept[r.GetId()] = true
-		f.update(snap, r)
+		f.updateRollout(snap, r)
 	}
-	for id := range f.last {
+	for id := range f.cursors {
 		if !kept[id] {
-			delete(f.last, id)
+			delete(f.cursors, id)
 		}
 	}
 }
@@ -78,25 +78,25 @@ func endedSince(snap *catalog.Snapshot, since time.Time) (out []*catalogv1.Rollo
 	return out
 }
 
-// update reports the new steps of one rollout.
-func (f *StepFinder) update(snap *catalog.Snapshot, r *catalogv1.Rollout) {
-	last := f.last[r.GetId()]
-	if last == nil {
-		last = &stepPlace{at: f.began.Add(-notify.StepAge), reported: map[string]bool{}}
-		f.last[r.GetId()] = last
+// updateRollout reports the new steps of one rollout.
+func (f *StepFinder) updateRollout(snap *catalog.Snapshot, r *catalogv1.Rollout) {
+	cursor := f.cursors[r.GetId()]
+	if cursor == nil {
+		cursor = &stepCursor{at: f.began.Add(-notify.StepAge), reported: map[string]bool{}}
+		f.cursors[r.GetId()] = cursor
 	}
 	for i, id := range stepIDs(r) {
 		s := r.GetSteps()[i]
 		at := s.GetAt().AsTime()
-		if at.Before(last.at) || at.Equal(last.at) && last.reported[id] {
+		if at.Before(cursor.at) || at.Equal(cursor.at) && cursor.reported[id] {
 			continue
 		}
-		if at.After(last.at) {
-			last.at = at
-			last.reported = map[string]bool{}
+		if at.After(cursor.at) {
+			cursor.at = at
+			cursor.reported = map[string]bool{}
 		}
-		last.reported[id] = true
-		f.report(Step{Id: id, Kind: stepKind(s), rollout: WithKept(snap, r), step: s, fresh: at.After(f.began)})
+		cursor.reported[id] = true
+		f.report(Step{Id: id, Kind: stepKind(s), rollout: WithKept(snap, r), step: s, inThisTerm: at.After(f.began)})
 	}
 }
 
@@ -106,17 +106,17 @@ func (f *StepFinder) update(snap *catalog.Snapshot, r *catalogv1.Rollout) {
 func stepIDs(r *catalogv1.Rollout) []string {
 	steps := r.GetSteps()
 	out := make([]string, len(steps))
-	cut := len(steps) > 0 && kindOf(steps[0]) != catalogv1.RolloutStep_KIND_STARTED
+	mayBeIncomplete := len(steps) > 0 && kindOf(steps[0]) != catalogv1.RolloutStep_KIND_STARTED
 	n := 0
 	for i, s := range steps {
 		at := s.GetAt().AsTime()
 		n++
 		if i > 0 && !at.Equal(steps[i-1].GetAt().AsTime()) {
 			n = 1
-			cut = false
+			mayBeIncomplete = false
 		}
 		out[i] = fmt.Sprintf("%s/%d.%d", r.GetId(), at.UnixNano(), n)
-		if cut {
+		if mayBeIncomplete {
 			sum := sha256.Sum256([]byte(s.GetActor() + "\n" + s.GetText()))
 			out[i] = fmt.Sprintf("%s/%d.%x", r.GetId(), at.UnixNano(), sum[:8])
 		}
@@ -192,29 +192,29 @@ func (s Step) eventMessage() *sentence.Sentence {
 
 // reportStep adds an event for a step, and sends it to all configured addresses.
 func (r *Runner) reportStep(s Step, names notify.Names) {
-	ro := s.rollout
+	rollout := s.rollout
 	data := stepData{
-		Rollout: ro.GetId(),
-		Plan:    ro.GetPlan().GetName(),
+		Rollout: rollout.GetId(),
+		Plan:    rollout.GetPlan().GetName(),
 		Kind:    s.Kind,
 		Text:    s.step.GetText(),
 		Actor:   s.step.GetActor(),
 		Phase:   s.step.GetPhase(),
 		Wave:    s.step.GetWave(),
 	}
-	if f := ro.GetRelease(); f != nil {
+	if f := rollout.GetRelease(); f != nil {
 		data.Release = f.GetName() + " " + f.GetVersion()
 	}
 	var refs []string
-	items := ro.GetItems()
+	items := rollout.GetItems()
 	if len(items) == 0 {
-		items = ro.GetUnchanged()
+		items = rollout.GetUnchanged()
 	}
 	for _, it := range items {
 		refs = append(refs, it.GetRepository()+":"+it.GetTag())
 		data.Refs = append(data.Refs, itemRef{it.GetRepository() + ":" + it.GetTag(), it.GetTarget().GetDigest()})
 	}
-	if s.fresh {
+	if s.inThisTerm {
 		logStep(r.Logger, s)
 		kind := "Normal"
 		switch s.Kind {
@@ -224,13 +224,13 @@ func (r *Runner) reportStep(s Step, names notify.Names) {
 		r.Events.AddSentence(kind, StepReason(s.Kind), refs, s.eventMessage(), "")
 	}
 	var groups []string
-	for _, g := range ro.GetGroups() {
+	for _, g := range rollout.GetGroups() {
 		groups = append(groups, g.GetGroup())
 	}
 	event := notify.Event{
 		ID:      s.Id,
 		Type:    "io.fanout.rollout." + s.Kind,
-		Subject: ro.GetId(),
+		Subject: rollout.GetId(),
 		Time:    s.step.GetAt().AsTime(),
 		Data:    data,
 	}

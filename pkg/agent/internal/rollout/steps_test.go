@@ -52,7 +52,7 @@ func TestStepFinder(t *testing.T) {
 	}
 	var first, second []Step
 	a := newStepFinder(func(s Step) { first = append(first, s) })
-	if got := told(a, &first); strings.Join(got, " ") != "paused resumed" || first[0].fresh || first[0].Id == first[1].Id {
+	if got := told(a, &first); strings.Join(got, " ") != "paused resumed" || first[0].inThisTerm || first[0].Id == first[1].Id {
 		t.Fatalf("a new root reports the last hour: %v %+v", got, first)
 	}
 	early := first
@@ -62,7 +62,7 @@ func TestStepFinder(t *testing.T) {
 	clock = clock.Add(time.Minute)
 	steer("approve")
 	steer("abort")
-	if got := told(a, &first); strings.Join(got, " ") != "approved wave aborted" || !first[0].fresh {
+	if got := told(a, &first); strings.Join(got, " ") != "approved wave aborted" || !first[0].inThisTerm {
 		t.Fatalf("%v", got)
 	}
 	b := newStepFinder(func(s Step) { second = append(second, s) })
@@ -98,14 +98,14 @@ func TestStepFinder_LongHistory(t *testing.T) {
 		return f
 	}
 	same := finder()
-	same.update(catalog.New().Snapshot(), r)
+	same.updateRollout(catalog.New().Snapshot(), r)
 	r = &catalogv1.Rollout{Id: "r1", Steps: append(r.GetSteps()[2:], &catalogv1.RolloutStep{At: at(3), Text: "resume"})}
-	same.update(catalog.New().Snapshot(), r)
+	same.updateRollout(catalog.New().Snapshot(), r)
 	if got := strings.Join(told, ", "); got != "started, hq/a: failed, hq/b: failed, hq/c: failed, paused, resume" {
 		t.Errorf("a root reports %s", got)
 	}
 	told = nil
-	finder().update(catalog.New().Snapshot(), r)
+	finder().updateRollout(catalog.New().Snapshot(), r)
 	if got := strings.Join(told, ", "); got != "hq/b: failed, hq/c: failed, paused, resume" {
 		t.Errorf("the next root reports %s", got)
 	}

@@ -44,8 +44,8 @@ type spanRecorder struct {
 
 // endedParts is what has ended of a rollout.
 type endedParts struct {
-	waves map[int]bool
-	whole bool
+	waves   map[int]bool
+	rollout bool
 }
 
 // update records what has ended since the last update. The first one records nothing.
@@ -53,7 +53,7 @@ func (s *spanRecorder) update(list []*catalogv1.Rollout) {
 	if s.tracer == nil {
 		return
 	}
-	first := s.ended == nil
+	isFirstUpdate := s.ended == nil
 	rollouts := map[string]*endedParts{}
 	for _, r := range list {
 		ended := s.ended[r.GetId()]
@@ -64,14 +64,14 @@ func (s *spanRecorder) update(list []*catalogv1.Rollout) {
 		for i, w := range r.GetWaves() {
 			if w.GetClosed() != nil && !ended.waves[i] {
 				ended.waves[i] = true
-				if !first && w.GetOpened() != nil {
+				if !isFirstUpdate && w.GetOpened() != nil {
 					s.recordWave(r, i)
 				}
 			}
 		}
-		if catalog.Ended(r) && !ended.whole {
-			ended.whole = true
-			if !first {
+		if catalog.Ended(r) && !ended.rollout {
+			ended.rollout = true
+			if !isFirstUpdate {
 				s.recordRollout(r)
 			}
 		}

@@ -21,23 +21,23 @@ import (
 )
 
 const (
-	// tryLimit bounds the time for all checks that are tried before a rollout, and maxTried their number at once.
-	tryLimit = 5 * time.Second
-	maxTried = 8
+	// tryTimeout bounds the time for all checks that are tried before a rollout, and maxConcurrentTries their number at once.
+	tryTimeout         = 5 * time.Second
+	maxConcurrentTries = 8
 )
 
 // TryChecks asks once for all answers that the gates of a plan will judge, and returns a warning for each that can't be
 // judged: an error in a query would otherwise stop the rollout after its first wave, or roll it back. What the conditions
 // decide now says nothing about the release, and is left out.
 func TryChecks(ctx context.Context, e *env.Env, c config.Rollouts, p *catalogv1.Plan) []string {
-	ctx, cancel := context.WithTimeout(ctx, tryLimit)
+	ctx, cancel := context.WithTimeout(ctx, tryTimeout)
 	defer cancel()
 	client := newMeasureClient(e, c.Checks, c.Logins...)
 	var tried []*catalogv1.Check
 	var warnings []string
 	var mu sync.Mutex
-	var all errgroup.Group
-	all.SetLimit(maxTried)
+	var tries errgroup.Group
+	tries.SetLimit(maxConcurrentTries)
 	for _, w := range p.GetWaves() {
 		for _, g := range slices.Concat(w.GetBefore(), w.GetAfter()) {
 			check := g.GetCheck()
@@ -46,8 +46,8 @@ func TryChecks(ctx context.Context, e *env.Env, c config.Rollouts, p *catalogv1.
 				continue // what a baseline is measured for is tried itself
 			}
 			tried = append(tried, check)
-			all.Go(func() error {
-				if err := try(ctx, client, check); err != nil {
+			tries.Go(func() error {
+				if err := tryCheck(ctx, client, check); err != nil {
 					mu.Lock()
 					defer mu.Unlock()
 					warnings = append(warnings, fmt.Sprintf("the gate of wave %s can't judge %s now: %v", w.GetName(), check.GetUrl(), err))
@@ -56,30 +56,30 @@ func TryChecks(ctx context.Context, e *env.Env, c config.Rollouts, p *catalogv1.
 			})
 		}
 	}
-	_ = all.Wait()
+	_ = tries.Wait()
 	slices.Sort(warnings)
 	return warnings
 }
 
-// try returns why a check can't be judged now. The present answer also stands for the baseline, which it will be if the
+// tryCheck returns why a check can't be judged now. The present answer also stands for the baseline, which it will be if the
 // rollout starts.
-func try(ctx context.Context, client *http.Client, check *catalogv1.Check) error {
-	now, about, err := value(ctx, client, check, time.Time{}, tryLimit)
+func tryCheck(ctx context.Context, client *http.Client, check *catalogv1.Check) error {
+	result, form, err := fetchValue(ctx, client, check, time.Time{}, tryTimeout)
 	if err != nil {
 		return err
 	}
 	if check.GetBaseline() == catalog.BaselineCompare {
-		if _, err := baselineFor(now, check); err != nil {
+		if _, err := baselineFor(result, check); err != nil {
 			return errors.New(oneLine(err.Error()))
 		}
 		return nil
 	}
-	success, failure, err := conditions(check, about)
+	success, failure, err := parseConditions(check, form)
 	if err != nil {
 		return err
 	}
-	if _, _, err := judge(success, failure, now, now); err != nil {
-		return errors.New(cmp.Or(noValue(now, nil), oneLine(err.Error())))
+	if _, _, err := evaluate(success, failure, result, result); err != nil {
+		return errors.New(cmp.Or(describeEmptyAnswer(result, nil), oneLine(err.Error())))
 	}
 	return nil
 }

@@ -27,7 +27,7 @@ func TestObserve_Unknown(t *testing.T) {
 			Groups: []*treev1.GroupHealth{{Group: "hq"}, {Group: "hq/sz", Demand: audit.WholeCatalog()}}, Sites: []*treev1.SiteHealth{h},
 			Pending: func(string, catalog.Ref) *treev1.PendingRef { return nil },
 		}, &failureCounter{earlier: map[failureKey]uint32{}})
-		got := o.group(&catalogv1.Rollout{Items: []*catalogv1.RolloutItem{{Repository: web.Repository, Tag: web.Tag}}},
+		got := o.observeGroup(&catalogv1.Rollout{Items: []*catalogv1.RolloutItem{{Repository: web.Repository, Tag: web.Tag}}},
 			&catalogv1.RolloutGroup{Group: "hq/sz", Phase: catalog.GroupRunning, Attempts: 1})
 		if got.GetState() == catalog.ObservedDelivered || len(got.GetSites()) > 0 || got.GetReason() == "" {
 			t.Errorf("%s: %v", name, got)

@@ -110,7 +110,7 @@ func (w *Why) addWave(h *adminv1.WhyHop, raw *catalogv1.Record) {
 		return
 	}
 	labels := rollout.Labels(w.Node.Catalog(), w.Node.Health().Group(h.GetGroup()))
-	if _, t := rollout.Missed(w.Node.Catalog(), raw, r, h.GetGroup(), labels, w.Overview.Again(raw)); t != nil {
+	if _, t := rollout.ExplainMissed(w.Node.Catalog(), raw, r, h.GetGroup(), labels, w.Overview.Again(raw)); t != nil {
 		h.Trouble = t
 		return
 	}

@@ -87,7 +87,7 @@ func (o *Overview) keepsWhole(h *treev1.SiteHealth, rec *catalogv1.Record) *bool
 	removesOlder := group.GetKeep() > 0 && !catalog.IsPin(rec)
 	omitsPlatforms := len(h.GetPlatforms()) > 0 && desired.IsIndex(o.Desired.Project(rec).GetTarget())
 	onlyCompares := h.GetShadow() != nil &&
-		rollout.Watches(catalog.Takeovers(o.Node.Catalog().Access()), h, rec.GetRepository())
+		rollout.OnlyWatches(catalog.Takeovers(o.Node.Catalog().Access()), h, rec.GetRepository())
 	switch {
 	case removesOlder, omitsPlatforms, onlyCompares:
 		return new(false)
@@ -100,7 +100,7 @@ func (o *Overview) keepsWhole(h *treev1.SiteHealth, rec *catalogv1.Record) *bool
 // Again returns how the newest release of a record comes to groups that did not get it. It is found out when it is needed, and
 // once for all groups.
 func (o *Overview) Again(raw *catalogv1.Record) func() causes.Advice {
-	return sync.OnceValue(func() causes.Advice { return rollout.Again(o.Node.Catalog(), raw, o.Config.Group) })
+	return sync.OnceValue(func() causes.Advice { return rollout.AdviseRepromotion(o.Node.Catalog(), raw, o.Config.Group) })
 }
 
 // onlyAtOrigin reports whether the site where a ref was pushed does not answer, and no site that answers has the
@@ -196,7 +196,7 @@ func (o *Overview) addRelease(s *adminv1.SiteRef, view tree.HealthView, raw *cat
 	if r == nil && !o.Config.Headquarters() {
 		return
 	}
-	if here, t := rollout.Missed(snap, raw, r, s.GetGroup(), rollout.Labels(snap, view.Group(s.GetGroup())), again); t != nil {
+	if here, t := rollout.ExplainMissed(snap, raw, r, s.GetGroup(), rollout.Labels(snap, view.Group(s.GetGroup())), again); t != nil {
 		s.Reason = here
 		s.Trouble = t
 	}

@@ -82,7 +82,7 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 		watching[h.GetSite()] = pl.watching(takeovers, r, h, site.Shows)
 		var list []*adminv1.Need
 		for i, it := range r.GetItems() {
-			if rollout.Watches(takeovers, h, it.GetRepository()) {
+			if rollout.OnlyWatches(takeovers, h, it.GetRepository()) {
 				continue // nothing is delivered there
 			}
 			n := &adminv1.Need{

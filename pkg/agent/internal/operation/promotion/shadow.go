@@ -19,7 +19,7 @@ func (pl *Planner) watching(
 	const maxRefs = 3
 	var refs []string
 	for i, it := range r.GetItems() {
-		if rollout.Watches(takeovers, h, it.GetRepository()) && pl.Overview.InScope(h.GetGroup(), it.GetRepository()) &&
+		if rollout.OnlyWatches(takeovers, h, it.GetRepository()) && pl.Overview.InScope(h.GetGroup(), it.GetRepository()) &&
 			shows[i] != it.GetTarget().GetDigest() {
 			refs = append(refs, it.GetRepository()+":"+it.GetTag())
 		}
@@ -48,7 +48,7 @@ func (pl *Planner) changesNothing(r *catalogv1.Rollout) bool {
 			if !pl.Overview.InScope(h.GetGroup(), it.GetRepository()) {
 				continue
 			}
-			if !rollout.Watches(takeovers, h, it.GetRepository()) {
+			if !rollout.OnlyWatches(takeovers, h, it.GetRepository()) {
 				return false
 			}
 			found = true
