@@ -22,8 +22,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// findImage returns the image of a pin: from a live record, from a registry of headquarters, or from the sites below.
-// codes.NotFound means that the image is unknown.
+// findImage returns the image of a pin, with its referrers. It looks in the live records of the repository,
+// then in the registries of headquarters, and last at the sites below. The error has codes.NotFound if the
+// image is unknown.
 func (r *Request) findImage(ctx context.Context, snap *catalog.Snapshot, pin catalog.Ref) (catalog.Target, error) {
 	digest := catalog.PinnedDigest(pin.Tag)
 	var former *catalogv1.Record          // a record that once had the image
@@ -45,9 +46,13 @@ func (r *Request) findImage(ctx context.Context, snap *catalog.Snapshot, pin cat
 			former = rec
 		}
 	}
+
 	if snap.Purged(pin.Repository, digest) {
 		return catalog.Target{}, status.Errorf(codes.FailedPrecondition, "%s was purged, and can't be pinned", pin)
 	}
+
+	// Ask this site's registry first, and then the other members of headquarters, until a registry has the
+	// image.
 	image, readErr := r.ReadImage(ctx, pin)
 	for _, member := range r.Node.Roster().Members {
 		if image.Descriptor == nil && member.Site != r.Config.Site {
@@ -56,6 +61,8 @@ func (r *Request) findImage(ctx context.Context, snap *catalog.Snapshot, pin cat
 			readErr = cmp.Or(readErr, err)
 		}
 	}
+
+	// The sites below may still have an image or a referrer that headquarters has lost.
 	if image.Descriptor == nil && former != nil {
 		image.Descriptor = r.findBelow(ctx, former, digest)
 		if onlyInHistory {
@@ -68,6 +75,7 @@ func (r *Request) findImage(ctx context.Context, snap *catalog.Snapshot, pin cat
 			image.Referrers = append(image.Referrers, d)
 		}
 	}
+
 	switch {
 	case image.Descriptor != nil:
 		return image, nil
@@ -81,7 +89,8 @@ func (r *Request) findImage(ctx context.Context, snap *catalog.Snapshot, pin cat
 		overview.HostHint(pin))
 }
 
-// imageDigests returns the digests of the images that a record has or had, the current ones first.
+// imageDigests returns the digests of the images that a record has or had. The current images come first, and
+// the record's history follows.
 func imageDigests(rec *catalogv1.Record) (digests []string) {
 	for _, t := range catalog.Images(rec) {
 		digests = append(digests, t.Descriptor.GetDigest())
@@ -89,11 +98,13 @@ func imageDigests(rec *catalogv1.Record) (digests []string) {
 	return append(digests, rec.GetHistory()...)
 }
 
-// ReadImage reads the image of a pin from this site's registry. It has no descriptor if the registry does not have it.
+// ReadImage reads the image of a pin from this site's registry. The result has no descriptor if the registry
+// does not have the image, or if this site has no registry.
 func (p *Pinner) ReadImage(ctx context.Context, pin catalog.Ref) (catalog.Target, error) {
 	if p.Registry == nil {
 		return catalog.Target{}, nil
 	}
+
 	digest := catalog.PinnedDigest(pin.Tag)
 	served, err := p.Registry.Observe(ctx, catalog.Ref{Repository: pin.Repository, Tag: digest})
 	if local.IsClosed(err) || err == nil && served == "" {
@@ -102,6 +113,7 @@ func (p *Pinner) ReadImage(ctx context.Context, pin catalog.Ref) (catalog.Target
 	if err != nil {
 		return catalog.Target{}, err
 	}
+
 	target, closure, err := p.Content.ReadToPublish(ctx, pin.Repository, digest)
 	if err != nil {
 		return catalog.Target{}, err
@@ -113,10 +125,11 @@ func (p *Pinner) ReadImage(ctx context.Context, pin catalog.Ref) (catalog.Target
 	return catalog.Target{Descriptor: target, Referrers: referrers}, nil
 }
 
-// readImageAt is Read at another member.
+// readImageAt asks another member of headquarters to call ReadImage.
 func (r *Request) readImageAt(ctx context.Context, site string, pin catalog.Ref) (catalog.Target, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	stream, err := r.Router.Site(ctx, site).Publish(peers.OnBehalf(ctx, r.actor),
 		&adminv1.PublishRequest{Look: pin.String()})
 	if err != nil {
@@ -126,8 +139,9 @@ func (r *Request) readImageAt(ctx context.Context, site string, pin catalog.Ref)
 	return catalog.Target{Descriptor: found.GetTarget(), Referrers: found.GetReferrers()}, err
 }
 
-// findBelow returns a root that a record had, or nil unless the sites below still have all of it. Headquarters then
-// fetches it from there, like any content that it has lost.
+// findBelow returns the descriptor of an image or a referrer that the record former once had. It returns nil
+// unless the sites below headquarters still have all of its manifests and blobs. Once the image is pinned,
+// headquarters fetches it from these sites, like any content that it has lost.
 func (p *Pinner) findBelow(ctx context.Context, former *catalogv1.Record, digest string) *catalogv1.Descriptor {
 	repo := former.GetRepository()
 	purpose := &transferv1.Purpose{Repository: repo, Tag: former.GetTag(), Revision: former.GetRevision(), Root: digest}
@@ -135,6 +149,7 @@ func (p *Pinner) findBelow(ctx context.Context, former *catalogv1.Record, digest
 		m, err := p.Sites.AskManifests(ctx, p.Sites.ChildrenWith(repo), purpose, d, false)
 		return registry.Manifest(m), err
 	}
+
 	m, err := getManifest(ctx, digest)
 	if err != nil {
 		return nil
@@ -144,6 +159,7 @@ func (p *Pinner) findBelow(ctx context.Context, former *catalogv1.Record, digest
 	if err != nil {
 		return nil
 	}
+
 	for _, blob := range closure.Blobs {
 		found, _ := p.Sites.FindBelow(ctx, transfer.Request{
 			Repository: repo,
@@ -160,11 +176,14 @@ func (p *Pinner) findBelow(ctx context.Context, former *catalogv1.Record, digest
 	return target
 }
 
-// wholeImages maps each manifest that the records of a repository have or had to the image that it belongs to: itself, or
-// the index above it. A pinned index comes before others. An index that can't be read maps only itself.
+// wholeImages maps each manifest that the records of a repository have or had to the image that it belongs to.
+// That image is the manifest itself if a record names it, and otherwise an index that contains it. If several
+// indexes contain the manifest, a pinned index is preferred. The manifests of an index that can't be read are
+// missing from the result.
 func (p *Pinner) wholeImages(ctx context.Context, repo string) map[string]string {
 	imageOf := map[string]string{}
-	var pinned, others []string // indexes
+	// These are the digests that may be indexes.
+	var pinned, others []string
 	for rec := range p.Node.Catalog().Repository(repo) {
 		for _, d := range imageDigests(rec) {
 			imageOf[d] = d
@@ -178,6 +197,7 @@ func (p *Pinner) wholeImages(ctx context.Context, repo string) map[string]string
 			others = append(others, imageDigests(rec)...)
 		}
 	}
+
 	for _, index := range append(pinned, others...) {
 		parts, _ := p.nestedManifests(ctx, repo, index)
 		for _, part := range parts {
@@ -187,8 +207,9 @@ func (p *Pinner) wholeImages(ctx context.Context, repo string) map[string]string
 	return imageOf
 }
 
-// nestedManifests returns the manifests below a manifest, each once. It stops at the size of the largest image that can be
-// published, since nothing has checked a push yet.
+// nestedManifests returns the digests of all manifests that an index contains, at any depth, each once. The
+// index may come from a push that nothing has checked yet, so the search stops at the largest number of
+// manifests that a published image may have.
 func (p *Pinner) nestedManifests(ctx context.Context, repo, digest string) (digests []string, err error) {
 	seen := map[string]bool{digest: true}
 	for indexes := []string{digest}; len(indexes) > 0; indexes = indexes[1:] {
@@ -196,6 +217,7 @@ func (p *Pinner) nestedManifests(ctx context.Context, repo, digest string) (dige
 		if err != nil {
 			return nil, err
 		}
+
 		for _, child := range children {
 			if seen[child.GetDigest()] {
 				continue
@@ -213,7 +235,8 @@ func (p *Pinner) nestedManifests(ctx context.Context, repo, digest string) (dige
 	return digests, nil
 }
 
-// children returns the manifests that an index lists. One that is gone has none.
+// children returns the manifests that an index lists. It returns nil if the manifest is gone, or is not an
+// index.
 func (p *Pinner) children(ctx context.Context, repo, digest string) ([]*registry.Descriptor, error) {
 	m, err := p.Content.ReadManifest(ctx, repo, digest)
 	if errors.Is(err, transfer.ErrNotFound) {
@@ -222,6 +245,7 @@ func (p *Pinner) children(ctx context.Context, repo, digest string) ([]*registry
 	if err != nil {
 		return nil, err
 	}
+
 	parsed, err := registry.ParseManifest(registry.Manifest(m))
 	if err != nil {
 		return nil, nil //nolint:nilerr // it is no index

@@ -25,25 +25,31 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// parallelIDs is how many image IDs are pinned at a time. Their changes share entries of the log.
+// parallelIDs is the number of image IDs that are pinned at a time. Concurrent changes share entries of the
+// raft log.
 const parallelIDs = 16
 
 // repository is a repository of the catalog in which an image ID may be found.
 type repository struct {
-	name        string
-	wholeImages func() map[string]string // see wholeImages
+	name string
+	// wholeImages returns the cached result of Pinner.wholeImages for this repository. The field is nil for a
+	// name that pinUnrecorded tries although the catalog does not have it.
+	wholeImages func() map[string]string
 }
 
-// PinIDs pins the images that clusters report, and sends at least one response for each ID. groups has the sites, whose
-// registries may have other names for repositories. It returns the new pins.
+// PinIDs pins the images that clusters report by their image IDs, such as "host/team/app@sha256:…". It sends
+// at least one response for each ID, and returns the responses of the new pins. groups lists the sites, whose
+// registries may have other names for the repositories.
 //
-// A node reports the name under which it first pulled an image, and that may be any name, at any host. So the digest
-// counts: it is pinned in each repository that has it and that the caller may publish. No other one is mentioned.
+// A node reports the name under which it first pulled an image, and that may be any name, at any host. So only
+// the digest is reliable. The image is pinned in each repository that has it and that the caller may publish.
+// The responses mention no other repository.
 func (r *Request) PinIDs(
 	ctx context.Context, ids []string, groups []*adminv1.TreeGroup, send func(*adminv1.PublishResponse) error,
 ) (added []*adminv1.PublishResponse, err error) {
 	reposByName := r.repositoriesByName(ctx, groups)
 	matches := r.catalogMatches(ids)
+
 	results := make([][]*adminv1.PublishResponse, len(ids))
 	var g errgroup.Group
 	g.SetLimit(parallelIDs)
@@ -57,6 +63,7 @@ func (r *Request) PinIDs(
 		})
 	}
 	_ = g.Wait() // each result has its own error
+
 	for _, res := range slices.Concat(results...) {
 		if err := cmp.Or(ctx.Err(), send(res)); err != nil {
 			return nil, err
@@ -70,12 +77,15 @@ func (r *Request) PinIDs(
 
 // match is the image that an ID stands for in one repository.
 type match struct {
-	image  string // the digest to pin
-	isLive bool   // a tag or a pin has it now, so nothing should prevent a pin
+	// image is the digest to pin.
+	image string
+	// isLive is true if a tag or a pin has the image now, so that nothing should prevent a new pin.
+	isLive bool
 }
 
-// catalogMatches returns the repositories whose records have or had the digests of some IDs, by digest and repository. It
-// reads the catalog once for all of them.
+// catalogMatches finds the repositories whose records have or had the digests of some image IDs. The result is
+// keyed by digest and then by repository, and has a map for each valid digest. It reads the catalog once for
+// all IDs.
 func (r *Request) catalogMatches(ids []string) map[string]map[string]match {
 	matches := map[string]map[string]match{}
 	for _, id := range ids {
@@ -83,6 +93,7 @@ func (r *Request) catalogMatches(ids []string) map[string]map[string]match {
 			matches[digest] = map[string]match{}
 		}
 	}
+
 	for rec := range r.Node.Catalog().Mentioning(slices.Collect(maps.Keys(matches))...) {
 		repo := rec.GetRepository()
 		all := imageDigests(rec)
@@ -97,8 +108,11 @@ func (r *Request) catalogMatches(ids []string) map[string]map[string]match {
 	return matches
 }
 
-// repositoriesByName returns the repositories of the catalog by each name that they have in any registry.
+// repositoriesByName returns the repositories of the catalog, keyed by each name that they have in the
+// registry of any site.
 func (r *Request) repositoriesByName(ctx context.Context, groups []*adminv1.TreeGroup) map[string][]*repository {
+	// Collect the distinct rules by which sites rename repositories. The nil rule keeps the name of the
+	// catalog.
 	rules := map[string]*rename.Map{"": nil}
 	for _, g := range groups {
 		for _, m := range g.GetMembers() {
@@ -107,6 +121,7 @@ func (r *Request) repositoriesByName(ctx context.Context, groups []*adminv1.Tree
 			}
 		}
 	}
+
 	reposByName := map[string][]*repository{}
 	for name := range r.Node.Catalog().Repositories("**") {
 		repo := &repository{name, sync.OnceValue(func() map[string]string { return r.wholeImages(ctx, name) })}
@@ -119,13 +134,15 @@ func (r *Request) repositoriesByName(ctx context.Context, groups []*adminv1.Tree
 	return reposByName
 }
 
-// pinID pins one image, and returns a response for each repository.
+// pinID pins the image of one image ID, and returns a response for each repository in which it tried that. If
+// there is no such repository, it returns a single response with the reason.
 func (r *Request) pinID(
 	ctx context.Context, id string, reposByName map[string][]*repository, matches map[string]map[string]match,
 ) []*adminv1.PublishResponse {
 	singleResponse := func(outcome, message string) []*adminv1.PublishResponse {
 		return []*adminv1.PublishResponse{{Outcome: outcome, Message: message}}
 	}
+
 	name := pasted.Parse(id)
 	switch {
 	case registry.ValidDigest(id), registry.ValidDigest("sha256:" + id): // CRI-O leaves out the algorithm
@@ -133,6 +150,8 @@ func (r *Request) pinID(
 	case !registry.ValidDigest(name.Digest) || name.Repository == "":
 		return singleResponse(Failed, "it is not an image ID; write REPOSITORY@sha256:…")
 	}
+
+	// Find the repositories that the name in the ID can mean.
 	namedRepos := slices.Concat(reposByName[name.Whole()], reposByName[name.Repository])
 	if name.Host == "" { // Docker reports docker.io/library/nginx as nginx, also if it came from a mirror
 		namedRepos = append(namedRepos, reposByName["library/"+name.Repository]...)
@@ -161,8 +180,9 @@ func (r *Request) pinID(
 	return singleResponse(Skipped, "it is foreign: no repository that you may publish has this image")
 }
 
-// repositoriesWithConfigOf returns the repositories in which this site has seen the config of a manifest. The catalog does not know
-// the parts of an index, and it would take too long to read all indexes.
+// repositoriesWithConfigOf returns the repositories in which this site has seen the config blob of a manifest.
+// They are the candidates for an index that contains the manifest. The catalog does not list the manifests of
+// an index, and it would take too long to read all indexes.
 func (r *Request) repositoriesWithConfigOf(digest string, reposByName map[string][]*repository) (repos []*repository) {
 	m, err := r.Store.PeekManifest(digest)
 	if err != nil {
@@ -177,8 +197,8 @@ func (r *Request) repositoriesWithConfigOf(digest string, reposByName map[string
 	return repos
 }
 
-// pinFound pins an image in some repositories, and appends the responses to results. If one pin succeeds, the
-// repositories that have lost the image count as skipped instead of failed.
+// pinFound pins an image in the repositories that are the keys of found, and appends the responses to results.
+// If any pin succeeds, the repositories that have lost the image count as skipped instead of failed.
 func (r *Request) pinFound(
 	ctx context.Context, found map[string]match, results []*adminv1.PublishResponse,
 ) []*adminv1.PublishResponse {
@@ -198,8 +218,8 @@ func (r *Request) pinFound(
 	return results
 }
 
-// pinUnrecorded pins an image that the catalog does not remember under its name, if a registry of headquarters has it
-// there. It returns at most one response.
+// pinUnrecorded pins an image that no record has under the name in its ID, if a registry of headquarters has
+// the image under that name. It returns at most one response.
 func (r *Request) pinUnrecorded(ctx context.Context, name pasted.Name, namedRepos []*repository) []*adminv1.PublishResponse {
 	var tried []string
 	for _, repo := range append(namedRepos, &repository{name: name.Whole()}, &repository{name: name.Repository}) {
@@ -223,7 +243,8 @@ func mayPublish(ctx context.Context, repo string) error {
 	return guard.Allow(ctx, access.Action{Verb: access.Publish, Repositories: []string{repo}})
 }
 
-// pinAndDescribe pins a digest. The response describes the error too.
+// pinAndDescribe pins a digest, and returns the response for the caller. If the pin fails, it returns both the
+// error and a response that describes it.
 func (r *Request) pinAndDescribe(ctx context.Context, pin catalog.Ref) (*adminv1.PublishResponse, error) {
 	rec, outcome, err := r.Pin(ctx, pin)
 	res := &adminv1.PublishResponse{
@@ -234,6 +255,7 @@ func (r *Request) pinAndDescribe(ctx context.Context, pin catalog.Ref) (*adminv1
 		PinnedUntil: catalog.PinnedUntil(rec),
 		Message:     r.Note(rec),
 	}
+
 	if err != nil {
 		res.Outcome = Failed
 		res.Message = wording.Of(err)

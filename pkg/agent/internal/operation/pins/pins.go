@@ -1,6 +1,9 @@
-// Package pins publishes digests at headquarters: those that people name, those that clusters run, and those that are
-// pushed without a tag. It also ends pins whose time has passed. A pin is an ordinary record, so the other parts deliver
-// it. See ../../site/refs/DESIGN.md.
+// Package pins publishes images by their digests at headquarters. Such a pin stays at the sites when a tag
+// moves or is deleted. The package pins the digests that people name, the images that clusters run, and the
+// images that are pushed without a tag. It also ends pins whose time has passed.
+//
+// A pin is an ordinary record with the tag "fanout-pin.<hex>", so the other parts of the agent deliver it like
+// any tag. See ../../site/refs/DESIGN.md.
 package pins
 
 import (
@@ -50,7 +53,7 @@ const (
 	// marginDivisor makes a pin last a fifth longer than requested. So a job that renews a pin each night rarely
 	// writes a new revision.
 	marginDivisor = 5
-	// maxDuration bounds the requested time.
+	// maxDuration is the longest time for which a pin can be requested.
 	maxDuration = 101 * 365 * 24 * time.Hour
 )
 
@@ -63,7 +66,8 @@ type Node interface {
 	DiskTrouble() error
 }
 
-// Pinner pins digests. It owns the list of pushes that may have no tag, which is in the store.
+// Pinner creates and ends pins. It also owns the list of recent pushes that may need an automatic pin, which
+// it keeps in the store.
 type Pinner struct {
 	Config    *config.Config
 	Env       *env.Env
@@ -75,9 +79,10 @@ type Pinner struct {
 	Sites     *source.Sites
 	Publisher *publish.Publisher
 	Router    *route.Router
-	// CatalogName translates the name of a repository in the registry.
+
+	// CatalogName translates the name of a repository in this site's registry to its name in the catalog.
 	CatalogName func(name string) (repo string, known bool)
-	// Pushed is set when a push was added to the list.
+	// Pushed is set when RecordPush has added a push to the list. It wakes PinPushes.
 	Pushed wait.Notifier
 
 	Explainer *causes.Explainer
@@ -88,15 +93,20 @@ type Pinner struct {
 // Request pins digests for one caller. It is safe for concurrent use.
 type Request struct {
 	*Pinner
-	actor    string
-	duration time.Duration // 0: the pins do not end
-	// formerGroups returns the groups that showed each image by a rollout. It reads all archived rollouts.
+	actor string
+	// duration is how long the pins must last at least. If it is 0, they do not end.
+	duration time.Duration
+
+	// formerGroups returns the cached result of groupsByRolloutImage. Its first call reads all archived
+	// rollouts.
 	formerGroups func() map[catalog.Ref][]string
-	// unknownReferrers has the pins whose images were found only below headquarters, and without a list of their referrers.
+	// unknownReferrers is the set of pins whose referrers are not known. Their images were found only below
+	// headquarters, and only the history of a record mentions them. The keys have the type catalog.Ref.
 	unknownReferrers sync.Map
 }
 
-// NewRequest starts a request for pins with a minimum duration. With 0, the pins do not end.
+// NewRequest starts a request for pins that last at least minDuration. If minDuration is 0, the pins do not
+// end.
 func (p *Pinner) NewRequest(actor string, minDuration time.Duration) (*Request, error) {
 	snap := p.Node.Catalog()
 	switch {
@@ -108,11 +118,12 @@ func (p *Pinner) NewRequest(actor string, minDuration time.Duration) (*Request, 
 		return nil, status.Error(codes.FailedPrecondition,
 			"digests can't be pinned yet: upgrade all agents of headquarters")
 	}
+
 	formerGroups := sync.OnceValue(func() map[catalog.Ref][]string { return groupsByRolloutImage(p.Node.Catalog()) })
 	return &Request{Pinner: p, actor: actor, duration: minDuration, formerGroups: formerGroups}, nil
 }
 
-// Pin creates or extends a pin, and returns its record and the outcome.
+// Pin creates or extends a pin, and returns its record and the outcome: Pinned, Extended or Unchanged.
 func (r *Request) Pin(ctx context.Context, ref catalog.Ref) (rec *catalogv1.Record, outcome string, err error) {
 	switch {
 	case !r.Desired.Publishes(catalog.Ref{Repository: ref.Repository}):
@@ -121,10 +132,12 @@ func (r *Request) Pin(ctx context.Context, ref catalog.Ref) (rec *catalogv1.Reco
 		return nil, "", status.Errorf(codes.FailedPrecondition,
 			"%s is in shadow mode, and a pin needs a tag in the registry; cut the repository over first", ref.Repository)
 	}
+
 	rec, err = reconciler.WhileChanged(ctx, r.Env, r.Node.DiskTrouble, func() (rec *catalogv1.Record, err error) {
 		rec, outcome, err = r.tryPin(ctx, ref)
 		return rec, err
 	})
+
 	if err == nil {
 		r.reviveSignatures(ctx, rec)
 	}
@@ -137,7 +150,8 @@ func (p *Pinner) expiredSignatures(snap *catalog.Snapshot, pin *catalogv1.Record
 	return slices.DeleteFunc(all, func(rec *catalogv1.Record) bool { return !catalog.Expired(rec) })
 }
 
-// reviveSignatures publishes the expired signatures of a pin again, if a registry still has them. Note names the others.
+// reviveSignatures publishes the expired signatures of a pinned image again, if a registry still has them.
+// Note reports the signatures that stay expired.
 func (r *Request) reviveSignatures(ctx context.Context, pin *catalogv1.Record) {
 	snap := r.Node.Catalog()
 	for _, rec := range r.expiredSignatures(snap, pin) {
@@ -152,6 +166,8 @@ func (r *Request) reviveSignatures(ctx context.Context, pin *catalogv1.Record) {
 	}
 }
 
+// tryPin makes one attempt to create or extend a pin. It fails with causes.ErrChanged if the record changes in
+// the meantime.
 func (r *Request) tryPin(ctx context.Context, ref catalog.Ref) (*catalogv1.Record, string, error) {
 	snap := r.Node.Catalog()
 	existing, _ := snap.Get(ref)
@@ -177,10 +193,12 @@ func (r *Request) tryPin(ctx context.Context, ref catalog.Ref) (*catalogv1.Recor
 	default:
 		return existing, Unchanged, nil
 	}
+
 	image, err := r.findImage(ctx, snap, ref)
 	if err != nil {
 		return nil, "", err
 	}
+
 	// The change has no origin, since no registry has the tag yet.
 	rec, err := r.Publisher.ProposePublish(ctx, &catalogv1.Publish{
 		Expect:     existing.GetRevision(),
@@ -196,12 +214,14 @@ func (r *Request) tryPin(ctx context.Context, ref catalog.Ref) (*catalogv1.Recor
 	return rec, outcome, err
 }
 
-// approvedGroups returns the groups below headquarters that may have a pin. With staged delivery those are the groups that
-// show the image by a promotion, or showed it and were not rolled back from it.
+// approvedGroups returns the groups below headquarters that may have a pin, or reports that all groups may. A
+// pin must not bypass a rollout. So in a staged repository, it is only for the groups that serve the image
+// through a promotion, and for those that served it earlier, unless the image was rolled back.
 func (r *Request) approvedGroups(snap *catalog.Snapshot, pin catalog.Ref) (groups []string, all bool) {
 	if snap.PolicyFor(pin.Repository).GetDelivery() != catalog.DeliveryStaged {
 		return nil, true
 	}
+
 	digest := catalog.PinnedDigest(pin.Tag)
 	rolledBack := snap.RolledBack(digest) != nil
 	for rec := range snap.Repository(pin.Repository) {
@@ -217,6 +237,7 @@ func (r *Request) approvedGroups(snap *catalog.Snapshot, pin catalog.Ref) (group
 			}
 		}
 	}
+
 	if !rolledBack {
 		groups = append(groups, r.formerGroups()[pin]...)
 	}
@@ -224,8 +245,8 @@ func (r *Request) approvedGroups(snap *catalog.Snapshot, pin catalog.Ref) (group
 	return slices.Compact(groups), false
 }
 
-// groupsByRolloutImage returns the groups that showed each image, before a rollout or as its result. The key is the
-// ref of the image's pin.
+// groupsByRolloutImage returns the groups that served each image, either before a rollout or as its result.
+// The key is the ref of the image's pin.
 func groupsByRolloutImage(snap *catalog.Snapshot) map[catalog.Ref][]string {
 	groups := map[catalog.Ref][]string{}
 	add := func(r *catalogv1.Rollout) {
@@ -242,6 +263,7 @@ func groupsByRolloutImage(snap *catalog.Snapshot) map[catalog.Ref][]string {
 			}
 		}
 	}
+
 	for _, r := range snap.Rollouts() {
 		add(r)
 	}
@@ -253,7 +275,8 @@ func groupsByRolloutImage(snap *catalog.Snapshot) map[catalog.Ref][]string {
 	return groups
 }
 
-// Note returns what the caller must know about a pin that it has got, or "".
+// Note returns a message for the caller about the limits of a pin that this request has made. It returns "" if
+// there is nothing to report.
 func (r *Request) Note(rec *catalogv1.Record) string {
 	note := r.describeLimits(rec)
 	if _, unknown := r.unknownReferrers.Load(catalog.RefOf(rec)); unknown {
@@ -263,7 +286,8 @@ func (r *Request) Note(rec *catalogv1.Record) string {
 	return note
 }
 
-// describeLimits returns what a person should know about the reach of a pin. It may be empty.
+// describeLimits explains that a pin lacks a signature, or that it does not reach all groups. It returns "" if
+// neither is the case.
 func (p *Pinner) describeLimits(rec *catalogv1.Record) string {
 	snap := p.Node.Catalog()
 	if expired := p.expiredSignatures(snap, rec); catalog.IsPin(rec) && len(expired) > 0 {
@@ -274,6 +298,7 @@ func (p *Pinner) describeLimits(rec *catalogv1.Record) string {
 	if !catalog.IsPin(rec) || !rec.GetDeleted() || !slices.ContainsFunc(slices.Collect(snap.Groups()), lacksPin) {
 		return ""
 	}
+
 	if rolledBack := snap.RolledBack(catalog.PinnedDigest(rec.GetTag())); rolledBack != nil {
 		return "it was " + catalog.DescribeFault(rolledBack) + ", so it is pinned only in groups that still show it"
 	}
@@ -283,7 +308,8 @@ func (p *Pinner) describeLimits(rec *catalogv1.Record) string {
 // endRetryInterval is the wait between two attempts to end a pin.
 const endRetryInterval = time.Minute
 
-// EndPins unpublishes pins whose time has passed, until ctx ends. Only the root does that.
+// EndPins unpublishes pins whose time has passed, until ctx ends. Only the leader unpublishes them. The other
+// members keep checking, since they may become the leader.
 func (p *Pinner) EndPins(ctx context.Context) {
 	changed, stop := p.Node.Watch()
 	defer stop()
@@ -299,16 +325,19 @@ func (p *Pinner) EndPins(ctx context.Context) {
 		case <-timer.C:
 			seen = nil
 		}
+
 		snap := p.Node.Catalog()
 		if seen.GetEpoch() != snap.Position().GetEpoch() {
 			seen = nil
 			nextCheck = time.Time{}
 		}
+
 		for rec := range snap.MarkedSince(seen.GetRevision()) {
 			if at, ends := p.endIfDue(ctx, rec); ends && (nextCheck.IsZero() || at.Before(nextCheck)) {
 				nextCheck = at
 			}
 		}
+
 		seen = snap.Position()
 		if !nextCheck.IsZero() {
 			timer.Reset(p.Env.Pause(nextCheck))
@@ -316,12 +345,14 @@ func (p *Pinner) EndPins(ctx context.Context) {
 	}
 }
 
-// endIfDue ends a pin whose time has passed. If the record is still a pin with an end, it returns when to try again.
+// endIfDue ends a pin whose time has passed. hasEnd reports whether the record is still a pin with a time
+// limit afterwards. In that case, nextCheck is the time at which to call endIfDue again.
 func (p *Pinner) endIfDue(ctx context.Context, rec *catalogv1.Record) (nextCheck time.Time, hasEnd bool) {
 	until := catalog.PinnedUntil(rec)
 	if until == nil || p.Env.Believed().Before(until.AsTime()) {
 		return until.AsTime(), until != nil
 	}
+
 	if p.Node.IsRoot() {
 		_, err := p.Publisher.Unpublish(ctx, catalog.RefOf(rec), rec, "", "the end of its time")
 		if err == nil {

@@ -19,18 +19,21 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// publish.digests pins images that are pushed without a tag. Clients push the parts of an index in the same way, and
-// some add the tag later. So all pushes to such a repository are listed, and processed together when it has become quiet.
+// This file implements the configuration key publish.digests, which pins images that are pushed without a tag.
+// Not every such push is an image of its own: clients push the manifests of an index in the same way, and some
+// add the tag later. So all pushes to a matching repository are kept in a list in the store. They are
+// processed together when the repository has become quiet.
 
 const (
-	// quietTime is how long a repository must have had no push.
+	// quietTime is how long a repository must have had no push before its pushes are processed.
 	quietTime = 2 * time.Minute
-	// maxQuietWait is how long a push waits at most for that.
+	// maxQuietWait is the longest time that a push waits for its repository to become quiet.
 	maxQuietWait = 30 * time.Minute
 	// gracePeriod is how long a failed pin is retried. It is also how long an index may arrive after one of its
 	// manifests, and still end that manifest's pin.
 	gracePeriod = 24 * time.Hour
-	// searchOverlap is how far each search for missed pushes reaches back before the last one. It allows for the registry's clock.
+	// searchOverlap is how far each search for missed pushes reaches back before the previous search. It
+	// allows for an inaccurate clock in the registry.
 	searchOverlap = time.Hour
 
 	// pushKeyPrefix is the prefix of the store's keys for pushes. The repository, "@" and the digest follow, and taggedSuffix
@@ -42,22 +45,25 @@ const (
 	automaticActor = "publish.digests" // the actor
 )
 
-// searchState is the stored state of searchMissed. In repositories that match Patterns, it looks for pushes after
-// From.
+// searchState is the stored state of searchMissed, which looks for pushes after From in the repositories that
+// match Patterns.
 type searchState struct {
 	Patterns []string
 	From     time.Time
 }
 
+// pinsPushes reports whether pushes without a tag are pinned automatically in a repository.
 func (p *Pinner) pinsPushes(repo string) bool {
 	return catalog.MatchPatterns(p.Config.Publish.Digests, nil, repo) && p.Desired.Publishes(catalog.Ref{Repository: repo})
 }
 
-// RecordPush lists a push that the registry has reported.
+// RecordPush adds a push that the registry has reported to the list. It ignores other events, and repositories
+// that publish.digests does not match.
 func (p *Pinner) RecordPush(ev registry.Event) {
 	if ev.Action != registry.ActionPush || ev.Digest == "" || !p.pinsPushes(ev.Repository) {
 		return
 	}
+
 	key := pushKeyPrefix + ev.Repository + "@" + ev.Digest
 	if ev.Tag != "" {
 		key += taggedSuffix
@@ -72,16 +78,19 @@ func (p *Pinner) RecordPush(ev registry.Event) {
 func (p *Pinner) PinPushes(ctx context.Context) {
 	var lastSearch time.Time
 	searchInterval := 3 * time.Duration(p.Config.Sweep.Interval)
+
 	for alive := true; alive; {
 		var err error
 		if time.Since(lastSearch) >= searchInterval {
 			lastSearch = time.Now()
 			err = p.searchMissed(ctx)
 		}
+
 		waiting, processErr := p.processPushes(ctx)
 		if err = errors.Join(err, processErr); err != nil && ctx.Err() == nil {
 			p.Logger.Warn("pushes by digest can't be published now", "error", err)
 		}
+
 		timeout := searchInterval - time.Since(lastSearch)
 		if waiting {
 			timeout = min(timeout, quietTime/4)
@@ -92,7 +101,8 @@ func (p *Pinner) PinPushes(ctx context.Context) {
 	}
 }
 
-// searchMissed adds the pushes whose notification was lost. Only Harbor can list images without a tag.
+// searchMissed adds the pushes whose notification was lost to the list. That works only with Harbor, since no
+// other registry can list images without a tag.
 func (p *Pinner) searchMissed(ctx context.Context) error {
 	var state searchState
 	if err := p.Store.ReadValue(searchKey, &state); err != nil {
@@ -105,6 +115,7 @@ func (p *Pinner) searchMissed(ctx context.Context) error {
 	if len(state.Patterns) == 0 || p.Config.Registry.Type != registry.TypeHarbor || p.Node.Catalog().Settings() == nil {
 		return nil
 	}
+
 	var errs []error
 	for name, err := range p.Registry.Repositories(ctx) {
 		if err != nil {
@@ -114,6 +125,7 @@ func (p *Pinner) searchMissed(ctx context.Context) error {
 		if !known || !p.pinsPushes(repo) {
 			continue
 		}
+
 		untagged, err := p.Registry.Untagged(ctx, repo)
 		if !errors.Is(err, registry.ErrProxyCache) {
 			errs = append(errs, err)
@@ -130,7 +142,8 @@ func (p *Pinner) searchMissed(ctx context.Context) error {
 	return p.Store.WriteValue(searchKey, searchState{state.Patterns, now.Add(-searchOverlap)})
 }
 
-// processPushes processes the pushes to repositories that are quiet, and reports whether any pushes may still wait.
+// processPushes processes the listed pushes to the repositories that are quiet. It reports whether the list
+// may still have pushes that wait.
 func (p *Pinner) processPushes(ctx context.Context) (waiting bool, err error) {
 	stored, err := p.Store.Values(pushKeyPrefix)
 	repos := map[string]map[string]time.Time{}
@@ -143,6 +156,7 @@ func (p *Pinner) processPushes(ctx context.Context) (waiting bool, err error) {
 		}
 		repos[repo][push] = at
 	}
+
 	for repo, pushes := range repos {
 		times := slices.SortedFunc(maps.Values(pushes), time.Time.Compare)
 		if p.Env.Since(times[len(times)-1]) >= quietTime || p.Env.Since(times[0]) >= maxQuietWait {
@@ -152,7 +166,9 @@ func (p *Pinner) processPushes(ctx context.Context) (waiting bool, err error) {
 	return len(repos) > 0, err
 }
 
-// processRepository pins those pushes to a repository that are images of their own, and removes them from the list.
+// processRepository pins the pushes to a repository that are images of their own, and removes the processed
+// pushes from the list. pushes has the time of each push. Its keys are digests, followed by taggedSuffix if
+// the push had a tag.
 func (p *Pinner) processRepository(ctx context.Context, repo string, pushes map[string]time.Time) error {
 	request, err := p.NewRequest(automaticActor, 0)
 	if err != nil {
@@ -168,6 +184,7 @@ func (p *Pinner) processRepository(ctx context.Context, repo string, pushes map[
 		if errors.Is(err, transfer.ErrUnavailable) {
 			return err
 		}
+
 		if tagged {
 			covered[digest] = digest
 		}
@@ -178,11 +195,14 @@ func (p *Pinner) processRepository(ctx context.Context, repo string, pushes map[
 			}
 		}
 	}
-	// Harbor sends no notification of a tag that is added through its API.
+
+	// Harbor sends no notification of a tag that is added through its API, so ask which images still have no
+	// tag. If the registry can't list them, every push without a tag counts as still untagged.
 	untagged, listErr := p.Registry.Untagged(ctx, repo)
 	if errors.Is(listErr, registry.ErrUnavailable) {
 		return listErr
 	}
+
 	var errs []error
 	for push, pushedAt := range pushes {
 		if p.Env.Since(pushedAt) < quietTime {
@@ -204,25 +224,28 @@ func (p *Pinner) processRepository(ctx context.Context, repo string, pushes map[
 	return errors.Join(errs...)
 }
 
-// pinPush pins a manifest, unless it is gone or refers to another one.
+// pinPush pins a pushed manifest, unless it is gone, is not valid, or is a referrer such as a signature.
 func (r *Request) pinPush(ctx context.Context, pin catalog.Ref) error {
 	if m, err := r.Content.ReadManifest(ctx, pin.Repository, catalog.PinnedDigest(pin.Tag)); err == nil {
 		if parsed, err := registry.ParseManifest(registry.Manifest(m)); err != nil || parsed.Subject != nil {
 			return nil //nolint:nilerr // it is no image
 		}
 	}
+
 	if _, _, err := r.Pin(ctx, pin); status.Code(err) != codes.NotFound {
 		return err
 	}
 	return nil
 }
 
-// endAutomaticPin ends the automatic pin of a manifest whose index has come late.
+// endAutomaticPin ends the automatic pin of a manifest whose index has arrived later. It leaves the pin alone
+// if a person has made it, or if it is older than gracePeriod.
 func (p *Pinner) endAutomaticPin(ctx context.Context, pin catalog.Ref) error {
 	rec, _ := p.Node.Catalog().Get(pin)
 	if !catalog.IsPin(rec) || rec.GetPublishedBy() != automaticActor || p.Env.Since(rec.GetPublishedAt().AsTime()) > gracePeriod {
 		return nil
 	}
+
 	_, err := p.Publisher.Unpublish(ctx, pin, rec, "", automaticActor)
 	return err
 }
