@@ -27,16 +27,21 @@ import (
 // image is unknown.
 func (r *Request) findImage(ctx context.Context, snap *catalog.Snapshot, pin catalog.Ref) (catalog.Target, error) {
 	digest := catalog.PinnedDigest(pin.Tag)
-	var former *catalogv1.Record          // a record that once had the image
-	var referrers []*catalogv1.Descriptor // of the image in that record
-	onlyInHistory := true                 // which does not list referrers
+
+	// If no live record has the image, remember a record that once had it. A record's history lists only digests,
+	// and no referrers. So prefer a deleted or expired record, and among these the record with the most referrers.
+	var former *catalogv1.Record
+	var referrers []*catalogv1.Descriptor
+	onlyInHistory := true
 	for rec := range snap.Repository(pin.Repository) {
 		for _, image := range catalog.Images(rec) {
-			switch {
-			case image.Descriptor.GetDigest() != digest:
-			case !catalog.Tombstone(rec) && !catalog.Expired(rec):
+			if image.Descriptor.GetDigest() != digest {
+				continue
+			}
+			if !catalog.Tombstone(rec) && !catalog.Expired(rec) {
 				return image, nil
-			case len(image.Referrers) >= len(referrers):
+			}
+			if len(image.Referrers) >= len(referrers) {
 				former = rec
 				referrers = image.Referrers
 				onlyInHistory = false
@@ -107,11 +112,14 @@ func (p *Pinner) ReadImage(ctx context.Context, pin catalog.Ref) (catalog.Target
 
 	digest := catalog.PinnedDigest(pin.Tag)
 	served, err := p.Registry.Observe(ctx, catalog.Ref{Repository: pin.Repository, Tag: digest})
-	if local.IsClosed(err) || err == nil && served == "" {
+	if local.IsClosed(err) { // the repository can't have any content in this registry
 		return catalog.Target{}, nil
 	}
 	if err != nil {
 		return catalog.Target{}, err
+	}
+	if served == "" {
+		return catalog.Target{}, nil
 	}
 
 	target, closure, err := p.Content.ReadToPublish(ctx, pin.Repository, digest)
@@ -190,7 +198,8 @@ func (p *Pinner) wholeImages(ctx context.Context, repo string) map[string]string
 		}
 		switch {
 		case !slices.ContainsFunc(desired.Targets(rec), desired.IsIndex):
-			others = append(others, rec.GetHistory()...) // a record does not say which of these were indexes
+			// The current images are no indexes, but the history has no media types, so an earlier image may be one.
+			others = append(others, rec.GetHistory()...)
 		case catalog.IsPin(rec):
 			pinned = append(pinned, imageDigests(rec)...)
 		default:
@@ -223,6 +232,7 @@ func (p *Pinner) nestedManifests(ctx context.Context, repo, digest string) (dige
 				continue
 			}
 			seen[child.GetDigest()] = true
+
 			digests = append(digests, child.GetDigest())
 			if len(digests) == registry.MaxClosureManifests {
 				return digests, nil

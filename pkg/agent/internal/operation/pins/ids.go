@@ -65,7 +65,8 @@ func (r *Request) PinIDs(
 	_ = g.Wait() // each result has its own error
 
 	for _, res := range slices.Concat(results...) {
-		if err := cmp.Or(ctx.Err(), send(res)); err != nil {
+		sendErr := send(res)
+		if err := cmp.Or(ctx.Err(), sendErr); err != nil {
 			return nil, err
 		}
 		if res.GetOutcome() == Pinned {
@@ -96,13 +97,17 @@ func (r *Request) catalogMatches(ids []string) map[string]map[string]match {
 
 	for rec := range r.Node.Catalog().Mentioning(slices.Collect(maps.Keys(matches))...) {
 		repo := rec.GetRepository()
-		all := imageDigests(rec)
-		for i, digest := range all {
-			if found := matches[digest]; found != nil {
-				live := i < len(all)-len(rec.GetHistory()) && !catalog.Tombstone(rec) && !catalog.Expired(rec) &&
-					r.Desired.Publishes(catalog.Ref{Repository: repo}) && !r.Desired.Shadows(repo)
-				found[repo] = match{digest, live || found[repo].isLive}
+		digests := imageDigests(rec)
+		currentCount := len(digests) - len(rec.GetHistory())
+		for i, digest := range digests {
+			found := matches[digest]
+			if found == nil {
+				continue
 			}
+
+			isCurrent := i < currentCount && !catalog.Tombstone(rec) && !catalog.Expired(rec)
+			isLive := isCurrent && r.Desired.Publishes(catalog.Ref{Repository: repo}) && !r.Desired.Shadows(repo)
+			found[repo] = match{image: digest, isLive: isLive || found[repo].isLive}
 		}
 	}
 	return matches
@@ -124,10 +129,13 @@ func (r *Request) repositoriesByName(ctx context.Context, groups []*adminv1.Tree
 
 	reposByName := map[string][]*repository{}
 	for name := range r.Node.Catalog().Repositories("**") {
-		repo := &repository{name, sync.OnceValue(func() map[string]string { return r.wholeImages(ctx, name) })}
-		for _, m := range rules {
-			if there := m.Name(name); !slices.Contains(reposByName[there], repo) {
-				reposByName[there] = append(reposByName[there], repo)
+		repo := &repository{
+			name:        name,
+			wholeImages: sync.OnceValue(func() map[string]string { return r.wholeImages(ctx, name) }),
+		}
+		for _, rule := range rules {
+			if localName := rule.Name(name); !slices.Contains(reposByName[localName], repo) {
+				reposByName[localName] = append(reposByName[localName], repo)
 			}
 		}
 	}
@@ -156,23 +164,31 @@ func (r *Request) pinID(
 	if name.Host == "" { // Docker reports docker.io/library/nginx as nginx, also if it came from a mirror
 		namedRepos = append(namedRepos, reposByName["library/"+name.Repository]...)
 	}
+
+	// A runtime may report the manifest of its platform, while the pod names the index. Then the index is pinned.
 	found := maps.Clone(matches[name.Digest])
-	// A runtime may report the manifest of its platform, while the pod names the index.
 	for _, repo := range slices.Concat(namedRepos, r.repositoriesWithConfigOf(name.Digest, reposByName)) {
-		if _, has := found[repo.name]; !has && mayPublish(ctx, repo.name) == nil && repo.wholeImages()[name.Digest] != "" {
-			found[repo.name] = match{image: repo.wholeImages()[name.Digest]}
+		if _, isFound := found[repo.name]; isFound || mayPublish(ctx, repo.name) != nil {
+			continue
+		}
+		if image := repo.wholeImages()[name.Digest]; image != "" {
+			found[repo.name] = match{image: image}
 		}
 	}
 	maps.DeleteFunc(found, func(repo string, _ match) bool { return mayPublish(ctx, repo) != nil })
+
 	var results []*adminv1.PublishResponse
-	if !slices.ContainsFunc(namedRepos, func(repo *repository) bool { return found[repo.name].image != "" }) {
+	hasImage := func(repo *repository) bool { return found[repo.name].image != "" }
+	if !slices.ContainsFunc(namedRepos, hasImage) {
 		results = r.pinUnrecorded(ctx, name, namedRepos)
 	}
 	results = r.pinFound(ctx, found, results)
 	if len(results) > 0 {
 		return results
 	}
-	for _, repo := range namedRepos { // the answer must not reveal whether it has the image
+
+	// The answer must not reveal whether a repository that the caller may not publish has the image.
+	for _, repo := range namedRepos {
 		if err := mayPublish(ctx, repo.name); err != nil {
 			return singleResponse(Failed, wording.Of(err))
 		}
@@ -188,11 +204,16 @@ func (r *Request) repositoriesWithConfigOf(digest string, reposByName map[string
 	if err != nil {
 		return nil
 	}
-	if p, err := registry.ParseManifest(registry.Manifest(m)); err == nil && len(p.Blobs) > 0 {
-		localNames, _ := r.Store.BlobRepositories(p.Blobs[0].GetDigest()) // they are only hints
-		for _, name := range localNames {
-			repos = append(repos, reposByName[name]...)
-		}
+
+	parsed, err := registry.ParseManifest(registry.Manifest(m))
+	if err != nil || len(parsed.Blobs) == 0 {
+		return nil
+	}
+
+	// The error is ignored, since the names are only hints.
+	localNames, _ := r.Store.BlobRepositories(parsed.Blobs[0].GetDigest())
+	for _, name := range localNames {
+		repos = append(repos, reposByName[name]...)
 	}
 	return repos
 }
@@ -210,7 +231,9 @@ func (r *Request) pinFound(
 			lost = append(lost, res)
 		}
 	}
-	if slices.ContainsFunc(results, func(res *adminv1.PublishResponse) bool { return res.GetOutcome() != Failed }) {
+
+	succeeded := func(res *adminv1.PublishResponse) bool { return res.GetOutcome() != Failed }
+	if slices.ContainsFunc(results, succeeded) {
 		for _, res := range lost {
 			res.Outcome = Skipped
 		}
@@ -221,17 +244,24 @@ func (r *Request) pinFound(
 // pinUnrecorded pins an image that no record has under the name in its ID, if a registry of headquarters has
 // the image under that name. It returns at most one response.
 func (r *Request) pinUnrecorded(ctx context.Context, name pasted.Name, namedRepos []*repository) []*adminv1.PublishResponse {
+	candidates := append(namedRepos, &repository{name: name.Whole()}, &repository{name: name.Repository})
 	var tried []string
-	for _, repo := range append(namedRepos, &repository{name: name.Whole()}, &repository{name: name.Repository}) {
-		if slices.Contains(tried, repo.name) || !registry.ValidRepository(repo.name) ||
-			!r.Desired.Publishes(catalog.Ref{Repository: repo.name}) || mayPublish(ctx, repo.name) != nil {
+	for _, repo := range candidates {
+		if slices.Contains(tried, repo.name) || !registry.ValidRepository(repo.name) {
 			continue
 		}
+		if !r.Desired.Publishes(catalog.Ref{Repository: repo.name}) || mayPublish(ctx, repo.name) != nil {
+			continue
+		}
+
 		tried = append(tried, repo.name)
 		res, err := r.pinAndDescribe(ctx, catalog.PinRef(repo.name, name.Digest))
-		// Registries refuse names that they don't have in many ways.
-		unknown := repo.wholeImages == nil && status.Code(err) != codes.Unavailable
-		if err == nil || status.Code(err) != codes.NotFound && !unknown {
+
+		// Registries refuse unknown names in many ways. So for a name that the catalog does not have, every error
+		// except codes.Unavailable means that the image is not there.
+		isUnknownName := repo.wholeImages == nil && status.Code(err) != codes.Unavailable
+		isAbsent := status.Code(err) == codes.NotFound || isUnknownName
+		if err == nil || !isAbsent {
 			return []*adminv1.PublishResponse{res}
 		}
 	}

@@ -72,7 +72,7 @@ type Pinner struct {
 	Config    *config.Config
 	Env       *env.Env
 	Node      Node
-	Registry  *local.Registry // nil at a witness
+	Registry  *local.Registry // It is nil at a witness.
 	Store     naming.Store
 	Desired   *desired.View
 	Content   *source.Local
@@ -172,20 +172,24 @@ func (r *Request) tryPin(ctx context.Context, ref catalog.Ref) (*catalogv1.Recor
 	snap := r.Node.Catalog()
 	existing, _ := snap.Get(ref)
 	pin := &catalogv1.Pin{Until: catalog.PinnedUntil(existing)}
-	outcome := Pinned
-	if catalog.TagDigest(existing) == "" {
+	if catalog.TagDigest(existing) == "" { // the pin is new, or only some groups have it
 		pin.Groups, pin.AllGroups = r.approvedGroups(snap, ref)
 	}
+
+	// An existing pin must last until minEnd. A new or extended pin gets a margin on top of that. Both times
+	// are nil if the request has no time limit.
 	var minEnd, until *timestamppb.Timestamp
 	if r.duration > 0 {
 		end := r.Env.Latest().Add(r.duration)
 		minEnd = timestamppb.New(end)
 		until = timestamppb.New(end.Add(r.duration / marginDivisor))
 	}
+
+	outcome := Pinned
 	switch {
 	case !catalog.IsPin(existing):
 		pin.Until = until
-	case pin.Until != nil && (minEnd == nil || pin.Until.AsTime().Before(minEnd.AsTime())):
+	case endsBefore(pin.Until, minEnd):
 		pin.Until = until
 		outcome = Extended
 	case catalog.LacksGroups(existing, pin) && snap.ActiveRollout(ref) == nil:
@@ -212,6 +216,14 @@ func (r *Request) tryPin(ctx context.Context, ref catalog.Ref) (*catalogv1.Recor
 		r.Events.Normal("Published", ref.String(), fmt.Sprintf("pinned as revision %d, by %s", rec.GetRevision(), r.actor))
 	}
 	return rec, outcome, err
+}
+
+// endsBefore reports whether end is earlier than minEnd. A nil time means "never".
+func endsBefore(end, minEnd *timestamppb.Timestamp) bool {
+	if end == nil {
+		return false
+	}
+	return minEnd == nil || end.AsTime().Before(minEnd.AsTime())
 }
 
 // approvedGroups returns the groups below headquarters that may have a pin, or reports that all groups may. A
@@ -268,7 +280,7 @@ func groupsByRolloutImage(snap *catalog.Snapshot) map[catalog.Ref][]string {
 		add(r)
 	}
 	for _, a := range snap.Archived() {
-		if r, err := catalog.Unarchive(a); err == nil { // one that can't be read approves nothing
+		if r, err := catalog.Unarchive(a); err == nil { // a rollout that can't be read approves no group
 			add(r)
 		}
 	}
@@ -290,12 +302,17 @@ func (r *Request) Note(rec *catalogv1.Record) string {
 // neither is the case.
 func (p *Pinner) describeLimits(rec *catalogv1.Record) string {
 	snap := p.Node.Catalog()
-	if expired := p.expiredSignatures(snap, rec); catalog.IsPin(rec) && len(expired) > 0 {
+	expired := p.expiredSignatures(snap, rec)
+	if catalog.IsPin(rec) && len(expired) > 0 {
 		return "its signature " + expired[0].GetTag() + " has expired, and could not be fetched from any site: " +
 			"pin the image again when all sites answer, or sign it again"
 	}
+
+	// The record of a pin that is only for some groups is marked as deleted, and gives these groups the image
+	// through its releases.
+	isForSomeGroups := catalog.IsPin(rec) && rec.GetDeleted()
 	lacksPin := func(g *catalogv1.Group) bool { return catalog.ShownBy(rec, g.GetPath()) == "" }
-	if !catalog.IsPin(rec) || !rec.GetDeleted() || !slices.ContainsFunc(slices.Collect(snap.Groups()), lacksPin) {
+	if !isForSomeGroups || !slices.ContainsFunc(slices.Collect(snap.Groups()), lacksPin) {
 		return ""
 	}
 
@@ -315,8 +332,11 @@ func (p *Pinner) EndPins(ctx context.Context) {
 	defer stop()
 	timer := time.NewTimer(0)
 	defer timer.Stop()
-	var seen *catalogv1.Position // up to which the records are included in next
-	var nextCheck time.Time      // no pin ends before it; zero: none ends
+
+	// After a change of the catalog, only the records after the position seen are checked. When the timer fires,
+	// all records are checked again. No pin ends before nextCheck, which is zero if no pin has an end.
+	var seen *catalogv1.Position
+	var nextCheck time.Time
 	for {
 		select {
 		case <-ctx.Done():
@@ -333,7 +353,11 @@ func (p *Pinner) EndPins(ctx context.Context) {
 		}
 
 		for rec := range snap.MarkedSince(seen.GetRevision()) {
-			if at, ends := p.endIfDue(ctx, rec); ends && (nextCheck.IsZero() || at.Before(nextCheck)) {
+			at, hasEnd := p.endIfDue(ctx, rec)
+			if !hasEnd {
+				continue
+			}
+			if nextCheck.IsZero() || at.Before(nextCheck) {
 				nextCheck = at
 			}
 		}

@@ -36,13 +36,16 @@ const (
 	// allows for an inaccurate clock in the registry.
 	searchOverlap = time.Hour
 
-	// pushKeyPrefix is the prefix of the store's keys for pushes. The repository, "@" and the digest follow, and taggedSuffix
-	// if the push had a tag. The value is its time.
+	// pushKeyPrefix begins the store's key for each push. The repository, "@" and the digest follow. The value
+	// is the time of the push.
 	pushKeyPrefix = "pushed/"
-	taggedSuffix  = "+"
-	searchKey     = "untagged pushes"
+	// taggedSuffix ends the key of a push that had a tag.
+	taggedSuffix = "+"
+	// searchKey is the store's key for the searchState.
+	searchKey = "untagged pushes"
 
-	automaticActor = "publish.digests" // the actor
+	// automaticActor is the actor of automatic pins in the catalog.
+	automaticActor = "publish.digests"
 )
 
 // searchState is the stored state of searchMissed, which looks for pushes after From in the repositories that
@@ -54,7 +57,8 @@ type searchState struct {
 
 // pinsPushes reports whether pushes without a tag are pinned automatically in a repository.
 func (p *Pinner) pinsPushes(repo string) bool {
-	return catalog.MatchPatterns(p.Config.Publish.Digests, nil, repo) && p.Desired.Publishes(catalog.Ref{Repository: repo})
+	return catalog.MatchPatterns(p.Config.Publish.Digests, nil, repo) &&
+		p.Desired.Publishes(catalog.Ref{Repository: repo})
 }
 
 // RecordPush adds a push that the registry has reported to the list. It ignores other events, and repositories
@@ -108,11 +112,14 @@ func (p *Pinner) searchMissed(ctx context.Context) error {
 	if err := p.Store.ReadValue(searchKey, &state); err != nil {
 		return err
 	}
+
 	now := p.Env.Now()
 	if !slices.Equal(state.Patterns, p.Config.Publish.Digests) {
-		return p.Store.WriteValue(searchKey, searchState{p.Config.Publish.Digests, now}) // older images are no pushes
+		// The patterns have changed. Images that were pushed before now are not pinned.
+		return p.Store.WriteValue(searchKey, searchState{Patterns: p.Config.Publish.Digests, From: now})
 	}
-	if len(state.Patterns) == 0 || p.Config.Registry.Type != registry.TypeHarbor || p.Node.Catalog().Settings() == nil {
+	isHarbor := p.Config.Registry.Type == registry.TypeHarbor
+	if len(state.Patterns) == 0 || !isHarbor || p.Node.Catalog().Settings() == nil {
 		return nil
 	}
 
@@ -131,15 +138,23 @@ func (p *Pinner) searchMissed(ctx context.Context) error {
 			errs = append(errs, err)
 		}
 		for digest, pushedAt := range untagged {
-			if _, pinned := p.Node.Catalog().Get(catalog.PinRef(repo, digest)); !pinned && pushedAt.After(state.From) {
-				errs = append(errs, p.Store.WriteValue(pushKeyPrefix+repo+"@"+digest, slices.MinFunc([]time.Time{pushedAt, now}, time.Time.Compare)))
+			_, isPinned := p.Node.Catalog().Get(catalog.PinRef(repo, digest))
+			if isPinned || !pushedAt.After(state.From) {
+				continue
 			}
+			// The registry's clock may be ahead, and a push must not be listed with a time in the future.
+			listedAt := slices.MinFunc([]time.Time{pushedAt, now}, time.Time.Compare)
+			errs = append(errs, p.Store.WriteValue(pushKeyPrefix+repo+"@"+digest, listedAt))
 		}
 	}
-	if err := errors.Join(errs...); err != nil || now.Sub(state.From) < searchOverlap {
+
+	if err := errors.Join(errs...); err != nil {
 		return err
 	}
-	return p.Store.WriteValue(searchKey, searchState{state.Patterns, now.Add(-searchOverlap)})
+	if now.Sub(state.From) < searchOverlap {
+		return nil // From must not move back
+	}
+	return p.Store.WriteValue(searchKey, searchState{Patterns: state.Patterns, From: now.Add(-searchOverlap)})
 }
 
 // processPushes processes the listed pushes to the repositories that are quiet. It reports whether the list
@@ -149,7 +164,7 @@ func (p *Pinner) processPushes(ctx context.Context) (waiting bool, err error) {
 	repos := map[string]map[string]time.Time{}
 	for key, value := range stored {
 		var at time.Time
-		_ = json.Unmarshal(value, &at) // a push without a time is old
+		_ = json.Unmarshal(value, &at) // a push without a valid time counts as old
 		repo, push, _ := strings.Cut(key, "@")
 		if repos[repo] == nil {
 			repos[repo] = map[string]time.Time{}
@@ -159,7 +174,8 @@ func (p *Pinner) processPushes(ctx context.Context) (waiting bool, err error) {
 
 	for repo, pushes := range repos {
 		times := slices.SortedFunc(maps.Values(pushes), time.Time.Compare)
-		if p.Env.Since(times[len(times)-1]) >= quietTime || p.Env.Since(times[0]) >= maxQuietWait {
+		oldest, newest := times[0], times[len(times)-1]
+		if p.Env.Since(newest) >= quietTime || p.Env.Since(oldest) >= maxQuietWait {
 			err = errors.Join(err, p.processRepository(ctx, repo, pushes))
 		}
 	}
@@ -174,7 +190,10 @@ func (p *Pinner) processRepository(ctx context.Context, repo string, pushes map[
 	if err != nil {
 		return err
 	}
-	covered := p.wholeImages(ctx, repo) // which includes all that this agent puts
+
+	// covered has a value for each manifest that needs no pin, because it belongs to a record, a conflict, a push
+	// with a tag or a pushed index. The records also cover all manifests that this agent puts into the registry.
+	covered := p.wholeImages(ctx, repo)
 	for c := range p.Node.Catalog().AllConflicts() {
 		covered[c.GetTarget().GetDigest()] = "a conflict"
 	}
@@ -208,17 +227,24 @@ func (p *Pinner) processRepository(ctx context.Context, repo string, pushes map[
 		if p.Env.Since(pushedAt) < quietTime {
 			continue
 		}
-		_, listed := untagged[push]
-		if covered[push] == "" && !strings.HasSuffix(push, taggedSuffix) && (listed || listErr != nil) && p.pinsPushes(repo) {
+
+		_, isListed := untagged[push]
+		mayBeUntagged := isListed || listErr != nil
+		isOwnImage := covered[push] == "" && !strings.HasSuffix(push, taggedSuffix)
+		if isOwnImage && mayBeUntagged && p.pinsPushes(repo) {
 			pin := catalog.PinRef(repo, push)
-			if err := request.pinPush(ctx, pin); err != nil && p.Env.Since(pushedAt) < gracePeriod {
+			err := request.pinPush(ctx, pin)
+			if err != nil && p.Env.Since(pushedAt) < gracePeriod {
 				errs = append(errs, err)
-				continue
-			} else if err != nil {
+				continue // the push stays in the list for another attempt
+			}
+			if err != nil {
 				p.Events.Warning("PinFailed", pin.String(), fmt.Sprintf("it was pushed without a tag, and can't be "+
 					"pinned: %s", wording.Of(err)))
 			}
 		}
+
+		// A nil value removes the push from the list.
 		errs = append(errs, p.Store.PutValue(pushKeyPrefix+repo+"@"+push, nil))
 	}
 	return errors.Join(errs...)
@@ -242,7 +268,8 @@ func (r *Request) pinPush(ctx context.Context, pin catalog.Ref) error {
 // if a person has made it, or if it is older than gracePeriod.
 func (p *Pinner) endAutomaticPin(ctx context.Context, pin catalog.Ref) error {
 	rec, _ := p.Node.Catalog().Get(pin)
-	if !catalog.IsPin(rec) || rec.GetPublishedBy() != automaticActor || p.Env.Since(rec.GetPublishedAt().AsTime()) > gracePeriod {
+	isAutomatic := catalog.IsPin(rec) && rec.GetPublishedBy() == automaticActor
+	if !isAutomatic || p.Env.Since(rec.GetPublishedAt().AsTime()) > gracePeriod {
 		return nil
 	}
 
