@@ -380,7 +380,7 @@ func (s *site) promoteToStable(urgent bool, refs ...string) startedRollout {
 func (l *live) preflight(ref string) string {
 	l.t.Helper()
 	rec, _ := l.Node.Catalog().Get(refOf(ref))
-	resp := &adminv1.StartRolloutResponse{Rollout: promotion.Planned(l.Node.Catalog(), &catalogv1.Rollout{
+	resp := &adminv1.StartRolloutResponse{Rollout: promotion.PlannedRollout(l.Node.Catalog(), &catalogv1.Rollout{
 		Plan: &catalogv1.Plan{Waves: []*catalogv1.Wave{{Name: "one", Groups: []string{"hq", "hq/gd"}}}},
 		Items: []*catalogv1.RolloutItem{{Repository: refOf(ref).Repository, Tag: refOf(ref).Tag, SourceRepository: refOf(ref).Repository,
 			SourceTag: refOf(ref).Tag, Target: rec.GetTarget()}},

@@ -43,7 +43,7 @@ func testPreflightAsksTheSites(t *testing.T) {
 		return nil
 	})
 	look := func() map[string]*adminv1.PreflightSite {
-		r := promotion.Planned(hq.Node.Catalog(), &catalogv1.Rollout{
+		r := promotion.PlannedRollout(hq.Node.Catalog(), &catalogv1.Rollout{
 			Plan: &catalogv1.Plan{Waves: []*catalogv1.Wave{{Name: "one", Groups: []string{"hq", "hq/gd", "hq/gd/sz"}}}},
 			Items: []*catalogv1.RolloutItem{{
 				Repository: "app/web", Tag: "stable", SourceRepository: "app/web", SourceTag: "1",

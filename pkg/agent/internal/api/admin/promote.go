@@ -76,7 +76,7 @@ func (s *RolloutHandlers) startOnce(
 		return resp, nil
 	}
 	// The root may have failed before it ended the rollouts that this one replaces.
-	if err := mayEnd(ctx, s.Planner.Ends(req, r.GetItems())); err != nil {
+	if err := mayEnd(ctx, s.Planner.SupersededRollouts(req, r.GetItems())); err != nil {
 		return nil, err
 	}
 	if req.GetSupersede() && proto.Equal(req.GetRelease(), r.GetRelease()) {
@@ -96,7 +96,7 @@ func (s *RolloutHandlers) startRollout(
 		}
 		defer done()
 	}
-	released, err := plans.Released(ctx, req)
+	released, err := plans.FindReleased(ctx, req)
 	if err != nil {
 		return nil, err
 	}
@@ -109,13 +109,13 @@ func (s *RolloutHandlers) startRollout(
 	if err != nil {
 		return nil, err
 	}
-	if r := plans.Running(req, p, items); r != nil {
+	if r := plans.FindRunning(req, p, items); r != nil {
 		return s.publishForExisting(ctx, req, &adminv1.StartRolloutResponse{Rollout: r, Existing: true}, items, actor)
 	}
 	if err := plans.CheckUnderWay(req); err != nil {
 		return nil, err
 	}
-	items, unchanged, before := plans.Changing(p, items, req.GetRelease())
+	items, unchanged, before := plans.SplitUnchanged(p, items, req.GetRelease())
 	if before != nil {
 		// The versions name what was asked for, since before may have more refs, or fewer.
 		asked := &catalogv1.Rollout{Unchanged: unchanged, Groups: before.GetGroups(), Waves: before.GetWaves()}
@@ -127,7 +127,7 @@ func (s *RolloutHandlers) startRollout(
 		}
 		return s.publishForExisting(ctx, req, resp, unchanged, actor)
 	}
-	ends := plans.Ends(req, items)
+	ends := plans.SupersededRollouts(req, items)
 	if err := mayEnd(ctx, ends); err != nil {
 		return nil, err
 	}
@@ -135,8 +135,8 @@ func (s *RolloutHandlers) startRollout(
 	if err != nil {
 		return nil, err
 	}
-	resp := &adminv1.StartRolloutResponse{Warnings: slices.Concat(plans.Unprotected(p, items), warnings, unreported)}
-	plans.RolledBack(items, unchanged, resp)
+	resp := &adminv1.StartRolloutResponse{Warnings: slices.Concat(plans.WarnUnprotected(p, items), warnings, unreported)}
+	plans.ReportRolledBack(items, unchanged, resp)
 	id := cmp.Or(req.GetRolloutId(), strings.ToLower(rand.Text()[:rolloutIDLength]))
 	start := &catalogv1.StartRollout{
 		Rollout: &catalogv1.Rollout{
@@ -151,14 +151,14 @@ func (s *RolloutHandlers) startRollout(
 		DespiteRollback: req.GetDespiteRollback(),
 	}
 	start.Rollout.Urgent = req.GetUrgent() && s.Node.Catalog().Level() >= feature.Lifecycle
-	if err := plans.Supersede(start, ends, resp); err != nil {
+	if err := plans.ReportSuperseded(start, ends, resp); err != nil {
 		return nil, err
 	}
 	if req.GetDryRun() {
 		if err := s.Node.Catalog().CheckStart(start, actor); err != nil {
 			return nil, changeStatus(err)
 		}
-		resp.Rollout = promotion.Planned(s.Node.Catalog(), start.Rollout, actor)
+		resp.Rollout = promotion.PlannedRollout(s.Node.Catalog(), start.Rollout, actor)
 		plans.Preview(ctx, resp, actor)
 		resp.Warnings = append(resp.Warnings, rollout.TryChecks(ctx, s.Env, s.Config.Rollouts, p)...)
 		return resp, nil
@@ -225,7 +225,7 @@ func (s *RolloutHandlers) commitStart(
 	if err := s.Node.Change(ctx, actor,
 		&catalogv1.Change{Kind: &catalogv1.Change_StartRollout{StartRollout: start}}); err != nil {
 		own := start.GetRollout()
-		r := s.Planner.Running(req, own.GetPlan(), slices.Concat(own.GetItems(), own.GetUnchanged()))
+		r := s.Planner.FindRunning(req, own.GetPlan(), slices.Concat(own.GetItems(), own.GetUnchanged()))
 		if r != nil && r.GetId() != own.GetId() { // an equal job was faster
 			return &adminv1.StartRolloutResponse{Rollout: r, Existing: true}, nil
 		}

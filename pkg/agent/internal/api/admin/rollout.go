@@ -132,7 +132,7 @@ func (s *RolloutHandlers) steerRollout(
 		return s.steerArchived(req)
 	}
 	if req.GetVerb() == catalog.SteerContinue && s.Node.Catalog().Level() < feature.FlexibleRollouts {
-		return nil, promotion.Older("continue past a check, a window or failures")
+		return nil, promotion.UpgradeRequired("continue past a check, a window or failures")
 	}
 	if req.GetVerb() == catalog.SteerApprove || req.GetVerb() == catalog.SteerContinue {
 		if err := guard.AllowApproval(ctx, r); err != nil {
@@ -208,7 +208,7 @@ func (s *RolloutHandlers) steerArchived(req *adminv1.SteerRolloutRequest) (*admi
 // A freeze of any of these could stop the rollback.
 func (s *RolloutHandlers) mayPassFreezes(ctx context.Context, r *catalogv1.Rollout) error {
 	if s.Node.Catalog().Level() < feature.FreezeExceptions {
-		return promotion.Older("take back groups that are frozen")
+		return promotion.UpgradeRequired("take back groups that are frozen")
 	}
 	checked := map[string]bool{}
 	for _, g := range r.GetGroups() {

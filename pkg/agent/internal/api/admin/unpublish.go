@@ -153,7 +153,7 @@ func (s *RecordHandlers) undo(
 		s.Events.Normal("Undone", ref.String(), fmt.Sprintf("%s as revision %d, by %s",
 			got.GetTarget().GetDigest(), got.GetRevision(), actor))
 		digest := got.GetTarget().GetDigest()
-		back := promotion.DescribeBack(s.Node.Catalog().RolledBack(digest), ref.String(), digest)
+		back := promotion.DescribeRolledBack(s.Node.Catalog().RolledBack(digest), ref.String(), digest)
 		return &adminv1.UndoResponse{
 			Ref:        ref.String(),
 			Digest:     digest,

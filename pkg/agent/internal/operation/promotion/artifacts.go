@@ -28,12 +28,12 @@ func (pl *Planner) CheckArtifacts(ctx context.Context, r *catalogv1.Rollout) (wa
 	after := pl.outcomeOf(r)
 	var unread []string
 	var firstReason string
-	for _, it := range after.items {
-		found, err := pl.checkArtifact(ctx, it, after)
+	for _, item := range after.items {
+		found, err := pl.checkArtifact(ctx, item, after)
 		warnings = append(warnings, found...)
 		if err != nil {
-			unread = append(unread, refOfItem(it).String())
-			firstReason = cmp.Or(firstReason, pl.whyUnread(ctx, err))
+			unread = append(unread, refOfItem(item).String())
+			firstReason = cmp.Or(firstReason, pl.describeReadError(ctx, err))
 		}
 	}
 	if len(unread) > 0 {
@@ -44,11 +44,11 @@ func (pl *Planner) CheckArtifacts(ctx context.Context, r *catalogv1.Rollout) (wa
 }
 
 // checkArtifact returns the warnings about one item, and an error if it has not read all of it.
-func (pl *Planner) checkArtifact(ctx context.Context, it *catalogv1.RolloutItem, after *outcome) ([]string, error) {
-	if desired.IsIndex(it.GetTarget()) {
+func (pl *Planner) checkArtifact(ctx context.Context, item *catalogv1.RolloutItem, after *outcome) ([]string, error) {
+	if desired.IsIndex(item.GetTarget()) {
 		return nil, nil
 	}
-	m, err := pl.Content.ReadManifest(ctx, it.GetSourceRepository(), it.GetTarget().GetDigest())
+	m, err := pl.Content.ReadManifest(ctx, item.GetSourceRepository(), item.GetTarget().GetDigest())
 	if err != nil {
 		return nil, err
 	}
@@ -57,15 +57,15 @@ func (pl *Planner) checkArtifact(ctx context.Context, it *catalogv1.RolloutItem,
 		return nil, err
 	}
 	if artifact.IsChart {
-		return chartWarnings(it, artifact), nil
+		return chartWarnings(item, artifact), nil
 	}
 	images, err := artifact.Images(func(digest string) (io.ReadCloser, error) {
-		return pl.openLayer(ctx, it.GetSourceRepository(), digest)
+		return pl.openLayer(ctx, item.GetSourceRepository(), digest)
 	})
 	if len(images) == 0 {
 		return nil, err
 	}
-	warnings := after.missingImages(ctx, refOfItem(it), images)
+	warnings := after.missingImageWarnings(ctx, refOfItem(item), images)
 	return warnings, cmp.Or(err, ctx.Err())
 }
 
@@ -80,7 +80,7 @@ func (pl *Planner) openLayer(ctx context.Context, repository, digest string) (io
 	return blob, err
 }
 
-func (pl *Planner) whyUnread(ctx context.Context, err error) string {
+func (pl *Planner) describeReadError(ctx context.Context, err error) string {
 	switch {
 	case pl.Registry == nil:
 		return "the leader " + pl.Config.Site + " is a witness, and has no registry to read them from"
@@ -91,19 +91,19 @@ func (pl *Planner) whyUnread(ctx context.Context, err error) string {
 }
 
 // chartWarnings returns a warning if a chart gets a tag that is no version.
-func chartWarnings(it *catalogv1.RolloutItem, chart manifests.Artifact) []string {
-	if manifests.IsChartTag(it.GetTag()) || catalog.PinnedDigest(it.GetTag()) != "" {
+func chartWarnings(item *catalogv1.RolloutItem, chart manifests.Artifact) []string {
+	if manifests.IsChartTag(item.GetTag()) || catalog.PinnedDigest(item.GetTag()) != "" {
 		return nil
 	}
-	command := "fanoutctl promote " + it.GetSourceRepository() + ":" + it.GetSourceTag()
-	if !manifests.IsChartTag(it.GetSourceTag()) {
+	command := "fanoutctl promote " + item.GetSourceRepository() + ":" + item.GetSourceTag()
+	if !manifests.IsChartTag(item.GetSourceTag()) {
 		command += " --as " + cmp.Or(chart.ChartTag, "VERSION")
 	}
-	if it.GetRepository() != it.GetSourceRepository() {
-		command += " --to " + it.GetRepository()
+	if item.GetRepository() != item.GetSourceRepository() {
+		command += " --to " + item.GetRepository()
 	}
 	return []string{fmt.Sprintf("%s is a Helm chart, and Helm can't pull it by the tag %s, which is no version; "+
-		"promote it under its version: %s", refOfItem(it), it.GetTag(), command)}
+		"promote it under its version: %s", refOfItem(item), item.GetTag(), command)}
 }
 
 func refOfItem(it *catalogv1.RolloutItem) catalog.Ref {

@@ -13,33 +13,33 @@ import (
 // previewCanaries warns of first waves that can end although no group has tested the release. The preview then does not
 // say that they wait. level is the feature level of headquarters.
 func previewCanaries(resp *adminv1.StartRolloutResponse, level uint32, subscribes func(string, catalog.Ref) bool) {
-	covered := false // an earlier wave has a group that can test the release
-	for _, w := range resp.GetRollout().GetPlan().GetWaves() {
-		below := false
+	hasEarlierTester := false // an earlier wave has a group that can test the release
+	for _, wave := range resp.GetRollout().GetPlan().GetWaves() {
+		hasGroupBelow := false
 		subscribed := false
-		for _, group := range w.GetGroups() {
+		for _, group := range wave.GetGroups() {
 			if grouppath.Parent(group) == "" {
 				continue
 			}
-			below = true
-			for _, it := range resp.GetRollout().GetItems() {
-				subscribed = subscribed || subscribes(group, catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
+			hasGroupBelow = true
+			for _, item := range resp.GetRollout().GetItems() {
+				subscribed = subscribed || subscribes(group, catalog.Ref{Repository: item.GetRepository(), Tag: item.GetTag()})
 			}
 		}
-		why := ""
+		reason := ""
 		switch {
-		case !w.GetNeedsCanary():
-		case below && !subscribed:
-			why = "tests nothing: none of its groups below headquarters subscribes to these images"
+		case !wave.GetNeedsCanary():
+		case hasGroupBelow && !subscribed:
+			reason = "tests nothing: none of its groups below headquarters subscribes to these images"
 		case level < feature.Canaries:
-			why = "does not wait if all its groups are offline: upgrade all agents of headquarters"
+			reason = "does not wait if all its groups are offline: upgrade all agents of headquarters"
 		}
-		if why != "" {
-			w.NeedsCanary = false
-			if !covered {
-				resp.Warnings = append(resp.Warnings, fmt.Sprintf("wave %s %s", w.GetName(), why))
+		if reason != "" {
+			wave.NeedsCanary = false
+			if !hasEarlierTester {
+				resp.Warnings = append(resp.Warnings, fmt.Sprintf("wave %s %s", wave.GetName(), reason))
 			}
 		}
-		covered = covered || subscribed
+		hasEarlierTester = hasEarlierTester || subscribed
 	}
 }

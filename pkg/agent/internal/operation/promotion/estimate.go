@@ -18,22 +18,22 @@ import (
 
 // missingBytes returns how much of an item a site lacks, as far as is known.
 func (pl *Planner) missingBytes(
-	snap *catalog.Snapshot, view tree.HealthView, h *treev1.SiteHealth, it *catalogv1.RolloutItem, c content,
+	snap *catalog.Snapshot, view tree.HealthView, health *treev1.SiteHealth, item *catalogv1.RolloutItem, content itemContent,
 ) int64 {
-	if !pl.Overview.InScope(h.GetGroup(), it.GetRepository()) {
+	if !pl.Overview.InScope(health.GetGroup(), item.GetRepository()) {
 		return 0 // nothing of it is delivered there
 	}
-	rec, _ := snap.Get(c.ref)
-	isItem := func(t catalog.Target) bool { return t.Descriptor.GetDigest() == it.GetTarget().GetDigest() }
+	rec, _ := snap.Get(content.ref)
+	isItem := func(t catalog.Target) bool { return t.Descriptor.GetDigest() == item.GetTarget().GetDigest() }
 	if !slices.ContainsFunc(catalog.Content(rec), isItem) {
-		return c.bytes
+		return content.bytes
 	}
-	return pl.Overview.Fabric(view).At(h, c.ref, rec).MissingBytes(c.bytes)
+	return pl.Overview.Fabric(view).At(health, content.ref, rec).MissingBytes(content.bytes)
 }
 
-// estimate sets how long each site needs for what it lacks: -1 if that is not known. It warns of a site whose content a
+// estimateTransferTimes sets how long each site needs for what it lacks: -1 if that is not known. It warns of a site whose content a
 // budget stops now, or slows too much for the deadline of its wave. ready has the answers of the sites.
-func estimate(
+func estimateTransferTimes(
 	r *catalogv1.Rollout, sites []*adminv1.PreflightSite, ready []*adminv1.ReadyResponse, limits *budgets.Limits, now time.Time,
 ) {
 	links := map[string]status.Link{}

@@ -24,7 +24,7 @@ func TestEstimate(t *testing.T) {
 		ready = append(ready, &adminv1.ReadyResponse{Rate: rate})
 	}
 	ready[6].ExpectedSaving, ready[7] = 500, nil
-	estimate(nil, sites, ready, budgets.NewLimits(catalog.New().Snapshot(), "hq", nil), time.Now())
+	estimateTransferTimes(nil, sites, ready, budgets.NewLimits(catalog.New().Snapshot(), "hq", nil), time.Now())
 	for i, want := range []float64{100, 200, 100, 0, 100, 0, 5, -1, -1} {
 		if got := sites[i].GetSeconds(); got != want {
 			t.Errorf("%s: %v, want %v", sites[i].GetSite(), got, want)

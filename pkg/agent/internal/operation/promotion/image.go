@@ -19,12 +19,12 @@ import (
 )
 
 const (
-	// maxConfig is the largest configuration of an image that is read for its labels, in bytes.
-	maxConfig = 1 << 20
-	// maxLabel bounds a label that is shown, in bytes.
-	maxLabel = 64
-	// firstBuild is before every real build. Reproducible builds have a fixed time, often that of a clock at zero.
-	firstBuild = 2001
+	// maxConfigSize is the largest configuration of an image that is read for its labels, in bytes.
+	maxConfigSize = 1 << 20
+	// maxLabelLength bounds a label that is shown, in bytes.
+	maxLabelLength = 64
+	// minBuildYear is before every real build. Reproducible builds have a fixed time, often that of a clock at zero.
+	minBuildYear = 2001
 )
 
 // Labels and annotations of an image.
@@ -50,29 +50,29 @@ type imageConfig struct {
 	Config  struct{ Labels map[string]string }
 }
 
-// image describes an image for people. What can't be read stays empty.
-func (pl *Planner) image(ctx context.Context, repository, digest string) *adminv1.ImageVersion {
-	v := &adminv1.ImageVersion{Digest: digest}
+// readImageVersion describes an image for people. What can't be read stays empty.
+func (pl *Planner) readImageVersion(ctx context.Context, repository, digest string) *adminv1.ImageVersion {
+	version := &adminv1.ImageVersion{Digest: digest}
 	for range 2 { // an index, and one of its images
 		found, err := pl.Content.ReadManifest(ctx, repository, digest)
 		m := manifest{}
 		if err != nil || json.Unmarshal(found.Content, &m) != nil {
-			return v
+			return version
 		}
-		describe(v, "", m.Annotations)
+		applyLabels(version, "", m.Annotations)
 		if len(m.Manifests) == 0 {
-			if c, ok := pl.imageConfig(ctx, repository, m.Config.Digest); ok {
-				describe(v, c.Created, c.Config.Labels)
+			if c, ok := pl.readImageConfig(ctx, repository, m.Config.Digest); ok {
+				applyLabels(version, c.Created, c.Config.Labels)
 			}
-			return v
+			return version
 		}
-		digest = m.anyPlatform()
+		digest = m.representativeImage()
 	}
-	return v
+	return version
 }
 
-// anyPlatform returns the image of an index that is read for all of them, since they are built together.
-func (m manifest) anyPlatform() string {
+// representativeImage returns the image of an index that is read for all of them, since they are built together.
+func (m manifest) representativeImage() string {
 	best := -1
 	at := 0
 	for i, x := range m.Manifests {
@@ -91,7 +91,7 @@ func (m manifest) anyPlatform() string {
 	return m.Manifests[at].Digest
 }
 
-func (pl *Planner) imageConfig(ctx context.Context, repository, digest string) (c imageConfig, ok bool) {
+func (pl *Planner) readImageConfig(ctx context.Context, repository, digest string) (c imageConfig, ok bool) {
 	if pl.Registry == nil || digest == "" {
 		return c, false
 	}
@@ -100,38 +100,38 @@ func (pl *Planner) imageConfig(ctx context.Context, repository, digest string) (
 		return c, false
 	}
 	defer blob.Close()
-	data, err := io.ReadAll(io.LimitReader(blob, maxConfig))
+	data, err := io.ReadAll(io.LimitReader(blob, maxConfigSize))
 	return c, err == nil && json.Unmarshal(data, &c) == nil
 }
 
-// describe adds what labels or annotations say. The labels of an image are more precise than those of its index.
-func describe(v *adminv1.ImageVersion, created string, labels map[string]string) {
-	short := func(s string) string {
+// applyLabels adds what labels or annotations say. The labels of an image are more precise than those of its index.
+func applyLabels(v *adminv1.ImageVersion, created string, labels map[string]string) {
+	shorten := func(s string) string {
 		s = strings.ToValidUTF8(wording.OneLine(s), "")
-		return strings.ToValidUTF8(s[:min(len(s), maxLabel)], "")
+		return strings.ToValidUTF8(s[:min(len(s), maxLabelLength)], "")
 	}
-	v.Version = cmp.Or(short(labels[labelVersion]), v.GetVersion())
-	v.Revision = cmp.Or(short(labels[labelRevision]), v.GetRevision())
+	v.Version = cmp.Or(shorten(labels[labelVersion]), v.GetVersion())
+	v.Revision = cmp.Or(shorten(labels[labelRevision]), v.GetRevision())
 	for _, text := range []string{created, labels[labelCreated]} {
-		if at, err := time.Parse(time.RFC3339, text); err == nil && at.Year() >= firstBuild {
+		if at, err := time.Parse(time.RFC3339, text); err == nil && at.Year() >= minBuildYear {
 			v.Created = timestamppb.New(at)
 			return
 		}
 	}
 }
 
-var numbered = regexp.MustCompile(`^v?(\d{1,9}(?:\.\d{1,9}){1,5})([-_][0-9A-Za-z.-]+)?(\+.*)?$`)
+var versionPattern = regexp.MustCompile(`^v?(\d{1,9}(?:\.\d{1,9}){1,5})([-_][0-9A-Za-z.-]+)?(\+.*)?$`)
 
-// older reports whether an image is older than another one: by their versions if both have one with numbers, or else
+// isOlder reports whether an image is older than another one: by their versions if both have one with numbers, or else
 // by when they were built. A fix of an old version is older than a new version that was built before.
-func older(a, b *adminv1.ImageVersion) bool {
+func isOlder(a, b *adminv1.ImageVersion) bool {
 	if a.GetDigest() == b.GetDigest() || a.GetDigest() == "" || b.GetDigest() == "" {
 		return false
 	}
-	x := numbered.FindStringSubmatch(a.GetVersion())
-	y := numbered.FindStringSubmatch(b.GetVersion())
+	x := versionPattern.FindStringSubmatch(a.GetVersion())
+	y := versionPattern.FindStringSubmatch(b.GetVersion())
 	if x != nil && y != nil {
-		if c := slices.Compare(numbers(x[1]), numbers(y[1])); c != 0 {
+		if c := slices.Compare(versionNumbers(x[1]), versionNumbers(y[1])); c != 0 {
 			return c < 0
 		}
 		if (x[2] == "") != (y[2] == "") && (a.GetCreated() == nil || b.GetCreated() == nil) {
@@ -141,12 +141,12 @@ func older(a, b *adminv1.ImageVersion) bool {
 	return a.GetCreated() != nil && b.GetCreated() != nil && a.GetCreated().AsTime().Before(b.GetCreated().AsTime())
 }
 
-// builtLater reports whether an image was built after another one, as far as both say when.
-func builtLater(a, b *adminv1.ImageVersion) bool {
+// isBuiltLater reports whether an image was built after another one, as far as both say when.
+func isBuiltLater(a, b *adminv1.ImageVersion) bool {
 	return a.GetCreated() != nil && b.GetCreated() != nil && a.GetCreated().AsTime().After(b.GetCreated().AsTime())
 }
 
-func numbers(version string) (out []int) {
+func versionNumbers(version string) (out []int) {
 	for part := range strings.SplitSeq(version, ".") {
 		n, _ := strconv.Atoi(part) // digits only, and few enough
 		out = append(out, n)

@@ -35,7 +35,7 @@ func TestOlder(t *testing.T) {
 		{v("a", "1.0", 1), v("a", "2.0", 2), false}, // the same image
 		{v("a", "1.0", 1), v("", "", 0), false},
 	} {
-		if got := older(tc.a, tc.b); got != tc.want {
+		if got := isOlder(tc.a, tc.b); got != tc.want {
 			t.Errorf("%v is older than %v: %v", tc.a, tc.b, got)
 		}
 	}

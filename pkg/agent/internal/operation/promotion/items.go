@@ -32,11 +32,11 @@ func (pl *Planner) Items(
 	if err := pl.refuseGroupAsTarget(req.GetTo()); err != nil {
 		return nil, nil, err
 	}
-	refs, left, err := pl.expand(ctx, req.GetRefs(), actor)
+	refs, patternWarnings, err := pl.expandPatterns(ctx, req.GetRefs(), actor)
 	if err != nil {
 		return nil, nil, err
 	}
-	var named []promotable
+	var named []requestedRef
 	for _, text := range refs {
 		name, digest, _ := strings.Cut(text, "@")
 		ref, err := overview.ParseRef(name)
@@ -47,9 +47,9 @@ func (pl *Planner) Items(
 			return nil, nil, status.Errorf(codes.InvalidArgument,
 				"%q is not a valid digest; write sha256: and 64 hex digits", digest)
 		}
-		named = append(named, promotable{ref, digest})
+		named = append(named, requestedRef{ref, digest})
 	}
-	advice := asTarget(req, named)
+	advice := targetAdvice(req, named)
 	items, warnings, err := pl.itemsOf(ctx, req, named, actor)
 	if err != nil && advice != "" {
 		if target, _ := pl.Node.Catalog().Get(named[1].ref); catalog.ShownBy(target, pl.Config.Group) == "" {
@@ -59,28 +59,28 @@ func (pl *Planner) Items(
 	if err != nil {
 		return nil, nil, err
 	}
-	ofTarget, err := pl.checkTarget(advice, items)
-	return items, slices.Concat(left, warnings, ofTarget), err
+	targetWarnings, err := pl.checkSecondRef(advice, items)
+	return items, slices.Concat(patternWarnings, warnings, targetWarnings), err
 }
 
 // itemsOf finds the image and the target of each ref.
 func (pl *Planner) itemsOf(
-	ctx context.Context, req *adminv1.StartRolloutRequest, named []promotable, actor string,
+	ctx context.Context, req *adminv1.StartRolloutRequest, named []requestedRef, actor string,
 ) ([]*catalogv1.RolloutItem, []string, error) {
 	settings := pl.Node.Catalog().Settings()
-	news, warnings, err := pl.newest(ctx, named, actor, req)
+	newPushes, warnings, err := pl.publishNewestPushes(ctx, named, actor, req)
 	if err != nil {
 		return nil, nil, err
 	}
-	var out []*catalogv1.RolloutItem
-	for _, p := range named {
-		it, err := pl.source(ctx, p, news[p.ref])
+	var items []*catalogv1.RolloutItem
+	for _, requested := range named {
+		item, err := pl.resolveSource(ctx, requested, newPushes[requested.ref])
 		if err != nil {
 			return nil, nil, err
 		}
-		it.Repository = cmp.Or(req.GetTo(), p.ref.Repository)
-		it.Tag = cmp.Or(req.GetAs(), p.ref.Tag)
-		target, err := overview.ParseRef(it.Repository + ":" + it.Tag)
+		item.Repository = cmp.Or(req.GetTo(), requested.ref.Repository)
+		item.Tag = cmp.Or(req.GetAs(), requested.ref.Tag)
+		target, err := overview.ParseRef(item.Repository + ":" + item.Tag)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -90,21 +90,21 @@ func (pl *Planner) itemsOf(
 		if fault := pl.Faults.Policies().StopsPromotion(target.Repository); fault != "" {
 			return nil, nil, &causes.PolicyError{Ref: target, Fault: fault}
 		}
-		out = append(out, it)
+		items = append(items, item)
 	}
-	return out, warnings, nil
+	return items, warnings, nil
 }
 
-// source returns the content that a ref is promoted with: a push that is about to be published, what headquarters
+// resolveSource returns the content that a ref is promoted with: a push that is about to be published, what headquarters
 // shows of the ref, or a digest that its record remembers.
-func (pl *Planner) source(ctx context.Context, p promotable, news *newPush) (*catalogv1.RolloutItem, error) {
-	ref := p.ref
-	digest := p.digest
-	it := &catalogv1.RolloutItem{SourceRepository: ref.Repository, SourceTag: ref.Tag}
-	if news != nil {
-		it.Target = news.GetTarget()
-		it.Referrers = news.GetReferrers()
-		return it, nil
+func (pl *Planner) resolveSource(ctx context.Context, requested requestedRef, push *newPush) (*catalogv1.RolloutItem, error) {
+	ref := requested.ref
+	digest := requested.digest
+	item := &catalogv1.RolloutItem{SourceRepository: ref.Repository, SourceTag: ref.Tag}
+	if push != nil {
+		item.Target = push.GetTarget()
+		item.Referrers = push.GetReferrers()
+		return item, nil
 	}
 	rec, err := pl.Overview.Named(ref)
 	if err != nil {
@@ -119,19 +119,19 @@ func (pl *Planner) source(ctx context.Context, p promotable, news *newPush) (*ca
 			return nil, status.Errorf(codes.FailedPrecondition,
 				"headquarters shows nothing under %s; push it first, or name a digest as %s@sha256:…", ref, ref)
 		}
-		it.Target = projected.GetTarget()
-		it.Referrers = projected.GetReferrers()
-		return it, nil
+		item.Target = projected.GetTarget()
+		item.Referrers = projected.GetReferrers()
+		return item, nil
 	}
 	for _, t := range catalog.Content(rec) {
 		if t.Descriptor.GetDigest() == digest {
-			it.Target = t.Descriptor
-			it.Referrers = t.Referrers
-			return it, nil
+			item.Target = t.Descriptor
+			item.Referrers = t.Referrers
+			return item, nil
 		}
 	}
-	if projected.GetTarget().GetDigest() != digest && !slices.Contains(projected.GetHistory(), digest) && !releasedBefore(pl.Node.Catalog(), ref, digest) {
-		return nil, pl.neverWas(ctx, ref, rec, digest)
+	if projected.GetTarget().GetDigest() != digest && !slices.Contains(projected.GetHistory(), digest) && !wasReleased(pl.Node.Catalog(), ref, digest) {
+		return nil, pl.unknownDigestError(ctx, ref, rec, digest)
 	}
 	// No group shows this digest any more, so its content may be gone.
 	if pl.Registry == nil {
@@ -160,14 +160,14 @@ func (pl *Planner) source(ctx context.Context, p promotable, news *newPush) (*ca
 	if err != nil {
 		return nil, pl.Explainer.CallerError(ctx, ref, err)
 	}
-	it.Target = target
-	it.Referrers = found
-	return it, nil
+	item.Target = target
+	item.Referrers = found
+	return item, nil
 }
 
-// releasedBefore reports whether a ref had an image by a rollout that is still kept, or before one. A record remembers only the last
+// wasReleased reports whether a ref had an image by a rollout that is still kept, or before one. A record remembers only the last
 // digests.
-func releasedBefore(snap *catalog.Snapshot, ref catalog.Ref, digest string) bool {
+func wasReleased(snap *catalog.Snapshot, ref catalog.Ref, digest string) bool {
 	has := func(r *catalogv1.Rollout) bool {
 		for i, it := range r.GetItems() {
 			if it.GetRepository() == ref.Repository && it.GetTag() == ref.Tag && (it.GetTarget().GetDigest() == digest ||
@@ -183,17 +183,17 @@ func releasedBefore(snap *catalog.Snapshot, ref catalog.Ref, digest string) bool
 	})
 }
 
-// neverWas is the error for a digest that a ref never had. People copy the digest that a node shows, which is that of one
+// unknownDigestError is the error for a digest that a ref never had. People copy the digest that a node shows, which is that of one
 // platform.
-func (pl *Planner) neverWas(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, digest string) error {
+func (pl *Planner) unknownDigestError(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, digest string) error {
 	projected := catalog.Project(rec, pl.Config.Group)
-	for i, whole := range append([]string{catalog.TagDigest(projected)}, projected.GetHistory()...) {
-		index, err := pl.Content.ReadManifest(ctx, ref.Repository, whole)
+	for i, imageDigest := range append([]string{catalog.TagDigest(projected)}, projected.GetHistory()...) {
+		index, err := pl.Content.ReadManifest(ctx, ref.Repository, imageDigest)
 		if err != nil {
 			continue // it is gone, or the tag does not exist
 		}
-		p, err := registry.ParseManifest(registry.Manifest(index))
-		if err != nil || !slices.ContainsFunc(p.Children, func(d *registry.Descriptor) bool { return d.GetDigest() == digest }) {
+		parsed, err := registry.ParseManifest(registry.Manifest(index))
+		if err != nil || !slices.ContainsFunc(parsed.Children, func(d *registry.Descriptor) bool { return d.GetDigest() == digest }) {
 			continue
 		}
 		part := "a part"
@@ -202,7 +202,7 @@ func (pl *Planner) neverWas(ctx context.Context, ref catalog.Ref, rec *catalogv1
 		}
 		image := ref.String()
 		if i > 0 {
-			image += "@" + whole
+			image += "@" + imageDigest
 		}
 		return status.Errorf(codes.FailedPrecondition, "%s is only %s of %s; promote the whole image as %s", digest, part,
 			image, image)

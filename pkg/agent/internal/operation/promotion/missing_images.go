@@ -25,85 +25,85 @@ var publicHosts = []string{
 
 // outcome says which images the groups of a rollout have when it has succeeded.
 type outcome struct {
-	pl     *Planner
-	snap   *catalog.Snapshot
-	groups []*catalogv1.RolloutGroup
-	items  []*catalogv1.RolloutItem // with the unchanged ones
+	planner *Planner
+	snap    *catalog.Snapshot
+	groups  []*catalogv1.RolloutGroup
+	items   []*catalogv1.RolloutItem // with the unchanged ones
 }
 
 func (pl *Planner) outcomeOf(r *catalogv1.Rollout) *outcome {
 	return &outcome{
-		pl:     pl,
-		snap:   pl.Node.Catalog(),
-		groups: r.GetGroups(),
-		items:  slices.Concat(r.GetItems(), r.GetUnchanged()),
+		planner: pl,
+		snap:    pl.Node.Catalog(),
+		groups:  r.GetGroups(),
+		items:   slices.Concat(r.GetItems(), r.GetUnchanged()),
 	}
 }
 
-// missingImages warns of the images in an artifact that some groups will lack, although they get the artifact.
-func (o *outcome) missingImages(ctx context.Context, artifact catalog.Ref, images []manifests.Image) (warnings []string) {
-	var more []string
-	for _, im := range o.ownImages(images) {
-		holders := o.holdersOf(ctx, im)
+// missingImageWarnings warns of the images in an artifact that some groups will lack, although they get the artifact.
+func (o *outcome) missingImageWarnings(ctx context.Context, artifact catalog.Ref, images []manifests.Image) (warnings []string) {
+	var undescribed []string
+	for _, image := range o.fabricImages(images) {
+		holders := o.holdersOf(ctx, image)
 		if ctx.Err() != nil {
 			break
 		}
 		var lacking []string
 		for _, g := range o.groups {
-			serves := func(h holder) bool { return h.isAt(g.GetGroup()) && o.wants(g.GetGroup(), h) }
-			if o.pl.subscribes(g.GetGroup(), artifact) && !slices.ContainsFunc(holders, serves) {
+			serves := func(h holder) bool { return h.isAt(g.GetGroup()) && o.isSubscribed(g.GetGroup(), h) }
+			if o.planner.subscribes(g.GetGroup(), artifact) && !slices.ContainsFunc(holders, serves) {
 				lacking = append(lacking, g.GetGroup())
 			}
 		}
-		name := pasted.Join(im.Name, im.Tag, digests.Short(im.Digest))
+		name := pasted.Join(image.Name, image.Tag, digests.Short(image.Digest))
 		switch {
 		case len(lacking) == 0:
 		case len(warnings) == maxDetailed:
-			more = append(more, name)
+			undescribed = append(undescribed, name)
 		default:
 			warnings = append(warnings, fmt.Sprintf("the manifests in %s name %s, which %s will not have; %s",
-				artifact, name, phrase.List(lacking, maxDetailed), o.fix(im, holders, lacking[0])))
+				artifact, name, phrase.List(lacking, maxDetailed), o.suggestFix(image, holders, lacking[0])))
 		}
 	}
-	if len(more) > 0 {
+	if len(undescribed) > 0 {
 		warnings = append(warnings, fmt.Sprintf("the manifests in %s name more images that some groups will not have: %s",
-			artifact, phrase.List(more, maxDetailed)))
+			artifact, phrase.List(undescribed, maxDetailed)))
 	}
 	return warnings
 }
 
-// ownImages returns the images of this fabric, with their names in the catalog. Agents do not know all host names of their
+// fabricImages returns the images of this fabric, with their names in the catalog. Agents do not know all host names of their
 // registries, so the repository decides. An unknown repository counts if it has the host of a known one, and a push to
 // it would be published.
-func (o *outcome) ownImages(images []manifests.Image) (own []manifests.Image) {
+func (o *outcome) fabricImages(images []manifests.Image) (own []manifests.Image) {
 	ownHosts := map[string]bool{}
-	known := map[string]string{}
-	find := o.pl.Overview.RepositoryFinder()
-	for _, im := range images {
-		name := pasted.Parse(im.Name)
+	repositoryOf := map[string]string{}
+	findRepository := o.planner.Overview.RepositoryFinder()
+	for _, image := range images {
+		name := pasted.Parse(image.Name)
 		repository := name.Repository
 		if !o.hasRepository(repository) {
-			repository = find(name)
+			repository = findRepository(name)
 		}
 		if repository != "" && !slices.Contains(publicHosts, name.Host) {
-			known[im.Name] = repository
+			repositoryOf[image.Name] = repository
 			ownHosts[name.Host] = name.Host != ""
 		}
 	}
-	for _, im := range images {
-		name := pasted.Parse(im.Name)
+	for _, image := range images {
+		name := pasted.Parse(image.Name)
 		isPublished := desired.Publishable(o.snap.Settings().GetPublish(), catalog.Ref{Repository: name.Repository})
-		isOwn := known[im.Name] != "" || ownHosts[name.Host] && isPublished
+		isOwn := repositoryOf[image.Name] != "" || ownHosts[name.Host] && isPublished
 		if !isOwn {
 			continue
 		}
-		im.Name = cmp.Or(known[im.Name], name.Repository)
-		im.Tag = cmp.Or(im.Tag, "latest")
-		if im.Digest != "" {
-			im.Tag = "" // nodes ignore it
+		image.Name = cmp.Or(repositoryOf[image.Name], name.Repository)
+		image.Tag = cmp.Or(image.Tag, "latest")
+		if image.Digest != "" {
+			image.Tag = "" // nodes ignore it
 		}
-		if !slices.Contains(own, im) {
-			own = append(own, im)
+		if !slices.Contains(own, image) {
+			own = append(own, image)
 		}
 	}
 	return own
@@ -126,29 +126,29 @@ func (h holder) isAt(group string) bool {
 }
 
 // holdersOf returns the tags that have an image after the rollout.
-func (o *outcome) holdersOf(ctx context.Context, im manifests.Image) (holders []holder) {
+func (o *outcome) holdersOf(ctx context.Context, image manifests.Image) (holders []holder) {
 	matches := func(repository, tag string, target *catalogv1.Descriptor) bool {
-		if im.Digest == "" {
-			return tag == im.Tag
+		if image.Digest == "" {
+			return tag == image.Tag
 		}
-		return target.GetDigest() == im.Digest || o.hasPlatform(ctx, repository, target, im.Digest)
+		return target.GetDigest() == image.Digest || o.hasPlatform(ctx, repository, target, image.Digest)
 	}
 	moved := map[string]bool{}
-	for _, it := range o.items {
-		if it.GetRepository() != im.Name {
+	for _, item := range o.items {
+		if item.GetRepository() != image.Name {
 			continue
 		}
-		moved[it.GetTag()] = true
-		if matches(it.GetSourceRepository(), it.GetTag(), it.GetTarget()) {
-			holders = append(holders, holder{ref: refOfItem(it)})
+		moved[item.GetTag()] = true
+		if matches(item.GetSourceRepository(), item.GetTag(), item.GetTarget()) {
+			holders = append(holders, holder{ref: refOfItem(item)})
 		}
 	}
-	for rec := range o.snap.Repository(im.Name) {
+	for rec := range o.snap.Repository(image.Name) {
 		if moved[rec.GetTag()] || catalog.Expired(rec) {
 			continue
 		}
 		for _, t := range catalog.Content(rec) {
-			if matches(im.Name, rec.GetTag(), t.Descriptor) {
+			if matches(image.Name, rec.GetTag(), t.Descriptor) {
 				holders = append(holders, holder{ref: catalog.RefOf(rec), digest: t.Descriptor.GetDigest(), record: rec})
 			}
 		}
@@ -161,7 +161,7 @@ func (o *outcome) hasPlatform(ctx context.Context, repository string, target *ca
 	if !desired.IsIndex(target) || ctx.Err() != nil {
 		return false
 	}
-	stored, err := o.pl.Content.ReadManifest(ctx, repository, target.GetDigest())
+	stored, err := o.planner.Content.ReadManifest(ctx, repository, target.GetDigest())
 	var index manifest
 	if err != nil || json.Unmarshal(stored.Content, &index) != nil {
 		return false
@@ -174,22 +174,22 @@ func (o *outcome) hasPlatform(ctx context.Context, repository string, target *ca
 	return false
 }
 
-// wants reports whether the subscription of a group includes a tag.
-func (o *outcome) wants(group string, h holder) bool {
-	return o.pl.subscribes(group, h.ref) && (h.record == nil || o.pl.Desired.KeptAt(group, h.ref))
+// isSubscribed reports whether the subscription of a group includes a tag.
+func (o *outcome) isSubscribed(group string, h holder) bool {
+	return o.planner.subscribes(group, h.ref) && (h.record == nil || o.planner.Desired.KeptAt(group, h.ref))
 }
 
-// fix says how a group gets an image that it lacks.
-func (o *outcome) fix(im manifests.Image, holders []holder, group string) string {
+// suggestFix says how a group gets an image that it lacks.
+func (o *outcome) suggestFix(image manifests.Image, holders []holder, group string) string {
 	isOffered := slices.ContainsFunc(holders, func(h holder) bool { return h.isAt(group) })
 	switch {
-	case isOffered || !o.pl.Overview.InScope(group, im.Name):
+	case isOffered || !o.planner.Overview.InScope(group, image.Name):
 		return "extend the subscription of " + group
-	case o.hasRepository(im.Name):
-		return "name the released image of " + im.Name + " by its digest"
+	case o.hasRepository(image.Name):
+		return "name the released image of " + image.Name + " by its digest"
 	case len(holders) == 0:
 		return "correct the manifests, or push that image and add it to the release"
-	case im.Digest == "":
+	case image.Digest == "":
 		return "promote " + holders[0].ref.String() + " first"
 	}
 	return "add " + holders[0].ref.String() + " to the release"

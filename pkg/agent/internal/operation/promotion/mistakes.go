@@ -41,8 +41,8 @@ func (pl *Planner) refuseGroupAsTarget(to string) error {
 	return nil
 }
 
-// asTarget returns the advice for a request that looks like "docker tag SOURCE TARGET", or "".
-func asTarget(req *adminv1.StartRolloutRequest, named []promotable) string {
+// targetAdvice returns the advice for a request that looks like "docker tag SOURCE TARGET", or "".
+func targetAdvice(req *adminv1.StartRolloutRequest, named []requestedRef) string {
 	if len(named) != 2 || req.GetAs() != "" || req.GetTo() != "" || req.GetRelease() != nil {
 		return ""
 	}
@@ -61,44 +61,44 @@ func asTarget(req *adminv1.StartRolloutRequest, named []promotable) string {
 	return fmt.Sprintf("to give %s the image of %s, run: %s", target, source, command)
 }
 
-// checkTarget judges such a request by its items. If the second tag has its image from a promotion out of the first repository,
+// checkSecondRef judges such a request by its items. If the second tag has its image from a promotion out of the first repository,
 // it is certainly meant as the target. Two tags that were pushed may well be released together.
-func (pl *Planner) checkTarget(advice string, items []*catalogv1.RolloutItem) (warnings []string, _ error) {
+func (pl *Planner) checkSecondRef(advice string, items []*catalogv1.RolloutItem) (warnings []string, _ error) {
 	if advice == "" || items[0].GetTarget().GetDigest() == items[1].GetTarget().GetDigest() {
 		return nil, nil
 	}
 	source := items[0]
 	target := items[1]
 	text := fmt.Sprintf("each ref is released with its own image, so this does not move %s; %s", refOfItem(target), advice)
-	promotedIt := func(x *catalogv1.RolloutItem) bool {
+	promotedToTarget := func(x *catalogv1.RolloutItem) bool {
 		fromElsewhere := x.GetSourceTag() != x.GetTag() || x.GetSourceRepository() != x.GetRepository()
 		return sameImage(x, target) && fromElsewhere && x.GetSourceRepository() == source.GetRepository()
 	}
 	for _, r := range pl.Node.Catalog().Rollouts() {
-		if slices.ContainsFunc(r.GetItems(), promotedIt) {
+		if slices.ContainsFunc(r.GetItems(), promotedToTarget) {
 			return nil, status.Errorf(codes.InvalidArgument, "%s; to release both as they are, write %s@%s",
 				text, refOfItem(target), target.GetTarget().GetDigest())
 		}
 	}
-	if source.GetTag() == target.GetTag() || numbered.MatchString(target.GetTag()) {
+	if source.GetTag() == target.GetTag() || versionPattern.MatchString(target.GetTag()) {
 		return nil, nil
 	}
 	return []string{"each ref is released with its own image; " + advice}, nil
 }
 
-// Unprotected returns a warning if pushes have already brought the images of a promotion to groups below headquarters.
-func (pl *Planner) Unprotected(p *catalogv1.Plan, items []*catalogv1.RolloutItem) []string {
+// WarnUnprotected returns a warning if pushes have already brought the images of a promotion to groups below headquarters.
+func (pl *Planner) WarnUnprotected(p *catalogv1.Plan, items []*catalogv1.RolloutItem) []string {
 	snap := pl.Node.Catalog()
 	var refs, repositories []string
-	for _, it := range items {
-		ref := refOfItem(it)
+	for _, item := range items {
+		ref := refOfItem(item)
 		rec, _ := snap.Get(ref)
 		hasPush := func(group string) bool {
 			return group != pl.Config.Group && desired.ReleaseFor(rec, group) == nil && pl.subscribes(group, ref)
 		}
 		inWave := func(w *catalogv1.Wave) bool { return slices.ContainsFunc(w.GetGroups(), hasPush) }
-		isOwnPush := it.GetSourceTag() == ref.Tag && it.GetSourceRepository() == ref.Repository
-		if !isOwnPush || catalog.TagDigest(rec) != it.GetTarget().GetDigest() || !slices.ContainsFunc(p.GetWaves(), inWave) {
+		isOwnPush := item.GetSourceTag() == ref.Tag && item.GetSourceRepository() == ref.Repository
+		if !isOwnPush || catalog.TagDigest(rec) != item.GetTarget().GetDigest() || !slices.ContainsFunc(p.GetWaves(), inWave) {
 			continue
 		}
 		refs = append(refs, ref.String())

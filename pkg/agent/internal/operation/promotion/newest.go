@@ -25,12 +25,12 @@ import (
 // may not have that push yet. So the root first asks all registries of headquarters, and publishes what is new there.
 
 const (
-	// lookTimeout bounds the questions to all members, publishTimeout what is published after them. Together with
+	// lookupTimeout bounds the questions to all members, publishTimeout what is published after them. Together with
 	// the start of a rollout they take less than fanoutctl waits for an answer.
-	lookTimeout    = 8 * time.Second
+	lookupTimeout  = 8 * time.Second
 	publishTimeout = 15 * time.Second
-	// looksAtOnce is how many questions are asked at the same time.
-	looksAtOnce = 16
+	// parallelLookups is how many questions are asked at the same time.
+	parallelLookups = 16
 )
 
 // What a registry of headquarters shows under a ref, as an answer to PublishRequest.look.
@@ -46,84 +46,84 @@ type newPush struct {
 	*adminv1.PublishResponse
 }
 
-// promotable is a ref that is to be promoted.
-type promotable struct {
+// requestedRef is a ref that is to be promoted.
+type requestedRef struct {
 	ref    catalog.Ref
 	digest string // that the user named; empty for the newest push
 }
 
-// inCatalog reports whether the catalog knows the digest that the user named, so that no registry has to be asked for
+// isInCatalog reports whether the catalog knows the digest that the user named, so that no registry has to be asked for
 // it.
-func (pl *Planner) inCatalog(x promotable) bool {
-	raw, rec := pl.Desired.Record(x.ref)
+func (pl *Planner) isInCatalog(requested requestedRef) bool {
+	raw, rec := pl.Desired.Record(requested.ref)
 	for _, t := range catalog.Content(raw) {
-		if t.Descriptor.GetDigest() == x.digest {
+		if t.Descriptor.GetDigest() == requested.digest {
 			return true
 		}
 	}
-	return x.digest != "" && (rec.GetTarget().GetDigest() == x.digest || slices.Contains(rec.GetHistory(), x.digest))
+	return requested.digest != "" && (rec.GetTarget().GetDigest() == requested.digest || slices.Contains(rec.GetHistory(), requested.digest))
 }
 
-// look is what a member has answered about a ref in its registry.
-type look struct {
+// lookupResult is what a member has answered about a ref in its registry.
+type lookupResult struct {
 	site   string
 	answer *adminv1.PublishResponse
 	err    error
 }
 
-// lookAtAny asks the members of one registry at the same time, and returns the first answer, so that a member that is down
+// lookUpAtAny asks the members of one registry at the same time, and returns the first answer, so that a member that is down
 // delays nothing. A refusal counts only if no member has a better answer: a new member may take a push for an old tag.
-func (pl *Planner) lookAtAny(ctx context.Context, sites []string, ref catalog.Ref, actor string) (best look) {
+func (pl *Planner) lookUpAtAny(ctx context.Context, sites []string, ref catalog.Ref, actor string) (best lookupResult) {
 	var asking sync.WaitGroup
 	defer asking.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	looks := make(chan look, len(sites))
+	results := make(chan lookupResult, len(sites))
 	for _, site := range sites {
 		asking.Go(func() {
 			answer, err := pl.Look(ctx, site, ref, actor)
-			looks <- look{site, answer, err}
+			results <- lookupResult{site, answer, err}
 		})
 	}
 	for range sites {
-		l := <-looks
-		if l.err == nil && l.answer.GetFound() != FoundKept {
-			return l
+		result := <-results
+		if result.err == nil && result.answer.GetFound() != FoundKept {
+			return result
 		}
 		if best.answer == nil {
-			best = l
+			best = result
 		}
 	}
 	return best
 }
 
-// newest asks the registries of headquarters for pushes of some refs that the catalog doesn't have yet, and publishes
+// publishNewestPushes asks the registries of headquarters for pushes of some refs that the catalog doesn't have yet, and publishes
 // them; for a dry run it returns them instead, by ref. It fails where something newer than the catalog can't be
 // promoted, or can't be ruled out.
-func (pl *Planner) newest(ctx context.Context, refs []promotable, actor string, req *adminv1.StartRolloutRequest) (
+func (pl *Planner) publishNewestPushes(ctx context.Context, refs []requestedRef, actor string, req *adminv1.StartRolloutRequest) (
 	news map[catalog.Ref]*newPush, warnings []string, err error,
 ) {
 	type question struct {
-		of    promotable
+		of    requestedRef
 		sites []string
-		look
+		lookupResult
 	}
 	var questions []*question
 	for _, p := range refs {
-		if pl.inCatalog(p) {
+		if pl.isInCatalog(p) {
 			continue
 		}
 		for _, sites := range pl.Desired.Registries() {
 			questions = append(questions, &question{of: p, sites: sites})
 		}
 	}
-	lctx, cancel := context.WithTimeout(ctx, lookTimeout)
+	lctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	var g errgroup.Group
-	g.SetLimit(looksAtOnce)
+	g.SetLimit(parallelLookups)
 	for _, q := range questions {
 		g.Go(func() error {
-			q.look = pl.lookAtAny(lctx, q.sites, q.of.ref, actor)
+			q.lookupResult = pl.lookUpAtAny(lctx, q.sites, q.of.ref, actor)
 			return nil
 		})
 	}
@@ -141,13 +141,13 @@ func (pl *Planner) newest(ctx context.Context, refs []promotable, actor string, 
 		case q.answer.GetFound() == FoundKept:
 			return nil, nil, status.Errorf(codes.FailedPrecondition,
 				"the registry of %s shows %s under %s, which can't be published: %s%s",
-				site, q.answer.GetDigest(), q.of.ref, q.answer.GetMessage(), pl.offerPublished(q.of))
+				site, q.answer.GetDigest(), q.of.ref, q.answer.GetMessage(), pl.adviceForPublished(q.of))
 		case other == nil:
 			news[q.of.ref] = &newPush{site, q.answer}
 		case other.GetDigest() != q.answer.GetDigest():
 			return nil, nil, status.Errorf(codes.FailedPrecondition,
 				"two pushes of %s are not published yet: %s at %s and %s at %s; push the right one again, then promote it%s",
-				q.of.ref, other.GetDigest(), other.site, q.answer.GetDigest(), site, pl.offerPublished(q.of))
+				q.of.ref, other.GetDigest(), other.site, q.answer.GetDigest(), site, pl.adviceForPublished(q.of))
 		}
 	}
 	for _, q := range questions {
@@ -156,7 +156,7 @@ func (pl *Planner) newest(ctx context.Context, refs []promotable, actor string, 
 		}
 		_, rec := pl.Desired.Record(q.of.ref)
 		skipped := req.GetSkipOffline() && q.of.digest == "" && NeverMoved(rec)
-		warning, err := pl.judgeSilent(q.of, q.site, q.err, news[q.of.ref] != nil || skipped)
+		warning, err := pl.checkSilentMember(q.of, q.site, q.err, news[q.of.ref] != nil || skipped)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -169,7 +169,7 @@ func (pl *Planner) newest(ctx context.Context, refs []promotable, actor string, 
 		}
 		return news, warnings, nil
 	}
-	return nil, warnings, pl.publishFound(ctx, news, actor)
+	return nil, warnings, pl.publishPushes(ctx, news, actor)
 }
 
 // NeverMoved reports whether a tag has had only one image, as the tag of a version does. A caller who skips offline
@@ -179,19 +179,19 @@ func NeverMoved(rec *catalogv1.Record) bool {
 	return digest != "" && !slices.ContainsFunc(rec.GetHistory(), func(earlier string) bool { return earlier != digest })
 }
 
-// judgeSilent decides about a member that can't say what its registry shows. It refuses the promotion, unless the image
+// checkSilentMember decides about a member that can't say what its registry shows. It refuses the promotion, unless the image
 // was found without that member, or was published after the contact was lost, and so is newer than anything there.
-func (pl *Planner) judgeSilent(p promotable, site string, err error, found bool) (warning string, refusal error) {
+func (pl *Planner) checkSilentMember(requested requestedRef, site string, err error, found bool) (warning string, refusal error) {
 	if status.Code(err) == codes.InvalidArgument { // it does not know PublishRequest.look
 		return fmt.Sprintf("the agent of %s has an older version and can't say whether a newer %s was pushed there",
-			site, p.ref), nil
+			site, requested.ref), nil
 	}
-	why := fmt.Sprintf("%s can't say whether a newer %s was pushed there: %s", site, p.ref, wording.Of(err))
-	_, rec := pl.Desired.Record(p.ref)
+	message := fmt.Sprintf("%s can't say whether a newer %s was pushed there: %s", site, requested.ref, wording.Of(err))
+	_, rec := pl.Desired.Record(requested.ref)
 	if found || pl.publishedAfterLoss(rec, site) || pl.Desired.ProbablySharesWith(site) {
-		return why, nil
+		return message, nil
 	}
-	return "", status.Errorf(codes.FailedPrecondition, "%s%s", why, pl.offerPublished(p))
+	return "", status.Errorf(codes.FailedPrecondition, "%s%s", message, pl.adviceForPublished(requested))
 }
 
 // publishedAfterLoss reports whether a record was published after the contact with a member was lost.
@@ -201,8 +201,8 @@ func (pl *Planner) publishedAfterLoss(rec *catalogv1.Record, site string) bool {
 		return published.Sub(lost) > causes.MaxClockDifference
 	}
 	// A root knows no last contact with a member that failed before its election, such as the previous root.
-	h := overview.FindSite(pl.Node.Health(), site)
-	neverReported := states.OfSite(h).Silent()
+	health := overview.FindSite(pl.Node.Health(), site)
+	neverReported := states.OfSite(health).Silent()
 	elected := pl.Node.RootSince()
 	sinceElection := !elected.IsZero() && !published.Before(elected)
 	return neverReported && sinceElection && rec.GetOrigin() != site
@@ -210,43 +210,43 @@ func (pl *Planner) publishedAfterLoss(rec *catalogv1.Record, site string) bool {
 
 // lostSince returns since when a member is away or can't read its registry; zero if it can, or if that is not known.
 func (pl *Planner) lostSince(site string) time.Time {
-	h := overview.FindSite(pl.Node.Health(), site)
+	health := overview.FindSite(pl.Node.Health(), site)
 	switch {
-	case h.GetRegistryFailingSince() != nil:
-		return h.GetRegistryFailingSince().AsTime()
-	case states.OfSite(h) == states.Unreachable && h.GetLastContact() != nil:
-		return h.GetLastContact().AsTime()
+	case health.GetRegistryFailingSince() != nil:
+		return health.GetRegistryFailingSince().AsTime()
+	case states.OfSite(health) == states.Unreachable && health.GetLastContact() != nil:
+		return health.GetLastContact().AsTime()
 	}
 	return time.Time{}
 }
 
-// offerPublished returns how to promote what the catalog has, as the end of an error about something newer.
-func (pl *Planner) offerPublished(p promotable) string {
-	_, rec := pl.Desired.Record(p.ref)
-	if p.digest != "" || rec == nil || rec.GetDeleted() {
+// adviceForPublished returns how to promote what the catalog has, as the end of an error about something newer.
+func (pl *Planner) adviceForPublished(requested requestedRef) string {
+	_, rec := pl.Desired.Record(requested.ref)
+	if requested.digest != "" || rec == nil || rec.GetDeleted() {
 		return ""
 	}
-	if back := pl.Node.Catalog().RolledBack(rec.GetTarget().GetDigest()); back != nil {
-		return "; what was published before was " + catalog.DescribeFault(back)
+	if rolledBack := pl.Node.Catalog().RolledBack(rec.GetTarget().GetDigest()); rolledBack != nil {
+		return "; what was published before was " + catalog.DescribeFault(rolledBack)
 	}
-	return fmt.Sprintf("; to promote what was published before, name it: %s@%s", p.ref, rec.GetTarget().GetDigest())
+	return fmt.Sprintf("; to promote what was published before, name it: %s@%s", requested.ref, rec.GetTarget().GetDigest())
 }
 
-// publishFound publishes what was found, each at the member that has it.
-func (pl *Planner) publishFound(ctx context.Context, news map[catalog.Ref]*newPush, actor string) error {
+// publishPushes publishes what was found, each at the member that has it.
+func (pl *Planner) publishPushes(ctx context.Context, pushes map[catalog.Ref]*newPush, actor string) error {
 	ctx, cancel := context.WithTimeout(ctx, publishTimeout)
 	defer cancel()
 	g, gctx := errgroup.WithContext(ctx)
-	g.SetLimit(looksAtOnce)
-	for ref, n := range news {
+	g.SetLimit(parallelLookups)
+	for ref, push := range pushes {
 		g.Go(func() error {
-			if err := pl.Publish(gctx, n.site, ref, actor); err != nil {
+			if err := pl.Publish(gctx, push.site, ref, actor); err != nil {
 				code := status.Code(err)
 				if code == codes.Unknown {
 					code = codes.FailedPrecondition
 				}
 				return status.Errorf(code, "%s was pushed at %s as %s and can't be published: %s",
-					ref, n.site, n.GetDigest(), wording.Of(err))
+					ref, push.site, push.GetDigest(), wording.Of(err))
 			}
 			return nil
 		})

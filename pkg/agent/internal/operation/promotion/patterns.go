@@ -31,10 +31,10 @@ const (
 	maxNamed = 10
 )
 
-// expand replaces patterns by the refs that match: those that headquarters shows, and those that were
+// expandPatterns replaces patterns by the refs that match: those that headquarters shows, and those that were
 // pushed there and are not published yet. A warning names the repositories that match and don't have the tag. A ref that
 // is named itself replaces what patterns find in its repository.
-func (pl *Planner) expand(ctx context.Context, refs []string, user string) (out, warnings []string, err error) {
+func (pl *Planner) expandPatterns(ctx context.Context, refs []string, user string) (expanded, warnings []string, err error) {
 	named := map[string]bool{}
 	own := map[string]bool{} // refs, and repositories
 	for _, text := range refs {
@@ -43,11 +43,11 @@ func (pl *Planner) expand(ctx context.Context, refs []string, user string) (out,
 		own[name[:max(strings.LastIndexByte(name, ':'), 0)]] = true
 	}
 	isOwn := func(ref catalog.Ref) bool { return own[ref.Repository] }
-	unknown := sync.OnceValues(func() ([]string, []string) { return pl.unknown(ctx) })
+	unknown := sync.OnceValues(func() ([]string, []string) { return pl.findNewRepositories(ctx) })
 	for _, text := range refs {
 		colon := strings.LastIndexByte(text, ':')
 		if colon < 0 || !plan.IsPattern(text[:colon]) {
-			out = append(out, text)
+			expanded = append(expanded, text)
 			continue
 		}
 		wanted := text[:colon]
@@ -56,11 +56,11 @@ func (pl *Planner) expand(ctx context.Context, refs []string, user string) (out,
 			return nil, nil, status.Error(codes.InvalidArgument, err.Error())
 		}
 		added, unread := unknown()
-		found, without := pl.matching(wanted, tag, added)
+		found, without := pl.matchPattern(wanted, tag, added)
 		all := len(found) + len(without)
 		found = slices.DeleteFunc(found, isOwn)
 		without = slices.DeleteFunc(without, isOwn)
-		pushed, missed := pl.pushed(ctx, without, user)
+		pushed, missed := pl.findPushedRefs(ctx, without, user)
 		found = append(found, pushed...)
 		without = slices.DeleteFunc(without, func(ref catalog.Ref) bool { return slices.Contains(pushed, ref) })
 		var unsure []string
@@ -78,54 +78,54 @@ func (pl *Planner) expand(ctx context.Context, refs []string, user string) (out,
 		slices.SortFunc(found, catalog.Ref.Compare)
 		for _, ref := range found {
 			if !named[ref.String()] { // else another pattern has found it
-				out = append(out, ref.String())
+				expanded = append(expanded, ref.String())
 				named[ref.String()] = true
 			}
 		}
 		if len(without) > 0 {
-			warnings = append(warnings, fmt.Sprintf("%s leaves out %s, without a tag %s", text, repositories(without), tag))
+			warnings = append(warnings, fmt.Sprintf("%s leaves out %s, without a tag %s", text, listRepositories(without), tag))
 		}
 		warnings = append(warnings, unsure...)
 	}
-	return out, warnings, nil
+	return expanded, warnings, nil
 }
 
-// matching returns the refs of the repositories that match a pattern: those that headquarters shows, and the others. added
+// matchPattern returns the refs of the repositories that match a pattern: those that headquarters shows, and the others. added
 // are repositories that the catalog doesn't have.
-func (pl *Planner) matching(pattern, tag string, added []string) (found, without []catalog.Ref) {
+func (pl *Planner) matchPattern(pattern, tag string, newRepositories []string) (found, withoutTag []catalog.Ref) {
 	snap := pl.Node.Catalog()
 	for repository := range snap.Repositories(pattern) {
 		ref := catalog.Ref{Repository: repository, Tag: tag}
 		if rec, _ := snap.Get(ref); catalog.ShownBy(rec, pl.Config.Group) != "" {
 			found = append(found, ref)
 		} else {
-			without = append(without, ref)
+			withoutTag = append(withoutTag, ref)
 		}
 	}
-	for _, repository := range added {
+	for _, repository := range newRepositories {
 		ref := catalog.Ref{Repository: repository, Tag: tag}
 		if catalog.MatchPatterns([]string{pattern}, nil, repository) && desired.Publishable(snap.Settings().GetPublish(), ref) {
-			without = append(without, ref)
+			withoutTag = append(withoutTag, ref)
 		}
 	}
-	slices.SortFunc(without, catalog.Ref.Compare)
-	return found, without
+	slices.SortFunc(withoutTag, catalog.Ref.Compare)
+	return found, withoutTag
 }
 
-// unknown returns the repositories in this site's registry that the catalog doesn't have: notifications may be late or
+// findNewRepositories returns the repositories in this site's registry that the catalog doesn't have: notifications may be late or
 // missing. unread says which registries of headquarters may have more.
-func (pl *Planner) unknown(ctx context.Context) (added, unread []string) {
+func (pl *Planner) findNewRepositories(ctx context.Context) (added, unread []string) {
 	ctx, cancel := context.WithTimeout(ctx, patternTimeout)
 	defer cancel()
 	known := map[string]bool{}
-	listed := pl.Registry != nil
+	isListComplete := pl.Registry != nil
 	for repository := range pl.Node.Catalog().Repositories(pattern.Everything) {
 		known[repository] = true
 	}
 	if pl.Registry != nil {
 		for name, err := range pl.Registry.Repositories(ctx) {
 			if err != nil {
-				listed = false
+				isListComplete = false
 				break
 			}
 			if repository, ok := pl.Names.CatalogName(name); ok && !known[repository] {
@@ -135,47 +135,47 @@ func (pl *Planner) unknown(ctx context.Context) (added, unread []string) {
 		}
 	}
 	others := slices.DeleteFunc(slices.Clone(pl.Overview.UnreadRegistries()), func(r *treev1.UnreadRegistry) bool {
-		return listed && r.GetSite() == pl.Config.Site
+		return isListComplete && r.GetSite() == pl.Config.Site
 	})
 	return added, overview.DescribeUnread(others)
 }
 
-// pushed returns those refs that registries of headquarters show, and why pushes may be missing.
-func (pl *Planner) pushed(ctx context.Context, refs []catalog.Ref, user string) (found []catalog.Ref, missed string) {
-	users := map[string][]string{} // of each registry, by the first of them
+// findPushedRefs returns those refs that registries of headquarters show, and why pushes may be missing.
+func (pl *Planner) findPushedRefs(ctx context.Context, refs []catalog.Ref, user string) (found []catalog.Ref, missed string) {
+	membersByFirst := map[string][]string{} // of each registry, by the first of them
 	for _, sites := range pl.Desired.Registries() {
-		users[sites[0]] = sites
+		membersByFirst[sites[0]] = sites
 	}
-	shows := func(ctx context.Context, first string, ref catalog.Ref) (bool, error) {
-		l := pl.lookAtAny(ctx, users[first], ref, user)
-		return l.answer.GetFound() != FoundNothing, l.err
+	serves := func(ctx context.Context, first string, ref catalog.Ref) (bool, error) {
+		result := pl.lookUpAtAny(ctx, membersByFirst[first], ref, user)
+		return result.answer.GetFound() != FoundNothing, result.err
 	}
-	return askAll(ctx, slices.Sorted(maps.Keys(users)), refs, shows)
+	return askAll(ctx, slices.Sorted(maps.Keys(membersByFirst)), refs, serves)
 }
 
 // askAll returns those refs that some member shows, and which member could not be asked about all. Time is the only bound,
 // since a release must not leave out a service because there are many. A member that hangs does not keep others from being asked.
 func askAll(
-	ctx context.Context, members []string, refs []catalog.Ref, shows func(context.Context, string, catalog.Ref) (bool, error),
+	ctx context.Context, members []string, refs []catalog.Ref, serves func(context.Context, string, catalog.Ref) (bool, error),
 ) (found []catalog.Ref, missed string) {
 	ctx, cancel := context.WithTimeout(ctx, patternTimeout)
 	defer cancel()
 	type answer struct {
-		shows bool
-		err   error
+		serves bool
+		err    error
 	}
 	answers := make([][]answer, len(members))
-	var asked sync.WaitGroup
+	var asking sync.WaitGroup
 	for m, site := range members {
 		answers[m] = make([]answer, len(refs))
-		asked.Go(func() {
+		asking.Go(func() {
 			var g errgroup.Group
-			g.SetLimit(looksAtOnce)
+			g.SetLimit(parallelLookups)
 			for i, ref := range refs {
 				g.Go(func() error {
 					a := &answers[m][i]
 					if a.err = ctx.Err(); a.err == nil {
-						a.shows, a.err = shows(ctx, site, ref)
+						a.serves, a.err = serves(ctx, site, ref)
 					}
 					return nil
 				})
@@ -183,9 +183,9 @@ func askAll(
 			_ = g.Wait() // each answer has its own error
 		})
 	}
-	asked.Wait()
+	asking.Wait()
 	for i, ref := range refs {
-		if slices.ContainsFunc(answers, func(of []answer) bool { return of[i].err == nil && of[i].shows }) {
+		if slices.ContainsFunc(answers, func(of []answer) bool { return of[i].err == nil && of[i].serves }) {
 			found = append(found, ref)
 		}
 	}
@@ -203,8 +203,8 @@ func askAll(
 	return found, ""
 }
 
-// repositories lists the repositories of some refs, shortened.
-func repositories(refs []catalog.Ref) string {
+// listRepositories lists the repositories of some refs, shortened.
+func listRepositories(refs []catalog.Ref) string {
 	var names []string
 	for _, ref := range refs {
 		names = append(names, ref.Repository)

@@ -28,7 +28,7 @@ func (pl *Planner) CheckPlan(
 		if err != nil {
 			return nil, nil, status.Error(codes.InvalidArgument, err.Error())
 		}
-		groups := pl.groups(pl.Node.Health())
+		groups := pl.planGroups(pl.Node.Health())
 		if next != nil {
 			labels := groupconfig.Labels(snap, pl.Config.Group, next)
 			for i, g := range groups {
@@ -50,19 +50,19 @@ func (pl *Planner) CheckPlan(
 	}
 	for _, name := range req.GetRemove() {
 		if snap.Plan(name) == nil {
-			return nil, nil, noPlan(name)
+			return nil, nil, noPlanError(name)
 		}
 		changes = append(changes, &catalogv1.SetPlan{Name: name})
 	}
 	return warnings, changes, nil
 }
 
-func noPlan(name string) error {
+func noPlanError(name string) error {
 	return status.Errorf(codes.NotFound, "headquarters keeps no plan %q; 'fanoutctl get plans' lists those that it keeps", name)
 }
 
-// groups returns the groups that headquarters knows, with the labels that plans select them by.
-func (pl *Planner) groups(health tree.HealthView) (out []plan.Group) {
+// planGroups returns the groups that headquarters knows, with the labels that plans select them by.
+func (pl *Planner) planGroups(health tree.HealthView) (out []plan.Group) {
 	snap := pl.Node.Catalog()
 	for _, g := range health.Groups {
 		labels := rollout.Labels(snap, g)
@@ -88,7 +88,7 @@ func (pl *Planner) planOf(req *adminv1.StartRolloutRequest) (*plan.Plan, error) 
 	if len(file) == 0 && req.GetStoredPlan() != "" {
 		stored := pl.Node.Catalog().Plan(req.GetStoredPlan())
 		if stored == nil {
-			return nil, noPlan(req.GetStoredPlan())
+			return nil, noPlanError(req.GetStoredPlan())
 		}
 		name = "plan " + stored.GetName()
 		file = stored.GetFile()

@@ -32,8 +32,8 @@ const (
 	readyTimeout = 10 * time.Second
 )
 
-// content is what an item of a rollout brings.
-type content struct {
+// itemContent is what an item of a rollout brings.
+type itemContent struct {
 	ref            catalog.Ref // from which it is taken
 	bytes, largest int64       // in total, and of the largest blob; 0 if not known
 }
@@ -43,12 +43,12 @@ type content struct {
 func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor string) []*adminv1.PreflightSite {
 	snap := pl.Node.Catalog()
 	var refs []catalog.Ref
-	var contents []content
+	var contents []itemContent
 	for _, it := range r.GetItems() {
 		ref := catalog.Ref{Repository: it.GetSourceRepository(), Tag: it.GetSourceTag()}
 		refs = append(refs, ref)
 		bytes, largest := pl.Content.ContentSize(ctx, it.GetSourceRepository(), it.GetTarget())
-		contents = append(contents, content{ref, bytes, largest})
+		contents = append(contents, itemContent{ref, bytes, largest})
 	}
 	waves := map[string]string{}
 	for _, g := range r.GetGroups() {
@@ -79,7 +79,7 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 		for i, ref := range shows[h.GetSite()] {
 			site.Shows[i] = ref.GetDigest()
 		}
-		watching[h.GetSite()] = pl.watching(takeovers, r, h, site.Shows)
+		watching[h.GetSite()] = pl.describeShadowedTags(takeovers, r, h, site.Shows)
 		var list []*adminv1.Need
 		for i, it := range r.GetItems() {
 			if rollout.OnlyWatches(takeovers, h, it.GetRepository()) {
@@ -103,14 +103,14 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 		needs = append(needs, list)
 	}
 	ready := pl.askAllReady(ctx, out, needs, actor)
-	estimate(r, out, ready, budgets.NewLimits(snap, pl.Config.Group, view.Groups), pl.Env.Now())
+	estimateTransferTimes(r, out, ready, budgets.NewLimits(snap, pl.Config.Group, view.Groups), pl.Env.Now())
 	observer := rollout.NewObserver(pl.Config.Group, pl.Env.Now(), snap, rollout.FabricView{Groups: view.Groups}, nil)
 	for _, site := range out {
 		if detail := watching[site.GetSite()]; detail != "" {
 			site.Checks = append(site.Checks, diagnose.Warn("shadow mode", detail, "when all is as you want it, take the "+
 				"repositories over with 'fanoutctl harbor cutover'; the rollout does not wait for this site").Message())
 		}
-		if refs := pl.notRefilled(snap, r, site); len(refs) > 0 {
+		if refs := pl.refsNotRefilled(snap, r, site); len(refs) > 0 {
 			site.Checks = append(site.Checks, diagnose.Warn("rollback", "since the restore, it lacks the previous image of "+
 				phrase.List(refs, 5), "the rollout does not wait for that, but a rollback waits until a site has returned it").Message())
 		}
@@ -122,8 +122,8 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 	return out
 }
 
-// notRefilled returns the refs of a rollout whose restored image has not returned to a site of headquarters.
-func (pl *Planner) notRefilled(snap *catalog.Snapshot, r *catalogv1.Rollout, site *adminv1.PreflightSite) (refs []string) {
+// refsNotRefilled returns the refs of a rollout whose restored image has not returned to a site of headquarters.
+func (pl *Planner) refsNotRefilled(snap *catalog.Snapshot, r *catalogv1.Rollout, site *adminv1.PreflightSite) (refs []string) {
 	for i, it := range r.GetItems() {
 		rec, _ := snap.Get(catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
 		previous := catalog.ShownBy(rec, site.GetGroup())
@@ -152,18 +152,18 @@ func (pl *Planner) askAllReady(
 		func(ctx context.Context, i int) (*adminv1.ReadyResponse, error) {
 			return pl.askReady(ctx, names[i], actor, needs[i])
 		})
-	for i, a := range answers {
+	for i, answer := range answers {
 		site := sites[i]
-		site.Checks = a.Value.GetChecks()
-		ready[i] = a.Value
-		site.MixedSeconds = a.Value.GetMixedSeconds()
-		if !a.Done {
+		site.Checks = answer.Value.GetChecks()
+		ready[i] = answer.Value
+		site.MixedSeconds = answer.Value.GetMixedSeconds()
+		if !answer.Done {
 			site.Checks = []*adminv1.Check{diagnose.Warn("agent",
 				fmt.Sprintf("it has not answered within %s", time.Since(began).Round(10*time.Millisecond)),
 				"run the preview again in ten seconds: it then waits for a site that is only slow; else check its agent and "+
 					"the network to it").Message()}
-		} else if a.Err != nil {
-			site.Checks = []*adminv1.Check{pl.notAsked(names[i], a.Err).Message()}
+		} else if answer.Err != nil {
+			site.Checks = []*adminv1.Check{pl.unreachableCheck(names[i], answer.Err).Message()}
 		}
 	}
 	return ready
@@ -177,8 +177,8 @@ func (pl *Planner) askReady(ctx context.Context, site, actor string, needs []*ad
 	return pl.Router.Site(ctx, site).Ready(peers.OnBehalf(ctx, actor), &adminv1.ReadyRequest{Site: site, Needs: needs})
 }
 
-// notAsked is the check of a site that can't be asked.
-func (pl *Planner) notAsked(site string, err error) diagnose.Check {
+// unreachableCheck is the check of a site that can't be asked.
+func (pl *Planner) unreachableCheck(site string, err error) diagnose.Check {
 	switch status.Code(err) {
 	case codes.Unimplemented:
 		return diagnose.Unknown("agent", "its agent, or one on the route to it, has a version that does not support this check")

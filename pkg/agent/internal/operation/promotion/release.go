@@ -19,9 +19,9 @@ import (
 // A release file says what a product should be. Its name stays the same from version to version, so the last rollout
 // of that name tells whether a file is applied for the first time.
 
-// Released returns the answer to a request whose release file was applied before; nil if a rollout has to start. An
+// FindReleased returns the answer to a request whose release file was applied before; nil if a rollout has to start. An
 // old file does not come back without again: a pipeline may apply all the files that it finds.
-func (pl *Planner) Released(ctx context.Context, req *adminv1.StartRolloutRequest) (*adminv1.StartRolloutResponse, error) {
+func (pl *Planner) FindReleased(ctx context.Context, req *adminv1.StartRolloutRequest) (*adminv1.StartRolloutResponse, error) {
 	file := req.GetRelease()
 	if file == nil {
 		return nil, nil
@@ -54,15 +54,15 @@ func (pl *Planner) Released(ctx context.Context, req *adminv1.StartRolloutReques
 		}
 		return resp, nil
 	}
-	for _, x := range slices.Backward(past) {
-		if x.GetRelease().GetSha256() == file.GetSha256() {
-			back := "to go back to it, add --again"
-			if r := snap.Rollout(last.GetRollout()); r != nil && !r.GetSettled() && follows(past, last, file.GetSha256()) {
-				back = "to go back, roll back " + last.GetRollout() + ", or add --again"
+	for _, earlier := range slices.Backward(past) {
+		if earlier.GetRelease().GetSha256() == file.GetSha256() {
+			advice := "to go back to it, add --again"
+			if r := snap.Rollout(last.GetRollout()); r != nil && !r.GetSettled() && directlyFollows(past, last, file.GetSha256()) {
+				advice = "to go back, roll back " + last.GetRollout() + ", or add --again"
 			}
 			return nil, status.Errorf(codes.FailedPrecondition, "this file was released before, with rollout %s at %s, and %s "+
-				"%s followed with rollout %s; %s", x.GetRollout(), overview.FormatTime(x.GetAt()), file.GetName(),
-				last.GetRelease().GetVersion(), last.GetRollout(), back)
+				"%s followed with rollout %s; %s", earlier.GetRollout(), overview.FormatTime(earlier.GetAt()), file.GetName(),
+				last.GetRelease().GetVersion(), last.GetRollout(), advice)
 		}
 	}
 	return nil, nil
@@ -70,25 +70,25 @@ func (pl *Planner) Released(ctx context.Context, req *adminv1.StartRolloutReques
 
 // lastReleased returns the last release, which says what the groups show. What was rolled back since a file was released
 // does not count: the groups show that again.
-func lastReleased(past []*catalogv1.Released, sum string) *catalogv1.Released {
-	for _, x := range slices.Backward(past) {
-		if x.GetRelease().GetSha256() == sum || stays(x) {
-			return x
+func lastReleased(past []*catalogv1.Released, fileHash string) *catalogv1.Released {
+	for _, released := range slices.Backward(past) {
+		if released.GetRelease().GetSha256() == fileHash || isInEffect(released) {
+			return released
 		}
 	}
 	return past[len(past)-1]
 }
 
-// stays reports whether a release was not rolled back.
-func stays(x *catalogv1.Released) bool {
-	return x.GetPhase() != catalog.RolloutRolledBack && x.GetPhase() != catalog.RolloutRollingBack
+// isInEffect reports whether a release was not rolled back.
+func isInEffect(released *catalogv1.Released) bool {
+	return released.GetPhase() != catalog.RolloutRolledBack && released.GetPhase() != catalog.RolloutRollingBack
 }
 
-// follows reports whether the groups had a file just before a release, so that they return to it when that is rolled back.
-func follows(past []*catalogv1.Released, next *catalogv1.Released, sum string) bool {
-	for _, x := range slices.Backward(past[:slices.Index(past, next)]) {
-		if stays(x) {
-			return x.GetRelease().GetSha256() == sum && x.GetPhase() == catalog.RolloutSucceeded
+// directlyFollows reports whether the groups had a file just before a release, so that they return to it when that is rolled back.
+func directlyFollows(past []*catalogv1.Released, next *catalogv1.Released, fileHash string) bool {
+	for _, released := range slices.Backward(past[:slices.Index(past, next)]) {
+		if isInEffect(released) {
+			return released.GetRelease().GetSha256() == fileHash && released.GetPhase() == catalog.RolloutSucceeded
 		}
 	}
 	return false
@@ -97,7 +97,7 @@ func follows(past []*catalogv1.Released, next *catalogv1.Released, sum string) b
 // CheckUnderWay refuses a release while another one of the same product is under way, unless it may replace that. They
 // may have different tags, and then the catalog would let both go on.
 func (pl *Planner) CheckUnderWay(req *adminv1.StartRolloutRequest) error {
-	for _, r := range replaced(pl.Node.Catalog(), req.GetRelease()) {
+	for _, r := range runningRolloutsOf(pl.Node.Catalog(), req.GetRelease()) {
 		if !req.GetSupersede() {
 			return status.Errorf(codes.FailedPrecondition, "%s %s is under way with rollout %s, which is %s: wait for its end, "+
 				"or replace it with --supersede", r.GetRelease().GetName(), r.GetRelease().GetVersion(), r.GetId(), r.GetPhase())
@@ -106,15 +106,15 @@ func (pl *Planner) CheckUnderWay(req *adminv1.StartRolloutRequest) error {
 	return nil
 }
 
-// replaced returns the running rollouts of other files of a release.
-func replaced(snap *catalog.Snapshot, file *catalogv1.ReleaseFile) []*catalogv1.Rollout {
+// runningRolloutsOf returns the running rollouts of other files of a release.
+func runningRolloutsOf(snap *catalog.Snapshot, file *catalogv1.ReleaseFile) []*catalogv1.Rollout {
 	return slices.DeleteFunc(snap.Rollouts(), func(r *catalogv1.Rollout) bool {
 		return file == nil || r.GetRelease().GetName() != file.GetName() || catalog.Ended(r)
 	})
 }
 
-// Ends returns the rollouts that a promotion of some items ends or takes refs from. They may have other refs, too.
-func (pl *Planner) Ends(req *adminv1.StartRolloutRequest, items []*catalogv1.RolloutItem) (out []*catalogv1.Rollout) {
+// SupersededRollouts returns the rollouts that a promotion of some items ends or takes refs from. They may have other refs, too.
+func (pl *Planner) SupersededRollouts(req *adminv1.StartRolloutRequest, items []*catalogv1.RolloutItem) (out []*catalogv1.Rollout) {
 	if !req.GetSupersede() {
 		return nil
 	}
@@ -127,26 +127,26 @@ func (pl *Planner) Ends(req *adminv1.StartRolloutRequest, items []*catalogv1.Rol
 	for _, it := range items {
 		add(snap.ActiveRollout(catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}))
 	}
-	for _, r := range endsWithout(snap, req.GetRelease(), req.GetOthers()) {
+	for _, r := range endedByRelease(snap, req.GetRelease(), req.GetOthers()) {
 		add(r)
 	}
 	return out
 }
 
-// endsWithout returns the rollouts that a release ends even if it has none of their refs. Those that are rolling back
+// endedByRelease returns the rollouts that a release ends even if it has none of their refs. Those that are rolling back
 // continue.
-func endsWithout(snap *catalog.Snapshot, file *catalogv1.ReleaseFile, others string) []*catalogv1.Rollout {
+func endedByRelease(snap *catalog.Snapshot, file *catalogv1.ReleaseFile, others string) []*catalogv1.Rollout {
 	if others == catalog.OthersFinish {
 		return nil
 	}
-	return slices.DeleteFunc(replaced(snap, file), rollsBack)
+	return slices.DeleteFunc(runningRolloutsOf(snap, file), isRollingBack)
 }
 
 // EndReplaced ends the rollouts that a new one replaces although they have none of its refs. The catalog has ended the
 // others. others is as in the request: what they have released stays, goes back, or goes on.
-func (pl *Planner) EndReplaced(ctx context.Context, by *catalogv1.Rollout, others, user string) (warnings []string) {
-	for _, r := range endsWithout(pl.Node.Catalog(), by.GetRelease(), others) {
-		if r.GetId() == by.GetId() {
+func (pl *Planner) EndReplaced(ctx context.Context, successor *catalogv1.Rollout, others, user string) (warnings []string) {
+	for _, r := range endedByRelease(pl.Node.Catalog(), successor.GetRelease(), others) {
+		if r.GetId() == successor.GetId() {
 			continue
 		}
 		verb := catalog.SteerAbort
@@ -156,7 +156,7 @@ func (pl *Planner) EndReplaced(ctx context.Context, by *catalogv1.Rollout, other
 		if err := pl.Node.Change(ctx, user, &catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{
 			Id:     r.GetId(),
 			Verb:   verb,
-			Reason: fmt.Sprintf("replaced by %s %s", by.GetRelease().GetName(), by.GetRelease().GetVersion()),
+			Reason: fmt.Sprintf("replaced by %s %s", successor.GetRelease().GetName(), successor.GetRelease().GetVersion()),
 		}}}); err != nil {
 			warnings = append(warnings, fmt.Sprintf("rollout %s continues: %s", r.GetId(), pl.Explainer.Summarize(err)))
 		}

@@ -34,44 +34,44 @@ func (pl *Planner) CheckReporters(
 	ctx context.Context, p *catalogv1.Plan, items []*catalogv1.RolloutItem,
 ) (warnings []string, err error) {
 	isFirst := true
-	for _, w := range p.GetWaves() {
-		if !w.GetAwaitHealthy() || len(items) == 0 {
+	for _, wave := range p.GetWaves() {
+		if !wave.GetAwaitHealthy() || len(items) == 0 {
 			continue
 		}
-		subscribed := slices.DeleteFunc(slices.Clone(w.GetGroups()), func(group string) bool { return !pl.getsAny(group, items) })
+		subscribed := slices.DeleteFunc(slices.Clone(wave.GetGroups()), func(group string) bool { return !pl.subscribesToAny(group, items) })
 		if len(subscribed) == 0 {
 			return nil, status.Errorf(codes.FailedPrecondition, "wave %s awaits health, but none of its groups subscribes to "+
-				"these images, so it would test nothing: use a plan with other groups", w.GetName())
+				"these images, so it would test nothing: use a plan with other groups", wave.GetName())
 		}
-		lacking := pl.withoutReporter(subscribed)
+		lacking := pl.groupsWithoutReporter(subscribed)
 		names := phrase.List(lacking, maxWithoutReporter)
 		switch len(lacking) {
 		case 0:
 		case len(subscribed):
 			return nil, status.Errorf(codes.FailedPrecondition, "wave %s awaits health, but none of its groups has a reporter: %s; "+
-				"set one up (see 'fanoutctl report --help'), or write 'await: delivered' in that wave", w.GetName(), names)
+				"set one up (see 'fanoutctl report --help'), or write 'await: delivered' in that wave", wave.GetName(), names)
 		default:
 			warnings = append(warnings, fmt.Sprintf("wave %s awaits health, and will wait for groups that have no reporter: %s; "+
-				"set one up there, or move them to a wave with 'await: delivered'", w.GetName(), names))
+				"set one up there, or move them to a wave with 'await: delivered'", wave.GetName(), names))
 		}
 		reporting := slices.DeleteFunc(subscribed, func(group string) bool { return slices.Contains(lacking, group) })
-		warnings = append(warnings, pl.askUse(ctx, reporting, items).warnings(w.GetName(), isFirst)...)
+		warnings = append(warnings, pl.askUsage(ctx, reporting, items).warnings(wave.GetName(), isFirst)...)
 		isFirst = false
 	}
 	return warnings, nil
 }
 
-// use is what the groups of a wave run of a release's repositories.
-type use struct {
-	groups   int
-	silent   []string // clusters
-	unused   []string // groups
-	untested []string // refs; empty unless all groups have answered
+// waveUsage is what the groups of a wave run of a release's repositories.
+type waveUsage struct {
+	groupCount     int
+	silentClusters []string // clusters
+	unusedGroups   []string // groups
+	untestedRefs   []string // refs; empty unless all groups have answered
 }
 
-// askUse leaves out the groups that do not answer in time, since the preflight names those.
-func (pl *Planner) askUse(ctx context.Context, groups []string, items []*catalogv1.RolloutItem) use {
-	u := use{groups: len(groups)}
+// askUsage leaves out the groups that do not answer in time, since the preflight names those.
+func (pl *Planner) askUsage(ctx context.Context, groups []string, items []*catalogv1.RolloutItem) waveUsage {
+	usage := waveUsage{groupCount: len(groups)}
 	used := map[string]bool{}
 	allAnswered := true
 	for i, answer := range pl.askGroups(ctx, groups, items) {
@@ -80,7 +80,7 @@ func (pl *Planner) askUse(ctx context.Context, groups []string, items []*catalog
 			continue
 		}
 		for _, cluster := range answer.GetSilent() {
-			u.silent = append(u.silent, running.ShortText(cluster)+" in "+groups[i])
+			usage.silentClusters = append(usage.silentClusters, running.ShortText(cluster)+" in "+groups[i])
 		}
 		usesAny := false
 		for _, result := range answer.GetResults() {
@@ -90,29 +90,29 @@ func (pl *Planner) askUse(ctx context.Context, groups []string, items []*catalog
 			}
 		}
 		if !usesAny {
-			u.unused = append(u.unused, groups[i])
+			usage.unusedGroups = append(usage.unusedGroups, groups[i])
 		}
 	}
 	for _, it := range items {
 		if allAnswered && !used[it.GetRepository()] {
-			u.untested = append(u.untested, refOfItem(it).String())
+			usage.untestedRefs = append(usage.untestedRefs, refOfItem(it).String())
 		}
 	}
-	return u
+	return usage
 }
 
 // askGroups asks each group how it would judge a release. An answer is nil if it does not come in time.
 func (pl *Planner) askGroups(ctx context.Context, groups []string, items []*catalogv1.RolloutItem) []*adminv1.RunningAnswer {
 	subjects := make([][]*adminv1.RunningSubject, len(groups))
-	for _, it := range items {
-		replacedIn := rollout.Replaced(pl.Node.Catalog(), pl.Env.Now(), it)
+	for _, item := range items {
+		replacedIn := rollout.Replaced(pl.Node.Catalog(), pl.Env.Now(), item)
 		for i, group := range groups {
-			if pl.subscribes(group, refOfItem(it)) {
+			if pl.subscribes(group, refOfItem(item)) {
 				// The release has no revision yet, so all workloads are older than it.
 				subjects[i] = append(subjects[i], &adminv1.RunningSubject{
-					Repository:       it.GetRepository(),
-					Tag:              it.GetTag(),
-					Digest:           it.GetTarget().GetDigest(),
+					Repository:       item.GetRepository(),
+					Tag:              item.GetTag(),
+					Digest:           item.GetTarget().GetDigest(),
 					Replaced:         strings.Fields(replacedIn(group)),
 					ReleasedRevision: math.MaxUint64,
 				})
@@ -132,27 +132,27 @@ func (pl *Planner) askGroups(ctx context.Context, groups []string, items []*cata
 	return answers
 }
 
-func (u use) warnings(wave string, isCanary bool) (all []string) {
+func (u waveUsage) warnings(wave string, isCanary bool) (all []string) {
 	add := func(format string, names []string) {
 		if len(names) > 0 {
 			all = append(all, fmt.Sprintf(format, wave, phrase.List(names, maxWithoutReporter)))
 		}
 	}
 	add("wave %s awaits health, and will wait for clusters whose reporters are silent: %s; "+
-		"start them, or run 'fanoutctl report --cluster NAME --retire' there", u.silent)
-	if len(u.unused) == u.groups {
-		add("no group of wave %s runs what this release replaces, so the wave will wait until one deploys it: %s", u.unused)
+		"start them, or run 'fanoutctl report --cluster NAME --retire' there", u.silentClusters)
+	if len(u.unusedGroups) == u.groupCount {
+		add("no group of wave %s runs what this release replaces, so the wave will wait until one deploys it: %s", u.unusedGroups)
 		return all
 	}
-	add("in wave %s, these groups do not run what this release replaces, and test it only if they deploy it: %s", u.unused)
+	add("in wave %s, these groups do not run what this release replaces, and test it only if they deploy it: %s", u.unusedGroups)
 	if isCanary {
-		add("no group of wave %s runs these images now, so they may pass it untested: %s", u.untested)
+		add("no group of wave %s runs these images now, so they may pass it untested: %s", u.untestedRefs)
 	}
 	return all
 }
 
-// withoutReporter returns those of some groups that have said that no cluster reports to them.
-func (pl *Planner) withoutReporter(groups []string) []string {
+// groupsWithoutReporter returns those of some groups that have said that no cluster reports to them.
+func (pl *Planner) groupsWithoutReporter(groups []string) []string {
 	heard := map[string]bool{}
 	hasClusters := map[string]bool{}
 	for _, h := range pl.Node.Health().Sites {
@@ -163,7 +163,7 @@ func (pl *Planner) withoutReporter(groups []string) []string {
 	return slices.DeleteFunc(slices.Clone(groups), func(group string) bool { return !heard[group] || hasClusters[group] })
 }
 
-func (pl *Planner) getsAny(group string, items []*catalogv1.RolloutItem) bool {
+func (pl *Planner) subscribesToAny(group string, items []*catalogv1.RolloutItem) bool {
 	return slices.ContainsFunc(items, func(it *catalogv1.RolloutItem) bool {
 		return pl.subscribes(group, refOfItem(it))
 	})

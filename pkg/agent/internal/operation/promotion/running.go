@@ -15,9 +15,9 @@ import (
 // A CI system repeats a job whose runner has died, while the rollout of the first attempt continues. Nothing is stored
 // for this: the second attempt recognizes that rollout by its images and its plan.
 
-// Running returns the running rollout that does what a request asks for; nil if there is none, or if the request does
+// FindRunning returns the running rollout that does what a request asks for; nil if there is none, or if the request does
 // not accept one. resolved and items are the plan and all images of the request.
-func (pl *Planner) Running(
+func (pl *Planner) FindRunning(
 	req *adminv1.StartRolloutRequest, resolved *catalogv1.Plan, items []*catalogv1.RolloutItem,
 ) *catalogv1.Rollout {
 	if !req.GetAcceptRunning() {
@@ -28,7 +28,7 @@ func (pl *Planner) Running(
 		return nil
 	}
 	for _, r := range pl.Node.Catalog().Rollouts() {
-		if catalog.Ended(r) || rollsBack(r) {
+		if catalog.Ended(r) || isRollingBack(r) {
 			continue
 		}
 		if req.GetSupersede() && restartDiffers(r, resolved, req.GetRelease()) {
@@ -54,8 +54,8 @@ func restartDiffers(r *catalogv1.Rollout, resolved *catalogv1.Plan, file *catalo
 func bringsExactly(r *catalogv1.Rollout, items []*catalogv1.RolloutItem) bool {
 	own := slices.Concat(r.GetItems(), r.GetUnchanged())
 	for _, it := range own {
-		asked := slices.ContainsFunc(items, func(x *catalogv1.RolloutItem) bool { return sameImage(x, it) })
-		if !asked || it.GetSupersededBy() != "" {
+		isRequested := slices.ContainsFunc(items, func(x *catalogv1.RolloutItem) bool { return sameImage(x, it) })
+		if !isRequested || it.GetSupersededBy() != "" {
 			return false
 		}
 	}
@@ -75,16 +75,16 @@ func startedWith(r *catalogv1.Rollout, written *plan.Plan, resolved *catalogv1.P
 	if len(waves) != len(resolved.GetWaves()) || len(waves) != len(written.Waves) {
 		return false
 	}
-	then := proto.CloneOf(resolved)
-	then.AllGroups = r.GetPlan().GetAllGroups()
-	for i, w := range then.GetWaves() {
+	resolvedAtStart := proto.CloneOf(resolved)
+	resolvedAtStart.AllGroups = r.GetPlan().GetAllGroups()
+	for i, w := range resolvedAtStart.GetWaves() {
 		size := sizeAtStart(r, waves[i])
 		w.Groups = waves[i].GetGroups()
 		w.SoakNeedsContact = waves[i].GetSoakNeedsContact() // an older leader does not set it
 		w.MaxConcurrent = written.Waves[i].MaxConcurrent.Down(size)
 		w.MaxFailures = written.Waves[i].MaxFailures.Up(size)
 	}
-	return proto.Equal(then, r.GetPlan())
+	return proto.Equal(resolvedAtStart, r.GetPlan())
 }
 
 // sizeAtStart returns the number of a wave's groups without those that joined later.

@@ -11,17 +11,17 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// watching describes which tags of a rollout a site does not get, since it is in shadow mode; empty if there is none.
+// describeShadowedTags describes which tags of a rollout a site does not get, since it is in shadow mode; empty if there is none.
 // shows has what it shows now.
-func (pl *Planner) watching(
-	takeovers []catalog.Takeover, r *catalogv1.Rollout, h *treev1.SiteHealth, shows []string,
+func (pl *Planner) describeShadowedTags(
+	takeovers []catalog.Takeover, r *catalogv1.Rollout, health *treev1.SiteHealth, served []string,
 ) string {
 	const maxRefs = 3
 	var refs []string
-	for i, it := range r.GetItems() {
-		if rollout.OnlyWatches(takeovers, h, it.GetRepository()) && pl.Overview.InScope(h.GetGroup(), it.GetRepository()) &&
-			shows[i] != it.GetTarget().GetDigest() {
-			refs = append(refs, it.GetRepository()+":"+it.GetTag())
+	for i, item := range r.GetItems() {
+		if rollout.OnlyWatches(takeovers, health, item.GetRepository()) && pl.Overview.InScope(health.GetGroup(), item.GetRepository()) &&
+			served[i] != item.GetTarget().GetDigest() {
+			refs = append(refs, item.GetRepository()+":"+item.GetTag())
 		}
 	}
 	switch {
@@ -35,13 +35,13 @@ func (pl *Planner) watching(
 	return "it does not get " + strings.Join(refs, ", ")
 }
 
-// changesNothing reports whether all sites that should get tags of a rollout are in shadow mode.
-func (pl *Planner) changesNothing(r *catalogv1.Rollout) bool {
+// isAllInShadowMode reports whether all sites that should get tags of a rollout are in shadow mode.
+func (pl *Planner) isAllInShadowMode(r *catalogv1.Rollout) bool {
 	takeovers := catalog.Takeovers(pl.Node.Catalog().Access())
-	found := false
+	hasShadowSite := false
 	for _, h := range pl.Node.Health().Sites {
-		in := slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == h.GetGroup() })
-		if !in || h.GetRegistryType() == "none" {
+		isInRollout := slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == h.GetGroup() })
+		if !isInRollout || h.GetRegistryType() == "none" {
 			continue
 		}
 		for _, it := range r.GetItems() {
@@ -51,8 +51,8 @@ func (pl *Planner) changesNothing(r *catalogv1.Rollout) bool {
 			if !rollout.OnlyWatches(takeovers, h, it.GetRepository()) {
 				return false
 			}
-			found = true
+			hasShadowSite = true
 		}
 	}
-	return found
+	return hasShadowSite
 }

@@ -24,7 +24,7 @@ func (pl *Planner) Plan(
 	if err != nil {
 		return nil, nil, err
 	}
-	resolved, warnings, err := plan.Resolve(parsed, pl.groups(health))
+	resolved, warnings, err := plan.Resolve(parsed, pl.planGroups(health))
 	if err != nil {
 		return nil, nil, status.Error(codes.InvalidArgument, err.Error())
 	}
@@ -34,57 +34,57 @@ func (pl *Planner) Plan(
 	return resolved, warnings, nil
 }
 
-// RolledBack adds the images that were rolled back before, or that a gate refused, to the response, with a warning for
+// ReportRolledBack adds the images that were rolled back before, or that a gate refused, to the response, with a warning for
 // each rollout. Those that went back together with an image that is now another one are left out: that is the fix. It may be among
 // the unchanged ones.
-func (pl *Planner) RolledBack(items, unchanged []*catalogv1.RolloutItem, resp *adminv1.StartRolloutResponse) {
+func (pl *Planner) ReportRolledBack(items, unchanged []*catalogv1.RolloutItem, resp *adminv1.StartRolloutResponse) {
 	snap := pl.Node.Catalog()
 	var rolledBack []*catalogv1.Rollout
 	refs := map[string][]string{} // by rollout
-	for _, it := range items {
-		digest := it.GetTarget().GetDigest()
+	for _, item := range items {
+		digest := item.GetTarget().GetDigest()
 		r := snap.RolledBack(digest)
 		if r == nil || catalog.Fixes(slices.Concat(items, unchanged), r) {
 			continue
 		}
-		b := DescribeBack(r, it.GetRepository()+":"+it.GetTag(), digest)
-		resp.RolledBack = append(resp.RolledBack, b)
+		description := DescribeRolledBack(r, item.GetRepository()+":"+item.GetTag(), digest)
+		resp.RolledBack = append(resp.RolledBack, description)
 		if refs[r.GetId()] == nil {
 			rolledBack = append(rolledBack, r)
 		}
-		refs[r.GetId()] = append(refs[r.GetId()], b.GetRef())
+		refs[r.GetId()] = append(refs[r.GetId()], description.GetRef())
 	}
 	for _, r := range rolledBack {
-		were := "this image was"
+		subject := "this image was"
 		if len(refs[r.GetId()]) > 1 {
-			were = "these images were"
+			subject = "these images were"
 		}
-		resp.Warnings = append(resp.Warnings, fmt.Sprintf("%s: %s %s, with rollout %s", phrase.List(refs[r.GetId()], maxDetailed), were, catalog.DescribeFault(r),
+		resp.Warnings = append(resp.Warnings, fmt.Sprintf("%s: %s %s, with rollout %s", phrase.List(refs[r.GetId()], maxDetailed), subject, catalog.DescribeFault(r),
 			r.GetId()))
 	}
 }
 
-// DescribeBack describes the rollout after which an image should not ship again; nil if there is none.
-func DescribeBack(r *catalogv1.Rollout, ref, digest string) *adminv1.RolledBack {
+// DescribeRolledBack describes the rollout after which an image should not ship again; nil if there is none.
+func DescribeRolledBack(r *catalogv1.Rollout, ref, digest string) *adminv1.RolledBack {
 	if r == nil {
 		return nil
 	}
-	b := &adminv1.RolledBack{Ref: ref, Digest: digest, Rollout: r.GetId()}
-	if u := catalog.UndoneOf(r); u != nil {
-		b.By = u.GetBy()
-		b.At = u.GetAt()
-		b.Reason = u.GetReason()
+	description := &adminv1.RolledBack{Ref: ref, Digest: digest, Rollout: r.GetId()}
+	if undone := catalog.UndoneOf(r); undone != nil {
+		description.By = undone.GetBy()
+		description.At = undone.GetAt()
+		description.Reason = undone.GetReason()
 	} else {
-		b.By = "fanout"
-		b.At = r.GetEnded()
-		b.Reason = catalog.RefusedBy(r).GetReason()
-		b.Refused = true
+		description.By = "fanout"
+		description.At = r.GetEnded()
+		description.Reason = catalog.RefusedBy(r).GetReason()
+		description.Refused = true
 	}
-	return b
+	return description
 }
 
-// Planned returns a rollout as it would begin.
-func Planned(snap *catalog.Snapshot, given *catalogv1.Rollout, actor string) *catalogv1.Rollout {
+// PlannedRollout returns a rollout as it would begin.
+func PlannedRollout(snap *catalog.Snapshot, given *catalogv1.Rollout, actor string) *catalogv1.Rollout {
 	r := &catalogv1.Rollout{
 		Items:     given.GetItems(),
 		Unchanged: given.GetUnchanged(),

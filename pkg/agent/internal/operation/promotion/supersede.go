@@ -16,12 +16,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Supersede adds the rollouts that a promotion ends or takes refs from to the response, with a warning for each.
-func (pl *Planner) Supersede(
-	start *catalogv1.StartRollout, ends []*catalogv1.Rollout, resp *adminv1.StartRolloutResponse,
+// ReportSuperseded adds the rollouts that a promotion ends or takes refs from to the response, with a warning for each.
+func (pl *Planner) ReportSuperseded(
+	start *catalogv1.StartRollout, rollouts []*catalogv1.Rollout, resp *adminv1.StartRolloutResponse,
 ) error {
 	snap := pl.Node.Catalog()
-	resp.Warnings = append(resp.Warnings, stayPaused(snap.Rollouts(), start.GetRollout().GetItems())...)
+	resp.Warnings = append(resp.Warnings, stillPausedWarnings(snap.Rollouts(), start.GetRollout().GetItems())...)
 	switch {
 	case start.GetOthers() == "" && !start.GetSupersede():
 		return nil
@@ -31,28 +31,28 @@ func (pl *Planner) Supersede(
 		return status.Errorf(codes.InvalidArgument, "--others %q: write %s or %s", start.GetOthers(), catalog.OthersFinish,
 			catalog.OthersRollback)
 	case start.GetOthers() != "" && snap.Level() < feature.FlexibleRollouts:
-		return Older("choose what happens to the other refs")
+		return UpgradeRequired("choose what happens to the other refs")
 	}
 	file := start.GetRollout().GetRelease()
-	for _, r := range ends {
-		this := "this"
+	for _, r := range rollouts {
+		subject := "this"
 		last := r.GetRelease()
 		switch { // the answer is also for "release diff", which ends nothing
 		case file != nil && file.GetName() == last.GetName() && file.GetVersion() == last.GetVersion() && file.GetSha256() != last.GetSha256():
-			this = "with --supersede, this changed file"
+			subject = "with --supersede, this changed file"
 		case file != nil:
-			this = "with --supersede, this release"
+			subject = "with --supersede, this release"
 		}
-		s := superseded(r, start.GetRollout().GetItems())
+		s := summarizeSuperseded(r, start.GetRollout().GetItems())
 		resp.Superseded = append(resp.Superseded, s)
-		resp.Warnings = append(resp.Warnings, this+" "+describeSuperseded(r, s, start.GetOthers(), snap.Level() >= feature.FlexibleRollouts))
+		resp.Warnings = append(resp.Warnings, subject+" "+describeSuperseded(r, s, start.GetOthers(), snap.Level() >= feature.FlexibleRollouts))
 	}
 	return nil
 }
 
-// stayPaused warns of paused rollouts that lost refs of a promotion to an earlier one, such as a hotfix that failed. The
+// stillPausedWarnings warns of paused rollouts that lost refs of a promotion to an earlier one, such as a hotfix that failed. The
 // promotion replaces that one, and does not continue them.
-func stayPaused(rollouts []*catalogv1.Rollout, items []*catalogv1.RolloutItem) (warnings []string) {
+func stillPausedWarnings(rollouts []*catalogv1.Rollout, items []*catalogv1.RolloutItem) (warnings []string) {
 	for _, r := range rollouts {
 		var lost []string
 		for _, it := range r.GetItems() {
@@ -70,37 +70,37 @@ func stayPaused(rollouts []*catalogv1.Rollout, items []*catalogv1.RolloutItem) (
 	return warnings
 }
 
-// rollsBack reports whether a rollout is rolling back, or will when it is resumed.
-func rollsBack(r *catalogv1.Rollout) bool {
+// isRollingBack reports whether a rollout is rolling back, or will when it is resumed.
+func isRollingBack(r *catalogv1.Rollout) bool {
 	return r.GetPhase() == catalog.RolloutRollingBack || r.GetResumePhase() == catalog.RolloutRollingBack
 }
 
-// Older is the error for what needs a newer version at every member of headquarters.
-func Older(what string) error {
-	return status.Error(codes.FailedPrecondition, "to "+what+", upgrade all members of headquarters first")
+// UpgradeRequired is the error for what needs a newer version at every member of headquarters.
+func UpgradeRequired(action string) error {
+	return status.Error(codes.FailedPrecondition, "to "+action+", upgrade all members of headquarters first")
 }
 
-// superseded describes a rollout that loses the refs of some items.
-func superseded(r *catalogv1.Rollout, items []*catalogv1.RolloutItem) *adminv1.SupersededRollout {
-	s := &adminv1.SupersededRollout{Id: r.GetId(), Phase: r.GetPhase(), Groups: uint32(len(r.GetGroups()))}
+// summarizeSuperseded describes a rollout that loses the refs of some items.
+func summarizeSuperseded(r *catalogv1.Rollout, items []*catalogv1.RolloutItem) *adminv1.SupersededRollout {
+	summary := &adminv1.SupersededRollout{Id: r.GetId(), Phase: r.GetPhase(), Groups: uint32(len(r.GetGroups()))}
 	for _, it := range r.GetItems() {
 		lost := it.GetSupersededBy() != "" || slices.ContainsFunc(items, func(given *catalogv1.RolloutItem) bool {
 			return given.GetRepository() == it.GetRepository() && given.GetTag() == it.GetTag()
 		})
-		if !lost && !rollsBack(r) {
-			s.Left = append(s.Left, it.GetRepository()+":"+it.GetTag())
+		if !lost && !isRollingBack(r) {
+			summary.Left = append(summary.Left, it.GetRepository()+":"+it.GetTag())
 		}
 	}
 	for _, g := range r.GetGroups() {
 		if g.GetAttempts() > 0 {
-			s.Released++
+			summary.Released++
 		}
 	}
-	return s
+	return summary
 }
 
 // describeSuperseded continues a sentence about a promotion.
-func describeSuperseded(r *catalogv1.Rollout, s *adminv1.SupersededRollout, others string, choice bool) string {
+func describeSuperseded(r *catalogv1.Rollout, summary *adminv1.SupersededRollout, others string, canChooseOthers bool) string {
 	phase := r.GetPhase()
 	if i := int(r.GetWave()); i < len(r.GetWaves()) {
 		phase += fmt.Sprintf(", wave %d of %d %s", i+1, len(r.GetWaves()), r.GetWaves()[i].GetName())
@@ -111,7 +111,7 @@ func describeSuperseded(r *catalogv1.Rollout, s *adminv1.SupersededRollout, othe
 	}
 	which := fmt.Sprintf("rollout %s (%s)%s, which %s started at %s", r.GetId(), phase, product, r.GetActor(),
 		overview.FormatTime(r.GetStarted()))
-	left := strings.Join(s.GetLeft(), ", ")
+	left := strings.Join(summary.GetLeft(), ", ")
 	switch {
 	case left != "" && others == catalog.OthersFinish && r.GetPhase() == catalog.RolloutPaused:
 		return fmt.Sprintf("takes refs from %s; resume it to continue with %s", which, left)
@@ -119,16 +119,16 @@ func describeSuperseded(r *catalogv1.Rollout, s *adminv1.SupersededRollout, othe
 		return fmt.Sprintf("takes refs from %s; it continues with %s", which, left)
 	case left != "" && others == catalog.OthersRollback:
 		return fmt.Sprintf("ends %s; it rolls back %s", which, left)
-	case s.GetReleased() == 0:
+	case summary.GetReleased() == 0:
 		return fmt.Sprintf("ends %s; it has released nothing yet", which)
-	case rollsBack(r) && choice: // the catalog tells all groups at once
+	case isRollingBack(r) && canChooseOthers: // the catalog tells all groups at once
 		return fmt.Sprintf("ends %s; its groups still go back, until the new waves reach them", which)
 	case left == "":
 		return fmt.Sprintf("ends %s; what it has released stays until the new waves reach it", which)
 	}
-	text := fmt.Sprintf("ends %s; %s stay half way, with its release in %d of %d groups", which, left, s.GetReleased(),
-		s.GetGroups())
-	if choice {
+	text := fmt.Sprintf("ends %s; %s stay half way, with its release in %d of %d groups", which, left, summary.GetReleased(),
+		summary.GetGroups())
+	if canChooseOthers {
 		text += ": to complete them, use --others finish, and to undo them, --others rollback"
 	}
 	return text

@@ -20,16 +20,16 @@ func TestSupersede_Paused(t *testing.T) {
 		{Id: "r2", Phase: catalog.RolloutRunning, Items: items("fix")},
 		{Id: "r3", Phase: catalog.RolloutPaused, Items: items("")}, // this promotion takes its ref, and says so
 	}
-	got := strings.Join(stayPaused(rollouts, items("")[:1]), "\n")
+	got := strings.Join(stillPausedWarnings(rollouts, items("")[:1]), "\n")
 	if want := "rollout r1, which had prod/api:live at first, stays paused: resume it to continue with its other refs"; got != want {
 		t.Errorf("%s", got)
 	}
-	if got := stayPaused(rollouts, items("")[1:]); len(got) > 0 {
+	if got := stillPausedWarnings(rollouts, items("")[1:]); len(got) > 0 {
 		t.Errorf("for another ref: %s", got)
 	}
 	r := rollouts[2]
 	for others, want := range map[string]string{catalog.OthersFinish: "resume it to continue with prod/web:live", catalog.OthersRollback: "it rolls back prod/web:live"} {
-		if got := describeSuperseded(r, superseded(r, items("")[:1]), others, true); !strings.HasSuffix(got, want) {
+		if got := describeSuperseded(r, summarizeSuperseded(r, items("")[:1]), others, true); !strings.HasSuffix(got, want) {
 			t.Errorf("%s: %s", others, got)
 		}
 	}
@@ -46,7 +46,7 @@ func TestDescribeSuperseded(t *testing.T) {
 		"; its groups still go back":       {Phase: catalog.RolloutPaused, ResumePhase: catalog.RolloutRollingBack},
 	} {
 		r.Items, r.Groups = items, []*catalogv1.RolloutGroup{{Group: "hq", Attempts: 1}, {Group: "hq/gd"}}
-		if got := describeSuperseded(r, superseded(r, items), "", true); !strings.Contains(got, want) {
+		if got := describeSuperseded(r, summarizeSuperseded(r, items), "", true); !strings.Contains(got, want) {
 			t.Errorf("%s: %s", r.Phase, got)
 		}
 	}

@@ -18,13 +18,13 @@ type Turns struct {
 func (t *Turns) Take(ctx context.Context, product string) (done func(), err error) {
 	for {
 		t.mu.Lock()
-		before := t.busy[product]
-		if before == nil {
+		previous := t.busy[product]
+		if previous == nil {
 			break
 		}
 		t.mu.Unlock()
 		select {
-		case <-before:
+		case <-previous:
 		case <-ctx.Done():
 			return nil, status.FromContextError(ctx.Err()).Err()
 		}

@@ -10,13 +10,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Changing divides the items of a promotion into those that change something, and those that all groups of the plan show
+// SplitUnchanged divides the items of a promotion into those that change something, and those that all groups of the plan show
 // already. The latter stay free, so that products with a common image don't hold each other up, and each can be rolled
 // back. If nothing changes, before is the last rollout that brought any of the images: another one would only take the way
 // back from it. Another release file always starts a rollout, as the record of that release, even without items.
-func (pl *Planner) Changing(
+func (pl *Planner) SplitUnchanged(
 	p *catalogv1.Plan, items []*catalogv1.RolloutItem, file *catalogv1.ReleaseFile,
-) (changing, unchanged []*catalogv1.RolloutItem, before *catalogv1.Rollout) {
+) (changing, unchanged []*catalogv1.RolloutItem, previous *catalogv1.Rollout) {
 	snap := pl.Node.Catalog()
 	if snap.Level() < feature.FlexibleRollouts {
 		return items, nil, nil
@@ -31,14 +31,14 @@ func (pl *Planner) Changing(
 	if len(changing) > 0 {
 		return changing, unchanged, nil
 	}
-	before = broughtBy(snap.Rollouts(), items)
+	previous = lastRolloutWith(snap.Rollouts(), items)
 	switch {
-	case before.GetPhase() != catalog.RolloutSucceeded: // there is none, or the images have to pass its gates
+	case previous.GetPhase() != catalog.RolloutSucceeded: // there is none, or the images have to pass its gates
 		return items, nil, nil
-	case file != nil && (before.GetRelease().GetName() != file.GetName() || before.GetRelease().GetSha256() != file.GetSha256()):
+	case file != nil && (previous.GetRelease().GetName() != file.GetName() || previous.GetRelease().GetSha256() != file.GetSha256()):
 		return nil, items, nil
 	}
-	return nil, items, before
+	return nil, items, previous
 }
 
 // isFromBackup reports whether the image of an item was last chosen before a restore of headquarters. A site may show a
@@ -49,8 +49,8 @@ func isFromBackup(snap *catalog.Snapshot, it *catalogv1.RolloutItem) bool {
 	return snap.Recovery() != nil && history.Decided(rec, it.GetTarget().GetDigest()).GetEpoch() != history.Epoch
 }
 
-// broughtBy returns the last rollout that brought one of some images; nil if there is none.
-func broughtBy(rollouts []*catalogv1.Rollout, items []*catalogv1.RolloutItem) *catalogv1.Rollout {
+// lastRolloutWith returns the last rollout that brought one of some images; nil if there is none.
+func lastRolloutWith(rollouts []*catalogv1.Rollout, items []*catalogv1.RolloutItem) *catalogv1.Rollout {
 	for _, r := range slices.Backward(rollouts) {
 		if catalog.UndoneOf(r) == nil && slices.ContainsFunc(r.GetItems(), func(x *catalogv1.RolloutItem) bool {
 			return x.GetSupersededBy() == "" && slices.ContainsFunc(items, func(it *catalogv1.RolloutItem) bool { return sameImage(x, it) })

@@ -20,8 +20,8 @@ import (
 
 const (
 	// imagesTimeout bounds the time for the labels of all images of a rollout. What comes later is shown by its digest.
-	imagesTimeout = 10 * time.Second
-	imagesAtOnce  = 16
+	imagesTimeout  = 10 * time.Second
+	parallelImages = 16
 	// maxDetailed bounds the refs that a warning describes.
 	maxDetailed = 5
 )
@@ -33,15 +33,15 @@ type servedImage struct{ digest, tag string }
 func (pl *Planner) Preview(ctx context.Context, resp *adminv1.StartRolloutResponse, user string) {
 	var reading sync.WaitGroup
 	reading.Go(func() { resp.Versions = pl.Versions(ctx, resp.GetRollout()) })
-	var ofArtifacts []string
-	reading.Go(func() { ofArtifacts = pl.CheckArtifacts(ctx, resp.GetRollout()) })
+	var artifactWarnings []string
+	reading.Go(func() { artifactWarnings = pl.CheckArtifacts(ctx, resp.GetRollout()) })
 	resp.Preflight = pl.Preflight(ctx, resp.GetRollout(), user)
 	reading.Wait()
-	resp.Warnings = append(resp.Warnings, ofArtifacts...)
-	resp.Warnings = append(resp.Warnings, backwards(resp.GetVersions())...)
-	resp.Warnings = append(resp.Warnings, aheadOfWave(pl.Node.Catalog(), resp.GetRollout(), pl.Config.Group)...)
+	resp.Warnings = append(resp.Warnings, artifactWarnings...)
+	resp.Warnings = append(resp.Warnings, downgradeWarnings(resp.GetVersions())...)
+	resp.Warnings = append(resp.Warnings, aheadOfWaveWarnings(pl.Node.Catalog(), resp.GetRollout(), pl.Config.Group)...)
 	previewCanaries(resp, pl.Node.Catalog().Level(), pl.subscribes)
-	if pl.changesNothing(resp.GetRollout()) {
+	if pl.isAllInShadowMode(resp.GetRollout()) {
 		resp.Warnings = append(resp.Warnings, "this changes no registry: all its sites are in shadow mode")
 	}
 }
@@ -51,20 +51,20 @@ func (pl *Planner) Versions(ctx context.Context, r *catalogv1.Rollout) []*adminv
 	ctx, cancel := context.WithTimeout(ctx, imagesTimeout)
 	defer cancel()
 	var g errgroup.Group
-	g.SetLimit(imagesAtOnce)
+	g.SetLimit(parallelImages)
 	items := slices.Concat(r.GetItems(), r.GetUnchanged())
-	out := make([]*adminv1.VersionChange, len(items))
+	changes := make([]*adminv1.VersionChange, len(items))
 	for i, it := range items {
-		c := pl.change(r, it)
-		out[i] = c
+		change := pl.currentImages(r, it)
+		changes[i] = change
 		g.Go(func() error {
-			c.To = pl.image(ctx, cmp.Or(it.GetSourceRepository(), it.GetRepository()), it.GetTarget().GetDigest())
+			change.To = pl.readImageVersion(ctx, cmp.Or(it.GetSourceRepository(), it.GetRepository()), it.GetTarget().GetDigest())
 			return nil
 		})
-		for _, now := range c.GetNow() {
-			if digest := now.GetImage().GetDigest(); digest != "" {
+		for _, current := range change.GetNow() {
+			if digest := current.GetImage().GetDigest(); digest != "" {
 				g.Go(func() error {
-					now.Image = pl.image(ctx, it.GetRepository(), digest)
+					current.Image = pl.readImageVersion(ctx, it.GetRepository(), digest)
 					return nil
 				})
 			}
@@ -72,30 +72,30 @@ func (pl *Planner) Versions(ctx context.Context, r *catalogv1.Rollout) []*adminv
 	}
 	_ = g.Wait() // what can't be read is left out
 	tags := sourceTags(pl.Node.Catalog())
-	for i, c := range out {
+	for i, change := range changes {
 		it := items[i]
-		if it.GetSourceTag() != it.GetTag() || numbered.MatchString(it.GetTag()) { // "latest" would say nothing
-			c.To.Version = cmp.Or(c.GetTo().GetVersion(), it.GetSourceTag())
+		if it.GetSourceTag() != it.GetTag() || versionPattern.MatchString(it.GetTag()) { // "latest" would say nothing
+			change.To.Version = cmp.Or(change.GetTo().GetVersion(), it.GetSourceTag())
 		}
-		for _, now := range c.GetNow() {
-			now.Image.Version = cmp.Or(now.GetImage().GetVersion(),
-				tags[promoted{it.GetRepository(), it.GetTag(), now.GetImage().GetDigest()}])
-			now.Backwards = goesBack(c.GetTo(), now)
+		for _, current := range change.GetNow() {
+			current.Image.Version = cmp.Or(current.GetImage().GetVersion(),
+				tags[promotedImage{it.GetRepository(), it.GetTag(), current.GetImage().GetDigest()}])
+			current.Backwards = goesBack(change.GetTo(), current)
 		}
 	}
-	return out
+	return changes
 }
 
-// promoted is an image that a rollout brought to a ref.
-type promoted struct{ repository, tag, digest string }
+// promotedImage is an image that a rollout brought to a ref.
+type promotedImage struct{ repository, tag, digest string }
 
 // sourceTags returns the tags from which images were promoted: a ref such as web:live does not say what it shows.
-func sourceTags(snap *catalog.Snapshot) map[promoted]string {
-	out := map[promoted]string{}
+func sourceTags(snap *catalog.Snapshot) map[promotedImage]string {
+	out := map[promotedImage]string{}
 	for _, r := range snap.Rollouts() { // the last one counts
 		for _, it := range r.GetItems() {
 			if it.GetSourceTag() != it.GetTag() {
-				out[promoted{it.GetRepository(), it.GetTag(), it.GetTarget().GetDigest()}] = it.GetSourceTag()
+				out[promotedImage{it.GetRepository(), it.GetTag(), it.GetTarget().GetDigest()}] = it.GetSourceTag()
 			}
 		}
 	}
@@ -104,43 +104,43 @@ func sourceTags(snap *catalog.Snapshot) map[promoted]string {
 
 // goesBack reports whether an image is older than what some groups show now. Under a tag of its own, a fix of an old version stands
 // beside the new one.
-func goesBack(to *adminv1.ImageVersion, now *adminv1.VersionChange_Now) bool {
-	return older(to, withTag(now.GetImage(), now.GetTag())) && (now.GetTag() == "" || !builtLater(to, now.GetImage()))
+func goesBack(to *adminv1.ImageVersion, current *adminv1.VersionChange_Now) bool {
+	return isOlder(to, withTagAsVersion(current.GetImage(), current.GetTag())) && (current.GetTag() == "" || !isBuiltLater(to, current.GetImage()))
 }
 
-// withTag takes the tag of an image as its version if it has no label.
-func withTag(v *adminv1.ImageVersion, tag string) *adminv1.ImageVersion {
+// withTagAsVersion takes the tag of an image as its version if it has no label.
+func withTagAsVersion(v *adminv1.ImageVersion, tag string) *adminv1.ImageVersion {
 	return &adminv1.ImageVersion{Digest: v.GetDigest(), Version: cmp.Or(v.GetVersion(), tag), Created: v.GetCreated()}
 }
 
-// change returns which digests the waves show of one item. Groups that don't subscribe to it are left out.
-func (pl *Planner) change(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *adminv1.VersionChange {
+// currentImages returns which digests the waves show of one item. Groups that don't subscribe to it are left out.
+func (pl *Planner) currentImages(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *adminv1.VersionChange {
 	snap := pl.Node.Catalog()
 	ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
 	rec, _ := snap.Get(ref)
 	tags := overview.Newest(snap.Repository(ref.Repository))
-	out := &adminv1.VersionChange{Ref: ref.String()}
+	change := &adminv1.VersionChange{Ref: ref.String()}
 	found := map[servedImage]*adminv1.VersionChange_Now{}
 	for _, g := range r.GetGroups() { // in the order of the waves
 		if !pl.Overview.InScope(g.GetGroup(), ref.Repository) {
 			continue
 		}
-		s := servedImage{digest: catalog.ShownBy(rec, g.GetGroup())}
-		if s.digest == "" {
-			s = newestTag(tags, g.GetGroup())
+		served := servedImage{digest: catalog.ShownBy(rec, g.GetGroup())}
+		if served.digest == "" {
+			served = newestTag(tags, g.GetGroup())
 		}
-		now := found[s]
-		if now == nil {
-			now = &adminv1.VersionChange_Now{Image: &adminv1.ImageVersion{Digest: s.digest}, Tag: s.tag}
-			found[s] = now
-			out.Now = append(out.Now, now)
+		current := found[served]
+		if current == nil {
+			current = &adminv1.VersionChange_Now{Image: &adminv1.ImageVersion{Digest: served.digest}, Tag: served.tag}
+			found[served] = current
+			change.Now = append(change.Now, current)
 		}
-		if wave := r.GetWaves()[g.GetWave()].GetName(); !slices.Contains(now.GetWaves(), wave) {
-			now.Waves = append(now.Waves, wave)
+		if wave := r.GetWaves()[g.GetWave()].GetName(); !slices.Contains(current.GetWaves(), wave) {
+			current.Waves = append(current.Waves, wave)
 		}
-		now.Groups++
+		current.Groups++
 	}
-	return out
+	return change
 }
 
 // newestTag returns the first tag that a group shows, except for pushes at headquarters that wait for a promotion.
@@ -149,15 +149,15 @@ func newestTag(tags []*catalogv1.Record, group string) servedImage {
 		if !catalog.IsRelease(rec.GetTag()) {
 			continue
 		}
-		if digest := catalog.ShownBy(rec, group); digest != "" && !onlyPushed(rec, group) {
+		if digest := catalog.ShownBy(rec, group); digest != "" && !isOnlyPushed(rec, group) {
 			return servedImage{digest, rec.GetTag()}
 		}
 	}
 	return servedImage{}
 }
 
-// onlyPushed reports whether a group has an image by a push, and other groups wait for its promotion.
-func onlyPushed(rec *catalogv1.Record, group string) bool {
+// isOnlyPushed reports whether a group has an image by a push, and other groups wait for its promotion.
+func isOnlyPushed(rec *catalogv1.Record, group string) bool {
 	for _, rel := range slices.Backward(rec.GetReleases()) {
 		if slices.Contains(rel.GetGroups(), group) {
 			return rel.GetRollout() == ""
@@ -166,9 +166,9 @@ func onlyPushed(rec *catalogv1.Record, group string) bool {
 	return false
 }
 
-// aheadOfWave returns a warning if a push has already moved tags at headquarters, although the plan lets other groups
+// aheadOfWaveWarnings returns a warning if a push has already moved tags at headquarters, although the plan lets other groups
 // test the release first. A new tag needs none, since no server pulls it yet.
-func aheadOfWave(snap *catalog.Snapshot, r *catalogv1.Rollout, headquarters string) []string {
+func aheadOfWaveWarnings(snap *catalog.Snapshot, r *catalogv1.Rollout, headquarters string) []string {
 	goesFirst := func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == headquarters && g.GetWave() == 0 }
 	if slices.ContainsFunc(r.GetGroups(), goesFirst) {
 		return nil
@@ -182,7 +182,7 @@ func aheadOfWave(snap *catalog.Snapshot, r *catalogv1.Rollout, headquarters stri
 			has := catalog.ShownBy(rec, g.GetGroup())
 			return has != "" && has != digest
 		}
-		pushed := onlyPushed(rec, headquarters) && catalog.ShownBy(rec, headquarters) == digest
+		pushed := isOnlyPushed(rec, headquarters) && catalog.ShownBy(rec, headquarters) == digest
 		if pushed && slices.ContainsFunc(r.GetGroups(), hasOtherImage) {
 			moved = append(moved, ref.String())
 		}
@@ -194,25 +194,25 @@ func aheadOfWave(snap *catalog.Snapshot, r *catalogv1.Rollout, headquarters stri
 		"pull there wait for no wave; to avoid that, push another tag and promote it with --as"}
 }
 
-// backwards returns a warning about the refs that would go back to an older image; none if none does.
-func backwards(changes []*adminv1.VersionChange) []string {
-	var back []string
+// downgradeWarnings returns a warning about the refs that would go back to an older image; none if none does.
+func downgradeWarnings(changes []*adminv1.VersionChange) []string {
+	var downgrades []string
 	for _, c := range changes {
 		for _, now := range c.GetNow() {
 			if now.GetBackwards() {
-				back = append(back, fmt.Sprintf("%s from %s to %s", c.GetRef(), name(now.GetImage()), name(c.GetTo())))
+				downgrades = append(downgrades, fmt.Sprintf("%s from %s to %s", c.GetRef(), versionName(now.GetImage()), versionName(c.GetTo())))
 				break
 			}
 		}
 	}
-	if len(back) == 0 {
+	if len(downgrades) == 0 {
 		return nil
 	}
-	return []string{"this goes back to older images: " + phrase.List(back, maxDetailed)}
+	return []string{"this goes back to older images: " + phrase.List(downgrades, maxDetailed)}
 }
 
-// name returns the version of an image, or else when it was built, or its digest.
-func name(v *adminv1.ImageVersion) string {
+// versionName returns the version of an image, or else when it was built, or its digest.
+func versionName(v *adminv1.ImageVersion) string {
 	built := ""
 	if v.GetCreated() != nil {
 		built = "the build of " + v.GetCreated().AsTime().UTC().Format("2006-01-02 15:04Z")
