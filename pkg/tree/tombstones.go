@@ -35,6 +35,7 @@ func (l *leadership) duePrune(snap *catalog.Snapshot) *catalogv1.Prune {
 		l.prune, read = l.planPrune(snap, l.node.cfg.Env.Believed(), maxWaitingTombstones)
 		l.nextPruneCheck = now.Add(max(min(time.Minute, l.node.cfg.Timeouts.Tombstone), time.Duration(read)*pruneCheckPausePerRecord))
 	}
+
 	if l.prune.GetThrough() <= snap.Pruned() {
 		return nil
 	}

@@ -14,9 +14,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// reconcile keeps the group's view of itself current: in the catalog the epoch, members, settings and groups
-// below, and outside of it the roster and the group's health. After each change it compares everything from
-// scratch, so it depends on no event.
+// reconcile is the leader's loop that keeps the group's description of itself current, until the term ends. In
+// the catalog, it maintains the epoch, the members, the settings and the groups below. In memory, it maintains
+// the roster and the group's health. Each round compares everything from scratch, so a missed event does no
+// harm.
 func (l *leadership) reconcile() {
 	n := l.node
 	wake, stopWake := l.wake.Watch()
@@ -25,21 +26,25 @@ func (l *leadership) reconcile() {
 	defer stopChanged()
 	tick := time.NewTicker(n.cfg.Timeouts.Stream)
 	defer tick.Stop()
+
 	var freezes freezeUpkeep
 	for {
 		snap := n.Catalog()
 		l.table.NoteContact(l.groupSource)
 		n.trust.renew(snap)
+
 		cloned := l.reportClones()
 		roster := l.makeRoster()
 		roster.Cloned = cloned
 		l.publishRoster(roster)
+
 		l.table.SetGroup(l.groupHealth(snap), l.groupSource)
 		l.table.NoteContact(l.groupSource) // this root reports on its own group, so that contact is now
 		l.table.KeepSites(n.cfg.Group, n.isMemberSite)
 		if time.Since(l.began) > n.cfg.Timeouts.Grace {
 			l.markMissing(snap)
 		}
+
 		if len(l.upkeepChanges(snap)) > 0 {
 			if err := l.applyUpkeep(); err != nil && l.ctx.Err() == nil {
 				n.log.Warn("updating the group's catalog", "error", err)
@@ -48,6 +53,7 @@ func (l *leadership) reconcile() {
 		if err := l.rememberFreezes(&freezes); err != nil && l.ctx.Err() == nil {
 			n.log.Warn("storing what frozen groups report", "error", err)
 		}
+
 		select {
 		case <-l.ctx.Done():
 			return
@@ -56,14 +62,16 @@ func (l *leadership) reconcile() {
 		case <-wake:
 		case <-changed:
 		}
+
+		// Let a burst of changes end before the next round.
 		if !pause(l.ctx, n.cfg.Timeouts.Settle/4) {
 			return
 		}
 	}
 }
 
-// markMissing reports as unreachable what has not reported since this root's term began. Members that follow this root and
-// have nothing to report yet are not missing.
+// markMissing marks the sites and groups as unreachable that have not reported since this leader's term began.
+// A member that is connected and has not sent a report yet is not missing.
 func (l *leadership) markMissing(snap *catalog.Snapshot) {
 	cfg := &l.node.cfg
 	l.mu.Lock()
@@ -75,21 +83,24 @@ func (l *leadership) markMissing(snap *catalog.Snapshot) {
 		cfg.Site, cfg.Group, l.began.UTC().Format(time.TimeOnly)))
 }
 
-// applyUpkeep proposes the changes of upkeep. A change that the catalog refuses is not proposed again in this
-// term.
+// applyUpkeep proposes the changes that upkeepChanges returns. A change that the catalog refuses is not
+// proposed again in this term.
 func (l *leadership) applyUpkeep() error {
 	ctx, cancel := context.WithTimeout(l.ctx, l.node.cfg.Timeouts.Call)
 	defer cancel()
+
 	// Without the lock, a member that is being removed could be added again because it was connected before.
 	unlock, err := l.lockMembers(ctx)
 	if err != nil {
 		return err
 	}
 	defer unlock()
+
 	changes := l.upkeepChanges(l.node.Catalog())
 	if len(changes) == 0 {
 		return nil
 	}
+
 	results, err := l.propose(ctx, leaderActor, changes)
 	for i, r := range results {
 		if r.Err != nil {
@@ -109,13 +120,16 @@ func changeKey(c *catalogv1.Change) string {
 	return string(data)
 }
 
-// upkeepChanges returns the changes that update the catalog to what this root knows.
+// upkeepChanges returns the result of catalogUpdates, without the changes that the catalog has refused in this
+// term.
 func (l *leadership) upkeepChanges(snap *catalog.Snapshot) []*catalogv1.Change {
 	return slices.DeleteFunc(l.catalogUpdates(snap), func(c *catalogv1.Change) bool {
 		return len(l.refusedChanges) > 0 && l.refusedChanges[changeKey(c)]
 	})
 }
 
+// catalogUpdates returns the changes that bring the catalog up to date with this leader's view: its
+// configuration, the connected members, and the reports of the groups below.
 func (l *leadership) catalogUpdates(snap *catalog.Snapshot) []*catalogv1.Change {
 	n := l.node
 	var changes []*catalogv1.Change
@@ -124,6 +138,8 @@ func (l *leadership) catalogUpdates(snap *catalog.Snapshot) []*catalogv1.Change 
 		changes = append(changes, &catalogv1.Change{
 			Kind: &catalogv1.Change_Found{Found: &catalogv1.Found{Epoch: randomID()}}})
 	}
+
+	// Store what the connected members announce about themselves.
 	stored := map[string]*catalogv1.Member{}
 	for _, m := range snap.Members() {
 		stored[m.Site] = m
@@ -135,6 +151,7 @@ func (l *leadership) catalogUpdates(snap *catalog.Snapshot) []*catalogv1.Change 
 				Kind: &catalogv1.Change_SetMember{SetMember: &catalogv1.SetMember{Member: m}}})
 		}
 	}
+
 	if s := n.wantedSettings(snap); s != nil && !proto.Equal(snap.Settings(), s) {
 		changes = append(changes, setSettings(s))
 	}
@@ -147,8 +164,9 @@ func (l *leadership) catalogUpdates(snap *catalog.Snapshot) []*catalogv1.Change 
 	return append(changes, l.groupChangesIfNeeded(snap, maxBatch-len(changes))...)
 }
 
-// keepExternalURL returns a member with its stored external URL, if it announces none for the same registry. An agent
-// that starts while its registry is down does not know that address.
+// keepExternalURL returns the announced member. If that has no external URL, but the stored member has one for
+// the same registry, it returns a copy with the stored URL. An agent that starts while its registry is down
+// can't find out that URL.
 func keepExternalURL(announced, stored *catalogv1.Member) *catalogv1.Member {
 	lacksURL := announced.GetExternalUrl() == "" && stored.GetExternalUrl() != ""
 	sameRegistry := announced.GetRegistryType() == stored.GetRegistryType() &&
@@ -156,13 +174,15 @@ func keepExternalURL(announced, stored *catalogv1.Member) *catalogv1.Member {
 	if !lacksURL || !sameRegistry {
 		return announced
 	}
+
 	m := proto.CloneOf(announced)
 	m.ExternalUrl = stored.GetExternalUrl()
 	return m
 }
 
-// groupChangesIfNeeded is groupChanges, unless that has found none and nothing that it reads has changed since. Each push
-// changes the health of all groups, and comparing them takes long.
+// groupChangesIfNeeded returns the result of groupChanges. It skips that call if the last one found no changes
+// and its inputs are still the same. This matters because each push changes the health of all groups, and
+// comparing them all takes long.
 func (l *leadership) groupChangesIfNeeded(snap *catalog.Snapshot, limit int) []*catalogv1.Change {
 	inputs := []any{l.table.Shape(), snap.Settings(), snap.Access(), time.Since(l.began) < l.node.cfg.Timeouts.Grace}
 	for g := range snap.Groups() {
@@ -171,6 +191,7 @@ func (l *leadership) groupChangesIfNeeded(snap *catalog.Snapshot, limit int) []*
 	if limit <= 0 || slices.Equal(inputs, l.settledGroupInputs) {
 		return nil
 	}
+
 	changes := l.groupChanges(snap, limit)
 	if len(changes) == 0 {
 		l.settledGroupInputs = inputs
@@ -178,6 +199,7 @@ func (l *leadership) groupChangesIfNeeded(snap *catalog.Snapshot, limit int) []*
 	return changes
 }
 
+// setGroup returns the change that stores g in the catalog.
 func setGroup(g *catalogv1.Group) *catalogv1.Change {
 	return &catalogv1.Change{Kind: &catalogv1.Change_SetGroup{SetGroup: &catalogv1.SetGroup{Group: g}}}
 }
