@@ -31,9 +31,11 @@ const (
 // records, so it runs only from time to time, and its result is reused in between.
 func (l *leadership) duePrune(snap *catalog.Snapshot) *catalogv1.Prune {
 	if now := time.Now(); !now.Before(l.nextPruneCheck) {
-		var read int
-		l.prune, read = l.planPrune(snap, l.node.cfg.Env.Believed(), maxWaitingTombstones)
-		l.nextPruneCheck = now.Add(max(min(time.Minute, l.node.cfg.Timeouts.Tombstone), time.Duration(read)*pruneCheckPausePerRecord))
+		var recordsRead int
+		l.prune, recordsRead = l.planPrune(snap, l.node.cfg.Env.Believed(), maxWaitingTombstones)
+
+		minPause := min(time.Minute, l.node.cfg.Timeouts.Tombstone)
+		l.nextPruneCheck = now.Add(max(minPause, time.Duration(recordsRead)*pruneCheckPausePerRecord))
 	}
 
 	if l.prune.GetThrough() <= snap.Pruned() {
@@ -58,17 +60,26 @@ func (l *leadership) planPrune(snap *catalog.Snapshot, now time.Time, limit int)
 
 	reachedByAll := l.revisionReachedByAll(snap)
 	hasLifecycle := snap.Level() >= feature.Lifecycle
-	var oldEnough []uint64 // of which the first are due
-	dueCount, safeThrough := 0, reachedByAll
 	minAge := max(l.node.cfg.Timeouts.Tombstone, snap.Settings().GetHoldTime().AsDuration())
+
+	// oldEnough has the revisions of the tombstones that are old enough, in ascending order. The first dueCount of
+	// them are due.
+	var oldEnough []uint64
+	dueCount := 0
+	// safeThrough is a revision that all sites have reached, and that is before the first tombstone that is not due.
+	safeThrough := reachedByAll
 	for rec := range snap.Marked() {
 		recordsRead++
 		if rec.Revision > snap.Position().GetRevision() {
 			break
 		}
-		if !catalog.Tombstone(rec) || hasLifecycle && catalog.StillPurges(rec, now) {
+		if !catalog.Tombstone(rec) {
 			continue
 		}
+		if hasLifecycle && catalog.StillPurges(rec, now) {
+			continue
+		}
+
 		age := now.Sub(rec.GetPublishedAt().AsTime())
 		isTooYoung := age < minAge
 		if catalog.Optional(rec) { // no site has the image, so there is nothing to undo
@@ -78,7 +89,11 @@ func (l *leadership) planPrune(snap *catalog.Snapshot, now time.Time, limit int)
 			safeThrough = min(safeThrough, rec.Revision-1)
 			break
 		}
-		if dueCount == len(oldEnough) && (rec.Revision <= reachedByAll || age >= l.node.cfg.Timeouts.Absence) {
+
+		// A prune covers all revisions up to its own, so a tombstone is due only if all earlier ones are.
+		allEarlierAreDue := dueCount == len(oldEnough)
+		needsNoWait := rec.Revision <= reachedByAll || age >= l.node.cfg.Timeouts.Absence
+		if allEarlierAreDue && needsNoWait {
 			dueCount++
 		}
 		oldEnough = append(oldEnough, rec.Revision)
@@ -103,8 +118,13 @@ func (l *leadership) planPrune(snap *catalog.Snapshot, now time.Time, limit int)
 	if dueCount < len(oldEnough) {
 		safeThrough = min(safeThrough, oldEnough[dueCount]-1)
 	}
-	// Tombstones that a resync kept are before the last prune. They go with a prune that ends just after it.
-	return &catalogv1.Prune{Through: max(oldEnough[dueCount-1], min(safeThrough, snap.Pruned()+1)), Early: hasLifecycle && oldEnough[dueCount-1] > reachedByAll}, recordsRead
+
+	// A resync may have kept tombstones from before the last prune. A prune that ends just after the last one
+	// removes them.
+	lastDue := oldEnough[dueCount-1]
+	through := max(lastDue, min(safeThrough, snap.Pruned()+1))
+	isEarly := hasLifecycle && lastDue > reachedByAll
+	return &catalogv1.Prune{Through: through, Early: isEarly}, recordsRead
 }
 
 // revisionReachedByAll returns the revision that every group below, and every member's registry, is known to

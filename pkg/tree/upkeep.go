@@ -39,7 +39,7 @@ func (l *leadership) reconcile() {
 		l.publishRoster(roster)
 
 		l.table.SetGroup(l.groupHealth(snap), l.groupSource)
-		l.table.NoteContact(l.groupSource) // this root reports on its own group, so that contact is now
+		l.table.NoteContact(l.groupSource) // the leader reports on its own group, so the last contact is now
 		l.table.KeepSites(n.cfg.Group, n.isMemberSite)
 		if time.Since(l.began) > n.cfg.Timeouts.Grace {
 			l.markMissing(snap)
@@ -74,11 +74,12 @@ func (l *leadership) reconcile() {
 // A member that is connected and has not sent a report yet is not missing.
 func (l *leadership) markMissing(snap *catalog.Snapshot) {
 	cfg := &l.node.cfg
+	isPresent := func(s *catalogv1.GroupSite) bool { return s.Site == cfg.Site || l.followers[s.Site] != nil }
 	l.mu.Lock()
-	others := slices.DeleteFunc(l.node.groupSites(snap),
-		func(s *catalogv1.GroupSite) bool { return s.Site == cfg.Site || l.followers[s.Site] != nil })
+	absent := slices.DeleteFunc(l.node.groupSites(snap), isPresent)
 	l.mu.Unlock()
-	l.table.MarkMissing(snap, cfg.Group, others, fmt.Sprintf(
+
+	l.table.MarkMissing(snap, cfg.Group, absent, fmt.Sprintf(
 		"no report since %s became root of %s at %s UTC",
 		cfg.Site, cfg.Group, l.began.UTC().Format(time.TimeOnly)))
 }
@@ -133,7 +134,12 @@ func (l *leadership) upkeepChanges(snap *catalog.Snapshot) []*catalogv1.Change {
 func (l *leadership) catalogUpdates(snap *catalog.Snapshot) []*catalogv1.Change {
 	n := l.node
 	var changes []*catalogv1.Change
-	awaitsRestore := snap.Restoring() || n.cfg.AwaitsRestore != nil && n.cfg.AwaitsRestore()
+
+	// A headquarters without a catalog founds an epoch, unless it waits for a restore.
+	awaitsRestore := snap.Restoring()
+	if !awaitsRestore && n.cfg.AwaitsRestore != nil {
+		awaitsRestore = n.cfg.AwaitsRestore()
+	}
 	if n.cfg.isHeadquarters() && snap.Position().GetEpoch() == "" && !awaitsRestore {
 		changes = append(changes, &catalogv1.Change{
 			Kind: &catalogv1.Change_Found{Found: &catalogv1.Found{Epoch: randomID()}}})
@@ -184,7 +190,8 @@ func keepExternalURL(announced, stored *catalogv1.Member) *catalogv1.Member {
 // and its inputs are still the same. This matters because each push changes the health of all groups, and
 // comparing them all takes long.
 func (l *leadership) groupChangesIfNeeded(snap *catalog.Snapshot, limit int) []*catalogv1.Change {
-	inputs := []any{l.table.Shape(), snap.Settings(), snap.Access(), time.Since(l.began) < l.node.cfg.Timeouts.Grace}
+	isInGrace := time.Since(l.began) < l.node.cfg.Timeouts.Grace
+	inputs := []any{l.table.Shape(), snap.Settings(), snap.Access(), isInGrace}
 	for g := range snap.Groups() {
 		inputs = append(inputs, g)
 	}
