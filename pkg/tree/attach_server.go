@@ -148,7 +148,7 @@ func (l *leadership) mergeChildHealth(c *child, update *treev1.HealthUpdate) err
 		l.node.log.Debug("ignored health that a group may not report, or that a closer source reports",
 			"child", c.group, "count", ignored)
 	}
-	for _, problem := range l.table.Notes(c.source) {
+	for _, problem := range l.table.TakeWarnings(c.source) {
 		l.node.log.Warn("a part of a group's health is ignored", "child", c.group, "reason", problem)
 	}
 

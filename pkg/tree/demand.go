@@ -130,7 +130,7 @@ func (l *leadership) admitChild(ctx context.Context, hello *treev1.Hello) error 
 	if err := l.proposeAll(ctx, changes); err != nil {
 		return fmt.Errorf("storing group %s: %w", hello.GetGroup(), err)
 	}
-	if refusal != nil && l.table.Refuse(&catalogv1.Group{Path: group.Path, Labels: group.Labels}, refusal.Error()) {
+	if refusal != nil && l.table.MarkRefused(&catalogv1.Group{Path: group.Path, Labels: group.Labels}, refusal.Error()) {
 		l.node.log.Warn("refused a group", "child", group.Path, "error", refusal)
 	}
 	return refusal

@@ -184,7 +184,7 @@ func (l *leadership) servedImages(snap *catalog.Snapshot, rec *catalogv1.Record,
 		switch p := pending.Get(site.GetSite(), ref, snap); {
 		case p != nil && !states.Of(p).Is(states.Drifted, states.Accepted):
 			digests = append(digests, p.GetDigest())
-		case p == nil && health.Processed(site, rec.GetRevision()) && !health.HasGaps(site):
+		case p == nil && health.HasProcessed(site, rec.GetRevision()) && !health.HasGaps(site):
 			digests = append(digests, catalog.ShownBy(rec, group))
 		}
 	}

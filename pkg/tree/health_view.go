@@ -77,7 +77,7 @@ func (v HealthView) sort() {
 
 // Unpublished reports whether a pending ref at a site of headquarters is a push or a deletion that is not
 // published yet, or may be one.
-func Unpublished(p *treev1.PendingRef) bool { return health.Unpublished(p) }
+func Unpublished(p *treev1.PendingRef) bool { return health.IsUnpublished(p) }
 
 // Report sets the health of this site. pending is keyed by "repository:tag" and must contain everything that
 // is pending. Report may be called often: only changes are sent.
@@ -94,7 +94,7 @@ func NewLedger(group string) *Ledger { return health.NewLedger(group) }
 
 // Processed reports whether a site has processed a revision. Its ref is then delivered, unless it is pending.
 func Processed(site *treev1.SiteHealth, revision uint64) bool {
-	return health.Processed(site, revision)
+	return health.HasProcessed(site, revision)
 }
 
 // ReportLedger is Report for a site that may have very many pending refs.
@@ -145,7 +145,7 @@ func (n *Node) Health(refs ...catalog.Ref) HealthView {
 	}
 	addUnreported := func(g *catalogv1.Group) {
 		if !reportedGroups[g.Path] {
-			h := health.OfGroup(g)
+			h := health.FromCatalogGroup(g)
 			h.State = health.Unknown
 			h.Reason = reason
 			h.Lost = g.Path != n.cfg.Group

@@ -126,7 +126,7 @@ func (l *leadership) superviseNewcomer(c *child) (done func()) {
 	reason := fmt.Sprintf("site %s has attached for this group, but is not one of its known sites (%s). If none "+
 		"of those returns, the new site represents the group from %s UTC", c.site, strings.Join(siteNames(g.GetSites()), ", "),
 		until.UTC().Format(time.TimeOnly))
-	l.table.Refuse(g, reason)
+	l.table.MarkRefused(g, reason)
 	l.node.log.Warn("an unknown site attached for a group", "child", c.group, "peer", c.site,
 		"reason", reason)
 	timer := time.AfterFunc(time.Until(until), func() {
@@ -134,7 +134,7 @@ func (l *leadership) superviseNewcomer(c *child) (done func()) {
 	})
 	return func() {
 		timer.Stop()
-		l.table.Refuse(g, "no contact with the root of "+c.group)
+		l.table.MarkRefused(g, "no contact with the root of "+c.group)
 	}
 }
 

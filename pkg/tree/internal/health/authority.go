@@ -23,7 +23,7 @@ func (t *Table) mayReportGroup(s *Source, group string) bool {
 		return false
 	}
 	e := t.groups[group]
-	return e == nil || !closer(e.via, s)
+	return e == nil || !isCloser(e.source, s)
 }
 
 // mayReportSiteOf does the same for a site of a group. A site's name is unique in the fabric, so a source
@@ -42,18 +42,18 @@ func (t *Table) mayReportSite(s *Source, site string) bool {
 		return false
 	case s.isMember():
 		return true
-	case t.member(site) || !t.mayName(s, site):
+	case t.isMember(site) || !t.mayClaimSite(s, site):
 		return false
 	}
 	e := t.sites[site]
-	if e == nil || e.gone || e.via == s || e.via == nil || !e.via.live {
+	if e == nil || e.removed || e.source == s || e.source == nil || !e.source.live {
 		return true
 	}
-	return grouppath.Within(e.msg.(*treev1.SiteHealth).Group, s.group) && !closer(e.via, s)
+	return grouppath.Within(e.msg.(*treev1.SiteHealth).Group, s.group) && !isCloser(e.source, s)
 }
 
-// closer reports whether a is live and closer to the leaves than b.
-func closer(a, b *Source) bool {
+// isCloser reports whether a is live and closer to the leaves than b.
+func isCloser(a, b *Source) bool {
 	return a != nil && a != b && a.live && (len(a.group) > len(b.group) || a.site != "" && b.site == "")
 }
 
@@ -68,25 +68,25 @@ func (t *Table) readCatalog() {
 	}
 }
 
-// mayName reports whether a child may call a site its own. It may not if the catalog has that site in a group
+// mayClaimSite reports whether a child may call a site its own. It may not if the catalog has that site in a group
 // elsewhere, unless that group has been away for long, or the child's own speaker comes from there: then the
 // site has moved.
-func (t *Table) mayName(s *Source, site string) bool {
+func (t *Table) mayClaimSite(s *Source, site string) bool {
 	groups := t.groupsOf[site]
 	inside := func(above string) bool {
 		return slices.ContainsFunc(groups, func(g string) bool { return grouppath.Within(g, above) })
 	}
-	return len(groups) == 0 || site == s.child || inside(s.group) ||
-		slices.ContainsFunc(t.groupsOf[s.child], inside) ||
+	return len(groups) == 0 || site == s.childLeader || inside(s.group) ||
+		slices.ContainsFunc(t.groupsOf[s.childLeader], inside) ||
 		!slices.ContainsFunc(groups, func(g string) bool { return !t.isGone(g) })
 }
 
 // isGone reports whether there has been no contact with a group for so long that its sites may be elsewhere.
 func (t *Table) isGone(group string) bool {
 	away := time.Since(t.began)
-	if e := t.groups[group]; e.known() {
+	if e := t.groups[group]; e.hasMessage() {
 		h := e.msg.(*treev1.GroupHealth)
-		if e.via != nil && e.via.live && !h.GetLost() {
+		if e.source != nil && e.source.live && !h.GetLost() {
 			return false
 		}
 		if h.GetLastContact().IsValid() {
@@ -96,26 +96,26 @@ func (t *Table) isGone(group string) bool {
 	return t.Gone > 0 && away >= t.Gone
 }
 
-// refuse notes that a source reports on a site that belongs elsewhere, if that is why its report is ignored.
-func (t *Table) refuse(s *Source, site string) {
-	if !s.isMember() && !t.mayName(s, site) {
-		s.note("name", fmt.Sprintf("it reports on site %s, which belongs to %s; if the site has moved, forget "+
+// warnIfForeignSite notes that a source reports on a site that belongs elsewhere, if that is why its report is ignored.
+func (t *Table) warnIfForeignSite(s *Source, site string) {
+	if !s.isMember() && !t.mayClaimSite(s, site) {
+		s.warnOnce("name", fmt.Sprintf("it reports on site %s, which belongs to %s; if the site has moved, forget "+
 			"that group: fanoutctl group forget %s", site, t.groupsOf[site][0], t.groupsOf[site][0]))
 	}
 }
 
-// ownSites returns a report on a group without the sites that belong elsewhere.
-func (t *Table) ownSites(s *Source, g *treev1.GroupHealth) *treev1.GroupHealth {
-	foreign := func(m *catalogv1.GroupSite) bool { return t.member(m.GetSite()) || !t.mayName(s, m.GetSite()) }
-	if !slices.ContainsFunc(g.GetSites(), foreign) {
+// withoutForeignSites returns a report on a group without the sites that belong elsewhere.
+func (t *Table) withoutForeignSites(s *Source, g *treev1.GroupHealth) *treev1.GroupHealth {
+	isForeign := func(m *catalogv1.GroupSite) bool { return t.isMember(m.GetSite()) || !t.mayClaimSite(s, m.GetSite()) }
+	if !slices.ContainsFunc(g.GetSites(), isForeign) {
 		return g
 	}
 	g = proto.CloneOf(g)
 	g.Sites = slices.DeleteFunc(g.Sites, func(m *catalogv1.GroupSite) bool {
-		if !foreign(m) {
+		if !isForeign(m) {
 			return false
 		}
-		t.refuse(s, m.GetSite())
+		t.warnIfForeignSite(s, m.GetSite())
 		return true
 	})
 	return g
@@ -129,7 +129,7 @@ func (t *Table) limitRevision(s *Source, h *treev1.SiteHealth) *treev1.SiteHealt
 	if t.newest == nil || s.isMember() || claimed <= newest {
 		return h
 	}
-	s.noteRevision(h.GetSite(), claimed, newest)
+	s.warnOfFutureRevision(h.GetSite(), claimed, newest)
 	h = proto.CloneOf(h)
 	h.Revision = min(h.GetRevision(), newest)
 	h.Deferred = nil
@@ -143,7 +143,7 @@ func (t *Table) limitPosition(s *Source, g *treev1.GroupHealth) *treev1.GroupHea
 	if newest == nil || p.GetEpoch() != newest.GetEpoch() || p.GetRevision() <= newest.GetRevision() {
 		return g
 	}
-	s.noteRevision(g.GetGroup(), p.GetRevision(), newest.GetRevision())
+	s.warnOfFutureRevision(g.GetGroup(), p.GetRevision(), newest.GetRevision())
 	g = proto.CloneOf(g)
 	g.Position.Revision = newest.GetRevision()
 	return g
@@ -151,29 +151,29 @@ func (t *Table) limitPosition(s *Source, g *treev1.GroupHealth) *treev1.GroupHea
 
 // isMember reports whether a source is a member of this group. Members may apply a change before the leader
 // does.
-func (s *Source) isMember() bool { return s.site != "" && s.child == "" }
+func (s *Source) isMember() bool { return s.site != "" && s.childLeader == "" }
 
-func (s *Source) noteRevision(who string, revision, newest uint64) {
-	s.note("revision", fmt.Sprintf("%s reports revision %d, and the newest is %d", who, revision, newest))
+func (s *Source) warnOfFutureRevision(name string, revision, newest uint64) {
+	s.warnOnce("revision", fmt.Sprintf("%s reports revision %d, and the newest is %d", name, revision, newest))
 }
 
-// note notes a problem with what a source reports, the first of each kind.
-func (s *Source) note(kind, problem string) {
-	if s.noted[kind] {
+// warnOnce notes a problem with what a source reports, the first of each kind.
+func (s *Source) warnOnce(kind, warning string) {
+	if s.warnedKinds[kind] {
 		return
 	}
-	if s.noted == nil {
-		s.noted = map[string]bool{}
+	if s.warnedKinds == nil {
+		s.warnedKinds = map[string]bool{}
 	}
-	s.noted[kind] = true
-	s.notes = append(s.notes, problem)
+	s.warnedKinds[kind] = true
+	s.warnings = append(s.warnings, warning)
 }
 
-// Notes returns the new problems with what a source reports.
-func (t *Table) Notes(s *Source) (problems []string) {
+// TakeWarnings returns the new problems with what a source reports.
+func (t *Table) TakeWarnings(s *Source) (warnings []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	problems = s.notes
-	s.notes = nil
-	return problems
+	warnings = s.warnings
+	s.warnings = nil
+	return warnings
 }

@@ -26,42 +26,42 @@ const (
 
 // budget bounds the pending refs that a table shows to its readers.
 type budget struct {
-	limit, target int
-	listed        int // pending refs that readers get
-	after         int // listed, after the last balance
-	withheld      map[string]*withheld
+	limit, target      int
+	listed             int // pending refs that readers get
+	listedAfterBalance int // listed, listedAfterBalance the last balance
+	withheld           map[string]*withheldRefs
 }
 
-// withheld describes the refs of one site that readers don't get. There is at least one.
-type withheld struct {
-	from uint64 // the lowest revision at which there may be one
-	n    int
+// withheldRefs describes the refs of one site that readers don't get. There is at least one.
+type withheldRefs struct {
+	from  uint64 // the lowest revision at which there may be one
+	count int
 }
 
 func newBudget() budget {
-	return budget{limit: maxReported, target: targetReported, withheld: map[string]*withheld{}}
+	return budget{limit: maxReported, target: targetReported, withheld: map[string]*withheldRefs{}}
 }
 
 // hasSpace reports whether enough withheld refs fit again to make a balance worthwhile.
 func (b *budget) hasSpace() bool {
 	all := b.listed
 	for _, w := range b.withheld {
-		all += w.n
+		all += w.count
 	}
-	return all > b.listed && (all <= b.target || b.listed < b.after-b.after/4)
+	return all > b.listed && (all <= b.target || b.listed < b.listedAfterBalance-b.listedAfterBalance/4)
 }
 
-// showPending counts a pending ref that was added or changed, and reports whether readers get it.
-func (t *Table) showPending(e *entry, added bool) bool {
+// countPending counts a pending ref that was added or changed, and reports whether readers get it.
+func (t *Table) countPending(e *entry, isNew bool) bool {
 	switch {
-	case added:
+	case isNew:
 	case !e.withheld:
 		return true
 	case e.revision() >= t.budget.withheld[e.name].from:
 		return false
 	default:
 		e.withheld = false
-		t.release(e.name)
+		t.countReleased(e.name)
 	}
 	t.budget.listed++
 	return true
@@ -74,19 +74,19 @@ func (t *Table) countRemoved(e *entry) {
 		return
 	}
 	e.withheld = false
-	t.release(e.name)
+	t.countReleased(e.name)
 }
 
-// release removes one ref from the count of withheld refs. After the last one, the site's list is complete,
+// countReleased removes one ref from the count of withheld refs. After the last one, the site's list is complete,
 // and the site's entry is sent again to report it.
-func (t *Table) release(site string) {
+func (t *Table) countReleased(site string) {
 	w := t.budget.withheld[site]
-	w.n--
-	if w.n > 0 {
+	w.count--
+	if w.count > 0 {
 		return
 	}
 	delete(t.budget.withheld, site)
-	if e := t.sites[site]; e.known() {
+	if e := t.sites[site]; e.hasMessage() {
 		t.bump(e)
 	}
 }
@@ -94,73 +94,73 @@ func (t *Table) release(site string) {
 // balance withholds refs when there are too many, and reports some again when there is space. The reader has
 // read up to sequence number seen. Entries that it has not read yet are moved after the removals, so that it
 // never has much more than the budget.
-func (t *Table) balance(seen uint64) {
+func (t *Table) balance(readSeq uint64) {
 	b := &t.budget
 	if b.listed <= b.limit && !b.hasSpace() {
 		return
 	}
-	lists := map[string][]uint64{} // revisions of pending refs, by site
+	revisionsBySite := map[string][]uint64{} // revisions of pending refs, by site
 	var lengths []int
 	for site, refs := range t.pending {
 		var revisions []uint64
 		for _, e := range refs {
-			if !e.gone {
+			if !e.removed {
 				revisions = append(revisions, e.revision())
 			}
 		}
 		if len(revisions) > 0 {
-			lists[site] = revisions
+			revisionsBySite[site] = revisions
 			lengths = append(lengths, len(revisions))
 		}
 	}
-	var added []*entry // entries that the reader has not read yet
-	t.order.Ascend(&entry{seq: seen + 1}, func(e *entry) bool {
-		if e.kind == pendingEntry && !e.gone && !e.withheld {
-			added = append(added, e)
+	var toResend []*entry // entries that the reader has not read yet
+	t.bySeq.Ascend(&entry{seq: readSeq + 1}, func(e *entry) bool {
+		if e.kind == pendingEntry && !e.removed && !e.withheld {
+			toResend = append(toResend, e)
 		}
 		return true
 	})
 	perSite := fairShare(lengths, b.target)
-	var sites []string
-	for site, revisions := range lists {
+	var changedSites []string
+	for site, revisions := range revisionsBySite {
 		from := uint64(math.MaxUint64)
 		if len(revisions) > perSite {
 			slices.Sort(revisions)
 			from = max(revisions[perSite], 1) // 0 would mean that the list is complete
 		}
-		listed, changed := t.withhold(site, from)
-		added = append(added, listed...)
+		released, changed := t.withhold(site, from)
+		toResend = append(toResend, released...)
 		if changed {
-			sites = append(sites, site)
+			changedSites = append(changedSites, site)
 		}
 	}
-	for _, e := range added {
+	for _, e := range toResend {
 		if !e.withheld {
 			t.bump(e)
-			sites = append(sites, e.name)
+			changedSites = append(changedSites, e.name)
 		}
 	}
-	slices.Sort(sites)
-	for _, site := range slices.Compact(sites) { // see the invariant of Table
-		if e := t.sites[site]; e.known() {
+	slices.Sort(changedSites)
+	for _, site := range slices.Compact(changedSites) { // see the invariant of Table
+		if e := t.sites[site]; e.hasMessage() {
 			t.bump(e)
 		}
 	}
-	b.after = b.listed
+	b.listedAfterBalance = b.listed
 }
 
 // withhold withholds the refs of a site from a revision on. It returns those that readers must get again, and
 // reports whether anything changed.
-func (t *Table) withhold(site string, from uint64) (listed []*entry, changed bool) {
-	was := t.budget.withheld[site]
-	n := 0
+func (t *Table) withhold(site string, from uint64) (released []*entry, changed bool) {
+	previous := t.budget.withheld[site]
+	count := 0
 	for _, e := range t.pending[site] {
-		if e.gone {
+		if e.removed {
 			continue
 		}
 		hide := e.revision() >= from
 		if hide {
-			n++
+			count++
 		}
 		switch {
 		case hide && !e.withheld:
@@ -169,15 +169,15 @@ func (t *Table) withhold(site string, from uint64) (listed []*entry, changed boo
 			changed = true
 		case !hide && e.withheld:
 			t.budget.listed++
-			listed = append(listed, e)
+			released = append(released, e)
 		}
 		e.withheld = hide
 	}
 	delete(t.budget.withheld, site)
-	if n > 0 {
-		t.budget.withheld[site] = &withheld{from, n}
+	if count > 0 {
+		t.budget.withheld[site] = &withheldRefs{from, count}
 	}
-	return listed, changed || was != nil && was.from != from
+	return released, changed || previous != nil && previous.from != from
 }
 
 // fairShare returns how many entries each list may keep, so that at most total are kept and only the longest
@@ -196,17 +196,17 @@ func fairShare(lengths []int, total int) int {
 
 func (e *entry) revision() uint64 { return e.msg.(*treev1.PendingRef).GetRevision() }
 
-// reported returns a site's health as readers get it.
-func (t *Table) reported(h *treev1.SiteHealth) *treev1.SiteHealth {
-	h = t.unlessCloned(h)
+// asReported returns a site's health as readers get it.
+func (t *Table) asReported(h *treev1.SiteHealth) *treev1.SiteHealth {
+	h = t.maskIfCloned(h)
 	if w := t.budget.withheld[h.GetSite()]; w != nil {
-		return listedBelow(h, w.from)
+		return withGapsFrom(h, w.from)
 	}
 	return h
 }
 
-// listedBelow returns a site's health with a list of pending refs that is complete only below a revision.
-func listedBelow(h *treev1.SiteHealth, from uint64) *treev1.SiteHealth {
+// withGapsFrom returns a site's health with a list of pending refs that is complete only below a revision.
+func withGapsFrom(h *treev1.SiteHealth, from uint64) *treev1.SiteHealth {
 	if h.GetPendingFrom() > 0 && h.GetPendingFrom() <= from {
 		return h
 	}
@@ -218,35 +218,35 @@ func listedBelow(h *treev1.SiteHealth, from uint64) *treev1.SiteHealth {
 // What one child can store is bounded, in entries and in bytes, whatever it sends. When it has much, its texts
 // are stored in short. When it has too much, pending refs are left out, and pending_from of their sites shows it.
 
-// maxShort is the maximum length of a text that is stored in short.
-const maxShort = 160
+// maxShortText is the maximum length of a text that is stored in short.
+const maxShortText = 160
 
 // fit returns a message as it can be stored in an entry for a source, or false if there is no space.
-func (t *Table) fit(s *Source, e *entry, kind entryKind, m proto.Message) (proto.Message, bool) {
+func (t *Table) fit(source *Source, e *entry, kind entryKind, msg proto.Message) (proto.Message, bool) {
 	maxEntries := maxSourceSites
-	bytes := maxSourceBytes
+	maxBytes := maxSourceBytes
 	switch kind {
 	case pendingEntry:
 		maxEntries = maxSourcePending
-		bytes = maxSourceBytes / 4 * 3 // sites and groups matter more
+		maxBytes = maxSourceBytes / 4 * 3 // sites and groups matter more
 	case groupEntry:
 		maxEntries = maxSourceGroups
 	case siteEntry:
 	}
-	counted, size := 0, 0
-	if e != nil && e.via != nil && e.via.usage == s.usage {
-		counted = 1
-		size = e.size
+	oldCount, oldSize := 0, 0
+	if e != nil && e.source != nil && e.source.usage == source.usage {
+		oldCount = 1
+		oldSize = e.size
 	}
-	if s.bytes > shortTextsFrom {
-		m = withShortTexts(m)
+	if source.bytes > shortTextsFrom {
+		msg = withShortTexts(msg)
 	}
-	grows := proto.Size(m) + entryBytes - size
-	if *s.count(kind)-counted >= maxEntries || grows > 0 && s.bytes+grows > bytes {
-		s.note("excess", "it reports more than is stored: its lists are shortened")
+	growth := proto.Size(msg) + entryOverheadBytes - oldSize
+	if *source.counter(kind)-oldCount >= maxEntries || growth > 0 && source.bytes+growth > maxBytes {
+		source.warnOnce("excess", "it reports more than is stored: its lists are shortened")
 		return nil, false
 	}
-	return m, true
+	return msg, true
 }
 
 // withShortTexts returns a message whose texts for people are short.
@@ -287,36 +287,36 @@ func withShortTexts(m proto.Message) proto.Message {
 		texts = append(texts, &condition.Summary, &condition.Mend)
 	}
 	for _, text := range texts {
-		*text = message.ShortenTo(*text, maxShort)
+		*text = message.ShortenTo(*text, maxShortText)
 	}
 	return m
 }
 
-// leaveOut records that a pending ref of a site was not stored.
-func (s *Source) leaveOut(site string, revision uint64) {
-	if s.leftOut == nil {
-		s.leftOut = map[string]uint64{}
+// noteDropped records that a pending ref of a site was not stored.
+func (s *Source) noteDropped(site string, revision uint64) {
+	if s.droppedFrom == nil {
+		s.droppedFrom = map[string]uint64{}
 	}
-	if from, ok := s.leftOut[site]; !ok || revision < from {
-		s.leftOut[site] = max(revision, 1)
+	if from, ok := s.droppedFrom[site]; !ok || revision < from {
+		s.droppedFrom[site] = max(revision, 1)
 	}
 }
 
-// withGaps returns a site's health from a source, marked with the gaps that leaveOut recorded.
-func (t *Table) withGaps(s *Source, h *treev1.SiteHealth) *treev1.SiteHealth {
-	from, ok := s.leftOut[h.GetSite()]
+// withDroppedGaps returns a site's health from a source, marked with the gaps that noteDropped recorded.
+func (t *Table) withDroppedGaps(s *Source, h *treev1.SiteHealth) *treev1.SiteHealth {
+	from, ok := s.droppedFrom[h.GetSite()]
 	if !ok {
 		return h
 	}
 	listed := uint64(0)
 	for _, e := range t.pending[h.GetSite()] {
-		if !e.gone {
+		if !e.removed {
 			listed++
 		}
 	}
 	if h.GetPendingFrom() == 0 && h.GetPendingTotal() <= listed {
-		delete(s.leftOut, h.GetSite()) // all pending refs are listed again
+		delete(s.droppedFrom, h.GetSite()) // all pending refs are listed again
 		return h
 	}
-	return listedBelow(h, from)
+	return withGapsFrom(h, from)
 }

@@ -21,8 +21,8 @@ func (t *Table) GroupsBelow(group string) []*catalogv1.Group {
 	var out []*catalogv1.Group
 	for path, e := range t.groups {
 		// Only a report of the group's own root lists its sites.
-		if h, _ := e.msg.(*treev1.GroupHealth); !e.gone && grouppath.Below(path, group) && e.via != nil &&
-			e.via.live &&
+		if h, _ := e.msg.(*treev1.GroupHealth); !e.removed && grouppath.Below(path, group) && e.source != nil &&
+			e.source.live &&
 			len(h.GetSites()) > 0 {
 			sites := slices.SortedFunc(slices.Values(h.Sites),
 				func(a, b *catalogv1.GroupSite) int { return strings.Compare(a.GetSite(), b.GetSite()) })
@@ -49,18 +49,18 @@ func (t *Table) Shape() uint64 {
 	return t.shape
 }
 
-// sameShape reports whether a report on a group has the same as its entry in all that the catalog stores, and in
+// hasSameShape reports whether a report on a group has the same as its entry in all that the catalog stores, and in
 // whether the group is away.
-func sameShape(e *entry, g *treev1.GroupHealth) bool {
+func hasSameShape(e *entry, g *treev1.GroupHealth) bool {
 	was, _ := e.msg.(*treev1.GroupHealth)
 	return was != nil && maps.Equal(was.Labels, g.Labels) && was.Keep == g.Keep && was.Lost == g.Lost &&
 		proto.Equal(was.Demand, g.Demand) && proto.Equal(was.KeepRule, g.KeepRule) && proto.Equal(was.Own, g.Own) &&
 		slices.EqualFunc(was.Sites, g.Sites, func(a, b *catalogv1.GroupSite) bool { return proto.Equal(a, b) })
 }
 
-// sameLeftovers reports whether a site's report and its entry agree on the repositories with leftovers, and on the
+// hasSameLeftovers reports whether a site's report and its entry agree on the repositories with leftovers, and on the
 // subscription for which that is known.
-func sameLeftovers(e *entry, h *treev1.SiteHealth) bool {
+func hasSameLeftovers(e *entry, h *treev1.SiteHealth) bool {
 	last, _ := e.msg.(*treev1.SiteHealth)
 	was := last.GetLeftovers()
 	now := h.GetLeftovers()
@@ -69,8 +69,8 @@ func sameLeftovers(e *entry, h *treev1.SiteHealth) bool {
 		was.GetFilterSum() == now.GetFilterSum() && proto.Equal(was.GetFollowed(), now.GetFollowed())
 }
 
-// OfGroup returns the health of a group as far as the catalog has it. It has no state.
-func OfGroup(g *catalogv1.Group) *treev1.GroupHealth {
+// FromCatalogGroup returns the health of a group as far as the catalog has it. It has no state.
+func FromCatalogGroup(g *catalogv1.Group) *treev1.GroupHealth {
 	return &treev1.GroupHealth{
 		Group:    g.Path,
 		Labels:   g.Labels,
@@ -84,15 +84,15 @@ func OfGroup(g *catalogv1.Group) *treev1.GroupHealth {
 
 // MarkMissing marks what the catalog has and no source has reported as unreachable: the groups below, with
 // their sites, and the other sites of this group.
-func (t *Table) MarkMissing(snap *catalog.Snapshot, group string, others []*catalogv1.GroupSite,
+func (t *Table) MarkMissing(snap *catalog.Snapshot, group string, absentMembers []*catalogv1.GroupSite,
 	reason string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	before := t.seq
-	sites := func(group string, list []*catalogv1.GroupSite) {
+	seqBefore := t.seq
+	markSites := func(group string, list []*catalogv1.GroupSite) {
 		for _, s := range list {
 
-			if e := t.siteAt(s.Site); e.seq == 0 || e.gone {
+			if e := t.ensureSite(s.Site); e.seq == 0 || e.removed {
 				t.set(e, &treev1.SiteHealth{
 					Site:         s.Site,
 					Group:        group,
@@ -103,11 +103,11 @@ func (t *Table) MarkMissing(snap *catalog.Snapshot, group string, others []*cata
 			}
 		}
 	}
-	sites(group, others)
+	markSites(group, absentMembers)
 	for g := range snap.Groups() {
-		if e := t.groupAt(g.Path); e.seq == 0 || e.gone {
-			sites(g.Path, g.Sites)
-			h := OfGroup(g)
+		if e := t.ensureGroup(g.Path); e.seq == 0 || e.removed {
+			markSites(g.Path, g.Sites)
+			h := FromCatalogGroup(g)
 			h.State = Unreachable
 			h.Reason = reason
 			h.Lost = true
@@ -115,33 +115,33 @@ func (t *Table) MarkMissing(snap *catalog.Snapshot, group string, others []*cata
 		}
 	}
 	t.dropForgotten(snap, group)
-	if t.seq != before {
+	if t.seq != seqBefore {
 		t.Changed.Notify()
 	}
 }
 
 // dropForgotten removes entries that came from the catalog, not from a report, and that the catalog no longer
 // has.
-func (t *Table) dropForgotten(snap *catalog.Snapshot, own string) {
-	forgotten := func(group string) bool {
+func (t *Table) dropForgotten(snap *catalog.Snapshot, ownGroup string) {
+	isForgotten := func(group string) bool {
 		_, known := snap.Group(group)
-		return !known && group != own
+		return !known && group != ownGroup
 	}
-	left := func(group, site string) bool { // the site left a group that is away, or that others report on
+	hasLeft := func(group, site string) bool { // the site left a group that is away, or that others report on
 		g, known := snap.Group(group)
 		return known && !slices.ContainsFunc(g.Sites,
 			func(s *catalogv1.GroupSite) bool { return s.Site == site })
 	}
 	for name, e := range t.sites {
-		if e.gone || e.via != nil && e.msg.(*treev1.SiteHealth).GetState() != Unknown {
+		if e.removed || e.source != nil && e.msg.(*treev1.SiteHealth).GetState() != Unknown {
 			continue
 		}
-		if group := e.msg.(*treev1.SiteHealth).GetGroup(); forgotten(group) || left(group, name) {
+		if group := e.msg.(*treev1.SiteHealth).GetGroup(); isForgotten(group) || hasLeft(group, name) {
 			t.remove(e)
 		}
 	}
 	for path, e := range t.groups {
-		if !e.gone && (e.via == nil || e.msg.(*treev1.GroupHealth).GetLost()) && forgotten(path) {
+		if !e.removed && (e.source == nil || e.msg.(*treev1.GroupHealth).GetLost()) && isForgotten(path) {
 			t.remove(e)
 		}
 	}
@@ -151,32 +151,32 @@ func (t *Table) dropForgotten(snap *catalog.Snapshot, own string) {
 func (t *Table) Forget(group string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	before := t.seq
+	seqBefore := t.seq
 	for _, e := range t.sites {
-		if !e.gone && grouppath.Within(e.msg.(*treev1.SiteHealth).GetGroup(), group) {
+		if !e.removed && grouppath.Within(e.msg.(*treev1.SiteHealth).GetGroup(), group) {
 			t.remove(e)
 		}
 	}
 	for path, e := range t.groups {
-		if !e.gone && grouppath.Within(path, group) {
+		if !e.removed && grouppath.Within(path, group) {
 			t.remove(e)
 		}
 	}
-	t.prune()
-	if t.seq != before {
+	t.pruneRemoved()
+	if t.seq != seqBefore {
 		t.Changed.Notify()
 	}
 }
 
-// Refuse records why a group is refused, and reports whether that is new.
-func (t *Table) Refuse(g *catalogv1.Group, reason string) bool {
+// MarkRefused records why a group is refused, and reports whether that is new.
+func (t *Table) MarkRefused(g *catalogv1.Group, reason string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	e := t.groupAt(g.Path)
-	h := OfGroup(g)
-	if e.known() {
+	e := t.ensureGroup(g.Path)
+	h := FromCatalogGroup(g)
+	if e.hasMessage() {
 		h = proto.CloneOf(e.msg.(*treev1.GroupHealth))
-		if e.via != nil && e.via.live && !h.Lost {
+		if e.source != nil && e.source.live && !h.Lost {
 			return false // it is attached through another group
 		}
 	}

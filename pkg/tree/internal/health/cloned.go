@@ -17,13 +17,13 @@ import (
 func (t *Table) SetCloned(reasons map[string]string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if maps.Equal(reasons, t.cloned) {
+	if maps.Equal(reasons, t.clonedReasons) {
 		return
 	}
-	before := t.cloned
-	t.cloned = reasons
+	before := t.clonedReasons
+	t.clonedReasons = reasons
 	for _, e := range t.sites {
-		if h, _ := e.msg.(*treev1.SiteHealth); e.known() && clonedReason(before, h) != clonedReason(reasons, h) {
+		if h, _ := e.msg.(*treev1.SiteHealth); e.hasMessage() && clonedReason(before, h) != clonedReason(reasons, h) {
 			t.bump(e)
 		}
 	}
@@ -39,10 +39,10 @@ func clonedReason(reasons map[string]string, h *treev1.SiteHealth) string {
 	return cmp.Or(reasons[h.GetSite()], reasons[h.GetGroup()])
 }
 
-// unlessCloned returns a site's health, or what is left of it if it is not known which agent is the site. With revision
+// maskIfCloned returns a site's health, or what is left of it if it is not known which agent is the site. With revision
 // 0 no reader takes anything for delivered there, whatever the reader's version.
-func (t *Table) unlessCloned(h *treev1.SiteHealth) *treev1.SiteHealth {
-	reason := clonedReason(t.cloned, h)
+func (t *Table) maskIfCloned(h *treev1.SiteHealth) *treev1.SiteHealth {
+	reason := clonedReason(t.clonedReasons, h)
 	if reason == "" {
 		return h
 	}

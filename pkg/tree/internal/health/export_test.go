@@ -60,7 +60,7 @@ func (t *Fixture) SetCatalog(groups map[string][]string) {
 }
 
 // SetItems limits the entries of an update.
-func (t *Fixture) SetItems(items int) { t.t.items = items }
+func (t *Fixture) SetItems(items int) { t.t.maxItems = items }
 
 // SetBudget bounds the pending refs that readers get: if there are more than most, all but target are withheld.
 func (t *Fixture) SetBudget(most, target int) { t.t.budget.limit, t.t.budget.target = most, target }
@@ -92,7 +92,7 @@ func (t *Fixture) Stored() int {
 func (t *Fixture) Bytes() (size int) {
 	t.t.mu.Lock()
 	defer t.t.mu.Unlock()
-	t.t.order.Scan(func(e *entry) bool {
+	t.t.bySeq.Scan(func(e *entry) bool {
 		if e.msg != nil {
 			size += proto.Size(e.msg)
 		}

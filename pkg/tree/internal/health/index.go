@@ -28,9 +28,9 @@ import (
 // withholds it. The site's health has the sum of all blocks, by which a reader knows that it has them all.
 
 const (
-	// indexAbove is the number of pending refs above which a site reports an index. Shorter lists arrive whole,
+	// indexThreshold is the number of pending refs above which a site reports an index. Shorter lists arrive whole,
 	// unless a child has more than 1,700 sites below it: see targetReported.
-	indexAbove = 100
+	indexThreshold = 100
 	// blockSize is the number of revisions in a block.
 	blockSize = 1024
 )
@@ -41,36 +41,36 @@ type Catalog interface {
 	Since(revision uint64) iter.Seq[*catalogv1.Record]
 }
 
-// kind is what the index has of a ref.
-type kind struct {
+// refKind is what the index has of a ref.
+type refKind struct {
 	state, cause, exactCause  string
 	pushed, referrers, unread bool
-	// showsWanted and showsOther tell what the tag shows. Without both, it is missing.
-	showsWanted, showsOther bool
+	// servesWanted and servesOther tell what the tag shows. Without both, it is missing.
+	servesWanted, servesOther bool
 }
 
-func kindOf(r *treev1.PendingRef, rec *catalogv1.Record, group string) kind {
-	shows := r.GetDigest() != ""
-	wanted := shows && rec != nil && r.GetDigest() == catalog.ShownBy(rec, group)
-	return kind{
-		state:       message.Sanitize(r.GetState()),
-		cause:       message.Sanitize(r.GetTrouble().GetCause()),
-		exactCause:  message.Sanitize(r.GetTrouble().GetExactCause()),
-		pushed:      r.GetPushed(),
-		referrers:   r.GetReferrers(),
-		unread:      r.GetUnread(),
-		showsWanted: wanted,
-		showsOther:  shows && !wanted,
+func kindOf(r *treev1.PendingRef, rec *catalogv1.Record, group string) refKind {
+	hasTag := r.GetDigest() != ""
+	isWanted := hasTag && rec != nil && r.GetDigest() == catalog.ShownBy(rec, group)
+	return refKind{
+		state:        message.Sanitize(r.GetState()),
+		cause:        message.Sanitize(r.GetTrouble().GetCause()),
+		exactCause:   message.Sanitize(r.GetTrouble().GetExactCause()),
+		pushed:       r.GetPushed(),
+		referrers:    r.GetReferrers(),
+		unread:       r.GetUnread(),
+		servesWanted: isWanted,
+		servesOther:  hasTag && !isWanted,
 	}
 }
 
-func kindIn(r *treev1.PendingRuns) kind {
-	return kind{r.GetState(), r.GetCause(), r.GetExactCause(), r.GetPushed(), r.GetReferrers(), r.GetUnread(),
+func kindOfRuns(r *treev1.PendingRuns) refKind {
+	return refKind{r.GetState(), r.GetCause(), r.GetExactCause(), r.GetPushed(), r.GetReferrers(), r.GetUnread(),
 		r.GetShowsWanted(), r.GetShowsOther()}
 }
 
-// runs returns the message for the refs of this kind in a block. Their revisions must be sorted.
-func (k kind) runs(block uint64, revisions []uint64) *treev1.PendingRuns {
+// encodeRuns returns the message for the refs of this kind in a block. Their revisions must be sorted.
+func (k refKind) encodeRuns(block uint64, revisions []uint64) *treev1.PendingRuns {
 	r := &treev1.PendingRuns{
 		State:       k.state,
 		Cause:       k.cause,
@@ -78,8 +78,8 @@ func (k kind) runs(block uint64, revisions []uint64) *treev1.PendingRuns {
 		Pushed:      k.pushed,
 		Referrers:   k.referrers,
 		Unread:      k.unread,
-		ShowsWanted: k.showsWanted,
-		ShowsOther:  k.showsOther,
+		ShowsWanted: k.servesWanted,
+		ShowsOther:  k.servesOther,
 	}
 	next := block * blockSize
 	for _, revision := range slices.Compact(slices.Clone(revisions)) {
@@ -92,8 +92,8 @@ func (k kind) runs(block uint64, revisions []uint64) *treev1.PendingRuns {
 	return r
 }
 
-// ref returns a pending ref of this kind, without details.
-func (k kind) ref() *treev1.PendingRef {
+// briefRef returns a pending ref of this kind, without details.
+func (k refKind) briefRef() *treev1.PendingRef {
 	p := &treev1.PendingRef{
 		State:     k.state,
 		Reason:    briefReason,
@@ -108,30 +108,30 @@ func (k kind) ref() *treev1.PendingRef {
 }
 
 // makeIndex returns the blocks of a site's index by their keys, and sets their sum in h.
-func (l *Ledger) makeIndex(h *treev1.SiteHealth, e *env.Env) map[string]*treev1.PendingRef {
-	for block := range l.stale {
+func (l *Ledger) makeIndex(report *treev1.SiteHealth, environment *env.Env) map[string]*treev1.PendingRef {
+	for block := range l.staleBlocks {
 		kinds, id := l.revisions[block], ":"+blockName(block)
 		if len(kinds) == 0 {
 			delete(l.revisions, block)
 			delete(l.blocks, id)
 			continue
 		}
-		b := &treev1.PendingRef{Tag: blockName(block)}
-		inOrder := func(x, y kind) int { return strings.Compare(fmt.Sprint(x), fmt.Sprint(y)) } // equal refs, equal blocks
+		blockMsg := &treev1.PendingRef{Tag: blockName(block)}
+		inOrder := func(x, y refKind) int { return strings.Compare(fmt.Sprint(x), fmt.Sprint(y)) } // equal refs, equal blocks
 		for _, k := range slices.SortedFunc(maps.Keys(kinds), inOrder) {
-			runs := k.runs(block, kinds[k])
+			runs := k.encodeRuns(block, kinds[k])
 			hash := sha256.Sum256(fmt.Append(nil, block, k, runs.GetRuns()))
-			b.Index, b.IndexSum = append(b.Index, runs), b.IndexSum^binary.BigEndian.Uint64(hash[:])
+			blockMsg.Index, blockMsg.IndexSum = append(blockMsg.Index, runs), blockMsg.IndexSum^binary.BigEndian.Uint64(hash[:])
 		}
-		l.blocks[id] = b
+		l.blocks[id] = blockMsg
 	}
-	clear(l.stale)
-	h.IndexSum = 0
-	if l.byName.Len() <= env.Bound(e, indexAbove) {
+	clear(l.staleBlocks)
+	report.IndexSum = 0
+	if l.byName.Len() <= env.Bound(environment, indexThreshold) {
 		return nil
 	}
-	for _, b := range l.blocks {
-		h.IndexSum ^= b.GetIndexSum()
+	for _, blockMsg := range l.blocks {
+		report.IndexSum ^= blockMsg.GetIndexSum()
 	}
 	return l.blocks
 }
@@ -141,36 +141,36 @@ func blockName(block uint64) string { return strconv.FormatUint(block, 10) }
 // isBlock reports whether a pending ref is a block of an index.
 func isBlock(p *treev1.PendingRef) bool { return len(p.GetIndex()) > 0 }
 
-// index has the blocks of one site that a table stores.
-type index struct {
+// storedIndex has the blocks of one site that a table stores.
+type storedIndex struct {
 	sum    uint64
 	blocks map[string]*treev1.PendingRef // by name
 }
 
 // updateIndex keeps the indexes up to date when the message of an entry is replaced; nil: it is removed.
 func (t *Table) updateIndex(e *entry, next proto.Message) {
-	was, _ := e.msg.(*treev1.PendingRef)
-	now, _ := next.(*treev1.PendingRef)
-	if !isBlock(was) && !isBlock(now) {
+	oldRef, _ := e.msg.(*treev1.PendingRef)
+	newRef, _ := next.(*treev1.PendingRef)
+	if !isBlock(oldRef) && !isBlock(newRef) {
 		return
 	}
-	x := t.indexes[e.name]
-	if x == nil {
-		x = &index{blocks: map[string]*treev1.PendingRef{}}
-		t.indexes[e.name] = x
+	index := t.indexes[e.name]
+	if index == nil {
+		index = &storedIndex{blocks: map[string]*treev1.PendingRef{}}
+		t.indexes[e.name] = index
 	}
-	x.sum ^= was.GetIndexSum() ^ now.GetIndexSum()
-	delete(x.blocks, was.GetTag())
-	if isBlock(now) {
-		x.blocks[now.GetTag()] = now
+	index.sum ^= oldRef.GetIndexSum() ^ newRef.GetIndexSum()
+	delete(index.blocks, oldRef.GetTag())
+	if isBlock(newRef) {
+		index.blocks[newRef.GetTag()] = newRef
 	}
-	if len(x.blocks) == 0 {
+	if len(index.blocks) == 0 {
 		delete(t.indexes, e.name)
 	}
 }
 
-// hasIndex reports whether the table has the whole index that belongs to the health of a site.
-func (t *Table) hasIndex(h *treev1.SiteHealth) bool {
+// hasWholeIndex reports whether the table has the whole index that belongs to the health of a site.
+func (t *Table) hasWholeIndex(h *treev1.SiteHealth) bool {
 	x := t.indexes[h.GetSite()]
 	return x != nil && x.sum == h.GetIndexSum()
 }
@@ -178,13 +178,13 @@ func (t *Table) hasIndex(h *treev1.SiteHealth) bool {
 // withIndex returns the health of a site for a reader that also reads the index. With the whole index, the
 // list has no gaps. With a part of it, nothing follows from a list with gaps.
 func (t *Table) withIndex(h *treev1.SiteHealth) *treev1.SiteHealth {
-	whole := t.hasIndex(h)
-	if h.GetIndexSum() == 0 || whole && !HasGaps(h) {
+	isWhole := t.hasWholeIndex(h)
+	if h.GetIndexSum() == 0 || isWhole && !HasGaps(h) {
 		return h
 	}
 	h = proto.CloneOf(h)
 	switch {
-	case whole:
+	case isWhole:
 		h.PendingFrom = 0
 		h.UnlistedBelow = 0
 	case HasGaps(h):
@@ -197,29 +197,29 @@ func (t *Table) withIndex(h *treev1.SiteHealth) *treev1.SiteHealth {
 // HasGaps reports whether a ref may be pending at a site although its report lacks it.
 func HasGaps(h *treev1.SiteHealth) bool { return h.GetPendingFrom() > 0 || h.GetUnlistedBelow() > 0 }
 
-// siteIndex is the whole index of a site at one moment.
-type siteIndex struct {
+// indexSnapshot is the whole index of a site at one moment.
+type indexSnapshot struct {
 	health *treev1.SiteHealth
 	blocks map[string]*treev1.PendingRef
 }
 
 // readIndex returns the index of a site; nil: the table does not have all of it.
-func (t *Table) readIndex(site string) *siteIndex {
+func (t *Table) readIndex(site string) *indexSnapshot {
 	e := t.sites[site]
-	if !e.known() || !t.hasIndex(e.msg.(*treev1.SiteHealth)) {
+	if !e.hasMessage() || !t.hasWholeIndex(e.msg.(*treev1.SiteHealth)) {
 		return nil
 	}
-	return &siteIndex{e.msg.(*treev1.SiteHealth), maps.Clone(t.indexes[site].blocks)}
+	return &indexSnapshot{e.msg.(*treev1.SiteHealth), maps.Clone(t.indexes[site].blocks)}
 }
 
 // find returns the ref of a record if the index has it, else nil.
-func (x *siteIndex) find(rec *catalogv1.Record) *treev1.PendingRef {
+func (x *indexSnapshot) find(rec *catalogv1.Record) *treev1.PendingRef {
 	revision := rec.GetRevision()
 	for _, r := range x.blocks[blockName(revision/blockSize)].GetIndex() {
 		if !inRuns(r.GetRuns(), revision%blockSize) {
 			continue
 		}
-		p := kindIn(r).ref()
+		p := kindOfRuns(r).briefRef()
 		p.Site = x.health.GetSite()
 		p.Repository = rec.GetRepository()
 		p.Tag = rec.GetTag()

@@ -16,16 +16,16 @@ import (
 // the index up to date. So a report costs the same for a million refs as for a few thousand. It is in memory only, and
 // not safe for concurrent use.
 type Ledger struct {
-	group  string
-	at     *catalogv1.Position // of the catalog that the refs were compared with
-	byName sorted.Set[*ownRef]
-	lanes  map[lane]sorted.Set[*ownRef] // the newest first
-	// entries are those of the last report. The next one reuses them, so an unchanged ref is neither copied nor compared.
-	entries map[listing]*treev1.PendingRef
+	group    string
+	position *catalogv1.Position // of the catalog that the refs were compared with
+	byName   sorted.Set[*ownRef]
+	lanes    map[lane]sorted.Set[*ownRef] // the newest first
+	// lastListed are those of the last report. The next one reuses them, so an unchanged ref is neither copied nor compared.
+	lastListed map[listing]*treev1.PendingRef
 
-	revisions map[uint64]map[kind][]uint64  // by block; sorted, and repeated if refs share one
-	blocks    map[string]*treev1.PendingRef // by key
-	stale     map[uint64]bool               // blocks whose revisions have changed
+	revisions   map[uint64]map[refKind][]uint64 // by block; sorted, and repeated if refs share one
+	blocks      map[string]*treev1.PendingRef   // by key
+	staleBlocks map[uint64]bool                 // blocks whose revisions have changed
 }
 
 // lane is the refs in one state that one rollout changes, or that none does.
@@ -34,9 +34,9 @@ type lane struct{ state, rollout string }
 // ownRef is a pending ref of this site, with what its record says.
 type ownRef struct {
 	*treev1.PendingRef
-	recorded uint64 // the revision of the record; 0: the catalog does not have it
-	kind     unique.Handle[kind]
-	lane     unique.Handle[lane]
+	recordRevision uint64 // the revision of the record; 0: the catalog does not have it
+	kind           unique.Handle[refKind]
+	lane           unique.Handle[lane]
 }
 
 func (r *ownRef) id() string { return r.GetRepository() + ":" + r.GetTag() }
@@ -59,12 +59,12 @@ func sortedBy(compare func(x, y *ownRef) int) sorted.Set[*ownRef] {
 // NewLedger returns the empty ledger of a site in a group.
 func NewLedger(group string) *Ledger {
 	return &Ledger{
-		group:     group,
-		byName:    sortedBy(compareNames),
-		lanes:     map[lane]sorted.Set[*ownRef]{},
-		revisions: map[uint64]map[kind][]uint64{},
-		blocks:    map[string]*treev1.PendingRef{},
-		stale:     map[uint64]bool{},
+		group:       group,
+		byName:      sortedBy(compareNames),
+		lanes:       map[lane]sorted.Set[*ownRef]{},
+		revisions:   map[uint64]map[refKind][]uint64{},
+		blocks:      map[string]*treev1.PendingRef{},
+		staleBlocks: map[uint64]bool{},
 	}
 }
 
@@ -76,9 +76,9 @@ func (l *Ledger) find(ref catalog.Ref) *ownRef {
 // Update applies changes, in which nil is a ref that is no longer pending. The ledger keeps the values, so nobody may
 // modify them. snap must not be older than they are. replaced is called for each ref that differs.
 func (l *Ledger) Update(
-	snap *catalog.Snapshot, changes map[catalog.Ref]*treev1.PendingRef, replaced func(was, now *treev1.PendingRef),
+	snap *catalog.Snapshot, changes map[catalog.Ref]*treev1.PendingRef, onChange func(was, now *treev1.PendingRef),
 ) {
-	l.follow(snap)
+	l.followCatalog(snap)
 	for ref, p := range changes {
 		var was *treev1.PendingRef
 		old := l.find(ref)
@@ -87,25 +87,25 @@ func (l *Ledger) Update(
 		}
 		if was != p {
 			l.replace(old, p, snap)
-			replaced(was, p)
+			onChange(was, p)
 		}
 	}
 }
 
-// follow looks again at the refs whose records may have changed.
-func (l *Ledger) follow(snap *catalog.Snapshot) {
-	was := l.at
-	now := snap.Position()
-	l.at = now
-	if was.GetEpoch() != now.GetEpoch() || was.GetScope() != now.GetScope() ||
-		now.GetRevision()-was.GetRevision() > uint64(l.byName.Len()) {
+// followCatalog looks again at the refs whose records may have changed.
+func (l *Ledger) followCatalog(snap *catalog.Snapshot) {
+	previous := l.position
+	current := snap.Position()
+	l.position = current
+	if previous.GetEpoch() != current.GetEpoch() || previous.GetScope() != current.GetScope() ||
+		current.GetRevision()-previous.GetRevision() > uint64(l.byName.Len()) {
 		for _, r := range l.byName.Items() {
 			l.replace(r, r.PendingRef, snap)
 		}
 		return
 	}
-	for rec := range snap.Since(was.GetRevision()) {
-		if rec.GetRevision() > now.GetRevision() {
+	for rec := range snap.Since(previous.GetRevision()) {
+		if rec.GetRevision() > current.GetRevision() {
 			break // a resync has brought it
 		}
 		if r := l.find(catalog.RefOf(rec)); r != nil {
@@ -117,43 +117,43 @@ func (l *Ledger) follow(snap *catalog.Snapshot) {
 // replace replaces a ref. Both old and p may be nil.
 func (l *Ledger) replace(old *ownRef, p *treev1.PendingRef, records Catalog) {
 	if old != nil {
-		in := old.lane.Value()
+		laneKey := old.lane.Value()
 		l.byName.Delete(old)
-		l.lanes[in].Delete(old)
-		if l.lanes[in].Len() == 0 {
-			delete(l.lanes, in)
+		l.lanes[laneKey].Delete(old)
+		if l.lanes[laneKey].Len() == 0 {
+			delete(l.lanes, laneKey)
 		}
-		l.index(old, false)
+		l.updateRevisions(old, false)
 	}
 	if p == nil {
 		return
 	}
 	rec, _ := records.Get(catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()})
-	in := lane{state: p.GetState()}
+	laneKey := lane{state: p.GetState()}
 	if releases := rec.GetReleases(); len(releases) > 0 {
-		in.rollout = releases[len(releases)-1].GetRollout()
+		laneKey.rollout = releases[len(releases)-1].GetRollout()
 	}
-	if l.lanes[in] == nil {
-		l.lanes[in] = sortedBy(newestFirst)
+	if l.lanes[laneKey] == nil {
+		l.lanes[laneKey] = sortedBy(newestFirst)
 	}
-	r := &ownRef{p, rec.GetRevision(), unique.Make(kindOf(p, rec, l.group)), unique.Make(in)}
+	r := &ownRef{p, rec.GetRevision(), unique.Make(kindOf(p, rec, l.group)), unique.Make(laneKey)}
 	l.byName.Set(r)
-	l.lanes[in].Set(r)
-	l.index(r, true)
+	l.lanes[laneKey].Set(r)
+	l.updateRevisions(r, true)
 }
 
-// index adds the revisions of a ref to the index, or removes them.
-func (l *Ledger) index(r *ownRef, add bool) {
+// updateRevisions adds the revisions of a ref to the index, or removes them.
+func (l *Ledger) updateRevisions(r *ownRef, add bool) {
 	// They differ for a moment after a record has changed. A reader may have either record.
-	for _, revision := range slices.Compact([]uint64{r.GetRevision(), r.recorded}) {
+	for _, revision := range slices.Compact([]uint64{r.GetRevision(), r.recordRevision}) {
 		if revision == 0 {
 			continue
 		}
 		block := revision / blockSize
 		k := r.kind.Value()
-		l.stale[block] = true
+		l.staleBlocks[block] = true
 		if l.revisions[block] == nil {
-			l.revisions[block] = map[kind][]uint64{}
+			l.revisions[block] = map[refKind][]uint64{}
 		}
 		kinds := l.revisions[block]
 		if i, _ := slices.BinarySearch(kinds[k], revision); add {
@@ -164,8 +164,8 @@ func (l *Ledger) index(r *ownRef, add bool) {
 	}
 }
 
-// ends returns the refs that a site may list, and those that mark where the list has gaps. The newest come first.
-func (l *Ledger) ends() (refs []*ownRef) {
+// listCandidates returns the refs that a site may list, and those that mark where the list has gaps. The newest come first.
+func (l *Ledger) listCandidates() (refs []*ownRef) {
 	take := func(each func(func(*ownRef) bool), n int) {
 		each(func(r *ownRef) bool {
 			refs = append(refs, r)
@@ -173,10 +173,10 @@ func (l *Ledger) ends() (refs []*ownRef) {
 			return n > 0
 		})
 	}
-	for in, same := range l.lanes {
-		take(same.Scan, maxDetailed+1)
-		if isOpen(in.state) {
-			take(same.Reverse, 2*maxOldest) // fewer than maxOldest open refs have details
+	for key, laneRefs := range l.lanes {
+		take(laneRefs.Scan, maxDetailed+1)
+		if isOpen(key.state) {
+			take(laneRefs.Reverse, 2*maxOldest) // fewer than maxOldest open refs have details
 		}
 	}
 	slices.SortFunc(refs, newestFirst)
@@ -185,9 +185,9 @@ func (l *Ledger) ends() (refs []*ownRef) {
 
 // count returns the number of refs in a state.
 func (l *Ledger) count(state string) (n uint64) {
-	for in, same := range l.lanes {
-		if in.state == state {
-			n += uint64(same.Len())
+	for key, laneRefs := range l.lanes {
+		if key.state == state {
+			n += uint64(laneRefs.Len())
 		}
 	}
 	return n

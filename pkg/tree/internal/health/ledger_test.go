@@ -71,7 +71,7 @@ func TestLedger(t *testing.T) {
 	s, random := newLedgerSite(n), rand.New(rand.NewPCG(1, 2))
 	report := func(l *Ledger) (*treev1.SiteHealth, map[string]*treev1.PendingRef) {
 		h := &treev1.SiteHealth{}
-		entries := l.list(h, nil)
+		entries := l.listRefs(h, nil)
 		maps.Copy(entries, l.makeIndex(h, nil))
 		return h, entries
 	}
@@ -124,13 +124,13 @@ func TestLedger_ReusesEntries(t *testing.T) {
 	}
 	set("1", "first")
 	set("2", "first")
-	before := l.list(&treev1.SiteHealth{}, nil)
+	before := l.listRefs(&treev1.SiteHealth{}, nil)
 	set("2", "second")
-	after := l.list(&treev1.SiteHealth{}, nil)
+	after := l.listRefs(&treev1.SiteHealth{}, nil)
 	if after["app:1"] == nil || after["app:1"] != before["app:1"] {
 		t.Error("an unchanged ref was copied again")
 	}
-	if after["app:2"].GetReason() != "second" || len(l.entries) != 2 {
-		t.Errorf("the changed ref is %v, and %d entries are kept", after["app:2"], len(l.entries))
+	if after["app:2"].GetReason() != "second" || len(l.lastListed) != 2 {
+		t.Errorf("the changed ref is %v, and %d entries are kept", after["app:2"], len(l.lastListed))
 	}
 }

@@ -27,96 +27,96 @@ const (
 )
 
 // Report is ReportLedger for a caller that has all pending refs by name. records must not be older than they are.
-func (t *Table) Report(s *Source, h *treev1.SiteHealth, pending map[string]*treev1.PendingRef, records Catalog) {
-	l := NewLedger(h.GetGroup())
+func (t *Table) Report(source *Source, report *treev1.SiteHealth, pending map[string]*treev1.PendingRef, records Catalog) {
+	ledger := NewLedger(report.GetGroup())
 	for id, p := range pending {
 		named := &treev1.PendingRef{}
 		proto.Merge(named, p)
 		named.Repository, named.Tag = splitRef(id)
-		l.replace(nil, named, records)
+		ledger.replace(nil, named, records)
 	}
-	t.ReportLedger(s, h, l)
+	t.ReportLedger(source, report, ledger)
 }
 
 // ReportLedger stores this site's own report.
-func (t *Table) ReportLedger(s *Source, h *treev1.SiteHealth, l *Ledger) {
-	h = proto.CloneOf(h)
-	h.Reason = message.Shorten(strings.ToValidUTF8(h.Reason, "?"))
-	h.State = message.Sanitize(h.State)
-	h.Registry = message.Sanitize(h.Registry)
-	h.WebhookRefusal = message.Shorten(h.WebhookRefusal)
-	dropLong(&h.ReasonSentence)
-	shortenCondition(h.Trouble)
-	shortenConditions(&h.OtherTroubles)
-	shortenFaults(h)
-	entries := l.list(h, t.Env)
-	maps.Copy(entries, l.makeIndex(h, t.Env))
+func (t *Table) ReportLedger(source *Source, report *treev1.SiteHealth, ledger *Ledger) {
+	report = proto.CloneOf(report)
+	report.Reason = message.Shorten(strings.ToValidUTF8(report.Reason, "?"))
+	report.State = message.Sanitize(report.State)
+	report.Registry = message.Sanitize(report.Registry)
+	report.WebhookRefusal = message.Shorten(report.WebhookRefusal)
+	dropLongSentence(&report.ReasonSentence)
+	shortenCondition(report.Trouble)
+	shortenConditions(&report.OtherTroubles)
+	shortenFaults(report)
+	entries := ledger.listRefs(report, t.Env)
+	maps.Copy(entries, ledger.makeIndex(report, t.Env))
 
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	before := t.seq
-	for id, e := range t.pending[s.site] {
+	seqBefore := t.seq
+	for id, e := range t.pending[source.site] {
 		if entries[id] == nil {
 			t.remove(e)
 		}
 	}
 	for id, p := range entries {
-		if p.Site != s.site { // an entry that is stored already must not be written to
-			p.Site = s.site
+		if p.Site != source.site { // an entry that is stored already must not be written to
+			p.Site = source.site
 		}
-		t.set(t.pendingAt(s.site, id), p, s)
+		t.set(t.ensurePending(source.site, id), p, source)
 	}
-	e := t.siteAt(s.site)
-	t.set(e, h, s)
-	if t.seq != before {
+	e := t.ensureSite(source.site)
+	t.set(e, report, source)
+	if t.seq != seqBefore {
 		t.bump(e)
 		t.Changed.Notify()
 	}
-	t.prune()
+	t.pruneRemoved()
 }
 
-// list returns copies of the refs that a site lists, and sets in h how many there are and where the list has
+// listRefs returns copies of the refs that a site lists, and sets in h how many there are and where the list has
 // gaps.
-func (l *Ledger) list(h *treev1.SiteHealth, e *env.Env) map[string]*treev1.PendingRef {
-	refs := l.ends()
+func (l *Ledger) listRefs(report *treev1.SiteHealth, environment *env.Env) map[string]*treev1.PendingRef {
+	refs := l.listCandidates()
 	byState := map[string][]*ownRef{}
 	for _, r := range refs {
 		byState[r.GetState()] = append(byState[r.GetState()], r)
 	}
-	h.PendingTotal = uint64(l.byName.Len())
-	h.PendingFrom = 0
-	h.UnlistedBelow = 0
-	h.PendingAccepted, h.PendingHeld = l.count(string(states.Accepted)), l.count(string(states.Held))
+	report.PendingTotal = uint64(l.byName.Len())
+	report.PendingFrom = 0
+	report.UnlistedBelow = 0
+	report.PendingAccepted, report.PendingHeld = l.count(string(states.Accepted)), l.count(string(states.Held))
 	listed := map[string]*treev1.PendingRef{}
-	before := l.entries
-	l.entries = make(map[listing]*treev1.PendingRef, len(before))
-	add := func(as listing) {
-		p := before[as]
+	previous := l.lastListed
+	l.lastListed = make(map[listing]*treev1.PendingRef, len(previous))
+	add := func(key listing) {
+		p := previous[key]
 		if p == nil {
-			p = as.entry()
+			p = key.toMessage()
 		}
-		l.entries[as], listed[as.ref.id()] = p, p
+		l.lastListed[key], listed[key.ref.id()] = p, p
 	}
-	for _, same := range byState {
-		for _, r := range inTurns(same)[:min(len(same), env.Bound(e, maxDetailed))] {
+	for _, refsInState := range byState {
+		for _, r := range interleaveRollouts(refsInState)[:min(len(refsInState), env.Bound(environment, maxDetailed))] {
 			add(listing{ref: r, detailed: true})
 		}
 	}
-	oldest := 0
+	openCount := 0
 	for _, r := range slices.Backward(refs) {
 		state := r.GetState()
 		open := isOpen(state)
 		if open {
-			oldest++
+			openCount++
 		}
 		switch {
 		case listed[r.id()] != nil, states.Of(r) == states.Unpublished: // the site's report counts unpublished pushes
 		case !open:
-			h.UnlistedBelow = r.GetRevision() + 1
-		case oldest <= env.Bound(e, maxOldest):
+			report.UnlistedBelow = r.GetRevision() + 1
+		case openCount <= env.Bound(environment, maxOldest):
 			add(listing{ref: r})
-		case h.PendingFrom == 0:
-			h.PendingFrom = max(r.GetRevision(), 1)
+		case report.PendingFrom == 0:
+			report.PendingFrom = max(r.GetRevision(), 1)
 		}
 	}
 	return listed
@@ -128,12 +128,12 @@ type listing struct {
 	detailed bool
 }
 
-func (l listing) entry() *treev1.PendingRef {
+func (l listing) toMessage() *treev1.PendingRef {
 	r := l.ref
 	if l.detailed {
 		return sanitized(r.PendingRef)
 	}
-	p := r.kind.Value().ref()
+	p := r.kind.Value().briefRef()
 	p.Repository = r.GetRepository()
 	p.Tag = r.GetTag()
 	p.Revision = r.GetRevision()
@@ -146,9 +146,9 @@ func isOpen(state string) bool {
 	return !states.Ref(state).Is(states.Accepted, states.Held, states.Unpublished)
 }
 
-// inTurns orders refs so that each rollout, and the refs that no rollout changes, take turns. So each rollout
+// interleaveRollouts orders refs so that each rollout, and the refs that no rollout changes, take turns. So each rollout
 // gets the details of its refs, however many newer ones there are.
-func inTurns(refs []*ownRef) []*ownRef {
+func interleaveRollouts(refs []*ownRef) []*ownRef {
 	if len(refs) <= maxDetailed {
 		return refs
 	}
@@ -173,7 +173,7 @@ func inTurns(refs []*ownRef) []*ownRef {
 func sanitized(p *treev1.PendingRef) *treev1.PendingRef {
 	p = proto.CloneOf(p)
 	p.Reason = message.Shorten(strings.ToValidUTF8(p.Reason, "?"))
-	dropLong(&p.ReasonSentence)
+	dropLongSentence(&p.ReasonSentence)
 	p.State = message.Sanitize(p.State)
 	p.Digest = message.Sanitize(p.Digest)
 	if t := p.Trouble; t != nil {

@@ -31,75 +31,75 @@ func splitRef(ref string) (repository, tag string) {
 // Merge stores an update from a source. It ignores and counts the entries that the source may not report, and
 // those that exceed the limits of one source. An error means that the update is malformed: the caller must
 // drop the source.
-func (t *Table) Merge(s *Source, u *treev1.HealthUpdate) (ignored int, err error) {
-	if err := checkUpdate(u); err != nil {
+func (t *Table) Merge(source *Source, update *treev1.HealthUpdate) (ignored int, err error) {
+	if err := checkUpdate(update); err != nil {
 		return 0, err
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	before := t.seq
+	seqBefore := t.seq
 	t.readCatalog()
-	if u.GetFull() {
-		s.leftOut = nil
-		t.removeUnlisted(s, u)
+	if update.GetFull() {
+		source.droppedFrom = nil
+		t.removeUnlisted(source, update)
 	}
-	t.removeSites(s, u.GetRemovedSites())
+	t.removeSites(source, update.GetRemovedSites())
 	touched := map[string]bool{} // sites whose pending refs have changed, but not their entries
-	t.removeSettled(s, u.GetSettled(), touched)
-	ignored += t.mergePending(s, u.GetPending(), touched)
-	ignored += t.mergeSites(s, u.GetSites(), touched)
+	t.removeSettled(source, update.GetSettled(), touched)
+	ignored += t.mergePending(source, update.GetPending(), touched)
+	ignored += t.mergeSites(source, update.GetSites(), touched)
 	for site := range touched { // see the invariant of Table
-		if e := t.sites[site]; e.known() && !t.set(e, t.withGaps(s, e.msg.(*treev1.SiteHealth)), e.via) {
+		if e := t.sites[site]; e.hasMessage() && !t.set(e, t.withDroppedGaps(source, e.msg.(*treev1.SiteHealth)), e.source) {
 			t.bump(e)
 		}
 	}
-	ignored += t.mergeGroups(s, u.GetGroups())
-	t.prune()
-	if t.seq != before {
+	ignored += t.mergeGroups(source, update.GetGroups())
+	t.pruneRemoved()
+	if t.seq != seqBefore {
 		t.Changed.Notify()
 	}
-	if len(s.leftOut) > maxSourceSites {
-		return ignored, message.Errorf("%s reports pending refs of more than %d sites", s.group, maxSourceSites)
+	if len(source.droppedFrom) > maxSourceSites {
+		return ignored, message.Errorf("%s reports pending refs of more than %d sites", source.group, maxSourceSites)
 	}
 	return ignored, nil
 }
 
-func (t *Table) removeSites(s *Source, sites []string) {
+func (t *Table) removeSites(source *Source, sites []string) {
 	for _, site := range sites {
-		if e := t.sites[site]; e != nil && !e.gone && t.mayReportSite(s, site) &&
-			grouppath.Within(e.msg.(*treev1.SiteHealth).Group, s.group) {
+		if e := t.sites[site]; e != nil && !e.removed && t.mayReportSite(source, site) &&
+			grouppath.Within(e.msg.(*treev1.SiteHealth).Group, source.group) {
 			t.remove(e)
 		}
 	}
 }
 
 // removeSettled removes refs that are no longer pending, and adds their sites to touched.
-func (t *Table) removeSettled(s *Source, refs []*treev1.SettledRef, touched map[string]bool) {
-	for _, x := range refs {
-		if e := t.pending[x.GetSite()][x.GetRepository()+":"+x.GetTag()]; e != nil &&
-			t.mayReportSite(s, x.GetSite()) {
+func (t *Table) removeSettled(source *Source, refs []*treev1.SettledRef, touched map[string]bool) {
+	for _, settled := range refs {
+		if e := t.pending[settled.GetSite()][settled.GetRepository()+":"+settled.GetTag()]; e != nil &&
+			t.mayReportSite(source, settled.GetSite()) {
 			t.remove(e)
-			touched[x.GetSite()] = true
+			touched[settled.GetSite()] = true
 		}
 	}
 }
 
 // mergePending stores pending refs, and adds the sites of those that have changed to touched.
-func (t *Table) mergePending(s *Source, refs []*treev1.PendingRef, touched map[string]bool) (ignored int) {
+func (t *Table) mergePending(source *Source, refs []*treev1.PendingRef, touched map[string]bool) (ignored int) {
 	for _, p := range oldestFirst(refs) {
-		if !t.mayReportSite(s, p.GetSite()) {
-			t.refuse(s, p.GetSite())
+		if !t.mayReportSite(source, p.GetSite()) {
+			t.warnIfForeignSite(source, p.GetSite())
 			ignored++
 			continue
 		}
 		ref := p.GetRepository() + ":" + p.GetTag()
-		m, ok := t.fit(s, t.pending[p.GetSite()][ref], pendingEntry, p)
+		fitted, ok := t.fit(source, t.pending[p.GetSite()][ref], pendingEntry, p)
 		if !ok {
-			s.leaveOut(p.GetSite(), p.GetRevision())
+			source.noteDropped(p.GetSite(), p.GetRevision())
 			touched[p.GetSite()] = true
 			continue
 		}
-		if t.set(t.pendingAt(p.GetSite(), ref), m, s) {
+		if t.set(t.ensurePending(p.GetSite(), ref), fitted, source) {
 			touched[p.GetSite()] = true
 		}
 	}
@@ -107,43 +107,43 @@ func (t *Table) mergePending(s *Source, refs []*treev1.PendingRef, touched map[s
 }
 
 // mergeSites stores the health of sites, and removes those that it stored from touched.
-func (t *Table) mergeSites(s *Source, sites []*treev1.SiteHealth, touched map[string]bool) (ignored int) {
-	for _, h := range sites {
-		if !t.mayReportSiteOf(s, h.GetSite(), h.GetGroup()) {
-			t.refuse(s, h.GetSite())
+func (t *Table) mergeSites(source *Source, sites []*treev1.SiteHealth, touched map[string]bool) (ignored int) {
+	for _, report := range sites {
+		if !t.mayReportSiteOf(source, report.GetSite(), report.GetGroup()) {
+			t.warnIfForeignSite(source, report.GetSite())
 			ignored++
 			continue
 		}
-		m, ok := t.fit(s, t.sites[h.GetSite()], siteEntry, h)
+		fitted, ok := t.fit(source, t.sites[report.GetSite()], siteEntry, report)
 		if !ok {
 			ignored++
 			continue
 		}
-		h = t.limitRevision(s, m.(*treev1.SiteHealth))
-		if !neverReported(h) { // then this source replaces what other sources have reported
-			for _, e := range t.pending[h.GetSite()] {
-				if !e.gone && e.via != s {
+		report = t.limitRevision(source, fitted.(*treev1.SiteHealth))
+		if !hasNeverReported(report) { // then this source replaces what other sources have reported
+			for _, e := range t.pending[report.GetSite()] {
+				if !e.removed && e.source != source {
 					t.remove(e)
-					touched[h.GetSite()] = true
+					touched[report.GetSite()] = true
 				}
 			}
 		}
-		if t.set(t.siteAt(h.GetSite()), t.withGaps(s, t.keepLastSite(h)), s) {
-			delete(touched, h.GetSite())
+		if t.set(t.ensureSite(report.GetSite()), t.withDroppedGaps(source, t.keepLastSite(report)), source) {
+			delete(touched, report.GetSite())
 		}
 	}
 	return ignored
 }
 
-func (t *Table) mergeGroups(s *Source, groups []*treev1.GroupHealth) (ignored int) {
+func (t *Table) mergeGroups(source *Source, groups []*treev1.GroupHealth) (ignored int) {
 	for _, g := range groups {
-		m, ok := t.fit(s, t.groups[g.GetGroup()], groupEntry, g)
-		if !ok || !t.mayReportGroup(s, g.GetGroup()) {
+		fitted, ok := t.fit(source, t.groups[g.GetGroup()], groupEntry, g)
+		if !ok || !t.mayReportGroup(source, g.GetGroup()) {
 			ignored++
 			continue
 		}
-		g = t.limitPosition(s, t.ownSites(s, m.(*treev1.GroupHealth)))
-		t.set(t.groupAt(g.GetGroup()), t.keepLastGroup(g), s)
+		g = t.limitPosition(source, t.withoutForeignSites(source, fitted.(*treev1.GroupHealth)))
+		t.set(t.ensureGroup(g.GetGroup()), t.keepLastGroup(g), source)
 	}
 	return ignored
 }
@@ -159,50 +159,50 @@ func oldestFirst(refs []*treev1.PendingRef) []*treev1.PendingRef {
 
 // removeUnlisted removes what a source's subtree had and a full update does not list. Sites are removed
 // before their pending refs.
-func (t *Table) removeUnlisted(s *Source, u *treev1.HealthUpdate) {
-	groups := map[string]bool{}
-	sites := map[string]bool{}
-	pending := map[string]bool{}
-	for _, g := range u.GetGroups() {
-		groups[g.GetGroup()] = true
+func (t *Table) removeUnlisted(source *Source, update *treev1.HealthUpdate) {
+	listedGroups := map[string]bool{}
+	listedSites := map[string]bool{}
+	listedRefs := map[string]bool{}
+	for _, g := range update.GetGroups() {
+		listedGroups[g.GetGroup()] = true
 	}
-	for _, h := range u.GetSites() {
-		sites[h.GetSite()] = true
+	for _, h := range update.GetSites() {
+		listedSites[h.GetSite()] = true
 	}
-	for _, p := range u.GetPending() {
-		pending[p.GetSite()+" "+p.GetRepository()+":"+p.GetTag()] = true
+	for _, p := range update.GetPending() {
+		listedRefs[p.GetSite()+" "+p.GetRepository()+":"+p.GetTag()] = true
 	}
-	kept := map[string]bool{} // sites about which this table knows more than the source
-	for _, h := range u.GetSites() {
-		kept[h.GetSite()] = neverReported(h) && t.sites[h.GetSite()].known()
+	keepsRefs := map[string]bool{} // sites about which this table knows more than the source
+	for _, h := range update.GetSites() {
+		keepsRefs[h.GetSite()] = hasNeverReported(h) && t.sites[h.GetSite()].hasMessage()
 	}
-	doubt := fmt.Sprintf("%s has attached again, and has no heartbeat of it yet", s.group)
+	reason := fmt.Sprintf("%s has attached again, and has no heartbeat of it yet", source.group)
 	for name, e := range t.sites {
-		if e.gone || sites[name] {
+		if e.removed || listedSites[name] {
 			continue
 		}
 		h := e.msg.(*treev1.SiteHealth)
 		switch {
-		case !t.mayReportSiteOf(s, name, h.Group):
+		case !t.mayReportSiteOf(source, name, h.Group):
 		case t.InCatalog != nil && t.InCatalog(h.Group, name):
-			kept[name] = true
-			t.set(e, e.lastSite(Unknown, doubt), s)
+			keepsRefs[name] = true
+			t.set(e, e.lastSiteHealth(Unknown, reason), source)
 		default:
 			t.remove(e)
 		}
 	}
 	for site, refs := range t.pending {
 		for ref, e := range refs {
-			if !e.gone && !pending[site+" "+ref] && !kept[site] && t.mayRemovePending(s, e) {
+			if !e.removed && !listedRefs[site+" "+ref] && !keepsRefs[site] && t.mayRemovePending(source, e) {
 				t.remove(e)
 			}
 		}
 	}
 	for path, e := range t.groups {
 		switch {
-		case e.gone || groups[path] || !t.mayReportGroup(s, path):
+		case e.removed || listedGroups[path] || !t.mayReportGroup(source, path):
 		case t.InCatalog != nil && t.InCatalog(path, ""):
-			t.set(e, e.lastGroup(Unknown, doubt), s)
+			t.set(e, e.lastGroupHealth(Unknown, reason), source)
 		default:
 			t.remove(e)
 		}
@@ -210,21 +210,21 @@ func (t *Table) removeUnlisted(s *Source, u *treev1.HealthUpdate) {
 }
 
 // mayKeepMore reports whether a group may want tags that its earlier subscribe.keep or subscribe.tags left out.
-func mayKeepMore(was, now *treev1.GroupHealth) bool {
-	return was.GetKeep() > 0 && (now.GetKeep() == 0 || now.GetKeep() > was.GetKeep()) ||
-		was.GetKeepRule() != nil && !proto.Equal(was.GetKeepRule(), now.GetKeepRule())
+func mayKeepMore(before, after *treev1.GroupHealth) bool {
+	return before.GetKeep() > 0 && (after.GetKeep() == 0 || after.GetKeep() > before.GetKeep()) ||
+		before.GetKeepRule() != nil && !proto.Equal(before.GetKeepRule(), after.GetKeepRule())
 }
 
-// outdateSilent marks the last reports of a group's silent sites as incomplete, so that no ref counts as delivered
+// markSilentSitesIncomplete marks the last reports of a group's silent sites as incomplete, so that no ref counts as delivered
 // because they don't list it. A site's next report replaces that.
-func (t *Table) outdateSilent(group string) {
+func (t *Table) markSilentSitesIncomplete(group string) {
 	for _, e := range t.sites {
 		h, _ := e.msg.(*treev1.SiteHealth)
-		if h.GetGroup() == group && (h.GetState() == Unreachable || h.GetState() == Unknown) && !neverReported(h) {
+		if h.GetGroup() == group && (h.GetState() == Unreachable || h.GetState() == Unknown) && !hasNeverReported(h) {
 			h = proto.CloneOf(h)
 			h.PendingFrom = 1
 			h.IndexSum = 0
-			t.set(e, h, e.via)
+			t.set(e, h, e.source)
 		}
 	}
 }
@@ -232,15 +232,15 @@ func (t *Table) outdateSilent(group string) {
 // A new root does not have the reports that its predecessor received. When it reports that a site or group
 // has sent nothing yet, the last known values stay, with the new state.
 
-func neverReported(h *treev1.SiteHealth) bool {
+func hasNeverReported(h *treev1.SiteHealth) bool {
 	return h.GetVersion() == "" && h.GetRevision() == 0 && h.GetLastContact() == nil &&
 		(h.GetState() == Unknown || h.GetState() == Unreachable)
 }
 
 func (t *Table) keepLastSite(h *treev1.SiteHealth) *treev1.SiteHealth {
-	if e := t.sites[h.GetSite()]; e.known() && neverReported(h) &&
+	if e := t.sites[h.GetSite()]; e.hasMessage() && hasNeverReported(h) &&
 		e.msg.(*treev1.SiteHealth).GetGroup() == h.GetGroup() {
-		return e.lastSite(h.GetState(), h.GetReason())
+		return e.lastSiteHealth(h.GetState(), h.GetReason())
 	}
 	return h
 }
@@ -248,20 +248,20 @@ func (t *Table) keepLastSite(h *treev1.SiteHealth) *treev1.SiteHealth {
 func (t *Table) keepLastGroup(g *treev1.GroupHealth) *treev1.GroupHealth {
 	unheard := g.GetRoot() == "" && g.GetPosition() == nil &&
 		(g.GetState() == Unknown || g.GetState() == Unreachable)
-	if e := t.groups[g.GetGroup()]; e.known() && unheard {
-		return e.lastGroup(g.GetState(), g.GetReason())
+	if e := t.groups[g.GetGroup()]; e.hasMessage() && unheard {
+		return e.lastGroupHealth(g.GetState(), g.GetReason())
 	}
 	return g
 }
 
-// known reports whether an entry has a message. It may have been created for one that follows.
-func (e *entry) known() bool { return e != nil && !e.gone && e.msg != nil }
+// hasMessage reports whether an entry has a message. It may have been created for one that follows.
+func (e *entry) hasMessage() bool { return e != nil && !e.removed && e.msg != nil }
 
-// lastSite returns the last known health of a site, with another state.
-func (e *entry) lastSite(state, reason string) *treev1.SiteHealth {
+// lastSiteHealth returns the last known health of a site, with another state.
+func (e *entry) lastSiteHealth(state, reason string) *treev1.SiteHealth {
 	h := proto.CloneOf(e.msg.(*treev1.SiteHealth))
-	if h.LastContact == nil && !neverReported(h) && e.via != nil {
-		h.LastContact = timestamppb.New(e.via.contact)
+	if h.LastContact == nil && !hasNeverReported(h) && e.source != nil {
+		h.LastContact = timestamppb.New(e.source.lastContact)
 	}
 	h.State = state
 	h.Reason = reason
@@ -271,11 +271,11 @@ func (e *entry) lastSite(state, reason string) *treev1.SiteHealth {
 	return h
 }
 
-// lastGroup returns the last known health of a group, with another state.
-func (e *entry) lastGroup(state, reason string) *treev1.GroupHealth {
+// lastGroupHealth returns the last known health of a group, with another state.
+func (e *entry) lastGroupHealth(state, reason string) *treev1.GroupHealth {
 	h := proto.CloneOf(e.msg.(*treev1.GroupHealth))
-	if h.LastContact == nil && h.Root != "" && e.via != nil {
-		h.LastContact = timestamppb.New(e.via.contact)
+	if h.LastContact == nil && h.Root != "" && e.source != nil {
+		h.LastContact = timestamppb.New(e.source.lastContact)
 	}
 	h.State = state
 	h.Reason = reason
@@ -286,16 +286,16 @@ func (e *entry) lastGroup(state, reason string) *treev1.GroupHealth {
 // mayRemovePending reports whether a source's full update would have listed a pending ref. The site of the
 // ref may be unknown, if the stream broke after the ref.
 func (t *Table) mayRemovePending(s *Source, e *entry) bool {
-	if site := t.sites[e.name]; site != nil && !site.gone {
+	if site := t.sites[e.name]; site != nil && !site.removed {
 		return t.mayReportSiteOf(s, e.name, site.msg.(*treev1.SiteHealth).Group)
 	}
-	return t.mayReportSite(s, e.name) && (e.via == nil ||
-		grouppath.Within(e.via.group, s.group) && !closer(e.via, s))
+	return t.mayReportSite(s, e.name) && (e.source == nil ||
+		grouppath.Within(e.source.group, s.group) && !isCloser(e.source, s))
 }
 
 // checkUpdate validates an update from another agent, and shortens its texts.
-func checkUpdate(u *treev1.HealthUpdate) error {
-	for _, g := range u.GetGroups() {
+func checkUpdate(update *treev1.HealthUpdate) error {
+	for _, g := range update.GetGroups() {
 		if g == nil || !message.ValidText(g.GetGroup(), g.GetParent(), g.GetRoot(), g.GetState(),
 			g.GetCarrier()) ||
 			!grouppath.Within(g.GetGroup(), strings.SplitN(g.GetGroup(), "/", 2)[0]) {
@@ -315,7 +315,7 @@ func checkUpdate(u *treev1.HealthUpdate) error {
 		}
 		shortenConditions(&g.Troubles)
 	}
-	for _, h := range u.GetSites() {
+	for _, h := range update.GetSites() {
 		dropInvalidLists(h)
 		if h == nil || h.GetSite() == "" || !message.ValidText(h.GetSite(), h.GetGroup(), h.GetState(),
 			h.GetRegistryType(), h.GetFabricAddress(), h.GetVersion(), h.GetIncarnation(), h.GetRegistry()) {
@@ -330,13 +330,13 @@ func checkUpdate(u *treev1.HealthUpdate) error {
 		if len(h.GetWebhookRefusal()) > message.MaxReason {
 			h.WebhookRefusal = message.Shorten(h.GetWebhookRefusal())
 		}
-		dropLong(&h.ReasonSentence)
+		dropLongSentence(&h.ReasonSentence)
 		shortenCondition(h.GetTrouble())
 		shortenCondition(h.GetDown())
 		shortenConditions(&h.OtherTroubles)
 		shortenFaults(h)
 	}
-	for _, p := range u.GetPending() {
+	for _, p := range update.GetPending() {
 		if p == nil || p.GetSite() == "" || !message.ValidText(p.GetSite(), p.GetRepository(), p.GetTag(),
 			p.GetState(),
 			p.GetDigest()) {
@@ -349,7 +349,7 @@ func checkUpdate(u *treev1.HealthUpdate) error {
 			p.GetBlob().GetDigest(), p.GetBlob().GetSource()) {
 			return message.Errorf("problem of %s:%s at site %.80q", p.GetRepository(), p.GetTag(), p.GetSite())
 		}
-		dropLong(&p.ReasonSentence)
+		dropLongSentence(&p.ReasonSentence)
 		shortenCondition(p.GetTrouble())
 		for _, r := range p.GetIndex() {
 			if !message.ValidText(r.GetState(), r.GetCause(), r.GetExactCause()) || len(r.GetRuns()) > 2*blockSize {
@@ -370,8 +370,8 @@ func shortenCondition(t *treev1.Trouble) {
 			*s = message.Shorten(*s)
 		}
 	}
-	dropLong(&t.SummarySentence)
-	dropLong(&t.MendSentence)
+	dropLongSentence(&t.SummarySentence)
+	dropLongSentence(&t.MendSentence)
 }
 
 // maxOtherConditions is the largest number of further problems that are kept of one site.
@@ -388,12 +388,12 @@ func shortenConditions(list *[]*treev1.Trouble) {
 	}
 }
 
-// maxSentence bounds a sentence with its arguments, in bytes.
-const maxSentence = 2 * message.MaxReason
+// maxSentenceBytes bounds a sentence with its arguments, in bytes.
+const maxSentenceBytes = 2 * message.MaxReason
 
-// dropLong drops a sentence that is too long. Its plain text stays. It does not write to the field of a short one.
-func dropLong(s **treev1.Sentence) {
-	if *s != nil && proto.Size(*s) > maxSentence {
+// dropLongSentence drops a sentence that is too long. Its plain text stays. It does not write to the field of a short one.
+func dropLongSentence(s **treev1.Sentence) {
+	if *s != nil && proto.Size(*s) > maxSentenceBytes {
 		*s = nil
 	}
 }
@@ -415,62 +415,62 @@ func shortenFaults(h *treev1.SiteHealth) {
 
 // dropInvalidLists removes the lists of a report that are too long or have invalid texts. Only people read what follows
 // from them, so the rest of the report still counts.
-func dropInvalidLists(h *treev1.SiteHealth) {
-	if len(h.GetRegistryNames()) > maxNames || slices.ContainsFunc(h.GetRegistryNames(),
+func dropInvalidLists(report *treev1.SiteHealth) {
+	if len(report.GetRegistryNames()) > maxListLength || slices.ContainsFunc(report.GetRegistryNames(),
 		func(r *treev1.RegistryName) bool { return !message.ValidText(r.GetMatch(), r.GetAs()) }) {
-		h.RegistryNames = nil
+		report.RegistryNames = nil
 	}
-	if len(h.GetExpiries()) > maxNames || slices.ContainsFunc(h.GetExpiries(),
+	if len(report.GetExpiries()) > maxListLength || slices.ContainsFunc(report.GetExpiries(),
 		func(e *treev1.Expiry) bool { return !message.ValidText(e.GetKind()) }) {
-		h.Expiries = nil
+		report.Expiries = nil
 	}
-	if keys := h.GetAuthorities(); len(keys.GetIssuers()) > maxNames || len(keys.GetTrusted()) > maxNames {
-		h.Authorities = nil
+	if keys := report.GetAuthorities(); len(keys.GetIssuers()) > maxListLength || len(keys.GetTrusted()) > maxListLength {
+		report.Authorities = nil
 	}
-	if p := h.GetProjects(); !message.ValidText(p.GetPublic()...) || !message.ValidText(p.GetPrivate()...) {
-		h.Projects = nil
+	if p := report.GetProjects(); !message.ValidText(p.GetPublic()...) || !message.ValidText(p.GetPrivate()...) {
+		report.Projects = nil
 	}
-	for _, s := range h.GetProjects().GetSettings() {
+	for _, s := range report.GetProjects().GetSettings() {
 		if !message.ValidText(slices.AppendSeq([]string{s.GetKind(), s.GetProject()}, maps.Keys(s.GetChecksums()))...) {
-			h.Projects.Settings = nil
+			report.Projects.Settings = nil
 		}
 	}
-	if !message.ValidText(h.GetPull().GetLogin()...) || slices.ContainsFunc(h.GetPull().GetLogin(),
+	if !message.ValidText(report.GetPull().GetLogin()...) || slices.ContainsFunc(report.GetPull().GetLogin(),
 		func(p string) bool { return pattern.Syntax(p) != nil }) {
-		h.Pull = nil
+		report.Pull = nil
 	}
 	isInvalidRobot := func(r *treev1.RobotDifference) bool {
 		return !message.ValidText(r.GetAccount(), r.GetState(), r.GetProject())
 	}
-	if robots := h.GetPull().GetRobots(); len(robots) > maxNames || slices.ContainsFunc(robots, isInvalidRobot) {
-		h.Pull.Robots = nil
-		h.Pull.RobotsChecksum = 0
+	if robots := report.GetPull().GetRobots(); len(robots) > maxListLength || slices.ContainsFunc(robots, isInvalidRobot) {
+		report.Pull.Robots = nil
+		report.Pull.RobotsChecksum = 0
 	}
-	if misses := h.GetPull().GetMisses(); len(misses) > maxNames || !message.ValidText(misses...) {
-		h.Pull.Misses = nil
+	if misses := report.GetPull().GetMisses(); len(misses) > maxListLength || !message.ValidText(misses...) {
+		report.Pull.Misses = nil
 	}
-	if awaited := h.GetPull().GetAwaited(); len(awaited) > maxNames || !message.ValidText(awaited...) {
-		h.Pull.Awaited = nil
+	if awaited := report.GetPull().GetAwaited(); len(awaited) > maxListLength || !message.ValidText(awaited...) {
+		report.Pull.Awaited = nil
 	}
-	if len(h.GetPlatforms()) > maxNames || !message.ValidText(h.GetPlatforms()...) {
-		h.Platforms = nil
+	if len(report.GetPlatforms()) > maxListLength || !message.ValidText(report.GetPlatforms()...) {
+		report.Platforms = nil
 	}
-	if len(h.GetSharesRegistryWith()) > maxNames || !message.ValidText(h.GetSharesRegistryWith()...) {
-		h.SharesRegistryWith = nil
+	if len(report.GetSharesRegistryWith()) > maxListLength || !message.ValidText(report.GetSharesRegistryWith()...) {
+		report.SharesRegistryWith = nil
 	}
-	if !validLeftovers(h.GetLeftovers()) {
-		h.Leftovers = &treev1.Leftovers{} // it says that nothing is known, while nil would say that nothing is left
+	if !isValidLeftovers(report.GetLeftovers()) {
+		report.Leftovers = &treev1.Leftovers{} // it says that nothing is known, while nil would say that nothing is left
 	}
 }
 
-// maxLeftovers bounds the leftovers of one site, in bytes.
-const maxLeftovers = 64 << 10
+// maxLeftoversBytes bounds the leftovers of one site, in bytes.
+const maxLeftoversBytes = 64 << 10
 
-func validLeftovers(l *treev1.Leftovers) bool {
+func isValidLeftovers(l *treev1.Leftovers) bool {
 	for _, t := range l.GetTags() {
 		if !message.ValidText(t.GetRepository(), t.GetTag(), t.GetDigest()) {
 			return false
 		}
 	}
-	return proto.Size(l) <= maxLeftovers && catalog.ValidateScope(l.GetFollowed()) == nil
+	return proto.Size(l) <= maxLeftoversBytes && catalog.ValidateScope(l.GetFollowed()) == nil
 }

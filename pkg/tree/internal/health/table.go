@@ -22,17 +22,17 @@ import (
 
 // Bounds of health.
 const (
-	maxSourcePending = 200_000   // pending refs that one child may report
-	maxSourceSites   = 20_000    // sites that one child may report
-	maxSourceGroups  = 20_000    // groups, likewise
-	maxSourceBytes   = 128 << 20 // all of these together
-	shortTextsFrom   = 16 << 20  // from here on, a child's texts are stored in short
-	entryBytes       = 256       // for what surrounds a message in memory
-	maxGone          = 20_000    // removals that are kept for readers
-	maxUpdateItems   = 2000      // entries in one message
-	maxUpdateBytes   = 512 << 10 // likewise
+	maxSourcePending   = 200_000   // pending refs that one child may report
+	maxSourceSites     = 20_000    // sites that one child may report
+	maxSourceGroups    = 20_000    // groups, likewise
+	maxSourceBytes     = 128 << 20 // all of these together
+	shortTextsFrom     = 16 << 20  // from here on, a child's texts are stored in short
+	entryOverheadBytes = 256       // for what surrounds a message in memory
+	maxRemovedEntries  = 20_000    // removals that are kept for readers
+	maxUpdateItems     = 2000      // entries in one message
+	maxUpdateBytes     = 512 << 10 // likewise
 
-	maxNames = 256 // naming rules of one site's registry
+	maxListLength = 256 // naming rules of one site's registry
 
 	// Witness is the registry type of a member without a registry.
 	Witness = "none"
@@ -48,17 +48,17 @@ const (
 
 // Source is one reporter of health: this site, a member, or a child group.
 type Source struct {
-	group string // it may report on this group and those below
-	site  string // if set: on this site of the group only
-	child string // the site that speaks for a child group; empty for a member of this group
+	group       string // it may report on this group and those below
+	site        string // if set: on this site of the group only
+	childLeader string // the site that speaks for a child group; empty for a member of this group
 	// The rest is guarded by the table's lock.
-	live    bool
-	contact time.Time
-	rest    time.Duration // for how long after a contact no message is expected
+	live        bool
+	lastContact time.Time
+	restPause   time.Duration // for how long after a contact no message is expected
 	*usage
-	noted   map[string]bool   // the kinds of problems that have been noted
-	notes   []string          // problems that have not been read yet
-	leftOut map[string]uint64 // by site: the lowest revision of a pending ref that was not stored
+	warnedKinds map[string]bool   // the kinds of problems that have been noted
+	warnings    []string          // problems that have not been read yet
+	droppedFrom map[string]uint64 // by site: the lowest revision of a pending ref that was not stored
 }
 
 // usage is what a source has in the table. A child group's streams share it, since what one of them has reported
@@ -78,14 +78,14 @@ const (
 
 // entry is one fact. Its message is replaced but never modified, so readers may keep it.
 type entry struct {
-	seq  uint64
-	kind entryKind
-	name string // of the group or site
-	ref  string // pending only: "repository:tag"
-	msg  proto.Message
-	size int // of the message and the entry, in bytes
-	via  *Source
-	gone bool
+	seq     uint64
+	kind    entryKind
+	name    string // of the group or site
+	ref     string // pending only: "repository:tag"
+	msg     proto.Message
+	size    int // of the message and the entry, in bytes
+	source  *Source
+	removed bool
 	// withheld is set for a pending ref that readers are not shown, see bound.go.
 	withheld bool
 }
@@ -98,10 +98,10 @@ type entry struct {
 // when the site reported its revision.
 type Table struct {
 	Changed notify.Notifier
-	// member reports whether a site belongs to this very group. Then no child may report on it.
-	member func(site string) bool
-	// items is the maximum number of entries in a message.
-	items int
+	// isMember reports whether a site belongs to this very group. Then no child may report on it.
+	isMember func(site string) bool
+	// maxItems is the maximum number of entries in a message.
+	maxItems int
 	// InCatalog reports whether the catalog has a group, or a site of a group. Nil: it has none.
 	InCatalog func(group, site string) bool
 	// GroupsOf returns the groups below in which the catalog has each site. Nil: it has none.
@@ -113,81 +113,81 @@ type Table struct {
 	// Env has the clock, and may shrink the bounds of the own report. It may be nil.
 	Env *env.Env
 
-	began   time.Time
-	used    map[string]*usage // by child group
-	mu      sync.Mutex
-	seq     uint64
-	floor   uint64 // removals up to here are no longer stored
-	gone    int
-	shape   uint64 // see Shape
-	groups  map[string]*entry
-	sites   map[string]*entry
-	pending map[string]map[string]*entry
-	indexes map[string]*index // by site; their blocks are also in pending
-	order   sorted.Set[*entry]
-	budget  budget
-	cloned  map[string]string // see SetCloned
+	began         time.Time
+	usageByChild  map[string]*usage // by child group
+	mu            sync.Mutex
+	seq           uint64
+	prunedSeq     uint64 // removals up to here are no longer stored
+	removedCount  int
+	shape         uint64 // see Shape
+	groups        map[string]*entry
+	sites         map[string]*entry
+	pending       map[string]map[string]*entry
+	indexes       map[string]*storedIndex // by site; their blocks are also in pending
+	bySeq         sorted.Set[*entry]
+	budget        budget
+	clonedReasons map[string]string // see SetCloned
 	// groupsOf and newest are what the catalog had at the last update.
 	groupsOf map[string][]string
 	newest   *catalogv1.Position
 }
 
-func NewTable(member func(site string) bool) *Table {
+func NewTable(isMember func(site string) bool) *Table {
 	return &Table{
-		member:  member,
-		items:   maxUpdateItems,
-		budget:  newBudget(),
-		began:   time.Now(),
-		used:    map[string]*usage{},
-		indexes: map[string]*index{},
-		groups:  map[string]*entry{},
-		sites:   map[string]*entry{},
-		pending: map[string]map[string]*entry{},
-		order:   sorted.New(func(a, b *entry) bool { return a.seq < b.seq }),
+		isMember:     isMember,
+		maxItems:     maxUpdateItems,
+		budget:       newBudget(),
+		began:        time.Now(),
+		usageByChild: map[string]*usage{},
+		indexes:      map[string]*storedIndex{},
+		groups:       map[string]*entry{},
+		sites:        map[string]*entry{},
+		pending:      map[string]map[string]*entry{},
+		bySeq:        sorted.New(func(a, b *entry) bool { return a.seq < b.seq }),
 	}
 }
 
 // Cursor is a reader's position in a table. The zero value has read nothing.
 type Cursor struct {
-	seq  uint64
-	from uint64 // the table's sequence number when reading began
-	done bool   // begun
+	seq      uint64
+	startSeq uint64 // the table's sequence number when reading began
+	started  bool   // begun
 }
 
 // bump gives an entry the next sequence number.
 func (t *Table) bump(e *entry) {
 	if e.seq != 0 {
-		t.order.Delete(e)
+		t.bySeq.Delete(e)
 	}
 	t.seq++
 	e.seq = t.seq
-	t.order.Set(e)
+	t.bySeq.Set(e)
 }
 
 // set stores a message in an entry, and reports whether anything changed.
-func (t *Table) set(e *entry, msg proto.Message, via *Source) bool {
-	if g, ok := msg.(*treev1.GroupHealth); ok && (e.via != via || !sameShape(e, g)) {
+func (t *Table) set(e *entry, msg proto.Message, source *Source) bool {
+	if g, ok := msg.(*treev1.GroupHealth); ok && (e.source != source || !hasSameShape(e, g)) {
 		t.shape++
 	}
-	if h, ok := msg.(*treev1.SiteHealth); ok && !sameLeftovers(e, h) {
+	if h, ok := msg.(*treev1.SiteHealth); ok && !hasSameLeftovers(e, h) {
 		t.shape++
 	}
-	t.setSource(e, via)
-	if !e.gone && e.seq != 0 && proto.Equal(e.msg, msg) {
+	t.setSource(e, source)
+	if !e.removed && e.seq != 0 && proto.Equal(e.msg, msg) {
 		return false
 	}
-	added := e.gone || e.seq == 0
-	if e.gone {
-		e.gone = false
-		t.gone--
+	isNew := e.removed || e.seq == 0
+	if e.removed {
+		e.removed = false
+		t.removedCount--
 	}
-	if was, ok := e.msg.(*treev1.GroupHealth); ok && mayKeepMore(was, msg.(*treev1.GroupHealth)) {
-		t.outdateSilent(was.GetGroup())
+	if previous, ok := e.msg.(*treev1.GroupHealth); ok && mayKeepMore(previous, msg.(*treev1.GroupHealth)) {
+		t.markSilentSitesIncomplete(previous.GetGroup())
 	}
 	t.updateIndex(e, msg)
 	e.msg = msg
-	e.resize(proto.Size(msg) + entryBytes)
-	if e.kind != pendingEntry || t.showPending(e, added) {
+	e.resize(proto.Size(msg) + entryOverheadBytes)
+	if e.kind != pendingEntry || t.countPending(e, isNew) {
 		t.bump(e)
 	}
 	return true
@@ -195,29 +195,29 @@ func (t *Table) set(e *entry, msg proto.Message, via *Source) bool {
 
 // resize sets the size of an entry.
 func (e *entry) resize(size int) {
-	if e.via != nil {
-		e.via.bytes += size - e.size
+	if e.source != nil {
+		e.source.bytes += size - e.size
 	}
 	e.size = size
 }
 
 // setSource makes via the source of e, and updates its usage.
-func (t *Table) setSource(e *entry, via *Source) {
-	if e.via == via {
+func (t *Table) setSource(e *entry, source *Source) {
+	if e.source == source {
 		return
 	}
-	if e.via != nil {
-		*e.via.count(e.kind)--
-		e.via.bytes -= e.size
+	if e.source != nil {
+		*e.source.counter(e.kind)--
+		e.source.bytes -= e.size
 	}
-	e.via = via
-	if via != nil {
-		*via.count(e.kind)++
-		via.bytes += e.size
+	e.source = source
+	if source != nil {
+		*source.counter(e.kind)++
+		source.bytes += e.size
 	}
 }
 
-func (s *Source) count(k entryKind) *int {
+func (s *Source) counter(k entryKind) *int {
 	switch k {
 	case groupEntry:
 		return &s.groups
@@ -229,7 +229,7 @@ func (s *Source) count(k entryKind) *int {
 
 // remove turns an entry into a removal.
 func (t *Table) remove(e *entry) {
-	if e.gone {
+	if e.removed {
 		return
 	}
 	t.setSource(e, nil)
@@ -237,10 +237,10 @@ func (t *Table) remove(e *entry) {
 		t.countRemoved(e)
 	}
 	t.updateIndex(e, nil)
-	e.gone = true
+	e.removed = true
 	e.msg = nil
 	e.size = 0
-	t.gone++
+	t.removedCount++
 	t.bump(e)
 	switch e.kind {
 	case siteEntry:
@@ -257,24 +257,24 @@ func (t *Table) removeAll(entries map[string]*entry) {
 	}
 }
 
-// prune drops the oldest removals when there are too many. A reader that has missed them gets everything again, which
+// pruneRemoved drops the oldest removals when there are too many. A reader that has missed them gets everything again, which
 // costs less than more removals than the sites can list.
-func (t *Table) prune() {
-	limit := min(maxGone, max(1, len(t.sites))*2*maxOldest)
-	if t.gone <= limit {
+func (t *Table) pruneRemoved() {
+	limit := min(maxRemovedEntries, max(1, len(t.sites))*2*maxOldest)
+	if t.removedCount <= limit {
 		return
 	}
-	var old []*entry
-	t.order.Scan(func(e *entry) bool {
-		if e.gone {
-			old = append(old, e)
+	var oldest []*entry
+	t.bySeq.Scan(func(e *entry) bool {
+		if e.removed {
+			oldest = append(oldest, e)
 		}
-		return len(old) < t.gone-limit/2
+		return len(oldest) < t.removedCount-limit/2
 	})
-	for _, e := range old {
-		t.order.Delete(e)
-		t.floor = max(t.floor, e.seq)
-		t.gone--
+	for _, e := range oldest {
+		t.bySeq.Delete(e)
+		t.prunedSeq = max(t.prunedSeq, e.seq)
+		t.removedCount--
 		switch e.kind {
 		case groupEntry:
 			delete(t.groups, e.name)
@@ -289,7 +289,7 @@ func (t *Table) prune() {
 	}
 }
 
-func (t *Table) groupAt(path string) *entry {
+func (t *Table) ensureGroup(path string) *entry {
 	e := t.groups[path]
 	if e == nil {
 		e = &entry{kind: groupEntry, name: path}
@@ -298,7 +298,7 @@ func (t *Table) groupAt(path string) *entry {
 	return e
 }
 
-func (t *Table) siteAt(site string) *entry {
+func (t *Table) ensureSite(site string) *entry {
 	e := t.sites[site]
 	if e == nil {
 		e = &entry{kind: siteEntry, name: site}
@@ -307,7 +307,7 @@ func (t *Table) siteAt(site string) *entry {
 	return e
 }
 
-func (t *Table) pendingAt(site, ref string) *entry {
+func (t *Table) ensurePending(site, ref string) *entry {
 	refs := t.pending[site]
 	if refs == nil {
 		refs = map[string]*entry{}
@@ -324,73 +324,73 @@ func (t *Table) pendingAt(site, ref string) *entry {
 // Diff returns the next part of what changed since a cursor, and advances the cursor; more: the next part is
 // available. A cursor that has read nothing, or is too old, gets everything, and the first part is marked as
 // full.
-func (t *Table) Diff(c *Cursor) (u *treev1.HealthUpdate, more bool) {
+func (t *Table) Diff(cursor *Cursor) (update *treev1.HealthUpdate, more bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	u = &treev1.HealthUpdate{}
-	if !c.done || t.floor > max(c.seq, c.from) {
+	update = &treev1.HealthUpdate{}
+	if !cursor.started || t.prunedSeq > max(cursor.seq, cursor.startSeq) {
 		t.balance(t.seq)
-		*c = Cursor{from: t.seq, done: true}
-		u.Full = true
+		*cursor = Cursor{startSeq: t.seq, started: true}
+		update.Full = true
 	} else {
-		t.balance(c.seq)
+		t.balance(cursor.seq)
 	}
 	items, size := 0, 0
 	// Sites whose refs this part removes while their own entry follows in a later part.
-	removed := map[string]bool{}
-	t.order.Ascend(&entry{seq: c.seq + 1}, func(e *entry) bool {
-		if items == t.items || size > maxUpdateBytes {
+	awaitingSiteEntry := map[string]bool{}
+	t.bySeq.Ascend(&entry{seq: cursor.seq + 1}, func(e *entry) bool {
+		if items == t.maxItems || size > maxUpdateBytes {
 			more = true
 			return false
 		}
-		c.seq = e.seq
-		if (e.gone || e.withheld) && e.seq <= c.from {
+		cursor.seq = e.seq
+		if (e.removed || e.withheld) && e.seq <= cursor.startSeq {
 			return true // a reader that starts from scratch never had it
 		}
 		switch {
 		case e.kind == siteEntry:
-			delete(removed, e.name)
-		case e.gone || e.withheld:
-			removed[e.name] = true
+			delete(awaitingSiteEntry, e.name)
+		case e.removed || e.withheld:
+			awaitingSiteEntry[e.name] = true
 		}
 		items++
 		if e.msg != nil {
 			size += proto.Size(e.msg)
 		}
-		t.appendTo(u, e)
+		t.appendTo(update, e)
 		return true
 	})
-	for site := range removed {
+	for site := range awaitingSiteEntry {
 		// A ref that is removed from a list with gaps may still be pending. Until the site's own entry tells
 		// where the gaps begin, the reader must conclude nothing from the list.
-		if e := t.sites[site]; more && e.known() && HasGaps(t.reported(e.msg.(*treev1.SiteHealth))) {
-			u.Sites = append(u.Sites, listedBelow(t.unlessCloned(e.msg.(*treev1.SiteHealth)), 1))
+		if e := t.sites[site]; more && e.hasMessage() && HasGaps(t.asReported(e.msg.(*treev1.SiteHealth))) {
+			update.Sites = append(update.Sites, withGapsFrom(t.maskIfCloned(e.msg.(*treev1.SiteHealth)), 1))
 		}
 	}
-	if items == 0 && !u.Full {
+	if items == 0 && !update.Full {
 		return nil, false
 	}
-	return u, more
+	return update, more
 }
 
-func (t *Table) appendTo(u *treev1.HealthUpdate, e *entry) {
+func (t *Table) appendTo(update *treev1.HealthUpdate, e *entry) {
 	switch e.kind {
 	case groupEntry:
-		if !e.gone {
-			u.Groups = append(u.Groups, e.msg.(*treev1.GroupHealth))
+		if !e.removed {
+			update.Groups = append(update.Groups, e.msg.(*treev1.GroupHealth))
 		}
 	case siteEntry:
-		if e.gone {
-			u.RemovedSites = append(u.RemovedSites, e.name)
+		if e.removed {
+			update.RemovedSites = append(update.RemovedSites, e.name)
 		} else {
-			u.Sites = append(u.Sites, t.reported(e.msg.(*treev1.SiteHealth)))
+			update.Sites = append(update.Sites, t.asReported(e.msg.(*treev1.SiteHealth)))
 		}
 	case pendingEntry:
-		if e.gone || e.withheld {
+		if e.removed || e.withheld {
 			repo, tag := splitRef(e.ref)
-			u.Settled = append(u.Settled, &treev1.SettledRef{Site: e.name, Repository: repo, Tag: tag})
+			update.Settled = append(update.Settled, &treev1.SettledRef{Site: e.name, Repository: repo, Tag: tag})
 		} else {
-			u.Pending = append(u.Pending, e.msg.(*treev1.PendingRef))
+			update.Pending = append(update.Pending, e.msg.(*treev1.PendingRef))
 		}
 	}
 }
@@ -398,37 +398,37 @@ func (t *Table) appendTo(u *treev1.HealthUpdate, e *entry) {
 // NoteContact records that a source sent a message.
 func (t *Table) NoteContact(s *Source) {
 	t.mu.Lock()
-	s.contact = t.Env.Now()
+	s.lastContact = t.Env.Now()
 	t.mu.Unlock()
 }
 
 // NoteRest records for how long a source may be silent because nothing happens.
 func (t *Table) NoteRest(s *Source, rest time.Duration) {
 	t.mu.Lock()
-	s.rest = rest
+	s.restPause = rest
 	t.mu.Unlock()
 }
 
 // Join returns a new live source: a member of this group or, without a site, one that reports on a whole
 // subtree.
 func (t *Table) Join(group, site string) *Source {
-	return &Source{group: group, site: site, live: true, contact: t.Env.Now(), usage: &usage{}}
+	return &Source{group: group, site: site, live: true, lastContact: t.Env.Now(), usage: &usage{}}
 }
 
 // JoinChild returns a new live source for a child group, for which a site speaks. If the site is not known as
 // one of the group's, it may report on itself only.
 func (t *Table) JoinChild(group, site string, known bool) *Source {
 	s := t.Join(group, "")
-	s.child = site
+	s.childLeader = site
 	if !known {
 		s.site = site
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if used := t.used[group]; used != nil {
+	if used := t.usageByChild[group]; used != nil {
 		s.usage = used
 	}
-	t.used[group] = s.usage
+	t.usageByChild[group] = s.usage
 	return s
 }
 
@@ -438,38 +438,38 @@ func (t *Table) Leave(s *Source, reason string) { t.leave(s, reason, false) }
 // LeaveDiverged is Leave for a member that has stopped because its state differs from that of the others.
 func (t *Table) LeaveDiverged(s *Source, reason string) { t.leave(s, reason, true) }
 
-func (t *Table) leave(s *Source, reason string, diverged bool) {
+func (t *Table) leave(source *Source, reason string, diverged bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	s.live = false
+	source.live = false
 	t.shape++
-	at := timestamppb.New(s.contact)
+	lastContact := timestamppb.New(source.lastContact)
 	for _, e := range t.sites {
-		if e.via == s && !e.gone {
+		if e.source == source && !e.removed {
 			h := proto.CloneOf(e.msg.(*treev1.SiteHealth))
 			if h.State != Unreachable { // otherwise its own root has reported the last contact
 				if h.LastContact == nil { // otherwise it is from an earlier source
-					h.LastContact = at
+					h.LastContact = lastContact
 				}
 				h.State = Unreachable
 				h.Reason = reason
 				h.Rate = 0
 				h.Diverged = diverged
-				t.set(e, h, s)
+				t.set(e, h, source)
 			}
 		}
 	}
 	for _, e := range t.groups {
-		if e.via == s && !e.gone {
+		if e.source == source && !e.removed {
 			h := proto.CloneOf(e.msg.(*treev1.GroupHealth))
 			if !h.Lost || h.State == Unknown {
 				if h.LastContact == nil {
-					h.LastContact = at
+					h.LastContact = lastContact
 				}
 				h.State = Unreachable
 				h.Reason = reason
 				h.Lost = true
-				t.set(e, h, s)
+				t.set(e, h, source)
 			}
 		}
 	}
@@ -477,27 +477,27 @@ func (t *Table) leave(s *Source, reason string, diverged bool) {
 }
 
 // SetGroup stores this root's report on its own group.
-func (t *Table) SetGroup(h *treev1.GroupHealth, via *Source) {
+func (t *Table) SetGroup(h *treev1.GroupHealth, source *Source) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.set(t.groupAt(h.Group), h, via) {
+	if t.set(t.ensureGroup(h.Group), h, source) {
 		t.Changed.Notify()
 	}
 }
 
 // KeepSites removes the sites of a group that are no longer its members.
-func (t *Table) KeepSites(group string, member func(site string) bool) {
+func (t *Table) KeepSites(group string, isMember func(site string) bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	changed := false
 	for _, e := range t.sites {
-		if !e.gone && e.msg.(*treev1.SiteHealth).Group == group && !member(e.name) {
+		if !e.removed && e.msg.(*treev1.SiteHealth).Group == group && !isMember(e.name) {
 			t.remove(e)
 			changed = true
 		}
 	}
 	if changed {
-		t.prune()
+		t.pruneRemoved()
 		t.Changed.Notify()
 	}
 }
@@ -507,10 +507,10 @@ func (t *Table) Site(name string) (*treev1.SiteHealth, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	e := t.sites[name]
-	if e == nil || e.gone {
+	if e == nil || e.removed {
 		return nil, false
 	}
-	return t.unlessCloned(e.msg.(*treev1.SiteHealth)), e.via != nil && e.via.live
+	return t.maskIfCloned(e.msg.(*treev1.SiteHealth)), e.source != nil && e.source.live
 }
 
 // Group returns the health of a group, and whether its source is connected.
@@ -518,19 +518,19 @@ func (t *Table) Group(path string) (*treev1.GroupHealth, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	e := t.groups[path]
-	if e == nil || e.gone || e.msg == nil {
+	if e == nil || e.removed || e.msg == nil {
 		return nil, false
 	}
-	return e.msg.(*treev1.GroupHealth), e.via != nil && e.via.live
+	return e.msg.(*treev1.GroupHealth), e.source != nil && e.source.live
 }
 
 // MarkUnreachable marks a site as unreachable and keeps its other data. It reports whether this is a change.
 func (t *Table) MarkUnreachable(group, site, reason string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	e := t.siteAt(site)
+	e := t.ensureSite(site)
 	h := &treev1.SiteHealth{Site: site, Group: group}
-	if e.seq != 0 && !e.gone {
+	if e.seq != 0 && !e.removed {
 		h = proto.CloneOf(e.msg.(*treev1.SiteHealth))
 	}
 	h.State = Unreachable
@@ -546,31 +546,31 @@ func (t *Table) MarkUnreachable(group, site, reason string) bool {
 }
 
 // NoteDown stores why a site is unreachable, and reports whether it is. The next report of the site replaces that.
-func (t *Table) NoteDown(group, site string, why *treev1.Trouble) bool {
+func (t *Table) NoteDown(group, site string, condition *treev1.Trouble) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	e := t.sites[site]
-	if !e.known() {
+	if !e.hasMessage() {
 		return false
 	}
-	h := proto.CloneOf(e.msg.(*treev1.SiteHealth))
-	if h.Group != group || h.State != Unreachable {
+	report := proto.CloneOf(e.msg.(*treev1.SiteHealth))
+	if report.Group != group || report.State != Unreachable {
 		return false
 	}
-	h.Down = &treev1.Trouble{
-		Cause:           why.Cause,
-		ExactCause:      why.ExactCause,
-		Summary:         why.Summary,
-		Mend:            why.Mend,
-		Error:           why.Error,
-		SummarySentence: why.SummarySentence,
-		MendSentence:    why.MendSentence,
+	report.Down = &treev1.Trouble{
+		Cause:           condition.Cause,
+		ExactCause:      condition.ExactCause,
+		Summary:         condition.Summary,
+		Mend:            condition.Mend,
+		Error:           condition.Error,
+		SummarySentence: condition.SummarySentence,
+		MendSentence:    condition.MendSentence,
 	}
-	shortenCondition(h.Down)
-	h.Disk = nil
-	h.RegistryDisk = nil // the free space of long ago would contradict it
-	h.Reason = h.Down.Summary
-	if t.set(e, h, e.via) {
+	shortenCondition(report.Down)
+	report.Disk = nil
+	report.RegistryDisk = nil // the free space of long ago would contradict it
+	report.Reason = report.Down.Summary
+	if t.set(e, report, e.source) {
 		t.Changed.Notify()
 	}
 	return true

@@ -13,9 +13,9 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// Unpublished reports whether a pending ref at a site of headquarters is a push or a deletion that is not
+// IsUnpublished reports whether a pending ref at a site of headquarters is a push or a deletion that is not
 // published yet, or may be one.
-func Unpublished(p *treev1.PendingRef) bool {
+func IsUnpublished(p *treev1.PendingRef) bool {
 	return states.Of(p) == states.Unpublished || states.Of(p) == states.Held &&
 		(p.GetPushed() || p.GetTrouble().GetCause() == cause.Deletion)
 }
@@ -26,7 +26,7 @@ func isDrifted(p *treev1.PendingRef) bool { return states.Of(p) == states.Drifte
 
 func countUnpublished(refs []*treev1.PendingRef) (n uint64) {
 	for _, p := range refs {
-		if Unpublished(p) {
+		if IsUnpublished(p) {
 			n++
 		}
 	}
@@ -40,7 +40,7 @@ func (t *Table) Unpublished(group string) *treev1.Unpublished {
 	out := &treev1.Unpublished{}
 	var covered []string // the sites whose registry another member reads
 	for name, e := range t.sites {
-		if e.gone || e.msg.(*treev1.SiteHealth).GetGroup() != group {
+		if e.removed || e.msg.(*treev1.SiteHealth).GetGroup() != group {
 			continue
 		}
 		switch h := e.msg.(*treev1.SiteHealth); {
@@ -67,10 +67,10 @@ func (t *Table) Unpublished(group string) *treev1.Unpublished {
 			covered = append(covered, h.GetSharesRegistryWith()...)
 		}
 		for _, e := range t.pending[name] {
-			if e.gone {
+			if e.removed {
 				continue
 			}
-			if p := e.msg.(*treev1.PendingRef); Unpublished(p) || isDrifted(p) {
+			if p := e.msg.(*treev1.PendingRef); IsUnpublished(p) || isDrifted(p) {
 				out.Refs = append(out.Refs, p)
 			}
 		}
@@ -89,7 +89,7 @@ func (t *Table) Unpublished(group string) *treev1.Unpublished {
 	slices.SortFunc(out.Refs, compareUnpublished)
 	out.Refs = out.Refs[:min(len(out.Refs), maxUnpublished)]
 	for i, p := range out.Refs {
-		out.Refs[i] = summary(p)
+		out.Refs[i] = summarize(p)
 	}
 	return out
 }
@@ -97,19 +97,19 @@ func (t *Table) Unpublished(group string) *treev1.Unpublished {
 // compareUnpublished sorts refs that will be published before those that the settings leave as they are, and
 // newer ones first.
 func compareUnpublished(x, y *treev1.PendingRef) int {
-	left := func(p *treev1.PendingRef) int {
+	rank := func(p *treev1.PendingRef) int {
 		if isDrifted(p) {
 			return 1
 		}
 		return 0
 	}
-	return cmp.Or(left(x)-left(y), y.GetSince().AsTime().Compare(x.GetSince().AsTime()),
+	return cmp.Or(rank(x)-rank(y), y.GetSince().AsTime().Compare(x.GetSince().AsTime()),
 		strings.Compare(x.GetRepository()+":"+x.GetTag()+" "+x.GetSite(),
 			y.GetRepository()+":"+y.GetTag()+" "+y.GetSite()))
 }
 
-// summary returns a ref without the fields that change with each attempt, and with short texts.
-func summary(p *treev1.PendingRef) *treev1.PendingRef {
+// summarize returns a ref without the fields that change with each attempt, and with short texts.
+func summarize(p *treev1.PendingRef) *treev1.PendingRef {
 	out := &treev1.PendingRef{
 		Site:           p.GetSite(),
 		Repository:     p.GetRepository(),

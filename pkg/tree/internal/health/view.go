@@ -18,25 +18,25 @@ import (
 // Pending has what a table knew of some refs at one moment. It is read only.
 type Pending struct {
 	listed  map[string]map[string]*treev1.PendingRef // by site and ref
-	indexes map[string]*siteIndex                    // by site
+	indexes map[string]*indexSnapshot                // by site
 }
 
 // Get returns a ref if it is pending at a site, else nil. records must not be older than p.
 func (p Pending) Get(site string, ref catalog.Ref, records Catalog) *treev1.PendingRef {
 	listed := p.listed[site][ref.String()]
-	x := p.indexes[site]
-	if listed != nil || x == nil {
+	index := p.indexes[site]
+	if listed != nil || index == nil {
 		return listed
 	}
 	rec, ok := records.Get(ref)
 	if !ok {
 		return nil
 	}
-	if found := x.find(rec); found != nil || Processed(x.health, rec.GetRevision()) {
+	if found := index.find(rec); found != nil || HasProcessed(index.health, rec.GetRevision()) {
 		return found
 	}
 	reason := sentence.New("site-lacks-record", "the site has not received the record yet")
-	if rec.GetRevision() <= x.health.GetDeferred().GetFollowed() {
+	if rec.GetRevision() <= index.health.GetDeferred().GetFollowed() {
 		reason = sentence.New("backlog-deferred", "the site works through more refs than it reports, so this one may be "+
 			"delivered; fanoutctl why asks the site itself")
 	}
@@ -53,8 +53,8 @@ func (p Pending) Get(site string, ref catalog.Ref, records Catalog) *treev1.Pend
 	}
 }
 
-// Processed reports whether a site has processed a revision. Its ref is then delivered, unless it is pending.
-func Processed(h *treev1.SiteHealth, revision uint64) bool {
+// HasProcessed reports whether a site has processed a revision. Its ref is then delivered, unless it is pending.
+func HasProcessed(h *treev1.SiteHealth, revision uint64) bool {
 	d := h.GetDeferred()
 	return revision <= h.GetRevision() ||
 		revision <= d.GetFollowed() && (revision > d.GetLast() || slices.Contains(d.GetExcept(), revision))
@@ -67,20 +67,20 @@ func (t *Table) Read(refs []catalog.Ref) (
 ) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	pending = Pending{map[string]map[string]*treev1.PendingRef{}, map[string]*siteIndex{}}
+	pending = Pending{map[string]map[string]*treev1.PendingRef{}, map[string]*indexSnapshot{}}
 	for _, e := range t.groups {
-		if e.gone {
+		if e.removed {
 			continue
 		}
 		h := e.msg.(*treev1.GroupHealth)
-		if at := t.contact(e, h.Lost || h.LastContact != nil); at != nil {
+		if at := t.liveContact(e, h.Lost || h.LastContact != nil); at != nil {
 			h = proto.CloneOf(h)
 			h.LastContact = at
 		}
 		groups = append(groups, h)
 	}
 	for _, e := range t.sites {
-		if e.gone {
+		if e.removed {
 			continue
 		}
 		if len(refs) > 0 {
@@ -91,7 +91,7 @@ func (t *Table) Read(refs []catalog.Ref) (
 	for _, ref := range refs {
 		key := ref.String()
 		for site, refs := range t.pending {
-			if e := refs[key]; e != nil && !e.gone {
+			if e := refs[key]; e != nil && !e.removed {
 				if pending.listed[site] == nil {
 					pending.listed[site] = map[string]*treev1.PendingRef{}
 				}
@@ -106,15 +106,15 @@ func (t *Table) Read(refs []catalog.Ref) (
 func (t *Table) ReadSite(site string) *treev1.SiteHealth {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if e := t.sites[site]; e.known() {
+	if e := t.sites[site]; e.hasMessage() {
 		return t.readSite(e)
 	}
 	return nil
 }
 
 func (t *Table) readSite(e *entry) *treev1.SiteHealth {
-	h := t.withIndex(t.unlessCloned(e.msg.(*treev1.SiteHealth)))
-	if at := t.contact(e, h.State == Unreachable || h.State == Unknown && !h.Starting); at != nil {
+	h := t.withIndex(t.maskIfCloned(e.msg.(*treev1.SiteHealth)))
+	if at := t.liveContact(e, h.State == Unreachable || h.State == Unknown && !h.Starting); at != nil {
 		h = proto.CloneOf(h)
 		h.LastContact = at
 	}
@@ -140,13 +140,13 @@ func (t *Table) PendingRefs(site string) []*treev1.PendingRef {
 // IndexedRefs returns at most limit refs of a site's index, those with the lowest revisions.
 func (t *Table) IndexedRefs(site string, records Catalog, limit int) (refs []catalog.Ref) {
 	t.mu.Lock()
-	x := t.readIndex(site)
+	index := t.readIndex(site)
 	t.mu.Unlock()
-	if x == nil {
+	if index == nil {
 		return nil
 	}
 	var blocks []uint64
-	for name := range x.blocks {
+	for name := range index.blocks {
 		if block, err := strconv.ParseUint(name, 10, 64); err == nil {
 			blocks = append(blocks, block)
 		}
@@ -157,7 +157,7 @@ func (t *Table) IndexedRefs(site string, records Catalog, limit int) (refs []cat
 			if rec.GetRevision()/blockSize != block || len(refs) == limit {
 				break
 			}
-			if x.find(rec) != nil {
+			if index.find(rec) != nil {
 				refs = append(refs, catalog.RefOf(rec))
 			}
 		}
@@ -165,11 +165,11 @@ func (t *Table) IndexedRefs(site string, records Catalog, limit int) (refs []cat
 	return refs
 }
 
-// contact returns when the source of an entry last sent a message, while it is connected. Otherwise the entry
+// liveContact returns when the source of an entry last sent a message, while it is connected. Otherwise the entry
 // has the time. A source at rest counts as in contact until its next message is due.
-func (t *Table) contact(e *entry, lost bool) *timestamppb.Timestamp {
-	if e.via == nil || !e.via.live || lost {
+func (t *Table) liveContact(e *entry, isLost bool) *timestamppb.Timestamp {
+	if e.source == nil || !e.source.live || isLost {
 		return nil
 	}
-	return timestamppb.New(e.via.contact.Add(min(t.Env.Since(e.via.contact), e.via.rest)))
+	return timestamppb.New(e.source.lastContact.Add(min(t.Env.Since(e.source.lastContact), e.source.restPause)))
 }
