@@ -13,26 +13,32 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// A copy of a machine has the name, the certificate and the data of the original. Only one thing distinguishes it
-// from a restart or a move: both run at the same time. A root reports a clone when it has seen that, and for
-// Timeouts.Grace afterwards, since either agent may have to connect again.
+// This file detects clones. A clone is a copy of a machine, with the name, the certificate and the data of the
+// original. Only one thing distinguishes it from a restart or a move: both agents run at the same time.
+//
+// A leader detects clones among the members of its own group (see refuseClone), and among the leaders of its
+// child groups (see rival). It reports a clone when it has seen both agents run, and for Timeouts.Grace
+// afterwards, because either agent may have to connect again.
 
 const (
-	// maxRivals is how many replaced streams of one child group stay open.
+	// maxRivals is the number of replaced streams of one child group that stay open.
 	maxRivals = 3
-	// roundsOfTwoLeaders is how many heartbeats two different sites must both confirm as the root of one group. A root
-	// that was deposed finds that out sooner.
+	// roundsOfTwoLeaders is the number of heartbeats that two different sites must both confirm as the leader
+	// of one group, before they count as clones. A leader that was only deposed notices that sooner.
 	roundsOfTwoLeaders = 5
 )
 
-// claimant is one of the agents that have the same name.
+// claimant is an agent that claims to be a site, or to lead a group.
 type claimant struct {
-	site       string
-	addr       string // as it advertises it
-	sourceHost string // the host from which it connects; "" if that is not known
+	site string
+	// addr is the address that the agent advertises.
+	addr string
+	// sourceHost is the host from which the agent connects. It is empty if that is not known.
+	sourceHost string
 }
 
-// describeClones names two claimants, in the same order whichever came first.
+// describeClones returns the text that reports two agents as clones. The text does not depend on the order of
+// x and y.
 func describeClones(group string, x, y claimant) string {
 	places := []string{}
 	for _, c := range []claimant{x, y} {
@@ -40,12 +46,14 @@ func describeClones(group string, x, y claimant) string {
 		if x.site != y.site {
 			place = c.site + " " + place
 		}
-		if x.addr == y.addr && c.sourceHost != "" { // a copy whose file was not changed
+		// A copy with an unchanged configuration advertises the same address as the original.
+		if x.addr == y.addr && c.sourceHost != "" {
 			place += " (connecting from " + c.sourceHost + ")"
 		}
 		places = append(places, place)
 	}
 	slices.Sort(places)
+
 	claim := "be site " + x.site
 	if x.site != y.site {
 		claim = "lead group " + group
@@ -53,17 +61,21 @@ func describeClones(group string, x, y claimant) string {
 	return message.Shorten("two agents claim to " + claim + ", " + strings.Join(places, " and "))
 }
 
-// cloneEvidence is what a root has seen of two agents with one name.
+// cloneEvidence is what a leader has seen of two agents with one name.
 type cloneEvidence struct {
+	// reason describes the two agents. It is empty as long as the clone is only suspected.
 	reason string
-	until  time.Time // it is reported until then
-	// callerRun identifies the agent that connected as a member while another one answered at that member's address.
-	// asked is when it first did so.
+	// until is the time until which the clone is reported.
+	until time.Time
+
+	// callerRun is the run ID of an agent that called as a member, while another agent answered at that
+	// member's address. firstCall is when that happened first.
 	callerRun string
 	firstCall time.Time
 }
 
-// noteClone reports a site of this group, or a child group, as cloned until a time. l.mu is held.
+// noteClone records that name is cloned, and must be reported until the given time. name is a site of this
+// group, or the path of a child group. The caller must hold l.mu.
 func (l *leadership) noteClone(name, reason string, until time.Time) {
 	c := l.clones[name]
 	if c.reason != reason || c.until.IsZero() {
@@ -76,15 +88,16 @@ func (l *leadership) noteClone(name, reason string, until time.Time) {
 	l.clones[name] = c
 }
 
-// clonedReason returns why a site of this group, or a child group, is reported as cloned; "" if it is not.
+// clonedReason returns the reason why a site of this group, or a child group, is reported as cloned. It
+// returns "" if it is not cloned.
 func (l *leadership) clonedReason(name string) string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.clones[name].reason
 }
 
-// reportClones brings the group's health up to date with the clones that are known now. It returns a reason that
-// concerns this group itself; "" if there is none.
+// reportClones puts the current clones into the health table, and forgets the clones that are gone. If this
+// group itself has a clone, it returns the reason. Otherwise it returns "".
 func (l *leadership) reportClones() string {
 	now := time.Now()
 	ownReason := l.attach.clonedReason()
@@ -92,6 +105,7 @@ func (l *leadership) reportClones() string {
 	if ownReason != "" {
 		reasons[l.node.cfg.Group] = ownReason
 	}
+
 	l.mu.Lock()
 	for _, name := range slices.Sorted(maps.Keys(l.clones)) {
 		switch c := l.clones[name]; {
@@ -107,19 +121,24 @@ func (l *leadership) reportClones() string {
 		}
 	}
 	l.mu.Unlock()
+
 	l.table.SetCloned(reasons)
 	return ownReason
 }
 
-// refuseClone returns an error if another agent than the caller answers at the address of the caller's site. A root
-// reports the two when the same caller comes again later: a single hello may be that of an agent that has ended since.
+// refuseClone returns an error if the caller claims to be a site at whose address another agent answers.
+//
+// A leader also reports the two agents as clones, but only when the same caller calls again later. A single
+// hello may come from an agent that has ended since.
 func (n *Node) refuseClone(ctx context.Context, hello *treev1.RaftHello) error {
 	original, found := n.findOriginal(ctx, hello)
 	if !found {
 		return nil
 	}
+
 	caller := claimant{site: hello.GetSite(), addr: callerRaftAddress(hello), sourceHost: callerHost(ctx)}
 	reason := describeClones(n.cfg.Group, claimant{site: hello.GetSite(), addr: original}, caller)
+
 	if l := n.leadership.Load(); l != nil {
 		l.mu.Lock()
 		defer l.mu.Unlock()
@@ -132,14 +151,17 @@ func (n *Node) refuseClone(ctx context.Context, hello *treev1.RaftHello) error {
 			l.noteClone(hello.GetSite(), reason, now.Add(n.cfg.Timeouts.Grace))
 		}
 	}
+
 	return refused("%s: stop one of them", reason)
 }
 
-// findOriginal returns the address of the caller's site, if another agent than the caller answers there.
+// findOriginal reports whether an agent other than the caller runs as the caller's site, and returns its raft
+// address. It distinguishes agents by their run IDs, which are random for each process.
 func (n *Node) findOriginal(ctx context.Context, caller *treev1.RaftHello) (addr string, found bool) {
 	if caller.GetSite() == n.cfg.Site {
 		return n.cfg.RaftAdvertise, caller.GetRun() != "" && caller.GetRun() != n.run
 	}
+
 	for _, s := range n.Servers() {
 		if s.Site != caller.GetSite() {
 			continue
@@ -151,26 +173,32 @@ func (n *Node) findOriginal(ctx context.Context, caller *treev1.RaftHello) (addr
 	return "", false
 }
 
-// rival is a stream of a child group that a newer one has replaced. Usually its agent has ended, or has given the stream
-// up. It stays open and gets records until that is certain, but its reports do not count.
+// rival is a stream of a child group that a newer stream has replaced. Usually its agent has ended, or has
+// abandoned the stream. Until that is certain, the stream stays open and gets records, but its reports do not
+// count.
 //
-// An agent has one stream at a time. So if both streams confirm a heartbeat that was sent after both had begun, there
-// are two agents. Messages that were only delayed can't do that.
+// An agent has one stream at a time. So if both streams confirm a heartbeat that was sent after both had
+// begun, there are two agents. Messages that were only delayed can't have that effect. One such test is called
+// a round.
 type rival struct {
 	*child
-	// A round ends when both streams have confirmed a heartbeat with a higher number than mark.
+	// roundStart is the number of the leader's last heartbeat before the current round. The round ends when
+	// both streams have confirmed a heartbeat with a higher number.
 	roundStart uint64
-	rounds     int
-	// aheadSince is since when only this stream has done so; zero if it has not.
+	// rounds counts the rounds that have ended.
+	rounds int
+	// aheadSince is the time since which only this stream has confirmed a heartbeat of the current round. It
+	// is zero if this stream is not ahead of the newest one.
 	aheadSince time.Time
 }
 
-// isProved reports whether a rival has been seen to run beside the stream that replaced it.
+// isProved reports whether the rival's agent was seen to run at the same time as the agent of the newest
+// stream. One round proves that for two agents of the same site. Different sites need roundsOfTwoLeaders.
 func (r *rival) isProved(newest *child) bool {
 	return r.rounds >= roundsOfTwoLeaders || r.rounds > 0 && r.site == newest.site
 }
 
-// hasProvedRival reports whether two agents are attached for a group now. l.mu is held.
+// hasProvedRival reports whether two agents are attached for a child group now. The caller must hold l.mu.
 func (l *leadership) hasProvedRival(group string) bool {
 	c := l.children[group]
 	return c != nil && slices.ContainsFunc(c.rivals, func(r *rival) bool { return r.isProved(c) })
@@ -184,13 +212,15 @@ func (l *leadership) hasRivals(group string) bool {
 	return c != nil && len(c.rivals) > 0
 }
 
-// replaceChild makes the earlier streams of a group the rivals of a new one, or ends them. l.mu is held.
+// replaceChild makes the old stream of a group and its rivals the rivals of the newest stream. It ends the
+// streams that can't be rivals. The caller must hold l.mu.
 func (l *leadership) replaceChild(old, newest *child) {
 	earlier := []*child{old}
 	for _, r := range old.rivals {
 		earlier = append(earlier, r.child)
 	}
 	old.rivals = nil
+
 	for _, stream := range earlier {
 		if !stream.known || stream.streamID == "" || newest.streamID == "" || len(newest.rivals) == maxRivals { // without an ID it confirms nothing
 			stream.stream.cancel(fmt.Errorf("%w: another root of %s attached", errReplaced, newest.group))
@@ -200,20 +230,26 @@ func (l *leadership) replaceChild(old, newest *child) {
 	}
 }
 
-// errRivalMustReattach makes the agent of a rival attach again, since only the newest stream reports for a group.
+// errRivalMustReattach ends the stream of a rival, so that its agent attaches again. Its stream is then the
+// newest, which is the only one that reports for the group.
 var errRivalMustReattach = fmt.Errorf("%w: this agent should report for its group", errAttachAgain)
 
-// noteAck records what a stream of a child group has confirmed, and compares the streams of that group.
+// noteAck records the acknowledgement that one stream of a child group has sent. It then compares each rival
+// of that group with the newest stream, to find out whether two agents run.
 func (l *leadership) noteAck(from *child, ack *treev1.Ack) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	from.confirmedHeartbeat = ack.GetHeartbeat()
 	from.childCount = ack.GetChildren()
+
 	newest := l.children[from.group]
 	if newest == nil {
 		return
 	}
-	isCloneReported := false // with three agents, the reason stays that of two
+
+	// With three agents, only the first proved rival is reported, so that the reason does not change.
+	isCloneReported := false
 	for _, rival := range newest.rivals {
 		switch {
 		case rival.confirmedHeartbeat <= rival.roundStart:
@@ -232,13 +268,15 @@ func (l *leadership) noteAck(from *child, ack *treev1.Ack) {
 		case rival.aheadSince.IsZero():
 			rival.aheadSince = time.Now()
 		case !rival.isProved(newest) && time.Since(rival.aheadSince) > l.node.cfg.Timeouts.Call:
-			rival.stream.cancel(errRivalMustReattach) // the newest stream is the one whose agent has ended
+			// Only the rival confirms heartbeats, so it is the agent of the newest stream that has ended.
+			rival.stream.cancel(errRivalMustReattach)
 		}
 		isCloneReported = isCloneReported || rival.isProved(newest)
 	}
 }
 
-// dropRival ends what is left of a child group's stream among the others of that group. l.mu is held.
+// dropRival is called for a stream that has ended. It ends the rivals of that stream, and removes the stream
+// itself from the rivals of its group's newest stream. The caller must hold l.mu.
 func (l *leadership) dropRival(c *child) {
 	for _, r := range c.rivals {
 		r.stream.cancel(errRivalMustReattach)
@@ -248,7 +286,9 @@ func (l *leadership) dropRival(c *child) {
 	}
 }
 
-// inheritClone continues what an earlier root has told a child, until the other agent has had time to attach here too.
+// inheritClone takes over a report of a clone from an earlier leader of this group, which the child repeats in
+// its hello. The report lasts until Timeouts.Grace after the start of this term, so that the other agent has
+// time to attach here too.
 func (l *leadership) inheritClone(hello *treev1.Hello) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -259,7 +299,8 @@ func (l *leadership) inheritClone(hello *treev1.Hello) {
 	}
 }
 
-// noteCloned stores what the parent says about clones of this group's root.
+// noteCloned stores the parent's report that this group's leader is cloned. An empty reason means that it is
+// not.
 func (a *attachClient) noteCloned(reason string) {
 	reason = message.Shorten(reason)
 	if reason == a.clonedReason() {
@@ -271,7 +312,8 @@ func (a *attachClient) noteCloned(reason string) {
 	a.set(func() { a.cloned = reason })
 }
 
-// clonedReason returns what the parent has said about clones, unless that was long ago.
+// clonedReason returns the parent's last report that this group's leader is cloned, or "". It forgets the
+// report when the group has been detached for longer than Timeouts.Silence.
 func (a *attachClient) clonedReason() string {
 	a.mu.Lock()
 	defer a.mu.Unlock()

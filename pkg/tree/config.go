@@ -36,153 +36,188 @@ const DefaultSnapshotBytes = 8 << 20
 
 // ManifestStore holds manifests by digest.
 type ManifestStore interface {
-	// Closure returns the manifests below a live record that are available without asking a registry.
+	// Closure returns the manifests that belong to the images of a record that is not deleted, as far as they
+	// are available without asking a registry.
 	Closure(rec *catalogv1.Record) []*transferv1.Manifest
-	// Put stores manifests that the parent sent with records. Their digests are verified.
+	// Put stores manifests that the parent sent with records. The node has already verified their digests.
 	Put(manifests []*transferv1.Manifest) error
 }
 
-// Unversioned is the version of a build that doesn't know its own. Two such builds may differ.
+// Unversioned is the version of a build that has no version information. Two such builds may differ.
 const Unversioned = "dev"
 
-// Config of a node. All addresses are HOST:PORT.
+// Config is the configuration of a node. All addresses have the form HOST:PORT.
 type Config struct {
 	// Site and Group identify this member. A group whose path has no slash is headquarters.
 	Site, Group string
 	// Incarnation is the random ID stored in the data directory. A new data directory has a new one.
 	Incarnation string
-	// Version of the agent, shown in health. Members with the same version compare their states, except if it
-	// ends in [Unversioned], as that of an unreleased build without Git does.
+	// Version is the version of the agent, which appears in its health. Members with the same version compare
+	// their states. They don't if it ends in [Unversioned], like the version of an unreleased build without
+	// Git.
 	Version string
+
 	// DataDir contains the directory "raft", with the raft log and its snapshots.
 	DataDir string
-	// PeersDir is the directory in which this member remembers the addresses of other agents; default DataDir. If it
-	// outlasts DataDir, a member that has lost its data still finds its group and its parent.
+	// PeersDir is the directory in which this member remembers the addresses of other agents. The default is
+	// DataDir. If PeersDir outlasts DataDir, a member that has lost its data still finds its group and its
+	// parent.
 	PeersDir string
+
 	// RaftListen is the address of the raft listener. It may be empty in a group of one.
 	RaftListen string
-	// RaftAdvertise is the address at which other members reach the raft listener; default RaftListen.
+	// RaftAdvertise is the address at which other members reach the raft listener. The default is RaftListen.
 	RaftAdvertise string
-	// Members maps the sites of the founding members, including this one, to raft addresses. It must be equal
-	// at all of them.
+	// Members maps the sites of the founding members, including this one, to their raft addresses. It must be
+	// the same at all founding members.
 	Members map[string]string
 	// FabricAdvertise is the address at which children and other members reach this agent's gRPC server.
 	FabricAdvertise string
-	// Parents are the fabric addresses of the parent group's members; none at headquarters. FallbackParents
-	// belong to groups further up. The node learns the members that are missing here.
+	// Parents are the fabric addresses of the parent group's members. Headquarters has none. FallbackParents
+	// are the addresses of groups further up, which are used while no parent answers. The node learns the
+	// addresses of the members that are missing here.
 	Parents, FallbackParents []string
-	// RegistryType as in the configuration file. "none" makes this member a witness.
+
+	// RegistryType is the type of this site's registry, as in the configuration file. "none" makes this member
+	// a witness, which has no registry and only votes.
 	RegistryType string
 	// Standby makes a witness of headquarters a member that never votes, and serves no child.
 	Standby bool
 	// RegistryURLs are the addresses under which clients reach the registry. The groups above store them.
 	RegistryURLs []string
-	// Shared is the same non-empty string at all members whose registries share one storage.
+	// Shared names the storage of the registry. It is the same non-empty string at all members whose
+	// registries share one storage.
 	Shared string
-	// Settings of the group in this member's configuration. Those of the root apply to the group. Nil keeps
-	// the current ones.
+
+	// Settings are the settings of the group in this member's configuration. The leader's settings apply to
+	// the whole group. If Settings is nil, the group keeps its current settings.
 	Settings *catalogv1.GroupSettings
-	// HoldsSubscription reports whether the group keeps its active keep and tags instead of those in Settings. Nil: never.
+	// HoldsSubscription reports whether the group keeps the active values of subscribe.keep and
+	// subscribe.tags, instead of taking the values in Settings. A nil function counts as false.
 	HoldsSubscription func(*catalog.Snapshot) bool
-	// AwaitsRestore reports whether a headquarters without a catalog must not start an empty one. Nil: never.
+	// AwaitsRestore reports whether a headquarters without a catalog must wait for a restore, instead of
+	// starting an empty catalog. A nil function counts as false.
 	AwaitsRestore func() bool
-	// RaftServerTLS and RaftClientTLS secure raft's connections. Nil: no TLS.
+
+	// RaftServerTLS and RaftClientTLS secure raft's connections. If they are nil, raft uses no TLS.
 	RaftServerTLS, RaftClientTLS *tls.Config
-	// WatchConn returns a connection of raft after its handshake such that it ends when the certificate of its
-	// peer is not accepted any more. Nil: it stays open.
+	// WatchConn wraps a raft connection after its TLS handshake. The returned connection ends when the
+	// certificate of the peer is no longer accepted. If WatchConn is nil, such a connection stays open.
 	WatchConn func(*tls.Conn) net.Conn
-	// Dial returns a connection to a fabric address. It is called for each use; the implementation caches and
-	// closes connections.
+	// Dial returns a connection to a fabric address. The node calls it for each use, so the implementation
+	// must cache and close the connections.
 	Dial func(ctx context.Context, addr string) (grpc.ClientConnInterface, error)
-	// DialTunnel returns the connection for a tunnel. Content passes through tunnels, so it should be a
-	// different connection from Dial's, whose messages must not wait behind it. Nil: Dial.
+	// DialTunnel returns the connection for a tunnel, through which the parent calls this member. Content
+	// passes through tunnels, so it should not be the connection that Dial returns, whose messages must not
+	// wait behind content. The default is Dial.
 	DialTunnel func(ctx context.Context, addr string) (grpc.ClientConnInterface, error)
-	// AuthorizePeer returns an error if the peer in ctx, as in gRPC's package peer, may not act for this
-	// group and site. Nil: every peer may.
+	// AuthorizePeer returns an error if the peer in ctx may not act for the given group and site. ctx has the
+	// peer as defined by gRPC's package peer. If AuthorizePeer is nil, every peer is accepted.
 	AuthorizePeer func(ctx context.Context, group, site string) error
-	// ServeTunnel serves the calls of a parent to this member, on a connection that the parent opened through
-	// a tunnel, until ctx ends. The server must use TunnelCredentials. Nil: no tunnels.
+	// ServeTunnel serves a parent's calls to this member until ctx ends. conn is a connection that the parent
+	// has opened through a tunnel. The server must use TunnelCredentials. If ServeTunnel is nil, this member
+	// opens no tunnels.
 	ServeTunnel func(ctx context.Context, conn *TunnelConn)
 	// TunnelOptions are the dial options of connections through tunnels to children, without credentials.
 	TunnelOptions []grpc.DialOption
-	// OnParent is called at the root when the group attaches to a parent that is not the last one, with the
-	// peer that serves it, and when the group becomes detached: then parent is empty, and why gives the
-	// reason in one line. It must not block. Nil: not called.
+
+	// OnParent is called at the leader when the group's parent changes. When the group attaches to another
+	// parent than the last one, parent is that group and peer is the site that serves the stream. When the
+	// group becomes detached, parent is empty and why has the reason in one line. OnParent must not block. It
+	// may be nil.
 	OnParent func(parent, peer string, fallback bool, why string)
-	// Trust configures signed records. The zero value: nothing is signed or verified.
+
+	// Trust configures signed records. With the zero value, nothing is signed or verified.
 	Trust Trust
-	// Manifests are sent to children together with records. Nil: none are.
+	// Manifests has the manifests that are sent to children together with records. If it is nil, no manifests
+	// are sent.
 	Manifests ManifestStore
-	// Referrers returns all referrers that this site's registry has for an earlier image of a tag. It fails if the
-	// registry lacks the image. Nil: it always fails.
+	// Referrers returns all referrers that this site's registry has for an earlier image of a tag. It fails if
+	// the registry does not have the image. If Referrers is nil, every such request fails.
 	Referrers func(ctx context.Context, ref catalog.Ref, digest string) ([]*catalogv1.Descriptor, error)
-	// Unlisted returns at most limit refs that this site has delivered, and for which a catalog has no record. Nil: none.
+	// Unlisted returns at most limit refs that this site has delivered, and for which snap has no record. If
+	// Unlisted is nil, there are no such refs.
 	Unlisted func(snap *catalog.Snapshot, limit int) ([]catalog.Ref, error)
-	// SnapshotBytes is how much log is applied before a snapshot is taken; more if the last snapshot was
-	// larger.
+
+	// SnapshotBytes is the number of bytes of the raft log that are applied before a snapshot is taken. If the
+	// last snapshot was larger, its size counts instead. The default is DefaultSnapshotBytes.
 	SnapshotBytes int64
-	// Timeouts; zero values are the defaults.
+	// Timeouts are the node's timeouts and intervals. A zero value selects the default.
 	Timeouts Timeouts
-	// Logger; nil: no logs.
+	// Logger receives the node's logs. If it is nil, nothing is logged.
 	Logger *slog.Logger
-	// Registerer for metrics; nil: no metrics.
+	// Registerer receives the node's metrics. If it is nil, no metrics are registered.
 	Registerer prometheus.Registerer
-	// Env has the network of raft, its disk, the time of day and randomness; nil: the real ones.
+	// Env provides raft's network and disk, the time of day and randomness. If it is nil, the real ones are
+	// used.
 	Env *env.Env
 }
 
-// Timeouts of a node. Zero values are the defaults.
+// Timeouts are the timeouts and intervals of a node. A zero value selects the default.
 type Timeouts struct {
-	// Heartbeat, Election and Lease of raft: 1s each. The lease is as long as raft allows. If a root gave up
-	// earlier than its followers, a short stall of one member would cost an election whenever another is
-	// away.
+	// Heartbeat, Election and Lease are raft's timeouts. The default of each is 1s, which makes the lease as
+	// long as raft allows. If a leader gave up earlier than its followers, a short stall of one member would
+	// cost an election whenever another member is away.
 	Heartbeat, Election, Lease time.Duration
-	// Stream is the interval of heartbeats on an idle stream: 1s. A member closes the stream to its root
-	// after five intervals without a message. Between groups, heartbeats slow down to one in 15 intervals
-	// while nothing happens, but to no fewer than three in Silence.
+	// Stream is the interval of heartbeats on an idle stream. The default is 1s. A member closes the stream to
+	// its leader after five intervals without a message. Between groups, heartbeats slow down to one in 15
+	// intervals while nothing happens, but at least three are sent within Silence.
 	Stream time.Duration
-	// Silence is how long a stream to the parent or a child may be silent: 45s. It is long because a slow
-	// link may queue ten seconds of data, and lose some. A child leaves a silent root earlier if the parent
-	// group has elected another.
+	// Silence is how long a stream to the parent or to a child may be silent. The default is 45s. It is long
+	// because a slow link may queue ten seconds of data, and lose some. A child leaves a silent leader earlier
+	// if the parent group has elected another one.
 	Silence time.Duration
-	// Call bounds short calls and the first response on a stream: 10s. If no parent answers in that time, it
-	// doubles for parents, up to Silence.
+	// Call limits short calls, and the wait for the first response on a stream. The default is 10s. If no
+	// parent answers in that time, the limit for parents doubles, up to Silence.
 	Call time.Duration
-	// Backoff is the longest pause between attempts to attach to a parent that refuses or sends invalid
-	// messages: 15s. The first pause is a fiftieth of it.
+
+	// Backoff is the longest pause between attempts to attach to a parent that refuses the group or sends
+	// invalid messages. The default is 15s. The first pause is a fiftieth of it.
 	Backoff time.Duration
-	// Away is the same for parents that don't answer or have no root: 1s. It is short because such an attempt
-	// costs little: the connection has its own back-off, and fails immediately during it.
+	// Away is the longest pause between attempts to attach to parents that don't answer or have no leader. The
+	// default is 1s. It is short because such an attempt costs little: the connection has its own backoff,
+	// during which calls fail immediately.
 	Away time.Duration
-	// Fallback is how long all parents must be unreachable before fallback parents are tried: 30s.
+	// Fallback is how long all parents must be unreachable before fallback parents are tried. The default is
+	// 30s.
 	Fallback time.Duration
-	// Probe is the interval at which parents are tried while the group is attached to a fallback parent: 15s.
+	// Probe is the interval at which the parents are tried while the group is attached to a fallback parent.
+	// The default is 15s.
 	Probe time.Duration
-	// Settle is how long changes of health and roster are collected before they are sent: 200ms.
+
+	// Settle is how long changes of the health and of the roster are collected before they are sent. The
+	// default is 200ms.
 	Settle time.Duration
 	// Demand is how long a group's changed demand must be stable before it is sent to the parent, which costs
-	// a resync: 1s.
+	// a resync. The default is 1s. The demand is what the group and the groups below it subscribe to.
 	Demand time.Duration
-	// Grace is how long a new root waits before it reports those as unreachable that have not reported: 20s.
-	// It is longer than a child needs to notice that the former root hangs (17s) and to attach again.
+
+	// Grace is how long a new leader waits for the reports of sites and groups, before it marks the silent
+	// ones as unreachable. The default is 20s. That is longer than a child needs to notice that the former
+	// leader hangs (17s) and to attach again.
 	Grace time.Duration
-	// Gone is how long a group below must be away before its demand may be dropped in favour of one that
-	// would not fit otherwise: 24h.
+	// Gone is how long a group below must be away before its demand may be dropped, to make room for the
+	// demand of another group. The default is 24h.
 	Gone time.Duration
-	// Newcomer is how long a group's known sites must be away before one that is not known yet may speak for the
-	// group: 10m.
+	// Newcomer is how long the known sites of a child group must be away before an unknown site may represent
+	// that group. The default is 10m.
 	Newcomer time.Duration
-	// Checksum is the interval at which members compare their states: 10m.
+
+	// Checksum is the interval at which members compare their states. The default is 10m.
 	Checksum time.Duration
-	// Newest is how long the newest revision is valid that headquarters signs: 10m. It is signed again after a
-	// tenth of that.
+	// Newest is how long headquarters' signature of its newest revision is valid. The default is 10m.
+	// Headquarters signs the revision again after a tenth of that time.
 	Newest time.Duration
-	// Tombstone is the minimum time for which a tombstone is kept: TombstoneAge.
+
+	// Tombstone is the minimum time for which a tombstone, the record of a deleted ref, is kept. The default
+	// is TombstoneAge.
 	Tombstone time.Duration
-	// Absence is the maximum, for groups and members that stay away: a year.
+	// Absence is the maximum time for which a tombstone is kept for groups and members that stay away. The
+	// default is one year.
 	Absence time.Duration
 }
 
+// withDefaults returns the timeouts with a default in place of each value that is not positive.
 func (t Timeouts) withDefaults() Timeouts {
 	for _, d := range []struct {
 		value *time.Duration
@@ -200,13 +235,16 @@ func (t Timeouts) withDefaults() Timeouts {
 			*d.value = d.def
 		}
 	}
+
+	// Raft does not allow a lease that is longer than its heartbeat timeout.
 	t.Lease = min(t.Lease, t.Heartbeat)
 	return t
 }
 
-// silence is how long a member's stream to its root may be silent.
+// silence returns how long a member's stream to its leader may be silent.
 func (t Timeouts) silence() time.Duration { return 5 * t.Stream }
 
+// isHeadquarters reports whether this member belongs to the top group, whose path has no slash.
 func (c *Config) isHeadquarters() bool { return !strings.Contains(c.Group, "/") }
 
 // Check returns the errors that New would return for a configuration. It opens nothing.
@@ -215,10 +253,11 @@ func Check(cfg Config) error {
 	return cfg.validate()
 }
 
-// validate checks the configuration and fills in defaults.
+// validate checks the configuration and fills in defaults. Its error lists everything that is wrong.
 func (c *Config) validate() error {
 	var errs []error
 	addError := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
+
 	if c.Site == "" || strings.ContainsAny(c.Site, "/ |") {
 		addError("site %q: write a name without slashes and spaces", c.Site)
 	}
@@ -231,6 +270,7 @@ func (c *Config) validate() error {
 	if c.DataDir == "" {
 		addError("dataDir is missing")
 	}
+
 	if _, ok := c.Members[c.Site]; !ok {
 		addError("raft.members: this site, %s, is not among the founding members %v", c.Site,
 			slices.Sorted(maps.Keys(c.Members)))
@@ -241,6 +281,7 @@ func (c *Config) validate() error {
 	if c.RaftListen == "" && len(c.Members) > 1 {
 		addError("raft.listen is missing: the group has %d members", len(c.Members))
 	}
+
 	if c.RaftAdvertise == "" {
 		c.RaftAdvertise = c.RaftListen
 	}
@@ -253,6 +294,7 @@ func (c *Config) validate() error {
 	if c.Members[c.Site] == "" && len(c.Members) == 1 {
 		c.Members = map[string]string{c.Site: c.RaftAdvertise}
 	}
+
 	switch parents := len(c.Parents) + len(c.FallbackParents); {
 	case c.isHeadquarters() && parents > 0:
 		addError("fabric.parents: group %s is headquarters and has none; a group below is named by its path, such "+
@@ -260,6 +302,7 @@ func (c *Config) validate() error {
 	case !c.isHeadquarters() && len(c.Parents) == 0:
 		addError("fabric.parents is missing: group %s lies below %s", c.Group, grouppath.Parent(c.Group))
 	}
+
 	if c.Dial == nil {
 		addError("no Dial")
 	}
@@ -269,6 +312,7 @@ func (c *Config) validate() error {
 			addError("subscribe: %w", err)
 		}
 	}
+
 	if c.SnapshotBytes <= 0 {
 		c.SnapshotBytes = DefaultSnapshotBytes
 	}
@@ -283,10 +327,12 @@ func (c *Config) validate() error {
 		c.DialTunnel = c.Dial
 	}
 	c.Timeouts = c.Timeouts.withDefaults()
+
 	return errors.Join(errs...)
 }
 
-// subscriptionOf returns the group's subscription; by default, all repositories.
+// subscriptionOf returns the subscription in a group's settings. A group without one subscribes to all
+// repositories.
 func subscriptionOf(s *catalogv1.GroupSettings) *catalogv1.Subscription {
 	if s.GetSubscribe() == nil {
 		return &catalogv1.Subscription{Repositories: []string{"**"}}

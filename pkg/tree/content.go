@@ -14,7 +14,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree/internal/raftio"
 )
 
-// logContent tells commands and snapshots of a newer version from damaged ones. Only damaged ones may be moved aside.
+// logContent lets raftio.Check verify the commands and snapshots in a raft log. Its errors distinguish data
+// that a newer version has written from damaged data, because only a damaged log may be moved aside.
 var logContent = raftio.Content{
 	Command: func(data []byte) error {
 		_, err := decodeCommand(data)
@@ -23,7 +24,8 @@ var logContent = raftio.Content{
 	Snapshot: checkSnapshot,
 }
 
-// decodeCommand is catalog.DecodeCommand. If the command is well-formed, the error wraps boltfile.ErrNewer.
+// decodeCommand decodes a command of the raft log with catalog.DecodeCommand. If that rejects a well-formed
+// protobuf message, a newer version has written the command, and the error wraps boltfile.ErrNewer.
 func decodeCommand(data []byte) (*catalogv1.Command, error) {
 	cmd, err := catalog.DecodeCommand(data)
 	if err != nil && proto.Unmarshal(data, &catalogv1.Command{}) == nil {
@@ -32,7 +34,8 @@ func decodeCommand(data []byte) (*catalogv1.Command, error) {
 	return cmd, err
 }
 
-// checkSnapshot reads a snapshot up to its records. They come last, and take long to read.
+// checkSnapshot returns an error if the beginning of a snapshot can't be read. It stops at the first record,
+// because the records come last and take long to read.
 func checkSnapshot(r io.Reader) error {
 	errReachedRecords := errors.New("the records begin")
 	_, err := catalog.Scan(r, func(*catalogv1.Record) error { return errReachedRecords })
@@ -45,4 +48,5 @@ func checkSnapshot(r io.Reader) error {
 	return err
 }
 
+// asNewer marks an error as caused by data that a newer version has written.
 func asNewer(err error) error { return fmt.Errorf("%w: %w", boltfile.ErrNewer, err) }

@@ -28,6 +28,7 @@ func MembersIn(dataDir string) (sites map[string]string, err error) {
 	if err = raftio.Check(dir, logContent); err == nil {
 		conf, err = storedConfiguration(dir)
 	}
+
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, nil
@@ -36,6 +37,7 @@ func MembersIn(dataDir string) (sites map[string]string, err error) {
 	case err != nil:
 		return nil, fmt.Errorf("reading %s: %w", dir, err)
 	}
+
 	sites = map[string]string{}
 	for _, s := range conf.Servers {
 		site, incarnation := splitID(s.ID)
@@ -44,14 +46,16 @@ func MembersIn(dataDir string) (sites map[string]string, err error) {
 	return sites, nil
 }
 
-// storedConfiguration returns the last configuration of raft in its log, or else in its snapshots. The directory
-// must have passed raftio.Check.
+// storedConfiguration returns the last raft configuration in the log of a directory. If the log has none, it
+// returns the configuration of the newest snapshot. The directory must have passed raftio.Check.
 func storedConfiguration(dir string) (conf raft.Configuration, err error) {
 	defer func() {
-		if p := recover(); p != nil { // raft panics if a crash has left a new file without buckets
+		// Raft panics if a crash has left a new file without buckets.
+		if p := recover(); p != nil {
 			err = fmt.Errorf("%v", p)
 		}
 	}()
+
 	log, err := raftboltdb.New(raftboltdb.Options{
 		Path:        filepath.Join(dir, "raft.db"),
 		BoltOptions: &bbolt.Options{ReadOnly: true, Timeout: time.Second},
@@ -60,6 +64,7 @@ func storedConfiguration(dir string) (conf raft.Configuration, err error) {
 		return conf, err
 	}
 	defer log.Close()
+
 	first, err := log.FirstIndex()
 	if err != nil {
 		return conf, err
@@ -77,6 +82,8 @@ func storedConfiguration(dir string) (conf raft.Configuration, err error) {
 			return raft.DecodeConfiguration(entry.Data), nil
 		}
 	}
+
+	// The log has no configuration, so look in the snapshots. Unreadable and unfinished snapshots are skipped.
 	files, err := filepath.Glob(filepath.Join(dir, "snapshots", "*", "meta.json"))
 	newestIndex := uint64(0)
 	for _, file := range files {

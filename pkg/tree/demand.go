@@ -19,9 +19,10 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// A group demands from its parent what it and all groups below subscribe to. A parent accepts a bounded
-// number of patterns. If a child's patterns exceed the bound, the child is refused here, so that the group
-// itself never is.
+// The demand of a group is what it requests from its parent: all repositories that the group itself and the
+// groups below it subscribe to. A parent accepts only a limited number of patterns, and a demand within that
+// limit is said to fit. If a child's patterns would make this group's demand exceed the limit, this group
+// refuses the child, so that its own parent never refuses the whole group.
 
 // demand returns the subscriptions of this group and the groups below it, including groups that are away.
 func (n *Node) demand() *catalogv1.Scope {
@@ -29,7 +30,7 @@ func (n *Node) demand() *catalogv1.Scope {
 	return scope
 }
 
-// demandOf returns the demand of a snapshot, and reports whether a parent accepts it.
+// demandOf returns the group's demand according to a snapshot, and reports whether it fits.
 func (n *Node) demandOf(snap *catalog.Snapshot) (*catalogv1.Scope, bool) {
 	inputs := []any{snap.Settings(), snap.GroupConfigs(), snap.Level()}
 	for g := range snap.Groups() {
@@ -38,14 +39,17 @@ func (n *Node) demandOf(snap *catalog.Snapshot) (*catalogv1.Scope, bool) {
 	return n.lastDemand.get(inputs, func() (*catalogv1.Scope, bool) { return n.demands(snap).union() })
 }
 
-// demandCache caches the last demand: it is read at every commit and rarely changes.
+// demandCache caches the group's demand, which is read at every commit and rarely changes.
 type demandCache struct {
-	mu     sync.Mutex
-	inputs []any // pointers to messages of the catalog, which are replaced but never modified
+	mu sync.Mutex
+	// inputs are the values from which scope was computed. The catalog replaces its messages and never
+	// modifies them, so it is enough to compare their pointers.
+	inputs []any
 	scope  *catalogv1.Scope
 	fits   bool
 }
 
+// get returns the cached result of compute. It calls compute again if the inputs have changed.
 func (c *demandCache) get(inputs []any, compute func() (*catalogv1.Scope, bool)) (*catalogv1.Scope, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -56,19 +60,23 @@ func (c *demandCache) get(inputs []any, compute func() (*catalogv1.Scope, bool))
 	return c.scope, c.fits
 }
 
-// demands are the scopes that make up a group's demand, by group.
+// demands has the scopes that make up a group's demand, by the path of the group that needs them.
 type demands map[string]*catalogv1.Scope
 
+// demands returns this group's own subscription, and the stored demands of the groups below it.
 func (n *Node) demands(snap *catalog.Snapshot) demands {
 	settings := n.allSettings(snap)
-	if settings == nil || groupconfig.Involved(settings, snap.Settings()) { // a change from headquarters may wait
+	// If headquarters sets a part of the settings, a change may have to wait, so the active settings count.
+	if settings == nil || groupconfig.Involved(settings, snap.Settings()) {
 		settings = cmp.Or(snap.Settings(), settings)
 	}
+
 	own := subscriptionOf(settings)
 	if own.GetKeep() > 0 || own.GetTags() != nil {
-		// The limit of tags applies to the group's own registries. The groups below may want more.
+		// The limits on tags apply only to the group's own registries. The groups below may need more tags.
 		own = &catalogv1.Subscription{Repositories: own.Repositories, Exclude: own.Exclude}
 	}
+
 	d := demands{n.cfg.Group: {AnyOf: []*catalogv1.Subscription{own}}}
 	for g := range snap.Groups() {
 		d[g.Path] = g.Demand
@@ -76,32 +84,38 @@ func (n *Node) demands(snap *catalog.Snapshot) demands {
 	return d
 }
 
-// union returns all demands as one scope, and reports whether a parent accepts it.
+// union returns all demands as one scope, and reports whether that fits.
 func (d demands) union() (*catalogv1.Scope, bool) {
 	return catalog.Combine(slices.Collect(maps.Values(d))...)
 }
 
+// demandFits reports whether a parent accepts the group's demand according to a snapshot.
 func (n *Node) demandFits(snap *catalog.Snapshot) bool {
 	_, ok := n.demandOf(snap)
 	return ok
 }
 
+// fits reports whether a parent accepts the union of the demands.
 func (d demands) fits() bool {
 	_, ok := d.union()
 	return ok
 }
 
-// admitChild stores a child and its demand before it is served. From then on this group demands the same from its
-// own parent, even while the child is away. A child whose demand does not fit is refused.
+// admitChild stores a child group and its demand in the catalog, before the child is served. From then on this
+// group requests that demand from its own parent, even while the child is away. It returns an error that wraps
+// ErrRefused if the demand does not fit.
 func (l *leadership) admitChild(ctx context.Context, hello *treev1.Hello) error {
 	ctx, cancel := context.WithTimeout(ctx, l.node.cfg.Timeouts.Call)
 	defer cancel()
+
+	// Children are admitted one at a time. Two demands could each fit, and exceed the limit together.
 	select {
-	case l.demandLock <- struct{}{}: // two children could fit separately and exceed the bound together
+	case l.demandLock <- struct{}{}:
 		defer func() { <-l.demandLock }()
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
+
 	snap := l.node.Catalog()
 	stored, _ := snap.Group(hello.GetGroup())
 	group := &catalogv1.Group{
@@ -118,6 +132,7 @@ func (l *leadership) admitChild(ctx context.Context, hello *treev1.Hello) error 
 		group.Demand = stored.GetDemand() // a new group may not know its subscription yet, so its report counts
 	}
 	group.Leftovers = l.leftoversOf(stored, group)
+
 	changes, refusal := l.makeRoomForDemand(snap, group)
 	switch {
 	case refusal == nil && !proto.Equal(stored, group):
@@ -127,6 +142,7 @@ func (l *leadership) admitChild(ctx context.Context, hello *treev1.Hello) error 
 		// fits, its old demand must not get this whole group refused.
 		changes = append(changes, setGroupWithoutDemand(group))
 	}
+
 	if err := l.proposeAll(ctx, changes); err != nil {
 		return fmt.Errorf("storing group %s: %w", hello.GetGroup(), err)
 	}
@@ -136,7 +152,8 @@ func (l *leadership) admitChild(ctx context.Context, hello *treev1.Hello) error 
 	return refusal
 }
 
-// proposeAll returns an error unless all changes are accepted.
+// proposeAll proposes changes in the leader's own name. It returns an error unless the catalog accepts all of
+// them.
 func (l *leadership) proposeAll(ctx context.Context, changes []*catalogv1.Change) error {
 	if len(changes) == 0 {
 		return nil
@@ -148,9 +165,14 @@ func (l *leadership) proposeAll(ctx context.Context, changes []*catalogv1.Change
 	return err
 }
 
-// groupChanges returns changes, at most limit, that update the catalog to what the groups below report.
+// groupChanges returns the changes that bring the groups in the catalog up to date with their health reports.
+// It returns at most limit such updates. If all groups are up to date but this group's demand does not fit, it
+// returns changes that drop the demands of absent groups.
 func (l *leadership) groupChanges(snap *catalog.Snapshot, limit int) (changes []*catalogv1.Change) {
 	node := l.node
+
+	// tryDemand reports whether a group's new demand fits, and if so, puts it into current. Headquarters has
+	// no parent, so any demand fits there.
 	var current demands
 	tryDemand := func(g *catalogv1.Group) bool {
 		if node.cfg.isHeadquarters() {
@@ -167,11 +189,12 @@ func (l *leadership) groupChanges(snap *catalog.Snapshot, limit int) (changes []
 		current[g.Path] = before
 		return false
 	}
+
 	for _, g := range l.table.GroupsBelow(node.cfg.Group) {
 		stored, _ := snap.Group(g.Path)
 		g.Demand = snap.Cut(g.Path, g.Demand)
 		if !proto.Equal(stored.GetDemand(), g.Demand) && !tryDemand(g) {
-			// The child attaches again with the new demand, and gets the refusal then.
+			// The child will attach again with the new demand, and is refused then.
 			g.Demand = stored.GetDemand()
 		}
 		g.Leftovers = l.leftoversOf(stored, g)
@@ -183,32 +206,38 @@ func (l *leadership) groupChanges(snap *catalog.Snapshot, limit int) (changes []
 		}
 		changes = append(changes, setGroup(g))
 	}
+
 	if len(changes) > 0 || node.cfg.isHeadquarters() || time.Since(l.began) < node.cfg.Timeouts.Grace {
 		return changes
 	}
-	// An earlier version accepted more than fits. Groups that are away don't attach again, so their demands
-	// are dropped first.
+	// An earlier version may have accepted more than fits. Attached groups are checked when they attach again.
+	// Groups that are away don't attach, so their demands are dropped first.
 	if !node.demandFits(snap) {
 		changes, _ = l.dropDemands(snap, node.demands(snap), "", 0)
 	}
 	return changes
 }
 
-// makeRoomForDemand returns the changes after which a child's demand fits, or an error if no changes are enough.
+// makeRoomForDemand returns the changes after which a child's demand fits. They drop the demands of groups
+// that have been away for Timeouts.Gone. It returns no changes if the demand already fits, and an error if
+// dropping is not enough.
 func (l *leadership) makeRoomForDemand(snap *catalog.Snapshot, group *catalogv1.Group) ([]*catalogv1.Change, error) {
 	stored, _ := snap.Group(group.Path)
 	if l.node.cfg.isHeadquarters() || proto.Equal(stored.GetDemand(), group.Demand) && l.node.demandFits(snap) {
 		return nil, nil
 	}
+
 	wanted := l.node.demands(snap)
 	wanted[group.Path] = group.Demand
 	if wanted.fits() {
 		return nil, nil
 	}
+
 	changes, ok := l.dropDemands(snap, wanted, group.Path, l.node.cfg.Timeouts.Gone)
 	if ok {
 		return changes, nil
 	}
+
 	all, _ := wanted.union()
 	return nil, refused("%s subscribes to %d patterns, and with those of the other groups below %s there are "+
 		"%d; at most %d fit: "+
@@ -216,9 +245,12 @@ func (l *leadership) makeRoomForDemand(snap *catalog.Snapshot, group *catalogv1.
 		group.Path, catalog.Patterns(group.Demand), l.node.cfg.Group, catalog.Patterns(all), catalog.MaxPatterns)
 }
 
-// dropDemands returns the changes that drop the demands of absent groups until the rest fits, beginning with
-// those absent the longest. Such a group stays in the catalog and is admitted again like a new one. ok is
-// false if dropping is not enough. The group except and those below it keep theirs.
+// dropDemands returns the changes that drop the demands of absent groups until the remaining demands fit. It
+// begins with the group that has been away the longest. Such a group stays in the catalog, and is admitted
+// like a new group when it returns. ok is false if dropping is not enough.
+//
+// Only groups that have been away for at least minAbsence lose their demands. The group with the path except,
+// and the groups below it, keep theirs.
 func (l *leadership) dropDemands(snap *catalog.Snapshot, remaining demands, except string,
 	minAbsence time.Duration) (changes []*catalogv1.Change, ok bool) {
 	type absent struct {
@@ -236,6 +268,7 @@ func (l *leadership) dropDemands(snap *catalog.Snapshot, remaining demands, exce
 	slices.SortFunc(candidates, func(a, b absent) int {
 		return cmp.Or(a.since.Compare(b.since), strings.Compare(a.group.Path, b.group.Path))
 	})
+
 	remaining = maps.Clone(remaining)
 	for _, a := range candidates {
 		delete(remaining, a.group.Path)
@@ -247,7 +280,8 @@ func (l *leadership) dropDemands(snap *catalog.Snapshot, remaining demands, exce
 	return nil, false
 }
 
-// awaySince returns since when this root has had no contact with a group.
+// awaySince reports whether this leader is without contact to a group, and since when. If no last contact is
+// known, the absence counts from the start of the leader's term.
 func (l *leadership) awaySince(group string) (since time.Time, away bool) {
 	h, live := l.table.Group(group)
 	if live && !h.GetLost() {
@@ -259,6 +293,8 @@ func (l *leadership) awaySince(group string) (since time.Time, away bool) {
 	return l.node.cfg.Env.Now().Add(-time.Since(l.began)), true
 }
 
+// setGroupWithoutDemand returns the change that stores a group with an empty demand. The group's sites may
+// still have tags of the dropped demand, so that is added to its leftovers.
 func setGroupWithoutDemand(g *catalogv1.Group) *catalogv1.Change {
 	g = proto.CloneOf(g)
 	if len(g.Sites) > 0 {

@@ -11,13 +11,17 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 )
 
-// ReportDown implements the tree service.
+// ReportDown implements the tree service. An agent that can't take part in its group calls it to report why.
+// The leader adds the problem to the health of that site, and any other member relays the call to the leader.
+//
+// The call fails with UNAVAILABLE as long as the leader does not count the site as unreachable.
 func (s *service) ReportDown(ctx context.Context, req *treev1.ReportDownRequest) (*treev1.ReportDownResponse, error) {
 	n := s.node
 	problem := req.GetProblem()
 	if problem.GetSummary() == "" || !message.ValidText(req.GetGroup(), req.GetSite(), problem.GetCause(), problem.GetExactCause()) {
 		return nil, toStatus(message.Errorf("a malformed report"))
 	}
+
 	l := n.leadership.Load()
 	if l == nil {
 		ctx, leader, err := n.relayToLeader(ctx, n.cfg.Dial, req.GetGroup(), req.GetSite())
@@ -26,6 +30,7 @@ func (s *service) ReportDown(ctx context.Context, req *treev1.ReportDownRequest)
 		}
 		return leader.ReportDown(ctx, req)
 	}
+
 	if err := n.authorizeChild(ctx, req.GetGroup(), req.GetSite()); err != nil {
 		return nil, toStatus(err)
 	}

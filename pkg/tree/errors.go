@@ -16,36 +16,39 @@ import (
 )
 
 var (
-	// ErrNotRoot: this member is not the root, or not any more. The request was not started. It is also the
-	// cause of a root's context that ended.
+	// ErrNotRoot means that this member is not the leader, or is no longer the leader. The request was not
+	// started. It is also the cause with which the context of a leader's term ends.
 	ErrNotRoot = errors.New("not the root")
-	// ErrNoRoot: the group has no root that can be reached now.
+	// ErrNoRoot means that the group has no leader that can be reached now.
 	ErrNoRoot = errors.New("the group has no root")
-	// ErrUnknownOutcome: it is not known whether the change was committed. Check the catalog before trying
-	// again.
+	// ErrUnknownOutcome means that it is not known whether the change was committed. Check the catalog before
+	// trying again.
 	ErrUnknownOutcome = errors.New("outcome unknown")
-	// ErrStopped: the node is not running.
+	// ErrStopped means that the node is not running.
 	ErrStopped = errors.New("node is not running")
-	// ErrBroken: a committed command, or a snapshot, can't be applied by this version. It is never skipped:
-	// the agent stops.
+
+	// ErrBroken means that this version can't apply a committed command or a snapshot. The agent then stops,
+	// because it must never skip a command.
 	ErrBroken = errors.New("committed command cannot be applied")
-	// ErrDiverged: this member's state differs from that of most members of its group. It stops, and does not
-	// start again with that state.
+	// ErrDiverged means that this member's state differs from the state of most members of its group. The
+	// member stops, and does not start again with that state.
 	ErrDiverged = errors.New("the state of this member differs from that of most others of its group")
-	// ErrRefused: the other side does not accept this agent's identity or its request.
+
+	// ErrRefused means that the other side does not accept this agent's identity or its request.
 	ErrRefused = errors.New("refused")
-	// ErrNotMember: the site that was named does not belong to the group.
+	// ErrNotMember means that the site in a request does not belong to the group.
 	ErrNotMember = errors.New("not a member")
-	// ErrRemoved: the site was removed from the group.
+	// ErrRemoved means that the site was removed from the group.
 	ErrRemoved = errors.New("removed")
-	// ErrRubbish: the other side sent an invalid message.
+	// ErrRubbish means that the other side sent an invalid message.
 	ErrRubbish = message.ErrInvalid
 
-	// errKilled as the cause of Run's context makes a node stop abruptly, like a crash; for tests.
+	// errKilled is for tests. As the cause of Run's context, it makes a node stop abruptly, as in a crash.
 	errKilled = errors.New("killed")
 )
 
-// refusalErrors maps the names by which the catalog's refusals are sent to their errors.
+// refusalErrors has the errors with which the catalog refuses a change, by the name under which they are sent
+// in a ChangeResult.
 var refusalErrors = map[string]error{
 	"stale":            catalog.ErrStale,
 	"conflict":         catalog.ErrConflict,
@@ -62,12 +65,13 @@ var refusalErrors = map[string]error{
 	"invalid":       catalog.ErrInvalid,
 }
 
-// toResult encodes a result for a response.
+// toResult encodes the result of a change for a response.
 func toResult(r catalog.Result) *treev1.ChangeResult {
 	out := &treev1.ChangeResult{Revision: r.Revision, Record: r.Record}
 	if r.Err == nil {
 		return out
 	}
+
 	out.Revision = 0
 	out.Refusal = "refused"
 	out.Message = r.Err.Error()
@@ -76,6 +80,7 @@ func toResult(r catalog.Result) *treev1.ChangeResult {
 			out.Refusal = name
 		}
 	}
+
 	var refusal *catalog.Refusal
 	if errors.As(r.Err, &refusal) {
 		out.Message = refusal.Message
@@ -89,6 +94,7 @@ func fromResult(r *treev1.ChangeResult) catalog.Result {
 	if r.GetRefusal() == "" {
 		return out
 	}
+
 	kind, known := refusalErrors[r.GetRefusal()]
 	if !known {
 		kind = ErrRefused
@@ -97,8 +103,8 @@ func fromResult(r *treev1.ChangeResult) catalog.Result {
 	return out
 }
 
-// toStatus encodes an error for a response. Only FAILED_PRECONDITION means that nothing was done because this
-// member is not the root.
+// toStatus encodes an error as a gRPC status. The code FAILED_PRECONDITION is the only one that means that
+// nothing was done because this member is not the leader.
 func toStatus(err error) error {
 	if err == nil {
 		return nil
@@ -106,6 +112,7 @@ func toStatus(err error) error {
 	if _, ok := status.FromError(err); ok {
 		return err
 	}
+
 	code := codes.Unavailable
 	switch {
 	case errors.Is(err, ErrUnknownOutcome):
@@ -127,7 +134,8 @@ func toStatus(err error) error {
 	return status.Error(code, wording.Of(err))
 }
 
-// fromStatus decodes the error of a call that may have changed something.
+// fromStatus decodes the gRPC error of a call that may have changed something. Every error that does not prove
+// that nothing has changed becomes ErrUnknownOutcome.
 func fromStatus(err error) error {
 	rpcStatus := status.Convert(err)
 	switch rpcStatus.Code() {
@@ -143,7 +151,7 @@ func fromStatus(err error) error {
 	return fmt.Errorf("%w: %s", ErrUnknownOutcome, wording.Of(err))
 }
 
-// fromStream decodes the error of a stream that ended.
+// fromStream decodes the error with which a stream to the parent has ended.
 func fromStream(err error) error {
 	if errors.Is(err, io.EOF) {
 		return errors.New("the parent ended the stream")
@@ -152,6 +160,7 @@ func fromStream(err error) error {
 	if !ok {
 		return err
 	}
+
 	switch rpcStatus.Code() {
 	case codes.OK:
 		return err
@@ -164,13 +173,13 @@ func fromStream(err error) error {
 	case codes.PermissionDenied, codes.Unauthenticated:
 		return fmt.Errorf("%w: %s", ErrRefused, rpcStatus.Message())
 	case codes.InvalidArgument, codes.ResourceExhausted, codes.Internal:
-		// Internal: the message could not be decoded.
+		// Internal means that the message could not be decoded.
 		return fmt.Errorf("%w: %s", ErrRubbish, rpcStatus.Message())
 	}
 	return err
 }
 
-// refused returns an ErrRefused with the reason.
+// refused returns an error that wraps ErrRefused, and has only the formatted reason as its text.
 func refused(format string, args ...any) error {
 	return &kindError{ErrRefused, fmt.Sprintf(format, args...)}
 }
@@ -181,7 +190,8 @@ func notMember(site, group string) error {
 		fmt.Sprintf("site %s is not a member of group %s; 'fanoutctl member list' lists them", site, group)}
 }
 
-// kindError is one of the errors of this package, with a text that is complete without the name of its kind.
+// kindError wraps one of the errors of this package, but has a text of its own, which does not include the
+// text of the wrapped error.
 type kindError struct {
 	kind error
 	text string

@@ -8,21 +8,26 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// watchFallbackSetting copies the key fallback of the Group documents to the book of addresses, until ctx ends. So it
-// also applies while the member has no catalog.
+// watchFallbackSetting watches the key "fallback" of the Group documents, with which headquarters lets this
+// group use the group above its parent as a fallback parent. It copies the value to the file of known
+// addresses, so that it also applies while this member has no catalog. It returns when ctx ends.
 func (n *Node) watchFallbackSetting(ctx context.Context) {
 	if !groupconfig.HasGrandparent(n.cfg.Group) {
 		return
 	}
+
 	changed, stop := n.Watch()
 	defer stop()
-	var seen *catalogv1.Access // the table has the documents
+
+	// The Group documents are part of the access table, so they can only change together with it.
+	var seen *catalogv1.Access
 	for {
 		if snap := n.Catalog(); snap.Access() != seen {
 			seen = snap.Access()
 			enabled := groupconfig.Fallback(snap.GroupConfigs(), n.cfg.Group)
 			n.known.EnableFallback(enabled)
 		}
+
 		select {
 		case <-ctx.Done():
 			return
@@ -31,7 +36,8 @@ func (n *Node) watchFallbackSetting(ctx context.Context) {
 	}
 }
 
-// fallbackParents returns the configured fallback parents, or else those that a Group document lets this site use.
+// fallbackParents returns the addresses of the configured fallback parents. If there are none, it returns the
+// learned addresses that a Group document lets this site use.
 func (n *Node) fallbackParents() []string {
 	if len(n.cfg.FallbackParents) > 0 {
 		return n.cfg.FallbackParents

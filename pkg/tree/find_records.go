@@ -16,19 +16,25 @@ import (
 )
 
 const (
-	// maxFoundRecords bounds the records that a search for a digest returns.
+	// maxFoundRecords limits the records that a search for a digest returns.
 	maxFoundRecords = 4
-	// maxSearchedImages bounds the images whose manifests it reads. The digest of an image itself is found among any number.
+	// maxSearchedImages limits the images in whose manifests such a search looks for the digest. The limit
+	// does not apply to the digest of an image itself, which is in its record.
 	maxSearchedImages = 1000
 )
 
-// FindRecords returns the record of a tag, or a few records whose images for this group probably have a digest. A group
-// with a partial catalog asks a parent, and checks the signatures.
+// FindRecords looks up a tag or a digest in a repository. For a tag, it returns the tag's record. For a
+// digest, it returns a few records whose images for this group probably contain a manifest or a blob with that
+// digest.
+//
+// A group with a partial catalog, which has only the records of the tags that it keeps, asks a parent and
+// verifies the signatures of the answer.
 func (n *Node) FindRecords(ctx context.Context, repository, reference string) ([]*catalogv1.Record, error) {
 	snap := n.Catalog()
 	if snap.Partial() == nil {
 		return n.searchRecords(snap, n.cfg.Group, repository, reference), nil
 	}
+
 	req := &treev1.FindRecordsRequest{
 		Group:      n.cfg.Group,
 		Site:       n.cfg.Site,
@@ -46,6 +52,7 @@ func (n *Node) FindRecords(ctx context.Context, repository, reference string) ([
 		if err != nil {
 			return nil, err
 		}
+
 		records := resp.GetRecords()[:min(len(resp.GetRecords()), maxFoundRecords)]
 		for _, rec := range records {
 			isAsked := rec.GetRepository() == repository && (rec.GetTag() == reference || catalog.ValidDigest(reference))
@@ -60,12 +67,15 @@ func (n *Node) FindRecords(ctx context.Context, repository, reference string) ([
 	})
 }
 
-// FindRecords implements the tree service.
+// FindRecords implements the tree service. It answers Node.FindRecords of a site below, with signed records
+// that are within the demand of the caller's group.
 func (s *service) FindRecords(ctx context.Context, req *treev1.FindRecordsRequest) (*treev1.FindRecordsResponse, error) {
 	n, snap := s.node, s.node.Catalog()
 	if !message.ValidText(req.GetGroup(), req.GetSite(), req.GetEpoch(), req.GetRepository(), req.GetReference()) {
 		return nil, toStatus(message.Errorf("a search for records"))
 	}
+
+	// A reference of the form TAG@DIGEST asks for the referrers of a former image: see former_referrers.go.
 	if tag, digest, isFormer := strings.Cut(req.GetReference(), "@"); isFormer {
 		answer, err := n.answerFormer(ctx, req, formerImage{catalog.Ref{Repository: req.GetRepository(), Tag: tag}, digest})
 		if err != nil {
@@ -73,6 +83,7 @@ func (s *service) FindRecords(ctx context.Context, req *treev1.FindRecordsReques
 		}
 		return &treev1.FindRecordsResponse{Records: []*catalogv1.Record{answer}}, nil
 	}
+
 	demand, err := n.demandOfCaller(ctx, snap, req)
 	if err != nil {
 		return nil, toStatus(err)
@@ -81,6 +92,7 @@ func (s *service) FindRecords(ctx context.Context, req *treev1.FindRecordsReques
 	if !isComplete || snap.Position().GetRevision() < req.GetRevision() {
 		return nil, toStatus(refused("%s does not have revision %d yet", n.cfg.Site, req.GetRevision()))
 	}
+
 	var records []*catalogv1.Record
 	if catalog.MatchScope(demand, req.GetRepository()) {
 		for _, rec := range n.searchRecords(snap, req.GetGroup(), req.GetRepository(), req.GetReference()) {
@@ -90,7 +102,7 @@ func (s *service) FindRecords(ctx context.Context, req *treev1.FindRecordsReques
 	return &treev1.FindRecordsResponse{Records: n.trust.signRecords(records, req.GetGroup(), snap)}, nil
 }
 
-// searchRecords is FindRecords in a complete catalog.
+// searchRecords does the search of FindRecords for a group, in a catalog that has all records.
 func (n *Node) searchRecords(snap *catalog.Snapshot, group, repository, reference string) (found []*catalogv1.Record) {
 	if !catalog.ValidDigest(reference) {
 		if rec, ok := snap.Get(catalog.Ref{Repository: repository, Tag: reference}); ok {
@@ -98,6 +110,8 @@ func (n *Node) searchRecords(snap *catalog.Snapshot, group, repository, referenc
 		}
 		return found
 	}
+
+	// First look for images that have the digest themselves.
 	var others []*catalogv1.Record
 	for rec := range snap.Repository(repository) {
 		switch projected := catalog.Project(rec, group); {
@@ -112,7 +126,8 @@ func (n *Node) searchRecords(snap *catalog.Snapshot, group, repository, referenc
 		return found[:min(len(found), maxFoundRecords)]
 	}
 
-	// The caller reads the manifests itself, so a search in their text is exact enough.
+	// Then look in the manifests of the other images, the newest first. The caller parses the manifests
+	// itself, so a search in their text is exact enough.
 	mentionsDigest := func(m *transferv1.Manifest) bool {
 		return m.GetDigest() == reference || bytes.Contains(m.GetContent(), []byte(reference))
 	}

@@ -17,11 +17,12 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// follow keeps a stream to the group's root while another member is the root.
+// follow keeps a stream open to the group's leader whenever that is another member, until ctx ends.
 func (n *Node) follow(ctx context.Context, r *raft.Raft) {
 	changed, stop := n.rosterChanged.Watch()
 	defer stop()
 	pauses := n.backoff(2 * n.cfg.Timeouts.Stream)
+
 	for ctx.Err() == nil {
 		site, raftAddr := n.leader(r)
 		if site == "" || site == n.cfg.Site {
@@ -35,14 +36,17 @@ func (n *Node) follow(ctx context.Context, r *raft.Raft) {
 			}
 			continue
 		}
+
 		began := time.Now()
 		err := n.followOnce(ctx, r, site, raftAddr)
 		if ctx.Err() != nil {
 			return
 		}
+
 		n.log.Debug("no longer following the root", "member", site, "error", err)
 		if errors.Is(err, ErrRemoved) {
-			// Raft may remove a server that was away only some time after it returned.
+			// The leader's answer counts, because raft may remove a server that was away only some time after
+			// it has returned.
 			n.removedByPeer.Store(true)
 		}
 		if time.Since(began) > n.cfg.Timeouts.silence() {
@@ -52,6 +56,8 @@ func (n *Node) follow(ctx context.Context, r *raft.Raft) {
 	}
 }
 
+// followOnce opens one stream to the leader, which is the given site, and serves it until it ends. It returns
+// the reason.
 func (n *Node) followOnce(ctx context.Context, r *raft.Raft, site, raftAddr string) error {
 	addr := n.leaderAddr()
 	if addr == "" {
@@ -63,10 +69,12 @@ func (n *Node) followOnce(ctx context.Context, r *raft.Raft, site, raftAddr stri
 		n.identifiedLeader.Store(&identifiedLeader{site, raftAddr, addr})
 		n.rosterChanged.Notify()
 	}
+
 	live := newLiveStream(ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer live.cancel(nil)
+
 	conn, err := n.cfg.Dial(live.ctx, addr)
 	if err != nil {
 		return fmt.Errorf("dialling %s: %w", addr, err)
@@ -75,6 +83,7 @@ func (n *Node) followOnce(ctx context.Context, r *raft.Raft, site, raftAddr stri
 	if err != nil {
 		return err
 	}
+
 	interval, silence := n.cfg.Timeouts.followerTiming(n.cfg.Standby)
 	wg.Go(func() { live.cancelWhenSilent(silence) })
 	wg.Go(func() { n.watchLeader(live, r, site) })
@@ -94,6 +103,7 @@ func (n *Node) followOnce(ctx context.Context, r *raft.Raft, site, raftAddr stri
 			return stream.Send(req)
 		})
 	})
+
 	for first := true; ; first = false {
 		resp, err := stream.Recv()
 		if err != nil {
@@ -107,6 +117,7 @@ func (n *Node) followOnce(ctx context.Context, r *raft.Raft, site, raftAddr stri
 				return refused("root %s at %s: %v", site, addr, err)
 			}
 		}
+
 		live.touch()
 		n.removedByPeer.Store(false)
 		n.lag.update(resp.GetLastIndex(), r.LastIndex())
@@ -123,6 +134,7 @@ func (n *Node) followOnce(ctx context.Context, r *raft.Raft, site, raftAddr stri
 	}
 }
 
+// checkRoster returns an error if a roster from the leader is too large or malformed.
 func checkRoster(r *treev1.Roster) error {
 	if len(r.GetMembers()) > 64 || len(r.GetParents()) > 64 ||
 		!message.ValidText(r.GetCarrier(), r.GetParent()) {
@@ -131,10 +143,11 @@ func checkRoster(r *treev1.Roster) error {
 	return checkGroupAddresses(r.GetKnownParents(), r.GetKnownFallbacks())
 }
 
-// watchLeader ends a stream when the member at its other end is no longer the root.
+// watchLeader ends a stream when site, the member at its other end, is no longer the leader.
 func (n *Node) watchLeader(live *liveStream, r *raft.Raft, site string) {
 	changed, stop := n.rosterChanged.Watch()
 	defer stop()
+
 	for {
 		if leader, _ := n.leader(r); leader != site {
 			live.cancel(fmt.Errorf("%w: the root changed", errReplaced))
@@ -148,15 +161,19 @@ func (n *Node) watchLeader(live *liveStream, r *raft.Raft, site string) {
 	}
 }
 
-// follower is a member that follows this root.
+// follower is a member that has a Follow stream to this leader.
 type follower struct {
-	member    *catalogv1.Member // replaced, never modified; guarded by leadership.mu
-	checksums *treev1.Checksums // likewise; nil if none were reported
-	source    *health.Source
-	stream    *liveStream
+	// member is the member's description of itself, and checksums are the last checksums that it has reported,
+	// or nil. Both are guarded by leadership.mu, and are replaced but never modified.
+	member    *catalogv1.Member
+	checksums *treev1.Checksums
+
+	// source identifies the member's reports in the health table.
+	source *health.Source
+	stream *liveStream
 }
 
-// Follow implements the tree service.
+// Follow implements the tree service. Only the leader serves it.
 func (s *service) Follow(stream grpc.BidiStreamingServer[treev1.FollowRequest, treev1.FollowResponse]) error {
 	l := s.node.leadership.Load()
 	if l == nil {
@@ -180,6 +197,8 @@ func (l *leadership) serveFollower(live *liveStream, stream grpc.BidiStreamingSe
 		l.rejectMember(member.GetSite(), err)
 		return err
 	}
+
+	// The new stream replaces an earlier stream of the same site.
 	added := &follower{member: member, source: l.table.Join(l.node.cfg.Group, member.GetSite()), stream: live}
 	l.mu.Lock()
 	old := l.followers[member.Site]
@@ -190,15 +209,20 @@ func (l *leadership) serveFollower(live *liveStream, stream grpc.BidiStreamingSe
 	}
 	defer l.removeFollower(added, member.Site)
 	l.wake.Notify()
+
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	defer func() { live.cancel(err) }() // with the cause, which is sent to the member
+	// The stream ends with err as its cause, which the member receives.
+	defer func() { live.cancel(err) }()
 	_, silence := l.node.cfg.Timeouts.followerTiming(member.GetStandby())
 	live.extendedSilence.Store(int64(silence))
 	wg.Go(func() { live.cancel(l.sendRosters(live.ctx, member.GetStandby(), stream)) })
+
+	// The first round of the loop processes the request that was read above.
 	for {
 		live.touch()
 		l.table.NoteContact(added.source)
+
 		if next := req.GetMember(); next != nil {
 			if next.GetSite() != member.Site {
 				return message.Errorf("the stream of %s speaks of %s", member.Site, next.GetSite())
@@ -219,12 +243,15 @@ func (l *leadership) serveFollower(live *liveStream, stream grpc.BidiStreamingSe
 				return err
 			}
 		}
+
 		if req, err = stream.Recv(); err != nil {
 			return err
 		}
 	}
 }
 
+// checkMember returns an error if a member's description is malformed, or if the caller in ctx may not act as
+// that member.
 func (l *leadership) checkMember(ctx context.Context, m *catalogv1.Member) error {
 	if m.GetSite() == "" || !message.ValidText(m.GetSite(), m.GetIncarnation(), m.GetRaftAddress(),
 		m.GetFabricAddress(), m.GetRegistryType(), m.GetShared()) {
@@ -233,12 +260,16 @@ func (l *leadership) checkMember(ctx context.Context, m *catalogv1.Member) error
 	return l.node.authorizeMember(ctx, l.node.cfg.Group, m.GetSite())
 }
 
+// removeFollower is called when the stream of a member has ended. It records in the health table that the
+// member is unreachable.
 func (l *leadership) removeFollower(f *follower, site string) {
 	l.mu.Lock()
 	if l.followers[site] == f {
 		delete(l.followers, site)
 	}
 	l.mu.Unlock()
+
+	// A member whose checksums differ from the majority's has stopped itself: see compareState.
 	if parts := differingParts(f.checksums, l.roster.Load().GetChecksums()); len(parts) > 0 {
 		l.table.LeaveDiverged(f.source, divergedReason)
 	} else {
@@ -247,8 +278,8 @@ func (l *leadership) removeFollower(f *follower, site string) {
 	l.wake.Notify()
 }
 
-// sendRosters sends the roster to a follower: after each change, and often enough to show that this root is
-// alive.
+// sendRosters sends the roster to a follower after each change, and often enough to show that this leader is
+// alive. A standby gets the roster only when it has changed, and also gets the last index of the raft log.
 func (l *leadership) sendRosters(ctx context.Context, toStandby bool,
 	stream grpc.BidiStreamingServer[treev1.FollowRequest, treev1.FollowResponse]) error {
 	changed, stop := l.node.rosterChanged.Watch()
@@ -256,6 +287,7 @@ func (l *leadership) sendRosters(ctx context.Context, toStandby bool,
 	interval, _ := l.node.cfg.Timeouts.followerTiming(toStandby)
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
+
 	var sent *treev1.Roster
 	for {
 		roster := l.roster.Load()
@@ -270,6 +302,7 @@ func (l *leadership) sendRosters(ctx context.Context, toStandby bool,
 			return err
 		}
 		sent = roster
+
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)

@@ -12,7 +12,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Subtree returns a group and those below it as this catalog has them, parents before children.
+// Subtree returns a group and the groups below it, as far as this member's catalog has them. Parents come
+// before their children.
 func (n *Node) Subtree(group string) (out []*catalogv1.Group) {
 	for g := range n.Catalog().Groups() {
 		if grouppath.Within(g.Path, group) {
@@ -23,9 +24,9 @@ func (n *Node) Subtree(group string) (out []*catalogv1.Group) {
 	return out
 }
 
-// Gone returns nil if a group and all groups below it are unreachable from this root. Otherwise the error
-// wraps ErrRefused and names a group that is reachable. If this member is not the root, Gone returns
-// ErrNotRoot.
+// Gone returns nil if a group and all groups below it are unreachable from this leader. Otherwise the error
+// wraps ErrRefused and names a group that is reachable, or whose state is not known yet. If this member is not
+// the leader, Gone returns ErrNotRoot.
 func (n *Node) Gone(group string) error {
 	l := n.leadership.Load()
 	if l == nil {
@@ -34,15 +35,18 @@ func (n *Node) Gone(group string) error {
 	return l.checkGone(group)
 }
 
+// checkGone implements Gone at the leader.
 func (l *leadership) checkGone(group string) error {
 	if !grouppath.Below(group, l.node.cfg.Group) {
 		return refused("%s is not below %s", group, l.node.cfg.Group)
 	}
+
 	for _, t := range l.node.Tunnels() {
 		if grouppath.Within(t.Group, group) {
 			return refused("%s is attached: stop its agents first", t.Group)
 		}
 	}
+
 	for _, g := range l.node.Subtree(group) {
 		switch h, _ := l.table.Group(g.Path); {
 		case h == nil || h.GetState() == health.Unknown:
@@ -55,9 +59,9 @@ func (l *leadership) checkGone(group string) error {
 	return nil
 }
 
-// ForgetGroup removes an unreachable group and all groups below it from the catalog and from this root's
-// health. The groups between this one and that group must remove it first, or they report it again. Removing
-// it twice is not an error.
+// ForgetGroup removes an unreachable group and all groups below it from the catalog, and from this leader's
+// health table. It returns the errors of Gone. The groups between this one and that group must forget it
+// first, or they report it again. Forgetting a group twice is not an error.
 func (n *Node) ForgetGroup(ctx context.Context, actor, group string) error {
 	leader := n.leadership.Load()
 	if leader == nil {
@@ -72,7 +76,9 @@ func (n *Node) ForgetGroup(ctx context.Context, actor, group string) error {
 			changes = append(changes, &catalogv1.Change{
 				Kind: &catalogv1.Change_ForgetGroup{ForgetGroup: &catalogv1.ForgetGroup{Path: g.Path}}})
 		}
-		// Also before the proposal: a live group between may have reported it, and it would be stored again.
+
+		// The health table must also forget the group before the proposal. A connected group in between may
+		// have reported it, and the leader would store it in the catalog again.
 		leader.table.Forget(group)
 		results, err := leader.propose(ctx, actor, changes)
 		if err != nil {
@@ -84,6 +90,7 @@ func (n *Node) ForgetGroup(ctx context.Context, actor, group string) error {
 			}
 		}
 	}
+
 	leader.table.Forget(group)
 	leader.node.healthChanged.Notify()
 	return nil

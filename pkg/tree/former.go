@@ -13,15 +13,20 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// formerSites has, by child group, the sites in whose place the catalog lists others. They may always return: see
-// claim. Every member learns them from the raft log, so that a new root knows them, too. Snapshots don't have them, so
-// each member keeps them in a file of its own. A member that joins long after such a change doesn't know them.
+// formerSites has the former sites of child groups, by the path of the group. A group has former sites when
+// the catalog has replaced all of its sites with others at once. The former sites may always return and
+// represent the group again: see claim.
+//
+// Every member learns the former sites from the raft log, so that a new leader has them too. Snapshots don't
+// contain them, so each member keeps them in a file of its own. A member that joins long after such a change
+// doesn't learn them.
 type formerSites map[string][]string
 
-// formerSitesFile is the name of that file, in the directory of the snapshots.
+// formerSitesFile is the name of the file with the former sites. It is in the directory of the raft log.
 const formerSitesFile = "former-sites"
 
-// readFormerSites returns what the file has. Without a usable one, the former sites of earlier changes are not known.
+// readFormerSites reads the file at path. If the file is missing or invalid, the result is empty, and the
+// former sites of earlier changes are not known.
 func readFormerSites(path string) formerSites {
 	f := formerSites{}
 	if data, err := os.ReadFile(path); err != nil || json.Unmarshal(data, &f) != nil || f == nil {
@@ -30,12 +35,15 @@ func readFormerSites(path string) formerSites {
 	return f
 }
 
-// write replaces the file. It may be newer than the snapshot that is restored after a crash: the entries of the log
-// behind the snapshot are applied again, with the same result.
+// write replaces the file at path. It creates no file while there are no former sites.
+//
+// After a crash, the file may be newer than the snapshot that is restored. That does no harm, because the log
+// entries after the snapshot are applied again, with the same result.
 func (f formerSites) write(path string) error {
 	if _, err := os.Stat(path); len(f) == 0 && errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
+
 	data, err := json.Marshal(f)
 	if err == nil {
 		err = atomicfile.Replace(path, data, 0o600)
@@ -46,7 +54,8 @@ func (f formerSites) write(path string) error {
 	return nil
 }
 
-// update notes how the sites of some groups have changed.
+// update compares the sites of some groups before and after a change of the catalog, and adds or removes their
+// former sites.
 func (f formerSites) update(before, after *catalog.Snapshot, groups []string) {
 	for _, path := range groups {
 		old, _ := before.Group(path)
@@ -54,6 +63,7 @@ func (f formerSites) update(before, after *catalog.Snapshot, groups []string) {
 		oldSites := siteNames(old.GetSites())
 		newSites := siteNames(current.GetSites())
 		former := f[path]
+
 		switch {
 		case !exists, former != nil && haveCommonSite(former, newSites): // forgotten, or back
 			delete(f, path)
@@ -80,34 +90,40 @@ func changedGroups(cmd *catalogv1.Command) (paths []string) {
 	return paths
 }
 
-// apply applies a command to the catalog. f.mu is held.
+// apply applies a command to the catalog, and updates the former sites of the groups that it changes. The
+// caller must hold f.mu.
 func (f *fsm) apply(cmd *catalogv1.Command) []catalog.Result {
 	groups := changedGroups(cmd)
 	if len(groups) == 0 {
 		return f.machine.Apply(cmd)
 	}
+
 	before := f.machine.Snapshot()
 	results := f.machine.Apply(cmd)
 	f.former.update(before, f.machine.Snapshot(), groups)
 	return results
 }
 
-// replaceMachine sets the catalog to that of a snapshot. f.mu is held.
+// replaceMachine replaces the catalog with one that was restored from a snapshot, and updates the former
+// sites. The caller must hold f.mu.
 func (f *fsm) replaceMachine(m *catalog.Machine) {
 	var groups []string
 	before := f.machine.Snapshot()
 	for g := range before.Groups() {
 		groups = append(groups, g.GetPath())
 	}
-	for path := range f.former { // after a start, before has no groups
+	// Right after a start, the old catalog has no groups, so the groups in the file are compared too.
+	for path := range f.former {
 		groups = append(groups, path)
 	}
+
 	f.former.update(before, m.Snapshot(), groups)
 	f.machine = m
-	_ = f.former.write(f.formerPath) // the next snapshot tries again
+	// If the write fails, the next snapshot tries again.
+	_ = f.former.write(f.formerPath)
 }
 
-// formerSites returns the sites of a group that others have replaced; nil: there are none.
+// formerSites returns the sites of a child group that others have replaced. It returns nil if there are none.
 func (f *fsm) formerSites(group string) []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
