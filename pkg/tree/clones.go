@@ -108,15 +108,17 @@ func (l *leadership) reportClones() string {
 
 	l.mu.Lock()
 	for _, name := range slices.Sorted(maps.Keys(l.clones)) {
-		switch c := l.clones[name]; {
-		case c.reason == "": // seen once
-		case now.After(c.until) && !l.hasProvedRival(name):
-			l.node.log.Info("a cloned machine is gone", "reason", c.reason)
+		switch evidence := l.clones[name]; {
+		case evidence.reason == "":
+		// The second agent was seen only once, which proves nothing.
+		case now.After(evidence.until) && !l.hasProvedRival(name):
+			l.node.log.Info("a cloned machine is gone", "reason", evidence.reason)
 			delete(l.clones, name)
 		default:
-			reasons[name] = c.reason
-			if !strings.Contains(name, "/") {
-				ownReason = cmp.Or(ownReason, c.reason)
+			reasons[name] = evidence.reason
+			isOwnSite := !strings.Contains(name, "/") // the path of a child group has a slash
+			if isOwnSite {
+				ownReason = cmp.Or(ownReason, evidence.reason)
 			}
 		}
 	}
@@ -142,12 +144,14 @@ func (n *Node) refuseClone(ctx context.Context, hello *treev1.RaftHello) error {
 	if l := n.leadership.Load(); l != nil {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		switch c, now := l.clones[hello.GetSite()], time.Now(); {
-		case c.firstCall.IsZero() || c.callerRun != hello.GetRun():
-			c.callerRun = hello.GetRun()
-			c.firstCall = now
-			l.clones[hello.GetSite()] = c
-		case now.Sub(c.firstCall) > n.cfg.Timeouts.Heartbeat:
+		evidence := l.clones[hello.GetSite()]
+		now := time.Now()
+		switch {
+		case evidence.firstCall.IsZero() || evidence.callerRun != hello.GetRun():
+			evidence.callerRun = hello.GetRun()
+			evidence.firstCall = now
+			l.clones[hello.GetSite()] = evidence
+		case now.Sub(evidence.firstCall) > n.cfg.Timeouts.Heartbeat:
 			l.noteClone(hello.GetSite(), reason, now.Add(n.cfg.Timeouts.Grace))
 		}
 	}
@@ -195,7 +199,10 @@ type rival struct {
 // isProved reports whether the rival's agent was seen to run at the same time as the agent of the newest
 // stream. One round proves that for two agents of the same site. Different sites need roundsOfTwoLeaders.
 func (r *rival) isProved(newest *child) bool {
-	return r.rounds >= roundsOfTwoLeaders || r.rounds > 0 && r.site == newest.site
+	if r.rounds >= roundsOfTwoLeaders {
+		return true
+	}
+	return r.rounds > 0 && r.site == newest.site
 }
 
 // hasProvedRival reports whether two agents are attached for a child group now. The caller must hold l.mu.
@@ -222,7 +229,9 @@ func (l *leadership) replaceChild(old, newest *child) {
 	old.rivals = nil
 
 	for _, stream := range earlier {
-		if !stream.known || stream.streamID == "" || newest.streamID == "" || len(newest.rivals) == maxRivals { // without an ID it confirms nothing
+		// An older agent, whose stream has no ID, confirms no heartbeats.
+		bothConfirm := stream.streamID != "" && newest.streamID != ""
+		if !stream.known || !bothConfirm || len(newest.rivals) == maxRivals {
 			stream.stream.cancel(fmt.Errorf("%w: another root of %s attached", errReplaced, newest.group))
 			continue
 		}
@@ -253,16 +262,19 @@ func (l *leadership) noteAck(from *child, ack *treev1.Ack) {
 	for _, rival := range newest.rivals {
 		switch {
 		case rival.confirmedHeartbeat <= rival.roundStart:
+		// The rival has confirmed no heartbeat of this round.
 		case newest.confirmedHeartbeat > rival.roundStart:
+			// Both streams have confirmed one, so the next round begins.
 			rival.roundStart = l.heartbeatCount.Load()
 			rival.aheadSince = time.Time{}
 			rival.rounds++
 			if !rival.isProved(newest) || isCloneReported {
 				break
 			}
-			l.noteClone(newest.group, describeClones(newest.group, rival.claimant, newest.claimant),
-				time.Now().Add(l.node.cfg.Timeouts.Grace))
-			if rival.childCount > newest.childCount { // the groups below would look unreachable
+			reason := describeClones(newest.group, rival.claimant, newest.claimant)
+			l.noteClone(newest.group, reason, time.Now().Add(l.node.cfg.Timeouts.Grace))
+			// The agent with more attached groups should report. Otherwise those groups would look unreachable.
+			if rival.childCount > newest.childCount {
 				rival.stream.cancel(errRivalMustReattach)
 			}
 		case rival.aheadSince.IsZero():
@@ -293,8 +305,8 @@ func (l *leadership) inheritClone(hello *treev1.Hello) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	until := l.began.Add(l.node.cfg.Timeouts.Grace)
-	if reason := hello.GetCloned(); reason != "" && time.Now().Before(until) &&
-		l.clones[hello.GetGroup()].reason == "" {
+	reason := hello.GetCloned()
+	if reason != "" && time.Now().Before(until) && l.clones[hello.GetGroup()].reason == "" {
 		l.noteClone(hello.GetGroup(), message.Shorten(reason), until)
 	}
 }

@@ -219,18 +219,31 @@ type Timeouts struct {
 
 // withDefaults returns the timeouts with a default in place of each value that is not positive.
 func (t Timeouts) withDefaults() Timeouts {
-	for _, d := range []struct {
+	defaults := []struct {
 		value *time.Duration
 		def   time.Duration
 	}{
-		{&t.Heartbeat, time.Second}, {&t.Election, time.Second}, {&t.Lease, time.Second},
-		{&t.Stream, time.Second}, {&t.Silence, liveness.Timeout}, {&t.Call, 10 * time.Second},
-		{&t.Backoff, 15 * time.Second}, {&t.Away, time.Second}, {&t.Fallback, 30 * time.Second},
-		{&t.Probe, 15 * time.Second}, {&t.Settle, 200 * time.Millisecond},
-		{&t.Demand, time.Second}, {&t.Grace, 20 * time.Second}, {&t.Tombstone, TombstoneAge},
-		{&t.Gone, 24 * time.Hour}, {&t.Newcomer, 10 * time.Minute}, {&t.Checksum, 10 * time.Minute},
-		{&t.Newest, 10 * time.Minute}, {&t.Absence, 365 * 24 * time.Hour},
-	} {
+		{&t.Heartbeat, time.Second},
+		{&t.Election, time.Second},
+		{&t.Lease, time.Second},
+		{&t.Stream, time.Second},
+		{&t.Silence, liveness.Timeout},
+		{&t.Call, 10 * time.Second},
+		{&t.Backoff, 15 * time.Second},
+		{&t.Away, time.Second},
+		{&t.Fallback, 30 * time.Second},
+		{&t.Probe, 15 * time.Second},
+		{&t.Settle, 200 * time.Millisecond},
+		{&t.Demand, time.Second},
+		{&t.Grace, 20 * time.Second},
+		{&t.Tombstone, TombstoneAge},
+		{&t.Gone, 24 * time.Hour},
+		{&t.Newcomer, 10 * time.Minute},
+		{&t.Checksum, 10 * time.Minute},
+		{&t.Newest, 10 * time.Minute},
+		{&t.Absence, 365 * 24 * time.Hour},
+	}
+	for _, d := range defaults {
 		if *d.value <= 0 {
 			*d.value = d.def
 		}
@@ -307,8 +320,8 @@ func (c *Config) validate() error {
 		addError("no Dial")
 	}
 	if c.Settings != nil {
-		if err := catalog.ValidateScope(&catalogv1.Scope{
-			AnyOf: []*catalogv1.Subscription{subscriptionOf(c.Settings)}}); err != nil {
+		scope := &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{subscriptionOf(c.Settings)}}
+		if err := catalog.ValidateScope(scope); err != nil {
 			addError("subscribe: %w", err)
 		}
 	}

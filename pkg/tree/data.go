@@ -25,7 +25,8 @@ var ErrInUse = errors.New("an agent uses this directory")
 func MembersIn(dataDir string) (sites map[string]string, err error) {
 	dir := filepath.Join(dataDir, "raft")
 	var conf raft.Configuration
-	if err = raftio.Check(dir, logContent); err == nil {
+	err = raftio.Check(dir, logContent)
+	if err == nil {
 		conf, err = storedConfiguration(dir)
 	}
 
@@ -92,7 +93,8 @@ func storedConfiguration(dir string) (conf raft.Configuration, err error) {
 		if err == nil {
 			err = json.Unmarshal(data, &meta)
 		}
-		if err == nil && meta.Index > newestIndex && filepath.Ext(filepath.Dir(file)) != ".tmp" {
+		isFinished := filepath.Ext(filepath.Dir(file)) != ".tmp"
+		if err == nil && isFinished && meta.Index > newestIndex {
 			conf = meta.Configuration
 			newestIndex = meta.Index
 		}

@@ -18,7 +18,9 @@ import (
 func (s *service) ReportDown(ctx context.Context, req *treev1.ReportDownRequest) (*treev1.ReportDownResponse, error) {
 	n := s.node
 	problem := req.GetProblem()
-	if problem.GetSummary() == "" || !message.ValidText(req.GetGroup(), req.GetSite(), problem.GetCause(), problem.GetExactCause()) {
+	isValid := problem.GetSummary() != "" &&
+		message.ValidText(req.GetGroup(), req.GetSite(), problem.GetCause(), problem.GetExactCause())
+	if !isValid {
 		return nil, toStatus(message.Errorf("a malformed report"))
 	}
 

@@ -116,6 +116,7 @@ func toStatus(err error) error {
 	code := codes.Unavailable
 	switch {
 	case errors.Is(err, ErrUnknownOutcome):
+		// The code stays UNAVAILABLE, even if the error also wraps one of the errors below.
 	case errors.Is(err, ErrNotRoot), errors.Is(err, ErrNoRoot), errors.Is(err, ErrStopped):
 		code = codes.FailedPrecondition
 	case errors.Is(err, ErrRefused), errors.Is(err, ErrRemoved):

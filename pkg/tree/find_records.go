@@ -55,8 +55,8 @@ func (n *Node) FindRecords(ctx context.Context, repository, reference string) ([
 
 		records := resp.GetRecords()[:min(len(resp.GetRecords()), maxFoundRecords)]
 		for _, rec := range records {
-			isAsked := rec.GetRepository() == repository && (rec.GetTag() == reference || catalog.ValidDigest(reference))
-			if !isAsked {
+			matchesReference := rec.GetTag() == reference || catalog.ValidDigest(reference)
+			if rec.GetRepository() != repository || !matchesReference {
 				return nil, message.Errorf("the record of another image")
 			}
 			if err := n.CheckRecord(rec); err != nil {
@@ -69,15 +69,19 @@ func (n *Node) FindRecords(ctx context.Context, repository, reference string) ([
 
 // FindRecords implements the tree service. It answers Node.FindRecords of a site below, with signed records
 // that are within the demand of the caller's group.
-func (s *service) FindRecords(ctx context.Context, req *treev1.FindRecordsRequest) (*treev1.FindRecordsResponse, error) {
-	n, snap := s.node, s.node.Catalog()
+func (s *service) FindRecords(
+	ctx context.Context, req *treev1.FindRecordsRequest,
+) (*treev1.FindRecordsResponse, error) {
+	n := s.node
+	snap := n.Catalog()
 	if !message.ValidText(req.GetGroup(), req.GetSite(), req.GetEpoch(), req.GetRepository(), req.GetReference()) {
 		return nil, toStatus(message.Errorf("a search for records"))
 	}
 
 	// A reference of the form TAG@DIGEST asks for the referrers of a former image: see former_referrers.go.
 	if tag, digest, isFormer := strings.Cut(req.GetReference(), "@"); isFormer {
-		answer, err := n.answerFormer(ctx, req, formerImage{catalog.Ref{Repository: req.GetRepository(), Tag: tag}, digest})
+		image := formerImage{ref: catalog.Ref{Repository: req.GetRepository(), Tag: tag}, digest: digest}
+		answer, err := n.answerFormer(ctx, req, image)
 		if err != nil {
 			return nil, toStatus(err)
 		}
@@ -103,7 +107,9 @@ func (s *service) FindRecords(ctx context.Context, req *treev1.FindRecordsReques
 }
 
 // searchRecords does the search of FindRecords for a group, in a catalog that has all records.
-func (n *Node) searchRecords(snap *catalog.Snapshot, group, repository, reference string) (found []*catalogv1.Record) {
+func (n *Node) searchRecords(
+	snap *catalog.Snapshot, group, repository, reference string,
+) (found []*catalogv1.Record) {
 	if !catalog.ValidDigest(reference) {
 		if rec, ok := snap.Get(catalog.Ref{Repository: repository, Tag: reference}); ok {
 			found = append(found, rec)
@@ -116,6 +122,7 @@ func (n *Node) searchRecords(snap *catalog.Snapshot, group, repository, referenc
 	for rec := range snap.Repository(repository) {
 		switch projected := catalog.Project(rec, group); {
 		case projected.GetDeleted(), catalog.Optional(projected):
+			// The tag is deleted or has expired.
 		case projected.GetTarget().GetDigest() == reference:
 			found = append(found, rec)
 		default:
@@ -133,7 +140,11 @@ func (n *Node) searchRecords(snap *catalog.Snapshot, group, repository, referenc
 	}
 	slices.SortFunc(others, catalog.CompareAge)
 	for _, rec := range others[:min(len(others), maxSearchedImages)] {
-		if len(found) < maxFoundRecords && slices.ContainsFunc(n.cfg.Manifests.Closure(catalog.Project(rec, group)), mentionsDigest) {
+		if len(found) >= maxFoundRecords {
+			break
+		}
+		manifests := n.cfg.Manifests.Closure(catalog.Project(rec, group))
+		if slices.ContainsFunc(manifests, mentionsDigest) {
 			found = append(found, rec)
 		}
 	}

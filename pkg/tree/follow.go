@@ -17,6 +17,13 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
+// This file has both sides of the Follow stream, which connects a member to the leader of its own group. The
+// member sends its description, its health and its checksums. The leader sends the roster, which lists the
+// connected members and describes the group's link to its parent.
+
+// maxRosterPeers limits the members, and the parents, in a roster that a member accepts.
+const maxRosterPeers = 64
+
 // follow keeps a stream open to the group's leader whenever that is another member, until ctx ends.
 func (n *Node) follow(ctx context.Context, r *raft.Raft) {
 	changed, stop := n.rosterChanged.Watch()
@@ -26,6 +33,7 @@ func (n *Node) follow(ctx context.Context, r *raft.Raft) {
 	for ctx.Err() == nil {
 		site, raftAddr := n.leader(r)
 		if site == "" || site == n.cfg.Site {
+			// There is no leader to follow. Wait until that may have changed.
 			if term, isLeader := n.RootContext(ctx); isLeader {
 				<-term.Done()
 			}
@@ -87,22 +95,7 @@ func (n *Node) followOnce(ctx context.Context, r *raft.Raft, site, raftAddr stri
 	interval, silence := n.cfg.Timeouts.followerTiming(n.cfg.Standby)
 	wg.Go(func() { live.cancelWhenSilent(silence) })
 	wg.Go(func() { n.watchLeader(live, r, site) })
-	wg.Go(func() {
-		var announced *catalogv1.Member
-		var sentChecksums *treev1.Checksums
-		n.sendOwnHealth(live.ctx, interval, n.cfg.Timeouts.Settle, func(u *treev1.HealthUpdate) error {
-			req := &treev1.FollowRequest{Health: u}
-			if member := n.member(); !proto.Equal(member, announced) {
-				req.Member = member
-				announced = member
-			}
-			if sums := n.checksums.Load(); sums != sentChecksums {
-				req.Checksums = sums
-				sentChecksums = sums
-			}
-			return stream.Send(req)
-		})
-	})
+	wg.Go(func() { n.reportToLeader(live.ctx, stream, interval) })
 
 	for first := true; ; first = false {
 		resp, err := stream.Recv()
@@ -134,10 +127,33 @@ func (n *Node) followOnce(ctx context.Context, r *raft.Raft, site, raftAddr stri
 	}
 }
 
+// reportToLeader sends this member's health on a stream to the leader, at least once in each interval. It adds
+// the member's description and its checksums whenever they have changed. It returns when ctx ends or the
+// stream fails.
+func (n *Node) reportToLeader(
+	ctx context.Context, stream grpc.BidiStreamingClient[treev1.FollowRequest, treev1.FollowResponse],
+	interval time.Duration,
+) {
+	var sentMember *catalogv1.Member
+	var sentChecksums *treev1.Checksums
+	n.sendOwnHealth(ctx, interval, n.cfg.Timeouts.Settle, func(update *treev1.HealthUpdate) error {
+		req := &treev1.FollowRequest{Health: update}
+		if member := n.member(); !proto.Equal(member, sentMember) {
+			req.Member = member
+			sentMember = member
+		}
+		if sums := n.checksums.Load(); sums != sentChecksums {
+			req.Checksums = sums
+			sentChecksums = sums
+		}
+		return stream.Send(req)
+	})
+}
+
 // checkRoster returns an error if a roster from the leader is too large or malformed.
 func checkRoster(r *treev1.Roster) error {
-	if len(r.GetMembers()) > 64 || len(r.GetParents()) > 64 ||
-		!message.ValidText(r.GetCarrier(), r.GetParent()) {
+	isTooLarge := len(r.GetMembers()) > maxRosterPeers || len(r.GetParents()) > maxRosterPeers
+	if isTooLarge || !message.ValidText(r.GetCarrier(), r.GetParent()) {
 		return message.Errorf("a roster of %d members and %d parents", len(r.GetMembers()), len(r.GetParents()))
 	}
 	return checkGroupAddresses(r.GetKnownParents(), r.GetKnownFallbacks())
@@ -183,8 +199,10 @@ func (s *service) Follow(stream grpc.BidiStreamingServer[treev1.FollowRequest, t
 		func(h *liveStream) error { return l.serveFollower(h, stream) })
 }
 
-func (l *leadership) serveFollower(live *liveStream, stream grpc.BidiStreamingServer[treev1.FollowRequest,
-	treev1.FollowResponse]) (err error) {
+// serveFollower serves the stream of one member until it ends, and returns the reason.
+func (l *leadership) serveFollower(
+	live *liveStream, stream grpc.BidiStreamingServer[treev1.FollowRequest, treev1.FollowResponse],
+) (err error) {
 	req, err := stream.Recv()
 	if err != nil {
 		return err
@@ -253,8 +271,10 @@ func (l *leadership) serveFollower(live *liveStream, stream grpc.BidiStreamingSe
 // checkMember returns an error if a member's description is malformed, or if the caller in ctx may not act as
 // that member.
 func (l *leadership) checkMember(ctx context.Context, m *catalogv1.Member) error {
-	if m.GetSite() == "" || !message.ValidText(m.GetSite(), m.GetIncarnation(), m.GetRaftAddress(),
-		m.GetFabricAddress(), m.GetRegistryType(), m.GetShared()) {
+	isValid := m.GetSite() != "" && message.ValidText(
+		m.GetSite(), m.GetIncarnation(), m.GetRaftAddress(), m.GetFabricAddress(), m.GetRegistryType(), m.GetShared(),
+	)
+	if !isValid {
 		return message.Errorf("a member without a name")
 	}
 	return l.node.authorizeMember(ctx, l.node.cfg.Group, m.GetSite())
@@ -280,8 +300,9 @@ func (l *leadership) removeFollower(f *follower, site string) {
 
 // sendRosters sends the roster to a follower after each change, and often enough to show that this leader is
 // alive. A standby gets the roster only when it has changed, and also gets the last index of the raft log.
-func (l *leadership) sendRosters(ctx context.Context, toStandby bool,
-	stream grpc.BidiStreamingServer[treev1.FollowRequest, treev1.FollowResponse]) error {
+func (l *leadership) sendRosters(
+	ctx context.Context, toStandby bool, stream grpc.BidiStreamingServer[treev1.FollowRequest, treev1.FollowResponse],
+) error {
 	changed, stop := l.node.rosterChanged.Watch()
 	defer stop()
 	interval, _ := l.node.cfg.Timeouts.followerTiming(toStandby)

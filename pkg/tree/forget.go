@@ -70,11 +70,13 @@ func (n *Node) ForgetGroup(ctx context.Context, actor, group string) error {
 	if err := leader.checkGone(group); err != nil {
 		return err
 	}
-	for groups := n.Subtree(group); len(groups) > 0; groups = groups[min(len(groups), maxBatch):] {
+
+	groups := n.Subtree(group)
+	for batch := range slices.Chunk(groups, maxBatch) {
 		var changes []*catalogv1.Change
-		for _, g := range groups[:min(len(groups), maxBatch)] {
-			changes = append(changes, &catalogv1.Change{
-				Kind: &catalogv1.Change_ForgetGroup{ForgetGroup: &catalogv1.ForgetGroup{Path: g.Path}}})
+		for _, g := range batch {
+			forget := &catalogv1.ForgetGroup{Path: g.Path}
+			changes = append(changes, &catalogv1.Change{Kind: &catalogv1.Change_ForgetGroup{ForgetGroup: forget}})
 		}
 
 		// The health table must also forget the group before the proposal. A connected group in between may

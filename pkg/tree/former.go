@@ -28,8 +28,13 @@ const formerSitesFile = "former-sites"
 // readFormerSites reads the file at path. If the file is missing or invalid, the result is empty, and the
 // former sites of earlier changes are not known.
 func readFormerSites(path string) formerSites {
+	data, err := os.ReadFile(path)
+	if err != nil {
+		return formerSites{}
+	}
+
 	f := formerSites{}
-	if data, err := os.ReadFile(path); err != nil || json.Unmarshal(data, &f) != nil || f == nil {
+	if err := json.Unmarshal(data, &f); err != nil || f == nil {
 		return formerSites{}
 	}
 	return f
@@ -65,10 +70,12 @@ func (f formerSites) update(before, after *catalog.Snapshot, groups []string) {
 		former := f[path]
 
 		switch {
-		case !exists, former != nil && haveCommonSite(former, newSites): // forgotten, or back
-			delete(f, path)
+		case !exists:
+			delete(f, path) // the group was forgotten
+		case former != nil && haveCommonSite(former, newSites):
+			delete(f, path) // a former site is back
 		case former == nil && len(oldSites) > 0 && !haveCommonSite(oldSites, newSites):
-			f[path] = oldSites
+			f[path] = oldSites // all sites were replaced
 		}
 	}
 }
