@@ -12,10 +12,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// maxPendingImages bounds the images that wait until their deltas are made ahead. Those of further images are made on request.
+// maxPendingImages is the maximum number of published images that wait for their deltas to be made in advance.
+// The deltas of further images are made only when a group requests them.
 const maxPendingImages = 32
 
-// recordGroupLibraries remembers that a group below uses deltas.
+// recordGroupLibraries records that the calling group uses deltas, and which compression libraries it has. It
+// ignores the members of this site's own group, and requests for a sketch.
 func (s *Site) recordGroupLibraries(req *transferv1.OfferDeltaRequest) {
 	if group := req.GetCaller().GetGroup(); group != s.Config.Group && req.GetDelta().GetBase() != "" {
 		s.mu.Lock()
@@ -24,12 +26,14 @@ func (s *Site) recordGroupLibraries(req *transferv1.OfferDeltaRequest) {
 	}
 }
 
-// commonLibraries returns the most common set of libraries among the groups that use deltas and may read some repositories, and
-// reports whether more than one group has it.
+// commonLibraries returns the most common set of libraries among the groups that have requested deltas and may
+// read all of the given repositories. isShared reports whether more than one group has that set. Only groups
+// with the same set can use the same delta.
 func (s *Site) commonLibraries(repos ...string) (libraries uint64, isShared bool) {
 	s.mu.Lock()
 	librariesByGroup := maps.Clone(s.groupLibraries)
 	s.mu.Unlock()
+
 	snap := s.Content.Desired.Catalog()
 	groupCounts := map[uint64]int{}
 	for group, groupSet := range librariesByGroup {
@@ -43,11 +47,14 @@ func (s *Site) commonLibraries(repos ...string) (libraries uint64, isShared bool
 	return libraries, groupCounts[libraries] > 1
 }
 
-// Published makes the deltas of a new image that several groups will ask for, so that none of them has to wait.
+// Published is called when an image is published. target is the image's digest. If several groups are expected
+// to request the same deltas for it, Published has them made in the background, so that none of the groups has
+// to wait.
 func (s *Site) Published(rec *catalogv1.Record, target string) {
 	if _, isShared := s.commonLibraries(rec.GetRepository()); !isShared || s.Content.Local.Registry == nil {
 		return
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.pendingImages) == maxPendingImages || s.ctx.Err() != nil {
@@ -59,7 +66,8 @@ func (s *Site) Published(rec *catalogv1.Record, target string) {
 	}
 }
 
-// processPendingImages makes one delta at a time, until no image waits.
+// processPendingImages makes the deltas for the new layers of each pending image, one delta at a time. It
+// returns when no image is left.
 func (s *Site) processPendingImages() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -79,27 +87,35 @@ func (s *Site) processPendingImages() {
 	}
 }
 
-// isNewLayer reports whether a layer is in no earlier image of its repository, as far as the store knows.
+// isNewLayer reports whether the requested layer is in none of the earlier images of its repository. It checks
+// only the images whose manifests are in the store.
 func (s *Site) isNewLayer(req transfer.Request) bool {
 	return !slices.ContainsFunc(s.catalogImages(req), func(target string) bool {
 		return slices.ContainsFunc(s.imagesOf(target), func(m layerdelta.Image) bool { return slices.Contains(m.Layers, layerOf(req).Blob) })
 	})
 }
 
-// makeInAdvance makes the delta from the base that a group chooses if it has the earlier images.
+// makeInAdvance makes the delta for the requested layer, and waits until it is made or has failed. It uses the
+// base that a group would choose if it has the earlier images.
 func (s *Site) makeInAdvance(ctx context.Context, req transfer.Request) {
+	// The search can compare the candidates only if the layer has a sketch.
 	s.localSketch(ctx, layerOf(req))
+
 	for _, c := range s.candidates(ctx, ctx, req) {
 		libraries, isShared := s.commonLibraries(req.Repository, c.Repository)
 		if !isShared || c.similarity == 0 || s.usableBaseSize(ctx, c.layer) != c.Size {
 			continue
 		}
+
 		offerReq := &transferv1.OfferDeltaRequest{
 			Purpose:  req.Purpose(),
 			Delta:    deltaOf(c.layer, req, libraries).Message(),
 			Make:     true,
 			Priority: transferv1.Priority_PRIORITY_PUSH,
 		}
+
+		// This site sends the request to itself. offerOwn returns only an estimate if the delta takes long, so
+		// ask again.
 		for {
 			if offer, err := s.offerOwn(ctx, c.layer, offerReq); err != nil || offer.GetDigest() != "" {
 				return

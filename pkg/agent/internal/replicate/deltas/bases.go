@@ -17,20 +17,26 @@ const (
 	maxLookups = 256
 )
 
-// candidate is a layer that may be the base of a delta.
+// candidate is a layer that may become the base of a delta, which is the old layer from which the target is
+// rebuilt.
 type candidate struct {
 	layer
+	// similarity is the estimated share of the target's content that this layer has, from 0 to 1. It is 0 if
+	// the layers are unrelated, and also if their sketches are missing or allow no conclusion.
 	similarity float64
-	unrelated  bool // a similarity of 0 is known
+	// unrelated is true if the sketches show that the layers have little in common.
+	unrelated bool
 }
 
+// candidateOf compares the sketches of two layers, and returns base as a candidate for target.
 func candidateOf(base, target layer) (c candidate) {
 	c.similarity, c.unrelated = target.Sketch.Similarity(base.Sketch)
 	c.layer = base
 	return c
 }
 
-// compare orders the more similar candidate first, and one that may be similar before one that is not.
+// compare sorts candidates by falling similarity. Those that are known to be unrelated come after those whose
+// similarity is unknown.
 func (c candidate) compare(other candidate) int {
 	if c.unrelated == other.unrelated {
 		return cmp.Compare(other.similarity, c.similarity)
@@ -40,8 +46,11 @@ func (c candidate) compare(other candidate) int {
 	return -1
 }
 
-// candidates returns the layers that this site probably has or is fetching, the most similar to a blob first. Among
-// equals, the earlier layers of its repository come first. sketching bounds the time for sketches that are missing.
+// candidates returns the possible bases for the requested layer, the most similar one first. Among equally
+// similar candidates, the layers of earlier images of the same repository come first. This site probably has
+// each candidate, or is fetching it.
+//
+// It may read some candidates to make their missing sketches. sketchCtx limits the time for that.
 func (s *Site) candidates(ctx, sketchCtx context.Context, req transfer.Request) (list []candidate) {
 	target := layerOf(req)
 	isEarlier := map[string]bool{}
@@ -54,12 +63,16 @@ func (s *Site) candidates(ctx, sketchCtx context.Context, req transfer.Request) 
 	if target.Sketch == nil {
 		return list
 	}
+
+	// Add the similar layers of any repository.
 	others := s.sketches.findSimilar(target)
 	for _, c := range others[:min(len(others), maxLookups)] {
 		if !isEarlier[c.Digest] && s.locate(&c.layer) {
 			list = append(list, c)
 		}
 	}
+
+	// For the first image of a repository, also try the repositories beside it.
 	isGood := func(c candidate) bool { return c.similarity >= goodSimilarity }
 	if len(isEarlier) == 0 && !slices.ContainsFunc(list, isGood) {
 		for _, l := range s.siblingLayers(req) {
@@ -75,16 +88,24 @@ func (s *Site) candidates(ctx, sketchCtx context.Context, req transfer.Request) 
 			list[i] = candidateOf(l, target)
 		}
 	}
+
+	// A layer from elsewhere remains a candidate only if it is known to be similar.
 	list = slices.DeleteFunc(list, func(c candidate) bool { return c.similarity == 0 && !isEarlier[c.Digest] })
 	slices.SortStableFunc(list, candidate.compare)
 	return list
 }
 
-// locate reports whether the store names a layer or its hold, or whether the layer is arriving. If its image is gone, it
-// names another repository that has it. It asks no registry.
+// locate reports whether this site probably has a layer or is fetching it. It uses only the store and the
+// spool, and sends no request to the registry.
+//
+// If the layer's image is gone or purged, but another repository has the layer, locate changes l to name that
+// repository.
 func (s *Site) locate(l *layer) bool {
 	local := s.Content.Local
-	_, arriving := s.flightOf(l.Digest) // a layer goes from its flight to the spool, and then to the registry
+
+	// An arriving layer is first in a flight (a running transfer), then in the spool, and then in the
+	// registry. Check in that order, so that it is not missed while it moves on.
+	_, arriving := s.flightOf(l.Digest)
 	arriving = arriving || s.inSpool(l.Digest)
 	hasBlob, _ := local.Store.HasBlob(l.Repository, l.Digest)
 	hasHold, _ := local.Registry.HasHold(l.Repository, l.Root)
@@ -92,7 +113,10 @@ func (s *Site) locate(l *layer) bool {
 	if (arriving || hasBlob || hasHold) && !purged {
 		return true
 	}
-	repos, _ := local.Store.BlobRepositories(l.Digest) // by their names in the registry
+
+	// The store returns the names that the repositories have in the registry. These may differ from their
+	// names in the catalog, so only a repository whose name is not changed by the mapping is usable here.
+	repos, _ := local.Store.BlobRepositories(l.Digest)
 	for _, repo := range repos {
 		if repo != registry.HeldRepository && repo != l.Repository && local.Store.Name(repo) == repo {
 			l.Repository = repo
@@ -103,6 +127,8 @@ func (s *Site) locate(l *layer) bool {
 	return false
 }
 
+// flightOf returns the progress of the running transfer of a blob. It returns false if this site is not
+// fetching the blob.
 func (s *Site) flightOf(digest string) (transfer.Progress, bool) {
 	for _, f := range s.Content.Fetcher.Active() {
 		if f.Digest == digest {
@@ -112,7 +138,8 @@ func (s *Site) flightOf(digest string) (transfer.Progress, bool) {
 	return transfer.Progress{}, false
 }
 
-// deltaOf names the delta from a base to a blob.
+// deltaOf returns the identity of the delta from a base to the requested blob, for a receiver with the given
+// libraries.
 func deltaOf(base layer, req transfer.Request, libraries uint64) transfer.Delta {
 	d := transfer.Delta{
 		Base:       base.Digest,

@@ -18,7 +18,8 @@ const (
 	basePoll, baseStall = 250 * time.Millisecond, time.Minute
 )
 
-// chooseBases returns the best candidates that this site has. It may wait for one that is arriving.
+// chooseBases returns the first candidates that this site really has, up to maxBases. As long as it has found
+// none, it may wait for a candidate that is still arriving.
 func (a *attempt) chooseBases(ctx context.Context, candidates []candidate) (bases []candidate) {
 	a.SetStep(transferv1.DeltaStep_DELTA_STEP_BASE)
 	for _, c := range candidates {
@@ -32,7 +33,8 @@ func (a *attempt) chooseBases(ctx context.Context, candidates []candidate) (base
 	return bases
 }
 
-// hasBase reports whether this site can read a candidate now. One that has just arrived may be only in the spool.
+// hasBase reports whether this site can read a candidate now. A layer that has just arrived may be only in the
+// spool.
 func (a *attempt) hasBase(ctx context.Context, c candidate) bool {
 	if a.inSpool(c.Digest) && !a.Content.Desired.Catalog().Purged(c.Repository, c.Root) {
 		return true
@@ -40,12 +42,14 @@ func (a *attempt) hasBase(ctx context.Context, c candidate) bool {
 	return a.usableBaseSize(ctx, c.layer) == c.Size
 }
 
-// awaitBase waits for a candidate that this site is fetching, if that pays, and reports whether the site has it then.
-// So of many similar layers, one travels whole.
+// awaitBase waits for a candidate that this site is fetching, if the wait is worthwhile. It reports whether
+// the site has the candidate afterwards. Because of this wait, only one of several similar layers that start
+// together crosses the link whole.
 func (a *attempt) awaitBase(ctx context.Context, c candidate) bool {
 	flight, arriving := a.flightOf(c.Digest)
 	if !arriving {
-		return c.similarity > 0 && a.hasBase(ctx, c) // it may have arrived just now
+		// It may have arrived since the caller checked.
+		return c.similarity > 0 && a.hasBase(ctx, c)
 	}
 	if !a.isWorthWaiting(c, flight) || !a.setAwaited(c.Digest) {
 		return false
@@ -54,7 +58,10 @@ func (a *attempt) awaitBase(ctx context.Context, c candidate) bool {
 
 	lastProgress := time.Now()
 	for time.Since(lastProgress) < baseStall && wait.Sleep(ctx, basePoll) {
-		a.restartGrace(0) // the base would cross the link in any case
+		// This wait does not use up the layer's grace period, since the base has to cross the link in any
+		// case.
+		a.restartGrace(0)
+
 		before := flight.Have
 		flight, arriving = a.flightOf(c.Digest)
 		arrived := !arriving || flight.Have == flight.Size
@@ -64,6 +71,8 @@ func (a *attempt) awaitBase(ctx context.Context, c candidate) bool {
 		if !arriving || !a.isWorthWaiting(c, flight) {
 			return false
 		}
+
+		// A base that is itself being rebuilt from a delta receives no bytes for a while, but is not stalled.
 		if flight.Have > before || flight.Rate > 0 || a.attemptFor(c.Digest) != nil {
 			lastProgress = time.Now()
 		}
@@ -71,17 +80,21 @@ func (a *attempt) awaitBase(ctx context.Context, c candidate) bool {
 	return false
 }
 
-// isWorthWaiting reports whether the layer should wait for a candidate that is in a flight.
+// isWorthWaiting reports whether the attempt should wait for a candidate that is being fetched by the given
+// flight.
 func (a *attempt) isWorthWaiting(c candidate, flight transfer.Progress) bool {
 	priority, bytesLeft := a.Content.Refs.Priority(catalog.Ref{Repository: flight.Request.Repository, Tag: flight.Request.Tag})
 	neededHere := bytesLeft > 0 || flight.Have == flight.Size // and not only by other sites
 	return neededHere && !flight.Queued && a.facts().shouldAwaitBase(priority, flight.Size-flight.Have, a.expectedDeltaSize(c))
 }
 
-// setAwaited notes the layer for which this attempt waits, or none. It refuses a layer that waits for this one.
+// setAwaited records the digest of the layer for which this attempt waits, or "" for none. It records nothing
+// and returns false if that layer waits for this one, directly or through others, since both would then wait
+// forever.
 func (a *attempt) setAwaited(digest string) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	for other := a.attempts[digest]; other != nil; other = a.attempts[other.awaited] {
 		if other == a {
 			return false
@@ -91,7 +104,8 @@ func (a *attempt) setAwaited(digest string) bool {
 	return true
 }
 
-// expectedDeltaSize returns the size of the delta from a base, by their sketches.
+// expectedDeltaSize estimates the size of the delta from a candidate, using only the similarity of the
+// sketches.
 func (a *attempt) expectedDeltaSize(c candidate) int64 {
 	return int64((1 - c.similarity) * float64(a.Request.Size))
 }

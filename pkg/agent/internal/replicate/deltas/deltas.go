@@ -1,4 +1,13 @@
-// Package deltas sends a layer as its difference from a similar one. DESIGN.md has the model.
+// Package deltas lets a site receive a layer as a delta: its difference from a similar layer, the base, that the site
+// already has. A site can have three roles:
+//
+//   - The receiver searches for a base, asks its source for an offer, decides between the delta and the whole layer,
+//     and rebuilds the layer. This begins in rebuild.go, and rules.go has the decisions.
+//   - The maker is the first site on the way up that has both layers. It estimates and makes the delta (make.go).
+//   - The sites between them forward the requests and the delta (offers.go).
+//
+// To find a base, a site compares sketches, which are small samples of the content of layers. DESIGN.md explains the
+// design, and the package layerdelta has the format.
 package deltas
 
 import (
@@ -22,26 +31,30 @@ import (
 )
 
 const (
-	// maxWorkers bounds the threads for one delta, and with them its memory.
+	// maxWorkers is the maximum number of workers for one delta. It also limits their memory.
 	maxWorkers = 4
-	// maxCached bounds each of the maps of a Site.
+	// maxCached is the maximum number of entries in each map of a Site that is filled through makeRoom.
 	maxCached = 4096
 )
 
-// Deps are the parts that a Site needs.
+// Deps are the dependencies of a Site.
 type Deps struct {
-	Config  *config.Config
+	Config *config.Config
+	// Content gives access to this site's registry, store and fetcher, and to other sites.
 	Content *source.Server
-	// DiskFull reports whether temporary files must stop growing. It may be nil.
+
+	// DiskFull reports whether the disk is so full that temporary files must stop growing. It may be nil.
 	DiskFull func() bool
-	// Saved is called with the bytes that a delta has saved on this site's link.
-	Saved   func(int64)
+	// Saved is called after each rebuild, with the number of bytes that the delta has saved on this site's
+	// link.
+	Saved func(int64)
+
 	Metrics prometheus.Registerer
 	Logger  *slog.Logger
 }
 
-// Site makes, forwards and applies the deltas of one site. It stores only sketches: deltas are in the spool like other
-// content, and all else is found again after a restart.
+// Site makes, forwards and applies the deltas of one site. Its only persistent state is the sketches. Deltas
+// are in the spool like any other content, and everything else is found again after a restart.
 type Site struct {
 	Deps
 	scratch  layerdelta.Scratch
@@ -67,15 +80,17 @@ type Site struct {
 	pendingImages  []transfer.Request     // images whose deltas are to be made; the first is being worked on
 }
 
-// New returns the deltas of a site. Close must follow.
+// New returns a Site, and registers its metrics. The caller must call Close.
 func New(deps Deps) (*Site, error) {
 	newCounter := func(name, help string, results ...string) *prometheus.CounterVec {
 		c := prometheus.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, []string{"result"})
+		// Create all series, so that they are exported with the value 0.
 		for _, r := range results {
 			c.WithLabelValues(r)
 		}
 		return c
 	}
+
 	s := &Site{
 		Deps:            deps,
 		estimateSlots:   make(chan struct{}, 2),
@@ -96,10 +111,11 @@ func New(deps Deps) (*Site, error) {
 	s.scratch.Limit = int64(cmp.Or(deps.Config.Limits.DeltaScratch, config.DefaultDeltaScratch))
 	s.scratch.Full = deps.DiskFull
 	s.ctx, s.stop = context.WithCancel(context.Background())
+
 	return s, errors.Join(deps.Metrics.Register(s.layersMetric), deps.Metrics.Register(s.madeMetric))
 }
 
-// Values of the label "result".
+// The values of the metrics' label "result".
 const (
 	resultRebuilt  = "rebuilt"
 	resultFailed   = "failed"
@@ -110,17 +126,20 @@ const (
 	resultUnwanted = "unwanted"
 )
 
-// Close ends the deltas that are being made, and waits for that.
+// Close cancels the deltas that are being made, and waits until that work has ended.
 func (s *Site) Close() {
+	// New work is started under s.mu and only while s.ctx is alive, so none is added to s.wg after this.
 	s.mu.Lock()
 	s.stop()
 	s.mu.Unlock()
 	s.wg.Wait()
 }
 
+// workerCount returns the number of workers for one delta.
 func workerCount() int { return min(runtime.GOMAXPROCS(0), maxWorkers) }
 
-// makeRoom makes room in a map that is full, and returns it.
+// makeRoom deletes arbitrary entries from m until it has fewer than maxCached. It returns m, so that the
+// caller can add an entry in the same statement.
 func makeRoom[K comparable, V any](m map[K]V) map[K]V {
 	for k := range m {
 		if len(m) < maxCached {
@@ -131,7 +150,8 @@ func makeRoom[K comparable, V any](m map[K]V) map[K]V {
 	return m
 }
 
-// withSlot calls fn when a semaphore has room.
+// withSlot waits for a free slot in a semaphore, and holds it while it calls fn. It returns an error if ctx
+// ends first.
 func withSlot(ctx context.Context, slots chan struct{}, fn func() error) error {
 	select {
 	case slots <- struct{}{}:
@@ -142,19 +162,24 @@ func withSlot(ctx context.Context, slots chan struct{}, fn func() error) error {
 	}
 }
 
-// layer is a blob, and an image that has it. It is stored as JSON.
+// layer is a blob, together with an image that contains it. The sketchCache stores it as JSON, so the names of
+// its fields must not change.
 type layer struct {
 	layerdelta.Blob
+	// Repository and Root are the repository and the digest of the image. Root is empty if the image is
+	// unknown.
 	Repository, Root string
-	Sketch           layerdelta.Sketch
+	// Sketch is nil if it has not been made or looked up.
+	Sketch layerdelta.Sketch
 }
 
+// layerOf returns the layer that a request asks for, without its sketch.
 func layerOf(req transfer.Request) layer {
 	return layer{Blob: layerdelta.Blob{Digest: req.Digest, Size: req.Size}, Repository: req.Repository, Root: req.Root}
 }
 
-// usableBaseSize returns the size of a layer if this site's registry has it for its repository, and its image is not purged.
-// Otherwise it returns 0. The registry itself may still have purged blobs, so the store or an image must name the layer.
+// usableBaseSize returns the size of a layer if it may serve as a base: this site's registry has it in the
+// layer's repository, and its image is not purged. Otherwise it returns 0.
 func (s *Site) usableBaseSize(ctx context.Context, l layer) int64 {
 	local := s.Content.Local
 	if local.Registry == nil || s.Content.Desired.Catalog().Purged(l.Repository, l.Root) {
@@ -166,7 +191,8 @@ func (s *Site) usableBaseSize(ctx context.Context, l layer) int64 {
 	return s.sizeInRegistry(ctx, l)
 }
 
-// sizeInRegistry returns the size of a layer in this site's registry, or 0.
+// sizeInRegistry returns the size of a layer in this site's registry. It returns 0 if the site has no
+// registry, the layer is not there, or the request fails.
 func (s *Site) sizeInRegistry(ctx context.Context, l layer) int64 {
 	if s.Content.Local.Registry != nil {
 		if size, err := s.Content.StatBlob(ctx, l.Repository, l.Digest); err == nil {
@@ -176,7 +202,8 @@ func (s *Site) sizeInRegistry(ctx context.Context, l layer) int64 {
 	return 0
 }
 
-// opener reads a layer from the spool, or else from the registry.
+// opener returns a function that opens a layer. It reads the layer from the spool if it is there, and
+// otherwise from the registry. A small layer may come from memory.
 func (s *Site) opener(ctx context.Context, l layer) layerdelta.Opener {
 	return func() (io.ReadCloser, error) {
 		if s.inSpool(l.Digest) {
@@ -187,6 +214,7 @@ func (s *Site) opener(ctx context.Context, l layer) layerdelta.Opener {
 				}{io.NewSectionReader(r, 0, r.Size()), r}, nil
 			}
 		}
+
 		if content, err := s.Content.ReadSmall(ctx, l.Repository, l.Digest, l.Size); err == nil {
 			return io.NopCloser(bytes.NewReader(content)), nil
 		}
@@ -194,13 +222,15 @@ func (s *Site) opener(ctx context.Context, l layer) layerdelta.Opener {
 	}
 }
 
-// unpackBase copies the tar of a base into a temporary file, where no clean-up of the registry removes it.
+// unpackBase decompresses a base into a temporary file, which the caller must close. That copy is safe from
+// any clean-up of the registry.
 func (s *Site) unpackBase(ctx context.Context, base layer) (layerdelta.File, error) {
 	blob, err := s.opener(ctx, base)()
 	if err != nil {
 		return nil, fmt.Errorf("reading the base: %w", err)
 	}
 	defer blob.Close()
+
 	tar, err := s.scratch.File()
 	if err != nil {
 		return nil, err
@@ -211,7 +241,7 @@ func (s *Site) unpackBase(ctx context.Context, base layer) (layerdelta.File, err
 	return tar, nil
 }
 
-// readHead returns the first bytes of a blob of the registry.
+// readHead returns the first bytes of a layer in this site's registry, up to limit.
 func (s *Site) readHead(ctx context.Context, l layer, limit int64) ([]byte, error) {
 	head := make([]byte, min(l.Size, limit))
 	r, err := s.Content.OpenBlob(ctx, l.Repository, l.Digest, 0, int64(len(head)))
@@ -223,6 +253,8 @@ func (s *Site) readHead(ctx context.Context, l layer, limit int64) ([]byte, erro
 	return head, err
 }
 
+// seconds converts a number of seconds, which may come from another site, to a Duration. It returns 0 for a
+// negative number or NaN, and limits a large number so that it cannot overflow.
 func seconds(s float64) time.Duration {
 	if s > 0 { // and not NaN
 		return time.Duration(min(s, 1e6) * float64(time.Second))

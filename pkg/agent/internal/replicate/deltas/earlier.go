@@ -21,8 +21,9 @@ const (
 	maxRecords, maxTags = 256, 1000
 )
 
-// earlierLayers returns layers of the other images that this site has of a blob's repository: the likeliest base of each
-// image, then the second likeliest of each, and so on. They are candidates even if they have no sketch yet.
+// earlierLayers returns possible bases for the requested layer, from the other images of its repository that
+// this site has. The likeliest base of each image comes first, then the second likeliest of each, and so on.
+// These layers are candidates even if they have no sketch yet.
 func (s *Site) earlierLayers(ctx context.Context, req transfer.Request) (found []layer) {
 	local := s.Content.Local
 	target := layerOf(req).Blob
@@ -51,12 +52,17 @@ func (s *Site) earlierLayers(ctx context.Context, req transfer.Request) (found [
 			}
 		}
 	}
+
 	slices.SortStableFunc(found, func(a, b layer) int { return cmp.Compare(rank[a.Digest], rank[b.Digest]) })
 	return found[:min(len(found), maxEarlierLayers)]
 }
 
-// siblingLayers returns the layers of about a blob's size in the last images that this site shows of the repositories
-// beside the blob's. The site may have had them before its agent did, so that nothing else names them.
+// siblingLayers returns possible bases for the requested layer from the sibling repositories, which have the
+// same parent path as its repository. It takes the latest image that this site serves of each, and returns its
+// layers that have a similar size and no sketch, the closest in size first.
+//
+// The registry may have had these layers before the agent was installed. The sketchCache then has no entry for
+// them.
 func (s *Site) siblingLayers(req transfer.Request) (found []layer) {
 	snap := s.Content.Desired.Catalog()
 	repoCount := 0
@@ -89,7 +95,8 @@ func (s *Site) siblingLayers(req transfer.Request) (found []layer) {
 	return found[:min(len(found), maxEarlierLayers)]
 }
 
-// imagesOf returns the images under a root, as far as the store has their manifests.
+// imagesOf returns the images of all platforms under the manifest or index with the digest target. It leaves
+// out those whose manifests are not in the store.
 func (s *Site) imagesOf(target string) []layerdelta.Image {
 	images, _ := layerdelta.Images(target, "", func(digest string) ([]byte, error) {
 		m, _ := s.Content.Local.Store.PeekManifest(digest)
@@ -98,8 +105,9 @@ func (s *Site) imagesOf(target string) []layerdelta.Image {
 	return images
 }
 
-// catalogImages returns the other published images that this site has of a repository: those of the same tag, and then
-// the newest first.
+// catalogImages returns the digests of other published images of the request's repository that this site has,
+// up to maxEarlierImages. The images of the request's own tag come first, and then the others from the newest
+// to the oldest.
 func (s *Site) catalogImages(req transfer.Request) (targets []string) {
 	local, snap := s.Content.Local, s.Content.Desired.Catalog()
 	ownRecord, _ := snap.Get(catalog.Ref{Repository: req.Repository, Tag: req.Tag})
@@ -114,12 +122,14 @@ func (s *Site) catalogImages(req transfer.Request) (targets []string) {
 		if rec == ownRecord {
 			digests = append(digests, rec.GetHistory()...)
 		}
+
 		for _, digest := range digests {
 			has, _ := local.Store.MayHold(req.Repository, digest)
 			held, _ := local.Registry.HasHold(req.Repository, digest)
 			if digest == req.Root || slices.Contains(targets, digest) || !has && !held && !(rec == ownRecord && s.isImported(req.Repository, digest)) {
 				continue
 			}
+
 			targets = append(targets, digest)
 			if len(targets) == maxEarlierImages {
 				return targets
@@ -129,7 +139,8 @@ func (s *Site) catalogImages(req transfer.Request) (targets []string) {
 	return targets
 }
 
-// isImported reports whether a repository has the top layer of an image without its manifest, as a disk brings it.
+// isImported reports whether a repository has the top layer of the image with the digest target. That finds an
+// image from a seed disk, which brings the layers without the manifest.
 func (s *Site) isImported(repo, target string) bool {
 	return slices.ContainsFunc(s.imagesOf(target), func(m layerdelta.Image) bool {
 		has, _ := s.Content.Local.Store.HasBlob(repo, m.Layers[len(m.Layers)-1].Digest)
@@ -137,12 +148,15 @@ func (s *Site) isImported(repo, target string) bool {
 	})
 }
 
-// recentRecords returns the records of a repository that have changed last, the newest image first.
+// recentRecords returns the maxRecords records of a repository that have changed last, without signatures and
+// deleted tags. They are sorted with the newest image first.
 func recentRecords(snap *catalog.Snapshot, repo string) (records []*catalogv1.Record) {
 	type entry struct {
 		ref      catalog.Ref
 		revision uint64
 	}
+
+	// A repository may have very many tags, so the list is trimmed from time to time while it is collected.
 	var recent []entry
 	trim := func() {
 		slices.SortFunc(recent, func(a, b entry) int { return cmp.Compare(b.revision, a.revision) })
@@ -158,6 +172,7 @@ func recentRecords(snap *catalog.Snapshot, repo string) (records []*catalogv1.Re
 		}
 	}
 	trim()
+
 	for _, e := range recent {
 		if rec, _ := snap.Get(e.ref); !catalog.Tombstone(rec) {
 			records = append(records, rec)
@@ -167,7 +182,9 @@ func recentRecords(snap *catalog.Snapshot, repo string) (records []*catalogv1.Re
 	return records
 }
 
-// registryImages returns images that the registry had before its agent: that of the tag, and then the highest versions.
+// registryImages returns the digests of images that the registry had in the request's repository before the
+// agent was installed. The current image of the request's tag comes first, and then those of the tags with the
+// highest versions.
 func (s *Site) registryImages(ctx context.Context, req transfer.Request) (targets []string) {
 	reg := s.Content.Local.Registry
 	var tags []string
@@ -180,6 +197,7 @@ func (s *Site) registryImages(ctx context.Context, req transfer.Request) (target
 	if tags == nil {
 		return nil
 	}
+
 	tags = slices.DeleteFunc(tags, func(tag string) bool { return tag == req.Tag || catalog.SignedDigest(tag) != "" })
 	slices.SortFunc(tags, func(a, b string) int { return tagorder.Compare(b, a) })
 	for _, tag := range append([]string{req.Tag}, tags[:min(len(tags), maxEarlierImages)]...) {

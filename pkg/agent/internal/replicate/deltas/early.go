@@ -6,7 +6,8 @@ import (
 	"github.com/fanout-io/fanout/internal/delta/layerdelta"
 )
 
-// earlyBase is a base that a site unpacks while the source is still making the delta.
+// earlyBase is a base that the receiver of a delta unpacks in the background, while the source is still making
+// the delta. The rebuild can then begin sooner.
 type earlyBase struct {
 	slot   chan struct{}
 	cancel context.CancelFunc
@@ -14,24 +15,30 @@ type earlyBase struct {
 	tar    layerdelta.File // nil after a failure, and once it is taken
 }
 
-// unpackEarly begins to unpack a base, which the caller must close. It returns nil if the site has such a base already.
-// Many layers may wait for a busy source, and their bases must not take the space of those that can be rebuilt.
+// unpackEarly starts to unpack a base in the background. The caller must close the result.
+//
+// A site has only one early base at a time, and unpackEarly returns nil if there already is one. Many layers
+// may be waiting for a busy source, and their bases must not take the disk space of the layers that can be
+// rebuilt now.
 func (s *Site) unpackEarly(ctx context.Context, base layer) *earlyBase {
 	select {
 	case s.earlyUnpackSlot <- struct{}{}:
 	default:
 		return nil
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	e := &earlyBase{slot: s.earlyUnpackSlot, cancel: cancel, done: make(chan struct{})}
 	go func() {
 		defer close(e.done)
-		e.tar, _ = s.unpackBase(ctx, base) // takeBase tries again, and reports the error
+		// After an error, takeBase tries again and reports it.
+		e.tar, _ = s.unpackBase(ctx, base)
 	}()
 	return e
 }
 
-// take waits for the tar, which then belongs to the caller. It returns nil if unpacking fails, or ctx ends.
+// take waits until the base is unpacked, and returns its tar, which the caller must then close. It returns nil
+// if the unpacking has failed, or if ctx ends first.
 func (e *earlyBase) take(ctx context.Context) (tar layerdelta.File) {
 	select {
 	case <-e.done:
@@ -42,6 +49,7 @@ func (e *earlyBase) take(ctx context.Context) (tar layerdelta.File) {
 	return tar
 }
 
+// close stops the unpacking, removes the tar unless it was taken, and frees the slot.
 func (e *earlyBase) close() {
 	e.cancel()
 	<-e.done
@@ -51,7 +59,8 @@ func (e *earlyBase) close() {
 	<-e.slot
 }
 
-// takeBase returns the tar of the attempt's base.
+// takeBase returns the tar of the attempt's base, which the caller must close. It uses the early base if there
+// is one, and otherwise unpacks the base now.
 func (a *attempt) takeBase(ctx context.Context) (layerdelta.File, error) {
 	defer a.dropEarlyBase()
 	if a.early != nil {
@@ -62,6 +71,7 @@ func (a *attempt) takeBase(ctx context.Context) (layerdelta.File, error) {
 	return a.unpackBase(ctx, a.base.layer)
 }
 
+// dropEarlyBase closes the attempt's early base, if it has one.
 func (a *attempt) dropEarlyBase() {
 	if a.early != nil {
 		a.early.close()

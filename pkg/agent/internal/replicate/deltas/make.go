@@ -20,14 +20,15 @@ import (
 const (
 	// idleTimeout is the time without a request after which a build is cancelled.
 	idleTimeout = time.Minute
-	// makeBackoff is the wait before a failed build is tried again.
+	// makeBackoff is the time after a failed build during which the same delta is refused.
 	makeBackoff = 10 * time.Minute
 )
 
+// errUnwanted ends a build that nobody has requested for idleTimeout, or whose target was purged.
 var errUnwanted = errors.New("nobody asks for it any more")
 
-// build is the work on one delta, shared by all callers. It estimates the delta, waits until a caller wants it,
-// and then makes it.
+// build is this site's work on one delta, which all callers that request the delta share. It estimates the
+// delta, waits until a caller asks for it to be made, and then makes it.
 type build struct {
 	estimated, ended chan struct{}
 	wanted           chan transferv1.Priority
@@ -40,17 +41,20 @@ type build struct {
 	endedAt  time.Time
 }
 
-// blobPair is what a delta is made of.
+// blobPair has the inputs of a delta: its two layers, and the compression libraries of the receiver.
 type blobPair struct {
 	base, target layer
 	libraries    recompress.Set
 }
 
-// offerOwn answers a request for a delta whose two blobs are here.
+// offerOwn answers a request for a delta whose base and target are both at this site. It starts a build if
+// necessary. The answer has a digest if the delta is made, and is otherwise an estimate.
 func (s *Site) offerOwn(ctx context.Context, base layer, req *transferv1.OfferDeltaRequest) (*transferv1.OfferDeltaResponse, error) {
 	key := keyOf(req.GetPurpose(), req.GetDelta())
 	entry := s.startBuild(key, blobPair{base, targetOf(req.GetPurpose(), req.GetDelta()), recompress.Set(key.Libraries)})
 	_, shared := s.commonLibraries(key.repository, base.Repository)
+
+	// Wait for the estimate, or for the delta itself if the caller asks for it to be made.
 	work := entry.build
 	awaited := work.estimated
 	timeout := estimateTimeout
@@ -71,6 +75,7 @@ func (s *Site) offerOwn(ctx context.Context, base layer, req *transferv1.OfferDe
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
@@ -81,6 +86,9 @@ func (s *Site) offerOwn(ctx context.Context, base layer, req *transferv1.OfferDe
 	case work.estimate.Tar == 0:
 		return nil, fmt.Errorf("%w: %s is too busy for a delta", transfer.ErrNotFound, s.Config.Site)
 	}
+
+	// The delta is not made yet. If no job is queued for it, estimate the wait for a job that would be queued
+	// now.
 	j := work.job
 	if j == nil {
 		j = &job{priority: req.GetPriority(), cost: work.estimate.Make}
@@ -93,11 +101,12 @@ func (s *Site) offerOwn(ctx context.Context, base layer, req *transferv1.OfferDe
 	}, nil
 }
 
-// startBuild returns the offer for a delta. It starts a build, unless one is running, has its result in the spool, or
-// has failed recently.
+// startBuild returns the entry of s.offers for a delta, and starts a build for it. It starts none if a build
+// is running, has left its result in the spool, or has failed recently.
 func (s *Site) startBuild(key offerKey, pair blobPair) *offer {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if o := s.offers[key]; o != nil && o.build != nil {
 		b := o.build
 		if b.endedAt.IsZero() {
@@ -108,6 +117,7 @@ func (s *Site) startBuild(key offerKey, pair blobPair) *offer {
 			return o
 		}
 	}
+
 	ctx, cancel := context.WithCancelCause(s.ctx)
 	b := &build{
 		estimated: make(chan struct{}),
@@ -117,17 +127,21 @@ func (s *Site) startBuild(key offerKey, pair blobPair) *offer {
 	}
 	o := &offer{build: b}
 	makeRoom(s.offers)[key] = o
+
 	work := func() {
 		answer, err := s.runBuild(ctx, pair, b)
 		if ctx.Err() != nil && err != nil {
 			err = context.Cause(ctx)
 		}
 		cancel(nil)
-		if err == nil && s.Content.Desired.Catalog().Purged(key.repository, pair.target.Root) { // it was purged meanwhile
+
+		// If the target was purged during the build, its delta must not stay in the spool.
+		if err == nil && s.Content.Desired.Catalog().Purged(key.repository, pair.target.Root) {
 			_ = s.Content.Local.Store.Spool().Remove(answer.GetDigest(), nil)
 			answer = nil
 			err = errUnwanted
 		}
+
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		b.idleTimer.Stop()
@@ -136,7 +150,9 @@ func (s *Site) startBuild(key offerKey, pair blobPair) *offer {
 		b.endedAt = time.Now()
 		close(b.ended)
 	}
-	if s.ctx.Err() != nil { // Close does not wait for it, and it ends at once
+
+	// After Close, nothing may be added to s.wg. The work then ends at once, since its context is cancelled.
+	if s.ctx.Err() != nil {
 		go work()
 	} else {
 		s.wg.Go(work)
@@ -144,6 +160,7 @@ func (s *Site) startBuild(key offerKey, pair blobPair) *offer {
 	return o
 }
 
+// runBuild takes the steps of a build, and returns the offer for the finished delta.
 func (s *Site) runBuild(ctx context.Context, pair blobPair, b *build) (answer *transferv1.OfferDeltaResponse, err error) {
 	var estimate layerdelta.Estimate
 	err = withSlot(ctx, s.estimateSlots, func() (err error) {
@@ -153,11 +170,15 @@ func (s *Site) runBuild(ctx context.Context, pair blobPair, b *build) (answer *t
 	if err != nil {
 		return nil, err
 	}
+
+	// The receiver decides by the expected wait, so an old measurement of a busy machine must fade.
 	s.lanes.decay()
 	s.mu.Lock()
 	b.estimate = estimate
 	s.mu.Unlock()
 	close(b.estimated)
+
+	// Wait until a caller asks for the delta to be made.
 	j := &job{cost: estimate.Make}
 	select {
 	case j.priority = <-b.wanted:
@@ -167,6 +188,7 @@ func (s *Site) runBuild(ctx context.Context, pair blobPair, b *build) (answer *t
 	s.mu.Lock()
 	b.job = j
 	s.mu.Unlock()
+
 	err = s.lanes.run(ctx, j, func() (err error) {
 		answer, err = s.makeDelta(ctx, pair, j)
 		return err
@@ -186,6 +208,8 @@ func (s *Site) runBuild(ctx context.Context, pair blobPair, b *build) (answer *t
 	return answer, err
 }
 
+// estimateDelta estimates a delta from the first bytes of both layers. It fails if the target's tar would
+// exceed the limit for temporary files.
 func (s *Site) estimateDelta(ctx context.Context, pair blobPair) (estimate layerdelta.Estimate, err error) {
 	baseHead, err := s.readHead(ctx, pair.base, layerdelta.BaseHeadSize)
 	if err != nil {
@@ -201,7 +225,7 @@ func (s *Site) estimateDelta(ctx context.Context, pair blobPair) (estimate layer
 	return estimate, err
 }
 
-// makeDelta makes a delta, and puts it into the spool.
+// makeDelta makes a delta, puts it into the spool, and returns its offer. It sets j.actualCost.
 func (s *Site) makeDelta(ctx context.Context, pair blobPair, j *job) (*transferv1.OfferDeltaResponse, error) {
 	unpack := func(ctx context.Context) (layerdelta.File, error) { return s.unpackBase(ctx, pair.base) }
 	delta, err := layerdelta.UnpackAndMake(ctx, unpack, s.opener(ctx, pair.target), layerdelta.Options{
@@ -215,6 +239,7 @@ func (s *Site) makeDelta(ctx context.Context, pair blobPair, j *job) (*transferv
 		return nil, err
 	}
 	defer delta.Close()
+
 	j.actualCost = delta.Make
 	digest, err := s.spoolDelta(delta)
 	if err != nil {

@@ -12,7 +12,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// negotiate gets an offer for one of some bases. If the rules want that delta, it waits until the source has made it.
+// negotiate asks the source about the given bases, and stores the best offer in a.offer. It then has the
+// source make that delta, and waits for it as long as the rules prefer it to the whole layer. Afterwards
+// a.offer is nil if the source has no offer, and may still be an estimate.
 func (a *attempt) negotiate(ctx context.Context, bases []candidate) error {
 	a.SetStep(transferv1.DeltaStep_DELTA_STEP_MAKE)
 	if err := a.compareEstimates(ctx, bases); err != nil || a.offer == nil {
@@ -23,6 +25,7 @@ func (a *attempt) negotiate(ctx context.Context, bases []candidate) error {
 		deadline = time.Now().Add(seconds(a.offer.GetWaitSeconds()) + f.slack())
 		a.early = a.unpackEarly(ctx, a.base.layer)
 	}
+
 	// The source answers when the delta is made, or after some seconds with a new estimate.
 	for a.offer != nil && !isMade(a.offer) && decide(a.facts()) != takeLayer {
 		offer, err := a.requestOffer(ctx, a.base, true, deadline)
@@ -34,18 +37,22 @@ func (a *attempt) negotiate(ctx context.Context, bases []candidate) error {
 	return nil
 }
 
-// compareEstimates asks the source about one base after another, and accepts the best offer.
+// compareEstimates asks the source for an estimate for one base after another, and accepts the best offer. It
+// stops early if an offer is good enough, or the requests take too long.
 func (a *attempt) compareEstimates(ctx context.Context, bases []candidate) error {
 	began := time.Now()
 	deadline := began.Add(a.facts().answerTimeout())
+
 	for _, base := range bases {
 		offer, err := a.requestOffer(ctx, base, false, deadline)
 		if err != nil {
 			return err
 		}
+
 		if a.isMuchBetter(offer) {
 			a.accept(base, offer)
-			if offer.GetShared() { // other groups need that delta too, so the time to make it does not count
+			// Other groups need this delta too, so the time to make it does not use up the grace period.
+			if offer.GetShared() {
 				a.restartGrace(seconds(offer.GetWaitSeconds()))
 			}
 		}
@@ -56,15 +63,16 @@ func (a *attempt) compareEstimates(ctx context.Context, bases []candidate) error
 	return nil
 }
 
-// isMade reports whether there is an offer, and its delta can be fetched.
+// isMade reports whether the delta of an offer is made, so that it can be fetched. offer may be nil.
 func isMade(offer *transferv1.OfferDeltaResponse) bool { return offer.GetDigest() != "" }
 
-// isMuchBetter reports whether an offer should replace the current one. Estimates are rough, so a small gain does not count.
+// isMuchBetter reports whether an offer should replace the current one. Estimates are rough, so it must be
+// smaller by more than a quarter.
 func (a *attempt) isMuchBetter(offer *transferv1.OfferDeltaResponse) bool {
 	return offer != nil && (a.offer == nil || offer.GetSize() < a.offer.GetSize()*3/4)
 }
 
-// hasGoodOffer reports whether another base could not gain much. The bases come in the order of their similarity.
+// hasGoodOffer reports whether the current offer is so good that asking about further bases would gain little.
 func (a *attempt) hasGoodOffer() bool {
 	if a.offer == nil {
 		return false
@@ -73,11 +81,13 @@ func (a *attempt) hasGoodOffer() bool {
 	return nextBasesAreWorse || a.offer.GetSize() < a.Request.Size/2
 }
 
+// searchedLongEnough reports whether the comparison of bases, which started at began, has used up its time.
+// With "delta: always" it has no limit.
 func (a *attempt) searchedLongEnough(began time.Time) bool {
 	return !a.isAlways() && time.Since(began) > a.facts().slack()/3
 }
 
-// accept makes an offer the current one.
+// accept makes an offer and its base the current ones. offer may be nil.
 func (a *attempt) accept(base candidate, offer *transferv1.OfferDeltaResponse) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -85,11 +95,13 @@ func (a *attempt) accept(base candidate, offer *transferv1.OfferDeltaResponse) {
 	a.offer = offer
 }
 
+// offerRequest returns the request that asks the source about a delta.
 func (a *attempt) offerRequest(d transfer.Delta) *transferv1.OfferDeltaRequest {
 	return &transferv1.OfferDeltaRequest{Purpose: a.Request.Purpose(), Delta: d.Message(), Priority: a.Priority()}
 }
 
-// requestOffer returns the offer of the source, or nil if it has none.
+// requestOffer asks the source about the delta from a base, and returns nil if the source has no offer. If
+// shouldMake is set, it asks the source to make the delta. deadline is as in raceWithDownload.
 func (a *attempt) requestOffer(ctx context.Context, base candidate, shouldMake bool, deadline time.Time) (
 	offer *transferv1.OfferDeltaResponse, err error) {
 	err = a.askWithRetry(ctx, deadline, func(ctx context.Context) (err error) {
@@ -98,13 +110,18 @@ func (a *attempt) requestOffer(ctx context.Context, base candidate, shouldMake b
 		offer, err = a.askSource(ctx, a.Source, req)
 		return err
 	})
-	if offer != nil && !isMade(offer) { // the source has estimated it from the starts of the layers
+
+	// The source's estimate is based only on the starts of the layers. Use the estimate from the sketches if
+	// it is smaller.
+	if offer != nil && !isMade(offer) {
 		offer.Size = min(offer.GetSize(), a.expectedDeltaSize(base))
 	}
 	return offer, err
 }
 
-// askWithRetry calls a function that asks the source, as race does. A refusal is no error.
+// askWithRetry calls question, which sends a request to the source, through raceWithDownload. If the source
+// reports that it is unavailable, it may try once more. It does not return the error of question, since a
+// refusal only means that there is no delta.
 func (a *attempt) askWithRetry(ctx context.Context, deadline time.Time, question func(context.Context) error) error {
 	var refusal error
 	askOnce := func() error {
@@ -113,7 +130,10 @@ func (a *attempt) askWithRetry(ctx context.Context, deadline time.Time, question
 	if err := askOnce(); err != nil || !errors.Is(refusal, transfer.ErrUnavailable) {
 		return err
 	}
-	// A source is unavailable. If the layer is unavailable too, fail now: a later attempt can still use a delta.
+
+	// The source, or a site above it, is unavailable. That is no reason to fetch the whole layer. Request the
+	// first bytes of the layer as a test. If they do not arrive either, fail now, so that a later attempt can
+	// still use a delta.
 	before, _ := a.Left()
 	hasBegun := func() bool {
 		left, _ := a.Left()
@@ -125,9 +145,11 @@ func (a *attempt) askWithRetry(ctx context.Context, deadline time.Time, question
 	return askOnce()
 }
 
-// raceWithDownload runs ask. If the source has not answered by the deadline, and the layer has no patience left, race also starts to
-// download the whole layer, so that a slow source can't delay the image. The first to finish cancels the other. With a
-// zero deadline the download starts at once, and with "delta: always" it never does.
+// raceWithDownload calls ask, which sends a request to the source. If the answer is overdue (see
+// waitUntilOverdue), it also starts to download the whole layer, so that a slow source cannot delay the image.
+// Whichever finishes first cancels the other.
+//
+// With a zero deadline the download starts at once, and with "delta: always" it never does.
 func (a *attempt) raceWithDownload(ctx context.Context, deadline time.Time, ask func(context.Context)) (err error) {
 	askCtx, stop := context.WithCancel(ctx)
 	answered := make(chan struct{})
@@ -136,6 +158,7 @@ func (a *attempt) raceWithDownload(ctx context.Context, deadline time.Time, ask 
 		defer stop()
 		ask(askCtx)
 	}()
+
 	if a.waitUntilOverdue(askCtx, deadline) {
 		err = a.Download(ctx, func() bool { return askCtx.Err() != nil })
 		stop()
@@ -144,8 +167,9 @@ func (a *attempt) raceWithDownload(ctx context.Context, deadline time.Time, ask 
 	return cmp.Or(context.Cause(ctx), err)
 }
 
-// waitUntilOverdue waits until a deadline has passed and no patience is left. It returns false if ctx ends first, and at
-// once with "delta: always". A zero deadline is overdue at once.
+// waitUntilOverdue waits until the deadline has passed and the layer's grace period is over, and then returns
+// true. A zero deadline is overdue at once. It returns false if ctx ends first, and immediately with "delta:
+// always".
 func (a *attempt) waitUntilOverdue(ctx context.Context, deadline time.Time) bool {
 	if a.isAlways() {
 		return false
@@ -153,8 +177,10 @@ func (a *attempt) waitUntilOverdue(ctx context.Context, deadline time.Time) bool
 	if deadline.IsZero() {
 		return ctx.Err() == nil
 	}
+
 	waiting := wait.Sleep(ctx, max(time.Until(deadline), 0))
-	for waiting && a.facts().graceLeft() > 0 { // the layer may become urgent at any time
+	// Poll, because the grace period ends early if the layer becomes urgent.
+	for waiting && a.facts().graceLeft() > 0 {
 		waiting = wait.Sleep(ctx, minSlack)
 	}
 	return waiting

@@ -18,11 +18,13 @@ import (
 )
 
 const (
-	// longPoll is how long a caller waits for a delta that is being made, before it gets a new estimate.
+	// longPoll is how long a request waits for a delta that is being made, before it is answered with a new
+	// estimate.
 	longPoll = 10 * time.Second
-	// estimateTimeout is how long it waits for the first estimate. On a busy machine, several layers queue for that.
+	// estimateTimeout is how long a request waits for the first estimate. On a busy machine, several layers
+	// may be queued for their estimates.
 	estimateTimeout = 45 * time.Second
-	// askTimeout bounds a request to a source, which may forward it.
+	// askTimeout is the timeout for a request to a source, which may have to forward it.
 	askTimeout = time.Minute
 )
 
@@ -33,13 +35,15 @@ type offerKey struct {
 	transfer.Delta
 }
 
+// keyOf returns the key of a requested delta.
 func keyOf(p *transferv1.Purpose, d *transferv1.Delta) offerKey {
 	key := offerKey{p.GetRepository(), transfer.DeltaOf(d)}
-	key.BaseRoot = "" // several images may have the base
+	// Several images may contain the same base, and the delta is the same for all of them.
+	key.BaseRoot = ""
 	return key
 }
 
-// targetOf returns the layer to which a delta leads.
+// targetOf returns the layer that a requested delta rebuilds.
 func targetOf(p *transferv1.Purpose, d *transferv1.Delta) layer {
 	return layer{
 		Blob:       layerdelta.Blob{Digest: d.GetTarget(), Size: d.GetTargetSize()},
@@ -48,8 +52,8 @@ func targetOf(p *transferv1.Purpose, d *transferv1.Delta) layer {
 	}
 }
 
-// baseOf returns the base of a delta without its size, if the caller may read it. The error is the same as for a base
-// that does not exist.
+// baseOf returns the base of a requested delta, without its size. If the caller may not read the base, it
+// returns the same error as for a base that does not exist.
 func (s *Site) baseOf(caller *transferv1.Caller, purpose *transferv1.Purpose, delta *transferv1.Delta) (layer, error) {
 	repo := cmp.Or(delta.GetBaseRepository(), purpose.GetRepository())
 	snap := s.Content.Desired.Catalog()
@@ -60,17 +64,22 @@ func (s *Site) baseOf(caller *transferv1.Caller, purpose *transferv1.Purpose, de
 	return layer{Blob: layerdelta.Blob{Digest: delta.GetBase()}, Repository: repo, Root: delta.GetBaseRoot()}, nil
 }
 
+// missingBlobError returns the error for a delta whose base or target this site does not have.
 func (s *Site) missingBlobError() error {
 	return fmt.Errorf("%w: %s lacks one of the two blobs", transfer.ErrNotFound, s.Config.Site)
 }
 
-// offer is what this site knows of a delta. Site.mu guards it.
+// offer is the state of one delta at this site. Site.mu guards it.
 type offer struct {
-	answer *transferv1.OfferDeltaResponse // with a digest; nil: the delta is not made yet
-	build  *build                         // nil: the delta comes from further up
+	// answer describes the finished delta, with its digest. It is nil until the delta is made.
+	answer *transferv1.OfferDeltaResponse
+	// build is this site's work on the delta. It is nil if a site further up has made the delta.
+	build *build
 }
 
-// Offer implements transfer.Deltas.
+// Offer implements transfer.Deltas. If this site has both the base and the target, it estimates or makes the
+// delta itself. Otherwise it forwards the request to its own source. A request without a base asks only for
+// the sketch of the target.
 func (s *Site) Offer(ctx context.Context, req *transferv1.OfferDeltaRequest) (*transferv1.OfferDeltaResponse, error) {
 	if s.Config.Delta == "never" {
 		return nil, fmt.Errorf("%w: %s has no deltas", transfer.ErrNotFound, s.Config.Site)
@@ -78,6 +87,7 @@ func (s *Site) Offer(ctx context.Context, req *transferv1.OfferDeltaRequest) (*t
 	if req.GetDelta().GetBase() == "" {
 		return s.offerSketch(ctx, req)
 	}
+
 	base, err := s.baseOf(req.GetCaller(), req.GetPurpose(), req.GetDelta())
 	if err != nil {
 		return nil, err
@@ -90,6 +100,7 @@ func (s *Site) Offer(ctx context.Context, req *transferv1.OfferDeltaRequest) (*t
 		(s.inSpool(answer.GetDigest()) || float64(answer.GetSize()) >= layerdelta.MaxDeltaShare*float64(key.TargetSize)) {
 		return answer, nil
 	}
+
 	base.Size = s.usableBaseSize(ctx, base)
 	if base.Size > 0 {
 		if has, err := s.hasTarget(ctx, req); has {
@@ -98,6 +109,8 @@ func (s *Site) Offer(ctx context.Context, req *transferv1.OfferDeltaRequest) (*t
 			return nil, err
 		}
 	}
+
+	// Remember a finished delta, so that Confirm can check the requests that fetch it through this site.
 	answer, err := s.forward(ctx, req)
 	if answer.GetDigest() != "" {
 		s.mu.Lock()
@@ -107,17 +120,20 @@ func (s *Site) Offer(ctx context.Context, req *transferv1.OfferDeltaRequest) (*t
 	return answer, err
 }
 
-// hasTarget reports whether this site's registry has the target of a delta. It returns an error if no site above can.
+// hasTarget reports whether this site's registry has the target of a delta. At headquarters, where there is no
+// site above to ask, a missing target is an error.
 func (s *Site) hasTarget(ctx context.Context, req *transferv1.OfferDeltaRequest) (bool, error) {
 	target := targetOf(req.GetPurpose(), req.GetDelta())
 	has := s.hasSmallLayer(ctx, target) || s.sizeInRegistry(ctx, target) == target.Size
-	if !has && s.Config.Headquarters() { // another member may have it, or this one in a moment
+	// The error is temporary: another member may have the target, or this one may have it soon.
+	if !has && s.Config.Headquarters() {
 		return false, fmt.Errorf("%w: %s lacks %s", transfer.ErrUnavailable, s.Config.Site, target.Digest)
 	}
 	return has, nil
 }
 
-// hasSmallLayer reports whether this site's registry has a small layer. It reads the layer, which is needed next in any case.
+// hasSmallLayer reports whether a layer is small, and this site's registry has it. It checks that by reading
+// the layer into memory, since its content is needed next in any case.
 func (s *Site) hasSmallLayer(ctx context.Context, l layer) bool {
 	if s.Content.Local.Registry == nil {
 		return false
@@ -126,7 +142,8 @@ func (s *Site) hasSmallLayer(ctx context.Context, l layer) bool {
 	return err == nil
 }
 
-// offerSketch answers with the sketch of the target. The first site on the way that has the target makes it.
+// offerSketch answers a request for the sketch of the target. The first site on the way up that has the target
+// makes the sketch, and each site below it keeps a copy.
 func (s *Site) offerSketch(ctx context.Context, req *transferv1.OfferDeltaRequest) (*transferv1.OfferDeltaResponse, error) {
 	target := targetOf(req.GetPurpose(), req.GetDelta())
 	sketch, err := s.sketches.getOrCreate(ctx, target, func() (layerdelta.Sketch, error) {
@@ -142,13 +159,16 @@ func (s *Site) offerSketch(ctx context.Context, req *transferv1.OfferDeltaReques
 	return &transferv1.OfferDeltaResponse{Sketch: sketch}, err
 }
 
-// Confirm implements transfer.Deltas.
+// Confirm implements transfer.Deltas. It checks that a fetch asks for exactly the digest and size that were
+// offered for the delta that it names. Otherwise a caller could read any blob in the spool.
 func (s *Site) Confirm(ctx context.Context, req *transferv1.FetchRequest) (err error) {
 	if _, err := s.baseOf(req.GetCaller(), req.GetPurpose(), req.GetDelta()); err != nil {
 		return err
 	}
+
 	answer := s.cachedAnswer(keyOf(req.GetPurpose(), req.GetDelta()))
-	if answer.GetDigest() != req.GetDigest() { // another member has offered it, or this one before a restart
+	// The offer may have come from another member, or from this site before a restart.
+	if answer.GetDigest() != req.GetDigest() {
 		answer, err = s.Offer(ctx, &transferv1.OfferDeltaRequest{
 			Caller:  req.GetCaller(),
 			Purpose: req.GetPurpose(),
@@ -161,7 +181,7 @@ func (s *Site) Confirm(ctx context.Context, req *transferv1.FetchRequest) (err e
 	return err
 }
 
-// cachedAnswer returns the last offer of a delta that is made, or nil.
+// cachedAnswer returns the last offer for a finished delta, or nil if this site has none.
 func (s *Site) cachedAnswer(key offerKey) *transferv1.OfferDeltaResponse {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -171,13 +191,17 @@ func (s *Site) cachedAnswer(key offerKey) *transferv1.OfferDeltaResponse {
 	return nil
 }
 
+// inSpool reports whether the spool has the complete blob.
 func (s *Site) inSpool(digest string) bool {
 	st, err := s.Content.Local.Store.Spool().Stat(digest)
 	return err == nil && st.Committed
 }
 
-// forward asks the site through which this one would fetch the target. A member's request leaves the group, so no
-// request goes in a circle.
+// forward passes a request on to the sites from which this site would fetch the target, and returns the first
+// answer. It tries the next source only if a source is unavailable.
+//
+// A request from a member of this group is forwarded only by the carrier, and only out of the group, so that
+// no request goes in a circle.
 func (s *Site) forward(ctx context.Context, req *transferv1.OfferDeltaRequest) (*transferv1.OfferDeltaResponse, error) {
 	purpose := req.GetPurpose()
 	fromMember := req.GetCaller().GetGroup() == s.Config.Group
@@ -187,6 +211,7 @@ func (s *Site) forward(ctx context.Context, req *transferv1.OfferDeltaRequest) (
 	if err := s.Content.Fetcher.Stops(req.GetPriority()); err != nil {
 		return nil, err
 	}
+
 	sources, err := s.Content.Sources(ctx, transfer.Request{
 		Repository: purpose.GetRepository(),
 		Tag:        purpose.GetTag(),
@@ -197,11 +222,13 @@ func (s *Site) forward(ctx context.Context, req *transferv1.OfferDeltaRequest) (
 	if err != nil {
 		return nil, err
 	}
+
 	failures := &transfer.SourcesError{Digest: req.GetDelta().GetTarget()}
 	for _, src := range sources {
 		if !src.ReadThrough || fromMember && !src.Upstream {
 			continue
 		}
+
 		answer, err := s.askSource(ctx, src, req)
 		if err == nil {
 			return answer, nil
@@ -214,7 +241,8 @@ func (s *Site) forward(ctx context.Context, req *transferv1.OfferDeltaRequest) (
 	return nil, failures
 }
 
-// askSource returns the offer of a source.
+// askSource sends a request for a delta or a sketch to a source, with this site as the caller. It returns an
+// error if the answer is invalid.
 func (s *Site) askSource(
 	ctx context.Context, src transfer.Source, req *transferv1.OfferDeltaRequest,
 ) (*transferv1.OfferDeltaResponse, error) {
@@ -222,6 +250,7 @@ func (s *Site) askSource(
 	if err != nil {
 		return nil, err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	req = proto.CloneOf(req)

@@ -18,10 +18,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// rebuildBackoff is how long a layer is fetched whole after its rebuild has failed.
+// rebuildBackoff is the time after a failed rebuild during which the layer is only fetched whole.
 const rebuildBackoff = 24 * time.Hour
 
-// attempt is one attempt to rebuild a layer with the help of one source.
+// attempt is one attempt to get a layer as a delta from one source. It searches for a base, negotiates with
+// the source, and then fetches and applies the delta. Between these steps, the rules in rules.go decide
+// whether to continue or to fetch the whole layer.
 type attempt struct {
 	*Site
 	*transfer.Rebuild
@@ -36,18 +38,23 @@ type attempt struct {
 	awaited string // the digest of a layer that is to be the base
 }
 
-// Rebuild is the Rebuild of transfer.FetcherConfig.
+// Rebuild tries to get a layer as a delta. It is the function for transfer.FetcherConfig.Rebuild, which the
+// fetcher calls before it requests a blob from outside the group. If it returns nil without having written the
+// layer, the fetcher downloads the whole layer.
 func (s *Site) Rebuild(ctx context.Context, r *transfer.Rebuild) error {
 	if s.Config.Delta == "never" || s.Content.Local.Registry == nil || r.Request.Size < layerdelta.MinLayerSize {
 		return nil
 	}
+
 	a := &attempt{Site: s, Rebuild: r, graceStart: time.Now()}
 	digest := r.Request.Digest
 	if !s.register(a) {
 		return nil
 	}
 	result, err := a.run(ctx)
-	// ctx ends as soon as the registry has the layer, or its upload has failed on wrong content.
+
+	// A cancelled attempt has no result. But a finished rebuild keeps its result, because it can itself end
+	// ctx: ctx ends as soon as the registry has the layer, or its upload has failed because of wrong content.
 	if result != resultRebuilt && result != resultFailed && ctx.Err() != nil {
 		result = ""
 	}
@@ -59,7 +66,8 @@ func (s *Site) Rebuild(ctx context.Context, r *transfer.Rebuild) error {
 	return err
 }
 
-// register notes an attempt, unless the rebuild of its layer has failed recently.
+// register adds an attempt to s.attempts. It returns false instead if the rebuild of the layer has failed
+// recently.
 func (s *Site) register(a *attempt) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -70,9 +78,11 @@ func (s *Site) register(a *attempt) bool {
 	return true
 }
 
+// unregister removes an attempt from s.attempts, and records the cost or the failure of its layer.
 func (s *Site) unregister(a *attempt, result string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	delete(s.attempts, a.Request.Digest)
 	switch result {
 	case resultRebuilt:
@@ -84,13 +94,14 @@ func (s *Site) unregister(a *attempt, result string) {
 	}
 }
 
+// attemptFor returns the running attempt for the layer with the given digest, or nil.
 func (s *Site) attemptFor(digest string) *attempt {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.attempts[digest]
 }
 
-// facts returns what the rules need to know now.
+// facts returns the current inputs for the rules.
 func (a *attempt) facts() facts {
 	f := facts{
 		always:      a.isAlways(),
@@ -102,6 +113,7 @@ func (a *attempt) facts() facts {
 		graceUsed:   time.Since(a.graceStart),
 	}
 	f.layerBytes, f.otherBytes = a.Left()
+
 	if a.offer != nil {
 		f.base = &a.base
 		f.offer = &offerFacts{
@@ -113,8 +125,9 @@ func (a *attempt) facts() facts {
 	return f
 }
 
-// rate returns the bytes per second of the link, or 0. If only a limit was known and that no longer applies, it keeps
-// returning the limit, so that the steps of the attempt still have their deadlines.
+// rate returns the speed of the link in bytes per second, or 0 if it has never been known. If the speed was
+// known only from a bandwidth limit that no longer applies, it keeps returning that limit, so that the steps
+// of the attempt still have deadlines.
 func (a *attempt) rate() int64 {
 	if known := a.KnownRate(); known > 0 {
 		a.lastRate.Store(known)
@@ -122,25 +135,29 @@ func (a *attempt) rate() int64 {
 	return a.lastRate.Load()
 }
 
+// isAlways reports whether the site is configured with "delta: always", which prefers deltas however long they
+// take.
 func (a *attempt) isAlways() bool { return a.Config.Delta == "always" }
 
-// isComplete reports whether the layer has arrived whole, while the attempt was asking.
+// isComplete reports whether the whole layer has arrived, through a download that ran beside the requests for
+// a delta.
 func (a *attempt) isComplete() bool {
 	own, _ := a.Left()
 	return own == 0
 }
 
-// restartGrace gives the layer all its patience again, which begins to run after some time.
+// restartGrace gives the layer its full grace period again, starting after the given delay.
 func (a *attempt) restartGrace(after time.Duration) { a.graceStart = time.Now().Add(after) }
 
 // spooledBytes returns how many bytes of a blob the spool has.
 func (s *Site) spooledBytes(digest string) int64 {
-	st, _ := s.Content.Local.Store.Spool().Stat(digest) // zero if it is not there
+	// The result is zero if the blob is not there.
+	st, _ := s.Content.Local.Store.Spool().Stat(digest)
 	return st.Received
 }
 
-// run takes the steps of an attempt: it searches and chooses bases, gets an offer, and applies the delta. It returns a
-// result, or the error of the source.
+// run takes the steps of an attempt: it searches for bases, chooses some, gets an offer, and applies the
+// delta. It returns one of the result constants, or an error if the source fails or ctx ends.
 func (a *attempt) run(ctx context.Context) (result string, err error) {
 	candidates, searched, err := a.search(ctx)
 	switch {
@@ -149,18 +166,23 @@ func (a *attempt) run(ctx context.Context) (result string, err error) {
 	case searched && len(candidates) == 0:
 		return resultNoBase, nil
 	}
+
 	candidates = slices.DeleteFunc(candidates, func(c candidate) bool { return !a.isWorthAsking(c) })
 	if len(candidates) == 0 {
 		return resultNoGain, nil
 	}
+
 	bases := a.chooseBases(ctx, candidates)
 	if len(bases) == 0 {
 		return resultNoBase, context.Cause(ctx)
 	}
+
 	a.libraries = layerdelta.Libraries()
 	return a.rebuildFrom(ctx, bases)
 }
 
+// rebuildFrom negotiates a delta from one of the bases, and applies it if the rules prefer it to the whole
+// layer. Its results are those of run.
 func (a *attempt) rebuildFrom(ctx context.Context, bases []candidate) (result string, err error) {
 	defer a.dropEarlyBase()
 	switch err := a.negotiate(ctx, bases); {
@@ -175,15 +197,18 @@ func (a *attempt) rebuildFrom(ctx context.Context, bases []candidate) (result st
 	return a.apply(ctx)
 }
 
+// deltaFrom returns the identity of the delta from a base to the attempt's layer.
 func (a *attempt) deltaFrom(base candidate) transfer.Delta {
 	return deltaOf(base.layer, a.Request, uint64(a.libraries))
 }
 
+// rebuildJob returns a new job for applying the offered delta.
 func (a *attempt) rebuildJob() *job {
 	return &job{priority: a.Priority(), cost: seconds(a.offer.GetRebuildSeconds())}
 }
 
-// apply fetches the delta, unpacks the base meanwhile, and rebuilds the layer.
+// apply fetches the offered delta, unpacks the base in the meantime, and rebuilds the layer. Its results are
+// those of run.
 func (a *attempt) apply(ctx context.Context) (result string, err error) {
 	var tar layerdelta.File
 	var baseErr error
@@ -221,6 +246,7 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 	switch {
 	case err == nil:
 		a.Saved(saved)
+		// No other site can request the delta from a leaf, so it need not stay in the spool.
 		if a.Content.IsLeaf() {
 			a.Content.Local.Store.Spool().Evict(a.offer.GetDigest())
 		}
@@ -236,20 +262,27 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 		closeBase()
 		return a.rebuildFrom(ctx, []candidate{base})
 	}
+
 	a.Logger.Warn("a layer could not be rebuilt from a delta, and is fetched whole", "repository", a.Request.Repository,
 		"digest", a.Request.Digest, "base", a.base.Digest, "error", err)
 	return resultFailed, nil
 }
 
+// errBehind cancels a step of a rebuild that is slower than downloading the layer would be.
 var errBehind = errors.New("the link is faster than the processor")
 
-// runUnlessBehind calls step. With "auto", it cancels the step when that lags behind a plain download by more
-// than the planned time. The bytes that were rebuilt are kept.
+// runUnlessBehind calls step, and watches its progress. Its lag is the time that it has run, minus the time in
+// which a plain download would have brought the bytes that it has rebuilt. If the lag exceeds the planned time
+// plus the slack, and the grace period is over, it cancels the step and returns errBehind. The bytes that were
+// rebuilt are kept.
+//
+// With "delta: always", it never cancels the step.
 func (a *attempt) runUnlessBehind(ctx context.Context, planned time.Duration, step func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	began := time.Now()
 	watcherDone := make(chan struct{})
 	missingAtStart, _ := a.Left()
+
 	go func() {
 		defer close(watcherDone)
 		for !a.isAlways() && wait.Sleep(ctx, minSlack/2) {
@@ -262,8 +295,10 @@ func (a *attempt) runUnlessBehind(ctx context.Context, planned time.Duration, st
 	}()
 	defer func() {
 		cancel(nil)
-		<-watcherDone // it reads the attempt, which the caller goes on to change
+		// Wait for the watcher, since it reads fields of the attempt that the caller may change next.
+		<-watcherDone
 	}()
+
 	err := step(ctx)
 	if err == nil || errors.Is(err, transfer.ErrCorrupt) {
 		return err

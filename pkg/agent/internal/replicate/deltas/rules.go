@@ -8,8 +8,12 @@ import (
 	"github.com/fanout-io/fanout/internal/delta/layerdelta"
 )
 
-// This file has the rules that choose between a delta and its layer. They are pure functions of the facts. An attempt
-// gathers the facts, and asks again whenever it has learned more.
+// This file has the rules by which a site chooses between a delta and the whole layer. They are pure functions
+// of the facts. An attempt gathers the facts, and calls decide again whenever it has learned more.
+//
+// A delta saves bytes on the link, but takes processor time at both ends. Where bytes are expensive, an
+// ordinary layer has a grace period: the time by which it may arrive later than a plain download, if that
+// saves most of its bytes. Without a grace period, a delta must be about as fast as the layer.
 
 const (
 	// The bytes of a link cost money if it has a limit, or carries less than slowLink bytes per second. There, an
@@ -36,7 +40,8 @@ const (
 	minUnrelatedLayer = 1 << 20
 )
 
-// facts is what is known about a layer at one moment.
+// facts are the inputs of the rules: the current state of a layer, of its link, and of the attempt to get a
+// delta.
 type facts struct {
 	always      bool  // the site has "delta: always", so time does not matter
 	rate        int64 // of the link, in bytes per second; 0: not known
@@ -52,26 +57,27 @@ type facts struct {
 	offer *offerFacts // nil: the source has not been asked about the base yet
 }
 
-// offerFacts is what a source has said about a delta.
+// offerFacts describes the delta that a source has offered.
 type offerFacts struct {
 	made        bool          // otherwise the other fields are estimates
 	size        int64         // the bytes that this site still lacks of it
 	computeTime time.Duration // until it is made and applied
 }
 
-// verdict says how a layer continues.
+// verdict is the decision on how to continue with a layer.
 type verdict int
 
 const (
-	// takeLayer ends the attempt, and the layer travels whole.
+	// takeLayer ends the attempt, and the whole layer is fetched.
 	takeLayer verdict = iota
-	// tryBoth lets the source make the delta, but downloads the layer meanwhile.
+	// tryBoth lets the source make the delta, and downloads the layer in the meantime.
 	tryBoth
 	// takeDelta continues with the next step towards the delta.
 	takeDelta
 )
 
-// decide returns how a layer continues.
+// decide returns the verdict for a layer. It applies the rule for the latest stage that the attempt has
+// reached: it has an offer, or only a base, or neither.
 func decide(f facts) verdict {
 	switch {
 	case f.layerBytes == 0:
@@ -92,7 +98,8 @@ func (f facts) decideByLink() verdict {
 	switch {
 	case f.rate == 0:
 		return takeLayer
-	case f.overtakes && layerTime < minSlack: // each answer waits behind the backlog, and would take longer than the layer
+		// Each answer of the source would wait behind the other blobs, and take longer than the layer itself.
+	case f.overtakes && layerTime < minSlack:
 		return takeLayer
 	case f.graceLeft() > 0:
 		return takeDelta
@@ -116,9 +123,10 @@ func (f facts) decideByBase() verdict {
 	return takeDelta
 }
 
-// decideByOffer decides whether to wait for an offered delta, or to fetch one that is made.
+// decideByOffer decides whether to wait for an offered delta, or to fetch it if it is made.
 func (f facts) decideByOffer() verdict {
-	// An estimate is made from the starts of both layers, so a delta may be much smaller than it says.
+	// An estimate is based only on the starts of both layers, so the real delta may be much smaller. That
+	// matters only if an empty delta would be worthwhile.
 	mayBeSmaller := !f.offer.made && f.deltaPays(0)
 	switch {
 	case f.deltaPays(f.offer.size):
@@ -135,7 +143,8 @@ func (f facts) decideByOffer() verdict {
 	return tryBoth
 }
 
-// deltaPays reports whether a delta of the given size is better than the rest of the layer.
+// deltaPays reports whether fetching size more bytes of the offered delta is better than fetching the rest of
+// the layer.
 func (f facts) deltaPays(size int64) bool {
 	if float64(size) >= layerdelta.MaxDeltaShare*float64(f.layerBytes) {
 		return false
@@ -143,34 +152,42 @@ func (f facts) deltaPays(size int64) bool {
 	if f.always {
 		return true
 	}
+
 	deltaTime := f.offer.computeTime + f.transferTime(size)
-	// While the processors work, the link carries the other blobs.
+	// While the processors work on the delta, the link is not idle: it carries the other blobs.
 	aboutAsSoon := float64(deltaTime) <= maxSlowdown*float64(f.transferTime(f.layerBytes+f.otherBytes))
 	worthWaiting := size < f.layerBytes/2 && deltaTime <= f.transferTime(f.layerBytes)+f.graceLeft()
 	return aboutAsSoon || worthWaiting
 }
 
-// downloadsDuringSearch reports whether the link carries the layer while the site searches for a base. That wastes bytes if
-// there is one, as an update of a repository usually has. But a pause makes the connections speed up a second time.
-// isUpdate reads many manifests, so it is called only if it matters.
+// downloadsDuringSearch reports whether the download of the layer continues while the site searches for a
+// base. That wastes bytes if a base is found, which is usual for an update of an existing repository. But
+// after a pause, the connections would need time to reach their full speed again.
+//
+// isUpdate reads many manifests, so it is called only if its result matters.
 func (f facts) downloadsDuringSearch(isUpdate func() bool) bool {
 	return f.bytesAreFree() && !isUpdate()
 }
 
-// shouldAwaitBase reports whether a layer waits for its base, which is arriving with some priority and lacks some bytes. That
-// must save most of the layer's bytes, and the base must come about as soon as the layer would.
+// shouldAwaitBase reports whether a layer should wait for a base that is still arriving. The base has the
+// priority basePriority, and baseBytesLeft of its bytes are missing. The delta, of the size expectedDelta,
+// must save most of the layer's bytes, and the base must arrive about as soon as the layer would.
 func (f facts) shouldAwaitBase(basePriority transferv1.Priority, baseBytesLeft, expectedDelta int64) bool {
-	// On a fast link, a limit justifies this wait only while the layer has patience.
+	// On a fast link, a bandwidth limit justifies this wait only during the grace period.
 	bytesMatter := f.always || f.rate < slowLink || f.graceLeft() > 0
+
 	ranksAsHigh := basePriority >= f.priority
 	if f.clientWaits {
 		ranksAsHigh = basePriority > f.priority
 	}
 	comesAsSoon := ranksAsHigh && baseBytesLeft <= 2*f.layerBytes
+
 	return bytesMatter && comesAsSoon && expectedDelta < f.layerBytes/2
 }
 
-// graceLeft returns how much later than without a delta the layer may still arrive. Pulls, rollouts and urgent layers have none.
+// graceLeft returns the rest of the grace period: how much later than without a delta the layer may still
+// arrive. Layers for pulls, rollouts and urgent images have no grace period, and neither has any layer on a
+// link whose bytes are free.
 func (f facts) graceLeft() time.Duration {
 	isRolloutOrUrgent := f.priority >= transferv1.Priority_PRIORITY_ROLLOUT
 	if f.clientWaits || isRolloutOrUrgent || f.bytesAreFree() {
@@ -179,18 +196,20 @@ func (f facts) graceLeft() time.Duration {
 	return max(maxGrace-f.graceUsed, 0)
 }
 
-// bytesAreFree reports whether the time matters more than the bytes on this link.
+// bytesAreFree reports whether time matters more than bytes on this link, because it is fast and has no limit.
 func (f facts) bytesAreFree() bool { return !f.always && f.rate >= slowLink && !f.limited }
 
-// slack returns how much later than planned a step may end, once there is no patience left.
+// slack returns how much later than planned a step may end, once the grace period is over.
 func (f facts) slack() time.Duration { return minSlack + f.transferTime(f.layerBytes/10+f.otherBytes) }
 
-// answerTimeout returns how long a layer without patience waits for the answer to a question. On a busy link each answer waits
-// behind content. So it waits no longer than the whole layer would take.
+// answerTimeout returns how long a layer without a grace period waits for an answer of the source. On a busy
+// link each answer waits behind content, so the timeout is no longer than the whole layer would take.
 func (f facts) answerTimeout() time.Duration {
 	return min(f.slack(), f.transferTime(f.layerBytes+f.otherBytes))
 }
 
+// transferTime returns how long the link needs for a number of bytes.
 func (f facts) transferTime(bytes int64) time.Duration { return timeFor(bytes, f.rate) }
 
+// timeFor returns how long a number of bytes take at a rate in bytes per second. A rate of 0 counts as 1.
 func timeFor(bytes, rate int64) time.Duration { return seconds(float64(bytes) / float64(max(rate, 1))) }

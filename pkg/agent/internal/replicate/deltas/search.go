@@ -13,14 +13,17 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// search returns the layers that may be a base. searched is false if the rules want no delta on this link, or if the
-// whole layer has arrived first.
+// search returns the candidates for the base of the attempt's layer, the best one first. searched is false if
+// there was no search: because the rules reject a delta on this link, or because the whole layer has arrived
+// first.
 func (a *attempt) search(ctx context.Context) (found []candidate, searched bool, err error) {
 	f := a.facts()
 	isMeasured := f.always || f.rate > 0
 	if isMeasured && decide(f) == takeLayer {
 		return nil, false, nil
 	}
+
+	// The layer belongs to an update if this site has earlier images of its repository.
 	isUpdate := sync.OnceValue(func() bool { return len(a.earlierLayers(ctx, a.Request)) > 0 })
 	if !isMeasured || f.downloadsDuringSearch(isUpdate) {
 		found, searched, err = a.searchWhileDownloading(ctx, isUpdate)
@@ -28,6 +31,8 @@ func (a *attempt) search(ctx context.Context) (found []candidate, searched bool,
 			return found, searched, err
 		}
 	}
+
+	// Search without a download.
 	a.SetStep(transferv1.DeltaStep_DELTA_STEP_BASE)
 	if err := a.askWithRetry(ctx, time.Now().Add(a.facts().answerTimeout()), a.getSketch); err != nil || a.isComplete() {
 		return nil, false, err
@@ -35,18 +40,24 @@ func (a *attempt) search(ctx context.Context) (found []candidate, searched bool,
 	return a.findCandidates(ctx), true, nil
 }
 
-// searchWhileDownloading downloads the layer until the link is measured. Then the rules choose one of three ways: finish the
-// download, search while it continues and stop it for a promising base, or stop it so that the caller searches.
+// searchWhileDownloading downloads the layer until the speed of the link is known. Then the rules choose one
+// of three ways to continue:
+//
+//   - Finish the download, without a search.
+//   - Search while the download continues, and stop the download if a promising base is found. Only then is searched true.
+//   - Stop the download, so that the caller searches.
 func (a *attempt) searchWhileDownloading(ctx context.Context, isUpdate func() bool) (found []candidate, searched bool, err error) {
 	searchCtx, stop := context.WithCancel(ctx)
 	var running sync.WaitGroup
 	var stopDownload atomic.Bool
+
 	onMeasured := sync.OnceFunc(func() {
 		switch f := a.facts(); {
 		case decide(f) == takeLayer: // the download runs to its end
 		case f.downloadsDuringSearch(isUpdate):
 			running.Go(func() {
-				_ = a.getSketch(searchCtx) // without it there are no candidates
+				// An error is ignored. Without the sketch, the search finds no candidates.
+				_ = a.getSketch(searchCtx)
 				found = a.findCandidates(searchCtx)
 				searched = true
 				stopDownload.Store(slices.ContainsFunc(found, a.isWorthAsking))
@@ -55,18 +66,20 @@ func (a *attempt) searchWhileDownloading(ctx context.Context, isUpdate func() bo
 			stopDownload.Store(true)
 		}
 	})
+
 	err = a.Download(ctx, func() bool {
 		if a.rate() > 0 {
 			onMeasured()
 		}
 		return stopDownload.Load()
 	})
+
 	stop()
 	running.Wait()
 	return found, searched, err
 }
 
-// getSketch gets the sketch of the layer from the source, unless this site has it.
+// getSketch requests the sketch of the attempt's layer from the source, unless this site already has it.
 func (a *attempt) getSketch(ctx context.Context) error {
 	target := layerOf(a.Request)
 	_, err := a.sketches.getOrCreate(ctx, target, func() (layerdelta.Sketch, error) {
@@ -76,7 +89,8 @@ func (a *attempt) getSketch(ctx context.Context) error {
 	return err
 }
 
-// findCandidates is Site.candidates, with as much time for missing sketches as the layer has.
+// findCandidates calls Site.candidates, and stops the making of missing sketches once the layer cannot wait
+// any longer.
 func (a *attempt) findCandidates(ctx context.Context) []candidate {
 	sketchCtx, cancel := context.WithCancel(ctx)
 	deadline := time.Now().Add(a.facts().answerTimeout())
@@ -88,10 +102,11 @@ func (a *attempt) findCandidates(ctx context.Context) []candidate {
 	})
 	defer watching.Wait()
 	defer cancel()
+
 	return a.candidates(ctx, sketchCtx, a.Request)
 }
 
-// isWorthAsking reports whether the rules want to ask the source about a candidate.
+// isWorthAsking reports whether the rules allow asking the source for a delta from a candidate.
 func (a *attempt) isWorthAsking(c candidate) bool {
 	f := a.facts()
 	f.base = &c

@@ -15,28 +15,34 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// maxSketches bounds the sketches of a site, and with them the time of a search. Each takes about 800 bytes.
+// maxSketches is the maximum number of layers in a sketchCache. It also limits the time of a search, which
+// compares all of them. Each takes about 800 bytes.
 const maxSketches = 16384
 
-// sketchCache has the layers that this site has seen most recently, each with its sketch if that was needed. The registry
-// need not have them.
+// sketchCache has the layers that this site has seen most recently, as possible bases for deltas. A layer has
+// its sketch, a small sample of its content, once that has been needed. The cache is kept in the store across
+// restarts. The registry does not necessarily have the layers.
 type sketchCache struct {
-	store       *store.Store
-	logger      *slog.Logger
-	lookupLocks wait.Locks // by digest
+	store  *store.Store
+	logger *slog.Logger
+	// lookupLocks lets only one caller at a time create the sketch for a digest.
+	lookupLocks wait.Locks
 
-	mu     sync.Mutex
-	layers lru.Cache[string, *layer] // by digest; nil until the store was read
+	mu sync.Mutex
+	// layers is keyed by digest. It is nil until the store has been read.
+	layers lru.Cache[string, *layer]
 }
 
-// lock locks mu. The first call reads the store.
+// lock locks c.mu. The first call also loads the cache from the store.
 func (c *sketchCache) lock() {
 	c.mu.Lock()
 	if c.layers != nil {
 		return
 	}
+
 	c.layers = lru.NewUnlocked[string, *layer](maxSketches, nil)
-	stored, _ := c.store.Sketches() // they can be made again
+	// Errors are ignored, since sketches can be made again.
+	stored, _ := c.store.Sketches()
 	for _, value := range stored {
 		if l := new(layer); json.Unmarshal(value, l) == nil {
 			c.layers.Add(l.Digest, l)
@@ -44,7 +50,7 @@ func (c *sketchCache) lock() {
 	}
 }
 
-// add remembers a layer, unless it is known and brings no sketch.
+// add puts a layer into the cache and the store. A layer without a sketch does not replace an existing entry.
 func (c *sketchCache) add(l layer) {
 	c.lock()
 	defer c.mu.Unlock()
@@ -52,13 +58,16 @@ func (c *sketchCache) add(l layer) {
 		return
 	}
 	c.layers.Add(l.Digest, &l)
-	value, _ := json.Marshal(l) // it has only strings, numbers and bytes
+
+	// Marshal cannot fail, since a layer has only strings, numbers and bytes.
+	value, _ := json.Marshal(l)
 	if err := c.store.AddSketch(value, maxSketches); err != nil {
-		c.logger.Debug("a sketch was not stored", "digest", l.Digest, "error", err) // other parts report a disk that fails
+		// The level is low because other parts of the agent report a failing disk.
+		c.logger.Debug("a sketch was not stored", "digest", l.Digest, "error", err)
 	}
 }
 
-// get returns the sketch of a layer, or nil.
+// get returns the sketch of a layer, or nil if the cache has none.
 func (c *sketchCache) get(digest string) layerdelta.Sketch {
 	c.lock()
 	defer c.mu.Unlock()
@@ -68,13 +77,15 @@ func (c *sketchCache) get(digest string) layerdelta.Sketch {
 	return nil
 }
 
-// getOrCreate returns the sketch of a layer. If there is none, one caller at a time calls find for it.
+// getOrCreate returns the sketch of a layer. If the cache has none, it calls create and stores the result. For
+// each layer, only one call of create runs at a time. It returns nil if create returns no sketch.
 func (c *sketchCache) getOrCreate(ctx context.Context, l layer, create func() (layerdelta.Sketch, error)) (_ layerdelta.Sketch, err error) {
 	unlock, err := c.lookupLocks.Lock(ctx, l.Digest)
 	if err != nil {
 		return nil, err
 	}
 	defer unlock()
+
 	if known := c.get(l.Digest); known != nil {
 		return known, nil
 	}
@@ -85,18 +96,21 @@ func (c *sketchCache) getOrCreate(ctx context.Context, l layer, create func() (l
 	return l.Sketch, nil
 }
 
-// findSimilar returns the other layers that are similar to one, and those of about its size that have no sketch. The most
-// similar come first, then those closest in size, and then the newest.
+// findSimilar returns the cached layers that are similar to target, and those that have no sketch but about
+// the same size. The most similar come first. Layers without a sketch follow, the closest in size first. Among
+// equals, the newest comes first.
 func (c *sketchCache) findSimilar(target layer) (found []candidate) {
 	c.lock()
 	all := c.layers.Values()
 	c.mu.Unlock()
+
 	for _, l := range slices.Backward(all) {
 		other := candidateOf(*l, target)
 		if l.Digest != target.Digest && (other.similarity > 0 || l.Sketch == nil && sizeRatio(l.Size, target.Size) < 2) {
 			found = append(found, other)
 		}
 	}
+
 	slices.SortStableFunc(found, func(a, b candidate) int {
 		if a.similarity == 0 && b.similarity == 0 {
 			return cmp.Compare(sizeRatio(a.Size, target.Size), sizeRatio(b.Size, target.Size))
@@ -109,14 +123,15 @@ func (c *sketchCache) findSimilar(target layer) (found []candidate) {
 // sizeRatio returns the larger of two sizes divided by the smaller.
 func sizeRatio(a, b int64) float64 { return float64(max(a, b)) / float64(max(min(a, b), 1)) }
 
-// Delivered notes a blob that the registry has now, so that it is a base also for other repositories.
+// Delivered is called when the registry has received a blob. It records the blob as a possible base, also for
+// the layers of other repositories.
 func (s *Site) Delivered(req transfer.Request) {
 	if req.Size >= layerdelta.MinLayerSize && s.Config.Delta != "never" {
 		s.sketches.add(layerOf(req))
 	}
 }
 
-// makeSketch reads a layer of this site's registry.
+// makeSketch reads a layer that this site has, and computes its sketch. It does not use the cache.
 func (s *Site) makeSketch(ctx context.Context, l layer) (sketch layerdelta.Sketch, err error) {
 	err = withSlot(ctx, s.sketchSlots, func() error {
 		sketch, err = layerdelta.SketchOf(ctx, s.opener(ctx, l))
@@ -125,7 +140,8 @@ func (s *Site) makeSketch(ctx context.Context, l layer) (sketch layerdelta.Sketc
 	return sketch, err
 }
 
-// localSketch returns the sketch of a layer of this site's registry, or nil.
+// localSketch returns the sketch of a layer that this site has, and makes it if the cache has none. It returns
+// nil if that fails.
 func (s *Site) localSketch(ctx context.Context, l layer) layerdelta.Sketch {
 	sketch, _ := s.sketches.getOrCreate(ctx, l, func() (layerdelta.Sketch, error) { return s.makeSketch(ctx, l) })
 	return sketch
