@@ -19,11 +19,14 @@ const maxPendingImages = 32
 // recordGroupLibraries records that the calling group uses deltas, and which compression libraries it has. It
 // ignores the members of this site's own group, and requests for a sketch.
 func (s *Site) recordGroupLibraries(req *transferv1.OfferDeltaRequest) {
-	if group := req.GetCaller().GetGroup(); group != s.Config.Group && req.GetDelta().GetBase() != "" {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		makeRoom(s.groupLibraries)[group] = req.GetDelta().GetLibraries()
+	group := req.GetCaller().GetGroup()
+	if group == s.Config.Group || req.GetDelta().GetBase() == "" {
+		return
 	}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	makeRoom(s.groupLibraries)[group] = req.GetDelta().GetLibraries()
 }
 
 // commonLibraries returns the most common set of libraries among the groups that have requested deltas and may
@@ -37,11 +40,13 @@ func (s *Site) commonLibraries(repos ...string) (libraries uint64, isShared bool
 	snap := s.Content.Desired.Catalog()
 	groupCounts := map[uint64]int{}
 	for group, groupSet := range librariesByGroup {
-		if !slices.ContainsFunc(repos, func(repo string) bool { return !s.Content.InScope(snap, group, repo) }) {
-			groupCounts[groupSet]++
-			if groupCounts[groupSet] > groupCounts[libraries] {
-				libraries = groupSet
-			}
+		isForbidden := func(repo string) bool { return !s.Content.InScope(snap, group, repo) }
+		if slices.ContainsFunc(repos, isForbidden) {
+			continue
+		}
+		groupCounts[groupSet]++
+		if groupCounts[groupSet] > groupCounts[libraries] {
+			libraries = groupSet
 		}
 	}
 	return libraries, groupCounts[libraries] > 1
@@ -51,7 +56,8 @@ func (s *Site) commonLibraries(repos ...string) (libraries uint64, isShared bool
 // to request the same deltas for it, Published has them made in the background, so that none of the groups has
 // to wait.
 func (s *Site) Published(rec *catalogv1.Record, target string) {
-	if _, isShared := s.commonLibraries(rec.GetRepository()); !isShared || s.Content.Local.Registry == nil {
+	_, isShared := s.commonLibraries(rec.GetRepository())
+	if !isShared || s.Content.Local.Registry == nil {
 		return
 	}
 
@@ -60,7 +66,11 @@ func (s *Site) Published(rec *catalogv1.Record, target string) {
 	if len(s.pendingImages) == maxPendingImages || s.ctx.Err() != nil {
 		return
 	}
-	s.pendingImages = append(s.pendingImages, transfer.Request{Repository: rec.GetRepository(), Tag: rec.GetTag(), Root: target})
+
+	image := transfer.Request{Repository: rec.GetRepository(), Tag: rec.GetTag(), Root: target}
+	s.pendingImages = append(s.pendingImages, image)
+
+	// An image stays in the list while it is being processed, so a worker is running unless the list was empty.
 	if len(s.pendingImages) == 1 {
 		s.wg.Go(s.processPendingImages)
 	}
@@ -71,28 +81,38 @@ func (s *Site) Published(rec *catalogv1.Record, target string) {
 func (s *Site) processPendingImages() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for ; len(s.pendingImages) > 0; s.pendingImages = s.pendingImages[1:] {
+
+	for len(s.pendingImages) > 0 {
 		req := s.pendingImages[0]
 		s.mu.Unlock()
+
 		for _, image := range s.imagesOf(req.Root) {
-			for _, b := range image.Layers {
-				req.Digest = b.Digest
-				req.Size = b.Size
-				if b.Size >= layerdelta.MinLayerSize && s.ctx.Err() == nil && s.isNewLayer(req) {
+			for _, blob := range image.Layers {
+				req.Digest = blob.Digest
+				req.Size = blob.Size
+				if blob.Size >= layerdelta.MinLayerSize && s.ctx.Err() == nil && s.isNewLayer(req) {
 					s.makeInAdvance(s.ctx, req)
 				}
 			}
 		}
+
 		s.mu.Lock()
+		s.pendingImages = s.pendingImages[1:]
 	}
 }
 
 // isNewLayer reports whether the requested layer is in none of the earlier images of its repository. It checks
 // only the images whose manifests are in the store.
 func (s *Site) isNewLayer(req transfer.Request) bool {
-	return !slices.ContainsFunc(s.catalogImages(req), func(target string) bool {
-		return slices.ContainsFunc(s.imagesOf(target), func(m layerdelta.Image) bool { return slices.Contains(m.Layers, layerOf(req).Blob) })
-	})
+	blob := layerOf(req).Blob
+	for _, earlier := range s.catalogImages(req) {
+		for _, image := range s.imagesOf(earlier) {
+			if slices.Contains(image.Layers, blob) {
+				return false
+			}
+		}
+	}
+	return true
 }
 
 // makeInAdvance makes the delta for the requested layer, and waits until it is made or has failed. It uses the
@@ -117,7 +137,8 @@ func (s *Site) makeInAdvance(ctx context.Context, req transfer.Request) {
 		// This site sends the request to itself. offerOwn returns only an estimate if the delta takes long, so
 		// ask again.
 		for {
-			if offer, err := s.offerOwn(ctx, c.layer, offerReq); err != nil || offer.GetDigest() != "" {
+			offer, err := s.offerOwn(ctx, c.layer, offerReq)
+			if err != nil || isMade(offer) {
 				return
 			}
 		}

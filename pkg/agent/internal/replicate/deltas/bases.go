@@ -10,10 +10,11 @@ import (
 )
 
 const (
-	// maxNewSketches bounds the layers that one search reads to make their sketches. It reads no more once it has found
-	// one that is goodSimilarity.
-	maxNewSketches, goodSimilarity = 8, 0.8
-	// maxLookups bounds the layers that it looks up in the store.
+	// maxNewSketches is the maximum number of layers that one search reads in order to make their sketches.
+	maxNewSketches = 8
+	// goodSimilarity is the similarity of a candidate at which the search stops making sketches.
+	goodSimilarity = 0.8
+	// maxLookups is the maximum number of cached layers that one search looks up in the store.
 	maxLookups = 256
 )
 
@@ -40,7 +41,8 @@ func candidateOf(base, target layer) (c candidate) {
 func (c candidate) compare(other candidate) int {
 	if c.unrelated == other.unrelated {
 		return cmp.Compare(other.similarity, c.similarity)
-	} else if c.unrelated {
+	}
+	if c.unrelated {
 		return 1
 	}
 	return -1
@@ -53,8 +55,10 @@ func (c candidate) compare(other candidate) int {
 // It may read some candidates to make their missing sketches. sketchCtx limits the time for that.
 func (s *Site) candidates(ctx, sketchCtx context.Context, req transfer.Request) (list []candidate) {
 	target := layerOf(req)
-	isEarlier := map[string]bool{}
 	target.Sketch = s.sketches.get(req.Digest)
+
+	// Begin with the layers of the repository's earlier images. They are candidates even without sketches.
+	isEarlier := map[string]bool{}
 	for _, l := range s.earlierLayers(ctx, req) {
 		l.Sketch = s.sketches.get(l.Digest)
 		isEarlier[l.Digest] = true
@@ -81,11 +85,18 @@ func (s *Site) candidates(ctx, sketchCtx context.Context, req transfer.Request) 
 			}
 		}
 	}
-	for i, newSketches := 0, 0; i < len(list) && newSketches < maxNewSketches && !slices.ContainsFunc(list, isGood); i++ {
-		if l := list[i].layer; l.Sketch == nil && s.usableBaseSize(sketchCtx, l) == l.Size {
-			l.Sketch = s.localSketch(sketchCtx, l)
+
+	// Make missing sketches, until a good candidate is found.
+	newSketches := 0
+	for i := range list {
+		if newSketches >= maxNewSketches || slices.ContainsFunc(list, isGood) {
+			break
+		}
+		base := list[i].layer
+		if base.Sketch == nil && s.usableBaseSize(sketchCtx, base) == base.Size {
+			base.Sketch = s.localSketch(sketchCtx, base)
 			newSketches++
-			list[i] = candidateOf(l, target)
+			list[i] = candidateOf(base, target)
 		}
 	}
 
@@ -110,7 +121,8 @@ func (s *Site) locate(l *layer) bool {
 	hasBlob, _ := local.Store.HasBlob(l.Repository, l.Digest)
 	hasHold, _ := local.Registry.HasHold(l.Repository, l.Root)
 	purged := s.Content.Desired.Catalog().Purged(l.Repository, l.Root)
-	if (arriving || hasBlob || hasHold) && !purged {
+	isPresent := arriving || hasBlob || hasHold
+	if isPresent && !purged {
 		return true
 	}
 

@@ -12,10 +12,12 @@ import (
 )
 
 const (
-	// maxBases bounds the bases for which a layer asks for a delta.
+	// maxBases is the maximum number of bases about which an attempt asks the source.
 	maxBases = 3
-	// A layer that waits for its base looks every basePoll, and gives up when that has made no progress for baseStall.
-	basePoll, baseStall = 250 * time.Millisecond, time.Minute
+	// basePoll is the interval at which an attempt checks on a base that is still arriving.
+	basePoll = 250 * time.Millisecond
+	// baseStall is the time without progress of that base after which the attempt stops waiting.
+	baseStall = time.Minute
 )
 
 // chooseBases returns the first candidates that this site really has, up to maxBases. As long as it has found
@@ -23,7 +25,11 @@ const (
 func (a *attempt) chooseBases(ctx context.Context, candidates []candidate) (bases []candidate) {
 	a.SetStep(transferv1.DeltaStep_DELTA_STEP_BASE)
 	for _, c := range candidates {
-		if a.hasBase(ctx, c) || len(bases) == 0 && a.awaitBase(ctx, c) {
+		isAvailable := a.hasBase(ctx, c)
+		if !isAvailable && len(bases) == 0 {
+			isAvailable = a.awaitBase(ctx, c)
+		}
+		if isAvailable {
 			bases = append(bases, c)
 		}
 		if len(bases) == maxBases {
@@ -83,9 +89,15 @@ func (a *attempt) awaitBase(ctx context.Context, c candidate) bool {
 // isWorthWaiting reports whether the attempt should wait for a candidate that is being fetched by the given
 // flight.
 func (a *attempt) isWorthWaiting(c candidate, flight transfer.Progress) bool {
-	priority, bytesLeft := a.Content.Refs.Priority(catalog.Ref{Repository: flight.Request.Repository, Tag: flight.Request.Tag})
-	neededHere := bytesLeft > 0 || flight.Have == flight.Size // and not only by other sites
-	return neededHere && !flight.Queued && a.facts().shouldAwaitBase(priority, flight.Size-flight.Have, a.expectedDeltaSize(c))
+	ref := catalog.Ref{Repository: flight.Request.Repository, Tag: flight.Request.Tag}
+	priority, bytesLeft := a.Content.Refs.Priority(ref)
+
+	// The site may be fetching the candidate only for other sites.
+	neededHere := bytesLeft > 0 || flight.Have == flight.Size
+	if !neededHere || flight.Queued {
+		return false
+	}
+	return a.facts().shouldAwaitBase(priority, flight.Size-flight.Have, a.expectedDeltaSize(c))
 }
 
 // setAwaited records the digest of the layer for which this attempt waits, or "" for none. It records nothing

@@ -17,7 +17,10 @@ const (
 // layerCost records how many bytes have crossed the link for a layer. The estimates of savings in this file
 // are based on these records. They affect displayed figures and the order of images, but not the decision to
 // use a delta.
-type layerCost struct{ size, sent int64 }
+type layerCost struct {
+	size int64 // the size of the layer
+	sent int64 // the size of its delta, or of the layer if that was fetched whole
+}
 
 // saving returns the bytes that a layer of the given size saves, if it saves the same share as this one.
 func (c layerCost) saving(size int64) int64 {
@@ -27,8 +30,10 @@ func (c layerCost) saving(size int64) int64 {
 // addCost records how many bytes have crossed the link for the requested layer. It replaces the records for
 // layers of a similar size. The caller must hold s.mu.
 func (s *Site) addCost(req transfer.Request, sent int64) {
-	others := slices.DeleteFunc(s.costs[req.Repository], func(c layerCost) bool { return sizeRatio(c.size, req.Size) < similarSizeRatio })
-	makeRoom(s.costs)[req.Repository] = append([]layerCost{{req.Size, sent}}, others[:min(len(others), maxCosts-1)]...)
+	hasSimilarSize := func(c layerCost) bool { return sizeRatio(c.size, req.Size) < similarSizeRatio }
+	others := slices.DeleteFunc(s.costs[req.Repository], hasSimilarSize)
+	others = others[:min(len(others), maxCosts-1)]
+	makeRoom(s.costs)[req.Repository] = append([]layerCost{{req.Size, sent}}, others...)
 }
 
 // ImageSaving estimates how many of the missing bytes of an image will be saved by deltas. It is for an image
@@ -38,7 +43,8 @@ func (s *Site) ImageSaving(repo string, missing int64) (saving int64) {
 	defer s.mu.Unlock()
 
 	for _, c := range s.costs[repo] {
-		if size := min(c.size, missing); sizeRatio(size, c.size) < similarSizeRatio {
+		size := min(c.size, missing)
+		if sizeRatio(size, c.size) < similarSizeRatio {
 			saving += c.saving(size)
 			missing -= size
 		}
@@ -57,9 +63,13 @@ func (s *Site) Saving(repo, digest string, size int64) (saving int64) {
 		offer := a.offer
 		s.mu.Unlock()
 		missing, _ := a.Left()
-		return max(missing-max(offer.GetSize()-s.spooledBytes(offer.GetDigest()), 0), 0)
+
+		deltaMissing := max(offer.GetSize()-s.spooledBytes(offer.GetDigest()), 0)
+		return max(missing-deltaMissing, 0)
 	}
-	if i := slices.IndexFunc(costs, func(c layerCost) bool { return sizeRatio(c.size, size) < similarSizeRatio }); i >= 0 {
+
+	hasSimilarSize := func(c layerCost) bool { return sizeRatio(c.size, size) < similarSizeRatio }
+	if i := slices.IndexFunc(costs, hasSimilarSize); i >= 0 {
 		saving = costs[i].saving(size)
 	}
 	s.mu.Unlock()

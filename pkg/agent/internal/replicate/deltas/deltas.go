@@ -57,27 +57,36 @@ type Deps struct {
 // are in the spool like any other content, and everything else is found again after a restart.
 type Site struct {
 	Deps
-	scratch  layerdelta.Scratch
-	lanes    lanes
+	scratch  layerdelta.Scratch // creates the temporary files
+	lanes    lanes              // schedules the making and applying of deltas
 	sketches sketchCache
-	// These limit concurrent work. A sketch takes much longer than an estimate.
+
+	// These semaphores limit concurrent work. Sketches have their own, since a sketch takes much longer than an estimate.
 	estimateSlots, sketchSlots chan struct{}
 	earlyUnpackSlot            chan struct{}
-	layersMetric               *prometheus.CounterVec
-	madeMetric                 *prometheus.CounterVec
 
-	ctx  context.Context // of the jobs
+	layersMetric *prometheus.CounterVec
+	madeMetric   *prometheus.CounterVec
+
+	// ctx is the context of the background work, and wg waits for that work.
+	ctx  context.Context
 	stop context.CancelFunc
 	wg   sync.WaitGroup
 
-	mu              sync.Mutex
-	offers          map[offerKey]*offer
-	rebuildFailures map[string]time.Time // when the rebuild of a layer last failed, by its digest
-	// attempts are those that are running, by the digest of their layer.
-	attempts       map[string]*attempt
-	costs          map[string][]layerCost // of recent layers, by repository
-	groupLibraries map[string]uint64      // the libraries of the groups below that have asked for deltas
-	pendingImages  []transfer.Request     // images whose deltas are to be made; the first is being worked on
+	// mu guards the fields below.
+	mu sync.Mutex
+	// offers has the deltas that this site is making, has made, or has forwarded.
+	offers map[offerKey]*offer
+	// attempts has the running attempts to rebuild a layer, by the layer's digest.
+	attempts map[string]*attempt
+	// rebuildFailures has the time at which the rebuild of a layer last failed, by the layer's digest.
+	rebuildFailures map[string]time.Time
+	// costs has the costs of recent layers by repository, the newest first.
+	costs map[string][]layerCost
+	// groupLibraries has the set of compression libraries of each group below that has requested a delta.
+	groupLibraries map[string]uint64
+	// pendingImages has the images whose deltas are to be made in advance. The first one is being processed.
+	pendingImages []transfer.Request
 }
 
 // New returns a Site, and registers its metrics. The caller must call Close.
@@ -117,13 +126,13 @@ func New(deps Deps) (*Site, error) {
 
 // The values of the metrics' label "result".
 const (
-	resultRebuilt  = "rebuilt"
-	resultFailed   = "failed"
-	resultNoBase   = "no_base"
-	resultNoOffer  = "no_offer"
-	resultNoGain   = "no_gain"
-	resultMade     = "made"
-	resultUnwanted = "unwanted"
+	resultRebuilt  = "rebuilt"  // the layer was rebuilt from a delta
+	resultFailed   = "failed"   // the layer could not be rebuilt, or the delta could not be made
+	resultNoBase   = "no_base"  // this site has no base for the layer
+	resultNoOffer  = "no_offer" // the source has offered no delta
+	resultNoGain   = "no_gain"  // the whole layer was the better choice
+	resultMade     = "made"     // the delta was made
+	resultUnwanted = "unwanted" // the work on the delta was cancelled
 )
 
 // Close cancels the deltas that are being made, and waits until that work has ended.
@@ -175,7 +184,11 @@ type layer struct {
 
 // layerOf returns the layer that a request asks for, without its sketch.
 func layerOf(req transfer.Request) layer {
-	return layer{Blob: layerdelta.Blob{Digest: req.Digest, Size: req.Size}, Repository: req.Repository, Root: req.Root}
+	return layer{
+		Blob:       layerdelta.Blob{Digest: req.Digest, Size: req.Size},
+		Repository: req.Repository,
+		Root:       req.Root,
+	}
 }
 
 // usableBaseSize returns the size of a layer if it may serve as a base: this site's registry has it in the
@@ -185,7 +198,14 @@ func (s *Site) usableBaseSize(ctx context.Context, l layer) int64 {
 	if local.Registry == nil || s.Content.Desired.Catalog().Purged(l.Repository, l.Root) {
 		return 0
 	}
-	if has, _ := local.Store.HasBlob(l.Repository, l.Digest); !has && (l.Root == "" || !s.Content.IsPartOf(ctx, l.Repository, l.Root, l.Digest)) {
+
+	// The registry may still have the blobs of purged images, so its answer is not enough. The store must also list the
+	// layer for the repository, or the layer must be part of an image there.
+	isListed, _ := local.Store.HasBlob(l.Repository, l.Digest)
+	if !isListed && l.Root != "" {
+		isListed = s.Content.IsPartOf(ctx, l.Repository, l.Root, l.Digest)
+	}
+	if !isListed {
 		return 0
 	}
 	return s.sizeInRegistry(ctx, l)
@@ -194,12 +214,14 @@ func (s *Site) usableBaseSize(ctx context.Context, l layer) int64 {
 // sizeInRegistry returns the size of a layer in this site's registry. It returns 0 if the site has no
 // registry, the layer is not there, or the request fails.
 func (s *Site) sizeInRegistry(ctx context.Context, l layer) int64 {
-	if s.Content.Local.Registry != nil {
-		if size, err := s.Content.StatBlob(ctx, l.Repository, l.Digest); err == nil {
-			return size
-		}
+	if s.Content.Local.Registry == nil {
+		return 0
 	}
-	return 0
+	size, err := s.Content.StatBlob(ctx, l.Repository, l.Digest)
+	if err != nil {
+		return 0
+	}
+	return size
 }
 
 // opener returns a function that opens a layer. It reads the layer from the spool if it is there, and
@@ -256,8 +278,9 @@ func (s *Site) readHead(ctx context.Context, l layer, limit int64) ([]byte, erro
 // seconds converts a number of seconds, which may come from another site, to a Duration. It returns 0 for a
 // negative number or NaN, and limits a large number so that it cannot overflow.
 func seconds(s float64) time.Duration {
-	if s > 0 { // and not NaN
-		return time.Duration(min(s, 1e6) * float64(time.Second))
+	const maxSeconds = 1e6
+	if s > 0 {
+		return time.Duration(min(s, maxSeconds) * float64(time.Second))
 	}
 	return 0
 }

@@ -15,36 +15,46 @@ import (
 )
 
 const (
-	// maxEarlierImages bounds the earlier images of a repository whose layers are candidates, and maxEarlierLayers those layers.
-	maxEarlierImages, maxEarlierLayers = 8, 64
-	// maxRecords bounds the records of a repository that are read for that, and maxTags the tags of the registry.
-	maxRecords, maxTags = 256, 1000
+	// maxEarlierImages is the maximum number of earlier images of a repository whose layers become candidates.
+	maxEarlierImages = 8
+	// maxEarlierLayers is the maximum number of layers that earlierLayers and siblingLayers return.
+	maxEarlierLayers = 64
+
+	// To find these images, a search reads at most maxRecords records of the catalog, and maxTags tags of the registry.
+	maxRecords = 256
+	maxTags    = 1000
 )
 
 // earlierLayers returns possible bases for the requested layer, from the other images of its repository that
 // this site has. The likeliest base of each image comes first, then the second likeliest of each, and so on.
 // These layers are candidates even if they have no sketch yet.
 func (s *Site) earlierLayers(ctx context.Context, req transfer.Request) (found []layer) {
-	local := s.Content.Local
 	target := layerOf(req).Blob
 	images := s.imagesOf(req.Root)
 	at := slices.IndexFunc(images, func(m layerdelta.Image) bool { return slices.Contains(m.Layers, target) })
 	if at < 0 {
 		return nil
 	}
+	newImage := images[at]
+	position := slices.Index(newImage.Layers, target)
+
 	earlierDigests := s.catalogImages(req)
 	if earlierDigests == nil {
 		earlierDigests = s.registryImages(ctx, req)
 	}
-	newImage := images[at]
+
+	// An image whose manifest cannot be read is left out.
+	readManifest := func(digest string) ([]byte, error) {
+		manifest, _ := s.Content.Local.ReadManifest(ctx, req.Repository, digest)
+		return manifest.Content, nil
+	}
+
+	// rank has the position of each layer among the candidates of the first image that contains it.
 	rank := map[string]int{}
 	for _, earlier := range earlierDigests {
-		oldImages, _ := layerdelta.Images(earlier, newImage.Platform, func(digest string) ([]byte, error) {
-			m, _ := local.ReadManifest(ctx, req.Repository, digest)
-			return m.Content, nil
-		})
+		oldImages, _ := layerdelta.Images(earlier, newImage.Platform, readManifest)
 		for _, old := range oldImages {
-			for i, b := range layerdelta.Candidates(old, newImage, slices.Index(newImage.Layers, target)) {
+			for i, b := range layerdelta.Candidates(old, newImage, position) {
 				if _, seen := rank[b.Digest]; !seen {
 					rank[b.Digest] = i
 					found = append(found, layer{Blob: b, Repository: req.Repository, Root: earlier})
@@ -71,28 +81,41 @@ func (s *Site) siblingLayers(req transfer.Request) (found []layer) {
 		if repoCount > maxRecords {
 			break
 		}
-		var newestRef catalog.Ref
-		var newestRevision uint64
-		for ref, revision := range snap.Refs(repo) {
-			if revision > newestRevision && catalog.SignedDigest(ref.Tag) == "" {
-				newestRef = ref
-				newestRevision = revision
-			}
-		}
-		state, err := s.Content.Refs.Stored(newestRef)
+
+		state, err := s.Content.Refs.Stored(lastChangedRef(snap, repo))
 		if err != nil || state.Base == "" {
 			continue
 		}
+
+		// state.Base is the digest that this site has last delivered or published for the ref.
 		for _, image := range s.imagesOf(state.Base) {
 			for _, b := range image.Layers {
-				if b.Digest != req.Digest && sizeRatio(b.Size, req.Size) < similarSizeRatio && s.sketches.get(b.Digest) == nil {
+				hasSimilarSize := sizeRatio(b.Size, req.Size) < similarSizeRatio
+				if b.Digest != req.Digest && hasSimilarSize && s.sketches.get(b.Digest) == nil {
 					found = append(found, layer{Blob: b, Repository: repo, Root: state.Base})
 				}
 			}
 		}
 	}
-	slices.SortStableFunc(found, func(a, b layer) int { return cmp.Compare(sizeRatio(a.Size, req.Size), sizeRatio(b.Size, req.Size)) })
+
+	slices.SortStableFunc(found, func(a, b layer) int {
+		return cmp.Compare(sizeRatio(a.Size, req.Size), sizeRatio(b.Size, req.Size))
+	})
 	return found[:min(len(found), maxEarlierLayers)]
+}
+
+// lastChangedRef returns the ref of a repository whose record has changed last, leaving out the tags of signatures. It
+// returns the zero Ref if there is none.
+func lastChangedRef(snap *catalog.Snapshot, repo string) catalog.Ref {
+	var newestRef catalog.Ref
+	var newestRevision uint64
+	for ref, revision := range snap.Refs(repo) {
+		if revision > newestRevision && catalog.SignedDigest(ref.Tag) == "" {
+			newestRef = ref
+			newestRevision = revision
+		}
+	}
+	return newestRef
 }
 
 // imagesOf returns the images of all platforms under the manifest or index with the digest target. It leaves
@@ -109,24 +132,37 @@ func (s *Site) imagesOf(target string) []layerdelta.Image {
 // up to maxEarlierImages. The images of the request's own tag come first, and then the others from the newest
 // to the oldest.
 func (s *Site) catalogImages(req transfer.Request) (targets []string) {
-	local, snap := s.Content.Local, s.Content.Desired.Catalog()
+	local := s.Content.Local
+	snap := s.Content.Desired.Catalog()
 	ownRecord, _ := snap.Get(catalog.Ref{Repository: req.Repository, Tag: req.Tag})
-	for _, rec := range append([]*catalogv1.Record{ownRecord}, recentRecords(snap, req.Repository)...) {
+	records := append([]*catalogv1.Record{ownRecord}, recentRecords(snap, req.Repository)...)
+
+	for _, rec := range records {
+		// Collect the images of the record, and the one that this site has last delivered or published for it.
 		var digests []string
 		for _, t := range slices.Backward(catalog.Content(rec)) {
 			digests = append(digests, t.Descriptor.GetDigest())
 		}
-		if st, err := s.Content.Refs.Stored(catalog.RefOf(rec)); err == nil && st.Base != "" {
-			digests = append(digests, st.Base)
+		state, err := s.Content.Refs.Stored(catalog.RefOf(rec))
+		if err == nil && state.Base != "" {
+			digests = append(digests, state.Base)
 		}
 		if rec == ownRecord {
 			digests = append(digests, rec.GetHistory()...)
 		}
 
 		for _, digest := range digests {
-			has, _ := local.Store.MayHold(req.Repository, digest)
-			held, _ := local.Registry.HasHold(req.Repository, digest)
-			if digest == req.Root || slices.Contains(targets, digest) || !has && !held && !(rec == ownRecord && s.isImported(req.Repository, digest)) {
+			hasManifest, _ := local.Store.MayHold(req.Repository, digest)
+			hasHold, _ := local.Registry.HasHold(req.Repository, digest)
+			if digest == req.Root || slices.Contains(targets, digest) {
+				continue
+			}
+
+			isPresent := hasManifest || hasHold
+			if !isPresent && rec == ownRecord {
+				isPresent = s.isImported(req.Repository, digest)
+			}
+			if !isPresent {
 				continue
 			}
 
@@ -200,9 +236,12 @@ func (s *Site) registryImages(ctx context.Context, req transfer.Request) (target
 
 	tags = slices.DeleteFunc(tags, func(tag string) bool { return tag == req.Tag || catalog.SignedDigest(tag) != "" })
 	slices.SortFunc(tags, func(a, b string) int { return tagorder.Compare(b, a) })
-	for _, tag := range append([]string{req.Tag}, tags[:min(len(tags), maxEarlierImages)]...) {
-		if d, err := reg.Resolve(ctx, req.Repository, tag); err == nil && d.GetDigest() != req.Root {
-			targets = append(targets, d.GetDigest())
+	tags = append([]string{req.Tag}, tags[:min(len(tags), maxEarlierImages)]...)
+
+	for _, tag := range tags {
+		descriptor, err := reg.Resolve(ctx, req.Repository, tag)
+		if err == nil && descriptor.GetDigest() != req.Root {
+			targets = append(targets, descriptor.GetDigest())
 		}
 	}
 	return targets

@@ -9,10 +9,10 @@ import (
 // earlyBase is a base that the receiver of a delta unpacks in the background, while the source is still making
 // the delta. The rebuild can then begin sooner.
 type earlyBase struct {
-	slot   chan struct{}
-	cancel context.CancelFunc
-	done   chan struct{}
-	tar    layerdelta.File // nil after a failure, and once it is taken
+	slot   chan struct{}      // the semaphore in which it holds a slot until it is closed
+	cancel context.CancelFunc // stops the unpacking
+	done   chan struct{}      // closed when the unpacking has ended
+	tar    layerdelta.File    // the result, which is nil after a failure or after take
 }
 
 // unpackEarly starts to unpack a base in the background. The caller must close the result.

@@ -11,8 +11,16 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
-// longJob is the nominal processor time from which a job is long.
-const longJob = 20 * time.Second
+const (
+	// longJob is the nominal processor time from which a job counts as long.
+	longJob = 20 * time.Second
+
+	// minMeasuredJob is the nominal processor time that a job must exceed to be used for measuring the slowness.
+	minMeasuredJob = 200 * time.Millisecond
+	// One measurement counts as at least minSlowness, and as at most maxSlownessJump times the current slowness.
+	minSlowness     = 0.1
+	maxSlownessJump = 8
+)
 
 // lanes schedules the jobs that make or apply deltas. It has one lane for short jobs and one for long jobs.
 // Each lane runs one job at a time, which may use all cores. Waiting jobs with a higher priority go first.
@@ -21,17 +29,18 @@ const longJob = 20 * time.Second
 // slowness, which is the real time that it takes for one second of nominal time.
 type lanes struct {
 	mu       sync.Mutex
-	queues   [2][]*job // the first of each is running
-	slowness float64   // 0: not known
+	queues   [2][]*job // the short jobs and the long jobs; the first job of each queue is running
+	slowness float64   // 0 until it has been measured
 }
 
 // job is one computation that runs in a lane.
 type job struct {
 	priority   transferv1.Priority
-	cost       time.Duration // nominal
-	actualCost time.Duration // likewise, if the job knows better once it has run
-	began      time.Time
-	ready      chan struct{}
+	cost       time.Duration // the estimated nominal processor time
+	actualCost time.Duration // a better value for cost, which the job may set when it has run
+
+	began time.Time     // zero while the job waits
+	ready chan struct{} // closed when the job may start
 }
 
 // queueFor returns the queue of the job's lane. The caller must hold l.mu.
@@ -57,10 +66,7 @@ func (l *lanes) run(ctx context.Context, j *job, fn func() error) (err error) {
 	j.ready = make(chan struct{})
 	l.updateQueue(j, func(queue []*job) []*job { return slices.Insert(queue, positionOf(queue, j), j) })
 	defer l.updateQueue(j, func(queue []*job) []*job {
-		took := time.Since(j.began).Seconds() / cmp.Or(j.actualCost, j.cost).Seconds()
-		if !j.began.IsZero() && j.cost > 200*time.Millisecond && (err == nil || took > l.currentSlowness()) {
-			l.slowness = (l.currentSlowness() + min(max(took, 0.1), 8*l.currentSlowness())) / 2
-		}
+		l.measure(j, err)
 		return slices.DeleteFunc(queue, func(other *job) bool { return other == j })
 	})
 
@@ -69,6 +75,21 @@ func (l *lanes) run(ctx context.Context, j *job, fn func() error) (err error) {
 		return fn()
 	case <-ctx.Done():
 		return context.Cause(ctx)
+	}
+}
+
+// measure updates the slowness from a job that has ended with the error err. The caller must hold l.mu.
+func (l *lanes) measure(j *job, err error) {
+	if j.began.IsZero() || j.cost <= minMeasuredJob {
+		return
+	}
+
+	// A failed job has not done all its work, so it can only show that the machine is slower than assumed.
+	measured := time.Since(j.began).Seconds() / cmp.Or(j.actualCost, j.cost).Seconds()
+	current := l.currentSlowness()
+	if err == nil || measured > current {
+		measured = min(max(measured, minSlowness), maxSlownessJump*current)
+		l.slowness = (current + measured) / 2
 	}
 }
 
@@ -96,7 +117,8 @@ func (l *lanes) timeUntilDone(j *job) (sum time.Duration) {
 	defer l.mu.Unlock()
 
 	queue := *l.queueFor(j)
-	for _, queued := range append(slices.Clone(queue[:positionOf(queue, j)]), j) {
+	ahead := slices.Clone(queue[:positionOf(queue, j)])
+	for _, queued := range append(ahead, j) {
 		remaining := time.Duration(float64(queued.cost) * l.currentSlowness())
 		if !queued.began.IsZero() {
 			remaining = max(remaining-time.Since(queued.began), time.Since(queued.began)/4)

@@ -30,15 +30,16 @@ var errUnwanted = errors.New("nobody asks for it any more")
 // build is this site's work on one delta, which all callers that request the delta share. It estimates the
 // delta, waits until a caller asks for it to be made, and then makes it.
 type build struct {
-	estimated, ended chan struct{}
-	wanted           chan transferv1.Priority
-	idleTimer        *time.Timer // ends the work
+	estimated chan struct{}            // closed when estimate is set
+	wanted    chan transferv1.Priority // receives the priority of the first request to make the delta
+	ended     chan struct{}            // closed when the build has succeeded or failed
+	idleTimer *time.Timer              // cancels the build, unless a request resets it in time
 
-	// Site.mu guards the rest.
+	// Site.mu guards these fields.
 	estimate layerdelta.Estimate
-	job      *job
-	err      error
-	endedAt  time.Time
+	job      *job      // nil until a caller has asked for the delta to be made
+	err      error     // why the build has failed
+	endedAt  time.Time // zero while the build runs
 }
 
 // blobPair has the inputs of a delta: its two layers, and the compression libraries of the receiver.
@@ -49,9 +50,15 @@ type blobPair struct {
 
 // offerOwn answers a request for a delta whose base and target are both at this site. It starts a build if
 // necessary. The answer has a digest if the delta is made, and is otherwise an estimate.
-func (s *Site) offerOwn(ctx context.Context, base layer, req *transferv1.OfferDeltaRequest) (*transferv1.OfferDeltaResponse, error) {
+func (s *Site) offerOwn(
+	ctx context.Context, base layer, req *transferv1.OfferDeltaRequest,
+) (*transferv1.OfferDeltaResponse, error) {
 	key := keyOf(req.GetPurpose(), req.GetDelta())
-	entry := s.startBuild(key, blobPair{base, targetOf(req.GetPurpose(), req.GetDelta()), recompress.Set(key.Libraries)})
+	entry := s.startBuild(key, blobPair{
+		base:      base,
+		target:    targetOf(req.GetPurpose(), req.GetDelta()),
+		libraries: recompress.Set(key.Libraries),
+	})
 	_, shared := s.commonLibraries(key.repository, base.Repository)
 
 	// Wait for the estimate, or for the delta itself if the caller asks for it to be made.
@@ -113,7 +120,9 @@ func (s *Site) startBuild(key offerKey, pair blobPair) *offer {
 			b.idleTimer.Reset(idleTimeout)
 			return o
 		}
-		if o.answer != nil && s.inSpool(o.answer.GetDigest()) || b.err != nil && b.err != errUnwanted && time.Since(b.endedAt) < makeBackoff {
+		isInSpool := o.answer != nil && s.inSpool(o.answer.GetDigest())
+		hasFailedRecently := b.err != nil && b.err != errUnwanted && time.Since(b.endedAt) < makeBackoff
+		if isInSpool || hasFailedRecently {
 			return o
 		}
 	}
@@ -161,7 +170,9 @@ func (s *Site) startBuild(key offerKey, pair blobPair) *offer {
 }
 
 // runBuild takes the steps of a build, and returns the offer for the finished delta.
-func (s *Site) runBuild(ctx context.Context, pair blobPair, b *build) (answer *transferv1.OfferDeltaResponse, err error) {
+func (s *Site) runBuild(
+	ctx context.Context, pair blobPair, b *build,
+) (answer *transferv1.OfferDeltaResponse, err error) {
 	var estimate layerdelta.Estimate
 	err = withSlot(ctx, s.estimateSlots, func() (err error) {
 		estimate, err = s.estimateDelta(ctx, pair)
@@ -219,7 +230,9 @@ func (s *Site) estimateDelta(ctx context.Context, pair blobPair) (estimate layer
 	if err != nil {
 		return estimate, err
 	}
-	if estimate, err = layerdelta.EstimateFromHeads(ctx, baseHead, targetHead, pair.target.Size, pair.libraries); estimate.Tar > s.scratch.Limit {
+
+	estimate, err = layerdelta.EstimateFromHeads(ctx, baseHead, targetHead, pair.target.Size, pair.libraries)
+	if estimate.Tar > s.scratch.Limit {
 		err = fmt.Errorf("%w: it takes about %d bytes, more than limits.deltaScratch", layerdelta.ErrNoScratch, estimate.Tar)
 	}
 	return estimate, err

@@ -20,8 +20,11 @@ func (a *attempt) negotiate(ctx context.Context, bases []candidate) error {
 	if err := a.compareEstimates(ctx, bases); err != nil || a.offer == nil {
 		return err
 	}
-	var deadline time.Time // zero for tryBoth: the download starts at once
-	if f := a.facts(); decide(f) == takeDelta {
+
+	// If the verdict is tryBoth, the deadline stays zero, and the download of the whole layer starts at once.
+	var deadline time.Time
+	f := a.facts()
+	if decide(f) == takeDelta {
 		deadline = time.Now().Add(seconds(a.offer.GetWaitSeconds()) + f.slack())
 		a.early = a.unpackEarly(ctx, a.base.layer)
 	}
@@ -69,7 +72,10 @@ func isMade(offer *transferv1.OfferDeltaResponse) bool { return offer.GetDigest(
 // isMuchBetter reports whether an offer should replace the current one. Estimates are rough, so it must be
 // smaller by more than a quarter.
 func (a *attempt) isMuchBetter(offer *transferv1.OfferDeltaResponse) bool {
-	return offer != nil && (a.offer == nil || offer.GetSize() < a.offer.GetSize()*3/4)
+	if offer == nil {
+		return false
+	}
+	return a.offer == nil || offer.GetSize() < a.offer.GetSize()*3/4
 }
 
 // hasGoodOffer reports whether the current offer is so good that asking about further bases would gain little.
@@ -77,8 +83,16 @@ func (a *attempt) hasGoodOffer() bool {
 	if a.offer == nil {
 		return false
 	}
-	nextBasesAreWorse := a.base.similarity > 0 || a.base.unrelated && !a.isAlways()
-	return nextBasesAreWorse || a.offer.GetSize() < a.Request.Size/2
+
+	// The bases are sorted by their sketches. So if the sketch has rated this base, no later one is more similar. With
+	// "delta: always" there is time to try the other unrelated bases anyway.
+	if a.base.similarity > 0 {
+		return true
+	}
+	if a.base.unrelated && !a.isAlways() {
+		return true
+	}
+	return a.offer.GetSize() < a.Request.Size/2
 }
 
 // searchedLongEnough reports whether the comparison of bases, which started at began, has used up its time.
@@ -102,8 +116,9 @@ func (a *attempt) offerRequest(d transfer.Delta) *transferv1.OfferDeltaRequest {
 
 // requestOffer asks the source about the delta from a base, and returns nil if the source has no offer. If
 // shouldMake is set, it asks the source to make the delta. deadline is as in raceWithDownload.
-func (a *attempt) requestOffer(ctx context.Context, base candidate, shouldMake bool, deadline time.Time) (
-	offer *transferv1.OfferDeltaResponse, err error) {
+func (a *attempt) requestOffer(
+	ctx context.Context, base candidate, shouldMake bool, deadline time.Time,
+) (offer *transferv1.OfferDeltaResponse, err error) {
 	err = a.askWithRetry(ctx, deadline, func(ctx context.Context) (err error) {
 		req := a.offerRequest(a.deltaFrom(base))
 		req.Make = shouldMake

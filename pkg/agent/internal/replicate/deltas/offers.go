@@ -57,10 +57,22 @@ func targetOf(p *transferv1.Purpose, d *transferv1.Delta) layer {
 func (s *Site) baseOf(caller *transferv1.Caller, purpose *transferv1.Purpose, delta *transferv1.Delta) (layer, error) {
 	repo := cmp.Or(delta.GetBaseRepository(), purpose.GetRepository())
 	snap := s.Content.Desired.Catalog()
-	if snap.Purged(repo, delta.GetBaseRoot()) || repo != purpose.GetRepository() && (!caller.GetChecksBases() || !registry.ValidRepository(repo) ||
-		repo == registry.HeldRepository || !s.Content.InScope(snap, caller.GetGroup(), repo)) {
+	if snap.Purged(repo, delta.GetBaseRoot()) {
 		return layer{}, s.missingBlobError()
 	}
+
+	// The server has checked the caller's access only for the target's repository.
+	if repo != purpose.GetRepository() {
+		// An older agent forwards requests without checking their bases, so it may not name another repository.
+		if !caller.GetChecksBases() {
+			return layer{}, s.missingBlobError()
+		}
+		isOrdinaryRepo := registry.ValidRepository(repo) && repo != registry.HeldRepository
+		if !isOrdinaryRepo || !s.Content.InScope(snap, caller.GetGroup(), repo) {
+			return layer{}, s.missingBlobError()
+		}
+	}
+
 	return layer{Blob: layerdelta.Blob{Digest: delta.GetBase()}, Repository: repo, Root: delta.GetBaseRoot()}, nil
 }
 
@@ -93,20 +105,26 @@ func (s *Site) Offer(ctx context.Context, req *transferv1.OfferDeltaRequest) (*t
 		return nil, err
 	}
 	s.recordGroupLibraries(req)
+
+	// Repeat an earlier answer if the delta is in the spool, or is too large to be worth fetching. A delta of the second
+	// kind never gets into the spool. But the sites that wait for its layer ask again and again, and these requests must
+	// not cross the link above.
 	key := keyOf(req.GetPurpose(), req.GetDelta())
-	// Nobody fetches a delta that gains nothing. Sites that wait for its layer ask again and again, and that must not cost
-	// the link above.
-	if answer := s.cachedAnswer(key); answer != nil &&
-		(s.inSpool(answer.GetDigest()) || float64(answer.GetSize()) >= layerdelta.MaxDeltaShare*float64(key.TargetSize)) {
-		return answer, nil
+	if answer := s.cachedAnswer(key); answer != nil {
+		isTooLarge := float64(answer.GetSize()) >= layerdelta.MaxDeltaShare*float64(key.TargetSize)
+		if s.inSpool(answer.GetDigest()) || isTooLarge {
+			return answer, nil
+		}
 	}
 
 	base.Size = s.usableBaseSize(ctx, base)
 	if base.Size > 0 {
-		if has, err := s.hasTarget(ctx, req); has {
-			return s.offerOwn(ctx, base, req)
-		} else if err != nil {
+		hasTarget, err := s.hasTarget(ctx, req)
+		if err != nil {
 			return nil, err
+		}
+		if hasTarget {
+			return s.offerOwn(ctx, base, req)
 		}
 	}
 
@@ -144,15 +162,21 @@ func (s *Site) hasSmallLayer(ctx context.Context, l layer) bool {
 
 // offerSketch answers a request for the sketch of the target. The first site on the way up that has the target
 // makes the sketch, and each site below it keeps a copy.
-func (s *Site) offerSketch(ctx context.Context, req *transferv1.OfferDeltaRequest) (*transferv1.OfferDeltaResponse, error) {
+func (s *Site) offerSketch(
+	ctx context.Context, req *transferv1.OfferDeltaRequest,
+) (*transferv1.OfferDeltaResponse, error) {
 	target := targetOf(req.GetPurpose(), req.GetDelta())
 	sketch, err := s.sketches.getOrCreate(ctx, target, func() (layerdelta.Sketch, error) {
-		if has, err := s.hasTarget(ctx, req); err != nil {
+		hasTarget, err := s.hasTarget(ctx, req)
+		if err != nil {
 			return nil, err
-		} else if has {
-			sketch, _ := s.makeSketch(ctx, target) // a layer that can't be unpacked has none
+		}
+		if hasTarget {
+			// A layer that cannot be unpacked has no sketch, which is not an error.
+			sketch, _ := s.makeSketch(ctx, target)
 			return sketch, nil
 		}
+
 		answer, err := s.forward(ctx, req)
 		return answer.GetSketch(), err
 	})
@@ -175,10 +199,14 @@ func (s *Site) Confirm(ctx context.Context, req *transferv1.FetchRequest) (err e
 			Delta:   req.GetDelta(),
 		})
 	}
-	if err == nil && (answer.GetDigest() != req.GetDigest() || answer.GetSize() != req.GetSize()) {
-		err = fmt.Errorf("%w: %s has not offered the delta %s", transfer.ErrNotFound, s.Config.Site, req.GetDigest())
+	if err != nil {
+		return err
 	}
-	return err
+
+	if answer.GetDigest() != req.GetDigest() || answer.GetSize() != req.GetSize() {
+		return fmt.Errorf("%w: %s has not offered the delta %s", transfer.ErrNotFound, s.Config.Site, req.GetDigest())
+	}
+	return nil
 }
 
 // cachedAnswer returns the last offer for a finished delta, or nil if this site has none.
@@ -205,7 +233,10 @@ func (s *Site) inSpool(digest string) bool {
 func (s *Site) forward(ctx context.Context, req *transferv1.OfferDeltaRequest) (*transferv1.OfferDeltaResponse, error) {
 	purpose := req.GetPurpose()
 	fromMember := req.GetCaller().GetGroup() == s.Config.Group
-	if fromMember && !s.Content.Node.Roster().IsCarrier || s.Config.Headquarters() {
+	if fromMember && !s.Content.Node.Roster().IsCarrier {
+		return nil, s.missingBlobError()
+	}
+	if s.Config.Headquarters() {
 		return nil, s.missingBlobError()
 	}
 	if err := s.Content.Fetcher.Stops(req.GetPriority()); err != nil {
@@ -225,14 +256,18 @@ func (s *Site) forward(ctx context.Context, req *transferv1.OfferDeltaRequest) (
 
 	failures := &transfer.SourcesError{Digest: req.GetDelta().GetTarget()}
 	for _, src := range sources {
-		if !src.ReadThrough || fromMember && !src.Upstream {
+		if !src.ReadThrough {
+			continue
+		}
+		if fromMember && !src.Upstream {
 			continue
 		}
 
 		answer, err := s.askSource(ctx, src, req)
 		if err == nil {
 			return answer, nil
-		} else if !errors.Is(err, transfer.ErrUnavailable) {
+		}
+		if !errors.Is(err, transfer.ErrUnavailable) {
 			return nil, fmt.Errorf("%w: %s: %v", transfer.ErrNotFound, src.Site, err)
 		}
 		failures.Sources = append(failures.Sources, src)
@@ -257,14 +292,30 @@ func (s *Site) askSource(
 	req.Caller = s.Content.Caller()
 	began := time.Now()
 	answer, err := client.OfferDelta(ctx, req)
-	switch made := answer.GetDigest() != ""; {
-	case err != nil:
+	if err != nil {
 		return nil, transfer.FromStatus(err)
-	case made && (!digests.Valid(answer.GetDigest()) || answer.GetSize() <= 0 || answer.GetSize() > transfer.MaxBlob),
-		len(answer.GetSketch()) > layerdelta.SketchSize,
-		made && answer.GetDigest() == req.GetDelta().GetTarget(), !made && req.GetMake() && time.Since(began) < longPoll/2:
+	}
+
+	if !isValidAnswer(req, answer, time.Since(began)) {
 		return nil, fmt.Errorf("%w: %s offers %.150q with %d bytes", transfer.ErrProtocol, src.Site, answer.GetDigest(),
 			answer.GetSize())
 	}
 	return answer, nil
+}
+
+// isValidAnswer reports whether a source's answer follows the protocol. elapsed is the time that the answer has taken.
+func isValidAnswer(req *transferv1.OfferDeltaRequest, answer *transferv1.OfferDeltaResponse, elapsed time.Duration) bool {
+	if len(answer.GetSketch()) > layerdelta.SketchSize {
+		return false
+	}
+
+	if !isMade(answer) {
+		// A request to make the delta is a long poll, which the caller repeats. Quick answers would make that a busy loop.
+		isTooEarly := req.GetMake() && elapsed < longPoll/2
+		return !isTooEarly
+	}
+
+	hasValidSize := answer.GetSize() > 0 && answer.GetSize() <= transfer.MaxBlob
+	isTargetItself := answer.GetDigest() == req.GetDelta().GetTarget()
+	return digests.Valid(answer.GetDigest()) && hasValidSize && !isTargetItself
 }

@@ -26,16 +26,17 @@ const rebuildBackoff = 24 * time.Hour
 // whether to continue or to fetch the whole layer.
 type attempt struct {
 	*Site
-	*transfer.Rebuild
-	graceStart time.Time // when the patience began to run
-	libraries  recompress.Set
-	lastRate   atomic.Int64 // see rate
-	early      *earlyBase   // or nil
+	*transfer.Rebuild // the layer's request, its source, and access to its transfer
 
-	// Only the attempt writes these, under Site.mu.
-	base    candidate
-	offer   *transferv1.OfferDeltaResponse
-	awaited string // the digest of a layer that is to be the base
+	graceStart time.Time      // when the layer's grace period starts: see facts.graceLeft
+	libraries  recompress.Set // the compression libraries that the attempt announces to the source
+	lastRate   atomic.Int64   // the last known rate of the link: see rate
+	early      *earlyBase     // nil unless the base is being unpacked early
+
+	// Only the attempt's own goroutine writes these fields. It holds Site.mu for that, since others read them.
+	base    candidate                      // the base of the current offer
+	offer   *transferv1.OfferDeltaResponse // the current offer, or nil
+	awaited string                         // the digest of an arriving layer for which the attempt waits, to use it as its base
 }
 
 // Rebuild tries to get a layer as a delta. It is the function for transfer.FetcherConfig.Rebuild, which the
@@ -61,7 +62,8 @@ func (s *Site) Rebuild(ctx context.Context, r *transfer.Rebuild) error {
 	s.unregister(a, result)
 	if result != "" {
 		s.layersMetric.WithLabelValues(result).Inc()
-		s.Logger.Debug("considered a delta", "digest", digest, "result", result, "base", a.base.Digest, "similarity", a.base.similarity)
+		s.Logger.Debug("considered a delta", "digest", digest, "result", result, "base", a.base.Digest,
+			"similarity", a.base.similarity)
 	}
 	return err
 }
@@ -185,12 +187,14 @@ func (a *attempt) run(ctx context.Context) (result string, err error) {
 // layer. Its results are those of run.
 func (a *attempt) rebuildFrom(ctx context.Context, bases []candidate) (result string, err error) {
 	defer a.dropEarlyBase()
-	switch err := a.negotiate(ctx, bases); {
-	case err != nil:
+
+	if err := a.negotiate(ctx, bases); err != nil {
 		return "", err
-	case a.offer == nil && !a.isComplete():
+	}
+	if a.offer == nil && !a.isComplete() {
 		return resultNoOffer, nil
-	case !isMade(a.offer) || decide(a.facts()) == takeLayer:
+	}
+	if !isMade(a.offer) || decide(a.facts()) == takeLayer {
 		a.lanes.decay()
 		return resultNoGain, nil
 	}
@@ -210,39 +214,39 @@ func (a *attempt) rebuildJob() *job {
 // apply fetches the offered delta, unpacks the base in the meantime, and rebuilds the layer. Its results are
 // those of run.
 func (a *attempt) apply(ctx context.Context) (result string, err error) {
+	a.SetStep(transferv1.DeltaStep_DELTA_STEP_UNSPECIFIED)
+
+	// Fetch calls unpackBase when the delta has begun to arrive.
 	var tar layerdelta.File
 	var baseErr error
-	a.SetStep(transferv1.DeltaStep_DELTA_STEP_UNSPECIFIED)
-	delta, err := a.Fetch(ctx, a.deltaFrom(a.base), a.offer.GetDigest(), a.offer.GetSize(), func() error {
-		baseErr = a.runUnlessBehind(ctx, timeFor(a.offer.GetSize(), a.rate())+a.rebuildJob().cost/2, func(ctx context.Context) (err error) {
+	unpackBase := func() error {
+		planned := timeFor(a.offer.GetSize(), a.rate()) + a.rebuildJob().cost/2
+		baseErr = a.runUnlessBehind(ctx, planned, func(ctx context.Context) (err error) {
 			tar, err = a.takeBase(ctx)
 			return err
 		})
 		return baseErr
-	})
+	}
+	delta, err := a.Fetch(ctx, a.deltaFrom(a.base), a.offer.GetDigest(), a.offer.GetSize(), unpackBase)
 	closeBase := sync.OnceFunc(func() {
 		if tar != nil {
 			_ = tar.Close()
 		}
 	})
 	defer closeBase()
+
+	// If only the transfer of the delta has failed, a later attempt can continue it.
 	if err != nil && baseErr == nil && !transfer.SpoolTooSmall(err) {
-		return "", err // another attempt continues the delta
+		return "", err
 	}
+
 	var saved int64
-	if j := a.rebuildJob(); err == nil {
-		a.SetStep(transferv1.DeltaStep_DELTA_STEP_REBUILD)
-		err = a.runUnlessBehind(ctx, a.lanes.timeUntilDone(j), func(ctx context.Context) error {
-			return a.lanes.run(ctx, j, func() (err error) {
-				saved, err = a.Write(ctx, delta.Size(), func(w io.Writer) error {
-					return layerdelta.Apply(ctx, tar, io.NewSectionReader(delta, 0, delta.Size()), a.Request.Size, w,
-						layerdelta.Options{Workers: workerCount(), Scratch: a.scratch.File})
-				})
-				return err
-			})
-		})
+	if err == nil {
+		saved, err = a.writeLayer(ctx, tar, io.NewSectionReader(delta, 0, delta.Size()))
 		_ = delta.Close()
 	}
+
+	usesVersion2 := a.libraries&layerdelta.Version2 != 0
 	switch {
 	case err == nil:
 		a.Saved(saved)
@@ -255,8 +259,9 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 		return "", context.Cause(ctx)
 	case errors.Is(err, errBehind):
 		return resultNoGain, nil
-	case errors.Is(err, layerdelta.ErrNoScratch) && baseErr == nil && a.libraries&layerdelta.Version2 != 0:
-		a.libraries &^= layerdelta.Version2 // version 1 needs no space but for the base
+	case errors.Is(err, layerdelta.ErrNoScratch) && baseErr == nil && usesVersion2:
+		// Start again with version 1 of the format, which needs disk space only for the base.
+		a.libraries &^= layerdelta.Version2
 		base := a.base
 		a.accept(candidate{}, nil)
 		closeBase()
@@ -266,6 +271,25 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 	a.Logger.Warn("a layer could not be rebuilt from a delta, and is fetched whole", "repository", a.Request.Repository,
 		"digest", a.Request.Digest, "base", a.base.Digest, "error", err)
 	return resultFailed, nil
+}
+
+// writeLayer waits for a lane, applies the delta to the tar of the base, and writes the layer to its transfer. It
+// returns the number of bytes that the delta has saved.
+func (a *attempt) writeLayer(ctx context.Context, tar layerdelta.File, delta *io.SectionReader) (saved int64, err error) {
+	j := a.rebuildJob()
+	a.SetStep(transferv1.DeltaStep_DELTA_STEP_REBUILD)
+
+	err = a.runUnlessBehind(ctx, a.lanes.timeUntilDone(j), func(ctx context.Context) error {
+		applyDelta := func(w io.Writer) error {
+			opts := layerdelta.Options{Workers: workerCount(), Scratch: a.scratch.File}
+			return layerdelta.Apply(ctx, tar, delta, a.Request.Size, w, opts)
+		}
+		return a.lanes.run(ctx, j, func() (err error) {
+			saved, err = a.Write(ctx, delta.Size(), applyDelta)
+			return err
+		})
+	})
+	return saved, err
 }
 
 // errBehind cancels a step of a rebuild that is slower than downloading the layer would be.

@@ -16,52 +16,60 @@ import (
 // saves most of its bytes. Without a grace period, a delta must be about as fast as the layer.
 
 const (
-	// The bytes of a link cost money if it has a limit, or carries less than slowLink bytes per second. There, an
-	// ordinary layer may arrive up to maxGrace later, if that saves most of its bytes. That is enough for a large delta
-	// on machines whose other programs use all cores.
+	// slowLink is the speed in bytes per second below which the bytes of a link count as expensive. They also do on a
+	// link with a bandwidth limit.
 	slowLink = 50e6 / 8
+	// maxGrace is the full grace period. It is enough for a large delta on machines whose other programs use all cores.
 	maxGrace = 5 * time.Minute
-	// Without patience, a delta may take at most maxSlowdown times as long as its layer.
+
+	// maxSlowdown is how many times as long as the whole layer a delta may take without a grace period.
 	maxSlowdown = 1.1
-	// A layer without patience gets no delta if it crosses the link within shortTransfer, or at more than fastLink bytes
-	// per second. No processor rebuilds layers that fast.
+
+	// A layer without a grace period gets no delta if it crosses the link within shortTransfer, or at more than fastLink
+	// bytes per second. No processor rebuilds layers that fast.
 	shortTransfer = 150 * time.Millisecond
 	fastLink      = 25 << 20
-	// minSlack is the delay that every step is allowed.
+
+	// minSlack is the delay that is tolerated for every step.
 	minSlack = 500 * time.Millisecond
 
-	// A base that is not known to be similar is a guess. Trying it takes the source about guessTime, and the time to
-	// read the base at guessSpeed bytes per second. The layer must need guessFactor times as long on the link.
+	// A base that is not known to be similar is a guess. Trying it takes the source about guessTime, plus the time to
+	// read the base at guessSpeed bytes per second. It is tried only if the layer needs guessFactor times as long as that
+	// on the link.
 	guessTime   = 100 * time.Millisecond
 	guessSpeed  = 50e6
 	guessFactor = 5
-	// minUnrelatedLayer is the smallest layer for which an unrelated base is tried. On a busy machine every link seems slow, and
-	// the first question costs an agent the test of all its encoders.
+
+	// minUnrelatedLayer is the size of the smallest layer for which a base is tried that is known to be unrelated. The
+	// rule above is not enough for small layers: on a busy machine every link seems slow, and before its first request
+	// for a delta, an agent has to test all its encoders.
 	minUnrelatedLayer = 1 << 20
 )
 
 // facts are the inputs of the rules: the current state of a layer, of its link, and of the attempt to get a
 // delta.
 type facts struct {
-	always      bool  // the site has "delta: always", so time does not matter
-	rate        int64 // of the link, in bytes per second; 0: not known
-	limited     bool  // a budget or a configured limit applies
-	priority    transferv1.Priority
-	clientWaits bool          // a client waits for the layer
-	overtakes   bool          // blobs of a lower priority are being fetched
-	graceUsed   time.Duration // how much of the patience is used
-	layerBytes  int64         // the bytes that the layer still lacks
-	otherBytes  int64         // the bytes of the other blobs that do not come after it
+	always  bool  // the site has "delta: always", so time does not matter
+	rate    int64 // the speed of the link in bytes per second, or 0 if it is unknown
+	limited bool  // a budget or a configured limit applies to the link
 
-	base  *candidate  // nil: none is chosen yet
-	offer *offerFacts // nil: the source has not been asked about the base yet
+	priority    transferv1.Priority
+	clientWaits bool          // a client is waiting to pull the layer
+	overtakes   bool          // blobs of a lower priority are being fetched too
+	graceUsed   time.Duration // how much of the grace period has passed
+
+	layerBytes int64 // the missing bytes of the layer
+	otherBytes int64 // the missing bytes of the other blobs that have the same or a better rank on the link
+
+	base  *candidate  // nil until a base is chosen
+	offer *offerFacts // nil until the source has made an offer for that base
 }
 
 // offerFacts describes the delta that a source has offered.
 type offerFacts struct {
-	made        bool          // otherwise the other fields are estimates
-	size        int64         // the bytes that this site still lacks of it
-	computeTime time.Duration // until it is made and applied
+	made        bool          // the delta exists; if it does not, the other fields are estimates
+	size        int64         // the bytes of the delta that this site has not received yet
+	computeTime time.Duration // the time to finish making the delta, and to apply it
 }
 
 // verdict is the decision on how to continue with a layer.
@@ -111,13 +119,18 @@ func (f facts) decideByLink() verdict {
 
 // decideByBase decides whether to ask the source about a base.
 func (f facts) decideByBase() verdict {
-	tryTime := guessTime + timeFor(f.base.Size, guessSpeed)
-	switch {
-	case f.base.similarity > 0:
+	if f.base.similarity > 0 {
 		return takeDelta
-	case f.base.unrelated && (f.priority == transferv1.Priority_PRIORITY_URGENT || f.layerBytes < minUnrelatedLayer):
-		return takeLayer // such a delta only compresses the layer a little better
-	case f.transferTime(f.layerBytes) < guessFactor*tryTime:
+	}
+
+	// A delta from an unrelated base only compresses the layer a little better.
+	isUrgentOrSmall := f.priority == transferv1.Priority_PRIORITY_URGENT || f.layerBytes < minUnrelatedLayer
+	if f.base.unrelated && isUrgentOrSmall {
+		return takeLayer
+	}
+
+	tryTime := guessTime + timeFor(f.base.Size, guessSpeed)
+	if f.transferTime(f.layerBytes) < guessFactor*tryTime {
 		return takeLayer
 	}
 	return takeDelta

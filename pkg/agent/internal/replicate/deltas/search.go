@@ -34,7 +34,9 @@ func (a *attempt) search(ctx context.Context) (found []candidate, searched bool,
 
 	// Search without a download.
 	a.SetStep(transferv1.DeltaStep_DELTA_STEP_BASE)
-	if err := a.askWithRetry(ctx, time.Now().Add(a.facts().answerTimeout()), a.getSketch); err != nil || a.isComplete() {
+	deadline := time.Now().Add(a.facts().answerTimeout())
+	err = a.askWithRetry(ctx, deadline, a.getSketch)
+	if err != nil || a.isComplete() {
 		return nil, false, err
 	}
 	return a.findCandidates(ctx), true, nil
@@ -46,14 +48,18 @@ func (a *attempt) search(ctx context.Context) (found []candidate, searched bool,
 //   - Finish the download, without a search.
 //   - Search while the download continues, and stop the download if a promising base is found. Only then is searched true.
 //   - Stop the download, so that the caller searches.
-func (a *attempt) searchWhileDownloading(ctx context.Context, isUpdate func() bool) (found []candidate, searched bool, err error) {
+func (a *attempt) searchWhileDownloading(
+	ctx context.Context, isUpdate func() bool,
+) (found []candidate, searched bool, err error) {
 	searchCtx, stop := context.WithCancel(ctx)
 	var running sync.WaitGroup
 	var stopDownload atomic.Bool
 
 	onMeasured := sync.OnceFunc(func() {
-		switch f := a.facts(); {
-		case decide(f) == takeLayer: // the download runs to its end
+		f := a.facts()
+		switch {
+		case decide(f) == takeLayer:
+			// The download runs to its end.
 		case f.downloadsDuringSearch(isUpdate):
 			running.Go(func() {
 				// An error is ignored. Without the sketch, the search finds no candidates.
@@ -83,7 +89,9 @@ func (a *attempt) searchWhileDownloading(ctx context.Context, isUpdate func() bo
 func (a *attempt) getSketch(ctx context.Context) error {
 	target := layerOf(a.Request)
 	_, err := a.sketches.getOrCreate(ctx, target, func() (layerdelta.Sketch, error) {
-		answer, err := a.askSource(ctx, a.Source, a.offerRequest(transfer.Delta{Target: target.Digest, TargetSize: target.Size}))
+		// A request without a base asks for the sketch.
+		req := a.offerRequest(transfer.Delta{Target: target.Digest, TargetSize: target.Size})
+		answer, err := a.askSource(ctx, a.Source, req)
 		return answer.GetSketch(), err
 	})
 	return err

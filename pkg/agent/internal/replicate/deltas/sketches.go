@@ -44,7 +44,8 @@ func (c *sketchCache) lock() {
 	// Errors are ignored, since sketches can be made again.
 	stored, _ := c.store.Sketches()
 	for _, value := range stored {
-		if l := new(layer); json.Unmarshal(value, l) == nil {
+		l := new(layer)
+		if err := json.Unmarshal(value, l); err == nil {
 			c.layers.Add(l.Digest, l)
 		}
 	}
@@ -79,7 +80,9 @@ func (c *sketchCache) get(digest string) layerdelta.Sketch {
 
 // getOrCreate returns the sketch of a layer. If the cache has none, it calls create and stores the result. For
 // each layer, only one call of create runs at a time. It returns nil if create returns no sketch.
-func (c *sketchCache) getOrCreate(ctx context.Context, l layer, create func() (layerdelta.Sketch, error)) (_ layerdelta.Sketch, err error) {
+func (c *sketchCache) getOrCreate(
+	ctx context.Context, l layer, create func() (layerdelta.Sketch, error),
+) (_ layerdelta.Sketch, err error) {
 	unlock, err := c.lookupLocks.Lock(ctx, l.Digest)
 	if err != nil {
 		return nil, err
@@ -89,7 +92,9 @@ func (c *sketchCache) getOrCreate(ctx context.Context, l layer, create func() (l
 	if known := c.get(l.Digest); known != nil {
 		return known, nil
 	}
-	if l.Sketch, err = create(); err != nil || len(l.Sketch) == 0 {
+
+	l.Sketch, err = create()
+	if err != nil || len(l.Sketch) == 0 {
 		return nil, err
 	}
 	c.add(l)
@@ -105,8 +110,12 @@ func (c *sketchCache) findSimilar(target layer) (found []candidate) {
 	c.mu.Unlock()
 
 	for _, l := range slices.Backward(all) {
+		if l.Digest == target.Digest {
+			continue
+		}
 		other := candidateOf(*l, target)
-		if l.Digest != target.Digest && (other.similarity > 0 || l.Sketch == nil && sizeRatio(l.Size, target.Size) < 2) {
+		mayBeSimilar := l.Sketch == nil && sizeRatio(l.Size, target.Size) < 2
+		if other.similarity > 0 || mayBeSimilar {
 			found = append(found, other)
 		}
 	}
