@@ -15,7 +15,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// deletionsPageSize is the number of deletions that are asked for at once.
+// deletionsPageSize is the number of deletions that one request asks for.
 const deletionsPageSize = 5000
 
 func (a *app) deletionsCommand() *cobra.Command {
@@ -29,6 +29,7 @@ func (a *app) deletionsCommand() *cobra.Command {
 				if err := cmp.Or(err, checkGroupSupport(req.GetGroup(), page.GetGroup())); err != nil {
 					return err
 				}
+
 				all.Group = page.GetGroup()
 				all.Subscriptions = page.GetSubscriptions()
 				all.Deletions = append(all.Deletions, page.GetDeletions()...)
@@ -37,6 +38,7 @@ func (a *app) deletionsCommand() *cobra.Command {
 			return a.print(view.DeletionsOf(all))
 		})
 	}
+
 	cmd := &cobra.Command{
 		Use:   "deletions",
 		Short: "Approve or revert mass deletions",
@@ -65,11 +67,13 @@ live release, or all tags of many repositories. Correct the setting, or allow it
 		Long:              "List each deleted tag with the digest that it has elsewhere, the site, and the time.",
 		Example:           "  fanoutctl deletions list\n  fanoutctl deletions list -o json",
 	}
+
 	for _, sub := range []*cobra.Command{listCommand, a.allowDeletionsCommand(&group)} {
 		sub.Flags().StringVar(&group, "group", "", "group whose changed subscription waits")
 		_ = sub.RegisterFlagCompletionFunc("group", a.completeGroups) // the flag exists
 		cmd.AddCommand(sub)
 	}
+
 	cmd.AddCommand(a.decideDeletionsCommand("restore", "Restore the tags in the registry they were deleted from",
 		`Restore the tags in the registry they were deleted from, with the images that the catalog has for
 them.
@@ -83,7 +87,7 @@ for example by a restore of its database. "fanoutctl deletions list" marks both.
 	return cmd
 }
 
-// allowDeletionsCommand returns "deletions allow". group is the value of its flag.
+// allowDeletionsCommand returns the command "deletions allow". group points to the value of its flag --group.
 func (a *app) allowDeletionsCommand(group *string) *cobra.Command {
 	allow := a.decideDeletionsCommand("allow", "Delete the tags at every site",
 		`Delete the tags at every site, as with "fanoutctl unpublish". Within holds.duration, "fanoutctl undo"
@@ -98,6 +102,7 @@ the repositories left its subscription. Tags that were pushed at its sites stay.
 			// An older agent ignores the group, and must not allow the deletions of headquarters instead.
 			r, err := client.Call(ctx, c.AllowDeletions,
 				&adminv1.AllowDeletionsRequest{Refs: refs, All: all && *group == "", Group: *group})
+
 			outcome := "deleted at every site"
 			if r.GetGroup() != "" && len(refs) > 0 {
 				outcome = "removed at " + r.GetGroup()
@@ -106,14 +111,17 @@ the repositories left its subscription. Tags that were pushed at its sites stay.
 			} else if r.GetGroup() != "" {
 				outcome = "will be removed at " + r.GetGroup()
 			}
+
 			return &view.Settled{Settled: r.GetSettled(), Changed: r.GetChanged(), What: outcome},
 				cmp.Or(err, checkGroupSupport(*group, r.GetGroup()))
 		})
+
 	allow.Example += "\n  fanoutctl deletions allow --group hq/guangdong 'tools/**'"
 	return allow
 }
 
-// checkGroupSupport returns an error if an agent has ignored the group of a request.
+// checkGroupSupport returns an error if a request named a group and the response does not. That means that the
+// agent is too old for --group and has ignored it.
 func checkGroupSupport(requested, answered string) error {
 	if requested != "" && answered == "" {
 		return errors.New("the agent is too old for --group; upgrade it, or ask an agent of " + requested)
@@ -138,6 +146,8 @@ func (a *app) decideDeletionsCommand(name, short, long string, decide func(conte
 			if group != "" {
 				return nil
 			}
+
+			// Exactly one of --all and a list of refs is required.
 			if all == (len(given) > 0) {
 				return errors.New("give one or more refs, or --all")
 			}
@@ -152,7 +162,8 @@ func (a *app) decideDeletionsCommand(name, short, long string, decide func(conte
 			var refs []string
 			group, _ := cmd.Flags().GetString("group")
 			for _, text := range given {
-				if group != "" { // it names repositories
+				// With --group, the arguments are names or patterns of repositories, not refs.
+				if group != "" {
 					refs = append(refs, text)
 					continue
 				}
@@ -162,6 +173,7 @@ func (a *app) decideDeletionsCommand(name, short, long string, decide func(conte
 				}
 				refs = append(refs, ref)
 			}
+
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := decide(ctx, c, refs, all)
 				if err != nil {
@@ -172,6 +184,7 @@ func (a *app) decideDeletionsCommand(name, short, long string, decide func(conte
 			})
 		},
 	}
+
 	cmd.Flags().BoolVar(&all, "all", false, "all deletions that need a decision")
 	return cmd
 }

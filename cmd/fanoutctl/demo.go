@@ -40,7 +40,9 @@ story. DIR/fabric.json lists the name, group and addresses of each site.`,
 			if !cmd.Flags().Changed("story") {
 				opts.Story = a.stdoutCaps.Terminal
 			}
-			// The demo also cleans up if its pipe or its terminal is closed.
+
+			// The demo must also clean up when its pipe or its terminal is closed, so these signals must not
+			// kill the process.
 			signal.Ignore(syscall.SIGPIPE)
 			ctx := cmd.Context()
 			stop := func() {}
@@ -48,16 +50,19 @@ story. DIR/fabric.json lists the name, group and addresses of each site.`,
 				ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
 			}
 			defer stop()
+
 			opts.Contexts = userconf.Path(a.env)
 			return demo.Run(ctx, opts)
 		},
 	}
+
 	cmd.Flags().StringVar(&opts.Dir, "dir", "", "keep the data of the demo in this directory")
 	cmd.Flags().BoolVar(&opts.Story, "story", false, "tell the whole story (default on a terminal)")
 	return cmd
 }
 
-// runInDemo runs another command of this program. It ignores the variables that are for the user's own fabric.
+// runInDemo runs a fanoutctl command for the demo, inside this process. It hides the FANOUT_ environment
+// variables from the command, because they describe the user's own fabric.
 func (a *app) runInDemo(ctx context.Context, out io.Writer, caps screen.Caps, args []string) error {
 	sub := &app{
 		stdout:     out,
@@ -70,10 +75,12 @@ func (a *app) runInDemo(ctx context.Context, out io.Writer, caps screen.Caps, ar
 			return a.env(name)
 		},
 	}
-	if caps.Terminal { // for progress bars
+	// Progress bars go to stderr, so keep it on a terminal.
+	if caps.Terminal {
 		sub.stderr = out
 		sub.stderrCaps = caps
 	}
+
 	root := sub.rootCommand()
 	root.SetArgs(args)
 	return root.ExecuteContext(ctx)

@@ -43,7 +43,7 @@ its group and below, even if headquarters is unreachable.`,
 	}
 }
 
-// completeAnyName returns groups, sites and refs.
+// completeAnyName completes the first argument with groups, sites and refs.
 func (a *app) completeAnyName(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 	groups, _ := a.completeGroups(cmd, args, prefix)
 	sites, _ := a.completeSites(1)(cmd, args, prefix)

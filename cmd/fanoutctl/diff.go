@@ -38,6 +38,7 @@ Exit codes: 0 equal, 4 different, 3 one of the sites could not be checked.`,
 				if err != nil {
 					return err
 				}
+
 				if err := a.print(doc); err != nil {
 					return err
 				}
@@ -50,22 +51,25 @@ Exit codes: 0 equal, 4 different, 3 one of the sites could not be checked.`,
 	}
 }
 
-// diff compares the digests of two sites, and lists the refs only if they differ.
+// diff compares two sites or groups. Only the repositories that both subscribe to are compared.
 func (a *app) diff(ctx context.Context, c *client.Client, nameA, nameB string) (view.Diff, error) {
 	tree, err := getTree(ctx, c)
 	if err != nil {
 		return view.Diff{}, err
 	}
+
 	var sites [2]string
 	for i, name := range []string{nameA, nameB} {
 		if sites[i], err = resolveSite(tree, name); err != nil {
 			return view.Diff{}, err
 		}
 	}
+
 	within, err := a.differingScopes(ctx, c, sites)
 	if err != nil {
 		return view.Diff{}, err
 	}
+
 	compare := func(listRefs bool) (view.Diff, error) {
 		var both [2]view.VerifiedSite
 		for i, site := range sites {
@@ -75,6 +79,8 @@ func (a *app) diff(ctx context.Context, c *client.Client, nameA, nameB string) (
 		}
 		return view.DiffOf(both[0], both[1]), nil
 	}
+
+	// Compare only the sites' digests first, and fetch the lists of refs only if the digests differ.
 	d, err := compare(false)
 	if err != nil || d.Equal {
 		return d, err
@@ -82,7 +88,8 @@ func (a *app) diff(ctx context.Context, c *client.Client, nameA, nameB string) (
 	return compare(true)
 }
 
-// fetchSiteTags returns the tags of a site. If the site can't be reached, the error has its own exit code.
+// fetchSiteTags verifies only the tags of the site that req names, and returns the result. If the site or its
+// registry could not be checked, the error has the exit code exitPartial.
 func (a *app) fetchSiteTags(ctx context.Context, c *client.Client, req *adminv1.VerifyRequest) (view.VerifiedSite, error) {
 	req.TagsOnly = true
 	doc, err := a.verify(ctx, c, req)
@@ -102,6 +109,7 @@ func (a *app) fetchSiteTags(ctx context.Context, c *client.Client, req *adminv1.
 	return doc.Sites[0], nil
 }
 
+// uncheckedSiteError returns the error for a site that could not be compared.
 func uncheckedSiteError(site, reason string) error {
 	return &exitError{
 		code: exitPartial,
@@ -110,7 +118,9 @@ func uncheckedSiteError(site, reason string) error {
 	}
 }
 
-// resolveSite returns the site with a name, or a site that represents the group with that name.
+// resolveSite returns name if it is the name of a site. If it is the path of a group, resolveSite returns the
+// member that represents the group: the leader if it has a registry, and otherwise the first member that has
+// one.
 func resolveSite(tree *adminv1.TreeResponse, name string) (string, error) {
 	for _, g := range tree.GetGroups() {
 		for _, m := range g.GetMembers() {
@@ -119,16 +129,19 @@ func resolveSite(tree *adminv1.TreeResponse, name string) (string, error) {
 			}
 		}
 	}
+
 	for _, g := range tree.GetGroups() {
 		if g.GetGroup() != strings.TrimSuffix(name, "/") {
 			continue
 		}
+
 		found := ""
 		for _, m := range g.GetMembers() {
 			if m.GetRegistryType() != "none" && (found == "" || m.GetSite() == g.GetRoot()) {
 				found = m.GetSite()
 			}
 		}
+
 		if found != "" {
 			return found, nil
 		}
@@ -137,14 +150,16 @@ func resolveSite(tree *adminv1.TreeResponse, name string) (string, error) {
 	return "", &advice.Problem{What: fmt.Sprintf("no site or group is named %q", name), Hint: "To list the sites and groups, run: fanoutctl tree"}
 }
 
-// differingScopes returns the subscriptions of both sites, or nil if they are equal.
+// differingScopes returns the scopes of two sites, which are the repositories that they subscribe to, so that
+// a comparison can be limited to those. It returns nil if both sites have the same scope.
 func (a *app) differingScopes(ctx context.Context, c *client.Client, sites [2]string) ([]*catalogv1.Scope, error) {
 	var within []*catalogv1.Scope
 	var both [2]*catalogv1.Scope
 	for i, site := range sites {
 		v, err := client.Call(ctx, c.View, &adminv1.ViewRequest{Site: site})
 		if client.Lost(err) {
-			// Find out if the site or the agent is unreachable.
+			// Either the site or the agent that we call is unreachable. If it is the site, fetchSiteTags
+			// returns the error with the right exit code.
 			if _, siteErr := a.fetchSiteTags(ctx, c, &adminv1.VerifyRequest{Site: site}); siteErr != nil {
 				return nil, siteErr
 			}
@@ -152,11 +167,13 @@ func (a *app) differingScopes(ctx context.Context, c *client.Client, sites [2]st
 		if err != nil {
 			return nil, err
 		}
+
 		both[i] = v.GetScope()
 		if both[i] != nil {
 			within = append(within, both[i])
 		}
 	}
+
 	if proto.Equal(both[0], both[1]) {
 		return nil, nil
 	}

@@ -58,6 +58,7 @@ Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
 				if err != nil {
 					return err
 				}
+
 				if err := a.print(doc); err != nil {
 					return err
 				}
@@ -68,17 +69,20 @@ Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
 			})
 		},
 	}
+
 	cmd.Flags().BoolVar(&req.Here, "here", false, "check only this agent, not the other members of its group")
 	cmd.Flags().BoolVar(&req.TestNotify, "test-notify", false, "send a test message to each target in notify")
 	a.addFoldFlag(cmd, "show the checks that are ok too")
 	return cmd
 }
 
-// runChecks checks the site or the group with a name, or else the agent's own group.
+// runChecks runs the checks of the site or group called name. If name is empty, it checks the agent's own
+// group.
 func runChecks(ctx context.Context, c *client.Client, req *adminv1.DoctorRequest, name string) (*view.Doctor, error) {
 	doc := &view.Doctor{SchemaVersion: view.SchemaVersion, Sites: []view.CheckedSite{}}
 	if name == "" || req.GetHere() || req.GetTestNotify() {
 		return doc, client.Each(ctx, client.Silence, c.Doctor, req, func(r *adminv1.DoctorResponse) error {
+			// An older agent ignores TestNotify, and runs its usual checks instead.
 			isUsualCheck := func(c *adminv1.Check) bool { return c.GetName() == "configuration" }
 			if req.GetTestNotify() && slices.ContainsFunc(r.GetChecks(), isUsualCheck) {
 				return &advice.Problem{What: "the agent of " + view.Clean(r.GetSite()) + " is too old for --test-notify", Hint: "Upgrade it."}
@@ -87,6 +91,7 @@ func runChecks(ctx context.Context, c *client.Client, req *adminv1.DoctorRequest
 			return nil
 		})
 	}
+
 	resp, err := client.Call(ctx, c.Examine, &adminv1.ExamineRequest{Site: name})
 	for _, r := range resp.GetSites() {
 		doc.Add(r)

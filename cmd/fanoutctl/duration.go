@@ -8,7 +8,7 @@ import (
 	"github.com/fanout-io/fanout/internal/text/duration"
 )
 
-// durationValue is a flag of pflag's that also reads days.
+// durationValue wraps the value of a pflag duration flag so that it also accepts days, such as 7d.
 type durationValue struct{ pflag.Value }
 
 func (d durationValue) Set(text string) error {
@@ -19,7 +19,7 @@ func (d durationValue) Set(text string) error {
 	return d.Value.Set(v.String())
 }
 
-// durationFlag adds a flag without a default.
+// durationFlag adds a duration flag that accepts days, and whose default is zero.
 func durationFlag(flags *pflag.FlagSet, to *time.Duration, name, help string) {
 	flags.DurationVar(to, name, 0, help)
 	f := flags.Lookup(name)

@@ -24,13 +24,18 @@ import (
 )
 
 const (
-	// defaultHistoryPeriod is how far back problems are shown without --since.
+	// defaultHistoryPeriod is how far back problems are listed if --since is not set.
 	defaultHistoryPeriod = 24 * time.Hour
-	// historyTimeout is how long the leader is waited for if the history was not asked for by --since.
+
+	// historyTimeout is how long the command waits for the history from the group's leader if neither --since
+	// nor --follow is set.
 	historyTimeout = 5 * time.Second
-	// historyInterval is how often --follow asks for the history.
+
+	// historyInterval is how often --follow polls the history.
 	historyInterval = 2 * time.Second
-	// historyOverlap is how much of the previous answer it asks for again, since the clocks of two leaders may differ.
+
+	// historyOverlap is how far each poll reaches back into the period of the previous response. The overlap
+	// is needed because the leader may change, and the clocks of two leaders may differ.
 	historyOverlap = 10 * time.Minute
 )
 
@@ -62,6 +67,7 @@ listed as a NotAsked event. If a name is ambiguous, write group/NAME, site/NAME 
 			if err := events.parseSince(); err != nil {
 				return err
 			}
+
 			err := a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				output := a.newDisplay()
 				output.frame = nil
@@ -73,6 +79,7 @@ listed as a NotAsked event. If a name is ambiguous, write group/NAME, site/NAME 
 			return err
 		},
 	}
+
 	cmd.Flags().BoolVarP(&events.follow, "follow", "f", false, "continue with new events")
 	cmd.Flags().StringVar(&events.historyReq.Of, "for", "", "show only events about this group, site or ref, from all agents concerned")
 	cmd.Flags().StringVar(&events.since, "since", "", "show the problems since an RFC 3339 time, or of the last duration, such as 12h or 7d")
@@ -97,23 +104,27 @@ type eventList struct {
 	agentCursor   view.EventCursor
 }
 
-// parseSince leaves a duration to the agent, since the clock of this machine may differ.
+// parseSince sets the start of historyReq from --since. It sends a duration as a duration, not as a time,
+// because the clock of this machine may differ from the agent's.
 func (l *eventList) parseSince() error {
 	if l.since == "" {
 		l.historyReq.Last = durationpb.New(defaultHistoryPeriod)
 		return nil
 	}
+
 	if at, err := time.Parse(time.RFC3339, l.since); err == nil {
 		l.historyReq.Since = timestamppb.New(at)
 		return nil
 	}
+
 	now := time.Now()
 	at, err := parseSinceFlag(l.since, now)
 	l.historyReq.Last = durationpb.New(now.Sub(at))
 	return err
 }
 
-// printEvents prints events until the end, or until the connection is lost.
+// printEvents prints events until there are no more, or until the connection is lost. With --follow, it keeps
+// waiting for new ones.
 func (l *eventList) printEvents(ctx context.Context, c *client.Client) error {
 	history, err := l.fetchHistory(ctx, c)
 	switch {
@@ -127,15 +138,19 @@ func (l *eventList) printEvents(ctx context.Context, c *client.Client) error {
 	case err != nil:
 		return err
 	}
+
 	if l.firstHistory == nil {
 		l.firstHistory = new(view.HistoryOf(history))
 		if l.since != "" && history.GetGroup() != "" {
 			printHistoryLimits(l.app.stderr, *l.firstHistory)
 		}
 	}
-	if history.GetGroup() == "" { // the name is that of a ref, or the agent will refuse it
+
+	// Without a group there is no history: --for names a ref, or something unknown that the agent will refuse.
+	if history.GetGroup() == "" {
 		return l.printAgentEvents(ctx, c, false)
 	}
+
 	g, ctx := errgroup.WithContext(ctx)
 	if l.since == "" || l.all {
 		g.Go(func() error { return l.printAgentEvents(ctx, c, l.selectsWholeGroup(history.GetGroup())) })
@@ -151,13 +166,15 @@ func (l *eventList) printEvents(ctx context.Context, c *client.Client) error {
 	return l.flush()
 }
 
-// selectsWholeGroup reports whether --for means a whole group, and not one of its sites.
+// selectsWholeGroup reports whether --for selects the whole group with this path, and not just one of its
+// sites.
 func (l *eventList) selectsWholeGroup(path string) bool {
 	name := strings.TrimPrefix(l.historyReq.GetOf(), "group/")
 	return name == "" || strings.HasSuffix("/"+path, "/"+name)
 }
 
-// printHistoryLimits says what the history can't know, so that few lines are not taken for a quiet night.
+// printHistoryLimits prints why the history may be incomplete, so that the user does not mistake a short list
+// for a time without problems. It also prints a note if the history is empty.
 func printHistoryLimits(out io.Writer, h view.History) {
 	if h.RecordedSince.After(h.Since) {
 		fmt.Fprintf(out, "The history begins at %s.\n", h.RecordedSince.Format(time.DateTime+"Z"))
@@ -170,33 +187,41 @@ func printHistoryLimits(out io.Writer, h view.History) {
 	}
 }
 
-// fetchHistory adds the news of the history to the waiting events.
+// fetchHistory requests the history, adds its new events to pending, and prepares historyReq for the next
+// call.
 func (l *eventList) fetchHistory(ctx context.Context, c *client.Client) (*adminv1.EpisodesResponse, error) {
 	if l.since == "" && !l.follow {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, historyTimeout)
 		defer cancel()
 	}
+
 	r, err := client.Call(ctx, c.Episodes, &l.historyReq)
 	if err != nil {
 		return nil, err
 	}
+
+	// The next request starts historyOverlap before the end of this response, but not before its start.
 	l.historyReq.Last = nil
 	l.historyReq.Since = r.GetSince()
 	if recent := r.GetAsOf().AsTime().Add(-historyOverlap); recent.After(r.GetSince().AsTime()) {
 		l.historyReq.Since = timestamppb.New(recent)
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.responded = l.responded || l.follow // only then is it worth waiting for an agent that fails later
+	// Only with --follow is this response a reason to reconnect if the agent fails later.
+	l.responded = l.responded || l.follow
 	l.pending = append(l.pending, l.historyCursor.Events(r)...)
 	return r, nil
 }
 
+// followHistory polls the history and prints its new events until ctx ends or a call fails.
 func (l *eventList) followHistory(ctx context.Context, c *client.Client) error {
 	for wait.Sleep(ctx, historyInterval) {
 		_, err := l.fetchHistory(ctx, c)
-		if status.Code(err) == codes.Unimplemented { // an older member leads now, so begin again
+		// An older member has become the leader. Report a lost connection, so that the command starts again.
+		if status.Code(err) == codes.Unimplemented {
 			return status.Error(codes.Unavailable, "the leader of the group has changed")
 		}
 		if err != nil {
@@ -206,15 +231,18 @@ func (l *eventList) followHistory(ctx context.Context, c *client.Client) error {
 			return err
 		}
 	}
+
 	if err := l.flush(); err != nil {
 		return err
 	}
 	return ctx.Err()
 }
 
-// printAgentEvents prints the events that agents have in memory. withHistory leaves out the outages that the history tells.
+// printAgentEvents prints the events that agents keep in memory, and before each of them the earlier pending
+// events. If withHistory is set, it skips the outages that the history also reports.
 func (l *eventList) printAgentEvents(ctx context.Context, c *client.Client, withHistory bool) error {
-	resumeAt := l.agentCursor.Clone() // events up to here were shown before the connection was lost
+	// The events up to this position were handled before the connection was lost.
+	resumeAt := l.agentCursor.Clone()
 	req := &adminv1.EventsRequest{Follow: l.follow, Of: l.historyReq.GetOf()}
 	printEvent := func(r *adminv1.EventsResponse) error {
 		l.mu.Lock()
@@ -224,6 +252,7 @@ func (l *eventList) printAgentEvents(ctx context.Context, c *client.Client, with
 			return nil
 		}
 		l.agentCursor.Note(r)
+
 		event := view.EventOf(r)
 		at := r.GetTime().AsTime()
 		reportedByHistory := withHistory && l.firstHistory.Tells(event)
@@ -231,6 +260,7 @@ func (l *eventList) printAgentEvents(ctx context.Context, c *client.Client, with
 		if reportedByHistory || tooOld {
 			return nil
 		}
+
 		if err := l.printPending(func(w view.Event) bool { return !w.Time.After(at) }); err != nil {
 			return err
 		}
@@ -239,13 +269,15 @@ func (l *eventList) printAgentEvents(ctx context.Context, c *client.Client, with
 	return retryInRegion(ctx, c, &req.Of, func() error { return client.Each(ctx, silenceLimit(l.follow), c.Events, req, printEvent) })
 }
 
+// flush prints all pending events.
 func (l *eventList) flush() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.printPending(func(view.Event) bool { return true })
 }
 
-// printPending prints the waiting events as long as they are due. The caller holds mu.
+// printPending prints and removes pending events, oldest first, until isDue returns false. The caller must
+// hold l.mu.
 func (l *eventList) printPending(isDue func(view.Event) bool) error {
 	for len(l.pending) > 0 && isDue(l.pending[0]) {
 		if err := l.app.printLine(l.pending[0]); err != nil {

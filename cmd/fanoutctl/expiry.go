@@ -11,12 +11,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// warnOfExpiry tells a person or a pipeline, once, that its certificate ends soon. No agent keeps track of these.
+// warnOfExpiry prints a warning, at most once, if the certificate of a person or a pipeline expires soon.
+// fanoutctl has to do this, because no agent tracks the certificates of users.
 func (a *app) warnOfExpiry(id *identity.Source, file string) {
 	user := id.ID().User
 	if user == "" || notice.Fabric.Level(time.Until(id.NotAfter()), id.Lifetime()) != notice.Due {
 		return
 	}
+
 	a.expiryWarning.Do(func() {
 		fmt.Fprintf(a.stderr, "Warning: your certificate %s expires at %s.\n"+
 			"For a new one, ask an administrator to run: fanoutctl token create --user %s\n",
@@ -24,8 +26,9 @@ func (a *app) warnOfExpiry(id *identity.Source, file string) {
 	})
 }
 
-// explainExpiry adds the way back in to the error about an expired certificate. The only admin can't use that
-// certificate to ask for the next one.
+// explainExpiry adds a hint to the error about an expired certificate, and returns other errors unchanged. The
+// hint includes the agent's socket, because the only administrator can't request a new certificate with the
+// expired one.
 func explainExpiry(err error) error {
 	if !errors.Is(err, identity.ErrExpired) {
 		return err

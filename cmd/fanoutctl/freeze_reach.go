@@ -12,17 +12,19 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// maxUnreachedNamed bounds the groups that warnOfUnreached names.
+// maxUnreachedNamed is the largest number of groups that warnOfUnreached lists by name.
 const maxUnreachedNamed = 5
 
-// warnOfUnreached names the groups that do not learn of a freeze or of its end now.
+// warnOfUnreached prints a warning about the groups that a freeze or a thaw can't reach now, because they are
+// not connected to the group that req names.
 func (a *app) warnOfUnreached(ctx context.Context, c *client.Client, req *adminv1.SetFreezeRequest) {
 	meanwhile := "Until then, tags can still change there. A group that uses a fallback parent needs its own freeze."
 	if req.GetThaw() {
 		meanwhile = "Until then, an earlier freeze still applies there."
 	}
+
 	subtree := &adminv1.TreeRequest{Group: strings.TrimRight(req.GetGroup(), "/")}
-	// The change is made, so the command succeeds even if the tree can't be read.
+	// The freeze or thaw has already been stored, so the command succeeds even if the tree can't be read.
 	tree, _ := client.One(ctx, c.Tree, subtree)
 	if groups := detachedGroups(tree.GetGroups()); len(groups) > 0 {
 		fmt.Fprintf(a.stderr, "Warning: %s will learn of this only when connected to %s again.\n%s\n",
@@ -30,8 +32,9 @@ func (a *app) warnOfUnreached(ctx context.Context, c *client.Client, req *adminv
 	}
 }
 
-// detachedGroups returns the groups of a subtree that are offline, or bypass its top group through a fallback parent.
-// Parents must come before their children.
+// detachedGroups returns the groups of a subtree that are not connected to its top group, because they are
+// offline or bypass it through a fallback parent. subtree must begin with the top group, and list parents
+// before their children.
 func detachedGroups(subtree []*adminv1.TreeGroup) (detached []string) {
 	connected := map[string]bool{}
 	for i, g := range subtree {

@@ -15,7 +15,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// kindNames has the words for each kind of setting.
+// kindNames maps each word that "get" accepts to a kind of setting.
 var kindNames = map[string]string{
 	"budget":   settings.KindBudget,
 	"budgets":  settings.KindBudget,
@@ -29,7 +29,7 @@ var kindNames = map[string]string{
 	"groups":   settings.KindGroup,
 }
 
-// listCommands has the commands for what users of kubectl may also try to get.
+// listCommands maps other things that users of kubectl may try to "get" to the commands that list them.
 var listCommands = map[string]string{
 	"rollout": "rollout list",
 	"site":    "tree",
@@ -62,11 +62,13 @@ print them as "fanoutctl apply" reads them. Only an agent of headquarters has al
 					return wrongUsage(fmt.Sprintf("%q is no kind of setting", word), hint)
 				}
 			}
+
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				stored, _, err := fetchSettings(ctx, c)
 				if err != nil {
 					return err
 				}
+
 				docs := slices.DeleteFunc(stored.Documents(), func(d settings.Document) bool {
 					return kind != "" && d.Kind != kind || len(args) > 0 && !slices.Contains(args, d.Name)
 				})
@@ -81,6 +83,8 @@ print them as "fanoutctl apply" reads them. Only an agent of headquarters has al
 	}
 }
 
+// printSettings prints documents in the format of --output. YAML is the documents as "apply" reads them, JSON
+// is a list of their contents, and the table has only their kinds and names.
 func (a *app) printSettings(docs []settings.Document) error {
 	var text strings.Builder
 	items := make([]map[string]any, len(docs))
@@ -96,6 +100,7 @@ func (a *app) printSettings(docs []settings.Document) error {
 			fmt.Fprintf(&text, "%-7s %s\n", d.Kind, view.Clean(d.Name))
 		}
 	}
+
 	switch {
 	case a.flags.output == "json":
 		return view.JSON(a.stdout, map[string]any{"schemaVersion": view.SchemaVersion, "items": items}, true)

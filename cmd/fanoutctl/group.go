@@ -51,15 +51,19 @@ confirmation; in a script, use --yes.`,
 	return cmd
 }
 
+// forgetGroup removes a group and the groups below it from the catalog. Unless yes is set, it first lists them
+// and asks for confirmation.
 func (a *app) forgetGroup(ctx context.Context, group string, yes bool) error {
 	if !yes && !a.canAsk {
 		return wrongUsage("confirmation is required, but this is not a terminal", "To remove the group without confirmation, use --yes.")
 	}
+
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		forget := func(dryRun bool) (view.ForgottenGroups, error) {
 			r, err := client.Call(ctx, c.ForgetGroup, &adminv1.ForgetGroupRequest{Group: group, DryRun: dryRun})
 			return view.ForgottenOf(r, dryRun), err
 		}
+
 		if !yes {
 			preview, err := forget(true)
 			if err != nil {
@@ -72,6 +76,7 @@ func (a *app) forgetGroup(ctx context.Context, group string, yes bool) error {
 				return err
 			}
 		}
+
 		doc, err := forget(false)
 		if err != nil {
 			return err

@@ -17,10 +17,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
-// harborPasswordVariable is the environment variable with the password of an administrator.
+// harborPasswordVariable is the name of the environment variable with the password of a Harbor administrator.
 const harborPasswordVariable = harborsetup.PasswordVariable
 
-// harborCommand has the commands that use Harbor's own API with an administrator's login. It is never stored.
+// harborCommand returns the parent of the commands that call Harbor's own API with an administrator's login.
+// They never store that login.
 func (a *app) harborCommand() *cobra.Command {
 	return parentCommand(&cobra.Command{
 		Use:   "harbor",
@@ -33,21 +34,22 @@ password comes from --password-file, from the environment variable ` + harborPas
 	}, a.harborSetupCommand(), a.harborImportCommand(), a.harborCutoverCommand())
 }
 
-// harborFlags say how to log in to a Harbor, or to several.
+// harborFlags holds the flags with the address of a Harbor and the login to one or several Harbors.
 type harborFlags struct {
 	url, caFile string
-	// usernames and passwordFiles have one element for all Harbors, or one for each.
+	// usernames and passwordFiles have either one element that applies to all Harbors, or one element for each
+	// Harbor.
 	usernames, passwordFiles []string
 }
 
-// addHarborFlags adds the flags for the address and the login to a command.
+// addHarborFlags adds the flags for the address and the login of one Harbor to cmd.
 func (a *app) addHarborFlags(cmd *cobra.Command) *harborFlags {
 	f := addHarborLoginFlags(cmd)
 	a.addHarborAddressFlags(cmd, f)
 	return f
 }
 
-// addHarborLoginFlags adds the flags for the login to a command.
+// addHarborLoginFlags adds only the flags for the login to one Harbor to cmd.
 func addHarborLoginFlags(cmd *cobra.Command) *harborFlags {
 	f := &harborFlags{usernames: make([]string, 1), passwordFiles: make([]string, 1)}
 	cmd.Flags().StringVar(&f.usernames[0], "username", "admin", "name of an administrator")
@@ -55,7 +57,8 @@ func addHarborLoginFlags(cmd *cobra.Command) *harborFlags {
 	return f
 }
 
-// addMultiHarborFlags is addHarborFlags for a command that takes several addresses.
+// addMultiHarborFlags is like addHarborFlags, but for a command that takes several Harbors, so the flags for
+// the login can be repeated.
 func (a *app) addMultiHarborFlags(cmd *cobra.Command) *harborFlags {
 	f := &harborFlags{}
 	cmd.Flags().StringArrayVar(&f.usernames, "username", []string{"admin"}, "name of an administrator; for several Harbors, one for each or one for all")
@@ -64,14 +67,17 @@ func (a *app) addMultiHarborFlags(cmd *cobra.Command) *harborFlags {
 	return f
 }
 
+// addHarborAddressFlags adds --url and --ca-file to cmd.
 func (a *app) addHarborAddressFlags(cmd *cobra.Command, f *harborFlags) {
 	cmd.Flags().StringVar(&f.url, "url", "", "address of Harbor, such as https://harbor.example.com (required)")
 	cmd.Flags().StringVar(&f.caFile, "ca-file", "", "CA of Harbor's certificate, if the system does not trust it")
 	requireFlags(cmd, "url")
 }
 
-// harborClients returns a client for each address.
+// harborClients returns a client for each URL, and may ask the user for passwords. The caller must close the
+// clients.
 func (a *app) harborClients(flags *harborFlags, urls ...string) ([]*harbor.Client, error) {
+	// Validate the arguments first, so that the user does not type a password in vain.
 	for _, u := range urls {
 		if _, err := harbor.CleanURL(u); err != nil { // before a question that would be in vain
 			return nil, wrongUsage(err.Error(), "")
@@ -83,6 +89,7 @@ func (a *app) harborClients(flags *harborFlags, urls ...string) ([]*harbor.Clien
 				"Give --username and --password-file once for all Harbors, or once for each, in the order of their addresses.")
 		}
 	}
+
 	var clients []*harbor.Client
 	password := ""
 	for i, u := range urls {
@@ -100,13 +107,15 @@ func (a *app) harborClients(flags *harborFlags, urls ...string) ([]*harbor.Clien
 	return clients, nil
 }
 
-// withMigration calls f with the Harbor that the flags name, and the fabric.
+// withMigration connects to the Harbor that flags names and to the agent, and calls f with a Migration that
+// uses both.
 func (a *app) withMigration(ctx context.Context, flags *harborFlags, f func(context.Context, replication.Migration) error) error {
 	clients, err := a.harborClients(flags, flags.url)
 	if err != nil {
 		return err
 	}
 	defer clients[0].Close()
+
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		return f(ctx, replication.Migration{
 			Harbor: clients[0],
@@ -116,7 +125,8 @@ func (a *app) withMigration(ctx context.Context, flags *harborFlags, f func(cont
 	})
 }
 
-// valueForHarbor returns an element of a list, or its only one.
+// valueForHarbor returns the value of a repeatable flag for the Harbor with index i. A single value applies to
+// all Harbors. The result is empty if the flag has no value.
 func valueForHarbor(list []string, i int) string {
 	switch len(list) {
 	case 0:
@@ -127,12 +137,16 @@ func valueForHarbor(list []string, i int) string {
 	return list[i]
 }
 
-// harborPassword returns the password for the n-th Harbor. last is the one of the Harbor before.
+// harborPassword returns the administrator's password for one Harbor. It takes it from file, from the
+// environment, or from the terminal, in that order. number is the position of the Harbor on the command line,
+// starting at 1. previous is the password of the Harbor before it, which is used again if the user enters
+// nothing.
 func (a *app) harborPassword(username, file, url string, number int, previous string) (string, error) {
 	if file != "" {
 		b, err := files.ReadFile(file)
 		return textfile.Value(b), err
 	}
+
 	if p := cmp.Or(a.env(fmt.Sprintf("%s_%d", harborPasswordVariable, number)), a.env(harborPasswordVariable)); p != "" {
 		return p, nil
 	}
@@ -143,6 +157,7 @@ func (a *app) harborPassword(username, file, url string, number int, previous st
 			Hint:  "Set --password-file, or the environment variable " + harborPasswordVariable + ".",
 		}
 	}
+
 	reuseHint := ""
 	if previous != "" {
 		reuseHint = " (empty: the same)"

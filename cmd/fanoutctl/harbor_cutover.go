@@ -43,6 +43,8 @@ If another Harbor sends the same repositories back, cut its rule over, too.`,
 				if err != nil {
 					return err
 				}
+
+				// A single document is indented. Several documents take one line of JSON each.
 				for _, doc := range docs {
 					if err := a.writeDocument(doc, len(docs) == 1); err != nil { // several take one line of JSON each
 						return err
@@ -52,6 +54,7 @@ If another Harbor sends the same repositories back, cut its rule over, too.`,
 			})
 		},
 	}
+
 	flags = a.addHarborFlags(cmd)
 	cmd.Flags().StringSliceVar(&req.Sites, "site", nil, "sites to which the rule sends images (default: those with the registry that it names)")
 	cmd.Flags().BoolVar(&undo, "undo", false, "give the repositories back to the rule")

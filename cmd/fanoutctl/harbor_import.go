@@ -31,6 +31,7 @@ If other Harbors have rules too, give their addresses as arguments. If their log
 			for _, c := range clients {
 				defer c.Close()
 			}
+
 			ctx, cancel := a.withTimeout(cmd.Context())
 			defer cancel()
 			doc, err := replication.Import(ctx, dir, clients)
@@ -40,6 +41,7 @@ If other Harbors have rules too, give their addresses as arguments. If their log
 			return a.print(doc)
 		},
 	}
+
 	flags = a.addMultiHarborFlags(cmd)
 	cmd.Flags().StringVar(&dir, "dir", "fanout-rules", "directory to write to")
 	return cmd

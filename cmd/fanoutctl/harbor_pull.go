@@ -14,14 +14,17 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// setupAgentTimeout bounds how long "harbor setup" waits for the pull accounts. It also has to repair agents that are stuck.
+// setupAgentTimeout is how long "harbor setup" waits for the agent to list the pull accounts. There is a limit
+// because the command is also used to repair agents that are stuck.
 const setupAgentTimeout = 20 * time.Second
 
-// harborPullAccounts pairs the names of accounts with the secrets in some files.
+// harborPullAccounts pairs each value of --pull-account in names with the secret in the file at the same index
+// of files.
 func (a *app) harborPullAccounts(names, files []string) (accounts []harborsetup.PullAccount, _ error) {
 	if len(names) != len(files) || slices.Contains(files, "") {
 		return nil, wrongUsage("each --pull-account needs one --pull-secret-file", "Give them in pairs.")
 	}
+
 	for i, name := range names {
 		if slices.Contains(names[:i], name) {
 			return nil, wrongUsage(fmt.Sprintf("--pull-account %s is given twice", name), "A robot in Harbor has only one secret.")
@@ -35,24 +38,27 @@ func (a *app) harborPullAccounts(names, files []string) (accounts []harborsetup.
 	return accounts, nil
 }
 
-// setupAgent is the agent that "harbor setup" asks.
+// setupAgent implements harborsetup.Fabric by calling an agent. "harbor setup" gets the pull accounts and the
+// repositories from it.
 type setupAgent struct {
 	app    *app
 	socket string // of the agent's configuration; empty: it has none
 }
 
-// isChosenByUser reports whether the user has chosen an agent for this command.
+// isChosenByUser reports whether the user has chosen an agent with a flag or with FANOUT_SERVER.
 func (s setupAgent) isChosenByUser() bool {
 	return s.app.flags.server != "" || s.app.flags.context != "" || s.app.env("FANOUT_SERVER") != ""
 }
 
-// Expected implements harborsetup.Fabric.
+// Expected implements harborsetup.Fabric. An agent is expected to answer if the user has chosen one, or if the
+// socket may exist.
 func (s setupAgent) Expected() bool {
 	_, err := os.Stat(s.socket)
 	return s.isChosenByUser() || !errors.Is(err, fs.ErrNotExist)
 }
 
-// withClient is app.talk, but prefers the agent of the configuration to that of the current context.
+// withClient is like app.withClient, but prefers the socket from the agent's configuration to the current
+// context.
 func (s setupAgent) withClient(ctx context.Context, f func(context.Context, *client.Client) error) error {
 	if s.socket != "" && !s.isChosenByUser() {
 		s.app.flags.server = "unix:" + s.socket

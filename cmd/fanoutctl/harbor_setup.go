@@ -54,6 +54,7 @@ func (a *app) harborSetupCommand() *cobra.Command {
 			return value, value != ""
 		},
 	}
+
 	cmd := &cobra.Command{
 		Use:   "setup [--url URL]",
 		Short: "Create the account and the webhooks that an agent needs",
@@ -71,6 +72,7 @@ func (a *app) harborSetupCommand() *cobra.Command {
 					Hint: "Run it on your own machine, with --secrets-dir: see \"Beside Harbor\" in docs/kubernetes.md.",
 				}
 			}
+
 			opts.NeedConfig = cmd.Flags().Changed("config")
 			opts.Waiting = func(why string) { fmt.Fprintln(a.stderr, screen.Clean(why)) }
 			var err error
@@ -81,12 +83,14 @@ func (a *app) harborSetupCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
+
 			login.caFile = setup.CAFile()
 			clients, err := a.harborClients(login, setup.URL())
 			if err != nil {
 				return err
 			}
 			defer clients[0].Close()
+
 			ctx, cancel := a.withTimeout(cmd.Context())
 			defer cancel()
 			doc, err := setup.Run(ctx, clients[0], setupAgent{app: a, socket: setup.Socket()})
@@ -96,6 +100,7 @@ func (a *app) harborSetupCommand() *cobra.Command {
 			return err
 		},
 	}
+
 	login = addHarborLoginFlags(cmd)
 	f := cmd.Flags()
 	f.StringVar(&opts.URL, "url", "", "address of Harbor, such as https://harbor.example.com (default: that of the configuration)")
@@ -112,6 +117,7 @@ func (a *app) harborSetupCommand() *cobra.Command {
 	f.StringArrayVar(&pullAccounts, "pull-account", nil, "pull account that gets a robot in this Harbor; can be repeated")
 	f.StringArrayVar(&pullSecretFiles, "pull-secret-file", nil, "file with its secret, or - for stdin; one for each --pull-account")
 	f.BoolVar(&opts.FollowPrivate, "follow-private", false, "let the agent make projects private that need a login; later runs keep that right")
+
 	for _, flag := range []string{"write", "pull-account", "follow-private"} {
 		cmd.MarkFlagsMutuallyExclusive(flag, "remove")
 	}

@@ -9,13 +9,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// dailyCommandsTitle is the title of the commands with which the help begins.
+// dailyCommandsTitle is the title of the first section of the help, which lists the most used commands.
 const dailyCommandsTitle = "Daily Commands:"
 
-// helpWidth is the number of columns that the help of the program fits.
+// helpWidth is the width of the top-level help, in columns.
 const helpWidth = 80
 
-// commandSuggestions has the commands for words that users know from kubectl, Helm and others.
+// commandSuggestions maps commands that users know from kubectl, Helm and other tools to the fanoutctl
+// commands that do the same.
 var commandSuggestions = map[string]string{
 	"rollback":               "rollout rollback",
 	"approve":                "rollout approve",
@@ -37,8 +38,8 @@ var commandSuggestions = map[string]string{
 	"config current-context": "config contexts",
 }
 
-// suggestCommand returns the command that a user probably means with words that are no subcommand of parent. It returns
-// an empty string if the words are no known habit.
+// suggestCommand returns the command that the user probably intended with words, which are not a subcommand of
+// parent. The result is empty if there is no suggestion.
 func suggestCommand(parent *cobra.Command, words []string) string {
 	// kubectl puts the verb first, as in "delete plan", and accepts the plural.
 	if !parent.HasParent() && len(words) > 1 {
@@ -55,7 +56,8 @@ func suggestCommand(parent *cobra.Command, words []string) string {
 	return commandSuggestions[typed]
 }
 
-// setRootHelp makes the help of the program begin with the daily commands. It lists the others by name only.
+// setRootHelp replaces the top-level help. The new help describes the daily commands first, and lists all
+// other commands by name only. Subcommands keep cobra's default help.
 func setRootHelp(root *cobra.Command, daily []*cobra.Command) {
 	defaultHelp := root.HelpFunc()
 	root.SetHelpFunc(func(cmd *cobra.Command, args []string) {
@@ -63,11 +65,15 @@ func setRootHelp(root *cobra.Command, daily []*cobra.Command) {
 			defaultHelp(cmd, args)
 			return
 		}
+
 		var help strings.Builder
 		help.WriteString("Usage: fanoutctl COMMAND [flags]\n\n" + dailyCommandsTitle + "\n")
 		for _, child := range daily {
 			fmt.Fprintf(&help, "  %-8s %s\n", child.Name(), child.Short)
 		}
+
+		// The first group is the daily commands. The group with an empty ID collects the commands that have no
+		// group.
 		for _, group := range append(root.Groups()[1:], &cobra.Group{Title: "Other Commands:"}) {
 			var names []string
 			for _, child := range root.Commands() {
@@ -75,9 +81,12 @@ func setRootHelp(root *cobra.Command, daily []*cobra.Command) {
 					names = append(names, child.Name())
 				}
 			}
+
+			// Fit indents the continuation lines by two more spaces. Align them with the first line again.
 			list := view.Fit("  "+strings.Join(names, ", ")+"\n", helpWidth)
 			help.WriteString("\n" + group.Title + "\n" + strings.ReplaceAll(list, "\n    ", "\n  "))
 		}
+
 		fmt.Fprintf(&help, "\nFor more about a command, run: fanoutctl COMMAND --help\n\nExamples:\n%s\n\n%s\n\nFlags:\n%s",
 			root.Example, root.Long, root.LocalFlags().FlagUsagesWrapped(helpWidth))
 		fmt.Fprint(root.OutOrStdout(), view.Fit(help.String(), helpWidth))

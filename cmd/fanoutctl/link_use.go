@@ -12,7 +12,8 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// linksInterval is the time between two questions for links. Each one crosses the links that it is about.
+// linksInterval is how often --watch requests the state of the links. It is long because each request itself
+// crosses these links.
 const linksInterval = 30 * time.Second
 
 func (a *app) linksCommand() *cobra.Command {
@@ -41,6 +42,7 @@ The agents are asked now. A group that doesn't answer is listed with its budget 
 				req.Group = args[0]
 				req.Day = true
 			}
+
 			return a.streamDocuments(cmd.Context(), watch, func(ctx context.Context, c *client.Client, show func(document) error) error {
 				for {
 					r, err := callInRegion(ctx, c, c.Links, req, &req.Group)
@@ -57,6 +59,7 @@ The agents are asked now. A group that doesn't answer is listed with its budget 
 			})
 		},
 	}
+
 	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "update the output every 30 seconds")
 	return cmd
 }

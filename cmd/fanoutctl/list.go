@@ -37,16 +37,20 @@ to list what this agent has, which may be out of date.`,
 			if len(args) > 0 {
 				req.Repository = args[0]
 			}
+
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				var trailer metadata.MD
 				doc, err := listImages(ctx, c, req, grpc.Trailer(&trailer))
 				if err != nil {
 					return err
 				}
+
+				// The note about a partial catalog is deferred, so that it appears below the list.
 				if len(trailer.Get("fanout-partial-catalog")) > 0 {
 					defer fmt.Fprintln(a.stderr, "This group has a partial catalog, because of subscribe.keep or subscribe.tags. "+
 						"To list all images, ask an agent of a group above.")
 				}
+
 				if a.flags.output == "table" {
 					doc.Sort() // JSON and YAML are sorted by name
 				}
@@ -57,17 +61,20 @@ to list what this agent has, which may be out of date.`,
 			})
 		},
 	}
+
 	cmd.Flags().BoolVar(&all, "all", false, "also list signatures and deleted tags")
 	cmd.Flags().BoolVar(&local, "local", false, "list what this agent has, without asking the leader of its group")
 	return cmd
 }
 
-// suggestRepositoriesBelow says how to list the repositories below a name, if there is none with that name, such as a project.
+// suggestRepositoriesBelow is called when req has matched no image. If req names a prefix of other
+// repositories, such as a Harbor project, it prints the command that lists them. It modifies req.
 func (a *app) suggestRepositoriesBelow(ctx context.Context, c *client.Client, req *adminv1.ImagesRequest) error {
 	name := strings.TrimRight(req.GetRepository(), "/")
 	if name == "" || strings.ContainsAny(name, `*?[{\`) {
 		return nil
 	}
+
 	req.Repository = name + "/**"
 	req.Newest = 1
 	doc, err := listImages(ctx, c, req)

@@ -87,7 +87,8 @@ dead one, is up.`,
 		ValidArgsFunction: a.completeMembers,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.callAndPrint(cmd.Context(), func(ctx context.Context, c *client.Client) (document, error) {
-				// The removal can change the leader, and a new one does not know yet which groups are away.
+				// Collect the warnings before the removal. It can change the leader, and a new leader does not
+				// know yet which groups are unreachable.
 				childWarnings := absentChildWarnings(ctx, c)
 				r, err := client.Call(ctx, c.RemoveMember, &adminv1.RemoveMemberRequest{Site: args[0]})
 				if err != nil {
@@ -100,8 +101,9 @@ dead one, is up.`,
 	}
 }
 
-// absentChildWarnings names the groups that can't learn the members of the agent's group now. One that knows only
-// removed members does not find its parent again.
+// absentChildWarnings returns a warning about the children of the agent's group that are unreachable, or nil
+// if there are none. These groups can't learn about a change of members now. A group that knows only removed
+// members of its parent can't find the parent again.
 func absentChildWarnings(ctx context.Context, c *client.Client) []string {
 	const maxNamed = 10
 	tree, err := client.One(ctx, c.Tree, &adminv1.TreeRequest{})
@@ -109,6 +111,7 @@ func absentChildWarnings(ctx context.Context, c *client.Client) []string {
 	if err != nil || len(groups) == 0 {
 		return nil // the removal does not depend on the tree, and reports its own errors
 	}
+
 	mayBeUp := func(m *adminv1.TreeMember) bool { return m.GetState() != string(states.Unreachable) }
 	var absent []string
 	for _, g := range groups {
@@ -117,6 +120,7 @@ func absentChildWarnings(ctx context.Context, c *client.Client) []string {
 			absent = append(absent, g.GetGroup())
 		}
 	}
+
 	if len(absent) == 0 {
 		return nil
 	}
@@ -148,7 +152,7 @@ leads only while no member has a working registry.`,
 	}
 }
 
-// callAndPrint makes a call and prints the result.
+// callAndPrint connects to the agent, runs call, and prints the document that it returns.
 func (a *app) callAndPrint(ctx context.Context, call func(context.Context, *client.Client) (document, error)) error {
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		doc, err := call(ctx, c)
@@ -159,11 +163,12 @@ func (a *app) callAndPrint(ctx context.Context, call func(context.Context, *clie
 	})
 }
 
-// completeMembers returns the sites of the agent's group.
+// completeMembers completes the first argument with the members of the agent's group.
 func (a *app) completeMembers(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 	if len(args) > 0 {
 		return nil, noFiles
 	}
+
 	var sites []string
 	a.withCompletionClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 		r, err := c.Members(ctx, &adminv1.MembersRequest{})

@@ -19,7 +19,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// registryQueryTimeout is how long a site may take to name its certificate authority.
+// registryQueryTimeout is how long a site may take to answer one call of queryRegistry.
 const registryQueryTimeout = 15 * time.Second
 
 func (a *app) mirrorCommand() *cobra.Command {
@@ -62,6 +62,7 @@ A runtime can ignore the files without a message. To find that out, run "fanoutc
 			if opts.PullAccount != "" && !script {
 				return wrongUsage("--pull-account needs --script", "Only the script reads the secret on the node.")
 			}
+
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				m, err := buildMirror(ctx, c, opts)
 				if err == nil && dir != "" {
@@ -70,6 +71,7 @@ A runtime can ignore the files without a message. To find that out, run "fanoutc
 				if err != nil {
 					return err
 				}
+
 				defer a.printWarnings(m.Warnings)
 				if script {
 					_, err := io.WriteString(a.stdout, m.Script())
@@ -79,6 +81,7 @@ A runtime can ignore the files without a message. To find that out, run "fanoutc
 			})
 		},
 	}
+
 	f := cmd.Flags()
 	f.StringVar(&opts.Runtime, "runtime", "", "container runtime of the nodes: "+runtimes+" (required)")
 	f.StringVar(&dir, "dir", "", "write the files below this directory")
@@ -93,7 +96,8 @@ A runtime can ignore the files without a message. To find that out, run "fanoutc
 	return cmd
 }
 
-// buildMirror asks an agent for what the files need.
+// buildMirror gets the tree and the details of the registries from the agent, and returns the files with which
+// nodes pull from the site opts.Site.
 func buildMirror(ctx context.Context, c *client.Client, opts mirror.Options) (*mirror.Mirror, error) {
 	tree, err := getTree(ctx, c)
 	if status.Code(err) == codes.PermissionDenied {
@@ -105,6 +109,7 @@ func buildMirror(ctx context.Context, c *client.Client, opts mirror.Options) (*m
 	if err != nil {
 		return nil, err
 	}
+
 	opts.Authority = func(site string) ([][]byte, error) {
 		r, err := queryRegistry(ctx, c, &adminv1.RegistryAuthorityRequest{Site: site})
 		return r.GetCertificates(), err
@@ -120,11 +125,13 @@ func buildMirror(ctx context.Context, c *client.Client, opts mirror.Options) (*m
 		}
 		return r.GetLogins(), err
 	}
+
 	m, err := mirror.New(tree.GetGroups(), opts)
 	return m, cmp.Or(ctx.Err(), err)
 }
 
-// queryRegistry asks a site what the clients of its registry need.
+// queryRegistry asks a site for the data that clients of its registry need: the certificates of its CA, and
+// the logins for nodes. Its errors are plain messages, without a gRPC status.
 func queryRegistry(
 	ctx context.Context, c *client.Client, req *adminv1.RegistryAuthorityRequest,
 ) (*adminv1.RegistryAuthorityResponse, error) {

@@ -51,6 +51,7 @@ Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
 			if (opts.User == "") != (passwordFile == "") {
 				return wrongUsage("a login needs a user and a password", "Pass both --username and --password-file.")
 			}
+
 			if passwordFile != "" {
 				password, err := a.readInput(passwordFile)
 				if err != nil {
@@ -58,12 +59,14 @@ Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
 				}
 				opts.Password = textfile.Value(password)
 			}
+
 			ctx, cancel := a.withTimeout(cmd.Context())
 			defer cancel()
 			doc, err := node.Check(ctx, opts)
 			if err != nil {
 				return err
 			}
+
 			if err := a.print(doc); err != nil {
 				return err
 			}
@@ -73,6 +76,7 @@ Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
 			return nil
 		},
 	}
+
 	f := cmd.Flags()
 	f.StringVar(&opts.Runtime, "runtime", "", "check only this runtime (default: each one for which the node has files)")
 	f.StringVar(&opts.Socket, "socket", "", "path of the runtime's CRI socket (default: the usual one)")
@@ -83,6 +87,7 @@ Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
 	return cmd
 }
 
+// unknownRuntimeError returns the usage error for an invalid value of --runtime.
 func unknownRuntimeError(name string) error {
 	return wrongUsage(fmt.Sprintf("--runtime %q is not known", name), "Use one of "+strings.Join(mirror.Runtimes(), ", ")+".")
 }

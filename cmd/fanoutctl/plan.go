@@ -24,6 +24,7 @@ which it started; a change applies to the next one.`,
 		Example: `  fanoutctl apply -f canary.yaml
   fanoutctl promote prod/web:2.0 --plan canary`,
 	}, a.planApplyCommand(), a.planDeleteCommand())
+
 	cmd.AddCommand(&cobra.Command{
 		Use:               "list",
 		Short:             "List the plans",
@@ -44,17 +45,20 @@ which it started; a change applies to the next one.`,
 	return cmd
 }
 
+// fetchPlans returns the plans that headquarters keeps.
 func fetchPlans(ctx context.Context, c *client.Client) ([]*catalogv1.StoredPlan, error) {
 	r, err := client.Call(ctx, c.Plans, &adminv1.PlansRequest{})
 	return r.GetPlans(), err
 }
 
+// setPlan stores or deletes plans, and prints all plans that exist afterwards.
 func (a *app) setPlan(ctx context.Context, req *adminv1.SetPlanRequest) error {
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		r, err := client.Call(ctx, c.SetPlan, req)
 		if err != nil {
 			return err
 		}
+
 		a.printWarnings(r.GetWarnings())
 		if r.GetUnchanged() {
 			fmt.Fprintln(a.stderr, "Nothing was changed: this plan is stored already.")

@@ -28,8 +28,10 @@ func (a *app) policyCommand() *cobra.Command {
 			return a.print(view.PoliciesOf(r))
 		})
 	}
+
 	schema := a.schemaCommand("policy", "a policy", schemas.Policy)
 	schema.Long += " A file may contain several policies, each in its\nown YAML document."
+
 	cmd := parentCommand(&cobra.Command{
 		Use:   "policy",
 		Short: "Manage which repositories need a promotion",
@@ -40,6 +42,7 @@ updates the tag. The first policy that matches a repository applies.`,
   fanoutctl get policies -o yaml
   fanoutctl policy delete prod`,
 	}, a.policyApplyCommand(), a.policyDeleteCommand())
+
 	cmd.AddCommand(&cobra.Command{
 		Use:               "list",
 		Short:             "List the policies in order of precedence",
@@ -52,11 +55,13 @@ updates the tag. The first policy that matches a repository applies.`,
 	return cmd
 }
 
+// fetchPolicies returns the stored policies in order of precedence.
 func fetchPolicies(ctx context.Context, c *client.Client) ([]*catalogv1.Policy, error) {
 	r, err := client.Call(ctx, c.Policies, &adminv1.PoliciesRequest{})
 	return r.GetPolicies(), err
 }
 
+// setPolicies changes the policies, and prints all policies that exist afterwards.
 func (a *app) setPolicies(ctx context.Context, c *client.Client, req *adminv1.SetPoliciesRequest) error {
 	r, err := client.Call(ctx, c.SetPolicies, req)
 	if err != nil {
@@ -128,18 +133,21 @@ Run the command at an agent of GROUP or of a group above it, such as headquarter
 			if strings.TrimSpace(req.GetReason()) == "" {
 				return wrongUsage("--reason is empty", "Give a reason; it is shown to everyone who waits for the group.")
 			}
+
 			req.Group = args[0]
 			req.Until = timestamppb.New(at)
 			return a.setFreeze(cmd.Context(), req)
 		},
 	}
+
 	cmd.Flags().StringVar(&req.Reason, "reason", "", "reason for the freeze (required)")
 	cmd.Flags().StringVar(&until, "until", "", "end of the freeze: an RFC 3339 time or a duration (required)")
 	requireFlags(cmd, "reason", "until")
 	return cmd
 }
 
-// parseTimeOrDuration parses an RFC 3339 time or a duration from now.
+// parseTimeOrDuration parses the value of --until, which is an RFC 3339 time or a duration from now. It
+// returns a usage error unless the time is in the future.
 func parseTimeOrDuration(text string, now time.Time) (time.Time, error) {
 	if d, err := duration.Parse(text); err == nil {
 		if d <= 0 {
@@ -147,6 +155,7 @@ func parseTimeOrDuration(text string, now time.Time) (time.Time, error) {
 		}
 		return now.Add(d).Truncate(time.Second), nil
 	}
+
 	at, err := time.Parse(time.RFC3339, text)
 	switch {
 	case err != nil:
@@ -174,12 +183,15 @@ Run the command at an agent of GROUP or of a group above it, such as headquarter
 	}
 }
 
+// setFreeze starts or ends a freeze, prints the result, and warns about the groups that the change can't reach
+// now.
 func (a *app) setFreeze(ctx context.Context, req *adminv1.SetFreezeRequest) error {
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		r, err := client.Call(ctx, c.SetFreeze, req)
 		if err != nil {
 			return err
 		}
+
 		if err := a.print(view.FreezeOf(req.GetGroup(), r)); err != nil {
 			return err
 		}

@@ -11,7 +11,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// maxBars is the largest number of refs with progress bars. More don't fit in a window.
+// maxBars is the largest number of refs that get progress bars. More bars don't fit in a terminal window.
 const maxBars = 100
 
 // progress shows the progress of publishes on stderr: as bars on a terminal, otherwise as a few lines for each
@@ -27,22 +27,23 @@ type progress struct {
 	maxBytesLeft []int64 // largest number of bytes left so far
 }
 
-// refLog is the progress of one ref without a terminal.
+// refLog is the state of the log of one ref. The Pacer limits how often a line is printed.
 type refLog struct {
 	screen.Pacer
 	printedNotes textSet
 }
 
-// textSet is a set of the texts that were printed. It is safe for concurrent use.
+// textSet is a set of strings. The zero value is empty, and it is safe for concurrent use.
 type textSet struct{ texts sync.Map }
 
-// add adds a text, and reports whether it is new.
+// add adds text to the set, and reports whether it was new.
 func (s *textSet) add(text string) bool {
 	_, had := s.texts.LoadOrStore(text, true)
 	return !had
 }
 
-// addNotes adds the notes in an agent's message, and returns the new ones.
+// addNotes splits an agent's message into its notes, which are separated by "; ", and adds them to the set. It
+// returns the message with only the notes that were new.
 func (s *textSet) addNotes(message string) string {
 	return strings.Join(slices.DeleteFunc(strings.Split(message, "; "), func(n string) bool { return !s.add(n) }), "; ")
 }
@@ -55,6 +56,7 @@ func (a *app) newProgress(refs []string, wait bool) *progress {
 	return p
 }
 
+// update displays the state of ref i from a response of the agent.
 func (p *progress) update(i int, r *adminv1.PublishResponse) {
 	p.mu.Lock()
 	maxBytesLeft := max(p.maxBytesLeft[i], r.GetBytesLeft())
@@ -68,12 +70,14 @@ func (p *progress) update(i int, r *adminv1.PublishResponse) {
 	}
 }
 
-// show shows the progress of the i-th ref, from 0 to 1.
+// show displays text as the state of ref i. done is the completed fraction, from 0 to 1. Only a bar uses done
+// and bytesLeft.
 func (p *progress) show(i int, done float64, text string, bytesLeft int64) {
 	if p.board == nil {
 		p.logs[i].Set(text, func() { p.printLine(i, text) })
 		return
 	}
+
 	if bytesLeft > 0 {
 		text += ", " + view.Bytes(bytesLeft) + " left"
 	}
@@ -82,7 +86,7 @@ func (p *progress) show(i int, done float64, text string, bytesLeft int64) {
 	p.board.Set(i, done, text)
 }
 
-// note shows a text at once. A log gets it only the first time.
+// note displays text for ref i immediately. The log prints each text only once, whichever ref it is about.
 func (p *progress) note(i int, text string) {
 	if p.board != nil {
 		p.show(i, 0, text, 0)
@@ -91,29 +95,33 @@ func (p *progress) note(i int, text string) {
 	}
 }
 
+// printLine prints one line of the log for ref i.
 func (p *progress) printLine(i int, text string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	fmt.Fprintln(p.app.stderr, p.refs[i]+": "+screen.Clean(text))
 }
 
-// finish ends the log of a ref, and returns the notes of its last message that the log does not have.
+// finish ends the log of ref i. It returns the notes in message, the agent's last message, that the log has
+// not printed.
 func (p *progress) finish(i int, message string) string {
 	p.logs[i].Stop()
 	return p.logs[i].printedNotes.addNotes(message)
 }
 
+// close ends the logs of all refs, and stops drawing the bars.
 func (p *progress) close() {
 	for i := range p.logs {
 		p.logs[i].Stop()
 	}
 	if p.board != nil {
-		// if stderr doesn't work, there is no place for an error
+		// If writing to stderr fails, there is nowhere to report the error.
 		_ = p.board.Close()
 	}
 }
 
-// progressText omits the bytes left, because they change all the time. It counts the copies only while some are missing.
+// progressText describes the state of a publish in a few words. It leaves out the remaining bytes, because
+// they change all the time. It mentions the number of copies only while some are missing.
 func progressText(r *adminv1.PublishResponse, wait bool) string {
 	text := "reading"
 	if r.GetRevision() > 0 {
@@ -131,6 +139,7 @@ func progressText(r *adminv1.PublishResponse, wait bool) string {
 	return text
 }
 
+// withNotes appends notes to text in parentheses, unless notes is empty.
 func withNotes(text, notes string) string {
 	if notes != "" {
 		text += " (" + notes + ")"
@@ -138,11 +147,13 @@ func withNotes(text, notes string) string {
 	return text
 }
 
-// completedFraction returns the share of completed sites or copies. It includes the bytes of transfers in progress.
+// completedFraction returns how much of a publish is done, from 0 to 1. It counts the sites that have the
+// image if wait is set, and otherwise the copies.
 func completedFraction(r *adminv1.PublishResponse, wait bool, maxBytesLeft int64) float64 {
 	if r.GetDone() {
 		return 1
 	}
+
 	have := r.GetCopies()
 	want := r.GetCopiesWanted()
 	if wait {
@@ -152,7 +163,9 @@ func completedFraction(r *adminv1.PublishResponse, wait bool, maxBytesLeft int64
 	if r.GetRevision() == 0 || want == 0 {
 		return 0
 	}
+
 	completed := min(float64(have)/float64(want), 1)
+	// Fill the rest of the bar in proportion to the bytes that have been transferred.
 	if maxBytesLeft > 0 {
 		completed += (1 - completed) * (1 - float64(r.GetBytesLeft())/float64(maxBytesLeft))
 	}

@@ -26,7 +26,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// promotion has the arguments of a promote command.
+// promotion holds the request and the flags of a command that starts a rollout.
 type promotion struct {
 	req               *adminv1.StartRolloutRequest
 	plan              string
@@ -79,12 +79,14 @@ With --skip-offline, offline sites are named, and are no reason for exit code 3.
 				_, err := io.WriteString(a.stdout, schemas.Plan)
 				return err
 			}
+
 			if err := a.preparePromotion(p, args); err != nil {
 				return err
 			}
 			return a.promote(cmd.Context(), p)
 		},
 	}
+
 	f := cmd.Flags()
 	f.StringVar(&p.req.As, "as", "", "tag to update, instead of the tag in REF")
 	f.StringVar(&p.req.To, "to", "", "repository in which to update the tag, instead of the one in REF")
@@ -104,13 +106,15 @@ With --skip-offline, offline sites are named, and are no reason for exit code 3.
 	return cmd
 }
 
-// despiteRollbackFlag adds the flag that allows images which a policy refuses.
+// despiteRollbackFlag adds the flag --despite-rollback, which allows the promotion of images that were rolled
+// back although a policy forbids it.
 func despiteRollbackFlag(cmd *cobra.Command, req *adminv1.StartRolloutRequest) {
 	cmd.Flags().StringVar(&req.DespiteRollback, "despite-rollback", "",
 		"reason to promote images that were rolled back, although a policy forbids it; kept in the history")
 }
 
-// preparePromotion checks everything that can be checked without an agent.
+// preparePromotion adds the refs in args and the plan to p.req. It checks everything that can be checked
+// without an agent.
 func (a *app) preparePromotion(p *promotion, args []string) error {
 	for _, arg := range args {
 		ref, err := parseRef(arg)
@@ -121,17 +125,21 @@ func (a *app) preparePromotion(p *promotion, args []string) error {
 			p.req.Refs = append(p.req.Refs, ref)
 		}
 	}
+
 	if p.req.GetAs() != "" && !registry.ValidTag(p.req.GetAs()) {
 		return wrongUsage(fmt.Sprintf("--as %q is not a tag (letters, digits, and . _ -; at most 128)", p.req.GetAs()), "")
 	}
 	if to := p.req.GetTo(); to != "" {
+		// A repository is valid if it forms a valid ref with an arbitrary tag.
 		if _, _, err := registry.ParseRef(to + ":x"); err != nil {
 			return wrongUsage(fmt.Sprintf("--to %q is not a repository", to), "Write a repository without a tag, such as prod/web.")
 		}
 	}
+
 	if err := a.checkCanConfirm(p, p.plan); err != nil {
 		return err
 	}
+
 	if p.plan == "" {
 		return nil
 	}
@@ -139,6 +147,7 @@ func (a *app) preparePromotion(p *promotion, args []string) error {
 		p.req.StoredPlan = p.plan
 		return nil
 	}
+
 	data, err := a.readInput(p.plan)
 	if err != nil {
 		return err
@@ -148,12 +157,14 @@ func (a *app) preparePromotion(p *promotion, args []string) error {
 	if p.plan == "-" {
 		p.req.PlanName = "stdin"
 	}
+
 	// The agent also checks the plan, but here errors are reported before the user is asked anything.
 	_, err = plan.Parse(p.req.PlanName, data, time.LoadLocation)
 	return err
 }
 
-// checkCanConfirm returns an error if the user has to confirm the rollout and can't be asked. file is read from stdin if it is "-".
+// checkCanConfirm returns an error if the rollout needs the user's confirmation and the user can't be asked.
+// file is the command's input file. If it is "-", stdin is not available for the answer.
 func (a *app) checkCanConfirm(p *promotion, file string) error {
 	const hint = "Check the rollout with --dry-run, then start it with --yes."
 	switch {
@@ -167,8 +178,8 @@ func (a *app) checkCanConfirm(p *promotion, file string) error {
 	return nil
 }
 
-// isPlanName reports whether --plan names a plan that headquarters keeps. A file of that name comes first, and a
-// name that looks like a path is treated as a file.
+// isPlanName reports whether the value of --plan is the name of a plan that headquarters keeps, and not a
+// file. A value that looks like a path, or that names an existing file, is treated as a file.
 func isPlanName(s string) bool {
 	if s == "-" || strings.ContainsAny(s, `/\`) || slices.Contains([]string{".yaml", ".yml", ".json"}, filepath.Ext(s)) {
 		return false
@@ -177,6 +188,8 @@ func isPlanName(s string) bool {
 	return err != nil || info.IsDir()
 }
 
+// wrongUsage returns an error with the exit code exitUsage. what describes the mistake. hint tells the user
+// what to do, and may be empty.
 func wrongUsage(what, hint string) error {
 	return &exitError{code: exitUsage, text: what, hint: hint}
 }
@@ -189,10 +202,13 @@ func (a *app) readInput(name string) ([]byte, error) {
 	return files.ReadFileUpTo(name, plan.MaxBytes)
 }
 
+// promote previews a rollout, asks for confirmation unless --yes is set, and starts it. With --wait, it then
+// follows the rollout until it ends.
 func (a *app) promote(ctx context.Context, p *promotion) error {
 	if p.req.SkipOffline && !p.wait {
 		return wrongUsage("--skip-offline requires --wait", "Add --wait. The plan says what a rollout does about offline groups.")
 	}
+
 	p.req.AcceptRunning = p.wait
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		isTable := a.flags.output == "table"
@@ -200,6 +216,8 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 		if p.req.GetDryRun() || !p.yes || isTable {
 			req := proto.CloneOf(p.req)
 			req.DryRun = true
+			// If the rollout exists already, no real call follows, so the preview has to publish new
+			// signatures and other referrers.
 			req.PublishReferrers = !p.req.GetDryRun()
 			preview, err := a.startRollout(ctx, c, req)
 			if err != nil {
@@ -208,6 +226,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 			if preview.GetExisting() {
 				return a.finishExisting(ctx, c, p, preview)
 			}
+
 			now := time.Now()
 			doc := view.PromotionOf(preview, true, &now)
 			previewed = doc.Warnings
@@ -235,6 +254,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 			}
 			pinDigests(p.req, preview.GetRollout())
 		}
+
 		r, err := a.startRollout(ctx, c, p.req)
 		if client.Lost(err) {
 			return &advice.Problem{
@@ -249,6 +269,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 		if r.GetExisting() {
 			return a.finishExisting(ctx, c, p, r)
 		}
+
 		now := time.Now()
 		doc := view.PromotionOf(r, false, &now)
 		if isTable {
@@ -261,6 +282,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 				fmt.Fprintf(a.stderr, "Warning: %s\n", describeRolledBack(list))
 			}
 		}
+
 		if !p.wait {
 			return a.print(doc)
 		}
@@ -293,15 +315,18 @@ func (a *app) startRollout(ctx context.Context, c *client.Client, req *adminv1.S
 	return r, err
 }
 
-// pinDigests sets the digests that were shown, so that the rollout ignores later pushes.
+// pinDigests adds the digests from the displayed preview to the refs in req, so that the rollout ignores
+// pushes that happen after the preview.
 func pinDigests(req *adminv1.StartRolloutRequest, displayed *catalogv1.Rollout) {
-	if req.GetRelease() != nil { // its patterns may match more by now
+	// The patterns of a release may match more images by now, so list exactly the displayed ones.
+	if req.GetRelease() != nil {
 		req.Refs = nil
 		for _, item := range slices.Concat(displayed.GetItems(), displayed.GetUnchanged()) {
 			req.Refs = append(req.Refs, item.GetSourceRepository()+":"+item.GetSourceTag()+"@"+item.GetTarget().GetDigest())
 		}
 		return
 	}
+
 	for i, ref := range req.GetRefs() {
 		name, _, pinned := strings.Cut(ref, "@")
 		for _, item := range slices.Concat(displayed.GetItems(), displayed.GetUnchanged()) {
@@ -320,7 +345,8 @@ func (a *app) confirmRolledBack(ctx context.Context, list []view.RolledBack) err
 	return a.confirm(ctx, describeRolledBack(list)+".\nPromote it again?", "the rollout was not started")
 }
 
-// groupByRollout separates images by the rollout that they were rolled back with.
+// groupByRollout groups images by the rollout in which they were rolled back, in the order in which the
+// rollouts first appear.
 func groupByRollout(list []view.RolledBack) (out [][]view.RolledBack) {
 	indexOf := map[string]int{}
 	for _, image := range list {
@@ -335,7 +361,7 @@ func groupByRollout(list []view.RolledBack) (out [][]view.RolledBack) {
 	return out
 }
 
-// describeRolledBack describes the first of some images that were rolled back, and counts the others.
+// describeRolledBack describes the first image in list, and counts the others. list must not be empty.
 func describeRolledBack(list []view.RolledBack) string {
 	text := screen.Clean(list[0].Text())
 	if n := len(list); n > 1 {
@@ -347,13 +373,15 @@ func describeRolledBack(list []view.RolledBack) string {
 // errNotConfirmed means that the user did not confirm.
 var errNotConfirmed = errors.New("not confirmed")
 
-// confirm asks a question on the terminal.
+// confirm asks a yes-or-no question on the terminal, and returns nil if the answer is yes. For any other
+// answer it returns an error that wraps errNotConfirmed and has declinedText as its message.
 func (a *app) confirm(ctx context.Context, question, declinedText string) error {
 	fmt.Fprintf(a.stderr, "\n%s [y/N] ", question)
 	answer, err := a.readLine(ctx)
 	if err != nil && ctx.Err() != nil {
 		return err
 	}
+
 	answer = strings.ToLower(answer)
 	if answer == "y" || answer == "yes" {
 		return nil
