@@ -70,7 +70,7 @@ live release, or all tags of many repositories. Correct the setting, or allow it
 
 	for _, sub := range []*cobra.Command{listCommand, a.allowDeletionsCommand(&group)} {
 		sub.Flags().StringVar(&group, "group", "", "group whose changed subscription waits")
-		_ = sub.RegisterFlagCompletionFunc("group", a.completeGroups) // the flag exists
+		_ = sub.RegisterFlagCompletionFunc("group", a.completeGroups) // This fails only for a flag that does not exist.
 		cmd.AddCommand(sub)
 	}
 
@@ -99,9 +99,9 @@ group. Only its sites remove tags then.
 With --group and names or patterns of repositories, remove the tags that stayed in that group when
 the repositories left its subscription. Tags that were pushed at its sites stay.`,
 		func(ctx context.Context, c *client.Client, refs []string, all bool) (*view.Settled, error) {
-			// An older agent ignores the group, and must not allow the deletions of headquarters instead.
-			r, err := client.Call(ctx, c.AllowDeletions,
-				&adminv1.AllowDeletionsRequest{Refs: refs, All: all && *group == "", Group: *group})
+			// An older agent ignores Group. With All set, it would allow all deletions at headquarters instead.
+			req := &adminv1.AllowDeletionsRequest{Refs: refs, All: all && *group == "", Group: *group}
+			r, err := client.Call(ctx, c.AllowDeletions, req)
 
 			outcome := "deleted at every site"
 			if r.GetGroup() != "" && len(refs) > 0 {
@@ -129,7 +129,13 @@ func checkGroupSupport(requested, answered string) error {
 	return nil
 }
 
-func (a *app) decideDeletionsCommand(name, short, long string, decide func(context.Context, *client.Client, []string, bool) (*view.Settled, error)) *cobra.Command {
+// decideDeletionsFunc asks the agent to allow or to revert the deletions of refs, or of all tags that wait for a
+// decision.
+type decideDeletionsFunc func(ctx context.Context, c *client.Client, refs []string, all bool) (*view.Settled, error)
+
+// decideDeletionsCommand builds the command "deletions allow" or "deletions restore". The two take the same
+// arguments, and differ in their help and in the call that decide makes.
+func (a *app) decideDeletionsCommand(name, short, long string, decide decideDeletionsFunc) *cobra.Command {
 	var all bool
 	cmd := &cobra.Command{
 		Use:               name + " REF… | --all",
@@ -138,7 +144,7 @@ func (a *app) decideDeletionsCommand(name, short, long string, decide func(conte
 		ValidArgsFunction: a.completeRefs(0),
 		Example:           "  fanoutctl deletions " + name + " team/app:1.4\n  fanoutctl deletions " + name + " --all",
 		Args: func(cmd *cobra.Command, given []string) error {
-			group, _ := cmd.Flags().GetString("group") // only allow has that flag
+			group, _ := cmd.Flags().GetString("group") // Only "deletions allow" has this flag.
 			isRef := func(text string) bool { return strings.ContainsAny(text, ":@") }
 			if group != "" && slices.ContainsFunc(given, isRef) {
 				return errors.New("a subscription is allowed as a whole; give no refs with --group, or only repositories")

@@ -73,7 +73,9 @@ func (a *app) diff(ctx context.Context, c *client.Client, nameA, nameB string) (
 	compare := func(listRefs bool) (view.Diff, error) {
 		var both [2]view.VerifiedSite
 		for i, site := range sites {
-			if both[i], err = a.fetchSiteTags(ctx, c, &adminv1.VerifyRequest{Site: site, List: listRefs, Within: within}); err != nil {
+			req := &adminv1.VerifyRequest{Site: site, List: listRefs, Within: within}
+			both[i], err = a.fetchSiteTags(ctx, c, req)
+			if err != nil {
 				return view.Diff{}, err
 			}
 		}
@@ -93,20 +95,27 @@ func (a *app) diff(ctx context.Context, c *client.Client, nameA, nameB string) (
 func (a *app) fetchSiteTags(ctx context.Context, c *client.Client, req *adminv1.VerifyRequest) (view.VerifiedSite, error) {
 	req.TagsOnly = true
 	doc, err := a.verify(ctx, c, req)
-	switch {
-	case err != nil:
+	if err != nil {
 		return view.VerifiedSite{}, err
-	case len(doc.Sites) != 1 || doc.Sites[0].State == view.VerifyUnknown && doc.Sites[0].Reason == "":
-		return view.VerifiedSite{}, uncheckedSiteError(req.GetSite(), "its answer was incomplete")
-	case doc.Sites[0].State == view.VerifyUnreachable:
-		return view.VerifiedSite{}, uncheckedSiteError(req.GetSite(), doc.Sites[0].Reason)
 	}
-	for _, d := range doc.Sites[0].Differences {
-		if d.Ref == "" && d.Kind == "unreadable" { // the registry was not checked
+	if len(doc.Sites) != 1 {
+		return view.VerifiedSite{}, uncheckedSiteError(req.GetSite(), "its answer was incomplete")
+	}
+
+	site := doc.Sites[0]
+	if site.State == view.VerifyUnknown && site.Reason == "" {
+		return view.VerifiedSite{}, uncheckedSiteError(req.GetSite(), "its answer was incomplete")
+	}
+	if site.State == view.VerifyUnreachable {
+		return view.VerifiedSite{}, uncheckedSiteError(req.GetSite(), site.Reason)
+	}
+	for _, d := range site.Differences {
+		// An "unreadable" difference without a ref means that the registry as a whole could not be read.
+		if d.Ref == "" && d.Kind == "unreadable" {
 			return view.VerifiedSite{}, uncheckedSiteError(req.GetSite(), d.Reason)
 		}
 	}
-	return doc.Sites[0], nil
+	return site, nil
 }
 
 // uncheckedSiteError returns the error for a site that could not be compared.
@@ -137,7 +146,9 @@ func resolveSite(tree *adminv1.TreeResponse, name string) (string, error) {
 
 		found := ""
 		for _, m := range g.GetMembers() {
-			if m.GetRegistryType() != "none" && (found == "" || m.GetSite() == g.GetRoot()) {
+			hasRegistry := m.GetRegistryType() != "none"
+			isPreferred := found == "" || m.GetSite() == g.GetRoot()
+			if hasRegistry && isPreferred {
 				found = m.GetSite()
 			}
 		}
@@ -147,7 +158,11 @@ func resolveSite(tree *adminv1.TreeResponse, name string) (string, error) {
 		}
 		return "", fmt.Errorf("group %s has no member with a registry", name)
 	}
-	return "", &advice.Problem{What: fmt.Sprintf("no site or group is named %q", name), Hint: "To list the sites and groups, run: fanoutctl tree"}
+
+	return "", &advice.Problem{
+		What: fmt.Sprintf("no site or group is named %q", name),
+		Hint: "To list the sites and groups, run: fanoutctl tree",
+	}
 }
 
 // differingScopes returns the scopes of two sites, which are the repositories that they subscribe to, so that

@@ -70,7 +70,9 @@ print them as "fanoutctl apply" reads them. Only an agent of headquarters has al
 				}
 
 				docs := slices.DeleteFunc(stored.Documents(), func(d settings.Document) bool {
-					return kind != "" && d.Kind != kind || len(args) > 0 && !slices.Contains(args, d.Name)
+					isOtherKind := kind != "" && d.Kind != kind
+					isOtherName := len(args) > 0 && !slices.Contains(args, d.Name)
+					return isOtherKind || isOtherName
 				})
 				for _, name := range args {
 					if !slices.ContainsFunc(docs, func(d settings.Document) bool { return d.Name == name }) {

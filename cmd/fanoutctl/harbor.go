@@ -36,7 +36,8 @@ password comes from --password-file, from the environment variable ` + harborPas
 
 // harborFlags holds the flags with the address of a Harbor and the login to one or several Harbors.
 type harborFlags struct {
-	url, caFile string
+	url    string
+	caFile string
 	// usernames and passwordFiles have either one element that applies to all Harbors, or one element for each
 	// Harbor.
 	usernames, passwordFiles []string
@@ -53,7 +54,8 @@ func (a *app) addHarborFlags(cmd *cobra.Command) *harborFlags {
 func addHarborLoginFlags(cmd *cobra.Command) *harborFlags {
 	f := &harborFlags{usernames: make([]string, 1), passwordFiles: make([]string, 1)}
 	cmd.Flags().StringVar(&f.usernames[0], "username", "admin", "name of an administrator")
-	cmd.Flags().StringVar(&f.passwordFiles[0], "password-file", "", "file with the password (default: $"+harborPasswordVariable+", or you are asked)")
+	cmd.Flags().StringVar(&f.passwordFiles[0], "password-file", "",
+		"file with the password (default: $"+harborPasswordVariable+", or you are asked)")
 	return f
 }
 
@@ -61,8 +63,10 @@ func addHarborLoginFlags(cmd *cobra.Command) *harborFlags {
 // the login can be repeated.
 func (a *app) addMultiHarborFlags(cmd *cobra.Command) *harborFlags {
 	f := &harborFlags{}
-	cmd.Flags().StringArrayVar(&f.usernames, "username", []string{"admin"}, "name of an administrator; for several Harbors, one for each or one for all")
-	cmd.Flags().StringArrayVar(&f.passwordFiles, "password-file", nil, "file with the password, as for --username (default: $"+harborPasswordVariable+", or you are asked)")
+	cmd.Flags().StringArrayVar(&f.usernames, "username", []string{"admin"},
+		"name of an administrator; for several Harbors, one for each or one for all")
+	cmd.Flags().StringArrayVar(&f.passwordFiles, "password-file", nil,
+		"file with the password, as for --username (default: $"+harborPasswordVariable+", or you are asked)")
 	a.addHarborAddressFlags(cmd, f)
 	return f
 }
@@ -79,7 +83,7 @@ func (a *app) addHarborAddressFlags(cmd *cobra.Command, f *harborFlags) {
 func (a *app) harborClients(flags *harborFlags, urls ...string) ([]*harbor.Client, error) {
 	// Validate the arguments first, so that the user does not type a password in vain.
 	for _, u := range urls {
-		if _, err := harbor.CleanURL(u); err != nil { // before a question that would be in vain
+		if _, err := harbor.CleanURL(u); err != nil {
 			return nil, wrongUsage(err.Error(), "")
 		}
 	}
@@ -94,10 +98,13 @@ func (a *app) harborClients(flags *harborFlags, urls ...string) ([]*harbor.Clien
 	password := ""
 	for i, u := range urls {
 		username := valueForHarbor(flags.usernames, i)
+		passwordFile := valueForHarbor(flags.passwordFiles, i)
 		var err error
-		if password, err = a.harborPassword(username, valueForHarbor(flags.passwordFiles, i), u, i+1, password); err != nil {
+		password, err = a.harborPassword(username, passwordFile, u, i+1, password)
+		if err != nil {
 			return nil, err
 		}
+
 		c, err := harbor.New(harbor.Config{URL: u, Username: username, Password: password, CAFile: flags.caFile})
 		if err != nil {
 			return nil, err
@@ -147,9 +154,11 @@ func (a *app) harborPassword(username, file, url string, number int, previous st
 		return textfile.Value(b), err
 	}
 
-	if p := cmp.Or(a.env(fmt.Sprintf("%s_%d", harborPasswordVariable, number)), a.env(harborPasswordVariable)); p != "" {
+	numberedVariable := fmt.Sprintf("%s_%d", harborPasswordVariable, number)
+	if p := cmp.Or(a.env(numberedVariable), a.env(harborPasswordVariable)); p != "" {
 		return p, nil
 	}
+
 	if !a.canAsk {
 		return "", &advice.Problem{
 			What:  "the password of " + username + " at " + url + " is missing",

@@ -24,7 +24,8 @@ If other Harbors have rules too, give their addresses as arguments. If their log
     https://harbor.gd.example.com --password-file gd`,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, otherURLs []string) error {
-			clients, err := a.harborClients(flags, append([]string{flags.url}, otherURLs...)...)
+			urls := append([]string{flags.url}, otherURLs...)
+			clients, err := a.harborClients(flags, urls...)
 			if err != nil {
 				return err
 			}

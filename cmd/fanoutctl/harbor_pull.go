@@ -41,8 +41,9 @@ func (a *app) harborPullAccounts(names, files []string) (accounts []harborsetup.
 // setupAgent implements harborsetup.Fabric by calling an agent. "harbor setup" gets the pull accounts and the
 // repositories from it.
 type setupAgent struct {
-	app    *app
-	socket string // of the agent's configuration; empty: it has none
+	app *app
+	// socket is the path of the socket in the agent's configuration. It is empty if there is none.
+	socket string
 }
 
 // isChosenByUser reports whether the user has chosen an agent with a flag or with FANOUT_SERVER.

@@ -76,7 +76,8 @@ func (a *app) harborSetupCommand() *cobra.Command {
 			opts.NeedConfig = cmd.Flags().Changed("config")
 			opts.Waiting = func(why string) { fmt.Fprintln(a.stderr, screen.Clean(why)) }
 			var err error
-			if opts.PullAccounts, err = a.harborPullAccounts(pullAccounts, pullSecretFiles); err != nil {
+			opts.PullAccounts, err = a.harborPullAccounts(pullAccounts, pullSecretFiles)
+			if err != nil {
 				return err
 			}
 			setup, err := harborsetup.New(opts)

@@ -49,8 +49,12 @@ The agents are asked now. A group that doesn't answer is listed with its budget 
 					if err != nil {
 						return err
 					}
-					if err := show(view.LinksOf(r)); err != nil || !watch {
+					if err := show(view.LinksOf(r)); err != nil {
 						return err
+					}
+
+					if !watch {
+						return nil
 					}
 					if err := wait.For(ctx, linksInterval); err != nil {
 						return err

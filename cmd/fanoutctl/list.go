@@ -52,10 +52,13 @@ to list what this agent has, which may be out of date.`,
 				}
 
 				if a.flags.output == "table" {
-					doc.Sort() // JSON and YAML are sorted by name
+					doc.Sort() // A table has the newest images first. JSON and YAML stay sorted by name.
 				}
-				if err := a.print(doc); err != nil || len(doc.Images) > 0 {
+				if err := a.print(doc); err != nil {
 					return err
+				}
+				if len(doc.Images) > 0 {
+					return nil
 				}
 				return a.suggestRepositoriesBelow(ctx, c, req)
 			})

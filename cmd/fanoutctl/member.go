@@ -109,7 +109,7 @@ func absentChildWarnings(ctx context.Context, c *client.Client) []string {
 	tree, err := client.One(ctx, c.Tree, &adminv1.TreeRequest{})
 	groups := tree.GetGroups()
 	if err != nil || len(groups) == 0 {
-		return nil // the removal does not depend on the tree, and reports its own errors
+		return nil // The removal does not depend on the tree, and reports its own errors.
 	}
 
 	mayBeUp := func(m *adminv1.TreeMember) bool { return m.GetState() != string(states.Unreachable) }

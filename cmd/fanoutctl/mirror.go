@@ -56,7 +56,8 @@ A runtime can ignore the files without a message. To find that out, run "fanoutc
 			if !slices.Contains(mirror.Runtimes(), opts.Runtime) {
 				return unknownRuntimeError(opts.Runtime)
 			}
-			if script && (dir != "" || cmd.Flags().Changed("output")) {
+			hasOtherOutput := dir != "" || cmd.Flags().Changed("output")
+			if script && hasOtherOutput {
 				return wrongUsage("--script prints only the script", "Leave out --dir and --output.")
 			}
 			if opts.PullAccount != "" && !script {
@@ -65,11 +66,13 @@ A runtime can ignore the files without a message. To find that out, run "fanoutc
 
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				m, err := buildMirror(ctx, c, opts)
-				if err == nil && dir != "" {
-					err = m.Write(dir)
-				}
 				if err != nil {
 					return err
+				}
+				if dir != "" {
+					if err := m.Write(dir); err != nil {
+						return err
+					}
 				}
 
 				defer a.printWarnings(m.Warnings)

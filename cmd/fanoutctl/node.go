@@ -48,7 +48,9 @@ Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
 			if opts.Runtime != "" && !slices.Contains(mirror.Runtimes(), opts.Runtime) {
 				return unknownRuntimeError(opts.Runtime)
 			}
-			if (opts.User == "") != (passwordFile == "") {
+			hasUser := opts.User != ""
+			hasPassword := passwordFile != ""
+			if hasUser != hasPassword {
 				return wrongUsage("a login needs a user and a password", "Pass both --username and --password-file.")
 			}
 

@@ -15,12 +15,15 @@ import (
 // the address.
 const learnTimeout = 2 * time.Second
 
-// peer is the agent at an address of another machine. It must be the same one as before, or another member of its
-// group if the address is that of a balancer.
+// peer tracks the identity of the agent at one remote address, as SSH does with its known hosts. The agent must be
+// the same one as in earlier commands. If the address belongs to a load balancer, it may be any member of the same
+// group.
 type peer struct {
-	known  userconf.Known
-	addr   string
-	lastID atomic.Pointer[identity.ID] // who answered last
+	// known is the user's file that records which agent has answered at each address.
+	known userconf.Known
+	addr  string
+	// lastID is the identity of the agent that answered last. It is nil until an agent has answered.
+	lastID atomic.Pointer[identity.ID]
 }
 
 // peers has a peer for each configured address that is not on this machine.
@@ -59,7 +62,8 @@ func (all peers) learn(ctx context.Context, c *client.Client) {
 	ctx, cancel := context.WithTimeout(ctx, learnTimeout)
 	defer cancel()
 	v, err := c.Version(ctx, &adminv1.VersionRequest{})
-	if id := p.lastID.Load(); err == nil && v.GetSite() == id.Site {
+	id := p.lastID.Load()
+	if err == nil && v.GetSite() == id.Site {
 		p.known.Learn(p.addr, id.Group, id.Site, v.GetFabricAddress())
 	}
 }

@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 	"sync"
 
@@ -14,17 +13,26 @@ import (
 // maxBars is the largest number of refs that get progress bars. More bars don't fit in a terminal window.
 const maxBars = 100
 
-// progress shows the progress of publishes on stderr: as bars on a terminal, otherwise as a few lines for each
-// ref. It is safe for concurrent use.
+// progress displays on stderr how far a command such as "publish" has come with its refs. On a terminal it draws a
+// bar for each ref. Otherwise it writes a log with a few lines for each ref. Its methods identify a ref by its index
+// in refs. It is safe for concurrent use.
 type progress struct {
-	app          *app
-	refs         []string
-	wait         bool
-	board        *screen.Board
-	logs         []refLog // by ref
-	printedNotes textSet  // notes that concern all refs
-	mu           sync.Mutex
-	maxBytesLeft []int64 // largest number of bytes left so far
+	app  *app
+	refs []string
+	// wait is set if the command waits for the delivery to all sites (--wait).
+	wait bool
+
+	// board draws the bars. It is nil if progress writes a log instead.
+	board *screen.Board
+	// logs has the state of the log of each ref.
+	logs []refLog
+	// printedNotes has the texts that note has printed, so that a note about all refs appears only once.
+	printedNotes textSet
+
+	// mu guards the output and maxBytesLeft.
+	mu sync.Mutex
+	// maxBytesLeft has, for each ref, the largest number of remaining bytes that was reported so far.
+	maxBytesLeft []int64
 }
 
 // refLog is the state of the log of one ref. The Pacer limits how often a line is printed.
@@ -45,11 +53,23 @@ func (s *textSet) add(text string) bool {
 // addNotes splits an agent's message into its notes, which are separated by "; ", and adds them to the set. It
 // returns the message with only the notes that were new.
 func (s *textSet) addNotes(message string) string {
-	return strings.Join(slices.DeleteFunc(strings.Split(message, "; "), func(n string) bool { return !s.add(n) }), "; ")
+	var added []string
+	for note := range strings.SplitSeq(message, "; ") {
+		if s.add(note) {
+			added = append(added, note)
+		}
+	}
+	return strings.Join(added, "; ")
 }
 
 func (a *app) newProgress(refs []string, wait bool) *progress {
-	p := &progress{app: a, refs: refs, wait: wait, logs: make([]refLog, len(refs)), maxBytesLeft: make([]int64, len(refs))}
+	p := &progress{
+		app:          a,
+		refs:         refs,
+		wait:         wait,
+		logs:         make([]refLog, len(refs)),
+		maxBytesLeft: make([]int64, len(refs)),
+	}
 	if a.stderrCaps.Terminal && len(refs) <= maxBars {
 		p.board = screen.NewBoard(a.stderr, a.stderrCaps, refs)
 	}
@@ -62,11 +82,22 @@ func (p *progress) update(i int, r *adminv1.PublishResponse) {
 	maxBytesLeft := max(p.maxBytesLeft[i], r.GetBytesLeft())
 	p.maxBytesLeft[i] = maxBytesLeft
 	p.mu.Unlock()
-	switch text, log := progressText(r, p.wait), &p.logs[i]; {
-	case p.board != nil:
-		p.show(i, completedFraction(r, p.wait, maxBytesLeft), withNotes(text, r.GetMessage()), r.GetBytesLeft())
-	case !r.GetDone() && (r.GetRevision() > 0 || r.GetMessage() != ""):
-		log.Set(text+r.GetMessage(), func() { p.printLine(i, withNotes(text, log.printedNotes.addNotes(r.GetMessage()))) })
+
+	text := progressText(r, p.wait)
+	if p.board != nil {
+		done := completedFraction(r, p.wait, maxBytesLeft)
+		p.show(i, done, withNotes(text, r.GetMessage()), r.GetBytesLeft())
+		return
+	}
+
+	// The log skips the last response, because the command prints the result itself.
+	hasContent := r.GetRevision() > 0 || r.GetMessage() != ""
+	if !r.GetDone() && hasContent {
+		log := &p.logs[i]
+		log.Set(text+r.GetMessage(), func() {
+			newNotes := log.printedNotes.addNotes(r.GetMessage())
+			p.printLine(i, withNotes(text, newNotes))
+		})
 	}
 }
 
@@ -169,5 +200,7 @@ func completedFraction(r *adminv1.PublishResponse, wait bool, maxBytesLeft int64
 	if maxBytesLeft > 0 {
 		completed += (1 - completed) * (1 - float64(r.GetBytesLeft())/float64(maxBytesLeft))
 	}
-	return min(completed, 0.999)
+
+	const almostDone = 0.999 // The bar is full only when the agent reports that it is done.
+	return min(completed, almostDone)
 }
