@@ -136,7 +136,7 @@ func (n *Node) newLeadership(ctx context.Context, r *raft.Raft) *leadership {
 			func(s *catalogv1.GroupSite) bool { return s.Site == site }))
 	}
 	l.table.GroupsOf = n.siteGroups.get
-	l.table.Gone = n.cfg.Timeouts.Gone
+	l.table.GoneAfter = n.cfg.Timeouts.Gone
 	l.table.Env = n.cfg.Env
 	if n.cfg.isHeadquarters() {
 		l.table.Newest = func() *catalogv1.Position { return n.Catalog().Position() }

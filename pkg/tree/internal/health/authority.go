@@ -93,7 +93,7 @@ func (t *Table) isGone(group string) bool {
 			away = t.Env.Since(h.GetLastContact().AsTime())
 		}
 	}
-	return t.Gone > 0 && away >= t.Gone
+	return t.GoneAfter > 0 && away >= t.GoneAfter
 }
 
 // warnIfForeignSite notes that a source reports on a site that belongs elsewhere, if that is why its report is ignored.

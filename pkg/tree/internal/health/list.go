@@ -152,21 +152,21 @@ func interleaveRollouts(refs []*ownRef) []*ownRef {
 	if len(refs) <= maxDetailed {
 		return refs
 	}
-	var turns [][]*ownRef
+	var rounds [][]*ownRef
 	taken := map[string]int{}
 	for _, r := range refs {
 		rollout := r.lane.Value().rollout
-		turn := taken[rollout]
-		if turn == maxDetailed {
+		round := taken[rollout]
+		if round == maxDetailed {
 			continue
 		}
-		if turn == len(turns) {
-			turns = append(turns, nil)
+		if round == len(rounds) {
+			rounds = append(rounds, nil)
 		}
-		turns[turn] = append(turns[turn], r)
-		taken[rollout] = turn + 1
+		rounds[round] = append(rounds[round], r)
+		taken[rollout] = round + 1
 	}
-	return slices.Concat(turns...)
+	return slices.Concat(rounds...)
 }
 
 // sanitized returns a copy of a ref that other agents accept.

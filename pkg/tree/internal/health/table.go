@@ -106,8 +106,8 @@ type Table struct {
 	InCatalog func(group, site string) bool
 	// GroupsOf returns the groups below in which the catalog has each site. Nil: it has none.
 	GroupsOf func() map[string][]string
-	// Gone is how long a group must be away before its sites may be reported elsewhere; 0: never.
-	Gone time.Duration
+	// GoneAfter is how long a group must be away before its sites may be reported elsewhere; 0: never.
+	GoneAfter time.Duration
 	// Newest returns the newest position of headquarters. Nil: it is not known for sure.
 	Newest func() *catalogv1.Position
 	// Env has the clock, and may shrink the bounds of the own report. It may be nil.
@@ -417,10 +417,10 @@ func (t *Table) Join(group, site string) *Source {
 
 // JoinChild returns a new live source for a child group, for which a site speaks. If the site is not known as
 // one of the group's, it may report on itself only.
-func (t *Table) JoinChild(group, site string, known bool) *Source {
+func (t *Table) JoinChild(group, site string, isKnownSite bool) *Source {
 	s := t.Join(group, "")
 	s.childLeader = site
-	if !known {
+	if !isKnownSite {
 		s.site = site
 	}
 	t.mu.Lock()

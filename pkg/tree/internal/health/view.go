@@ -167,8 +167,8 @@ func (t *Table) IndexedRefs(site string, records Catalog, limit int) (refs []cat
 
 // liveContact returns when the source of an entry last sent a message, while it is connected. Otherwise the entry
 // has the time. A source at rest counts as in contact until its next message is due.
-func (t *Table) liveContact(e *entry, isLost bool) *timestamppb.Timestamp {
-	if e.source == nil || !e.source.live || isLost {
+func (t *Table) liveContact(e *entry, keepStored bool) *timestamppb.Timestamp {
+	if e.source == nil || !e.source.live || keepStored {
 		return nil
 	}
 	return timestamppb.New(e.source.lastContact.Add(min(t.Env.Since(e.source.lastContact), e.source.restPause)))
