@@ -12,13 +12,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// resumeFirstSite is "init --if-missing" for a site that exists. It writes files only for a missing account at Harbor. It
-// starts a service that does not run, since the first run may have ended before that step.
+// resumeFirstSite implements "init --if-missing" for a site that exists already. It returns an error if the
+// site does not match the flags. It writes files only if it has to create a missing account at Harbor. It
+// starts the service if that is not running, because the first run may have ended before that step.
 func (a *app) resumeFirstSite(ctx context.Context, s *firstSite, site *existing.Site, isFlagSet func(flag string) bool) error {
 	if err := s.harbor.Check(s.Registry, isFlagSet); err != nil {
 		return err
 	}
 
+	// Empty fields match everything, so clear the defaults that the user has not chosen.
 	want := s.Site
 	if !isFlagSet("trust-domain") {
 		want.TrustDomain = ""
@@ -56,10 +58,12 @@ func (a *app) resumeFirstSite(ctx context.Context, s *firstSite, site *existing.
 	}
 	doc.Harbor = setup
 	doc.Changed = setup != nil
+
 	if s.systemd != nil && s.systemd.Started(ctx) {
 		doc.Service = s.systemd.State(ctx)
 		return a.print(doc)
 	}
+
 	a.flags.server = "unix:" + cfg.Fabric.Socket
 	a.flags.context = "" // the administrator's certificate may have expired
 	if err := a.startFirstSite(ctx, s, &doc); err != nil {
@@ -69,8 +73,10 @@ func (a *app) resumeFirstSite(ctx context.Context, s *firstSite, site *existing.
 	return a.print(doc)
 }
 
-// createdForOtherUser reports whether the site's directory has certificates of users, but none of this one.
+// createdForOtherUser reports whether the site's directory has certificates of users, but no certificate of
+// s.user.
 func (s *firstSite) createdForOtherUser() bool {
-	users, _ := os.ReadDir(filepath.Join(s.Dir, "users")) // the administrator may have moved them away
+	// Ignore the error, because the administrator may have moved the certificates away.
+	users, _ := os.ReadDir(filepath.Join(s.Dir, "users"))
 	return len(users) > 0 && !slices.ContainsFunc(users, func(e os.DirEntry) bool { return e.Name() == s.user })
 }

@@ -16,16 +16,20 @@ import (
 )
 
 const (
-	// registryPasswordFile has the password that the user typed, in the directory of the site.
+	// registryPasswordFile is the file, in the site's directory, that stores a registry password that the user
+	// has typed.
 	registryPasswordFile = "registry-password"
-	// maxLoginAttempts is how often the user may correct a login. Many directories lock an account after five failures.
+
+	// maxLoginAttempts is how many times the user is asked for the login at the registry. It is low because
+	// many user directories lock an account after five failures.
 	maxLoginAttempts = 3
 )
 
-// nonNameCharacters matches what can't be in the name of a site.
+// nonNameCharacters matches the characters that siteNameOf replaces in a host name.
 var nonNameCharacters = regexp.MustCompile(`[^a-z0-9]+`)
 
-// askFirstSite asks for what no flag says. With --site nothing is asked, as scripts expect it.
+// askFirstSite asks for the site's name, the name of headquarters and the registry, unless flags have set
+// them. With --site it asks nothing, because scripts rely on that.
 func (a *app) askFirstSite(ctx context.Context, s *firstSite, isFlagSet func(flag string) bool) (err error) {
 	if s.Name != "" {
 		return nil
@@ -33,6 +37,7 @@ func (a *app) askFirstSite(ctx context.Context, s *firstSite, isFlagSet func(fla
 	if !a.canAsk {
 		return wrongUsage("--site is missing", "Name the site, as in: fanoutctl init --site hq-a. On a terminal you are asked.")
 	}
+
 	s.interactive = true
 	fmt.Fprintln(a.stderr, "Press Enter to accept the answer in brackets, Ctrl-C to leave everything as it is.")
 	if s.Name, err = a.askQuestion(ctx, "Name of this site", siteNameOf(os.Hostname()), validateName); err != nil {
@@ -43,13 +48,15 @@ func (a *app) askFirstSite(ctx context.Context, s *firstSite, isFlagSet func(fla
 			return err
 		}
 	}
+
 	if s.Registry.URL == "" && !isFlagSet("registry") && !isFlagSet("registry-type") {
 		s.Registry.URL, err = a.askQuestion(ctx, "Address of your registry here, or embedded if the agent is to run one", "embedded", validateRegistry)
 	}
 	return err
 }
 
-// siteNameOf makes the name of a site from that of a machine.
+// siteNameOf derives a default name for the site from the results of os.Hostname. It returns "hq-a" if the
+// host name is not usable.
 func siteNameOf(host string, err error) string {
 	host, _, _ = strings.Cut(strings.ToLower(host), ".")
 	host = strings.Trim(nonNameCharacters.ReplaceAllString(host, "-"), "-")
@@ -66,11 +73,13 @@ func validateName(name string) error {
 	return nil
 }
 
+// validateRegistry returns an error unless address is a host with an optional scheme and port.
 func validateRegistry(address string) error {
 	_, host, found := strings.Cut(address, "://")
 	if !found {
 		host = address
 	}
+
 	host = strings.TrimRight(host, "/")
 	if host == "" || strings.ContainsAny(host, "/?#@ ") {
 		return fmt.Errorf("%q is not the address of a registry: write only its host, such as https://harbor.example.com", address)
@@ -78,17 +87,23 @@ func validateRegistry(address string) error {
 	return nil
 }
 
-// discoverRegistry finds out what the registry is, and asks on the terminal for what it needs.
+// discoverRegistry probes the site's registry to detect its type and to test the login. In an interactive run,
+// it asks for a missing CA file or login, and then probes again. If the user wants --harbor-setup, it also
+// logs in to Harbor as the administrator.
 func (a *app) discoverRegistry(ctx context.Context, s *firstSite) error {
 	s.Registry.URL = s.harbor.Address(s.Registry.URL)
 	reg := &s.Registry
 	initial := s.Registry
+
 	for attempt := 1; ; attempt++ {
-		reg.Type = initial.Type // an answer may tell more
+		// Detect the type again in each attempt, because the registry may reveal more once the CA or the login
+		// is known.
+		reg.Type = initial.Type
 		finding, err := discover.Registry(ctx, reg, s.registryPassword, s.configFile())
 		if err != nil {
 			return err
 		}
+
 		needsHarborAccount := reg.Type == registry.TypeHarbor && finding.Login == discover.LoginMissing && reg.Username == ""
 		mayAsk := s.interactive && !s.printOnly && attempt <= maxLoginAttempts
 		switch {
@@ -116,6 +131,7 @@ func (a *app) discoverRegistry(ctx context.Context, s *firstSite) error {
 				}
 				a.addNote(s, `Press Enter to let "fanoutctl harbor setup" create the agent's account afterwards. It needs none of a person.`)
 			}
+
 			answered, err := a.askLogin(ctx, s)
 			if err != nil {
 				return err
@@ -127,21 +143,26 @@ func (a *app) discoverRegistry(ctx context.Context, s *firstSite) error {
 			a.addNote(s, finding.String())
 			return nil
 		}
+
+		// The user has skipped the question, so explain what to add to the configuration later.
 		a.addNote(s, finding.Fix)
 		return nil
 	}
 }
 
-// askLogin asks for the login at the registry. It returns false if the user has none yet.
+// askLogin asks for the agent's account and password at the registry, and stores them in s. It returns false
+// if the user leaves either one empty.
 func (a *app) askLogin(ctx context.Context, s *firstSite) (bool, error) {
 	reg := &s.Registry
 	user, err := a.askQuestion(ctx, "Account of the agent there, or Enter to add it later", reg.Username, func(string) error { return nil })
 	if err != nil || user == "" {
 		return false, err
 	}
+
 	if s.registryPassword, err = a.askSecret(ctx, "Its password, which is not shown"); err != nil || s.registryPassword == "" {
 		return false, err
 	}
+
 	reg.Username = user
 	reg.PasswordFile = filepath.Join(s.Dir, registryPasswordFile)
 	return true, nil

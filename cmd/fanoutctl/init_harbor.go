@@ -10,7 +10,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// offerHarborSetup asks whether the command should create the agent's account in the Harbor that it has found.
+// offerHarborSetup asks whether the command should create the agent's account in the Harbor that it has
+// detected, and if so for the name of an administrator. It stores the answers in s.harbor.
 func (a *app) offerHarborSetup(ctx context.Context, s *firstSite) error {
 	answer, err := a.askQuestion(ctx, "Create the agent's account and webhooks there now, as an administrator of Harbor? (yes or no)", "yes", validateYesOrNo)
 	if err != nil {
@@ -33,13 +34,15 @@ func validateYesOrNo(answer string) error {
 	return errors.New("answer yes or no")
 }
 
-// connectHarbor checks that the registry is a Harbor that accepts the administrator's login.
+// connectHarbor checks that the registry is a Harbor that accepts the administrator's login, and sets
+// s.installer. It changes nothing in Harbor.
 func (s *firstSite) connectHarbor(ctx context.Context, found discover.Finding) (err error) {
 	s.installer, err = s.harbor.Connect(ctx, s.Registry, found)
 	return err
 }
 
-// resumeHarbor gives a site that exists its account, if the user wants that and the site has none.
+// resumeHarbor creates the Harbor account of an existing site, if the user has asked for the setup and the
+// site has no account yet. It returns nil if there was nothing to do.
 func (a *app) resumeHarbor(ctx context.Context, s *firstSite, site *existing.Site) (*view.HarborSetup, error) {
 	installer, err := s.harbor.Resume(ctx, site.File, site.Config)
 	if err != nil || installer == nil {
@@ -51,7 +54,9 @@ func (a *app) resumeHarbor(ctx context.Context, s *firstSite, site *existing.Sit
 	return installer.Update(ctx, site.File, s.systemd)
 }
 
-// setUpHarbor creates the account and the webhooks if the user wants that, and returns the configuration with them.
+// setUpHarbor creates the agent's account and webhooks in Harbor, and returns the configuration text with the
+// settings for them added. It returns text unchanged if the user has not asked for the setup. With --print it
+// changes nothing in Harbor.
 func (a *app) setUpHarbor(ctx context.Context, s *firstSite, text []byte) (_ []byte, err error) {
 	if s.installer == nil {
 		return text, nil

@@ -9,14 +9,17 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// addNextSteps adds what the user can do now that the site exists. In shadow mode that is to compare, not to push.
+// addNextSteps sets the fields of doc from which "init" prints the user's next steps. Usually that is an
+// example image to push. In shadow mode, where the agent only compares and reports, there is nothing to push.
 func (s *firstSite) addNextSteps(doc *view.FirstSite) {
 	doc.Shadow = s.config.Mode == config.ModeShadow
 	if doc.Shadow {
 		return
 	}
+
 	project := "team"
-	if s.Registry.Type == registry.TypeHarbor { // it refuses images of projects that don't exist, and always has this one
+	// Harbor refuses images for a project that does not exist, and it always has the project "library".
+	if s.Registry.Type == registry.TypeHarbor {
 		project = "library"
 	}
 	repository := exampleRepository(s.config.Publish, project)
@@ -27,8 +30,8 @@ func (s *firstSite) addNextSteps(doc *view.FirstSite) {
 	doc.Image = repository + ":1"
 }
 
-// exampleRepository returns a repository that headquarters publishes; "": no simple one was found. project is its first
-// part, if a pattern leaves that open.
+// exampleRepository returns a simple repository name that headquarters would publish, or "" if it finds none.
+// project becomes the first path component if a pattern has a wildcard there.
 func exampleRepository(p config.Publish, project string) string {
 	for _, pattern := range p.Repositories {
 		for _, word := range []string{"app", "web", "api"} {
@@ -41,9 +44,11 @@ func exampleRepository(p config.Publish, project string) string {
 	return ""
 }
 
-// fillPattern replaces the wildcards of a pattern by words, and braces by their first alternative. Rare patterns may not
-// match the result.
+// fillPattern turns a repository pattern into a name. It replaces wildcards in the first path component by
+// project, and other wildcards by word. For example, "*/{a,b}-*" becomes project+"/a-"+word. For unusual
+// patterns the result may not match the pattern, so the caller must check it.
 func fillPattern(pattern, project, word string) string {
+	// Replace each {a,b} by its first alternative.
 	for {
 		before, rest, found := strings.Cut(pattern, "{")
 		alternatives, after, closed := strings.Cut(rest, "}")
@@ -53,6 +58,7 @@ func fillPattern(pattern, project, word string) string {
 		first, _, _ := strings.Cut(alternatives, ",")
 		pattern = before + first + after
 	}
+
 	parts := strings.Split(pattern, "/")
 	for i, part := range parts {
 		fill := word

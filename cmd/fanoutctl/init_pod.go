@@ -18,8 +18,9 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// createFirstPod creates the first site of a fabric in a pod that waits for it. The chart's values describe the site, and
-// a secret has the keys for signed records. So the root key is never in the cluster.
+// createFirstPod implements "init" in a pod of the Helm chart that is waiting to become a site. The chart's
+// values describe the site, and a Kubernetes secret has the keys for signed records. The command therefore
+// creates no keys for them, and the root key is never in the cluster.
 func (a *app) createFirstPod(ctx context.Context, s *firstSite, ownPod *pod.Pod, flags *pflag.FlagSet) error {
 	var unsupported []string
 	flags.Visit(func(f *pflag.Flag) {
@@ -30,6 +31,7 @@ func (a *app) createFirstPod(ctx context.Context, s *firstSite, ownPod *pod.Pod,
 	if len(unsupported) > 0 {
 		return wrongUsage("in a pod, the chart's values replace "+strings.Join(unsupported, ", "), "Give only --user and --trust-domain.")
 	}
+
 	release, err := ownPod.Release()
 	if err != nil {
 		return err
@@ -43,6 +45,7 @@ func (a *app) createFirstPod(ctx context.Context, s *firstSite, ownPod *pod.Pod,
 			Hint: "To let this pod join it, run at headquarters: " + release.TokenCommand(ownPod.Name),
 		}
 	}
+
 	s.Name = ownPod.Name
 	s.Group = release.Group
 	s.Dir = ownPod.Dir
@@ -52,6 +55,7 @@ func (a *app) createFirstPod(ctx context.Context, s *firstSite, ownPod *pod.Pod,
 	if err := s.preparePaths(); err != nil {
 		return err
 	}
+
 	s.Trust = ""
 	s.TrustKey = "" // the chart names the keys in its secret
 	if err := a.checkInitFlags(s); err != nil {
@@ -60,6 +64,7 @@ func (a *app) createFirstPod(ctx context.Context, s *firstSite, ownPod *pod.Pod,
 	if err := a.adoptTrustDomain(s, flags.Changed("trust-domain")); err != nil {
 		return err
 	}
+
 	s.addPushLogin()
 	text, err := s.Config()
 	if err != nil {
@@ -68,6 +73,7 @@ func (a *app) createFirstPod(ctx context.Context, s *firstSite, ownPod *pod.Pod,
 	if err := a.writeFirstSite(ctx, s, text); err != nil {
 		return err
 	}
+
 	doc := view.FirstPod{SchemaVersion: view.SchemaVersion, Site: s.Name, Group: s.Group, User: s.user}
 	if s.pushPasswordFile != "" {
 		password, err := os.ReadFile(s.pushPasswordFile)
@@ -79,14 +85,17 @@ func (a *app) createFirstPod(ctx context.Context, s *firstSite, ownPod *pod.Pod,
 	if err := a.print(doc); err != nil {
 		return err
 	}
-	// Nothing could copy the user's files out of the pod. The user gets a certificate with a token instead.
+
+	// Remove the user's certificate, because nothing could copy its files out of the pod. The user gets a
+	// certificate with a join token instead.
 	if err := os.RemoveAll(filepath.Join(s.Dir, "users")); err != nil {
 		return err
 	}
 	return a.awaitPod(ctx)
 }
 
-// awaitPod waits until the pod has noticed its new files, and its agent leads. The user's next command needs that.
+// awaitPod waits until the pod has noticed its new files and its agent has become the leader. The user's next
+// command depends on that.
 func (a *app) awaitPod(ctx context.Context) error {
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		for began := time.Now(); time.Since(began) < agentStartTimeout; {
@@ -94,6 +103,7 @@ func (a *app) awaitPod(ctx context.Context) error {
 			if err == nil && r.GetUnavailable() == "" {
 				return nil
 			}
+
 			if err := wait.For(ctx, agentStartTimeout/100); err != nil {
 				return err
 			}

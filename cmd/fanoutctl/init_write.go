@@ -31,12 +31,15 @@ import (
 // agentStartTimeout is how long the agent may take to answer after its service has started.
 const agentStartTimeout = 30 * time.Second
 
-// writeFirstSite writes all files and prepares the service. The configuration comes last: it never names a file that is
-// missing, and until it is there, the command can run again.
+// writeFirstSite writes all files of the site and prepares its service. text is the content of the
+// configuration file. That file is written last, so it never names a missing file, and until it exists the
+// command can be run again.
 func (a *app) writeFirstSite(ctx context.Context, s *firstSite, text []byte) error {
 	if err := os.MkdirAll(s.Dir, 0o700); err != nil {
 		return err
 	}
+
+	// Create the CA, and the certificates of the site and of the administrator.
 	if err := identity.InitCA(s.Authority, s.TrustDomain); err != nil && !errors.Is(err, identity.ErrExists) {
 		return err
 	}
@@ -52,6 +55,8 @@ func (a *app) writeFirstSite(ctx context.Context, s *firstSite, text []byte) err
 	if err := s.writePushLogin(); err != nil {
 		return err
 	}
+
+	// Create the keys for signed records, unless they exist already or come from a pod's secret.
 	if _, err := os.Lstat(s.TrustKey); s.TrustKey != "" && errors.Is(err, fs.ErrNotExist) {
 		if _, err := createKeys(filepath.Dir(s.TrustKey), defaultKeysTTL); err != nil {
 			return err
@@ -62,6 +67,7 @@ func (a *app) writeFirstSite(ctx context.Context, s *firstSite, text []byte) err
 	if err := atomicfile.Replace(s.Access, []byte(roles), 0o600); err != nil {
 		return err
 	}
+
 	if s.registryPassword != "" {
 		old, err := atomicfile.Supersede(s.Registry.PasswordFile, []byte(s.registryPassword+"\n"))
 		if err != nil {
@@ -72,7 +78,7 @@ func (a *app) writeFirstSite(ctx context.Context, s *firstSite, text []byte) err
 		}
 	}
 
-	// Harbor is changed only for a configuration that is valid.
+	// Change Harbor only if the configuration is valid. The setup adds settings, so check the result again.
 	if err := s.checkConfig(text); err != nil {
 		return err
 	}
@@ -102,7 +108,8 @@ func (a *app) writeFirstSite(ctx context.Context, s *firstSite, text []byte) err
 	return atomicfile.Create(s.configFile(), text, 0o600)
 }
 
-// writePushLogin gives the administrator a password for the agent's own registry, unless there is a file of users.
+// writePushLogin creates the administrator's password for the embedded registry, and the htpasswd file with
+// its hash. It creates nothing if no password is wanted, or if the htpasswd file exists already.
 func (s *firstSite) writePushLogin() error {
 	if _, err := os.Lstat(s.Registry.Auth.Htpasswd); s.pushPasswordFile == "" || err == nil {
 		if config.Readable(s.pushPasswordFile) != nil { // it is not from an earlier attempt
@@ -110,18 +117,21 @@ func (s *firstSite) writePushLogin() error {
 		}
 		return nil
 	}
+
 	password := rand.Text()
-	hash, err := bcrypt.GenerateFromPassword([]byte(password), bcrypt.MinCost) // nobody guesses 128 random bits
+	// The lowest cost is enough, because nobody can guess 128 random bits.
+	hash, err := bcrypt.GenerateFromPassword([]byte(password), bcrypt.MinCost)
 	if err != nil {
 		return err
 	}
+
 	if err := atomicfile.Replace(s.pushPasswordFile, []byte(password+"\n"), 0o600); err != nil {
 		return err
 	}
 	return atomicfile.Create(s.Registry.Auth.Htpasswd, fmt.Appendf(nil, "%s:%s\n", s.user, hash), 0o600)
 }
 
-// adminTLS returns the files of the administrator's certificate.
+// adminTLS returns the paths of the administrator's certificate, key and CA, and the trust domain.
 func (s *firstSite) adminTLS() userconf.TLS {
 	in := func(name string) string { return filepath.Join(s.Dir, "users", s.user, name) }
 	return userconf.TLS{
@@ -132,7 +142,8 @@ func (s *firstSite) adminTLS() userconf.TLS {
 	}
 }
 
-// addContext gives fanoutctl a context for the new site. The site works without one, so an error is only reported.
+// addContext adds a context for the new site to fanoutctl's configuration. The site works without a context,
+// so a failure is only reported as a note.
 func (a *app) addContext(s *firstSite) {
 	name, err := a.useContext(s.Name, userconf.Context{Server: s.FabricAddress(), TLS: s.adminTLS()})
 	switch {
@@ -144,7 +155,8 @@ func (a *app) addContext(s *firstSite) {
 	}
 }
 
-// useContext adds a context and makes it the current one. It returns its name, which differs if the wanted one is taken.
+// useContext adds the context c and makes it the current one. It returns the name of the context, which
+// differs from preferredName if that name is taken.
 func (a *app) useContext(preferredName string, c userconf.Context) (name string, err error) {
 	err = a.changeConfig(func(conf *userconf.File) error {
 		name = freeContextName(conf, preferredName, c.TLS.Cert)
@@ -155,6 +167,9 @@ func (a *app) useContext(preferredName string, c userconf.Context) (name string,
 	if err != nil {
 		return name, err
 	}
+
+	// Forget the members and the agents that were learned for this name and these addresses, since they may
+	// belong to an earlier fabric.
 	path := userconf.Path(a.env)
 	userconf.MembersOf(path, name, c).Forget()
 	for _, addr := range userconf.SplitServers(c.Server) {
@@ -163,8 +178,9 @@ func (a *app) useContext(preferredName string, c userconf.Context) (name string,
 	return name, nil
 }
 
-// freeContextName returns the name for the context of a new site. It replaces only one with the same certificate, which is from an
-// earlier attempt.
+// freeContextName returns site, or site with a suffix such as "-2" if a context with that name exists. It
+// reuses the name of a context that has the certificate file cert, because that context is from an earlier
+// attempt.
 func freeContextName(conf *userconf.File, site, cert string) string {
 	for name, n := site, 2; ; n++ {
 		if c, taken := conf.Contexts[name]; !taken || c.TLS.Cert == cert {
@@ -175,15 +191,18 @@ func freeContextName(conf *userconf.File, site, cert string) string {
 	}
 }
 
-// checkConfig checks the configuration as "fanoutd --check" does, and keeps it.
+// checkConfig validates the configuration text as "fanoutd --check" does, and stores the parsed result in
+// s.config.
 func (s *firstSite) checkConfig(text []byte) error {
 	readable := func(file string) error {
 		err := config.Readable(file)
-		if file == s.Registry.PasswordFile && errors.Is(err, fs.ErrNotExist) { // the agent notices when it is there
+		// The password file may be created later. The agent notices when it appears.
+		if file == s.Registry.PasswordFile && errors.Is(err, fs.ErrNotExist) {
 			return nil
 		}
 		return err
 	}
+
 	cfg, err := config.Check(s.configFile(), text, func(string) (string, bool) { return "", false }, readable)
 	if err == nil {
 		err = agent.Check(cfg)
@@ -195,21 +214,25 @@ func (s *firstSite) checkConfig(text []byte) error {
 			Err:  err,
 		}
 	}
+
 	s.config = cfg
 	return nil
 }
 
-// startFirstSite starts the agent as a service where systemd runs, and otherwise says how to start it.
+// startFirstSite starts the agent's systemd service and waits until the agent answers. If there is no service,
+// or it can't or should not be started, it sets doc.Start to the command with which the user starts the agent.
 func (a *app) startFirstSite(ctx context.Context, s *firstSite, doc *view.FirstSite) error {
 	doc.Start = s.startCommand()
 	if s.systemd == nil {
 		return nil
 	}
+
 	command, ready := s.systemd.StartCommand()
 	doc.Start = command
 	if s.noStart || !ready {
 		return nil
 	}
+
 	err := s.systemd.Start(ctx)
 	if err == nil {
 		err = a.awaitAgent(ctx, s)
@@ -225,7 +248,8 @@ func (a *app) startFirstSite(ctx context.Context, s *firstSite, doc *view.FirstS
 	return nil
 }
 
-// awaitAgent waits until the agent that a.flags name answers, or its service fails.
+// awaitAgent waits until the agent that a.flags selects answers. It returns an error if the service fails, or
+// after agentStartTimeout.
 func (a *app) awaitAgent(ctx context.Context, s *firstSite) error {
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		for began := time.Now(); ; {
@@ -233,6 +257,7 @@ func (a *app) awaitAgent(ctx context.Context, s *firstSite) error {
 			if !client.Lost(err) || time.Since(began) > agentStartTimeout {
 				return err
 			}
+
 			if reason := s.systemd.Failure(ctx); reason != "" {
 				return errors.New(reason)
 			}

@@ -52,16 +52,20 @@ If you can't reach headquarters, replace the addresses by that of any other agen
 				}
 				token = textfile.Value(content)
 			}
-			addresses = userconf.SplitServers(strings.Join(addresses, ",")) // accept a value of --server, too
+
+			// An argument may also be a list with commas, like the value of --server.
+			addresses = userconf.SplitServers(strings.Join(addresses, ","))
 			enrollment := &join.Enrollment{Addresses: addresses, Dial: agent.Dial()}
 			if err := enrollment.ParseFlags(token, checksums); err != nil {
 				return wrongUsage(err.Error(), "")
 			}
+
 			ctx, cancel := a.withTimeout(cmd.Context())
 			defer cancel()
 			return a.joinAs(ctx, enrollment, user, out)
 		},
 	}
+
 	f := cmd.Flags()
 	f.StringVar(&user, "user", "", "name of the user (required)")
 	f.StringVar(&token, "token", "", "token for this user (required, or --token-file)")
@@ -73,18 +77,22 @@ If you can't reach headquarters, replace the addresses by that of any other agen
 	return cmd
 }
 
-// joinAs gets a user's certificate. Without a directory for it, it adds a context.
+// joinAs gets a certificate for user and writes it to outDir. If outDir is empty, it writes the certificate
+// next to fanoutctl's configuration file, and adds a context that uses it.
 func (a *app) joinAs(ctx context.Context, enrollment *join.Enrollment, user, outDir string) error {
 	dir := outDir
 	if path := userconf.Path(a.env); outDir == "" {
 		if path == "" {
 			return wrongUsage("HOME is not set, so there is no place for a context", "Choose a directory with --out.")
 		}
-		if _, err := userconf.Load(path); err != nil { // before the token is used
+		// Check the configuration file before the token is used up.
+		if _, err := userconf.Load(path); err != nil {
 			return &advice.Problem{What: err.Error(), Hint: "Fix the file, or delete it.", Err: err}
 		}
-		dir = filepath.Join(filepath.Dir(path), "users", fmt.Sprintf("%s-%.4x", user, enrollment.Authorities[0])) // one for each fabric
+		// The name includes the start of the CA's checksum, so that each fabric gets its own directory.
+		dir = filepath.Join(filepath.Dir(path), "users", fmt.Sprintf("%s-%.4x", user, enrollment.Authorities[0]))
 	}
+
 	server, err := enrollment.EnrollUser(ctx, user, dir)
 	if errors.Is(err, join.ErrNoAnswer) {
 		return &advice.Problem{
@@ -96,6 +104,7 @@ func (a *app) joinAs(ctx context.Context, enrollment *join.Enrollment, user, out
 	if err != nil {
 		return err
 	}
+
 	doc, err := describeCertificate(dir)
 	if err != nil {
 		return err
@@ -103,6 +112,7 @@ func (a *app) joinAs(ctx context.Context, enrollment *join.Enrollment, user, out
 	if err := a.print(doc); err != nil {
 		return err
 	}
+
 	_, domain, _ := identity.ParseID(doc.ID)
 	files := userconf.TLS{Cert: doc.Cert, Key: doc.Key, CA: doc.CA, TrustDomain: domain}
 	members := a.fetchMembers(ctx, server, files)
@@ -120,25 +130,28 @@ func (a *app) joinAs(ctx context.Context, enrollment *join.Enrollment, user, out
 	if err != nil {
 		return err
 	}
+
 	userconf.MembersOf(userconf.Path(a.env), name, joined).Store(members)
 	fmt.Fprintf(a.stderr, "The current context is now %s, at %s. Try: fanoutctl tree\n", name, server)
 	return nil
 }
 
-// fetchMembers returns the members of an agent's group, or none if it does not name them now.
+// fetchMembers returns the addresses of the members of the group that the agent at server belongs to. The
+// result is empty if the agent can't be reached or does not report them.
 func (a *app) fetchMembers(ctx context.Context, server string, files userconf.TLS) userconf.Members {
 	c, err := a.connectTo(target{servers: client.Addresses{{HostPort: server}}, tls: files})
 	if err != nil {
 		return userconf.Members{}
 	}
 	defer c.Close()
+
 	ctx, cancel := context.WithTimeout(ctx, client.ConnectTimeout)
 	defer cancel()
 	v, _ := c.Version(ctx, &adminv1.VersionRequest{Members: true})
 	return userconf.Members{Group: v.GetGroup(), Addresses: v.GetMemberAddresses()}
 }
 
-// serverList returns a value for --server that has each address once.
+// serverList joins first and others into a value for --server, without duplicates.
 func serverList(first string, others []string) string {
 	list := []string{first}
 	for _, addr := range others {

@@ -32,7 +32,7 @@ import (
 // renewBefore is how long before its end a token is renewed.
 const renewBefore = 30 * time.Second
 
-// loginFlags are the flags of login.
+// loginFlags holds the flags of "fanoutctl login".
 type loginFlags struct {
 	conf       login.Config
 	secretFile string
@@ -64,6 +64,7 @@ login, and renew it, for all agents of the trust domain. It is in $XDG_CONFIG_HO
 			return err
 		},
 	}
+
 	cmd.Flags().StringVar(&opts.conf.Issuer, "issuer", "", "address of the OpenID Connect server (default: the agent's)")
 	cmd.Flags().StringVar(&opts.conf.ClientID, "client-id", "", "ID of fanout there (default: the agent's)")
 	cmd.Flags().StringVar(&opts.conf.Scopes, "scopes", "",
@@ -89,6 +90,7 @@ func (a *app) logoutCommand() *cobra.Command {
 			if err = cmp.Or(err, t.trustDomainErr); err != nil {
 				return err
 			}
+
 			existed, err := userconf.RemoveLogin(userconf.LoginPath(a.env, t.tls.TrustDomain))
 			if err != nil {
 				return err
@@ -103,12 +105,14 @@ func (a *app) logoutCommand() *cobra.Command {
 	}
 }
 
-// usesLogin reports whether the user is identified by a login.
+// usesLogin reports whether the user authenticates with an OpenID Connect login. That is the case if t has a
+// CA and a trust domain, but no certificate and no key.
 func (t target) usesLogin() bool {
 	return t.tls.Cert == "" && t.tls.Key == "" && t.tls.CA != "" && t.tls.TrustDomain != ""
 }
 
-// savedLogin returns the login for a trust domain.
+// savedLogin returns the credentials from the user's saved login for the trust domain of t. It returns an
+// error if the user is not logged in.
 func (a *app) savedLogin(t userconf.TLS) (*client.Login, error) {
 	path := userconf.LoginPath(a.env, t.TrustDomain)
 	saved, err := userconf.LoadLogin(path)
@@ -122,20 +126,26 @@ func (a *app) savedLogin(t userconf.TLS) (*client.Login, error) {
 			Usage: true,
 		}
 	}
+
 	token := func(ctx context.Context) (string, error) { return validToken(ctx, path) }
 	return &client.Login{CAFile: t.CA, TrustDomain: t.TrustDomain, Token: token}, nil
 }
 
-// validToken returns the token in a file, and renews it before it ends.
+// validToken returns the ID token of the login that is saved at path. If the token expires soon, validToken
+// first renews it and saves the new one.
 func validToken(ctx context.Context, path string) (string, error) {
 	isFresh := func(l *userconf.Login) bool { return l != nil && time.Until(login.Expiry(l.IDToken)) > renewBefore }
+
 	saved, err := userconf.LoadLogin(path)
 	if err != nil || isFresh(saved) {
 		return tokenOf(saved), err
 	}
-	if saved != nil && saved.RefreshToken == "" { // the agent says when it has ended
+	// Without a refresh token, use the ID token as it is. The agent reports when it has expired.
+	if saved != nil && saved.RefreshToken == "" {
 		return saved.IDToken, nil
 	}
+
+	// Lock the file and read it again, because another process may have renewed the token meanwhile.
 	unlock, err := userconf.LockLogin(path)
 	if err != nil {
 		return "", err
@@ -147,6 +157,7 @@ func validToken(ctx context.Context, path string) (string, error) {
 	if saved == nil {
 		return "", errors.New("you are not logged in")
 	}
+
 	provider, err := login.New(login.Config{
 		Issuer:       saved.Issuer,
 		ClientID:     saved.ClientID,
@@ -157,18 +168,22 @@ func validToken(ctx context.Context, path string) (string, error) {
 		return "", err
 	}
 	defer provider.Close()
+
 	tokens, _, err := provider.Refresh(ctx, saved.RefreshToken)
+	// While the OpenID Connect server is down, use the old token until it expires.
 	if errors.Is(err, login.ErrUnavailable) && time.Until(login.Expiry(saved.IDToken)) > 0 {
 		return saved.IDToken, nil
 	}
 	if err != nil {
 		return "", err
 	}
+
 	saved.IDToken = tokens.ID
 	saved.RefreshToken = tokens.Refresh
 	return saved.IDToken, saved.Save(path)
 }
 
+// tokenOf returns the ID token of l, or "" if l is nil.
 func tokenOf(l *userconf.Login) string {
 	if l == nil {
 		return ""
@@ -176,6 +191,8 @@ func tokenOf(l *userconf.Login) string {
 	return l.IDToken
 }
 
+// login logs the user in at the OpenID Connect server, saves the tokens, and prints the user's name and roles
+// as the agent sees them.
 func (a *app) login(ctx context.Context, opts loginFlags) error {
 	t, err := a.resolveTarget()
 	if err != nil {
@@ -195,6 +212,7 @@ func (a *app) login(ctx context.Context, opts loginFlags) error {
 			Hint:  "Set --server HOST:PORT and --tls-ca without a certificate, or use a context that has them (fanoutctl config set).",
 		}
 	}
+
 	if err := files.Abs(&opts.conf.CAFile); err != nil {
 		return err
 	}
@@ -210,6 +228,7 @@ func (a *app) login(ctx context.Context, opts loginFlags) error {
 			return err
 		}
 	}
+
 	provider, err := login.New(opts.conf)
 	if err != nil {
 		return err
@@ -219,6 +238,7 @@ func (a *app) login(ctx context.Context, opts loginFlags) error {
 	if err != nil {
 		return err
 	}
+
 	saved := userconf.Login{
 		Issuer:       opts.conf.Issuer,
 		ClientID:     opts.conf.ClientID,
@@ -230,6 +250,7 @@ func (a *app) login(ctx context.Context, opts loginFlags) error {
 	if err := saved.Save(userconf.LoginPath(a.env, t.tls.TrustDomain)); err != nil {
 		return err
 	}
+
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		r, err := fetchAccess(ctx, c)
 		if err != nil {
@@ -243,6 +264,7 @@ func (a *app) login(ctx context.Context, opts loginFlags) error {
 			Issuer:        person.Issuer,
 			TrustDomain:   t.tls.TrustDomain,
 		}
+
 		if person.TeamsOmitted {
 			doc.Warning = login.TeamsOmittedText
 		}
@@ -255,7 +277,8 @@ func (a *app) login(ctx context.Context, opts loginFlags) error {
 	})
 }
 
-// findIssuer asks the agent where to log in.
+// findIssuer fills the issuer, the client ID and the scopes in conf with the agent's values, where they are
+// empty.
 func (a *app) findIssuer(ctx context.Context, t target, conf *login.Config) error {
 	cfg := a.clientConfig(t)
 	emptyToken := func(context.Context) (string, error) { return "", nil }
@@ -265,6 +288,8 @@ func (a *app) findIssuer(ctx context.Context, t target, conf *login.Config) erro
 		return err
 	}
 	defer c.Close()
+
+	// The agent refuses a call without a token, and the details of that error describe where to log in.
 	_, err = fetchAccess(ctx, c)
 	for _, d := range status.Convert(err).Details() {
 		if r, ok := d.(*adminv1.LoginRequired); ok {
@@ -280,13 +305,16 @@ func (a *app) findIssuer(ctx context.Context, t target, conf *login.Config) erro
 			return nil
 		}
 	}
+
 	if err == nil {
 		err = errors.New("the agent did not say where to log in; set --issuer and --client-id")
 	}
 	return explainError(ctx, c, err)
 }
 
-// authenticate logs in with a browser, or on another device.
+// authenticate runs the OpenID Connect login. With --device, or if this machine has no browser, the user
+// enters a code on another device. Otherwise, or if there is no browser and the server does not offer such
+// codes, the user logs in with a browser on this machine.
 func (a *app) authenticate(ctx context.Context, provider *login.Provider, opts loginFlags) (login.Tokens, *login.Person, error) {
 	if opts.device || !a.hasBrowser() {
 		device, err := provider.BeginDevice(ctx)
@@ -298,6 +326,8 @@ func (a *app) authenticate(ctx context.Context, provider *login.Provider, opts l
 			return login.Tokens{}, nil, err
 		}
 	}
+
+	// After the login, the server redirects the browser to this local port, with its answer in the query.
 	listener, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", opts.port))
 	if err != nil {
 		return login.Tokens{}, nil, err
@@ -318,6 +348,7 @@ func (a *app) authenticate(ctx context.Context, provider *login.Provider, opts l
 		}
 		<-done
 	}()
+
 	fmt.Fprintf(a.stderr, "To log in, open this address in a browser on this machine:\n%s\n", attempt.URL)
 	a.openBrowser(ctx, attempt.URL)
 	select {
@@ -328,7 +359,8 @@ func (a *app) authenticate(ctx context.Context, provider *login.Provider, opts l
 	}
 }
 
-// callbackHandler receives the answer to a login. It ignores those to others.
+// callbackHandler returns the handler for the browser's redirect after a login. It sends the query of the
+// redirect to answers, and rejects redirects that belong to other login attempts.
 func callbackHandler(attempt *login.Attempt, answers chan<- url.Values) http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /callback", func(w http.ResponseWriter, r *http.Request) {
@@ -337,6 +369,7 @@ func callbackHandler(attempt *login.Attempt, answers chan<- url.Values) http.Han
 			http.Error(w, "This answer belongs to another login.", http.StatusBadRequest)
 			return
 		}
+
 		select {
 		case answers <- r.URL.Query():
 		default: // it came twice
@@ -358,7 +391,8 @@ func (a *app) hasBrowser() bool {
 	return hasDesktop || a.env("DISPLAY") != "" || a.env("WAYLAND_DISPLAY") != ""
 }
 
-// openBrowser tries to open an address. The user can do that, too.
+// openBrowser tries to open address in a browser. It ignores errors, because the user can also open the
+// printed address by hand.
 func (a *app) openBrowser(ctx context.Context, address string) {
 	command := a.env("BROWSER")
 	args := []string{address}
@@ -372,6 +406,7 @@ func (a *app) openBrowser(ctx context.Context, address string) {
 	default:
 		command = "xdg-open"
 	}
+
 	if a.hasBrowser() {
 		_ = exec.CommandContext(ctx, command, args...).Run()
 	}
