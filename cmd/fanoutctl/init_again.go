@@ -64,12 +64,14 @@ func (a *app) resumeFirstSite(ctx context.Context, s *firstSite, site *existing.
 		return a.print(doc)
 	}
 
+	// Use the socket and not a context, because the administrator's certificate may have expired.
 	a.flags.server = "unix:" + cfg.Fabric.Socket
-	a.flags.context = "" // the administrator's certificate may have expired
+	a.flags.context = ""
 	if err := a.startFirstSite(ctx, s, &doc); err != nil {
 		return err
 	}
-	doc.Changed = doc.Changed || doc.Start == ""
+	wasStarted := doc.Start == "" // Otherwise Start has the command with which the user must start the agent.
+	doc.Changed = doc.Changed || wasStarted
 	return a.print(doc)
 }
 

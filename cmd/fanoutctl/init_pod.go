@@ -29,7 +29,8 @@ func (a *app) createFirstPod(ctx context.Context, s *firstSite, ownPod *pod.Pod,
 		}
 	})
 	if len(unsupported) > 0 {
-		return wrongUsage("in a pod, the chart's values replace "+strings.Join(unsupported, ", "), "Give only --user and --trust-domain.")
+		return wrongUsage("in a pod, the chart's values replace "+strings.Join(unsupported, ", "),
+			"Give only --user and --trust-domain.")
 	}
 
 	release, err := ownPod.Release()
@@ -56,8 +57,9 @@ func (a *app) createFirstPod(ctx context.Context, s *firstSite, ownPod *pod.Pod,
 		return err
 	}
 
+	// The chart configures the keys for signed records from its secret.
 	s.Trust = ""
-	s.TrustKey = "" // the chart names the keys in its secret
+	s.TrustKey = ""
 	if err := a.checkInitFlags(s); err != nil {
 		return err
 	}
@@ -104,10 +106,14 @@ func (a *app) awaitPod(ctx context.Context) error {
 				return nil
 			}
 
-			if err := wait.For(ctx, agentStartTimeout/100); err != nil {
+			if err := wait.For(ctx, agentPollInterval); err != nil {
 				return err
 			}
 		}
-		return &advice.Problem{What: "the files were written, but the agent has not started", Hint: "To see why, run kubectl logs for this pod."}
+
+		return &advice.Problem{
+			What: "the files were written, but the agent has not started",
+			Hint: "To see why, run kubectl logs for this pod.",
+		}
 	})
 }

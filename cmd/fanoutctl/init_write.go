@@ -28,8 +28,13 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// agentStartTimeout is how long the agent may take to answer after its service has started.
-const agentStartTimeout = 30 * time.Second
+const (
+	// agentStartTimeout is how long a new agent may take to answer after it was started.
+	agentStartTimeout = 30 * time.Second
+
+	// agentPollInterval is the time between two attempts to reach a new agent.
+	agentPollInterval = agentStartTimeout / 100
+)
 
 // writeFirstSite writes all files of the site and prepares its service. text is the content of the
 // configuration file. That file is written last, so it never names a missing file, and until it exists the
@@ -44,14 +49,15 @@ func (a *app) writeFirstSite(ctx context.Context, s *firstSite, text []byte) err
 		return err
 	}
 	names, ips := hosts.Split(s.RegistryHosts)
-	if err := identity.Issue(s.Authority, identity.ID{Group: s.Group, Site: s.Name},
-		identity.IssueOptions{OutDir: s.Dir, TTL: config.DefaultCertificate, DNS: names, IPs: ips}); err != nil {
+	siteOpts := identity.IssueOptions{OutDir: s.Dir, TTL: config.DefaultCertificate, DNS: names, IPs: ips}
+	if err := identity.Issue(s.Authority, identity.ID{Group: s.Group, Site: s.Name}, siteOpts); err != nil {
 		return err
 	}
-	if err := identity.Issue(s.Authority, identity.ID{User: s.user},
-		identity.IssueOptions{OutDir: filepath.Dir(s.adminTLS().Cert), TTL: adminTTL}); err != nil {
+	adminOpts := identity.IssueOptions{OutDir: filepath.Dir(s.adminTLS().Cert), TTL: adminTTL}
+	if err := identity.Issue(s.Authority, identity.ID{User: s.user}, adminOpts); err != nil {
 		return err
 	}
+
 	if err := s.writePushLogin(); err != nil {
 		return err
 	}
@@ -62,8 +68,10 @@ func (a *app) writeFirstSite(ctx context.Context, s *firstSite, text []byte) err
 			return err
 		}
 	}
+
+	// Give the user the role admin. The name is quoted, because YAML could read it as a number.
 	roles := fmt.Sprintf("# Change it with: fanoutctl apply -f FILE\napiVersion: fanout/v1\nkind: Access\nmetadata: {name: default}\n"+
-		"spec:\n  bindings:\n  - {role: admin, users: [%q]}\n", s.user) // in quotes, since a name may be a number
+		"spec:\n  bindings:\n  - {role: admin, users: [%q]}\n", s.user)
 	if err := atomicfile.Replace(s.Access, []byte(roles), 0o600); err != nil {
 		return err
 	}
@@ -111,8 +119,11 @@ func (a *app) writeFirstSite(ctx context.Context, s *firstSite, text []byte) err
 // writePushLogin creates the administrator's password for the embedded registry, and the htpasswd file with
 // its hash. It creates nothing if no password is wanted, or if the htpasswd file exists already.
 func (s *firstSite) writePushLogin() error {
-	if _, err := os.Lstat(s.Registry.Auth.Htpasswd); s.pushPasswordFile == "" || err == nil {
-		if config.Readable(s.pushPasswordFile) != nil { // it is not from an earlier attempt
+	_, err := os.Lstat(s.Registry.Auth.Htpasswd)
+	htpasswdExists := err == nil
+	if s.pushPasswordFile == "" || htpasswdExists {
+		// Report the password file to the user only if an earlier attempt has written it.
+		if config.Readable(s.pushPasswordFile) != nil {
 			s.pushPasswordFile = ""
 		}
 		return nil
@@ -182,7 +193,8 @@ func (a *app) useContext(preferredName string, c userconf.Context) (name string,
 // reuses the name of a context that has the certificate file cert, because that context is from an earlier
 // attempt.
 func freeContextName(conf *userconf.File, site, cert string) string {
-	for name, n := site, 2; ; n++ {
+	name := site
+	for n := 2; ; n++ {
 		if c, taken := conf.Contexts[name]; !taken || c.TLS.Cert == cert {
 			return name
 		}
@@ -203,7 +215,8 @@ func (s *firstSite) checkConfig(text []byte) error {
 		return err
 	}
 
-	cfg, err := config.Check(s.configFile(), text, func(string) (string, bool) { return "", false }, readable)
+	emptyEnv := func(string) (string, bool) { return "", false }
+	cfg, err := config.Check(s.configFile(), text, emptyEnv, readable)
 	if err == nil {
 		err = agent.Check(cfg)
 	}
@@ -244,7 +257,9 @@ func (a *app) startFirstSite(ctx context.Context, s *firstSite, doc *view.FirstS
 			Err:  err,
 		}
 	}
-	doc.Start, doc.Service = "", s.systemd.State(ctx)
+
+	doc.Start = ""
+	doc.Service = s.systemd.State(ctx)
 	return nil
 }
 
@@ -261,7 +276,7 @@ func (a *app) awaitAgent(ctx context.Context, s *firstSite) error {
 			if reason := s.systemd.Failure(ctx); reason != "" {
 				return errors.New(reason)
 			}
-			if err := wait.For(ctx, agentStartTimeout/100); err != nil {
+			if err := wait.For(ctx, agentPollInterval); err != nil {
 				return err
 			}
 		}

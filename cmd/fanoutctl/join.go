@@ -81,7 +81,8 @@ If you can't reach headquarters, replace the addresses by that of any other agen
 // next to fanoutctl's configuration file, and adds a context that uses it.
 func (a *app) joinAs(ctx context.Context, enrollment *join.Enrollment, user, outDir string) error {
 	dir := outDir
-	if path := userconf.Path(a.env); outDir == "" {
+	path := userconf.Path(a.env)
+	if outDir == "" {
 		if path == "" {
 			return wrongUsage("HOME is not set, so there is no place for a context", "Choose a directory with --out.")
 		}
@@ -117,16 +118,20 @@ func (a *app) joinAs(ctx context.Context, enrollment *join.Enrollment, user, out
 	files := userconf.TLS{Cert: doc.Cert, Key: doc.Key, CA: doc.CA, TrustDomain: domain}
 	members := a.fetchMembers(ctx, server, files)
 	if outDir != "" {
+		servers := serverList(server, slices.Concat(enrollment.Addresses, members.Addresses))
 		fmt.Fprintf(a.stderr, "In the pipeline, set FANOUT_SERVER=%s, and name these files in\nFANOUT_TLS_CERT, FANOUT_TLS_KEY and FANOUT_TLS_CA.\n",
-			screen.Clean(serverList(server, slices.Concat(enrollment.Addresses, members.Addresses))))
+			screen.Clean(servers))
 		return nil
 	}
 
-	// The members' own addresses are only learned, so that the context forgets those that are removed. Any other address
-	// of the command is a way to them that only the user knows, such as a forwarded port.
-	extraAddresses := slices.DeleteFunc(slices.Clone(enrollment.Addresses), func(addr string) bool { return slices.Contains(members.Addresses, addr) })
+	// The addresses of the other members go into the context's member cache and not into the context itself, so that
+	// removed members are forgotten. Any other address on the command line is a route that only the user knows, such
+	// as a forwarded port, so the context keeps it.
+	isMemberAddress := func(addr string) bool { return slices.Contains(members.Addresses, addr) }
+	extraAddresses := slices.DeleteFunc(slices.Clone(enrollment.Addresses), isMemberAddress)
 	joined := userconf.Context{Server: serverList(server, extraAddresses), TLS: files}
-	name, err := a.useContext(cmp.Or(strings.TrimLeft(user, "._-"), "user"), joined)
+	preferredName := cmp.Or(strings.TrimLeft(user, "._-"), "user")
+	name, err := a.useContext(preferredName, joined)
 	if err != nil {
 		return err
 	}

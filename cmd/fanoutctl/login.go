@@ -29,8 +29,14 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// renewBefore is how long before its end a token is renewed.
-const renewBefore = 30 * time.Second
+const (
+	// renewBefore is how long before its expiry an ID token is renewed.
+	renewBefore = 30 * time.Second
+
+	// These are the timeouts of the local HTTP server to which the browser returns after a login.
+	callbackHeaderTimeout   = 10 * time.Second
+	callbackShutdownTimeout = 3 * time.Second
+)
 
 // loginFlags holds the flags of "fanoutctl login".
 type loginFlags struct {
@@ -108,7 +114,8 @@ func (a *app) logoutCommand() *cobra.Command {
 // usesLogin reports whether the user authenticates with an OpenID Connect login. That is the case if t has a
 // CA and a trust domain, but no certificate and no key.
 func (t target) usesLogin() bool {
-	return t.tls.Cert == "" && t.tls.Key == "" && t.tls.CA != "" && t.tls.TrustDomain != ""
+	hasCertificate := t.tls.Cert != "" || t.tls.Key != ""
+	return !hasCertificate && t.tls.CA != "" && t.tls.TrustDomain != ""
 }
 
 // savedLogin returns the credentials from the user's saved login for the trust domain of t. It returns an
@@ -134,7 +141,9 @@ func (a *app) savedLogin(t userconf.TLS) (*client.Login, error) {
 // validToken returns the ID token of the login that is saved at path. If the token expires soon, validToken
 // first renews it and saves the new one.
 func validToken(ctx context.Context, path string) (string, error) {
-	isFresh := func(l *userconf.Login) bool { return l != nil && time.Until(login.Expiry(l.IDToken)) > renewBefore }
+	isFresh := func(l *userconf.Login) bool {
+		return l != nil && time.Until(login.Expiry(l.IDToken)) > renewBefore
+	}
 
 	saved, err := userconf.LoadLogin(path)
 	if err != nil || isFresh(saved) {
@@ -151,7 +160,8 @@ func validToken(ctx context.Context, path string) (string, error) {
 		return "", err
 	}
 	defer unlock()
-	if saved, err = userconf.LoadLogin(path); err != nil || isFresh(saved) { // another process has renewed it
+	saved, err = userconf.LoadLogin(path)
+	if err != nil || isFresh(saved) {
 		return tokenOf(saved), err
 	}
 	if saved == nil {
@@ -268,7 +278,8 @@ func (a *app) login(ctx context.Context, opts loginFlags) error {
 		if person.TeamsOmitted {
 			doc.Warning = login.TeamsOmittedText
 		}
-		for _, b := range access.About(r.GetAccess(), access.Person{Name: r.GetCaller(), Teams: person.Teams}).GetBindings() {
+		caller := access.Person{Name: r.GetCaller(), Teams: person.Teams}
+		for _, b := range access.About(r.GetAccess(), caller).GetBindings() {
 			if !slices.Contains(doc.Roles, b.GetRole()) {
 				doc.Roles = append(doc.Roles, b.GetRole())
 			}
@@ -315,11 +326,14 @@ func (a *app) findIssuer(ctx context.Context, t target, conf *login.Config) erro
 // authenticate runs the OpenID Connect login. With --device, or if this machine has no browser, the user
 // enters a code on another device. Otherwise, or if there is no browser and the server does not offer such
 // codes, the user logs in with a browser on this machine.
-func (a *app) authenticate(ctx context.Context, provider *login.Provider, opts loginFlags) (login.Tokens, *login.Person, error) {
+func (a *app) authenticate(
+	ctx context.Context, provider *login.Provider, opts loginFlags,
+) (login.Tokens, *login.Person, error) {
 	if opts.device || !a.hasBrowser() {
 		device, err := provider.BeginDevice(ctx)
 		if err == nil {
-			fmt.Fprintf(a.stderr, "Open %s on any device, and enter the code %s\n", screen.Clean(device.Address()), screen.Clean(device.Code()))
+			fmt.Fprintf(a.stderr, "Open %s on any device, and enter the code %s\n",
+				screen.Clean(device.Address()), screen.Clean(device.Code()))
 			return provider.FinishDevice(ctx, device)
 		}
 		if opts.device || !errors.Is(err, login.ErrNoDeviceFlow) {
@@ -336,12 +350,13 @@ func (a *app) authenticate(ctx context.Context, provider *login.Provider, opts l
 	if err != nil {
 		return login.Tokens{}, nil, errors.Join(err, listener.Close())
 	}
+
 	answers := make(chan url.Values, 1)
-	server := &http.Server{ReadHeaderTimeout: 10 * time.Second, Handler: callbackHandler(attempt, answers)}
+	server := &http.Server{ReadHeaderTimeout: callbackHeaderTimeout, Handler: callbackHandler(attempt, answers)}
 	done := make(chan error, 1)
 	go func() { done <- server.Serve(listener) }()
 	defer func() {
-		shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 3*time.Second)
+		shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), callbackShutdownTimeout)
 		defer cancel()
 		if server.Shutdown(shutdownCtx) != nil {
 			_ = server.Close()
@@ -372,7 +387,7 @@ func callbackHandler(attempt *login.Attempt, answers chan<- url.Values) http.Han
 
 		select {
 		case answers <- r.URL.Query():
-		default: // it came twice
+		default: // An answer has arrived already.
 		}
 		_, _ = io.WriteString(w, "You can close this window. fanoutctl says whether you are logged in.\n")
 	})
