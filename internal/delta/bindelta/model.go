@@ -31,22 +31,23 @@ const (
 	firstSeenCode
 )
 
-// model predicts the edits of one frame. An edit adds a value to a word of 32 bits in the draft, which is the
-// frame as copied from the base. Diff and Patch update their models in the same way, so both make the same
-// predictions, and the delta needs to contain only what the model gets wrong. The model is part of the format,
-// and must not change.
+// model predicts the edits of one frame. A frame is a part of the target file. It is first copied from similar
+// ranges of the base file, which gives the draft. Each edit then adds a value to one word of 32 bits in the
+// draft.
 //
-// It makes two kinds of predictions:
+// Diff and Patch update their models in the same way, so both make the same predictions, and the delta needs
+// to contain only what the model gets wrong. The model is part of the format, and must not change. It makes
+// two kinds of predictions:
 //
-// 1. Machine code. A reference is a word that looks like the relative address in an x86 instruction. When a function
-// moves, all references to it change. From the edit of one reference, the model learns how far the destination has
-// moved. It then corrects later references to the same region of the base by itself, without an edit.
+//  1. Machine code. A reference is a word that looks like the relative address in an x86 instruction. When a function
+//     moves, all references to it change. From the edit of one reference, the model learns how far the destination has
+//     moved. It then corrects later references to the same region of the base by itself, without an edit.
+//  2. Any other edit. Words with the same high bits, such as pointers into one region, tend to change by the same
+//     value. So the model remembers the values of earlier edits, and an edit can name such a value by a one-byte code.
 //
-// 2. Any other edit. Words with the same high bits, such as pointers into one region, tend to change by the same
-// value. So the model remembers the values of earlier edits, and an edit can name such a value by a code of one byte.
-//
-// In all functions of this file, frame is being corrected from left to right. The bytes before position p are final, and
-// the bytes from p on are still the draft. diagonal is the offset in the base minus p, for the match that contains p.
+// In all functions of this file, frame is being corrected from left to right. The bytes before position p are
+// final, and the bytes from p on are still the draft. The draft at p was copied from the offset p+diagonal of
+// the base.
 type model struct {
 	// These hash tables record how far the regions of the base have moved. A fine region has 64 bytes, and a coarse
 	// region has 16 KiB. The coarse table is used if the fine table has no entry for a destination.

@@ -5,8 +5,8 @@ import (
 	"math/bits"
 )
 
-// The search rates a diagonal by its score, which is the number of bytes in a window that are equal in the
-// frame and the base. These constants are not part of the format.
+// The search rates a diagonal (see searcher) by its score, which is the number of bytes in a window that are
+// equal in the frame and the base. These constants are not part of the format.
 const (
 	// The search stays on the current diagonal, without looking for a better one, if the last match ended at most
 	// maxResumeGap bytes ago, and goodScore of the next goodWindow bytes are equal.
@@ -168,6 +168,8 @@ func (s *searcher) findBetterDiagonal(pos, unmatched int) (diagonal int64, found
 	// Search near the current diagonal only while the last match is not far behind.
 	if unmatched < 8<<10 {
 		baseOffset := int64(pos) + current
+
+		// Refill the table every 64 bytes, and when the offset comes close to its end.
 		if unmatched&63 == 0 || baseOffset+64 > s.nearEnd {
 			s.addNear(baseOffset)
 		}

@@ -12,7 +12,9 @@ const (
 )
 
 const (
-	// maxHeaderCodeLength is the length of the longest code for a header symbol.
+	// maxHeaderCodeLength is the length of the longest code for a header symbol. A header stores the code
+	// lengths of its block as header symbols, each of which stands for one length or for a run of equal
+	// lengths.
 	maxHeaderCodeLength = 7
 
 	// These are the limits for the runs that the header symbols stand for.
@@ -186,8 +188,8 @@ type node struct {
 	id uint16
 }
 
-// siftDown moves heap[i] down to its place in a min-heap. It resolves equal weights as zlib does, which
-// container/heap would not.
+// siftDown moves heap[i] down to its place in a min-heap. It treats equal weights exactly as zlib does, since
+// that determines the code lengths.
 func siftDown(heap []node, i int) {
 	v := heap[i]
 	for j := 2*i + 1; j < len(heap); i, j = j, 2*j+1 {

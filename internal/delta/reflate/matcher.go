@@ -37,7 +37,7 @@ const (
 )
 
 // models lists all models. A recipe names a model by its index, so the list is part of the format. Split tries
-// the models in this order.
+// the models in this order. The numbers are minLength, goodLength, lazyLength, niceLength and maxTries.
 var models = [...]model{
 	genericModel: {name: "another encoder", minLength: 4},
 	{"Go, default level", 4, neverGood, 16, 128, 128},
@@ -56,7 +56,8 @@ var models = [...]model{
 	guidedModel: {name: "a guide", minLength: 4},
 }
 
-// A matcher predicts the tokens that an encoder has chosen for the text of a segment.
+// A matcher predicts the tokens that an encoder has chosen for the text of a segment. A token is either a
+// literal byte, or a match that repeats earlier text.
 type matcher struct {
 	model
 	modelID int // the index of the model in models
@@ -129,6 +130,7 @@ func (m *matcher) extendChains(at int) {
 		}
 	}
 
+	// Only find needs the ranks.
 	if m.maxTries > 0 {
 		for i, end := uint16(from), uint16(max(from, to)); i != end; i++ {
 			m.rank[i] = m.rank[i-m.link[i]] + 1
@@ -155,9 +157,9 @@ func matchLength(text []byte, a, b, maxLen int) int {
 	return maxLen
 }
 
-// find searches a match at the position at that is longer than best bytes, and has at most maxLen. It
-// considers the first tries candidates in the chain, and returns the nearest of their longest matches. It
-// returns 0 if there is none.
+// find searches for a match at the position at that is longer than best bytes, and has at most maxLen bytes.
+// It considers as many candidates of the chain as tries allows. It returns the longest match, or the nearest
+// of several equally long ones, or 0 if there is none.
 //
 // The result is the same as from a plain walk along the chain, but find takes a shortcut. A longer match must
 // agree in its first bytes, and also in its tail: the minLength bytes that end at the offset best. So it must
