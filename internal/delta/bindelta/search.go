@@ -28,6 +28,17 @@ const (
 	nearAhead = 2048
 	nearBits  = 14
 
+	// After the end of a match, the search tries the recent diagonals for maxRecentGap bytes, and the diagonals near the
+	// current one for maxNearGap bytes. Beyond that it uses only the index.
+	maxRecentGap = 256
+	maxNearGap   = 8 << 10
+
+	// maxNearShift is the largest change of the diagonal that is taken from searcher.near.
+	maxNearShift = 64 << 10
+
+	// maxStep is the largest number of bytes by which the search advances where nothing matches.
+	maxStep = 31
+
 	// prefetchBatch is the number of index entries that are loaded together.
 	prefetchBatch = 16
 
@@ -107,7 +118,7 @@ func (s *searcher) search(ctx context.Context, frame []byte) []match {
 				// The longer nothing has matched, the larger is the step, so new data is skipped quickly. The
 				// step is odd and the stride of the index is a power of 2, so some position still meets an
 				// indexed seed.
-				step = min(unmatched>>6, 30) | 1
+				step = min(unmatched>>6, maxStep) | 1
 				batchEnd = pos + prefetchBatch*step
 				batch := frame[min(pos+step, len(frame)):min(batchEnd+seedSize, len(frame))]
 				s.prefetchSum += s.index.prefetch(batch, step)
@@ -166,7 +177,7 @@ func (s *searcher) findBetterDiagonal(pos, unmatched int) (diagonal int64, found
 	}
 
 	// Search near the current diagonal only while the last match is not far behind.
-	if unmatched < 8<<10 {
+	if unmatched < maxNearGap {
 		baseOffset := int64(pos) + current
 
 		// Refill the table every 64 bytes, and when the offset comes close to its end.
@@ -177,11 +188,11 @@ func (s *searcher) findBetterDiagonal(pos, unmatched int) (diagonal int64, found
 
 		// Ignore entries that remain from distant parts of the base, since trying them would cost a read.
 		distance := int64(int32(s.near[hashNear(word)] - uint32(baseOffset)))
-		if max(distance, -distance) < 64<<10 {
+		if max(distance, -distance) < maxNearShift {
 			try(current + distance)
 		}
 
-		if unmatched < 256 {
+		if unmatched < maxRecentGap {
 			for _, d := range s.recent[1:4] {
 				try(d)
 			}
@@ -219,10 +230,10 @@ func (s *searcher) addNear(offset int64) {
 
 	// Only every second offset is added.
 	for s.nearEnd < end {
-		old := s.base.bytesAt(s.nearEnd)
-		n := min(len(old)-7, int(end-s.nearEnd))
+		baseBytes := s.base.bytesAt(s.nearEnd)
+		n := min(len(baseBytes)-7, int(end-s.nearEnd))
 		for i := 0; i < n; i += 2 {
-			s.near[hashNear(le.Uint64(old[i:]))] = uint32(s.nearEnd) + uint32(i)
+			s.near[hashNear(le.Uint64(baseBytes[i:]))] = uint32(s.nearEnd) + uint32(i)
 		}
 		s.nearEnd += int64(n)
 	}
@@ -254,10 +265,10 @@ func countEqual(a, b []byte, n int) (equal int) {
 // diagonal, or at which one of them ends.
 func (s *searcher) skipEqual(p int, diagonal int64) int {
 	for {
-		old := s.base.bytesAt(int64(p) + diagonal)
-		n := commonPrefix(s.frame[p:], old)
+		baseBytes := s.base.bytesAt(int64(p) + diagonal)
+		n := commonPrefix(s.frame[p:], baseBytes)
 		p += n
-		if n == 0 || n < len(old) {
+		if n == 0 || n < len(baseBytes) {
 			return p
 		}
 	}

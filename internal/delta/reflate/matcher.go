@@ -27,6 +27,8 @@ const (
 	maxShortDistance = 4096
 	// chainBatch is the number of positions by which extendChains works ahead.
 	chainBatch = 4096
+	// zlibMinLength is the minLength of the models of zlib.
+	zlibMinLength = 3
 )
 
 // The indexes of the models that do not search chains.
@@ -99,7 +101,7 @@ func (m *matcher) reset(id int, s *segment) {
 
 	m.maxDistance = window
 	m.hashMask = 1<<32 - 1
-	if m.minLength == 3 {
+	if m.minLength == zlibMinLength {
 		m.maxDistance = window - zlibLookahead
 		m.hashMask = 1<<24 - 1
 	}
@@ -117,7 +119,7 @@ func (m *matcher) extendChains(at int) {
 	to := min(at+chainBatch, len(m.text)-slack)
 	m.indexedEnd = at + chainBatch
 
-	if m.minLength == 3 {
+	if m.minLength == zlibMinLength {
 		// This is zlib's hash of 3 bytes: (b0<<10 ^ b1<<5 ^ b2) & 0x7fff.
 		for i := from; i < to; i++ {
 			v := load32(text, i)
