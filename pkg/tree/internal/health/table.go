@@ -1,8 +1,13 @@
-// Package health stores how the sites and groups of a subtree are doing. A Table merges the reports of several
-// sources, and gives each reader what changed since it last read.
+// Package health stores the health of the sites and groups in a subtree. A Table merges the reports of several
+// sources, and gives each reader the changes since its last read.
 //
-// A source may report only on its own subtree. What it reported last stays known when its connection breaks.
-// Reports are bounded: see list.go and bound.go. Still they have the state of each ref: see index.go.
+// The report of a site includes its pending refs: the refs that it has not delivered yet. A ref counts as
+// delivered if the site has processed its revision and does not report it as pending. So a report must always
+// show when its list of pending refs is incomplete.
+//
+// A source may report only on its own subtree (authority.go). Its last reports stay in the table when its
+// connection breaks. Reports are limited in size (list.go and bound.go), but a compact index still has the
+// state of every pending ref (index.go).
 package health
 
 import (
@@ -38,15 +43,15 @@ const (
 	Witness = "none"
 )
 
-// States that a table sets itself.
+// These are the states that a table itself gives to sites and groups.
 const (
-	// Unreachable: the site or group had contact before, or should have had it by now.
+	// Unreachable means that contact with the site or group was lost, or should have begun by now.
 	Unreachable = string(states.Unreachable)
-	// Unknown: there was no contact yet.
+	// Unknown means that there has been no contact yet.
 	Unknown = string(states.SiteUnknown)
 )
 
-// Source is one reporter of health: this site, a member, or a child group.
+// Source is one sender of health reports: this site, another member of this group, or a child group.
 type Source struct {
 	group       string // it may report on this group and those below
 	site        string // if set: on this site of the group only
@@ -61,13 +66,14 @@ type Source struct {
 	droppedFrom map[string]uint64 // by site: the lowest revision of a pending ref that was not stored
 }
 
-// usage is what a source has in the table. A child group's streams share it, since what one of them has reported
-// stays when it ends.
+// usage counts the entries that a source has in the table, and their size. All streams of a child group share
+// one usage, since the entries of a stream stay when the stream ends.
 type usage struct {
 	pending, sites, groups int
 	bytes                  int // of all of them
 }
 
+// entryKind is the kind of thing that an entry describes. It determines the type of entry.msg.
 type entryKind uint8
 
 const (
@@ -76,7 +82,8 @@ const (
 	pendingEntry
 )
 
-// entry is one fact. Its message is replaced but never modified, so readers may keep it.
+// entry holds the health of one group, one site, or one pending ref. Its message is replaced but never
+// modified, so readers may keep the message.
 type entry struct {
 	seq     uint64
 	kind    entryKind
@@ -90,48 +97,63 @@ type entry struct {
 	withheld bool
 }
 
-// Table stores health by key. Each entry has the sequence number of its last change, so "what changed since"
-// is a range read, and costs readers nothing when nothing changed.
+// Table stores the health of groups, sites and pending refs. It is safe for concurrent use. Each entry has the
+// sequence number of its last change, so the changes since a reader's last read are a range of entries, and
+// reading costs nothing if nothing has changed.
 //
 // Invariant: a site's entry has a higher sequence number than each of its pending refs, and is removed before
-// them. So a reader that has read up to any sequence number never takes a ref for delivered that was pending
-// when the site reported its revision.
+// them. So wherever a reader stops, it never treats a ref as delivered that was pending when the site reported
+// its revision.
 type Table struct {
+	// Changed is notified after each change of the table.
 	Changed notify.Notifier
-	// isMember reports whether a site belongs to this very group. Then no child may report on it.
+
+	// isMember reports whether a site belongs to this group itself. No child may report on such a site.
 	isMember func(site string) bool
-	// maxItems is the maximum number of entries in a message.
+	// maxItems is the maximum number of entries in one update.
 	maxItems int
-	// InCatalog reports whether the catalog has a group, or a site of a group. Nil: it has none.
+
+	// InCatalog reports whether the catalog has a site of a group, or the group itself if site is empty. If
+	// InCatalog is nil, the catalog counts as empty.
 	InCatalog func(group, site string) bool
-	// GroupsOf returns the groups below in which the catalog has each site. Nil: it has none.
+	// GroupsOf returns, by site, the groups below in which the catalog lists that site. If GroupsOf is nil,
+	// the catalog counts as empty.
 	GroupsOf func() map[string][]string
-	// GoneAfter is how long a group must be away before its sites may be reported elsewhere; 0: never.
+	// GoneAfter is how long a group must be away before another group may report its sites. Zero means never.
 	GoneAfter time.Duration
-	// Newest returns the newest position of headquarters. Nil: it is not known for sure.
+	// Newest returns the newest position of the catalog of headquarters. It is nil in a group that can't be
+	// sure of that position.
 	Newest func() *catalogv1.Position
-	// Env has the clock, and may shrink the bounds of the own report. It may be nil.
+	// Env provides the clock, and may shrink the limits of this site's own report. It may be nil.
 	Env *env.Env
 
-	began         time.Time
-	usageByChild  map[string]*usage // by child group
-	mu            sync.Mutex
-	seq           uint64
-	prunedSeq     uint64 // removals up to here are no longer stored
-	removedCount  int
-	shape         uint64 // see Shape
-	groups        map[string]*entry
-	sites         map[string]*entry
-	pending       map[string]map[string]*entry
-	indexes       map[string]*storedIndex // by site; their blocks are also in pending
-	bySeq         sorted.Set[*entry]
+	// began is when the table was created.
+	began        time.Time
+	usageByChild map[string]*usage // by child group
+	mu           sync.Mutex
+
+	// seq is the last sequence number that was assigned.
+	seq uint64
+	// prunedSeq is the sequence number up to which removed entries are no longer stored.
+	prunedSeq uint64
+	// removedCount is the number of removed entries that are still stored.
+	removedCount int
+	shape        uint64 // see Shape
+
+	groups  map[string]*entry
+	sites   map[string]*entry
+	pending map[string]map[string]*entry
+	indexes map[string]*storedIndex // by site; their blocks are also in pending
+	bySeq   sorted.Set[*entry]
+
 	budget        budget
 	clonedReasons map[string]string // see SetCloned
-	// groupsOf and newest are what the catalog had at the last update.
+	// groupsOf and newest are the results of GroupsOf and Newest at the start of the last Merge.
 	groupsOf map[string][]string
 	newest   *catalogv1.Position
 }
 
+// NewTable returns an empty table. isMember reports whether a site belongs to this group itself.
 func NewTable(isMember func(site string) bool) *Table {
 	return &Table{
 		isMember:     isMember,
@@ -154,7 +176,7 @@ type Cursor struct {
 	started  bool   // begun
 }
 
-// bump gives an entry the next sequence number.
+// bump gives an entry the next sequence number, so that readers get it with their next update.
 func (t *Table) bump(e *entry) {
 	if e.seq != 0 {
 		t.bySeq.Delete(e)
@@ -164,7 +186,8 @@ func (t *Table) bump(e *entry) {
 	t.bySeq.Set(e)
 }
 
-// set stores a message in an entry, and reports whether anything changed.
+// set stores a message from source in an entry, and reports whether the message has changed. source may be
+// nil. The caller must hold t.mu.
 func (t *Table) set(e *entry, msg proto.Message, source *Source) bool {
 	if g, ok := msg.(*treev1.GroupHealth); ok && (e.source != source || !hasSameShape(e, g)) {
 		t.shape++
@@ -172,10 +195,12 @@ func (t *Table) set(e *entry, msg proto.Message, source *Source) bool {
 	if h, ok := msg.(*treev1.SiteHealth); ok && !hasSameLeftovers(e, h) {
 		t.shape++
 	}
+
 	t.setSource(e, source)
 	if !e.removed && e.seq != 0 && proto.Equal(e.msg, msg) {
 		return false
 	}
+
 	isNew := e.removed || e.seq == 0
 	if e.removed {
 		e.removed = false
@@ -184,16 +209,19 @@ func (t *Table) set(e *entry, msg proto.Message, source *Source) bool {
 	if previous, ok := e.msg.(*treev1.GroupHealth); ok && mayKeepMore(previous, msg.(*treev1.GroupHealth)) {
 		t.markSilentSitesIncomplete(previous.GetGroup())
 	}
+
 	t.updateIndex(e, msg)
 	e.msg = msg
 	e.resize(proto.Size(msg) + entryOverheadBytes)
+
+	// Readers do not get a pending ref that is withheld.
 	if e.kind != pendingEntry || t.countPending(e, isNew) {
 		t.bump(e)
 	}
 	return true
 }
 
-// resize sets the size of an entry.
+// resize sets the size of an entry, and updates the usage of its source.
 func (e *entry) resize(size int) {
 	if e.source != nil {
 		e.source.bytes += size - e.size
@@ -201,11 +229,12 @@ func (e *entry) resize(size int) {
 	e.size = size
 }
 
-// setSource makes via the source of e, and updates its usage.
+// setSource changes the source of an entry, and moves the entry from the old source's usage to the new one's.
 func (t *Table) setSource(e *entry, source *Source) {
 	if e.source == source {
 		return
 	}
+
 	if e.source != nil {
 		*e.source.counter(e.kind)--
 		e.source.bytes -= e.size
@@ -217,6 +246,7 @@ func (t *Table) setSource(e *entry, source *Source) {
 	}
 }
 
+// counter returns a pointer to the source's count of entries of one kind.
 func (s *Source) counter(k entryKind) *int {
 	switch k {
 	case groupEntry:
@@ -227,21 +257,25 @@ func (s *Source) counter(k entryKind) *int {
 	return &s.pending
 }
 
-// remove turns an entry into a removal.
+// remove marks an entry as removed. The entry stays in the table, so that readers learn of the removal.
+// Removing a site also removes its pending refs.
 func (t *Table) remove(e *entry) {
 	if e.removed {
 		return
 	}
+
 	t.setSource(e, nil)
 	if e.kind == pendingEntry {
 		t.countRemoved(e)
 	}
 	t.updateIndex(e, nil)
+
 	e.removed = true
 	e.msg = nil
 	e.size = 0
 	t.removedCount++
 	t.bump(e)
+
 	switch e.kind {
 	case siteEntry:
 		t.removeAll(t.pending[e.name])
@@ -257,13 +291,15 @@ func (t *Table) removeAll(entries map[string]*entry) {
 	}
 }
 
-// pruneRemoved drops the oldest removals when there are too many. A reader that has missed them gets everything again, which
-// costs less than more removals than the sites can list.
+// pruneRemoved deletes the oldest removed entries when there are too many. A reader that has not seen them yet
+// gets the whole table again. That is cheaper than sending it more removals than the sites can list refs.
 func (t *Table) pruneRemoved() {
 	limit := min(maxRemovedEntries, max(1, len(t.sites))*2*maxOldest)
 	if t.removedCount <= limit {
 		return
 	}
+
+	// Collect the oldest ones, until only half of the limit remains.
 	var oldest []*entry
 	t.bySeq.Scan(func(e *entry) bool {
 		if e.removed {
@@ -271,6 +307,7 @@ func (t *Table) pruneRemoved() {
 		}
 		return len(oldest) < t.removedCount-limit/2
 	})
+
 	for _, e := range oldest {
 		t.bySeq.Delete(e)
 		t.prunedSeq = max(t.prunedSeq, e.seq)
@@ -289,6 +326,7 @@ func (t *Table) pruneRemoved() {
 	}
 }
 
+// ensureGroup returns the entry of a group, and creates an empty one if there is none.
 func (t *Table) ensureGroup(path string) *entry {
 	e := t.groups[path]
 	if e == nil {
@@ -298,6 +336,7 @@ func (t *Table) ensureGroup(path string) *entry {
 	return e
 }
 
+// ensureSite returns the entry of a site, and creates an empty one if there is none.
 func (t *Table) ensureSite(site string) *entry {
 	e := t.sites[site]
 	if e == nil {
@@ -307,12 +346,14 @@ func (t *Table) ensureSite(site string) *entry {
 	return e
 }
 
+// ensurePending returns the entry of a site's pending ref, and creates an empty one if there is none.
 func (t *Table) ensurePending(site, ref string) *entry {
 	refs := t.pending[site]
 	if refs == nil {
 		refs = map[string]*entry{}
 		t.pending[site] = refs
 	}
+
 	e := refs[ref]
 	if e == nil {
 		e = &entry{kind: pendingEntry, name: site, ref: ref}
@@ -321,12 +362,15 @@ func (t *Table) ensurePending(site, ref string) *entry {
 	return e
 }
 
-// Diff returns the next part of what changed since a cursor, and advances the cursor; more: the next part is
-// available. A cursor that has read nothing, or is too old, gets everything, and the first part is marked as
-// full.
+// Diff returns the next update with the changes since cursor, and advances the cursor. It returns nil if
+// nothing has changed. more reports that the changes did not fit, so that another update is ready.
+//
+// If the cursor has read nothing, or has missed removals that are no longer stored, the reader gets the whole
+// table. The first of those updates is marked as full.
 func (t *Table) Diff(cursor *Cursor) (update *treev1.HealthUpdate, more bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	update = &treev1.HealthUpdate{}
 	if !cursor.started || t.prunedSeq > max(cursor.seq, cursor.startSeq) {
 		t.balance(t.seq)
@@ -336,7 +380,8 @@ func (t *Table) Diff(cursor *Cursor) (update *treev1.HealthUpdate, more bool) {
 		t.balance(cursor.seq)
 	}
 	items, size := 0, 0
-	// Sites whose refs this part removes while their own entry follows in a later part.
+	// awaitingSiteEntry has the sites for which this update removes refs, but does not include the site's
+	// entry.
 	awaitingSiteEntry := map[string]bool{}
 	t.bySeq.Ascend(&entry{seq: cursor.seq + 1}, func(e *entry) bool {
 		if items == t.maxItems || size > maxUpdateBytes {
@@ -360,6 +405,7 @@ func (t *Table) Diff(cursor *Cursor) (update *treev1.HealthUpdate, more bool) {
 		t.appendTo(update, e)
 		return true
 	})
+
 	for site := range awaitingSiteEntry {
 		// A ref that is removed from a list with gaps may still be pending. Until the site's own entry tells
 		// where the gaps begin, the reader must conclude nothing from the list.
@@ -367,12 +413,15 @@ func (t *Table) Diff(cursor *Cursor) (update *treev1.HealthUpdate, more bool) {
 			update.Sites = append(update.Sites, withGapsFrom(t.maskIfCloned(e.msg.(*treev1.SiteHealth)), 1))
 		}
 	}
+
 	if items == 0 && !update.Full {
 		return nil, false
 	}
 	return update, more
 }
 
+// appendTo adds an entry to an update. A withheld ref is sent like a removed one. An update can't express the
+// removal of a group, so that is left out.
 func (t *Table) appendTo(update *treev1.HealthUpdate, e *entry) {
 	switch e.kind {
 	case groupEntry:
@@ -395,34 +444,35 @@ func (t *Table) appendTo(update *treev1.HealthUpdate, e *entry) {
 	}
 }
 
-// NoteContact records that a source sent a message.
+// NoteContact records that a source has just sent a message.
 func (t *Table) NoteContact(s *Source) {
 	t.mu.Lock()
 	s.lastContact = t.Env.Now()
 	t.mu.Unlock()
 }
 
-// NoteRest records for how long a source may be silent because nothing happens.
+// NoteRest records for how long a source may be silent because its stream is idle.
 func (t *Table) NoteRest(s *Source, rest time.Duration) {
 	t.mu.Lock()
 	s.restPause = rest
 	t.mu.Unlock()
 }
 
-// Join returns a new live source: a member of this group or, without a site, one that reports on a whole
-// subtree.
+// Join returns a new live source. With a site, the source is that member of this group, and reports only on
+// itself. With an empty site, it may report on group and on all groups below it.
 func (t *Table) Join(group, site string) *Source {
 	return &Source{group: group, site: site, live: true, lastContact: t.Env.Now(), usage: &usage{}}
 }
 
-// JoinChild returns a new live source for a child group, for which a site speaks. If the site is not known as
-// one of the group's, it may report on itself only.
+// JoinChild returns a new live source for a child group whose leader is site. If the site is not known to be a
+// member of that group, it may report only on itself.
 func (t *Table) JoinChild(group, site string, isKnownSite bool) *Source {
 	s := t.Join(group, "")
 	s.childLeader = site
 	if !isKnownSite {
 		s.site = site
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if used := t.usageByChild[group]; used != nil {
@@ -432,7 +482,8 @@ func (t *Table) JoinChild(group, site string, isKnownSite bool) *Source {
 	return s
 }
 
-// Leave marks everything from a source as unreachable. Its last reports stay.
+// Leave records that a source has disconnected. It marks all sites and groups that the source has reported as
+// unreachable, and keeps their other data.
 func (t *Table) Leave(s *Source, reason string) { t.leave(s, reason, false) }
 
 // LeaveDiverged is Leave for a member that has stopped because its state differs from that of the others.
@@ -441,9 +492,11 @@ func (t *Table) LeaveDiverged(s *Source, reason string) { t.leave(s, reason, tru
 func (t *Table) leave(source *Source, reason string, diverged bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	source.live = false
 	t.shape++
 	lastContact := timestamppb.New(source.lastContact)
+
 	for _, e := range t.sites {
 		if e.source == source && !e.removed {
 			h := proto.CloneOf(e.msg.(*treev1.SiteHealth))
@@ -459,6 +512,7 @@ func (t *Table) leave(source *Source, reason string, diverged bool) {
 			}
 		}
 	}
+
 	for _, e := range t.groups {
 		if e.source == source && !e.removed {
 			h := proto.CloneOf(e.msg.(*treev1.GroupHealth))
@@ -473,10 +527,11 @@ func (t *Table) leave(source *Source, reason string, diverged bool) {
 			}
 		}
 	}
+
 	t.Changed.Notify()
 }
 
-// SetGroup stores this root's report on its own group.
+// SetGroup stores this leader's report on its own group.
 func (t *Table) SetGroup(h *treev1.GroupHealth, source *Source) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -485,10 +540,11 @@ func (t *Table) SetGroup(h *treev1.GroupHealth, source *Source) {
 	}
 }
 
-// KeepSites removes the sites of a group that are no longer its members.
+// KeepSites removes the sites of a group for which isMember returns false.
 func (t *Table) KeepSites(group string, isMember func(site string) bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	changed := false
 	for _, e := range t.sites {
 		if !e.removed && e.msg.(*treev1.SiteHealth).Group == group && !isMember(e.name) {
@@ -496,13 +552,15 @@ func (t *Table) KeepSites(group string, isMember func(site string) bool) {
 			changed = true
 		}
 	}
+
 	if changed {
 		t.pruneRemoved()
 		t.Changed.Notify()
 	}
 }
 
-// Site returns the health of a site, and whether its source is connected.
+// Site returns the health of a site, and whether its source is connected. The health is nil if the table does
+// not have the site.
 func (t *Table) Site(name string) (*treev1.SiteHealth, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -513,7 +571,8 @@ func (t *Table) Site(name string) (*treev1.SiteHealth, bool) {
 	return t.maskIfCloned(e.msg.(*treev1.SiteHealth)), e.source != nil && e.source.live
 }
 
-// Group returns the health of a group, and whether its source is connected.
+// Group returns the health of a group, and whether its source is connected. The health is nil if the table
+// does not have the group.
 func (t *Table) Group(path string) (*treev1.GroupHealth, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -524,10 +583,12 @@ func (t *Table) Group(path string) (*treev1.GroupHealth, bool) {
 	return e.msg.(*treev1.GroupHealth), e.source != nil && e.source.live
 }
 
-// MarkUnreachable marks a site as unreachable and keeps its other data. It reports whether this is a change.
+// MarkUnreachable marks a site as unreachable and keeps its other data. It reports whether that has changed
+// the table.
 func (t *Table) MarkUnreachable(group, site, reason string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	e := t.ensureSite(site)
 	h := &treev1.SiteHealth{Site: site, Group: group}
 	if e.seq != 0 && !e.removed {
@@ -538,6 +599,7 @@ func (t *Table) MarkUnreachable(group, site, reason string) bool {
 	h.Rate = 0
 	h.Diverged = false
 	h.Down = nil
+
 	changed := t.set(e, h, nil)
 	if changed {
 		t.Changed.Notify()
@@ -545,10 +607,13 @@ func (t *Table) MarkUnreachable(group, site, reason string) bool {
 	return changed
 }
 
-// NoteDown stores why a site is unreachable, and reports whether it is. The next report of the site replaces that.
+// NoteDown stores the condition with which an unreachable site explains why it takes no part in its group. The
+// site's next report replaces it. If the table does not have the site as an unreachable site of that group,
+// NoteDown stores nothing and returns false.
 func (t *Table) NoteDown(group, site string, condition *treev1.Trouble) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	e := t.sites[site]
 	if !e.hasMessage() {
 		return false
@@ -557,6 +622,7 @@ func (t *Table) NoteDown(group, site string, condition *treev1.Trouble) bool {
 	if report.Group != group || report.State != Unreachable {
 		return false
 	}
+
 	report.Down = &treev1.Trouble{
 		Cause:           condition.Cause,
 		ExactCause:      condition.ExactCause,
@@ -570,6 +636,7 @@ func (t *Table) NoteDown(group, site string, condition *treev1.Trouble) bool {
 	report.Disk = nil
 	report.RegistryDisk = nil // the free space of long ago would contradict it
 	report.Reason = report.Down.Summary
+
 	if t.set(e, report, e.source) {
 		t.Changed.Notify()
 	}

@@ -15,19 +15,23 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// Pending has what a table knew of some refs at one moment. It is read only.
+// Pending is a snapshot that shows at which sites some refs are pending. Table.Read returns it. It must not be
+// modified.
 type Pending struct {
 	listed  map[string]map[string]*treev1.PendingRef // by site and ref
 	indexes map[string]*indexSnapshot                // by site
 }
 
-// Get returns a ref if it is pending at a site, else nil. records must not be older than p.
+// Get returns the details of a ref if it is pending at a site, and nil otherwise. records must not be older
+// than p.
 func (p Pending) Get(site string, ref catalog.Ref, records Catalog) *treev1.PendingRef {
 	listed := p.listed[site][ref.String()]
 	index := p.indexes[site]
 	if listed != nil || index == nil {
 		return listed
 	}
+
+	// The site's list does not have the ref, but its index may. The index identifies refs by their revisions.
 	rec, ok := records.Get(ref)
 	if !ok {
 		return nil
@@ -35,12 +39,16 @@ func (p Pending) Get(site string, ref catalog.Ref, records Catalog) *treev1.Pend
 	if found := index.find(rec); found != nil || HasProcessed(index.health, rec.GetRevision()) {
 		return found
 	}
+
+	// The site has not processed the ref's current record.
 	reason := sentence.New("site-lacks-record", "the site has not received the record yet")
 	if rec.GetRevision() <= index.health.GetDeferred().GetFollowed() {
 		reason = sentence.New("backlog-deferred", "the site works through more refs than it reports, so this one may be "+
 			"delivered; fanoutctl why asks the site itself")
 	}
-	// The caller may have the record before this one. The index may have that, but it can't be looked up here.
+
+	// The caller may be asking about the record before the current one. The index may list that record as
+	// pending, but it can't be looked up here. So report the ref as waiting.
 	return &treev1.PendingRef{
 		Site:           site,
 		Repository:     ref.Repository,
@@ -53,15 +61,16 @@ func (p Pending) Get(site string, ref catalog.Ref, records Catalog) *treev1.Pend
 	}
 }
 
-// HasProcessed reports whether a site has processed a revision. Its ref is then delivered, unless it is pending.
+// HasProcessed reports whether a site has processed a revision. The ref with that revision is then delivered,
+// unless it is pending.
 func HasProcessed(h *treev1.SiteHealth, revision uint64) bool {
 	d := h.GetDeferred()
 	return revision <= h.GetRevision() ||
 		revision <= d.GetFollowed() && (revision > d.GetLast() || slices.Contains(d.GetExcept(), revision))
 }
 
-// Read returns the health of all groups and sites in any order, and where the given refs are
-// pending. It is read only.
+// Read returns the health of all groups and sites, in no particular order, and a snapshot that shows where the
+// given refs are pending. The caller must not modify the results.
 func (t *Table) Read(refs []catalog.Ref) (
 	groups []*treev1.GroupHealth, sites []*treev1.SiteHealth, pending Pending,
 ) {
@@ -79,6 +88,7 @@ func (t *Table) Read(refs []catalog.Ref) (
 		}
 		groups = append(groups, h)
 	}
+
 	for _, e := range t.sites {
 		if e.removed {
 			continue
@@ -88,6 +98,7 @@ func (t *Table) Read(refs []catalog.Ref) (
 		}
 		sites = append(sites, t.readSite(e))
 	}
+
 	for _, ref := range refs {
 		key := ref.String()
 		for site, refs := range t.pending {
@@ -99,10 +110,12 @@ func (t *Table) Read(refs []catalog.Ref) (
 			}
 		}
 	}
+
 	return groups, sites, pending
 }
 
-// ReadSite returns a site as Read does, or nil.
+// ReadSite returns the health of one site in the same form as Read. It returns nil if the table does not have
+// the site.
 func (t *Table) ReadSite(site string) *treev1.SiteHealth {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -112,6 +125,8 @@ func (t *Table) ReadSite(site string) *treev1.SiteHealth {
 	return nil
 }
 
+// readSite returns the health in a site's entry, adjusted for clones, for the index, and for the last contact.
+// The caller must hold t.mu.
 func (t *Table) readSite(e *entry) *treev1.SiteHealth {
 	h := t.withIndex(t.maskIfCloned(e.msg.(*treev1.SiteHealth)))
 	if at := t.liveContact(e, h.State == Unreachable || h.State == Unknown && !h.Starting); at != nil {
@@ -121,23 +136,27 @@ func (t *Table) readSite(e *entry) *treev1.SiteHealth {
 	return h
 }
 
-// PendingRefs returns the refs that a site lists, ordered by ref.
+// PendingRefs returns the pending refs that a site lists, ordered by name. It leaves out the blocks of the
+// index.
 func (t *Table) PendingRefs(site string) []*treev1.PendingRef {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	var out []*treev1.PendingRef
 	for _, e := range t.pending[site] {
 		if p, _ := e.msg.(*treev1.PendingRef); p != nil && !isBlock(p) {
 			out = append(out, p)
 		}
 	}
+
 	slices.SortFunc(out, func(a, b *treev1.PendingRef) int {
 		return cmp.Or(strings.Compare(a.Repository, b.Repository), strings.Compare(a.Tag, b.Tag))
 	})
 	return out
 }
 
-// IndexedRefs returns at most limit refs of a site's index, those with the lowest revisions.
+// IndexedRefs returns the refs in a site's index that have the lowest revisions, at most limit of them. It
+// returns nil if the table does not have the whole index.
 func (t *Table) IndexedRefs(site string, records Catalog, limit int) (refs []catalog.Ref) {
 	t.mu.Lock()
 	index := t.readIndex(site)
@@ -145,6 +164,7 @@ func (t *Table) IndexedRefs(site string, records Catalog, limit int) (refs []cat
 	if index == nil {
 		return nil
 	}
+
 	var blocks []uint64
 	for name := range index.blocks {
 		if block, err := strconv.ParseUint(name, 10, 64); err == nil {
@@ -152,6 +172,8 @@ func (t *Table) IndexedRefs(site string, records Catalog, limit int) (refs []cat
 		}
 	}
 	slices.Sort(blocks)
+
+	// The index has only revisions, so look up each record of each block.
 	for _, block := range blocks {
 		for rec := range records.Since(max(block*blockSize, 1) - 1) {
 			if rec.GetRevision()/blockSize != block || len(refs) == limit {
@@ -165,8 +187,11 @@ func (t *Table) IndexedRefs(site string, records Catalog, limit int) (refs []cat
 	return refs
 }
 
-// liveContact returns when the source of an entry last sent a message, while it is connected. Otherwise the entry
-// has the time. A source at rest counts as in contact until its next message is due.
+// liveContact returns the time of the last contact with the source of an entry. A source whose stream is idle
+// counts as in contact until its next message is due.
+//
+// It returns nil if the time in the entry's own message applies: when the source is not connected, or
+// keepStored is set.
 func (t *Table) liveContact(e *entry, keepStored bool) *timestamppb.Timestamp {
 	if e.source == nil || !e.source.live || keepStored {
 		return nil
