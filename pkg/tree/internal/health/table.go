@@ -25,23 +25,32 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// Bounds of health.
+// Limits of what one child group may store in a table.
 const (
-	maxSourcePending   = 200_000   // pending refs that one child may report
-	maxSourceSites     = 20_000    // sites that one child may report
-	maxSourceGroups    = 20_000    // groups, likewise
-	maxSourceBytes     = 128 << 20 // all of these together
-	shortTextsFrom     = 16 << 20  // from here on, a child's texts are stored in short
-	entryOverheadBytes = 256       // for what surrounds a message in memory
-	maxRemovedEntries  = 20_000    // removals that are kept for readers
-	maxUpdateItems     = 2000      // entries in one message
-	maxUpdateBytes     = 512 << 10 // likewise
-
-	maxListLength = 256 // naming rules of one site's registry
-
-	// Witness is the registry type of a member without a registry.
-	Witness = "none"
+	maxSourcePending = 200_000   // number of pending refs
+	maxSourceSites   = 20_000    // number of sites
+	maxSourceGroups  = 20_000    // number of groups
+	maxSourceBytes   = 128 << 20 // size of all these entries together
+	shortTextsFrom   = 16 << 20  // size above which the child's texts are shortened
 )
+
+// Limits of one update that Diff returns.
+const (
+	maxUpdateItems = 2000
+	maxUpdateBytes = 512 << 10
+)
+
+const (
+	// entryOverheadBytes estimates the memory that an entry needs in addition to its message.
+	entryOverheadBytes = 256
+	// maxRemovedEntries is the number of removed entries that a table keeps, so that readers learn of the removals.
+	maxRemovedEntries = 20_000
+	// maxListLength limits several lists in the report of a site, such as the naming rules of its registry.
+	maxListLength = 256
+)
+
+// Witness is the registry type of a member without a registry.
+const Witness = "none"
 
 // These are the states that a table itself gives to sites and groups.
 const (
@@ -53,47 +62,66 @@ const (
 
 // Source is one sender of health reports: this site, another member of this group, or a child group.
 type Source struct {
-	group       string // it may report on this group and those below
-	site        string // if set: on this site of the group only
-	childLeader string // the site that speaks for a child group; empty for a member of this group
-	// The rest is guarded by the table's lock.
-	live        bool
+	// group is the top of the subtree on which the source may report.
+	group string
+	// site, if it is set, restricts the source to reports on this one site of group.
+	site string
+	// childLeader is the site that reports for a child group. It is empty for a member of this group.
+	childLeader string
+
+	// The following fields are guarded by Table.mu.
+
+	// live is true while the source is connected.
+	live bool
+	// lastContact is when the source last sent a message.
 	lastContact time.Time
-	restPause   time.Duration // for how long after a contact no message is expected
+	// restPause is how long after lastContact no message is expected, because the stream is idle.
+	restPause time.Duration
 	*usage
-	warnedKinds map[string]bool   // the kinds of problems that have been noted
-	warnings    []string          // problems that have not been read yet
-	droppedFrom map[string]uint64 // by site: the lowest revision of a pending ref that was not stored
+	// warnedKinds has the kinds of warnings that were already raised for this source.
+	warnedKinds map[string]bool
+	// warnings has the warnings that TakeWarnings has not returned yet.
+	warnings []string
+	// droppedFrom has, by site, the lowest revision of a pending ref that was dropped for lack of space.
+	droppedFrom map[string]uint64
 }
 
 // usage counts the entries that a source has in the table, and their size. All streams of a child group share
 // one usage, since the entries of a stream stay when the stream ends.
 type usage struct {
 	pending, sites, groups int
-	bytes                  int // of all of them
+	bytes                  int // total size of the entries
 }
 
 // entryKind is the kind of thing that an entry describes. It determines the type of entry.msg.
 type entryKind uint8
 
 const (
-	groupEntry entryKind = iota
-	siteEntry
-	pendingEntry
+	groupEntry   entryKind = iota // msg is a *treev1.GroupHealth
+	siteEntry                     // msg is a *treev1.SiteHealth
+	pendingEntry                  // msg is a *treev1.PendingRef
 )
 
 // entry holds the health of one group, one site, or one pending ref. Its message is replaced but never
 // modified, so readers may keep the message.
 type entry struct {
-	seq     uint64
-	kind    entryKind
-	name    string // of the group or site
-	ref     string // pending only: "repository:tag"
-	msg     proto.Message
-	size    int // of the message and the entry, in bytes
-	source  *Source
+	// seq is the sequence number of the last change. It is 0 until the entry gets its first message.
+	seq  uint64
+	kind entryKind
+	// name is the path of the group, or the name of the site.
+	name string
+	// ref is "repository:tag" for a pending ref, and empty for the other kinds.
+	ref string
+
+	msg proto.Message
+	// size is the size of msg plus entryOverheadBytes.
+	size int
+	// source is the source that has reported msg. It is nil if the table has made the message itself.
+	source *Source
+
+	// removed marks an entry that is kept only so that readers learn of its removal. Its msg is nil.
 	removed bool
-	// withheld is set for a pending ref that readers are not shown, see bound.go.
+	// withheld marks a pending ref that Diff does not send to readers. See bound.go.
 	withheld bool
 }
 
@@ -129,8 +157,9 @@ type Table struct {
 
 	// began is when the table was created.
 	began        time.Time
-	usageByChild map[string]*usage // by child group
-	mu           sync.Mutex
+	usageByChild map[string]*usage // by the path of the child group
+
+	mu sync.Mutex
 
 	// seq is the last sequence number that was assigned.
 	seq uint64
@@ -140,11 +169,11 @@ type Table struct {
 	removedCount int
 	shape        uint64 // see Shape
 
-	groups  map[string]*entry
-	sites   map[string]*entry
-	pending map[string]map[string]*entry
-	indexes map[string]*storedIndex // by site; their blocks are also in pending
-	bySeq   sorted.Set[*entry]
+	groups  map[string]*entry            // by path
+	sites   map[string]*entry            // by name
+	pending map[string]map[string]*entry // by site and ref
+	indexes map[string]*storedIndex      // by site; their blocks are also entries in pending
+	bySeq   sorted.Set[*entry]           // all entries, ordered by sequence number
 
 	budget        budget
 	clonedReasons map[string]string // see SetCloned
@@ -171,9 +200,9 @@ func NewTable(isMember func(site string) bool) *Table {
 
 // Cursor is a reader's position in a table. The zero value has read nothing.
 type Cursor struct {
-	seq      uint64
-	startSeq uint64 // the table's sequence number when reading began
-	started  bool   // begun
+	seq      uint64 // the sequence number up to which the reader has read
+	startSeq uint64 // the table's sequence number when the reader began its full read
+	started  bool   // whether the reader has read anything
 }
 
 // bump gives an entry the next sequence number, so that readers get it with their next update.
@@ -189,8 +218,10 @@ func (t *Table) bump(e *entry) {
 // set stores a message from source in an entry, and reports whether the message has changed. source may be
 // nil. The caller must hold t.mu.
 func (t *Table) set(e *entry, msg proto.Message, source *Source) bool {
-	if g, ok := msg.(*treev1.GroupHealth); ok && (e.source != source || !hasSameShape(e, g)) {
-		t.shape++
+	if g, ok := msg.(*treev1.GroupHealth); ok {
+		if e.source != source || !hasSameShape(e, g) {
+			t.shape++
+		}
 	}
 	if h, ok := msg.(*treev1.SiteHealth); ok && !hasSameLeftovers(e, h) {
 		t.shape++
@@ -228,6 +259,9 @@ func (e *entry) resize(size int) {
 	}
 	e.size = size
 }
+
+// hasLiveSource reports whether the source of an entry is connected.
+func (e *entry) hasLiveSource() bool { return e.source != nil && e.source.live }
 
 // setSource changes the source of an entry, and moves the entry from the old source's usage to the new one's.
 func (t *Table) setSource(e *entry, source *Source) {
@@ -294,7 +328,8 @@ func (t *Table) removeAll(entries map[string]*entry) {
 // pruneRemoved deletes the oldest removed entries when there are too many. A reader that has not seen them yet
 // gets the whole table again. That is cheaper than sending it more removals than the sites can list refs.
 func (t *Table) pruneRemoved() {
-	limit := min(maxRemovedEntries, max(1, len(t.sites))*2*maxOldest)
+	listableRefs := max(1, len(t.sites)) * 2 * maxOldest
+	limit := min(maxRemovedEntries, listableRefs)
 	if t.removedCount <= limit {
 		return
 	}
@@ -379,7 +414,9 @@ func (t *Table) Diff(cursor *Cursor) (update *treev1.HealthUpdate, more bool) {
 	} else {
 		t.balance(cursor.seq)
 	}
-	items, size := 0, 0
+
+	items := 0
+	size := 0
 	// awaitingSiteEntry has the sites for which this update removes refs, but does not include the site's
 	// entry.
 	awaitingSiteEntry := map[string]bool{}
@@ -389,13 +426,16 @@ func (t *Table) Diff(cursor *Cursor) (update *treev1.HealthUpdate, more bool) {
 			return false
 		}
 		cursor.seq = e.seq
-		if (e.removed || e.withheld) && e.seq <= cursor.startSeq {
-			return true // a reader that starts from scratch never had it
+
+		isHidden := e.removed || e.withheld
+		if isHidden && e.seq <= cursor.startSeq {
+			return true // the reader began its full read after that, so it never had the entry
 		}
+
 		switch {
 		case e.kind == siteEntry:
 			delete(awaitingSiteEntry, e.name)
-		case e.removed || e.withheld:
+		case isHidden:
 			awaitingSiteEntry[e.name] = true
 		}
 		items++
@@ -407,10 +447,15 @@ func (t *Table) Diff(cursor *Cursor) (update *treev1.HealthUpdate, more bool) {
 	})
 
 	for site := range awaitingSiteEntry {
-		// A ref that is removed from a list with gaps may still be pending. Until the site's own entry tells
-		// where the gaps begin, the reader must conclude nothing from the list.
-		if e := t.sites[site]; more && e.hasMessage() && HasGaps(t.asReported(e.msg.(*treev1.SiteHealth))) {
-			update.Sites = append(update.Sites, withGapsFrom(t.maskIfCloned(e.msg.(*treev1.SiteHealth)), 1))
+		// A ref that is removed from a list with gaps may still be pending. The site's entry reports where the gaps
+		// begin, but it comes in a later update. Until then, tell the reader that the whole list may have gaps.
+		e := t.sites[site]
+		if !more || !e.hasMessage() {
+			continue
+		}
+		report := e.msg.(*treev1.SiteHealth)
+		if HasGaps(t.asReported(report)) {
+			update.Sites = append(update.Sites, withGapsFrom(t.maskIfCloned(report), 1))
 		}
 	}
 
@@ -498,34 +543,40 @@ func (t *Table) leave(source *Source, reason string, diverged bool) {
 	lastContact := timestamppb.New(source.lastContact)
 
 	for _, e := range t.sites {
-		if e.source == source && !e.removed {
-			h := proto.CloneOf(e.msg.(*treev1.SiteHealth))
-			if h.State != Unreachable { // otherwise its own root has reported the last contact
-				if h.LastContact == nil { // otherwise it is from an earlier source
-					h.LastContact = lastContact
-				}
-				h.State = Unreachable
-				h.Reason = reason
-				h.Rate = 0
-				h.Diverged = diverged
-				t.set(e, h, source)
-			}
+		if e.source != source || e.removed {
+			continue
 		}
+		h := proto.CloneOf(e.msg.(*treev1.SiteHealth))
+		if h.State == Unreachable {
+			continue // the leader of the site's group has already reported that, with the last contact
+		}
+
+		if h.LastContact == nil { // keep a time that an earlier source has left
+			h.LastContact = lastContact
+		}
+		h.State = Unreachable
+		h.Reason = reason
+		h.Rate = 0
+		h.Diverged = diverged
+		t.set(e, h, source)
 	}
 
 	for _, e := range t.groups {
-		if e.source == source && !e.removed {
-			h := proto.CloneOf(e.msg.(*treev1.GroupHealth))
-			if !h.Lost || h.State == Unknown {
-				if h.LastContact == nil {
-					h.LastContact = lastContact
-				}
-				h.State = Unreachable
-				h.Reason = reason
-				h.Lost = true
-				t.set(e, h, source)
-			}
+		if e.source != source || e.removed {
+			continue
 		}
+		h := proto.CloneOf(e.msg.(*treev1.GroupHealth))
+		if h.Lost && h.State != Unknown {
+			continue // the group was already reported as unreachable
+		}
+
+		if h.LastContact == nil {
+			h.LastContact = lastContact
+		}
+		h.State = Unreachable
+		h.Reason = reason
+		h.Lost = true
+		t.set(e, h, source)
 	}
 
 	t.Changed.Notify()
@@ -568,7 +619,7 @@ func (t *Table) Site(name string) (*treev1.SiteHealth, bool) {
 	if e == nil || e.removed {
 		return nil, false
 	}
-	return t.maskIfCloned(e.msg.(*treev1.SiteHealth)), e.source != nil && e.source.live
+	return t.maskIfCloned(e.msg.(*treev1.SiteHealth)), e.hasLiveSource()
 }
 
 // Group returns the health of a group, and whether its source is connected. The health is nil if the table
@@ -580,7 +631,7 @@ func (t *Table) Group(path string) (*treev1.GroupHealth, bool) {
 	if e == nil || e.removed || e.msg == nil {
 		return nil, false
 	}
-	return e.msg.(*treev1.GroupHealth), e.source != nil && e.source.live
+	return e.msg.(*treev1.GroupHealth), e.hasLiveSource()
 }
 
 // MarkUnreachable marks a site as unreachable and keeps its other data. It reports whether that has changed
@@ -633,9 +684,10 @@ func (t *Table) NoteDown(group, site string, condition *treev1.Trouble) bool {
 		MendSentence:    condition.MendSentence,
 	}
 	shortenCondition(report.Down)
-	report.Disk = nil
-	report.RegistryDisk = nil // the free space of long ago would contradict it
 	report.Reason = report.Down.Summary
+	// The free space in the last report is out of date, and might contradict the condition.
+	report.Disk = nil
+	report.RegistryDisk = nil
 
 	if t.set(e, report, e.source) {
 		t.Changed.Notify()

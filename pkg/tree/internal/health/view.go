@@ -64,9 +64,17 @@ func (p Pending) Get(site string, ref catalog.Ref, records Catalog) *treev1.Pend
 // HasProcessed reports whether a site has processed a revision. The ref with that revision is then delivered,
 // unless it is pending.
 func HasProcessed(h *treev1.SiteHealth, revision uint64) bool {
-	d := h.GetDeferred()
-	return revision <= h.GetRevision() ||
-		revision <= d.GetFollowed() && (revision > d.GetLast() || slices.Contains(d.GetExcept(), revision))
+	if revision <= h.GetRevision() {
+		return true
+	}
+
+	// A site with a large backlog defers older records. It has still processed those after the last deferred one, up
+	// to the newest that it has read, and some exceptions before them.
+	deferred := h.GetDeferred()
+	if revision > deferred.GetFollowed() {
+		return false
+	}
+	return revision > deferred.GetLast() || slices.Contains(deferred.GetExcept(), revision)
 }
 
 // Read returns the health of all groups and sites, in no particular order, and a snapshot that shows where the
@@ -76,13 +84,19 @@ func (t *Table) Read(refs []catalog.Ref) (
 ) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	pending = Pending{map[string]map[string]*treev1.PendingRef{}, map[string]*indexSnapshot{}}
+
+	pending = Pending{
+		listed:  map[string]map[string]*treev1.PendingRef{},
+		indexes: map[string]*indexSnapshot{},
+	}
+
 	for _, e := range t.groups {
 		if e.removed {
 			continue
 		}
 		h := e.msg.(*treev1.GroupHealth)
-		if at := t.liveContact(e, h.Lost || h.LastContact != nil); at != nil {
+		keepStored := h.Lost || h.LastContact != nil
+		if at := t.liveContact(e, keepStored); at != nil {
 			h = proto.CloneOf(h)
 			h.LastContact = at
 		}
@@ -101,13 +115,15 @@ func (t *Table) Read(refs []catalog.Ref) (
 
 	for _, ref := range refs {
 		key := ref.String()
-		for site, refs := range t.pending {
-			if e := refs[key]; e != nil && !e.removed {
-				if pending.listed[site] == nil {
-					pending.listed[site] = map[string]*treev1.PendingRef{}
-				}
-				pending.listed[site][key] = e.msg.(*treev1.PendingRef)
+		for site, entries := range t.pending {
+			e := entries[key]
+			if e == nil || e.removed {
+				continue
 			}
+			if pending.listed[site] == nil {
+				pending.listed[site] = map[string]*treev1.PendingRef{}
+			}
+			pending.listed[site][key] = e.msg.(*treev1.PendingRef)
 		}
 	}
 
@@ -129,7 +145,10 @@ func (t *Table) ReadSite(site string) *treev1.SiteHealth {
 // The caller must hold t.mu.
 func (t *Table) readSite(e *entry) *treev1.SiteHealth {
 	h := t.withIndex(t.maskIfCloned(e.msg.(*treev1.SiteHealth)))
-	if at := t.liveContact(e, h.State == Unreachable || h.State == Unknown && !h.Starting); at != nil {
+
+	isUnheard := h.State == Unknown && !h.Starting
+	keepStored := h.State == Unreachable || isUnheard
+	if at := t.liveContact(e, keepStored); at != nil {
 		h = proto.CloneOf(h)
 		h.LastContact = at
 	}
@@ -175,7 +194,8 @@ func (t *Table) IndexedRefs(site string, records Catalog, limit int) (refs []cat
 
 	// The index has only revisions, so look up each record of each block.
 	for _, block := range blocks {
-		for rec := range records.Since(max(block*blockSize, 1) - 1) {
+		firstRevision := max(block*blockSize, 1)
+		for rec := range records.Since(firstRevision - 1) {
 			if rec.GetRevision()/blockSize != block || len(refs) == limit {
 				break
 			}
@@ -193,8 +213,11 @@ func (t *Table) IndexedRefs(site string, records Catalog, limit int) (refs []cat
 // It returns nil if the time in the entry's own message applies: when the source is not connected, or
 // keepStored is set.
 func (t *Table) liveContact(e *entry, keepStored bool) *timestamppb.Timestamp {
-	if e.source == nil || !e.source.live || keepStored {
+	if !e.hasLiveSource() || keepStored {
 		return nil
 	}
-	return timestamppb.New(e.source.lastContact.Add(min(t.Env.Since(e.source.lastContact), e.source.restPause)))
+
+	source := e.source
+	idleTime := min(t.Env.Since(source.lastContact), source.restPause)
+	return timestamppb.New(source.lastContact.Add(idleTime))
 }
