@@ -11,8 +11,13 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// After a restore, a site may show a newer image than its record has. It must be able to tell a change that moves its tag
-// from one that only adds a signature or a staged push. So a record says when its older images were chosen.
+// After headquarters is restored from a backup, a site may serve a newer image than the restored record has. The
+// site keeps that image until somebody chooses another one. So it must be able to distinguish a change that chooses
+// an image for the tag from a change that only adds a signature or a staged push.
+//
+// For that purpose, a record lists a decision (catalogv1.Decision) for each of its images that was chosen before
+// the restore. The decision names the epoch and the revision of that choice. An image without a decision is as new
+// as the record. internal/rules/recovery compares decisions.
 
 // recordDecision notes in which change an image of a ref was chosen.
 func (e *edit) recordDecision(ref Ref, d *catalogv1.Decision) {
@@ -22,13 +27,14 @@ func (e *edit) recordDecision(ref Ref, d *catalogv1.Decision) {
 	e.decided[ref] = slices.Insert(e.decided[ref], 0, d) // the last one for a digest counts
 }
 
-// decideNow notes that this edit chooses an image for a ref, or with an empty digest that it deletes the tag.
+// decideNow notes that this edit chooses an image for a ref. An empty digest means that it deletes the tag.
 func (e *edit) decideNow(ref Ref, digest string) {
 	e.recordDecision(ref, e.m.decisionInNextChange(digest))
 }
 
-// renewDecisions dates the images of a rollout to this change when it reaches another group. Otherwise, after a restore, a site
-// that has seen a lost wave would keep its previous image as the newer one.
+// renewDecisions notes that this edit chooses the images of a rollout again. It is called when the rollout
+// reaches another group. Without it, a site that got a newer image in a wave that the restore has lost would
+// keep that image.
 func (e *edit) renewDecisions(r *catalogv1.Rollout) {
 	if !e.m.datesImages() || e.m.level < feature.UndecidedTags || Ended(r) {
 		return
@@ -40,22 +46,27 @@ func (e *edit) renewDecisions(r *catalogv1.Rollout) {
 	}
 }
 
+// decisionInNextChange returns a decision that chooses an image in the change with the next revision.
 func (m *Machine) decisionInNextChange(digest string) *catalogv1.Decision {
 	return &catalogv1.Decision{Digest: digest, Epoch: m.position.Epoch, Revision: m.position.Revision + 1}
 }
 
+// recoveryHistory returns the current epoch and its ancestors, by which decisions are compared.
 func (m *Machine) recoveryHistory() recovery.History {
 	return recovery.History{Epoch: m.position.Epoch, Ancestors: m.ancestors}
 }
 
+// datesImages reports whether records must list decisions, which is the case once headquarters has been
+// restored.
 func (m *Machine) datesImages() bool { return m.level >= feature.Recovery && len(m.ancestors) > 0 }
 
-// noteRollbacks notes the images that this edit rolls back. Their records change even if no layer named a group, since a
-// wave may have passed after the backup.
+// noteRollbacks returns the digests of the images that this edit rolls back, by ref. It gives their records a
+// new revision even if no layer named a group, since a wave may have reached groups after the backup was made.
 func (e *edit) noteRollbacks() (withdrawn map[Ref][]string) {
 	if !e.m.datesImages() {
 		return nil
 	}
+
 	withdrawn = map[Ref][]string{}
 	for id, r := range e.rollouts {
 		if r.GetUndone() == nil || e.m.rollout(id).GetUndone() != nil {
@@ -71,17 +82,22 @@ func (e *edit) noteRollbacks() (withdrawn map[Ref][]string) {
 	return withdrawn
 }
 
-// dateImages sets the decisions and the withdrawn images of the record that follows held.
+// dateImages sets the decisions and the withdrawn images in the lifecycle of rec. stored is the record that
+// rec replaces, or nil. rolledBack contains the digests of the images that this edit rolls back.
 func (e *edit) dateImages(stored, rec *catalogv1.Record, rolledBack []string) {
 	if !e.m.datesImages() {
 		return
 	}
+
+	// Only the decisions from earlier epochs are listed.
 	history := e.m.recoveryHistory()
 	var decisions, withdrawn []*catalogv1.Decision
 	for _, digest := range servedDigests(rec) {
 		decision := recovery.Find(e.decided[RefOf(rec)], digest)
 		if decision == nil {
-			// Nobody has chosen it now. If held lacks it, it is a staged push, or the end of an expired tag.
+			// This edit has not chosen the image. If the stored record has it, it keeps its decision.
+			// Otherwise it is either a staged push, which needs no decision, or the missing tag of a record
+			// that had expired. That gets a decision without an epoch, which is older than all others.
 			decision = &catalogv1.Decision{Digest: digest}
 			if stored != nil && slices.Contains(servedDigests(stored), digest) {
 				decision = history.Decided(stored, digest)
@@ -93,6 +109,7 @@ func (e *edit) dateImages(stored, rec *catalogv1.Record, rolledBack []string) {
 			decisions = append(decisions, decision)
 		}
 	}
+
 	for _, digest := range rolledBack {
 		withdrawn = append(withdrawn, e.m.decisionInNextChange(digest))
 	}
@@ -100,6 +117,7 @@ func (e *edit) dateImages(stored, rec *catalogv1.Record, rolledBack []string) {
 	if len(decisions) == 0 { // every site moves its tag
 		withdrawn = nil
 	}
+
 	if len(decisions) > 0 || rec.Lifecycle != nil {
 		rec.Lifecycle = proto.CloneOf(cmp.Or(rec.Lifecycle, &catalogv1.Lifecycle{}))
 		rec.Lifecycle.Decisions = decisions
@@ -107,7 +125,8 @@ func (e *edit) dateImages(stored, rec *catalogv1.Record, rolledBack []string) {
 	}
 }
 
-// servedDigests returns what the base and the layers of a record show, sorted. An empty digest stands for a missing tag.
+// servedDigests returns the digests of the base and of all layers of a record, sorted. An empty digest stands
+// for a missing tag.
 func servedDigests(rec *catalogv1.Record) []string {
 	all := []string{TagDigest(rec)}
 	for _, l := range rec.GetReleases() {

@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// MaxFreeze is the maximum duration of a freeze, unless a policy has a lower one.
+	// MaxFreeze is the maximum duration of a freeze, unless a policy sets a lower limit.
 	MaxFreeze = 90 * 24 * time.Hour
 	// maxFreezes is the maximum number of groups above one.
 	maxFreezes = 64
@@ -23,8 +23,8 @@ const (
 	maxReturnPathBytes = 64 << 10
 )
 
-// setFreeze starts or ends a freeze of this group. It changes no record: the group's members leave their tags
-// as they are while it is active.
+// setFreeze starts, extends or ends a freeze of this group. It changes no record. Instead, the group's members
+// leave their tags as they are while the freeze is active.
 func (m *Machine) setFreeze(set *catalogv1.SetFreeze) *Refusal {
 	freeze := set.GetFreeze()
 	if set.GetRestored() && m.level >= feature.FreezeMemory {
@@ -37,6 +37,7 @@ func (m *Machine) setFreeze(set *catalogv1.SetFreeze) *Refusal {
 		m.freeze = nil
 		return nil
 	}
+
 	if err := validateFreeze(freeze); err != nil {
 		return err
 	}
@@ -48,6 +49,7 @@ func (m *Machine) setFreeze(set *catalogv1.SetFreeze) *Refusal {
 	case until.Sub(now) > MaxFreeze:
 		return refuse(ErrInvalid, "a freeze until %s: at most %v are allowed", formatTime(until), MaxFreeze)
 	}
+
 	freeze = proto.CloneOf(freeze)
 	freeze.Since = m.now()
 	if m.level >= feature.FreezeExceptions {
@@ -65,11 +67,13 @@ func (m *Machine) setFreeze(set *catalogv1.SetFreeze) *Refusal {
 			freeze.Revision = m.freeze.Revision
 		}
 	}
+
 	m.freeze = freeze
 	return nil
 }
 
-// addFreezeException lets a rollout that was rolled back go back in this group, too, in spite of its freeze.
+// addFreezeException adds an exception to this group's freeze, so that the rollback of a rollout moves tags
+// back in spite of the freeze.
 func (m *Machine) addFreezeException(exception *catalogv1.FreezeException, actor string) *Refusal {
 	switch {
 	case m.level < feature.FreezeExceptions:
@@ -79,6 +83,7 @@ func (m *Machine) addFreezeException(exception *catalogv1.FreezeException, actor
 	case Excepts(m.freeze, exception.GetRollout()):
 		return refuse(ErrUnchanged, "the freeze has an exception for rollout %s", exception.GetRollout())
 	}
+
 	f := proto.CloneOf(m.freeze)
 	f.Exceptions = append(f.Exceptions, &catalogv1.FreezeException{
 		Rollout: exception.GetRollout(),
@@ -99,8 +104,9 @@ func Excepts(f *catalogv1.Freeze, rollout string) bool {
 	return slices.ContainsFunc(f.GetExceptions(), func(x *catalogv1.FreezeException) bool { return x.GetRollout() == rollout })
 }
 
-// ReturnsTo returns the image to which a group's tag goes back in spite of a freeze if it shows the given one: that from
-// before a rollout that was rolled back, or "" if there was none. Without ok, the tag stays as it is.
+// ReturnsTo reports whether an exception of a freeze moves a group's tag back, given the digest that the tag
+// has now. If it does, ok is true, and before is the digest that the tag had before the rollout that was
+// rolled back, or "" if the tag did not exist then. If ok is false, the tag stays as it is.
 func ReturnsTo(f *catalogv1.Freeze, ref Ref, group, digest string) (before string, ok bool) {
 	for _, x := range slices.Backward(f.GetExceptions()) {
 		var found *catalogv1.FrozenReturn
@@ -141,6 +147,7 @@ func validateExceptions(f *catalogv1.Freeze) *Refusal {
 		}
 		returns += len(exception.Returns)
 	}
+
 	if len(f.Exceptions) > maxExceptions || returns > maxReturns || pathBytes > maxReturnPathBytes {
 		return refuse(ErrInvalid, "the freeze of %s has too many exceptions; run fanoutctl thaw %s instead", f.Group, f.Group)
 	}
@@ -155,6 +162,7 @@ func validateReturn(r *catalogv1.FrozenReturn) *Refusal {
 	if !ValidDigest(r.GetDigest()) || r.GetBefore() != "" && !ValidDigest(r.GetBefore()) {
 		return refuse(ErrInvalid, "exception from a freeze: %s goes back from %s to %s", ref, quote(r.GetDigest()), quote(r.GetBefore()))
 	}
+
 	for _, g := range r.GetGroups() {
 		if err := validateGroupPath(g); err != nil {
 			return err
@@ -181,6 +189,7 @@ func (m *Machine) setFreezesAbove(list []*catalogv1.Freeze) *Refusal {
 			return err
 		}
 	}
+
 	above := make([]*catalogv1.Freeze, len(list))
 	for i, f := range list {
 		above[i] = proto.CloneOf(f)
@@ -199,6 +208,7 @@ func validateFreezesAbove(list []*catalogv1.Freeze) *Refusal {
 	if len(list) > maxFreezes {
 		return refuse(ErrInvalid, "%d freezes above, at most %d", len(list), maxFreezes)
 	}
+
 	seen := map[string]bool{}
 	for _, f := range list {
 		if err := validateFreeze(f); err != nil {
@@ -220,6 +230,7 @@ func validateFreeze(f *catalogv1.Freeze) *Refusal {
 	if f.Until == nil {
 		return refuse(ErrInvalid, "%s: no end: say until when", where)
 	}
+
 	if err := validateTime(where, f.Until); err != nil {
 		return err
 	}
@@ -229,8 +240,8 @@ func validateFreeze(f *catalogv1.Freeze) *Refusal {
 	return validateText(f.Reason, f.By)
 }
 
-// Freezes returns the freezes that are active for this group at a time, ordered by group: its own and those
-// of the groups above.
+// Freezes returns the freezes that apply to this group at a time, ordered by group. These are its own freeze
+// and the freezes of the groups above it.
 func (s *Snapshot) Freezes(now time.Time) []*catalogv1.Freeze {
 	var out []*catalogv1.Freeze
 	for _, f := range append(slices.Clone(s.freezesAbove), s.freeze) {
@@ -238,15 +249,17 @@ func (s *Snapshot) Freezes(now time.Time) []*catalogv1.Freeze {
 			out = append(out, f)
 		}
 	}
+
 	slices.SortFunc(out, compareFreezes)
 	return out
 }
 
-// Freeze returns this group's own freeze, even if it has expired; nil if there is none.
+// Freeze returns this group's own freeze, even if it has expired. It returns nil if there is none.
 func (s *Snapshot) Freeze() *catalogv1.Freeze { return s.freeze }
 
-// FrozenBy returns the freeze that keeps a record's tag unchanged for the longest time, and when it stops doing
-// so. It returns nil if no freeze applies. A freeze ends early for a record whose policy limits freezes.
+// FrozenBy returns the freeze that keeps a record's tag unchanged for the longest time, and the time at which
+// it stops doing so. It returns nil if no freeze applies. If the record's policy limits the duration of
+// freezes, a freeze ends earlier for that record.
 func FrozenBy(freezes []*catalogv1.Freeze, rec *catalogv1.Record, now time.Time) (by *catalogv1.Freeze, until time.Time) {
 	for _, f := range freezes {
 		end := f.GetUntil().AsTime()

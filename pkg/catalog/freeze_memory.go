@@ -14,10 +14,17 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// This file keeps what a frozen group needs after it has lost a machine: its freeze, and what its tags showed.
-// DESIGN.md has the model.
+// A frozen group keeps its tags as they were when the freeze started. If the group loses a machine, the new machine
+// must get these images, and not those of the current records. So the group and the groups above it store the
+// freeze, and a catalogv1.FrozenTag for each tag that has changed since. A FrozenTag has two parts:
+//
+//   - Former records are the records that were current when a freeze started, and have been replaced since.
+//   - Reports name the image of a group whose site was behind, and so has another image than that record.
+//
+// "A freeze outlives its group's machines" in DESIGN.md has the model.
 
-// maxFrozenTagBytes bounds what is stored of one tag, in bytes. For further freezes, the tag is not known.
+// maxFrozenTagBytes is the maximum size of one FrozenTag. Nothing more is added to a full one, so for further
+// freezes the image of that tag is not known.
 const maxFrozenTagBytes = 512 << 10
 
 func newFrozenTags() sorted.Set[*catalogv1.FrozenTag] {
@@ -30,7 +37,7 @@ func emptyFrozenTag(ref Ref) *catalogv1.FrozenTag {
 	return &catalogv1.FrozenTag{Repository: ref.Repository, Tag: ref.Tag}
 }
 
-// frozenTag returns what is stored of a tag, or nil.
+// frozenTag returns the FrozenTag of a ref, or nil if there is none.
 func (s *state) frozenTag(ref Ref) *catalogv1.FrozenTag {
 	if s.frozenTags.Len() == 0 {
 		return nil
@@ -39,14 +46,15 @@ func (s *state) frozenTag(ref Ref) *catalogv1.FrozenTag {
 	return t
 }
 
-// HasFrozenTags reports whether anything is stored of the tags of frozen groups.
+// HasFrozenTags reports whether the catalog stores any former record or report for a frozen group.
 func (s *Snapshot) HasFrozenTags() bool { return s.frozenTags.Len() > 0 }
 
-// FreezesBelow returns the freezes that the groups below have reported last, ordered by group. Some may have expired.
-// The result is shared: read only.
+// FreezesBelow returns the freezes that the groups below have last reported, ordered by group. Some may have
+// expired. The result is shared and must not be modified.
 func (s *Snapshot) FreezesBelow() []*catalogv1.Freeze { return s.freezesBelow }
 
-// AllFreezes returns the freezes that are active at a time: of this group, and of those above and below it.
+// AllFreezes returns the freezes of this group, and of the groups above and below it, that are active at a
+// time.
 func (s *Snapshot) AllFreezes(now time.Time) []*catalogv1.Freeze { return s.allFreezes(now) }
 
 func (s *state) allFreezes(now time.Time) (active []*catalogv1.Freeze) {
@@ -71,7 +79,8 @@ func FirstFreeze(freezes []*catalogv1.Freeze, rec *catalogv1.Record, now time.Ti
 	return first
 }
 
-// precedes reports whether a change came before a freeze.
+// precedes reports whether the change with a revision and a time of publication came before a freeze started.
+// A freeze from before feature.FreezeMemory has no revision, so the times are compared then.
 func precedes(revision uint64, published *timestamppb.Timestamp, f *catalogv1.Freeze) bool {
 	if f.Revision != nil {
 		return revision <= f.GetRevision()
@@ -88,11 +97,12 @@ func wasCurrent(former *catalogv1.FormerRecord, f *catalogv1.Freeze) bool {
 	return recordPrecedes(former.Record, f) && !precedes(former.ReplacedBy, former.ReplacedAt, f)
 }
 
-// hasOneImage reports whether a tag has never had another image.
+// hasOneImage reports whether the tag of a record has never had more than one image.
 func hasOneImage(rec *catalogv1.Record) bool { return len(knownDigests(rec)) <= 1 }
 
-// AtFreeze returns the record that the tag of rec had when a freeze started, or nil if the tag is newer. known is false
-// if that record was replaced before this catalog learned of the freeze.
+// AtFreeze returns the record that the tag of rec had when a freeze started, or nil if the tag did not exist
+// then. known is false if the answer is lost, because that record was replaced before this catalog learned of
+// the freeze.
 func (s *Snapshot) AtFreeze(f *catalogv1.Freeze, rec *catalogv1.Record) (atFreeze *catalogv1.Record, known bool) {
 	if recordPrecedes(rec, f) {
 		return rec, true
@@ -103,6 +113,7 @@ func (s *Snapshot) AtFreeze(f *catalogv1.Freeze, rec *catalogv1.Record) (atFreez
 	return nil, hasOneImage(rec)
 }
 
+// formerAt returns the former record that was current when a freeze started, or nil if t has none.
 func formerAt(t *catalogv1.FrozenTag, f *catalogv1.Freeze) *catalogv1.FormerRecord {
 	for _, former := range t.GetFormer() {
 		if wasCurrent(former, f) {
@@ -112,8 +123,9 @@ func formerAt(t *catalogv1.FrozenTag, f *catalogv1.Freeze) *catalogv1.FormerReco
 	return nil
 }
 
-// ReportedFrozen returns the image that a group has reported for a tag during a freeze, if one of its sites does not have
-// the one of AtFreeze. Otherwise it returns "".
+// ReportedFrozen returns the digest that a group has reported for a tag during a freeze, or "" if it has
+// reported none. A group reports a digest only if one of its sites has another image than the record from
+// AtFreeze.
 func (s *Snapshot) ReportedFrozen(f *catalogv1.Freeze, ref Ref, group string) string {
 	for _, r := range s.frozenTag(ref).GetReports() {
 		if r.Group == group && proto.Equal(r.Since, f.Since) {
@@ -123,7 +135,8 @@ func (s *Snapshot) ReportedFrozen(f *catalogv1.Freeze, ref Ref, group string) st
 	return ""
 }
 
-// RepositoryAtFreeze returns a catalog with only one repository, as it was when a freeze started.
+// RepositoryAtFreeze returns a snapshot whose only records are those of one repository, as they were when a
+// freeze started.
 func (s *Snapshot) RepositoryAtFreeze(f *catalogv1.Freeze, repo string) *Snapshot {
 	past := *s
 	past.records = newRecordSet()
@@ -135,7 +148,7 @@ func (s *Snapshot) RepositoryAtFreeze(f *catalogv1.Freeze, repo string) *Snapsho
 	return &past
 }
 
-// FormerRecords returns the replaced records of a ref that frozen groups still show.
+// FormerRecords returns the replaced records of a ref whose images frozen groups still serve.
 func (s *Snapshot) FormerRecords(ref Ref) (records []*catalogv1.Record) {
 	for _, former := range s.frozenTag(ref).GetFormer() {
 		if former.Record != nil {
@@ -145,7 +158,7 @@ func (s *Snapshot) FormerRecords(ref Ref) (records []*catalogv1.Record) {
 	return records
 }
 
-// FrozenContent returns the images that a tag may still show in frozen groups.
+// FrozenContent returns the earlier images that a tag may still have in frozen groups.
 func (s *Snapshot) FrozenContent(ref Ref) (content []Target) {
 	for _, rec := range s.FormerRecords(ref) {
 		content = append(content, Content(rec)...)
@@ -156,8 +169,9 @@ func (s *Snapshot) FrozenContent(ref Ref) (content []Target) {
 	return content
 }
 
-// FrozenTagFor returns a copy of what a child must learn of a tag, or nil. The child has seen the records up to a
-// revision, and has stored those itself.
+// FrozenTagFor returns a copy of the parts of a ref's FrozenTag that must be sent to a child group, or nil if
+// there are none. child is the path of that group. seen is the revision up to which it has received the
+// records. It has stored the former records up to that revision itself.
 func (s *Snapshot) FrozenTagFor(ref Ref, child string, seen uint64) *catalogv1.FrozenTag {
 	stored := s.frozenTag(ref)
 	if stored == nil {
@@ -176,18 +190,22 @@ func (s *Snapshot) FrozenTagFor(ref Ref, child string, seen uint64) *catalogv1.F
 			})
 		}
 	}
+
+	// Reports come from the child's own subtree, so it needs them only if it has no records.
 	for _, r := range needed.Reports {
 		if seen == 0 && grouppath.Within(r.Group, child) {
 			out.Reports = append(out.Reports, r)
 		}
 	}
+
 	if len(out.Former)+len(out.Reports) == 0 {
 		return nil
 	}
 	return out
 }
 
-// partsNeededBy returns the parts of a tag that some freezes need.
+// partsNeededBy returns a FrozenTag with only those former records and reports of t that belong to one of the
+// freezes.
 func partsNeededBy(t *catalogv1.FrozenTag, freezes []*catalogv1.Freeze) *catalogv1.FrozenTag {
 	out := emptyFrozenTag(frozenRef(t))
 	for _, former := range t.Former {
@@ -203,8 +221,12 @@ func partsNeededBy(t *catalogv1.FrozenTag, freezes []*catalogv1.Freeze) *catalog
 	return out
 }
 
-// keepForFreezes stores the record that next is about to replace, if a freeze needs it. Most new tags never get a second
-// image, so nothing is stored of them until they do.
+// keepForFreezes stores the record that next is about to replace as a former record, if an active freeze needs
+// it.
+//
+// For a tag that was created during a freeze, it stores a former record without a record, which means that the
+// tag did not exist. It does so only when the tag gets a second image, which most tags never do. Until then,
+// AtFreeze can derive that fact.
 func (m *Machine) keepForFreezes(next *catalogv1.Record) {
 	freezes := m.allFreezes(m.time())
 	if m.level < feature.FreezeMemory || len(freezes) == 0 {
@@ -215,6 +237,7 @@ func (m *Machine) keepForFreezes(next *catalogv1.Record) {
 	if !ok || m.outdated(ref) {
 		return
 	}
+
 	getsSecondImage := hasOneImage(stored) && !hasOneImage(next)
 	for _, f := range freezes {
 		if recordPrecedes(next, f) || formerAt(m.frozenTag(ref), f) != nil {
@@ -232,13 +255,15 @@ func (m *Machine) keepForFreezes(next *catalogv1.Record) {
 	}
 }
 
-// addFrozenTags adds the former records and the reports that are not stored yet.
+// addFrozenTags adds the former records and the reports in tags that are not stored yet. It skips a tag that
+// would become too large.
 func (m *Machine) addFrozenTags(tags ...*catalogv1.FrozenTag) {
 	for _, addition := range tags {
 		updated := emptyFrozenTag(frozenRef(addition))
 		stored := m.frozenTag(frozenRef(addition))
 		updated.Former = slices.Clone(stored.GetFormer())
 		updated.Reports = slices.Clone(stored.GetReports())
+
 		for _, former := range addition.Former {
 			same := func(o *catalogv1.FormerRecord) bool {
 				return o.Record.GetRevision() == former.Record.GetRevision() && o.ReplacedBy == former.ReplacedBy
@@ -253,12 +278,14 @@ func (m *Machine) addFrozenTags(tags ...*catalogv1.FrozenTag) {
 				updated.Reports = append(updated.Reports, proto.CloneOf(r))
 			}
 		}
+
 		if proto.Size(updated) <= maxFrozenTagBytes {
 			m.setFrozenTag(updated)
 		}
 	}
 }
 
+// setFrozenTag stores a FrozenTag, or removes it if it is empty.
 func (m *Machine) setFrozenTag(t *catalogv1.FrozenTag) {
 	if len(t.Former)+len(t.Reports) == 0 {
 		m.frozenTags.Delete(t)
@@ -267,7 +294,8 @@ func (m *Machine) setFrozenTag(t *catalogv1.FrozenTag) {
 	}
 }
 
-// noteFreezes stores what the frozen groups report, and drops what no freeze needs any more.
+// noteFreezes stores the freezes and the images that frozen groups report. It then drops the former records
+// and reports that no active freeze needs any more.
 func (m *Machine) noteFreezes(note *catalogv1.NoteFreezes) *Refusal {
 	if m.level < feature.FreezeMemory {
 		return refuse(ErrUnknown, "a member of this group is too old to remember freezes: upgrade its agent")
@@ -280,6 +308,7 @@ func (m *Machine) noteFreezes(note *catalogv1.NoteFreezes) *Refusal {
 	if err := validateFrozenTags(note.GetTags()...); err != nil {
 		return err
 	}
+
 	m.freezesBelow = slices.DeleteFunc(slices.Clone(m.freezesBelow), func(f *catalogv1.Freeze) bool {
 		return slices.Contains(note.GetThawed(), f.Group)
 	})
@@ -288,7 +317,7 @@ func (m *Machine) noteFreezes(note *catalogv1.NoteFreezes) *Refusal {
 	}
 	m.addFrozenTags(note.GetTags()...)
 
-	// While the clock is in doubt, no freeze counts as expired.
+	// While the leader doubts its clock, no freeze counts as expired.
 	now := m.time()
 	if m.timeDoubted {
 		now = time.Time{}
@@ -302,7 +331,8 @@ func (m *Machine) noteFreezes(note *catalogv1.NoteFreezes) *Refusal {
 	return nil
 }
 
-// setFreezeBelow adds or replaces a freeze. No snapshot may share freezesBelow.
+// setFreezeBelow adds or replaces the freeze of a group below. It modifies m.freezesBelow in place, so the
+// caller must make sure that no snapshot shares that slice.
 func (m *Machine) setFreezeBelow(f *catalogv1.Freeze) {
 	if i, found := slices.BinarySearchFunc(m.freezesBelow, f, compareFreezes); found {
 		m.freezesBelow[i] = f
@@ -311,12 +341,14 @@ func (m *Machine) setFreezeBelow(f *catalogv1.Freeze) {
 	}
 }
 
-// restoreFreeze sets the freeze that this group had before it lost its data. If a person was faster and has frozen the
-// group again, that freeze continues the lost one.
+// restoreFreeze sets the freeze that this group had before it lost its data. If a person has frozen the group
+// again in the meantime, the new freeze continues the lost one: it keeps its reason, author and end, and gets
+// the earlier start.
 func (m *Machine) restoreFreeze(lost *catalogv1.Freeze) *Refusal {
 	if err := validateWholeFreeze(lost); err != nil {
 		return err
 	}
+
 	f := proto.CloneOf(lost)
 	if newer := m.freeze; newer != nil {
 		f.Reason = newer.Reason
@@ -330,6 +362,7 @@ func (m *Machine) restoreFreeze(lost *catalogv1.Freeze) *Refusal {
 // ValidFreeze reports whether a catalog accepts a freeze that another group reports.
 func ValidFreeze(f *catalogv1.Freeze) bool { return validateWholeFreeze(f) == nil }
 
+// validateWholeFreeze checks a freeze together with its exceptions.
 func validateWholeFreeze(f *catalogv1.Freeze) *Refusal {
 	if err := validateFreeze(f); err != nil {
 		return err
@@ -343,6 +376,7 @@ func validateFrozenTags(tags ...*catalogv1.FrozenTag) *Refusal {
 		if err := ref.validate(); err != nil {
 			return err
 		}
+
 		for _, former := range t.Former {
 			rec := former.GetRecord()
 			if former.GetReplacedBy() <= rec.GetRevision() || rec != nil && RefOf(rec) != ref {
@@ -355,6 +389,7 @@ func validateFrozenTags(tags ...*catalogv1.FrozenTag) *Refusal {
 				return err
 			}
 		}
+
 		for _, r := range t.Reports {
 			if err := validateGroupPath(r.GetGroup()); err != nil {
 				return err

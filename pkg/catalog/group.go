@@ -17,6 +17,7 @@ func (m *Machine) setMember(member *catalogv1.Member) *Refusal {
 	if err := validateMember(member); err != nil {
 		return err
 	}
+
 	i, found := slices.BinarySearchFunc(m.members, member.Site, compareMember)
 	members := slices.Clone(m.members)
 	if found {
@@ -38,6 +39,7 @@ func (m *Machine) removeMember(site string) {
 	}
 }
 
+// setSettings replaces the settings of this group.
 func (m *Machine) setSettings(s *catalogv1.GroupSettings) *Refusal {
 	if err := validateSettings(s); err != nil {
 		return err
@@ -46,6 +48,7 @@ func (m *Machine) setSettings(s *catalogv1.GroupSettings) *Refusal {
 	return nil
 }
 
+// setGroup adds or replaces a group below this one.
 func (m *Machine) setGroup(g *catalogv1.Group) *Refusal {
 	if err := validateGroup(g); err != nil {
 		return err
@@ -53,6 +56,7 @@ func (m *Machine) setGroup(g *catalogv1.Group) *Refusal {
 	if _, known := m.groups.Get(g); !known && m.groups.Len() >= maxGroups {
 		return refuse(ErrInvalid, "group %s: %d groups are already known", g.Path, m.groups.Len())
 	}
+
 	g = proto.CloneOf(g)
 	slices.SortFunc(g.Sites, func(a, b *catalogv1.GroupSite) int { return strings.Compare(a.Site, b.Site) })
 	m.groups.Set(g)
@@ -75,7 +79,7 @@ func validateSite(site string) *Refusal {
 	return nil
 }
 
-// ValidateSettings returns the error with which a group would refuse settings.
+// ValidateSettings returns the error with which a group would refuse settings, or nil if they are valid.
 func ValidateSettings(s *catalogv1.GroupSettings) error {
 	if err := validateSettings(s); err != nil {
 		return err
@@ -90,6 +94,7 @@ func validateSettings(settings *catalogv1.GroupSettings) *Refusal {
 	if err := validateLabels(settings.Labels); err != nil {
 		return err
 	}
+
 	if sub := settings.Subscribe; sub != nil {
 		if err := validatePatterns("subscribe", sub.Repositories, sub.Exclude); err != nil {
 			return err
@@ -138,6 +143,7 @@ func validateGroup(group *catalogv1.Group) *Refusal {
 	if err := ValidateScope(group.Demand); err != nil {
 		return refuse(ErrInvalid, "group %s: %v", group.Path, err)
 	}
+
 	if len(group.Sites) > maxSites {
 		return refuse(ErrInvalid, "group %s: %d sites, at most %d", group.Path, len(group.Sites), maxSites)
 	}

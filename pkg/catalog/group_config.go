@@ -9,14 +9,15 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// MaxGroupConfigBytes bounds the settings for groups, so that they leave room in the access table for budgets
-// and roles.
+// MaxGroupConfigBytes is the maximum size of the settings for groups. It leaves room in the access table for
+// budgets and roles.
 const MaxGroupConfigBytes = maxAccessBytes / 2
 
-// GroupConfigs returns the settings that headquarters gives to groups; nil if there are none.
+// GroupConfigs returns the settings that headquarters gives to groups, or nil if there are none.
 func (s *Snapshot) GroupConfigs() *catalogv1.GroupConfigs { return s.groupConfigs }
 
-// GroupConfigsChange returns the change that replaces the settings of groups, or the error with which it would be refused.
+// GroupConfigsChange returns the change that replaces the settings of all groups. If these settings are not
+// valid, it returns the error with which the machine would refuse them.
 func GroupConfigsChange(all *catalogv1.GroupConfigs) (*catalogv1.Change, error) {
 	data, err := proto.MarshalOptions{Deterministic: true}.Marshal(all)
 	if err != nil {
@@ -28,7 +29,8 @@ func GroupConfigsChange(all *catalogv1.GroupConfigs) (*catalogv1.Change, error) 
 	return &catalogv1.Change{Kind: &catalogv1.Change_SetGroupConfigs{SetGroupConfigs: &catalogv1.SetGroupConfigs{Configs: data}}}, nil
 }
 
-// setGroupConfigs replaces the settings of groups. They are a part of the access table, which takes them to all groups.
+// setGroupConfigs replaces the settings of groups. They are stored in the access table, since that is sent to
+// all groups.
 func (m *Machine) setGroupConfigs(data []byte, actor string) *Refusal {
 	all, err := decodeGroupConfigs(data)
 	switch {
@@ -44,8 +46,9 @@ func (m *Machine) setGroupConfigs(data []byte, actor string) *Refusal {
 	return m.changeAccess(actor, func(a *catalogv1.Access) { a.GroupConfigs = bytes.Clone(data) })
 }
 
-// putAccess replaces the access table. Settings of groups that are not valid are ignored and not refused, since older
-// members can't check them, and all members must decide alike.
+// putAccess stores an access table, and decodes the settings of groups in it. If these are not valid, it
+// ignores them instead of refusing the table, since older members can't check them, and all members must
+// decide alike.
 func (m *Machine) putAccess(a *catalogv1.Access) {
 	if !bytes.Equal(a.GetGroupConfigs(), m.access.GetGroupConfigs()) {
 		m.groupConfigs, _ = decodeGroupConfigs(a.GetGroupConfigs())
@@ -53,6 +56,7 @@ func (m *Machine) putAccess(a *catalogv1.Access) {
 	m.access = a
 }
 
+// decodeGroupConfigs decodes and validates the settings of groups. It returns nil for empty data.
 func decodeGroupConfigs(data []byte) (*catalogv1.GroupConfigs, *Refusal) {
 	all := &catalogv1.GroupConfigs{}
 	seen := map[string]bool{}

@@ -10,7 +10,9 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// A record lists the children of its indexes, so that every group can tell whose signatures a kept tag needs.
+// An index is a manifest that lists other manifests, its children: usually one for each platform. A child can
+// have signatures of its own. So a record lists the children of its indexes, and every group can determine
+// from the catalog alone which signatures a kept tag needs.
 
 func isIndex(d *catalogv1.Descriptor) bool {
 	return d.GetMediaType() == "application/vnd.oci.image.index.v1+json" ||
@@ -18,18 +20,22 @@ func isIndex(d *catalogv1.Descriptor) bool {
 }
 
 const (
-	// shortDigestLength is the length of a short digest. If two are equal, a site only keeps a signature more.
+	// shortDigestLength is the number of hexadecimal digits in a short digest. A collision is harmless: a site
+	// only keeps a signature that it does not need.
 	shortDigestLength = 16
-	// maxChildren bounds the children that a record lists for an index. Those of a larger one are not known.
+	// maxChildren is the maximum number of children that a record lists for an index. The children of a larger
+	// index count as unknown.
 	maxChildren = 128
 )
 
+// shortDigest returns the first hexadecimal digits of a digest, without the name of the algorithm.
 func shortDigest(digest string) string {
 	hex := strings.TrimPrefix(digest, digestAlgo)
 	return hex[:min(len(hex), shortDigestLength)]
 }
 
-// setIndexes sets the indexes of a record after a push: the new one, and those that it still has.
+// setIndexes sets the list of indexes in rec after a publish. The list has an entry for each image of rec
+// whose children are known, either from p or from stored, the record that rec replaces.
 func setIndexes(rec, stored *catalogv1.Record, p *catalogv1.Publish) {
 	var indexes []*catalogv1.Index
 	known := slices.Clone(stored.GetLifecycle().GetIndexes())

@@ -24,11 +24,12 @@ const (
 	keyOrChecksumBytes = 32
 )
 
-// changeCertificates applies a change about who has a certificate.
+// changeCertificates applies a change of the join tokens, the revocations or the authority.
 func (m *Machine) changeCertificates(change *catalogv1.Change, actor string) *Refusal {
 	if err := m.checkManagesCertificates(); err != nil {
 		return err
 	}
+
 	switch k := change.Kind.(type) {
 	case *catalogv1.Change_AddToken:
 		return m.addToken(k.AddToken.GetToken(), actor)
@@ -44,7 +45,7 @@ func (m *Machine) changeCertificates(change *catalogv1.Change, actor string) *Re
 	return refuse(ErrUnknown, "%T", change.Kind)
 }
 
-// checkManagesCertificates returns an error if this group can't decide who joins.
+// checkManagesCertificates returns a refusal if this group can't decide who has a certificate.
 func (m *Machine) checkManagesCertificates() *Refusal {
 	switch {
 	case m.level < feature.Access:
@@ -55,7 +56,7 @@ func (m *Machine) checkManagesCertificates() *Refusal {
 	return nil
 }
 
-// addToken adds a token, and drops those that have ended.
+// addToken adds a join token, and drops the tokens that have ended.
 func (m *Machine) addToken(t *catalogv1.JoinToken, actor string) *Refusal {
 	next := proto.CloneOf(t)
 	if next == nil || len(next.UsedBy) > 0 {
@@ -65,6 +66,7 @@ func (m *Machine) addToken(t *catalogv1.JoinToken, actor string) *Refusal {
 	if err := validateToken(next); err != nil {
 		return err
 	}
+
 	m.dropEndedTokens()
 	switch {
 	case m.token(t.Key) != nil:
@@ -72,6 +74,7 @@ func (m *Machine) addToken(t *catalogv1.JoinToken, actor string) *Refusal {
 	case len(m.tokens) >= maxTokens:
 		return refuse(ErrInvalid, "there are %d tokens, which is the maximum: delete some", len(m.tokens))
 	}
+
 	m.tokens = append(slices.Clone(m.tokens), next)
 	slices.SortFunc(m.tokens, compareTokens)
 	return nil
@@ -87,7 +90,8 @@ func (m *Machine) deleteToken(key []byte) *Refusal {
 	return nil
 }
 
-// useToken lets one key use a token, again and again until the token ends: the answer may have been lost.
+// useToken marks a token as used by the holder of one key. That holder may use the token again until it ends,
+// since the answer may have been lost.
 func (m *Machine) useToken(use *catalogv1.UseToken) *Refusal {
 	token := m.token(use.GetKey())
 	switch {
@@ -102,6 +106,7 @@ func (m *Machine) useToken(use *catalogv1.UseToken) *Refusal {
 	case len(token.UsedBy) > 0:
 		return refuse(ErrToken, "this token was used already; make another one")
 	}
+
 	next := proto.CloneOf(token)
 	next.UsedBy = bytes.Clone(use.UsedBy)
 	m.tokens = slices.Clone(m.tokens)
@@ -116,6 +121,7 @@ func (m *Machine) dropEndedTokens() {
 	})
 }
 
+// token returns the join token with a public key, or nil.
 func (s *state) token(key []byte) *catalogv1.JoinToken {
 	if i := slices.IndexFunc(s.tokens, func(t *catalogv1.JoinToken) bool { return bytes.Equal(t.Key, key) }); i >= 0 {
 		return s.tokens[i]
@@ -138,13 +144,15 @@ func validateToken(t *catalogv1.JoinToken) *Refusal {
 	case len(t.UsedBy) != 0 && len(t.UsedBy) != keyOrChecksumBytes:
 		return refuse(ErrInvalid, "a token is used by a key")
 	}
+
 	if err := validateTime("token", t.EndsAt); err != nil {
 		return err
 	}
 	return validateText(t.Site, t.CreatedBy)
 }
 
-// validateTokens checks the tokens of a snapshot.
+// validateTokens checks the tokens of a snapshot. Only headquarters, where the catalog was founded, may have
+// any.
 func validateTokens(tokens []*catalogv1.JoinToken, founded bool) *Refusal {
 	if len(tokens) > maxTokens || !slices.IsSortedFunc(tokens, compareTokens) || len(tokens) > 0 && !founded {
 		return refuse(ErrInvalid, "%d tokens, or their order is wrong", len(tokens))
@@ -157,7 +165,7 @@ func validateTokens(tokens []*catalogv1.JoinToken, founded bool) *Refusal {
 	return nil
 }
 
-// setRevocation revokes the certificates of a site or user, or makes them valid again.
+// setRevocation revokes the certificates of a site or user. If set.Undo is true, it makes them valid again.
 func (m *Machine) setRevocation(set *catalogv1.SetRevocation, actor string) *Refusal {
 	requested := set.GetRevocation()
 	revocations := m.access.GetRevocations()
@@ -170,6 +178,7 @@ func (m *Machine) setRevocation(set *catalogv1.SetRevocation, actor string) *Ref
 			a.Revocations = slices.Delete(a.Revocations, i, i+1)
 		})
 	}
+
 	next := proto.CloneOf(requested)
 	if next != nil && next.At == nil {
 		next.At = m.now()
@@ -183,7 +192,8 @@ func (m *Machine) setRevocation(set *catalogv1.SetRevocation, actor string) *Ref
 	})
 }
 
-// setAuthority stores which authority issues certificates, if its files are newer.
+// setAuthority stores the authority that issues certificates, if its files are newer than those of the stored
+// authority.
 func (m *Machine) setAuthority(next *catalogv1.Authority, actor string) *Refusal {
 	stored := m.access.GetAuthority()
 	if !NewerAuthority(next, stored) {
@@ -192,22 +202,25 @@ func (m *Machine) setAuthority(next *catalogv1.Authority, actor string) *Refusal
 	return m.changeAccess(actor, func(a *catalogv1.Access) { a.Authority = proto.CloneOf(next) })
 }
 
-// NewerAuthority reports whether an authority replaces another one: it differs, and its files are newer.
+// NewerAuthority reports whether authority a replaces authority b: a differs from b, and its files are newer.
+// Either may be nil.
 func NewerAuthority(a, b *catalogv1.Authority) bool {
 	return a != nil && !SameAuthority(a, b) && (b == nil || a.GetChangedAt().AsTime().After(b.GetChangedAt().AsTime()))
 }
 
-// SameAuthority reports whether two authorities issue and trust the same.
+// SameAuthority reports whether two authorities issue certificates with the same key, and trust the same
+// certificates.
 func SameAuthority(a, b *catalogv1.Authority) bool {
 	return bytes.Equal(a.GetKey(), b.GetKey()) && slices.EqualFunc(a.GetTrusted(), b.GetTrusted(), bytes.Equal)
 }
 
-// changeAccess changes a part of the access table, as its next version.
+// changeAccess calls change on a copy of the access table, and stores the result as the next version.
 func (m *Machine) changeAccess(actor string, change func(*catalogv1.Access)) *Refusal {
 	next := &catalogv1.Access{}
 	if m.access != nil {
 		next = proto.CloneOf(m.access)
 	}
+
 	change(next)
 	next.Version = m.access.GetVersion() + 1
 	next.Epoch = m.position.GetEpoch()
@@ -216,6 +229,7 @@ func (m *Machine) changeAccess(actor string, change func(*catalogv1.Access)) *Re
 	if m.level >= feature.Recovery {
 		recovery.NoteChanges(m.access, next)
 	}
+
 	if err := validateAccess(next); err != nil {
 		return err
 	}
@@ -223,7 +237,7 @@ func (m *Machine) changeAccess(actor string, change func(*catalogv1.Access)) *Re
 	return nil
 }
 
-// validateCertificates checks what an access table says about certificates.
+// validateCertificates checks the revocations and the authority in an access table.
 func validateCertificates(table *catalogv1.Access) *Refusal {
 	if n := len(table.Revocations); n > maxRevocations {
 		return refuse(ErrInvalid, "%d revocations, at most %d are kept: undo those of sites and users that are "+
@@ -240,6 +254,7 @@ func validateCertificates(table *catalogv1.Access) *Refusal {
 			return refuse(ErrInvalid, "the revocation of %s is malformed", quote(r.Id))
 		}
 	}
+
 	if table.Authority == nil {
 		return nil
 	}

@@ -9,30 +9,42 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// KeepRule returns the rule that this group tells the groups above. It is nil if its registries have everything,
-// or if keep still counts tags. All members change to counting images at the same entry of the log. A filter of
-// tags does not wait for that: only the older members then deliver what it excludes.
+// With subscribe.keep and subscribe.tags, the registries of a group have only some tags of each repository: the
+// kept tags. This file computes them by the rule that applies from feature level 5 on, which counts images. newest.go
+// has the type Newest, which is the set of kept refs, and the older rule, which counts tags.
+
+// KeepRule returns the rule by which this group chooses its kept tags. The group reports it to the groups
+// above, so that they compute the same set. It is nil if the group's registries have all tags, or if
+// subscribe.keep still counts tags instead of images.
+//
+// The rule depends on the feature level, so that all members start to count images at the same entry of the
+// log. A filter of tags applies at once, at any level. Until then, only the older members deliver the tags
+// that it excludes.
 func (s *Snapshot) KeepRule() *catalogv1.KeepRule {
 	tags := s.settings.GetSubscribe().GetTags()
 	if s.isHeadquarters || tags == nil && (s.Keep() == 0 || s.groupLevel < feature.Lifecycle) {
 		return nil
 	}
+
 	// An older parent does not send the records of old live tags, so the group can't promise to fetch them.
 	getsLive := s.partial.GetKeep() == 0 || s.partial.GetLive()
 	return &catalogv1.KeepRule{Tags: tags, Live: s.groupLevel >= feature.LiveImages && getsLive}
 }
 
-// Under changes the set to that of a group that reports a rule, and returns it. A nil rule changes nothing.
-// Otherwise only selected tags are in the set, and the number counts their images: all selected tags of the newest
-// images are in it. With the rule's Live, so are those of the live and the pinned images. Pins are always in it, and are
-// not counted. Signatures follow their images.
+// Under changes the set to that of a group with a KeepRule, and returns n. With a nil rule, the set follows
+// the older rule that Newest describes.
+//
+// With a rule, the set has only tags that the rule's filter selects, and the number to keep counts images
+// instead of tags: the set has all selected tags of the newest images. If rule.Live is true, it also has the
+// tags of the live and the pinned images. Pins are always in the set, and are not counted. A signature is in
+// the set if its image is.
 func (n *Newest) Under(rule *catalogv1.KeepRule) *Newest {
 	n.rule = rule
 	n.excluded = nil
 	return n
 }
 
-// excludedByRule returns the tags of a repository that are not in a set with a rule.
+// excludedByRule returns the tags of a repository that are not in the set, for a set with a KeepRule.
 func (n *Newest) excludedByRule(repo string) map[string]bool {
 	selects := tagfilter.For(n.rule.GetTags(), repo)
 	if selects == nil && n.keep == 0 {
@@ -42,8 +54,12 @@ func (n *Newest) excludedByRule(repo string) map[string]bool {
 	return out
 }
 
-// excludedAmong returns the tags that are not in the set, given all records of a repository. placed are those of them that
-// still take the place of another.
+// excludedAmong returns the tags that are not in the set, given all records of a repository. selects is the
+// filter of tags, or nil if all tags are selected.
+//
+// The limit applies separately to the tags that the group serves, and to the staged tags, whose content it
+// gets ahead of a promotion. placeholders are staged tags that are excluded as too old, but still count
+// against that limit. So their records affect which other tags are kept.
 func (n *Newest) excludedAmong(records []*catalogv1.Record, selects func(string) bool) (excluded map[string]bool, placeholders []string) {
 	excluded = map[string]bool{}
 	through := n.snap.position.Revision
@@ -65,6 +81,8 @@ func (n *Newest) excludedAmong(records []*catalogv1.Record, selects func(string)
 			served = append(served, rec)
 		}
 	}
+
+	// Of the served tags, keep the newest images, and also the live and the pinned ones.
 	slices.SortFunc(served, CompareAge)
 	oldest := n.keepFirst(served, excluded)
 	if n.rule.GetLive() && len(excluded) > 0 {
@@ -75,6 +93,9 @@ func (n *Newest) excludedAmong(records []*catalogv1.Record, selects func(string)
 			}
 		}
 	}
+
+	// Of the staged tags, keep the images that changed last. But exclude a tag that newer served tags would
+	// replace as soon as it arrives, unless its rollout will make it live.
 	slices.SortFunc(staged, func(a, b *catalogv1.Record) int { return cmp.Compare(b.Revision, a.Revision) })
 	n.keepFirst(staged, excluded)
 	for _, rec := range staged {
@@ -85,12 +106,17 @@ func (n *Newest) excludedAmong(records []*catalogv1.Record, selects func(string)
 			placeholders = append(placeholders, rec.Tag)
 		}
 	}
+
 	excludeSignatures(records, through, excluded)
 	return excluded, placeholders
 }
 
-// keepFirst adds to out the records that have none of the first images in a list. It returns the first record of the
-// last image that is kept, or nil if there is room for more.
+// keepFirst keeps the first n.keep images of a sorted list of records, and adds the tags of all other records
+// to excluded. It returns the first record of the last image that it keeps, or nil if there is room for more
+// images.
+//
+// An expired image is kept only if it is among the first n.keep of all images. It does not count against the
+// limit, since a site may lack it.
 func (n *Newest) keepFirst(records []*catalogv1.Record, excluded map[string]bool) (last *catalogv1.Record) {
 	kept := map[string]bool{}
 	seen := map[string]bool{} // seen has the first images, expired ones too
@@ -102,6 +128,7 @@ func (n *Newest) keepFirst(records []*catalogv1.Record, excluded map[string]bool
 		if len(seen) < int(n.keep) {
 			seen[image] = true
 		}
+
 		switch {
 		case kept[image]:
 		case last != nil, Expired(rec) && !seen[image]:

@@ -25,7 +25,7 @@ type imageFacts struct {
 	latestPush         time.Time            // the last push of an image
 }
 
-// splitSignatures returns the live signatures among records, and the records that are no signatures.
+// splitSignatures returns the signatures that are not tombstones, and all records that are not signatures.
 func splitSignatures(records []*catalogv1.Record) (signatures, images []*catalogv1.Record) {
 	for _, rec := range records {
 		switch {
@@ -38,7 +38,7 @@ func splitSignatures(records []*catalogv1.Record) (signatures, images []*catalog
 	return signatures, images
 }
 
-// bySubject returns signatures by the digest that they sign.
+// bySubject groups signatures by the short digest of the image that they sign.
 func bySubject(signatures []*catalogv1.Record) map[string][]*catalogv1.Record {
 	signed := map[string][]*catalogv1.Record{}
 	for _, rec := range signatures {
@@ -48,33 +48,40 @@ func bySubject(signatures []*catalogv1.Record) map[string][]*catalogv1.Record {
 	return signed
 }
 
-// excludeSignatures adds to out the signatures in a repository, up to a revision, whose images are not kept. out has the
-// other tags that are not kept.
+// excludeSignatures adds the signatures of a repository that are not kept to excluded, which must already
+// contain all other tags that are not kept. Signatures with a revision after through are always kept.
 func excludeSignatures(records []*catalogv1.Record, through uint64, excluded map[string]bool) {
 	signatures, images := splitSignatures(records)
 	if len(signatures) == 0 {
 		return
 	}
+
 	facts := newImageFacts(images, excluded)
 	signed := bySubject(signatures)
+
+	// Exclude all signatures first, and then take back those that are kept.
 	for _, rec := range signatures {
 		for _, c := range Content(rec) {
 			facts.tagged[shortDigest(c.Descriptor.GetDigest())] = true
 		}
 		excluded[rec.Tag] = true
 	}
+
+	// keep takes back a signature. A signature may itself be signed, so it also takes back the signatures of
+	// that signature.
 	var keep func(rec *catalogv1.Record)
 	keep = func(rec *catalogv1.Record) {
 		if !excluded[rec.Tag] {
 			return
 		}
 		delete(excluded, rec.Tag)
-		for _, c := range Content(rec) { // a signature may itself be signed
+		for _, c := range Content(rec) {
 			for _, outer := range signed[shortDigest(c.Descriptor.GetDigest())] {
 				keep(outer)
 			}
 		}
 	}
+
 	cutoff := facts.earlyCutoff(signed)
 	for digest, list := range signed {
 		for _, rec := range list {
@@ -87,6 +94,8 @@ func excludeSignatures(records []*catalogv1.Record, through uint64, excluded map
 	}
 }
 
+// newImageFacts collects the facts from the records of a repository that are not signatures. excluded contains
+// the tags that are not kept.
 func newImageFacts(images []*catalogv1.Record, excluded map[string]bool) *imageFacts {
 	facts := &imageFacts{
 		children: map[string][]string{},
@@ -99,6 +108,7 @@ func newImageFacts(images []*catalogv1.Record, excluded map[string]bool) *imageF
 			facts.children[index.GetDigest()] = index.GetChildren()
 		}
 	}
+
 	for _, rec := range images {
 		at := pushedAt(rec)
 		if Tombstone(rec) {
@@ -128,7 +138,7 @@ func newImageFacts(images []*catalogv1.Record, excluded map[string]bool) *imageF
 	return facts
 }
 
-// pushedAt returns when a record's target was pushed, as far as that is known.
+// pushedAt returns when a record's target was pushed. If that is not known, it returns OrderedAt.
 func pushedAt(rec *catalogv1.Record) time.Time {
 	if rec.PushedAt != nil {
 		return rec.PushedAt.AsTime()
@@ -136,7 +146,9 @@ func pushedAt(rec *catalogv1.Record) time.Time {
 	return OrderedAt(rec)
 }
 
-// earlyCutoff returns the time before which no signature is an early one any more.
+// earlyCutoff returns the time before which a signature must have been pushed to no longer count as early.
+// That is earlyTime before the last push, or the time since which earlyImages known images were signed,
+// whichever is later. signed is the result of bySubject.
 func (f *imageFacts) earlyCutoff(signed map[string][]*catalogv1.Record) time.Time {
 	var times []time.Time
 	for digest, list := range signed {
@@ -145,6 +157,7 @@ func (f *imageFacts) earlyCutoff(signed map[string][]*catalogv1.Record) time.Tim
 		}
 	}
 	slices.SortFunc(times, func(a, b time.Time) int { return b.Compare(a) })
+
 	cutoff := f.latestPush.Add(-earlyTime)
 	if len(times) >= earlyImages && times[earlyImages-1].After(cutoff) {
 		return times[earlyImages-1]

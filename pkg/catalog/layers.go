@@ -7,13 +7,18 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// A record is a base and a stack of layers, and a group shows the top layer that names it. This file has what a
-// rollout does to its own layers: it adds them, names groups in them, and removes them. See DESIGN.md.
+// A record has a base, which is its own target, and a stack of layers. Each layer has an image and names some groups.
+// A group serves the image of the top layer that names it, or the base if no layer does.
+//
+// A rollout has an item for each of its refs, and a layer in the record of each item. This file has the code with
+// which a rollout adds its layers, names groups in them, and removes them. An item is "covered" if a later rollout
+// has put a layer above its own. See "The model of rollouts" in DESIGN.md.
 
-// layer is an image and the groups that show it. Record.Releases is the stack, lowest layer first.
+// layer is an image and the groups that serve it. Record.Releases is the stack of layers, the lowest first.
 type layer = catalogv1.Release
 
-// layerIndex returns the position of a rollout's layer in a record, or -1.
+// layerIndex returns the index of a rollout's layer in a record, or -1 if it has none. With an empty rollout
+// ID, it finds the layer of a staged push.
 func layerIndex(rec *catalogv1.Record, rollout string) int {
 	return slices.IndexFunc(rec.GetReleases(), func(l *layer) bool { return l.Rollout == rollout })
 }
@@ -27,7 +32,8 @@ func (e *edit) layerOf(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *layer {
 	return nil
 }
 
-// recordBelow returns the record of an item without a rollout's layer and all layers above it.
+// recordBelow returns the record of an item as it would be without the rollout's layer and all layers above
+// it.
 func (e *edit) recordBelow(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *catalogv1.Record {
 	rec := e.record(itemRef(it))
 	i := layerIndex(rec, r.Id)
@@ -39,14 +45,15 @@ func (e *edit) recordBelow(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *cat
 	return out
 }
 
-// rolloutAbove returns the ID of the rollout with the next layer above that of an item, or "" if there is none. If the
-// item no longer has a layer, it returns the rollout that covered the item last.
+// rolloutAbove returns the ID of the rollout that has the next layer above the layer of an item, or "" if
+// there is none. If the item no longer has a layer, it returns the rollout that covered the item last.
 func (e *edit) rolloutAbove(r *catalogv1.Rollout, it *catalogv1.RolloutItem) string {
 	rec := e.record(itemRef(it))
 	i := layerIndex(rec, r.Id)
 	if i < 0 {
 		return it.SupersededBy
 	}
+
 	for _, l := range rec.Releases[i+1:] {
 		if l.Rollout != "" {
 			return l.Rollout
@@ -74,6 +81,8 @@ func (e *edit) addLayer(r *catalogv1.Rollout, i int) *Refusal {
 	if err := e.m.checkPinTarget(ref, item.Target.GetDigest()); err != nil {
 		return err
 	}
+
+	// A new ref gets a deleted base, so groups that no layer names don't have the tag.
 	rec := e.record(ref)
 	if rec == nil {
 		rec = &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Target: item.Target, Deleted: true}
@@ -84,9 +93,13 @@ func (e *edit) addLayer(r *catalogv1.Rollout, i int) *Refusal {
 	e.notePromotion(rec)
 	e.decideNow(ref, item.Target.GetDigest())
 	endUrgency(rec, item.Target)
+
+	// Store the image to which each group returns in a rollback.
 	for _, g := range r.Groups {
 		g.Before[i] = servedDigest(rec, g.Group)
 	}
+
+	// If the record has the image already, the layer also gets its referrers.
 	referrers := item.Referrers
 	for _, c := range Content(rec) {
 		if sameTarget(c.Descriptor, item.Target) {
@@ -126,7 +139,7 @@ func checkSize(rec *catalogv1.Record, r *catalogv1.Rollout) *Refusal {
 	return checkReferrerCount(RefOf(rec), rec)
 }
 
-// countRollouts counts the layers that are not pushes.
+// countRollouts returns the number of layers that belong to a rollout, and not to a staged push.
 func countRollouts(layers []*layer) (n int) {
 	for _, l := range layers {
 		if l.Rollout != "" {
@@ -136,6 +149,7 @@ func countRollouts(layers []*layer) (n int) {
 	return n
 }
 
+// checkReferrerCount refuses a record that has too many referrers.
 func checkReferrerCount(ref Ref, rec *catalogv1.Record) *Refusal {
 	if n := countReferrers(rec); n > maxReferrers {
 		return refuse(ErrInvalid, "%s: %d referrers, at most %d can be kept: delete some at headquarters and "+
@@ -144,12 +158,13 @@ func checkReferrerCount(ref Ref, rec *catalogv1.Record) *Refusal {
 	return nil
 }
 
-// reached returns the groups that have a rollout's release. A replaced layer may name only some of them.
+// reached returns the groups that have a rollout's release. It looks at the layers of all items, since some
+// layers may name only a part of these groups: see groupsToName.
 func (current) reached(e *edit, r *catalogv1.Rollout) map[string]bool {
 	return e.groupsNamedBy(r, r.Items)
 }
 
-// groupsNamedBy returns the groups that a rollout's layers for some items name.
+// groupsNamedBy returns the groups that the rollout's layers for the given items name.
 func (e *edit) groupsNamedBy(r *catalogv1.Rollout, items []*catalogv1.RolloutItem) map[string]bool {
 	out := map[string]bool{}
 	for _, it := range items {
@@ -160,8 +175,9 @@ func (e *edit) groupsNamedBy(r *catalogv1.Rollout, items []*catalogv1.RolloutIte
 	return out
 }
 
-// nameGroups writes the sorted groups that have a rollout's release into all of its layers. Covered layers name
-// them, too. So a group still has all refs of the rollout if the layer above is removed, or never reaches it.
+// nameGroups writes the groups that a rollout has reached, which must be sorted, into all of its layers. That
+// includes covered layers, so that a group still has all refs of the rollout if the layer above is removed, or
+// never reaches it.
 func (e *edit) nameGroups(r *catalogv1.Rollout, reached []string) {
 	for _, it := range r.Items {
 		l := e.layerOf(r, it)
@@ -177,9 +193,11 @@ func (e *edit) nameGroups(r *catalogv1.Rollout, reached []string) {
 	}
 }
 
-// groupsToName returns which of the reached groups an item's layer names. That is all of them, unless a later layer has
-// become the base. The layer then names only the groups which that one left out, because it would hide the newer
-// image from the others. A left-out group is named by this layer or by one below it.
+// groupsToName returns which of the reached groups an item's layer should name. Usually that is all of them.
+//
+// But if the layer of a later rollout has become the base, this layer would hide that newer image. So it then
+// names only the groups that the later rollout left out. These are the groups that this layer, or a layer
+// below it, names already.
 func (e *edit) groupsToName(r *catalogv1.Rollout, it *catalogv1.RolloutItem, reached []string) []string {
 	if !e.m.replaced(it) {
 		return reached
@@ -194,8 +212,7 @@ func anyNames(layers []*layer, group string) bool {
 	return slices.ContainsFunc(layers, func(l *layer) bool { return releasesTo(l, group) })
 }
 
-// removeLayers removes the layers of a rollout that was rolled back. If a settled rollout has kept a shared
-// image, its layer can now be folded.
+// removeLayers removes the layers of a rollout that was rolled back, and settles the rollout.
 func (e *edit) removeLayers(r *catalogv1.Rollout) {
 	r.Settled = true
 	for _, it := range r.Items {
@@ -211,13 +228,15 @@ func (e *edit) removeLayers(r *catalogv1.Rollout) {
 	}
 }
 
-// updateBefore restores an invariant after a record's stack has changed: for each unsettled layer,
-// RolloutGroup.Before is what the group would show without that layer and those above it.
+// updateBefore restores an invariant after a record's stack of layers has changed. For the layer of each
+// unsettled rollout, RolloutGroup.Before must be the digest that the group would serve without that layer and
+// the layers above it.
 func (e *edit) updateBefore(rec *catalogv1.Record) {
 	for _, l := range rec.Releases {
 		if !e.rules.unsettled(e, l) {
 			continue
 		}
+
 		r := e.rollout(l.Rollout)
 		i := slices.IndexFunc(r.Items, func(it *catalogv1.RolloutItem) bool { return itemRef(it) == RefOf(rec) })
 		below := e.recordBelow(r, r.Items[i])
@@ -235,7 +254,8 @@ func (current) unsettled(e *edit, l *layer) bool {
 
 func sameTarget(a, b *catalogv1.Descriptor) bool { return a.GetDigest() == b.GetDigest() }
 
-// without returns the elements of a sorted list that are not in another.
+// without returns the elements of list that are not in removed. Both must be sorted. The result may be list
+// itself.
 func without(list, removed []string) []string {
 	if !overlaps(list, removed) {
 		return list

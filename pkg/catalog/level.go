@@ -17,18 +17,20 @@ const (
 	AccessLevel = feature.Access
 	// ReplaceLevel is the feature level at which a group can replace records that it can't verify.
 	ReplaceLevel = feature.ReplaceRecords
-	// RolloutLevel is the feature level from which a rollout can continue after a takeover or past a gate, takes
-	// in groups that join, has unchanged refs, and waits for signatures.
+	// RolloutLevel is the feature level from which a rollout can continue after another rollout has taken over
+	// some of its refs, continue past a gate, include groups that join while it runs, list refs that it does
+	// not change, and wait for signatures.
 	RolloutLevel = feature.FlexibleRollouts
 	// GateLevel is the feature level from which gates have conditions.
 	GateLevel = feature.GateConditions
-	// ArchiveLevel is the feature level at which headquarters keeps ended rollouts for a year, in little space.
+	// ArchiveLevel is the feature level from which headquarters keeps ended rollouts for a year, in compressed
+	// form.
 	ArchiveLevel = feature.RolloutArchive
 	// PlanLevel is the feature level at which headquarters keeps plans, and remembers release files.
 	PlanLevel = feature.Plans
 	// ExceptionLevel is the feature level at which a rollback can change tags in spite of a freeze.
 	ExceptionLevel = feature.FreezeExceptions
-	// LifecycleLevel is the feature level from which records have a lifecycle.
+	// LifecycleLevel is the feature level from which records can expire, be pinned and be purged.
 	LifecycleLevel = feature.Lifecycle
 	// GroupConfigLevel is the feature level from which headquarters stores settings for groups, and a group obeys
 	// them.
@@ -41,7 +43,8 @@ const (
 	// ApplySettingsLevel is the feature level from which the machine changes settings of several kinds in one
 	// step.
 	ApplySettingsLevel = feature.ApplySettings
-	// FreezeMemoryLevel is the feature level from which a catalog remembers the freezes below it, and frozen tags.
+	// FreezeMemoryLevel is the feature level from which a catalog stores the freezes of the groups below it,
+	// and the images of their frozen tags.
 	FreezeMemoryLevel = feature.FreezeMemory
 	// EpisodeLevel is the feature level from which a group stores the history of its problems.
 	EpisodeLevel = feature.Episodes
@@ -56,6 +59,7 @@ func checkLevel(cmd *catalogv1.Command) error {
 	for _, c := range cmd.GetChanges() {
 		level = max(level, c.GetSetLevel().GetLevel())
 	}
+
 	if level > feature.Latest {
 		return refuse(ErrUnknown, "written at feature level %d, and this version knows %d: upgrade this agent",
 			level, feature.Latest)
@@ -67,8 +71,9 @@ func checkLevel(cmd *catalogv1.Command) error {
 // level.
 func (s *Snapshot) Level() uint32 { return s.groupLevel }
 
-// Portable returns the snapshot without the group's feature level. Catalogs are saved in this form, so that a
-// group at any level can restore them, and every version can read them.
+// Portable returns a copy of the snapshot in the form in which catalogs are saved. It has no feature level, so
+// that a group at any level can restore it, and every version can read it. It also lacks the state that a
+// restore should not bring back.
 func (s *Snapshot) Portable() *Snapshot {
 	portable := *s
 	portable.groupLevel = feature.FirstRelease

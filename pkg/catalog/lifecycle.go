@@ -11,14 +11,17 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// A record is live, expired, deleted or purged, and may be a pin. pkg/agent/internal/site/refs/DESIGN.md has the model.
+// A record is live, expired (see expiry.go), deleted, or purged (see purge.go). It may also be a pin, which
+// publishes an image by its digest (see pin.go). pkg/agent/internal/site/refs/DESIGN.md has the model.
 
 const (
 	// pinPrefix is the prefix of the tag of a pin. The hexadecimal part of the digest follows.
 	pinPrefix = "fanout-pin."
-	// DefaultHoldTime is how long content is held for an undo or a rollback, unless the settings have another time.
+	// DefaultHoldTime is how long content is protected from garbage collection for an undo or a rollback,
+	// unless the group's settings have another time.
 	DefaultHoldTime = 7 * 24 * time.Hour
-	// maxPurgedDigests bounds the digests that a record purges: its base, its releases and its history.
+	// maxPurgedDigests is the maximum number of digests that a record purges: one for its base, and one for
+	// each release and each entry of its history.
 	maxPurgedDigests = 1 + maxReleases + maxHistory
 )
 
@@ -27,7 +30,7 @@ func PinRef(repository, digest string) Ref {
 	return Ref{repository, pinPrefix + strings.TrimPrefix(digest, digestAlgo)}
 }
 
-// PinnedDigest returns the digest that a tag pins; "" for other tags.
+// PinnedDigest returns the digest that the tag of a pin names. It returns "" for other tags.
 func PinnedDigest(tag string) string {
 	if hex, ok := strings.CutPrefix(tag, pinPrefix); ok && isHex(hex, 64) {
 		return digestAlgo + hex
@@ -35,7 +38,8 @@ func PinnedDigest(tag string) string {
 	return ""
 }
 
-// Expired reports whether the registries of headquarters have deleted the tag of a record that is no tombstone.
+// Expired reports whether all registries of headquarters have deleted the tag of a record, and the record has
+// not become a tombstone yet.
 func Expired(rec *catalogv1.Record) bool { return Optional(rec) && !Tombstone(rec) }
 
 // Purges reports whether a record orders every site to remove the image with a digest.
@@ -43,7 +47,7 @@ func Purges(rec *catalogv1.Record, digest string) bool {
 	return slices.Contains(rec.GetLifecycle().GetPurged(), digest)
 }
 
-// HoldTime returns how long this group holds content for an undo or a rollback.
+// HoldTime returns how long this group protects content from garbage collection for an undo or a rollback.
 func (s *Snapshot) HoldTime() time.Duration { return s.holdTime() }
 
 func (s *state) holdTime() time.Duration {

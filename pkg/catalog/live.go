@@ -14,10 +14,12 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Package keep decides which images are live. This file stores and collects what it needs to know.
+// The live images of a repository are those of its channels, such as the tag "live", and of its last promoted
+// version. subscribe.keep never removes them. Package keep decides which images are live. This file stores the
+// times of promotions in the records, and converts records to the input of that package.
 
-// promotedAt returns when the last rollout of a tag started; zero if there was none. For a record from before feature
-// level 9 it is an estimate.
+// promotedAt returns when the last rollout of a tag started, or the zero time if there was none. A record from
+// before feature level 9 does not store that time, so the result is an estimate.
 func promotedAt(rec *catalogv1.Record) time.Time {
 	switch at := rec.GetLifecycle().GetPromotedAt(); {
 	case at != nil:
@@ -30,7 +32,8 @@ func promotedAt(rec *catalogv1.Record) time.Time {
 	return time.Time{}
 }
 
-// promotedForAllAt is promotedAt for the rollouts that have become the base.
+// promotedForAllAt is like promotedAt, but counts only the rollouts whose image has become the base of the
+// record.
 func promotedForAllAt(rec *catalogv1.Record) time.Time {
 	switch l := rec.GetLifecycle(); {
 	case l.GetPromotedForAllAt() != nil:
@@ -41,7 +44,8 @@ func promotedForAllAt(rec *catalogv1.Record) time.Time {
 	return time.Time{}
 }
 
-// releasedAt is promotedAt for the rollouts that have reached a group, and were not rolled back.
+// releasedAt is like promotedAt, but counts only the rollouts that have reached a group, and were not rolled
+// back.
 func releasedAt(rec *catalogv1.Record, group string) time.Time {
 	if releaseOf(rec, group).GetRollout() != "" {
 		return promotedAt(rec)
@@ -49,16 +53,19 @@ func releasedAt(rec *catalogv1.Record, group string) time.Time {
 	return promotedForAllAt(rec)
 }
 
-// onlyPromoted returns the records that have had a rollout. The others don't decide what is live.
+// onlyPromoted returns the records that have had a rollout. The other records have no effect on which images
+// are live.
 func onlyPromoted(records []*catalogv1.Record) []*catalogv1.Record {
 	return slices.DeleteFunc(slices.Clone(records), func(rec *catalogv1.Record) bool { return promotedAt(rec).IsZero() })
 }
 
-// notePromotion makes a record the last promoted one of its repository, even if the clock has gone back.
+// notePromotion stores in a record that a rollout of it starts now. It chooses a time after all other
+// promotions in the repository, even if the clock has gone back.
 func (e *edit) notePromotion(rec *catalogv1.Record) {
 	if e.m.level < feature.LiveImages {
 		return
 	}
+
 	at := e.m.clock
 	before := &Snapshot{state: e.m.state}
 	for other := range before.Repository(rec.Repository) {
@@ -76,7 +83,8 @@ func (e *edit) notePromotionForAll(rec *catalogv1.Record) {
 	}
 }
 
-// keepPromotion lets a changed record remember its promotion. So a channel stays one after a signature or a push.
+// keepPromotion copies the times of the last promotion from the stored record to its successor rec, if the
+// change has dropped them. So a channel remains a channel after a signature or a push.
 func (e *edit) keepPromotion(stored, rec *catalogv1.Record) {
 	forgotten := rec.GetLifecycle().GetPromotedAt() == nil && !promotedAt(stored).IsZero()
 	if e.m.level >= feature.LiveImages && forgotten {
@@ -84,12 +92,14 @@ func (e *edit) keepPromotion(stored, rec *catalogv1.Record) {
 	}
 }
 
-// marksRelease reports whether only a layer says that a tag was promoted for its groups. It must stay then, even if the
-// base has the same image, as in a repository that is not staged.
+// marksRelease reports whether a layer is the only evidence that the tag was promoted for the layer's groups.
+// Such a layer must stay even if the base has the same image, as it does in a repository that is not staged.
 func (e *edit) marksRelease(rec *catalogv1.Record, l *layer) bool {
 	return e.m.level >= feature.LiveImages && l.Rollout != "" && promotedForAllAt(rec).Before(promotedAt(rec))
 }
 
+// setPromotion sets the times of promotedAt and promotedForAllAt in a record. If forAll is zero, that time
+// stays as it is.
 func setPromotion(rec *catalogv1.Record, at, forAll time.Time) {
 	rec.Lifecycle = proto.CloneOf(cmp.Or(rec.Lifecycle, &catalogv1.Lifecycle{}))
 	rec.Lifecycle.PromotedAt = timestamppb.New(at)
@@ -98,13 +108,15 @@ func setPromotion(rec *catalogv1.Record, at, forAll time.Time) {
 	}
 }
 
-// Tags returns the selected tags that the set's group shows in a repository, whether they are in the set or not. Only
-// fanout's own packages can name the type of the result, and it may change.
+// Tags returns the tags of a repository that the set's group serves and that its filter selects, whether or
+// not they are among the newest. The type of the result is internal: only fanout's own packages can name it,
+// and it may change.
 func (n *Newest) Tags(repo string) *keep.Repository {
 	return n.tagsAmong(slices.Collect(n.snap.Repository(repo)), tagfilter.For(n.rule.GetTags(), repo))
 }
 
-// SparedSince returns the images of a repository that were certainly live or pinned at an earlier revision.
+// SparedSince returns the images of a repository that were certainly live or pinned at an earlier revision. It
+// returns nil if a promoted record has changed since that revision.
 func (n *Newest) SparedSince(repo string, revision uint64) map[string]bool {
 	var unchanged []*catalogv1.Record
 	for rec := range n.snap.Repository(repo) {
@@ -117,7 +129,8 @@ func (n *Newest) SparedSince(repo string, revision uint64) map[string]bool {
 	return n.tagsAmong(unchanged, tagfilter.For(n.rule.GetTags(), repo)).Spared()
 }
 
-// tagsAmong is Tags for some records of a repository.
+// tagsAmong is like Tags, but reads only the given records of a repository. selects is the filter of tags, or
+// nil if all tags are selected.
 func (n *Newest) tagsAmong(records []*catalogv1.Record, selects func(string) bool) *keep.Repository {
 	var served []*catalogv1.Record
 	pinned := map[string]bool{} // by short digest
@@ -130,6 +143,7 @@ func (n *Newest) tagsAmong(records []*catalogv1.Record, selects func(string) boo
 			served = append(served, rec)
 		}
 	}
+
 	slices.SortFunc(served, CompareAge)
 
 	tags := make([]keep.Tag, len(served))
@@ -147,8 +161,9 @@ func (n *Newest) tagsAmong(records []*catalogv1.Record, selects func(string) boo
 	return keep.New(int(n.keep), tags)
 }
 
-// hasPin reports whether an image of a record is pinned, or one of its platforms. Some runtimes report the digest of the
-// platform that they run.
+// hasPin reports whether an image of a record, or one of its platforms, is pinned. Platforms count because
+// some container runtimes report the digest of the platform that they run. image and the keys of pinned are
+// short digests.
 func hasPin(rec *catalogv1.Record, image string, pinned map[string]bool) bool {
 	isPinned := func(digest string) bool { return pinned[digest] }
 	for _, index := range rec.GetLifecycle().GetIndexes() {
@@ -159,12 +174,13 @@ func hasPin(rec *catalogv1.Record, image string, pinned map[string]bool) bool {
 	return isPinned(image)
 }
 
-// MakesLive reports whether the promotion of an item protects it from subscribe.keep in some group of a plan. Then it
-// has an effect even if the catalog gives that image to all groups already.
+// MakesLive reports whether promoting an item would make its tag live, and so protect it from subscribe.keep,
+// in some group of a plan. Such a promotion has an effect even if all groups have that image already.
 func (s *Snapshot) MakesLive(plan *catalogv1.Plan, item *catalogv1.RolloutItem) bool {
 	if s.groupLevel < feature.LiveImages || !IsRelease(item.GetTag()) {
 		return false
 	}
+
 	repo := item.GetRepository()
 	promoted := onlyPromoted(slices.Collect(s.Releases(repo)))
 	isItem := func(t keep.Tag) bool { return t.Name == item.GetTag() }
@@ -176,6 +192,7 @@ func (s *Snapshot) MakesLive(plan *catalogv1.Plan, item *catalogv1.RolloutItem) 
 			if !subscribed || g.GetKeep() == 0 {
 				continue
 			}
+
 			live := s.Newest(g.GetKeep()).For(path).tagsAmong(promoted, selects).Live()
 			if !slices.ContainsFunc(live, isItem) {
 				return true

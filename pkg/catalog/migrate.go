@@ -10,15 +10,16 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Before feature.TypedRollouts, some facts about a rollout were stored only in the text of its steps. This
-// file has all code that reads such text.
+// Before feature.TypedRollouts, some facts about a rollout were stored only in the text of its steps, and not in
+// typed fields. This file has all code that reads such text.
 //
-// The machine migrates its rollouts when the group reaches that level, and when it restores an older catalog.
-// Archived rollouts are never rewritten, and an older headquarters still sends rollouts without typed fields.
-// So TypedStep, TakenOver and UndoneOf derive the same facts when they are missing.
-// The fields of feature.TypedReasons are never migrated: ObstacleOf and StepReason derive them.
+// The machine migrates its rollouts when the group reaches that level, and when it restores an older catalog. But
+// archived rollouts are never rewritten, and an older headquarters still sends rollouts without typed fields. So
+// TypedStep, TakenOver and UndoneOf derive the same facts from the text when the fields are missing.
+//
+// The fields that feature.TypedReasons added are never migrated. ObstacleOf and StepReason derive them instead.
 
-// raiseLevel raises the group's feature level, and migrates the rollouts if it reaches feature.TypedRollouts.
+// raiseLevel raises the group's feature level. From feature.TypedRollouts on, it also migrates the rollouts.
 func (m *Machine) raiseLevel(level uint32) {
 	if level <= m.groupLevel {
 		return
@@ -35,6 +36,7 @@ func (s *state) migrated(r *catalogv1.Rollout) *catalogv1.Rollout {
 	if s.groupLevel < feature.TypedRollouts {
 		return r
 	}
+
 	for i, step := range r.Steps {
 		r.Steps[i] = TypedStep(step)
 	}
@@ -77,6 +79,8 @@ func TypedStep(step *catalogv1.RolloutStep) *catalogv1.RolloutStep {
 	if step == nil || step.Kind != catalogv1.RolloutStep_KIND_UNSPECIFIED {
 		return step
 	}
+
+	// The first word of the text determines the kind. The comment on each case shows the text that it parses.
 	step = &catalogv1.RolloutStep{At: step.At, Actor: step.Actor, Text: step.Text, Phase: step.Phase, Wave: step.Wave}
 	first, rest, _ := strings.Cut(step.Text, " ")
 	switch step.Kind = kindOfWord[strings.TrimSuffix(first, ":")]; step.Kind {
@@ -103,7 +107,8 @@ func TypedStep(step *catalogv1.RolloutStep) *catalogv1.RolloutStep {
 	return step
 }
 
-// StepReason returns why a rollout stopped or went back in a step, even if that was before feature level 6.
+// StepReason returns the reason why a rollout stopped or went back in a step. For a step from before feature
+// level 6, it takes the reason from the text.
 func StepReason(s *catalogv1.RolloutStep) string {
 	if s.GetReason() != "" {
 		return s.Reason
@@ -112,7 +117,8 @@ func StepReason(s *catalogv1.RolloutStep) string {
 	return reason
 }
 
-// ObstacleOf returns what keeps a rollout from changing a group, even if that was stored before feature level 6.
+// ObstacleOf returns the obstacle that keeps a rollout from changing a group. For a group that was stored
+// before feature level 6, it derives the obstacle from the text of the reason.
 func ObstacleOf(g *catalogv1.RolloutGroup) catalogv1.Obstacle {
 	if g.GetObstacle() != catalogv1.Obstacle_OBSTACLE_UNSPECIFIED {
 		return g.Obstacle
@@ -120,7 +126,8 @@ func ObstacleOf(g *catalogv1.RolloutGroup) catalogv1.Obstacle {
 	return blockerFromText(g.GetReason())
 }
 
-// blockerFromText reads a group's reason as releases up to 0.3.0 do.
+// blockerFromText derives an obstacle from the text of a group's reason, in the same way as releases up to
+// 0.3.0.
 func blockerFromText(reason string) catalogv1.Obstacle {
 	switch {
 	case strings.HasPrefix(reason, WaitsForBudget):
@@ -131,7 +138,8 @@ func blockerFromText(reason string) catalogv1.Obstacle {
 	return catalogv1.Obstacle_OBSTACLE_NONE
 }
 
-// coverOf returns why an item is covered, or nil if it is not.
+// coverOf returns why an item is covered, which means that a later rollout has put a layer above it. It
+// returns nil if the item is not covered.
 func coverOf(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *catalogv1.Cover {
 	if it.GetCover() != nil && it.GetSupersededBy() != "" {
 		return it.Cover
@@ -139,8 +147,9 @@ func coverOf(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *catalogv1.Cover {
 	return coverFromSteps(r, it)
 }
 
-// coverFromSteps looks for the step "superseded by ID" or "superseded by ID for REFS". A list of refs that was
-// cut counts for every ref.
+// coverFromSteps derives the cover of an item from the steps of its rollout. A takeover left the step
+// "superseded by ID" or "superseded by ID for REFS". Without such a step for the item, the other rollout was a
+// follow-up.
 func coverFromSteps(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *catalogv1.Cover {
 	switch {
 	case it.GetSupersededBy() == "":
@@ -148,6 +157,7 @@ func coverFromSteps(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *catalogv1.
 	case it.Shared:
 		return &catalogv1.Cover{Kind: catalogv1.Cover_KIND_SHARED}
 	}
+
 	for _, s := range slices.Backward(r.GetSteps()) {
 		rest, ok := strings.CutPrefix(s.GetText(), "superseded by ")
 		id, refs, hasRefs := strings.Cut(rest, " for ")
@@ -158,7 +168,7 @@ func coverFromSteps(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *catalogv1.
 	return &catalogv1.Cover{Kind: catalogv1.Cover_KIND_FOLLOW_UP}
 }
 
-// undoneFromSteps returns who rolled back a rollout before feature level 3.
+// undoneFromSteps returns who rolled back a rollout, when and why, for a rollout from before feature level 3.
 func undoneFromSteps(r *catalogv1.Rollout) *catalogv1.Undone {
 	for _, s := range slices.Backward(r.Steps) {
 		verb, reason, _ := strings.Cut(s.GetText(), ": ")
@@ -166,7 +176,9 @@ func undoneFromSteps(r *catalogv1.Rollout) *catalogv1.Undone {
 			return &catalogv1.Undone{By: s.Actor, At: s.At, Reason: reason}
 		}
 	}
-	// That step was dropped, because there were too many.
+
+	// The step of the rollback was dropped, because the rollout had too many steps. Use the rollout's reason
+	// instead.
 	u := &catalogv1.Undone{By: fanout, At: r.Ended, Reason: r.Reason}
 	if rest, ok := strings.CutPrefix(r.Reason, "rolled back by "); ok {
 		u.By, u.Reason, _ = strings.Cut(rest, ": ")

@@ -9,8 +9,9 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Keep returns how many of the newest tags of each repository this group's own registries have; 0: all.
-// Headquarters' registries have all. If the group has a KeepRule, it is a number of images.
+// Keep returns how many of the newest tags of each repository this group's own registries have, or 0 if they
+// have all tags. The registries of headquarters always have all. If the group has a KeepRule, the number
+// counts images instead of tags.
 func (s *Snapshot) Keep() uint32 {
 	if s.isHeadquarters {
 		return 0
@@ -37,12 +38,15 @@ type Newest struct {
 	excluded   map[string]bool // tags of the last repository that are not in the set
 }
 
-// Newest returns the set for a number of tags; 0: all refs.
+// Newest returns the set of the newest keep tags of each repository. If keep is 0, the set has all refs.
 func (s *Snapshot) Newest(keep uint32) *Newest { return &Newest{snap: s, keep: keep} }
 
-// For changes the set to that of one group, given by its path, and returns it. Only tags that the group shows are counted.
-// Of the others, whose content is there ahead of a promotion, the set has as many again: those that changed last, unless
-// newer tags would replace them at once. So a push that nobody promotes removes no tag.
+// For changes the set to that of one group, given by its path, and returns n.
+//
+// Only the tags that the group serves then count against the limit, so a push that nobody promotes removes no
+// tag. The other tags are staged: the group gets their content ahead of a promotion. The set has up to the
+// same number of staged tags. These are the ones that changed last, except those that newer tags would replace
+// as soon as they were promoted.
 func (n *Newest) For(group string) *Newest {
 	if n.group != group {
 		n.group = group
@@ -56,6 +60,7 @@ func (n *Newest) Has(ref Ref) bool {
 	if n.keep == 0 && n.rule == nil {
 		return true
 	}
+
 	if n.excluded == nil || n.cachedRepo != ref.Repository {
 		n.cachedRepo = ref.Repository
 		if n.rule != nil {
@@ -67,8 +72,8 @@ func (n *Newest) Has(ref Ref) bool {
 	return !n.excluded[ref.Tag]
 }
 
-// notNewest returns the tags of a repository that are neither among its newest nor belong to one of these. An empty group
-// shows all tags.
+// notNewest returns the tags of a repository that are not in the set by the default rule of Newest. If group
+// is empty, all tags count as served.
 func (s *Snapshot) notNewest(repo string, keep int, group string) map[string]bool {
 	var images, staged, signatures []*catalogv1.Record
 	byTarget := map[string][]string{} // tags by target
@@ -88,19 +93,25 @@ func (s *Snapshot) notNewest(repo string, keep int, group string) map[string]boo
 			images = append(images, rec)
 		}
 	}
+
+	// Of the served tags, keep the newest.
 	slices.SortFunc(images, comparePush)
 	excluded := map[string]bool{}
 	for _, rec := range images[min(len(images), keep):] {
 		excluded[rec.Tag] = true
 	}
+
+	// Of the staged tags, keep those that changed last, unless all kept served tags are newer and fill the
+	// limit.
 	slices.SortFunc(staged, func(a, b *catalogv1.Record) int { return cmp.Compare(b.Revision, a.Revision) })
 	for i, rec := range staged {
 		if i >= keep || len(images) >= keep && comparePush(images[keep-1], rec) < 0 {
 			excluded[rec.Tag] = true
 		}
 	}
-	// A signature may itself be signed, so this repeats until nothing changes. There can be no cycle, since a
-	// digest can't name itself.
+
+	// Exclude a signature if all tags of the signed image are excluded. A signature may itself be signed, so
+	// this repeats until nothing changes. There can be no cycle, since a digest can't name itself.
 	for done := false; !done; {
 		done = true
 		for _, rec := range signatures {
@@ -115,7 +126,7 @@ func (s *Snapshot) notNewest(repo string, keep int, group string) map[string]boo
 	return excluded
 }
 
-// comparePush orders records by their push, the newest first.
+// comparePush orders records by the time of their push, the newest first.
 func comparePush(a, b *catalogv1.Record) int {
 	at := func(rec *catalogv1.Record) time.Time { return cmp.Or(rec.PushedAt, rec.PublishedAt).AsTime() }
 	return cmp.Or(at(b).Compare(at(a)), cmp.Compare(b.Revision, a.Revision))
@@ -132,7 +143,8 @@ func SignatureTags(digest string) (tags []string) {
 	return tags
 }
 
-// SignedDigest returns the digest in a tag of cosign's scheme; "" for other tags.
+// SignedDigest returns the digest of the image that a tag of cosign's scheme signs or describes. It returns ""
+// for other tags.
 func SignedDigest(tag string) string {
 	rest, ok := strings.CutPrefix(tag, fallbackPrefix)
 	if !ok {

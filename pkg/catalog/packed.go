@@ -32,7 +32,8 @@ const (
 	flagWhole     // the set has the message, too
 )
 
-// packHead returns a packed record without a body. It also serves to search.
+// packHead returns the header and the key of a packed record. Without a body, the result also serves as a
+// search key for the trees of a recordSet.
 func packHead(ref Ref, revision uint64, flags byte) []byte {
 	b := make([]byte, 0, packedHeaderSize+len(ref.Repository)+1+len(ref.Tag))
 	b = append(binary.BigEndian.AppendUint64(b, revision), flags)
@@ -44,7 +45,8 @@ func packHead(ref Ref, revision uint64, flags byte) []byte {
 // each referrer, so unpacking it would take quadratic time.
 const maxPackedReferrers = 128
 
-// pack packs a record. One that a rollout has touched stays whole: it may name hundreds of groups, and is read for each.
+// pack returns the packed form of a record. A record with the layer of a rollout stays whole, since it may
+// name hundreds of groups, and is read for each of them.
 func pack(rec *catalogv1.Record) packed {
 	var flags byte
 	if Tombstone(rec) {
@@ -53,6 +55,7 @@ func pack(rec *catalogv1.Record) packed {
 	if rec.Deleted || Optional(rec) || IsPurge(rec) || len(rec.Releases) > 0 || PinnedDigest(rec.Tag) != "" {
 		flags |= flagMarked
 	}
+
 	wire, err := proto.Marshal(rec)
 	if err != nil || len(rolloutsOf(rec)) > 0 || countReferrers(rec) > maxPackedReferrers {
 		return packed(packHead(RefOf(rec), rec.Revision, flags|flagWhole))
@@ -79,13 +82,14 @@ func (p packed) ref() Ref {
 	return Ref{repository, tag}
 }
 
-// unpack returns a new message for a record that is not whole.
+// unpack decodes a packed record into a new message. The record must not be whole.
 func (p packed) unpack() *catalogv1.Record {
 	body := string(p[packedHeaderSize+len(p.key()):])
 	rec := &catalogv1.Record{}
 	if err := proto.Unmarshal(unshorten(make([]byte, 0, 2*len(body)), body), rec); err != nil {
 		panic("catalog: a packed record is damaged: " + err.Error()) // pack has encoded it, in this process
 	}
+
 	ref := p.ref()
 	rec.Repository = ref.Repository
 	rec.Tag = ref.Tag
@@ -99,6 +103,7 @@ const (
 	minPairs = 8
 )
 
+// commonWords are the strings that shorten replaces with two bytes. The first is the byte escape itself.
 var commonWords = [minPairs]string{
 	"\xff",
 	digestAlgo,
@@ -110,8 +115,9 @@ var commonWords = [minPairs]string{
 	"webhook",
 }
 
-// Mentioning yields the records that may have one of some digests anywhere, ordered by ref. It yields a few others, too.
-// It decodes only these, so a million records take a fraction of a second, however many digests there are.
+// Mentioning yields the records that contain one of the digests in any field, ordered by ref. It may yield a
+// few other records, too, so the caller must check them. It searches the packed form and decodes only the
+// records that it yields. So a million records take a fraction of a second, however many digests there are.
 func (s *Snapshot) Mentioning(digests ...string) iter.Seq[*catalogv1.Record] {
 	wanted := map[string]bool{}
 	needles := map[string]bool{}
@@ -133,7 +139,8 @@ func (s *Snapshot) Mentioning(digests ...string) iter.Seq[*catalogv1.Record] {
 // digestBytes is the length of a SHA-256 digest in bytes.
 const digestBytes = 32
 
-// mentions reports whether a run of hexadecimal digits in the body begins with one of some needles of digestBytes bytes.
+// mentions reports whether a run of hexadecimal digits in the body begins with one of the needles. Each needle
+// is a digest in binary form, of digestBytes bytes.
 func (p packed) mentions(needles map[string]bool) bool {
 	body := string(p[packedHeaderSize+len(p.key()):])
 	for i := strings.IndexByte(body, escape); i >= 0; i = strings.IndexByte(body, escape) {
@@ -148,7 +155,8 @@ func (p packed) mentions(needles map[string]bool) bool {
 	return false
 }
 
-// shorten appends any bytes to out in the short form.
+// shorten compresses in, which may be any bytes, and appends the result to out. The constant escape describes
+// the format.
 func shorten(out, in []byte) []byte {
 next:
 	for len(in) > 0 {
@@ -161,6 +169,7 @@ next:
 			in = in[2*pairs:]
 			continue
 		}
+
 		for i, word := range &commonWords {
 			if in[0] == word[0] && bytes.HasPrefix(in, []byte(word)) {
 				out = append(out, escape, byte(i))
@@ -168,19 +177,20 @@ next:
 				continue next
 			}
 		}
+
 		out = append(out, in[0])
 		in = in[1:]
 	}
 	return out
 }
 
-// unshorten appends to out what shorten was given.
 func unshorten(out []byte, in string) []byte {
 	for {
 		i := strings.IndexByte(in, escape)
 		if i < 0 {
 			return append(out, in...)
 		}
+
 		n := int(in[i+1])
 		out = append(out, in[:i]...)
 		in = in[i+2:]
