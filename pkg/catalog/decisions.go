@@ -24,7 +24,8 @@ func (e *edit) recordDecision(ref Ref, d *catalogv1.Decision) {
 	if e.decided == nil {
 		e.decided = map[Ref][]*catalogv1.Decision{}
 	}
-	e.decided[ref] = slices.Insert(e.decided[ref], 0, d) // the last one for a digest counts
+	// The first entry for a digest counts, so the latest decision goes to the front.
+	e.decided[ref] = slices.Insert(e.decided[ref], 0, d)
 }
 
 // decideNow notes that this edit chooses an image for a ref. An empty digest means that it deletes the tag.
@@ -69,11 +70,13 @@ func (e *edit) noteRollbacks() (withdrawn map[Ref][]string) {
 
 	withdrawn = map[Ref][]string{}
 	for id, r := range e.rollouts {
-		if r.GetUndone() == nil || e.m.rollout(id).GetUndone() != nil {
+		startsRollback := r.GetUndone() != nil && e.m.rollout(id).GetUndone() == nil
+		if !startsRollback {
 			continue
 		}
 		for _, it := range r.Items {
-			if ref := itemRef(it); !it.Shared && e.record(ref) != nil {
+			ref := itemRef(it)
+			if !it.Shared && e.record(ref) != nil {
 				withdrawn[ref] = sortedOnce(append(withdrawn[ref], it.Target.GetDigest()))
 				e.touched[ref] = true
 			}
@@ -114,7 +117,8 @@ func (e *edit) dateImages(stored, rec *catalogv1.Record, rolledBack []string) {
 		withdrawn = append(withdrawn, e.m.decisionInNextChange(digest))
 	}
 	withdrawn = append(withdrawn, stored.GetLifecycle().GetWithdrawn()...)
-	if len(decisions) == 0 { // every site moves its tag
+	if len(decisions) == 0 {
+		// All images were chosen since the restore, so every site moves its tag anyway.
 		withdrawn = nil
 	}
 

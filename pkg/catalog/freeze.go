@@ -14,12 +14,16 @@ import (
 const (
 	// MaxFreeze is the maximum duration of a freeze, unless a policy sets a lower limit.
 	MaxFreeze = 90 * 24 * time.Hour
-	// maxFreezes is the maximum number of groups above one.
+	// maxFreezes is the maximum number of freezes above a group. Each group above can have one.
 	maxFreezes = 64
-	// maxExceptions, maxReturns and maxReturnPathBytes bound the exceptions of a freeze, the tags that go back, and the bytes
-	// of the groups that they name: heartbeats carry them.
-	maxExceptions      = 32
-	maxReturns         = 2 * maxItems
+
+	// The exceptions of a freeze are limited, because heartbeats carry them.
+
+	// maxExceptions is the maximum number of exceptions of a freeze.
+	maxExceptions = 32
+	// maxReturns is the maximum number of tags that these exceptions move back.
+	maxReturns = 2 * maxItems
+	// maxReturnPathBytes is the maximum total length of the group paths that they name.
 	maxReturnPathBytes = 64 << 10
 )
 
@@ -56,10 +60,14 @@ func (m *Machine) setFreeze(set *catalogv1.SetFreeze) *Refusal {
 		freeze.Exceptions = nil
 	}
 	if m.level >= feature.FreezeMemory {
-		freeze.Revision = new((&Snapshot{state: m.state}).Reached().GetRevision())
+		snap := &Snapshot{state: m.state}
+		freeze.Revision = new(snap.Reached().GetRevision())
 	}
-	if m.freeze != nil && m.freeze.Group == freeze.Group && m.freeze.Until.AsTime().After(now) {
-		freeze.Since = m.freeze.Since // it continues
+
+	// If the group is frozen already, that freeze continues, and keeps its start and its exceptions.
+	isFrozen := m.freeze != nil && m.freeze.Group == freeze.Group && m.freeze.Until.AsTime().After(now)
+	if isFrozen {
+		freeze.Since = m.freeze.Since
 		if m.level >= feature.FreezeExceptions {
 			freeze.Exceptions = m.freeze.Exceptions
 		}
@@ -101,7 +109,8 @@ func (m *Machine) addFreezeException(exception *catalogv1.FreezeException, actor
 
 // Excepts reports whether a freeze has an exception for a rollout.
 func Excepts(f *catalogv1.Freeze, rollout string) bool {
-	return slices.ContainsFunc(f.GetExceptions(), func(x *catalogv1.FreezeException) bool { return x.GetRollout() == rollout })
+	isForRollout := func(x *catalogv1.FreezeException) bool { return x.GetRollout() == rollout }
+	return slices.ContainsFunc(f.GetExceptions(), isForRollout)
 }
 
 // ReturnsTo reports whether an exception of a freeze moves a group's tag back, given the digest that the tag
@@ -114,7 +123,10 @@ func ReturnsTo(f *catalogv1.Freeze, ref Ref, group, digest string) (before strin
 			if r.GetRepository() != ref.Repository || r.GetTag() != ref.Tag || r.GetDigest() != digest {
 				continue
 			}
-			if named := slices.Contains(r.GetGroups(), group); named || found == nil && len(r.GetGroups()) == 0 {
+			// An entry that names the group takes precedence over an entry for all other groups.
+			namesGroup := slices.Contains(r.GetGroups(), group)
+			isDefault := len(r.GetGroups()) == 0 && found == nil
+			if namesGroup || isDefault {
 				found = r
 			}
 		}
@@ -159,8 +171,11 @@ func validateReturn(r *catalogv1.FrozenReturn) *Refusal {
 	if err := ref.validate(); err != nil {
 		return err
 	}
-	if !ValidDigest(r.GetDigest()) || r.GetBefore() != "" && !ValidDigest(r.GetBefore()) {
-		return refuse(ErrInvalid, "exception from a freeze: %s goes back from %s to %s", ref, quote(r.GetDigest()), quote(r.GetBefore()))
+
+	isBeforeValid := r.GetBefore() == "" || ValidDigest(r.GetBefore())
+	if !ValidDigest(r.GetDigest()) || !isBeforeValid {
+		return refuse(ErrInvalid, "exception from a freeze: %s goes back from %s to %s",
+			ref, quote(r.GetDigest()), quote(r.GetBefore()))
 	}
 
 	for _, g := range r.GetGroups() {
@@ -184,9 +199,11 @@ func (m *Machine) setFreezesAbove(list []*catalogv1.Freeze) *Refusal {
 	if err := validateFreezesAbove(list); err != nil {
 		return err
 	}
-	for _, f := range list {
-		if err := validateExceptions(f); err != nil && m.level >= feature.FreezeExceptions {
-			return err
+	if m.level >= feature.FreezeExceptions {
+		for _, f := range list {
+			if err := validateExceptions(f); err != nil {
+				return err
+			}
 		}
 	}
 
@@ -195,7 +212,8 @@ func (m *Machine) setFreezesAbove(list []*catalogv1.Freeze) *Refusal {
 		above[i] = proto.CloneOf(f)
 	}
 	slices.SortFunc(above, compareFreezes)
-	if slices.EqualFunc(above, m.freezesAbove, func(a, b *catalogv1.Freeze) bool { return proto.Equal(a, b) }) {
+	isEqual := func(a, b *catalogv1.Freeze) bool { return proto.Equal(a, b) }
+	if slices.EqualFunc(above, m.freezesAbove, isEqual) {
 		return refuse(ErrUnchanged, "these freezes are already known")
 	}
 	m.freezesAbove = above

@@ -71,8 +71,11 @@ func (s *state) allFreezes(now time.Time) (active []*catalogv1.Freeze) {
 // FirstFreeze returns the oldest of the freezes that keep a record's tag unchanged, or nil.
 func FirstFreeze(freezes []*catalogv1.Freeze, rec *catalogv1.Record, now time.Time) (first *catalogv1.Freeze) {
 	for i, f := range freezes {
-		applies, _ := FrozenBy(freezes[i:i+1], rec, now)
-		if applies != nil && (first == nil || f.GetSince().AsTime().Before(first.GetSince().AsTime())) {
+		by, _ := FrozenBy(freezes[i:i+1], rec, now)
+		if by == nil {
+			continue
+		}
+		if first == nil || f.GetSince().AsTime().Before(first.GetSince().AsTime()) {
 			first = f
 		}
 	}
@@ -177,9 +180,14 @@ func (s *Snapshot) FrozenTagFor(ref Ref, child string, seen uint64) *catalogv1.F
 	if stored == nil {
 		return nil
 	}
-	needed := partsNeededBy(stored, slices.DeleteFunc(s.allFreezes(time.Time{}), func(f *catalogv1.Freeze) bool {
+
+	// Only the freezes of the child and of the groups above and below it matter. No freeze has ended at time zero.
+	isUnrelated := func(f *catalogv1.Freeze) bool {
 		return !grouppath.Within(f.Group, child) && !grouppath.Within(child, f.Group)
-	}))
+	}
+	freezes := slices.DeleteFunc(s.allFreezes(time.Time{}), isUnrelated)
+	needed := partsNeededBy(stored, freezes)
+
 	out := emptyFrozenTag(ref)
 	for _, former := range needed.Former {
 		if cmp.Or(former.Record.GetRevision(), former.ReplacedBy) > seen {
@@ -246,8 +254,11 @@ func (m *Machine) keepForFreezes(next *catalogv1.Record) {
 		addition := emptyFrozenTag(ref)
 		switch {
 		case recordPrecedes(stored, f):
-			addition.Former = []*catalogv1.FormerRecord{
-				{Record: m.withoutTraces(stored), ReplacedBy: next.Revision, ReplacedAt: next.PublishedAt}}
+			addition.Former = []*catalogv1.FormerRecord{{
+				Record:     m.withoutTraces(stored),
+				ReplacedBy: next.Revision,
+				ReplacedAt: next.PublishedAt,
+			}}
 		case getsSecondImage:
 			addition.Former = []*catalogv1.FormerRecord{{ReplacedBy: stored.Revision, ReplacedAt: stored.PublishedAt}}
 		}
@@ -324,7 +335,8 @@ func (m *Machine) noteFreezes(note *catalogv1.NoteFreezes) *Refusal {
 	}
 	freezes := m.allFreezes(now)
 	for _, t := range m.frozenTags.Items() {
-		if needed := partsNeededBy(t, freezes); len(needed.Former) < len(t.Former) || len(needed.Reports) < len(t.Reports) {
+		needed := partsNeededBy(t, freezes)
+		if len(needed.Former) < len(t.Former) || len(needed.Reports) < len(t.Reports) {
 			m.setFrozenTag(needed)
 		}
 	}
@@ -379,7 +391,8 @@ func validateFrozenTags(tags ...*catalogv1.FrozenTag) *Refusal {
 
 		for _, former := range t.Former {
 			rec := former.GetRecord()
-			if former.GetReplacedBy() <= rec.GetRevision() || rec != nil && RefOf(rec) != ref {
+			isOfOtherRef := rec != nil && RefOf(rec) != ref
+			if former.GetReplacedBy() <= rec.GetRevision() || isOfOtherRef {
 				return refuse(ErrInvalid, "%s: a former record does not belong before revision %d", ref, former.GetReplacedBy())
 			}
 			if rec == nil {

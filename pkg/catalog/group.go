@@ -71,13 +71,16 @@ func validateMember(m *catalogv1.Member) *Refusal {
 }
 
 func validateSite(site string) *Refusal {
-	invalid := func(r rune) bool { return r <= ' ' || r == '/' || r >= 0x7f }
-	if site == "" || len(site) > maxTag || strings.ContainsFunc(site, invalid) {
+	isInvalid := func(r rune) bool { return r == '/' || isNotVisibleASCII(r) }
+	if site == "" || len(site) > maxTag || strings.ContainsFunc(site, isInvalid) {
 		return refuse(ErrInvalid, "site %s: write 1 to %d letters, digits and signs without / and spaces",
 			quote(site), maxTag)
 	}
 	return nil
 }
+
+// isNotVisibleASCII reports whether r is a space, a control character, or outside of ASCII.
+func isNotVisibleASCII(r rune) bool { return r <= ' ' || r > '~' }
 
 // ValidateSettings returns the error with which a group would refuse settings, or nil if they are valid.
 func ValidateSettings(s *catalogv1.GroupSettings) error {
@@ -104,7 +107,9 @@ func validateSettings(settings *catalogv1.GroupSettings) *Refusal {
 		settings.GetPublish().GetExclude()); err != nil {
 		return err
 	}
-	for _, choice := range []struct {
+
+	// Each of these keys takes one of a few words. The first allowed value, "", means that the key is not set.
+	choices := []struct {
 		key, value string
 		allowed    []string
 	}{
@@ -112,7 +117,8 @@ func validateSettings(settings *catalogv1.GroupSettings) *Refusal {
 		{"publish.deletes", settings.GetPublish().GetDeletes(), []string{"", "ignore", "propagate"}},
 		{"drift.changed", settings.GetDrift().GetChanged(), []string{"", "repair", "report", "accept"}},
 		{"drift.deleted", settings.GetDrift().GetDeleted(), []string{"", "repair", "report", "accept"}},
-	} {
+	}
+	for _, choice := range choices {
 		if !slices.Contains(choice.allowed, choice.value) {
 			return refuse(ErrInvalid, "%s: %s: write %s", choice.key, quote(choice.value),
 				strings.Join(choice.allowed[1:], ", "))
@@ -125,7 +131,9 @@ func validateLabels(labels map[string]string) *Refusal {
 	if len(labels) > maxLabels {
 		return refuse(ErrInvalid, "%d labels, at most %d", len(labels), maxLabels)
 	}
-	for _, k := range slices.Sorted(maps.Keys(labels)) { // sorted, so that every replica refuses the same label
+
+	// The keys are sorted, so that every replica refuses the same label.
+	for _, k := range slices.Sorted(maps.Keys(labels)) {
 		if err := validateText(k, labels[k]); err != nil {
 			return err
 		}
@@ -159,12 +167,8 @@ func validateGroup(group *catalogv1.Group) *Refusal {
 }
 
 func validateGroupPath(path string) *Refusal {
-	bad := path == "" || len(path) > maxText
-	for part := range strings.SplitSeq(path, "/") {
-		bad = bad || part == "" || strings.ContainsFunc(part,
-			func(r rune) bool { return r <= ' ' || r >= 0x7f })
-	}
-	if bad {
+	isInvalidName := func(name string) bool { return name == "" || strings.ContainsFunc(name, isNotVisibleASCII) }
+	if path == "" || len(path) > maxText || slices.ContainsFunc(strings.Split(path, "/"), isInvalidName) {
 		return refuse(ErrInvalid, "group %s: write names joined by /, such as hq/guangdong", quote(path))
 	}
 	return nil

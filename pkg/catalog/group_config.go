@@ -26,7 +26,9 @@ func GroupConfigsChange(all *catalogv1.GroupConfigs) (*catalogv1.Change, error) 
 	if _, err := decodeGroupConfigs(data); err != nil {
 		return nil, err
 	}
-	return &catalogv1.Change{Kind: &catalogv1.Change_SetGroupConfigs{SetGroupConfigs: &catalogv1.SetGroupConfigs{Configs: data}}}, nil
+
+	set := &catalogv1.SetGroupConfigs{Configs: data}
+	return &catalogv1.Change{Kind: &catalogv1.Change_SetGroupConfigs{SetGroupConfigs: set}}, nil
 }
 
 // setGroupConfigs replaces the settings of groups. They are stored in the access table, since that is sent to
@@ -58,17 +60,19 @@ func (m *Machine) putAccess(a *catalogv1.Access) {
 
 // decodeGroupConfigs decodes and validates the settings of groups. It returns nil for empty data.
 func decodeGroupConfigs(data []byte) (*catalogv1.GroupConfigs, *Refusal) {
-	all := &catalogv1.GroupConfigs{}
-	seen := map[string]bool{}
-	switch {
-	case len(data) == 0:
+	if len(data) == 0 {
 		return nil, nil
-	case len(data) > MaxGroupConfigBytes:
+	}
+	if len(data) > MaxGroupConfigBytes {
 		return nil, refuse(ErrInvalid, "settings of groups of %d bytes, at most %d are kept: select groups by patterns",
 			len(data), MaxGroupConfigBytes)
-	case proto.Unmarshal(data, all) != nil:
+	}
+	all := &catalogv1.GroupConfigs{}
+	if err := proto.Unmarshal(data, all); err != nil {
 		return nil, refuse(ErrInvalid, "the settings of groups can't be decoded")
 	}
+
+	seen := map[string]bool{}
 	for _, c := range all.Configs {
 		if c.GetName() == "" || seen[c.Name] {
 			return nil, refuse(ErrInvalid, "Group %s: each document needs a name of its own", quote(c.GetName()))
@@ -88,10 +92,15 @@ func validateGroupConfig(c *catalogv1.GroupConfig) *Refusal {
 	if err := validatePatterns("Group "+quote(c.Name), c.Groups); err != nil {
 		return err
 	}
-	v := c.GetValues()
+
+	// The values must be valid as a group's own settings.
+	values := c.GetValues()
 	return validateSettings(&catalogv1.GroupSettings{
-		Labels:    v.GetLabels(),
-		Subscribe: &catalogv1.Subscription{Repositories: v.GetRepositories().GetPatterns(), Exclude: v.GetExclude().GetPatterns()},
-		Drift:     &catalogv1.DriftSettings{Changed: v.GetDriftChanged(), Deleted: v.GetDriftDeleted()},
+		Labels: values.GetLabels(),
+		Subscribe: &catalogv1.Subscription{
+			Repositories: values.GetRepositories().GetPatterns(),
+			Exclude:      values.GetExclude().GetPatterns(),
+		},
+		Drift: &catalogv1.DriftSettings{Changed: values.GetDriftChanged(), Deleted: values.GetDriftDeleted()},
 	})
 }

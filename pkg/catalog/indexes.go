@@ -37,16 +37,18 @@ func shortDigest(digest string) string {
 // setIndexes sets the list of indexes in rec after a publish. The list has an entry for each image of rec
 // whose children are known, either from p or from stored, the record that rec replaces.
 func setIndexes(rec, stored *catalogv1.Record, p *catalogv1.Publish) {
-	var indexes []*catalogv1.Index
 	known := slices.Clone(stored.GetLifecycle().GetIndexes())
-	invalid := func(d string) bool { return !ValidDigest(d) }
-	if n := len(p.Children); n > 0 && n <= maxChildren && !slices.ContainsFunc(p.Children, invalid) {
+	isInvalid := func(d string) bool { return !ValidDigest(d) }
+	canList := len(p.Children) > 0 && len(p.Children) <= maxChildren && !slices.ContainsFunc(p.Children, isInvalid)
+	if canList {
 		index := &catalogv1.Index{Digest: shortDigest(p.Target.Digest)}
 		for _, d := range p.Children {
 			index.Children = append(index.Children, shortDigest(d))
 		}
 		known = append(known, index)
 	}
+
+	var indexes []*catalogv1.Index
 	for _, c := range Content(rec) {
 		digest := shortDigest(c.Descriptor.GetDigest())
 		if i := slices.IndexFunc(known, func(x *catalogv1.Index) bool { return x.Digest == digest }); i >= 0 {
@@ -60,10 +62,13 @@ func setIndexes(rec, stored *catalogv1.Record, p *catalogv1.Publish) {
 }
 
 func validateIndexes(where string, indexes []*catalogv1.Index) *Refusal {
-	invalid := func(d string) bool { return !isHex(d, shortDigestLength) }
-	if len(indexes) > 1+maxReleases || slices.ContainsFunc(indexes, func(x *catalogv1.Index) bool {
-		return invalid(x.GetDigest()) || len(x.Children) > maxChildren || slices.ContainsFunc(x.Children, invalid)
-	}) {
+	isInvalid := func(d string) bool { return !isHex(d, shortDigestLength) }
+	isMalformed := func(x *catalogv1.Index) bool {
+		return isInvalid(x.GetDigest()) || len(x.Children) > maxChildren || slices.ContainsFunc(x.Children, isInvalid)
+	}
+
+	// The base and each release can be an index.
+	if len(indexes) > 1+maxReleases || slices.ContainsFunc(indexes, isMalformed) {
 		return refuse(ErrInvalid, "%s: the list of indexes is malformed or too long", where)
 	}
 	return nil

@@ -13,14 +13,20 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// This file has the changes that decide who has a certificate: join tokens, with which a new site or user gets a
+// certificate once, revocations, and the certificate authority. Only headquarters applies them. It keeps the tokens
+// to itself, and sends the revocations and the authority to all groups in the access table.
+
 const (
-	// maxTokens bounds the tokens, which end by themselves.
+	// maxTokens is the maximum number of join tokens. Tokens that have ended do not count.
 	maxTokens = 4096
-	// maxRevocations bounds the revocations, which every handshake scans.
+	// maxRevocations is the maximum number of revocations. Every TLS handshake scans them.
 	maxRevocations = 1024
-	// maxTrusted bounds the authorities that sites trust at the same time.
+	// maxTrusted is the maximum number of authorities that sites trust at the same time.
 	maxTrusted = 16
-	// keyOrChecksumBytes is the size of a SHA-256 checksum, and of the public key of a token.
+	// maxAuthorityKeyBytes is the maximum size of the key ID of an authority.
+	maxAuthorityKeyBytes = 64
+	// keyOrChecksumBytes is the size of the public key of a token, and also of a SHA-256 checksum.
 	keyOrChecksumBytes = 32
 )
 
@@ -154,7 +160,8 @@ func validateToken(t *catalogv1.JoinToken) *Refusal {
 // validateTokens checks the tokens of a snapshot. Only headquarters, where the catalog was founded, may have
 // any.
 func validateTokens(tokens []*catalogv1.JoinToken, founded bool) *Refusal {
-	if len(tokens) > maxTokens || !slices.IsSortedFunc(tokens, compareTokens) || len(tokens) > 0 && !founded {
+	isMisplaced := len(tokens) > 0 && !founded
+	if len(tokens) > maxTokens || !slices.IsSortedFunc(tokens, compareTokens) || isMisplaced {
 		return refuse(ErrInvalid, "%d tokens, or their order is wrong", len(tokens))
 	}
 	for _, t := range tokens {
@@ -185,7 +192,8 @@ func (m *Machine) setRevocation(set *catalogv1.SetRevocation, actor string) *Ref
 		next.By = actor
 	}
 	return m.changeAccess(actor, func(a *catalogv1.Access) {
-		if i >= 0 { // also what was issued since
+		// The new revocation replaces an earlier one, so it also covers the certificates issued since then.
+		if i >= 0 {
 			a.Revocations = slices.Delete(a.Revocations, i, i+1)
 		}
 		a.Revocations = append(a.Revocations, next)
@@ -205,7 +213,10 @@ func (m *Machine) setAuthority(next *catalogv1.Authority, actor string) *Refusal
 // NewerAuthority reports whether authority a replaces authority b: a differs from b, and its files are newer.
 // Either may be nil.
 func NewerAuthority(a, b *catalogv1.Authority) bool {
-	return a != nil && !SameAuthority(a, b) && (b == nil || a.GetChangedAt().AsTime().After(b.GetChangedAt().AsTime()))
+	if a == nil || SameAuthority(a, b) {
+		return false
+	}
+	return b == nil || a.GetChangedAt().AsTime().After(b.GetChangedAt().AsTime())
 }
 
 // SameAuthority reports whether two authorities issue certificates with the same key, and trust the same
@@ -222,10 +233,12 @@ func (m *Machine) changeAccess(actor string, change func(*catalogv1.Access)) *Re
 	}
 
 	change(next)
+
 	next.Version = m.access.GetVersion() + 1
 	next.Epoch = m.position.GetEpoch()
-	next.ChangedBy, next.ChangedAt = actor, m.now()
-	next.Signature = nil // it is signed when it is sent
+	next.ChangedBy = actor
+	next.ChangedAt = m.now()
+	next.Signature = nil // The table is signed when it is sent.
 	if m.level >= feature.Recovery {
 		recovery.NoteChanges(m.access, next)
 	}
@@ -258,8 +271,10 @@ func validateCertificates(table *catalogv1.Access) *Refusal {
 	if table.Authority == nil {
 		return nil
 	}
-	if n := len(table.Authority.Trusted); n == 0 || n > maxTrusted || len(table.Authority.Key) > 64 || slices.ContainsFunc(
-		table.Authority.Trusted, func(sum []byte) bool { return len(sum) != keyOrChecksumBytes }) {
+	n := len(table.Authority.Trusted)
+	isInvalidSum := func(sum []byte) bool { return len(sum) != keyOrChecksumBytes }
+	hasValidTrusted := n > 0 && n <= maxTrusted && !slices.ContainsFunc(table.Authority.Trusted, isInvalidSum)
+	if !hasValidTrusted || len(table.Authority.Key) > maxAuthorityKeyBytes {
 		return refuse(ErrInvalid, "%d authorities, or one without a checksum", n)
 	}
 	return validateTime("authority", table.Authority.ChangedAt)

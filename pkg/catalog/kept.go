@@ -22,7 +22,9 @@ import (
 // that it excludes.
 func (s *Snapshot) KeepRule() *catalogv1.KeepRule {
 	tags := s.settings.GetSubscribe().GetTags()
-	if s.isHeadquarters || tags == nil && (s.Keep() == 0 || s.groupLevel < feature.Lifecycle) {
+	countsImages := s.Keep() > 0 && s.groupLevel >= feature.Lifecycle
+	needsRule := tags != nil || countsImages
+	if s.isHeadquarters || !needsRule {
 		return nil
 	}
 
@@ -62,19 +64,25 @@ func (n *Newest) excludedByRule(repo string) map[string]bool {
 // against that limit. So their records affect which other tags are kept.
 func (n *Newest) excludedAmong(records []*catalogv1.Record, selects func(string) bool) (excluded map[string]bool, placeholders []string) {
 	excluded = map[string]bool{}
+
+	// Records after the revision through are not counted and stay in the set, since others may still arrive with them.
 	through := n.snap.position.Revision
-	if through == 0 && !n.snap.replacingEpoch { // the first records of a group: none is out of date, and the newest come first
+	if through == 0 && !n.snap.replacingEpoch {
+		// The group is receiving its first records. None of them is out of date, and the newest come first.
 		through = n.snap.Reached().Revision
 	}
+
 	var served, staged, pins []*catalogv1.Record
 	for _, rec := range records {
 		switch {
 		case IsPin(rec):
 			pins = append(pins, rec)
 		case Tombstone(rec) || !IsRelease(rec.Tag):
+			// Tombstones are always in the set, and signatures are handled last.
 		case selects != nil && !selects(rec.Tag):
 			excluded[rec.Tag] = true
 		case n.keep == 0, rec.Revision > through:
+			// The tag is in the set, and is not counted.
 		case n.group != "" && ShownBy(rec, n.group) == "":
 			staged = append(staged, rec)
 		default:
@@ -118,12 +126,13 @@ func (n *Newest) excludedAmong(records []*catalogv1.Record, selects func(string)
 // An expired image is kept only if it is among the first n.keep of all images. It does not count against the
 // limit, since a site may lack it.
 func (n *Newest) keepFirst(records []*catalogv1.Record, excluded map[string]bool) (last *catalogv1.Record) {
-	kept := map[string]bool{}
-	seen := map[string]bool{} // seen has the first images, expired ones too
+	kept := map[string]bool{} // the images that count against the limit
+	seen := map[string]bool{} // the first n.keep images, including expired ones
 	for _, rec := range records {
 		image := ShownBy(rec, n.group)
 		if image == "" {
-			image = knownDigests(rec)[0] // that of the top release
+			// The tag is staged for this group, so use the image of its top layer.
+			image = knownDigests(rec)[0]
 		}
 		if len(seen) < int(n.keep) {
 			seen[image] = true
@@ -131,9 +140,11 @@ func (n *Newest) keepFirst(records []*catalogv1.Record, excluded map[string]bool
 
 		switch {
 		case kept[image]:
+		// This is another tag of a kept image.
 		case last != nil, Expired(rec) && !seen[image]:
 			excluded[rec.Tag] = true
-		case Expired(rec): // it takes no place of a live image, since a site may lack it
+		case Expired(rec):
+			// The tag is kept, but does not count.
 		default:
 			kept[image] = true
 			if len(kept) == int(n.keep) {

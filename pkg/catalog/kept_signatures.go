@@ -7,22 +7,33 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// A signature may be pushed before the tag of its image, and a record forgets its early images. The signature of an
-// image that no record knows is taken for an early one until the repository has moved on: by a number of signed
-// images, or by a time. If the tag comes after all, the signature returns with it.
+// This file decides which signature tags (sha256-<hex>.sig and the like) a group with a KeepRule keeps. Usually it
+// keeps a signature if it keeps the signed image.
+//
+// If no tag has the signed image, there are two explanations. The image may be an old one, which its record no longer
+// lists. Or the signature is "early": it was pushed before the tag of its image. A signature is treated as early, and
+// kept, until the repository has had earlyImages newer signed images, or a push more than earlyTime later. If the tag
+// arrives after that, the signature is kept again.
 const (
 	earlyImages = 5
 	earlyTime   = 24 * time.Hour
 )
 
-// imageFacts is what the records of a repository say about its images. Digests are in their short form.
+// imageFacts summarizes what the records of a repository contain about its images. All digests are short digests.
 type imageFacts struct {
-	children           map[string][]string  // by index
-	lastPush           map[string]time.Time // by image: the last push to a tag that has it or had it
-	tagged             map[string]bool      // the images that tags have, for any group
-	needed             map[string]bool      // what kept tags have for any group, with its children and referrers
-	hasUnknownChildren bool                 // the children of a needed index are not known
-	latestPush         time.Time            // the last push of an image
+	// children maps an index to its children.
+	children map[string][]string
+	// lastPush maps an image to the time of the last push to any tag that has it or had it.
+	lastPush map[string]time.Time
+	// latestPush is the time of the last push of any image.
+	latestPush time.Time
+
+	// tagged contains the images that a tag has for any group, with their children and referrers.
+	tagged map[string]bool
+	// needed is like tagged, but only for the kept tags.
+	needed map[string]bool
+	// hasUnknownChildren is true if the children of a needed index are not known.
+	hasUnknownChildren bool
 }
 
 // splitSignatures returns the signatures that are not tombstones, and all records that are not signatures.
@@ -85,9 +96,12 @@ func excludeSignatures(records []*catalogv1.Record, through uint64, excluded map
 	cutoff := facts.earlyCutoff(signed)
 	for digest, list := range signed {
 		for _, rec := range list {
-			// The tag of an earlier image may be about to get it again.
-			early := !pushedAt(rec).Before(cutoff) && pushedAt(rec).After(facts.lastPush[digest])
-			if facts.needed[digest] || rec.Revision > through || !facts.tagged[digest] && (early || facts.hasUnknownChildren) {
+			// A signature can also be early for an image that a tag had before, since the tag may be about to get
+			// that image again.
+			isEarly := !pushedAt(rec).Before(cutoff) && pushedAt(rec).After(facts.lastPush[digest])
+			// An image without a tag may also be one of the unknown children of a needed index.
+			mayBeNeeded := !facts.tagged[digest] && (isEarly || facts.hasUnknownChildren)
+			if facts.needed[digest] || mayBeNeeded || rec.Revision > through {
 				keep(rec)
 			}
 		}
@@ -122,6 +136,8 @@ func newImageFacts(images []*catalogv1.Record, excluded map[string]bool) *imageF
 				facts.lastPush[d] = at
 			}
 		}
+
+		isKept := !excluded[rec.Tag]
 		for _, c := range Content(rec) {
 			image := shortDigest(c.Descriptor.GetDigest())
 			children, listed := facts.children[image]
@@ -129,10 +145,14 @@ func newImageFacts(images []*catalogv1.Record, excluded map[string]bool) *imageF
 			for _, r := range c.Referrers {
 				parts = append(parts, shortDigest(r.GetDigest()))
 			}
+
 			for _, d := range parts {
-				facts.tagged[d], facts.needed[d] = true, facts.needed[d] || !excluded[rec.Tag]
+				facts.tagged[d] = true
+				facts.needed[d] = facts.needed[d] || isKept
 			}
-			facts.hasUnknownChildren = facts.hasUnknownChildren || !excluded[rec.Tag] && !listed && isIndex(c.Descriptor)
+			if isKept && !listed && isIndex(c.Descriptor) {
+				facts.hasUnknownChildren = true
+			}
 		}
 	}
 	return facts

@@ -115,8 +115,16 @@ func (e *edit) addLayer(r *catalogv1.Rollout, i int) *Refusal {
 	return checkSize(rec, r)
 }
 
-// checkSize refuses a record that would become too large if the rollout reached all groups of its plan. One layer
-// is reserved for a push. A few more are reserved for rollouts to all groups, because these free the others.
+const (
+	// layersForPush is the number of layers of a record that are reserved for a staged push.
+	layersForPush = 1
+	// layersForAllGroups is the number of further layers that are reserved for rollouts to all groups. Such a
+	// rollout must remain possible, because it frees the other layers.
+	layersForAllGroups = 3
+)
+
+// checkSize refuses a record that has too many layers or referrers, or that would become too large if the rollout
+// reached all groups of its plan.
 func checkSize(rec *catalogv1.Record, r *catalogv1.Rollout) *Refusal {
 	rollouts := countRollouts(rec.Releases)
 	pathBytes := 0
@@ -128,9 +136,10 @@ func checkSize(rec *catalogv1.Record, r *catalogv1.Rollout) *Refusal {
 	for _, g := range r.Groups {
 		pathBytes += len(g.Group)
 	}
-	limit := maxReleases - 4
+
+	limit := maxReleases - layersForPush - layersForAllGroups
 	if r.Plan.AllGroups {
-		limit = maxReleases - 1
+		limit = maxReleases - layersForPush
 	}
 	if rollouts > limit || pathBytes > maxReleasePathBytes-maxText {
 		return refuse(ErrInvalid, "%s already has %d different releases, which is the maximum: promote one "+
@@ -184,11 +193,14 @@ func (e *edit) nameGroups(r *catalogv1.Rollout, reached []string) {
 		if l == nil {
 			continue
 		}
-		if named := e.groupsToName(r, it, reached); !slices.Equal(l.Groups, named) {
-			l.Groups = named
-			if e.m.covered(it) {
-				e.updateBefore(e.record(itemRef(it)))
-			}
+		named := e.groupsToName(r, it, reached)
+		if slices.Equal(l.Groups, named) {
+			continue
+		}
+
+		l.Groups = named
+		if e.m.covered(it) {
+			e.updateBefore(e.record(itemRef(it)))
 		}
 	}
 }
@@ -222,7 +234,10 @@ func (e *edit) removeLayers(r *catalogv1.Rollout) {
 		}
 		rec.Releases = slices.DeleteFunc(rec.Releases, func(l *layer) bool { return l.Rollout == r.Id })
 		e.updateBefore(rec)
-		if successor := e.readRollout(it.SupersededBy); it.Shared && successor.GetSettled() {
+
+		// If another rollout has kept the same image and has settled, its layer can now be folded.
+		successor := e.readRollout(it.SupersededBy)
+		if it.Shared && successor.GetSettled() {
 			e.fold(rec, successor)
 		}
 	}
@@ -271,8 +286,10 @@ func mergeSorted(a, b []string) []string { return sortedOnce(slices.Concat(a, b)
 
 // overlaps reports whether two sorted lists have a common element.
 func overlaps(a, b []string) bool {
-	for i, j := 0, 0; i < len(a) && j < len(b); {
-		switch c := strings.Compare(a[i], b[j]); {
+	i, j := 0, 0
+	for i < len(a) && j < len(b) {
+		c := strings.Compare(a[i], b[j])
+		switch {
 		case c == 0:
 			return true
 		case c < 0:

@@ -77,10 +77,14 @@ func (s *Snapshot) Level() uint32 { return s.groupLevel }
 func (s *Snapshot) Portable() *Snapshot {
 	portable := *s
 	portable.groupLevel = feature.FirstRelease
-	portable.reporterTokens = nil // a restore must not bring back a deleted one
 	portable.episodes = newEpisodes()
 	portable.clusters = nil
+
+	// A restore must not bring back a token that was deleted.
+	portable.reporterTokens = nil
+
+	// The groups report their freezes again.
 	portable.freezesBelow = nil
-	portable.frozenTags = newFrozenTags() // the groups report their freezes again
+	portable.frozenTags = newFrozenTags()
 	return &portable
 }

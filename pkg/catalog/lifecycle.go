@@ -17,6 +17,8 @@ import (
 const (
 	// pinPrefix is the prefix of the tag of a pin. The hexadecimal part of the digest follows.
 	pinPrefix = "fanout-pin."
+	// digestHexLength is the number of hexadecimal digits in a SHA-256 digest.
+	digestHexLength = 64
 	// DefaultHoldTime is how long content is protected from garbage collection for an undo or a rollback,
 	// unless the group's settings have another time.
 	DefaultHoldTime = 7 * 24 * time.Hour
@@ -32,7 +34,7 @@ func PinRef(repository, digest string) Ref {
 
 // PinnedDigest returns the digest that the tag of a pin names. It returns "" for other tags.
 func PinnedDigest(tag string) string {
-	if hex, ok := strings.CutPrefix(tag, pinPrefix); ok && isHex(hex, 64) {
+	if hex, ok := strings.CutPrefix(tag, pinPrefix); ok && isHex(hex, digestHexLength) {
 		return digestAlgo + hex
 	}
 	return ""
@@ -66,7 +68,9 @@ func validateLifecycle(where string, l *catalogv1.Lifecycle) *Refusal {
 			return refuse(ErrInvalid, "%s: purged digest %s", where, quote(d))
 		}
 	}
-	for _, t := range []*timestamppb.Timestamp{l.GetOrderedAt(), l.GetExpiredAt(), l.GetPinnedUntil(), l.GetUrgentUntil()} {
+
+	times := []*timestamppb.Timestamp{l.GetOrderedAt(), l.GetExpiredAt(), l.GetPinnedUntil(), l.GetUrgentUntil()}
+	for _, t := range times {
 		if err := validateTime(where, t); err != nil {
 			return err
 		}

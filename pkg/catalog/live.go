@@ -21,13 +21,15 @@ import (
 // promotedAt returns when the last rollout of a tag started, or the zero time if there was none. A record from
 // before feature level 9 does not store that time, so the result is an estimate.
 func promotedAt(rec *catalogv1.Record) time.Time {
-	switch at := rec.GetLifecycle().GetPromotedAt(); {
+	at := rec.GetLifecycle().GetPromotedAt()
+	switch {
 	case at != nil:
 		return at.AsTime()
 	case countRollouts(rec.GetReleases()) > 0:
 		return rec.PublishedAt.AsTime()
 	case RolloutOfPublisher(rec.GetPublishedBy()) != "":
-		return OrderedAt(rec) // published_at is when the rollout settled, which may be after later ones started
+		// The rollout has become the base. published_at is when it settled, which may be after later rollouts started.
+		return OrderedAt(rec)
 	}
 	return time.Time{}
 }
@@ -35,11 +37,12 @@ func promotedAt(rec *catalogv1.Record) time.Time {
 // promotedForAllAt is like promotedAt, but counts only the rollouts whose image has become the base of the
 // record.
 func promotedForAllAt(rec *catalogv1.Record) time.Time {
-	switch l := rec.GetLifecycle(); {
-	case l.GetPromotedForAllAt() != nil:
-		return l.PromotedForAllAt.AsTime()
-	case l.GetPromotedAt() == nil && countRollouts(rec.GetReleases()) == 0:
-		return promotedAt(rec) // the estimate
+	lifecycle := rec.GetLifecycle()
+	switch {
+	case lifecycle.GetPromotedForAllAt() != nil:
+		return lifecycle.PromotedForAllAt.AsTime()
+	case lifecycle.GetPromotedAt() == nil && countRollouts(rec.GetReleases()) == 0:
+		return promotedAt(rec) // The record stores neither time, so use the estimate.
 	}
 	return time.Time{}
 }
@@ -123,7 +126,7 @@ func (n *Newest) SparedSince(repo string, revision uint64) map[string]bool {
 		if rec.Revision <= revision {
 			unchanged = append(unchanged, rec)
 		} else if !promotedAt(rec).IsZero() {
-			return nil // it may have been live instead of another
+			return nil // At that revision, this record may have been live instead of another one.
 		}
 	}
 	return n.tagsAmong(unchanged, tagfilter.For(n.rule.GetTags(), repo)).Spared()
@@ -188,8 +191,9 @@ func (s *Snapshot) MakesLive(plan *catalogv1.Plan, item *catalogv1.RolloutItem) 
 		for _, path := range wave.GetGroups() {
 			g, _ := s.Group(path)
 			selects := tagfilter.For(g.GetKeepRule().GetTags(), repo)
-			subscribed := MatchScope(g.GetDemand(), repo) && (selects == nil || selects(item.GetTag()))
-			if !subscribed || g.GetKeep() == 0 {
+			isSelected := selects == nil || selects(item.GetTag())
+			isSubscribed := isSelected && MatchScope(g.GetDemand(), repo)
+			if !isSubscribed || g.GetKeep() == 0 {
 				continue
 			}
 

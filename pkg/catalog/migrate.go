@@ -83,7 +83,8 @@ func TypedStep(step *catalogv1.RolloutStep) *catalogv1.RolloutStep {
 	// The first word of the text determines the kind. The comment on each case shows the text that it parses.
 	step = &catalogv1.RolloutStep{At: step.At, Actor: step.Actor, Text: step.Text, Phase: step.Phase, Wave: step.Wave}
 	first, rest, _ := strings.Cut(step.Text, " ")
-	switch step.Kind = kindOfWord[strings.TrimSuffix(first, ":")]; step.Kind {
+	step.Kind = kindOfWord[strings.TrimSuffix(first, ":")]
+	switch step.Kind {
 	case catalogv1.RolloutStep_KIND_UNSPECIFIED:
 		step.Kind = catalogv1.RolloutStep_KIND_WARNING
 	case catalogv1.RolloutStep_KIND_STARTED: // "started although images were rolled back: REASON"
@@ -100,7 +101,8 @@ func TypedStep(step *catalogv1.RolloutStep) *catalogv1.RolloutStep {
 			step.ReturnedBy = id
 		}
 	case catalogv1.RolloutStep_KIND_PAUSED: // "pause: PERSON, who started it, was revoked"
-		if person, _, ok := strings.Cut(rest, ", who "); ok && first == "pause:" && step.Actor == fanout {
+		person, _, ok := strings.Cut(rest, ", who ")
+		if ok && first == "pause:" && step.Actor == fanout {
 			step.LostRight = person
 		}
 	}
@@ -160,8 +162,13 @@ func coverFromSteps(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *catalogv1.
 
 	for _, s := range slices.Backward(r.GetSteps()) {
 		rest, ok := strings.CutPrefix(s.GetText(), "superseded by ")
+		if !ok {
+			continue
+		}
+		// A list of refs that was cut off counts for every ref.
 		id, refs, hasRefs := strings.Cut(rest, " for ")
-		if ok && (!hasRefs || strings.HasSuffix(refs, "…") || slices.Contains(strings.Split(refs, ", "), itemRef(it).String())) {
+		isForAllRefs := !hasRefs || strings.HasSuffix(refs, "…")
+		if isForAllRefs || slices.Contains(strings.Split(refs, ", "), itemRef(it).String()) {
 			return &catalogv1.Cover{Kind: catalogv1.Cover_KIND_TAKEOVER, TakenBy: id, TakenAt: s.GetAt()}
 		}
 	}

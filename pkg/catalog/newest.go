@@ -19,23 +19,31 @@ func (s *Snapshot) Keep() uint32 {
 	return s.settings.GetSubscribe().GetKeep()
 }
 
-// Newest is the set of refs in registries that have only the newest tags of each repository. It caches its
+// Newest is the set of refs that a registry has if it keeps only the newest tags of each repository. It caches its
 // results, and is not safe for concurrent use.
 //
-// A tag is as new as the push of its image; a later signature doesn't make it newer. Of two images pushed at
-// the same time, the one with the higher revision is newer. Tags of cosign's scheme (sha256-….sig, .att,
-// .sbom) are not counted: each stays as long as a tag of the image that it names, and stays if no tag has
-// that image. Tombstones are not counted but are in the set, since deletions apply everywhere. So are records
-// newer than the snapshot's position, since others may still arrive with them.
+// By default it applies the following rule, which groups use below feature level 5. The rule must not change, since
+// older agents apply it, too. Under selects the later rule.
 //
-// That is the rule below feature level 5. It must not change, since older agents apply it, too. See Under.
+//   - A tag is as new as the push of its image. A later signature doesn't make it newer. Of two images that were
+//     pushed at the same time, the one with the higher revision is newer.
+//   - Tags of cosign's scheme (sha256-….sig, .att, .sbom) are not counted. Such a tag is in the set if a tag of the
+//     signed image is, or if no tag has that image.
+//   - Tombstones are not counted, and are always in the set, since deletions apply everywhere.
+//   - The same holds for records that are newer than the snapshot's position, since other records may still arrive
+//     with them.
 type Newest struct {
-	snap       *Snapshot
-	keep       uint32
-	group      string              // see For
-	rule       *catalogv1.KeepRule // see Under
+	snap *Snapshot
+	// keep is the number of tags or images to keep in each repository, or 0 for all.
+	keep uint32
+	// group is the path that For has set, or "".
+	group string
+	// rule is the rule that Under has set, or nil.
+	rule *catalogv1.KeepRule
+
+	// excluded caches the tags that are not in the set, for the repository cachedRepo.
 	cachedRepo string
-	excluded   map[string]bool // tags of the last repository that are not in the set
+	excluded   map[string]bool
 }
 
 // Newest returns the set of the newest keep tags of each repository. If keep is 0, the set has all refs.
@@ -76,7 +84,7 @@ func (n *Newest) Has(ref Ref) bool {
 // is empty, all tags count as served.
 func (s *Snapshot) notNewest(repo string, keep int, group string) map[string]bool {
 	var images, staged, signatures []*catalogv1.Record
-	byTarget := map[string][]string{} // tags by target
+	byTarget := map[string][]string{} // maps a digest to the tags that have it
 	for rec := range s.Repository(repo) {
 		if Tombstone(rec) || rec.Revision > s.position.Revision {
 			continue
@@ -105,7 +113,9 @@ func (s *Snapshot) notNewest(repo string, keep int, group string) map[string]boo
 	// limit.
 	slices.SortFunc(staged, func(a, b *catalogv1.Record) int { return cmp.Compare(b.Revision, a.Revision) })
 	for i, rec := range staged {
-		if i >= keep || len(images) >= keep && comparePush(images[keep-1], rec) < 0 {
+		if i >= keep {
+			excluded[rec.Tag] = true
+		} else if len(images) >= keep && comparePush(images[keep-1], rec) < 0 {
 			excluded[rec.Tag] = true
 		}
 	}
@@ -116,8 +126,9 @@ func (s *Snapshot) notNewest(repo string, keep int, group string) map[string]boo
 		done = true
 		for _, rec := range signatures {
 			tags := byTarget[SignedDigest(rec.Tag)]
-			gone := len(tags) > 0 && !slices.ContainsFunc(tags, func(tag string) bool { return !excluded[tag] })
-			if gone && !excluded[rec.Tag] {
+			isKept := func(tag string) bool { return !excluded[tag] }
+			isImageExcluded := len(tags) > 0 && !slices.ContainsFunc(tags, isKept)
+			if isImageExcluded && !excluded[rec.Tag] {
 				excluded[rec.Tag] = true
 				done = false
 			}
@@ -151,7 +162,7 @@ func SignedDigest(tag string) string {
 		return ""
 	}
 	hex, kind, _ := strings.Cut(rest, ".")
-	if !isHex(hex, 64) || !slices.Contains(signatureKinds, kind) {
+	if !isHex(hex, digestHexLength) || !slices.Contains(signatureKinds, kind) {
 		return ""
 	}
 	return digestAlgo + hex

@@ -13,32 +13,45 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// packed is a record as the catalog keeps it in memory. It takes a quarter of the space of the message, and has no
-// pointers that the garbage collector must follow. It is never stored or sent.
+// packed is the form in which the catalog keeps a record in memory. It takes a quarter of the space of the protobuf
+// message, and has no pointers that the garbage collector must follow. It is never stored or sent. The layout is:
 //
 //	8 bytes   the revision, big-endian
 //	1 byte    flags
 //	4 bytes   the length of the key
-//	key       repository, a zero byte, tag: keys sort like refs
-//	body      the other fields in the wire format, shortened; empty if the record is whole
+//	key       the repository, a zero byte and the tag, so that keys sort like refs
+//	body      the other fields in the wire format of protobuf, compressed by shorten
+//
+// Some records would be too slow to unpack for every reader. They stay "whole": their body is empty, and recordSet
+// keeps their message.
 type packed string
 
-const packedHeaderSize = 13
-
-// The flags of a packed record.
+// These are the offsets of the fields in the header of a packed record, and its size.
 const (
-	flagTombstone = 1 << iota
-	flagMarked    // see Snapshot.Marked
-	flagWhole     // the set has the message, too
+	flagsOffset      = 8
+	keyLengthOffset  = 9
+	packedHeaderSize = 13
+)
+
+// These are the flags of a packed record.
+const (
+	flagTombstone = 1 << iota // The record is a tombstone.
+	flagMarked                // Snapshot.Marked yields the record.
+	flagWhole                 // The record has no body, and recordSet keeps its message.
 )
 
 // packHead returns the header and the key of a packed record. Without a body, the result also serves as a
 // search key for the trees of a recordSet.
 func packHead(ref Ref, revision uint64, flags byte) []byte {
-	b := make([]byte, 0, packedHeaderSize+len(ref.Repository)+1+len(ref.Tag))
-	b = append(binary.BigEndian.AppendUint64(b, revision), flags)
-	b = binary.BigEndian.AppendUint32(b, uint32(len(ref.Repository)+1+len(ref.Tag))) //nolint:gosec // messages are smaller
-	return append(append(append(b, ref.Repository...), 0), ref.Tag...)
+	keyLength := len(ref.Repository) + 1 + len(ref.Tag)
+	b := make([]byte, 0, packedHeaderSize+keyLength)
+	b = binary.BigEndian.AppendUint64(b, revision)
+	b = append(b, flags)
+	b = binary.BigEndian.AppendUint32(b, uint32(keyLength)) //nolint:gosec // messages are smaller
+
+	b = append(b, ref.Repository...)
+	b = append(b, 0)
+	return append(b, ref.Tag...)
 }
 
 // maxPackedReferrers is the number of referrers above which a record stays whole. A delivery reads the record for
@@ -52,7 +65,8 @@ func pack(rec *catalogv1.Record) packed {
 	if Tombstone(rec) {
 		flags |= flagTombstone
 	}
-	if rec.Deleted || Optional(rec) || IsPurge(rec) || len(rec.Releases) > 0 || PinnedDigest(rec.Tag) != "" {
+	hasLifecycleState := Optional(rec) || IsPurge(rec) || PinnedDigest(rec.Tag) != ""
+	if rec.Deleted || hasLifecycleState || len(rec.Releases) > 0 {
 		flags |= flagMarked
 	}
 
@@ -60,9 +74,12 @@ func pack(rec *catalogv1.Record) packed {
 	if err != nil || len(rolloutsOf(rec)) > 0 || countReferrers(rec) > maxPackedReferrers {
 		return packed(packHead(RefOf(rec), rec.Revision, flags|flagWhole))
 	}
-	for { // the key has the repository and the tag, which are the first two fields
+
+	// Skip the repository and the tag, which the key has already. They are the first two fields of the message.
+	const tagField = 2
+	for {
 		field, _, n := protowire.ConsumeField(wire)
-		if n < 0 || field > 2 {
+		if n < 0 || field > tagField {
 			break
 		}
 		wire = wire[n:]
@@ -70,11 +87,12 @@ func pack(rec *catalogv1.Record) packed {
 	return packed(shorten(packHead(RefOf(rec), rec.Revision, flags), wire))
 }
 
-func (p packed) revision() uint64   { return binary.BigEndian.Uint64([]byte(p[:8])) }
-func (p packed) has(flag byte) bool { return p[8]&flag != 0 }
+func (p packed) revision() uint64   { return binary.BigEndian.Uint64([]byte(p[:flagsOffset])) }
+func (p packed) has(flag byte) bool { return p[flagsOffset]&flag != 0 }
 
 func (p packed) key() string {
-	return string(p[packedHeaderSize : packedHeaderSize+binary.BigEndian.Uint32([]byte(p[9:packedHeaderSize]))])
+	length := binary.BigEndian.Uint32([]byte(p[keyLengthOffset:packedHeaderSize]))
+	return string(p[packedHeaderSize : packedHeaderSize+length])
 }
 
 func (p packed) ref() Ref {
@@ -85,9 +103,11 @@ func (p packed) ref() Ref {
 // unpack decodes a packed record into a new message. The record must not be whole.
 func (p packed) unpack() *catalogv1.Record {
 	body := string(p[packedHeaderSize+len(p.key()):])
+	wire := unshorten(make([]byte, 0, 2*len(body)), body)
 	rec := &catalogv1.Record{}
-	if err := proto.Unmarshal(unshorten(make([]byte, 0, 2*len(body)), body), rec); err != nil {
-		panic("catalog: a packed record is damaged: " + err.Error()) // pack has encoded it, in this process
+	if err := proto.Unmarshal(wire, rec); err != nil {
+		// This can't happen, since pack has encoded the record in this process.
+		panic("catalog: a packed record is damaged: " + err.Error())
 	}
 
 	ref := p.ref()
@@ -96,11 +116,17 @@ func (p packed) unpack() *catalogv1.Record {
 	return rec
 }
 
-// Half of a record is media types and hexadecimal digits. In a shortened body, escape is followed by the number of a
-// word, or by minPairs or more: the number of bytes that follow, each of which stands for two digits.
+// Half of an encoded record consists of media types and hexadecimal digits, so shorten compresses these two. In its
+// output, the byte escape is followed by a byte n:
+//
+//   - If n is less than minPairs, the two bytes stand for commonWords[n].
+//   - Otherwise n more bytes follow, and each stands for a pair of hexadecimal digits.
+//
+// All other bytes stand for themselves.
 const (
 	escape   = 0xff
 	minPairs = 8
+	maxPairs = 255
 )
 
 // commonWords are the strings that shorten replaces with two bytes. The first is the byte escape itself.
@@ -120,18 +146,32 @@ var commonWords = [minPairs]string{
 // records that it yields. So a million records take a fraction of a second, however many digests there are.
 func (s *Snapshot) Mentioning(digests ...string) iter.Seq[*catalogv1.Record] {
 	wanted := map[string]bool{}
-	needles := map[string]bool{}
-	hasShortDigest := false // a digest is too short to be searched for
+	needles := map[string]bool{} // the digests in binary form, as shorten writes them
+	hasShortDigest := false
 	for _, digest := range digests {
 		_, digits, _ := strings.Cut(digest, ":")
-		pairs, _ := hex.DecodeString(digits) // as shorten writes them
-		wanted[digest], needles[string(pairs[:min(len(pairs), digestBytes)])] = true, true
+		pairs, _ := hex.DecodeString(digits)
+		needle := string(pairs[:min(len(pairs), digestBytes)])
+		wanted[digest] = true
+		needles[needle] = true
 		hasShortDigest = hasShortDigest || len(pairs) < digestBytes
+	}
+
+	mayMention := func(p packed) bool {
+		// A digest that is too short can't be searched for, and a whole record has no body to search.
+		if hasShortDigest || p.has(flagWhole) {
+			return true
+		}
+		// A pin has its digest in the tag, which is not a part of the body.
+		isWantedPin := p.has(flagMarked) && wanted[PinnedDigest(p.ref().Tag)]
+		return isWantedPin || p.mentions(needles)
 	}
 	return s.records.decodeAll(func(yield func(packed) bool) {
 		s.records.byRef.Scan(func(p packed) bool {
-			isWantedPin := p.has(flagMarked) && wanted[PinnedDigest(p.ref().Tag)]
-			return !hasShortDigest && !p.has(flagWhole) && !isWantedPin && !p.mentions(needles) || yield(p)
+			if !mayMention(p) {
+				return true
+			}
+			return yield(p)
 		})
 	})
 }
@@ -148,7 +188,8 @@ func (p packed) mentions(needles map[string]bool) bool {
 		body = body[i+2:]
 		if n >= digestBytes && needles[body[:digestBytes]] {
 			return true
-		} else if n >= minPairs {
+		}
+		if n >= minPairs {
 			body = body[n:]
 		}
 	}
@@ -161,11 +202,12 @@ func shorten(out, in []byte) []byte {
 next:
 	for len(in) > 0 {
 		digits := 0
-		for digits < min(len(in), 2*255) && ('0' <= in[digits] && in[digits] <= '9' || 'a' <= in[digits] && in[digits] <= 'f') {
+		for digits < min(len(in), 2*maxPairs) && isHexDigit(in[digits]) {
 			digits++
 		}
 		if pairs := digits / 2; pairs >= minPairs {
-			out, _ = hex.AppendDecode(append(out, escape, byte(pairs)), in[:2*pairs]) // they are digits
+			out = append(out, escape, byte(pairs))
+			out, _ = hex.AppendDecode(out, in[:2*pairs]) // It can't fail, since these are all digits.
 			in = in[2*pairs:]
 			continue
 		}
@@ -184,6 +226,14 @@ next:
 	return out
 }
 
+// isHexDigit reports whether c is a hexadecimal digit in lower case.
+func isHexDigit(c byte) bool {
+	isDecimal := '0' <= c && c <= '9'
+	isLetter := 'a' <= c && c <= 'f'
+	return isDecimal || isLetter
+}
+
+// unshorten reverses shorten, and appends the result to out.
 func unshorten(out []byte, in string) []byte {
 	for {
 		i := strings.IndexByte(in, escape)
