@@ -39,10 +39,12 @@ type codec struct {
 // allOdds has all probabilities that the coder learns within a segment. Each kind of value has its own.
 type allOdds struct {
 	tokenOdds
-	number                   numberOdds    // for all numbers without odds of their own
-	size                     [2]numberOdds // for the sizes of Huffman blocks and of stored blocks
-	kind                     [4][4]odds    // for the kind of an item, by the kind of the previous item
-	rawBytes                 [12][256]odds // [0] for dynamic headers, and the rest for gzip headers and trailers, by position
+	number numberOdds    // for all numbers without odds of their own
+	size   [2]numberOdds // for the sizes of Huffman blocks and of stored blocks
+	kind   [4][4]odds    // for the kind of an item, by the kind of the previous item
+	// rawBytes[0] is for dynamic headers. The others are for gzip headers and trailers, by the position of the
+	// byte.
+	rawBytes                 [12][256]odds
 	pad                      [128]odds
 	style                    [4]odds
 	final, hasHeader, hasEnd odds

@@ -34,9 +34,10 @@ type attempt struct {
 	early      *earlyBase     // nil unless the base is being unpacked early
 
 	// Only the attempt's own goroutine writes these fields. It holds Site.mu for that, since others read them.
-	base    candidate                      // the base of the current offer
-	offer   *transferv1.OfferDeltaResponse // the current offer, or nil
-	awaited string                         // the digest of an arriving layer for which the attempt waits, to use it as its base
+	base  candidate                      // the base of the current offer
+	offer *transferv1.OfferDeltaResponse // the current offer, or nil
+	// awaited is the digest of an arriving layer for which the attempt waits, to use it as its base.
+	awaited string
 }
 
 // Rebuild tries to get a layer as a delta. It is the function for transfer.FetcherConfig.Rebuild, which the
