@@ -118,7 +118,8 @@ func EstimateFromHeads(
 		baseTar, _ := unpackHead(baseHead, 3*sampleSize)
 		targetTar, used := unpackHead(targetHead, sampleSize)
 		diff := &countingWriter{dst: io.Discard}
-		err := bindelta.Diff(ctx, bytes.NewReader(baseTar), int64(len(baseTar)), bytes.NewReader(targetTar), diff, diffMemory, 1)
+		baseReader := bytes.NewReader(baseTar)
+		err := bindelta.Diff(ctx, baseReader, baseReader.Size(), bytes.NewReader(targetTar), diff, diffMemory, 1)
 		if err != nil {
 			return err
 		}
