@@ -56,15 +56,15 @@ type firstSite struct {
 	harborResult *view.HarborSetup
 }
 
-// configFile returns the path of the configuration.
+// configFile returns the path of the agent's configuration file.
 func (s *firstSite) configFile() string { return filepath.Join(s.Dir, join.ConfigFile) }
 
-// startCommand returns what a user types to run the agent without a service.
+// startCommand returns the shell command that runs the agent without a service.
 func (s *firstSite) startCommand() string {
 	return "fanoutd --config " + phrase.ShellQuote(s.configFile())
 }
 
-// initCommand creates the first site of a fabric.
+// initCommand returns the command "init", which creates the first site of a fabric.
 func (a *app) initCommand() *cobra.Command {
 	s := &firstSite{}
 	var settingsFile string
@@ -104,6 +104,7 @@ In a pod of the Helm chart, the chart's values describe the site: see docs/kuber
 			if own := pod.Find(a.env); own != nil {
 				return a.createFirstPod(cmd.Context(), s, own, cmd.Flags())
 			}
+
 			if settingsFile != "" {
 				if err := s.ReadSettings(settingsFile); err != nil {
 					return err
@@ -116,13 +117,14 @@ In a pod of the Helm chart, the chart's values describe the site: see docs/kuber
 			return a.createFirstSite(cmd.Context(), s, cmd.Flags().Changed)
 		},
 	}
+
 	f := cmd.Flags()
 	f.StringVar(&s.Name, "site", "", "name of the site (default: on a terminal, you are asked)")
 	f.StringVar(&s.Group, "group", "hq", "name of headquarters")
 	f.StringVar(&s.Dir, "dir", service.ConfigDir, "directory to write to")
 	f.StringVar(&s.DataDir, "data-dir", service.DataDir, "directory for the catalog and for content")
 	f.StringVar(&s.Host, "host", "", "name or IP address at which others reach this machine (default: the address of its default route, or its first)")
-	// It hides the global flag of the same name.
+	// This flag hides the global --trust-domain.
 	f.StringVar(&s.TrustDomain, "trust-domain", "fanout.internal", "name of the fabric in all certificates")
 	f.StringVar(&s.user, "user", defaultUser(a.env), "your name, as administrator")
 	registryFlags(f, &s.Registry)
@@ -148,7 +150,7 @@ func registryFlags(f interface {
 	f.StringVar(&r.CAFile, "registry-ca-file", "", "CA of the registry's certificate, if this machine does not trust it")
 }
 
-// defaultUser returns the name of the user, as far as a certificate can contain it.
+// defaultUser returns the login name of the current user, or "admin" if a certificate can't contain that name.
 func defaultUser(env func(string) string) string {
 	name := env("USER")
 	if (identity.ID{User: name}).Validate() != nil {
@@ -245,7 +247,8 @@ func (a *app) createFirstSite(ctx context.Context, s *firstSite, isFlagSet func(
 	return a.print(doc)
 }
 
-// printFirstSite prints the configuration that the command would write, with what it has found out.
+// printFirstSite implements --print. It prints the notes as YAML comments, followed by the configuration text
+// that the command would write.
 func (a *app) printFirstSite(ctx context.Context, s *firstSite, text []byte) error {
 	text, err := a.setUpHarbor(ctx, s, text)
 	if err != nil {
@@ -261,7 +264,8 @@ func (a *app) printFirstSite(ctx context.Context, s *firstSite, text []byte) err
 	return err
 }
 
-// addPushLogin plans a password for an embedded registry that serves its network, unless the settings say who may push.
+// addPushLogin chooses the files for a push password if the embedded registry serves the network and the
+// settings don't define who may push. writePushLogin creates the files later.
 func (s *firstSite) addPushLogin() {
 	if len(s.RegistryHosts) > 0 && !s.Registry.Auth.Enabled() {
 		s.Registry.Auth.Htpasswd = filepath.Join(s.Dir, htpasswd.FileName)
@@ -269,7 +273,8 @@ func (s *firstSite) addPushLogin() {
 	}
 }
 
-// checkInitFlags checks what is used late, and the user's own file, before anything is asked or written.
+// checkInitFlags validates the flags that only later steps use, and fanoutctl's own configuration file. It
+// runs first, so that a mistake in them is reported before anything is asked or written.
 func (a *app) checkInitFlags(s *firstSite) error {
 	const nameHint = "Use letters, digits, and . _ -"
 	user := identity.ID{User: s.user}
@@ -282,6 +287,7 @@ func (a *app) checkInitFlags(s *firstSite) error {
 	if s.Host != "" && !config.ValidHost(s.Host) {
 		return wrongUsage(fmt.Sprintf("--host %q is neither a host name nor an IP address", s.Host), "Write it without a scheme and a port, such as hq-a.example.com.")
 	}
+
 	if s.printOnly {
 		return nil
 	}
@@ -296,7 +302,8 @@ func (a *app) checkInitFlags(s *firstSite) error {
 	return nil
 }
 
-// checkNames checks the names of the site and of headquarters, which may come from flags.
+// checkNames validates the names of the site and of headquarters. Answers are validated when they are typed,
+// but the names may also come from flags.
 func (s *firstSite) checkNames() error {
 	if grouppath.Parent(s.Group) != "" {
 		return wrongUsage("--group "+s.Group+" is not headquarters", `Use a name without a slash. Other groups join with "fanoutctl token create".`)
@@ -309,12 +316,14 @@ func (s *firstSite) checkNames() error {
 	return nil
 }
 
-// adoptTrustDomain uses the trust domain of an authority that is there already, unless the user chose another one.
+// adoptTrustDomain takes the trust domain from the CA in s.Authority, if a CA exists there already. It returns
+// an error if the user has set --trust-domain (isDomainGiven) to a different domain.
 func (a *app) adoptTrustDomain(s *firstSite, isDomainGiven bool) error {
 	authority, err := identity.LoadAuthority(s.Authority, "")
 	if err != nil {
 		return nil // there is none, or its first certificate reports the error
 	}
+
 	domain := authority.Certificates()[0].URIs[0].Host
 	switch {
 	case domain == s.TrustDomain:
@@ -336,7 +345,8 @@ func (a *app) adoptTrustDomain(s *firstSite, isDomainGiven bool) error {
 	return nil
 }
 
-// adoptFiles copies the files of the registry that the service can't read.
+// adoptFiles copies the registry's password file and CA file into the site's directory if the agent's service
+// can't read them where they are, and updates their paths in s.
 func (a *app) adoptFiles(ctx context.Context, s *firstSite) error {
 	if s.systemd == nil {
 		return nil
@@ -348,7 +358,8 @@ func (a *app) adoptFiles(ctx context.Context, s *firstSite) error {
 	return err
 }
 
-// addNote tells the user what was found out.
+// addNote reports something that the command has detected or done. It prints the note on stderr, or with
+// --print collects it for printFirstSite. It ignores an empty note.
 func (a *app) addNote(s *firstSite, note string) {
 	switch {
 	case note == "":
@@ -359,7 +370,9 @@ func (a *app) addNote(s *firstSite, note string) {
 	}
 }
 
-// preparePaths sets the paths of the site, and checks that it can be written there.
+// preparePaths sets the paths of the site's files, and finds out whether systemd will run the agent. It
+// returns an error if the directory is not writable, or if it already has a configuration and --if-missing is
+// not set.
 func (s *firstSite) preparePaths() error {
 	if err := files.Abs(&s.Dir, &s.DataDir, &s.Registry.Data); err != nil {
 		return err
@@ -370,6 +383,7 @@ func (s *firstSite) preparePaths() error {
 	if s.printOnly {
 		return nil
 	}
+
 	start := s.startCommand()
 	if !s.noService {
 		s.systemd = service.Find(s.Dir)
@@ -377,6 +391,7 @@ func (s *firstSite) preparePaths() error {
 	if s.systemd != nil {
 		start, _ = s.systemd.StartCommand()
 	}
+
 	_, err := os.Lstat(s.configFile())
 	if err == nil && s.ifMissing {
 		return nil
@@ -384,11 +399,13 @@ func (s *firstSite) preparePaths() error {
 	if !errors.Is(err, fs.ErrNotExist) {
 		hint := "To start its agent, run: " + start + "\nFor another site, choose another directory with --dir." +
 			"\nIn a script that may run twice, add --if-missing."
-		if site, _ := existing.Read(s.Dir, os.LookupEnv); site != nil { // a file that is not valid gets no further hint
+			// The error is ignored: an invalid configuration just gets no further hint.
+		if site, _ := existing.Read(s.Dir, os.LookupEnv); site != nil {
 			hint = strings.TrimSpace(hint + "\n" + site.RegistryHint(s.Registry))
 		}
 		return &advice.Problem{What: s.configFile() + " exists; it is not overwritten", Hint: hint, Err: err}
 	}
+
 	if err := checkWritable(s.Dir); err != nil {
 		return &advice.Problem{
 			What: err.Error(),
@@ -399,7 +416,8 @@ func (s *firstSite) preparePaths() error {
 	return nil
 }
 
-// checkWritable returns an error if nothing can be created at a path. It leaves nothing there.
+// checkWritable returns an error if files can't be created in dir, which need not exist yet. It leaves nothing
+// behind.
 func checkWritable(dir string) error {
 	for {
 		if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) || filepath.Dir(dir) == dir {
@@ -407,6 +425,7 @@ func checkWritable(dir string) error {
 		}
 		dir = filepath.Dir(dir)
 	}
+
 	trial, err := os.MkdirTemp(dir, ".fanout-")
 	if err != nil {
 		return err

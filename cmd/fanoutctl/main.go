@@ -22,7 +22,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// Exit codes.
+// These are the exit codes of fanoutctl. The package comment explains them.
 const (
 	exitOK          = 0
 	exitFailed      = 1
@@ -40,16 +40,18 @@ func main() {
 	os.Exit(run(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr, os.Getenv))
 }
 
-// run is the whole program. ctx ends when the user interrupts it.
+// run executes the command in args and returns the exit code. ctx ends when the user interrupts the program.
 func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer, env func(string) string) int {
 	return newApp(stdin, stdout, stderr, env).run(ctx, args)
 }
 
 func (a *app) run(ctx context.Context, args []string) int {
 	root := a.rootCommand()
+	// Users paste whole "docker pull REF" commands, so remove the words before such a ref.
 	root.SetArgs(pasted.WithoutPull(args))
 	cmd, err := root.ExecuteContextC(ctx)
 	a.command = cmd
+
 	code := a.exitCode(ctx, err)
 	if err != nil {
 		a.printError(ctx, err)
@@ -57,7 +59,8 @@ func (a *app) run(ctx context.Context, args []string) int {
 	return code
 }
 
-// exitError is an error with an exit code. An empty text is not printed.
+// exitError is an error that sets the exit code. Its text and its hint are printed on stderr. If the text is
+// empty, nothing is printed.
 type exitError struct {
 	code int
 	text string
@@ -69,6 +72,7 @@ func (e *exitError) Error() string { return e.text }
 // errTimeout means that --timeout has passed.
 var errTimeout = errors.New("timed out")
 
+// exitCode returns the exit code for the result of a command.
 func (a *app) exitCode(ctx context.Context, err error) int {
 	var (
 		exit    *exitError
@@ -89,12 +93,14 @@ func (a *app) exitCode(ctx context.Context, err error) int {
 	return exitFailed
 }
 
+// printError prints the error of a command on stderr, followed by a hint on what to do, if there is one.
 func (a *app) printError(ctx context.Context, err error) {
 	var (
 		exit    *exitError
 		problem *advice.Problem
 		hint    string
 	)
+
 	text := err.Error()
 	switch {
 	case ctx.Err() != nil:
@@ -108,10 +114,12 @@ func (a *app) printError(ctx context.Context, err error) {
 	case !a.commandStarted:
 		hint = "For help, run: " + a.helpCommand()
 	}
+
 	if text == "" {
 		return
 	}
-	// joined errors have one line each
+
+	// An error from errors.Join has one line for each of its errors.
 	for line := range strings.SplitSeq(strings.TrimSpace(text), "\n") {
 		fmt.Fprintln(a.stderr, "Error: "+screen.Clean(line))
 	}
