@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
@@ -35,24 +36,42 @@ import (
 // adminTTL is how long the certificate of the first administrator is valid.
 const adminTTL = 90 * 24 * time.Hour
 
-// firstSite is what the user decides for the first site of a fabric.
+// firstSite holds the state of "fanoutctl init", which creates the first site of a fabric: the user's choices, the
+// settings that the command has detected, and the results of its steps.
 type firstSite struct {
 	join.Site
-	user             string
-	registryPassword string // of the registry, as typed; it is written to a file
-	// pushPasswordFile is the file with the user's password for the agent's own registry; "": none is created.
-	pushPasswordFile string
-	// printOnly only the configuration.
-	printOnly          bool
-	interactive        bool // the user answers questions
-	noService, noStart bool
-	ifMissing          bool             // a site that exists is no error, if it matches the flags
-	systemd            *service.Systemd // runs the agent; nil: nothing does
-	notes              []string         // what was found out, for the printed configuration
-	config             *config.Config   // what was written
 
-	harbor       harborsetup.Request
-	installer    *harborsetup.Installer // it is nil unless Harbor is to be set up
+	// user is the name of the first administrator.
+	user string
+	// registryPassword is the password for the site's registry, if the user has typed one. It is written to a file.
+	registryPassword string
+	// pushPasswordFile is the file with the password with which the user pushes to the embedded registry. It is
+	// empty if no such password is created.
+	pushPasswordFile string
+
+	// printOnly is set by --print: the command prints the configuration and writes nothing.
+	printOnly bool
+	// interactive is set if the command asks the user for the missing settings.
+	interactive bool
+	// noService and noStart are set by --no-service and --no-start.
+	noService bool
+	noStart   bool
+	// ifMissing is set by --if-missing: an existing site is not an error if it matches the flags.
+	ifMissing bool
+
+	// systemd manages the agent's service. It is nil if the agent does not run as a service.
+	systemd *service.Systemd
+	// notes describes the settings that the command has detected. With --print, they become comments in the
+	// configuration.
+	notes []string
+	// config is the parsed configuration. It is nil until checkConfig has succeeded.
+	config *config.Config
+
+	// harbor holds the flags and the answers for --harbor-setup.
+	harbor harborsetup.Request
+	// installer creates the agent's account and webhooks in Harbor. It is nil unless Harbor is to be set up.
+	installer *harborsetup.Installer
+	// harborResult describes the changes that installer has made.
 	harborResult *view.HarborSetup
 }
 
@@ -140,9 +159,7 @@ In a pod of the Helm chart, the chart's values describe the site: see docs/kuber
 }
 
 // registryFlags adds the flags of the site's registry.
-func registryFlags(f interface {
-	StringVar(p *string, name, value, usage string)
-}, r *config.Registry) {
+func registryFlags(f *pflag.FlagSet, r *config.Registry) {
 	f.StringVar(&r.URL, "registry", "", "address of the site's registry, such as https://harbor.example.com, or embedded for the agent's own (default: embedded)")
 	f.StringVar(&r.Type, "registry-type", "", "harbor, oci, embedded, or none for a witness (default: what the registry says)")
 	f.StringVar(&r.Username, "registry-username", "", "account at the registry")
@@ -159,7 +176,8 @@ func defaultUser(env func(string) string) string {
 	return name
 }
 
-// createFirstSite asks and finds out everything before it writes anything. given reports whether a flag was set.
+// createFirstSite creates the first site of a fabric and starts its agent. It asks its questions and detects the
+// settings before it writes anything. isFlagSet reports whether the user has set a flag.
 func (a *app) createFirstSite(ctx context.Context, s *firstSite, isFlagSet func(flag string) bool) error {
 	if err := s.preparePaths(); err != nil {
 		return err
@@ -173,38 +191,9 @@ func (a *app) createFirstSite(ctx context.Context, s *firstSite, isFlagSet func(
 			return a.resumeFirstSite(ctx, s, site, isFlagSet)
 		}
 	}
-	if err := a.checkInitFlags(s); err != nil {
+
+	if err := a.gatherSettings(ctx, s, isFlagSet); err != nil {
 		return err
-	}
-	if err := a.askFirstSite(ctx, s, isFlagSet); err != nil {
-		return err
-	}
-	if err := s.checkNames(); err != nil {
-		return err
-	}
-	if err := a.adoptTrustDomain(s, isFlagSet("trust-domain")); err != nil {
-		return err
-	}
-	if !s.printOnly {
-		if err := agent.CheckData(s.DataDir, s.Name, true); err != nil {
-			return err
-		}
-	}
-	if err := s.harbor.Check(s.Registry, isFlagSet); err != nil {
-		return err
-	}
-	if err := a.discoverRegistry(ctx, s); err != nil {
-		return err
-	}
-	if s.Host == "" {
-		s.Host = ownAddress()
-	}
-	notes, err := s.FindPorts()
-	if err != nil {
-		return err
-	}
-	for _, note := range notes {
-		a.addNote(s, note)
 	}
 	if err := a.adoptFiles(ctx, s); err != nil {
 		return err
@@ -217,6 +206,7 @@ func (a *app) createFirstSite(ctx context.Context, s *firstSite, isFlagSet func(
 	if s.printOnly {
 		return a.printFirstSite(ctx, s, text)
 	}
+
 	if err := ctx.Err(); err != nil {
 		return context.Cause(ctx)
 	}
@@ -224,6 +214,63 @@ func (a *app) createFirstSite(ctx context.Context, s *firstSite, isFlagSet func(
 		return err
 	}
 	a.addContext(s)
+	doc := s.describe()
+
+	// Connect to the new agent through the flags, because addContext may have failed.
+	a.flags.server = s.FabricAddress()
+	a.flags.context = ""
+	a.flags.tls = s.adminTLS()
+	if err := a.startFirstSite(ctx, s, &doc); err != nil {
+		return err
+	}
+	return a.print(doc)
+}
+
+// gatherSettings validates the flags, and fills in the settings of s that they leave open. It asks the user for some
+// settings, and detects the kind of registry, the address of this machine and free ports.
+func (a *app) gatherSettings(ctx context.Context, s *firstSite, isFlagSet func(flag string) bool) error {
+	if err := a.checkInitFlags(s); err != nil {
+		return err
+	}
+	if err := a.askFirstSite(ctx, s, isFlagSet); err != nil {
+		return err
+	}
+	if err := s.checkNames(); err != nil {
+		return err
+	}
+
+	// The directories may already contain a CA, or the data of another site.
+	if err := a.adoptTrustDomain(s, isFlagSet("trust-domain")); err != nil {
+		return err
+	}
+	if !s.printOnly {
+		if err := agent.CheckData(s.DataDir, s.Name, true); err != nil {
+			return err
+		}
+	}
+
+	if err := s.harbor.Check(s.Registry, isFlagSet); err != nil {
+		return err
+	}
+	if err := a.discoverRegistry(ctx, s); err != nil {
+		return err
+	}
+
+	if s.Host == "" {
+		s.Host = ownAddress()
+	}
+	notes, err := s.FindPorts()
+	if err != nil {
+		return err
+	}
+	for _, note := range notes {
+		a.addNote(s, note)
+	}
+	return nil
+}
+
+// describe returns the document that "init" prints for a site that it has just written.
+func (s *firstSite) describe() view.FirstSite {
 	doc := view.FirstSite{
 		SchemaVersion: view.SchemaVersion,
 		Site:          s.Name,
@@ -235,16 +282,13 @@ func (a *app) createFirstSite(ctx context.Context, s *firstSite, isFlagSet func(
 		RegistryType:  s.Registry.Type,
 		Changed:       true,
 	}
+
 	doc.Clients = serving.Clients(s.config)
 	doc.PasswordFile = s.pushPasswordFile
 	doc.Harbor = s.harborResult
 	doc.HarborCommand = harborsetup.NextCommand(s.configFile(), s.config.Registry)
 	s.addNextSteps(&doc)
-	a.flags.server, a.flags.context, a.flags.tls = s.FabricAddress(), "", s.adminTLS() // there may be no context
-	if err := a.startFirstSite(ctx, s, &doc); err != nil {
-		return err
-	}
-	return a.print(doc)
+	return doc
 }
 
 // printFirstSite implements --print. It prints the notes as YAML comments, followed by the configuration text
@@ -282,7 +326,8 @@ func (a *app) checkInitFlags(s *firstSite) error {
 		return wrongUsage(fmt.Sprintf("--user %q can't be in a certificate", s.user), nameHint+", at most 63.")
 	}
 	if _, err := user.URI(s.TrustDomain); err != nil {
-		return wrongUsage(fmt.Sprintf("--trust-domain %q can't be in a certificate", s.TrustDomain), nameHint+", such as example.com. Letters are lower-case.")
+		return wrongUsage(fmt.Sprintf("--trust-domain %q can't be in a certificate", s.TrustDomain),
+			nameHint+", such as example.com. Letters are lower-case.")
 	}
 	if s.Host != "" && !config.ValidHost(s.Host) {
 		return wrongUsage(fmt.Sprintf("--host %q is neither a host name nor an IP address", s.Host), "Write it without a scheme and a port, such as hq-a.example.com.")
@@ -308,9 +353,11 @@ func (s *firstSite) checkNames() error {
 	if grouppath.Parent(s.Group) != "" {
 		return wrongUsage("--group "+s.Group+" is not headquarters", `Use a name without a slash. Other groups join with "fanoutctl token create".`)
 	}
-	for _, x := range []struct{ flag, name string }{{"--site", s.Name}, {"--group", s.Group}} {
-		if err := validateName(x.name); err != nil {
-			return wrongUsage(x.flag+": "+err.Error(), "")
+
+	names := []struct{ flag, value string }{{"--site", s.Name}, {"--group", s.Group}}
+	for _, name := range names {
+		if err := validateName(name.value); err != nil {
+			return wrongUsage(name.flag+": "+err.Error(), "")
 		}
 	}
 	return nil
@@ -321,7 +368,7 @@ func (s *firstSite) checkNames() error {
 func (a *app) adoptTrustDomain(s *firstSite, isDomainGiven bool) error {
 	authority, err := identity.LoadAuthority(s.Authority, "")
 	if err != nil {
-		return nil // there is none, or its first certificate reports the error
+		return nil // Either there is no CA, or issuing the first certificate will report the error.
 	}
 
 	domain := authority.Certificates()[0].URIs[0].Host
@@ -332,7 +379,8 @@ func (a *app) adoptTrustDomain(s *firstSite, isDomainGiven bool) error {
 		a.addNote(s, "The authority in "+s.Authority+" is used. Its trust domain is "+domain+".")
 	default:
 		remove := "rm -r"
-		for _, name := range []string{s.Authority, filepath.Join(s.Dir, identity.CACertFile), filepath.Join(s.Dir, "users")} {
+		paths := []string{s.Authority, filepath.Join(s.Dir, identity.CACertFile), filepath.Join(s.Dir, "users")}
+		for _, name := range paths {
 			if _, err := os.Lstat(name); err == nil {
 				remove += " " + phrase.ShellQuote(name)
 			}
@@ -377,8 +425,11 @@ func (s *firstSite) preparePaths() error {
 	if err := files.Abs(&s.Dir, &s.DataDir, &s.Registry.Data); err != nil {
 		return err
 	}
-	in := func(parts ...string) string { return filepath.Join(append([]string{s.Dir}, parts...)...) }
-	s.Authority, s.Trust, s.TrustKey, s.Access = in("ca"), filepath.Join("trust", rootPublicFile), in("trust", signingKeyFile), in("access.yaml")
+
+	s.Authority = filepath.Join(s.Dir, "ca")
+	s.Trust = filepath.Join("trust", rootPublicFile) // This path is relative to s.Dir.
+	s.TrustKey = filepath.Join(s.Dir, "trust", signingKeyFile)
+	s.Access = filepath.Join(s.Dir, "access.yaml")
 	s.Lifetime = validity.NewFabric
 	if s.printOnly {
 		return nil
@@ -419,8 +470,11 @@ func (s *firstSite) preparePaths() error {
 // checkWritable returns an error if files can't be created in dir, which need not exist yet. It leaves nothing
 // behind.
 func checkWritable(dir string) error {
+	// Find the nearest directory that exists.
 	for {
-		if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) || filepath.Dir(dir) == dir {
+		_, err := os.Stat(dir)
+		isTop := filepath.Dir(dir) == dir
+		if !errors.Is(err, fs.ErrNotExist) || isTop {
 			break
 		}
 		dir = filepath.Dir(dir)

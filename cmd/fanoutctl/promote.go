@@ -28,9 +28,13 @@ import (
 
 // promotion holds the request and the flags of a command that starts a rollout.
 type promotion struct {
-	req               *adminv1.StartRolloutRequest
-	plan              string
-	yes, wait, schema bool
+	req *adminv1.StartRolloutRequest
+	// plan is the value of --plan: a file, "-" for stdin, or the name of a plan that headquarters keeps.
+	plan string
+
+	yes    bool
+	wait   bool
+	schema bool
 }
 
 func (a *app) promoteCommand() *cobra.Command {
@@ -181,9 +185,12 @@ func (a *app) checkCanConfirm(p *promotion, file string) error {
 // isPlanName reports whether the value of --plan is the name of a plan that headquarters keeps, and not a
 // file. A value that looks like a path, or that names an existing file, is treated as a file.
 func isPlanName(s string) bool {
-	if s == "-" || strings.ContainsAny(s, `/\`) || slices.Contains([]string{".yaml", ".yml", ".json"}, filepath.Ext(s)) {
+	looksLikePath := strings.ContainsAny(s, `/\`) ||
+		slices.Contains([]string{".yaml", ".yml", ".json"}, filepath.Ext(s))
+	if s == "-" || looksLikePath {
 		return false
 	}
+
 	info, err := os.Stat(s)
 	return err != nil || info.IsDir()
 }
@@ -212,7 +219,9 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 	p.req.AcceptRunning = p.wait
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		isTable := a.flags.output == "table"
-		var previewed []string // warnings
+
+		// The preview is a dry run at the agent. It is skipped only for --yes with JSON or YAML output.
+		var previewWarnings []string
 		if p.req.GetDryRun() || !p.yes || isTable {
 			req := proto.CloneOf(p.req)
 			req.DryRun = true
@@ -229,26 +238,22 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 
 			now := time.Now()
 			doc := view.PromotionOf(preview, true, &now)
-			previewed = doc.Warnings
+			previewWarnings = doc.Warnings
 			switch {
 			case p.req.GetDryRun():
 				return a.print(doc)
 			case isTable:
 				err = a.print(doc)
-			default: // stdout is for the document of the started rollout
+			default:
+				// With JSON or YAML, stdout is reserved for the document of the started rollout.
 				_, err = io.WriteString(a.stderr, a.textOf(doc, a.stderrCaps))
 			}
 			if err != nil {
 				return err
 			}
+
 			if !p.yes {
-				if err := a.confirmRolledBack(ctx, doc.RolledBack); err != nil {
-					return err
-				}
-				if err := a.askOthers(ctx, p.req, preview.GetSuperseded()); err != nil {
-					return err
-				}
-				if err := a.confirm(ctx, "Start the rollout?", "the rollout was not started"); err != nil {
+				if err := a.confirmPromotion(ctx, p.req, doc.RolledBack, preview.GetSuperseded()); err != nil {
 					return err
 				}
 			}
@@ -273,9 +278,12 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 		now := time.Now()
 		doc := view.PromotionOf(r, false, &now)
 		if isTable {
-			a.printWarnings(slices.DeleteFunc(doc.Warnings, func(w string) bool { return slices.Contains(previewed, w) }))
+			// Do not repeat the warnings of the preview.
+			wasPreviewed := func(warning string) bool { return slices.Contains(previewWarnings, warning) }
+			a.printWarnings(slices.DeleteFunc(doc.Warnings, wasPreviewed))
 			doc.Warnings = nil
-		} else if p.yes && p.wait { // the document at the end has no warnings
+		} else if p.yes && p.wait {
+			// There was no preview, and the document that is printed after the wait has no warnings.
 			a.printWarnings(doc.Warnings)
 		} else if p.yes {
 			for _, list := range groupByRollout(doc.RolledBack) {
@@ -287,8 +295,24 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 			return a.print(doc)
 		}
 		fmt.Fprintf(a.stderr, "Rollout %s has started.\n", screen.Clean(doc.ID))
-		return a.finishPromotion(ctx, c, p, r, a.followRollout(ctx, c, doc.ID, awaitSuccess))
+		rolloutErr := a.followRollout(ctx, c, doc.ID, awaitSuccess)
+		return a.finishPromotion(ctx, c, p, r, rolloutErr)
 	})
+}
+
+// confirmPromotion asks the questions that follow a preview: whether to promote images that were rolled back, what
+// to do with the other refs of superseded rollouts, and whether to start. It returns an error if the user declines.
+func (a *app) confirmPromotion(
+	ctx context.Context, req *adminv1.StartRolloutRequest,
+	rolledBack []view.RolledBack, superseded []*adminv1.SupersededRollout,
+) error {
+	if err := a.confirmRolledBack(ctx, rolledBack); err != nil {
+		return err
+	}
+	if err := a.askOthers(ctx, req, superseded); err != nil {
+		return err
+	}
+	return a.confirm(ctx, "Start the rollout?", "the rollout was not started")
 }
 
 // startTimeout returns how long the start of a rollout may take. Headquarters asks its registries for the signatures of
@@ -296,13 +320,18 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 func startTimeout(req *adminv1.StartRolloutRequest) time.Duration {
 	const fewImages = 16
 	isPattern := func(ref string) bool { return strings.ContainsAny(ref, "*?[{") }
-	if req.GetRelease() != nil || len(req.GetRefs()) > fewImages || slices.ContainsFunc(req.GetRefs(), isPattern) {
+	hasManyRefs := len(req.GetRefs()) > fewImages
+	if req.GetRelease() != nil || hasManyRefs || slices.ContainsFunc(req.GetRefs(), isPattern) {
 		return 10 * client.Silence
 	}
 	return client.Silence
 }
 
-func (a *app) startRollout(ctx context.Context, c *client.Client, req *adminv1.StartRolloutRequest) (*adminv1.StartRolloutResponse, error) {
+// startRollout calls StartRollout. If req asks for an urgent rollout and the result is not urgent, it prints a
+// warning and clears req.Urgent.
+func (a *app) startRollout(
+	ctx context.Context, c *client.Client, req *adminv1.StartRolloutRequest,
+) (*adminv1.StartRolloutResponse, error) {
 	r, err := client.CallWithin(a.withTrace(ctx), startTimeout(req), c.StartRollout, req)
 	if err == nil && req.GetUrgent() && !r.GetRollout().GetUrgent() {
 		if r.GetExisting() {
@@ -322,16 +351,22 @@ func pinDigests(req *adminv1.StartRolloutRequest, displayed *catalogv1.Rollout) 
 	if req.GetRelease() != nil {
 		req.Refs = nil
 		for _, item := range slices.Concat(displayed.GetItems(), displayed.GetUnchanged()) {
-			req.Refs = append(req.Refs, item.GetSourceRepository()+":"+item.GetSourceTag()+"@"+item.GetTarget().GetDigest())
+			source := item.GetSourceRepository() + ":" + item.GetSourceTag()
+			req.Refs = append(req.Refs, source+"@"+item.GetTarget().GetDigest())
 		}
 		return
 	}
 
 	for i, ref := range req.GetRefs() {
 		name, _, pinned := strings.Cut(ref, "@")
+		if pinned {
+			continue
+		}
 		for _, item := range slices.Concat(displayed.GetItems(), displayed.GetUnchanged()) {
-			if !pinned && item.GetSourceRepository()+":"+item.GetSourceTag() == name && item.GetTarget().GetDigest() != "" {
-				req.Refs[i] = name + "@" + item.GetTarget().GetDigest()
+			source := item.GetSourceRepository() + ":" + item.GetSourceTag()
+			digest := item.GetTarget().GetDigest()
+			if source == name && digest != "" {
+				req.Refs[i] = name + "@" + digest
 			}
 		}
 	}
