@@ -316,6 +316,9 @@ func (a *attachClient) runTunnel(ctx context.Context, addr, streamID string) (es
 	if err != nil {
 		return false, err
 	}
+
+	// Send the hello, and wait for the parent's confirmation. If Send returns io.EOF, Recv returns the real
+	// error.
 	cfg := &a.l.node.cfg
 	hello := &treev1.TunnelHello{Group: cfg.Group, Site: cfg.Site, Stream: streamID}
 	if err := stream.Send(&treev1.TunnelRequest{Kind: &treev1.TunnelRequest_Hello{Hello: hello}}); err != nil &&

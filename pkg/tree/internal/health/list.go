@@ -13,20 +13,24 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// A site lists a bounded number of its pending refs. Its index has the state of all: see index.go.
+// This file makes this site's own report. The report lists a limited number of the site's pending refs: the
+// newest ones in each state with all details, and the oldest open ones in brief. A ref is open if it still
+// needs work (see isOpen). The site's index has the state of all pending refs: see index.go.
 
 const (
 	// maxDetailed is the number of refs in each state that a site lists with all details.
 	maxDetailed = 200
-	// maxOldest is the number of open refs with the lowest revisions that a site lists at least in brief. Roots
-	// of earlier releases read no index, and know only these.
+	// maxOldest is the number of open refs with the lowest revisions that a site lists at least in brief.
+	// Leaders that run an older version can't read the index, and have only this list.
 	maxOldest = 1000
 
-	// briefReason is the reason of a ref whose details are not reported. It has no sentence, to keep long lists small.
+	// briefReason is the reason of a ref whose details are not reported. It has no translatable sentence, to
+	// keep long lists small.
 	briefReason = "one of many, see 'fanoutctl why'"
 )
 
-// Report is ReportLedger for a caller that has all pending refs by name. records must not be older than they are.
+// Report is like ReportLedger, for a caller that has no Ledger. pending has all pending refs of the site, by
+// "repository:tag". records must not be older than pending.
 func (t *Table) Report(source *Source, report *treev1.SiteHealth, pending map[string]*treev1.PendingRef, records Catalog) {
 	ledger := NewLedger(report.GetGroup())
 	for id, p := range pending {
@@ -38,8 +42,10 @@ func (t *Table) Report(source *Source, report *treev1.SiteHealth, pending map[st
 	t.ReportLedger(source, report, ledger)
 }
 
-// ReportLedger stores this site's own report.
+// ReportLedger stores this site's own report, with the pending refs in ledger. It replaces the previous
+// report.
 func (t *Table) ReportLedger(source *Source, report *treev1.SiteHealth, ledger *Ledger) {
+	// Make the texts acceptable to other agents.
 	report = proto.CloneOf(report)
 	report.Reason = message.Shorten(strings.ToValidUTF8(report.Reason, "?"))
 	report.State = message.Sanitize(report.State)
@@ -49,11 +55,14 @@ func (t *Table) ReportLedger(source *Source, report *treev1.SiteHealth, ledger *
 	shortenCondition(report.Trouble)
 	shortenConditions(&report.OtherTroubles)
 	shortenFaults(report)
+
+	// The blocks of the index are stored like pending refs.
 	entries := ledger.listRefs(report, t.Env)
 	maps.Copy(entries, ledger.makeIndex(report, t.Env))
 
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	seqBefore := t.seq
 	for id, e := range t.pending[source.site] {
 		if entries[id] == nil {
@@ -61,32 +70,39 @@ func (t *Table) ReportLedger(source *Source, report *treev1.SiteHealth, ledger *
 		}
 	}
 	for id, p := range entries {
-		if p.Site != source.site { // an entry that is stored already must not be written to
+		// Do not write to a message that is already stored, since readers may have it.
+		if p.Site != source.site {
 			p.Site = source.site
 		}
 		t.set(t.ensurePending(source.site, id), p, source)
 	}
+
+	// If anything has changed, the site's entry must come after its refs. See the invariant of Table.
 	e := t.ensureSite(source.site)
 	t.set(e, report, source)
 	if t.seq != seqBefore {
 		t.bump(e)
 		t.Changed.Notify()
 	}
+
 	t.pruneRemoved()
 }
 
-// listRefs returns copies of the refs that a site lists, and sets in h how many there are and where the list has
-// gaps.
+// listRefs returns copies of the pending refs that the site lists, by "repository:tag". It also sets the
+// fields of report that count the pending refs, and those that show where the list has gaps.
 func (l *Ledger) listRefs(report *treev1.SiteHealth, environment *env.Env) map[string]*treev1.PendingRef {
 	refs := l.listCandidates()
 	byState := map[string][]*ownRef{}
 	for _, r := range refs {
 		byState[r.GetState()] = append(byState[r.GetState()], r)
 	}
+
 	report.PendingTotal = uint64(l.byName.Len())
 	report.PendingFrom = 0
 	report.UnlistedBelow = 0
 	report.PendingAccepted, report.PendingHeld = l.count(string(states.Accepted)), l.count(string(states.Held))
+
+	// add lists a ref. It reuses the message of the last report if the ref has not changed.
 	listed := map[string]*treev1.PendingRef{}
 	previous := l.lastListed
 	l.lastListed = make(map[listing]*treev1.PendingRef, len(previous))
@@ -97,11 +113,16 @@ func (l *Ledger) listRefs(report *treev1.SiteHealth, environment *env.Env) map[s
 		}
 		l.lastListed[key], listed[key.ref.id()] = p, p
 	}
+
+	// List the newest refs of each state with their details.
 	for _, refsInState := range byState {
 		for _, r := range interleaveRollouts(refsInState)[:min(len(refsInState), env.Bound(environment, maxDetailed))] {
 			add(listing{ref: r, detailed: true})
 		}
 	}
+
+	// Go from the oldest ref to the newest. List the oldest open refs in brief, and record where the gaps are:
+	// refs that are not open may be missing below UnlistedBelow, and open ones from PendingFrom on.
 	openCount := 0
 	for _, r := range slices.Backward(refs) {
 		state := r.GetState()
@@ -109,6 +130,7 @@ func (l *Ledger) listRefs(report *treev1.SiteHealth, environment *env.Env) map[s
 		if open {
 			openCount++
 		}
+
 		switch {
 		case listed[r.id()] != nil, states.Of(r) == states.Unpublished: // the site's report counts unpublished pushes
 		case !open:
@@ -122,17 +144,19 @@ func (l *Ledger) listRefs(report *treev1.SiteHealth, environment *env.Env) map[s
 	return listed
 }
 
-// listing is a ref, and the form in which a report has it.
+// listing is a pending ref together with the form in which a report lists it: in detail, or in brief.
 type listing struct {
 	ref      *ownRef
 	detailed bool
 }
 
+// toMessage returns a new message for the ref in that form.
 func (l listing) toMessage() *treev1.PendingRef {
 	r := l.ref
 	if l.detailed {
 		return sanitized(r.PendingRef)
 	}
+
 	p := r.kind.Value().briefRef()
 	p.Repository = r.GetRepository()
 	p.Tag = r.GetTag()
@@ -142,16 +166,21 @@ func (l listing) toMessage() *treev1.PendingRef {
 	return p
 }
 
+// isOpen reports whether a pending ref in a state still needs work. That is not so for a difference that the
+// settings accept, a ref that is held, or a push that is not published.
 func isOpen(state string) bool {
 	return !states.Ref(state).Is(states.Accepted, states.Held, states.Unpublished)
 }
 
-// interleaveRollouts orders refs so that each rollout, and the refs that no rollout changes, take turns. So each rollout
-// gets the details of its refs, however many newer ones there are.
+// interleaveRollouts orders refs so that the rollouts take turns: first the first ref of each rollout, then
+// the second of each, and so on. The refs without a rollout count as one more rollout. So every rollout gets
+// details for some of its refs, however many newer refs there are. It keeps at most maxDetailed refs of each
+// rollout.
 func interleaveRollouts(refs []*ownRef) []*ownRef {
 	if len(refs) <= maxDetailed {
 		return refs
 	}
+
 	var rounds [][]*ownRef
 	taken := map[string]int{}
 	for _, r := range refs {
@@ -169,13 +198,14 @@ func interleaveRollouts(refs []*ownRef) []*ownRef {
 	return slices.Concat(rounds...)
 }
 
-// sanitized returns a copy of a ref that other agents accept.
+// sanitized returns a copy of a pending ref whose texts are valid and short enough for other agents to accept.
 func sanitized(p *treev1.PendingRef) *treev1.PendingRef {
 	p = proto.CloneOf(p)
 	p.Reason = message.Shorten(strings.ToValidUTF8(p.Reason, "?"))
 	dropLongSentence(&p.ReasonSentence)
 	p.State = message.Sanitize(p.State)
 	p.Digest = message.Sanitize(p.Digest)
+
 	if t := p.Trouble; t != nil {
 		t.Cause = message.Sanitize(t.Cause)
 		t.ExactCause = message.Sanitize(t.ExactCause)

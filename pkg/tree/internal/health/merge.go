@@ -20,6 +20,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 )
 
+// splitRef splits "repository:tag" at the last colon.
 func splitRef(ref string) (repository, tag string) {
 	i := strings.LastIndexByte(ref, ':')
 	if i < 0 {
@@ -28,17 +29,21 @@ func splitRef(ref string) (repository, tag string) {
 	return ref[:i], ref[i+1:]
 }
 
-// Merge stores an update from a source. It ignores and counts the entries that the source may not report, and
-// those that exceed the limits of one source. An error means that the update is malformed: the caller must
-// drop the source.
+// Merge stores an update from a source. It ignores the entries that the source may not report, and those that
+// exceed the limits of one source. ignored counts them, except for pending refs that do not fit: those are
+// recorded as a gap in their site's list.
+//
+// An error means that the update is malformed. The caller must then drop the source.
 func (t *Table) Merge(source *Source, update *treev1.HealthUpdate) (ignored int, err error) {
 	if err := checkUpdate(update); err != nil {
 		return 0, err
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	seqBefore := t.seq
 	t.readCatalog()
+
 	if update.GetFull() {
 		source.droppedFrom = nil
 		t.removeUnlisted(source, update)
@@ -53,17 +58,20 @@ func (t *Table) Merge(source *Source, update *treev1.HealthUpdate) (ignored int,
 			t.bump(e)
 		}
 	}
+
 	ignored += t.mergeGroups(source, update.GetGroups())
 	t.pruneRemoved()
 	if t.seq != seqBefore {
 		t.Changed.Notify()
 	}
+
 	if len(source.droppedFrom) > maxSourceSites {
 		return ignored, message.Errorf("%s reports pending refs of more than %d sites", source.group, maxSourceSites)
 	}
 	return ignored, nil
 }
 
+// removeSites removes the named sites, as far as the source may report on them.
 func (t *Table) removeSites(source *Source, sites []string) {
 	for _, site := range sites {
 		if e := t.sites[site]; e != nil && !e.removed && t.mayReportSite(source, site) &&
@@ -84,7 +92,8 @@ func (t *Table) removeSettled(source *Source, refs []*treev1.SettledRef, touched
 	}
 }
 
-// mergePending stores pending refs, and adds the sites of those that have changed to touched.
+// mergePending stores pending refs. It adds a site to touched if one of its refs has changed, or was dropped
+// for lack of space. It returns the number of refs that the source may not report.
 func (t *Table) mergePending(source *Source, refs []*treev1.PendingRef, touched map[string]bool) (ignored int) {
 	for _, p := range oldestFirst(refs) {
 		if !t.mayReportSite(source, p.GetSite()) {
@@ -92,6 +101,7 @@ func (t *Table) mergePending(source *Source, refs []*treev1.PendingRef, touched 
 			ignored++
 			continue
 		}
+
 		ref := p.GetRepository() + ":" + p.GetTag()
 		fitted, ok := t.fit(source, t.pending[p.GetSite()][ref], pendingEntry, p)
 		if !ok {
@@ -99,6 +109,7 @@ func (t *Table) mergePending(source *Source, refs []*treev1.PendingRef, touched 
 			touched[p.GetSite()] = true
 			continue
 		}
+
 		if t.set(t.ensurePending(p.GetSite(), ref), fitted, source) {
 			touched[p.GetSite()] = true
 		}
@@ -106,7 +117,8 @@ func (t *Table) mergePending(source *Source, refs []*treev1.PendingRef, touched 
 	return ignored
 }
 
-// mergeSites stores the health of sites, and removes those that it stored from touched.
+// mergeSites stores the health of sites, and removes each site whose entry has changed from touched. It
+// returns the number of sites that it has ignored.
 func (t *Table) mergeSites(source *Source, sites []*treev1.SiteHealth, touched map[string]bool) (ignored int) {
 	for _, report := range sites {
 		if !t.mayReportSiteOf(source, report.GetSite(), report.GetGroup()) {
@@ -135,6 +147,7 @@ func (t *Table) mergeSites(source *Source, sites []*treev1.SiteHealth, touched m
 	return ignored
 }
 
+// mergeGroups stores the health of groups. It returns the number of groups that it has ignored.
 func (t *Table) mergeGroups(source *Source, groups []*treev1.GroupHealth) (ignored int) {
 	for _, g := range groups {
 		fitted, ok := t.fit(source, t.groups[g.GetGroup()], groupEntry, g)
@@ -148,7 +161,8 @@ func (t *Table) mergeGroups(source *Source, groups []*treev1.GroupHealth) (ignor
 	return ignored
 }
 
-// oldestFirst returns pending refs by revision, so that the newest are left out if not all can be stored.
+// oldestFirst returns pending refs ordered by revision, so that the newest are dropped if not all can be
+// stored.
 func oldestFirst(refs []*treev1.PendingRef) []*treev1.PendingRef {
 	older := func(x, y *treev1.PendingRef) int { return cmp.Compare(x.GetRevision(), y.GetRevision()) }
 	if slices.IsSortedFunc(refs, older) {
@@ -157,8 +171,9 @@ func oldestFirst(refs []*treev1.PendingRef) []*treev1.PendingRef {
 	return slices.SortedStableFunc(slices.Values(refs), older)
 }
 
-// removeUnlisted removes what a source's subtree had and a full update does not list. Sites are removed
-// before their pending refs.
+// removeUnlisted removes the entries of a source's subtree that its full update does not list. A site or group
+// that the catalog still has is not removed, but gets the state Unknown. Sites are removed before their
+// pending refs: see the invariant of Table.
 func (t *Table) removeUnlisted(source *Source, update *treev1.HealthUpdate) {
 	listedGroups := map[string]bool{}
 	listedSites := map[string]bool{}
@@ -172,10 +187,14 @@ func (t *Table) removeUnlisted(source *Source, update *treev1.HealthUpdate) {
 	for _, p := range update.GetPending() {
 		listedRefs[p.GetSite()+" "+p.GetRepository()+":"+p.GetTag()] = true
 	}
-	keepsRefs := map[string]bool{} // sites about which this table knows more than the source
+
+	// keepsRefs has the sites about which this table has more information than the source. Their pending refs
+	// stay.
+	keepsRefs := map[string]bool{}
 	for _, h := range update.GetSites() {
 		keepsRefs[h.GetSite()] = hasNeverReported(h) && t.sites[h.GetSite()].hasMessage()
 	}
+
 	reason := fmt.Sprintf("%s has attached again, and has no heartbeat of it yet", source.group)
 	for name, e := range t.sites {
 		if e.removed || listedSites[name] {
@@ -191,6 +210,7 @@ func (t *Table) removeUnlisted(source *Source, update *treev1.HealthUpdate) {
 			t.remove(e)
 		}
 	}
+
 	for site, refs := range t.pending {
 		for ref, e := range refs {
 			if !e.removed && !listedRefs[site+" "+ref] && !keepsRefs[site] && t.mayRemovePending(source, e) {
@@ -198,6 +218,7 @@ func (t *Table) removeUnlisted(source *Source, update *treev1.HealthUpdate) {
 			}
 		}
 	}
+
 	for path, e := range t.groups {
 		switch {
 		case e.removed || listedGroups[path] || !t.mayReportGroup(source, path):
@@ -209,14 +230,16 @@ func (t *Table) removeUnlisted(source *Source, update *treev1.HealthUpdate) {
 	}
 }
 
-// mayKeepMore reports whether a group may want tags that its earlier subscribe.keep or subscribe.tags left out.
+// mayKeepMore reports whether a change of a group's subscribe.keep or subscribe.tags may add tags that the
+// group has left out before.
 func mayKeepMore(before, after *treev1.GroupHealth) bool {
 	return before.GetKeep() > 0 && (after.GetKeep() == 0 || after.GetKeep() > before.GetKeep()) ||
 		before.GetKeepRule() != nil && !proto.Equal(before.GetKeepRule(), after.GetKeepRule())
 }
 
-// markSilentSitesIncomplete marks the last reports of a group's silent sites as incomplete, so that no ref counts as delivered
-// because they don't list it. A site's next report replaces that.
+// markSilentSitesIncomplete marks the last reports of a group's silent sites as incomplete. It is called when
+// the group may need more tags than before. Those reports do not list the additional refs as pending, so the
+// refs would otherwise count as delivered. A site's next report replaces the mark.
 func (t *Table) markSilentSitesIncomplete(group string) {
 	for _, e := range t.sites {
 		h, _ := e.msg.(*treev1.SiteHealth)
@@ -237,6 +260,9 @@ func hasNeverReported(h *treev1.SiteHealth) bool {
 		(h.GetState() == Unknown || h.GetState() == Unreachable)
 }
 
+// keepLastSite returns the health to store for a site. That is h, unless h is only a placeholder and the table
+// has an earlier report of the site. A new leader does not have the reports that its predecessor received, so
+// it sends such placeholders. The last known values then stay, with the new state.
 func (t *Table) keepLastSite(h *treev1.SiteHealth) *treev1.SiteHealth {
 	if e := t.sites[h.GetSite()]; e.hasMessage() && hasNeverReported(h) &&
 		e.msg.(*treev1.SiteHealth).GetGroup() == h.GetGroup() {
@@ -245,6 +271,7 @@ func (t *Table) keepLastSite(h *treev1.SiteHealth) *treev1.SiteHealth {
 	return h
 }
 
+// keepLastGroup is like keepLastSite, for a group.
 func (t *Table) keepLastGroup(g *treev1.GroupHealth) *treev1.GroupHealth {
 	unheard := g.GetRoot() == "" && g.GetPosition() == nil &&
 		(g.GetState() == Unknown || g.GetState() == Unreachable)
@@ -254,15 +281,17 @@ func (t *Table) keepLastGroup(g *treev1.GroupHealth) *treev1.GroupHealth {
 	return g
 }
 
-// hasMessage reports whether an entry has a message. It may have been created for one that follows.
+// hasMessage reports whether an entry has a message. It returns false for a nil entry, a removed one, and one
+// that was just created.
 func (e *entry) hasMessage() bool { return e != nil && !e.removed && e.msg != nil }
 
-// lastSiteHealth returns the last known health of a site, with another state.
+// lastSiteHealth returns a copy of a site's last known health, with another state and reason.
 func (e *entry) lastSiteHealth(state, reason string) *treev1.SiteHealth {
 	h := proto.CloneOf(e.msg.(*treev1.SiteHealth))
 	if h.LastContact == nil && !hasNeverReported(h) && e.source != nil {
 		h.LastContact = timestamppb.New(e.source.lastContact)
 	}
+
 	h.State = state
 	h.Reason = reason
 	h.Rate = 0
@@ -271,20 +300,22 @@ func (e *entry) lastSiteHealth(state, reason string) *treev1.SiteHealth {
 	return h
 }
 
-// lastGroupHealth returns the last known health of a group, with another state.
+// lastGroupHealth returns a copy of a group's last known health, with another state and reason, and marked as
+// lost.
 func (e *entry) lastGroupHealth(state, reason string) *treev1.GroupHealth {
 	h := proto.CloneOf(e.msg.(*treev1.GroupHealth))
 	if h.LastContact == nil && h.Root != "" && e.source != nil {
 		h.LastContact = timestamppb.New(e.source.lastContact)
 	}
+
 	h.State = state
 	h.Reason = reason
 	h.Lost = true
 	return h
 }
 
-// mayRemovePending reports whether a source's full update would have listed a pending ref. The site of the
-// ref may be unknown, if the stream broke after the ref.
+// mayRemovePending reports whether a source is responsible for a pending ref, so that its full update would
+// have listed the ref.
 func (t *Table) mayRemovePending(s *Source, e *entry) bool {
 	if site := t.sites[e.name]; site != nil && !site.removed {
 		return t.mayReportSiteOf(s, e.name, site.msg.(*treev1.SiteHealth).Group)
@@ -360,11 +391,13 @@ func checkUpdate(update *treev1.HealthUpdate) error {
 	return nil
 }
 
-// shortenCondition shortens the texts of a problem. It does not write to short ones, which may be shared.
+// shortenCondition shortens the texts of a condition, which may be nil. It does not write to texts that are
+// short enough, since the message may be shared.
 func shortenCondition(t *treev1.Trouble) {
 	if t == nil {
 		return
 	}
+
 	for _, s := range []*string{&t.Summary, &t.Mend, &t.Message, &t.Error} {
 		if len(*s) > message.MaxReason {
 			*s = message.Shorten(*s)
@@ -374,39 +407,44 @@ func shortenCondition(t *treev1.Trouble) {
 	dropLongSentence(&t.MendSentence)
 }
 
-// maxOtherConditions is the largest number of further problems that are kept of one site.
+// maxOtherConditions is the maximum length of a list of conditions of one site or group.
 const maxOtherConditions = 8
 
-// shortenConditions is shortenCondition for the conditions of a site or a group. It drops a list that is not valid.
+// shortenConditions shortens each condition in the list of a site or a group. It drops the whole list if that
+// is too long or has an invalid cause.
 func shortenConditions(list *[]*treev1.Trouble) {
 	invalid := func(t *treev1.Trouble) bool { return !message.ValidText(t.GetCause(), t.GetExactCause()) }
 	if len(*list) > maxOtherConditions || slices.ContainsFunc(*list, invalid) {
 		*list = nil
 	}
+
 	for _, t := range *list {
 		shortenCondition(t)
 	}
 }
 
-// maxSentenceBytes bounds a sentence with its arguments, in bytes.
+// maxSentenceBytes is the maximum size of a translatable sentence with its arguments.
 const maxSentenceBytes = 2 * message.MaxReason
 
-// dropLongSentence drops a sentence that is too long. Its plain text stays. It does not write to the field of a short one.
+// dropLongSentence sets *s to nil if the sentence is too long. The same text stays in the plain field beside
+// it. It does not write to *s otherwise, since the message may be shared.
 func dropLongSentence(s **treev1.Sentence) {
 	if *s != nil && proto.Size(*s) > maxSentenceBytes {
 		*s = nil
 	}
 }
 
-// maxFaults is the largest number of faults that are kept of one site. Its doctor lists more.
+// maxFaults is the maximum number of faults in the report of one site. The site's own doctor check lists more.
 const maxFaults = 8
 
-// shortenFaults shortens the faults of a site. It does not write to a short list, which may be shared.
+// shortenFaults limits the number and the length of a site's faults. It does not write to a list that is
+// within the limits, since the message may be shared.
 func shortenFaults(h *treev1.SiteHealth) {
 	long := func(text string) bool { return len(text) > message.MaxReason || !utf8.ValidString(text) }
 	if len(h.Faults) <= maxFaults && !slices.ContainsFunc(h.Faults, long) {
 		return
 	}
+
 	h.Faults = slices.Clone(h.Faults[:min(len(h.Faults), maxFaults)])
 	for i, text := range h.Faults {
 		h.Faults[i] = message.Shorten(strings.ToValidUTF8(text, "?"))
@@ -463,9 +501,11 @@ func dropInvalidLists(report *treev1.SiteHealth) {
 	}
 }
 
-// maxLeftoversBytes bounds the leftovers of one site, in bytes.
+// maxLeftoversBytes is the maximum size of the leftovers of one site: the tags that the site still serves,
+// although its group no longer subscribes to them.
 const maxLeftoversBytes = 64 << 10
 
+// isValidLeftovers reports whether the leftovers of a site are valid and small enough.
 func isValidLeftovers(l *treev1.Leftovers) bool {
 	for _, t := range l.GetTags() {
 		if !message.ValidText(t.GetRepository(), t.GetTag(), t.GetDigest()) {
