@@ -121,12 +121,16 @@ func (s *service) Tunnel(stream grpc.BidiStreamingServer[treev1.TunnelRequest, t
 	if l == nil {
 		return s.node.relayTunnel(stream)
 	}
-	return s.node.serveStream(l, stream.Context(), s.node.cfg.Timeouts.Silence,
-		func(h *liveStream) error { return l.serveTunnel(h, stream) })
+
+	serve := func(live *liveStream) error { return l.serveTunnel(live, stream) }
+	return s.node.serveStream(l, stream.Context(), s.node.cfg.Timeouts.Silence, serve)
 }
 
-func (l *leadership) serveTunnel(live *liveStream, stream grpc.BidiStreamingServer[treev1.TunnelRequest,
-	treev1.TunnelResponse]) error {
+// serveTunnel runs the parent's end of a tunnel. It authorizes the child, creates a gRPC client that calls the
+// child through the stream, and copies bytes until the tunnel ends.
+func (l *leadership) serveTunnel(
+	live *liveStream, stream grpc.BidiStreamingServer[treev1.TunnelRequest, treev1.TunnelResponse],
+) error {
 	req, err := stream.Recv()
 	if err != nil {
 		return err
@@ -138,7 +142,12 @@ func (l *leadership) serveTunnel(live *liveStream, stream grpc.BidiStreamingServ
 	if err := l.node.authorizeChild(live.ctx, hello.GetGroup(), hello.GetSite()); err != nil {
 		return err
 	}
-	live.busy.Store(true) // a tunnel may be idle forever; the connection and Attach detect when the child is gone
+
+	// A tunnel may be idle forever, so silence must not end it. The connection and the Attach stream detect when
+	// the child is gone.
+	live.busy.Store(true)
+
+	// The client gets its end of the pipe only once. After that connection has ended, it can't reconnect.
 	clientEnd, streamEnd := net.Pipe()
 	defer streamEnd.Close()
 	var dialed atomic.Bool
@@ -165,17 +174,22 @@ func (l *leadership) serveTunnel(live *liveStream, stream grpc.BidiStreamingServ
 			hello.GetGroup())
 	}
 	defer l.dropTunnel(c, t)
-	defer context.AfterFunc(c.stream.ctx, func() { streamEnd.Close() })()
+	stopAfterFunc := context.AfterFunc(c.stream.ctx, func() { streamEnd.Close() })
+	defer stopAfterFunc()
 
 	// An empty message confirms that the tunnel is open.
 	if err := stream.Send(&treev1.TunnelResponse{}); err != nil {
 		return err
 	}
 	conn.Connect()
-	return copyBothWays(live.ctx, streamEnd, func() { live.cancel(errAttachAgain) }, func() ([]byte, error) {
+
+	stop := func() { live.cancel(errAttachAgain) }
+	recv := func() ([]byte, error) {
 		req, err := stream.Recv()
 		return req.GetData(), err
-	}, func(data []byte) error { return stream.Send(&treev1.TunnelResponse{Data: data}) })
+	}
+	send := func(data []byte) error { return stream.Send(&treev1.TunnelResponse{Data: data}) }
+	return copyBothWays(live.ctx, streamEnd, stop, recv, send)
 }
 
 // setTunnel makes t the tunnel of an attached child, closes the child's earlier tunnel, and returns the child.
@@ -201,7 +215,8 @@ func (l *leadership) setTunnel(group, streamID string, t *tunnel) *child {
 	if i := slices.IndexFunc(c.rivals, func(r *rival) bool { return r.streamID == streamID }); i >= 0 {
 		c = c.rivals[i].child
 	}
-	if c.site != t.site || streamID != "" && c.streamID != streamID {
+	isOtherStream := streamID != "" && c.streamID != streamID
+	if c.site != t.site || isOtherStream {
 		return nil
 	}
 
@@ -224,7 +239,8 @@ func (l *leadership) dropTunnel(c *child, t *tunnel) {
 // blocked calls on the stream.
 func copyBothWays(ctx context.Context, pipe net.Conn, stop func(), recv func() ([]byte, error),
 	send func([]byte) error) error {
-	defer context.AfterFunc(ctx, func() { pipe.Close() })()
+	stopAfterFunc := context.AfterFunc(ctx, func() { pipe.Close() })
+	defer stopAfterFunc()
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer stop()
@@ -250,7 +266,7 @@ func copyBothWays(ctx context.Context, pipe net.Conn, stop func(), recv func() (
 	// Copy from the stream to the pipe. Nothing waits for this goroutine. It ends with the stream's context at
 	// the latest.
 	recvErr := make(chan error, 1)
-	go func() { // ends with the stream's context, at the latest
+	go func() {
 		for {
 			data, err := recv()
 			if err == nil && len(data) > maxTunnelData {
@@ -321,8 +337,8 @@ func (a *attachClient) runTunnel(ctx context.Context, addr, streamID string) (es
 	// error.
 	cfg := &a.l.node.cfg
 	hello := &treev1.TunnelHello{Group: cfg.Group, Site: cfg.Site, Stream: streamID}
-	if err := stream.Send(&treev1.TunnelRequest{Kind: &treev1.TunnelRequest_Hello{Hello: hello}}); err != nil &&
-		!errors.Is(err, io.EOF) {
+	err = stream.Send(&treev1.TunnelRequest{Kind: &treev1.TunnelRequest_Hello{Hello: hello}})
+	if err != nil && !errors.Is(err, io.EOF) {
 		return false, err
 	}
 	if _, err := stream.Recv(); err != nil {
@@ -343,10 +359,13 @@ func (a *attachClient) runTunnel(ctx context.Context, addr, streamID string) (es
 		defer streamEnd.Close()
 		cfg.ServeTunnel(ctx, tunnelConn)
 	})
-	return true, copyBothWays(ctx, streamEnd, cancel, func() ([]byte, error) {
+
+	recv := func() ([]byte, error) {
 		resp, err := stream.Recv()
 		return resp.GetData(), err
-	}, func(data []byte) error {
+	}
+	send := func(data []byte) error {
 		return stream.Send(&treev1.TunnelRequest{Kind: &treev1.TunnelRequest_Data{Data: data}})
-	})
+	}
+	return true, copyBothWays(ctx, streamEnd, cancel, recv, send)
 }

@@ -31,7 +31,9 @@ const (
 
 // Report is like ReportLedger, for a caller that has no Ledger. pending has all pending refs of the site, by
 // "repository:tag". records must not be older than pending.
-func (t *Table) Report(source *Source, report *treev1.SiteHealth, pending map[string]*treev1.PendingRef, records Catalog) {
+func (t *Table) Report(
+	source *Source, report *treev1.SiteHealth, pending map[string]*treev1.PendingRef, records Catalog,
+) {
 	ledger := NewLedger(report.GetGroup())
 	for id, p := range pending {
 		named := &treev1.PendingRef{}
@@ -100,7 +102,8 @@ func (l *Ledger) listRefs(report *treev1.SiteHealth, environment *env.Env) map[s
 	report.PendingTotal = uint64(l.byName.Len())
 	report.PendingFrom = 0
 	report.UnlistedBelow = 0
-	report.PendingAccepted, report.PendingHeld = l.count(string(states.Accepted)), l.count(string(states.Held))
+	report.PendingAccepted = l.count(string(states.Accepted))
+	report.PendingHeld = l.count(string(states.Held))
 
 	// add lists a ref. It reuses the message of the last report if the ref has not changed.
 	listed := map[string]*treev1.PendingRef{}
@@ -111,12 +114,14 @@ func (l *Ledger) listRefs(report *treev1.SiteHealth, environment *env.Env) map[s
 		if p == nil {
 			p = key.toMessage()
 		}
-		l.lastListed[key], listed[key.ref.id()] = p, p
+		l.lastListed[key] = p
+		listed[key.ref.id()] = p
 	}
 
 	// List the newest refs of each state with their details.
 	for _, refsInState := range byState {
-		for _, r := range interleaveRollouts(refsInState)[:min(len(refsInState), env.Bound(environment, maxDetailed))] {
+		count := min(len(refsInState), env.Bound(environment, maxDetailed))
+		for _, r := range interleaveRollouts(refsInState)[:count] {
 			add(listing{ref: r, detailed: true})
 		}
 	}
@@ -132,7 +137,9 @@ func (l *Ledger) listRefs(report *treev1.SiteHealth, environment *env.Env) map[s
 		}
 
 		switch {
-		case listed[r.id()] != nil, states.Of(r) == states.Unpublished: // the site's report counts unpublished pushes
+		case listed[r.id()] != nil:
+		case states.Of(r) == states.Unpublished:
+			// This is no gap, because the site's report counts unpublished pushes separately.
 		case !open:
 			report.UnlistedBelow = r.GetRevision() + 1
 		case openCount <= env.Bound(environment, maxOldest):
@@ -182,7 +189,7 @@ func interleaveRollouts(refs []*ownRef) []*ownRef {
 	}
 
 	var rounds [][]*ownRef
-	taken := map[string]int{}
+	taken := map[string]int{} // number of refs, by rollout
 	for _, r := range refs {
 		rollout := r.lane.Value().rollout
 		round := taken[rollout]

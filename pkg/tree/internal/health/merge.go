@@ -49,12 +49,21 @@ func (t *Table) Merge(source *Source, update *treev1.HealthUpdate) (ignored int,
 		t.removeUnlisted(source, update)
 	}
 	t.removeSites(source, update.GetRemovedSites())
-	touched := map[string]bool{} // sites whose pending refs have changed, but not their entries
+
+	// touched has the sites whose pending refs have changed, while their own entries have not.
+	touched := map[string]bool{}
 	t.removeSettled(source, update.GetSettled(), touched)
 	ignored += t.mergePending(source, update.GetPending(), touched)
 	ignored += t.mergeSites(source, update.GetSites(), touched)
-	for site := range touched { // see the invariant of Table
-		if e := t.sites[site]; e.hasMessage() && !t.set(e, t.withDroppedGaps(source, e.msg.(*treev1.SiteHealth)), e.source) {
+
+	// A site's entry must come after its refs: see the invariant of Table.
+	for site := range touched {
+		e := t.sites[site]
+		if !e.hasMessage() {
+			continue
+		}
+		report := t.withDroppedGaps(source, e.msg.(*treev1.SiteHealth))
+		if changed := t.set(e, report, e.source); !changed {
 			t.bump(e)
 		}
 	}
@@ -74,8 +83,11 @@ func (t *Table) Merge(source *Source, update *treev1.HealthUpdate) (ignored int,
 // removeSites removes the named sites, as far as the source may report on them.
 func (t *Table) removeSites(source *Source, sites []string) {
 	for _, site := range sites {
-		if e := t.sites[site]; e != nil && !e.removed && t.mayReportSite(source, site) &&
-			grouppath.Within(e.msg.(*treev1.SiteHealth).Group, source.group) {
+		e := t.sites[site]
+		if e == nil || e.removed {
+			continue
+		}
+		if t.mayReportSite(source, site) && grouppath.Within(e.msg.(*treev1.SiteHealth).Group, source.group) {
 			t.remove(e)
 		}
 	}
@@ -84,8 +96,9 @@ func (t *Table) removeSites(source *Source, sites []string) {
 // removeSettled removes refs that are no longer pending, and adds their sites to touched.
 func (t *Table) removeSettled(source *Source, refs []*treev1.SettledRef, touched map[string]bool) {
 	for _, settled := range refs {
-		if e := t.pending[settled.GetSite()][settled.GetRepository()+":"+settled.GetTag()]; e != nil &&
-			t.mayReportSite(source, settled.GetSite()) {
+		ref := settled.GetRepository() + ":" + settled.GetTag()
+		e := t.pending[settled.GetSite()][ref]
+		if e != nil && t.mayReportSite(source, settled.GetSite()) {
 			t.remove(e)
 			touched[settled.GetSite()] = true
 		}
@@ -110,7 +123,8 @@ func (t *Table) mergePending(source *Source, refs []*treev1.PendingRef, touched 
 			continue
 		}
 
-		if t.set(t.ensurePending(p.GetSite(), ref), fitted, source) {
+		e := t.ensurePending(p.GetSite(), ref)
+		if changed := t.set(e, fitted, source); changed {
 			touched[p.GetSite()] = true
 		}
 	}
@@ -132,7 +146,9 @@ func (t *Table) mergeSites(source *Source, sites []*treev1.SiteHealth, touched m
 			continue
 		}
 		report = t.limitRevision(source, fitted.(*treev1.SiteHealth))
-		if !hasNeverReported(report) { // then this source replaces what other sources have reported
+
+		// A real report replaces the pending refs that other sources have reported for the site.
+		if !hasNeverReported(report) {
 			for _, e := range t.pending[report.GetSite()] {
 				if !e.removed && e.source != source {
 					t.remove(e)
@@ -140,7 +156,10 @@ func (t *Table) mergeSites(source *Source, sites []*treev1.SiteHealth, touched m
 				}
 			}
 		}
-		if t.set(t.ensureSite(report.GetSite()), t.withDroppedGaps(source, t.keepLastSite(report)), source) {
+
+		e := t.ensureSite(report.GetSite())
+		toStore := t.withDroppedGaps(source, t.keepLastSite(report))
+		if changed := t.set(e, toStore, source); changed {
 			delete(touched, report.GetSite())
 		}
 	}
@@ -155,7 +174,9 @@ func (t *Table) mergeGroups(source *Source, groups []*treev1.GroupHealth) (ignor
 			ignored++
 			continue
 		}
-		g = t.limitPosition(source, t.withoutForeignSites(source, fitted.(*treev1.GroupHealth)))
+
+		g = t.withoutForeignSites(source, fitted.(*treev1.GroupHealth))
+		g = t.limitPosition(source, g)
 		t.set(t.ensureGroup(g.GetGroup()), t.keepLastGroup(g), source)
 	}
 	return ignored
@@ -213,7 +234,10 @@ func (t *Table) removeUnlisted(source *Source, update *treev1.HealthUpdate) {
 
 	for site, refs := range t.pending {
 		for ref, e := range refs {
-			if !e.removed && !listedRefs[site+" "+ref] && !keepsRefs[site] && t.mayRemovePending(source, e) {
+			if e.removed || listedRefs[site+" "+ref] || keepsRefs[site] {
+				continue
+			}
+			if t.mayRemovePending(source, e) {
 				t.remove(e)
 			}
 		}
@@ -233,8 +257,12 @@ func (t *Table) removeUnlisted(source *Source, update *treev1.HealthUpdate) {
 // mayKeepMore reports whether a change of a group's subscribe.keep or subscribe.tags may add tags that the
 // group has left out before.
 func mayKeepMore(before, after *treev1.GroupHealth) bool {
-	return before.GetKeep() > 0 && (after.GetKeep() == 0 || after.GetKeep() > before.GetKeep()) ||
-		before.GetKeepRule() != nil && !proto.Equal(before.GetKeepRule(), after.GetKeepRule())
+	hadLimit := before.GetKeep() > 0
+	hasHigherLimit := after.GetKeep() == 0 || after.GetKeep() > before.GetKeep() // 0 keeps all tags
+	if hadLimit && hasHigherLimit {
+		return true
+	}
+	return before.GetKeepRule() != nil && !proto.Equal(before.GetKeepRule(), after.GetKeepRule())
 }
 
 // markSilentSitesIncomplete marks the last reports of a group's silent sites as incomplete. It is called when
@@ -243,7 +271,7 @@ func mayKeepMore(before, after *treev1.GroupHealth) bool {
 func (t *Table) markSilentSitesIncomplete(group string) {
 	for _, e := range t.sites {
 		h, _ := e.msg.(*treev1.SiteHealth)
-		if h.GetGroup() == group && (h.GetState() == Unreachable || h.GetState() == Unknown) && !hasNeverReported(h) {
+		if h.GetGroup() == group && isSilent(h.GetState()) && !hasNeverReported(h) {
 			h = proto.CloneOf(h)
 			h.PendingFrom = 1
 			h.IndexSum = 0
@@ -252,20 +280,22 @@ func (t *Table) markSilentSitesIncomplete(group string) {
 	}
 }
 
-// A new root does not have the reports that its predecessor received. When it reports that a site or group
-// has sent nothing yet, the last known values stay, with the new state.
+// isSilent reports whether a site or group in a state has no contact with its leader or parent.
+func isSilent(state string) bool { return state == Unreachable || state == Unknown }
 
+// hasNeverReported reports whether h is only a placeholder, which a leader has made for a site that has not
+// reported to it.
 func hasNeverReported(h *treev1.SiteHealth) bool {
-	return h.GetVersion() == "" && h.GetRevision() == 0 && h.GetLastContact() == nil &&
-		(h.GetState() == Unknown || h.GetState() == Unreachable)
+	isEmpty := h.GetVersion() == "" && h.GetRevision() == 0 && h.GetLastContact() == nil
+	return isEmpty && isSilent(h.GetState())
 }
 
 // keepLastSite returns the health to store for a site. That is h, unless h is only a placeholder and the table
 // has an earlier report of the site. A new leader does not have the reports that its predecessor received, so
 // it sends such placeholders. The last known values then stay, with the new state.
 func (t *Table) keepLastSite(h *treev1.SiteHealth) *treev1.SiteHealth {
-	if e := t.sites[h.GetSite()]; e.hasMessage() && hasNeverReported(h) &&
-		e.msg.(*treev1.SiteHealth).GetGroup() == h.GetGroup() {
+	e := t.sites[h.GetSite()]
+	if e.hasMessage() && hasNeverReported(h) && e.msg.(*treev1.SiteHealth).GetGroup() == h.GetGroup() {
 		return e.lastSiteHealth(h.GetState(), h.GetReason())
 	}
 	return h
@@ -273,9 +303,8 @@ func (t *Table) keepLastSite(h *treev1.SiteHealth) *treev1.SiteHealth {
 
 // keepLastGroup is like keepLastSite, for a group.
 func (t *Table) keepLastGroup(g *treev1.GroupHealth) *treev1.GroupHealth {
-	unheard := g.GetRoot() == "" && g.GetPosition() == nil &&
-		(g.GetState() == Unknown || g.GetState() == Unreachable)
-	if e := t.groups[g.GetGroup()]; e.hasMessage() && unheard {
+	isPlaceholder := g.GetRoot() == "" && g.GetPosition() == nil && isSilent(g.GetState())
+	if e := t.groups[g.GetGroup()]; e.hasMessage() && isPlaceholder {
 		return e.lastGroupHealth(g.GetState(), g.GetReason())
 	}
 	return g
@@ -320,72 +349,116 @@ func (t *Table) mayRemovePending(s *Source, e *entry) bool {
 	if site := t.sites[e.name]; site != nil && !site.removed {
 		return t.mayReportSiteOf(s, e.name, site.msg.(*treev1.SiteHealth).Group)
 	}
-	return t.mayReportSite(s, e.name) && (e.source == nil ||
-		grouppath.Within(e.source.group, s.group) && !isCloser(e.source, s))
+
+	// The table does not have the ref's site. That happens if a stream broke after the ref and before the site's
+	// entry. So decide by the source of the ref.
+	if !t.mayReportSite(s, e.name) {
+		return false
+	}
+	if e.source == nil {
+		return true
+	}
+	return grouppath.Within(e.source.group, s.group) && !isCloser(e.source, s)
 }
 
-// checkUpdate validates an update from another agent, and shortens its texts.
+// checkUpdate validates an update from another agent, and shortens its texts in place.
+//
+// A message that needs no change may be shared with other goroutines. So the functions that check an update write
+// to a field only if it must change.
 func checkUpdate(update *treev1.HealthUpdate) error {
 	for _, g := range update.GetGroups() {
-		if g == nil || !message.ValidText(g.GetGroup(), g.GetParent(), g.GetRoot(), g.GetState(),
-			g.GetCarrier()) ||
-			!grouppath.Within(g.GetGroup(), strings.SplitN(g.GetGroup(), "/", 2)[0]) {
-			return message.Errorf("health of group %.80q", g.GetGroup())
+		if err := checkGroup(g); err != nil {
+			return err
 		}
-		if err := catalog.ValidateScope(g.GetDemand()); err != nil {
-			return message.Errorf("demand of group %s: %v", g.GetGroup(), err)
-		}
-		if err := catalog.ValidateScope(g.GetReceived()); err != nil {
-			return message.Errorf("received scope of group %s: %v", g.GetGroup(), err)
-		}
-		if size := proto.Size(g.GetKeepRule()); size > 2*tagfilter.MaxBytes {
-			return message.Errorf("subscribe.tags of group %s has %d bytes", g.GetGroup(), size)
-		}
-		if len(g.GetReason()) > message.MaxReason { // short texts may be shared, and must not be written to
-			g.Reason = message.Shorten(g.GetReason())
-		}
-		shortenConditions(&g.Troubles)
 	}
+
 	for _, h := range update.GetSites() {
-		dropInvalidLists(h)
-		if h == nil || h.GetSite() == "" || !message.ValidText(h.GetSite(), h.GetGroup(), h.GetState(),
-			h.GetRegistryType(), h.GetFabricAddress(), h.GetVersion(), h.GetIncarnation(), h.GetRegistry()) {
-			return message.Errorf("health of site %.80q", h.GetSite())
+		if err := checkSite(h); err != nil {
+			return err
 		}
-		if err := catalog.ValidateScope(h.GetReceived()); err != nil {
-			return message.Errorf("received scope of site %s: %v", h.GetSite(), err)
-		}
-		if len(h.GetReason()) > message.MaxReason { // see above
-			h.Reason = message.Shorten(h.GetReason())
-		}
-		if len(h.GetWebhookRefusal()) > message.MaxReason {
-			h.WebhookRefusal = message.Shorten(h.GetWebhookRefusal())
-		}
-		dropLongSentence(&h.ReasonSentence)
-		shortenCondition(h.GetTrouble())
-		shortenCondition(h.GetDown())
-		shortenConditions(&h.OtherTroubles)
-		shortenFaults(h)
 	}
+
 	for _, p := range update.GetPending() {
-		if p == nil || p.GetSite() == "" || !message.ValidText(p.GetSite(), p.GetRepository(), p.GetTag(),
-			p.GetState(),
-			p.GetDigest()) {
-			return message.Errorf("pending ref of site %.80q", p.GetSite())
+		if err := checkPendingRef(p); err != nil {
+			return err
 		}
-		if len(p.GetReason()) > message.MaxReason { // see above
-			p.Reason = message.Shorten(p.GetReason())
-		}
-		if t := p.GetTrouble(); !message.ValidText(t.GetCause(), t.GetExactCause(), t.GetCode(), t.GetDeliverer(),
-			p.GetBlob().GetDigest(), p.GetBlob().GetSource()) {
-			return message.Errorf("problem of %s:%s at site %.80q", p.GetRepository(), p.GetTag(), p.GetSite())
-		}
-		dropLongSentence(&p.ReasonSentence)
-		shortenCondition(p.GetTrouble())
-		for _, r := range p.GetIndex() {
-			if !message.ValidText(r.GetState(), r.GetCause(), r.GetExactCause()) || len(r.GetRuns()) > 2*blockSize {
-				return message.Errorf("index of site %.80q", p.GetSite())
-			}
+	}
+	return nil
+}
+
+// checkGroup validates the health of a group, and shortens its texts.
+func checkGroup(g *treev1.GroupHealth) error {
+	hasValidTexts := message.ValidText(g.GetGroup(), g.GetParent(), g.GetRoot(), g.GetState(), g.GetCarrier())
+	topGroup := strings.SplitN(g.GetGroup(), "/", 2)[0]
+	if g == nil || !hasValidTexts || !grouppath.Within(g.GetGroup(), topGroup) {
+		return message.Errorf("health of group %.80q", g.GetGroup())
+	}
+	if err := catalog.ValidateScope(g.GetDemand()); err != nil {
+		return message.Errorf("demand of group %s: %v", g.GetGroup(), err)
+	}
+	if err := catalog.ValidateScope(g.GetReceived()); err != nil {
+		return message.Errorf("received scope of group %s: %v", g.GetGroup(), err)
+	}
+	if size := proto.Size(g.GetKeepRule()); size > 2*tagfilter.MaxBytes {
+		return message.Errorf("subscribe.tags of group %s has %d bytes", g.GetGroup(), size)
+	}
+
+	if len(g.GetReason()) > message.MaxReason {
+		g.Reason = message.Shorten(g.GetReason())
+	}
+	shortenConditions(&g.Troubles)
+	return nil
+}
+
+// checkSite validates the health of a site, shortens its texts, and drops its invalid lists.
+func checkSite(h *treev1.SiteHealth) error {
+	dropInvalidLists(h)
+
+	hasValidTexts := message.ValidText(h.GetSite(), h.GetGroup(), h.GetState(), h.GetRegistryType(),
+		h.GetFabricAddress(), h.GetVersion(), h.GetIncarnation(), h.GetRegistry())
+	if h == nil || h.GetSite() == "" || !hasValidTexts {
+		return message.Errorf("health of site %.80q", h.GetSite())
+	}
+	if err := catalog.ValidateScope(h.GetReceived()); err != nil {
+		return message.Errorf("received scope of site %s: %v", h.GetSite(), err)
+	}
+
+	if len(h.GetReason()) > message.MaxReason {
+		h.Reason = message.Shorten(h.GetReason())
+	}
+	if len(h.GetWebhookRefusal()) > message.MaxReason {
+		h.WebhookRefusal = message.Shorten(h.GetWebhookRefusal())
+	}
+	dropLongSentence(&h.ReasonSentence)
+	shortenCondition(h.GetTrouble())
+	shortenCondition(h.GetDown())
+	shortenConditions(&h.OtherTroubles)
+	shortenFaults(h)
+	return nil
+}
+
+// checkPendingRef validates a pending ref or a block of an index, and shortens its texts.
+func checkPendingRef(p *treev1.PendingRef) error {
+	hasValidTexts := message.ValidText(p.GetSite(), p.GetRepository(), p.GetTag(), p.GetState(), p.GetDigest())
+	if p == nil || p.GetSite() == "" || !hasValidTexts {
+		return message.Errorf("pending ref of site %.80q", p.GetSite())
+	}
+	if len(p.GetReason()) > message.MaxReason {
+		p.Reason = message.Shorten(p.GetReason())
+	}
+
+	condition := p.GetTrouble()
+	hasValidDetails := message.ValidText(condition.GetCause(), condition.GetExactCause(), condition.GetCode(),
+		condition.GetDeliverer(), p.GetBlob().GetDigest(), p.GetBlob().GetSource())
+	if !hasValidDetails {
+		return message.Errorf("problem of %s:%s at site %.80q", p.GetRepository(), p.GetTag(), p.GetSite())
+	}
+	dropLongSentence(&p.ReasonSentence)
+	shortenCondition(condition)
+
+	for _, r := range p.GetIndex() {
+		if !message.ValidText(r.GetState(), r.GetCause(), r.GetExactCause()) || len(r.GetRuns()) > 2*blockSize {
+			return message.Errorf("index of site %.80q", p.GetSite())
 		}
 	}
 	return nil
@@ -440,8 +513,8 @@ const maxFaults = 8
 // shortenFaults limits the number and the length of a site's faults. It does not write to a list that is
 // within the limits, since the message may be shared.
 func shortenFaults(h *treev1.SiteHealth) {
-	long := func(text string) bool { return len(text) > message.MaxReason || !utf8.ValidString(text) }
-	if len(h.Faults) <= maxFaults && !slices.ContainsFunc(h.Faults, long) {
+	needsChange := func(text string) bool { return len(text) > message.MaxReason || !utf8.ValidString(text) }
+	if len(h.Faults) <= maxFaults && !slices.ContainsFunc(h.Faults, needsChange) {
 		return
 	}
 
@@ -451,54 +524,78 @@ func shortenFaults(h *treev1.SiteHealth) {
 	}
 }
 
-// dropInvalidLists removes the lists of a report that are too long or have invalid texts. Only people read what follows
-// from them, so the rest of the report still counts.
+// dropInvalidLists removes the lists from a site's report that are too long or have invalid texts. They only serve
+// to inform people, so the rest of the report still counts.
 func dropInvalidLists(report *treev1.SiteHealth) {
-	if len(report.GetRegistryNames()) > maxListLength || slices.ContainsFunc(report.GetRegistryNames(),
-		func(r *treev1.RegistryName) bool { return !message.ValidText(r.GetMatch(), r.GetAs()) }) {
+	isInvalidName := func(r *treev1.RegistryName) bool { return !message.ValidText(r.GetMatch(), r.GetAs()) }
+	if names := report.GetRegistryNames(); len(names) > maxListLength || slices.ContainsFunc(names, isInvalidName) {
 		report.RegistryNames = nil
 	}
-	if len(report.GetExpiries()) > maxListLength || slices.ContainsFunc(report.GetExpiries(),
-		func(e *treev1.Expiry) bool { return !message.ValidText(e.GetKind()) }) {
+
+	isInvalidExpiry := func(e *treev1.Expiry) bool { return !message.ValidText(e.GetKind()) }
+	expiries := report.GetExpiries()
+	if len(expiries) > maxListLength || slices.ContainsFunc(expiries, isInvalidExpiry) {
 		report.Expiries = nil
 	}
-	if keys := report.GetAuthorities(); len(keys.GetIssuers()) > maxListLength || len(keys.GetTrusted()) > maxListLength {
+
+	keys := report.GetAuthorities()
+	if len(keys.GetIssuers()) > maxListLength || len(keys.GetTrusted()) > maxListLength {
 		report.Authorities = nil
 	}
-	if p := report.GetProjects(); !message.ValidText(p.GetPublic()...) || !message.ValidText(p.GetPrivate()...) {
+
+	projects := report.GetProjects()
+	if !message.ValidText(projects.GetPublic()...) || !message.ValidText(projects.GetPrivate()...) {
 		report.Projects = nil
 	}
 	for _, s := range report.GetProjects().GetSettings() {
-		if !message.ValidText(slices.AppendSeq([]string{s.GetKind(), s.GetProject()}, maps.Keys(s.GetChecksums()))...) {
+		texts := slices.AppendSeq([]string{s.GetKind(), s.GetProject()}, maps.Keys(s.GetChecksums()))
+		if !message.ValidText(texts...) {
 			report.Projects.Settings = nil
 		}
 	}
-	if !message.ValidText(report.GetPull().GetLogin()...) || slices.ContainsFunc(report.GetPull().GetLogin(),
-		func(p string) bool { return pattern.Syntax(p) != nil }) {
+
+	dropInvalidPullLists(report)
+	if !isValidList(report.GetPlatforms()) {
+		report.Platforms = nil
+	}
+	if !isValidList(report.GetSharesRegistryWith()) {
+		report.SharesRegistryWith = nil
+	}
+
+	if !isValidLeftovers(report.GetLeftovers()) {
+		// An empty message means that the leftovers are not known. Nil would mean that there are none.
+		report.Leftovers = &treev1.Leftovers{}
+	}
+}
+
+// dropInvalidPullLists is the part of dropInvalidLists for the state of pulls.
+func dropInvalidPullLists(report *treev1.SiteHealth) {
+	isInvalidPattern := func(p string) bool { return pattern.Syntax(p) != nil }
+	login := report.GetPull().GetLogin()
+	if !message.ValidText(login...) || slices.ContainsFunc(login, isInvalidPattern) {
 		report.Pull = nil
 	}
+
 	isInvalidRobot := func(r *treev1.RobotDifference) bool {
 		return !message.ValidText(r.GetAccount(), r.GetState(), r.GetProject())
 	}
-	if robots := report.GetPull().GetRobots(); len(robots) > maxListLength || slices.ContainsFunc(robots, isInvalidRobot) {
+	robots := report.GetPull().GetRobots()
+	if len(robots) > maxListLength || slices.ContainsFunc(robots, isInvalidRobot) {
 		report.Pull.Robots = nil
 		report.Pull.RobotsChecksum = 0
 	}
-	if misses := report.GetPull().GetMisses(); len(misses) > maxListLength || !message.ValidText(misses...) {
+
+	if !isValidList(report.GetPull().GetMisses()) {
 		report.Pull.Misses = nil
 	}
-	if awaited := report.GetPull().GetAwaited(); len(awaited) > maxListLength || !message.ValidText(awaited...) {
+	if !isValidList(report.GetPull().GetAwaited()) {
 		report.Pull.Awaited = nil
 	}
-	if len(report.GetPlatforms()) > maxListLength || !message.ValidText(report.GetPlatforms()...) {
-		report.Platforms = nil
-	}
-	if len(report.GetSharesRegistryWith()) > maxListLength || !message.ValidText(report.GetSharesRegistryWith()...) {
-		report.SharesRegistryWith = nil
-	}
-	if !isValidLeftovers(report.GetLeftovers()) {
-		report.Leftovers = &treev1.Leftovers{} // it says that nothing is known, while nil would say that nothing is left
-	}
+}
+
+// isValidList reports whether a list has at most maxListLength texts, and all of them are valid.
+func isValidList(texts []string) bool {
+	return len(texts) <= maxListLength && message.ValidText(texts...)
 }
 
 // maxLeftoversBytes is the maximum size of the leftovers of one site: the tags that the site still serves,
