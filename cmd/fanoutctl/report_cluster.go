@@ -57,23 +57,28 @@ It needs a token from "fanoutctl token create --reporter", the role operator, or
 		Args:              noArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			// The flags that need --kubernetes also lead here, so that reportKubernetes rejects them without
+			// it.
 			if flags.kubernetes || len(flags.namespaces) > 0 || flags.grace != 0 {
 				return a.reportKubernetes(cmd, &flags)
 			}
 			return a.reportOnce(cmd.Context(), &flags)
 		},
 	}
+
 	f := cmd.Flags()
 	f.StringVar(&flags.cluster, "cluster", "", "name of the cluster, unique in its group (default: the host name)")
 	f.StringVar(&flags.tokenFile, "token-file", "", "file with the token of a reporter, instead of a certificate")
 	durationFlag(f, &flags.ttl, "ttl", "how long the report counts, up to 1h")
 	f.Lookup("ttl").DefValue = "3m" // the agent applies it
+
 	f.StringArrayVar(&flags.healthy, "healthy", nil, "image that runs well, as `NAME@DIGEST`; can be repeated")
 	f.StringArrayVar(&flags.starting, "starting", nil, "image that is not ready yet, as `NAME@DIGEST`; can be repeated")
 	f.StringArrayVar(&flags.failing, "failing", nil, "image that crashes or can't be pulled, as `NAME@DIGEST`; can be repeated")
 	f.StringVar(&flags.reason, "reason", "", "why the images are starting or failing")
 	f.BoolVar(&flags.empty, "empty", false, "report that nothing runs at the cluster now")
 	f.BoolVar(&flags.retire, "retire", false, "report that the cluster is gone, so that no wave waits for it")
+
 	f.BoolVar(&flags.kubernetes, "kubernetes", false, "keep reporting what runs in the Kubernetes cluster of this pod")
 	f.StringSliceVar(&flags.namespaces, "namespace", nil, "with --kubernetes: namespace whose workloads count; can be repeated")
 	durationFlag(f, &flags.grace, "grace", "with --kubernetes: how long failures may continue before an image fails")
@@ -90,10 +95,12 @@ func (a *app) reportOnce(ctx context.Context, flags *reportFlags) error {
 	if req.Images, err = flags.images(); err != nil {
 		return err
 	}
+
 	resp, err := a.sendReport(ctx, flags.tokenFile, req)
 	if err != nil {
 		return err
 	}
+
 	doc := sentReport{
 		SchemaVersion: view.SchemaVersion,
 		Group:         resp.GetGroup(),
@@ -108,10 +115,11 @@ func (a *app) reportOnce(ctx context.Context, flags *reportFlags) error {
 		a.printWarnings([]string{"the last report also had " + strings.Join(doc.Dropped, ", ") +
 			". This one replaces it, so name all images of the cluster in one command."})
 	}
+
 	return a.print(doc)
 }
 
-// request returns a report without images.
+// request checks the flags that all reports share, and returns a report that has no images yet.
 func (r *reportFlags) request() (*adminv1.ReportClusterRequest, error) {
 	req := &adminv1.ReportClusterRequest{Cluster: r.cluster, Retire: r.retire}
 	if req.Cluster == "" {
@@ -120,6 +128,7 @@ func (r *reportFlags) request() (*adminv1.ReportClusterRequest, error) {
 	if err := running.CheckCluster(req.Cluster); err != nil {
 		return nil, wrongUsage(err.Error(), "Set the name with --cluster.")
 	}
+
 	if r.ttl < 0 || r.ttl > running.MaxTTL {
 		return nil, wrongUsage(fmt.Sprintf("a report can't count for %v", r.ttl), "Set --ttl to an hour or less, and repeat the report.")
 	}
@@ -129,7 +138,8 @@ func (r *reportFlags) request() (*adminv1.ReportClusterRequest, error) {
 	return req, nil
 }
 
-// images returns the images that the flags name. A script that has failed to list any must not report that none runs.
+// images returns the images that the flags name. A report without images requires --empty or --retire, so that
+// a script that has failed to list the images does not report that nothing runs.
 func (r *reportFlags) images() (images []*adminv1.ReportedImage, _ error) {
 	for _, flag := range []struct {
 		state, reason string
@@ -143,6 +153,7 @@ func (r *reportFlags) images() (images []*adminv1.ReportedImage, _ error) {
 				State:  flag.state,
 				Reason: running.ShortText(flag.reason),
 			}
+
 			_, err := running.ReadImage(image)
 			if err := cmp.Or(checkReportedName(name, digest), err); err != nil {
 				return nil, wrongUsage("--"+flag.state+": "+err.Error(), "Write NAME@DIGEST, and repeat the flag for each image.")
@@ -150,6 +161,7 @@ func (r *reportFlags) images() (images []*adminv1.ReportedImage, _ error) {
 			images = append(images, image)
 		}
 	}
+
 	nothingRuns := r.empty || r.retire
 	switch {
 	case len(images) == 0 && !nothingRuns:
@@ -162,12 +174,15 @@ func (r *reportFlags) images() (images []*adminv1.ReportedImage, _ error) {
 }
 
 var (
-	imageIDPattern   = regexp.MustCompile(`^(sha\d+:.*|[0-9a-f]{12}|[0-9a-f]{64})$`)
+	// imageIDPattern matches a digest, or the short or long ID of an image, without a name.
+	imageIDPattern = regexp.MustCompile(`^(sha\d+:.*|[0-9a-f]{12}|[0-9a-f]{64})$`)
+	// imageNamePattern matches the name of an image, with an optional host and tag.
 	imageNamePattern = regexp.MustCompile(`^([\w.:\[\]-]+/)?[a-z0-9][a-z0-9._/-]*(:\w[\w.-]*)?$`)
 )
 
-// checkReportedName refuses a name by which the site would find no image, so that a failure would go unnoticed. A digest counts
-// under any name.
+// checkReportedName returns an error for a name that the site could not match to any image, because a failure
+// of that image would go unnoticed. If there is a digest, the site matches by the digest, so the name does not
+// matter.
 func checkReportedName(name, digest string) error {
 	switch {
 	case strings.ContainsAny(name+digest, ",; \t\n"):
@@ -182,24 +197,29 @@ func checkReportedName(name, digest string) error {
 	return nil
 }
 
-// sendReport sends a report over a new connection, and reads the files for that again. So a reporter can call it for years.
-// Without a token, it connects as other commands do.
+// sendReport sends a report over a new connection. It reads the token or the certificate again on every call,
+// so a reporter can run for years while those files are replaced. If tokenFile is empty, it connects like any
+// other command.
 func (a *app) sendReport(ctx context.Context, tokenFile string, req *adminv1.ReportClusterRequest) (*adminv1.ReportClusterResponse, error) {
 	c, err := a.connectReporter(tokenFile)
 	if err != nil {
 		return nil, err
 	}
 	defer c.Close()
+
 	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
 	resp, err := client.Call(ctx, c.ReportCluster, req)
 	return resp, explainError(ctx, c, err)
 }
 
+// connectReporter returns a client that authenticates with the reporter token in tokenFile. If tokenFile is
+// empty, it returns the usual client.
 func (a *app) connectReporter(tokenFile string) (*client.Client, error) {
 	if tokenFile == "" {
 		return a.connect()
 	}
+
 	token, err := reporter.ReadToken(tokenFile)
 	if err != nil {
 		return nil, &advice.Problem{
@@ -208,6 +228,7 @@ func (a *app) connectReporter(tokenFile string) (*client.Client, error) {
 			Hint: "To get a token, run: fanoutctl token create --reporter NAME --group GROUP",
 		}
 	}
+
 	t, err := a.resolveTarget()
 	if err != nil {
 		return nil, err
@@ -215,22 +236,24 @@ func (a *app) connectReporter(tokenFile string) (*client.Client, error) {
 	if t.isSocket() {
 		return nil, wrongUsage("--token-file needs the address of an agent", "Set --server HOST:PORT. The agent's socket needs no token.")
 	}
+
 	cfg := a.clientConfig(t)
 	cfg.Reporter = token
 	cfg.Note = nil // a note about a member that is down would come with each report
 	return client.New(cfg)
 }
 
-// sentReport is the document of "report".
+// sentReport is the output of "report".
 type sentReport struct {
-	SchemaVersion int      `json:"schemaVersion"`
-	Group         string   `json:"group"`
-	Cluster       string   `json:"cluster"`
-	Healthy       int      `json:"healthy"`
-	Starting      int      `json:"starting"`
-	Failing       int      `json:"failing"`
-	Dropped       []string `json:"dropped,omitempty"`
-	Retired       bool     `json:"retired,omitempty"`
+	SchemaVersion int    `json:"schemaVersion"`
+	Group         string `json:"group"`
+	Cluster       string `json:"cluster"`
+	Healthy       int    `json:"healthy"`
+	Starting      int    `json:"starting"`
+	Failing       int    `json:"failing"`
+	// Dropped has the images that the cluster's previous report had, and this one does not.
+	Dropped []string `json:"dropped,omitempty"`
+	Retired bool     `json:"retired,omitempty"`
 }
 
 // Text returns the result in one line.

@@ -29,9 +29,12 @@ func (a *app) reportKubernetes(cmd *cobra.Command, flags *reportFlags) error {
 	if err != nil {
 		return err
 	}
+
 	send := func(ctx context.Context, report *adminv1.ReportClusterRequest) error {
 		report.Cluster = req.Cluster
 		_, err := a.sendReport(ctx, flags.tokenFile, report)
+
+		// The error is only logged, so add the hint to its text.
 		if p, ok := errors.AsType[*advice.Problem](err); ok && p.Hint != "" {
 			return fmt.Errorf("%w. %s", err, p.Hint)
 		}
@@ -54,6 +57,7 @@ func (r *reportFlags) checkKubernetes(cmd *cobra.Command) error {
 	case r.cluster == "":
 		return wrongUsage("--kubernetes needs a name for the cluster, since that of a pod changes", "Set it with --cluster.")
 	}
+
 	for _, flag := range []string{"healthy", "starting", "failing", "reason", "empty", "retire", "ttl"} {
 		if cmd.Flags().Changed(flag) {
 			return wrongUsage("--kubernetes writes its reports itself", "Leave out --"+flag+".")

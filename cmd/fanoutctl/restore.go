@@ -35,6 +35,7 @@ func (a *app) restoreCommand() *cobra.Command {
 	var dirs []string
 	var noService, finish, fresh bool
 	var finishing finishFlags
+
 	cmd := &cobra.Command{
 		Use:   "restore FILE",
 		Short: "Restore headquarters from a backup",
@@ -77,6 +78,7 @@ starts an empty catalog instead, without policies, roles and revocations. docs/b
 			return a.restoreFiles(cmd.Context(), args[0], dirs, noService)
 		},
 	}
+
 	cmd.Flags().StringArrayVar(&dirs, "dir", []string{service.ConfigDir, service.DataDir},
 		"directory below which files may be written; repeat it for several")
 	cmd.Flags().BoolVar(&noService, "no-service", false, "do not set up a service")
@@ -87,26 +89,34 @@ starts an empty catalog instead, without policies, roles and revocations. docs/b
 	return cmd
 }
 
+// restoreFiles is the first step of a restore. It writes the configuration, the keys and the catalog of the
+// backup called name to this machine, and prints what to do next. The configuration and the keys must lie
+// below dirs. Unless noService is true, it also sets up the systemd service.
 func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noService bool) error {
+	// Check everything that can be checked before anything is written.
 	archive, savedCatalog, err := a.readBackup(name)
 	if err != nil {
 		return err
 	}
+
 	configFile := archive.Config.Path
 	changes, err := archive.StartAlone()
 	if err != nil {
 		return &advice.Problem{What: "reading " + configFile + " in the backup: " + err.Error(), Hint: useAnotherBackupHint, Err: err}
 	}
+
 	ownPod := pod.Find(a.env)
 	if ownPod != nil {
 		if err := checkBackupOfPod(archive, ownPod); err != nil {
 			return err
 		}
 	}
+
 	plan, err := planRestore(archive, dirs)
 	if err != nil {
 		return err
 	}
+
 	doc := view.RestoredFiles{
 		SchemaVersion: view.SchemaVersion,
 		Config:        configFile,
@@ -115,6 +125,8 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 		Changes:       changes,
 		Start:         "fanoutd --config " + phrase.ShellQuote(configFile),
 	}
+
+	// An invalid configuration is restored too, but the catalog is not, because its directory is unknown.
 	var dataDirs []string
 	cfg, err := config.Parse(configFile, archive.Config.Data, os.LookupEnv)
 	if err != nil {
@@ -124,8 +136,9 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 		dataDirs = []string{cfg.DataDir, cfg.Registry.Data}
 	}
 	doc.Next = nextRestoreCommand(cfg, name)
+
 	if systemd := service.Find(filepath.Dir(configFile)); systemd != nil && !noService {
-		// The service comes before the files, because its account must exist to own them.
+		// Set up the service before the files are written, because its account must exist to own them.
 		if err := prepareService(ctx, systemd, dataDirs); err != nil {
 			return err
 		}
@@ -147,6 +160,7 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 			doc.Written = append(doc.Written, path)
 		}
 	}
+
 	for _, f := range plan.Missing {
 		if err := f.Create(); err != nil {
 			return &advice.Problem{
@@ -157,10 +171,13 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 		}
 		doc.Written = append(doc.Written, f.Path)
 	}
+
 	if ownPod == nil {
 		a.warnOfMissingAddress(cfg)
 		return a.print(doc)
 	}
+
+	// A pod starts its agent by itself, so there is no command to print.
 	doc.Start = "" // the pod does that
 	if err := a.print(doc); err != nil {
 		return err
@@ -188,8 +205,9 @@ func (a *app) warnOfMissingAddress(cfg *config.Config) {
 	}
 }
 
-// nextRestoreCommand returns the command that follows the start of the agent. Without a valid configuration, the data
-// directory is not known, so the catalog must be sent to the agent.
+// nextRestoreCommand returns the command that the user must run after starting the agent. name is the backup's
+// file. cfg is nil if the restored configuration is not valid. Then the data directory is unknown, so the user
+// must send the catalog to the agent.
 func nextRestoreCommand(cfg *config.Config, name string) string {
 	switch {
 	case cfg == nil && name == "-":
@@ -202,7 +220,8 @@ func nextRestoreCommand(cfg *config.Config, name string) string {
 	return "fanoutctl restore --finish --server " + phrase.ShellQuote("unix:"+cfg.Fabric.Socket)
 }
 
-// startFresh lets a headquarters that has lost its data do without a restore.
+// startFresh runs "restore --fresh": a headquarters that has lost its data stops waiting for a restore, and
+// starts with an empty catalog.
 func (a *app) startFresh(ctx context.Context, c *client.Client) error {
 	if _, err := client.Call(ctx, c.FinishRestore, &adminv1.FinishRestoreRequest{Fresh: true}); err != nil {
 		return err
@@ -212,13 +231,15 @@ func (a *app) startFresh(ctx context.Context, c *client.Client) error {
 	return nil
 }
 
-// checkBackupOfPod refuses a backup with which a pod would not start, or might publish the old tags of its registry. Nobody
-// could remove its files again.
+// checkBackupOfPod returns an error if the pod would not start with a backup, or might publish the old tags of
+// its registry as new pushes. The check must come before any file is written, because nobody could remove the
+// files from such a pod again.
 func checkBackupOfPod(archive *backup.Archive, ownPod *pod.Pod) error {
 	release, err := ownPod.Release()
 	if err != nil {
 		return err
 	}
+
 	publishes, err := ownPod.PublishesExisting()
 	if err != nil {
 		return err
@@ -229,6 +250,7 @@ func checkBackupOfPod(archive *backup.Archive, ownPod *pod.Pod) error {
 			Hint: "Nothing was changed. Set it to ignore with helm upgrade, and run the command again.",
 		}
 	}
+
 	cfg, err := config.Parse(archive.Config.Path, archive.Config.Data, os.LookupEnv)
 	if err != nil {
 		return &advice.Problem{What: err.Error(), Hint: useAnotherBackupHint, Err: err}
@@ -245,14 +267,15 @@ func checkBackupOfPod(archive *backup.Archive, ownPod *pod.Pod) error {
 
 const useAnotherBackupHint = "Nothing was changed. Use another backup."
 
-// readBackup reads a backup to its end, so that a damaged one is noticed before anything is written. It also returns the
-// saved catalog.
+// readBackup reads a backup to its end, so that damage is noticed before anything is written. It returns the
+// archive, and the bytes of the catalog in it.
 func (a *app) readBackup(name string) (*backup.Archive, []byte, error) {
 	in, err := a.openBackup(name)
 	if err != nil {
 		return nil, nil, err
 	}
 	defer in.Close()
+
 	var savedCatalog bytes.Buffer
 	archive, err := backup.Read(in)
 	if err == nil {
@@ -264,15 +287,17 @@ func (a *app) readBackup(name string) (*backup.Archive, []byte, error) {
 	return archive, savedCatalog.Bytes(), nil
 }
 
-// openBackup opens a backup or a saved catalog. "-" is stdin.
+// openBackup opens the file of a backup or of a saved catalog. The name "-" stands for stdin.
 func (a *app) openBackup(name string) (io.ReadCloser, error) {
 	if name != "-" {
 		return os.Open(name)
 	}
+
 	const hint = `Give the file with "< FILE". kubectl exec needs -i for that, and no -t.`
 	if screen.Keyboard(a.stdin) {
 		return nil, wrongUsage("stdin is a terminal", hint)
 	}
+
 	in := bufio.NewReader(a.stdin)
 	if _, err := in.Peek(1); errors.Is(err, io.EOF) {
 		return nil, &advice.Problem{What: "stdin is empty", Hint: hint}
@@ -290,13 +315,15 @@ func inputName(name string) string {
 	return name
 }
 
-// planRestore returns the plan for a backup, or why it can't be restored here.
+// planRestore determines which files of a backup must be written. It returns an error if a file would be
+// overwritten, or lies outside of dirs. It makes the paths in dirs absolute in place.
 func planRestore(archive *backup.Archive, dirs []string) (*backup.Plan, error) {
 	for i := range dirs {
 		if err := files.Abs(&dirs[i]); err != nil {
 			return nil, err
 		}
 	}
+
 	plan, err := archive.Plan(dirs)
 	switch {
 	case err != nil:
@@ -320,7 +347,7 @@ func planRestore(archive *backup.Archive, dirs []string) (*backup.Plan, error) {
 	return plan, nil
 }
 
-// dirFlags returns the flags that allow all missing files of a plan.
+// dirFlags returns the --dir flags with which all missing files of a plan may be written.
 func dirFlags(plan *backup.Plan) string {
 	paths := slices.Clone(plan.Outside)
 	for _, f := range plan.Missing {
@@ -341,7 +368,7 @@ func dirFlags(plan *backup.Plan) string {
 	return strings.Join(flags, " ")
 }
 
-// prepareService creates the agent's account and unit, as init does.
+// prepareService creates the agent's user account and systemd unit, as "fanoutctl init" does.
 func prepareService(ctx context.Context, systemd *service.Systemd, dataDirs []string) error {
 	err := os.MkdirAll(service.ConfigDir, 0o700)
 	if err == nil {

@@ -14,7 +14,8 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// groupAnswerTimeout is how long the groups may take to find a headquarters that has just started.
+// groupAnswerTimeout is how long the groups may take to find a headquarters that has just started, and to
+// answer it.
 const groupAnswerTimeout = 30 * time.Second
 
 // finishFlags are the flags of "restore --finish".
@@ -31,7 +32,9 @@ func (f *finishFlags) add(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&f.order.WithoutPolicies, "without-policies", false, "publish the pushes that wait for a lost policy")
 }
 
-// finishRestore shows what the tree knows beyond the backup, asks, and finishes the restore.
+// finishRestore runs "restore --finish", the last step of a restore. The groups may have records that are
+// newer than the backup. It prints a report about those, asks for confirmation, and then lets the groups
+// follow the restored headquarters.
 func (a *app) finishRestore(ctx context.Context, c *client.Client, flags *finishFlags) error {
 	report, err := a.awaitAnswers(ctx, c)
 	if err != nil {
@@ -60,7 +63,8 @@ func (a *app) finishRestore(ctx context.Context, c *client.Client, flags *finish
 	return a.print(restored.Of(r.GetReport()))
 }
 
-// awaitAnswers returns the report when all groups have answered, or have had the time to.
+// awaitAnswers polls the restored headquarters until it has loaded the backup, and all groups have answered it
+// or groupAnswerTimeout has passed. It returns the last report.
 func (a *app) awaitAnswers(ctx context.Context, c *client.Client) (*treev1.RecoveryReport, error) {
 	deadline := time.Now().Add(groupAnswerTimeout)
 	for first := true; ; first = false {
@@ -73,6 +77,7 @@ func (a *app) awaitAnswers(ctx context.Context, c *client.Client) (*treev1.Recov
 		if !r.GetLoading() && !moreMayCome || time.Now().After(deadline) {
 			return report, err
 		}
+
 		if first {
 			fmt.Fprintln(a.stderr, "Waiting for the backup to load, and for the groups to answer.")
 		}

@@ -36,7 +36,9 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// This file makes a standby headquarters. Package backup describes the steps.
+// This file implements "restore --from-standby", which turns a standby into headquarters. A standby is a site
+// at another place that keeps a copy of the catalog and of the keys of headquarters. Package backup describes
+// the steps.
 
 // restartTimeout is how long the agent of a standby may take to stop, and to start as headquarters.
 const restartTimeout = time.Minute
@@ -48,7 +50,8 @@ type standbySite struct {
 	configText []byte // of configFile
 }
 
-// addFromStandbyFlags adds --from-standby and its flags to the command "restore".
+// addFromStandbyFlags adds --from-standby and the flags that depend on it to the "restore" command. It wraps
+// the command's Args and RunE, so these must be set already.
 func (a *app) addFromStandbyFlags(cmd *cobra.Command, finishing *finishFlags) {
 	standby := &standbySite{}
 	standbyFlags := pflag.NewFlagSet("", pflag.ContinueOnError)
@@ -56,14 +59,17 @@ func (a *app) addFromStandbyFlags(cmd *cobra.Command, finishing *finishFlags) {
 	standbyFlags.StringSliceVar(&standby.RegistryHosts, "registry-host", nil, registryHostHelp)
 	registryFlags(standbyFlags, &standby.Registry)
 	cmd.Flags().AddFlagSet(standbyFlags)
+
 	fromStandby := cmd.Flags().Bool("from-standby", false, "make the standby on this machine headquarters, and finish")
 	for _, other := range []string{"finish", "fresh", "dry-run", "dir", "no-service"} {
 		cmd.MarkFlagsMutuallyExclusive("from-standby", other)
 	}
+
 	cmd.Long += `
 
 With --from-standby, the standby on this machine becomes headquarters, and no FILE is needed. The flags for
 its registry are those of "fanoutctl init". See docs/standby.md.`
+
 	checkArgs := cmd.Args
 	run := cmd.RunE
 	cmd.Args = func(cmd *cobra.Command, given []string) (err error) {
@@ -77,6 +83,7 @@ its registry are those of "fanoutctl init". See docs/standby.md.`
 		})
 		return cmp.Or(err, checkArgs(cmd, given))
 	}
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if *fromStandby {
 			return a.restoreFromStandby(cmd.Context(), standby, finishing)
@@ -85,6 +92,8 @@ its registry are those of "fanoutctl init". See docs/standby.md.`
 	}
 }
 
+// restoreFromStandby turns the standby on this machine into headquarters: it replaces the configuration, waits
+// for the agent to restart, and finishes the restore. If it is interrupted, it can be run again.
 func (a *app) restoreFromStandby(ctx context.Context, standby *standbySite, finishing *finishFlags) error {
 	const whereToRunHint = "Run the command on the machine of the standby, as root or as the agent's user. --config names the agent's file."
 	if err := standby.readConfig(defaultUser(a.env)); err != nil {
@@ -95,6 +104,7 @@ func (a *app) restoreFromStandby(ctx context.Context, standby *standbySite, fini
 		return wrongUsage("--from-standby uses only the agent on this machine", "Leave out --server and --context.")
 	}
 	a.flags.server = socket
+
 	var err error
 	switch {
 	case !finishing.yes && !a.canAsk:
@@ -113,6 +123,7 @@ func (a *app) restoreFromStandby(ctx context.Context, standby *standbySite, fini
 	if err != nil {
 		return err
 	}
+
 	if err := a.awaitRestart(ctx, standby); err != nil {
 		return err
 	}
@@ -122,6 +133,7 @@ func (a *app) restoreFromStandby(ctx context.Context, standby *standbySite, fini
 	if err := a.withClient(ctx, func(ctx context.Context, c *client.Client) error { return a.finishRestore(ctx, c, finishing) }); err != nil {
 		return err
 	}
+
 	if standby.systemd != nil && standby.systemd.HasUnit(ctx) {
 		if err := standby.systemd.EnableBackups(ctx); err != nil {
 			fmt.Fprintln(a.stderr, "Warning: "+err.Error())
@@ -133,7 +145,8 @@ func (a *app) restoreFromStandby(ctx context.Context, standby *standbySite, fini
 	return nil
 }
 
-// readConfig reads the site's configuration. user gets the password of an embedded registry.
+// readConfig reads the site's configuration file, and fills in the other fields from it. user is the name of
+// the login for pushes to an embedded registry.
 func (s *standbySite) readConfig(user string) (err error) {
 	if err := files.Abs(&s.configFile); err != nil {
 		return err
@@ -144,6 +157,7 @@ func (s *standbySite) readConfig(user string) (err error) {
 	if s.config, err = config.Parse(s.configFile, s.configText, os.LookupEnv); err != nil {
 		return err
 	}
+
 	s.Name = s.config.Site
 	s.Group = s.config.Group
 	s.TrustDomain = s.config.TLS.TrustDomain
@@ -156,8 +170,9 @@ func (s *standbySite) readConfig(user string) (err error) {
 	return nil
 }
 
-// leaveStandby checks everything, and writes the files of headquarters. Until the configuration, which comes last, the site
-// stays a standby.
+// leaveStandby checks that the standby can replace headquarters, and writes the files that it needs for that.
+// It replaces the configuration last, and the site stays a standby until then. The agent notices the new
+// configuration, and restarts by itself.
 func (a *app) leaveStandby(ctx context.Context, c *client.Client, standby *standbySite) error {
 	fmt.Fprintln(a.stderr, "Checking that the old headquarters is gone.")
 	state, err := client.Call(ctx, c.CheckStandby, &adminv1.CheckStandbyRequest{})
@@ -173,12 +188,15 @@ func (a *app) leaveStandby(ctx context.Context, c *client.Client, standby *stand
 	if problem := state.GetProblem(); problem != "" {
 		a.addNote(&standby.firstSite, "Warning: "+problem)
 	}
+
 	if err := a.chooseRegistry(ctx, standby); err != nil {
 		return err
 	}
 	if err := a.saveStandbyCatalog(ctx, c, standby); err != nil {
 		return err
 	}
+
+	// Build the configuration of headquarters, and check that the agent can start with it.
 	text, err := standby.Config()
 	if err == nil {
 		text, err = backup.AsHeadquarters(standby.configText, text)
@@ -199,11 +217,13 @@ func (a *app) leaveStandby(ctx context.Context, c *client.Client, standby *stand
 			Err:  err,
 		}
 	}
+
 	fmt.Fprintln(a.stderr, "Restarting the agent as headquarters.")
 	return atomicfile.Replace(standby.configFile, text, 0o600)
 }
 
-// chooseRegistry completes the flags of the registry. Unlike init, it refuses one that does not work, since the tree waits.
+// chooseRegistry completes the settings of the registry from the flags. Unlike "fanoutctl init", it rejects a
+// registry that does not work, because all groups are waiting for this headquarters.
 func (a *app) chooseRegistry(ctx context.Context, standby *standbySite) error {
 	found, err := discover.Registry(ctx, &standby.Registry, "", standby.configFile)
 	works := found.Login == discover.LoginWorks || found.Login == discover.LoginNotNeeded
@@ -225,7 +245,8 @@ func (a *app) chooseRegistry(ctx context.Context, standby *standbySite) error {
 	return a.adoptFiles(ctx, &standby.firstSite)
 }
 
-// saveStandbyCatalog saves the catalog in the data directory, and takes the group's current settings from it.
+// saveStandbyCatalog fetches the catalog from the standby's agent, and saves it in the data directory. It also
+// copies the group's current settings from that catalog to standby.Settings.
 func (a *app) saveStandbyCatalog(ctx context.Context, c *client.Client, standby *standbySite) error {
 	var data bytes.Buffer
 	err := client.Each(ctx, client.Silence, c.SaveCatalog, &adminv1.SaveCatalogRequest{}, func(r *adminv1.SaveCatalogResponse) error {
@@ -235,19 +256,23 @@ func (a *app) saveStandbyCatalog(ctx context.Context, c *client.Client, standby 
 	if err != nil {
 		return err
 	}
+
 	saved, err := checkCatalog(bytes.NewReader(data.Bytes()))
 	if err != nil {
 		return fmt.Errorf("the agent sent an incomplete or damaged catalog: %w", err)
 	}
+
 	standby.Settings = groupconfig.Configured(saved.Settings())
 	if publish := standby.Settings.GetPublish(); standby.Registry.URL != "" && publish != nil && publish.Existing != "ignore" {
 		publish.Existing = "ignore"
 		a.addNote(&standby.firstSite, "publish.existing is set to ignore, so that the old tags of that registry are not taken for pushes.")
 	}
+
 	return atomicfile.Replace(filepath.Join(standby.DataDir, backup.StandbyCatalog), data.Bytes(), 0o600)
 }
 
-// protectRegistry gives an embedded registry that serves its network a certificate and a login, as init does.
+// protectRegistry sets up a certificate and a login for an embedded registry that other machines can reach, as
+// "fanoutctl init" does. It does nothing without --registry-host.
 func (s *standbySite) protectRegistry() error {
 	if len(s.RegistryHosts) == 0 {
 		return nil
@@ -258,7 +283,8 @@ func (s *standbySite) protectRegistry() error {
 	return errors.Join(s.certifyHosts(), s.writePushLogin())
 }
 
-// certifyHosts adds the hosts of the registry to the site's certificate. The key stays, since the agent uses it.
+// certifyHosts issues the site's certificate again with the hosts of the registry, unless it has them all. The
+// key stays the same, because the running agent uses it.
 func (s *standbySite) certifyHosts() error {
 	certs, err := serving.ReadCertificates(s.config.TLS.Cert)
 	if err != nil || len(certs) == 0 {
@@ -268,6 +294,7 @@ func (s *standbySite) certifyHosts() error {
 	if !slices.ContainsFunc(s.RegistryHosts, isMissing) {
 		return nil
 	}
+
 	authority, err := identity.LoadAuthority(s.config.Authority.Dir, "")
 	if err != nil {
 		return fmt.Errorf("--registry-host needs the certificate authority: %w", err)
@@ -280,7 +307,7 @@ func (s *standbySite) certifyHosts() error {
 	return atomicfile.Replace(s.config.TLS.Cert, identity.EncodePEM(chain), 0o644)
 }
 
-// awaitRestart waits until the agent runs as headquarters.
+// awaitRestart waits until the agent answers as headquarters. It returns an error after restartTimeout.
 func (a *app) awaitRestart(ctx context.Context, standby *standbySite) error {
 	askMembers := func(ctx context.Context, c *client.Client) error {
 		_, err := client.Call(ctx, c.Members, &adminv1.MembersRequest{})
@@ -304,7 +331,8 @@ func (a *app) awaitRestart(ctx context.Context, standby *standbySite) error {
 	}
 }
 
-// changesForPipelines returns the lines that tell what is different at the new headquarters.
+// changesForPipelines returns the lines of output that explain what users must change to work with the new
+// headquarters.
 func (s *standbySite) changesForPipelines() []string {
 	cfg := s.config
 	lines := []string{"", cfg.Site + " is headquarters now. Change this in your pipelines:",
@@ -318,12 +346,14 @@ func (s *standbySite) changesForPipelines() []string {
 		lines = append(lines, "  Trust:      "+cfg.TLS.CA)
 	}
 	lines = append(lines, "  fanoutctl:  --server "+cfg.Fabric.Advertise+", with the same certificates")
+
 	if clients := serving.Clients(cfg); clients != "" {
 		lines = append(lines, "Registry: "+clients+".")
 	}
 	if cfg.Registry.Type == registry.TypeHarbor {
 		lines = append(lines, "To give that Harbor its webhooks, run: fanoutctl harbor setup --write --url "+cfg.Registry.URL)
 	}
+
 	return append(lines,
 		"Keep the old registry's name in your manifests, since the nodes pull only that name from their sites.",
 		"To set up another node, give that name to fanoutctl mirror with --name.",

@@ -11,10 +11,13 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// hintAfterLostRevocation does not advise "fanoutctl audit", since an agent cuts the connection of a user who revokes themselves.
+// hintAfterLostRevocation is the hint for a connection that was lost while a user was revoked. It does not
+// suggest "fanoutctl audit", because the users may have revoked themselves: the agent then cuts their
+// connection, and refuses further commands.
 const hintAfterLostRevocation = "Repeat the command: it then names the access that remains. If you have revoked yourself, ask " +
 	"another admin, or run it on a member with --server unix:" + dataSocket
 
+// caRevokeCommand returns the command "ca revoke", or "ca unrevoke" if undo is true.
 func (a *app) caRevokeCommand(undo bool) *cobra.Command {
 	req := &adminv1.RevokeRequest{Undo: undo}
 	cmd := &cobra.Command{
@@ -46,6 +49,7 @@ A site of headquarters has the CA, too. If it was stolen, then replace that with
 			default:
 				return wrongUsage(`"`+args[0]+`" is neither site nor user`, "To see examples, run: "+cmd.CommandPath()+" --help")
 			}
+
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := client.Call(ctx, c.Revoke, req)
 				if client.Lost(err) && req.GetUser() != "" && !undo {
@@ -66,6 +70,7 @@ A site of headquarters has the CA, too. If it was stolen, then replace that with
 			})
 		},
 	}
+
 	if undo {
 		cmd.Use = "unrevoke site|user NAME"
 		cmd.Short = "Accept revoked certificates again"

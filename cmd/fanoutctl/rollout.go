@@ -35,6 +35,7 @@ A ref stands for its newest rollout. It is refused if an older rollout of that r
   fanoutctl rollout watch prod/web:live
   fanoutctl rollout rollback 7f3a9c --reason "login is slow"`,
 	}, a.rolloutListCommand(), a.rolloutShowCommand(), a.rolloutWatchCommand(), a.rolloutReportCommand())
+
 	for _, verb := range steerActions {
 		cmd.AddCommand(a.steerCommand(verb))
 	}
@@ -67,6 +68,7 @@ An agent below headquarters lists how far the recent rollouts are in its region,
 					}
 					return a.print(doc)
 				}
+
 				if err != nil {
 					return err
 				}
@@ -74,11 +76,12 @@ An agent below headquarters lists how far the recent rollouts are in its region,
 			})
 		},
 	}
+
 	cmd.Flags().BoolVar(&archived, "all", false, "also list rollouts that ended up to a year ago")
 	return cmd
 }
 
-// getRollouts returns the current state of one rollout, or of all if id is "".
+// getRollouts returns the current state of the rollout with the given ID, or of all rollouts if id is "".
 func getRollouts(ctx context.Context, c *client.Client, id string) (*adminv1.RolloutsResponse, error) {
 	var last *adminv1.RolloutsResponse
 	err := streamRollouts(ctx, c, &adminv1.RolloutsRequest{Id: id}, func(r *adminv1.RolloutsResponse) error {
@@ -88,7 +91,8 @@ func getRollouts(ctx context.Context, c *client.Client, id string) (*adminv1.Rol
 	return last, err
 }
 
-// listRollouts returns all rollouts, newest first, with archived also those that ended up to a year ago.
+// listRollouts returns the active and the recent rollouts, newest first. If archived is true, it also returns
+// those that ended up to a year ago.
 func listRollouts(ctx context.Context, c *client.Client, archived bool) (*adminv1.RolloutsResponse, error) {
 	all := &adminv1.RolloutsResponse{}
 	err := streamRollouts(ctx, c, &adminv1.RolloutsRequest{Archived: archived, Parts: archived}, func(r *adminv1.RolloutsResponse) error {
@@ -103,7 +107,8 @@ func streamRollouts(ctx context.Context, c *client.Client, req *adminv1.Rollouts
 	return client.Each(ctx, client.Silence, c.Rollouts, req, f)
 }
 
-// rolloutDocument converts the response about one rollout.
+// rolloutDocument converts the rollout with the given ID for the output. It returns an error if the response
+// does not have that rollout.
 func rolloutDocument(resp *adminv1.RolloutsResponse, id string) (view.Rollout, error) {
 	for _, rollout := range resp.GetRollouts() {
 		if rollout.GetId() == id {
@@ -114,6 +119,7 @@ func rolloutDocument(resp *adminv1.RolloutsResponse, id string) (view.Rollout, e
 			return doc, nil
 		}
 	}
+
 	return view.Rollout{}, &advice.Problem{
 		What: "rollout " + screen.Clean(id) + " does not exist",
 		Hint: "To list the rollouts, run: fanoutctl rollout list",
@@ -188,7 +194,8 @@ const (
 	awaitFrozen                     // like awaitRollback, for frozen groups that return after the rollback has ended
 )
 
-// followRollout shows a rollout until it ends, and returns an error with the exit code for the result.
+// followRollout prints the progress of a rollout until it ends, and returns an error with the exit code for
+// its result. It reconnects if the connection is lost.
 func (a *app) followRollout(ctx context.Context, c *client.Client, id string, mode followMode) error {
 	watcher := &rolloutWatcher{app: a, printsProgress: mode == watchAll || a.flags.output == "table"}
 	if mode != watchAll {
@@ -265,6 +272,8 @@ type rolloutWatcher struct {
 	last           *view.Rollout
 }
 
+// show prints a new state of the rollout: on a terminal as a table that replaces the previous one, with JSON
+// or YAML progress as a document if something has changed, and otherwise as a line for each change.
 func (w *rolloutWatcher) show(doc view.Rollout) error {
 	old := w.last
 	w.last = &doc
@@ -278,6 +287,7 @@ func (w *rolloutWatcher) show(doc view.Rollout) error {
 		}
 		return w.app.printLine(doc)
 	}
+
 	out := w.app.stdout
 	if !w.printsProgress {
 		out = w.app.stderr
@@ -286,6 +296,7 @@ func (w *rolloutWatcher) show(doc view.Rollout) error {
 	if w.log != nil {
 		lines = w.log.changes(doc, w.app.stderr)
 	}
+
 	for _, line := range lines {
 		if _, err := fmt.Fprintln(out, line); err != nil {
 			return err
@@ -294,7 +305,8 @@ func (w *rolloutWatcher) show(doc view.Rollout) error {
 	return nil
 }
 
-// groupsNotRolledBack returns the groups that got a release and have not returned, except those in some phases.
+// groupsNotRolledBack returns the groups that got the release and have not returned to their previous images.
+// It leaves out groups whose phase is in except.
 func groupsNotRolledBack(r view.Rollout, except ...string) (groups []string) {
 	for _, w := range r.Waves {
 		for _, g := range w.Groups {
@@ -306,7 +318,8 @@ func groupsNotRolledBack(r view.Rollout, except ...string) (groups []string) {
 	return groups
 }
 
-// printFailedGroups says why the first few groups have failed to return. The reasons name the sites.
+// printFailedGroups prints why groups have failed to roll back, for the first few of them. The reasons name
+// the sites.
 func (a *app) printFailedGroups(r view.Rollout) {
 	const maxGroups = 10
 	printed := 0
@@ -321,17 +334,20 @@ func (a *app) printFailedGroups(r view.Rollout) {
 	}
 }
 
-// rolloutVerdict returns the error for a rollout that has ended, with the exit code.
+// rolloutVerdict returns nil if a rollout that has ended has succeeded in all groups, and otherwise an error
+// with the exit code.
 func rolloutVerdict(r view.Rollout) error {
 	return endVerdict(r, catalog.RolloutSucceeded, "succeeded", r.Partial())
 }
 
-// rollbackVerdict is rolloutVerdict for a user who has asked for the rollback.
+// rollbackVerdict is like rolloutVerdict, for a user who has asked for the rollback. It returns nil if all
+// groups were rolled back.
 func rollbackVerdict(r view.Rollout) error {
 	return endVerdict(r, catalog.RolloutRolledBack, "was rolled back", groupsNotRolledBack(r))
 }
 
-// keptImageVerdict returns an error if a rollback leaves the release in some groups.
+// keptImageVerdict returns an error if some groups keep the release after a rollback, because they had the
+// same image before the rollout.
 func keptImageVerdict(r view.Rollout) error {
 	if len(r.KeptBy) == 0 {
 		return nil
@@ -343,12 +359,14 @@ func keptImageVerdict(r view.Rollout) error {
 	}
 }
 
-// endVerdict returns an error unless a rollout is in the wanted phase, and has left out no groups.
+// endVerdict returns an error with the exit code unless a rollout has ended in wantPhase, and has left out no
+// groups. result describes that phase in the error text, such as "succeeded".
 func endVerdict(rollout view.Rollout, wantPhase, result string, leftOut []string) error {
 	keptHint := ""
 	if len(rollout.KeptBy) > 0 {
 		keptHint = "\nThe image stays at " + screen.Clean(shortList(rollout.KeptBy)+". To take it back, run: "+rollout.KeptFix)
 	}
+
 	if rollout.Phase != wantPhase {
 		text := fmt.Sprintf("rollout %s is %s", rollout.ID, rollout.Phase)
 		if rollout.Reason != "" {
@@ -360,6 +378,7 @@ func endVerdict(rollout view.Rollout, wantPhase, result string, leftOut []string
 			hint: "For details, run: fanoutctl rollout show " + screen.Clean(rollout.ID) + keptHint,
 		}
 	}
+
 	if len(leftOut) == 0 {
 		return keptImageVerdict(rollout)
 	}
@@ -370,6 +389,7 @@ func endVerdict(rollout view.Rollout, wantPhase, result string, leftOut []string
 	}
 }
 
+// isActiveRollout reports whether a rollout has not ended yet.
 func isActiveRollout(r *catalogv1.Rollout) bool { return !catalog.Ended(r) }
 
 // completeRollouts returns rollouts, and with groups also the groups of the given rollout.

@@ -9,8 +9,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// printHealth names the groups in which a release is not healthy at the end of its rollout, or still runs after its
-// rollback.
+// printHealth prints warnings about the workloads of a rollout that has ended. It names the groups in which
+// the release is not healthy, does not run at all, or still runs after a rollback.
 func (a *app) printHealth(rollout view.Rollout) {
 	var lines, unused []string
 	for _, w := range rollout.Waves {
@@ -27,21 +27,25 @@ func (a *app) printHealth(rollout view.Rollout) {
 			}
 		}
 	}
+
 	if more := len(lines) - maxSitesNamed; more > 0 {
 		lines = append(lines[:maxSitesNamed], fmt.Sprintf("… and %d more; to see them, run: fanoutctl rollout show %s", more, rollout.ID))
 	}
+
 	if len(unused) > 0 && rollout.Undone == nil {
 		lines = append(lines, "These groups do not run the release: "+formatSiteNames(unused))
 	}
 	if len(rollout.Untested) > 0 && rollout.Undone == nil {
 		lines = append(lines, "Warning: no canary ran these images: "+strings.Join(rollout.Untested, ", "))
 	}
+
 	for _, line := range lines {
 		fmt.Fprintln(a.stderr, screen.Clean(line))
 	}
 }
 
-// healthWarning returns what is wrong with a release in a state. It is empty if nothing is.
+// healthWarning returns the words that follow "the release" in a warning about a group whose workloads have
+// the given state. It returns "" if the state needs no warning.
 func healthWarning(state string, rolledBack bool) string {
 	switch {
 	case rolledBack && state == running.NotDeployed, !rolledBack && state == running.Healthy:

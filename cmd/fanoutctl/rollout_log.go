@@ -11,7 +11,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// maxFailuresLogged is how many failed groups the log of a rollout names.
+// maxFailuresLogged is the maximum number of failed groups that the log of a rollout names. The same limit
+// applies to groups with unhealthy workloads.
 const maxFailuresLogged = 5
 
 // rolloutLog is the progress of --wait without a terminal. It has each phase of the rollout and its waves once, and the
@@ -76,7 +77,8 @@ func (l *rolloutLog) changes(doc view.Rollout, progress io.Writer) (lines []stri
 	return lines
 }
 
-// admitFailedGroup reports whether a group is one of the first that failed, and was not named yet.
+// admitFailedGroup reports whether the log should name a group as failed now. That is the case once for each
+// of the first maxFailuresLogged groups that fail. It adds such a group to failedGroups.
 func (l *rolloutLog) admitFailedGroup(g view.RolloutGroup) bool {
 	if g.Phase != catalog.GroupFailed || len(l.failedGroups) >= maxFailuresLogged || slices.Contains(l.failedGroups, g.Group) {
 		return false
@@ -85,8 +87,8 @@ func (l *rolloutLog) admitFailedGroup(g view.RolloutGroup) bool {
 	return true
 }
 
-// admitUnhealthyGroup reports whether the log follows the workloads of a group. It does that for the first groups in which they
-// fail, or hold up a wave.
+// admitUnhealthyGroup reports whether the log follows the workloads of a group. It follows the first
+// maxFailuresLogged groups whose workloads fail or delay a wave, and adds them to unhealthyGroups.
 func (l *rolloutLog) admitUnhealthyGroup(w view.RolloutWave, g view.RolloutGroup) bool {
 	if g.Running == nil {
 		return false

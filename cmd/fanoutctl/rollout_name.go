@@ -14,7 +14,8 @@ import (
 // An ID has rolloutIDLength characters. From minIDPrefixLength characters, its start names a rollout.
 const rolloutIDLength, minIDPrefixLength = 10, 3
 
-// withRollout is talk for a command about one rollout, which is named as resolveRolloutID accepts it.
+// withRollout is withClient for a command about one rollout. It resolves name with resolveRolloutID, and
+// passes the ID to f.
 func (a *app) withRollout(ctx context.Context, name string, f func(ctx context.Context, c *client.Client, id string) error) error {
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		id, err := resolveRolloutID(ctx, c, name)
@@ -25,13 +26,15 @@ func (a *app) withRollout(ctx context.Context, name string, f func(ctx context.C
 	})
 }
 
-// resolveRolloutID returns the ID for an ID, its start, a ref or a repository. It reads the archive only if no recent rollout
-// matches. An unknown ID is returned as it is, for the agent to refuse.
+// resolveRolloutID returns the ID of the rollout that a user means by name, which is an ID, a prefix of an ID,
+// a ref or a repository. It searches the archived rollouts only if no recent one matches. An unknown ID is
+// returned unchanged, and the agent then rejects it.
 func resolveRolloutID(ctx context.Context, c *client.Client, name string) (string, error) {
 	isRef := strings.ContainsAny(name, ":/")
 	if !isRef && (len(name) < minIDPrefixLength || len(name) >= rolloutIDLength) {
 		return name, nil
 	}
+
 	for _, archived := range []bool{false, true} {
 		list, err := listRollouts(ctx, c, archived)
 		if err != nil {
@@ -44,6 +47,7 @@ func resolveRolloutID(ctx context.Context, c *client.Client, name string) (strin
 			return "", wrongUsage(fmt.Sprintf("%s matches %d rollouts", name, len(ids)), "Use one of: "+view.Clean(shortList(ids)))
 		}
 	}
+
 	if isRef {
 		return "", &advice.Problem{
 			What: "no rollout has the ref " + name,

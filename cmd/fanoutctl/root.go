@@ -73,6 +73,7 @@ type commandGroup struct {
 	commands []*cobra.Command
 }
 
+// commands returns the commands by section, in the order of the help.
 func (a *app) commands() []commandGroup {
 	return []commandGroup{
 		{dailyCommandsTitle, []*cobra.Command{
@@ -125,6 +126,7 @@ alone, you log in instead of showing a certificate: see "fanoutctl login".
 Exit codes: 0 success, 1 failure, 2 usage error, 3 success at some sites only,
 4 sites differ, 5 timeout, 130 interrupted.`
 
+// rootCommand builds the command "fanoutctl" with its global flags and all its subcommands.
 func (a *app) rootCommand() *cobra.Command {
 	root := &cobra.Command{
 		Use:     "fanoutctl",
@@ -148,17 +150,20 @@ func (a *app) rootCommand() *cobra.Command {
 				return fmt.Errorf("--output %q is not valid: use %s or %s", a.flags.output,
 					strings.Join(formats[:len(formats)-1], ", "), formats[len(formats)-1])
 			}
+
 			if a.flags.timeout < 0 {
 				return fmt.Errorf("--timeout %s is negative: use a duration such as 30s, or 0 for no limit", a.flags.timeout)
 			}
 			return nil
 		},
 	}
+
 	root.SetFlagErrorFunc(flagError)
 	root.SetIn(a.stdin)
 	root.SetOut(a.stdout)
 	root.SetErr(a.stderr)
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
+
 	f := root.PersistentFlags()
 	f.StringVar(&a.flags.server, "server", "", "address of the agent: HOST:PORT[,HOST:PORT...] or unix:PATH ($FANOUT_SERVER)")
 	f.StringVar(&a.flags.context, "context", "", "context to use instead of the current one")
@@ -170,6 +175,7 @@ func (a *app) rootCommand() *cobra.Command {
 	f.StringVar(&a.flags.tls.TrustDomain, "trust-domain", "", "trust domain of the fabric; by default that of the certificate ($FANOUT_TRUST_DOMAIN)")
 	a.completeFlag(root, "output", fixedCompletion("table", "json", "yaml"))
 	a.completeFlag(root, "context", a.completeContexts)
+
 	groups := a.commands()
 	for _, group := range groups {
 		root.AddGroup(&cobra.Group{ID: group.title, Title: group.title})
@@ -181,6 +187,7 @@ func (a *app) rootCommand() *cobra.Command {
 	root.AddCommand(a.otherCommands()...)
 	root.InitDefaultCompletionCmd()
 	describeCompletion(root)
+
 	setRootHelp(root, groups[0].commands)
 	completePaths(root)
 	useDecimalFlags(root)
@@ -188,7 +195,7 @@ func (a *app) rootCommand() *cobra.Command {
 	return root
 }
 
-// describeCompletion describes the command that cobra adds.
+// describeCompletion replaces the help of the "completion" command that cobra adds.
 func describeCompletion(root *cobra.Command) {
 	for _, cmd := range root.Commands() {
 		if cmd.Name() == "completion" {
@@ -199,7 +206,7 @@ func describeCompletion(root *cobra.Command) {
 	}
 }
 
-// flagError says in plain words which value of a flag is not valid.
+// flagError rewrites an error from parsing the flags in plain words.
 func flagError(cmd *cobra.Command, err error) error {
 	if given := cmd.Flags().Args(); len(given) > 0 && cmd.HasAvailableSubCommands() {
 		return noArgs(cmd, given) // the flag belongs to the command that was meant
@@ -214,7 +221,8 @@ func flagError(cmd *cobra.Command, err error) error {
 	return err
 }
 
-// recordStart wraps the commands to note that one has started. Earlier errors are usage errors.
+// recordStart wraps RunE of cmd and of all commands below it, so that they set commandStarted. An error that
+// occurs before that is a usage error.
 func (a *app) recordStart(cmd *cobra.Command) {
 	if f := cmd.RunE; f != nil {
 		cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -227,6 +235,7 @@ func (a *app) recordStart(cmd *cobra.Command) {
 	}
 }
 
+// helpCommand returns the command line that prints the help of the selected command.
 func (a *app) helpCommand() string {
 	if a.command == nil {
 		return "fanoutctl --help"
@@ -234,7 +243,7 @@ func (a *app) helpCommand() string {
 	return a.command.CommandPath() + " --help"
 }
 
-// parentCommand makes a command that only has subcommands.
+// parentCommand adds children to cmd, and makes cmd itself only print its help. It returns cmd.
 func parentCommand(cmd *cobra.Command, children ...*cobra.Command) *cobra.Command {
 	cmd.Args = noArgs
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
@@ -242,7 +251,8 @@ func parentCommand(cmd *cobra.Command, children ...*cobra.Command) *cobra.Comman
 	return cmd
 }
 
-// schemaCommand prints the JSON Schema of the files that another command reads.
+// schemaCommand returns the subcommand "schema" of command, which prints the JSON Schema of the files that
+// command reads. file describes those files in the help, such as "a release file".
 func (a *app) schemaCommand(command, file, schema string) *cobra.Command {
 	return &cobra.Command{
 		Use:               "schema",
@@ -258,10 +268,13 @@ func (a *app) schemaCommand(command, file, schema string) *cobra.Command {
 	}
 }
 
+// noArgs rejects all arguments. For a command with subcommands, it treats the first argument as an unknown
+// subcommand, and suggests a similar one.
 func noArgs(cmd *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return nil
 	}
+
 	if cmd.HasAvailableSubCommands() {
 		cmd.SuggestionsMinimumDistance = 2
 		text := fmt.Sprintf("unknown command %q for %q", args[0], cmd.CommandPath())
@@ -275,7 +288,8 @@ func noArgs(cmd *cobra.Command, args []string) error {
 	return fmt.Errorf("%s takes no arguments, but got %q", cmd.CommandPath(), args[0])
 }
 
-// argsBetween requires between least and most arguments. what describes them in errors.
+// argsBetween returns a check that requires from minArgs to maxArgs arguments. what describes the arguments in
+// errors, such as "one REF".
 func argsBetween(minArgs, maxArgs int, what string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, given []string) error {
 		switch {
@@ -288,7 +302,7 @@ func argsBetween(minArgs, maxArgs int, what string) cobra.PositionalArgs {
 	}
 }
 
-// markExclusive makes two flags mutually exclusive.
+// markExclusive makes the flags named a and b mutually exclusive. It replaces the command's PreRunE.
 func markExclusive(cmd *cobra.Command, a, b string) {
 	cmd.MarkFlagsMutuallyExclusive(a, b) // for completions
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
@@ -299,7 +313,8 @@ func markExclusive(cmd *cobra.Command, a, b string) {
 	}
 }
 
-// withTimeout applies --timeout.
+// withTimeout returns a context that ends with the cause errTimeout when --timeout has passed, if that flag is
+// set.
 func (a *app) withTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	if a.flags.timeout == 0 {
 		return context.WithCancel(ctx)
@@ -307,24 +322,27 @@ func (a *app) withTimeout(ctx context.Context) (context.Context, context.CancelF
 	return context.WithTimeoutCause(ctx, a.flags.timeout, errTimeout)
 }
 
-// withClient calls f with a connection to the agent, and explains its errors.
+// withClient calls f with a client for the agent, and with a context that is limited by --timeout. It passes
+// the error of f through explainError.
 func (a *app) withClient(ctx context.Context, f func(context.Context, *client.Client) error) error {
 	c, err := a.connect()
 	if err != nil {
 		return err
 	}
 	defer c.Close()
+
 	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
 	if err := f(ctx, c); err != nil {
 		return explainError(ctx, c, err)
 	}
+
 	a.peers.learn(ctx, c)
 	return nil
 }
 
-// explainError explains the error of a call. If the command was canceled or timed out, it returns that as the
-// cause.
+// explainError converts the error of a call to the agent into one that tells the user what to do. If the call
+// ended because the command was interrupted or timed out, it returns the cause of ctx.
 func explainError(ctx context.Context, c *client.Client, err error) error {
 	if err == nil {
 		return nil
@@ -336,9 +354,11 @@ func explainError(ctx context.Context, c *client.Client, err error) error {
 			Err:  err,
 		}
 	}
+
 	err = c.Explain(err)
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
-		// The agent has the same deadline and may have noticed it first.
+		// The agent has the same deadline, and may have reached it a moment earlier. Wait for ctx to end too,
+		// so that it has a cause.
 		if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < time.Second {
 			<-ctx.Done()
 		}
@@ -378,6 +398,7 @@ func (a *app) retryOnDisconnect(ctx context.Context, c *client.Client, responded
 	}
 }
 
+// style returns the style of text for stdout.
 func (a *app) style() view.Style { return styleOf(a.stdoutCaps) }
 
 func styleOf(caps screen.Caps) view.Style {
@@ -385,7 +406,8 @@ func styleOf(caps screen.Caps) view.Style {
 	return view.Style{Color: caps.Color, Width: width}
 }
 
-// textOf returns the text of a document as it fits on an output.
+// textOf renders a document as text for an output with the given capabilities, and fits it to the output's
+// width.
 func (a *app) textOf(doc document, caps screen.Caps) string {
 	style := styleOf(caps)
 	style.All = a.flags.all
@@ -397,29 +419,34 @@ func (a *app) textOf(doc document, caps screen.Caps) string {
 	return view.Fit(doc.Text(style), style.Width)
 }
 
-// addFoldFlag lets a command fold what is healthy on a terminal, and adds the flag that shows everything.
+// addFoldFlag lets a command hide the healthy rows of a long table on a terminal, and adds the flag --all,
+// which lists them. It replaces the command's PreRun.
 func (a *app) addFoldFlag(cmd *cobra.Command, help string) {
 	cmd.PreRun = func(*cobra.Command, []string) { a.foldsHealthy = true }
 	cmd.Flags().BoolVar(&a.flags.all, "all", false, help)
 }
 
-// document is a document with a text form.
+// document is the output of a command. It is printed as JSON, as YAML, or as the text that Text returns.
 type document interface{ Text(view.Style) string }
 
-// print prints a single document.
+// print writes a document to stdout, in the format of --output.
 func (a *app) print(doc document) error { return a.writeDocument(doc, true) }
 
-// printLine prints one of several documents. JSON takes one line.
+// printLine is like print for one of a series of documents. Each JSON document takes a single line.
 func (a *app) printLine(doc document) error { return a.writeDocument(doc, false) }
 
+// writeDocument implements print and printLine. If indent is true, JSON is indented, and a blank line
+// separates text from the previous document.
 func (a *app) writeDocument(doc document, indent bool) error {
 	defer func() { a.hasPrinted = true }()
+
 	switch a.flags.output {
 	case "json":
 		return view.JSON(a.stdout, doc, indent)
 	case "yaml":
 		return view.YAML(a.stdout, doc)
 	}
+
 	text := a.textOf(doc, a.stdoutCaps)
 	if a.hasPrinted && indent {
 		text = "\n" + text
@@ -444,6 +471,7 @@ func (a *app) newDisplay() *display {
 	return p
 }
 
+// show prints the next document.
 func (p *display) show(doc document) error {
 	if p.frame == nil {
 		if p.app.flags.output == "table" {
@@ -455,12 +483,12 @@ func (p *display) show(doc document) error {
 	return p.frame.Draw(p.lastText)
 }
 
-// note shows a message below the document.
+// note prints a message below the current document on a terminal, and otherwise to stderr.
 func (p *display) note(text string) {
 	if p.frame == nil {
 		fmt.Fprintln(p.app.stderr, screen.Clean(text))
 		return
 	}
-	// if this fails, the next write to the terminal fails too
+	// The error can be ignored, because the next write to the terminal would fail too.
 	_ = p.frame.Draw(p.lastText + "\n" + screen.Clean(text) + "\n")
 }

@@ -32,6 +32,8 @@ may fetch whole layers instead, because they arrive sooner.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, cancel := a.withTimeout(cmd.Context())
 			defer cancel()
+
+			// The progress bar appears only on a terminal, and only when there is something to download.
 			var board *screen.Board // nil until there is something to download
 			job.Progress = func(done float64, text string) {
 				if board == nil && a.stderrCaps.Terminal {
@@ -41,6 +43,7 @@ may fetch whole layers instead, because they arrive sooner.`,
 					board.Set(0, done, text)
 				}
 			}
+
 			doc, err := job.Run(ctx, args[0], args[1])
 			if board != nil {
 				_ = board.Close() // if stderr doesn't work, there is no place for an error
@@ -51,6 +54,7 @@ may fetch whole layers instead, because they arrive sooner.`,
 			return a.print(doc)
 		},
 	}
+
 	f := cmd.Flags()
 	f.StringVar(&job.Platform, "platform", "all", "platform to compare, as OS/ARCHITECTURE[/VARIANT]")
 	f.BoolVar(&job.Insecure, "insecure", false, "allow plain HTTP, and accept any certificate of a registry")
