@@ -22,15 +22,18 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// reportFlags are the flags of "report".
+// reportFlags are the flags of "report", which tells a site which images run at a cluster. A cluster is any place that
+// runs images, such as a Kubernetes cluster or a machine with Podman.
 type reportFlags struct {
 	cluster, tokenFile string
 	ttl                time.Duration
 
+	// These flags describe a single report.
 	healthy, starting, failing []string
 	reason                     string
 	empty, retire              bool
 
+	// These flags are for reporting continuously from a pod.
 	kubernetes bool
 	namespaces []string
 	grace      time.Duration
@@ -70,7 +73,7 @@ It needs a token from "fanoutctl token create --reporter", the role operator, or
 	f.StringVar(&flags.cluster, "cluster", "", "name of the cluster, unique in its group (default: the host name)")
 	f.StringVar(&flags.tokenFile, "token-file", "", "file with the token of a reporter, instead of a certificate")
 	durationFlag(f, &flags.ttl, "ttl", "how long the report counts, up to 1h")
-	f.Lookup("ttl").DefValue = "3m" // the agent applies it
+	f.Lookup("ttl").DefValue = "3m" // This is only for the help. The agent applies the default.
 
 	f.StringArrayVar(&flags.healthy, "healthy", nil, "image that runs well, as `NAME@DIGEST`; can be repeated")
 	f.StringArrayVar(&flags.starting, "starting", nil, "image that is not ready yet, as `NAME@DIGEST`; can be repeated")
@@ -123,14 +126,15 @@ func (a *app) reportOnce(ctx context.Context, flags *reportFlags) error {
 func (r *reportFlags) request() (*adminv1.ReportClusterRequest, error) {
 	req := &adminv1.ReportClusterRequest{Cluster: r.cluster, Retire: r.retire}
 	if req.Cluster == "" {
-		req.Cluster, _ = os.Hostname() // an empty name is refused below
+		req.Cluster, _ = os.Hostname() // After an error the name is empty, which CheckCluster rejects.
 	}
 	if err := running.CheckCluster(req.Cluster); err != nil {
 		return nil, wrongUsage(err.Error(), "Set the name with --cluster.")
 	}
 
 	if r.ttl < 0 || r.ttl > running.MaxTTL {
-		return nil, wrongUsage(fmt.Sprintf("a report can't count for %v", r.ttl), "Set --ttl to an hour or less, and repeat the report.")
+		return nil, wrongUsage(fmt.Sprintf("a report can't count for %v", r.ttl),
+			"Set --ttl to an hour or less, and repeat the report.")
 	}
 	if r.ttl != 0 {
 		req.Ttl = durationpb.New(r.ttl)
@@ -141,10 +145,16 @@ func (r *reportFlags) request() (*adminv1.ReportClusterRequest, error) {
 // images returns the images that the flags name. A report without images requires --empty or --retire, so that
 // a script that has failed to list the images does not report that nothing runs.
 func (r *reportFlags) images() (images []*adminv1.ReportedImage, _ error) {
-	for _, flag := range []struct {
+	flags := []struct {
 		state, reason string
 		refs          []string
-	}{{running.Healthy, "", r.healthy}, {running.Starting, r.reason, r.starting}, {running.Failing, r.reason, r.failing}} {
+	}{
+		{running.Healthy, "", r.healthy},
+		{running.Starting, r.reason, r.starting},
+		{running.Failing, r.reason, r.failing},
+	}
+
+	for _, flag := range flags {
 		for _, ref := range flag.refs {
 			name, digest, _ := strings.Cut(ref, "@")
 			image := &adminv1.ReportedImage{
@@ -234,12 +244,13 @@ func (a *app) connectReporter(tokenFile string) (*client.Client, error) {
 		return nil, err
 	}
 	if t.isSocket() {
-		return nil, wrongUsage("--token-file needs the address of an agent", "Set --server HOST:PORT. The agent's socket needs no token.")
+		return nil, wrongUsage("--token-file needs the address of an agent",
+			"Set --server HOST:PORT. The agent's socket needs no token.")
 	}
 
 	cfg := a.clientConfig(t)
 	cfg.Reporter = token
-	cfg.Note = nil // a note about a member that is down would come with each report
+	cfg.Note = nil // Otherwise a note about a member that is down would be printed with every report.
 	return client.New(cfg)
 }
 

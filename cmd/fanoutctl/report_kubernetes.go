@@ -16,6 +16,12 @@ import (
 	"github.com/fanout-io/fanout/internal/text/advice"
 )
 
+// minGrace and maxGrace are the limits of --grace.
+const (
+	minGrace = 10 * time.Second
+	maxGrace = time.Hour
+)
+
 // reportKubernetes reports what runs in the pod's cluster until the command is stopped.
 func (a *app) reportKubernetes(cmd *cobra.Command, flags *reportFlags) error {
 	if err := flags.checkKubernetes(cmd); err != nil {
@@ -40,11 +46,15 @@ func (a *app) reportKubernetes(cmd *cobra.Command, flags *reportFlags) error {
 		}
 		return err
 	}
-	cluster.Report(cmd.Context(), cmp.Or(flags.grace, kubereport.DefaultGrace), send, slog.New(slog.NewTextHandler(a.stderr, nil)))
+
+	log := slog.New(slog.NewTextHandler(a.stderr, nil))
+	cluster.Report(cmd.Context(), cmp.Or(flags.grace, kubereport.DefaultGrace), send, log)
 	return nil
 }
 
+// checkKubernetes returns a usage error unless the flags are valid for "report --kubernetes".
 func (r *reportFlags) checkKubernetes(cmd *cobra.Command) error {
+	graceOutOfRange := r.grace < minGrace || r.grace > maxGrace
 	switch {
 	case !r.kubernetes && r.grace != 0:
 		return wrongUsage("--grace is only for --kubernetes", "Leave it out: an image that you report as failing fails at once.")
@@ -52,7 +62,7 @@ func (r *reportFlags) checkKubernetes(cmd *cobra.Command) error {
 		return wrongUsage("--namespace is only for --kubernetes", "Add that flag, or leave out --namespace.")
 	case len(r.namespaces) == 0:
 		return wrongUsage("--kubernetes needs the namespaces whose workloads count", "Name them with --namespace.")
-	case cmd.Flags().Changed("grace") && (r.grace < 10*time.Second || r.grace > time.Hour):
+	case cmd.Flags().Changed("grace") && graceOutOfRange:
 		return wrongUsage(fmt.Sprintf("--grace can't be %v", r.grace), "Choose between 10s and 1h.")
 	case r.cluster == "":
 		return wrongUsage("--kubernetes needs a name for the cluster, since that of a pod changes", "Set it with --cluster.")

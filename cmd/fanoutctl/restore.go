@@ -70,7 +70,9 @@ starts an empty catalog instead, without policies, roles and revocations. docs/b
 		ValidArgsFunction: completeFiles,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if finish {
-				return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error { return a.finishRestore(ctx, c, &finishing) })
+				return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+					return a.finishRestore(ctx, c, &finishing)
+				})
 			}
 			if fresh {
 				return a.withClient(cmd.Context(), a.startFresh)
@@ -147,7 +149,9 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 		}
 		doc.Start, _ = systemd.StartCommand()
 	}
-	if cfg != nil { // first, because an agent may start as soon as its configuration exists
+
+	// Write the catalog first, because an agent may start as soon as its configuration exists.
+	if cfg != nil {
 		path, err := archive.PlaceCatalog(cfg, savedCatalog)
 		if err != nil {
 			return &advice.Problem{
@@ -178,7 +182,7 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 	}
 
 	// A pod starts its agent by itself, so there is no command to print.
-	doc.Start = "" // the pod does that
+	doc.Start = ""
 	if err := a.print(doc); err != nil {
 		return err
 	}
@@ -191,12 +195,15 @@ func (a *app) warnOfMissingAddress(cfg *config.Config) {
 		return
 	}
 	address, err := netip.ParseAddrPort(cfg.Fabric.Listen)
-	if err != nil { // a name may still be moved to this machine
+	if err != nil {
+		// The address is probably a host name, which may still be pointed at this machine.
 		return
 	}
+
+	// Listening on a free port shows whether the machine has the address.
 	l, err := net.Listen("tcp", netip.AddrPortFrom(address.Addr(), 0).String())
 	if err == nil {
-		_ = l.Close() // nothing has used it
+		_ = l.Close() // The listener was never used, so an error does not matter.
 	}
 	if errors.Is(err, syscall.EADDRNOTAVAIL) {
 		fmt.Fprintf(a.stderr, "Warning: this machine lacks the address %s, so the agent can't start, and the provinces can't find it.\n"+
@@ -356,7 +363,9 @@ func dirFlags(plan *backup.Plan) string {
 	for i := range paths {
 		paths[i] = filepath.Dir(paths[i])
 	}
-	slices.Sort(paths) // a directory comes before those below it
+
+	// Keep only the topmost directories. After sorting, a directory comes before those below it.
+	slices.Sort(paths)
 	var dirs, flags []string
 	for _, path := range paths {
 		covers := func(dir string) bool { return path == dir || strings.HasPrefix(path, dir+"/") }

@@ -43,19 +43,27 @@ func (a *app) finishRestore(ctx context.Context, c *client.Client, flags *finish
 	if flags.order.DryRun {
 		return a.print(restored.Of(report))
 	}
-	willRefuse := report.GetFormer() != "" || len(report.GetMissing()) > 0 && !flags.order.SkipOffline
-	if !report.GetFinished() && (willRefuse || !flags.yes) {
-		fmt.Fprint(a.stderr, a.textOf(restored.Of(report), a.stderrCaps))
-	}
-	if !report.GetFinished() && !willRefuse && !flags.yes {
-		if !a.canAsk {
-			return wrongUsage("confirmation is required, but this is not a terminal", "To finish without confirmation, use --yes.")
+
+	if !report.GetFinished() {
+		// The agent refuses to finish while the old headquarters answers, or while a group that is required has not
+		// answered. The report then explains the error, and there is no point in asking.
+		lacksGroups := len(report.GetMissing()) > 0 && !flags.order.SkipOffline
+		willRefuse := report.GetFormer() != "" || lacksGroups
+		if willRefuse || !flags.yes {
+			fmt.Fprint(a.stderr, a.textOf(restored.Of(report), a.stderrCaps))
 		}
-		if err := a.confirm(ctx, "Are the settings complete, and should all groups follow this headquarters?",
-			"the restore is not finished"); err != nil {
-			return err
+
+		if !willRefuse && !flags.yes {
+			if !a.canAsk {
+				return wrongUsage("confirmation is required, but this is not a terminal", "To finish without confirmation, use --yes.")
+			}
+			if err := a.confirm(ctx, "Are the settings complete, and should all groups follow this headquarters?",
+				"the restore is not finished"); err != nil {
+				return err
+			}
 		}
 	}
+
 	r, err := client.Call(ctx, c.FinishRestore, &adminv1.FinishRestoreRequest{Order: &flags.order})
 	if err != nil {
 		return err
@@ -70,11 +78,14 @@ func (a *app) awaitAnswers(ctx context.Context, c *client.Client) (*treev1.Recov
 	for first := true; ; first = false {
 		r, err := client.Call(ctx, c.FinishRestore, &adminv1.FinishRestoreRequest{Order: &treev1.RecoveryOrder{DryRun: true}})
 		report := r.GetReport()
-		if r.GetLoading() { // the time of the groups begins after that
+		if r.GetLoading() {
+			// The groups' time to answer begins only when the backup is loaded.
 			deadline = time.Now().Add(groupAnswerTimeout)
 		}
+
 		moreMayCome := len(report.GetMissing()) > 0 && !report.GetFinished() && report.GetFormer() == ""
-		if !r.GetLoading() && !moreMayCome || time.Now().After(deadline) {
+		isFinal := !r.GetLoading() && !moreMayCome
+		if isFinal || time.Now().After(deadline) {
 			return report, err
 		}
 

@@ -40,14 +40,20 @@ import (
 // at another place that keeps a copy of the catalog and of the keys of headquarters. Package backup describes
 // the steps.
 
-// restartTimeout is how long the agent of a standby may take to stop, and to start as headquarters.
-const restartTimeout = time.Minute
+const (
+	// restartTimeout is how long the agent of a standby may take to stop, and to start again as headquarters.
+	restartTimeout = time.Minute
+	// restartPollInterval is the time between two checks whether the agent has restarted.
+	restartPollInterval = time.Second / 4
+)
 
 // standbySite is a standby that becomes the first site of a new headquarters.
 type standbySite struct {
 	firstSite
+	// configFile is the path of the standby's configuration, and configText is the content that it had when the
+	// command started.
 	configFile string
-	configText []byte // of configFile
+	configText []byte
 }
 
 // addFromStandbyFlags adds --from-standby and the flags that depend on it to the "restore" command. It wraps
@@ -99,8 +105,10 @@ func (a *app) restoreFromStandby(ctx context.Context, standby *standbySite, fini
 	if err := standby.readConfig(defaultUser(a.env)); err != nil {
 		return &advice.Problem{What: err.Error(), Hint: whereToRunHint, Err: err}
 	}
+
 	socket := "unix:" + standby.config.Fabric.Socket
-	if a.flags.context != "" || a.flags.server != "" && a.flags.server != socket {
+	namesOtherServer := a.flags.server != "" && a.flags.server != socket
+	if a.flags.context != "" || namesOtherServer {
 		return wrongUsage("--from-standby uses only the agent on this machine", "Leave out --server and --context.")
 	}
 	a.flags.server = socket
@@ -110,10 +118,14 @@ func (a *app) restoreFromStandby(ctx context.Context, standby *standbySite, fini
 	case !finishing.yes && !a.canAsk:
 		err = wrongUsage("confirmation is required, but this is not a terminal", "To finish without confirmation, use --yes.")
 	case standby.config.Raft.Standby:
-		err = a.withClient(ctx, func(ctx context.Context, c *client.Client) error { return a.leaveStandby(ctx, c, standby) })
-	case backup.WasStandby(standby.config): // the command is repeated
+		err = a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
+			return a.leaveStandby(ctx, c, standby)
+		})
+	case backup.WasStandby(standby.config):
+		// An earlier run has replaced the configuration already. The flags must not contradict it.
 		site := existing.Site{File: standby.configFile, Config: standby.config}
-		err = site.Conflict(site.Differences(join.Site{Registry: standby.Registry}), standby.Registry)
+		differences := site.Differences(join.Site{Registry: standby.Registry})
+		err = site.Conflict(differences, standby.Registry)
 		if len(standby.RegistryHosts) > 0 && serving.CertFile(standby.config) == "" {
 			err = site.Conflict([]string{"its registry was set up without --registry-host"}, standby.Registry)
 		}
@@ -127,10 +139,13 @@ func (a *app) restoreFromStandby(ctx context.Context, standby *standbySite, fini
 	if err := a.awaitRestart(ctx, standby); err != nil {
 		return err
 	}
-	if err := standby.certifyHosts(); err != nil { // the standby may have renewed its certificate in its last second
+	// The standby may have renewed its certificate just before it stopped, without the hosts of the registry.
+	if err := standby.certifyHosts(); err != nil {
 		return err
 	}
-	if err := a.withClient(ctx, func(ctx context.Context, c *client.Client) error { return a.finishRestore(ctx, c, finishing) }); err != nil {
+
+	finish := func(ctx context.Context, c *client.Client) error { return a.finishRestore(ctx, c, finishing) }
+	if err := a.withClient(ctx, finish); err != nil {
 		return err
 	}
 
@@ -238,8 +253,10 @@ func (a *app) chooseRegistry(ctx context.Context, standby *standbySite) error {
 			Hint: "Nothing was changed. Check --registry, --registry-username, --registry-password-file and --registry-ca-file.",
 		}
 	}
+
 	a.addNote(&standby.firstSite, found.String())
-	if _, err := standby.FindPorts(); err != nil { // only that of the registry is used
+	// Only the port of the registry is used.
+	if _, err := standby.FindPorts(); err != nil {
 		return err
 	}
 	return a.adoptFiles(ctx, &standby.firstSite)
@@ -249,7 +266,8 @@ func (a *app) chooseRegistry(ctx context.Context, standby *standbySite) error {
 // copies the group's current settings from that catalog to standby.Settings.
 func (a *app) saveStandbyCatalog(ctx context.Context, c *client.Client, standby *standbySite) error {
 	var data bytes.Buffer
-	err := client.Each(ctx, client.Silence, c.SaveCatalog, &adminv1.SaveCatalogRequest{}, func(r *adminv1.SaveCatalogResponse) error {
+	req := &adminv1.SaveCatalogRequest{}
+	err := client.Each(ctx, client.Silence, c.SaveCatalog, req, func(r *adminv1.SaveCatalogResponse) error {
 		_, err := data.Write(r.GetData())
 		return err
 	})
@@ -263,7 +281,9 @@ func (a *app) saveStandbyCatalog(ctx context.Context, c *client.Client, standby 
 	}
 
 	standby.Settings = groupconfig.Configured(saved.Settings())
-	if publish := standby.Settings.GetPublish(); standby.Registry.URL != "" && publish != nil && publish.Existing != "ignore" {
+	publish := standby.Settings.GetPublish()
+	mayPublishOldTags := publish != nil && publish.Existing != "ignore"
+	if standby.Registry.URL != "" && mayPublishOldTags {
 		publish.Existing = "ignore"
 		a.addNote(&standby.firstSite, "publish.existing is set to ignore, so that the old tags of that registry are not taken for pushes.")
 	}
@@ -299,8 +319,8 @@ func (s *standbySite) certifyHosts() error {
 	if err != nil {
 		return fmt.Errorf("--registry-host needs the certificate authority: %w", err)
 	}
-	chain, err := authority.IssueWithHosts(identity.ID{Group: s.Group, Site: s.Name}, s.RegistryHosts, certs[0].PublicKey,
-		time.Now(), s.config.Authority.Lifetime)
+	id := identity.ID{Group: s.Group, Site: s.Name}
+	chain, err := authority.IssueWithHosts(id, s.RegistryHosts, certs[0].PublicKey, time.Now(), s.config.Authority.Lifetime)
 	if err != nil {
 		return err
 	}
@@ -313,14 +333,19 @@ func (a *app) awaitRestart(ctx context.Context, standby *standbySite) error {
 		_, err := client.Call(ctx, c.Members, &adminv1.MembersRequest{})
 		return err
 	}
-	for began := time.Now(); time.Since(began) < restartTimeout; {
-		if !backup.IsLeavingStandby(standby.config) && a.withClient(ctx, askMembers) == nil {
-			return nil
+
+	began := time.Now()
+	for time.Since(began) < restartTimeout {
+		if !backup.IsLeavingStandby(standby.config) {
+			if err := a.withClient(ctx, askMembers); err == nil {
+				return nil
+			}
 		}
-		if err := wait.For(ctx, time.Second/4); err != nil {
+		if err := wait.For(ctx, restartPollInterval); err != nil {
 			return err
 		}
 	}
+
 	start := "fanoutd --config " + phrase.ShellQuote(standby.configFile)
 	if standby.systemd != nil {
 		start, _ = standby.systemd.StartCommand()

@@ -58,7 +58,8 @@ A site of headquarters has the CA, too. If it was stolen, then replace that with
 				if err != nil {
 					return err
 				}
-				warnings := append([]string{}, r.GetWarnings()...) // never null in JSON
+
+				warnings := append([]string{}, r.GetWarnings()...) // JSON output must have an empty list, and not null.
 				err = a.print(view.Revocation{
 					SchemaVersion: view.SchemaVersion,
 					ID:            r.GetId(),

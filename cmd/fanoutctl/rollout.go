@@ -59,8 +59,11 @@ An agent below headquarters lists how far the recent rollouts are in its region,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := listRollouts(ctx, c, archived)
+
+				// An agent below headquarters has only a regional list, without phases. A script that filters by phase
+				// would find nothing in it and continue, so scripts get the error.
 				isBelow := status.Code(err) == codes.FailedPrecondition
-				isForScript := a.flags.output == "json" || a.flags.output == "yaml" // it would find no phase, and go on
+				isForScript := a.flags.output == "json" || a.flags.output == "yaml"
 				if isBelow && !archived && !isForScript {
 					doc, err := listRegionalRollouts(ctx, c)
 					if err != nil {
@@ -95,7 +98,8 @@ func getRollouts(ctx context.Context, c *client.Client, id string) (*adminv1.Rol
 // those that ended up to a year ago.
 func listRollouts(ctx context.Context, c *client.Client, archived bool) (*adminv1.RolloutsResponse, error) {
 	all := &adminv1.RolloutsResponse{}
-	err := streamRollouts(ctx, c, &adminv1.RolloutsRequest{Archived: archived, Parts: archived}, func(r *adminv1.RolloutsResponse) error {
+	req := &adminv1.RolloutsRequest{Archived: archived, Parts: archived}
+	err := streamRollouts(ctx, c, req, func(r *adminv1.RolloutsResponse) error {
 		all.Rollouts = append(all.Rollouts, r.GetRollouts()...)
 		all.AsOf = r.GetAsOf()
 		return nil
@@ -103,7 +107,10 @@ func listRollouts(ctx context.Context, c *client.Client, archived bool) (*adminv
 	return all, err
 }
 
-func streamRollouts(ctx context.Context, c *client.Client, req *adminv1.RolloutsRequest, f func(*adminv1.RolloutsResponse) error) error {
+// streamRollouts calls f for each response to a request for rollouts.
+func streamRollouts(
+	ctx context.Context, c *client.Client, req *adminv1.RolloutsRequest, f func(*adminv1.RolloutsResponse) error,
+) error {
 	return client.Each(ctx, client.Silence, c.Rollouts, req, f)
 }
 
@@ -184,14 +191,20 @@ were offline, skipped or failed; 5 timed out (--timeout).`,
 // errRolloutEnded ends a watch when the rollout has ended.
 var errRolloutEnded = errors.New("the rollout has ended")
 
-// followMode is the reason for which a command follows a rollout.
+// followMode is the purpose for which a command follows a rollout. It determines what is printed, and which result
+// counts as success.
 type followMode int
 
 const (
-	watchAll      followMode = iota // to print each change
-	awaitSuccess                    // to print the result, after a few lines of progress
-	awaitRollback                   // likewise, but a rollback is the success
-	awaitFrozen                     // like awaitRollback, for frozen groups that return after the rollback has ended
+	// watchAll prints every change.
+	watchAll followMode = iota
+	// awaitSuccess prints a few lines of progress, and then the result.
+	awaitSuccess
+	// awaitRollback is like awaitSuccess, but a completed rollback counts as success.
+	awaitRollback
+	// awaitFrozen is like awaitRollback, but also waits for frozen groups that are rolled back after the rollback of the
+	// other groups has ended.
+	awaitFrozen
 )
 
 // followRollout prints the progress of a rollout until it ends, and returns an error with the exit code for
@@ -205,35 +218,45 @@ func (a *app) followRollout(ctx context.Context, c *client.Client, id string, mo
 	if watcher.printsProgress {
 		watcher.display = a.newDisplay()
 	}
-	responded := false
+
 	printed := textSet{}
 	note := func(text string) {
-		if watcher.display != nil && watcher.display.frame != nil {
+		if watcher.drawsInPlace() {
 			watcher.display.note(text)
 		} else if printed.add(text) {
 			fmt.Fprintln(a.stderr, screen.Clean(text))
 		}
 	}
-	err := explainError(ctx, c, a.retryOnDisconnect(ctx, c, &responded, note, func(ctx context.Context) error {
-		err := client.Each(ctx, 0, c.Rollouts, &adminv1.RolloutsRequest{Id: id, Watch: true}, func(r *adminv1.RolloutsResponse) error {
-			doc, err := rolloutDocument(r, id)
-			if err != nil {
-				return err
-			}
-			responded = true
-			if err := watcher.show(doc); err != nil {
-				return err
-			}
-			if doc.Over() && (mode != awaitFrozen || len(groupsNotRolledBack(doc, catalog.GroupFailed)) == 0) {
-				return errRolloutEnded
-			}
+
+	responded := false
+	onResponse := func(r *adminv1.RolloutsResponse) error {
+		doc, err := rolloutDocument(r, id)
+		if err != nil {
+			return err
+		}
+		responded = true
+		if err := watcher.show(doc); err != nil {
+			return err
+		}
+
+		if !doc.Over() {
 			return nil
-		})
+		}
+		if mode == awaitFrozen && len(groupsNotRolledBack(doc, catalog.GroupFailed)) > 0 {
+			return nil
+		}
+		return errRolloutEnded
+	}
+
+	err := a.retryOnDisconnect(ctx, c, &responded, note, func(ctx context.Context) error {
+		err := client.Each(ctx, 0, c.Rollouts, &adminv1.RolloutsRequest{Id: id, Watch: true}, onResponse)
 		if err == nil {
 			err = errors.New("the agent closed the connection before the rollout ended; to see its state, run: fanoutctl rollout show " + id)
 		}
 		return err
-	}))
+	})
+	err = explainError(ctx, c, err)
+
 	if errors.Is(err, errRolloutEnded) {
 		if !watcher.printsProgress {
 			if err := a.print(*watcher.last); err != nil {
@@ -247,38 +270,54 @@ func (a *app) followRollout(ctx context.Context, c *client.Client, id string, mo
 		}
 		return rolloutVerdict(*watcher.last)
 	}
-	if watcher.last != nil && mode == awaitFrozen && errors.Is(err, errTimeout) {
+
+	// The command stops waiting before the end, because of a timeout, an interruption or an error.
+	if watcher.last == nil {
+		return err
+	}
+	if mode == awaitFrozen && errors.Is(err, errTimeout) {
 		return rollbackVerdict(*watcher.last)
 	}
-	if watcher.last != nil && errors.Is(err, errTimeout) {
+	if errors.Is(err, errTimeout) {
 		return &exitError{
 			code: exitTimeout,
 			text: fmt.Sprintf("timed out after %s (--timeout): rollout %s is %s and continues", a.flags.timeout, id, watcher.last.Phase),
 			hint: "To watch it, run: fanoutctl rollout watch " + screen.Clean(id),
 		}
 	}
-	if watcher.last != nil && ctx.Err() != nil {
+	if ctx.Err() != nil {
 		fmt.Fprintf(a.stderr, "Rollout %s continues. To watch it, run: fanoutctl rollout watch %s\n", screen.Clean(id), screen.Clean(id))
 	}
 	return err
 }
 
-// rolloutWatcher is the state of a watch.
+// rolloutWatcher prints the successive states of a rollout that a command follows.
 type rolloutWatcher struct {
-	app            *app
+	app *app
+
+	// printsProgress is true if the progress is written to stdout. Otherwise it is written to stderr, and stdout gets
+	// only the final JSON or YAML document.
 	printsProgress bool
-	display        *display
-	log            *rolloutLog // nil: each change is printed
-	last           *view.Rollout
+	// display is nil unless printsProgress is true.
+	display *display
+	// log selects the changes that are worth a line. If it is nil, every change is printed.
+	log *rolloutLog
+
+	// last is the latest state of the rollout. It is nil until the first response.
+	last *view.Rollout
 }
+
+// drawsInPlace reports whether each state replaces the previous one on a terminal.
+func (w *rolloutWatcher) drawsInPlace() bool { return w.display != nil && w.display.frame != nil }
 
 // show prints a new state of the rollout: on a terminal as a table that replaces the previous one, with JSON
 // or YAML progress as a document if something has changed, and otherwise as a line for each change.
 func (w *rolloutWatcher) show(doc view.Rollout) error {
 	old := w.last
 	w.last = &doc
+
 	switch {
-	case w.display != nil && w.display.frame != nil:
+	case w.drawsInPlace():
 		return w.display.show(doc)
 	case w.printsProgress && w.app.flags.output != "table":
 		changed := old == nil || len(doc.Changes(old)) > 0 || len(old.Steps) != len(doc.Steps)
@@ -392,33 +431,43 @@ func endVerdict(rollout view.Rollout, wantPhase, result string, leftOut []string
 // isActiveRollout reports whether a rollout has not ended yet.
 func isActiveRollout(r *catalogv1.Rollout) bool { return !catalog.Ended(r) }
 
-// completeRollouts returns rollouts, and with groups also the groups of the given rollout.
+// completeRollouts returns the shell completion for a command whose first argument is a rollout. It offers the rollouts
+// for which include returns true. If withGroups is true, it offers the groups of that rollout as the second argument.
 func (a *app) completeRollouts(include func(*catalogv1.Rollout) bool, withGroups bool) completer {
 	return func(cmd *cobra.Command, args []string, start string) ([]string, cobra.ShellCompDirective) {
-		if len(args) > 1 || len(args) == 1 && !withGroups {
+		completesRollout := len(args) == 0
+		completesGroup := len(args) == 1 && withGroups
+		if !completesRollout && !completesGroup {
 			return nil, noFiles
 		}
+
 		var words []string
 		a.withCompletionClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			// Without an argument the ID is empty, which asks for all rollouts.
 			id, err := resolveRolloutID(ctx, c, strings.Join(args, ""))
 			if err != nil {
 				return err
 			}
+
 			r, err := getRollouts(ctx, c, id)
 			for _, rollout := range r.GetRollouts() {
 				switch {
-				case len(args) == 1 && rollout.GetId() == id:
+				case completesGroup && rollout.GetId() == id:
 					for _, g := range rollout.GetGroups() {
 						words = append(words, g.GetGroup())
 					}
-				case len(args) == 0 && include(rollout):
+				case completesRollout && include(rollout):
+					// The text after the tab is the description that the shell displays.
 					word := rollout.GetId() + "\t" + rollout.GetPhase()
-					if len(rollout.GetItems()) > 0 {
-						word += ": " + rollout.GetItems()[0].GetRepository() + ":" + rollout.GetItems()[0].GetTag()
+					if items := rollout.GetItems(); len(items) > 0 {
+						word += ": " + items[0].GetRepository() + ":" + items[0].GetTag()
 					}
 					words = append(words, word)
+
+					// A ref can name a rollout too. Refs are offered once the user has started to type.
 					for _, item := range rollout.GetItems() {
-						if ref := item.GetRepository() + ":" + item.GetTag(); start != "" && !slices.Contains(words, ref) {
+						ref := item.GetRepository() + ":" + item.GetTag()
+						if start != "" && !slices.Contains(words, ref) {
 							words = append(words, ref)
 						}
 					}

@@ -15,57 +15,69 @@ import (
 // applies to groups with unhealthy workloads.
 const maxFailuresLogged = 5
 
-// rolloutLog is the progress of --wait without a terminal. It has each phase of the rollout and its waves once, and the
-// first groups that failed or whose workloads need attention. It only counts the other groups.
+// rolloutLog selects the lines of progress that --wait prints when there is no terminal, as in a CI job. It keeps the
+// log short: it reports each phase of the rollout and of its waves once, and names only the first few groups that have
+// failed or whose workloads need attention. The other groups are only counted.
 type rolloutLog struct {
-	pacer           screen.Pacer
-	printed         textSet
+	// pacer limits how often the number of completed groups is printed.
+	pacer screen.Pacer
+	// printed has the lines that were returned already, without their timestamps.
+	printed textSet
+
+	// failedGroups and unhealthyGroups are the groups that the log names.
 	failedGroups    []string
 	unhealthyGroups []string
-	last            *view.Rollout // with only the groups that are named
+
+	// last is the previous state of the rollout, reduced to the groups that the log names.
+	last *view.Rollout
 }
 
-// changes returns the lines for a new state. It writes the number of completed groups to progress from time to time.
+// changes returns the lines to print for a new state of the rollout. From time to time, it also writes the number of
+// completed groups to progress.
+//
+// It removes the groups that the log does not name from a copy of the state, compares that copy with the previous one,
+// and drops the lines that were printed before.
 func (l *rolloutLog) changes(doc view.Rollout, progress io.Writer) (lines []string) {
+	// During a rollback the log leaves out the workloads, because the output at its end names those that still run.
+	wasUndone := l.last != nil && l.last.Undone != nil
+
+	// Count all groups, and keep only those that the log names.
 	groupsByPhase := map[string]int{}
 	total := 0
-	wasUndone := l.last != nil && l.last.Undone != nil // the end of a rollback says what still runs
 	doc.Waves = slices.Clone(doc.Waves)
 	for i, w := range doc.Waves {
-		doc.Waves[i].Groups, total = nil, total+len(w.Groups)
+		doc.Waves[i].Groups = nil
+		total += len(w.Groups)
 		for _, g := range w.Groups {
-			if !slices.Contains(doc.Awaited, g.Group) { // it may have succeeded before it fell silent
+			// A group that the wave still waits for is not completed, even if it succeeded before it stopped answering.
+			if !slices.Contains(doc.Awaited, g.Group) {
 				groupsByPhase[g.Phase]++
 			}
-			if l.admitFailedGroup(g) || !wasUndone && l.admitUnhealthyGroup(w, g) {
+
+			isNamed := l.admitFailedGroup(g)
+			if !isNamed && !wasUndone {
+				isNamed = l.admitUnhealthyGroup(w, g)
+			}
+			if isNamed {
 				doc.Waves[i].Groups = append(doc.Waves[i].Groups, g)
 			}
 		}
 	}
+
 	donePhase := catalog.GroupSucceeded
 	if doc.Phase == catalog.RolloutRollingBack {
 		donePhase = catalog.GroupRolledBack
 	}
 	if doc.Over() {
 		l.pacer.Stop()
-	} else if groupsByPhase[donePhase] > 0 {
-		text := screen.Clean(fmt.Sprintf("rollout %s: %d of %s %s", doc.ID, groupsByPhase[donePhase], view.Plural(total, "group"), donePhase))
+	} else if done := groupsByPhase[donePhase]; done > 0 {
+		text := screen.Clean(fmt.Sprintf("rollout %s: %d of %s %s", doc.ID, done, view.Plural(total, "group"), donePhase))
 		l.pacer.Set(text, func() { fmt.Fprintln(progress, text) })
 	}
-	if l.last == nil && doc.Undone != nil {
-		l.last = &view.Rollout{Waves: doc.Waves} // how far the waves came is no news in a rollback
-	} else if l.last != nil {
-		if len(doc.Awaited) == 0 { // a new reason alone gets a line only if a person may have to act
-			l.last.Reason = doc.Reason
-		}
-		if l.last.Phase == catalog.RolloutPaused && doc.Phase != l.last.Phase {
-			l.printed.texts.Clear() // a person has acted, so the same phase is news again
-		}
-		isStopped := func(w view.RolloutWave) bool { return w.SoakStopped }
-		if slices.ContainsFunc(doc.Waves, isStopped) && !slices.ContainsFunc(l.last.Waves, isStopped) {
-			l.printed.texts.Clear() // or the last line could say that the soak continues
-		}
-	}
+
+	l.prepareComparison(doc)
+
+	// Compute the changes twice. The lines with timestamps are printed, and those without identify repetitions.
 	withTime := doc.Changes(l.last)
 	doc.AsOf = nil
 	for i, text := range doc.Changes(l.last) {
@@ -73,8 +85,38 @@ func (l *rolloutLog) changes(doc view.Rollout, progress io.Writer) (lines []stri
 			lines = append(lines, withTime[i])
 		}
 	}
+
 	l.last = &doc
 	return lines
+}
+
+// prepareComparison adjusts the previous state and the set of printed lines before they are compared with doc. This
+// hides changes that are not worth a line, and allows lines that are worth repeating.
+func (l *rolloutLog) prepareComparison(doc view.Rollout) {
+	if l.last == nil {
+		if doc.Undone != nil {
+			// A log that begins with a rollback need not report how far the waves had come.
+			l.last = &view.Rollout{Waves: doc.Waves}
+		}
+		return
+	}
+
+	// A change of only the reason gets a line if the wave waits for particular groups, because a person may then have
+	// to act. Otherwise it is hidden.
+	if len(doc.Awaited) == 0 {
+		l.last.Reason = doc.Reason
+	}
+
+	// After a person has ended a pause, a phase that was reported earlier is worth reporting again.
+	if l.last.Phase == catalog.RolloutPaused && doc.Phase != l.last.Phase {
+		l.printed.texts.Clear()
+	}
+
+	// The same applies when a soak stops. Otherwise the last line of the log could claim that the soak continues.
+	isStopped := func(w view.RolloutWave) bool { return w.SoakStopped }
+	if slices.ContainsFunc(doc.Waves, isStopped) && !slices.ContainsFunc(l.last.Waves, isStopped) {
+		l.printed.texts.Clear()
+	}
 }
 
 // admitFailedGroup reports whether the log should name a group as failed now. That is the case once for each
@@ -93,7 +135,9 @@ func (l *rolloutLog) admitUnhealthyGroup(w view.RolloutWave, g view.RolloutGroup
 	if g.Running == nil {
 		return false
 	}
-	needsAttention := g.Running.State == running.Failing || w.AwaitHealthy && !running.IsDone(g.Running.State)
+
+	delaysWave := w.AwaitHealthy && !running.IsDone(g.Running.State)
+	needsAttention := g.Running.State == running.Failing || delaysWave
 	if needsAttention && len(l.unhealthyGroups) < maxFailuresLogged && !slices.Contains(l.unhealthyGroups, g.Group) {
 		l.unhealthyGroups = append(l.unhealthyGroups, g.Group)
 	}

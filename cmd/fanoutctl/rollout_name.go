@@ -11,8 +11,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// An ID has rolloutIDLength characters. From minIDPrefixLength characters, its start names a rollout.
-const rolloutIDLength, minIDPrefixLength = 10, 3
+const (
+	// rolloutIDLength is the number of characters in the ID of a rollout.
+	rolloutIDLength = 10
+	// minIDPrefixLength is the minimum length of a prefix that may be written in place of an ID.
+	minIDPrefixLength = 3
+)
 
 // withRollout is withClient for a command about one rollout. It resolves name with resolveRolloutID, and
 // passes the ID to f.
@@ -31,7 +35,8 @@ func (a *app) withRollout(ctx context.Context, name string, f func(ctx context.C
 // returned unchanged, and the agent then rejects it.
 func resolveRolloutID(ctx context.Context, c *client.Client, name string) (string, error) {
 	isRef := strings.ContainsAny(name, ":/")
-	if !isRef && (len(name) < minIDPrefixLength || len(name) >= rolloutIDLength) {
+	mayBePrefix := len(name) >= minIDPrefixLength && len(name) < rolloutIDLength
+	if !isRef && !mayBePrefix {
 		return name, nil
 	}
 
@@ -40,7 +45,9 @@ func resolveRolloutID(ctx context.Context, c *client.Client, name string) (strin
 		if err != nil {
 			return "", err
 		}
-		switch ids := matchingRolloutIDs(view.RolloutsOf(list).Rollouts, name); {
+
+		ids := matchingRolloutIDs(view.RolloutsOf(list).Rollouts, name)
+		switch {
 		case len(ids) == 1:
 			return ids[0], nil
 		case len(ids) > 1:
@@ -58,13 +65,18 @@ func resolveRolloutID(ctx context.Context, c *client.Client, name string) (strin
 	return name, nil
 }
 
-// matchingRolloutIDs returns the IDs that a name may mean. For a ref these are the newest rollout, and all that are active.
+// matchingRolloutIDs returns the IDs of the rollouts that name may mean. A prefix matches all IDs that begin with it. A
+// ref or a repository matches its newest rollout, and all its rollouts that are still active.
 func matchingRolloutIDs(newestFirst []view.RolloutSummary, name string) (ids []string) {
-	named := func(x view.RolloutRef) bool {
-		return x.Ref == name || x.Source == name || strings.Contains(name, "/") && strings.HasPrefix(x.Ref, name+":")
+	matchesName := func(ref view.RolloutRef) bool {
+		isRepositoryOfRef := strings.Contains(name, "/") && strings.HasPrefix(ref.Ref, name+":")
+		return ref.Ref == name || ref.Source == name || isRepositoryOfRef
 	}
+
 	for _, r := range newestFirst {
-		if strings.HasPrefix(r.ID, name) || slices.ContainsFunc(r.Refs, named) && (ids == nil || r.Ended == nil) {
+		isNewestOrActive := ids == nil || r.Ended == nil
+		matchesByRef := isNewestOrActive && slices.ContainsFunc(r.Refs, matchesName)
+		if strings.HasPrefix(r.ID, name) || matchesByRef {
 			ids = append(ids, r.ID)
 		}
 	}

@@ -22,35 +22,48 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// app has the state that all commands share.
+// app has the state that all commands share. There is one for each run of the program.
 type app struct {
-	stdin      io.Reader
-	stdout     io.Writer
-	stderr     io.Writer
-	env        func(string) string
-	stdoutCaps screen.Caps // of stdout
-	stderrCaps screen.Caps // of stderr
-	canAsk     bool        // the user can be asked: stdin and stderr are terminals
-	flags      globalFlags
-	peers      peers
+	stdin  io.Reader
+	stdout io.Writer
+	stderr io.Writer
+	// env returns the value of an environment variable.
+	env func(string) string
 
+	// stdoutCaps and stderrCaps describe the two outputs, for example whether they are terminals with colors.
+	stdoutCaps screen.Caps
+	stderrCaps screen.Caps
+	// canAsk is true if the user can be asked questions, which requires stdin and stderr to be terminals.
+	canAsk bool
+
+	flags globalFlags
+	peers peers
+
+	// expiryWarning ensures that the warning about the user's expiring certificate is printed only once.
 	expiryWarning sync.Once
 
-	dial client.DialFunc // nil, except in tests in virtual time
+	// dial replaces the network in tests that run in virtual time. Otherwise it is nil.
+	dial client.DialFunc
 
-	commandStarted bool           // the command line was valid
-	command        *cobra.Command // the running command
-	hasPrinted     bool           // a document was printed
-	foldsHealthy   bool           // the running command folds what is healthy
+	// commandStarted is true once the command line was accepted and the command has begun to run.
+	commandStarted bool
+	// command is the command that the command line selected.
+	command *cobra.Command
+	// hasPrinted is true once a document was written to stdout.
+	hasPrinted bool
+	// foldsHealthy is true if the running command hides the healthy rows of a long table on a terminal.
+	foldsHealthy bool
 }
 
+// globalFlags are the flags that apply to all commands.
 type globalFlags struct {
 	server  string
 	context string
 	output  string
 	timeout time.Duration
-	all     bool // only commands that call addFoldFlag have it
-	tls     userconf.TLS
+	// all is the value of --all, which only the commands that call addFoldFlag have.
+	all bool
+	tls userconf.TLS
 }
 
 func newApp(stdin io.Reader, stdout, stderr io.Writer, env func(string) string) *app {
@@ -63,7 +76,8 @@ func newApp(stdin io.Reader, stdout, stderr io.Writer, env func(string) string) 
 		env:        env,
 		stdoutCaps: stdoutCaps,
 		stderrCaps: stderrCaps,
-		canAsk:     screen.Keyboard(stdin) && screen.Keyboard(stderr), // also with TERM=dumb
+		// A terminal without any capabilities (TERM=dumb) is enough for questions.
+		canAsk: screen.Keyboard(stdin) && screen.Keyboard(stderr),
 	}
 }
 
@@ -81,10 +95,12 @@ func (a *app) commands() []commandGroup {
 			a.publishCommand(), a.promoteCommand(), a.rolloutCommand(), a.applyCommand(), a.getCommand(),
 		}},
 		{"Release Commands:", []*cobra.Command{
-			a.unpublishCommand(), a.undoCommand(), a.releaseCommand(), a.planCommand(), a.policyCommand(), a.freezeCommand(), a.thawCommand(),
-			a.reportCommand(),
+			a.unpublishCommand(), a.undoCommand(), a.releaseCommand(), a.planCommand(), a.policyCommand(),
+			a.freezeCommand(), a.thawCommand(), a.reportCommand(),
 		}},
-		{"Status Commands:", []*cobra.Command{a.describeCommand(), a.topCommand(), a.linksCommand(), a.imagesCommand(), a.eventsCommand()}},
+		{"Status Commands:", []*cobra.Command{
+			a.describeCommand(), a.topCommand(), a.linksCommand(), a.imagesCommand(), a.eventsCommand(),
+		}},
 		{"Troubleshooting Commands:", []*cobra.Command{
 			a.doctorCommand(), a.verifyCommand(), a.diffCommand(), a.shadowCommand(), a.conflictsCommand(), a.deletionsCommand(),
 			a.bugReportCommand(),
@@ -92,7 +108,8 @@ func (a *app) commands() []commandGroup {
 		{"Administration Commands:", []*cobra.Command{
 			a.initCommand(), a.memberCommand(), a.groupCommand(), a.backupCommand(), a.restoreCommand(), a.catalogCommand(),
 			a.epochCommand(), a.accessCommand(), a.auditCommand(), a.tokenCommand(), a.pullAccountCommand(), a.caCommand(),
-			a.trustCommand(), a.harborCommand(), a.seedCommand(), a.mirrorCommand(), a.nodeCommand(), a.clockCommand(), a.budgetCommand(),
+			a.trustCommand(), a.harborCommand(), a.seedCommand(), a.mirrorCommand(), a.nodeCommand(), a.clockCommand(),
+			a.budgetCommand(),
 		}},
 	}
 }
@@ -141,14 +158,18 @@ func (a *app) rootCommand() *cobra.Command {
 		Args:          noArgs,
 		RunE:          func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 		PersistentPreRunE: func(cmd *cobra.Command, _ []string) error {
-			if a.flags.output == "wide" { // as in kubectl
+			// "-o wide" is accepted as in kubectl, and means a table with --wide.
+			if a.flags.output == "wide" {
 				a.flags.output = "table"
-				_ = cmd.Flags().Set("wide", "true") // a command without that flag shows all columns anyway
+				_ = cmd.Flags().Set("wide", "true") // A command without that flag prints all columns anyway.
 			}
-			formats := append([]string{"table", "json", "yaml"}, strings.Fields(cmd.Annotations[extraFormatsAnnotation])...)
+
+			extraFormats := strings.Fields(cmd.Annotations[extraFormatsAnnotation])
+			formats := append([]string{"table", "json", "yaml"}, extraFormats...)
 			if !slices.Contains(formats, a.flags.output) {
-				return fmt.Errorf("--output %q is not valid: use %s or %s", a.flags.output,
-					strings.Join(formats[:len(formats)-1], ", "), formats[len(formats)-1])
+				last := len(formats) - 1
+				return fmt.Errorf("--output %q is not valid: use %s or %s",
+					a.flags.output, strings.Join(formats[:last], ", "), formats[last])
 			}
 
 			if a.flags.timeout < 0 {
@@ -209,9 +230,12 @@ func describeCompletion(root *cobra.Command) {
 // flagError rewrites an error from parsing the flags in plain words.
 func flagError(cmd *cobra.Command, err error) error {
 	if given := cmd.Flags().Args(); len(given) > 0 && cmd.HasAvailableSubCommands() {
-		return noArgs(cmd, given) // the flag belongs to the command that was meant
+		// The subcommand is probably misspelled, and the flag belongs to the intended one. Report the subcommand.
+		return noArgs(cmd, given)
 	}
-	if number := new(strconv.NumError); errors.As(err, &number) {
+
+	number := new(strconv.NumError)
+	if errors.As(err, &number) {
 		text := fmt.Sprintf("%q is not a valid number", number.Num)
 		if number.Func == "ParseBool" {
 			text = fmt.Sprintf("%q is neither true nor false", number.Num)
@@ -304,7 +328,8 @@ func argsBetween(minArgs, maxArgs int, what string) cobra.PositionalArgs {
 
 // markExclusive makes the flags named a and b mutually exclusive. It replaces the command's PreRunE.
 func markExclusive(cmd *cobra.Command, a, b string) {
-	cmd.MarkFlagsMutuallyExclusive(a, b) // for completions
+	// The mark is for shell completion. PreRunE reports the error in plainer words.
+	cmd.MarkFlagsMutuallyExclusive(a, b)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
 		if cmd.Flags().Changed(a) && cmd.Flags().Changed(b) {
 			return fmt.Errorf("use either --%s or --%s, not both", a, b)
@@ -369,29 +394,39 @@ func explainError(ctx context.Context, c *client.Client, err error) error {
 	return err
 }
 
-// maxRetryDelay is the longest wait before connecting again.
-const maxRetryDelay = 5 * time.Second
+// The delay before connecting again starts at minRetryDelay, and doubles up to maxRetryDelay.
+const (
+	maxRetryDelay = 5 * time.Second
+	minRetryDelay = maxRetryDelay / 10
+)
 
-// retryOnDisconnect calls once again each time the connection is lost, provided that the agent has responded before.
-// Otherwise it returns the error.
-func (a *app) retryOnDisconnect(ctx context.Context, c *client.Client, responded *bool, onDisconnect func(reason string), call func(context.Context) error) error {
-	delay := maxRetryDelay / 10
+// retryOnDisconnect runs call, and runs it again each time the connection is lost. It retries only if the agent has
+// responded at least once. Otherwise, and for any other error, it returns the error.
+//
+// call must set *responded when it receives a response. onDisconnect gets a message for the user before each retry.
+func (a *app) retryOnDisconnect(
+	ctx context.Context, c *client.Client, responded *bool, onDisconnect func(reason string), call func(context.Context) error,
+) error {
+	delay := minRetryDelay
 	everResponded := false
 	for {
 		*responded = false
 		err := call(ctx)
 		if *responded {
 			everResponded = true
-			delay = maxRetryDelay / 10
+			delay = minRetryDelay
 		}
+
 		if err == nil || !everResponded || !client.Lost(err) {
 			return err
 		}
 		if ctx.Err() != nil {
-			return context.Cause(ctx) // not that the connection was lost when the time was over
+			// The connection ended with the command, so report the timeout or the interruption.
+			return context.Cause(ctx)
 		}
+
 		onDisconnect(c.Explain(err).Error() + "; retrying")
-		if wait.For(ctx, delay) != nil {
+		if err := wait.For(ctx, delay); err != nil {
 			return context.Cause(ctx)
 		}
 		delay = min(2*delay, maxRetryDelay)
@@ -412,8 +447,10 @@ func (a *app) textOf(doc document, caps screen.Caps) string {
 	style := styleOf(caps)
 	style.All = a.flags.all
 	style.Fold = caps.Terminal && !style.All && a.foldsHealthy
+
 	switch doc.(type) {
-	case view.NewToken, view.FirstSite, *mirror.Mirror: // people copy these lines, so only the terminal may break them
+	case view.NewToken, view.FirstSite, *mirror.Mirror:
+		// People copy commands from these documents, so their lines must stay whole.
 		return doc.Text(style)
 	}
 	return view.Fit(doc.Text(style), style.Width)
@@ -455,11 +492,13 @@ func (a *app) writeDocument(doc document, indent bool) error {
 	return err
 }
 
-// display shows the documents of a watch: on a terminal in place of each other, otherwise one after the
-// other.
+// display prints the successive documents of a watch. On a terminal, each document replaces the previous one. Otherwise
+// they are printed one after the other.
 type display struct {
-	app      *app
-	frame    *screen.Frame
+	app *app
+	// frame is the area of the terminal that is redrawn. It is nil unless the output is text on a terminal.
+	frame *screen.Frame
+	// lastText is the text of the document in frame.
 	lastText string
 }
 

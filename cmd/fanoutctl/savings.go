@@ -34,7 +34,7 @@ may fetch whole layers instead, because they arrive sooner.`,
 			defer cancel()
 
 			// The progress bar appears only on a terminal, and only when there is something to download.
-			var board *screen.Board // nil until there is something to download
+			var board *screen.Board
 			job.Progress = func(done float64, text string) {
 				if board == nil && a.stderrCaps.Terminal {
 					board = screen.NewBoard(a.stderr, a.stderrCaps, []string{"deltas"})
@@ -46,7 +46,7 @@ may fetch whole layers instead, because they arrive sooner.`,
 
 			doc, err := job.Run(ctx, args[0], args[1])
 			if board != nil {
-				_ = board.Close() // if stderr doesn't work, there is no place for an error
+				_ = board.Close() // If stderr does not work, there is nowhere to report the error.
 			}
 			if err != nil {
 				return cmp.Or(context.Cause(ctx), err)
