@@ -52,6 +52,7 @@ The exit code is 1 if the disk is full, or if something could not be read.`,
 			if group == "" {
 				return &advice.Problem{What: "--for needs a group, such as hq/guangdong", Usage: true}
 			}
+
 			doc, err := a.runSeed(cmd.Context(), args[0], func(ctx context.Context, job *seed.Job) (view.Seed, error) {
 				return job.Export(ctx, group, after)
 			})
@@ -76,6 +77,7 @@ The exit code is 1 if the disk is full, or if something could not be read.`,
 			return nil
 		},
 	}
+
 	cmd.Flags().StringVar(&group, "for", "", "group that gets the disk (required)")
 	cmd.Flags().StringArrayVar(&after, "after", nil, "directory of an earlier disk, or its file "+seed.InventoryFile+"; can be repeated")
 	requireFlags(cmd, "for")
@@ -101,6 +103,7 @@ or if the disk was written for another group and this one needed nothing from it
 				doc, refused, err = job.Import(ctx)
 				return doc, err
 			})
+
 			if err == nil && refused {
 				return &exitError{
 					code: exitFailed,
@@ -121,14 +124,17 @@ or if the disk was written for another group and this one needed nothing from it
 	}
 }
 
-// runSeed runs an export or an import with its progress, and prints the result.
+// runSeed calls run, which exports to or imports from the seed disk in dir. It displays the progress
+// meanwhile, and prints the result.
 func (a *app) runSeed(
 	ctx context.Context, dir string, run func(context.Context, *seed.Job) (view.Seed, error),
 ) (doc view.Seed, err error) {
 	if dir == "" {
 		return doc, errors.New("the name of the directory is empty")
 	}
-	var bar *progress // nil until there is something to copy
+
+	// bar is nil until there is something to copy.
+	var bar *progress
 	show := func(done, total int64) {
 		if total == 0 {
 			return
@@ -143,6 +149,7 @@ func (a *app) runSeed(
 		}
 		bar.show(0, float64(done)/float64(total), text, total-done)
 	}
+
 	err = a.withClient(ctx, func(ctx context.Context, c *client.Client) (err error) {
 		agent, err := client.Call(ctx, c.Version, &adminv1.VersionRequest{})
 		if err != nil && status.Code(err) != codes.PermissionDenied { // a role for a group below is enough for an export
@@ -151,12 +158,14 @@ func (a *app) runSeed(
 		doc, err = run(ctx, &seed.Job{Agent: c.Seed(), Group: agent.GetGroup(), Dir: dir, Progress: show})
 		return err
 	})
+
 	if bar != nil {
 		bar.close()
 		if err != nil {
 			fmt.Fprintln(a.stderr, "What was copied is kept. To continue, run the same command again.")
 		}
 	}
+
 	if err != nil {
 		return doc, err
 	}

@@ -45,6 +45,7 @@ not compared, such as those of a site that does not answer.`,
 				if err := a.print(doc); err != nil {
 					return err
 				}
+
 				switch {
 				case replication.Differs(doc):
 					return &exitError{code: exitNotEqual}
@@ -55,6 +56,7 @@ not compared, such as those of a site that does not answer.`,
 			})
 		},
 	}
+
 	flags = a.addHarborFlags(cmd)
 	cmd.Flags().Var(&since, "since", "how far back to look for failed runs, such as 7d or 12h")
 	return cmd

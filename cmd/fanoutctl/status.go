@@ -41,7 +41,9 @@ the default. Only headquarters shows rollouts, and it shows conflicts only for t
 	}
 }
 
-// statusOf asks for all that `status` shows. noRoot is set if the agent knows only about itself.
+// statusOf fetches everything that "status" prints for a group and those below it. An empty group means all
+// that the user may view. noLeaderReason is set if the agent's group has no leader, so that the agent can
+// report only on itself.
 func statusOf(ctx context.Context, c *client.Client, group string) (_ view.Status, noLeaderReason string, err error) {
 	var tree view.Tree
 	err = retryInRegion(ctx, c, &group, func() error {
@@ -54,6 +56,8 @@ func statusOf(ctx context.Context, c *client.Client, group string) (_ view.Statu
 	if err != nil {
 		return view.Status{}, "", err
 	}
+
+	// Conflicts and deletions are listed only for the whole fabric. For a region, only its rollouts are added.
 	rollouts := &adminv1.RolloutsResponse{}
 	conflicts := &adminv1.ConflictsResponse{}
 	deletions := &adminv1.DeletionsResponse{}

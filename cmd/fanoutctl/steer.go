@@ -27,6 +27,7 @@ type steerAction struct {
 	appliesTo         func(*catalogv1.Rollout) bool
 }
 
+// steerActions lists all subcommands that control a rollout.
 var steerActions = []steerAction{
 	{
 		verb:      catalog.SteerPause,
@@ -119,9 +120,11 @@ func phaseFilter(phase string, wantInPhase bool) func(*catalogv1.Rollout) bool {
 	return func(r *catalogv1.Rollout) bool { return isActiveRollout(r) && (r.GetPhase() == phase) == wantInPhase }
 }
 
+// steerCommand builds the subcommand for an action.
 func (a *app) steerCommand(action steerAction) *cobra.Command {
 	req := &adminv1.SteerRolloutRequest{Verb: action.verb}
 	var yes, frozen, wait bool
+
 	use := action.verb + " ID"
 	argsText := "the ID of a rollout"
 	argCount := 1
@@ -136,6 +139,7 @@ func (a *app) steerCommand(action steerAction) *cobra.Command {
 		use = use + " --past " + strings.Join(action.pastValues, "|") + " --reason R"
 		exampleArgs = exampleArgs + " --past " + action.pastValues[0]
 	}
+
 	cmd := &cobra.Command{
 		Use:               use,
 		Short:             action.short,
@@ -151,17 +155,20 @@ func (a *app) steerCommand(action steerAction) *cobra.Command {
 				req.Past = catalog.PastFreezes
 				action.confirmation = "Roll back rollout %s? All groups return to their previous images, also frozen ones."
 			}
+
 			if len(action.pastValues) > 0 && strings.TrimSpace(req.GetReason()) == "" {
 				return wrongUsage("--reason is empty", "Say why the rollout continues; the reason stays in its history.")
 			}
 			if action.confirmation != "" && !yes && !a.canAsk {
 				return wrongUsage("confirmation is required, but this is not a terminal", "To "+strings.Replace(action.verb, "rollback", "roll back", 1)+" without confirmation, use --yes.")
 			}
+
 			return a.withRollout(cmd.Context(), args[0], func(ctx context.Context, c *client.Client, id string) error {
 				if id != args[0] {
 					fmt.Fprintf(a.stderr, "%s names rollout %s.\n", screen.Clean(args[0]), screen.Clean(id))
 				}
 				req.Id = id
+
 				if action.confirmation != "" && !yes {
 					if err := a.confirmSteer(ctx, c, action, req.GetId()); err != nil {
 						return err
@@ -174,6 +181,7 @@ func (a *app) steerCommand(action steerAction) *cobra.Command {
 			})
 		},
 	}
+
 	cmd.Flags().StringVar(&req.Reason, "reason", "", "reason to show in the history of the rollout")
 	if len(action.pastValues) > 0 {
 		cmd.Flags().StringVar(&req.Past, "past", "", "what to ignore: "+strings.Join(action.pastValues, ", ")+" (required)")
@@ -185,6 +193,7 @@ func (a *app) steerCommand(action steerAction) *cobra.Command {
 		cmd.Flags().BoolVar(&frozen, "frozen", false, "also roll back groups that are frozen; needs the role operator, too")
 		cmd.Flags().BoolVar(&wait, "wait", false, "return when the rollback has ended")
 	}
+
 	yesHelp := "accepted for scripts; this command asks for no confirmation"
 	if action.confirmation != "" {
 		yesHelp = "do not ask for confirmation"
@@ -193,7 +202,8 @@ func (a *app) steerCommand(action steerAction) *cobra.Command {
 	return cmd
 }
 
-// example returns the examples of a command.
+// example returns the examples for the help, with args as the arguments. An action with --past requires a
+// reason, so it has no example without --reason.
 func (s steerAction) example(args string) string {
 	withReason := fmt.Sprintf("  fanoutctl rollout %s %s --reason \"seen on the dashboard\"", s.verb, args)
 	if len(s.pastValues) > 0 {
@@ -202,7 +212,7 @@ func (s steerAction) example(args string) string {
 	return fmt.Sprintf("  fanoutctl rollout %s %s\n", s.verb, args) + withReason
 }
 
-// confirmSteer shows the rollout and asks for confirmation.
+// confirmSteer prints the rollout, and asks whether to carry out the action.
 func (a *app) confirmSteer(ctx context.Context, c *client.Client, action steerAction, id string) error {
 	r, err := getRollouts(ctx, c, id)
 	if err != nil {
@@ -215,6 +225,7 @@ func (a *app) confirmSteer(ctx context.Context, c *client.Client, action steerAc
 	if action.verb == catalog.SteerRollback && doc.Settled && doc.Undone == nil {
 		return nil // the agent says why it is too late
 	}
+
 	fmt.Fprint(a.stderr, a.textOf(doc, a.stderrCaps))
 	question := fmt.Sprintf(action.question(doc), id)
 	if action.verb == catalog.SteerRollback {
@@ -223,8 +234,8 @@ func (a *app) confirmSteer(ctx context.Context, c *client.Client, action steerAc
 	return a.confirm(ctx, question, "the rollout was not changed")
 }
 
-// warnOfHalfWay tells a script what the confirmation tells a person: a rollback returns some groups to a release that
-// did not reach all, and so may be bad, too.
+// warnOfHalfWay warns if a rollback returns some groups to an earlier release that never reached all groups,
+// and so may be bad too. It is for --yes, because otherwise the confirmation has the same warning.
 func (a *app) warnOfHalfWay(ctx context.Context, c *client.Client, id string) {
 	r, err := getRollouts(ctx, c, id)
 	if err != nil {
@@ -236,7 +247,8 @@ func (a *app) warnOfHalfWay(ctx context.Context, c *client.Client, id string) {
 	}
 }
 
-// warnOfKeptImages names the groups in which a rollback leaves the image, since they had it before the rollout.
+// warnOfKeptImages names the groups that keep an image after a rollback, because they had it before the
+// rollout.
 func (a *app) warnOfKeptImages(r *catalogv1.Rollout) {
 	keptBy := map[string][]string{}
 	for _, g := range r.GetGroups() {
@@ -244,6 +256,7 @@ func (a *app) warnOfKeptImages(r *catalogv1.Rollout) {
 			keptBy[ref] = append(keptBy[ref], g.GetGroup())
 		}
 	}
+
 	for _, ref := range slices.Sorted(maps.Keys(keptBy)) {
 		fmt.Fprintf(a.stderr, "Warning: this image of %s stays at %s, which had it before the rollout.\n"+
 			"To replace it there, promote the earlier image after the rollback: fanoutctl promote %[1]s@DIGEST\n",
@@ -251,8 +264,11 @@ func (a *app) warnOfKeptImages(r *catalogv1.Rollout) {
 	}
 }
 
-// describeRollbackEffects names the refs that do not go back with a rollout where another one has changed them since, or needs the same image.
+// describeRollbackEffects returns sentences about the less obvious effects of a rollback, to append to its
+// confirmation. They name the refs that stay because another rollout has changed them since or needs the same
+// image, the tags that are deleted, and the incomplete rollouts to which some groups return.
 func describeRollbackEffects(rollout view.Rollout) string {
+	// refsByRollout has the refs that stay, by the ID of the rollout that is the reason.
 	refsByRollout := map[string][]string{}
 	for _, ref := range slices.Sorted(maps.Keys(rollout.SharedWith)) {
 		refsByRollout[rollout.SharedWith[ref]] = append(refsByRollout[rollout.SharedWith[ref]], ref)
@@ -262,6 +278,7 @@ func describeRollbackEffects(rollout view.Rollout) string {
 			refsByRollout[x.SupersededBy] = append(refsByRollout[x.SupersededBy], x.Ref)
 		}
 	}
+
 	var out strings.Builder
 	for _, id := range slices.Sorted(maps.Keys(refsByRollout)) {
 		fmt.Fprintf(&out, " Groups that have rollout %s keep its %s.", id, shortList(refsByRollout[id]))
@@ -275,8 +292,9 @@ func describeRollbackEffects(rollout view.Rollout) string {
 	return screen.Clean(out.String())
 }
 
-// refsAddedBy returns the refs that are deleted in a rollback: some groups had none before the rollout, and none had another image.
-// Headquarters has had the image since its push.
+// refsAddedBy returns the refs that a rollout has created, and that its rollback therefore deletes. These are
+// the refs that some groups lacked before the rollout, and for which no group had another image. A group that
+// had the same image does not count, because headquarters has had it since the push.
 func refsAddedBy(rollout view.Rollout) (refs []string) {
 	for i, ref := range rollout.Refs {
 		added := false
@@ -289,6 +307,7 @@ func refsAddedBy(rollout view.Rollout) (refs []string) {
 				}
 			}
 		}
+
 		if added && !replaced {
 			refs = append(refs, ref.Ref)
 		}
@@ -296,7 +315,7 @@ func refsAddedBy(rollout view.Rollout) (refs []string) {
 	return refs
 }
 
-// shortList lists some refs, shortened.
+// shortList joins the first few names with commas, and counts the others.
 func shortList(names []string) string {
 	const limit = 5
 	if n := len(names); n > limit {
@@ -305,7 +324,8 @@ func shortList(names []string) string {
 	return strings.Join(names, ", ")
 }
 
-// question returns what is asked before the command changes a rollout.
+// question returns the confirmation to ask before the action changes a rollout, with %s for the rollout's ID.
+// Aborting a rollback has a different effect than aborting a rollout, so it has its own questions.
 func (s steerAction) question(rollout view.Rollout) string {
 	isRollingBack := rollout.Phase == catalog.RolloutRollingBack || rollout.ResumePhase == catalog.RolloutRollingBack
 	switch {
@@ -317,6 +337,8 @@ func (s steerAction) question(rollout view.Rollout) string {
 	return "Stop waiting for rollout %s? All groups still return to their previous images, the last ones when they can."
 }
 
+// steerRollout sends an action to headquarters, and prints the rollout. If wait is true, it follows the
+// rollback to its end.
 func (a *app) steerRollout(ctx context.Context, c *client.Client, req *adminv1.SteerRolloutRequest, wait bool) error {
 	resp, err := client.Call(ctx, c.SteerRollout, req)
 	if err != nil {
@@ -338,6 +360,7 @@ func (a *app) steerRollout(ctx context.Context, c *client.Client, req *adminv1.S
 		}
 		return a.followRollout(ctx, c, req.GetId(), mode)
 	}
+
 	now := time.Now()
 	doc := view.RolloutOf(resp.GetRollout(), nil, &now)
 	if err := a.print(doc); err != nil || req.GetVerb() != catalog.SteerRollback {

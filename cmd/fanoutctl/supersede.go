@@ -13,20 +13,23 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// leaveAnswer is the answer that leaves the other refs of a superseded rollout as they are.
+// leaveAnswer is the answer to askOthers that leaves the other refs of a superseded rollout as they are.
 const leaveAnswer = "leave"
 
-// addOthersFlag adds the flag for the other refs of superseded rollouts.
+// addOthersFlag adds --others. A new rollout can supersede an active one that also has other refs. The flag
+// decides what happens to those refs.
 func (a *app) addOthersFlag(cmd *cobra.Command, req *adminv1.StartRolloutRequest) {
 	cmd.Flags().StringVar(&req.Others, "others", "", "with --supersede: finish or rollback the other refs of these rollouts (default: they stay as they are)")
 	a.completeFlag(cmd, "others", fixedCompletion(catalog.OthersFinish, catalog.OthersRollback))
 }
 
-// askOthers asks what happens to the refs that superseded rollouts have half way, unless the user has said it.
+// askOthers asks what should happen to the other refs of superseded rollouts, if those refs have reached some
+// groups already. It stores the answer in req.Others. It does not ask if --others is set.
 func (a *app) askOthers(ctx context.Context, req *adminv1.StartRolloutRequest, superseded []*adminv1.SupersededRollout) error {
 	if req.GetOthers() != "" {
 		return nil
 	}
+
 	var halfWay []string
 	for _, s := range superseded {
 		if s.GetReleased() > 0 && len(s.GetLeft()) > 0 {
@@ -49,6 +52,7 @@ func (a *app) askOthers(ctx context.Context, req *adminv1.StartRolloutRequest, s
 	if err != nil {
 		return err
 	}
+
 	if answer != leaveAnswer {
 		req.Others = answer
 	}

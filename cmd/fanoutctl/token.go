@@ -61,6 +61,7 @@ func (a *app) tokenCreateCommand() *cobra.Command {
 	var helm helmLine
 	var reporter string
 	req := &adminv1.CreateTokenRequest{}
+
 	cmd := &cobra.Command{
 		Use:   "create (--group GROUP --site SITE | --standby --site SITE | --user USER | --reporter NAME)",
 		Short: "Print the command with which a new site or user joins",
@@ -94,17 +95,20 @@ func (a *app) tokenCreateCommand() *cobra.Command {
 			case certTTL != 0:
 				req.CertificateLifetime = durationpb.New(time.Duration(certTTL))
 			}
+
 			if err := helm.check(cmd.Flags(), req); err != nil {
 				return err
 			}
 			if ttl != 0 {
 				req.Valid = durationpb.New(time.Duration(ttl))
 			}
+
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				return a.printNewToken(ctx, c, req, &helm)
 			})
 		},
 	}
+
 	cmd.Flags().StringVar(&req.Group, "group", "", "path of the site's group, such as hq/guangdong")
 	cmd.Flags().StringVar(&req.Site, "site", "", "name of the site")
 	cmd.Flags().Var(&ttl, "ttl", "how long the token can be used, such as 2d or 1h (default 24h)")
@@ -112,19 +116,23 @@ func (a *app) tokenCreateCommand() *cobra.Command {
 	cmd.Flags().StringVar(&req.User, "user", "", "name of a person or a pipeline, instead of a site")
 	cmd.Flags().Var(&certTTL, "cert-ttl", "how long the user's certificate is valid (default 90d)")
 	helm.addFlags(cmd.Flags())
+
 	cmd.Flags().BoolVar(&req.Standby, "standby", false, "make the site a standby, which gets the keys of headquarters")
 	for _, other := range []string{"user", "registry-host", "helm"} {
 		cmd.MarkFlagsMutuallyExclusive("standby", other)
 	}
+
 	cmd.Flags().StringVar(&reporter, "reporter", "", "name of a reporter, instead of a site")
 	for _, other := range []string{"site", "user", "standby", "registry-host", "helm", "ttl", "cert-ttl"} {
 		cmd.MarkFlagsMutuallyExclusive("reporter", other)
 	}
+
 	a.completeFlag(cmd, "group", a.completeGroups)
 	return cmd
 }
 
-// printNewToken creates a token, and prints the line that uses it.
+// printNewToken creates a join token for a site or a user, and prints the command line that uses it. The token
+// is generated here, and headquarters gets only its key.
 func (a *app) printNewToken(ctx context.Context, c *client.Client, req *adminv1.CreateTokenRequest, helm *helmLine) error {
 	token := join.NewToken()
 	req.Key = token.Key()
@@ -133,10 +141,13 @@ func (a *app) printNewToken(ctx context.Context, c *client.Client, req *adminv1.
 			return err
 		}
 	}
+
 	resp, err := a.createToken(ctx, c, req)
 	if err != nil {
 		return err
 	}
+
+	// An older agent ignores the fields that it does not support, so check that the stored token has them.
 	if req.Standby && !resp.GetToken().GetStandby() {
 		return &advice.Problem{What: "the root of headquarters is too old for --standby", Hint: "Upgrade the agents of headquarters."}
 	}
@@ -146,6 +157,7 @@ func (a *app) printNewToken(ctx context.Context, c *client.Client, req *adminv1.
 	} else if len(req.RegistryHosts) > 0 {
 		return &advice.Problem{What: "the root of headquarters is too old for --registry-host", Hint: "Upgrade the agents of headquarters."}
 	}
+
 	a.printWarnings(resp.GetWarnings())
 	doc := view.NewTokenOf(resp, string(token))
 	if helm.enabled {
@@ -157,7 +169,8 @@ func (a *app) printNewToken(ctx context.Context, c *client.Client, req *adminv1.
 // headquartersStartTimeout is how long an agent may take to start and to have a root.
 const headquartersStartTimeout = 10 * time.Second
 
-// createToken creates a token. Headquarters was often started a moment before, so it gets some time to answer.
+// createToken asks headquarters to store a token. The command often runs right after headquarters was started,
+// so it retries for up to headquartersStartTimeout while the agent is unavailable.
 func (a *app) createToken(ctx context.Context, c *client.Client, req *adminv1.CreateTokenRequest) (*adminv1.CreateTokenResponse, error) {
 	began := time.Now()
 	printedNote := false
@@ -166,6 +179,7 @@ func (a *app) createToken(ctx context.Context, c *client.Client, req *adminv1.Cr
 		if !client.Lost(err) || time.Since(began) > headquartersStartTimeout {
 			return r, err
 		}
+
 		if !printedNote {
 			printedNote = true
 			fmt.Fprintf(a.stderr, "Waiting for headquarters to start: %v\n", c.Explain(err))
@@ -192,6 +206,7 @@ Headquarters has those of sites and users. Each group has those of its own repor
 				if err != nil {
 					return err
 				}
+
 				if group == "" && grouppath.Parent(r.GetGroup()) != "" {
 					fmt.Fprintln(a.stderr, "This group has only the tokens of its reporters. For those of sites and users, ask headquarters.")
 				}
@@ -199,11 +214,14 @@ Headquarters has those of sites and users. Each group has those of its own repor
 			})
 		},
 	}
+
 	cmd.Flags().StringVar(&group, "group", "", "list the tokens of this group's reporters instead")
 	a.completeFlag(cmd, "group", a.completeGroups)
 	return cmd
 }
 
+// listTokens returns the tokens that the agent's group stores, or the reporter tokens of another group if
+// group is set. An older agent ignores the group, which is reported as an error.
 func listTokens(ctx context.Context, c *client.Client, group string) (*adminv1.TokensResponse, error) {
 	r, err := client.Call(ctx, c.Tokens, &adminv1.TokensRequest{Group: group})
 	if err == nil && group != "" && r.GetGroup() == "" {
@@ -228,6 +246,7 @@ remove". A reporter that has it can report no more.`,
 				if err != nil {
 					return err
 				}
+
 				req := deleteTokenRequest(r, args[0])
 				if req == nil {
 					return &advice.Problem{
@@ -235,6 +254,7 @@ remove". A reporter that has it can report no more.`,
 						Hint: "For the token of a reporter, add --group. To list the tokens, run: fanoutctl token list",
 					}
 				}
+
 				if _, err := client.Call(ctx, c.DeleteToken, req); err != nil {
 					return err
 				}
@@ -242,6 +262,7 @@ remove". A reporter that has it can report no more.`,
 			})
 		},
 	}
+
 	cmd.Flags().StringVar(&group, "group", "", "group of the reporter that has the token (default: that of the agent)")
 	a.completeFlag(cmd, "group", a.completeGroups)
 	return cmd

@@ -20,7 +20,8 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// podNamePattern matches the names that the chart gives its pods: that of the release, and a number.
+// podNamePattern matches the names that the Helm chart gives its pods: the name of the Helm release, a hyphen,
+// and a number.
 var podNamePattern = regexp.MustCompile(`^([a-z](?:[a-z0-9-]{0,48}[a-z0-9])?)-(0|[1-9][0-9]?)$`)
 
 // helmLine builds the helm command that gives a pod its token. With an image it installs a release, and otherwise it
@@ -41,10 +42,11 @@ func (h *helmLine) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&h.namespace, "namespace", "fanout", "with --helm: namespace of the release")
 }
 
-// installs reports whether the line is for a new release. A group that has lost its cluster gets one, too.
+// installs reports whether the command installs a new Helm release. That is the case for a new group, and for
+// a group that has lost its cluster.
 func (h *helmLine) installs() bool { return h.image != "" }
 
-// check checks the flags.
+// check validates the flags, and derives the names and the number of pods from the site in req.
 func (h *helmLine) check(f *pflag.FlagSet, req *adminv1.CreateTokenRequest) error {
 	if !h.enabled {
 		if slices.ContainsFunc([]string{"image", "chart", "release", "namespace"}, f.Changed) {
@@ -55,6 +57,7 @@ func (h *helmLine) check(f *pflag.FlagSet, req *adminv1.CreateTokenRequest) erro
 	if req.GetUser() != "" {
 		return wrongUsage("--helm is only for sites", "Leave it out.")
 	}
+
 	prefix, number, ok := splitPodName(req.GetSite())
 	if !ok {
 		return wrongUsage(fmt.Sprintf("--site %q is not the name of a pod", req.GetSite()),
@@ -66,12 +69,15 @@ func (h *helmLine) check(f *pflag.FlagSet, req *adminv1.CreateTokenRequest) erro
 	if h.installs() && number > 0 {
 		return wrongUsage("a new release begins with the pod "+prefix+"-0", "To add "+req.GetSite()+" to its release, leave out --image.")
 	}
+
 	h.podPrefix = prefix
 	h.release = cmp.Or(h.release, prefix)
 	h.replicas = number + 1
 	return nil
 }
 
+// splitPodName splits a name such as "sz-0" into its prefix and its number. ok is false if the chart would not
+// give a pod that name.
 func splitPodName(name string) (prefix string, number int, ok bool) {
 	parts := podNamePattern.FindStringSubmatch(name)
 	if parts == nil {
@@ -81,20 +87,24 @@ func splitPodName(name string) (prefix string, number int, ok bool) {
 	return parts[1], number, true
 }
 
-// complete adds what follows from the pods that the group has already. They stay, and the new pod gets their hosts,
-// since one Service is in front of all of them.
+// complete adjusts h and req to the pods that the group already has. The number of replicas must cover those
+// pods, so that they stay. The new pod gets their registry hosts unless req names some, because one Service is
+// in front of all pods.
 func (h *helmLine) complete(ctx context.Context, c *client.Client, req *adminv1.CreateTokenRequest) error {
 	req.ShareHosts = true
+
 	fabric, err := getTree(ctx, c)
 	if err != nil {
 		return err
 	}
+
 	var members []*adminv1.TreeMember
 	for _, g := range fabric.GetGroups() {
 		if g.GetGroup() == req.GetGroup() {
 			members = g.GetMembers()
 		}
 	}
+
 	for _, m := range members {
 		prefix, number, _ := splitPodName(m.GetSite())
 		if prefix != h.podPrefix {
@@ -105,11 +115,13 @@ func (h *helmLine) complete(ctx context.Context, c *client.Client, req *adminv1.
 		}
 		h.replicas = max(h.replicas, number+1)
 	}
+
 	if len(req.RegistryHosts) == 0 {
 		if req.RegistryHosts, err = commonHosts(members); err != nil {
 			return err
 		}
 	}
+
 	switch {
 	case !h.installs() && len(members) == 0:
 		return &advice.Problem{
@@ -125,13 +137,14 @@ func (h *helmLine) complete(ctx context.Context, c *client.Client, req *adminv1.
 	return nil
 }
 
-// commonHosts returns the hosts that all embedded registries of a group have. Those of Kubernetes' services don't count,
-// since no node can resolve them.
+// commonHosts returns the hosts of a group's embedded registries, or an error unless all have the same ones.
+// It ignores the names of Kubernetes Services (*.svc), because nodes can't resolve them.
 func commonHosts(members []*adminv1.TreeMember) (common []string, err error) {
 	for _, m := range members {
 		if m.GetRegistryType() != "embedded" {
 			continue
 		}
+
 		var memberHosts []string
 		for _, url := range m.GetRegistryUrls() {
 			if host := hosts.OfURL(url); !strings.HasSuffix(host, ".svc") {
@@ -147,12 +160,14 @@ func commonHosts(members []*adminv1.TreeMember) (common []string, err error) {
 	return common, nil
 }
 
-// command returns the line for a token that headquarters has stored.
+// command returns the helm command line for a token that headquarters has stored.
 func (h *helmLine) command(resp *adminv1.CreateTokenResponse, token join.Token) string {
 	stored := resp.GetToken()
 	list := func(items []string) string { return "{" + strings.Join(items, ",") + "}" }
+
 	words := []string{"helm", "upgrade", h.release, h.chart, "-n", h.namespace, "--reuse-values"}
-	var stringValues []string // a token can look like a number
+	// These values are passed with --set-string, because a token can look like a number.
+	var stringValues []string
 	if h.installs() {
 		words = []string{"helm", "install", h.release, h.chart, "-n", h.namespace, "--create-namespace"}
 		stringValues = append(stringValues, "image="+h.image, "fullnameOverride="+h.podPrefix, "group="+stored.GetGroup())
@@ -163,6 +178,7 @@ func (h *helmLine) command(resp *adminv1.CreateTokenResponse, token join.Token) 
 	if len(stored.GetRegistryHosts()) > 0 {
 		stringValues = append(stringValues, "expose.hosts="+list(stored.GetRegistryHosts()))
 	}
+
 	var sums []string
 	for _, sum := range resp.GetAuthorities() {
 		sums = append(sums, join.FormatChecksum(sum))
@@ -170,6 +186,7 @@ func (h *helmLine) command(resp *adminv1.CreateTokenResponse, token join.Token) 
 	stringValues = append(stringValues, "join.addresses="+list(resp.GetAddresses()), "join.authorities="+list(sums),
 		"join.tokens."+stored.GetSite()+"="+string(token))
 	words = append(words, "--set", fmt.Sprintf("join.enabled=true,replicas=%d", h.replicas), "--set-string", strings.Join(stringValues, ","))
+
 	for i, word := range words {
 		words[i] = phrase.ShellQuote(word)
 	}

@@ -61,6 +61,7 @@ this agent knows itself, and the exit code is 1.`,
 			if displayed.Depth < 0 {
 				return wrongUsage(fmt.Sprintf("--depth %d is negative: use a number of levels, such as 2, or 0 for all", displayed.Depth), "")
 			}
+
 			printedNote := false
 			return a.streamDocuments(cmd.Context(), watch, func(ctx context.Context, c *client.Client, show func(document) error) error {
 				showTree := func(r *adminv1.TreeResponse) error {
@@ -76,6 +77,7 @@ this agent knows itself, and the exit code is 1.`,
 			})
 		},
 	}
+
 	f := cmd.Flags()
 	f.BoolVarP(&watch, "watch", "w", false, "keep running and show changes")
 	f.IntVar(&displayed.Depth, "depth", 0, "number of levels to show; 0 means all")
@@ -85,8 +87,8 @@ this agent knows itself, and the exit code is 1.`,
 	return cmd
 }
 
-// partialAnswerError returns an error if the output shows only what one agent knows. A watch continues instead, until
-// there is a root again.
+// partialAnswerError returns an error if the agent's group has no leader, so that the output covers only that
+// agent. For a watch it returns nil, because the watch continues until there is a leader again.
 func partialAnswerError(watch bool, noLeaderReason string) error {
 	if watch {
 		return nil
@@ -156,6 +158,7 @@ code is 1.`,
 			})
 		},
 	}
+
 	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "keep running and show changes")
 	cmd.Flags().StringVar(&group, "group", "", "show only the sites of this group and of those below it")
 	a.completeFlag(cmd, "group", func(cmd *cobra.Command, _ []string, start string) ([]string, cobra.ShellCompDirective) {
@@ -171,6 +174,7 @@ func (a *app) streamDocuments(ctx context.Context, watch bool, call func(context
 	if !watch {
 		return a.withClient(ctx, func(ctx context.Context, c *client.Client) error { return call(ctx, c, a.print) })
 	}
+
 	responded := false
 	everResponded := false
 	err := a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
@@ -183,13 +187,15 @@ func (a *app) streamDocuments(ctx context.Context, watch bool, call func(context
 			})
 		})
 	})
+
 	if everResponded && errors.Is(err, errTimeout) {
 		return nil // a timeout is the normal end of a watch
 	}
 	return err
 }
 
-// silenceLimit is the limit for silence. A watch has none, because nothing may change for a long time.
+// silenceLimit returns how long the agent may take to send the next message. It returns 0, meaning no limit,
+// for a watch, because nothing may change for a long time.
 func silenceLimit(watch bool) time.Duration {
 	if watch {
 		return 0
@@ -197,5 +203,5 @@ func silenceLimit(watch bool) time.Duration {
 	return client.Silence
 }
 
-// unlimitedArgs is for commands with any number of arguments.
+// unlimitedArgs is the maximum for commands that take any number of arguments.
 const unlimitedArgs = math.MaxInt

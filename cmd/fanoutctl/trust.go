@@ -94,13 +94,15 @@ func (a *app) trustFileCommand(use, short, long string, run func(dir string, ttl
 			return a.print(keys)
 		},
 	}
+
 	cmd.Flags().StringVar(&dir, "dir", "", "directory of the keys (required)")
 	cmd.Flags().Var(&ttl, "ttl", "validity of the signing keys, such as 365d (default 730d)")
 	requireFlags(cmd, "dir")
 	return cmd
 }
 
-// createKeys creates the files of trust init.
+// createKeys runs "trust init": it creates a root key and a signing key, and writes the three key files to
+// dir. It fails if one of the files exists.
 func createKeys(dir string, ttl time.Duration) (view.SigningKeys, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return view.SigningKeys{}, err
@@ -114,6 +116,7 @@ func createKeys(dir string, ttl time.Duration) (view.SigningKeys, error) {
 			}
 		}
 	}
+
 	rootPublic, rootKey, err := ed25519.GenerateKey(nil)
 	if err != nil {
 		return view.SigningKeys{}, err
@@ -122,6 +125,7 @@ func createKeys(dir string, ttl time.Duration) (view.SigningKeys, error) {
 	if err != nil {
 		return view.SigningKeys{}, err
 	}
+
 	encodedRootKey, err := trust.EncodePrivate(rootKey, nil)
 	if err != nil {
 		return view.SigningKeys{}, err
@@ -150,6 +154,7 @@ func changeKeys(dir string, ttl time.Duration,
 	if err != nil {
 		return none, fmt.Errorf("%s: %w", filepath.Join(dir, rootKeyFile), err)
 	}
+
 	path := filepath.Join(dir, signingKeyFile)
 	if data, err = files.ReadFile(path); err != nil {
 		return none, fmt.Errorf("reading the signing key: %w", err)
@@ -162,6 +167,7 @@ func changeKeys(dir string, ttl time.Duration,
 	if err != nil {
 		return none, err
 	}
+
 	next := &trust.Document{Version: current.Version + 1, Ends: time.Now().Add(ttl)}
 	if next.Keys, err = change(&signingKey, slices.Clone(current.Keys)); err != nil {
 		return none, err
@@ -175,6 +181,7 @@ func writeSigningKey(dir string, rootKey, signingKey ed25519.PrivateKey, keyList
 	if err != nil {
 		return none, err
 	}
+
 	file, err := trust.EncodePrivate(signingKey, signed)
 	if err != nil {
 		return none, err
@@ -183,6 +190,7 @@ func writeSigningKey(dir string, rootKey, signingKey ed25519.PrivateKey, keyList
 	if err := writeKeyFile(path, file); err != nil {
 		return none, err
 	}
+
 	doc := view.SigningKeys{
 		SchemaVersion: view.SchemaVersion,
 		Root:          filepath.Join(dir, rootPublicFile),
@@ -196,7 +204,7 @@ func writeSigningKey(dir string, rootKey, signingKey ed25519.PrivateKey, keyList
 	return doc, nil
 }
 
-// writeKeyFile replaces a file, which only its owner can read.
+// writeKeyFile creates or replaces a file that only its owner can read.
 func writeKeyFile(path string, data []byte) error {
 	return replaceFile(path, func(w io.Writer) error {
 		_, err := w.Write(data)

@@ -40,11 +40,16 @@ region, that is the default.`,
 				if err != nil {
 					return err
 				}
+
+				// withClient does this only when its function returns, which here is when the user ends the
+				// command.
 				a.peers.learn(ctx, c)
+
 				page, err := ui.New(user)
 				if err != nil {
 					return err
 				}
+
 				listener, err := net.Listen("tcp", "127.0.0.1:"+strconv.Itoa(int(port)))
 				if err != nil {
 					return &advice.Problem{
@@ -53,21 +58,25 @@ region, that is the default.`,
 						Err:  err,
 					}
 				}
+
 				fmt.Fprintf(a.stderr, "The page acts as %s at %s until you press Ctrl-C. This address works once:\n", screen.Clean(user.User), c.Server())
 				fmt.Fprintln(a.stdout, page.URL(listener.Addr()))
 				if !noBrowser {
-					go a.openBrowser(context.WithoutCancel(ctx), page.URL(listener.Addr())) // the browser outlives the command
+					// The browser must stay open when the command ends.
+					go a.openBrowser(context.WithoutCancel(ctx), page.URL(listener.Addr()))
 				}
 				return page.Serve(ctx, listener)
 			})
 		},
 	}
+
 	cmd.Flags().Uint16Var(&port, "port", 0, "port on 127.0.0.1 (default: any free one)")
 	cmd.Flags().BoolVar(&noBrowser, "no-browser", false, "only print the address")
 	return cmd
 }
 
-// pageUser returns the user as a reader of the page. It fails if they may not view the region.
+// pageUser returns the user's name and the connection through which the web page reads and changes the fabric.
+// It returns an error if the user may not view the region. An empty region means all that the user may view.
 func pageUser(ctx context.Context, c *client.Client, region string) (*web.Reader, error) {
 	agent := &ui.Agent{Client: c, Region: region}
 	err := retryInRegion(ctx, c, &agent.Region, func() error {
@@ -77,6 +86,7 @@ func pageUser(ctx context.Context, c *client.Client, region string) (*web.Reader
 	if err != nil {
 		return nil, err
 	}
+
 	v, err := agent.Version(ctx)
 	if err != nil {
 		return nil, err

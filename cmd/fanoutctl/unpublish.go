@@ -78,6 +78,7 @@ because all others had failed at the --timeout; 5 if deletions were still in pro
 			return a.unpublish(cmd.Context(), ref, wait, !yes && a.canAsk)
 		},
 	}
+
 	cmd.Flags().BoolVar(&wait, "wait", false, "return when every site has deleted the tag")
 	cmd.Flags().BoolVar(&purge, "purge", false, "also remove the image for good, without an undo")
 	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
@@ -88,7 +89,8 @@ because all others had failed at the --timeout; 5 if deletions were still in pro
 	return cmd
 }
 
-// requireTaggedRef requires a ref with a tag: the tag to delete has no default.
+// requireTaggedRef requires exactly one argument, a ref with a tag or a digest. Unlike in other commands, the
+// tag to delete does not default to "latest".
 func requireTaggedRef(cmd *cobra.Command, given []string) error {
 	if err := argsBetween(1, 1, "one REF")(cmd, given); err != nil {
 		return err
@@ -126,7 +128,8 @@ headquarters has the tag again, and the command says which sites need a promotio
 	}
 }
 
-// unpublish deletes a tag everywhere. With ask, it first asks on the terminal.
+// unpublish deletes a tag at all sites. If ask is true, it first asks for confirmation on the terminal. If
+// wait is true, it returns when the sites have deleted the tag.
 func (a *app) unpublish(ctx context.Context, ref string, wait, ask bool) error {
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		if ask {
@@ -134,6 +137,7 @@ func (a *app) unpublish(ctx context.Context, ref string, wait, ask bool) error {
 				return err
 			}
 		}
+
 		resp, err := client.Call(a.withTrace(ctx), c.Unpublish, &adminv1.UnpublishRequest{Ref: ref})
 		if err != nil {
 			return err
@@ -151,6 +155,7 @@ func (a *app) unpublish(ctx context.Context, ref string, wait, ask bool) error {
 			progress.show(0, completedShare(t.Delivered, t.Sites), text, 0)
 		}, func(text string) { progress.note(0, text) })
 		progress.close()
+
 		if last != nil {
 			sites := view.SitesOf(last.GetSites())
 			asOf := last.GetAsOf().AsTime().Truncate(time.Second)
@@ -164,7 +169,8 @@ func (a *app) unpublish(ctx context.Context, ref string, wait, ask bool) error {
 	})
 }
 
-// printDeletion prints the result of a deletion or a purge. A table also lists the sites, unless all are done.
+// printDeletion prints the result of a deletion or a purge. Text output also has a table of the sites, unless
+// all are done.
 func (a *app) printDeletion(doc view.Unpublish) error {
 	err := a.print(doc)
 	if err == nil && a.flags.output == "table" && doc.Sites != nil && countMissingSites(*doc.Sites) > 0 {
@@ -173,7 +179,8 @@ func (a *app) printDeletion(doc view.Unpublish) error {
 	return err
 }
 
-// confirmUnpublish asks before a tag disappears where people use it. If no site shows it, there is nothing to ask.
+// confirmUnpublish asks for confirmation before a tag is deleted at sites that serve it. It does not ask if no
+// site serves the tag. It returns an error if an active rollout has the tag.
 func (a *app) confirmUnpublish(ctx context.Context, c *client.Client, ref string) error {
 	if tag := tagBehindDigest(ctx, c, ref); tag != "" {
 		fmt.Fprintf(a.stderr, "Warning: this digest is not pinned, so it stands for the tag %s.\n", tag)
@@ -185,10 +192,12 @@ func (a *app) confirmUnpublish(ctx context.Context, c *client.Client, ref string
 			Hint: "Wait for its end, or end it: fanoutctl rollout abort " + id,
 		}
 	}
+
 	sites := getSiteStates(ctx, c, ref)
 	if sites == nil {
 		return a.confirm(ctx, fmt.Sprintf("Delete %s at every site?", ref), "the tag was not deleted")
 	}
+
 	servingSites := 0
 	for _, s := range view.SitesOf(sites) {
 		if s.Digest != "" && states.Ref(s.State) != states.Unsubscribed {
@@ -201,13 +210,14 @@ func (a *app) confirmUnpublish(ctx context.Context, c *client.Client, ref string
 	return a.confirm(ctx, fmt.Sprintf("Delete %s at %s at once, without waves?", ref, view.Plural(servingSites, "site")), "the tag was not deleted")
 }
 
-// tagBehindDigest returns the ref that a digest without a tag stands for. It is empty for a pin, for any other kind of
-// name, and if the agent can't tell.
+// tagBehindDigest returns the tagged ref that the agent would delete for a ref of the form REPOSITORY@DIGEST.
+// It returns "" if the digest is pinned, if ref has another form, or if the agent can't resolve it.
 func tagBehindDigest(ctx context.Context, c *client.Client, ref string) string {
 	given := pasted.Parse(ref)
 	if given.Tag != "" || given.Digest == "" {
 		return ""
 	}
+
 	lookUp := func(ref string) *adminv1.WhereResponse {
 		found, _ := client.One(ctx, c.Where, &adminv1.WhereRequest{Ref: ref})
 		return found
@@ -223,7 +233,8 @@ func tagBehindDigest(ctx context.Context, c *client.Client, ref string) string {
 	return view.Clean(resolved.String())
 }
 
-// activeRolloutOf returns the ID of the running rollout that has a ref; empty if there is none, or if that is not known here.
+// activeRolloutOf returns the ID of the active rollout that has a ref. It returns "" if there is none, or if
+// the rollouts can't be listed.
 func activeRolloutOf(ctx context.Context, c *client.Client, ref string) (id string) {
 	all, err := listRollouts(ctx, c, false)
 	if err != nil {

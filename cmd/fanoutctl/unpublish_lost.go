@@ -19,18 +19,20 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// maxNamedLost bounds the sites or refs in one sentence of "unpublish --lost".
+// maxNamedLost is the maximum number of sites or refs that one sentence of "unpublish --lost" names.
 const maxNamedLost = 10
 
-// lostImages is the document of "unpublish --lost".
+// lostImages is the output of "unpublish --lost". An image is lost if the catalog has its tag, but no site has
+// its content, as can happen after a restore.
 type lostImages struct {
 	SchemaVersion int         `json:"schemaVersion"`
 	Deleted       []string    `json:"deleted"`
 	Spared        []sparedTag `json:"spared"`
-	// Silent are the sites that get one of the tags, and have not answered.
+	// Silent has the sites that subscribe to one of the tags, and have not answered.
 	Silent []string `json:"silentSites,omitempty"`
 }
 
+// sparedTag is a tag that was not deleted, although headquarters has lost its image.
 type sparedTag struct {
 	Ref    string `json:"ref"`
 	Reason string `json:"reason"`
@@ -48,15 +50,19 @@ func (d lostImages) Text(view.Style) string {
 	if len(d.Silent) > 0 {
 		fmt.Fprintln(&b, view.Clean("No answer from "+phrase.List(d.Silent, maxNamedLost)+"."))
 	}
+
 	return cmp.Or(b.String(), "Headquarters knows of no lost image.\n")
 }
 
-// unpublishLost deletes the tags whose images headquarters has sought in vain, and that no site serves.
+// unpublishLost deletes the tags whose content headquarters could not find anywhere, and that no site serves.
+// If skipOffline is true, it does not spare a tag only because a site that does not answer may have the image.
+// If ask is true, it first asks for confirmation.
 func (a *app) unpublishLost(ctx context.Context, c *client.Client, skipOffline, ask bool) error {
 	refs, err := lostAtHeadquarters(ctx, c)
 	if err != nil {
 		return err
 	}
+
 	doc := lostImages{SchemaVersion: view.SchemaVersion, Deleted: []string{}, Spared: []sparedTag{}}
 	var toDelete []string
 	for _, ref := range refs {
@@ -70,23 +76,27 @@ func (a *app) unpublishLost(ctx context.Context, c *client.Client, skipOffline, 
 			toDelete = append(toDelete, ref)
 		}
 	}
+
 	if ask && len(toDelete) > 0 {
 		if err := a.confirm(ctx, "Delete "+phrase.List(toDelete, maxNamedLost)+"?", "no tag was deleted"); err != nil {
 			return err
 		}
 	}
+
 	for _, ref := range toDelete {
 		if err := doc.deleteIfStillLost(a.withTrace(ctx), c, ref, skipOffline); err != nil {
 			return cmp.Or(a.print(doc), err)
 		}
 	}
+
 	if err := a.print(doc); err != nil || len(doc.Spared) == 0 {
 		return err
 	}
 	return &exitError{code: exitPartial, text: "spared " + phrase.Count(len(doc.Spared), "tag")}
 }
 
-// deleteIfStillLost looks at a tag again, since somebody may have pushed it while the question was open.
+// deleteIfStillLost deletes a tag unless there is now a reason to spare it, and records the outcome in d. It
+// checks the tag again because somebody may have pushed it while the command waited for confirmation.
 func (d *lostImages) deleteIfStillLost(ctx context.Context, c *client.Client, ref string, skipOffline bool) error {
 	reason, err := d.reasonToSpare(ctx, c, ref, skipOffline)
 	if err != nil {
@@ -96,6 +106,7 @@ func (d *lostImages) deleteIfStillLost(ctx context.Context, c *client.Client, re
 		d.Spared = append(d.Spared, sparedTag{ref, reason})
 		return nil
 	}
+
 	if _, err := client.Call(ctx, c.Unpublish, &adminv1.UnpublishRequest{Ref: ref}); err != nil {
 		return err
 	}
@@ -103,7 +114,8 @@ func (d *lostImages) deleteIfStillLost(ctx context.Context, c *client.Client, re
 	return nil
 }
 
-// lostAtHeadquarters returns the refs whose content some member of headquarters has found nowhere.
+// lostAtHeadquarters returns, in sorted order, the refs for which some member of headquarters reports that it
+// can't find the content anywhere.
 func lostAtHeadquarters(ctx context.Context, c *client.Client) (refs []string, _ error) {
 	tree, err := client.One(ctx, c.Tree, &adminv1.TreeRequest{})
 	if err != nil {
@@ -113,6 +125,7 @@ func lostAtHeadquarters(ctx context.Context, c *client.Client) (refs []string, _
 	if len(groups) == 0 || grouppath.Parent(groups[0].GetGroup()) != "" {
 		return nil, &advice.Problem{What: "--lost needs to see the whole tree", Hint: "Run the command at headquarters."}
 	}
+
 	for _, m := range groups[0].GetMembers() {
 		if m.GetTrouble().GetExactCause() == cause.RestoreUnfinished {
 			return nil, &advice.Problem{What: "no group follows this headquarters yet, so every image looks lost", Hint: "Run: fanoutctl status"}
@@ -120,6 +133,7 @@ func lostAtHeadquarters(ctx context.Context, c *client.Client) (refs []string, _
 		if m.GetPending() == 0 || states.OfSite(m).Silent() {
 			continue
 		}
+
 		req := &adminv1.PendingRequest{Site: m.GetSite(), All: true}
 		err := client.Each(ctx, client.Silence, c.Pending, req, func(page *adminv1.PendingResponse) error {
 			for _, p := range page.GetRefs() {
@@ -133,12 +147,14 @@ func lostAtHeadquarters(ctx context.Context, c *client.Client) (refs []string, _
 			return nil, err
 		}
 	}
+
 	return slices.Compact(slices.Sorted(slices.Values(refs))), nil
 }
 
 const pushAgainHint = "push or promote an image to this tag"
 
-// reasonToSpare returns why a lost tag must stay and what to do, or "". It notes the sites that do not answer.
+// reasonToSpare returns why the tag of a lost image must not be deleted, and what the user can do. It returns
+// "" if the tag may be deleted. It adds the sites that do not answer to d.Silent.
 func (d *lostImages) reasonToSpare(ctx context.Context, c *client.Client, ref string, skipOffline bool) (string, error) {
 	where, err := client.One(ctx, c.Where, &adminv1.WhereRequest{Ref: ref})
 	if err != nil {
@@ -147,6 +163,7 @@ func (d *lostImages) reasonToSpare(ctx context.Context, c *client.Client, ref st
 	if where.GetNoRoot() != "" {
 		return "", &advice.Problem{What: "headquarters has no leader, so it can't ask the sites", Hint: "Try again later."}
 	}
+
 	var silent []string
 	for _, site := range where.GetSites() {
 		// A site with a read-only or full registry is offline, but still knows what that serves.
@@ -166,12 +183,16 @@ func (d *lostImages) reasonToSpare(ctx context.Context, c *client.Client, ref st
 	if len(silent) > 0 && !skipOffline {
 		return phrase.List(silent, maxNamedLost) + " may have it; wait, or add --skip-offline", nil
 	}
+
 	if id := activeRolloutOf(ctx, c, ref); id != "" {
 		return "it is under a rollout; repeat this command after: fanoutctl rollout rollback " + id, nil
 	}
 	if len(silent) == 0 {
 		return "", nil
 	}
+
+	// --skip-offline accepts that a silent site may have the lost image. But if the tag had other images
+	// before, that site may still serve one of them, and the deletion would remove it.
 	described, err := client.Call(ctx, c.Describe, &adminv1.DescribeRequest{Name: ref})
 	if err != nil {
 		return "", err

@@ -18,8 +18,11 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// checkImagesServed asks the sites of a rollout that has succeeded whether they still serve some images; without any, all of
-// its own. text names those that don't, and is empty if there are none. failure is set if one of them has failed.
+// checkImagesServed checks whether the sites of a rollout that has succeeded still serve the given images. If
+// images is empty, it checks all images of the rollout.
+//
+// text is a message that names the sites that don't serve an image. It is empty if there are none. failure is
+// an error with an exit code if one of those sites has failed to store the image, or refuses to serve it.
 func checkImagesServed(
 	ctx context.Context, c *client.Client, rollout *catalogv1.Rollout, images []*adminv1.VersionChange,
 ) (text string, failure error) {
@@ -27,6 +30,7 @@ func checkImagesServed(
 	if len(images) == 0 {
 		images = imagesOfItems(slices.Concat(rollout.GetItems(), rollout.GetUnchanged()))
 	}
+
 	answers := make([][]view.Site, len(images))
 	var g errgroup.Group
 	g.SetLimit(atOnce)
@@ -59,6 +63,7 @@ func checkImagesServed(
 			}
 		}
 	}
+
 	lines := slices.Concat(failed, others)
 	if len(lines) == 0 {
 		return "", nil

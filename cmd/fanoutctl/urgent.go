@@ -8,16 +8,19 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
+// addUrgentFlag adds --urgent, which has images sent before all other content.
 func addUrgentFlag(cmd *cobra.Command, urgent *bool) {
 	cmd.Flags().BoolVar(urgent, "urgent", false, "send the images before all other content, for 72 hours")
 }
 
-// isUrgent reports whether a publish has made its image urgent. An older agent ignores the request for that.
+// isUrgent reports whether a publish has made its image urgent. An older agent reports that only in the text
+// of its message, and an even older one ignores the request.
 func isUrgent(r *adminv1.PublishResponse) bool {
 	return r.GetUrgent() || isUrgentMessage(r.GetMessage())
 }
 
-// warnNotUrgent says that --urgent had no effect. The command continues, since a fix must not fail for that.
+// warnNotUrgent warns that --urgent had no effect on what, which is a ref or a rollout. It is only a warning,
+// because the delivery of an urgent fix must not fail for that reason.
 func (a *app) warnNotUrgent(what string) {
 	fmt.Fprintf(a.stderr, "Warning: %s is not urgent, and has the usual priority. For --urgent, upgrade all agents of "+
 		"headquarters.\n", what)

@@ -52,17 +52,20 @@ leader doesn't answer; 1 unknown site, or the agent can't answer.`,
 			})
 		},
 	}
+
 	f := cmd.Flags()
 	f.BoolVar(&req.Deep, "deep", false, "read and hash every manifest and blob")
 	f.BoolVar(&req.Repair, "repair", false, "deliver missing or damaged content again")
 	return cmd
 }
 
-// verifyVerdict returns the error for the result, with the exit code.
+// verifyVerdict returns an error with the exit code if a site differs from the catalog or was not checked
+// completely. Otherwise it returns nil.
 func verifyVerdict(doc *view.Verify) error {
 	different := doc.Count(view.VerifyDifferent)
 	unreachable := doc.Count(view.VerifyUnreachable)
 	unknown := doc.Count(view.VerifyUnknown)
+
 	switch {
 	case different > 0:
 		return &exitError{
@@ -86,7 +89,8 @@ func verifyVerdict(doc *view.Verify) error {
 	return nil
 }
 
-// verify makes the call and collects the messages.
+// verify asks the agent to check the sites, and collects the results in one document. It prints the progress
+// meanwhile.
 func (a *app) verify(ctx context.Context, c *client.Client, req *adminv1.VerifyRequest) (*view.Verify, error) {
 	doc := &view.Verify{SchemaVersion: view.SchemaVersion, Sites: []view.VerifiedSite{}}
 	err := client.Each(ctx, client.Silence, c.Verify, req, func(m *adminv1.VerifyResponse) error {
@@ -97,15 +101,18 @@ func (a *app) verify(ctx context.Context, c *client.Client, req *adminv1.VerifyR
 		doc.Add(m)
 		return nil
 	})
+
 	doc.Sort()
 	return doc, err
 }
 
-// printVerifyProgress shows the progress on stderr.
+// printVerifyProgress prints a line about the progress at a site to stderr. It prints nothing if the output is
+// JSON or YAML.
 func (a *app) printVerifyProgress(site string, p *adminv1.VerifyProgress) {
 	if a.flags.output != "table" {
 		return
 	}
+
 	verb := "checked"
 	if p.GetRepairing() {
 		verb = "repaired"
@@ -117,12 +124,14 @@ func (a *app) printVerifyProgress(site string, p *adminv1.VerifyProgress) {
 	fmt.Fprintln(a.stderr, text)
 }
 
-// completeSites returns the sites that the agent knows, for a command with at most most arguments.
+// completeSites returns a shell completion that offers the names of sites, for a command that takes up to
+// maxArgs arguments.
 func (a *app) completeSites(maxArgs int) completer {
 	return func(cmd *cobra.Command, args []string, start string) ([]string, cobra.ShellCompDirective) {
 		if len(args) >= maxArgs {
 			return nil, noFiles
 		}
+
 		var sites []string
 		a.withCompletionClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 			t, err := getTree(ctx, c)
@@ -137,7 +146,8 @@ func (a *app) completeSites(maxArgs int) completer {
 	}
 }
 
-// getTree returns the current tree, as far as the user may view it.
+// getTree returns the groups and sites that the user may view. It returns an error if the agent's group has no
+// leader, together with the partial tree.
 func getTree(ctx context.Context, c *client.Client) (tree *adminv1.TreeResponse, err error) {
 	req := &adminv1.TreeRequest{}
 	err = retryInRegion(ctx, c, &req.Group, func() error {

@@ -17,7 +17,8 @@ import (
 // version is set by the linker: -X main.version=v1.2.3.
 var version = ""
 
-// versionTimeout is the timeout for the agent's version, which is optional.
+// versionTimeout is how long "version" waits for the agent. It is short, because the agent's version is
+// optional.
 const versionTimeout = 3 * time.Second
 
 func (a *app) versionCommand() *cobra.Command {
@@ -38,6 +39,7 @@ and the exit code is still 0.`,
 					Platform: runtime.GOOS + "/" + runtime.GOARCH,
 				},
 			}
+
 			ctx, cancel := context.WithTimeoutCause(cmd.Context(), versionTimeout, client.ErrSilence)
 			defer cancel()
 			err := a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
@@ -48,6 +50,8 @@ and the exit code is still 0.`,
 				doc.Server = &view.ServerVersion{Version: r.GetVersion(), Site: r.GetSite(), Group: r.GetGroup()}
 				return nil
 			})
+
+			// Only an interruption fails the command. Any other error becomes a part of the output.
 			if cmd.Context().Err() != nil {
 				return err
 			}
@@ -59,4 +63,6 @@ and the exit code is still 0.`,
 	}
 }
 
+// clientVersion returns the version of fanoutctl: the one that the linker has set, or else the one in the
+// build information.
 func clientVersion() string { return cmp.Or(version, buildversion.OfProgram()) }

@@ -48,6 +48,7 @@ suggested).`,
 			if err != nil {
 				return err
 			}
+
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				discoverPushes(ctx, c, ref)
 				r, err := client.Call(ctx, c.Why, &adminv1.WhyRequest{Ref: ref, Site: args[1]})
