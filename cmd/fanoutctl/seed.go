@@ -79,7 +79,8 @@ The exit code is 1 if the disk is full, or if something could not be read.`,
 	}
 
 	cmd.Flags().StringVar(&group, "for", "", "group that gets the disk (required)")
-	cmd.Flags().StringArrayVar(&after, "after", nil, "directory of an earlier disk, or its file "+seed.InventoryFile+"; can be repeated")
+	cmd.Flags().StringArrayVar(&after, "after", nil,
+		"directory of an earlier disk, or its file "+seed.InventoryFile+"; can be repeated")
 	requireFlags(cmd, "for")
 	return cmd
 }
@@ -142,17 +143,21 @@ func (a *app) runSeed(
 		if bar == nil {
 			bar = a.newProgress([]string{dir}, false)
 		}
+
 		text := "of " + view.Bytes(total)
 		if bar.board == nil {
-			bar.note(0, fmt.Sprintf("%d%% %s", 10*(10*done/total), text))
+			// Without a terminal, print a line for every 10 percent. note skips repeated texts.
+			percent := 10 * (10 * done / total)
+			bar.note(0, fmt.Sprintf("%d%% %s", percent, text))
 			return
 		}
 		bar.show(0, float64(done)/float64(total), text, total-done)
 	}
 
 	err = a.withClient(ctx, func(ctx context.Context, c *client.Client) (err error) {
+		// A user with a role for only a group below may not ask for the agent's version, but may still export.
 		agent, err := client.Call(ctx, c.Version, &adminv1.VersionRequest{})
-		if err != nil && status.Code(err) != codes.PermissionDenied { // a role for a group below is enough for an export
+		if err != nil && status.Code(err) != codes.PermissionDenied {
 			return err
 		}
 		doc, err = run(ctx, &seed.Job{Agent: c.Seed(), Group: agent.GetGroup(), Dir: dir, Progress: show})

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"strings"
 
@@ -29,13 +28,20 @@ the default. Only headquarters shows rollouts, and it shows conflicts only for t
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				doc, noLeaderReason, err := statusOf(ctx, c, strings.Join(args, ""))
-				if err == nil {
-					err = a.print(doc)
+				if err != nil {
+					return err
 				}
-				if err = cmp.Or(err, client.Partial(noLeaderReason)); err == nil && !doc.Well() {
+				if err := a.print(doc); err != nil {
+					return err
+				}
+
+				if err := client.Partial(noLeaderReason); err != nil {
+					return err
+				}
+				if !doc.Well() {
 					return &exitError{code: exitPartial}
 				}
-				return err
+				return nil
 			})
 		},
 	}
@@ -62,7 +68,8 @@ func statusOf(ctx context.Context, c *client.Client, group string) (_ view.Statu
 	conflicts := &adminv1.ConflictsResponse{}
 	deletions := &adminv1.DeletionsResponse{}
 	if tree.WholeFabric() {
-		if rollouts, err = listRollouts(ctx, c, false); err == nil {
+		rollouts, err = listRollouts(ctx, c, false)
+		if err == nil {
 			conflicts, err = client.Call(ctx, c.Conflicts, &adminv1.ConflictsRequest{})
 		}
 		if err == nil {
@@ -71,5 +78,7 @@ func statusOf(ctx context.Context, c *client.Client, group string) (_ view.Statu
 	} else if group != "" && noLeaderReason == "" && len(tree.Groups) > 0 {
 		rollouts, err = rolloutsInRegion(ctx, c, tree.Groups[0].Group)
 	}
-	return view.StatusOf(tree, view.RolloutsOf(rollouts), view.ConflictsOf(conflicts), view.DeletionsOf(deletions)), noLeaderReason, err
+
+	doc := view.StatusOf(tree, view.RolloutsOf(rollouts), view.ConflictsOf(conflicts), view.DeletionsOf(deletions))
+	return doc, noLeaderReason, err
 }

@@ -18,13 +18,21 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// steerAction is a command that controls a rollout.
+// steerAction describes a subcommand of "rollout" that controls a rollout, such as "pause" or "rollback".
 type steerAction struct {
+	// verb is the name of the subcommand, and the verb of the request. short and long are its help.
 	verb, short, long string
-	takesGroup        bool     // it applies to one group
-	confirmation      string   // question before it runs; empty if there is none
-	pastValues        []string // what it can continue without; empty: it has no such flag
-	appliesTo         func(*catalogv1.Rollout) bool
+
+	// takesGroup is true if the action applies to one group, which is the second argument.
+	takesGroup bool
+	// confirmation is the question to ask before the action, with %s for the rollout's ID. It is empty if the action
+	// needs no confirmation.
+	confirmation string
+	// pastValues are the values of --past, which names a blocker that the rollout should ignore. If there are none, the
+	// subcommand has no such flag.
+	pastValues []string
+	// appliesTo selects the rollouts that shell completion offers for the action.
+	appliesTo func(*catalogv1.Rollout) bool
 }
 
 // steerActions lists all subcommands that control a rollout.
@@ -98,7 +106,9 @@ While a rollout is being rolled back, this only ends the wait: all groups still 
 		verb:         catalog.SteerRollback,
 		short:        "Undo a rollout in all groups",
 		confirmation: "Roll back rollout %s? All groups return to their previous images.",
-		appliesTo:    func(r *catalogv1.Rollout) bool { return !r.GetSettled() && r.GetPhase() != catalog.RolloutRollingBack },
+		appliesTo: func(r *catalogv1.Rollout) bool {
+			return !r.GetSettled() && r.GetPhase() != catalog.RolloutRollingBack
+		},
 		long: `Return all groups that have the release to their previous images, all at once. A group that does not
 answer returns when it can, and no other group waits for it. The content is still there, so nothing
 is transferred. Tags that the rollout created are deleted.
@@ -116,8 +126,13 @@ with 3. Even without --wait, the exit code is 3 if groups had the image before t
 	},
 }
 
+// phaseFilter returns a filter for the active rollouts that are in a phase. If wantInPhase is false, the filter selects
+// the active rollouts in all other phases.
 func phaseFilter(phase string, wantInPhase bool) func(*catalogv1.Rollout) bool {
-	return func(r *catalogv1.Rollout) bool { return isActiveRollout(r) && (r.GetPhase() == phase) == wantInPhase }
+	return func(r *catalogv1.Rollout) bool {
+		isInPhase := r.GetPhase() == phase
+		return isActiveRollout(r) && isInPhase == wantInPhase
+	}
 }
 
 // steerCommand builds the subcommand for an action.
@@ -160,7 +175,9 @@ func (a *app) steerCommand(action steerAction) *cobra.Command {
 				return wrongUsage("--reason is empty", "Say why the rollout continues; the reason stays in its history.")
 			}
 			if action.confirmation != "" && !yes && !a.canAsk {
-				return wrongUsage("confirmation is required, but this is not a terminal", "To "+strings.Replace(action.verb, "rollback", "roll back", 1)+" without confirmation, use --yes.")
+				verb := strings.Replace(action.verb, "rollback", "roll back", 1)
+				return wrongUsage("confirmation is required, but this is not a terminal",
+					"To "+verb+" without confirmation, use --yes.")
 			}
 
 			return a.withRollout(cmd.Context(), args[0], func(ctx context.Context, c *client.Client, id string) error {
@@ -223,7 +240,7 @@ func (a *app) confirmSteer(ctx context.Context, c *client.Client, action steerAc
 		return err
 	}
 	if action.verb == catalog.SteerRollback && doc.Settled && doc.Undone == nil {
-		return nil // the agent says why it is too late
+		return nil // It is too late for a rollback. The agent will refuse it, and give the reason.
 	}
 
 	fmt.Fprint(a.stderr, a.textOf(doc, a.stderrCaps))
@@ -239,7 +256,7 @@ func (a *app) confirmSteer(ctx context.Context, c *client.Client, action steerAc
 func (a *app) warnOfHalfWay(ctx context.Context, c *client.Client, id string) {
 	r, err := getRollouts(ctx, c, id)
 	if err != nil {
-		return // a warning must not prevent a rollback
+		return // Failing to warn must not prevent a rollback.
 	}
 	for _, earlier := range r.GetHalfWay() {
 		fmt.Fprintf(a.stderr, "Warning: groups that had rollout %s, which did not reach all, return to its images.\n"+
@@ -301,9 +318,14 @@ func refsAddedBy(rollout view.Rollout) (refs []string) {
 		replaced := ref.SupersededBy != "" || rollout.SharedWith[ref.Ref] != ""
 		for _, w := range rollout.Waves {
 			for _, g := range w.Groups {
-				if i < len(g.Before) {
-					added = added || g.Before[i] == ""
-					replaced = replaced || g.Before[i] != "" && g.Before[i] != ref.Digest
+				if i >= len(g.Before) {
+					continue
+				}
+				before := g.Before[i]
+				if before == "" {
+					added = true
+				} else if before != ref.Digest {
+					replaced = true
 				}
 			}
 		}
@@ -331,7 +353,8 @@ func (s steerAction) question(rollout view.Rollout) string {
 	switch {
 	case s.verb != catalog.SteerAbort || !isRollingBack:
 		return s.confirmation
-	case rollout.Undone == nil: // headquarters has an older version
+	case rollout.Undone == nil:
+		// Headquarters runs an older version, in which an abort really stops the rollback.
 		return "Abort the rollback of rollout %s? Groups that have not gone back keep the release."
 	}
 	return "Stop waiting for rollout %s? All groups still return to their previous images, the last ones when they can."
@@ -344,18 +367,23 @@ func (a *app) steerRollout(ctx context.Context, c *client.Client, req *adminv1.S
 	if err != nil {
 		return err
 	}
-	if resp.GetUnchanged() != "" {
+
+	changed := resp.GetUnchanged() == ""
+	includesFrozen := resp.GetRollout().GetUndone().GetFrozen() != nil
+	if !changed {
 		fmt.Fprintln(a.stderr, "Nothing was changed: "+screen.Clean(resp.GetUnchanged())+".")
 	}
-	if req.GetPast() == catalog.PastFreezes && resp.GetUnchanged() == "" && resp.GetRollout().GetUndone().GetFrozen() == nil {
+	if req.GetPast() == catalog.PastFreezes && changed && !includesFrozen {
 		fmt.Fprintln(a.stderr, "Frozen groups keep their tags: headquarters is too old to take them back. Upgrade its agents.")
 	}
-	if req.GetVerb() == catalog.SteerRollback && len(resp.GetRollout().GetKept()) == 0 { // otherwise keptImageVerdict reports them
+	// If the agent itself lists the kept images, keptImageVerdict reports them.
+	if req.GetVerb() == catalog.SteerRollback && len(resp.GetRollout().GetKept()) == 0 {
 		a.warnOfKeptImages(resp.GetRollout())
 	}
+
 	if wait {
 		mode := awaitRollback
-		if resp.GetUnchanged() == "" && catalog.Ended(resp.GetRollout()) && resp.GetRollout().GetUndone().GetFrozen() != nil {
+		if changed && catalog.Ended(resp.GetRollout()) && includesFrozen {
 			mode = awaitFrozen
 		}
 		return a.followRollout(ctx, c, req.GetId(), mode)

@@ -40,15 +40,16 @@ func (a *app) askOthers(ctx context.Context, req *adminv1.StartRolloutRequest, s
 	if len(halfWay) == 0 {
 		return nil
 	}
+
+	validate := func(text string) error {
+		switch text {
+		case catalog.OthersFinish, catalog.OthersRollback, leaveAnswer:
+			return nil
+		}
+		return errors.New("write finish, rollback or leave")
+	}
 	fmt.Fprintf(a.stderr, "\nHalf way are %s.\n", screen.Clean(strings.Join(halfWay, "; ")))
-	answer, err := a.askQuestion(ctx, "Write finish to complete them, rollback to undo them, or leave to keep them as they are", "",
-		func(text string) error {
-			switch text {
-			case catalog.OthersFinish, catalog.OthersRollback, leaveAnswer:
-				return nil
-			}
-			return errors.New("write finish, rollback or leave")
-		})
+	answer, err := a.askQuestion(ctx, "Write finish to complete them, rollback to undo them, or leave to keep them as they are", "", validate)
 	if err != nil {
 		return err
 	}

@@ -87,7 +87,9 @@ func (a *app) tokenCreateCommand() *cobra.Command {
 					return a.printReporterToken(ctx, c, reporter, req.Group)
 				})
 			}
-			switch forSite := req.Group != "" || req.Site != "" || len(req.RegistryHosts) > 0; {
+
+			forSite := req.Group != "" || req.Site != "" || len(req.RegistryHosts) > 0
+			switch {
 			case req.User != "" && forSite:
 				return wrongUsage("--user can't be used with --group, --site or --registry-host", "The access file limits a user to groups.")
 			case req.User == "" && certTTL != 0:
@@ -149,13 +151,19 @@ func (a *app) printNewToken(ctx context.Context, c *client.Client, req *adminv1.
 
 	// An older agent ignores the fields that it does not support, so check that the stored token has them.
 	if req.Standby && !resp.GetToken().GetStandby() {
-		return &advice.Problem{What: "the root of headquarters is too old for --standby", Hint: "Upgrade the agents of headquarters."}
+		return &advice.Problem{
+			What: "the root of headquarters is too old for --standby",
+			Hint: "Upgrade the agents of headquarters.",
+		}
 	}
 	if hosts := resp.GetToken().GetRegistryHosts(); len(hosts) > 0 {
 		fmt.Fprintln(a.stderr, screen.Clean("Anybody on the site's network will be able to pull from "+strings.Join(hosts, ", ")+
 			", except for what needs a login by the settings."))
 	} else if len(req.RegistryHosts) > 0 {
-		return &advice.Problem{What: "the root of headquarters is too old for --registry-host", Hint: "Upgrade the agents of headquarters."}
+		return &advice.Problem{
+			What: "the root of headquarters is too old for --registry-host",
+			Hint: "Upgrade the agents of headquarters.",
+		}
 	}
 
 	a.printWarnings(resp.GetWarnings())
@@ -166,8 +174,12 @@ func (a *app) printNewToken(ctx context.Context, c *client.Client, req *adminv1.
 	return a.print(doc)
 }
 
-// headquartersStartTimeout is how long an agent may take to start and to have a root.
-const headquartersStartTimeout = 10 * time.Second
+const (
+	// headquartersStartTimeout is how long headquarters may take to start and to elect a leader.
+	headquartersStartTimeout = 10 * time.Second
+	// headquartersPollInterval is the time between two attempts to reach it.
+	headquartersPollInterval = headquartersStartTimeout / 50
+)
 
 // createToken asks headquarters to store a token. The command often runs right after headquarters was started,
 // so it retries for up to headquartersStartTimeout while the agent is unavailable.
@@ -184,7 +196,7 @@ func (a *app) createToken(ctx context.Context, c *client.Client, req *adminv1.Cr
 			printedNote = true
 			fmt.Fprintf(a.stderr, "Waiting for headquarters to start: %v\n", c.Explain(err))
 		}
-		if wait.For(ctx, headquartersStartTimeout/50) != nil {
+		if !wait.Sleep(ctx, headquartersPollInterval) {
 			return nil, err
 		}
 	}
@@ -225,7 +237,10 @@ Headquarters has those of sites and users. Each group has those of its own repor
 func listTokens(ctx context.Context, c *client.Client, group string) (*adminv1.TokensResponse, error) {
 	r, err := client.Call(ctx, c.Tokens, &adminv1.TokensRequest{Group: group})
 	if err == nil && group != "" && r.GetGroup() == "" {
-		return nil, &advice.Problem{What: "the root of headquarters is too old for --group", Hint: "Upgrade the agents of headquarters."}
+		return nil, &advice.Problem{
+			What: "the root of headquarters is too old for --group",
+			Hint: "Upgrade the agents of headquarters.",
+		}
 	}
 	return r, err
 }

@@ -24,14 +24,17 @@ import (
 // and a number.
 var podNamePattern = regexp.MustCompile(`^([a-z](?:[a-z0-9-]{0,48}[a-z0-9])?)-(0|[1-9][0-9]?)$`)
 
-// helmLine builds the helm command that gives a pod its token. With an image it installs a release, and otherwise it
-// changes the one that exists.
+// helmLine builds the helm command that "token create --helm" prints, which passes a join token to a pod. With --image,
+// the command installs a new Helm release. Otherwise it upgrades the existing one.
 type helmLine struct {
+	// These fields are the values of the flags. enabled is --helm.
 	enabled                          bool
 	image, chart, release, namespace string
 
-	podPrefix string // of the names of the pods
-	replicas  int
+	// podPrefix is the name of the pods without their number.
+	podPrefix string
+	// replicas is the number of pods, including the new one.
+	replicas int
 }
 
 func (h *helmLine) addFlags(f *pflag.FlagSet) {
@@ -67,7 +70,8 @@ func (h *helmLine) check(f *pflag.FlagSet, req *adminv1.CreateTokenRequest) erro
 		return wrongUsage(fmt.Sprintf("a group can have at most %d pods", tree.MaxMembers), "Their numbers begin with 0.")
 	}
 	if h.installs() && number > 0 {
-		return wrongUsage("a new release begins with the pod "+prefix+"-0", "To add "+req.GetSite()+" to its release, leave out --image.")
+		return wrongUsage("a new release begins with the pod "+prefix+"-0",
+			"To add "+req.GetSite()+" to its release, leave out --image.")
 	}
 
 	h.podPrefix = prefix
@@ -109,7 +113,8 @@ func (h *helmLine) complete(ctx context.Context, c *client.Client, req *adminv1.
 		prefix, number, _ := splitPodName(m.GetSite())
 		if prefix != h.podPrefix {
 			return &advice.Problem{
-				What: fmt.Sprintf("%s has the member %s, which is not a pod of the release %s", req.GetGroup(), m.GetSite(), h.release),
+				What: fmt.Sprintf("%s has the member %s, which is not a pod of the release %s",
+					req.GetGroup(), m.GetSite(), h.release),
 				Hint: "A group is one release. Correct --group or --site. If that member is gone, run: fanoutctl group forget " + req.GetGroup(),
 			}
 		}
@@ -151,7 +156,9 @@ func commonHosts(members []*adminv1.TreeMember) (common []string, err error) {
 				memberHosts = append(memberHosts, host)
 			}
 		}
-		if len(memberHosts) == 0 || common != nil && !slices.Equal(common, memberHosts) {
+
+		differs := common != nil && !slices.Equal(common, memberHosts)
+		if len(memberHosts) == 0 || differs {
 			return nil, wrongUsage("--registry-host is missing, and the pods of the group don't all have the same hosts",
 				"Name the hosts under which the nodes pull.")
 		}
@@ -185,7 +192,10 @@ func (h *helmLine) command(resp *adminv1.CreateTokenResponse, token join.Token) 
 	}
 	stringValues = append(stringValues, "join.addresses="+list(resp.GetAddresses()), "join.authorities="+list(sums),
 		"join.tokens."+stored.GetSite()+"="+string(token))
-	words = append(words, "--set", fmt.Sprintf("join.enabled=true,replicas=%d", h.replicas), "--set-string", strings.Join(stringValues, ","))
+
+	words = append(words,
+		"--set", fmt.Sprintf("join.enabled=true,replicas=%d", h.replicas),
+		"--set-string", strings.Join(stringValues, ","))
 
 	for i, word := range words {
 		words[i] = phrase.ShellQuote(word)

@@ -66,14 +66,21 @@ this agent knows itself, and the exit code is 1.`,
 			return a.streamDocuments(cmd.Context(), watch, func(ctx context.Context, c *client.Client, show func(document) error) error {
 				showTree := func(r *adminv1.TreeResponse) error {
 					displayed.Tree = view.TreeOf(r)
-					if top := displayed.Groups; !printedNote && len(top) > 0 && strings.HasPrefix(top[0].Group, req.GetGroup()+"/") {
+
+					// The agent can't report on groups above its own. Note it once if the user has asked for such a group.
+					groups := displayed.Groups
+					startsBelowRequest := len(groups) > 0 && strings.HasPrefix(groups[0].Group, req.GetGroup()+"/")
+					if startsBelowRequest && !printedNote {
 						printedNote = true
 						fmt.Fprintf(a.stderr, "This agent only knows %s and the groups below it. To see all of %s, "+
-							"connect to an agent of %[2]s.\n", screen.Clean(top[0].Group), screen.Clean(req.GetGroup()))
+							"connect to an agent of %[2]s.\n", screen.Clean(groups[0].Group), screen.Clean(req.GetGroup()))
 					}
+
 					return errors.Join(show(displayed), partialAnswerError(watch, r.GetNoRoot()))
 				}
-				return retryInRegion(ctx, c, &req.Group, func() error { return client.Each(ctx, silenceLimit(watch), c.Tree, req, showTree) })
+				return retryInRegion(ctx, c, &req.Group, func() error {
+					return client.Each(ctx, silenceLimit(watch), c.Tree, req, showTree)
+				})
 			})
 		},
 	}
@@ -168,9 +175,11 @@ code is 1.`,
 	return cmd
 }
 
-// streamDocuments shows the documents of a call: the first one, or with watch all of them until the user ends the
-// command.
-func (a *app) streamDocuments(ctx context.Context, watch bool, call func(context.Context, *client.Client, func(document) error) error) error {
+// streamDocuments connects to the agent, and runs call with a function that prints a document. If watch is true, the
+// documents replace each other on a terminal, and call is run again whenever the connection is lost.
+func (a *app) streamDocuments(
+	ctx context.Context, watch bool, call func(context.Context, *client.Client, func(document) error) error,
+) error {
 	if !watch {
 		return a.withClient(ctx, func(ctx context.Context, c *client.Client) error { return call(ctx, c, a.print) })
 	}
@@ -189,7 +198,7 @@ func (a *app) streamDocuments(ctx context.Context, watch bool, call func(context
 	})
 
 	if everResponded && errors.Is(err, errTimeout) {
-		return nil // a timeout is the normal end of a watch
+		return nil // A timeout is the normal end of a watch.
 	}
 	return err
 }

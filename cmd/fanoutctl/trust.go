@@ -19,22 +19,53 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// Files of the keys for signed records.
+// These are the names of the key files. Headquarters signs its records with the signing key. The root key signs the list
+// of valid signing keys, so sites need only the public root key to verify a record.
 const (
-	rootKeyFile    = "root.key"    // private, kept offline
-	rootPublicFile = "root.pub"    // trust.root of all sites
-	signingKeyFile = "signing.key" // trust.key of headquarters
+	// rootKeyFile has the private root key, which is kept offline.
+	rootKeyFile = "root.key"
+	// rootPublicFile has the public root key, for trust.root in the configuration of all sites.
+	rootPublicFile = "root.pub"
+	// signingKeyFile has the private signing key and the signed list, for trust.key at headquarters.
+	signingKeyFile = "signing.key"
 )
 
-// defaultKeysTTL is how long a list of signing keys is valid.
-const defaultKeysTTL = 2 * 365 * 24 * time.Hour
+const (
+	// defaultKeysTTL is how long a list of signing keys is valid without --ttl.
+	defaultKeysTTL = 2 * 365 * 24 * time.Hour
+	// maxOldSigningKeys is how many earlier signing keys stay valid after a rotation.
+	maxOldSigningKeys = 4
+)
+
+// keyChange returns the new list of valid signing keys, given the old one. Both have the newest key first. It may also
+// replace the private signing key.
+type keyChange func(signing *ed25519.PrivateKey, old []ed25519.PublicKey) ([]ed25519.PublicKey, error)
+
+// rotateKeys is the keyChange of "trust rotate". It creates a new signing key, and keeps the latest old ones valid.
+func rotateKeys(signing *ed25519.PrivateKey, old []ed25519.PublicKey) ([]ed25519.PublicKey, error) {
+	public, private, err := ed25519.GenerateKey(nil)
+	*signing = private
+	kept := old[:min(len(old), maxOldSigningKeys)]
+	return append([]ed25519.PublicKey{public}, kept...), err
+}
+
+// retireKeys is the keyChange of "trust retire". Only the current signing key stays valid.
+func retireKeys(signing *ed25519.PrivateKey, _ []ed25519.PublicKey) ([]ed25519.PublicKey, error) {
+	return []ed25519.PublicKey{signing.Public().(ed25519.PublicKey)}, nil
+}
+
+// renewKeys is the keyChange of "trust renew". The list stays the same, and only gets a later expiry.
+func renewKeys(_ *ed25519.PrivateKey, old []ed25519.PublicKey) ([]ed25519.PublicKey, error) {
+	return old, nil
+}
 
 func (a *app) trustCommand() *cobra.Command {
-	change := func(use, short, long string, keys func(signing *ed25519.PrivateKey, old []ed25519.PublicKey) ([]ed25519.PublicKey, error)) *cobra.Command {
+	change := func(use, short, long string, keys keyChange) *cobra.Command {
 		return a.trustFileCommand(use, short, long, func(dir string, ttl time.Duration) (view.SigningKeys, error) {
 			return changeKeys(dir, ttl, keys)
 		})
 	}
+
 	return parentCommand(&cobra.Command{
 		Use:   "trust",
 		Short: "Create the keys with which headquarters signs its records",
@@ -55,23 +86,20 @@ headquarters.`,
 		change("rotate", "Create a new signing key; the old ones stay valid",
 			`Write a new signing key to signing.key. Copy the file to all agents of headquarters; they read it again by
 themselves. When all have it, and no site is offline, run fanoutctl trust retire.`,
-			func(signing *ed25519.PrivateKey, old []ed25519.PublicKey) ([]ed25519.PublicKey, error) {
-				public, private, err := ed25519.GenerateKey(nil)
-				*signing = private
-				return append([]ed25519.PublicKey{public}, old[:min(len(old), 4)]...), err
-			}),
+			rotateKeys),
 		change("retire", "Make all signing keys invalid except the newest",
 			`Remove the older signing keys from the list in signing.key. Copy the file to all agents of headquarters.
 Records that were signed with older keys are signed again by themselves.`,
-			func(signing *ed25519.PrivateKey, _ []ed25519.PublicKey) ([]ed25519.PublicKey, error) {
-				return []ed25519.PublicKey{signing.Public().(ed25519.PublicKey)}, nil
-			}),
+			retireKeys),
 		change("renew", "Extend the validity of the signing keys",
 			`Sign the list of keys in signing.key again, with a later expiry. Copy the file to all agents of headquarters.`,
-			func(_ *ed25519.PrivateKey, old []ed25519.PublicKey) ([]ed25519.PublicKey, error) { return old, nil }))
+			renewKeys))
 }
 
-func (a *app) trustFileCommand(use, short, long string, run func(dir string, ttl time.Duration) (view.SigningKeys, error)) *cobra.Command {
+// trustFileCommand builds a subcommand of "trust" that calls run with the values of --dir and --ttl, and prints the result.
+func (a *app) trustFileCommand(
+	use, short, long string, run func(dir string, ttl time.Duration) (view.SigningKeys, error),
+) *cobra.Command {
 	var (
 		dir string
 		ttl validityValue
@@ -134,18 +162,24 @@ func createKeys(dir string, ttl time.Duration) (view.SigningKeys, error) {
 	if err != nil {
 		return view.SigningKeys{}, err
 	}
-	if err := errors.Join(writeKeyFile(filepath.Join(dir, rootKeyFile), encodedRootKey),
-		writeKeyFile(filepath.Join(dir, rootPublicFile), encodedRootPublic),
-		os.Chmod(filepath.Join(dir, rootPublicFile), 0o644)); err != nil {
+
+	rootPublicPath := filepath.Join(dir, rootPublicFile)
+	err = errors.Join(
+		writeKeyFile(filepath.Join(dir, rootKeyFile), encodedRootKey),
+		writeKeyFile(rootPublicPath, encodedRootPublic),
+		os.Chmod(rootPublicPath, 0o644),
+	)
+	if err != nil {
 		return view.SigningKeys{}, err
 	}
+
 	keyList := &trust.Document{Version: 1, Ends: time.Now().Add(ttl), Keys: []ed25519.PublicKey{signingPublic}}
 	return writeSigningKey(dir, rootKey, signingKey, keyList)
 }
 
-// changeKeys writes a new list of signing keys. keys returns them, and may replace the signing key.
-func changeKeys(dir string, ttl time.Duration,
-	change func(signingKey *ed25519.PrivateKey, old []ed25519.PublicKey) ([]ed25519.PublicKey, error)) (none view.SigningKeys, err error) {
+// changeKeys applies change to the signing keys in dir. It signs the new list with the root key, valid for ttl, and
+// replaces the file of the signing key.
+func changeKeys(dir string, ttl time.Duration, change keyChange) (none view.SigningKeys, err error) {
 	data, err := files.ReadFile(filepath.Join(dir, rootKeyFile))
 	if err != nil {
 		return none, fmt.Errorf("reading the root key: %w", err)
@@ -159,7 +193,8 @@ func changeKeys(dir string, ttl time.Duration,
 	if data, err = files.ReadFile(path); err != nil {
 		return none, fmt.Errorf("reading the signing key: %w", err)
 	}
-	_, _, current, err := trust.DecodeSigning([]ed25519.PublicKey{rootKey.Public().(ed25519.PublicKey)}, data)
+	rootPublic := rootKey.Public().(ed25519.PublicKey)
+	_, _, current, err := trust.DecodeSigning([]ed25519.PublicKey{rootPublic}, data)
 	if err != nil {
 		return none, fmt.Errorf("%s: %w", path, err)
 	}
@@ -175,7 +210,11 @@ func changeKeys(dir string, ttl time.Duration,
 	return writeSigningKey(dir, rootKey, signingKey, next)
 }
 
-func writeSigningKey(dir string, rootKey, signingKey ed25519.PrivateKey, keyList *trust.Document) (none view.SigningKeys, err error) {
+// writeSigningKey signs keyList with the root key, and writes it together with the signing key to dir. It returns the
+// document that the command prints.
+func writeSigningKey(
+	dir string, rootKey, signingKey ed25519.PrivateKey, keyList *trust.Document,
+) (none view.SigningKeys, err error) {
 	keyList.Ends = keyList.Ends.UTC().Truncate(time.Second)
 	signed, err := keyList.Sign(rootKey)
 	if err != nil {

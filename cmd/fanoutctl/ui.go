@@ -59,7 +59,8 @@ region, that is the default.`,
 					}
 				}
 
-				fmt.Fprintf(a.stderr, "The page acts as %s at %s until you press Ctrl-C. This address works once:\n", screen.Clean(user.User), c.Server())
+				fmt.Fprintf(a.stderr, "The page acts as %s at %s until you press Ctrl-C. This address works once:\n",
+					screen.Clean(user.User), c.Server())
 				fmt.Fprintln(a.stdout, page.URL(listener.Addr()))
 				if !noBrowser {
 					// The browser must stay open when the command ends.

@@ -63,19 +63,21 @@ because all others had failed at the --timeout; 5 if deletions were still in pro
 		},
 		ValidArgsFunction: a.completeRefs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			ask := !yes && a.canAsk
 			if lost {
 				return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-					return a.unpublishLost(ctx, c, skipOffline, !yes && a.canAsk)
+					return a.unpublishLost(ctx, c, skipOffline, ask)
 				})
 			}
+
 			ref, err := parseRef(args[0])
 			if err != nil {
 				return err
 			}
 			if purge {
-				return a.purge(cmd.Context(), ref, wait, !yes && a.canAsk)
+				return a.purge(cmd.Context(), ref, wait, ask)
 			}
-			return a.unpublish(cmd.Context(), ref, wait, !yes && a.canAsk)
+			return a.unpublish(cmd.Context(), ref, wait, ask)
 		},
 	}
 
@@ -95,7 +97,10 @@ func requireTaggedRef(cmd *cobra.Command, given []string) error {
 	if err := argsBetween(1, 1, "one REF")(cmd, given); err != nil {
 		return err
 	}
-	if i := strings.LastIndexByte(given[0], ':'); i <= strings.LastIndexByte(given[0], '/') {
+
+	// A colon before the last slash belongs to the port of a host.
+	hasTag := strings.LastIndexByte(given[0], ':') > strings.LastIndexByte(given[0], '/')
+	if !hasTag {
 		return fmt.Errorf("%q has no tag; write the tag to delete as REPOSITORY:TAG", given[0])
 	}
 	return nil
@@ -146,14 +151,17 @@ func (a *app) unpublish(ctx context.Context, ref string, wait, ask bool) error {
 		if !wait {
 			return a.print(doc)
 		}
+
 		progress := a.newProgress([]string{ref}, true)
-		last, err := a.awaitDeletion(ctx, c, cmp.Or(resp.GetRef(), ref), resp.GetRevision(), func(t siteTally) {
+		show := func(t siteTally) {
 			text := fmt.Sprintf("revision %d, deleted at %d of %s", resp.GetRevision(), t.Delivered, view.Plural(t.Sites, "site"))
 			if t.Failed > 0 {
 				text += fmt.Sprintf(", %d failed", t.Failed)
 			}
 			progress.show(0, completedShare(t.Delivered, t.Sites), text, 0)
-		}, func(text string) { progress.note(0, text) })
+		}
+		note := func(text string) { progress.note(0, text) }
+		last, err := a.awaitDeletion(ctx, c, cmp.Or(resp.GetRef(), ref), resp.GetRevision(), show, note)
 		progress.close()
 
 		if last != nil {
@@ -172,10 +180,14 @@ func (a *app) unpublish(ctx context.Context, ref string, wait, ask bool) error {
 // printDeletion prints the result of a deletion or a purge. Text output also has a table of the sites, unless
 // all are done.
 func (a *app) printDeletion(doc view.Unpublish) error {
-	err := a.print(doc)
-	if err == nil && a.flags.output == "table" && doc.Sites != nil && countMissingSites(*doc.Sites) > 0 {
-		_, err = fmt.Fprintln(a.stdout, "\n"+view.SitesText(a.style(), *doc.Sites, nil))
+	if err := a.print(doc); err != nil {
+		return err
 	}
+	if a.flags.output != "table" || doc.Sites == nil || countMissingSites(*doc.Sites) == 0 {
+		return nil
+	}
+
+	_, err := fmt.Fprintln(a.stdout, "\n"+view.SitesText(a.style(), *doc.Sites, nil))
 	return err
 }
 
@@ -207,7 +219,8 @@ func (a *app) confirmUnpublish(ctx context.Context, c *client.Client, ref string
 	if servingSites == 0 {
 		return nil
 	}
-	return a.confirm(ctx, fmt.Sprintf("Delete %s at %s at once, without waves?", ref, view.Plural(servingSites, "site")), "the tag was not deleted")
+	return a.confirm(ctx, fmt.Sprintf("Delete %s at %s at once, without waves?", ref, view.Plural(servingSites, "site")),
+		"the tag was not deleted")
 }
 
 // tagBehindDigest returns the tagged ref that the agent would delete for a ref of the form REPOSITORY@DIGEST.
@@ -226,8 +239,10 @@ func tagBehindDigest(ctx context.Context, c *client.Client, ref string) string {
 	if resolved.Tag == "" {
 		return ""
 	}
-	// For a deletion, the agent also prefers a pin that has ended.
-	if pin := catalog.PinRef(resolved.Whole(), given.Digest); lookUp(pin.String()).GetRevision() > 0 {
+
+	// For a deletion, the agent prefers a pin to the tag even if the pin has ended.
+	pin := catalog.PinRef(resolved.Whole(), given.Digest)
+	if lookUp(pin.String()).GetRevision() > 0 {
 		return ""
 	}
 	return view.Clean(resolved.String())
@@ -238,10 +253,12 @@ func tagBehindDigest(ctx context.Context, c *client.Client, ref string) string {
 func activeRolloutOf(ctx context.Context, c *client.Client, ref string) (id string) {
 	all, err := listRollouts(ctx, c, false)
 	if err != nil {
-		return "" // the agent refuses the deletion
+		return "" // If there is such a rollout, the agent will refuse the deletion anyway.
 	}
+
+	isRef := func(x view.RolloutRef) bool { return x.Ref == ref && x.SupersededBy == "" }
 	for _, r := range view.RolloutsOf(all).Rollouts {
-		if !r.Over() && slices.ContainsFunc(r.Refs, func(x view.RolloutRef) bool { return x.Ref == ref && x.SupersededBy == "" }) {
+		if !r.Over() && slices.ContainsFunc(r.Refs, isRef) {
 			return r.ID
 		}
 	}

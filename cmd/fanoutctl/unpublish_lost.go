@@ -128,7 +128,10 @@ func lostAtHeadquarters(ctx context.Context, c *client.Client) (refs []string, _
 
 	for _, m := range groups[0].GetMembers() {
 		if m.GetTrouble().GetExactCause() == cause.RestoreUnfinished {
-			return nil, &advice.Problem{What: "no group follows this headquarters yet, so every image looks lost", Hint: "Run: fanoutctl status"}
+			return nil, &advice.Problem{
+				What: "no group follows this headquarters yet, so every image looks lost",
+				Hint: "Run: fanoutctl status",
+			}
 		}
 		if m.GetPending() == 0 || states.OfSite(m).Silent() {
 			continue
@@ -137,7 +140,8 @@ func lostAtHeadquarters(ctx context.Context, c *client.Client) (refs []string, _
 		req := &adminv1.PendingRequest{Site: m.GetSite(), All: true}
 		err := client.Each(ctx, client.Silence, c.Pending, req, func(page *adminv1.PendingResponse) error {
 			for _, p := range page.GetRefs() {
-				if t := p.GetTrouble(); cause.IsContentLost(cmp.Or(t.GetExactCause(), t.GetCause())) {
+				condition := p.GetTrouble()
+				if cause.IsContentLost(cmp.Or(condition.GetExactCause(), condition.GetCause())) {
 					refs = append(refs, p.GetRef())
 				}
 			}
@@ -166,11 +170,14 @@ func (d *lostImages) reasonToSpare(ctx context.Context, c *client.Client, ref st
 
 	var silent []string
 	for _, site := range where.GetSites() {
-		// A site with a read-only or full registry is offline, but still knows what that serves.
+		// A site whose registry is read-only or full counts as offline, but can still report which image it serves.
 		knowsImage := site.GetOutage() != "" && site.GetDigest() != ""
 		isSilent := site.GetOffline() && !knowsImage
-		switch state := states.Of(site); {
+
+		state := states.Of(site)
+		switch {
 		case state == states.Unsubscribed:
+			// The site does not get this tag.
 		case isSilent || state == states.Unknown:
 			silent = append(silent, site.GetSite())
 		case state.Is(states.Delivered, states.Held):
@@ -179,7 +186,10 @@ func (d *lostImages) reasonToSpare(ctx context.Context, c *client.Client, ref st
 			return site.GetSite() + " serves an earlier image; " + pushAgainHint, nil
 		}
 	}
-	d.Silent = slices.Compact(slices.Sorted(slices.Values(append(d.Silent, silent...))))
+
+	d.Silent = append(d.Silent, silent...)
+	slices.Sort(d.Silent)
+	d.Silent = slices.Compact(d.Silent)
 	if len(silent) > 0 && !skipOffline {
 		return phrase.List(silent, maxNamedLost) + " may have it; wait, or add --skip-offline", nil
 	}
@@ -197,7 +207,9 @@ func (d *lostImages) reasonToSpare(ctx context.Context, c *client.Client, ref st
 	if err != nil {
 		return "", err
 	}
-	if rec := described.GetRecord(); len(rec.GetHistory()) > 0 || len(catalog.Content(rec)) > 1 {
+	rec := described.GetRecord()
+	hadOtherImages := len(rec.GetHistory()) > 0 || len(catalog.Content(rec)) > 1
+	if hadOtherImages {
 		return phrase.List(silent, maxNamedLost) + " may serve an earlier image; " + pushAgainHint, nil
 	}
 	return "", nil

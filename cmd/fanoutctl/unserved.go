@@ -26,30 +26,41 @@ import (
 func checkImagesServed(
 	ctx context.Context, c *client.Client, rollout *catalogv1.Rollout, images []*adminv1.VersionChange,
 ) (text string, failure error) {
-	const atOnce, maxLines = 8, 10
+	const (
+		maxConcurrentCalls = 8
+		maxLines           = 10
+	)
 	if len(images) == 0 {
 		images = imagesOfItems(slices.Concat(rollout.GetItems(), rollout.GetUnchanged()))
 	}
 
 	answers := make([][]view.Site, len(images))
 	var g errgroup.Group
-	g.SetLimit(atOnce)
+	g.SetLimit(maxConcurrentCalls)
 	for i, image := range images {
 		g.Go(func() error {
 			answers[i] = view.SitesOf(getSiteStates(ctx, c, image.GetRef()))
 			return nil
 		})
 	}
-	_ = g.Wait() // what can't be asked is left out
+	_ = g.Wait() // There are no errors. An image whose request has failed has no sites, and is left out.
+
+	isInRollout := func(group string) bool {
+		return slices.ContainsFunc(rollout.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == group })
+	}
+
+	// The failed sites are listed first.
 	var failed, others []string
 	for i, image := range images {
 		for _, s := range answers[i] {
 			state := states.Ref(s.State)
 			refused := s.Cause == cause.PullRule
-			if state.Is(states.Unsubscribed, states.NoRegistry) || s.Digest == image.GetTo().GetDigest() && !refused ||
-				!slices.ContainsFunc(rollout.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == s.Group }) {
+			needsImage := !state.Is(states.Unsubscribed, states.NoRegistry)
+			servesImage := s.Digest == image.GetTo().GetDigest() && !refused
+			if !needsImage || servesImage || !isInRollout(s.Group) {
 				continue
 			}
+
 			line := screen.Clean(fmt.Sprintf("%s at %s: %s", image.GetRef(), s.Site, cmp.Or(s.Reason, s.State)))
 			if state != states.Failed && !refused {
 				others = append(others, line)
