@@ -127,27 +127,41 @@ func (l *leadership) admitChild(ctx context.Context, hello *treev1.Hello) error 
 		KeepRule: stored.GetKeepRule(),
 		Own:      stored.GetOwn(),
 	}
-	if v := groupconfig.Resolve(nil, snap.GroupConfigs(), group.Path); hello.GetPosition().GetEpoch() == "" &&
-		(v.GetRepositories() != nil || v.GetExclude() != nil) {
-		group.Demand = stored.GetDemand() // a new group may not know its subscription yet, so its report counts
+
+	// A new group may not have its subscription from headquarters yet. So its hello does not count, and the
+	// demand is taken from its health report later.
+	configured := groupconfig.Resolve(nil, snap.GroupConfigs(), group.Path)
+	isNewGroup := hello.GetPosition().GetEpoch() == ""
+	subscribedByHeadquarters := configured.GetRepositories() != nil || configured.GetExclude() != nil
+	if isNewGroup && subscribedByHeadquarters {
+		group.Demand = stored.GetDemand()
 	}
 	group.Leftovers = l.leftoversOf(stored, group)
 
 	changes, refusal := l.makeRoomForDemand(snap, group)
 	switch {
-	case refusal == nil && !proto.Equal(stored, group):
-		changes = append(changes, setGroup(group))
-	case refusal != nil && (stored == nil || stored.GetDemand() != nil && !l.node.demandFits(snap)):
-		// The group is stored so that it is listed with the reason. If an earlier version accepted more than
-		// fits, its old demand must not get this whole group refused.
+	case refusal == nil:
+		if !proto.Equal(stored, group) {
+			changes = append(changes, setGroup(group))
+		}
+	case stored == nil:
+		// A refused group is stored too, so that it is listed with the reason.
+		changes = append(changes, setGroupWithoutDemand(group))
+	case stored.GetDemand() != nil && !l.node.demandFits(snap):
+		// An earlier version has accepted more than fits. The child's old demand must not make the parent
+		// refuse this whole group.
 		changes = append(changes, setGroupWithoutDemand(group))
 	}
 
 	if err := l.proposeAll(ctx, changes); err != nil {
 		return fmt.Errorf("storing group %s: %w", hello.GetGroup(), err)
 	}
-	if refusal != nil && l.table.MarkRefused(&catalogv1.Group{Path: group.Path, Labels: group.Labels}, refusal.Error()) {
-		l.node.log.Warn("refused a group", "child", group.Path, "error", refusal)
+
+	if refusal != nil {
+		isNew := l.table.MarkRefused(&catalogv1.Group{Path: group.Path, Labels: group.Labels}, refusal.Error())
+		if isNew {
+			l.node.log.Warn("refused a group", "child", group.Path, "error", refusal)
+		}
 	}
 	return refusal
 }
@@ -207,9 +221,11 @@ func (l *leadership) groupChanges(snap *catalog.Snapshot, limit int) (changes []
 		changes = append(changes, setGroup(g))
 	}
 
-	if len(changes) > 0 || node.cfg.isHeadquarters() || time.Since(l.began) < node.cfg.Timeouts.Grace {
+	inGracePeriod := time.Since(l.began) < node.cfg.Timeouts.Grace
+	if len(changes) > 0 || node.cfg.isHeadquarters() || inGracePeriod {
 		return changes
 	}
+
 	// An earlier version may have accepted more than fits. Attached groups are checked when they attach again.
 	// Groups that are away don't attach, so their demands are dropped first.
 	if !node.demandFits(snap) {
@@ -223,7 +239,10 @@ func (l *leadership) groupChanges(snap *catalog.Snapshot, limit int) (changes []
 // dropping is not enough.
 func (l *leadership) makeRoomForDemand(snap *catalog.Snapshot, group *catalogv1.Group) ([]*catalogv1.Change, error) {
 	stored, _ := snap.Group(group.Path)
-	if l.node.cfg.isHeadquarters() || proto.Equal(stored.GetDemand(), group.Demand) && l.node.demandFits(snap) {
+	if l.node.cfg.isHeadquarters() {
+		return nil, nil
+	}
+	if proto.Equal(stored.GetDemand(), group.Demand) && l.node.demandFits(snap) {
 		return nil, nil
 	}
 
@@ -251,8 +270,9 @@ func (l *leadership) makeRoomForDemand(snap *catalog.Snapshot, group *catalogv1.
 //
 // Only groups that have been away for at least minAbsence lose their demands. The group with the path except,
 // and the groups below it, keep theirs.
-func (l *leadership) dropDemands(snap *catalog.Snapshot, remaining demands, except string,
-	minAbsence time.Duration) (changes []*catalogv1.Change, ok bool) {
+func (l *leadership) dropDemands(
+	snap *catalog.Snapshot, remaining demands, except string, minAbsence time.Duration,
+) (changes []*catalogv1.Change, ok bool) {
 	type absent struct {
 		group *catalogv1.Group
 		since time.Time
@@ -260,8 +280,11 @@ func (l *leadership) dropDemands(snap *catalog.Snapshot, remaining demands, exce
 	var candidates []absent
 	for g := range snap.Groups() {
 		since, isAway := l.awaySince(g.Path)
-		if isAway && len(g.GetDemand().GetAnyOf()) > 0 && !grouppath.Within(g.Path, except) &&
-			l.node.cfg.Env.Since(since) >= minAbsence {
+		hasDemand := len(g.GetDemand().GetAnyOf()) > 0
+		if !isAway || !hasDemand || grouppath.Within(g.Path, except) {
+			continue
+		}
+		if l.node.cfg.Env.Since(since) >= minAbsence {
 			candidates = append(candidates, absent{g, since})
 		}
 	}
