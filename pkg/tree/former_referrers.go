@@ -17,11 +17,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 )
 
-// The history of a record has only digests. So a site asks headquarters for the referrers of a former image, by a call of
-// FindRecords with the reference TAG@DIGEST. The answer is a signed tombstone with that reference as its tag. No catalog
-// accepts such a tag, so the answer can't pass for a change. An older agent finds no record.
+// A former image is an image that a tag had earlier. A site that must restore such an image, as during a
+// freeze, also needs its referrers, such as signatures. But the history of a record has only the digests of
+// former images. So the site asks headquarters, by calling FindRecords with the reference TAG@DIGEST.
+//
+// The answer is a signed tombstone that has this reference as its tag, and lists the referrers. No catalog
+// accepts such a tag, so the answer can't be mistaken for a change. An older agent finds no record for the
+// reference.
 
-// formerReferrersTimeout bounds how long headquarters waits for the registry of one member.
+// formerReferrersTimeout limits how long headquarters waits for the registry of one member.
 const formerReferrersTimeout = 20 * time.Second
 
 // formerImage is an image that a tag had earlier.
@@ -30,9 +34,10 @@ type formerImage struct {
 	digest string
 }
 
+// reference returns the reference TAG@DIGEST, with which FindRecords is asked for the image.
 func (f formerImage) reference() string { return f.ref.Tag + "@" + f.digest }
 
-// isIn reports whether a catalog knows that the tag had the image.
+// isIn reports whether a catalog has a record according to which the tag has or had the image.
 func (f formerImage) isIn(snap *catalog.Snapshot) bool {
 	current, _ := snap.Get(f.ref)
 	return slices.ContainsFunc(append(snap.FormerRecords(f.ref), current), func(rec *catalogv1.Record) bool {
@@ -41,8 +46,8 @@ func (f formerImage) isIn(snap *catalog.Snapshot) bool {
 	})
 }
 
-// FormerReferrers returns the referrers that the registries of headquarters have for an earlier image of a tag. It fails
-// if none of them has the image. The result is verified.
+// FormerReferrers returns the referrers that the registries of headquarters have for an earlier image of a
+// tag. It fails if none of these registries has the image. The signature of the answer is verified.
 func (n *Node) FormerReferrers(ctx context.Context, ref catalog.Ref, digest string) ([]*catalogv1.Descriptor, error) {
 	answer, err := n.describeFormer(ctx, formerImage{ref, digest})
 	if err != nil {
@@ -54,17 +59,20 @@ func (n *Node) FormerReferrers(ctx context.Context, ref catalog.Ref, digest stri
 	return answer.GetReferrers(), nil
 }
 
-// answerFormer is FindRecords for a former image. A member of the same group asks only about this site's registry.
+// answerFormer answers a call of FindRecords for a former image. A member of this group gets the referrers in
+// this site's registry. A site of a group below gets the answer of headquarters.
 func (n *Node) answerFormer(ctx context.Context, req *treev1.FindRecordsRequest, image formerImage) (*catalogv1.Record, error) {
 	if !catalog.ValidDigest(image.digest) {
 		return nil, message.Errorf("a search for a former image")
 	}
+
 	if req.GetGroup() == n.cfg.Group {
 		if err := n.cfg.AuthorizePeer(ctx, req.GetGroup(), req.GetSite()); err != nil {
 			return nil, refused("%v", err)
 		}
 		return n.describeFormerHere(ctx, image)
 	}
+
 	demand, err := n.demandOfCaller(ctx, n.Catalog(), req)
 	if err != nil {
 		return nil, err
@@ -75,7 +83,8 @@ func (n *Node) answerFormer(ctx context.Context, req *treev1.FindRecordsRequest,
 	return n.describeFormer(ctx, image)
 }
 
-// describeFormer returns the signed answer of headquarters.
+// describeFormer returns the answer of headquarters for a former image. Below headquarters, it asks the
+// parents. At headquarters, it asks the members, and signs the answer if records are signed.
 func (n *Node) describeFormer(ctx context.Context, image formerImage) (*catalogv1.Record, error) {
 	if !n.cfg.isHeadquarters() {
 		ctx, cancel := context.WithTimeout(ctx, 2*formerReferrersTimeout)
@@ -84,25 +93,32 @@ func (n *Node) describeFormer(ctx context.Context, image formerImage) (*catalogv
 			return n.askForFormer(ctx, addr, image)
 		})
 	}
+
 	snap := n.Catalog()
 	signer := n.trust.signingKey(snap)
 	answer, err := n.describeFormerInGroup(ctx, image)
 	if err != nil {
 		return nil, err
 	}
+
 	if signer != nil {
 		return catalog.WithSignature(answer, signer.SignRecord(answer, snap.Position().GetEpoch())), nil
 	}
+	// If there is a list of signing keys, the fabric uses signed records, so an unsigned answer would be
+	// useless.
 	if document, _ := n.trust.keysAndNewest(); document != nil {
 		return nil, refused("%s has no signing key", n.cfg.Site)
 	}
 	return answer, nil
 }
 
-// describeFormerInGroup unites the answers of the members that have the image, since one may have missed a referrer.
+// describeFormerInGroup asks all members of this group that have a registry, and merges the referrers in their
+// answers, because a single registry may have missed a referrer. It fails if no member has the image.
 func (n *Node) describeFormerInGroup(ctx context.Context, image formerImage) (*catalogv1.Record, error) {
 	ctx, cancel := context.WithTimeout(ctx, formerReferrersTimeout)
 	defer cancel()
+
+	// Index 0 is for this member's own answer.
 	others := n.Roster().Members
 	answers := make([]*catalogv1.Record, len(others)+1)
 	errs := make([]error, len(others)+1)
@@ -117,6 +133,7 @@ func (n *Node) describeFormerInGroup(ctx context.Context, image formerImage) (*c
 	if len(answers) == 0 {
 		return nil, errors.Join(errs...)
 	}
+
 	var all []*catalogv1.Descriptor
 	for _, answer := range answers {
 		all = append(all, answer.GetReferrers()...)
@@ -127,7 +144,8 @@ func (n *Node) describeFormerInGroup(ctx context.Context, image formerImage) (*c
 	return united, nil
 }
 
-// describeFormerHere returns what this site's registry has.
+// describeFormerHere returns an unsigned answer with the referrers that this site's registry has for a former
+// image.
 func (n *Node) describeFormerHere(ctx context.Context, image formerImage) (*catalogv1.Record, error) {
 	snap := n.Catalog()
 	if n.cfg.Referrers == nil || !image.isIn(snap) {
@@ -137,6 +155,7 @@ func (n *Node) describeFormerHere(ctx context.Context, image formerImage) (*cata
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", n.cfg.Site, err)
 	}
+
 	return &catalogv1.Record{
 		Repository: image.ref.Repository,
 		Tag:        image.reference(),
@@ -147,12 +166,13 @@ func (n *Node) describeFormerHere(ctx context.Context, image formerImage) (*cata
 	}, nil
 }
 
-// askForFormer returns the answer of one parent or member.
+// askForFormer calls FindRecords for a former image at one parent or member, and returns its answer.
 func (n *Node) askForFormer(ctx context.Context, addr string, image formerImage) (*catalogv1.Record, error) {
 	conn, err := n.cfg.Dial(ctx, addr)
 	if err != nil {
 		return nil, err
 	}
+
 	resp, err := treev1.NewTreeServiceClient(conn).FindRecords(ctx, &treev1.FindRecordsRequest{
 		Group:      n.cfg.Group,
 		Site:       n.cfg.Site,
@@ -163,6 +183,7 @@ func (n *Node) askForFormer(ctx context.Context, addr string, image formerImage)
 	if err != nil {
 		return nil, err
 	}
+
 	if len(resp.GetRecords()) == 0 {
 		return nil, errors.New("that agent is too old to list the referrers of a former image: upgrade it")
 	}

@@ -18,36 +18,48 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// A root stores what the frozen groups report, and gives it back to a child that has lost its data.
-// pkg/catalog/DESIGN.md has the model.
+// A freeze stops all changes of tags in a group and below it. It must also last if the frozen group loses its
+// data. So the leader of each group above stores the freezes that the groups below report, and gives them back
+// to a child that attaches without a catalog.
+//
+// The leader also stores frozen tags. A frozen tag records which image a tag has in a frozen group, where the
+// tag's current record does not show that. pkg/catalog/DESIGN.md describes the model.
 
 const (
-	// maxNotedFreezes and maxNotedTags bound one change. The rest follows in the next round.
+	// maxNotedFreezes and maxNotedTags limit the freezes and the tags in one change. The rest follows in the
+	// next round.
 	maxNotedFreezes = 8
 	maxNotedTags    = 500
-	// frozenTagsInterval is the least time between two comparisons of the tags that frozen groups report. The pause grows
-	// by frozenTagCost for each tag, so that a large tree does not keep its root busy.
+	// frozenTagsInterval is the minimum time between two comparisons of the tags that frozen groups report.
+	// The pause grows by frozenTagCost for each compared tag, so that a large tree does not keep its leader
+	// busy.
 	frozenTagsInterval = time.Second
 	frozenTagCost      = time.Millisecond
-	// tidyInterval is the least time between two attempts to drop the frozen tags while nothing is frozen.
+	// tidyInterval is the minimum time between two attempts to drop the frozen tags while nothing is frozen.
 	tidyInterval = time.Minute
 	// reportDelay is how long a site may take to report that a tag has moved.
 	reportDelay = 2 * time.Second
 )
 
-// freezeUpkeep is what a root remembers between two rounds of upkeep.
+// freezeUpkeep is the state that rememberFreezes keeps between its calls.
 type freezeUpkeep struct {
-	lastTidy     time.Time           // when the frozen tags were tidied last
-	activeAtTidy []*catalogv1.Freeze // at that time
+	// lastTidy is when the last NoteFreezes change was committed. Each such change tidies the catalog: it
+	// drops the frozen tags that only ended freezes needed.
+	lastTidy time.Time
+	// activeAtTidy are the freezes that were active at that time.
+	activeAtTidy []*catalogv1.Freeze
+	// nextTagCheck is the earliest time for the next comparison of the tags that frozen groups report.
 	nextTagCheck time.Time
 }
 
-// rememberFreezes updates the catalog to what the frozen groups report.
+// rememberFreezes stores in the catalog the freezes and the tags that frozen groups report, and drops the
+// frozen tags that are no longer needed. The leader calls it in each round of its upkeep.
 func (l *leadership) rememberFreezes(state *freezeUpkeep) error {
 	snap := l.node.Catalog()
 	if snap.Level() < feature.FreezeMemory {
 		return nil
 	}
+
 	active := snap.AllFreezes(l.node.cfg.Env.Believed())
 	note := l.changedFreezes(snap)
 	if len(active) > 0 && !time.Now().Before(state.nextTagCheck) {
@@ -55,17 +67,21 @@ func (l *leadership) rememberFreezes(state *freezeUpkeep) error {
 		note.Tags, compared = l.unexpectedTags(snap, active)
 		state.nextTagCheck = time.Now().Add(frozenTagsInterval + time.Duration(compared)*frozenTagCost)
 	}
-	// Frozen tags can still arrive after the last freeze, from a parent that has not heard of its end.
+
+	// Frozen tags can still arrive after the last freeze has ended, from a parent that has not learned of its
+	// end yet.
 	mayBeLeftOver := len(active) == 0 && time.Since(state.lastTidy) >= tidyInterval
 	mustTidy := snap.HasFrozenTags() && (mayBeLeftOver || !slices.Equal(active, state.activeAtTidy))
 	if proto.Size(note) == 0 && !mustTidy {
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(l.ctx, l.node.cfg.Timeouts.Call)
 	defer cancel()
 	if err := l.proposeAll(ctx, []*catalogv1.Change{noteFreezesChange(note)}); err != nil {
 		return err
 	}
+
 	state.lastTidy = time.Now()
 	state.activeAtTidy = active
 	return nil
@@ -75,10 +91,12 @@ func noteFreezesChange(note *catalogv1.NoteFreezes) *catalogv1.Change {
 	return &catalogv1.Change{Kind: &catalogv1.Change_NoteFreezes{NoteFreezes: note}}
 }
 
-// changedFreezes returns the freezes below that have started, changed or ended.
+// changedFreezes compares the stored freezes of the groups below with their health reports. It returns the
+// freezes that have started or changed, and the groups whose freezes have ended.
 func (l *leadership) changedFreezes(snap *catalog.Snapshot) *catalogv1.NoteFreezes {
 	note := &catalogv1.NoteFreezes{}
 	now := l.node.cfg.Env.Believed()
+
 	stored := map[string]*catalogv1.Freeze{}
 	for _, f := range snap.FreezesBelow() {
 		if f.GetUntil().AsTime().After(now) {
@@ -87,12 +105,15 @@ func (l *leadership) changedFreezes(snap *catalog.Snapshot) *catalogv1.NoteFreez
 			note.Thawed = append(note.Thawed, f.GetGroup())
 		}
 	}
+
 	for g := range snap.Groups() {
 		groupHealth, live := l.table.Group(g.Path)
-		// A group without a catalog may not have got its freeze back yet.
+		// Only a current report counts. A group without a catalog may not have got its freeze back yet, so its
+		// report ends no freeze.
 		if !live || groupHealth.GetLost() || groupHealth.GetPosition().GetEpoch() == "" {
 			continue
 		}
+
 		f := groupHealth.GetFreeze()
 		isFrozen := f.GetGroup() == g.Path && f.GetUntil().AsTime().After(now)
 		switch {
@@ -106,13 +127,15 @@ func (l *leadership) changedFreezes(snap *catalog.Snapshot) *catalogv1.NoteFreez
 	return note
 }
 
-// unexpectedTags returns the tags for which a frozen group reports another image than the catalog expects, for example
-// because a release was still on its way when the freeze started. It also returns how many refs it has compared.
+// unexpectedTags returns the tags for which a frozen group reports a different image than the catalog expects,
+// for example because a release was still on its way when the freeze started. It returns at most maxNotedTags.
+// compared is the number of pending refs that the frozen sites report.
 func (l *leadership) unexpectedTags(
 	snap *catalog.Snapshot, active []*catalogv1.Freeze,
 ) (tags []*catalogv1.FrozenTag, compared int) {
 	own := &catalogv1.Group{Path: l.node.cfg.Group, Sites: l.node.groupSites(snap)}
 	now := l.node.cfg.Env.Now()
+
 	for _, g := range append(slices.Collect(snap.Groups()), own) {
 		freezes := slices.DeleteFunc(slices.Clone(active), func(f *catalogv1.Freeze) bool {
 			return !grouppath.Within(g.Path, f.GetGroup())
@@ -120,6 +143,7 @@ func (l *leadership) unexpectedTags(
 		if len(freezes) == 0 {
 			continue
 		}
+
 		for _, site := range g.Sites {
 			for _, p := range l.table.PendingRefs(site.GetSite()) {
 				compared++
@@ -135,13 +159,18 @@ func (l *leadership) unexpectedTags(
 	return tags, compared
 }
 
-// unexpectedTag returns the report to store for a pending ref of a frozen group, or nil.
+// unexpectedTag checks one pending ref of a site in a frozen group. If the site has a different image than the
+// tag had in the catalog when the freeze started, it returns the frozen tag to store. It returns nil
+// otherwise, and if the group's image is already stored. freezes are the active freezes that apply to the
+// group.
 func (l *leadership) unexpectedTag(
 	snap *catalog.Snapshot, freezes []*catalogv1.Freeze, frozenGroup *catalogv1.Group, pending *treev1.PendingRef, now time.Time,
 ) *catalogv1.FrozenTag {
+	// Only images that fanout has delivered count, and not changes that somebody has made at the site.
 	if pending.GetDigest() == "" || states.Of(pending).Is(states.Drifted, states.Accepted) || Unpublished(pending) {
 		return nil
 	}
+
 	ref := catalog.Ref{Repository: pending.GetRepository(), Tag: pending.GetTag()}
 	group := frozenGroup.GetPath()
 	rec, ok := snap.Get(ref)
@@ -149,10 +178,13 @@ func (l *leadership) unexpectedTag(
 	if !ok || freeze == nil || snap.ReportedFrozen(freeze, ref, group) != "" {
 		return nil
 	}
-	// The report may be older than the freeze, and the tag may have moved just in time.
+
+	// Right after the start of a freeze, the site's report may be older than the freeze, and the tag may have
+	// moved just in time.
 	if now.Sub(freeze.GetSince().AsTime()) < reportDelay {
 		return nil
 	}
+
 	recAtFreeze, _ := snap.AtFreeze(freeze, rec)
 	wanted := catalog.Project(rec, group)
 	newestFirst := append([]string{wanted.GetTarget().GetDigest()}, wanted.GetHistory()...)
@@ -160,12 +192,16 @@ func (l *leadership) unexpectedTag(
 	if digest == catalog.ShownBy(recAtFreeze, group) || !slices.Contains(newestFirst, digest) {
 		return nil
 	}
+
 	if len(frozenGroup.GetSites()) > 1 {
-		// A group has one report. If only some of its sites were behind, the others must not go back when they lose the tag.
-		// Even the expected image is stored then, since such a loss also ends the report of that site.
+		// The catalog stores one image for the whole group, so take the newest image that any of its sites
+		// has. If only some sites were behind, the others must not go back to an older image when they lose
+		// the tag. The image is stored even if it is the expected one, because such a loss also ends the
+		// report of that site.
 		served := append(l.servedImages(snap, rec, group), digest)
 		digest = newestFirst[slices.IndexFunc(newestFirst, func(d string) bool { return slices.Contains(served, d) })]
 	}
+
 	return &catalogv1.FrozenTag{
 		Repository: ref.Repository,
 		Tag:        ref.Tag,
@@ -173,10 +209,12 @@ func (l *leadership) unexpectedTag(
 	}
 }
 
-// servedImages returns the images that the sites of a group are known to have under the tag of a record.
+// servedImages returns the digests of the images that the sites of a group are known to have under the tag of
+// a record.
 func (l *leadership) servedImages(snap *catalog.Snapshot, rec *catalogv1.Record, group string) (digests []string) {
 	ref := catalog.RefOf(rec)
 	_, sites, pending := l.table.Read([]catalog.Ref{ref})
+
 	for _, site := range sites {
 		if site.GetGroup() != group || site.GetRegistry() == "" || site.GetStarting() {
 			continue
@@ -188,10 +226,12 @@ func (l *leadership) servedImages(snap *catalog.Snapshot, rec *catalogv1.Record,
 			digests = append(digests, catalog.ShownBy(rec, group))
 		}
 	}
+
 	return slices.DeleteFunc(digests, func(d string) bool { return d == "" })
 }
 
-// lostFreezes returns the freezes of the child and of the groups below it, if the child has no catalog.
+// lostFreezes returns the stored freezes of the child and of the groups below it, for the welcome. It returns
+// nil if the child has a catalog, since it then still has its freezes.
 func (s *childSender) lostFreezes(snap *catalog.Snapshot) (lost []*catalogv1.Freeze) {
 	if s.feed.At.GetEpoch() != "" {
 		return nil
@@ -204,7 +244,7 @@ func (s *childSender) lostFreezes(snap *catalog.Snapshot) (lost []*catalogv1.Fre
 	return lost
 }
 
-// isAffectedByFreeze reports whether the child, or a group below it, is frozen.
+// isAffectedByFreeze reports whether an active freeze applies to the child, or to a group below it.
 func (s *childSender) isAffectedByFreeze() bool {
 	snap := s.leader.node.Catalog()
 	return slices.ContainsFunc(snap.AllFreezes(s.leader.node.cfg.Env.Now()), func(f *catalogv1.Freeze) bool {
@@ -212,13 +252,18 @@ func (s *childSender) isAffectedByFreeze() bool {
 	})
 }
 
-// frozenTags returns what the child lacks of the frozen tags of a message's records.
+// frozenTags returns the frozen tags that the child needs with the records of a message, and does not have
+// yet. The former records in them are signed like all other records.
 func (s *childSender) frozenTags(msg *treev1.Records) (tags []*catalogv1.FrozenTag) {
 	snap := s.leader.node.Catalog()
+
+	// The child has itself stored the frozen tags for the revisions that it has seen. A resync sends all of
+	// them.
 	seen := s.feed.At.GetRevision()
 	if msg.GetResync() != "" {
 		seen = 0
 	}
+
 	for _, rec := range msg.GetRecords() {
 		tag := snap.FrozenTagFor(catalog.RefOf(rec), s.group, seen)
 		if tag == nil {
@@ -234,7 +279,8 @@ func (s *childSender) frozenTags(msg *treev1.Records) (tags []*catalogv1.FrozenT
 	return tags
 }
 
-// budget is like messageBudget. It also ends a message when its frozen tags exceed the size limit for records.
+// budget is like Node.messageBudget, but it also counts the frozen tags that are sent with the records. The
+// message is full when these alone exceed the size limit for records.
 func (s *childSender) budget(sizeDivisor int) func(*catalogv1.Record) bool {
 	snap := s.leader.node.Catalog()
 	fits := s.leader.node.messageBudget(sizeDivisor)
@@ -248,13 +294,14 @@ func (s *childSender) budget(sizeDivisor int) func(*catalogv1.Record) bool {
 	}
 }
 
-// restoreFreezes stores the freezes that the parent has remembered, if this group has no catalog. It must end before
-// the first record is imported.
+// restoreFreezes stores the freezes that the parent has given back in its welcome, if this group has no
+// catalog. It must return before the first record is imported.
 func (a *attachClient) restoreFreezes(ctx context.Context, lost []*catalogv1.Freeze) error {
 	node := a.l.node
 	if len(lost) == 0 || node.Catalog().Position().GetEpoch() != "" {
 		return nil
 	}
+
 	for _, freeze := range lost {
 		var change *catalogv1.Change
 		switch {
@@ -269,6 +316,7 @@ func (a *attachClient) restoreFreezes(ctx context.Context, lost []*catalogv1.Fre
 		default:
 			continue
 		}
+
 		if err := a.l.proposeAll(ctx, []*catalogv1.Change{change}); err != nil {
 			return fmt.Errorf("restoring the freeze of %s: %w", freeze.GetGroup(), err)
 		}

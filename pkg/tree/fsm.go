@@ -18,23 +18,28 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// fsm applies the raft log to the catalog.
+// fsm is raft's state machine. It applies the commands of the raft log to the catalog.
 //
 // Invariant: a committed entry is applied, or the fsm is broken for good. A broken fsm applies nothing more
-// and returns no snapshot, so that a missing change is never taken for applied. The node's Run then returns
-// the error.
+// and gives raft no snapshot, so that a missing change is never treated as applied. The node's Run then
+// returns the error.
 type fsm struct {
+	// changed notifies when a command, a snapshot or a raft configuration was applied. It skips commands that
+	// only extend the history of problems.
 	changed notify.Notifier
-	// applied notifies when the index has changed, also by an entry of which changed says nothing.
+	// applied notifies whenever index has changed, also for the commands that changed skips.
 	applied notify.Notifier
-	// logRead is set when the log of the start was found to be applied: see Node.LogRead.
+	// logRead is set once the entries that the log had at the start are known to be applied: see Node.LogRead.
 	logRead atomic.Bool
 	// reconfigured notifies when a change of the servers or their votes was applied.
 	reconfigured notify.Notifier
-	// snapshotDue receives when enough log was applied for a snapshot.
-	snapshotDue      chan struct{}
-	broken           chan struct{}        // closed when err is set
-	checksumRequests chan checksumRequest // the latest pending request
+
+	// snapshotDue receives a value when so much of the log was applied that a snapshot should be taken.
+	snapshotDue chan struct{}
+	// broken is closed when err is set.
+	broken chan struct{}
+	// checksumRequests holds the latest request for checksums, until Node.compareState reads it.
+	checksumRequests chan checksumRequest
 
 	mu      sync.Mutex
 	machine *catalog.Machine
@@ -48,7 +53,8 @@ type fsm struct {
 	restored          bool   // no command was applied since a snapshot was restored
 	minSnapshotBytes  int64
 
-	// configuration is the last one of raft before which everything is applied; nil if there is none yet.
+	// configuration is the last raft configuration that was applied, so all log entries before it are applied
+	// too. It is nil if there is none yet.
 	configuration atomic.Pointer[raft.Configuration]
 }
 
@@ -65,8 +71,8 @@ func newFSM(dataDir string, minSnapshotBytes int64) *fsm {
 	}
 }
 
-// snapshot returns the current state. Snapshots are made on request, so that replaying a long log copies
-// nothing.
+// snapshot returns the current state of the catalog. Snapshots are made only on request, so that replaying a
+// long log copies nothing.
 func (f *fsm) snapshot() *catalog.Snapshot {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -80,21 +86,22 @@ func (f *fsm) snapshotWithIndex() (*catalog.Snapshot, uint64) {
 	return f.machine.Snapshot(), f.index
 }
 
-// appliedIndex returns the raft index of the state.
+// appliedIndex returns the raft index of the last applied command or restored snapshot.
 func (f *fsm) appliedIndex() uint64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.index
 }
 
-// isFromSnapshot reports whether the state is that of a restored snapshot. The last entry in it may not have
-// been a command, and then other members never report its index.
+// isFromSnapshot reports whether the state comes from a restored snapshot, with no command applied since. The
+// last entry in a snapshot may not be a command, and then other members never report its index.
 func (f *fsm) isFromSnapshot() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.restored
 }
 
+// failure returns the reason why the fsm is broken, or nil.
 func (f *fsm) failure() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -108,6 +115,7 @@ func (f *fsm) Apply(log *raft.Log) any {
 	if f.err != nil {
 		return f.err
 	}
+
 	cmd, err := decodeCommand(log.Data)
 	if err != nil {
 		return f.fail(fmt.Errorf("%w: raft index %d: %w", ErrBroken, log.Index, err))
@@ -115,9 +123,11 @@ func (f *fsm) Apply(log *raft.Log) any {
 	results := f.apply(cmd)
 	f.index = log.Index
 	f.restored = false
+
 	if id := cmd.GetChecksum(); id != "" {
 		f.requestChecksums(checksumRequest{id, log.Index, f.machine.Snapshot()})
 	}
+
 	f.appliedBytes += int64(len(log.Data))
 	if f.appliedBytes > max(f.minSnapshotBytes, f.lastSnapshotBytes) {
 		select {
@@ -125,19 +135,22 @@ func (f *fsm) Apply(log *raft.Log) any {
 		default:
 		}
 	}
+
 	f.applied.Notify()
-	// Nobody acts on the history of problems. But after a start, watchers wait for the last entry of the log.
+	// No watcher acts on the history of problems, so such a command does not notify them. But after a start,
+	// watchers wait for the last entry of the log, which may be such a command.
 	if !hasOnlyEpisodes(cmd) || !f.logRead.Load() {
 		f.changed.Notify()
 	}
 	return results
 }
 
+// hasOnlyEpisodes reports whether a command does nothing but add to the history of problems.
 func hasOnlyEpisodes(cmd *catalogv1.Command) bool {
 	return len(cmd.GetChanges()) == 1 && cmd.GetChanges()[0].GetNoteEpisodes() != nil
 }
 
-// fail breaks the fsm for good. f.mu is held.
+// fail breaks the fsm for good, and returns the first error that has broken it. The caller must hold f.mu.
 func (f *fsm) fail(err error) error {
 	if f.err == nil {
 		f.err = err
@@ -146,8 +159,8 @@ func (f *fsm) fail(err error) error {
 	return f.err
 }
 
-// StoreConfiguration implements raft.ConfigurationStore. Raft calls it in the order of the log, so everything
-// before the configuration is applied.
+// StoreConfiguration implements raft.ConfigurationStore. Raft calls it in the order of the log, so all entries
+// before the configuration are already applied.
 func (f *fsm) StoreConfiguration(_ uint64, conf raft.Configuration) {
 	f.configuration.Store(&conf)
 	f.reconfigured.Notify()
@@ -165,9 +178,10 @@ func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
 	return &fsmSnapshot{fsm: f, snap: f.machine.Snapshot(), former: maps.Clone(f.former)}, nil
 }
 
-// Restore implements raft.FSM. It builds a new machine and swaps it in. A snapshot of a newer version breaks
-// the fsm but is not returned as an error, since raft would then use an older snapshot or request the same
-// one again and again.
+// Restore implements raft.FSM. It builds a new catalog from a snapshot, and replaces the current one.
+//
+// A snapshot of a newer version breaks the fsm, but Restore returns no error for it. After an error, raft
+// would use an older snapshot, or request the same one again and again.
 func (f *fsm) Restore(r io.ReadCloser) error {
 	machine, err := catalog.Restore(r)
 	if errors.Is(err, catalog.ErrNewer) {
@@ -179,6 +193,7 @@ func (f *fsm) Restore(r io.ReadCloser) error {
 	if err != nil {
 		return err
 	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.replaceMachine(machine)
@@ -187,21 +202,25 @@ func (f *fsm) Restore(r io.ReadCloser) error {
 	f.index = meta.Index
 	f.restored = true
 	f.configuration.Store(&meta.Configuration)
+
 	f.applied.Notify()
 	f.reconfigured.Notify()
 	f.changed.Notify()
 	return nil
 }
 
+// fsmSnapshot implements raft.FSMSnapshot. It has the catalog and the former sites at one raft index.
 type fsmSnapshot struct {
 	fsm    *fsm
 	snap   *catalog.Snapshot
 	former formerSites
 }
 
-// Persist implements raft.FSMSnapshot. It runs concurrently with Apply; the snapshot is immutable.
+// Persist implements raft.FSMSnapshot. It may run concurrently with Apply, because the snapshot is immutable.
 func (s *fsmSnapshot) Persist(sink raft.SnapshotSink) error {
-	err := s.former.write(s.fsm.formerPath) // before the log ends from which they were learned
+	// The former sites are written first. After the snapshot, raft may drop the log entries from which they
+	// were learned.
+	err := s.former.write(s.fsm.formerPath)
 	var size int64
 	if err == nil {
 		size, err = s.snap.WriteTo(sink)
@@ -213,6 +232,7 @@ func (s *fsmSnapshot) Persist(sink raft.SnapshotSink) error {
 	if err := sink.Close(); err != nil {
 		return fmt.Errorf("closing the snapshot: %w", err)
 	}
+
 	s.fsm.mu.Lock()
 	s.fsm.lastSnapshotBytes = size
 	s.fsm.mu.Unlock()

@@ -6,13 +6,14 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// observedFSM reports each state of the catalog to a test. See env.Env.Applied.
+// observedFSM wraps an fsm, and reports each state of the catalog to a test. See env.Env.Applied.
 type observedFSM struct {
 	*fsm
 	observe func(index uint64, state any)
 }
 
-// observedBy returns the state machine for raft. observe may be nil.
+// observedBy returns the state machine to give to raft. It calls observe with the raft index and the catalog
+// after each command and each restored snapshot. If observe is nil, it is f itself.
 func (f *fsm) observedBy(observe func(index uint64, state any)) raft.FSM {
 	if observe == nil {
 		return f

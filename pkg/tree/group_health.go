@@ -16,7 +16,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 )
 
-// reportSelf adds this site's reports to the group's health.
+// reportSelf copies this site's own health into the leader's health table, until the term ends.
 func (l *leadership) reportSelf() {
 	source := l.table.Join(l.node.cfg.Group, l.node.cfg.Site)
 	l.node.sendOwnHealth(l.ctx, l.node.cfg.Timeouts.Stream, 0, func(u *treev1.HealthUpdate) error {
@@ -26,14 +26,16 @@ func (l *leadership) reportSelf() {
 	})
 }
 
-// sendOwnHealth calls send with this site's health, and again after each change but not before pause has
-// passed, until ctx ends or send fails.
+// sendOwnHealth calls send with this site's health, and then with each change of it, until ctx ends or send
+// fails. After a change it waits for settle, to collect further changes. If nothing changes, it sends an empty
+// update once in each interval.
 func (n *Node) sendOwnHealth(ctx context.Context, interval, settle time.Duration, send func(*treev1.HealthUpdate) error) {
 	changed, stop := n.own.Changed.Watch()
 	defer stop()
 	var cursor health.Cursor
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
+
 	for {
 		for more := true; more; {
 			var update *treev1.HealthUpdate
@@ -45,6 +47,7 @@ func (n *Node) sendOwnHealth(ctx context.Context, interval, settle time.Duration
 				return
 			}
 		}
+
 		select {
 		case <-ctx.Done():
 			return
@@ -57,7 +60,8 @@ func (n *Node) sendOwnHealth(ctx context.Context, interval, settle time.Duration
 	}
 }
 
-// forwardHealth notifies the node's watchers of changes in the group's health.
+// forwardHealth notifies the node's watchers and the leader's upkeep of each change in the health table, until
+// the term ends.
 func (l *leadership) forwardHealth() {
 	changed, stop := l.table.Changed.Watch()
 	defer stop()
@@ -72,7 +76,7 @@ func (l *leadership) forwardHealth() {
 	}
 }
 
-// groupHealth returns this root's report on its own group.
+// groupHealth returns this leader's report on its own group.
 func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 	node := l.node
 	report := &treev1.GroupHealth{
@@ -96,12 +100,15 @@ func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 		Parents:           node.cfg.Parents,
 		FallbackParents:   node.fallbackParents(),
 	}
+
 	if f := snap.Freeze(); f != nil && f.Until.AsTime().After(node.cfg.Env.Now()) {
 		report.Freeze = f
 	}
 	if o := snap.RateOverride(); o.GetUntil().AsTime().After(node.cfg.Env.Now()) {
 		report.RateOverride = o
 	}
+
+	// The group has the state of its worst site.
 	for _, s := range report.Sites {
 		site, _ := l.table.Site(s.Site)
 		state := site.GetState()
@@ -115,8 +122,10 @@ func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 			report.Reason = s.Site + ": " + reason
 		}
 	}
-	// What concerns the whole group is reported here alone, so no site's reason hides it: sites have lines of
-	// their own.
+
+	// A condition of the whole group appears only in this report, while each site also has a report of its
+	// own. So a condition that is worse than "unknown" replaces the reason of a site, even if that site's
+	// state is worse.
 	addCondition := func(cause, state, reason string) {
 		if states.Site(state) == states.Degraded {
 			report.Troubles = append(report.Troubles, &treev1.Trouble{Cause: cause, Summary: message.Shorten(reason)})
@@ -128,6 +137,7 @@ func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 			}
 		}
 	}
+
 	state, reason := l.attach.status()
 	addCondition(l.attach.cause(), state, reason)
 	if why := node.Withheld(); why != "" {
@@ -136,6 +146,7 @@ func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 	if split := l.roster.Load().GetSplit(); split != "" {
 		addCondition(cause.StateDiffers, string(states.Degraded), split)
 	}
+
 	if report.Reason == "" {
 		report.Reason = l.redundancyWarning()
 	}
@@ -143,12 +154,14 @@ func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 	return report
 }
 
-// redundancyWarning returns a warning for a group of two voters: it works, but stops when either is down.
+// redundancyWarning returns a warning if the group has exactly two voters, and "" otherwise. Such a group
+// works, but stops when either voter is down.
 func (l *leadership) redundancyWarning() string {
 	servers, err := l.servers()
 	if err != nil {
 		return ""
 	}
+
 	voters, witnesses := 0, 0
 	for _, s := range servers {
 		if s.Suffrage != raft.Voter {
@@ -159,6 +172,7 @@ func (l *leadership) redundancyWarning() string {
 			witnesses++
 		}
 	}
+
 	consequence := "no new record gets here"
 	if l.node.cfg.isHeadquarters() {
 		consequence = "nothing is published"

@@ -16,28 +16,33 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// HealthView is a snapshot of the health that a member knows. A root knows the health of its group and of all
-// groups below it. Other members know little more than their own. Callers must not modify it.
+// HealthView is a snapshot of the health reports that a member has. A leader has the health of its group and
+// of all groups below it. Any other member has little more than its own. Callers must not modify a HealthView.
 type HealthView struct {
+	// AsOf is the time at which the snapshot was taken.
 	AsOf time.Time
-	// Groups, parents before children.
+	// Groups has the health of the groups. Parents come before their children.
 	Groups []*treev1.GroupHealth
-	// Sites by group, then name.
-	Sites   []*treev1.SiteHealth
+	// Sites has the health of the sites, ordered by group and then by name.
+	Sites []*treev1.SiteHealth
+
 	pending health.Pending
 	records *catalog.Snapshot
 	node    *Node
 }
 
-// Children returns the digests of the manifests below an index, as far as this member has them.
+// Children returns the digests of the manifests that an image index refers to, as far as this member has these
+// manifests.
 func (v HealthView) Children(index *catalogv1.Descriptor) []string {
 	if v.node == nil || v.node.cfg.Manifests == nil {
 		return nil
 	}
+
 	children, known := v.node.indexChildren.Get(index.GetDigest())
 	if known {
 		return children
 	}
+
 	for _, m := range v.node.cfg.Manifests.Closure(&catalogv1.Record{Target: index}) {
 		if m.GetDigest() != index.GetDigest() {
 			children = append(children, m.GetDigest())
@@ -49,16 +54,17 @@ func (v HealthView) Children(index *catalogv1.Descriptor) []string {
 	return children
 }
 
-// maxCachedIndexes bounds the indexes whose children a member remembers.
+// maxCachedIndexes limits the number of image indexes for which a member caches the result of Children.
 const maxCachedIndexes = 4096
 
-// Pending returns a ref if it is pending at a site, or nil. The view knows only the refs that were passed to
-// Health, and their signatures. If the site has very many pending refs, the result may have only the state.
+// Pending returns the details of a ref that is pending at a site, or nil if it is not pending there. The view
+// has only the refs that were passed to Health, and their signatures. If the site has very many pending refs,
+// the result may have only the state.
 func (v HealthView) Pending(site string, ref catalog.Ref) *treev1.PendingRef {
 	return v.pending.Get(site, ref, v.records)
 }
 
-// Group returns the health of a group; nil if it is not known.
+// Group returns the health of a group, or nil if the view does not have the group.
 func (v HealthView) Group(path string) *treev1.GroupHealth {
 	i, found := slices.BinarySearchFunc(v.Groups, path,
 		func(g *treev1.GroupHealth, path string) int { return grouppath.Compare(g.Group, path) })
@@ -75,8 +81,8 @@ func (v HealthView) sort() {
 	})
 }
 
-// Unpublished reports whether a pending ref at a site of headquarters is a push or a deletion that is not
-// published yet, or may be one.
+// Unpublished reports whether a pending ref at a site of headquarters is, or may be, a push or a deletion that
+// is not published yet.
 func Unpublished(p *treev1.PendingRef) bool { return health.IsUnpublished(p) }
 
 // Report sets the health of this site. pending is keyed by "repository:tag" and must contain everything that
@@ -86,29 +92,34 @@ func (n *Node) Report(site *treev1.SiteHealth, pending map[string]*treev1.Pendin
 	n.own.NoteContact(n.self)
 }
 
-// Ledger has the pending refs of a site, and is told only what changes.
+// Ledger has the pending refs of a site. It is updated one change at a time, so that a site with very many
+// pending refs does not have to pass all of them in each report.
 type Ledger = health.Ledger
 
 // NewLedger returns the empty ledger of a site in a group.
 func NewLedger(group string) *Ledger { return health.NewLedger(group) }
 
-// Processed reports whether a site has processed a revision. Its ref is then delivered, unless it is pending.
+// Processed reports whether a site has processed a revision of the catalog. If so, the ref that this revision
+// has changed is delivered there, unless the site reports it as pending.
 func Processed(site *treev1.SiteHealth, revision uint64) bool {
 	return health.HasProcessed(site, revision)
 }
 
-// ReportLedger is Report for a site that may have very many pending refs.
+// ReportLedger is like Report, but takes the pending refs from a ledger. It is for a site that may have very
+// many pending refs.
 func (n *Node) ReportLedger(site *treev1.SiteHealth, pending *Ledger) {
 	n.own.ReportLedger(n.self, n.ownHealth(site), pending)
 	n.own.NoteContact(n.self)
 }
 
-// ownHealth returns a copy of this site's health with what the node knows of it.
+// ownHealth returns a copy of this site's health, completed by the fields that come from the node's
+// configuration. site may be nil.
 func (n *Node) ownHealth(site *treev1.SiteHealth) *treev1.SiteHealth {
 	h := proto.CloneOf(site)
 	if h == nil {
 		h = &treev1.SiteHealth{State: health.Unknown}
 	}
+
 	h.Site = n.cfg.Site
 	h.Group = n.cfg.Group
 	h.FabricAddress = n.cfg.FabricAdvertise
@@ -119,17 +130,23 @@ func (n *Node) ownHealth(site *treev1.SiteHealth) *treev1.SiteHealth {
 	return h
 }
 
-// Health returns the health of groups and sites, and the given refs where they are pending, at one moment.
+// Health returns a consistent snapshot of the health of all groups and sites. It also has the given refs, at
+// the sites where they are pending. Groups and sites of the catalog that have not reported appear with the
+// state "unknown".
 func (n *Node) Health(refs ...catalog.Ref) HealthView {
 	leader := n.leadership.Load()
 	table := n.own
 	if leader != nil {
 		table = leader.table
 	}
+
 	view := HealthView{AsOf: n.cfg.Env.Now(), node: n}
 	view.Groups, view.Sites, view.pending = table.Read(view.withSignatures(n.Catalog(), refs))
-	snap := n.Catalog() // after the reports, so that it has the records that they are about
+	// The catalog is read after the reports, so that it has the records that they are about.
+	snap := n.Catalog()
 	view.records = snap
+
+	// Add the groups and sites that are in the catalog, but have not reported.
 	reportedGroups := map[string]bool{}
 	reportedSites := map[string]bool{}
 	for _, g := range view.Groups {
@@ -138,6 +155,7 @@ func (n *Node) Health(refs ...catalog.Ref) HealthView {
 	for _, s := range view.Sites {
 		reportedSites[s.Site] = true
 	}
+
 	reason := "only the root of " + n.cfg.Group + " knows the health of others"
 	if leader != nil {
 		reason = fmt.Sprintf("no report yet since %s became root of %s %s ago; agents that run report "+
@@ -163,6 +181,7 @@ func (n *Node) Health(refs ...catalog.Ref) HealthView {
 			}
 		}
 	}
+
 	addUnreported(&catalogv1.Group{
 		Path:     n.cfg.Group,
 		Labels:   snap.Settings().GetLabels(),
@@ -174,11 +193,13 @@ func (n *Node) Health(refs ...catalog.Ref) HealthView {
 	for g := range snap.Groups() {
 		addUnreported(g)
 	}
+
 	view.sort()
 	return view
 }
 
-// withSignatures adds to some refs the signatures of their images that have cosign's tags.
+// withSignatures returns refs, together with the refs of their images' signatures that are stored under
+// cosign's tags.
 func (v HealthView) withSignatures(snap *catalog.Snapshot, refs []catalog.Ref) []catalog.Ref {
 	all := slices.Clip(refs)
 	for _, ref := range refs {
@@ -192,12 +213,14 @@ func (v HealthView) withSignatures(snap *catalog.Snapshot, refs []catalog.Ref) [
 	return all
 }
 
-// SiteHealth returns one site as Health does, or nil. It is much cheaper. Read only.
+// SiteHealth returns the health of one site as Health does, or nil if there is no such site. It is much
+// cheaper than Health. Callers must not modify the result.
 func (n *Node) SiteHealth(site string) *treev1.SiteHealth {
 	if h := n.healthTable().ReadSite(site); h != nil {
 		return h
 	}
-	for _, h := range n.Health().Sites { // it may be in the catalog without having reported
+	// The site may be in the catalog without having reported.
+	for _, h := range n.Health().Sites {
 		if h.Site == site {
 			return h
 		}
@@ -205,11 +228,12 @@ func (n *Node) SiteHealth(site string) *treev1.SiteHealth {
 	return nil
 }
 
-// PendingAt returns the pending refs that a site lists, ordered by ref. There may be more: see PendingRefsAt.
-// Read only.
+// PendingAt returns the pending refs that a site lists with their details, ordered by ref. More refs may be
+// pending: see PendingRefsAt. Callers must not modify the result.
 func (n *Node) PendingAt(site string) []*treev1.PendingRef { return n.healthTable().PendingRefs(site) }
 
-// PendingRefsAt returns at most limit refs that are pending at a site. Those that the site lists come first.
+// PendingRefsAt returns at most limit refs that are pending at a site. The refs that the site lists with their
+// details come first. The others come from the site's index, which has only the state of each pending ref.
 func (n *Node) PendingRefsAt(site string, limit int) (refs []catalog.Ref) {
 	table := n.healthTable()
 	listed := map[catalog.Ref]bool{}
@@ -218,6 +242,7 @@ func (n *Node) PendingRefsAt(site string, limit int) (refs []catalog.Ref) {
 		refs = append(refs, ref)
 		listed[ref] = true
 	}
+
 	for _, ref := range table.IndexedRefs(site, n.Catalog(), limit) {
 		if !listed[ref] {
 			refs = append(refs, ref)
@@ -226,7 +251,8 @@ func (n *Node) PendingRefsAt(site string, limit int) (refs []catalog.Ref) {
 	return refs[:min(len(refs), limit)]
 }
 
-// healthTable returns the table of the subtree at a root, and else that of this site.
+// healthTable returns the leader's table, with this group and all groups below it. At any other member, it
+// returns the table that has only this site.
 func (n *Node) healthTable() *health.Table {
 	if l := n.leadership.Load(); l != nil {
 		return l.table
@@ -238,9 +264,9 @@ func (n *Node) healthTable() *health.Table {
 // watch.
 func (n *Node) WatchHealth() (<-chan struct{}, func()) { return n.healthChanged.Watch() }
 
-// groupSites returns the sites of this group: its members in the catalog and those in this agent's
-// configuration. A removed site is not included, nor is one that was added but whose agent has not joined
-// yet, as nothing waits for it.
+// groupSites returns the sites of this group, ordered by name. These are its members in the catalog and in
+// this agent's configuration. A removed site is not included. Nor is a site that was added but whose agent has
+// not joined yet, because nothing has to wait for that site.
 func (n *Node) groupSites(snap *catalog.Snapshot) []*catalogv1.GroupSite {
 	members := map[string]*catalogv1.Member{}
 	for site := range n.cfg.Members {
@@ -257,6 +283,7 @@ func (n *Node) groupSites(snap *catalog.Snapshot) []*catalogv1.GroupSite {
 		}
 	}
 	members[n.cfg.Site] = n.member()
+
 	out := make([]*catalogv1.GroupSite, 0, len(members))
 	for site, m := range members {
 		out = append(out, &catalogv1.GroupSite{

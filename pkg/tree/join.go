@@ -16,16 +16,17 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// joinGroup makes this agent a member of its group, and keeps it one: it founds the group, waits for the
-// founder, or asks to join.
+// joinGroup makes this agent a member of its group, and keeps it one until ctx ends. While there is no leader,
+// or this server is not in the group, it founds the group, waits for the founder, or asks to join.
 //
 // Invariant: a group is founded only while every member's log is empty. Acknowledged changes are in the logs
-// of a majority. If one of these members answers, nothing is founded over them, and a member that doesn't
-// answer prevents the founding.
+// of a majority. If one of these members answers, no new group is founded over these changes. And a member
+// that doesn't answer prevents the founding.
 func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {
 	pauses := n.backoff(3 * n.cfg.Timeouts.Heartbeat)
 	electionTimeout := 4 * (n.cfg.Timeouts.Heartbeat + n.cfg.Timeouts.Election)
-	lastLeaderAt := time.Now() // when there was a root last, or may have been
+	// lastLeaderAt is the last time at which the group had a leader, or may have had one.
+	lastLeaderAt := time.Now()
 	reconfigured, stop := n.fsm.reconfigured.Watch()
 	defer stop()
 	for {
@@ -38,6 +39,7 @@ func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {
 				n.known.SetMembers(stored.Others)
 			}
 			n.checkOtherGroup(ctx)
+
 			pauses.reset()
 			lastLeaderAt = time.Now()
 			select {
@@ -48,6 +50,7 @@ func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {
 			}
 			continue
 		}
+
 		if n.isOnlyVoter(r) {
 			n.campaign(ctx)
 		}
@@ -65,29 +68,32 @@ func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {
 			}
 			n.setWaiting(reason)
 		}
+
 		if !pause(ctx, n.cfg.Timeouts.Heartbeat/4+pauses.step()) {
 			return
 		}
 	}
 }
 
-// founder returns the member that founds the group: the first by name.
+// founder returns the site that founds the group, which is the first of the founding members by name.
 func (n *Node) founder() string { return slices.Min(slices.Collect(maps.Keys(n.cfg.Members))) }
 
 const electingReason = "an election is in progress"
 
-// Waiting returns the reason why the group has no root, as far as this member knows; "" if it has one.
+// Waiting returns the reason why this member sees no leader of its group. It returns "" if there is a leader.
 func (n *Node) Waiting() string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.waiting
 }
 
+// setWaiting sets the result of Waiting, and logs a new reason unless it is an ordinary election.
 func (n *Node) setWaiting(reason string) {
 	n.mu.Lock()
 	changed := n.waiting != reason
 	n.waiting = reason
 	n.mu.Unlock()
+
 	switch {
 	case !changed || reason == "" || reason == electingReason:
 	case n.Removed():
@@ -97,15 +103,15 @@ func (n *Node) setWaiting(reason string) {
 	}
 }
 
-// isNotInConfiguration reports whether raft's configuration lacks this server. A leader may still send it
-// messages for a while, but it is no longer a member.
+// isNotInConfiguration reports whether this server has a log whose raft configuration does not list it. A
+// leader may still send it messages for a while, but it is no longer a member.
 func (n *Node) isNotInConfiguration(r *raft.Raft) bool {
 	return r.LastIndex() > 0 && !slices.ContainsFunc(n.Servers(),
 		func(s Server) bool { return s.ID == string(n.id) })
 }
 
-// isOnlyVoter reports whether this member is the only one with a vote, so that it can start an election
-// immediately.
+// isOnlyVoter reports whether this member is the only one with a vote, and is a follower. It can then start an
+// election immediately.
 func (n *Node) isOnlyVoter(r *raft.Raft) bool {
 	voters := 0
 	isVoter := false
@@ -118,6 +124,12 @@ func (n *Node) isOnlyVoter(r *raft.Raft) bool {
 	return isVoter && voters == 1 && r.State() == raft.Follower
 }
 
+// foundOrJoin makes one attempt to get this member into its group. It asks the other members for their
+// identities. If no member has a raft log, the group is founded. Otherwise it asks the leader to add this
+// member.
+//
+// It returns nil only if it has founded the group. Otherwise the error describes what this member waits for,
+// even after a successful request to join.
 func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 	answers, err := n.askMembers(ctx)
 	maps.Copy(answers, n.askCallers(ctx))
@@ -144,13 +156,15 @@ func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 			return n.foundGroup(ctx, r, answers)
 		}
 	}
-	// The group has state. Ask every known root to be added; the root decides how.
+	// The group exists. Send a request to join to each leader that a member has named, until one accepts. The
+	// leader decides how this server is added.
 	var errs []error
 	for _, site := range slices.Sorted(maps.Keys(answers)) {
 		leaderAddr := answers[site].GetRootRaftAddress()
 		if leaderAddr == "" {
 			continue
 		}
+
 		hello := n.hello()
 		hello.Purpose = &treev1.RaftHello_Join{Join: &treev1.JoinRequest{
 			Member:    n.member(),
@@ -163,6 +177,8 @@ func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 		}
 		errs = append(errs, fmt.Errorf("asking the root at %s to join the group: %w", leaderAddr, err))
 	}
+
+	// Without an error so far, no member has named a leader. Explain the most likely cause.
 	if len(errs) == 0 {
 		switch formerName := n.FormerName(); {
 		case errors.Is(err, ErrRemoved):
@@ -181,16 +197,17 @@ func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 	return errors.Join(errs...)
 }
 
-// missingLaterMembers returns the members that have not answered, and that the configuration does not list. They may
-// have the group's log.
+// missingLaterMembers returns the remembered members that the configuration does not list, and that have not
+// answered. They have joined later, and may have the group's log.
 func (n *Node) missingLaterMembers(answers map[string]*treev1.IdentifyResponse) []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(n.known.Members())), func(site string) bool {
 		return answers[site] != nil || n.cfg.Members[site] != ""
 	})
 }
 
-// FormerName returns the earlier name of this site if it was the only member of its group then. No other member can let it in
-// under its new name. Otherwise it is "".
+// FormerName detects a renamed site. It returns the name under which this data directory was the only member
+// of its group, if the site now has a different name. No other member exists that could admit it under the new
+// name. In all other cases it returns "".
 func (n *Node) FormerName() string {
 	servers := n.Servers()
 	if len(servers) != 1 || servers[0].Site == n.cfg.Site || servers[0].ID != string(serverID(servers[0].Site, n.cfg.Incarnation)) {
@@ -199,7 +216,8 @@ func (n *Node) FormerName() string {
 	return servers[0].Site
 }
 
-// noteMembers records the sites that other members report as members. One with an empty log knows none.
+// noteMembers records the sites that other members report as members of the group. It ignores the answer of a
+// member with an empty log, which can't know the current members, and a list that is too long.
 func (n *Node) noteMembers(answers map[string]*treev1.IdentifyResponse) {
 	sites := map[string]bool{}
 	for _, id := range answers {
@@ -213,8 +231,9 @@ func (n *Node) noteMembers(answers map[string]*treev1.IdentifyResponse) {
 	n.reportedMembers.Store(&sites)
 }
 
-// memberRaftAddresses returns the raft addresses of the other members: for servers where they were found, and for the
-// others as in the configuration or else in the catalog.
+// memberRaftAddresses returns the raft addresses of the other members, by site. Each source replaces the
+// earlier ones: the remembered addresses, the catalog, the configuration, and at last the addresses at which
+// raft's servers were found.
 func (n *Node) memberRaftAddresses() map[string]string {
 	out := map[string]string{}
 	maps.Copy(out, n.known.Members())
@@ -228,27 +247,32 @@ func (n *Node) memberRaftAddresses() map[string]string {
 	for _, s := range n.Servers() {
 		out[s.Site] = s.Addr
 	}
+
 	delete(out, n.cfg.Site)
 	return out
 }
 
-// askMembers asks all other members for their identities. The error names those that did not answer.
+// askMembers asks all other members for their identities, and returns the answers by site. The error names the
+// members that did not answer. The answers of the others are returned even then.
 func (n *Node) askMembers(ctx context.Context) (map[string]*treev1.IdentifyResponse, error) {
 	type answer struct {
 		site string
 		id   *treev1.IdentifyResponse
 		err  error
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.Timeouts.Call)
 	defer cancel()
 	results := make(chan answer)
 	members := n.memberRaftAddresses()
 	for site, addr := range members {
-		go func() { // ends with ctx at the latest; the loop below waits for it
+		// The goroutine ends with ctx at the latest, and the loop below waits for its result.
+		go func() {
 			id, err := n.identifyAt(ctx, addr, site)
 			results <- answer{site, id, err}
 		}()
 	}
+
 	answers := map[string]*treev1.IdentifyResponse{}
 	var errs []error
 	for range members {
@@ -259,11 +283,15 @@ func (n *Node) askMembers(ctx context.Context) (map[string]*treev1.IdentifyRespo
 		}
 		answers[a.site] = a.id
 	}
+
+	// The errors are sorted, so that the same failures always give the same text.
 	slices.SortFunc(errs, func(a, b error) int { return strings.Compare(a.Error(), b.Error()) })
 	return answers, errors.Join(errs...)
 }
 
-// foundGroup bootstraps raft if all members agree and this is the founder.
+// foundGroup bootstraps raft with the founding members, if all of them have the same list of members and this
+// member is the founder. Otherwise the error describes what prevents that. answers has the identities of the
+// other members.
 func (n *Node) foundGroup(ctx context.Context, r *raft.Raft,
 	answers map[string]*treev1.IdentifyResponse) error {
 	conf := raft.Configuration{}
@@ -277,7 +305,8 @@ func (n *Node) foundGroup(ctx context.Context, r *raft.Raft,
 					formatMembers(n.cfg.Members))
 			}
 			if identity.GetStandby() {
-				continue // it joins afterwards
+				// A standby joins after the founding.
+				continue
 			}
 			incarnation = identity.GetIncarnation()
 			if incarnation == "" || strings.ContainsAny(incarnation, "/ |") {
@@ -289,12 +318,14 @@ func (n *Node) foundGroup(ctx context.Context, r *raft.Raft,
 			Address: raft.ServerAddress(n.cfg.Members[site]),
 		})
 	}
+
 	if n.founder() != n.cfg.Site {
 		return fmt.Errorf("waiting for %s to found the group", n.founder())
 	}
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
+
 	if err := r.BootstrapCluster(conf).Error(); err != nil {
 		return fmt.Errorf("founding the group: %w", err)
 	}
@@ -313,9 +344,12 @@ func formatMembers(members map[string]string) string {
 	return strings.Join(out, " ")
 }
 
-// checkOtherGroup asks, at a root, the configured members that its group doesn't have. If one of them follows
-// another root, it belongs to another group with the same path, and this agent's disk has an old one: as that
-// group's only member this agent elected itself, and would never ask to join.
+// checkOtherGroup detects that this agent leads an old group from its disk, while the configured group runs
+// elsewhere. That happens if the agent was the only member of the old group: it elects itself, and would never
+// ask to join.
+//
+// The leader asks the configured members that are not in its group. If one of them follows another leader, it
+// belongs to another group with the same path. The result is stored for Estranged.
 func (n *Node) checkOtherGroup(ctx context.Context) {
 	reason := ""
 	if n.IsRoot() {
@@ -346,13 +380,15 @@ func (n *Node) checkOtherGroup(ctx context.Context) {
 	}
 }
 
-// calledByOtherGroup returns the reason for Estranged if a running group counts this site as its member. This agent has
-// then lost all that it knew of the others, and has founded a second group.
+// calledByOtherGroup returns the reason for Estranged if another running group counts this site as its member,
+// and "" otherwise. In that case this agent has lost all information about the other members, and has founded
+// a second group.
 func (n *Node) calledByOtherGroup(ctx context.Context) string {
 	answers := n.askCallers(ctx)
 	if len(answers) == 0 {
 		return ""
 	}
+
 	site := slices.Min(slices.Collect(maps.Keys(answers)))
 	if n.Catalog().Recovery() != nil && n.cfg.isHeadquarters() {
 		return formerMemberMessage(site)
@@ -362,7 +398,8 @@ func (n *Node) calledByOtherGroup(ctx context.Context) string {
 		n.cfg.Group, site)
 }
 
-// Estranged returns the reason why the group on this root's disk is not the configured one; "" if it is.
+// Estranged returns the reason why the group on this leader's disk is not the configured group. It returns ""
+// if there is no sign of that.
 func (n *Node) Estranged() string {
 	if why := n.otherGroup.Load(); why != nil {
 		return *why
@@ -370,7 +407,7 @@ func (n *Node) Estranged() string {
 	return ""
 }
 
-// ownServerIDs returns the servers in the raft configuration of this member's log.
+// ownServerIDs returns the IDs of the servers in the raft configuration of this member's log.
 func (n *Node) ownServerIDs() []string {
 	var out []string
 	for _, s := range n.Servers() {

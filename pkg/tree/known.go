@@ -13,10 +13,14 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// This file fills the node's book of addresses. Package known has the model.
+// A node remembers the addresses of other agents in a file, so that it finds its group and its parents even if
+// its configuration is out of date. This file fills and saves that list, a known.Book. Package known describes
+// the model.
 
+// openKnownAddresses opens this site's file of known addresses.
 func openKnownAddresses(cfg *Config) *known.Book {
-	path := filepath.Join(cmp.Or(cfg.PeersDir, cfg.DataDir), "peers-"+cfg.Site+".json") // sites may share PeersDir
+	// The name includes the site, because several sites may share PeersDir.
+	path := filepath.Join(cmp.Or(cfg.PeersDir, cfg.DataDir), "peers-"+cfg.Site+".json")
 	return known.Open(path, known.Config{
 		Group:     cfg.Group,
 		Parents:   cfg.Parents,
@@ -25,7 +29,8 @@ func openKnownAddresses(cfg *Config) *known.Book {
 	})
 }
 
-// Above returns the configured and the learned addresses of the groups above. It needs no root.
+// Above returns the configured and the learned addresses of the groups above. It also works while the group
+// has no leader.
 func (n *Node) Above() known.Above {
 	above := n.known.Above()
 	if roster := n.currentRoster(); roster.GetParent() != "" {
@@ -36,13 +41,14 @@ func (n *Node) Above() known.Above {
 	return above
 }
 
-// StoredAddresses returns the fabric addresses of the other members and of the groups above, as a site last knew them.
-// It is for a site whose node can't start, and does not need the raft log.
+// StoredAddresses returns the fabric addresses of the other members and of the groups above, as a site has
+// last stored them. It is for a site whose node can't start, so it does not need the raft log.
 func StoredAddresses(cfg Config) (members, above []string) {
 	return readServers(cfg.DataDir).Fabric, openKnownAddresses(&cfg).Above().InOrder()
 }
 
-// saveKnownAddresses writes the book after each change, until ctx ends.
+// saveKnownAddresses writes the known addresses to their file after each change, until ctx ends. It retries a
+// write that has failed, and logs only the first failure in a row.
 func (n *Node) saveKnownAddresses(ctx context.Context) {
 	for failing := false; ctx.Err() == nil; {
 		var retry <-chan time.Time
@@ -54,6 +60,7 @@ func (n *Node) saveKnownAddresses(ctx context.Context) {
 		case <-n.known.Changed():
 		case <-retry:
 		}
+
 		err := n.known.Save()
 		if err != nil && !failing {
 			n.log.Warn("the addresses of other agents were not stored", "error", err)
@@ -62,14 +69,17 @@ func (n *Node) saveKnownAddresses(ctx context.Context) {
 	}
 }
 
-// parentMembers returns what children are told about the members of this group, and of its parent.
+// parentMembers returns the message that describes this group to its children. It has the members from which
+// they can fetch content, the addresses of all members, and the addresses of this group's own parent.
 func (l *leadership) parentMembers() *treev1.Parents {
 	var all []string
 	for _, m := range l.node.Catalog().Members() {
-		if !isWildcard(m.GetFabricAddress()) { // also skips a member that has never run
+		// This also skips a member that has never run, whose address is empty.
+		if !isWildcard(m.GetFabricAddress()) {
 			all = append(all, m.GetFabricAddress())
 		}
 	}
+
 	above := l.node.known.Addresses(known.Parent)
 	return &treev1.Parents{
 		Members: l.roster.Load().GetMembers(),
@@ -78,7 +88,9 @@ func (l *leadership) parentMembers() *treev1.Parents {
 	}
 }
 
-// learnFromParent stores what the group to which this root is attached has told it.
+// learnFromParent stores the addresses that the group to which this leader is attached has reported. role is
+// whether that group is the parent or a fallback parent. The parent also reports its own parent, which is this
+// group's fallback parent.
 func (n *Node) learnFromParent(role known.Role, reported *treev1.Parents) {
 	n.known.Learn(role, reported.GetAll().GetGroup(), reported.GetAll().GetAddresses())
 	if role == known.Parent {
@@ -86,13 +98,16 @@ func (n *Node) learnFromParent(role known.Role, reported *treev1.Parents) {
 	}
 }
 
-// routesTo returns what the other members are told about a group above.
+// routesTo returns the addresses at which this leader reaches a group above. The roster passes them to the
+// other members.
 func (n *Node) routesTo(role known.Role) *treev1.GroupAddresses {
 	addrs := n.known.Addresses(role)
 	return groupAddresses(addrs.Group, addrs.Routes)
 }
 
-// learnFromLeader stores what the root knows. A root that is not attached may know less than this member does.
+// learnFromLeader stores the addresses of the groups above that the leader has sent in a roster. A leader that
+// is not attached may have fewer addresses than this member, so its addresses are used only if this member has
+// learned none.
 func (n *Node) learnFromLeader(roster *treev1.Roster) {
 	learn := func(role known.Role, reported *treev1.GroupAddresses) {
 		if roster.GetParent() != "" || n.known.Addresses(role).Group == "" {
@@ -103,6 +118,7 @@ func (n *Node) learnFromLeader(roster *treev1.Roster) {
 	learn(known.Fallback, roster.GetKnownFallbacks())
 }
 
+// groupAddresses returns the message with the addresses of a group, or nil if there are none.
 func groupAddresses(group string, addrs []string) *treev1.GroupAddresses {
 	if len(addrs) == 0 {
 		return nil
@@ -110,6 +126,7 @@ func groupAddresses(group string, addrs []string) *treev1.GroupAddresses {
 	return &treev1.GroupAddresses{Group: group, Addresses: addrs}
 }
 
+// checkGroupAddresses returns an error if a received list of addresses is too long or malformed.
 func checkGroupAddresses(groups ...*treev1.GroupAddresses) error {
 	for _, g := range groups {
 		validText := message.ValidText(g.GetGroup()) && message.ValidText(g.GetAddresses()...)

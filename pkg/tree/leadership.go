@@ -21,46 +21,64 @@ import (
 )
 
 const (
-	// leaderActor of the changes that a root proposes by itself.
+	// leaderActor is the actor of the changes that a leader proposes by itself, and not for a user.
 	leaderActor = "fanout"
-	// maxClockLag is how far a new leader's clock may be behind that of an earlier one before a warning is
-	// logged.
+	// maxClockLag is how far a new leader's clock may be behind the clock of an earlier leader before a
+	// warning is logged.
 	maxClockLag = 10 * time.Second
 )
 
-// leadership is one term of this member as the root of its group. Everything that only a root does runs in
-// its context, which ends with the cause ErrNotRoot when the term ends. Its state is in memory only: the next
-// root learns it again from its members, children and parent.
+// leadership is one term of this member as the leader of its group. Everything that only a leader does runs in
+// ctx, which ends with the cause ErrNotRoot when the term ends. The state of a leadership is in memory only.
+// The next leader learns it again from its members, its children and its parent.
 type leadership struct {
-	node          *Node
-	raft          *raft.Raft
-	ctx           context.Context
-	cancel        context.CancelCauseFunc
-	done          chan struct{}
-	began         time.Time
-	elected       time.Time // began, by the time that the agent trusts
-	proposals     chan *proposal
+	node *Node
+	raft *raft.Raft
+
+	ctx    context.Context
+	cancel context.CancelCauseFunc
+	// done is closed when run has returned.
+	done chan struct{}
+
+	// began is the start of the term by the machine's clock, for measuring durations.
+	began time.Time
+	// elected is the start of the term by the time of day that the agent trusts.
+	elected time.Time
+
+	// proposals has the changes that wait to be written to the raft log.
+	proposals chan *proposal
+	// confirmations has the calls that wait for a proof that this member is still the leader.
 	confirmations chan chan error
-	table         *health.Table
-	groupSource   *health.Source // this root's reports on its own group
-	attach        *attachClient
-	roster        atomic.Pointer[treev1.Roster]
-	// heartbeatCount counts those that were sent to children.
+
+	// table has the health of this group and of all groups below it.
+	table *health.Table
+	// groupSource identifies this leader's reports on its own group in table.
+	groupSource *health.Source
+	// attach keeps the stream to the parent.
+	attach *attachClient
+	// roster is the description of the group that this leader sends to its members.
+	roster atomic.Pointer[treev1.Roster]
+
+	// heartbeatCount counts the heartbeats that were sent to all children, and gives each one its number.
 	heartbeatCount atomic.Uint64
-	// activeRestores counts the restores that are being written to the log.
+
+	// activeRestores counts the restores from a backup that are being written to the log.
 	activeRestores atomic.Int32
 	// restoreLock is held while a catalog is restored, or a restore is finished.
 	restoreLock wait.Lock
-	// remindLock is held while the revocations of a child are taken over.
+	// remindLock is held while a restored headquarters takes over the revocations that a child has returned.
 	remindLock wait.Lock
-	// wake triggers reconcile.
+
+	// wake triggers a round of reconcile.
 	wake notify.Notifier
-	// joinRequested triggers membership.
+	// joinRequested notifies the goroutine that changes raft's configuration of a new entry in joinRequests.
 	joinRequested notify.Notifier
-	// membersLock is held while the set of members is checked and changed.
+
+	// membersLock is held while the set of members is checked and changed. See lockMembers.
 	membersLock chan struct{}
-	// demandLock is held while it is decided whether a child's demand fits.
+	// demandLock is held while admitChild decides whether a child's demand fits.
 	demandLock chan struct{}
+
 	// refusedChanges changes by changeKey; used by reconcile only.
 	refusedChanges map[string]bool
 	// nextPruneCheck is when tombstones are checked again, and prune what the last check has found. Only reconcile uses them.
@@ -69,16 +87,23 @@ type leadership struct {
 	// settledGroupInputs is what groupChanges has read when it last found none; used by reconcile only.
 	settledGroupInputs []any
 
-	mu              sync.Mutex
-	followers       map[string]*follower
-	children        map[string]*child
-	joinRequests    map[string]*catalogv1.Member
-	claims          map[string]*claim        // by child group
-	clones          map[string]cloneEvidence // by site of this group, or by child group
-	recoveryAnswers *answers                 // see answersFor
+	// mu guards the fields below.
+	mu sync.Mutex
+	// followers are the members that have a stream to this leader, by site.
+	followers map[string]*follower
+	// children has the newest stream of each attached group, by the group's path.
+	children map[string]*child
+	// joinRequests are the members that have asked to join and are not handled yet, by site.
+	joinRequests map[string]*catalogv1.Member
+	// claims record which sites may represent a child group, by the group's path.
+	claims map[string]*claim
+	// clones is keyed by a site of this group, or by the path of a child group.
+	clones map[string]cloneEvidence
+	// recoveryAnswers has what the children have returned to a restored headquarters. See answersFor.
+	recoveryAnswers *answers
 }
 
-// leadWhenElected runs a leadership for each term in which raft elects this member.
+// leadWhenElected runs a leadership for each term in which raft elects this member, until ctx ends.
 func (n *Node) leadWhenElected(ctx context.Context, r *raft.Raft) {
 	var current *leadership
 	endTerm := func() {
@@ -89,18 +114,22 @@ func (n *Node) leadWhenElected(ctx context.Context, r *raft.Raft) {
 		}
 	}
 	defer endTerm()
+
 	changed, stop := n.rosterChanged.Watch()
 	defer stop()
+
 	for isElected := false; ; {
 		select {
 		case <-ctx.Done():
 			return
 		case <-changed:
 		case isElected = <-r.LeaderCh():
-			// A lost election followed by a won one may arrive as a single "leads". It is a new term all the
-			// same.
+			// Raft may report a lost leadership and a new election as a single true. That is still a new term,
+			// so the current one always ends.
 			endTerm()
 		}
+
+		// A member whose disk does not answer does not lead, even if raft has elected it.
 		if n.isStalled() {
 			endTerm()
 		} else if isElected && current == nil {
@@ -110,6 +139,7 @@ func (n *Node) leadWhenElected(ctx context.Context, r *raft.Raft) {
 	}
 }
 
+// newLeadership returns the state for a new term. The term starts with a call of run.
 func (n *Node) newLeadership(ctx context.Context, r *raft.Raft) *leadership {
 	l := &leadership{
 		node:           n,
@@ -130,6 +160,7 @@ func (n *Node) newLeadership(ctx context.Context, r *raft.Raft) *leadership {
 		demandLock:     make(chan struct{}, 1),
 	}
 	l.ctx, l.cancel = context.WithCancelCause(ctx)
+
 	l.table.InCatalog = func(group, site string) bool {
 		g, known := n.Catalog().Group(group)
 		return known && (site == "" || slices.ContainsFunc(g.Sites,
@@ -141,28 +172,35 @@ func (n *Node) newLeadership(ctx context.Context, r *raft.Raft) *leadership {
 	if n.cfg.isHeadquarters() {
 		l.table.Newest = func() *catalogv1.Position { return n.Catalog().Position() }
 	}
+
 	l.groupSource = l.table.Join(n.cfg.Group, "")
 	l.attach = newAttachClient(l)
 	l.roster.Store(&treev1.Roster{})
 	return l
 }
 
+// run does the work of the leader, and returns when the term has ended and all its goroutines have stopped.
 func (l *leadership) run() {
 	defer close(l.done)
 	if !l.awaitBarrier() {
 		return
 	}
+
 	node := l.node
 	node.log.Info("this site is now the root", "term", l.raft.CurrentTerm())
 	if ahead := node.Catalog().Clock().Sub(node.cfg.Env.Now()); ahead > maxClockLag {
 		node.log.Warn("the clock here is behind the times in the catalog", "reason",
 			fmt.Sprintf("by %s: it is wrong, or that of an earlier leader was", ahead.Round(time.Second)))
 	}
-	_ = node.storeServers() // before the log has anything of value; joinGroup tries again
+
+	// The list of members is stored before the log has anything of value. If that fails, joinGroup tries
+	// again.
+	_ = node.storeServers()
 	node.metrics.isLeader.Set(1)
 	node.leadership.Store(l)
 	node.removedByPeer.Store(false)
 	node.rosterChanged.Notify()
+
 	var wg sync.WaitGroup
 	wg.Go(l.proposer)
 	wg.Go(l.runConfirmer)
@@ -176,9 +214,13 @@ func (l *leadership) run() {
 	} else {
 		wg.Go(l.attach.run)
 	}
-	l.forwardHealth() // until the term ends
+
+	// forwardHealth blocks until the term ends.
+	l.forwardHealth()
+
 	node.leadership.Store(nil)
-	node.lastRoster.Store(l.roster.Load()) // kept until the next root sends its own
+	// The roster is kept until the next leader sends its own.
+	node.lastRoster.Store(l.roster.Load())
 	wg.Wait()
 	node.metrics.isLeader.Set(0)
 	node.rosterChanged.Notify()
@@ -186,7 +228,8 @@ func (l *leadership) run() {
 	node.log.Info("this site is no longer the root")
 }
 
-// awaitBarrier waits until everything that earlier terms committed is applied here.
+// awaitBarrier waits until everything that earlier terms have committed is applied here. It returns false if
+// the term ends first, or if the fsm is broken.
 func (l *leadership) awaitBarrier() bool {
 	for l.ctx.Err() == nil {
 		err := l.raft.Barrier(l.node.cfg.Timeouts.Call).Error()
@@ -200,13 +243,14 @@ func (l *leadership) awaitBarrier() bool {
 	return false
 }
 
-// RootContext returns a context that ends with the cause ErrNotRoot when this member stops being the root. It
-// returns false if it is not the root.
+// RootContext returns a context that is derived from ctx, and ends with the cause ErrNotRoot when this member
+// stops being the leader. It returns false if this member is not the leader.
 func (n *Node) RootContext(ctx context.Context) (context.Context, bool) {
 	l := n.leadership.Load()
 	if l == nil {
 		return nil, false
 	}
+
 	termCtx, cancel := context.WithCancelCause(ctx)
 	stop := context.AfterFunc(l.ctx, func() { cancel(ErrNotRoot) })
 	context.AfterFunc(termCtx, func() { stop() })

@@ -9,11 +9,17 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// maxLeftoverPatterns is the size above which the stored leftovers of a group stand for all repositories.
+// maxLeftoverPatterns limits the patterns in the stored leftovers of a group. Above it, one pattern for all
+// repositories is stored instead.
 const maxLeftoverPatterns = 256
 
-// leftoversOf returns the value of that field for a group that replaces the stored one. Reports are lost in an election.
-// Without this field, every site that is switched off might then serve any image.
+// leftoversOf returns the value of the field Leftovers for group, which is about to replace stored in the
+// catalog. stored may be nil.
+//
+// Leftovers are tags that a site still serves, although its group no longer subscribes to them. The field
+// lists the repositories in which the group's sites may have such tags. It is in the catalog because health
+// reports are lost in an election. Without it, every site that is switched off would have to be suspected of
+// serving any image.
 func (l *leadership) leftoversOf(stored, group *catalogv1.Group) *catalogv1.Scope {
 	var repositories []string
 	var suspected *catalogv1.Scope
@@ -23,6 +29,9 @@ func (l *leadership) leftoversOf(stored, group *catalogv1.Group) *catalogv1.Scop
 		for _, tag := range siteHealth.GetLeftovers().GetTags() {
 			repositories = append(repositories, tag.GetRepository())
 		}
+
+		// A site with a registry that has not listed its leftovers yet may still have all that were stored. If
+		// the group now subscribes to less, the site may also have some anywhere in the earlier demand.
 		if site.GetRegistryType() != "none" && !hasListedLeftovers(siteHealth, group) {
 			suspected = stored.GetLeftovers()
 			if subscribesToLess(stored, group) {
@@ -30,10 +39,12 @@ func (l *leadership) leftoversOf(stored, group *catalogv1.Group) *catalogv1.Scop
 			}
 		}
 	}
+
 	reported := &catalogv1.Scope{}
 	for _, repository := range repositories {
 		reported.AnyOf = append(reported.AnyOf, &catalogv1.Subscription{Repositories: []string{repository}})
 	}
+
 	switch all := catalog.Union(suspected, reported); {
 	case len(all.GetAnyOf()) == 0:
 		return nil
@@ -44,18 +55,21 @@ func (l *leadership) leftoversOf(stored, group *catalogv1.Group) *catalogv1.Scop
 	}
 }
 
-// subscribesToLess reports whether a group's new demand or subscribe.tags may leave out tags that it has wanted before.
+// subscribesToLess reports whether a group's new demand, or its new value of subscribe.tags, may leave out
+// tags that it has subscribed to before.
 func subscribesToLess(before, after *catalogv1.Group) bool {
 	tags := after.GetKeepRule().GetTags()
 	hasNewFilter := tags != nil && !proto.Equal(tags, before.GetKeepRule().GetTags())
 	return hasNewFilter || !catalog.Covers(after.GetDemand(), before.GetDemand())
 }
 
-// hasListedLeftovers reports whether a site has listed its leftovers under the present subscription of its group.
+// hasListedLeftovers reports whether a site has listed its leftovers under the current subscription of its
+// group.
 func hasListedLeftovers(site *treev1.SiteHealth, group *catalogv1.Group) bool {
 	report := site.GetLeftovers()
 	if report == nil {
-		return site.GetRevision() > 0 // an older agent never lists any
+		// An older agent never lists leftovers, so any report with a revision counts.
+		return site.GetRevision() > 0
 	}
 	return report.GetFollowed() != nil && catalog.Covers(group.GetDemand(), report.GetFollowed()) &&
 		report.GetFilterSum() == tagfilter.Sum(group.GetKeepRule().GetTags())

@@ -5,15 +5,18 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// commonLevel returns the lowest feature level of all servers of the group: see package feature. A
-// connected member reports its own, one that is down counts with the last that it reported, and one that
-// never reported counts as the oldest. The caller holds membersLock, or calls it again while holding it, so
-// that no older server joins meanwhile.
+// commonLevel returns the lowest feature level that any server of the group supports: see package feature. A
+// connected member counts with the level that it reports, and a member that is down with the last level that
+// it has reported. A member that has never reported counts as the oldest level.
+//
+// Before the caller acts on the result, it must hold membersLock, or call commonLevel again while holding it.
+// Otherwise an older server could join in between.
 func (l *leadership) commonLevel(snap *catalog.Snapshot) uint32 {
 	servers, err := l.servers()
 	if err != nil || len(servers) == 0 {
 		return snap.Level()
 	}
+
 	levels := map[string]uint32{}
 	addLevels := func(members []*catalogv1.Member) {
 		for _, m := range members {
@@ -22,6 +25,7 @@ func (l *leadership) commonLevel(snap *catalog.Snapshot) uint32 {
 	}
 	addLevels(snap.Members())
 	addLevels(l.connected())
+
 	lowest := levels[string(servers[0].ID)]
 	for _, s := range servers[1:] {
 		lowest = min(lowest, levels[string(s.ID)])
@@ -29,8 +33,8 @@ func (l *leadership) commonLevel(snap *catalog.Snapshot) uint32 {
 	return lowest
 }
 
-// raiseLevel returns the change that raises the group's feature level to what all members support; nil if
-// none is needed.
+// raiseLevel returns the change that raises the group's feature level to the level that all members support.
+// It returns nil if the group already has that level.
 func (l *leadership) raiseLevel(snap *catalog.Snapshot) *catalogv1.Change {
 	level := min(l.commonLevel(snap), l.node.level)
 	if level <= snap.Level() {
@@ -39,7 +43,8 @@ func (l *leadership) raiseLevel(snap *catalog.Snapshot) *catalogv1.Change {
 	return &catalogv1.Change{Kind: &catalogv1.Change_SetLevel{SetLevel: &catalogv1.SetLevel{Level: level}}}
 }
 
-// checkMemberLevel refuses a member that can't apply this group's commands.
+// checkMemberLevel refuses a member whose agent is too old to apply the commands of this group's feature
+// level.
 func (l *leadership) checkMemberLevel(m *catalogv1.Member) error {
 	required := l.node.Catalog().Level()
 	if m.GetLevel() >= required {
@@ -50,8 +55,11 @@ func (l *leadership) checkMemberLevel(m *catalogv1.Member) error {
 		m.GetSite(), l.node.cfg.Group, m.GetLevel(), required)
 }
 
-// rejectMember records in the group's health why a member can't follow. A request that is late changes nothing: the member
-// may have been upgraded meanwhile, and it sends its health only once.
+// rejectMember records in the group's health why a member can't follow this leader.
+//
+// It does nothing if the member is following now. The refused request is then out of date, since the member
+// may have been upgraded meanwhile. And the member sends its health only once, so it would stay marked as
+// unreachable.
 func (l *leadership) rejectMember(site string, reason error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -15,9 +15,11 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// AddMember allows a site to join the group. From then on, the root adds the site's agent when that asks to
-// join. The call may be repeated. It returns ErrNotRoot if this member is not the root. If the site can't be
-// added, it returns ErrRefused or the catalog's ErrInvalid, with the reason.
+// AddMember allows a site to join the group. addr is the site's raft address. From then on, the leader adds
+// the site's agent to raft when the agent asks to join. The call may be repeated.
+//
+// It returns ErrNotRoot if this member is not the leader. If the site can't be added, it returns ErrRefused or
+// catalog.ErrInvalid, with the reason.
 func (n *Node) AddMember(ctx context.Context, actor, site, addr string) (*catalogv1.Member, error) {
 	leader := n.leadership.Load()
 	if leader == nil {
@@ -26,6 +28,7 @@ func (n *Node) AddMember(ctx context.Context, actor, site, addr string) (*catalo
 	if host, port, err := net.SplitHostPort(addr); err != nil || host == "" || port == "" {
 		return nil, fmt.Errorf("%w: raft address %q: write HOST:PORT", catalog.ErrInvalid, addr)
 	}
+
 	unlock, err := leader.lockMembers(ctx)
 	if err != nil {
 		return nil, err
@@ -35,11 +38,13 @@ func (n *Node) AddMember(ctx context.Context, actor, site, addr string) (*catalo
 	if err != nil {
 		return nil, err
 	}
+
 	snap := n.Catalog()
 	existing, err := leader.checkAddition(snap, servers, site, addr)
 	if existing != nil || err != nil {
 		return existing, err
 	}
+
 	m := &catalogv1.Member{Site: site, RaftAddress: addr}
 	if err := leader.setMember(ctx, actor, m); err != nil {
 		return nil, fmt.Errorf("adding %s: %w", site, err)
@@ -48,14 +53,17 @@ func (n *Node) AddMember(ctx context.Context, actor, site, addr string) (*catalo
 	return m, nil
 }
 
-// checkAddition returns the member if the site already is one, at that address.
+// checkAddition checks whether a site may be added with a raft address. If the site already is a member at
+// that address, it returns the member. If the site can't be added, it returns an error. Otherwise both results
+// are nil.
 func (l *leadership) checkAddition(snap *catalog.Snapshot, servers []raft.Server, site,
 	addr string) (*catalogv1.Member, error) {
 	members := map[string]*catalogv1.Member{}
 	for _, m := range snap.Members() {
 		members[m.Site] = m
 	}
-	for _, s := range servers { // raft has the current address of a server
+	// Raft's servers replace the members of the catalog, because raft has the current addresses.
+	for _, s := range servers {
 		name, incarnation := splitID(s.ID)
 		if snap.Member(name).GetRemoved() {
 			continue // it is being removed
@@ -68,6 +76,7 @@ func (l *leadership) checkAddition(snap *catalog.Snapshot, servers []raft.Server
 		}
 		members[name] = m
 	}
+
 	if m := members[site]; m != nil {
 		if m.RaftAddress == addr {
 			return m, nil
@@ -76,6 +85,7 @@ func (l *leadership) checkAddition(snap *catalog.Snapshot, servers []raft.Server
 			"raft.advertise; if it never joined, remove it first",
 			site, l.node.cfg.Group, m.RaftAddress)
 	}
+
 	for name, m := range members {
 		if m.RaftAddress == addr {
 			return nil, refused("raft address %s is that of site %s", addr, name)
@@ -98,14 +108,15 @@ func (l *leadership) checkAddition(snap *catalog.Snapshot, servers []raft.Server
 // RemoveMember removes a site from the group. The site stays marked as removed until AddMember adds it again.
 // The call may be repeated.
 //
-// It returns ErrNotRoot if this member is not the root. The root does not remove itself: it transfers its
-// leadership and returns ErrNotRoot, so that the caller asks the next root. It returns ErrNotMember if there
+// It returns ErrNotRoot if this member is not the leader. The leader does not remove itself: it transfers its
+// leadership and returns ErrNotRoot, so that the caller asks the next leader. It returns ErrNotMember if there
 // is no such site, and ErrRefused with the reason if the group needs the site.
 func (n *Node) RemoveMember(ctx context.Context, actor, site string) error {
 	leader := n.leadership.Load()
 	if leader == nil {
 		return ErrNotRoot
 	}
+
 	unlock, err := leader.lockMembers(ctx)
 	if err != nil {
 		return err
@@ -115,6 +126,7 @@ func (n *Node) RemoveMember(ctx context.Context, actor, site string) error {
 	if err != nil {
 		return err
 	}
+
 	entry := n.Catalog().Member(site)
 	serverIndex := slices.IndexFunc(servers, func(s raft.Server) bool { return isServerOf(s, site) })
 	if serverIndex < 0 && entry == nil {
@@ -131,6 +143,7 @@ func (n *Node) RemoveMember(ctx context.Context, actor, site string) error {
 			return fmt.Errorf("%w: leadership was transferred, and the next root removes %s", ErrNotRoot, site)
 		}
 	}
+
 	if !entry.GetRemoved() {
 		removed := &catalogv1.Member{
 			Site:          site,
@@ -139,22 +152,27 @@ func (n *Node) RemoveMember(ctx context.Context, actor, site string) error {
 			RegistryType:  entry.GetRegistryType(),
 			Removed:       true,
 		}
-		removed.Shared = entry.GetShared() // its records still came from that storage
+		// Shared is kept, because the site's records still came from that storage.
+		removed.Shared = entry.GetShared()
 		removed.RemovedAt = timestamppb.New(n.cfg.Env.Now())
 		if serverIndex >= 0 {
 			_, removed.Incarnation = splitID(servers[serverIndex].ID)
 			removed.RaftAddress = string(servers[serverIndex].Address)
 		}
-		// First of all: from now on no root adds the site again, and each finishes its removal.
+
+		// The mark in the catalog comes before the change in raft. From now on no leader adds the site again,
+		// and any leader completes the removal.
 		if err := leader.setMember(ctx, actor, removed); err != nil {
 			return fmt.Errorf("removing %s: %w", site, err)
 		}
 		n.log.Info("removed a site from the group", "member", site, "actor", actor)
 	}
+
 	return leader.removeServers(site)
 }
 
-// checkRemoval returns an error if the group could not commit changes without a site.
+// checkRemoval returns an error if the group could not commit changes without a site, because no other voter
+// would be left, or no majority of them answers.
 func (l *leadership) checkRemoval(ctx context.Context, servers []raft.Server, site string) error {
 	var otherVoters []raft.Server
 	isVoter := false
@@ -166,6 +184,7 @@ func (l *leadership) checkRemoval(ctx context.Context, servers []raft.Server, si
 			otherVoters = append(otherVoters, s)
 		}
 	}
+
 	if len(otherVoters) == 0 {
 		return refused("%s is the last member of %s with a vote, and the catalog would be lost: add another "+
 			"member first, or stop the agent to end the group", site, l.node.cfg.Group)
@@ -173,6 +192,7 @@ func (l *leadership) checkRemoval(ctx context.Context, servers []raft.Server, si
 	if !isVoter {
 		return nil
 	}
+
 	unreachable := l.node.unreachableServers(ctx, otherVoters)
 	if need, answer := len(otherVoters)/2+1, len(otherVoters)-len(unreachable); answer < need {
 		return refused("without %s, %[3]d of the other %[2]d members with a vote must be up, and %[4]s can't "+
@@ -182,7 +202,8 @@ func (l *leadership) checkRemoval(ctx context.Context, servers []raft.Server, si
 	return nil
 }
 
-// removeServers removes a site's servers from raft's configuration, and ends its stream.
+// removeServers removes all servers of a site from raft's configuration, and ends the site's stream to this
+// leader.
 func (l *leadership) removeServers(site string) error {
 	for {
 		future := l.raft.GetConfiguration()
@@ -194,11 +215,13 @@ func (l *leadership) removeServers(site string) error {
 		if i < 0 {
 			break
 		}
+
 		if err := l.raft.RemoveServer(servers[i].ID, future.Index(), l.node.cfg.Timeouts.Call).Error(); err != nil {
 			return fmt.Errorf("removing server %s: %w", servers[i].ID, l.raftError(err))
 		}
 		l.node.log.Info("removed a server from the group", "member", site, "server", string(servers[i].ID))
 	}
+
 	l.mu.Lock()
 	f := l.followers[site]
 	delete(l.joinRequests, site)
@@ -210,7 +233,8 @@ func (l *leadership) removeServers(site string) error {
 	return nil
 }
 
-// finishRemovals completes the removals that an earlier root began.
+// finishRemovals removes the sites from raft that the catalog marks as removed. An earlier leader may have
+// stopped between these two steps of RemoveMember.
 func (l *leadership) finishRemovals() error {
 	unlock, err := l.lockMembers(l.ctx)
 	if err != nil {
@@ -221,6 +245,7 @@ func (l *leadership) finishRemovals() error {
 	if err != nil {
 		return err
 	}
+
 	snap := l.node.Catalog()
 	for _, s := range servers {
 		site, _ := splitID(s.ID)
@@ -228,9 +253,11 @@ func (l *leadership) finishRemovals() error {
 			continue
 		}
 		if site == l.node.cfg.Site {
-			// Members that know of the removal no longer answer this site, so it can't choose the next root.
+			// This leader was removed itself. The members that have applied the removal no longer answer it,
+			// so it can't choose the next leader, and leaves the choice to raft.
 			return l.raft.LeadershipTransfer().Error()
 		}
+
 		if err := l.checkRemoval(l.ctx, servers, site); err != nil {
 			return err
 		}
@@ -241,8 +268,9 @@ func (l *leadership) finishRemovals() error {
 	return nil
 }
 
-// lockMembers is called before the set of members is checked and changed, so that no one else changes it in
-// between.
+// lockMembers takes membersLock, and returns the function that releases it. The lock is held while the set of
+// members is checked and changed, so that nobody else changes it in between. lockMembers fails if ctx or the
+// term ends first.
 func (l *leadership) lockMembers(ctx context.Context) (unlock func(), err error) {
 	select {
 	case l.membersLock <- struct{}{}:
@@ -254,6 +282,7 @@ func (l *leadership) lockMembers(ctx context.Context) (unlock func(), err error)
 	}
 }
 
+// setMember commits a member's entry to the catalog.
 func (l *leadership) setMember(ctx context.Context, actor string, m *catalogv1.Member) error {
 	results, err := l.propose(ctx, actor, []*catalogv1.Change{
 		{Kind: &catalogv1.Change_SetMember{SetMember: &catalogv1.SetMember{Member: m}}}})
@@ -263,8 +292,8 @@ func (l *leadership) setMember(ctx context.Context, actor string, m *catalogv1.M
 	return results[0].Err
 }
 
-// Pending returns the members that were added but are not in raft's configuration: their agents have not
-// joined yet.
+// Pending returns the members that were added, but are not in raft's configuration because their agents have
+// not joined yet.
 func (n *Node) Pending() []*catalogv1.Member {
 	servers := n.Servers()
 	return slices.DeleteFunc(slices.Clone(n.Catalog().Members()), func(m *catalogv1.Member) bool {
@@ -272,19 +301,23 @@ func (n *Node) Pending() []*catalogv1.Member {
 	})
 }
 
-// Removed reports whether this site was removed from its group, according to its own catalog or another
+// Removed reports whether this site was removed from its group, according to its own catalog or to another
 // member.
 func (n *Node) Removed() bool {
 	return n.removedByPeer.Load() || n.Catalog().Member(n.cfg.Site).GetRemoved()
 }
 
-// isOwnLog reports whether a server's raft log belongs to this group. It compares the servers in the log:
-// incarnations are random, so another group's log has others. A server with another group's log could keep
-// entries that this group never committed, since raft compares only index and term.
+// isOwnLog reports whether the raft log of a server that asks to join is empty or belongs to this group. A
+// server with another group's log could keep entries that this group never committed, because raft compares
+// only the index and the term.
+//
+// The log belongs to this group if it lists any server that this group knows. Server IDs contain random
+// incarnations, so another group's log has different IDs.
 func (l *leadership) isOwnLog(join *treev1.JoinRequest) bool {
 	if join.GetLastIndex() == 0 {
 		return true
 	}
+
 	knownIDs := map[string]bool{}
 	servers, err := l.servers()
 	if err != nil {
@@ -299,5 +332,6 @@ func (l *leadership) isOwnLog(join *treev1.JoinRequest) bool {
 			knownIDs[string(serverID(m.Site, m.Incarnation))] = true
 		}
 	}
+
 	return slices.ContainsFunc(join.GetServers(), func(id string) bool { return knownIDs[id] })
 }
