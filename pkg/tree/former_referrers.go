@@ -40,8 +40,9 @@ func (f formerImage) reference() string { return f.ref.Tag + "@" + f.digest }
 // isIn reports whether a catalog has a record according to which the tag has or had the image.
 func (f formerImage) isIn(snap *catalog.Snapshot) bool {
 	current, _ := snap.Get(f.ref)
-	return slices.ContainsFunc(append(snap.FormerRecords(f.ref), current), func(rec *catalogv1.Record) bool {
-		all := catalog.Project(rec, "") // its history includes the releases
+	records := append(snap.FormerRecords(f.ref), current)
+	return slices.ContainsFunc(records, func(rec *catalogv1.Record) bool {
+		all := catalog.Project(rec, "") // the history of a projected record includes the images of its releases
 		return all.GetTarget().GetDigest() == f.digest || slices.Contains(all.GetHistory(), f.digest)
 	})
 }
@@ -61,7 +62,9 @@ func (n *Node) FormerReferrers(ctx context.Context, ref catalog.Ref, digest stri
 
 // answerFormer answers a call of FindRecords for a former image. A member of this group gets the referrers in
 // this site's registry. A site of a group below gets the answer of headquarters.
-func (n *Node) answerFormer(ctx context.Context, req *treev1.FindRecordsRequest, image formerImage) (*catalogv1.Record, error) {
+func (n *Node) answerFormer(
+	ctx context.Context, req *treev1.FindRecordsRequest, image formerImage,
+) (*catalogv1.Record, error) {
 	if !catalog.ValidDigest(image.digest) {
 		return nil, message.Errorf("a search for a former image")
 	}
@@ -138,10 +141,15 @@ func (n *Node) describeFormerInGroup(ctx context.Context, image formerImage) (*c
 	for _, answer := range answers {
 		all = append(all, answer.GetReferrers()...)
 	}
-	slices.SortFunc(all, func(x, y *catalogv1.Descriptor) int { return strings.Compare(x.GetDigest(), y.GetDigest()) })
-	united := answers[0]
-	united.Referrers = slices.CompactFunc(all, func(x, y *catalogv1.Descriptor) bool { return x.GetDigest() == y.GetDigest() })
-	return united, nil
+	slices.SortFunc(all, func(x, y *catalogv1.Descriptor) int {
+		return strings.Compare(x.GetDigest(), y.GetDigest())
+	})
+
+	merged := answers[0]
+	merged.Referrers = slices.CompactFunc(all, func(x, y *catalogv1.Descriptor) bool {
+		return x.GetDigest() == y.GetDigest()
+	})
+	return merged, nil
 }
 
 // describeFormerHere returns an unsigned answer with the referrers that this site's registry has for a former

@@ -71,7 +71,8 @@ func (l *leadership) rememberFreezes(state *freezeUpkeep) error {
 	// Frozen tags can still arrive after the last freeze has ended, from a parent that has not learned of its
 	// end yet.
 	mayBeLeftOver := len(active) == 0 && time.Since(state.lastTidy) >= tidyInterval
-	mustTidy := snap.HasFrozenTags() && (mayBeLeftOver || !slices.Equal(active, state.activeAtTidy))
+	freezesChanged := !slices.Equal(active, state.activeAtTidy)
+	mustTidy := snap.HasFrozenTags() && (mayBeLeftOver || freezesChanged)
 	if proto.Size(note) == 0 && !mustTidy {
 		return nil
 	}
@@ -120,6 +121,7 @@ func (l *leadership) changedFreezes(snap *catalog.Snapshot) *catalogv1.NoteFreez
 		case !isFrozen && stored[g.Path] != nil:
 			note.Thawed = append(note.Thawed, g.Path)
 		case !isFrozen, proto.Equal(f, stored[g.Path]):
+			// Nothing has changed.
 		case len(note.Below) < maxNotedFreezes && catalog.ValidFreeze(f):
 			note.Below = append(note.Below, f)
 		}
@@ -199,13 +201,15 @@ func (l *leadership) unexpectedTag(
 		// the tag. The image is stored even if it is the expected one, because such a loss also ends the
 		// report of that site.
 		served := append(l.servedImages(snap, rec, group), digest)
-		digest = newestFirst[slices.IndexFunc(newestFirst, func(d string) bool { return slices.Contains(served, d) })]
+		newest := slices.IndexFunc(newestFirst, func(d string) bool { return slices.Contains(served, d) })
+		digest = newestFirst[newest]
 	}
 
+	report := &catalogv1.FrozenReport{Group: group, Digest: digest, Since: freeze.GetSince()}
 	return &catalogv1.FrozenTag{
 		Repository: ref.Repository,
 		Tag:        ref.Tag,
-		Reports:    []*catalogv1.FrozenReport{{Group: group, Digest: digest, Since: freeze.GetSince()}},
+		Reports:    []*catalogv1.FrozenReport{report},
 	}
 }
 
@@ -223,6 +227,7 @@ func (l *leadership) servedImages(snap *catalog.Snapshot, rec *catalogv1.Record,
 		case p != nil && !states.Of(p).Is(states.Drifted, states.Accepted):
 			digests = append(digests, p.GetDigest())
 		case p == nil && health.HasProcessed(site, rec.GetRevision()) && !health.HasGaps(site):
+			// The ref is certainly not pending, so the site has the record's image.
 			digests = append(digests, catalog.ShownBy(rec, group))
 		}
 	}
@@ -271,7 +276,8 @@ func (s *childSender) frozenTags(msg *treev1.Records) (tags []*catalogv1.FrozenT
 		}
 		for _, former := range tag.Former {
 			if former.Record != nil {
-				former.Record = s.leader.node.trust.signRecords([]*catalogv1.Record{former.Record}, s.group, snap)[0]
+				signed := s.leader.node.trust.signRecords([]*catalogv1.Record{former.Record}, s.group, snap)
+				former.Record = signed[0]
 			}
 		}
 		tags = append(tags, tag)
@@ -308,13 +314,14 @@ func (a *attachClient) restoreFreezes(ctx context.Context, lost []*catalogv1.Fre
 		case !grouppath.Within(freeze.GetGroup(), node.cfg.Group):
 			return message.Errorf("the parent returns a freeze of %.80q, which is not within this group", freeze.GetGroup())
 		case !freeze.GetUntil().AsTime().After(node.cfg.Env.Now()):
-			continue
+			continue // the freeze has ended
 		case freeze.GetGroup() == node.cfg.Group:
-			change = &catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: &catalogv1.SetFreeze{Freeze: freeze, Restored: true}}}
+			setFreeze := &catalogv1.SetFreeze{Freeze: freeze, Restored: true}
+			change = &catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: setFreeze}}
 		case node.Catalog().Level() >= feature.FreezeMemory:
 			change = noteFreezesChange(&catalogv1.NoteFreezes{Below: []*catalogv1.Freeze{freeze}})
 		default:
-			continue
+			continue // at its feature level, this group can't store the freezes of groups below
 		}
 
 		if err := a.l.proposeAll(ctx, []*catalogv1.Change{change}); err != nil {

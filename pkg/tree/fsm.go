@@ -43,14 +43,19 @@ type fsm struct {
 
 	mu      sync.Mutex
 	machine *catalog.Machine
-	former  formerSites
-	// formerPath is the file of former.
-	formerPath        string
-	err               error
-	appliedBytes      int64  // applied since the last snapshot
-	lastSnapshotBytes int64  // of the last snapshot
-	index             uint64 // raft index of the last applied command or restored snapshot
-	restored          bool   // no command was applied since a snapshot was restored
+	// former has the former sites of child groups, and formerPath is the file in which they are stored.
+	former     formerSites
+	formerPath string
+	// err is the reason why the fsm is broken. It is nil while the fsm works.
+	err error
+	// index is the raft index of the last applied command or restored snapshot.
+	index uint64
+	// restored is set if no command was applied since a snapshot was restored.
+	restored bool
+
+	// A snapshot is due when appliedBytes exceeds both of the other sizes.
+	appliedBytes      int64 // the size of the commands that were applied since the last snapshot
+	lastSnapshotBytes int64
 	minSnapshotBytes  int64
 
 	// configuration is the last raft configuration that was applied, so all log entries before it are applied
@@ -125,7 +130,7 @@ func (f *fsm) Apply(log *raft.Log) any {
 	f.restored = false
 
 	if id := cmd.GetChecksum(); id != "" {
-		f.requestChecksums(checksumRequest{id, log.Index, f.machine.Snapshot()})
+		f.requestChecksums(checksumRequest{id: id, index: log.Index, snap: f.machine.Snapshot()})
 	}
 
 	f.appliedBytes += int64(len(log.Data))

@@ -29,7 +29,9 @@ func (l *leadership) reportSelf() {
 // sendOwnHealth calls send with this site's health, and then with each change of it, until ctx ends or send
 // fails. After a change it waits for settle, to collect further changes. If nothing changes, it sends an empty
 // update once in each interval.
-func (n *Node) sendOwnHealth(ctx context.Context, interval, settle time.Duration, send func(*treev1.HealthUpdate) error) {
+func (n *Node) sendOwnHealth(
+	ctx context.Context, interval, settle time.Duration, send func(*treev1.HealthUpdate) error,
+) {
 	changed, stop := n.own.Changed.Watch()
 	defer stop()
 	var cursor health.Cursor
@@ -130,11 +132,12 @@ func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 		if states.Site(state) == states.Degraded {
 			report.Troubles = append(report.Troubles, &treev1.Trouble{Cause: cause, Summary: message.Shorten(reason)})
 		}
-		if worse := states.Site(state).Worse(states.OfSite(report)); worse || states.Site(state).Worse(states.SiteUnknown) {
+		worsensGroup := states.Site(state).Worse(states.OfSite(report))
+		if worsensGroup || states.Site(state).Worse(states.SiteUnknown) {
 			report.Reason = reason
-			if worse {
-				report.State = state
-			}
+		}
+		if worsensGroup {
+			report.State = state
 		}
 	}
 
@@ -162,7 +165,7 @@ func (l *leadership) redundancyWarning() string {
 		return ""
 	}
 
-	voters, witnesses := 0, 0
+	var voters, witnesses int
 	for _, s := range servers {
 		if s.Suffrage != raft.Voter {
 			continue

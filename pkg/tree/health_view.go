@@ -141,7 +141,8 @@ func (n *Node) Health(refs ...catalog.Ref) HealthView {
 	}
 
 	view := HealthView{AsOf: n.cfg.Env.Now(), node: n}
-	view.Groups, view.Sites, view.pending = table.Read(view.withSignatures(n.Catalog(), refs))
+	wanted := view.withSignatures(n.Catalog(), refs)
+	view.Groups, view.Sites, view.pending = table.Read(wanted)
 	// The catalog is read after the reports, so that it has the records that they are about.
 	snap := n.Catalog()
 	view.records = snap
@@ -273,7 +274,8 @@ func (n *Node) groupSites(snap *catalog.Snapshot) []*catalogv1.GroupSite {
 		members[site] = nil
 	}
 	for _, m := range snap.Members() {
-		if m.Incarnation != "" {
+		hasJoined := m.Incarnation != ""
+		if hasJoined {
 			members[m.Site] = m
 		}
 	}

@@ -29,8 +29,11 @@ func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {
 	lastLeaderAt := time.Now()
 	reconfigured, stop := n.fsm.reconfigured.Watch()
 	defer stop()
+
 	for {
-		if site, _ := n.leader(r); site != "" && !n.isNotInConfiguration(r) && !n.Removed() {
+		site, _ := n.leader(r)
+		isMemberWithLeader := site != "" && !n.isNotInConfiguration(r) && !n.Removed()
+		if isMemberWithLeader {
 			n.setWaiting("")
 			if err := n.storeServers(); err != nil {
 				n.log.Debug("the list of members was not stored", "error", err)
@@ -54,25 +57,41 @@ func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {
 		if n.isOnlyVoter(r) {
 			n.campaign(ctx)
 		}
-		if n.isStalled() {
+
+		switch {
+		case n.isStalled():
 			n.setWaiting("the disk of the agent fails")
 			lastLeaderAt = time.Now()
-		} else if r.LastIndex() > 0 && time.Since(lastLeaderAt) < electionTimeout && !n.Removed() && n.FormerName() == "" {
+		case time.Since(lastLeaderAt) < electionTimeout && n.mayGetLeaderByElection(r):
 			n.setWaiting(electingReason)
-		} else if err := n.foundOrJoin(ctx, r); err != nil && ctx.Err() == nil {
-			n.removedByPeer.Store(errors.Is(err, ErrRemoved))
-			reason := wording.Of(err)
-			if n.Removed() {
-				reason = fmt.Sprintf("this site was removed from group %s; 'fanoutctl member add %s %s' at a "+
-					"member lets it in again", n.cfg.Group, n.cfg.Site, n.cfg.RaftAdvertise)
+		default:
+			if err := n.foundOrJoin(ctx, r); err != nil && ctx.Err() == nil {
+				n.noteJoinFailure(err)
 			}
-			n.setWaiting(reason)
 		}
 
-		if !pause(ctx, n.cfg.Timeouts.Heartbeat/4+pauses.step()) {
+		delay := n.cfg.Timeouts.Heartbeat/4 + pauses.step()
+		if !pause(ctx, delay) {
 			return
 		}
 	}
+}
+
+// mayGetLeaderByElection reports whether an election alone may give this member a leader, so that it should
+// wait before it asks to join. That requires a log, and does not help a site that was removed or renamed.
+func (n *Node) mayGetLeaderByElection(r *raft.Raft) bool {
+	return r.LastIndex() > 0 && !n.Removed() && n.FormerName() == ""
+}
+
+// noteJoinFailure records an error of foundOrJoin as the reason why this member waits.
+func (n *Node) noteJoinFailure(err error) {
+	n.removedByPeer.Store(errors.Is(err, ErrRemoved))
+	reason := wording.Of(err)
+	if n.Removed() {
+		reason = fmt.Sprintf("this site was removed from group %s; 'fanoutctl member add %s %s' at a "+
+			"member lets it in again", n.cfg.Group, n.cfg.Site, n.cfg.RaftAdvertise)
+	}
+	n.setWaiting(reason)
 }
 
 // founder returns the site that founds the group, which is the first of the founding members by name.
@@ -131,31 +150,28 @@ func (n *Node) isOnlyVoter(r *raft.Raft) bool {
 // It returns nil only if it has founded the group. Otherwise the error describes what this member waits for,
 // even after a successful request to join.
 func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
-	answers, err := n.askMembers(ctx)
+	answers, askErr := n.askMembers(ctx)
 	maps.Copy(answers, n.askCallers(ctx))
 	n.noteMembers(answers)
+
 	mayFound := r.LastIndex() == 0 && !n.cfg.Standby
-	if mayFound {
-		anyHasLog := false
-		for _, id := range answers {
-			anyHasLog = anyHasLog || !id.GetEmpty()
-		}
-		if !anyHasLog && len(n.formerVoters()) > 0 {
+	if mayFound && !anyHasLog(answers) {
+		// The group must not be founded again while a silent member may have its log.
+		if len(n.formerVoters()) > 0 {
 			return errors.Join(errors.New("this member has lost its raft log, and no member that answers has one: start "+
-				"the others, or create the group again"), err)
+				"the others, or create the group again"), askErr)
 		}
-		if missing := n.missingLaterMembers(answers); !anyHasLog && len(missing) > 0 {
+		if missing := n.missingLaterMembers(answers); len(missing) > 0 {
 			return errors.Join(fmt.Errorf("this member has lost its data, and waits for the other members (%s): start "+
 				"them, or if they are gone for good, delete %s and restart this agent",
-				strings.Join(missing, ", "), n.known.Path()), err)
+				strings.Join(missing, ", "), n.known.Path()), askErr)
 		}
-		if !anyHasLog {
-			if err != nil {
-				return fmt.Errorf("a group is founded when all its founding members answer: %w", err)
-			}
-			return n.foundGroup(ctx, r, answers)
+		if askErr != nil {
+			return fmt.Errorf("a group is founded when all its founding members answer: %w", askErr)
 		}
+		return n.foundGroup(ctx, r, answers)
 	}
+
 	// The group exists. Send a request to join to each leader that a member has named, until one accepts. The
 	// leader decides how this server is added.
 	var errs []error
@@ -181,7 +197,8 @@ func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 	// Without an error so far, no member has named a leader. Explain the most likely cause.
 	if len(errs) == 0 {
 		switch formerName := n.FormerName(); {
-		case errors.Is(err, ErrRemoved):
+		case errors.Is(askErr, ErrRemoved):
+			// askErr is the explanation.
 		case formerName != "":
 			return fmt.Errorf("this agent's dataDir has the data of site %s, which was alone in its group: call this site "+
 				"%s again, or stop this agent, move 'raft' and 'store' out of its dataDir, and start it again", formerName, formerName)
@@ -192,9 +209,19 @@ func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 			errs = append(errs, errors.New("no member that answers knows the root: a majority of members "+
 				"must be up, and raft.members must have the addresses of those that have moved"))
 		}
-		errs = append(errs, err)
+		errs = append(errs, askErr)
 	}
 	return errors.Join(errs...)
+}
+
+// anyHasLog reports whether any of the members that have answered has a raft log.
+func anyHasLog(answers map[string]*treev1.IdentifyResponse) bool {
+	for _, answer := range answers {
+		if !answer.GetEmpty() {
+			return true
+		}
+	}
+	return false
 }
 
 // missingLaterMembers returns the remembered members that the configuration does not list, and that have not
@@ -210,10 +237,16 @@ func (n *Node) missingLaterMembers(answers map[string]*treev1.IdentifyResponse) 
 // name. In all other cases it returns "".
 func (n *Node) FormerName() string {
 	servers := n.Servers()
-	if len(servers) != 1 || servers[0].Site == n.cfg.Site || servers[0].ID != string(serverID(servers[0].Site, n.cfg.Incarnation)) {
+	if len(servers) != 1 {
 		return ""
 	}
-	return servers[0].Site
+
+	only := servers[0]
+	hasThisDataDir := only.ID == string(serverID(only.Site, n.cfg.Incarnation))
+	if only.Site == n.cfg.Site || !hasThisDataDir {
+		return ""
+	}
+	return only.Site
 }
 
 // noteMembers records the sites that other members report as members of the group. It ignores the answer of a
@@ -292,8 +325,7 @@ func (n *Node) askMembers(ctx context.Context) (map[string]*treev1.IdentifyRespo
 // foundGroup bootstraps raft with the founding members, if all of them have the same list of members and this
 // member is the founder. Otherwise the error describes what prevents that. answers has the identities of the
 // other members.
-func (n *Node) foundGroup(ctx context.Context, r *raft.Raft,
-	answers map[string]*treev1.IdentifyResponse) error {
+func (n *Node) foundGroup(ctx context.Context, r *raft.Raft, answers map[string]*treev1.IdentifyResponse) error {
 	conf := raft.Configuration{}
 	for _, site := range slices.Sorted(maps.Keys(n.cfg.Members)) {
 		incarnation := n.cfg.Incarnation
@@ -353,31 +385,47 @@ func formatMembers(members map[string]string) string {
 func (n *Node) checkOtherGroup(ctx context.Context) {
 	reason := ""
 	if n.IsRoot() {
-		inGroup := map[string]bool{n.cfg.RaftAdvertise: true}
-		for _, s := range n.Servers() {
-			inGroup[s.Site], inGroup[s.Addr] = true, true
-		}
-		ctx, cancel := context.WithTimeout(ctx, n.cfg.Timeouts.Call)
-		defer cancel()
-		for site, addr := range n.cfg.Members {
-			if inGroup[site] || n.Catalog().Member(site).GetRemoved() {
-				continue
-			}
-			id, err := n.identifyAt(ctx, addr, site)
-			if leaderAddr := id.GetRootRaftAddress(); err == nil && leaderAddr != "" && !inGroup[leaderAddr] {
-				reason = fmt.Sprintf("raft.members lists %s, which belongs to another group %s, led from %s, "+
-					"and this agent's dataDir has a group of its own: to join the other one, stop this "+
-					"agent, move 'raft' and 'store' out of its dataDir, and start it again",
-					site, n.cfg.Group, leaderAddr)
-			}
-		}
-		if reason == "" && len(n.Servers()) == 1 {
-			reason = n.calledByOtherGroup(ctx)
-		}
+		reason = n.findOtherGroup(ctx)
 	}
-	if old := n.otherGroup.Swap(&reason); reason != "" && (old == nil || *old != reason) {
+
+	old := n.otherGroup.Swap(&reason)
+	hasChanged := old == nil || *old != reason
+	if reason != "" && hasChanged {
 		n.log.Warn("this agent's disk has another group than the configured one", "reason", reason)
 	}
+}
+
+// findOtherGroup returns the reason for Estranged if this leader finds another group with the same path, and
+// "" otherwise.
+func (n *Node) findOtherGroup(ctx context.Context) string {
+	// inGroup has both the sites and the raft addresses of this group's servers.
+	inGroup := map[string]bool{n.cfg.RaftAdvertise: true}
+	for _, s := range n.Servers() {
+		inGroup[s.Site] = true
+		inGroup[s.Addr] = true
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, n.cfg.Timeouts.Call)
+	defer cancel()
+	reason := ""
+	for site, addr := range n.cfg.Members {
+		if inGroup[site] || n.Catalog().Member(site).GetRemoved() {
+			continue
+		}
+		id, err := n.identifyAt(ctx, addr, site)
+		leaderAddr := id.GetRootRaftAddress()
+		if err == nil && leaderAddr != "" && !inGroup[leaderAddr] {
+			reason = fmt.Sprintf("raft.members lists %s, which belongs to another group %s, led from %s, "+
+				"and this agent's dataDir has a group of its own: to join the other one, stop this "+
+				"agent, move 'raft' and 'store' out of its dataDir, and start it again",
+				site, n.cfg.Group, leaderAddr)
+		}
+	}
+
+	if reason == "" && len(n.Servers()) == 1 {
+		reason = n.calledByOtherGroup(ctx)
+	}
+	return reason
 }
 
 // calledByOtherGroup returns the reason for Estranged if another running group counts this site as its member,

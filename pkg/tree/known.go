@@ -50,7 +50,8 @@ func StoredAddresses(cfg Config) (members, above []string) {
 // saveKnownAddresses writes the known addresses to their file after each change, until ctx ends. It retries a
 // write that has failed, and logs only the first failure in a row.
 func (n *Node) saveKnownAddresses(ctx context.Context) {
-	for failing := false; ctx.Err() == nil; {
+	failing := false
+	for ctx.Err() == nil {
 		var retry <-chan time.Time
 		if failing {
 			retry = time.After(n.cfg.Timeouts.Backoff)

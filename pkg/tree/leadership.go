@@ -79,12 +79,14 @@ type leadership struct {
 	// demandLock is held while admitChild decides whether a child's demand fits.
 	demandLock chan struct{}
 
-	// refusedChanges changes by changeKey; used by reconcile only.
+	// Only the goroutine of reconcile uses the next four fields.
+
+	// refusedChanges has the changes that the catalog has refused in this term, by changeKey.
 	refusedChanges map[string]bool
-	// nextPruneCheck is when tombstones are checked again, and prune what the last check has found. Only reconcile uses them.
+	// nextPruneCheck is when the tombstones are checked again, and prune is the result of the last check.
 	nextPruneCheck time.Time
 	prune          *catalogv1.Prune
-	// settledGroupInputs is what groupChanges has read when it last found none; used by reconcile only.
+	// settledGroupInputs are the inputs with which groupChanges last found no change.
 	settledGroupInputs []any
 
 	// mu guards the fields below.
@@ -118,7 +120,8 @@ func (n *Node) leadWhenElected(ctx context.Context, r *raft.Raft) {
 	changed, stop := n.rosterChanged.Watch()
 	defer stop()
 
-	for isElected := false; ; {
+	isElected := false
+	for {
 		select {
 		case <-ctx.Done():
 			return
@@ -163,8 +166,11 @@ func (n *Node) newLeadership(ctx context.Context, r *raft.Raft) *leadership {
 
 	l.table.InCatalog = func(group, site string) bool {
 		g, known := n.Catalog().Group(group)
-		return known && (site == "" || slices.ContainsFunc(g.Sites,
-			func(s *catalogv1.GroupSite) bool { return s.Site == site }))
+		if !known {
+			return false
+		}
+		isSite := func(s *catalogv1.GroupSite) bool { return s.Site == site }
+		return site == "" || slices.ContainsFunc(g.Sites, isSite)
 	}
 	l.table.GroupsOf = n.siteGroups.get
 	l.table.GoneAfter = n.cfg.Timeouts.Gone

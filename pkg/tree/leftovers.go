@@ -71,6 +71,7 @@ func hasListedLeftovers(site *treev1.SiteHealth, group *catalogv1.Group) bool {
 		// An older agent never lists leftovers, so any report with a revision counts.
 		return site.GetRevision() > 0
 	}
-	return report.GetFollowed() != nil && catalog.Covers(group.GetDemand(), report.GetFollowed()) &&
-		report.GetFilterSum() == tagfilter.Sum(group.GetKeepRule().GetTags())
+
+	coversDemand := report.GetFollowed() != nil && catalog.Covers(group.GetDemand(), report.GetFollowed())
+	return coversDemand && report.GetFilterSum() == tagfilter.Sum(group.GetKeepRule().GetTags())
 }

@@ -56,8 +56,9 @@ func (n *Node) AddMember(ctx context.Context, actor, site, addr string) (*catalo
 // checkAddition checks whether a site may be added with a raft address. If the site already is a member at
 // that address, it returns the member. If the site can't be added, it returns an error. Otherwise both results
 // are nil.
-func (l *leadership) checkAddition(snap *catalog.Snapshot, servers []raft.Server, site,
-	addr string) (*catalogv1.Member, error) {
+func (l *leadership) checkAddition(
+	snap *catalog.Snapshot, servers []raft.Server, site, addr string,
+) (*catalogv1.Member, error) {
 	members := map[string]*catalogv1.Member{}
 	for _, m := range snap.Members() {
 		members[m.Site] = m
@@ -194,10 +195,12 @@ func (l *leadership) checkRemoval(ctx context.Context, servers []raft.Server, si
 	}
 
 	unreachable := l.node.unreachableServers(ctx, otherVoters)
-	if need, answer := len(otherVoters)/2+1, len(otherVoters)-len(unreachable); answer < need {
+	quorum := len(otherVoters)/2 + 1
+	reachable := len(otherVoters) - len(unreachable)
+	if reachable < quorum {
 		return refused("without %s, %[3]d of the other %[2]d members with a vote must be up, and %[4]s can't "+
 			"be reached: nothing could be committed any more. Start that agent again, or remove it first",
-			site, len(otherVoters), need, strings.Join(unreachable, ", "))
+			site, len(otherVoters), quorum, strings.Join(unreachable, ", "))
 	}
 	return nil
 }
