@@ -151,6 +151,8 @@ func (l *eventList) printEvents(ctx context.Context, c *client.Client) error {
 		return l.printAgentEvents(ctx, c, false)
 	}
 
+	// Unless --since asks for the history alone, print the agents' events with the history merged in. With
+	// --follow, also poll the history at the same time.
 	g, ctx := errgroup.WithContext(ctx)
 	if l.since == "" || l.all {
 		g.Go(func() error { return l.printAgentEvents(ctx, c, l.selectsWholeGroup(history.GetGroup())) })
@@ -210,7 +212,8 @@ func (l *eventList) fetchHistory(ctx context.Context, c *client.Client) (*adminv
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// Only with --follow is this response a reason to reconnect if the agent fails later.
+	// The command reconnects only to an agent that has responded before. A response with the history counts
+	// for that only with --follow.
 	l.responded = l.responded || l.follow
 	l.pending = append(l.pending, l.historyCursor.Events(r)...)
 	return r, nil
