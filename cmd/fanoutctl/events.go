@@ -70,8 +70,9 @@ listed as a NotAsked event. If a name is ambiguous, write group/NAME, site/NAME 
 
 			err := a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				output := a.newDisplay()
-				output.frame = nil
-				return a.retryOnDisconnect(ctx, c, &events.responded, output.note, func(ctx context.Context) error { return events.printEvents(ctx, c) })
+				output.frame = nil // Print notes as lines of their own, also on a terminal.
+				printEvents := func(ctx context.Context) error { return events.printEvents(ctx, c) }
+				return a.retryOnDisconnect(ctx, c, &events.responded, output.note, printEvents)
 			})
 			if events.follow && errors.Is(err, errTimeout) {
 				return nil
@@ -88,20 +89,33 @@ listed as a NotAsked event. If a name is ambiguous, write group/NAME, site/NAME 
 	return cmd
 }
 
-// eventList merges the history of problems with the events that agents have in memory.
+// eventList prints the output of "fanoutctl events". It merges two sources in the order of time: the history, in
+// which the leader of a group records when problems began and ended, and the recent events that agents keep in
+// memory. It remembers which events it has printed, so that it can continue after a lost connection.
 type eventList struct {
-	app         *app
-	follow, all bool
-	since       string
+	app *app
 
-	historyReq   adminv1.EpisodesRequest // asks for the part of the history that may have news
-	firstHistory *view.History           // the first answer
+	// These are the values of --follow, --all and --since.
+	follow bool
+	all    bool
+	since  string
 
-	mu            sync.Mutex // guards the output, and the following fields
-	responded     bool       // the agent has answered on this connection
+	// historyReq is the next request for the history. Its start moves forward with each response.
+	historyReq adminv1.EpisodesRequest
+	// firstHistory is the first response. It is nil until that has arrived.
+	firstHistory *view.History
+
+	// mu guards the output and the following fields.
+	mu sync.Mutex
+	// responded is set once the agent has responded on the current connection.
+	responded bool
+	// historyCursor tracks which events of the history were already added to pending.
 	historyCursor view.HistoryCursor
-	pending       []view.Event // of the history; each is printed before the first later event of an agent
-	agentCursor   view.EventCursor
+	// pending holds the events of the history that are not printed yet. Each is printed just before the first later
+	// event of an agent.
+	pending []view.Event
+	// agentCursor tracks which events of the agents were already handled.
+	agentCursor view.EventCursor
 }
 
 // parseSince sets the start of historyReq from --since. It sends a duration as a duration, not as a time,
@@ -128,7 +142,8 @@ func (l *eventList) parseSince() error {
 func (l *eventList) printEvents(ctx context.Context, c *client.Client) error {
 	history, err := l.fetchHistory(ctx, c)
 	switch {
-	case err != nil && l.since == "": // an agent has its own events even if it is older, or has no leader
+	case err != nil && l.since == "":
+		// Do without the history. An agent has its own events even if it is older, or if its group has no leader.
 		return l.printAgentEvents(ctx, c, false)
 	case status.Code(err) == codes.Unimplemented:
 		return &advice.Problem{
@@ -206,7 +221,8 @@ func (l *eventList) fetchHistory(ctx context.Context, c *client.Client) (*adminv
 	// The next request starts historyOverlap before the end of this response, but not before its start.
 	l.historyReq.Last = nil
 	l.historyReq.Since = r.GetSince()
-	if recent := r.GetAsOf().AsTime().Add(-historyOverlap); recent.After(r.GetSince().AsTime()) {
+	recent := r.GetAsOf().AsTime().Add(-historyOverlap)
+	if recent.After(r.GetSince().AsTime()) {
 		l.historyReq.Since = timestamppb.New(recent)
 	}
 
@@ -223,8 +239,8 @@ func (l *eventList) fetchHistory(ctx context.Context, c *client.Client) (*adminv
 func (l *eventList) followHistory(ctx context.Context, c *client.Client) error {
 	for wait.Sleep(ctx, historyInterval) {
 		_, err := l.fetchHistory(ctx, c)
-		// An older member has become the leader. Report a lost connection, so that the command starts again.
 		if status.Code(err) == codes.Unimplemented {
+			// An older member has become the leader. Report a lost connection, so that the command starts again.
 			return status.Error(codes.Unavailable, "the leader of the group has changed")
 		}
 		if err != nil {
@@ -264,12 +280,16 @@ func (l *eventList) printAgentEvents(ctx context.Context, c *client.Client, with
 			return nil
 		}
 
-		if err := l.printPending(func(w view.Event) bool { return !w.Time.After(at) }); err != nil {
+		isDue := func(pending view.Event) bool { return !pending.Time.After(at) }
+		if err := l.printPending(isDue); err != nil {
 			return err
 		}
 		return l.app.printLine(event)
 	}
-	return retryInRegion(ctx, c, &req.Of, func() error { return client.Each(ctx, silenceLimit(l.follow), c.Events, req, printEvent) })
+
+	return retryInRegion(ctx, c, &req.Of, func() error {
+		return client.Each(ctx, silenceLimit(l.follow), c.Events, req, printEvent)
+	})
 }
 
 // flush prints all pending events.

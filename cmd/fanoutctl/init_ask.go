@@ -40,17 +40,20 @@ func (a *app) askFirstSite(ctx context.Context, s *firstSite, isFlagSet func(fla
 
 	s.interactive = true
 	fmt.Fprintln(a.stderr, "Press Enter to accept the answer in brackets, Ctrl-C to leave everything as it is.")
-	if s.Name, err = a.askQuestion(ctx, "Name of this site", siteNameOf(os.Hostname()), validateName); err != nil {
+	s.Name, err = a.askQuestion(ctx, "Name of this site", siteNameOf(os.Hostname()), validateName)
+	if err != nil {
 		return err
 	}
 	if !isFlagSet("group") {
-		if s.Group, err = a.askQuestion(ctx, "Name of headquarters", s.Group, validateName); err != nil {
+		s.Group, err = a.askQuestion(ctx, "Name of headquarters", s.Group, validateName)
+		if err != nil {
 			return err
 		}
 	}
 
 	if s.Registry.URL == "" && !isFlagSet("registry") && !isFlagSet("registry-type") {
-		s.Registry.URL, err = a.askQuestion(ctx, "Address of your registry here, or embedded if the agent is to run one", "embedded", validateRegistry)
+		s.Registry.URL, err = a.askQuestion(ctx,
+			"Address of your registry here, or embedded if the agent is to run one", "embedded", validateRegistry)
 	}
 	return err
 }
@@ -66,8 +69,10 @@ func siteNameOf(host string, err error) string {
 	return host
 }
 
+// validateName returns an error unless name is valid for a site or for headquarters.
 func validateName(name string) error {
-	if len(name) > 63 || strings.Contains(name, "/") || !grouppath.Valid(name) {
+	const maxLength = 63
+	if len(name) > maxLength || strings.Contains(name, "/") || !grouppath.Valid(name) {
 		return fmt.Errorf("%q is not a valid name: use at most 63 lower-case letters, digits, and . _ -", name)
 	}
 	return nil
@@ -104,12 +109,17 @@ func (a *app) discoverRegistry(ctx context.Context, s *firstSite) error {
 			return err
 		}
 
-		needsHarborAccount := reg.Type == registry.TypeHarbor && finding.Login == discover.LoginMissing && reg.Username == ""
+		isLoginMissing := finding.Login == discover.LoginMissing
+		needsLogin := isLoginMissing || finding.Login == discover.LoginRefused
+		needsHarborAccount := reg.Type == registry.TypeHarbor && isLoginMissing && reg.Username == ""
 		mayAsk := s.interactive && !s.printOnly && attempt <= maxLoginAttempts
+
 		switch {
 		case mayAsk && finding.Untrusted && reg.CAFile == "":
 			a.addNote(s, finding.Text)
-			if reg.CAFile, err = a.askQuestion(ctx, "File with the certificate of that authority, or Enter to add it later", "", validateOptionalFile); err != nil {
+			reg.CAFile, err = a.askQuestion(ctx,
+				"File with the certificate of that authority, or Enter to add it later", "", validateOptionalFile)
+			if err != nil {
 				return err
 			}
 			if reg.CAFile != "" {
@@ -120,7 +130,7 @@ func (a *app) discoverRegistry(ctx context.Context, s *firstSite) error {
 			}
 		case s.harbor.Wanted:
 			return s.connectHarbor(ctx, finding)
-		case mayAsk && initial.PasswordFile == "" && (finding.Login == discover.LoginMissing || finding.Login == discover.LoginRefused):
+		case mayAsk && initial.PasswordFile == "" && needsLogin:
 			a.addNote(s, finding.Text)
 			if needsHarborAccount {
 				if err := a.offerHarborSetup(ctx, s); err != nil {
@@ -154,12 +164,14 @@ func (a *app) discoverRegistry(ctx context.Context, s *firstSite) error {
 // if the user leaves either one empty.
 func (a *app) askLogin(ctx context.Context, s *firstSite) (bool, error) {
 	reg := &s.Registry
-	user, err := a.askQuestion(ctx, "Account of the agent there, or Enter to add it later", reg.Username, func(string) error { return nil })
+	user, err := a.askQuestion(ctx,
+		"Account of the agent there, or Enter to add it later", reg.Username, acceptAnyAnswer)
 	if err != nil || user == "" {
 		return false, err
 	}
 
-	if s.registryPassword, err = a.askSecret(ctx, "Its password, which is not shown"); err != nil || s.registryPassword == "" {
+	s.registryPassword, err = a.askSecret(ctx, "Its password, which is not shown")
+	if err != nil || s.registryPassword == "" {
 		return false, err
 	}
 
@@ -168,4 +180,8 @@ func (a *app) askLogin(ctx context.Context, s *firstSite) (bool, error) {
 	return true, nil
 }
 
+// validateOptionalFile returns an error unless file is empty or names a readable file.
 func validateOptionalFile(file string) error { return config.Readable(cmp.Or(file, os.DevNull)) }
+
+// acceptAnyAnswer is the validation function for a question that has no invalid answers.
+func acceptAnyAnswer(string) error { return nil }

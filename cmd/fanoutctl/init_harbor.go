@@ -22,7 +22,7 @@ func (a *app) offerHarborSetup(ctx context.Context, s *firstSite) error {
 		return nil
 	}
 
-	s.harbor.Username, err = a.askQuestion(ctx, "Name of the administrator", s.harbor.Username, func(string) error { return nil })
+	s.harbor.Username, err = a.askQuestion(ctx, "Name of the administrator", s.harbor.Username, acceptAnyAnswer)
 	return err
 }
 

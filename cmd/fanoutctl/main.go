@@ -36,7 +36,7 @@ const (
 func main() {
 	view.Zone = time.Local
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	context.AfterFunc(ctx, stop) // a second signal ends the process immediately
+	context.AfterFunc(ctx, stop) // After stop, a second signal ends the process immediately.
 	os.Exit(run(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr, os.Getenv))
 }
 
@@ -87,7 +87,10 @@ func (a *app) exitCode(ctx context.Context, err error) int {
 		return exit.code
 	case errors.Is(err, errTimeout):
 		return exitTimeout
-	case errors.As(err, &problem) && problem.Usage, !a.commandStarted: // cobra rejected the flags, the arguments or the command
+	case errors.As(err, &problem) && problem.Usage:
+		return exitUsage
+	case !a.commandStarted:
+		// The command never ran, because cobra rejected its name, its flags or its arguments.
 		return exitUsage
 	}
 	return exitFailed
