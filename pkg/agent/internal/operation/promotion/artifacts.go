@@ -17,14 +17,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// artifactsTimeout bounds the time for all artifacts of a release.
+// artifactsTimeout limits the time for reading all artifacts of a release.
 const artifactsTimeout = 10 * time.Second
 
-// CheckArtifacts warns of Kubernetes manifests and Helm charts that clusters can't deploy after a rollout. It names
-// what it could not read.
+// CheckArtifacts returns warnings about the Kubernetes manifests and Helm charts in a rollout that clusters
+// could not deploy afterwards. A last warning names the artifacts that it could not read.
 func (pl *Planner) CheckArtifacts(ctx context.Context, r *catalogv1.Rollout) (warnings []string) {
 	ctx, cancel := context.WithTimeout(ctx, artifactsTimeout)
 	defer cancel()
+
 	after := pl.outcomeOf(r)
 	var unread []string
 	var firstReason string
@@ -36,6 +37,7 @@ func (pl *Planner) CheckArtifacts(ctx context.Context, r *catalogv1.Rollout) (wa
 			firstReason = cmp.Or(firstReason, pl.describeReadError(ctx, err))
 		}
 	}
+
 	if len(unread) > 0 {
 		warnings = append(warnings, fmt.Sprintf("Kubernetes manifests in %s were not fully checked for missing images: %s",
 			phrase.List(unread, maxDetailed), firstReason))
@@ -43,11 +45,13 @@ func (pl *Planner) CheckArtifacts(ctx context.Context, r *catalogv1.Rollout) (wa
 	return warnings
 }
 
-// checkArtifact returns the warnings about one item, and an error if it has not read all of it.
+// checkArtifact returns the warnings about one item of a rollout. It also returns an error if it could not
+// read the whole item. The warnings are then about the part that it has read.
 func (pl *Planner) checkArtifact(ctx context.Context, item *catalogv1.RolloutItem, after *outcome) ([]string, error) {
 	if desired.IsIndex(item.GetTarget()) {
 		return nil, nil
 	}
+
 	m, err := pl.Content.ReadManifest(ctx, item.GetSourceRepository(), item.GetTarget().GetDigest())
 	if err != nil {
 		return nil, err
@@ -59,6 +63,7 @@ func (pl *Planner) checkArtifact(ctx context.Context, item *catalogv1.RolloutIte
 	if artifact.IsChart {
 		return chartWarnings(item, artifact), nil
 	}
+
 	images, err := artifact.Images(func(digest string) (io.ReadCloser, error) {
 		return pl.openLayer(ctx, item.GetSourceRepository(), digest)
 	})
@@ -69,6 +74,8 @@ func (pl *Planner) checkArtifact(ctx context.Context, item *catalogv1.RolloutIte
 	return warnings, cmp.Or(err, ctx.Err())
 }
 
+// openLayer opens a layer in this site's registry. If the repository lacks the layer, it tries the private
+// repository of holds, where staged content may be kept.
 func (pl *Planner) openLayer(ctx context.Context, repository, digest string) (io.ReadCloser, error) {
 	if pl.Registry == nil {
 		return nil, registry.ErrNotFound
@@ -80,6 +87,7 @@ func (pl *Planner) openLayer(ctx context.Context, repository, digest string) (io
 	return blob, err
 }
 
+// describeReadError explains to the user why an artifact could not be read.
 func (pl *Planner) describeReadError(ctx context.Context, err error) string {
 	switch {
 	case pl.Registry == nil:
@@ -90,11 +98,13 @@ func (pl *Planner) describeReadError(ctx context.Context, err error) string {
 	return wording.Of(err)
 }
 
-// chartWarnings returns a warning if a chart gets a tag that is no version.
+// chartWarnings returns a warning if a Helm chart gets a tag that is not a version, since Helm can't pull such
+// a tag.
 func chartWarnings(item *catalogv1.RolloutItem, chart manifests.Artifact) []string {
 	if manifests.IsChartTag(item.GetTag()) || catalog.PinnedDigest(item.GetTag()) != "" {
 		return nil
 	}
+
 	command := "fanoutctl promote " + item.GetSourceRepository() + ":" + item.GetSourceTag()
 	if !manifests.IsChartTag(item.GetSourceTag()) {
 		command += " --as " + cmp.Or(chart.ChartTag, "VERSION")
@@ -102,10 +112,12 @@ func chartWarnings(item *catalogv1.RolloutItem, chart manifests.Artifact) []stri
 	if item.GetRepository() != item.GetSourceRepository() {
 		command += " --to " + item.GetRepository()
 	}
+
 	return []string{fmt.Sprintf("%s is a Helm chart, and Helm can't pull it by the tag %s, which is no version; "+
 		"promote it under its version: %s", refOfItem(item), item.GetTag(), command)}
 }
 
+// refOfItem returns the ref that an item moves, which may differ from the item's source.
 func refOfItem(it *catalogv1.RolloutItem) catalog.Ref {
 	return catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
 }

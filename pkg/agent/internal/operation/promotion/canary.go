@@ -10,8 +10,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// previewCanaries warns of first waves that can end although no group has tested the release. The preview then does not
-// say that they wait. level is the feature level of headquarters.
+// previewCanaries warns of canary waves that can end although no group has tested the release. A canary wave
+// has NeedsCanary set: it waits instead of skipping all its groups while no group below headquarters has the
+// release. Where that has no effect, previewCanaries clears the flag in resp, so that the preview does not
+// promise the wait.
+//
+// level is the feature level of headquarters, and subscribes reports whether a group subscribes to a ref.
 func previewCanaries(resp *adminv1.StartRolloutResponse, level uint32, subscribes func(string, catalog.Ref) bool) {
 	hasEarlierTester := false // an earlier wave has a group that can test the release
 	for _, wave := range resp.GetRollout().GetPlan().GetWaves() {
@@ -26,6 +30,7 @@ func previewCanaries(resp *adminv1.StartRolloutResponse, level uint32, subscribe
 				subscribed = subscribed || subscribes(group, catalog.Ref{Repository: item.GetRepository(), Tag: item.GetTag()})
 			}
 		}
+
 		reason := ""
 		switch {
 		case !wave.GetNeedsCanary():
@@ -40,6 +45,7 @@ func previewCanaries(resp *adminv1.StartRolloutResponse, level uint32, subscribe
 				resp.Warnings = append(resp.Warnings, fmt.Sprintf("wave %s %s", wave.GetName(), reason))
 			}
 		}
+
 		hasEarlierTester = hasEarlierTester || subscribed
 	}
 }

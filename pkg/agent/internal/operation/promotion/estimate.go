@@ -16,13 +16,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// missingBytes returns how much of an item a site lacks, as far as is known.
+// missingBytes returns how many bytes of an item a site lacks, as far as headquarters knows.
 func (pl *Planner) missingBytes(
 	snap *catalog.Snapshot, view tree.HealthView, health *treev1.SiteHealth, item *catalogv1.RolloutItem, content itemContent,
 ) int64 {
 	if !pl.Overview.InScope(health.GetGroup(), item.GetRepository()) {
 		return 0 // nothing of it is delivered there
 	}
+
+	// Sites fetch only the images of a record. If the item's image is not among them, all of it counts as
+	// missing.
 	rec, _ := snap.Get(content.ref)
 	isItem := func(t catalog.Target) bool { return t.Descriptor.GetDigest() == item.GetTarget().GetDigest() }
 	if !slices.ContainsFunc(catalog.Content(rec), isItem) {
@@ -31,8 +34,11 @@ func (pl *Planner) missingBytes(
 	return pl.Overview.Fabric(view).At(health, content.ref, rec).MissingBytes(content.bytes)
 }
 
-// estimateTransferTimes sets how long each site needs for what it lacks: -1 if that is not known. It warns of a site whose content a
-// budget stops now, or slows too much for the deadline of its wave. ready has the answers of the sites.
+// estimateTransferTimes sets the field Seconds of each site to the time that the site needs to fetch its
+// missing content, or to -1 if that is not known. It adds a warning to a site's checks if a budget stops the
+// transfer now, or makes it too slow for the deadline of the site's wave.
+//
+// ready[i] is the answer of sites[i], and may be nil.
 func estimateTransferTimes(
 	r *catalogv1.Rollout, sites []*adminv1.PreflightSite, ready []*adminv1.ReadyResponse, limits *budgets.Limits, now time.Time,
 ) {

@@ -19,7 +19,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Items returns what each ref that the user named should change to, with warnings.
+// Items returns the items of the rollout for a request, and warnings for the user. An item is a ref and the
+// image that it should get. Unless the request is a dry run, Items first publishes the pushes of these refs
+// that the catalog does not have yet.
 func (pl *Planner) Items(
 	ctx context.Context, req *adminv1.StartRolloutRequest, actor string,
 ) ([]*catalogv1.RolloutItem, []string, error) {
@@ -32,6 +34,7 @@ func (pl *Planner) Items(
 	if err := pl.refuseGroupAsTarget(req.GetTo()); err != nil {
 		return nil, nil, err
 	}
+
 	refs, patternWarnings, err := pl.expandPatterns(ctx, req.GetRefs(), actor)
 	if err != nil {
 		return nil, nil, err
@@ -49,6 +52,9 @@ func (pl *Planner) Items(
 		}
 		named = append(named, requestedRef{ref, digest})
 	}
+
+	// The user may have meant "promote SOURCE TARGET". If the request fails and headquarters does not serve
+	// the second ref, that is the likely reason, so the error gets the advice.
 	advice := targetAdvice(req, named)
 	items, warnings, err := pl.itemsOf(ctx, req, named, actor)
 	if err != nil && advice != "" {
@@ -59,11 +65,13 @@ func (pl *Planner) Items(
 	if err != nil {
 		return nil, nil, err
 	}
+
 	targetWarnings, err := pl.checkSecondRef(advice, items)
 	return items, slices.Concat(patternWarnings, warnings, targetWarnings), err
 }
 
-// itemsOf finds the image and the target of each ref.
+// itemsOf returns an item for each requested ref. It finds the image, applies the options --to and --as to the
+// ref that will move, and checks that this ref may be promoted.
 func (pl *Planner) itemsOf(
 	ctx context.Context, req *adminv1.StartRolloutRequest, named []requestedRef, actor string,
 ) ([]*catalogv1.RolloutItem, []string, error) {
@@ -72,18 +80,21 @@ func (pl *Planner) itemsOf(
 	if err != nil {
 		return nil, nil, err
 	}
+
 	var items []*catalogv1.RolloutItem
 	for _, requested := range named {
 		item, err := pl.resolveSource(ctx, requested, newPushes[requested.ref])
 		if err != nil {
 			return nil, nil, err
 		}
+
 		item.Repository = cmp.Or(req.GetTo(), requested.ref.Repository)
 		item.Tag = cmp.Or(req.GetAs(), requested.ref.Tag)
 		target, err := overview.ParseRef(item.Repository + ":" + item.Tag)
 		if err != nil {
 			return nil, nil, err
 		}
+
 		if !desired.Publishable(settings.GetPublish(), target) && !isPinOfPublished(settings, target) {
 			return nil, nil, overview.NotPublishable(target)
 		}
@@ -95,8 +106,12 @@ func (pl *Planner) itemsOf(
 	return items, warnings, nil
 }
 
-// resolveSource returns the content that a ref is promoted with: a push that is about to be published, what headquarters
-// shows of the ref, or a digest that its record remembers.
+// resolveSource returns an item with the source ref, the image and the referrers for a requested ref. The
+// image is the first of these that applies:
+//
+//   - push, which is a push that a dry run has found and not published. It is usually nil.
+//   - The image that headquarters serves under the ref, if the user named no digest.
+//   - The image with the named digest, if the ref has or had it.
 func (pl *Planner) resolveSource(ctx context.Context, requested requestedRef, push *newPush) (*catalogv1.RolloutItem, error) {
 	ref := requested.ref
 	digest := requested.digest
@@ -106,6 +121,7 @@ func (pl *Planner) resolveSource(ctx context.Context, requested requestedRef, pu
 		item.Referrers = push.GetReferrers()
 		return item, nil
 	}
+
 	rec, err := pl.Overview.Named(ref)
 	if err != nil {
 		return nil, err
@@ -113,6 +129,7 @@ func (pl *Planner) resolveSource(ctx context.Context, requested requestedRef, pu
 	if catalog.Expired(rec) {
 		return nil, overview.Expired(ref)
 	}
+
 	projected := catalog.Project(rec, pl.Config.Group)
 	if digest == "" {
 		if projected.GetDeleted() {
@@ -123,6 +140,7 @@ func (pl *Planner) resolveSource(ctx context.Context, requested requestedRef, pu
 		item.Referrers = projected.GetReferrers()
 		return item, nil
 	}
+
 	for _, t := range catalog.Content(rec) {
 		if t.Descriptor.GetDigest() == digest {
 			item.Target = t.Descriptor
@@ -142,7 +160,9 @@ func (pl *Planner) resolveSource(ctx context.Context, requested requestedRef, pu
 	if err := pl.Registry.Restore(ctx, ref.Repository, digest); err != nil {
 		return nil, pl.Explainer.CallerError(ctx, ref, err)
 	}
-	// ReadToPublish trusts the store, which knows of no garbage collection. The image would then be released without its signatures.
+
+	// Ask the registry itself, since ReadToPublish trusts the store, which does not notice a garbage collection.
+	// After a collection, the image would be released without its signatures.
 	present, err := pl.Registry.Observe(ctx, catalog.Ref{Repository: ref.Repository, Tag: digest})
 	if err != nil {
 		return nil, pl.Explainer.CallerError(ctx, ref, err)
@@ -151,6 +171,7 @@ func (pl *Planner) resolveSource(ctx context.Context, requested requestedRef, pu
 		return nil, status.Errorf(codes.FailedPrecondition,
 			"the registry of headquarters' root %s no longer has %s; push it again, with its signatures", pl.Config.Site, digest)
 	}
+
 	target, closure, err := pl.Content.ReadToPublish(ctx, ref.Repository, digest)
 	if err != nil {
 		return nil, status.Errorf(codes.FailedPrecondition,
@@ -165,8 +186,8 @@ func (pl *Planner) resolveSource(ctx context.Context, requested requestedRef, pu
 	return item, nil
 }
 
-// wasReleased reports whether a ref had an image by a rollout that is still kept, or before one. A record remembers only the last
-// digests.
+// wasReleased reports whether a rollout that is still kept gave an image to a ref, or replaced that image
+// there. The record alone is not enough, since its history has only the last digests.
 func wasReleased(snap *catalog.Snapshot, ref catalog.Ref, digest string) bool {
 	has := func(r *catalogv1.Rollout) bool {
 		for i, it := range r.GetItems() {
@@ -183,8 +204,8 @@ func wasReleased(snap *catalog.Snapshot, ref catalog.Ref, digest string) bool {
 	})
 }
 
-// unknownDigestError is the error for a digest that a ref never had. People copy the digest that a node shows, which is that of one
-// platform.
+// unknownDigestError returns the error for a digest that a ref never had. People often copy the digest that a
+// node displays, which belongs to a single platform. In that case, the error names the whole image.
 func (pl *Planner) unknownDigestError(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, digest string) error {
 	projected := catalog.Project(rec, pl.Config.Group)
 	for i, imageDigest := range append([]string{catalog.TagDigest(projected)}, projected.GetHistory()...) {
@@ -196,6 +217,7 @@ func (pl *Planner) unknownDigestError(ctx context.Context, ref catalog.Ref, rec 
 		if err != nil || !slices.ContainsFunc(parsed.Children, func(d *registry.Descriptor) bool { return d.GetDigest() == digest }) {
 			continue
 		}
+
 		part := "a part"
 		if platform := registry.PlatformOf(index.Content, digest); platform != "" {
 			part = "platform " + platform
@@ -207,11 +229,12 @@ func (pl *Planner) unknownDigestError(ctx context.Context, ref catalog.Ref, rec 
 		return status.Errorf(codes.FailedPrecondition, "%s is only %s of %s; promote the whole image as %s", digest, part,
 			image, image)
 	}
+
 	return status.Errorf(codes.FailedPrecondition, "%s never was %s, as far as is remembered; name a digest that "+
 		"'fanoutctl describe %s' lists, or push the whole image under a tag first", ref, digest, ref)
 }
 
-// isPinOfPublished reports whether a ref is that of a pin in a repository that is published.
+// isPinOfPublished reports whether a ref is a pin in a repository that headquarters publishes.
 func isPinOfPublished(settings *catalogv1.GroupSettings, ref catalog.Ref) bool {
 	return catalog.PinnedDigest(ref.Tag) != "" &&
 		desired.Publishable(settings.GetPublish(), catalog.Ref{Repository: ref.Repository})

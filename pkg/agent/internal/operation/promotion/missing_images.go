@@ -17,13 +17,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// This file checks the images that the Kubernetes manifests in a release refer to. A cluster can deploy such
+// manifests only if its group also has these images after the rollout.
+
 // publicHosts are registries that belong to no fabric, although it may have copies of their repositories.
 var publicHosts = []string{
 	"docker.io", "index.docker.io", "registry-1.docker.io", "gcr.io", "ghcr.io", "mcr.microsoft.com", "public.ecr.aws",
 	"quay.io", "registry.k8s.io",
 }
 
-// outcome says which images the groups of a rollout have when it has succeeded.
+// outcome predicts which images the groups of a rollout will have when the rollout has succeeded.
 type outcome struct {
 	planner *Planner
 	snap    *catalog.Snapshot
@@ -40,7 +43,9 @@ func (pl *Planner) outcomeOf(r *catalogv1.Rollout) *outcome {
 	}
 }
 
-// missingImageWarnings warns of the images in an artifact that some groups will lack, although they get the artifact.
+// missingImageWarnings warns of the images that an artifact refers to and that some groups will lack, although
+// these groups get the artifact. The first maxDetailed images each get a warning, and a last warning lists the
+// rest.
 func (o *outcome) missingImageWarnings(ctx context.Context, artifact catalog.Ref, images []manifests.Image) (warnings []string) {
 	var undescribed []string
 	for _, image := range o.fabricImages(images) {
@@ -48,6 +53,7 @@ func (o *outcome) missingImageWarnings(ctx context.Context, artifact catalog.Ref
 		if ctx.Err() != nil {
 			break
 		}
+
 		var lacking []string
 		for _, g := range o.groups {
 			serves := func(h holder) bool { return h.isAt(g.GetGroup()) && o.isSubscribed(g.GetGroup(), h) }
@@ -55,6 +61,7 @@ func (o *outcome) missingImageWarnings(ctx context.Context, artifact catalog.Ref
 				lacking = append(lacking, g.GetGroup())
 			}
 		}
+
 		name := pasted.Join(image.Name, image.Tag, digests.Short(image.Digest))
 		switch {
 		case len(lacking) == 0:
@@ -65,6 +72,7 @@ func (o *outcome) missingImageWarnings(ctx context.Context, artifact catalog.Ref
 				artifact, name, phrase.List(lacking, maxDetailed), o.suggestFix(image, holders, lacking[0])))
 		}
 	}
+
 	if len(undescribed) > 0 {
 		warnings = append(warnings, fmt.Sprintf("the manifests in %s name more images that some groups will not have: %s",
 			artifact, phrase.List(undescribed, maxDetailed)))
@@ -72,10 +80,12 @@ func (o *outcome) missingImageWarnings(ctx context.Context, artifact catalog.Ref
 	return warnings
 }
 
-// fabricImages returns the images of this fabric, with their names in the catalog. Agents do not know all host names of their
-// registries, so the repository decides. An unknown repository counts if it has the host of a known one, and a push to
-// it would be published.
+// fabricImages returns the images that come from this fabric, with their names in the catalog and without
+// duplicates. Agents do not know all host names of their registries, so the repository decides whether an
+// image belongs to the fabric. An unknown repository also counts if it is on the same host as a known one, and
+// a push to it would be published.
 func (o *outcome) fabricImages(images []manifests.Image) (own []manifests.Image) {
+	// First find the images whose repositories are known, and note their hosts.
 	ownHosts := map[string]bool{}
 	repositoryOf := map[string]string{}
 	findRepository := o.planner.Overview.RepositoryFinder()
@@ -90,6 +100,7 @@ func (o *outcome) fabricImages(images []manifests.Image) (own []manifests.Image)
 			ownHosts[name.Host] = name.Host != ""
 		}
 	}
+
 	for _, image := range images {
 		name := pasted.Parse(image.Name)
 		isPublished := desired.Publishable(o.snap.Settings().GetPublish(), catalog.Ref{Repository: name.Repository})
@@ -97,6 +108,7 @@ func (o *outcome) fabricImages(images []manifests.Image) (own []manifests.Image)
 		if !isOwn {
 			continue
 		}
+
 		image.Name = cmp.Or(repositoryOf[image.Name], name.Repository)
 		image.Tag = cmp.Or(image.Tag, "latest")
 		if image.Digest != "" {
@@ -114,13 +126,17 @@ func (o *outcome) hasRepository(repository string) bool {
 	return slices.ContainsFunc(o.items, func(it *catalogv1.RolloutItem) bool { return it.GetRepository() == repository })
 }
 
-// holder is a tag by which a group can have an image.
+// holder is a tag through which a group can have an image.
 type holder struct {
 	ref    catalog.Ref
 	digest string
-	record *catalogv1.Record // nil if the rollout gives the tag to all its groups
+	// record is nil if the rollout gives the tag to all its groups. The digest is then not needed, and is
+	// empty.
+	record *catalogv1.Record
 }
 
+// isAt reports whether the tag points to the image in a group after the rollout, if the group subscribes to
+// it.
 func (h holder) isAt(group string) bool {
 	return h.record == nil || catalog.ShownBy(h.record, group) == h.digest
 }
@@ -133,6 +149,7 @@ func (o *outcome) holdersOf(ctx context.Context, image manifests.Image) (holders
 		}
 		return target.GetDigest() == image.Digest || o.hasPlatform(ctx, repository, target, image.Digest)
 	}
+
 	moved := map[string]bool{}
 	for _, item := range o.items {
 		if item.GetRepository() != image.Name {
@@ -143,6 +160,8 @@ func (o *outcome) holdersOf(ctx context.Context, image manifests.Image) (holders
 			holders = append(holders, holder{ref: refOfItem(item)})
 		}
 	}
+
+	// The other tags of the repository keep the images that they have now.
 	for rec := range o.snap.Repository(image.Name) {
 		if moved[rec.GetTag()] || catalog.Expired(rec) {
 			continue
@@ -161,11 +180,13 @@ func (o *outcome) hasPlatform(ctx context.Context, repository string, target *ca
 	if !desired.IsIndex(target) || ctx.Err() != nil {
 		return false
 	}
+
 	stored, err := o.planner.Content.ReadManifest(ctx, repository, target.GetDigest())
 	var index manifest
 	if err != nil || json.Unmarshal(stored.Content, &index) != nil {
 		return false
 	}
+
 	for _, m := range index.Manifests {
 		if m.Digest == digest {
 			return true
@@ -174,12 +195,13 @@ func (o *outcome) hasPlatform(ctx context.Context, repository string, target *ca
 	return false
 }
 
-// isSubscribed reports whether the subscription of a group includes a tag.
+// isSubscribed reports whether the subscription of a group includes a tag. A tag that the rollout does not
+// move must also be one that the group's subscribe.keep keeps.
 func (o *outcome) isSubscribed(group string, h holder) bool {
 	return o.planner.subscribes(group, h.ref) && (h.record == nil || o.planner.Desired.KeptAt(group, h.ref))
 }
 
-// suggestFix says how a group gets an image that it lacks.
+// suggestFix returns advice on how a group can get an image that it would lack.
 func (o *outcome) suggestFix(image manifests.Image, holders []holder, group string) string {
 	isOffered := slices.ContainsFunc(holders, func(h holder) bool { return h.isAt(group) })
 	switch {

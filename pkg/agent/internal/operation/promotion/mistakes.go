@@ -20,7 +20,8 @@ import (
 
 // This file finds the promotions that would succeed, but not do what the user probably means.
 
-// refuseGroupAsTarget refuses to create a repository with the name of a group.
+// refuseGroupAsTarget returns an error if the option --to would create a repository with the name of a group.
+// The user then probably wants to release to that group.
 func (pl *Planner) refuseGroupAsTarget(to string) error {
 	if to == "" {
 		return nil
@@ -29,6 +30,7 @@ func (pl *Planner) refuseGroupAsTarget(to string) error {
 	for range snap.Repository(to) {
 		return nil
 	}
+
 	displayNames := groupconfig.DisplayNames(snap.GroupConfigs())
 	for _, g := range pl.Node.Health().Groups {
 		group := g.GetGroup()
@@ -41,16 +43,20 @@ func (pl *Planner) refuseGroupAsTarget(to string) error {
 	return nil
 }
 
-// targetAdvice returns the advice for a request that looks like "docker tag SOURCE TARGET", or "".
+// targetAdvice recognizes a request that looks like "docker tag SOURCE TARGET": two refs whose repositories
+// end in the same name, without other options. It returns advice with the command that the user may have
+// meant, and "" for any other request.
 func targetAdvice(req *adminv1.StartRolloutRequest, named []requestedRef) string {
 	if len(named) != 2 || req.GetAs() != "" || req.GetTo() != "" || req.GetRelease() != nil {
 		return ""
 	}
+
 	source := named[0].ref
 	target := named[1].ref
 	if path.Base(source.Repository) != path.Base(target.Repository) || named[1].digest != "" {
 		return ""
 	}
+
 	command := "fanoutctl promote " + req.GetRefs()[0]
 	if target.Tag != source.Tag {
 		command += " --as " + target.Tag
@@ -61,15 +67,19 @@ func targetAdvice(req *adminv1.StartRolloutRequest, named []requestedRef) string
 	return fmt.Sprintf("to give %s the image of %s, run: %s", target, source, command)
 }
 
-// checkSecondRef judges such a request by its items. If the second tag has its image from a promotion out of the first repository,
-// it is certainly meant as the target. Two tags that were pushed may well be released together.
+// checkSecondRef checks a request for which targetAdvice has returned advice. It returns an error if the
+// second ref got its image by a promotion from the first ref's repository, since the user then certainly means
+// it as the target. Otherwise it returns at most a warning, because two tags that were pushed may well be
+// released together.
 func (pl *Planner) checkSecondRef(advice string, items []*catalogv1.RolloutItem) (warnings []string, _ error) {
 	if advice == "" || items[0].GetTarget().GetDigest() == items[1].GetTarget().GetDigest() {
 		return nil, nil
 	}
+
 	source := items[0]
 	target := items[1]
 	text := fmt.Sprintf("each ref is released with its own image, so this does not move %s; %s", refOfItem(target), advice)
+
 	promotedToTarget := func(x *catalogv1.RolloutItem) bool {
 		fromElsewhere := x.GetSourceTag() != x.GetTag() || x.GetSourceRepository() != x.GetRepository()
 		return sameImage(x, target) && fromElsewhere && x.GetSourceRepository() == source.GetRepository()
@@ -80,13 +90,16 @@ func (pl *Planner) checkSecondRef(advice string, items []*catalogv1.RolloutItem)
 				text, refOfItem(target), target.GetTarget().GetDigest())
 		}
 	}
+
+	// Two refs with the same tag, or a second ref with a version as its tag, look like an ordinary release.
 	if source.GetTag() == target.GetTag() || versionPattern.MatchString(target.GetTag()) {
 		return nil, nil
 	}
 	return []string{"each ref is released with its own image; " + advice}, nil
 }
 
-// WarnUnprotected returns a warning if pushes have already brought the images of a promotion to groups below headquarters.
+// WarnUnprotected returns a warning if pushes have already brought the images of a promotion to groups below
+// headquarters. The waves of the plan p then protect nothing.
 func (pl *Planner) WarnUnprotected(p *catalogv1.Plan, items []*catalogv1.RolloutItem) []string {
 	snap := pl.Node.Catalog()
 	var refs, repositories []string
@@ -101,6 +114,7 @@ func (pl *Planner) WarnUnprotected(p *catalogv1.Plan, items []*catalogv1.Rollout
 		if !isOwnPush || catalog.TagDigest(rec) != item.GetTarget().GetDigest() || !slices.ContainsFunc(p.GetWaves(), inWave) {
 			continue
 		}
+
 		refs = append(refs, ref.String())
 		if snap.PolicyFor(ref.Repository).GetDelivery() != catalog.DeliveryStaged {
 			repositories = append(repositories, ref.Repository)
@@ -109,6 +123,7 @@ func (pl *Planner) WarnUnprotected(p *catalogv1.Plan, items []*catalogv1.Rollout
 	if len(refs) == 0 {
 		return nil
 	}
+
 	text := "the groups already have this image of " + phrase.List(refs, maxDetailed) +
 		", so waves protect nothing, and a rollback does not take it back"
 	if len(repositories) > 0 {

@@ -21,8 +21,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// To promote a tag means to promote its newest push. A pipeline promotes right after it has pushed, and the catalog
-// may not have that push yet. So the root first asks all registries of headquarters, and publishes what is new there.
+// To promote a tag means to promote its newest push. A pipeline promotes right after it has pushed, and the
+// catalog may not have that push yet. So the leader first looks the tag up in all registries of headquarters,
+// and publishes the new pushes that it finds.
 
 const (
 	// lookupTimeout bounds the questions to all members, publishTimeout what is published after them. Together with
@@ -33,27 +34,29 @@ const (
 	parallelLookups = 16
 )
 
-// What a registry of headquarters shows under a ref, as an answer to PublishRequest.look.
+// These are the values of PublishResponse.found, with which a member of headquarters answers
+// PublishRequest.look. They describe what its registry serves under a ref.
 const (
 	FoundNothing = "nothing" // nothing that is newer than the catalog
 	FoundNew     = "new"     // a push that is not published yet
 	FoundKept    = "kept"    // something that is not published; the message says why
 )
 
-// newPush is a push that a registry of headquarters shows and the catalog doesn't have.
+// newPush is a push that the registry of a site of headquarters serves, and that the catalog does not have.
 type newPush struct {
 	site string
 	*adminv1.PublishResponse
 }
 
-// requestedRef is a ref that is to be promoted.
+// requestedRef is a ref that the user wants to promote.
 type requestedRef struct {
-	ref    catalog.Ref
-	digest string // that the user named; empty for the newest push
+	ref catalog.Ref
+	// digest is the digest that the user named. If it is empty, the user means the newest push.
+	digest string
 }
 
-// isInCatalog reports whether the catalog knows the digest that the user named, so that no registry has to be asked for
-// it.
+// isInCatalog reports whether the user named a digest that the ref's record has or had. No registry has to be
+// asked for such a ref.
 func (pl *Planner) isInCatalog(requested requestedRef) bool {
 	raw, rec := pl.Desired.Record(requested.ref)
 	for _, t := range catalog.Content(raw) {
@@ -64,20 +67,22 @@ func (pl *Planner) isInCatalog(requested requestedRef) bool {
 	return requested.digest != "" && (rec.GetTarget().GetDigest() == requested.digest || slices.Contains(rec.GetHistory(), requested.digest))
 }
 
-// lookupResult is what a member has answered about a ref in its registry.
+// lookupResult is the answer of a member of headquarters about a ref in its registry.
 type lookupResult struct {
 	site   string
 	answer *adminv1.PublishResponse
 	err    error
 }
 
-// lookUpAtAny asks the members of one registry at the same time, and returns the first answer, so that a member that is down
-// delays nothing. A refusal counts only if no member has a better answer: a new member may take a push for an old tag.
+// lookUpAtAny asks all members that share one registry about a ref, and returns the first answer. So a member
+// that is down delays nothing. An error or FoundKept is returned only if no member has a better answer,
+// because a new member may mistake a push for an old tag.
 func (pl *Planner) lookUpAtAny(ctx context.Context, sites []string, ref catalog.Ref, actor string) (best lookupResult) {
 	var asking sync.WaitGroup
 	defer asking.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	results := make(chan lookupResult, len(sites))
 	for _, site := range sites {
 		asking.Go(func() {
@@ -85,6 +90,7 @@ func (pl *Planner) lookUpAtAny(ctx context.Context, sites []string, ref catalog.
 			results <- lookupResult{site, answer, err}
 		})
 	}
+
 	for range sites {
 		result := <-results
 		if result.err == nil && result.answer.GetFound() != FoundKept {
@@ -97,9 +103,9 @@ func (pl *Planner) lookUpAtAny(ctx context.Context, sites []string, ref catalog.
 	return best
 }
 
-// publishNewestPushes asks the registries of headquarters for pushes of some refs that the catalog doesn't have yet, and publishes
-// them; for a dry run it returns them instead, by ref. It fails where something newer than the catalog can't be
-// promoted, or can't be ruled out.
+// publishNewestPushes asks the registries of headquarters for pushes of some refs that the catalog does not
+// have yet, and publishes them. For a dry run, it publishes nothing and returns the pushes instead. It fails
+// if a push that is newer than the catalog can't be promoted, or can't be ruled out.
 func (pl *Planner) publishNewestPushes(ctx context.Context, refs []requestedRef, actor string, req *adminv1.StartRolloutRequest) (
 	news map[catalog.Ref]*newPush, warnings []string, err error,
 ) {
@@ -172,20 +178,26 @@ func (pl *Planner) publishNewestPushes(ctx context.Context, refs []requestedRef,
 	return nil, warnings, pl.publishPushes(ctx, news, actor)
 }
 
-// NeverMoved reports whether a tag has had only one image, as the tag of a version does. A caller who skips offline
-// sites means that image, and not a newer push that an offline registry may have.
+// NeverMoved reports whether a tag has only ever had one image, as is usual for the tag of a version. A caller
+// who skips offline sites then means that image, and not a newer push that an offline registry may have.
 func NeverMoved(rec *catalogv1.Record) bool {
 	digest := catalog.TagDigest(rec)
 	return digest != "" && !slices.ContainsFunc(rec.GetHistory(), func(earlier string) bool { return earlier != digest })
 }
 
-// checkSilentMember decides about a member that can't say what its registry shows. It refuses the promotion, unless the image
-// was found without that member, or was published after the contact was lost, and so is newer than anything there.
+// checkSilentMember decides whether a promotion may continue although the lookup at a member has failed with
+// err. It returns a warning if so, and otherwise an error. The promotion may continue if:
+//
+//   - the member's version is too old for lookups;
+//   - found is true, which means that the image was found without that member;
+//   - the record was published after the contact was lost, so that it is newer than anything there; or
+//   - the member probably shares this site's registry.
 func (pl *Planner) checkSilentMember(requested requestedRef, site string, err error, found bool) (warning string, refusal error) {
 	if status.Code(err) == codes.InvalidArgument { // it does not know PublishRequest.look
 		return fmt.Sprintf("the agent of %s has an older version and can't say whether a newer %s was pushed there",
 			site, requested.ref), nil
 	}
+
 	message := fmt.Sprintf("%s can't say whether a newer %s was pushed there: %s", site, requested.ref, wording.Of(err))
 	_, rec := pl.Desired.Record(requested.ref)
 	if found || pl.publishedAfterLoss(rec, site) || pl.Desired.ProbablySharesWith(site) {
@@ -200,7 +212,9 @@ func (pl *Planner) publishedAfterLoss(rec *catalogv1.Record, site string) bool {
 	if lost := pl.lostSince(site); !lost.IsZero() {
 		return published.Sub(lost) > causes.MaxClockDifference
 	}
-	// A root knows no last contact with a member that failed before its election, such as the previous root.
+
+	// The leader has no time of last contact for a member that failed before the election, such as the
+	// previous leader. The time of the election then takes its place.
 	health := overview.FindSite(pl.Node.Health(), site)
 	neverReported := states.OfSite(health).Silent()
 	elected := pl.Node.RootSince()
@@ -208,7 +222,8 @@ func (pl *Planner) publishedAfterLoss(rec *catalogv1.Record, site string) bool {
 	return neverReported && sinceElection && rec.GetOrigin() != site
 }
 
-// lostSince returns since when a member is away or can't read its registry; zero if it can, or if that is not known.
+// lostSince returns the time since which a member is unreachable or can't read its registry. It returns the
+// zero time if the member works, or if the time is not known.
 func (pl *Planner) lostSince(site string) time.Time {
 	health := overview.FindSite(pl.Node.Health(), site)
 	switch {
@@ -220,7 +235,9 @@ func (pl *Planner) lostSince(site string) time.Time {
 	return time.Time{}
 }
 
-// adviceForPublished returns how to promote what the catalog has, as the end of an error about something newer.
+// adviceForPublished returns the end of an error message about a newer push. It explains how to promote the
+// image that the catalog has instead. It returns "" if the user named a digest, or if the catalog has no
+// image.
 func (pl *Planner) adviceForPublished(requested requestedRef) string {
 	_, rec := pl.Desired.Record(requested.ref)
 	if requested.digest != "" || rec == nil || rec.GetDeleted() {
@@ -232,10 +249,11 @@ func (pl *Planner) adviceForPublished(requested requestedRef) string {
 	return fmt.Sprintf("; to promote what was published before, name it: %s@%s", requested.ref, rec.GetTarget().GetDigest())
 }
 
-// publishPushes publishes what was found, each at the member that has it.
+// publishPushes publishes each push at the member whose registry has it.
 func (pl *Planner) publishPushes(ctx context.Context, pushes map[catalog.Ref]*newPush, actor string) error {
 	ctx, cancel := context.WithTimeout(ctx, publishTimeout)
 	defer cancel()
+
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(parallelLookups)
 	for ref, push := range pushes {

@@ -25,15 +25,17 @@ import (
 )
 
 const (
-	// patternTimeout bounds the questions to the members of headquarters about pushes that the catalog doesn't have.
+	// patternTimeout limits each search in the registries of headquarters for pushes that the catalog does not
+	// have.
 	patternTimeout = 2 * time.Second
-	// maxNamed bounds the repositories that a warning names.
+	// maxNamed is the largest number of repositories that a warning names.
 	maxNamed = 10
 )
 
-// expandPatterns replaces patterns by the refs that match: those that headquarters shows, and those that were
-// pushed there and are not published yet. A warning names the repositories that match and don't have the tag. A ref that
-// is named itself replaces what patterns find in its repository.
+// expandPatterns replaces each pattern in refs, such as "shop/*:1.4", by the refs that match it. These are the
+// refs that headquarters serves, and the refs that were pushed there and are not published yet. A warning
+// names the repositories that match but lack the tag. If refs names a repository explicitly, the patterns do
+// not apply to it.
 func (pl *Planner) expandPatterns(ctx context.Context, refs []string, user string) (expanded, warnings []string, err error) {
 	named := map[string]bool{}
 	own := map[string]bool{} // refs, and repositories
@@ -90,8 +92,9 @@ func (pl *Planner) expandPatterns(ctx context.Context, refs []string, user strin
 	return expanded, warnings, nil
 }
 
-// matchPattern returns the refs of the repositories that match a pattern: those that headquarters shows, and the others. added
-// are repositories that the catalog doesn't have.
+// matchPattern returns a ref with the given tag for each repository that matches a pattern. found has the refs
+// that headquarters serves according to the catalog, and withoutTag has the others. newRepositories are
+// further candidates, which the catalog does not have.
 func (pl *Planner) matchPattern(pattern, tag string, newRepositories []string) (found, withoutTag []catalog.Ref) {
 	snap := pl.Node.Catalog()
 	for repository := range snap.Repositories(pattern) {
@@ -102,18 +105,21 @@ func (pl *Planner) matchPattern(pattern, tag string, newRepositories []string) (
 			withoutTag = append(withoutTag, ref)
 		}
 	}
+
 	for _, repository := range newRepositories {
 		ref := catalog.Ref{Repository: repository, Tag: tag}
 		if catalog.MatchPatterns([]string{pattern}, nil, repository) && desired.Publishable(snap.Settings().GetPublish(), ref) {
 			withoutTag = append(withoutTag, ref)
 		}
 	}
+
 	slices.SortFunc(withoutTag, catalog.Ref.Compare)
 	return found, withoutTag
 }
 
-// findNewRepositories returns the repositories in this site's registry that the catalog doesn't have: notifications may be late or
-// missing. unread says which registries of headquarters may have more.
+// findNewRepositories returns the repositories in this site's registry that the catalog does not have, because
+// notifications are late or missing. unread describes the registries of headquarters that can't be read, and
+// so may have more.
 func (pl *Planner) findNewRepositories(ctx context.Context) (added, unread []string) {
 	ctx, cancel := context.WithTimeout(ctx, patternTimeout)
 	defer cancel()
@@ -134,18 +140,22 @@ func (pl *Planner) findNewRepositories(ctx context.Context) (added, unread []str
 			}
 		}
 	}
+
+	// This site's registry does not count as unread if it has just been listed.
 	others := slices.DeleteFunc(slices.Clone(pl.Overview.UnreadRegistries()), func(r *treev1.UnreadRegistry) bool {
 		return isListComplete && r.GetSite() == pl.Config.Site
 	})
 	return added, overview.DescribeUnread(others)
 }
 
-// findPushedRefs returns those refs that registries of headquarters show, and why pushes may be missing.
+// findPushedRefs returns the refs for which a registry of headquarters has a push that the catalog lacks.
+// missed explains why the result may be incomplete, and is empty if all registries have answered.
 func (pl *Planner) findPushedRefs(ctx context.Context, refs []catalog.Ref, user string) (found []catalog.Ref, missed string) {
 	membersByFirst := map[string][]string{} // of each registry, by the first of them
 	for _, sites := range pl.Desired.Registries() {
 		membersByFirst[sites[0]] = sites
 	}
+
 	serves := func(ctx context.Context, first string, ref catalog.Ref) (bool, error) {
 		result := pl.lookUpAtAny(ctx, membersByFirst[first], ref, user)
 		return result.answer.GetFound() != FoundNothing, result.err
@@ -153,8 +163,11 @@ func (pl *Planner) findPushedRefs(ctx context.Context, refs []catalog.Ref, user 
 	return askAll(ctx, slices.Sorted(maps.Keys(membersByFirst)), refs, serves)
 }
 
-// askAll returns those refs that some member shows, and which member could not be asked about all. Time is the only bound,
-// since a release must not leave out a service because there are many. A member that hangs does not keep others from being asked.
+// askAll asks each member about each ref, and returns the refs that any member serves. missed describes the
+// first member that could not be asked about all refs, and is empty if there is none.
+//
+// Only the time is limited, and not the number of refs, since a release must not leave out a service because
+// there are many. A member that hangs does not keep the others from being asked.
 func askAll(
 	ctx context.Context, members []string, refs []catalog.Ref, serves func(context.Context, string, catalog.Ref) (bool, error),
 ) (found []catalog.Ref, missed string) {
@@ -189,6 +202,7 @@ func askAll(
 			found = append(found, ref)
 		}
 	}
+
 	for m, site := range members {
 		failed := slices.DeleteFunc(answers[m], func(a answer) bool { return a.err == nil })
 		switch {
@@ -203,7 +217,7 @@ func askAll(
 	return found, ""
 }
 
-// listRepositories lists the repositories of some refs, shortened.
+// listRepositories returns the repositories of some refs as a text, which names at most maxNamed of them.
 func listRepositories(refs []catalog.Ref) string {
 	var names []string
 	for _, ref := range refs {

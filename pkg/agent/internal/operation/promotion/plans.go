@@ -18,8 +18,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// CheckPlan returns the warnings and the changes for a request, and changes nothing. next are the settings of groups
-// that come with it, or nil.
+// CheckPlan checks a request to store or remove plans, and returns its warnings and the changes to the
+// catalog. It does not apply them. next has the settings of groups that are applied together with the request,
+// and is nil if there are none.
 func (pl *Planner) CheckPlan(
 	snap *catalog.Snapshot, req *adminv1.SetPlanRequest, next *catalogv1.GroupConfigs,
 ) (warnings []string, changes []*catalogv1.SetPlan, err error) {
@@ -28,6 +29,7 @@ func (pl *Planner) CheckPlan(
 		if err != nil {
 			return nil, nil, status.Error(codes.InvalidArgument, err.Error())
 		}
+
 		groups := pl.planGroups(pl.Node.Health())
 		if next != nil {
 			labels := groupconfig.Labels(snap, pl.Config.Group, next)
@@ -35,6 +37,9 @@ func (pl *Planner) CheckPlan(
 				groups[i].Labels = labels[g.Path]
 			}
 		}
+
+		// A plan that can't be resolved yet is still stored, since the groups or the configuration may follow
+		// later.
 		resolved, advice, err := plan.Resolve(p, groups)
 		if err == nil {
 			err = rollout.AllowedChecks(pl.Config.Rollouts.Checks, pl.Node.Catalog().Level(), resolved)
@@ -46,8 +51,10 @@ func (pl *Planner) CheckPlan(
 		for _, w := range advice {
 			warnings = append(warnings, w.String())
 		}
+
 		changes = append(changes, &catalogv1.SetPlan{Name: p.Name, File: req.GetFile()})
 	}
+
 	for _, name := range req.GetRemove() {
 		if snap.Plan(name) == nil {
 			return nil, nil, noPlanError(name)
@@ -61,7 +68,7 @@ func noPlanError(name string) error {
 	return status.Errorf(codes.NotFound, "headquarters keeps no plan %q; 'fanoutctl get plans' lists those that it keeps", name)
 }
 
-// planGroups returns the groups that headquarters knows, with the labels that plans select them by.
+// planGroups returns the groups that headquarters knows, with the labels by which plans select them.
 func (pl *Planner) planGroups(health tree.HealthView) (out []plan.Group) {
 	snap := pl.Node.Catalog()
 	for _, g := range health.Groups {
@@ -74,7 +81,8 @@ func (pl *Planner) planGroups(health tree.HealthView) (out []plan.Group) {
 	return out
 }
 
-// planOf returns the plan that a promotion names: a file, the plan in a release file, or one that headquarters keeps.
+// planOf returns the parsed plan of a request. That is a plan file, the plan in a release file, or a plan that
+// headquarters stores. It returns the default plan if the request has none.
 func (pl *Planner) planOf(req *adminv1.StartRolloutRequest) (*plan.Plan, error) {
 	name := cmp.Or(req.GetPlanName(), "plan")
 	file := req.GetPlan()
@@ -85,6 +93,7 @@ func (pl *Planner) planOf(req *adminv1.StartRolloutRequest) (*plan.Plan, error) 
 		}
 		return cmp.Or(r.Plan, plan.Default()), nil
 	}
+
 	if len(file) == 0 && req.GetStoredPlan() != "" {
 		stored := pl.Node.Catalog().Plan(req.GetStoredPlan())
 		if stored == nil {
@@ -96,6 +105,7 @@ func (pl *Planner) planOf(req *adminv1.StartRolloutRequest) (*plan.Plan, error) 
 	if len(file) == 0 {
 		return plan.Default(), nil
 	}
+
 	p, err := plan.Parse(name, file, time.LoadLocation)
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
@@ -103,11 +113,14 @@ func (pl *Planner) planOf(req *adminv1.StartRolloutRequest) (*plan.Plan, error) 
 	return p, nil
 }
 
-// PlanOfPolicies returns the name of the plan that the policies give to a request without one. It is "" if they name none.
+// PlanOfPolicies returns the name of the stored plan that the policies of the items' repositories choose. It
+// returns "" if the request has a plan of its own, or if no policy names a plan. It fails if the policies name
+// different plans.
 func (pl *Planner) PlanOfPolicies(req *adminv1.StartRolloutRequest, items []*catalogv1.RolloutItem) (string, error) {
 	if len(req.GetPlan()) > 0 || req.GetStoredPlan() != "" {
 		return "", nil
 	}
+
 	snap := pl.Node.Catalog()
 	var first *catalogv1.Policy
 	for _, it := range items {

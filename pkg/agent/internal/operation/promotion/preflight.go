@@ -26,9 +26,9 @@ import (
 )
 
 const (
-	// preflightTimeout bounds the questions to all sites of a rollout.
+	// preflightTimeout limits the time for asking all sites of a rollout whether they are ready.
 	preflightTimeout = 20 * time.Second
-	// readyTimeout bounds the question to one of them.
+	// readyTimeout limits the time for asking one site.
 	readyTimeout = 10 * time.Second
 )
 
@@ -38,8 +38,8 @@ type itemContent struct {
 	bytes, largest int64       // in total, and of the largest blob; 0 if not known
 }
 
-// Preflight returns for each site that a rollout would reach its state, what it shows, what it lacks, and whether it
-// is ready to receive that.
+// Preflight describes each site that a rollout would wait for: its state, the images that it serves now, the
+// content that it lacks, and whether it is ready to receive that content.
 func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor string) []*adminv1.PreflightSite {
 	snap := pl.Node.Catalog()
 	var refs []catalog.Ref
@@ -122,7 +122,8 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 	return out
 }
 
-// refsNotRefilled returns the refs of a rollout whose restored image has not returned to a site of headquarters.
+// refsNotRefilled returns the refs of a rollout whose previous image a site of headquarters still lacks after
+// a restore from a backup. It returns nil for the sites of other groups.
 func (pl *Planner) refsNotRefilled(snap *catalog.Snapshot, r *catalogv1.Rollout, site *adminv1.PreflightSite) (refs []string) {
 	for i, it := range r.GetItems() {
 		rec, _ := snap.Get(catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
@@ -135,13 +136,14 @@ func (pl *Planner) refsNotRefilled(snap *catalog.Snapshot, r *catalogv1.Rollout,
 	return refs
 }
 
-// askAllReady asks the sites whether they are ready, many at a time, and sets their checks. It returns their answers,
-// of which some may be nil.
+// askAllReady asks the sites concurrently whether they are ready, and sets their checks from the answers. It
+// returns the answers in the order of the sites. The answer of a site that could not be asked is nil.
 func (pl *Planner) askAllReady(
 	ctx context.Context, sites []*adminv1.PreflightSite, needs [][]*adminv1.Need, actor string,
 ) []*adminv1.ReadyResponse {
 	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
 	defer cancel()
+
 	names := make([]string, len(sites))
 	ready := make([]*adminv1.ReadyResponse, len(sites))
 	for i, site := range sites {
@@ -152,11 +154,13 @@ func (pl *Planner) askAllReady(
 		func(ctx context.Context, i int) (*adminv1.ReadyResponse, error) {
 			return pl.askReady(ctx, names[i], actor, needs[i])
 		})
+
 	for i, answer := range answers {
 		site := sites[i]
 		site.Checks = answer.Value.GetChecks()
 		ready[i] = answer.Value
 		site.MixedSeconds = answer.Value.GetMixedSeconds()
+
 		if !answer.Done {
 			site.Checks = []*adminv1.Check{diagnose.Warn("agent",
 				fmt.Sprintf("it has not answered within %s", time.Since(began).Round(10*time.Millisecond)),
@@ -169,7 +173,7 @@ func (pl *Planner) askAllReady(
 	return ready
 }
 
-// askReady asks a site whether it is ready.
+// askReady asks a site whether it is ready to receive the content in needs.
 func (pl *Planner) askReady(ctx context.Context, site, actor string, needs []*adminv1.Need) (*adminv1.ReadyResponse, error) {
 	if site == pl.Config.Site {
 		return pl.Doctor.Readiness(ctx, needs), nil
@@ -177,7 +181,7 @@ func (pl *Planner) askReady(ctx context.Context, site, actor string, needs []*ad
 	return pl.Router.Site(ctx, site).Ready(peers.OnBehalf(ctx, actor), &adminv1.ReadyRequest{Site: site, Needs: needs})
 }
 
-// unreachableCheck is the check of a site that can't be asked.
+// unreachableCheck returns the check that is displayed for a site if asking it has failed with err.
 func (pl *Planner) unreachableCheck(site string, err error) diagnose.Check {
 	switch status.Code(err) {
 	case codes.Unimplemented:

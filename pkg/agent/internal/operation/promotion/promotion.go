@@ -1,5 +1,9 @@
-// Package promotion finds out what a promotion does, before it starts: which images the refs get, in which waves, and
-// whether the sites are ready for them.
+// Package promotion works out what a promotion will do before its rollout starts: which images the refs get,
+// in which waves, and whether the sites are ready for them.
+//
+// A rollout consists of items. Each item is a ref and the image that it gets, which is taken from a source
+// ref. The package admin calls the methods of Planner one after another to turn a request into a rollout, or
+// into the preview of a dry run.
 package promotion
 
 import (
@@ -23,7 +27,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// Planner plans promotions at headquarters' root.
+// Planner plans promotions. It runs at the leader of headquarters.
 type Planner struct {
 	Config    *config.Config
 	Env       *env.Env
@@ -39,8 +43,9 @@ type Planner struct {
 	Overview  *overview.Overview
 	Explainer *causes.Explainer
 
-	// Look asks a site of headquarters what its registry shows under a ref, for a user.
+	// Look asks a site of headquarters what its registry serves under a ref, on behalf of a user.
 	Look func(ctx context.Context, site string, ref catalog.Ref, user string) (*adminv1.PublishResponse, error)
-	// Publish asks a site of headquarters to publish what its registry shows under a ref, for a user.
+	// Publish asks a site of headquarters to publish the image that its registry serves under a ref, on behalf
+	// of a user.
 	Publish func(ctx context.Context, site string, ref catalog.Ref, user string) error
 }
