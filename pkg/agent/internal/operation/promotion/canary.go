@@ -23,11 +23,11 @@ func previewCanaries(resp *adminv1.StartRolloutResponse, level uint32, subscribe
 		subscribed := false
 		for _, group := range wave.GetGroups() {
 			if grouppath.Parent(group) == "" {
-				continue
+				continue // headquarters does not count as a tester
 			}
 			hasGroupBelow = true
 			for _, item := range resp.GetRollout().GetItems() {
-				subscribed = subscribed || subscribes(group, catalog.Ref{Repository: item.GetRepository(), Tag: item.GetTag()})
+				subscribed = subscribed || subscribes(group, refOfItem(item))
 			}
 		}
 

@@ -18,10 +18,11 @@ import (
 
 // missingBytes returns how many bytes of an item a site lacks, as far as headquarters knows.
 func (pl *Planner) missingBytes(
-	snap *catalog.Snapshot, view tree.HealthView, health *treev1.SiteHealth, item *catalogv1.RolloutItem, content itemContent,
+	snap *catalog.Snapshot, view tree.HealthView, health *treev1.SiteHealth, item *catalogv1.RolloutItem,
+	content itemContent,
 ) int64 {
 	if !pl.Overview.InScope(health.GetGroup(), item.GetRepository()) {
-		return 0 // nothing of it is delivered there
+		return 0 // the site's group does not subscribe to the repository
 	}
 
 	// Sites fetch only the images of a record. If the item's image is not among them, all of it counts as
@@ -40,48 +41,68 @@ func (pl *Planner) missingBytes(
 //
 // ready[i] is the answer of sites[i], and may be nil.
 func estimateTransferTimes(
-	r *catalogv1.Rollout, sites []*adminv1.PreflightSite, ready []*adminv1.ReadyResponse, limits *budgets.Limits, now time.Time,
+	r *catalogv1.Rollout, sites []*adminv1.PreflightSite, ready []*adminv1.ReadyResponse, limits *budgets.Limits,
+	now time.Time,
 ) {
-	links := map[string]status.Link{}
+	// Only the carrier of a group uses deltas, but its saving counts for the whole group.
 	savings := map[string]int64{}
-	for i, s := range sites { // only a carrier uses deltas
-		savings[s.GetGroup()] = max(savings[s.GetGroup()], ready[i].GetExpectedSaving())
+	for i, site := range sites {
+		savings[site.GetGroup()] = max(savings[site.GetGroup()], ready[i].GetExpectedSaving())
 	}
-	toFetch := func(s *adminv1.PreflightSite) int64 {
-		return max(s.GetBytesMissing()-savings[s.GetGroup()], min(s.GetBytesMissing(), 1))
+	// A site that lacks anything has at least one byte to fetch.
+	bytesToFetch := func(site *adminv1.PreflightSite) int64 {
+		return max(site.GetBytesMissing()-savings[site.GetGroup()], min(site.GetBytesMissing(), 1))
 	}
-	for i, s := range sites { // a group fetches only what none of its members has
-		l, seen := links[s.GetGroup()]
-		if !seen || toFetch(s) < l.Bytes {
-			l.Bytes = toFetch(s)
+
+	// A group fetches over its link only the content that none of its members has. Only the carrier has measured
+	// the link's capacity.
+	links := map[string]status.Link{}
+	for i, site := range sites {
+		link, seen := links[site.GetGroup()]
+		if !seen || bytesToFetch(site) < link.Bytes {
+			link.Bytes = bytesToFetch(site)
 		}
-		l.Capacity = max(l.Capacity, ready[i].GetRate()) // only a carrier has measured it
-		links[s.GetGroup()] = l
+		link.Capacity = max(link.Capacity, ready[i].GetRate())
+		links[site.GetGroup()] = link
 	}
+	linkOf := func(group string) status.Link { return links[group] }
+
 	deadlines := map[string]time.Duration{}
-	for _, w := range r.GetPlan().GetWaves() {
-		deadlines[w.GetName()] = w.GetDeadline().AsDuration()
+	for _, wave := range r.GetPlan().GetWaves() {
+		deadlines[wave.GetName()] = wave.GetDeadline().AsDuration()
 	}
-	for _, s := range sites {
-		own := status.Link{Bytes: toFetch(s), Capacity: links[s.GetGroup()].Capacity}
-		route := []status.Link{own}
-		limited := budgets.Route(nil)
-		if links[s.GetGroup()].Bytes > 0 {
-			route, limited = status.Route(limits, s.GetGroup(), r.GetUrgent(), own, func(g string) status.Link { return links[g] })
+
+	for _, site := range sites {
+		// Budgets apply only if content has to cross the group's link.
+		ownLink := status.Link{Bytes: bytesToFetch(site), Capacity: links[site.GetGroup()].Capacity}
+		route := []status.Link{ownLink}
+		routeLimits := budgets.Route(nil)
+		if links[site.GetGroup()].Bytes > 0 {
+			route, routeLimits = status.Route(limits, site.GetGroup(), r.GetUrgent(), ownLink, linkOf)
 		}
+
 		end, known := status.Finish(now, route...)
-		s.Seconds = -1
+		site.Seconds = -1
 		if known {
-			s.Seconds = end.Sub(now).Seconds()
+			site.Seconds = end.Sub(now).Seconds()
 		}
-		why, stops := limited.Explain(now)
-		switch limit := deadlines[s.GetWave()]; {
-		case stops:
-			s.Checks = append(s.Checks, diagnose.Warn("budget", why.GetSummary()+"; that time does not count for the "+
-				"deadline", why.GetMend()).Message())
-		case why != nil && known && limit > 0 && end.Sub(now)-limited.Schedules().Stopped(now, end) > limit:
-			s.Checks = append(s.Checks, diagnose.Warn("budget", fmt.Sprintf("%s, which is too slow for the deadline of %v",
-				why.GetSummary(), limit), why.GetMend()+"; or raise the deadline in the plan").Message())
+
+		limit, stops := routeLimits.Explain(now)
+		if stops {
+			site.Checks = append(site.Checks, diagnose.Warn("budget", limit.GetSummary()+"; that time does not count for the "+
+				"deadline", limit.GetMend()).Message())
+			continue
+		}
+
+		deadline := deadlines[site.GetWave()]
+		if limit == nil || !known || deadline <= 0 {
+			continue
+		}
+		// The time in which a budget stops all content does not count for the deadline.
+		countedTime := end.Sub(now) - routeLimits.Schedules().Stopped(now, end)
+		if countedTime > deadline {
+			site.Checks = append(site.Checks, diagnose.Warn("budget", fmt.Sprintf("%s, which is too slow for the deadline of %v",
+				limit.GetSummary(), deadline), limit.GetMend()+"; or raise the deadline in the plan").Message())
 		}
 	}
 }

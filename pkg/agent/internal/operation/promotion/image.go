@@ -55,7 +55,9 @@ type imageConfig struct {
 // fields that it can't read stay empty.
 func (pl *Planner) readImageVersion(ctx context.Context, repository, digest string) *adminv1.ImageVersion {
 	version := &adminv1.ImageVersion{Digest: digest}
-	for range 2 { // an index, and one of its images
+
+	// The first round may read an index. The second round then reads one of its images.
+	for range 2 {
 		found, err := pl.Content.ReadManifest(ctx, repository, digest)
 		m := manifest{}
 		if err != nil || json.Unmarshal(found.Content, &m) != nil {
@@ -78,22 +80,28 @@ func (pl *Planner) readImageVersion(ctx context.Context, repository, digest stri
 // enough, since all platforms are built together. It prefers linux/amd64, and avoids attestations. The index
 // must not be empty.
 func (m manifest) representativeImage() string {
-	best := -1
-	at := 0
-	for i, x := range m.Manifests {
-		rank := 1
+	const (
+		rankAttestation = iota
+		rankOtherPlatform
+		rankLinuxAMD64
+	)
+
+	bestRank := -1
+	bestIndex := 0
+	for i, child := range m.Manifests {
+		rank := rankOtherPlatform
 		switch {
-		case x.Platform.OS == "unknown": // an attestation
-			rank = 0
-		case x.Platform.OS == "linux" && x.Platform.Architecture == "amd64":
-			rank = 2
+		case child.Platform.OS == "unknown":
+			rank = rankAttestation
+		case child.Platform.OS == "linux" && child.Platform.Architecture == "amd64":
+			rank = rankLinuxAMD64
 		}
-		if rank > best {
-			best = rank
-			at = i
+		if rank > bestRank {
+			bestRank = rank
+			bestIndex = i
 		}
 	}
-	return m.Manifests[at].Digest
+	return m.Manifests[bestIndex].Digest
 }
 
 // readImageConfig reads the config blob with the given digest from this site's registry. ok is false if that
@@ -143,17 +151,24 @@ func isOlder(a, b *adminv1.ImageVersion) bool {
 	if a.GetDigest() == b.GetDigest() || a.GetDigest() == "" || b.GetDigest() == "" {
 		return false
 	}
-	x := versionPattern.FindStringSubmatch(a.GetVersion())
-	y := versionPattern.FindStringSubmatch(b.GetVersion())
-	if x != nil && y != nil {
-		if c := slices.Compare(versionNumbers(x[1]), versionNumbers(y[1])); c != 0 {
+
+	hasBuildTimes := a.GetCreated() != nil && b.GetCreated() != nil
+	matchA := versionPattern.FindStringSubmatch(a.GetVersion())
+	matchB := versionPattern.FindStringSubmatch(b.GetVersion())
+	if matchA != nil && matchB != nil {
+		if c := slices.Compare(versionNumbers(matchA[1]), versionNumbers(matchB[1])); c != 0 {
 			return c < 0
 		}
-		if (x[2] == "") != (y[2] == "") && (a.GetCreated() == nil || b.GetCreated() == nil) {
-			return x[2] != "" // 2.0.0-rc.1 comes before 2.0.0, but 2.0.0-hotfix1 after it: only the builds tell
+
+		// 2.0.0-rc.1 comes before 2.0.0, but 2.0.0-hotfix1 comes after it. Only the build times can show which kind
+		// a suffix is. Without them, the version with the suffix counts as older.
+		aHasSuffix := matchA[2] != ""
+		bHasSuffix := matchB[2] != ""
+		if aHasSuffix != bHasSuffix && !hasBuildTimes {
+			return aHasSuffix
 		}
 	}
-	return a.GetCreated() != nil && b.GetCreated() != nil && a.GetCreated().AsTime().Before(b.GetCreated().AsTime())
+	return hasBuildTimes && a.GetCreated().AsTime().Before(b.GetCreated().AsTime())
 }
 
 // isBuiltLater reports whether image a was built after image b. It returns false unless both have a build
@@ -165,7 +180,7 @@ func isBuiltLater(a, b *adminv1.ImageVersion) bool {
 // versionNumbers returns the numbers of a version such as "2.4.0", without the zeros at its end.
 func versionNumbers(version string) (out []int) {
 	for part := range strings.SplitSeq(version, ".") {
-		n, _ := strconv.Atoi(part) // digits only, and few enough
+		n, _ := strconv.Atoi(part) // versionPattern allows only up to nine digits
 		out = append(out, n)
 	}
 	for len(out) > 0 && out[len(out)-1] == 0 { // 2.4 is 2.4.0

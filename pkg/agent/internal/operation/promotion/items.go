@@ -50,7 +50,7 @@ func (pl *Planner) Items(
 			return nil, nil, status.Errorf(codes.InvalidArgument,
 				"%q is not a valid digest; write sha256: and 64 hex digits", digest)
 		}
-		named = append(named, requestedRef{ref, digest})
+		named = append(named, requestedRef{ref: ref, digest: digest})
 	}
 
 	// The user may have meant "promote SOURCE TARGET". If the request fails and headquarters does not serve
@@ -58,7 +58,8 @@ func (pl *Planner) Items(
 	advice := targetAdvice(req, named)
 	items, warnings, err := pl.itemsOf(ctx, req, named, actor)
 	if err != nil && advice != "" {
-		if target, _ := pl.Node.Catalog().Get(named[1].ref); catalog.ShownBy(target, pl.Config.Group) == "" {
+		second, _ := pl.Node.Catalog().Get(named[1].ref)
+		if catalog.ShownBy(second, pl.Config.Group) == "" {
 			err = status.Errorf(status.Code(err), "%s; %s", status.Convert(err).Message(), advice)
 		}
 	}
@@ -148,10 +149,26 @@ func (pl *Planner) resolveSource(ctx context.Context, requested requestedRef, pu
 			return item, nil
 		}
 	}
-	if projected.GetTarget().GetDigest() != digest && !slices.Contains(projected.GetHistory(), digest) && !wasReleased(pl.Node.Catalog(), ref, digest) {
+
+	wasImageOfRef := projected.GetTarget().GetDigest() == digest ||
+		slices.Contains(projected.GetHistory(), digest) ||
+		wasReleased(pl.Node.Catalog(), ref, digest)
+	if !wasImageOfRef {
 		return nil, pl.unknownDigestError(ctx, ref, rec, digest)
 	}
-	// No group shows this digest any more, so its content may be gone.
+
+	earlier, err := pl.readEarlierImage(ctx, ref, digest)
+	if err != nil {
+		return nil, err
+	}
+	item.Target = earlier.Descriptor
+	item.Referrers = earlier.Referrers
+	return item, nil
+}
+
+// readEarlierImage reads an earlier image of a ref, with its referrers, from this site's registry. No group serves
+// the image any more, so its content may be gone.
+func (pl *Planner) readEarlierImage(ctx context.Context, ref catalog.Ref, digest string) (*catalog.Target, error) {
 	if pl.Registry == nil {
 		return nil, status.Errorf(codes.FailedPrecondition,
 			"%s is a witness without a registry, and can't check whether %s still exists; ask another agent of "+
@@ -175,32 +192,40 @@ func (pl *Planner) resolveSource(ctx context.Context, requested requestedRef, pu
 	target, closure, err := pl.Content.ReadToPublish(ctx, ref.Repository, digest)
 	if err != nil {
 		return nil, status.Errorf(codes.FailedPrecondition,
-			"the registry of headquarters' root %s no longer has all of %s (%s); push it again", pl.Config.Site, digest, pl.Explainer.Summarize(err))
+			"the registry of headquarters' root %s no longer has all of %s (%s); push it again",
+			pl.Config.Site, digest, pl.Explainer.Summarize(err))
 	}
-	found, err := pl.Publisher.ReferrersOf(ctx, ref, digest, closure.Manifests)
+	referrers, err := pl.Publisher.ReferrersOf(ctx, ref, digest, closure.Manifests)
 	if err != nil {
 		return nil, pl.Explainer.CallerError(ctx, ref, err)
 	}
-	item.Target = target
-	item.Referrers = found
-	return item, nil
+	return &catalog.Target{Descriptor: target, Referrers: referrers}, nil
 }
 
 // wasReleased reports whether a rollout that is still kept gave an image to a ref, or replaced that image
 // there. The record alone is not enough, since its history has only the last digests.
 func wasReleased(snap *catalog.Snapshot, ref catalog.Ref, digest string) bool {
-	has := func(r *catalogv1.Rollout) bool {
-		for i, it := range r.GetItems() {
-			if it.GetRepository() == ref.Repository && it.GetTag() == ref.Tag && (it.GetTarget().GetDigest() == digest ||
-				slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return i < len(g.GetBefore()) && g.GetBefore()[i] == digest })) {
+	mentionsImage := func(r *catalogv1.Rollout) bool {
+		for i, item := range r.GetItems() {
+			if refOfItem(item) != ref {
+				continue
+			}
+			servedBefore := func(g *catalogv1.RolloutGroup) bool {
+				return i < len(g.GetBefore()) && g.GetBefore()[i] == digest
+			}
+			if item.GetTarget().GetDigest() == digest || slices.ContainsFunc(r.GetGroups(), servedBefore) {
 				return true
 			}
 		}
 		return false
 	}
-	return slices.ContainsFunc(snap.Rollouts(), has) || slices.ContainsFunc(snap.Archived(), func(a *catalogv1.ArchivedRollout) bool {
+
+	if slices.ContainsFunc(snap.Rollouts(), mentionsImage) {
+		return true
+	}
+	return slices.ContainsFunc(snap.Archived(), func(a *catalogv1.ArchivedRollout) bool {
 		r, err := catalog.Outline(a)
-		return err == nil && has(r)
+		return err == nil && mentionsImage(r)
 	})
 }
 
@@ -208,13 +233,15 @@ func wasReleased(snap *catalog.Snapshot, ref catalog.Ref, digest string) bool {
 // node displays, which belongs to a single platform. In that case, the error names the whole image.
 func (pl *Planner) unknownDigestError(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, digest string) error {
 	projected := catalog.Project(rec, pl.Config.Group)
-	for i, imageDigest := range append([]string{catalog.TagDigest(projected)}, projected.GetHistory()...) {
+	imageDigests := append([]string{catalog.TagDigest(projected)}, projected.GetHistory()...)
+	hasDigest := func(d *registry.Descriptor) bool { return d.GetDigest() == digest }
+	for i, imageDigest := range imageDigests {
 		index, err := pl.Content.ReadManifest(ctx, ref.Repository, imageDigest)
 		if err != nil {
-			continue // it is gone, or the tag does not exist
+			continue // the image is gone, or the tag does not exist
 		}
 		parsed, err := registry.ParseManifest(registry.Manifest(index))
-		if err != nil || !slices.ContainsFunc(parsed.Children, func(d *registry.Descriptor) bool { return d.GetDigest() == digest }) {
+		if err != nil || !slices.ContainsFunc(parsed.Children, hasDigest) {
 			continue
 		}
 
@@ -223,7 +250,7 @@ func (pl *Planner) unknownDigestError(ctx context.Context, ref catalog.Ref, rec 
 			part = "platform " + platform
 		}
 		image := ref.String()
-		if i > 0 {
+		if i > 0 { // the image is from the history, so the tag alone does not name it
 			image += "@" + imageDigest
 		}
 		return status.Errorf(codes.FailedPrecondition, "%s is only %s of %s; promote the whole image as %s", digest, part,

@@ -31,7 +31,7 @@ type outcome struct {
 	planner *Planner
 	snap    *catalog.Snapshot
 	groups  []*catalogv1.RolloutGroup
-	items   []*catalogv1.RolloutItem // with the unchanged ones
+	items   []*catalogv1.RolloutItem // It includes the unchanged items.
 }
 
 func (pl *Planner) outcomeOf(r *catalogv1.Rollout) *outcome {
@@ -46,7 +46,9 @@ func (pl *Planner) outcomeOf(r *catalogv1.Rollout) *outcome {
 // missingImageWarnings warns of the images that an artifact refers to and that some groups will lack, although
 // these groups get the artifact. The first maxDetailed images each get a warning, and a last warning lists the
 // rest.
-func (o *outcome) missingImageWarnings(ctx context.Context, artifact catalog.Ref, images []manifests.Image) (warnings []string) {
+func (o *outcome) missingImageWarnings(
+	ctx context.Context, artifact catalog.Ref, images []manifests.Image,
+) (warnings []string) {
 	var undescribed []string
 	for _, image := range o.fabricImages(images) {
 		holders := o.holdersOf(ctx, image)
@@ -104,7 +106,8 @@ func (o *outcome) fabricImages(images []manifests.Image) (own []manifests.Image)
 	for _, image := range images {
 		name := pasted.Parse(image.Name)
 		isPublished := desired.Publishable(o.snap.Settings().GetPublish(), catalog.Ref{Repository: name.Repository})
-		isOwn := repositoryOf[image.Name] != "" || ownHosts[name.Host] && isPublished
+		wouldBeOwn := ownHosts[name.Host] && isPublished
+		isOwn := repositoryOf[image.Name] != "" || wouldBeOwn
 		if !isOwn {
 			continue
 		}
@@ -112,7 +115,7 @@ func (o *outcome) fabricImages(images []manifests.Image) (own []manifests.Image)
 		image.Name = cmp.Or(repositoryOf[image.Name], name.Repository)
 		image.Tag = cmp.Or(image.Tag, "latest")
 		if image.Digest != "" {
-			image.Tag = "" // nodes ignore it
+			image.Tag = "" // nodes ignore the tag if there is a digest
 		}
 		if !slices.Contains(own, image) {
 			own = append(own, image)
@@ -198,7 +201,10 @@ func (o *outcome) hasPlatform(ctx context.Context, repository string, target *ca
 // isSubscribed reports whether the subscription of a group includes a tag. A tag that the rollout does not
 // move must also be one that the group's subscribe.keep keeps.
 func (o *outcome) isSubscribed(group string, h holder) bool {
-	return o.planner.subscribes(group, h.ref) && (h.record == nil || o.planner.Desired.KeptAt(group, h.ref))
+	if !o.planner.subscribes(group, h.ref) {
+		return false
+	}
+	return h.record == nil || o.planner.Desired.KeptAt(group, h.ref)
 }
 
 // suggestFix returns advice on how a group can get an image that it would lack.

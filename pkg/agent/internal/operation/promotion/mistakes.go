@@ -26,9 +26,10 @@ func (pl *Planner) refuseGroupAsTarget(to string) error {
 	if to == "" {
 		return nil
 	}
+
 	snap := pl.Node.Catalog()
 	for range snap.Repository(to) {
-		return nil
+		return nil // the repository has a record, so it exists already
 	}
 
 	displayNames := groupconfig.DisplayNames(snap.GroupConfigs())
@@ -47,7 +48,10 @@ func (pl *Planner) refuseGroupAsTarget(to string) error {
 // end in the same name, without other options. It returns advice with the command that the user may have
 // meant, and "" for any other request.
 func targetAdvice(req *adminv1.StartRolloutRequest, named []requestedRef) string {
-	if len(named) != 2 || req.GetAs() != "" || req.GetTo() != "" || req.GetRelease() != nil {
+	if len(named) != 2 {
+		return ""
+	}
+	if req.GetAs() != "" || req.GetTo() != "" || req.GetRelease() != nil {
 		return ""
 	}
 
@@ -106,12 +110,15 @@ func (pl *Planner) WarnUnprotected(p *catalogv1.Plan, items []*catalogv1.Rollout
 	for _, item := range items {
 		ref := refOfItem(item)
 		rec, _ := snap.Get(ref)
+
+		// A group without a release in the record gets the pushed image.
 		hasPush := func(group string) bool {
 			return group != pl.Config.Group && desired.ReleaseFor(rec, group) == nil && pl.subscribes(group, ref)
 		}
-		inWave := func(w *catalogv1.Wave) bool { return slices.ContainsFunc(w.GetGroups(), hasPush) }
+		waveHasPush := func(w *catalogv1.Wave) bool { return slices.ContainsFunc(w.GetGroups(), hasPush) }
 		isOwnPush := item.GetSourceTag() == ref.Tag && item.GetSourceRepository() == ref.Repository
-		if !isOwnPush || catalog.TagDigest(rec) != item.GetTarget().GetDigest() || !slices.ContainsFunc(p.GetWaves(), inWave) {
+		promotesPushedImage := isOwnPush && catalog.TagDigest(rec) == item.GetTarget().GetDigest()
+		if !promotesPushedImage || !slices.ContainsFunc(p.GetWaves(), waveHasPush) {
 			continue
 		}
 

@@ -26,20 +26,23 @@ import (
 // and publishes the new pushes that it finds.
 
 const (
-	// lookupTimeout bounds the questions to all members, publishTimeout what is published after them. Together with
-	// the start of a rollout they take less than fanoutctl waits for an answer.
+	// lookupTimeout limits the time for all lookups, and publishTimeout the time for publishing the pushes that they
+	// find. Together with the start of a rollout, they take less time than fanoutctl waits for an answer.
 	lookupTimeout  = 8 * time.Second
 	publishTimeout = 15 * time.Second
-	// parallelLookups is how many questions are asked at the same time.
+	// parallelLookups is the number of lookups, or of requests to publish, that run at the same time.
 	parallelLookups = 16
 )
 
 // These are the values of PublishResponse.found, with which a member of headquarters answers
 // PublishRequest.look. They describe what its registry serves under a ref.
 const (
-	FoundNothing = "nothing" // nothing that is newer than the catalog
-	FoundNew     = "new"     // a push that is not published yet
-	FoundKept    = "kept"    // something that is not published; the message says why
+	// FoundNothing means that the registry has nothing that is newer than the catalog.
+	FoundNothing = "nothing"
+	// FoundNew means that the registry has a push that is not published yet.
+	FoundNew = "new"
+	// FoundKept means that the registry has an image that can't be published. The response's message has the reason.
+	FoundKept = "kept"
 )
 
 // newPush is a push that the registry of a site of headquarters serves, and that the catalog does not have.
@@ -64,7 +67,11 @@ func (pl *Planner) isInCatalog(requested requestedRef) bool {
 			return true
 		}
 	}
-	return requested.digest != "" && (rec.GetTarget().GetDigest() == requested.digest || slices.Contains(rec.GetHistory(), requested.digest))
+
+	if requested.digest == "" {
+		return false
+	}
+	return rec.GetTarget().GetDigest() == requested.digest || slices.Contains(rec.GetHistory(), requested.digest)
 }
 
 // lookupResult is the answer of a member of headquarters about a ref in its registry.
@@ -72,6 +79,13 @@ type lookupResult struct {
 	site   string
 	answer *adminv1.PublishResponse
 	err    error
+}
+
+// lookup is the question to one registry of headquarters about one ref, and its result.
+type lookup struct {
+	requested requestedRef
+	sites     []string // These members use the registry.
+	lookupResult
 }
 
 // lookUpAtAny asks all members that share one registry about a ref, and returns the first answer. So a member
@@ -87,7 +101,7 @@ func (pl *Planner) lookUpAtAny(ctx context.Context, sites []string, ref catalog.
 	for _, site := range sites {
 		asking.Go(func() {
 			answer, err := pl.Look(ctx, site, ref, actor)
-			results <- lookupResult{site, answer, err}
+			results <- lookupResult{site: site, answer: answer, err: err}
 		})
 	}
 
@@ -106,76 +120,104 @@ func (pl *Planner) lookUpAtAny(ctx context.Context, sites []string, ref catalog.
 // publishNewestPushes asks the registries of headquarters for pushes of some refs that the catalog does not
 // have yet, and publishes them. For a dry run, it publishes nothing and returns the pushes instead. It fails
 // if a push that is newer than the catalog can't be promoted, or can't be ruled out.
-func (pl *Planner) publishNewestPushes(ctx context.Context, refs []requestedRef, actor string, req *adminv1.StartRolloutRequest) (
-	news map[catalog.Ref]*newPush, warnings []string, err error,
-) {
-	type question struct {
-		of    requestedRef
-		sites []string
-		lookupResult
-	}
-	var questions []*question
-	for _, p := range refs {
-		if pl.isInCatalog(p) {
-			continue
-		}
-		for _, sites := range pl.Desired.Registries() {
-			questions = append(questions, &question{of: p, sites: sites})
-		}
-	}
-	lctx, cancel := context.WithTimeout(ctx, lookupTimeout)
-	defer cancel()
-	var g errgroup.Group
-	g.SetLimit(parallelLookups)
-	for _, q := range questions {
-		g.Go(func() error {
-			q.lookupResult = pl.lookUpAtAny(lctx, q.sites, q.of.ref, actor)
-			return nil
-		})
-	}
-	_ = g.Wait() // each answer has its own error
+func (pl *Planner) publishNewestPushes(
+	ctx context.Context, refs []requestedRef, actor string, req *adminv1.StartRolloutRequest,
+) (pushes map[catalog.Ref]*newPush, warnings []string, err error) {
+	lookups := pl.lookUpAll(ctx, refs, actor)
 	if ctx.Err() != nil {
 		return nil, nil, ctx.Err()
 	}
-	news = map[catalog.Ref]*newPush{}
-	for _, q := range questions {
-		site := q.site
-		other := news[q.of.ref]
-		switch {
-		case q.err != nil, q.answer.GetFound() == FoundNothing, q.of.digest != "" &&
-			q.answer.GetDigest() != q.of.digest:
-		case q.answer.GetFound() == FoundKept:
-			return nil, nil, status.Errorf(codes.FailedPrecondition,
-				"the registry of %s shows %s under %s, which can't be published: %s%s",
-				site, q.answer.GetDigest(), q.of.ref, q.answer.GetMessage(), pl.adviceForPublished(q.of))
-		case other == nil:
-			news[q.of.ref] = &newPush{site, q.answer}
-		case other.GetDigest() != q.answer.GetDigest():
-			return nil, nil, status.Errorf(codes.FailedPrecondition,
-				"two pushes of %s are not published yet: %s at %s and %s at %s; push the right one again, then promote it%s",
-				q.of.ref, other.GetDigest(), other.site, q.answer.GetDigest(), site, pl.adviceForPublished(q.of))
-		}
+	pushes, err = pl.collectPushes(lookups)
+	if err != nil {
+		return nil, nil, err
 	}
-	for _, q := range questions {
-		if q.err == nil || q.of.digest != "" && news[q.of.ref] != nil {
+
+	// A registry that has not answered may have a newer push.
+	for _, l := range lookups {
+		if l.err == nil {
 			continue
 		}
-		_, rec := pl.Desired.Record(q.of.ref)
-		skipped := req.GetSkipOffline() && q.of.digest == "" && NeverMoved(rec)
-		warning, err := pl.checkSilentMember(q.of, q.site, q.err, news[q.of.ref] != nil || skipped)
+		hasPush := pushes[l.requested.ref] != nil
+		hasDigest := l.requested.digest != ""
+		if hasDigest && hasPush {
+			continue // another registry has the very image that the user named
+		}
+
+		_, rec := pl.Desired.Record(l.requested.ref)
+		skipped := req.GetSkipOffline() && !hasDigest && NeverMoved(rec)
+		warning, err := pl.checkSilentMember(l.requested, l.site, l.err, hasPush || skipped)
 		if err != nil {
 			return nil, nil, err
 		}
 		warnings = append(warnings, warning)
 	}
+
 	if req.GetDryRun() {
-		for ref, n := range news {
+		for ref, push := range pushes {
 			warnings = append(warnings,
-				fmt.Sprintf("%s was pushed at %s and is not published yet; the start publishes it first", ref, n.site))
+				fmt.Sprintf("%s was pushed at %s and is not published yet; the start publishes it first", ref, push.site))
 		}
-		return news, warnings, nil
+		return pushes, warnings, nil
 	}
-	return nil, warnings, pl.publishPushes(ctx, news, actor)
+	return nil, warnings, pl.publishPushes(ctx, pushes, actor)
+}
+
+// lookUpAll looks up each ref in each registry of headquarters. It leaves out the refs whose image the catalog has.
+func (pl *Planner) lookUpAll(ctx context.Context, refs []requestedRef, actor string) []*lookup {
+	var lookups []*lookup
+	for _, requested := range refs {
+		if pl.isInCatalog(requested) {
+			continue
+		}
+		for _, sites := range pl.Desired.Registries() {
+			lookups = append(lookups, &lookup{requested: requested, sites: sites})
+		}
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+
+	var g errgroup.Group
+	g.SetLimit(parallelLookups)
+	for _, l := range lookups {
+		g.Go(func() error {
+			l.lookupResult = pl.lookUpAtAny(ctx, l.sites, l.requested.ref, actor)
+			return nil
+		})
+	}
+	_ = g.Wait() // each result has its own error
+	return lookups
+}
+
+// collectPushes returns the new pushes that the lookups have found, by ref. It fails if a push can't be published, or
+// if two registries have different pushes of the same ref.
+func (pl *Planner) collectPushes(lookups []*lookup) (map[catalog.Ref]*newPush, error) {
+	pushes := map[catalog.Ref]*newPush{}
+	for _, l := range lookups {
+		requested := l.requested
+		if l.err != nil || l.answer.GetFound() == FoundNothing {
+			continue
+		}
+		if requested.digest != "" && l.answer.GetDigest() != requested.digest {
+			continue // the user has named another image
+		}
+
+		other := pushes[requested.ref]
+		switch {
+		case l.answer.GetFound() == FoundKept:
+			return nil, status.Errorf(codes.FailedPrecondition,
+				"the registry of %s shows %s under %s, which can't be published: %s%s",
+				l.site, l.answer.GetDigest(), requested.ref, l.answer.GetMessage(), pl.adviceForPublished(requested))
+		case other == nil:
+			pushes[requested.ref] = &newPush{site: l.site, PublishResponse: l.answer}
+		case other.GetDigest() != l.answer.GetDigest():
+			return nil, status.Errorf(codes.FailedPrecondition,
+				"two pushes of %s are not published yet: %s at %s and %s at %s; push the right one again, then promote it%s",
+				requested.ref, other.GetDigest(), other.site, l.answer.GetDigest(), l.site,
+				pl.adviceForPublished(requested))
+		}
+	}
+	return pushes, nil
 }
 
 // NeverMoved reports whether a tag has only ever had one image, as is usual for the tag of a version. A caller
@@ -192,8 +234,10 @@ func NeverMoved(rec *catalogv1.Record) bool {
 //   - found is true, which means that the image was found without that member;
 //   - the record was published after the contact was lost, so that it is newer than anything there; or
 //   - the member probably shares this site's registry.
-func (pl *Planner) checkSilentMember(requested requestedRef, site string, err error, found bool) (warning string, refusal error) {
-	if status.Code(err) == codes.InvalidArgument { // it does not know PublishRequest.look
+func (pl *Planner) checkSilentMember(
+	requested requestedRef, site string, err error, found bool,
+) (warning string, refusal error) {
+	if status.Code(err) == codes.InvalidArgument { // the member does not support PublishRequest.look
 		return fmt.Sprintf("the agent of %s has an older version and can't say whether a newer %s was pushed there",
 			site, requested.ref), nil
 	}

@@ -36,58 +36,74 @@ const (
 // refs that headquarters serves, and the refs that were pushed there and are not published yet. A warning
 // names the repositories that match but lack the tag. If refs names a repository explicitly, the patterns do
 // not apply to it.
-func (pl *Planner) expandPatterns(ctx context.Context, refs []string, user string) (expanded, warnings []string, err error) {
-	named := map[string]bool{}
-	own := map[string]bool{} // refs, and repositories
+func (pl *Planner) expandPatterns(
+	ctx context.Context, refs []string, user string,
+) (expanded, warnings []string, err error) {
+	seenRefs := map[string]bool{}
+	namedRepositories := map[string]bool{}
 	for _, text := range refs {
 		name, _, _ := strings.Cut(text, "@")
-		named[name] = true
-		own[name[:max(strings.LastIndexByte(name, ':'), 0)]] = true
+		seenRefs[name] = true
+		repository := name[:max(strings.LastIndexByte(name, ':'), 0)]
+		namedRepositories[repository] = true
 	}
-	isOwn := func(ref catalog.Ref) bool { return own[ref.Repository] }
-	unknown := sync.OnceValues(func() ([]string, []string) { return pl.findNewRepositories(ctx) })
+	isInNamedRepository := func(ref catalog.Ref) bool { return namedRepositories[ref.Repository] }
+
+	// The registry is listed only if there is a pattern, and only once for all patterns.
+	findNew := sync.OnceValues(func() ([]string, []string) { return pl.findNewRepositories(ctx) })
+
 	for _, text := range refs {
 		colon := strings.LastIndexByte(text, ':')
 		if colon < 0 || !plan.IsPattern(text[:colon]) {
 			expanded = append(expanded, text)
 			continue
 		}
-		wanted := text[:colon]
+		repositoryPattern := text[:colon]
 		tag := text[colon+1:]
-		if err := pattern.Repositories.Check(wanted); err != nil {
+		if err := pattern.Repositories.Check(repositoryPattern); err != nil {
 			return nil, nil, status.Error(codes.InvalidArgument, err.Error())
 		}
-		added, unread := unknown()
-		found, without := pl.matchPattern(wanted, tag, added)
-		all := len(found) + len(without)
-		found = slices.DeleteFunc(found, isOwn)
-		without = slices.DeleteFunc(without, isOwn)
-		pushed, missed := pl.findPushedRefs(ctx, without, user)
+
+		newRepositories, unread := findNew()
+		found, withoutTag := pl.matchPattern(repositoryPattern, tag, newRepositories)
+		matchCount := len(found) + len(withoutTag)
+		found = slices.DeleteFunc(found, isInNamedRepository)
+		withoutTag = slices.DeleteFunc(withoutTag, isInNamedRepository)
+
+		// Where the catalog lacks the tag, a registry may have a push that is not published yet.
+		pushed, missed := pl.findPushedRefs(ctx, withoutTag, user)
 		found = append(found, pushed...)
-		without = slices.DeleteFunc(without, func(ref catalog.Ref) bool { return slices.Contains(pushed, ref) })
-		var unsure []string
+		withoutTag = slices.DeleteFunc(withoutTag, func(ref catalog.Ref) bool { return slices.Contains(pushed, ref) })
+
+		var caveats []string
 		if missed != "" {
-			unsure = append(unsure, "a push for "+text+" may be missing: "+missed)
+			caveats = append(caveats, "a push for "+text+" may be missing: "+missed)
 		}
-		for _, why := range unread {
-			unsure = append(unsure, text+" may leave out new repositories, unless you name them: "+why)
+		for _, reason := range unread {
+			caveats = append(caveats, text+" may leave out new repositories, unless you name them: "+reason)
 		}
-		if len(found) == 0 && (len(without) > 0 || all == 0) {
+
+		// A pattern may find nothing only if all repositories that match it are named explicitly.
+		allAreNamed := matchCount > 0 && len(withoutTag) == 0
+		if len(found) == 0 && !allAreNamed {
 			return nil, nil, status.Errorf(codes.NotFound, "%s matches no image: %s, and none has the tag %s; %s", text,
-				phrase.Count(len(without), "repository matches", "repositories match"), tag,
-				strings.Join(append(unsure, "'fanoutctl images' lists the tags"), "; "))
+				phrase.Count(len(withoutTag), "repository matches", "repositories match"), tag,
+				strings.Join(append(caveats, "'fanoutctl images' lists the tags"), "; "))
 		}
+
 		slices.SortFunc(found, catalog.Ref.Compare)
 		for _, ref := range found {
-			if !named[ref.String()] { // else another pattern has found it
+			if !seenRefs[ref.String()] { // an earlier pattern may have found the same ref
 				expanded = append(expanded, ref.String())
-				named[ref.String()] = true
+				seenRefs[ref.String()] = true
 			}
 		}
-		if len(without) > 0 {
-			warnings = append(warnings, fmt.Sprintf("%s leaves out %s, without a tag %s", text, listRepositories(without), tag))
+
+		if len(withoutTag) > 0 {
+			warnings = append(warnings,
+				fmt.Sprintf("%s leaves out %s, without a tag %s", text, listRepositories(withoutTag), tag))
 		}
-		warnings = append(warnings, unsure...)
+		warnings = append(warnings, caveats...)
 	}
 	return expanded, warnings, nil
 }
@@ -108,7 +124,8 @@ func (pl *Planner) matchPattern(pattern, tag string, newRepositories []string) (
 
 	for _, repository := range newRepositories {
 		ref := catalog.Ref{Repository: repository, Tag: tag}
-		if catalog.MatchPatterns([]string{pattern}, nil, repository) && desired.Publishable(snap.Settings().GetPublish(), ref) {
+		matches := catalog.MatchPatterns([]string{pattern}, nil, repository)
+		if matches && desired.Publishable(snap.Settings().GetPublish(), ref) {
 			withoutTag = append(withoutTag, ref)
 		}
 	}
@@ -123,11 +140,13 @@ func (pl *Planner) matchPattern(pattern, tag string, newRepositories []string) (
 func (pl *Planner) findNewRepositories(ctx context.Context) (added, unread []string) {
 	ctx, cancel := context.WithTimeout(ctx, patternTimeout)
 	defer cancel()
+
 	known := map[string]bool{}
-	isListComplete := pl.Registry != nil
 	for repository := range pl.Node.Catalog().Repositories(pattern.Everything) {
 		known[repository] = true
 	}
+
+	isListComplete := pl.Registry != nil
 	if pl.Registry != nil {
 		for name, err := range pl.Registry.Repositories(ctx) {
 			if err != nil {
@@ -150,8 +169,11 @@ func (pl *Planner) findNewRepositories(ctx context.Context) (added, unread []str
 
 // findPushedRefs returns the refs for which a registry of headquarters has a push that the catalog lacks.
 // missed explains why the result may be incomplete, and is empty if all registries have answered.
-func (pl *Planner) findPushedRefs(ctx context.Context, refs []catalog.Ref, user string) (found []catalog.Ref, missed string) {
-	membersByFirst := map[string][]string{} // of each registry, by the first of them
+func (pl *Planner) findPushedRefs(
+	ctx context.Context, refs []catalog.Ref, user string,
+) (found []catalog.Ref, missed string) {
+	// Several members can share a registry. The first member stands for all of them.
+	membersByFirst := map[string][]string{}
 	for _, sites := range pl.Desired.Registries() {
 		membersByFirst[sites[0]] = sites
 	}
@@ -169,15 +191,17 @@ func (pl *Planner) findPushedRefs(ctx context.Context, refs []catalog.Ref, user 
 // Only the time is limited, and not the number of refs, since a release must not leave out a service because
 // there are many. A member that hangs does not keep the others from being asked.
 func askAll(
-	ctx context.Context, members []string, refs []catalog.Ref, serves func(context.Context, string, catalog.Ref) (bool, error),
+	ctx context.Context, members []string, refs []catalog.Ref,
+	serves func(context.Context, string, catalog.Ref) (bool, error),
 ) (found []catalog.Ref, missed string) {
 	ctx, cancel := context.WithTimeout(ctx, patternTimeout)
 	defer cancel()
+
 	type answer struct {
 		serves bool
 		err    error
 	}
-	answers := make([][]answer, len(members))
+	answers := make([][]answer, len(members)) // by member, and then by ref
 	var asking sync.WaitGroup
 	for m, site := range members {
 		answers[m] = make([]answer, len(refs))
@@ -187,7 +211,8 @@ func askAll(
 			for i, ref := range refs {
 				g.Go(func() error {
 					a := &answers[m][i]
-					if a.err = ctx.Err(); a.err == nil {
+					a.err = ctx.Err()
+					if a.err == nil {
 						a.serves, a.err = serves(ctx, site, ref)
 					}
 					return nil
@@ -197,8 +222,10 @@ func askAll(
 		})
 	}
 	asking.Wait()
+
 	for i, ref := range refs {
-		if slices.ContainsFunc(answers, func(of []answer) bool { return of[i].err == nil && of[i].serves }) {
+		servesRef := func(ofMember []answer) bool { return ofMember[i].err == nil && ofMember[i].serves }
+		if slices.ContainsFunc(answers, servesRef) {
 			found = append(found, ref)
 		}
 	}

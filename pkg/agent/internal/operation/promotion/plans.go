@@ -44,7 +44,7 @@ func (pl *Planner) CheckPlan(
 		if err == nil {
 			err = rollout.AllowedChecks(pl.Config.Rollouts.Checks, pl.Node.Catalog().Level(), resolved)
 		}
-		if err != nil { // the groups or the configuration may follow
+		if err != nil {
 			warnings = append(warnings, "promotions with this plan fail until this is fixed: "+
 				strings.ReplaceAll(err.Error(), "\n", "; "))
 		}
@@ -59,7 +59,7 @@ func (pl *Planner) CheckPlan(
 		if snap.Plan(name) == nil {
 			return nil, nil, noPlanError(name)
 		}
-		changes = append(changes, &catalogv1.SetPlan{Name: name})
+		changes = append(changes, &catalogv1.SetPlan{Name: name}) // a change without a file removes the plan
 	}
 	return warnings, changes, nil
 }
@@ -124,7 +124,8 @@ func (pl *Planner) PlanOfPolicies(req *adminv1.StartRolloutRequest, items []*cat
 	snap := pl.Node.Catalog()
 	var first *catalogv1.Policy
 	for _, it := range items {
-		switch p := snap.PolicyFor(it.GetRepository()); {
+		p := snap.PolicyFor(it.GetRepository())
+		switch {
 		case p.GetPlan() == "":
 		case snap.Plan(p.GetPlan()) == nil:
 			return "", status.Errorf(codes.FailedPrecondition, "the policy %s names the plan %s, which headquarters does not keep: "+

@@ -33,7 +33,7 @@ type Planner struct {
 	Env       *env.Env
 	Node      *member.Member
 	Router    *route.Router
-	Registry  *local.Registry // nil at a witness
+	Registry  *local.Registry // It is nil at a witness.
 	Content   *source.Local
 	Desired   *desired.View
 	Faults    *faults.Known
