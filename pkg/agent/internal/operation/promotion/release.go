@@ -16,11 +16,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A release file says what a product should be. Its name stays the same from version to version, so the last rollout
-// of that name tells whether a file is applied for the first time.
+// A release file lists the images that a product should have. Its name stays the same from version to version.
+// So the past rollouts with that name show whether a file is applied for the first time. Files are compared by
+// their SHA-256.
 
-// FindReleased returns the answer to a request whose release file was applied before; nil if a rollout has to start. An
-// old file does not come back without again: a pipeline may apply all the files that it finds.
+// FindReleased returns the response to a request whose release file is the one that was applied last. It
+// returns nil if a rollout has to start.
+//
+// It refuses an older file unless the request has the option --again. A pipeline may apply all the files that
+// it finds, and must not bring back an old release by that.
 func (pl *Planner) FindReleased(ctx context.Context, req *adminv1.StartRolloutRequest) (*adminv1.StartRolloutResponse, error) {
 	file := req.GetRelease()
 	if file == nil {
@@ -30,11 +34,13 @@ func (pl *Planner) FindReleased(ctx context.Context, req *adminv1.StartRolloutRe
 		return nil, status.Errorf(codes.FailedPrecondition, "release files can't be used yet: upgrade all members of %s first",
 			pl.Config.Group)
 	}
+
 	snap := pl.Node.Catalog()
 	past := snap.Released(file.GetName())
 	if req.GetAgain() || len(past) == 0 {
 		return nil, nil
 	}
+
 	last := lastReleased(past, file.GetSha256())
 	if last.GetRelease().GetSha256() == file.GetSha256() {
 		r, _ := snap.FindRollout(last.GetRollout()) // else it is shown as it is remembered
@@ -45,6 +51,7 @@ func (pl *Planner) FindReleased(ctx context.Context, req *adminv1.StartRolloutRe
 		case req.GetDryRun():
 			return nil, nil // compare the file, since the rollout is no longer kept
 		case resp.GetRollout() == nil:
+			// The rollout is no longer kept, so return the summary that the catalog remembers.
 			resp.Rollout = &catalogv1.Rollout{
 				Id:      last.GetRollout(),
 				Phase:   last.GetPhase(),
@@ -68,8 +75,9 @@ func (pl *Planner) FindReleased(ctx context.Context, req *adminv1.StartRolloutRe
 	return nil, nil
 }
 
-// lastReleased returns the last release, which says what the groups show. What was rolled back since a file was released
-// does not count: the groups show that again.
+// lastReleased returns the last release that counts when the file with the given hash is applied. It skips the
+// releases of other files that were rolled back, since the groups have returned to the release before them. If
+// it skips all releases, it returns the newest one. past is ordered from old to new, and must not be empty.
 func lastReleased(past []*catalogv1.Released, fileHash string) *catalogv1.Released {
 	for _, released := range slices.Backward(past) {
 		if released.GetRelease().GetSha256() == fileHash || isInEffect(released) {
@@ -79,12 +87,13 @@ func lastReleased(past []*catalogv1.Released, fileHash string) *catalogv1.Releas
 	return past[len(past)-1]
 }
 
-// isInEffect reports whether a release was not rolled back.
+// isInEffect reports whether a release was not rolled back, and is not rolling back now.
 func isInEffect(released *catalogv1.Released) bool {
 	return released.GetPhase() != catalog.RolloutRolledBack && released.GetPhase() != catalog.RolloutRollingBack
 }
 
-// directlyFollows reports whether the groups had a file just before a release, so that they return to it when that is rolled back.
+// directlyFollows reports whether the groups had the file with the given hash just before the release next. A
+// rollback of next then returns them to that file.
 func directlyFollows(past []*catalogv1.Released, next *catalogv1.Released, fileHash string) bool {
 	for _, released := range slices.Backward(past[:slices.Index(past, next)]) {
 		if isInEffect(released) {
@@ -94,8 +103,8 @@ func directlyFollows(past []*catalogv1.Released, next *catalogv1.Released, fileH
 	return false
 }
 
-// CheckUnderWay refuses a release while another one of the same product is under way, unless it may replace that. They
-// may have different tags, and then the catalog would let both go on.
+// CheckUnderWay refuses a release while another release of the same product is under way, unless the request
+// has the option --supersede. The catalog alone would let both run if they have different tags.
 func (pl *Planner) CheckUnderWay(req *adminv1.StartRolloutRequest) error {
 	for _, r := range runningRolloutsOf(pl.Node.Catalog(), req.GetRelease()) {
 		if !req.GetSupersede() {
@@ -106,24 +115,28 @@ func (pl *Planner) CheckUnderWay(req *adminv1.StartRolloutRequest) error {
 	return nil
 }
 
-// runningRolloutsOf returns the running rollouts of other files of a release.
+// runningRolloutsOf returns the running rollouts whose release files have the same name as file. It returns
+// none if file is nil.
 func runningRolloutsOf(snap *catalog.Snapshot, file *catalogv1.ReleaseFile) []*catalogv1.Rollout {
 	return slices.DeleteFunc(snap.Rollouts(), func(r *catalogv1.Rollout) bool {
 		return file == nil || r.GetRelease().GetName() != file.GetName() || catalog.Ended(r)
 	})
 }
 
-// SupersededRollouts returns the rollouts that a promotion of some items ends or takes refs from. They may have other refs, too.
+// SupersededRollouts returns the rollouts that a promotion of some items ends or takes refs from. These
+// rollouts may have other refs, too. It returns nil unless the request has the option --supersede.
 func (pl *Planner) SupersededRollouts(req *adminv1.StartRolloutRequest, items []*catalogv1.RolloutItem) (out []*catalogv1.Rollout) {
 	if !req.GetSupersede() {
 		return nil
 	}
+
 	snap := pl.Node.Catalog()
 	add := func(r *catalogv1.Rollout) {
 		if r != nil && !slices.ContainsFunc(out, func(x *catalogv1.Rollout) bool { return x.GetId() == r.GetId() }) {
 			out = append(out, r)
 		}
 	}
+
 	for _, it := range items {
 		add(snap.ActiveRollout(catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}))
 	}
@@ -133,8 +146,8 @@ func (pl *Planner) SupersededRollouts(req *adminv1.StartRolloutRequest, items []
 	return out
 }
 
-// endedByRelease returns the rollouts that a release ends even if it has none of their refs. Those that are rolling back
-// continue.
+// endedByRelease returns the rollouts of the same product that a release ends, even if it has none of their
+// refs. Rollouts that are rolling back continue. others is the value of the option --others.
 func endedByRelease(snap *catalog.Snapshot, file *catalogv1.ReleaseFile, others string) []*catalogv1.Rollout {
 	if others == catalog.OthersFinish {
 		return nil
@@ -142,13 +155,17 @@ func endedByRelease(snap *catalog.Snapshot, file *catalogv1.ReleaseFile, others 
 	return slices.DeleteFunc(runningRolloutsOf(snap, file), isRollingBack)
 }
 
-// EndReplaced ends the rollouts that a new one replaces although they have none of its refs. The catalog has ended the
-// others. others is as in the request: what they have released stays, goes back, or goes on.
+// EndReplaced ends the rollouts of the same product that the new rollout successor replaces, although it has
+// none of their refs. The catalog itself has ended the rollouts that share refs with successor.
+//
+// others is the value of the option --others. It chooses whether the replaced rollouts are aborted, are rolled
+// back, or continue. EndReplaced returns a warning for each rollout that it fails to end.
 func (pl *Planner) EndReplaced(ctx context.Context, successor *catalogv1.Rollout, others, user string) (warnings []string) {
 	for _, r := range endedByRelease(pl.Node.Catalog(), successor.GetRelease(), others) {
 		if r.GetId() == successor.GetId() {
 			continue
 		}
+
 		verb := catalog.SteerAbort
 		if others == catalog.OthersRollback {
 			verb = catalog.SteerRollback

@@ -22,14 +22,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// maxWithoutReporter bounds the groups that a message names.
+// maxWithoutReporter is the largest number of groups, clusters or refs that a message of this file names.
 const maxWithoutReporter = 40
 
-// askTimeout bounds how long the groups of a wave are asked what they run.
+// askTimeout limits the time for asking the groups of a wave which images they run.
 const askTimeout = 2 * time.Second
 
-// CheckReporters warns of the groups whose health a plan awaits, but to which no cluster reports. It refuses a wave in which
-// no group could report.
+// CheckReporters checks the waves of a plan that wait until the release is healthy. Only a reporter, which
+// tells a site what runs at a cluster, can confirm that. CheckReporters warns of groups that have no reporter
+// or do not run the images. It refuses a wave in which no group could report.
 func (pl *Planner) CheckReporters(
 	ctx context.Context, p *catalogv1.Plan, items []*catalogv1.RolloutItem,
 ) (warnings []string, err error) {
@@ -43,6 +44,7 @@ func (pl *Planner) CheckReporters(
 			return nil, status.Errorf(codes.FailedPrecondition, "wave %s awaits health, but none of its groups subscribes to "+
 				"these images, so it would test nothing: use a plan with other groups", wave.GetName())
 		}
+
 		lacking := pl.groupsWithoutReporter(subscribed)
 		names := phrase.List(lacking, maxWithoutReporter)
 		switch len(lacking) {
@@ -54,6 +56,7 @@ func (pl *Planner) CheckReporters(
 			warnings = append(warnings, fmt.Sprintf("wave %s awaits health, and will wait for groups that have no reporter: %s; "+
 				"set one up there, or move them to a wave with 'await: delivered'", wave.GetName(), names))
 		}
+
 		reporting := slices.DeleteFunc(subscribed, func(group string) bool { return slices.Contains(lacking, group) })
 		warnings = append(warnings, pl.askUsage(ctx, reporting, items).warnings(wave.GetName(), isFirst)...)
 		isFirst = false
@@ -69,7 +72,8 @@ type waveUsage struct {
 	untestedRefs   []string // refs; empty unless all groups have answered
 }
 
-// askUsage leaves out the groups that do not answer in time, since the preflight names those.
+// askUsage asks some groups which repositories of a release they run. It leaves out the groups that do not
+// answer in time, since the preflight reports these.
 func (pl *Planner) askUsage(ctx context.Context, groups []string, items []*catalogv1.RolloutItem) waveUsage {
 	usage := waveUsage{groupCount: len(groups)}
 	used := map[string]bool{}
@@ -79,9 +83,11 @@ func (pl *Planner) askUsage(ctx context.Context, groups []string, items []*catal
 			allAnswered = false
 			continue
 		}
+
 		for _, cluster := range answer.GetSilent() {
 			usage.silentClusters = append(usage.silentClusters, running.ShortText(cluster)+" in "+groups[i])
 		}
+
 		usesAny := false
 		for _, result := range answer.GetResults() {
 			if result.GetRunning() != nil && result.GetRunning().GetState() != running.Unused {
@@ -93,6 +99,7 @@ func (pl *Planner) askUsage(ctx context.Context, groups []string, items []*catal
 			usage.unusedGroups = append(usage.unusedGroups, groups[i])
 		}
 	}
+
 	for _, it := range items {
 		if allAnswered && !used[it.GetRepository()] {
 			usage.untestedRefs = append(usage.untestedRefs, refOfItem(it).String())
@@ -101,7 +108,8 @@ func (pl *Planner) askUsage(ctx context.Context, groups []string, items []*catal
 	return usage
 }
 
-// askGroups asks each group how it would judge a release. An answer is nil if it does not come in time.
+// askGroups asks each group for the state that the items would have at its clusters. It returns the answers in
+// the order of the groups. An answer is nil if it does not come in time.
 func (pl *Planner) askGroups(ctx context.Context, groups []string, items []*catalogv1.RolloutItem) []*adminv1.RunningAnswer {
 	subjects := make([][]*adminv1.RunningSubject, len(groups))
 	for _, item := range items {
@@ -119,8 +127,10 @@ func (pl *Planner) askGroups(ctx context.Context, groups []string, items []*cata
 			}
 		}
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
+
 	answers := make([]*adminv1.RunningAnswer, len(groups))
 	var asking sync.WaitGroup
 	for i, group := range groups {
@@ -132,12 +142,15 @@ func (pl *Planner) askGroups(ctx context.Context, groups []string, items []*cata
 	return answers
 }
 
+// warnings returns the warnings about a wave. isCanary is true for the first wave that waits for health. Only
+// that wave gets a warning about untested refs.
 func (u waveUsage) warnings(wave string, isCanary bool) (all []string) {
 	add := func(format string, names []string) {
 		if len(names) > 0 {
 			all = append(all, fmt.Sprintf(format, wave, phrase.List(names, maxWithoutReporter)))
 		}
 	}
+
 	add("wave %s awaits health, and will wait for clusters whose reporters are silent: %s; "+
 		"start them, or run 'fanoutctl report --cluster NAME --retire' there", u.silentClusters)
 	if len(u.unusedGroups) == u.groupCount {
@@ -151,7 +164,8 @@ func (u waveUsage) warnings(wave string, isCanary bool) (all []string) {
 	return all
 }
 
-// groupsWithoutReporter returns those of some groups that have said that no cluster reports to them.
+// groupsWithoutReporter returns the groups that are known to have no reporter. A group is not returned if all
+// its sites are silent or still starting, since nothing is known about it then.
 func (pl *Planner) groupsWithoutReporter(groups []string) []string {
 	heard := map[string]bool{}
 	hasClusters := map[string]bool{}
@@ -163,6 +177,7 @@ func (pl *Planner) groupsWithoutReporter(groups []string) []string {
 	return slices.DeleteFunc(slices.Clone(groups), func(group string) bool { return !heard[group] || hasClusters[group] })
 }
 
+// subscribesToAny reports whether a group subscribes to the ref of at least one item.
 func (pl *Planner) subscribesToAny(group string, items []*catalogv1.RolloutItem) bool {
 	return slices.ContainsFunc(items, func(it *catalogv1.RolloutItem) bool {
 		return pl.subscribes(group, refOfItem(it))

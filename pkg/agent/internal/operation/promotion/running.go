@@ -15,8 +15,9 @@ import (
 // A CI system repeats a job whose runner has died, while the rollout of the first attempt continues. Nothing is stored
 // for this: the second attempt recognizes that rollout by its images and its plan.
 
-// FindRunning returns the running rollout that does what a request asks for; nil if there is none, or if the request does
-// not accept one. resolved and items are the plan and all images of the request.
+// FindRunning returns the running rollout that does exactly what a request asks for. It returns nil if there
+// is none, or if the request does not accept a running rollout. resolved is the request's plan with its
+// groups, and items are all images of the request.
 func (pl *Planner) FindRunning(
 	req *adminv1.StartRolloutRequest, resolved *catalogv1.Plan, items []*catalogv1.RolloutItem,
 ) *catalogv1.Rollout {
@@ -27,6 +28,7 @@ func (pl *Planner) FindRunning(
 	if err != nil { // the stored plan was deleted just now
 		return nil
 	}
+
 	for _, r := range pl.Node.Catalog().Rollouts() {
 		if catalog.Ended(r) || isRollingBack(r) {
 			continue
@@ -41,8 +43,9 @@ func (pl *Planner) FindRunning(
 	return nil
 }
 
-// restartDiffers reports whether it has an effect to supersede a rollout with the same images and plan: it ends a
-// pause, records another release file, or puts groups into other waves.
+// restartDiffers reports whether superseding a rollout with the same images and the same plan would change
+// anything. That is the case if it ends a pause, records another release file, or puts groups into other
+// waves.
 func restartDiffers(r *catalogv1.Rollout, resolved *catalogv1.Plan, file *catalogv1.ReleaseFile) bool {
 	sameGroups := slices.EqualFunc(r.GetPlan().GetWaves(), resolved.GetWaves(), func(a, b *catalogv1.Wave) bool {
 		return slices.Equal(a.GetGroups(), b.GetGroups())
@@ -50,7 +53,8 @@ func restartDiffers(r *catalogv1.Rollout, resolved *catalogv1.Plan, file *catalo
 	return r.GetPhase() == catalog.RolloutPaused || !proto.Equal(r.GetRelease(), file) || !sameGroups
 }
 
-// bringsExactly reports whether a rollout has some images and no others, and has lost none of them to a later one.
+// bringsExactly reports whether a rollout has exactly the given items, and has lost none of them to a later
+// rollout.
 func bringsExactly(r *catalogv1.Rollout, items []*catalogv1.RolloutItem) bool {
 	own := slices.Concat(r.GetItems(), r.GetUnchanged())
 	for _, it := range own {
@@ -68,13 +72,16 @@ func sameImage(a, b *catalogv1.RolloutItem) bool {
 	return sameRef && a.GetTarget().GetDigest() == b.GetTarget().GetDigest()
 }
 
-// startedWith reports whether a rollout was started with a plan. Groups may have joined, left or got other labels since
-// then. So the plan is compared as it would be with the rollout's own groups.
+// startedWith reports whether a rollout was started with a plan. written is the plan as it was parsed, and
+// resolved is the same plan with today's groups. Groups may have joined, left or got other labels since the
+// start. So the plan is compared as it would be with the rollout's own groups.
 func startedWith(r *catalogv1.Rollout, written *plan.Plan, resolved *catalogv1.Plan) bool {
 	waves := r.GetPlan().GetWaves()
 	if len(waves) != len(resolved.GetWaves()) || len(waves) != len(written.Waves) {
 		return false
 	}
+
+	// The limits of a wave may be percentages, so they are computed again for the wave's size at the start.
 	resolvedAtStart := proto.CloneOf(resolved)
 	resolvedAtStart.AllGroups = r.GetPlan().GetAllGroups()
 	for i, w := range resolvedAtStart.GetWaves() {
@@ -87,7 +94,8 @@ func startedWith(r *catalogv1.Rollout, written *plan.Plan, resolved *catalogv1.P
 	return proto.Equal(resolvedAtStart, r.GetPlan())
 }
 
-// sizeAtStart returns the number of a wave's groups without those that joined later.
+// sizeAtStart returns the number of groups in a wave, without the groups that joined after the rollout had
+// started.
 func sizeAtStart(r *catalogv1.Rollout, w *catalogv1.Wave) int {
 	size := len(w.GetGroups())
 	for _, step := range r.GetSteps() {

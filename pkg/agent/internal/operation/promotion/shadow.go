@@ -11,8 +11,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// describeShadowedTags describes which tags of a rollout a site does not get, since it is in shadow mode; empty if there is none.
-// shows has what it shows now.
+// describeShadowedTags describes which tags of a rollout a site does not get because it is in shadow mode,
+// where the agent does not change the registry. It returns "" if there are no such tags. served has the digest
+// that the site serves now for each item.
 func (pl *Planner) describeShadowedTags(
 	takeovers []catalog.Takeover, r *catalogv1.Rollout, health *treev1.SiteHealth, served []string,
 ) string {
@@ -24,6 +25,7 @@ func (pl *Planner) describeShadowedTags(
 			refs = append(refs, item.GetRepository()+":"+item.GetTag())
 		}
 	}
+
 	switch {
 	case len(refs) == 0:
 		return ""
@@ -35,7 +37,8 @@ func (pl *Planner) describeShadowedTags(
 	return "it does not get " + strings.Join(refs, ", ")
 }
 
-// isAllInShadowMode reports whether all sites that should get tags of a rollout are in shadow mode.
+// isAllInShadowMode reports whether all sites that should get tags of a rollout are in shadow mode, so that
+// the rollout changes no registry. It returns false if no site should get any tag.
 func (pl *Planner) isAllInShadowMode(r *catalogv1.Rollout) bool {
 	takeovers := catalog.Takeovers(pl.Node.Catalog().Access())
 	hasShadowSite := false
@@ -44,6 +47,7 @@ func (pl *Planner) isAllInShadowMode(r *catalogv1.Rollout) bool {
 		if !isInRollout || h.GetRegistryType() == "none" {
 			continue
 		}
+
 		for _, it := range r.GetItems() {
 			if !pl.Overview.InScope(h.GetGroup(), it.GetRepository()) {
 				continue

@@ -16,7 +16,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Plan reads the plan, if there is one, and finds its groups among those that headquarters knows.
+// Plan parses the plan of a request, or takes the default plan, and resolves it with the groups that
+// headquarters knows. It fails if the plan has checks that headquarters does not allow.
 func (pl *Planner) Plan(
 	req *adminv1.StartRolloutRequest, health tree.HealthView,
 ) (*catalogv1.Plan, []plan.Warning, error) {
@@ -24,6 +25,7 @@ func (pl *Planner) Plan(
 	if err != nil {
 		return nil, nil, err
 	}
+
 	resolved, warnings, err := plan.Resolve(parsed, pl.planGroups(health))
 	if err != nil {
 		return nil, nil, status.Error(codes.InvalidArgument, err.Error())
@@ -34,9 +36,11 @@ func (pl *Planner) Plan(
 	return resolved, warnings, nil
 }
 
-// ReportRolledBack adds the images that were rolled back before, or that a gate refused, to the response, with a warning for
-// each rollout. Those that went back together with an image that is now another one are left out: that is the fix. It may be among
-// the unchanged ones.
+// ReportRolledBack adds the images of items that were rolled back before, or that a gate refused, to the
+// response. It also adds a warning for each rollout in which that happened.
+//
+// It leaves out a rollout if the promotion has a new version of one of that rollout's images. The new version
+// counts as the fix, so the other images may ship again. The fix may be among the unchanged items.
 func (pl *Planner) ReportRolledBack(items, unchanged []*catalogv1.RolloutItem, resp *adminv1.StartRolloutResponse) {
 	snap := pl.Node.Catalog()
 	var rolledBack []*catalogv1.Rollout
@@ -47,6 +51,7 @@ func (pl *Planner) ReportRolledBack(items, unchanged []*catalogv1.RolloutItem, r
 		if r == nil || catalog.Fixes(slices.Concat(items, unchanged), r) {
 			continue
 		}
+
 		description := DescribeRolledBack(r, item.GetRepository()+":"+item.GetTag(), digest)
 		resp.RolledBack = append(resp.RolledBack, description)
 		if refs[r.GetId()] == nil {
@@ -54,6 +59,7 @@ func (pl *Planner) ReportRolledBack(items, unchanged []*catalogv1.RolloutItem, r
 		}
 		refs[r.GetId()] = append(refs[r.GetId()], description.GetRef())
 	}
+
 	for _, r := range rolledBack {
 		subject := "this image was"
 		if len(refs[r.GetId()]) > 1 {
@@ -64,11 +70,13 @@ func (pl *Planner) ReportRolledBack(items, unchanged []*catalogv1.RolloutItem, r
 	}
 }
 
-// DescribeRolledBack describes the rollout after which an image should not ship again; nil if there is none.
+// DescribeRolledBack describes who rolled an image back and why, or why a gate refused it. r is the rollout in
+// which that happened. It returns nil if r is nil.
 func DescribeRolledBack(r *catalogv1.Rollout, ref, digest string) *adminv1.RolledBack {
 	if r == nil {
 		return nil
 	}
+
 	description := &adminv1.RolledBack{Ref: ref, Digest: digest, Rollout: r.GetId()}
 	if undone := catalog.UndoneOf(r); undone != nil {
 		description.By = undone.GetBy()
@@ -83,7 +91,8 @@ func DescribeRolledBack(r *catalogv1.Rollout, ref, digest string) *adminv1.Rolle
 	return description
 }
 
-// PlannedRollout returns a rollout as it would begin.
+// PlannedRollout returns a rollout as it would be right after its start, for a dry run. It takes the items,
+// the plan and the options from given, and adds the pending waves and groups.
 func PlannedRollout(snap *catalog.Snapshot, given *catalogv1.Rollout, actor string) *catalogv1.Rollout {
 	r := &catalogv1.Rollout{
 		Items:     given.GetItems(),
@@ -94,6 +103,7 @@ func PlannedRollout(snap *catalog.Snapshot, given *catalogv1.Rollout, actor stri
 		Release:   given.GetRelease(),
 		Urgent:    given.GetUrgent(),
 	}
+
 	for i, w := range r.GetPlan().GetWaves() {
 		r.Waves = append(r.Waves, &catalogv1.RolloutWave{Name: w.GetName(), Phase: catalog.WavePending})
 		for _, path := range w.GetGroups() {

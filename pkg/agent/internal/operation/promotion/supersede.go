@@ -16,12 +16,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// ReportSuperseded adds the rollouts that a promotion ends or takes refs from to the response, with a warning for each.
+// ReportSuperseded checks the options --supersede and --others of a promotion. It then adds rollouts, which
+// the promotion ends or takes refs from, to the response, with a warning for each. It does not end them.
 func (pl *Planner) ReportSuperseded(
 	start *catalogv1.StartRollout, rollouts []*catalogv1.Rollout, resp *adminv1.StartRolloutResponse,
 ) error {
 	snap := pl.Node.Catalog()
 	resp.Warnings = append(resp.Warnings, stillPausedWarnings(snap.Rollouts(), start.GetRollout().GetItems())...)
+
 	switch {
 	case start.GetOthers() == "" && !start.GetSupersede():
 		return nil
@@ -50,8 +52,9 @@ func (pl *Planner) ReportSuperseded(
 	return nil
 }
 
-// stillPausedWarnings warns of paused rollouts that lost refs of a promotion to an earlier one, such as a hotfix that failed. The
-// promotion replaces that one, and does not continue them.
+// stillPausedWarnings warns of paused rollouts that have lost refs of items to an earlier promotion, such as a
+// hotfix that failed. The new promotion replaces only that earlier promotion, and does not resume the paused
+// rollouts.
 func stillPausedWarnings(rollouts []*catalogv1.Rollout, items []*catalogv1.RolloutItem) (warnings []string) {
 	for _, r := range rollouts {
 		var lost []string
@@ -62,6 +65,7 @@ func stillPausedWarnings(rollouts []*catalogv1.Rollout, items []*catalogv1.Rollo
 				lost = append(lost, it.GetRepository()+":"+it.GetTag())
 			}
 		}
+
 		if len(lost) > 0 && r.GetPhase() == catalog.RolloutPaused {
 			warnings = append(warnings, fmt.Sprintf("rollout %s, which had %s at first, stays paused: resume it to continue with its "+
 				"other refs", r.GetId(), strings.Join(lost, ", ")))
@@ -75,12 +79,14 @@ func isRollingBack(r *catalogv1.Rollout) bool {
 	return r.GetPhase() == catalog.RolloutRollingBack || r.GetResumePhase() == catalog.RolloutRollingBack
 }
 
-// UpgradeRequired is the error for what needs a newer version at every member of headquarters.
+// UpgradeRequired returns the error for an action that needs a newer version at every member of headquarters.
+// action completes a sentence that begins with "to".
 func UpgradeRequired(action string) error {
 	return status.Error(codes.FailedPrecondition, "to "+action+", upgrade all members of headquarters first")
 }
 
-// summarizeSuperseded describes a rollout that loses the refs of some items.
+// summarizeSuperseded describes a rollout that loses the refs of some items. The result lists the refs that
+// the rollout has left, and counts the groups in which it has begun to release.
 func summarizeSuperseded(r *catalogv1.Rollout, items []*catalogv1.RolloutItem) *adminv1.SupersededRollout {
 	summary := &adminv1.SupersededRollout{Id: r.GetId(), Phase: r.GetPhase(), Groups: uint32(len(r.GetGroups()))}
 	for _, it := range r.GetItems() {
@@ -91,6 +97,7 @@ func summarizeSuperseded(r *catalogv1.Rollout, items []*catalogv1.RolloutItem) *
 			summary.Left = append(summary.Left, it.GetRepository()+":"+it.GetTag())
 		}
 	}
+
 	for _, g := range r.GetGroups() {
 		if g.GetAttempts() > 0 {
 			summary.Released++
@@ -99,7 +106,9 @@ func summarizeSuperseded(r *catalogv1.Rollout, items []*catalogv1.RolloutItem) *
 	return summary
 }
 
-// describeSuperseded continues a sentence about a promotion.
+// describeSuperseded describes the effect of a promotion on the rollout r, as a sentence without its subject.
+// others is the value of the option --others, and canChooseOthers is true if the feature level supports that
+// option.
 func describeSuperseded(r *catalogv1.Rollout, summary *adminv1.SupersededRollout, others string, canChooseOthers bool) string {
 	phase := r.GetPhase()
 	if i := int(r.GetWave()); i < len(r.GetWaves()) {
@@ -111,6 +120,7 @@ func describeSuperseded(r *catalogv1.Rollout, summary *adminv1.SupersededRollout
 	}
 	which := fmt.Sprintf("rollout %s (%s)%s, which %s started at %s", r.GetId(), phase, product, r.GetActor(),
 		overview.FormatTime(r.GetStarted()))
+
 	left := strings.Join(summary.GetLeft(), ", ")
 	switch {
 	case left != "" && others == catalog.OthersFinish && r.GetPhase() == catalog.RolloutPaused:
@@ -126,6 +136,7 @@ func describeSuperseded(r *catalogv1.Rollout, summary *adminv1.SupersededRollout
 	case left == "":
 		return fmt.Sprintf("ends %s; what it has released stays until the new waves reach it", which)
 	}
+
 	text := fmt.Sprintf("ends %s; %s stay half way, with its release in %d of %d groups", which, left, summary.GetReleased(),
 		summary.GetGroups())
 	if canChooseOthers {

@@ -10,12 +10,15 @@ import (
 // Turns lets the release files of one product be applied one after another. So if several pipelines apply the same file,
 // the first one starts its rollout, and the others find it. The zero value is ready for use.
 type Turns struct {
-	mu   sync.Mutex
-	busy map[string]chan struct{} // by the name of the product; closed at the end of the turn
+	mu sync.Mutex
+	// busy has a channel for each product whose turn is taken. The channel is closed at the end of the turn.
+	busy map[string]chan struct{}
 }
 
-// Take waits for the turn of a product. The caller must call done at the end.
+// Take waits until no other caller has the turn of a product, and takes it. The caller must call done to end
+// its turn.
 func (t *Turns) Take(ctx context.Context, product string) (done func(), err error) {
+	// The loop ends with t.mu locked.
 	for {
 		t.mu.Lock()
 		previous := t.busy[product]
@@ -23,6 +26,7 @@ func (t *Turns) Take(ctx context.Context, product string) (done func(), err erro
 			break
 		}
 		t.mu.Unlock()
+
 		select {
 		case <-previous:
 		case <-ctx.Done():
@@ -30,6 +34,7 @@ func (t *Turns) Take(ctx context.Context, product string) (done func(), err erro
 		}
 	}
 	defer t.mu.Unlock()
+
 	if t.busy == nil {
 		t.busy = map[string]chan struct{}{}
 	}

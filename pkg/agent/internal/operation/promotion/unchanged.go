@@ -10,10 +10,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// SplitUnchanged divides the items of a promotion into those that change something, and those that all groups of the plan show
-// already. The latter stay free, so that products with a common image don't hold each other up, and each can be rolled
-// back. If nothing changes, before is the last rollout that brought any of the images: another one would only take the way
-// back from it. Another release file always starts a rollout, as the record of that release, even without items.
+// SplitUnchanged divides the items of a promotion into the items that change something, and the items that all
+// groups of the plan already serve. The rollout does not occupy the refs of unchanged items. So products with
+// a common image do not block each other, and each product can be rolled back.
+//
+// If nothing changes, previous is the last rollout that brought any of the images, and no rollout should
+// start. A new rollout would only make it impossible to roll that one back. But a different release file
+// always starts a rollout, even without items, since the rollout is the record of that release.
 func (pl *Planner) SplitUnchanged(
 	p *catalogv1.Plan, items []*catalogv1.RolloutItem, file *catalogv1.ReleaseFile,
 ) (changing, unchanged []*catalogv1.RolloutItem, previous *catalogv1.Rollout) {
@@ -21,6 +24,7 @@ func (pl *Planner) SplitUnchanged(
 	if snap.Level() < feature.FlexibleRollouts {
 		return items, nil, nil
 	}
+
 	for _, it := range items {
 		if snap.Changes(p, it) || snap.MakesLive(p, it) || isFromBackup(snap, it) {
 			changing = append(changing, it)
@@ -31,6 +35,7 @@ func (pl *Planner) SplitUnchanged(
 	if len(changing) > 0 {
 		return changing, unchanged, nil
 	}
+
 	previous = lastRolloutWith(snap.Rollouts(), items)
 	switch {
 	case previous.GetPhase() != catalog.RolloutSucceeded: // there is none, or the images have to pass its gates
@@ -41,15 +46,16 @@ func (pl *Planner) SplitUnchanged(
 	return nil, items, previous
 }
 
-// isFromBackup reports whether the image of an item was last chosen before a restore of headquarters. A site may show a
-// newer one then, and keeps that until somebody chooses again.
+// isFromBackup reports whether the image of an item was last chosen before headquarters was restored from a
+// backup. A site may then serve a newer image, and keeps that until somebody chooses an image again.
 func isFromBackup(snap *catalog.Snapshot, it *catalogv1.RolloutItem) bool {
 	rec, _ := snap.Get(catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
 	history := recovery.HistoryOf(snap)
 	return snap.Recovery() != nil && history.Decided(rec, it.GetTarget().GetDigest()).GetEpoch() != history.Epoch
 }
 
-// lastRolloutWith returns the last rollout that brought one of some images; nil if there is none.
+// lastRolloutWith returns the last rollout that brought the image of one of the items, and was not rolled
+// back. It returns nil if there is none.
 func lastRolloutWith(rollouts []*catalogv1.Rollout, items []*catalogv1.RolloutItem) *catalogv1.Rollout {
 	for _, r := range slices.Backward(rollouts) {
 		if catalog.UndoneOf(r) == nil && slices.ContainsFunc(r.GetItems(), func(x *catalogv1.RolloutItem) bool {

@@ -19,17 +19,22 @@ import (
 )
 
 const (
-	// imagesTimeout bounds the time for the labels of all images of a rollout. What comes later is shown by its digest.
-	imagesTimeout  = 10 * time.Second
+	// imagesTimeout limits the time for reading the labels of all images of a rollout. An image that is not
+	// read in time is displayed by its digest.
+	imagesTimeout = 10 * time.Second
+	// parallelImages is the number of images whose labels are read at the same time.
 	parallelImages = 16
-	// maxDetailed bounds the refs that a warning describes.
+	// maxDetailed is the largest number of refs or groups that a warning names.
 	maxDetailed = 5
 )
 
-// servedImage is what some groups show of a ref: the ref itself, or else the newest tag of its repository.
+// servedImage is the image that some groups serve now in place of an item. That is the image of the item's
+// ref, and tag is then empty. If the groups do not have the ref, it is the image of the newest tag in its
+// repository.
 type servedImage struct{ digest, tag string }
 
-// Preview adds to the answer to a dry run what the waves show now, and whether the sites are ready.
+// Preview completes the response to a dry run. It adds the images that the waves serve now, whether the sites
+// are ready, and warnings.
 func (pl *Planner) Preview(ctx context.Context, resp *adminv1.StartRolloutResponse, user string) {
 	var reading sync.WaitGroup
 	reading.Go(func() { resp.Versions = pl.Versions(ctx, resp.GetRollout()) })
@@ -37,6 +42,7 @@ func (pl *Planner) Preview(ctx context.Context, resp *adminv1.StartRolloutRespon
 	reading.Go(func() { artifactWarnings = pl.CheckArtifacts(ctx, resp.GetRollout()) })
 	resp.Preflight = pl.Preflight(ctx, resp.GetRollout(), user)
 	reading.Wait()
+
 	resp.Warnings = append(resp.Warnings, artifactWarnings...)
 	resp.Warnings = append(resp.Warnings, downgradeWarnings(resp.GetVersions())...)
 	resp.Warnings = append(resp.Warnings, aheadOfWaveWarnings(pl.Node.Catalog(), resp.GetRollout(), pl.Config.Group)...)
@@ -46,10 +52,13 @@ func (pl *Planner) Preview(ctx context.Context, resp *adminv1.StartRolloutRespon
 	}
 }
 
-// Versions describes for each ref of a rollout what the waves show now, and what they would show.
+// Versions describes for each ref of a rollout which images the waves serve now, and which image they would
+// get.
 func (pl *Planner) Versions(ctx context.Context, r *catalogv1.Rollout) []*adminv1.VersionChange {
 	ctx, cancel := context.WithTimeout(ctx, imagesTimeout)
 	defer cancel()
+
+	// Read the labels of the new images and of the current ones concurrently.
 	var g errgroup.Group
 	g.SetLimit(parallelImages)
 	items := slices.Concat(r.GetItems(), r.GetUnchanged())
@@ -89,7 +98,8 @@ func (pl *Planner) Versions(ctx context.Context, r *catalogv1.Rollout) []*adminv
 // promotedImage is an image that a rollout brought to a ref.
 type promotedImage struct{ repository, tag, digest string }
 
-// sourceTags returns the tags from which images were promoted: a ref such as web:live does not say what it shows.
+// sourceTags returns the tag from which each image was promoted, if that differs from the tag that it got. A
+// ref such as web:live does not reveal its version, but the source tag does.
 func sourceTags(snap *catalog.Snapshot) map[promotedImage]string {
 	out := map[promotedImage]string{}
 	for _, r := range snap.Rollouts() { // the last one counts
@@ -102,33 +112,37 @@ func sourceTags(snap *catalog.Snapshot) map[promotedImage]string {
 	return out
 }
 
-// goesBack reports whether an image is older than what some groups show now. Under a tag of its own, a fix of an old version stands
-// beside the new one.
+// goesBack reports whether promoting the image to is a downgrade from the image that some groups serve now.
 func goesBack(to *adminv1.ImageVersion, current *adminv1.VersionChange_Now) bool {
 	return isOlder(to, withTagAsVersion(current.GetImage(), current.GetTag())) && (current.GetTag() == "" || !isBuiltLater(to, current.GetImage()))
 }
 
-// withTagAsVersion takes the tag of an image as its version if it has no label.
+// withTagAsVersion returns a copy of v for comparisons, in which tag is the version if the image has no
+// version label.
 func withTagAsVersion(v *adminv1.ImageVersion, tag string) *adminv1.ImageVersion {
 	return &adminv1.ImageVersion{Digest: v.GetDigest(), Version: cmp.Or(v.GetVersion(), tag), Created: v.GetCreated()}
 }
 
-// currentImages returns which digests the waves show of one item. Groups that don't subscribe to it are left out.
+// currentImages returns the digests that the groups of a rollout serve now in place of an item, each with its
+// waves and its number of groups. It leaves out the groups that do not subscribe to the item's repository.
 func (pl *Planner) currentImages(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *adminv1.VersionChange {
 	snap := pl.Node.Catalog()
 	ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
 	rec, _ := snap.Get(ref)
 	tags := overview.Newest(snap.Repository(ref.Repository))
+
 	change := &adminv1.VersionChange{Ref: ref.String()}
 	found := map[servedImage]*adminv1.VersionChange_Now{}
 	for _, g := range r.GetGroups() { // in the order of the waves
 		if !pl.Overview.InScope(g.GetGroup(), ref.Repository) {
 			continue
 		}
+
 		served := servedImage{digest: catalog.ShownBy(rec, g.GetGroup())}
 		if served.digest == "" {
 			served = newestTag(tags, g.GetGroup())
 		}
+
 		current := found[served]
 		if current == nil {
 			current = &adminv1.VersionChange_Now{Image: &adminv1.ImageVersion{Digest: served.digest}, Tag: served.tag}
@@ -143,7 +157,8 @@ func (pl *Planner) currentImages(r *catalogv1.Rollout, it *catalogv1.RolloutItem
 	return change
 }
 
-// newestTag returns the first tag that a group shows, except for pushes at headquarters that wait for a promotion.
+// newestTag returns the newest tag that a group serves, with its image. tags must be ordered from new to old.
+// It skips signatures, pins, and pushes at headquarters that wait for a promotion.
 func newestTag(tags []*catalogv1.Record, group string) servedImage {
 	for _, rec := range tags {
 		if !catalog.IsRelease(rec.GetTag()) {
@@ -156,7 +171,8 @@ func newestTag(tags []*catalogv1.Record, group string) servedImage {
 	return servedImage{}
 }
 
-// isOnlyPushed reports whether a group has an image by a push, and other groups wait for its promotion.
+// isOnlyPushed reports whether a group has the image of a record through a push, while other groups wait for
+// its promotion.
 func isOnlyPushed(rec *catalogv1.Record, group string) bool {
 	for _, rel := range slices.Backward(rec.GetReleases()) {
 		if slices.Contains(rel.GetGroups(), group) {
@@ -166,13 +182,14 @@ func isOnlyPushed(rec *catalogv1.Record, group string) bool {
 	return false
 }
 
-// aheadOfWaveWarnings returns a warning if a push has already moved tags at headquarters, although the plan lets other groups
-// test the release first. A new tag needs none, since no server pulls it yet.
+// aheadOfWaveWarnings returns a warning if a push has already moved tags at headquarters, although the plan
+// lets other groups test the release first. A new tag needs no warning, since no server pulls it yet.
 func aheadOfWaveWarnings(snap *catalog.Snapshot, r *catalogv1.Rollout, headquarters string) []string {
 	goesFirst := func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == headquarters && g.GetWave() == 0 }
 	if slices.ContainsFunc(r.GetGroups(), goesFirst) {
 		return nil
 	}
+
 	var moved []string
 	for _, it := range r.GetItems() {
 		ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
@@ -187,6 +204,7 @@ func aheadOfWaveWarnings(snap *catalog.Snapshot, r *catalogv1.Rollout, headquart
 			moved = append(moved, ref.String())
 		}
 	}
+
 	if len(moved) == 0 {
 		return nil
 	}
@@ -194,7 +212,8 @@ func aheadOfWaveWarnings(snap *catalog.Snapshot, r *catalogv1.Rollout, headquart
 		"pull there wait for no wave; to avoid that, push another tag and promote it with --as"}
 }
 
-// downgradeWarnings returns a warning about the refs that would go back to an older image; none if none does.
+// downgradeWarnings returns a warning about the refs that would go back to an older image. It returns nil if
+// there are no such refs.
 func downgradeWarnings(changes []*adminv1.VersionChange) []string {
 	var downgrades []string
 	for _, c := range changes {
@@ -205,13 +224,15 @@ func downgradeWarnings(changes []*adminv1.VersionChange) []string {
 			}
 		}
 	}
+
 	if len(downgrades) == 0 {
 		return nil
 	}
 	return []string{"this goes back to older images: " + phrase.List(downgrades, maxDetailed)}
 }
 
-// versionName returns the version of an image, or else when it was built, or its digest.
+// versionName returns a name for an image in messages: its version, or else its build time, or else its short
+// digest.
 func versionName(v *adminv1.ImageVersion) string {
 	built := ""
 	if v.GetCreated() != nil {
