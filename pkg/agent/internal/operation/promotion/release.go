@@ -43,13 +43,14 @@ func (pl *Planner) FindReleased(ctx context.Context, req *adminv1.StartRolloutRe
 
 	last := lastReleased(past, file.GetSha256())
 	if last.GetRelease().GetSha256() == file.GetSha256() {
-		r, _ := snap.FindRollout(last.GetRollout()) // else it is shown as it is remembered
+		r, _ := snap.FindRollout(last.GetRollout())
 		resp := &adminv1.StartRolloutResponse{Rollout: r, Existing: true}
 		switch {
 		case resp.GetRollout() != nil && req.GetDryRun():
 			resp.Versions = pl.Versions(ctx, resp.GetRollout())
 		case req.GetDryRun():
-			return nil, nil // compare the file, since the rollout is no longer kept
+			// The rollout is no longer kept, so the dry run compares the file with the groups instead.
+			return nil, nil
 		case resp.GetRollout() == nil:
 			// The rollout is no longer kept, so return the summary that the catalog remembers.
 			resp.Rollout = &catalogv1.Rollout{
@@ -61,16 +62,21 @@ func (pl *Planner) FindReleased(ctx context.Context, req *adminv1.StartRolloutRe
 		}
 		return resp, nil
 	}
+
 	for _, earlier := range slices.Backward(past) {
-		if earlier.GetRelease().GetSha256() == file.GetSha256() {
-			advice := "to go back to it, add --again"
-			if r := snap.Rollout(last.GetRollout()); r != nil && !r.GetSettled() && directlyFollows(past, last, file.GetSha256()) {
-				advice = "to go back, roll back " + last.GetRollout() + ", or add --again"
-			}
-			return nil, status.Errorf(codes.FailedPrecondition, "this file was released before, with rollout %s at %s, and %s "+
-				"%s followed with rollout %s; %s", earlier.GetRollout(), overview.FormatTime(earlier.GetAt()), file.GetName(),
-				last.GetRelease().GetVersion(), last.GetRollout(), advice)
+		if earlier.GetRelease().GetSha256() != file.GetSha256() {
+			continue
 		}
+
+		advice := "to go back to it, add --again"
+		r := snap.Rollout(last.GetRollout())
+		canRollBack := r != nil && !r.GetSettled()
+		if canRollBack && directlyFollows(past, last, file.GetSha256()) {
+			advice = "to go back, roll back " + last.GetRollout() + ", or add --again"
+		}
+		return nil, status.Errorf(codes.FailedPrecondition, "this file was released before, with rollout %s at %s, and %s "+
+			"%s followed with rollout %s; %s", earlier.GetRollout(), overview.FormatTime(earlier.GetAt()), file.GetName(),
+			last.GetRelease().GetVersion(), last.GetRollout(), advice)
 	}
 	return nil, nil
 }
@@ -125,7 +131,9 @@ func runningRolloutsOf(snap *catalog.Snapshot, file *catalogv1.ReleaseFile) []*c
 
 // SupersededRollouts returns the rollouts that a promotion of some items ends or takes refs from. These
 // rollouts may have other refs, too. It returns nil unless the request has the option --supersede.
-func (pl *Planner) SupersededRollouts(req *adminv1.StartRolloutRequest, items []*catalogv1.RolloutItem) (out []*catalogv1.Rollout) {
+func (pl *Planner) SupersededRollouts(
+	req *adminv1.StartRolloutRequest, items []*catalogv1.RolloutItem,
+) (out []*catalogv1.Rollout) {
 	if !req.GetSupersede() {
 		return nil
 	}
@@ -138,7 +146,7 @@ func (pl *Planner) SupersededRollouts(req *adminv1.StartRolloutRequest, items []
 	}
 
 	for _, it := range items {
-		add(snap.ActiveRollout(catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}))
+		add(snap.ActiveRollout(refOfItem(it)))
 	}
 	for _, r := range endedByRelease(snap, req.GetRelease(), req.GetOthers()) {
 		add(r)
@@ -160,7 +168,9 @@ func endedByRelease(snap *catalog.Snapshot, file *catalogv1.ReleaseFile, others 
 //
 // others is the value of the option --others. It chooses whether the replaced rollouts are aborted, are rolled
 // back, or continue. EndReplaced returns a warning for each rollout that it fails to end.
-func (pl *Planner) EndReplaced(ctx context.Context, successor *catalogv1.Rollout, others, user string) (warnings []string) {
+func (pl *Planner) EndReplaced(
+	ctx context.Context, successor *catalogv1.Rollout, others, user string,
+) (warnings []string) {
 	for _, r := range endedByRelease(pl.Node.Catalog(), successor.GetRelease(), others) {
 		if r.GetId() == successor.GetId() {
 			continue
@@ -170,11 +180,13 @@ func (pl *Planner) EndReplaced(ctx context.Context, successor *catalogv1.Rollout
 		if others == catalog.OthersRollback {
 			verb = catalog.SteerRollback
 		}
-		if err := pl.Node.Change(ctx, user, &catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{
+		steer := &catalogv1.SteerRollout{
 			Id:     r.GetId(),
 			Verb:   verb,
 			Reason: fmt.Sprintf("replaced by %s %s", successor.GetRelease().GetName(), successor.GetRelease().GetVersion()),
-		}}}); err != nil {
+		}
+		change := &catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: steer}}
+		if err := pl.Node.Change(ctx, user, change); err != nil {
 			warnings = append(warnings, fmt.Sprintf("rollout %s continues: %s", r.GetId(), pl.Explainer.Summarize(err)))
 		}
 	}

@@ -39,7 +39,9 @@ func (pl *Planner) CheckReporters(
 		if !wave.GetAwaitHealthy() || len(items) == 0 {
 			continue
 		}
-		subscribed := slices.DeleteFunc(slices.Clone(wave.GetGroups()), func(group string) bool { return !pl.subscribesToAny(group, items) })
+
+		getsNothing := func(group string) bool { return !pl.subscribesToAny(group, items) }
+		subscribed := slices.DeleteFunc(slices.Clone(wave.GetGroups()), getsNothing)
 		if len(subscribed) == 0 {
 			return nil, status.Errorf(codes.FailedPrecondition, "wave %s awaits health, but none of its groups subscribes to "+
 				"these images, so it would test nothing: use a plan with other groups", wave.GetName())
@@ -58,18 +60,23 @@ func (pl *Planner) CheckReporters(
 		}
 
 		reporting := slices.DeleteFunc(subscribed, func(group string) bool { return slices.Contains(lacking, group) })
-		warnings = append(warnings, pl.askUsage(ctx, reporting, items).warnings(wave.GetName(), isFirst)...)
+		usage := pl.askUsage(ctx, reporting, items)
+		warnings = append(warnings, usage.warnings(wave.GetName(), isFirst)...)
 		isFirst = false
 	}
 	return warnings, nil
 }
 
-// waveUsage is what the groups of a wave run of a release's repositories.
+// waveUsage describes how far the groups of a wave run the repositories of a release.
 type waveUsage struct {
-	groupCount     int
-	silentClusters []string // clusters
-	unusedGroups   []string // groups
-	untestedRefs   []string // refs; empty unless all groups have answered
+	// groupCount is the number of groups that were asked.
+	groupCount int
+	// silentClusters are the clusters whose reports have expired, each as "CLUSTER in GROUP".
+	silentClusters []string
+	// unusedGroups are the groups that run none of the repositories.
+	unusedGroups []string
+	// untestedRefs are the refs whose repositories no group runs. It is empty unless all groups have answered.
+	untestedRefs []string
 }
 
 // askUsage asks some groups which repositories of a release they run. It leaves out the groups that do not
@@ -110,7 +117,9 @@ func (pl *Planner) askUsage(ctx context.Context, groups []string, items []*catal
 
 // askGroups asks each group for the state that the items would have at its clusters. It returns the answers in
 // the order of the groups. An answer is nil if it does not come in time.
-func (pl *Planner) askGroups(ctx context.Context, groups []string, items []*catalogv1.RolloutItem) []*adminv1.RunningAnswer {
+func (pl *Planner) askGroups(
+	ctx context.Context, groups []string, items []*catalogv1.RolloutItem,
+) []*adminv1.RunningAnswer {
 	subjects := make([][]*adminv1.RunningSubject, len(groups))
 	for _, item := range items {
 		replacedIn := rollout.Replaced(pl.Node.Catalog(), pl.Env.Now(), item)
@@ -135,7 +144,8 @@ func (pl *Planner) askGroups(ctx context.Context, groups []string, items []*cata
 	var asking sync.WaitGroup
 	for i, group := range groups {
 		asking.Go(func() {
-			answers[i], _ = pl.Overview.Clusters.Ask(ctx, &adminv1.RunningRequest{Group: group, Subjects: subjects[i]})
+			req := &adminv1.RunningRequest{Group: group, Subjects: subjects[i]}
+			answers[i], _ = pl.Overview.Clusters.Ask(ctx, req)
 		})
 	}
 	asking.Wait()
@@ -171,10 +181,13 @@ func (pl *Planner) groupsWithoutReporter(groups []string) []string {
 	hasClusters := map[string]bool{}
 	for _, h := range pl.Node.Health().Sites {
 		group := h.GetGroup()
-		heard[group] = heard[group] || !overview.IsSilent(h) && !h.GetStarting()
+		isReporting := !overview.IsSilent(h) && !h.GetStarting()
+		heard[group] = heard[group] || isReporting
 		hasClusters[group] = hasClusters[group] || h.GetHasClusters()
 	}
-	return slices.DeleteFunc(slices.Clone(groups), func(group string) bool { return !heard[group] || hasClusters[group] })
+
+	mayHaveReporter := func(group string) bool { return !heard[group] || hasClusters[group] }
+	return slices.DeleteFunc(slices.Clone(groups), mayHaveReporter)
 }
 
 // subscribesToAny reports whether a group subscribes to the ref of at least one item.

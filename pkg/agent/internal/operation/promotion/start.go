@@ -44,7 +44,7 @@ func (pl *Planner) Plan(
 func (pl *Planner) ReportRolledBack(items, unchanged []*catalogv1.RolloutItem, resp *adminv1.StartRolloutResponse) {
 	snap := pl.Node.Catalog()
 	var rolledBack []*catalogv1.Rollout
-	refs := map[string][]string{} // by rollout
+	refs := map[string][]string{} // by the ID of the rollout
 	for _, item := range items {
 		digest := item.GetTarget().GetDigest()
 		r := snap.RolledBack(digest)
@@ -65,8 +65,8 @@ func (pl *Planner) ReportRolledBack(items, unchanged []*catalogv1.RolloutItem, r
 		if len(refs[r.GetId()]) > 1 {
 			subject = "these images were"
 		}
-		resp.Warnings = append(resp.Warnings, fmt.Sprintf("%s: %s %s, with rollout %s", phrase.List(refs[r.GetId()], maxDetailed), subject, catalog.DescribeFault(r),
-			r.GetId()))
+		resp.Warnings = append(resp.Warnings, fmt.Sprintf("%s: %s %s, with rollout %s",
+			phrase.List(refs[r.GetId()], maxDetailed), subject, catalog.DescribeFault(r), r.GetId()))
 	}
 }
 
@@ -109,7 +109,7 @@ func PlannedRollout(snap *catalog.Snapshot, given *catalogv1.Rollout, actor stri
 		for _, path := range w.GetGroups() {
 			g := &catalogv1.RolloutGroup{Group: path, Wave: uint32(i), Phase: catalog.GroupPending}
 			for _, it := range r.GetItems() {
-				rec, _ := snap.Get(catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
+				rec, _ := snap.Get(refOfItem(it))
 				g.Before = append(g.Before, catalog.ShownBy(rec, path))
 			}
 			r.Groups = append(r.Groups, g)

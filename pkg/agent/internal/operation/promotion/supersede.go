@@ -35,19 +35,26 @@ func (pl *Planner) ReportSuperseded(
 	case start.GetOthers() != "" && snap.Level() < feature.FlexibleRollouts:
 		return UpgradeRequired("choose what happens to the other refs")
 	}
+
 	file := start.GetRollout().GetRelease()
+	canChooseOthers := snap.Level() >= feature.FlexibleRollouts
 	for _, r := range rollouts {
+		// The warning about a release file names the option, because "release diff" gets the same response and
+		// ends nothing.
 		subject := "this"
 		last := r.GetRelease()
-		switch { // the answer is also for "release diff", which ends nothing
-		case file != nil && file.GetName() == last.GetName() && file.GetVersion() == last.GetVersion() && file.GetSha256() != last.GetSha256():
+		isSameVersion := file.GetName() == last.GetName() && file.GetVersion() == last.GetVersion()
+		switch {
+		case file != nil && isSameVersion && file.GetSha256() != last.GetSha256():
 			subject = "with --supersede, this changed file"
 		case file != nil:
 			subject = "with --supersede, this release"
 		}
-		s := summarizeSuperseded(r, start.GetRollout().GetItems())
-		resp.Superseded = append(resp.Superseded, s)
-		resp.Warnings = append(resp.Warnings, subject+" "+describeSuperseded(r, s, start.GetOthers(), snap.Level() >= feature.FlexibleRollouts))
+
+		summary := summarizeSuperseded(r, start.GetRollout().GetItems())
+		resp.Superseded = append(resp.Superseded, summary)
+		effect := describeSuperseded(r, summary, start.GetOthers(), canChooseOthers)
+		resp.Warnings = append(resp.Warnings, subject+" "+effect)
 	}
 	return nil
 }
@@ -59,9 +66,7 @@ func stillPausedWarnings(rollouts []*catalogv1.Rollout, items []*catalogv1.Rollo
 	for _, r := range rollouts {
 		var lost []string
 		for _, it := range r.GetItems() {
-			if it.GetSupersededBy() != "" && slices.ContainsFunc(items, func(given *catalogv1.RolloutItem) bool {
-				return given.GetRepository() == it.GetRepository() && given.GetTag() == it.GetTag()
-			}) {
+			if it.GetSupersededBy() != "" && hasRef(items, refOfItem(it)) {
 				lost = append(lost, it.GetRepository()+":"+it.GetTag())
 			}
 		}
@@ -72,6 +77,11 @@ func stillPausedWarnings(rollouts []*catalogv1.Rollout, items []*catalogv1.Rollo
 		}
 	}
 	return warnings
+}
+
+// hasRef reports whether one of the items moves a ref.
+func hasRef(items []*catalogv1.RolloutItem, ref catalog.Ref) bool {
+	return slices.ContainsFunc(items, func(item *catalogv1.RolloutItem) bool { return refOfItem(item) == ref })
 }
 
 // isRollingBack reports whether a rollout is rolling back, or will when it is resumed.
@@ -90,9 +100,7 @@ func UpgradeRequired(action string) error {
 func summarizeSuperseded(r *catalogv1.Rollout, items []*catalogv1.RolloutItem) *adminv1.SupersededRollout {
 	summary := &adminv1.SupersededRollout{Id: r.GetId(), Phase: r.GetPhase(), Groups: uint32(len(r.GetGroups()))}
 	for _, it := range r.GetItems() {
-		lost := it.GetSupersededBy() != "" || slices.ContainsFunc(items, func(given *catalogv1.RolloutItem) bool {
-			return given.GetRepository() == it.GetRepository() && given.GetTag() == it.GetTag()
-		})
+		lost := it.GetSupersededBy() != "" || hasRef(items, refOfItem(it))
 		if !lost && !isRollingBack(r) {
 			summary.Left = append(summary.Left, it.GetRepository()+":"+it.GetTag())
 		}
@@ -109,7 +117,9 @@ func summarizeSuperseded(r *catalogv1.Rollout, items []*catalogv1.RolloutItem) *
 // describeSuperseded describes the effect of a promotion on the rollout r, as a sentence without its subject.
 // others is the value of the option --others, and canChooseOthers is true if the feature level supports that
 // option.
-func describeSuperseded(r *catalogv1.Rollout, summary *adminv1.SupersededRollout, others string, canChooseOthers bool) string {
+func describeSuperseded(
+	r *catalogv1.Rollout, summary *adminv1.SupersededRollout, others string, canChooseOthers bool,
+) string {
 	phase := r.GetPhase()
 	if i := int(r.GetWave()); i < len(r.GetWaves()) {
 		phase += fmt.Sprintf(", wave %d of %d %s", i+1, len(r.GetWaves()), r.GetWaves()[i].GetName())
@@ -131,7 +141,8 @@ func describeSuperseded(r *catalogv1.Rollout, summary *adminv1.SupersededRollout
 		return fmt.Sprintf("ends %s; it rolls back %s", which, left)
 	case summary.GetReleased() == 0:
 		return fmt.Sprintf("ends %s; it has released nothing yet", which)
-	case isRollingBack(r) && canChooseOthers: // the catalog tells all groups at once
+	case isRollingBack(r) && canChooseOthers:
+		// At this feature level, the catalog orders all remaining groups back at once.
 		return fmt.Sprintf("ends %s; its groups still go back, until the new waves reach them", which)
 	case left == "":
 		return fmt.Sprintf("ends %s; what it has released stays until the new waves reach it", which)

@@ -37,10 +37,13 @@ func (pl *Planner) SplitUnchanged(
 	}
 
 	previous = lastRolloutWith(snap.Rollouts(), items)
-	switch {
-	case previous.GetPhase() != catalog.RolloutSucceeded: // there is none, or the images have to pass its gates
+	if previous.GetPhase() != catalog.RolloutSucceeded {
+		// No rollout has brought the images, or they still have to pass its gates.
 		return items, nil, nil
-	case file != nil && (previous.GetRelease().GetName() != file.GetName() || previous.GetRelease().GetSha256() != file.GetSha256()):
+	}
+	released := previous.GetRelease()
+	isSameFile := released.GetName() == file.GetName() && released.GetSha256() == file.GetSha256()
+	if file != nil && !isSameFile {
 		return nil, items, nil
 	}
 	return nil, items, previous
@@ -49,7 +52,7 @@ func (pl *Planner) SplitUnchanged(
 // isFromBackup reports whether the image of an item was last chosen before headquarters was restored from a
 // backup. A site may then serve a newer image, and keeps that until somebody chooses an image again.
 func isFromBackup(snap *catalog.Snapshot, it *catalogv1.RolloutItem) bool {
-	rec, _ := snap.Get(catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
+	rec, _ := snap.Get(refOfItem(it))
 	history := recovery.HistoryOf(snap)
 	return snap.Recovery() != nil && history.Decided(rec, it.GetTarget().GetDigest()).GetEpoch() != history.Epoch
 }
@@ -57,10 +60,13 @@ func isFromBackup(snap *catalog.Snapshot, it *catalogv1.RolloutItem) bool {
 // lastRolloutWith returns the last rollout that brought the image of one of the items, and was not rolled
 // back. It returns nil if there is none.
 func lastRolloutWith(rollouts []*catalogv1.Rollout, items []*catalogv1.RolloutItem) *catalogv1.Rollout {
+	bringsAny := func(own *catalogv1.RolloutItem) bool {
+		isSame := func(item *catalogv1.RolloutItem) bool { return sameImage(own, item) }
+		return own.GetSupersededBy() == "" && slices.ContainsFunc(items, isSame)
+	}
+
 	for _, r := range slices.Backward(rollouts) {
-		if catalog.UndoneOf(r) == nil && slices.ContainsFunc(r.GetItems(), func(x *catalogv1.RolloutItem) bool {
-			return x.GetSupersededBy() == "" && slices.ContainsFunc(items, func(it *catalogv1.RolloutItem) bool { return sameImage(x, it) })
-		}) {
+		if catalog.UndoneOf(r) == nil && slices.ContainsFunc(r.GetItems(), bringsAny) {
 			return r
 		}
 	}

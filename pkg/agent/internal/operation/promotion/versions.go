@@ -67,7 +67,8 @@ func (pl *Planner) Versions(ctx context.Context, r *catalogv1.Rollout) []*adminv
 		change := pl.currentImages(r, it)
 		changes[i] = change
 		g.Go(func() error {
-			change.To = pl.readImageVersion(ctx, cmp.Or(it.GetSourceRepository(), it.GetRepository()), it.GetTarget().GetDigest())
+			repository := cmp.Or(it.GetSourceRepository(), it.GetRepository())
+			change.To = pl.readImageVersion(ctx, repository, it.GetTarget().GetDigest())
 			return nil
 		})
 		for _, current := range change.GetNow() {
@@ -79,16 +80,19 @@ func (pl *Planner) Versions(ctx context.Context, r *catalogv1.Rollout) []*adminv
 			}
 		}
 	}
-	_ = g.Wait() // what can't be read is left out
+	_ = g.Wait() // labels that can't be read are left out
+
+	// If an image has no version label, the tag from which it is or was promoted stands in for it.
 	tags := sourceTags(pl.Node.Catalog())
 	for i, change := range changes {
 		it := items[i]
-		if it.GetSourceTag() != it.GetTag() || versionPattern.MatchString(it.GetTag()) { // "latest" would say nothing
+		// A tag such as "latest" that is promoted to itself is no version.
+		if it.GetSourceTag() != it.GetTag() || versionPattern.MatchString(it.GetTag()) {
 			change.To.Version = cmp.Or(change.GetTo().GetVersion(), it.GetSourceTag())
 		}
 		for _, current := range change.GetNow() {
-			current.Image.Version = cmp.Or(current.GetImage().GetVersion(),
-				tags[promotedImage{it.GetRepository(), it.GetTag(), current.GetImage().GetDigest()}])
+			key := promotedImage{it.GetRepository(), it.GetTag(), current.GetImage().GetDigest()}
+			current.Image.Version = cmp.Or(current.GetImage().GetVersion(), tags[key])
 			current.Backwards = goesBack(change.GetTo(), current)
 		}
 	}
@@ -102,7 +106,7 @@ type promotedImage struct{ repository, tag, digest string }
 // ref such as web:live does not reveal its version, but the source tag does.
 func sourceTags(snap *catalog.Snapshot) map[promotedImage]string {
 	out := map[promotedImage]string{}
-	for _, r := range snap.Rollouts() { // the last one counts
+	for _, r := range snap.Rollouts() { // a later rollout overwrites the entry of an earlier one
 		for _, it := range r.GetItems() {
 			if it.GetSourceTag() != it.GetTag() {
 				out[promotedImage{it.GetRepository(), it.GetTag(), it.GetTarget().GetDigest()}] = it.GetSourceTag()
@@ -114,7 +118,12 @@ func sourceTags(snap *catalog.Snapshot) map[promotedImage]string {
 
 // goesBack reports whether promoting the image to is a downgrade from the image that some groups serve now.
 func goesBack(to *adminv1.ImageVersion, current *adminv1.VersionChange_Now) bool {
-	return isOlder(to, withTagAsVersion(current.GetImage(), current.GetTag())) && (current.GetTag() == "" || !isBuiltLater(to, current.GetImage()))
+	if !isOlder(to, withTagAsVersion(current.GetImage(), current.GetTag())) {
+		return false
+	}
+	// If the current image has another tag, both images stay. A later build is then a fix of an old version, which
+	// stands beside the new version, and is no downgrade.
+	return current.GetTag() == "" || !isBuiltLater(to, current.GetImage())
 }
 
 // withTagAsVersion returns a copy of v for comparisons, in which tag is the version if the image has no
@@ -127,7 +136,7 @@ func withTagAsVersion(v *adminv1.ImageVersion, tag string) *adminv1.ImageVersion
 // waves and its number of groups. It leaves out the groups that do not subscribe to the item's repository.
 func (pl *Planner) currentImages(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *adminv1.VersionChange {
 	snap := pl.Node.Catalog()
-	ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
+	ref := refOfItem(it)
 	rec, _ := snap.Get(ref)
 	tags := overview.Newest(snap.Repository(ref.Repository))
 
@@ -192,12 +201,12 @@ func aheadOfWaveWarnings(snap *catalog.Snapshot, r *catalogv1.Rollout, headquart
 
 	var moved []string
 	for _, it := range r.GetItems() {
-		ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
+		ref := refOfItem(it)
 		digest := it.GetTarget().GetDigest()
 		rec, _ := snap.Get(ref)
 		hasOtherImage := func(g *catalogv1.RolloutGroup) bool {
-			has := catalog.ShownBy(rec, g.GetGroup())
-			return has != "" && has != digest
+			served := catalog.ShownBy(rec, g.GetGroup())
+			return served != "" && served != digest
 		}
 		pushed := isOnlyPushed(rec, headquarters) && catalog.ShownBy(rec, headquarters) == digest
 		if pushed && slices.ContainsFunc(r.GetGroups(), hasOtherImage) {
@@ -219,7 +228,8 @@ func downgradeWarnings(changes []*adminv1.VersionChange) []string {
 	for _, c := range changes {
 		for _, now := range c.GetNow() {
 			if now.GetBackwards() {
-				downgrades = append(downgrades, fmt.Sprintf("%s from %s to %s", c.GetRef(), versionName(now.GetImage()), versionName(c.GetTo())))
+				downgrades = append(downgrades,
+					fmt.Sprintf("%s from %s to %s", c.GetRef(), versionName(now.GetImage()), versionName(c.GetTo())))
 				break
 			}
 		}
