@@ -12,7 +12,8 @@ import (
 // the interface with the default route, and otherwise takes the first global unicast address. If there is
 // none, it returns the loopback address.
 func ownAddress() string {
-	routes, _ := os.ReadFile("/proc/net/route") // exists only on Linux
+	// This file exists only on Linux. Elsewhere, no interface is preferred.
+	routes, _ := os.ReadFile("/proc/net/route")
 	defaultName := defaultInterface(string(routes))
 
 	first := ""

@@ -45,7 +45,7 @@ user. To restore, run "fanoutctl restore FILE" on the new machine, start the age
 }
 
 // backUp checks that the agent with configFile is a member of headquarters that can be backed up, and writes
-// its backup to the file name, or to stdout if name is "-". If writing fails, it records the failure in the
+// its backup to the named file, or to stdout if name is "-". If writing fails, it records the failure in the
 // agent's data directory, so that the agent can report it.
 func (a *app) backUp(ctx context.Context, configFile, name string) error {
 	const whereHint = "Run the command on a machine of headquarters, as root or as the agent's user. --config names the agent's file."
@@ -86,8 +86,8 @@ func (a *app) backUp(ctx context.Context, configFile, name string) error {
 	return err
 }
 
-// writeBackup downloads the catalog, and writes an archive with it and the files in contents to the file name,
-// or to stdout if name is "-".
+// writeBackup downloads the catalog, and packs it into an archive together with the files in contents. It
+// writes the archive to the named file, or to stdout if name is "-".
 func (a *app) writeBackup(ctx context.Context, contents *backup.Contents, name string) error {
 	cfg := contents.Config
 	toStdout := name == "-"

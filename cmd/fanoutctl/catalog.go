@@ -234,7 +234,8 @@ func (a *app) downloadCatalog(ctx context.Context, c *client.Client, w io.Writer
 	result := make(chan checkResult, 1)
 	go func() {
 		saved, err := checkCatalog(pipeReader)
-		pipeReader.CloseWithError(err) // never fails
+		// Closing the pipe unblocks the writer if the check has stopped early. It never fails.
+		pipeReader.CloseWithError(err)
 		result <- checkResult{saved, err}
 	}()
 
@@ -259,7 +260,7 @@ func (a *app) downloadCatalog(ctx context.Context, c *client.Client, w io.Writer
 	return &checked.saved, nil
 }
 
-// saveCatalog writes the agent's catalog to the file name, or to stdout if name is "-", and prints a summary.
+// saveCatalog writes the agent's catalog to the named file, or to stdout if name is "-", and prints a summary.
 func (a *app) saveCatalog(ctx context.Context, c *client.Client, name string) error {
 	summarize := func(snap *checkedCatalog) view.SavedCatalog {
 		if snap.Partial() != nil {
@@ -380,7 +381,8 @@ func createTempCatalog(dataDir string) (f *os.File, cleanUp func(), err error) {
 	// open file, so cleanUp tries again.
 	_ = os.Remove(f.Name())
 	return f, func() {
-		_ = f.Close() // nothing more is written to it
+		// The error does not matter, because the file is being discarded.
+		_ = f.Close()
 		_ = os.Remove(f.Name())
 	}, nil
 }

@@ -31,9 +31,9 @@ func (a *app) catchUp(ctx context.Context, c *client.Client) (mayBeStale bool) {
 	return true
 }
 
-// protectFile is called before the catalog next replaces the file name. It keeps the old file from being lost
-// if that file may contain data that next lacks. A daily backup job keeps running after headquarters has lost
-// its data, and would otherwise destroy the very file that the restore needs.
+// protectFile must be called before the named file is overwritten with a new catalog, next. It prevents the
+// loss of the old file if that may contain data that the new catalog lacks. A daily backup job keeps running
+// after headquarters has lost its data, and would otherwise destroy the very file that the restore needs.
 //
 // Until the catalog is restored, protectFile returns an error, so the job fails. After the restore, the
 // catalog has a new epoch (the ID of its history), and protectFile renames the old file, because the operator

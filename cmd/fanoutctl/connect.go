@@ -70,6 +70,7 @@ func (a *app) resolveTarget() (target, error) {
 		TrustDomain: cmp.Or(a.flags.tls.TrustDomain, a.env("FANOUT_TRUST_DOMAIN")),
 	}}
 
+	// Choose the addresses. An explicit --context takes precedence over FANOUT_SERVER.
 	server := a.flags.server
 	fromContext := false
 	if server == "" && a.flags.context == "" {
@@ -100,6 +101,8 @@ func (a *app) resolveTarget() (target, error) {
 	if fromContext && !t.isSocket() {
 		t.members = userconf.MembersOf(userconf.Path(a.env), name, saved)
 	}
+
+	// Take the TLS files that the flags and the environment leave open from the context.
 	usesContextTLS := fromContext || !t.servers.Loopback()
 	if hasContext && usesContextTLS {
 		t.tls.Cert = cmp.Or(t.tls.Cert, saved.TLS.Cert)

@@ -260,6 +260,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 			pinDigests(p.req, preview.GetRollout())
 		}
 
+		// This call starts the rollout.
 		r, err := a.startRollout(ctx, c, p.req)
 		if client.Lost(err) {
 			return &advice.Problem{
@@ -275,6 +276,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 			return a.finishExisting(ctx, c, p, r)
 		}
 
+		// Print the warnings that the user would otherwise miss.
 		now := time.Now()
 		doc := view.PromotionOf(r, false, &now)
 		if isTable {
