@@ -223,7 +223,8 @@ for the user. The exit code is 0 if the command is allowed, and 1 if not.`,
 					return err
 				}
 
-				doc := checkPermission(resp.GetAccess(), access.Person{Name: args[0], Teams: teams}, command, subject, version.GetGroup())
+				person := access.Person{Name: args[0], Teams: teams}
+				doc := checkPermission(resp.GetAccess(), person, command, subject, version.GetGroup())
 				if err := a.print(doc); err != nil {
 					return err
 				}
