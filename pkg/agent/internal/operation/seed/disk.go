@@ -22,16 +22,16 @@ var (
 
 // disk is the disk at the other end of an import. It is safe for concurrent use.
 type disk struct {
-	stream importStream
-	turn   wait.Lock // held from a question until its answer
+	stream     importStream
+	streamLock wait.Lock // held from a question until its answer
 }
 
 // report sends a message that has no answer.
 func (d *disk) report(ctx context.Context, m *seedv1.ImportSeedResponse) error {
-	if err := d.turn.Lock(ctx); err != nil {
+	if err := d.streamLock.Lock(ctx); err != nil {
 		return err
 	}
-	defer d.turn.Unlock()
+	defer d.streamLock.Unlock()
 	return d.stream.Send(m)
 }
 
@@ -43,18 +43,18 @@ type blob struct {
 	ref  string
 	desc *catalogv1.Descriptor
 
-	part   []byte
-	start  int64 // of part
-	hash   hash.Hash
-	hashed int64
+	part        []byte
+	partStart   int64 // of part
+	hash        hash.Hash
+	hashedBytes int64
 }
 
-// ask reads a range from the disk.
-func (b *blob) ask(off, length int64) ([]byte, error) {
-	if err := b.disk.turn.Lock(b.ctx); err != nil {
+// readRange reads a range from the disk.
+func (b *blob) readRange(off, length int64) ([]byte, error) {
+	if err := b.disk.streamLock.Lock(b.ctx); err != nil {
 		return nil, err
 	}
-	defer b.disk.turn.Unlock()
+	defer b.disk.streamLock.Unlock()
 	var answer *seedv1.ImportSeedRequest
 	err := b.disk.stream.Send(&seedv1.ImportSeedResponse{
 		Kind:   seedv1.ImportSeedResponse_KIND_READ,
@@ -90,34 +90,34 @@ func (b *blob) ReadAt(p []byte, off int64) (n int, err error) {
 		if at >= b.Size() {
 			return n, io.EOF
 		}
-		if start := at - at%partSize; b.part == nil || start != b.start {
-			if err := b.load(start); err != nil {
+		if start := at - at%partSize; b.part == nil || start != b.partStart {
+			if err := b.loadPart(start); err != nil {
 				return n, err
 			}
 		}
-		n += copy(p[n:], b.part[at-b.start:])
+		n += copy(p[n:], b.part[at-b.partStart:])
 	}
 	return n, nil
 }
 
-func (b *blob) load(start int64) error {
+func (b *blob) loadPart(start int64) error {
 	b.part = nil
-	part, err := b.ask(start, min(partSize, b.Size()-start))
+	part, err := b.readRange(start, min(partSize, b.Size()-start))
 	if err != nil {
 		return err
 	}
 	if start == 0 {
 		b.hash = digests.New(b.desc.GetDigest())
-		b.hashed = 0
+		b.hashedBytes = 0
 	}
-	if start == b.hashed {
+	if start == b.hashedBytes {
 		b.hash.Write(part)
-		b.hashed += int64(len(part))
+		b.hashedBytes += int64(len(part))
 	}
 	if start+int64(len(part)) == b.Size() && digests.Sum(b.hash) != b.desc.GetDigest() {
 		return registry.ErrDigest
 	}
 	b.part = part
-	b.start = start
+	b.partStart = start
 	return nil
 }

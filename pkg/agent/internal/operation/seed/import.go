@@ -29,77 +29,77 @@ type importStream = grpc.BidiStreamingServer[seedv1.ImportSeedRequest, seedv1.Im
 
 // ImportSeed implements the SeedService.
 func (s *Service) ImportSeed(stream importStream) error {
-	other, ctx, err := s.at(stream.Context(), s.importer())
+	client, ctx, err := s.clientFor(stream.Context(), s.importer())
 	if err != nil {
 		return err
 	}
-	if other != nil {
-		to, err := other.ImportSeed(ctx)
+	if client != nil {
+		remote, err := client.ImportSeed(ctx)
 		if err != nil {
 			return err
 		}
 		go func() { // it ends with the call, whose error comes from the other direction
-			_ = copyStream(stream.Recv, to.Send)
-			_ = to.CloseSend()
+			_ = copyStream(stream.Recv, remote.Send)
+			_ = remote.CloseSend()
 		}()
-		return copyStream(to.Recv, stream.Send)
+		return copyStream(remote.Recv, stream.Send)
 	}
 	needs, err := s.needsHere()
 	if err != nil {
 		return err
 	}
-	im := &session{Service: s, disk: &disk{stream: stream}, unusable: map[string]bool{}}
+	session := &importSession{Service: s, disk: &disk{stream: stream}, unusable: map[string]bool{}}
 	defer func() {
 		s.Content.Fetcher.NoteImport()
-		s.Events.Normal("Seeded", "", fmt.Sprintf("%s imported %s with %s from a disk", caller(ctx),
-			phrase.Count(im.blobs, "blob"), phrase.Bytes(im.bytes)))
+		s.Events.Normal("Seeded", "", fmt.Sprintf("%s imported %s with %s from a disk", callerName(ctx),
+			phrase.Count(session.importedBlobs, "blob"), phrase.Bytes(session.importedBytes)))
 	}()
 	for _, n := range needs {
 		// An import takes hours, so the record may have changed.
 		n.record, _ = s.Desired.Record(catalog.RefOf(n.record))
-		if n.record == nil || !s.lacksHere(n.record) {
+		if n.record == nil || !s.isMissingHere(n.record) {
 			continue
 		}
-		for _, t := range targets(s.Node.Catalog(), n.record) {
-			if err := im.putImage(ctx, n, t); err != nil {
+		for _, image := range fetchedImages(s.Node.Catalog(), n.record) {
+			if err := session.putImage(ctx, n, image); err != nil {
 				return err
 			}
 		}
-		if err := im.putEarlier(ctx, n); err != nil {
+		if err := session.putEarlierImage(ctx, n); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// session is the import of one disk.
-type session struct {
+// importSession is the import of one disk.
+type importSession struct {
 	*Service
 	disk *disk
 
-	mu       sync.Mutex
-	unusable map[string]bool // blobs that the disk lacks, or that are damaged there
-	blobs    int             // that were imported
-	bytes    int64
+	mu            sync.Mutex
+	unusable      map[string]bool // blobs that the disk lacks, or that are damaged there
+	importedBlobs int             // that were imported
+	importedBytes int64
 }
 
 // putImage puts the blobs of an image and its referrers that the disk has, and restarts whatever waits for them.
-func (im *session) putImage(ctx context.Context, n need, t catalog.Target) error {
+func (im *importSession) putImage(ctx context.Context, n need, image catalog.Target) error {
 	ref := catalog.RefOf(n.record)
 	blobs := map[string]*catalogv1.Descriptor{}
-	for _, top := range topManifests(t) {
-		p, _ := im.partsOf(ctx, n.record, top, n.lacking) // the list of what is left names the error
+	for _, top := range topManifests(image) {
+		p, _ := im.partsOf(ctx, n.record, top, n.lackingPlatforms) // the list of what is left names the error
 		for _, b := range slices.Concat(p.blobs, p.foreign) {
 			blobs[b.GetDigest()] = b
 		}
 	}
-	repo, err := im.location(ctx, n.record, t.Descriptor.GetDigest())
+	repo, err := im.targetRepository(ctx, n.record, image.Descriptor.GetDigest())
 	if err != nil {
-		return im.refused(ctx, ref, nil, err)
+		return im.reportRefusal(ctx, ref, nil, err)
 	}
 	release, err := im.claimSpace(ctx, ref, repo, slices.Collect(maps.Values(blobs)))
 	if err != nil {
-		return im.refused(ctx, ref, nil, err)
+		return im.reportRefusal(ctx, ref, nil, err)
 	}
 	defer release()
 	present := map[string]int64{}
@@ -107,8 +107,8 @@ func (im *session) putImage(ctx context.Context, n need, t catalog.Target) error
 	g.SetLimit(parallelBlobs)
 	for _, b := range blobs {
 		g.Go(func() error {
-			has, err := im.putBlob(gctx, ref, repo, b)
-			if has {
+			isPresent, err := im.putBlob(gctx, ref, repo, b)
+			if isPresent {
 				im.mu.Lock()
 				defer im.mu.Unlock()
 				present[b.GetDigest()] = b.GetSize()
@@ -121,7 +121,7 @@ func (im *session) putImage(ctx context.Context, n need, t catalog.Target) error
 		return err
 	}
 	err = errors.Join(err, im.Content.Local.Store.AddSizedBlobs(repo, present))
-	im.hold(ctx, ref, t.Descriptor.GetDigest(), blobs)
+	im.holdBlobs(ctx, ref, image.Descriptor.GetDigest(), blobs)
 	im.Refs.Interrupt(ref)
 	for digest := range present {
 		im.Content.Fetcher.Cancel(digest, causes.ErrChanged) // members and children wait for it, too
@@ -130,7 +130,7 @@ func (im *session) putImage(ctx context.Context, n need, t catalog.Target) error
 }
 
 // claimSpace reserves space in the registry for the blobs that it lacks and that the seed contains.
-func (im *session) claimSpace(ctx context.Context, ref catalog.Ref, repo string, blobs []*catalogv1.Descriptor) (func(), error) {
+func (im *importSession) claimSpace(ctx context.Context, ref catalog.Ref, repo string, blobs []*catalogv1.Descriptor) (func(), error) {
 	if im.Registry.Embedded == nil {
 		return func() {}, nil
 	}
@@ -140,19 +140,19 @@ func (im *session) claimSpace(ctx context.Context, ref catalog.Ref, repo string,
 		if repos, _ := store.BlobRepositories(b.GetDigest()); len(repos) > 0 {
 			continue
 		}
-		if _, err := (&blob{ctx: ctx, disk: im.disk, ref: ref.String(), desc: b}).ask(0, 0); err == nil {
+		if _, err := (&blob{ctx: ctx, disk: im.disk, ref: ref.String(), desc: b}).readRange(0, 0); err == nil {
 			missing[b.GetDigest()] = b.GetSize()
 		}
 	}
 	return im.Space.Claim(ctx, &space.Claim{Repo: store.Name(repo), Missing: missing})
 }
 
-// putEarlier puts the blobs of an earlier image of a tag, if the disk has that one in place of the current one. They are
+// putEarlierImage puts the blobs of an earlier image of a tag, if the disk has that one in place of the current one. They are
 // the bases for deltas.
-func (im *session) putEarlier(ctx context.Context, n need) error {
+func (im *importSession) putEarlierImage(ctx context.Context, n need) error {
 	ref := catalog.RefOf(n.record)
 	store := im.Content.Local.Store
-	current, _ := im.partsOf(ctx, n.record, n.record.GetTarget(), n.lacking)
+	current, _ := im.partsOf(ctx, n.record, n.record.GetTarget(), n.lackingPlatforms)
 	if !slices.ContainsFunc(current.blobs, func(b *catalogv1.Descriptor) bool {
 		repos, _ := store.BlobRepositories(b.GetDigest())
 		return len(repos) == 0
@@ -161,16 +161,16 @@ func (im *session) putEarlier(ctx context.Context, n need) error {
 	}
 	for _, digest := range n.record.GetHistory() {
 		top := &catalogv1.Descriptor{Digest: digest}
-		_, err := (&blob{ctx: ctx, disk: im.disk, ref: ref.String(), desc: top}).ask(0, 0)
+		_, err := (&blob{ctx: ctx, disk: im.disk, ref: ref.String(), desc: top}).readRange(0, 0)
 		if errors.Is(err, errAbsent) || im.Node.Catalog().Purged(ref.Repository, digest) {
 			continue
 		} else if err != nil {
 			return err
 		}
-		earlier, _ := im.partsOf(ctx, n.record, top, n.lacking)
+		earlier, _ := im.partsOf(ctx, n.record, top, n.lackingPlatforms)
 		release, err := im.claimSpace(ctx, ref, ref.Repository, earlier.blobs)
 		if err != nil {
-			return im.refused(ctx, ref, nil, err)
+			return im.reportRefusal(ctx, ref, nil, err)
 		}
 		defer release()
 		present := map[string]int64{}
@@ -186,8 +186,8 @@ func (im *session) putEarlier(ctx context.Context, n need) error {
 	return nil
 }
 
-// hold keeps what the registry has of an image from garbage collection, since its tag may wait for days.
-func (im *session) hold(ctx context.Context, ref catalog.Ref, digest string, blobs map[string]*catalogv1.Descriptor) {
+// holdBlobs keeps what the registry has of an image from garbage collection, since its tag may wait for days.
+func (im *importSession) holdBlobs(ctx context.Context, ref catalog.Ref, digest string, blobs map[string]*catalogv1.Descriptor) {
 	if !im.Desired.MayHoldPrivately() {
 		return
 	}
@@ -200,8 +200,8 @@ func (im *session) hold(ctx context.Context, ref catalog.Ref, digest string, blo
 	}
 }
 
-// location returns the repository into which a delivery puts the content of an image.
-func (im *session) location(ctx context.Context, record *catalogv1.Record, digest string) (string, error) {
+// targetRepository returns the repository into which a delivery puts the content of an image.
+func (im *importSession) targetRepository(ctx context.Context, record *catalogv1.Record, digest string) (string, error) {
 	frozen, _ := im.Desired.Frozen(record)
 	if im.Desired.StagesPrivately() && (frozen != nil || digest != catalog.ShownBy(record, im.Config.Group)) {
 		return im.Registry.LocationAhead(ctx, record.GetRepository(), digest)
@@ -210,21 +210,21 @@ func (im *session) location(ctx context.Context, record *catalogv1.Record, diges
 }
 
 // putBlob reports whether the disk has a blob, and the repository has it now. An error ends the import.
-func (im *session) putBlob(ctx context.Context, ref catalog.Ref, repo string, b *catalogv1.Descriptor) (bool, error) {
+func (im *importSession) putBlob(ctx context.Context, ref catalog.Ref, repo string, b *catalogv1.Descriptor) (bool, error) {
 	im.mu.Lock()
 	unusable := im.unusable[b.GetDigest()]
 	im.mu.Unlock()
 	if unusable {
 		return false, nil
 	}
-	read, err := im.upload(ctx, repo, &blob{ctx: ctx, disk: im.disk, ref: ref.String(), desc: b})
+	wasRead, err := im.upload(ctx, repo, &blob{ctx: ctx, disk: im.disk, ref: ref.String(), desc: b})
 	damaged := errors.Is(err, registry.ErrDigest)
 	im.mu.Lock()
 	if damaged || errors.Is(err, errAbsent) {
 		im.unusable[b.GetDigest()] = true
-	} else if read {
-		im.blobs++
-		im.bytes += b.GetSize()
+	} else if wasRead {
+		im.importedBlobs++
+		im.importedBytes += b.GetSize()
 	}
 	im.mu.Unlock()
 	switch {
@@ -237,8 +237,8 @@ func (im *session) putBlob(ctx context.Context, ref catalog.Ref, repo string, b 
 			Blob: b,
 		})
 	case err != nil:
-		return false, im.refused(ctx, ref, b, err)
-	case read:
+		return false, im.reportRefusal(ctx, ref, b, err)
+	case wasRead:
 		return true, im.disk.report(ctx, &seedv1.ImportSeedResponse{
 			Kind: seedv1.ImportSeedResponse_KIND_IMPORTED,
 			Ref:  ref.String(),
@@ -250,9 +250,9 @@ func (im *session) putBlob(ctx context.Context, ref catalog.Ref, repo string, b 
 
 // upload puts a blob of the disk into a repository, and reports whether its bytes were needed for that. It asks the
 // registry and not the store, because a garbage collection may have removed what an earlier import brought.
-func (im *session) upload(ctx context.Context, repo string, b *blob) (read bool, err error) {
+func (im *importSession) upload(ctx context.Context, repo string, b *blob) (wasRead bool, err error) {
 	digest := b.desc.GetDigest()
-	if _, err := b.ask(0, 0); err != nil {
+	if _, err := b.readRange(0, 0); err != nil {
 		return false, err
 	}
 	if size, err := im.Registry.CheckBlob(ctx, repo, digest, b.Size()); err == nil && size == b.Size() {
@@ -261,16 +261,16 @@ func (im *session) upload(ctx context.Context, repo string, b *blob) (read bool,
 	if err := im.Registry.EnsureRepository(ctx, repo); err != nil {
 		return false, err
 	}
-	from, _ := im.Content.Local.Store.BlobRepositories(digest)
-	mounted, err := im.Registry.PushBlob(ctx, repo, digest, b, from...)
+	mountSources, _ := im.Content.Local.Store.BlobRepositories(digest)
+	mounted, err := im.Registry.PushBlob(ctx, repo, digest, b, mountSources...)
 	if err == nil {
 		im.Space.Progress(digest, 0)
 	}
 	return !mounted && err == nil, err
 }
 
-// refused reports an error of the registry, such as a full quota. It ends the import only if nothing else can succeed.
-func (im *session) refused(ctx context.Context, ref catalog.Ref, b *catalogv1.Descriptor, err error) error {
+// reportRefusal reports an error of the registry, such as a full quota. It ends the import only if nothing else can succeed.
+func (im *importSession) reportRefusal(ctx context.Context, ref catalog.Ref, b *catalogv1.Descriptor, err error) error {
 	if errors.Is(err, errClient) || ctx.Err() != nil {
 		return err
 	}

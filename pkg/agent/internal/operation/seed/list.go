@@ -34,8 +34,8 @@ const healthBatch = 1000
 // need is a record, and the values of subscribe.platforms at the sites that lack it and at those that have it. Each
 // value is joined by spaces.
 type need struct {
-	record       *catalogv1.Record
-	lacking, has []string
+	record                             *catalogv1.Record
+	lackingPlatforms, presentPlatforms []string
 }
 
 // ListSeed implements the SeedService. The root lists for groups below, because only it knows what they report.
@@ -43,21 +43,21 @@ func (s *Service) ListSeed(req *seedv1.ListSeedRequest, out grpc.ServerStreaming
 	group := strings.TrimRight(req.GetGroup(), "/")
 	site := s.importer()
 	if group != "" {
-		if err := s.needRegistry(); err != nil && !peers.Forwarded(out.Context()) { // this agent is to send the content
+		if err := s.requireRegistry(); err != nil && !peers.Forwarded(out.Context()) { // this agent is to send the content
 			return err
 		}
 		site = s.Node.Roster().Root
 	}
-	other, ctx, err := s.at(out.Context(), site)
+	client, ctx, err := s.clientFor(out.Context(), site)
 	if err != nil {
 		return err
 	}
-	if other != nil {
-		from, err := other.ListSeed(ctx, req)
+	if client != nil {
+		remote, err := client.ListSeed(ctx, req)
 		if err != nil {
 			return err
 		}
-		return copyStream(from.Recv, out.Send)
+		return copyStream(remote.Recv, out.Send)
 	}
 	var needs []need
 	if group == "" {
@@ -70,7 +70,7 @@ func (s *Service) ListSeed(req *seedv1.ListSeedRequest, out grpc.ServerStreaming
 	}
 	l := &lister{Service: s, group: group, snap: s.Node.Catalog(), listed: map[string]bool{}, denied: map[string]bool{}}
 	for _, n := range needs {
-		l.leaveOutDelivered(ctx, n)
+		l.excludeDelivered(ctx, n)
 	}
 	for _, n := range needs {
 		if err := l.list(ctx, n, out.Send); err != nil {
@@ -82,7 +82,7 @@ func (s *Service) ListSeed(req *seedv1.ListSeedRequest, out grpc.ServerStreaming
 
 // needsHere returns the records whose content this site lacks, the newest first.
 func (s *Service) needsHere() (needs []need, _ error) {
-	if err := s.needRegistry(); err != nil {
+	if err := s.requireRegistry(); err != nil {
 		return nil, err
 	}
 	snap := s.Node.Catalog()
@@ -96,9 +96,9 @@ func (s *Service) needsHere() (needs []need, _ error) {
 	platforms := []string{strings.Join(s.Config.Subscribe.Platforms, " ")}
 	for repo := range snap.Repositories("**") {
 		for ref, revision := range snap.Refs(repo) {
-			if s.awaits(ref, revision) {
-				if record, _ := snap.Get(ref); s.lacksHere(record) {
-					needs = append(needs, need{record: record, lacking: platforms})
+			if s.isUndelivered(ref, revision) {
+				if record, _ := snap.Get(ref); s.isMissingHere(record) {
+					needs = append(needs, need{record: record, lackingPlatforms: platforms})
 				}
 			}
 		}
@@ -106,8 +106,8 @@ func (s *Service) needsHere() (needs []need, _ error) {
 	return newestFirst(needs), nil
 }
 
-// awaits reports whether this site has still to deliver a record. It needs no decoded record.
-func (s *Service) awaits(ref catalog.Ref, revision uint64) bool {
+// isUndelivered reports whether this site has still to deliver a record. It needs no decoded record.
+func (s *Service) isUndelivered(ref catalog.Ref, revision uint64) bool {
 	switch s.Refs.Pending(ref).GetState() {
 	case refs.Held, refs.Accepted, refs.Drifted:
 		return false
@@ -117,9 +117,9 @@ func (s *Service) awaits(ref catalog.Ref, revision uint64) bool {
 	return true
 }
 
-func (s *Service) lacksHere(record *catalogv1.Record) bool {
+func (s *Service) isMissingHere(record *catalogv1.Record) bool {
 	ref := catalog.RefOf(record)
-	return s.awaits(ref, record.GetRevision()) && !s.Desired.MayLack(s.Config.Site, record) && s.Desired.Keeps(ref) &&
+	return s.isUndelivered(ref, record.GetRevision()) && !s.Desired.MayLack(s.Config.Site, record) && s.Desired.Keeps(ref) &&
 		!s.Desired.Shadows(ref.Repository) && s.Node.CheckRecord(record) == nil
 }
 
@@ -130,7 +130,7 @@ func (s *Service) needsBelow(group string) (needs []need, _ error) {
 		return nil, status.Errorf(codes.Unavailable, "group %s has no root now", s.Config.Group)
 	}
 	if _, known := snap.Group(group); !known {
-		return nil, s.unknownGroup(group)
+		return nil, s.unknownGroupError(group)
 	}
 	groups := s.Node.Subtree(group)
 	subscribed := func(repo string) bool {
@@ -144,22 +144,24 @@ func (s *Service) needsBelow(group string) (needs []need, _ error) {
 		view := s.Node.Health(names...)
 		for i, record := range batch {
 			n := need{record: record}
-			for _, h := range view.Sites {
-				if h.GetRegistryType() == "none" || !grouppath.Within(h.GetGroup(), group) {
+			for _, health := range view.Sites {
+				if health.GetRegistryType() == "none" || !grouppath.Within(health.GetGroup(), group) {
 					continue
 				}
-				switch states.Of(s.SiteRef(view, h, names[i], record)) {
+				switch states.Of(s.SiteRef(view, health, names[i], record)) {
 				case states.Unsubscribed, states.Expired, states.Accepted, states.Drifted: // the first includes grants, keep and tag filters
 				case states.Delivered, states.Held:
-					if h.GetGroup() == group { // what a group below has would still cross the link
-						n.has = with(n.has, h.GetPlatforms())
+					if health.GetGroup() == group { // what a group below has would still cross the link
+						n.presentPlatforms = addPlatforms(n.presentPlatforms, health.GetPlatforms())
 					}
 				default:
-					n.lacking = with(n.lacking, h.GetPlatforms())
+					n.lackingPlatforms = addPlatforms(n.lackingPlatforms, health.GetPlatforms())
 				}
 			}
-			n.lacking = slices.DeleteFunc(n.lacking, func(p string) bool { return slices.Contains(n.has, p) || slices.Contains(n.has, "") })
-			if len(n.lacking)+len(n.has) > 0 {
+			n.lackingPlatforms = slices.DeleteFunc(n.lackingPlatforms, func(p string) bool {
+				return slices.Contains(n.presentPlatforms, p) || slices.Contains(n.presentPlatforms, "")
+			})
+			if len(n.lackingPlatforms)+len(n.presentPlatforms) > 0 {
 				needs = append(needs, n)
 			}
 		}
@@ -189,7 +191,7 @@ func batches(snap *catalog.Snapshot, wanted func(repo string) bool) iter.Seq[[]*
 	}
 }
 
-func (s *Service) unknownGroup(group string) error {
+func (s *Service) unknownGroupError(group string) error {
 	view := s.Node.Health()
 	switch {
 	case grouppath.Within(s.Config.Group, group):
@@ -204,7 +206,7 @@ func (s *Service) unknownGroup(group string) error {
 			"agent first; 'fanoutctl tree' lists the groups"))
 }
 
-func with(values, platforms []string) []string {
+func addPlatforms(values, platforms []string) []string {
 	if p := strings.Join(platforms, " "); !slices.Contains(values, p) {
 		return append(values, p)
 	}
@@ -216,8 +218,8 @@ func newestFirst(needs []need) []need {
 	return needs
 }
 
-// targets returns the images of a record that sites fetch: also staged ones, but none that has expired or was purged.
-func targets(snap *catalog.Snapshot, record *catalogv1.Record) []catalog.Target {
+// fetchedImages returns the images of a record that sites fetch: also staged ones, but none that has expired or was purged.
+func fetchedImages(snap *catalog.Snapshot, record *catalogv1.Record) []catalog.Target {
 	return slices.DeleteFunc(catalog.Content(record), func(t catalog.Target) bool {
 		digest := t.Descriptor.GetDigest()
 		return catalog.Optional(record) || digest == catalog.ExpiredBase(record) || snap.Purged(record.GetRepository(), digest)
@@ -229,11 +231,11 @@ func topManifests(t catalog.Target) []*catalogv1.Descriptor {
 	return append([]*catalogv1.Descriptor{t.Descriptor}, t.Referrers...)
 }
 
-// parts are what lies under a root, each digest once.
-type parts struct{ manifests, blobs, foreign []*catalogv1.Descriptor }
+// imageParts are what lies under a root, each digest once.
+type imageParts struct{ manifests, blobs, foreign []*catalogv1.Descriptor }
 
 // partsOf returns the parts under a root that sites with some values of subscribe.platforms need.
-func (s *Service) partsOf(ctx context.Context, record *catalogv1.Record, top *catalogv1.Descriptor, platforms []string) (parts, error) {
+func (s *Service) partsOf(ctx context.Context, record *catalogv1.Record, top *catalogv1.Descriptor, platforms []string) (imageParts, error) {
 	get := func(ctx context.Context, digest string) (registry.Manifest, error) {
 		m, err := s.Content.Local.ReadManifest(ctx, record.GetRepository(), digest)
 		if err != nil {
@@ -247,7 +249,7 @@ func (s *Service) partsOf(ctx context.Context, record *catalogv1.Record, top *ca
 		}
 		return registry.Manifest(m), err
 	}
-	var all parts
+	var all imageParts
 	seen := map[string]bool{}
 	add := func(to *[]*catalogv1.Descriptor, list ...*catalogv1.Descriptor) {
 		for _, d := range list {
@@ -285,11 +287,11 @@ type lister struct {
 	denied map[string]bool // repositories that the caller may not read
 }
 
-// leaveOutDelivered notes the blobs of a record that the group has. What can't be read now is listed again at worst.
-func (l *lister) leaveOutDelivered(ctx context.Context, n need) {
-	for _, t := range targets(l.snap, n.record) {
+// excludeDelivered notes the blobs of a record that the group has. What can't be read now is listed again at worst.
+func (l *lister) excludeDelivered(ctx context.Context, n need) {
+	for _, t := range fetchedImages(l.snap, n.record) {
 		for _, top := range topManifests(t) {
-			p, _ := l.partsOf(ctx, n.record, top, n.has)
+			p, _ := l.partsOf(ctx, n.record, top, n.presentPlatforms)
 			for _, b := range p.blobs {
 				l.listed[b.GetDigest()] = true
 			}
@@ -300,8 +302,8 @@ func (l *lister) leaveOutDelivered(ctx context.Context, n need) {
 // list sends the images of a record that is lacking.
 func (l *lister) list(ctx context.Context, n need, send func(*seedv1.ListSeedResponse) error) error {
 	ref := catalog.RefOf(n.record)
-	images := targets(l.snap, n.record)
-	if len(n.lacking) == 0 || len(images) == 0 || l.denied[ref.Repository] {
+	images := fetchedImages(l.snap, n.record)
+	if len(n.lackingPlatforms) == 0 || len(images) == 0 || l.denied[ref.Repository] {
 		return nil
 	}
 	if l.group != "" {
@@ -317,10 +319,10 @@ func (l *lister) list(ctx context.Context, n need, send func(*seedv1.ListSeedRes
 				Root:   top,
 				Tagged: top.GetDigest() == catalog.ShownBy(n.record, l.group),
 			}
-			if p, err := l.partsOf(ctx, n.record, top, n.lacking); err != nil {
+			if p, err := l.partsOf(ctx, n.record, top, n.lackingPlatforms); err != nil {
 				image.Problem = "its manifests can't be read: " + wording.Error(err)
 			} else {
-				image.Manifests, image.Blobs = p.manifests, l.unlisted(p)
+				image.Manifests, image.Blobs = p.manifests, l.takeUnlisted(p)
 			}
 			if err := send(image); err != nil {
 				return err
@@ -330,8 +332,8 @@ func (l *lister) list(ctx context.Context, n need, send func(*seedv1.ListSeedRes
 	return nil
 }
 
-// unlisted returns the blobs that are lacking and not listed yet. A foreign layer counts only if this site has it.
-func (l *lister) unlisted(p parts) (blobs []*catalogv1.Descriptor) {
+// takeUnlisted returns the blobs that are lacking and not listed yet. A foreign layer counts only if this site has it.
+func (l *lister) takeUnlisted(p imageParts) (blobs []*catalogv1.Descriptor) {
 	for i, b := range slices.Concat(p.blobs, p.foreign) {
 		if l.listed[b.GetDigest()] {
 			continue

@@ -56,7 +56,7 @@ func (s *Service) ReadSeed(req *seedv1.ReadSeedRequest, out grpc.ServerStreaming
 	if err != nil {
 		return err
 	}
-	if err := s.needRegistry(); err != nil {
+	if err := s.requireRegistry(); err != nil {
 		return err
 	}
 	record, _ := s.Desired.Record(ref)
@@ -66,19 +66,19 @@ func (s *Service) ReadSeed(req *seedv1.ReadSeedRequest, out grpc.ServerStreaming
 	if req.GetManifest() {
 		m, err := s.Content.Local.ReadManifest(ctx, ref.Repository, req.GetDigest())
 		if err != nil {
-			return s.unread(ctx, err)
+			return s.readError(ctx, err)
 		}
 		return out.Send(&seedv1.ReadSeedResponse{Data: m.Content[min(max(req.GetOffset(), 0), int64(len(m.Content))):]})
 	}
 	blob, err := s.Content.OpenBlob(ctx, ref.Repository, req.GetDigest(), req.GetOffset(), -1)
 	if err != nil {
-		return s.unread(ctx, err)
+		return s.readError(ctx, err)
 	}
 	defer blob.Close()
 	for {
 		data, err := io.ReadAll(io.LimitReader(blob, partSize))
 		if err != nil {
-			return s.unread(ctx, err)
+			return s.readError(ctx, err)
 		}
 		if len(data) == 0 {
 			return nil
@@ -89,9 +89,9 @@ func (s *Service) ReadSeed(req *seedv1.ReadSeedRequest, out grpc.ServerStreaming
 	}
 }
 
-// unread returns the error for content that could not be read. With codes.NotFound the client continues with other
+// readError returns the error for content that could not be read. With codes.NotFound the client continues with other
 // content.
-func (s *Service) unread(ctx context.Context, err error) error {
+func (s *Service) readError(ctx context.Context, err error) error {
 	if down := s.checkRegistry(ctx); down != nil {
 		return down
 	}
@@ -108,7 +108,7 @@ func (s *Service) checkRegistry(ctx context.Context) error {
 	return nil
 }
 
-func (s *Service) needRegistry() error {
+func (s *Service) requireRegistry() error {
 	if s.Registry == nil {
 		return status.Errorf(codes.FailedPrecondition, "%s is a witness and has no registry; use --server to connect to "+
 			"another member of %s", s.Config.Site, s.Config.Group)
@@ -116,9 +116,9 @@ func (s *Service) needRegistry() error {
 	return nil
 }
 
-// at returns a client of another member, and the context for a call in the name of the caller. The client is nil if
+// clientFor returns a client of another member, and the context for a call in the name of the caller. The client is nil if
 // this agent answers the call itself.
-func (s *Service) at(ctx context.Context, site string) (seedv1.SeedServiceClient, context.Context, error) {
+func (s *Service) clientFor(ctx context.Context, site string) (seedv1.SeedServiceClient, context.Context, error) {
 	if err := s.Node.CheckReplayed(); err != nil || site == "" || site == s.Config.Site || peers.Forwarded(ctx) {
 		return nil, ctx, err
 	}
@@ -126,7 +126,7 @@ func (s *Service) at(ctx context.Context, site string) (seedv1.SeedServiceClient
 	if err != nil {
 		return nil, ctx, status.Errorf(codes.Unavailable, "%s can't be reached: %s", site, wording.Error(err))
 	}
-	return seedv1.NewSeedServiceClient(conn), peers.OnBehalf(ctx, caller(ctx)), nil
+	return seedv1.NewSeedServiceClient(conn), peers.OnBehalf(ctx, callerName(ctx)), nil
 }
 
 // importer returns the member that imports for this group. A disk takes the place of the link, so that is the carrier,
@@ -138,7 +138,7 @@ func (s *Service) importer() string {
 	return s.Node.Roster().Carrier
 }
 
-func caller(ctx context.Context) string {
+func callerName(ctx context.Context) string {
 	if c, ok := guard.From(ctx); ok {
 		return c.Name
 	}
