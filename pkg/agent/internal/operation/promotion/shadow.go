@@ -20,8 +20,9 @@ func (pl *Planner) describeShadowedTags(
 	const maxRefs = 3
 	var refs []string
 	for i, item := range r.GetItems() {
-		if rollout.OnlyWatches(takeovers, health, item.GetRepository()) && pl.Overview.InScope(health.GetGroup(), item.GetRepository()) &&
-			served[i] != item.GetTarget().GetDigest() {
+		isShadowed := rollout.OnlyWatches(takeovers, health, item.GetRepository()) &&
+			pl.Overview.InScope(health.GetGroup(), item.GetRepository())
+		if isShadowed && served[i] != item.GetTarget().GetDigest() {
 			refs = append(refs, item.GetRepository()+":"+item.GetTag())
 		}
 	}
@@ -43,7 +44,8 @@ func (pl *Planner) isAllInShadowMode(r *catalogv1.Rollout) bool {
 	takeovers := catalog.Takeovers(pl.Node.Catalog().Access())
 	hasShadowSite := false
 	for _, h := range pl.Node.Health().Sites {
-		isInRollout := slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == h.GetGroup() })
+		isSiteGroup := func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == h.GetGroup() }
+		isInRollout := slices.ContainsFunc(r.GetGroups(), isSiteGroup)
 		if !isInRollout || h.GetRegistryType() == "none" {
 			continue
 		}
