@@ -112,6 +112,8 @@ func imagesOfItems(items []*catalogv1.RolloutItem) (images []*adminv1.VersionCha
 func (a *app) awaitSignatures(
 	ctx context.Context, c *client.Client, rollout *catalogv1.Rollout, image *adminv1.VersionChange,
 ) ([]*adminv1.SiteRef, error) {
+	// A site needs no waiting if it is not part of the rollout, has nothing pending, or should have another
+	// image.
 	isComplete := func(s *adminv1.SiteRef) bool {
 		inPlan := slices.ContainsFunc(rollout.GetGroups(), func(g *catalogv1.RolloutGroup) bool {
 			return g.GetGroup() == s.GetGroup()

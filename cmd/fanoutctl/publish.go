@@ -187,6 +187,9 @@ func (a *app) publish(ctx context.Context, refs []string, options *adminv1.Publi
 
 				req := proto.CloneOf(options)
 				req.Ref = ref
+
+				// ExactRef publishes the tag only if it has the digest. In Ref, the same text would pin the
+				// digest.
 				if hasTagAndDigest(ref) && req.GetPinFor() == nil {
 					req.Ref = ""
 					req.ExactRef = ref
@@ -284,6 +287,7 @@ func (a *app) publishOne(
 		defer cancel()
 	}
 
+	// responded allows retryOnDisconnect to retry. It is set only while the command waits for a published ref.
 	responded := false
 	holdsSlot := false
 	defer func() {
@@ -321,6 +325,8 @@ func (a *app) publishOne(
 		})
 	}
 
+	// attempt calls the agent. If the ref was published but no slot was free, it waits for a slot and calls
+	// again.
 	attempt := func(ctx context.Context) error {
 		err := callPublish(ctx)
 		if errors.Is(err, errNoSlot) {
@@ -466,6 +472,7 @@ func (p publishResult) verdict(ref string, wait bool) (code int, text, hint stri
 
 	switch {
 	case p.goal != nil && p.lastResponse.GetCopies() >= p.lastResponse.GetCopiesWanted():
+		// Headquarters has enough copies, so the goal alone decides.
 		code, text = p.goalVerdict()
 		return code, text, whereHint
 	case p.err == nil && wait && !counts.Complete():

@@ -37,6 +37,7 @@ type app struct {
 	canAsk bool
 
 	flags globalFlags
+	// peers checks that each configured address still leads to the agent that has answered there before.
 	peers peers
 
 	// expiryWarning ensures that the warning about the user's expiring certificate is printed only once.
@@ -436,6 +437,7 @@ func (a *app) retryOnDisconnect(
 // style returns the style of text for stdout.
 func (a *app) style() view.Style { return styleOf(a.stdoutCaps) }
 
+// styleOf returns the style of text for an output with the given capabilities.
 func styleOf(caps screen.Caps) view.Style {
 	width, _ := caps.Size()
 	return view.Style{Color: caps.Color, Width: width}
@@ -502,6 +504,7 @@ type display struct {
 	lastText string
 }
 
+// newDisplay returns a display for stdout.
 func (a *app) newDisplay() *display {
 	p := &display{app: a}
 	if a.flags.output == "table" && a.stdoutCaps.Terminal {
@@ -518,6 +521,7 @@ func (p *display) show(doc document) error {
 		}
 		return p.app.printLine(doc)
 	}
+
 	p.lastText = p.app.textOf(doc, p.app.stdoutCaps)
 	return p.frame.Draw(p.lastText)
 }

@@ -16,9 +16,11 @@ import (
 // siteTally counts the sites that subscribe to a ref by their state.
 type siteTally struct {
 	states.Count
-	byState map[states.Ref]int // nil if only the counts are known
+	// byState has the number of sites in each state. It is nil if only the totals in Count are known.
+	byState map[states.Ref]int
 }
 
+// tallyOf counts the sites by their state.
 func tallyOf(sites []view.Site) siteTally {
 	t := siteTally{byState: map[states.Ref]int{}}
 	for _, s := range sites {
@@ -28,12 +30,13 @@ func tallyOf(sites []view.Site) siteTally {
 	return t
 }
 
-// hasOnlyRetriesLeft reports whether some sites have failed, and nothing else is left to wait for.
+// hasOnlyRetriesLeft reports whether some sites have failed, and all others are finished. Further waiting then
+// helps only if a retry succeeds.
 func (t siteTally) hasOnlyRetriesLeft() bool {
 	return t.Failed > 0 && t.Delivered+t.Failed+t.Left >= t.Sites
 }
 
-// describeUndelivered describes the sites that are not delivered.
+// describeUndelivered returns a phrase that counts the sites that lack the ref, by reason.
 func (t siteTally) describeUndelivered() string {
 	var parts []string
 	addPart := func(n int, what string) {
@@ -41,6 +44,9 @@ func (t siteTally) describeUndelivered() string {
 			parts = append(parts, fmt.Sprintf("%d %s", n, what))
 		}
 	}
+
+	// Count.Left counts all sites that will not change by themselves. Apart from these three states, they are
+	// the sites at which somebody has changed the tag.
 	held := t.byState[states.Held]
 	expired := t.byState[states.Expired]
 	unpublished := t.byState[states.Unpublished]
@@ -49,6 +55,7 @@ func (t siteTally) describeUndelivered() string {
 	addPart(held, "held by a wave, a freeze or a pending decision")
 	addPart(expired, "won't get it, since headquarters has deleted the tag")
 	addPart(unpublished, "with a newer push that is not published")
+
 	if len(parts) == 0 {
 		return "the state of the others is unknown"
 	}
@@ -89,7 +96,8 @@ func (a *app) awaitDeletion(ctx context.Context, c *client.Client, ref string, r
 	return last, explainError(ctx, c, err)
 }
 
-// deletionVerdict returns the error for the result of a deletion, with the exit code.
+// deletionVerdict returns an error with the exit code unless a tag was deleted at all sites. last and err are
+// the results of awaitDeletion. For a deletion, a site counts as delivered when the tag is gone there.
 func deletionVerdict(ref string, resp *adminv1.UnpublishResponse, last *adminv1.WhereResponse, err error) error {
 	counts := tallyOf(view.SitesOf(last.GetSites()))
 	whereHint := "To see the reason, run: fanoutctl where " + ref
@@ -110,6 +118,7 @@ func deletionVerdict(ref string, resp *adminv1.UnpublishResponse, last *adminv1.
 	case errors.Is(err, errTimeout):
 		return &exitError{code: exitTimeout, text: "timed out: " + summary + "deletion at the others continues", hint: whereHint}
 	}
+
 	var problem *advice.Problem
 	hint := ""
 	if errors.As(err, &problem) {
@@ -122,7 +131,7 @@ func deletionVerdict(ref string, resp *adminv1.UnpublishResponse, last *adminv1.
 	}
 }
 
-// unpublish deletes a tag. With wait, it returns when all sites have deleted it.
+// completedShare returns have divided by want, for a progress bar. It returns 1 if nothing is wanted.
 func completedShare(have, want int) float64 {
 	if want <= 0 {
 		return 1
