@@ -37,7 +37,8 @@ func (a *app) finishPromotion(
 // returns the result of the promotion.
 func (a *app) finishExisting(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
 	if started.GetRollout().GetPhase() != catalog.RolloutSucceeded {
-		return a.finishPromotion(ctx, c, p, started, a.continueRelease(ctx, c, p, started))
+		result := a.continueRelease(ctx, c, p, started)
+		return a.finishPromotion(ctx, c, p, started, result)
 	}
 
 	// Wait for the signatures first. Otherwise the output would report that a site does not serve the image,
@@ -47,7 +48,8 @@ func (a *app) finishExisting(ctx context.Context, c *client.Client, p *promotion
 		return context.Cause(ctx)
 	}
 
-	result := a.applySkipOffline(ctx, c, p, started, a.continueRelease(ctx, c, p, started))
+	result := a.continueRelease(ctx, c, p, started)
+	result = a.applySkipOffline(ctx, c, p, started, result)
 	return cmp.Or(result, signaturesErr)
 }
 
@@ -69,6 +71,7 @@ func (a *app) checkSignatures(ctx context.Context, c *client.Client, p *promotio
 		ref := screen.Clean(image.GetRef())
 		switch {
 		case len(lacking) == 0:
+			// All sites have the whole image.
 		case p.req.GetSkipOffline() && !slices.ContainsFunc(lacking, isOnline):
 			fmt.Fprintf(a.stderr, "Not seen to have %s with its signatures (offline): %s\n", ref, formatSitesOf(lacking))
 		default:
@@ -123,7 +126,7 @@ func (a *app) awaitSignatures(
 	}
 	isOnItsWay := func(s *adminv1.SiteRef) bool { return !s.GetOffline() && !isStuck(s) }
 
-	printed := textSet{}
+	printedNote := false
 	for {
 		resp, err := client.One(ctx, c.Where, &adminv1.WhereRequest{Ref: image.GetRef(), Reported: true})
 		lacking := slices.DeleteFunc(resp.GetSites(), isComplete)
@@ -135,10 +138,14 @@ func (a *app) awaitSignatures(
 			return nil, nil // The ref was deleted in the meantime.
 		case err != nil && !client.Lost(err) && ctx.Err() == nil:
 			return nil, err
-		case isCurrent && !slices.ContainsFunc(lacking, isOnItsWay):
+		case !isCurrent:
+		// Ask again.
+		case !slices.ContainsFunc(lacking, isOnItsWay):
 			return lacking, nil
-		case isCurrent && printed.add(image.GetRef()):
-			fmt.Fprintf(a.stderr, "Waiting for %s with its signatures at %s\n", screen.Clean(image.GetRef()), formatSitesOf(lacking))
+		case !printedNote:
+			printedNote = true
+			fmt.Fprintf(a.stderr, "Waiting for %s with its signatures at %s\n",
+				screen.Clean(image.GetRef()), formatSitesOf(lacking))
 		}
 
 		if !wait.Sleep(ctx, sitePollInterval) {

@@ -30,6 +30,8 @@ const (
 	// maxWatchedRefs is the maximum number of published refs whose delivery the command watches at the same
 	// time. The limit does not delay the delivery of the other refs.
 	maxWatchedRefs = 64
+	// maxReservedTime is the maximum part of --timeout that is kept for asking which sites lack a ref.
+	maxReservedTime = 2 * time.Second
 )
 
 const publishHelp = `Publish the image that the registry at headquarters has for each REF (REPOSITORY:TAG). The command
@@ -73,6 +75,7 @@ func (a *app) publishCommand() *cobra.Command {
 	var existing existingFlags
 	var pins pinFlags
 	var goals goalFlags
+	checkRefs := argsBetween(1, unlimitedArgs, "at least one REF, or --existing")
 
 	cmd := &cobra.Command{
 		Use:   "publish REF… | --existing [PATTERN…]",
@@ -87,7 +90,7 @@ func (a *app) publishCommand() *cobra.Command {
   kubectl get pods -A -o jsonpath='{..imageID}' | fanoutctl publish -f - --for 30d
   fanoutctl publish --existing --dry-run
   fanoutctl publish --existing 'team/**' --wait`,
-		Args:              pins.wrapArgsCheck(existing.wrapArgsCheck(argsBetween(1, unlimitedArgs, "at least one REF, or --existing"))),
+		Args:              pins.wrapArgsCheck(existing.wrapArgsCheck(checkRefs)),
 		ValidArgsFunction: a.completeRefs(unlimitedArgs),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			namesNoRefs := existing.enabled || pins.file != ""
@@ -178,7 +181,7 @@ func (a *app) publish(ctx context.Context, refs []string, options *adminv1.Publi
 		for i, ref := range refs {
 			// The next ref may start as soon as this one is published, even if its delivery is still watched.
 			releaseSlot := func() {}
-			if publishSlots.acquire(ctx) == nil {
+			if err := publishSlots.acquire(ctx); err == nil {
 				releaseSlot = sync.OnceFunc(publishSlots.release)
 			}
 
@@ -279,11 +282,11 @@ func (a *app) publishOne(
 	ref := cmp.Or(req.GetRef(), req.GetExactRef())
 	wait := req.GetWait()
 	if deadline, ok := ctx.Deadline(); ok && wait {
-		// End the wait a little before the deadline, so that there is time left to ask which sites lack the
-		// ref.
+		// End the wait a little before the deadline, so that there is time left to ask which sites lack the ref.
 		left := time.Until(deadline)
+		reserved := min(left/5, maxReservedTime)
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeoutCause(ctx, left-min(left/5, 2*time.Second), errTimeout)
+		ctx, cancel = context.WithTimeoutCause(ctx, left-reserved, errTimeout)
 		defer cancel()
 	}
 
@@ -349,26 +352,34 @@ func (a *app) publishOne(
 		}
 		return err
 	}
-	result.err = explainError(ctx, c, a.retryOnDisconnect(ctx, c, &responded, note, attempt))
-	if !wait || result.lastResponse.GetRevision() == 0 {
-		return result
-	}
 
-	// Only the last response of a wait has the state of each site. If it is missing, ask for it separately.
-	siteStates := result.lastResponse.GetWhere()
-	doneOrTimedOut := result.err == nil || errors.Is(result.err, errTimeout)
-	if len(siteStates) == 0 && doneOrTimedOut {
-		siteStates = getSiteStates(outerCtx, c, cmp.Or(result.lastResponse.GetRef(), ref))
-	}
-	if len(siteStates) > 0 {
-		result.sites = new(view.SitesOf(siteStates))
-		result.asOf = time.Now()
-		if req.GetGoal() != nil {
-			result.goal = new(waitgoal.Judge(req.GetGoal(), siteStates))
-			result.staged = req.GetGoal().GetStaged()
-		}
+	err := a.retryOnDisconnect(ctx, c, &responded, note, attempt)
+	result.err = explainError(ctx, c, err)
+	if wait && result.lastResponse.GetRevision() > 0 {
+		result.addSiteStates(outerCtx, c, ref, req.GetGoal())
 	}
 	return result
+}
+
+// addSiteStates completes the result of a wait with the state of the ref at each site, and compares those states with
+// the goal unless it is nil.
+func (p *publishResult) addSiteStates(ctx context.Context, c *client.Client, ref string, goal *adminv1.WaitGoal) {
+	// Only the final response of a wait has the state of each site. If it is missing, ask for it separately.
+	siteStates := p.lastResponse.GetWhere()
+	doneOrTimedOut := p.err == nil || errors.Is(p.err, errTimeout)
+	if len(siteStates) == 0 && doneOrTimedOut {
+		siteStates = getSiteStates(ctx, c, cmp.Or(p.lastResponse.GetRef(), ref))
+	}
+	if len(siteStates) == 0 {
+		return
+	}
+
+	p.sites = new(view.SitesOf(siteStates))
+	p.asOf = time.Now()
+	if goal != nil {
+		p.goal = new(waitgoal.Judge(goal, siteStates))
+		p.staged = goal.GetStaged()
+	}
 }
 
 // getSiteStates returns the state of a ref at each site. It returns nil if the request fails, or if the

@@ -104,7 +104,11 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 	configFile := archive.Config.Path
 	changes, err := archive.StartAlone()
 	if err != nil {
-		return &advice.Problem{What: "reading " + configFile + " in the backup: " + err.Error(), Hint: useAnotherBackupHint, Err: err}
+		return &advice.Problem{
+			What: "reading " + configFile + " in the backup: " + err.Error(),
+			Hint: useAnotherBackupHint,
+			Err:  err,
+		}
 	}
 
 	ownPod := pod.Find(a.env)
@@ -139,7 +143,8 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 	}
 	doc.Next = nextRestoreCommand(cfg, name)
 
-	if systemd := service.Find(filepath.Dir(configFile)); systemd != nil && !noService {
+	systemd := service.Find(filepath.Dir(configFile))
+	if systemd != nil && !noService {
 		// Set up the service before the files are written, because its account must exist to own them.
 		if err := prepareService(ctx, systemd, dataDirs); err != nil {
 			return err
@@ -266,7 +271,8 @@ func checkBackupOfPod(archive *backup.Archive, ownPod *pod.Pod) error {
 		return &advice.Problem{
 			Hint: useAnotherBackupHint,
 			What: fmt.Sprintf("the backup has %s of site %s in group %s, but this pod needs "+
-				"%s of site %s in group %s", archive.Config.Path, cfg.Site, cfg.Group, ownPod.ConfigFile(), ownPod.Name, release.Group),
+				"%s of site %s in group %s",
+				archive.Config.Path, cfg.Site, cfg.Group, ownPod.ConfigFile(), ownPod.Name, release.Group),
 		}
 	}
 	return nil

@@ -62,31 +62,38 @@ func (t siteTally) describeUndelivered() string {
 	return strings.Join(parts, ", ")
 }
 
-// awaitDeletion watches a deletion until all sites that subscribe to the repository have deleted the tag, or
-// won't delete it. It returns the last state, or nil if there was none.
-func (a *app) awaitDeletion(ctx context.Context, c *client.Client, ref string, revision uint64, show func(siteTally), note func(string)) (*adminv1.WhereResponse, error) {
+// awaitDeletion watches the deletion of ref, which has the given revision, until every site that subscribes to the
+// repository has deleted the tag or will not delete it. It calls show with each new state, and note with messages about a
+// lost connection. It returns the last state, or nil if there was none.
+func (a *app) awaitDeletion(
+	ctx context.Context, c *client.Client, ref string, revision uint64, show func(siteTally), note func(string),
+) (*adminv1.WhereResponse, error) {
 	var last *adminv1.WhereResponse
 	responded := false
 	errDone := errors.New("over")
+	onResponse := func(resp *adminv1.WhereResponse) error {
+		responded = true
+		switch {
+		case resp.GetNoRoot() != "":
+			return nil // The agent's group has no leader. More responses follow when it has one again.
+		case resp.GetRevision() < revision:
+			return nil // This member does not have the deletion yet.
+		case resp.GetDigest() != "":
+			return fmt.Errorf("the tag was published again in the meantime, as revision %d with %s",
+				resp.GetRevision(), resp.GetDigest())
+		}
+
+		last = resp
+		t := tallyOf(view.SitesOf(resp.GetSites()))
+		show(t)
+		if t.Ended() {
+			return errDone
+		}
+		return nil
+	}
+
 	err := a.retryOnDisconnect(ctx, c, &responded, note, func(ctx context.Context) error {
-		return client.Each(ctx, 0, c.Where, &adminv1.WhereRequest{Ref: ref, Watch: true}, func(resp *adminv1.WhereResponse) error {
-			responded = true
-			switch {
-			case resp.GetNoRoot() != "":
-				return nil // the agent only knows itself; more follows when there is a root
-			case resp.GetRevision() < revision:
-				return nil // this member doesn't have the deletion yet
-			case resp.GetDigest() != "":
-				return fmt.Errorf("the tag was published again in the meantime, as revision %d with %s", resp.GetRevision(), resp.GetDigest())
-			}
-			last = resp
-			t := tallyOf(view.SitesOf(resp.GetSites()))
-			show(t)
-			if t.Ended() {
-				return errDone
-			}
-			return nil
-		})
+		return client.Each(ctx, 0, c.Where, &adminv1.WhereRequest{Ref: ref, Watch: true}, onResponse)
 	})
 	if errors.Is(err, errDone) {
 		err = nil
@@ -101,7 +108,9 @@ func (a *app) awaitDeletion(ctx context.Context, c *client.Client, ref string, r
 func deletionVerdict(ref string, resp *adminv1.UnpublishResponse, last *adminv1.WhereResponse, err error) error {
 	counts := tallyOf(view.SitesOf(last.GetSites()))
 	whereHint := "To see the reason, run: fanoutctl where " + ref
-	summary := fmt.Sprintf("%s: deletion recorded as revision %d and complete at %d of %s; ", ref, resp.GetRevision(), counts.Delivered, view.Plural(counts.Sites, "site"))
+	summary := fmt.Sprintf("%s: deletion recorded as revision %d and complete at %d of %s; ",
+		ref, resp.GetRevision(), counts.Delivered, view.Plural(counts.Sites, "site"))
+
 	switch {
 	case err == nil && counts.Complete():
 		return nil
@@ -114,7 +123,11 @@ func deletionVerdict(ref string, resp *adminv1.UnpublishResponse, last *adminv1.
 			hint: whereHint,
 		}
 	case errors.Is(err, errTimeout) && counts.hasOnlyRetriesLeft():
-		return &exitError{code: exitPartial, text: summary + counts.describeUndelivered() + "; failed sites are retried", hint: whereHint}
+		return &exitError{
+			code: exitPartial,
+			text: summary + counts.describeUndelivered() + "; failed sites are retried",
+			hint: whereHint,
+		}
 	case errors.Is(err, errTimeout):
 		return &exitError{code: exitTimeout, text: "timed out: " + summary + "deletion at the others continues", hint: whereHint}
 	}
