@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	// emptyKey in the store has the time at which that store replaced a lost one.
-	emptyKey = "found-empty"
+	// emptySinceKey in the store has the time at which that store replaced a lost one.
+	emptySinceKey = "found-empty"
 	// noteText is only for people. The agent asks whether the note exists.
 	noteText = "This site has had a catalog. So its agent does not take an empty dataDir for a new installation.\n"
 )
@@ -37,10 +37,10 @@ type State struct {
 // Inspect looks at the files. It must come before the databases are created, and Open must follow.
 func Inspect(cfg *config.Config) *State {
 	s := &State{config: cfg}
-	s.ranBefore.Store(cfg.TLS.Renew && exists(s.notePath()))
-	s.lookForFile()
-	raft, _ := os.ReadDir(filepath.Join(cfg.DataDir, "raft"))
-	hasData := len(raft) > 0 || exists(filepath.Join(cfg.DataDir, "store", "meta.db"))
+	s.ranBefore.Store(cfg.TLS.Renew && mayExist(s.notePath()))
+	s.refreshHasFile()
+	raftFiles, _ := os.ReadDir(filepath.Join(cfg.DataDir, "raft"))
+	hasData := len(raftFiles) > 0 || mayExist(filepath.Join(cfg.DataDir, "store", "meta.db"))
 	s.foundEmpty = s.ranBefore.Load() && !hasData && !s.HasFile()
 	return s
 }
@@ -52,14 +52,14 @@ func (s *State) Open(store naming.Store, now time.Time) error {
 		return s.setEmptySince(now)
 	}
 	var since time.Time
-	err := store.ReadValue(emptyKey, &since)
+	err := store.ReadValue(emptySinceKey, &since)
 	s.emptySince.Store(&since)
 	return err
 }
 
 func (s *State) setEmptySince(t time.Time) error {
 	s.emptySince.Store(&t)
-	return s.store.WriteValue(emptyKey, t)
+	return s.store.WriteValue(emptySinceKey, t)
 }
 
 // EmptySince returns when the agent found its data directory empty, or zero.
@@ -74,9 +74,13 @@ func (s *State) AwaitsRestore() bool { return s.HasFile() || s.ranBefore.Load() 
 // StartsOver reports whether the data directory is known to replace a lost one, even before the log is replayed.
 func (s *State) StartsOver() bool { return s.HasFile() || s.foundEmpty }
 
-func (s *State) filePath() string { return filepath.Join(s.config.DataDir, recovery.CatalogFile) }
+func (s *State) savedCatalogPath() string {
+	return filepath.Join(s.config.DataDir, recovery.CatalogFile)
+}
 
-func (s *State) lookForFile() { s.hasFile.Store(s.config.Headquarters() && exists(s.filePath())) }
+func (s *State) refreshHasFile() {
+	s.hasFile.Store(s.config.Headquarters() && mayExist(s.savedCatalogPath()))
+}
 
 // notePath is beside the certificate. Only an agent that renews that may write there.
 func (s *State) notePath() string {
@@ -84,14 +88,14 @@ func (s *State) notePath() string {
 }
 
 func (s *State) writeNote() error {
-	if !s.config.TLS.Renew || exists(s.notePath()) {
+	if !s.config.TLS.Renew || mayExist(s.notePath()) {
 		return nil
 	}
 	return atomicfile.Replace(s.notePath(), []byte(noteText), 0o600)
 }
 
-// exists is true in doubt.
-func exists(path string) bool {
+// mayExist is true in doubt.
+func mayExist(path string) bool {
 	_, err := os.Stat(path)
 	return !errors.Is(err, fs.ErrNotExist)
 }

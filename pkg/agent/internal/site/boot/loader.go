@@ -41,34 +41,34 @@ type Loader struct {
 	Events *telemetry.Events
 	Logger *slog.Logger
 
-	turn    wait.Lock // held during a restore
-	failure atomic.Pointer[error]
-	ended   atomic.Bool
+	restoreLock wait.Lock // held during a restore
+	lastErr     atomic.Pointer[error]
+	hasEnded    atomic.Bool
 }
 
 // Run restores the file whenever there is one. It ends when the agent has a catalog and no restore is pending.
 func (l *Loader) Run(ctx context.Context) {
-	defer l.ended.Store(true)
+	defer l.hasEnded.Store(true)
 	if l.foundEmpty {
-		t := causes.FoundEmpty(l.config.DataDir)
-		l.Events.AddSentence("Warning", "DataLost", nil, causes.Summary(t), "")
-		l.Logger.Warn("the data directory is empty, although this agent has run before", "path", l.config.DataDir, "to_do", t.GetMend())
+		condition := causes.FoundEmpty(l.config.DataDir)
+		l.Events.AddSentence("Warning", "DataLost", nil, causes.Summary(condition), "")
+		l.Logger.Warn("the data directory is empty, although this agent has run before", "path", l.config.DataDir, "to_do", condition.GetMend())
 	}
-	for noted := false; l.Node.WaitForCatalog(ctx); {
+	for noteAttempted := false; l.Node.WaitForCatalog(ctx); {
 		pause := pollEvery
 		if err := l.load(ctx); err != nil && ctx.Err() == nil {
-			l.Logger.Warn("the saved catalog was not restored", "path", l.filePath(), "error", err, "retry_in", retryAfter)
+			l.Logger.Warn("the saved catalog was not restored", "path", l.savedCatalogPath(), "error", err, "retry_in", retryAfter)
 			pause = retryAfter
 		}
 		snap := l.Node.Catalog()
-		if snap.Position().GetEpoch() != "" && !noted {
-			noted = true
+		if snap.Position().GetEpoch() != "" && !noteAttempted {
+			noteAttempted = true
 			if err := l.writeNote(); err != nil {
 				l.Logger.Warn("a loss of the data directory will not be noticed", "error", err)
 			}
 		}
 		isPending := snap.Restoring() || recovery.IsPending(snap.Recovery())
-		if noted && !isPending && !l.HasFile() || !wait.Sleep(ctx, pause) {
+		if noteAttempted && !isPending && !l.HasFile() || !wait.Sleep(ctx, pause) {
 			return
 		}
 	}
@@ -76,19 +76,19 @@ func (l *Loader) Run(ctx context.Context) {
 
 // load restores the file, if there is one and the group is ready for it. The file goes last, so a crash repeats all steps.
 func (l *Loader) load(ctx context.Context) (err error) {
-	if err := l.turn.Lock(ctx); err != nil {
+	if err := l.restoreLock.Lock(ctx); err != nil {
 		return err
 	}
-	defer l.turn.Unlock()
-	defer func() { l.failure.Store(&err) }()
-	l.lookForFile()
+	defer l.restoreLock.Unlock()
+	defer func() { l.lastErr.Store(&err) }()
+	l.refreshHasFile()
 	snap := l.Node.Catalog()
 	wasUsed := snap.Position().GetRevision() > 0 || snap.Recovery() != nil
 	switch {
 	case !l.HasFile():
 		return nil
 	case wasUsed && !recovery.IsPending(snap.Recovery()):
-		l.Logger.Warn("the saved catalog is removed, since this headquarters has a catalog", "path", l.filePath())
+		l.Logger.Warn("the saved catalog is removed, since this headquarters has a catalog", "path", l.savedCatalogPath())
 		return l.removeFile()
 	case len(snap.Members()) > 1 && (!l.Node.IsRoot() || snap.Level() < feature.Recovery):
 		return errors.New("this member must be the root, and all members must be upgraded")
@@ -99,7 +99,7 @@ func (l *Loader) load(ctx context.Context) (err error) {
 }
 
 func (l *Loader) restoreFile(ctx context.Context) error {
-	file, err := os.Open(l.filePath())
+	file, err := os.Open(l.savedCatalogPath())
 	if err != nil {
 		return err
 	}
@@ -108,36 +108,36 @@ func (l *Loader) restoreFile(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	at, err := l.Node.BeginRestore(ctx, "fanoutd", saved, RecordsIn(file))
+	position, err := l.Node.BeginRestore(ctx, "fanoutd", saved, RecordsIn(file))
 	if err != nil {
 		return err
 	}
 	l.Events.AddSentence("Normal", "CatalogRestored", nil,
-		sentence.New("catalog-loaded", "the agent has loaded the saved catalog, at revision %s", at.GetRevision()), "")
-	l.forgetLoss()
+		sentence.New("catalog-loaded", "the agent has loaded the saved catalog, at revision %s", position.GetRevision()), "")
+	l.clearDataLoss()
 	loaded, _ := file.Stat()
-	if there, err := os.Stat(l.filePath()); err == nil && !os.SameFile(loaded, there) {
+	if current, err := os.Stat(l.savedCatalogPath()); err == nil && !os.SameFile(loaded, current) {
 		return nil // another backup has arrived meanwhile
 	}
 	return l.removeFile()
 }
 
 func (l *Loader) removeFile() error {
-	defer l.lookForFile()
-	return os.RemoveAll(l.filePath())
+	defer l.refreshHasFile()
+	return os.RemoveAll(l.savedCatalogPath())
 }
 
-// forgetLoss ends the report of the empty directory, since a person has dealt with it.
-func (l *Loader) forgetLoss() {
+// clearDataLoss ends the report of the empty directory, since a person has dealt with it.
+func (l *Loader) clearDataLoss() {
 	_ = l.setEmptySince(time.Time{}) // at worst, the advice returns after a restart
 }
 
 // Loading reports whether a file waits to be restored. The error is that of the last attempt.
 func (l *Loader) Loading() (bool, error) {
-	if l.ended.Load() || !exists(l.filePath()) {
+	if l.hasEnded.Load() || !mayExist(l.savedCatalogPath()) {
 		return false, nil
 	}
-	if err := l.failure.Load(); err != nil {
+	if err := l.lastErr.Load(); err != nil {
 		return true, *err
 	}
 	return true, nil
@@ -157,14 +157,14 @@ func (l *Loader) Await(ctx context.Context) error {
 
 // Supersede runs the restore of another catalog. It removes a file that still waits, which would undo that restore.
 func (l *Loader) Supersede(ctx context.Context, restore func() error) error {
-	if err := l.turn.Lock(ctx); err != nil {
+	if err := l.restoreLock.Lock(ctx); err != nil {
 		return err
 	}
-	defer l.turn.Unlock()
+	defer l.restoreLock.Unlock()
 	if err := restore(); err != nil {
 		return err
 	}
-	l.forgetLoss()
+	l.clearDataLoss()
 	return l.removeFile()
 }
 
@@ -174,8 +174,8 @@ func (l *Loader) StartFresh(ctx context.Context) error {
 	switch {
 	case snap.Position().GetRevision() > 0 || snap.Restoring() || snap.Recovery() != nil:
 		return status.Error(codes.FailedPrecondition, "this headquarters has a catalog; --fresh is only for one that has lost its data")
-	case exists(l.filePath()):
-		return status.Errorf(codes.FailedPrecondition, "a backup waits to be restored; to do without it, delete %s", l.filePath())
+	case mayExist(l.savedCatalogPath()):
+		return status.Errorf(codes.FailedPrecondition, "a backup waits to be restored; to do without it, delete %s", l.savedCatalogPath())
 	}
 	l.ranBefore.Store(false)
 	for !l.Node.Catalog().Founded() {
@@ -183,21 +183,21 @@ func (l *Loader) StartFresh(ctx context.Context) error {
 			return err
 		}
 	}
-	l.forgetLoss()
+	l.clearDataLoss()
 	return nil
 }
 
 // RecordsIn yields the records of a saved catalog.
 func RecordsIn(file io.ReaderAt) iter.Seq2[*catalogv1.Record, error] {
 	return func(yield func(*catalogv1.Record, error) bool) {
-		enough := errors.New("enough")
+		errStop := errors.New("enough")
 		_, err := catalog.Scan(io.NewSectionReader(file, 0, math.MaxInt64), func(rec *catalogv1.Record) error {
 			if !yield(rec, nil) {
-				return enough
+				return errStop
 			}
 			return nil
 		})
-		if err != nil && !errors.Is(err, enough) {
+		if err != nil && !errors.Is(err, errStop) {
 			yield(nil, err)
 		}
 	}

@@ -10,8 +10,8 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// adviceTime is how long a site that has refilled by itself reports the loss of its data.
-const adviceTime = 24 * time.Hour
+// dataLossNoticeTime is how long a site that has refilled by itself reports the loss of its data.
+const dataLossNoticeTime = 24 * time.Hour
 
 // Problem returns why this headquarters is suspended or has no follower, or nil.
 func (l *Loader) Problem() *treev1.Trouble {
@@ -28,7 +28,7 @@ func (l *Loader) Problem() *treev1.Trouble {
 	case state.GetFormerAlive() != "":
 		return causes.FormerAlive(state.GetFormerAlive())
 	case err != nil:
-		return causes.RestoreFailed(l.filePath(), err)
+		return causes.RestoreFailed(l.savedCatalogPath(), err)
 	case !loading && (snap.Restoring() || state.GetPhase() == catalogv1.Recovery_PHASE_LOADING):
 		return causes.RestoreIncomplete()
 	case loading || state != nil:
@@ -42,7 +42,7 @@ func (l *Loader) Notices() (out []*treev1.Trouble) {
 	if !l.Node.Replayed() || l.Node.Suspended() {
 		return nil
 	}
-	if since := l.EmptySince(); !since.IsZero() && l.Env.Since(since) < adviceTime {
+	if since := l.EmptySince(); !since.IsZero() && l.Env.Since(since) < dataLossNoticeTime {
 		out = append(out, causes.FoundEmpty(l.config.DataDir))
 	}
 	if addr := l.Node.SecondHeadquarters(); addr != "" {

@@ -16,30 +16,30 @@ import (
 
 const (
 	// maxListed bounds the names in a warning.
-	maxListed = 5
-	reorder   = "put the more specific budget first, and apply all of them with --prune"
+	maxListed     = 5
+	reorderAdvice = "put the more specific budget first, and apply all of them with --prune"
 )
 
 // Check refuses a budget that is given now and could never do what its author meant, whichever groups join later.
 func Check(all, given []*catalogv1.Budget, headquarters string) error {
 	selections := make([]selection, len(all))
-	for i, b := range all {
-		selections[i] = selectionOf(b)
-		if !slices.Contains(given, b) {
+	for i, candidate := range all {
+		selections[i] = selectionOf(candidate)
+		if !slices.Contains(given, candidate) {
 			continue
 		}
-		if _, err := time.LoadLocation(b.GetTimezone()); err != nil || b.GetTimezone() == "Local" {
-			return fmt.Errorf("budget %s: %q is not a known time zone; write one such as Asia/Shanghai", b.GetName(),
-				b.GetTimezone())
+		if _, err := time.LoadLocation(candidate.GetTimezone()); err != nil || candidate.GetTimezone() == "Local" {
+			return fmt.Errorf("budget %s: %q is not a known time zone; write one such as Asia/Shanghai", candidate.GetName(),
+				candidate.GetTimezone())
 		}
-		for _, p := range b.GetGroups() {
+		for _, p := range candidate.GetGroups() {
 			if err := pattern.Groups(headquarters).Check(p); err != nil {
-				return fmt.Errorf("budget %s: %w", b.GetName(), err)
+				return fmt.Errorf("budget %s: %w", candidate.GetName(), err)
 			}
 		}
-		if first := slices.IndexFunc(selections[:i], func(earlier selection) bool { return earlier.hides(b) }); first >= 0 {
+		if first := slices.IndexFunc(selections[:i], func(earlier selection) bool { return earlier.hides(candidate) }); first >= 0 {
 			return fmt.Errorf("budget %s would never apply, because the earlier budget %s selects all of its groups; %s",
-				b.GetName(), all[first].GetName(), reorder)
+				candidate.GetName(), all[first].GetName(), reorderAdvice)
 		}
 	}
 	return nil
@@ -77,29 +77,29 @@ func patternsOf(b *catalogv1.Budget) []string {
 func (c *Commands) Warnings(all []*catalogv1.Budget, next *catalogv1.GroupConfigs) []string {
 	snap := c.Node.Catalog()
 	labels := groupconfig.Labels(snap, c.Config.Group, next)
-	out := faults.FabricOf(snap, c.Config.Group).WithLabels(labels).Budgets(all)
-	applies := map[string]bool{}
-	limited := map[string]bool{} // by budget, and by group
+	warnings := faults.FabricOf(snap, c.Config.Group).WithLabels(labels).Budgets(all)
+	isEffective := map[string]bool{}
+	isLimited := map[string]bool{} // by budget, and by group
 	for group, labels := range labels {
 		first := budget.For(all, group, labels)
-		limited[group] = len(first.GetChildren()) > 0 || len(first.GetLink()) > 0 && group != c.Config.Group
-		applies[first.GetName()] = applies[first.GetName()] || limited[group]
+		isLimited[group] = len(first.GetChildren()) > 0 || len(first.GetLink()) > 0 && group != c.Config.Group
+		isEffective[first.GetName()] = isEffective[first.GetName()] || isLimited[group]
 	}
 	for _, b := range all {
-		if !applies[b.GetName()] {
-			out = append(out, fmt.Sprintf("budget %s limits no link now; check its groups and labels with 'fanoutctl tree "+
+		if !isEffective[b.GetName()] {
+			warnings = append(warnings, fmt.Sprintf("budget %s limits no link now; check its groups and labels with 'fanoutctl tree "+
 				"-o json', and put more specific budgets first. Headquarters has only links to its children", b.GetName()))
 		}
 	}
-	var others []string
+	var otherVersions []string
 	for _, h := range c.Node.Health().Sites {
-		if limited[h.GetGroup()] && h.GetVersion() != "" && h.GetVersion() != c.Version {
-			others = append(others, h.GetSite()+" ("+h.GetVersion()+")")
+		if isLimited[h.GetGroup()] && h.GetVersion() != "" && h.GetVersion() != c.Version {
+			otherVersions = append(otherVersions, h.GetSite()+" ("+h.GetVersion()+")")
 		}
 	}
-	if len(others) > 0 {
-		out = append(out, "an agent from before budgets ignores them, and these sites run another version than "+
-			"headquarters: "+phrase.List(others, maxListed))
+	if len(otherVersions) > 0 {
+		warnings = append(warnings, "an agent from before budgets ignores them, and these sites run another version than "+
+			"headquarters: "+phrase.List(otherVersions, maxListed))
 	}
-	return out
+	return warnings
 }

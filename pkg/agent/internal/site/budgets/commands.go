@@ -31,11 +31,11 @@ type Commands struct {
 }
 
 // Merge returns the budgets after a request.
-func Merge(held []*catalogv1.Budget, req *adminv1.SetBudgetsRequest) ([]*catalogv1.Budget, error) {
+func Merge(current []*catalogv1.Budget, req *adminv1.SetBudgetsRequest) ([]*catalogv1.Budget, error) {
 	if !req.GetUpsert() && len(req.GetRemove()) == 0 {
 		return req.GetBudgets(), nil
 	}
-	all, unknown, ok := named.Apply(held, req.GetBudgets(), req.GetRemove())
+	all, unknown, ok := named.Apply(current, req.GetBudgets(), req.GetRemove())
 	if !ok {
 		return nil, status.Errorf(codes.NotFound, "there is no budget %q; 'fanoutctl get budgets' lists them", unknown)
 	}
@@ -44,7 +44,7 @@ func Merge(held []*catalogv1.Budget, req *adminv1.SetBudgetsRequest) ([]*catalog
 
 // Override sets the override of this site's group, or ends it if o is nil.
 func (c *Commands) Override(
-	ctx context.Context, o *catalogv1.RateOverride, actor string,
+	ctx context.Context, override *catalogv1.RateOverride, actor string,
 ) (*adminv1.OverrideRateResponse, error) {
 	group := c.Config.Group
 	if c.Config.Headquarters() {
@@ -53,24 +53,24 @@ func (c *Commands) Override(
 	if !c.Node.WaitForLevel(ctx, feature.Lifecycle) { // an older root would not know the change
 		return nil, status.Errorf(codes.FailedPrecondition, "budgets can't be stored yet: upgrade all members of %s first", group)
 	}
-	o = proto.CloneOf(o)
-	if o != nil {
-		o.By = actor
+	override = proto.CloneOf(override)
+	if override != nil {
+		override.By = actor
 	}
 	unchanged, err := c.Node.ChangeOrReason(ctx, actor, &catalogv1.Change{
-		Kind: &catalogv1.Change_SetRateOverride{SetRateOverride: &catalogv1.SetRateOverride{Override: o}}})
+		Kind: &catalogv1.Change_SetRateOverride{SetRateOverride: &catalogv1.SetRateOverride{Override: override}}})
 	switch {
 	case err != nil:
 		return nil, err
-	case o != nil:
-		c.Logger.Info("the budget was overridden", "actor", actor, "link", budget.FormatRate(o.GetRate()), "until",
-			o.GetUntil().AsTime(), "reason", o.GetReason())
-		c.Events.Normal("RateOverridden", "", group+": "+DescribeOverride(o))
+	case override != nil:
+		c.Logger.Info("the budget was overridden", "actor", actor, "link", budget.FormatRate(override.GetRate()), "until",
+			override.GetUntil().AsTime(), "reason", override.GetReason())
+		c.Events.Normal("RateOverridden", "", group+": "+DescribeOverride(override))
 	case unchanged == "":
 		c.Logger.Info("the override of the budget was ended", "actor", actor)
 		c.Events.Normal("RateOverrideEnded", "", group+", by "+actor)
 	}
-	return &adminv1.OverrideRateResponse{Group: group, Override: o}, nil
+	return &adminv1.OverrideRateResponse{Group: group, Override: override}, nil
 }
 
 // DescribeOverride returns the rate of an override, its end, who set it and why.

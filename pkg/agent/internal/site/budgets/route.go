@@ -17,29 +17,29 @@ import (
 
 // Limits finds the limits on the way of content, as far as one group knows them.
 type Limits struct {
-	snap   *catalog.Snapshot
-	own    string
-	health map[string]*treev1.GroupHealth
-	groups map[string]budget.Group // those that were asked for
+	snap     *catalog.Snapshot
+	ownGroup string
+	health   map[string]*treev1.GroupHealth
+	cache    map[string]budget.Group // those that were asked for
 }
 
 // NewLimits returns the limits that a group knows from its catalog. The reports of groups add their overrides and
 // their current parents.
-func NewLimits(snap *catalog.Snapshot, own string, reports []*treev1.GroupHealth) *Limits {
-	l := &Limits{snap: snap, own: own, health: map[string]*treev1.GroupHealth{}, groups: map[string]budget.Group{}}
+func NewLimits(snap *catalog.Snapshot, ownGroup string, reports []*treev1.GroupHealth) *Limits {
+	l := &Limits{snap: snap, ownGroup: ownGroup, health: map[string]*treev1.GroupHealth{}, cache: map[string]budget.Group{}}
 	for _, g := range reports {
 		l.health[g.GetGroup()] = g
 	}
 	return l
 }
 
-func (l *Limits) of(group string) budget.Group {
-	if g, ok := l.groups[group]; ok {
+func (l *Limits) groupLimits(group string) budget.Group {
+	if g, ok := l.cache[group]; ok {
 		return g
 	}
 	all := l.snap.Budgets()
 	labels := l.snap.Settings().GetLabels()
-	if group != l.own {
+	if group != l.ownGroup {
 		g, known := l.snap.Group(group)
 		labels = g.GetLabels()
 		// The labels of a group above are not known, and neither is its budget if labels may decide.
@@ -49,24 +49,24 @@ func (l *Limits) of(group string) budget.Group {
 			all = all[:i]
 		}
 	}
-	l.groups[group] = budget.Of(all, group, labels, l.health[group].GetRateOverride())
-	return l.groups[group]
+	l.cache[group] = budget.Of(all, group, labels, l.health[group].GetRateOverride())
+	return l.cache[group]
 }
 
 // To returns the limits between a group and the nearest group above it that does not lack some content.
-func (l *Limits) To(group string, urgent bool, lacks func(group string) bool) (r Route) {
-	for first := true; grouppath.Parent(group) != "" && (first || grouppath.Within(group, l.own) && lacks(group)); first = false {
+func (l *Limits) To(group string, urgent bool, lacksContent func(group string) bool) (route Route) {
+	for first := true; grouppath.Parent(group) != "" && (first || grouppath.Within(group, l.ownGroup) && lacksContent(group)); first = false {
 		parent := grouppath.Parent(group)
 		if p := l.health[group].GetParent(); p != "" && grouppath.Below(group, p) {
 			parent = p
 		}
-		below := l.of(group)
-		above := l.of(parent)
-		r = append(r, Limit{below.Link, group, below.Name, false, below.UrgentExceeds},
+		below := l.groupLimits(group)
+		above := l.groupLimits(parent)
+		route = append(route, Limit{below.Link, group, below.Name, false, below.UrgentExceeds},
 			Limit{above.Children, parent, above.Name, true, above.UrgentExceeds})
 		group = parent
 	}
-	return slices.DeleteFunc(r, func(x Limit) bool {
+	return slices.DeleteFunc(route, func(x Limit) bool {
 		return len(x.Periods) == 0 && x.Override == nil || urgent && x.urgentExceeds
 	})
 }
@@ -77,8 +77,8 @@ type Route []Limit
 // Limit is the schedule of the link to a group, or of all links from a group to its children.
 type Limit struct {
 	budget.Schedule
-	group, budget        string
-	total, urgentExceeds bool
+	group, budget          string
+	isTotal, urgentExceeds bool
 }
 
 // Schedules returns the schedules of all limits.
@@ -97,26 +97,26 @@ func (r Route) Explain(now time.Time) (_ *treev1.Trouble, stops bool) {
 	if rate == budget.Unlimited {
 		return nil, false
 	}
-	l := r[slices.IndexFunc(r, func(l Limit) bool { return l.At(now) == rate })]
-	who := sentence.New("budget-named", "budget %s", l.budget)
-	what := sentence.New("link-to", "the link to %s", l.group)
-	if l.Overridden(now) {
-		who = sentence.New("override-by", "an override by %s", l.Override.GetBy())
+	lowest := r[slices.IndexFunc(r, func(lowest Limit) bool { return lowest.At(now) == rate })]
+	source := sentence.New("budget-named", "budget %s", lowest.budget)
+	links := sentence.New("link-to", "the link to %s", lowest.group)
+	if lowest.Overridden(now) {
+		source = sentence.New("override-by", "an override by %s", lowest.Override.GetBy())
 	}
 	fix := sentence.New("fix-budget",
-		"to change that for some time, run fanoutctl budget override %s --rate RATE --for 2h", l.group)
-	if l.total {
-		what = sentence.New("links-from", "all links from %s", l.group)
+		"to change that for some time, run fanoutctl budget override %s --rate RATE --for 2h", lowest.group)
+	if lowest.isTotal {
+		links = sentence.New("links-from", "all links from %s", lowest.group)
 		fix = sentence.New("fix-budget-total", "change the budget at headquarters, with fanoutctl apply -f FILE")
 	}
 	var text *sentence.Sentence
 	switch next := all.Next(now); {
 	case rate > 0:
-		text = sentence.New("budget-limits", "%s limits %s to %s", who, what, budget.FormatRate(rate))
+		text = sentence.New("budget-limits", "%s limits %s to %s", source, links, budget.FormatRate(rate))
 	case next.IsZero():
-		text = sentence.New("budget-stops", "%s stops %s, and no time of the week lets content pass", who, what)
+		text = sentence.New("budget-stops", "%s stops %s, and no time of the week lets content pass", source, links)
 	default:
-		text = sentence.New("budget-stops-until", "%s stops %s, so content waits for %s", who, what, l.wallClock(now, next))
+		text = sentence.New("budget-stops-until", "%s stops %s, so content waits for %s", source, links, lowest.wallClock(now, next))
 	}
 	return causes.New(cause.Budget, text, fix), rate == 0
 }

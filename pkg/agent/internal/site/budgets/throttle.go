@@ -28,15 +28,15 @@ const (
 	maxSleep = time.Minute
 	// minSleep is the time between two looks at a catalog that keeps changing, or that is being replayed.
 	minSleep = 20 * time.Millisecond
-	// longestHold is how long a member that starts lets no content pass while it waits for its log. Without a root it
+	// maxHold is how long a member that starts lets no content pass while it waits for its log. Without a root it
 	// never gets further, and then it serves children by the catalog that it has.
-	longestHold = 30 * time.Second
+	maxHold = 30 * time.Second
 	// drainTime is for how long nothing is requested before the rate of the link falls. What was requested at the higher
 	// rate arrives meanwhile, and not on top of the lower one.
 	drainTime = 1500 * time.Millisecond
 	// sendingPoll is how often a member under a total checks whether it sends. It counts as sending for at least
-	// sendingLasts after a piece.
-	sendingPoll, sendingLasts = 500 * time.Millisecond, 3 * time.Second
+	// minSendingTime after a piece.
+	sendingPoll, minSendingTime = 500 * time.Millisecond, 3 * time.Second
 )
 
 // Throttle gives the rates that apply now to the two ends of this site's transfers.
@@ -53,11 +53,11 @@ type Throttle struct {
 	sending atomic.Bool
 
 	// Only Hold and then Run use the rest.
-	began       time.Time
-	link, total int64 // the rates that were applied last
-	stop        transfer.StoppedError
-	exceeds     bool
-	rerouted    bool // this site leaves a limited link to the carrier
+	holdStart           time.Time
+	linkRate, totalRate int64 // the rates that were applied last
+	stopErr             transfer.StoppedError
+	urgentExceeds       bool
+	rerouted            bool // this site leaves a limited link to the carrier
 }
 
 // Sending reports whether this site takes a share of the total for the group's children now.
@@ -65,9 +65,9 @@ func (t *Throttle) Sending() bool { return t.sending.Load() }
 
 // Hold stops all content until Run knows the budgets. It must be called before the site serves.
 func (t *Throttle) Hold() {
-	t.began = time.Now()
-	t.link = budget.Unlimited
-	t.total = budget.Unlimited
+	t.holdStart = time.Now()
+	t.linkRate = budget.Unlimited
+	t.totalRate = budget.Unlimited
 	t.Fetcher.SetBudget(transfer.Budget{Limited: true})
 	t.Server.SetBudget(transfer.Budget{Limited: true})
 	t.Server.SetUpwardBudget(transfer.Budget{Limited: true})
@@ -79,7 +79,7 @@ func (t *Throttle) Run(ctx context.Context) {
 	defer stop()
 	rosters, stopRosters := t.Node.WatchRoster()
 	defer stopRosters()
-	for !t.Node.Replayed() && time.Since(t.began) < longestHold {
+	for !t.Node.Replayed() && time.Since(t.holdStart) < maxHold {
 		if !wait.Sleep(ctx, minSleep) {
 			return
 		}
@@ -104,57 +104,57 @@ func (t *Throttle) Run(ctx context.Context) {
 func (t *Throttle) apply(now time.Time) time.Duration {
 	snap := t.Node.Catalog()
 	roster := t.Node.Roster()
-	g := budget.Of(snap.Budgets(), t.Config.Group, snap.Settings().GetLabels(), snap.RateOverride())
-	link := g.Link.At(now)
-	total := g.Children.At(now)
-	if link != t.link || total != t.total {
-		t.link = link
-		t.total = total
-		t.Logger.Info("the budget has changed", "budget", g.Name, "link", budget.FormatRate(link), "children",
+	limits := budget.Of(snap.Budgets(), t.Config.Group, snap.Settings().GetLabels(), snap.RateOverride())
+	link := limits.Link.At(now)
+	total := limits.Children.At(now)
+	if link != t.linkRate || total != t.totalRate {
+		t.linkRate = link
+		t.totalRate = total
+		t.Logger.Info("the budget has changed", "budget", limits.Name, "link", budget.FormatRate(link), "children",
 			budget.FormatRate(total))
 	}
 	sleep := maxSleep
-	b := t.transferBudget(now, g, false, 1)
-	if next := g.Link.Next(now); !next.IsZero() {
+	linkBudget := t.transferBudget(now, limits, false, 1)
+	if next := limits.Link.Next(now); !next.IsZero() {
 		sleep = min(sleep, next.Sub(now))
-		if falls := budget.Lower(link, g.Link.At(next)) != link; falls && next.Sub(now) <= drainTime {
-			b = transfer.Budget{Limited: true, UrgentExceeds: g.UrgentExceeds}
+		if falls := budget.Lower(link, limits.Link.At(next)) != link; falls && next.Sub(now) <= drainTime {
+			linkBudget = transfer.Budget{Limited: true, UrgentExceeds: limits.UrgentExceeds}
 		} else if falls {
 			sleep = min(sleep, next.Sub(now)-drainTime)
 		}
 	}
-	t.Fetcher.SetBudget(b)
-	t.Server.SetUpwardBudget(b)
-	if b.Stop != t.stop || b.UrgentExceeds != t.exceeds {
-		t.stop = b.Stop
-		t.exceeds = b.UrgentExceeds
+	t.Fetcher.SetBudget(linkBudget)
+	t.Server.SetUpwardBudget(linkBudget)
+	if linkBudget.Stop != t.stopErr || linkBudget.UrgentExceeds != t.urgentExceeds {
+		t.stopErr = linkBudget.Stop
+		t.urgentExceeds = linkBudget.UrgentExceeds
 		t.Queue.Wake(queue.Link)
 	}
 	// A former carrier would finish its blobs at the full rate, beside the new one.
-	leaves := b.Limited && roster.Carrier != "" && !roster.IsCarrier
-	if leaves && !t.rerouted {
+	leavesLinkToCarrier := linkBudget.Limited && roster.Carrier != "" && !roster.IsCarrier
+	if leavesLinkToCarrier && !t.rerouted {
 		t.Fetcher.Reroute()
 	}
-	t.rerouted = leaves
-	if next := g.Children.Next(now); !next.IsZero() {
+	t.rerouted = leavesLinkToCarrier
+	if next := limits.Children.Next(now); !next.IsZero() {
 		sleep = min(sleep, next.Sub(now))
 	}
-	return min(sleep, t.share(now, total, roster, g))
+	return min(sleep, t.applyShare(now, total, roster, limits))
 }
 
-// share gives this site its share of the total for the group's children, and returns when to look again.
-func (t *Throttle) share(now time.Time, total int64, roster tree.Roster, g budget.Group) time.Duration {
+// applyShare gives this site its share of the total for the group's children, and returns when to look again.
+func (t *Throttle) applyShare(now time.Time, total int64, roster tree.Roster, limits budget.Group) time.Duration {
 	senders := int64(len(roster.Senders))
 	if !slices.Contains(roster.Senders, t.Config.Site) {
 		senders++
 	}
-	t.Server.SetBudget(t.transferBudget(now, g, true, senders))
+	t.Server.SetBudget(t.transferBudget(now, limits, true, senders))
 	sleep := maxSleep
 	sending := false
 	if total > 0 {
 		twoPieces := 2 * 8 * store.PieceSize * time.Second / time.Duration(max(total/senders, 1))
 		sleep = sendingPoll
-		sending = time.Since(t.Server.LastSent()) < sendingLasts+twoPieces
+		sending = time.Since(t.Server.LastSent()) < minSendingTime+twoPieces
 	}
 	if t.sending.Swap(sending) != sending {
 		t.Report.Set()
@@ -163,18 +163,18 @@ func (t *Throttle) share(now time.Time, total int64, roster tree.Roster, g budge
 }
 
 // transferBudget returns one of some equal shares of the rate of the group's link, or of the total for its children.
-func (t *Throttle) transferBudget(now time.Time, g budget.Group, total bool, shares int64) transfer.Budget {
-	l := Limit{g.Link, t.Config.Group, g.Name, total, g.UrgentExceeds}
-	if total {
-		l.Schedule = g.Children
+func (t *Throttle) transferBudget(now time.Time, limits budget.Group, isTotal bool, shares int64) transfer.Budget {
+	limit := Limit{limits.Link, t.Config.Group, limits.Name, isTotal, limits.UrgentExceeds}
+	if isTotal {
+		limit.Schedule = limits.Children
 	}
-	why, stops := Route{l}.Explain(now)
+	why, stops := Route{limit}.Explain(now)
 	if why == nil {
 		return transfer.Budget{}
 	}
-	b := transfer.Budget{Limited: true, Rate: (l.At(now) + 8*shares - 1) / (8 * shares), UrgentExceeds: g.UrgentExceeds}
+	b := transfer.Budget{Limited: true, Rate: (limit.At(now) + 8*shares - 1) / (8 * shares), UrgentExceeds: limits.UrgentExceeds}
 	if stops {
-		b.Stop = causes.Stop(why, l.Next(now).UTC())
+		b.Stop = causes.Stop(why, limit.Next(now).UTC())
 	}
 	return b
 }

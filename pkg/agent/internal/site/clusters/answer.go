@@ -67,8 +67,8 @@ func readAnswer(
 	if err := proto.Unmarshal(resp.GetAnswer(), answer); err != nil {
 		return nil, fmt.Errorf("the answer can't be read: %w", err)
 	}
-	answers := func(r *adminv1.RunningResult, s *adminv1.RunningSubject) bool { return proto.Equal(r.GetSubject(), s) }
-	if !slices.EqualFunc(answer.GetResults(), req.GetSubjects(), answers) {
+	isAbout := func(r *adminv1.RunningResult, s *adminv1.RunningSubject) bool { return proto.Equal(r.GetSubject(), s) }
+	if !slices.EqualFunc(answer.GetResults(), req.GetSubjects(), isAbout) {
 		return nil, errors.New("the answer is about other images than the question")
 	}
 	return answer, nil
@@ -100,56 +100,56 @@ func (r *Reports) Answer(ctx context.Context, req *adminv1.RunningRequest) (*adm
 
 // awaitChange returns the answer to a request when it differs from the known one, or when the request's time is over.
 func (r *Reports) awaitChange(ctx context.Context, req *adminv1.RunningRequest) (*adminv1.RunningAnswer, error) {
-	end := time.Now().Add(min(req.GetWait().AsDuration(), maxWait))
+	deadline := time.Now().Add(min(req.GetWait().AsDuration(), maxWait))
 	for {
-		v := r.view()
-		answer := r.answer(v, req)
-		left := time.Until(end)
+		current := r.currentView()
+		answer := r.buildAnswer(current, req)
+		left := time.Until(deadline)
 		if answer.GetChecksum() != req.GetKnown() || left <= 0 {
 			return answer, nil
 		}
 		select {
-		case <-v.changed:
-		case <-time.After(min(left, v.validFor)):
+		case <-current.changed:
+		case <-time.After(min(left, current.validFor)):
 		case <-ctx.Done():
 			return nil, status.FromContextError(ctx.Err()).Err()
 		}
 	}
 }
 
-func (r *Reports) answer(v view, req *adminv1.RunningRequest) *adminv1.RunningAnswer {
+func (r *Reports) buildAnswer(current view, req *adminv1.RunningRequest) *adminv1.RunningAnswer {
 	answer := &adminv1.RunningAnswer{}
 	if len(req.GetSubjects()) == 0 {
-		answer.Silent = v.silent
+		answer.Silent = current.silent
 	}
-	same := r.sameImages()
-	sum := fnv.New64a()
+	same := r.newImageMatcher()
+	checksum := fnv.New64a()
 	for _, asked := range req.GetSubjects() {
-		s := r.subject(asked)
-		s.Same = same
-		for _, c := range v.clusters {
-			if slices.Contains(v.silent, c.Name) && !slices.Contains(answer.Silent, c.Name) && c.Concerns(s) {
+		subject := r.expandSubject(asked)
+		subject.Same = same
+		for _, c := range current.clusters {
+			if slices.Contains(current.silent, c.Name) && !slices.Contains(answer.Silent, c.Name) && c.Concerns(subject) {
 				answer.Silent = append(answer.Silent, c.Name)
 			}
 		}
-		result := &adminv1.RunningResult{Subject: asked, Running: running.Summarize(v.clusters, s)}
+		result := &adminv1.RunningResult{Subject: asked, Running: running.Summarize(current.clusters, subject)}
 		if req.GetDetails() {
-			result.Details = running.Details(v.clusters, s)
+			result.Details = running.Details(current.clusters, subject)
 		}
 		answer.Results = append(answer.Results, result)
-		if s.RolledBack { // it may crash and start for weeks, and only its end is news
-			fmt.Fprintln(sum, result.Running != nil, len(result.Running.GetWithoutTag()))
+		if subject.RolledBack { // it may crash and start for weeks, and only its end is news
+			fmt.Fprintln(checksum, result.Running != nil, len(result.Running.GetWithoutTag()))
 		} else {
-			fmt.Fprintln(sum, result.Running.GetState(), result.Running.GetLastLoss().GetSeconds())
+			fmt.Fprintln(checksum, result.Running.GetState(), result.Running.GetLastLoss().GetSeconds())
 		}
 	}
-	answer.Checksum = sum.Sum64()
+	answer.Checksum = checksum.Sum64()
 	return answer
 }
 
-// subject adds the other names and digests by which a cluster may know an image.
-func (r *Reports) subject(asked *adminv1.RunningSubject) running.Subject {
-	s := running.Subject{
+// expandSubject adds the other names and digests by which a cluster may know an image.
+func (r *Reports) expandSubject(asked *adminv1.RunningSubject) running.Subject {
+	subject := running.Subject{
 		Repository: asked.GetRepository(),
 		Tag:        asked.GetTag(),
 		Digest:     asked.GetDigest(),
@@ -161,16 +161,16 @@ func (r *Reports) subject(asked *adminv1.RunningSubject) running.Subject {
 		Replaced:   asked.GetReplaced(),
 		Beside:     asked.GetBeside(),
 	}
-	if rec, ok := r.Node.Catalog().Get(catalog.Ref{Repository: s.Repository, Tag: s.Tag}); ok {
+	if rec, ok := r.Node.Catalog().Get(catalog.Ref{Repository: subject.Repository, Tag: subject.Tag}); ok {
 		for _, content := range catalog.Content(rec) {
-			s.Earlier = append(s.Earlier, content.Descriptor.GetDigest())
+			subject.Earlier = append(subject.Earlier, content.Descriptor.GetDigest())
 		}
 	}
-	if s.RolledBack { // a platform that the release did not change is a part of the good image, too
-		good := r.withPlatforms(r.servedDigest(r.Node.Catalog(), s.Repository, s.Tag))
-		s.Digests = slices.DeleteFunc(s.Digests, func(d string) bool { return slices.Contains(good, d) })
+	if subject.RolledBack { // a platform that the release did not change is a part of the good image, too
+		good := r.withPlatforms(r.servedDigest(r.Node.Catalog(), subject.Repository, subject.Tag))
+		subject.Digests = slices.DeleteFunc(subject.Digests, func(d string) bool { return slices.Contains(good, d) })
 	}
-	return s
+	return subject
 }
 
 // withPlatforms returns a digest and, if this site knows it as an index, the digests of its manifests.
@@ -182,7 +182,7 @@ func (r *Reports) withPlatforms(digest string) []string {
 }
 
 // platforms returns the sorted manifests of an index, without its attestations.
-func (r *Reports) platforms(digest string) (all []string) {
+func (r *Reports) platforms(digest string) (digests []string) {
 	var index struct {
 		Manifests []struct {
 			Digest   string
@@ -195,21 +195,21 @@ func (r *Reports) platforms(digest string) (all []string) {
 	}
 	for _, m := range index.Manifests {
 		if m.Platform.OS != "unknown" {
-			all = append(all, m.Digest)
+			digests = append(digests, m.Digest)
 		}
 	}
-	slices.Sort(all)
-	return all
+	slices.Sort(digests)
+	return digests
 }
 
-// sameImages returns running.Subject.Same for one answer. A build from a cache gives the same platforms a new index.
-func (r *Reports) sameImages() func(reported, image string) bool {
-	read := map[string][]string{}
+// newImageMatcher returns running.Subject.Same for one answer. A build from a cache gives the same platforms a new index.
+func (r *Reports) newImageMatcher() func(reported, image string) bool {
+	cache := map[string][]string{}
 	platforms := func(digest string) []string {
-		if _, ok := read[digest]; !ok {
-			read[digest] = r.platforms(digest)
+		if _, ok := cache[digest]; !ok {
+			cache[digest] = r.platforms(digest)
 		}
-		return read[digest]
+		return cache[digest]
 	}
 	return func(reported, image string) bool {
 		switch {

@@ -13,48 +13,48 @@ import (
 	"github.com/fanout-io/fanout/internal/rules/running"
 )
 
-// lastChance is how long a leader listens for a cluster that is overdue. The site may have been switched off, and a
+// overdueGrace is how long a leader listens for a cluster that is overdue. The site may have been switched off, and a
 // reporter that works reports within that time.
-const lastChance = running.MaxTTL
+const overdueGrace = running.MaxTTL
 
-// overdue names a report that a leader has found too old in one term.
-type overdue struct {
-	cluster  string
-	reported int64 // in seconds
-	term     uint64
+// overdueKey names a report that a leader has found too old in one term.
+type overdueKey struct {
+	cluster    string
+	reportedAt int64 // in seconds
+	term       uint64
 }
 
 // ForgetSilent makes the leader forget the clusters that have not reported for running.Lapse. Call it every few minutes.
-func (r *Reports) ForgetSilent(ctx context.Context) (failed error) {
-	if err := r.storing.Lock(ctx); err != nil {
+func (r *Reports) ForgetSilent(ctx context.Context) (errs error) {
+	if err := r.storeLock.Lock(ctx); err != nil {
 		return err
 	}
-	defer r.storing.Unlock()
-	before := r.overdue
-	r.overdue = map[overdue]time.Time{}
+	defer r.storeLock.Unlock()
+	previous := r.overdueSince
+	r.overdueSince = map[overdueKey]time.Time{}
 	if !r.Node.IsRoot() || r.Env.ClockDoubt() != nil {
 		return nil
 	}
 	now := r.Env.Believed()
-	for _, c := range r.Node.Catalog().Clusters() {
-		age := now.Sub(c.GetReportedAt().AsTime())
+	for _, cluster := range r.Node.Catalog().Clusters() {
+		age := now.Sub(cluster.GetReportedAt().AsTime())
 		if age < -storeEvery { // a wrong clock has dated it, so its days count from now
-			dated := proto.CloneOf(c)
+			dated := proto.CloneOf(cluster)
 			dated.ReportedAt = timestamppb.New(now)
-			failed = errors.Join(failed, r.note(ctx, "retention", &catalogv1.NoteCluster{Cluster: dated}))
+			errs = errors.Join(errs, r.commitCluster(ctx, "retention", &catalogv1.NoteCluster{Cluster: dated}))
 		}
 		if age < running.Lapse+storeEvery { // the last reports may not have been stored
 			continue
 		}
-		key := overdue{c.GetName(), c.GetReportedAt().GetSeconds(), r.Node.Term()}
-		since, seen := before[key]
+		key := overdueKey{cluster.GetName(), cluster.GetReportedAt().GetSeconds(), r.Node.Term()}
+		since, seen := previous[key]
 		if !seen {
 			since = time.Now()
 		}
-		r.overdue[key] = since
-		if time.Since(since) >= lastChance {
-			failed = errors.Join(failed, r.forget(ctx, "retention", c.GetName()))
+		r.overdueSince[key] = since
+		if time.Since(since) >= overdueGrace {
+			errs = errors.Join(errs, r.forget(ctx, "retention", cluster.GetName()))
 		}
 	}
-	return failed
+	return errs
 }

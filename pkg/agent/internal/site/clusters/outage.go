@@ -15,14 +15,14 @@ import (
 // pullBackoff is how long after an outage a pod may still wait to pull again. The kubelet pauses for up to five minutes.
 const pullBackoff = 7 * time.Minute
 
-// excusePulls changes the entries of a report that may fail only because of an outage of the registry.
-func (r *Reports) excusePulls(taken report) {
+// excuseFailedPulls changes the entries of a report that may fail only because of an outage of the registry.
+func (r *Reports) excuseFailedPulls(received report) {
 	cannotPull := func(im running.Image) bool { return im.CannotPull }
-	if !slices.ContainsFunc(taken.images, cannotPull) || !r.hadOutage() {
+	if !slices.ContainsFunc(received.images, cannotPull) || !r.hadOutage() {
 		return
 	}
 
-	for _, entries := range [][]running.Image{taken.images, taken.workloads} {
+	for _, entries := range [][]running.Image{received.images, received.workloads} {
 		for i, im := range entries {
 			if im.CannotPull && im.State == running.Failing {
 				entries[i].State = running.Starting

@@ -44,12 +44,12 @@ type Reports struct {
 	// RegistryFailedAt returns when this site's registry last failed a check, by the monotonic clock.
 	RegistryFailedAt func() time.Time
 
-	storing wait.Lock             // no cluster is forgotten while its report is stored; it also guards overdue
-	overdue map[overdue]time.Time // since when, by the monotonic clock
+	storeLock    wait.Lock                // no cluster is forgotten while its report is stored; it also guards overdue
+	overdueSince map[overdueKey]time.Time // since when, by the monotonic clock
 
-	mu      sync.Mutex
-	last    map[string]report
-	changed chan struct{} // closed by the next report; nil if nobody waits
+	mu          sync.Mutex
+	lastReports map[string]report
+	changed     chan struct{} // closed by the next report; nil if nobody waits
 	// lastOutage is when a report last came while a registry of the group was down, by the monotonic clock.
 	lastOutage time.Time
 }
@@ -63,7 +63,7 @@ type report struct {
 
 // Take replaces the last report of a cluster.
 func (r *Reports) Take(ctx context.Context, req *adminv1.ReportClusterRequest, actor string) error {
-	taken, err := readReport(req)
+	received, err := readReport(req)
 	if err != nil {
 		return err
 	}
@@ -74,20 +74,20 @@ func (r *Reports) Take(ctx context.Context, req *adminv1.ReportClusterRequest, a
 	if snap.Level() < feature.Clusters {
 		return status.Errorf(codes.FailedPrecondition, "group %s takes no reports yet: upgrade all its agents", r.Config.Group)
 	}
-	taken.catalog = snap
-	r.excusePulls(taken)
-	if err := r.store(ctx, req.GetCluster(), taken, actor); err != nil {
+	received.catalog = snap
+	r.excuseFailedPulls(received)
+	if err := r.store(ctx, req.GetCluster(), received, actor); err != nil {
 		return err
 	}
-	taken.term = r.Node.Term()
+	received.term = r.Node.Term()
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.last == nil {
-		r.last = map[string]report{}
+	if r.lastReports == nil {
+		r.lastReports = map[string]report{}
 	}
-	r.dropExpired(taken.term)
-	r.last[req.GetCluster()] = taken
+	r.dropExpired(received.term)
+	r.lastReports[req.GetCluster()] = received
 	r.wakeWaiters()
 	return nil
 }
@@ -132,10 +132,10 @@ func readEntries(cluster string, entries []*adminv1.ReportedImage, limit int) (i
 }
 
 // store dates the entries of a report, and writes them to the raft log, unless they were written recently.
-func (r *Reports) store(ctx context.Context, name string, taken report, actor string) error {
+func (r *Reports) store(ctx context.Context, name string, received report, actor string) error {
 	now := r.Env.Believed()
 	next := &catalogv1.Cluster{Name: name, ReportedAt: timestamppb.New(now)}
-	for _, im := range taken.images {
+	for _, im := range received.images {
 		if im.Digest != "" {
 			next.Images = append(next.Images, &catalogv1.ClusterImage{Repository: im.Repository, Digest: im.Digest})
 		}
@@ -143,33 +143,33 @@ func (r *Reports) store(ctx context.Context, name string, taken report, actor st
 	slices.SortFunc(next.Images, compareImages)
 	next.Images = slices.CompactFunc(next.Images, sameImage)
 
-	if err := r.storing.Lock(ctx); err != nil {
+	if err := r.storeLock.Lock(ctx); err != nil {
 		return err
 	}
-	defer r.storing.Unlock()
-	var last *catalogv1.Cluster
+	defer r.storeLock.Unlock()
+	var stored *catalogv1.Cluster
 	for _, c := range r.Node.Catalog().Clusters() {
 		if c.GetName() == name {
-			last = c
+			stored = c
 		}
 	}
-	entries := taken.workloads
+	entries := received.workloads
 	if len(entries) == 0 {
-		entries = taken.images
+		entries = received.images
 	}
-	workloads := running.Remember(last.GetWorkloads(), entries, taken.catalog.Position().GetRevision())
-	if taken.catalog.Level() >= feature.Workloads {
+	workloads := running.Remember(stored.GetWorkloads(), entries, received.catalog.Position().GetRevision())
+	if received.catalog.Level() >= feature.Workloads {
 		next.Workloads = workloads
 	}
-	isRecent := now.Sub(last.GetReportedAt().AsTime()).Abs() < storeEvery
-	sameImages := slices.EqualFunc(last.GetImages(), next.Images, sameImage)
-	if isRecent && sameImages && slices.EqualFunc(last.GetWorkloads(), next.Workloads, running.SameWorkload) {
+	isRecent := now.Sub(stored.GetReportedAt().AsTime()).Abs() < storeEvery
+	sameImages := slices.EqualFunc(stored.GetImages(), next.Images, sameImage)
+	if isRecent && sameImages && slices.EqualFunc(stored.GetWorkloads(), next.Workloads, running.SameWorkload) {
 		return nil
 	}
-	return r.note(ctx, actor, &catalogv1.NoteCluster{Cluster: next})
+	return r.commitCluster(ctx, actor, &catalogv1.NoteCluster{Cluster: next})
 }
 
-func (r *Reports) note(ctx context.Context, actor string, note *catalogv1.NoteCluster) error {
+func (r *Reports) commitCluster(ctx context.Context, actor string, note *catalogv1.NoteCluster) error {
 	return r.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_NoteCluster{NoteCluster: note}})
 }
 
@@ -181,7 +181,7 @@ func sameImage(a, b *catalogv1.ClusterImage) bool { return compareImages(a, b) =
 
 // dropExpired forgets the reports that no longer count. r.mu must be held.
 func (r *Reports) dropExpired(term uint64) {
-	maps.DeleteFunc(r.last, func(_ string, x report) bool { return x.term != term || !time.Now().Before(x.expires) })
+	maps.DeleteFunc(r.lastReports, func(_ string, x report) bool { return x.term != term || !time.Now().Before(x.expires) })
 }
 
 // view is what is known of all clusters at one moment.
@@ -192,7 +192,7 @@ type view struct {
 	validFor time.Duration // until the first report expires
 }
 
-func (r *Reports) view() view {
+func (r *Reports) currentView() view {
 	snap := r.Node.Catalog()
 	term := r.Node.Term()
 	r.mu.Lock()
@@ -201,24 +201,24 @@ func (r *Reports) view() view {
 	if r.changed == nil {
 		r.changed = make(chan struct{})
 	}
-	v := view{changed: r.changed, validFor: running.MaxTTL}
+	result := view{changed: r.changed, validFor: running.MaxTTL}
 	for _, c := range snap.Clusters() {
-		last, isCurrent := r.last[c.GetName()]
+		last, isCurrent := r.lastReports[c.GetName()]
 		if isCurrent {
-			v.validFor = min(v.validFor, time.Until(last.expires))
+			result.validFor = min(result.validFor, time.Until(last.expires))
 		} else {
-			v.silent = append(v.silent, c.GetName())
+			result.silent = append(result.silent, c.GetName())
 			last = report{images: unknownImages(c), catalog: snap}
 		}
 		servedDigest := func(repository, tag string) string { return r.servedDigest(last.catalog, repository, tag) }
-		v.clusters = append(v.clusters, running.Cluster{
+		result.clusters = append(result.clusters, running.Cluster{
 			Name:          c.GetName(),
 			Images:        last.images,
 			Workloads:     last.workloads,
 			CatalogDigest: servedDigest,
 		})
 	}
-	return v
+	return result
 }
 
 // unknownImages returns the images that a silent cluster has reported last.

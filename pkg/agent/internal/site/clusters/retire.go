@@ -13,10 +13,10 @@ import (
 
 // Retire forgets a cluster, so that no wave waits for it. Its next report would bring it back.
 func (r *Reports) Retire(ctx context.Context, name, actor string) error {
-	if err := r.storing.Lock(ctx); err != nil {
+	if err := r.storeLock.Lock(ctx); err != nil {
 		return err
 	}
-	defer r.storing.Unlock()
+	defer r.storeLock.Unlock()
 	var known []string
 	for _, c := range r.Node.Catalog().Clusters() {
 		known = append(known, c.GetName())
@@ -32,13 +32,13 @@ func (r *Reports) Retire(ctx context.Context, name, actor string) error {
 
 // forget removes a cluster and its last report. r.storing must be held.
 func (r *Reports) forget(ctx context.Context, actor, name string) error {
-	if err := r.note(ctx, actor, &catalogv1.NoteCluster{Cluster: &catalogv1.Cluster{Name: name}, Forget: true}); err != nil {
+	if err := r.commitCluster(ctx, actor, &catalogv1.NoteCluster{Cluster: &catalogv1.Cluster{Name: name}, Forget: true}); err != nil {
 		return err
 	}
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	delete(r.last, name)
+	delete(r.lastReports, name)
 	r.wakeWaiters()
 	return nil
 }

@@ -26,8 +26,8 @@ var validIncarnation = regexp.MustCompile(`^\w{0,64}$`)
 // Repair moves damaged databases aside, and returns the incarnation for the store.
 func Repair(cfg *config.Config, log *slog.Logger) (incarnation string, err error) {
 	dir := filepath.Join(cfg.DataDir, "store")
-	tc := setup.ConfiguredTree(cfg)
-	tc.Logger = log
+	treeConfig := setup.ConfiguredTree(cfg)
+	treeConfig.Logger = log
 	var damage error
 	switch stored, err := store.IncarnationIn(dir); {
 	case errors.Is(err, boltfile.ErrLocked):
@@ -39,10 +39,10 @@ func Repair(cfg *config.Config, log *slog.Logger) (incarnation string, err error
 	case !validIncarnation.MatchString(stored):
 		damage = fmt.Errorf("%w: %.64q is not an incarnation", store.ErrDamaged, stored)
 	default:
-		tc.Incarnation = stored
+		treeConfig.Incarnation = stored
 	}
 	// The store moves last, since the log may turn out to be of a newer version.
-	incarnation, err = tree.Repair(tc)
+	incarnation, err = tree.Repair(treeConfig)
 	if err == nil && damage != nil {
 		err = MoveStoreAside(cfg.DataDir, damage, log)
 	}
@@ -81,20 +81,20 @@ func Diagnose(dir string, err error) error {
 	case errors.Is(err, store.ErrLocked), errors.Is(err, syscall.EADDRINUSE):
 		return nil
 	case errors.Is(err, syscall.EROFS):
-		if _, missing := os.Stat(filepath.Join(dir, "store")); missing != nil || probe(dir) == nil {
+		if _, missing := os.Stat(filepath.Join(dir, "store")); missing != nil || probeWrite(dir) == nil {
 			return nil // the configuration names a directory in which the agent may not write
 		}
 	}
 	if files.IsDiskError(err) {
 		return err
 	}
-	if found := probe(dir); files.IsDiskError(found) { // raft and bbolt do not wrap all their errors
-		return fmt.Errorf("%w: %w", err, found)
+	if probeErr := probeWrite(dir); files.IsDiskError(probeErr) { // raft and bbolt do not wrap all their errors
+		return fmt.Errorf("%w: %w", err, probeErr)
 	}
 	return nil
 }
 
-func probe(dir string) error {
+func probeWrite(dir string) error {
 	path := filepath.Join(dir, "probe")
 	defer os.Remove(path)
 	return os.WriteFile(path, make([]byte, probeSize), 0o600)
