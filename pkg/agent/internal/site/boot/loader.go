@@ -29,11 +29,12 @@ import (
 const (
 	// pollEvery is how often an agent without a finished catalog looks for the file.
 	pollEvery = 250 * time.Millisecond
-	// retryAfter is the pause after the file was not restored.
+	// retryAfter is the pause after a failed attempt to restore the file.
 	retryAfter = 10 * time.Second
 )
 
-// Loader accompanies an agent until it has a catalog that it can use.
+// Loader restores the saved catalog, a file in the data directory. It runs until the agent has a catalog that
+// it can use.
 type Loader struct {
 	*State
 	Env    *env.Env
@@ -46,9 +47,11 @@ type Loader struct {
 	hasEnded    atomic.Bool
 }
 
-// Run restores the file whenever there is one. It ends when the agent has a catalog and no restore is pending.
+// Run restores the saved catalog whenever the file appears. It returns when the agent has a catalog and no
+// restore is pending, or when ctx ends.
 func (l *Loader) Run(ctx context.Context) {
 	defer l.hasEnded.Store(true)
+
 	if l.foundEmpty {
 		condition := causes.FoundEmpty(l.config.DataDir)
 		l.Events.AddSentence("Warning", "DataLost", nil, causes.Summary(condition), "")
@@ -60,6 +63,7 @@ func (l *Loader) Run(ctx context.Context) {
 			l.Logger.Warn("the saved catalog was not restored", "path", l.savedCatalogPath(), "error", err, "retry_in", retryAfter)
 			pause = retryAfter
 		}
+
 		snap := l.Node.Catalog()
 		if snap.Position().GetEpoch() != "" && !noteAttempted {
 			noteAttempted = true
@@ -67,6 +71,7 @@ func (l *Loader) Run(ctx context.Context) {
 				l.Logger.Warn("a loss of the data directory will not be noticed", "error", err)
 			}
 		}
+
 		isPending := snap.Restoring() || recovery.IsPending(snap.Recovery())
 		if noteAttempted && !isPending && !l.HasFile() || !wait.Sleep(ctx, pause) {
 			return
@@ -74,13 +79,15 @@ func (l *Loader) Run(ctx context.Context) {
 	}
 }
 
-// load restores the file, if there is one and the group is ready for it. The file goes last, so a crash repeats all steps.
+// load restores the saved catalog, if the file exists and the group is ready for it. The file is removed last,
+// so all steps are repeated after a crash.
 func (l *Loader) load(ctx context.Context) (err error) {
 	if err := l.restoreLock.Lock(ctx); err != nil {
 		return err
 	}
 	defer l.restoreLock.Unlock()
 	defer func() { l.lastErr.Store(&err) }()
+
 	l.refreshHasFile()
 	snap := l.Node.Catalog()
 	wasUsed := snap.Position().GetRevision() > 0 || snap.Recovery() != nil
@@ -95,6 +102,7 @@ func (l *Loader) load(ctx context.Context) (err error) {
 	case !l.Node.IsRoot() || snap.Level() < feature.Recovery:
 		return nil
 	}
+
 	return l.restoreFile(ctx)
 }
 
@@ -104,6 +112,8 @@ func (l *Loader) restoreFile(ctx context.Context) error {
 		return err
 	}
 	defer file.Close()
+
+	// The first pass only checks the file and reads its description. The second pass loads the records.
 	saved, err := catalog.Scan(file, func(*catalogv1.Record) error { return ctx.Err() })
 	if err != nil {
 		return err
@@ -112,9 +122,11 @@ func (l *Loader) restoreFile(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	l.Events.AddSentence("Normal", "CatalogRestored", nil,
 		sentence.New("catalog-loaded", "the agent has loaded the saved catalog, at revision %s", position.GetRevision()), "")
 	l.clearDataLoss()
+
 	loaded, _ := file.Stat()
 	if current, err := os.Stat(l.savedCatalogPath()); err == nil && !os.SameFile(loaded, current) {
 		return nil // another backup has arrived meanwhile
@@ -127,12 +139,13 @@ func (l *Loader) removeFile() error {
 	return os.RemoveAll(l.savedCatalogPath())
 }
 
-// clearDataLoss ends the report of the empty directory, since a person has dealt with it.
+// clearDataLoss stops reporting that the data directory was found empty, since a person has dealt with it.
 func (l *Loader) clearDataLoss() {
 	_ = l.setEmptySince(time.Time{}) // at worst, the advice returns after a restart
 }
 
-// Loading reports whether a file waits to be restored. The error is that of the last attempt.
+// Loading reports whether a saved catalog is waiting to be restored. If so, it also returns the error of the
+// last attempt.
 func (l *Loader) Loading() (bool, error) {
 	if l.hasEnded.Load() || !mayExist(l.savedCatalogPath()) {
 		return false, nil
@@ -143,7 +156,8 @@ func (l *Loader) Loading() (bool, error) {
 	return true, nil
 }
 
-// Await waits until no file waits, or until an attempt to restore it has failed.
+// Await blocks until no saved catalog is waiting to be restored, or until an attempt to restore it has failed.
+// It returns an error only if ctx ends first.
 func (l *Loader) Await(ctx context.Context) error {
 	for {
 		if loading, err := l.Loading(); !loading || err != nil {
@@ -155,12 +169,14 @@ func (l *Loader) Await(ctx context.Context) error {
 	}
 }
 
-// Supersede runs the restore of another catalog. It removes a file that still waits, which would undo that restore.
+// Supersede calls restore, which restores a catalog from another source. It then removes a saved catalog that
+// is still waiting, since loading that file would undo the restore.
 func (l *Loader) Supersede(ctx context.Context, restore func() error) error {
 	if err := l.restoreLock.Lock(ctx); err != nil {
 		return err
 	}
 	defer l.restoreLock.Unlock()
+
 	if err := restore(); err != nil {
 		return err
 	}
@@ -168,7 +184,8 @@ func (l *Loader) Supersede(ctx context.Context, restore func() error) error {
 	return l.removeFile()
 }
 
-// StartFresh lets the root of a headquarters that has lost its data start an empty catalog, and waits for that.
+// StartFresh allows the leader of a headquarters that has lost its data to start an empty catalog, and waits
+// until that catalog exists.
 func (l *Loader) StartFresh(ctx context.Context) error {
 	snap := l.Node.Catalog()
 	switch {
@@ -177,12 +194,14 @@ func (l *Loader) StartFresh(ctx context.Context) error {
 	case mayExist(l.savedCatalogPath()):
 		return status.Errorf(codes.FailedPrecondition, "a backup waits to be restored; to do without it, delete %s", l.savedCatalogPath())
 	}
+
 	l.ranBefore.Store(false)
 	for !l.Node.Catalog().Founded() {
 		if err := wait.For(ctx, pollEvery); err != nil {
 			return err
 		}
 	}
+
 	l.clearDataLoss()
 	return nil
 }

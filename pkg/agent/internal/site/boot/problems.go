@@ -10,14 +10,16 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// dataLossNoticeTime is how long a site that has refilled by itself reports the loss of its data.
+// dataLossNoticeTime is how long a site reports the loss of its data directory if it recovers without help.
 const dataLossNoticeTime = 24 * time.Hour
 
-// Problem returns why this headquarters is suspended or has no follower, or nil.
+// Problem returns the reason why this headquarters is suspended, or why no group follows it yet. It returns
+// nil if neither is the case, and until the raft log has been replayed.
 func (l *Loader) Problem() *treev1.Trouble {
 	if !l.Node.Replayed() || !l.Node.Unofficial() {
 		return nil
 	}
+
 	snap := l.Node.Catalog()
 	loading, err := l.Loading()
 	switch state := snap.Recovery(); {
@@ -37,17 +39,21 @@ func (l *Loader) Problem() *treev1.Trouble {
 	return causes.DataLost(l.config.DataDir)
 }
 
-// Notices returns the problems that a site has although it works.
+// Notices returns the conditions that a site reports after a data loss or a restore, although it works.
 func (l *Loader) Notices() (out []*treev1.Trouble) {
 	if !l.Node.Replayed() || l.Node.Suspended() {
 		return nil
 	}
+
 	if since := l.EmptySince(); !since.IsZero() && l.Env.Since(since) < dataLossNoticeTime {
 		out = append(out, causes.FoundEmpty(l.config.DataDir))
 	}
 	if addr := l.Node.SecondHeadquarters(); addr != "" {
 		out = append(out, causes.SecondHeadquarters(addr))
 	}
+
+	// A restore may have lost the policies of some repositories. Their pushes wait until they have a policy
+	// again.
 	snap := l.Node.Catalog()
 	hasPolicy := func(repo string) bool { return snap.PolicyFor(repo) != nil }
 	held := slices.DeleteFunc(slices.Clone(snap.Recovery().GetHeld()), hasPolicy)

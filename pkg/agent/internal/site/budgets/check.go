@@ -15,12 +15,15 @@ import (
 )
 
 const (
-	// maxListed bounds the names in a warning.
-	maxListed     = 5
+	// maxListed is the maximum number of sites that a warning names.
+	maxListed = 5
+	// reorderAdvice is the fix for a budget that an earlier budget hides.
 	reorderAdvice = "put the more specific budget first, and apply all of them with --prune"
 )
 
-// Check refuses a budget that is given now and could never do what its author meant, whichever groups join later.
+// Check returns an error if one of the given budgets could never do what its author meant, whichever groups
+// join later. all is the complete list of budgets in their order. given are the elements of all that the
+// current request sets, and only these are checked. headquarters is the path of the top group.
 func Check(all, given []*catalogv1.Budget, headquarters string) error {
 	selections := make([]selection, len(all))
 	for i, candidate := range all {
@@ -28,6 +31,7 @@ func Check(all, given []*catalogv1.Budget, headquarters string) error {
 		if !slices.Contains(given, candidate) {
 			continue
 		}
+
 		if _, err := time.LoadLocation(candidate.GetTimezone()); err != nil || candidate.GetTimezone() == "Local" {
 			return fmt.Errorf("budget %s: %q is not a known time zone; write one such as Asia/Shanghai", candidate.GetName(),
 				candidate.GetTimezone())
@@ -45,9 +49,11 @@ func Check(all, given []*catalogv1.Budget, headquarters string) error {
 	return nil
 }
 
-// selection is what a budget selects. It is prepared once, since each budget is compared with all later ones.
+// selection describes the groups that a budget selects. It is prepared once for each budget, since each budget
+// is compared with all later ones.
 type selection struct {
-	labels *catalogv1.Budget // has only the selector
+	// labels is a budget that contains only the label selector.
+	labels *catalogv1.Budget
 	groups pattern.List
 }
 
@@ -59,12 +65,13 @@ func selectionOf(b *catalogv1.Budget) selection {
 	return s
 }
 
-// hides reports whether s has every group that a later budget can select.
+// hides reports whether s selects every group that a later budget can select.
 func (s selection) hides(later *catalogv1.Budget) bool {
 	return budget.Selects(s.labels, "", later.GetMatchLabels()) &&
 		!slices.ContainsFunc(patternsOf(later), func(p string) bool { return len(s.groups.Hiders(p)) == 0 })
 }
 
+// patternsOf returns the group patterns of a budget. A budget without patterns matches all groups.
 func patternsOf(b *catalogv1.Budget) []string {
 	if len(b.GetGroups()) == 0 {
 		return []string{pattern.Everything}
@@ -72,8 +79,9 @@ func patternsOf(b *catalogv1.Budget) []string {
 	return b.GetGroups()
 }
 
-// Warnings describes the budgets and their parts that limit none of the groups that exist now, and the sites that may
-// not keep theirs. next are the settings of groups that come with the budgets, or nil.
+// Warnings describes the budgets, and the parts of budgets, that limit none of the existing groups. It also
+// names the sites that may ignore their budget because they run another version. next contains the group
+// settings that are applied together with the budgets. It is nil if there are none.
 func (c *Commands) Warnings(all []*catalogv1.Budget, next *catalogv1.GroupConfigs) []string {
 	snap := c.Node.Catalog()
 	labels := groupconfig.Labels(snap, c.Config.Group, next)
@@ -91,6 +99,7 @@ func (c *Commands) Warnings(all []*catalogv1.Budget, next *catalogv1.GroupConfig
 				"-o json', and put more specific budgets first. Headquarters has only links to its children", b.GetName()))
 		}
 	}
+
 	var otherVersions []string
 	for _, h := range c.Node.Health().Sites {
 		if isLimited[h.GetGroup()] && h.GetVersion() != "" && h.GetVersion() != c.Version {

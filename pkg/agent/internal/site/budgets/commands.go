@@ -21,16 +21,19 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// Commands checks budgets and changes overrides for users. Its errors are gRPC statuses, or those of the catalog.
+// Commands implements the users' commands that check budgets and change overrides. Its methods return gRPC
+// status errors or errors of the catalog.
 type Commands struct {
-	Version string // of the software
+	// Version is the version of this agent's software.
+	Version string
 	Config  *config.Config
 	Node    *member.Member
 	Events  *telemetry.Events
 	Logger  *slog.Logger
 }
 
-// Merge returns the budgets after a request.
+// Merge returns the budgets that result from applying a request to the current budgets. A request without
+// Upsert and Remove replaces all budgets.
 func Merge(current []*catalogv1.Budget, req *adminv1.SetBudgetsRequest) ([]*catalogv1.Budget, error) {
 	if !req.GetUpsert() && len(req.GetRemove()) == 0 {
 		return req.GetBudgets(), nil
@@ -42,7 +45,8 @@ func Merge(current []*catalogv1.Budget, req *adminv1.SetBudgetsRequest) ([]*cata
 	return all, nil
 }
 
-// Override sets the override of this site's group, or ends it if o is nil.
+// Override replaces the budget of the link from this site's group to its parent, for a limited time. If
+// override is nil, it ends the active override.
 func (c *Commands) Override(
 	ctx context.Context, override *catalogv1.RateOverride, actor string,
 ) (*adminv1.OverrideRateResponse, error) {
@@ -50,15 +54,18 @@ func (c *Commands) Override(
 	if c.Config.Headquarters() {
 		return nil, status.Errorf(codes.FailedPrecondition, "%s has no link to a parent; name a group below it", group)
 	}
-	if !c.Node.WaitForLevel(ctx, feature.Lifecycle) { // an older root would not know the change
+	// A leader of an older version would not understand the change.
+	if !c.Node.WaitForLevel(ctx, feature.Lifecycle) {
 		return nil, status.Errorf(codes.FailedPrecondition, "budgets can't be stored yet: upgrade all members of %s first", group)
 	}
+
 	override = proto.CloneOf(override)
 	if override != nil {
 		override.By = actor
 	}
 	unchanged, err := c.Node.ChangeOrReason(ctx, actor, &catalogv1.Change{
 		Kind: &catalogv1.Change_SetRateOverride{SetRateOverride: &catalogv1.SetRateOverride{Override: override}}})
+
 	switch {
 	case err != nil:
 		return nil, err

@@ -1,7 +1,10 @@
-// Package budgets keeps the links of this site within the budgets that headquarters sets. It also says how budgets
-// delay content on its way to a group, and changes budgets and overrides for users.
+// Package budgets keeps the links of this site within the budgets, which are the bandwidth limits that
+// headquarters sets. It also explains how budgets delay content on its way to a group, and it implements the
+// commands that change budgets and overrides.
 //
-// Nothing here is stored: each member derives its rates from its catalog, its roster and its clock.
+// A budget can set two rates for a group: the rate of the link to its parent, and the total for all links to
+// its children. No rate is stored: each member derives its rates from its catalog, its clock and the roster,
+// in which the leader announces the group's carrier and the members that send to children.
 package budgets
 
 import (
@@ -24,31 +27,35 @@ import (
 )
 
 const (
-	// maxSleep bounds how late a jump of the clock is noticed.
+	// maxSleep is the longest time between two updates of the rates. It bounds how late a jump of the clock is
+	// noticed.
 	maxSleep = time.Minute
-	// minSleep is the time between two looks at a catalog that keeps changing, or that is being replayed.
+	// minSleep is the shortest time between two reads of a catalog that keeps changing, or that is being
+	// replayed.
 	minSleep = 20 * time.Millisecond
-	// maxHold is how long a member that starts lets no content pass while it waits for its log. Without a root it
-	// never gets further, and then it serves children by the catalog that it has.
+	// maxHold is how long a starting member blocks all content while it waits for the replay of its raft log.
+	// Without a leader the replay never ends. So after maxHold the member serves children under the budgets in
+	// the catalog that it has.
 	maxHold = 30 * time.Second
-	// drainTime is for how long nothing is requested before the rate of the link falls. What was requested at the higher
-	// rate arrives meanwhile, and not on top of the lower one.
+	// drainTime is how long no content is requested before the rate of the link falls. Content that was
+	// requested at the higher rate arrives during this time, and so does not add to the lower rate.
 	drainTime = 1500 * time.Millisecond
 	// sendingPoll is how often a member under a total checks whether it sends. It counts as sending for at least
 	// minSendingTime after a piece.
 	sendingPoll, minSendingTime = 500 * time.Millisecond, 3 * time.Second
 )
 
-// Throttle gives the rates that apply now to the two ends of this site's transfers.
+// Throttle applies the current rates to both ends of this site's transfers: the Fetcher and the Server.
 type Throttle struct {
 	Config  *config.Config
 	Env     *env.Env
 	Node    *member.Member
 	Fetcher *transfer.Fetcher
 	Server  *transfer.Server
-	Report  wait.Notifier // set when Sending changes
-	Queue   *queue.Queue
-	Logger  *slog.Logger
+	// Report is set when the result of Sending changes.
+	Report wait.Notifier
+	Queue  *queue.Queue
+	Logger *slog.Logger
 
 	sending atomic.Bool
 
@@ -63,11 +70,12 @@ type Throttle struct {
 // Sending reports whether this site takes a share of the total for the group's children now.
 func (t *Throttle) Sending() bool { return t.sending.Load() }
 
-// Hold stops all content until Run knows the budgets. It must be called before the site serves.
+// Hold blocks all content until Run has read the budgets. It must be called before the site starts to serve.
 func (t *Throttle) Hold() {
 	t.holdStart = time.Now()
 	t.linkRate = budget.Unlimited
 	t.totalRate = budget.Unlimited
+
 	t.Fetcher.SetBudget(transfer.Budget{Limited: true})
 	t.Server.SetBudget(transfer.Budget{Limited: true})
 	t.Server.SetUpwardBudget(transfer.Budget{Limited: true})
@@ -79,11 +87,13 @@ func (t *Throttle) Run(ctx context.Context) {
 	defer stop()
 	rosters, stopRosters := t.Node.WatchRoster()
 	defer stopRosters()
+
 	for !t.Node.Replayed() && time.Since(t.holdStart) < maxHold {
 		if !wait.Sleep(ctx, minSleep) {
 			return
 		}
 	}
+
 	for {
 		timer := time.NewTimer(t.apply(t.Env.Now()))
 		if !wait.Sleep(ctx, minSleep) {
@@ -100,11 +110,13 @@ func (t *Throttle) Run(ctx context.Context) {
 	}
 }
 
-// apply sets the rates of a time, and returns how long they last at least, unless the catalog or the roster changes.
+// apply sets the rates for the time now. It returns how long they stay valid at least, unless the catalog or
+// the roster changes.
 func (t *Throttle) apply(now time.Time) time.Duration {
 	snap := t.Node.Catalog()
 	roster := t.Node.Roster()
 	limits := budget.Of(snap.Budgets(), t.Config.Group, snap.Settings().GetLabels(), snap.RateOverride())
+
 	link := limits.Link.At(now)
 	total := limits.Children.At(now)
 	if link != t.linkRate || total != t.totalRate {
@@ -113,6 +125,7 @@ func (t *Throttle) apply(now time.Time) time.Duration {
 		t.Logger.Info("the budget has changed", "budget", limits.Name, "link", budget.FormatRate(link), "children",
 			budget.FormatRate(total))
 	}
+
 	sleep := maxSleep
 	linkBudget := t.transferBudget(now, limits, false, 1)
 	if next := limits.Link.Next(now); !next.IsZero() {
@@ -123,6 +136,7 @@ func (t *Throttle) apply(now time.Time) time.Duration {
 			sleep = min(sleep, next.Sub(now)-drainTime)
 		}
 	}
+
 	t.Fetcher.SetBudget(linkBudget)
 	t.Server.SetUpwardBudget(linkBudget)
 	if linkBudget.Stop != t.stopErr || linkBudget.UrgentExceeds != t.urgentExceeds {
@@ -130,25 +144,30 @@ func (t *Throttle) apply(now time.Time) time.Duration {
 		t.urgentExceeds = linkBudget.UrgentExceeds
 		t.Queue.Wake(queue.Link)
 	}
-	// A former carrier would finish its blobs at the full rate, beside the new one.
+
+	// Only the carrier may use a limited link. Without a reroute, a former carrier would finish its blobs at
+	// the full rate, in addition to the new carrier.
 	leavesLinkToCarrier := linkBudget.Limited && roster.Carrier != "" && !roster.IsCarrier
 	if leavesLinkToCarrier && !t.rerouted {
 		t.Fetcher.Reroute()
 	}
 	t.rerouted = leavesLinkToCarrier
+
 	if next := limits.Children.Next(now); !next.IsZero() {
 		sleep = min(sleep, next.Sub(now))
 	}
 	return min(sleep, t.applyShare(now, total, roster, limits))
 }
 
-// applyShare gives this site its share of the total for the group's children, and returns when to look again.
+// applyShare gives this site its share of the total rate for the group's children. The members that are
+// sending get equal shares. It returns the time after which it must be called again.
 func (t *Throttle) applyShare(now time.Time, total int64, roster tree.Roster, limits budget.Group) time.Duration {
 	senders := int64(len(roster.Senders))
 	if !slices.Contains(roster.Senders, t.Config.Site) {
 		senders++
 	}
 	t.Server.SetBudget(t.transferBudget(now, limits, true, senders))
+
 	sleep := maxSleep
 	sending := false
 	if total > 0 {
@@ -156,18 +175,21 @@ func (t *Throttle) applyShare(now time.Time, total int64, roster tree.Roster, li
 		sleep = sendingPoll
 		sending = time.Since(t.Server.LastSent()) < minSendingTime+twoPieces
 	}
+
 	if t.sending.Swap(sending) != sending {
 		t.Report.Set()
 	}
 	return sleep
 }
 
-// transferBudget returns one of some equal shares of the rate of the group's link, or of the total for its children.
+// transferBudget divides a rate into equal shares, and returns the transfer.Budget for one share. The rate is
+// the total for the group's children if isTotal is true, and otherwise the rate of the group's link.
 func (t *Throttle) transferBudget(now time.Time, limits budget.Group, isTotal bool, shares int64) transfer.Budget {
 	limit := Limit{limits.Link, t.Config.Group, limits.Name, isTotal, limits.UrgentExceeds}
 	if isTotal {
 		limit.Schedule = limits.Children
 	}
+
 	why, stops := Route{limit}.Explain(now)
 	if why == nil {
 		return transfer.Budget{}
