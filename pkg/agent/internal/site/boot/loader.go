@@ -42,9 +42,12 @@ type Loader struct {
 	Events *telemetry.Events
 	Logger *slog.Logger
 
-	restoreLock wait.Lock // held during a restore
-	lastErr     atomic.Pointer[error]
-	hasEnded    atomic.Bool
+	// restoreLock is held during a restore.
+	restoreLock wait.Lock
+	// lastErr points to the result of the last call of load. It is nil before the first call.
+	lastErr atomic.Pointer[error]
+	// hasEnded is true after Run has returned.
+	hasEnded atomic.Bool
 }
 
 // Run restores the saved catalog whenever the file appears. It returns when the agent has a catalog and no
@@ -55,12 +58,16 @@ func (l *Loader) Run(ctx context.Context) {
 	if l.foundEmpty {
 		condition := causes.FoundEmpty(l.config.DataDir)
 		l.Events.AddSentence("Warning", "DataLost", nil, causes.Summary(condition), "")
-		l.Logger.Warn("the data directory is empty, although this agent has run before", "path", l.config.DataDir, "to_do", condition.GetMend())
+		l.Logger.Warn("the data directory is empty, although this agent has run before",
+			"path", l.config.DataDir, "to_do", condition.GetMend())
 	}
-	for noteAttempted := false; l.Node.WaitForCatalog(ctx); {
+
+	noteAttempted := false
+	for l.Node.WaitForCatalog(ctx) {
 		pause := pollEvery
 		if err := l.load(ctx); err != nil && ctx.Err() == nil {
-			l.Logger.Warn("the saved catalog was not restored", "path", l.savedCatalogPath(), "error", err, "retry_in", retryAfter)
+			l.Logger.Warn("the saved catalog was not restored",
+				"path", l.savedCatalogPath(), "error", err, "retry_in", retryAfter)
 			pause = retryAfter
 		}
 
@@ -73,7 +80,10 @@ func (l *Loader) Run(ctx context.Context) {
 		}
 
 		isPending := snap.Restoring() || recovery.IsPending(snap.Recovery())
-		if noteAttempted && !isPending && !l.HasFile() || !wait.Sleep(ctx, pause) {
+		if noteAttempted && !isPending && !l.HasFile() {
+			return
+		}
+		if !wait.Sleep(ctx, pause) {
 			return
 		}
 	}
@@ -97,15 +107,21 @@ func (l *Loader) load(ctx context.Context) (err error) {
 	case wasUsed && !recovery.IsPending(snap.Recovery()):
 		l.Logger.Warn("the saved catalog is removed, since this headquarters has a catalog", "path", l.savedCatalogPath())
 		return l.removeFile()
-	case len(snap.Members()) > 1 && (!l.Node.IsRoot() || snap.Level() < feature.Recovery):
+	case len(snap.Members()) > 1 && !l.canRestore(snap):
 		return errors.New("this member must be the root, and all members must be upgraded")
-	case !l.Node.IsRoot() || snap.Level() < feature.Recovery:
+	case !l.canRestore(snap):
 		return nil
 	}
 
 	return l.restoreFile(ctx)
 }
 
+// canRestore reports whether this member is the leader, and all members of its group support a restore.
+func (l *Loader) canRestore(snap *catalog.Snapshot) bool {
+	return l.Node.IsRoot() && snap.Level() >= feature.Recovery
+}
+
+// restoreFile loads the saved catalog into the group's catalog, and then removes the file.
 func (l *Loader) restoreFile(ctx context.Context) error {
 	file, err := os.Open(l.savedCatalogPath())
 	if err != nil {

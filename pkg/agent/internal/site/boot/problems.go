@@ -6,6 +6,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
@@ -22,7 +23,8 @@ func (l *Loader) Problem() *treev1.Trouble {
 
 	snap := l.Node.Catalog()
 	loading, err := l.Loading()
-	switch state := snap.Recovery(); {
+	state := snap.Recovery()
+	switch {
 	case recovery.IsReplaced(state):
 		return causes.Replaced(state.GetSuccessor())
 	case recovery.IsUnfollowed(state):
@@ -31,12 +33,17 @@ func (l *Loader) Problem() *treev1.Trouble {
 		return causes.FormerAlive(state.GetFormerAlive())
 	case err != nil:
 		return causes.RestoreFailed(l.savedCatalogPath(), err)
-	case !loading && (snap.Restoring() || state.GetPhase() == catalogv1.Recovery_PHASE_LOADING):
+	case !loading && isPartlyLoaded(snap):
 		return causes.RestoreIncomplete()
 	case loading || state != nil:
 		return causes.RestoreUnfinished()
 	}
 	return causes.DataLost(l.config.DataDir)
+}
+
+// isPartlyLoaded reports whether a restore has begun to load records into the catalog, and has not loaded all of them.
+func isPartlyLoaded(snap *catalog.Snapshot) bool {
+	return snap.Restoring() || snap.Recovery().GetPhase() == catalogv1.Recovery_PHASE_LOADING
 }
 
 // Notices returns the conditions that a site reports after a data loss or a restore, although it works.

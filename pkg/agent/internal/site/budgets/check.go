@@ -41,7 +41,10 @@ func Check(all, given []*catalogv1.Budget, headquarters string) error {
 				return fmt.Errorf("budget %s: %w", candidate.GetName(), err)
 			}
 		}
-		if first := slices.IndexFunc(selections[:i], func(earlier selection) bool { return earlier.hides(candidate) }); first >= 0 {
+
+		// Only the first budget that selects a group applies to it.
+		hidesCandidate := func(earlier selection) bool { return earlier.hides(candidate) }
+		if first := slices.IndexFunc(selections[:i], hidesCandidate); first >= 0 {
 			return fmt.Errorf("budget %s would never apply, because the earlier budget %s selects all of its groups; %s",
 				candidate.GetName(), all[first].GetName(), reorderAdvice)
 		}
@@ -67,8 +70,8 @@ func selectionOf(b *catalogv1.Budget) selection {
 
 // hides reports whether s selects every group that a later budget can select.
 func (s selection) hides(later *catalogv1.Budget) bool {
-	return budget.Selects(s.labels, "", later.GetMatchLabels()) &&
-		!slices.ContainsFunc(patternsOf(later), func(p string) bool { return len(s.groups.Hiders(p)) == 0 })
+	isNotHidden := func(p string) bool { return len(s.groups.Hiders(p)) == 0 }
+	return budget.Selects(s.labels, "", later.GetMatchLabels()) && !slices.ContainsFunc(patternsOf(later), isNotHidden)
 }
 
 // patternsOf returns the group patterns of a budget. A budget without patterns matches all groups.
@@ -86,11 +89,13 @@ func (c *Commands) Warnings(all []*catalogv1.Budget, next *catalogv1.GroupConfig
 	snap := c.Node.Catalog()
 	labels := groupconfig.Labels(snap, c.Config.Group, next)
 	warnings := faults.FabricOf(snap, c.Config.Group).WithLabels(labels).Budgets(all)
-	isEffective := map[string]bool{}
-	isLimited := map[string]bool{} // by budget, and by group
+
+	isEffective := map[string]bool{} // by name of the budget
+	isLimited := map[string]bool{}   // by group
 	for group, labels := range labels {
 		first := budget.For(all, group, labels)
-		isLimited[group] = len(first.GetChildren()) > 0 || len(first.GetLink()) > 0 && group != c.Config.Group
+		limitsOwnLink := len(first.GetLink()) > 0 && group != c.Config.Group // headquarters has no link to a parent
+		isLimited[group] = len(first.GetChildren()) > 0 || limitsOwnLink
 		isEffective[first.GetName()] = isEffective[first.GetName()] || isLimited[group]
 	}
 	for _, b := range all {

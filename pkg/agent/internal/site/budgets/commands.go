@@ -63,8 +63,10 @@ func (c *Commands) Override(
 	if override != nil {
 		override.By = actor
 	}
-	unchanged, err := c.Node.ChangeOrReason(ctx, actor, &catalogv1.Change{
-		Kind: &catalogv1.Change_SetRateOverride{SetRateOverride: &catalogv1.SetRateOverride{Override: override}}})
+	change := &catalogv1.Change{
+		Kind: &catalogv1.Change_SetRateOverride{SetRateOverride: &catalogv1.SetRateOverride{Override: override}},
+	}
+	unchanged, err := c.Node.ChangeOrReason(ctx, actor, change)
 
 	switch {
 	case err != nil:

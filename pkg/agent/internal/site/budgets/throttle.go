@@ -40,9 +40,14 @@ const (
 	// drainTime is how long no content is requested before the rate of the link falls. Content that was
 	// requested at the higher rate arrives during this time, and so does not add to the lower rate.
 	drainTime = 1500 * time.Millisecond
-	// sendingPoll is how often a member under a total checks whether it sends. It counts as sending for at least
-	// minSendingTime after a piece.
-	sendingPoll, minSendingTime = 500 * time.Millisecond, 3 * time.Second
+
+	// sendingPoll is how often a member checks whether it is sending, if its group has a total for the children.
+	sendingPoll = 500 * time.Millisecond
+	// minSendingTime is the minimum time for which a member counts as sending after it has sent a piece of a blob.
+	minSendingTime = 3 * time.Second
+
+	// bitsPerByte converts the rates of budgets, in bits per second, to those of transfers, in bytes per second.
+	bitsPerByte = 8
 )
 
 // Throttle applies the current rates to both ends of this site's transfers: the Fetcher and the Server.
@@ -59,12 +64,17 @@ type Throttle struct {
 
 	sending atomic.Bool
 
-	// Only Hold and then Run use the rest.
-	holdStart           time.Time
-	linkRate, totalRate int64 // the rates that were applied last
-	stopErr             transfer.StoppedError
-	urgentExceeds       bool
-	rerouted            bool // this site leaves a limited link to the carrier
+	// The remaining fields need no lock, since only Hold and then Run use them.
+
+	// holdStart is the time at which Hold was called.
+	holdStart time.Time
+	// linkRate and totalRate are the rates that were applied last, in bits per second.
+	linkRate, totalRate int64
+	// stopErr and urgentExceeds are from the transfer.Budget that was last applied to the link.
+	stopErr       transfer.StoppedError
+	urgentExceeds bool
+	// rerouted is true while the link is limited and this site leaves it to the carrier.
+	rerouted bool
 }
 
 // Sending reports whether this site takes a share of the total for the group's children now.
@@ -130,9 +140,11 @@ func (t *Throttle) apply(now time.Time) time.Duration {
 	linkBudget := t.transferBudget(now, limits, false, 1)
 	if next := limits.Link.Next(now); !next.IsZero() {
 		sleep = min(sleep, next.Sub(now))
-		if falls := budget.Lower(link, limits.Link.At(next)) != link; falls && next.Sub(now) <= drainTime {
+		willFall := budget.Lower(link, limits.Link.At(next)) != link
+		if willFall && next.Sub(now) <= drainTime {
+			// Request nothing until the rate has fallen.
 			linkBudget = transfer.Budget{Limited: true, UrgentExceeds: limits.UrgentExceeds}
-		} else if falls {
+		} else if willFall {
 			sleep = min(sleep, next.Sub(now)-drainTime)
 		}
 	}
@@ -171,7 +183,8 @@ func (t *Throttle) applyShare(now time.Time, total int64, roster tree.Roster, li
 	sleep := maxSleep
 	sending := false
 	if total > 0 {
-		twoPieces := 2 * 8 * store.PieceSize * time.Second / time.Duration(max(total/senders, 1))
+		// At a low rate the pauses between pieces are long, so the time to send two pieces is added.
+		twoPieces := 2 * bitsPerByte * store.PieceSize * time.Second / time.Duration(max(total/senders, 1))
 		sleep = sendingPoll
 		sending = time.Since(t.Server.LastSent()) < minSendingTime+twoPieces
 	}
@@ -185,7 +198,13 @@ func (t *Throttle) applyShare(now time.Time, total int64, roster tree.Roster, li
 // transferBudget divides a rate into equal shares, and returns the transfer.Budget for one share. The rate is
 // the total for the group's children if isTotal is true, and otherwise the rate of the group's link.
 func (t *Throttle) transferBudget(now time.Time, limits budget.Group, isTotal bool, shares int64) transfer.Budget {
-	limit := Limit{limits.Link, t.Config.Group, limits.Name, isTotal, limits.UrgentExceeds}
+	limit := Limit{
+		Schedule:      limits.Link,
+		group:         t.Config.Group,
+		budget:        limits.Name,
+		isTotal:       isTotal,
+		urgentExceeds: limits.UrgentExceeds,
+	}
 	if isTotal {
 		limit.Schedule = limits.Children
 	}
@@ -194,7 +213,10 @@ func (t *Throttle) transferBudget(now time.Time, limits budget.Group, isTotal bo
 	if why == nil {
 		return transfer.Budget{}
 	}
-	b := transfer.Budget{Limited: true, Rate: (limit.At(now) + 8*shares - 1) / (8 * shares), UrgentExceeds: limits.UrgentExceeds}
+
+	divisor := bitsPerByte * shares
+	bytesPerSecond := (limit.At(now) + divisor - 1) / divisor // rounded up
+	b := transfer.Budget{Limited: true, Rate: bytesPerSecond, UrgentExceeds: limits.UrgentExceeds}
 	if stops {
 		b.Stop = causes.Stop(why, limit.Next(now).UTC())
 	}
