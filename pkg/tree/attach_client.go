@@ -209,6 +209,7 @@ func (a *attachClient) attachToAny(ctx context.Context, addrs []string, first in
 				a.noteDetached(fmt.Errorf("%s: %w", route, err))
 			}
 
+			// If the redirect leads nowhere, this member is asked to relay later.
 			if redirect != "" && hop == 0 && !relay {
 				order = append(order, index)
 			}
@@ -325,12 +326,14 @@ func (a *attachClient) runSession(
 		startUpdates()
 	}
 
+	// Leave this stream as soon as there is a better one: at a real parent, or at the parent's next leader.
 	if fallback {
 		wg.Go(func() { a.watchForParent(live) })
 	} else {
 		wg.Go(func() { a.watchForNextLeader(live, routes, welcome.GetSite()) })
 	}
 
+	// If the parent was restored from a backup, first return to it what this group has beyond that backup.
 	if err := a.remind(live, conn, welcome); err != nil {
 		return true, "", endReason(err)
 	}
@@ -374,7 +377,8 @@ func (a *attachClient) newRoutes(welcome *treev1.Welcome, addr string, fallback 
 }
 
 // sendsRecords reports whether the child takes records from the parent that has sent a welcome. It does if the
-// parent has a catalog whose epoch is not foreign to the child.
+// parent has a catalog whose epoch is not foreign. An epoch is one history of the catalog, and a foreign epoch
+// does not continue the child's own.
 func sendsRecords(welcome *treev1.Welcome) bool {
 	return !welcome.GetForeignEpoch() && welcome.GetPosition().GetEpoch() != ""
 }
@@ -525,6 +529,7 @@ func (a *attachClient) sendUpdates(ctx context.Context, stream attachClientStrea
 			}
 		}
 
+		// A large change of the health is sent in several updates.
 		for more := true; more; {
 			var update *treev1.HealthUpdate
 			update, more = a.l.table.Diff(&cursor)

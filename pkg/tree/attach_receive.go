@@ -45,6 +45,7 @@ func (a *attachClient) receive(
 			if welcome.GetForeignEpoch() {
 				return message.Errorf("records of a foreign epoch")
 			}
+			// A parent that has only a part of the demand so far names the part that its records cover.
 			if d := kind.Records.GetDemand(); d != nil {
 				if err := catalog.ValidateScope(d); err != nil {
 					return message.Errorf("the demand of the records: %v", err)
@@ -52,6 +53,7 @@ func (a *attachClient) receive(
 				demand = d
 			}
 
+			// No message is read during the import, so that time must not count as silence of the parent.
 			live.busy.Store(true)
 			imp := importOf(kind.Records, ancestors, demand)
 			if kind.Records.GetPartial() {
@@ -70,6 +72,8 @@ func (a *attachClient) receive(
 			if err := a.applyHeartbeat(live.ctx, welcome, kind.Heartbeat, &heartbeats); err != nil {
 				return err
 			}
+			// A frozen group must not change to a partial catalog, which would lack the tags that it had at
+			// the start of the freeze.
 			if hello.GetPartial() != nil && a.l.node.fillsFrozen(a.l.node.Catalog()) {
 				return fmt.Errorf("%w: the group is frozen, and needs the records of older tags", errAttachAgain)
 			}
@@ -230,9 +234,8 @@ func (a *attachClient) importRecords(ctx context.Context, msg *treev1.Records, i
 	return nil
 }
 
-// commitImport commits one import to the group's catalog. The error wraps errAttachAgain if the import does
-// not continue the catalog, so that a resync is needed. It wraps ErrRefused if the catalog refuses the import
-// for another reason.
+// commitImport commits one import to the group's catalog. The error wraps errAttachAgain if the catalog needs
+// a resync first. It wraps ErrRefused if the catalog refuses the import for another reason.
 func (a *attachClient) commitImport(ctx context.Context, imp *catalogv1.Import) error {
 	change := &catalogv1.Change{Kind: &catalogv1.Change_Import{Import: imp}}
 	results, err := a.l.propose(ctx, leaderActor, []*catalogv1.Change{change})
@@ -277,8 +280,8 @@ func checkManifests(list []*transferv1.Manifest) error {
 	return nil
 }
 
-// keepTombstones adds the group's own tombstones to a resync that is about to end. end is the last import of
-// the resync, which is not committed yet.
+// keepTombstones adds the group's own tombstones, the records of deleted refs, to a resync that is about to
+// end. end is the last import of the resync, which is not committed yet.
 //
 // The end of a resync drops every record that the resync did not contain, and the parent may already have
 // pruned these tombstones. But a member of this group that is away must still apply them, so only the group

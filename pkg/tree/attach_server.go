@@ -82,6 +82,7 @@ func (l *leadership) serveChild(live *liveStream, stream attachServerStream) (er
 	if err := l.admitChild(live.ctx, hello); err != nil {
 		return err
 	}
+	// A restored headquarters gives way if the child has heard from the headquarters that it would replace.
 	if err := l.yieldIfChildHeardFormer(live.ctx, hello); err != nil {
 		return err
 	}

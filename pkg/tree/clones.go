@@ -182,8 +182,8 @@ func (n *Node) findOriginal(ctx context.Context, caller *treev1.RaftHello) (addr
 // count.
 //
 // An agent has one stream at a time. So if both streams confirm a heartbeat that was sent after both had
-// begun, there are two agents. Messages that were only delayed can't have that effect. One such test is called
-// a round.
+// begun, there are two agents. Messages that were only delayed can't have that effect. Each such test is
+// called a round.
 type rival struct {
 	*child
 	// roundStart is the number of the leader's last heartbeat before the current round. The round ends when

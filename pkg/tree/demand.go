@@ -66,7 +66,8 @@ type demands map[string]*catalogv1.Scope
 // demands returns this group's own subscription, and the stored demands of the groups below it.
 func (n *Node) demands(snap *catalog.Snapshot) demands {
 	settings := n.allSettings(snap)
-	// If headquarters sets a part of the settings, a change may have to wait, so the active settings count.
+	// If headquarters sets a part of the settings, a change of the subscription may be held back (see
+	// Config.HoldsSubscription). The settings in the catalog then count, and not the wanted ones.
 	if settings == nil || groupconfig.Involved(settings, snap.Settings()) {
 		settings = cmp.Or(snap.Settings(), settings)
 	}
@@ -148,8 +149,8 @@ func (l *leadership) admitChild(ctx context.Context, hello *treev1.Hello) error 
 		// A refused group is stored too, so that it is listed with the reason.
 		changes = append(changes, setGroupWithoutDemand(group))
 	case stored.GetDemand() != nil && !l.node.demandFits(snap):
-		// An earlier version has accepted more than fits. The child's old demand must not make the parent
-		// refuse this whole group.
+		// An earlier version of fanout has accepted more patterns than fit. The child's old demand must not
+		// make the parent refuse this whole group.
 		changes = append(changes, setGroupWithoutDemand(group))
 	}
 
@@ -226,8 +227,8 @@ func (l *leadership) groupChanges(snap *catalog.Snapshot, limit int) (changes []
 		return changes
 	}
 
-	// An earlier version may have accepted more than fits. Attached groups are checked when they attach again.
-	// Groups that are away don't attach, so their demands are dropped first.
+	// An earlier version of fanout may have accepted more patterns than fit. A group that attaches again is
+	// checked by admitChild. Groups that are away don't attach, so their demands are dropped first.
 	if !node.demandFits(snap) {
 		changes, _ = l.dropDemands(snap, node.demands(snap), "", 0)
 	}

@@ -187,6 +187,7 @@ func (l *leadership) unexpectedTag(
 		return nil
 	}
 
+	// Nothing is stored if the site has the expected image, or an image that the tag has never had.
 	recAtFreeze, _ := snap.AtFreeze(freeze, rec)
 	wanted := catalog.Project(rec, group)
 	newestFirst := append([]string{wanted.GetTarget().GetDigest()}, wanted.GetHistory()...)
@@ -220,6 +221,7 @@ func (l *leadership) servedImages(snap *catalog.Snapshot, rec *catalogv1.Record,
 	_, sites, pending := l.table.Read([]catalog.Ref{ref})
 
 	for _, site := range sites {
+		// Witnesses have no registry, and the report of a site that is still starting is incomplete.
 		if site.GetGroup() != group || site.GetRegistry() == "" || site.GetStarting() {
 			continue
 		}

@@ -34,6 +34,8 @@ func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {
 		site, _ := n.leader(r)
 		isMemberWithLeader := site != "" && !n.isNotInConfiguration(r) && !n.Removed()
 		if isMemberWithLeader {
+			// Nothing has to be founded or joined. Keep the remembered list of members up to date, and check
+			// again later.
 			n.setWaiting("")
 			if err := n.storeServers(); err != nil {
 				n.log.Debug("the list of members was not stored", "error", err)
@@ -97,6 +99,7 @@ func (n *Node) noteJoinFailure(err error) {
 // founder returns the site that founds the group, which is the first of the founding members by name.
 func (n *Node) founder() string { return slices.Min(slices.Collect(maps.Keys(n.cfg.Members))) }
 
+// electingReason is the result of Waiting during an ordinary election.
 const electingReason = "an election is in progress"
 
 // Waiting returns the reason why this member sees no leader of its group. It returns "" if there is a leader.
@@ -264,9 +267,9 @@ func (n *Node) noteMembers(answers map[string]*treev1.IdentifyResponse) {
 	n.reportedMembers.Store(&sites)
 }
 
-// memberRaftAddresses returns the raft addresses of the other members, by site. Each source replaces the
-// earlier ones: the remembered addresses, the catalog, the configuration, and at last the addresses at which
-// raft's servers were found.
+// memberRaftAddresses returns the raft addresses of the other members, by site. It combines several sources,
+// of which a later one wins: the remembered addresses, the catalog, the configuration, and the addresses at
+// which raft's servers were found.
 func (n *Node) memberRaftAddresses() map[string]string {
 	out := map[string]string{}
 	maps.Copy(out, n.known.Members())

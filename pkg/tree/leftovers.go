@@ -30,8 +30,9 @@ func (l *leadership) leftoversOf(stored, group *catalogv1.Group) *catalogv1.Scop
 			repositories = append(repositories, tag.GetRepository())
 		}
 
-		// A site with a registry that has not listed its leftovers yet may still have all that were stored. If
-		// the group now subscribes to less, the site may also have some anywhere in the earlier demand.
+		// A site that has not listed its leftovers yet may still have leftovers in all stored repositories. If
+		// the group now subscribes to less, the site may also have leftovers in any repository of the earlier
+		// demand. A witness has no registry, and so no leftovers.
 		if site.GetRegistryType() != "none" && !hasListedLeftovers(siteHealth, group) {
 			suspected = stored.GetLeftovers()
 			if subscribesToLess(stored, group) {
