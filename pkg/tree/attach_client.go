@@ -120,6 +120,8 @@ func (a *attachClient) run() {
 		}
 
 		a.noteDetached(err)
+
+		// A repeated error, or a stream that was ended on purpose, is no reason for a warning.
 		level := slog.LevelWarn
 		switch {
 		case err.Error() == lastLogged:
@@ -216,7 +218,8 @@ func (a *attachClient) attachToAny(ctx context.Context, addrs []string, first in
 			if relay && redirect != "" {
 				err = errors.New("it does not relay now, or its agent is too old for that")
 			}
-			if redirect == "" || redirect == addr || relay {
+			isDeadEnd := redirect == "" || redirect == addr || relay
+			if isDeadEnd {
 				errs = append(errs, fmt.Errorf("%s: %w", route, err))
 				if isRefusal(err) {
 					refusals++
@@ -234,7 +237,11 @@ func (a *attachClient) attachToAny(ctx context.Context, addrs []string, first in
 	}
 	// The errors are sorted, so that the same errors give the same text and are not logged again.
 	slices.SortFunc(errs, func(x, y error) int { return strings.Compare(x.Error(), y.Error()) })
-	return attachAttempt{refused: refusals == len(errs), next: (first + 1) % len(addrs), err: errors.Join(errs...)}
+	return attachAttempt{
+		refused: refusals == len(errs),
+		next:    (first + 1) % len(addrs),
+		err:     errors.Join(errs...),
+	}
 }
 
 // runSession attaches at one address, and serves the stream until it ends. If relay is set, it asks a member
@@ -301,17 +308,7 @@ func (a *attachClient) runSession(
 	defer a.noteHeadquartersContact(live, welcome, addr)
 	routes := a.newRoutes(welcome, addr, fallback)
 	a.noteAttached(welcome, addr, fallback)
-
-	// These goroutines run as long as the stream. The watchers end it when the group must attach again.
-	wg.Go(func() { routes.run(live.ctx) })
-	wg.Go(func() { live.cancelWhenSilent(node.cfg.Timeouts.Silence) })
-	wg.Go(func() { a.watchDemand(live, hello) })
-	wg.Go(func() { a.keepTunnel(live, addr, hello.GetStream()) })
-	wg.Go(func() { a.watchAccepted(live, hello.GetAccepted()) })
-	wg.Go(func() { a.acceptIfEmpty(live.ctx, welcome) })
-	if grouppath.Parent(welcome.GetGroup()) == "" && !fallback {
-		wg.Go(func() { a.watchHeadquarters(live, welcome, addr) })
-	}
+	a.startStreamWorkers(&wg, live, routes, hello, welcome, addr, fallback)
 
 	// A group with a catalog starts its updates at once. A new group waits for the first heartbeat, because
 	// that may change what the group subscribes to.
@@ -343,6 +340,25 @@ func (a *attachClient) runSession(
 	}
 	err = a.receive(live, stream, welcome, routes, hello, startUpdates)
 	return true, "", endReason(err)
+}
+
+// startStreamWorkers starts goroutines in wg that run beside a stream to the parent, until it ends. They keep
+// the routes for content and the tunnel up to date, and end the stream when the group must attach again.
+func (a *attachClient) startStreamWorkers(
+	wg *sync.WaitGroup, live *liveStream, routes *parentRoutes,
+	hello *treev1.Hello, welcome *treev1.Welcome, addr string, fallback bool,
+) {
+	wg.Go(func() { routes.run(live.ctx) })
+	wg.Go(func() { live.cancelWhenSilent(a.l.node.cfg.Timeouts.Silence) })
+	wg.Go(func() { a.watchDemand(live, hello) })
+	wg.Go(func() { a.keepTunnel(live, addr, hello.GetStream()) })
+	wg.Go(func() { a.watchAccepted(live, hello.GetAccepted()) })
+	wg.Go(func() { a.acceptIfEmpty(live.ctx, welcome) })
+
+	parentIsHeadquarters := grouppath.Parent(welcome.GetGroup()) == ""
+	if parentIsHeadquarters && !fallback {
+		wg.Go(func() { a.watchHeadquarters(live, welcome, addr) })
+	}
 }
 
 // noteHeadquartersContact is called when a stream has ended. If the parent was the headquarters that this

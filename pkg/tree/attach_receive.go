@@ -146,17 +146,19 @@ func (a *attachClient) noteTrust(ctx context.Context, welcome *treev1.Welcome, k
 
 // storeFreezesAbove stores the freezes of the groups above this one, if the heartbeat shows that they have
 // changed. The parent reports its own freeze and the freezes of the groups above it.
-func (a *attachClient) storeFreezesAbove(ctx context.Context, welcome *treev1.Welcome, heartbeat *treev1.Heartbeat) error {
-	n := a.l.node
-	now := a.l.node.cfg.Env.Now()
+func (a *attachClient) storeFreezesAbove(
+	ctx context.Context, welcome *treev1.Welcome, heartbeat *treev1.Heartbeat,
+) error {
+	node := a.l.node
+	now := node.cfg.Env.Now()
 	parent := welcome.GetGroup()
 	if welcome.GetForeignEpoch() && grouppath.Parent(parent) == "" {
 		// This headquarters may not have the freeze of the headquarters that the group follows.
 		return nil
 	}
 
-	stored := slices.DeleteFunc(n.Catalog().Freezes(now),
-		func(f *catalogv1.Freeze) bool { return f.GetGroup() == n.cfg.Group })
+	isOwn := func(f *catalogv1.Freeze) bool { return f.GetGroup() == node.cfg.Group }
+	stored := slices.DeleteFunc(node.Catalog().Freezes(now), isOwn)
 
 	var above []*catalogv1.Freeze
 	for _, f := range heartbeat.GetFreezes() {
@@ -187,8 +189,9 @@ func (a *attachClient) storeFreezesAbove(ctx context.Context, welcome *treev1.We
 		return nil
 	}
 
-	results, err := a.l.propose(ctx, leaderActor, []*catalogv1.Change{
-		{Kind: &catalogv1.Change_SetFreezesAbove{SetFreezesAbove: &catalogv1.SetFreezesAbove{Freezes: above}}}})
+	setFreezes := &catalogv1.SetFreezesAbove{Freezes: above}
+	change := &catalogv1.Change{Kind: &catalogv1.Change_SetFreezesAbove{SetFreezesAbove: setFreezes}}
+	results, err := a.l.propose(ctx, leaderActor, []*catalogv1.Change{change})
 	if err != nil {
 		return fmt.Errorf("storing freezes: %w", err)
 	}

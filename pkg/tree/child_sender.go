@@ -152,16 +152,8 @@ func (s *childSender) run(ctx context.Context) error {
 
 	sendPosition := true // see sendNext
 	for {
-		// Send all records that the child does not have yet.
-		s.sizeDivisor = initialSizeDivisor
-		for more := true; more; {
-			if err := ctx.Err(); err != nil {
-				return context.Cause(ctx)
-			}
-			var err error
-			if more, err = s.sendNext(sendPosition); err != nil {
-				return err
-			}
+		if err := s.sendAllPending(ctx, sendPosition); err != nil {
+			return err
 		}
 		sendPosition = false
 
@@ -197,6 +189,20 @@ func (s *childSender) run(ctx context.Context) error {
 				return err
 			}
 			sendPosition = true
+		}
+	}
+}
+
+// sendAllPending sends one series of messages, with all records that the child does not have yet.
+func (s *childSender) sendAllPending(ctx context.Context, sendPosition bool) error {
+	s.sizeDivisor = initialSizeDivisor
+	for {
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		more, err := s.sendNext(sendPosition)
+		if err != nil || !more {
+			return err
 		}
 	}
 }
@@ -268,8 +274,8 @@ func (s *childSender) relation(view catalog.View) catalog.Relation {
 		// Only a resync sends all frozen tags, and has an end at which the child's catalog is complete.
 		return catalog.RelationResync
 	}
-	hasAcceptedEpoch := s.acceptedEpoch != "" && s.acceptedEpoch == view.Position().GetEpoch()
-	if relation == catalog.RelationForeign && hasAcceptedEpoch {
+
+	if relation == catalog.RelationForeign && s.acceptedEpoch != "" && s.acceptedEpoch == view.Position().GetEpoch() {
 		return catalog.RelationResync
 	}
 	return relation
@@ -312,6 +318,7 @@ func (s *childSender) sendNext(sendPosition bool) (more bool, err error) {
 	case catalog.RelationResync:
 		return true, s.sendResyncPart(view)
 	case catalog.RelationFollows:
+		// The child needs only the changes since its position, which are sent below.
 	case catalog.RelationForeign, catalog.RelationAhead:
 		return false, nil
 	}

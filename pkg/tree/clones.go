@@ -110,7 +110,7 @@ func (l *leadership) reportClones() string {
 	for _, name := range slices.Sorted(maps.Keys(l.clones)) {
 		switch evidence := l.clones[name]; {
 		case evidence.reason == "":
-		// The second agent was seen only once, which proves nothing.
+			// The second agent was seen only once, which proves nothing.
 		case now.After(evidence.until) && !l.hasProvedRival(name):
 			l.node.log.Info("a cloned machine is gone", "reason", evidence.reason)
 			delete(l.clones, name)
@@ -228,14 +228,14 @@ func (l *leadership) replaceChild(old, newest *child) {
 	}
 	old.rivals = nil
 
-	for _, stream := range earlier {
+	for _, c := range earlier {
 		// An older agent, whose stream has no ID, confirms no heartbeats.
-		bothConfirm := stream.streamID != "" && newest.streamID != ""
-		if !stream.known || !bothConfirm || len(newest.rivals) == maxRivals {
-			stream.stream.cancel(fmt.Errorf("%w: another root of %s attached", errReplaced, newest.group))
+		bothConfirm := c.streamID != "" && newest.streamID != ""
+		if !c.known || !bothConfirm || len(newest.rivals) == maxRivals {
+			c.stream.cancel(fmt.Errorf("%w: another root of %s attached", errReplaced, newest.group))
 			continue
 		}
-		newest.rivals = append(newest.rivals, &rival{child: stream, roundStart: l.heartbeatCount.Load()})
+		newest.rivals = append(newest.rivals, &rival{child: c, roundStart: l.heartbeatCount.Load()})
 	}
 }
 
@@ -262,7 +262,7 @@ func (l *leadership) noteAck(from *child, ack *treev1.Ack) {
 	for _, rival := range newest.rivals {
 		switch {
 		case rival.confirmedHeartbeat <= rival.roundStart:
-		// The rival has confirmed no heartbeat of this round.
+			// The rival has confirmed no heartbeat of this round.
 		case newest.confirmedHeartbeat > rival.roundStart:
 			// Both streams have confirmed one, so the next round begins.
 			rival.roundStart = l.heartbeatCount.Load()
@@ -278,6 +278,7 @@ func (l *leadership) noteAck(from *child, ack *treev1.Ack) {
 				rival.stream.cancel(errRivalMustReattach)
 			}
 		case rival.aheadSince.IsZero():
+			// Only the rival has confirmed one so far. The newest stream gets some time to follow.
 			rival.aheadSince = time.Now()
 		case !rival.isProved(newest) && time.Since(rival.aheadSince) > l.node.cfg.Timeouts.Call:
 			// Only the rival confirms heartbeats, so it is the agent of the newest stream that has ended.

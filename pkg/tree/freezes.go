@@ -166,7 +166,8 @@ func (l *leadership) unexpectedTags(
 // otherwise, and if the group's image is already stored. freezes are the active freezes that apply to the
 // group.
 func (l *leadership) unexpectedTag(
-	snap *catalog.Snapshot, freezes []*catalogv1.Freeze, frozenGroup *catalogv1.Group, pending *treev1.PendingRef, now time.Time,
+	snap *catalog.Snapshot, freezes []*catalogv1.Freeze, frozenGroup *catalogv1.Group,
+	pending *treev1.PendingRef, now time.Time,
 ) *catalogv1.FrozenTag {
 	// Only images that fanout has delivered count, and not changes that somebody has made at the site.
 	if pending.GetDigest() == "" || states.Of(pending).Is(states.Drifted, states.Accepted) || Unpublished(pending) {

@@ -128,8 +128,8 @@ func (n *Node) setWaiting(reason string) {
 // isNotInConfiguration reports whether this server has a log whose raft configuration does not list it. A
 // leader may still send it messages for a while, but it is no longer a member.
 func (n *Node) isNotInConfiguration(r *raft.Raft) bool {
-	return r.LastIndex() > 0 && !slices.ContainsFunc(n.Servers(),
-		func(s Server) bool { return s.ID == string(n.id) })
+	isSelf := func(s Server) bool { return s.ID == string(n.id) }
+	return r.LastIndex() > 0 && !slices.ContainsFunc(n.Servers(), isSelf)
 }
 
 // isOnlyVoter reports whether this member is the only one with a vote, and is a follower. It can then start an
