@@ -13,28 +13,34 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// A group that keeps only some tags, and has no groups below it, holds only the records that it needs. DESIGN.md has
-// the model.
+// A group that keeps only some tags (see kept.go) and has no groups below it has a partial catalog. It stores only the
+// records that it needs in order to compute its kept tags: see neededRecords. Its parent sends it all changes, and also
+// older records when they become needed. The group later sheds (drops) the records that it no longer needs. "Resyncs
+// and partial catalogs" in DESIGN.md has the model.
 
-// Partial returns what a partial catalog was received for; nil if the catalog has all records in its scope.
+// Partial returns the description of the records that this partial catalog has received. It returns nil if the
+// catalog has all records in its scope.
 func (s *Snapshot) Partial() *catalogv1.Partial { return s.partial }
 
-// ResyncedAt returns the revision at which the last resync ended. A partial catalog has not seen all changes before it. It
-// is 0 if that was before the catalog was last read from a snapshot.
+// ResyncedAt returns the revision at which the last resync ended. A partial catalog has not seen all changes
+// before that revision. The value is not saved, so it is 0 if no resync has ended since the catalog was read
+// from a snapshot.
 func (s *Snapshot) ResyncedAt() uint64 { return s.resyncedAt }
 
-// WantedPartial returns the partial catalog that is enough for this group with a subscription; nil if it needs all
-// records.
+// WantedPartial returns the description of the partial catalog that is enough for this group, given its path
+// and its subscription. It returns nil if the group needs all records.
 func (s *Snapshot) WantedPartial(group string, sub *catalogv1.Subscription) *catalogv1.Partial {
 	if s.isHeadquarters || s.groupLevel < feature.Lifecycle || s.groups.Len() > 0 || sub.GetKeep() == 0 && sub.GetTags() == nil {
 		return nil
 	}
+
 	live := s.groupLevel >= feature.LiveImages && sub.GetKeep() > 0
 	return &catalogv1.Partial{Group: group, Keep: sub.GetKeep(), Tags: sub.GetTags(), Live: live}
 }
 
-// GrantedPartial returns the partial catalog that an import belongs to, given the one that the group has asked for. An
-// older parent ignores the field live, and the hash of its scope shows that.
+// GrantedPartial returns the description of the partial catalog that an import belongs to, given the one that
+// the group has asked for. They differ only if the parent is older and ignores the field Live. The scope hash
+// in the import shows whether that has happened.
 func GrantedPartial(asked *catalogv1.Partial, im *catalogv1.Import) *catalogv1.Partial {
 	if !asked.GetLive() || im.GetPosition().GetScope() == partialHash(scopeHash("", im.GetDemand()), asked) {
 		return asked
@@ -44,13 +50,15 @@ func GrantedPartial(asked *catalogv1.Partial, im *catalogv1.Import) *catalogv1.P
 	return granted
 }
 
-// mayLackKeptTags reports whether the group's settings ask for tags that its partial catalog may lack.
+// mayLackKeptTags reports whether the group's settings now ask for tags that its partial catalog may lack,
+// because it was received for another filter, or for fewer images.
 func (s *Snapshot) mayLackKeptTags() bool {
 	p, keep := s.partial, s.Keep()
 	return p != nil && (!proto.Equal(p.Tags, s.KeepRule().GetTags()) || p.Keep != 0 && (keep == 0 || keep > p.Keep))
 }
 
-// KeptUnder returns the refs that a group with a partial catalog keeps; all refs if p is nil.
+// KeptUnder returns the set of refs that a group with the partial catalog p keeps. If p is nil, the set has
+// all refs.
 func (s *Snapshot) KeptUnder(p *catalogv1.Partial) *Newest {
 	if p == nil {
 		return s.Newest(0)
@@ -58,8 +66,9 @@ func (s *Snapshot) KeptUnder(p *catalogv1.Partial) *Newest {
 	return s.Newest(p.Keep).For(p.Group).Under(&catalogv1.KeepRule{Tags: p.Tags, Live: p.Live})
 }
 
-// Partial makes a view from [Snapshot.Offer] that of a child with a partial catalog, if p is not nil. The child gets a
-// full one if this group may lack records of the scope.
+// Partial converts a view from [Snapshot.Offer] to the view of a child with the partial catalog p. It returns
+// the view unchanged if p is nil, or if this group may itself lack records of the scope. The child then gets a
+// full catalog.
 func (v View) Partial(p *catalogv1.Partial) View {
 	if v.exact && p != nil {
 		v.partial = p
@@ -71,12 +80,14 @@ func (v View) Partial(p *catalogv1.Partial) View {
 // IsPartial reports whether the view is that of a child with a partial catalog.
 func (v View) IsPartial() bool { return v.partial != nil }
 
-// partialHash returns the hash of the scope of a partial catalog. An older parent has another, and sends everything.
+// partialHash returns the scope hash of a partial catalog, given the hash of its scope alone. An older parent
+// does not know partial catalogs, so it computes another hash, and sends all records.
 func partialHash(scope string, p *catalogv1.Partial) string {
 	if p == nil {
 		return scope
 	}
 	e := encoder{}
+
 	lists := [][]string{{"fanout partial", scope, p.Group}, p.Tags.GetInclude(), p.Tags.GetExclude()}
 	for _, r := range p.Tags.GetRules() {
 		lists = append(lists, r.GetRepositories(), r.GetInclude(), r.GetExclude())
@@ -95,7 +106,8 @@ func partialHash(scope string, p *catalogv1.Partial) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// ValidatePartial checks the description of a partial catalog from outside. It may be nil.
+// ValidatePartial checks the description of a partial catalog that another group has sent. A nil description
+// is valid.
 func ValidatePartial(p *catalogv1.Partial) error {
 	if err := validatePartial(p); err != nil {
 		return err
@@ -110,16 +122,18 @@ func validatePartial(p *catalogv1.Partial) *Refusal {
 	return validateText(p.GetGroup())
 }
 
-// recordsIn returns the records of a repository up to the position.
+// recordsIn returns the records of a repository that are not newer than the position.
 func (s *Snapshot) recordsIn(repo string) []*catalogv1.Record {
 	return slices.DeleteFunc(slices.Collect(s.Repository(repo)),
 		func(rec *catalogv1.Record) bool { return rec.Revision > s.position.Revision })
 }
 
-// neededRecords returns those of the records of a repository that a partial catalog must have: the kept ones, the purges, and
-// those that decide whether another record is kept. Any set of the records that includes these gives the same result,
-// and the same answer to whether one of them is kept. They include what an older member needs, whose ranges ignore long
-// versions.
+// neededRecords returns the records that a partial catalog must have, given the records of one repository.
+// These are the kept records, the purges, and the records that decide whether another record is kept. Any
+// subset of the records that includes these has the same needed records, and the same kept tags.
+//
+// Members of older versions don't treat a long version, such as 1.2.3.4, as a version when they apply a filter
+// of tags. The result includes the records that they need, too.
 func (s *Snapshot) neededRecords(p *catalogv1.Partial, records []*catalogv1.Record) []*catalogv1.Record {
 	list := s.neededWith(tagfilter.ForShort, p, records)
 	if p.Tags == nil || !slices.ContainsFunc(records, func(rec *catalogv1.Record) bool { return tagfilter.IsLong(rec.Tag) }) {
@@ -137,7 +151,8 @@ func revisionsOf(records []*catalogv1.Record) map[uint64]bool {
 	return revisions
 }
 
-// neededWith is needed for one way to read the filter.
+// neededWith computes neededRecords for one interpretation of the filter of tags. selectorFor is tagfilter.For
+// or tagfilter.ForShort.
 func (s *Snapshot) neededWith(
 	selectorFor func(*catalogv1.TagFilter, string) func(string) bool, p *catalogv1.Partial, records []*catalogv1.Record,
 ) (list []*catalogv1.Record) {
@@ -149,6 +164,7 @@ func (s *Snapshot) neededWith(
 	if selects := selectorFor(p.Tags, records[0].Repository); selects != nil || p.Keep > 0 {
 		excluded, placeholders = s.KeptUnder(p).excludedAmong(records, selects)
 	}
+
 	isDeciding := decidingPredicate(records, excluded)
 	for _, rec := range records {
 		if !Tombstone(rec) && !excluded[rec.Tag] || IsPurge(rec) || slices.Contains(placeholders, rec.Tag) || isDeciding(rec) {
@@ -158,9 +174,13 @@ func (s *Snapshot) neededWith(
 	return list
 }
 
-// decidingPredicate returns a function that reports whether a record decides about signatures or purges. The last signatures of
-// a repository may be early ones. So they stay, with all that is known of their images, and so does the last push.
-// Together they say which signatures are the last.
+// decidingPredicate returns a function that reports whether a record is needed because it affects which
+// signatures are kept, or whether a purge applies. records are the records of a repository, and excluded
+// contains the tags that are not kept.
+//
+// It collects the digests on which these decisions depend, and selects every record that mentions one of them.
+// It also selects the record of the last push, since that determines which signatures are early: see
+// kept_signatures.go.
 func decidingPredicate(records []*catalogv1.Record, excluded map[string]bool) func(*catalogv1.Record) bool {
 	signatures, images := splitSignatures(records)
 	var lastPushed *catalogv1.Record
@@ -201,7 +221,8 @@ func decidingPredicate(records []*catalogv1.Record, excluded map[string]bool) fu
 	}
 }
 
-// mentionedBy returns the short digests about which a record says something.
+// mentionedBy returns the short digests that a record refers to: its current and earlier images, the image
+// that it signs, the children of its indexes, and its referrers.
 func (f *imageFacts) mentionedBy(rec *catalogv1.Record) (digests []string) {
 	for _, d := range append(knownDigests(rec), SignedDigest(rec.Tag)) {
 		digests = append(digests, shortDigest(d))
@@ -218,13 +239,15 @@ func (f *imageFacts) mentionedBy(rec *catalogv1.Record) (digests []string) {
 	return digests
 }
 
-// neededPredicate returns a function that reports whether a partial catalog at this snapshot's position has a record.
+// neededPredicate returns a function that reports whether a partial catalog at this snapshot's position needs
+// a record of a repository, and therefore has it.
 func (s *Snapshot) neededPredicate(p *catalogv1.Partial, repo string) func(*catalogv1.Record) bool {
 	revisions := revisionsOf(s.neededRecords(p, s.recordsIn(repo)))
 	return func(rec *catalogv1.Record) bool { return revisions[rec.Revision] }
 }
 
-// alwaysNeededPredicate returns a function that reports whether a record is needed, whatever else its repository has.
+// alwaysNeededPredicate returns a function that reports whether a partial catalog needs a record of a
+// repository, regardless of the other records in it.
 func alwaysNeededPredicate(p *catalogv1.Partial, repo string) func(*catalogv1.Record) bool {
 	selects := tagfilter.ForShort(p.Tags, repo)
 	return func(rec *catalogv1.Record) bool {
@@ -244,9 +267,12 @@ func (v View) changedRepositories(after uint64) map[string]bool {
 	return repos
 }
 
-// partialUpdate returns the records that bring a partial catalog from a revision to the position of this view, in revision
-// order: all changes, and the older records that these make it need. They must be imported together. If they don't
-// all fit, ok is false, and the child needs a resync. before is an earlier view for the same child, or the zero View.
+// partialUpdate returns the records that bring a child's partial catalog from the revision after to the
+// position of this view, in revision order. These are all changes since that revision, and the older records
+// that the child needs because of them. The child must import them together. So if fits returns false for any
+// of them, ok is false, and the child needs a resync instead.
+//
+// before is an earlier view for the same child, or the zero View.
 func (v View) partialUpdate(before View, after uint64, fits func(*catalogv1.Record) bool) (records []*catalogv1.Record, ok bool) {
 	for rec := range v.Since(after) {
 		records = append(records, rec)
@@ -254,11 +280,15 @@ func (v View) partialUpdate(before View, after uint64, fits func(*catalogv1.Reco
 			return nil, false
 		}
 	}
+
 	for repo := range v.changedRepositories(after) {
+		// If before is the view that the child has, it shows exactly which older records the child has.
+		// Otherwise only the records that are always needed are certain to be there.
 		childHas := alwaysNeededPredicate(v.partial, repo)
 		if before.hash == v.hash && before.snap.position.Revision == after {
 			childHas = before.snap.neededPredicate(v.partial, repo)
 		}
+
 		for _, rec := range v.snap.neededRecords(v.partial, v.snap.recordsIn(repo)) {
 			if rec.Revision > after || childHas(rec) {
 				continue
@@ -269,16 +299,18 @@ func (v View) partialUpdate(before View, after uint64, fits func(*catalogv1.Reco
 			}
 		}
 	}
+
 	slices.SortFunc(records, func(a, b *catalogv1.Record) int { return cmp.Compare(a.Revision, b.Revision) })
 	return records, true
 }
 
-// Needless returns the revisions of the live records in a repository that this partial catalog can shed. A repository
-// that has changed after the revision seen has none.
+// Needless returns the revisions of the live records in a repository that this partial catalog can shed. It
+// returns nil if the repository has changed after the revision seen, and during a resync.
 func (s *Snapshot) Needless(repo string, seen uint64) (revisions []uint64) {
 	return s.needless(repo, seen, s.neededRecords)
 }
 
+// needless implements Needless. needed is the function that determines the needed records.
 func (s *Snapshot) needless(
 	repo string, seen uint64, needed func(*catalogv1.Partial, []*catalogv1.Record) []*catalogv1.Record,
 ) (revisions []uint64) {
@@ -290,6 +322,7 @@ func (s *Snapshot) needless(
 			return nil
 		}
 	}
+
 	needs := revisionsOf(needed(s.partial, s.recordsIn(repo)))
 	for rec := range s.Repository(repo) {
 		if !Tombstone(rec) && !needs[rec.Revision] {
@@ -299,7 +332,8 @@ func (s *Snapshot) needless(
 	return revisions
 }
 
-// shed drops records that a partial catalog does not need. It checks that again, since an import may have come between.
+// shed drops the requested records from a partial catalog, and returns their refs. It checks again that they
+// are not needed, since an import may have arrived after the leader chose them.
 func (m *Machine) shed(request *catalogv1.Shed) ([]Ref, *Refusal) {
 	snap := &Snapshot{state: m.state} // nothing changes until all are checked
 	needed := func(p *catalogv1.Partial, records []*catalogv1.Record) []*catalogv1.Record {
@@ -325,6 +359,7 @@ func (m *Machine) shed(request *catalogv1.Shed) ([]Ref, *Refusal) {
 	if len(refs) == 0 {
 		return nil, refuse(ErrUnchanged, "the catalog needs all of these records")
 	}
+
 	for _, ref := range refs {
 		m.records.drop(ref)
 	}

@@ -10,7 +10,10 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// IsPin reports whether a record pins a digest for any group.
+// A pin publishes an image by its digest, without a tag of the user's own. It is an ordinary record whose tag contains
+// the digest (see PinRef), and it may end at a given time.
+
+// IsPin reports whether a record is a pin that has not been deleted, so that some group has it.
 func IsPin(rec *catalogv1.Record) bool { return PinnedDigest(rec.GetTag()) != "" && !Tombstone(rec) }
 
 // PinnedUntil returns when a pin ends. It returns nil for a pin without an end, and for other records.
@@ -21,7 +24,7 @@ func PinnedUntil(rec *catalogv1.Record) *timestamppb.Timestamp {
 	return rec.GetLifecycle().GetPinnedUntil()
 }
 
-// LacksGroups reports whether a pin is missing in groups that should have it.
+// LacksGroups reports whether the record of a pin does not yet give it to all groups that want names.
 func LacksGroups(rec *catalogv1.Record, want *catalogv1.Pin) bool {
 	if want.GetAllGroups() {
 		return rec.GetDeleted()
@@ -29,7 +32,7 @@ func LacksGroups(rec *catalogv1.Record, want *catalogv1.Pin) bool {
 	return slices.ContainsFunc(want.GetGroups(), func(g string) bool { return servedDigest(rec, g) == "" })
 }
 
-// checkPinTarget refuses to give the tag of a pin another image.
+// checkPinTarget refuses to give the tag of a pin any other image than the one that the tag names.
 func (m *Machine) checkPinTarget(ref Ref, digest string) *Refusal {
 	if pinned := PinnedDigest(ref.Tag); m.level >= feature.Lifecycle && pinned != "" && pinned != digest {
 		return refuse(ErrInvalid, "the tag %s pins %s, and can't show %s: use another tag", ref.Tag, pinned, digest)
@@ -37,7 +40,8 @@ func (m *Machine) checkPinTarget(ref Ref, digest string) *Refusal {
 	return nil
 }
 
-// pin creates a pin, or gives it more time or more groups.
+// pin creates a pin, or extends it to a later time or to more groups. stored is the current record of the pin,
+// or nil.
 func (e *edit) pin(stored *catalogv1.Record, publish *catalogv1.Publish) *Refusal {
 	ref := Ref{publish.Repository, publish.Tag}
 	if PinnedDigest(ref.Tag) == "" {
@@ -55,22 +59,24 @@ func (e *edit) pin(stored *catalogv1.Record, publish *catalogv1.Publish) *Refusa
 			return err
 		}
 	}
+
 	rec := e.record(ref)
 	if !proto.Equal(until, rec.Lifecycle.GetPinnedUntil()) {
 		next := &catalogv1.Lifecycle{}
 		proto.Merge(next, rec.Lifecycle)
 		next.PinnedUntil, rec.Lifecycle = proto.CloneOf(until), next
 	}
+
 	if LacksGroups(rec, publish.Pin) && e.m.active(rec) == nil {
 		e.addGroups(rec, publish)
 	}
+
 	if proto.Equal(stored, rec) {
 		return refuse(ErrUnchanged, "%s is pinned already", ref)
 	}
 	return validateReleases(ref.String(), rec)
 }
 
-// addGroups gives a pin to more groups. They join the layer of headquarters' push, or all get it as the base.
 func (e *edit) addGroups(rec *catalogv1.Record, p *catalogv1.Publish) {
 	e.settleAll(rec)
 	content := Content(rec)[0] // a pin has one image
@@ -80,6 +86,7 @@ func (e *edit) addGroups(rec *catalogv1.Record, p *catalogv1.Publish) {
 		rec.Releases = nil
 		return
 	}
+
 	if i := layerIndex(rec, ""); i >= 0 {
 		top.Groups = mergeSorted(top.Groups, rec.Releases[i].Groups)
 		rec.Releases = slices.Delete(rec.Releases, i, i+1)

@@ -17,8 +17,8 @@ const (
 	maxPlanBytes = 2 << 20
 )
 
-// setPlan stores a plan file, or deletes it. What it says is checked when it is stored and when it is used: the
-// machine keeps only its text.
+// setPlan stores a plan file, or deletes the plan if the file is empty. The machine does not parse the file.
+// Its content is checked elsewhere, both before it is stored and when it is used.
 func (m *Machine) setPlan(set *catalogv1.SetPlan, actor string) *Refusal {
 	switch {
 	case m.level < feature.Plans:
@@ -26,6 +26,7 @@ func (m *Machine) setPlan(set *catalogv1.SetPlan, actor string) *Refusal {
 	case !m.isHeadquarters:
 		return refuse(ErrNotHeadquarters, "plans are kept at headquarters only")
 	}
+
 	i, found := slices.BinarySearchFunc(m.plans, set.GetName(), comparePlan)
 	if len(set.GetFile()) == 0 {
 		if !found {
@@ -37,6 +38,7 @@ func (m *Machine) setPlan(set *catalogv1.SetPlan, actor string) *Refusal {
 	if found && bytes.Equal(m.plans[i].File, set.File) {
 		return refuse(ErrUnchanged, "this plan is stored already")
 	}
+
 	next := &catalogv1.StoredPlan{Name: set.Name, File: bytes.Clone(set.File), By: actor, At: m.now()}
 	plans := slices.Clone(m.plans)
 	if found {
@@ -53,6 +55,7 @@ func (m *Machine) setPlan(set *catalogv1.SetPlan, actor string) *Refusal {
 
 func comparePlan(p *catalogv1.StoredPlan, name string) int { return cmp.Compare(p.GetName(), name) }
 
+// validatePlans checks the whole list of plans, which must be sorted by name.
 func validatePlans(plans []*catalogv1.StoredPlan) *Refusal {
 	size := 0
 	for i, p := range plans {
@@ -70,6 +73,7 @@ func validatePlans(plans []*catalogv1.StoredPlan) *Refusal {
 		}
 		size += len(p.File)
 	}
+
 	if len(plans) > MaxPlans || size > maxPlanBytes {
 		return refuse(ErrInvalid, "%d plans with %d bytes, at most %d with %d are stored: delete some", len(plans), size,
 			MaxPlans, maxPlanBytes)
@@ -80,7 +84,7 @@ func validatePlans(plans []*catalogv1.StoredPlan) *Refusal {
 // Plans returns the stored plans, sorted by name.
 func (s *Snapshot) Plans() []*catalogv1.StoredPlan { return s.plans }
 
-// Plan returns a stored plan by its name; nil if there is none.
+// Plan returns the stored plan with a name, or nil if there is none.
 func (s *Snapshot) Plan(name string) *catalogv1.StoredPlan {
 	if i, found := slices.BinarySearchFunc(s.plans, name, comparePlan); found {
 		return s.plans[i]

@@ -17,11 +17,11 @@ const (
 	DeliveryStaged  = "staged"
 )
 
-// maxPolicies bounds the list, which every publish may scan.
+// maxPolicies is the maximum number of policies. Every publish may scan them all.
 const maxPolicies = 256
 
-// setPolicies replaces the policies. If compare is set, the current ones must be as expected. Records keep
-// the policy with which they were published until they change.
+// setPolicies replaces the policies. If set.Compare is true, the current policies must equal set.Expect. A
+// record keeps the policy with which it was published until the record changes.
 func (m *Machine) setPolicies(set *catalogv1.SetPolicies) *Refusal {
 	if !m.isHeadquarters {
 		return refuse(ErrNotHeadquarters, "policies are kept at headquarters only")
@@ -29,6 +29,7 @@ func (m *Machine) setPolicies(set *catalogv1.SetPolicies) *Refusal {
 	if set.GetCompare() && !samePolicies(set.GetExpect(), m.policies) {
 		return refuse(ErrConflict, "the policies are not those that were expected")
 	}
+
 	list := set.GetPolicies()
 	if err := validatePolicies(list); err != nil {
 		return err
@@ -39,6 +40,7 @@ func (m *Machine) setPolicies(set *catalogv1.SetPolicies) *Refusal {
 	if m.level < feature.PolicyPlans && slices.ContainsFunc(list, func(p *catalogv1.Policy) bool { return p.Plan != "" }) {
 		return refuse(ErrInvalid, "plan in a policy: upgrade all members of headquarters first")
 	}
+
 	if samePolicies(list, m.policies) {
 		return refuse(ErrUnchanged, "these policies are already active")
 	}
@@ -62,6 +64,7 @@ func validatePolicies(list []*catalogv1.Policy) *Refusal {
 	if len(list) > maxPolicies {
 		return refuse(ErrInvalid, "%d policies, at most %d", len(list), maxPolicies)
 	}
+
 	seen := map[string]bool{}
 	patterns := 0
 	for _, policy := range list {
@@ -77,6 +80,7 @@ func validatePolicies(list []*catalogv1.Policy) *Refusal {
 			return refuse(ErrInvalid, "policy %s: delivery %s: write %s or %s", quote(name), quote(policy.Delivery),
 				DeliveryCascade, DeliveryStaged)
 		}
+
 		if policy.RolledBack != "" && policy.RolledBack != RolledBackRefuse {
 			return refuse(ErrInvalid, "policy %s: rolled_back %s: write %s, or leave it out", quote(name),
 				quote(policy.RolledBack), RolledBackRefuse)
@@ -89,6 +93,7 @@ func validatePolicies(list []*catalogv1.Policy) *Refusal {
 			return refuse(ErrInvalid, "policy %s: approval %s: a push reaches every group at once: write delivery %s",
 				quote(name), quote(policy.Approval), DeliveryStaged)
 		}
+
 		seen[name] = true
 		if err := validateText(name, policy.Plan); err != nil {
 			return err
@@ -101,13 +106,14 @@ func validatePolicies(list []*catalogv1.Policy) *Refusal {
 		}
 		patterns += len(policy.Repositories)
 	}
+
 	if patterns > maxPatterns {
 		return refuse(ErrInvalid, "policies with %d patterns, at most %d", patterns, maxPatterns)
 	}
 	return nil
 }
 
-// validateDuration checks a duration, which may be absent, against its bounds.
+// validateDuration checks that a duration is between minimum and maximum. A nil duration counts as zero.
 func validateDuration(where string, d *durationpb.Duration, minimum, maximum time.Duration) *Refusal {
 	if d != nil && !d.IsValid() {
 		return refuse(ErrInvalid, "%s: %d s %d ns is not a valid duration", where, d.Seconds, d.Nanos)
@@ -118,11 +124,11 @@ func validateDuration(where string, d *durationpb.Duration, minimum, maximum tim
 	return nil
 }
 
-// Policies returns the policies in their order.
+// Policies returns the policies in the order in which they are tried.
 func (s *Snapshot) Policies() []*catalogv1.Policy { return s.policies }
 
-// PolicyFor returns the first policy that matches a repository; nil if there is none: then delivery is a
-// cascade.
+// PolicyFor returns the first policy that matches a repository. It returns nil if none does, and
+// DeliveryCascade applies then.
 func (s *Snapshot) PolicyFor(repository string) *catalogv1.Policy { return s.policyFor(repository) }
 
 func (s *state) policyFor(repository string) *catalogv1.Policy {
@@ -140,14 +146,17 @@ func (s *state) staged(repository string) bool {
 	return s.policyFor(repository).GetDelivery() == DeliveryStaged
 }
 
-// stagesPush reports whether a push to a ref reaches only headquarters' own registries until it is promoted. From feature
-// level 3, tags of cosign's scheme go to all sites at once, like the content of a staged push. They show nothing by
-// themselves, and a cluster that verifies signatures needs them before the image.
+// stagesPush reports whether a push to a ref reaches only headquarters' own registries until it is promoted.
+//
+// From feature level 3 on, the tags of cosign's signatures are never staged. They go to all sites at once,
+// like the content of a staged push. They release no image by themselves, and a cluster that verifies
+// signatures needs them before the image.
 func (m *Machine) stagesPush(ref Ref) bool {
 	return m.staged(ref.Repository) && (m.level < feature.FlexibleRollouts || SignedDigest(ref.Tag) == "")
 }
 
-// maxFreeze returns the maximum duration of freezes for records of the repository; nil: no limit.
+// maxFreeze returns how long a freeze may keep the tags of a repository unchanged, or nil if there is no
+// limit.
 func (s *state) maxFreeze(repository string) *durationpb.Duration {
 	if d := s.policyFor(repository).GetMaxFreeze(); d.AsDuration() > 0 {
 		return d

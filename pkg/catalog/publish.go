@@ -14,15 +14,16 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// maxHistory is the number of earlier digests in a record.
+// maxHistory is the maximum number of earlier digests that a record lists.
 const maxHistory = 10
 
 // HistoryFull reports whether a tag may have had more digests than its record lists.
 func HistoryFull(rec *catalogv1.Record) bool { return len(rec.GetHistory()) >= maxHistory }
 
-// sumSize is the length of a sum in bytes.
+// sumSize is the length in bytes of a sum, the hash over all changes of a catalog: see NextSum.
 const sumSize = 16
 
+// foundCatalog starts a new catalog in a new epoch, and so makes this group headquarters.
 func (m *Machine) foundCatalog(f *catalogv1.Found) *Refusal {
 	switch {
 	case m.isHeadquarters:
@@ -35,6 +36,7 @@ func (m *Machine) foundCatalog(f *catalogv1.Found) *Refusal {
 	if err := validateEpoch(f.GetEpoch()); err != nil {
 		return err
 	}
+
 	m.isHeadquarters = true
 	m.acceptedEpoch = ""
 	m.demand = nil
@@ -43,7 +45,9 @@ func (m *Machine) foundCatalog(f *catalogv1.Found) *Refusal {
 	return nil
 }
 
-// checkChange performs the checks that all changes of records have in common.
+// checkChange performs the checks that all changes of records have in common, and returns the stored record of
+// the ref, or nil if there is none. revision must be the next revision of the catalog. expect must be the
+// revision of the stored record, or 0 if there is none.
 func (m *Machine) checkChange(ref Ref, revision, expect uint64) (*catalogv1.Record, *Refusal) {
 	switch {
 	case m.position.Epoch == "":
@@ -51,12 +55,14 @@ func (m *Machine) checkChange(ref Ref, revision, expect uint64) (*catalogv1.Reco
 	case !m.isHeadquarters:
 		return nil, refuse(ErrNotHeadquarters, "%s can be changed at headquarters only", quote(ref.String()))
 	}
+
 	if err := ref.validate(); err != nil {
 		return nil, err
 	}
 	if err := validatePublishable(ref); err != nil {
 		return nil, err
 	}
+
 	if revision != m.position.Revision+1 {
 		return nil, refuse(ErrStale, "%s: the change is for revision %d, and the last one is %d", ref, revision,
 			m.position.Revision)
@@ -69,8 +75,9 @@ func (m *Machine) checkChange(ref Ref, revision, expect uint64) (*catalogv1.Reco
 	return stored, nil
 }
 
-// publish applies a push. If delivery is staged, the push is released to headquarters' own group only.
-// Otherwise it becomes the base, also for groups that had another release.
+// publish applies a push, and returns the refs that changed. If delivery is staged, only headquarters' own
+// group gets the pushed image. Otherwise the image becomes the base of the record and replaces all layers, so
+// all groups get it.
 func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Refusal) {
 	ref := Ref{publish.GetRepository(), publish.GetTag()}
 	if err := validatePublish(publish, actor); err != nil {
@@ -83,6 +90,9 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 	if err != nil {
 		return nil, err
 	}
+
+	// Only a new push to a registry may bring a purged image back. A publish without an origin comes from a
+	// person.
 	if publish.Origin == "" {
 		if err := m.checkNotPurged(ref, publish.Target.Digest); err != nil {
 			return nil, err
@@ -126,6 +136,7 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 	if err := checkReferrerCount(ref, rec); err != nil {
 		return nil, err
 	}
+
 	if len(resolved) > 0 {
 		e.lost = publish.Settles
 	}
@@ -136,16 +147,16 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 	return changed, nil
 }
 
-// widensSignature reports whether a publish gives every group a signature that only headquarters has, since it was pushed before
-// feature level 3.
 func (m *Machine) widensSignature(stored *catalogv1.Record, p *catalogv1.Publish) bool {
 	return SignedDigest(stored.Tag) != "" && TagDigest(stored) != p.Target.Digest && !m.stagesPush(RefOf(stored)) &&
 		m.active(stored) == nil
 }
 
-// addReferrers adds referrers to a target that some group already has. Existing descriptors stay, since the
-// digest determines the content: two sites that describe it differently must not overwrite each other in
-// turn. This moves no tag, so it is allowed during a rollout.
+// addReferrers adds the referrers of a publish to the base and to each layer that has its image. This moves no
+// tag, so it is allowed during a rollout.
+//
+// The existing descriptor of a referrer stays. The digest determines the content anyway, and two sites that
+// describe the content differently must not overwrite each other in turn.
 func (e *edit) addReferrers(rec *catalogv1.Record, p *catalogv1.Publish) *Refusal {
 	added := false
 	add := func(target *catalogv1.Descriptor, existing []*catalogv1.Descriptor) []*catalogv1.Descriptor {
@@ -156,6 +167,7 @@ func (e *edit) addReferrers(rec *catalogv1.Record, p *catalogv1.Publish) *Refusa
 		added = added || len(all) > len(existing)
 		return all
 	}
+
 	if !rec.Deleted {
 		rec.Referrers = add(rec.Target, rec.Referrers)
 	}
@@ -168,7 +180,8 @@ func (e *edit) addReferrers(rec *catalogv1.Record, p *catalogv1.Publish) *Refusa
 	return nil
 }
 
-// push gives a ref another target.
+// push gives a ref the image of a publish: as the base, or as a layer for headquarters if delivery is staged.
+// stored is the record of the ref, or nil.
 func (e *edit) push(stored *catalogv1.Record, publish *catalogv1.Publish) *Refusal {
 	ref := Ref{publish.Repository, publish.Tag}
 	if r := e.m.active(stored); r != nil {
@@ -182,6 +195,9 @@ func (e *edit) push(stored *catalogv1.Record, publish *catalogv1.Publish) *Refus
 		return refuse(ErrInvalid, "%s: delivery is staged, and the change does not say which group is "+
 			"headquarters: upgrade its agents", ref)
 	}
+
+	// A new record starts with a deleted base, so that after a staged push the other groups don't have the
+	// tag.
 	rec := e.record(ref)
 	if rec == nil {
 		rec = &catalogv1.Record{
@@ -192,13 +208,17 @@ func (e *edit) push(stored *catalogv1.Record, publish *catalogv1.Publish) *Refus
 		}
 		e.records[ref] = rec
 	}
+
+	// The new image starts with a new lifecycle.
 	rec.PushedAt = proto.CloneOf(publish.PushedAt)
 	rec.Lifecycle = nil
 	e.setOrderedAt(rec, cmp.Or(publish.OrderedAt, publish.PushedAt, e.now()))
 	if e.m.level >= feature.Lifecycle && PinnedDigest(ref.Tag) != "" {
-		// An older group counts a pin for subscribe.keep. As the oldest tag, it displaces no release there.
+		// A group with an older version counts a pin for subscribe.keep. As the oldest tag, it displaces no
+		// release there.
 		rec.PushedAt = &timestamppb.Timestamp{}
 	}
+
 	if !staged {
 		e.decideNow(ref, publish.Target.Digest)
 		e.settleAll(rec)
@@ -208,7 +228,9 @@ func (e *edit) push(stored *catalogv1.Record, publish *catalogv1.Publish) *Refus
 		rec.Deleted = false
 		return nil
 	}
-	// It replaces an earlier push, and comes on top of what was promoted, which can still be rolled back.
+
+	// A staged push replaces an earlier staged push. It goes on top of the promoted layers, which can still be
+	// rolled back.
 	rec.Releases = slices.DeleteFunc(rec.Releases, func(rel *catalogv1.Release) bool {
 		return rel.Rollout == ""
 	})
@@ -216,6 +238,7 @@ func (e *edit) push(stored *catalogv1.Record, publish *catalogv1.Publish) *Refus
 		rec.Referrers = uniteDescriptors(rec.Referrers, publish.Referrers) // a push of the base
 		return nil
 	}
+
 	if len(rec.Releases) >= maxReleases {
 		return refuse(ErrInvalid, "%s already has %d different releases, which is the maximum", ref,
 			len(rec.Releases))
@@ -230,7 +253,8 @@ func (e *edit) push(stored *catalogv1.Record, publish *catalogv1.Publish) *Refus
 	return nil
 }
 
-// unpublish turns a record into a tombstone for every group.
+// unpublish turns a record into a tombstone for every group, or into a purge, and returns the refs that
+// changed.
 func (m *Machine) unpublish(unpublish *catalogv1.Unpublish, actor string) ([]Ref, *Refusal) {
 	ref := Ref{unpublish.GetRepository(), unpublish.GetTag()}
 	if err := validateText(actor, unpublish.GetOrigin(), unpublish.GetTraceparent()); err != nil {
@@ -246,6 +270,7 @@ func (m *Machine) unpublish(unpublish *catalogv1.Unpublish, actor string) ([]Ref
 	if unpublish.Purge {
 		return m.purge(unpublish, stored, actor)
 	}
+
 	if stored == nil || Tombstone(stored) {
 		return nil, refuse(ErrUnchanged, "%s is not published", ref)
 	}
@@ -257,6 +282,7 @@ func (m *Machine) unpublish(unpublish *catalogv1.Unpublish, actor string) ([]Ref
 			return nil, err
 		}
 	}
+
 	e := m.edit(actor)
 	rec := e.record(ref)
 	e.delete(rec)
@@ -269,19 +295,23 @@ func (m *Machine) unpublish(unpublish *catalogv1.Unpublish, actor string) ([]Ref
 func (e *edit) delete(rec *catalogv1.Record) {
 	e.decideNow(RefOf(rec), "")
 	e.settleAll(rec)
+
+	// A tombstone keeps its last target for an undo. If the base was deleted already, use the image of the top
+	// layer, so that an undo restores an image that a group had.
 	for _, rel := range rec.Releases {
 		if rec.Deleted && rel.Target != nil {
-			// The last of them, so that undoing this restores something that a group had.
 			rec.Target = rel.Target
 			rec.Referrers = rel.Referrers
 		}
 	}
+
 	rec.Releases = nil
 	rec.Deleted = true
 	setExpiry(rec, nil) // sites that have the image remove it
 }
 
-// commit computes the sum of rec, which has the next revision, and stores it as the record of its ref.
+// commit stores rec as the record of its ref, and advances the position to it. rec must have the next
+// revision. commit sets its sum.
 func (m *Machine) commit(rec *catalogv1.Record) {
 	rec.Sum = NextSum(m.position.Sum, rec)
 	if stored, ok := m.get(RefOf(rec)); ok && (Tombstone(rec) ||
@@ -289,6 +319,7 @@ func (m *Machine) commit(rec *catalogv1.Record) {
 		m.forgetDeletions(RefOf(rec), "") // the listed deletion was of another target, or has been applied
 	}
 	m.forgetLapses(RefOf(rec))
+
 	m.keepForFreezes(rec)
 	m.put(rec)
 	m.setPosition(&catalogv1.Position{
@@ -299,9 +330,9 @@ func (m *Machine) commit(rec *catalogv1.Record) {
 	})
 }
 
-// nextHistory returns the history of rec, the successor of held: newest first, each digest once, without the
-// digests that rec itself has. Digests that lost against rec by an operator's decision are included, although
-// no record had them.
+// nextHistory returns the history of rec, the record that replaces stored. The history lists earlier digests,
+// newest first and each once, without the digests that rec itself has. It includes lost, the digests that lost
+// against rec by an operator's decision, although no record had them.
 func nextHistory(stored, rec *catalogv1.Record, lost []string) []string {
 	var candidates, history []string
 	candidates = append(candidates, lost...)
@@ -323,7 +354,8 @@ func nextHistory(stored, rec *catalogv1.Record, lost []string) []string {
 	return history
 }
 
-// uniteDescriptors returns the union of two lists by digest, sorted. If both have a digest, the held descriptor stays.
+// uniteDescriptors returns the union of two lists, sorted by digest. If both have a digest, the descriptor in
+// existing stays.
 func uniteDescriptors(existing, more []*catalogv1.Descriptor) []*catalogv1.Descriptor {
 	out := slices.Clone(existing)
 	for _, d := range more {
@@ -342,7 +374,8 @@ func firstSum(epoch string) []byte {
 	return sum[:sumSize]
 }
 
-// NextSum returns the sum after the change that made rec, given the sum before it: the first 16 bytes of the
+// NextSum returns the sum of the catalog after the change that made rec, given the sum before that change. The sum is
+// a rolling hash, so two groups with the same sum at a revision have the same history. It is the first 16 bytes of the
 // SHA-256 of
 //
 //	text(previous) number(revision) text(repository) text(tag) number(deleted: 0, 1)
@@ -373,6 +406,7 @@ func NextSum(previous []byte, rec *catalogv1.Record) []byte {
 	} else {
 		enc.number(0)
 	}
+
 	enc.descriptor(rec.GetTarget())
 	enc.number(uint64(len(rec.GetReferrers())))
 	for _, d := range rec.GetReferrers() {
@@ -382,6 +416,7 @@ func NextSum(previous []byte, rec *catalogv1.Record) []byte {
 	for _, d := range rec.GetHistory() {
 		enc.text(d)
 	}
+
 	enc.time(rec.GetPublishedAt())
 	enc.text(rec.GetPublishedBy())
 	enc.text(rec.GetOrigin())
@@ -390,11 +425,13 @@ func NextSum(previous []byte, rec *catalogv1.Record) []byte {
 	if len(rec.GetReleases()) > 0 || rec.GetMaxFreeze() != nil {
 		enc.releases(rec)
 	}
+
 	sum := sha256.Sum256(enc.Bytes())
 	return sum[:sumSize]
 }
 
-// encoder writes values such that different sequences of values have different encodings.
+// encoder builds the input of a hash. It writes values such that different sequences of values have different
+// encodings. NextSum describes the format.
 type encoder struct{ bytes.Buffer }
 
 func (e *encoder) number(n uint64) { e.Write(binary.BigEndian.AppendUint64(nil, n)) }
@@ -404,6 +441,7 @@ func (e *encoder) text(s string) {
 	e.WriteString(s)
 }
 
+// releases writes the releases of a record, and its max_freeze.
 func (e *encoder) releases(rec *catalogv1.Record) {
 	e.number(uint64(len(rec.GetReleases())))
 	for _, r := range rec.GetReleases() {
@@ -423,6 +461,7 @@ func (e *encoder) releases(rec *catalogv1.Record) {
 		}
 		e.text(r.GetRollout())
 	}
+
 	if d := rec.GetMaxFreeze(); d == nil {
 		e.number(0)
 	} else {

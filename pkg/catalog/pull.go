@@ -8,8 +8,9 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// setPullAccess replaces the pull accounts and the public projects. They are a part of the access table, which takes
-// them to all groups. The machine does not look into them: internal/domain/pull has their rules.
+// setPullAccess replaces the pull accounts and the list of public projects. They are stored in the access
+// table, since that is sent to all groups. The machine does not decode them: internal/domain/pull has their
+// rules.
 func (m *Machine) setPullAccess(set *catalogv1.SetPullAccess, actor string) *Refusal {
 	sameHashes := slices.EqualFunc(set.GetHashes(), m.access.GetPullHashes(), bytes.Equal)
 	switch {
@@ -23,6 +24,7 @@ func (m *Machine) setPullAccess(set *catalogv1.SetPullAccess, actor string) *Ref
 	case sameHashes && bytes.Equal(set.GetPull(), m.access.GetPull()):
 		return refuse(ErrUnchanged, "these pull accounts already apply")
 	}
+
 	return m.changeAccess(actor, func(a *catalogv1.Access) {
 		a.Pull = bytes.Clone(set.GetPull())
 		a.PullHashes = slices.Clone(set.GetHashes())

@@ -10,21 +10,26 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// A purge is a tombstone that lists images which every site must remove. The usual fix for a leak is a push to the same
-// tag, and that replaces the tag's tombstone. So each image also gets a tombstone under the ref of its pin.
+// A purge removes an image from all sites for good, for example because it has leaked a secret. It is a tombstone that
+// lists the images which every site must remove.
+//
+// The usual fix for a leak is a push to the same tag, and that replaces the tag's tombstone. So each purged image also
+// gets a second tombstone, under the ref of its pin (see PinRef), which such a push does not replace.
 
-// purgeRetention is how long a purge stays in the catalog. Until then, sites also remove the image from a restored backup.
+// purgeRetention is how long a purge stays in the catalog. Until then, sites also remove the image if a
+// restored backup brings it back.
 const purgeRetention = 365 * 24 * time.Hour
 
 // IsPurge reports whether a record orders the sites to remove images.
 func IsPurge(rec *catalogv1.Record) bool { return len(rec.GetLifecycle().GetPurged()) > 0 }
 
-// StillPurges reports whether a record is a purge that must not be pruned at a time.
+// StillPurges reports whether a record is a purge that is too recent to be pruned at the time now.
 func StillPurges(rec *catalogv1.Record, now time.Time) bool {
 	return IsPurge(rec) && now.Sub(rec.GetPublishedAt().AsTime()) < purgeRetention
 }
 
-// Purged reports whether an image must be gone from a repository: it was purged, and no other record has it.
+// Purged reports whether an image must be removed from a repository: it was purged, and no other record has
+// it.
 func (s *Snapshot) Purged(repository, digest string) bool { return s.purged(repository, digest) }
 
 func (s *state) purged(repository, digest string) bool {
@@ -38,13 +43,15 @@ func (s *state) recordsOf(repository string) []*catalogv1.Record {
 	return slices.Collect(s.records.decodeAll(s.records.inRepository(repository)))
 }
 
+// hasDigest reports whether the base or a layer of a record has an image.
 func hasDigest(rec *catalogv1.Record, digest string) bool {
 	return TagDigest(rec) == digest || slices.ContainsFunc(rec.GetReleases(), func(l *layer) bool {
 		return l.Target.GetDigest() == digest
 	})
 }
 
-// purge makes a record a purge, and returns the refs that changed. held is nil for a pin without a record.
+// purge turns a record into a purge, and returns the refs that changed. stored is the current record. It is
+// nil if an image is purged by its digest, and the ref of its pin has no record.
 func (m *Machine) purge(unpublish *catalogv1.Unpublish, stored *catalogv1.Record, actor string) ([]Ref, *Refusal) {
 	ref := Ref{unpublish.Repository, unpublish.Tag}
 	e := m.edit(actor)
@@ -70,12 +77,15 @@ func (m *Machine) purge(unpublish *catalogv1.Unpublish, stored *catalogv1.Record
 		return nil, refuse(ErrInvalid, "%s may have had several images when it was deleted: purge %s@DIGEST "+
 			"('fanoutctl describe %[1]s' lists the digests)", ref, ref.Repository)
 	}
+
 	rec := e.record(ref)
 	images := e.purge(rec)
 	rec.RemovalTraceparent = unpublish.Traceparent
 	if unpublish.Decided != nil {
 		e.recordDecision(ref, proto.CloneOf(unpublish.Decided))
 	}
+
+	// No conflict or rollback may bring the images back.
 	for _, image := range images {
 		e.removeWaysBack(ref.Repository, image.Descriptor.Digest)
 	}
@@ -86,7 +96,8 @@ func newTombstone(ref Ref, target *catalogv1.Descriptor) *catalogv1.Record {
 	return &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Target: target, Deleted: true}
 }
 
-// Images returns what a purge of a record removes: its content, or the last target of a tombstone.
+// Images returns the images that a purge of a record removes: its content or, for a tombstone, its last
+// target.
 func Images(rec *catalogv1.Record) []Target {
 	if Tombstone(rec) {
 		return []Target{{rec.Target, rec.Referrers}}
@@ -94,11 +105,13 @@ func Images(rec *catalogv1.Record) []Target {
 	return Content(rec)
 }
 
-// purge makes a record the purge of its images, and returns them. A live pin of one of them stays: it keeps the image
-// until it is purged or deleted itself.
+// purge turns rec into the purge of its images, and returns these images. It also writes a purge under the ref
+// of each image's pin, unless that is a live pin. A live pin stays, and keeps the image until the pin itself
+// is purged or deleted.
 func (e *edit) purge(rec *catalogv1.Record) []Target {
 	images := Images(rec)
 	e.delete(rec)
+
 	var digests []string
 	for _, image := range images {
 		digest := image.Descriptor.Digest
@@ -109,20 +122,24 @@ func (e *edit) purge(rec *catalogv1.Record) []Target {
 		} else if !Tombstone(stored) {
 			continue
 		}
+
 		pin := e.record(ref)
 		e.touched[ref] = true // the image may have been pushed again since an earlier purge
 		pin.Target = image.Descriptor
 		pin.Referrers = image.Referrers
 		pin.Lifecycle = &catalogv1.Lifecycle{Purged: []string{digest}}
 	}
+
 	rec.Origin = ""
 	rec.Traceparent = ""
 	rec.Lifecycle = &catalogv1.Lifecycle{Purged: sortedOnce(digests)}
 	return images
 }
 
-// repeatPurge removes the ways back to a purged image that have appeared since the purge. A live tag may have kept the
-// image then. If a fix was promoted meanwhile, only the rollback of that fix still keeps it.
+// repeatPurge handles the purge of a record that is a purge already. A live tag may have kept the image at the
+// time of the first purge. If a fix was promoted to that tag since, only the possible rollback of the fix
+// still keeps the image. repeatPurge ends such rollbacks, and refuses the change as unchanged if there are
+// none.
 func (e *edit) repeatPurge(purge *catalogv1.Record) ([]Ref, *Refusal) {
 	var replaced []string
 	for _, digest := range purge.Lifecycle.Purged {
@@ -134,14 +151,16 @@ func (e *edit) repeatPurge(purge *catalogv1.Record) ([]Ref, *Refusal) {
 	if len(replaced) == 0 || e.m.level < feature.ResumePurge {
 		return nil, refuse(ErrUnchanged, "%s is purged already", RefOf(purge))
 	}
+
 	for _, digest := range replaced {
 		e.removeWaysBack(purge.Repository, digest)
 	}
 	return e.commit(RefOf(purge)), nil
 }
 
-// resumePurge makes a deleted pin the purge of its image, if the pin has kept the image from the purge of a tag. Otherwise
-// the next push to that tag would end the purge for the sites that are offline.
+// resumePurge turns a pin that is being deleted into a purge of its image, if a tag with that image was purged
+// while the pin kept it. Otherwise the next push to that tag would end the purge for the sites that are
+// offline.
 func (e *edit) resumePurge(rec *catalogv1.Record) {
 	digest := PinnedDigest(rec.Tag)
 	if digest == "" || e.m.level < feature.ResumePurge {
@@ -153,8 +172,9 @@ func (e *edit) resumePurge(rec *catalogv1.Record) {
 	}
 }
 
-// removeWaysBack removes the ways back to a purged image: conflicts that it lost, and rollbacks of the rollouts that replaced
-// it. If no record has the image then, the tags of its signatures and attestations are purged too.
+// removeWaysBack removes the ways in which a purged image could return to a tag. It drops the conflicts that
+// the image lost, and settles the rollouts that replaced it, so that they can't be rolled back. If no record
+// has the image after that, it also purges the tags of the image's signatures and attestations.
 func (e *edit) removeWaysBack(repository, digest string) {
 	var signatures []Ref
 	stillUsed := false
@@ -168,6 +188,7 @@ func (e *edit) removeWaysBack(repository, digest string) {
 		if isPromotedOver(e.readRecord(ref), digest) {
 			e.settleAll(e.record(ref))
 		}
+
 		stillUsed = stillUsed || hasDigest(e.readRecord(ref), digest)
 		if SignedDigest(ref.Tag) == digest && !IsPurge(stored) && e.m.active(stored) == nil {
 			signatures = append(signatures, ref)
@@ -180,7 +201,8 @@ func (e *edit) removeWaysBack(repository, digest string) {
 	}
 }
 
-// isPromotedOver reports whether a record has an image, although its last rollout has brought another one.
+// isPromotedOver reports whether a record still has an image, although its last rollout has brought another
+// image.
 func isPromotedOver(rec *catalogv1.Record, digest string) bool {
 	for _, l := range slices.Backward(rec.Releases) {
 		if l.Rollout != "" {
@@ -190,8 +212,8 @@ func isPromotedOver(rec *catalogv1.Record, digest string) bool {
 	return false
 }
 
-// checkNotPurged refuses to give a ref a purged image that no registry of headquarters shows under it. Only a new push
-// brings such an image back.
+// checkNotPurged refuses to give a ref a purged image. It is for the changes that don't come from a push to a
+// registry of headquarters, since only a new push may bring such an image back.
 func (m *Machine) checkNotPurged(ref Ref, digest string) *Refusal {
 	if stored, _ := m.get(ref); m.level >= feature.Lifecycle && (Purges(stored, digest) || m.purged(ref.Repository, digest)) {
 		return refuse(ErrInvalid, "%s: %s was purged, which can't be undone: push another image", ref, digest)
@@ -199,14 +221,16 @@ func (m *Machine) checkNotPurged(ref Ref, digest string) *Refusal {
 	return nil
 }
 
-// endPurges takes an image out of the purges of its repository when it is pushed again. Otherwise its next ordinary
-// deletion would purge it. A push from before a purge, which is only published now, does not end it.
+// endPurges removes an image from the purges in its repository when it is pushed again. Otherwise its next
+// ordinary deletion would purge it. A push that happened before a purge, but is only published now, does not
+// end that purge. stored is the record that the publish replaces, or nil.
 func (e *edit) endPurges(stored *catalogv1.Record, p *catalogv1.Publish) {
 	digest := p.Target.Digest
 	_, hasPinRecord := e.m.get(PinRef(p.Repository, digest)) // each purged image has that record
 	if !hasPinRecord || p.Origin == "" || hasDigest(stored, digest) {
 		return
 	}
+
 	for _, old := range e.m.recordsOf(p.Repository) {
 		pushedBeforePurge := p.PushedAt != nil && p.PushedAt.AsTime().Before(old.PublishedAt.AsTime())
 		if Purges(old, digest) && old.Tag != p.Tag && !pushedBeforePurge {
@@ -216,7 +240,8 @@ func (e *edit) endPurges(stored *catalogv1.Record, p *catalogv1.Publish) {
 	}
 }
 
-// clearPurge removes the purge from a record that is no tombstone any more.
+// clearPurge removes the list of purged images from a record. It is for a record that is no longer a
+// tombstone.
 func clearPurge(rec *catalogv1.Record) {
 	if IsPurge(rec) {
 		rec.Lifecycle = proto.CloneOf(rec.Lifecycle)

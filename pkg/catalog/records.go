@@ -44,6 +44,7 @@ func (r *recordSet) copy() recordSet {
 	return recordSet{r.byRef.Copy(), r.byRevision.Copy(), r.marked.Copy(), r.whole.Copy(), r.live}
 }
 
+// rolloutsOf returns the IDs of the rollouts that have a layer in a record.
 func rolloutsOf(rec *catalogv1.Record) (ids []string) {
 	for _, r := range rec.GetReleases() {
 		if r.GetRollout() != "" {
@@ -59,6 +60,7 @@ func (r *recordSet) put(rec *catalogv1.Record) {
 	if old, replaced := r.byRef.Set(p); replaced {
 		r.unindex(old)
 	}
+
 	r.byRevision.Set(p)
 	if p.has(flagMarked) {
 		r.marked.Set(p)
@@ -80,6 +82,7 @@ func (r *recordSet) drop(ref Ref) {
 	}
 }
 
+// unindex removes a record from all indexes except byRef.
 func (r *recordSet) unindex(p packed) {
 	r.byRevision.Delete(p)
 	if p.has(flagMarked) {
@@ -95,7 +98,7 @@ func (r *recordSet) unindex(p packed) {
 	}
 }
 
-// decode returns the message of a record of this set.
+// decode returns the message for a packed record of this set.
 func (r *recordSet) decode(p packed) *catalogv1.Record {
 	if p.has(flagWhole) {
 		w, _ := r.whole.Get(wholeRecord{key: p.key()})
@@ -104,7 +107,7 @@ func (r *recordSet) decode(p packed) *catalogv1.Record {
 	return p.unpack()
 }
 
-// decodeAll yields the messages of records of this set.
+// decodeAll yields the message for each packed record in all. These must be records of this set.
 func (r *recordSet) decodeAll(all iter.Seq[packed]) iter.Seq[*catalogv1.Record] {
 	return func(yield func(*catalogv1.Record) bool) {
 		all(func(p packed) bool { return yield(r.decode(p)) })
@@ -113,12 +116,12 @@ func (r *recordSet) decodeAll(all iter.Seq[packed]) iter.Seq[*catalogv1.Record] 
 
 func (r *recordSet) find(ref Ref) (packed, bool) { return r.byRef.Get(packed(packHead(ref, 0, 0))) }
 
-// inRepository yields the records of a repository, by tag.
+// inRepository yields the records of a repository, ordered by tag.
 func (r *recordSet) inRepository(repository string) iter.Seq[packed] {
 	return r.withPrefix(repository, "")
 }
 
-// withPrefix yields the records of a repository whose tags begin with a text.
+// withPrefix yields the records of a repository whose tags begin with prefix.
 func (r *recordSet) withPrefix(repository, prefix string) iter.Seq[packed] {
 	return func(yield func(packed) bool) {
 		from := packed(packHead(Ref{Repository: repository, Tag: prefix}, 0, 0))
@@ -126,7 +129,8 @@ func (r *recordSet) withPrefix(repository, prefix string) iter.Seq[packed] {
 	}
 }
 
-// afterRevision yields the records of a tree by revision that have a higher one.
+// afterRevision yields the records of a tree that have a higher revision than the given one. The tree must be
+// sorted by revision.
 func afterRevision(tree sorted.Set[packed], revision uint64) iter.Seq[packed] {
 	return func(yield func(packed) bool) {
 		if revision+1 != 0 {
@@ -135,6 +139,7 @@ func afterRevision(tree sorted.Set[packed], revision uint64) iter.Seq[packed] {
 	}
 }
 
+// get returns the record of a ref, and whether there is one.
 func (s *state) get(ref Ref) (*catalogv1.Record, bool) {
 	if p, ok := s.records.find(ref); ok {
 		return s.records.decode(p), true
@@ -159,7 +164,8 @@ func (s *Snapshot) Len() int { return s.records.byRef.Len() }
 // Live returns the number of records that are not tombstones.
 func (s *Snapshot) Live() int { return s.records.live }
 
-// Get returns the record of a ref; it may be a tombstone. Two calls may return different, equal messages.
+// Get returns the record of a ref, which may be a tombstone, and whether there is one. Two calls may return
+// different pointers to equal messages.
 func (s *Snapshot) Get(ref Ref) (*catalogv1.Record, bool) { return s.get(ref) }
 
 // At returns the record that has a revision, or nil.
@@ -175,20 +181,23 @@ func (s *Snapshot) Repository(repo string) iter.Seq[*catalogv1.Record] {
 	return s.records.decodeAll(s.records.inRepository(repo))
 }
 
-// Refs yields the refs and revisions of the records of Repository. That is much cheaper.
+// Refs yields the ref and the revision of each record of a repository. It is much cheaper than Repository,
+// since it decodes no records.
 func (s *Snapshot) Refs(repo string) iter.Seq2[Ref, uint64] {
 	return func(yield func(Ref, uint64) bool) {
 		s.records.inRepository(repo)(func(p packed) bool { return yield(p.ref(), p.revision()) })
 	}
 }
 
-// Repositories yields the repositories that match a pattern in order, including those that have only tombstones. It
-// reads one record of each repository that begins like the pattern.
+// Repositories yields the names of the repositories that match a pattern, in order. That includes repositories
+// that have only tombstones. It reads one record of each repository whose name begins with the literal prefix
+// of the pattern.
 func (s *Snapshot) Repositories(pattern string) iter.Seq[string] {
 	prefix := pattern
 	if i := strings.IndexAny(pattern, `*?[{\`); i >= 0 {
 		prefix = strings.TrimRight(pattern[:i], "/") // a/** matches a, too
 	}
+
 	return func(yield func(string) bool) {
 		for from := prefix; ; {
 			repo := ""
@@ -214,12 +223,12 @@ func (s *Snapshot) Since(revision uint64) iter.Seq[*catalogv1.Record] {
 // It does not read the others, which are usually nearly all.
 func (s *Snapshot) Marked() iter.Seq[*catalogv1.Record] { return s.MarkedSince(0) }
 
-// MarkedSince yields those of Marked with a higher revision than the given one.
+// MarkedSince is like Marked, but yields only the records with a higher revision than the given one.
 func (s *Snapshot) MarkedSince(revision uint64) iter.Seq[*catalogv1.Record] {
 	return s.records.decodeAll(afterRevision(s.records.marked, revision))
 }
 
-// InRollout yields the records that have a release of a rollout, ordered by ref.
+// InRollout yields the records that have a layer of a rollout, ordered by ref.
 func (s *Snapshot) InRollout(id string) iter.Seq[*catalogv1.Record] {
 	return func(yield func(*catalogv1.Record) bool) {
 		s.records.whole.Ascend(wholeRecord{rollout: id}, func(w wholeRecord) bool {

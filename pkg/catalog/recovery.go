@@ -13,14 +13,17 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// internal/rules/recovery has the model of a recovery.
+// When headquarters is restored from a backup, its groups may have newer records and settings than the backup. In a
+// recovery, headquarters collects these from the groups and takes them back. This file has the changes that do so.
+// internal/rules/recovery/DESIGN.md has the model.
 
-// maxRecoveryBytes bounds a Recovery, in bytes.
+// maxRecoveryBytes is the maximum size of a catalogv1.Recovery.
 const maxRecoveryBytes = 256 << 10
 
-// Recovery returns what the group stores about a restore of headquarters, or nil.
+// Recovery returns the group's state concerning a restore of headquarters, or nil if it stores none.
 func (s *Snapshot) Recovery() *catalogv1.Recovery { return s.recovery }
 
+// setRecovery replaces the group's Recovery, if it still equals set.Expect.
 func (m *Machine) setRecovery(set *catalogv1.SetRecovery) *Refusal {
 	switch size := proto.Size(set.GetRecovery()); {
 	case m.level < feature.Recovery:
@@ -30,11 +33,13 @@ func (m *Machine) setRecovery(set *catalogv1.SetRecovery) *Refusal {
 	case size > maxRecoveryBytes:
 		return refuse(ErrInvalid, "a recovery of %d bytes, at most %d are kept", size, maxRecoveryBytes)
 	}
+
 	m.recovery = proto.CloneOf(set.GetRecovery())
 	return nil
 }
 
-// restoreAccess replaces the settings in the access table. Unlike other changes, it does not count as a new decision.
+// restoreAccess replaces the settings in the access table with restored ones. Unlike other changes of the
+// table, it does not count as a new decision: each setting keeps the origin that shows how old it is.
 func (m *Machine) restoreAccess(request *catalogv1.RestoreAccess, actor string) *Refusal {
 	switch {
 	case m.level < feature.Recovery:
@@ -46,13 +51,16 @@ func (m *Machine) restoreAccess(request *catalogv1.RestoreAccess, actor string) 
 	case request.Expect != 0 && request.Expect != m.access.GetVersion():
 		return refuse(ErrConflict, "the settings have changed since they were read")
 	}
+
 	next := proto.CloneOf(request.Access)
 	next.People = m.access.GetPeople()
 	next.Budgets = m.access.GetBudgets()
 	next.Authority = m.access.GetAuthority()
+
 	next.Version = m.access.GetVersion() + 1
 	next.Epoch = m.position.GetEpoch()
 	next.ChangedBy, next.ChangedAt, next.Signature = actor, m.now(), nil
+
 	if err := validateAccess(next); err != nil {
 		return err
 	}
@@ -60,7 +68,8 @@ func (m *Machine) restoreAccess(request *catalogv1.RestoreAccess, actor string) 
 	return nil
 }
 
-// checkPublishes refuses a change of records at a headquarters that does not serve its groups.
+// checkPublishes refuses a change of records while headquarters does not serve its groups, because its restore
+// is not finished, or because another headquarters has replaced it.
 func (s *state) checkPublishes() *Refusal {
 	switch {
 	case recovery.IsReplaced(s.recovery):
@@ -71,7 +80,8 @@ func (s *state) checkPublishes() *Refusal {
 	return nil
 }
 
-// checkPolicyKnown refuses a push that a lost policy might have staged.
+// checkPolicyKnown refuses a push to a repository that may have lost its policy in a restore. That policy
+// might have staged the push, which would otherwise reach all groups at once.
 func (s *state) checkPolicyKnown(repository string) *Refusal {
 	if s.policyFor(repository) != nil || !MatchPatterns(s.recovery.GetHeld(), nil, repository) {
 		return nil
@@ -80,7 +90,8 @@ func (s *state) checkPolicyKnown(repository string) *Refusal {
 		"'fanoutctl restore --finish --without-policies'", repository)
 }
 
-// takeBack replaces a restored record by a later one that the groups have returned.
+// takeBack replaces a restored record with a later one that the groups have returned. It returns the refs that
+// changed.
 func (m *Machine) takeBack(request *catalogv1.TakeBack) ([]Ref, *Refusal) {
 	if !m.isHeadquarters || m.recovery == nil || recovery.IsReplaced(m.recovery) {
 		return nil, refuse(ErrStale, "this is no restored headquarters")
@@ -99,8 +110,9 @@ func (m *Machine) takeBack(request *catalogv1.TakeBack) ([]Ref, *Refusal) {
 	ref := RefOf(request.Record)
 	rec.Origin = ""
 	rec.Signature = nil // no registry here may take it for its own push
-	// Purges return before all other records. So an image looks purged until the tags that have kept it are back. Only the
-	// leader can tell those from outdated records, so it decides that.
+	// Purges are taken back before all other records. So an image looks purged until the tags that have kept
+	// it are back. Only the leader can distinguish these tags from outdated records, so from this feature
+	// level on the leader decides, and the machine does not check.
 	if m.level < feature.RecoverKeptImages {
 		for _, image := range Content(rec) {
 			if err := m.checkNotPurged(ref, image.Descriptor.GetDigest()); err != nil {
@@ -108,6 +120,7 @@ func (m *Machine) takeBack(request *catalogv1.TakeBack) ([]Ref, *Refusal) {
 			}
 		}
 	}
+
 	e := m.edit(rec.PublishedBy)
 	if request.Undecided {
 		return e.addCandidates(stored, rec, request.Decided)
@@ -121,6 +134,7 @@ func (m *Machine) takeBack(request *catalogv1.TakeBack) ([]Ref, *Refusal) {
 	if err := validateRecord(rec); err != nil {
 		return nil, err
 	}
+
 	e.records[ref] = rec
 	e.touched[ref] = true
 	e.lost = request.Record.History
@@ -128,7 +142,10 @@ func (m *Machine) takeBack(request *catalogv1.TakeBack) ([]Ref, *Refusal) {
 	return e.commit(ref), nil
 }
 
-// addCandidates gives a record the releases of another one in place of its own candidates and its staged push. held may be nil.
+// addCandidates takes back a tag for which a person must choose among several images, the candidates. from is
+// the record that the groups have returned, and has a layer for each candidate. These layers replace the
+// earlier candidates and the staged push in stored, the current record, which may be nil. chosen is the change
+// in which the candidates were chosen.
 func (e *edit) addCandidates(stored, from *catalogv1.Record, chosen *catalogv1.Decision) ([]Ref, *Refusal) {
 	ref := RefOf(from)
 	rec := e.record(ref)
@@ -137,6 +154,7 @@ func (e *edit) addCandidates(stored, from *catalogv1.Record, chosen *catalogv1.D
 		rec.Deleted = true
 		rec.Releases = nil
 	}
+
 	e.abortRollouts(rec)
 	e.settleAll(rec)
 	expireOnlyBase(stored, rec)
@@ -146,6 +164,9 @@ func (e *edit) addCandidates(stored, from *catalogv1.Record, chosen *catalogv1.D
 	if err := validateRecord(rec); err != nil {
 		return nil, err
 	}
+
+	// Each candidate gets the decision chosen, unless the record has a decision for that image that is at
+	// least as new.
 	history := e.m.recoveryHistory()
 	for _, l := range from.Releases {
 		digest := l.Target.GetDigest()
@@ -154,6 +175,7 @@ func (e *edit) addCandidates(stored, from *catalogv1.Record, chosen *catalogv1.D
 			e.recordDecision(ref, &catalogv1.Decision{Digest: digest, Epoch: chosen.Epoch, Revision: chosen.Revision})
 		}
 	}
+
 	e.records[ref] = rec
 	e.touched[ref] = true
 	e.lost = from.History
@@ -169,6 +191,7 @@ func (s *Snapshot) Undecided() (records []*catalogv1.Record) {
 		}
 		return hasCandidates
 	})
+
 	slices.SortFunc(records, func(a, b *catalogv1.Record) int { return RefOf(a).Compare(RefOf(b)) })
 	return records
 }
@@ -179,7 +202,8 @@ func (s *Snapshot) lastRolloutGaveUp(rec *catalogv1.Record) bool {
 	return r != nil && Ended(r) && r.Phase != RolloutSucceeded
 }
 
-// withRolloutsOf returns a restored record with the staged push and the referrers of a later one.
+// withRolloutsOf merges a later record into a restored record that keeps its base and its rollouts. It
+// modifies and returns restored, which gets the staged push and the referrers of later.
 func withRolloutsOf(restored, later *catalogv1.Record) *catalogv1.Record {
 	restored.Releases = slices.DeleteFunc(restored.Releases, func(l *layer) bool { return l.Rollout == "" })
 	for _, l := range restored.Releases {
@@ -187,13 +211,14 @@ func withRolloutsOf(restored, later *catalogv1.Record) *catalogv1.Record {
 			l.Referrers = uniteDescriptors(l.Referrers, later.Referrers)
 		}
 	}
+
 	restored.Releases = append(restored.Releases, later.Releases...)
 	restored.Origin = ""
 	restored.PushedAt = later.PushedAt
 	return restored
 }
 
-// abortRollouts ends the rollouts of a record that is out of date.
+// abortRollouts aborts the running rollouts of a restored record, because the groups have a later record.
 func (e *edit) abortRollouts(rec *catalogv1.Record) {
 	for _, l := range rec.GetReleases() {
 		if r := e.readRollout(l.Rollout); r != nil && !Ended(r) {

@@ -4,11 +4,12 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// MaxReferrers is the maximum number of referrers of a record, counted over all its releases.
+// MaxReferrers is the maximum number of referrers of a record, such as signatures, counted over its base and
+// all its releases.
 const MaxReferrers = maxReferrers
 
-// ReferrersLeft returns how many more referrers a ref's record can take when a target is published. rec is
-// the record in the catalog; nil if there is none.
+// ReferrersLeft returns how many more referrers a publish of the image with the digest target can add to a
+// record. rec is the current record of the ref, or nil if there is none.
 func (s *Snapshot) ReferrersLeft(rec *catalogv1.Record, target string) int {
 	if rec == nil {
 		return maxReferrers
@@ -22,6 +23,7 @@ func (s *Snapshot) ReferrersLeft(rec *catalogv1.Record, target string) int {
 			places++
 		}
 	}
+
 	if places == 0 && !s.staged(rec.GetRepository()) {
 		return maxReferrers // it replaces everything
 	}

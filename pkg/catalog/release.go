@@ -7,29 +7,37 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// A record has a base, which is its own target, and may have releases, which give some groups another image. If several
+// releases name a group, the last one applies. This file has the functions that read such a record. layers.go, which
+// calls a release a layer, has the functions that change it.
+
 const (
 	// maxReleases is the maximum number of releases of a record.
 	maxReleases = 16
-	// maxReleasePathBytes bounds the total length of the paths in a record's releases, in bytes, so that a record
-	// stays below MaxItem.
+	// maxReleasePathBytes is the maximum total length of the group paths in a record's releases. It keeps a
+	// record smaller than MaxItem.
 	maxReleasePathBytes = maxReleases * maxPlanPaths
 )
 
-// Target is the content of a ref, with its referrers.
+// Target is an image that a ref points to, with its referrers.
 type Target struct {
 	Descriptor *catalogv1.Descriptor
 	Referrers  []*catalogv1.Descriptor
 }
 
-// Project returns a record as it applies to a group, given by its path: with one target, deleted if the group
-// should have none, and without releases. Its history also has every other digest that the record knows, so
-// that sites recognise as fanout's own whatever other groups have, or this one had before a release or a
-// rollback. It may be longer than maxHistory. A record without releases, or nil, is returned as it is. The
-// result is shared: read only.
+// Project returns a record as it applies to one group, given by its path. The result has that group's image as
+// its target and has no releases. It is deleted if the group should not have the tag.
+//
+// Its history lists every other digest of the record, and may therefore be longer than maxHistory. So a site
+// recognises an image as one that fanout has delivered, even if it belongs to other groups, or if the site had
+// it before a release or a rollback.
+//
+// A record without releases, or nil, is returned as it is. The result is shared and must not be modified.
 func Project(rec *catalogv1.Record, group string) *catalogv1.Record {
 	if len(rec.GetReleases()) == 0 {
 		return rec
 	}
+
 	out := copyRecord(rec)
 	out.Releases = nil
 	if r := releaseOf(rec, group); r != nil {
@@ -45,6 +53,7 @@ func Project(rec *catalogv1.Record, group string) *catalogv1.Record {
 	if out.Deleted && Optional(out) { // only images expire, so a site that has missed a rollback must still remove the tag
 		setExpiry(out, nil)
 	}
+
 	out.History = nil
 	for _, d := range knownDigests(rec) {
 		if d != out.Target.GetDigest() {
@@ -54,15 +63,17 @@ func Project(rec *catalogv1.Record, group string) *catalogv1.Record {
 	return out
 }
 
-// Within returns a record as a group, given by its path, may see it: its releases name only that group and
-// those below it. For these groups the target and the content are the same. With an empty path, or if nothing
-// must be left out, the record is returned as it is. The result is shared: read only.
+// Within returns a record in the form that may be sent to a group, given by its path: its releases name only
+// that group and the groups below it. For these groups, the target and the content stay the same. If the path
+// is empty, or if no release names another group, the record is returned as it is. The result is shared and
+// must not be modified.
 func Within(rec *catalogv1.Record, group string) *catalogv1.Record {
 	outside := func(path string) bool { return !grouppath.Within(path, group) }
 	if group == "" || !slices.ContainsFunc(rec.GetReleases(),
 		func(r *catalogv1.Release) bool { return slices.ContainsFunc(r.GetGroups(), outside) }) {
 		return rec
 	}
+
 	out := copyRecord(rec)
 	out.Signature = rec.Signature // it stays valid: see pkg/trust
 	out.Releases = make([]*catalogv1.Release, len(rec.Releases))
@@ -73,12 +84,13 @@ func Within(rec *catalogv1.Record, group string) *catalogv1.Record {
 	return out
 }
 
-// ShownBy returns the digest that a group should have for a record, as in Project; empty: none.
+// ShownBy returns the digest that a group should serve for a record, as in Project. It returns "" if the group
+// should not have the tag.
 func ShownBy(rec *catalogv1.Record, group string) string { return servedDigest(rec, group) }
 
-// Content returns what any group may have for a record: the base and every release, each digest once. Every
-// site whose scope includes the ref keeps all of it, with hold tags if the ref itself has something else. The
-// last target of a tombstone is not included.
+// Content returns the images that any group may have for a record: those of the base and of every release,
+// each digest once. The last target of a tombstone is not included. Every site whose scope includes the ref
+// keeps all these images, and protects them with hold tags if its own tag has another image.
 func Content(rec *catalogv1.Record) []Target {
 	var out []Target
 	add := func(target *catalogv1.Descriptor, referrers []*catalogv1.Descriptor) {
@@ -94,6 +106,7 @@ func Content(rec *catalogv1.Record) []Target {
 		}
 		out[i].Referrers = uniteDescriptors(out[i].Referrers, referrers)
 	}
+
 	if !rec.GetDeleted() {
 		add(rec.GetTarget(), rec.GetReferrers())
 	}
@@ -103,10 +116,10 @@ func Content(rec *catalogv1.Record) []Target {
 	return out
 }
 
-// Tombstone reports whether no group has anything for a record, now or by a rollout.
+// Tombstone reports whether a record is deleted for all groups: its base is deleted, and it has no releases.
 func Tombstone(rec *catalogv1.Record) bool { return rec.GetDeleted() && len(rec.GetReleases()) == 0 }
 
-// releaseOf returns the release that applies to a group; nil: the base does.
+// releaseOf returns the release that applies to a group, or nil if the base applies.
 func releaseOf(rec *catalogv1.Record, group string) *catalogv1.Release {
 	for _, r := range slices.Backward(rec.GetReleases()) {
 		if releasesTo(r, group) {
@@ -122,8 +135,8 @@ func releasesTo(r *catalogv1.Release, group string) bool {
 	return found
 }
 
-// knownDigests returns all digests that a record knows, each once: those of releases, newest first, the base,
-// and the history.
+// knownDigests returns all digests that a record lists, each once. The digests of the releases come first,
+// newest first, then the base, and then the history.
 func knownDigests(rec *catalogv1.Record) []string {
 	var out []string
 	add := func(d string) {
@@ -131,6 +144,7 @@ func knownDigests(rec *catalogv1.Record) []string {
 			out = append(out, d)
 		}
 	}
+
 	for _, r := range slices.Backward(rec.GetReleases()) {
 		add(r.Target.GetDigest())
 	}
@@ -141,8 +155,8 @@ func knownDigests(rec *catalogv1.Record) []string {
 	return out
 }
 
-// copyRecord returns a shallow copy without the signature, since the copy will differ. What a record points to is
-// replaced, never modified.
+// copyRecord returns a shallow copy of a record. The copy has no signature, since it is going to differ. It
+// shares slices and messages with the original, so the caller must replace them, and never modify them.
 func copyRecord(r *catalogv1.Record) *catalogv1.Record {
 	return &catalogv1.Record{
 		Repository:         r.Repository,
@@ -165,13 +179,15 @@ func copyRecord(r *catalogv1.Record) *catalogv1.Record {
 	}
 }
 
-// WithSignature returns a record with a signature. The result is shared: read only.
+// WithSignature returns a shallow copy of a record that has the given signature. The result is shared and must
+// not be modified.
 func WithSignature(rec *catalogv1.Record, sig *catalogv1.Signature) *catalogv1.Record {
 	out := copyRecord(rec)
 	out.Signature = sig
 	return out
 }
 
+// copyRelease returns a shallow copy of a release.
 func copyRelease(r *catalogv1.Release) *catalogv1.Release {
 	return &catalogv1.Release{
 		Target:      r.Target,
@@ -182,6 +198,8 @@ func copyRelease(r *catalogv1.Release) *catalogv1.Release {
 	}
 }
 
+// validateReferrers checks a list of referrers, which must be sorted by digest. where names the object in the
+// message of the refusal.
 func validateReferrers(where string, list []*catalogv1.Descriptor) *Refusal {
 	for i, d := range list {
 		if err := validateDescriptor(where, d); err != nil {
@@ -194,7 +212,8 @@ func validateReferrers(where string, list []*catalogv1.Descriptor) *Refusal {
 	return nil
 }
 
-// countReferrers counts the referrers of the base and all releases, which are bounded together.
+// countReferrers returns the number of referrers of the base and all releases together, to which maxReferrers
+// applies.
 func countReferrers(rec *catalogv1.Record) int {
 	n := len(rec.GetReferrers())
 	for _, r := range rec.GetReleases() {
@@ -203,10 +222,12 @@ func countReferrers(rec *catalogv1.Record) int {
 	return n
 }
 
+// validateReleases checks the releases of a record, and its max_freeze.
 func validateReleases(where string, rec *catalogv1.Record) *Refusal {
 	if len(rec.Releases) > maxReleases {
 		return refuse(ErrInvalid, "%s: %d releases, at most %d", where, len(rec.Releases), maxReleases)
 	}
+
 	pathBytes := 0
 	for _, release := range rec.Releases {
 		if release.GetTarget() != nil {
@@ -225,6 +246,7 @@ func validateReleases(where string, rec *catalogv1.Record) *Refusal {
 				return err
 			}
 		}
+
 		for i, g := range release.GetGroups() {
 			if err := validateGroupPath(g); err != nil {
 				return err
@@ -235,6 +257,7 @@ func validateReleases(where string, rec *catalogv1.Record) *Refusal {
 			pathBytes += len(g)
 		}
 	}
+
 	if pathBytes > maxReleasePathBytes {
 		return refuse(ErrInvalid, "%s: releases name groups in %d bytes, at most %d", where, pathBytes,
 			maxReleasePathBytes)
