@@ -30,7 +30,9 @@ func (s *Snapshot) ResyncedAt() uint64 { return s.resyncedAt }
 // WantedPartial returns the description of the partial catalog that is enough for this group, given its path
 // and its subscription. It returns nil if the group needs all records.
 func (s *Snapshot) WantedPartial(group string, sub *catalogv1.Subscription) *catalogv1.Partial {
-	if s.isHeadquarters || s.groupLevel < feature.Lifecycle || s.groups.Len() > 0 || sub.GetKeep() == 0 && sub.GetTags() == nil {
+	keepsAllTags := sub.GetKeep() == 0 && sub.GetTags() == nil
+	hasGroupsBelow := s.groups.Len() > 0
+	if s.isHeadquarters || s.groupLevel < feature.Lifecycle || hasGroupsBelow || keepsAllTags {
 		return nil
 	}
 
@@ -42,9 +44,14 @@ func (s *Snapshot) WantedPartial(group string, sub *catalogv1.Subscription) *cat
 // the group has asked for. They differ only if the parent is older and ignores the field Live. The scope hash
 // in the import shows whether that has happened.
 func GrantedPartial(asked *catalogv1.Partial, im *catalogv1.Import) *catalogv1.Partial {
-	if !asked.GetLive() || im.GetPosition().GetScope() == partialHash(scopeHash("", im.GetDemand()), asked) {
+	if !asked.GetLive() {
 		return asked
 	}
+	askedHash := partialHash(scopeHash("", im.GetDemand()), asked)
+	if im.GetPosition().GetScope() == askedHash {
+		return asked
+	}
+
 	granted := proto.CloneOf(asked)
 	granted.Live = false
 	return granted
@@ -53,8 +60,20 @@ func GrantedPartial(asked *catalogv1.Partial, im *catalogv1.Import) *catalogv1.P
 // mayLackKeptTags reports whether the group's settings now ask for tags that its partial catalog may lack,
 // because it was received for another filter, or for fewer images.
 func (s *Snapshot) mayLackKeptTags() bool {
-	p, keep := s.partial, s.Keep()
-	return p != nil && (!proto.Equal(p.Tags, s.KeepRule().GetTags()) || p.Keep != 0 && (keep == 0 || keep > p.Keep))
+	if s.partial == nil {
+		return false
+	}
+	if !proto.Equal(s.partial.Tags, s.KeepRule().GetTags()) {
+		return true
+	}
+
+	// In both numbers, 0 means all images.
+	received := s.partial.Keep
+	wanted := s.Keep()
+	if received == 0 {
+		return false
+	}
+	return wanted == 0 || wanted > received
 }
 
 // KeptUnder returns the set of refs that a group with the partial catalog p keeps. If p is nil, the set has
@@ -86,7 +105,6 @@ func partialHash(scope string, p *catalogv1.Partial) string {
 	if p == nil {
 		return scope
 	}
-	e := encoder{}
 
 	lists := [][]string{{"fanout partial", scope, p.Group}, p.Tags.GetInclude(), p.Tags.GetExclude()}
 	for _, r := range p.Tags.GetRules() {
@@ -95,6 +113,8 @@ func partialHash(scope string, p *catalogv1.Partial) string {
 	if p.Live {
 		lists = append(lists, []string{"live"})
 	}
+
+	e := encoder{}
 	e.number(uint64(p.Keep))
 	for _, list := range lists {
 		e.number(uint64(len(list)))
@@ -124,8 +144,8 @@ func validatePartial(p *catalogv1.Partial) *Refusal {
 
 // recordsIn returns the records of a repository that are not newer than the position.
 func (s *Snapshot) recordsIn(repo string) []*catalogv1.Record {
-	return slices.DeleteFunc(slices.Collect(s.Repository(repo)),
-		func(rec *catalogv1.Record) bool { return rec.Revision > s.position.Revision })
+	isAhead := func(rec *catalogv1.Record) bool { return rec.Revision > s.position.Revision }
+	return slices.DeleteFunc(slices.Collect(s.Repository(repo)), isAhead)
 }
 
 // neededRecords returns the records that a partial catalog must have, given the records of one repository.
@@ -136,10 +156,13 @@ func (s *Snapshot) recordsIn(repo string) []*catalogv1.Record {
 // of tags. The result includes the records that they need, too.
 func (s *Snapshot) neededRecords(p *catalogv1.Partial, records []*catalogv1.Record) []*catalogv1.Record {
 	list := s.neededWith(tagfilter.ForShort, p, records)
-	if p.Tags == nil || !slices.ContainsFunc(records, func(rec *catalogv1.Record) bool { return tagfilter.IsLong(rec.Tag) }) {
+	isLongVersion := func(rec *catalogv1.Record) bool { return tagfilter.IsLong(rec.Tag) }
+	if p.Tags == nil || !slices.ContainsFunc(records, isLongVersion) {
 		return list
 	}
-	isNeeded := revisionsOf(append(list, s.neededWith(tagfilter.For, p, records)...))
+
+	list = append(list, s.neededWith(tagfilter.For, p, records)...)
+	isNeeded := revisionsOf(list)
 	return slices.DeleteFunc(slices.Clone(records), func(rec *catalogv1.Record) bool { return !isNeeded[rec.Revision] })
 }
 
@@ -159,15 +182,18 @@ func (s *Snapshot) neededWith(
 	if len(records) == 0 {
 		return nil
 	}
+
 	excluded := map[string]bool{}
-	placeholders := []string(nil)
-	if selects := selectorFor(p.Tags, records[0].Repository); selects != nil || p.Keep > 0 {
+	var placeholders []string
+	selects := selectorFor(p.Tags, records[0].Repository)
+	if selects != nil || p.Keep > 0 {
 		excluded, placeholders = s.KeptUnder(p).excludedAmong(records, selects)
 	}
 
 	isDeciding := decidingPredicate(records, excluded)
 	for _, rec := range records {
-		if !Tombstone(rec) && !excluded[rec.Tag] || IsPurge(rec) || slices.Contains(placeholders, rec.Tag) || isDeciding(rec) {
+		isKept := !Tombstone(rec) && !excluded[rec.Tag]
+		if isKept || IsPurge(rec) || slices.Contains(placeholders, rec.Tag) || isDeciding(rec) {
 			list = append(list, rec)
 		}
 	}
@@ -183,22 +209,22 @@ func (s *Snapshot) neededWith(
 // kept_signatures.go.
 func decidingPredicate(records []*catalogv1.Record, excluded map[string]bool) func(*catalogv1.Record) bool {
 	signatures, images := splitSignatures(records)
-	var lastPushed *catalogv1.Record
-	relevant := map[string]bool{} // short digests
+	lastPushed := lastPushedRecord(images, excluded)
+	relevant := map[string]bool{} // by short digest
+
+	// A purge is suspended while another record has the image.
 	for _, rec := range records {
-		for _, d := range rec.GetLifecycle().GetPurged() { // a record that has the image suspends the purge
+		for _, d := range rec.GetLifecycle().GetPurged() {
 			relevant[shortDigest(d)] = true
 		}
 	}
+
+	// If a kept record does not list the children of its index, another record may list them.
 	for _, rec := range images {
-		if at := pushedAt(rec); !Tombstone(rec) && (lastPushed == nil || at.After(pushedAt(lastPushed)) ||
-			at.Equal(pushedAt(lastPushed)) && !excluded[rec.Tag]) { // of equal times, one that is needed anyway
-			lastPushed = rec
-		}
 		if excluded[rec.Tag] {
 			continue
 		}
-		for _, c := range Content(rec) { // another record may list the children of an index
+		for _, c := range Content(rec) {
 			digest := shortDigest(c.Descriptor.GetDigest())
 			describesIndex := func(x *catalogv1.Index) bool { return x.GetDigest() == digest }
 			if isIndex(c.Descriptor) && !slices.ContainsFunc(rec.GetLifecycle().GetIndexes(), describesIndex) {
@@ -206,6 +232,9 @@ func decidingPredicate(records []*catalogv1.Record, excluded map[string]bool) fu
 			}
 		}
 	}
+
+	// The last signatures may be early ones. To decide that, the group needs them and all records about their images.
+	// If the children of a kept index are not known, that applies to every signature.
 	facts := &imageFacts{}
 	if len(signatures) > 0 {
 		facts = newImageFacts(images, excluded)
@@ -216,9 +245,30 @@ func decidingPredicate(records []*catalogv1.Record, excluded map[string]bool) fu
 			relevant[shortDigest(SignedDigest(rec.Tag))] = true
 		}
 	}
+
+	isRelevant := func(digest string) bool { return relevant[digest] }
 	return func(rec *catalogv1.Record) bool {
-		return rec == lastPushed || len(relevant) > 0 && slices.ContainsFunc(facts.mentionedBy(rec), func(d string) bool { return relevant[d] })
+		if rec == lastPushed {
+			return true
+		}
+		return len(relevant) > 0 && slices.ContainsFunc(facts.mentionedBy(rec), isRelevant)
 	}
+}
+
+// lastPushedRecord returns the record that was pushed last, or nil if all are tombstones. Of records with equal times,
+// it prefers one that is not excluded, since the catalog needs that record anyway.
+func lastPushedRecord(images []*catalogv1.Record, excluded map[string]bool) (last *catalogv1.Record) {
+	for _, rec := range images {
+		at := pushedAt(rec)
+		switch {
+		case Tombstone(rec):
+		case last == nil || at.After(pushedAt(last)):
+			last = rec
+		case at.Equal(pushedAt(last)) && !excluded[rec.Tag]:
+			last = rec
+		}
+	}
+	return last
 }
 
 // mentionedBy returns the short digests that a record refers to: its current and earlier images, the image
@@ -251,8 +301,17 @@ func (s *Snapshot) neededPredicate(p *catalogv1.Partial, repo string) func(*cata
 func alwaysNeededPredicate(p *catalogv1.Partial, repo string) func(*catalogv1.Record) bool {
 	selects := tagfilter.ForShort(p.Tags, repo)
 	return func(rec *catalogv1.Record) bool {
-		return IsPurge(rec) || IsPin(rec) || p.Keep == 0 && !Tombstone(rec) &&
-			(selects == nil || IsRelease(rec.Tag) && selects(rec.Tag))
+		if IsPurge(rec) || IsPin(rec) {
+			return true
+		}
+		// With a limit, newer images can replace any other record.
+		if p.Keep != 0 || Tombstone(rec) {
+			return false
+		}
+		if selects == nil {
+			return true
+		}
+		return IsRelease(rec.Tag) && selects(rec.Tag)
 	}
 }
 
@@ -260,7 +319,11 @@ func alwaysNeededPredicate(p *catalogv1.Partial, repo string) func(*catalogv1.Re
 func (v View) changedRepositories(after uint64) map[string]bool {
 	repos := map[string]bool{}
 	for p := range afterRevision(v.snap.records.byRevision, after) {
-		if repo := p.ref().Repository; p.revision() <= v.snap.position.Revision && (v.all || MatchScope(v.scope, repo)) {
+		if p.revision() > v.snap.position.Revision {
+			continue
+		}
+		repo := p.ref().Repository
+		if v.all || MatchScope(v.scope, repo) {
 			repos[repo] = true
 		}
 	}
@@ -273,7 +336,9 @@ func (v View) changedRepositories(after uint64) map[string]bool {
 // of them, ok is false, and the child needs a resync instead.
 //
 // before is an earlier view for the same child, or the zero View.
-func (v View) partialUpdate(before View, after uint64, fits func(*catalogv1.Record) bool) (records []*catalogv1.Record, ok bool) {
+func (v View) partialUpdate(
+	before View, after uint64, fits func(*catalogv1.Record) bool,
+) (records []*catalogv1.Record, ok bool) {
 	for rec := range v.Since(after) {
 		records = append(records, rec)
 		if !fits(rec) {
@@ -335,13 +400,17 @@ func (s *Snapshot) needless(
 // shed drops the requested records from a partial catalog, and returns their refs. It checks again that they
 // are not needed, since an import may have arrived after the leader chose them.
 func (m *Machine) shed(request *catalogv1.Shed) ([]Ref, *Refusal) {
-	snap := &Snapshot{state: m.state} // nothing changes until all are checked
+	// The snapshot can share the machine's trees, since nothing changes until all records are checked.
+	snap := &Snapshot{state: m.state}
+	// Members of all versions must drop the same records, so this uses only the older interpretation of filters.
 	needed := func(p *catalogv1.Partial, records []*catalogv1.Record) []*catalogv1.Record {
-		return snap.neededWith(tagfilter.ForShort, p, records) // members of all versions must drop the same records
+		return snap.neededWith(tagfilter.ForShort, p, records)
 	}
-	needless := map[string][]uint64{}
+
+	revisions := slices.Sorted(slices.Values(request.GetRevisions()))
+	needless := map[string][]uint64{} // caches the sorted revisions that each repository can shed
 	var refs []Ref
-	for _, revision := range slices.Compact(slices.Sorted(slices.Values(request.GetRevisions()))) {
+	for _, revision := range slices.Compact(revisions) {
 		rec := snap.At(revision)
 		if rec == nil {
 			continue

@@ -34,7 +34,8 @@ func LacksGroups(rec *catalogv1.Record, want *catalogv1.Pin) bool {
 
 // checkPinTarget refuses to give the tag of a pin any other image than the one that the tag names.
 func (m *Machine) checkPinTarget(ref Ref, digest string) *Refusal {
-	if pinned := PinnedDigest(ref.Tag); m.level >= feature.Lifecycle && pinned != "" && pinned != digest {
+	pinned := PinnedDigest(ref.Tag)
+	if m.level >= feature.Lifecycle && pinned != "" && pinned != digest {
 		return refuse(ErrInvalid, "the tag %s pins %s, and can't show %s: use another tag", ref.Tag, pinned, digest)
 	}
 	return nil
@@ -51,9 +52,12 @@ func (e *edit) pin(stored *catalogv1.Record, publish *catalogv1.Publish) *Refusa
 	if err := validateTime(ref.String(), until); err != nil {
 		return err
 	}
-	if end := PinnedUntil(stored); IsPin(stored) && (end == nil || until != nil && !end.AsTime().Before(until.AsTime())) {
-		until = end // a pin is never shortened
+
+	// A pin is never shortened.
+	if IsPin(stored) {
+		until = laterEnd(PinnedUntil(stored), until)
 	}
+
 	if servedDigest(stored, publish.Group) == "" {
 		if err := e.push(stored, publish); err != nil {
 			return err
@@ -64,7 +68,8 @@ func (e *edit) pin(stored *catalogv1.Record, publish *catalogv1.Publish) *Refusa
 	if !proto.Equal(until, rec.Lifecycle.GetPinnedUntil()) {
 		next := &catalogv1.Lifecycle{}
 		proto.Merge(next, rec.Lifecycle)
-		next.PinnedUntil, rec.Lifecycle = proto.CloneOf(until), next
+		next.PinnedUntil = proto.CloneOf(until)
+		rec.Lifecycle = next
 	}
 
 	if LacksGroups(rec, publish.Pin) && e.m.active(rec) == nil {
@@ -77,10 +82,27 @@ func (e *edit) pin(stored *catalogv1.Record, publish *catalogv1.Publish) *Refusa
 	return validateReleases(ref.String(), rec)
 }
 
+// laterEnd returns the later of two ends of a pin, or a if they are equal. A nil end means that the pin never ends.
+func laterEnd(a, b *timestamppb.Timestamp) *timestamppb.Timestamp {
+	if a == nil || b == nil {
+		return nil
+	}
+	if a.AsTime().Before(b.AsTime()) {
+		return b
+	}
+	return a
+}
+
+// addGroups gives a pin to the groups that p names. They join the layer of the staged push, which names headquarters.
+// If p asks for all groups, the image becomes the base instead.
 func (e *edit) addGroups(rec *catalogv1.Record, p *catalogv1.Publish) {
 	e.settleAll(rec)
-	content := Content(rec)[0] // a pin has one image
-	top := &layer{Target: content.Descriptor, Referrers: content.Referrers, Groups: mergeSorted(p.Pin.Groups, []string{p.Group})}
+	content := Content(rec)[0] // A pin has only one image.
+	top := &layer{
+		Target:    content.Descriptor,
+		Referrers: content.Referrers,
+		Groups:    mergeSorted(p.Pin.Groups, []string{p.Group}),
+	}
 	if p.Pin.AllGroups {
 		rebase(rec, top)
 		rec.Releases = nil

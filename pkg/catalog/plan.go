@@ -9,11 +9,13 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// The size and the number of stored plans are limited, since all plans are in the header of a snapshot.
 const (
-	// MaxPlan is the largest plan that is stored, in bytes. MaxPlans and maxPlanBytes bound all of them, since they are
-	// in the header of a snapshot.
-	MaxPlan      = 64 << 10
-	MaxPlans     = 256
+	// MaxPlan is the maximum size of a stored plan, in bytes.
+	MaxPlan = 64 << 10
+	// MaxPlans is the maximum number of stored plans.
+	MaxPlans = 256
+	// maxPlanBytes is the maximum size of all stored plans together.
 	maxPlanBytes = 2 << 20
 )
 
@@ -60,7 +62,8 @@ func validatePlans(plans []*catalogv1.StoredPlan) *Refusal {
 	size := 0
 	for i, p := range plans {
 		switch {
-		case p.GetName() == "" || i > 0 && p.Name <= plans[i-1].Name:
+		case p.GetName() == "",
+			i > 0 && p.Name <= plans[i-1].Name:
 			return refuse(ErrInvalid, "plan %s has no name, or is out of order", quote(p.GetName()))
 		case len(p.File) == 0 || len(p.File) > MaxPlan:
 			return refuse(ErrInvalid, "plan %s has %d bytes, and 1 to %d are stored", quote(p.Name), len(p.File), MaxPlan)

@@ -11,10 +11,12 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Values of Policy.delivery.
+// These are the values of Policy.delivery.
 const (
+	// DeliveryCascade means that a push reaches all groups at once.
 	DeliveryCascade = "cascade"
-	DeliveryStaged  = "staged"
+	// DeliveryStaged means that all sites get the content of a push, but its tag waits for a promotion.
+	DeliveryStaged = "staged"
 )
 
 // maxPolicies is the maximum number of policies. Every publish may scan them all.
@@ -34,10 +36,14 @@ func (m *Machine) setPolicies(set *catalogv1.SetPolicies) *Refusal {
 	if err := validatePolicies(list); err != nil {
 		return err
 	}
-	if m.level < feature.FlexibleRollouts && slices.ContainsFunc(list, func(p *catalogv1.Policy) bool { return p.RolledBack+p.Approval != "" }) {
+
+	// Older members would ignore the newer fields.
+	hasRolloutRules := func(p *catalogv1.Policy) bool { return p.RolledBack != "" || p.Approval != "" }
+	if m.level < feature.FlexibleRollouts && slices.ContainsFunc(list, hasRolloutRules) {
 		return refuse(ErrInvalid, "rolledBack or approval in a policy: upgrade all members of headquarters first")
 	}
-	if m.level < feature.PolicyPlans && slices.ContainsFunc(list, func(p *catalogv1.Policy) bool { return p.Plan != "" }) {
+	hasPlan := func(p *catalogv1.Policy) bool { return p.Plan != "" }
+	if m.level < feature.PolicyPlans && slices.ContainsFunc(list, hasPlan) {
 		return refuse(ErrInvalid, "plan in a policy: upgrade all members of headquarters first")
 	}
 
@@ -152,7 +158,8 @@ func (s *state) staged(repository string) bool {
 // like the content of a staged push. They release no image by themselves, and a cluster that verifies
 // signatures needs them before the image.
 func (m *Machine) stagesPush(ref Ref) bool {
-	return m.staged(ref.Repository) && (m.level < feature.FlexibleRollouts || SignedDigest(ref.Tag) == "")
+	isExempt := m.level >= feature.FlexibleRollouts && SignedDigest(ref.Tag) != ""
+	return !isExempt && m.staged(ref.Repository)
 }
 
 // maxFreeze returns how long a freeze may keep the tags of a repository unchanged, or nil if there is no

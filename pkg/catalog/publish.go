@@ -105,31 +105,42 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 	if len(publish.Settles) > 0 && len(resolved) == 0 {
 		return nil, refuse(ErrUnchanged, "no such conflict over %s is listed", ref)
 	}
+
 	e := m.edit(actor)
-	if publish.Pin != nil && m.level >= feature.Lifecycle {
+	switch {
+	case publish.Pin != nil && m.level >= feature.Lifecycle:
 		err = e.pin(stored, publish)
-	} else if stored != nil && servedDigest(stored, publish.Group) == publish.Target.Digest && !m.widensSignature(stored, publish) &&
-		!Optional(Project(stored, publish.Group)) {
+	case m.onlyAddsReferrers(stored, publish):
 		err = e.addReferrers(e.record(ref), publish)
 		if len(resolved) > 0 && err != nil && err.Kind == ErrUnchanged {
-			err = nil
+			err = nil // Resolving a conflict is a change, even if the image stays.
 		}
-	} else {
+	default:
 		err = e.push(stored, publish)
 	}
+
+	// Making the record urgent is a change, too, even if nothing else changes.
 	unchanged := err != nil && err.Kind == ErrUnchanged
-	if publish.Urgent && (err == nil || unchanged) && e.raise(e.record(ref)) {
-		err = nil
-	}
-	if err != nil {
+	if err != nil && !unchanged {
 		return nil, err
 	}
+	becameUrgent := false
+	if publish.Urgent {
+		becameUrgent = e.raise(e.record(ref))
+	}
+	if unchanged && !becameUrgent {
+		return nil, err
+	}
+
 	rec := e.records[ref]
 	if m.level >= feature.Lifecycle {
 		setIndexes(rec, stored, publish)
 		e.endPurges(stored, publish)
 	}
-	if same := stored != nil && servedDigest(stored, publish.Group) == publish.Target.Digest; !unchanged && (!same || len(resolved) == 0) {
+
+	// The record keeps its origin if it only becomes urgent, or if a person has decided a conflict in its favour.
+	confirmsImage := len(resolved) > 0 && stored != nil && servedDigest(stored, publish.Group) == publish.Target.Digest
+	if !unchanged && !confirmsImage {
 		rec.Origin = publish.Origin
 		rec.Traceparent = publish.Traceparent
 	}
@@ -147,9 +158,20 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 	return changed, nil
 }
 
+// onlyAddsReferrers reports whether a publish moves no tag, because headquarters serves its image already and the
+// record has not expired there. stored is the record of the ref, or nil.
+func (m *Machine) onlyAddsReferrers(stored *catalogv1.Record, p *catalogv1.Publish) bool {
+	if stored == nil || servedDigest(stored, p.Group) != p.Target.Digest {
+		return false
+	}
+	return !m.widensSignature(stored, p) && !Optional(Project(stored, p.Group))
+}
+
+// widensSignature reports whether a publish gives all groups a signature that only headquarters has so far. Such a
+// signature was staged because it was pushed before feature level 3: see stagesPush.
 func (m *Machine) widensSignature(stored *catalogv1.Record, p *catalogv1.Publish) bool {
-	return SignedDigest(stored.Tag) != "" && TagDigest(stored) != p.Target.Digest && !m.stagesPush(RefOf(stored)) &&
-		m.active(stored) == nil
+	isStagedSignature := SignedDigest(stored.Tag) != "" && TagDigest(stored) != p.Target.Digest
+	return isStagedSignature && !m.stagesPush(RefOf(stored)) && m.active(stored) == nil
 }
 
 // addReferrers adds the referrers of a publish to the base and to each layer that has its image. This moves no
@@ -235,7 +257,8 @@ func (e *edit) push(stored *catalogv1.Record, publish *catalogv1.Publish) *Refus
 		return rel.Rollout == ""
 	})
 	if servedDigest(rec, publish.Group) == publish.Target.Digest && releaseOf(rec, publish.Group) == nil {
-		rec.Referrers = uniteDescriptors(rec.Referrers, publish.Referrers) // a push of the base
+		// The pushed image is the base, which headquarters now serves again, so it needs no layer.
+		rec.Referrers = uniteDescriptors(rec.Referrers, publish.Referrers)
 		return nil
 	}
 
@@ -260,8 +283,11 @@ func (m *Machine) unpublish(unpublish *catalogv1.Unpublish, actor string) ([]Ref
 	if err := validateText(actor, unpublish.GetOrigin(), unpublish.GetTraceparent()); err != nil {
 		return nil, err
 	}
-	if err := m.checkPublishes(); err != nil && unpublish.GetDecided() == nil {
-		return nil, err
+	// A change with a decision repeats a purge that a restore has lost, so it is allowed during the restore.
+	if unpublish.GetDecided() == nil {
+		if err := m.checkPublishes(); err != nil {
+			return nil, err
+		}
 	}
 	stored, err := m.checkChange(ref, unpublish.GetRevision(), unpublish.GetExpect())
 	if err != nil {
@@ -287,7 +313,9 @@ func (m *Machine) unpublish(unpublish *catalogv1.Unpublish, actor string) ([]Ref
 	rec := e.record(ref)
 	e.delete(rec)
 	e.resumePurge(rec)
-	rec.Origin, rec.Traceparent, rec.RemovalTraceparent = unpublish.Origin, "", unpublish.Traceparent
+	rec.Origin = unpublish.Origin
+	rec.Traceparent = ""
+	rec.RemovalTraceparent = unpublish.Traceparent
 	return e.commit(ref), nil
 }
 
@@ -307,16 +335,19 @@ func (e *edit) delete(rec *catalogv1.Record) {
 
 	rec.Releases = nil
 	rec.Deleted = true
-	setExpiry(rec, nil) // sites that have the image remove it
+	setExpiry(rec, nil) // Unlike an expiry, a deletion makes the sites remove the tag.
 }
 
 // commit stores rec as the record of its ref, and advances the position to it. rec must have the next
 // revision. commit sets its sum.
 func (m *Machine) commit(rec *catalogv1.Record) {
 	rec.Sum = NextSum(m.position.Sum, rec)
-	if stored, ok := m.get(RefOf(rec)); ok && (Tombstone(rec) ||
-		stored.Target.GetDigest() != rec.Target.GetDigest()) {
-		m.forgetDeletions(RefOf(rec), "") // the listed deletion was of another target, or has been applied
+
+	// A listed deletion is obsolete once it has been applied, or if it was the deletion of another image.
+	if stored, ok := m.get(RefOf(rec)); ok {
+		if Tombstone(rec) || stored.Target.GetDigest() != rec.Target.GetDigest() {
+			m.forgetDeletions(RefOf(rec), "")
+		}
 	}
 	m.forgetLapses(RefOf(rec))
 
@@ -343,11 +374,11 @@ func nextHistory(stored, rec *catalogv1.Record, lost []string) []string {
 			}
 		}
 	}
+
 	for _, d := range candidates {
-		if len(history) < maxHistory && d != rec.Target.GetDigest() &&
-			!slices.ContainsFunc(rec.Releases, func(r *catalogv1.Release) bool {
-				return r.Target.GetDigest() == d
-			}) {
+		hasImage := func(r *catalogv1.Release) bool { return r.Target.GetDigest() == d }
+		isCurrent := d == rec.Target.GetDigest() || slices.ContainsFunc(rec.Releases, hasImage)
+		if !isCurrent && len(history) < maxHistory {
 			history = append(history, d)
 		}
 	}
@@ -361,7 +392,8 @@ func uniteDescriptors(existing, more []*catalogv1.Descriptor) []*catalogv1.Descr
 	for _, d := range more {
 		out = append(out, proto.CloneOf(d))
 	}
-	slices.SortStableFunc(out, compareDescriptors) // stable: held ones stay before equal ones
+	// The sort is stable, so an existing descriptor stays before a new one with the same digest.
+	slices.SortStableFunc(out, compareDescriptors)
 	return slices.CompactFunc(out, func(a, b *catalogv1.Descriptor) bool { return a.Digest == b.Digest })
 }
 

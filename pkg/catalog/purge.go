@@ -34,9 +34,8 @@ func (s *Snapshot) Purged(repository, digest string) bool { return s.purged(repo
 
 func (s *state) purged(repository, digest string) bool {
 	pin, _ := s.get(PinRef(repository, digest))
-	return Purges(pin, digest) && !slices.ContainsFunc(s.recordsOf(repository), func(rec *catalogv1.Record) bool {
-		return hasDigest(rec, digest)
-	})
+	hasImage := func(rec *catalogv1.Record) bool { return hasDigest(rec, digest) }
+	return Purges(pin, digest) && !slices.ContainsFunc(s.recordsOf(repository), hasImage)
 }
 
 func (s *state) recordsOf(repository string) []*catalogv1.Record {
@@ -124,7 +123,8 @@ func (e *edit) purge(rec *catalogv1.Record) []Target {
 		}
 
 		pin := e.record(ref)
-		e.touched[ref] = true // the image may have been pushed again since an earlier purge
+		// Renew the purge even if it is equal to an earlier one, since the image may have been pushed again since then.
+		e.touched[ref] = true
 		pin.Target = image.Descriptor
 		pin.Referrers = image.Referrers
 		pin.Lifecycle = &catalogv1.Lifecycle{Purged: []string{digest}}
@@ -166,7 +166,9 @@ func (e *edit) resumePurge(rec *catalogv1.Record) {
 	if digest == "" || e.m.level < feature.ResumePurge {
 		return
 	}
-	if slices.ContainsFunc(e.m.recordsOf(rec.Repository), func(other *catalogv1.Record) bool { return Purges(other, digest) }) {
+
+	purgesImage := func(other *catalogv1.Record) bool { return Purges(other, digest) }
+	if slices.ContainsFunc(e.m.recordsOf(rec.Repository), purgesImage) {
 		e.purge(rec)
 		e.removeWaysBack(rec.Repository, digest)
 	}
@@ -194,10 +196,12 @@ func (e *edit) removeWaysBack(repository, digest string) {
 			signatures = append(signatures, ref)
 		}
 	}
+
+	if stillUsed {
+		return
+	}
 	for _, ref := range signatures {
-		if !stillUsed {
-			e.purge(e.record(ref))
-		}
+		e.purge(e.record(ref))
 	}
 }
 
@@ -215,7 +219,11 @@ func isPromotedOver(rec *catalogv1.Record, digest string) bool {
 // checkNotPurged refuses to give a ref a purged image. It is for the changes that don't come from a push to a
 // registry of headquarters, since only a new push may bring such an image back.
 func (m *Machine) checkNotPurged(ref Ref, digest string) *Refusal {
-	if stored, _ := m.get(ref); m.level >= feature.Lifecycle && (Purges(stored, digest) || m.purged(ref.Repository, digest)) {
+	if m.level < feature.Lifecycle {
+		return nil
+	}
+	stored, _ := m.get(ref)
+	if Purges(stored, digest) || m.purged(ref.Repository, digest) {
 		return refuse(ErrInvalid, "%s: %s was purged, which can't be undone: push another image", ref, digest)
 	}
 	return nil
@@ -226,7 +234,8 @@ func (m *Machine) checkNotPurged(ref Ref, digest string) *Refusal {
 // end that purge. stored is the record that the publish replaces, or nil.
 func (e *edit) endPurges(stored *catalogv1.Record, p *catalogv1.Publish) {
 	digest := p.Target.Digest
-	_, hasPinRecord := e.m.get(PinRef(p.Repository, digest)) // each purged image has that record
+	// Each purged image has a record under the ref of its pin.
+	_, hasPinRecord := e.m.get(PinRef(p.Repository, digest))
 	if !hasPinRecord || p.Origin == "" || hasDigest(stored, digest) {
 		return
 	}

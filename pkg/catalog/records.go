@@ -8,17 +8,25 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// recordSet has the records of a catalog, and their indexes. The trees share the packed records, and are copied on write.
+// recordSet contains the records of a catalog, in several trees that serve as indexes. The trees share the packed
+// records (see packed.go), and are copied on write.
 type recordSet struct {
-	byRef      sorted.Set[packed]
-	byRevision sorted.Set[packed] // then by ref
-	marked     sorted.Set[packed] // like byRevision; see Snapshot.Marked
-	// whole has the records that are not packed: once without a rollout, and once for each of their rollouts. Only
-	// headquarters has the rollouts themselves, so other groups know the refs of a rollout from here.
+	// byRef contains all records, sorted by ref.
+	byRef sorted.Set[packed]
+	// byRevision contains all records, sorted by revision and then by ref.
+	byRevision sorted.Set[packed]
+	// marked is like byRevision, but contains only the records that Snapshot.Marked yields.
+	marked sorted.Set[packed]
+	// whole contains the messages of the records whose packed form has no body. Each has one entry with an empty
+	// rollout ID, and one for each of its rollouts. Only headquarters stores the rollouts themselves, so other groups
+	// find the refs of a rollout here.
 	whole sorted.Set[wholeRecord]
-	live  int // records that are not tombstones
+	// live is the number of records that are not tombstones.
+	live int
 }
 
+// wholeRecord is an entry of recordSet.whole, which is sorted by the ID of the rollout and then by the key of the
+// packed record.
 type wholeRecord struct {
 	rollout, key string
 	rec          *catalogv1.Record
@@ -28,20 +36,34 @@ func newRecordSet() recordSet {
 	byRevision := func(a, b packed) bool {
 		x := a.revision()
 		y := b.revision()
-		return x < y || x == y && a.key() < b.key()
+		if x != y {
+			return x < y
+		}
+		return a.key() < b.key()
 	}
+	byRollout := func(a, b wholeRecord) bool {
+		if a.rollout != b.rollout {
+			return a.rollout < b.rollout
+		}
+		return a.key < b.key
+	}
+
 	return recordSet{
 		byRef:      sorted.New(func(a, b packed) bool { return a.key() < b.key() }),
 		byRevision: sorted.New(byRevision),
 		marked:     sorted.New(byRevision),
-		whole: sorted.New(func(a, b wholeRecord) bool {
-			return a.rollout < b.rollout || a.rollout == b.rollout && a.key < b.key
-		}),
+		whole:      sorted.New(byRollout),
 	}
 }
 
 func (r *recordSet) copy() recordSet {
-	return recordSet{r.byRef.Copy(), r.byRevision.Copy(), r.marked.Copy(), r.whole.Copy(), r.live}
+	return recordSet{
+		byRef:      r.byRef.Copy(),
+		byRevision: r.byRevision.Copy(),
+		marked:     r.marked.Copy(),
+		whole:      r.whole.Copy(),
+		live:       r.live,
+	}
 }
 
 // rolloutsOf returns the IDs of the rollouts that have a layer in a record.
@@ -133,6 +155,7 @@ func (r *recordSet) withPrefix(repository, prefix string) iter.Seq[packed] {
 // sorted by revision.
 func afterRevision(tree sorted.Set[packed], revision uint64) iter.Seq[packed] {
 	return func(yield func(packed) bool) {
+		// No revision follows the highest possible one.
 		if revision+1 != 0 {
 			tree.Ascend(packed(packHead(Ref{}, revision+1, 0)), yield)
 		}
@@ -195,20 +218,27 @@ func (s *Snapshot) Refs(repo string) iter.Seq2[Ref, uint64] {
 func (s *Snapshot) Repositories(pattern string) iter.Seq[string] {
 	prefix := pattern
 	if i := strings.IndexAny(pattern, `*?[{\`); i >= 0 {
-		prefix = strings.TrimRight(pattern[:i], "/") // a/** matches a, too
+		prefix = strings.TrimRight(pattern[:i], "/") // The pattern a/** also matches the repository a.
 	}
 
 	return func(yield func(string) bool) {
-		for from := prefix; ; {
+		from := prefix
+		for {
+			// Find the first repository that does not sort before from.
 			repo := ""
 			s.records.byRef.Ascend(packed(packHead(Ref{Repository: from}, 0, 0)), func(p packed) bool {
 				repo = p.ref().Repository
 				return false
 			})
-			if repo == "" || !strings.HasPrefix(repo, prefix) || MatchPatterns([]string{pattern}, nil, repo) && !yield(repo) {
+			if repo == "" || !strings.HasPrefix(repo, prefix) {
 				return
 			}
-			from = repo + "\x01" // sorts after its keys, and before any other name
+
+			if MatchPatterns([]string{pattern}, nil, repo) && !yield(repo) {
+				return
+			}
+			// In a key, a zero byte follows the repository. So this sorts after all its keys, and before the next name.
+			from = repo + "\x01"
 		}
 	}
 }

@@ -25,7 +25,8 @@ func (s *Snapshot) Recovery() *catalogv1.Recovery { return s.recovery }
 
 // setRecovery replaces the group's Recovery, if it still equals set.Expect.
 func (m *Machine) setRecovery(set *catalogv1.SetRecovery) *Refusal {
-	switch size := proto.Size(set.GetRecovery()); {
+	size := proto.Size(set.GetRecovery())
+	switch {
 	case m.level < feature.Recovery:
 		return refuse(ErrUnknown, "a member of this group is too old to store a recovery: upgrade its agent")
 	case !proto.Equal(set.GetExpect(), m.recovery):
@@ -59,7 +60,9 @@ func (m *Machine) restoreAccess(request *catalogv1.RestoreAccess, actor string) 
 
 	next.Version = m.access.GetVersion() + 1
 	next.Epoch = m.position.GetEpoch()
-	next.ChangedBy, next.ChangedAt, next.Signature = actor, m.now(), nil
+	next.ChangedBy = actor
+	next.ChangedAt = m.now()
+	next.Signature = nil
 
 	if err := validateAccess(next); err != nil {
 		return err
@@ -106,10 +109,12 @@ func (m *Machine) takeBack(request *catalogv1.TakeBack) ([]Ref, *Refusal) {
 	if err := validateRecord(request.Record); err != nil {
 		return nil, err
 	}
+
 	rec := proto.CloneOf(request.Record)
 	ref := RefOf(request.Record)
-	rec.Origin = ""
-	rec.Signature = nil // no registry here may take it for its own push
+	rec.Origin = "" // No registry of this headquarters may treat the record as its own push.
+	rec.Signature = nil
+
 	// Purges are taken back before all other records. So an image looks purged until the tags that have kept
 	// it are back. Only the leader can distinguish these tags from outdated records, so from this feature
 	// level on the leader decides, and the machine does not check.
@@ -125,7 +130,8 @@ func (m *Machine) takeBack(request *catalogv1.TakeBack) ([]Ref, *Refusal) {
 	if request.Undecided {
 		return e.addCandidates(stored, rec, request.Decided)
 	}
-	if restored := e.record(ref); restored != nil && request.KeepRollouts {
+	restored := e.record(ref)
+	if restored != nil && request.KeepRollouts {
 		rec = withRolloutsOf(restored, rec)
 	} else {
 		e.abortRollouts(restored)
@@ -158,7 +164,8 @@ func (e *edit) addCandidates(stored, from *catalogv1.Record, chosen *catalogv1.D
 	e.abortRollouts(rec)
 	e.settleAll(rec)
 	expireOnlyBase(stored, rec)
-	rec.Releases = slices.DeleteFunc(rec.Releases, func(l *layer) bool { return l.Rollout == "" || recovery.IsCandidate(l) })
+	isReplaced := func(l *layer) bool { return l.Rollout == "" || recovery.IsCandidate(l) }
+	rec.Releases = slices.DeleteFunc(rec.Releases, isReplaced)
 	rec.Releases = append(rec.Releases, from.Releases...)
 	rec.Origin = ""
 	if err := validateRecord(rec); err != nil {
@@ -185,11 +192,14 @@ func (e *edit) addCandidates(stored, from *catalogv1.Record, chosen *catalogv1.D
 // Undecided returns the records for which a person must choose an image after a restore, ordered by ref.
 func (s *Snapshot) Undecided() (records []*catalogv1.Record) {
 	s.records.whole.Ascend(wholeRecord{rollout: recovery.CandidatePrefix}, func(w wholeRecord) bool {
-		hasCandidates := strings.HasPrefix(w.rollout, recovery.CandidatePrefix)
-		if hasCandidates && (recovery.IsUndecided(w.rec) || s.lastRolloutGaveUp(w.rec)) {
+		// The entries of candidates are adjacent, since their rollout IDs share a prefix.
+		if !strings.HasPrefix(w.rollout, recovery.CandidatePrefix) {
+			return false
+		}
+		if recovery.IsUndecided(w.rec) || s.lastRolloutGaveUp(w.rec) {
 			records = append(records, w.rec)
 		}
-		return hasCandidates
+		return true
 	})
 
 	slices.SortFunc(records, func(a, b *catalogv1.Record) int { return RefOf(a).Compare(RefOf(b)) })

@@ -14,7 +14,9 @@ func (s *Snapshot) ReferrersLeft(rec *catalogv1.Record, target string) int {
 	if rec == nil {
 		return maxReferrers
 	}
-	places := 0 // each place with the target takes its referrers
+
+	// The new referrers are stored once for the base and for each release that has the image.
+	places := 0
 	if !rec.GetDeleted() && rec.GetTarget().GetDigest() == target {
 		places++
 	}
@@ -25,7 +27,7 @@ func (s *Snapshot) ReferrersLeft(rec *catalogv1.Record, target string) int {
 	}
 
 	if places == 0 && !s.staged(rec.GetRepository()) {
-		return maxReferrers // it replaces everything
+		return maxReferrers // The publish replaces the base and all releases, with their referrers.
 	}
 	return max(0, maxReferrers-countReferrers(rec)) / max(1, places)
 }

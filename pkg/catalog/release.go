@@ -48,9 +48,12 @@ func Project(rec *catalogv1.Record, group string) *catalogv1.Record {
 			out.Referrers = r.Referrers
 		}
 	} else if ExpiredBase(rec) != "" {
+		// The group serves the base, which has expired.
 		setExpiry(out, rec.PublishedAt)
 	}
-	if out.Deleted && Optional(out) { // only images expire, so a site that has missed a rollback must still remove the tag
+
+	// Only images expire, not deletions. A site that has missed a rollback must still remove the tag.
+	if out.Deleted && Optional(out) {
 		setExpiry(out, nil)
 	}
 
@@ -69,13 +72,13 @@ func Project(rec *catalogv1.Record, group string) *catalogv1.Record {
 // must not be modified.
 func Within(rec *catalogv1.Record, group string) *catalogv1.Record {
 	outside := func(path string) bool { return !grouppath.Within(path, group) }
-	if group == "" || !slices.ContainsFunc(rec.GetReleases(),
-		func(r *catalogv1.Release) bool { return slices.ContainsFunc(r.GetGroups(), outside) }) {
+	namesOutside := func(r *catalogv1.Release) bool { return slices.ContainsFunc(r.GetGroups(), outside) }
+	if group == "" || !slices.ContainsFunc(rec.GetReleases(), namesOutside) {
 		return rec
 	}
 
 	out := copyRecord(rec)
-	out.Signature = rec.Signature // it stays valid: see pkg/trust
+	out.Signature = rec.Signature // The signature stays valid: see pkg/trust.
 	out.Releases = make([]*catalogv1.Release, len(rec.Releases))
 	for i, r := range rec.Releases {
 		out.Releases[i] = copyRelease(r)
