@@ -122,6 +122,7 @@ headquarters has the tag again, and the command says which sites need a promotio
 			if err != nil {
 				return err
 			}
+
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := client.Call(a.withTrace(ctx), c.Undo, &adminv1.UndoRequest{Ref: ref})
 				if err != nil {
