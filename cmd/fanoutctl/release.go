@@ -118,11 +118,12 @@ func (a *app) prepareRelease(req *adminv1.StartRolloutRequest, file string) erro
 func (a *app) continueRunning(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
 	rollout := started.GetRollout()
 	id := screen.Clean(rollout.GetId())
+	state := describeActivePhase(rollout.GetPhase(), id)
 	if release := rollout.GetRelease(); release != nil {
 		name := screen.Clean(release.GetName() + " " + release.GetVersion())
-		fmt.Fprintf(a.stderr, "Release %s was applied before; its rollout %s %s.\n", name, id, describeActivePhase(rollout.GetPhase(), id))
+		fmt.Fprintf(a.stderr, "Release %s was applied before; its rollout %s %s.\n", name, id, state)
 	} else {
-		fmt.Fprintf(a.stderr, "These images were promoted before; their rollout %s %s.\n", id, describeActivePhase(rollout.GetPhase(), id))
+		fmt.Fprintf(a.stderr, "These images were promoted before; their rollout %s %s.\n", id, state)
 	}
 
 	if p.wait && !p.req.GetDryRun() {
@@ -370,8 +371,8 @@ func (a *app) printRelease(ctx context.Context, c *client.Client, id string, las
 	}
 
 	if last.GetId() != id {
-		fmt.Fprintf(a.stderr, "A later release followed: %s, with rollout %s, which is %s.\n", screen.Clean(last.GetRelease().GetVersion()),
-			screen.Clean(last.GetId()), screen.Clean(last.GetPhase()))
+		fmt.Fprintf(a.stderr, "A later release followed: %s, with rollout %s, which is %s.\n",
+			screen.Clean(last.GetRelease().GetVersion()), screen.Clean(last.GetId()), screen.Clean(last.GetPhase()))
 	} else if text := describeReplacedImages(resp); text != "" {
 		fmt.Fprintln(a.stderr, text)
 	}

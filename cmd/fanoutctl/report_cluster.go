@@ -210,7 +210,9 @@ func checkReportedName(name, digest string) error {
 // sendReport sends a report over a new connection. It reads the token or the certificate again on every call,
 // so a reporter can run for years while those files are replaced. If tokenFile is empty, it connects like any
 // other command.
-func (a *app) sendReport(ctx context.Context, tokenFile string, req *adminv1.ReportClusterRequest) (*adminv1.ReportClusterResponse, error) {
+func (a *app) sendReport(
+	ctx context.Context, tokenFile string, req *adminv1.ReportClusterRequest,
+) (*adminv1.ReportClusterResponse, error) {
 	c, err := a.connectReporter(tokenFile)
 	if err != nil {
 		return nil, err

@@ -155,31 +155,11 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 		doc.Start, _ = systemd.StartCommand()
 	}
 
-	// Write the catalog first, because an agent may start as soon as its configuration exists.
-	if cfg != nil {
-		path, err := archive.PlaceCatalog(cfg, savedCatalog)
-		if err != nil {
-			return &advice.Problem{
-				What: "restoring the catalog: " + err.Error(),
-				Err:  err,
-				Hint: "Check the disk of " + screen.Clean(cfg.DataDir) + ", and run the command again, as root or as the agent's user.",
-			}
-		}
-		if path != "" {
-			doc.Written = append(doc.Written, path)
-		}
+	written, err := writeRestoredFiles(archive, plan, cfg, savedCatalog)
+	if err != nil {
+		return err
 	}
-
-	for _, f := range plan.Missing {
-		if err := f.Create(); err != nil {
-			return &advice.Problem{
-				What: "restoring " + f.Path + ": " + err.Error(),
-				Err:  err,
-				Hint: "On a machine, run the command as root. In a pod, mount the secret that had this file. Then run the command again.",
-			}
-		}
-		doc.Written = append(doc.Written, f.Path)
-	}
+	doc.Written = append(doc.Written, written...)
 
 	if ownPod == nil {
 		a.warnOfMissingAddress(cfg)
@@ -192,6 +172,39 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 		return err
 	}
 	return a.awaitPod(ctx)
+}
+
+// writeRestoredFiles writes the catalog and the missing files of a plan, and returns their paths. It leaves out the
+// catalog if cfg is nil.
+func writeRestoredFiles(
+	archive *backup.Archive, plan *backup.Plan, cfg *config.Config, savedCatalog []byte,
+) (written []string, _ error) {
+	// Write the catalog first, because an agent may start as soon as its configuration exists.
+	if cfg != nil {
+		path, err := archive.PlaceCatalog(cfg, savedCatalog)
+		if err != nil {
+			return nil, &advice.Problem{
+				What: "restoring the catalog: " + err.Error(),
+				Err:  err,
+				Hint: "Check the disk of " + screen.Clean(cfg.DataDir) + ", and run the command again, as root or as the agent's user.",
+			}
+		}
+		if path != "" {
+			written = append(written, path)
+		}
+	}
+
+	for _, f := range plan.Missing {
+		if err := f.Create(); err != nil {
+			return nil, &advice.Problem{
+				What: "restoring " + f.Path + ": " + err.Error(),
+				Err:  err,
+				Hint: "On a machine, run the command as root. In a pod, mount the secret that had this file. Then run the command again.",
+			}
+		}
+		written = append(written, f.Path)
+	}
+	return written, nil
 }
 
 // warnOfMissingAddress warns if a restored configuration listens on an IP address that this machine does not have.

@@ -61,7 +61,8 @@ type standbySite struct {
 func (a *app) addFromStandbyFlags(cmd *cobra.Command, finishing *finishFlags) {
 	standby := &standbySite{}
 	standbyFlags := pflag.NewFlagSet("", pflag.ContinueOnError)
-	standbyFlags.StringVar(&standby.configFile, "config", filepath.Join(service.ConfigDir, join.ConfigFile), "configuration file of the standby")
+	standbyFlags.StringVar(&standby.configFile, "config", filepath.Join(service.ConfigDir, join.ConfigFile),
+		"configuration file of the standby")
 	standbyFlags.StringSliceVar(&standby.RegistryHosts, "registry-host", nil, registryHostHelp)
 	registryFlags(standbyFlags, &standby.Registry)
 	cmd.Flags().AddFlagSet(standbyFlags)

@@ -281,7 +281,8 @@ func (a *app) followRollout(ctx context.Context, c *client.Client, id string, mo
 	if errors.Is(err, errTimeout) {
 		return &exitError{
 			code: exitTimeout,
-			text: fmt.Sprintf("timed out after %s (--timeout): rollout %s is %s and continues", a.flags.timeout, id, watcher.last.Phase),
+			text: fmt.Sprintf("timed out after %s (--timeout): rollout %s is %s and continues",
+				a.flags.timeout, id, watcher.last.Phase),
 			hint: "To watch it, run: fanoutctl rollout watch " + screen.Clean(id),
 		}
 	}

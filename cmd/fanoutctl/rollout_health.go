@@ -29,7 +29,8 @@ func (a *app) printHealth(rollout view.Rollout) {
 	}
 
 	if more := len(lines) - maxSitesNamed; more > 0 {
-		lines = append(lines[:maxSitesNamed], fmt.Sprintf("… and %d more; to see them, run: fanoutctl rollout show %s", more, rollout.ID))
+		rest := fmt.Sprintf("… and %d more; to see them, run: fanoutctl rollout show %s", more, rollout.ID)
+		lines = append(lines[:maxSitesNamed], rest)
 	}
 
 	if len(unused) > 0 && rollout.Undone == nil {

@@ -183,7 +183,9 @@ const (
 
 // createToken asks headquarters to store a token. The command often runs right after headquarters was started,
 // so it retries for up to headquartersStartTimeout while the agent is unavailable.
-func (a *app) createToken(ctx context.Context, c *client.Client, req *adminv1.CreateTokenRequest) (*adminv1.CreateTokenResponse, error) {
+func (a *app) createToken(
+	ctx context.Context, c *client.Client, req *adminv1.CreateTokenRequest,
+) (*adminv1.CreateTokenResponse, error) {
 	began := time.Now()
 	printedNote := false
 	for {
