@@ -54,7 +54,7 @@ func (l *leadership) checkChangeLevel(change *catalogv1.Change) error {
 		return refused("a decision about a restore can't be stored yet: upgrade all members of %s first", l.node.cfg.Group)
 	}
 
-	// Of the remaining changes, only those that concern access require a feature level.
+	// The last check applies to the changes that concern access.
 	switch change.GetKind().(type) {
 	case *catalogv1.Change_SetAccess, *catalogv1.Change_AddToken, *catalogv1.Change_DeleteToken,
 		*catalogv1.Change_UseToken, *catalogv1.Change_SetRevocation, *catalogv1.Change_SetAuthority:
@@ -119,8 +119,8 @@ func (s *childSender) narrowAccess(table *catalogv1.Access) *catalogv1.Access {
 	return s.narrowedAccess
 }
 
-// checkGrants returns an error if the part of the child's demand that headquarters grants has changed since
-// the stream began. The error ends the stream, and makes the child attach again.
+// checkGrants returns an error if headquarters now allows the child to get more or fewer of its requested
+// repositories than when the stream began. The error ends the stream, and makes the child attach again.
 func (s *childSender) checkGrants() error {
 	if proto.Equal(catalog.Union(s.leader.node.Catalog().Cut(s.group, s.requested)), s.granted) {
 		return nil

@@ -53,8 +53,8 @@ func (n *Node) follow(ctx context.Context, r *raft.Raft) {
 
 		n.log.Debug("no longer following the root", "member", site, "error", err)
 		if errors.Is(err, ErrRemoved) {
-			// The leader's answer counts, because raft may remove a server that was away only some time after
-			// it has returned.
+			// This member must rely on the leader's answer. If it was away during its removal, raft may remove
+			// its server only some time after it has returned.
 			n.removedByPeer.Store(true)
 		}
 		if time.Since(began) > n.cfg.Timeouts.silence() {
@@ -232,6 +232,7 @@ func (l *leadership) serveFollower(
 	defer wg.Wait()
 	// The stream ends with err as its cause, which the member receives.
 	defer func() { live.cancel(err) }()
+	// A standby is far away, so its stream may be silent for longer than that of other members.
 	_, silence := l.node.cfg.Timeouts.followerTiming(member.GetStandby())
 	live.extendedSilence.Store(int64(silence))
 	wg.Go(func() { live.cancel(l.sendRosters(live.ctx, member.GetStandby(), stream)) })

@@ -142,8 +142,8 @@ func (f *fsm) Apply(log *raft.Log) any {
 	}
 
 	f.applied.Notify()
-	// No watcher acts on the history of problems, so such a command does not notify them. But after a start,
-	// watchers wait for the last entry of the log, which may be such a command.
+	// No watcher acts on the history of problems, so a command that only extends it notifies no watcher. But
+	// after a start, watchers wait for the last entry of the log, which may be such a command.
 	if !hasOnlyEpisodes(cmd) || !f.logRead.Load() {
 		f.changed.Notify()
 	}
