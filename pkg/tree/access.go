@@ -122,7 +122,8 @@ func (s *childSender) narrowAccess(table *catalogv1.Access) *catalogv1.Access {
 // checkGrants returns an error if headquarters now allows the child to get more or fewer of its requested
 // repositories than when the stream began. The error ends the stream, and makes the child attach again.
 func (s *childSender) checkGrants() error {
-	if proto.Equal(catalog.Union(s.leader.node.Catalog().Cut(s.group, s.requested)), s.granted) {
+	granted := catalog.Union(s.leader.node.Catalog().Cut(s.group, s.requested))
+	if proto.Equal(granted, s.granted) {
 		return nil
 	}
 	return fmt.Errorf("%w: headquarters has changed what %s may have", errAttachAgain, s.group)
@@ -137,7 +138,9 @@ func (a *attachClient) storeAccess(ctx context.Context, welcome *treev1.Welcome,
 
 	a.mu.Lock()
 	a.offered.access = received
-	isOutdated := received.GetEpoch() == welcome.GetPosition().GetEpoch() && received.GetVersion() < a.offered.accessVersion
+	// A restored headquarters has reported the first version of its table that has the returned revocations.
+	isOutdated := received.GetEpoch() == welcome.GetPosition().GetEpoch() &&
+		received.GetVersion() < a.offered.accessVersion
 	a.mu.Unlock()
 
 	// The table of another epoch must wait. A new headquarters has no revocations until it is restored, and it
@@ -171,8 +174,8 @@ func (a *attachClient) storeAccess(ctx context.Context, welcome *treev1.Welcome,
 		return nil
 	}
 
-	results, err := a.l.propose(ctx, leaderActor, []*catalogv1.Change{
-		{Kind: &catalogv1.Change_SetAccess{SetAccess: &catalogv1.SetAccess{Access: received}}}})
+	change := &catalogv1.Change{Kind: &catalogv1.Change_SetAccess{SetAccess: &catalogv1.SetAccess{Access: received}}}
+	results, err := a.l.propose(ctx, leaderActor, []*catalogv1.Change{change})
 	if err != nil {
 		return fmt.Errorf("storing who may do what: %w", err)
 	}

@@ -317,8 +317,7 @@ func (s *childSender) sendNext(sendPosition bool) (more bool, err error) {
 	switch relation {
 	case catalog.RelationResync:
 		return true, s.sendResyncPart(view)
-	case catalog.RelationFollows:
-		// The child needs only the changes since its position, which are sent below.
+	case catalog.RelationFollows: // the changes since the child's position are sent below
 	case catalog.RelationForeign, catalog.RelationAhead:
 		return false, nil
 	}
