@@ -19,7 +19,8 @@ import (
 type recentDeletions struct {
 	// since is the time at which the window starts.
 	since time.Time
-	// The window contains the revisions after afterRevision, up to and including throughRevision.
+	// afterRevision and throughRevision are the bounds of the window. The first is outside of it, the second
+	// inside.
 	afterRevision, throughRevision uint64
 	// byTime contains the revisions in the window, sorted by the time of their publication.
 	byTime sorted.Set[datedRevision]

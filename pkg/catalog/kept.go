@@ -18,8 +18,8 @@ import (
 // subscribe.keep still counts tags instead of images.
 //
 // The rule depends on the feature level, so that all members start to count images at the same entry of the
-// log. A filter of tags applies at once, at any level. Until then, only the older members deliver the tags
-// that it excludes.
+// log. A filter of tags does not wait for that level, since the only consequence is that older members still
+// deliver the tags that it excludes.
 func (s *Snapshot) KeepRule() *catalogv1.KeepRule {
 	tags := s.settings.GetSubscribe().GetTags()
 	countsImages := s.Keep() > 0 && s.groupLevel >= feature.Lifecycle
@@ -65,7 +65,8 @@ func (n *Newest) excludedByRule(repo string) map[string]bool {
 func (n *Newest) excludedAmong(records []*catalogv1.Record, selects func(string) bool) (excluded map[string]bool, placeholders []string) {
 	excluded = map[string]bool{}
 
-	// Records after the revision through are not counted and stay in the set, since others may still arrive with them.
+	// Records with a revision higher than through are not counted, and stay in the set. They belong to an
+	// unfinished resync, which may still bring other records.
 	through := n.snap.position.Revision
 	if through == 0 && !n.snap.replacingEpoch {
 		// The group is receiving its first records. None of them is out of date, and the newest come first.

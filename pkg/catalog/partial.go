@@ -96,11 +96,11 @@ func (v View) Partial(p *catalogv1.Partial) View {
 	return v
 }
 
-// IsPartial reports whether the view is that of a child with a partial catalog.
+// IsPartial reports whether the view is for a child with a partial catalog.
 func (v View) IsPartial() bool { return v.partial != nil }
 
 // partialHash returns the scope hash of a partial catalog, given the hash of its scope alone. An older parent
-// does not know partial catalogs, so it computes another hash, and sends all records.
+// does not support partial catalogs, so it computes another hash, and sends all records.
 func partialHash(scope string, p *catalogv1.Partial) string {
 	if p == nil {
 		return scope
@@ -233,8 +233,9 @@ func decidingPredicate(records []*catalogv1.Record, excluded map[string]bool) fu
 		}
 	}
 
-	// The last signatures may be early ones. To decide that, the group needs them and all records about their images.
-	// If the children of a kept index are not known, that applies to every signature.
+	// The most recent signatures may be early, which means that they were pushed before the tag of their
+	// image. To decide that, the group needs these signatures and all records about their images. If the
+	// children of a kept index are not known, it needs them for every signature.
 	facts := &imageFacts{}
 	if len(signatures) > 0 {
 		facts = newImageFacts(images, excluded)
@@ -330,12 +331,13 @@ func (v View) changedRepositories(after uint64) map[string]bool {
 	return repos
 }
 
-// partialUpdate returns the records that bring a child's partial catalog from the revision after to the
-// position of this view, in revision order. These are all changes since that revision, and the older records
-// that the child needs because of them. The child must import them together. So if fits returns false for any
-// of them, ok is false, and the child needs a resync instead.
+// partialUpdate returns the records that bring a child's partial catalog up to the position of this view, in
+// revision order. after is the child's revision, and before is an earlier view for the same child, or the zero
+// View.
 //
-// before is an earlier view for the same child, or the zero View.
+// The records are all changes since the child's revision, and the older records that the child needs because
+// of them. The child must import them together. So if fits returns false for any of them, ok is false, and the
+// child needs a resync instead.
 func (v View) partialUpdate(
 	before View, after uint64, fits func(*catalogv1.Record) bool,
 ) (records []*catalogv1.Record, ok bool) {
@@ -369,8 +371,9 @@ func (v View) partialUpdate(
 	return records, true
 }
 
-// Needless returns the revisions of the live records in a repository that this partial catalog can shed. It
-// returns nil if the repository has changed after the revision seen, and during a resync.
+// Needless returns the revisions of the live records in a repository that this partial catalog can shed. seen
+// is the revision on which the caller bases its decision. The result is nil if the repository has changed
+// since then, and during a resync.
 func (s *Snapshot) Needless(repo string, seen uint64) (revisions []uint64) {
 	return s.needless(repo, seen, s.neededRecords)
 }

@@ -251,8 +251,8 @@ func (e *edit) push(stored *catalogv1.Record, publish *catalogv1.Publish) *Refus
 		return nil
 	}
 
-	// A staged push replaces an earlier staged push. It goes on top of the promoted layers, which can still be
-	// rolled back.
+	// A staged push replaces an earlier staged push. Its layer lies above the promoted layers, which can still
+	// be rolled back.
 	rec.Releases = slices.DeleteFunc(rec.Releases, func(rel *catalogv1.Release) bool {
 		return rel.Rollout == ""
 	})
