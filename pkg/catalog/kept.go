@@ -52,8 +52,8 @@ func (n *Newest) excludedByRule(repo string) map[string]bool {
 	if selects == nil && n.keep == 0 {
 		return map[string]bool{}
 	}
-	out, _ := n.excludedAmong(slices.Collect(n.snap.Repository(repo)), selects)
-	return out
+	excluded, _ := n.excludedAmong(slices.Collect(n.snap.Repository(repo)), selects)
+	return excluded
 }
 
 // excludedAmong returns the tags that are not in the set, given all records of a repository. selects is the
@@ -62,7 +62,9 @@ func (n *Newest) excludedByRule(repo string) map[string]bool {
 // The limit applies separately to the tags that the group serves, and to the staged tags, whose content it
 // gets ahead of a promotion. placeholders are staged tags that are excluded as too old, but still count
 // against that limit. So their records affect which other tags are kept.
-func (n *Newest) excludedAmong(records []*catalogv1.Record, selects func(string) bool) (excluded map[string]bool, placeholders []string) {
+func (n *Newest) excludedAmong(
+	records []*catalogv1.Record, selects func(string) bool,
+) (excluded map[string]bool, placeholders []string) {
 	excluded = map[string]bool{}
 
 	// Records with a revision higher than through are not counted, and stay in the set. They belong to an
@@ -141,8 +143,11 @@ func (n *Newest) keepFirst(records []*catalogv1.Record, excluded map[string]bool
 
 		switch {
 		case kept[image]:
-		// This is another tag of a kept image.
-		case last != nil, Expired(rec) && !seen[image]:
+			// This is another tag of a kept image.
+		case last != nil:
+			// The limit is reached.
+			excluded[rec.Tag] = true
+		case Expired(rec) && !seen[image]:
 			excluded[rec.Tag] = true
 		case Expired(rec):
 			// The tag is kept, but does not count.
