@@ -15,16 +15,19 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Limits finds the limits on the way of content, as far as one group knows them.
+// Limits finds the bandwidth limits on the links that content crosses to reach a group. It uses only the
+// information that the agent's own group has.
 type Limits struct {
 	snap     *catalog.Snapshot
 	ownGroup string
-	health   map[string]*treev1.GroupHealth
-	cache    map[string]budget.Group // those that were asked for
+	// health contains the last report of each group, by path.
+	health map[string]*treev1.GroupHealth
+	// cache contains the results of groupLimits, by path.
+	cache map[string]budget.Group
 }
 
-// NewLimits returns the limits that a group knows from its catalog. The reports of groups add their overrides and
-// their current parents.
+// NewLimits returns the Limits for the catalog of ownGroup. reports supplies the overrides and the current
+// parents of groups, and may be nil.
 func NewLimits(snap *catalog.Snapshot, ownGroup string, reports []*treev1.GroupHealth) *Limits {
 	l := &Limits{snap: snap, ownGroup: ownGroup, health: map[string]*treev1.GroupHealth{}, cache: map[string]budget.Group{}}
 	for _, g := range reports {
@@ -33,10 +36,12 @@ func NewLimits(snap *catalog.Snapshot, ownGroup string, reports []*treev1.GroupH
 	return l
 }
 
+// groupLimits returns the limits that the budgets and the override set for a group.
 func (l *Limits) groupLimits(group string) budget.Group {
 	if g, ok := l.cache[group]; ok {
 		return g
 	}
+
 	all := l.snap.Budgets()
 	labels := l.snap.Settings().GetLabels()
 	if group != l.ownGroup {
@@ -49,17 +54,24 @@ func (l *Limits) groupLimits(group string) budget.Group {
 			all = all[:i]
 		}
 	}
+
 	l.cache[group] = budget.Of(all, group, labels, l.health[group].GetRateOverride())
 	return l.cache[group]
 }
 
-// To returns the limits between a group and the nearest group above it that does not lack some content.
+// To returns the limits that some content must pass to reach a group. It follows the links upward, to the
+// nearest group that has the content, and at most to the parent of the agent's own group. lacksContent reports
+// whether a group on the way still needs the content. If urgent is true, the limits that urgent content may
+// exceed are left out.
 func (l *Limits) To(group string, urgent bool, lacksContent func(group string) bool) (route Route) {
 	for first := true; grouppath.Parent(group) != "" && (first || grouppath.Within(group, l.ownGroup) && lacksContent(group)); first = false {
 		parent := grouppath.Parent(group)
 		if p := l.health[group].GetParent(); p != "" && grouppath.Below(group, p) {
 			parent = p
 		}
+
+		// Two limits apply to a link: the child's limit for this link, and the parent's total for all
+		// children.
 		below := l.groupLimits(group)
 		above := l.groupLimits(parent)
 		route = append(route, Limit{below.Link, group, below.Name, false, below.UrgentExceeds},
@@ -71,7 +83,7 @@ func (l *Limits) To(group string, urgent bool, lacksContent func(group string) b
 	})
 }
 
-// Route is the limits that content must pass. It is empty if there are none.
+// Route lists the limits that content must pass. It is empty if there are none.
 type Route []Limit
 
 // Limit is the schedule of the link to a group, or of all links from a group to its children.
@@ -89,14 +101,15 @@ func (r Route) Schedules() (all budget.Series) {
 	return all
 }
 
-// Explain describes the lowest limit at a time, and how to lift it. stops reports whether no content passes. It returns
-// nil if there is no limit then.
+// Explain returns a cause that describes the lowest limit at the given time, and how to lift it. The cause is
+// nil if no limit applies at that time. stops reports whether the rate is 0, so that no content passes.
 func (r Route) Explain(now time.Time) (_ *treev1.Trouble, stops bool) {
 	all := r.Schedules()
 	rate := all.At(now)
 	if rate == budget.Unlimited {
 		return nil, false
 	}
+
 	lowest := r[slices.IndexFunc(r, func(lowest Limit) bool { return lowest.At(now) == rate })]
 	source := sentence.New("budget-named", "budget %s", lowest.budget)
 	links := sentence.New("link-to", "the link to %s", lowest.group)
@@ -109,6 +122,7 @@ func (r Route) Explain(now time.Time) (_ *treev1.Trouble, stops bool) {
 		links = sentence.New("links-from", "all links from %s", lowest.group)
 		fix = sentence.New("fix-budget-total", "change the budget at headquarters, with fanoutctl apply -f FILE")
 	}
+
 	var text *sentence.Sentence
 	switch next := all.Next(now); {
 	case rate > 0:
@@ -121,7 +135,8 @@ func (r Route) Explain(now time.Time) (_ *treev1.Trouble, stops bool) {
 	return causes.New(cause.Budget, text, fix), rate == 0
 }
 
-// wallClock returns a time in the zone of the schedule, with the date unless it is within a day.
+// wallClock formats the time at in the zone of the schedule. It includes the date if at is a day or more after
+// now.
 func (l Limit) wallClock(now, at time.Time) string {
 	layout := "15:04"
 	if at.Sub(now) >= 24*time.Hour {

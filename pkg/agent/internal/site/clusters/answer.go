@@ -23,7 +23,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// The limits of a request.
+// These are the limits of a RunningRequest: the number of images, the bytes of its nonce, and how long it may
+// wait for a change.
 const (
 	MaxSubjects = 2000
 	maxNonce    = 64
@@ -32,8 +33,8 @@ const (
 
 var errTooOld = errors.New("an agent on the route is too old to pass on what runs: upgrade it")
 
-// Ask asks this group or one below it how some images run, and verifies the answer. It sets the request's nonce.
-// Only the leader can ask.
+// Ask asks this group, or a group below it, for the state of some images at its clusters, and verifies the
+// signed answer. It sets the nonce of req. Only the leader can ask.
 func (r *Reports) Ask(ctx context.Context, req *adminv1.RunningRequest) (*adminv1.RunningAnswer, error) {
 	req.Nonce = []byte(rand.Text())
 	resp, err := r.Answer(ctx, req)
@@ -43,13 +44,16 @@ func (r *Reports) Ask(ctx context.Context, req *adminv1.RunningRequest) (*adminv
 	if err != nil {
 		return nil, err
 	}
+
 	if r.Identity == nil {
 		return readAnswer(req, resp, nil)
 	}
 	return readAnswer(req, resp, r.Identity.VerifySigned)
 }
 
-// readAnswer checks that a response answers a request. verify is nil without TLS.
+// readAnswer decodes the answer in resp. It checks that a site of the requested group has signed the answer,
+// and that the answer is about the requested images. verify is nil without TLS, and the signature is then not
+// checked.
 func readAnswer(
 	req *adminv1.RunningRequest, resp *adminv1.RunningResponse,
 	verify func(message, signature []byte, certificates [][]byte) (identity.ID, error),
@@ -63,10 +67,12 @@ func readAnswer(
 			return nil, fmt.Errorf("%s has signed the answer of %s", id, req.GetGroup())
 		}
 	}
+
 	answer := &adminv1.RunningAnswer{}
 	if err := proto.Unmarshal(resp.GetAnswer(), answer); err != nil {
 		return nil, fmt.Errorf("the answer can't be read: %w", err)
 	}
+
 	isAbout := func(r *adminv1.RunningResult, s *adminv1.RunningSubject) bool { return proto.Equal(r.GetSubject(), s) }
 	if !slices.EqualFunc(answer.GetResults(), req.GetSubjects(), isAbout) {
 		return nil, errors.New("the answer is about other images than the question")
@@ -74,6 +80,8 @@ func readAnswer(
 	return answer, nil
 }
 
+// signedMessage returns the bytes that the answering site signs. They include the nonce, so that an old answer
+// can't be replayed.
 func signedMessage(req *adminv1.RunningRequest, resp *adminv1.RunningResponse) []byte {
 	return dsse.PAE("application/vnd.fanout.running.v1", fmt.Appendf(nil, "%x %s", req.GetNonce(), resp.GetAnswer()))
 }
@@ -86,10 +94,12 @@ func (r *Reports) Answer(ctx context.Context, req *adminv1.RunningRequest) (*adm
 	if req.GetGroup() != r.Config.Group {
 		return r.Router.Group(req.GetGroup()).Running(peers.OnBehalf(ctx, "site "+r.Config.Site), req)
 	}
+
 	answer, err := r.awaitChange(ctx, req)
 	if err != nil {
 		return nil, err
 	}
+
 	resp := &adminv1.RunningResponse{}
 	resp.Answer, err = proto.Marshal(answer)
 	if err == nil && r.Identity != nil {
@@ -98,7 +108,8 @@ func (r *Reports) Answer(ctx context.Context, req *adminv1.RunningRequest) (*adm
 	return resp, err
 }
 
-// awaitChange returns the answer to a request when it differs from the known one, or when the request's time is over.
+// awaitChange returns the answer to a request as soon as its checksum differs from the one that the caller
+// already has, or when the request's waiting time is over.
 func (r *Reports) awaitChange(ctx context.Context, req *adminv1.RunningRequest) (*adminv1.RunningAnswer, error) {
 	deadline := time.Now().Add(min(req.GetWait().AsDuration(), maxWait))
 	for {
@@ -108,6 +119,7 @@ func (r *Reports) awaitChange(ctx context.Context, req *adminv1.RunningRequest) 
 		if answer.GetChecksum() != req.GetKnown() || left <= 0 {
 			return answer, nil
 		}
+
 		select {
 		case <-current.changed:
 		case <-time.After(min(left, current.validFor)):
@@ -117,11 +129,14 @@ func (r *Reports) awaitChange(ctx context.Context, req *adminv1.RunningRequest) 
 	}
 }
 
+// buildAnswer computes the answer to a request from a view of the clusters. The checksum of the answer covers
+// only the facts whose change should wake a waiting caller.
 func (r *Reports) buildAnswer(current view, req *adminv1.RunningRequest) *adminv1.RunningAnswer {
 	answer := &adminv1.RunningAnswer{}
 	if len(req.GetSubjects()) == 0 {
 		answer.Silent = current.silent
 	}
+
 	same := r.newImageMatcher()
 	checksum := fnv.New64a()
 	for _, asked := range req.GetSubjects() {
@@ -132,6 +147,7 @@ func (r *Reports) buildAnswer(current view, req *adminv1.RunningRequest) *adminv
 				answer.Silent = append(answer.Silent, c.Name)
 			}
 		}
+
 		result := &adminv1.RunningResult{Subject: asked, Running: running.Summarize(current.clusters, subject)}
 		if req.GetDetails() {
 			result.Details = running.Details(current.clusters, subject)
@@ -143,11 +159,13 @@ func (r *Reports) buildAnswer(current view, req *adminv1.RunningRequest) *adminv
 			fmt.Fprintln(checksum, result.Running.GetState(), result.Running.GetLastLoss().GetSeconds())
 		}
 	}
+
 	answer.Checksum = checksum.Sum64()
 	return answer
 }
 
-// expandSubject adds the other names and digests by which a cluster may know an image.
+// expandSubject converts an image of a request, and adds the other names and digests under which a cluster may
+// report it.
 func (r *Reports) expandSubject(asked *adminv1.RunningSubject) running.Subject {
 	subject := running.Subject{
 		Repository: asked.GetRepository(),
@@ -161,6 +179,7 @@ func (r *Reports) expandSubject(asked *adminv1.RunningSubject) running.Subject {
 		Replaced:   asked.GetReplaced(),
 		Beside:     asked.GetBeside(),
 	}
+
 	if rec, ok := r.Node.Catalog().Get(catalog.Ref{Repository: subject.Repository, Tag: subject.Tag}); ok {
 		for _, content := range catalog.Content(rec) {
 			subject.Earlier = append(subject.Earlier, content.Descriptor.GetDigest())
@@ -173,7 +192,7 @@ func (r *Reports) expandSubject(asked *adminv1.RunningSubject) running.Subject {
 	return subject
 }
 
-// withPlatforms returns a digest and, if this site knows it as an index, the digests of its manifests.
+// withPlatforms returns a digest and, if this site has it stored as an index, the digests of its manifests.
 func (r *Reports) withPlatforms(digest string) []string {
 	if digest == "" {
 		return nil
@@ -181,7 +200,8 @@ func (r *Reports) withPlatforms(digest string) []string {
 	return append([]string{digest}, r.platforms(digest)...)
 }
 
-// platforms returns the sorted manifests of an index, without its attestations.
+// platforms returns the sorted digests of the manifests of an index. It leaves out attestations, whose OS is
+// "unknown". It returns nil if this site has not stored the index.
 func (r *Reports) platforms(digest string) (digests []string) {
 	var index struct {
 		Manifests []struct {
@@ -189,10 +209,12 @@ func (r *Reports) platforms(digest string) (digests []string) {
 			Platform struct{ OS string }
 		}
 	}
+
 	stored, err := r.Store.Manifest(digest)
 	if err != nil || json.Unmarshal(stored.Content, &index) != nil {
 		return nil
 	}
+
 	for _, m := range index.Manifests {
 		if m.Platform.OS != "unknown" {
 			digests = append(digests, m.Digest)
@@ -202,7 +224,11 @@ func (r *Reports) platforms(digest string) (digests []string) {
 	return digests
 }
 
-// newImageMatcher returns running.Subject.Same for one answer. A build from a cache gives the same platforms a new index.
+// newImageMatcher returns the function for running.Subject.Same. The function caches the indexes that it
+// reads, so use it for one answer only.
+//
+// A reported digest matches an image if it is the image, one of its platforms, or an index with the same
+// platforms. The last case occurs because a build from a cache gives the same platforms a new index.
 func (r *Reports) newImageMatcher() func(reported, image string) bool {
 	cache := map[string][]string{}
 	platforms := func(digest string) []string {
@@ -211,6 +237,7 @@ func (r *Reports) newImageMatcher() func(reported, image string) bool {
 		}
 		return cache[digest]
 	}
+
 	return func(reported, image string) bool {
 		switch {
 		case reported == "" || image == "":

@@ -13,28 +13,33 @@ import (
 	"github.com/fanout-io/fanout/internal/rules/running"
 )
 
-// overdueGrace is how long a leader listens for a cluster that is overdue. The site may have been switched off, and a
-// reporter that works reports within that time.
+// overdueGrace is how long a leader waits for a report of an overdue cluster before it forgets the cluster.
+// The site may have been switched off, and a working reporter reports within this time.
 const overdueGrace = running.MaxTTL
 
-// overdueKey names a report that a leader has found too old in one term.
+// overdueKey identifies a stored report that the leader has found too old. It includes the report's time and
+// the raft term, so that overdueGrace starts again after a new report or an election.
 type overdueKey struct {
-	cluster    string
-	reportedAt int64 // in seconds
+	cluster string
+	// reportedAt is in Unix seconds.
+	reportedAt int64
 	term       uint64
 }
 
-// ForgetSilent makes the leader forget the clusters that have not reported for running.Lapse. Call it every few minutes.
+// ForgetSilent removes the clusters that have not reported for running.Lapse from the catalog. It does nothing
+// unless this member is the leader and its clock is trusted. Call it every few minutes.
 func (r *Reports) ForgetSilent(ctx context.Context) (errs error) {
 	if err := r.storeLock.Lock(ctx); err != nil {
 		return err
 	}
 	defer r.storeLock.Unlock()
+
 	previous := r.overdueSince
 	r.overdueSince = map[overdueKey]time.Time{}
 	if !r.Node.IsRoot() || r.Env.ClockDoubt() != nil {
 		return nil
 	}
+
 	now := r.Env.Believed()
 	for _, cluster := range r.Node.Catalog().Clusters() {
 		age := now.Sub(cluster.GetReportedAt().AsTime())

@@ -9,13 +9,14 @@ import (
 	"github.com/fanout-io/fanout/internal/rules/running"
 )
 
-// A pod can't pull while its site's registry is down. That says nothing about its image, so the workload counts as starting
-// instead of failing. A wave then waits for it, until its deadline. A crash still fails at once.
-
 // pullBackoff is how long after an outage a pod may still wait to pull again. The kubelet pauses for up to five minutes.
 const pullBackoff = 7 * time.Minute
 
-// excuseFailedPulls changes the entries of a report that may fail only because of an outage of the registry.
+// excuseFailedPulls changes the state of the entries that can't pull from failing to starting, if a registry
+// of the group is down or was down recently. It changes the report in place.
+//
+// A pod can't pull while its site's registry is down, and that is no sign of a bad image. A wave waits for a
+// starting workload until its deadline. A workload that crashes still fails at once.
 func (r *Reports) excuseFailedPulls(received report) {
 	cannotPull := func(im running.Image) bool { return im.CannotPull }
 	if !slices.ContainsFunc(received.images, cannotPull) || !r.hadOutage() {
@@ -31,8 +32,9 @@ func (r *Reports) excuseFailedPulls(received report) {
 	}
 }
 
-// hadOutage reports whether a registry of the group is down, or was so within pullBackoff. The leader knows when its own
-// registry last failed. It learns of other members' outages only while it handles a report with a failed pull.
+// hadOutage reports whether a registry of the group is down, or was down within the last pullBackoff. The
+// leader has the time at which its own registry last failed. It notices outages at other members only while it
+// handles a report with a failed pull.
 func (r *Reports) hadOutage() bool {
 	isDown := func(h *treev1.SiteHealth) bool {
 		return h.GetGroup() == r.Config.Group && h.GetRegistryFailingSince() != nil

@@ -1,5 +1,6 @@
-// Package clusters takes the reports of a group's clusters at its leader, and tells the groups above how an image runs.
-// The rules are in internal/rules/running.
+// Package clusters collects, at the leader of a group, the reports about which images run at the group's
+// clusters. It also answers the groups above when they ask for the state of an image. The rules are in
+// internal/rules/running.
 package clusters
 
 import (
@@ -29,14 +30,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// storeEvery is how often a report goes into the raft log although it has the same images.
+// storeEvery is how often a cluster's report is written to the raft log although it has not changed.
 const storeEvery = 6 * time.Hour
 
-// Reports has the last report of each cluster while this agent leads its group.
+// Reports keeps the last report of each cluster in memory while this agent leads its group. The catalog stores
+// only a summary of each report, which survives a change of the leader.
 type Reports struct {
-	Config   *config.Config
-	Env      *env.Env
-	Identity *identity.Source // nil without TLS
+	Config *config.Config
+	Env    *env.Env
+	// Identity signs and verifies answers. It is nil without TLS.
+	Identity *identity.Source
 	Node     *member.Member
 	Router   *route.Router
 	Store    naming.Store
@@ -54,14 +57,20 @@ type Reports struct {
 	lastOutage time.Time
 }
 
+// report is the state that one cluster has reported.
 type report struct {
 	images, workloads []running.Image
-	catalog           *catalog.Snapshot // when the report arrived
-	term              uint64            // another leader may have got a newer report after this term
-	expires           time.Time         // by the monotonic clock
+	// catalog is the catalog at the time when the report arrived.
+	catalog *catalog.Snapshot
+	// term is the raft term in which the report arrived. The report counts only in that term, since another
+	// leader may receive a newer report afterwards.
+	term uint64
+	// expires is when the report stops counting, by the monotonic clock.
+	expires time.Time
 }
 
-// Take replaces the last report of a cluster.
+// Take accepts a report of a cluster, which replaces the cluster's last report. It fails unless this member is
+// the leader.
 func (r *Reports) Take(ctx context.Context, req *adminv1.ReportClusterRequest, actor string) error {
 	received, err := readReport(req)
 	if err != nil {
@@ -74,6 +83,7 @@ func (r *Reports) Take(ctx context.Context, req *adminv1.ReportClusterRequest, a
 	if snap.Level() < feature.Clusters {
 		return status.Errorf(codes.FailedPrecondition, "group %s takes no reports yet: upgrade all its agents", r.Config.Group)
 	}
+
 	received.catalog = snap
 	r.excuseFailedPulls(received)
 	if err := r.store(ctx, req.GetCluster(), received, actor); err != nil {
@@ -92,7 +102,7 @@ func (r *Reports) Take(ctx context.Context, req *adminv1.ReportClusterRequest, a
 	return nil
 }
 
-// wakeWaiters lets the open questions look at the reports again. r.mu must be held.
+// wakeWaiters wakes the requests that are waiting for a change of the reports. r.mu must be held.
 func (r *Reports) wakeWaiters() {
 	if r.changed != nil {
 		close(r.changed)
@@ -100,6 +110,7 @@ func (r *Reports) wakeWaiters() {
 	}
 }
 
+// readReport validates a request and converts it to a report.
 func readReport(req *adminv1.ReportClusterRequest) (report, error) {
 	if err := running.CheckCluster(req.GetCluster()); err != nil {
 		return report{}, status.Error(codes.InvalidArgument, err.Error())
@@ -108,6 +119,7 @@ func readReport(req *adminv1.ReportClusterRequest) (report, error) {
 	if ttl < 0 || ttl > running.MaxTTL {
 		return report{}, status.Errorf(codes.InvalidArgument, "a report can't count for %v: choose up to an hour, and repeat it", ttl)
 	}
+
 	images, err := readEntries(req.GetCluster(), req.GetImages(), running.MaxImages)
 	if err != nil {
 		return report{}, err
@@ -116,11 +128,13 @@ func readReport(req *adminv1.ReportClusterRequest) (report, error) {
 	return report{images: images, workloads: workloads, expires: time.Now().Add(ttl)}, err
 }
 
+// readEntries validates and converts the images or workloads of a report. It refuses more than limit entries.
 func readEntries(cluster string, entries []*adminv1.ReportedImage, limit int) (images []running.Image, _ error) {
 	if len(entries) > limit {
 		return nil, status.Errorf(codes.InvalidArgument, "cluster %s reports %d images, and the limit is %d: "+
 			"report parts of it under several names", cluster, len(entries), limit)
 	}
+
 	for _, reported := range entries {
 		im, err := running.ReadImage(reported)
 		if err != nil {
@@ -131,7 +145,8 @@ func readEntries(cluster string, entries []*adminv1.ReportedImage, limit int) (i
 	return images, nil
 }
 
-// store dates the entries of a report, and writes them to the raft log, unless they were written recently.
+// store writes the images and workloads of a report to the raft log, unless the same ones were written within
+// storeEvery. It also dates the entries of the report with a catalog revision; see running.Remember.
 func (r *Reports) store(ctx context.Context, name string, received report, actor string) error {
 	now := r.Env.Believed()
 	next := &catalogv1.Cluster{Name: name, ReportedAt: timestamppb.New(now)}
@@ -147,12 +162,14 @@ func (r *Reports) store(ctx context.Context, name string, received report, actor
 		return err
 	}
 	defer r.storeLock.Unlock()
+
 	var stored *catalogv1.Cluster
 	for _, c := range r.Node.Catalog().Clusters() {
 		if c.GetName() == name {
 			stored = c
 		}
 	}
+
 	entries := received.workloads
 	if len(entries) == 0 {
 		entries = received.images
@@ -161,6 +178,7 @@ func (r *Reports) store(ctx context.Context, name string, received report, actor
 	if received.catalog.Level() >= feature.Workloads {
 		next.Workloads = workloads
 	}
+
 	isRecent := now.Sub(stored.GetReportedAt().AsTime()).Abs() < storeEvery
 	sameImages := slices.EqualFunc(stored.GetImages(), next.Images, sameImage)
 	if isRecent && sameImages && slices.EqualFunc(stored.GetWorkloads(), next.Workloads, running.SameWorkload) {
@@ -169,6 +187,7 @@ func (r *Reports) store(ctx context.Context, name string, received report, actor
 	return r.commitCluster(ctx, actor, &catalogv1.NoteCluster{Cluster: next})
 }
 
+// commitCluster commits a change that stores or forgets a cluster in the catalog.
 func (r *Reports) commitCluster(ctx context.Context, actor string, note *catalogv1.NoteCluster) error {
 	return r.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_NoteCluster{NoteCluster: note}})
 }
@@ -179,28 +198,34 @@ func compareImages(a, b *catalogv1.ClusterImage) int {
 
 func sameImage(a, b *catalogv1.ClusterImage) bool { return compareImages(a, b) == 0 }
 
-// dropExpired forgets the reports that no longer count. r.mu must be held.
+// dropExpired removes the reports that have expired or are from another raft term. r.mu must be held.
 func (r *Reports) dropExpired(term uint64) {
 	maps.DeleteFunc(r.lastReports, func(_ string, x report) bool { return x.term != term || !time.Now().Before(x.expires) })
 }
 
-// view is what is known of all clusters at one moment.
+// view is the state of all clusters of the group at one point in time.
 type view struct {
 	clusters []running.Cluster
-	silent   []string
-	changed  <-chan struct{}
-	validFor time.Duration // until the first report expires
+	// silent has the names of the clusters that have no current report.
+	silent []string
+	// changed is closed when the reports change.
+	changed <-chan struct{}
+	// validFor is the time until the first report expires.
+	validFor time.Duration
 }
 
+// currentView returns the state of all clusters that are in the catalog.
 func (r *Reports) currentView() view {
 	snap := r.Node.Catalog()
 	term := r.Node.Term()
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.dropExpired(term)
 	if r.changed == nil {
 		r.changed = make(chan struct{})
 	}
+
 	result := view{changed: r.changed, validFor: running.MaxTTL}
 	for _, c := range snap.Clusters() {
 		last, isCurrent := r.lastReports[c.GetName()]
@@ -210,6 +235,7 @@ func (r *Reports) currentView() view {
 			result.silent = append(result.silent, c.GetName())
 			last = report{images: unknownImages(c), catalog: snap}
 		}
+
 		servedDigest := func(repository, tag string) string { return r.servedDigest(last.catalog, repository, tag) }
 		result.clusters = append(result.clusters, running.Cluster{
 			Name:          c.GetName(),
@@ -221,7 +247,7 @@ func (r *Reports) currentView() view {
 	return result
 }
 
-// unknownImages returns the images that a silent cluster has reported last.
+// unknownImages returns the images of a silent cluster's last stored report, each with the state Unknown.
 func unknownImages(c *catalogv1.Cluster) (images []running.Image) {
 	for _, im := range c.GetImages() {
 		images = append(images, running.Image{
@@ -234,6 +260,7 @@ func unknownImages(c *catalogv1.Cluster) (images []running.Image) {
 	return images
 }
 
+// servedDigest returns the digest that this group serves under a tag, according to snap.
 func (r *Reports) servedDigest(snap *catalog.Snapshot, repository, tag string) string {
 	rec, _ := snap.Get(catalog.Ref{Repository: repository, Tag: tag})
 	return catalog.ShownBy(rec, r.Config.Group)

@@ -17,6 +17,7 @@ func (r *Reports) Retire(ctx context.Context, name, actor string) error {
 		return err
 	}
 	defer r.storeLock.Unlock()
+
 	var known []string
 	for _, c := range r.Node.Catalog().Clusters() {
 		known = append(known, c.GetName())
@@ -27,10 +28,11 @@ func (r *Reports) Retire(ctx context.Context, name, actor string) error {
 	if !slices.Contains(known, name) {
 		return status.Errorf(codes.NotFound, "group %s has no cluster %.80q, only %s", r.Config.Group, name, strings.Join(known, ", "))
 	}
+
 	return r.forget(ctx, actor, name)
 }
 
-// forget removes a cluster and its last report. r.storing must be held.
+// forget removes a cluster and its last report. r.storeLock must be held.
 func (r *Reports) forget(ctx context.Context, actor, name string) error {
 	if err := r.commitCluster(ctx, actor, &catalogv1.NoteCluster{Cluster: &catalogv1.Cluster{Name: name}, Forget: true}); err != nil {
 		return err
@@ -43,7 +45,7 @@ func (r *Reports) forget(ctx context.Context, actor, name string) error {
 	return nil
 }
 
-// Repositories returns the sorted repositories of which a cluster runs an image.
+// Repositories returns the sorted names of the repositories whose images run at a cluster.
 func (r *Reports) Repositories(cluster string) (names []string) {
 	for _, c := range r.Node.Catalog().Clusters() {
 		if c.GetName() != cluster {

@@ -1,6 +1,8 @@
-// Package datadir prepares the data directory for a start of the agent. Each database is judged alone, and moved aside if it
-// is damaged and can be had again. Nothing is remembered, so the next start completes what a crash has interrupted.
-// If any database is of a newer version, all of them stay as they are.
+// Package datadir prepares the data directory for a start of the agent. It checks each database separately,
+// and moves a damaged database aside if its content can be rebuilt. If any database was written by a newer
+// version, all of them stay as they are.
+//
+// The package stores no state of its own, so the next start completes a repair that a crash has interrupted.
 package datadir
 
 import (
@@ -20,14 +22,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// validIncarnation also matches the empty one of a new store.
+// validIncarnation matches a well-formed incarnation, including the empty incarnation of a new store.
 var validIncarnation = regexp.MustCompile(`^\w{0,64}$`)
 
-// Repair moves damaged databases aside, and returns the incarnation for the store.
+// Repair moves damaged databases aside. It returns the incarnation to open the store with. An incarnation
+// identifies one life of a member's data, so that its group notices when the member has lost that data.
 func Repair(cfg *config.Config, log *slog.Logger) (incarnation string, err error) {
 	dir := filepath.Join(cfg.DataDir, "store")
 	treeConfig := setup.ConfiguredTree(cfg)
 	treeConfig.Logger = log
+
 	var damage error
 	switch stored, err := store.IncarnationIn(dir); {
 	case errors.Is(err, boltfile.ErrLocked):
@@ -41,7 +45,8 @@ func Repair(cfg *config.Config, log *slog.Logger) (incarnation string, err error
 	default:
 		treeConfig.Incarnation = stored
 	}
-	// The store moves last, since the log may turn out to be of a newer version.
+
+	// The store is moved last, since tree.Repair may find that a newer version has written the raft log.
 	incarnation, err = tree.Repair(treeConfig)
 	if err == nil && damage != nil {
 		err = MoveStoreAside(cfg.DataDir, damage, log)
@@ -52,10 +57,12 @@ func Repair(cfg *config.Config, log *slog.Logger) (incarnation string, err error
 // MoveStoreAside moves a damaged meta.db aside. The store must be closed.
 func MoveStoreAside(dataDir string, damage error, log *slog.Logger) error {
 	dir := filepath.Join(dataDir, "store")
-	// The cache says what the registry has. Without meta.db, the agent would not notice that it was wiped since.
+	// The cache lists the content of the registry. It is removed too, because without meta.db the agent would
+	// not notice if the registry was wiped after the cache was written.
 	if err := os.RemoveAll(filepath.Join(dir, "cache.db")); err != nil {
 		return err
 	}
+
 	if err := boltfile.MoveAside(filepath.Join(dir, "meta.db")); err != nil {
 		return err
 	}
@@ -63,17 +70,18 @@ func MoveStoreAside(dataDir string, damage error, log *slog.Logger) error {
 	return nil
 }
 
-// Unusable reports whether an agent has ended because of data that it must neither use nor repair. A person must stop
-// the program and decide.
+// Unusable reports whether err, the error with which an agent has ended, is about data that the agent must
+// neither use nor repair. A person must then stop the program and decide.
 func Unusable(err error) bool {
 	return errors.Is(err, boltfile.ErrNewer) || errors.Is(err, tree.ErrDiverged)
 }
 
-// probeSize is how many bytes Fault writes.
+// probeSize is the number of bytes that probeWrite writes.
 const probeSize = 256 << 10
 
-// Diagnose returns the problem of the machine or of its data behind an error with which an agent has ended. It returns nil if
-// there is none, so that the program must end.
+// Diagnose examines err, the error with which an agent has ended. If the disk or the data in dir has caused
+// it, Diagnose returns an error that describes that cause. Otherwise it returns nil, and the program must
+// exit.
 func Diagnose(dir string, err error) error {
 	switch {
 	case Unusable(err), errors.Is(err, tree.ErrLogNeeded), errors.Is(err, tree.ErrBroken):
@@ -85,6 +93,7 @@ func Diagnose(dir string, err error) error {
 			return nil // the configuration names a directory in which the agent may not write
 		}
 	}
+
 	if files.IsDiskError(err) {
 		return err
 	}
@@ -94,6 +103,7 @@ func Diagnose(dir string, err error) error {
 	return nil
 }
 
+// probeWrite tests the disk by writing a temporary file in dir.
 func probeWrite(dir string) error {
 	path := filepath.Join(dir, "probe")
 	defer os.Remove(path)
