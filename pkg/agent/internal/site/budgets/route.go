@@ -47,10 +47,13 @@ func (l *Limits) groupLimits(group string) budget.Group {
 	if group != l.ownGroup {
 		g, known := l.snap.Group(group)
 		labels = g.GetLabels()
-		// The labels of a group above are not known, and neither is its budget if labels may decide.
-		if i := slices.IndexFunc(all, func(b *catalogv1.Budget) bool {
+
+		// The catalog does not have the labels of a group above this one. From the first budget on that may select such
+		// a group by its labels, it is unknown which budget applies. So only the budgets before that one are used.
+		dependsOnLabels := func(b *catalogv1.Budget) bool {
 			return len(b.GetMatchLabels()) > 0 && budget.Selects(b, group, b.GetMatchLabels())
-		}); !known && i >= 0 {
+		}
+		if i := slices.IndexFunc(all, dependsOnLabels); !known && i >= 0 {
 			all = all[:i]
 		}
 	}
@@ -64,7 +67,13 @@ func (l *Limits) groupLimits(group string) budget.Group {
 // whether a group on the way still needs the content. If urgent is true, the limits that urgent content may
 // exceed are left out.
 func (l *Limits) To(group string, urgent bool, lacksContent func(group string) bool) (route Route) {
-	for first := true; grouppath.Parent(group) != "" && (first || grouppath.Within(group, l.ownGroup) && lacksContent(group)); first = false {
+	for isFirst := true; grouppath.Parent(group) != ""; isFirst = false {
+		crossesLink := isFirst || (grouppath.Within(group, l.ownGroup) && lacksContent(group))
+		if !crossesLink {
+			break
+		}
+
+		// A group may be connected to a fallback parent higher up.
 		parent := grouppath.Parent(group)
 		if p := l.health[group].GetParent(); p != "" && grouppath.Below(group, p) {
 			parent = p
@@ -74,12 +83,22 @@ func (l *Limits) To(group string, urgent bool, lacksContent func(group string) b
 		// children.
 		below := l.groupLimits(group)
 		above := l.groupLimits(parent)
-		route = append(route, Limit{below.Link, group, below.Name, false, below.UrgentExceeds},
-			Limit{above.Children, parent, above.Name, true, above.UrgentExceeds})
+		linkLimit := Limit{Schedule: below.Link, group: group, budget: below.Name, urgentExceeds: below.UrgentExceeds}
+		totalLimit := Limit{
+			Schedule:      above.Children,
+			group:         parent,
+			budget:        above.Name,
+			isTotal:       true,
+			urgentExceeds: above.UrgentExceeds,
+		}
+		route = append(route, linkLimit, totalLimit)
 		group = parent
 	}
-	return slices.DeleteFunc(route, func(x Limit) bool {
-		return len(x.Periods) == 0 && x.Override == nil || urgent && x.urgentExceeds
+
+	return slices.DeleteFunc(route, func(limit Limit) bool {
+		isUnlimited := len(limit.Periods) == 0 && limit.Override == nil
+		isExempt := urgent && limit.urgentExceeds
+		return isUnlimited || isExempt
 	})
 }
 
@@ -89,8 +108,13 @@ type Route []Limit
 // Limit is the schedule of the link to a group, or of all links from a group to its children.
 type Limit struct {
 	budget.Schedule
-	group, budget          string
-	isTotal, urgentExceeds bool
+	group string
+	// budget is the name of the budget that selects the group.
+	budget string
+	// isTotal is true if the limit is for all links to the group's children together.
+	isTotal bool
+	// urgentExceeds is true if the limit does not apply to urgent content.
+	urgentExceeds bool
 }
 
 // Schedules returns the schedules of all limits.
@@ -124,7 +148,8 @@ func (r Route) Explain(now time.Time) (_ *treev1.Trouble, stops bool) {
 	}
 
 	var text *sentence.Sentence
-	switch next := all.Next(now); {
+	next := all.Next(now)
+	switch {
 	case rate > 0:
 		text = sentence.New("budget-limits", "%s limits %s to %s", source, links, budget.FormatRate(rate))
 	case next.IsZero():

@@ -89,7 +89,8 @@ func signedMessage(req *adminv1.RunningRequest, resp *adminv1.RunningResponse) [
 // Answer answers a request about this group, or passes it on to a group below.
 func (r *Reports) Answer(ctx context.Context, req *adminv1.RunningRequest) (*adminv1.RunningResponse, error) {
 	if len(req.GetSubjects()) > MaxSubjects || len(req.GetNonce()) > maxNonce {
-		return nil, status.Errorf(codes.InvalidArgument, "a request has at most %d images, and a nonce of %d bytes", MaxSubjects, maxNonce)
+		return nil, status.Errorf(codes.InvalidArgument, "a request has at most %d images, and a nonce of %d bytes",
+			MaxSubjects, maxNonce)
 	}
 	if req.GetGroup() != r.Config.Group {
 		return r.Router.Group(req.GetGroup()).Running(peers.OnBehalf(ctx, "site "+r.Config.Site), req)
@@ -143,7 +144,8 @@ func (r *Reports) buildAnswer(current view, req *adminv1.RunningRequest) *adminv
 		subject := r.expandSubject(asked)
 		subject.Same = same
 		for _, c := range current.clusters {
-			if slices.Contains(current.silent, c.Name) && !slices.Contains(answer.Silent, c.Name) && c.Concerns(subject) {
+			isSilentAndUnlisted := slices.Contains(current.silent, c.Name) && !slices.Contains(answer.Silent, c.Name)
+			if isSilentAndUnlisted && c.Concerns(subject) {
 				answer.Silent = append(answer.Silent, c.Name)
 			}
 		}
@@ -153,7 +155,9 @@ func (r *Reports) buildAnswer(current view, req *adminv1.RunningRequest) *adminv
 			result.Details = running.Details(current.clusters, subject)
 		}
 		answer.Results = append(answer.Results, result)
-		if subject.RolledBack { // it may crash and start for weeks, and only its end is news
+
+		if subject.RolledBack {
+			// A rolled-back image may crash and restart for weeks. Only the end of its use matters, not its state.
 			fmt.Fprintln(checksum, result.Running != nil, len(result.Running.GetWithoutTag()))
 		} else {
 			fmt.Fprintln(checksum, result.Running.GetState(), result.Running.GetLastLoss().GetSeconds())
@@ -185,7 +189,9 @@ func (r *Reports) expandSubject(asked *adminv1.RunningSubject) running.Subject {
 			subject.Earlier = append(subject.Earlier, content.Descriptor.GetDigest())
 		}
 	}
-	if subject.RolledBack { // a platform that the release did not change is a part of the good image, too
+
+	// A platform that the release did not change is also part of the good image, so it may keep running.
+	if subject.RolledBack {
 		good := r.withPlatforms(r.servedDigest(r.Node.Catalog(), subject.Repository, subject.Tag))
 		subject.Digests = slices.DeleteFunc(subject.Digests, func(d string) bool { return slices.Contains(good, d) })
 	}

@@ -43,15 +43,19 @@ func (r *Reports) ForgetSilent(ctx context.Context) (errs error) {
 	now := r.Env.Believed()
 	for _, cluster := range r.Node.Catalog().Clusters() {
 		age := now.Sub(cluster.GetReportedAt().AsTime())
-		if age < -storeEvery { // a wrong clock has dated it, so its days count from now
+		if age < -storeEvery {
+			// A wrong clock has dated the report in the future. Date it again, so that its age counts from now.
 			dated := proto.CloneOf(cluster)
 			dated.ReportedAt = timestamppb.New(now)
 			errs = errors.Join(errs, r.commitCluster(ctx, "retention", &catalogv1.NoteCluster{Cluster: dated}))
 		}
-		if age < running.Lapse+storeEvery { // the last reports may not have been stored
+
+		// Unchanged reports are not stored, so the last report may be up to storeEvery newer than the stored one.
+		if age < running.Lapse+storeEvery {
 			continue
 		}
-		key := overdueKey{cluster.GetName(), cluster.GetReportedAt().GetSeconds(), r.Node.Term()}
+
+		key := overdueKey{cluster: cluster.GetName(), reportedAt: cluster.GetReportedAt().GetSeconds(), term: r.Node.Term()}
 		since, seen := previous[key]
 		if !seen {
 			since = time.Now()

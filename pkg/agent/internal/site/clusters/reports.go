@@ -47,13 +47,18 @@ type Reports struct {
 	// RegistryFailedAt returns when this site's registry last failed a check, by the monotonic clock.
 	RegistryFailedAt func() time.Time
 
-	storeLock    wait.Lock                // no cluster is forgotten while its report is stored; it also guards overdue
-	overdueSince map[overdueKey]time.Time // since when, by the monotonic clock
+	// storeLock ensures that no cluster is forgotten while its report is being stored. It also guards overdueSince.
+	storeLock wait.Lock
+	// overdueSince has the time at which each report was first found overdue, by the monotonic clock.
+	overdueSince map[overdueKey]time.Time
 
-	mu          sync.Mutex
+	// mu guards the fields below.
+	mu sync.Mutex
+	// lastReports has the last report of each cluster, by the cluster's name.
 	lastReports map[string]report
-	changed     chan struct{} // closed by the next report; nil if nobody waits
-	// lastOutage is when a report last came while a registry of the group was down, by the monotonic clock.
+	// changed is closed when the reports change. It is nil if nobody waits for that.
+	changed chan struct{}
+	// lastOutage is when a report last arrived while a registry of the group was down, by the monotonic clock.
 	lastOutage time.Time
 }
 
@@ -117,7 +122,8 @@ func readReport(req *adminv1.ReportClusterRequest) (report, error) {
 	}
 	ttl := cmp.Or(req.GetTtl().AsDuration(), running.DefaultTTL)
 	if ttl < 0 || ttl > running.MaxTTL {
-		return report{}, status.Errorf(codes.InvalidArgument, "a report can't count for %v: choose up to an hour, and repeat it", ttl)
+		return report{}, status.Errorf(codes.InvalidArgument,
+			"a report can't count for %v: choose up to an hour, and repeat it", ttl)
 	}
 
 	images, err := readEntries(req.GetCluster(), req.GetImages(), running.MaxImages)
@@ -200,7 +206,9 @@ func sameImage(a, b *catalogv1.ClusterImage) bool { return compareImages(a, b) =
 
 // dropExpired removes the reports that have expired or are from another raft term. r.mu must be held.
 func (r *Reports) dropExpired(term uint64) {
-	maps.DeleteFunc(r.lastReports, func(_ string, x report) bool { return x.term != term || !time.Now().Before(x.expires) })
+	maps.DeleteFunc(r.lastReports, func(_ string, last report) bool {
+		return last.term != term || !time.Now().Before(last.expires)
+	})
 }
 
 // view is the state of all clusters of the group at one point in time.

@@ -23,10 +23,12 @@ func (r *Reports) Retire(ctx context.Context, name, actor string) error {
 		known = append(known, c.GetName())
 	}
 	if len(known) == 0 {
-		return status.Errorf(codes.NotFound, "group %s has no clusters: ask the agent to which %.80q has reported", r.Config.Group, name)
+		return status.Errorf(codes.NotFound, "group %s has no clusters: ask the agent to which %.80q has reported",
+			r.Config.Group, name)
 	}
 	if !slices.Contains(known, name) {
-		return status.Errorf(codes.NotFound, "group %s has no cluster %.80q, only %s", r.Config.Group, name, strings.Join(known, ", "))
+		return status.Errorf(codes.NotFound, "group %s has no cluster %.80q, only %s",
+			r.Config.Group, name, strings.Join(known, ", "))
 	}
 
 	return r.forget(ctx, actor, name)
@@ -34,7 +36,8 @@ func (r *Reports) Retire(ctx context.Context, name, actor string) error {
 
 // forget removes a cluster and its last report. r.storeLock must be held.
 func (r *Reports) forget(ctx context.Context, actor, name string) error {
-	if err := r.commitCluster(ctx, actor, &catalogv1.NoteCluster{Cluster: &catalogv1.Cluster{Name: name}, Forget: true}); err != nil {
+	note := &catalogv1.NoteCluster{Cluster: &catalogv1.Cluster{Name: name}, Forget: true}
+	if err := r.commitCluster(ctx, actor, note); err != nil {
 		return err
 	}
 

@@ -33,9 +33,11 @@ func Repair(cfg *config.Config, log *slog.Logger) (incarnation string, err error
 	treeConfig.Logger = log
 
 	var damage error
-	switch stored, err := store.IncarnationIn(dir); {
+	stored, err := store.IncarnationIn(dir)
+	switch {
 	case errors.Is(err, boltfile.ErrLocked):
-		return "", fmt.Errorf("%w: %s: stop the other agent, or give this one a directory of its own", store.ErrLocked, dir)
+		return "", fmt.Errorf("%w: %s: stop the other agent, or give this one a directory of its own",
+			store.ErrLocked, dir)
 	case errors.Is(err, store.ErrDamaged):
 		damage = err
 	case err != nil:
@@ -89,15 +91,20 @@ func Diagnose(dir string, err error) error {
 	case errors.Is(err, store.ErrLocked), errors.Is(err, syscall.EADDRINUSE):
 		return nil
 	case errors.Is(err, syscall.EROFS):
-		if _, missing := os.Stat(filepath.Join(dir, "store")); missing != nil || probeWrite(dir) == nil {
-			return nil // the configuration names a directory in which the agent may not write
+		// If no agent has used the directory, or if it is writable, then the disk has not failed. The configuration
+		// names a directory in which the agent may not write.
+		_, statErr := os.Stat(filepath.Join(dir, "store"))
+		if statErr != nil || probeWrite(dir) == nil {
+			return nil
 		}
 	}
 
 	if files.IsDiskError(err) {
 		return err
 	}
-	if probeErr := probeWrite(dir); files.IsDiskError(probeErr) { // raft and bbolt do not wrap all their errors
+
+	// raft and bbolt do not wrap all their errors, so test the disk directly.
+	if probeErr := probeWrite(dir); files.IsDiskError(probeErr) {
 		return fmt.Errorf("%w: %w", err, probeErr)
 	}
 	return nil
