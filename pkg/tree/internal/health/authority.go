@@ -12,12 +12,13 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// What a source may report. Rollouts continue when sites report that they have an image, so no source may
-// speak for a site that is not its own, also while that site is down.
+// This file decides on which sites and groups a source may report. A rollout continues when sites report that
+// they have an image. So no source may report for a site that is not its own, not even while that site is
+// down.
 
-// mayReportGroup reports whether a source may report on a group: it must be in the source's subtree, and no
-// live source closer to it may report on it. (A city that is attached here directly, not through its
-// province, reports on itself.)
+// mayReportGroup reports whether a source may report on a group. The group must be in the source's subtree,
+// and no live source that is closer to the group may be reporting on it. For example, a city that is attached
+// here directly reports on itself, and the reports of its province about it are ignored.
 func (t *Table) mayReportGroup(s *Source, group string) bool {
 	if s.site != "" || !grouppath.Within(group, s.group) {
 		return false
@@ -26,8 +27,7 @@ func (t *Table) mayReportGroup(s *Source, group string) bool {
 	return e == nil || !isCloser(e.source, s)
 }
 
-// mayReportSiteOf does the same for a site of a group. A site's name is unique in the fabric, so a source
-// can't take over one that a live source uses elsewhere.
+// mayReportSiteOf reports whether a source may report on a site as a member of group.
 func (t *Table) mayReportSiteOf(s *Source, site, group string) bool {
 	if s.site != "" && (site != s.site || group != s.group) || !grouppath.Within(group, s.group) {
 		return false
@@ -35,7 +35,9 @@ func (t *Table) mayReportSiteOf(s *Source, site, group string) bool {
 	return t.mayReportSite(s, site)
 }
 
-// mayReportSite is mayReportSiteOf for a source that names no group.
+// mayReportSite reports whether a source may report on a site, for the parts of an update that do not name the
+// site's group. A site's name is unique in the fabric, so a source can't take over a name that a live source
+// uses in another subtree.
 func (t *Table) mayReportSite(s *Source, site string) bool {
 	switch {
 	case s.site != "" && site != s.site:
@@ -45,19 +47,24 @@ func (t *Table) mayReportSite(s *Source, site string) bool {
 	case t.isMember(site) || !t.mayClaimSite(s, site):
 		return false
 	}
+
 	e := t.sites[site]
 	if e == nil || e.removed || e.source == s || e.source == nil || !e.source.live {
 		return true
 	}
+
+	// Another live source reports on the site. s may take over only inside its own subtree, and only if the
+	// other source is not closer.
 	return grouppath.Within(e.msg.(*treev1.SiteHealth).Group, s.group) && !isCloser(e.source, s)
 }
 
-// isCloser reports whether a is live and closer to the leaves than b.
+// isCloser reports whether a is a live source that is closer to the leaves of the tree than b. It is closer if
+// its group is deeper, or if it reports on one site and b on a whole subtree. a may be nil.
 func isCloser(a, b *Source) bool {
 	return a != nil && a != b && a.live && (len(a.group) > len(b.group) || a.site != "" && b.site == "")
 }
 
-// readCatalog reads what the catalog has now. It is called once for each update.
+// readCatalog refreshes t.groupsOf and t.newest from the catalog. Merge calls it once for each update.
 func (t *Table) readCatalog() {
 	if t.GroupsOf != nil {
 		t.groupsOf = t.GroupsOf()
@@ -68,9 +75,8 @@ func (t *Table) readCatalog() {
 	}
 }
 
-// mayClaimSite reports whether a child may call a site its own. It may not if the catalog has that site in a group
-// elsewhere, unless that group has been away for long, or the child's own speaker comes from there: then the
-// site has moved.
+// mayClaimSite reports whether a child group may report a site as its own. It may not if the catalog lists
+// that site in a group elsewhere in the tree, unless the site seems to have moved.
 func (t *Table) mayClaimSite(s *Source, site string) bool {
 	groups := t.groupsOf[site]
 	inside := func(above string) bool {
@@ -81,7 +87,8 @@ func (t *Table) mayClaimSite(s *Source, site string) bool {
 		!slices.ContainsFunc(groups, func(g string) bool { return !t.isGone(g) })
 }
 
-// isGone reports whether there has been no contact with a group for so long that its sites may be elsewhere.
+// isGone reports whether a group has been out of contact for at least GoneAfter, so that its sites may have
+// moved. If the time of the last contact is not known, it counts from the creation of the table.
 func (t *Table) isGone(group string) bool {
 	away := time.Since(t.began)
 	if e := t.groups[group]; e.hasMessage() {
@@ -96,7 +103,8 @@ func (t *Table) isGone(group string) bool {
 	return t.GoneAfter > 0 && away >= t.GoneAfter
 }
 
-// warnIfForeignSite notes that a source reports on a site that belongs elsewhere, if that is why its report is ignored.
+// warnIfForeignSite is called when a source's report on a site is ignored. It raises a warning if the reason
+// is that the site belongs to another group.
 func (t *Table) warnIfForeignSite(s *Source, site string) {
 	if !s.isMember() && !t.mayClaimSite(s, site) {
 		s.warnOnce("name", fmt.Sprintf("it reports on site %s, which belongs to %s; if the site has moved, forget "+
@@ -104,12 +112,14 @@ func (t *Table) warnIfForeignSite(s *Source, site string) {
 	}
 }
 
-// withoutForeignSites returns a report on a group without the sites that belong elsewhere.
+// withoutForeignSites returns the health of a group without the members that belong to other groups. It does
+// not modify g.
 func (t *Table) withoutForeignSites(s *Source, g *treev1.GroupHealth) *treev1.GroupHealth {
 	isForeign := func(m *catalogv1.GroupSite) bool { return t.isMember(m.GetSite()) || !t.mayClaimSite(s, m.GetSite()) }
 	if !slices.ContainsFunc(g.GetSites(), isForeign) {
 		return g
 	}
+
 	g = proto.CloneOf(g)
 	g.Sites = slices.DeleteFunc(g.Sites, func(m *catalogv1.GroupSite) bool {
 		if !isForeign(m) {
@@ -121,14 +131,16 @@ func (t *Table) withoutForeignSites(s *Source, g *treev1.GroupHealth) *treev1.Gr
 	return g
 }
 
-// limitRevision returns the health of a site with a revision that exists. Otherwise the site would count as
-// having everything that is published later.
+// limitRevision returns the health of a site, with its revision lowered to the newest one that exists. A site
+// with a higher revision would count as having everything that is published later. A member of this group is
+// exempt, because it may apply a change before the leader does.
 func (t *Table) limitRevision(s *Source, h *treev1.SiteHealth) *treev1.SiteHealth {
 	newest := t.newest.GetRevision()
 	claimed := max(h.GetRevision(), h.GetDeferred().GetFollowed())
 	if t.newest == nil || s.isMember() || claimed <= newest {
 		return h
 	}
+
 	s.warnOfFutureRevision(h.GetSite(), claimed, newest)
 	h = proto.CloneOf(h)
 	h.Revision = min(h.GetRevision(), newest)
@@ -136,32 +148,36 @@ func (t *Table) limitRevision(s *Source, h *treev1.SiteHealth) *treev1.SiteHealt
 	return h
 }
 
-// limitPosition does the same for the position of a group, if it is of the same epoch.
+// limitPosition is like limitRevision, for the position of a group. It changes only a position in the current
+// epoch.
 func (t *Table) limitPosition(s *Source, g *treev1.GroupHealth) *treev1.GroupHealth {
 	newest := t.newest
 	p := g.GetPosition()
 	if newest == nil || p.GetEpoch() != newest.GetEpoch() || p.GetRevision() <= newest.GetRevision() {
 		return g
 	}
+
 	s.warnOfFutureRevision(g.GetGroup(), p.GetRevision(), newest.GetRevision())
 	g = proto.CloneOf(g)
 	g.Position.Revision = newest.GetRevision()
 	return g
 }
 
-// isMember reports whether a source is a member of this group. Members may apply a change before the leader
-// does.
+// isMember reports whether a source is a member of this group.
 func (s *Source) isMember() bool { return s.site != "" && s.childLeader == "" }
 
+// warnOfFutureRevision warns that the named site or group reports a revision that does not exist yet.
 func (s *Source) warnOfFutureRevision(name string, revision, newest uint64) {
 	s.warnOnce("revision", fmt.Sprintf("%s reports revision %d, and the newest is %d", name, revision, newest))
 }
 
-// warnOnce notes a problem with what a source reports, the first of each kind.
+// warnOnce records a warning about a source's reports, unless the source has already had a warning of that
+// kind.
 func (s *Source) warnOnce(kind, warning string) {
 	if s.warnedKinds[kind] {
 		return
 	}
+
 	if s.warnedKinds == nil {
 		s.warnedKinds = map[string]bool{}
 	}
@@ -169,7 +185,7 @@ func (s *Source) warnOnce(kind, warning string) {
 	s.warnings = append(s.warnings, warning)
 }
 
-// TakeWarnings returns the new problems with what a source reports.
+// TakeWarnings returns the warnings about a source's reports that were raised since the last call.
 func (t *Table) TakeWarnings(s *Source) (warnings []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -10,21 +10,27 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// A group's report to its parent is bounded, however many sites are below it. When a table has too many
-// pending refs, it withholds some from its readers: at the sites with the longest lists, those with the
-// highest revisions. The table keeps them, and reports them again when there is space. pending_total of a site
-// counts all its pending refs; pending_from is the revision from which its list may have gaps. The site's index
-// is never withheld, so only details are lost.
+// This file has two limits. The first, below, is for what a group sends to its parent. The second, at fit, is
+// for what a group stores for each child.
+//
+// A group's report to its parent is limited, however many sites are below it. When a table has too many
+// pending refs, it withholds some from the readers of Diff. It chooses the refs with the highest revisions at
+// the sites with the longest lists. The table keeps those refs, and sends them again when there is space.
+//
+// A site's PendingTotal still counts all its pending refs, and its PendingFrom is the revision from which its
+// list may have gaps. The site's index is never withheld, so only details are lost.
 
 const (
-	// maxReported is the maximum number of pending refs in reports to the parent. A parent that runs the
-	// first release drops a child that reports more than maxSourcePending.
+	// maxReported is the maximum number of pending refs in the reports to the parent. It is below
+	// maxSourcePending, because a parent that runs the first version of fanout drops a child that reports more
+	// than that.
 	maxReported = 190_000
-	// targetReported is how many remain when some are withheld. It is lower, so that this happens rarely.
+	// targetReported is how many pending refs remain listed when some must be withheld. It is lower than
+	// maxReported, so that this is rarely necessary.
 	targetReported = 170_000
 )
 
-// budget bounds the pending refs that a table shows to its readers.
+// budget counts the pending refs that a table sends to its readers, and those that it withholds.
 type budget struct {
 	limit, target      int
 	listed             int // pending refs that readers get
@@ -32,7 +38,7 @@ type budget struct {
 	withheld           map[string]*withheldRefs
 }
 
-// withheldRefs describes the refs of one site that readers don't get. There is at least one.
+// withheldRefs describes the pending refs of one site that readers do not get.
 type withheldRefs struct {
 	from  uint64 // the lowest revision at which there may be one
 	count int
@@ -42,7 +48,8 @@ func newBudget() budget {
 	return budget{limit: maxReported, target: targetReported, withheld: map[string]*withheldRefs{}}
 }
 
-// hasSpace reports whether enough withheld refs fit again to make a balance worthwhile.
+// hasSpace reports whether enough withheld refs would fit again to make a balance worthwhile. That is so if
+// all of them fit, or if the listed refs have shrunk by a quarter since the last balance.
 func (b *budget) hasSpace() bool {
 	all := b.listed
 	for _, w := range b.withheld {
@@ -51,7 +58,8 @@ func (b *budget) hasSpace() bool {
 	return all > b.listed && (all <= b.target || b.listed < b.listedAfterBalance-b.listedAfterBalance/4)
 }
 
-// countPending counts a pending ref that was added or changed, and reports whether readers get it.
+// countPending updates the counts for a pending ref that is new or has changed. It reports whether readers get
+// the ref.
 func (t *Table) countPending(e *entry, isNew bool) bool {
 	switch {
 	case isNew:
@@ -63,11 +71,12 @@ func (t *Table) countPending(e *entry, isNew bool) bool {
 		e.withheld = false
 		t.countReleased(e.name)
 	}
+
 	t.budget.listed++
 	return true
 }
 
-// countRemoved counts a pending ref that is removed.
+// countRemoved updates the counts for a pending ref that is being removed.
 func (t *Table) countRemoved(e *entry) {
 	if !e.withheld {
 		t.budget.listed--
@@ -77,28 +86,32 @@ func (t *Table) countRemoved(e *entry) {
 	t.countReleased(e.name)
 }
 
-// countReleased removes one ref from the count of withheld refs. After the last one, the site's list is complete,
-// and the site's entry is sent again to report it.
+// countReleased records that one ref of a site is no longer withheld. After the last one, the site's list is
+// complete, so the site's entry is sent again to report that.
 func (t *Table) countReleased(site string) {
 	w := t.budget.withheld[site]
 	w.count--
 	if w.count > 0 {
 		return
 	}
+
 	delete(t.budget.withheld, site)
 	if e := t.sites[site]; e.hasMessage() {
 		t.bump(e)
 	}
 }
 
-// balance withholds refs when there are too many, and reports some again when there is space. The reader has
-// read up to sequence number seen. Entries that it has not read yet are moved after the removals, so that it
-// never has much more than the budget.
+// balance withholds pending refs if too many are listed, and lists withheld ones again if there is space. The
+// calling reader has read up to the sequence number readSeq.
+//
+// To a reader, a withheld ref looks like a removal. The refs that the reader has not read yet are moved behind
+// those removals, so that it never holds much more than the limit.
 func (t *Table) balance(readSeq uint64) {
 	b := &t.budget
 	if b.listed <= b.limit && !b.hasSpace() {
 		return
 	}
+
 	revisionsBySite := map[string][]uint64{} // revisions of pending refs, by site
 	var lengths []int
 	for site, refs := range t.pending {
@@ -113,13 +126,17 @@ func (t *Table) balance(readSeq uint64) {
 			lengths = append(lengths, len(revisions))
 		}
 	}
-	var toResend []*entry // entries that the reader has not read yet
+
+	// Collect the listed refs that the reader has not read yet.
+	var toResend []*entry
 	t.bySeq.Ascend(&entry{seq: readSeq + 1}, func(e *entry) bool {
 		if e.kind == pendingEntry && !e.removed && !e.withheld {
 			toResend = append(toResend, e)
 		}
 		return true
 	})
+
+	// Cut every list that is longer than its fair share.
 	perSite := fairShare(lengths, b.target)
 	var changedSites []string
 	for site, revisions := range revisionsBySite {
@@ -134,23 +151,29 @@ func (t *Table) balance(readSeq uint64) {
 			changedSites = append(changedSites, site)
 		}
 	}
+
+	// Move the refs that the reader must still get behind the removals.
 	for _, e := range toResend {
 		if !e.withheld {
 			t.bump(e)
 			changedSites = append(changedSites, e.name)
 		}
 	}
+
+	// A site's entry must come after its refs: see the invariant of Table.
 	slices.Sort(changedSites)
 	for _, site := range slices.Compact(changedSites) { // see the invariant of Table
 		if e := t.sites[site]; e.hasMessage() {
 			t.bump(e)
 		}
 	}
+
 	b.listedAfterBalance = b.listed
 }
 
-// withhold withholds the refs of a site from a revision on. It returns those that readers must get again, and
-// reports whether anything changed.
+// withhold withholds a site's refs whose revision is from or higher, and lists the others. released has the
+// refs that were withheld before and are listed now. The caller must send them again. changed reports whether
+// more refs are withheld, or the gap begins at another revision.
 func (t *Table) withhold(site string, from uint64) (released []*entry, changed bool) {
 	previous := t.budget.withheld[site]
 	count := 0
@@ -158,6 +181,7 @@ func (t *Table) withhold(site string, from uint64) (released []*entry, changed b
 		if e.removed {
 			continue
 		}
+
 		hide := e.revision() >= from
 		if hide {
 			count++
@@ -173,6 +197,7 @@ func (t *Table) withhold(site string, from uint64) (released []*entry, changed b
 		}
 		e.withheld = hide
 	}
+
 	delete(t.budget.withheld, site)
 	if count > 0 {
 		t.budget.withheld[site] = &withheldRefs{from, count}
@@ -180,8 +205,8 @@ func (t *Table) withhold(site string, from uint64) (released []*entry, changed b
 	return released, changed || previous != nil && previous.from != from
 }
 
-// fairShare returns how many entries each list may keep, so that at most total are kept and only the longest
-// lists are shortened.
+// fairShare returns the length to which lists must be cut, so that they have at most total entries together
+// and only the longest are shortened. It returns math.MaxInt if all lists fit. It sorts lengths.
 func fairShare(lengths []int, total int) int {
 	slices.Sort(lengths)
 	for i, n := range lengths {
@@ -194,9 +219,11 @@ func fairShare(lengths []int, total int) int {
 	return math.MaxInt
 }
 
+// revision returns the revision of an entry that holds a pending ref.
 func (e *entry) revision() uint64 { return e.msg.(*treev1.PendingRef).GetRevision() }
 
-// asReported returns a site's health as readers get it.
+// asReported returns a site's health as Diff sends it: masked if the site is cloned, and with the gap that its
+// withheld refs leave.
 func (t *Table) asReported(h *treev1.SiteHealth) *treev1.SiteHealth {
 	h = t.maskIfCloned(h)
 	if w := t.budget.withheld[h.GetSite()]; w != nil {
@@ -205,7 +232,8 @@ func (t *Table) asReported(h *treev1.SiteHealth) *treev1.SiteHealth {
 	return h
 }
 
-// withGapsFrom returns a site's health with a list of pending refs that is complete only below a revision.
+// withGapsFrom returns a site's health, marked so that its list of pending refs is complete only below the
+// revision from. It does not modify h.
 func withGapsFrom(h *treev1.SiteHealth, from uint64) *treev1.SiteHealth {
 	if h.GetPendingFrom() > 0 && h.GetPendingFrom() <= from {
 		return h
@@ -215,13 +243,16 @@ func withGapsFrom(h *treev1.SiteHealth, from uint64) *treev1.SiteHealth {
 	return h
 }
 
-// What one child can store is bounded, in entries and in bytes, whatever it sends. When it has much, its texts
-// are stored in short. When it has too much, pending refs are left out, and pending_from of their sites shows it.
+// The rest of this file limits what one child group can store in a table, in entries and in bytes, whatever it
+// sends. When a child uses much space, its texts are shortened. When it uses too much, pending refs are
+// dropped, and PendingFrom of their sites shows the gap.
 
-// maxShortText is the maximum length of a text that is stored in short.
+// maxShortText is the length in bytes to which withShortTexts shortens a text.
 const maxShortText = 160
 
-// fit returns a message as it can be stored in an entry for a source, or false if there is no space.
+// fit checks whether a source has space for a message, and returns the message in the form in which it must be
+// stored. It returns false if there is no space. e is the entry that the message would replace, and may be
+// nil.
 func (t *Table) fit(source *Source, e *entry, kind entryKind, msg proto.Message) (proto.Message, bool) {
 	maxEntries := maxSourceSites
 	maxBytes := maxSourceBytes
@@ -238,6 +269,7 @@ func (t *Table) fit(source *Source, e *entry, kind entryKind, msg proto.Message)
 		oldCount = 1
 		oldSize = e.size
 	}
+
 	if source.bytes > shortTextsFrom {
 		msg = withShortTexts(msg)
 	}
@@ -249,9 +281,11 @@ func (t *Table) fit(source *Source, e *entry, kind entryKind, msg proto.Message)
 	return msg, true
 }
 
-// withShortTexts returns a message whose texts for people are short.
+// withShortTexts returns a smaller copy of a message. It shortens the texts for people, and drops the fields
+// that are only displayed.
 func withShortTexts(m proto.Message) proto.Message {
 	m = proto.Clone(m)
+
 	var condition *treev1.Trouble
 	texts := []*string{}
 	switch m := m.(type) {
@@ -279,6 +313,7 @@ func withShortTexts(m proto.Message) proto.Message {
 		m.FallbackParents = nil
 		m.Troubles = nil // likewise
 	}
+
 	if condition != nil {
 		condition.Message = ""
 		condition.Error = ""
@@ -286,13 +321,14 @@ func withShortTexts(m proto.Message) proto.Message {
 		condition.MendSentence = nil
 		texts = append(texts, &condition.Summary, &condition.Mend)
 	}
+
 	for _, text := range texts {
 		*text = message.ShortenTo(*text, maxShortText)
 	}
 	return m
 }
 
-// noteDropped records that a pending ref of a site was not stored.
+// noteDropped records that a site's pending ref with that revision was not stored for lack of space.
 func (s *Source) noteDropped(site string, revision uint64) {
 	if s.droppedFrom == nil {
 		s.droppedFrom = map[string]uint64{}
@@ -302,18 +338,21 @@ func (s *Source) noteDropped(site string, revision uint64) {
 	}
 }
 
-// withDroppedGaps returns a site's health from a source, marked with the gaps that noteDropped recorded.
+// withDroppedGaps returns a site's health from a source, marked with the gap that noteDropped has recorded. If
+// the table has all pending refs of the site again, it forgets the gap.
 func (t *Table) withDroppedGaps(s *Source, h *treev1.SiteHealth) *treev1.SiteHealth {
 	from, ok := s.droppedFrom[h.GetSite()]
 	if !ok {
 		return h
 	}
+
 	listed := uint64(0)
 	for _, e := range t.pending[h.GetSite()] {
 		if !e.removed {
 			listed++
 		}
 	}
+
 	if h.GetPendingFrom() == 0 && h.GetPendingTotal() <= listed {
 		delete(s.droppedFrom, h.GetSite()) // all pending refs are listed again
 		return h

@@ -14,10 +14,15 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// GroupsBelow returns the groups below that report now, in the form in which the catalog stores them.
+// This file connects the table with the catalog's list of groups. The leader stores the groups that report in the
+// catalog, and it marks the groups and sites of the catalog that do not report as unreachable.
+
+// GroupsBelow returns the groups below group whose source is connected, in the form in which the catalog
+// stores them. They are ordered by path.
 func (t *Table) GroupsBelow(group string) []*catalogv1.Group {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	var out []*catalogv1.Group
 	for path, e := range t.groups {
 		// Only a report of the group's own root lists its sites.
@@ -37,20 +42,22 @@ func (t *Table) GroupsBelow(group string) []*catalogv1.Group {
 			})
 		}
 	}
+
 	slices.SortFunc(out, func(a, b *catalogv1.Group) int { return strings.Compare(a.Path, b.Path) })
 	return out
 }
 
-// Shape returns a number that changes whenever the result of GroupsBelow does, or the leftovers of a site. A push
-// does not change it.
+// Shape returns a counter that changes whenever the result of GroupsBelow or the leftovers of a site change.
+// Leftovers are tags that a site still serves, although its group no longer subscribes to them. A push does
+// not change the counter, so the leader can use it to skip comparing the groups with the catalog.
 func (t *Table) Shape() uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.shape
 }
 
-// hasSameShape reports whether a report on a group has the same as its entry in all that the catalog stores, and in
-// whether the group is away.
+// hasSameShape reports whether a group's new health g agrees with its entry in all fields that the catalog
+// stores, and in whether the group is lost.
 func hasSameShape(e *entry, g *treev1.GroupHealth) bool {
 	was, _ := e.msg.(*treev1.GroupHealth)
 	return was != nil && maps.Equal(was.Labels, g.Labels) && was.Keep == g.Keep && was.Lost == g.Lost &&
@@ -58,8 +65,8 @@ func hasSameShape(e *entry, g *treev1.GroupHealth) bool {
 		slices.EqualFunc(was.Sites, g.Sites, func(a, b *catalogv1.GroupSite) bool { return proto.Equal(a, b) })
 }
 
-// hasSameLeftovers reports whether a site's report and its entry agree on the repositories with leftovers, and on the
-// subscription for which that is known.
+// hasSameLeftovers reports whether a site's new health h agrees with its entry on which repositories have
+// leftovers, and on the subscription for which the site has listed them.
 func hasSameLeftovers(e *entry, h *treev1.SiteHealth) bool {
 	last, _ := e.msg.(*treev1.SiteHealth)
 	was := last.GetLeftovers()
@@ -69,7 +76,8 @@ func hasSameLeftovers(e *entry, h *treev1.SiteHealth) bool {
 		was.GetFilterSum() == now.GetFilterSum() && proto.Equal(was.GetFollowed(), now.GetFollowed())
 }
 
-// FromCatalogGroup returns the health of a group as far as the catalog has it. It has no state.
+// FromCatalogGroup returns the health of a group with only the fields that the catalog stores. Its state is
+// empty.
 func FromCatalogGroup(g *catalogv1.Group) *treev1.GroupHealth {
 	return &treev1.GroupHealth{
 		Group:    g.Path,
@@ -82,16 +90,17 @@ func FromCatalogGroup(g *catalogv1.Group) *treev1.GroupHealth {
 	}
 }
 
-// MarkMissing marks what the catalog has and no source has reported as unreachable: the groups below, with
-// their sites, and the other sites of this group.
+// MarkMissing adds entries in the state Unreachable for the groups and sites on which no source has reported.
+// It covers the catalog's groups with their sites, and absentMembers, which are sites of this group. It also
+// removes such entries again when the catalog no longer has them.
 func (t *Table) MarkMissing(snap *catalog.Snapshot, group string, absentMembers []*catalogv1.GroupSite,
 	reason string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	seqBefore := t.seq
+
 	markSites := func(group string, list []*catalogv1.GroupSite) {
 		for _, s := range list {
-
 			if e := t.ensureSite(s.Site); e.seq == 0 || e.removed {
 				t.set(e, &treev1.SiteHealth{
 					Site:         s.Site,
@@ -103,6 +112,7 @@ func (t *Table) MarkMissing(snap *catalog.Snapshot, group string, absentMembers 
 			}
 		}
 	}
+
 	markSites(group, absentMembers)
 	for g := range snap.Groups() {
 		if e := t.ensureGroup(g.Path); e.seq == 0 || e.removed {
@@ -114,14 +124,15 @@ func (t *Table) MarkMissing(snap *catalog.Snapshot, group string, absentMembers 
 			t.set(e, h, nil)
 		}
 	}
+
 	t.dropForgotten(snap, group)
 	if t.seq != seqBefore {
 		t.Changed.Notify()
 	}
 }
 
-// dropForgotten removes entries that came from the catalog, not from a report, and that the catalog no longer
-// has.
+// dropForgotten removes the groups and sites that the catalog no longer has, if no current report backs their
+// entries.
 func (t *Table) dropForgotten(snap *catalog.Snapshot, ownGroup string) {
 	isForgotten := func(group string) bool {
 		_, known := snap.Group(group)
@@ -140,6 +151,7 @@ func (t *Table) dropForgotten(snap *catalog.Snapshot, ownGroup string) {
 			t.remove(e)
 		}
 	}
+
 	for path, e := range t.groups {
 		if !e.removed && (e.source == nil || e.msg.(*treev1.GroupHealth).GetLost()) && isForgotten(path) {
 			t.remove(e)
@@ -147,11 +159,12 @@ func (t *Table) dropForgotten(snap *catalog.Snapshot, ownGroup string) {
 	}
 }
 
-// Forget removes a group and those below it.
+// Forget removes a group and all groups below it, with their sites.
 func (t *Table) Forget(group string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	seqBefore := t.seq
+
 	for _, e := range t.sites {
 		if !e.removed && grouppath.Within(e.msg.(*treev1.SiteHealth).GetGroup(), group) {
 			t.remove(e)
@@ -162,16 +175,19 @@ func (t *Table) Forget(group string) {
 			t.remove(e)
 		}
 	}
+
 	t.pruneRemoved()
 	if t.seq != seqBefore {
 		t.Changed.Notify()
 	}
 }
 
-// MarkRefused records why a group is refused, and reports whether that is new.
+// MarkRefused marks a group as unreachable, because its attempt to attach was refused for reason. It reports
+// whether that has changed the table.
 func (t *Table) MarkRefused(g *catalogv1.Group, reason string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	e := t.ensureGroup(g.Path)
 	h := FromCatalogGroup(g)
 	if e.hasMessage() {
@@ -180,6 +196,7 @@ func (t *Table) MarkRefused(g *catalogv1.Group, reason string) bool {
 			return false // it is attached through another group
 		}
 	}
+
 	h.State = Unreachable
 	h.Reason = message.Shorten(reason)
 	h.Lost = true

@@ -12,16 +12,24 @@ import (
 	"github.com/fanout-io/fanout/internal/names/states"
 )
 
-// SetCloned sets the sites and groups that several agents claim to be, each with the reason for readers. It replaces
-// what was set before. The reports of those sites stay as they are, and count again afterwards.
+// A site is cloned if several agents claim to be that site, for example after a machine was copied. A group is
+// cloned if several agents claim to lead it. No program can tell which agent is the real one, so the reports of
+// neither count.
+
+// SetCloned replaces the set of cloned sites and groups. reasons maps the name of a site, or the path of a
+// group, to the reason that readers get. The stored reports of those sites are not changed, so they count
+// again when the clone is gone.
 func (t *Table) SetCloned(reasons map[string]string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if maps.Equal(reasons, t.clonedReasons) {
 		return
 	}
+
 	before := t.clonedReasons
 	t.clonedReasons = reasons
+
+	// Readers must get the sites again whose reason has changed.
 	for _, e := range t.sites {
 		if h, _ := e.msg.(*treev1.SiteHealth); e.hasMessage() && clonedReason(before, h) != clonedReason(reasons, h) {
 			t.bump(e)
@@ -30,22 +38,24 @@ func (t *Table) SetCloned(reasons map[string]string) {
 	t.Changed.Notify()
 }
 
-// clonedReason looks a site up by its name and by its group. Only paths have a slash; that of headquarters has none,
-// and may be the name of a site.
+// clonedReason returns why a site or its group counts as cloned, or "" if neither does.
 func clonedReason(reasons map[string]string, h *treev1.SiteHealth) string {
+	// The path of headquarters has no slash, so it may equal the name of a site. It must not be looked up.
 	if !strings.Contains(h.GetGroup(), "/") {
 		return reasons[h.GetSite()]
 	}
 	return cmp.Or(reasons[h.GetSite()], reasons[h.GetGroup()])
 }
 
-// maskIfCloned returns a site's health, or what is left of it if it is not known which agent is the site. With revision
-// 0 no reader takes anything for delivered there, whatever the reader's version.
+// maskIfCloned returns a site's health. If the site is cloned, it returns a copy that reports the clone and no
+// progress. The copy has revision 0, so that no reader treats any ref as delivered there, whatever version the
+// reader runs.
 func (t *Table) maskIfCloned(h *treev1.SiteHealth) *treev1.SiteHealth {
 	reason := clonedReason(t.clonedReasons, h)
 	if reason == "" {
 		return h
 	}
+
 	h = proto.CloneOf(h)
 	h.Cloned = true
 	h.Revision = 0

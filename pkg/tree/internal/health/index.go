@@ -19,36 +19,43 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// A site with many pending refs also reports an index, which has the state of each of them. A revision belongs
-// to one record, and every root above has that record. So the index names refs by their revisions, in runs: a
-// ref costs about two bytes, and neighbours cost nothing.
+// A site with many pending refs lists only some of them, so it also reports an index, which has the state of
+// each.
 //
-// The index is split into blocks of revisions, and only a block that changed is sent again. A block travels as a
-// pending ref without a repository and with revision 0. So groups of earlier releases pass it on, and no group
-// withholds it. The site's health has the sum of all blocks, by which a reader knows that it has them all.
+// A revision belongs to exactly one record, and every leader above the site has that record. So the index
+// identifies refs by their revisions, with run-length encoding. A ref costs about two bytes, and refs with
+// consecutive revisions cost nothing more.
+//
+// The index is split into blocks of revisions, and only a block that has changed is sent again. A block is
+// sent as a PendingRef without a repository and with revision 0. So groups that run older versions forward it,
+// and no group withholds it. The site's health has the XOR of the checksums of all blocks (IndexSum), with
+// which a reader can verify that it has them all.
 
 const (
-	// indexThreshold is the number of pending refs above which a site reports an index. Shorter lists arrive whole,
-	// unless a child has more than 1,700 sites below it: see targetReported.
+	// indexThreshold is the number of pending refs above which a site reports an index. Shorter lists arrive
+	// complete, unless a child has more than 1,700 sites below it: see targetReported.
 	indexThreshold = 100
 	// blockSize is the number of revisions in a block.
 	blockSize = 1024
 )
 
-// Catalog has the records to which revisions belong.
+// Catalog looks up the records to which revisions belong. A *catalog.Snapshot implements it.
 type Catalog interface {
 	Get(catalog.Ref) (*catalogv1.Record, bool)
 	Since(revision uint64) iter.Seq[*catalogv1.Record]
 }
 
-// refKind is what the index has of a ref.
+// refKind is the part of a pending ref's state that the index stores. The fields are as in treev1.PendingRuns.
+// The checksum of a block depends on their order.
 type refKind struct {
 	state, cause, exactCause  string
 	pushed, referrers, unread bool
-	// servesWanted and servesOther tell what the tag shows. Without both, it is missing.
+	// servesWanted means that the tag points to the image that the site should have, and servesOther that it
+	// points to another image. If neither is set, the tag is missing.
 	servesWanted, servesOther bool
 }
 
+// kindOf returns the kind of a pending ref at a site of group. rec is the ref's record, and may be nil.
 func kindOf(r *treev1.PendingRef, rec *catalogv1.Record, group string) refKind {
 	hasTag := r.GetDigest() != ""
 	isWanted := hasTag && rec != nil && r.GetDigest() == catalog.ShownBy(rec, group)
@@ -64,12 +71,17 @@ func kindOf(r *treev1.PendingRef, rec *catalogv1.Record, group string) refKind {
 	}
 }
 
+// kindOfRuns returns the kind of the refs in r.
 func kindOfRuns(r *treev1.PendingRuns) refKind {
 	return refKind{r.GetState(), r.GetCause(), r.GetExactCause(), r.GetPushed(), r.GetReferrers(), r.GetUnread(),
 		r.GetShowsWanted(), r.GetShowsOther()}
 }
 
-// encodeRuns returns the message for the refs of this kind in a block. Their revisions must be sorted.
+// encodeRuns returns the message for the refs of this kind in one block. revisions must be sorted, and may
+// have duplicates.
+//
+// The runs are pairs of counts: revisions to skip, and revisions to include. For example, the offsets 3, 4, 5
+// and 9 from the start of the block are encoded as 3, 3, 3, 1.
 func (k refKind) encodeRuns(block uint64, revisions []uint64) *treev1.PendingRuns {
 	r := &treev1.PendingRuns{
 		State:       k.state,
@@ -81,6 +93,7 @@ func (k refKind) encodeRuns(block uint64, revisions []uint64) *treev1.PendingRun
 		ShowsWanted: k.servesWanted,
 		ShowsOther:  k.servesOther,
 	}
+
 	next := block * blockSize
 	for _, revision := range slices.Compact(slices.Clone(revisions)) {
 		if revision != next || len(r.Runs) == 0 {
@@ -92,7 +105,7 @@ func (k refKind) encodeRuns(block uint64, revisions []uint64) *treev1.PendingRun
 	return r
 }
 
-// briefRef returns a pending ref of this kind, without details.
+// briefRef returns a pending ref of this kind, without a name and without details.
 func (k refKind) briefRef() *treev1.PendingRef {
 	p := &treev1.PendingRef{
 		State:     k.state,
@@ -107,8 +120,11 @@ func (k refKind) briefRef() *treev1.PendingRef {
 	return p
 }
 
-// makeIndex returns the blocks of a site's index by their keys, and sets their sum in h.
+// makeIndex returns the blocks of this site's index, and sets report.IndexSum. The key of a block is its
+// "repository:tag", in which the repository is empty. It returns nil if the site has too few pending refs to
+// need an index.
 func (l *Ledger) makeIndex(report *treev1.SiteHealth, environment *env.Env) map[string]*treev1.PendingRef {
+	// Encode the blocks again that have changed.
 	for block := range l.staleBlocks {
 		kinds, id := l.revisions[block], ":"+blockName(block)
 		if len(kinds) == 0 {
@@ -126,6 +142,7 @@ func (l *Ledger) makeIndex(report *treev1.SiteHealth, environment *env.Env) map[
 		l.blocks[id] = blockMsg
 	}
 	clear(l.staleBlocks)
+
 	report.IndexSum = 0
 	if l.byName.Len() <= env.Bound(environment, indexThreshold) {
 		return nil
@@ -136,29 +153,33 @@ func (l *Ledger) makeIndex(report *treev1.SiteHealth, environment *env.Env) map[
 	return l.blocks
 }
 
+// blockName returns the name of a block, which its message has in the place of a tag.
 func blockName(block uint64) string { return strconv.FormatUint(block, 10) }
 
 // isBlock reports whether a pending ref is a block of an index.
 func isBlock(p *treev1.PendingRef) bool { return len(p.GetIndex()) > 0 }
 
-// storedIndex has the blocks of one site that a table stores.
+// storedIndex has the blocks of one site's index that a table has received.
 type storedIndex struct {
 	sum    uint64
 	blocks map[string]*treev1.PendingRef // by name
 }
 
-// updateIndex keeps the indexes up to date when the message of an entry is replaced; nil: it is removed.
+// updateIndex updates t.indexes before the message of an entry is replaced with next. next is nil if the entry
+// is being removed. It does nothing unless the old or the new message is a block.
 func (t *Table) updateIndex(e *entry, next proto.Message) {
 	oldRef, _ := e.msg.(*treev1.PendingRef)
 	newRef, _ := next.(*treev1.PendingRef)
 	if !isBlock(oldRef) && !isBlock(newRef) {
 		return
 	}
+
 	index := t.indexes[e.name]
 	if index == nil {
 		index = &storedIndex{blocks: map[string]*treev1.PendingRef{}}
 		t.indexes[e.name] = index
 	}
+
 	index.sum ^= oldRef.GetIndexSum() ^ newRef.GetIndexSum()
 	delete(index.blocks, oldRef.GetTag())
 	if isBlock(newRef) {
@@ -169,14 +190,15 @@ func (t *Table) updateIndex(e *entry, next proto.Message) {
 	}
 }
 
-// hasWholeIndex reports whether the table has the whole index that belongs to the health of a site.
+// hasWholeIndex reports whether the table has exactly the blocks that belong to a site's health.
 func (t *Table) hasWholeIndex(h *treev1.SiteHealth) bool {
 	x := t.indexes[h.GetSite()]
 	return x != nil && x.sum == h.GetIndexSum()
 }
 
-// withIndex returns the health of a site for a reader that also reads the index. With the whole index, the
-// list has no gaps. With a part of it, nothing follows from a list with gaps.
+// withIndex returns the health of a site for a reader that also consults the index. If the table has the whole
+// index, the index fills the gaps of the list, so the result reports no gaps. If the table has only a part of
+// it, and the list has gaps, the result marks the whole list as incomplete.
 func (t *Table) withIndex(h *treev1.SiteHealth) *treev1.SiteHealth {
 	isWhole := t.hasWholeIndex(h)
 	if h.GetIndexSum() == 0 || isWhole && !HasGaps(h) {
@@ -194,16 +216,18 @@ func (t *Table) withIndex(h *treev1.SiteHealth) *treev1.SiteHealth {
 	return h
 }
 
-// HasGaps reports whether a ref may be pending at a site although its report lacks it.
+// HasGaps reports whether a ref may be pending at a site although the site's list does not have it.
 func HasGaps(h *treev1.SiteHealth) bool { return h.GetPendingFrom() > 0 || h.GetUnlistedBelow() > 0 }
 
-// indexSnapshot is the whole index of a site at one moment.
+// indexSnapshot is a copy of the whole index of a site, with the health to which it belongs. It can be read
+// without the table's lock.
 type indexSnapshot struct {
 	health *treev1.SiteHealth
 	blocks map[string]*treev1.PendingRef
 }
 
-// readIndex returns the index of a site; nil: the table does not have all of it.
+// readIndex returns a snapshot of a site's index. It returns nil if the table does not have all of it. The
+// caller must hold t.mu.
 func (t *Table) readIndex(site string) *indexSnapshot {
 	e := t.sites[site]
 	if !e.hasMessage() || !t.hasWholeIndex(e.msg.(*treev1.SiteHealth)) {
@@ -212,13 +236,15 @@ func (t *Table) readIndex(site string) *indexSnapshot {
 	return &indexSnapshot{e.msg.(*treev1.SiteHealth), maps.Clone(t.indexes[site].blocks)}
 }
 
-// find returns the ref of a record if the index has it, else nil.
+// find returns the pending ref of a record, without details. It returns nil if the index does not have the
+// record's revision.
 func (x *indexSnapshot) find(rec *catalogv1.Record) *treev1.PendingRef {
 	revision := rec.GetRevision()
 	for _, r := range x.blocks[blockName(revision/blockSize)].GetIndex() {
 		if !inRuns(r.GetRuns(), revision%blockSize) {
 			continue
 		}
+
 		p := kindOfRuns(r).briefRef()
 		p.Site = x.health.GetSite()
 		p.Repository = rec.GetRepository()
@@ -233,7 +259,8 @@ func (x *indexSnapshot) find(rec *catalogv1.Record) *treev1.PendingRef {
 	return nil
 }
 
-// inRuns reports whether runs include an offset from the start of their block.
+// inRuns reports whether runs include the revision at an offset from the start of their block. See encodeRuns
+// for the encoding.
 func inRuns(runs []uint32, offset uint64) bool {
 	end := uint64(0)
 	for i, n := range runs {

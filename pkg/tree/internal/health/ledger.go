@@ -12,9 +12,11 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// Ledger has the pending refs of this site as it reports them. It is told each change, and keeps the refs sorted and
-// the index up to date. So a report costs the same for a million refs as for a few thousand. It is in memory only, and
-// not safe for concurrent use.
+// Ledger holds the pending refs of this site, from which the site makes its reports. Update gives it each
+// change, and it keeps the refs sorted and the index (see index.go) up to date. So a report costs the same for
+// a million refs as for a few thousand.
+//
+// A Ledger is in memory only, and is not safe for concurrent use.
 type Ledger struct {
 	group    string
 	position *catalogv1.Position // of the catalog that the refs were compared with
@@ -28,23 +30,27 @@ type Ledger struct {
 	staleBlocks map[uint64]bool                 // blocks whose revisions have changed
 }
 
-// lane is the refs in one state that one rollout changes, or that none does.
+// lane identifies the pending refs that are in the same state and belong to the same rollout. rollout is empty
+// for the refs that no rollout changes.
 type lane struct{ state, rollout string }
 
-// ownRef is a pending ref of this site, with what its record says.
+// ownRef is a pending ref of this site, with the values that the ledger has derived from its record.
 type ownRef struct {
 	*treev1.PendingRef
-	recordRevision uint64 // the revision of the record; 0: the catalog does not have it
+	// recordRevision is the revision of the ref's record. It is 0 if the catalog has no record.
+	recordRevision uint64
 	kind           unique.Handle[refKind]
 	lane           unique.Handle[lane]
 }
 
+// id returns the ref as "repository:tag".
 func (r *ownRef) id() string { return r.GetRepository() + ":" + r.GetTag() }
 
 func compareNames(x, y *ownRef) int {
 	return cmp.Or(strings.Compare(x.Repository, y.Repository), strings.Compare(x.Tag, y.Tag))
 }
 
+// newestFirst orders refs by descending revision, and then by name.
 func newestFirst(x, y *ownRef) int {
 	if c := cmp.Compare(y.Revision, x.Revision); c != 0 {
 		return c
@@ -52,11 +58,12 @@ func newestFirst(x, y *ownRef) int {
 	return compareNames(x, y)
 }
 
+// sortedBy returns an empty set that is ordered by compare.
 func sortedBy(compare func(x, y *ownRef) int) sorted.Set[*ownRef] {
 	return sorted.New(func(x, y *ownRef) bool { return compare(x, y) < 0 })
 }
 
-// NewLedger returns the empty ledger of a site in a group.
+// NewLedger returns an empty ledger for a site in group.
 func NewLedger(group string) *Ledger {
 	return &Ledger{
 		group:       group,
@@ -68,17 +75,21 @@ func NewLedger(group string) *Ledger {
 	}
 }
 
+// find returns the ledger's pending ref with that name, or nil if the ref is not pending.
 func (l *Ledger) find(ref catalog.Ref) *ownRef {
 	r, _ := l.byName.Get(&ownRef{PendingRef: &treev1.PendingRef{Repository: ref.Repository, Tag: ref.Tag}})
 	return r
 }
 
-// Update applies changes, in which nil is a ref that is no longer pending. The ledger keeps the values, so nobody may
-// modify them. snap must not be older than they are. replaced is called for each ref that differs.
+// Update applies changes to the ledger. A nil value means that the ref is no longer pending. The ledger keeps
+// the values, so the caller must not modify them afterwards. snap must not be older than the changes.
+//
+// onChange is called for each ref whose value is replaced, with the old and the new value. Either may be nil.
 func (l *Ledger) Update(
 	snap *catalog.Snapshot, changes map[catalog.Ref]*treev1.PendingRef, onChange func(was, now *treev1.PendingRef),
 ) {
 	l.followCatalog(snap)
+
 	for ref, p := range changes {
 		var was *treev1.PendingRef
 		old := l.find(ref)
@@ -92,7 +103,8 @@ func (l *Ledger) Update(
 	}
 }
 
-// followCatalog looks again at the refs whose records may have changed.
+// followCatalog derives the kind and the lane again for the refs whose records may have changed since the last
+// call.
 func (l *Ledger) followCatalog(snap *catalog.Snapshot) {
 	previous := l.position
 	current := snap.Position()
@@ -104,6 +116,7 @@ func (l *Ledger) followCatalog(snap *catalog.Snapshot) {
 		}
 		return
 	}
+
 	for rec := range snap.Since(previous.GetRevision()) {
 		if rec.GetRevision() > current.GetRevision() {
 			break // a resync has brought it
@@ -114,7 +127,7 @@ func (l *Ledger) followCatalog(snap *catalog.Snapshot) {
 	}
 }
 
-// replace replaces a ref. Both old and p may be nil.
+// replace removes old from the ledger and adds p. Either may be nil.
 func (l *Ledger) replace(old *ownRef, p *treev1.PendingRef, records Catalog) {
 	if old != nil {
 		laneKey := old.lane.Value()
@@ -128,6 +141,7 @@ func (l *Ledger) replace(old *ownRef, p *treev1.PendingRef, records Catalog) {
 	if p == nil {
 		return
 	}
+
 	rec, _ := records.Get(catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()})
 	laneKey := lane{state: p.GetState()}
 	if releases := rec.GetReleases(); len(releases) > 0 {
@@ -142,19 +156,22 @@ func (l *Ledger) replace(old *ownRef, p *treev1.PendingRef, records Catalog) {
 	l.updateRevisions(r, true)
 }
 
-// updateRevisions adds the revisions of a ref to the index, or removes them.
+// updateRevisions adds the revisions of a ref to the index if add is true, and removes them otherwise.
 func (l *Ledger) updateRevisions(r *ownRef, add bool) {
-	// They differ for a moment after a record has changed. A reader may have either record.
+	// For a short time after a record has changed, the ref's revision differs from that of its record. A
+	// reader may have either record, so the index has both revisions.
 	for _, revision := range slices.Compact([]uint64{r.GetRevision(), r.recordRevision}) {
 		if revision == 0 {
 			continue
 		}
+
 		block := revision / blockSize
 		k := r.kind.Value()
 		l.staleBlocks[block] = true
 		if l.revisions[block] == nil {
 			l.revisions[block] = map[refKind][]uint64{}
 		}
+
 		kinds := l.revisions[block]
 		if i, _ := slices.BinarySearch(kinds[k], revision); add {
 			kinds[k] = slices.Insert(kinds[k], i, revision)
@@ -164,8 +181,10 @@ func (l *Ledger) updateRevisions(r *ownRef, add bool) {
 	}
 }
 
-// listCandidates returns the refs that a site may list, and those that mark where the list has gaps. The newest come first.
+// listCandidates returns the refs that listRefs must look at, with the newest first. These are the refs at
+// both ends of each lane that a report may list, and some more that show where the gaps of the list begin.
 func (l *Ledger) listCandidates() (refs []*ownRef) {
+	// take appends the first n refs that the iterator each yields.
 	take := func(each func(func(*ownRef) bool), n int) {
 		each(func(r *ownRef) bool {
 			refs = append(refs, r)
@@ -173,17 +192,19 @@ func (l *Ledger) listCandidates() (refs []*ownRef) {
 			return n > 0
 		})
 	}
+
 	for key, laneRefs := range l.lanes {
 		take(laneRefs.Scan, maxDetailed+1)
 		if isOpen(key.state) {
 			take(laneRefs.Reverse, 2*maxOldest) // fewer than maxOldest open refs have details
 		}
 	}
+
 	slices.SortFunc(refs, newestFirst)
 	return slices.Compact(refs)
 }
 
-// count returns the number of refs in a state.
+// count returns the number of pending refs in a state.
 func (l *Ledger) count(state string) (n uint64) {
 	for key, laneRefs := range l.lanes {
 		if key.state == state {

@@ -13,15 +13,15 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// IsUnpublished reports whether a pending ref at a site of headquarters is a push or a deletion that is not
-// published yet, or may be one.
+// IsUnpublished reports whether a pending ref at a site of headquarters is, or may be, a push or a deletion
+// that is not published yet.
 func IsUnpublished(p *treev1.PendingRef) bool {
 	return states.Of(p) == states.Unpublished || states.Of(p) == states.Held &&
 		(p.GetPushed() || p.GetTrouble().GetCause() == cause.Deletion)
 }
 
-// isDrifted reports whether the registry differs from the catalog and the settings leave it like that, as
-// with most deletions.
+// isDrifted reports whether the registry differs from the catalog for a ref, and the settings leave it that
+// way. That applies to most deletions.
 func isDrifted(p *treev1.PendingRef) bool { return states.Of(p) == states.Drifted }
 
 func countUnpublished(refs []*treev1.PendingRef) (n uint64) {
@@ -33,12 +33,16 @@ func countUnpublished(refs []*treev1.PendingRef) (n uint64) {
 	return n
 }
 
-// Unpublished returns the pushes at a group's own sites that are not published.
+// Unpublished returns what the registries of a group's own sites may have that the catalog lacks. That is a
+// list of the refs that are unpublished or have drifted, and a list of the registries that may have pushes
+// which nobody has seen yet. Both lists are limited. It is called at headquarters.
 func (t *Table) Unpublished(group string) *treev1.Unpublished {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	out := &treev1.Unpublished{}
-	var covered []string // the sites whose registry another member reads
+	// covered has the sites whose registry is shared with another member, and that member can read it.
+	var covered []string
 	for name, e := range t.sites {
 		if e.removed || e.msg.(*treev1.SiteHealth).GetGroup() != group {
 			continue
@@ -66,6 +70,7 @@ func (t *Table) Unpublished(group string) *treev1.Unpublished {
 		default:
 			covered = append(covered, h.GetSharesRegistryWith()...)
 		}
+
 		for _, e := range t.pending[name] {
 			if e.removed {
 				continue
@@ -85,6 +90,7 @@ func (t *Table) Unpublished(group string) *treev1.Unpublished {
 		return strings.Compare(x.GetSite(), y.GetSite())
 	})
 	out.Unread = out.Unread[:min(len(out.Unread), maxUnread)]
+
 	out.Total = countUnpublished(out.Refs)
 	slices.SortFunc(out.Refs, compareUnpublished)
 	out.Refs = out.Refs[:min(len(out.Refs), maxUnpublished)]
@@ -94,8 +100,8 @@ func (t *Table) Unpublished(group string) *treev1.Unpublished {
 	return out
 }
 
-// compareUnpublished sorts refs that will be published before those that the settings leave as they are, and
-// newer ones first.
+// compareUnpublished orders the refs that will be published before the refs that have drifted. Within each
+// part, newer refs come first.
 func compareUnpublished(x, y *treev1.PendingRef) int {
 	rank := func(p *treev1.PendingRef) int {
 		if isDrifted(p) {
@@ -108,7 +114,7 @@ func compareUnpublished(x, y *treev1.PendingRef) int {
 			y.GetRepository()+":"+y.GetTag()+" "+y.GetSite()))
 }
 
-// summarize returns a ref without the fields that change with each attempt, and with short texts.
+// summarize returns a copy of a ref with short texts, and without the fields that change with each attempt.
 func summarize(p *treev1.PendingRef) *treev1.PendingRef {
 	out := &treev1.PendingRef{
 		Site:           p.GetSite(),
@@ -124,6 +130,7 @@ func summarize(p *treev1.PendingRef) *treev1.PendingRef {
 		Unread:         p.GetUnread(),
 		ReasonSentence: ifShort(p.GetReasonSentence()),
 	}
+
 	if t := p.GetTrouble(); t != nil {
 		out.Trouble = &treev1.Trouble{
 			Cause:           t.GetCause(),
@@ -137,7 +144,8 @@ func summarize(p *treev1.PendingRef) *treev1.PendingRef {
 	return out
 }
 
-// ifShort returns a sentence, or nil if summary shortens its text.
+// ifShort returns s, or nil if its text is so long that summarize shortens it. The sentence would then no
+// longer match the text beside it.
 func ifShort(s *treev1.Sentence) *treev1.Sentence {
 	if len(s.GetText()) > maxReportedText {
 		return nil
@@ -145,7 +153,7 @@ func ifShort(s *treev1.Sentence) *treev1.Sentence {
 	return s
 }
 
-// Bounds of the messages.
+// Limits of a treev1.Unpublished message.
 const (
 	maxUnpublished      = 100 // refs that the leader of headquarters reports to its members
 	maxUnpublishedBelow = 20  // refs that a child group receives, as its link may be slow
@@ -153,7 +161,8 @@ const (
 	maxReportedText     = 300 // bytes of one text
 )
 
-// InScope returns the part for a child with a demand.
+// InScope returns the part of u that concerns a child group: the refs in the repositories of its demand, and
+// all unread registries.
 func InScope(u *treev1.Unpublished, demand *catalogv1.Scope) *treev1.Unpublished {
 	out := &treev1.Unpublished{Unread: u.GetUnread()}
 	for _, p := range u.GetRefs() {
@@ -167,17 +176,19 @@ func InScope(u *treev1.Unpublished, demand *catalogv1.Scope) *treev1.Unpublished
 	return out
 }
 
-// CheckUnpublished validates a report from another agent, and bounds it.
+// CheckUnpublished validates a message from another agent, and shortens its texts in place.
 func CheckUnpublished(u *treev1.Unpublished) error {
 	if len(u.GetRefs()) > maxUnpublished || len(u.GetUnread()) > maxUnread {
 		return message.Errorf("%d unpublished pushes and %d unreadable registries", len(u.GetRefs()),
 			len(u.GetUnread()))
 	}
+
 	for _, r := range u.GetUnread() {
 		if r == nil || !message.ValidText(r.GetSite()) ||
 			r.GetSince() != nil && r.GetSince().CheckValid() != nil {
 			return message.Errorf("an unreadable registry of site %.80q", r.GetSite())
 		}
 	}
+
 	return checkUpdate(&treev1.HealthUpdate{Pending: u.GetRefs()})
 }
