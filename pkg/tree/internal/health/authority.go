@@ -29,7 +29,11 @@ func (t *Table) mayReportGroup(s *Source, group string) bool {
 
 // mayReportSiteOf reports whether a source may report on a site as a member of group.
 func (t *Table) mayReportSiteOf(s *Source, site, group string) bool {
-	if s.site != "" && (site != s.site || group != s.group) || !grouppath.Within(group, s.group) {
+	isItself := site == s.site && group == s.group
+	if s.site != "" && !isItself {
+		return false
+	}
+	if !grouppath.Within(group, s.group) {
 		return false
 	}
 	return t.mayReportSite(s, site)
@@ -49,7 +53,10 @@ func (t *Table) mayReportSite(s *Source, site string) bool {
 	}
 
 	e := t.sites[site]
-	if e == nil || e.removed || e.source == s || e.source == nil || !e.source.live {
+	if e == nil || e.removed {
+		return true
+	}
+	if e.source == s || !e.hasLiveSource() {
 		return true
 	}
 
@@ -61,7 +68,13 @@ func (t *Table) mayReportSite(s *Source, site string) bool {
 // isCloser reports whether a is a live source that is closer to the leaves of the tree than b. It is closer if
 // its group is deeper, or if it reports on one site and b on a whole subtree. a may be nil.
 func isCloser(a, b *Source) bool {
-	return a != nil && a != b && a.live && (len(a.group) > len(b.group) || a.site != "" && b.site == "")
+	if a == nil || a == b || !a.live {
+		return false
+	}
+
+	isDeeper := len(a.group) > len(b.group)
+	isNarrower := a.site != "" && b.site == ""
+	return isDeeper || isNarrower
 }
 
 // readCatalog refreshes t.groupsOf and t.newest from the catalog. Merge calls it once for each update.
@@ -79,12 +92,21 @@ func (t *Table) readCatalog() {
 // that site in a group elsewhere in the tree, unless the site seems to have moved.
 func (t *Table) mayClaimSite(s *Source, site string) bool {
 	groups := t.groupsOf[site]
-	inside := func(above string) bool {
-		return slices.ContainsFunc(groups, func(g string) bool { return grouppath.Within(g, above) })
+	isListedWithin := func(top string) bool {
+		return slices.ContainsFunc(groups, func(g string) bool { return grouppath.Within(g, top) })
 	}
-	return len(groups) == 0 || site == s.childLeader || inside(s.group) ||
-		slices.ContainsFunc(t.groupsOf[s.childLeader], inside) ||
-		!slices.ContainsFunc(groups, func(g string) bool { return !t.isGone(g) })
+	if len(groups) == 0 || site == s.childLeader || isListedWithin(s.group) {
+		return true
+	}
+
+	// The child's leader is listed at the same place, so the site has moved along with it.
+	if slices.ContainsFunc(t.groupsOf[s.childLeader], isListedWithin) {
+		return true
+	}
+
+	// The site may also have moved if all groups that list it have been away for a long time.
+	isPresent := func(g string) bool { return !t.isGone(g) }
+	return !slices.ContainsFunc(groups, isPresent)
 }
 
 // isGone reports whether a group has been out of contact for at least GoneAfter, so that its sites may have
@@ -93,7 +115,7 @@ func (t *Table) isGone(group string) bool {
 	away := time.Since(t.began)
 	if e := t.groups[group]; e.hasMessage() {
 		h := e.msg.(*treev1.GroupHealth)
-		if e.source != nil && e.source.live && !h.GetLost() {
+		if e.hasLiveSource() && !h.GetLost() {
 			return false
 		}
 		if h.GetLastContact().IsValid() {
@@ -115,7 +137,9 @@ func (t *Table) warnIfForeignSite(s *Source, site string) {
 // withoutForeignSites returns the health of a group without the members that belong to other groups. It does
 // not modify g.
 func (t *Table) withoutForeignSites(s *Source, g *treev1.GroupHealth) *treev1.GroupHealth {
-	isForeign := func(m *catalogv1.GroupSite) bool { return t.isMember(m.GetSite()) || !t.mayClaimSite(s, m.GetSite()) }
+	isForeign := func(m *catalogv1.GroupSite) bool {
+		return t.isMember(m.GetSite()) || !t.mayClaimSite(s, m.GetSite())
+	}
 	if !slices.ContainsFunc(g.GetSites(), isForeign) {
 		return g
 	}

@@ -32,16 +32,20 @@ const (
 
 // budget counts the pending refs that a table sends to its readers, and those that it withholds.
 type budget struct {
-	limit, target      int
-	listed             int // pending refs that readers get
-	listedAfterBalance int // listed, listedAfterBalance the last balance
-	withheld           map[string]*withheldRefs
+	// limit and target are maxReported and targetReported, except in tests.
+	limit, target int
+	// listed is the number of pending refs that readers get.
+	listed int
+	// listedAfterBalance is the value of listed at the end of the last balance.
+	listedAfterBalance int
+	// withheld has an item for each site that has withheld refs.
+	withheld map[string]*withheldRefs
 }
 
 // withheldRefs describes the pending refs of one site that readers do not get.
 type withheldRefs struct {
-	from  uint64 // the lowest revision at which there may be one
-	count int
+	from  uint64 // no withheld ref has a lower revision
+	count int    // at least 1
 }
 
 func newBudget() budget {
@@ -55,7 +59,12 @@ func (b *budget) hasSpace() bool {
 	for _, w := range b.withheld {
 		all += w.count
 	}
-	return all > b.listed && (all <= b.target || b.listed < b.listedAfterBalance-b.listedAfterBalance/4)
+
+	hasWithheld := all > b.listed
+	allFit := all <= b.target
+	hasShrunk := b.listed < b.listedAfterBalance-b.listedAfterBalance/4
+	worthBalancing := allFit || hasShrunk
+	return hasWithheld && worthBalancing
 }
 
 // countPending updates the counts for a pending ref that is new or has changed. It reports whether readers get
@@ -63,11 +72,13 @@ func (b *budget) hasSpace() bool {
 func (t *Table) countPending(e *entry, isNew bool) bool {
 	switch {
 	case isNew:
+	// A new ref is listed until a balance withholds it.
 	case !e.withheld:
 		return true
 	case e.revision() >= t.budget.withheld[e.name].from:
 		return false
 	default:
+		// The ref's revision is now below the gap of its site's list, so the list must have it.
 		e.withheld = false
 		t.countReleased(e.name)
 	}
@@ -112,7 +123,7 @@ func (t *Table) balance(readSeq uint64) {
 		return
 	}
 
-	revisionsBySite := map[string][]uint64{} // revisions of pending refs, by site
+	revisionsBySite := map[string][]uint64{}
 	var lengths []int
 	for site, refs := range t.pending {
 		var revisions []uint64
@@ -162,7 +173,7 @@ func (t *Table) balance(readSeq uint64) {
 
 	// A site's entry must come after its refs: see the invariant of Table.
 	slices.Sort(changedSites)
-	for _, site := range slices.Compact(changedSites) { // see the invariant of Table
+	for _, site := range slices.Compact(changedSites) {
 		if e := t.sites[site]; e.hasMessage() {
 			t.bump(e)
 		}
@@ -200,9 +211,10 @@ func (t *Table) withhold(site string, from uint64) (released []*entry, changed b
 
 	delete(t.budget.withheld, site)
 	if count > 0 {
-		t.budget.withheld[site] = &withheldRefs{from, count}
+		t.budget.withheld[site] = &withheldRefs{from: from, count: count}
 	}
-	return released, changed || previous != nil && previous.from != from
+	hasGapMoved := previous != nil && previous.from != from
+	return released, changed || hasGapMoved
 }
 
 // fairShare returns the length to which lists must be cut, so that they have at most total entries together
@@ -264,7 +276,10 @@ func (t *Table) fit(source *Source, e *entry, kind entryKind, msg proto.Message)
 		maxEntries = maxSourceGroups
 	case siteEntry:
 	}
-	oldCount, oldSize := 0, 0
+
+	// The entry that is replaced makes room, if it counts for the same source.
+	oldCount := 0
+	oldSize := 0
 	if e != nil && e.source != nil && e.source.usage == source.usage {
 		oldCount = 1
 		oldSize = e.size
@@ -274,7 +289,9 @@ func (t *Table) fit(source *Source, e *entry, kind entryKind, msg proto.Message)
 		msg = withShortTexts(msg)
 	}
 	growth := proto.Size(msg) + entryOverheadBytes - oldSize
-	if *source.counter(kind)-oldCount >= maxEntries || growth > 0 && source.bytes+growth > maxBytes {
+	hasTooManyEntries := *source.counter(kind)-oldCount >= maxEntries
+	hasTooManyBytes := growth > 0 && source.bytes+growth > maxBytes
+	if hasTooManyEntries || hasTooManyBytes {
 		source.warnOnce("excess", "it reports more than is stored: its lists are shortened")
 		return nil, false
 	}
@@ -302,7 +319,7 @@ func withShortTexts(m proto.Message) proto.Message {
 		m.RegistryNames = nil
 		m.Platforms = nil
 		m.SharesRegistryWith = nil
-		m.Down = nil // only displayed
+		m.Down = nil
 		if len(m.Faults) > 0 {
 			m.Faults = m.Faults[:1]
 			texts = append(texts, &m.Faults[0])
@@ -311,7 +328,7 @@ func withShortTexts(m proto.Message) proto.Message {
 		texts = append(texts, &m.Reason)
 		m.Parents = nil
 		m.FallbackParents = nil
-		m.Troubles = nil // likewise
+		m.Troubles = nil
 	}
 
 	if condition != nil {

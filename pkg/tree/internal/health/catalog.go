@@ -25,22 +25,24 @@ func (t *Table) GroupsBelow(group string) []*catalogv1.Group {
 
 	var out []*catalogv1.Group
 	for path, e := range t.groups {
-		// Only a report of the group's own root lists its sites.
-		if h, _ := e.msg.(*treev1.GroupHealth); !e.removed && grouppath.Below(path, group) && e.source != nil &&
-			e.source.live &&
-			len(h.GetSites()) > 0 {
-			sites := slices.SortedFunc(slices.Values(h.Sites),
-				func(a, b *catalogv1.GroupSite) int { return strings.Compare(a.GetSite(), b.GetSite()) })
-			out = append(out, &catalogv1.Group{
-				Path:     path,
-				Labels:   h.Labels,
-				Demand:   catalog.Union(h.Demand),
-				Sites:    sites,
-				Keep:     h.Keep,
-				KeepRule: h.KeepRule,
-				Own:      h.Own,
-			})
+		if e.removed || !grouppath.Below(path, group) || !e.hasLiveSource() {
+			continue
 		}
+		h, _ := e.msg.(*treev1.GroupHealth)
+		if len(h.GetSites()) == 0 {
+			continue // only a report from the group's own leader lists its sites
+		}
+
+		bySite := func(a, b *catalogv1.GroupSite) int { return strings.Compare(a.GetSite(), b.GetSite()) }
+		out = append(out, &catalogv1.Group{
+			Path:     path,
+			Labels:   h.Labels,
+			Demand:   catalog.Union(h.Demand),
+			Sites:    slices.SortedFunc(slices.Values(h.Sites), bySite),
+			Keep:     h.Keep,
+			KeepRule: h.KeepRule,
+			Own:      h.Own,
+		})
 	}
 
 	slices.SortFunc(out, func(a, b *catalogv1.Group) int { return strings.Compare(a.Path, b.Path) })
@@ -59,21 +61,33 @@ func (t *Table) Shape() uint64 {
 // hasSameShape reports whether a group's new health g agrees with its entry in all fields that the catalog
 // stores, and in whether the group is lost.
 func hasSameShape(e *entry, g *treev1.GroupHealth) bool {
-	was, _ := e.msg.(*treev1.GroupHealth)
-	return was != nil && maps.Equal(was.Labels, g.Labels) && was.Keep == g.Keep && was.Lost == g.Lost &&
-		proto.Equal(was.Demand, g.Demand) && proto.Equal(was.KeepRule, g.KeepRule) && proto.Equal(was.Own, g.Own) &&
-		slices.EqualFunc(was.Sites, g.Sites, func(a, b *catalogv1.GroupSite) bool { return proto.Equal(a, b) })
+	old, _ := e.msg.(*treev1.GroupHealth)
+	if old == nil {
+		return false
+	}
+
+	sameSite := func(a, b *catalogv1.GroupSite) bool { return proto.Equal(a, b) }
+	return maps.Equal(old.Labels, g.Labels) &&
+		old.Keep == g.Keep &&
+		old.Lost == g.Lost &&
+		proto.Equal(old.Demand, g.Demand) &&
+		proto.Equal(old.KeepRule, g.KeepRule) &&
+		proto.Equal(old.Own, g.Own) &&
+		slices.EqualFunc(old.Sites, g.Sites, sameSite)
 }
 
 // hasSameLeftovers reports whether a site's new health h agrees with its entry on which repositories have
 // leftovers, and on the subscription for which the site has listed them.
 func hasSameLeftovers(e *entry, h *treev1.SiteHealth) bool {
 	last, _ := e.msg.(*treev1.SiteHealth)
-	was := last.GetLeftovers()
-	now := h.GetLeftovers()
+	before := last.GetLeftovers()
+	after := h.GetLeftovers()
+
 	sameRepository := func(x, y *treev1.LeftoverTag) bool { return x.GetRepository() == y.GetRepository() }
-	return slices.EqualFunc(was.GetTags(), now.GetTags(), sameRepository) && slices.Equal(was.GetUnlisted(), now.GetUnlisted()) &&
-		was.GetFilterSum() == now.GetFilterSum() && proto.Equal(was.GetFollowed(), now.GetFollowed())
+	return slices.EqualFunc(before.GetTags(), after.GetTags(), sameRepository) &&
+		slices.Equal(before.GetUnlisted(), after.GetUnlisted()) &&
+		before.GetFilterSum() == after.GetFilterSum() &&
+		proto.Equal(before.GetFollowed(), after.GetFollowed())
 }
 
 // FromCatalogGroup returns the health of a group with only the fields that the catalog stores. Its state is
@@ -138,22 +152,32 @@ func (t *Table) dropForgotten(snap *catalog.Snapshot, ownGroup string) {
 		_, known := snap.Group(group)
 		return !known && group != ownGroup
 	}
-	hasLeft := func(group, site string) bool { // the site left a group that is away, or that others report on
+	// hasLeft finds a site that has left a group while that group is away, or while others report on it.
+	hasLeft := func(group, site string) bool {
 		g, known := snap.Group(group)
-		return known && !slices.ContainsFunc(g.Sites,
-			func(s *catalogv1.GroupSite) bool { return s.Site == site })
+		isSite := func(s *catalogv1.GroupSite) bool { return s.Site == site }
+		return known && !slices.ContainsFunc(g.Sites, isSite)
 	}
+
 	for name, e := range t.sites {
-		if e.removed || e.source != nil && e.msg.(*treev1.SiteHealth).GetState() != Unknown {
+		if e.removed {
 			continue
 		}
-		if group := e.msg.(*treev1.SiteHealth).GetGroup(); isForgotten(group) || hasLeft(group, name) {
+		h := e.msg.(*treev1.SiteHealth)
+		if e.source != nil && h.GetState() != Unknown {
+			continue // a source has reported on the site
+		}
+		if isForgotten(h.GetGroup()) || hasLeft(h.GetGroup(), name) {
 			t.remove(e)
 		}
 	}
 
 	for path, e := range t.groups {
-		if !e.removed && (e.source == nil || e.msg.(*treev1.GroupHealth).GetLost()) && isForgotten(path) {
+		if e.removed {
+			continue
+		}
+		isAway := e.source == nil || e.msg.(*treev1.GroupHealth).GetLost()
+		if isAway && isForgotten(path) {
 			t.remove(e)
 		}
 	}
@@ -192,8 +216,8 @@ func (t *Table) MarkRefused(g *catalogv1.Group, reason string) bool {
 	h := FromCatalogGroup(g)
 	if e.hasMessage() {
 		h = proto.CloneOf(e.msg.(*treev1.GroupHealth))
-		if e.source != nil && e.source.live && !h.Lost {
-			return false // it is attached through another group
+		if e.hasLiveSource() && !h.Lost {
+			return false // the group is attached through another group
 		}
 	}
 

@@ -31,7 +31,8 @@ func (t *Table) SetCloned(reasons map[string]string) {
 
 	// Readers must get the sites again whose reason has changed.
 	for _, e := range t.sites {
-		if h, _ := e.msg.(*treev1.SiteHealth); e.hasMessage() && clonedReason(before, h) != clonedReason(reasons, h) {
+		h, _ := e.msg.(*treev1.SiteHealth)
+		if e.hasMessage() && clonedReason(before, h) != clonedReason(reasons, h) {
 			t.bump(e)
 		}
 	}

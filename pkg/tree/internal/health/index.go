@@ -73,8 +73,16 @@ func kindOf(r *treev1.PendingRef, rec *catalogv1.Record, group string) refKind {
 
 // kindOfRuns returns the kind of the refs in r.
 func kindOfRuns(r *treev1.PendingRuns) refKind {
-	return refKind{r.GetState(), r.GetCause(), r.GetExactCause(), r.GetPushed(), r.GetReferrers(), r.GetUnread(),
-		r.GetShowsWanted(), r.GetShowsOther()}
+	return refKind{
+		state:        r.GetState(),
+		cause:        r.GetCause(),
+		exactCause:   r.GetExactCause(),
+		pushed:       r.GetPushed(),
+		referrers:    r.GetReferrers(),
+		unread:       r.GetUnread(),
+		servesWanted: r.GetShowsWanted(),
+		servesOther:  r.GetShowsOther(),
+	}
 }
 
 // encodeRuns returns the message for the refs of this kind in one block. revisions must be sorted, and may
@@ -126,18 +134,22 @@ func (k refKind) briefRef() *treev1.PendingRef {
 func (l *Ledger) makeIndex(report *treev1.SiteHealth, environment *env.Env) map[string]*treev1.PendingRef {
 	// Encode the blocks again that have changed.
 	for block := range l.staleBlocks {
-		kinds, id := l.revisions[block], ":"+blockName(block)
+		kinds := l.revisions[block]
+		id := ":" + blockName(block)
 		if len(kinds) == 0 {
 			delete(l.revisions, block)
 			delete(l.blocks, id)
 			continue
 		}
+
+		// The kinds are sorted, so that equal refs always result in an equal block.
 		blockMsg := &treev1.PendingRef{Tag: blockName(block)}
-		inOrder := func(x, y refKind) int { return strings.Compare(fmt.Sprint(x), fmt.Sprint(y)) } // equal refs, equal blocks
+		inOrder := func(x, y refKind) int { return strings.Compare(fmt.Sprint(x), fmt.Sprint(y)) }
 		for _, k := range slices.SortedFunc(maps.Keys(kinds), inOrder) {
 			runs := k.encodeRuns(block, kinds[k])
 			hash := sha256.Sum256(fmt.Append(nil, block, k, runs.GetRuns()))
-			blockMsg.Index, blockMsg.IndexSum = append(blockMsg.Index, runs), blockMsg.IndexSum^binary.BigEndian.Uint64(hash[:])
+			blockMsg.Index = append(blockMsg.Index, runs)
+			blockMsg.IndexSum ^= binary.BigEndian.Uint64(hash[:])
 		}
 		l.blocks[id] = blockMsg
 	}
@@ -161,8 +173,8 @@ func isBlock(p *treev1.PendingRef) bool { return len(p.GetIndex()) > 0 }
 
 // storedIndex has the blocks of one site's index that a table has received.
 type storedIndex struct {
-	sum    uint64
-	blocks map[string]*treev1.PendingRef // by name
+	sum    uint64                        // XOR of the checksums of the blocks
+	blocks map[string]*treev1.PendingRef // by blockName
 }
 
 // updateIndex updates t.indexes before the message of an entry is replaced with next. next is nil if the entry
@@ -201,9 +213,13 @@ func (t *Table) hasWholeIndex(h *treev1.SiteHealth) bool {
 // it, and the list has gaps, the result marks the whole list as incomplete.
 func (t *Table) withIndex(h *treev1.SiteHealth) *treev1.SiteHealth {
 	isWhole := t.hasWholeIndex(h)
-	if h.GetIndexSum() == 0 || isWhole && !HasGaps(h) {
+	if h.GetIndexSum() == 0 {
+		return h // the site has no index
+	}
+	if isWhole && !HasGaps(h) {
 		return h
 	}
+
 	h = proto.CloneOf(h)
 	switch {
 	case isWhole:
@@ -230,10 +246,15 @@ type indexSnapshot struct {
 // caller must hold t.mu.
 func (t *Table) readIndex(site string) *indexSnapshot {
 	e := t.sites[site]
-	if !e.hasMessage() || !t.hasWholeIndex(e.msg.(*treev1.SiteHealth)) {
+	if !e.hasMessage() {
 		return nil
 	}
-	return &indexSnapshot{e.msg.(*treev1.SiteHealth), maps.Clone(t.indexes[site].blocks)}
+
+	h := e.msg.(*treev1.SiteHealth)
+	if !t.hasWholeIndex(h) {
+		return nil
+	}
+	return &indexSnapshot{health: h, blocks: maps.Clone(t.indexes[site].blocks)}
 }
 
 // find returns the pending ref of a record, without details. It returns nil if the index does not have the
@@ -266,7 +287,7 @@ func inRuns(runs []uint32, offset uint64) bool {
 	for i, n := range runs {
 		end += uint64(n)
 		if offset < end {
-			return i%2 == 1
+			return i%2 == 1 // runs at even positions are skipped, and those at odd positions are included
 		}
 	}
 	return false

@@ -18,16 +18,25 @@ import (
 //
 // A Ledger is in memory only, and is not safe for concurrent use.
 type Ledger struct {
-	group    string
-	position *catalogv1.Position // of the catalog that the refs were compared with
-	byName   sorted.Set[*ownRef]
-	lanes    map[lane]sorted.Set[*ownRef] // the newest first
-	// lastListed are those of the last report. The next one reuses them, so an unchanged ref is neither copied nor compared.
+	group string
+	// position is the position of the catalog with which the refs were last compared.
+	position *catalogv1.Position
+
+	// byName has all pending refs, ordered by name.
+	byName sorted.Set[*ownRef]
+	// lanes has the same refs by lane, each with the newest ref first.
+	lanes map[lane]sorted.Set[*ownRef]
+	// lastListed has the messages of the last report. The next report reuses them, so an unchanged ref is neither
+	// copied nor compared.
 	lastListed map[listing]*treev1.PendingRef
 
-	revisions   map[uint64]map[refKind][]uint64 // by block; sorted, and repeated if refs share one
-	blocks      map[string]*treev1.PendingRef   // by key
-	staleBlocks map[uint64]bool                 // blocks whose revisions have changed
+	// revisions has the content of the index: the sorted revisions of the refs, by block and kind. A revision is
+	// repeated if several refs have it.
+	revisions map[uint64]map[refKind][]uint64
+	// blocks has the encoded blocks of the index, by the keys that makeIndex returns.
+	blocks map[string]*treev1.PendingRef
+	// staleBlocks has the blocks whose revisions have changed since they were encoded.
+	staleBlocks map[uint64]bool
 }
 
 // lane identifies the pending refs that are in the same state and belong to the same rollout. rollout is empty
@@ -86,19 +95,19 @@ func (l *Ledger) find(ref catalog.Ref) *ownRef {
 //
 // onChange is called for each ref whose value is replaced, with the old and the new value. Either may be nil.
 func (l *Ledger) Update(
-	snap *catalog.Snapshot, changes map[catalog.Ref]*treev1.PendingRef, onChange func(was, now *treev1.PendingRef),
+	snap *catalog.Snapshot, changes map[catalog.Ref]*treev1.PendingRef, onChange func(before, after *treev1.PendingRef),
 ) {
 	l.followCatalog(snap)
 
 	for ref, p := range changes {
-		var was *treev1.PendingRef
+		var before *treev1.PendingRef
 		old := l.find(ref)
 		if old != nil {
-			was = old.PendingRef
+			before = old.PendingRef
 		}
-		if was != p {
+		if before != p {
 			l.replace(old, p, snap)
-			onChange(was, p)
+			onChange(before, p)
 		}
 	}
 }
@@ -109,8 +118,11 @@ func (l *Ledger) followCatalog(snap *catalog.Snapshot) {
 	previous := l.position
 	current := snap.Position()
 	l.position = current
-	if previous.GetEpoch() != current.GetEpoch() || previous.GetScope() != current.GetScope() ||
-		current.GetRevision()-previous.GetRevision() > uint64(l.byName.Len()) {
+
+	// Go through all refs if the two positions can't be compared, or if the catalog has more changes than the
+	// ledger has refs.
+	isComparable := previous.GetEpoch() == current.GetEpoch() && previous.GetScope() == current.GetScope()
+	if !isComparable || current.GetRevision()-previous.GetRevision() > uint64(l.byName.Len()) {
 		for _, r := range l.byName.Items() {
 			l.replace(r, r.PendingRef, snap)
 		}
@@ -119,7 +131,7 @@ func (l *Ledger) followCatalog(snap *catalog.Snapshot) {
 
 	for rec := range snap.Since(previous.GetRevision()) {
 		if rec.GetRevision() > current.GetRevision() {
-			break // a resync has brought it
+			break // a resync has brought this record ahead of the catalog's position
 		}
 		if r := l.find(catalog.RefOf(rec)); r != nil {
 			l.replace(r, r.PendingRef, snap)
@@ -150,7 +162,13 @@ func (l *Ledger) replace(old *ownRef, p *treev1.PendingRef, records Catalog) {
 	if l.lanes[laneKey] == nil {
 		l.lanes[laneKey] = sortedBy(newestFirst)
 	}
-	r := &ownRef{p, rec.GetRevision(), unique.Make(kindOf(p, rec, l.group)), unique.Make(laneKey)}
+
+	r := &ownRef{
+		PendingRef:     p,
+		recordRevision: rec.GetRevision(),
+		kind:           unique.Make(kindOf(p, rec, l.group)),
+		lane:           unique.Make(laneKey),
+	}
 	l.byName.Set(r)
 	l.lanes[laneKey].Set(r)
 	l.updateRevisions(r, true)
@@ -173,9 +191,13 @@ func (l *Ledger) updateRevisions(r *ownRef, add bool) {
 		}
 
 		kinds := l.revisions[block]
-		if i, _ := slices.BinarySearch(kinds[k], revision); add {
+		i, _ := slices.BinarySearch(kinds[k], revision)
+		if add {
 			kinds[k] = slices.Insert(kinds[k], i, revision)
-		} else if kinds[k] = slices.Delete(kinds[k], i, i+1); len(kinds[k]) == 0 {
+			continue
+		}
+		kinds[k] = slices.Delete(kinds[k], i, i+1)
+		if len(kinds[k]) == 0 {
 			delete(kinds, k)
 		}
 	}
@@ -196,7 +218,9 @@ func (l *Ledger) listCandidates() (refs []*ownRef) {
 	for key, laneRefs := range l.lanes {
 		take(laneRefs.Scan, maxDetailed+1)
 		if isOpen(key.state) {
-			take(laneRefs.Reverse, 2*maxOldest) // fewer than maxOldest open refs have details
+			// Refs with details are among the oldest ones too, but there are fewer than maxOldest of them. So twice
+			// that number reaches the first ref that is not listed.
+			take(laneRefs.Reverse, 2*maxOldest)
 		}
 	}
 

@@ -16,8 +16,11 @@ import (
 // IsUnpublished reports whether a pending ref at a site of headquarters is, or may be, a push or a deletion
 // that is not published yet.
 func IsUnpublished(p *treev1.PendingRef) bool {
-	return states.Of(p) == states.Unpublished || states.Of(p) == states.Held &&
-		(p.GetPushed() || p.GetTrouble().GetCause() == cause.Deletion)
+	state := states.Of(p)
+	if state == states.Held {
+		return p.GetPushed() || p.GetTrouble().GetCause() == cause.Deletion
+	}
+	return state == states.Unpublished
 }
 
 // isDrifted reports whether the registry differs from the catalog for a ref, and the settings leave it that
@@ -47,7 +50,9 @@ func (t *Table) Unpublished(group string) *treev1.Unpublished {
 		if e.removed || e.msg.(*treev1.SiteHealth).GetGroup() != group {
 			continue
 		}
-		switch h := e.msg.(*treev1.SiteHealth); {
+
+		h := e.msg.(*treev1.SiteHealth)
+		switch {
 		case h.GetRegistryType() == Witness:
 			continue
 		case h.GetState() == Unreachable:
@@ -80,12 +85,17 @@ func (t *Table) Unpublished(group string) *treev1.Unpublished {
 			}
 		}
 	}
+
+	// If a site can't read its registry and another member can, the other member's report is the more accurate one.
+	isCovered := func(r *treev1.UnreadRegistry) bool { return slices.Contains(covered, r.GetSite()) }
 	for _, r := range out.Unread {
-		if slices.Contains(covered, r.GetSite()) && !r.GetPolled() { // the other member knows better what is unpublished
-			out.Refs = slices.DeleteFunc(out.Refs, func(p *treev1.PendingRef) bool { return p.GetSite() == r.GetSite() })
+		if isCovered(r) && !r.GetPolled() {
+			isOfSite := func(p *treev1.PendingRef) bool { return p.GetSite() == r.GetSite() }
+			out.Refs = slices.DeleteFunc(out.Refs, isOfSite)
 		}
 	}
-	out.Unread = slices.DeleteFunc(out.Unread, func(r *treev1.UnreadRegistry) bool { return slices.Contains(covered, r.GetSite()) })
+	out.Unread = slices.DeleteFunc(out.Unread, isCovered)
+
 	slices.SortFunc(out.Unread, func(x, y *treev1.UnreadRegistry) int {
 		return strings.Compare(x.GetSite(), y.GetSite())
 	})
@@ -109,9 +119,13 @@ func compareUnpublished(x, y *treev1.PendingRef) int {
 		}
 		return 0
 	}
-	return cmp.Or(rank(x)-rank(y), y.GetSince().AsTime().Compare(x.GetSince().AsTime()),
-		strings.Compare(x.GetRepository()+":"+x.GetTag()+" "+x.GetSite(),
-			y.GetRepository()+":"+y.GetTag()+" "+y.GetSite()))
+	name := func(p *treev1.PendingRef) string { return p.GetRepository() + ":" + p.GetTag() + " " + p.GetSite() }
+
+	return cmp.Or(
+		rank(x)-rank(y),
+		y.GetSince().AsTime().Compare(x.GetSince().AsTime()),
+		strings.Compare(name(x), name(y)),
+	)
 }
 
 // summarize returns a copy of a ref with short texts, and without the fields that change with each attempt.
@@ -156,8 +170,8 @@ func ifShort(s *treev1.Sentence) *treev1.Sentence {
 // Limits of a treev1.Unpublished message.
 const (
 	maxUnpublished      = 100 // refs that the leader of headquarters reports to its members
-	maxUnpublishedBelow = 20  // refs that a child group receives, as its link may be slow
-	maxUnread           = 10  // registries
+	maxUnpublishedBelow = 20  // refs that a child group receives; fewer, since its link may be slow
+	maxUnread           = 10  // registries that may have unseen pushes
 	maxReportedText     = 300 // bytes of one text
 )
 
@@ -170,8 +184,10 @@ func InScope(u *treev1.Unpublished, demand *catalogv1.Scope) *treev1.Unpublished
 			out.Refs = append(out.Refs, p)
 		}
 	}
-	// Refs that are not listed may be in its scope, too.
-	out.Total = countUnpublished(out.Refs) + u.GetTotal() - min(countUnpublished(u.GetRefs()), u.GetTotal())
+
+	// The refs that u does not list may be in the child's demand too, so they count.
+	unlisted := u.GetTotal() - min(countUnpublished(u.GetRefs()), u.GetTotal())
+	out.Total = countUnpublished(out.Refs) + unlisted
 	out.Refs = out.Refs[:min(len(out.Refs), maxUnpublishedBelow)]
 	return out
 }
@@ -184,8 +200,8 @@ func CheckUnpublished(u *treev1.Unpublished) error {
 	}
 
 	for _, r := range u.GetUnread() {
-		if r == nil || !message.ValidText(r.GetSite()) ||
-			r.GetSince() != nil && r.GetSince().CheckValid() != nil {
+		hasInvalidTime := r.GetSince() != nil && r.GetSince().CheckValid() != nil
+		if r == nil || !message.ValidText(r.GetSite()) || hasInvalidTime {
 			return message.Errorf("an unreadable registry of site %.80q", r.GetSite())
 		}
 	}
