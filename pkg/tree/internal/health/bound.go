@@ -30,8 +30,8 @@ const (
 	targetReported = 170_000
 )
 
-// budget counts the pending refs that a table sends to its readers, and those that it withholds.
-type budget struct {
+// withholdingState counts the pending refs that a table sends to its readers, and those that it withholds.
+type withholdingState struct {
 	// limit and target are maxReported and targetReported, except in tests.
 	limit, target int
 	// listed is the number of pending refs that readers get.
@@ -48,21 +48,21 @@ type withheldRefs struct {
 	count int    // at least 1
 }
 
-func newBudget() budget {
-	return budget{limit: maxReported, target: targetReported, withheld: map[string]*withheldRefs{}}
+func newWithholdingState() withholdingState {
+	return withholdingState{limit: maxReported, target: targetReported, withheld: map[string]*withheldRefs{}}
 }
 
 // hasSpace reports whether enough withheld refs would fit again to make a balance worthwhile. That is so if
 // all of them fit, or if the listed refs have shrunk by a quarter since the last balance.
-func (b *budget) hasSpace() bool {
-	all := b.listed
-	for _, w := range b.withheld {
-		all += w.count
+func (s *withholdingState) hasSpace() bool {
+	all := s.listed
+	for _, withheld := range s.withheld {
+		all += withheld.count
 	}
 
-	hasWithheld := all > b.listed
-	allFit := all <= b.target
-	hasShrunk := b.listed < b.listedAfterBalance-b.listedAfterBalance/4
+	hasWithheld := all > s.listed
+	allFit := all <= s.target
+	hasShrunk := s.listed < s.listedAfterBalance-s.listedAfterBalance/4
 	worthBalancing := allFit || hasShrunk
 	return hasWithheld && worthBalancing
 }
@@ -75,7 +75,7 @@ func (t *Table) countPending(e *entry, isNew bool) bool {
 	// A new ref is listed until a balance withholds it.
 	case !e.withheld:
 		return true
-	case e.revision() >= t.budget.withheld[e.name].from:
+	case e.revision() >= t.withholding.withheld[e.name].from:
 		return false
 	default:
 		// The ref's revision is now below the gap of its site's list, so the list must have it.
@@ -83,14 +83,14 @@ func (t *Table) countPending(e *entry, isNew bool) bool {
 		t.countReleased(e.name)
 	}
 
-	t.budget.listed++
+	t.withholding.listed++
 	return true
 }
 
 // countRemoved updates the counts for a pending ref that is being removed.
 func (t *Table) countRemoved(e *entry) {
 	if !e.withheld {
-		t.budget.listed--
+		t.withholding.listed--
 		return
 	}
 	e.withheld = false
@@ -100,13 +100,13 @@ func (t *Table) countRemoved(e *entry) {
 // countReleased records that one ref of a site is no longer withheld. After the last one, the site's list is
 // complete, so the site's entry is sent again to report that.
 func (t *Table) countReleased(site string) {
-	w := t.budget.withheld[site]
+	w := t.withholding.withheld[site]
 	w.count--
 	if w.count > 0 {
 		return
 	}
 
-	delete(t.budget.withheld, site)
+	delete(t.withholding.withheld, site)
 	if e := t.sites[site]; e.hasMessage() {
 		t.bump(e)
 	}
@@ -118,8 +118,8 @@ func (t *Table) countReleased(site string) {
 // To a reader, a withheld ref looks like a removal. The refs that the reader has not read yet are moved behind
 // those removals, so that it never holds much more than the limit.
 func (t *Table) balance(readSeq uint64) {
-	b := &t.budget
-	if b.listed <= b.limit && !b.hasSpace() {
+	state := &t.withholding
+	if state.listed <= state.limit && !state.hasSpace() {
 		return
 	}
 
@@ -148,7 +148,7 @@ func (t *Table) balance(readSeq uint64) {
 	})
 
 	// Cut every list that is longer than its fair share.
-	perSite := fairShare(lengths, b.target)
+	perSite := fairShare(lengths, state.target)
 	var changedSites []string
 	for site, revisions := range revisionsBySite {
 		from := uint64(math.MaxUint64)
@@ -179,14 +179,14 @@ func (t *Table) balance(readSeq uint64) {
 		}
 	}
 
-	b.listedAfterBalance = b.listed
+	state.listedAfterBalance = state.listed
 }
 
 // withhold withholds a site's refs whose revision is from or higher, and lists the others. released has the
 // refs that were withheld before and are listed now. The caller must send them again. changed reports whether
 // more refs are withheld, or the gap begins at another revision.
 func (t *Table) withhold(site string, from uint64) (released []*entry, changed bool) {
-	previous := t.budget.withheld[site]
+	previous := t.withholding.withheld[site]
 	count := 0
 	for _, e := range t.pending[site] {
 		if e.removed {
@@ -199,19 +199,19 @@ func (t *Table) withhold(site string, from uint64) (released []*entry, changed b
 		}
 		switch {
 		case hide && !e.withheld:
-			t.budget.listed--
+			t.withholding.listed--
 			t.bump(e)
 			changed = true
 		case !hide && e.withheld:
-			t.budget.listed++
+			t.withholding.listed++
 			released = append(released, e)
 		}
 		e.withheld = hide
 	}
 
-	delete(t.budget.withheld, site)
+	delete(t.withholding.withheld, site)
 	if count > 0 {
-		t.budget.withheld[site] = &withheldRefs{from: from, count: count}
+		t.withholding.withheld[site] = &withheldRefs{from: from, count: count}
 	}
 	hasGapMoved := previous != nil && previous.from != from
 	return released, changed || hasGapMoved
@@ -238,7 +238,7 @@ func (e *entry) revision() uint64 { return e.msg.(*treev1.PendingRef).GetRevisio
 // withheld refs leave.
 func (t *Table) asReported(h *treev1.SiteHealth) *treev1.SiteHealth {
 	h = t.maskIfCloned(h)
-	if w := t.budget.withheld[h.GetSite()]; w != nil {
+	if w := t.withholding.withheld[h.GetSite()]; w != nil {
 		return withGapsFrom(h, w.from)
 	}
 	return h

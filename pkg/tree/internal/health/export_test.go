@@ -63,7 +63,9 @@ func (t *Fixture) SetCatalog(groups map[string][]string) {
 func (t *Fixture) SetItems(items int) { t.t.maxItems = items }
 
 // SetBudget bounds the pending refs that readers get: if there are more than most, all but target are withheld.
-func (t *Fixture) SetBudget(most, target int) { t.t.budget.limit, t.t.budget.target = most, target }
+func (t *Fixture) SetBudget(most, target int) {
+	t.t.withholding.limit, t.t.withholding.target = most, target
+}
 
 // Source returns the same table with another source.
 func (t *Fixture) Source(group string) *Fixture {

@@ -175,7 +175,7 @@ type Table struct {
 	indexes map[string]*storedIndex      // by site; their blocks are also entries in pending
 	bySeq   sorted.Set[*entry]           // all entries, ordered by sequence number
 
-	budget        budget
+	withholding   withholdingState
 	clonedReasons map[string]string // see SetCloned
 	// groupsOf and newest are the results of GroupsOf and Newest at the start of the last Merge.
 	groupsOf map[string][]string
@@ -187,7 +187,7 @@ func NewTable(isMember func(site string) bool) *Table {
 	return &Table{
 		isMember:     isMember,
 		maxItems:     maxUpdateItems,
-		budget:       newBudget(),
+		withholding:  newWithholdingState(),
 		began:        time.Now(),
 		usageByChild: map[string]*usage{},
 		indexes:      map[string]*storedIndex{},
