@@ -161,7 +161,7 @@ func (n *Node) startRaft(s *raftStores, layer raft.StreamLayer) (*raft.Raft, err
 		MsgpackUseNewTimeFormat: true,
 		MaxRPCsInFlight:         inFlight,
 	}), n.isStalled)
-	trans.Rest(interval, n.isStandby)
+	trans.ThrottleIdle(interval, n.isStandby)
 	n.campaign = trans.Campaign
 	machine := n.fsm.observedBy(n.cfg.Env.Applied)
 	r, err := raft.NewRaft(conf, machine, cache, s.disk, raftio.IndexedSnapshots{SnapshotStore: s.snaps}, trans)

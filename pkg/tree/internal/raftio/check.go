@@ -34,19 +34,19 @@ type Content struct {
 // snapshot and the entries after it. If any part is of a newer version, the error is boltfile.ErrNewer instead, because
 // this version can't judge the rest.
 func Check(dir string, content Content) error {
-	usable, newest, snapshotErr := checkSnapshots(filepath.Join(dir, "snapshots"), content)
+	usableIndex, newestIndex, snapshotErr := checkSnapshots(filepath.Join(dir, "snapshots"), content)
 	if snapshotErr != nil && !errors.Is(snapshotErr, boltfile.ErrDamaged) {
 		return snapshotErr
 	}
-	var last uint64
+	var lastIndex uint64
 	logErr := boltfile.Check(filepath.Join(dir, "raft.db"), func(tx *bbolt.Tx) (err error) {
-		last, err = checkLog(tx, usable, content)
+		lastIndex, err = checkLog(tx, usableIndex, content)
 		return cmp.Or(err, checkTerms(tx))
 	})
 	if err := cmp.Or(logErr, snapshotErr); err != nil {
 		return err
 	}
-	if usable < newest && (usable == 0 || last < newest) {
+	if usableIndex < newestIndex && (usableIndex == 0 || lastIndex < newestIndex) {
 		return fmt.Errorf("the newest snapshot in %s is %w", dir, boltfile.ErrDamaged)
 	}
 	return nil
@@ -68,7 +68,7 @@ func checkTerms(tx *bbolt.Tx) error {
 
 // checkLog checks all entries, and returns the last index. Those up to the snapshot count too, since a leader sends
 // them to other members. Only they may have gaps: a snapshot from the leader leaves one.
-func checkLog(tx *bbolt.Tx, snapshot uint64, content Content) (last uint64, damage error) {
+func checkLog(tx *bbolt.Tx, snapshotIndex uint64, content Content) (last uint64, damage error) {
 	log, err := boltfile.FlatBucket(tx, []byte("logs"))
 	if err != nil {
 		return 0, err
@@ -80,7 +80,7 @@ func checkLog(tx *bbolt.Tx, snapshot uint64, content Content) (last uint64, dama
 		}
 		index := binary.BigEndian.Uint64(key)
 		err := checkEntry(index, value, content)
-		switch next := max(last, snapshot) + 1; {
+		switch next := max(last, snapshotIndex) + 1; {
 		case errors.Is(err, boltfile.ErrNewer):
 			return 0, fmt.Errorf("entry %d: %w", index, err)
 		case damage != nil: // the loop only looks for newer entries now

@@ -32,7 +32,7 @@ func TestCheck_Snapshots(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		log, err := open(raftboltdb.Options{Path: filepath.Join(dir, "raft.db"), NoSync: true})
+		log, err := openStore(raftboltdb.Options{Path: filepath.Join(dir, "raft.db"), NoSync: true})
 		must(err)
 		for i := c.first; i <= 30; i++ {
 			must(log.StoreLog(&raft.Log{Index: i}))

@@ -16,11 +16,11 @@ import (
 )
 
 const (
-	// diskPause is the pause between attempts to write to a disk that fails.
-	diskPause = time.Second
-	// A write is stalled after minStall, or after twice the time of the slowest one within slowMemory, up to
+	// retryPause is the pause between attempts to write to a disk that fails.
+	retryPause = time.Second
+	// A write is stalled after minStall, or after twice the time of the slowest one within slowWriteMemory, up to
 	// maxStall. So a disk that is merely slow causes one election, and not one for each write.
-	minStall, maxStall, slowMemory = 15 * time.Second, 2 * time.Minute, time.Hour
+	minStall, maxStall, slowWriteMemory = 15 * time.Second, 2 * time.Minute, time.Hour
 )
 
 // ErrStalled means that a write has not returned for a long time.
@@ -44,28 +44,28 @@ type Disk struct {
 	log           *slog.Logger
 	// canYield reports whether raft may see that an append failed, and give up its leadership.
 	canYield func() bool
-	// changed is called when writes begin to fail or succeed again.
-	changed  func()
+	// onChange is called when writes begin to fail or succeed again.
+	onChange func()
 	stopped  chan struct{}
 	stopOnce sync.Once
 
-	// waiting is set while a leader repeats a write instead of yielding. For the others that is a disk that does not answer.
-	waiting atomic.Bool
+	// retryingAsLeader is set while a leader repeats a write instead of yielding. For the others that is a disk that does not answer.
+	retryingAsLeader atomic.Bool
 
-	mu      sync.Mutex
-	lastErr error
-	slowest time.Duration // of the recent writes
-	slowAt  time.Time     // when a write last took long
+	mu            sync.Mutex
+	lastErr       error
+	slowestWrite  time.Duration // of the recent writes
+	lastSlowWrite time.Time     // when a write last took long
 }
 
 // NewDisk returns a Disk that writes to store. fault is for tests, and may be nil.
-func NewDisk(store Store, injectFailure func(op string) error, log *slog.Logger, yields func() bool, changed func()) *Disk {
+func NewDisk(store Store, injectFailure func(op string) error, log *slog.Logger, canYield func() bool, onChange func()) *Disk {
 	return &Disk{
 		Store:         store,
 		injectFailure: injectFailure,
 		log:           log,
-		canYield:      yields,
-		changed:       changed,
+		canYield:      canYield,
+		onChange:      onChange,
 		stopped:       make(chan struct{}),
 	}
 }
@@ -78,19 +78,19 @@ func (d *Disk) Stop() { d.stopOnce.Do(func() { close(d.stopped) }) }
 func (d *Disk) Err() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.lastErr != nil && d.waiting.Load() {
+	if d.lastErr != nil && d.retryingAsLeader.Load() {
 		return ErrStalled
 	}
 	return d.lastErr
 }
 
-func (d *Disk) note(err error) {
+func (d *Disk) recordResult(err error) {
 	d.mu.Lock()
-	was := d.lastErr
+	previous := d.lastErr
 	d.lastErr = err
 	d.mu.Unlock()
 	switch {
-	case (was == nil) == (err == nil) && (was == ErrStalled) == (err == ErrStalled):
+	case (previous == nil) == (err == nil) && (previous == ErrStalled) == (err == ErrStalled):
 		return
 	case err != nil:
 		d.log.Warn("the raft log can't be written: this member takes no part in the group until it can",
@@ -98,16 +98,16 @@ func (d *Disk) note(err error) {
 	default:
 		d.log.Info("the raft log can be written again")
 	}
-	d.changed()
+	d.onChange()
 }
 
-// try writes once. A write that is stalled can't be given up, since it may still reach the log.
-func (d *Disk) try(op string, write func() error) (err error) {
+// writeOnce writes once. A write that is stalled can't be given up, since it may still reach the log.
+func (d *Disk) writeOnce(op string, write func() error) (err error) {
 	began := time.Now()
-	noted := make(chan struct{})
-	stall := time.AfterFunc(d.stallTime(), func() {
-		d.note(ErrStalled)
-		close(noted)
+	stallRecorded := make(chan struct{})
+	stallTimer := time.AfterFunc(d.stallTimeout(), func() {
+		d.recordResult(ErrStalled)
+		close(stallRecorded)
 	})
 	if d.injectFailure != nil {
 		err = d.injectFailure(op)
@@ -115,39 +115,39 @@ func (d *Disk) try(op string, write func() error) (err error) {
 	if err == nil {
 		err = write()
 	}
-	if !stall.Stop() {
-		<-noted
+	if !stallTimer.Stop() {
+		<-stallRecorded
 	}
 	if took := time.Since(began); took > minStall/2 && took < maxStall {
 		d.mu.Lock()
-		d.slowest = max(d.slowest, took)
-		d.slowAt = time.Now()
+		d.slowestWrite = max(d.slowestWrite, took)
+		d.lastSlowWrite = time.Now()
 		d.mu.Unlock()
 	}
-	d.note(err)
+	d.recordResult(err)
 	return err
 }
 
-func (d *Disk) stallTime() time.Duration {
+func (d *Disk) stallTimeout() time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if time.Since(d.slowAt) > slowMemory {
-		d.slowest = 0
+	if time.Since(d.lastSlowWrite) > slowWriteMemory {
+		d.slowestWrite = 0
 	}
-	return min(max(2*d.slowest, minStall), maxStall)
+	return min(max(2*d.slowestWrite, minStall), maxStall)
 }
 
-// retry writes until it succeeds or stop is called.
-func (d *Disk) retry(op string, write func() error) error {
+// writeWithRetries writes until it succeeds or stop is called.
+func (d *Disk) writeWithRetries(op string, write func() error) error {
 	for {
-		err := d.try(op, write)
+		err := d.writeOnce(op, write)
 		if err == nil {
 			return nil
 		}
 		select {
 		case <-d.stopped:
 			return err
-		case <-time.After(diskPause):
+		case <-time.After(retryPause):
 		}
 	}
 }
@@ -157,13 +157,13 @@ func (d *Disk) StoreLogs(logs []*raft.Log) error {
 	write := func() error { return d.Store.StoreLogs(logs) }
 	if d.canYield() {
 		if !slices.ContainsFunc(logs, func(l *raft.Log) bool { return l.Type == raft.LogConfiguration }) {
-			return d.try("raft.append", write)
+			return d.writeOnce("raft.append", write)
 		}
 		// Raft would use a list of members that it has not stored, and that no other member ever gets.
-		d.waiting.Store(true)
-		defer d.waiting.Store(false)
+		d.retryingAsLeader.Store(true)
+		defer d.retryingAsLeader.Store(false)
 	}
-	return d.retry("raft.append", write)
+	return d.writeWithRetries("raft.append", write)
 }
 
 // StoreLog implements raft.LogStore.
@@ -171,16 +171,16 @@ func (d *Disk) StoreLog(log *raft.Log) error { return d.StoreLogs([]*raft.Log{lo
 
 // Set implements raft.StableStore.
 func (d *Disk) Set(key, value []byte) error {
-	return d.retry("raft.set", func() error { return d.Store.Set(key, value) })
+	return d.writeWithRetries("raft.set", func() error { return d.Store.Set(key, value) })
 }
 
 // SetUint64 implements raft.StableStore. It doesn't write a value that is already stored, so that raft can
 // start on a full disk.
 func (d *Disk) SetUint64(key []byte, value uint64) error {
-	if held, err := d.GetUint64(key); err == nil && held == value {
+	if stored, err := d.GetUint64(key); err == nil && stored == value {
 		return nil
 	}
-	err := d.retry("raft.set", func() error { return d.Store.SetUint64(key, value) })
+	err := d.writeWithRetries("raft.set", func() error { return d.Store.SetUint64(key, value) })
 	if err != nil {
 		// Raft would panic, but it is being stopped: end its goroutine instead.
 		runtime.Goexit()

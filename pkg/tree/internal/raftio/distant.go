@@ -11,20 +11,20 @@ import (
 
 // This file adapts raft to a distant server without a vote, whose link is slow and metered.
 
-// resting answers raft's idle messages itself, of which there are twenty a second. That is safe only for a server
+// idleThrottle answers raft's idle messages itself, of which there are twenty a second. That is safe only for a server
 // without a vote: neither a commit nor the leader's lease depends on its answers.
-type resting struct {
-	interval time.Duration
-	applies  func(raft.ServerID) bool
+type idleThrottle struct {
+	interval  time.Duration
+	appliesTo func(raft.ServerID) bool
 
-	mu   sync.Mutex
-	last map[idleMessage]idleResult
+	mu     sync.Mutex
+	recent map[idleMessage]idleResult
 }
 
 // idleMessage identifies a request without entries: a heartbeat, or one that tells the commit index.
 type idleMessage struct {
-	to                     raft.ServerID
-	term, previous, commit uint64
+	to                              raft.ServerID
+	term, prevLogIndex, commitIndex uint64
 }
 
 type idleResult struct {
@@ -33,20 +33,20 @@ type idleResult struct {
 	err  error
 }
 
-// Rest sends equal requests without entries only once in an interval, to the servers for which applies returns true.
+// ThrottleIdle sends equal requests without entries only once in an interval, to the servers for which applies returns true.
 // It must be called before raft starts.
-func (t *transport) Rest(interval time.Duration, applies func(raft.ServerID) bool) {
-	t.rest = &resting{interval: interval, applies: applies, last: map[idleMessage]idleResult{}}
+func (t *transport) ThrottleIdle(interval time.Duration, appliesTo func(raft.ServerID) bool) {
+	t.throttle = &idleThrottle{interval: interval, appliesTo: appliesTo, recent: map[idleMessage]idleResult{}}
 }
 
 // sendIfDue calls send, or repeats the recent result of an equal request.
-func (r *resting) sendIfDue(id raft.ServerID, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+func (t *idleThrottle) sendIfDue(id raft.ServerID, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 	send func() error) error {
-	message := idleMessage{to: id, term: args.Term, previous: args.PrevLogEntry, commit: args.LeaderCommitIndex}
-	r.mu.Lock()
-	maps.DeleteFunc(r.last, func(_ idleMessage, result idleResult) bool { return time.Since(result.at) >= r.interval })
-	result, isRecent := r.last[message]
-	r.mu.Unlock()
+	message := idleMessage{to: id, term: args.Term, prevLogIndex: args.PrevLogEntry, commitIndex: args.LeaderCommitIndex}
+	t.mu.Lock()
+	maps.DeleteFunc(t.recent, func(_ idleMessage, result idleResult) bool { return time.Since(result.at) >= t.interval })
+	result, isRecent := t.recent[message]
+	t.mu.Unlock()
 	if isRecent {
 		*resp = result.resp
 		return result.err
@@ -55,9 +55,9 @@ func (r *resting) sendIfDue(id raft.ServerID, args *raft.AppendEntriesRequest, r
 	// After other failures, raft backs off by itself, or sends the missing entries.
 	isHeartbeat := args.PrevLogEntry == 0
 	if isHeartbeat || err == nil && resp.Success {
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		r.last[message] = idleResult{at: time.Now(), resp: *resp, err: err}
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.recent[message] = idleResult{at: time.Now(), resp: *resp, err: err}
 	}
 	return err
 }

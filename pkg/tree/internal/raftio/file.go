@@ -19,7 +19,7 @@ type File struct {
 	reads boltfile.Reads
 }
 
-func open(options raftboltdb.Options) (*File, error) {
+func openStore(options raftboltdb.Options) (*File, error) {
 	store, err := raftboltdb.New(options)
 	if err != nil {
 		return nil, err
@@ -34,7 +34,7 @@ func open(options raftboltdb.Options) (*File, error) {
 
 // OpenFile opens the file, and compacts it if most of it is free.
 func OpenFile(options raftboltdb.Options, log *slog.Logger) (*File, error) {
-	f, err := open(options)
+	f, err := openStore(options)
 	if err != nil {
 		return nil, err
 	}
@@ -44,14 +44,14 @@ func OpenFile(options raftboltdb.Options, log *slog.Logger) (*File, error) {
 	case replaced:
 		return OpenFile(options, log)
 	}
-	f.count(manyReads) // bbolt has read all pages, to find the free ones
+	f.countReads(manyReads) // bbolt has read all pages, to find the free ones
 	return f, nil
 }
 
 // manyReads is more than it takes to release the pages.
 const manyReads = 1 << 20
 
-func (f *File) count(reads uint32) {
+func (f *File) countReads(reads uint32) {
 	_ = f.db.View(func(tx *bbolt.Tx) error {
 		f.reads.Add(tx, reads)
 		return nil
@@ -60,18 +60,18 @@ func (f *File) count(reads uint32) {
 
 // GetLog implements raft.LogStore.
 func (f *File) GetLog(index uint64, log *raft.Log) error {
-	defer func() { f.count(1 + uint32(len(log.Data)>>16)) }()
+	defer func() { f.countReads(1 + uint32(len(log.Data)>>16)) }()
 	return f.BoltStore.GetLog(index, log)
 }
 
 // StoreLogs implements raft.LogStore. It reads the page to which it appends.
 func (f *File) StoreLogs(logs []*raft.Log) error {
-	defer f.count(4)
+	defer f.countReads(4)
 	return f.BoltStore.StoreLogs(logs)
 }
 
 // DeleteRange implements raft.LogStore.
 func (f *File) DeleteRange(first, last uint64) error {
-	defer f.count(manyReads)
+	defer f.countReads(manyReads)
 	return f.BoltStore.DeleteRange(first, last)
 }

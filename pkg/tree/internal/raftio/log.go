@@ -50,18 +50,18 @@ func NewLogger(l *slog.Logger) hclog.Logger {
 }
 
 func (l *raftLogger) Log(level hclog.Level, msg string, args ...any) {
-	to := slog.LevelDebug
+	slogLevel := slog.LevelDebug
 	switch level {
 	case hclog.Warn:
-		to = slog.LevelWarn
+		slogLevel = slog.LevelWarn
 	case hclog.Error:
 		// Most errors are about members that are down. Raft retries them forever, and none is fatal.
-		to = slog.LevelWarn
+		slogLevel = slog.LevelWarn
 	}
-	if to == slog.LevelWarn && !l.recent.allow(msg, time.Now()) {
-		to = slog.LevelDebug
+	if slogLevel == slog.LevelWarn && !l.recent.allow(msg, time.Now()) {
+		slogLevel = slog.LevelDebug
 	}
-	if !l.log.Enabled(context.Background(), to) {
+	if !l.log.Enabled(context.Background(), slogLevel) {
 		return
 	}
 	for i, a := range args {
@@ -74,7 +74,7 @@ func (l *raftLogger) Log(level hclog.Level, msg string, args ...any) {
 			args[i] = pointee(a)
 		}
 	}
-	l.log.Log(context.Background(), to, msg, args...)
+	l.log.Log(context.Background(), slogLevel, msg, args...)
 }
 
 // pointee returns what p points to, or "" for nil. The log would otherwise show an address in memory.

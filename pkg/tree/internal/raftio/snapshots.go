@@ -17,11 +17,11 @@ type indexedSnapshot struct {
 
 // Open implements raft.SnapshotStore.
 func (s IndexedSnapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
-	meta, r, err := s.SnapshotStore.Open(id)
+	meta, content, err := s.SnapshotStore.Open(id)
 	if err != nil {
 		return nil, nil, err
 	}
-	return meta, indexedSnapshot{r, *meta}, nil
+	return meta, indexedSnapshot{content, *meta}, nil
 }
 
 // MetaOf returns the metadata of a snapshot that raft passes to the fsm.

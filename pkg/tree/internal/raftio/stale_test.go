@@ -24,7 +24,7 @@ func TestCheck_StalePages(t *testing.T) {
 	dir, r := t.TempDir(), rand.New(rand.NewPCG(1, 0))
 	options := raftboltdb.Options{Path: filepath.Join(dir, "raft.db"), NoSync: true,
 		BoltOptions: &bbolt.Options{NoFreelistSync: true, NoGrowSync: true}}
-	log, err := open(options)
+	log, err := openStore(options)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -49,7 +49,7 @@ func TestCheck_StalePages(t *testing.T) {
 }
 
 func useLog(options raftboltdb.Options) error {
-	log, err := open(options)
+	log, err := openStore(options)
 	if err != nil {
 		return err
 	}

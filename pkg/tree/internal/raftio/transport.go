@@ -12,31 +12,31 @@ import (
 // transport adds the ID of the intended server to the address that raft dials: see raftListener.
 type transport struct {
 	*raft.NetworkTransport
-	silent func() bool
-	rest   *resting // nil: every message is sent
-	rpcs   chan raft.RPC
-	closed chan struct{}
-	once   sync.Once
-	wg     sync.WaitGroup
+	isSilent  func() bool
+	throttle  *idleThrottle // nil: every message is sent
+	rpcs      chan raft.RPC
+	closed    chan struct{}
+	closeOnce sync.Once
+	wg        sync.WaitGroup
 }
 
 // NewTransport returns a transport that sends neither entries nor heartbeats while silent returns true.
-func NewTransport(net *raft.NetworkTransport, silent func() bool) *transport {
-	t := &transport{NetworkTransport: net, silent: silent, rpcs: make(chan raft.RPC), closed: make(chan struct{})}
+func NewTransport(network *raft.NetworkTransport, isSilent func() bool) *transport {
+	t := &transport{NetworkTransport: network, isSilent: isSilent, rpcs: make(chan raft.RPC), closed: make(chan struct{})}
 	t.wg.Go(func() {
 		for {
 			select {
 			case <-t.closed:
 				return
-			case rpc := <-net.Consumer():
-				t.pass(rpc)
+			case rpc := <-network.Consumer():
+				t.forward(rpc)
 			}
 		}
 	})
 	return t
 }
 
-func (t *transport) pass(rpc raft.RPC) {
+func (t *transport) forward(rpc raft.RPC) {
 	if vote, ok := rpc.Command.(*raft.RequestVoteRequest); ok {
 		// Raft remembers its vote by the candidate's address, and repeats it for that address. After members have
 		// swapped addresses, that would be a second vote in one term.
@@ -63,7 +63,7 @@ func (t *transport) Campaign(ctx context.Context) {
 
 // Close implements raft.WithClose.
 func (t *transport) Close() error {
-	t.once.Do(func() { close(t.closed) })
+	t.closeOnce.Do(func() { close(t.closed) })
 	t.wg.Wait()
 	return t.NetworkTransport.Close()
 }
@@ -86,12 +86,12 @@ func (t *transport) AppendEntriesPipeline(id raft.ServerID,
 
 func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest,
 	resp *raft.AppendEntriesResponse) error {
-	if t.silent() {
+	if t.isSilent() {
 		return ErrStalled
 	}
 	send := func() error { return t.NetworkTransport.AppendEntries(id, addressOf(id, target), args, resp) }
-	if t.rest != nil && len(args.Entries) == 0 && t.rest.applies(id) {
-		return t.rest.sendIfDue(id, args, resp, send)
+	if t.throttle != nil && len(args.Entries) == 0 && t.throttle.appliesTo(id) {
+		return t.throttle.sendIfDue(id, args, resp, send)
 	}
 	return send()
 }

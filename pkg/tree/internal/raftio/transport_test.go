@@ -25,7 +25,7 @@ func TestTransport_OneVotePerTerm(t *testing.T) {
 		granted   bool
 	}{{"a", true}, {"b", false}, {"a", true}} {
 		answer := make(chan raft.RPCResponse, 1)
-		trans.pass(raft.RPC{RespChan: answer, Command: &raft.RequestVoteRequest{Term: 5, RPCHeader: raft.RPCHeader{
+		trans.forward(raft.RPC{RespChan: answer, Command: &raft.RequestVoteRequest{Term: 5, RPCHeader: raft.RPCHeader{
 			ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(c.candidate), Addr: []byte("127.0.0.1:7401")}}})
 		if got := (<-answer).Response.(*raft.RequestVoteResponse).Granted; got != c.granted {
 			t.Errorf("%s got the vote: %t, want %t", c.candidate, got, c.granted)
