@@ -20,13 +20,16 @@ var (
 	errClient = errors.New("the client does not answer")
 )
 
-// disk is the disk at the other end of an import. It is safe for concurrent use.
+// disk is the seed disk of an import. The client reads it, and the agent reaches it through the import's
+// stream: the agent sends a question as a response, and the client answers with a request. It is safe for
+// concurrent use.
 type disk struct {
-	stream     importStream
-	streamLock wait.Lock // held from a question until its answer
+	stream importStream
+	// streamLock is held from a question until its answer, and for each report.
+	streamLock wait.Lock
 }
 
-// report sends a message that has no answer.
+// report sends a message that the client does not answer.
 func (d *disk) report(ctx context.Context, m *seedv1.ImportSeedResponse) error {
 	if err := d.streamLock.Lock(ctx); err != nil {
 		return err
@@ -49,12 +52,14 @@ type blob struct {
 	hashedBytes int64
 }
 
-// readRange reads a range from the disk.
+// readRange asks the client for a range of the blob. It returns errAbsent if the disk does not have the blob,
+// and an error that wraps errClient if the stream fails.
 func (b *blob) readRange(off, length int64) ([]byte, error) {
 	if err := b.disk.streamLock.Lock(b.ctx); err != nil {
 		return nil, err
 	}
 	defer b.disk.streamLock.Unlock()
+
 	var answer *seedv1.ImportSeedRequest
 	err := b.disk.stream.Send(&seedv1.ImportSeedResponse{
 		Kind:   seedv1.ImportSeedResponse_KIND_READ,
@@ -66,6 +71,7 @@ func (b *blob) readRange(off, length int64) ([]byte, error) {
 	if err == nil {
 		answer, err = b.disk.stream.Recv()
 	}
+
 	switch {
 	case err != nil:
 		return nil, fmt.Errorf("%w: %w", errClient, err)
@@ -80,10 +86,11 @@ func (b *blob) readRange(off, length int64) ([]byte, error) {
 // Size implements registry.BlobSource.
 func (b *blob) Size() int64 { return b.desc.GetSize() }
 
-// Wait implements registry.BlobSource.
+// Wait implements registry.BlobSource. It never waits, since the whole blob is on the disk.
 func (b *blob) Wait(_ context.Context, off int64) (int64, error) { return b.Size() - off, nil }
 
-// ReadAt implements registry.BlobSource. An upload may go back, but it never skips bytes.
+// ReadAt implements registry.BlobSource. An upload may go back to an earlier offset, but it must not skip
+// bytes, since the digest is computed on the way.
 func (b *blob) ReadAt(p []byte, off int64) (n int, err error) {
 	for n < len(p) {
 		at := off + int64(n)
@@ -100,12 +107,17 @@ func (b *blob) ReadAt(p []byte, off int64) (n int, err error) {
 	return n, nil
 }
 
+// loadPart reads the part that begins at the offset start. If that is the last part, it returns
+// registry.ErrDigest unless the blob's digest is correct.
 func (b *blob) loadPart(start int64) error {
 	b.part = nil
 	part, err := b.readRange(start, min(partSize, b.Size()-start))
 	if err != nil {
 		return err
 	}
+
+	// The hash starts again whenever the upload starts again. Any other part that is read twice is hashed only
+	// once.
 	if start == 0 {
 		b.hash = digests.New(b.desc.GetDigest())
 		b.hashedBytes = 0
@@ -117,6 +129,7 @@ func (b *blob) loadPart(start int64) error {
 	if start+int64(len(part)) == b.Size() && digests.Sum(b.hash) != b.desc.GetDigest() {
 		return registry.ErrDigest
 	}
+
 	b.part = part
 	b.partStart = start
 	return nil

@@ -27,7 +27,9 @@ const parallelBlobs = 4
 
 type importStream = grpc.BidiStreamingServer[seedv1.ImportSeedRequest, seedv1.ImportSeedResponse]
 
-// ImportSeed implements the SeedService.
+// ImportSeed implements the SeedService. It reads the blobs that this site lacks from the client's disk, and
+// puts them into the registry. If another member imports for this group, it forwards the stream to that
+// member.
 func (s *Service) ImportSeed(stream importStream) error {
 	client, ctx, err := s.clientFor(stream.Context(), s.importer())
 	if err != nil {
@@ -44,6 +46,7 @@ func (s *Service) ImportSeed(stream importStream) error {
 		}()
 		return copyStream(remote.Recv, stream.Send)
 	}
+
 	needs, err := s.needsHere()
 	if err != nil {
 		return err
@@ -54,12 +57,14 @@ func (s *Service) ImportSeed(stream importStream) error {
 		s.Events.Normal("Seeded", "", fmt.Sprintf("%s imported %s with %s from a disk", callerName(ctx),
 			phrase.Count(session.importedBlobs, "blob"), phrase.Bytes(session.importedBytes)))
 	}()
+
 	for _, n := range needs {
 		// An import takes hours, so the record may have changed.
 		n.record, _ = s.Desired.Record(catalog.RefOf(n.record))
 		if n.record == nil || !s.isMissingHere(n.record) {
 			continue
 		}
+
 		for _, image := range fetchedImages(s.Node.Catalog(), n.record) {
 			if err := session.putImage(ctx, n, image); err != nil {
 				return err
@@ -83,7 +88,8 @@ type importSession struct {
 	importedBytes int64
 }
 
-// putImage puts the blobs of an image and its referrers that the disk has, and restarts whatever waits for them.
+// putImage imports the blobs of an image and of its referrers, as far as the disk has them. It then restarts
+// the deliveries and transfers that wait for these blobs.
 func (im *importSession) putImage(ctx context.Context, n need, image catalog.Target) error {
 	ref := catalog.RefOf(n.record)
 	blobs := map[string]*catalogv1.Descriptor{}
@@ -93,6 +99,7 @@ func (im *importSession) putImage(ctx context.Context, n need, image catalog.Tar
 			blobs[b.GetDigest()] = b
 		}
 	}
+
 	repo, err := im.targetRepository(ctx, n.record, image.Descriptor.GetDigest())
 	if err != nil {
 		return im.reportRefusal(ctx, ref, nil, err)
@@ -102,6 +109,7 @@ func (im *importSession) putImage(ctx context.Context, n need, image catalog.Tar
 		return im.reportRefusal(ctx, ref, nil, err)
 	}
 	defer release()
+
 	present := map[string]int64{}
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(parallelBlobs)
@@ -120,6 +128,7 @@ func (im *importSession) putImage(ctx context.Context, n need, image catalog.Tar
 	if len(present) == 0 {
 		return err
 	}
+
 	err = errors.Join(err, im.Content.Local.Store.AddSizedBlobs(repo, present))
 	im.holdBlobs(ctx, ref, image.Descriptor.GetDigest(), blobs)
 	im.Refs.Interrupt(ref)
@@ -129,11 +138,13 @@ func (im *importSession) putImage(ctx context.Context, n need, image catalog.Tar
 	return err
 }
 
-// claimSpace reserves space in the registry for the blobs that it lacks and that the seed contains.
+// claimSpace reserves space in the embedded registry for the blobs that the registry lacks and the disk has.
+// It returns a function that releases the space. It reserves nothing in other kinds of registries.
 func (im *importSession) claimSpace(ctx context.Context, ref catalog.Ref, repo string, blobs []*catalogv1.Descriptor) (func(), error) {
 	if im.Registry.Embedded == nil {
 		return func() {}, nil
 	}
+
 	store := im.Content.Local.Store
 	missing := map[string]int64{}
 	for _, b := range blobs {
@@ -147,8 +158,10 @@ func (im *importSession) claimSpace(ctx context.Context, ref catalog.Ref, repo s
 	return im.Space.Claim(ctx, &space.Claim{Repo: store.Name(repo), Missing: missing})
 }
 
-// putEarlierImage puts the blobs of an earlier image of a tag, if the disk has that one in place of the current one. They are
-// the bases for deltas.
+// putEarlierImage imports the blobs of an earlier image of a tag, if blobs of the current image are still
+// missing. That helps when the tag has moved while the disk was on its way: the earlier blobs are the bases
+// for deltas, so the link carries less. Only the first image of the record's history that the disk has is
+// imported.
 func (im *importSession) putEarlierImage(ctx context.Context, n need) error {
 	ref := catalog.RefOf(n.record)
 	store := im.Content.Local.Store
@@ -167,12 +180,14 @@ func (im *importSession) putEarlierImage(ctx context.Context, n need) error {
 		} else if err != nil {
 			return err
 		}
+
 		earlier, _ := im.partsOf(ctx, n.record, top, n.lackingPlatforms)
 		release, err := im.claimSpace(ctx, ref, ref.Repository, earlier.blobs)
 		if err != nil {
 			return im.reportRefusal(ctx, ref, nil, err)
 		}
 		defer release()
+
 		present := map[string]int64{}
 		for _, b := range earlier.blobs {
 			if has, err := im.putBlob(ctx, ref, ref.Repository, b); err != nil {
@@ -186,11 +201,13 @@ func (im *importSession) putEarlierImage(ctx context.Context, n need) error {
 	return nil
 }
 
-// holdBlobs keeps what the registry has of an image from garbage collection, since its tag may wait for days.
+// holdBlobs protects the blobs of an image that the registry has from garbage collection, since the image may
+// wait days for its tag.
 func (im *importSession) holdBlobs(ctx context.Context, ref catalog.Ref, digest string, blobs map[string]*catalogv1.Descriptor) {
 	if !im.Desired.MayHoldPrivately() {
 		return
 	}
+
 	sizes := map[string]int64{}
 	for digest, b := range blobs {
 		sizes[digest] = b.GetSize()
@@ -200,7 +217,9 @@ func (im *importSession) holdBlobs(ctx context.Context, ref catalog.Ref, digest 
 	}
 }
 
-// targetRepository returns the repository into which a delivery puts the content of an image.
+// targetRepository returns the repository into which a delivery would put the content of an image. A site that
+// stages privately keeps the content out of its own repository while the tag is frozen or points to another
+// image.
 func (im *importSession) targetRepository(ctx context.Context, record *catalogv1.Record, digest string) (string, error) {
 	frozen, _ := im.Desired.Frozen(record)
 	if im.Desired.StagesPrivately() && (frozen != nil || digest != catalog.ShownBy(record, im.Config.Group)) {
@@ -209,7 +228,8 @@ func (im *importSession) targetRepository(ctx context.Context, record *catalogv1
 	return record.GetRepository(), nil
 }
 
-// putBlob reports whether the disk has a blob, and the repository has it now. An error ends the import.
+// putBlob imports one blob, and reports the outcome to the client. It returns true if the disk has the blob
+// and the repository has it now, too. It returns an error only if the whole import must end.
 func (im *importSession) putBlob(ctx context.Context, ref catalog.Ref, repo string, b *catalogv1.Descriptor) (bool, error) {
 	im.mu.Lock()
 	unusable := im.unusable[b.GetDigest()]
@@ -219,6 +239,7 @@ func (im *importSession) putBlob(ctx context.Context, ref catalog.Ref, repo stri
 	}
 	wasRead, err := im.upload(ctx, repo, &blob{ctx: ctx, disk: im.disk, ref: ref.String(), desc: b})
 	damaged := errors.Is(err, registry.ErrDigest)
+
 	im.mu.Lock()
 	if damaged || errors.Is(err, errAbsent) {
 		im.unusable[b.GetDigest()] = true
@@ -227,6 +248,7 @@ func (im *importSession) putBlob(ctx context.Context, ref catalog.Ref, repo stri
 		im.importedBytes += b.GetSize()
 	}
 	im.mu.Unlock()
+
 	switch {
 	case errors.Is(err, errAbsent):
 		return false, nil
@@ -248,16 +270,20 @@ func (im *importSession) putBlob(ctx context.Context, ref catalog.Ref, repo stri
 	return true, nil
 }
 
-// upload puts a blob of the disk into a repository, and reports whether its bytes were needed for that. It asks the
-// registry and not the store, because a garbage collection may have removed what an earlier import brought.
+// upload puts a blob of the disk into a repository. wasRead is false if the blob's content was not needed,
+// because the repository has the blob or could mount it from another repository.
 func (im *importSession) upload(ctx context.Context, repo string, b *blob) (wasRead bool, err error) {
 	digest := b.desc.GetDigest()
 	if _, err := b.readRange(0, 0); err != nil {
 		return false, err
 	}
+
+	// Ask the registry and not the store, because a garbage collection may have removed the blobs of an
+	// earlier import.
 	if size, err := im.Registry.CheckBlob(ctx, repo, digest, b.Size()); err == nil && size == b.Size() {
 		return false, nil
 	}
+
 	if err := im.Registry.EnsureRepository(ctx, repo); err != nil {
 		return false, err
 	}
@@ -269,7 +295,9 @@ func (im *importSession) upload(ctx context.Context, repo string, b *blob) (wasR
 	return !mounted && err == nil, err
 }
 
-// reportRefusal reports an error of the registry, such as a full quota. It ends the import only if nothing else can succeed.
+// reportRefusal reports an error of the registry, such as a full quota, to the client. It returns an error,
+// which ends the import, only if nothing else can succeed: the client is gone, or the registry is down. b is
+// nil if the error is not about a single blob.
 func (im *importSession) reportRefusal(ctx context.Context, ref catalog.Ref, b *catalogv1.Descriptor, err error) error {
 	if errors.Is(err, errClient) || ctx.Err() != nil {
 		return err
@@ -277,6 +305,7 @@ func (im *importSession) reportRefusal(ctx context.Context, ref catalog.Ref, b *
 	if down := im.checkRegistry(ctx); down != nil {
 		return down
 	}
+
 	return im.disk.report(ctx, &seedv1.ImportSeedResponse{
 		Kind:   seedv1.ImportSeedResponse_KIND_REFUSED,
 		Ref:    ref.String(),

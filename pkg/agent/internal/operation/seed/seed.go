@@ -1,12 +1,13 @@
-// Package seed fills a group from a disk instead of over its link. fanoutctl reads and writes the disk, and this
-// package says what is lacking, sends content and takes it.
+// Package seed fills a group from a disk instead of over its link. fanoutctl reads and writes the disk. This
+// package lists the content that a group lacks, sends content for an export, and receives it during an import.
 //
-// The package has no state. What is lacking follows from the catalog and from what sites report. Only the files on the
-// disk and the blobs in the registry are durable, and both appear only after their digest was verified. So after a crash
-// on either side, the same command continues.
+// The package has no state. The missing content follows from the catalog and from the reports of the sites.
+// Only the files on the disk and the blobs in the registry are durable, and both appear only after their
+// digest was verified. So after a crash on either side, the same command continues the work.
 //
-// An import is not a source of deliveries, because a delivery needs all blobs of its image and may wait for the link.
-// It puts each blob into the repository of a pending record, where deliveries, members and children find it.
+// Deliveries do not read from the disk, because a delivery needs all blobs of its image and may wait for the
+// link. Instead, an import puts each blob into the repository of a pending record. Deliveries, other members
+// and child groups find it there.
 package seed
 
 import (
@@ -33,9 +34,9 @@ import (
 )
 
 const (
-	// partSize is the most content in one message.
+	// partSize is the largest number of content bytes in one message.
 	partSize = 2 << 20
-	// pingTimeout bounds the check whether the registry still works.
+	// pingTimeout limits the time for checking whether the registry still works.
 	pingTimeout = 10 * time.Second
 )
 
@@ -49,7 +50,8 @@ type Service struct {
 	Events  *telemetry.Events
 }
 
-// ReadSeed implements the SeedService. The guard has checked that the caller may read the repository of the ref.
+// ReadSeed implements the SeedService. It sends a blob or a manifest of a published image, for an export. The
+// guard has already checked that the caller may read the repository of the ref.
 func (s *Service) ReadSeed(req *seedv1.ReadSeedRequest, out grpc.ServerStreamingServer[seedv1.ReadSeedResponse]) error {
 	ctx := out.Context()
 	ref, err := overview.ParseRef(req.GetRef())
@@ -59,10 +61,13 @@ func (s *Service) ReadSeed(req *seedv1.ReadSeedRequest, out grpc.ServerStreaming
 	if err := s.requireRegistry(); err != nil {
 		return err
 	}
+
+	// The caller may read only content that belongs to the ref.
 	record, _ := s.Desired.Record(ref)
 	if record == nil || catalog.Tombstone(record) || !s.Content.Local.IsUnder(ctx, record, req.GetDigest()) {
 		return status.Errorf(codes.NotFound, "%s does not know it as a part of %s", s.Config.Site, ref)
 	}
+
 	if req.GetManifest() {
 		m, err := s.Content.Local.ReadManifest(ctx, ref.Repository, req.GetDigest())
 		if err != nil {
@@ -70,6 +75,7 @@ func (s *Service) ReadSeed(req *seedv1.ReadSeedRequest, out grpc.ServerStreaming
 		}
 		return out.Send(&seedv1.ReadSeedResponse{Data: m.Content[min(max(req.GetOffset(), 0), int64(len(m.Content))):]})
 	}
+
 	blob, err := s.Content.OpenBlob(ctx, ref.Repository, req.GetDigest(), req.GetOffset(), -1)
 	if err != nil {
 		return s.readError(ctx, err)
@@ -89,8 +95,8 @@ func (s *Service) ReadSeed(req *seedv1.ReadSeedRequest, out grpc.ServerStreaming
 	}
 }
 
-// readError returns the error for content that could not be read. With codes.NotFound the client continues with other
-// content.
+// readError returns the error for content that could not be read. If the registry works in general, the error
+// has codes.NotFound, and the client continues with other content.
 func (s *Service) readError(ctx context.Context, err error) error {
 	if down := s.checkRegistry(ctx); down != nil {
 		return down
@@ -108,6 +114,7 @@ func (s *Service) checkRegistry(ctx context.Context) error {
 	return nil
 }
 
+// requireRegistry returns an error if this site is a witness, which has no registry.
 func (s *Service) requireRegistry() error {
 	if s.Registry == nil {
 		return status.Errorf(codes.FailedPrecondition, "%s is a witness and has no registry; use --server to connect to "+
@@ -116,12 +123,14 @@ func (s *Service) requireRegistry() error {
 	return nil
 }
 
-// clientFor returns a client of another member, and the context for a call in the name of the caller. The client is nil if
-// this agent answers the call itself.
+// clientFor returns a client of another member, and the context for a call on behalf of the caller. The client
+// is nil if this agent should answer the call itself. That is the case if site is empty or is this site, or if
+// the call was already forwarded.
 func (s *Service) clientFor(ctx context.Context, site string) (seedv1.SeedServiceClient, context.Context, error) {
 	if err := s.Node.CheckReplayed(); err != nil || site == "" || site == s.Config.Site || peers.Forwarded(ctx) {
 		return nil, ctx, err
 	}
+
 	conn, err := s.Router.Peers.Conn(ctx, s.Node.Catalog().Member(site).GetFabricAddress())
 	if err != nil {
 		return nil, ctx, status.Errorf(codes.Unavailable, "%s can't be reached: %s", site, wording.Error(err))
@@ -129,8 +138,9 @@ func (s *Service) clientFor(ctx context.Context, site string) (seedv1.SeedServic
 	return seedv1.NewSeedServiceClient(conn), peers.OnBehalf(ctx, callerName(ctx)), nil
 }
 
-// importer returns the member that imports for this group. A disk takes the place of the link, so that is the carrier,
-// from which the other members fetch.
+// importer returns the member that imports for this group. A disk takes the place of the link, so that member
+// is the carrier, from which the other members fetch. Headquarters has no link, and each of its sites imports
+// for itself.
 func (s *Service) importer() string {
 	if s.Config.Headquarters() {
 		return s.Config.Site
@@ -138,6 +148,7 @@ func (s *Service) importer() string {
 	return s.Node.Roster().Carrier
 }
 
+// callerName returns the name of the user who made a call.
 func callerName(ctx context.Context) string {
 	if c, ok := guard.From(ctx); ok {
 		return c.Name
