@@ -13,6 +13,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 var (
@@ -38,18 +39,33 @@ func (d *disk) report(ctx context.Context, m *seedv1.ImportSeedResponse) error {
 	return d.stream.Send(m)
 }
 
-// blob is a blob on a disk, as a registry.BlobSource. It keeps one part in memory, so it needs no spool. It returns the
-// last part only if the digest is right, so that no registry can commit a damaged blob.
+// blob is a blob on a seed disk. It implements registry.BlobSource. It reads the blob in parts of partSize bytes and
+// keeps one part in memory, so it needs no spool. It returns the last part only if the digest is correct, so that
+// no registry can commit a damaged blob.
 type blob struct {
 	ctx  context.Context
 	disk *disk
-	ref  string
+	ref  string // The blob is imported for this ref.
 	desc *catalogv1.Descriptor
 
-	part        []byte
-	partStart   int64 // of part
+	// part is the part that was read last, and partStart is its offset in the blob.
+	part      []byte
+	partStart int64
+
+	// hash covers the first hashedBytes bytes of the blob.
 	hash        hash.Hash
 	hashedBytes int64
+}
+
+// openBlob returns a blob on the disk. It does not check that the disk has the blob.
+func (d *disk) openBlob(ctx context.Context, ref catalog.Ref, desc *catalogv1.Descriptor) *blob {
+	return &blob{ctx: ctx, disk: d, ref: ref.String(), desc: desc}
+}
+
+// probe returns nil if the disk has the blob, and errAbsent if it does not. It reads no content.
+func (b *blob) probe() error {
+	_, err := b.readRange(0, 0)
+	return err
 }
 
 // readRange asks the client for a range of the blob. It returns errAbsent if the disk does not have the blob,
@@ -126,7 +142,8 @@ func (b *blob) loadPart(start int64) error {
 		b.hash.Write(part)
 		b.hashedBytes += int64(len(part))
 	}
-	if start+int64(len(part)) == b.Size() && digests.Sum(b.hash) != b.desc.GetDigest() {
+	isLastPart := start+int64(len(part)) == b.Size()
+	if isLastPart && digests.Sum(b.hash) != b.desc.GetDigest() {
 		return registry.ErrDigest
 	}
 

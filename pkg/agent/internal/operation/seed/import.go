@@ -40,7 +40,8 @@ func (s *Service) ImportSeed(stream importStream) error {
 		if err != nil {
 			return err
 		}
-		go func() { // it ends with the call, whose error comes from the other direction
+		// The goroutine ends with the call. If the call fails, the other direction returns the error.
+		go func() {
 			_ = copyStream(stream.Recv, remote.Send)
 			_ = remote.CloseSend()
 		}()
@@ -82,9 +83,11 @@ type importSession struct {
 	*Service
 	disk *disk
 
-	mu            sync.Mutex
-	unusable      map[string]bool // blobs that the disk lacks, or that are damaged there
-	importedBlobs int             // that were imported
+	// mu guards the following fields.
+	mu sync.Mutex
+	// unusable has the digests of the blobs that the disk lacks, or that are damaged there.
+	unusable      map[string]bool
+	importedBlobs int
 	importedBytes int64
 }
 
@@ -94,7 +97,8 @@ func (im *importSession) putImage(ctx context.Context, n need, image catalog.Tar
 	ref := catalog.RefOf(n.record)
 	blobs := map[string]*catalogv1.Descriptor{}
 	for _, top := range topManifests(image) {
-		p, _ := im.partsOf(ctx, n.record, top, n.lackingPlatforms) // the list of what is left names the error
+		// The error is ignored here. ListSeed reports it when the client lists the content that is still missing.
+		p, _ := im.partsOf(ctx, n.record, top, n.lackingPlatforms)
 		for _, b := range slices.Concat(p.blobs, p.foreign) {
 			blobs[b.GetDigest()] = b
 		}
@@ -133,14 +137,17 @@ func (im *importSession) putImage(ctx context.Context, n need, image catalog.Tar
 	im.holdBlobs(ctx, ref, image.Descriptor.GetDigest(), blobs)
 	im.Refs.Interrupt(ref)
 	for digest := range present {
-		im.Content.Fetcher.Cancel(digest, causes.ErrChanged) // members and children wait for it, too
+		// Other members and child groups may wait for the transfer of this blob, too.
+		im.Content.Fetcher.Cancel(digest, causes.ErrChanged)
 	}
 	return err
 }
 
 // claimSpace reserves space in the embedded registry for the blobs that the registry lacks and the disk has.
 // It returns a function that releases the space. It reserves nothing in other kinds of registries.
-func (im *importSession) claimSpace(ctx context.Context, ref catalog.Ref, repo string, blobs []*catalogv1.Descriptor) (func(), error) {
+func (im *importSession) claimSpace(
+	ctx context.Context, ref catalog.Ref, repo string, blobs []*catalogv1.Descriptor,
+) (func(), error) {
 	if im.Registry.Embedded == nil {
 		return func() {}, nil
 	}
@@ -151,7 +158,7 @@ func (im *importSession) claimSpace(ctx context.Context, ref catalog.Ref, repo s
 		if repos, _ := store.BlobRepositories(b.GetDigest()); len(repos) > 0 {
 			continue
 		}
-		if _, err := (&blob{ctx: ctx, disk: im.disk, ref: ref.String(), desc: b}).readRange(0, 0); err == nil {
+		if err := im.disk.openBlob(ctx, ref, b).probe(); err == nil {
 			missing[b.GetDigest()] = b.GetSize()
 		}
 	}
@@ -166,18 +173,21 @@ func (im *importSession) putEarlierImage(ctx context.Context, n need) error {
 	ref := catalog.RefOf(n.record)
 	store := im.Content.Local.Store
 	current, _ := im.partsOf(ctx, n.record, n.record.GetTarget(), n.lackingPlatforms)
-	if !slices.ContainsFunc(current.blobs, func(b *catalogv1.Descriptor) bool {
+	isMissing := func(b *catalogv1.Descriptor) bool {
 		repos, _ := store.BlobRepositories(b.GetDigest())
 		return len(repos) == 0
-	}) {
+	}
+	if !slices.ContainsFunc(current.blobs, isMissing) {
 		return nil
 	}
+
 	for _, digest := range n.record.GetHistory() {
 		top := &catalogv1.Descriptor{Digest: digest}
-		_, err := (&blob{ctx: ctx, disk: im.disk, ref: ref.String(), desc: top}).readRange(0, 0)
+		err := im.disk.openBlob(ctx, ref, top).probe()
 		if errors.Is(err, errAbsent) || im.Node.Catalog().Purged(ref.Repository, digest) {
 			continue
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 
@@ -190,9 +200,11 @@ func (im *importSession) putEarlierImage(ctx context.Context, n need) error {
 
 		present := map[string]int64{}
 		for _, b := range earlier.blobs {
-			if has, err := im.putBlob(ctx, ref, ref.Repository, b); err != nil {
+			isPresent, err := im.putBlob(ctx, ref, ref.Repository, b)
+			if err != nil {
 				return err
-			} else if has {
+			}
+			if isPresent {
 				present[b.GetDigest()] = b.GetSize()
 			}
 		}
@@ -203,7 +215,9 @@ func (im *importSession) putEarlierImage(ctx context.Context, n need) error {
 
 // holdBlobs protects the blobs of an image that the registry has from garbage collection, since the image may
 // wait days for its tag.
-func (im *importSession) holdBlobs(ctx context.Context, ref catalog.Ref, digest string, blobs map[string]*catalogv1.Descriptor) {
+func (im *importSession) holdBlobs(
+	ctx context.Context, ref catalog.Ref, digest string, blobs map[string]*catalogv1.Descriptor,
+) {
 	if !im.Desired.MayHoldPrivately() {
 		return
 	}
@@ -220,9 +234,14 @@ func (im *importSession) holdBlobs(ctx context.Context, ref catalog.Ref, digest 
 // targetRepository returns the repository into which a delivery would put the content of an image. A site that
 // stages privately keeps the content out of its own repository while the tag is frozen or points to another
 // image.
-func (im *importSession) targetRepository(ctx context.Context, record *catalogv1.Record, digest string) (string, error) {
+func (im *importSession) targetRepository(
+	ctx context.Context, record *catalogv1.Record, digest string,
+) (string, error) {
 	frozen, _ := im.Desired.Frozen(record)
-	if im.Desired.StagesPrivately() && (frozen != nil || digest != catalog.ShownBy(record, im.Config.Group)) {
+	if !im.Desired.StagesPrivately() {
+		return record.GetRepository(), nil
+	}
+	if frozen != nil || digest != catalog.ShownBy(record, im.Config.Group) {
 		return im.Registry.LocationAhead(ctx, record.GetRepository(), digest)
 	}
 	return record.GetRepository(), nil
@@ -230,14 +249,17 @@ func (im *importSession) targetRepository(ctx context.Context, record *catalogv1
 
 // putBlob imports one blob, and reports the outcome to the client. It returns true if the disk has the blob
 // and the repository has it now, too. It returns an error only if the whole import must end.
-func (im *importSession) putBlob(ctx context.Context, ref catalog.Ref, repo string, b *catalogv1.Descriptor) (bool, error) {
+func (im *importSession) putBlob(
+	ctx context.Context, ref catalog.Ref, repo string, b *catalogv1.Descriptor,
+) (bool, error) {
 	im.mu.Lock()
 	unusable := im.unusable[b.GetDigest()]
 	im.mu.Unlock()
 	if unusable {
 		return false, nil
 	}
-	wasRead, err := im.upload(ctx, repo, &blob{ctx: ctx, disk: im.disk, ref: ref.String(), desc: b})
+
+	wasRead, err := im.upload(ctx, repo, im.disk.openBlob(ctx, ref, b))
 	damaged := errors.Is(err, registry.ErrDigest)
 
 	im.mu.Lock()
@@ -274,7 +296,7 @@ func (im *importSession) putBlob(ctx context.Context, ref catalog.Ref, repo stri
 // because the repository has the blob or could mount it from another repository.
 func (im *importSession) upload(ctx context.Context, repo string, b *blob) (wasRead bool, err error) {
 	digest := b.desc.GetDigest()
-	if _, err := b.readRange(0, 0); err != nil {
+	if err := b.probe(); err != nil {
 		return false, err
 	}
 
@@ -290,7 +312,7 @@ func (im *importSession) upload(ctx context.Context, repo string, b *blob) (wasR
 	mountSources, _ := im.Content.Local.Store.BlobRepositories(digest)
 	mounted, err := im.Registry.PushBlob(ctx, repo, digest, b, mountSources...)
 	if err == nil {
-		im.Space.Progress(digest, 0)
+		im.Space.Progress(digest, 0) // no bytes of the blob are left to write, so it needs no reserved space
 	}
 	return !mounted && err == nil, err
 }

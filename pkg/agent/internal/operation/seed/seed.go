@@ -46,7 +46,7 @@ type Service struct {
 	*overview.Overview
 
 	Content *source.Server
-	Space   *space.Disk // may be nil
+	Space   *space.Disk // It may be nil.
 	Events  *telemetry.Events
 }
 
@@ -73,7 +73,8 @@ func (s *Service) ReadSeed(req *seedv1.ReadSeedRequest, out grpc.ServerStreaming
 		if err != nil {
 			return s.readError(ctx, err)
 		}
-		return out.Send(&seedv1.ReadSeedResponse{Data: m.Content[min(max(req.GetOffset(), 0), int64(len(m.Content))):]})
+		offset := min(max(req.GetOffset(), 0), int64(len(m.Content)))
+		return out.Send(&seedv1.ReadSeedResponse{Data: m.Content[offset:]})
 	}
 
 	blob, err := s.Content.OpenBlob(ctx, ref.Repository, req.GetDigest(), req.GetOffset(), -1)
@@ -127,8 +128,11 @@ func (s *Service) requireRegistry() error {
 // is nil if this agent should answer the call itself. That is the case if site is empty or is this site, or if
 // the call was already forwarded.
 func (s *Service) clientFor(ctx context.Context, site string) (seedv1.SeedServiceClient, context.Context, error) {
-	if err := s.Node.CheckReplayed(); err != nil || site == "" || site == s.Config.Site || peers.Forwarded(ctx) {
+	if err := s.Node.CheckReplayed(); err != nil {
 		return nil, ctx, err
+	}
+	if site == "" || site == s.Config.Site || peers.Forwarded(ctx) {
+		return nil, ctx, nil
 	}
 
 	conn, err := s.Router.Peers.Conn(ctx, s.Node.Catalog().Member(site).GetFabricAddress())
@@ -163,10 +167,10 @@ func copyStream[T any](recv func() (*T, error), send func(*T) error) error {
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
-		if err == nil {
-			err = send(m)
-		}
 		if err != nil {
+			return err
+		}
+		if err := send(m); err != nil {
 			return err
 		}
 	}
