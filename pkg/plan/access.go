@@ -34,9 +34,9 @@ func parseAccess(src *source, data []byte) (*catalogv1.Access, error) {
 		return nil, src.err()
 	}
 	a := &catalogv1.Access{}
-	if _, spec, ok := doc.head("Access"); ok {
+	if _, spec, ok := doc.header("Access"); ok {
 		if o, isObject := spec.object("bindings", "grants", "people", "allowSelfApproval"); isObject {
-			o.access(a)
+			o.readAccess(a)
 		}
 	}
 	if err := src.err(); err != nil {
@@ -45,7 +45,7 @@ func parseAccess(src *source, data []byte) (*catalogv1.Access, error) {
 	return a, nil
 }
 
-func (o object) access(a *catalogv1.Access) {
+func (o object) readAccess(a *catalogv1.Access) {
 	if v, found := o.get("bindings"); found {
 		items, _ := v.list(maxEntries, "write bindings such as - {role: admin, users: [alice]}")
 		for _, item := range items {
@@ -86,12 +86,12 @@ func (v value) people() (out []*catalogv1.Person) {
 		if !isObject {
 			continue
 		}
-		names, found := o.need("names", fix)
+		names, found := o.require("names", fix)
 		if !found {
 			continue
 		}
-		who := &catalogv1.Person{Names: names.users(fix)}
-		for _, name := range who.Names {
+		person := &catalogv1.Person{Names: names.users(fix)}
+		for _, name := range person.Names {
 			switch first, twice := seen[name]; {
 			case name == "*":
 				names.fail("has *, which is everybody; %s", fix)
@@ -100,7 +100,7 @@ func (v value) people() (out []*catalogv1.Person) {
 			}
 			seen[name] = item.line
 		}
-		out = append(out, who)
+		out = append(out, person)
 	}
 	return out
 }
@@ -123,7 +123,7 @@ func (v value) binding() *catalogv1.AccessBinding {
 		return nil
 	}
 	b := &catalogv1.AccessBinding{}
-	if r, found := o.need("role", "write viewer, operator, publisher, approver or admin"); found {
+	if r, found := o.require("role", "write viewer, operator, publisher, approver or admin"); found {
 		b.Role = r.oneOf(catalog.Roles...)
 	}
 	if u, found := o.get("users"); found {
@@ -140,11 +140,11 @@ func (v value) binding() *catalogv1.AccessBinding {
 	}
 	b.Groups = o.patterns("groups", "write patterns of groups such as ['hq/guangdong/**']", false)
 	b.Repositories = o.patterns("repositories", "write patterns such as ['app/**']", false)
-	about := []string{catalog.RolePublisher, catalog.RoleApprover}
+	repositoryRoles := []string{catalog.RolePublisher, catalog.RoleApprover}
 	switch {
-	case len(b.Repositories) > 0 && b.Role != "" && !slices.Contains(about, b.Role):
+	case len(b.Repositories) > 0 && b.Role != "" && !slices.Contains(repositoryRoles, b.Role):
 		o.keys["repositories"].fail("has no effect on the role %s; remove it", b.Role)
-	case len(b.Groups) > 0 && slices.Contains(about, b.Role):
+	case len(b.Groups) > 0 && slices.Contains(repositoryRoles, b.Role):
 		o.keys["groups"].fail("has no effect on the role %s, which is about repositories; remove it", b.Role)
 	}
 	return b
@@ -154,7 +154,7 @@ func (v value) binding() *catalogv1.AccessBinding {
 func (o object) patterns(key, fix string, required bool) []string {
 	v, found := o.get(key)
 	if required {
-		v, found = o.need(key, fix)
+		v, found = o.require(key, fix)
 	}
 	if !found {
 		return nil
@@ -165,7 +165,7 @@ func (o object) patterns(key, fix string, required bool) []string {
 	}
 	var out []string
 	for _, item := range v.texts(maxEntries, fix) {
-		item.pattern(kind)
+		item.checkPattern(kind)
 		out = append(out, item.node.Value)
 	}
 	return out

@@ -23,9 +23,9 @@ const (
 
 // budgetReader reads the documents of a file of budgets.
 type budgetReader struct {
-	zones    Zones
-	rates    func(string) (int64, error)
-	warnings []Warning
+	zones     Zones
+	parseRate func(string) (int64, error)
+	warnings  []Warning
 }
 
 // ParseBudgets reads a file with one budget per document. Their order matters. Errors have the same form as those of
@@ -36,23 +36,23 @@ func ParseBudgets(
 	src := &source{name: name}
 	docs := src.documents(data)
 	switch {
-	case len(src.problems) > 0:
+	case len(src.errors) > 0:
 	case len(docs) == 0:
 		src.fail(0, "", "is empty; write a budget. To remove one, run: fanoutctl budget delete NAME")
 	case len(docs) > maxBudgets:
 		src.fail(docs[maxBudgets].line, "", "has %d budgets; at most %d are allowed", len(docs), maxBudgets)
 		docs = nil
 	}
-	r := budgetReader{zones: zones, rates: rates}
+	r := budgetReader{zones: zones, parseRate: rates}
 	var budgets []*catalogv1.Budget
-	names := map[string]int{}
+	nameLines := map[string]int{}
 	for _, doc := range docs {
 		b := r.budget(doc)
-		if first, twice := names[b.Name]; twice && b.Name != "" {
+		if first, twice := nameLines[b.Name]; twice && b.Name != "" {
 			src.fail(doc.line, "metadata.name", "%s is also the name of the budget in line %d; give each budget its "+
 				"own name", quote(b.Name), first)
 		}
-		names[b.Name] = doc.line
+		nameLines[b.Name] = doc.line
 		budgets = append(budgets, b)
 	}
 	if err := src.err(); err != nil {
@@ -62,7 +62,7 @@ func ParseBudgets(
 }
 
 func (r *budgetReader) budget(doc value) *catalogv1.Budget {
-	name, spec, ok := doc.head("Budget")
+	name, spec, ok := doc.header("Budget")
 	b := &catalogv1.Budget{Name: name}
 	if !ok {
 		return b
@@ -120,7 +120,7 @@ func (r *budgetReader) schedule(o object, key string, b *catalogv1.Budget) (peri
 	for _, item := range items {
 		p := r.period(item)
 		periods = append(periods, p)
-		added := cover(&week, p)
+		added := markMinutes(&week, p)
 		if added == 0 {
 			r.warn(item, b, "this period has no effect, because earlier ones cover all of its time; write it first")
 		}
@@ -134,8 +134,8 @@ func (r *budgetReader) schedule(o object, key string, b *catalogv1.Budget) (peri
 	return periods
 }
 
-// cover marks the minutes of a period in a week, and returns how many of them were not marked before.
-func cover(week *[minutesOfWeek]bool, p *catalogv1.RatePeriod) (added int) {
+// markMinutes marks the minutes of a period in a week, and returns how many of them were not marked before.
+func markMinutes(week *[minutesOfWeek]bool, p *catalogv1.RatePeriod) (added int) {
 	to := p.To
 	if to <= p.From {
 		to += minutesOfDay
@@ -168,11 +168,11 @@ func (r *budgetReader) period(v value) *catalogv1.RatePeriod {
 		v.fail("has only one of from and to; write both, or neither for the whole day")
 	}
 	const fix = "write one such as 2Mbps, 0 to stop content, or unlimited"
-	if rate, found := o.need("rate", fix); found {
+	if rate, found := o.require("rate", fix); found {
 		var err error
 		if rate.node.Kind != yaml.ScalarNode || isNull(rate.node) {
 			rate.fail("%s is not a rate; %s", rate.display(), fix)
-		} else if p.Rate, err = r.rates(rate.node.Value); err != nil {
+		} else if p.Rate, err = r.parseRate(rate.node.Value); err != nil {
 			rate.fail("%v", err)
 		}
 	}

@@ -13,20 +13,20 @@ import (
 // github.com/robfig/cron would change what plans mean: it refuses 7 for Sunday, omits a start that the clocks
 // skip, repeats one that they show twice, and reads "*/2" as a restricted day.
 type cron struct {
-	minute, hour, dom, month, dow uint64
-	// either means that one of the two days must match, not both. As in cron, that applies if both fields are
+	minute, hour, dayOfMonth, month, dayOfWeek uint64
+	// eitherDay means that one of the two days must match, not both. As in cron, that applies if both fields are
 	// restricted, that is, if neither starts with a star.
-	either bool
+	eitherDay bool
 }
 
-// field of a cron expression.
-type field struct {
+// cronField of a cron expression.
+type cronField struct {
 	name     string
 	min, max int
 	names    []string // of the values, starting with min
 }
 
-var cronFields = [5]field{
+var cronFields = [5]cronField{
 	{name: "minute", min: 0, max: 59},
 	{name: "hour", min: 0, max: 23},
 	{name: "day of month", min: 1, max: 31},
@@ -53,12 +53,12 @@ func parseCron(s string) (cron, error) {
 			return cron{}, err
 		}
 	}
-	c := cron{minute: bits[0], hour: bits[1], dom: bits[2], month: bits[3], dow: bits[4]}
-	if has(c.dow, 7) { // Sunday is 0 and 7
-		c.dow = c.dow&^(1<<7) | 1
+	c := cron{minute: bits[0], hour: bits[1], dayOfMonth: bits[2], month: bits[3], dayOfWeek: bits[4]}
+	if hasBit(c.dayOfWeek, 7) { // Sunday is 0 and 7
+		c.dayOfWeek = c.dayOfWeek&^(1<<7) | 1
 	}
-	c.either = words[2][0] != '*' && words[4][0] != '*'
-	if c.never() {
+	c.eitherDay = words[2][0] != '*' && words[4][0] != '*'
+	if c.neverMatches() {
 		return cron{}, fmt.Errorf("%s never matches, because its months don't have these days; write other days", quote(s))
 	}
 	return c, nil
@@ -66,58 +66,58 @@ func parseCron(s string) (cron, error) {
 
 // parse reads one field: a list of *, N or N-M, each with an optional /STEP. As in cron, N/STEP runs from N
 // to the end.
-func (f field) parse(s string) (uint64, error) {
+func (f cronField) parse(s string) (uint64, error) {
 	var bits uint64
 	for item := range strings.SplitSeq(s, ",") {
-		part, step, stepped := strings.Cut(item, "/")
-		by := 1
-		if stepped {
+		part, stepText, hasStep := strings.Cut(item, "/")
+		step := 1
+		if hasStep {
 			var err error
-			if by, err = number(step); err != nil || by < 1 || by > f.max {
-				return 0, fmt.Errorf("%s is not a valid step for the %s; write one from 1 to %d", quote(step), f.name, f.max)
+			if step, err = parseSmallNumber(stepText); err != nil || step < 1 || step > f.max {
+				return 0, fmt.Errorf("%s is not a valid step for the %s; write one from 1 to %d", quote(stepText), f.name, f.max)
 			}
 		}
 		from := f.min
 		to := f.max
 		if part != "*" {
-			first, last, ranged := strings.Cut(part, "-")
+			first, last, isRange := strings.Cut(part, "-")
 			var err error
-			if from, err = f.value(first); err != nil {
+			if from, err = f.parseValue(first); err != nil {
 				return 0, err
 			}
 			switch {
-			case ranged:
-				if to, err = f.value(last); err != nil {
+			case isRange:
+				if to, err = f.parseValue(last); err != nil {
 					return 0, err
 				}
-			case !stepped:
+			case !hasStep:
 				to = from
 			}
 			if from > to {
 				return 0, fmt.Errorf("%s is not a valid range for the %s; write the smaller value first", quote(part), f.name)
 			}
 		}
-		for v := from; v <= to; v += by {
+		for v := from; v <= to; v += step {
 			bits |= 1 << v
 		}
 	}
 	return bits, nil
 }
 
-func (f field) value(s string) (int, error) {
+func (f cronField) parseValue(s string) (int, error) {
 	for i, name := range f.names {
 		if strings.EqualFold(s, name) {
 			return f.min + i, nil
 		}
 	}
-	if n, err := number(s); err == nil && n >= f.min && n <= f.max {
+	if n, err := parseSmallNumber(s); err == nil && n >= f.min && n <= f.max {
 		return n, nil
 	}
 	return 0, fmt.Errorf("%s is not a valid %s; write %d to %d, or * for any", quote(s), f.name, f.min, f.max)
 }
 
-// number reads one or two decimal digits.
-func number(s string) (int, error) {
+// parseSmallNumber reads one or two decimal digits.
+func parseSmallNumber(s string) (int, error) {
 	if len(s) > 2 {
 		return 0, strconv.ErrRange
 	}
@@ -125,25 +125,25 @@ func number(s string) (int, error) {
 	return int(n), err
 }
 
-func has(bits uint64, v int) bool { return bits>>v&1 == 1 }
+func hasBit(bits uint64, v int) bool { return bits>>v&1 == 1 }
 
-// never reports whether no date matches, such as 30 February.
-func (c cron) never() bool {
-	if c.either {
+// neverMatches reports whether no date matches, such as 30 February.
+func (c cron) neverMatches() bool {
+	if c.eitherDay {
 		return false
 	}
 	for m, days := range daysIn {
-		if has(c.month, m+1) && c.dom&(1<<(days+1)-1) != 0 {
+		if hasBit(c.month, m+1) && c.dayOfMonth&(1<<(days+1)-1) != 0 {
 			return false
 		}
 	}
 	return true
 }
 
-func (c cron) day(d time.Time) bool {
-	dom := has(c.dom, d.Day())
-	dow := has(c.dow, int(d.Weekday()))
-	if c.either {
+func (c cron) matchesDay(d time.Time) bool {
+	dom := hasBit(c.dayOfMonth, d.Day())
+	dow := hasBit(c.dayOfWeek, int(d.Weekday()))
+	if c.eitherDay {
 		return dom || dow
 	}
 	return dom && dow
@@ -156,11 +156,11 @@ func (c cron) next(t time.Time, tz *time.Location) time.Time {
 	y, m, d := t.In(tz).Date()
 	date := time.Date(y, m, d, 0, 0, 0, 0, time.UTC)
 	for end := date.AddDate(searchYears, 0, 0); date.Before(end); {
-		if !has(c.month, int(date.Month())) {
+		if !hasBit(c.month, int(date.Month())) {
 			date = time.Date(date.Year(), date.Month()+1, 1, 0, 0, 0, 0, time.UTC)
 			continue
 		}
-		if c.day(date) {
+		if c.matchesDay(date) {
 			if at, ok := c.nextOn(date, t, tz); ok {
 				return at
 			}
@@ -173,17 +173,17 @@ func (c cron) next(t time.Time, tz *time.Location) time.Time {
 // nextOn returns the first start of a date that is after t.
 func (c cron) nextOn(date, t time.Time, tz *time.Location) (time.Time, bool) {
 	clock := func(h, m int) time.Time {
-		return instant(date.Add(time.Duration(h)*time.Hour+time.Duration(m)*time.Minute), tz)
+		return firstInstant(date.Add(time.Duration(h)*time.Hour+time.Duration(m)*time.Minute), tz)
 	}
 	if !clock(23, 59).After(t) {
 		return time.Time{}, false
 	}
 	for h := range 24 {
-		if !has(c.hour, h) || !clock(h, 59).After(t) {
+		if !hasBit(c.hour, h) || !clock(h, 59).After(t) {
 			continue
 		}
 		for m := range 60 {
-			if !has(c.minute, m) {
+			if !hasBit(c.minute, m) {
 				continue
 			}
 			if at := clock(h, m); at.After(t) {
@@ -194,13 +194,13 @@ func (c cron) nextOn(date, t time.Time, tz *time.Location) (time.Time, bool) {
 	return time.Time{}, false
 }
 
-// instant returns when the clocks of a time zone first show a time, which is given in UTC. If they skip it
+// firstInstant returns when the clocks of a time zone first show a time, which is given in UTC. If they skip it
 // because they are put forward, it returns the moment when they are.
-func instant(wall time.Time, tz *time.Location) time.Time {
+func firstInstant(wall time.Time, tz *time.Location) time.Time {
 	y, mo, d := wall.Date()
 	u := time.Date(y, mo, d, wall.Hour(), wall.Minute(), 0, 0, tz) // if this time is repeated or skipped, u is close to it
 	start, end := u.ZoneBounds()
-	switch displayed := shows(u); {
+	switch displayed := wallClock(u); {
 	case displayed.After(wall):
 		return start
 	case displayed.Before(wall):
@@ -211,14 +211,14 @@ func instant(wall time.Time, tz *time.Location) time.Time {
 	}
 	_, offset := u.Zone()
 	_, before := start.Add(-1).Zone()
-	if first := u.Add(time.Duration(offset-before) * time.Second); first.Before(start) && shows(first).Equal(wall) {
+	if first := u.Add(time.Duration(offset-before) * time.Second); first.Before(start) && wallClock(first).Equal(wall) {
 		return first
 	}
 	return u
 }
 
-// shows returns the wall clock time at u, as a time in UTC.
-func shows(u time.Time) time.Time {
+// wallClock returns the wall clock time at u, as a time in UTC.
+func wallClock(u time.Time) time.Time {
 	_, offset := u.Zone()
 	return u.UTC().Add(time.Duration(offset) * time.Second)
 }

@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	maxQuery = 2 << 10 // bytes, as in the catalog
-	maxCount = 1000
+	maxQueryBytes = 2 << 10 // bytes, as in the catalog
+	maxCount      = 1000
 )
 
 func (o object) gates(key string) []*catalogv1.Gate {
@@ -49,46 +49,46 @@ func (o object) gate() *catalogv1.Gate {
 	}
 	var c *catalogv1.Check
 	if v, ok := o.get("check"); ok {
-		c = v.check()
+		c = v.statusCheck()
 	} else if v, ok := o.get("prometheus"); ok {
-		c = v.prometheus()
+		c = v.prometheusCheck()
 	} else if v, ok := o.get("http"); ok {
-		c = v.http()
+		c = v.httpCheck()
 	}
 	return &catalogv1.Gate{Kind: &catalogv1.Gate_Check{Check: c}}
 }
 
-// check reads a gate that needs a status of 2xx.
-func (v value) check() *catalogv1.Check {
+// statusCheck reads a gate that needs a status of 2xx.
+func (v value) statusCheck() *catalogv1.Check {
 	o, ok := v.object("url", "interval", "timeout")
 	if !ok {
 		return nil
 	}
 	c := &catalogv1.Check{}
-	if u, found := o.need("url", "write the address of the check, which must return a 2xx status"); found {
+	if u, found := o.require("url", "write the address of the check, which must return a 2xx status"); found {
 		c.Url = u.address()
 	}
-	o.times(c)
+	o.readTiming(c)
 	return c
 }
 
-// conditional are the keys of gates that judge answers.
-var conditional = []string{"successCondition", "failureCondition", "interval", "count", "failureLimit", "timeout"}
+// conditionKeys are the keys of gates that judge answers.
+var conditionKeys = []string{"successCondition", "failureCondition", "interval", "count", "failureLimit", "timeout"}
 
-// prometheus reads a gate on the answer to a query.
-func (v value) prometheus() *catalogv1.Check {
-	o, ok := v.object(append([]string{"url", "query"}, conditional...)...)
+// prometheusCheck reads a gate on the answer to a query.
+func (v value) prometheusCheck() *catalogv1.Check {
+	o, ok := v.object(append([]string{"url", "query"}, conditionKeys...)...)
 	if !ok {
 		return nil
 	}
 	c := &catalogv1.Check{}
-	if u, found := o.need("url", "write the address of the Prometheus server, such as http://prometheus:9090"); found {
+	if u, found := o.require("url", "write the address of the Prometheus server, such as http://prometheus:9090"); found {
 		c.Url = u.address()
 	}
-	if q, found := o.need("query", "write a query in PromQL"); found {
+	if q, found := o.require("query", "write a query in PromQL"); found {
 		c.Query = q.query()
 	}
-	o.conditions(c, func(text string) (string, error) {
+	o.readConditions(c, func(text string) (string, error) {
 		const example = "result[0] < 0.01"
 		_, err := condition.Parse(text, condition.Values)
 		if err == nil {
@@ -105,17 +105,17 @@ func (v value) prometheus() *catalogv1.Check {
 	return c
 }
 
-// http reads a gate on a JSON document.
-func (v value) http() *catalogv1.Check {
-	o, ok := v.object(append([]string{"url"}, conditional...)...)
+// httpCheck reads a gate on a JSON document.
+func (v value) httpCheck() *catalogv1.Check {
+	o, ok := v.object(append([]string{"url"}, conditionKeys...)...)
 	if !ok {
 		return nil
 	}
 	c := &catalogv1.Check{}
-	if u, found := o.need("url", "write the address, which must return JSON"); found {
+	if u, found := o.require("url", "write the address, which must return JSON"); found {
 		c.Url = u.address()
 	}
-	o.conditions(c, func(text string) (string, error) {
+	o.readConditions(c, func(text string) (string, error) {
 		parsed, err := condition.Parse(text, condition.Document)
 		if parsed.Baseline() {
 			c.Baseline = catalog.BaselineCompare
@@ -125,9 +125,9 @@ func (v value) http() *catalogv1.Check {
 	return c
 }
 
-// conditions reads what gates on answers have in common. parse returns the error in a condition, and an example of a
+// readConditions reads what gates on answers have in common. parse returns the error in a condition, and an example of a
 // valid one.
-func (o object) conditions(c *catalogv1.Check, parse func(string) (example string, err error)) {
+func (o object) readConditions(c *catalogv1.Check, parse func(string) (example string, err error)) {
 	found := false
 	for key, to := range map[string]*string{"successCondition": &c.SuccessCondition, "failureCondition": &c.FailureCondition} {
 		v, ok := o.get(key)
@@ -157,34 +157,34 @@ func (o object) conditions(c *catalogv1.Check, parse func(string) (example strin
 			v.fail("%d of %d answers may be bad, so the gate would always pass; write a lower limit", c.FailureLimit, c.Count)
 		}
 	}
-	o.times(c)
+	o.readTiming(c)
 }
 
-// times reads the interval and the timeout of a check. The default timeout starts with the last answer that the gate
+// readTiming reads the interval and the timeout of a check. The default timeout starts with the last answer that the gate
 // needs.
-func (o object) times(c *catalogv1.Check) {
+func (o object) readTiming(c *catalogv1.Check) {
 	interval := DefaultCheckInterval
 	timeout := DefaultCheckTimeout
-	further := time.Duration(max(1, c.Count) - 1)
-	given, hasTimeout := o.get("timeout")
+	laterAnswers := time.Duration(max(1, c.Count) - 1)
+	timeoutValue, hasTimeout := o.get("timeout")
 	if hasTimeout {
-		timeout = given.duration(time.Second, MaxTimeout)
+		timeout = timeoutValue.duration(time.Second, MaxTimeout)
 	}
 	if d, found := o.get("interval"); found {
 		interval = d.duration(time.Second, MaxInterval)
 	} else if hasTimeout && timeout > 0 {
-		interval = min(interval, max(time.Second, timeout/(further+1))) // so that the check runs at least twice
+		interval = min(interval, max(time.Second, timeout/(laterAnswers+1))) // so that the check runs at least twice
 	}
 	if !hasTimeout {
-		timeout = min(timeout+further*interval, MaxTimeout)
+		timeout = min(timeout+laterAnswers*interval, MaxTimeout)
 	}
 	switch {
 	case timeout == 0 || interval == 0: // an error is reported already
 	case interval > timeout:
-		o.fail("interval %s is longer than timeout %s, so the check would run only once; write a shorter interval", short(interval), short(timeout))
-	case further*interval >= timeout && further > 0:
+		o.fail("interval %s is longer than timeout %s, so the check would run only once; write a shorter interval", formatDuration(interval), formatDuration(timeout))
+	case laterAnswers*interval >= timeout && laterAnswers > 0:
 		o.fail("%d answers, one every %s, take longer than timeout %s; write a shorter interval, a lower count or a longer timeout",
-			c.Count, short(interval), short(timeout))
+			c.Count, formatDuration(interval), formatDuration(timeout))
 	}
 	c.Interval = durationpb.New(interval)
 	c.Timeout = durationpb.New(timeout)
@@ -216,8 +216,8 @@ func (v value) query() string {
 		v.fail("%s is not a string; write a query in PromQL, in quotes if necessary", v.display())
 	case s == "":
 		v.fail("is empty; write a query in PromQL")
-	case len(s) > maxQuery:
-		v.fail("has %d bytes; at most %d are allowed", len(s), maxQuery)
+	case len(s) > maxQueryBytes:
+		v.fail("has %d bytes; at most %d are allowed", len(s), maxQueryBytes)
 	default:
 		return s
 	}

@@ -28,7 +28,7 @@ func ParseGroup(name string, data []byte) (*catalogv1.GroupConfig, error) {
 	c := &catalogv1.GroupConfig{}
 	if doc, ok := src.document(data, "write the settings of some groups", "give each document to fanoutctl apply"); ok {
 		var spec value
-		if c.Name, spec, ok = doc.head("Group"); ok {
+		if c.Name, spec, ok = doc.header("Group"); ok {
 			readGroup(c, spec)
 		}
 	}
@@ -61,7 +61,7 @@ func readGroup(c *catalogv1.GroupConfig, spec value) {
 	}
 	for _, key := range groupconfig.Keys {
 		if v, found := o.get(key.Name); found {
-			c.ProtoReflect().Set(key.Field(), v.ofField(key.Field()))
+			c.ProtoReflect().Set(key.Field(), v.fieldValue(key.Field()))
 		}
 	}
 	values := &catalogv1.GroupValues{}
@@ -87,8 +87,8 @@ func readGroup(c *catalogv1.GroupConfig, spec value) {
 // maxGroupDuration bounds the durations in a Group document.
 const maxGroupDuration = 365 * 24 * time.Hour
 
-// ofField reads a boolean or a duration.
-func (v value) ofField(field protoreflect.FieldDescriptor) protoreflect.Value {
+// fieldValue reads a boolean or a duration.
+func (v value) fieldValue(field protoreflect.FieldDescriptor) protoreflect.Value {
 	if field.Kind() == protoreflect.BoolKind {
 		return protoreflect.ValueOfBool(v.boolean())
 	}

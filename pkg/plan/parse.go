@@ -11,8 +11,8 @@ import (
 	"github.com/fanout-io/fanout/internal/names/pattern"
 )
 
-// everything matches all groups that earlier waves have left.
-const everything = "**"
+// allGroupsPattern matches all groups that earlier waves have left.
+const allGroupsPattern = "**"
 
 var zoneName = regexp.MustCompile(`^[A-Za-z0-9_+-]+(/[A-Za-z0-9_+-]+)*$`)
 
@@ -29,7 +29,7 @@ func Parse(name string, data []byte, zones Zones) (*Plan, error) {
 	}
 	p := &Plan{file: name}
 	var spec value
-	if p.Name, spec, ok = doc.head("Plan"); ok {
+	if p.Name, spec, ok = doc.header("Plan"); ok {
 		p.read(spec, zones)
 	}
 	if err := src.err(); err != nil {
@@ -49,19 +49,19 @@ func (p *Plan) read(spec value, zones Zones) {
 	}
 	defaults := Default().Waves[0]
 	if v, found := o.get("defaults"); found {
-		if do, isObject := v.object(settings...); isObject {
-			defaults.settings(do)
+		if defaultsObject, isObject := v.object(waveSettingKeys...); isObject {
+			defaults.readSettings(defaultsObject)
 		}
 	}
-	v, found := o.need("waves", "write at least one")
+	v, found := o.require("waves", "write at least one")
 	if !found {
 		return
 	}
 	items, _ := v.list(MaxWaves, "write waves such as - {name: all, groups: ['**']}")
-	names := map[string]int{}
-	paths := map[string]int{}
+	nameLines := map[string]int{}
+	pathLines := map[string]int{}
 	for _, item := range items {
-		w := Wave{
+		wave := Wave{
 			MaxConcurrent: defaults.MaxConcurrent,
 			MaxFailures:   defaults.MaxFailures,
 			Soak:          defaults.Soak,
@@ -72,19 +72,19 @@ func (p *Plan) read(spec value, zones Zones) {
 			onOfflineSet:  defaults.onOfflineSet,
 			place:         place{item.line, item.key},
 		}
-		w.read(item)
-		if first, twice := names[w.Name]; twice && w.Name != "" {
-			item.src.fail(item.line, item.below("name"), "%s is also the name of the wave in line %d; give each wave its own name", quote(w.Name), first)
+		wave.read(item)
+		if first, twice := nameLines[wave.Name]; twice && wave.Name != "" {
+			item.src.fail(item.line, item.childKey("name"), "%s is also the name of the wave in line %d; give each wave its own name", quote(wave.Name), first)
 		}
-		names[w.Name] = item.line
-		for i, g := range w.Groups {
-			if first, twice := paths[g]; twice {
-				item.src.fail(w.entries[i].line, w.entries[i].key, "%s is also in the wave in line %d; remove it from one of them", g, first)
+		nameLines[wave.Name] = item.line
+		for i, g := range wave.Groups {
+			if first, twice := pathLines[g]; twice {
+				item.src.fail(wave.groupPlaces[i].line, wave.groupPlaces[i].key, "%s is also in the wave in line %d; remove it from one of them", g, first)
 			} else if !isPattern(g) {
-				paths[g] = w.place.line
+				pathLines[g] = wave.place.line
 			}
 		}
-		p.Waves = append(p.Waves, w)
+		p.Waves = append(p.Waves, wave)
 	}
 	p.checkBaselines(v.src)
 }
@@ -103,10 +103,10 @@ func (v value) timezone(zones Zones) string {
 	return ""
 }
 
-// settings are the keys that a wave and the defaults have in common.
-var settings = []string{"maxConcurrent", "maxFailures", "soak", "onFailure", "onOffline", "deadline", "await"}
+// waveSettingKeys are the keys that a wave and the defaults have in common.
+var waveSettingKeys = []string{"maxConcurrent", "maxFailures", "soak", "onFailure", "onOffline", "deadline", "await"}
 
-func (w *Wave) settings(o object) {
+func (w *Wave) readSettings(o object) {
 	if v, ok := o.get("maxConcurrent"); ok {
 		w.MaxConcurrent, _ = v.quantity(1, 1)
 	}
@@ -132,15 +132,15 @@ func (w *Wave) settings(o object) {
 }
 
 func (w *Wave) read(v value) {
-	o, ok := v.object(append([]string{"name", "groups", "selector", "gates", "window"}, settings...)...)
+	o, ok := v.object(append([]string{"name", "groups", "selector", "gates", "window"}, waveSettingKeys...)...)
 	if !ok {
 		return
 	}
-	if n, found := o.need("name", "give the wave a name"); found {
+	if n, found := o.require("name", "give the wave a name"); found {
 		w.Name = n.name()
 	}
-	w.settings(o)
-	w.selection(o)
+	w.readSettings(o)
+	w.readSelection(o)
 	if g, found := o.get("gates"); found {
 		if gates, isObject := g.object("before", "after"); isObject {
 			w.Before, w.After = gates.gates("before"), gates.gates("after")
@@ -151,27 +151,27 @@ func (w *Wave) read(v value) {
 	}
 }
 
-// selection reads the groups of a wave, or their selector.
-func (w *Wave) selection(o object) {
+// readSelection reads the groups of a wave, or their selector.
+func (w *Wave) readSelection(o object) {
 	groups, byPath := o.get("groups")
 	selector, byLabel := o.get("selector")
 	if byPath == byLabel {
-		what := "has neither groups nor selector; write one of them"
+		message := "has neither groups nor selector; write one of them"
 		if byPath {
-			what = "has both groups and selector; keep one of them, or write two waves"
+			message = "has both groups and selector; keep one of them, or write two waves"
 		}
-		o.fail("%s", what)
+		o.fail("%s", message)
 	}
 	if byPath {
 		for _, item := range groups.texts(maxEntries, "write paths or patterns such as [hq/guangdong, hq/hunan/*]") {
 			s := item.node.Value
 			if isPattern(s) {
-				item.pattern(pattern.Groups(""))
+				item.checkPattern(pattern.Groups(""))
 			} else if !grouppath.Valid(s) {
 				item.fail("%s is not a valid group path; write names joined by '/', such as hq/guangdong, or a pattern such as hq/*", quote(s))
 			}
 			w.Groups = append(w.Groups, s)
-			w.entries = append(w.entries, place{item.line, item.key})
+			w.groupPlaces = append(w.groupPlaces, place{item.line, item.key})
 		}
 	}
 	if byLabel {
@@ -182,7 +182,7 @@ func (w *Wave) selection(o object) {
 // selector returns the labels by which v selects groups.
 func (v value) selector() map[string]string {
 	if o, isObject := v.object("matchLabels"); isObject {
-		if m, found := o.need("matchLabels", "write labels such as {tier: province}"); found {
+		if m, found := o.require("matchLabels", "write labels such as {tier: province}"); found {
 			return m.labels()
 		}
 	}
@@ -192,8 +192,8 @@ func (v value) selector() map[string]string {
 // isPattern reports whether s is a pattern and not a path.
 func isPattern(s string) bool { return strings.ContainsAny(s, `*?[{\`) }
 
-// pattern checks v as a pattern of a kind of names.
-func (v value) pattern(kind pattern.Kind) {
+// checkPattern checks v as a pattern of a kind of names.
+func (v value) checkPattern(kind pattern.Kind) {
 	if err := kind.Check(v.node.Value); err != nil && (!v.src.lenient || pattern.Syntax(v.node.Value) != nil) {
 		v.fail("%v", err)
 	}
@@ -209,7 +209,7 @@ func (v value) labels() map[string]string {
 	}
 	labels := map[string]string{}
 	for _, p := range pairs {
-		if p.empty() {
+		if p.isEmpty() {
 			labels[p.name] = "" // an empty label is valid
 		} else if s, isText := p.text(); isText {
 			labels[p.name] = s
@@ -224,7 +224,7 @@ func (v value) window() *catalogv1.Window {
 		return nil
 	}
 	const fix = "write time ranges such as ['0 1 * * * / 4h']"
-	allow, ok := o.need("allow", fix)
+	allow, ok := o.require("allow", fix)
 	if !ok {
 		return nil
 	}

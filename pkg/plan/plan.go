@@ -96,8 +96,8 @@ type Wave struct {
 
 	onOfflineSet bool // the file sets OnOffline, in the wave or in the defaults
 
-	place   place   // in the file
-	entries []place // of Groups
+	place       place   // in the file
+	groupPlaces []place // of Groups
 }
 
 // SkipsOfflineByDefault reports whether a wave skips offline groups only because its file does not set onOffline. Such
@@ -110,8 +110,8 @@ type place struct {
 	key  string
 }
 
-// sub returns the place of a key below p.
-func (p place) sub(key string) place {
+// child returns the place of a key below p.
+func (p place) child(key string) place {
 	if p.key == "" {
 		return p
 	}
@@ -124,7 +124,7 @@ func Default() *Plan {
 		Timezone: DefaultTimezone,
 		Waves: []Wave{{
 			Name:          "all",
-			Groups:        []string{everything},
+			Groups:        []string{allGroupsPattern},
 			MaxConcurrent: DefaultMaxConcurrent,
 			OnFailure:     DefaultOnFailure,
 			OnOffline:     DefaultOnOffline,

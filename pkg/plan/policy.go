@@ -16,7 +16,7 @@ import (
 func ParsePolicies(name string, data []byte) ([]*catalogv1.Policy, []Warning, error) {
 	src := &source{name: name}
 	docs := src.documents(data)
-	if len(src.problems) > 0 {
+	if len(src.errors) > 0 {
 		return nil, nil, src.err()
 	}
 	if len(docs) == 0 {
@@ -28,45 +28,45 @@ func ParsePolicies(name string, data []byte) ([]*catalogv1.Policy, []Warning, er
 	}
 	var policies []*catalogv1.Policy
 	var warnings []Warning
-	total := 0
-	names := map[string]int{}
-	patterns := map[string]string{}
+	patternCount := 0
+	nameLines := map[string]int{}
+	policyOfPattern := map[string]string{}
 	for _, doc := range docs {
-		p := doc.policy()
-		if p == nil {
+		policy := doc.policy()
+		if policy == nil {
 			continue
 		}
-		if first, twice := names[p.Name]; twice && p.Name != "" {
-			src.fail(doc.line, "metadata.name", "%s is also the name of the policy in line %d; give each policy its own name", quote(p.Name), first)
+		if first, twice := nameLines[policy.Name]; twice && policy.Name != "" {
+			src.fail(doc.line, "metadata.name", "%s is also the name of the policy in line %d; give each policy its own name", quote(policy.Name), first)
 		}
-		names[p.Name] = doc.line
-		total += len(p.Repositories)
-		if total > maxPatterns {
-			src.fail(doc.line, "spec.repositories", "brings the policies to %d patterns, and at most %d are allowed; write fewer, more general patterns", total, maxPatterns)
+		nameLines[policy.Name] = doc.line
+		patternCount += len(policy.Repositories)
+		if patternCount > maxPatterns {
+			src.fail(doc.line, "spec.repositories", "brings the policies to %d patterns, and at most %d are allowed; write fewer, more general patterns", patternCount, maxPatterns)
 			break
 		}
-		for _, text := range p.Repositories {
+		for _, text := range policy.Repositories {
 			warn := func(what string) {
 				warnings = append(warnings, Warning{
 					File: name,
 					Line: doc.line,
 					Key:  "spec.repositories",
-					Text: "policy " + p.Name + ": " + text + " " + what,
+					Text: "policy " + policy.Name + ": " + text + " " + what,
 				})
 			}
-			if first := cmp.Or(patterns[everything], patterns[text]); first != "" {
+			if first := cmp.Or(policyOfPattern[allGroupsPattern], policyOfPattern[text]); first != "" {
 				warn("has no effect, because the earlier policy " + first + " already matches it")
 			}
 			if host, _, nested := strings.Cut(text, "/"); nested && strings.Contains(host, ".") && !isPattern(host) {
 				warn("matches only repositories whose name begins with " + host + "; if that is the host of the registry, remove it")
 			}
 		}
-		for _, text := range p.Repositories {
-			if patterns[text] == "" {
-				patterns[text] = p.Name
+		for _, text := range policy.Repositories {
+			if policyOfPattern[text] == "" {
+				policyOfPattern[text] = policy.Name
 			}
 		}
-		policies = append(policies, p)
+		policies = append(policies, policy)
 	}
 	if err := src.err(); err != nil {
 		return nil, nil, err
@@ -75,7 +75,7 @@ func ParsePolicies(name string, data []byte) ([]*catalogv1.Policy, []Warning, er
 }
 
 func (v value) policy() *catalogv1.Policy {
-	name, spec, ok := v.head("Policy")
+	name, spec, ok := v.header("Policy")
 	if !ok {
 		return nil
 	}
@@ -84,13 +84,13 @@ func (v value) policy() *catalogv1.Policy {
 	if !ok {
 		return nil
 	}
-	if r, found := o.need("repositories", "write patterns such as ['prod/**']"); found {
+	if r, found := o.require("repositories", "write patterns such as ['prod/**']"); found {
 		for _, item := range r.texts(maxEntries, "write patterns such as ['prod/**']") {
-			item.pattern(pattern.Repositories)
+			item.checkPattern(pattern.Repositories)
 			p.Repositories = append(p.Repositories, item.node.Value)
 		}
 	}
-	if d, found := o.need("delivery", "write cascade or staged"); found {
+	if d, found := o.require("delivery", "write cascade or staged"); found {
 		p.Delivery = d.oneOf("cascade", "staged")
 	}
 	if d, found := o.get("rolledBack"); found {

@@ -32,7 +32,7 @@ type Release struct {
 	Sum string
 }
 
-var versionForm = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._+-]{0,127}$`)
+var versionPattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._+-]{0,127}$`)
 
 // ParseRelease reads a release file. Errors have the same form as those of Parse.
 func ParseRelease(name string, data []byte, zones Zones) (*Release, error) {
@@ -44,7 +44,7 @@ func ParseRelease(name string, data []byte, zones Zones) (*Release, error) {
 	sum := sha256.Sum256(bytes.ReplaceAll(src.text, []byte("\r\n"), []byte("\n")))
 	r := &Release{Sum: hex.EncodeToString(sum[:])}
 	var spec value
-	if r.Name, spec, ok = doc.head("Release"); ok {
+	if r.Name, spec, ok = doc.header("Release"); ok {
 		r.read(spec, zones)
 	}
 	if err := src.err(); err != nil {
@@ -58,8 +58,8 @@ func (r *Release) read(spec value, zones Zones) {
 	if !ok {
 		return
 	}
-	if v, found := o.need("version", "write that of the product, such as 2.4.0"); found {
-		if s, isText := v.text(); isText && !versionForm.MatchString(s) {
+	if v, found := o.require("version", "write that of the product, such as 2.4.0"); found {
+		if s, isText := v.text(); isText && !versionPattern.MatchString(s) {
 			v.fail("%s is not a valid version; use at most 128 letters, digits and '.', '_', '+', '-'", quote(s))
 		} else {
 			r.Version = s
@@ -84,7 +84,7 @@ func (r *Release) read(spec value, zones Zones) {
 		}
 	}
 	const fix = "write images such as [prod/web:2.4.0, 'prod/api-*:2.4.0']"
-	if v, found := o.need("refs", fix); found {
+	if v, found := o.require("refs", fix); found {
 		seen := map[string]int{}
 		for _, item := range v.texts(maxEntries, fix) {
 			ref := item.ref(r.Version)
@@ -108,7 +108,7 @@ func (r *Release) read(spec value, zones Zones) {
 
 // ref returns an image of a release with its tag, which is the version unless it has one.
 func (v value) ref(version string) string {
-	name, digest, pinned := strings.Cut(v.node.Value, "@")
+	name, digest, hasDigest := strings.Cut(v.node.Value, "@")
 	if host, rest, nested := strings.Cut(name, "/"); nested && strings.Contains(host, ":") {
 		v.fail("%s begins with the host of a registry; write %s", quote(name), rest)
 		return ""
@@ -126,21 +126,21 @@ func (v value) ref(version string) string {
 	}
 	repository, tag, _ := cutTag(name)
 	refusal := (*catalog.Refusal)(nil)
-	wrong := pattern.Repositories.Check(repository)
+	patternErr := pattern.Repositories.Check(repository)
 	switch {
-	case IsPattern(repository) && pinned:
+	case IsPattern(repository) && hasDigest:
 		v.fail("%s is a pattern, and a digest belongs to one image; remove one of them", quote(repository))
 	case IsPattern(repository) && pattern.Syntax(repository) != nil:
 		v.fail("%v; in a pattern, * matches one part of a name and ** any number", pattern.Syntax(repository))
-	case IsPattern(repository) && wrong != nil:
-		v.fail("%v", wrong)
+	case IsPattern(repository) && patternErr != nil:
+		v.fail("%v", patternErr)
 	case IsPattern(repository) && !validTag(tag):
 		v.fail("%s is not a valid tag; patterns are for repositories only", quote(tag))
 	case !IsPattern(repository) && errors.As(catalog.Ref{Repository: repository, Tag: tag}.Validate(), &refusal):
 		v.fail("%s; write REPOSITORY:TAG", refusal.Message)
-	case pinned && !catalog.ValidDigest(digest):
+	case hasDigest && !catalog.ValidDigest(digest):
 		v.fail("%s is not a digest; write sha256: and 64 hexadecimal digits", quote(digest))
-	case pinned:
+	case hasDigest:
 		return name + "@" + digest
 	default:
 		return name

@@ -34,29 +34,29 @@ func Resolve(p *Plan, groups []Group) (*catalogv1.Plan, []Warning, error) {
 	}
 	out := &catalogv1.Plan{Name: p.Name, Timezone: p.Timezone}
 	for i := range p.Waves {
-		out.Waves = append(out.Waves, r.wave(i))
+		out.Waves = append(out.Waves, r.resolveWave(i))
 	}
 	if err := r.src.err(); err != nil {
 		return nil, nil, err
 	}
-	if more := baselines(p.Waves); len(more) > 0 {
-		out.Waves[0].Before = slices.Concat(out.Waves[0].Before, more) // the list itself belongs to p
+	if baselines := baselineGates(p.Waves); len(baselines) > 0 {
+		out.Waves[0].Before = slices.Concat(out.Waves[0].Before, baselines) // the list itself belongs to p
 	}
 	if text := phrase.ReversedZone(p.Timezone); text != "" {
 		r.warnings = append(r.warnings, Warning{File: p.file, Key: "spec.timezone", Text: text})
 	}
-	var left []string
+	var unselected []string
 	for _, g := range r.groups {
 		if _, taken := r.waveOf[g.Path]; !taken {
-			left = append(left, g.Path)
+			unselected = append(unselected, g.Path)
 		}
 	}
-	out.AllGroups = len(left) == 0
+	out.AllGroups = len(unselected) == 0
 	if !out.AllGroups {
 		r.warnings = append(r.warnings, Warning{
 			File: p.file,
 			Key:  "spec.waves",
-			Text: "these groups are in no wave and don't get the release: " + list(left),
+			Text: "these groups are in no wave and don't get the release: " + listGroups(unselected),
 		})
 	}
 	return out, r.warnings, nil
@@ -66,7 +66,7 @@ func Resolve(p *Plan, groups []Group) (*catalogv1.Plan, []Warning, error) {
 // leaves it out. A plan with all groups has each new one, too: in its last wave, unless another selects it.
 func WaveFor(p *catalogv1.Plan, g Group) int {
 	for i, w := range p.GetWaves() {
-		if len(w.GetMatchLabels()) > 0 && matches(w.GetMatchLabels(), g.Labels) ||
+		if len(w.GetMatchLabels()) > 0 && hasLabels(w.GetMatchLabels(), g.Labels) ||
 			catalog.MatchPatterns(w.GetPatterns(), nil, g.Path) {
 			return i
 		}
@@ -98,56 +98,56 @@ func (r *resolver) fail(at place, format string, args ...any) {
 	r.src.fail(at.line, at.key, format, args...)
 }
 
-// note explains why an entry of a wave selects no groups, or fewer than it matches.
-type note struct {
+// selectionNote explains why an entry of a wave selects no groups, or fewer than it matches.
+type selectionNote struct {
 	at   place
 	text string
 }
 
-func (r *resolver) wave(i int) *catalogv1.Wave {
+func (r *resolver) resolveWave(i int) *catalogv1.Wave {
 	w := &r.plan.Waves[i]
-	var mine []string
-	var notes []note
-	wrong := false
+	var groups []string
+	var notes []selectionNote
+	hasError := false
 	if w.MatchLabels != nil {
-		mine, notes = r.take(i, "selector "+labelsText(w.MatchLabels), w.place.sub("selector"),
-			func(g Group) bool { return matches(w.MatchLabels, g.Labels) })
+		groups, notes = r.addMatching(i, "selector "+labelsText(w.MatchLabels), w.place.child("selector"),
+			func(g Group) bool { return hasLabels(w.MatchLabels, g.Labels) })
 	}
 	for n, entry := range w.Groups {
 		at := w.place
-		if n < len(w.entries) {
-			at = w.entries[n]
+		if n < len(w.groupPlaces) {
+			at = w.groupPlaces[n]
 		}
 		if isPattern(entry) {
-			more, about := r.take(i, entry, at, func(g Group) bool { return catalog.MatchPatterns([]string{entry}, nil, g.Path) })
-			mine = append(mine, more...)
-			notes = slices.Concat(notes, about, r.unmatched(entry, at))
+			more, about := r.addMatching(i, entry, at, func(g Group) bool { return catalog.MatchPatterns([]string{entry}, nil, g.Path) })
+			groups = append(groups, more...)
+			notes = slices.Concat(notes, about, r.unmatchedAlternatives(entry, at))
 			continue
 		}
-		added, ok := r.exact(i, entry, at)
+		added, ok := r.addByPath(i, entry, at)
 		if added {
-			mine = append(mine, entry)
+			groups = append(groups, entry)
 		}
-		wrong = wrong || !ok
+		hasError = hasError || !ok
 	}
-	slices.Sort(mine)
+	slices.Sort(groups)
 	switch {
-	case len(mine) > 0:
+	case len(groups) > 0:
 		for _, n := range notes {
 			r.warn(w, n.at, "%s", n.text)
 		}
-	case !wrong: // otherwise the error is reported already
-		var why []string
+	case !hasError: // otherwise the error is reported already
+		var reasons []string
 		for _, n := range notes {
-			why = append(why, n.text)
+			reasons = append(reasons, n.text)
 		}
-		r.fail(w.place, "wave %s has no groups: %s; fix its groups or selector, or remove the wave", w.Name, strings.Join(why, "; "))
+		r.fail(w.place, "wave %s has no groups: %s; fix its groups or selector, or remove the wave", w.Name, strings.Join(reasons, "; "))
 	}
 	out := &catalogv1.Wave{
 		Name:          w.Name,
-		Groups:        mine,
-		MaxConcurrent: w.MaxConcurrent.Down(len(mine)),
-		MaxFailures:   w.MaxFailures.Up(len(mine)),
+		Groups:        groups,
+		MaxConcurrent: w.MaxConcurrent.Down(len(groups)),
+		MaxFailures:   w.MaxFailures.Up(len(groups)),
 		Soak:          durationpb.New(w.Soak),
 		Before:        w.Before,
 		After:         w.After,
@@ -162,12 +162,12 @@ func (r *resolver) wave(i int) *catalogv1.Wave {
 	out.NeedsCanary = w.SkipsOfflineByDefault() && (w.AwaitHealthy || i+1 < len(r.plan.Waves))
 	alwaysSkips := w.OnOffline == DefaultOnOffline && w.onOfflineSet
 	out.SoakNeedsContact = w.Soak > 0 && !alwaysSkips
-	r.advise(i, out)
+	r.warnOfMistakes(i, out)
 	return out
 }
 
-// take adds the groups that match to a wave, except for those in earlier waves.
-func (r *resolver) take(wave int, what string, at place, match func(Group) bool) (mine []string, notes []note) {
+// addMatching adds the groups that match to a wave, except for those in earlier waves.
+func (r *resolver) addMatching(wave int, description string, at place, match func(Group) bool) (added []string, notes []selectionNote) {
 	found := false
 	earlier := map[int][]string{}
 	for _, g := range r.groups {
@@ -175,76 +175,76 @@ func (r *resolver) take(wave int, what string, at place, match func(Group) bool)
 			continue
 		}
 		found = true
-		if of, taken := r.waveOf[g.Path]; !taken {
+		if otherWave, taken := r.waveOf[g.Path]; !taken {
 			r.waveOf[g.Path] = wave
-			mine = append(mine, g.Path)
-		} else if of < wave {
-			earlier[of] = append(earlier[of], g.Path)
+			added = append(added, g.Path)
+		} else if otherWave < wave {
+			earlier[otherWave] = append(earlier[otherWave], g.Path)
 		}
 	}
 	switch {
 	case !found:
-		return nil, []note{{at, what + " matches no group" + pattern.RegexpHint(what)}}
-	case what == everything && len(mine) > 0: // it means the remaining groups
-		return mine, nil
+		return nil, []selectionNote{{at, description + " matches no group" + pattern.RegexpHint(description)}}
+	case description == allGroupsPattern && len(added) > 0: // it means the remaining groups
+		return added, nil
 	}
-	for _, of := range slices.Sorted(maps.Keys(earlier)) {
-		notes = append(notes, note{at, fmt.Sprintf("%s also matches groups that are already in wave %s: %s",
-			what, r.plan.Waves[of].Name, list(earlier[of]))})
+	for _, otherWave := range slices.Sorted(maps.Keys(earlier)) {
+		notes = append(notes, selectionNote{at, fmt.Sprintf("%s also matches groups that are already in wave %s: %s",
+			description, r.plan.Waves[otherWave].Name, listGroups(earlier[otherWave]))})
 	}
-	return mine, notes
+	return added, notes
 }
 
-// unmatched names the alternatives of a pattern that match no group, if others do.
-func (r *resolver) unmatched(entry string, at place) (notes []note) {
-	all := pattern.Alternatives(entry)
-	for _, one := range all {
-		if !slices.ContainsFunc(r.groups, func(g Group) bool { return catalog.MatchPatterns([]string{one}, nil, g.Path) }) {
-			notes = append(notes, note{at, one + " in " + entry + " matches no group"})
+// unmatchedAlternatives names the alternatives of a pattern that match no group, if others do.
+func (r *resolver) unmatchedAlternatives(entry string, at place) (notes []selectionNote) {
+	alternatives := pattern.Alternatives(entry)
+	for _, alternative := range alternatives {
+		if !slices.ContainsFunc(r.groups, func(g Group) bool { return catalog.MatchPatterns([]string{alternative}, nil, g.Path) }) {
+			notes = append(notes, selectionNote{at, alternative + " in " + entry + " matches no group"})
 		}
 	}
-	if len(notes) == len(all) { // take has named the whole pattern
+	if len(notes) == len(alternatives) { // take has named the whole pattern
 		return nil
 	}
 	return notes
 }
 
-// exact adds the group with a path to a wave, unless the wave has it already. ok is false if the group
+// addByPath adds the group with a path to a wave, unless the wave has it already. ok is false if the group
 // doesn't exist or is in an earlier wave.
-func (r *resolver) exact(wave int, path string, at place) (added, ok bool) {
+func (r *resolver) addByPath(wave int, path string, at place) (added, ok bool) {
 	if _, known := slices.BinarySearchFunc(r.groups, path, func(g Group, s string) int { return strings.Compare(g.Path, s) }); !known {
 		r.fail(at, "group %s does not exist; check its spelling, or list the groups with fanoutctl tree", path)
 		return false, false
 	}
-	of, taken := r.waveOf[path]
+	otherWave, taken := r.waveOf[path]
 	switch {
 	case !taken:
 		r.waveOf[path] = wave
 		return true, true
-	case of < wave:
-		r.fail(at, "%s is already in the earlier wave %s; change that wave so that it doesn't match the group, or remove the group here", path, r.plan.Waves[of].Name)
+	case otherWave < wave:
+		r.fail(at, "%s is already in the earlier wave %s; change that wave so that it doesn't match the group, or remove the group here", path, r.plan.Waves[otherWave].Name)
 		return false, false
 	}
 	return false, true
 }
 
-// advise adds warnings about likely mistakes in a resolved wave.
-func (r *resolver) advise(i int, out *catalogv1.Wave) {
+// warnOfMistakes adds warnings about likely mistakes in a resolved wave.
+func (r *resolver) warnOfMistakes(i int, out *catalogv1.Wave) {
 	w := &r.plan.Waves[i]
 	if n := uint32(len(out.Groups)); n > 0 && out.MaxFailures >= n {
-		r.warn(w, w.place.sub("maxFailures"), "%s of %d groups lets every group fail, so onFailure: %s never applies", w.MaxFailures, n, w.OnFailure)
+		r.warn(w, w.place.child("maxFailures"), "%s of %d groups lets every group fail, so onFailure: %s never applies", w.MaxFailures, n, w.OnFailure)
 	}
 	if w.OnOffline == "wait" && w.Deadline == 0 {
-		r.warn(w, w.place.sub("deadline"), "is 0, so the wave waits for offline groups indefinitely")
+		r.warn(w, w.place.child("deadline"), "is 0, so the wave waits for offline groups indefinitely")
 	}
 	if i+1 < len(r.plan.Waves) && w.Soak == 0 && len(w.After) == 0 {
 		if next := r.plan.Waves[i+1]; len(next.Before) == 0 && next.Window == nil {
-			r.warn(w, w.place.sub("soak"), "is 0 and there is no gate, so wave %s starts as soon as this one is complete", next.Name)
+			r.warn(w, w.place.child("soak"), "is 0 and there is no gate, so wave %s starts as soon as this one is complete", next.Name)
 		}
 	}
 }
 
-func matches(want, labels map[string]string) bool {
+func hasLabels(want, labels map[string]string) bool {
 	for k, v := range want {
 		if got, ok := labels[k]; !ok || got != v {
 			return false
@@ -261,5 +261,5 @@ func labelsText(labels map[string]string) string {
 	return strings.Join(out, ",")
 }
 
-// list joins names, and shortens a long list.
-func list(paths []string) string { return phrase.List(paths, 20) }
+// listGroups joins names, and shortens a long list.
+func listGroups(paths []string) string { return phrase.List(paths, 20) }

@@ -17,10 +17,10 @@ import (
 // MaxBytes is the largest size of a file.
 const MaxBytes = 1 << 20
 
-// maxProblems is the largest number of reported errors, and maxKept that of collected ones.
+// maxReportedErrors is the largest number of reported errors, and maxCollectedErrors that of collected ones.
 const (
-	maxProblems = 100
-	maxKept     = 1000
+	maxReportedErrors  = 100
+	maxCollectedErrors = 1000
 )
 
 // APIVersion is the value of apiVersion in every file.
@@ -28,23 +28,23 @@ const APIVersion = "fanout/v1"
 
 // source is a file that is being read, with the errors so far.
 type source struct {
-	name     string
-	text     []byte
-	problems []problem
-	lenient  bool // patterns that nothing can match are no errors
+	name    string
+	text    []byte
+	errors  []fileError
+	lenient bool // patterns that nothing can match are no errors
 }
 
-type problem struct {
+type fileError struct {
 	line int // 0: not in the file
 	text string
 }
 
-// full reports whether no more errors are collected, so that reading on is useless.
-func (s *source) full() bool { return len(s.problems) == maxKept }
+// isFull reports whether no more errors are collected, so that reading on is useless.
+func (s *source) isFull() bool { return len(s.errors) == maxCollectedErrors }
 
 // fail adds an error about a key, or about the whole file if key is empty.
 func (s *source) fail(line int, key, format string, args ...any) {
-	if s.full() {
+	if s.isFull() {
 		return
 	}
 	where := s.name + ": "
@@ -54,21 +54,21 @@ func (s *source) fail(line int, key, format string, args ...any) {
 	if key != "" {
 		where += key + ": "
 	}
-	s.problems = append(s.problems, problem{line, where + fmt.Sprintf(format, args...)})
+	s.errors = append(s.errors, fileError{line, where + fmt.Sprintf(format, args...)})
 }
 
 // err joins all errors in the order of the file. A character that can't be seen comes first, because it can be the
 // cause of the others.
 func (s *source) err() error {
-	slices.SortStableFunc(s.problems, func(a, b problem) int {
+	slices.SortStableFunc(s.errors, func(a, b fileError) int {
 		return cmp.Or(cmp.Compare(a.line, b.line), strings.Compare(a.text, b.text))
 	})
 	var errs []error
-	if invalid := textfile.Suspect(s.text); invalid != nil && len(s.problems) > 0 {
+	if invalid := textfile.Suspect(s.text); invalid != nil && len(s.errors) > 0 {
 		errs = append(errs, fmt.Errorf("%s:%d: %s", s.name, invalid.Line, invalid.Text))
 	}
-	for i, p := range s.problems {
-		if i == maxProblems {
+	for i, p := range s.errors {
+		if i == maxReportedErrors {
 			errs = append(errs, fmt.Errorf("%s: more errors are not shown", s.name))
 			break
 		}
@@ -116,29 +116,29 @@ func (s *source) documents(data []byte) []value {
 
 // document returns the document of a file that must have one. empty and several say what to do otherwise. ok is false if
 // there is none to read.
-func (s *source) document(data []byte, empty, several string) (doc value, ok bool) {
+func (s *source) document(data []byte, fixIfEmpty, fixIfSeveral string) (doc value, ok bool) {
 	docs := s.documents(data)
 	switch {
-	case len(s.problems) > 0:
+	case len(s.errors) > 0:
 		return value{}, false
 	case len(docs) == 0:
-		s.fail(0, "", "is empty; %s", empty)
+		s.fail(0, "", "is empty; %s", fixIfEmpty)
 		return value{}, false
 	case len(docs) > 1:
-		s.fail(docs[1].line, "", "has more than one document; %s", several)
+		s.fail(docs[1].line, "", "has more than one document; %s", fixIfSeveral)
 	}
 	return docs[0], true
 }
 
 func isNull(n *yaml.Node) bool { return n.Kind == yaml.ScalarNode && n.ShortTag() == "!!null" }
 
-// head checks the common keys of a document, and returns its name and spec.
-func (v value) head(kind string) (name string, spec value, ok bool) {
+// header checks the common keys of a document, and returns its name and spec.
+func (v value) header(kind string) (name string, spec value, ok bool) {
 	o, ok := v.object("apiVersion", "kind", "metadata", "spec")
 	if !ok {
 		return "", value{}, false
 	}
-	if k, found := o.need("kind", "write kind: "+kind); found {
+	if k, found := o.require("kind", "write kind: "+kind); found {
 		switch got, isText := k.text(); {
 		case !isText:
 		case got == "Plan" && kind == "Policy":
@@ -166,18 +166,18 @@ func (v value) head(kind string) (name string, spec value, ok bool) {
 			k.fail("%s is not supported; write %s", quote(got), kind)
 		}
 	}
-	if a, found := o.need("apiVersion", "write apiVersion: "+APIVersion); found {
+	if a, found := o.require("apiVersion", "write apiVersion: "+APIVersion); found {
 		if got, isText := a.text(); isText && got != APIVersion {
 			a.fail("%s is not supported; write %s", quote(got), APIVersion)
 		}
 	}
-	if m, found := o.need("metadata", "write metadata: {name: NAME}"); found {
+	if m, found := o.require("metadata", "write metadata: {name: NAME}"); found {
 		if mo, isObject := m.object("name"); isObject {
-			if n, named := mo.need("name", "write one"); named {
+			if n, named := mo.require("name", "write one"); named {
 				name = n.name()
 			}
 		}
 	}
-	spec, ok = o.need("spec", "write the settings of the "+strings.ToLower(kind)+" under it")
+	spec, ok = o.require("spec", "write the settings of the "+strings.ToLower(kind)+" under it")
 	return name, spec, ok
 }

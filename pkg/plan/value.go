@@ -15,15 +15,15 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
-// maxName is the largest length of names, labels and addresses in bytes. The catalog has the same limit.
-const maxName = 512
+// maxTextBytes is the largest length of names, labels and addresses in bytes. The catalog has the same limit.
+const maxTextBytes = 512
 
 // maxKeys is the largest number of keys in a mapping, known or unknown.
 const maxKeys = 256
 
 var (
-	nameForm = regexp.MustCompile(`^[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?$`)
-	plainKey = regexp.MustCompile(`^[A-Za-z0-9_/<-]{1,80}$`)
+	namePattern     = regexp.MustCompile(`^[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?$`)
+	plainKeyPattern = regexp.MustCompile(`^[A-Za-z0-9_/<-]{1,80}$`)
 )
 
 // value is a value in a file. If it is invalid, its methods add an error and return false.
@@ -47,9 +47,9 @@ func newValue(src *source, key string, line int, n *yaml.Node) value {
 // fail adds an error. Its text is the problem, a semicolon, and the fix.
 func (v value) fail(format string, args ...any) { v.src.fail(v.line, v.key, format, args...) }
 
-// below returns the path of a key below v. A key can be any text.
-func (v value) below(name string) string {
-	if !plainKey.MatchString(name) {
+// childKey returns the path of a key below v. A key can be any text.
+func (v value) childKey(name string) string {
+	if !plainKeyPattern.MatchString(name) {
 		name = quote(name)
 	}
 	if v.key == "" {
@@ -81,7 +81,7 @@ type pair struct {
 
 // pairs returns the keys of a mapping in their order, without duplicates.
 func (v value) pairs(fix string) ([]pair, bool) {
-	if v.src.full() {
+	if v.src.isFull() {
 		return nil, false
 	}
 	if v.node.Kind != yaml.MappingNode {
@@ -103,18 +103,18 @@ func (v value) pairs(fix string) ([]pair, bool) {
 		name := k.Value
 		switch {
 		case k.Kind == yaml.ScalarNode && k.ShortTag() == "!!merge":
-			v.src.fail(k.Line, v.below(name), "YAML merge keys are not supported; write the keys, or an alias for each value")
+			v.src.fail(k.Line, v.childKey(name), "YAML merge keys are not supported; write the keys, or an alias for each value")
 			continue
 		case k.Kind != yaml.ScalarNode || k.ShortTag() != "!!str":
 			v.src.fail(k.Line, v.key, "has a key that is not a string; write the key in quotes")
 			continue
 		}
 		if first, twice := lines[name]; twice {
-			v.src.fail(k.Line, v.below(name), "is already set in line %d; keep one of them", first)
+			v.src.fail(k.Line, v.childKey(name), "is already set in line %d; keep one of them", first)
 			continue
 		}
 		lines[name] = k.Line
-		out = append(out, pair{name, newValue(v.src, v.below(name), k.Line, n)})
+		out = append(out, pair{name, newValue(v.src, v.childKey(name), k.Line, n)})
 	}
 	return out, true
 }
@@ -151,18 +151,18 @@ func (o object) get(name string) (value, bool) {
 	return v, ok
 }
 
-// need returns a required key.
-func (o object) need(name, fix string) (value, bool) {
+// require returns a required key.
+func (o object) require(name, fix string) (value, bool) {
 	v, ok := o.keys[name]
 	if !ok {
-		o.src.fail(o.line, o.below(name), "is missing; %s", fix)
+		o.src.fail(o.line, o.childKey(name), "is missing; %s", fix)
 	}
 	return v, ok
 }
 
 // list returns the entries of a list, of which there must be at least one and at most most.
 func (v value) list(limit int, fix string) ([]value, bool) {
-	if v.src.full() {
+	if v.src.isFull() {
 		return nil, false
 	}
 	if v.node.Kind != yaml.SequenceNode {
@@ -190,18 +190,18 @@ func (v value) text() (string, bool) {
 	case v.node.Kind != yaml.ScalarNode || v.node.ShortTag() != "!!str":
 		v.fail("%s is not a string; write one, in quotes if necessary", v.display())
 		return "", false
-	case v.empty():
+	case v.isEmpty():
 		v.fail("is empty; write a value")
 		return "", false
-	case len(v.node.Value) > maxName:
-		v.fail("%s has %d bytes; at most %d are allowed", quote(v.node.Value), len(v.node.Value), maxName)
+	case len(v.node.Value) > maxTextBytes:
+		v.fail("%s has %d bytes; at most %d are allowed", quote(v.node.Value), len(v.node.Value), maxTextBytes)
 		return "", false
 	}
 	return v.node.Value, true
 }
 
-// empty reports whether the value is an empty string.
-func (v value) empty() bool {
+// isEmpty reports whether the value is an empty string.
+func (v value) isEmpty() bool {
 	return v.node.Kind == yaml.ScalarNode && v.node.ShortTag() == "!!str" && v.node.Value == ""
 }
 
@@ -228,7 +228,7 @@ func (v value) texts(limit int, fix string) []value {
 // name returns the name of a plan, wave or policy, or "" if it is invalid.
 func (v value) name() string {
 	s, ok := v.text()
-	if ok && !nameForm.MatchString(s) {
+	if ok && !namePattern.MatchString(s) {
 		v.fail("%s is not a valid name; use at most 63 lower-case letters, digits, '.', '_' and '-'", quote(s))
 		return ""
 	}
@@ -262,15 +262,15 @@ func parseDuration(s string, minimum, maximum time.Duration) (time.Duration, err
 	d, err := duration.Parse(s)
 	switch {
 	case err != nil:
-		return 0, fmt.Errorf("%s is not a duration; write one such as 5m, at most %s", quote(s), short(maximum))
+		return 0, fmt.Errorf("%s is not a duration; write one such as 5m, at most %s", quote(s), formatDuration(maximum))
 	case d < minimum || d > maximum:
-		return 0, fmt.Errorf("%s is out of range; write a duration from %s to %s", s, short(minimum), short(maximum))
+		return 0, fmt.Errorf("%s is out of range; write a duration from %s to %s", s, formatDuration(minimum), formatDuration(maximum))
 	}
 	return d, nil
 }
 
-// short formats a duration without zero units: 4h, not 4h0m0s.
-func short(d time.Duration) string {
+// formatDuration formats a duration without zero units: 4h, not 4h0m0s.
+func formatDuration(d time.Duration) string {
 	s := d.String()
 	if strings.HasSuffix(s, "m0s") {
 		s = strings.TrimSuffix(s, "0s")
@@ -281,24 +281,24 @@ func short(d time.Duration) string {
 	return s
 }
 
-var digits = regexp.MustCompile(`^\d+$`)
+var digitsPattern = regexp.MustCompile(`^\d+$`)
 
 // quantity returns a number of groups of at least least, or a percentage of at least leastPercent.
-func (v value) quantity(least, leastPercent uint32) (Quantity, bool) {
+func (v value) quantity(minNumber, minPercent uint32) (Quantity, bool) {
 	if v.node.Kind != yaml.ScalarNode {
 		v.fail("%s is neither a number nor a percentage; write one such as 4 or 25%%", v.display())
 		return Quantity{}, false
 	}
 	q, err := parseQuantity(v.node)
 	switch {
-	case err != nil && v.node.ShortTag() == "!!str" && digits.MatchString(v.node.Value):
+	case err != nil && v.node.ShortTag() == "!!str" && digitsPattern.MatchString(v.node.Value):
 		v.fail("%s is a string; write the number without quotes", v.display())
 	case err != nil:
 		v.fail("%s is neither a number of groups nor a percentage; write one such as 4 or 25%%", v.display())
-	case q.Percent && (q.N < leastPercent || q.N > 100):
-		v.fail("%s is out of range; write a percentage from %d%% to 100%%", v.node.Value, leastPercent)
-	case !q.Percent && (q.N < least || q.N > maxGroups):
-		v.fail("%s is out of range; write a number from %d to %d", v.node.Value, least, maxGroups)
+	case q.Percent && (q.N < minPercent || q.N > 100):
+		v.fail("%s is out of range; write a percentage from %d%% to 100%%", v.node.Value, minPercent)
+	case !q.Percent && (q.N < minNumber || q.N > maxGroups):
+		v.fail("%s is out of range; write a number from %d to %d", v.node.Value, minNumber, maxGroups)
 	default:
 		return q, true
 	}

@@ -15,8 +15,8 @@ const MaxSpan = 31 * 24 * time.Hour
 
 // span is a period that starts at the times of a cron expression.
 type span struct {
-	start cron
-	long  time.Duration
+	start  cron
+	length time.Duration
 }
 
 // parseSpan reads five cron fields, a slash and a duration: "0 1 * * * / 4h".
@@ -30,19 +30,19 @@ func parseSpan(s string) (span, error) {
 	if err != nil {
 		return span{}, err
 	}
-	long, err := parseDuration(strings.TrimSpace(s[i+1:]), time.Minute, MaxSpan)
+	length, err := parseDuration(strings.TrimSpace(s[i+1:]), time.Minute, MaxSpan)
 	if err != nil {
 		return span{}, err
 	}
-	return span{start, long}, nil
+	return span{start, length}, nil
 }
 
 // spanInHours returns a time range without days. A rollout stores its ranges as text, and agents up to 0.3.0 would
 // ignore one with days.
 func spanInHours(s string) string {
-	long := strings.TrimSpace(s[strings.LastIndexByte(s, '/')+1:])
-	i := strings.LastIndex(s, long)
-	return s[:i] + duration.InHours(long) + s[i+len(long):]
+	length := strings.TrimSpace(s[strings.LastIndexByte(s, '/')+1:])
+	i := strings.LastIndex(s, length)
+	return s[:i] + duration.InHours(length) + s[i+len(length):]
 }
 
 // Open reports whether a window is open. A time range starts when the clocks in tz show the time of its cron
@@ -56,7 +56,7 @@ func Open(w *catalogv1.Window, tz *time.Location, now time.Time) bool {
 	for _, s := range w.Allow {
 		if p, err := parseSpan(s); err == nil {
 			// It is open if it started between that duration ago and now.
-			if at := p.start.next(now.Add(-p.long), tz); !at.IsZero() && !at.After(now) {
+			if at := p.start.next(now.Add(-p.length), tz); !at.IsZero() && !at.After(now) {
 				return true
 			}
 		}
