@@ -40,7 +40,7 @@ func drawReport(r *rand.Rand, rec *catalogv1.Record) FabricView {
 	other := rarely()
 	return FabricView{
 		Groups: []*treev1.GroupHealth{{Group: "hq"}, {Group: "hq/sz", Demand: usually(r, audit.WholeCatalog(), nothing, nil)}},
-		Sites:  []*treev1.SiteHealth{h}, Other: func(*treev1.GroupHealth) bool { return other },
+		Sites:  []*treev1.SiteHealth{h}, HasOtherHistory: func(*treev1.GroupHealth) bool { return other },
 		Pending: func(string, catalog.Ref) *treev1.PendingRef { return p },
 	}
 }

@@ -116,7 +116,7 @@ func (f *fakeFabric) view(...catalog.Ref) FabricView {
 		pending[g] = f.pending[g]
 	}
 	others := maps.Clone(f.others)
-	v.Other = func(g *treev1.GroupHealth) bool { return others[g.GetGroup()] }
+	v.HasOtherHistory = func(g *treev1.GroupHealth) bool { return others[g.GetGroup()] }
 	v.Pending = func(site string, _ catalog.Ref) *treev1.PendingRef { return pending[site] }
 	return v
 }

@@ -27,11 +27,11 @@ type FabricView struct {
 	Groups  []*treev1.GroupHealth
 	Sites   []*treev1.SiteHealth
 	Pending func(site string, ref catalog.Ref) *treev1.PendingRef
-	// Other reports whether a group's catalog has another history; nil: none has.
-	Other func(*treev1.GroupHealth) bool
-	// Receipt returns why a site has not confirmed that it delivered a record; "" if it has. Nil: the reports count
+	// HasOtherHistory reports whether a group's catalog has another history; nil: none has.
+	HasOtherHistory func(*treev1.GroupHealth) bool
+	// MissingReceipt returns why a site has not confirmed that it delivered a record; "" if it has. Nil: the reports count
 	// without a signed receipt.
-	Receipt func(h *treev1.SiteHealth, rec *catalogv1.Record) string
+	MissingReceipt func(h *treev1.SiteHealth, rec *catalogv1.Record) string
 }
 
 // observer finds out the state of groups in a rollout, from the catalog and from reports that came after it was read.
@@ -66,7 +66,7 @@ func NewObserver(
 		monotonic:      now,
 		snap:           snap,
 		failures:       failures,
-		missingReceipt: view.Receipt,
+		missingReceipt: view.MissingReceipt,
 		groups:         map[string]*treev1.GroupHealth{},
 		sites:          map[string][]*treev1.SiteHealth{},
 		takeovers:      catalog.Takeovers(snap.Access()),
@@ -82,7 +82,7 @@ func NewObserver(
 	}
 	for _, g := range view.Groups {
 		o.groups[g.GetGroup()] = g
-		hasOtherHistory[g] = view.Other != nil && view.Other(g)
+		hasOtherHistory[g] = view.HasOtherHistory != nil && view.HasOtherHistory(g)
 	}
 	for _, h := range view.Sites {
 		if g := o.groups[h.GetGroup()]; status.CountsInRollouts(h, g, view.Sites) && isListed(g, h.GetSite()) {

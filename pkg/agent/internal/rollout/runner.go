@@ -117,11 +117,11 @@ func (r *Runner) runTerm(ctx context.Context) {
 		Health: func(refs ...catalog.Ref) FabricView {
 			v := r.Node.Health(refs...)
 			return FabricView{
-				Groups:  v.Groups,
-				Sites:   v.Sites,
-				Pending: v.Pending,
-				Other:   r.Node.OtherHistory,
-				Receipt: receipts.missingFunc(),
+				Groups:          v.Groups,
+				Sites:           v.Sites,
+				Pending:         v.Pending,
+				HasOtherHistory: r.Node.OtherHistory,
+				MissingReceipt:  receipts.missingFunc(),
 			}
 		},
 		exceptions: exceptionRequests{ask: r.askException},

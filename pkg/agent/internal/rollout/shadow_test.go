@@ -138,7 +138,7 @@ func TestShadow_State(t *testing.T) {
 			"does not know yet that fanout took over prod/web"},
 	} {
 		o := NewObserver("hq", time.Now(), snap, FabricView{
-			Groups: []*treev1.GroupHealth{{Group: "hq"}, {Group: "hq/sz", Demand: audit.WholeCatalog()}}, Sites: tt.sites, Receipt: tt.receipt,
+			Groups: []*treev1.GroupHealth{{Group: "hq"}, {Group: "hq/sz", Demand: audit.WholeCatalog()}}, Sites: tt.sites, MissingReceipt: tt.receipt,
 			Pending: func(site string, ref catalog.Ref) *treev1.PendingRef { return tt.pending[site+" "+ref.Repository] },
 		}, &failureCounter{earlier: map[failureKey]uint32{}})
 		o.takeovers = tt.takeovers
