@@ -11,11 +11,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// maxRefsInCommand bounds the refs in a command.
+// maxRefsInCommand is the maximum number of refs in a suggested command.
 const maxRefsInCommand = 8
 
-// AdviseRepromotion returns how the newest release of a record comes to groups that did not get it: the release file or the command with which
-// its rollout started, with the plan and the other refs. What other rollouts have changed since is left out. hq is headquarters.
+// AdviseRepromotion returns advice on how to bring the newest release of a record to groups that did not get
+// it. The advice repeats the release file or the command that started the rollout, with its plan and its other
+// refs. It leaves out the refs that other rollouts have changed since.
+//
+// raw is the record with all its releases, and must have at least one. hq is the path of headquarters.
 func AdviseRepromotion(snap *catalog.Snapshot, raw *catalogv1.Record, hq string) causes.Advice {
 	promote := func(fix *sentence.Sentence) causes.Advice { return causes.Advice{Fix: fix, Promotes: true} }
 	id := raw.GetReleases()[len(raw.GetReleases())-1].GetRollout()
@@ -41,6 +44,7 @@ func AdviseRepromotion(snap *catalog.Snapshot, raw *catalogv1.Record, hq string)
 		}
 		allUnchanged = allUnchanged && (isLatest || len(rec.GetReleases()) == 0 && catalog.TagDigest(rec) == it.GetTarget().GetDigest())
 	}
+
 	planName := r.GetPlan().GetName()
 	file := r.GetRelease()
 	switch isPlanStored := snap.Plan(planName) != nil; {
@@ -59,14 +63,17 @@ func AdviseRepromotion(snap *catalog.Snapshot, raw *catalogv1.Record, hq string)
 	return promote(causes.Promote(strings.Join(refs, " ")))
 }
 
-// promotionArgument returns what a rollout released of a record, in the form that a promotion takes; same is false if another rollout
-// has changed it since. The tag alone names what headquarters shows, which is another image if the release came from another
-// tag, or after a push.
+// promotionArgument returns the argument for "fanoutctl promote" that names the last promoted image of a
+// record. isLatest is false if that promotion was not the rollout with the given ID.
+//
+// The tag alone would name the image that headquarters serves. That is another image if the release came from
+// another tag, or after a push, so the argument then includes the digest.
 func promotionArgument(rec *catalogv1.Record, rolloutID, hq string) (ref string, isLatest bool) {
 	for _, rel := range slices.Backward(rec.GetReleases()) {
 		if rel.GetRollout() == "" { // a push that waits for a promotion
 			continue
 		}
+
 		ref = catalog.RefOf(rec).String()
 		if digest := rel.GetTarget().GetDigest(); digest != "" && digest != catalog.ShownBy(rec, hq) {
 			ref += "@" + digest

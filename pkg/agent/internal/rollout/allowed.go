@@ -17,15 +17,17 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// checkError is the error for an address that a check does not ask.
+// checkError is an error with which this package itself refuses a request of a check, or its answer. Its text
+// is safe to display to all users. See describeRequestError.
 type checkError string
 
 func (e checkError) Error() string { return string(e) }
 
-// allowedTransport sends requests to allowed origins only, redirected ones too; nil allows all. It logs in where the
-// configuration has a login.
+// allowedTransport is the HTTP transport for the checks of gates. It sends requests only to allowed origins,
+// also after a redirect, and adds a login if the configuration has one for the address.
 type allowedTransport struct {
-	env     *env.Env
+	env *env.Env
+	// allowed lists the allowed origins. If it is nil, all are allowed.
 	allowed []string
 	logins  []config.CheckLogin
 	http.RoundTripper
@@ -39,6 +41,7 @@ func (t *allowedTransport) RoundTrip(req *http.Request) (*http.Response, error) 
 		}
 		return t.RoundTripper.RoundTrip(req)
 	}
+
 	text := origin.Text(req.URL) + " is not in rollouts.checks of headquarters' configuration"
 	if req.Response != nil {
 		text = "redirected, but " + text
@@ -46,8 +49,12 @@ func (t *allowedTransport) RoundTrip(req *http.Request) (*http.Response, error) 
 	return nil, checkError(text)
 }
 
-// AllowedChecks returns an error that names the addresses of a plan's checks that headquarters would not ask. A nil list
-// allows all, but for checks whose answers are judged: people see a part of them. Those need a feature level, too.
+// AllowedChecks returns an error if a plan has checks whose addresses are not in the allowed list. The error
+// names them.
+//
+// A nil list allows all addresses, except for checks that evaluate conditions on the answer, because users can
+// see a part of that answer. Such checks also require a feature level, so AllowedChecks returns an error if
+// level is too low.
 func AllowedChecks(allowed []string, level uint32, p *catalogv1.Plan) error {
 	var refused, missingOrigins []string
 	for _, wave := range p.GetWaves() {
@@ -65,12 +72,14 @@ func AllowedChecks(allowed []string, level uint32, p *catalogv1.Plan) error {
 			if err == nil && origin.Allows(allowed, u) {
 				continue
 			}
+
 			refused = append(refused, address)
 			if err == nil && !slices.Contains(missingOrigins, origin.Text(u)) {
 				missingOrigins = append(missingOrigins, origin.Text(u))
 			}
 		}
 	}
+
 	if len(refused) == 0 {
 		return nil
 	}

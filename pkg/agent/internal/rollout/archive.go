@@ -16,26 +16,32 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// archiveInterval is how often it is checked which rollouts are to be archived.
+// archiveInterval is the time between two searches for rollouts to archive.
 const archiveInterval = time.Minute
 
 // archiver compresses rollouts that ended long ago, so that headquarters can keep them for a year.
 type archiver struct {
 	propose func(ctx context.Context, actor string, c *catalogv1.Change) error
 	logger  *slog.Logger
+	// nextRun is the earliest time of the next search.
 	nextRun time.Time
-	failed  map[string]bool // by ID: they stay whole until too many have ended
+	// failed contains the IDs of the rollouts that could not be archived. This leader does not try them again,
+	// but the next one does. They stay uncompressed until too many rollouts have ended.
+	failed map[string]bool
 }
 
+// update archives the rollouts that are due. It does nothing if it has run within archiveInterval.
 func (a *archiver) update(ctx context.Context, now time.Time, snap *catalog.Snapshot) {
 	if now.Before(a.nextRun) {
 		return
 	}
 	a.nextRun = now.Add(archiveInterval)
+
 	for _, r := range snap.Archivable() {
 		if a.failed[r.GetId()] {
 			continue
 		}
+
 		packed, err := catalog.Archive(r)
 		if err == nil {
 			err = a.propose(ctx, "fanout", &catalogv1.Change{Kind: &catalogv1.Change_ArchiveRollout{
@@ -54,7 +60,8 @@ func (a *archiver) update(ctx context.Context, now time.Time, snap *catalog.Snap
 	}
 }
 
-// ArchivedOutlines yields the archived rollouts, newest first, without their groups and history. Each is unpacked when its turn comes.
+// ArchivedOutlines yields the archived rollouts, newest first, without their groups and steps. It unpacks each
+// rollout only when the iteration reaches it.
 func ArchivedOutlines(snap *catalog.Snapshot, logger *slog.Logger) iter.Seq[*catalogv1.Rollout] {
 	return func(yield func(*catalogv1.Rollout) bool) {
 		for _, a := range slices.Backward(snap.Archived()) {
@@ -92,7 +99,8 @@ const (
 	maxListBytes     = 8 << 20
 )
 
-// List sends all rollouts, newest first: in one message, or in parts. The archived ones may need hundreds of MiB in all.
+// List sends the rollouts, newest first, and the archived ones too if req asks for them. Those may need
+// hundreds of MiB in total, so the request can ask for several messages instead of one.
 func List(
 	snap *catalog.Snapshot, req *adminv1.RolloutsRequest, now time.Time, logger *slog.Logger,
 	send func(*adminv1.RolloutsResponse) error,
@@ -105,6 +113,7 @@ func List(
 	if !req.GetArchived() {
 		return send(resp)
 	}
+
 	inParts := req.GetParts() && !req.GetWatch()
 	size := 0
 	for r := range ArchivedOutlines(snap, logger) {

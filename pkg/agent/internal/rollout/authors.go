@@ -13,10 +13,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A rollout moves tags for days in the name of the people who started and approved it. If one of them loses the right
-// to do so, it pauses. Somebody who has that right and resumes it takes their place.
+// A rollout moves tags for days on behalf of the people who started and approved it. If one of them loses the
+// right to do so, the rollout pauses. A person who has that right and resumes the rollout takes their place.
 
-// Action returns an action on the repositories of a rollout.
+// Action returns the access action that applies a verb to the repositories of a rollout's items.
 func Action(verb access.Verb, items []*catalogv1.RolloutItem) access.Action {
 	a := access.Action{Verb: verb}
 	for _, it := range items {
@@ -31,8 +31,9 @@ func movesForward(r *catalogv1.Rollout) bool {
 		r.GetResumePhase() != catalog.RolloutRollingBack
 }
 
-// whyRightLost returns why the person who started or approved a rollout at some time no longer has that right. It returns ""
-// if the person still has it, or if somebody who has it resumed the rollout since.
+// whyRightLost returns why a person who started or approved a rollout at actedAt no longer has the right to do
+// so. verb is that right, and hq is the path of headquarters. It returns "" if the person still has the right,
+// or if somebody who has it has resumed the rollout since it was lost.
 func whyRightLost(rules *catalogv1.Access, hq string, r *catalogv1.Rollout, verb access.Verb, person string, actedAt time.Time) string {
 	action := Action(verb, r.GetItems())
 	action.Group = hq
@@ -58,13 +59,14 @@ func whyRightLost(rules *catalogv1.Access, hq string, r *catalogv1.Rollout, verb
 	return why
 }
 
-// LostApproval returns why the last approval of a rollout no longer counts; "" if it does, or if none is needed.
+// LostApproval returns why the last approval of a rollout is no longer valid. It returns "" if the approval is
+// valid, or if none is needed.
 func LostApproval(rules *catalogv1.Access, hq string, r *catalogv1.Rollout) string {
 	_, why := lostApprover(rules, hq, r)
 	return why
 }
 
-// lostApprover is LostApproval, and also returns the person who approved.
+// lostApprover is like LostApproval, but also returns the person who approved.
 func lostApprover(rules *catalogv1.Access, hq string, r *catalogv1.Rollout) (person, why string) {
 	var last *catalogv1.RolloutGate
 	for i, wave := range r.GetWaves() {
@@ -89,11 +91,13 @@ func lostApprover(rules *catalogv1.Access, hq string, r *catalogv1.Rollout) (per
 	return "", ""
 }
 
-// pauseIfUnauthorized pauses a rollout if nobody is responsible for it any more, and reports whether that is the case.
+// pauseIfUnauthorized pauses a rollout if the person who started or approved it has lost the right to do so.
+// It reports whether the rollout has to pause, even if proposing the pause has failed.
 func (c *Controller) pauseIfUnauthorized(ctx context.Context, rules *catalogv1.Access, r *catalogv1.Rollout) bool {
 	if !movesForward(r) || r.GetPhase() == catalog.RolloutPaused {
 		return false
 	}
+
 	person, reason := lostApprover(rules, c.Group, r)
 	if why := whyRightLost(rules, c.Group, r, access.Publish, r.GetActor(), r.GetStarted().AsTime()); reason == "" && why != "" {
 		person = r.GetActor()
@@ -103,6 +107,7 @@ func (c *Controller) pauseIfUnauthorized(ctx context.Context, rules *catalogv1.A
 	if reason == "" {
 		return false
 	}
+
 	err := c.Propose(ctx, &catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{
 		Id:        r.GetId(),
 		Verb:      catalog.SteerPause,

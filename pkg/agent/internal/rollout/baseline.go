@@ -15,8 +15,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// baselineTime returns the last known time at which no group had a release. All waves are compared with it: compared
-// with the wave before, each could be a little worse, and the last much.
+// A gate's conditions can compare the current answer of a check with its baseline, which is the answer from before the
+// release.
+
+// baselineTime returns the last known time at which no group had the rollout's release. All waves are compared
+// with this same time. If each wave were compared with the previous one, each could be slightly worse, and the
+// last one much worse.
 func baselineTime(r *catalogv1.Rollout) time.Time {
 	opened := r.GetWaves()[0].GetOpened()
 	if opened == nil {
@@ -31,20 +35,22 @@ func baselineTime(r *catalogv1.Rollout) time.Time {
 			first = at.AsTime()
 		}
 	}
+
 	if first.IsZero() {
 		return opened.AsTime()
 	}
 	return first
 }
 
-// loadBaseline returns the answer before the release with which a check compares its own. Prometheus is asked for it. A JSON
-// document was measured by a gate of the rollout.
+// loadBaseline returns the baseline of a check, and its form. For a query, it asks Prometheus for the value at
+// baselineTime. For a JSON document, it returns what an earlier gate of the rollout has measured.
 func loadBaseline(
 	ctx context.Context, client *http.Client, r *catalogv1.Rollout, check *catalogv1.Check, timeout time.Duration,
 ) (any, condition.Answer, error) {
 	if check.GetQuery() != "" {
 		return fetchValue(ctx, client, check, baselineTime(r), timeout)
 	}
+
 	var document any
 	measured := catalog.Baseline(r, check.GetUrl()).GetAnswers()
 	if len(measured) == 0 || json.Unmarshal(measured[len(measured)-1].GetDocument(), &document) != nil {
@@ -53,7 +59,8 @@ func loadBaseline(
 	return document, condition.Document, nil
 }
 
-// measureBaseline makes one attempt to measure the document with which the checks of a plan will compare later ones.
+// measureBaseline makes one attempt to fetch the JSON document that later checks of the plan use as their
+// baseline. If the attempt fails, answer is nil and detail describes why.
 func measureBaseline(
 	ctx context.Context, client *http.Client, p *catalogv1.Plan, check *catalogv1.Check, timeout time.Duration,
 ) (answer *catalogv1.GateAnswer, detail string) {
@@ -61,6 +68,8 @@ func measureBaseline(
 	if err != nil {
 		return nil, err.Error()
 	}
+
+	// Only the parts of the document that the later checks compare are stored.
 	var comparing []*catalogv1.Check
 	for _, w := range p.GetWaves() {
 		for _, g := range slices.Concat(w.GetBefore(), w.GetAfter()) {
@@ -69,6 +78,7 @@ func measureBaseline(
 			}
 		}
 	}
+
 	answer, err = baselineFor(document, comparing...)
 	if err != nil {
 		return nil, oneLine(err.Error())
@@ -76,8 +86,9 @@ func measureBaseline(
 	return answer, "baseline " + answer.Value
 }
 
-// baselineFor returns what checks need of a document to compare later ones with it. Their conditions must be able to
-// judge it: otherwise they would fail after the release.
+// baselineFor returns an answer with the parts of a document that the checks need as their baseline. It
+// returns an error if their conditions can't be evaluated on the document, because they would otherwise fail
+// after the release.
 func baselineFor(document any, checks ...*catalogv1.Check) (*catalogv1.GateAnswer, error) {
 	var allConditions []*condition.Condition
 	var evalErr error
@@ -91,10 +102,12 @@ func baselineFor(document any, checks ...*catalogv1.Check) (*catalogv1.GateAnswe
 			evalErr = err
 		}
 	}
+
 	answer := &catalogv1.GateAnswer{Value: condition.SeenBefore(document, allConditions...), Verdict: catalog.AnswerGood}
 	if evalErr != nil {
 		return nil, fmt.Errorf("baseline %s: %w", answer.Value, evalErr)
 	}
+
 	data, err := json.Marshal(condition.Before(document, allConditions...))
 	if err != nil {
 		return nil, err

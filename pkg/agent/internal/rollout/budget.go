@@ -13,17 +13,20 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// budgetBlocker returns the reason of a group that waits for content of a rollout which a budget stops, or nil. The
-// catalog does not count that time for the group's deadline.
+// budgetBlocker returns an explanation if a group waits for content of a rollout because a bandwidth budget
+// stops its link. Otherwise it returns nil. The catalog does not count such waiting time toward the group's
+// deadline.
 func (o *observer) budgetBlocker(r *catalogv1.Rollout, group string) *sentence.Sentence {
 	if o.snap.Level() < feature.Lifecycle {
 		return nil
 	}
+
 	urgent := true
 	for _, it := range r.GetItems() {
 		rec, _ := o.snap.Get(catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
 		urgent = urgent && catalog.Urgent(rec, o.now)
 	}
+
 	groupLacksContent := func(group string) bool {
 		for _, h := range o.sites[group] {
 			if states.OfSite(h) != states.Unreachable && !o.lacksContent(r, h) {
@@ -38,7 +41,8 @@ func (o *observer) budgetBlocker(r *catalogv1.Rollout, group string) *sentence.S
 	return nil
 }
 
-// lacksContent reports whether a site has yet to fetch something for a rollout, or has not begun to find that out.
+// lacksContent reports whether a site still has to fetch content for a rollout, or has not begun to find that
+// out.
 func (o *observer) lacksContent(r *catalogv1.Rollout, h *treev1.SiteHealth) bool {
 	return slices.ContainsFunc(r.GetItems(), func(it *catalogv1.RolloutItem) bool {
 		return o.verdict(h, catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}).HasToFetch()

@@ -27,18 +27,22 @@ const (
 	// what is left of the check's time, and at least minAttemptTime.
 	maxAttemptTime = 10 * time.Second
 	minAttemptTime = time.Second
-	// measureRetryDelay is how soon a measurement without an answer is repeated, if the interval is longer.
+	// measureRetryDelay is how soon a check with conditions is repeated after it got no usable answer, unless
+	// its own interval is shorter.
 	measureRetryDelay = 10 * time.Second
-	// maxCheckText bounds the text that is kept of an attempt, in characters.
+
+	// maxCheckText is the maximum length of the text that is stored for an attempt, in characters.
 	maxCheckText = 120
-	// maxGroupReason bounds the reason that is kept for the state of a group, in characters.
+	// maxGroupReason is the maximum length of the reason that is stored for a group's state, in characters.
 	maxGroupReason = 200
-	// maxRedirects bounds the redirects that a check follows.
+
+	// maxRedirects is the maximum number of redirects that a check follows.
 	maxRedirects = 5
 )
 
-// newCheckClient returns the HTTP client for checks. It asks only allowed addresses, and follows no redirect to
-// another scheme, so that a plan with https is never checked over http.
+// newCheckClient returns the HTTP client for checks. It sends requests only to allowed addresses, or to all if
+// allowed is nil. It follows no redirect to another scheme, so that an https address in a plan is never
+// checked over http.
 func newCheckClient(e *env.Env, allowed []string, logins ...config.CheckLogin) *http.Client {
 	return &http.Client{
 		Transport: &allowedTransport{e, allowed, logins, newCheckTransport(e)},
@@ -54,9 +58,10 @@ func newCheckClient(e *env.Env, allowed []string, logins ...config.CheckLogin) *
 	}
 }
 
-// newMeasureClient returns the HTTP client for checks whose answers are judged. People see a part of the answers, so it
-// asks only addresses that the configuration lists.
+// newMeasureClient returns the HTTP client for checks that evaluate conditions on the answer. Users can see a
+// part of such answers, so this client sends requests only to addresses that the configuration lists.
 func newMeasureClient(e *env.Env, allowed []string, logins ...config.CheckLogin) *http.Client {
+	// The copy is never nil, so an absent list allows no address.
 	return newCheckClient(e, append([]string{}, allowed...), logins...)
 }
 
@@ -64,21 +69,25 @@ func newMeasureClient(e *env.Env, allowed []string, logins ...config.CheckLogin)
 type gateKey struct {
 	rollout string
 	wave    uint32
-	after   bool
-	index   uint32
+	// after is true for a gate after the wave, and false for one before it.
+	after bool
+	index uint32
 }
 
-// dueCheck returns the check that a rollout waits for, or nil.
+// dueCheck returns the check that a rollout waits for, with the key and the state of its gate. It returns zero
+// values if the rollout waits for no check.
 func dueCheck(r *catalogv1.Rollout) (gateKey, *catalogv1.RolloutGate, *catalogv1.Check) {
 	if r.GetPhase() == catalog.RolloutPaused || r.GetPhase() == catalog.RolloutRollingBack || catalog.Ended(r) ||
 		int(r.GetWave()) >= len(r.GetWaves()) {
 		return gateKey{}, nil, nil
 	}
+
 	wave := r.GetWaves()[r.GetWave()]
 	plan := r.GetPlan().GetWaves()[r.GetWave()]
 	if wave.GetPhase() != catalog.WaveChecking {
 		return gateKey{}, nil, nil
 	}
+
 	for _, gate := range wave.GetGates() {
 		gates := plan.GetBefore()
 		if gate.GetAfter() {
@@ -91,7 +100,9 @@ func dueCheck(r *catalogv1.Rollout) (gateKey, *catalogv1.RolloutGate, *catalogv1
 	return gateKey{}, nil, nil
 }
 
-// startDueCheck starts the next attempt of the check that a rollout waits for. An attempt for another gate is canceled.
+// startDueCheck starts the next attempt of the check that a rollout waits for, if that attempt is due. It
+// cancels a running attempt for another gate. The attempt runs in the background, and sends its result to
+// c.checkResults.
 func (c *Controller) startDueCheck(ctx context.Context, p *progress, now time.Time, r *catalogv1.Rollout) {
 	key, gate, check := dueCheck(r)
 	if key != p.gate {
@@ -105,6 +116,7 @@ func (c *Controller) startDueCheck(ctx context.Context, p *progress, now time.Ti
 	if check == nil || p.cancelAttempt != nil || p.result != nil || now.Before(p.nextAttemptAt) {
 		return
 	}
+
 	p.nextAttemptAt = now.Add(check.GetInterval().AsDuration())
 	timeLeft := check.GetTimeout().AsDuration() - gate.GetWaited().AsDuration()
 	if !p.proposedAt.IsZero() {
@@ -124,7 +136,7 @@ func (c *Controller) startDueCheck(ctx context.Context, p *progress, now time.Ti
 	})
 }
 
-// stopCheck cancels the attempt of a check that is running.
+// stopCheck cancels the running attempt of a check, and discards a result that was not proposed yet.
 func (p *progress) stopCheck() {
 	if p.cancelAttempt != nil {
 		p.cancelAttempt()
@@ -151,6 +163,8 @@ func (c *Controller) runCheck(
 	return out
 }
 
+// checkStatus makes one attempt of a check without conditions, which passes if the HTTP status is 2xx. detail
+// is the status or the error.
 func checkStatus(ctx context.Context, client *http.Client, url string, timeout time.Duration) (passed bool, detail string) {
 	err := httpGet(ctx, client, url, timeout, func(resp *http.Response) error {
 		passed, detail = resp.StatusCode >= 200 && resp.StatusCode < 300, fmt.Sprintf("status %d", resp.StatusCode)
@@ -165,17 +179,19 @@ func checkStatus(ctx context.Context, client *http.Client, url string, timeout t
 	return passed, detail
 }
 
-// isRedirectedElsewhere reports whether an answer comes from another host or path than the one that was asked. A slash at the
-// end makes no difference.
+// isRedirectedElsewhere reports whether a response comes from another host or path than the one first
+// requested. It ignores a trailing slash.
 func isRedirectedElsewhere(resp *http.Response) bool {
 	first := resp.Request
 	for first != nil && first.Response != nil {
 		first = first.Response.Request
 	}
+
 	location := func(r *http.Request) string { return r.URL.Host + strings.TrimSuffix(r.URL.Path, "/") }
 	return first != resp.Request && location(first) != location(resp.Request)
 }
 
+// isWebPage reports whether a response is HTML. It reads the start of the body if there is no Content-Type.
 func isWebPage(resp *http.Response) bool {
 	contentType := resp.Header.Get("Content-Type")
 	if contentType == "" {
@@ -185,20 +201,24 @@ func isWebPage(resp *http.Response) bool {
 	return strings.Contains(strings.ToLower(contentType), "html")
 }
 
-// httpGet requests an address, and calls read with the answer. Its errors can be read by people.
+// httpGet sends a GET request, and calls read with the response. The errors that it returns are short lines
+// that can be displayed to users.
 func httpGet(ctx context.Context, client *http.Client, url string, timeout time.Duration, read func(*http.Response) error) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return errors.New(oneLine(wording.Of(err)))
 	}
 	req.Header.Set("User-Agent", "fanoutd")
+
 	resp, err := client.Do(req)
 	if err == nil {
 		err = read(resp)
 		_ = resp.Body.Close()
 	}
+
 	switch {
 	case err == nil:
 		return nil
@@ -208,8 +228,9 @@ func httpGet(ctx context.Context, client *http.Client, url string, timeout time.
 	return errors.New(oneLine(describeRequestError(wording.WithoutURL(err))))
 }
 
-// describeRequestError describes why a check got no status. Everybody can read it, so it quotes nothing of what was answered: errors
-// of net/http do that with an answer that is not valid.
+// describeRequestError describes why a request of a check has failed. Every user can read the text, so it must
+// not quote the server's response. The errors of net/http quote a response that is not valid HTTP, so only
+// errors of known kinds keep their text.
 func describeRequestError(err error) string {
 	var (
 		connection  net.Error
@@ -223,5 +244,5 @@ func describeRequestError(err error) string {
 	return "the answer is not valid HTTP"
 }
 
-// oneLine makes one short line of a text from outside.
+// oneLine turns untrusted text into one short, printable line.
 func oneLine(s string) string { return phrase.PrintableLine(s, maxCheckText) }

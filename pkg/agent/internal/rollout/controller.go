@@ -25,48 +25,61 @@ import (
 )
 
 const (
-	// observeInterval is how often rollouts are observed at least: soaks, deadlines and windows end without an event.
+	// observeInterval is the longest time between two observations. Polling is needed because soaks, deadlines
+	// and windows end without an event.
 	observeInterval = time.Second
 	// minObservePause is the shortest time between two observations.
 	minObservePause = 100 * time.Millisecond
-	// joinCheckInterval is how often all rollouts are checked for groups that joined since, also those that have succeeded.
+	// joinCheckInterval is how often the rollouts, including those that have succeeded, are checked for groups
+	// that have joined the fabric since they started.
 	joinCheckInterval = 5 * time.Second
 )
 
-// Controller observes the groups of all rollouts, asks the addresses of checks, checks windows and measures time, and
-// proposes what it has seen. The catalog decides what follows from that. The controller lives for one term of
-// leadership: it works with the catalog as it is at each observation, and keeps nothing that the next root would
-// need.
+// Controller observes the running rollouts, and proposes its observations to the catalog. It determines the
+// state of each group, runs the checks of gates, evaluates windows and measures time. The catalog's state
+// machine then decides how each rollout advances.
+//
+// A Controller lives for one term of leadership at headquarters. Each observation starts from the current
+// catalog, and the controller keeps nothing that the next leader would need.
 type Controller struct {
 	Group   string // headquarters
 	Env     *env.Env
 	Catalog func() *catalog.Snapshot
 	Health  func(refs ...catalog.Ref) FabricView
 	Propose func(context.Context, *catalogv1.Change) error
-	// AskRunning asks a group how some images run, and verifies its answer.
-	AskRunning   func(context.Context, *adminv1.RunningRequest) (*adminv1.RunningAnswer, error)
+	// AskRunning asks a group how some images run in its clusters, and verifies its answer.
+	AskRunning func(context.Context, *adminv1.RunningRequest) (*adminv1.RunningAnswer, error)
+	// loadLocation loads the time zone of a plan, like time.LoadLocation.
 	loadLocation func(string) (*time.Location, error)
-	Client       *http.Client // for checks
-	// MeasureClient is for checks whose answers are judged.
+	// Client is for checks that only test the HTTP status.
+	Client *http.Client
+	// MeasureClient is for checks that evaluate conditions on the answer.
 	MeasureClient *http.Client
 	Logger        *slog.Logger
 
-	signatures *signaturePublisher // nil: none are followed
+	// signatures publishes the signatures of promoted images. If it is nil, signatures are ignored.
+	signatures *signaturePublisher
 	exceptions exceptionRequests
 	running    *runningWatch
 	promoted   promotedTags
-	outages    map[string]outage // by group
+	// outages contains the groups that were unreachable at their last observation, by path.
+	outages map[string]outage
 
-	active        map[string]*progress // by rollout
-	joinCheckedAt time.Time            // when rollouts that have succeeded were checked last
+	// active contains the progress of each observed rollout, by ID.
+	active map[string]*progress
+	// joinCheckedAt is when the rollouts were last checked for groups that have joined.
+	joinCheckedAt time.Time
 	failures      *failureCounter
 	checkResults  chan checkResult
-	background    sync.WaitGroup
+	// background tracks the goroutines that run checks and request freeze exceptions.
+	background sync.WaitGroup
 }
 
-// progress is what the controller knows of one rollout.
+// progress is the controller's in-memory state of one rollout.
 type progress struct {
-	soakEndedAt map[string]time.Time // since when a group's soak only waits for it to confirm its health
+	// soakEndedAt contains the groups whose soak time is over, and that only have to confirm their health. The
+	// value is the time at which the controller first noticed that.
+	soakEndedAt map[string]time.Time
 
 	// proposedAt is when an observation was proposed last, by the monotonic clock; zero if none was in this term.
 	proposedAt time.Time
@@ -85,14 +98,16 @@ type progress struct {
 	result        *catalogv1.ObservedCheck
 }
 
+// checkResult is the result of one attempt of a check.
 type checkResult struct {
 	rollout string
 	attempt int
 	check   *catalogv1.ObservedCheck
-	// unanswered means that there was nothing to judge.
+	// unanswered is true if a check with conditions got no answer that it could evaluate.
 	unanswered bool
 }
 
+// init initializes the controller's internal state, and returns c.
 func (c *Controller) init() *Controller {
 	c.active = map[string]*progress{}
 	c.checkResults = make(chan checkResult)
@@ -103,14 +118,17 @@ func (c *Controller) init() *Controller {
 	return c
 }
 
-// Run observes the rollouts until ctx ends. It calls observed with each catalog that it works with.
+// Run observes the rollouts until ctx ends. A signal on either channel causes an earlier observation. Run
+// calls onSnapshot with each catalog that it is about to observe.
 func (c *Controller) Run(ctx context.Context, catalogChanged, healthChanged <-chan struct{}, onSnapshot func(*catalog.Snapshot)) {
 	ctx, stop := context.WithCancel(ctx)
 	defer c.background.Wait()
 	defer c.running.pollers.Wait()
 	defer stop()
+
 	tick := time.NewTicker(observeInterval)
 	defer tick.Stop()
+
 	for {
 		snap := c.Catalog()
 		if c.signatures.publish(ctx, snap) {
@@ -120,6 +138,7 @@ func (c *Controller) Run(ctx context.Context, catalogChanged, healthChanged <-ch
 		if groups := c.observeAll(ctx, snap); !wait.Sleep(ctx, pauseFor(groups)) {
 			return
 		}
+
 		select {
 		case <-ctx.Done():
 			return
@@ -139,14 +158,16 @@ func (c *Controller) Run(ctx context.Context, catalogChanged, healthChanged <-ch
 	}
 }
 
-// pauseFor returns the time between two observations of some groups. Each step of a wave sends its records to all sites,
-// so a large tree gets the time to answer together. Otherwise each few answers would lead to another step.
+// pauseFor returns the pause between two observations, given the number of groups. Each step of a wave sends
+// its records to all sites. A longer pause in a large tree lets many answers arrive together. Otherwise every
+// few answers would cause another step.
 func pauseFor(groups int) time.Duration {
 	return min(observeInterval, minObservePause*time.Duration(1+groups/50))
 }
 
-// observeAll observes all rollouts that need it, and returns the number of groups that it looked at. The catalog must be
-// read before the health of the sites: otherwise an old report could be taken for an answer to a newer record.
+// observeAll observes all rollouts that need it. It returns the number of groups in the fabric, or 0 if no
+// rollout was observed. The catalog must be read before the health of the sites. Otherwise an old report could
+// be treated as the answer to a newer record.
 func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) (groups int) {
 	defer c.running.commit(ctx)
 	now := time.Now()
@@ -171,6 +192,8 @@ func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) (gr
 		signatureRefs[r.GetId()] = c.signatures.requiredRefs(snap, r)
 		refs = append(refs, signatureRefs[r.GetId()]...)
 	}
+
+	// Forget the state of all other rollouts.
 	for id, p := range c.active {
 		if !active[id] {
 			p.stopCheck()
@@ -182,6 +205,7 @@ func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) (gr
 	if len(toObserve) == 0 {
 		return 0
 	}
+
 	o := NewObserver(c.Group, c.Env.Now(), snap, c.Health(refs...), c.failures)
 	o.signatureRefs = signatureRefs
 	o.checksJoins = checksJoins
@@ -196,8 +220,10 @@ func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) (gr
 	return len(o.groups)
 }
 
-// isActive reports whether a rollout must be observed: while it runs, until its result is final, and until all its
-// groups have finished what they began. After a rollback, that includes their clusters.
+// isActive reports whether a rollout must be observed. That is the case while it runs, when it is due to
+// settle, and until all its groups have finished what they began. After a rollback, it also lasts while the
+// release may run in the groups' clusters. A rollout settles when its result becomes final, so that it can no
+// longer be rolled back.
 func isActive(snap *catalog.Snapshot, r *catalogv1.Rollout, now time.Time) bool {
 	if !catalog.Ended(r) || snap.SettleDue(r, now) {
 		return true
@@ -221,17 +247,19 @@ func isGroupUnfinished(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	return catalog.LeftBehind(r, g)
 }
 
-// observe observes one rollout, and proposes what is new.
+// observe observes one rollout, and proposes the observation to the catalog if it contains something new.
 func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Rollout) {
 	p := c.active[r.GetId()]
 	if p == nil {
 		p = &progress{}
 		c.active[r.GetId()] = p
 	}
+
 	if c.pauseIfUnauthorized(ctx, o.snap.Access(), r) {
 		return
 	}
 	c.startDueCheck(ctx, p, o.monotonic, r)
+
 	observation := &catalogv1.ObserveRollout{
 		Id:         r.GetId(),
 		Seen:       r.GetVersion(),
@@ -239,11 +267,13 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 		WindowOpen: c.isWindowOpen(r, o.now),
 	}
 	var confirmed map[string]bool
+	// Time is measured between two proposals, so the first observation of a term has no elapsed time.
 	if !p.proposedAt.IsZero() {
 		var elapsed time.Duration
 		elapsed, confirmed = c.confirmSoaks(p, r, o.monotonic)
 		observation.Elapsed = durationpb.New(elapsed)
 	}
+
 	for _, g := range r.GetGroups() {
 		group := o.observeGroup(r, g)
 		c.requestFreezeExceptions(ctx, o, r, g, group)
@@ -259,6 +289,7 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 	if o.checksJoins {
 		observation.Joined = o.joinedGroups(r)
 	}
+
 	kind := p.neededProposal(o, r, observation)
 	if kind == proposeNothing {
 		return
@@ -272,6 +303,7 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 			WindowOpen: observation.WindowOpen,
 		}
 	}
+
 	err := c.Propose(ctx, &catalogv1.Change{Kind: &catalogv1.Change_ObserveRollout{ObserveRollout: sent}})
 	var refusal *catalog.Refusal
 	switch {
@@ -288,6 +320,7 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 		}
 		return
 	}
+
 	p.proposedAt = o.monotonic
 	if kind == proposeAll {
 		p.groups = observation.Groups
@@ -300,7 +333,8 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 	}
 }
 
-// isWindowOpen reports whether the window of the current or next wave is open.
+// isWindowOpen reports whether the window of the current or next wave is open. A window is the hours in which
+// a wave may move tags.
 func (c *Controller) isWindowOpen(r *catalogv1.Rollout, now time.Time) bool {
 	if int(r.GetWave()) >= len(r.GetWaves()) {
 		return false
@@ -309,6 +343,7 @@ func (c *Controller) isWindowOpen(r *catalogv1.Rollout, now time.Time) bool {
 	if window == nil {
 		return false // it is not used
 	}
+
 	tz, err := c.loadLocation(r.GetPlan().GetTimezone())
 	if err != nil {
 		c.Logger.Error("the time zone of a rollout is not known here; its windows stay closed", "rollout",

@@ -11,18 +11,19 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/budgets"
 )
 
-// freezeReporter adds events for freezes of the groups below headquarters, so that users who wait for such a group
-// see why. It does so for overrides of their budgets, too.
+// freezeReporter records events when a group below headquarters is frozen or thawed, so that users who wait
+// for such a group can see why. It also records an event when a group's budget is overridden.
 type freezeReporter struct {
-	freezes, overrides map[string]string // by group
+	// freezes and overrides contain the descriptions that were last reported, by group.
+	freezes, overrides map[string]string
 	updatedAt          time.Time
 }
 
-// reportedFreezeAge is the age of a freeze that the last root has reported.
+// reportedFreezeAge is the age from which a new leader assumes that the previous leader has reported a freeze.
 const reportedFreezeAge = time.Minute
 
-// update reports freezes that have begun or ended, at most once a second. At the first update in a term of
-// leadership, older freezes count as reported.
+// update reports the freezes that have begun or ended, and new overrides. It does so at most once a second. At
+// the first update in a term of leadership, it skips freezes that are older than reportedFreezeAge.
 func (f *freezeReporter) update(
 	now time.Time, ownGroup string, groups func() []*treev1.GroupHealth, events Events,
 ) {
@@ -31,6 +32,7 @@ func (f *freezeReporter) update(
 	}
 	isFirstUpdate := f.updatedAt.IsZero()
 	f.updatedAt = now
+
 	current := map[string]string{}
 	overrides := map[string]string{}
 	for _, g := range groups() {
@@ -42,6 +44,7 @@ func (f *freezeReporter) update(
 				events.Normal("GroupRateOverridden", "", group+": "+overrides[group])
 			}
 		}
+
 		if group == ownGroup || !freeze.GetUntil().AsTime().After(now) {
 			continue
 		}
@@ -52,11 +55,13 @@ func (f *freezeReporter) update(
 			events.Warning("GroupFrozen", "", text)
 		}
 	}
+
 	for _, group := range slices.Sorted(maps.Keys(f.freezes)) {
 		if current[group] == "" {
 			events.Normal("GroupThawed", "", group+" is no longer frozen: its tags change again")
 		}
 	}
+
 	f.freezes = current
 	f.overrides = overrides
 }

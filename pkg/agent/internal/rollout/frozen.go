@@ -23,19 +23,23 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A person can have a rollback reach frozen groups, too. Each group whose freeze keeps the release then adds an exception
-// to that freeze. The root of headquarters asks for it as long as it sees a freeze without one: also a group that was
-// offline, or that is frozen later.
+// A freeze stops all changes of tags in a group and below it. With "rollout rollback --frozen", a person
+// orders a rollback to reach frozen groups, too. Each group whose freeze keeps the release in place must then
+// add an exception to that freeze. The leader of headquarters requests the exception whenever it finds a
+// freeze without one. That also covers a group that was offline, or that is frozen later.
 
 const (
+	// exceptionTimeout is the timeout of one request for an exception.
 	exceptionTimeout = 10 * time.Second
-	// exceptionRetryDelay is the pause before a group is asked again, and exceptionRefusalDelay that after it has refused.
-	exceptionRetryDelay   = 5 * time.Second
+	// exceptionRetryDelay is the pause before a group is asked again.
+	exceptionRetryDelay = 5 * time.Second
+	// exceptionRefusalDelay is the pause before a group is asked again after it has refused.
 	exceptionRefusalDelay = 5 * time.Minute
 )
 
-// exceptionRequests asks frozen groups for exceptions.
+// exceptionRequests tracks the requests to frozen groups for exceptions.
 type exceptionRequests struct {
+	// ask sends one request to a group, on behalf of the person named by.
 	ask func(ctx context.Context, group, by string, x *catalogv1.FreezeException) error
 
 	mu     sync.Mutex
@@ -44,13 +48,15 @@ type exceptionRequests struct {
 
 type exceptionKey struct{ group, rollout string }
 
+// exceptionState is the state of the requests to one group for one rollout.
 type exceptionState struct {
-	inFlight  bool
-	retryAt   time.Time
-	lastError string // lastError the last attempt failed
+	inFlight bool
+	retryAt  time.Time
+	// lastError is why the last request failed. It is empty if the request succeeded.
+	lastError string
 }
 
-// retain forgets all rollouts that are not active any more.
+// retain forgets the requests of all rollouts that are not in active.
 func (e *exceptionRequests) retain(active map[string]bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -61,8 +67,9 @@ func (e *exceptionRequests) retain(active map[string]bool) {
 	}
 }
 
-// requestFreezeExceptions asks for the exceptions that a group needs to go back, if a person wants that, and corrects what was
-// observed: a group that is asked is not away.
+// requestFreezeExceptions requests the exceptions that a group needs for a rollback, if a person has ordered
+// the rollback to reach frozen groups. It also corrects the group's observed state: unless a request has
+// failed, a frozen group counts as pending, so that the rollback waits for it.
 func (c *Controller) requestFreezeExceptions(
 	ctx context.Context, o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup,
 ) {
@@ -75,6 +82,8 @@ func (c *Controller) requestFreezeExceptions(
 	if catalog.Ended(r) && !slices.ContainsFunc(r.GetGroups(), isUnfinished) {
 		return // it is only observed for its clusters, and a later freeze is not its business
 	}
+
+	// The freeze of any group above also applies to this group.
 	lastError := ""
 	for path := g.GetGroup(); path != ""; path = grouppath.Parent(path) {
 		f := o.fabric.Freeze(path)
@@ -97,15 +106,17 @@ func (c *Controller) requestFreezeExceptions(
 	}
 }
 
-// groupKeepsImage reports whether a site of a group keeps an image of a rollout that was rolled back.
+// groupKeepsImage reports whether a freeze keeps an image of a rolled-back rollout in place at any site of a
+// group.
 func (o *observer) groupKeepsImage(r *catalogv1.Rollout, group string) bool {
 	return slices.ContainsFunc(o.sites[group], func(h *treev1.SiteHealth) bool {
 		return slices.ContainsFunc(r.GetItems(), func(it *catalogv1.RolloutItem) bool { return o.siteKeepsImage(h, r, it) })
 	})
 }
 
-// siteKeepsImage reports whether a frozen site still shows an image of a rollout that was rolled back, and holds back what it should
-// show instead. That may be the image of another rollout, which took over the ref.
+// siteKeepsImage reports whether a frozen site still serves the image of an item that was rolled back, and
+// holds back the image that it should serve instead. That other image may belong to another rollout, which has
+// taken over the ref.
 func (o *observer) siteKeepsImage(site *treev1.SiteHealth, r *catalogv1.Rollout, it *catalogv1.RolloutItem) bool {
 	ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
 	pending := o.verdict(site, ref).Pending
@@ -118,8 +129,11 @@ func (o *observer) siteKeepsImage(site *treev1.SiteHealth, r *catalogv1.Rollout,
 	return catalog.ShownBy(rec, site.GetGroup()) != digest
 }
 
-// frozenReturnsOf returns what the tags of a group, and of those below it, showed before a rollout that changed them. Another
-// rollout may have taken over some. Those that it has not changed here go back with the others.
+// frozenReturnsOf returns the images to which the tags of a group, and of the groups below it, must return.
+// These are the images that the tags had before the rollout changed them.
+//
+// The result includes the refs that another rollout has taken over. Where that rollout has not changed them
+// yet, they are rolled back together with the other refs.
 func frozenReturnsOf(r *catalogv1.Rollout, group string) (out []*catalogv1.FrozenReturn) {
 	for i, it := range r.GetItems() {
 		digest := it.GetTarget().GetDigest()
@@ -135,6 +149,7 @@ func frozenReturnsOf(r *catalogv1.Rollout, group string) (out []*catalogv1.Froze
 		if !changed {
 			continue
 		}
+
 		byFrequency := slices.SortedFunc(maps.Keys(groupsByDigest), func(a, b string) int {
 			return cmp.Or(cmp.Compare(len(groupsByDigest[b]), len(groupsByDigest[a])), cmp.Compare(a, b))
 		})
@@ -154,12 +169,13 @@ func frozenReturnsOf(r *catalogv1.Rollout, group string) (out []*catalogv1.Froze
 	return out
 }
 
-// askException asks a group for an exception, unless it was asked a moment ago. It returns why the last attempt failed;
-// "" if none did.
+// askException starts a request to a group for an exception, unless a request is running or was made recently.
+// It does not wait for the answer. It returns why the last completed request failed, or "" if it did not fail.
 func (c *Controller) askException(ctx context.Context, group, by string, exception *catalogv1.FreezeException) string {
 	requests := &c.exceptions
 	requests.mu.Lock()
 	defer requests.mu.Unlock()
+
 	key := exceptionKey{group, exception.GetRollout()}
 	state := requests.groups[key]
 	if state == nil {
@@ -169,11 +185,13 @@ func (c *Controller) askException(ctx context.Context, group, by string, excepti
 	if state.inFlight || time.Now().Before(state.retryAt) {
 		return state.lastError
 	}
+
 	state.inFlight = true
 	c.background.Go(func() {
 		requestCtx, cancel := context.WithTimeout(ctx, exceptionTimeout)
 		defer cancel()
 		err := requests.ask(requestCtx, group, by, exception)
+
 		requests.mu.Lock()
 		defer requests.mu.Unlock()
 		state.inFlight = false
@@ -185,6 +203,7 @@ func (c *Controller) askException(ctx context.Context, group, by string, excepti
 		if code := status.Code(err); code == codes.FailedPrecondition || code == codes.InvalidArgument {
 			state.retryAt = time.Now().Add(exceptionRefusalDelay)
 		}
+
 		if why != "" && why != state.lastError && ctx.Err() == nil {
 			c.Logger.Warn("a frozen group does not go back yet; retrying", "child", group, "rollout", exception.GetRollout(), "error", err)
 		}
@@ -193,7 +212,8 @@ func (c *Controller) askException(ctx context.Context, group, by string, excepti
 	return state.lastError
 }
 
-// askException asks this group, or one below it, to add an exception to its freeze in a person's name.
+// askException asks this group, or a group below it, to add an exception to its freeze on behalf of the person
+// named by.
 func (r *Runner) askException(ctx context.Context, group, by string, exception *catalogv1.FreezeException) error {
 	if group == r.Group {
 		return r.Node.Change(ctx, by, &catalogv1.Change{Kind: &catalogv1.Change_AddFreezeException{AddFreezeException: exception}})

@@ -10,6 +10,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// rolloutPhases lists the values of the gauges' label "phase".
 var rolloutPhases = []string{
 	catalog.RolloutPending, catalog.RolloutStaging, catalog.RolloutRunning, catalog.RolloutSoaking,
 	catalog.RolloutAwaitingApproval, catalog.RolloutAwaitingWindow,
@@ -17,7 +18,8 @@ var rolloutPhases = []string{
 	catalog.RolloutRollingBack, catalog.RolloutRolledBack,
 }
 
-// gauges describe the rollouts that are not archived. They follow from the catalog, so each root exports the same values.
+// gauges are the metrics of the rollouts that are not archived. They are derived from the catalog, so every
+// leader exports the same values.
 type gauges struct {
 	count, lastEnd *prometheus.GaugeVec
 }
@@ -36,6 +38,7 @@ func newGauges(r prometheus.Registerer) (*gauges, error) {
 	return g, errors.Join(r.Register(g.count), r.Register(g.lastEnd))
 }
 
+// update sets the gauges from the catalog's list of rollouts.
 func (g *gauges) update(list []*catalogv1.Rollout) {
 	count := map[string]int{}
 	lastEnd := map[string]int64{}
@@ -44,6 +47,7 @@ func (g *gauges) update(list []*catalogv1.Rollout) {
 		count[phase]++
 		lastEnd[phase] = max(lastEnd[phase], r.GetEnded().GetSeconds())
 	}
+
 	for _, phase := range rolloutPhases {
 		g.count.WithLabelValues(phase).Set(float64(count[phase]))
 		if end := lastEnd[phase]; end > 0 {
@@ -54,6 +58,7 @@ func (g *gauges) update(list []*catalogv1.Rollout) {
 	}
 }
 
+// reset removes all values. It is called when this agent stops being the leader.
 func (g *gauges) reset() {
 	g.count.Reset()
 	g.lastEnd.Reset()

@@ -10,8 +10,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/plan"
 )
 
-// waveFor returns the wave of a rollout for a group that joined; -1: it has none. The policy may be newer than the
-// rollout, or an older version may have started it.
+// A group can join the fabric after a rollout has started. The rollout then adds the group to the wave that selects it.
+
+// waveFor returns the index of the wave to which a group that joins belongs, or -1 if there is none. It also
+// returns -1 if a policy withholds the release from such groups. That can happen if the policy is newer than
+// the rollout, or if an older version of fanout started the rollout.
 func waveFor(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group) int {
 	if snap.Withholds(r.GetPlan(), r.GetItems()) != nil {
 		return -1
@@ -19,7 +22,8 @@ func waveFor(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group) int {
 	return plan.WaveFor(r.GetPlan(), g)
 }
 
-// LeavesOut reports whether a rollout that did not fail has no wave for a group, also not if the group joined later.
+// LeavesOut reports whether a rollout has no wave for a group, not even as a group that joins later. It
+// returns false if r is nil, or if it has ended without success.
 func LeavesOut(snap *catalog.Snapshot, r *catalogv1.Rollout, group string, labels map[string]string) bool {
 	if r == nil || catalog.Ended(r) && r.GetPhase() != catalog.RolloutSucceeded ||
 		slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == group }) {
@@ -28,15 +32,18 @@ func LeavesOut(snap *catalog.Snapshot, r *catalogv1.Rollout, group string, label
 	return waveFor(snap, r, plan.Group{Path: group, Labels: labels}) < 0
 }
 
-// joinedGroups returns the groups that joined since a rollout started and that belong to one of its waves.
+// joinedGroups returns the groups that have joined since a rollout started, and that belong to one of its
+// waves.
 func (o *observer) joinedGroups(r *catalogv1.Rollout) (out []*catalogv1.JoinedGroup) {
 	if !catalog.TakesIn(r) {
 		return nil
 	}
+
 	inRollout := map[string]bool{}
 	for _, g := range r.GetGroups() {
 		inRollout[g.GetGroup()] = true
 	}
+
 	for _, path := range slices.Sorted(maps.Keys(o.groups)) {
 		g := plan.Group{Path: path, Labels: Labels(o.snap, o.groups[path])}
 		if wave := waveFor(o.snap, r, g); wave >= 0 && !inRollout[path] && !o.needsHotfixFirst(r, g) {
@@ -46,8 +53,8 @@ func (o *observer) joinedGroups(r *catalogv1.Rollout) (out []*catalogv1.JoinedGr
 	return out
 }
 
-// needsHotfixFirst reports whether a new group must first get a hotfix of this rollout. Otherwise it would get the images
-// that are being replaced. The catalog keeps that order itself if this rollout runs and the hotfix has the group.
+// needsHotfixFirst reports whether a new group must get a hotfix of r before it is added to r. Otherwise it
+// would get the images that the hotfix replaces.
 func (o *observer) needsHotfixFirst(r *catalogv1.Rollout, g plan.Group) bool {
 	return slices.ContainsFunc(hotfixes(o.snap, r), func(hotfix *catalogv1.Rollout) bool {
 		isMember, reaches := willReach(o.snap, hotfix, g)
@@ -55,9 +62,11 @@ func (o *observer) needsHotfixFirst(r *catalogv1.Rollout, g plan.Group) bool {
 	})
 }
 
-// hotfixes returns the running rollouts that took over refs of another one. A rollout that started after the end of r
-// is just the next release. Until its wave comes, a new group needs the images of r, like the groups around it.
+// hotfixes returns the running rollouts that have taken over refs of r. A rollout that started after r had
+// ended is not a hotfix, but the next release. Until the wave of that release comes, a new group needs the
+// images of r, like the groups around it.
 func hotfixes(snap *catalog.Snapshot, r *catalogv1.Rollout) (out []*catalogv1.Rollout) {
+	// The empty ID belongs to items that no rollout has taken over.
 	seen := map[string]bool{"": true}
 	for _, it := range r.GetItems() {
 		if it.GetCover().GetKind() == catalogv1.Cover_KIND_FOLLOW_UP {
@@ -73,8 +82,8 @@ func hotfixes(snap *catalog.Snapshot, r *catalogv1.Rollout) (out []*catalogv1.Ro
 	return out
 }
 
-// willReach reports whether a group is in a rollout, and whether the rollout will still release to it. A group that
-// is not in it may join it soon.
+// willReach reports whether a group is part of a rollout, and whether the rollout will still release to it.
+// The rollout can also reach a group that is not part of it, since the group may be added soon.
 func willReach(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group) (isMember, reaches bool) {
 	if slices.ContainsFunc(r.GetGroups(), func(x *catalogv1.RolloutGroup) bool { return x.GetGroup() == g.Path }) {
 		return true, catalog.Unreached(r)[g.Path]
@@ -82,8 +91,11 @@ func willReach(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group) (isMe
 	return false, waveFor(snap, r, g) >= 0
 }
 
-// blockingHotfix returns the rollout for which a group waits although its wave of r is open, or nil if there is none. waiting
-// has the rollouts that wait for r, because covers can form a cycle.
+// blockingHotfix returns the hotfix for which a group waits although its wave in r is open, or nil if there is
+// none. If that hotfix waits for another one in turn, it returns the last in the chain.
+//
+// waiting lists the IDs of the rollouts that wait for r. It ends the recursion, because rollouts can take over
+// each other's refs in a cycle.
 func blockingHotfix(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group, waiting ...string) *catalogv1.Rollout {
 	wave := waveFor(snap, r, g)
 	for _, x := range r.GetGroups() {

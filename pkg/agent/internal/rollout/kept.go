@@ -12,15 +12,18 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A rollback returns each group to what it had when the rollout started. If a push or another rollout had already brought the
-// bad image, the group keeps it. That lasts until the record changes, so it is found in the catalog, and not stored.
+// A rollback returns each group to the images that it had when the rollout started. If a push or another
+// rollout had already brought the bad image to a group, the group therefore keeps it. That lasts only until
+// the record changes, so the kept images are derived from the catalog and are not stored.
 
-// WithKept returns a rollout with the images that its rollback leaves, and the groups that serve them. It leaves out a staged
-// push at headquarters, and an image that somebody has promoted again since.
+// WithKept returns r with the images that groups still serve after its rollback: it fills in Rollout.Kept, and
+// sets KeepsRelease for those groups. It returns a copy if there is anything to add, and otherwise r itself.
+// It ignores a staged push at headquarters, and an image that somebody has promoted again since.
 func WithKept(snap *catalog.Snapshot, r *catalogv1.Rollout) *catalogv1.Rollout {
 	if r.GetUndone() == nil {
 		return r
 	}
+
 	out := r
 	for i, it := range r.GetItems() {
 		ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
@@ -29,6 +32,7 @@ func WithKept(snap *catalog.Snapshot, r *catalogv1.Rollout) *catalogv1.Rollout {
 		if len(keeping) == 0 || it.GetSupersededBy() != "" || isPromotedAgain(snap, r, it) {
 			continue
 		}
+
 		if out == r {
 			out = proto.CloneOf(r)
 		}
@@ -40,7 +44,8 @@ func WithKept(snap *catalog.Snapshot, r *catalogv1.Rollout) *catalogv1.Rollout {
 	return out
 }
 
-// groupsKeeping returns the indexes of the groups that had the image of an item before the rollout, and still have it.
+// groupsKeeping returns the indexes of the groups that had the image of an item before the rollout, and still
+// have it. item is the index of the item, and rec is the current record of its ref.
 func groupsKeeping(snap *catalog.Snapshot, r *catalogv1.Rollout, item int, rec *catalogv1.Record) (indexes []int) {
 	digest := r.GetItems()[item].GetTarget().GetDigest()
 	for n, g := range r.GetGroups() {
@@ -48,6 +53,7 @@ func groupsKeeping(snap *catalog.Snapshot, r *catalogv1.Rollout, item int, rec *
 		if item >= len(g.GetBefore()) || g.GetBefore()[item] != digest || catalog.ShownBy(rec, path) != digest {
 			continue
 		}
+
 		layer := desired.ReleaseFor(rec, path)
 		view := desired.At(snap, grouppath.Headquarters(path))
 		isStagedPush := layer != nil && layer.GetRollout() == ""
@@ -58,18 +64,23 @@ func groupsKeeping(snap *catalog.Snapshot, r *catalogv1.Rollout, item int, rec *
 	return indexes
 }
 
+// isPromotedAgain reports whether a rollout that started after r, and was not rolled back, has the same ref
+// and image as the item.
 func isPromotedAgain(snap *catalog.Snapshot, r *catalogv1.Rollout, it *catalogv1.RolloutItem) bool {
 	isSame := func(x *catalogv1.RolloutItem) bool {
 		sameRef := x.GetRepository() == it.GetRepository() && x.GetTag() == it.GetTag()
 		return sameRef && x.GetTarget().GetDigest() == it.GetTarget().GetDigest()
 	}
+
 	return slices.ContainsFunc(snap.Rollouts(), func(later *catalogv1.Rollout) bool {
 		isNewer := later.GetUndone() == nil && later.GetStarted().AsTime().After(r.GetStarted().AsTime())
 		return isNewer && slices.ContainsFunc(slices.Concat(later.GetItems(), later.GetUnchanged()), isSame)
 	})
 }
 
-// earlierImage returns the image to which other groups have returned, or else the last good one of the tag.
+// earlierImage returns the digest of a good image that could replace the kept one. That is the image to which
+// other groups have returned, or else the tag's last image that was neither rolled back nor purged. It returns
+// "" if there is none.
 func earlierImage(snap *catalog.Snapshot, r *catalogv1.Rollout, item int, rec *catalogv1.Record) string {
 	var candidates []string
 	for _, g := range r.GetGroups() {

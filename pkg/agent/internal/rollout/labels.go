@@ -18,8 +18,8 @@ import (
 // A warning names up to maxRelabeled groups, and writes out the commands for up to maxSkipCommands.
 const maxRelabeled, maxSkipCommands = 50, 3
 
-// Labels returns the labels by which plans select a group. They follow from the group's configuration and the documents
-// of headquarters, even if the group has not received those yet.
+// Labels returns the labels by which plans select a group. They are derived from the group's own configuration
+// and from the Group documents at headquarters, even if the group has not received those documents yet.
 func Labels(snap *catalog.Snapshot, g *treev1.GroupHealth) map[string]string {
 	own := g.GetOwn()
 	if own == nil && len(g.GetSites()) > 0 { // it is too old to obey the documents
@@ -31,8 +31,9 @@ func Labels(snap *catalog.Snapshot, g *treev1.GroupHealth) map[string]string {
 	return groupconfig.Resolve(own, snap.GroupConfigs(), g.GetGroup()).GetLabels()
 }
 
-// LabelWarnings returns what it means for the running rollouts if next replaces the Group documents. A rollout keeps
-// each group in its wave, and takes in the groups that its plan begins to select.
+// LabelWarnings returns warnings about the effect on the running rollouts if next replaces the current Group
+// documents. A rollout keeps each of its groups in its wave, and adds the groups that its plan begins to
+// select.
 func LabelWarnings(snap *catalog.Snapshot, headquarters string, next *catalogv1.GroupConfigs) (warnings []string) {
 	before := groupconfig.Labels(snap, headquarters, nil)
 	after := groupconfig.Labels(snap, headquarters, next)
@@ -44,13 +45,16 @@ func LabelWarnings(snap *catalog.Snapshot, headquarters string, next *catalogv1.
 	return warnings
 }
 
-// labelWarnings returns the warnings for one rollout. before and after have the labels of all groups, by path.
+// labelWarnings returns the warnings for one rollout. before and after contain the old and the new labels of
+// all groups, by path.
 func labelWarnings(r *catalogv1.Rollout, before, after map[string]map[string]string) (warnings []string) {
 	groups := map[string]*catalogv1.RolloutGroup{}
 	for _, g := range r.GetGroups() {
 		groups[g.GetGroup()] = g
 	}
-	selectors := &catalogv1.Plan{Waves: r.GetPlan().GetWaves()} // without the rule that the last wave takes the rest
+
+	// Use only the selectors of the waves, without the rule that the last wave takes all remaining groups.
+	selectors := &catalogv1.Plan{Waves: r.GetPlan().GetWaves()}
 	var waiting, released, joining []string
 	for _, path := range slices.Sorted(maps.Keys(after)) {
 		from := plan.WaveFor(selectors, plan.Group{Path: path, Labels: before[path]})
@@ -79,7 +83,7 @@ func labelWarnings(r *catalogv1.Rollout, before, after map[string]map[string]str
 	return warnings
 }
 
-// skipCommands says how to skip some groups.
+// skipCommands returns instructions for skipping the given groups in a rollout.
 func skipCommands(r *catalogv1.Rollout, groups []string) string {
 	command := "fanoutctl rollout skip " + r.GetId() + " "
 	if len(groups) > maxSkipCommands {
