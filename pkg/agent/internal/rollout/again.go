@@ -21,37 +21,50 @@ const maxRefsInCommand = 8
 // raw is the record with all its releases, and must have at least one. hq is the path of headquarters.
 func AdviseRepromotion(snap *catalog.Snapshot, raw *catalogv1.Record, hq string) causes.Advice {
 	promote := func(fix *sentence.Sentence) causes.Advice { return causes.Advice{Fix: fix, Promotes: true} }
-	id := raw.GetReleases()[len(raw.GetReleases())-1].GetRollout()
+	newestRelease := raw.GetReleases()[len(raw.GetReleases())-1]
+	id := newestRelease.GetRollout()
 	ownRef, _ := promotionArgument(raw, id, hq)
 	r, err := snap.FindRollout(id)
-	if err != nil || r == nil { // it is not kept any more
+	if err != nil || r == nil {
+		// The catalog no longer has the rollout.
 		return promote(causes.Promote(ownRef))
 	}
-	newest := raw.GetReleases()[len(raw.GetReleases())-1].GetTarget().GetDigest() // causes.HeldFor knows whether that was rolled back
-	if slices.ContainsFunc(r.GetItems(), func(it *catalogv1.RolloutItem) bool {
+
+	// Do not suggest repeating a rollout of which another image was rolled back. For the record's own image,
+	// causes.HeldFor checks that.
+	newest := newestRelease.GetTarget().GetDigest()
+	isOtherRolledBack := func(it *catalogv1.RolloutItem) bool {
 		digest := it.GetTarget().GetDigest()
 		return digest != newest && snap.RolledBack(digest) != nil
-	}) {
+	}
+	if slices.ContainsFunc(r.GetItems(), isOtherRolledBack) {
 		return causes.Advice{Fix: causes.PromoteAFix()}
 	}
+
 	var refs []string
-	allUnchanged := true // nothing has changed since
+	allUnchanged := true
 	for _, it := range r.GetItems() {
 		rec, _ := snap.Get(catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
 		ref, isLatest := promotionArgument(rec, id, hq)
 		if isLatest {
 			refs = append(refs, ref)
 		}
-		allUnchanged = allUnchanged && (isLatest || len(rec.GetReleases()) == 0 && catalog.TagDigest(rec) == it.GetTarget().GetDigest())
+		// After a rollout has settled, its image may have become the base of a record without releases.
+		isBase := len(rec.GetReleases()) == 0 && catalog.TagDigest(rec) == it.GetTarget().GetDigest()
+		if !isLatest && !isBase {
+			allUnchanged = false
+		}
 	}
 
 	planName := r.GetPlan().GetName()
 	file := r.GetRelease()
-	switch isPlanStored := snap.Plan(planName) != nil; {
+	isPlanStored := snap.Plan(planName) != nil
+	isPlanInReleaseFile := file != nil && planName != "" && !isPlanStored
+	switch {
 	case file != nil && allUnchanged:
 		return promote(sentence.New("fix-release-again", "run fanoutctl release apply -f FILE --again, with the file of %s %s",
 			file.GetName(), file.GetVersion()))
-	case len(refs) > maxRefsInCommand, file != nil && planName != "" && !isPlanStored: // the plan is in the release file
+	case len(refs) > maxRefsInCommand, isPlanInReleaseFile:
 		return promote(sentence.New("fix-promote-again",
 			"promote %s again, with the plan and the other refs that fanoutctl rollout show %s lists", ownRef, id))
 	case planName != "" && !isPlanStored:
@@ -70,8 +83,8 @@ func AdviseRepromotion(snap *catalog.Snapshot, raw *catalogv1.Record, hq string)
 // another tag, or after a push, so the argument then includes the digest.
 func promotionArgument(rec *catalogv1.Record, rolloutID, hq string) (ref string, isLatest bool) {
 	for _, rel := range slices.Backward(rec.GetReleases()) {
-		if rel.GetRollout() == "" { // a push that waits for a promotion
-			continue
+		if rel.GetRollout() == "" {
+			continue // This is a push that waits for a promotion.
 		}
 
 		ref = catalog.RefOf(rec).String()

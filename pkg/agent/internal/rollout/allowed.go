@@ -65,7 +65,9 @@ func AllowedChecks(allowed []string, level uint32, p *catalogv1.Plan) error {
 				return errors.New("the plan has gates with conditions, which older versions don't know; " +
 					"upgrade all members of headquarters first")
 			}
-			if allowed == nil && !isConditional || address == "" || slices.Contains(refused, address) {
+
+			isUnrestricted := allowed == nil && !isConditional
+			if isUnrestricted || address == "" || slices.Contains(refused, address) {
 				continue
 			}
 			u, err := url.Parse(address)

@@ -44,8 +44,8 @@ func (a *archiver) update(ctx context.Context, now time.Time, snap *catalog.Snap
 
 		packed, err := catalog.Archive(r)
 		if err == nil {
-			err = a.propose(ctx, "fanout", &catalogv1.Change{Kind: &catalogv1.Change_ArchiveRollout{
-				ArchiveRollout: &catalogv1.ArchiveRollout{Rollout: packed}}})
+			archive := &catalogv1.Change_ArchiveRollout{ArchiveRollout: &catalogv1.ArchiveRollout{Rollout: packed}}
+			err = a.propose(ctx, "fanout", &catalogv1.Change{Kind: archive})
 		}
 		if ctx.Err() != nil {
 			return
@@ -54,7 +54,7 @@ func (a *archiver) update(ctx context.Context, now time.Time, snap *catalog.Snap
 			if a.failed == nil {
 				a.failed = map[string]bool{}
 			}
-			a.failed[r.GetId()] = true // by this root; the next one tries again
+			a.failed[r.GetId()] = true
 			a.logger.Warn("a rollout can't be archived", "rollout", r.GetId(), "error", err)
 		}
 	}
@@ -70,7 +70,8 @@ func ArchivedOutlines(snap *catalog.Snapshot, logger *slog.Logger) iter.Seq[*cat
 				logger.Warn("an archived rollout can't be read", "rollout", a.GetId(), "error", err)
 				continue
 			}
-			if !yield(&catalogv1.Rollout{
+
+			outline := &catalogv1.Rollout{
 				Id:           r.GetId(),
 				Items:        r.GetItems(),
 				Phase:        r.GetPhase(),
@@ -86,7 +87,8 @@ func ArchivedOutlines(snap *catalog.Snapshot, logger *slog.Logger) iter.Seq[*cat
 				Release:      r.GetRelease(),
 				Undone:       r.GetUndone(),
 				Plan:         &catalogv1.Plan{Name: r.GetPlan().GetName()},
-			}) {
+			}
+			if !yield(outline) {
 				return
 			}
 		}
@@ -94,9 +96,10 @@ func ArchivedOutlines(snap *catalog.Snapshot, logger *slog.Logger) iter.Seq[*cat
 }
 
 const (
-	// maxListPartBytes is about how many bytes of rollouts a message has if the list comes in parts, and maxListBytes if it does not.
+	// maxListPartBytes is the approximate size of the archived rollouts in one message if the list is sent in parts.
 	maxListPartBytes = 1 << 20
-	maxListBytes     = 8 << 20
+	// maxListBytes is their approximate maximum size if the list is sent in one message. Older rollouts are left out.
+	maxListBytes = 8 << 20
 )
 
 // List sends the rollouts, newest first, and the archived ones too if req asks for them. Those may need

@@ -41,18 +41,30 @@ func whyRightLost(rules *catalogv1.Access, hq string, r *catalogv1.Rollout, verb
 	if why == "" {
 		return ""
 	}
-	pausedForPerson := false // for this person
+
+	// Look for somebody who has taken the person's place.
+	pausedForPerson := false
 	for _, step := range r.GetSteps() {
 		step = catalog.TypedStep(step)
 		pausedForPerson = pausedForPerson || step.GetLostRight() == person
-		resumed := step.GetKind() == catalogv1.RolloutStep_KIND_RESUMED || step.GetKind() == catalogv1.RolloutStep_KIND_CONTINUED
+		kind := step.GetKind()
+		resumed := kind == catalogv1.RolloutStep_KIND_RESUMED || kind == catalogv1.RolloutStep_KIND_CONTINUED
 		stepAt := step.GetAt().AsTime()
-		if !resumed || stepAt.Before(actedAt) || !pausedForPerson && !stepAt.After(rules.GetChangedAt().AsTime()) {
-			continue // a resume counts only after the loss
+		if !resumed || stepAt.Before(actedAt) {
+			continue
 		}
+
+		// A resume counts only if it came after the loss of the right.
+		isAfterLoss := pausedForPerson || stepAt.After(rules.GetChangedAt().AsTime())
+		if !isAfterLoss {
+			continue
+		}
+
 		successor := guard.AuthorOf(rules, step.GetActor(), stepAt)
-		if successor.Lost(rules, hq, action) == "" &&
-			(verb != access.Approve || access.MayApprove(rules, successor.Person, r.GetActor()) == nil) {
+		if successor.Lost(rules, hq, action) != "" {
+			continue
+		}
+		if verb != access.Approve || access.MayApprove(rules, successor.Person, r.GetActor()) == nil {
 			return ""
 		}
 	}
@@ -81,10 +93,14 @@ func lostApprover(rules *catalogv1.Access, hq string, r *catalogv1.Rollout) (per
 			}
 		}
 	}
-	if last.GetResult() != catalog.GatePassed || !movesForward(r) { // or the next approval is being asked for
+
+	// If the last approval gate has not passed, the rollout is already asking for the next approval.
+	if last.GetResult() != catalog.GatePassed || !movesForward(r) {
 		return "", ""
 	}
-	if why := whyRightLost(rules, hq, r, access.Approve, last.GetBy(), last.GetAt().AsTime()); why != "" {
+
+	why = whyRightLost(rules, hq, r, access.Approve, last.GetBy(), last.GetAt().AsTime())
+	if why != "" {
 		return last.GetBy(), fmt.Sprintf("%s, who approved it, %s; it needs a new approval: fanoutctl rollout approve %s",
 			last.GetBy(), why, r.GetId())
 	}
@@ -99,7 +115,8 @@ func (c *Controller) pauseIfUnauthorized(ctx context.Context, rules *catalogv1.A
 	}
 
 	person, reason := lostApprover(rules, c.Group, r)
-	if why := whyRightLost(rules, c.Group, r, access.Publish, r.GetActor(), r.GetStarted().AsTime()); reason == "" && why != "" {
+	why := whyRightLost(rules, c.Group, r, access.Publish, r.GetActor(), r.GetStarted().AsTime())
+	if reason == "" && why != "" {
 		person = r.GetActor()
 		reason = fmt.Sprintf("%s, who started it, %s; check the release, then resume it or roll it back",
 			r.GetActor(), why)

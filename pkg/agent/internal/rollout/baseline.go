@@ -26,13 +26,19 @@ func baselineTime(r *catalogv1.Rollout) time.Time {
 	if opened == nil {
 		return r.GetStarted().AsTime()
 	}
+
 	var first time.Time
 	for _, g := range r.GetGroups() {
-		switch at := g.GetReleased(); {
-		case g.GetAttempts() > 1: // only the last time is known
+		if g.GetAttempts() > 1 {
+			// The group was retried, and only the time of its last release is known.
 			return opened.AsTime()
-		case at != nil && (first.IsZero() || at.AsTime().Before(first)):
-			first = at.AsTime()
+		}
+		released := g.GetReleased()
+		if released == nil {
+			continue
+		}
+		if first.IsZero() || released.AsTime().Before(first) {
+			first = released.AsTime()
 		}
 	}
 

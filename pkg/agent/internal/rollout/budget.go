@@ -30,15 +30,18 @@ func (o *observer) budgetBlocker(r *catalogv1.Rollout, group string) *sentence.S
 	groupLacksContent := func(group string) bool {
 		for _, h := range o.sites[group] {
 			if states.OfSite(h) != states.Unreachable && !o.lacksContent(r, h) {
-				return false // the other members get it from this one
+				return false // The other members can get the content from this site.
 			}
 		}
 		return true
 	}
-	if why, stops := o.limits.To(group, urgent, groupLacksContent).Explain(o.now); stops && groupLacksContent(group) {
-		return sentence.New("waits-for-budget", "waits for a budget: %s", causes.Summary(why)) // see catalog.WaitsForBudget
+
+	why, stops := o.limits.To(group, urgent, groupLacksContent).Explain(o.now)
+	if !stops || !groupLacksContent(group) {
+		return nil
 	}
-	return nil
+	// See catalog.WaitsForBudget, which recognizes this reason.
+	return sentence.New("waits-for-budget", "waits for a budget: %s", causes.Summary(why))
 }
 
 // lacksContent reports whether a site still has to fetch content for a rollout, or has not begun to find that

@@ -23,9 +23,9 @@ import (
 )
 
 const (
-	// maxAttemptTime bounds one attempt of a check, so that an address that hangs is tried again. The last attempt has
-	// what is left of the check's time, and at least minAttemptTime.
+	// maxAttemptTime is the timeout of one attempt of a check, so that an address that hangs is tried again.
 	maxAttemptTime = 10 * time.Second
+	// minAttemptTime is the minimum timeout of the last attempt, which otherwise gets the rest of the check's time.
 	minAttemptTime = time.Second
 	// measureRetryDelay is how soon a check with conditions is repeated after it got no usable answer, unless
 	// its own interval is shorter.
@@ -38,6 +38,8 @@ const (
 
 	// maxRedirects is the maximum number of redirects that a check follows.
 	maxRedirects = 5
+	// sniffBytes is how much of a body http.DetectContentType considers.
+	sniffBytes = 512
 )
 
 // newCheckClient returns the HTTP client for checks. It sends requests only to allowed addresses, or to all if
@@ -45,7 +47,7 @@ const (
 // checked over http.
 func newCheckClient(e *env.Env, allowed []string, logins ...config.CheckLogin) *http.Client {
 	return &http.Client{
-		Transport: &allowedTransport{e, allowed, logins, newCheckTransport(e)},
+		Transport: &allowedTransport{env: e, allowed: allowed, logins: logins, RoundTripper: newCheckTransport(e)},
 		CheckRedirect: func(req *http.Request, via []*http.Request) error {
 			switch {
 			case req.URL.Scheme != via[0].URL.Scheme:
@@ -77,8 +79,8 @@ type gateKey struct {
 // dueCheck returns the check that a rollout waits for, with the key and the state of its gate. It returns zero
 // values if the rollout waits for no check.
 func dueCheck(r *catalogv1.Rollout) (gateKey, *catalogv1.RolloutGate, *catalogv1.Check) {
-	if r.GetPhase() == catalog.RolloutPaused || r.GetPhase() == catalog.RolloutRollingBack || catalog.Ended(r) ||
-		int(r.GetWave()) >= len(r.GetWaves()) {
+	isHalted := r.GetPhase() == catalog.RolloutPaused || r.GetPhase() == catalog.RolloutRollingBack
+	if isHalted || catalog.Ended(r) || int(r.GetWave()) >= len(r.GetWaves()) {
 		return gateKey{}, nil, nil
 	}
 
@@ -93,8 +95,10 @@ func dueCheck(r *catalogv1.Rollout) (gateKey, *catalogv1.RolloutGate, *catalogv1
 		if gate.GetAfter() {
 			gates = plan.GetAfter()
 		}
-		if check := gates[gate.GetIndex()].GetCheck(); check != nil && gate.GetResult() == catalog.GateWaiting {
-			return gateKey{r.GetId(), r.GetWave(), gate.GetAfter(), gate.GetIndex()}, gate, check
+		check := gates[gate.GetIndex()].GetCheck()
+		if check != nil && gate.GetResult() == catalog.GateWaiting {
+			key := gateKey{rollout: r.GetId(), wave: r.GetWave(), after: gate.GetAfter(), index: gate.GetIndex()}
+			return key, gate, check
 		}
 	}
 	return gateKey{}, nil, nil
@@ -109,11 +113,14 @@ func (c *Controller) startDueCheck(ctx context.Context, p *progress, now time.Ti
 		p.stopCheck()
 		p.gate = key
 		p.nextAttemptAt = now
-		if gate.GetGood()+gate.GetBad() > 0 { // counted in an earlier term
+		if gate.GetGood()+gate.GetBad() > 0 {
+			// The gate has answers from an earlier term of leadership, so wait for one interval.
 			p.nextAttemptAt = now.Add(check.GetInterval().AsDuration())
 		}
 	}
-	if check == nil || p.cancelAttempt != nil || p.result != nil || now.Before(p.nextAttemptAt) {
+
+	isBusy := p.cancelAttempt != nil || p.result != nil
+	if check == nil || isBusy || now.Before(p.nextAttemptAt) {
 		return
 	}
 
@@ -122,15 +129,23 @@ func (c *Controller) startDueCheck(ctx context.Context, p *progress, now time.Ti
 	if !p.proposedAt.IsZero() {
 		timeLeft -= now.Sub(p.proposedAt)
 	}
+	timeout := min(maxAttemptTime, max(timeLeft, minAttemptTime))
+
 	p.attempt++
 	attempt := p.attempt
 	attemptCtx, cancel := context.WithCancel(ctx)
 	p.cancelAttempt = cancel
 	c.background.Go(func() {
 		defer cancel()
-		out := c.runCheck(attemptCtx, r, key, check, min(maxAttemptTime, max(timeLeft, minAttemptTime)))
+		out := c.runCheck(attemptCtx, r, key, check, timeout)
+		result := checkResult{
+			rollout:    key.rollout,
+			attempt:    attempt,
+			check:      out,
+			unanswered: catalog.Conditional(check) && out.Answer == nil,
+		}
 		select {
-		case c.checkResults <- checkResult{key.rollout, attempt, out, catalog.Conditional(check) && out.Answer == nil}:
+		case c.checkResults <- result:
 		case <-attemptCtx.Done():
 		}
 	})
@@ -167,7 +182,8 @@ func (c *Controller) runCheck(
 // is the status or the error.
 func checkStatus(ctx context.Context, client *http.Client, url string, timeout time.Duration) (passed bool, detail string) {
 	err := httpGet(ctx, client, url, timeout, func(resp *http.Response) error {
-		passed, detail = resp.StatusCode >= 200 && resp.StatusCode < 300, fmt.Sprintf("status %d", resp.StatusCode)
+		passed = resp.StatusCode >= 200 && resp.StatusCode < 300
+		detail = fmt.Sprintf("status %d", resp.StatusCode)
 		if passed && isRedirectedElsewhere(resp) && isWebPage(resp) {
 			return checkError("redirected to a web page, probably a login: set rollouts.logins, or check the final address")
 		}
@@ -195,7 +211,8 @@ func isRedirectedElsewhere(resp *http.Response) bool {
 func isWebPage(resp *http.Response) bool {
 	contentType := resp.Header.Get("Content-Type")
 	if contentType == "" {
-		start, _ := io.ReadAll(io.LimitReader(resp.Body, 512)) // what has arrived is enough
+		// After an error, the bytes that have arrived are enough.
+		start, _ := io.ReadAll(io.LimitReader(resp.Body, sniffBytes))
 		contentType = http.DetectContentType(start)
 	}
 	return strings.Contains(strings.ToLower(contentType), "html")
@@ -203,7 +220,9 @@ func isWebPage(resp *http.Response) bool {
 
 // httpGet sends a GET request, and calls read with the response. The errors that it returns are short lines
 // that can be displayed to users.
-func httpGet(ctx context.Context, client *http.Client, url string, timeout time.Duration, read func(*http.Response) error) error {
+func httpGet(
+	ctx context.Context, client *http.Client, url string, timeout time.Duration, read func(*http.Response) error,
+) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
@@ -237,8 +256,9 @@ func describeRequestError(err error) string {
 		certificate *tls.CertificateVerificationError
 		checkErr    checkError
 	)
-	if errors.As(err, &connection) || errors.As(err, &certificate) || errors.As(err, &checkErr) ||
-		errors.Is(err, http.ErrSchemeMismatch) || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+	hasSafeType := errors.As(err, &connection) || errors.As(err, &certificate) || errors.As(err, &checkErr)
+	isEOF := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
+	if hasSafeType || isEOF || errors.Is(err, http.ErrSchemeMismatch) {
 		return wording.Of(err)
 	}
 	return "the answer is not valid HTTP"

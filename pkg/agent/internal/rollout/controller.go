@@ -30,6 +30,8 @@ const (
 	observeInterval = time.Second
 	// minObservePause is the shortest time between two observations.
 	minObservePause = 100 * time.Millisecond
+	// groupsPerPause is the number of groups for which the pause grows by another minObservePause.
+	groupsPerPause = 50
 	// joinCheckInterval is how often the rollouts, including those that have succeeded, are checked for groups
 	// that have joined the fabric since they started.
 	joinCheckInterval = 5 * time.Second
@@ -42,10 +44,13 @@ const (
 // A Controller lives for one term of leadership at headquarters. Each observation starts from the current
 // catalog, and the controller keeps nothing that the next leader would need.
 type Controller struct {
-	Group   string // headquarters
+	// Group is the path of headquarters.
+	Group   string
 	Env     *env.Env
 	Catalog func() *catalog.Snapshot
-	Health  func(refs ...catalog.Ref) FabricView
+	// Health returns the latest reports of all sites, including their states of the given refs.
+	Health func(refs ...catalog.Ref) FabricView
+	// Propose applies a change to the catalog.
 	Propose func(context.Context, *catalogv1.Change) error
 	// AskRunning asks a group how some images run in its clusters, and verifies its answer.
 	AskRunning func(context.Context, *adminv1.RunningRequest) (*adminv1.RunningAnswer, error)
@@ -81,21 +86,28 @@ type progress struct {
 	// value is the time at which the controller first noticed that.
 	soakEndedAt map[string]time.Time
 
-	// proposedAt is when an observation was proposed last, by the monotonic clock; zero if none was in this term.
+	// proposedAt is when an observation was last proposed, by the monotonic clock. It is zero if none was proposed in
+	// this term.
 	proposedAt time.Time
-	// The last complete observation: of which version of the rollout it was, and when.
+
+	// The following fields describe the last full observation that was proposed.
 	groups         []*catalogv1.ObservedGroup
-	version        uint64
+	version        uint64 // The version of the rollout that was observed.
 	fullProposedAt time.Time
 	wave           uint32
 	windowOpen     bool
 	joined         []*catalogv1.JoinedGroup
 
-	gate          gateKey // of the check that is due
+	// gate is the gate whose check is due.
+	gate gateKey
+	// nextAttemptAt is the earliest time of the check's next attempt.
 	nextAttemptAt time.Time
-	cancelAttempt context.CancelFunc // ends the attempt that is running; nil if there is none
-	attempt       int                // counts attempts, to recognise results of those that were canceled
-	result        *catalogv1.ObservedCheck
+	// cancelAttempt ends the running attempt. It is nil if none is running.
+	cancelAttempt context.CancelFunc
+	// attempt is the number of the latest attempt. It serves to ignore the results of canceled attempts.
+	attempt int
+	// result is the result of the latest attempt, until it is proposed.
+	result *catalogv1.ObservedCheck
 }
 
 // checkResult is the result of one attempt of a check.
@@ -120,7 +132,9 @@ func (c *Controller) init() *Controller {
 
 // Run observes the rollouts until ctx ends. A signal on either channel causes an earlier observation. Run
 // calls onSnapshot with each catalog that it is about to observe.
-func (c *Controller) Run(ctx context.Context, catalogChanged, healthChanged <-chan struct{}, onSnapshot func(*catalog.Snapshot)) {
+func (c *Controller) Run(
+	ctx context.Context, catalogChanged, healthChanged <-chan struct{}, onSnapshot func(*catalog.Snapshot),
+) {
 	ctx, stop := context.WithCancel(ctx)
 	defer c.background.Wait()
 	defer c.running.pollers.Wait()
@@ -135,7 +149,8 @@ func (c *Controller) Run(ctx context.Context, catalogChanged, healthChanged <-ch
 			snap = c.Catalog()
 		}
 		onSnapshot(snap)
-		if groups := c.observeAll(ctx, snap); !wait.Sleep(ctx, pauseFor(groups)) {
+		groups := c.observeAll(ctx, snap)
+		if !wait.Sleep(ctx, pauseFor(groups)) {
 			return
 		}
 
@@ -146,15 +161,26 @@ func (c *Controller) Run(ctx context.Context, catalogChanged, healthChanged <-ch
 		case <-catalogChanged:
 		case <-healthChanged:
 		case result := <-c.checkResults:
-			if p := c.active[result.rollout]; p != nil && p.cancelAttempt != nil && p.attempt == result.attempt {
-				p.cancelAttempt()
-				p.cancelAttempt = nil
-				p.result = result.check
-				if retry := time.Now().Add(measureRetryDelay); result.unanswered && retry.Before(p.nextAttemptAt) {
-					p.nextAttemptAt = retry
-				}
-			}
+			c.storeCheckResult(result)
 		}
+	}
+}
+
+// storeCheckResult keeps the result of a check for the next observation of its rollout. It ignores the result of an
+// attempt that was canceled.
+func (c *Controller) storeCheckResult(result checkResult) {
+	p := c.active[result.rollout]
+	if p == nil || p.cancelAttempt == nil || p.attempt != result.attempt {
+		return
+	}
+
+	p.cancelAttempt()
+	p.cancelAttempt = nil
+	p.result = result.check
+
+	retryAt := time.Now().Add(measureRetryDelay)
+	if result.unanswered && retryAt.Before(p.nextAttemptAt) {
+		p.nextAttemptAt = retryAt
 	}
 }
 
@@ -162,7 +188,7 @@ func (c *Controller) Run(ctx context.Context, catalogChanged, healthChanged <-ch
 // its records to all sites. A longer pause in a large tree lets many answers arrive together. Otherwise every
 // few answers would cause another step.
 func pauseFor(groups int) time.Duration {
-	return min(observeInterval, minObservePause*time.Duration(1+groups/50))
+	return min(observeInterval, minObservePause*time.Duration(1+groups/groupsPerPause))
 }
 
 // observeAll observes all rollouts that need it. It returns the number of groups in the fabric, or 0 if no
@@ -172,16 +198,19 @@ func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) (gr
 	defer c.running.commit(ctx)
 	now := time.Now()
 	believed := c.Env.Believed()
-	var toObserve []*catalogv1.Rollout
-	var refs []catalog.Ref
-	active := map[string]bool{}
-	signatureRefs := map[string][]catalog.Ref{}
 	checksJoins := snap.Level() >= feature.FlexibleRollouts && now.Sub(c.joinCheckedAt) >= joinCheckInterval
 	if checksJoins {
 		c.joinCheckedAt = now
 	}
+
+	// Select the rollouts to observe, and the refs whose states are needed for them.
+	var toObserve []*catalogv1.Rollout
+	var refs []catalog.Ref
+	active := map[string]bool{}
+	signatureRefs := map[string][]catalog.Ref{}
 	for _, r := range snap.Rollouts() {
-		if !isActive(snap, r, believed) && !(checksJoins && catalog.TakesIn(r)) {
+		mayGainGroups := checksJoins && catalog.TakesIn(r)
+		if !isActive(snap, r, believed) && !mayGainGroups {
 			continue
 		}
 		toObserve = append(toObserve, r)
@@ -211,7 +240,9 @@ func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) (gr
 	o.checksJoins = checksJoins
 	o.believed = believed
 	o.monotonic = now
-	for _, r := range slices.Backward(toObserve) { // a group that joined gets a hotfix before the release that it corrects
+
+	// Newer rollouts come first, so that a group that has joined gets a hotfix before the release that it corrects.
+	for _, r := range slices.Backward(toObserve) {
 		if ctx.Err() != nil {
 			break
 		}
@@ -279,7 +310,8 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 		c.requestFreezeExceptions(ctx, o, r, g, group)
 		c.addRunning(o, r, g, group)
 		group.Confirmed = confirmed[g.GetGroup()]
-		group.Reason, group.Why = storedtext.Fields(phrase.PrintableLine(group.GetReason(), maxGroupReason), group.GetWhy())
+		reason := phrase.PrintableLine(group.GetReason(), maxGroupReason)
+		group.Reason, group.Why = storedtext.Fields(reason, group.GetWhy())
 		observation.Groups = append(observation.Groups, group)
 	}
 	if c.skipShadowGroups(ctx, r, observation.GetGroups()) {
@@ -304,13 +336,16 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 		}
 	}
 
-	err := c.Propose(ctx, &catalogv1.Change{Kind: &catalogv1.Change_ObserveRollout{ObserveRollout: sent}})
+	change := &catalogv1.Change{Kind: &catalogv1.Change_ObserveRollout{ObserveRollout: sent}}
+	err := c.Propose(ctx, change)
 	var refusal *catalog.Refusal
 	switch {
 	case err == nil:
-	case errors.As(err, &refusal): // the same observation would be refused again, so it counts as proposed
+	case errors.As(err, &refusal):
+		// The same observation would be refused again, so it counts as proposed.
 		c.Logger.Warn("the catalog refused an update of a rollout", "rollout", r.GetId(), "error", err)
-	case errors.Is(err, tree.ErrUnknownOutcome): // it may be in the catalog, and no time may count twice
+	case errors.Is(err, tree.ErrUnknownOutcome):
+		// The observation may be in the catalog, and its elapsed time must not be counted twice.
 		p.proposedAt = o.monotonic
 		return
 	default:
@@ -341,7 +376,7 @@ func (c *Controller) isWindowOpen(r *catalogv1.Rollout, now time.Time) bool {
 	}
 	window := r.GetPlan().GetWaves()[r.GetWave()].GetWindow()
 	if window == nil {
-		return false // it is not used
+		return false // The catalog ignores the result for a wave without a window.
 	}
 
 	tz, err := c.loadLocation(r.GetPlan().GetTimezone())

@@ -51,7 +51,9 @@ func (f *freezeReporter) update(
 		text := fmt.Sprintf("%s is frozen until %s by %s: %s", group,
 			freeze.GetUntil().AsTime().UTC().Format(time.RFC3339), freeze.GetBy(), freeze.GetReason())
 		current[group] = text
-		if f.freezes[group] != text && !(isFirstUpdate && now.Sub(freeze.GetSince().AsTime()) > reportedFreezeAge) {
+		isOld := now.Sub(freeze.GetSince().AsTime()) > reportedFreezeAge
+		reportedByPreviousLeader := isFirstUpdate && isOld
+		if f.freezes[group] != text && !reportedByPreviousLeader {
 			events.Warning("GroupFrozen", "", text)
 		}
 	}

@@ -71,16 +71,21 @@ func (e *exceptionRequests) retain(active map[string]bool) {
 // the rollback to reach frozen groups. It also corrects the group's observed state: unless a request has
 // failed, a frozen group counts as pending, so that the rollback waits for it.
 func (c *Controller) requestFreezeExceptions(
-	ctx context.Context, o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup,
+	ctx context.Context, o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup,
+	observed *catalogv1.ObservedGroup,
 ) {
 	order := r.GetUndone().GetFrozen()
 	frozen := observed.GetState() == catalog.ObservedFrozen
-	if order == nil || g.GetAttempts() == 0 || !frozen && !o.groupKeepsImage(r, g.GetGroup()) {
+	if order == nil || g.GetAttempts() == 0 {
+		return
+	}
+	if !frozen && !o.groupKeepsImage(r, g.GetGroup()) {
 		return
 	}
 	isUnfinished := func(g *catalogv1.RolloutGroup) bool { return isGroupUnfinished(r, g) }
 	if catalog.Ended(r) && !slices.ContainsFunc(r.GetGroups(), isUnfinished) {
-		return // it is only observed for its clusters, and a later freeze is not its business
+		// The rollout is still observed only for its clusters, and a later freeze does not concern it.
+		return
 	}
 
 	// The freeze of any group above also applies to this group.
@@ -90,13 +95,17 @@ func (c *Controller) requestFreezeExceptions(
 		if !f.GetUntil().AsTime().After(o.now) || catalog.Excepts(f, r.GetId()) {
 			continue
 		}
-		lastError = cmp.Or(lastError, c.askException(ctx, path, order.GetBy(), &catalogv1.FreezeException{
+		exception := &catalogv1.FreezeException{
 			Rollout: r.GetId(),
 			Reason:  order.GetReason(),
 			Returns: frozenReturnsOf(r, path),
-		}))
+		}
+		failure := c.askException(ctx, path, order.GetBy(), exception)
+		lastError = cmp.Or(lastError, failure)
 	}
-	switch freeze := sentence.Stored(observed.GetReason(), observed.GetWhy()); {
+
+	freeze := sentence.Stored(observed.GetReason(), observed.GetWhy())
+	switch {
 	case !frozen:
 	case lastError == "":
 		setState(observed, catalog.ObservedPending, sentence.New("despite-freeze", "in spite of the freeze %s", freeze))
@@ -110,7 +119,9 @@ func (c *Controller) requestFreezeExceptions(
 // group.
 func (o *observer) groupKeepsImage(r *catalogv1.Rollout, group string) bool {
 	return slices.ContainsFunc(o.sites[group], func(h *treev1.SiteHealth) bool {
-		return slices.ContainsFunc(r.GetItems(), func(it *catalogv1.RolloutItem) bool { return o.siteKeepsImage(h, r, it) })
+		return slices.ContainsFunc(r.GetItems(), func(it *catalogv1.RolloutItem) bool {
+			return o.siteKeepsImage(h, r, it)
+		})
 	})
 }
 
@@ -122,9 +133,11 @@ func (o *observer) siteKeepsImage(site *treev1.SiteHealth, r *catalogv1.Rollout,
 	pending := o.verdict(site, ref).Pending
 	digest := it.GetTarget().GetDigest()
 	mayServe := pending.GetDigest() == digest || pending.GetDigestUnknown()
-	if states.Of(pending) != states.Held || pending.GetPushed() || !mayServe || catalog.UndoneOf(r) == nil {
+	isHeldBack := states.Of(pending) == states.Held && !pending.GetPushed()
+	if !isHeldBack || !mayServe || catalog.UndoneOf(r) == nil {
 		return false
 	}
+
 	rec, _ := o.snap.Get(ref)
 	return catalog.ShownBy(rec, site.GetGroup()) != digest
 }
@@ -143,7 +156,9 @@ func frozenReturnsOf(r *catalogv1.Rollout, group string) (out []*catalogv1.Froze
 			if grouppath.Within(g.GetGroup(), group) {
 				before := g.GetBefore()[i]
 				groupsByDigest[before] = append(groupsByDigest[before], g.GetGroup())
-				changed = changed || g.GetAttempts() > 0 && before != digest
+				if g.GetAttempts() > 0 && before != digest {
+					changed = true
+				}
 			}
 		}
 		if !changed {
@@ -160,7 +175,8 @@ func frozenReturnsOf(r *catalogv1.Rollout, group string) (out []*catalogv1.Froze
 				Digest:     digest,
 				Before:     before,
 			}
-			if n > 0 { // the image that most groups had needs no list of them
+			// An entry without groups applies to all groups that no other entry names. That saves the longest list.
+			if n > 0 {
 				back.Groups = slices.Sorted(slices.Values(groupsByDigest[before]))
 			}
 			out = append(out, back)
@@ -171,7 +187,9 @@ func frozenReturnsOf(r *catalogv1.Rollout, group string) (out []*catalogv1.Froze
 
 // askException starts a request to a group for an exception, unless a request is running or was made recently.
 // It does not wait for the answer. It returns why the last completed request failed, or "" if it did not fail.
-func (c *Controller) askException(ctx context.Context, group, by string, exception *catalogv1.FreezeException) string {
+func (c *Controller) askException(
+	ctx context.Context, group, by string, exception *catalogv1.FreezeException,
+) string {
 	requests := &c.exceptions
 	requests.mu.Lock()
 	defer requests.mu.Unlock()
@@ -216,9 +234,11 @@ func (c *Controller) askException(ctx context.Context, group, by string, excepti
 // named by.
 func (r *Runner) askException(ctx context.Context, group, by string, exception *catalogv1.FreezeException) error {
 	if group == r.Group {
-		return r.Node.Change(ctx, by, &catalogv1.Change{Kind: &catalogv1.Change_AddFreezeException{AddFreezeException: exception}})
+		change := &catalogv1.Change{Kind: &catalogv1.Change_AddFreezeException{AddFreezeException: exception}}
+		return r.Node.Change(ctx, by, change)
 	}
-	_, err := route.ChangeGroup(ctx, r.Router, group, by, &adminv1.SetFreezeRequest{Group: group, Exception: exception},
-		adminv1.AdminServiceClient.SetFreeze)
+
+	req := &adminv1.SetFreezeRequest{Group: group, Exception: exception}
+	_, err := route.ChangeGroup(ctx, r.Router, group, by, req, adminv1.AdminServiceClient.SetFreeze)
 	return err
 }

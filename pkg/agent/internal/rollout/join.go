@@ -25,8 +25,13 @@ func waveFor(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group) int {
 // LeavesOut reports whether a rollout has no wave for a group, not even as a group that joins later. It
 // returns false if r is nil, or if it has ended without success.
 func LeavesOut(snap *catalog.Snapshot, r *catalogv1.Rollout, group string, labels map[string]string) bool {
-	if r == nil || catalog.Ended(r) && r.GetPhase() != catalog.RolloutSucceeded ||
-		slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == group }) {
+	if r == nil {
+		return false
+	}
+	if catalog.Ended(r) && r.GetPhase() != catalog.RolloutSucceeded {
+		return false
+	}
+	if slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == group }) {
 		return false
 	}
 	return waveFor(snap, r, plan.Group{Path: group, Labels: labels}) < 0
@@ -46,7 +51,8 @@ func (o *observer) joinedGroups(r *catalogv1.Rollout) (out []*catalogv1.JoinedGr
 
 	for _, path := range slices.Sorted(maps.Keys(o.groups)) {
 		g := plan.Group{Path: path, Labels: Labels(o.snap, o.groups[path])}
-		if wave := waveFor(o.snap, r, g); wave >= 0 && !inRollout[path] && !o.needsHotfixFirst(r, g) {
+		wave := waveFor(o.snap, r, g)
+		if wave >= 0 && !inRollout[path] && !o.needsHotfixFirst(r, g) {
 			out = append(out, &catalogv1.JoinedGroup{Group: path, Wave: uint32(wave)})
 		}
 	}
@@ -58,7 +64,9 @@ func (o *observer) joinedGroups(r *catalogv1.Rollout) (out []*catalogv1.JoinedGr
 func (o *observer) needsHotfixFirst(r *catalogv1.Rollout, g plan.Group) bool {
 	return slices.ContainsFunc(hotfixes(o.snap, r), func(hotfix *catalogv1.Rollout) bool {
 		isMember, reaches := willReach(o.snap, hotfix, g)
-		return reaches && (!isMember || catalog.Ended(r))
+		// While r runs, the catalog itself keeps the order for the groups that the hotfix already has.
+		catalogKeepsOrder := isMember && !catalog.Ended(r)
+		return reaches && !catalogKeepsOrder
 	})
 }
 
@@ -103,11 +111,17 @@ func blockingHotfix(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group, 
 			wave = int(x.GetWave())
 		}
 	}
-	if !catalog.TakesIn(r) || wave < 0 || wave >= len(r.GetWaves()) || r.GetWaves()[wave].GetOpened() == nil {
+	if !catalog.TakesIn(r) {
 		return nil
 	}
+	isWaveOpen := wave >= 0 && wave < len(r.GetWaves()) && r.GetWaves()[wave].GetOpened() != nil
+	if !isWaveOpen {
+		return nil
+	}
+
 	for _, hotfix := range hotfixes(snap, r) {
-		if _, reaches := willReach(snap, hotfix, g); !reaches || slices.Contains(waiting, hotfix.GetId()) {
+		_, reaches := willReach(snap, hotfix, g)
+		if !reaches || slices.Contains(waiting, hotfix.GetId()) {
 			continue
 		}
 		if first := blockingHotfix(snap, hotfix, g, append(waiting, r.GetId())...); first != nil {

@@ -87,7 +87,9 @@ func earlierImage(snap *catalog.Snapshot, r *catalogv1.Rollout, item int, rec *c
 		candidates = append(candidates, catalog.ShownBy(rec, g.GetGroup()))
 	}
 	candidates = append(candidates, catalog.TagDigest(rec))
-	for _, digest := range slices.Compact(append(candidates, rec.GetHistory()...)) {
+	candidates = append(candidates, rec.GetHistory()...)
+
+	for _, digest := range slices.Compact(candidates) {
 		isOther := digest != "" && digest != r.GetItems()[item].GetTarget().GetDigest()
 		if isOther && snap.RolledBack(digest) == nil && !snap.Purged(rec.GetRepository(), digest) {
 			return digest

@@ -15,17 +15,23 @@ import (
 	"github.com/fanout-io/fanout/pkg/plan"
 )
 
-// A warning names up to maxRelabeled groups, and writes out the commands for up to maxSkipCommands.
-const maxRelabeled, maxSkipCommands = 50, 3
+const (
+	// maxRelabeled is the maximum number of groups that a warning names.
+	maxRelabeled = 50
+	// maxSkipCommands is the maximum number of groups for which a warning spells out the command to skip them.
+	maxSkipCommands = 3
+)
 
 // Labels returns the labels by which plans select a group. They are derived from the group's own configuration
 // and from the Group documents at headquarters, even if the group has not received those documents yet.
 func Labels(snap *catalog.Snapshot, g *treev1.GroupHealth) map[string]string {
 	own := g.GetOwn()
-	if own == nil && len(g.GetSites()) > 0 { // it is too old to obey the documents
+	if own == nil && len(g.GetSites()) > 0 {
+		// The group runs a version that is too old to apply the documents.
 		return g.GetLabels()
 	}
-	if own == nil { // it has just joined, and has not reported yet
+	if own == nil {
+		// The group has just joined, and has not reported yet.
 		own = &catalogv1.GroupValues{Labels: g.GetLabels()}
 	}
 	return groupconfig.Resolve(own, snap.GroupConfigs(), g.GetGroup()).GetLabels()
@@ -59,11 +65,14 @@ func labelWarnings(r *catalogv1.Rollout, before, after map[string]map[string]str
 	for _, path := range slices.Sorted(maps.Keys(after)) {
 		from := plan.WaveFor(selectors, plan.Group{Path: path, Labels: before[path]})
 		to := plan.WaveFor(selectors, plan.Group{Path: path, Labels: after[path]})
-		switch g := groups[path]; {
+		g := groups[path]
+		switch {
 		case from == to:
+		// The new labels select the same wave.
 		case g == nil && to >= 0:
 			joining = append(joining, path)
 		case g == nil, to == int(g.GetWave()):
+			// The group stays outside of the rollout, or is already in the wave that the new labels select.
 		case g.GetAttempts() > 0:
 			released = append(released, path)
 		case g.GetPhase() != catalog.GroupSkipped:
