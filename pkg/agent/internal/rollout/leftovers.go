@@ -12,20 +12,24 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// leftoverState returns what it means for a rollback that a site does not move the tag of an item: its group no longer wants
-// the tag, or the site only watches it. The state is empty unless the site may still serve the release by that tag.
+// leftoverState handles a site that does not move an item's tag during a rollback, either because its group no
+// longer wants the tag, or because the site is in shadow mode. If the site may still serve the release under
+// that tag, leftoverState returns the resulting state for the rollback, and the reason. Otherwise the state is
+// empty.
 func (o *observer) leftoverState(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, site *treev1.SiteHealth, it *catalogv1.RolloutItem,
 ) (state string, reason *sentence.Sentence) {
 	if catalog.UndoneOf(r) == nil || g.GetAttempts() == 0 {
 		return "", nil
 	}
+
 	ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
 	release := it.GetTarget().GetDigest()
 	rec, _ := o.snap.Get(ref)
 	if catalog.ShownBy(rec, g.GetGroup()) == release {
 		return "", nil
 	}
+
 	verdict := o.verdict(site, ref)
 	watched := o.onlyWatches(site, ref)
 	if !watched && verdict.State != states.Unsubscribed {
@@ -40,6 +44,7 @@ func (o *observer) leftoverState(
 	if verdict.Digest != release {
 		serves = sentence.New("may-serve-release", "site %s may still serve the release as %s", site.GetSite(), ref)
 	}
+
 	switch {
 	case !unreported && !mayServe:
 		return "", nil
@@ -55,11 +60,13 @@ func (o *observer) leftoverState(
 	return catalog.ObservedPending, sentence.New("serves-until-removed", "%s, which it has yet to remove", serves)
 }
 
-// mayStillKeep reports whether a site may show a release, and not know yet that subscribe.keep leaves its tag out. A later
-// record of another tag can cause that. Until the site has that record, the tag is no leftover there, but a pending ref.
+// mayStillKeep reports whether a site may serve a release because it has not learned yet that subscribe.keep
+// leaves out the release's tag. A later record of another tag can push the tag out of the kept ones. Until the
+// site has that record, it reports the tag as a pending ref, and not as a leftover.
 func (o *observer) mayStillKeep(site *treev1.SiteHealth, ref catalog.Ref, release string, verdict status.Verdict) bool {
 	searched := site.GetLeftovers().GetRevision()
-	if searched == 0 || verdict.Leftover != status.NoLeftover { // an older agent lists no leftovers
+	// searched is 0 for an older agent, which lists no leftovers.
+	if searched == 0 || verdict.Leftover != status.NoLeftover {
 		return false
 	}
 	pending := o.fabric.Reports.Pending(site.GetSite(), ref)
@@ -67,7 +74,8 @@ func (o *observer) mayStillKeep(site *treev1.SiteHealth, ref catalog.Ref, releas
 	return isPending || !verdict.Received || searched < status.FollowedRevision(site)
 }
 
-// addShadowSites adds the sites of a group that take no part in a rollout, but serve its release after a rollback.
+// addShadowSites worsens the group's state in out if a site that is not among the participants still serves
+// the release after a rollback. Such sites are in shadow mode.
 func (o *observer) addShadowSites(
 	out *catalogv1.ObservedGroup, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, participants []*treev1.SiteHealth,
 ) {

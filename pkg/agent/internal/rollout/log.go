@@ -13,7 +13,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// logStep writes a line if a rollout starts, pauses, fails, goes back or ends. It ignores other steps.
+// logStep writes a log line if a rollout starts, pauses, fails, is rolled back or ends. It ignores all other
+// steps.
 func logStep(logger *slog.Logger, s Step) {
 	phase := s.Kind
 	reason := catalog.StepReason(s.step)
@@ -33,6 +34,7 @@ func logStep(logger *slog.Logger, s Step) {
 	default:
 		return
 	}
+
 	items := s.rollout.GetItems()
 	if len(items) == 0 {
 		items = s.rollout.GetUnchanged()
@@ -49,9 +51,11 @@ func logStep(logger *slog.Logger, s Step) {
 	logger.Info("a rollout changed its phase", "reason", phrase.PrintableLine(withoutPaths(s.rollout, reason), maxMessageReason))
 }
 
+// addressPath matches a URL with a path, a query or a fragment. Its group is the scheme and the host.
 var addressPath = regexp.MustCompile(`(https?://[^/?#\s]+)[/?#]\S*`)
 
-// withoutPaths shortens addresses to their hosts: those of checks may contain a secret. A long text may end within one.
+// withoutPaths shortens the URLs in a text to their scheme and host, because the URL of a check may contain a
+// secret.
 func withoutPaths(r *catalogv1.Rollout, text string) string {
 	for _, w := range r.GetPlan().GetWaves() {
 		for _, g := range slices.Concat(w.GetBefore(), w.GetAfter()) {
@@ -60,5 +64,7 @@ func withoutPaths(r *catalogv1.Rollout, text string) string {
 			}
 		}
 	}
+
+	// A long text may have been cut in the middle of a URL, which the exact replacement above misses.
 	return addressPath.ReplaceAllString(text, "$1")
 }

@@ -12,7 +12,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// newCheckTransport returns a transport for one request after the other, minutes apart.
+// newCheckTransport returns an HTTP transport for checks. It keeps no connections open, since the requests are
+// minutes apart.
 func newCheckTransport(e *env.Env) *http.Transport {
 	t := e.Transport()
 	t.DialContext = e.DialWithin(30 * time.Second)
@@ -20,7 +21,7 @@ func newCheckTransport(e *env.Env) *http.Transport {
 	return t
 }
 
-// loginFor returns the login at the address of a request; nil if there is none.
+// loginFor returns the configured login for the address of a request, or nil if there is none.
 func loginFor(list []config.CheckLogin, req *http.Request) *config.CheckLogin {
 	for i := range list {
 		if origin.Allows([]string{list[i].URL}, req.URL) {
@@ -30,7 +31,8 @@ func loginFor(list []config.CheckLogin, req *http.Request) *config.CheckLogin {
 	return nil
 }
 
-// roundTripWithLogin sends a request with a login. The files are read each time, since secrets and authorities are renewed.
+// roundTripWithLogin sends a request with the credentials and the CA of a login. It reads their files each
+// time, since secrets and CA certificates are renewed.
 func roundTripWithLogin(e *env.Env, login *config.CheckLogin, req *http.Request) (*http.Response, error) {
 	transport := newCheckTransport(e)
 	if login.CAFile != "" {
@@ -40,10 +42,13 @@ func roundTripWithLogin(e *env.Env, login *config.CheckLogin, req *http.Request)
 		}
 		transport.TLSClientConfig.RootCAs = pool
 	}
-	file := login.TokenFile + login.PasswordFile // only one is set
+
+	// Only one of the two files is set.
+	file := login.TokenFile + login.PasswordFile
 	if req.Response != nil || file == "" {
 		return transport.RoundTrip(req) // another server chose the address of a redirected request, so it gets no login
 	}
+
 	data, err := files.ReadFile(file)
 	secret := textfile.Value(data)
 	if err == nil && secret == "" { // while it is being replaced
@@ -52,6 +57,7 @@ func roundTripWithLogin(e *env.Env, login *config.CheckLogin, req *http.Request)
 	if err != nil {
 		return nil, checkError("rollouts.logins: " + err.Error())
 	}
+
 	req = req.Clone(req.Context())
 	if login.TokenFile != "" {
 		req.Header.Set("Authorization", "Bearer "+secret)

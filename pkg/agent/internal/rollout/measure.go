@@ -27,19 +27,23 @@ const (
 	maxSeriesBytes   = 1 << 20
 )
 
-// inconclusive ends the text about an answer that is neither good nor bad because data is missing.
+// inconclusive is appended to the description of an answer that is neither good nor bad, because data is
+// missing.
 const inconclusive = " (no data: inconclusive)"
 
-// errPartial is the error for an answer that may lack a part of the data. The warnings themselves may name internal
-// addresses, and everybody can read this.
+// errPartial is the error for a Prometheus answer that may lack a part of the data. It does not quote the
+// answer's warnings, because they may name internal addresses and every user can read the error.
 var errPartial = errors.New("the answer has warnings or is partial: a store may be down" + inconclusive)
 
-// measure makes one attempt of a check with conditions. Without an answer, detail describes why.
+// measure makes one attempt of a check with conditions: it fetches the current value, and the baseline if a
+// condition needs it, and evaluates the conditions. detail describes the outcome for users. answer is nil if
+// the conditions could not be evaluated.
 func measure(
 	ctx context.Context, client *http.Client, r *catalogv1.Rollout, check *catalogv1.Check, timeout time.Duration,
 ) (answer *catalogv1.GateAnswer, detail string) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	result, form, err := fetchValue(ctx, client, check, time.Time{}, timeout)
 	if err != nil {
 		return nil, err.Error()
@@ -50,6 +54,7 @@ func measure(
 	}
 	answer = &catalogv1.GateAnswer{Value: condition.Seen(result, nonNil(success, failure)...)}
 	detail = reasons.GateResult(answer.Value)
+
 	var baseline any
 	if success.Baseline() || failure.Baseline() {
 		var baselineForm condition.Answer
@@ -61,6 +66,7 @@ func measure(
 		answer.Baseline = condition.SeenBefore(baseline, nonNil(success, failure)...)
 		detail += ", baseline " + answer.Baseline
 	}
+
 	verdict, why, err := evaluate(success, failure, result, baseline)
 	if err != nil {
 		if errors.As(err, new(*condition.NoData)) { // its text names the value
@@ -72,7 +78,8 @@ func measure(
 	return answer, detail + why
 }
 
-// parseConditions parses the conditions of a check for the form of its answer. One of them may be nil.
+// parseConditions parses the success and the failure condition of a check, for an answer of the given form. A
+// condition that the check does not have is nil.
 func parseConditions(check *catalogv1.Check, form condition.Answer) (success, failure *condition.Condition, err error) {
 	var parsed [2]*condition.Condition
 	for i, text := range []string{check.GetSuccessCondition(), check.GetFailureCondition()} {
@@ -86,6 +93,7 @@ func parseConditions(check *catalogv1.Check, form condition.Answer) (success, fa
 	return parsed[0], parsed[1], nil
 }
 
+// nonNil returns the conditions that are not nil.
 func nonNil(list ...*condition.Condition) (out []*condition.Condition) {
 	for _, c := range list {
 		if c != nil {
@@ -95,8 +103,12 @@ func nonNil(list ...*condition.Condition) (out []*condition.Condition) {
 	return out
 }
 
-// evaluate decides like Argo Rollouts: with one condition, an answer is good or bad; with two, it can be neither.
-// An answer that lacks data for a condition is neither, unless the conditions test for that.
+// evaluate applies the conditions of a check to a result and its baseline, by the same rules as Argo Rollouts.
+// If only one condition is given, the verdict is good or bad. If both are given and neither holds, the verdict
+// is empty. why is a suffix for the description of the result.
+//
+// If the answer lacks data that a condition needs, evaluate returns an error, unless the conditions test for
+// missing data. The verdict is meaningless if err is not nil.
 func evaluate(success, failure *condition.Condition, result, baseline any) (verdict, why string, err error) {
 	if failure != nil {
 		bad, err := failure.Holds(result, baseline)
@@ -118,8 +130,9 @@ func evaluate(success, failure *condition.Condition, result, baseline any) (verd
 	return "", ": neither condition holds", nil
 }
 
-// describeEmptyAnswer says which answer has no value; "" if both have one. Prometheus has none for what was never counted, such as the
-// errors of an app without errors.
+// describeEmptyAnswer returns a hint for the user if the result or the baseline of a query is empty, and
+// otherwise "". Prometheus returns no value for a counter that was never increased, such as the error counter
+// of an app without errors.
 func describeEmptyAnswer(result, baseline any) string {
 	if list, ok := result.([]float64); ok && len(list) == 0 {
 		return "the query returned no value; if that means 0, end it with: or vector(0)"
@@ -130,7 +143,9 @@ func describeEmptyAnswer(result, baseline any) string {
 	return ""
 }
 
-// fetchValue asks for what conditions judge: a JSON document, or the answer to a query at a time; zero means now.
+// fetchValue fetches the value on which a check's conditions are evaluated, and returns it with its form. The
+// value is a JSON document, or the result of a Prometheus query if the check has one. The query is evaluated
+// at the given time, or now if at is zero.
 func fetchValue(
 	ctx context.Context, client *http.Client, check *catalogv1.Check, at time.Time, timeout time.Duration,
 ) (any, condition.Answer, error) {
@@ -147,6 +162,7 @@ func fetchValue(
 		}
 		return document, condition.Document, nil
 	}
+
 	u, err := url.Parse(check.GetUrl())
 	if err != nil {
 		return nil, 0, errors.New("the address is not valid")
@@ -158,6 +174,7 @@ func fetchValue(
 		q.Set("time", at.UTC().Format(time.RFC3339Nano))
 	}
 	u.RawQuery = q.Encode()
+
 	status, body, err := fetchBody(ctx, client, u.String(), timeout, maxSeriesBytes)
 	if err != nil {
 		return nil, 0, err
@@ -165,7 +182,8 @@ func fetchValue(
 	return parsePrometheusAnswer(status, body)
 }
 
-// fetchBody returns the status and the content of an answer. Its errors can be read by people.
+// fetchBody returns the status and the body of the response to a GET request. It fails if the body has more
+// than maxBytes. Its errors can be displayed to users.
 func fetchBody(ctx context.Context, client *http.Client, address string, timeout time.Duration, maxBytes int64) (status int, body []byte, err error) {
 	err = httpGet(ctx, client, address, timeout, func(resp *http.Response) error {
 		status = resp.StatusCode
@@ -180,7 +198,7 @@ func fetchBody(ctx context.Context, client *http.Client, address string, timeout
 	return status, body, err
 }
 
-// statusError is the error for an answer without anything to judge.
+// statusError returns the error for a response with an unsuccessful HTTP status.
 func statusError(status int) error {
 	if status == http.StatusUnauthorized {
 		return errors.New("status 401: it needs a login in rollouts.logins of headquarters' configuration")
@@ -188,23 +206,26 @@ func statusError(status int) error {
 	return fmt.Errorf("status %d", status)
 }
 
-// prometheusErrors are the types of errors of Prometheus that are not explained by the status alone.
+// prometheusErrors describes the error types of Prometheus that the HTTP status alone does not explain.
 var prometheusErrors = map[string]string{
 	"bad_data":  "the query is not valid",
 	"execution": "the query can't be evaluated",
 	"timeout":   "the query took too long",
 }
 
-// sample is a time and a number, which is a string. A histogram has none.
+// sample is a Prometheus sample: a timestamp, and a number in the form of a string. It is empty for a
+// histogram.
 type sample []any
 
-// parsePrometheusAnswer reads the answer of a Prometheus server: a list of numbers, or one.
+// parsePrometheusAnswer parses the response to a Prometheus query. The value is a float64 for a scalar, and a
+// []float64 for a vector or a matrix.
 func parsePrometheusAnswer(status int, body []byte) (any, condition.Answer, error) {
 	var doc struct {
 		Status, ErrorType string
 		Warnings          []string
-		IsPartial         bool // of VictoriaMetrics
-		Data              struct {
+		// IsPartial is set by VictoriaMetrics.
+		IsPartial bool
+		Data      struct {
 			ResultType string
 			Result     json.RawMessage
 		}
@@ -218,11 +239,13 @@ func parsePrometheusAnswer(status int, body []byte) (any, condition.Answer, erro
 		}
 		return nil, 0, statusError(status)
 	}
+
 	// Some versions of Prometheus also send hints about the style of a query as warnings.
 	isWarning := func(text string) bool { return !strings.HasPrefix(text, "PromQL info:") }
 	if doc.IsPartial || slices.ContainsFunc(doc.Warnings, isWarning) {
 		return nil, 0, errPartial
 	}
+
 	var samples []sample
 	var err error
 	switch doc.Data.ResultType {
@@ -244,6 +267,7 @@ func parsePrometheusAnswer(status int, body []byte) (any, condition.Answer, erro
 	default:
 		err = errors.ErrUnsupported
 	}
+
 	numbers := make([]float64, len(samples))
 	for i, s := range samples {
 		if len(s) != 2 || err != nil {
@@ -252,6 +276,7 @@ func parsePrometheusAnswer(status int, body []byte) (any, condition.Answer, erro
 		text, _ := s[1].(string)
 		numbers[i], err = strconv.ParseFloat(text, 64)
 	}
+
 	switch {
 	case err != nil:
 		return nil, 0, errors.New("the query returns no numbers")

@@ -21,8 +21,8 @@ const (
 	// Bounds of what others wrote in a message, in characters.
 	maxMessageRefs   = 120
 	maxMessageReason = 240
-	// maxHandoverAge is how old a step may be that a new root reports in a chat. The previous root has probably reported
-	// older ones, and people should not get a message twice.
+	// maxHandoverAge is the maximum age of a step that a new leader still reports in a chat. The previous
+	// leader has probably reported older steps, and people should not get a message twice.
 	maxHandoverAge = 2 * time.Minute
 )
 
@@ -33,8 +33,8 @@ type stepMessage struct {
 	isQuestion, isUnanswered bool // it asks a person, and is not answered yet
 }
 
-// messageOf returns the chat message for a step: a few lines on what happened, and who must do what. It is empty for
-// steps that need no attention.
+// messageOf returns the chat message for a step: a few lines on what happened, and who must do what. It
+// returns nil for a step that needs no attention.
 func messageOf(s Step, names notify.Names, now time.Time) notify.Message {
 	msg := questionOf(s)
 	if !msg.isQuestion {
@@ -49,7 +49,8 @@ func messageOf(s Step, names notify.Names, now time.Time) notify.Message {
 	return append(notify.Message{title, reason, healthOf(s.rollout, reason.GetText(), names)}, msg.actions...)
 }
 
-// byActor names the person who has caused a step. It returns nil for fanout's own steps.
+// byActor returns the phrase " by NAME" for the person who caused a step. It returns nil for a step that
+// fanout took itself.
 func (s Step) byActor() *sentence.Sentence {
 	if s.step.GetActor() == "fanout" {
 		return nil
@@ -57,16 +58,18 @@ func (s Step) byActor() *sentence.Sentence {
 	return sentence.New("chat-by", " by %s", phrase.PrintableLine(s.step.GetActor(), 40))
 }
 
-// command returns a line with a command for the step's rollout.
+// command returns a line with a purpose, followed by a "fanoutctl rollout" command for the step's rollout.
 func (s Step) command(purpose *sentence.Sentence, verb string, args ...string) *sentence.Sentence {
 	words := append([]string{"fanoutctl", "rollout", verb, s.rollout.GetId()}, args...)
 	return sentence.Colon(purpose, sentence.Value(strings.Join(words, " ")))
 }
 
-// questionOf describes a step that asks a person.
+// questionOf returns the message for a step that asks a person to act: the rollout waits for an approval or
+// for a group, or it is paused. For other steps, isQuestion is false in the result.
 func questionOf(s Step) (msg stepMessage) {
 	r := s.rollout
 	wave := s.step.GetWave()
+
 	switch {
 	case catalog.TypedStep(s.step).GetWavePhase() == catalog.WaveAwaitingApproval:
 		msg.isUnanswered = r.GetPhase() == catalog.RolloutAwaitingApproval
@@ -74,10 +77,12 @@ func questionOf(s Step) (msg stepMessage) {
 		msg.reason = sentence.New("chat-wave", "wave %s; %s", wave, progressOf(r, nil))
 		msg.actions = append(msg.actions, s.command(sentence.New("chat-approve", "An approver has to decide"), "approve"),
 			s.command(sentence.New("chat-or", "or"), "reject"))
+
 	case s.step.GetAwaited() != "":
 		msg.isUnanswered = slices.ContainsFunc(r.GetGroups(), (*catalogv1.RolloutGroup).GetAwaited)
 		msg.headline = sentence.New("chat-waits", "waits in wave %s", wave)
 		msg.actions = append(msg.actions, s.command(sentence.New("chat-skip", "To continue without that group"), "skip", s.step.GetAwaited()))
+
 	case s.Kind == "paused":
 		msg.isUnanswered = r.GetPhase() == catalog.RolloutPaused
 		msg.headline = sentence.New("chat-paused", "is paused%s", s.byActor())
@@ -96,7 +101,8 @@ func questionOf(s Step) (msg stepMessage) {
 	return msg
 }
 
-// outcomeOf describes the other steps that people hear of.
+// outcomeOf returns the message for a step that only informs people, such as the start or the end of a
+// rollout. The headline is nil if the step needs no message.
 func outcomeOf(s Step, names notify.Names) (msg stepMessage) {
 	r := s.rollout
 	follow := sentence.New("chat-follow", "Follow it")
@@ -107,10 +113,12 @@ func outcomeOf(s Step, names notify.Names) (msg stepMessage) {
 		msg.headline = sentence.New("chat-kept", "is still served after its rollback")
 		msg.reason = sentence.New("chat-kept-by", "%s had the image before the rollout", names.List(facts.KeptBy))
 		msg.actions = append(msg.actions, sentence.New("chat-rollback-kept", "to take the image back, run: %s", facts.KeptFix))
+
 	case s.Kind == "started":
 		msg.headline = sentence.New("chat-started", "started%s", s.byActor())
 		msg.reason = sentence.New("chat-waves", "waves %s", waveNames(r))
 		msg.actions = append(msg.actions, s.command(follow, "watch"))
+
 	case s.Kind == "failed":
 		msg.headline = sentence.New("chat-failed", "has failed; groups keep what they show")
 		next := sentence.New("chat-promote-again", "Somebody has to promote it again, or go back")
@@ -124,9 +132,11 @@ func outcomeOf(s Step, names notify.Names) (msg stepMessage) {
 	case s.Kind == "back" && r.GetPhase() == catalog.RolloutRolledBack && len(leftOutGroups(r)) == 0 && isLastOfKind(s):
 		msg.headline = rolledBack
 		msg.reason = progressOf(r, names)
+
 	case s.Kind == "rolling-back":
 		msg.headline = sentence.New("chat-rolling-back", "is being rolled back%s", s.byActor())
 		msg.actions = append(msg.actions, s.command(follow, "watch"))
+
 	case s.Kind == "rolled-back" || s.Kind == "succeeded":
 		msg.headline = rolledBack
 		msg.reason = progressOf(r, names)
@@ -139,9 +149,11 @@ func outcomeOf(s Step, names notify.Names) (msg stepMessage) {
 		if len(leftOutGroups(r)) > 0 {
 			msg.actions = append(msg.actions, s.command(sentence.New("chat-left-out", "See the groups that are left out"), "show"))
 		}
+
 	case s.Kind == "aborted":
 		msg.headline = sentence.New("chat-aborted", "was aborted%s; groups keep what they show", s.byActor())
 		msg.actions = append(msg.actions, s.command(sentence.New("chat-go-back", "To go back"), "rollback"))
+
 	case s.Kind == "superseded":
 		msg.headline = sentence.New("chat-superseded", "is %s", sentence.Stored(s.step.GetText(), s.step.GetWhat()))
 		msg.reason = sentence.New("chat-newer", "the newer rollout was started%s", s.byActor())
@@ -156,9 +168,10 @@ func countGroups(n int) *sentence.Sentence {
 	return sentence.New("some-groups", "%s groups", n)
 }
 
-// healthOf returns a line on how the release runs, with the worst group. It is nil if no cluster reports, or if the
-// reason of the message has those words.
+// healthOf returns a line on how the release runs in the clusters, which names the group with the worst state.
+// It returns nil if no cluster reports, or if the message's reason already describes that state.
 func healthOf(r *catalogv1.Rollout, reason string, names notify.Names) *sentence.Sentence {
+	// concerned are the groups in which the release is not healthy or, after a rollback, may still run.
 	var concerned []*catalogv1.RolloutGroup
 	healthy := 0
 	rolledBack := r.GetPhase() == catalog.RolloutRolledBack
@@ -171,12 +184,14 @@ func healthOf(r *catalogv1.Rollout, reason string, names notify.Names) *sentence
 			concerned = append(concerned, g)
 		}
 	}
+
 	if len(concerned) == 0 {
 		if healthy == 0 {
 			return nil
 		}
 		return sentence.New("chat-healthy", "Workloads are healthy in %s", countGroups(healthy))
 	}
+
 	worst := slices.MinFunc(concerned, func(a, b *catalogv1.RolloutGroup) int {
 		return running.Compare(a.GetRunning(), b.GetRunning())
 	})
@@ -201,7 +216,7 @@ func healthOf(r *catalogv1.Rollout, reason string, names notify.Names) *sentence
 	}
 }
 
-// isLastOfKind reports whether no later step of the rollout is of the same kind.
+// isLastOfKind reports whether the rollout has no later step of the same kind as s.
 func isLastOfKind(s Step) bool {
 	steps := s.rollout.GetSteps()
 	for i := len(steps) - 1; i >= 0 && steps[i] != s.step; i-- {
@@ -212,7 +227,7 @@ func isLastOfKind(s Step) bool {
 	return true
 }
 
-// titleOf names what a rollout delivers.
+// titleOf returns a short name for what a rollout delivers.
 func titleOf(r *catalogv1.Rollout) string {
 	return phrase.PrintableLine(problem.Title(r), maxMessageRefs)
 }
@@ -225,7 +240,8 @@ func waveNames(r *catalogv1.Rollout) string {
 	return strings.Join(names, ", ")
 }
 
-// leftOutGroups returns the groups that don't have what the rollout should bring.
+// leftOutGroups returns the groups that have not reached the rollout's goal. After a rollback, these are the
+// groups that got the release and have not returned. Otherwise they are the groups that have not succeeded.
 func leftOutGroups(r *catalogv1.Rollout) (out []string) {
 	want := catalog.GroupSucceeded
 	if r.GetPhase() == catalog.RolloutRolledBack {
@@ -239,10 +255,12 @@ func leftOutGroups(r *catalogv1.Rollout) (out []string) {
 	return out
 }
 
-// progressOf returns how many groups have what they should have, and which do not after the end.
+// progressOf describes how many groups of a running rollout are done. For a rollout that has ended, it names
+// the groups that are left out.
 func progressOf(r *catalogv1.Rollout, names notify.Names) *sentence.Sentence {
 	out := leftOutGroups(r)
 	all := len(r.GetGroups())
+
 	switch {
 	case !catalog.Ended(r):
 		return sentence.New("chat-done", "%s of %s done", all-len(out), countGroups(all))

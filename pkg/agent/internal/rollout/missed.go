@@ -12,9 +12,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/plan"
 )
 
-// ExplainMissed explains, at headquarters, why a group will not get the newest release of a record, or only after another rollout, for
-// the site there and for others; nil: it waits for its wave. r is the rollout of that release; nil if it ended so long ago that it
-// is not stored whole. again returns what Again does, which takes longer.
+// ExplainMissed explains why a group will not get the newest release of a record, or will get it only after
+// another rollout. It works only at headquarters. reason is a short text for a site of the group that holds
+// the content, and t is the full explanation with advice. Both are empty if the group merely waits for its
+// wave or for a promotion.
+//
+// raw is the record with all its releases. r is the rollout of the newest release, or nil if that has ended so
+// long ago that it is no longer stored in full. advise returns the result of AdviseRepromotion, which is slow
+// and so is computed only if needed.
 func ExplainMissed(
 	snap *catalog.Snapshot, raw *catalogv1.Record, r *catalogv1.Rollout, group string, labels map[string]string,
 	advise func() causes.Advice,
@@ -23,6 +28,7 @@ func ExplainMissed(
 	if id == "" || recovery.IsUndecided(raw) {
 		return "", nil // it waits for a promotion
 	}
+
 	hotfix := blockingHotfix(snap, r, plan.Group{Path: group, Labels: labels})
 	i := slices.IndexFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == group })
 	switch {

@@ -22,19 +22,23 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// FabricView is what the root of headquarters knows of all sites at one moment.
+// FabricView contains the reports of all groups and sites, as the leader of headquarters has them at one point
+// in time.
 type FabricView struct {
-	Groups  []*treev1.GroupHealth
-	Sites   []*treev1.SiteHealth
+	Groups []*treev1.GroupHealth
+	Sites  []*treev1.SiteHealth
+	// Pending returns a site's report of a ref that is not in sync there, or nil.
 	Pending func(site string, ref catalog.Ref) *treev1.PendingRef
-	// HasOtherHistory reports whether a group's catalog has another history; nil: none has.
+	// HasOtherHistory reports whether a group's catalog has another history than that of headquarters. If the
+	// function is nil, no group's catalog has.
 	HasOtherHistory func(*treev1.GroupHealth) bool
-	// MissingReceipt returns why a site has not confirmed that it delivered a record; "" if it has. Nil: the reports count
-	// without a signed receipt.
+	// MissingReceipt returns why a site has not confirmed the delivery of a record with a signed receipt, or
+	// "" if it has. If the function is nil, the sites' reports count without receipts.
 	MissingReceipt func(h *treev1.SiteHealth, rec *catalogv1.Record) string
 }
 
-// observer finds out the state of groups in a rollout, from the catalog and from reports that came after it was read.
+// observer determines the state of the groups in a rollout. It uses one snapshot of the catalog, and the
+// reports of the sites, which must be read after that snapshot.
 type observer struct {
 	ownGroup       string    // headquarters
 	now            time.Time // the time of day
@@ -55,7 +59,8 @@ type observer struct {
 	checksJoins bool
 }
 
-// NewObserver returns an observer for one moment.
+// NewObserver returns an observer for one snapshot of the catalog and one view of the fabric. ownGroup is the
+// path of headquarters.
 func NewObserver(
 	ownGroup string, now time.Time, snap *catalog.Snapshot, view FabricView, failures *failureCounter,
 ) *observer {
@@ -72,6 +77,7 @@ func NewObserver(
 		takeovers:      catalog.Takeovers(snap.Access()),
 		limits:         budgets.NewLimits(snap, ownGroup, view.Groups),
 	}
+
 	hasOtherHistory := map[*treev1.GroupHealth]bool{}
 	o.fabric = status.Fabric{
 		OwnGroup:     ownGroup,
@@ -80,6 +86,7 @@ func NewObserver(
 		Reports:      reports{o.groups, view.Pending},
 		OtherHistory: func(g *treev1.GroupHealth) bool { return hasOtherHistory[g] },
 	}
+
 	for _, g := range view.Groups {
 		o.groups[g.GetGroup()] = g
 		hasOtherHistory[g] = view.HasOtherHistory != nil && view.HasOtherHistory(g)
@@ -104,33 +111,38 @@ func (r reports) Pending(site string, ref catalog.Ref) *treev1.PendingRef {
 	return r.pending(site, ref)
 }
 
-// verdict returns the state of a ref at a site. A rollout moves tags, so it waits for no purge.
+// verdict returns the state of a ref at a site. It considers only the tag and ignores purges, because a
+// rollout only moves tags.
 func (o *observer) verdict(h *treev1.SiteHealth, ref catalog.Ref) status.Verdict {
 	rec, _ := o.snap.Get(ref)
 	return o.fabric.TagAt(h, ref, rec)
 }
 
-// isListed reports whether a site belongs to a group, according to the group's members. One that only says so itself
-// does not count.
+// isListed reports whether a group lists a site among its members, or has reported no members yet. A site's
+// own claim to belong to the group is not enough.
 func isListed(g *treev1.GroupHealth, site string) bool {
 	return len(g.GetSites()) == 0 ||
 		slices.ContainsFunc(g.GetSites(), func(s *catalogv1.GroupSite) bool { return s.GetSite() == site })
 }
 
-// failureCounter counts the failed attempts of a ref at a site since its group was last released or rolled back.
-// Sites report the failures in a row, which include those from before.
+// failureCounter counts the failed attempts to deliver a ref to a site since the site's group was last
+// released or rolled back. A site reports the number of its consecutive failures, which may include failures
+// from before that.
 type failureCounter struct {
+	// earlier is the number of reported failures that do not count.
 	earlier map[failureKey]uint32
 }
 
+// failureKey identifies the attempts to deliver a ref to a site since one change of the site's group.
 type failureKey struct {
 	rollout, site string
 	ref           catalog.Ref
-	moved         uint64 // the version of the rollout that changed the group last
+	// moved is the version of the rollout in which the group was last released, rolled back or retried.
+	moved uint64
 }
 
-// since returns the failures since the last change of the group, of those that a site reports. It must be called at
-// each observation.
+// since returns how many of the failures that a site reports happened since the last change of its group. It
+// must be called at each observation.
 func (c *failureCounter) since(k failureKey, reported uint32) uint32 {
 	earlier, known := c.earlier[k]
 	switch {
@@ -143,12 +155,12 @@ func (c *failureCounter) since(k failureKey, reported uint32) uint32 {
 	return reported - earlier
 }
 
-// restart lets the failures that a site has reported so far no longer count.
+// restart excludes the failures that a site has reported so far from the count.
 func (c *failureCounter) restart(k failureKey, reported uint32) {
 	c.earlier[k] = reported
 }
 
-// retain forgets all rollouts that are not active any more.
+// retain forgets the counts of all rollouts that are not in active.
 func (c *failureCounter) retain(active map[string]bool) {
 	for k := range c.earlier {
 		if !active[k.rollout] {
@@ -166,9 +178,12 @@ var observedRank = map[string]int{
 	catalog.ObservedFailed:    4,
 }
 
-// observeGroup returns the state of a group. Before its release, a group that is unreachable or frozen has that state even
-// if all content is there, since it would not show the release. A group that shows what it should is delivered,
-// whatever happened since.
+// observeGroup returns the state of a group in a rollout, which is the worst state of any item at any of its
+// sites.
+//
+// Before its release, a group that is unreachable or frozen has that state even if all content has arrived,
+// because it could not serve the release. A group that already serves the right images counts as delivered,
+// whatever has happened since.
 func (o *observer) observeGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catalogv1.ObservedGroup {
 	out := &catalogv1.ObservedGroup{
 		Group:    g.GetGroup(),
@@ -199,11 +214,14 @@ func (o *observer) observeGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup)
 		}
 		return out
 	}
+
 	unreleased := isUnreleased(g)
 	out.NothingToStage = unreleased && !o.wantsAny(r, g)
 	var unreachable *sentence.Sentence
 	for _, site := range sites {
 		unreachable = cmp.Or(unreachable, o.whyOffline(site))
+		// record worsens the group's state if the given state is worse. In a group with several sites, it adds
+		// the site's name to the reason.
 		record := func(state string, reason *sentence.Sentence) {
 			namesSite := state == catalog.ObservedOffline
 			if len(sites) > 1 && reason != nil && !namesSite {
@@ -213,6 +231,7 @@ func (o *observer) observeGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup)
 				setState(out, state, reason)
 			}
 		}
+
 		if unreleased {
 			if states.OfSite(site) == states.SiteUnknown { // it may not be there to show the release
 				record(catalog.ObservedPending, noReport)
@@ -221,6 +240,7 @@ func (o *observer) observeGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup)
 				record(o.signatureState(r, g, site, ref))
 			}
 		}
+
 		servesAll := o.observeItems(r, g, site, record)
 		if servesAll && !unreleased && g.GetAttempts() > 0 {
 			out.Sites = append(out.Sites, site.GetSite())
@@ -228,10 +248,13 @@ func (o *observer) observeGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup)
 	}
 	o.addShadowSites(out, r, g, sites)
 	slices.Sort(out.Sites)
+
 	if g.GetPhase() == catalog.GroupStaged && out.GetState() == catalog.ObservedPending {
-		// The records change whenever another group gets the release, and need no other content here.
+		// The group stays staged. Its records change whenever another group gets the release, but that
+		// requires no new content here.
 		setState(out, catalog.ObservedStaged, nil)
 	}
+
 	if out.GetState() != catalog.ObservedDelivered || unreleased {
 		o.addBlocker(out, r, g, unreachable)
 	}
@@ -241,7 +264,7 @@ func (o *observer) observeGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup)
 	return out
 }
 
-// wantsAny reports whether a group subscribes to an item of a rollout, and keeps its tag.
+// wantsAny reports whether a group subscribes to any item of a rollout, and keeps that item's tag.
 func (o *observer) wantsAny(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	return slices.ContainsFunc(r.GetItems(), func(it *catalogv1.RolloutItem) bool {
 		return o.fabric.Wants(g.GetGroup(), catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
@@ -255,8 +278,8 @@ func setState(g *catalogv1.ObservedGroup, state string, reason *sentence.Sentenc
 	g.Why = sentence.ToStore(reason)
 }
 
-// observeItems notes the state of each item of a rollout at a site. It reports whether the site wants some, and shows all as it
-// should.
+// observeItems calls record with the state of each item of a rollout at a site. It reports whether the site
+// wants at least one item, and serves the right image for all of them.
 func (o *observer) observeItems(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, site *treev1.SiteHealth, record func(state string, reason *sentence.Sentence),
 ) bool {
@@ -275,11 +298,13 @@ func (o *observer) observeItems(
 			}
 			continue
 		}
+
 		ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
 		if o.onlyWatches(site, ref) {
 			servesAll = servesAll && o.verdict(site, ref).IsTagCorrect()
 			continue
 		}
+
 		state, reason := o.confirmedRefState(r, g, site, ref)
 		servesAll = servesAll && state == catalog.ObservedDelivered
 		wantsAny = wantsAny || o.fabric.Wants(g.GetGroup(), ref)
@@ -288,8 +313,11 @@ func (o *observer) observeItems(
 	return servesAll && wantsAny
 }
 
-// whyUnknown returns why the sites of a group can't be judged, or nil. A group without sites would count as delivered.
-// But it has tested nothing, and may be the new machine of a frozen group that is about to get a bad release again.
+// whyUnknown returns why the state of a group's sites can't be determined, or nil if it can.
+//
+// A new group without known sites would otherwise count as delivered. That is wrong for a canary, since it has
+// tested nothing. It is also wrong in a rollback, since the group may be the new machine of a frozen group,
+// which is about to get the bad release again.
 func (o *observer) whyUnknown(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *sentence.Sentence {
 	health := o.groups[g.GetGroup()]
 	switch {
@@ -310,8 +338,9 @@ func (o *observer) isNewGroup(h *treev1.GroupHealth) bool {
 	return ok && len(stored.GetSites()) == 0
 }
 
-// testsWithOtherSites reports whether a canary has lost only some of its sites. It does not count as offline until one
-// of the others has the release.
+// testsWithOtherSites reports whether a canary group that was observed as offline still has a site online that
+// can test the release. A canary is a group on which later waves depend for that test. It does not count as
+// offline until one of its remaining sites has the release.
 func (o *observer) testsWithOtherSites(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup, sites []*treev1.SiteHealth,
 ) bool {
@@ -324,7 +353,8 @@ func (o *observer) testsWithOtherSites(
 	return slices.ContainsFunc(sites, isOnline) && catalog.IsCanary(r, g)
 }
 
-// addBlocker names what keeps the release from a group: a freeze, a site that is unreachable, or a budget.
+// addBlocker records in out what prevents a group from getting the release: a freeze, an unreachable site, or
+// a budget. unreachable describes an unreachable site of the group, and is nil if there is none.
 func (o *observer) addBlocker(out *catalogv1.ObservedGroup, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, unreachable *sentence.Sentence) {
 	if why := o.Frozen(r, g.GetGroup()); why != nil {
 		setState(out, catalog.ObservedFrozen, why)
@@ -339,8 +369,10 @@ func (o *observer) addBlocker(out *catalogv1.ObservedGroup, r *catalogv1.Rollout
 	}
 }
 
-// isRolledBack reports whether all sites of a group say that they no longer show an image of a rollout that was rolled back. Something
-// newer was published since, so a frozen group does not show what it should. An image may stay if a later release has it, too.
+// isRolledBack reports whether all sites of a group report that they no longer serve any image of a
+// rolled-back rollout. It is for the case that something newer was published since. A frozen group then does
+// not match the catalog, even if it has completed the rollback. An image may stay if a later release has it,
+// too.
 func (o *observer) isRolledBack(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	for _, site := range o.sites[g.GetGroup()] {
 		for _, it := range r.GetItems() {
@@ -349,6 +381,7 @@ func (o *observer) isRolledBack(r *catalogv1.Rollout, g *catalogv1.RolloutGroup)
 			if leftover != "" || o.siteKeepsImage(site, r, it) {
 				return false
 			}
+
 			verdict := o.verdict(site, ref)
 			if it.GetSupersededBy() != "" || verdict.State == states.Unsubscribed {
 				continue
@@ -357,6 +390,7 @@ func (o *observer) isRolledBack(r *catalogv1.Rollout, g *catalogv1.RolloutGroup)
 			if !known || verdict.Pending.GetDigestUnknown() {
 				return false
 			}
+
 			rec, _ := o.snap.Get(ref)
 			releasedAgain := o.snap.Level() >= feature.LeftBehindGroups && catalog.ShownBy(rec, g.GetGroup()) == verdict.Digest
 			if verdict.Digest == it.GetTarget().GetDigest() && !releasedAgain {
@@ -386,7 +420,9 @@ func (o *observer) whyOffline(h *treev1.SiteHealth) *sentence.Sentence {
 	return nil
 }
 
-// confirmedRefState is site, but after the release a ref is delivered only if the site itself has confirmed that, where this is required.
+// confirmedRefState is like refState, but takes signed receipts into account. If receipts are required, a
+// released ref counts as delivered only when the site itself has confirmed it. Headquarters' own sites need no
+// receipts.
 func (o *observer) confirmedRefState(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, site *treev1.SiteHealth, ref catalog.Ref,
 ) (state string, reason *sentence.Sentence) {
@@ -403,7 +439,9 @@ func (o *observer) confirmedRefState(
 	return state, reason
 }
 
-// signatureState returns whether a site has a signature that must be there before the image. What somebody changed there stays.
+// signatureState returns the state of a signature tag that a site must have before it gets the image. A tag
+// that stays as it is until somebody acts, for example because a person has changed it at the site, counts as
+// delivered.
 func (o *observer) signatureState(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, site *treev1.SiteHealth, ref catalog.Ref,
 ) (state string, reason *sentence.Sentence) {
@@ -411,6 +449,7 @@ func (o *observer) signatureState(
 	if verdict.Received && states.Of(verdict.Pending).Left() || verdict.Cause == status.LeftUnlisted {
 		return catalog.ObservedDelivered, nil
 	}
+
 	state, reason = o.refState(r, g, site, ref, verdict)
 	if state != catalog.ObservedDelivered {
 		reason = sentence.New("waits-for-signature", "waits for a signature: %s", reason)
@@ -418,17 +457,18 @@ func (o *observer) signatureState(
 	return state, reason
 }
 
-// noReport is the reason of a site whose state is not known.
+// noReport is the reason for a site whose state is not known.
 var noReport = sentence.New("no-report-since-election", "no report since the root of headquarters was elected")
 
-// refState returns what the verdict about a ref at a site means for a rollout.
+// refState translates the verdict about a ref at a site into a state for the rollout, such as
+// catalog.ObservedPending, and its reason. The order of the cases matters: the first one that applies decides.
 func (o *observer) refState(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, site *treev1.SiteHealth, ref catalog.Ref, verdict status.Verdict,
 ) (state string, reason *sentence.Sentence) {
 	pending := verdict.Pending
 	outage := cmp.Or(status.Outage(site, o.sites[site.GetGroup()]), o.sourceOutage(site, pending))
 
-	// What fails in an outage of a registry says nothing about the release.
+	// Failures during an outage of a registry are not caused by the release, so they do not count.
 	var failures uint32
 	key := failureKey{r.GetId(), site.GetSite(), ref, g.GetMoved()}
 	if outage != nil {
@@ -446,6 +486,8 @@ func (o *observer) refState(
 		return catalog.ObservedPending, sentence.Colon(ref, causes.ReasonField(pending))
 	case verdict.State == states.Unsubscribed, verdict.IsTagCorrect(), accepted:
 		return catalog.ObservedDelivered, nil
+
+		// The site's report is missing or not conclusive, or the site can't work at the moment.
 	case verdict.Cause == status.Cloned:
 		return catalog.ObservedPending, causes.ReasonField(site)
 	case states.OfSite(site) == states.SiteUnknown:
@@ -482,15 +524,17 @@ func (o *observer) refState(
 	case verdict.State == states.Failed && failures >= allowedFailures(pending):
 		return catalog.ObservedFailed, sentence.Colon(ref, causes.ReasonField(pending))
 	}
+
 	return catalog.ObservedPending, sentence.Colon(ref, cmp.Or(causes.ReasonField(pending), sentence.State(pending.GetState())))
 }
 
-// sourceOutage returns why a site can't fetch a pending ref, if a registry from which it may need the content is down. It
-// returns nil otherwise.
+// sourceOutage returns why a site can't fetch a pending ref, if the cause may be that a source registry in its
+// own group or above is down. Otherwise it returns nil.
 func (o *observer) sourceOutage(site *treev1.SiteHealth, pending *treev1.PendingRef) *sentence.Sentence {
 	if !causes.IsSourceProblem(pending.GetTrouble()) {
 		return nil
 	}
+
 	for group := site.GetGroup(); group != ""; group = grouppath.Parent(group) {
 		for _, source := range o.sites[group] {
 			outage := status.Outage(source, o.sites[group])
@@ -502,11 +546,12 @@ func (o *observer) sourceOutage(site *treev1.SiteHealth, pending *treev1.Pending
 	return nil
 }
 
-// overloadedAttempts is states.FailedAttempts for a failure that looks like an outage which no site reports, here or at a
-// source. They take some minutes. What still fails then concerns the image, as when a proxy gives up on its largest layer.
+// overloadedAttempts replaces states.FailedAttempts for a failure that looks like an outage, although neither
+// the site nor a source reports one. That many attempts take several minutes. A failure that lasts so long is
+// specific to the image, for example when a proxy times out on its largest layer.
 const overloadedAttempts = 12
 
-// allowedFailures returns after how many failed attempts a ref fails its group.
+// allowedFailures returns the number of failed attempts after which a pending ref makes its group fail.
 func allowedFailures(p *treev1.PendingRef) uint32 {
 	if cause.IsOutage(causes.Exact(p.GetTrouble())) || p.GetTrouble().GetCause() == cause.SourcesUnreachable {
 		return overloadedAttempts
@@ -514,8 +559,9 @@ func allowedFailures(p *treev1.PendingRef) uint32 {
 	return states.FailedAttempts
 }
 
-// waitsForRefill reports whether a site is still busy with the image that its tag had before a restore. Headquarters may need hours
-// to get that back, and it may be lost for all. The wave ends that delivery.
+// waitsForRefill reports whether a site is still trying to get the image that its tag had before headquarters
+// was restored from a backup. Headquarters may need hours to get that image back, and it may be lost for good.
+// The rollout need not wait for it, since the wave ends that delivery.
 func (o *observer) waitsForRefill(group string, ref catalog.Ref, p *treev1.PendingRef) bool {
 	rec, _ := o.snap.Get(ref)
 	previous := catalog.ShownBy(rec, group)
@@ -523,7 +569,7 @@ func (o *observer) waitsForRefill(group string, ref catalog.Ref, p *treev1.Pendi
 	return lacksPrevious && (group == o.ownGroup || cause.IsContentLost(causes.Exact(p.GetTrouble())))
 }
 
-// describeServed names what the tag of a pending ref shows.
+// describeServed returns a short description of the image to which the tag of a pending ref points.
 func describeServed(p *treev1.PendingRef) string {
 	if p.GetDigestUnknown() {
 		return "another image"
@@ -531,8 +577,8 @@ func describeServed(p *treev1.PendingRef) string {
 	return cmp.Or(digests.Short(p.GetDigest()), "nothing")
 }
 
-// Frozen describes the freeze, of a group or of one above it, that keeps the group from showing a rollout; nil if
-// there is none.
+// Frozen describes the freeze that prevents a group from moving the tags of a rollout. The freeze may belong
+// to the group or to one above it. Frozen returns nil if there is none.
 func (o *observer) Frozen(r *catalogv1.Rollout, group string) *sentence.Sentence {
 	freezes := slices.DeleteFunc(o.fabric.Freezes(group), func(f *catalogv1.Freeze) bool { return catalog.Excepts(f, r.GetId()) })
 	for _, it := range r.GetItems() {

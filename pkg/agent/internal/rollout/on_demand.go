@@ -11,16 +11,20 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A rollout delivers nothing to a group that leaves its tags out. But the group's clusters can still pull the release on
-// demand. So their health counts, and a rollback must reach the group.
+// A rollout delivers nothing to a group whose subscription leaves out its tags. But if the group's sites serve
+// images on demand, its clusters can still pull the release. So the health of those clusters counts, and a
+// rollback must reach the group.
 
-// healthCounts reports whether a rollout judges a group's clusters. A group that leaves out all its tags need not deploy the
-// release, so it counts only once a cluster has reported that.
+// healthCounts reports whether a rollout takes the health of a group's clusters into account. changed are the
+// images that the release changes, and state is how they run there. A group that gets all of them only on
+// demand need not deploy the release, so its health counts only once a cluster has reported that it runs the
+// release.
 func healthCounts(g *catalogv1.RolloutGroup, changed []subject, state *catalogv1.Running) bool {
 	isDeployed := slices.Contains([]string{running.Starting, running.Healthy, running.Failing}, state.GetState())
 	return isDeployed || g.GetRunning() != nil || mustDeployAny(changed)
 }
 
+// mustDeployAny reports whether any of the subjects is delivered to the group, and not only served on demand.
 func mustDeployAny(subjects []subject) bool {
 	return slices.ContainsFunc(subjects, func(s subject) bool { return !s.onDemand })
 }
@@ -31,8 +35,8 @@ func (o *observer) canPull(group string, ref catalog.Ref) bool {
 	return o.fabric.Wants(group, ref) || slices.ContainsFunc(o.sites[group], onDemand)
 }
 
-// servesOnDemand reports whether a site serves the tags of a repository that it leaves out. The settings stand in for a site
-// that has not reported to this leader.
+// servesOnDemand reports whether a site serves on demand those tags of a repository that its subscription
+// leaves out. For a site that has not reported to this leader, it uses the settings of the group.
 func (o *observer) servesOnDemand(h *treev1.SiteHealth, repository string) bool {
 	enabled := h.GetPull().GetOnDemand()
 	if h.GetPull() == nil {

@@ -12,8 +12,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// Each proposed observation is an entry in the raft log. This file decides which observations are worth that.
+//
+// Soaks, deadlines and the timeouts of checks advance only by the elapsed time that observations carry. Time that was
+// not proposed yet is lost when the leader changes, so the elapsed time is proposed at regular steps even if nothing
+// else has changed.
+
 const (
-	// reasonInterval is how often an observation is proposed only because reasons have changed.
+	// reasonInterval is the minimum time between two proposals in which only the reasons of groups have
+	// changed.
 	reasonInterval = 5 * time.Second
 	// checkStep is how often the time that a check has waited is proposed. For a soak it is a 600th of its time, within
 	// soakStep, and for a deadline a 100th, within deadlineStep.
@@ -22,7 +29,8 @@ const (
 	deadlineParts = 100
 )
 
-// soakStep and deadlineStep bound how much of a soak or of a deadline is lost when the root changes.
+// soakStep and deadlineStep bound the length of a step. That is how much of a soak or of a deadline can be
+// lost when the leader changes.
 var (
 	soakStep     = stepBounds{time.Second, 30 * time.Second}
 	deadlineStep = stepBounds{time.Second, 10 * time.Minute}
@@ -80,11 +88,14 @@ func finishesGroup(g *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup)
 		catalog.ObservedFrozen}, observed.GetState())
 }
 
-// compareObservations reports whether states or reasons differ between two observations of the same groups.
+// compareObservations reports whether the states differ between two observations of the same groups, and
+// whether the reasons do. A group that has confirmed its health at the end of its soak counts as a changed
+// state.
 func compareObservations(before, now []*catalogv1.ObservedGroup) (statesChanged, reasonsChanged bool) {
 	if len(before) != len(now) {
 		return true, true
 	}
+
 	for i := range now {
 		old := before[i]
 		current := now[i]
@@ -96,12 +107,18 @@ func compareObservations(before, now []*catalogv1.ObservedGroup) (statesChanged,
 	return statesChanged, reasonsChanged
 }
 
+// isSameRunningState reports whether two reports of how a release runs differ at most in details, such as
+// their reasons.
 func isSameRunningState(a, b *catalogv1.Running) bool {
 	return a.GetState() == b.GetState() && len(a.GetWithoutTag()) == len(b.GetWithoutTag())
 }
 
-// proposalForElapsed reports whether the time that has passed matters. The last attempt of a check may end after the check's
-// time: it ends soon, and its result is the reason that people read.
+// proposalForElapsed returns how much of an observation to propose if only time has passed since the last
+// proposal. The full observation is needed when a deadline, a soak or the timeout of a check is over. Before
+// that, the elapsed time is proposed once it has reached one step.
+//
+// The last attempt of a check may run beyond the check's timeout. The proposal then waits for it, because it
+// ends soon and its result becomes the reason that people read.
 func proposalForElapsed(r *catalogv1.Rollout, elapsed time.Duration, isCheckRunning bool) proposalKind {
 	left, step, hasDeadline := nextDeadline(r)
 	awaitsAttempt := false // for the attempt of a check
@@ -131,8 +148,8 @@ func proposalForElapsed(r *catalogv1.Rollout, elapsed time.Duration, isCheckRunn
 	return proposeNothing
 }
 
-// nextDeadline returns the time until the first deadline of a group, by the catalog, and how often the passed time is
-// proposed. counts is false if no deadline is running now.
+// nextDeadline returns the time that is left until the earliest deadline of a group, according to the catalog,
+// and the step at which to propose the elapsed time. found is false if no deadline is running.
 func nextDeadline(r *catalogv1.Rollout) (left, step time.Duration, found bool) {
 	for _, g := range r.GetGroups() {
 		limit := r.GetPlan().GetWaves()[g.GetWave()].GetDeadline().AsDuration()

@@ -21,47 +21,59 @@ import (
 )
 
 const (
+	// receiptTimeout is the timeout of one request for receipts.
 	receiptTimeout = 10 * time.Second
-	// receiptRetryDelay is the pause before a site is asked again that has not confirmed everything.
+	// receiptRetryDelay is the pause before a site that has not confirmed everything is asked again.
 	receiptRetryDelay = 5 * time.Second
-	// maxReceiptRequests bounds the sites that are asked at the same time.
+	// maxReceiptRequests is the maximum number of sites that are asked at the same time.
 	maxReceiptRequests = 32
-	// maxConfirmed bounds the receipts in memory, and maxReceiptRefs the refs in one request.
-	maxConfirmed   = 100_000
+	// maxConfirmed is the number of receipts in memory above which the cache is cleared.
+	maxConfirmed = 100_000
+	// maxReceiptRefs is the maximum number of refs in one request.
 	maxReceiptRefs = 1000
 )
 
-// receiptCache has the receipts that sites have signed. Health passes through the groups above a site, and any of these
-// could report that the site has a release. The signature of the site can't be forged there.
+// receiptCache fetches and remembers receipts. A receipt is a site's signed statement that it has delivered a
+// record. Ordinary health reports pass through the groups above a site, and any of those could falsely report
+// that the site has a release. But they can't forge the site's signature.
+//
+// A receiptCache lives for one term of leadership.
 type receiptCache struct {
+	// ctx ends with the term.
 	ctx    context.Context
 	ask    func(ctx context.Context, site string, refs []string) (*adminv1.ReceiptsResponse, error)
 	verify func(message, signature []byte, certificates [][]byte) (identity.ID, error)
-	epoch  func() string // of headquarters
-	slots  chan struct{}
-	wg     sync.WaitGroup
+	// epoch returns the epoch of headquarters' catalog.
+	epoch func() string
+	// slots is a semaphore that limits the concurrent requests.
+	slots chan struct{}
+	wg    sync.WaitGroup
 
 	mu        sync.Mutex
 	confirmed map[receiptKey]bool
 	sites     map[string]*receiptRequest
 }
 
-// receiptKey identifies what a site has confirmed. Revisions are unique within an epoch, and a term has one epoch.
+// receiptKey identifies a record that a site has confirmed. It needs no epoch: revisions are unique within an
+// epoch, and the epoch does not change during a term.
 type receiptKey struct {
 	group, site string
 	ref         catalog.Ref
 	revision    uint64
 }
 
-// receiptRequest is a site that is asked for receipts.
+// receiptRequest is the state of the requests to one site.
 type receiptRequest struct {
-	records     map[catalog.Ref]*catalogv1.Record
-	inFlight    bool
-	retryAt     time.Time
-	lastFailure string // lastFailure it did not confirm everything the last time
+	// records are the records about which the next request asks.
+	records  map[catalog.Ref]*catalogv1.Record
+	inFlight bool
+	retryAt  time.Time
+	// lastFailure is why the last request did not confirm all its records. It is empty if it did.
+	lastFailure string
 }
 
-// newReceiptCache returns the receipts for one term of leadership, which ends with ctx; nil if none are required.
+// newReceiptCache returns the cache for one term of leadership, which ends with ctx. It returns nil if
+// rollouts require no receipts.
 func (r *Runner) newReceiptCache(ctx context.Context) *receiptCache {
 	if r.VerifySigned == nil {
 		return nil
@@ -77,13 +89,14 @@ func (r *Runner) newReceiptCache(ctx context.Context) *receiptCache {
 	}
 }
 
+// wait waits until all requests have ended. s may be nil.
 func (s *receiptCache) wait() {
 	if s != nil {
 		s.wg.Wait()
 	}
 }
 
-// missingFunc returns the function for FabricView.Receipt.
+// missingFunc returns the function for FabricView.MissingReceipt. It returns nil if s is nil.
 func (s *receiptCache) missingFunc() func(*treev1.SiteHealth, *catalogv1.Record) string {
 	if s == nil {
 		return nil
@@ -91,14 +104,17 @@ func (s *receiptCache) missingFunc() func(*treev1.SiteHealth, *catalogv1.Record)
 	return s.whyMissing
 }
 
-// whyMissing returns why a site has not confirmed a record yet, and asks the site for that.
+// whyMissing returns why a site has not confirmed a record yet, or "" if it has. If the receipt is missing,
+// whyMissing requests it in the background.
 func (s *receiptCache) whyMissing(h *treev1.SiteHealth, rec *catalogv1.Record) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	ref := catalog.RefOf(rec)
 	if s.confirmed[receiptKey{h.GetGroup(), h.GetSite(), ref, rec.GetRevision()}] {
 		return ""
 	}
+
 	request := s.sites[h.GetSite()]
 	if request == nil {
 		request = &receiptRequest{records: map[catalog.Ref]*catalogv1.Record{}}
@@ -113,13 +129,14 @@ func (s *receiptCache) whyMissing(h *treev1.SiteHealth, rec *catalogv1.Record) s
 		site := h.GetSite()
 		s.wg.Go(func() { s.fetch(group, site) })
 	}
+
 	if request.lastFailure != "" {
 		return request.lastFailure
 	}
 	return "waits for the signed receipt of " + h.GetSite()
 }
 
-// fetch asks a site for what is missing.
+// fetch asks a site for the receipts that are missing, and stores those that are valid.
 func (s *receiptCache) fetch(group, site string) {
 	select {
 	case s.slots <- struct{}{}:
@@ -127,11 +144,13 @@ func (s *receiptCache) fetch(group, site string) {
 	case <-s.ctx.Done():
 		return
 	}
+
 	s.mu.Lock()
 	request := s.sites[site]
 	records := request.records
 	request.records = map[catalog.Ref]*catalogv1.Record{}
 	s.mu.Unlock()
+
 	var refs []string
 	for ref := range records {
 		refs = append(refs, ref.String())
@@ -144,6 +163,7 @@ func (s *receiptCache) fetch(group, site string) {
 	if err == nil {
 		verified, err = ReadReceipts(s.verify, group, site, nil, resp)
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.confirmed) > maxConfirmed {
@@ -156,6 +176,7 @@ func (s *receiptCache) fetch(group, site string) {
 			delete(records, ref)
 		}
 	}
+
 	request.inFlight = false
 	request.lastFailure = ""
 	if len(records) > 0 {
@@ -164,7 +185,7 @@ func (s *receiptCache) fetch(group, site string) {
 	}
 }
 
-// Receipts returns the receipts in an answer, which nobody has verified.
+// Receipts returns the receipts in a response, without verifying them.
 func Receipts(resp *adminv1.ReceiptsResponse) []trust.Receipt {
 	list := make([]trust.Receipt, len(resp.GetReceipts()))
 	for i, r := range resp.GetReceipts() {
@@ -185,7 +206,8 @@ func Receipts(resp *adminv1.ReceiptsResponse) []trust.Receipt {
 	return list
 }
 
-// ReadReceipts verifies the receipts of a site. nonce is that of the request; nil if it had none.
+// ReadReceipts returns the receipts in a response, after verifying that the given site has signed them. nonce
+// is the nonce of the request, or nil if it had none.
 func ReadReceipts(
 	verify func(message, signature []byte, certificates [][]byte) (identity.ID, error), group, site string, nonce []byte,
 	resp *adminv1.ReceiptsResponse,
@@ -195,6 +217,7 @@ func ReadReceipts(
 	if nonce != nil {
 		message = trust.ShownMessage(nonce, group, site, list)
 	}
+
 	id, err := verify(message, resp.GetSignature(), resp.GetCertificates())
 	if err == nil && (id.Group != group || id.Site != site) {
 		err = fmt.Errorf("%s has signed the receipts of %s", id, site)
@@ -205,12 +228,14 @@ func ReadReceipts(
 	return list, nil
 }
 
-// confirmsRecord reports whether a receipt says that a site of a group shows a record.
+// confirmsRecord reports whether a receipt from a site of the group confirms a record. It must cover the
+// record's revision, and the site must serve the right image, or its settings must accept the difference.
 func confirmsRecord(r trust.Receipt, rec *catalogv1.Record, group string) bool {
 	return r.Revision >= rec.GetRevision() && (r.Accepted || r.Digest == catalog.ShownBy(rec, group))
 }
 
-// describeUnconfirmed describes why a site has not confirmed everything.
+// describeUnconfirmed describes why a site has not confirmed all records. err is the error of the request, and
+// may be nil.
 func describeUnconfirmed(site string, err error) string {
 	switch {
 	case err == nil:

@@ -1,5 +1,10 @@
-// Package rollout moves the tags of a promotion forward, wave by wave, and reports each step. It runs on the root of
-// headquarters only.
+// Package rollout drives rollouts, which move the tags of a promotion to new images, one wave of groups after
+// another. It runs only on the leader of headquarters.
+//
+// The state machine of a rollout is in pkg/catalog. This package supplies it with facts: a Controller observes
+// the groups, runs the checks of gates and measures time, and proposes these observations to the catalog. A
+// Runner starts a Controller for each term of leadership, and reports the steps of rollouts as events,
+// notifications, metrics and traces.
 package rollout
 
 import (
@@ -27,7 +32,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/tracing"
 )
 
-// Events records what fanoutctl events shows.
+// Events records the events that "fanoutctl events" displays.
 type Events interface {
 	Normal(reason, ref, message string)
 	Warning(reason, ref, message string)
@@ -36,8 +41,10 @@ type Events interface {
 
 // Config has everything that a Runner needs.
 type Config struct {
-	Group        string // this site's group
-	Headquarters bool   // Run does nothing in other groups
+	// Group is the path of this site's group.
+	Group string
+	// Headquarters is true if that group is headquarters. Otherwise Run does nothing.
+	Headquarters bool
 	Rollouts     config.Rollouts
 
 	Node       *member.Member
@@ -46,28 +53,30 @@ type Config struct {
 	Promotions *desired.Promotions
 	// AskReceipts asks a site for signed receipts of refs.
 	AskReceipts func(ctx context.Context, site string, refs []string) (*adminv1.ReceiptsResponse, error)
-	// AskRunning is as in Controller.
+	// AskRunning asks a group how some images run in its clusters, and verifies its answer.
 	AskRunning func(context.Context, *adminv1.RunningRequest) (*adminv1.RunningAnswer, error)
 	// VerifySigned verifies the signature of receipts. If it is nil, rollouts require no receipts.
 	VerifySigned func(message, signature []byte, certificates [][]byte) (identity.ID, error)
 
-	Env     *env.Env // has the clock, and reaches the addresses of checks
+	// Env provides the clock, and the network connections for checks.
+	Env     *env.Env
 	Notify  *notify.Targets
 	Events  Events
 	Logger  *slog.Logger
 	Metrics prometheus.Registerer
-	Tracer  *tracing.Tracer // may be nil
+	// Tracer may be nil.
+	Tracer *tracing.Tracer
 }
 
-// Runner runs the rollouts while this agent is the root of headquarters. Everything that the next root needs is
-// in the catalog.
+// Runner runs the rollouts while this agent is the leader of headquarters. Everything that the next leader
+// needs is in the catalog.
 type Runner struct {
 	Config
 
 	gauges *gauges
 }
 
-// New registers the metrics. It starts nothing.
+// New returns a Runner, and registers its metrics. It starts nothing.
 func New(c Config) (r *Runner, err error) {
 	r = &Runner{Config: c}
 	if r.gauges, err = newGauges(r.Metrics); err != nil {
@@ -76,11 +85,12 @@ func New(c Config) (r *Runner, err error) {
 	return r, nil
 }
 
-// Run runs the rollouts whenever this agent is the root of headquarters, until ctx ends.
+// Run runs the rollouts whenever this agent is the leader of headquarters, until ctx ends.
 func (r *Runner) Run(ctx context.Context) {
 	if !r.Headquarters {
 		return
 	}
+
 	changed, stop := r.Node.WatchRoster()
 	defer stop()
 	for {
@@ -103,6 +113,7 @@ func (r *Runner) runTerm(ctx context.Context) {
 	defer stopHealth()
 	receipts := r.newReceiptCache(ctx)
 	defer receipts.wait()
+
 	checks := r.Rollouts
 	c := (&Controller{
 		Env:           r.Env,
