@@ -35,11 +35,15 @@ func (o *observer) leftoverState(
 	if !watched && verdict.State != states.Unsubscribed {
 		return "", nil
 	}
-	unreported := verdict.Leftover == status.LeftoverUnreported || watched && verdict.State.Is(states.Waiting, states.Unknown, states.Failed)
+
+	// Find out whether the site's report can show yet if it serves the release.
+	isUncompared := watched && verdict.State.Is(states.Waiting, states.Unknown, states.Failed)
 	missesRollback := o.servesOnDemand(site, ref.Repository) && status.FollowedRevision(site) < rec.GetRevision()
 	mayStillKeep := verdict.Cause == status.NotKept && o.mayStillKeep(site, ref, release, verdict)
-	unreported = unreported || missesRollback || mayStillKeep
-	mayServe := verdict.Digest == release || verdict.Leftover == status.LeftoverUnlisted || verdict.Pending.GetDigestUnknown()
+	unreported := verdict.Leftover == status.LeftoverUnreported || isUncompared || missesRollback || mayStillKeep
+
+	mayServe := verdict.Digest == release || verdict.Leftover == status.LeftoverUnlisted ||
+		verdict.Pending.GetDigestUnknown()
 	serves := sentence.New("serves-release", "site %s still serves the release as %s", site.GetSite(), ref)
 	if verdict.Digest != release {
 		serves = sentence.New("may-serve-release", "site %s may still serve the release as %s", site.GetSite(), ref)
@@ -69,8 +73,10 @@ func (o *observer) mayStillKeep(site *treev1.SiteHealth, ref catalog.Ref, releas
 	if searched == 0 || verdict.Leftover != status.NoLeftover {
 		return false
 	}
+
 	pending := o.fabric.Reports.Pending(site.GetSite(), ref)
-	isPending := pending != nil && (pending.GetDigest() == release || pending.GetDigest() == "")
+	hasOtherImage := pending.GetDigest() != release && pending.GetDigest() != ""
+	isPending := pending != nil && !hasOtherImage
 	return isPending || !verdict.Received || searched < status.FollowedRevision(site)
 }
 

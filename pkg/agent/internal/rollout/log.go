@@ -20,15 +20,15 @@ func logStep(logger *slog.Logger, s Step) {
 	reason := catalog.StepReason(s.step)
 	switch s.Kind {
 	case "started":
-		if kindOf(s.step) == catalogv1.RolloutStep_KIND_STARTED_DESPITE_ROLLBACK { // the step before it is the start
-			return
+		if kindOf(s.step) == catalogv1.RolloutStep_KIND_STARTED_DESPITE_ROLLBACK {
+			return // The previous step has already logged the start.
 		}
 		phase = s.step.GetPhase()
 	case "superseded":
 		phase = s.step.GetPhase()
 		reason = s.step.GetText()
-		if phase != catalog.RolloutAborted && phase != catalog.RolloutRolledBack { // it continues with its other refs
-			return
+		if phase != catalog.RolloutAborted && phase != catalog.RolloutRolledBack {
+			return // The rollout continues with its other refs.
 		}
 	case "paused", "failed", "aborted", "rolling-back", "rolled-back", "succeeded":
 	default:
@@ -43,12 +43,15 @@ func logStep(logger *slog.Logger, s Step) {
 	if len(items) > 0 {
 		ref = items[0].GetRepository() + ":" + items[0].GetTag()
 	}
-	logger = logger.With("rollout", s.rollout.GetId(), "ref", ref, "count", len(items), "phase", phase, "actor", s.step.GetActor())
+
+	logger = logger.With("rollout", s.rollout.GetId(), "ref", ref, "count", len(items), "phase", phase,
+		"actor", s.step.GetActor())
 	if s.Kind == "started" {
 		logger.Info("a rollout started")
 		return
 	}
-	logger.Info("a rollout changed its phase", "reason", phrase.PrintableLine(withoutPaths(s.rollout, reason), maxMessageReason))
+	reason = phrase.PrintableLine(withoutPaths(s.rollout, reason), maxMessageReason)
+	logger.Info("a rollout changed its phase", "reason", reason)
 }
 
 // addressPath matches a URL with a path, a query or a fragment. Its group is the scheme and the host.

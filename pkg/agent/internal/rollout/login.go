@@ -12,11 +12,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
+// checkDialTimeout limits the time to connect to the address of a check.
+const checkDialTimeout = 30 * time.Second
+
 // newCheckTransport returns an HTTP transport for checks. It keeps no connections open, since the requests are
 // minutes apart.
 func newCheckTransport(e *env.Env) *http.Transport {
 	t := e.Transport()
-	t.DialContext = e.DialWithin(30 * time.Second)
+	t.DialContext = e.DialWithin(checkDialTimeout)
 	t.DisableKeepAlives = true
 	return t
 }
@@ -46,12 +49,14 @@ func roundTripWithLogin(e *env.Env, login *config.CheckLogin, req *http.Request)
 	// Only one of the two files is set.
 	file := login.TokenFile + login.PasswordFile
 	if req.Response != nil || file == "" {
-		return transport.RoundTrip(req) // another server chose the address of a redirected request, so it gets no login
+		// Another server chose the address of a redirected request, so that request gets no credentials.
+		return transport.RoundTrip(req)
 	}
 
 	data, err := files.ReadFile(file)
 	secret := textfile.Value(data)
-	if err == nil && secret == "" { // while it is being replaced
+	if err == nil && secret == "" {
+		// The file can be empty while it is being replaced.
 		err = errors.New(file + " is empty")
 	}
 	if err != nil {

@@ -22,9 +22,10 @@ import (
 )
 
 const (
-	// maxDocumentBytes and maxSeriesBytes bound the answers that conditions judge, in bytes.
+	// maxDocumentBytes is the maximum size of a JSON document on which conditions are evaluated.
 	maxDocumentBytes = 64 << 10
-	maxSeriesBytes   = 1 << 20
+	// maxSeriesBytes is the maximum size of an answer from Prometheus.
+	maxSeriesBytes = 1 << 20
 )
 
 // inconclusive is appended to the description of an answer that is neither good nor bad, because data is
@@ -58,9 +59,11 @@ func measure(
 	var baseline any
 	if success.Baseline() || failure.Baseline() {
 		var baselineForm condition.Answer
-		if baseline, baselineForm, err = loadBaseline(ctx, client, r, check, timeout); err != nil {
+		baseline, baselineForm, err = loadBaseline(ctx, client, r, check, timeout)
+		if err != nil {
 			return nil, "the baseline: " + err.Error()
-		} else if baselineForm != form {
+		}
+		if baselineForm != form {
 			return nil, "the baseline is not like the result"
 		}
 		answer.Baseline = condition.SeenBefore(baseline, nonNil(success, failure)...)
@@ -69,7 +72,8 @@ func measure(
 
 	verdict, why, err := evaluate(success, failure, result, baseline)
 	if err != nil {
-		if errors.As(err, new(*condition.NoData)) { // its text names the value
+		if errors.As(err, new(*condition.NoData)) {
+			// The error already names the missing value, so detail is left out.
 			return nil, oneLine(cmp.Or(describeEmptyAnswer(result, baseline), err.Error())) + inconclusive
 		}
 		return nil, oneLine(detail + ": " + err.Error())
@@ -86,7 +90,8 @@ func parseConditions(check *catalogv1.Check, form condition.Answer) (success, fa
 		if text == "" {
 			continue
 		}
-		if parsed[i], err = condition.Parse(text, form); err != nil {
+		parsed[i], err = condition.Parse(text, form)
+		if err != nil {
 			return nil, nil, errors.New("the condition does not fit the answer: " + oneLine(err.Error()))
 		}
 	}
@@ -113,15 +118,19 @@ func evaluate(success, failure *condition.Condition, result, baseline any) (verd
 	if failure != nil {
 		bad, err := failure.Holds(result, baseline)
 		var noData *condition.NoData
-		expected := errors.As(err, &noData) && success != nil && success.Expects(noData, result, baseline)
-		if !expected && (err != nil || bad) {
+		// Missing data is no error if the success condition tests for it.
+		isExpected := errors.As(err, &noData) && success != nil && success.Expects(noData, result, baseline)
+		hasFailed := err != nil || bad
+		if hasFailed && !isExpected {
 			return catalog.AnswerBad, ": the failure condition holds", err
 		}
 		if success == nil {
 			return catalog.AnswerGood, "", nil
 		}
 	}
-	switch good, err := success.Holds(result, baseline); {
+
+	good, err := success.Holds(result, baseline)
+	switch {
 	case err != nil || good:
 		return catalog.AnswerGood, "", err
 	case failure == nil:
@@ -184,10 +193,13 @@ func fetchValue(
 
 // fetchBody returns the status and the body of the response to a GET request. It fails if the body has more
 // than maxBytes. Its errors can be displayed to users.
-func fetchBody(ctx context.Context, client *http.Client, address string, timeout time.Duration, maxBytes int64) (status int, body []byte, err error) {
+func fetchBody(
+	ctx context.Context, client *http.Client, address string, timeout time.Duration, maxBytes int64,
+) (status int, body []byte, err error) {
 	err = httpGet(ctx, client, address, timeout, func(resp *http.Response) error {
 		status = resp.StatusCode
-		if body, err = io.ReadAll(io.LimitReader(resp.Body, maxBytes+1)); err != nil {
+		body, err = io.ReadAll(io.LimitReader(resp.Body, maxBytes+1))
+		if err != nil {
 			return err
 		}
 		if int64(len(body)) > maxBytes {

@@ -18,19 +18,31 @@ import (
 )
 
 const (
-	// Bounds of what others wrote in a message, in characters.
+	// maxMessageRefs, maxMessageReason and maxMessageActor limit the parts of a message that come from users or from
+	// other systems, in characters.
 	maxMessageRefs   = 120
 	maxMessageReason = 240
+	maxMessageActor  = 40
+	// maxUntestedRefs is the maximum number of untested refs that a message lists.
+	maxUntestedRefs = 5
+
 	// maxHandoverAge is the maximum age of a step that a new leader still reports in a chat. The previous
 	// leader has probably reported older steps, and people should not get a message twice.
 	maxHandoverAge = 2 * time.Minute
 )
 
-// stepMessage is what a chat is told about a step.
+// stepMessage contains the parts of a chat message about a step.
 type stepMessage struct {
-	headline, reason         *sentence.Sentence
-	actions                  []*sentence.Sentence
-	isQuestion, isUnanswered bool // it asks a person, and is not answered yet
+	// headline describes what happened. It is nil if the step needs no message.
+	headline *sentence.Sentence
+	// reason replaces the step's own reason, unless it is nil.
+	reason *sentence.Sentence
+	// actions are the lines that tell people what to do.
+	actions []*sentence.Sentence
+	// isQuestion is true if the step asks a person to act.
+	isQuestion bool
+	// isUnanswered is true if the rollout still waits for that person.
+	isUnanswered bool
 }
 
 // messageOf returns the chat message for a step: a few lines on what happened, and who must do what. It
@@ -40,13 +52,23 @@ func messageOf(s Step, names notify.Names, now time.Time) notify.Message {
 	if !msg.isQuestion {
 		msg = outcomeOf(s, names)
 	}
-	isOutdated := !msg.isUnanswered && (msg.isQuestion || now.Sub(s.step.GetAt().AsTime()) > maxHandoverAge)
-	if msg.headline == nil || !s.inThisTerm && isOutdated {
+	if msg.headline == nil {
 		return nil
 	}
-	reason := cmp.Or(msg.reason, sentence.Stored(phrase.PrintableLine(catalog.StepReason(s.step), maxMessageReason), s.rollout.GetWhy()))
+
+	// A step from before this term of leadership is reported only if it still matters: an open question, or a recent
+	// outcome.
+	if !s.inThisTerm && !msg.isUnanswered {
+		if msg.isQuestion || now.Sub(s.step.GetAt().AsTime()) > maxHandoverAge {
+			return nil
+		}
+	}
+
+	stepReason := phrase.PrintableLine(catalog.StepReason(s.step), maxMessageReason)
+	reason := cmp.Or(msg.reason, sentence.Stored(stepReason, s.rollout.GetWhy()))
 	title := sentence.New("chat-step", "fanout: %s %s", titleOf(s.rollout), msg.headline)
-	return append(notify.Message{title, reason, healthOf(s.rollout, reason.GetText(), names)}, msg.actions...)
+	health := healthOf(s.rollout, reason.GetText(), names)
+	return append(notify.Message{title, reason, health}, msg.actions...)
 }
 
 // byActor returns the phrase " by NAME" for the person who caused a step. It returns nil for a step that
@@ -55,7 +77,7 @@ func (s Step) byActor() *sentence.Sentence {
 	if s.step.GetActor() == "fanout" {
 		return nil
 	}
-	return sentence.New("chat-by", " by %s", phrase.PrintableLine(s.step.GetActor(), 40))
+	return sentence.New("chat-by", " by %s", phrase.PrintableLine(s.step.GetActor(), maxMessageActor))
 }
 
 // command returns a line with a purpose, followed by a "fanoutctl rollout" command for the step's rollout.
@@ -75,29 +97,35 @@ func questionOf(s Step) (msg stepMessage) {
 		msg.isUnanswered = r.GetPhase() == catalog.RolloutAwaitingApproval
 		msg.headline = sentence.New("chat-approval", "waits for approval")
 		msg.reason = sentence.New("chat-wave", "wave %s; %s", wave, progressOf(r, nil))
-		msg.actions = append(msg.actions, s.command(sentence.New("chat-approve", "An approver has to decide"), "approve"),
+		msg.actions = append(msg.actions,
+			s.command(sentence.New("chat-approve", "An approver has to decide"), "approve"),
 			s.command(sentence.New("chat-or", "or"), "reject"))
 
 	case s.step.GetAwaited() != "":
 		msg.isUnanswered = slices.ContainsFunc(r.GetGroups(), (*catalogv1.RolloutGroup).GetAwaited)
 		msg.headline = sentence.New("chat-waits", "waits in wave %s", wave)
-		msg.actions = append(msg.actions, s.command(sentence.New("chat-skip", "To continue without that group"), "skip", s.step.GetAwaited()))
+		msg.actions = append(msg.actions,
+			s.command(sentence.New("chat-skip", "To continue without that group"), "skip", s.step.GetAwaited()))
 
 	case s.Kind == "paused":
 		msg.isUnanswered = r.GetPhase() == catalog.RolloutPaused
 		msg.headline = sentence.New("chat-paused", "is paused%s", s.byActor())
 		if s.byActor() == nil {
-			msg.actions = append(msg.actions, s.command(sentence.New("chat-find-cause", "Somebody has to find the cause"), "show"))
+			msg.actions = append(msg.actions,
+				s.command(sentence.New("chat-find-cause", "Somebody has to find the cause"), "show"))
 		}
 		if catalog.FailedCheck(r) {
-			msg.actions = append(msg.actions, s.command(sentence.New("chat-repeat-check", "Then repeat the check"), "resume"),
+			msg.actions = append(msg.actions,
+				s.command(sentence.New("chat-repeat-check", "Then repeat the check"), "resume"),
 				s.command(sentence.New("chat-past-check", "or continue without it"), "continue", "--past check --reason WHY"))
 		} else {
 			msg.actions = append(msg.actions, s.command(sentence.New("chat-resume", "Then continue"), "resume"))
 		}
 		msg.actions = append(msg.actions, s.command(sentence.New("chat-or-back", "or go back"), "rollback"))
 	}
-	msg.isQuestion, msg.isUnanswered = msg.headline != nil, msg.isUnanswered && isLastOfKind(s)
+
+	msg.isQuestion = msg.headline != nil
+	msg.isUnanswered = msg.isUnanswered && isLastOfKind(s)
 	return msg
 }
 
@@ -108,11 +136,16 @@ func outcomeOf(s Step, names notify.Names) (msg stepMessage) {
 	follow := sentence.New("chat-follow", "Follow it")
 	rolledBack := sentence.New("step-rolled-back", "rolled back")
 	facts := problem.RolloutOf(r)
+	// A step of the kind "back" records that a group has returned to its previous images.
+	isLastReturn := s.Kind == "back" && isLastOfKind(s)
+	endsRollback := s.Kind == "rolled-back" || isLastReturn
+
 	switch {
-	case len(facts.KeptBy) > 0 && (s.Kind == "rolled-back" || s.Kind == "back" && isLastOfKind(s)):
+	case len(facts.KeptBy) > 0 && endsRollback:
 		msg.headline = sentence.New("chat-kept", "is still served after its rollback")
 		msg.reason = sentence.New("chat-kept-by", "%s had the image before the rollout", names.List(facts.KeptBy))
-		msg.actions = append(msg.actions, sentence.New("chat-rollback-kept", "to take the image back, run: %s", facts.KeptFix))
+		msg.actions = append(msg.actions,
+			sentence.New("chat-rollback-kept", "to take the image back, run: %s", facts.KeptFix))
 
 	case s.Kind == "started":
 		msg.headline = sentence.New("chat-started", "started%s", s.byActor())
@@ -126,10 +159,13 @@ func outcomeOf(s Step, names notify.Names) (msg stepMessage) {
 			next = sentence.New("chat-promote-fix", "Somebody has to promote a fixed image, or go back")
 		}
 		msg.actions = append(msg.actions, s.command(next, "rollback"))
-	case s.Kind == "rolling-back" && s.step.GetPhase() == catalog.RolloutRolledBack: // with --frozen, later
+
+	case s.Kind == "rolling-back" && s.step.GetPhase() == catalog.RolloutRolledBack:
+		// After the rollback had ended, somebody repeated it with --frozen.
 		msg.headline = sentence.New("chat-frozen-back", "also goes back in frozen groups%s", s.byActor())
 		msg.actions = append(msg.actions, s.command(follow, "show"))
-	case s.Kind == "back" && r.GetPhase() == catalog.RolloutRolledBack && len(leftOutGroups(r)) == 0 && isLastOfKind(s):
+
+	case isLastReturn && r.GetPhase() == catalog.RolloutRolledBack && len(leftOutGroups(r)) == 0:
 		msg.headline = rolledBack
 		msg.reason = progressOf(r, names)
 
@@ -143,11 +179,13 @@ func outcomeOf(s Step, names notify.Names) (msg stepMessage) {
 		if s.Kind == "succeeded" {
 			msg.headline = sentence.State(catalog.RolloutSucceeded)
 			if refs := running.Untested(r); len(refs) > 0 {
-				msg.actions = append(msg.actions, sentence.New("chat-untested", "No canary ran %s", sentence.List(refs, 5)))
+				msg.actions = append(msg.actions,
+					sentence.New("chat-untested", "No canary ran %s", sentence.List(refs, maxUntestedRefs)))
 			}
 		}
 		if len(leftOutGroups(r)) > 0 {
-			msg.actions = append(msg.actions, s.command(sentence.New("chat-left-out", "See the groups that are left out"), "show"))
+			msg.actions = append(msg.actions,
+				s.command(sentence.New("chat-left-out", "See the groups that are left out"), "show"))
 		}
 
 	case s.Kind == "aborted":
@@ -206,7 +244,9 @@ func healthOf(r *catalogv1.Rollout, reason string, names notify.Names) *sentence
 	case rolledBack:
 		line = sentence.New("chat-still-runs", "It still runs in %s: %s", group, description)
 	}
-	switch others := len(concerned) - 1; {
+
+	others := len(concerned) - 1
+	switch {
 	case others == 0:
 		return line
 	case rolledBack:
@@ -247,8 +287,10 @@ func leftOutGroups(r *catalogv1.Rollout) (out []string) {
 	if r.GetPhase() == catalog.RolloutRolledBack {
 		want = catalog.GroupRolledBack
 	}
+
 	for _, g := range r.GetGroups() {
-		if g.GetPhase() != want && (want == catalog.GroupSucceeded || g.GetAttempts() > 0) {
+		isAffected := want == catalog.GroupSucceeded || g.GetAttempts() > 0
+		if isAffected && g.GetPhase() != want {
 			out = append(out, g.GetGroup())
 		}
 	}

@@ -26,13 +26,14 @@ func ExplainMissed(
 ) (reason string, t *treev1.Trouble) {
 	id := raw.GetReleases()[len(raw.GetReleases())-1].GetRollout()
 	if id == "" || recovery.IsUndecided(raw) {
-		return "", nil // it waits for a promotion
+		return "", nil // The image waits for a promotion.
 	}
 
 	hotfix := blockingHotfix(snap, r, plan.Group{Path: group, Labels: labels})
 	i := slices.IndexFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == group })
 	switch {
-	case catalog.UndoneOf(r) != nil: // other groups have not returned yet
+	case catalog.UndoneOf(r) != nil:
+		// The rollout is being rolled back, and other groups have not returned yet.
 		t := causes.Undone(r)
 		return t.GetSummary() + "; its content is here", t
 	case LeavesOut(snap, r, group, labels):
@@ -40,10 +41,13 @@ func ExplainMissed(
 	case i >= 0 && catalog.LeftOut(r.GetGroups()[i]) && catalog.RefusedBy(r) == nil:
 		return "rollout " + id + " left out its group; its content is here", causes.LeftOut(r, r.GetGroups()[i], advise)
 	case hotfix != nil:
-		return "waits for rollout " + hotfix.GetId() + ", which took over a part of rollout " + id + "; its content is here", causes.Behind(r, hotfix)
-	case i < 0 && r != nil && catalog.TakesIn(r): // the group joined, and gets the release soon
+		return "waits for rollout " + hotfix.GetId() + ", which took over a part of rollout " + id + "; its content is here",
+			causes.Behind(r, hotfix)
+	case i < 0 && r != nil && catalog.TakesIn(r):
+		// The group has just joined, and gets the release soon.
 		return "", nil
-	case r == nil || catalog.Ended(r): // groups that it did not reach wait for nothing
+	case r == nil || catalog.Ended(r):
+		// The groups that the rollout did not reach have nothing to wait for.
 		return "rollout " + id + " ended before it got here; its content is here", causes.WaveEnded(id, r, advise)
 	}
 	return "", nil

@@ -40,22 +40,32 @@ type FabricView struct {
 // observer determines the state of the groups in a rollout. It uses one snapshot of the catalog, and the
 // reports of the sites, which must be read after that snapshot.
 type observer struct {
-	ownGroup       string    // headquarters
-	now            time.Time // the time of day
-	believed       time.Time // see env.Env.Believed
-	monotonic      time.Time // for durations, since the time of day can jump
-	snap           *catalog.Snapshot
-	fabric         status.Fabric
-	groups         map[string]*treev1.GroupHealth
-	sites          map[string][]*treev1.SiteHealth // by group
-	limits         *budgets.Limits
-	failures       *failureCounter
+	// ownGroup is the path of headquarters.
+	ownGroup string
+
+	// now is the time of day.
+	now time.Time
+	// believed is the time of day, except that it stands still while the clock is in doubt. See env.Env.Believed.
+	believed time.Time
+	// monotonic is the time for measuring durations, since the time of day can jump.
+	monotonic time.Time
+
+	snap   *catalog.Snapshot
+	fabric status.Fabric
+	// groups contains the report of each group, by path.
+	groups map[string]*treev1.GroupHealth
+	// sites contains the reports of the sites that count in rollouts, by group.
+	sites    map[string][]*treev1.SiteHealth
+	limits   *budgets.Limits
+	failures *failureCounter
+	// missingReceipt is FabricView.MissingReceipt. It may be nil.
 	missingReceipt func(*treev1.SiteHealth, *catalogv1.Record) string
-	// takeovers are the repositories that sites in shadow mode change
+
+	// takeovers lists the repositories that fanout changes even at sites in shadow mode.
 	takeovers []catalog.Takeover
-	// signatureRefs of what is still to be released, by rollout
+	// signatureRefs lists, by rollout ID, the signature tags of the images that are still to be released.
 	signatureRefs map[string][]catalog.Ref
-	// checksJoins is set if rollouts take in groups that joined
+	// checksJoins is true if this observation also looks for groups that have joined since a rollout started.
 	checksJoins bool
 }
 
@@ -92,7 +102,8 @@ func NewObserver(
 		hasOtherHistory[g] = view.HasOtherHistory != nil && view.HasOtherHistory(g)
 	}
 	for _, h := range view.Sites {
-		if g := o.groups[h.GetGroup()]; status.CountsInRollouts(h, g, view.Sites) && isListed(g, h.GetSite()) {
+		g := o.groups[h.GetGroup()]
+		if status.CountsInRollouts(h, g, view.Sites) && isListed(g, h.GetSite()) {
 			o.sites[h.GetGroup()] = append(o.sites[h.GetGroup()], h)
 		}
 	}
@@ -149,7 +160,7 @@ func (c *failureCounter) since(k failureKey, reported uint32) uint32 {
 	case !known && k.moved > 0:
 		earlier = reported
 	case reported < earlier:
-		earlier = 0 // an attempt succeeded meanwhile
+		earlier = 0 // An attempt has succeeded meanwhile.
 	}
 	c.earlier[k] = earlier
 	return reported - earlier
@@ -195,21 +206,26 @@ func (o *observer) observeGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup)
 		setState(out, catalog.ObservedOffline, why)
 		return out
 	}
+
+	// If something else was published after the rollout had ended, the group's tags no longer reflect the rollout.
 	if catalog.Ended(r) {
-		if _, stands := catalog.Stands(r, g, func(ref catalog.Ref) *catalogv1.Record {
+		getRecord := func(ref catalog.Ref) *catalogv1.Record {
 			rec, _ := o.snap.Get(ref)
 			return rec
-		}); !stands {
+		}
+		if _, stands := catalog.Stands(r, g, getRecord); !stands {
 			if r.GetPhase() != catalog.RolloutRolledBack || !o.isRolledBack(r, g) {
 				setState(out, catalog.ObservedPending, sentence.New("shows-newer", "it shows something newer than this rollout"))
 			}
 			return out
 		}
 	}
+
 	sites, allInShadow := o.participatingSites(r, health)
 	if allInShadow {
 		out = o.observeShadowGroup(r, g)
-		if out.GetState() == catalog.ObservedDelivered { // of the tags that the group wants
+		if out.GetState() == catalog.ObservedDelivered {
+			// That state covers only the tags that the group wants. A site may still serve the release under another.
 			o.addShadowSites(out, r, g, nil)
 		}
 		return out
@@ -233,7 +249,8 @@ func (o *observer) observeGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup)
 		}
 
 		if unreleased {
-			if states.OfSite(site) == states.SiteUnknown { // it may not be there to show the release
+			if states.OfSite(site) == states.SiteUnknown {
+				// The site may be down, and then it could not serve the release.
 				record(catalog.ObservedPending, noReport)
 			}
 			for _, ref := range o.signatureRefs[r.GetId()] {
@@ -281,7 +298,8 @@ func setState(g *catalogv1.ObservedGroup, state string, reason *sentence.Sentenc
 // observeItems calls record with the state of each item of a rollout at a site. It reports whether the site
 // wants at least one item, and serves the right image for all of them.
 func (o *observer) observeItems(
-	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, site *treev1.SiteHealth, record func(state string, reason *sentence.Sentence),
+	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, site *treev1.SiteHealth,
+	record func(state string, reason *sentence.Sentence),
 ) bool {
 	servesAll := true
 	wantsAny := false
@@ -291,7 +309,9 @@ func (o *observer) observeItems(
 			record(state, reason)
 			continue
 		}
-		if it.GetSupersededBy() != "" { // another rollout moves it
+
+		if it.GetSupersededBy() != "" {
+			// Another rollout moves this tag.
 			if o.siteKeepsImage(site, r, it) {
 				servesAll = false
 				record(catalog.ObservedStaged, nil)
@@ -320,10 +340,13 @@ func (o *observer) observeItems(
 // which is about to get the bad release again.
 func (o *observer) whyUnknown(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *sentence.Sentence {
 	health := o.groups[g.GetGroup()]
-	switch {
-	case health == nil:
+	if health == nil {
 		return sentence.New("group-unknown", "the group is no longer known")
-	case o.isNewGroup(health) && (catalog.UndoneOf(r) != nil || catalog.IsCanary(r, g)):
+	}
+	if !o.isNewGroup(health) {
+		return nil
+	}
+	if catalog.UndoneOf(r) != nil || catalog.IsCanary(r, g) {
 		return sentence.New("no-report-yet", "no report yet")
 	}
 	return nil
@@ -355,13 +378,21 @@ func (o *observer) testsWithOtherSites(
 
 // addBlocker records in out what prevents a group from getting the release: a freeze, an unreachable site, or
 // a budget. unreachable describes an unreachable site of the group, and is nil if there is none.
-func (o *observer) addBlocker(out *catalogv1.ObservedGroup, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, unreachable *sentence.Sentence) {
+func (o *observer) addBlocker(
+	out *catalogv1.ObservedGroup, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, unreachable *sentence.Sentence,
+) {
 	if why := o.Frozen(r, g.GetGroup()); why != nil {
 		setState(out, catalog.ObservedFrozen, why)
 		out.Obstacle = catalogv1.Obstacle_OBSTACLE_FREEZE
-	} else if isUnreleased(g) && unreachable != nil && out.GetState() != catalog.ObservedFailed {
+		return
+	}
+
+	if isUnreleased(g) && unreachable != nil && out.GetState() != catalog.ObservedFailed {
 		setState(out, catalog.ObservedOffline, unreachable)
-	} else if out.GetState() == catalog.ObservedPending {
+		return
+	}
+
+	if out.GetState() == catalog.ObservedPending {
 		if why := o.budgetBlocker(r, g.GetGroup()); why != nil {
 			setState(out, catalog.ObservedPending, why)
 			out.Obstacle = catalogv1.Obstacle_OBSTACLE_BUDGET
@@ -392,7 +423,8 @@ func (o *observer) isRolledBack(r *catalogv1.Rollout, g *catalogv1.RolloutGroup)
 			}
 
 			rec, _ := o.snap.Get(ref)
-			releasedAgain := o.snap.Level() >= feature.LeftBehindGroups && catalog.ShownBy(rec, g.GetGroup()) == verdict.Digest
+			releasedAgain := o.snap.Level() >= feature.LeftBehindGroups &&
+				catalog.ShownBy(rec, g.GetGroup()) == verdict.Digest
 			if verdict.Digest == it.GetTarget().GetDigest() && !releasedAgain {
 				return false
 			}
@@ -428,10 +460,13 @@ func (o *observer) confirmedRefState(
 ) (state string, reason *sentence.Sentence) {
 	verdict := o.verdict(site, ref)
 	state, reason = o.refState(r, g, site, ref, verdict)
-	if state != catalog.ObservedDelivered || o.missingReceipt == nil || isUnreleased(g) || g.GetGroup() == o.ownGroup ||
-		verdict.State == states.Unsubscribed {
+	if state != catalog.ObservedDelivered || o.missingReceipt == nil {
 		return state, reason
 	}
+	if isUnreleased(g) || g.GetGroup() == o.ownGroup || verdict.State == states.Unsubscribed {
+		return state, reason
+	}
+
 	rec, _ := o.snap.Get(ref)
 	if why := o.missingReceipt(site, rec); why != "" {
 		return catalog.ObservedPending, sentence.Quote(why)
@@ -446,7 +481,8 @@ func (o *observer) signatureState(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, site *treev1.SiteHealth, ref catalog.Ref,
 ) (state string, reason *sentence.Sentence) {
 	verdict := o.verdict(site, ref)
-	if verdict.Received && states.Of(verdict.Pending).Left() || verdict.Cause == status.LeftUnlisted {
+	isLeftAlone := verdict.Received && states.Of(verdict.Pending).Left()
+	if isLeftAlone || verdict.Cause == status.LeftUnlisted {
 		return catalog.ObservedDelivered, nil
 	}
 
@@ -463,26 +499,34 @@ var noReport = sentence.New("no-report-since-election", "no report since the roo
 // refState translates the verdict about a ref at a site into a state for the rollout, such as
 // catalog.ObservedPending, and its reason. The order of the cases matters: the first one that applies decides.
 func (o *observer) refState(
-	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, site *treev1.SiteHealth, ref catalog.Ref, verdict status.Verdict,
+	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, site *treev1.SiteHealth, ref catalog.Ref,
+	verdict status.Verdict,
 ) (state string, reason *sentence.Sentence) {
 	pending := verdict.Pending
 	outage := cmp.Or(status.Outage(site, o.sites[site.GetGroup()]), o.sourceOutage(site, pending))
 
 	// Failures during an outage of a registry are not caused by the release, so they do not count.
 	var failures uint32
-	key := failureKey{r.GetId(), site.GetSite(), ref, g.GetMoved()}
+	key := failureKey{rollout: r.GetId(), site: site.GetSite(), ref: ref, moved: g.GetMoved()}
 	if outage != nil {
 		o.failures.restart(key, pending.GetAttempts())
 	} else if verdict.Received {
 		failures = o.failures.since(key, pending.GetAttempts())
 	}
 
-	accepted := verdict.Received && verdict.State.Is(states.Accepted, states.Expired) // by the settings, so no wave waits for it
+	// The settings accept that the site differs from the record, so no wave waits for it.
+	accepted := verdict.Received && verdict.State.Is(states.Accepted, states.Expired)
+	isHeldPush := verdict.State == states.Held && pending.GetPushed()
+	hasUserPush := isHeldPush || verdict.State == states.Unpublished
+	wasReleased := g.GetAttempts() > 0
+	exactCause := causes.Exact(pending.GetTrouble())
+
 	switch {
 	case accepted && causes.IsShadow(pending.GetTrouble()) && !OnlyWatches(o.takeovers, site, ref.Repository):
 		return catalog.ObservedPending, sentence.New("takeover-unknown", "does not know yet that fanout took over %s", ref.Repository)
-	case verdict.IsTagCorrect() && g.GetAttempts() > 0 && causes.IsPullRule(pending.GetTrouble()):
-		// The site can't tell a rollback from a wave that will replace the refused image, so it reports the ref as held.
+	case verdict.IsTagCorrect() && wasReleased && causes.IsPullRule(pending.GetTrouble()):
+		// A rule of the registry forbids pulling the image. The site can't distinguish a rollback from a wave that
+		// will replace the refused image, so it reports the ref as held.
 		return catalog.ObservedPending, sentence.Colon(ref, causes.ReasonField(pending))
 	case verdict.State == states.Unsubscribed, verdict.IsTagCorrect(), accepted:
 		return catalog.ObservedDelivered, nil
@@ -497,29 +541,35 @@ func (o *observer) refState(
 			sentence.New("must-accept-history", "the group has the catalog of another history, and must accept this one first")
 	case o.whyOffline(site) != nil:
 		return catalog.ObservedOffline, o.whyOffline(site)
-	case outage != nil: // the registry is soon back, or its site is offline
+	case outage != nil:
+		// Either the registry recovers soon, or its site will count as offline.
 		return catalog.ObservedPending, outage
 	case !verdict.Received:
 		return catalog.ObservedPending, sentence.New("lacks-record", "has not received the record yet")
-	case verdict.Cause == status.LeftUnlisted, verdict.Cause == status.Unread: // nothing is left to fetch, but the tag is not known
+	case verdict.Cause == status.LeftUnlisted, verdict.Cause == status.Unread:
+		// Nothing is left to fetch, but the tag's digest is not known.
 		return catalog.ObservedStaged, causes.ReasonField(verdict.SiteRef())
 	case !verdict.Certain:
 		return catalog.ObservedPending, causes.ReasonField(verdict.SiteRef())
-	case (verdict.State == states.Held && pending.GetPushed() || verdict.State == states.Unpublished) && g.GetAttempts() > 0:
+
+	// The site has the record, and its report shows why the tag differs.
+	case hasUserPush && wasReleased:
 		// The registry had the release, and a user pushed something else over it. No agent reverts that during the
 		// rollout.
 		return catalog.ObservedFailed, sentence.New("pushed-over-release", "%s was changed there meanwhile, and shows %s: push the "+
 			"release there again, or continue without it",
 			ref, sentence.Quote(describeServed(pending)))
-	case verdict.State.Is(states.Held, states.Unpublished), isUnreleased(g) && o.waitsForRefill(g.GetGroup(), ref, pending):
+	case verdict.State.Is(states.Held, states.Unpublished),
+		isUnreleased(g) && o.waitsForRefill(g.GetGroup(), ref, pending):
 		return catalog.ObservedStaged, causes.ReasonField(pending)
-	case verdict.State == states.Drifted && g.GetAttempts() == 0 && causes.Exact(pending.GetTrouble()) == cause.NewerThanBackup:
-		return catalog.ObservedStaged, causes.ReasonField(pending) // its wave will move the tag
+	case verdict.State == states.Drifted && !wasReleased && exactCause == cause.NewerThanBackup:
+		// The group's wave will move the tag.
+		return catalog.ObservedStaged, causes.ReasonField(pending)
 	case verdict.State == states.Drifted:
 		return catalog.ObservedFailed, sentence.New("changed-not-reverted", "%s was changed there, and that is not reverted: %s", ref,
 			causes.ReasonField(pending))
-	case verdict.State == states.Failed && failures >= states.FailedAttempts && causes.Exact(pending.GetTrouble()) == cause.Quota:
-		// Harbor's own words are longer than a reason may be, and do not name the quota.
+	case verdict.State == states.Failed && failures >= states.FailedAttempts && exactCause == cause.Quota:
+		// Harbor's own error is too long for a reason, and does not name the quota.
 		return catalog.ObservedFailed, sentence.Colon(ref, causes.Reason(pending))
 	case verdict.State == states.Failed && failures >= allowedFailures(pending):
 		return catalog.ObservedFailed, sentence.Colon(ref, causes.ReasonField(pending))
@@ -565,8 +615,10 @@ func allowedFailures(p *treev1.PendingRef) uint32 {
 func (o *observer) waitsForRefill(group string, ref catalog.Ref, p *treev1.PendingRef) bool {
 	rec, _ := o.snap.Get(ref)
 	previous := catalog.ShownBy(rec, group)
-	lacksPrevious := previous != "" && p.GetDigest() != previous && recovery.HistoryOf(o.snap).IsSuperseded(rec, previous)
-	return lacksPrevious && (group == o.ownGroup || cause.IsContentLost(causes.Exact(p.GetTrouble())))
+	if previous == "" || p.GetDigest() == previous || !recovery.HistoryOf(o.snap).IsSuperseded(rec, previous) {
+		return false
+	}
+	return group == o.ownGroup || cause.IsContentLost(causes.Exact(p.GetTrouble()))
 }
 
 // describeServed returns a short description of the image to which the tag of a pending ref points.
@@ -580,7 +632,9 @@ func describeServed(p *treev1.PendingRef) string {
 // Frozen describes the freeze that prevents a group from moving the tags of a rollout. The freeze may belong
 // to the group or to one above it. Frozen returns nil if there is none.
 func (o *observer) Frozen(r *catalogv1.Rollout, group string) *sentence.Sentence {
-	freezes := slices.DeleteFunc(o.fabric.Freezes(group), func(f *catalogv1.Freeze) bool { return catalog.Excepts(f, r.GetId()) })
+	hasException := func(f *catalogv1.Freeze) bool { return catalog.Excepts(f, r.GetId()) }
+	freezes := slices.DeleteFunc(o.fabric.Freezes(group), hasException)
+
 	for _, it := range r.GetItems() {
 		if it.GetSupersededBy() != "" {
 			continue

@@ -22,10 +22,11 @@ const (
 	// reasonInterval is the minimum time between two proposals in which only the reasons of groups have
 	// changed.
 	reasonInterval = 5 * time.Second
-	// checkStep is how often the time that a check has waited is proposed. For a soak it is a 600th of its time, within
-	// soakStep, and for a deadline a 100th, within deadlineStep.
-	checkStep     = 10 * time.Second
-	soakParts     = 600
+	// checkStep is the step at which the elapsed time is proposed while a rollout waits for a check.
+	checkStep = 10 * time.Second
+	// soakParts is the number of steps into which a soak is divided, within the bounds of soakStep.
+	soakParts = 600
+	// deadlineParts is the number of steps into which a deadline is divided, within the bounds of deadlineStep.
 	deadlineParts = 100
 )
 
@@ -40,42 +41,72 @@ type stepBounds struct{ lower, upper time.Duration }
 
 func (b stepBounds) clamp(d time.Duration) time.Duration { return min(max(d, b.lower), b.upper) }
 
-// proposalKind says what of an observation must be proposed.
+// proposalKind is how much of an observation must be proposed to the catalog.
 type proposalKind int
 
 const (
+	// proposeNothing means that the observation is dropped.
 	proposeNothing proposalKind = iota
+	// proposeElapsed means that only the elapsed time and the state of the window are proposed.
 	proposeElapsed
-	proposeAll // the whole observation
+	// proposeAll means that the full observation is proposed.
+	proposeAll
 )
 
-func (p *progress) neededProposal(o *observer, r *catalogv1.Rollout, observation *catalogv1.ObserveRollout) proposalKind {
-	if len(observation.GetJoined()) > 0 && !slices.EqualFunc(p.joined, observation.GetJoined(),
-		func(a, b *catalogv1.JoinedGroup) bool { return proto.Equal(a, b) }) {
+// neededProposal compares an observation with the last one that was proposed, and returns how much of it to propose.
+func (p *progress) neededProposal(
+	o *observer, r *catalogv1.Rollout, observation *catalogv1.ObserveRollout,
+) proposalKind {
+	isSameJoin := func(a, b *catalogv1.JoinedGroup) bool { return proto.Equal(a, b) }
+	if len(observation.GetJoined()) > 0 && !slices.EqualFunc(p.joined, observation.GetJoined(), isSameJoin) {
 		return proposeAll
 	}
+
 	statesChanged, reasonsChanged := compareObservations(p.groups, observation.GetGroups())
 	if catalog.Ended(r) {
-		finished := false
-		for i, g := range r.GetGroups() {
-			observed := observation.GetGroups()[i]
-			runsDifferently := !isSameRunningState(g.GetRunning(), observed.GetRunning())
-			finished = finished || runsDifferently || isGroupUnfinished(r, g) && finishesGroup(g, observed)
+		isNew := statesChanged || p.version != r.GetVersion()
+		if isNew && changesEndedRollout(r, observation) {
+			return proposeAll
 		}
-		if o.snap.SettleDue(r, o.believed) || finished && (statesChanged || p.version != r.GetVersion()) {
+		if o.snap.SettleDue(r, o.believed) {
 			return proposeAll
 		}
 		return proposeNothing
 	}
-	moved := slices.ContainsFunc(r.GetGroups(),
+
+	groupMoved := slices.ContainsFunc(r.GetGroups(),
 		func(g *catalogv1.RolloutGroup) bool { return g.GetMoved() > p.version })
 	switch {
-	case p.proposedAt.IsZero(), r.GetVersion() != r.GetObserved(), moved, statesChanged, observation.GetCheck() != nil,
-		reasonsChanged && o.monotonic.Sub(p.fullProposedAt) >= reasonInterval,
-		observation.GetWindowOpen() != p.windowOpen, observation.GetWindowOpen() && p.wave != r.GetWave():
+	case p.proposedAt.IsZero():
+		// This is the first observation of the term.
+		return proposeAll
+	case r.GetVersion() != r.GetObserved(), groupMoved:
+		// The rollout has changed since the last observation.
+		return proposeAll
+	case statesChanged, observation.GetCheck() != nil:
+		return proposeAll
+	case reasonsChanged && o.monotonic.Sub(p.fullProposedAt) >= reasonInterval:
+		return proposeAll
+	case observation.GetWindowOpen() != p.windowOpen, observation.GetWindowOpen() && p.wave != r.GetWave():
+		// The window has opened or closed, or the open window is that of another wave.
 		return proposeAll
 	}
 	return proposalForElapsed(r, observation.GetElapsed().AsDuration(), p.cancelAttempt != nil)
+}
+
+// changesEndedRollout reports whether an observation matters to a rollout that has ended. It does if the release now
+// runs differently in a group, or if a group has finished what it was doing.
+func changesEndedRollout(r *catalogv1.Rollout, observation *catalogv1.ObserveRollout) bool {
+	for i, g := range r.GetGroups() {
+		observed := observation.GetGroups()[i]
+		if !isSameRunningState(g.GetRunning(), observed.GetRunning()) {
+			return true
+		}
+		if isGroupUnfinished(r, g) && finishesGroup(g, observed) {
+			return true
+		}
+	}
+	return false
 }
 
 // finishesGroup reports whether an observation completes what a group was doing when its rollout ended.
@@ -84,8 +115,8 @@ func finishesGroup(g *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup)
 		return true
 	}
 	isMoving := g.GetPhase() == catalog.GroupRunning || g.GetPhase() == catalog.GroupRollingBack
-	return isMoving && slices.Contains([]string{catalog.ObservedFailed, catalog.ObservedOffline,
-		catalog.ObservedFrozen}, observed.GetState())
+	stuckStates := []string{catalog.ObservedFailed, catalog.ObservedOffline, catalog.ObservedFrozen}
+	return isMoving && slices.Contains(stuckStates, observed.GetState())
 }
 
 // compareObservations reports whether the states differ between two observations of the same groups, and
@@ -100,9 +131,13 @@ func compareObservations(before, now []*catalogv1.ObservedGroup) (statesChanged,
 		old := before[i]
 		current := now[i]
 		sameTags := old.GetState() == current.GetState() && slices.Equal(old.GetSites(), current.GetSites())
-		sameHealth := old.GetContact() == current.GetContact() && isSameRunningState(old.GetRunning(), current.GetRunning())
-		statesChanged = statesChanged || !sameTags || !sameHealth || current.GetConfirmed()
-		reasonsChanged = reasonsChanged || old.GetReason() != current.GetReason() || !proto.Equal(old.GetRunning(), current.GetRunning())
+		sameHealth := old.GetContact() == current.GetContact() &&
+			isSameRunningState(old.GetRunning(), current.GetRunning())
+		if !sameTags || !sameHealth || current.GetConfirmed() {
+			statesChanged = true
+		}
+		reasonsChanged = reasonsChanged || old.GetReason() != current.GetReason() ||
+			!proto.Equal(old.GetRunning(), current.GetRunning())
 	}
 	return statesChanged, reasonsChanged
 }
@@ -121,24 +156,29 @@ func isSameRunningState(a, b *catalogv1.Running) bool {
 // ends soon and its result becomes the reason that people read.
 func proposalForElapsed(r *catalogv1.Rollout, elapsed time.Duration, isCheckRunning bool) proposalKind {
 	left, step, hasDeadline := nextDeadline(r)
-	awaitsAttempt := false // for the attempt of a check
-	if !hasDeadline {      // no wave ends while a deadline counts
-		if r.GetPhase() == catalog.RolloutPaused || r.GetPhase() == catalog.RolloutRollingBack ||
-			int(r.GetWave()) >= len(r.GetWaves()) {
+	awaitsAttempt := false
+
+	// No wave ends while a deadline counts, so soaks and checks matter only without one.
+	if !hasDeadline {
+		isHalted := r.GetPhase() == catalog.RolloutPaused || r.GetPhase() == catalog.RolloutRollingBack
+		if isHalted || int(r.GetWave()) >= len(r.GetWaves()) {
 			return proposeNothing
 		}
+
 		wave := r.GetWaves()[r.GetWave()]
 		if wave.GetPhase() == catalog.WaveSoaking && !running.SoakIsStopped(r) {
 			soak := r.GetPlan().GetWaves()[r.GetWave()].GetSoak().AsDuration()
-			left, step = soak-wave.GetSoaked().AsDuration(), soakStep.clamp(soak/soakParts)
-		} else if _, g, check := dueCheck(r); check != nil {
-			left = check.GetTimeout().AsDuration() - g.GetWaited().AsDuration()
+			left = soak - wave.GetSoaked().AsDuration()
+			step = soakStep.clamp(soak / soakParts)
+		} else if _, gate, check := dueCheck(r); check != nil {
+			left = check.GetTimeout().AsDuration() - gate.GetWaited().AsDuration()
 			step = checkStep
 			awaitsAttempt = isCheckRunning
 		} else {
 			return proposeNothing
 		}
 	}
+
 	switch {
 	case elapsed >= left && !awaitsAttempt:
 		return proposeAll
@@ -156,14 +196,16 @@ func nextDeadline(r *catalogv1.Rollout) (left, step time.Duration, found bool) {
 		if limit <= 0 || !catalog.DeadlineCounts(r, g) {
 			continue
 		}
-		l, s := limit-g.GetWaited().AsDuration(), deadlineStep.clamp(limit/deadlineParts)
+
+		groupLeft := limit - g.GetWaited().AsDuration()
+		groupStep := deadlineStep.clamp(limit / deadlineParts)
 		if !found {
-			left = l
-			step = s
+			left = groupLeft
+			step = groupStep
 			found = true
 		}
-		left = min(left, l)
-		step = min(step, s)
+		left = min(left, groupLeft)
+		step = min(step, groupStep)
 	}
 	return left, step, found
 }

@@ -171,7 +171,11 @@ func (s *receiptCache) fetch(group, site string) {
 	}
 	for _, receipt := range verified {
 		ref, err := catalog.ParseRef(receipt.Ref)
-		if rec := records[ref]; err == nil && rec != nil && receipt.Epoch == s.epoch() && confirmsRecord(receipt, rec, group) {
+		rec := records[ref]
+		if err != nil || rec == nil {
+			continue
+		}
+		if receipt.Epoch == s.epoch() && confirmsRecord(receipt, rec, group) {
 			s.confirmed[receiptKey{group, site, ref, rec.GetRevision()}] = true
 			delete(records, ref)
 		}
@@ -209,8 +213,8 @@ func Receipts(resp *adminv1.ReceiptsResponse) []trust.Receipt {
 // ReadReceipts returns the receipts in a response, after verifying that the given site has signed them. nonce
 // is the nonce of the request, or nil if it had none.
 func ReadReceipts(
-	verify func(message, signature []byte, certificates [][]byte) (identity.ID, error), group, site string, nonce []byte,
-	resp *adminv1.ReceiptsResponse,
+	verify func(message, signature []byte, certificates [][]byte) (identity.ID, error),
+	group, site string, nonce []byte, resp *adminv1.ReceiptsResponse,
 ) ([]trust.Receipt, error) {
 	list := Receipts(resp)
 	message := trust.ReceiptMessage(group, site, list)
@@ -219,11 +223,11 @@ func ReadReceipts(
 	}
 
 	id, err := verify(message, resp.GetSignature(), resp.GetCertificates())
-	if err == nil && (id.Group != group || id.Site != site) {
-		err = fmt.Errorf("%s has signed the receipts of %s", id, site)
-	}
 	if err != nil {
 		return nil, err
+	}
+	if id.Group != group || id.Site != site {
+		return nil, fmt.Errorf("%s has signed the receipts of %s", id, site)
 	}
 	return list, nil
 }
@@ -231,7 +235,10 @@ func ReadReceipts(
 // confirmsRecord reports whether a receipt from a site of the group confirms a record. It must cover the
 // record's revision, and the site must serve the right image, or its settings must accept the difference.
 func confirmsRecord(r trust.Receipt, rec *catalogv1.Record, group string) bool {
-	return r.Revision >= rec.GetRevision() && (r.Accepted || r.Digest == catalog.ShownBy(rec, group))
+	if r.Revision < rec.GetRevision() {
+		return false
+	}
+	return r.Accepted || r.Digest == catalog.ShownBy(rec, group)
 }
 
 // describeUnconfirmed describes why a site has not confirmed all records. err is the error of the request, and

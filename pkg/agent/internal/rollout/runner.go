@@ -79,7 +79,8 @@ type Runner struct {
 // New returns a Runner, and registers its metrics. It starts nothing.
 func New(c Config) (r *Runner, err error) {
 	r = &Runner{Config: c}
-	if r.gauges, err = newGauges(r.Metrics); err != nil {
+	r.gauges, err = newGauges(r.Metrics)
+	if err != nil {
 		return nil, err
 	}
 	return r, nil
@@ -124,7 +125,9 @@ func (r *Runner) runTerm(ctx context.Context) {
 		Client:        newCheckClient(r.Env, checks.Checks, checks.Logins...),
 		MeasureClient: newMeasureClient(r.Env, checks.Checks, checks.Logins...),
 		Logger:        r.Logger,
-		Propose:       func(ctx context.Context, c *catalogv1.Change) error { return r.Node.Change(ctx, "fanout", c) },
+		Propose: func(ctx context.Context, change *catalogv1.Change) error {
+			return r.Node.Change(ctx, "fanout", change)
+		},
 		Health: func(refs ...catalog.Ref) FabricView {
 			v := r.Node.Health(refs...)
 			return FabricView{
@@ -144,14 +147,20 @@ func (r *Runner) runTerm(ctx context.Context) {
 			logger:     r.Logger,
 		},
 	}).init()
-	steps := newStepFinder(func(s Step) { r.reportStep(s, groupconfig.DisplayNames(r.Node.Catalog().GroupConfigs())) })
+
+	// The following parts only follow the catalog, and are updated with each snapshot that the controller observes.
+	steps := newStepFinder(func(s Step) {
+		r.reportStep(s, groupconfig.DisplayNames(r.Node.Catalog().GroupConfigs()))
+	})
 	spans := &spanRecorder{tracer: r.Tracer}
 	freezes := freezeReporter{}
 	archive := &archiver{propose: r.Node.Change, logger: r.Logger}
 	defer r.gauges.reset()
 	defer r.Notify.EndTerm()
+
+	groupReports := func() []*treev1.GroupHealth { return r.Node.Health().Groups }
 	c.Run(ctx, changed, health, func(snap *catalog.Snapshot) {
-		freezes.update(r.Env.Now(), r.Group, func() []*treev1.GroupHealth { return r.Node.Health().Groups }, r.Events)
+		freezes.update(r.Env.Now(), r.Group, groupReports, r.Events)
 		r.gauges.update(snap.Rollouts())
 		steps.Update(snap)
 		spans.update(snap.Rollouts())
