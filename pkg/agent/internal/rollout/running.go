@@ -21,15 +21,19 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// deployLag is how long after its rollback a group is still asked, although it does not run the release. Its clusters may
-// have read the tag just before it moved back.
+// The clusters of a group report which images they run, and whether those are healthy. This file adds that state to the
+// observation of a group. If the group's wave awaits health, the state also decides whether the group has succeeded.
+
+// deployLag is how long a group is still asked after its rollback, even if it does not run the release. Its
+// clusters may have read the tag just before it moved back.
 const deployLag = time.Hour
 
-// firstDeployTime is how long a group gets to deploy a product that it has never had. Flux asks for a missing tag every 15 minutes.
+// firstDeployTime is how long a group gets to deploy a product that it has never had. Flux, for example,
+// retries a missing tag only every 15 minutes.
 const firstDeployTime = 20 * time.Minute
 
-// reconnectTime is how long a group may be unreachable before it counts as lost. A new certificate or an election on its route
-// also ends its connection, and must not fail a good release.
+// reconnectTime is how long a group may be unreachable before it counts as lost. A new certificate, or an
+// election on the route to the group, also ends its connection, and that must not fail a good release.
 const reconnectTime = 10 * time.Second
 
 var (
@@ -37,7 +41,8 @@ var (
 	errUnreachable = errors.New(reasons.GroupUnreachable().Text)
 )
 
-// isAskedAfterRollback reports whether a release that was rolled back runs in a group, or may yet start there.
+// isAskedAfterRollback reports whether a group must still be asked about a release that was rolled back,
+// because the release runs there or may yet start.
 func isAskedAfterRollback(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, now time.Time) bool {
 	if r.GetUndone() == nil || g.GetAttempts() == 0 {
 		return false
@@ -45,16 +50,19 @@ func isAskedAfterRollback(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, now t
 	return g.GetRunning() != nil || now.Sub(g.GetSince().AsTime()) < deployLag
 }
 
-// addRunning adds to the observation of a group's tags whether the group answers, and how the release runs there.
+// addRunning extends the observation of a group, which so far covers only its tags. It adds whether the group
+// is reachable, and how the release runs in its clusters.
 func (c *Controller) addRunning(o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) {
 	if o.snap.Level() < feature.Clusters || g.GetAttempts() == 0 {
 		return
 	}
+
 	rolledBack := r.GetUndone() != nil
 	awaited := running.AwaitsHealth(r, g) && !rolledBack
 	if !awaited && !rolledBack && r.GetPlan().GetWaves()[g.GetWave()].GetSoakNeedsContact() {
 		observed.Contact = c.contactWithGrace(o, g.GetGroup())
 	}
+
 	isFinal := catalog.Ended(r) && !isGroupUnfinished(r, g) && !isAskedAfterRollback(r, g, o.believed)
 	if isFinal {
 		observed.Running = g.GetRunning()
@@ -63,6 +71,7 @@ func (c *Controller) addRunning(o *observer, r *catalogv1.Rollout, g *catalogv1.
 	if !awaited && g.GetRunning() == nil && !o.hasClusters(g.GetGroup()) {
 		return
 	}
+
 	changed, others := c.subjects(o, r, g)
 	if len(changed) == 0 {
 		return
@@ -71,14 +80,20 @@ func (c *Controller) addRunning(o *observer, r *catalogv1.Rollout, g *catalogv1.
 	if !healthCounts(g, changed, state) {
 		return
 	}
+
+	// If no wave depends on the group's health, the state is only displayed.
 	if !awaited {
 		observed.Running = o.sanitizeRunning(lastKnown(g.GetRunning(), state, err))
 		return
 	}
+
+	// Otherwise the images that the release does not change must be healthy, too.
 	othersState, testedOthers, othersErr := c.askRunning(o, r, g, others)
 	state = withOthers(g, state, othersState)
 	err = cmp.Or(err, othersErr)
 	observed.Running = o.sanitizeRunning(o.awaitedState(r, g, changed, state, err))
+
+	// Report only the healthy items that the wave does not list as tested yet.
 	isKnown := func(item uint32) bool { return slices.Contains(r.GetWaves()[g.GetWave()].GetTested(), item) }
 	observed.Tested = slices.DeleteFunc(append(tested, testedOthers...), isKnown)
 	if !isUnreleased(g) {
@@ -86,7 +101,9 @@ func (c *Controller) addRunning(o *observer, r *catalogv1.Rollout, g *catalogv1.
 	}
 }
 
-// askRunning returns the last answer of a group, and keeps the question open.
+// askRunning returns a group's last answer on how the subjects run there, and the indexes of the items that
+// are healthy. It does not wait: it registers the query with c.running, which polls the group in the
+// background.
 func (c *Controller) askRunning(
 	o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, subjects []subject,
 ) (state *catalogv1.Running, healthy []uint32, err error) {
@@ -108,7 +125,9 @@ func (c *Controller) askRunning(
 	return c.running.get(g.GetGroup(), q)
 }
 
-// lastKnown returns the state to show for a group on which no wave depends. Silence does not end what a cluster has reported.
+// lastKnown returns the state to display for a group on which no wave depends. stored is the state in the
+// catalog, and state and err are the results of askRunning. A cluster's last report stays valid while the
+// group has not answered.
 func lastKnown(stored, state *catalogv1.Running, err error) *catalogv1.Running {
 	switch {
 	case state.GetState() == running.Unused:
@@ -123,12 +142,14 @@ func lastKnown(stored, state *catalogv1.Running, err error) *catalogv1.Running {
 	return unknownState(stored, err)
 }
 
-// withOthers adds the state of the images that a release does not change. They must be healthy, too. But until the group has
-// succeeded, their failure may be what the release fixes, so the wave waits.
+// withOthers combines the state of the images that a release changes with the state of its other images, which
+// must be healthy, too. A failure of those other images may be exactly what the release fixes. So until the
+// group has a verdict, that failure counts as "starting", and the wave waits.
 func withOthers(g *catalogv1.RolloutGroup, changed, others *catalogv1.Running) *catalogv1.Running {
 	if changed == nil || changed.State == running.Unused || others == nil {
 		return changed
 	}
+
 	others = proto.CloneOf(others)
 	others.LastLoss = nil
 	hasVerdict := g.GetPhase() == catalog.GroupSucceeded || g.GetPhase() == catalog.GroupFailed || g.GetSoaked() != nil
@@ -138,12 +159,15 @@ func withOthers(g *catalogv1.RolloutGroup, changed, others *catalogv1.Running) *
 	return running.Worst(changed, others)
 }
 
-// awaitedState returns the state of a group whose health is awaited. It is never nil.
+// awaitedState returns the state to record for a group whose health a wave awaits. state and err are the
+// results of askRunning. If no cluster runs the release, the result is either "not deployed", for which the
+// wave waits, or "unused", for which it does not. The result is never nil.
 func (o *observer) awaitedState(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, changed []subject, state *catalogv1.Running, err error,
 ) *catalogv1.Running {
 	stored := g.GetRunning()
 	missing := &catalogv1.Running{State: running.NotDeployed, Reason: reasons.NoDigest.Text}
+
 	switch {
 	case err != nil:
 		return unknownState(stored, err)
@@ -162,7 +186,8 @@ func (o *observer) awaitedState(
 	return &catalogv1.Running{State: running.Unused}
 }
 
-// mayYetDeploy reports whether a group has only just got the first release of a product, which nothing there can run yet.
+// mayYetDeploy reports whether a group has only just got the first release of a product, so that its clusters
+// can't be expected to run it yet.
 func (o *observer) mayYetDeploy(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, changed []subject) bool {
 	limit := firstDeployTime
 	if deadline := r.GetPlan().GetWaves()[g.GetWave()].GetDeadline().AsDuration(); deadline > 0 {
@@ -172,6 +197,8 @@ func (o *observer) mayYetDeploy(r *catalogv1.Rollout, g *catalogv1.RolloutGroup,
 	return isFirst && o.believed.Sub(g.GetReleased().AsTime()).Abs() < limit
 }
 
+// unknownState returns the state "unknown" with err as its reason. It keeps the cluster and the digest of the
+// stored state.
 func unknownState(stored *catalogv1.Running, err error) *catalogv1.Running {
 	return &catalogv1.Running{
 		State:   running.Unknown,
@@ -181,11 +208,13 @@ func unknownState(stored *catalogv1.Running, err error) *catalogv1.Running {
 	}
 }
 
-// sanitizeRunning returns a state with texts that the catalog accepts, so that no group can make it refuse an observation.
+// sanitizeRunning returns a copy of a state with only texts and fields that the catalog accepts. Otherwise a
+// group's answer could make the catalog refuse the whole observation.
 func (o *observer) sanitizeRunning(r *catalogv1.Running) *catalogv1.Running {
 	if r == nil {
 		return nil
 	}
+
 	short := running.ShortText
 	out := &catalogv1.Running{
 		State:      short(r.State),
@@ -199,6 +228,7 @@ func (o *observer) sanitizeRunning(r *catalogv1.Running) *catalogv1.Running {
 	if o.snap.Level() < feature.Workloads {
 		return out
 	}
+
 	if r.LastLoss.IsValid() {
 		out.LastLoss = timestamppb.New(r.LastLoss.AsTime())
 	}
@@ -208,7 +238,8 @@ func (o *observer) sanitizeRunning(r *catalogv1.Running) *catalogv1.Running {
 	return out
 }
 
-// applyHealth lets a group whose tags have moved count as delivered only if the release is healthy there.
+// applyHealth corrects the observed state of a group whose tags have moved, so that it counts as delivered
+// only if the release is healthy there. askErr is the error of askRunning.
 func applyHealth(g *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup, askErr error) {
 	moved := observed.GetState() == catalog.ObservedDelivered || len(observed.GetSites()) > 0 || len(g.GetReceipts()) > 0
 	health := observed.GetRunning().GetState()
@@ -216,6 +247,7 @@ func applyHealth(g *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup, a
 	if !moved || running.IsDone(health) || observed.GetState() == catalog.ObservedFailed {
 		return
 	}
+
 	observed.Obstacle = catalogv1.Obstacle_OBSTACLE_NONE
 	switch {
 	case errors.Is(askErr, errUnreachable), staysOffline:
@@ -227,29 +259,34 @@ func applyHealth(g *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup, a
 	}
 }
 
-// outage is a time in which each observation has found a group unreachable.
+// outage is a period in which every observation has found a group unreachable.
 type outage struct{ first, last time.Time }
 
-// contactWithGrace is observer.contact, but gives a group the time to connect again.
+// contactWithGrace is like observer.contact, but gives a group time to reconnect. It returns CONTACT_UNKNOWN
+// instead of CONTACT_LOST until the group has been unreachable for reconnectTime.
 func (c *Controller) contactWithGrace(o *observer, group string) catalogv1.Contact {
 	contact := o.contact(group)
 	if contact != catalogv1.Contact_CONTACT_LOST {
 		delete(c.outages, group)
 		return contact
 	}
+
 	current := c.outages[group]
 	if o.monotonic.Sub(current.last) > time.Minute { // nobody has looked meanwhile
 		current.first = o.monotonic
 	}
 	current.last = o.monotonic
 	c.outages[group] = current
+
 	if current.last.Sub(current.first) < reconnectTime {
 		return catalogv1.Contact_CONTACT_UNKNOWN
 	}
 	return contact
 }
 
-// contact returns whether any site of a group answers. One that has not read its log does not know its clusters yet.
+// contact returns CONTACT_UNSPECIFIED if any site of a group answers, CONTACT_LOST if all are unreachable, and
+// otherwise CONTACT_UNKNOWN. A site that is still starting counts as unknown, because it has no data about its
+// clusters until it has read its log.
 func (o *observer) contact(group string) catalogv1.Contact {
 	contact := catalogv1.Contact_CONTACT_LOST
 	for _, h := range o.sites[group] {

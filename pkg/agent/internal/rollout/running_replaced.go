@@ -12,18 +12,25 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// relatedReleases are the other releases in the repository of an item.
+// To decide whether a release is deployed, a group needs the images that the release replaces, because the workloads with
+// those images must move. If the rollout moves an existing tag, that is the tag's previous image. If it adds a new tag,
+// such as a version, the replaced image has to be inferred from the other promoted tags of the repository.
+
+// relatedReleases describes the other releases in the repository of a rollout's item.
 type relatedReleases struct {
-	// earlier are the tags that were promoted before, the most likely predecessor first.
+	// earlier are the records of the tags that were promoted before, with the most likely predecessor first.
 	earlier []*catalogv1.Record
 	// concurrent are the digests that other tags get at the same time, separated by spaces.
 	concurrent string
-	// unfinished are the digests that workloads may have since earlier rollouts did not succeed, separated by spaces.
+	// unfinished are the digests that workloads may still run because earlier rollouts did not succeed,
+	// separated by spaces.
 	unfinished string
 }
 
+// itemKey identifies an item of a rollout.
 type itemKey struct{ rollout, repository, tag string }
 
+// related returns the releases that are related to an item of r. It caches the result.
 func (p *promotedTags) related(snap *catalog.Snapshot, r *catalogv1.Rollout, it *catalogv1.RolloutItem) relatedReleases {
 	p.resetIfStale(snap)
 	key := itemKey{r.GetId(), it.GetRepository(), it.GetTag()}
@@ -44,13 +51,17 @@ func (s relatedReleases) replacedIn(group string) string {
 	return ""
 }
 
-// Replaced returns a function that gives the image which an item would replace in a group, if its rollout started now.
+// Replaced returns a function that returns the digest of the image that an item would replace in a group, if
+// its rollout started now. That digest is empty for a first release.
 func Replaced(snap *catalog.Snapshot, now time.Time, it *catalogv1.RolloutItem) func(group string) string {
 	own, _ := snap.Get(catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
 	return relatedReleases{earlier: append([]*catalogv1.Record{own}, promotedBefore(snap, now, it)...)}.replacedIn
 }
 
-// promotedBefore sorts by name, version and time. So 1.5 replaces 1.4 even after 2.0 or 1.3.1, and web-7 does not replace api-9.
+// promotedBefore returns the records of the other tags in an item's repository that were promoted before
+// start. The most likely predecessor of the item's tag comes first: they are sorted by the similarity of their
+// names, then by version, and then by time. So 1.5 replaces 1.4 even if 2.0 or 1.3.1 was promoted later, and
+// web-7 does not replace api-9.
 func promotedBefore(snap *catalog.Snapshot, start time.Time, it *catalogv1.RolloutItem) (earlier []*catalogv1.Record) {
 	promotedAt := func(rec *catalogv1.Record) time.Time { return rec.GetLifecycle().GetPromotedAt().AsTime() }
 	for rec := range snap.Repository(it.GetRepository()) {
@@ -59,13 +70,15 @@ func promotedBefore(snap *catalog.Snapshot, start time.Time, it *catalogv1.Rollo
 			earlier = append(earlier, rec)
 		}
 	}
+
 	slices.SortStableFunc(earlier, func(a, b *catalogv1.Record) int {
 		return cmp.Or(comparePredecessors(it.GetTag(), a.GetTag(), b.GetTag()), promotedAt(b).Compare(promotedAt(a)))
 	})
 	return earlier
 }
 
-// comparePredecessors is negative if a tag more likely replaces a than b.
+// comparePredecessors compares a and b as predecessors of tag. The result is negative if a is more likely the
+// predecessor. A longer common prefix with tag wins, and then the highest version below that of tag.
 func comparePredecessors(tag, a, b string) int {
 	lowerVersion := func(other string) string {
 		// Without a dot, a tag such as 4711123 may be a commit.
@@ -77,7 +90,10 @@ func comparePredecessors(tag, a, b string) int {
 	return cmp.Or(commonPrefixParts(b, tag)-commonPrefixParts(a, tag), tagorder.Compare(lowerVersion(b), lowerVersion(a)))
 }
 
-// unfinishedBefore returns the images of the rollouts since the last successful one, and those that they replaced.
+// unfinishedBefore returns the digests that workloads may still run because the rollouts before r did not
+// succeed. These are the images of all rollouts of the item's tag since the last successful one, and the
+// images that they replaced. If the tag is new, the rollouts of its likely predecessors in earlier are
+// searched, too.
 func unfinishedBefore(snap *catalog.Snapshot, r *catalogv1.Rollout, it *catalogv1.RolloutItem, earlier []*catalogv1.Record) []string {
 	digests, _ := attemptsBefore(snap, r, it.GetRepository(), it.GetTag())
 	if item := slices.Index(r.GetItems(), it); item < 0 || previousImage(r, item) != "" {
@@ -93,10 +109,13 @@ func unfinishedBefore(snap *catalog.Snapshot, r *catalogv1.Rollout, it *catalogv
 	return digests
 }
 
-// attemptsBefore does that for one tag, and reports whether a successful rollout of it is known.
+// attemptsBefore returns the images of the unsuccessful rollouts of a tag that started before r, and the
+// images that they replaced. It goes back to the last successful rollout of the tag, and hasSucceeded reports
+// whether there is one.
 func attemptsBefore(snap *catalog.Snapshot, r *catalogv1.Rollout, repository, tag string) (digests []string, hasSucceeded bool) {
 	newestFirst := func(a, b *catalogv1.Rollout) int { return b.GetStarted().AsTime().Compare(a.GetStarted().AsTime()) }
 	hasTag := func(x *catalogv1.RolloutItem) bool { return x.GetRepository() == repository && x.GetTag() == tag }
+
 	for _, other := range slices.SortedFunc(slices.Values(snap.Rollouts()), newestFirst) {
 		item := slices.IndexFunc(other.GetItems(), hasTag)
 		if item < 0 || newestFirst(r, other) >= 0 {
@@ -110,7 +129,8 @@ func attemptsBefore(snap *catalog.Snapshot, r *catalogv1.Rollout, repository, ta
 	return digests, false
 }
 
-// commonPrefixParts counts the words and numbers with which two tags begin alike.
+// commonPrefixParts returns the number of leading parts that two tags have in common. A part is a word or a
+// number that is followed by ".", "-" or "_".
 func commonPrefixParts(a, b string) (n int) {
 	for i := 0; i < min(len(a), len(b)) && a[i] == b[i]; i++ {
 		if strings.IndexByte(".-_", a[i]) >= 0 {
@@ -120,6 +140,8 @@ func commonPrefixParts(a, b string) (n int) {
 	return n
 }
 
+// concurrentDigests returns the digests that the other tags of an item's repository get from r, or from any
+// rollout that had not ended when r started. They are separated by spaces.
 func concurrentDigests(snap *catalog.Snapshot, r *catalogv1.Rollout, it *catalogv1.RolloutItem) string {
 	var beside []string
 	for _, other := range snap.Rollouts() {

@@ -10,20 +10,25 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// confirmSoaks asks each healthy group once more when the time of its soak is over, and returns those that have answered. An
-// open question looks the same whether all is well or the link drops its packets. It also returns the time since the last
-// proposal. Call it before the groups are observed, so that the observation has those answers.
+// confirmSoaks asks each healthy group once more when its soak time is over. That is needed because a group
+// answers a pending query only when something changes, so its silence can mean either that all is well or that
+// the link drops packets.
+//
+// It returns the time since the last proposal that may be counted, and which groups have confirmed. Call it
+// before the groups are observed, so that the observation contains their answers.
 func (c *Controller) confirmSoaks(p *progress, r *catalogv1.Rollout, now time.Time) (elapsed time.Duration, confirmed map[string]bool) {
 	elapsed = now.Sub(p.proposedAt)
 	confirmed = map[string]bool{}
 	endedAt := p.soakEndedAt
 	p.soakEndedAt = map[string]time.Time{}
+
 	for _, g := range r.GetGroups() {
 		left := running.SoakLeft(r, g)
 		group := g.GetGroup()
 		if left <= 0 || now.Sub(p.proposedAt) < left || !isSoakingHealthy(r, g) {
 			continue
 		}
+
 		p.soakEndedAt[group] = cmp.Or(endedAt[group], now)
 		confirmed[group] = c.running.confirm(group, p.soakEndedAt[group])
 		if !confirmed[group] && !running.SoaksByGroup(r, g) { // the wave has one soak, whose last moment must not count yet
@@ -33,12 +38,14 @@ func (c *Controller) confirmSoaks(p *progress, r *catalogv1.Rollout, now time.Ti
 	return elapsed, confirmed
 }
 
-// isSoakingHealthy reports whether a group's health is awaited, and time counts for its soak.
+// isSoakingHealthy reports whether a group is healthy, its wave awaits that health, and time currently counts
+// toward its soak.
 func isSoakingHealthy(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	isOpen := g.GetWave() == r.GetWave() && !catalog.Ended(r) && r.GetUndone() == nil && r.GetPhase() != catalog.RolloutPaused
 	if !isOpen || !running.AwaitsHealth(r, g) || g.GetRunning().GetState() != running.Healthy {
 		return false
 	}
+
 	if running.SoaksByGroup(r, g) {
 		return g.GetPhase() == catalog.GroupSucceeded || g.GetPhase() == catalog.GroupOffline
 	}

@@ -9,8 +9,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// subjects returns the images that a release changes in a group, and its other images. The pods of the others don't prove that
-// it is deployed. If the group had the whole release before, all items count as changed.
+// subjects returns the images about which a group's clusters are asked. changed are the images that the
+// release changes in the group, and others are the images of the release that the group already had. Pods that
+// run the other images do not prove that the release is deployed. If the group had the whole release before,
+// all items count as changed.
 func (c *Controller) subjects(o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup) (changed, others []subject) {
 	rolledBack := r.GetUndone() != nil
 	subjectOf := func(it *catalogv1.RolloutItem) subject {
@@ -24,12 +26,14 @@ func (c *Controller) subjects(o *observer, r *catalogv1.Rollout, g *catalogv1.Ro
 			item:       -1,
 		}
 	}
+
 	for i, it := range r.GetItems() {
 		s := subjectOf(it)
 		movedByAnother := it.GetSupersededBy() != "" && !rolledBack
 		if movedByAnother || !o.canPull(g.GetGroup(), s.ref) {
 			continue
 		}
+
 		before := g.GetBefore()[i]
 		hadImage := before == s.digest || before == "" && c.promoted.isServedUnderOtherTag(o.snap, r, g.GetGroup(), s)
 		s.item = i
@@ -46,18 +50,23 @@ func (c *Controller) subjects(o *observer, r *catalogv1.Rollout, g *catalogv1.Ro
 		if s.replaced != "" {
 			s.unfinished = related.unfinished
 		}
+
 		if hadImage {
 			others = append(others, s)
 		} else {
 			changed = append(changed, s)
 		}
 	}
+
+	// A change of images that the group gets only on demand does not count, since it need not deploy them.
 	onlyOptionalChanged := !mustDeployAny(changed) && mustDeployAny(others)
 	hadRelease := len(changed) == 0 || onlyOptionalChanged
 	if hadRelease && !rolledBack {
 		changed = append(changed, others...)
 		others = nil
 	}
+
+	// Add the refs that were promoted together with the items, but that all groups already had.
 	for _, it := range r.GetUnchanged() {
 		s := subjectOf(it)
 		s.releasedRevision, s.replaced, s.concurrent = g.GetReleasedRevision(), s.digest, c.promoted.related(o.snap, r, it).concurrent
@@ -69,7 +78,8 @@ func (c *Controller) subjects(o *observer, r *catalogv1.Rollout, g *catalogv1.Ro
 	return changed, others
 }
 
-// previousImage returns an image that the tag of an item had in some group, other than the item's own. It may be empty.
+// previousImage returns the digest that an item's tag had in some group before the rollout, other than the
+// item's own digest. It returns "" if there is none.
 func previousImage(r *catalogv1.Rollout, item int) string {
 	for _, g := range slices.Backward(r.GetGroups()) {
 		if before := g.GetBefore()[item]; before != "" && before != r.GetItems()[item].GetTarget().GetDigest() {
@@ -79,13 +89,17 @@ func previousImage(r *catalogv1.Rollout, item int) string {
 	return ""
 }
 
-// promotedTags finds the promoted tags of an image. It remembers them while the catalog has the same revision.
+// promotedTags caches the results of searches among the promoted tags of a repository. The cache is valid for
+// one revision of the catalog.
 type promotedTags struct {
 	revision uint64
-	records  map[subject][]*catalogv1.Record
-	items    map[itemKey]relatedReleases
+	// records caches recordsWithImage.
+	records map[subject][]*catalogv1.Record
+	// items caches related.
+	items map[itemKey]relatedReleases
 }
 
+// resetIfStale clears the cache if snap has another revision.
 func (p *promotedTags) resetIfStale(snap *catalog.Snapshot) {
 	if revision := snap.Position().GetRevision(); p.records == nil || revision != p.revision {
 		p.revision = revision
@@ -94,7 +108,8 @@ func (p *promotedTags) resetIfStale(snap *catalog.Snapshot) {
 	}
 }
 
-// isServedUnderOtherTag reports whether another rollout has given a group an image under another tag, such as the last version.
+// isServedUnderOtherTag reports whether another rollout has given a group the subject's image under another
+// tag, such as the tag of the previous version.
 func (p *promotedTags) isServedUnderOtherTag(snap *catalog.Snapshot, r *catalogv1.Rollout, group string, s subject) bool {
 	return slices.ContainsFunc(p.recordsWithImage(snap, s), func(rec *catalogv1.Record) bool {
 		isItem := func(it *catalogv1.RolloutItem) bool {
@@ -104,12 +119,15 @@ func (p *promotedTags) isServedUnderOtherTag(snap *catalog.Snapshot, r *catalogv
 	})
 }
 
+// recordsWithImage returns the records of the promoted tags in the subject's repository that have the
+// subject's image.
 func (p *promotedTags) recordsWithImage(snap *catalog.Snapshot, s subject) []*catalogv1.Record {
 	p.resetIfStale(snap)
 	found, known := p.records[s]
 	if known {
 		return found
 	}
+
 	releasesImage := func(l *catalogv1.Release) bool { return l.GetTarget().GetDigest() == s.digest }
 	for rec := range snap.Repository(s.ref.Repository) {
 		hasImage := rec.GetTarget().GetDigest() == s.digest || slices.ContainsFunc(rec.GetReleases(), releasesImage)

@@ -22,20 +22,21 @@ import (
 )
 
 const (
-	// A group answers as soon as a state changes. Otherwise it answers after shortWait while a wave depends on it, and
-	// after longWait at other times.
+	// A query is a long poll: the group answers as soon as a state changes. If nothing changes, it answers
+	// after shortWait while a wave depends on it, and otherwise after longWait.
 	shortWait = time.Minute
 	longWait  = 30 * time.Minute
-	// answerTimeout is how much later an answer may come. Then the one before it no longer counts.
+	// answerTimeout is how long an answer may be overdue. After that, the previous answer no longer counts.
 	answerTimeout = 30 * time.Second
-	// The pause between two questions grows from minAskPause to maxAskPause while they fail.
+	// The pause between two requests grows from minAskPause to maxAskPause while they fail.
 	minAskPause = time.Second
 	maxAskPause = time.Minute
 )
 
 var errNotAnswered = errors.New(reasons.NotAnswered.Text)
 
-// subject is an adminv1.RunningSubject that can be compared.
+// subject is an image about which a group's clusters are asked. It is a form of adminv1.RunningSubject that
+// can be compared, and used as a map key.
 type subject struct {
 	ref              catalog.Ref
 	digest           string
@@ -49,32 +50,40 @@ type subject struct {
 	unfinished, concurrent string
 }
 
-// runningQuery is what all rollouts want to know of a group.
+// runningQuery asks a group how some subjects run in its clusters.
 type runningQuery struct {
 	subjects []subject
-	wait     time.Duration
+	// wait is how long the group may delay its answer if nothing changes.
+	wait time.Duration
 }
 
 // groupAnswer is the last answer of a group.
 type groupAnswer struct {
-	running       map[subject]*catalogv1.Running
-	err           error
-	queryOpenedAt time.Time // of its question
+	running map[subject]*catalogv1.Running
+	// err is the error if the last request failed.
+	err error
+	// queryOpenedAt is when the polling for this query began.
+	queryOpenedAt time.Time
 }
 
-// runningWatch keeps one question open at each group whose clusters matter to a rollout. It lives for one term of
-// leadership. The controller calls get during an observation, and then commit.
+// runningWatch polls each group whose clusters matter to a rollout. It merges the queries of all rollouts into
+// one query for each group. It lives for one term of leadership. The controller calls get during an
+// observation, and commit at its end.
 type runningWatch struct {
 	ask func(context.Context, *adminv1.RunningRequest) (*adminv1.RunningAnswer, error)
 
-	wanted  map[string]runningQuery // by the current observation
+	// wanted contains the queries of the current observation, by group.
+	wanted map[string]runningQuery
+	// open contains the queries that are being polled, by group.
 	open    map[string]openQuery
 	pollers sync.WaitGroup
 
+	// mu guards answers, which the pollers write. Only the controller's goroutine uses wanted and open.
 	mu      sync.Mutex
 	answers map[string]groupAnswer
 }
 
+// openQuery is a query that a goroutine is polling.
 type openQuery struct {
 	runningQuery
 	opened time.Time
@@ -90,8 +99,9 @@ func newRunningWatch(ask func(context.Context, *adminv1.RunningRequest) (*adminv
 	}
 }
 
-// get returns how the subjects of a question run in a group, and the items that are healthy there.
-// The state is nil if no cluster runs them.
+// get adds q to the query for a group, and returns the result from the group's last answer: the worst state of
+// q's subjects, and the indexes of the items that are healthy. The state is nil if no cluster runs the
+// subjects. get returns errNotAnswered if the last answer does not cover all of them.
 func (w *runningWatch) get(group string, q runningQuery) (worst *catalogv1.Running, healthy []uint32, err error) {
 	all := q
 	if earlier, ok := w.wanted[group]; ok {
@@ -108,6 +118,7 @@ func (w *runningWatch) get(group string, q runningQuery) (worst *catalogv1.Runni
 	if answer.err != nil {
 		return nil, nil, answer.err
 	}
+
 	for _, s := range q.subjects {
 		state, answered := answer.running[s]
 		if !answered {
@@ -124,20 +135,21 @@ func (w *runningWatch) get(group string, q runningQuery) (worst *catalogv1.Runni
 	return worst, healthy, nil
 }
 
-// confirm reports whether a group has answered a question that was opened at a time or later. It ends an older question, so
-// that commit opens a new one.
+// confirm reports whether a group has answered a query that was opened at the time since, or later. It cancels
+// an older query, so that commit opens a new one, which the group answers at once.
 func (w *runningWatch) confirm(group string, since time.Time) bool {
 	if open, isOpen := w.open[group]; isOpen && open.opened.Before(since) {
 		open.cancel()
 		delete(w.open, group)
 	}
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	answer := w.answers[group]
 	return answer.err == nil && !answer.queryOpenedAt.Before(since)
 }
 
-// commit opens the questions of the last observation, and ends all others.
+// commit starts polling for the queries of the last observation, and cancels all other queries.
 func (w *runningWatch) commit(ctx context.Context) {
 	for group, open := range w.open {
 		q := w.wanted[group]
@@ -146,6 +158,7 @@ func (w *runningWatch) commit(ctx context.Context) {
 			delete(w.open, group)
 		}
 	}
+
 	w.mu.Lock()
 	maps.DeleteFunc(w.answers, func(group string, _ groupAnswer) bool { return w.wanted[group].subjects == nil })
 	w.mu.Unlock()
@@ -162,7 +175,7 @@ func (w *runningWatch) commit(ctx context.Context) {
 	clear(w.wanted)
 }
 
-// poll asks a group one question again and again, until ctx ends.
+// poll sends a query to a group repeatedly and stores each answer, until ctx ends.
 func (w *runningWatch) poll(ctx context.Context, group string, q runningQuery) {
 	var last *adminv1.RunningAnswer
 	opened := time.Now()
@@ -173,6 +186,7 @@ func (w *runningWatch) poll(ctx context.Context, group string, q runningQuery) {
 		for i, result := range last.GetResults() {
 			answer.running[q.subjects[i]] = result.GetRunning()
 		}
+
 		w.mu.Lock()
 		if ctx.Err() == nil {
 			w.answers[group] = answer
@@ -189,7 +203,8 @@ func (w *runningWatch) poll(ctx context.Context, group string, q runningQuery) {
 	}
 }
 
-// askOnce returns the answer that follows the last one. If there was none, the group answers at once.
+// askOnce sends one request. If last is not nil, the group waits until its answer differs from last, or until
+// q.wait has passed. Otherwise it answers at once.
 func (w *runningWatch) askOnce(
 	ctx context.Context, group string, q runningQuery, last *adminv1.RunningAnswer,
 ) (*adminv1.RunningAnswer, error) {
@@ -210,6 +225,7 @@ func (w *runningWatch) askOnce(
 			Beside:           strings.Fields(s.concurrent),
 		})
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, req.GetWait().AsDuration()+answerTimeout)
 	defer cancel()
 	return w.ask(ctx, req)

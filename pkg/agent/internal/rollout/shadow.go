@@ -12,27 +12,32 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A site in shadow mode changes only the repositories that were taken over from Harbor. A rollout neither waits for such
-// a site, nor counts it as delivered. If a group has no other site, the rollout skips it. The group gets the release all
-// the same: what the site reports is compared with it, and is delivered after a takeover. A canary is skipped
-// only when another group has the release.
+// A site in shadow mode only compares and reports, while Harbor's replication still moves its tags. It changes
+// only the repositories that fanout has taken over from Harbor. A rollout neither waits for such a site, nor
+// counts it as delivered.
+//
+// If a group has no other site, the rollout skips the group. The catalog still assigns the release to it, so
+// its sites compare their tags with the release, and deliver it after a takeover. A canary group, on which
+// later waves depend to test the release, is skipped only when another group has the release.
 
-// inShadowMode is the reason why such a group is skipped.
+// inShadowMode is the reason for skipping a group whose sites are all in shadow mode.
 var inShadowMode = sentence.New("sites-in-shadow", "its sites are in shadow mode: fanout changes no tags there")
 
-// OnlyWatches reports whether a site leaves the tags of a repository alone, since it is in shadow mode.
+// OnlyWatches reports whether a site does not change the tags of a repository, because it is in shadow mode
+// and the repository was not taken over.
 func OnlyWatches(takeovers []catalog.Takeover, h *treev1.SiteHealth, repository string) bool {
 	return h.GetShadow() != nil &&
 		!slices.ContainsFunc(takeovers, func(t catalog.Takeover) bool { return t.Has(h.GetSite(), repository) })
 }
 
-// onlyWatches reports whether a site should show a ref, but leaves its tag alone.
+// onlyWatches reports whether a site's group wants a ref, but the site does not change its tag because of
+// shadow mode.
 func (o *observer) onlyWatches(h *treev1.SiteHealth, ref catalog.Ref) bool {
 	return OnlyWatches(o.takeovers, h, ref.Repository) && o.fabric.Wants(h.GetGroup(), ref)
 }
 
-// participatingSites returns the sites of a group for which a rollout waits. onlyWatched means that there are others, but none
-// of these.
+// participatingSites returns the sites of a group for which a rollout waits. It leaves out the sites that only
+// watch the rollout's tags. allInShadow is true if the group has sites, and all of them were left out.
 func (o *observer) participatingSites(
 	r *catalogv1.Rollout, group *treev1.GroupHealth,
 ) (sites []*treev1.SiteHealth, allInShadow bool) {
@@ -55,8 +60,9 @@ func (o *observer) participatingSites(
 	return sites, len(sites) == 0 && len(all) > 0
 }
 
-// observeShadowGroup returns the state of a group whose sites are all in shadow mode. It has the release if something else put it
-// there, such as Harbor's replication. Otherwise the group is to be skipped.
+// observeShadowGroup returns the state of a group whose sites are all in shadow mode. The group counts as
+// delivered if something else, such as Harbor's replication, has put the release there. Otherwise the result
+// has OBSTACLE_SHADOW, so that skipShadowGroups skips the group.
 func (o *observer) observeShadowGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catalogv1.ObservedGroup {
 	out := &catalogv1.ObservedGroup{
 		Group:    g.GetGroup(),
@@ -67,6 +73,7 @@ func (o *observer) observeShadowGroup(r *catalogv1.Rollout, g *catalogv1.Rollout
 		out.NothingToStage = true
 		return out
 	}
+
 	out.State = catalog.ObservedDelivered
 	lacksRelease := false
 	for _, site := range o.sites[g.GetGroup()] {
@@ -77,6 +84,7 @@ func (o *observer) observeShadowGroup(r *catalogv1.Rollout, g *catalogv1.Rollout
 				servesAll = servesAll && it.GetSupersededBy() == ""
 				continue
 			}
+
 			verdict := o.verdict(site, ref)
 			switch state, reason := o.refState(r, g, site, ref, verdict); {
 			case verdict.IsTagCorrect() && (o.missingReceipt == nil || g.GetGroup() == o.ownGroup): // a site signs only what it did itself
@@ -94,6 +102,7 @@ func (o *observer) observeShadowGroup(r *catalogv1.Rollout, g *catalogv1.Rollout
 		}
 	}
 	slices.Sort(out.Sites)
+
 	if lacksRelease {
 		setState(out, catalog.ObservedPending, inShadowMode)
 		out.Obstacle = catalogv1.Obstacle_OBSTACLE_SHADOW
@@ -104,8 +113,9 @@ func (o *observer) observeShadowGroup(r *catalogv1.Rollout, g *catalogv1.Rollout
 	return out
 }
 
-// skipShadowGroups skips the groups that get no tags since their sites are in shadow mode. It reports whether it changed the
-// rollout, which must be observed again then.
+// skipShadowGroups skips the groups that don't get the release because their sites are in shadow mode.
+// observed has the same order as the rollout's groups. It reports whether it changed the rollout, which must
+// then be observed again.
 func (c *Controller) skipShadowGroups(ctx context.Context, r *catalogv1.Rollout, observed []*catalogv1.ObservedGroup) (changed bool) {
 	if catalog.Ended(r) {
 		return false
@@ -115,6 +125,7 @@ func (c *Controller) skipShadowGroups(ctx context.Context, r *catalogv1.Rollout,
 		if observed[i].GetObstacle() != catalogv1.Obstacle_OBSTACLE_SHADOW || !released || catalog.IsCanary(r, g) {
 			continue
 		}
+
 		err := c.Propose(ctx, &catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{
 			Id:     r.GetId(),
 			Verb:   catalog.SteerSkip,

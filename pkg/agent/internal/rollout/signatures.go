@@ -20,33 +20,45 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// Signatures have their own tags beside the image (cosign's scheme, sha256-….sig), or they are referrers. The catalog
-// sends both to all sites, whatever a wave shows. What is left to do here: after a promotion into another repository
-// they belong there, too, also those that are made later; and no group gets an image before its signatures.
+// A signature either has its own tag beside the image (sha256-….sig, in cosign's scheme), or it is a referrer
+// of the image. The catalog sends both kinds to all sites, regardless of waves. That leaves two tasks for this
+// file:
+//
+//   - After a promotion into another repository, the image's signatures must be published there, too, including those
+//     that are made later.
+//   - No group may get an image before its signatures, so a rollout needs the list of their tags.
 
-// signaturePublisher publishes the signatures of released images. It belongs to one term of leadership.
+// signaturePublisher publishes the signatures of promoted images in the repositories to which they were
+// promoted. It lives for one term of leadership.
 type signaturePublisher struct {
-	ownGroup string // headquarters
+	// ownGroup is the path of headquarters.
+	ownGroup string
+	// manifest reads a manifest from the store's cache.
 	manifest func(digest string) (store.Manifest, error)
 	propose  func(ctx context.Context, actor string, c *catalogv1.Change) error
 	logger   *slog.Logger
-	// promotions are followed as long as a site shows their image.
+	// promotions finds the promotions between repositories. Signatures follow a promotion as long as some
+	// group has its image.
 	promotions *desired.Promotions
 
-	processedRevision uint64                        // the revision up to which the catalog was processed
-	searched          map[desired.PromotionKey]bool // those whose signatures were looked for
-	digestCache       map[string][]string           // by image: the digests that signatures may name
+	// processedRevision is the revision up to which the catalog was processed. It is 0 before the first pass.
+	processedRevision uint64
+	// searched contains the promotions whose existing signatures were already searched for.
+	searched map[desired.PromotionKey]bool
+	// digestCache caches the results of imageDigests, by the digest of the image.
+	digestCache map[string][]string
 }
 
-// maxDigestCacheSize bounds the images in under.
+// maxDigestCacheSize is the number of images above which digestCache is cleared.
 const maxDigestCacheSize = 50_000
 
-// imageDigests returns the digests that signatures of an image may name: its own and those of its platforms, as far as its
-// index is here.
+// imageDigests returns the digest of an image and, if it is an index in the store's cache, the digests of its
+// platforms. A signature may name any of them.
 func (s *signaturePublisher) imageDigests(image *catalogv1.Descriptor) []string {
 	if list := s.digestCache[image.GetDigest()]; list != nil {
 		return list
 	}
+
 	list := []string{image.GetDigest()}
 	m, err := s.manifest(image.GetDigest())
 	if err != nil {
@@ -57,6 +69,7 @@ func (s *signaturePublisher) imageDigests(image *catalogv1.Descriptor) []string 
 			list = append(list, c.GetDigest())
 		}
 	}
+
 	if s.digestCache == nil || len(s.digestCache) > maxDigestCacheSize {
 		s.digestCache = map[string][]string{}
 	}
@@ -64,9 +77,10 @@ func (s *signaturePublisher) imageDigests(image *catalogv1.Descriptor) []string 
 	return list
 }
 
-// signableDigests returns the digests that signatures of an image in a repository may name: also its referrers, signatures,
-// attestations and SBOMs can be signed. Unlike Snapshot.SignaturesOf, it includes those that have no signature yet, since
-// a later one must follow the promotion.
+// signableDigests returns all digests that the signatures of an image in a repository may name. Besides the
+// image and its platforms, its referrers, signatures, attestations and SBOMs can be signed, too. Unlike
+// Snapshot.SignaturesOf, the result includes digests that have no signature yet, because a later signature
+// must also follow the promotion.
 func (s *signaturePublisher) signableDigests(
 	snap *catalog.Snapshot, repo string, image *catalogv1.Descriptor, referrers []*catalogv1.Descriptor,
 ) []string {
@@ -95,7 +109,7 @@ func sourceReferrers(snap *catalog.Snapshot, p desired.Promotion) []*catalogv1.D
 	return nil
 }
 
-// signatureRecords returns the records of the signatures of a digest that have their own tags.
+// signatureRecords returns the records of the signature tags of a digest in a repository.
 func signatureRecords(snap *catalog.Snapshot, repo, digest string) (recs []*catalogv1.Record) {
 	for _, tag := range catalog.SignatureTags(digest) {
 		if rec, ok := snap.Get(catalog.Ref{Repository: repo, Tag: tag}); ok {
@@ -105,11 +119,13 @@ func signatureRecords(snap *catalog.Snapshot, repo, digest string) (recs []*cata
 	return recs
 }
 
-// requiredRefs returns the signatures, with a tag each, of what a rollout still has to release.
+// requiredRefs returns the signature tags of a rollout's images, which a group must have before it gets the
+// release. It returns nil if no group waits for the release any more, or if s is nil.
 func (s *signaturePublisher) requiredRefs(snap *catalog.Snapshot, r *catalogv1.Rollout) (refs []catalog.Ref) {
 	if s == nil || snap.Level() < feature.FlexibleRollouts || !slices.ContainsFunc(r.GetGroups(), isUnreleased) {
 		return nil
 	}
+
 	for _, it := range r.GetItems() {
 		for _, digest := range s.signableDigests(snap, it.GetRepository(), it.GetTarget(), it.GetReferrers()) {
 			for _, rec := range signatureRecords(snap, it.GetRepository(), digest) {
@@ -122,19 +138,20 @@ func (s *signaturePublisher) requiredRefs(snap *catalog.Snapshot, r *catalogv1.R
 	return refs
 }
 
-// pendingPublish is a publish that is to be proposed, with its publisher.
+// pendingPublish is a Publish change that is to be proposed, with the actor in whose name that is done.
 type pendingPublish struct {
 	*catalogv1.Publish
 	publisher string
 }
 
-// publish publishes the signatures that are missing where rollouts have brought their images. It reports whether it
-// changed the catalog.
+// publish publishes the signatures that are missing in the repositories to which images were promoted. It
+// reports whether it changed the catalog. It does nothing if s is nil.
 func (s *signaturePublisher) publish(ctx context.Context, snap *catalog.Snapshot) (changed bool) {
 	revision := snap.Position().GetRevision()
 	if s == nil || snap.Level() < feature.FlexibleRollouts || revision == s.processedRevision {
 		return false
 	}
+
 	pending, searched := s.findMissing(snap)
 	isComplete := true
 	for _, p := range pending {
@@ -150,6 +167,7 @@ func (s *signaturePublisher) publish(ctx context.Context, snap *catalog.Snapshot
 				"error", err)
 		}
 	}
+
 	if isComplete {
 		s.processedRevision = revision
 		s.searched = searched
@@ -157,10 +175,12 @@ func (s *signaturePublisher) publish(ctx context.Context, snap *catalog.Snapshot
 	return changed
 }
 
-// publisher returns the publisher of what follows from a promotion.
+// publisher returns the actor in whose name the signatures of a promotion are published.
 func publisher(p desired.Promotion) string { return catalog.RolloutPublisher(p.Rollout) }
 
-// findMissing returns what is to be published, and the promotions whose signatures were looked for.
+// findMissing returns the Publish changes for the signatures that are missing, and the new value for
+// s.searched. It searches for all existing signatures of each new promotion. For the other promotions, it
+// examines only the records that have changed since the last pass.
 func (s *signaturePublisher) findMissing(snap *catalog.Snapshot) (pending []pendingPublish, searched map[desired.PromotionKey]bool) {
 	added := map[catalog.Ref]bool{}
 	add := func(p *catalogv1.Publish, by string) {
@@ -176,6 +196,8 @@ func (s *signaturePublisher) findMissing(snap *catalog.Snapshot) (pending []pend
 			}
 		}
 	}
+
+	// The promotions of the changed repositories are listed again below, which drops those that have ended.
 	changed, signed := s.changedRepositories(snap)
 	searched = maps.Clone(s.searched)
 	if searched == nil {
@@ -184,6 +206,8 @@ func (s *signaturePublisher) findMissing(snap *catalog.Snapshot) (pending []pend
 	maps.DeleteFunc(searched, func(k desired.PromotionKey, _ bool) bool {
 		return changed[k.From.Repository] || changed[k.To.Repository]
 	})
+
+	// Index the promotions by their refs and by the digests that can be signed, and handle the new promotions.
 	byDigest := map[string][]desired.Promotion{}
 	byRef := map[catalog.Ref][]desired.Promotion{}
 	for _, p := range s.promotions.Of(snap, changed) {
@@ -192,6 +216,7 @@ func (s *signaturePublisher) findMissing(snap *catalog.Snapshot) (pending []pend
 		if s.searched[p.Key()] && !signed[p.From.Repository] {
 			continue
 		}
+
 		all := s.signableDigests(snap, p.From.Repository, p.Target, sourceReferrers(snap, p))
 		for _, digest := range all {
 			byDigest[digest] = append(byDigest[digest], p)
@@ -200,15 +225,21 @@ func (s *signaturePublisher) findMissing(snap *catalog.Snapshot) (pending []pend
 			copySignatures(p, all)
 		}
 	}
+
+	// Handle the changed records.
 	for rec := range s.changedRecords(snap, byRef) {
 		ref := catalog.RefOf(rec)
 		digest := catalog.SignedDigest(rec.GetTag())
+
+		// The record is the source or the destination of a promotion.
 		for _, p := range byRef[ref] {
 			add(s.referrersPublish(snap, p), publisher(p))
 			if ref == p.From { // a signature may have been published before the referrer that it signs
 				copySignatures(p, s.signableDigests(snap, ref.Repository, p.Target, sourceReferrers(snap, p)))
 			}
 		}
+
+		// The record is a new signature of a promoted image.
 		for _, p := range byDigest[digest] {
 			if s.searched[p.Key()] && p.From.Repository == ref.Repository {
 				add(s.signatureTagPublish(snap, rec, p), publisher(p))
@@ -222,8 +253,9 @@ func (s *signaturePublisher) findMissing(snap *catalog.Snapshot) (pending []pend
 	return pending, searched
 }
 
-// changedRepositories returns the repositories that have changed since the last time, and those of them with new signatures. The
-// first time all have changed, and all signatures are looked for anyway.
+// changedRepositories returns the repositories that have changed since the last pass, and those among them in
+// which a signature tag has changed. In the first pass, all repositories count as changed. newlySigned is
+// empty then, because all signatures are searched for anyway.
 func (s *signaturePublisher) changedRepositories(snap *catalog.Snapshot) (changed, newlySigned map[string]bool) {
 	changed = map[string]bool{}
 	newlySigned = map[string]bool{}
@@ -240,12 +272,14 @@ func (s *signaturePublisher) changedRepositories(snap *catalog.Snapshot) (change
 	return changed, newlySigned
 }
 
-// changedRecords yields the records that have changed since the last time. The first time only those of promotions and those with
-// releases matter. Rollouts would wait for seconds after each election if all were decoded.
+// changedRecords yields the records that have changed since the last pass. In the first pass, it yields only
+// the records that can matter: those of the promotions in refs, and the marked ones, which include all records
+// with releases. Decoding all records would delay the rollouts for seconds after each election.
 func (s *signaturePublisher) changedRecords(snap *catalog.Snapshot, refs map[catalog.Ref][]desired.Promotion) iter.Seq[*catalogv1.Record] {
 	if s.processedRevision > 0 {
 		return snap.Since(s.processedRevision)
 	}
+
 	return func(yield func(*catalogv1.Record) bool) {
 		for _, ref := range slices.SortedFunc(maps.Keys(refs), catalog.Ref.Compare) {
 			if rec, ok := snap.Get(ref); ok && !yield(rec) {
@@ -256,8 +290,9 @@ func (s *signaturePublisher) changedRecords(snap *catalog.Snapshot, refs map[cat
 	}
 }
 
-// signatureTagPublish returns the publish of a signature tag in the repository to which its image was promoted; nil if that has it, or
-// has another one that did not come from the source.
+// signatureTagPublish returns the change that publishes the signature tag of rec in the repository to which p
+// has promoted the image. It returns nil if that repository already has the signature, if the tag was deleted
+// there, or if the tag points there to another signature that did not come from the source.
 func (s *signaturePublisher) signatureTagPublish(snap *catalog.Snapshot, rec *catalogv1.Record, p desired.Promotion) *catalogv1.Publish {
 	to := catalog.Ref{Repository: p.To.Repository, Tag: rec.GetTag()}
 	existing, _ := snap.Get(to)
@@ -275,7 +310,9 @@ func (s *signaturePublisher) signatureTagPublish(snap *catalog.Snapshot, rec *ca
 	return s.publishOf(rec, existing, to)
 }
 
-// publishOf returns the publish of what headquarters shows for a record, under a ref.
+// publishOf returns the change that publishes the image that headquarters serves for rec under the ref to.
+// existing is the current record of that ref, and may be nil. publishOf returns nil if rec is deleted at
+// headquarters.
 func (s *signaturePublisher) publishOf(rec, existing *catalogv1.Record, to catalog.Ref) *catalogv1.Publish {
 	from := catalog.Project(rec, s.ownGroup)
 	if from.GetDeleted() {
@@ -291,8 +328,9 @@ func (s *signaturePublisher) publishOf(rec, existing *catalogv1.Record, to catal
 	}
 }
 
-// referrersPublish returns the publish of referrers that an image got at its source since it was promoted; nil: there are
-// none, or headquarters does not show the image.
+// referrersPublish returns the change that adds to a promotion's destination the referrers that the image has
+// got at its source since. It returns nil if there are none, or if headquarters does not serve the image at
+// the destination.
 func (s *signaturePublisher) referrersPublish(snap *catalog.Snapshot, p desired.Promotion) *catalogv1.Publish {
 	source, _ := snap.Get(p.From)
 	destination, _ := snap.Get(p.To)
@@ -300,6 +338,7 @@ func (s *signaturePublisher) referrersPublish(snap *catalog.Snapshot, p desired.
 	if catalog.ShownBy(destination, s.ownGroup) != digest {
 		return nil
 	}
+
 	present := catalog.Project(destination, s.ownGroup).GetReferrers()
 	for _, t := range catalog.Content(source) {
 		if t.Descriptor.GetDigest() != digest || !slices.ContainsFunc(t.Referrers, func(d *catalogv1.Descriptor) bool {

@@ -15,28 +15,34 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// StepFinder finds the steps of rollouts that were not reported in this term of leadership. It begins an hour before
-// the last change of the catalog, so that each step is reported at least once, even if the root changes.
+// StepFinder finds the steps of rollouts that have not been reported in this term of leadership. A step is an
+// entry in a rollout's history. The search begins an hour (notify.StepAge) before the last change of the
+// catalog, so that each step is reported at least once, even if the leader changes.
 type StepFinder struct {
-	report  func(Step)
-	began   time.Time              // the time of the catalog at the first update
-	cursors map[string]*stepCursor // by rollout
+	report func(Step)
+	// began is the time of the catalog's clock at the first update.
+	began time.Time
+	// cursors records how far the steps of each rollout were reported, by rollout ID.
+	cursors map[string]*stepCursor
 }
 
-// stepCursor is a place in the history of a rollout: the time of the last reported step, and the IDs of the reported
-// steps with that time.
+// stepCursor is a position in the history of a rollout: the time of the last reported step, and the IDs of the
+// reported steps that have this time.
 type stepCursor struct {
 	at       time.Time
 	reported map[string]bool
 }
 
-// Step is one step of a rollout. Its ID is the same at every root.
+// Step is one step of a rollout.
 type Step struct {
-	Id         string
-	Kind       string
-	rollout    *catalogv1.Rollout
-	step       *catalogv1.RolloutStep
-	inThisTerm bool // it happened in this term
+	// Id identifies the step. Every leader computes the same ID.
+	Id string
+	// Kind is one of the names in StepKinds.
+	Kind    string
+	rollout *catalogv1.Rollout
+	step    *catalogv1.RolloutStep
+	// inThisTerm is true if the step happened during this term of leadership.
+	inThisTerm bool
 }
 
 func newStepFinder(report func(Step)) *StepFinder {
@@ -45,18 +51,22 @@ func newStepFinder(report func(Step)) *StepFinder {
 
 // Update reports the steps that are new.
 func (f *StepFinder) Update(snap *catalog.Snapshot) {
-	if f.began.IsZero() || snap.Clock().Before(f.began) { // the clock was turned back, and the steps with it
+	// Start from the beginning at the first update, and if the catalog's clock was turned back, which also
+	// changes the times of the steps.
+	if f.began.IsZero() || snap.Clock().Before(f.began) {
 		clear(f.cursors)
 		f.began = snap.Clock()
 		for _, r := range endedSince(snap, f.began.Add(-notify.StepAge)) {
 			f.updateRollout(snap, r)
 		}
 	}
+
 	kept := map[string]bool{}
 	for _, r := range snap.Rollouts() {
 		kept[r.GetId()] = true
 		f.updateRollout(snap, r)
 	}
+
 	for id := range f.cursors {
 		if !kept[id] {
 			delete(f.cursors, id)
@@ -85,12 +95,14 @@ func (f *StepFinder) updateRollout(snap *catalog.Snapshot, r *catalogv1.Rollout)
 		cursor = &stepCursor{at: f.began.Add(-notify.StepAge), reported: map[string]bool{}}
 		f.cursors[r.GetId()] = cursor
 	}
+
 	for i, id := range stepIDs(r) {
 		s := r.GetSteps()[i]
 		at := s.GetAt().AsTime()
 		if at.Before(cursor.at) || at.Equal(cursor.at) && cursor.reported[id] {
 			continue
 		}
+
 		if at.After(cursor.at) {
 			cursor.at = at
 			cursor.reported = map[string]bool{}
@@ -100,14 +112,18 @@ func (f *StepFinder) updateRollout(snap *catalog.Snapshot, r *catalogv1.Rollout)
 	}
 }
 
-// stepIDs returns the IDs of a rollout's steps. An ID has the step's time and its number among the steps of that time.
-// If the oldest steps were dropped, some steps of the first remaining time may be missing. The others then get a hash
-// of their text instead of a number, so that an ID never passes to another step.
+// stepIDs returns the IDs of a rollout's steps. An ID contains the step's time, and its number among the steps
+// with the same time.
+//
+// The catalog drops the oldest steps of a long history, so some steps with the earliest remaining time may be
+// missing. Numbering the remaining ones would give them the IDs of dropped steps. So they get a hash of their
+// actor and text instead of a number.
 func stepIDs(r *catalogv1.Rollout) []string {
 	steps := r.GetSteps()
 	out := make([]string, len(steps))
 	mayBeIncomplete := len(steps) > 0 && kindOf(steps[0]) != catalogv1.RolloutStep_KIND_STARTED
 	n := 0
+
 	for i, s := range steps {
 		at := s.GetAt().AsTime()
 		n++
@@ -115,6 +131,7 @@ func stepIDs(r *catalogv1.Rollout) []string {
 			n = 1
 			mayBeIncomplete = false
 		}
+
 		out[i] = fmt.Sprintf("%s/%d.%d", r.GetId(), at.UnixNano(), n)
 		if mayBeIncomplete {
 			sum := sha256.Sum256([]byte(s.GetActor() + "\n" + s.GetText()))
@@ -124,7 +141,7 @@ func stepIDs(r *catalogv1.Rollout) []string {
 	return out
 }
 
-// StepKinds has the name of each kind of step in events and notifications.
+// StepKinds contains the name that each kind of step has in events and notifications.
 var StepKinds = map[catalogv1.RolloutStep_Kind]string{
 	catalogv1.RolloutStep_KIND_STARTED:                  "started",
 	catalogv1.RolloutStep_KIND_STARTED_DESPITE_ROLLBACK: "started",
@@ -153,7 +170,8 @@ func kindOf(s *catalogv1.RolloutStep) catalogv1.RolloutStep_Kind {
 	return catalog.TypedStep(s).GetKind()
 }
 
-// stepKind returns the name of a step's kind. A kind that only a newer version knows counts as a warning.
+// stepKind returns the name of a step's kind. A kind that only a newer version defines is treated as a
+// warning, whose name is "group".
 func stepKind(s *catalogv1.RolloutStep) string { return cmp.Or(StepKinds[kindOf(s)], "group") }
 
 // StepReason returns the reason of the event for a kind of step, such as RolloutRolledBack.
@@ -167,18 +185,21 @@ func StepReason(kind string) string {
 
 // stepData is the data of a notification about a step.
 type stepData struct {
-	Rollout string    `json:"rollout"`
-	Release string    `json:"release,omitempty"` // name and version
+	Rollout string `json:"rollout"`
+	// Release is the name and the version from the release file, if there is one.
+	Release string    `json:"release,omitempty"`
 	Refs    []itemRef `json:"refs"`
 	Plan    string    `json:"plan,omitempty"`
 	Kind    string    `json:"kind"`
 	Text    string    `json:"text"`
 	Actor   string    `json:"actor"`
-	// Phase is that of the rollout after the step, and Wave the current or next one.
+	// Phase is the phase of the rollout after the step.
 	Phase string `json:"phase"`
-	Wave  string `json:"wave,omitempty"`
+	// Wave is the name of the current or next wave.
+	Wave string `json:"wave,omitempty"`
 }
 
+// itemRef is a ref that a rollout moves, with the digest of its new image.
 type itemRef struct {
 	Ref    string `json:"ref"`
 	Digest string `json:"digest"`
@@ -190,7 +211,8 @@ func (s Step) eventMessage() *sentence.Sentence {
 		s.rollout.GetId(), sentence.Stored(s.step.GetText(), s.step.GetWhat()), s.step.GetActor())
 }
 
-// reportStep adds an event for a step, and sends it to all configured addresses.
+// reportStep sends a notification about a step to all configured targets. If the step happened in this term of
+// leadership, it also logs the step and records an event.
 func (r *Runner) reportStep(s Step, names notify.Names) {
 	rollout := s.rollout
 	data := stepData{
@@ -205,6 +227,7 @@ func (r *Runner) reportStep(s Step, names notify.Names) {
 	if f := rollout.GetRelease(); f != nil {
 		data.Release = f.GetName() + " " + f.GetVersion()
 	}
+
 	var refs []string
 	items := rollout.GetItems()
 	if len(items) == 0 {
@@ -214,6 +237,7 @@ func (r *Runner) reportStep(s Step, names notify.Names) {
 		refs = append(refs, it.GetRepository()+":"+it.GetTag())
 		data.Refs = append(data.Refs, itemRef{it.GetRepository() + ":" + it.GetTag(), it.GetTarget().GetDigest()})
 	}
+
 	if s.inThisTerm {
 		logStep(r.Logger, s)
 		kind := "Normal"
@@ -223,6 +247,7 @@ func (r *Runner) reportStep(s Step, names notify.Names) {
 		}
 		r.Events.AddSentence(kind, StepReason(s.Kind), refs, s.eventMessage(), "")
 	}
+
 	var groups []string
 	for _, g := range rollout.GetGroups() {
 		groups = append(groups, g.GetGroup())

@@ -9,7 +9,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/tracing"
 )
 
-// Names of spans. Each is explained in docs/reference/telemetry.md.
+// These are the names of the spans. Each is explained in docs/reference/telemetry.md.
 const (
 	SpanPromote = "promote"
 	spanWave    = "wave"
@@ -26,6 +26,7 @@ func TracePromotion(span *tracing.Span, r *catalogv1.Rollout) {
 	span.End()
 }
 
+// describeRollout adds the ID and the refs of a rollout to a span.
 func describeRollout(span *tracing.Span, r *catalogv1.Rollout) {
 	span.Text(tracing.Rollout, r.GetId())
 	var refs []string
@@ -35,24 +36,28 @@ func describeRollout(span *tracing.Span, r *catalogv1.Rollout) {
 	span.Texts(tracing.Refs, refs)
 }
 
-// spanRecorder records waves and rollouts that end in one term of leadership. What ends while there is no root is not
-// recorded, since a span must not be recorded twice.
+// spanRecorder records a span for each wave and each rollout that ends during one term of leadership. Those
+// that end while there is no leader get no span, because a span must never be recorded twice.
 type spanRecorder struct {
 	tracer *tracing.Tracer
-	ended  map[string]*endedParts // by rollout; nil before the first update
+	// ended contains the parts of each rollout that had ended at the last update, by rollout ID. It is nil
+	// before the first update.
+	ended map[string]*endedParts
 }
 
-// endedParts is what has ended of a rollout.
+// endedParts records which waves of a rollout have ended, by index, and whether the rollout itself has.
 type endedParts struct {
 	waves   map[int]bool
 	rollout bool
 }
 
-// update records what has ended since the last update. The first one records nothing.
+// update records spans for the waves and rollouts that have ended since the last update. The first update
+// records none.
 func (s *spanRecorder) update(list []*catalogv1.Rollout) {
 	if s.tracer == nil {
 		return
 	}
+
 	isFirstUpdate := s.ended == nil
 	rollouts := map[string]*endedParts{}
 	for _, r := range list {
@@ -61,6 +66,7 @@ func (s *spanRecorder) update(list []*catalogv1.Rollout) {
 			ended = &endedParts{waves: map[int]bool{}}
 		}
 		rollouts[r.GetId()] = ended
+
 		for i, w := range r.GetWaves() {
 			if w.GetClosed() != nil && !ended.waves[i] {
 				ended.waves[i] = true
@@ -69,6 +75,7 @@ func (s *spanRecorder) update(list []*catalogv1.Rollout) {
 				}
 			}
 		}
+
 		if catalog.Ended(r) && !ended.rollout {
 			ended.rollout = true
 			if !isFirstUpdate {
@@ -79,6 +86,8 @@ func (s *spanRecorder) update(list []*catalogv1.Rollout) {
 	s.ended = rollouts
 }
 
+// start starts a span in the trace of the rollout's promotion. It returns nil, which is a valid span that
+// records nothing, if the promotion has no trace.
 func (s *spanRecorder) start(r *catalogv1.Rollout, name string, from tracing.From) *tracing.Span {
 	if !tracing.Valid(r.GetTraceparent()) {
 		return nil // the agent that started it sent no traces
@@ -105,7 +114,8 @@ func (s *spanRecorder) recordRollout(r *catalogv1.Rollout) {
 	span.EndAt(r.GetEnded().AsTime())
 }
 
-// setOutcome records a phase without its reason, which may have the address of a check with a secret in it.
+// setOutcome records a phase in a span. It leaves out the reason, which may contain a check's address with a
+// secret in it.
 func setOutcome(span *tracing.Span, phase string, failed bool) {
 	span.Text(tracing.Outcome, phase)
 	if failed {

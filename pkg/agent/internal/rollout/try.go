@@ -26,18 +26,21 @@ const (
 	maxConcurrentTries = 8
 )
 
-// TryChecks asks once for all answers that the gates of a plan will judge, and returns a warning for each that can't be
-// judged: an error in a query would otherwise stop the rollout after its first wave, or roll it back. What the conditions
-// decide now says nothing about the release, and is left out.
+// TryChecks runs each check with conditions in a plan once, before a rollout starts. It returns a warning for
+// each check whose conditions can't be evaluated. An error in a query would otherwise stop the rollout after
+// its first wave, or roll it back. Whether the conditions hold is ignored, because that does not depend on the
+// release yet.
 func TryChecks(ctx context.Context, e *env.Env, c config.Rollouts, p *catalogv1.Plan) []string {
 	ctx, cancel := context.WithTimeout(ctx, tryTimeout)
 	defer cancel()
 	client := newMeasureClient(e, c.Checks, c.Logins...)
+
 	var tried []*catalogv1.Check
 	var warnings []string
 	var mu sync.Mutex
 	var tries errgroup.Group
 	tries.SetLimit(maxConcurrentTries)
+
 	for _, w := range p.GetWaves() {
 		for _, g := range slices.Concat(w.GetBefore(), w.GetAfter()) {
 			check := g.GetCheck()
@@ -45,6 +48,7 @@ func TryChecks(ctx context.Context, e *env.Env, c config.Rollouts, p *catalogv1.
 				slices.ContainsFunc(tried, func(c *catalogv1.Check) bool { return proto.Equal(c, check) }) {
 				continue // what a baseline is measured for is tried itself
 			}
+
 			tried = append(tried, check)
 			tries.Go(func() error {
 				if err := tryCheck(ctx, client, check); err != nil {
@@ -56,24 +60,27 @@ func TryChecks(ctx context.Context, e *env.Env, c config.Rollouts, p *catalogv1.
 			})
 		}
 	}
+
 	_ = tries.Wait()
 	slices.Sort(warnings)
 	return warnings
 }
 
-// tryCheck returns why a check can't be judged now. The present answer also stands for the baseline, which it will be if the
-// rollout starts.
+// tryCheck returns an error if the conditions of a check can't be evaluated now. It also uses the current
+// answer as the baseline, which that answer would be if the rollout started now.
 func tryCheck(ctx context.Context, client *http.Client, check *catalogv1.Check) error {
 	result, form, err := fetchValue(ctx, client, check, time.Time{}, tryTimeout)
 	if err != nil {
 		return err
 	}
+
 	if check.GetBaseline() == catalog.BaselineCompare {
 		if _, err := baselineFor(result, check); err != nil {
 			return errors.New(oneLine(err.Error()))
 		}
 		return nil
 	}
+
 	success, failure, err := parseConditions(check, form)
 	if err != nil {
 		return err
