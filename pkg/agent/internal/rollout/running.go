@@ -36,6 +36,9 @@ const firstDeployTime = 20 * time.Minute
 // election on the route to the group, also ends its connection, and that must not fail a good release.
 const reconnectTime = 10 * time.Second
 
+// maxOutageGap is the longest time between two observations of an unreachable group that still belong to one outage.
+const maxOutageGap = time.Minute
+
 var (
 	errNoReporter  = errors.New(reasons.NoReporter.Text)
 	errUnreachable = errors.New(reasons.GroupUnreachable().Text)
@@ -52,7 +55,9 @@ func isAskedAfterRollback(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, now t
 
 // addRunning extends the observation of a group, which so far covers only its tags. It adds whether the group
 // is reachable, and how the release runs in its clusters.
-func (c *Controller) addRunning(o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) {
+func (c *Controller) addRunning(
+	o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup,
+) {
 	if o.snap.Level() < feature.Clusters || g.GetAttempts() == 0 {
 		return
 	}
@@ -107,8 +112,10 @@ func (c *Controller) addRunning(o *observer, r *catalogv1.Rollout, g *catalogv1.
 func (c *Controller) askRunning(
 	o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, subjects []subject,
 ) (state *catalogv1.Running, healthy []uint32, err error) {
-	switch contact := c.contactWithGrace(o, g.GetGroup()); {
-	case o.groups[g.GetGroup()] == nil && r.GetUndone() != nil: // a person has removed it
+	contact := c.contactWithGrace(o, g.GetGroup())
+	switch {
+	case o.groups[g.GetGroup()] == nil && r.GetUndone() != nil:
+		// A person has removed the group.
 		return nil, nil, nil
 	case contact == catalogv1.Contact_CONTACT_LOST:
 		return nil, nil, errUnreachable
@@ -117,8 +124,10 @@ func (c *Controller) askRunning(
 	case !o.hasClusters(g.GetGroup()):
 		return nil, nil, errNoReporter
 	}
-	q := runningQuery{subjects, longWait}
-	isAdvancing := slices.Contains([]string{catalog.RolloutStaging, catalog.RolloutRunning, catalog.RolloutSoaking}, r.GetPhase())
+
+	q := runningQuery{subjects: subjects, wait: longWait}
+	advancingPhases := []string{catalog.RolloutStaging, catalog.RolloutRunning, catalog.RolloutSoaking}
+	isAdvancing := slices.Contains(advancingPhases, r.GetPhase())
 	if isAdvancing && running.AwaitsHealth(r, g) && g.GetWave() == r.GetWave() {
 		q.wait = shortWait
 	}
@@ -152,7 +161,8 @@ func withOthers(g *catalogv1.RolloutGroup, changed, others *catalogv1.Running) *
 
 	others = proto.CloneOf(others)
 	others.LastLoss = nil
-	hasVerdict := g.GetPhase() == catalog.GroupSucceeded || g.GetPhase() == catalog.GroupFailed || g.GetSoaked() != nil
+	hasVerdict := g.GetPhase() == catalog.GroupSucceeded || g.GetPhase() == catalog.GroupFailed ||
+		g.GetSoaked() != nil
 	if others.State == running.Failing && !hasVerdict {
 		others.State = running.Starting
 	}
@@ -173,11 +183,14 @@ func (o *observer) awaitedState(
 		return unknownState(stored, err)
 	case state != nil && state.State != running.Unused:
 		return state
-	case !running.SoaksByGroup(r, g): // older members of headquarters know no unused groups
+	case !running.SoaksByGroup(r, g):
+		// Older members of headquarters do not support the state "unused".
 		return missing
 	case state != nil:
 		return state
-	case stored.GetCluster() != "": // a script does not see a container that is removed when it crashes
+	case stored.GetCluster() != "":
+		// A cluster has reported the release before. A reporting script does not see a container that was removed
+		// when it crashed.
 		missing.Cluster = stored.GetCluster()
 		return missing
 	case o.mayYetDeploy(r, g, changed):
@@ -193,7 +206,9 @@ func (o *observer) mayYetDeploy(r *catalogv1.Rollout, g *catalogv1.RolloutGroup,
 	if deadline := r.GetPlan().GetWaves()[g.GetWave()].GetDeadline().AsDuration(); deadline > 0 {
 		limit = min(limit, deadline/2)
 	}
-	isFirst := !slices.ContainsFunc(changed, func(s subject) bool { return s.replaced != "" && s.replaced != s.digest })
+
+	replacesImage := func(s subject) bool { return s.replaced != "" && s.replaced != s.digest }
+	isFirst := !slices.ContainsFunc(changed, replacesImage)
 	return isFirst && o.believed.Sub(g.GetReleased().AsTime()).Abs() < limit
 }
 
@@ -241,7 +256,8 @@ func (o *observer) sanitizeRunning(r *catalogv1.Running) *catalogv1.Running {
 // applyHealth corrects the observed state of a group whose tags have moved, so that it counts as delivered
 // only if the release is healthy there. askErr is the error of askRunning.
 func applyHealth(g *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup, askErr error) {
-	moved := observed.GetState() == catalog.ObservedDelivered || len(observed.GetSites()) > 0 || len(g.GetReceipts()) > 0
+	moved := observed.GetState() == catalog.ObservedDelivered || len(observed.GetSites()) > 0 ||
+		len(g.GetReceipts()) > 0
 	health := observed.GetRunning().GetState()
 	staysOffline := g.GetPhase() == catalog.GroupOffline && errors.Is(askErr, errNotAnswered)
 	if !moved || running.IsDone(health) || observed.GetState() == catalog.ObservedFailed {
@@ -272,7 +288,8 @@ func (c *Controller) contactWithGrace(o *observer, group string) catalogv1.Conta
 	}
 
 	current := c.outages[group]
-	if o.monotonic.Sub(current.last) > time.Minute { // nobody has looked meanwhile
+	if o.monotonic.Sub(current.last) > maxOutageGap {
+		// The group was not observed recently, so a new outage begins.
 		current.first = o.monotonic
 	}
 	current.last = o.monotonic
@@ -290,7 +307,8 @@ func (c *Controller) contactWithGrace(o *observer, group string) catalogv1.Conta
 func (o *observer) contact(group string) catalogv1.Contact {
 	contact := catalogv1.Contact_CONTACT_LOST
 	for _, h := range o.sites[group] {
-		switch state := states.OfSite(h); {
+		state := states.OfSite(h)
+		switch {
 		case state == states.Unreachable:
 		case state == states.SiteUnknown, h.GetStarting():
 			contact = catalogv1.Contact_CONTACT_UNKNOWN

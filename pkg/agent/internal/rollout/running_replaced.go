@@ -36,7 +36,12 @@ func (p *promotedTags) related(snap *catalog.Snapshot, r *catalogv1.Rollout, it 
 	key := itemKey{r.GetId(), it.GetRepository(), it.GetTag()}
 	if _, known := p.items[key]; !known {
 		earlier := promotedBefore(snap, r.GetStarted().AsTime(), it)
-		p.items[key] = relatedReleases{earlier, concurrentDigests(snap, r, it), strings.Join(unfinishedBefore(snap, r, it, earlier), " ")}
+		unfinished := unfinishedBefore(snap, r, it, earlier)
+		p.items[key] = relatedReleases{
+			earlier:    earlier,
+			concurrent: concurrentDigests(snap, r, it),
+			unfinished: strings.Join(unfinished, " "),
+		}
 	}
 	return p.items[key]
 }
@@ -55,7 +60,8 @@ func (s relatedReleases) replacedIn(group string) string {
 // its rollout started now. That digest is empty for a first release.
 func Replaced(snap *catalog.Snapshot, now time.Time, it *catalogv1.RolloutItem) func(group string) string {
 	own, _ := snap.Get(catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
-	return relatedReleases{earlier: append([]*catalogv1.Record{own}, promotedBefore(snap, now, it)...)}.replacedIn
+	earlier := append([]*catalogv1.Record{own}, promotedBefore(snap, now, it)...)
+	return relatedReleases{earlier: earlier}.replacedIn
 }
 
 // promotedBefore returns the records of the other tags in an item's repository that were promoted before
@@ -87,19 +93,27 @@ func comparePredecessors(tag, a, b string) int {
 		}
 		return ""
 	}
-	return cmp.Or(commonPrefixParts(b, tag)-commonPrefixParts(a, tag), tagorder.Compare(lowerVersion(b), lowerVersion(a)))
+
+	byPrefix := commonPrefixParts(b, tag) - commonPrefixParts(a, tag)
+	byVersion := tagorder.Compare(lowerVersion(b), lowerVersion(a))
+	return cmp.Or(byPrefix, byVersion)
 }
 
 // unfinishedBefore returns the digests that workloads may still run because the rollouts before r did not
 // succeed. These are the images of all rollouts of the item's tag since the last successful one, and the
 // images that they replaced. If the tag is new, the rollouts of its likely predecessors in earlier are
 // searched, too.
-func unfinishedBefore(snap *catalog.Snapshot, r *catalogv1.Rollout, it *catalogv1.RolloutItem, earlier []*catalogv1.Record) []string {
+func unfinishedBefore(
+	snap *catalog.Snapshot, r *catalogv1.Rollout, it *catalogv1.RolloutItem, earlier []*catalogv1.Record,
+) []string {
 	digests, _ := attemptsBefore(snap, r, it.GetRepository(), it.GetTag())
-	if item := slices.Index(r.GetItems(), it); item < 0 || previousImage(r, item) != "" {
+	item := slices.Index(r.GetItems(), it)
+	if item < 0 || previousImage(r, item) != "" {
 		return digests
 	}
-	for _, rec := range earlier { // the tag is new
+
+	// The tag is new. Follow its predecessors back to the first one whose rollout did not fail.
+	for _, rec := range earlier {
 		attempts, hasSucceeded := attemptsBefore(snap, r, rec.GetRepository(), rec.GetTag())
 		digests = append(digests, attempts...)
 		if hasSucceeded || len(attempts) == 0 {
@@ -112,13 +126,16 @@ func unfinishedBefore(snap *catalog.Snapshot, r *catalogv1.Rollout, it *catalogv
 // attemptsBefore returns the images of the unsuccessful rollouts of a tag that started before r, and the
 // images that they replaced. It goes back to the last successful rollout of the tag, and hasSucceeded reports
 // whether there is one.
-func attemptsBefore(snap *catalog.Snapshot, r *catalogv1.Rollout, repository, tag string) (digests []string, hasSucceeded bool) {
+func attemptsBefore(
+	snap *catalog.Snapshot, r *catalogv1.Rollout, repository, tag string,
+) (digests []string, hasSucceeded bool) {
 	newestFirst := func(a, b *catalogv1.Rollout) int { return b.GetStarted().AsTime().Compare(a.GetStarted().AsTime()) }
 	hasTag := func(x *catalogv1.RolloutItem) bool { return x.GetRepository() == repository && x.GetTag() == tag }
 
 	for _, other := range slices.SortedFunc(slices.Values(snap.Rollouts()), newestFirst) {
 		item := slices.IndexFunc(other.GetItems(), hasTag)
-		if item < 0 || newestFirst(r, other) >= 0 {
+		startedBefore := newestFirst(r, other) < 0
+		if item < 0 || !startedBefore {
 			continue
 		}
 		if other.GetPhase() == catalog.RolloutSucceeded {

@@ -16,7 +16,9 @@ import (
 //
 // It returns the time since the last proposal that may be counted, and which groups have confirmed. Call it
 // before the groups are observed, so that the observation contains their answers.
-func (c *Controller) confirmSoaks(p *progress, r *catalogv1.Rollout, now time.Time) (elapsed time.Duration, confirmed map[string]bool) {
+func (c *Controller) confirmSoaks(
+	p *progress, r *catalogv1.Rollout, now time.Time,
+) (elapsed time.Duration, confirmed map[string]bool) {
 	elapsed = now.Sub(p.proposedAt)
 	confirmed = map[string]bool{}
 	endedAt := p.soakEndedAt
@@ -31,7 +33,8 @@ func (c *Controller) confirmSoaks(p *progress, r *catalogv1.Rollout, now time.Ti
 
 		p.soakEndedAt[group] = cmp.Or(endedAt[group], now)
 		confirmed[group] = c.running.confirm(group, p.soakEndedAt[group])
-		if !confirmed[group] && !running.SoaksByGroup(r, g) { // the wave has one soak, whose last moment must not count yet
+		if !confirmed[group] && !running.SoaksByGroup(r, g) {
+			// The whole wave has a single soak. Count slightly less time than is left, so that it does not end yet.
 			elapsed = left - time.Nanosecond
 		}
 	}
@@ -41,8 +44,11 @@ func (c *Controller) confirmSoaks(p *progress, r *catalogv1.Rollout, now time.Ti
 // isSoakingHealthy reports whether a group is healthy, its wave awaits that health, and time currently counts
 // toward its soak.
 func isSoakingHealthy(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
-	isOpen := g.GetWave() == r.GetWave() && !catalog.Ended(r) && r.GetUndone() == nil && r.GetPhase() != catalog.RolloutPaused
-	if !isOpen || !running.AwaitsHealth(r, g) || g.GetRunning().GetState() != running.Healthy {
+	isAdvancing := !catalog.Ended(r) && r.GetUndone() == nil && r.GetPhase() != catalog.RolloutPaused
+	if !isAdvancing || g.GetWave() != r.GetWave() {
+		return false
+	}
+	if !running.AwaitsHealth(r, g) || g.GetRunning().GetState() != running.Healthy {
 		return false
 	}
 

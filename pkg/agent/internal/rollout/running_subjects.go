@@ -13,7 +13,9 @@ import (
 // release changes in the group, and others are the images of the release that the group already had. Pods that
 // run the other images do not prove that the release is deployed. If the group had the whole release before,
 // all items count as changed.
-func (c *Controller) subjects(o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup) (changed, others []subject) {
+func (c *Controller) subjects(
+	o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup,
+) (changed, others []subject) {
 	rolledBack := r.GetUndone() != nil
 	subjectOf := func(it *catalogv1.RolloutItem) subject {
 		ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
@@ -35,7 +37,11 @@ func (c *Controller) subjects(o *observer, r *catalogv1.Rollout, g *catalogv1.Ro
 		}
 
 		before := g.GetBefore()[i]
-		hadImage := before == s.digest || before == "" && c.promoted.isServedUnderOtherTag(o.snap, r, g.GetGroup(), s)
+		hadImage := before == s.digest
+		if before == "" && !hadImage {
+			hadImage = c.promoted.isServedUnderOtherTag(o.snap, r, g.GetGroup(), s)
+		}
+
 		s.item = i
 		s.releasedRevision = g.GetReleasedRevision()
 		s.replaced = before
@@ -43,8 +49,10 @@ func (c *Controller) subjects(o *observer, r *catalogv1.Rollout, g *catalogv1.Ro
 		s.concurrent = related.concurrent
 		switch before {
 		case "":
+			// The tag is new in this group.
 			s.replaced = related.replacedIn(g.GetGroup())
-		case s.digest: // an earlier attempt has moved the tag, but perhaps not all workloads
+		case s.digest:
+			// An earlier rollout has moved the tag, but perhaps not all workloads.
 			s.replaced = cmp.Or(previousImage(r, i), related.replacedIn(g.GetGroup()))
 		}
 		if s.replaced != "" {
@@ -69,8 +77,12 @@ func (c *Controller) subjects(o *observer, r *catalogv1.Rollout, g *catalogv1.Ro
 	// Add the refs that were promoted together with the items, but that all groups already had.
 	for _, it := range r.GetUnchanged() {
 		s := subjectOf(it)
-		s.releasedRevision, s.replaced, s.concurrent = g.GetReleasedRevision(), s.digest, c.promoted.related(o.snap, r, it).concurrent
-		rec, _ := o.snap.Get(s.ref) // the rollout does not hold it, so it may have moved
+		s.releasedRevision = g.GetReleasedRevision()
+		s.replaced = s.digest
+		s.concurrent = c.promoted.related(o.snap, r, it).concurrent
+
+		// The rollout does not control this ref, so its tag may have moved since.
+		rec, _ := o.snap.Get(s.ref)
 		if o.canPull(g.GetGroup(), s.ref) && catalog.ShownBy(rec, g.GetGroup()) == s.digest {
 			others = append(others, s)
 		}
@@ -82,7 +94,8 @@ func (c *Controller) subjects(o *observer, r *catalogv1.Rollout, g *catalogv1.Ro
 // item's own digest. It returns "" if there is none.
 func previousImage(r *catalogv1.Rollout, item int) string {
 	for _, g := range slices.Backward(r.GetGroups()) {
-		if before := g.GetBefore()[item]; before != "" && before != r.GetItems()[item].GetTarget().GetDigest() {
+		before := g.GetBefore()[item]
+		if before != "" && before != r.GetItems()[item].GetTarget().GetDigest() {
 			return before
 		}
 	}

@@ -38,15 +38,21 @@ var errNotAnswered = errors.New(reasons.NotAnswered.Text)
 // subject is an image about which a group's clusters are asked. It is a form of adminv1.RunningSubject that
 // can be compared, and used as a map key.
 type subject struct {
-	ref              catalog.Ref
-	digest           string
-	sourceTag        string
-	rolledBack       bool
-	onDemand         bool // the group leaves the ref out, so it need not deploy it
-	item             int  // the index in its rollout, or -1 for an unchanged ref
+	ref    catalog.Ref
+	digest string
+	// sourceTag is the tag from which the image was promoted.
+	sourceTag string
+	// rolledBack is true if the image should no longer run.
+	rolledBack bool
+	// onDemand is true if the group's subscription leaves out the ref, so that the group need not deploy it.
+	onDemand bool
+	// item is the index of the item in its rollout, or -1 for an unchanged ref.
+	item int
+	// releasedRevision is the first revision of the catalog that gave the group the image.
 	releasedRevision uint64
-	replaced         string
-	// unfinished and concurrent are those of surroundings.
+	// replaced is the digest of the image that this one replaces. It is empty for a first release.
+	replaced string
+	// unfinished and concurrent are lists of digests, as in relatedReleases.
 	unfinished, concurrent string
 }
 
@@ -105,7 +111,7 @@ func newRunningWatch(ask func(context.Context, *adminv1.RunningRequest) (*adminv
 func (w *runningWatch) get(group string, q runningQuery) (worst *catalogv1.Running, healthy []uint32, err error) {
 	all := q
 	if earlier, ok := w.wanted[group]; ok {
-		all = runningQuery{slices.Concat(earlier.subjects, q.subjects), min(earlier.wait, q.wait)}
+		all = runningQuery{subjects: slices.Concat(earlier.subjects, q.subjects), wait: min(earlier.wait, q.wait)}
 	}
 	if len(all.subjects) > clusters.MaxSubjects {
 		return nil, nil, errors.New(reasons.TooManyImages.Text)
@@ -169,7 +175,7 @@ func (w *runningWatch) commit(ctx context.Context) {
 		}
 		q := w.wanted[group]
 		queryCtx, cancel := context.WithCancel(ctx)
-		w.open[group] = openQuery{q, time.Now(), cancel}
+		w.open[group] = openQuery{runningQuery: q, opened: time.Now(), cancel: cancel}
 		w.pollers.Go(func() { w.poll(queryCtx, group, q) })
 	}
 	clear(w.wanted)
@@ -179,7 +185,8 @@ func (w *runningWatch) commit(ctx context.Context) {
 func (w *runningWatch) poll(ctx context.Context, group string, q runningQuery) {
 	var last *adminv1.RunningAnswer
 	opened := time.Now()
-	for pause := minAskPause; ; {
+	pause := minAskPause
+	for {
 		var err error
 		last, err = w.askOnce(ctx, group, q, last)
 		answer := groupAnswer{running: map[subject]*catalogv1.Running{}, err: err, queryOpenedAt: opened}

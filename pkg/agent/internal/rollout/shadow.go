@@ -86,11 +86,15 @@ func (o *observer) observeShadowGroup(r *catalogv1.Rollout, g *catalogv1.Rollout
 			}
 
 			verdict := o.verdict(site, ref)
-			switch state, reason := o.refState(r, g, site, ref, verdict); {
-			case verdict.IsTagCorrect() && (o.missingReceipt == nil || g.GetGroup() == o.ownGroup): // a site signs only what it did itself
+			state, reason := o.refState(r, g, site, ref, verdict)
+			// A site signs receipts only for what it did itself, so it can't provide one here.
+			needsReceipt := o.missingReceipt != nil && g.GetGroup() != o.ownGroup
+			isUntried := state == catalog.ObservedPending && verdict.Pending.GetAttempts() == 0
+			switch {
+			case verdict.IsTagCorrect() && !needsReceipt:
 				continue
-			case state == catalog.ObservedPending && verdict.Pending.GetAttempts() == 0 && states.OfSite(site) != states.Unreachable:
-				// It will compare the tag.
+			case isUntried && states.OfSite(site) != states.Unreachable:
+				// The site has yet to compare the tag.
 				setState(out, state, reason)
 			default:
 				lacksRelease = true
@@ -106,7 +110,8 @@ func (o *observer) observeShadowGroup(r *catalogv1.Rollout, g *catalogv1.Rollout
 	if lacksRelease {
 		setState(out, catalog.ObservedPending, inShadowMode)
 		out.Obstacle = catalogv1.Obstacle_OBSTACLE_SHADOW
-		if catalog.Ended(r) || catalog.IsCanary(r, g) { // then it is not skipped, or not yet
+		if catalog.Ended(r) || catalog.IsCanary(r, g) {
+			// The group can't be skipped, or not yet.
 			out.State = catalog.ObservedOffline
 		}
 	}
@@ -116,12 +121,16 @@ func (o *observer) observeShadowGroup(r *catalogv1.Rollout, g *catalogv1.Rollout
 // skipShadowGroups skips the groups that don't get the release because their sites are in shadow mode.
 // observed has the same order as the rollout's groups. It reports whether it changed the rollout, which must
 // then be observed again.
-func (c *Controller) skipShadowGroups(ctx context.Context, r *catalogv1.Rollout, observed []*catalogv1.ObservedGroup) (changed bool) {
+func (c *Controller) skipShadowGroups(
+	ctx context.Context, r *catalogv1.Rollout, observed []*catalogv1.ObservedGroup,
+) (changed bool) {
 	if catalog.Ended(r) {
 		return false
 	}
+
+	releasedPhases := []string{catalog.GroupRunning, catalog.GroupRollingBack, catalog.GroupOffline}
 	for i, g := range r.GetGroups() {
-		released := slices.Contains([]string{catalog.GroupRunning, catalog.GroupRollingBack, catalog.GroupOffline}, g.GetPhase())
+		released := slices.Contains(releasedPhases, g.GetPhase())
 		if observed[i].GetObstacle() != catalogv1.Obstacle_OBSTACLE_SHADOW || !released || catalog.IsCanary(r, g) {
 			continue
 		}
@@ -133,7 +142,7 @@ func (c *Controller) skipShadowGroups(ctx context.Context, r *catalogv1.Rollout,
 			Reason: inShadowMode.Text,
 		}}})
 		if err != nil {
-			return changed // the next observation tries it again
+			return changed // The next observation tries again.
 		}
 		changed = true
 	}

@@ -62,7 +62,7 @@ func (s *signaturePublisher) imageDigests(image *catalogv1.Descriptor) []string 
 	list := []string{image.GetDigest()}
 	m, err := s.manifest(image.GetDigest())
 	if err != nil {
-		return list // it is read again
+		return list // The result is not cached, so the next call tries to read the manifest again.
 	}
 	if p, err := registry.ParseManifest(registry.Manifest(m)); err == nil {
 		for _, c := range p.Children {
@@ -88,7 +88,9 @@ func (s *signaturePublisher) signableDigests(
 	for _, referrer := range referrers {
 		list = append(list, referrer.GetDigest())
 	}
-	for i := 0; i < len(list); i++ { // the list grows
+
+	// The list grows while it is read, since each signature that is found can be signed in turn.
+	for i := 0; i < len(list); i++ {
 		for _, rec := range signatureRecords(snap, repo, list[i]) {
 			if digest := catalog.ShownBy(rec, s.ownGroup); digest != "" && !slices.Contains(list, digest) {
 				list = append(list, digest)
@@ -155,13 +157,14 @@ func (s *signaturePublisher) publish(ctx context.Context, snap *catalog.Snapshot
 	pending, searched := s.findMissing(snap)
 	isComplete := true
 	for _, p := range pending {
-		err := s.propose(ctx, p.publisher, &catalogv1.Change{Kind: &catalogv1.Change_Publish{Publish: p.Publish}})
+		change := &catalogv1.Change{Kind: &catalogv1.Change_Publish{Publish: p.Publish}}
+		err := s.propose(ctx, p.publisher, change)
 		refusal := new(catalog.Refusal)
 		switch {
 		case err == nil:
 			changed = true
 		case !errors.As(err, &refusal), errors.Is(err, catalog.ErrConflict):
-			isComplete = false // it is tried again
+			isComplete = false // The next call tries again.
 		default:
 			s.logger.Warn("the catalog refused the signature of a release", "ref", p.GetRepository()+":"+p.GetTag(),
 				"error", err)
@@ -181,14 +184,19 @@ func publisher(p desired.Promotion) string { return catalog.RolloutPublisher(p.R
 // findMissing returns the Publish changes for the signatures that are missing, and the new value for
 // s.searched. It searches for all existing signatures of each new promotion. For the other promotions, it
 // examines only the records that have changed since the last pass.
-func (s *signaturePublisher) findMissing(snap *catalog.Snapshot) (pending []pendingPublish, searched map[desired.PromotionKey]bool) {
+func (s *signaturePublisher) findMissing(
+	snap *catalog.Snapshot,
+) (pending []pendingPublish, searched map[desired.PromotionKey]bool) {
+	// add appends a change to the result, unless it is nil or its ref already has a change.
 	added := map[catalog.Ref]bool{}
 	add := func(p *catalogv1.Publish, by string) {
-		if ref := (catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}); p != nil && !added[ref] {
+		ref := catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}
+		if p != nil && !added[ref] {
 			pending = append(pending, pendingPublish{p, by})
 			added[ref] = true
 		}
 	}
+	// copySignatures adds the changes that copy the signature tags of some digests to a promotion's destination.
 	copySignatures := func(p desired.Promotion, signed []string) {
 		for _, digest := range signed {
 			for _, rec := range signatureRecords(snap, p.From.Repository, digest) {
@@ -212,7 +220,8 @@ func (s *signaturePublisher) findMissing(snap *catalog.Snapshot) (pending []pend
 	byRef := map[catalog.Ref][]desired.Promotion{}
 	for _, p := range s.promotions.Of(snap, changed) {
 		searched[p.Key()] = true
-		byRef[p.From], byRef[p.To] = append(byRef[p.From], p), append(byRef[p.To], p)
+		byRef[p.From] = append(byRef[p.From], p)
+		byRef[p.To] = append(byRef[p.To], p)
 		if s.searched[p.Key()] && !signed[p.From.Repository] {
 			continue
 		}
@@ -234,7 +243,8 @@ func (s *signaturePublisher) findMissing(snap *catalog.Snapshot) (pending []pend
 		// The record is the source or the destination of a promotion.
 		for _, p := range byRef[ref] {
 			add(s.referrersPublish(snap, p), publisher(p))
-			if ref == p.From { // a signature may have been published before the referrer that it signs
+			if ref == p.From {
+				// A signature may have been published before the referrer that it signs.
 				copySignatures(p, s.signableDigests(snap, ref.Repository, p.Target, sourceReferrers(snap, p)))
 			}
 		}
@@ -243,11 +253,15 @@ func (s *signaturePublisher) findMissing(snap *catalog.Snapshot) (pending []pend
 		for _, p := range byDigest[digest] {
 			if s.searched[p.Key()] && p.From.Repository == ref.Repository {
 				add(s.signatureTagPublish(snap, rec, p), publisher(p))
-				copySignatures(p, s.signableDigests(snap, ref.Repository, rec.GetTarget(), rec.GetReferrers())) // may have been published before it
+				// A signature of this signature may have been published before it.
+				copySignatures(p, s.signableDigests(snap, ref.Repository, rec.GetTarget(), rec.GetReferrers()))
 			}
 		}
-		if digest != "" && snap.ActiveRollout(ref) == nil && catalog.TagDigest(rec) != catalog.ShownBy(rec, s.ownGroup) {
-			add(s.publishOf(rec, rec, ref), rec.GetPublishedBy()) // pushed before feature level 3
+
+		// The record is a signature that only headquarters has, because it was pushed before feature level 3.
+		isIdleSignature := digest != "" && snap.ActiveRollout(ref) == nil
+		if isIdleSignature && catalog.TagDigest(rec) != catalog.ShownBy(rec, s.ownGroup) {
+			add(s.publishOf(rec, rec, ref), rec.GetPublishedBy())
 		}
 	}
 	return pending, searched
@@ -265,9 +279,11 @@ func (s *signaturePublisher) changedRepositories(snap *catalog.Snapshot) (change
 		}
 		return changed, newlySigned
 	}
+
 	for rec := range snap.Since(s.processedRevision) {
-		changed[rec.GetRepository()] = true
-		newlySigned[rec.GetRepository()] = newlySigned[rec.GetRepository()] || catalog.SignedDigest(rec.GetTag()) != ""
+		repo := rec.GetRepository()
+		changed[repo] = true
+		newlySigned[repo] = newlySigned[repo] || catalog.SignedDigest(rec.GetTag()) != ""
 	}
 	return changed, newlySigned
 }
@@ -275,7 +291,9 @@ func (s *signaturePublisher) changedRepositories(snap *catalog.Snapshot) (change
 // changedRecords yields the records that have changed since the last pass. In the first pass, it yields only
 // the records that can matter: those of the promotions in refs, and the marked ones, which include all records
 // with releases. Decoding all records would delay the rollouts for seconds after each election.
-func (s *signaturePublisher) changedRecords(snap *catalog.Snapshot, refs map[catalog.Ref][]desired.Promotion) iter.Seq[*catalogv1.Record] {
+func (s *signaturePublisher) changedRecords(
+	snap *catalog.Snapshot, refs map[catalog.Ref][]desired.Promotion,
+) iter.Seq[*catalogv1.Record] {
 	if s.processedRevision > 0 {
 		return snap.Since(s.processedRevision)
 	}
@@ -293,17 +311,22 @@ func (s *signaturePublisher) changedRecords(snap *catalog.Snapshot, refs map[cat
 // signatureTagPublish returns the change that publishes the signature tag of rec in the repository to which p
 // has promoted the image. It returns nil if that repository already has the signature, if the tag was deleted
 // there, or if the tag points there to another signature that did not come from the source.
-func (s *signaturePublisher) signatureTagPublish(snap *catalog.Snapshot, rec *catalogv1.Record, p desired.Promotion) *catalogv1.Publish {
+func (s *signaturePublisher) signatureTagPublish(
+	snap *catalog.Snapshot, rec *catalogv1.Record, p desired.Promotion,
+) *catalogv1.Publish {
 	to := catalog.Ref{Repository: p.To.Repository, Tag: rec.GetTag()}
 	existing, _ := snap.Get(to)
 	from := catalog.Project(rec, s.ownGroup)
 	served := catalog.ShownBy(existing, s.ownGroup)
+
+	deletedSincePromotion := existing != nil && served == "" && existing.GetPublishedAt().AsTime().After(p.Started)
+	// After an old promotion, the tombstone of such a deletion may have been pruned.
+	mayBePruned := existing == nil && p.Archived && rec.GetRevision() <= snap.Pruned()
 	switch {
 	case from.GetDeleted(), served == from.GetTarget().GetDigest():
 		return nil
-	case existing != nil && served == "" && existing.GetPublishedAt().AsTime().After(p.Started),
-		existing == nil && p.Archived && rec.GetRevision() <= snap.Pruned(): // no record says so any more
-		return nil // it was deleted there since
+	case deletedSincePromotion, mayBePruned:
+		return nil
 	case served != "" && !slices.Contains(from.GetHistory(), served):
 		return nil
 	}
@@ -340,10 +363,11 @@ func (s *signaturePublisher) referrersPublish(snap *catalog.Snapshot, p desired.
 	}
 
 	present := catalog.Project(destination, s.ownGroup).GetReferrers()
+	isMissing := func(d *catalogv1.Descriptor) bool {
+		return !slices.ContainsFunc(present, func(h *catalogv1.Descriptor) bool { return h.GetDigest() == d.GetDigest() })
+	}
 	for _, t := range catalog.Content(source) {
-		if t.Descriptor.GetDigest() != digest || !slices.ContainsFunc(t.Referrers, func(d *catalogv1.Descriptor) bool {
-			return !slices.ContainsFunc(present, func(h *catalogv1.Descriptor) bool { return h.GetDigest() == d.GetDigest() })
-		}) {
+		if t.Descriptor.GetDigest() != digest || !slices.ContainsFunc(t.Referrers, isMissing) {
 			continue
 		}
 		return &catalogv1.Publish{

@@ -80,7 +80,8 @@ func endedSince(snap *catalog.Snapshot, since time.Time) (out []*catalogv1.Rollo
 		if !a.GetEnded().AsTime().After(since) {
 			break
 		}
-		if r, err := catalog.Unarchive(a); err == nil { // else fanoutctl rollout list --all reports it
+		// An archive that can't be read is skipped. "fanoutctl rollout list --all" reports it.
+		if r, err := catalog.Unarchive(a); err == nil {
 			out = append(out, r)
 		}
 	}
@@ -99,7 +100,8 @@ func (f *StepFinder) updateRollout(snap *catalog.Snapshot, r *catalogv1.Rollout)
 	for i, id := range stepIDs(r) {
 		s := r.GetSteps()[i]
 		at := s.GetAt().AsTime()
-		if at.Before(cursor.at) || at.Equal(cursor.at) && cursor.reported[id] {
+		alreadyReported := at.Equal(cursor.at) && cursor.reported[id]
+		if at.Before(cursor.at) || alreadyReported {
 			continue
 		}
 
@@ -108,7 +110,13 @@ func (f *StepFinder) updateRollout(snap *catalog.Snapshot, r *catalogv1.Rollout)
 			cursor.reported = map[string]bool{}
 		}
 		cursor.reported[id] = true
-		f.report(Step{Id: id, Kind: stepKind(s), rollout: WithKept(snap, r), step: s, inThisTerm: at.After(f.began)})
+		f.report(Step{
+			Id:         id,
+			Kind:       stepKind(s),
+			rollout:    WithKept(snap, r),
+			step:       s,
+			inThisTerm: at.After(f.began),
+		})
 	}
 }
 
@@ -234,8 +242,9 @@ func (r *Runner) reportStep(s Step, names notify.Names) {
 		items = rollout.GetUnchanged()
 	}
 	for _, it := range items {
-		refs = append(refs, it.GetRepository()+":"+it.GetTag())
-		data.Refs = append(data.Refs, itemRef{it.GetRepository() + ":" + it.GetTag(), it.GetTarget().GetDigest()})
+		ref := it.GetRepository() + ":" + it.GetTag()
+		refs = append(refs, ref)
+		data.Refs = append(data.Refs, itemRef{Ref: ref, Digest: it.GetTarget().GetDigest()})
 	}
 
 	if s.inThisTerm {

@@ -90,7 +90,7 @@ func (s *spanRecorder) update(list []*catalogv1.Rollout) {
 // records nothing, if the promotion has no trace.
 func (s *spanRecorder) start(r *catalogv1.Rollout, name string, from tracing.From) *tracing.Span {
 	if !tracing.Valid(r.GetTraceparent()) {
-		return nil // the agent that started it sent no traces
+		return nil // The agent that started the rollout sent no traces.
 	}
 	from.Parent = r.GetTraceparent()
 	_, span := s.tracer.StartFrom(context.Background(), name, from)

@@ -21,8 +21,9 @@ import (
 )
 
 const (
-	// tryTimeout bounds the time for all checks that are tried before a rollout, and maxConcurrentTries their number at once.
-	tryTimeout         = 5 * time.Second
+	// tryTimeout limits the total time for trying the checks of a plan.
+	tryTimeout = 5 * time.Second
+	// maxConcurrentTries is the maximum number of checks that are tried at the same time.
 	maxConcurrentTries = 8
 )
 
@@ -44,9 +45,12 @@ func TryChecks(ctx context.Context, e *env.Env, c config.Rollouts, p *catalogv1.
 	for _, w := range p.GetWaves() {
 		for _, g := range slices.Concat(w.GetBefore(), w.GetAfter()) {
 			check := g.GetCheck()
-			if !catalog.Conditional(check) || check.GetBaseline() == catalog.BaselineMeasure ||
-				slices.ContainsFunc(tried, func(c *catalogv1.Check) bool { return proto.Equal(c, check) }) {
-				continue // what a baseline is measured for is tried itself
+			// A check that measures a baseline is skipped, since the checks that compare with it fetch the same address.
+			if !catalog.Conditional(check) || check.GetBaseline() == catalog.BaselineMeasure {
+				continue
+			}
+			if slices.ContainsFunc(tried, func(c *catalogv1.Check) bool { return proto.Equal(c, check) }) {
+				continue
 			}
 
 			tried = append(tried, check)
@@ -54,7 +58,8 @@ func TryChecks(ctx context.Context, e *env.Env, c config.Rollouts, p *catalogv1.
 				if err := tryCheck(ctx, client, check); err != nil {
 					mu.Lock()
 					defer mu.Unlock()
-					warnings = append(warnings, fmt.Sprintf("the gate of wave %s can't judge %s now: %v", w.GetName(), check.GetUrl(), err))
+					warnings = append(warnings,
+						fmt.Sprintf("the gate of wave %s can't judge %s now: %v", w.GetName(), check.GetUrl(), err))
 				}
 				return nil
 			})
