@@ -133,7 +133,7 @@ func (s *childSender) checkGrants() error {
 // is nil if the parent has sent no table yet. It is called for every heartbeat, so a group whose feature level
 // is too low stores the table as soon as its last old member is upgraded.
 func (a *attachClient) storeAccess(ctx context.Context, welcome *treev1.Welcome, received *catalogv1.Access) error {
-	node := a.l.node
+	node := a.leader.node
 	snap := node.Catalog()
 
 	a.mu.Lock()
@@ -175,7 +175,7 @@ func (a *attachClient) storeAccess(ctx context.Context, welcome *treev1.Welcome,
 	}
 
 	change := &catalogv1.Change{Kind: &catalogv1.Change_SetAccess{SetAccess: &catalogv1.SetAccess{Access: received}}}
-	results, err := a.l.propose(ctx, leaderActor, []*catalogv1.Change{change})
+	results, err := a.leader.propose(ctx, leaderActor, []*catalogv1.Change{change})
 	if err != nil {
 		return fmt.Errorf("storing who may do what: %w", err)
 	}
@@ -184,5 +184,5 @@ func (a *attachClient) storeAccess(ctx context.Context, welcome *treev1.Welcome,
 	}
 
 	// The table also carries the settings that headquarters has for this group.
-	return a.obey(ctx, snap)
+	return a.applyHeadquartersSettings(ctx, snap)
 }

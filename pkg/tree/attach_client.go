@@ -50,20 +50,20 @@ type attachClientStream = grpc.BidiStreamingClient[treev1.AttachRequest, treev1.
 // run keeps the group attached to a parent until the leader's term ends. Whenever a stream ends or an attempt
 // fails, it pauses and tries again.
 func (a *attachClient) run() {
-	cfg := &a.l.node.cfg
-	ctx := a.l.ctx
-	defer a.set(func() {
+	cfg := &a.leader.node.cfg
+	ctx := a.leader.ctx
+	defer a.update(func() {
 		a.group = ""
 		a.foreignEpoch = ""
 	})
 
 	// Each kind of failure has its own backoff: the parents refuse this group, or they do not answer, or they
 	// replace its stream.
-	refusedBackoff := a.l.node.backoff(cfg.Timeouts.Backoff)
-	awayBackoff := a.l.node.backoff(cfg.Timeouts.Away)
+	refusedBackoff := a.leader.node.backoff(cfg.Timeouts.Backoff)
+	awayBackoff := a.leader.node.backoff(cfg.Timeouts.Away)
 	// At an older parent, the leaders of two groups with the same path replace each other's stream again and
 	// again. This backoff slows them down.
-	replacedBackoff := a.l.node.backoff(cfg.Timeouts.Backoff)
+	replacedBackoff := a.leader.node.backoff(cfg.Timeouts.Backoff)
 
 	// lastLogged is the error in the last log line.
 	lastLogged := ""
@@ -88,7 +88,7 @@ func (a *attachClient) run() {
 		}
 
 		needsFallback := !attempt.attached &&
-			len(a.l.node.fallbackParents()) > 0 &&
+			len(a.leader.node.fallbackParents()) > 0 &&
 			time.Since(unreachableSince) >= cfg.Timeouts.Fallback
 		if needsFallback && ctx.Err() == nil {
 			attempt = fallbacks.attach(0)
@@ -130,10 +130,10 @@ func (a *attachClient) run() {
 			level = slog.LevelInfo
 		}
 		lastLogged = err.Error()
-		a.l.node.log.Log(ctx, level, "not attached to a parent", "error", err)
+		a.leader.node.log.Log(ctx, level, "not attached to a parent", "error", err)
 
-		delay := pauses.step()
-		if !a.l.node.pauseForParents(ctx, delay, pauses == &awayBackoff) {
+		delay := pauses.nextPause()
+		if !a.leader.node.pauseForParents(ctx, delay, pauses == &awayBackoff) {
 			return
 		}
 	}
@@ -252,7 +252,7 @@ func (a *attachClient) attachToAny(ctx context.Context, addrs []string, first in
 func (a *attachClient) runSession(
 	ctx context.Context, addr string, fallback, relay bool,
 ) (attached bool, redirect string, err error) {
-	node := a.l.node
+	node := a.leader.node
 	live := newLiveStream(ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -336,7 +336,7 @@ func (a *attachClient) runSession(
 	}
 	// The records of a foreign epoch must not replace any record of this group.
 	if !welcome.GetForeignEpoch() {
-		wg.Go(func() { a.keepSigned(live, conn) })
+		wg.Go(func() { a.replaceUnverifiedRecords(live, conn) })
 	}
 	err = a.receive(live, stream, welcome, routes, hello, startUpdates)
 	return true, "", endReason(err)
@@ -349,7 +349,7 @@ func (a *attachClient) startStreamWorkers(
 	hello *treev1.Hello, welcome *treev1.Welcome, addr string, fallback bool,
 ) {
 	wg.Go(func() { routes.run(live.ctx) })
-	wg.Go(func() { live.cancelWhenSilent(a.l.node.cfg.Timeouts.Silence) })
+	wg.Go(func() { live.cancelWhenSilent(a.leader.node.cfg.Timeouts.Silence) })
 	wg.Go(func() { a.watchDemand(live, hello) })
 	wg.Go(func() { a.keepTunnel(live, addr, hello.GetStream()) })
 	wg.Go(func() { a.watchAccepted(live, hello.GetAccepted()) })
@@ -365,21 +365,21 @@ func (a *attachClient) startStreamWorkers(
 // group follows, it records the address and the time of the last message. The next hello reports them.
 func (a *attachClient) noteHeadquartersContact(live *liveStream, welcome *treev1.Welcome, addr string) {
 	if grouppath.Parent(welcome.GetGroup()) == "" && sendsRecords(welcome) {
-		a.heard.Store(&contact{addr, *live.lastReceived.Load()})
+		a.headquartersContact.Store(&contact{addr, *live.lastReceived.Load()})
 	}
 }
 
 // newRoutes returns the routes to the members of the parent group that has sent a welcome. addr is the address
 // to which the stream is connected.
 func (a *attachClient) newRoutes(welcome *treev1.Welcome, addr string, fallback bool) *parentRoutes {
-	cfg := &a.l.node.cfg
+	cfg := &a.leader.node.cfg
 	routes := &parentRoutes{
-		a:          a,
-		group:      welcome.GetGroup(),
-		gate:       Peer{Site: connectedSite(welcome), Addr: addr},
-		role:       known.Parent,
-		configured: cfg.Parents,
-		unfollowed: !sendsRecords(welcome) && a.isOtherHeadquarters(welcome),
+		client:              a,
+		group:               welcome.GetGroup(),
+		gateway:             Peer{Site: connectedSite(welcome), Addr: addr},
+		role:                known.Parent,
+		configured:          cfg.Parents,
+		isOtherHeadquarters: !sendsRecords(welcome) && a.isOtherHeadquarters(welcome),
 	}
 	if fallback {
 		routes.role = known.Fallback
@@ -388,7 +388,7 @@ func (a *attachClient) newRoutes(welcome *treev1.Welcome, addr string, fallback 
 
 	routes.setMembers(welcome.GetParents())
 	// The sources of content must be known before the first record arrives.
-	routes.publish(welcome.GetParents().GetMembers(), nil)
+	routes.publishSources(welcome.GetParents().GetMembers(), nil)
 	return routes
 }
 
@@ -420,7 +420,7 @@ func openAttachStream(ctx context.Context, conn grpc.ClientConnInterface, hello 
 // newHello returns the first message of a stream. It describes this group, what its catalog has, and which
 // records it requests.
 func (a *attachClient) newHello() *treev1.Hello {
-	node := a.l.node
+	node := a.leader.node
 	snap := node.Catalog()
 	hello := &treev1.Hello{
 		Group:         node.cfg.Group,
@@ -439,7 +439,7 @@ func (a *attachClient) newHello() *treev1.Hello {
 		Partial:       node.wantedPartial(snap),
 	}
 
-	if contact := a.heard.Load(); contact != nil {
+	if contact := a.headquartersContact.Load(); contact != nil {
 		hello.HeardHeadquarters = durationpb.New(time.Since(contact.at))
 		hello.HeadquartersAddress = contact.addr
 	}
@@ -455,13 +455,13 @@ func (a *attachClient) checkWelcome(stream attachClientStream, welcome *treev1.W
 	switch {
 	case welcome == nil:
 		return message.Errorf("the first answer is neither a welcome nor a redirect")
-	case !grouppath.Below(a.l.node.cfg.Group, welcome.GetGroup()):
-		return refused("group %.80q is not above %s: correct fabric.parents", welcome.GetGroup(), a.l.node.cfg.Group)
+	case !grouppath.Below(a.leader.node.cfg.Group, welcome.GetGroup()):
+		return refused("group %.80q is not above %s: correct fabric.parents", welcome.GetGroup(), a.leader.node.cfg.Group)
 	case !message.ValidText(welcome.GetGroup(), welcome.GetSite(), welcome.GetRelay()):
 		return message.Errorf("malformed welcome")
 	}
 
-	if err := a.l.node.cfg.AuthorizePeer(stream.Context(), welcome.GetGroup(), connectedSite(welcome)); err != nil {
+	if err := a.leader.node.cfg.AuthorizePeer(stream.Context(), welcome.GetGroup(), connectedSite(welcome)); err != nil {
 		return refused("parent: %v", err)
 	}
 	return checkParents(welcome.GetParents())
@@ -488,23 +488,23 @@ func connectedSite(welcome *treev1.Welcome) string {
 
 // noteAttached records that a parent has accepted this group, and resets the state of the previous stream.
 func (a *attachClient) noteAttached(welcome *treev1.Welcome, addr string, fallback bool) {
-	a.l.node.metrics.attachments.Inc()
-	a.l.node.log.Info("attached to a parent", "parent", welcome.GetGroup(), "peer", welcome.GetSite(), "address", addr,
+	a.leader.node.metrics.attachments.Inc()
+	a.leader.node.log.Info("attached to a parent", "parent", welcome.GetGroup(), "peer", welcome.GetSite(), "address", addr,
 		"fallback", fallback)
 
-	a.heartbeat.Store(0)
-	a.pause.Store(0)
+	a.lastHeartbeat.Store(0)
+	a.heartbeatPause.Store(0)
 	// The revision replaces the one that an earlier parent has reported, even if it is lower.
 	a.head.Store(welcome.GetPosition().GetRevision())
 
-	a.set(func() {
+	a.update(func() {
 		a.group = welcome.GetGroup()
 		a.state = ""
 		a.reason = ""
 		a.whyDetached = ""
 		a.foreignEpoch = ""
-		a.detached = time.Time{}
-		a.attached = a.l.node.cfg.Env.Now()
+		a.detachedAt = time.Time{}
+		a.attachedAt = a.leader.node.cfg.Env.Now()
 		a.cutOff = nil
 		a.unpublished = nil
 		a.offered = offeredCatalog{ancestors: welcome.GetAncestors()}
@@ -515,28 +515,28 @@ func (a *attachClient) noteAttached(welcome *treev1.Welcome, addr string, fallba
 			a.setEpochProblem("the restore of headquarters is not finished", "run this there: fanoutctl restore --finish")
 		case welcome.GetForeignEpoch():
 			a.foreignEpoch = welcome.GetPosition().GetEpoch()
-			a.setEpochProblem(a.l.node.describeForeignEpoch(a.group, a.foreignEpoch))
+			a.setEpochProblem(a.leader.node.describeForeignEpoch(a.group, a.foreignEpoch))
 		case fallback:
 			a.state = string(states.Degraded)
 			a.reason = "attached to the fallback parent " + welcome.GetGroup() + ": no parent answers"
 		}
 	})
-	a.notifyParent(welcome.GetGroup(), welcome.GetSite(), fallback, "")
+	a.callOnParent(welcome.GetGroup(), welcome.GetSite(), fallback, "")
 }
 
 // sendUpdates sends acknowledgements and health to the parent, until ctx ends or the stream fails. It sends
 // them after each change, and at intervals to show that this leader is alive.
 func (a *attachClient) sendUpdates(ctx context.Context, stream attachClientStream) error {
-	timeouts := a.l.node.cfg.Timeouts
-	acked, stopAcked := a.acked.Watch()
+	timeouts := a.leader.node.cfg.Timeouts
+	acked, stopAcked := a.ackDue.Watch()
 	defer stopAcked()
-	changed, stopChanged := a.l.table.Changed.Watch()
+	changed, stopChanged := a.leader.table.Changed.Watch()
 	defer stopChanged()
 	tick := time.NewTicker(timeouts.Stream)
 	defer tick.Stop()
 
 	var cursor health.Cursor
-	acks := acknowledger{a: a}
+	acks := acknowledger{client: a}
 	for {
 		if ack := acks.next(); ack != nil {
 			req := &treev1.AttachRequest{Kind: &treev1.AttachRequest_Ack{Ack: ack}}
@@ -548,7 +548,7 @@ func (a *attachClient) sendUpdates(ctx context.Context, stream attachClientStrea
 		// A large change of the health is sent in several updates.
 		for more := true; more; {
 			var update *treev1.HealthUpdate
-			update, more = a.l.table.Diff(&cursor)
+			update, more = a.leader.table.Diff(&cursor)
 			if update != nil {
 				req := &treev1.AttachRequest{Kind: &treev1.AttachRequest_Health{Health: update}}
 				if err := stream.Send(req); err != nil {
@@ -575,7 +575,7 @@ func (a *attachClient) sendUpdates(ctx context.Context, stream attachClientStrea
 // the groups below it), or the wanted partial catalog. A new demand costs a resync, so it must first be stable
 // for Timeouts.Demand.
 func (a *attachClient) watchDemand(live *liveStream, hello *treev1.Hello) {
-	node := a.l.node
+	node := a.leader.node
 	changed, stop := node.fsm.changed.Watch()
 	defer stop()
 
@@ -605,7 +605,7 @@ func (a *attachClient) watchDemand(live *liveStream, hello *treev1.Hello) {
 // stream can report that to the parent. sent is the accepted epoch in this stream's hello. When the accepted
 // epoch has arrived completely, the catalog clears it, and that needs no new stream.
 func (a *attachClient) watchAccepted(live *liveStream, sent string) {
-	n := a.l.node
+	n := a.leader.node
 	changed, stop := n.fsm.changed.Watch()
 	defer stop()
 

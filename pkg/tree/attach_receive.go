@@ -67,14 +67,14 @@ func (a *attachClient) receive(
 
 			ancestors = nil // only the first import needs them
 			live.touch()
-			a.acked.Notify()
+			a.ackDue.Notify()
 		case *treev1.AttachResponse_Heartbeat:
 			if err := a.applyHeartbeat(live.ctx, welcome, kind.Heartbeat, &heartbeats); err != nil {
 				return err
 			}
 			// A frozen group must not change to a partial catalog, which would lack the tags that it had at
 			// the start of the freeze.
-			if hello.GetPartial() != nil && a.l.node.fillsFrozen(a.l.node.Catalog()) {
+			if hello.GetPartial() != nil && a.leader.node.isFrozenWithFullCatalog(a.leader.node.Catalog()) {
 				return fmt.Errorf("%w: the group is frozen, and needs the records of older tags", errAttachAgain)
 			}
 			startUpdates()
@@ -140,7 +140,7 @@ func (a *attachClient) noteTrust(ctx context.Context, welcome *treev1.Welcome, k
 	if welcome.GetForeignEpoch() {
 		return a.followSuccessor(ctx, welcome, keys)
 	}
-	a.l.node.trust.receive(keys)
+	a.leader.node.trust.receive(keys)
 	return nil
 }
 
@@ -149,7 +149,7 @@ func (a *attachClient) noteTrust(ctx context.Context, welcome *treev1.Welcome, k
 func (a *attachClient) storeFreezesAbove(
 	ctx context.Context, welcome *treev1.Welcome, heartbeat *treev1.Heartbeat,
 ) error {
-	node := a.l.node
+	node := a.leader.node
 	now := node.cfg.Env.Now()
 	parent := welcome.GetGroup()
 	if welcome.GetForeignEpoch() && grouppath.Parent(parent) == "" {
@@ -191,7 +191,7 @@ func (a *attachClient) storeFreezesAbove(
 
 	setFreezes := &catalogv1.SetFreezesAbove{Freezes: above}
 	change := &catalogv1.Change{Kind: &catalogv1.Change_SetFreezesAbove{SetFreezesAbove: setFreezes}}
-	results, err := a.l.propose(ctx, leaderActor, []*catalogv1.Change{change})
+	results, err := a.leader.propose(ctx, leaderActor, []*catalogv1.Change{change})
 	if err != nil {
 		return fmt.Errorf("storing freezes: %w", err)
 	}
@@ -204,7 +204,7 @@ func (a *attachClient) storeFreezesAbove(
 // importRecords commits one message of records. imp is the import that was built from msg. The manifests are
 // stored first, so that they are available when a record appears in the catalog.
 func (a *attachClient) importRecords(ctx context.Context, msg *treev1.Records, imp *catalogv1.Import) error {
-	node := a.l.node
+	node := a.leader.node
 	if len(msg.GetRecords()) > maxRecvRecords || len(msg.GetManifests()) > maxManifests {
 		return message.Errorf("%d records and %d manifests in one message", len(msg.GetRecords()),
 			len(msg.GetManifests()))
@@ -241,7 +241,7 @@ func (a *attachClient) importRecords(ctx context.Context, msg *treev1.Records, i
 // a resync first. It wraps ErrRefused if the catalog refuses the import for another reason.
 func (a *attachClient) commitImport(ctx context.Context, imp *catalogv1.Import) error {
 	change := &catalogv1.Change{Kind: &catalogv1.Change_Import{Import: imp}}
-	results, err := a.l.propose(ctx, leaderActor, []*catalogv1.Change{change})
+	results, err := a.leader.propose(ctx, leaderActor, []*catalogv1.Change{change})
 	if err != nil {
 		return fmt.Errorf("importing records: %w", err)
 	}
@@ -297,14 +297,14 @@ func (a *attachClient) keepTombstones(ctx context.Context, end *catalogv1.Import
 		Demand:    end.Demand,
 	}
 
-	fits := a.l.node.messageBudget(1)
-	for rec := range a.l.node.Catalog().UnnamedTombstones(end) {
+	fits := a.leader.node.messageBudget(1)
+	for rec := range a.leader.node.Catalog().UnnamedTombstones(end) {
 		if !fits(rec) {
 			if err := a.commitImport(ctx, part); err != nil {
 				return err
 			}
 			part.Records = nil
-			fits = a.l.node.messageBudget(1)
+			fits = a.leader.node.messageBudget(1)
 			fits(rec) // counts the record in the next part, where the first record always fits
 		}
 		part.Records = append(part.Records, rec)

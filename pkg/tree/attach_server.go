@@ -76,7 +76,7 @@ func (l *leadership) serveChild(live *liveStream, stream attachServerStream) (er
 		return err
 	}
 	// A newcomer that may not attach is refused here, before anything is stored for it.
-	if _, err := l.recognize(hello.GetGroup(), hello.GetSite()); err != nil {
+	if _, err := l.recognizeSite(hello.GetGroup(), hello.GetSite()); err != nil {
 		return err
 	}
 	if err := l.admitChild(live.ctx, hello); err != nil {
@@ -153,7 +153,7 @@ func (l *leadership) mergeChildHealth(c *child, update *treev1.HealthUpdate) err
 		l.node.log.Warn("a part of a group's health is ignored", "child", c.group, "reason", problem)
 	}
 
-	l.noteSites(c, update)
+	l.noteReportedSites(c, update)
 	return nil
 }
 
@@ -181,7 +181,7 @@ func (l *leadership) checkHello(ctx context.Context, hello *treev1.Hello) error 
 	if err := catalog.ValidateScope(hello.GetDemand()); err != nil {
 		return message.Errorf("demand of %s: %v", hello.GetGroup(), err)
 	}
-	if err := checkHeld(hello); err != nil {
+	if err := checkReportedCatalog(hello); err != nil {
 		return err
 	}
 	return l.node.authorizeChild(ctx, hello.GetGroup(), hello.GetSite())
@@ -192,7 +192,7 @@ func (l *leadership) checkHello(ctx context.Context, hello *treev1.Hello) error 
 func (l *leadership) addChild(hello *treev1.Hello, live *liveStream) (*child, error) {
 	group := hello.GetGroup()
 	site := hello.GetSite()
-	known, err := l.recognize(group, site)
+	known, err := l.recognizeSite(group, site)
 	if err != nil {
 		return nil, err
 	}

@@ -113,7 +113,7 @@ func newChildSender(
 		granted:   catalog.Union(l.node.Catalog().Cut(hello.GetGroup(), requested)),
 		feed: catalog.Feed{
 			At:       hello.GetPosition(),
-			Progress: resyncOf(hello),
+			Progress: resumableResync(hello),
 			Child:    catalog.Child{Holding: hello.GetHolding(), Refs: hello.GetRefs()},
 		},
 		acceptedEpoch: hello.GetAccepted(),
@@ -239,7 +239,7 @@ func (s *childSender) sendWelcome() error {
 		Ancestors:    snap.Ancestors(),
 		Parents:      s.sentParents,
 		ForeignEpoch: s.isForeign,
-		Relay:        relayOf(s.stream.Context()),
+		Relay:        relayingSite(s.stream.Context()),
 		Freezes:      s.lostFreezes(snap),
 		Recovering:   s.isRecovering,
 	}
@@ -482,7 +482,7 @@ func (s *childSender) sendResyncPart(view catalog.View) error {
 		if s.offer.demand != s.granted {
 			// The offer still has the demand of a resync that can't be continued. The next call begins a new
 			// resync, with a view of the current demand.
-			s.offer.set(s.granted)
+			s.offer.setDemand(s.granted)
 			return nil
 		}
 		s.feed.Begin(view, randomID())
@@ -511,7 +511,7 @@ func (s *childSender) sendResyncPart(view catalog.View) error {
 
 	err := s.sendRecords(msg)
 	if part.End {
-		s.offer.set(s.granted)
+		s.offer.setDemand(s.granted)
 	}
 	return err
 }

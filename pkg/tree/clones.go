@@ -163,7 +163,7 @@ func (n *Node) refuseClone(ctx context.Context, hello *treev1.RaftHello) error {
 // address. It distinguishes agents by their run IDs, which are random for each process.
 func (n *Node) findOriginal(ctx context.Context, caller *treev1.RaftHello) (addr string, found bool) {
 	if caller.GetSite() == n.cfg.Site {
-		return n.cfg.RaftAdvertise, caller.GetRun() != "" && caller.GetRun() != n.run
+		return n.cfg.RaftAdvertise, caller.GetRun() != "" && caller.GetRun() != n.runID
 	}
 
 	for _, s := range n.Servers() {
@@ -320,9 +320,9 @@ func (a *attachClient) noteCloned(reason string) {
 		return
 	}
 	if reason != "" {
-		a.l.node.log.Warn("the parent says that this machine was cloned; stop one of the agents", "reason", reason)
+		a.leader.node.log.Warn("the parent says that this machine was cloned; stop one of the agents", "reason", reason)
 	}
-	a.set(func() { a.cloned = reason })
+	a.update(func() { a.cloneReport = reason })
 }
 
 // clonedReason returns the parent's last report that this group's leader is cloned, or "". It forgets the
@@ -330,8 +330,8 @@ func (a *attachClient) noteCloned(reason string) {
 func (a *attachClient) clonedReason() string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if !a.detached.IsZero() && a.l.node.cfg.Env.Since(a.detached) > a.l.node.cfg.Timeouts.Silence {
-		a.cloned = ""
+	if !a.detachedAt.IsZero() && a.leader.node.cfg.Env.Since(a.detachedAt) > a.leader.node.cfg.Timeouts.Silence {
+		a.cloneReport = ""
 	}
-	return a.cloned
+	return a.cloneReport
 }

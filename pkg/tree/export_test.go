@@ -47,7 +47,7 @@ func CheckFromParent(group string, r *treev1.AttachResponse) error {
 	cfg := Config{Group: group, AuthorizePeer: func(context.Context, string, string) error { return nil }}
 	switch k := r.GetKind().(type) {
 	case *treev1.AttachResponse_Welcome:
-		a := &attachClient{l: &leadership{node: &Node{cfg: cfg}}}
+		a := &attachClient{leader: &leadership{node: &Node{cfg: cfg}}}
 		return a.checkWelcome(noStream{}, k.Welcome)
 	case *treev1.AttachResponse_Parents:
 		return checkParents(k.Parents)

@@ -24,7 +24,7 @@ func (l *leadership) commonLevel(snap *catalog.Snapshot) uint32 {
 		}
 	}
 	addLevels(snap.Members())
-	addLevels(l.connected())
+	addLevels(l.connectedMembers())
 
 	lowest := levels[string(servers[0].ID)]
 	for _, s := range servers[1:] {

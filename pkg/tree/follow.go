@@ -60,7 +60,7 @@ func (n *Node) follow(ctx context.Context, r *raft.Raft) {
 		if time.Since(began) > n.cfg.Timeouts.silence() {
 			pauses.reset()
 		}
-		pause(ctx, pauses.step())
+		pause(ctx, pauses.nextPause())
 	}
 }
 

@@ -72,7 +72,7 @@ func (n *Node) ForgetGroup(ctx context.Context, actor, group string) error {
 	}
 
 	groups := n.Subtree(group)
-	for batch := range slices.Chunk(groups, maxBatch) {
+	for batch := range slices.Chunk(groups, maxBatchChanges) {
 		var changes []*catalogv1.Change
 		for _, g := range batch {
 			forget := &catalogv1.ForgetGroup{Path: g.Path}

@@ -306,7 +306,7 @@ func (s *childSender) budget(sizeDivisor int) func(*catalogv1.Record) bool {
 // restoreFreezes stores the freezes that the parent has given back in its welcome, if this group has no
 // catalog. It must return before the first record is imported.
 func (a *attachClient) restoreFreezes(ctx context.Context, lost []*catalogv1.Freeze) error {
-	node := a.l.node
+	node := a.leader.node
 	if len(lost) == 0 || node.Catalog().Position().GetEpoch() != "" {
 		return nil
 	}
@@ -327,7 +327,7 @@ func (a *attachClient) restoreFreezes(ctx context.Context, lost []*catalogv1.Fre
 			continue // at its feature level, this group can't store the freezes of groups below
 		}
 
-		if err := a.l.proposeAll(ctx, []*catalogv1.Change{change}); err != nil {
+		if err := a.leader.proposeAll(ctx, []*catalogv1.Change{change}); err != nil {
 			return fmt.Errorf("restoring the freeze of %s: %w", freeze.GetGroup(), err)
 		}
 	}

@@ -32,7 +32,7 @@ func (l *leadership) reportSelf() {
 func (n *Node) sendOwnHealth(
 	ctx context.Context, interval, settle time.Duration, send func(*treev1.HealthUpdate) error,
 ) {
-	changed, stop := n.own.Changed.Watch()
+	changed, stop := n.ownTable.Changed.Watch()
 	defer stop()
 	var cursor health.Cursor
 	tick := time.NewTicker(interval)
@@ -41,7 +41,7 @@ func (n *Node) sendOwnHealth(
 	for {
 		for more := true; more; {
 			var update *treev1.HealthUpdate
-			update, more = n.own.Diff(&cursor)
+			update, more = n.ownTable.Diff(&cursor)
 			if update == nil {
 				update = &treev1.HealthUpdate{} // shows that this site is alive
 			}

@@ -88,8 +88,8 @@ func Unpublished(p *treev1.PendingRef) bool { return health.IsUnpublished(p) }
 // Report sets the health of this site. pending is keyed by "repository:tag" and must contain everything that
 // is pending. Report may be called often: only changes are sent.
 func (n *Node) Report(site *treev1.SiteHealth, pending map[string]*treev1.PendingRef) {
-	n.own.Report(n.self, n.ownHealth(site), pending, n.Catalog())
-	n.own.NoteContact(n.self)
+	n.ownTable.Report(n.ownSource, n.ownHealth(site), pending, n.Catalog())
+	n.ownTable.NoteContact(n.ownSource)
 }
 
 // Ledger has the pending refs of a site. It is updated one change at a time, so that a site with very many
@@ -108,8 +108,8 @@ func Processed(site *treev1.SiteHealth, revision uint64) bool {
 // ReportLedger is like Report, but takes the pending refs from a ledger. It is for a site that may have very
 // many pending refs.
 func (n *Node) ReportLedger(site *treev1.SiteHealth, pending *Ledger) {
-	n.own.ReportLedger(n.self, n.ownHealth(site), pending)
-	n.own.NoteContact(n.self)
+	n.ownTable.ReportLedger(n.ownSource, n.ownHealth(site), pending)
+	n.ownTable.NoteContact(n.ownSource)
 }
 
 // ownHealth returns a copy of this site's health, completed by the fields that come from the node's
@@ -135,7 +135,7 @@ func (n *Node) ownHealth(site *treev1.SiteHealth) *treev1.SiteHealth {
 // state "unknown".
 func (n *Node) Health(refs ...catalog.Ref) HealthView {
 	leader := n.leadership.Load()
-	table := n.own
+	table := n.ownTable
 	if leader != nil {
 		table = leader.table
 	}
@@ -258,7 +258,7 @@ func (n *Node) healthTable() *health.Table {
 	if l := n.leadership.Load(); l != nil {
 		return l.table
 	}
-	return n.own
+	return n.ownTable
 }
 
 // WatchHealth returns a channel that receives after each change of health, and a function that stops the

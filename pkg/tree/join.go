@@ -72,7 +72,7 @@ func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {
 			}
 		}
 
-		delay := n.cfg.Timeouts.Heartbeat/4 + pauses.step()
+		delay := n.cfg.Timeouts.Heartbeat/4 + pauses.nextPause()
 		if !pause(ctx, delay) {
 			return
 		}
@@ -106,14 +106,14 @@ const electingReason = "an election is in progress"
 func (n *Node) Waiting() string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.waiting
+	return n.waitingReason
 }
 
 // setWaiting sets the result of Waiting, and logs a new reason unless it is an ordinary election.
 func (n *Node) setWaiting(reason string) {
 	n.mu.Lock()
-	changed := n.waiting != reason
-	n.waiting = reason
+	changed := n.waitingReason != reason
+	n.waitingReason = reason
 	n.mu.Unlock()
 
 	switch {
@@ -184,13 +184,13 @@ func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 			continue
 		}
 
-		hello := n.hello()
+		hello := n.newRaftHello()
 		hello.Purpose = &treev1.RaftHello_Join{Join: &treev1.JoinRequest{
 			Member:    n.member(),
 			LastIndex: r.LastIndex(),
 			Servers:   n.ownServerIDs(),
 		}}
-		_, err := n.ask(ctx, leaderAddr, "", hello)
+		_, err := n.callRaftListener(ctx, leaderAddr, "", hello)
 		if err == nil {
 			return errors.New("asked the root to join the group")
 		}
@@ -391,7 +391,7 @@ func (n *Node) checkOtherGroup(ctx context.Context) {
 		reason = n.findOtherGroup(ctx)
 	}
 
-	old := n.otherGroup.Swap(&reason)
+	old := n.otherGroupReason.Swap(&reason)
 	hasChanged := old == nil || *old != reason
 	if reason != "" && hasChanged {
 		n.log.Warn("this agent's disk has another group than the configured one", "reason", reason)
@@ -452,7 +452,7 @@ func (n *Node) calledByOtherGroup(ctx context.Context) string {
 // Estranged returns the reason why the group on this leader's disk is not the configured group. It returns ""
 // if there is no sign of that.
 func (n *Node) Estranged() string {
-	if why := n.otherGroup.Load(); why != nil {
+	if why := n.otherGroupReason.Load(); why != nil {
 		return *why
 	}
 	return ""

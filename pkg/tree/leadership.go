@@ -102,7 +102,7 @@ type leadership struct {
 	// clones is keyed by a site of this group, or by the path of a child group.
 	clones map[string]cloneEvidence
 	// recoveryAnswers has what the children have returned to a restored headquarters. See answersFor.
-	recoveryAnswers *answers
+	recoveryAnswers *recoveryAnswers
 }
 
 // leadWhenElected runs a leadership for each term in which raft elects this member, until ctx ends.
@@ -208,14 +208,14 @@ func (l *leadership) run() {
 	node.rosterChanged.Notify()
 
 	var wg sync.WaitGroup
-	wg.Go(l.proposer)
+	wg.Go(l.runProposer)
 	wg.Go(l.runConfirmer)
 	wg.Go(l.reportSelf)
 	wg.Go(l.reconcile)
-	wg.Go(l.membership)
+	wg.Go(l.manageMembership)
 	wg.Go(l.requestChecksums)
 	if node.cfg.isHeadquarters() {
-		wg.Go(l.finishByItself)
+		wg.Go(l.finishAutomatically)
 		wg.Go(l.watchOtherHeadquarters)
 	} else {
 		wg.Go(l.attach.run)

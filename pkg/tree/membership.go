@@ -18,44 +18,44 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// catchUp is how many entries a server's log may lack when it gets a vote.
-const catchUp = 256
+// maxVoterLag is how many entries a server's log may lack when it gets a vote.
+const maxVoterLag = 256
 
 // acceptJoin records that a member wants to join. The member asks again until it has a root, so this needs no
 // durable state.
 func (n *Node) acceptJoin(join *treev1.JoinRequest) error {
-	m := join.GetMember()
+	member := join.GetMember()
 	l := n.leadership.Load()
 	if l == nil {
 		return ErrNotRoot
 	}
-	if m.GetIncarnation() == "" || m.GetRaftAddress() == "" ||
-		strings.ContainsAny(m.GetSite()+m.GetIncarnation(), "/ |") ||
-		!message.ValidText(m.GetSite(), m.GetIncarnation(), m.GetRaftAddress()) {
+	if member.GetIncarnation() == "" || member.GetRaftAddress() == "" ||
+		strings.ContainsAny(member.GetSite()+member.GetIncarnation(), "/ |") ||
+		!message.ValidText(member.GetSite(), member.GetIncarnation(), member.GetRaftAddress()) {
 		return message.Errorf("the joining member has no valid incarnation or raft address")
 	}
 	if !l.isOwnLog(join) {
 		return refused("the raft log of %s belongs to another group: stop its agent, move 'raft' and 'store' "+
-			"out of its dataDir, and start it again", m.GetSite())
+			"out of its dataDir, and start it again", member.GetSite())
 	}
-	if err := l.checkMemberLevel(m); err != nil {
+	if err := l.checkMemberLevel(member); err != nil {
 		return err
 	}
-	if m.GetStandby() && n.Catalog().Level() < feature.Recovery { // an older root would give it a vote
+	if member.GetStandby() && n.Catalog().Level() < feature.Recovery { // an older root would give it a vote
 		why, _ := sentence.Fields(sentence.New("standby-level", "%s can't be a standby until all agents of %s are upgraded",
-			m.GetSite(), n.cfg.Group))
+			member.GetSite(), n.cfg.Group))
 		return refused("%s", why)
 	}
 	l.mu.Lock()
-	l.joinRequests[m.GetSite()] = m // known sites only, so bounded by the number of members
+	l.joinRequests[member.GetSite()] = member // known sites only, so bounded by the number of members
 	l.mu.Unlock()
 	l.joinRequested.Notify()
 	return nil
 }
 
-// membership changes raft's configuration, one change at a time: it stores changed addresses, adds servers that
+// manageMembership changes raft's configuration, one change at a time: it stores changed addresses, adds servers that
 // asked to join, gives a vote to those that have caught up, and transfers leadership away from a witness.
-func (l *leadership) membership() {
+func (l *leadership) manageMembership() {
 	joined, stop := l.joinRequested.Watch()
 	defer stop()
 	tick := time.NewTicker(2 * l.node.cfg.Timeouts.Stream)
@@ -73,7 +73,7 @@ func (l *leadership) membership() {
 				l.node.log.Warn("adding a member", "member", site, "error", err)
 			}
 		}
-		if err := l.promote(); err != nil && l.ctx.Err() == nil {
+		if err := l.promoteNonvoter(); err != nil && l.ctx.Err() == nil {
 			l.node.log.Warn("giving a vote to a member", "error", err)
 		}
 		if err := l.finishRemovals(); err != nil && l.ctx.Err() == nil {
@@ -93,11 +93,11 @@ func (l *leadership) membership() {
 
 // addServer adds a member, unless it was removed since it asked.
 func (l *leadership) addServer(m *catalogv1.Member) error {
-	done, err := l.lockMembers(l.ctx)
+	unlock, err := l.lockMembers(l.ctx)
 	if err != nil {
 		return err
 	}
-	defer done()
+	defer unlock()
 	if !l.node.isMemberSite(m.Site) {
 		return nil
 	}
@@ -109,52 +109,52 @@ func (l *leadership) addServer(m *catalogv1.Member) error {
 
 // addServerLocked adds a server to raft's configuration, in place of its site's earlier one. membersLock is
 // held.
-func (l *leadership) addServerLocked(m *catalogv1.Member) error {
+func (l *leadership) addServerLocked(member *catalogv1.Member) error {
 	future := l.raft.GetConfiguration()
 	if err := future.Error(); err != nil {
 		return err
 	}
-	id := serverID(m.Site, m.Incarnation)
-	addr := raft.ServerAddress(m.RaftAddress)
-	for _, s := range future.Configuration().Servers {
-		site, incarnation := splitID(s.ID)
+	id := serverID(member.Site, member.Incarnation)
+	addr := raft.ServerAddress(member.RaftAddress)
+	for _, server := range future.Configuration().Servers {
+		site, incarnation := splitID(server.ID)
 		switch {
-		case s.ID == id:
+		case server.ID == id:
 			return nil // it is a member; if it has moved, locateMembers finds it
-		case site == m.Site:
+		case site == member.Site:
 			// Only a server that is gone for good may be replaced: two agents with the same name must not
 			// replace each other in turn.
-			was, err := l.node.identifyAt(l.ctx, l.node.addressOf(s), site)
-			if err == nil && was.GetIncarnation() == incarnation {
+			answer, err := l.node.identifyAt(l.ctx, l.node.addressOf(server), site)
+			if err == nil && answer.GetIncarnation() == incarnation {
 				return fmt.Errorf("site %s is up at %s with another data directory (incarnation %s): two "+
-					"agents have this name", site, s.Address, incarnation)
+					"agents have this name", site, server.Address, incarnation)
 			}
-			l.node.log.Info("replacing a member that lost its data", "member", site, "incarnation", m.Incarnation)
-			if err := l.raft.RemoveServer(s.ID, future.Index(), l.node.cfg.Timeouts.Call).Error(); err != nil {
-				return fmt.Errorf("removing server %s: %w", s.ID, err)
+			l.node.log.Info("replacing a member that lost its data", "member", site, "incarnation", member.Incarnation)
+			if err := l.raft.RemoveServer(server.ID, future.Index(), l.node.cfg.Timeouts.Call).Error(); err != nil {
+				return fmt.Errorf("removing server %s: %w", server.ID, err)
 			}
-			return l.addServerLocked(m)
-		case s.Address == addr:
+			return l.addServerLocked(member)
+		case server.Address == addr:
 			return fmt.Errorf("raft address %s is that of site %s", addr, site)
 		}
 	}
 	if err := l.raft.AddNonvoter(id, addr, future.Index(), l.node.cfg.Timeouts.Call).Error(); err != nil {
 		return fmt.Errorf("adding server %s: %w", id, err)
 	}
-	l.node.log.Info("added a server to the group, without a vote until it has caught up", "member", m.Site,
+	l.node.log.Info("added a server to the group, without a vote until it has caught up", "member", member.Site,
 		"server", string(id))
 	return nil
 }
 
-// promote gives a vote to a server that has caught up. An early vote would only slow the group down; it could
+// promoteNonvoter gives a vote to a server that has caught up. An early vote would only slow the group down; it could
 // lose nothing.
-func (l *leadership) promote() error {
+func (l *leadership) promoteNonvoter() error {
 	future := l.raft.GetConfiguration()
 	if err := future.Error(); err != nil {
 		return err
 	}
 	for _, s := range future.Configuration().Servers {
-		if s.Suffrage == raft.Voter || l.node.isStandby(s.ID) || !l.hasLog(l.ctx, s, max(l.raft.LastIndex(), catchUp)-catchUp) {
+		if s.Suffrage == raft.Voter || l.node.isStandby(s.ID) || !l.hasLogUpTo(l.ctx, s, max(l.raft.LastIndex(), maxVoterLag)-maxVoterLag) {
 			continue
 		}
 		if err := l.raft.AddVoter(s.ID, s.Address, future.Index(), l.node.cfg.Timeouts.Call).Error(); err != nil {
@@ -165,9 +165,9 @@ func (l *leadership) promote() error {
 	return nil
 }
 
-// hasLog reports whether a server answers, and has the raft log up to an index. The log of a standby does
+// hasLogUpTo reports whether a server answers, and has the raft log up to an index. The log of a standby does
 // not count. It says itself that it is one, since the catalog learns that only after it has joined.
-func (l *leadership) hasLog(ctx context.Context, s raft.Server, index uint64) bool {
+func (l *leadership) hasLogUpTo(ctx context.Context, s raft.Server, index uint64) bool {
 	site, incarnation := splitID(s.ID)
 	id, err := l.node.identifyAt(ctx, l.node.addressOf(s), site)
 	if id.GetStandby() {

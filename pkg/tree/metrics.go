@@ -5,19 +5,19 @@ import "github.com/prometheus/client_golang/prometheus"
 // metrics of a node. Each agent reports on itself only, so groups and sites are not labels.
 type metrics struct {
 	isLeader, head, attached, children   prometheus.Gauge
-	proposed                             *prometheus.CounterVec
+	proposals                            *prometheus.CounterVec
 	received, sent, resyncs, attachments prometheus.Counter
 }
 
 // newMetrics registers the metrics. The functions are called at each scrape.
-func newMetrics(r prometheus.Registerer, revision, members, level, split func() float64) (*metrics, error) {
-	asked := func(name, help string, now func() float64) prometheus.Collector {
+func newMetrics(registerer prometheus.Registerer, revision, members, level, stateDiffers func() float64) (*metrics, error) {
+	gaugeFunc := func(name, help string, value func() float64) prometheus.Collector {
 		return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Namespace: "fanout",
 			Subsystem: "tree",
 			Name:      name,
 			Help:      help,
-		}, now)
+		}, value)
 	}
 	gauge := func(name, help string) prometheus.Gauge {
 		return prometheus.NewGauge(prometheus.GaugeOpts{
@@ -45,30 +45,30 @@ func newMetrics(r prometheus.Registerer, revision, members, level, split func() 
 		attachments: counter("attachments_total", "Times that this member, as the root, attached its group "+
 			"to a parent."),
 		resyncs: counter("resyncs_sent_total", "Child groups that were sent the whole catalog."),
-		proposed: prometheus.NewCounterVec(prometheus.CounterOpts{
+		proposals: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Namespace: "fanout",
 			Subsystem: "tree",
 			Name:      "proposals_total",
 			Help:      "Proposed changes of the catalog, by outcome: committed, failed, again (to be retried).",
 		}, []string{"outcome"}),
 	}
-	if r == nil {
+	if registerer == nil {
 		return m, nil
 	}
 	for _, c := range []prometheus.Collector{
-		m.isLeader, m.head, m.attached, m.children, m.received, m.sent, m.resyncs, m.attachments, m.proposed,
-		asked("revision", "Revision of headquarters' catalog that this member has committed.", revision),
-		asked("members_connected", "Members connected to this root, itself included; 0 at others.", members),
-		asked("feature_level", "Feature level of the group: the newest rules that all its members know.",
+		m.isLeader, m.head, m.attached, m.children, m.received, m.sent, m.resyncs, m.attachments, m.proposals,
+		gaugeFunc("revision", "Revision of headquarters' catalog that this member has committed.", revision),
+		gaugeFunc("members_connected", "Members connected to this root, itself included; 0 at others.", members),
+		gaugeFunc("feature_level", "Feature level of the group: the newest rules that all its members know.",
 			level),
-		asked("state_differs", "1 while members of the group have different catalogs, and no majority decides "+
-			"which is right.", split),
+		gaugeFunc("state_differs", "1 while members of the group have different catalogs, and no majority decides "+
+			"which is right.", stateDiffers),
 	} {
-		if err := r.Register(c); err != nil {
+		if err := registerer.Register(c); err != nil {
 			return nil, err
 		}
 	}
 	return m, nil
 }
 
-func (m *metrics) proposals(outcome string) { m.proposed.WithLabelValues(outcome).Inc() }
+func (m *metrics) countProposal(outcome string) { m.proposals.WithLabelValues(outcome).Inc() }

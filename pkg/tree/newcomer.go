@@ -19,17 +19,17 @@ import (
 
 // claim describes which sites may speak for a child group.
 type claim struct {
-	// since is when newcomers began to attach while all known sites were away; zero if one is back.
-	since time.Time
-	// believed is the newcomer that speaks for the group now that the known sites have been away for long.
-	believed string
-	// sites may always return and replace it. Nil: as in the catalog.
-	sites []string
+	// waitingSince is when newcomers began to attach while all known sites were away; zero if one is back.
+	waitingSince time.Time
+	// acceptedNewcomer is the newcomer that speaks for the group now that the known sites have been away for long.
+	acceptedNewcomer string
+	// originalSites may always return and replace it. Nil: as in the catalog.
+	originalSites []string
 }
 
-// recognize reports whether a site is known as one of a child group's. It returns an error for a newcomer while
+// recognizeSite reports whether a site is known as one of a child group's. It returns an error for a newcomer while
 // a known site speaks for the group.
-func (l *leadership) recognize(group, site string) (known bool, err error) {
+func (l *leadership) recognizeSite(group, site string) (known bool, err error) {
 	g, _ := l.node.Catalog().Group(group)
 	_, away := l.awaySince(group)
 	former := l.node.fsm.formerSites(group)
@@ -44,65 +44,65 @@ func (l *leadership) recognize(group, site string) (known bool, err error) {
 	if c == nil {
 		c = (&claim{})
 		if former != nil { // an earlier root has let newcomers speak for the group
-			c.believed = listed[0]
-			c.sites = former
+			c.acceptedNewcomer = listed[0]
+			c.originalSites = former
 		}
 		l.claims[group] = c
 	}
-	if c.believed == "" && slices.Equal(c.sites, listed) {
-		c.sites = nil // the catalog has what a returned site has reported
+	if c.acceptedNewcomer == "" && slices.Equal(c.originalSites, listed) {
+		c.originalSites = nil // the catalog has what a returned site has reported
 	}
-	speaker := l.children[group]
+	current := l.children[group]
 	switch {
-	case c.knows(site, listed):
-		c.since = time.Time{}
-		if site != c.believed && slices.Contains(c.sites, site) {
-			c.believed = ""
+	case c.isKnownSite(site, listed):
+		c.waitingSince = time.Time{}
+		if site != c.acceptedNewcomer && slices.Contains(c.originalSites, site) {
+			c.acceptedNewcomer = ""
 		}
 		return true, nil
-	case speaker != nil && speaker.known:
-		c.since = time.Time{}
-		return false, refuseNewcomer(group, site, speaker.site)
+	case current != nil && current.known:
+		c.waitingSince = time.Time{}
+		return false, refuseNewcomer(group, site, current.site)
 	case !away:
-		c.since = time.Time{}
+		c.waitingSince = time.Time{}
 		return false, refuseNewcomer(group, site, "another site")
-	case c.since.IsZero():
-		c.since = time.Now()
+	case c.waitingSince.IsZero():
+		c.waitingSince = time.Now()
 	}
-	if time.Since(c.since) < l.node.cfg.Timeouts.Newcomer {
+	if time.Since(c.waitingSince) < l.node.cfg.Timeouts.Newcomer {
 		return false, nil
 	}
-	c.since = (time.Time{})
-	c.believed = site
-	if c.sites == nil {
-		c.sites = listed
+	c.waitingSince = (time.Time{})
+	c.acceptedNewcomer = site
+	if c.originalSites == nil {
+		c.originalSites = listed
 	}
 	return true, nil
 }
 
-// knows reports whether a site is known as one of the group's, whose sites in the catalog are listed.
-func (c *claim) knows(site string, listed []string) bool {
+// isKnownSite reports whether a site is known as one of the group's, whose sites in the catalog are listed.
+func (c *claim) isKnownSite(site string, listed []string) bool {
 	switch {
-	case c.sites == nil:
+	case c.originalSites == nil:
 		return slices.Contains(listed, site)
-	case c.believed != "" && (site == c.believed || slices.Contains(listed, site)):
+	case c.acceptedNewcomer != "" && (site == c.acceptedNewcomer || slices.Contains(listed, site)):
 		return true
 	}
-	return slices.Contains(c.sites, site)
+	return slices.Contains(c.originalSites, site)
 }
 
-// noteSites stores which sites a group has according to one that has returned. Until the catalog has them, it
+// noteReportedSites stores which sites a group has according to one that has returned. Until the catalog has them, it
 // may still have those that a newcomer reported.
-func (l *leadership) noteSites(c *child, u *treev1.HealthUpdate) {
+func (l *leadership) noteReportedSites(c *child, update *treev1.HealthUpdate) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	claim := l.claims[c.group]
-	if claim == nil || claim.believed != "" || claim.sites == nil || !c.known || l.children[c.group] != c {
+	if claim == nil || claim.acceptedNewcomer != "" || claim.originalSites == nil || !c.known || l.children[c.group] != c {
 		return
 	}
-	for _, g := range u.GetGroups() {
+	for _, g := range update.GetGroups() {
 		if g.GetGroup() == c.group && len(g.GetSites()) > 0 {
-			claim.sites = siteNames(g.GetSites())
+			claim.originalSites = siteNames(g.GetSites())
 		}
 	}
 }
@@ -115,8 +115,8 @@ func (l *leadership) superviseNewcomer(c *child) (done func()) {
 	}
 	until := time.Now().Add(l.node.cfg.Timeouts.Newcomer)
 	l.mu.Lock()
-	if claim := l.claims[c.group]; claim != nil && !claim.since.IsZero() {
-		until = claim.since.Add(l.node.cfg.Timeouts.Newcomer)
+	if claim := l.claims[c.group]; claim != nil && !claim.waitingSince.IsZero() {
+		until = claim.waitingSince.Add(l.node.cfg.Timeouts.Newcomer)
 	}
 	l.mu.Unlock()
 	g, stored := l.node.Catalog().Group(c.group)
@@ -138,9 +138,9 @@ func (l *leadership) superviseNewcomer(c *child) (done func()) {
 	}
 }
 
-func refuseNewcomer(group, site, speaker string) error {
+func refuseNewcomer(group, site, representative string) error {
 	return refused("%s represents %s, and %s is not one of its known sites: if it is new there, add it with "+
-		"'fanoutctl member add'; if it is at another place, give its group another path", speaker, group, site)
+		"'fanoutctl member add'; if it is at another place, give its group another path", representative, group, site)
 }
 
 // siteNames returns the names of sites, sorted.
@@ -156,31 +156,31 @@ func siteNames(sites []*catalogv1.GroupSite) []string {
 // siteGroups caches in which groups below the catalog has each site. It is read at every health update, and the
 // groups rarely change.
 type siteGroups struct {
-	n      *Node
-	mu     sync.Mutex
-	index  uint64 // of the raft log, up to which groups is current
-	listed []*catalogv1.Group
-	groups map[string][]string
+	node          *Node
+	mu            sync.Mutex
+	index         uint64 // of the raft log, up to which groups is current
+	catalogGroups []*catalogv1.Group
+	groupsBySite  map[string][]string
 }
 
 func (s *siteGroups) get() map[string][]string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	index := s.n.fsm.appliedIndex()
-	if s.groups != nil && index == s.index {
-		return s.groups
+	index := s.node.fsm.appliedIndex()
+	if s.groupsBySite != nil && index == s.index {
+		return s.groupsBySite
 	}
 	s.index = index
-	listed := slices.Collect(s.n.Catalog().Groups())
-	if s.groups != nil && slices.Equal(listed, s.listed) { // groups are replaced, never modified
-		return s.groups
+	listed := slices.Collect(s.node.Catalog().Groups())
+	if s.groupsBySite != nil && slices.Equal(listed, s.catalogGroups) { // groups are replaced, never modified
+		return s.groupsBySite
 	}
-	s.listed = listed
-	s.groups = map[string][]string{}
+	s.catalogGroups = listed
+	s.groupsBySite = map[string][]string{}
 	for _, g := range listed {
 		for _, site := range g.GetSites() {
-			s.groups[site.GetSite()] = append(s.groups[site.GetSite()], g.GetPath())
+			s.groupsBySite[site.GetSite()] = append(s.groupsBySite[site.GetSite()], g.GetPath())
 		}
 	}
-	return s.groups
+	return s.groupsBySite
 }

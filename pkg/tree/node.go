@@ -58,14 +58,14 @@ import (
 
 // Node is one member of a group.
 type Node struct {
-	cfg     Config
-	id      raft.ServerID
-	run     string // a random ID of this process: copies of a data directory have the same server ID
-	log     *slog.Logger
-	metrics *metrics
-	fsm     *fsm
-	own     *health.Table  // this site's health only
-	self    *health.Source // of own
+	cfg       Config
+	id        raft.ServerID
+	runID     string // a random ID of this process: copies of a data directory have the same server ID
+	log       *slog.Logger
+	metrics   *metrics
+	fsm       *fsm
+	ownTable  *health.Table  // this site's health only
+	ownSource *health.Source // of own
 	// indexChildren has the results of HealthView.Children.
 	indexChildren lru.Cache[string, []string]
 
@@ -74,12 +74,12 @@ type Node struct {
 	rosterChanged notify.Notifier
 	healthChanged notify.Notifier
 
-	lastDemand demandCache
-	siteGroups siteGroups
-	book       addressBook
-	known      *known.Book
-	callers    unknownCallers
-	lag        standbyLag
+	lastDemand    demandCache
+	siteGroups    siteGroups
+	raftAddresses addressBook
+	known         *known.Book
+	callers       unknownCallers
+	lag           standbyLag
 
 	raft atomic.Pointer[raft.Raft] // while Run runs
 	// caughtUp caches a true result of CaughtUp.
@@ -90,7 +90,7 @@ type Node struct {
 	lastRoster       atomic.Pointer[treev1.Roster]
 	identifiedLeader atomic.Pointer[identifiedLeader]
 	stored           atomic.Pointer[storedServers]
-	storing          sync.Mutex // held while stored is written
+	storedMu         sync.Mutex // held while stored is written
 	// shared is what SetShared has set; nil if Config.Shared applies.
 	shared atomic.Pointer[string]
 	// externalURL is what SetExternalURL has set; nil if it was not called.
@@ -104,20 +104,20 @@ type Node struct {
 	removedByPeer atomic.Bool
 	// level is the newest feature level that this agent supports.
 	level uint32
-	// otherGroup explains why the group on this root's disk may not be the configured one; nil or "" if it
+	// otherGroupReason explains why the group on this root's disk may not be the configured one; nil or "" if it
 	// is.
-	otherGroup atomic.Pointer[string]
+	otherGroupReason atomic.Pointer[string]
 	// claimant is the restored headquarters that has last asked whether this one is alive.
 	claimant atomic.Pointer[contact]
 	// campaign starts an election immediately.
 	campaign func(context.Context)
 	stopped  chan struct{}
 
-	mu      sync.Mutex
-	started bool
-	ended   bool // no new tracked goroutines may start
-	waiting string
-	streams sync.WaitGroup
+	mu            sync.Mutex
+	started       bool
+	ended         bool // no new tracked goroutines may start
+	waitingReason string
+	streams       sync.WaitGroup
 }
 
 // New returns a node that is not running yet.
@@ -132,37 +132,37 @@ func New(cfg Config) (*Node, error) {
 	var n *Node
 	m, err := newMetrics(cfg.Registerer, func() float64 {
 		return float64(n.Catalog().Position().GetRevision())
-	}, func() float64 { return n.connected() },
+	}, func() float64 { return n.countConnected() },
 		func() float64 { return float64(n.Catalog().Level()) },
 		func() float64 { return float64(min(1, len(n.currentRoster().GetSplit()))) })
 	if err != nil {
 		return nil, fmt.Errorf("registering metrics: %w", err)
 	}
 	n = &Node{
-		cfg:     cfg,
-		id:      serverID(cfg.Site, cfg.Incarnation),
-		run:     randomID(),
-		log:     cfg.Logger,
-		metrics: m,
-		fsm:     newFSM(cfg.DataDir, cfg.SnapshotBytes),
-		own:     health.NewTable(func(string) bool { return true }),
-		stopped: make(chan struct{}),
-		waiting: "starting",
-		level:   feature.Latest,
+		cfg:           cfg,
+		id:            serverID(cfg.Site, cfg.Incarnation),
+		runID:         randomID(),
+		log:           cfg.Logger,
+		metrics:       m,
+		fsm:           newFSM(cfg.DataDir, cfg.SnapshotBytes),
+		ownTable:      health.NewTable(func(string) bool { return true }),
+		stopped:       make(chan struct{}),
+		waitingReason: "starting",
+		level:         feature.Latest,
 	}
 	n.known = openKnownAddresses(&cfg)
 	n.indexChildren = lru.New[string, []string](maxCachedIndexes)
-	n.own.Env = cfg.Env
+	n.ownTable.Env = cfg.Env
 	n.stored.Store(new(readServers(cfg.DataDir)))
-	n.self = n.own.Join(cfg.Group, cfg.Site)
-	n.siteGroups.n = n
+	n.ownSource = n.ownTable.Join(cfg.Group, cfg.Site)
+	n.siteGroups.node = n
 	n.trust = newTrustState(&n.cfg, n.log)
 	return n, nil
 }
 
-// connected returns the number of members that follow this root, including itself; 0 if this member is not
+// countConnected returns the number of members that follow this root, including itself; 0 if this member is not
 // the root.
-func (n *Node) connected() float64 {
+func (n *Node) countConnected() float64 {
 	l := n.leadership.Load()
 	if l == nil {
 		return 0
@@ -175,10 +175,10 @@ func (n *Node) connected() float64 {
 // Run takes part in the group until ctx ends, and then returns nil. A root transfers its leadership first.
 func (n *Node) Run(ctx context.Context) (err error) {
 	n.mu.Lock()
-	again := n.started
+	alreadyStarted := n.started
 	n.started = true
 	n.mu.Unlock()
-	if again {
+	if alreadyStarted {
 		return errors.New("a node runs once")
 	}
 	defer close(n.stopped)
@@ -206,7 +206,7 @@ func (n *Node) Run(ctx context.Context) (err error) {
 	}
 	n.lastIndexAtStart = r.LastIndex()
 	n.raft.Store(r)
-	err = n.live(ctx, r, stores.disk)
+	err = n.runWorkers(ctx, r, stores.disk)
 	listener.closeNonvoters()
 	n.raft.Store(nil)
 	// When Shutdown returns, raft's goroutines have ended and its files are closed.
@@ -220,26 +220,26 @@ func (n *Node) Run(ctx context.Context) (err error) {
 	return err
 }
 
-// live runs everything a member does while raft runs.
-func (n *Node) live(ctx context.Context, r *raft.Raft, disk *raftio.Disk) error {
+// runWorkers runs everything a member does while raft runs.
+func (n *Node) runWorkers(ctx context.Context, r *raft.Raft, disk *raftio.Disk) error {
 	// A context of its own, since leadership is transferred while everything still works.
-	inner, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	workerCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
 	defer disk.Stop() // ends pending retries of disk writes
-	observer, observed := n.observe(r)
+	observer, observed := n.observeLeaderChanges(r)
 	defer r.DeregisterObserver(observer)
-	wg.Go(func() { n.forwardLeaderChanges(inner, observed) })
-	wg.Go(func() { n.forwardOwnHealth(inner) })
-	wg.Go(func() { n.takeSnapshots(inner, r) })
-	wg.Go(func() { n.leadWhenElected(inner, r) })
-	wg.Go(func() { n.follow(inner, r) })
-	wg.Go(func() { n.joinGroup(inner, r) })
-	wg.Go(func() { n.locateMembers(inner, r) })
-	wg.Go(func() { n.saveKnownAddresses(inner) })
-	wg.Go(func() { n.watchFallbackSetting(inner) })
-	wg.Go(func() { n.compareState(inner) })
+	wg.Go(func() { n.forwardLeaderChanges(workerCtx, observed) })
+	wg.Go(func() { n.forwardOwnHealth(workerCtx) })
+	wg.Go(func() { n.takeSnapshots(workerCtx, r) })
+	wg.Go(func() { n.leadWhenElected(workerCtx, r) })
+	wg.Go(func() { n.follow(workerCtx, r) })
+	wg.Go(func() { n.joinGroup(workerCtx, r) })
+	wg.Go(func() { n.locateMembers(workerCtx, r) })
+	wg.Go(func() { n.saveKnownAddresses(workerCtx) })
+	wg.Go(func() { n.watchFallbackSetting(workerCtx) })
+	wg.Go(func() { n.compareState(workerCtx) })
 	select {
 	case <-ctx.Done():
 		if !errors.Is(context.Cause(ctx), errKilled) {
@@ -252,9 +252,9 @@ func (n *Node) live(ctx context.Context, r *raft.Raft, disk *raftio.Disk) error 
 	}
 }
 
-// observe subscribes to raft's leader changes. Raft drops observations while the channel is full, which is
+// observeLeaderChanges subscribes to raft's leader changes. Raft drops observations while the channel is full, which is
 // fine: one pending observation is enough.
-func (n *Node) observe(r *raft.Raft) (*raft.Observer, <-chan raft.Observation) {
+func (n *Node) observeLeaderChanges(r *raft.Raft) (*raft.Observer, <-chan raft.Observation) {
 	ch := make(chan raft.Observation, 1)
 	o := raft.NewObserver(ch, false, func(o *raft.Observation) bool {
 		_, ok := o.Data.(raft.LeaderObservation)
@@ -278,7 +278,7 @@ func (n *Node) forwardLeaderChanges(ctx context.Context, observed <-chan raft.Ob
 // forwardOwnHealth notifies watchers of this site's health. At a root, forwardHealth does this for the whole
 // group.
 func (n *Node) forwardOwnHealth(ctx context.Context) {
-	changed, stop := n.own.Changed.Watch()
+	changed, stop := n.ownTable.Changed.Watch()
 	defer stop()
 	for {
 		select {

@@ -21,7 +21,7 @@ type offer struct {
 	scope string
 	// announced is the demand that the child was told last.
 	announced *catalogv1.Scope
-	sent      bool // a message with records
+	hasSent   bool // a message with records
 }
 
 func (o *offer) view(snap *catalog.Snapshot) catalog.View {
@@ -32,45 +32,45 @@ func (o *offer) view(snap *catalog.Snapshot) catalog.View {
 	return snap.Offer(o.part)
 }
 
-func (o *offer) set(demand *catalogv1.Scope) {
+func (o *offer) setDemand(demand *catalogv1.Scope) {
 	o.demand = demand
 	o.part = nil
 }
 
 // hasGrown reports whether the last view has repositories that the child was told it does not get.
 func (o *offer) hasGrown() bool {
-	return o.sent && !proto.Equal(o.announced, o.part) && !catalog.Covers(o.announced, o.part)
+	return o.hasSent && !proto.Equal(o.announced, o.part) && !catalog.Covers(o.announced, o.part)
 }
 
 // announceDemand adds the demand to a message if the child doesn't know it yet.
-func (o *offer) announceDemand(r *treev1.Records) {
-	o.sent = true
+func (o *offer) announceDemand(msg *treev1.Records) {
+	o.hasSent = true
 	if !proto.Equal(o.announced, o.part) {
 		o.announced = o.part
-		r.Demand = o.part
+		msg.Demand = o.part
 	}
 }
 
-// resyncOf returns the progress of a child's unfinished resync, if it is still useful.
-func resyncOf(h *treev1.Hello) *catalogv1.ResyncProgress {
-	if p := h.GetProgress(); p != nil && catalog.Covers(h.GetDemand(), p.GetDemand()) {
+// resumableResync returns the progress of a child's unfinished resync, if it is still useful.
+func resumableResync(hello *treev1.Hello) *catalogv1.ResyncProgress {
+	if p := hello.GetProgress(); p != nil && catalog.Covers(hello.GetDemand(), p.GetDemand()) {
 		return p
 	}
 	return nil
 }
 
-// checkHeld checks what a child says about its catalog.
-func checkHeld(h *treev1.Hello) error {
-	held := h.GetHolding()
+// checkReportedCatalog checks what a child says about its catalog.
+func checkReportedCatalog(hello *treev1.Hello) error {
+	held := hello.GetHolding()
 	if err := cmp.Or(catalog.ValidateScope(held.GetDemand()), catalog.ValidatePartial(held.GetPartial()),
-		catalog.ValidatePartial(h.GetPartial())); err != nil {
-		return message.Errorf("the catalog of %s: %v", h.GetGroup(), err)
+		catalog.ValidatePartial(hello.GetPartial())); err != nil {
+		return message.Errorf("the catalog of %s: %v", hello.GetGroup(), err)
 	}
-	if p := h.GetPartial(); len(held.GetSum()) > 64 || len(h.GetRefs()) > catalog.MaxRefHashes ||
-		p != nil && (p.Group != h.GetGroup() || held == nil) {
-		return message.Errorf("malformed description of the catalog of %s", h.GetGroup())
+	if p := hello.GetPartial(); len(held.GetSum()) > 64 || len(hello.GetRefs()) > catalog.MaxRefHashes ||
+		p != nil && (p.Group != hello.GetGroup() || held == nil) {
+		return message.Errorf("malformed description of the catalog of %s", hello.GetGroup())
 	}
-	p := h.GetProgress()
+	p := hello.GetProgress()
 	at := p.GetPosition()
 	if !message.ValidText(p.GetId(), at.GetEpoch(), at.GetScope()) || len(at.GetSum()) > 64 {
 		return message.Errorf("malformed progress of a resync")

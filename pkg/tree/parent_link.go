@@ -27,18 +27,18 @@ import (
 type attachClient struct {
 	// answerTimeout is how long a parent may take to answer. Only run uses it.
 	answerTimeout time.Duration
-	l             *leadership
+	leader        *leadership
 	head          atomic.Uint64
-	// heartbeat is the number of the last one on the current stream.
-	heartbeat atomic.Uint64
-	// pause is the longest time from that heartbeat to the next one; 0 if the parent does not rest.
-	pause atomic.Int64
-	// preferred is where the group's own headquarters has answered, while it was attached to another one.
-	preferred atomic.Pointer[string]
-	// heard is the last contact with the group's own headquarters, if that is its parent.
-	heard atomic.Pointer[contact]
-	// acked triggers an acknowledgement to the parent.
-	acked notify.Notifier
+	// lastHeartbeat is the number of the last one on the current stream.
+	lastHeartbeat atomic.Uint64
+	// heartbeatPause is the longest time from that heartbeat to the next one; 0 if the parent does not rest.
+	heartbeatPause atomic.Int64
+	// preferredAddr is where the group's own headquarters has answered, while it was attached to another one.
+	preferredAddr atomic.Pointer[string]
+	// headquartersContact is the last contact with the group's own headquarters, if that is its parent.
+	headquartersContact atomic.Pointer[contact]
+	// ackDue triggers an acknowledgement to the parent.
+	ackDue notify.Notifier
 
 	mu                     sync.Mutex
 	group                  string // the parent group; "" while detached
@@ -48,13 +48,13 @@ type attachClient struct {
 	whyDetached            string // the reason without its introduction; "" while attached
 	foreignEpoch           string // the foreign epoch that the parent has; "" if it has none
 	epochProblem, epochFix string // why the group does not follow that epoch, and what to do
-	cloned                 string // what the parent said last about clones of this group's root
+	cloneReport            string // what the parent said last about clones of this group's root
 	// offered is what is known about the catalog of the parent.
 	offered offeredCatalog
-	// detached is since when the group has had no parent; zero while it has one.
-	detached time.Time
-	// attached is when the group last attached to a parent.
-	attached time.Time
+	// detachedAt is since when the group has had no parent; zero while it has one.
+	detachedAt time.Time
+	// attachedAt is when the group last attached to a parent.
+	attachedAt time.Time
 	// cutOff is the group above that is detached, as the parent reports it; nil if all are attached.
 	cutOff *treev1.CutOff
 	// unpublished are the unpublished pushes at headquarters, as the parent reports them; nil if it reported
@@ -65,11 +65,11 @@ type attachClient struct {
 }
 
 func newAttachClient(l *leadership) *attachClient {
-	a := &attachClient{l: l}
+	a := &attachClient{leader: l}
 	if !l.node.cfg.isHeadquarters() {
 		a.state = string(states.Behind)
 		a.reason = "attaching to the parent"
-		a.detached = l.node.cfg.Env.Now()
+		a.detachedAt = l.node.cfg.Env.Now()
 		a.whyDetached = a.reason
 	}
 	return a
@@ -85,10 +85,10 @@ func (a *attachClient) parent() string {
 func (a *attachClient) detachedSince() *timestamppb.Timestamp {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.detached.IsZero() {
+	if a.detachedAt.IsZero() {
 		return nil
 	}
-	return timestamppb.New(a.detached)
+	return timestamppb.New(a.detachedAt)
 }
 
 // Detached returns why the group is attached to no parent. It is empty while the group is attached, and at
@@ -108,23 +108,23 @@ func (n *Node) Detached() string {
 func (a *attachClient) currentCutOff() *treev1.CutOff {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if !a.detached.IsZero() {
-		return &treev1.CutOff{Group: a.l.node.cfg.Group, Since: timestamppb.New(a.detached)}
+	if !a.detachedAt.IsZero() {
+		return &treev1.CutOff{Group: a.leader.node.cfg.Group, Since: timestamppb.New(a.detachedAt)}
 	}
 	return a.cutOff
 }
 
 // noteCutOff stores which group above the parent reports as detached.
-func (a *attachClient) noteCutOff(parent string, c *treev1.CutOff) error {
-	if c != nil && (!grouppath.Within(parent, c.GetGroup()) || c.GetSince().CheckValid() != nil) {
+func (a *attachClient) noteCutOff(parent string, cutOff *treev1.CutOff) error {
+	if cutOff != nil && (!grouppath.Within(parent, cutOff.GetGroup()) || cutOff.GetSince().CheckValid() != nil) {
 		return message.Errorf("group %.80q reports that %.80q is cut off, which is not above it", parent,
-			c.GetGroup())
+			cutOff.GetGroup())
 	}
 	a.mu.Lock()
-	same := proto.Equal(a.cutOff, c)
+	same := proto.Equal(a.cutOff, cutOff)
 	a.mu.Unlock()
 	if !same {
-		a.set(func() { a.cutOff = c })
+		a.update(func() { a.cutOff = cutOff })
 	}
 	return nil
 }
@@ -146,7 +146,7 @@ func (a *attachClient) status() (state, reason string) {
 
 // cause returns why the link is degraded, if it is.
 func (a *attachClient) cause() string {
-	switch parent, foreignEpoch := a.currentOffer(); {
+	switch parent, foreignEpoch := a.parentAndForeignEpoch(); {
 	case parent == "":
 		return cause.NoParent
 	case foreignEpoch != "":
@@ -155,17 +155,17 @@ func (a *attachClient) cause() string {
 	return string(states.Degraded)
 }
 
-func (a *attachClient) set(change func()) {
+func (a *attachClient) update(change func()) {
 	a.mu.Lock()
 	change()
 	attached := a.group != ""
 	a.mu.Unlock()
 	if attached {
-		a.l.node.metrics.attached.Set(1)
+		a.leader.node.metrics.attached.Set(1)
 	} else {
-		a.l.node.metrics.attached.Set(0)
+		a.leader.node.metrics.attached.Set(0)
 	}
-	a.l.wake.Notify()
+	a.leader.wake.Notify()
 }
 
 // noteDetached records that the group has no parent now.
@@ -173,9 +173,9 @@ func (a *attachClient) noteDetached(err error) {
 	a.mu.Lock()
 	why := detachedReason(err, a.group)
 	a.mu.Unlock()
-	a.set(func() {
-		if a.detached.IsZero() {
-			a.detached = a.l.node.cfg.Env.Now()
+	a.update(func() {
+		if a.detachedAt.IsZero() {
+			a.detachedAt = a.leader.node.cfg.Env.Now()
 		}
 		a.group = ""
 		a.foreignEpoch = ""
@@ -188,7 +188,7 @@ func (a *attachClient) noteDetached(err error) {
 		}
 	})
 	if !errors.Is(err, errAttachAgain) {
-		a.notifyParent("", "", false, why)
+		a.callOnParent("", "", false, why)
 	}
 }
 
@@ -204,14 +204,14 @@ func detachedReason(err error, from string) string {
 	return wording.Of(err)
 }
 
-// notifyParent calls Config.OnParent if the parent changed since the last call.
-func (a *attachClient) notifyParent(parent, peer string, fallback bool, why string) {
+// callOnParent calls Config.OnParent if the parent changed since the last call.
+func (a *attachClient) callOnParent(parent, peer string, fallback bool, why string) {
 	a.mu.Lock()
-	news := a.lastNotified == nil || *a.lastNotified != parent
+	changed := a.lastNotified == nil || *a.lastNotified != parent
 	a.lastNotified = &parent
 	a.mu.Unlock()
-	if news && a.l.node.cfg.OnParent != nil {
-		a.l.node.cfg.OnParent(parent, peer, fallback, why)
+	if changed && a.leader.node.cfg.OnParent != nil {
+		a.leader.node.cfg.OnParent(parent, peer, fallback, why)
 	}
 }
 
@@ -223,28 +223,28 @@ func (a *attachClient) noteHead(revision uint64) {
 			return
 		}
 		if a.head.CompareAndSwap(old, revision) {
-			a.l.wake.Notify()
+			a.leader.wake.Notify()
 			return
 		}
 	}
 }
 
 // checkParentBehind shows in the link's state whether the parent is behind this group.
-func (a *attachClient) checkParentBehind(w *treev1.Welcome, parent *catalogv1.Position) {
+func (a *attachClient) checkParentBehind(welcome *treev1.Welcome, parent *catalogv1.Position) {
 	const behind = "the parent is behind this group: "
-	held := a.l.node.Catalog().Position()
-	is := parent.GetEpoch() == held.GetEpoch() && parent.GetRevision() < held.GetRevision()
+	own := a.leader.node.Catalog().Position()
+	isBehind := parent.GetEpoch() == own.GetEpoch() && parent.GetRevision() < own.GetRevision()
 	state, _ := a.status()
-	was := states.Site(state) == states.Behind // an attached link has this state for no other reason
+	wasBehind := states.Site(state) == states.Behind // an attached link has this state for no other reason
 	switch {
-	case is && state == "":
-		a.set(func() {
+	case isBehind && state == "":
+		a.update(func() {
 			a.state = string(states.Behind)
-			a.reason = fmt.Sprintf("%s%s is at revision %d", behind, w.GetGroup(),
+			a.reason = fmt.Sprintf("%s%s is at revision %d", behind, welcome.GetGroup(),
 				parent.GetRevision())
 		})
-	case was && !is:
-		a.set(func() {
+	case wasBehind && !isBehind:
+		a.update(func() {
 			a.state = ""
 			a.reason = ""
 		})
@@ -266,12 +266,12 @@ func (a *attachClient) noteUnpublished(u *treev1.Unpublished) error {
 	if err := health.CheckUnpublished(u); err != nil {
 		return err
 	}
-	a.set(func() { a.unpublished = u })
+	a.update(func() { a.unpublished = u })
 	return nil
 }
 
-// currentOffer returns the parent group and its foreign epoch; each may be empty.
-func (a *attachClient) currentOffer() (parent, epoch string) {
+// parentAndForeignEpoch returns the parent group and its foreign epoch; each may be empty.
+func (a *attachClient) parentAndForeignEpoch() (parent, epoch string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.group, a.foreignEpoch
@@ -304,7 +304,7 @@ func (n *Node) EpochProblem() (problem, fix string) {
 
 // explainForeignEpoch records why the group does not follow its parent.
 func (a *attachClient) explainForeignEpoch(problem, fix string) {
-	a.set(func() { a.setEpochProblem(problem, fix) })
+	a.update(func() { a.setEpochProblem(problem, fix) })
 }
 
 // setEpochProblem is explainForeignEpoch for a caller that holds a.mu.

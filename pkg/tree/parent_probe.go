@@ -15,7 +15,7 @@ import (
 // prober asks who answers at the addresses of a group above. The probes run in the background, so that a silent
 // address delays no other. Only one goroutine may use a prober.
 type prober struct {
-	a       *attachClient
+	client  *attachClient
 	role    known.Role
 	ctx     context.Context
 	cancel  context.CancelFunc
@@ -31,7 +31,7 @@ type probeResult struct {
 }
 
 func (a *attachClient) newProber(ctx context.Context, role known.Role) *prober {
-	p := &prober{a: a, role: role, pending: map[string]bool{}, results: make(chan probeResult)}
+	p := &prober{client: a, role: role, pending: map[string]bool{}, results: make(chan probeResult)}
 	p.ctx, p.cancel = context.WithCancel(ctx)
 	return p
 }
@@ -55,14 +55,14 @@ func (p *prober) discardResults() {
 
 // probe asks at each address that has no pending probe, except for one.
 func (p *prober) probe(addrs known.Addresses, except string) {
-	cfg := &p.a.l.node.cfg
+	cfg := &p.client.leader.node.cfg
 	for _, addr := range slices.Concat(addrs.Configured, addrs.Learned) {
 		if p.pending[addr] || addr == except {
 			continue
 		}
 		p.pending[addr] = true
 		p.probes.Go(func() {
-			id := p.a.identify(p.ctx, addr, cfg.Timeouts.Silence)
+			id := p.client.identify(p.ctx, addr, cfg.Timeouts.Silence)
 			// A learned address may belong to a machine of another group by now.
 			expected := slices.Contains(addrs.Configured, addr) || id.GetGroup() == addrs.Group
 			result := probeResult{addr: addr}
@@ -81,22 +81,22 @@ func (p *prober) probe(addrs known.Addresses, except string) {
 // attach makes one attempt to attach to the group, and returns when its stream has ended. If all members are
 // configured, it begins with the address of the index first.
 func (p *prober) attach(first int) attachAttempt {
-	addrs := p.a.l.node.known.Addresses(p.role)
+	addrs := p.client.leader.node.known.Addresses(p.role)
 	fallback := p.role == known.Fallback
-	if own := p.a.preferred.Swap(nil); own != nil && !fallback {
-		return p.a.attachToAny(p.ctx, []string{*own}, 0, false)
+	if own := p.client.preferredAddr.Swap(nil); own != nil && !fallback {
+		return p.client.attachToAny(p.ctx, []string{*own}, 0, false)
 	}
 	if len(addrs.Learned) == 0 {
-		return p.a.attachToAny(p.ctx, addrs.Configured, first, fallback)
+		return p.client.attachToAny(p.ctx, addrs.Configured, first, fallback)
 	}
-	return p.a.attachToAny(p.ctx, p.candidates(addrs), 0, fallback)
+	return p.client.attachToAny(p.ctx, p.candidates(addrs), 0, fallback)
 }
 
 // candidates returns the addresses for one attempt, the configured ones first. A learned address must have answered. A
 // configured one is left out only while it is silent and another address has answered.
 func (p *prober) candidates(addrs known.Addresses) []string {
 	p.probe(addrs, "")
-	answered := p.collect(addrs.Configured)
+	answered := p.collectAnswers(addrs.Configured)
 	var out []string
 	for _, addr := range addrs.Configured {
 		if !p.pending[addr] {
@@ -117,12 +117,12 @@ func (p *prober) candidates(addrs known.Addresses) []string {
 	return out
 }
 
-// collect waits a short time for results, and returns the addresses that have answered. It returns as soon as it has
+// collectAnswers waits a short time for results, and returns the addresses that have answered. It returns as soon as it has
 // the best way to a root. A result that comes later counts for the next attempt.
-func (p *prober) collect(configured []string) map[string]bool {
+func (p *prober) collectAnswers(configured []string) map[string]bool {
 	answered := map[string]bool{}
 	hasLeader := false
-	timeout := time.After(p.a.l.node.cfg.Timeouts.Stream)
+	timeout := time.After(p.client.leader.node.cfg.Timeouts.Stream)
 	for len(p.pending) > 0 {
 		select {
 		case <-p.ctx.Done():
@@ -146,21 +146,21 @@ func (p *prober) collect(configured []string) map[string]bool {
 }
 
 // watchForParent ends a stream to a fallback parent when a parent has a root again.
-func (a *attachClient) watchForParent(h *liveStream) {
-	p := a.newProber(h.ctx, known.Parent)
+func (a *attachClient) watchForParent(live *liveStream) {
+	p := a.newProber(live.ctx, known.Parent)
 	defer p.stop()
-	tick := time.NewTicker(a.l.node.cfg.Timeouts.Probe)
+	tick := time.NewTicker(a.leader.node.cfg.Timeouts.Probe)
 	defer tick.Stop()
 	for {
 		select {
-		case <-h.ctx.Done():
+		case <-live.ctx.Done():
 			return
 		case <-tick.C:
-			p.probe(a.l.node.known.Addresses(known.Parent), "")
+			p.probe(a.leader.node.known.Addresses(known.Parent), "")
 		case r := <-p.results:
 			delete(p.pending, r.addr)
 			if r.leaderAddr != "" {
-				h.cancel(fmt.Errorf("%w: a parent is back", errAttachAgain))
+				live.cancel(fmt.Errorf("%w: a parent is back", errAttachAgain))
 			}
 		}
 	}
@@ -168,24 +168,24 @@ func (a *attachClient) watchForParent(h *liveStream) {
 
 // watchForNextLeader ends a silent stream when another parent names a new root. Silence alone may be a slow
 // link, so it ends a stream much later.
-func (a *attachClient) watchForNextLeader(h *liveStream, routes *parentRoutes, leader string) {
-	timeouts := a.l.node.cfg.Timeouts
-	p := a.newProber(h.ctx, known.Parent)
+func (a *attachClient) watchForNextLeader(live *liveStream, routes *parentRoutes, leader string) {
+	timeouts := a.leader.node.cfg.Timeouts
+	p := a.newProber(live.ctx, known.Parent)
 	defer p.stop()
 	tick := time.NewTicker(timeouts.Stream)
 	defer tick.Stop()
 	for {
 		select {
-		case <-h.ctx.Done():
+		case <-live.ctx.Done():
 			return
 		case <-tick.C:
-			if h.silentFor() >= max(timeouts.silence(), a.overdue()) {
-				p.probe(a.l.node.known.Addresses(known.Parent), routes.gate.Addr)
+			if live.silentFor() >= max(timeouts.silence(), a.overdueAfter()) {
+				p.probe(a.leader.node.known.Addresses(known.Parent), routes.gateway.Addr)
 			}
 		case r := <-p.results:
 			delete(p.pending, r.addr)
-			if r.leaderAddr != "" && r.leaderAddr != routes.advertised(leader) {
-				h.cancel(fmt.Errorf("%s is silent, and the root is at %s now", leader, message.Shorten(r.leaderAddr)))
+			if r.leaderAddr != "" && r.leaderAddr != routes.advertisedAddr(leader) {
+				live.cancel(fmt.Errorf("%s is silent, and the root is at %s now", leader, message.Shorten(r.leaderAddr)))
 			}
 		}
 	}

@@ -19,15 +19,15 @@ import (
 // parentRoutes finds the addresses at which this group reaches the members of its parent group, while one stream is
 // attached. The addresses that they advertise may be private ones, behind NAT, forwarded ports or a load balancer.
 type parentRoutes struct {
-	a     *attachClient
-	group string // the parent group
-	role  known.Role
-	// gate is the member at the other end of the stream's connection, with the address that was dialled.
-	gate Peer
+	client *attachClient
+	group  string // the parent group
+	role   known.Role
+	// gateway is the member at the other end of the stream's connection, with the address that was dialled.
+	gateway Peer
 	// configured are the addresses in the configuration, of the parents or of the fallback parents.
 	configured []string
-	// unfollowed means that the parent is another headquarters than the group's own, whose addresses must stay known.
-	unfollowed bool
+	// isOtherHeadquarters means that the parent is another headquarters than the group's own, whose addresses must stay known.
+	isOtherHeadquarters bool
 
 	members atomic.Pointer[treev1.Parents] // as the parent reported them last
 	changed notify.Notifier
@@ -36,16 +36,16 @@ type parentRoutes struct {
 // setMembers stores the members that the parent reports.
 func (p *parentRoutes) setMembers(members *treev1.Parents) {
 	p.members.Store(members)
-	n := p.a.l.node
-	n.known.NoteRoute(p.gate.Addr, p.advertised(p.gate.Site))
-	if !p.unfollowed {
+	n := p.client.leader.node
+	n.known.NoteRoute(p.gateway.Addr, p.advertisedAddr(p.gateway.Site))
+	if !p.isOtherHeadquarters {
 		n.learnFromParent(p.role, members)
 	}
 	p.changed.Notify()
 }
 
-// advertised returns the address that a member advertises; "" if the parent has not listed it.
-func (p *parentRoutes) advertised(site string) string {
+// advertisedAddr returns the address that a member advertises; "" if the parent has not listed it.
+func (p *parentRoutes) advertisedAddr(site string) string {
 	for _, m := range p.members.Load().GetMembers() {
 		if m.GetSite() == site {
 			return m.GetFabricAddress()
@@ -58,22 +58,22 @@ func (p *parentRoutes) advertised(site string) string {
 func (p *parentRoutes) run(ctx context.Context) {
 	changed, stop := p.changed.Watch()
 	defer stop()
-	pauses := p.a.l.node.backoff(20 * p.a.l.node.cfg.Timeouts.Probe)
+	pauses := p.client.leader.node.backoff(20 * p.client.leader.node.cfg.Timeouts.Probe)
 	var found map[string]string
 	for {
 		members := p.members.Load().GetMembers()
-		p.publish(members, found)
-		var again <-chan time.Time
-		if slices.ContainsFunc(members, func(m *treev1.ParentMember) bool { return !p.isCertain(m) }) {
+		p.publishSources(members, found)
+		var retry <-chan time.Time
+		if slices.ContainsFunc(members, func(m *treev1.ParentMember) bool { return !p.hasObviousRoute(m) }) {
 			found = p.search(ctx, members)
 			if ctx.Err() != nil {
 				return
 			}
-			p.publish(members, found)
+			p.publishSources(members, found)
 			if slices.ContainsFunc(members, func(m *treev1.ParentMember) bool {
-				return m.GetSite() != p.gate.Site && found[m.GetSite()] == ""
+				return m.GetSite() != p.gateway.Site && found[m.GetSite()] == ""
 			}) {
-				again = time.After(pauses.step())
+				retry = time.After(pauses.nextPause())
 			}
 		}
 		select {
@@ -81,17 +81,17 @@ func (p *parentRoutes) run(ctx context.Context) {
 			return
 		case <-changed:
 			pauses.reset()
-		case <-again:
+		case <-retry:
 		}
 	}
 }
 
 // isDirect reports whether the gate is reached at the address that it advertises. Then the others probably are, too.
-func (p *parentRoutes) isDirect() bool { return p.advertised(p.gate.Site) == p.gate.Addr }
+func (p *parentRoutes) isDirect() bool { return p.advertisedAddr(p.gateway.Site) == p.gateway.Addr }
 
-// isCertain reports whether the route to a member is known without a search.
-func (p *parentRoutes) isCertain(m *treev1.ParentMember) bool {
-	return m.GetSite() == p.gate.Site || p.isDirect() && slices.Contains(p.configured, m.GetFabricAddress())
+// hasObviousRoute reports whether the route to a member is known without a search.
+func (p *parentRoutes) hasObviousRoute(m *treev1.ParentMember) bool {
+	return m.GetSite() == p.gateway.Site || p.isDirect() && slices.Contains(p.configured, m.GetFabricAddress())
 }
 
 // search asks who answers at the configured addresses and at the advertised ones, and returns an address for each
@@ -99,14 +99,14 @@ func (p *parentRoutes) isCertain(m *treev1.ParentMember) bool {
 func (p *parentRoutes) search(ctx context.Context, members []*treev1.ParentMember) map[string]string {
 	addrs := slices.Clone(p.configured)
 	for _, m := range members {
-		if addr := m.GetFabricAddress(); m.GetSite() != p.gate.Site && !slices.Contains(addrs, addr) && !isWildcard(addr) {
+		if addr := m.GetFabricAddress(); m.GetSite() != p.gateway.Site && !slices.Contains(addrs, addr) && !isWildcard(addr) {
 			addrs = append(addrs, addr)
 		}
 	}
 	answers := make([]*treev1.IdentifyResponse, len(addrs))
 	var wg sync.WaitGroup
 	for i, addr := range addrs {
-		wg.Go(func() { answers[i] = p.a.identify(ctx, addr, p.a.l.node.cfg.Timeouts.Call) })
+		wg.Go(func() { answers[i] = p.client.identify(ctx, addr, p.client.leader.node.cfg.Timeouts.Call) })
 	}
 	wg.Wait()
 	found := map[string]string{}
@@ -118,16 +118,16 @@ func (p *parentRoutes) search(ctx context.Context, members []*treev1.ParentMembe
 	return found
 }
 
-// publish makes the members that have a route the group's sources. If none has, the gate is the source, also if it is
+// publishSources makes the members that have a route the group's sources. If none has, the gate is the source, also if it is
 // a witness: any member passes content on.
-func (p *parentRoutes) publish(members []*treev1.ParentMember, found map[string]string) {
+func (p *parentRoutes) publishSources(members []*treev1.ParentMember, found map[string]string) {
 	var sources []*treev1.ParentMember
 	for _, m := range members {
 		m = proto.CloneOf(m)
 		switch {
-		case m.Site == p.gate.Site:
-			m.FabricAddress = p.gate.Addr
-		case p.isCertain(m):
+		case m.Site == p.gateway.Site:
+			m.FabricAddress = p.gateway.Addr
+		case p.hasObviousRoute(m):
 		case found[m.Site] != "":
 			m.FabricAddress = found[m.Site]
 		case !p.isDirect():
@@ -136,9 +136,9 @@ func (p *parentRoutes) publish(members []*treev1.ParentMember, found map[string]
 		sources = append(sources, m)
 	}
 	if len(sources) == 0 && len(members) > 0 {
-		sources = append(sources, &treev1.ParentMember{Site: p.gate.Site, FabricAddress: p.gate.Addr, Well: true})
+		sources = append(sources, &treev1.ParentMember{Site: p.gateway.Site, FabricAddress: p.gateway.Addr, Well: true})
 	}
-	p.a.set(func() { p.a.members = sources })
+	p.client.update(func() { p.client.members = sources })
 }
 
 // identify returns the identity of the agent at a fabric address; nil if none answers. It notes in the book to
@@ -146,9 +146,9 @@ func (p *parentRoutes) publish(members []*treev1.ParentMember, found map[string]
 func (a *attachClient) identify(ctx context.Context, addr string, timeout time.Duration) *treev1.IdentifyResponse {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	id := a.l.node.identifyPeer(ctx, addr, &treev1.IdentifyRequest{})
-	if grouppath.Below(a.l.node.cfg.Group, id.GetGroup()) && message.ValidText(id.GetFabricAddress()) {
-		a.l.node.known.NoteRoute(addr, id.GetFabricAddress())
+	id := a.leader.node.identifyPeer(ctx, addr, &treev1.IdentifyRequest{})
+	if grouppath.Below(a.leader.node.cfg.Group, id.GetGroup()) && message.ValidText(id.GetFabricAddress()) {
+		a.leader.node.known.NoteRoute(addr, id.GetFabricAddress())
 	}
 	return id
 }

@@ -10,15 +10,15 @@ import (
 
 // wantedPartial returns the partial catalog that this group asks its parent for; nil if it needs all records.
 func (n *Node) wantedPartial(snap *catalog.Snapshot) *catalogv1.Partial {
-	if n.fillsFrozen(snap) {
+	if n.isFrozenWithFullCatalog(snap) {
 		return nil
 	}
 	return snap.WantedPartial(n.cfg.Group, cmp.Or(n.wantedSettings(snap), snap.Settings()).GetSubscribe())
 }
 
-// fillsFrozen reports whether the group is frozen, and its catalog is not partial yet. It must not become so, since it
+// isFrozenWithFullCatalog reports whether the group is frozen, and its catalog is not partial yet. It must not become so, since it
 // would lack the tags that the group kept when the freeze started.
-func (n *Node) fillsFrozen(snap *catalog.Snapshot) bool {
+func (n *Node) isFrozenWithFullCatalog(snap *catalog.Snapshot) bool {
 	return len(snap.Freezes(n.cfg.Env.Now())) > 0 && snap.Partial() == nil
 }
 
@@ -26,7 +26,7 @@ func (n *Node) fillsFrozen(snap *catalog.Snapshot) bool {
 // not store what limits them: budgets, Group documents, frozen tags and partial catalogs. The level stays low while a member
 // is old or has never answered, so the wait is bounded.
 func (a *attachClient) awaitLevel() {
-	n := a.l.node
+	n := a.leader.node
 	changed, stop := n.fsm.changed.Watch()
 	defer stop()
 	timeout := time.After(n.cfg.Timeouts.Call)
@@ -35,7 +35,7 @@ func (a *attachClient) awaitLevel() {
 		case <-changed:
 		case <-timeout:
 			return
-		case <-a.l.ctx.Done():
+		case <-a.leader.ctx.Done():
 			return
 		}
 	}

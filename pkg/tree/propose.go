@@ -17,11 +17,11 @@ import (
 )
 
 const (
-	maxBatch      = 512     // changes in one entry of the log
-	maxBatchBytes = 1 << 20 // bytes, likewise
-	maxForwarded  = 1000    // changes in one call
-	retryPause    = 50 * time.Millisecond
-	maxRetryPause = time.Second // between attempts while the group has no leader; an election ends the pause
+	maxBatchChanges     = 512     // changes in one entry of the log
+	maxBatchBytes       = 1 << 20 // bytes, likewise
+	maxForwardedChanges = 1000    // changes in one call
+	retryPause          = 50 * time.Millisecond
+	maxRetryPause       = time.Second // between attempts while the group has no leader; an election ends the pause
 )
 
 // Propose sends changes to the group's root, from any member, and returns one result per change once a
@@ -42,21 +42,21 @@ func (n *Node) Propose(ctx context.Context, actor string,
 		if !errors.Is(err, ErrNotRoot) {
 			return results, err
 		}
-		n.metrics.proposals("again")
-		t := time.NewTimer(pauses.step())
+		n.metrics.countProposal("again")
+		timer := time.NewTimer(pauses.nextPause())
 		select {
 		case <-ctx.Done():
-			t.Stop()
+			timer.Stop()
 			return nil, fmt.Errorf("proposing to the root of %s: %w: %s: %w", n.cfg.Group, ErrNoRoot,
 				n.Waiting(), context.Cause(ctx))
 		case <-n.stopped:
-			t.Stop()
+			timer.Stop()
 			return nil, ErrStopped
 		case <-changed:
 			pauses.reset()
-		case <-t.C:
+		case <-timer.C:
 		}
-		t.Stop()
+		timer.Stop()
 	}
 }
 
@@ -100,16 +100,16 @@ func (n *Node) proposeOnce(ctx context.Context, actor string,
 // root. A root that hangs, because its machine is paused or cut off, doesn't answer and doesn't break the
 // connection, while the others continue without it. cancel must be called.
 func (n *Node) untilLeaderChanges(ctx context.Context, site string) (_ context.Context, cancel func()) {
-	ctx, end := context.WithCancelCause(ctx)
+	ctx, cancelWithCause := context.WithCancelCause(ctx)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		changed, stop := n.rosterChanged.Watch()
 		defer stop()
 		for {
-			if now, _ := n.leaderSite(); now != "" && now != site {
-				end(fmt.Errorf("%w: the request went to %s, but %s is the root now", ErrUnknownOutcome, site,
-					now))
+			if current, _ := n.leaderSite(); current != "" && current != site {
+				cancelWithCause(fmt.Errorf("%w: the request went to %s, but %s is the root now", ErrUnknownOutcome, site,
+					current))
 				return
 			}
 			select {
@@ -120,7 +120,7 @@ func (n *Node) untilLeaderChanges(ctx context.Context, site string) (_ context.C
 		}
 	}()
 	return ctx, func() {
-		end(nil)
+		cancelWithCause(nil)
 		<-done
 	}
 }
@@ -130,9 +130,9 @@ func (s *service) Propose(ctx context.Context, req *treev1.ProposeRequest) (*tre
 	if err := s.node.authorizeMember(ctx, s.node.cfg.Group, req.GetSite()); err != nil {
 		return nil, toStatus(err)
 	}
-	if len(req.GetChanges()) > maxForwarded {
+	if len(req.GetChanges()) > maxForwardedChanges {
 		return nil, toStatus(message.Errorf("%d changes in one call, at most %d", len(req.GetChanges()),
-			maxForwarded))
+			maxForwardedChanges))
 	}
 	for i, c := range req.GetChanges() {
 		if !isForwardable(c) {
@@ -178,10 +178,10 @@ type proposal struct {
 	actor   string
 	changes []*catalogv1.Change
 	size    int
-	done    chan outcome
+	done    chan proposalOutcome
 }
 
-type outcome struct {
+type proposalOutcome struct {
 	results []catalog.Result
 	err     error
 }
@@ -189,7 +189,7 @@ type outcome struct {
 // propose sends changes to the proposer of this term. ErrNotRoot: nothing was done.
 func (l *leadership) propose(ctx context.Context, actor string,
 	changes []*catalogv1.Change) ([]catalog.Result, error) {
-	p := &proposal{actor: actor, changes: make([]*catalogv1.Change, len(changes)), done: make(chan outcome, 1)}
+	p := &proposal{actor: actor, changes: make([]*catalogv1.Change, len(changes)), done: make(chan proposalOutcome, 1)}
 	if !utf8.ValidString(actor) {
 		return nil, message.Errorf("actor %q is not UTF-8", actor)
 	}
@@ -207,7 +207,7 @@ func (l *leadership) propose(ctx context.Context, actor string,
 				return nil, message.Errorf("change %d: %v", i+1, err)
 			}
 		}
-		p.changes[i] = cloneRevised(c)
+		p.changes[i] = cloneIfHasRevision(c)
 		p.size += proto.Size(c)
 	}
 	select {
@@ -232,35 +232,35 @@ func (l *leadership) propose(ctx context.Context, actor string,
 	}
 }
 
-// cloneRevised returns a change whose revision may be set.
-func cloneRevised(c *catalogv1.Change) *catalogv1.Change {
+// cloneIfHasRevision returns a change whose revision may be set.
+func cloneIfHasRevision(c *catalogv1.Change) *catalogv1.Change {
 	if c.GetPublish() != nil || c.GetUnpublish() != nil {
 		return proto.CloneOf(c)
 	}
 	return c
 }
 
-// proposer writes proposals to the log. It is the only writer in a term and has one entry in flight, so the
+// runProposer writes proposals to the log. It is the only writer in a term and has one entry in flight, so the
 // next revisions follow from the machine's last one; batching makes up for the lost concurrency. A change of
 // a rollout, or a push that takes over a promoted ref, uses revisions that can't be foreseen: the changes
 // behind it in the same entry are refused as stale and go into the next one.
-func (l *leadership) proposer() {
+func (l *leadership) runProposer() {
 	for {
 		select {
 		case <-l.ctx.Done():
 			return
 		case p := <-l.proposals:
-			l.commit(l.collect(p))
+			l.commitBatch(l.collectBatch(p))
 		}
 	}
 }
 
-// collect adds the proposals that already wait, as far as they fit into one entry.
-func (l *leadership) collect(first *proposal) []*proposal {
+// collectBatch adds the proposals that already wait, as far as they fit into one entry.
+func (l *leadership) collectBatch(first *proposal) []*proposal {
 	batch := []*proposal{first}
 	changes := len(first.changes)
 	size := first.size
-	for changes < maxBatch && size < maxBatchBytes {
+	for changes < maxBatchChanges && size < maxBatchBytes {
 		select {
 		case p := <-l.proposals:
 			batch = append(batch, p)
@@ -273,44 +273,44 @@ func (l *leadership) collect(first *proposal) []*proposal {
 	return batch
 }
 
-// commit commits a batch. An entry has one actor, so the batch is split where the actor changes.
-func (l *leadership) commit(batch []*proposal) {
+// commitBatch commits a batch. An entry has one actor, so the batch is split where the actor changes.
+func (l *leadership) commitBatch(batch []*proposal) {
 	for len(batch) > 0 {
-		k := 1
-		for k < len(batch) && batch[k].actor == batch[0].actor {
-			k++
+		count := 1
+		for count < len(batch) && batch[count].actor == batch[0].actor {
+			count++
 		}
-		l.commitEntry(batch[:k])
-		batch = batch[k:]
+		l.commitEntry(batch[:count])
+		batch = batch[count:]
 	}
 }
 
-// slot is one change of an entry, and its result.
-type slot struct {
+// changeSlot is one change of an entry, and its result.
+type changeSlot struct {
 	change *catalogv1.Change
 	result catalog.Result
 }
 
-func (l *leadership) commitEntry(run []*proposal) {
-	var slots []*slot
-	for _, p := range run {
+func (l *leadership) commitEntry(proposals []*proposal) {
+	var slots []*changeSlot
+	for _, p := range proposals {
 		for _, c := range p.changes {
-			slots = append(slots, &slot{change: c})
+			slots = append(slots, &changeSlot{change: c})
 		}
 	}
-	begun, err := l.applyAll(run[0].actor, slots)
+	partlyCommitted, err := l.applyAll(proposals[0].actor, slots)
 	if err != nil {
 		kind := ErrUnknownOutcome
-		if neverLogged(err) && !begun {
+		if neverLogged(err) && !partlyCommitted {
 			kind = ErrNotRoot
 		}
 		err = fmt.Errorf("%w: %w", kind, err)
-		l.node.metrics.proposals("failed")
+		l.node.metrics.countProposal("failed")
 	} else {
-		l.node.metrics.proposals("committed")
+		l.node.metrics.countProposal("committed")
 	}
-	for _, p := range run {
-		out := outcome{err: err}
+	for _, p := range proposals {
+		out := proposalOutcome{err: err}
 		for range p.changes {
 			out.results = append(out.results, slots[0].result)
 			slots = slots[1:]
@@ -325,9 +325,9 @@ func (l *leadership) commitEntry(run []*proposal) {
 // applyAll applies changes until each has its final result. A change that was refused as stale only followed
 // one that was refused unexpectedly, and so got a wrong revision: it goes into the next entry. begun reports
 // whether something may be committed.
-func (l *leadership) applyAll(actor string, slots []*slot) (begun bool, err error) {
-	for rounds := len(slots); len(slots) > 0; rounds-- {
-		l.assign(slots)
+func (l *leadership) applyAll(actor string, slots []*changeSlot) (partlyCommitted bool, err error) {
+	for roundsLeft := len(slots); len(slots) > 0; roundsLeft-- {
+		l.assignRevisions(slots)
 		cmd := &catalogv1.Command{
 			Time:        timestamppb.New(l.node.cfg.Env.Now()),
 			TimeDoubted: l.node.cfg.Env.ClockDoubt() != nil,
@@ -339,19 +339,19 @@ func (l *leadership) applyAll(actor string, slots []*slot) (begun bool, err erro
 		}
 		results, err := l.apply(cmd)
 		if err != nil {
-			return begun, err
+			return partlyCommitted, err
 		}
-		begun = true
-		var again []*slot
+		partlyCommitted = true
+		var stale []*changeSlot
 		for i, s := range slots {
 			s.result = results[i]
-			if rounds > 1 && hasRevision(s.change) && errors.Is(s.result.Err, catalog.ErrStale) {
-				again = append(again, s)
+			if roundsLeft > 1 && hasRevision(s.change) && errors.Is(s.result.Err, catalog.ErrStale) {
+				stale = append(stale, s)
 			}
 		}
-		slots = again
+		slots = stale
 	}
-	return begun, nil
+	return partlyCommitted, nil
 }
 
 // apply commits one entry.
@@ -379,9 +379,9 @@ func (l *leadership) apply(cmd *catalogv1.Command) ([]catalog.Result, error) {
 
 func hasRevision(c *catalogv1.Change) bool { return c.GetPublish() != nil || c.GetUnpublish() != nil }
 
-// assign gives consecutive revisions to the changes that will probably be accepted. Those that will be
+// assignRevisions gives consecutive revisions to the changes that will probably be accepted. Those that will be
 // refused use none.
-func (l *leadership) assign(slots []*slot) {
+func (l *leadership) assignRevisions(slots []*changeSlot) {
 	snap := l.node.Catalog()
 	next := snap.Position().GetRevision() + 1
 	ahead := map[catalog.Ref]uint64{} // revisions assigned in this entry
@@ -436,12 +436,12 @@ func isUnchanged(rec *catalogv1.Record, p *catalogv1.Publish) bool {
 		return false
 	}
 	rec = catalog.Project(rec, p.GetGroup())
-	held := map[string]bool{}
+	referrers := map[string]bool{}
 	for _, d := range rec.Referrers {
-		held[d.GetDigest()] = true
+		referrers[d.GetDigest()] = true
 	}
 	for _, d := range p.Referrers {
-		if !held[d.GetDigest()] {
+		if !referrers[d.GetDigest()] {
 			return false
 		}
 	}

@@ -17,7 +17,7 @@ func hashOf(name string) []byte {
 	return append([]byte("$2a$10$"+name), bytes.Repeat([]byte("."), 53-len(name))...)
 }
 
-func (r restorable) editAccount(verb, name string, groups ...string) {
+func (r checkRestorable) editAccount(verb, name string, groups ...string) {
 	r.t.Helper()
 	req := &adminv1.ChangePullAccountRequest{Verb: verb, Name: name, Groups: groups, Repositories: []string{"**"}, Hash: hashOf(name)}
 	change, err := pull.Edit{Request: req, Actor: "alice", Now: time.Now(), Headquarters: "hq"}.Apply(

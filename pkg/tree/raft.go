@@ -18,22 +18,22 @@ import (
 const (
 	// logCacheEntries is small, since an entry can have a megabyte. Members that are further behind are served from disk.
 	logCacheEntries = 4
-	// inFlight is the number of AppendEntries requests in flight per member. Raft pipelines them from two on,
+	// maxRequestsInFlight is the number of AppendEntries requests in flight per member. Raft pipelines them from two on,
 	// and then a deposed leader's goroutine may block forever on a response that nothing receives, so that
 	// raft can't be stopped. Waiting entries are sent together in the next request.
-	inFlight         = 1
-	trailingLogs     = 512
-	snapshotEntries  = 1 << 16 // bounds the replay of many small entries
-	raftPool         = 3
-	keyCurrentTerm   = "CurrentTerm" // the name of hashicorp/raft's key in its stable store
-	snapshotInterval = 10 * time.Minute
+	maxRequestsInFlight = 1
+	trailingLogs        = 512
+	snapshotEntries     = 1 << 16 // bounds the replay of many small entries
+	raftPoolSize        = 3
+	keyCurrentTerm      = "CurrentTerm" // the name of hashicorp/raft's key in its stable store
+	snapshotInterval    = 10 * time.Minute
 )
 
 // raftStores are what raft keeps on disk.
 type raftStores struct {
-	bolt  *raftio.File
-	disk  *raftio.Disk // bolt as raft uses it
-	snaps *raft.FileSnapshotStore
+	bolt      *raftio.File
+	disk      *raftio.Disk // bolt as raft uses it
+	snapshots *raft.FileSnapshotStore
 }
 
 func (n *Node) openStores() (*raftStores, error) {
@@ -65,33 +65,33 @@ func (n *Node) openStores() (*raftStores, error) {
 	}
 	disk := raftio.NewDisk(bolt, n.cfg.Env.DiskFault, n.log, n.canYieldLeadership, n.diskChanged)
 	n.disk.Store(disk)
-	return &raftStores{bolt: bolt, disk: disk, snaps: snaps}, nil
+	return &raftStores{bolt: bolt, disk: disk, snapshots: snaps}, nil
 }
 
 // resetHalfBootstrap repairs the founder's raft state after a crash between raft's two writes of a bootstrap.
 // The term is then set but the log is empty, and raft would refuse to bootstrap forever. Only the founder
 // may do this: with an empty log it was never a candidate, and no other member's configuration has it as a
 // voter, so it has no vote to forget.
-func (n *Node) resetHalfBootstrap(s *raftStores) error {
+func (n *Node) resetHalfBootstrap(stores *raftStores) error {
 	if n.founder() != n.cfg.Site {
 		return nil
 	}
-	last, err := s.bolt.LastIndex()
+	last, err := stores.bolt.LastIndex()
 	if err != nil {
 		return fmt.Errorf("reading the raft log: %w", err)
 	}
-	snaps, err := s.snaps.List()
+	snaps, err := stores.snapshots.List()
 	if err != nil {
 		return fmt.Errorf("listing raft snapshots: %w", err)
 	}
 	if last > 0 || len(snaps) > 0 {
 		return nil
 	}
-	term, err := s.bolt.GetUint64([]byte(keyCurrentTerm))
+	term, err := stores.bolt.GetUint64([]byte(keyCurrentTerm))
 	if err != nil || term == 0 {
 		return nil // no half bootstrap
 	}
-	if err := s.bolt.SetUint64([]byte(keyCurrentTerm), 0); err != nil {
+	if err := stores.bolt.SetUint64([]byte(keyCurrentTerm), 0); err != nil {
 		return fmt.Errorf("resetting the raft term: %w", err)
 	}
 	return nil
@@ -131,7 +131,7 @@ func (n *Node) DiskTrouble() error {
 }
 
 // startRaft starts raft on the stores.
-func (n *Node) startRaft(s *raftStores, layer raft.StreamLayer) (*raft.Raft, error) {
+func (n *Node) startRaft(stores *raftStores, layer raft.StreamLayer) (*raft.Raft, error) {
 	logger := raftio.NewLogger(n.log)
 	conf := raft.DefaultConfig()
 	conf.LocalID = n.id
@@ -149,22 +149,22 @@ func (n *Node) startRaft(s *raftStores, layer raft.StreamLayer) (*raft.Raft, err
 	conf.SnapshotInterval = snapshotInterval
 	conf.TrailingLogs = trailingLogs
 	conf.NoLegacyTelemetry = true
-	cache, err := raft.NewLogCache(logCacheEntries, s.disk)
+	cache, err := raft.NewLogCache(logCacheEntries, stores.disk)
 	if err != nil {
 		return nil, fmt.Errorf("making the log cache: %w", err)
 	}
 	trans := raftio.NewTransport(raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream:                  layer,
-		MaxPool:                 raftPool,
+		MaxPool:                 raftPoolSize,
 		Timeout:                 n.cfg.Timeouts.Call,
 		Logger:                  logger,
 		MsgpackUseNewTimeFormat: true,
-		MaxRPCsInFlight:         inFlight,
+		MaxRPCsInFlight:         maxRequestsInFlight,
 	}), n.isStalled)
 	trans.ThrottleIdle(interval, n.isStandby)
 	n.campaign = trans.Campaign
 	machine := n.fsm.observedBy(n.cfg.Env.Applied)
-	r, err := raft.NewRaft(conf, machine, cache, s.disk, raftio.IndexedSnapshots{SnapshotStore: s.snaps}, trans)
+	r, err := raft.NewRaft(conf, machine, cache, stores.disk, raftio.IndexedSnapshots{SnapshotStore: stores.snapshots}, trans)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("starting raft: %w", err), trans.Close())
 	}

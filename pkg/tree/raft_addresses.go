@@ -98,13 +98,13 @@ func (n *Node) addressOf(s raft.Server) string {
 	if s.ID == n.id {
 		return n.cfg.RaftAdvertise
 	}
-	return n.book.address(s.ID, string(s.Address))
+	return n.raftAddresses.address(s.ID, string(s.Address))
 }
 
 // locateMembers searches for the servers that may have moved, and records in the address book where they
 // answer. It searches at intervals and whenever a member reports a new address, until ctx ends.
 func (n *Node) locateMembers(ctx context.Context, r *raft.Raft) {
-	changed, stop := n.book.changed.Watch()
+	changed, stop := n.raftAddresses.changed.Watch()
 	defer stop()
 	tick := time.NewTicker(2 * n.cfg.Timeouts.Stream)
 	defer tick.Stop()
@@ -113,7 +113,7 @@ func (n *Node) locateMembers(ctx context.Context, r *raft.Raft) {
 		var wg sync.WaitGroup
 		for _, s := range r.GetConfiguration().Configuration().Servers {
 			if s.ID != n.id {
-				wg.Go(func() { n.book.setFound(s.ID, n.locate(ctx, s)) })
+				wg.Go(func() { n.raftAddresses.setFound(s.ID, n.locate(ctx, s)) })
 			}
 		}
 		wg.Wait()
@@ -139,7 +139,7 @@ func (n *Node) locate(ctx context.Context, server raft.Server) string {
 		n.Catalog().Member(site).GetRaftAddress(),
 	}
 	var candidates []string
-	for _, addr := range append(likely, n.book.reportedFor(site)...) {
+	for _, addr := range append(likely, n.raftAddresses.reportedFor(site)...) {
 		if addr != "" && !slices.Contains(candidates, addr) {
 			candidates = append(candidates, addr)
 		}

@@ -25,18 +25,18 @@ func (l *raftListener) Dial(address raft.ServerAddress, timeout time.Duration) (
 	if !ok {
 		return nil, fmt.Errorf("dialing %s: no server ID", address)
 	}
-	addr = l.n.book.address(id, addr)
+	addr = l.node.raftAddresses.address(id, addr)
 	site, _ := splitID(id)
-	hello := l.n.hello()
-	nonvoter := l.n.isNonvoter(id)
+	hello := l.node.newRaftHello()
+	nonvoter := l.node.isNonvoter(id)
 	hello.Purpose = &treev1.RaftHello_Channel{Channel: &treev1.RaftChannel{To: string(id), Nonvoter: nonvoter}}
-	conn, err := l.n.dialRaft(ctx, addr, site, hello)
+	conn, err := l.node.dialRaft(ctx, addr, site, hello)
 	if err != nil {
 		return nil, err
 	}
 	_ = conn.SetDeadline(time.Time{}) // raft sets its own deadlines
 	if nonvoter {
-		conn = &raftio.SlowConn{Conn: conn, IsSlow: func() bool { return l.n.isStandby(id) }}
+		conn = &raftio.SlowConn{Conn: conn, IsSlow: func() bool { return l.node.isStandby(id) }}
 	}
 	tracked := l.track(conn)
 	if tracked == nil {
@@ -45,12 +45,12 @@ func (l *raftListener) Dial(address raft.ServerAddress, timeout time.Duration) (
 	return tracked, nil
 }
 
-func (n *Node) hello() *treev1.RaftHello {
+func (n *Node) newRaftHello() *treev1.RaftHello {
 	return &treev1.RaftHello{
 		Group:       n.cfg.Group,
 		Site:        n.cfg.Site,
 		Incarnation: n.cfg.Incarnation,
-		Run:         n.run,
+		Run:         n.runID,
 		RaftAddress: n.cfg.RaftAdvertise,
 	}
 }
@@ -79,23 +79,23 @@ func (n *Node) dialRaft(ctx context.Context, addr, site string,
 		if conf.ServerName == "" {
 			conf.ServerName, _, _ = net.SplitHostPort(addr)
 		}
-		sec := tls.Client(conn, conf)
-		if err := sec.HandshakeContext(ctx); err != nil {
+		tlsConn := tls.Client(conn, conf)
+		if err := tlsConn.HandshakeContext(ctx); err != nil {
 			return nil, fmt.Errorf("TLS handshake with %s: %w", addr, err)
 		}
-		p := &peer.Peer{Addr: conn.RemoteAddr(), AuthInfo: credentials.TLSInfo{State: sec.ConnectionState()}}
+		p := &peer.Peer{Addr: conn.RemoteAddr(), AuthInfo: credentials.TLSInfo{State: tlsConn.ConnectionState()}}
 		if site != "" {
 			if err := n.cfg.AuthorizePeer(peer.NewContext(ctx, p), n.cfg.Group, site); err != nil {
 				return nil, refused("%s: %v", addr, err)
 			}
 		}
-		conn = n.watchConn(sec)
+		conn = n.watchConn(tlsConn)
 	}
 	return conn, writeFrame(conn, hello, helloByte)
 }
 
-// ask sends a hello to a raft listener and returns the response.
-func (n *Node) ask(ctx context.Context, addr, site string, hello *treev1.RaftHello) (*treev1.RaftReply, error) {
+// callRaftListener sends a hello to a raft listener and returns the response.
+func (n *Node) callRaftListener(ctx context.Context, addr, site string, hello *treev1.RaftHello) (*treev1.RaftReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.Timeouts.Call)
 	defer cancel()
 	conn, err := n.dialRaft(ctx, addr, site, hello)
@@ -119,9 +119,9 @@ func (n *Node) ask(ctx context.Context, addr, site string, hello *treev1.RaftHel
 
 // identifyAt returns the identity of the agent at a raft address.
 func (n *Node) identifyAt(ctx context.Context, addr, site string) (*treev1.IdentifyResponse, error) {
-	hello := n.hello()
+	hello := n.newRaftHello()
 	hello.Purpose = &treev1.RaftHello_Identify{Identify: &treev1.IdentifyRequest{}}
-	reply, err := n.ask(ctx, addr, site, hello)
+	reply, err := n.callRaftListener(ctx, addr, site, hello)
 	if err != nil {
 		return nil, err
 	}
@@ -134,6 +134,6 @@ func (n *Node) identifyAt(ctx context.Context, addr, site string) (*treev1.Ident
 	case site != "" && id.GetSite() != site:
 		return nil, refused("at %s is site %s, not %s: check raft.members", addr, id.GetSite(), site)
 	}
-	n.book.noteReported(site, id.GetRaftAddresses())
+	n.raftAddresses.noteReported(site, id.GetRaftAddresses())
 	return id, nil
 }

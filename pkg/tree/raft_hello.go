@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	helloByte = 0xFA
-	maxHello  = 64 << 10
+	helloByte     = 0xFA
+	maxFrameBytes = 64 << 10
 )
 
 func readHello(conn io.Reader) (*treev1.RaftHello, error) {
@@ -39,7 +39,7 @@ func readFrame(conn io.Reader, m proto.Message) error {
 		return err
 	}
 	n := binary.BigEndian.Uint32(size[:])
-	if n > maxHello {
+	if n > maxFrameBytes {
 		return message.Errorf("a hello of %d bytes", n)
 	}
 	data := make([]byte, n)

@@ -29,26 +29,26 @@ const maxHandshakes = 64
 // server's name, and entries acknowledged by a majority could be lost. Nor does raft receive messages from a copy
 // of a server that still answers: each of the two could win an election of the same term.
 type raftListener struct {
-	n        *Node
-	ln       net.Listener // nil in a group of one without a raft address
-	channels chan net.Conn
-	closed   chan struct{} // closed when raft accepts no more channels
-	once     sync.Once
+	node      *Node
+	listener  net.Listener // nil in a group of one without a raft address
+	channels  chan net.Conn
+	closed    chan struct{} // closed when raft accepts no more channels
+	closeOnce sync.Once
 	// ctx ends at stop.
 	ctx    context.Context
 	cancel context.CancelFunc
 	// handshakes are the connections whose hello has not been processed.
 	handshakes *halfopen.Set
 
-	mu    sync.Mutex
-	conns map[net.Conn]struct{}
-	done  bool
-	wg    sync.WaitGroup
+	mu      sync.Mutex
+	conns   map[net.Conn]struct{}
+	stopped bool
+	wg      sync.WaitGroup
 }
 
 func (n *Node) listenRaft() (*raftListener, error) {
 	l := &raftListener{
-		n:          n,
+		node:       n,
 		channels:   make(chan net.Conn),
 		closed:     make(chan struct{}),
 		handshakes: halfopen.NewSet(maxHandshakes),
@@ -59,7 +59,7 @@ func (n *Node) listenRaft() (*raftListener, error) {
 		if err != nil {
 			return nil, fmt.Errorf("raft.listen: %w", err)
 		}
-		l.ln = ln
+		l.listener = ln
 	}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
 	return l, nil
@@ -67,21 +67,21 @@ func (n *Node) listenRaft() (*raftListener, error) {
 
 // serve accepts connections until stop. It must run in l.wg, so that stop waits for everything it starts.
 func (l *raftListener) serve() {
-	if l.ln == nil {
+	if l.listener == nil {
 		return
 	}
-	pauses := l.n.backoff(time.Second)
+	pauses := l.node.backoff(time.Second)
 	for {
-		conn, err := l.ln.Accept()
+		conn, err := l.listener.Accept()
 		if errors.Is(err, net.ErrClosed) {
 			return
 		}
 		if err != nil { // such as too many open files
-			l.n.log.Warn("accepting a raft connection", "error", err)
+			l.node.log.Warn("accepting a raft connection", "error", err)
 			select {
 			case <-l.closed:
 				return
-			case <-time.After(pauses.step()):
+			case <-time.After(pauses.nextPause()):
 			}
 			continue
 		}
@@ -102,11 +102,11 @@ func (l *raftListener) serve() {
 func (l *raftListener) stop() {
 	l.cancel()
 	_ = l.Close() // never fails
-	if l.ln != nil {
-		_ = l.ln.Close() // an error changes nothing
+	if l.listener != nil {
+		_ = l.listener.Close() // an error changes nothing
 	}
 	l.mu.Lock()
-	l.done = true
+	l.stopped = true
 	conns := l.conns
 	l.conns = nil
 	l.mu.Unlock()
@@ -119,13 +119,13 @@ func (l *raftListener) stop() {
 // trackedConn is a connection that stop closes.
 type trackedConn struct {
 	net.Conn
-	l *raftListener
+	listener *raftListener
 }
 
 func (c *trackedConn) Close() error {
-	c.l.mu.Lock()
-	delete(c.l.conns, c)
-	c.l.mu.Unlock()
+	c.listener.mu.Lock()
+	delete(c.listener.conns, c)
+	c.listener.mu.Unlock()
 	return c.Conn.Close()
 }
 
@@ -133,7 +133,7 @@ func (l *raftListener) track(conn net.Conn) net.Conn {
 	c := &trackedConn{conn, l}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.done {
+	if l.stopped {
 		_ = conn.Close()
 		return nil
 	}
@@ -143,19 +143,19 @@ func (l *raftListener) track(conn net.Conn) net.Conn {
 
 // handle processes the hello of a new connection.
 func (l *raftListener) handle(raw net.Conn) {
-	ctx, cancel := context.WithTimeout(l.ctx, l.n.cfg.Timeouts.Call)
+	ctx, cancel := context.WithTimeout(l.ctx, l.node.cfg.Timeouts.Call)
 	defer cancel()
 	deadline, _ := ctx.Deadline()
 	_ = raw.SetDeadline(deadline) // without a deadline, the first read fails
 	conn, ctx, err := l.secure(ctx, raw)
 	if err != nil {
-		l.n.log.Debug("raft connection refused", "address", conn.RemoteAddr().String(), "error", err)
+		l.node.log.Debug("raft connection refused", "address", conn.RemoteAddr().String(), "error", err)
 		_ = conn.Close()
 		return
 	}
 	hello, err := readHello(conn)
 	if err == nil && hello.GetChannel() != nil {
-		if err = l.admit(ctx, hello); err == nil {
+		if err = l.admitChannel(ctx, hello); err == nil {
 			l.handshakes.Remove(raw)
 			_ = conn.SetDeadline(time.Time{})
 			select {
@@ -168,7 +168,7 @@ func (l *raftListener) handle(raw net.Conn) {
 		err = writeFrame(conn, l.answer(ctx, hello))
 	}
 	if err != nil {
-		l.n.log.Debug("raft connection refused", "address", conn.RemoteAddr().String(), "error", err)
+		l.node.log.Debug("raft connection refused", "address", conn.RemoteAddr().String(), "error", err)
 	}
 	_ = conn.Close()
 }
@@ -176,13 +176,13 @@ func (l *raftListener) handle(raw net.Conn) {
 // secure performs the TLS handshake and puts the peer into the context, as gRPC does.
 func (l *raftListener) secure(ctx context.Context, conn net.Conn) (net.Conn, context.Context, error) {
 	p := &peer.Peer{Addr: conn.RemoteAddr()}
-	if l.n.cfg.RaftServerTLS != nil {
-		sec := tls.Server(conn, l.n.cfg.RaftServerTLS)
-		if err := sec.HandshakeContext(ctx); err != nil {
+	if l.node.cfg.RaftServerTLS != nil {
+		tlsConn := tls.Server(conn, l.node.cfg.RaftServerTLS)
+		if err := tlsConn.HandshakeContext(ctx); err != nil {
 			return conn, ctx, fmt.Errorf("TLS handshake: %w", err)
 		}
-		p.AuthInfo = credentials.TLSInfo{State: sec.ConnectionState()}
-		conn = l.n.watchConn(sec)
+		p.AuthInfo = credentials.TLSInfo{State: tlsConn.ConnectionState()}
+		conn = l.node.watchConn(tlsConn)
 	}
 	return conn, peer.NewContext(ctx, p), nil
 }
@@ -194,44 +194,44 @@ func (n *Node) watchConn(conn *tls.Conn) net.Conn {
 	return n.cfg.WatchConn(conn)
 }
 
-// admit returns an error if a member may not open a channel for raft.
-func (l *raftListener) admit(ctx context.Context, h *treev1.RaftHello) error {
-	if l.n.isStalled() { // each channel would leave a goroutine that waits for the disk
+// admitChannel returns an error if a member may not open a channel for raft.
+func (l *raftListener) admitChannel(ctx context.Context, hello *treev1.RaftHello) error {
+	if l.node.isStalled() { // each channel would leave a goroutine that waits for the disk
 		return raftio.ErrStalled
 	}
-	l.n.noteCaller(ctx, h)
-	if to := h.GetChannel().GetTo(); to != string(l.n.id) {
-		return refused("the hello is for server %q, and this is %s", to, l.n.id)
+	l.node.noteCaller(ctx, hello)
+	if to := hello.GetChannel().GetTo(); to != string(l.node.id) {
+		return refused("the hello is for server %q, and this is %s", to, l.node.id)
 	}
-	err := l.n.authorizeMember(ctx, h.GetGroup(), h.GetSite())
-	if errors.Is(err, ErrRemoved) && slices.ContainsFunc(l.n.Servers(),
-		func(s Server) bool { return s.Site == h.GetSite() }) {
-		return l.n.cfg.AuthorizePeer(ctx, h.GetGroup(), h.GetSite()) // raft has yet to remove it
+	err := l.node.authorizeMember(ctx, hello.GetGroup(), hello.GetSite())
+	if errors.Is(err, ErrRemoved) && slices.ContainsFunc(l.node.Servers(),
+		func(s Server) bool { return s.Site == hello.GetSite() }) {
+		return l.node.cfg.AuthorizePeer(ctx, hello.GetGroup(), hello.GetSite()) // raft has yet to remove it
 	}
 	if err != nil {
 		return err
 	}
-	l.n.book.noteReported(h.GetSite(), map[string]string{h.GetSite(): callerRaftAddress(h)})
-	return l.n.refuseClone(ctx, h)
+	l.node.raftAddresses.noteReported(hello.GetSite(), map[string]string{hello.GetSite(): callerRaftAddress(hello)})
+	return l.node.refuseClone(ctx, hello)
 }
 
 // answer returns the response to a hello that doesn't open a channel.
-func (l *raftListener) answer(ctx context.Context, h *treev1.RaftHello) *treev1.RaftReply {
-	if err := l.n.authorizeMember(ctx, h.GetGroup(), h.GetSite()); err != nil {
+func (l *raftListener) answer(ctx context.Context, hello *treev1.RaftHello) *treev1.RaftReply {
+	if err := l.node.authorizeMember(ctx, hello.GetGroup(), hello.GetSite()); err != nil {
 		return &treev1.RaftReply{Refusal: err.Error(), Removed: errors.Is(err, ErrRemoved)}
 	}
-	l.n.book.noteReported(h.GetSite(), map[string]string{h.GetSite(): callerRaftAddress(h)})
+	l.node.raftAddresses.noteReported(hello.GetSite(), map[string]string{hello.GetSite(): callerRaftAddress(hello)})
 	switch {
-	case h.GetIdentify() != nil:
-		return &treev1.RaftReply{Identify: l.n.identity()}
-	case h.GetJoin() != nil:
-		m := h.GetJoin().GetMember()
-		if m.GetSite() != h.GetSite() || m.GetIncarnation() != h.GetIncarnation() {
+	case hello.GetIdentify() != nil:
+		return &treev1.RaftReply{Identify: l.node.identity()}
+	case hello.GetJoin() != nil:
+		m := hello.GetJoin().GetMember()
+		if m.GetSite() != hello.GetSite() || m.GetIncarnation() != hello.GetIncarnation() {
 			return &treev1.RaftReply{Refusal: "a site joins for itself only"}
 		}
-		err := l.n.refuseClone(ctx, h)
+		err := l.node.refuseClone(ctx, hello)
 		if err == nil {
-			err = l.n.acceptJoin(h.GetJoin())
+			err = l.node.acceptJoin(hello.GetJoin())
 		}
 		if err != nil {
 			return &treev1.RaftReply{Refusal: err.Error()}
@@ -253,17 +253,17 @@ func (l *raftListener) Accept() (net.Conn, error) {
 
 // Close implements net.Listener for raft. Hellos are still answered until stop.
 func (l *raftListener) Close() error {
-	l.once.Do(func() { close(l.closed) })
+	l.closeOnce.Do(func() { close(l.closed) })
 	return nil
 }
 
 // Addr implements net.Listener for raft. It returns the address at which other members reach this server.
-func (l *raftListener) Addr() net.Addr { return advertised(l.n.cfg.RaftAdvertise) }
+func (l *raftListener) Addr() net.Addr { return advertisedAddr(l.node.cfg.RaftAdvertise) }
 
-type advertised string
+type advertisedAddr string
 
-func (a advertised) Network() string { return "tcp" }
-func (a advertised) String() string  { return string(a) }
+func (a advertisedAddr) Network() string { return "tcp" }
+func (a advertisedAddr) String() string  { return string(a) }
 
 // identity returns the identity of this agent.
 func (n *Node) identity() *treev1.IdentifyResponse {
@@ -273,7 +273,7 @@ func (n *Node) identity() *treev1.IdentifyResponse {
 		Incarnation:   n.cfg.Incarnation,
 		Founding:      n.cfg.Members,
 		FabricAddress: n.cfg.FabricAdvertise,
-		Run:           n.run,
+		Run:           n.runID,
 		Standby:       n.cfg.Standby,
 	}
 	if r := n.raft.Load(); r != nil {

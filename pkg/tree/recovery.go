@@ -30,16 +30,16 @@ import (
 const (
 	// maxReportedRefs bounds each list of refs in a report.
 	maxReportedRefs = 200
-	// maxHeld is the number of held repositories above which all are held.
-	maxHeld = 900
+	// maxHeldRepositories is the number of held repositories above which all are held.
+	maxHeldRepositories = 900
 	// maxSuccession bounds the number that a child reports, so that it can't make the next one overflow.
 	maxSuccession = 1 << 20
 	// takeBackBatch is the number of records in one entry of the log.
 	takeBackBatch = 100
 )
 
-// answers is what the children have told a root about one restored epoch.
-type answers struct {
+// recoveryAnswers is what the children have told a root about one restored epoch.
+type recoveryAnswers struct {
 	epoch string
 
 	mu         sync.Mutex
@@ -50,17 +50,17 @@ type answers struct {
 }
 
 // answersFor returns the answers for the epoch of a catalog. Those for an earlier one are dropped.
-func (l *leadership) answersFor(snap *catalog.Snapshot) *answers {
+func (l *leadership) answersFor(snap *catalog.Snapshot) *recoveryAnswers {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if epoch := snap.Position().GetEpoch(); l.recoveryAnswers == nil || l.recoveryAnswers.epoch != epoch {
-		l.recoveryAnswers = &answers{epoch: epoch, records: lost.Records{}, byGroup: map[string]*treev1.RecoveryAnswer{}}
+		l.recoveryAnswers = &recoveryAnswers{epoch: epoch, records: lost.Records{}, byGroup: map[string]*treev1.RecoveryAnswer{}}
 	}
 	return l.recoveryAnswers
 }
 
-// collect stores the verified records of a child, and its answer if it has sent all.
-func (a *answers) collect(snap *catalog.Snapshot, req *treev1.RemindRequest, verified []*catalogv1.Record) {
+// add stores the verified records of a child, and its answer if it has sent all.
+func (a *recoveryAnswers) add(snap *catalog.Snapshot, req *treev1.RemindRequest, verified []*catalogv1.Record) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, rec := range verified {
@@ -72,8 +72,8 @@ func (a *answers) collect(snap *catalog.Snapshot, req *treev1.RemindRequest, ver
 	}
 }
 
-// missing returns the groups directly below headquarters that have not answered.
-func (a *answers) missing(groups []*catalogv1.Group, headquarters string) (paths []string) {
+// missingGroups returns the groups directly below headquarters that have not answered.
+func (a *recoveryAnswers) missingGroups(groups []*catalogv1.Group, headquarters string) (paths []string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, g := range groups {
@@ -91,7 +91,7 @@ func (n *Node) GroupsHaveAnswered() bool {
 	if l == nil || snap.Recovery().GetPhase() == catalogv1.Recovery_PHASE_LOADING {
 		return false
 	}
-	return len(l.answersFor(snap).missing(n.expectedGroups(snap), n.cfg.Group)) == 0
+	return len(l.answersFor(snap).missingGroups(n.expectedGroups(snap), n.cfg.Group)) == 0
 }
 
 // expectedGroups returns the groups below, without those that are away and whose sites are all revoked. A revoked site may
@@ -114,11 +114,11 @@ func (n *Node) expectedGroups(snap *catalog.Snapshot) (groups []*catalogv1.Group
 	return groups
 }
 
-// plan returns what the end of the restore would do, and the changes that come before it.
-func (a *answers) plan(
+// planFinish returns what the end of the restore would do, and the changes that come before it.
+func (a *recoveryAnswers) planFinish(
 	snap *catalog.Snapshot, groups []*catalogv1.Group, headquarters string,
 ) (*treev1.RecoveryReport, []*catalogv1.Change) {
-	report := &treev1.RecoveryReport{Missing: a.missing(groups, headquarters), Succession: snap.Recovery().GetSuccession() + 1}
+	report := &treev1.RecoveryReport{Missing: a.missingGroups(groups, headquarters), Succession: snap.Recovery().GetSuccession() + 1}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	report.Answered = slices.Sorted(maps.Keys(a.byGroup))
@@ -131,7 +131,7 @@ func (a *answers) plan(
 		report.Succession = max(report.Succession, min(answer.GetSuccession(), maxSuccession)+1)
 	}
 	taken, undecided := a.records.Decide(snap, headquarters, groups)
-	changes := changesFor(taken)
+	changes := takeBackChanges(taken)
 	taken = slices.DeleteFunc(taken, (*catalogv1.TakeBack).GetUndecided)
 	report.LostBudgets = a.lostBudgets(snap)
 	report.TakenTotal = uint32(len(taken))
@@ -160,7 +160,7 @@ func describeTaken(rec *catalogv1.Record) *treev1.NewerRef {
 }
 
 // lostBudgets returns the names of the budgets that groups have in another form than a catalog. a.mu is held.
-func (a *answers) lostBudgets(snap *catalog.Snapshot) (names []string) {
+func (a *recoveryAnswers) lostBudgets(snap *catalog.Snapshot) (names []string) {
 	for _, answer := range a.byGroup {
 		for _, b := range answer.GetBudgets() {
 			isKept := slices.ContainsFunc(snap.Budgets(), func(own *catalogv1.Budget) bool { return proto.Equal(own, b) })
@@ -174,7 +174,7 @@ func (a *answers) lostBudgets(snap *catalog.Snapshot) (names []string) {
 }
 
 // commonFreeze returns the freeze of headquarters if all answers agree on it, since it is not signed. a.mu is held.
-func (a *answers) commonFreeze() (freeze *catalogv1.Freeze) {
+func (a *recoveryAnswers) commonFreeze() (freeze *catalogv1.Freeze) {
 	for _, answer := range a.byGroup {
 		freeze = cmp.Or(freeze, answer.GetFreeze())
 		if answer.GetFreeze() == nil || !proto.Equal(freeze, answer.GetFreeze()) {
@@ -238,18 +238,18 @@ func (l *leadership) applyRecoveryOrder(ctx context.Context, actor string, order
 func (l *leadership) finishRestore(
 	ctx context.Context, actor string, snap *catalog.Snapshot, order *treev1.RecoveryOrder,
 ) (*treev1.RecoveryReport, error) {
-	a := l.answersFor(snap)
+	answers := l.answersFor(snap)
 	if !recovery.IsPending(snap.Recovery()) {
-		a.mu.Lock()
-		defer a.mu.Unlock()
-		return proto.CloneOf(cmp.Or(a.report, &treev1.RecoveryReport{Finished: true})), nil
+		answers.mu.Lock()
+		defer answers.mu.Unlock()
+		return proto.CloneOf(cmp.Or(answers.report, &treev1.RecoveryReport{Finished: true})), nil
 	}
 	former := l.node.findFormer(ctx, snap, &treev1.IdentifyRequest{})
 	if ctx.Err() != nil { // the search was cut short
 		return nil, context.Cause(ctx)
 	}
 	snap = l.node.Catalog() // more purges and groups may have arrived
-	report, changes := a.plan(snap, l.node.expectedGroups(snap), l.node.cfg.Group)
+	report, changes := answers.planFinish(snap, l.node.expectedGroups(snap), l.node.cfg.Group)
 	report.Former = former
 	if order.GetDryRun() {
 		return report, nil
@@ -276,14 +276,14 @@ func (l *leadership) finishRestore(
 		return nil, err
 	}
 	report.Finished = true
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.records = lost.Records{}
-	a.report = proto.CloneOf(report)
+	answers.mu.Lock()
+	defer answers.mu.Unlock()
+	answers.records = lost.Records{}
+	answers.report = proto.CloneOf(report)
 	return report, nil
 }
 
-func changesFor(taken []*catalogv1.TakeBack) (changes []*catalogv1.Change) {
+func takeBackChanges(taken []*catalogv1.TakeBack) (changes []*catalogv1.Change) {
 	for _, t := range taken {
 		changes = append(changes, &catalogv1.Change{Kind: &catalogv1.Change_TakeBack{TakeBack: t}})
 	}
@@ -349,7 +349,7 @@ func (l *leadership) describeBlockers(report *treev1.RecoveryReport) {
 	if report.GetFinished() && snap.Level() >= feature.UndecidedTags {
 		listUndecided(report, snap)
 	}
-	signs := l.node.trust.signingKey(snap) != nil
+	canSign := l.node.trust.signingKey(snap) != nil
 	for _, g := range l.node.Health().Groups {
 		if report.GetFinished() && g.GetPosition().GetEpoch() == snap.Position().GetEpoch() { // it may have answered late
 			report.Missing = slices.DeleteFunc(report.Missing, func(group string) bool { return group == g.GetGroup() })
@@ -358,7 +358,7 @@ func (l *leadership) describeBlockers(report *treev1.RecoveryReport) {
 		case g.GetGroup() == l.node.cfg.Group || g.GetPosition().GetEpoch() == "" || !snap.Foreign(g.GetPosition()):
 		case g.FollowsSuccessors == nil:
 			report.TooOld = append(report.TooOld, g.GetGroup())
-		case !g.GetFollowsSuccessors() || !signs:
+		case !g.GetFollowsSuccessors() || !canSign:
 			report.Unsigned = append(report.Unsigned, g.GetGroup())
 		}
 	}
@@ -380,16 +380,16 @@ func hasPolicy(snap *catalog.Snapshot, repository string) bool {
 	return snap.PolicyFor(repository) != nil
 }
 
-// hold notes that the repository of a record from below may have lost a policy. The record needs no signature, since the
+// holdRepository notes that the repository of a record from below may have lost a policy. The record needs no signature, since the
 // worst result is that pushes wait for a person.
-func hold(r *catalogv1.Recovery, snap *catalog.Snapshot, rec *catalogv1.Record) {
+func holdRepository(state *catalogv1.Recovery, snap *catalog.Snapshot, rec *catalogv1.Record) {
 	repo := rec.GetRepository()
-	if r.GetWithoutPolicies() || !lost.SuggestsPolicy(rec) || hasPolicy(snap, repo) || catalog.MatchPatterns(r.Held, nil, repo) {
+	if state.GetWithoutPolicies() || !lost.SuggestsPolicy(rec) || hasPolicy(snap, repo) || catalog.MatchPatterns(state.Held, nil, repo) {
 		return
 	}
-	r.Held = append(r.Held, repo)
-	if len(r.Held) > maxHeld {
-		r.Held = []string{"**"}
+	state.Held = append(state.Held, repo)
+	if len(state.Held) > maxHeldRepositories {
+		state.Held = []string{"**"}
 	}
 }
 
@@ -431,7 +431,7 @@ func (l *leadership) finishWhenAnswered(ctx context.Context) error {
 		ancestors := snap.Ancestors()
 		waited := time.Since(began)
 		knowsAll := !ancestors[len(ancestors)-1].GetAdopted() || waited > n.cfg.Timeouts.Grace
-		answered := len(l.answersFor(snap).missing(n.expectedGroups(snap), n.cfg.Group)) == 0
+		answered := len(l.answersFor(snap).missingGroups(n.expectedGroups(snap), n.cfg.Group)) == 0
 		ready = knowsAll && answered || waited > 3*n.cfg.Timeouts.Grace
 		if !pause(ctx, n.cfg.Timeouts.Stream) { // also lets the last child report the groups below it
 			return context.Cause(ctx)
@@ -450,8 +450,8 @@ func (l *leadership) finishWhenAnswered(ctx context.Context) error {
 	})
 }
 
-// finishByItself repeats finishWhenAnswered until it succeeds, or the term ends. The next root then continues.
-func (l *leadership) finishByItself() {
+// finishAutomatically repeats finishWhenAnswered until it succeeds, or the term ends. The next root then continues.
+func (l *leadership) finishAutomatically() {
 	for {
 		err := l.finishWhenAnswered(l.ctx)
 		if err == nil || !pause(l.ctx, l.node.cfg.Timeouts.Backoff) {

@@ -59,8 +59,8 @@ func (l *leadership) restoreAccess(ctx context.Context, change func(*catalogv1.A
 }
 
 // takeSettings takes back what is newer in the child's table, and the hashes that only the child has.
-func (r *reminder) takeSettings(ctx context.Context) error {
-	n := r.l.node
+func (r *remindCall) takeSettings(ctx context.Context) error {
+	n := r.leader.node
 	reported := r.req.GetAccess()
 	snap := n.Catalog()
 	isReplaced := slices.Contains(snap.Recovery().GetReplaces(), reported.GetEpoch())
@@ -71,7 +71,7 @@ func (r *reminder) takeSettings(ctx context.Context) error {
 		// A hash needs no signature, since it counts only if headquarters has its checksum.
 		reported = &catalogv1.Access{Epoch: snap.Ancestors()[0].GetPosition().GetEpoch(), PullHashes: reported.GetPullHashes()}
 	}
-	changed, err := r.l.restoreAccess(ctx, func(own *catalogv1.Access) *catalogv1.Access {
+	changed, err := r.leader.restoreAccess(ctx, func(own *catalogv1.Access) *catalogv1.Access {
 		next := recovery.HistoryOf(snap).MergeSettings(own, reported)
 		if !bytes.Equal(own.Pull, next.Pull) || !bytes.Equal(own.GroupConfigs, next.GroupConfigs) {
 			pull.RestoreProjects(next, pull.TableOf(next))
@@ -79,7 +79,7 @@ func (r *reminder) takeSettings(ctx context.Context) error {
 		return next
 	})
 	if isRefusal(err) { // the child must attach nevertheless, and keeps its settings
-		r.skip("settings", err)
+		r.logSkipped("settings", err)
 		return nil
 	}
 	r.resp.Changed = r.resp.Changed || changed
@@ -121,26 +121,26 @@ func differsInOrigins(received, held *catalogv1.Access) bool {
 }
 
 // takeRevocations repeats the revocations that takeSettings has left. It also works while a member is too old for that.
-func (r *reminder) takeRevocations(ctx context.Context) error {
-	n := r.l.node
+func (r *remindCall) takeRevocations(ctx context.Context) error {
+	n := r.leader.node
 	reported := r.req.GetAccess()
 	if ancestorOf(n.Catalog().Ancestors(), reported.GetEpoch()) == nil {
 		return nil
 	}
 	// Two children may return different revocations of one name, and the later one must stay.
-	if err := r.l.remindLock.Lock(ctx); err != nil {
+	if err := r.leader.remindLock.Lock(ctx); err != nil {
 		return err
 	}
-	defer r.l.remindLock.Unlock()
+	defer r.leader.remindLock.Unlock()
 	own := n.Catalog().Access()
-	invalid := r.keys.VerifyAccess(reported, n.cfg.Env.Now())
+	verifyErr := r.keys.VerifyAccess(reported, n.cfg.Env.Now())
 	for _, revocation := range lostRevocations(reported, own) {
-		if invalid != nil {
-			r.skip("revocations", invalid)
+		if verifyErr != nil {
+			r.logSkipped("revocations", verifyErr)
 			break
 		}
 		// The author of the table stays, since that person administers a table that has only grants.
-		if err := r.repeat(ctx, "the revocation of "+revocation.GetId(), own.GetChangedBy(), &catalogv1.Change{
+		if err := r.repeatDecision(ctx, "the revocation of "+revocation.GetId(), own.GetChangedBy(), &catalogv1.Change{
 			Kind: &catalogv1.Change_SetRevocation{SetRevocation: &catalogv1.SetRevocation{Revocation: revocation}}}); err != nil {
 			return err
 		}

@@ -26,8 +26,8 @@ const (
 	relayFromKey = "fanout-relay-from-bin" // the host from which the child connects
 )
 
-// relayOf returns the site that has relayed a call; "" if none has.
-func relayOf(ctx context.Context) string {
+// relayingSite returns the site that has relayed a call; "" if none has.
+func relayingSite(ctx context.Context) string {
 	if sites := metadata.ValueFromIncomingContext(ctx, relayKey); len(sites) > 0 {
 		return sites[0]
 	}
@@ -49,7 +49,7 @@ func callerHost(ctx context.Context) string {
 
 // authorizeChild returns an error unless the caller is this site of a child group, or a member that relays for it.
 func (n *Node) authorizeChild(ctx context.Context, group, site string) error {
-	if relay := relayOf(ctx); relay != "" {
+	if relay := relayingSite(ctx); relay != "" {
 		return n.authorizeMember(ctx, n.cfg.Group, relay)
 	}
 	if err := n.cfg.AuthorizePeer(ctx, group, site); err != nil {
@@ -69,7 +69,7 @@ func (n *Node) relayToLeader(ctx context.Context, dial dialFunc, group, site str
 		return nil, nil, err
 	}
 	addr := n.otherLeaderAddr()
-	if addr == "" || relayOf(ctx) != "" { // a call is relayed once, so it can't go round in circles
+	if addr == "" || relayingSite(ctx) != "" { // a call is relayed once, so it can't go round in circles
 		return nil, nil, ErrNotRoot
 	}
 	conn, err := dial(ctx, addr)
@@ -91,7 +91,7 @@ func (n *Node) otherLeaderAddr() string {
 
 // relayAttach serves a child at a member that is not the root: it names the root, or relays if the child asks for that.
 func (n *Node) relayAttach(child attachServerStream) error {
-	return relay(n, child, func(ctx context.Context, first *treev1.AttachRequest) (attachClientStream, error) {
+	return relayStream(n, child, func(ctx context.Context, first *treev1.AttachRequest) (attachClientStream, error) {
 		hello := first.GetHello()
 		leaderAddr := n.otherLeaderAddr()
 		if !hello.GetRelay() || leaderAddr == "" {
@@ -108,7 +108,7 @@ func (n *Node) relayAttach(child attachServerStream) error {
 
 // relayTunnel serves a tunnel at a member that is not the root.
 func (n *Node) relayTunnel(child grpc.BidiStreamingServer[treev1.TunnelRequest, treev1.TunnelResponse]) error {
-	return relay(n, child, func(ctx context.Context, first *treev1.TunnelRequest) (
+	return relayStream(n, child, func(ctx context.Context, first *treev1.TunnelRequest) (
 		grpc.BidiStreamingClient[treev1.TunnelRequest, treev1.TunnelResponse], error,
 	) {
 		hello := first.GetHello()
@@ -120,15 +120,15 @@ func (n *Node) relayTunnel(child grpc.BidiStreamingServer[treev1.TunnelRequest, 
 	})
 }
 
-// relay copies messages between a child and the root until one of them ends its stream, the root changes, or this
+// relayStream copies messages between a child and the root until one of them ends its stream, the root changes, or this
 // node stops. open gets the child's first message and returns the stream to the root; nil if it has answered the
 // child itself.
-func relay[Req, Res any](n *Node, child grpc.BidiStreamingServer[Req, Res],
+func relayStream[Req, Res any](n *Node, child grpc.BidiStreamingServer[Req, Res],
 	open func(ctx context.Context, first *Req) (grpc.BidiStreamingClient[Req, Res], error)) error {
 	ctx, cancel := context.WithCancelCause(child.Context())
 	defer cancel(nil)
-	silent := time.AfterFunc(n.cfg.Timeouts.Silence, func() { cancel(fmt.Errorf("%w: no hello", errSilent)) })
-	defer silent.Stop()
+	helloTimer := time.AfterFunc(n.cfg.Timeouts.Silence, func() { cancel(fmt.Errorf("%w: no hello", errSilent)) })
+	defer helloTimer.Stop()
 	changed, stop := n.rosterChanged.Watch()
 	defer stop()
 	leaderSite, _ := n.leaderSite()
@@ -137,7 +137,7 @@ func relay[Req, Res any](n *Node, child grpc.BidiStreamingServer[Req, Res],
 	go func() {
 		result <- func() error {
 			first, err := child.Recv()
-			silent.Stop()
+			helloTimer.Stop()
 			if err != nil {
 				return err
 			}

@@ -52,22 +52,22 @@ func ancestorOf(ancestors []*catalogv1.Ancestor, epoch string) *catalogv1.Positi
 
 // remind returns what this group knows beyond the backup to a parent whose catalog was restored. After an error the
 // stream must not be read.
-func (a *attachClient) remind(h *liveStream, conn grpc.ClientConnInterface, w *treev1.Welcome) error {
-	n := a.l.node
-	h.busy.Store(true)
-	defer h.busy.Store(false)
-	defer h.touch()
+func (a *attachClient) remind(live *liveStream, conn grpc.ClientConnInterface, welcome *treev1.Welcome) error {
+	n := a.leader.node
+	live.busy.Store(true)
+	defer live.busy.Store(false)
+	defer live.touch()
 	changed := false
-	for _, req := range n.reminders(w) {
+	for _, req := range n.remindRequests(welcome) {
 		req.Group, req.Site, req.Keys = n.cfg.Group, n.cfg.Site, n.trust.current().GetDocument()
-		ctx, cancel := context.WithTimeout(h.ctx, n.cfg.Timeouts.Silence)
+		ctx, cancel := context.WithTimeout(live.ctx, n.cfg.Timeouts.Silence)
 		resp, err := treev1.NewTreeServiceClient(conn).Remind(ctx, req)
 		cancel()
 		if status.Code(err) == codes.Unimplemented {
 			return nil
 		}
 		if err != nil {
-			pause(h.ctx, n.cfg.Timeouts.Stream) // the next stream would follow at once
+			pause(live.ctx, n.cfg.Timeouts.Stream) // the next stream would follow at once
 			return err
 		}
 		changed = changed || resp.GetChanged()
@@ -76,26 +76,26 @@ func (a *attachClient) remind(h *liveStream, conn grpc.ClientConnInterface, w *t
 		a.offered.purged = append(a.offered.purged, resp.GetPurged()...)
 		a.mu.Unlock()
 	}
-	if changed && !w.GetRecovering() { // the earlier answers, and what the stream holds already, are out of date
+	if changed && !welcome.GetRecovering() { // the earlier answers, and what the stream holds already, are out of date
 		return errAttachAgain
 	}
 	return nil
 }
 
-// reminders returns what this group has beyond the backup of its parent, in parts that suit a slow link.
-func (n *Node) reminders(w *treev1.Welcome) (parts []*treev1.RemindRequest) {
+// remindRequests returns what this group has beyond the backup of its parent, in parts that suit a slow link.
+func (n *Node) remindRequests(welcome *treev1.Welcome) (requests []*treev1.RemindRequest) {
 	snap := n.Catalog()
-	if table := snap.Access(); table != nil && len(w.GetAncestors()) > 0 && table.GetEpoch() != w.GetPosition().GetEpoch() {
-		parts = append(parts, &treev1.RemindRequest{Access: table})
+	if table := snap.Access(); table != nil && len(welcome.GetAncestors()) > 0 && table.GetEpoch() != welcome.GetPosition().GetEpoch() {
+		requests = append(requests, &treev1.RemindRequest{Access: table})
 	}
 	own := recovery.HistoryOf(snap)
-	offered := recovery.History{Epoch: w.GetPosition().GetEpoch(), Ancestors: w.GetAncestors()}
-	saved, related := offered.Common(own)
+	offered := recovery.History{Epoch: welcome.GetPosition().GetEpoch(), Ancestors: welcome.GetAncestors()}
+	commonRevision, related := offered.Common(own)
 	related = related && own.Epoch != offered.Epoch
 	isRival := related && ancestorOf(offered.Ancestors, own.Epoch) == nil
 	var records []*catalogv1.Record
-	if related && (!isRival || w.GetRecovering()) {
-		records = lostRecords(snap, saved, w)
+	if related && (!isRival || welcome.GetRecovering()) {
+		records = lostRecords(snap, commonRevision, welcome)
 	}
 	for len(records) > 0 {
 		count := 0
@@ -103,13 +103,13 @@ func (n *Node) reminders(w *treev1.Welcome) (parts []*treev1.RemindRequest) {
 		for count < len(records) && fits(records[count]) {
 			count++
 		}
-		parts = append(parts, &treev1.RemindRequest{Records: records[:count]})
+		requests = append(requests, &treev1.RemindRequest{Records: records[:count]})
 		records = records[count:]
 	}
-	if !w.GetRecovering() {
-		return parts
+	if !welcome.GetRecovering() {
+		return requests
 	}
-	answer := &treev1.RecoveryAnswer{Freeze: freezeOf(snap, w.GetGroup()), Budgets: snap.Budgets()}
+	answer := &treev1.RecoveryAnswer{Freeze: freezeOf(snap, welcome.GetGroup()), Budgets: snap.Budgets()}
 	table := snap.Access()
 	switch {
 	case isRival:
@@ -120,18 +120,18 @@ func (n *Node) reminders(w *treev1.Welcome) (parts []*treev1.RemindRequest) {
 	if _, newest := n.trust.keysAndNewest(); newest != nil {
 		answer.Succession = newest.Succession
 	}
-	return append(parts, &treev1.RemindRequest{Answer: answer})
+	return append(requests, &treev1.RemindRequest{Answer: answer})
 }
 
 // lostRecords returns the records after a saved revision that a parent can use. A restored headquarters gets all of
 // them, until the group has accepted it. Any other parent needs only those that prove a purge.
-func lostRecords(snap *catalog.Snapshot, saved uint64, w *treev1.Welcome) []*catalogv1.Record {
+func lostRecords(snap *catalog.Snapshot, savedRevision uint64, welcome *treev1.Welcome) []*catalogv1.Record {
 	var records []*catalogv1.Record
 	hasPurge := map[string]bool{}
 	for rec := range snap.Marked() {
 		if catalog.IsPurge(rec) {
 			hasPurge[rec.GetRepository()] = true
-			if rec.GetRevision() > saved {
+			if rec.GetRevision() > savedRevision {
 				records = append(records, rec)
 			}
 		}
@@ -140,16 +140,16 @@ func lostRecords(snap *catalog.Snapshot, saved uint64, w *treev1.Welcome) []*cat
 	slices.SortStableFunc(records, func(x, y *catalogv1.Record) int {
 		return strings.Compare(catalog.PinnedDigest(y.GetTag()), catalog.PinnedDigest(x.GetTag()))
 	})
-	wantsAll := w.GetRecovering() || w.GetTrust() != nil && snap.Accepted() != w.GetPosition().GetEpoch()
-	for rec := range snap.Since(saved) {
+	wantsAll := welcome.GetRecovering() || welcome.GetTrust() != nil && snap.Accepted() != welcome.GetPosition().GetEpoch()
+	for rec := range snap.Since(savedRevision) {
 		mayHidePurge := hasPurge[rec.GetRepository()] && (rec.GetDeleted() || len(rec.GetHistory()) > 0)
 		if !catalog.IsPurge(rec) && (wantsAll || mayHidePurge) {
 			records = append(records, rec)
 		}
 	}
-	if ancestors := w.GetAncestors(); w.GetRecovering() && ancestors[len(ancestors)-1].GetAdopted() {
+	if ancestors := welcome.GetAncestors(); welcome.GetRecovering() && ancestors[len(ancestors)-1].GetAdopted() {
 		for rec := range snap.Records() {
-			if rec.GetRevision() <= saved && lost.NamesGroups(rec) {
+			if rec.GetRevision() <= savedRevision && lost.NamesGroups(rec) {
 				records = append(records, rec)
 			}
 		}
@@ -185,44 +185,44 @@ func (s *service) Remind(ctx context.Context, req *treev1.RemindRequest) (*treev
 		return &treev1.RemindResponse{}, nil
 	}
 	n.trust.renew(n.Catalog())
-	r := &reminder{l: l, req: req, resp: &treev1.RemindResponse{}, keys: n.trust.newerKeys(req.GetKeys())}
-	if err := r.takeSettings(ctx); err != nil {
+	call := &remindCall{leader: l, req: req, resp: &treev1.RemindResponse{}, keys: n.trust.newerKeys(req.GetKeys())}
+	if err := call.takeSettings(ctx); err != nil {
 		return nil, toStatus(err)
 	}
-	if err := r.takeRevocations(ctx); err != nil {
+	if err := call.takeRevocations(ctx); err != nil {
 		return nil, toStatus(err)
 	}
-	verified := r.verifiedRecords()
-	if err := r.takePurges(ctx, verified); err != nil {
+	verified := call.verifiedRecords()
+	if err := call.takePurges(ctx, verified); err != nil {
 		return nil, toStatus(err)
 	}
-	if err := r.holdRepositories(ctx); err != nil {
+	if err := call.holdRepositories(ctx); err != nil {
 		return nil, toStatus(err)
 	}
 	if snap := n.Catalog(); recovery.IsPending(snap.Recovery()) {
-		l.answersFor(snap).collect(snap, req, verified)
-	} else if err := r.takeLate(ctx, verified); err != nil {
+		l.answersFor(snap).add(snap, req, verified)
+	} else if err := call.takeLateRecords(ctx, verified); err != nil {
 		return nil, toStatus(err)
 	}
 	if n.cfg.isHeadquarters() { // another parent may still have the table of the old epoch
-		r.resp.AccessVersion = n.Catalog().Access().GetVersion()
+		call.resp.AccessVersion = n.Catalog().Access().GetVersion()
 	}
-	return r.resp, nil
+	return call.resp, nil
 }
 
-// reminder is one call of Remind at a root.
-type reminder struct {
-	l    *leadership
-	req  *treev1.RemindRequest
-	resp *treev1.RemindResponse
-	keys *trust.Document // that verify the request
+// remindCall is one call of Remind at a root.
+type remindCall struct {
+	leader *leadership
+	req    *treev1.RemindRequest
+	resp   *treev1.RemindResponse
+	keys   *trust.Document // that verify the request
 }
 
 // verifiedRecords returns the records of the request that headquarters has signed for the child and the groups below it.
-func (r *reminder) verifiedRecords() (verified []*catalogv1.Record) {
-	n := r.l.node
+func (r *remindCall) verifiedRecords() (verified []*catalogv1.Record) {
+	n := r.leader.node
 	child := r.req.GetGroup()
-	var invalid error
+	var lastErr error
 	for _, rec := range r.req.GetRecords() {
 		err := r.keys.VerifyRecord(rec, child, n.cfg.Env.Now())
 		if err == nil && lost.NamesGroups(rec) {
@@ -233,55 +233,55 @@ func (r *reminder) verifiedRecords() (verified []*catalogv1.Record) {
 			}
 		}
 		if err != nil {
-			invalid = err
+			lastErr = err
 			continue
 		}
 		verified = append(verified, rec)
 	}
-	if invalid != nil {
-		r.skip("records and purges", invalid)
+	if lastErr != nil {
+		r.logSkipped("records and purges", lastErr)
 	}
 	return verified
 }
 
-// takeLate takes the records of a child that answers after the end of the restore.
-func (r *reminder) takeLate(ctx context.Context, verified []*catalogv1.Record) error {
-	n := r.l.node
+// takeLateRecords takes the records of a child that answers after the end of the restore.
+func (r *remindCall) takeLateRecords(ctx context.Context, verified []*catalogv1.Record) error {
+	n := r.leader.node
 	if len(verified) == 0 || successionOf(n.Catalog()) == 0 {
 		return nil
 	}
-	if err := r.l.restoreLock.Lock(ctx); err != nil { // two answers may concern the same tag
+	if err := r.leader.restoreLock.Lock(ctx); err != nil { // two answers may concern the same tag
 		return err
 	}
-	defer r.l.restoreLock.Unlock()
+	defer r.leader.restoreLock.Unlock()
 	snap := n.Catalog()
 	late := lost.Records{}
 	for _, rec := range verified {
 		late.Add(recovery.HistoryOf(snap), r.req.GetGroup(), rec)
 	}
-	return r.l.takeBack(ctx, leaderActor, changesFor(late.DecideLate(snap, n.cfg.Group, n.expectedGroups(snap))))
+	return r.leader.takeBack(ctx, leaderActor, takeBackChanges(late.DecideLate(snap, n.cfg.Group, n.expectedGroups(snap))))
 }
 
 // holdRepositories lets the pushes wait that a lost policy might have staged.
-func (r *reminder) holdRepositories(ctx context.Context) error {
-	snap := r.l.node.Catalog()
+func (r *remindCall) holdRepositories(ctx context.Context) error {
+	snap := r.leader.node.Catalog()
 	if !snap.Founded() || snap.Recovery() == nil {
 		return nil
 	}
-	return r.l.changeRecovery(ctx, leaderActor, func(state *catalogv1.Recovery) {
+	return r.leader.changeRecovery(ctx, leaderActor, func(state *catalogv1.Recovery) {
 		for _, rec := range r.req.GetRecords() {
 			if catalog.RefOf(rec).Validate() == nil && catalog.MayHave(snap.Access(), r.req.GetGroup(), rec.GetRepository()) {
-				hold(state, snap, rec)
+				holdRepository(state, snap, rec)
 			}
 		}
 	})
 }
 
-func (r *reminder) takePurges(ctx context.Context, verified []*catalogv1.Record) error {
-	n := r.l.node
+func (r *remindCall) takePurges(ctx context.Context, verified []*catalogv1.Record) error {
+	n := r.leader.node
 	for _, rec := range verified {
 		if u, by := lostPurge(n.Catalog(), rec); u != nil {
-			if err := r.repeat(ctx, "the purge of "+catalog.RefOf(rec).String(), by,
+			if err := r.repeatDecision(ctx, "the purge of "+catalog.RefOf(rec).String(), by,
 				&catalogv1.Change{Kind: &catalogv1.Change_Unpublish{Unpublish: u}}); err != nil {
 				return err
 			}
@@ -295,42 +295,42 @@ func (r *reminder) takePurges(ctx context.Context, verified []*catalogv1.Record)
 	return nil
 }
 
-// repeat proposes a decision again at headquarters. A refusal is no error, since the child must attach nevertheless.
-func (r *reminder) repeat(ctx context.Context, what, by string, c *catalogv1.Change) error {
-	if !r.l.node.cfg.isHeadquarters() {
+// repeatDecision proposes a decision again at headquarters. A refusal is no error, since the child must attach nevertheless.
+func (r *remindCall) repeatDecision(ctx context.Context, what, actor string, change *catalogv1.Change) error {
+	if !r.leader.node.cfg.isHeadquarters() {
 		return nil
 	}
-	results, err := r.l.propose(ctx, by, []*catalogv1.Change{c})
+	results, err := r.leader.propose(ctx, actor, []*catalogv1.Change{change})
 	switch {
 	case isRefusal(err):
-		r.skip(what, err)
+		r.logSkipped(what, err)
 	case err != nil:
 		return err
 	case errors.Is(results[0].Err, catalog.ErrConflict): // another child has returned it at the same time
 		return errAttachAgain
 	case results[0].Err != nil:
-		r.skip(what, results[0].Err)
+		r.logSkipped(what, results[0].Err)
 	default:
 		r.resp.Changed = true
-		r.l.node.log.Info("took over a decision that the restored catalog lacked", "child", r.req.GetGroup(), "reason", what)
+		r.leader.node.log.Info("took over a decision that the restored catalog lacked", "child", r.req.GetGroup(), "reason", what)
 	}
 	return nil
 }
 
-func (r *reminder) skip(what string, err error) {
-	r.l.node.log.Warn("decisions since the backup are not taken over; repeat them at headquarters", "child", r.req.GetGroup(),
+func (r *remindCall) logSkipped(what string, err error) {
+	r.leader.node.log.Warn("decisions since the backup are not taken over; repeat them at headquarters", "child", r.req.GetGroup(),
 		"reason", what, "error", err)
 }
 
 // lostPurge returns the purge that a verified record proves and a restored catalog lacks, with its author; nil: none.
 // What has changed since the restore is a later decision, and stays.
-func lostPurge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpublish, by string) {
+func lostPurge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpublish, actor string) {
 	saved := ancestorOf(snap.Ancestors(), rec.GetSignature().GetEpoch())
 	current, _ := snap.Get(catalog.RefOf(rec))
 	if saved == nil || rec.GetRevision() <= saved.GetRevision() || current.GetRevision() > saved.GetRevision() || catalog.IsPurge(current) {
 		return nil, ""
 	}
-	u := &catalogv1.Unpublish{
+	purge := &catalogv1.Unpublish{
 		Repository: rec.GetRepository(),
 		Tag:        rec.GetTag(),
 		Expect:     current.GetRevision(),
@@ -338,9 +338,9 @@ func lostPurge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpu
 		Target:     rec.GetTarget(),
 		Decided:    lost.ChangeOf(rec),
 	}
-	u.Decided.Revision-- // the record may be a corrected push that followed the purge
+	purge.Decided.Revision-- // the record may be a corrected push that followed the purge
 	if catalog.Purges(rec, catalog.PinnedDigest(rec.GetTag())) {
-		return u, rec.GetPublishedBy()
+		return purge, rec.GetPublishedBy()
 	}
 	if current == nil {
 		return nil, ""
@@ -349,12 +349,12 @@ func lostPurge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpu
 	for _, image := range catalog.Content(current) {
 		digest := image.Descriptor.GetDigest()
 		if catalog.Purges(rec, digest) {
-			return u, rec.GetPublishedBy()
+			return purge, rec.GetPublishedBy()
 		}
 		pin, _ := snap.Get(catalog.PinRef(rec.GetRepository(), digest))
 		if catalog.Purges(pin, digest) && !slices.ContainsFunc(catalog.Content(rec),
 			func(t catalog.Target) bool { return t.Descriptor.GetDigest() == digest }) {
-			return u, pin.GetPublishedBy()
+			return purge, pin.GetPublishedBy()
 		}
 	}
 	return nil, ""
@@ -384,7 +384,7 @@ func (n *Node) EpochLoss(epoch string) string {
 	if foreign == "" || foreign == snap.Position().GetEpoch() || epoch != "" && epoch != foreign {
 		return ""
 	}
-	var refs, moved, images, lost []string
+	var refs, moved, purges, losses []string
 	for rec := range snap.Since(ancestorOf(offered.ancestors, snap.Position().GetEpoch()).GetRevision()) {
 		if !catalog.IsPurge(rec) {
 			refs = append(refs, catalog.RefOf(rec).String())
@@ -392,25 +392,25 @@ func (n *Node) EpochLoss(epoch string) string {
 				moved = append(moved, catalog.RefOf(rec).String())
 			}
 		} else if image := purgedImage(snap, rec); image != "" && !slices.Contains(offered.purged, image) {
-			images = append(images, image)
+			purges = append(purges, image)
 		}
 	}
 	keepsTags := snap.Level() >= feature.Recovery && len(offered.ancestors) > 0
 	if len(refs) > 0 && !keepsTags {
-		lost = append(lost, fmt.Sprintf("%s (%s)", phrase.Count(len(refs), "record"), phrase.List(refs, maxNamedLosses)))
+		losses = append(losses, fmt.Sprintf("%s (%s)", phrase.Count(len(refs), "record"), phrase.List(refs, maxNamedLosses)))
 	}
 	if len(moved) > 0 && !keepsTags {
-		lost = append(lost, "the current image of "+phrase.List(moved, maxNamedLosses)+", which may go back to an older one")
+		losses = append(losses, "the current image of "+phrase.List(moved, maxNamedLosses)+", which may go back to an older one")
 	}
-	if len(images) > 0 {
-		lost = append(lost, "the purge of "+phrase.List(images, maxNamedLosses))
+	if len(purges) > 0 {
+		losses = append(losses, "the purge of "+phrase.List(purges, maxNamedLosses))
 	}
 	if offered.access != nil {
-		lost = append(lost, lostAccess(snap.Access(), keepNewerSettings(snap, offered.access, offered.ancestors))...)
+		losses = append(losses, lostAccess(snap.Access(), keepNewerSettings(snap, offered.access, offered.ancestors))...)
 	} else if snap.Access() != nil && len(offered.ancestors) == 0 {
-		lost = append(lost, "perhaps roles and revocations, since those of headquarters have not arrived yet")
+		losses = append(losses, "perhaps roles and revocations, since those of headquarters have not arrived yet")
 	}
-	return strings.Join(lost, "; ")
+	return strings.Join(losses, "; ")
 }
 
 // hasMoved reports whether a tag has had another image, which a backup may still have.

@@ -11,13 +11,13 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// restorable is a headquarters that signs, with a province.
-type restorable struct {
+// checkRestorable is a headquarters that signs, with a province.
+type checkRestorable struct {
 	t      *testing.T
 	hq, gd *site
 }
 
-func newRestorable(t *testing.T, prepare func(hq *site)) restorable {
+func newRestorable(t *testing.T, prepare func(hq *site)) checkRestorable {
 	file := &keyFile{}
 	file.write(t, 1, 'k')
 	hq, gd, _ := signedFabric(t, file)
@@ -25,35 +25,35 @@ func newRestorable(t *testing.T, prepare func(hq *site)) restorable {
 	hq.f.start("hq-a", "gd-a")
 	founded(t, hq)
 	level(t, []*site{hq, gd}, catalog.FeatureLevel)
-	r := restorable{t, hq, gd}
+	r := checkRestorable{t, hq, gd}
 	r.admin("alice")
 	hq.publish("app", "leak", "leak")
 	return r
 }
 
-func (r restorable) change(c *catalogv1.Change) {
+func (r checkRestorable) change(c *catalogv1.Change) {
 	r.t.Helper()
 	if results, err := r.hq.node.Propose(r.t.Context(), "alice", c); err != nil || results[0].Err != nil {
 		r.t.Fatal(err, results)
 	}
 }
 
-func (r restorable) admin(user string) {
+func (r checkRestorable) admin(user string) {
 	r.change(catalog.AccessChanges(nil, &catalogv1.Access{Bindings: []*catalogv1.AccessBinding{{Role: "admin", Users: []string{user}}}})[0])
 }
 
-func (r restorable) revoke(id string) {
+func (r checkRestorable) revoke(id string) {
 	r.change(&catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{SetRevocation: &catalogv1.SetRevocation{
 		Revocation: &catalogv1.Revocation{Id: id}}}})
 }
 
-func (r restorable) purge(tag string) {
+func (r checkRestorable) purge(tag string) {
 	rec, _ := r.hq.node.Catalog().Get(catalog.Ref{Repository: "app", Tag: tag})
 	r.change(&catalogv1.Change{Kind: &catalogv1.Change_Unpublish{Unpublish: &catalogv1.Unpublish{
 		Repository: "app", Tag: tag, Expect: rec.GetRevision(), Purge: true}}})
 }
 
-func (r restorable) follows() {
+func (r checkRestorable) follows() {
 	r.t.Helper()
 	until(r.t, "the province follows", func() bool {
 		at, table := r.hq.position(), r.gd.node.Catalog().Access()
@@ -63,7 +63,7 @@ func (r restorable) follows() {
 }
 
 // lose replaces headquarters by an empty one, to which the province attaches.
-func (r restorable) lose() {
+func (r checkRestorable) lose() {
 	r.t.Helper()
 	r.follows()
 	renew(r.t, []*site{r.hq})
@@ -72,14 +72,14 @@ func (r restorable) lose() {
 	r.loss()
 }
 
-func (r restorable) restore(saved *catalog.Snapshot) {
+func (r checkRestorable) restore(saved *catalog.Snapshot) {
 	r.t.Helper()
 	if _, err := r.hq.node.RestoreCatalog(r.t.Context(), "bob", saved); err != nil {
 		r.t.Fatal(err)
 	}
 }
 
-func (r restorable) loss() (text string) {
+func (r checkRestorable) loss() (text string) {
 	r.t.Helper()
 	until(r.t, "the province knows what it would lose", func() bool {
 		text = r.gd.node.EpochLoss(r.hq.position().GetEpoch())

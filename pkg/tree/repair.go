@@ -71,36 +71,36 @@ func readServers(dataDir string) (s storedServers) {
 
 // storeServers updates the file. Until this member has caught up, its log may name the voters of long ago.
 func (n *Node) storeServers() error {
-	n.storing.Lock()
-	defer n.storing.Unlock()
-	was := n.stored.Load()
-	now := *was
-	now.ID = n.id
+	n.storedMu.Lock()
+	defer n.storedMu.Unlock()
+	old := n.stored.Load()
+	updated := *old
+	updated.ID = n.id
 	if n.CaughtUp() {
-		now.Others = map[string]string{}
-		now.New = false
+		updated.Others = map[string]string{}
+		updated.New = false
 		for _, s := range n.Servers() {
 			if s.Voter && s.Site != n.cfg.Site {
-				now.Others[s.Site] = s.Addr
+				updated.Others[s.Site] = s.Addr
 			}
 		}
-		now.Growing = n.isGrowing(now.Others)
-		now.Fabric = n.fabricAddressesOf(now.Others)
-	} else if was.ID == "" {
+		updated.Growing = n.isGrowing(updated.Others)
+		updated.Fabric = n.fabricAddressesOf(updated.Others)
+	} else if old.ID == "" {
 		if _, err := os.Stat(filepath.Join(n.cfg.DataDir, "raft", "raft.db")); !errors.Is(err, fs.ErrNotExist) {
 			return nil
 		}
-		now.New = true
+		updated.New = true
 	}
-	if now.equal(*was) {
+	if updated.equal(*old) {
 		return nil
 	}
-	data, err := json.Marshal(now)
+	data, err := json.Marshal(updated)
 	if err == nil {
 		err = atomicfile.Replace(filepath.Join(n.cfg.DataDir, "raft", serversFile), data, 0o600)
 	}
 	if err == nil {
-		n.stored.Store(&now)
+		n.stored.Store(&updated)
 	}
 	return err
 }
@@ -155,7 +155,7 @@ func Repair(cfg Config) (incarnation string, err error) {
 	case damage == nil && cfg.Incarnation != "":
 		return cfg.Incarnation, nil
 	case damage == nil:
-		return lostIncarnation(cfg.Site, dir, stored.ID), nil
+		return recoverIncarnation(cfg.Site, dir, stored.ID), nil
 	case missing && stored.ID == "" && len(snapshots) == 0:
 		return randomID(), nil
 	case !missing && !errors.Is(damage, boltfile.ErrDamaged):
@@ -172,8 +172,8 @@ func Repair(cfg Config) (incarnation string, err error) {
 	return randomID(), nil
 }
 
-// lostIncarnation returns the incarnation of an intact log, or a new one if that is not certain.
-func lostIncarnation(site, dir string, id raft.ServerID) string {
+// recoverIncarnation returns the incarnation of an intact log, or a new one if that is not certain.
+func recoverIncarnation(site, dir string, id raft.ServerID) string {
 	if conf, _ := storedConfiguration(dir); id == "" && len(conf.Servers) == 1 {
 		id = conf.Servers[0].ID
 	}

@@ -25,15 +25,15 @@ func (n *Node) CaughtUp() bool {
 	}
 	// Raft uses a configuration as soon as it is in the log, which may be long before the entries ahead of it are applied.
 	applied := n.fsm.configuration.Load()
-	if applied == nil || !n.hasPlaceIn(*applied) || !n.hasPlaceIn(r.GetConfiguration().Configuration()) {
+	if applied == nil || !n.hasJoined(*applied) || !n.hasJoined(r.GetConfiguration().Configuration()) {
 		return false
 	}
 	n.caughtUp.Store(true)
 	return true
 }
 
-// hasPlaceIn reports whether this member has its vote in a configuration. A standby only needs to be listed.
-func (n *Node) hasPlaceIn(conf raft.Configuration) bool {
+// hasJoined reports whether this member has its vote in a configuration. A standby only needs to be listed.
+func (n *Node) hasJoined(conf raft.Configuration) bool {
 	return slices.ContainsFunc(conf.Servers, func(s raft.Server) bool {
 		return s.ID == n.id && (s.Suffrage == raft.Voter || n.cfg.Standby)
 	})

@@ -48,7 +48,7 @@ func (n *Node) RestoreRecords(ctx context.Context, actor string, saved *catalog.
 	records iter.Seq2[*catalogv1.Record, error]) (*catalogv1.Position, error) {
 	at, err := n.restore(ctx, actor, saved, records, catalogv1.Recovery_PHASE_FINISHING)
 	if l := n.leadership.Load(); l != nil {
-		l.finishByItself() // also if the caller has given up, or has not learned that the last step succeeded
+		l.finishAutomatically() // also if the caller has given up, or has not learned that the last step succeeded
 	}
 	return at, err
 }
@@ -70,7 +70,7 @@ func (n *Node) restore(ctx context.Context, actor string, saved *catalog.Snapsho
 	if l == nil {
 		return nil, ErrNotRoot
 	}
-	if err := restorable(saved); err != nil {
+	if err := checkRestorable(saved); err != nil {
 		return nil, err
 	}
 	if err := l.restoreLock.Lock(ctx); err != nil {
@@ -92,7 +92,7 @@ func (n *Node) restore(ctx context.Context, actor string, saved *catalog.Snapsho
 		Epoch:    epoch,
 		Recovery: state,
 	})
-	total, err := n.tryRestore(ctx, actor, parts)
+	total, err := n.runRestoreTrial(ctx, actor, parts)
 	if err != nil {
 		return nil, err
 	}
@@ -166,7 +166,7 @@ func (n *Node) adoptedRecords(
 			if err == nil && keys != nil && keys.Names(rec.GetSignature().GetKeyId()) {
 				err = n.verifyAdopted(keys, rec)
 			}
-			hold(state, saved, rec)
+			holdRepository(state, saved, rec)
 			if !yield(lost.Adopted(rec, n.cfg.Group), err) {
 				return
 			}
@@ -189,8 +189,8 @@ func (n *Node) verifyAdopted(keys *trust.Document, rec *catalogv1.Record) error 
 	return nil
 }
 
-// tryRestore applies the parts of a restore to an empty state machine, and counts them.
-func (n *Node) tryRestore(ctx context.Context, actor string, parts iter.Seq2[*catalogv1.Change, error]) (total int, _ error) {
+// runRestoreTrial applies the parts of a restore to an empty state machine, and counts them.
+func (n *Node) runRestoreTrial(ctx context.Context, actor string, parts iter.Seq2[*catalogv1.Change, error]) (total int, _ error) {
 	trial := catalog.New()
 	for part, err := range parts {
 		if err = cmp.Or(err, ctx.Err()); err != nil {
@@ -252,8 +252,8 @@ func (n *Node) restoredSettings(l *leadership, saved *catalog.Snapshot) (parts [
 	return parts, nil
 }
 
-// restorable returns an error if a snapshot is not a complete catalog.
-func restorable(saved *catalog.Snapshot) error {
+// checkRestorable returns an error if a snapshot is not a complete catalog.
+func checkRestorable(saved *catalog.Snapshot) error {
 	switch p := saved.Position(); {
 	case saved.Restoring():
 		return refused("the saved catalog was itself only partly restored: use the file that it was restored " +
@@ -372,7 +372,7 @@ func (n *Node) AcceptEpoch(ctx context.Context, actor, epoch string) (string, *c
 	}
 	snap := n.Catalog()
 	if epoch == "" {
-		parent, offered := l.attach.currentOffer()
+		parent, offered := l.attach.parentAndForeignEpoch()
 		switch {
 		case parent == "":
 			return "", nil, refused("group %s is attached to no parent now, so there is no epoch to accept; "+
@@ -386,7 +386,7 @@ func (n *Node) AcceptEpoch(ctx context.Context, actor, epoch string) (string, *c
 		epoch = offered
 	}
 	held := snap.Position()
-	if parent, offered := l.attach.currentOffer(); epoch == held.GetEpoch() && offered == epoch {
+	if parent, offered := l.attach.parentAndForeignEpoch(); epoch == held.GetEpoch() && offered == epoch {
 		problem, fix := n.describeForeignEpoch(parent, epoch)
 		return "", nil, refused("%s; %s", problem, fix)
 	}
@@ -403,16 +403,16 @@ func (n *Node) AcceptEpoch(ctx context.Context, actor, epoch string) (string, *c
 
 // acceptIfEmpty accepts a foreign epoch without an operator if this group has no records, so that it has nothing to
 // lose: headquarters was created again before it published anything.
-func (a *attachClient) acceptIfEmpty(ctx context.Context, w *treev1.Welcome) {
-	epoch := w.GetPosition().GetEpoch()
-	snap := a.l.node.Catalog()
-	if !w.GetForeignEpoch() || w.GetRecovering() || snap.Len() > 0 || epoch == snap.Position().GetEpoch() || epoch == snap.Accepted() {
+func (a *attachClient) acceptIfEmpty(ctx context.Context, welcome *treev1.Welcome) {
+	epoch := welcome.GetPosition().GetEpoch()
+	snap := a.leader.node.Catalog()
+	if !welcome.GetForeignEpoch() || welcome.GetRecovering() || snap.Len() > 0 || epoch == snap.Position().GetEpoch() || epoch == snap.Accepted() {
 		return
 	}
-	if table := snap.Access(); len(table.GetRevocations()) > 0 && ancestorOf(w.GetAncestors(), table.GetEpoch()) == nil {
+	if table := snap.Access(); len(table.GetRevocations()) > 0 && ancestorOf(welcome.GetAncestors(), table.GetEpoch()) == nil {
 		return // a restore may follow, and needs them
 	}
-	if _, _, err := a.l.node.AcceptEpoch(ctx, "fanoutd", epoch); err != nil && ctx.Err() == nil {
-		a.l.node.log.Warn("the parent's new catalog was not accepted", "error", err) // the next attachment tries again
+	if _, _, err := a.leader.node.AcceptEpoch(ctx, "fanoutd", epoch); err != nil && ctx.Err() == nil {
+		a.leader.node.log.Warn("the parent's new catalog was not accepted", "error", err) // the next attachment tries again
 	}
 }

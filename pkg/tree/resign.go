@@ -19,12 +19,12 @@ import (
 // replaced since, through an older agent, or a group above changed them. The parent doesn't send them again by
 // itself, because the group has their revisions. So the group asks for them, until it can verify all.
 
-// maxAsked is the number of refs in one request for records.
-const maxAsked = 500
+// maxRefsPerRequest is the number of refs in one request for records.
+const maxRefsPerRequest = 500
 
-// keepSigned replaces records that can't be verified, as long as the stream to the parent is open.
-func (a *attachClient) keepSigned(h *liveStream, conn grpc.ClientConnInterface) {
-	n := a.l.node
+// replaceUnverifiedRecords replaces records that can't be verified, as long as the stream to the parent is open.
+func (a *attachClient) replaceUnverifiedRecords(h *liveStream, conn grpc.ClientConnInterface) {
+	n := a.leader.node
 	changed, stop := n.fsm.changed.Watch()
 	defer stop()
 	recheck, stopRecheck := n.trust.recheck.Watch()
@@ -40,8 +40,8 @@ func (a *attachClient) keepSigned(h *liveStream, conn grpc.ClientConnInterface) 
 			if !left {
 				checked = mark.Revision
 			}
-			bad, reached := n.trust.unverified(snap, checked)
-			replaced, err := a.replace(h.ctx, conn, bad)
+			bad, reached := n.trust.findUnverified(snap, checked)
+			replaced, err := a.refetchRecords(h.ctx, conn, bad)
 			if err != nil {
 				n.log.Debug("the parent does not send records again", "error", err)
 			}
@@ -52,12 +52,12 @@ func (a *attachClient) keepSigned(h *liveStream, conn grpc.ClientConnInterface) 
 			checked = reached
 			left = left || replaced < len(bad)
 			overtaken := !left && !n.trust.mark.raise(mark, min(reached, snap.Reached().GetRevision()))
-			if overtaken || len(bad) == maxAsked && err == nil {
+			if overtaken || len(bad) == maxRefsPerRequest && err == nil {
 				continue
 			}
 		}
 		if left && again == nil { // it must end although the catalog keeps changing
-			again = time.After(pauses.step())
+			again = time.After(pauses.nextPause())
 		}
 		select {
 		case <-h.ctx.Done():
@@ -77,46 +77,46 @@ func (a *attachClient) keepSigned(h *liveStream, conn grpc.ClientConnInterface) 
 	}
 }
 
-// unverified returns records after a revision that this member can't verify, in revision order and at most
-// maxAsked, and the revision up to which it has checked.
-func (s *trustState) unverified(snap *catalog.Snapshot, after uint64) (bad []*catalogv1.Record, reached uint64) {
+// findUnverified returns records after a revision that this member can't verify, in revision order and at most
+// maxRefsPerRequest, and the revision up to which it has checked.
+func (s *trustState) findUnverified(snap *catalog.Snapshot, after uint64) (records []*catalogv1.Record, reached uint64) {
 	for rec := range snap.Since(after) {
 		reached = rec.GetRevision()
 		if s.checkRecord(rec, snap) != nil {
-			bad = append(bad, rec)
-			if len(bad) == maxAsked {
-				return bad, reached
+			records = append(records, rec)
+			if len(records) == maxRefsPerRequest {
+				return records, reached
 			}
 		}
 	}
-	return bad, max(after, reached)
+	return records, max(after, reached)
 }
 
-// replace asks the parent for records, and stores those that verify.
-func (a *attachClient) replace(ctx context.Context, conn grpc.ClientConnInterface,
-	bad []*catalogv1.Record) (replaced int, err error) {
-	n := a.l.node
-	for len(bad) > 0 {
+// refetchRecords asks the parent for records, and stores those that verify.
+func (a *attachClient) refetchRecords(ctx context.Context, conn grpc.ClientConnInterface,
+	unverified []*catalogv1.Record) (replaced int, err error) {
+	n := a.leader.node
+	for len(unverified) > 0 {
 		req := &treev1.GetRecordsRequest{Group: n.cfg.Group, Site: n.cfg.Site}
 		held := map[catalog.Ref]*catalogv1.Record{}
-		for _, rec := range bad {
+		for _, rec := range unverified {
 			ref := catalog.RefOf(rec)
 			held[ref] = rec
 			req.Refs = append(req.Refs, ref.String())
 		}
-		call, cancel := context.WithTimeout(ctx, n.cfg.Timeouts.Silence)
-		resp, err := treev1.NewTreeServiceClient(conn).GetRecords(call, req)
+		callCtx, cancel := context.WithTimeout(ctx, n.cfg.Timeouts.Silence)
+		resp, err := treev1.NewTreeServiceClient(conn).GetRecords(callCtx, req)
 		cancel()
 		if err != nil {
 			return replaced, err
 		}
-		if resp.GetAnswered() == 0 || int(resp.GetAnswered()) > len(bad) {
-			return replaced, message.Errorf("%d of %d records answered", resp.GetAnswered(), len(bad))
+		if resp.GetAnswered() == 0 || int(resp.GetAnswered()) > len(unverified) {
+			return replaced, message.Errorf("%d of %d records answered", resp.GetAnswered(), len(unverified))
 		}
 		change := &catalogv1.ReplaceRecords{}
 		snap := n.Catalog()
 		for _, rec := range resp.GetRecords() {
-			if !belongsTo(snap, rec) {
+			if !belongsToHistory(snap, rec) {
 				continue
 			}
 			old := held[catalog.RefOf(rec)]
@@ -127,7 +127,7 @@ func (a *attachClient) replace(ctx context.Context, conn grpc.ClientConnInterfac
 			change.Records = append(change.Records, &catalogv1.ReplaceRecord{Record: rec, Expect: old.GetRevision()})
 		}
 		if len(change.Records) > 0 {
-			results, err := a.l.propose(ctx, leaderActor, []*catalogv1.Change{
+			results, err := a.leader.propose(ctx, leaderActor, []*catalogv1.Change{
 				{Kind: &catalogv1.Change_ReplaceRecords{ReplaceRecords: change}}})
 			if err == nil {
 				err = results[0].Err
@@ -137,14 +137,14 @@ func (a *attachClient) replace(ctx context.Context, conn grpc.ClientConnInterfac
 			}
 			replaced += len(change.Records)
 		}
-		bad = bad[resp.GetAnswered():]
+		unverified = unverified[resp.GetAnswered():]
 	}
 	return replaced, nil
 }
 
-// belongsTo reports whether a record was signed in the history of a catalog. After a restore of headquarters, a parent may
+// belongsToHistory reports whether a record was signed in the history of a catalog. After a restore of headquarters, a parent may
 // already have records of the next epoch. Their revisions would make older images look new here.
-func belongsTo(snap *catalog.Snapshot, rec *catalogv1.Record) bool {
+func belongsToHistory(snap *catalog.Snapshot, rec *catalogv1.Record) bool {
 	epoch := rec.GetSignature().GetEpoch()
 	inHistory := epoch == snap.Position().GetEpoch() || ancestorOf(snap.Ancestors(), epoch) != nil
 	held, _ := snap.Get(catalog.RefOf(rec))
@@ -154,7 +154,7 @@ func belongsTo(snap *catalog.Snapshot, rec *catalogv1.Record) bool {
 // GetRecords implements the tree service.
 func (s *service) GetRecords(ctx context.Context, req *treev1.GetRecordsRequest) (*treev1.GetRecordsResponse, error) {
 	n := s.node
-	if len(req.GetRefs()) > maxAsked || !message.ValidText(req.GetGroup(), req.GetSite()) {
+	if len(req.GetRefs()) > maxRefsPerRequest || !message.ValidText(req.GetGroup(), req.GetSite()) {
 		return nil, toStatus(message.Errorf("a request for %d records", len(req.GetRefs())))
 	}
 	l := n.leadership.Load()
@@ -169,22 +169,22 @@ func (s *service) GetRecords(ctx context.Context, req *treev1.GetRecordsRequest)
 		return nil, toStatus(err)
 	}
 	l.mu.Lock()
-	c := l.children[req.GetGroup()]
+	child := l.children[req.GetGroup()]
 	l.mu.Unlock()
-	if c == nil || c.site != req.GetSite() {
+	if child == nil || child.site != req.GetSite() {
 		return nil, toStatus(ErrNotRoot)
 	}
 	snap := n.Catalog()
-	view := snap.View(snap.Cut(req.GetGroup(), c.demand))
+	view := snap.View(snap.Cut(req.GetGroup(), child.demand))
 	resp := &treev1.GetRecordsResponse{}
-	more := n.messageBudget(1)
+	fits := n.messageBudget(1)
 	for _, text := range req.GetRefs() {
 		ref, err := catalog.ParseRef(text)
 		if err != nil {
 			return nil, toStatus(message.Errorf("%v", err))
 		}
 		if rec, ok := snap.Get(ref); ok && view.Match(rec) {
-			if !more(rec) {
+			if !fits(rec) {
 				break
 			}
 			resp.Records = append(resp.Records, catalog.Within(rec, req.GetGroup()))

@@ -12,8 +12,8 @@ import (
 // A link is paid for by the byte, so a stream rests while nothing happens. The parent still makes a heartbeat at each
 // tick, but sends it only if it has news or is due. The pause doubles with each heartbeat that was due.
 
-// maxRest is the longest pause between two heartbeats, in ticks.
-const maxRest = 15
+// maxRestTicks is the longest pause between two heartbeats, in ticks.
+const maxRestTicks = 15
 
 // restingSender chooses and shortens the heartbeats for a child that understands Heartbeat.next.
 type restingSender struct {
@@ -43,18 +43,18 @@ func (r *restingSender) wake() { r.pause = 0 }
 
 // shorten returns what must be sent of a heartbeat; nil if it has no news and is not due.
 func (r *restingSender) shorten(h *treev1.Heartbeat) *treev1.Heartbeat {
-	t := r.timeouts
+	timeouts := r.timeouts
 	state := stateOf(h)
-	news := h.Unpublished != nil || h.Access != nil || h.Trust != nil || !proto.Equal(state, r.state)
+	hasNews := h.Unpublished != nil || h.Access != nil || h.Trust != nil || !proto.Equal(state, r.state)
 	if r.waited >= r.pause {
-		r.pause = max(t.Stream, min(2*r.pause, maxRest*t.Stream, t.Silence/3).Truncate(t.Stream))
-	} else if !news {
+		r.pause = max(timeouts.Stream, min(2*r.pause, maxRestTicks*timeouts.Stream, timeouts.Silence/3).Truncate(timeouts.Stream))
+	} else if !hasNews {
 		return nil
 	}
 	r.waited = 0
 	r.state = state
 	switch {
-	case !news:
+	case !hasNews:
 		h = &treev1.Heartbeat{}
 	case h.Trust == nil:
 	case string(h.Trust.Document) == r.document:
@@ -90,42 +90,42 @@ func (r *restingReceiver) restore(h *treev1.Heartbeat) {
 }
 
 // noteHeartbeat records the number of a heartbeat, and when the next one is due.
-func (a *attachClient) noteHeartbeat(h *treev1.Heartbeat) {
-	a.pause.Store(int64(min(max(h.GetNext().AsDuration(), 0), a.l.node.cfg.Timeouts.Silence/2)))
+func (a *attachClient) noteHeartbeat(heartbeat *treev1.Heartbeat) {
+	a.heartbeatPause.Store(int64(min(max(heartbeat.GetNext().AsDuration(), 0), a.leader.node.cfg.Timeouts.Silence/2)))
 	// The first one is confirmed at once, so that a clone is noticed before its reports count for long.
-	if first := a.heartbeat.Swap(h.GetNumber()) == 0 && h.GetNumber() > 0; first || h.GetNext() != nil {
-		a.acked.Notify()
+	if first := a.lastHeartbeat.Swap(heartbeat.GetNumber()) == 0 && heartbeat.GetNumber() > 0; first || heartbeat.GetNext() != nil {
+		a.ackDue.Notify()
 	}
 }
 
-// overdue returns after how much silence the parent's next heartbeat is late.
-func (a *attachClient) overdue() time.Duration {
-	return time.Duration(a.pause.Load()) + 2*a.l.node.cfg.Timeouts.Stream
+// overdueAfter returns after how much silence the parent's next heartbeat is late.
+func (a *attachClient) overdueAfter() time.Duration {
+	return time.Duration(a.heartbeatPause.Load()) + 2*a.leader.node.cfg.Timeouts.Stream
 }
 
 // acknowledger makes the acknowledgements of one stream.
 type acknowledger struct {
-	a    *attachClient
-	last *treev1.Ack
-	sent time.Time
+	client *attachClient
+	last   *treev1.Ack
+	sentAt time.Time
 }
 
 // next returns the acknowledgement to send now; nil if the stream rests and none is needed. A parent also gets one
 // if its heartbeat is late, since that may wait behind a large message.
 func (k *acknowledger) next() *treev1.Ack {
-	l := k.a.l
+	l := k.client.leader
 	l.mu.Lock()
 	children := uint32(len(l.children))
 	l.mu.Unlock()
-	ack := &treev1.Ack{Position: l.node.Catalog().Position(), Heartbeat: k.a.heartbeat.Load(), Children: children}
-	rests := k.a.pause.Load() > 0
+	ack := &treev1.Ack{Position: l.node.Catalog().Position(), Heartbeat: k.client.lastHeartbeat.Load(), Children: children}
+	isResting := k.client.heartbeatPause.Load() > 0
 	last := k.last
-	if rests && proto.Equal(ack, last) && time.Since(k.sent) < k.a.overdue() {
+	if isResting && proto.Equal(ack, last) && time.Since(k.sentAt) < k.client.overdueAfter() {
 		return nil
 	}
 	k.last = ack
-	k.sent = time.Now()
-	if rests && proto.Equal(ack.Position, last.GetPosition()) {
+	k.sentAt = time.Now()
+	if isResting && proto.Equal(ack.Position, last.GetPosition()) {
 		return &treev1.Ack{Heartbeat: ack.Heartbeat, Children: children}
 	}
 	return ack

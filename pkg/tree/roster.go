@@ -60,8 +60,8 @@ func (n *Node) Roster() Roster {
 	current := n.currentRoster()
 	r := Roster{
 		Carrier:     current.GetCarrier(),
-		Parents:     peers(current.GetParents(), ""),
-		Members:     peers(current.GetMembers(), n.cfg.Site),
+		Parents:     peersExcept(current.GetParents(), ""),
+		Members:     peersExcept(current.GetMembers(), n.cfg.Site),
 		Parent:      current.GetParent(),
 		Head:        max(current.GetHead(), n.Catalog().Position().GetRevision()),
 		IsRoot:      n.IsRoot(),
@@ -73,7 +73,7 @@ func (n *Node) Roster() Roster {
 	r.Root, _ = n.leaderSite()
 	r.RootAddr = n.leaderAddr()
 	r.IsCarrier = r.Carrier == n.cfg.Site
-	r.Sharing = sharing(current, n.sharedName())
+	r.Sharing = sharingPeers(current, n.sharedName())
 	r.Senders = current.GetSenders()
 	return r
 }
@@ -113,7 +113,7 @@ func (n *Node) knownExternalURL() string {
 
 // announceMember tells the root that the result of member has changed.
 func (n *Node) announceMember() {
-	n.own.Changed.Notify() // a follower sends it with its health
+	n.ownTable.Changed.Notify() // a follower sends it with its health
 	if l := n.leadership.Load(); l != nil {
 		l.wake.Notify()
 	}
@@ -126,7 +126,7 @@ func (n *Node) sharedName() string {
 	return n.cfg.Shared
 }
 
-func sharing(roster *treev1.Roster, shared string) (set []Peer) {
+func sharingPeers(roster *treev1.Roster, shared string) (set []Peer) {
 	if shared == "" {
 		return nil
 	}
@@ -148,10 +148,10 @@ func sharing(roster *treev1.Roster, shared string) (set []Peer) {
 // watch.
 func (n *Node) WatchRoster() (<-chan struct{}, func()) { return n.rosterChanged.Watch() }
 
-func peers(list []*treev1.ParentMember, but string) []Peer {
+func peersExcept(list []*treev1.ParentMember, except string) []Peer {
 	var out []Peer
 	for _, m := range list {
-		if m.GetSite() != but {
+		if m.GetSite() != except {
 			out = append(out, Peer{Site: m.GetSite(), Addr: m.GetFabricAddress()})
 		}
 	}
@@ -197,7 +197,7 @@ type identifiedLeader struct {
 // passes content on: there the root is the carrier.
 func (l *leadership) makeRoster() *treev1.Roster {
 	n := l.node
-	r := &treev1.Roster{
+	roster := &treev1.Roster{
 		Parent:      l.attach.parent(),
 		Parents:     l.attach.parents(),
 		Head:        l.head(),
@@ -205,45 +205,45 @@ func (l *leadership) makeRoster() *treev1.Roster {
 		Unpublished: l.unpublishedAtHeadquarters(),
 		Trust:       n.trust.current(),
 	}
-	r.KnownParents, r.KnownFallbacks = n.routesTo(known.Parent), n.routesTo(known.Fallback)
-	connected := slices.DeleteFunc(l.connected(), (*catalogv1.Member).GetStandby)
-	relays := onlyWitnesses(connected) && onlyWitnesses(n.Catalog().Members())
+	roster.KnownParents, roster.KnownFallbacks = n.routesTo(known.Parent), n.routesTo(known.Fallback)
+	connected := slices.DeleteFunc(l.connectedMembers(), (*catalogv1.Member).GetStandby)
+	onlyForwards := hasOnlyWitnesses(connected) && hasOnlyWitnesses(n.Catalog().Members())
 	var working, failing []*treev1.ParentMember
 	var substitutes []string
 	for _, m := range connected {
-		if m.RegistryType == health.Witness && !relays || m.RegistryType == "" {
+		if m.RegistryType == health.Witness && !onlyForwards || m.RegistryType == "" {
 			continue
 		}
-		p := &treev1.ParentMember{Site: m.Site, FabricAddress: m.FabricAddress, Shared: m.Shared}
-		h, live := l.table.Site(m.Site)
-		if live && h.GetSending() {
-			r.Senders = append(r.Senders, m.Site)
+		entry := &treev1.ParentMember{Site: m.Site, FabricAddress: m.FabricAddress, Shared: m.Shared}
+		siteHealth, live := l.table.Site(m.Site)
+		if live && siteHealth.GetSending() {
+			roster.Senders = append(roster.Senders, m.Site)
 		}
-		if relays || live && h.GetRegistryOk() {
-			p.Well = true
-			working = append(working, p)
-			if r.Carrier == "" || m.Site == n.cfg.Site {
-				r.Carrier = m.Site
+		if onlyForwards || live && siteHealth.GetRegistryOk() {
+			entry.Well = true
+			working = append(working, entry)
+			if roster.Carrier == "" || m.Site == n.cfg.Site {
+				roster.Carrier = m.Site
 			}
 		} else {
-			failing = append(failing, p)
+			failing = append(failing, entry)
 			if live {
 				substitutes = append(substitutes, m.Site)
 			}
 		}
 	}
-	if r.Carrier == "" {
-		r.Carrier = l.substitute(substitutes)
+	if roster.Carrier == "" {
+		roster.Carrier = l.substituteCarrier(substitutes)
 	}
-	r.Members = append(working, failing...)
-	r.Checksums, r.Split = l.majorityChecksums()
-	return r
+	roster.Members = append(working, failing...)
+	roster.Checksums, roster.Split = l.majorityChecksums()
+	return roster
 }
 
-// substitute returns the carrier while no registry of the group works, since the groups below still need content.
+// substituteCarrier returns the carrier while no registry of the group works, since the groups below still need content.
 // failing are the members whose registries fail. The last carrier keeps its role, so that a registry that fails
 // again and again moves no transfers to another member.
-func (l *leadership) substitute(failing []string) string {
+func (l *leadership) substituteCarrier(failing []string) string {
 	last := cmp.Or(l.roster.Load().GetCarrier(), l.node.lastRoster.Load().GetCarrier())
 	for _, site := range []string{last, l.node.cfg.Site} {
 		if slices.Contains(failing, site) {
@@ -256,14 +256,14 @@ func (l *leadership) substitute(failing []string) string {
 	return ""
 }
 
-func onlyWitnesses(members []*catalogv1.Member) bool {
+func hasOnlyWitnesses(members []*catalogv1.Member) bool {
 	return !slices.ContainsFunc(members, func(m *catalogv1.Member) bool {
 		return m.GetIncarnation() != "" && m.GetRegistryType() != health.Witness // else it has never run
 	})
 }
 
-// connected returns this member and those that follow it, ordered by site.
-func (l *leadership) connected() []*catalogv1.Member {
+// connectedMembers returns this member and those that follow it, ordered by site.
+func (l *leadership) connectedMembers() []*catalogv1.Member {
 	out := []*catalogv1.Member{l.node.member()}
 	l.mu.Lock()
 	for _, f := range l.followers {

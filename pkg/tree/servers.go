@@ -27,7 +27,7 @@ func (n *Node) Servers() []Server {
 	if future.Error() != nil {
 		return nil
 	}
-	_, lead := r.LeaderWithID()
+	_, leaderID := r.LeaderWithID()
 	var out []Server
 	for _, s := range future.Configuration().Servers {
 		site, _ := splitID(s.ID)
@@ -36,7 +36,7 @@ func (n *Node) Servers() []Server {
 			Site:   site,
 			Addr:   n.addressOf(s),
 			Voter:  s.Suffrage == raft.Voter,
-			Leader: s.ID == lead,
+			Leader: s.ID == leaderID,
 		})
 	}
 	slices.SortFunc(out, func(a, b Server) int { return strings.Compare(a.ID, b.ID) })
@@ -54,7 +54,7 @@ func (n *Node) Replaced(ctx context.Context) (out []string) {
 			voters = append(voters, raft.Server{ID: raft.ServerID(s.ID), Address: raft.ServerAddress(s.Addr)})
 		}
 	}
-	for id, answer := range n.incarnations(ctx, voters) {
+	for id, answer := range n.askIncarnations(ctx, voters) {
 		if site, incarnation := splitID(id); answer != "" && answer != incarnation {
 			out = append(out, site)
 		}
@@ -76,7 +76,7 @@ func (n *Node) Term() uint64 {
 func (n *Node) unreachableServers(ctx context.Context, servers []raft.Server) (out []string) {
 	ctx, cancel := context.WithTimeout(ctx, min(n.cfg.Timeouts.Call, 2*n.cfg.Timeouts.silence()))
 	defer cancel()
-	for id, answer := range n.incarnations(ctx, servers) {
+	for id, answer := range n.askIncarnations(ctx, servers) {
 		if site, incarnation := splitID(id); answer != incarnation {
 			out = append(out, site)
 		}
@@ -85,8 +85,8 @@ func (n *Node) unreachableServers(ctx context.Context, servers []raft.Server) (o
 	return out
 }
 
-// incarnations asks the other servers for their current incarnations. An empty one means no answer.
-func (n *Node) incarnations(ctx context.Context, servers []raft.Server) map[raft.ServerID]string {
+// askIncarnations asks the other servers for their current incarnations. An empty one means no answer.
+func (n *Node) askIncarnations(ctx context.Context, servers []raft.Server) map[raft.ServerID]string {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	out := map[raft.ServerID]string{}

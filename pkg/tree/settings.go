@@ -35,10 +35,10 @@ func ownValues(snap *catalog.Snapshot) *catalogv1.GroupValues {
 	return groupconfig.Own(snap.Settings())
 }
 
-// obey stores the settings that headquarters has just changed. It ends the stream if the group now wants other records. So
+// applyHeadquartersSettings stores the settings that headquarters has just changed. It ends the stream if the group now wants other records. So
 // a group that is new or was away gets no record by its earlier subscription.
-func (a *attachClient) obey(ctx context.Context, before *catalog.Snapshot) error {
-	n := a.l.node
+func (a *attachClient) applyHeadquartersSettings(ctx context.Context, before *catalog.Snapshot) error {
+	n := a.leader.node
 	snap := n.Catalog()
 	if snap.GroupConfigs() == before.GroupConfigs() {
 		return nil
@@ -46,7 +46,7 @@ func (a *attachClient) obey(ctx context.Context, before *catalog.Snapshot) error
 	s := n.wantedSettings(snap)
 	if s == nil || proto.Equal(s, snap.Settings()) {
 		s = snap.Settings() // upkeep may have been faster
-	} else if _, err := a.l.propose(ctx, leaderActor, []*catalogv1.Change{setSettings(s)}); err != nil { // upkeep reports a refusal
+	} else if _, err := a.leader.propose(ctx, leaderActor, []*catalogv1.Change{setSettings(s)}); err != nil { // upkeep reports a refusal
 		return fmt.Errorf("storing the settings from headquarters: %w", err)
 	}
 	if !proto.Equal(s.GetSubscribe(), cmp.Or(before.Settings(), n.cfg.Settings).GetSubscribe()) {

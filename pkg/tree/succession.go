@@ -81,7 +81,7 @@ func (s *trustState) newerKeys(signed []byte) *trust.Document {
 // follows. That is so if the group has an epoch, and the welcome offers a different one that the group has not
 // accepted.
 func (a *attachClient) isOtherHeadquarters(welcome *treev1.Welcome) bool {
-	snap := a.l.node.Catalog()
+	snap := a.leader.node.Catalog()
 	offered := welcome.GetPosition().GetEpoch()
 	own := snap.Position().GetEpoch()
 
@@ -99,7 +99,7 @@ func (a *attachClient) checkSuccessor(ctx context.Context, welcome *treev1.Welco
 		return nil
 	}
 
-	if _, err := a.l.node.trust.verifyNewest(welcome.GetTrust()); err != nil && a.l.node.cfg.Trust.Signed {
+	if _, err := a.leader.node.trust.verifyNewest(welcome.GetTrust()); err != nil && a.leader.node.cfg.Trust.Signed {
 		return refused("%s; %s", unprovenSuccessorMessage(err), fixUnprovenSuccessor)
 	}
 	return a.checkOwnHeadquarters(ctx, welcome)
@@ -116,7 +116,7 @@ const fixUnprovenSuccessor = "give it the current signing key, or repeat 'fanout
 // checkOwnHeadquarters returns an error that wraps errAttachAgain if the headquarters that this group follows
 // still answers. The next stream then goes to that address. welcome is from the other headquarters.
 func (a *attachClient) checkOwnHeadquarters(ctx context.Context, welcome *treev1.Welcome) error {
-	n := a.l.node
+	n := a.leader.node
 	ownEpoch := n.Catalog().Position().GetEpoch()
 	parents := n.known.Addresses(known.Parent)
 
@@ -134,8 +134,8 @@ func (a *attachClient) checkOwnHeadquarters(ctx context.Context, welcome *treev1
 		return context.Cause(ctx) // a search that was cut short proves nothing
 	}
 
-	a.heard.Store(&contact{addr, time.Now()})
-	a.preferred.Store(&addr)
+	a.headquartersContact.Store(&contact{addr, time.Now()})
+	a.preferredAddr.Store(&addr)
 	return fmt.Errorf("%w: this group's own headquarters answers at %s", errAttachAgain, addr)
 }
 
@@ -182,7 +182,7 @@ func (n *Node) identifyPeer(ctx context.Context, addr string, req *treev1.Identi
 // If the group can't follow, followSuccessor returns nil. Where an operator must act, it records the reason
 // and the fix.
 func (a *attachClient) followSuccessor(ctx context.Context, welcome *treev1.Welcome, received *treev1.Trust) error {
-	n := a.l.node
+	n := a.leader.node
 	snap := n.Catalog()
 	offered := welcome.GetPosition().GetEpoch()
 	if received == nil || welcome.GetRecovering() || len(n.cfg.Trust.Roots) == 0 || snap.Accepted() == offered {
@@ -226,7 +226,7 @@ func (a *attachClient) followSuccessor(ctx context.Context, welcome *treev1.Welc
 // ends the stream when it answers. If the group has followed a successor, watchHeadquarters keeps trying the
 // other addresses of the parent, to notify the former headquarters in case it returns.
 func (a *attachClient) watchHeadquarters(live *liveStream, welcome *treev1.Welcome, addr string) {
-	n := a.l.node
+	n := a.leader.node
 	candidates := slices.Concat(n.cfg.Parents, n.known.Departed())
 	formerAddrs := slices.Compact(slices.Sorted(slices.Values(candidates)))
 	formerAddrs = slices.DeleteFunc(formerAddrs, func(other string) bool { return other == addr })
@@ -265,7 +265,7 @@ func (a *attachClient) watchHeadquarters(live *liveStream, welcome *treev1.Welco
 // It reports whether addr needs no further attempt: the agent has accepted the proof, or it belongs to the
 // successor itself.
 func (a *attachClient) notifyFormer(ctx context.Context, addr, successorAddr string) (done bool) {
-	n := a.l.node
+	n := a.leader.node
 	_, newest := n.trust.keysAndNewest()
 	if newest == nil || newest.Succession == 0 || newest.Epoch != n.Catalog().Position().GetEpoch() {
 		return false

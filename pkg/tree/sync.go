@@ -37,7 +37,7 @@ func (n *Node) Sync(ctx context.Context) error {
 		}
 
 		// Try again after a pause, or as soon as the roster changes, since there may be a new leader then.
-		timer := time.NewTimer(pauses.step())
+		timer := time.NewTimer(pauses.nextPause())
 		select {
 		case <-ctx.Done():
 			timer.Stop()

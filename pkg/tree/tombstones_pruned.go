@@ -27,7 +27,7 @@ func (n *Node) Tombstones(ctx context.Context, delivered map[catalog.Ref]uint64)
 	slices.Sort(refs)
 
 	var tombstones []*catalogv1.Record
-	for batch := range slices.Chunk(refs, maxAsked) {
+	for batch := range slices.Chunk(refs, maxRefsPerRequest) {
 		resp, err := n.askForTombstones(ctx, n.Catalog().Position().GetEpoch(), batch)
 		if err != nil {
 			return nil, err
@@ -115,7 +115,7 @@ func (n *Node) demandOfCaller(ctx context.Context, snap *catalog.Snapshot, req m
 // answerTombstones returns the tombstones of the requested refs that the caller may ask about. Only
 // headquarters can tell that a ref was deleted, so any other group forwards the question to its own parents.
 func (n *Node) answerTombstones(ctx context.Context, req *treev1.GetTombstonesRequest) (*treev1.GetTombstonesResponse, error) {
-	if len(req.GetRefs()) > maxAsked || !message.ValidText(req.GetGroup(), req.GetSite(), req.GetEpoch()) {
+	if len(req.GetRefs()) > maxRefsPerRequest || !message.ValidText(req.GetGroup(), req.GetSite(), req.GetEpoch()) {
 		return nil, message.Errorf("a request for %d tombstones", len(req.GetRefs()))
 	}
 

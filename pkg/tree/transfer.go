@@ -149,7 +149,7 @@ func (l *leadership) requestTransfer(ctx context.Context, target raft.Server) er
 
 	const checksPerTimeout = 10
 	deadline := time.Now().Add(timeout)
-	for !l.hasLog(ctx, target, lastIndex) {
+	for !l.hasLogUpTo(ctx, target, lastIndex) {
 		if !pause(ctx, timeout/checksPerTimeout) {
 			return context.Cause(ctx)
 		}
@@ -180,7 +180,7 @@ func (l *leadership) isWitness(site string) bool {
 
 // hasWorkingRegistry reports whether any connected member, including this one, has a working registry.
 func (l *leadership) hasWorkingRegistry() bool {
-	return slices.ContainsFunc(l.connected(), func(m *catalogv1.Member) bool {
+	return slices.ContainsFunc(l.connectedMembers(), func(m *catalogv1.Member) bool {
 		h, live := l.table.Site(m.Site)
 		return live && m.RegistryType != health.Witness && h.GetRegistryOk()
 	})

@@ -175,7 +175,7 @@ func (n *Node) Withheld() string {
 	if l := n.leadership.Load(); l != nil {
 		l.attach.mu.Lock()
 		parent = l.attach.group
-		attachedAt = l.attach.attached
+		attachedAt = l.attach.attachedAt
 		if l.attach.foreignEpoch != "" {
 			parent = ""
 		}

@@ -296,12 +296,12 @@ func copyBothWays(ctx context.Context, pipe net.Conn, stop func(), recv func() (
 // group's Attach stream, and streamID is its ID. keepTunnel returns when that stream ends, or if the parent
 // does not support tunnels.
 func (a *attachClient) keepTunnel(live *liveStream, addr, streamID string) {
-	cfg := &a.l.node.cfg
+	cfg := &a.leader.node.cfg
 	if cfg.ServeTunnel == nil {
 		return
 	}
 
-	pauses := a.l.node.backoff(cfg.Timeouts.Backoff)
+	pauses := a.leader.node.backoff(cfg.Timeouts.Backoff)
 	for live.ctx.Err() == nil {
 		established, err := a.runTunnel(live.ctx, addr, streamID)
 		if live.ctx.Err() != nil || status.Code(err) == codes.Unimplemented {
@@ -311,8 +311,8 @@ func (a *attachClient) keepTunnel(live *liveStream, addr, streamID string) {
 		if established {
 			pauses.reset()
 		}
-		a.l.node.log.Debug("the tunnel to the parent ended", "error", err)
-		if !pause(live.ctx, pauses.step()) {
+		a.leader.node.log.Debug("the tunnel to the parent ended", "error", err)
+		if !pause(live.ctx, pauses.nextPause()) {
 			return
 		}
 	}
@@ -324,7 +324,7 @@ func (a *attachClient) runTunnel(ctx context.Context, addr, streamID string) (es
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	conn, err := a.l.node.cfg.DialTunnel(ctx, addr)
+	conn, err := a.leader.node.cfg.DialTunnel(ctx, addr)
 	if err != nil {
 		return false, err
 	}
@@ -335,7 +335,7 @@ func (a *attachClient) runTunnel(ctx context.Context, addr, streamID string) (es
 
 	// Send the hello, and wait for the parent's confirmation. If Send returns io.EOF, Recv returns the real
 	// error.
-	cfg := &a.l.node.cfg
+	cfg := &a.leader.node.cfg
 	hello := &treev1.TunnelHello{Group: cfg.Group, Site: cfg.Site, Stream: streamID}
 	err = stream.Send(&treev1.TunnelRequest{Kind: &treev1.TunnelRequest_Hello{Hello: hello}})
 	if err != nil && !errors.Is(err, io.EOF) {

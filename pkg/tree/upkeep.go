@@ -150,7 +150,7 @@ func (l *leadership) catalogUpdates(snap *catalog.Snapshot) []*catalogv1.Change 
 	for _, m := range snap.Members() {
 		stored[m.Site] = m
 	}
-	for _, m := range l.connected() {
+	for _, m := range l.connectedMembers() {
 		m = keepExternalURL(m, stored[m.Site])
 		if !proto.Equal(stored[m.Site], m) && !snap.Member(m.Site).GetRemoved() {
 			changes = append(changes, &catalogv1.Change{
@@ -167,7 +167,7 @@ func (l *leadership) catalogUpdates(snap *catalog.Snapshot) []*catalogv1.Change 
 	if prune := l.duePrune(snap); prune != nil {
 		changes = append(changes, &catalogv1.Change{Kind: &catalogv1.Change_Prune{Prune: prune}})
 	}
-	return append(changes, l.groupChangesIfNeeded(snap, maxBatch-len(changes))...)
+	return append(changes, l.groupChangesIfNeeded(snap, maxBatchChanges-len(changes))...)
 }
 
 // keepExternalURL returns the announced member. If that has no external URL, but the stored member has one for

@@ -10,11 +10,11 @@ import (
 func TestOnlyWitnesses(t *testing.T) {
 	t.Parallel()
 	members := []*catalogv1.Member{{Site: "a", Incarnation: "1", RegistryType: "none"}, {Site: "b"}}
-	if !onlyWitnesses(members) {
+	if !hasOnlyWitnesses(members) {
 		t.Error("a member that was only added counts as a registry")
 	}
 	members[1].Incarnation, members[1].RegistryType = "2", "oci"
-	if onlyWitnesses(members) {
+	if hasOnlyWitnesses(members) {
 		t.Error("a member with a registry counts as a witness")
 	}
 }
