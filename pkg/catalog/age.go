@@ -68,7 +68,7 @@ func OrderedAt(rec *catalogv1.Record) time.Time {
 
 // setOrderedAt sets the field ordered_at of a record that this edit changes.
 func (e *edit) setOrderedAt(rec *catalogv1.Record, at *timestamppb.Timestamp) {
-	if e.m.level < feature.Lifecycle {
+	if e.machine.level < feature.Lifecycle {
 		return
 	}
 	rec.Lifecycle = proto.CloneOf(cmp.Or(rec.Lifecycle, &catalogv1.Lifecycle{}))

@@ -260,7 +260,7 @@ func (m *Machine) archive(archived *catalogv1.ArchivedRollout) *Refusal {
 		}
 	}
 
-	m.keepUndone(rollout)
+	m.rememberUndone(rollout)
 	m.rollouts.Delete(&catalogv1.Rollout{Id: archived.Id})
 
 	kept := append(slices.Clone(m.archived), archived)

@@ -113,7 +113,7 @@ func TestArchive_RolledBack(t *testing.T) {
 		if r := m.Snapshot().RolledBack(image(1001)); r.GetId() != "r0115" {
 			t.Errorf("the image that succeeded in a lab since: %v", r)
 		}
-		if r := m.Snapshot().RolledBack(image(1000)); r.GetId() != "r0110" || DescribeFault(r) != "refused by a gate of wave all" || m.rolledBack(image(1000)) != nil {
+		if r := m.Snapshot().RolledBack(image(1000)); r.GetId() != "r0110" || DescribeFault(r) != "refused by a gate of wave all" || m.lastRollback(image(1000)) != nil {
 			t.Errorf("the image that a gate refused: %v", r)
 		}
 		for i := range 90 {

@@ -20,12 +20,12 @@ func (s *Snapshot) Checksums() map[string]uint64 {
 
 	// The items are encoded as for a snapshot, but each kind goes into a hash of its own.
 	writers := map[string]*itemWriter{}
-	normalized.items(func(item *catalogv1.SnapshotItem) {
+	normalized.forEachItem(func(item *catalogv1.SnapshotItem) {
 		msg := item.ProtoReflect()
 		kindField := msg.WhichOneof(msg.Descriptor().Oneofs().Get(0))
 		kind := string(kindField.Name())
 		if writers[kind] == nil {
-			writers[kind] = &itemWriter{w: bufio.NewWriter(io.Discard), sum: sha256.New()}
+			writers[kind] = &itemWriter{out: bufio.NewWriter(io.Discard), sum: sha256.New()}
 		}
 		writers[kind].put(item)
 	})

@@ -21,27 +21,27 @@ import (
 
 // recordDecision notes in which change an image of a ref was chosen.
 func (e *edit) recordDecision(ref Ref, d *catalogv1.Decision) {
-	if e.decided == nil {
-		e.decided = map[Ref][]*catalogv1.Decision{}
+	if e.decisions == nil {
+		e.decisions = map[Ref][]*catalogv1.Decision{}
 	}
 	// The first entry for a digest counts, so the latest decision goes to the front.
-	e.decided[ref] = slices.Insert(e.decided[ref], 0, d)
+	e.decisions[ref] = slices.Insert(e.decisions[ref], 0, d)
 }
 
 // decideNow notes that this edit chooses an image for a ref. An empty digest means that it deletes the tag.
 func (e *edit) decideNow(ref Ref, digest string) {
-	e.recordDecision(ref, e.m.decisionInNextChange(digest))
+	e.recordDecision(ref, e.machine.decisionInNextChange(digest))
 }
 
 // renewDecisions notes that this edit chooses the images of a rollout again. It is called when the rollout
 // reaches another group. Without it, a site that got a newer image in a wave that the restore has lost would
 // keep that image.
 func (e *edit) renewDecisions(r *catalogv1.Rollout) {
-	if !e.m.datesImages() || e.m.level < feature.UndecidedTags || Ended(r) {
+	if !e.machine.datesImages() || e.machine.level < feature.UndecidedTags || Ended(r) {
 		return
 	}
 	for _, it := range r.Items {
-		if !e.m.covered(it) {
+		if !e.machine.isCovered(it) {
 			e.decideNow(itemRef(it), it.Target.GetDigest())
 		}
 	}
@@ -64,19 +64,19 @@ func (m *Machine) datesImages() bool { return m.level >= feature.Recovery && len
 // noteRollbacks returns the digests of the images that this edit rolls back, by ref. It gives their records a
 // new revision even if no layer named a group, since a wave may have reached groups after the backup was made.
 func (e *edit) noteRollbacks() (withdrawn map[Ref][]string) {
-	if !e.m.datesImages() {
+	if !e.machine.datesImages() {
 		return nil
 	}
 
 	withdrawn = map[Ref][]string{}
 	for id, r := range e.rollouts {
-		startsRollback := r.GetUndone() != nil && e.m.rollout(id).GetUndone() == nil
+		startsRollback := r.GetUndone() != nil && e.machine.rollout(id).GetUndone() == nil
 		if !startsRollback {
 			continue
 		}
 		for _, it := range r.Items {
 			ref := itemRef(it)
-			if !it.Shared && e.record(ref) != nil {
+			if !it.Shared && e.mutableRecord(ref) != nil {
 				withdrawn[ref] = sortedOnce(append(withdrawn[ref], it.Target.GetDigest()))
 				e.touched[ref] = true
 			}
@@ -88,15 +88,15 @@ func (e *edit) noteRollbacks() (withdrawn map[Ref][]string) {
 // dateImages sets the decisions and the withdrawn images in the lifecycle of rec. stored is the record that
 // rec replaces, or nil. rolledBack contains the digests of the images that this edit rolls back.
 func (e *edit) dateImages(stored, rec *catalogv1.Record, rolledBack []string) {
-	if !e.m.datesImages() {
+	if !e.machine.datesImages() {
 		return
 	}
 
 	// Only the decisions from earlier epochs are listed.
-	history := e.m.recoveryHistory()
+	history := e.machine.recoveryHistory()
 	var decisions, withdrawn []*catalogv1.Decision
 	for _, digest := range servedDigests(rec) {
-		decision := recovery.Find(e.decided[RefOf(rec)], digest)
+		decision := recovery.Find(e.decisions[RefOf(rec)], digest)
 		if decision == nil {
 			// This edit has not chosen the image. If the stored record has it, it keeps its decision.
 			// Otherwise it is either a staged push, which needs no decision, or the missing tag of a record
@@ -114,7 +114,7 @@ func (e *edit) dateImages(stored, rec *catalogv1.Record, rolledBack []string) {
 	}
 
 	for _, digest := range rolledBack {
-		withdrawn = append(withdrawn, e.m.decisionInNextChange(digest))
+		withdrawn = append(withdrawn, e.machine.decisionInNextChange(digest))
 	}
 	withdrawn = append(withdrawn, stored.GetLifecycle().GetWithdrawn()...)
 	if len(decisions) == 0 {

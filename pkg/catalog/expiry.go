@@ -213,17 +213,17 @@ func (m *Machine) expire(c *catalogv1.Expire, actor string) ([]Ref, *Refusal) {
 	// The snapshot can share the machine's trees, since nothing changes until the commit.
 	snap := &Snapshot{state: m.state}
 	expiry := snap.Expiry()
-	e := m.edit(actor)
+	e := m.newEdit(actor)
 	for _, revision := range c.GetRevisions() {
 		stored := snap.At(revision)
 		switch {
 		case c.Unused && expiry.MayLeave(stored):
-			rec := e.record(RefOf(stored))
+			rec := e.mutableRecord(RefOf(stored))
 			rec.Deleted = true
 			rec.Releases = nil
 			rec.Referrers = nil
 		case !c.Unused && expiry.Due(stored):
-			rec := e.record(RefOf(stored))
+			rec := e.mutableRecord(RefOf(stored))
 			setExpiry(rec, m.now())
 			if rec.PushedAt == nil {
 				// Otherwise the time of the new revision would make it the newest image.

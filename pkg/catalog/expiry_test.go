@@ -66,7 +66,7 @@ func (r *retained) expireAll(unused bool) {
 
 func (r *retained) held() (n int) {
 	for d := range r.Snapshot().AllDeletions() {
-		n += b2i(d.Held)
+		n += boolToInt(d.Held)
 	}
 	return n
 }

@@ -26,7 +26,7 @@ func (f *Feed) Changes(v View, fits func(*catalogv1.Record) bool) (
 	records []*catalogv1.Record, reached *catalogv1.Position, ok bool,
 ) {
 	if v.partial == nil {
-		records, reached = v.fill(f.At.GetRevision(), fits)
+		records, reached = v.batchThatFits(f.At.GetRevision(), fits)
 		return records, reached, true
 	}
 

@@ -25,7 +25,7 @@ func layerIndex(rec *catalogv1.Record, rollout string) int {
 
 // layerOf returns a rollout's layer for an item, or nil if it no longer has one.
 func (e *edit) layerOf(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *layer {
-	rec := e.record(itemRef(it))
+	rec := e.mutableRecord(itemRef(it))
 	if i := layerIndex(rec, r.Id); i >= 0 {
 		return rec.Releases[i]
 	}
@@ -35,7 +35,7 @@ func (e *edit) layerOf(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *layer {
 // recordBelow returns the record of an item as it would be without the rollout's layer and all layers above
 // it.
 func (e *edit) recordBelow(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *catalogv1.Record {
-	rec := e.record(itemRef(it))
+	rec := e.mutableRecord(itemRef(it))
 	i := layerIndex(rec, r.Id)
 	if i < 0 {
 		return rec
@@ -48,7 +48,7 @@ func (e *edit) recordBelow(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *cat
 // rolloutAbove returns the ID of the rollout that has the next layer above the layer of an item, or "" if
 // there is none. If the item no longer has a layer, it returns the rollout that covered the item last.
 func (e *edit) rolloutAbove(r *catalogv1.Rollout, it *catalogv1.RolloutItem) string {
-	rec := e.record(itemRef(it))
+	rec := e.mutableRecord(itemRef(it))
 	i := layerIndex(rec, r.Id)
 	if i < 0 {
 		return it.SupersededBy
@@ -75,15 +75,15 @@ func servedDigest(rec *catalogv1.Record, group string) string {
 func (e *edit) addLayer(r *catalogv1.Rollout, i int) *Refusal {
 	item := r.Items[i]
 	ref := itemRef(item)
-	if err := e.m.checkNotPurged(ref, item.Target.GetDigest()); err != nil {
+	if err := e.machine.checkNotPurged(ref, item.Target.GetDigest()); err != nil {
 		return err
 	}
-	if err := e.m.checkPinTarget(ref, item.Target.GetDigest()); err != nil {
+	if err := e.machine.checkPinTarget(ref, item.Target.GetDigest()); err != nil {
 		return err
 	}
 
 	// A new ref gets a deleted base, so groups that no layer names don't have the tag.
-	rec := e.record(ref)
+	rec := e.mutableRecord(ref)
 	if rec == nil {
 		rec = &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Target: item.Target, Deleted: true}
 		e.records[ref] = rec
@@ -167,9 +167,9 @@ func checkReferrerCount(ref Ref, rec *catalogv1.Record) *Refusal {
 	return nil
 }
 
-// reached returns the groups that have a rollout's release. It looks at the layers of all items, since some
+// reachedGroups returns the groups that have a rollout's release. It looks at the layers of all items, since some
 // layers may name only a part of these groups: see groupsToName.
-func (current) reached(e *edit, r *catalogv1.Rollout) map[string]bool {
+func (currentRules) reachedGroups(e *edit, r *catalogv1.Rollout) map[string]bool {
 	return e.groupsNamedBy(r, r.Items)
 }
 
@@ -199,8 +199,8 @@ func (e *edit) nameGroups(r *catalogv1.Rollout, reached []string) {
 		}
 
 		l.Groups = named
-		if e.m.covered(it) {
-			e.updateBefore(e.record(itemRef(it)))
+		if e.machine.isCovered(it) {
+			e.updateBefore(e.mutableRecord(itemRef(it)))
 		}
 	}
 }
@@ -211,10 +211,10 @@ func (e *edit) nameGroups(r *catalogv1.Rollout, reached []string) {
 // names only the groups that the later rollout left out. These are the groups that this layer, or a layer
 // below it, names already.
 func (e *edit) groupsToName(r *catalogv1.Rollout, it *catalogv1.RolloutItem, reached []string) []string {
-	if !e.m.replaced(it) {
+	if !e.machine.isReplaced(it) {
 		return reached
 	}
-	rec := e.record(itemRef(it))
+	rec := e.mutableRecord(itemRef(it))
 	older := rec.Releases[:layerIndex(rec, r.Id)+1]
 	return slices.DeleteFunc(slices.Clone(reached), func(g string) bool { return !anyNames(older, g) })
 }
@@ -228,7 +228,7 @@ func anyNames(layers []*layer, group string) bool {
 func (e *edit) removeLayers(r *catalogv1.Rollout) {
 	r.Settled = true
 	for _, it := range r.Items {
-		rec := e.record(itemRef(it))
+		rec := e.mutableRecord(itemRef(it))
 		if rec == nil {
 			continue
 		}
@@ -248,11 +248,11 @@ func (e *edit) removeLayers(r *catalogv1.Rollout) {
 // the layers above it.
 func (e *edit) updateBefore(rec *catalogv1.Record) {
 	for _, l := range rec.Releases {
-		if !e.rules.unsettled(e, l) {
+		if !e.rules.isUnsettled(e, l) {
 			continue
 		}
 
-		r := e.rollout(l.Rollout)
+		r := e.mutableRollout(l.Rollout)
 		i := slices.IndexFunc(r.Items, func(it *catalogv1.RolloutItem) bool { return itemRef(it) == RefOf(rec) })
 		below := e.recordBelow(r, r.Items[i])
 		for _, g := range r.Groups {
@@ -261,8 +261,8 @@ func (e *edit) updateBefore(rec *catalogv1.Record) {
 	}
 }
 
-// unsettled reports whether a layer's rollout can still change or remove it.
-func (current) unsettled(e *edit, l *layer) bool {
+// isUnsettled reports whether a layer's rollout can still change or remove it.
+func (currentRules) isUnsettled(e *edit, l *layer) bool {
 	r := e.readRollout(l.Rollout)
 	return r != nil && !r.Settled
 }

@@ -65,12 +65,12 @@ func onlyPromoted(records []*catalogv1.Record) []*catalogv1.Record {
 // notePromotion stores in a record that a rollout of it starts now. It chooses a time after all other
 // promotions in the repository, even if the clock has gone back.
 func (e *edit) notePromotion(rec *catalogv1.Record) {
-	if e.m.level < feature.LiveImages {
+	if e.machine.level < feature.LiveImages {
 		return
 	}
 
-	at := e.m.clock
-	before := &Snapshot{state: e.m.state}
+	at := e.machine.clock
+	before := &Snapshot{state: e.machine.state}
 	for other := range before.Repository(rec.Repository) {
 		if earlier := promotedAt(other); !earlier.Before(at) {
 			at = earlier.Add(time.Nanosecond)
@@ -81,7 +81,7 @@ func (e *edit) notePromotion(rec *catalogv1.Record) {
 
 // notePromotionForAll notes that the layer of a rollout has become the base of a record.
 func (e *edit) notePromotionForAll(rec *catalogv1.Record) {
-	if e.m.level >= feature.LiveImages {
+	if e.machine.level >= feature.LiveImages {
 		setPromotion(rec, promotedAt(rec), promotedAt(rec))
 	}
 }
@@ -90,7 +90,7 @@ func (e *edit) notePromotionForAll(rec *catalogv1.Record) {
 // change has dropped them. So a channel remains a channel after a signature or a push.
 func (e *edit) keepPromotion(stored, rec *catalogv1.Record) {
 	forgotten := rec.GetLifecycle().GetPromotedAt() == nil && !promotedAt(stored).IsZero()
-	if e.m.level >= feature.LiveImages && forgotten {
+	if e.machine.level >= feature.LiveImages && forgotten {
 		setPromotion(rec, promotedAt(stored), promotedForAllAt(stored))
 	}
 }
@@ -98,7 +98,7 @@ func (e *edit) keepPromotion(stored, rec *catalogv1.Record) {
 // marksRelease reports whether a layer is the only evidence that the tag was promoted for the layer's groups.
 // Such a layer must stay even if the base has the same image, as it does in a repository that is not staged.
 func (e *edit) marksRelease(rec *catalogv1.Record, l *layer) bool {
-	return e.m.level >= feature.LiveImages && l.Rollout != "" && promotedForAllAt(rec).Before(promotedAt(rec))
+	return e.machine.level >= feature.LiveImages && l.Rollout != "" && promotedForAllAt(rec).Before(promotedAt(rec))
 }
 
 // setPromotion sets the times of promotedAt and promotedForAllAt in a record. If forAll is zero, that time

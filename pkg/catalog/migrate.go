@@ -102,7 +102,7 @@ func TypedStep(step *catalogv1.RolloutStep) *catalogv1.RolloutStep {
 		}
 	case catalogv1.RolloutStep_KIND_PAUSED: // "pause: PERSON, who started it, was revoked"
 		person, _, ok := strings.Cut(rest, ", who ")
-		if ok && first == "pause:" && step.Actor == fanout {
+		if ok && first == "pause:" && step.Actor == fanoutActor {
 			step.LostRight = person
 		}
 	}
@@ -186,7 +186,7 @@ func undoneFromSteps(r *catalogv1.Rollout) *catalogv1.Undone {
 
 	// The step of the rollback was dropped, because the rollout had too many steps. Use the rollout's reason
 	// instead.
-	u := &catalogv1.Undone{By: fanout, At: r.Ended, Reason: r.Reason}
+	u := &catalogv1.Undone{By: fanoutActor, At: r.Ended, Reason: r.Reason}
 	if rest, ok := strings.CutPrefix(r.Reason, "rolled back by "); ok {
 		u.By, u.Reason, _ = strings.Cut(rest, ": ")
 	}

@@ -89,7 +89,7 @@ func (s *Snapshot) KeptUnder(p *catalogv1.Partial) *Newest {
 // the view unchanged if p is nil, or if this group may itself lack records of the scope. The child then gets a
 // full catalog.
 func (v View) Partial(p *catalogv1.Partial) View {
-	if v.exact && p != nil {
+	if v.isExact && p != nil {
 		v.partial = p
 		v.hash = partialHash(v.hash, p)
 	}
@@ -324,7 +324,7 @@ func (v View) changedRepositories(after uint64) map[string]bool {
 			continue
 		}
 		repo := p.ref().Repository
-		if v.all || MatchScope(v.scope, repo) {
+		if v.matchesAll || MatchScope(v.scope, repo) {
 			repos[repo] = true
 		}
 	}

@@ -64,7 +64,7 @@ func (e *edit) pin(stored *catalogv1.Record, publish *catalogv1.Publish) *Refusa
 		}
 	}
 
-	rec := e.record(ref)
+	rec := e.mutableRecord(ref)
 	if !proto.Equal(until, rec.Lifecycle.GetPinnedUntil()) {
 		next := &catalogv1.Lifecycle{}
 		proto.Merge(next, rec.Lifecycle)
@@ -72,7 +72,7 @@ func (e *edit) pin(stored *catalogv1.Record, publish *catalogv1.Publish) *Refusa
 		rec.Lifecycle = next
 	}
 
-	if LacksGroups(rec, publish.Pin) && e.m.active(rec) == nil {
+	if LacksGroups(rec, publish.Pin) && e.machine.activeRolloutOf(rec) == nil {
 		e.addGroups(rec, publish)
 	}
 

@@ -106,12 +106,12 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 		return nil, refuse(ErrUnchanged, "no such conflict over %s is listed", ref)
 	}
 
-	e := m.edit(actor)
+	e := m.newEdit(actor)
 	switch {
 	case publish.Pin != nil && m.level >= feature.Lifecycle:
 		err = e.pin(stored, publish)
 	case m.onlyAddsReferrers(stored, publish):
-		err = e.addReferrers(e.record(ref), publish)
+		err = e.addReferrers(e.mutableRecord(ref), publish)
 		if len(resolved) > 0 && err != nil && err.Kind == ErrUnchanged {
 			err = nil // Resolving a conflict is a change, even if the image stays.
 		}
@@ -126,7 +126,7 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 	}
 	becameUrgent := false
 	if publish.Urgent {
-		becameUrgent = e.raise(e.record(ref))
+		becameUrgent = e.makeUrgent(e.mutableRecord(ref))
 	}
 	if unchanged && !becameUrgent {
 		return nil, err
@@ -149,7 +149,7 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 	}
 
 	if len(resolved) > 0 {
-		e.lost = publish.Settles
+		e.lostDigests = publish.Settles
 	}
 	changed := e.commit(ref)
 	for _, c := range resolved {
@@ -171,7 +171,7 @@ func (m *Machine) onlyAddsReferrers(stored *catalogv1.Record, p *catalogv1.Publi
 // signature was staged because it was pushed before feature level 3: see stagesPush.
 func (m *Machine) widensSignature(stored *catalogv1.Record, p *catalogv1.Publish) bool {
 	isStagedSignature := SignedDigest(stored.Tag) != "" && TagDigest(stored) != p.Target.Digest
-	return isStagedSignature && !m.stagesPush(RefOf(stored)) && m.active(stored) == nil
+	return isStagedSignature && !m.stagesPush(RefOf(stored)) && m.activeRolloutOf(stored) == nil
 }
 
 // addReferrers adds the referrers of a publish to the base and to each layer that has its image. This moves no
@@ -206,13 +206,13 @@ func (e *edit) addReferrers(rec *catalogv1.Record, p *catalogv1.Publish) *Refusa
 // stored is the record of the ref, or nil.
 func (e *edit) push(stored *catalogv1.Record, publish *catalogv1.Publish) *Refusal {
 	ref := Ref{publish.Repository, publish.Tag}
-	if r := e.m.active(stored); r != nil {
-		return refuse(ErrUnderRollout, "%s", e.m.whyHeld(ref, r))
+	if r := e.machine.activeRolloutOf(stored); r != nil {
+		return refuse(ErrUnderRollout, "%s", e.machine.whyHeld(ref, r))
 	}
-	if err := e.m.checkPolicyKnown(ref.Repository); err != nil {
+	if err := e.machine.checkPolicyKnown(ref.Repository); err != nil {
 		return err
 	}
-	staged := e.m.stagesPush(ref)
+	staged := e.machine.stagesPush(ref)
 	if staged && publish.Group == "" {
 		return refuse(ErrInvalid, "%s: delivery is staged, and the change does not say which group is "+
 			"headquarters: upgrade its agents", ref)
@@ -220,7 +220,7 @@ func (e *edit) push(stored *catalogv1.Record, publish *catalogv1.Publish) *Refus
 
 	// A new record starts with a deleted base, so that after a staged push the other groups don't have the
 	// tag.
-	rec := e.record(ref)
+	rec := e.mutableRecord(ref)
 	if rec == nil {
 		rec = &catalogv1.Record{
 			Repository: ref.Repository,
@@ -235,7 +235,7 @@ func (e *edit) push(stored *catalogv1.Record, publish *catalogv1.Publish) *Refus
 	rec.PushedAt = proto.CloneOf(publish.PushedAt)
 	rec.Lifecycle = nil
 	e.setOrderedAt(rec, cmp.Or(publish.OrderedAt, publish.PushedAt, e.now()))
-	if e.m.level >= feature.Lifecycle && PinnedDigest(ref.Tag) != "" {
+	if e.machine.level >= feature.Lifecycle && PinnedDigest(ref.Tag) != "" {
 		// A group with an older version counts a pin for subscribe.keep. As the oldest tag, it displaces no
 		// release there.
 		rec.PushedAt = &timestamppb.Timestamp{}
@@ -300,7 +300,7 @@ func (m *Machine) unpublish(unpublish *catalogv1.Unpublish, actor string) ([]Ref
 	if stored == nil || Tombstone(stored) {
 		return nil, refuse(ErrUnchanged, "%s is not published", ref)
 	}
-	if r := m.active(stored); r != nil {
+	if r := m.activeRolloutOf(stored); r != nil {
 		return nil, underRollout(ref, r)
 	}
 	if unpublish.Observed {
@@ -309,8 +309,8 @@ func (m *Machine) unpublish(unpublish *catalogv1.Unpublish, actor string) ([]Ref
 		}
 	}
 
-	e := m.edit(actor)
-	rec := e.record(ref)
+	e := m.newEdit(actor)
+	rec := e.mutableRecord(ref)
 	e.delete(rec)
 	e.resumePurge(rec)
 	rec.Origin = unpublish.Origin

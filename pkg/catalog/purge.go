@@ -53,7 +53,7 @@ func hasDigest(rec *catalogv1.Record, digest string) bool {
 // nil if an image is purged by its digest, and the ref of its pin has no record.
 func (m *Machine) purge(unpublish *catalogv1.Unpublish, stored *catalogv1.Record, actor string) ([]Ref, *Refusal) {
 	ref := Ref{unpublish.Repository, unpublish.Tag}
-	e := m.edit(actor)
+	e := m.newEdit(actor)
 	switch {
 	case m.level < feature.Lifecycle:
 		return nil, refuse(ErrInvalid, "%s can't be purged yet: upgrade all agents of headquarters", ref)
@@ -67,8 +67,8 @@ func (m *Machine) purge(unpublish *catalogv1.Unpublish, stored *catalogv1.Record
 			return nil, refuse(ErrInvalid, "%s is not the pin of %s", ref, unpublish.Target.Digest)
 		}
 		e.records[ref] = newTombstone(ref, proto.CloneOf(unpublish.Target))
-	case m.active(stored) != nil:
-		return nil, underRollout(ref, m.active(stored))
+	case m.activeRolloutOf(stored) != nil:
+		return nil, underRollout(ref, m.activeRolloutOf(stored))
 	case len(Content(stored)) > 1:
 		return nil, refuse(ErrInvalid, "%s has several images, and not all may have leaked: push a corrected image, roll "+
 			"back or unpublish it; then purge %s@DIGEST ('fanoutctl describe %[1]s' lists the digests)", ref, ref.Repository)
@@ -77,7 +77,7 @@ func (m *Machine) purge(unpublish *catalogv1.Unpublish, stored *catalogv1.Record
 			"('fanoutctl describe %[1]s' lists the digests)", ref, ref.Repository)
 	}
 
-	rec := e.record(ref)
+	rec := e.mutableRecord(ref)
 	images := e.purge(rec)
 	rec.RemovalTraceparent = unpublish.Traceparent
 	if unpublish.Decided != nil {
@@ -122,7 +122,7 @@ func (e *edit) purge(rec *catalogv1.Record) []Target {
 			continue
 		}
 
-		pin := e.record(ref)
+		pin := e.mutableRecord(ref)
 		// Renew the purge even if it is equal to an earlier one, since the image may have been pushed again since then.
 		e.touched[ref] = true
 		pin.Target = image.Descriptor
@@ -144,11 +144,11 @@ func (e *edit) repeatPurge(purge *catalogv1.Record) ([]Ref, *Refusal) {
 	var replaced []string
 	for _, digest := range purge.Lifecycle.Purged {
 		hasReplaced := func(rec *catalogv1.Record) bool { return isPromotedOver(rec, digest) }
-		if slices.ContainsFunc(e.m.recordsOf(purge.Repository), hasReplaced) {
+		if slices.ContainsFunc(e.machine.recordsOf(purge.Repository), hasReplaced) {
 			replaced = append(replaced, digest)
 		}
 	}
-	if len(replaced) == 0 || e.m.level < feature.ResumePurge {
+	if len(replaced) == 0 || e.machine.level < feature.ResumePurge {
 		return nil, refuse(ErrUnchanged, "%s is purged already", RefOf(purge))
 	}
 
@@ -163,12 +163,12 @@ func (e *edit) repeatPurge(purge *catalogv1.Record) ([]Ref, *Refusal) {
 // offline.
 func (e *edit) resumePurge(rec *catalogv1.Record) {
 	digest := PinnedDigest(rec.Tag)
-	if digest == "" || e.m.level < feature.ResumePurge {
+	if digest == "" || e.machine.level < feature.ResumePurge {
 		return
 	}
 
 	purgesImage := func(other *catalogv1.Record) bool { return Purges(other, digest) }
-	if slices.ContainsFunc(e.m.recordsOf(rec.Repository), purgesImage) {
+	if slices.ContainsFunc(e.machine.recordsOf(rec.Repository), purgesImage) {
 		e.purge(rec)
 		e.removeWaysBack(rec.Repository, digest)
 	}
@@ -180,19 +180,19 @@ func (e *edit) resumePurge(rec *catalogv1.Record) {
 func (e *edit) removeWaysBack(repository, digest string) {
 	var signatures []Ref
 	stillUsed := false
-	for _, stored := range e.m.recordsOf(repository) {
+	for _, stored := range e.machine.recordsOf(repository) {
 		ref := RefOf(stored)
-		for _, c := range slices.Collect(e.m.conflictsOf(ref)) {
+		for _, c := range slices.Collect(e.machine.conflictsOf(ref)) {
 			if c.Target.Digest == digest {
-				e.m.conflicts.Delete(c)
+				e.machine.conflicts.Delete(c)
 			}
 		}
 		if isPromotedOver(e.readRecord(ref), digest) {
-			e.settleAll(e.record(ref))
+			e.settleAll(e.mutableRecord(ref))
 		}
 
 		stillUsed = stillUsed || hasDigest(e.readRecord(ref), digest)
-		if SignedDigest(ref.Tag) == digest && !IsPurge(stored) && e.m.active(stored) == nil {
+		if SignedDigest(ref.Tag) == digest && !IsPurge(stored) && e.machine.activeRolloutOf(stored) == nil {
 			signatures = append(signatures, ref)
 		}
 	}
@@ -201,7 +201,7 @@ func (e *edit) removeWaysBack(repository, digest string) {
 		return
 	}
 	for _, ref := range signatures {
-		e.purge(e.record(ref))
+		e.purge(e.mutableRecord(ref))
 	}
 }
 
@@ -235,15 +235,15 @@ func (m *Machine) checkNotPurged(ref Ref, digest string) *Refusal {
 func (e *edit) endPurges(stored *catalogv1.Record, p *catalogv1.Publish) {
 	digest := p.Target.Digest
 	// Each purged image has a record under the ref of its pin.
-	_, hasPinRecord := e.m.get(PinRef(p.Repository, digest))
+	_, hasPinRecord := e.machine.get(PinRef(p.Repository, digest))
 	if !hasPinRecord || p.Origin == "" || hasDigest(stored, digest) {
 		return
 	}
 
-	for _, old := range e.m.recordsOf(p.Repository) {
+	for _, old := range e.machine.recordsOf(p.Repository) {
 		pushedBeforePurge := p.PushedAt != nil && p.PushedAt.AsTime().Before(old.PublishedAt.AsTime())
 		if Purges(old, digest) && old.Tag != p.Tag && !pushedBeforePurge {
-			rec := e.record(RefOf(old))
+			rec := e.mutableRecord(RefOf(old))
 			rec.Lifecycle = &catalogv1.Lifecycle{Purged: without(old.Lifecycle.Purged, []string{digest})}
 		}
 	}

@@ -126,11 +126,11 @@ func (m *Machine) takeBack(request *catalogv1.TakeBack) ([]Ref, *Refusal) {
 		}
 	}
 
-	e := m.edit(rec.PublishedBy)
+	e := m.newEdit(rec.PublishedBy)
 	if request.Undecided {
 		return e.addCandidates(stored, rec, request.Decided)
 	}
-	restored := e.record(ref)
+	restored := e.mutableRecord(ref)
 	if restored != nil && request.KeepRollouts {
 		rec = withRolloutsOf(restored, rec)
 	} else {
@@ -143,7 +143,7 @@ func (m *Machine) takeBack(request *catalogv1.TakeBack) ([]Ref, *Refusal) {
 
 	e.records[ref] = rec
 	e.touched[ref] = true
-	e.lost = request.Record.History
+	e.lostDigests = request.Record.History
 	e.recordDecision(ref, proto.CloneOf(request.Decided))
 	return e.commit(ref), nil
 }
@@ -154,7 +154,7 @@ func (m *Machine) takeBack(request *catalogv1.TakeBack) ([]Ref, *Refusal) {
 // in which the candidates were chosen.
 func (e *edit) addCandidates(stored, from *catalogv1.Record, chosen *catalogv1.Decision) ([]Ref, *Refusal) {
 	ref := RefOf(from)
-	rec := e.record(ref)
+	rec := e.mutableRecord(ref)
 	if rec == nil {
 		rec = copyRecord(from)
 		rec.Deleted = true
@@ -174,7 +174,7 @@ func (e *edit) addCandidates(stored, from *catalogv1.Record, chosen *catalogv1.D
 
 	// Each candidate gets the decision chosen, unless the record has a decision for that image that is at
 	// least as new.
-	history := e.m.recoveryHistory()
+	history := e.machine.recoveryHistory()
 	for _, l := range from.Releases {
 		digest := l.Target.GetDigest()
 		isNew := stored == nil || !slices.Contains(servedDigests(stored), digest)
@@ -185,7 +185,7 @@ func (e *edit) addCandidates(stored, from *catalogv1.Record, chosen *catalogv1.D
 
 	e.records[ref] = rec
 	e.touched[ref] = true
-	e.lost = from.History
+	e.lostDigests = from.History
 	return e.commit(ref), nil
 }
 
@@ -232,10 +232,10 @@ func withRolloutsOf(restored, later *catalogv1.Record) *catalogv1.Record {
 func (e *edit) abortRollouts(rec *catalogv1.Record) {
 	for _, l := range rec.GetReleases() {
 		if r := e.readRollout(l.Rollout); r != nil && !Ended(r) {
-			r = e.revise(r.Id)
-			e.end(r, RolloutAborted, storedtext.New("restored-later-record",
+			r = e.reviseRollout(r.Id)
+			e.endRollout(r, RolloutAborted, storedtext.New("restored-later-record",
 				"headquarters was restored, and the groups had a later record of %s", RefOf(rec)))
-			e.stepWithReason(r, catalogv1.RolloutStep_KIND_ABORTED, storedtext.Of(r))
+			e.addStopStep(r, catalogv1.RolloutStep_KIND_ABORTED, storedtext.Of(r))
 		}
 	}
 }

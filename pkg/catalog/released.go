@@ -30,30 +30,30 @@ func validateReleaseFile(f *catalogv1.ReleaseFile) *Refusal {
 	return validateText(f.Name, f.Version)
 }
 
-// remember notes the phase of a rollout that was started from a release file.
-func (m *Machine) remember(r *catalogv1.Rollout) {
-	if r.Release == nil {
+// rememberReleaseFile notes the phase of a rollout that was started from a release file.
+func (m *Machine) rememberReleaseFile(rollout *catalogv1.Rollout) {
+	if rollout.Release == nil {
 		return
 	}
-	i := slices.IndexFunc(m.released, func(x *catalogv1.Released) bool { return x.Rollout == r.Id })
-	if i >= 0 && m.released[i].Phase == r.Phase {
+	i := slices.IndexFunc(m.released, func(x *catalogv1.Released) bool { return x.Rollout == rollout.Id })
+	if i >= 0 && m.released[i].Phase == rollout.Phase {
 		return
 	}
-	next := &catalogv1.Released{
-		Rollout: r.Id,
-		Phase:   r.Phase,
-		At:      r.Started,
+	entry := &catalogv1.Released{
+		Rollout: rollout.Id,
+		Phase:   rollout.Phase,
+		At:      rollout.Started,
 		Release: &catalogv1.ReleaseFile{
-			Name:    r.Release.Name,
-			Version: r.Release.Version,
-			Sha256:  r.Release.Sha256,
+			Name:    rollout.Release.Name,
+			Version: rollout.Release.Version,
+			Sha256:  rollout.Release.Sha256,
 		},
 	}
 	list := slices.Clone(m.released)
 	if i >= 0 {
-		list[i] = next
+		list[i] = entry
 	} else {
-		list = append(list, next)
+		list = append(list, entry)
 	}
 	m.released = list[max(len(list)-maxReleased, 0):]
 }
@@ -62,17 +62,17 @@ func validateReleased(list []*catalogv1.Released) *Refusal {
 	if len(list) > maxReleased {
 		return refuse(ErrInvalid, "%d releases, at most %d are remembered", len(list), maxReleased)
 	}
-	for _, x := range list {
-		if x.GetRelease() == nil || !slices.Contains(rolloutPhases, x.Phase) {
-			return refuse(ErrInvalid, "a release without its file, in phase %s", quote(x.GetPhase()))
+	for _, entry := range list {
+		if entry.GetRelease() == nil || !slices.Contains(rolloutPhases, entry.Phase) {
+			return refuse(ErrInvalid, "a release without its file, in phase %s", quote(entry.GetPhase()))
 		}
-		if err := validateReleaseFile(x.Release); err != nil {
+		if err := validateReleaseFile(entry.Release); err != nil {
 			return err
 		}
-		if err := validateID("rollout", x.Rollout); err != nil {
+		if err := validateID("rollout", entry.Rollout); err != nil {
 			return err
 		}
-		if err := validateTime("release", x.At); err != nil {
+		if err := validateTime("release", entry.At); err != nil {
 			return err
 		}
 	}
@@ -81,9 +81,9 @@ func validateReleased(list []*catalogv1.Released) *Refusal {
 
 // Released returns the release files with a name that were applied, oldest first. Their rollouts may no longer be kept.
 func (s *Snapshot) Released(name string) (out []*catalogv1.Released) {
-	for _, x := range s.released {
-		if x.GetRelease().GetName() == name {
-			out = append(out, x)
+	for _, entry := range s.released {
+		if entry.GetRelease().GetName() == name {
+			out = append(out, entry)
 		}
 	}
 	return out

@@ -22,8 +22,8 @@ const (
 func (s *Snapshot) ReporterTokens() []*catalogv1.ReporterToken { return s.reporterTokens }
 
 func (m *Machine) setReporterToken(set *catalogv1.SetReporterToken) *Refusal {
-	t := set.GetToken()
-	i := slices.IndexFunc(m.reporterTokens, func(x *catalogv1.ReporterToken) bool { return bytes.Equal(x.Key, t.GetKey()) })
+	token := set.GetToken()
+	i := slices.IndexFunc(m.reporterTokens, func(x *catalogv1.ReporterToken) bool { return bytes.Equal(x.Key, token.GetKey()) })
 	switch {
 	case m.level < feature.Clusters:
 		return refuse(ErrUnknown, "a member of this group is too old for reporters: upgrade its agent")
@@ -34,15 +34,15 @@ func (m *Machine) setReporterToken(set *catalogv1.SetReporterToken) *Refusal {
 		return nil
 	case i >= 0:
 		return refuse(ErrUnchanged, "the token is already stored")
-	case running.CheckCluster(t.GetName()) != nil:
+	case running.CheckCluster(token.GetName()) != nil:
 		return refuse(ErrInvalid, "%.80q is not a valid reporter name: write up to 63 letters, digits, dots, hyphens and underscores",
-			t.GetName())
-	case len(t.GetKey()) != reporterKeySize || len(t.GetAgentSeed()) != reporterKeySize:
+			token.GetName())
+	case len(token.GetKey()) != reporterKeySize || len(token.GetAgentSeed()) != reporterKeySize:
 		return refuse(ErrInvalid, "the keys of a reporter's token must have %d bytes", reporterKeySize)
 	case len(m.reporterTokens) >= maxReporterTokens:
 		return refuse(ErrInvalid, "this group already has %d tokens for reporters: delete one with 'fanoutctl token delete'",
 			maxReporterTokens)
 	}
-	m.reporterTokens = append(slices.Clone(m.reporterTokens), proto.CloneOf(t))
+	m.reporterTokens = append(slices.Clone(m.reporterTokens), proto.CloneOf(token))
 	return nil
 }

@@ -18,20 +18,20 @@ import (
 // Only the group's leader reads the progress and what is served: no record and no result of a command depends on
 // them. So members that run the first release, which has neither, have the same catalog.
 
-// readAtOnce bounds the records that are read for one part of a resync. New changes need not wait for all of them.
-const readAtOnce = 50_000
+// maxRecordsReadPerPart bounds the records that are read for one part of a resync. New changes need not wait for all of them.
+const maxRecordsReadPerPart = 50_000
 
 // Resync is a resync as its sender sees it.
 type Resync struct {
 	// ID of the resync.
 	ID string
-	// at is the position up to which every change after from was sent. The child has all that it needs between
+	// position is the position up to which every change after from was sent. The child has all that it needs between
 	// since and there.
-	at          *catalogv1.Position
-	from, since uint64
-	// pruned is the revision up to which tombstones were missing in what was sent.
-	pruned uint64
-	lack   *lack
+	position             *catalogv1.Position
+	startRevision, since uint64
+	// prunedThrough is the revision up to which tombstones were missing in what was sent.
+	prunedThrough uint64
+	missing       *missingRecords
 }
 
 // ResyncPart is one message of a resync.
@@ -55,92 +55,92 @@ func (v View) Resync(id string, child *catalogv1.Position) *Resync {
 }
 
 // resyncFor starts a resync of this view that sends a child at a position as little as possible.
-func (v View) resyncFor(id string, at *catalogv1.Position, c Child) *Resync {
-	r := &Resync{
-		ID:     id,
-		at:     &catalogv1.Position{Epoch: v.snap.position.Epoch, Scope: v.hash},
-		pruned: v.snap.prunedThrough,
+func (v View) resyncFor(id string, at *catalogv1.Position, child Child) *Resync {
+	resync := &Resync{
+		ID:            id,
+		position:      &catalogv1.Position{Epoch: v.snap.position.Epoch, Scope: v.hash},
+		prunedThrough: v.snap.prunedThrough,
 	}
 	follows := v.snap.relationTo(at) == RelationFollows
-	h := c.Holding
-	difference := follows && v.exact && h.GetDemand() != nil && v.snap.prunedThrough <= h.Revision && h.Revision <= at.GetRevision()
+	holding := child.Holding
+	difference := follows && v.isExact && holding.GetDemand() != nil && v.snap.prunedThrough <= holding.Revision && holding.Revision <= at.GetRevision()
 	// To name what a child has and needs may take fewer records than the changes since its position.
-	few := v.partial != nil && c.Refs != nil
+	few := v.partial != nil && child.Refs != nil
 	switch {
-	case difference && !(few && v.snap.position.Revision-h.Revision > uint64(2*c.Refs.len()+shortBacklog)):
-		r.at.Revision = h.Revision
-		r.at.Sum = h.Sum
+	case difference && !(few && v.snap.position.Revision-holding.Revision > uint64(2*child.Refs.len()+shortBacklog)):
+		resync.position.Revision = holding.Revision
+		resync.position.Sum = holding.Sum
 	case few:
-		r.at = v.Position()
-		c.Holding = nil
+		resync.position = v.Position()
+		child.Holding = nil
 	case follows:
-		r.at.Revision = at.GetRevision()
-		r.at.Sum = at.GetSum()
-		c.Holding = nil
+		resync.position.Revision = at.GetRevision()
+		resync.position.Sum = at.GetSum()
+		child.Holding = nil
 	default:
-		c.Holding = nil
+		child.Holding = nil
 	}
-	r.from = r.at.Revision
-	r.since = r.at.Revision
-	r.lack = newLack(v, c, r.since, v.snap.position.Revision)
-	return r
+	resync.startRevision = resync.position.Revision
+	resync.since = resync.position.Revision
+	resync.missing = newMissingRecords(v, child, resync.since, v.snap.position.Revision)
+	return resync
 }
 
 // Resume returns the resync that a child has received in part; nil if this view can't continue it.
 func (v View) Resume(p *catalogv1.ResyncProgress) *Resync { return v.resumeFor(p, Child{}) }
 
 // resumeFor is Resume for a child that says what it has.
-func (v View) resumeFor(p *catalogv1.ResyncProgress, c Child) *Resync {
-	r := &Resync{
-		ID:     p.GetId(),
-		at:     p.GetPosition(),
-		from:   p.GetPosition().GetRevision(),
-		since:  p.GetSince(),
-		pruned: p.GetPruned(),
+func (v View) resumeFor(progress *catalogv1.ResyncProgress, child Child) *Resync {
+	resync := &Resync{
+		ID:            progress.GetId(),
+		position:      progress.GetPosition(),
+		startRevision: progress.GetPosition().GetRevision(),
+		since:         progress.GetSince(),
+		prunedThrough: progress.GetPruned(),
 	}
-	if r.ID == "" || r.since > r.from || !r.Continues(v) {
+	if resync.ID == "" || resync.since > resync.startRevision || !resync.Continues(v) {
 		return nil
 	}
-	if !p.GetDifference() || c.Holding.GetDemand() == nil {
-		c.Holding = nil
+	if !progress.GetDifference() || child.Holding.GetDemand() == nil {
+		child.Holding = nil
 	}
-	r.lack = newLack(v, c, r.since, r.from)
-	return r
+	resync.missing = newMissingRecords(v, child, resync.since, resync.startRevision)
+	return resync
 }
 
 // Continues reports whether a view can send the rest of a resync.
 func (r *Resync) Continues(v View) bool {
 	// A tombstone that was pruned since and did not reach the child may belong to a record that did.
-	complete := v.snap.prunedThrough <= r.at.GetRevision() || v.snap.prunedThrough == r.pruned
-	return complete && r.at.GetEpoch() == v.snap.position.Epoch && r.at.GetScope() == v.hash
+	complete := v.snap.prunedThrough <= r.position.GetRevision() || v.snap.prunedThrough == r.prunedThrough
+	return complete && r.position.GetEpoch() == v.snap.position.Epoch && r.position.GetScope() == v.hash
 }
 
 // Next returns the next part. fits reports for one record after another whether it fits into the part; the
 // first always does.
 func (r *Resync) Next(v View, fits func(*catalogv1.Record) bool) ResyncPart {
-	records, at := v.fill(r.at.GetRevision(), fits)
-	r.at = at
-	r.pruned = v.snap.prunedThrough
-	newest := len(records) > 0
-	current := at.Revision == v.snap.position.Revision
-	known := r.lack.read(v, r.from)
-	if known && !newest {
-		records = r.lack.take(v, fits)
+	records, at := v.batchThatFits(r.position.GetRevision(), fits)
+	r.position = at
+	r.prunedThrough = v.snap.prunedThrough
+	hasChanges := len(records) > 0
+	isUpToDate := at.Revision == v.snap.position.Revision
+	isScanDone := r.missing.scan(v, r.startRevision)
+	if isScanDone && !hasChanges {
+		records = r.missing.takeNewest(v, fits)
 	}
 	// What a partial catalog needs is known for this snapshot only, so the progress counts once the child is there.
 	switch {
-	case known && (current || v.partial == nil):
-		r.since = r.lack.newest()
+	case isScanDone && (isUpToDate || v.partial == nil):
+		r.since = r.missing.newestPending()
 	case v.partial != nil:
-		r.since = r.from
+		r.since = r.startRevision
 	}
 	return ResyncPart{
 		Records:    records,
 		Position:   at,
 		Since:      r.since,
-		Newest:     newest,
-		End:        r.since == 0 && current,
-		Difference: r.lack.Holding != nil,
+		Newest:     hasChanges,
+		End:        r.since == 0 && isUpToDate,
+		Difference: r.missing.Holding != nil,
 	}
 }
 
@@ -151,7 +151,7 @@ func (m *Machine) validateDifference(im *catalogv1.Import) *Refusal {
 		return nil
 	case im.Resync == "" || m.level < feature.Lifecycle:
 		return refuse(ErrInvalid, "a difference or a partial catalog needs a resync at feature level %d", feature.Lifecycle)
-	case im.Difference && (!m.holds() || m.mayReplace(im) && im.Position.Epoch != m.position.Epoch):
+	case im.Difference && (!m.hasAllOfDemand() || m.mayReplace(im) && im.Position.Epoch != m.position.Epoch):
 		return refuse(ErrResync, "the group holds nothing to which a difference applies: attach again")
 	case im.Position.Scope != partialHash(scopeHash("", im.Demand), im.Partial):
 		return refuse(ErrInvalid, "the hash of the scope is not that of the demand")
@@ -159,16 +159,16 @@ func (m *Machine) validateDifference(im *catalogv1.Import) *Refusal {
 	return validatePartial(im.Partial)
 }
 
-// holds reports whether the group has all of its demand up to its position. A resync removes nothing before its end,
+// hasAllOfDemand reports whether the group has all of its demand up to its position. A resync removes nothing before its end,
 // so that stays true during one, and during another that replaces it.
-func (s *state) holds() bool { return s.wasComplete || s.complete() }
+func (s *state) hasAllOfDemand() bool { return s.wasComplete || s.isComplete() }
 
 // Holding returns what the group has received completely; nil if it can't apply a difference.
 func (s *Snapshot) Holding() *catalogv1.Holding {
 	switch {
 	case s.groupLevel < feature.Lifecycle:
 		return nil
-	case !s.holds():
+	case !s.hasAllOfDemand():
 		return &catalogv1.Holding{}
 	}
 	return &catalogv1.Holding{Revision: s.position.Revision, Sum: s.position.Sum, Demand: s.demand, Partial: s.partial}
@@ -176,7 +176,7 @@ func (s *Snapshot) Holding() *catalogv1.Holding {
 
 // holding returns what a child has that has received this view up to a position.
 func (v View) holding(at *catalogv1.Position) *catalogv1.Holding {
-	if !v.exact {
+	if !v.isExact {
 		return &catalogv1.Holding{}
 	}
 	return &catalogv1.Holding{Revision: at.GetRevision(), Sum: at.GetSum(), Demand: v.scope, Partial: v.partial}
@@ -184,9 +184,9 @@ func (v View) holding(at *catalogv1.Position) *catalogv1.Holding {
 
 // beginResync stores what was complete before the first import of a resync changes it.
 func (m *Machine) beginResync(im *catalogv1.Import) {
-	m.wasComplete = m.level >= feature.Lifecycle && m.holds()
+	m.wasComplete = m.level >= feature.Lifecycle && m.hasAllOfDemand()
 	m.resyncIsDifference = im.Difference
-	if m.resyncID == "" && m.complete() && m.partial == nil {
+	if m.resyncID == "" && m.isComplete() && m.partial == nil {
 		m.served = &catalogv1.Served{Position: m.position, Demand: m.demand}
 	}
 	// A new resync replaces an unfinished one. What the old one named says nothing about this parent. Records
@@ -194,12 +194,12 @@ func (m *Machine) beginResync(im *catalogv1.Import) {
 	m.resyncID = im.Resync
 	m.resyncSeen = newRefSet()
 	m.progress = nil
-	m.served = narrowed(m.served, im.Demand)
+	m.served = narrowServed(m.served, im.Demand)
 }
 
-// narrowed returns the part of a complete scope that stays up to date during a resync for a demand; nil if
+// narrowServed returns the part of a complete scope that stays up to date during a resync for a demand; nil if
 // none does.
-func narrowed(s *catalogv1.Served, demand *catalogv1.Scope) *catalogv1.Served {
+func narrowServed(s *catalogv1.Served, demand *catalogv1.Scope) *catalogv1.Served {
 	common := Common(s.GetDemand(), demand)
 	if len(common.AnyOf) == 0 {
 		return nil
@@ -221,18 +221,18 @@ func (m *Machine) noteProgress(im *catalogv1.Import) {
 			Difference: m.resyncIsDifference,
 		}
 	}
-	s := m.served
-	if s == nil {
+	served := m.served
+	if served == nil {
 		return
 	}
 	// The newest changes also update the previous scope if they include everything in it: nothing is missing
 	// in between, no tombstone was pruned, and the parent has the whole scope.
-	if im.Since != nil && *im.Since <= s.Position.Revision && s.Position.Revision <= im.Position.Revision &&
-		im.Pruned <= s.Position.Revision && im.Position.Scope == scopeHash("", im.Demand) {
+	if im.Since != nil && *im.Since <= served.Position.Revision && served.Position.Revision <= im.Position.Revision &&
+		im.Pruned <= served.Position.Revision && im.Position.Scope == scopeHash("", im.Demand) {
 		p := proto.CloneOf(im.Position)
-		p.Scope = s.Position.Scope
-		m.served = &catalogv1.Served{Position: p, Demand: s.Demand}
-	} else if s.Position.Epoch != im.Position.Epoch {
+		p.Scope = served.Position.Scope
+		m.served = &catalogv1.Served{Position: p, Demand: served.Demand}
+	} else if served.Position.Epoch != im.Position.Epoch {
 		m.served = nil // the ancestors now belong to the new epoch
 	}
 }
@@ -274,27 +274,27 @@ func (s *Snapshot) Received(demand *catalogv1.Scope) *catalogv1.Scope {
 	switch {
 	case s.resyncID != "", s.mayLackKeptTags():
 		return &catalogv1.Scope{}
-	case s.position.Scope == "", !s.complete(), proto.Equal(s.demand, demand), covers(s.demand, demand):
+	case s.position.Scope == "", !s.isComplete(), proto.Equal(s.demand, demand), covers(s.demand, demand):
 		return nil
 	}
 	return s.demand
 }
 
 // restoreResync restores the state of a resync from a snapshot.
-func (m *Machine) restoreResync(h *catalogv1.SnapshotHeader) error {
-	if err := validatePartial(h.Partial); err != nil {
+func (m *Machine) restoreResync(header *catalogv1.SnapshotHeader) error {
+	if err := validatePartial(header.Partial); err != nil {
 		return corrupt("%v", err)
 	}
-	if h.Resync == "" && h.WasComplete || h.Difference && !h.WasComplete || h.Founded && h.Partial != nil {
+	if header.Resync == "" && header.WasComplete || header.Difference && !header.WasComplete || header.Founded && header.Partial != nil {
 		return corrupt("its header is inconsistent")
 	}
-	m.partial = h.Partial
-	m.wasComplete = h.WasComplete
-	m.resyncIsDifference = h.Difference
-	if h.Progress == nil && h.Served == nil {
+	m.partial = header.Partial
+	m.wasComplete = header.WasComplete
+	m.resyncIsDifference = header.Difference
+	if header.Progress == nil && header.Served == nil {
 		return nil
 	}
-	if h.Resync == "" || h.Progress != nil && h.Progress.Id != h.Resync {
+	if header.Resync == "" || header.Progress != nil && header.Progress.Id != header.Resync {
 		return corrupt("the progress of a resync that is not in progress")
 	}
 	check := func(p *catalogv1.Position, demand *catalogv1.Scope) error {
@@ -306,17 +306,17 @@ func (m *Machine) restoreResync(h *catalogv1.SnapshotHeader) error {
 		}
 		return nil
 	}
-	if p := h.Progress; p != nil {
+	if p := header.Progress; p != nil {
 		if err := check(p.Position, p.Demand); err != nil {
 			return err
 		}
 	}
-	if s := h.Served; s != nil {
+	if s := header.Served; s != nil {
 		if err := check(s.Position, s.Demand); err != nil {
 			return err
 		}
 	}
-	m.progress = h.Progress
-	m.served = h.Served
+	m.progress = header.Progress
+	m.served = header.Served
 	return nil
 }

@@ -61,84 +61,84 @@ func (s *Snapshot) RefHashes(more ...Ref) RefHashes {
 	return out
 }
 
-// lack finds the older records that a resync must send. It reads the repositories one after another. A record that
+// missingRecords finds the older records that a resync must send. It reads the repositories one after another. A record that
 // changes meanwhile goes with the newest changes instead.
-type lack struct {
-	Child            // Holding is set only for a difference
-	through uint64   // the child has the records after this revision that the unread repositories ask for
-	unread  []string // repositories
-	owed    []uint64 // revisions, sorted once all is read
+type missingRecords struct {
+	Child                // Holding is set only for a difference
+	maxRevision uint64   // the child has the records after this revision that the unread repositories ask for
+	unreadRepos []string // repositories
+	pending     []uint64 // revisions, sorted once all is read
 	// A change can make a partial catalog need older records. checked is the revision up to which that was looked at,
 	// and listed has the needed records that are owed or sent.
-	checked uint64
-	listed  map[uint64]bool
+	checkedThrough uint64
+	listedAsNeeded map[uint64]bool
 }
 
-func newLack(v View, c Child, through, checked uint64) *lack {
-	l := &lack{Child: c, through: through, checked: checked, listed: map[uint64]bool{}}
+func newMissingRecords(v View, c Child, through, checked uint64) *missingRecords {
+	l := &missingRecords{Child: c, maxRevision: through, checkedThrough: checked, listedAsNeeded: map[uint64]bool{}}
 	if through == 0 {
 		return l
 	}
 	for repo := range v.snap.Repositories(everything) {
-		if (v.all || MatchScope(v.scope, repo)) && (!l.holds(repo) || l.Holding.Partial != nil) {
-			l.unread = append(l.unread, repo)
+		if (v.matchesAll || MatchScope(v.scope, repo)) && (!l.childHolds(repo) || l.Holding.Partial != nil) {
+			l.unreadRepos = append(l.unreadRepos, repo)
 		}
 	}
 	return l
 }
 
-// holds reports whether the child has a repository from before the resync.
-func (l *lack) holds(repo string) bool { return MatchScope(l.Holding.GetDemand(), repo) }
+// childHolds reports whether the child has a repository from before the resync.
+func (l *missingRecords) childHolds(repo string) bool { return MatchScope(l.Holding.GetDemand(), repo) }
 
-// read reads more repositories, and reports whether all that is owed is known. Records after from are not owed.
-func (l *lack) read(v View, from uint64) bool {
-	before := len(l.owed)
+// scan reads more repositories, and reports whether all that is owed is known. Records after from are not owed.
+func (l *missingRecords) scan(v View, from uint64) bool {
+	before := len(l.pending)
 	if v.partial != nil {
-		for repo := range v.changedRepositories(l.checked) {
-			if !l.holds(repo) || l.Holding.Partial != nil {
-				l.oweNeeded(v, v.snap.recordsIn(repo), from, l.has(v, repo))
+		for repo := range v.changedRepositories(l.checkedThrough) {
+			if !l.childHolds(repo) || l.Holding.Partial != nil {
+				l.addNeeded(v, v.snap.recordsIn(repo), from, l.childHasPredicate(v, repo))
 			}
 		}
-		l.checked = max(l.checked, v.snap.position.Revision)
+		l.checkedThrough = max(l.checkedThrough, v.snap.position.Revision)
 	}
-	changed := len(l.unread) > 0 || len(l.owed) > before
-	for n := 0; n < readAtOnce && len(l.unread) > 0; l.unread = l.unread[1:] {
-		n += l.readRepository(v, l.unread[0])
+	changed := len(l.unreadRepos) > 0 || len(l.pending) > before
+	for n := 0; n < maxRecordsReadPerPart && len(l.unreadRepos) > 0; l.unreadRepos = l.unreadRepos[1:] {
+		n += l.scanRepository(v, l.unreadRepos[0])
 	}
-	if changed && len(l.unread) == 0 {
-		slices.Sort(l.owed)
-		l.owed = slices.Compact(l.owed)
+	if changed && len(l.unreadRepos) == 0 {
+		slices.Sort(l.pending)
+		l.pending = slices.Compact(l.pending)
 	}
-	return len(l.unread) == 0
+	return len(l.unreadRepos) == 0
 }
 
-// readRepository adds what the child lacks of a repository, and returns the number of records that it has read.
-func (l *lack) readRepository(v View, repo string) int {
-	held := l.holds(repo)
+// scanRepository adds what the child lacks of a repository, and returns the number of records that it has read.
+func (l *missingRecords) scanRepository(v View, repo string) int {
+	held := l.childHolds(repo)
 	if !held && (v.partial == nil || l.Holding == nil && l.Refs == nil) {
-		before := len(l.owed)
+		before := len(l.pending)
 		for _, revision := range v.snap.Refs(repo) {
-			if revision <= l.through {
-				l.owed = append(l.owed, revision)
+			if revision <= l.maxRevision {
+				l.pending = append(l.pending, revision)
 			}
 		}
-		return (len(l.owed) - before) / 10 // they are not unpacked
+		return (len(l.pending) - before) / 10 // they are not unpacked
 	}
-	if held && proto.Equal(l.Holding.Partial, v.partial) && l.unchanged(v, repo) {
+	if held && proto.Equal(l.Holding.Partial, v.partial) && l.isUnchanged(v, repo) {
 		return 0
 	}
 	records := v.snap.recordsIn(repo)
-	has := l.has(v, repo)
+	has := l.childHasPredicate(v, repo)
 	if v.partial != nil {
-		l.oweNeeded(v, records, l.through, has)
+		l.addNeeded(v, records, l.maxRevision, has)
 	}
 	// The end of the resync drops what it has not named, so the child gets what it has, too. Older tombstones are pruned
 	// in a tree where no group is away.
 	recent := v.snap.clock.Add(-DefaultHoldTime)
 	for _, rec := range records {
-		if rec.Revision <= l.through && (v.partial == nil && !has(rec) ||
+		if rec.Revision <= l.maxRevision && (v.partial == nil && !has(rec) ||
 			!held && (l.Refs.has(RefOf(rec)) || deletedAfter(rec, recent))) {
-			l.owed = append(l.owed, rec.Revision)
+			l.pending = append(l.pending, rec.Revision)
 		}
 	}
 	return len(records)
@@ -148,17 +148,17 @@ func deletedAfter(rec *catalogv1.Record, t time.Time) bool {
 	return Tombstone(rec) && rec.PublishedAt.AsTime().After(t)
 }
 
-func (l *lack) oweNeeded(v View, records []*catalogv1.Record, through uint64, has func(*catalogv1.Record) bool) {
+func (l *missingRecords) addNeeded(v View, records []*catalogv1.Record, through uint64, has func(*catalogv1.Record) bool) {
 	for _, rec := range v.snap.neededRecords(v.partial, records) {
-		if rec.Revision <= through && !l.listed[rec.Revision] && !has(rec) {
-			l.owed = append(l.owed, rec.Revision)
-			l.listed[rec.Revision] = true
+		if rec.Revision <= through && !l.listedAsNeeded[rec.Revision] && !has(rec) {
+			l.pending = append(l.pending, rec.Revision)
+			l.listedAsNeeded[rec.Revision] = true
 		}
 	}
 }
 
-// unchanged reports whether a repository is as it was at the revision that the child holds.
-func (l *lack) unchanged(v View, repo string) bool {
+// isUnchanged reports whether a repository is as it was at the revision that the child holds.
+func (l *missingRecords) isUnchanged(v View, repo string) bool {
 	for _, revision := range v.snap.Refs(repo) {
 		if revision > l.Holding.Revision {
 			return false
@@ -167,21 +167,21 @@ func (l *lack) unchanged(v View, repo string) bool {
 	return v.snap.prunedThrough <= l.Holding.Revision
 }
 
-// has returns a function that reports whether the child surely has a record of a repository, if its catalog is partial.
-func (l *lack) has(v View, repo string) func(*catalogv1.Record) bool {
+// childHasPredicate returns a function that reports whether the child surely has a record of a repository, if its catalog is partial.
+func (l *missingRecords) childHasPredicate(v View, repo string) func(*catalogv1.Record) bool {
 	switch {
-	case !l.holds(repo):
+	case !l.childHolds(repo):
 		return func(*catalogv1.Record) bool { return false }
-	case l.unchanged(v, repo):
+	case l.isUnchanged(v, repo):
 		return v.snap.neededPredicate(l.Holding.Partial, repo)
 	}
 	return alwaysNeededPredicate(l.Holding.Partial, repo)
 }
 
-// take returns the newest of the owed records that fit, in revision order.
-func (l *lack) take(v View, fits func(*catalogv1.Record) bool) (records []*catalogv1.Record) {
-	for ; len(l.owed) > 0; l.owed = l.owed[:len(l.owed)-1] {
-		if rec := v.snap.At(l.newest()); rec != nil && v.Match(rec) {
+// takeNewest returns the newest of the owed records that fit, in revision order.
+func (l *missingRecords) takeNewest(v View, fits func(*catalogv1.Record) bool) (records []*catalogv1.Record) {
+	for ; len(l.pending) > 0; l.pending = l.pending[:len(l.pending)-1] {
+		if rec := v.snap.At(l.newestPending()); rec != nil && v.Match(rec) {
 			rec = Within(rec, v.group)
 			if !fits(rec) && len(records) > 0 {
 				break
@@ -193,10 +193,10 @@ func (l *lack) take(v View, fits func(*catalogv1.Record) bool) (records []*catal
 	return records
 }
 
-// newest returns the highest revision that is owed; 0 if none is.
-func (l *lack) newest() uint64 {
-	if len(l.owed) == 0 {
+// newestPending returns the highest revision that is owed; 0 if none is.
+func (l *missingRecords) newestPending() uint64 {
+	if len(l.pending) == 0 {
 		return 0
 	}
-	return l.owed[len(l.owed)-1]
+	return l.pending[len(l.pending)-1]
 }

@@ -16,8 +16,8 @@ func (s *Snapshot) RolledBack(digest string) *catalogv1.Rollout {
 	return s.lastFailure(digest, func(r *catalogv1.Rollout) bool { return UndoneOf(r) != nil || RefusedBy(r) != nil })
 }
 
-// rolledBack ignores gates, since policies have always done so.
-func (s *state) rolledBack(digest string) *catalogv1.Rollout {
+// lastRollback ignores gates, since policies have always done so.
+func (s *state) lastRollback(digest string) *catalogv1.Rollout {
 	return s.lastFailure(digest, func(r *catalogv1.Rollout) bool { return UndoneOf(r) != nil })
 }
 
@@ -25,7 +25,7 @@ func (s *state) rolledBack(digest string) *catalogv1.Rollout {
 func (s *state) lastFailure(digest string, failed func(*catalogv1.Rollout) bool) *catalogv1.Rollout {
 	var decided, succeeded []*catalogv1.Rollout
 	s.rollouts.Scan(func(r *catalogv1.Rollout) bool {
-		if failed(r) && s.brought(r, digest) || r.Phase == RolloutSucceeded && changes(r, digest) {
+		if failed(r) && s.introduces(r, digest) || r.Phase == RolloutSucceeded && introducesUncovered(r, digest) {
 			decided = append(decided, r)
 		}
 		return true
@@ -35,26 +35,26 @@ func (s *state) lastFailure(digest string, failed func(*catalogv1.Rollout) bool)
 		switch {
 		case !failed(r):
 			succeeded = append(succeeded, r)
-		case !outdone(r, digest, succeeded):
+		case !succeededLater(r, digest, succeeded):
 			return r
 		}
 	}
-	return s.undoneImage(digest, failed, succeeded)
+	return s.lastArchivedFailure(digest, failed, succeeded)
 }
 
-// outdone reports whether a later rollout brought an image of r to the same refs again, in all groups of r or in
+// succeededLater reports whether a later rollout brought an image of r to the same refs again, in all groups of r or in
 // all groups that existed. A success in fewer groups, such as a lab, or under another ref does not count.
-func outdone(r *catalogv1.Rollout, digest string, later []*catalogv1.Rollout) bool {
+func succeededLater(r *catalogv1.Rollout, digest string, later []*catalogv1.Rollout) bool {
 	return slices.ContainsFunc(later, func(x *catalogv1.Rollout) bool {
-		return (x.GetPlan().GetAllGroups() || includes(x.GetPlan(), r.GetPlan())) &&
+		return (x.GetPlan().GetAllGroups() || includesAllGroups(x.GetPlan(), r.GetPlan())) &&
 			!slices.ContainsFunc(r.GetItems(), func(it *catalogv1.RolloutItem) bool {
 				return it.GetTarget().GetDigest() == digest && itemOf(x, itemRef(it)).GetTarget().GetDigest() != digest
 			})
 	})
 }
 
-// includes reports whether a plan has all groups of another one, which is empty if it is not known.
-func includes(p, other *catalogv1.Plan) bool {
+// includesAllGroups reports whether a plan has all groups of another one, which is empty if it is not known.
+func includesAllGroups(p, other *catalogv1.Plan) bool {
 	has := map[string]bool{}
 	for _, w := range p.GetWaves() {
 		for _, g := range w.Groups {
@@ -73,7 +73,7 @@ func RefusedBy(r *catalogv1.Rollout) *catalogv1.RolloutWave {
 	}
 	for i, w := range r.Waves {
 		if slices.ContainsFunc(w.Gates, func(g *catalogv1.RolloutGate) bool {
-			return g.Result == GateFailed && !measures(gateOfPlan(r, i, g)) // without a baseline, nothing was judged
+			return g.Result == GateFailed && !measuresBaseline(gateOfPlan(r, i, g)) // without a baseline, nothing was judged
 		}) {
 			return w
 		}
@@ -81,21 +81,21 @@ func RefusedBy(r *catalogv1.Rollout) *catalogv1.RolloutWave {
 	return nil
 }
 
-// changes reports whether an uncovered item of a rollout gives an image to a group that did not have it.
-func changes(r *catalogv1.Rollout, digest string) bool {
-	return gives(r, digest, func(it *catalogv1.RolloutItem) bool { return it.SupersededBy == "" })
+// introducesUncovered reports whether an uncovered item of a rollout gives an image to a group that did not have it.
+func introducesUncovered(r *catalogv1.Rollout, digest string) bool {
+	return anyItemIntroduces(r, digest, func(it *catalogv1.RolloutItem) bool { return it.SupersededBy == "" })
 }
 
-// brought reports whether a rollout gave an image to a group that did not have it. An image that a hotfix has
+// introduces reports whether a rollout gave an image to a group that did not have it. An image that a hotfix has
 // replaced counts, but one that another product also has does not.
-func (s *state) brought(r *catalogv1.Rollout, digest string) bool {
-	return gives(r, digest, func(it *catalogv1.RolloutItem) bool { return !it.Shared && !s.coveredBySame(it) })
+func (s *state) introduces(r *catalogv1.Rollout, digest string) bool {
+	return anyItemIntroduces(r, digest, func(it *catalogv1.RolloutItem) bool { return !it.Shared && !s.isCoveredBySameImage(it) })
 }
 
-// gives reports whether an item that kind selects gives an image to a group that did not have it.
-func gives(r *catalogv1.Rollout, digest string, kind func(*catalogv1.RolloutItem) bool) bool {
+// anyItemIntroduces reports whether an item that kind selects gives an image to a group that did not have it.
+func anyItemIntroduces(r *catalogv1.Rollout, digest string, selects func(*catalogv1.RolloutItem) bool) bool {
 	for i, it := range r.Items {
-		if it.GetTarget().GetDigest() == digest && kind(it) && slices.ContainsFunc(r.Groups,
+		if it.GetTarget().GetDigest() == digest && selects(it) && slices.ContainsFunc(r.Groups,
 			func(g *catalogv1.RolloutGroup) bool { return i < len(g.Before) && g.Before[i] != digest }) {
 			return true
 		}
@@ -124,7 +124,7 @@ func Kept(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) (refs []string) {
 
 // UndoneOf returns who rolled a rollout back, and why; nil if nobody did.
 func UndoneOf(r *catalogv1.Rollout) *catalogv1.Undone {
-	if r.GetUndone() == nil && (isBack(r) || r.GetPhase() == RolloutRolledBack) {
+	if r.GetUndone() == nil && (isRollingBack(r) || r.GetPhase() == RolloutRolledBack) {
 		return undoneFromSteps(r)
 	}
 	return r.GetUndone()
@@ -157,19 +157,19 @@ func DescribeFault(r *catalogv1.Rollout) string {
 
 // refuseRolledBack refuses images that were rolled back, where a policy says so, unless a person says why they may ship
 // again. Images that went back together may come again with another version of one of them: that is the fix.
-func (m *Machine) refuseRolledBack(s *catalogv1.StartRollout) *Refusal {
-	if err := validateText(s.DespiteRollback); err != nil || s.DespiteRollback != "" {
+func (m *Machine) refuseRolledBack(start *catalogv1.StartRollout) *Refusal {
+	if err := validateText(start.DespiteRollback); err != nil || start.DespiteRollback != "" {
 		return err
 	}
-	together := slices.Concat(s.Rollout.Items, s.Rollout.Unchanged) // the fix may be everywhere already
-	for _, it := range s.Rollout.Items {
-		p := m.policyFor(it.Repository)
-		if p.GetRolledBack() != RolledBackRefuse {
+	together := slices.Concat(start.Rollout.Items, start.Rollout.Unchanged) // the fix may be everywhere already
+	for _, it := range start.Rollout.Items {
+		policy := m.policyFor(it.Repository)
+		if policy.GetRolledBack() != RolledBackRefuse {
 			continue
 		}
-		if r := m.rolledBack(it.Target.Digest); r != nil && !Fixes(together, r) {
+		if r := m.lastRollback(it.Target.Digest); r != nil && !Fixes(together, r) {
 			return refuse(ErrInvalid, "%s: %s was %s, and the policy %s refuses to promote it again: push a fixed image, or if the "+
-				"image was not the cause, say so with --despite-rollback REASON", itemRef(it), it.Target.Digest, DescribeUndone(UndoneOf(r)), p.Name)
+				"image was not the cause, say so with --despite-rollback REASON", itemRef(it), it.Target.Digest, DescribeUndone(UndoneOf(r)), policy.Name)
 		}
 	}
 	return nil
@@ -182,7 +182,7 @@ func Fixes(items []*catalogv1.RolloutItem, back *catalogv1.Rollout) bool {
 		before := func(digest string) bool {
 			return slices.ContainsFunc(back.Groups, func(g *catalogv1.RolloutGroup) bool { return i < len(g.Before) && g.Before[i] == digest })
 		}
-		if gives(back, was.GetTarget().GetDigest(), func(it *catalogv1.RolloutItem) bool { return !it.Shared }) && slices.ContainsFunc(items, func(it *catalogv1.RolloutItem) bool {
+		if anyItemIntroduces(back, was.GetTarget().GetDigest(), func(it *catalogv1.RolloutItem) bool { return !it.Shared }) && slices.ContainsFunc(items, func(it *catalogv1.RolloutItem) bool {
 			return it.Repository == was.Repository && it.Target.Digest != was.Target.Digest && !before(it.Target.Digest)
 		}) {
 			return true

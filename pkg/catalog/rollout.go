@@ -116,53 +116,53 @@ func (s *Snapshot) Rollouts() []*catalogv1.Rollout {
 }
 
 // ActiveRollout returns the rollout that controls a ref, even while it is rolled back; nil if there is none.
-func (s *Snapshot) ActiveRollout(ref Ref) *catalogv1.Rollout { return s.activeAt(ref) }
+func (s *Snapshot) ActiveRollout(ref Ref) *catalogv1.Rollout { return s.activeRolloutAt(ref) }
 
-func (s *state) activeAt(ref Ref) *catalogv1.Rollout {
+func (s *state) activeRolloutAt(ref Ref) *catalogv1.Rollout {
 	rec, _ := s.get(ref)
-	return s.active(rec)
+	return s.activeRolloutOf(rec)
 }
 
 // Changes reports whether promoting an item would change what a group of the plan shows, or would add referrers.
 // If the plan is for all groups, those that join later count, too. The ref of a running rollout always changes.
-func (s *Snapshot) Changes(p *catalogv1.Plan, it *catalogv1.RolloutItem) bool {
-	rec, _ := s.get(itemRef(it))
-	if rec == nil || s.active(rec) != nil {
+func (s *Snapshot) Changes(plan *catalogv1.Plan, item *catalogv1.RolloutItem) bool {
+	rec, _ := s.get(itemRef(item))
+	if rec == nil || s.activeRolloutOf(rec) != nil {
 		return true
 	}
-	for _, w := range p.GetWaves() {
+	for _, w := range plan.GetWaves() {
 		for _, g := range w.GetGroups() {
-			if servedDigest(rec, g) != it.GetTarget().GetDigest() {
+			if servedDigest(rec, g) != item.GetTarget().GetDigest() {
 				return true
 			}
 		}
 	}
-	if p.GetAllGroups() && !s.reachesAll(rec, it.GetTarget()) {
+	if plan.GetAllGroups() && !s.reachesNewGroups(rec, item.GetTarget()) {
 		return true
 	}
 	for _, c := range Content(rec) {
-		if sameTarget(c.Descriptor, it.GetTarget()) {
-			return len(uniteDescriptors(c.Referrers, it.GetReferrers())) > len(c.Referrers)
+		if sameTarget(c.Descriptor, item.GetTarget()) {
+			return len(uniteDescriptors(c.Referrers, item.GetReferrers())) > len(c.Referrers)
 		}
 	}
 	return true
 }
 
-// reachesAll reports whether groups that join get an image: it is the base, or that of a rollout to all groups.
-func (s *state) reachesAll(rec *catalogv1.Record, target *catalogv1.Descriptor) bool {
+// reachesNewGroups reports whether groups that join get an image: it is the base, or that of a rollout to all groups.
+func (s *state) reachesNewGroups(rec *catalogv1.Record, target *catalogv1.Descriptor) bool {
 	for _, rel := range slices.Backward(rec.GetReleases()) {
-		if r := s.rollout(rel.Rollout); s.groupRules().forAllGroups(s, r) && TakesIn(r) {
+		if r := s.rollout(rel.Rollout); s.groupRules().isForAllGroups(s, r) && TakesIn(r) {
 			return sameTarget(rel.Target, target)
 		}
 	}
 	return TagDigest(rec) == target.GetDigest()
 }
 
-// active returns the running rollout that controls a record. A running rollout has a layer in the record of each
+// activeRolloutOf returns the running rollout that controls a record. A running rollout has a layer in the record of each
 // of its refs, even before it reaches a group. It does not control a ref that is covered.
-func (s *state) active(rec *catalogv1.Record) *catalogv1.Rollout {
+func (s *state) activeRolloutOf(rec *catalogv1.Record) *catalogv1.Rollout {
 	for _, rel := range rec.GetReleases() {
-		if r := s.rollout(rel.Rollout); r != nil && !Ended(r) && !s.covered(itemOf(r, RefOf(rec))) {
+		if r := s.rollout(rel.Rollout); r != nil && !Ended(r) && !s.isCovered(itemOf(r, RefOf(rec))) {
 			return r
 		}
 	}

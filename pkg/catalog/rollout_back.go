@@ -8,78 +8,80 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// isBack reports whether a rollout that has not ended is being rolled back, even if it is paused.
-func isBack(r *catalogv1.Rollout) bool {
+// isRollingBack reports whether a rollout that has not ended is being rolled back, even if it is paused.
+func isRollingBack(r *catalogv1.Rollout) bool {
 	return r.GetPhase() == RolloutRollingBack || r.GetResumePhase() == RolloutRollingBack
 }
 
 // steerRollback starts a rollback, or extends one to frozen groups. A rollout can't go back if later rollouts
 // control or need all of its refs.
-func (a *walk) steerRollback(s *catalogv1.SteerRollout, actor string) *Refusal {
-	r := a.r
-	var past *catalogv1.Exception // who takes back frozen groups, too
-	if s.Past == PastFreezes {
-		past = &catalogv1.Exception{Past: s.Past, By: actor, At: a.now(), Reason: s.Reason}
+func (a *advancer) steerRollback(steer *catalogv1.SteerRollout, actor string) *Refusal {
+	rollout := a.r
+	var pastFreezes *catalogv1.Exception // who takes back frozen groups, too
+	if steer.Past == PastFreezes {
+		pastFreezes = &catalogv1.Exception{Past: steer.Past, By: actor, At: a.now(), Reason: steer.Reason}
 	}
 	switch {
-	case r.Phase == RolloutRollingBack || r.Phase == RolloutRolledBack:
-		if past == nil || r.GetUndone().GetFrozen() != nil || !slices.ContainsFunc(r.Groups, keepsRelease) {
-			return refuse(ErrUnchanged, "rollout %s is %s", r.Id, r.Phase)
+	case rollout.Phase == RolloutRollingBack || rollout.Phase == RolloutRolledBack:
+		if pastFreezes == nil || rollout.GetUndone().GetFrozen() != nil || !slices.ContainsFunc(rollout.Groups, keepsRelease) {
+			return refuse(ErrUnchanged, "rollout %s is %s", rollout.Id, rollout.Phase)
 		}
-		r.Undone = UndoneOf(r)
-		r.Undone.Frozen = past
-		for _, g := range r.Groups {
+		rollout.Undone = UndoneOf(rollout)
+		rollout.Undone.Frozen = pastFreezes
+		for _, g := range rollout.Groups {
 			if g.Phase == GroupSkipped && keepsRelease(g) {
-				a.setPhase(g, GroupOffline) // it is observed again
+				a.setGroupPhase(g, GroupOffline) // it is observed again
 			}
 		}
 		return nil
-	case r.Settled:
-		return refuse(ErrInvalid, "rollout %s can't be rolled back: %s", r.Id, a.m.whyFinal(r))
+	case rollout.Settled:
+		return refuse(ErrInvalid, "rollout %s can't be rolled back: %s", rollout.Id, a.machine.whyFinal(rollout))
 	}
-	a.uncover(r)
-	for _, it := range r.Items {
-		if other := a.m.activeAt(itemRef(it)); other != nil && other.Id != r.Id && !a.m.covered(it) {
+	a.uncover(rollout)
+	for _, it := range rollout.Items {
+		if other := a.machine.activeRolloutAt(itemRef(it)); other != nil && other.Id != rollout.Id && !a.machine.isCovered(it) {
 			return underRollout(itemRef(it), other)
 		}
 	}
-	if a.m.allCovered(r) {
-		return refuse(ErrInvalid, "rollout %s can't be rolled back: %s", r.Id, a.m.whyFinal(r))
+	if a.machine.allCovered(rollout) {
+		return refuse(ErrInvalid, "rollout %s can't be rolled back: %s", rollout.Id, a.machine.whyFinal(rollout))
 	}
 	if err := a.rules.refuseRollback(a); err != nil {
 		return err
 	}
-	a.rollBackRelease(r, withWords(storedtext.New("step-rolled-back-by", "rolled back by %s", actor), s.Reason), actor, s.Reason)
-	if i := slices.IndexFunc(r.Items, (*catalogv1.RolloutItem).GetShared); i >= 0 && a.m.allCovered(r) {
+	a.rollBackRelease(rollout, withUserReason(storedtext.New("step-rolled-back-by", "rolled back by %s", actor), steer.Reason), actor, steer.Reason)
+	if i := slices.IndexFunc(rollout.Items, (*catalogv1.RolloutItem).GetShared); i >= 0 && a.machine.allCovered(rollout) {
 		return refuse(ErrInvalid, "rollout %s can't be rolled back: rollout %s needs the same images: roll that one back first",
-			r.Id, r.Items[i].SupersededBy)
+			rollout.Id, rollout.Items[i].SupersededBy)
 	}
-	if past != nil {
-		r.Undone.Frozen = past
+	if pastFreezes != nil {
+		rollout.Undone.Frozen = pastFreezes
 	}
-	a.endAliases(r)
+	a.endAliases(rollout)
 	return nil
 }
 
 // refuseRollback refuses to roll back an ended rollout that changed nothing, or that a later one has fixed. A fix
 // changes only refs of the rollout. Without the rollout, groups would show a set of images that nobody released.
-func (current) refuseRollback(a *walk) *Refusal {
-	r := a.r
-	if !Ended(r) {
+func (currentRules) refuseRollback(a *advancer) *Refusal {
+	rollout := a.r
+	if !Ended(rollout) {
 		return nil
 	}
-	foreign := func(it *catalogv1.RolloutItem) bool { return itemOf(r, itemRef(it)) == nil }
-	for _, it := range r.Items {
+	foreign := func(it *catalogv1.RolloutItem) bool { return itemOf(rollout, itemRef(it)) == nil }
+	for _, it := range rollout.Items {
 		fix := a.readRollout(it.SupersededBy)
-		if fix != nil && a.rules.isFollowUp(r, it) && UndoneOf(fix) == nil && !hasImage(fix.Items, it) &&
+		if fix != nil && a.rules.isFollowUp(rollout, it) && UndoneOf(fix) == nil && !hasImage(fix.Items, it) &&
 			!slices.ContainsFunc(fix.Items, foreign) {
 			return refuse(ErrInvalid, "rollout %s can't be rolled back: rollout %s took its place: roll that one back",
-				r.Id, fix.Id)
+				rollout.Id, fix.Id)
 		}
 	}
-	changed := func(it *catalogv1.RolloutItem) bool { return !a.m.covered(it) && changes(r, it.Target.GetDigest()) }
-	if !slices.ContainsFunc(r.Items, changed) && a.m.broughtBefore(r) != nil {
-		return refuse(ErrInvalid, "rollout %s can't be rolled back: %s", r.Id, a.m.changedNothing(r))
+	changed := func(it *catalogv1.RolloutItem) bool {
+		return !a.machine.isCovered(it) && introducesUncovered(rollout, it.Target.GetDigest())
+	}
+	if !slices.ContainsFunc(rollout.Items, changed) && a.machine.lastToIntroduce(rollout) != nil {
+		return refuse(ErrInvalid, "rollout %s can't be rolled back: %s", rollout.Id, a.machine.explainUnchanged(rollout))
 	}
 	return nil
 }
@@ -87,14 +89,14 @@ func (current) refuseRollback(a *walk) *Refusal {
 // rollBackRelease starts the rollback that a person asked for. It includes the rollouts that r repeated, and spares
 // the images that other rollouts share. The arguments are those of startRollback.
 func (e *edit) rollBackRelease(r *catalogv1.Rollout, summary *storedtext.Text, by, reason string) {
-	repeated := e.m.repeated(r)
-	e.share(r, repeated)
+	repeated := e.machine.repeatedBy(r)
+	e.shareImages(r, repeated)
 	e.startRollback(r, summary, by, reason)
 	for _, x := range repeated {
-		x = e.revise(x.Id)
+		x = e.reviseRollout(x.Id)
 		e.startRollback(x, storedtext.Of(r), by, reason)
-		e.stepWithReason(x, catalogv1.RolloutStep_KIND_ROLLING_BACK, storedtext.New("had-repeated", "rollout %s had repeated it", r.Id))
-		e.advance(x, observed{})
+		e.addStopStep(x, catalogv1.RolloutStep_KIND_ROLLING_BACK, storedtext.New("had-repeated", "rollout %s had repeated it", r.Id))
+		e.advance(x, observation{})
 	}
 }
 
@@ -108,7 +110,7 @@ func LeftBehind(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	if r.GetPhase() == RolloutRolledBack {
 		return keepsRelease(g)
 	}
-	return isBack(r) && keepsRelease(g) && g.GetPhase() != GroupRollingBack
+	return isRollingBack(r) && keepsRelease(g) && g.GetPhase() != GroupRollingBack
 }
 
 // startRollback changes a rollout's direction. summary is the reason of the new phase. by and reason say who
@@ -117,17 +119,17 @@ func (e *edit) startRollback(r *catalogv1.Rollout, summary *storedtext.Text, by,
 	r.Phase = RolloutRollingBack
 	r.ResumePhase = ""
 	r.Ended = nil
-	r.Reason, r.Why = e.store(summary, maxText)
+	r.Reason, r.Why = e.textFields(summary, maxText)
 	e.rules.setUndone(r, &catalogv1.Undone{By: by, At: e.now(), Reason: clip(reason, maxText)})
-	e.close(r, summary)
+	e.closeWaves(r, summary)
 }
 
 // setUndone stores who rolled a rollout back.
-func (current) setUndone(r *catalogv1.Rollout, u *catalogv1.Undone) { r.Undone = u }
+func (currentRules) setUndone(r *catalogv1.Rollout, u *catalogv1.Undone) { r.Undone = u }
 
 // rollBackGroups takes the release from all groups at once, so that a group that does not answer holds up no other.
 // The rollback ends when each group has returned or missed its deadline.
-func (current) rollBackGroups(a *walk) bool {
+func (currentRules) rollBackGroups(a *advancer) bool {
 	moved := false
 	waiting := false
 	for wave, plan := range a.r.Plan.Waves {
@@ -139,8 +141,8 @@ func (current) rollBackGroups(a *walk) bool {
 		if mayHaveLostWave {
 			g.Attempts = 1
 		}
-		if a.released[g.Group] || mayHaveLostWave {
-			a.takeBack(g)
+		if a.releasedGroups[g.Group] || mayHaveLostWave {
+			a.removeFromRelease(g)
 			moved = true
 		}
 		waiting = waiting || g.Phase == GroupRollingBack
@@ -152,21 +154,21 @@ func (current) rollBackGroups(a *walk) bool {
 	return true
 }
 
-// takeBack removes a group from the rollout's layers.
-func (a *walk) takeBack(g *catalogv1.RolloutGroup) {
-	delete(a.released, g.Group)
+// removeFromRelease removes a group from the rollout's layers.
+func (a *advancer) removeFromRelease(g *catalogv1.RolloutGroup) {
+	delete(a.releasedGroups, g.Group)
 	g.Moved = a.r.Version
-	a.set(g, GroupRollingBack, nil)
+	a.setGroupState(g, GroupRollingBack, nil)
 }
 
-func (a *walk) endRollback() {
-	a.end(a.r, RolloutRolledBack, storedtext.Of(a.r))
-	a.step(a.r, fanout, catalogv1.RolloutStep_KIND_ROLLED_BACK, storedtext.State(RolloutRolledBack))
+func (a *advancer) endRollback() {
+	a.endRollout(a.r, RolloutRolledBack, storedtext.Of(a.r))
+	a.addPlainStep(a.r, fanoutActor, catalogv1.RolloutStep_KIND_ROLLED_BACK, storedtext.State(RolloutRolledBack))
 }
 
 // failOverdueRollbacks stops waiting for groups of a wave that are not rolled back in time. Their target
 // stays the old one.
-func (a *walk) failOverdueRollbacks(wave uint32, plan *catalogv1.Wave) bool {
+func (a *advancer) failOverdueRollbacks(wave uint32, plan *catalogv1.Wave) bool {
 	limit := plan.Deadline.AsDuration()
 	moved := false
 	for g := range a.groupsOf(wave) {

@@ -22,7 +22,7 @@ const MaxBaseline = 2 << 10
 func Baseline(r *catalogv1.Rollout, url string) *catalogv1.RolloutGate {
 	for i, w := range r.GetWaves() {
 		for _, g := range w.GetGates() {
-			if gate := gateOfPlan(r, i, g); measures(gate) && gate.GetCheck().GetUrl() == url && g.GetResult() == GatePassed {
+			if gate := gateOfPlan(r, i, g); measuresBaseline(gate) && gate.GetCheck().GetUrl() == url && g.GetResult() == GatePassed {
 				return g
 			}
 		}
@@ -35,11 +35,11 @@ func gateOfPlan(r *catalogv1.Rollout, wave int, g *catalogv1.RolloutGate) *catal
 	if wave >= len(r.GetPlan().GetWaves()) {
 		return nil
 	}
-	return gateIn(r.Plan.Waves[wave], g)
+	return gateOfWave(r.Plan.Waves[wave], g)
 }
 
-// gateIn returns the gate to which a state belongs; nil if the wave has none.
-func gateIn(plan *catalogv1.Wave, g *catalogv1.RolloutGate) *catalogv1.Gate {
+// gateOfWave returns the gate to which a state belongs; nil if the wave has none.
+func gateOfWave(plan *catalogv1.Wave, g *catalogv1.RolloutGate) *catalogv1.Gate {
 	gates := plan.GetBefore()
 	if g.GetAfter() {
 		gates = plan.GetAfter()
@@ -50,54 +50,54 @@ func gateIn(plan *catalogv1.Wave, g *catalogv1.RolloutGate) *catalogv1.Gate {
 	return gates[g.Index]
 }
 
-func measures(g *catalogv1.Gate) bool { return g.GetCheck().GetBaseline() == BaselineMeasure }
+func measuresBaseline(g *catalogv1.Gate) bool { return g.GetCheck().GetBaseline() == BaselineMeasure }
 
-// measures reports whether the rollout measures a baseline at a gate.
-func (a *walk) measures(g *catalogv1.Gate) bool {
-	return a.rules.conditions(g.GetCheck()).GetBaseline() == BaselineMeasure
+// measuresBaseline reports whether the rollout measures a baseline at a gate.
+func (a *advancer) measuresBaseline(g *catalogv1.Gate) bool {
+	return a.rules.conditionsOf(g.GetCheck()).GetBaseline() == BaselineMeasure
 }
 
-// firstToMeasure returns the index of the first gate before a wave that measures a baseline. That one and those after it
+// firstBaselineGate returns the index of the first gate before a wave that measures a baseline. That one and those after it
 // wait until a group can get the release.
-func (a *walk) firstToMeasure(plan *catalogv1.Wave) int {
-	if i := slices.IndexFunc(plan.Before, a.measures); i >= 0 {
+func (a *advancer) firstBaselineGate(plan *catalogv1.Wave) int {
+	if i := slices.IndexFunc(plan.Before, a.measuresBaseline); i >= 0 {
 		return i
 	}
 	return len(plan.Before)
 }
 
-// measured reports whether the gates that measure baselines before a wave have passed, or there are none.
-func (a *walk) measured(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
-	for i := a.firstToMeasure(plan); i < len(plan.Before); i++ {
-		if gateOf(w, false, i).GetResult() != GatePassed {
+// hasMeasuredBaselines reports whether the gates that measure baselines before a wave have passed, or there are none.
+func (a *advancer) hasMeasuredBaselines(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
+	for i := a.firstBaselineGate(plan); i < len(plan.Before); i++ {
+		if gateStateOf(w, false, i).GetResult() != GatePassed {
 			return false
 		}
 	}
 	return true
 }
 
-// measuring reports whether an open wave is at these gates, and not at those after it.
-func (a *walk) measuring(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
-	return (w.Phase == WaveChecking || w.Phase == WaveAwaitingApproval) && a.firstToMeasure(plan) < len(plan.Before) &&
+// isMeasuringBaselines reports whether an open wave is at these gates, and not at those after it.
+func (a *advancer) isMeasuringBaselines(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
+	return (w.Phase == WaveChecking || w.Phase == WaveAwaitingApproval) && a.firstBaselineGate(plan) < len(plan.Before) &&
 		!slices.ContainsFunc(w.Gates, (*catalogv1.RolloutGate).GetAfter)
 }
 
 // forgetBaselines drops the baselines of a wave if a root saw its window close before any group got the release.
 // They are measured again when it opens.
-func (a *walk) forgetBaselines(w *catalogv1.RolloutWave, plan *catalogv1.Wave) {
+func (a *advancer) forgetBaselines(w *catalogv1.RolloutWave, plan *catalogv1.Wave) {
 	for g := range a.groupsOf(a.r.Wave) {
-		if g.Attempts > 0 || !a.byLeader {
+		if g.Attempts > 0 || !a.isByLeader {
 			return
 		}
 	}
 	w.Gates = slices.DeleteFunc(w.Gates, func(g *catalogv1.RolloutGate) bool {
-		return g.Skipped == "" && a.measures(gateIn(plan, g))
+		return g.Skipped == "" && a.measuresBaseline(gateOfWave(plan, g))
 	})
 }
 
 // passWithoutBaseline passes a check that can't compare, because a person decided to continue without its baseline.
-func (a *walk) passWithoutBaseline(gate *catalogv1.Gate, g *catalogv1.RolloutGate) {
-	check := a.rules.conditions(gate.GetCheck())
+func (a *advancer) passWithoutBaseline(gate *catalogv1.Gate, g *catalogv1.RolloutGate) {
+	check := a.rules.conditionsOf(gate.GetCheck())
 	if check.GetBaseline() != BaselineCompare {
 		return
 	}
@@ -106,7 +106,7 @@ func (a *walk) passWithoutBaseline(gate *catalogv1.Gate, g *catalogv1.RolloutGat
 		g.By = b.By
 		g.Skipped = b.Skipped
 		g.Detail = "there is no baseline"
-		a.step(a.r, fanout, catalogv1.RolloutStep_KIND_CHECKED,
+		a.addPlainStep(a.r, fanoutActor, catalogv1.RolloutStep_KIND_CHECKED,
 			storedtext.New("check-skipped", "check %s skipped: there is no baseline", check.Url))
 	}
 }

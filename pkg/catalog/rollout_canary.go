@@ -24,7 +24,7 @@ func IsCanary(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 
 // needsCanary reports whether a wave must not end before one of its groups has the release.
 func needsCanary(r *catalogv1.Rollout, wave uint32) bool {
-	waveIsOver := Ended(r) || isBack(r) || wave < r.GetWave()
+	waveIsOver := Ended(r) || isRollingBack(r) || wave < r.GetWave()
 	if waveIsOver || !r.Plan.Waves[wave].NeedsCanary {
 		return false
 	}
@@ -55,24 +55,24 @@ func servesRelease(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 }
 
 // awaitCanaries marks the canaries that the open wave waits for, and reports whether there are any.
-func (a *walk) awaitCanaries() bool {
+func (a *advancer) awaitCanaries() bool {
 	needsTest := a.r.Plan.Waves[a.r.Wave].NeedsCanary || a.r.Waves[a.r.Wave].SoaksByGroup
-	if a.m.level < feature.Canaries || !needsTest {
+	if a.machine.level < feature.Canaries || !needsTest {
 		return false
 	}
 	absent := a.absentCanaries()
-	if len(absent) > 0 && !a.r.Plan.Waves[a.r.Wave].AwaitHealthy && a.testedEarlier() {
+	if len(absent) > 0 && !a.r.Plan.Waves[a.r.Wave].AwaitHealthy && a.wasTestedEarlier() {
 		absent = nil
 	}
 	if len(absent) == 0 {
-		absent = a.onlyUnused()
+		absent = a.groupsNotRunningRelease()
 	}
-	a.await(absent)
+	a.markAwaited(absent)
 	return len(absent) > 0
 }
 
-// await marks the groups that the open wave waits for, and says so in the rollout's reason.
-func (a *walk) await(absent []*catalogv1.RolloutGroup) {
+// markAwaited marks the groups that the open wave waits for, and says so in the rollout's reason.
+func (a *advancer) markAwaited(absent []*catalogv1.RolloutGroup) {
 	for g := range a.groupsOf(a.r.Wave) {
 		g.Awaited = false
 	}
@@ -94,11 +94,11 @@ func (a *walk) await(absent []*catalogv1.RolloutGroup) {
 		why = storedtext.New("more-absent", "%s, and %s more can't test it either", why, more)
 	}
 	announced := a.r.Reason != ""
-	a.r.Reason, a.r.Why = a.store(storedtext.New("waits-for-canary",
+	a.r.Reason, a.r.Why = a.textFields(storedtext.New("waits-for-canary",
 		"waits because %s; to continue without that group, run: fanoutctl rollout skip %s %s", why, a.r.Id, first.Group), maxText)
 	if !announced {
 		a.addStep(a.r, &catalogv1.RolloutStep{
-			Actor:   fanout,
+			Actor:   fanoutActor,
 			Kind:    catalogv1.RolloutStep_KIND_WARNING,
 			What:    storedtext.Of(a.r),
 			Reason:  why.Text,
@@ -108,12 +108,12 @@ func (a *walk) await(absent []*catalogv1.RolloutGroup) {
 }
 
 // absentCanaries returns the canaries of the open wave that can't get the release now, or nil if another one can.
-func (a *walk) absentCanaries() (absent []*catalogv1.RolloutGroup) {
+func (a *advancer) absentCanaries() (absent []*catalogv1.RolloutGroup) {
 	if !needsCanary(a.r, a.r.Wave) {
 		return nil
 	}
 	for g := range a.groupsOf(a.r.Wave) {
-		stillAway := g.Awaited && a.sight(g) == nil // not every command has an observation of the groups
+		stillAway := g.Awaited && a.observationOf(g) == nil // not every command has an observation of the groups
 		switch {
 		case !canTest(a.r, g, a.r.Wave):
 		case g.Phase == GroupSkipped, g.Phase == GroupFailed: // a person or maxFailures has accepted that
@@ -127,16 +127,16 @@ func (a *walk) absentCanaries() (absent []*catalogv1.RolloutGroup) {
 	return absent
 }
 
-// testedEarlier reports whether a group below headquarters has confirmed all images in an earlier rollout, and still has
+// wasTestedEarlier reports whether a group below headquarters has confirmed all images in an earlier rollout, and still has
 // them. That group may be away now, or be in no wave of this rollout.
-func (a *walk) testedEarlier() bool {
-	for _, earlier := range a.m.rollouts.Items() {
+func (a *advancer) wasTestedEarlier() bool {
+	for _, earlier := range a.machine.rollouts.Items() {
 		lacks := func(it *catalogv1.RolloutItem) bool { return !hasImage(earlier.Items, it) }
 		if earlier.Phase != RolloutSucceeded || slices.ContainsFunc(a.r.Items, lacks) {
 			continue
 		}
 		for _, g := range earlier.Groups {
-			if grouppath.Parent(g.Group) != "" && servesRelease(earlier, g) && a.showsAll(g.Group) {
+			if grouppath.Parent(g.Group) != "" && servesRelease(earlier, g) && a.servesAllImages(g.Group) {
 				return true
 			}
 		}
@@ -144,10 +144,10 @@ func (a *walk) testedEarlier() bool {
 	return false
 }
 
-// showsAll reports whether the records give a group all images of the rollout.
-func (a *walk) showsAll(group string) bool {
+// servesAllImages reports whether the records give a group all images of the rollout.
+func (a *advancer) servesAllImages(group string) bool {
 	return !slices.ContainsFunc(a.r.Items, func(it *catalogv1.RolloutItem) bool {
-		return ShownBy(a.record(itemRef(it)), group) != it.Target.GetDigest()
+		return ShownBy(a.mutableRecord(itemRef(it)), group) != it.Target.GetDigest()
 	})
 }
 
@@ -164,12 +164,12 @@ func whyAbsent(g *catalogv1.RolloutGroup) *storedtext.Text {
 	return storedtext.New("is-offline", "%s is offline", g.Group)
 }
 
-// canaryReturned reports whether a canary that went offline after its release is back. Its failures and its deadline
+// hasCanaryReturned reports whether a canary that went offline after its release is back. Its failures and its deadline
 // then count again. The same goes for each group that has the release, if its wave awaits health.
-func (a *walk) canaryReturned(g *catalogv1.RolloutGroup) bool {
-	if a.m.level < feature.Canaries || g.Phase != GroupOffline || a.isAway(g) {
+func (a *advancer) hasCanaryReturned(g *catalogv1.RolloutGroup) bool {
+	if a.machine.level < feature.Canaries || g.Phase != GroupOffline || a.isAway(g) {
 		return false
 	}
 	mustBeHealthy := running.AwaitsHealth(a.r, g) && len(g.Receipts) > 0
-	return g.Awaited || a.isOpen(g) && (mustBeHealthy || IsCanary(a.r, g))
+	return g.Awaited || a.isInOpenWave(g) && (mustBeHealthy || IsCanary(a.r, g))
 }

@@ -16,65 +16,65 @@ const (
 
 // steerContinue continues a rollout although its wave waits for a check or a window, or had failures. The reason stays
 // in the state of the wave.
-func (a *walk) steerContinue(s *catalogv1.SteerRollout, actor string) *Refusal {
-	r := a.r
+func (a *advancer) steerContinue(steer *catalogv1.SteerRollout, actor string) *Refusal {
+	rollout := a.r
 	switch {
-	case s.Reason == "":
-		return refuse(ErrInvalid, "rollout %s: say why it continues: the reason stays in its history", r.Id)
-	case isBack(r):
-		return refuse(ErrInvalid, "rollout %s is being rolled back", r.Id)
-	case int(r.Wave) >= len(r.Waves):
-		return refuse(ErrInvalid, "rollout %s waits for nothing: it is %s", r.Id, r.Phase)
+	case steer.Reason == "":
+		return refuse(ErrInvalid, "rollout %s: say why it continues: the reason stays in its history", rollout.Id)
+	case isRollingBack(rollout):
+		return refuse(ErrInvalid, "rollout %s is being rolled back", rollout.Id)
+	case int(rollout.Wave) >= len(rollout.Waves):
+		return refuse(ErrInvalid, "rollout %s waits for nothing: it is %s", rollout.Id, rollout.Phase)
 	}
-	w := r.Waves[r.Wave]
-	plan := r.Plan.Waves[r.Wave]
-	switch s.Past {
+	wave := rollout.Waves[rollout.Wave]
+	plan := rollout.Plan.Waves[rollout.Wave]
+	switch steer.Past {
 	case PastCheck:
-		g := openCheck(w, plan)
+		g := unpassedCheck(wave, plan)
 		if g == nil {
-			return refuse(ErrInvalid, "rollout %s waits for no check: it is %s", r.Id, r.Phase)
+			return refuse(ErrInvalid, "rollout %s waits for no check: it is %s", rollout.Id, rollout.Phase)
 		}
-		g.Result, g.By, g.At, g.Skipped = GatePassed, actor, a.now(), s.Reason
+		g.Result, g.By, g.At, g.Skipped = GatePassed, actor, a.now(), steer.Reason
 	case PastWindow:
-		if plan.Window == nil || w.Phase != WaveAwaitingWindow || a.ignores(PastWindow) {
-			return refuse(ErrInvalid, "rollout %s waits for no window: it is %s", r.Id, r.Phase)
+		if plan.Window == nil || wave.Phase != WaveAwaitingWindow || a.hasException(PastWindow) {
+			return refuse(ErrInvalid, "rollout %s waits for no window: it is %s", rollout.Id, rollout.Phase)
 		}
 	case PastFailures:
 		switch {
-		case a.ignores(PastFailures):
-			return refuse(ErrUnchanged, "rollout %s already continues past the failures of wave %s", r.Id, quote(w.Name))
-		case !slices.ContainsFunc(r.Groups, func(g *catalogv1.RolloutGroup) bool {
-			return g.Wave == r.Wave && g.Phase == GroupFailed
+		case a.hasException(PastFailures):
+			return refuse(ErrUnchanged, "rollout %s already continues past the failures of wave %s", rollout.Id, quote(wave.Name))
+		case !slices.ContainsFunc(rollout.Groups, func(g *catalogv1.RolloutGroup) bool {
+			return g.Wave == rollout.Wave && g.Phase == GroupFailed
 		}):
-			return refuse(ErrInvalid, "rollout %s: no group of wave %s has failed", r.Id, quote(w.Name))
+			return refuse(ErrInvalid, "rollout %s: no group of wave %s has failed", rollout.Id, quote(wave.Name))
 		}
 	default:
-		return refuse(ErrInvalid, "rollout %s: past %s: say check, window or failures", r.Id, quote(s.Past))
+		return refuse(ErrInvalid, "rollout %s: past %s: say check, window or failures", rollout.Id, quote(steer.Past))
 	}
-	if s.Past != PastCheck {
-		w.Exceptions = append(w.Exceptions, &catalogv1.Exception{Past: s.Past, By: actor, At: a.now(), Reason: s.Reason})
+	if steer.Past != PastCheck {
+		wave.Exceptions = append(wave.Exceptions, &catalogv1.Exception{Past: steer.Past, By: actor, At: a.now(), Reason: steer.Reason})
 	}
-	if r.Phase == RolloutPaused {
+	if rollout.Phase == RolloutPaused {
 		return a.steerResume()
 	}
 	return nil
 }
 
-// openCheck returns the check that a wave waits for, or that has failed; nil: none.
-func openCheck(w *catalogv1.RolloutWave, plan *catalogv1.Wave) *catalogv1.RolloutGate {
+// unpassedCheck returns the check that a wave waits for, or that has failed; nil: none.
+func unpassedCheck(w *catalogv1.RolloutWave, plan *catalogv1.Wave) *catalogv1.RolloutGate {
 	for _, g := range w.Gates {
-		if g.Result != GatePassed && gateIn(plan, g).GetCheck() != nil {
+		if g.Result != GatePassed && gateOfWave(plan, g).GetCheck() != nil {
 			return g
 		}
 	}
 	return nil
 }
 
-// ignores reports whether a person decided that the open wave continues in spite of something.
-func (a *walk) ignores(past string) bool {
-	return a.m.groupRules().ignores(a.r.Waves[a.r.Wave], past)
+// hasException reports whether a person decided that the open wave continues in spite of something.
+func (a *advancer) hasException(past string) bool {
+	return a.machine.groupRules().hasException(a.r.Waves[a.r.Wave], past)
 }
 
-func (current) ignores(w *catalogv1.RolloutWave, past string) bool {
+func (currentRules) hasException(w *catalogv1.RolloutWave, past string) bool {
 	return slices.ContainsFunc(w.Exceptions, func(x *catalogv1.Exception) bool { return x.Past == past })
 }

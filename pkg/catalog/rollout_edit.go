@@ -19,45 +19,45 @@ import (
 // edit is a change in progress that may affect several records and rollouts. It works on copies, so a change
 // that is refused halfway modifies nothing.
 type edit struct {
-	m     *Machine
-	rules rules
-	// by is the publisher of the changed records.
-	by       string
-	records  map[Ref]*catalogv1.Record
-	rollouts map[string]*catalogv1.Rollout
+	machine *Machine
+	rules   rules
+	// publisher is the publisher of the changed records.
+	publisher string
+	records   map[Ref]*catalogv1.Record
+	rollouts  map[string]*catalogv1.Rollout
 	// touched are records that get a new revision although nothing in them changes.
 	touched map[Ref]bool
-	// lost are digests that lost against the record that is committed first, by an operator's decision. They
+	// lostDigests are digests that lost against the record that is committed first, by an operator's decision. They
 	// make it a new revision.
-	lost []string
-	// decided are the images that this edit chooses: see decisions.go.
-	decided map[Ref][]*catalogv1.Decision
+	lostDigests []string
+	// decisions are the images that this edit chooses: see decisions.go.
+	decisions map[Ref][]*catalogv1.Decision
 }
 
-func (m *Machine) edit(by string) *edit {
+func (m *Machine) newEdit(publisher string) *edit {
 	return &edit{
-		m:        m,
-		rules:    m.commandRules(),
-		by:       by,
-		records:  map[Ref]*catalogv1.Record{},
-		rollouts: map[string]*catalogv1.Rollout{},
-		touched:  map[Ref]bool{},
+		machine:   m,
+		rules:     m.commandRules(),
+		publisher: publisher,
+		records:   map[Ref]*catalogv1.Record{},
+		rollouts:  map[string]*catalogv1.Rollout{},
+		touched:   map[Ref]bool{},
 	}
 }
 
-// record returns a copy of a record whose fields and releases may be modified, but not what they point to;
+// mutableRecord returns a copy of a record whose fields and releases may be modified, but not what they point to;
 // nil if there is none.
-func (e *edit) record(ref Ref) *catalogv1.Record {
+func (e *edit) mutableRecord(ref Ref) *catalogv1.Record {
 	if rec, ok := e.records[ref]; ok {
 		return rec
 	}
-	held, ok := e.m.get(ref)
+	stored, ok := e.machine.get(ref)
 	if !ok {
 		return nil
 	}
-	rec := copyRecord(held)
-	rec.Releases = make([]*catalogv1.Release, len(held.Releases))
-	for i, r := range held.Releases {
+	rec := copyRecord(stored)
+	rec.Releases = make([]*catalogv1.Release, len(stored.Releases))
+	for i, r := range stored.Releases {
 		rec.Releases[i] = copyRelease(r)
 	}
 	e.records[ref] = rec
@@ -69,35 +69,35 @@ func (e *edit) readRecord(ref Ref) *catalogv1.Record {
 	if rec, ok := e.records[ref]; ok {
 		return rec
 	}
-	rec, _ := e.m.get(ref)
+	rec, _ := e.machine.get(ref)
 	return rec
 }
 
-// rollout returns a rollout that may be modified; nil if there is none.
-func (e *edit) rollout(id string) *catalogv1.Rollout {
+// mutableRollout returns a rollout that may be modified; nil if there is none.
+func (e *edit) mutableRollout(id string) *catalogv1.Rollout {
 	if r, ok := e.rollouts[id]; ok {
 		return r
 	}
-	held := e.m.rollout(id)
-	if held == nil {
+	stored := e.machine.rollout(id)
+	if stored == nil {
 		return nil
 	}
-	r := proto.CloneOf(held)
+	r := proto.CloneOf(stored)
 	e.rollouts[id] = r
 	return r
 }
 
-// revise returns a rollout that may be modified, with a new version. The root observes it again because of that.
-func (e *edit) revise(id string) *catalogv1.Rollout {
-	r := e.rollout(id)
+// reviseRollout returns a rollout that may be modified, with a new version. The root observes it again because of that.
+func (e *edit) reviseRollout(id string) *catalogv1.Rollout {
+	r := e.mutableRollout(id)
 	r.Version++
 	return r
 }
 
-// drop removes a rollout. Only commit may call it, because it changes the machine at once.
-func (e *edit) drop(r *catalogv1.Rollout) {
+// dropRollout removes a rollout. Only commit may call it, because it changes the machine at once.
+func (e *edit) dropRollout(r *catalogv1.Rollout) {
 	e.rollouts[r.Id] = nil
-	e.m.rollouts.Delete(r)
+	e.machine.rollouts.Delete(r)
 }
 
 // readRollout returns a rollout with the changes of this edit, read only; nil if there is none.
@@ -105,7 +105,7 @@ func (e *edit) readRollout(id string) *catalogv1.Rollout {
 	if r, ok := e.rollouts[id]; ok {
 		return r
 	}
-	return e.m.rollout(id)
+	return e.machine.rollout(id)
 }
 
 // commit applies the changes. Each record gets a revision of its own: first gets the next one, the others
@@ -115,19 +115,19 @@ func (e *edit) commit(first Ref) []Ref {
 	rolledBack := e.noteRollbacks()
 	refs := slices.SortedFunc(maps.Keys(e.records), func(a, b Ref) int {
 		if a == first || b == first {
-			return cmp.Compare(b2i(b == first), b2i(a == first))
+			return cmp.Compare(boolToInt(b == first), boolToInt(a == first))
 		}
 		return a.Compare(b)
 	})
-	var moved []Ref
+	var changed []Ref
 	for _, ref := range refs {
 		rec := e.records[ref]
-		held, _ := e.m.get(ref)
+		stored, _ := e.machine.get(ref)
 		var lost []string
 		if ref == first {
-			lost = e.lost
+			lost = e.lostDigests
 		}
-		if proto.Equal(held, rec) && len(lost) == 0 && !e.touched[ref] {
+		if proto.Equal(stored, rec) && len(lost) == 0 && !e.touched[ref] {
 			continue
 		}
 		if ref != first {
@@ -139,21 +139,21 @@ func (e *edit) commit(first Ref) []Ref {
 			rec.RemovalTraceparent = ""
 			clearPurge(rec)
 		}
-		reviveBase(held, rec)
-		e.keepOrder(held, rec)
-		e.keepPromotion(held, rec)
-		e.raiseForRollout(rec)
-		e.dateImages(held, rec, rolledBack[ref])
-		rec.Revision = e.m.position.Revision + 1
-		rec.PublishedAt = e.m.now()
-		rec.PublishedBy = e.by
-		rec.History = nextHistory(held, rec, lost)
-		rec.MaxFreeze = e.m.maxFreeze(ref.Repository)
+		reviveBase(stored, rec)
+		e.keepOrder(stored, rec)
+		e.keepPromotion(stored, rec)
+		e.makeUrgentForRollout(rec)
+		e.dateImages(stored, rec, rolledBack[ref])
+		rec.Revision = e.machine.position.Revision + 1
+		rec.PublishedAt = e.machine.now()
+		rec.PublishedBy = e.publisher
+		rec.History = nextHistory(stored, rec, lost)
+		rec.MaxFreeze = e.machine.maxFreeze(ref.Repository)
 		if len(rec.Releases) == 0 {
 			rec.Releases = nil
 		}
-		e.m.commit(rec)
-		moved = append(moved, ref)
+		e.machine.commit(rec)
+		changed = append(changed, ref)
 	}
 	for _, id := range slices.Sorted(maps.Keys(e.rollouts)) {
 		r := e.rollouts[id]
@@ -161,44 +161,44 @@ func (e *edit) commit(first Ref) []Ref {
 			continue
 		}
 		for _, s := range slices.Backward(r.Steps) {
-			if s.Phase != "" || s.At.AsTime().Before(e.m.clock) {
+			if s.Phase != "" || s.At.AsTime().Before(e.machine.clock) {
 				break
 			}
 			s.Phase = r.Phase // the phase after the whole change
 		}
-		e.m.rollouts.Set(r)
-		e.m.remember(r)
+		e.machine.rollouts.Set(r)
+		e.machine.rememberReleaseFile(r)
 	}
-	return moved
+	return changed
 }
 
-func b2i(b bool) int {
+func boolToInt(b bool) int {
 	if b {
 		return 1
 	}
 	return 0
 }
 
-// set sets the phase of a group, with a reason that names no obstacle. It reports whether the phase changed.
-func (e *edit) set(g *catalogv1.RolloutGroup, phase string, reason *storedtext.Text) bool {
-	g.Reason, g.Why = e.store(reason, maxReason)
+// setGroupState sets the phase of a group, with a reason that names no obstacle. It reports whether the phase changed.
+func (e *edit) setGroupState(g *catalogv1.RolloutGroup, phase string, reason *storedtext.Text) bool {
+	g.Reason, g.Why = e.textFields(reason, maxReason)
 	e.rules.setBlocker(g, catalogv1.Obstacle_OBSTACLE_NONE)
-	return e.setPhase(g, phase)
+	return e.setGroupPhase(g, phase)
 }
 
-// setObserved is set with the reason and the obstacle of an observation.
-func (e *edit) setObserved(g *catalogv1.RolloutGroup, phase string, o *catalogv1.ObservedGroup) bool {
-	g.Reason, g.Why = e.store(observedReason(o), maxReason)
+// setObservedState is set with the reason and the obstacle of an observation.
+func (e *edit) setObservedState(g *catalogv1.RolloutGroup, phase string, o *catalogv1.ObservedGroup) bool {
+	g.Reason, g.Why = e.textFields(observedReason(o), maxReason)
 	e.rules.setBlocker(g, o.Obstacle)
-	return e.setPhase(g, phase)
+	return e.setGroupPhase(g, phase)
 }
 
-func (current) setBlocker(g *catalogv1.RolloutGroup, o catalogv1.Obstacle) { g.Obstacle = o }
+func (currentRules) setBlocker(g *catalogv1.RolloutGroup, o catalogv1.Obstacle) { g.Obstacle = o }
 
-func (current) blocker(g *catalogv1.RolloutGroup) catalogv1.Obstacle { return ObstacleOf(g) }
+func (currentRules) blocker(g *catalogv1.RolloutGroup) catalogv1.Obstacle { return ObstacleOf(g) }
 
-// setPhase is set for a group that keeps its reason and its obstacle.
-func (e *edit) setPhase(g *catalogv1.RolloutGroup, phase string) bool {
+// setGroupPhase is set for a group that keeps its reason and its obstacle.
+func (e *edit) setGroupPhase(g *catalogv1.RolloutGroup, phase string) bool {
 	if g.Phase == phase {
 		return false
 	}
@@ -212,17 +212,17 @@ func (e *edit) setPhase(g *catalogv1.RolloutGroup, phase string) bool {
 	return true
 }
 
-// end ends a rollout. What it released stays.
-func (e *edit) end(r *catalogv1.Rollout, phase string, reason *storedtext.Text) {
+// endRollout ends a rollout. What it released stays.
+func (e *edit) endRollout(r *catalogv1.Rollout, phase string, reason *storedtext.Text) {
 	r.Phase, r.ResumePhase, r.Ended = phase, "", e.now()
-	r.Reason, r.Why = e.store(reason, maxText)
+	r.Reason, r.Why = e.textFields(reason, maxText)
 	if phase == RolloutFailed || phase == RolloutAborted {
-		e.close(r, reason)
+		e.closeWaves(r, reason)
 	}
 }
 
-// close ends the open wave and those after it.
-func (e *edit) close(r *catalogv1.Rollout, reason *storedtext.Text) {
+// closeWaves ends the open wave and those after it.
+func (e *edit) closeWaves(r *catalogv1.Rollout, reason *storedtext.Text) {
 	for _, g := range r.Groups {
 		g.Awaited = false
 	}
@@ -234,19 +234,19 @@ func (e *edit) close(r *catalogv1.Rollout, reason *storedtext.Text) {
 		default:
 			w.Phase, w.Closed = WaveFailed, e.now()
 			if w.Reason == "" {
-				w.Reason, w.Why = e.store(reason, maxText)
+				w.Reason, w.Why = e.textFields(reason, maxText)
 			}
 		}
 	}
 }
 
-// step adds a step to a rollout's history.
-func (e *edit) step(r *catalogv1.Rollout, actor string, kind catalogv1.RolloutStep_Kind, text *storedtext.Text) {
+// addPlainStep adds a step to a rollout's history.
+func (e *edit) addPlainStep(r *catalogv1.Rollout, actor string, kind catalogv1.RolloutStep_Kind, text *storedtext.Text) {
 	e.addStep(r, &catalogv1.RolloutStep{Actor: actor, Kind: kind, What: text})
 }
 
-// stopWords begin the steps of stepWithReason.
-var stopWords = map[catalogv1.RolloutStep_Kind]*storedtext.Text{
+// stopTexts begin the steps of addStopStep.
+var stopTexts = map[catalogv1.RolloutStep_Kind]*storedtext.Text{
 	catalogv1.RolloutStep_KIND_ABORTED:      storedtext.State(RolloutAborted),
 	catalogv1.RolloutStep_KIND_FAILED:       storedtext.State(RolloutFailed),
 	catalogv1.RolloutStep_KIND_PAUSED:       storedtext.State(RolloutPaused),
@@ -254,19 +254,19 @@ var stopWords = map[catalogv1.RolloutStep_Kind]*storedtext.Text{
 	catalogv1.RolloutStep_KIND_ROLLED_BACK:  storedtext.New("step-rolled-back", "rolled back"),
 }
 
-// stepWithReason adds a step in which fanout stops a rollout, or takes it back.
-func (e *edit) stepWithReason(r *catalogv1.Rollout, kind catalogv1.RolloutStep_Kind, reason *storedtext.Text) {
+// addStopStep adds a step in which fanout stops a rollout, or takes it back.
+func (e *edit) addStopStep(r *catalogv1.Rollout, kind catalogv1.RolloutStep_Kind, reason *storedtext.Text) {
 	e.addStep(r, &catalogv1.RolloutStep{
-		Actor:  fanout,
+		Actor:  fanoutActor,
 		Kind:   kind,
 		Reason: reason.GetText(),
-		What:   storedtext.New("colon", "%s: %s", stopWords[kind], reason),
+		What:   storedtext.New("colon", "%s: %s", stopTexts[kind], reason),
 	})
 }
 
 // warn adds a step about a problem with a group, or about an effect of another rollout.
 func (e *edit) warn(r *catalogv1.Rollout, text *storedtext.Text) {
-	e.step(r, fanout, catalogv1.RolloutStep_KIND_WARNING, text)
+	e.addPlainStep(r, fanoutActor, catalogv1.RolloutStep_KIND_WARNING, text)
 }
 
 // addStep adds a step that has more fields than step sets. The text is only for people. It is still part of the
@@ -274,12 +274,12 @@ func (e *edit) warn(r *catalogv1.Rollout, text *storedtext.Text) {
 func (e *edit) addStep(r *catalogv1.Rollout, s *catalogv1.RolloutStep) {
 	s.At = e.now()
 	s.Reason = clip(s.Reason, maxText)
-	s.Text, s.What = e.store(s.What, maxText)
+	s.Text, s.What = e.textFields(s.What, maxText)
 	e.rules.addStep(r, s)
 }
 
 // addStep stores a step, and drops the oldest ones if there are too many.
-func (current) addStep(r *catalogv1.Rollout, s *catalogv1.RolloutStep) {
+func (currentRules) addStep(r *catalogv1.Rollout, s *catalogv1.RolloutStep) {
 	if int(r.Wave) < len(r.Waves) {
 		s.Wave = r.Waves[r.Wave].Name
 	}
@@ -290,7 +290,7 @@ func (current) addStep(r *catalogv1.Rollout, s *catalogv1.RolloutStep) {
 }
 
 // now returns the machine's clock. Unlike the machine's own now, it is never nil.
-func (e *edit) now() *timestamppb.Timestamp { return timestamppb.New(e.m.clock) }
+func (e *edit) now() *timestamppb.Timestamp { return timestamppb.New(e.machine.clock) }
 
 // clip limits a text to n bytes.
 func clip(s string, n int) string {

@@ -40,35 +40,35 @@ func wasCoveredBy(x *catalogv1.Rollout, id string) bool {
 // WhyFinal describes why a settled rollout, which may be archived, can't be rolled back, and what to do instead.
 func (s *Snapshot) WhyFinal(r *catalogv1.Rollout) string { return s.whyFinal(r) }
 
-func (s *state) whyFinal(r *catalogv1.Rollout) string {
-	if len(r.Items) == 0 {
-		return s.changedNothing(r)
+func (s *state) whyFinal(rollout *catalogv1.Rollout) string {
+	if len(rollout.Items) == 0 {
+		return s.explainUnchanged(rollout)
 	}
-	before, added, onlyRolledBack := s.servedBefore(r)
+	before, added, onlyRolledBack := s.servedBefore(rollout)
 	instead := ""
 	if len(before) > 0 {
-		instead += "; promote what was shown before instead" + listed(before)
+		instead += "; promote what was shown before instead" + listSuffix(before)
 	}
 	if len(added) > 0 {
-		instead += "; remove what was new with 'fanoutctl unpublish'" + listed(added)
+		instead += "; remove what was new with 'fanoutctl unpublish'" + listSuffix(added)
 	}
 	if instead == "" && onlyRolledBack {
 		instead = "; promote a fixed image instead"
 	}
-	by := r.SupersededBy
-	if by == "" && !r.Settled {
-		by = r.Items[0].SupersededBy
+	successorID := rollout.SupersededBy
+	if successorID == "" && !rollout.Settled {
+		successorID = rollout.Items[0].SupersededBy
 	}
-	over := s.rollout(by)
+	successor := s.rollout(successorID)
 	switch {
-	case over != nil && over.Phase != RolloutRolledBack && !over.Settled && len(before) == 0:
-		return "rollout " + by + " took its place: roll that one back"
-	case over != nil && over.Phase != RolloutRolledBack && !over.Settled:
-		return "rollout " + by + " took its place: roll that one back, or promote what was shown " +
-			"before" + listed(before)
-	case !slices.ContainsFunc(r.Groups, func(g *catalogv1.RolloutGroup) bool { return g.Attempts > 0 }):
+	case successor != nil && successor.Phase != RolloutRolledBack && !successor.Settled && len(before) == 0:
+		return "rollout " + successorID + " took its place: roll that one back"
+	case successor != nil && successor.Phase != RolloutRolledBack && !successor.Settled:
+		return "rollout " + successorID + " took its place: roll that one back, or promote what was shown " +
+			"before" + listSuffix(before)
+	case !slices.ContainsFunc(rollout.Groups, func(g *catalogv1.RolloutGroup) bool { return g.Attempts > 0 }):
 		return "it released nothing"
-	case !s.clock.Before(r.Ended.AsTime().Add(s.holdTime())):
+	case !s.clock.Before(rollout.Ended.AsTime().Add(s.holdTime())):
 		return fmt.Sprintf("it ended more than %v ago%s", s.holdTime(), instead)
 	}
 	return "more releases or a push have followed, or it is one of more than " + fmt.Sprint(maxEnded) +
@@ -78,41 +78,41 @@ func (s *state) whyFinal(r *catalogv1.Rollout) string {
 // servedBefore returns what most groups had before a rollout, as arguments for a promotion, and the refs that were
 // new and can be removed. It ignores the rollout's own image, which headquarters may have shown since its push. It
 // also ignores images that were rolled back, and sets faulty if a ref had only such images.
-func (s *state) servedBefore(r *catalogv1.Rollout) (before, added []string, onlyRolledBack bool) {
-	for i, it := range r.Items {
-		count := map[string]int{}
-		for _, g := range r.Groups {
-			if d := g.Before[i]; d != "" && d != it.Target.GetDigest() {
-				count[d]++
+func (s *state) servedBefore(rollout *catalogv1.Rollout) (before, added []string, onlyRolledBack bool) {
+	for i, item := range rollout.Items {
+		groupsByDigest := map[string]int{}
+		for _, g := range rollout.Groups {
+			if d := g.Before[i]; d != "" && d != item.Target.GetDigest() {
+				groupsByDigest[d]++
 			}
 		}
-		known := len(count) > 0
-		maps.DeleteFunc(count, func(d string, _ int) bool { return s.rolledBack(d) != nil })
-		usual := ""
-		for d, n := range count {
-			if usual == "" || cmp.Or(cmp.Compare(n, count[usual]), strings.Compare(usual, d)) > 0 {
-				usual = d
+		hadOtherImage := len(groupsByDigest) > 0
+		maps.DeleteFunc(groupsByDigest, func(d string, _ int) bool { return s.lastRollback(d) != nil })
+		mostCommon := ""
+		for d, n := range groupsByDigest {
+			if mostCommon == "" || cmp.Or(cmp.Compare(n, groupsByDigest[mostCommon]), strings.Compare(mostCommon, d)) > 0 {
+				mostCommon = d
 			}
 		}
 		switch {
-		case usual != "":
-			before = append(before, itemRef(it).String()+"@"+usual)
-		case known:
+		case mostCommon != "":
+			before = append(before, itemRef(item).String()+"@"+mostCommon)
+		case hadOtherImage:
 			onlyRolledBack = true
-		case s.onlyFrom(r, i):
-			added = append(added, itemRef(it).String())
+		case s.isOnlySource(rollout, i):
+			added = append(added, itemRef(item).String())
 		}
 	}
 	return before, added, onlyRolledBack
 }
 
-// broughtBefore returns the last other rollout that brought one of r's images; nil if there is none.
-func (s *state) broughtBefore(r *catalogv1.Rollout) (last *catalogv1.Rollout) {
+// lastToIntroduce returns the last other rollout that brought one of r's images; nil if there is none.
+func (s *state) lastToIntroduce(r *catalogv1.Rollout) (last *catalogv1.Rollout) {
 	s.rollouts.Scan(func(x *catalogv1.Rollout) bool {
 		if x.Id != r.Id && Ended(x) && UndoneOf(x) == nil && (last == nil || x.Started.AsTime().After(last.Started.AsTime())) &&
 			slices.ContainsFunc(slices.Concat(r.Items, r.Unchanged), func(u *catalogv1.RolloutItem) bool {
 				it := itemOf(x, itemRef(u))
-				return it != nil && !s.covered(it) && sameTarget(it.Target, u.Target) && changes(x, u.Target.GetDigest())
+				return it != nil && !s.isCovered(it) && sameTarget(it.Target, u.Target) && introducesUncovered(x, u.Target.GetDigest())
 			}) {
 			last = x
 		}
@@ -121,23 +121,23 @@ func (s *state) broughtBefore(r *catalogv1.Rollout) (last *catalogv1.Rollout) {
 	return last
 }
 
-// changedNothing describes why a rollout that changed nothing can't be rolled back, and how to go back.
-func (s *state) changedNothing(r *catalogv1.Rollout) string {
-	last := s.broughtBefore(r)
+// explainUnchanged describes why a rollout that changed nothing can't be rolled back, and how to go back.
+func (s *state) explainUnchanged(r *catalogv1.Rollout) string {
+	last := s.lastToIntroduce(r)
 	if last != nil && !last.Settled {
 		return fmt.Sprintf("it changed nothing: all groups had its images before; roll back %s instead", last.Id)
 	}
 	if last != nil {
 		if before, _, _ := s.servedBefore(last); len(before) > 0 {
-			return fmt.Sprintf("it changed nothing: all groups had its images before; promote what was shown before instead%s", listed(before))
+			return fmt.Sprintf("it changed nothing: all groups had its images before; promote what was shown before instead%s", listSuffix(before))
 		}
 	}
 	return unchangedReason.Text
 }
 
-// onlyFrom reports whether groups still show a ref that r's item i created, and no other rollout has that image.
+// isOnlySource reports whether groups still show a ref that r's item i created, and no other rollout has that image.
 // Otherwise another product may need the ref.
-func (s *state) onlyFrom(r *catalogv1.Rollout, i int) bool {
+func (s *state) isOnlySource(r *catalogv1.Rollout, i int) bool {
 	ref := itemRef(r.Items[i])
 	digest := r.Items[i].Target.GetDigest()
 	rec, _ := s.get(ref)
@@ -157,8 +157,8 @@ func (s *state) onlyFrom(r *catalogv1.Rollout, i int) bool {
 	return only
 }
 
-// listed returns the end of a sentence that names the first of some refs.
-func listed(refs []string) string {
+// listSuffix returns the end of a sentence that names the first of some refs.
+func listSuffix(refs []string) string {
 	const limit = 3
 	if len(refs) > limit {
 		return ": " + strings.Join(refs[:limit], " ") + " …"

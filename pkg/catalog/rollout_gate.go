@@ -30,36 +30,36 @@ func Conditional(c *catalogv1.Check) bool {
 	return c.GetSuccessCondition() != "" || c.GetFailureCondition() != "" || c.GetBaseline() == BaselineMeasure
 }
 
-// conditions returns the check from which the conditions and the baseline of a gate are read.
-func (current) conditions(c *catalogv1.Check) *catalogv1.Check { return c }
+// conditionsOf returns the check from which the conditions and the baseline of a gate are read.
+func (currentRules) conditionsOf(c *catalogv1.Check) *catalogv1.Check { return c }
 
-// judge counts an answer. The gate passes with enough answers, and fails as soon as too many are bad. The root has
+// countAnswer counts an answer. The gate passes with enough answers, and fails as soon as too many are bad. The root has
 // evaluated the conditions: a later version of their language must not change what happened.
-func (e *edit) judge(r *catalogv1.Rollout, g *catalogv1.RolloutGate, check *catalogv1.Check, answer *catalogv1.GateAnswer) {
+func (e *edit) countAnswer(r *catalogv1.Rollout, gate *catalogv1.RolloutGate, check *catalogv1.Check, answer *catalogv1.GateAnswer) {
 	if answer == nil {
 		return // the next attempt may get one
 	}
 	answer = proto.CloneOf(answer)
 	answer.At = e.now()
-	g.Answers = lastAnswers(append(g.Answers, answer))
+	gate.Answers = trimAnswers(append(gate.Answers, answer))
 	switch answer.Verdict {
 	case AnswerGood:
-		g.Good++
+		gate.Good++
 	case AnswerBad:
-		g.Bad++
+		gate.Bad++
 	}
 	switch {
-	case g.Bad > check.FailureLimit:
-		g.Result = GateFailed
-	case g.Good+g.Bad >= max(1, check.Count):
-		g.Result = GatePassed
-		e.step(r, fanout, catalogv1.RolloutStep_KIND_CHECKED, checkPassed(check, g.Detail))
+	case gate.Bad > check.FailureLimit:
+		gate.Result = GateFailed
+	case gate.Good+gate.Bad >= max(1, check.Count):
+		gate.Result = GatePassed
+		e.addPlainStep(r, fanoutActor, catalogv1.RolloutStep_KIND_CHECKED, checkPassed(check, gate.Detail))
 	}
 }
 
-// lastAnswers leaves out old answers if there are too many. Bad ones stay longest, since a person may have had the gate try
+// trimAnswers leaves out old answers if there are too many. Bad ones stay longest, since a person may have had the gate try
 // again; the newest always stays.
-func lastAnswers(list []*catalogv1.GateAnswer) []*catalogv1.GateAnswer {
+func trimAnswers(list []*catalogv1.GateAnswer) []*catalogv1.GateAnswer {
 	for len(list) > maxAnswers {
 		i := slices.IndexFunc(list[:len(list)-1], func(a *catalogv1.GateAnswer) bool { return a.Verdict != AnswerBad })
 		list = slices.Delete(list, max(i, 0), max(i, 0)+1)

@@ -20,10 +20,10 @@ func TakesIn(r *catalogv1.Rollout) bool {
 	return !Ended(r)
 }
 
-// takeIn adds groups that joined to a rollout, as if its plan had always had them.
-func (current) takeIn(e *edit, r *catalogv1.Rollout, joined []*catalogv1.JoinedGroup) {
+// addJoinedGroups adds groups that joined to a rollout, as if its plan had always had them.
+func (currentRules) addJoinedGroups(e *edit, r *catalogv1.Rollout, joined []*catalogv1.JoinedGroup) {
 	for _, j := range joined {
-		if !TakesIn(r) || int(j.GetWave()) >= len(r.Waves) || validateGroupPath(j.GetGroup()) != nil || !hasSpace(r, j) {
+		if !TakesIn(r) || int(j.GetWave()) >= len(r.Waves) || validateGroupPath(j.GetGroup()) != nil || !canAddGroup(r, j) {
 			continue
 		}
 		w := r.Plan.Waves[j.Wave]
@@ -42,7 +42,7 @@ func (current) takeIn(e *edit, r *catalogv1.Rollout, joined []*catalogv1.JoinedG
 		w.Groups = slices.Insert(w.Groups, at, j.Group)
 		r.Groups = slices.Insert(r.Groups, before+at, g)
 		e.addStep(r, &catalogv1.RolloutStep{
-			Actor:  fanout,
+			Actor:  fanoutActor,
 			Kind:   catalogv1.RolloutStep_KIND_JOINED,
 			Joined: j.Group,
 			What:   storedtext.New("group-joined", "joined: %s: wave %s", j.Group, w.Name),
@@ -50,37 +50,37 @@ func (current) takeIn(e *edit, r *catalogv1.Rollout, joined []*catalogv1.JoinedG
 	}
 }
 
-// hasSpace reports whether a plan does not have a group yet and can take it.
-func hasSpace(r *catalogv1.Rollout, j *catalogv1.JoinedGroup) bool {
-	paths := len(j.Group)
+// canAddGroup reports whether a plan does not have a group yet and can take it.
+func canAddGroup(r *catalogv1.Rollout, j *catalogv1.JoinedGroup) bool {
+	pathBytes := len(j.Group)
 	for _, g := range r.Groups {
 		if g.Group == j.Group {
 			return false
 		}
-		paths += len(g.Group)
+		pathBytes += len(g.Group)
 	}
 	n := len(r.Groups) + 1
-	return n <= maxPlanGroups && paths <= maxPlanPaths && n*len(r.Items) <= maxBefore
+	return n <= maxPlanGroups && pathBytes <= maxPlanPaths && n*len(r.Items) <= maxBefore
 }
 
-// releaseLate releases to groups that joined after their wave was complete. While the rollout runs, they wait for
+// releaseToLateGroups releases to groups that joined after their wave was complete. While the rollout runs, they wait for
 // a rollout that covers one of its refs, as all groups do.
-func (current) releaseLate(a *walk) {
+func (currentRules) releaseToLateGroups(a *advancer) {
 	if !TakesIn(a.r) {
 		return
 	}
 	for _, g := range a.r.Groups {
 		w := a.r.Waves[g.Wave]
 		past := w.Opened != nil && w.Phase != WaveRunning && w.Phase != WaveAwaitingWindow &&
-			!a.measuring(w, a.r.Plan.Waves[g.Wave])
+			!a.isMeasuringBaselines(w, a.r.Plan.Waves[g.Wave])
 		if !past || !slices.Contains([]string{GroupPending, GroupStaging, GroupStaged}, g.Phase) {
 			continue
 		}
-		if first := a.behind[g.Group]; first != "" && !Ended(a.r) {
-			a.set(g, g.Phase, behindReason(first))
+		if first := a.waitsFor[g.Group]; first != "" && !Ended(a.r) {
+			a.setGroupState(g, g.Phase, waitsForRolloutReason(first))
 			continue
 		}
 		a.addToRelease(g)
-		a.set(g, GroupRunning, nil)
+		a.setGroupState(g, GroupRunning, nil)
 	}
 }

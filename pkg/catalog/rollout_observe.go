@@ -19,53 +19,53 @@ import (
 // observeRollout applies what headquarters' root observed of a rollout. While the rollout runs, every
 // observation is accepted, even if only time has passed. After its end it is accepted if a group has since
 // reached its target, or if any rollout must settle.
-func (m *Machine) observeRollout(o *catalogv1.ObserveRollout) ([]Ref, *Refusal) {
+func (m *Machine) observeRollout(report *catalogv1.ObserveRollout) ([]Ref, *Refusal) {
 	if err := m.checkHeadquarters(); err != nil {
 		return nil, err
 	}
-	if err := validateObservation(o); err != nil {
+	if err := validateObservation(report); err != nil {
 		return nil, err
 	}
-	if m.rollout(o.Id) == nil {
-		return nil, refuse(ErrInvalid, "no rollout %s is known", quote(o.Id))
+	if m.rollout(report.Id) == nil {
+		return nil, refuse(ErrInvalid, "no rollout %s is known", quote(report.Id))
 	}
-	e := m.edit(RolloutPublisher(o.Id))
-	settled := e.settleOld()
-	r := e.rollout(o.Id)
-	ended := Ended(r)
-	before := groupStatesOf(r)
-	e.rules.takeIn(e, r, o.Joined)
-	saw := observed{
-		groups:   map[string]*catalogv1.ObservedGroup{},
-		seen:     min(o.Seen, r.Version),
-		window:   o.WindowOpen,
-		wave:     r.Wave,
-		byLeader: true,
+	e := m.newEdit(RolloutPublisher(report.Id))
+	settledAny := e.settleOld()
+	rollout := e.mutableRollout(report.Id)
+	hadEnded := Ended(rollout)
+	statesBefore := groupStatesOf(rollout)
+	e.rules.addJoinedGroups(e, rollout, report.Joined)
+	observed := observation{
+		observedGroups: map[string]*catalogv1.ObservedGroup{},
+		seenVersion:    min(report.Seen, rollout.Version),
+		isWindowOpen:   report.WindowOpen,
+		windowWave:     rollout.Wave,
+		isByLeader:     true,
 	}
-	for _, g := range o.Groups {
-		saw.groups[g.Group] = g
+	for _, g := range report.Groups {
+		observed.observedGroups[g.Group] = g
 	}
 	// Something else changed since the last observation: the time before it doesn't count.
-	fresh := r.Version != r.Observed
-	r.Version++
-	r.Observed = r.Version
-	if fresh {
-		o = proto.CloneOf(o)
-		o.Elapsed = nil
+	changedOtherwise := rollout.Version != rollout.Observed
+	rollout.Version++
+	rollout.Observed = rollout.Version
+	if changedOtherwise {
+		report = proto.CloneOf(report)
+		report.Elapsed = nil
 	}
-	if !ended {
-		e.addGroupTime(r, o.Elapsed.AsDuration())
-		if r.Phase != RolloutPaused {
-			e.addWaveTime(r, o)
-			addGroupSoaks(r, o.Elapsed.AsDuration(), saw.groups)
+	if !hadEnded {
+		e.addGroupTime(rollout, report.Elapsed.AsDuration())
+		if rollout.Phase != RolloutPaused {
+			e.addWaveTime(rollout, report)
+			addGroupSoaks(rollout, report.Elapsed.AsDuration(), observed.observedGroups)
 		}
 	}
 	// After a rollout has settled, its refs may have changed, so what groups show says nothing about it.
-	if !r.Settled || r.Phase == RolloutRolledBack {
-		e.advance(r, saw)
+	if !rollout.Settled || rollout.Phase == RolloutRolledBack {
+		e.advance(rollout, observed)
 	}
-	if ended && !settled && slices.Equal(before, groupStatesOf(r)) {
-		return nil, refuse(ErrUnchanged, "rollout %s ended as %s", r.Id, r.Phase)
+	if hadEnded && !settledAny && slices.Equal(statesBefore, groupStatesOf(rollout)) {
+		return nil, refuse(ErrUnchanged, "rollout %s ended as %s", rollout.Id, rollout.Phase)
 	}
 	return e.commit(Ref{}), nil
 }
@@ -84,18 +84,18 @@ func groupStatesOf(r *catalogv1.Rollout) []groupState {
 	return out
 }
 
-func validateObservation(o *catalogv1.ObserveRollout) *Refusal {
-	if len(o.GetGroups()) > maxPlanGroups {
-		return refuse(ErrInvalid, "%d groups observed, at most %d are in a plan", len(o.Groups), maxPlanGroups)
+func validateObservation(report *catalogv1.ObserveRollout) *Refusal {
+	if len(report.GetGroups()) > maxPlanGroups {
+		return refuse(ErrInvalid, "%d groups observed, at most %d are in a plan", len(report.Groups), maxPlanGroups)
 	}
 	states := []string{ObservedStaged, ObservedDelivered, ObservedPending, ObservedFailed, ObservedOffline,
 		ObservedFrozen}
-	for _, g := range o.GetGroups() {
+	for _, g := range report.GetGroups() {
 		if !slices.Contains(states, g.GetState()) {
 			return refuse(ErrInvalid, "group %s is observed as %s", quote(g.GetGroup()), quote(g.GetState()))
 		}
-		runs := g.GetRunning()
-		err := validateText(g.Reason, runs.GetState(), runs.GetCluster(), runs.GetDigest(), runs.GetReason(), runs.GetRepository())
+		health := g.GetRunning()
+		err := validateText(g.Reason, health.GetState(), health.GetCluster(), health.GetDigest(), health.GetReason(), health.GetRepository())
 		if err != nil {
 			return err
 		}
@@ -107,18 +107,18 @@ func validateObservation(o *catalogv1.ObserveRollout) *Refusal {
 			return err
 		}
 	}
-	if err := validateDuration("elapsed", o.GetElapsed(), 0, maxWait); err != nil {
+	if err := validateDuration("elapsed", report.GetElapsed(), 0, maxWait); err != nil {
 		return err
 	}
-	if err := validateDuration("a check", o.GetCheck().GetTook(), 0, maxWait); err != nil {
+	if err := validateDuration("a check", report.GetCheck().GetTook(), 0, maxWait); err != nil {
 		return err
 	}
-	if a := o.GetCheck().GetAnswer(); a != nil {
+	if a := report.GetCheck().GetAnswer(); a != nil {
 		if err := validateAnswers("a check", a); err != nil {
 			return err
 		}
 	}
-	return validateText(o.GetCheck().GetDetail())
+	return validateText(report.GetCheck().GetDetail())
 }
 
 // DeadlineCounts reports whether passing time counts for a group's deadline: from its release until it has
@@ -133,15 +133,15 @@ func deadlineCounts(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, blocker cat
 	if blocker == catalogv1.Obstacle_OBSTACLE_BUDGET || g.GetAwaited() {
 		return false
 	}
-	isCurrent := !Ended(r) && !isBack(r) && g.GetWave() == r.GetWave()
-	open := isCurrent && r.GetWaves()[g.GetWave()].GetPhase() == WaveRunning
+	isCurrent := !Ended(r) && !isRollingBack(r) && g.GetWave() == r.GetWave()
+	isWaveRunning := isCurrent && r.GetWaves()[g.GetWave()].GetPhase() == WaveRunning
 	switch g.GetPhase() {
 	case GroupRollingBack:
 		return r.GetPhase() == RolloutRollingBack
 	case GroupRunning:
-		return open || isCurrent && running.AwaitsHealth(r, g)
+		return isWaveRunning || isCurrent && running.AwaitsHealth(r, g)
 	case GroupStaging:
-		return open && r.GetPhase() != RolloutPaused
+		return isWaveRunning && r.GetPhase() != RolloutPaused
 	}
 	return false
 }
@@ -155,7 +155,7 @@ func (e *edit) addGroupTime(r *catalogv1.Rollout, elapsed time.Duration) {
 			g.Waited = addElapsed(g.Waited, elapsed)
 		}
 		if g.Phase == GroupSucceeded && running.AwaitsHealth(r, g) {
-			regainTime(g, elapsed)
+			refundDeadline(g, elapsed)
 		}
 	}
 }
@@ -175,7 +175,7 @@ func (e *edit) addWaveTime(r *catalogv1.Rollout, o *catalogv1.ObserveRollout) {
 		}
 	case WaveChecking:
 		for _, g := range w.Gates {
-			if check := gateIn(plan, g).GetCheck(); check != nil && g.Result == GateWaiting {
+			if check := gateOfWave(plan, g).GetCheck(); check != nil && g.Result == GateWaiting {
 				e.tryCheck(r, g, check, o, elapsed)
 			}
 		}
@@ -183,33 +183,33 @@ func (e *edit) addWaveTime(r *catalogv1.Rollout, o *catalogv1.ObserveRollout) {
 }
 
 // tryCheck records an attempt if it belongs to this gate, and fails the gate when it has waited for too long.
-func (e *edit) tryCheck(r *catalogv1.Rollout, g *catalogv1.RolloutGate, check *catalogv1.Check,
-	o *catalogv1.ObserveRollout, elapsed time.Duration) {
-	g.Waited = addElapsed(g.Waited, elapsed)
-	if c := o.Check; c != nil && c.Wave == r.Wave && c.After == g.After && c.Index == g.Index {
-		g.Attempts++
-		g.Detail, g.At, g.Took = c.Detail, e.now(), durationpb.New(c.Took.AsDuration())
+func (e *edit) tryCheck(r *catalogv1.Rollout, gate *catalogv1.RolloutGate, check *catalogv1.Check,
+	report *catalogv1.ObserveRollout, elapsed time.Duration) {
+	gate.Waited = addElapsed(gate.Waited, elapsed)
+	if c := report.Check; c != nil && c.Wave == r.Wave && c.After == gate.After && c.Index == gate.Index {
+		gate.Attempts++
+		gate.Detail, gate.At, gate.Took = c.Detail, e.now(), durationpb.New(c.Took.AsDuration())
 		switch {
-		case Conditional(e.rules.conditions(check)):
-			e.judge(r, g, check, c.Answer)
+		case Conditional(e.rules.conditionsOf(check)):
+			e.countAnswer(r, gate, check, c.Answer)
 		case c.Passed:
-			g.Result = GatePassed
-			e.step(r, fanout, catalogv1.RolloutStep_KIND_CHECKED, checkPassed(check, c.Detail))
+			gate.Result = GatePassed
+			e.addPlainStep(r, fanoutActor, catalogv1.RolloutStep_KIND_CHECKED, checkPassed(check, c.Detail))
 		}
-		if g.Result != GateWaiting {
+		if gate.Result != GateWaiting {
 			return
 		}
 	}
-	if g.Waited.AsDuration() >= check.Timeout.AsDuration() {
-		g.Result, g.At = GateFailed, e.now()
+	if gate.Waited.AsDuration() >= check.Timeout.AsDuration() {
+		gate.Result, gate.At = GateFailed, e.now()
 	}
 }
 
 // observeGroups applies the observations of the groups.
-func (a *walk) observeGroups() bool {
+func (a *advancer) observeGroups() bool {
 	moved := false
 	for _, g := range a.r.Groups {
-		if o := a.sight(g); o != nil {
+		if o := a.observationOf(g); o != nil {
 			moved = a.observeGroup(g, o) || moved
 		}
 	}
@@ -221,30 +221,30 @@ func (a *walk) observeGroups() bool {
 // something else was published since, the group's state says nothing about the rollout, and stands is false.
 func Stands(r *catalogv1.Rollout, g *catalogv1.RolloutGroup,
 	record func(Ref) *catalogv1.Record) (back, stands bool) {
-	return standing(r, g, record, func(it *catalogv1.RolloutItem) bool { return it.GetSupersededBy() != "" })
+	return standsIgnoring(r, g, record, func(it *catalogv1.RolloutItem) bool { return it.GetSupersededBy() != "" })
 }
 
-// standing is Stands, with a function that reports which items are covered. It ignores those.
-func standing(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, record func(Ref) *catalogv1.Record,
-	covered func(*catalogv1.RolloutItem) bool) (back, stands bool) {
-	if len(g.GetBefore()) != len(r.GetItems()) {
+// standsIgnoring is Stands, with a function that reports which items are covered. It ignores those.
+func standsIgnoring(rollout *catalogv1.Rollout, group *catalogv1.RolloutGroup, record func(Ref) *catalogv1.Record,
+	isCovered func(*catalogv1.RolloutItem) bool) (back, stands bool) {
+	if len(group.GetBefore()) != len(rollout.GetItems()) {
 		return false, false
 	}
-	for i, it := range r.GetItems() {
-		if covered(it) {
+	for i, it := range rollout.GetItems() {
+		if isCovered(it) {
 			continue
 		}
 		rec := record(itemRef(it))
 		if !stands {
 			back = !slices.ContainsFunc(rec.GetReleases(), func(rel *catalogv1.Release) bool {
-				return rel.GetRollout() == r.GetId() && slices.Contains(rel.GetGroups(), g.GetGroup())
+				return rel.GetRollout() == rollout.GetId() && slices.Contains(rel.GetGroups(), group.GetGroup())
 			})
 		}
 		want := it.GetTarget().GetDigest()
 		if back {
-			want = g.Before[i]
+			want = group.Before[i]
 		}
-		if rec == nil || ShownBy(rec, g.GetGroup()) != want {
+		if rec == nil || ShownBy(rec, group.GetGroup()) != want {
 			return back, false
 		}
 		stands = true
@@ -254,37 +254,39 @@ func standing(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, record func(Ref) 
 
 // noteReceipts records which sites now have what the rollout put there, or have returned to what they had
 // before.
-func (a *walk) noteReceipts(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) {
-	if len(o.GetSites()) == 0 {
+func (a *advancer) noteReceipts(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) {
+	if len(observed.GetSites()) == 0 {
 		return
 	}
-	back, stands := standing(a.r, g, a.record, a.m.covered)
+	back, stands := standsIgnoring(a.r, group, a.mutableRecord, a.machine.isCovered)
 	if !stands {
 		return
 	}
-	for _, site := range o.Sites {
-		i, found := slices.BinarySearchFunc(g.Receipts, site,
+	for _, site := range observed.Sites {
+		i, found := slices.BinarySearchFunc(group.Receipts, site,
 			func(x *catalogv1.RolloutReceipt, site string) int { return strings.Compare(x.Site, site) })
-		is := &catalogv1.RolloutReceipt{Site: site, At: a.now(), Back: back}
+		receipt := &catalogv1.RolloutReceipt{Site: site, At: a.now(), Back: back}
 		switch {
-		case found && g.Receipts[i].Back == back:
+		case found && group.Receipts[i].Back == back:
 		case found:
 			if back {
-				is.Got = a.rules.gotAt(g.Receipts[i])
+				receipt.Got = a.rules.receivedAt(group.Receipts[i])
 			}
-			g.Receipts[i] = is
-		case len(g.Receipts) < maxReceipts:
-			g.Receipts = slices.Insert(g.Receipts, i, is)
+			group.Receipts[i] = receipt
+		case len(group.Receipts) < maxReceipts:
+			group.Receipts = slices.Insert(group.Receipts, i, receipt)
 		}
 	}
 }
 
-// gotAt returns when a site got the release. The receipt of its return keeps that time.
-func (current) gotAt(x *catalogv1.RolloutReceipt) *timestamppb.Timestamp { return x.At }
+// receivedAt returns when a site got the release. The receipt of its return keeps that time.
+func (currentRules) receivedAt(receipt *catalogv1.RolloutReceipt) *timestamppb.Timestamp {
+	return receipt.At
+}
 
-// lateReturn handles a group that catches up when its refs have changed again. After a rollback it counts as
+// noteLateReturn handles a group that catches up when its refs have changed again. After a rollback it counts as
 // rolled back, because it no longer shows the release.
-func (current) lateReturn(a *walk, g *catalogv1.RolloutGroup) bool {
+func (currentRules) noteLateReturn(a *advancer, g *catalogv1.RolloutGroup) bool {
 	if a.r.Phase != RolloutRolledBack {
 		return false
 	}
@@ -292,133 +294,133 @@ func (current) lateReturn(a *walk, g *catalogv1.RolloutGroup) bool {
 }
 
 // noteReturn records that a rollback has nothing left to do in a group.
-func (a *walk) noteReturn(g *catalogv1.RolloutGroup) bool {
+func (a *advancer) noteReturn(g *catalogv1.RolloutGroup) bool {
 	text := storedtext.New("back-without-release", "back: %s: no longer shows the release", g.Group)
-	if _, stands := standing(a.r, g, a.record, a.m.covered); !stands && a.m.level >= feature.LeftBehindGroups {
+	if _, stands := standsIgnoring(a.r, g, a.mutableRecord, a.machine.isCovered); !stands && a.machine.level >= feature.LeftBehindGroups {
 		text = storedtext.New("back-later-change", "back: %s: has followed a later change", g.Group) // perhaps of the same images
 	}
-	a.step(a.r, fanout, catalogv1.RolloutStep_KIND_BACK, text)
-	return a.set(g, GroupRolledBack, nil)
+	a.addPlainStep(a.r, fanoutActor, catalogv1.RolloutStep_KIND_BACK, text)
+	return a.setGroupState(g, GroupRolledBack, nil)
 }
 
 // observeGroup applies the observation of one group. Repeating it has no further effect.
-func (a *walk) observeGroup(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
-	if g.Attempts > 0 {
-		a.noteReceipts(g, o)
-		noteContact(g, o.Contact)
-		g.Running = proto.CloneOf(o.Running)
+func (a *advancer) observeGroup(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) bool {
+	if group.Attempts > 0 {
+		a.noteReceipts(group, observed)
+		noteContact(group, observed.Contact)
+		group.Running = proto.CloneOf(observed.Running)
 	}
-	if a.observeSoak(g, o) {
+	if a.observeSoak(group, observed) {
 		return true
 	}
-	if a.failsLate(g, o) {
-		a.failGroup(g, storedtext.Of(o))
+	if a.failsLate(group, observed) {
+		a.failGroup(group, storedtext.Of(observed))
 		return true
 	}
-	if a.canaryReturned(g) {
-		return a.setObserved(g, GroupRunning, o)
+	if a.hasCanaryReturned(group) {
+		return a.setObservedState(group, GroupRunning, observed)
 	}
-	switch g.Phase {
+	switch group.Phase {
 	case GroupPending, GroupStaging, GroupStaged:
-		return a.observeUnreleased(g, o)
+		return a.observeUnreleased(group, observed)
 	case GroupRunning:
-		return a.observeReleased(g, o)
+		return a.observeReleased(group, observed)
 	case GroupRollingBack:
-		switch o.State {
+		switch observed.State {
 		case ObservedDelivered:
-			return a.set(g, GroupRolledBack, nil)
+			return a.setGroupState(group, GroupRolledBack, nil)
 		case ObservedFailed:
-			return a.set(g, GroupFailed, storedtext.Of(o))
+			return a.setGroupState(group, GroupFailed, storedtext.Of(observed))
 		case ObservedOffline, ObservedFrozen:
-			return a.setObserved(g, GroupOffline, o)
+			return a.setObservedState(group, GroupOffline, observed)
 		}
-		a.setObserved(g, g.Phase, o)
+		a.setObservedState(group, group.Phase, observed)
 	case GroupOffline, GroupFailed:
 		// The group is back, or has succeeded after all.
-		if o.State != ObservedDelivered || g.Attempts == 0 {
+		if observed.State != ObservedDelivered || group.Attempts == 0 {
 			return false
 		}
-		back, stands := standing(a.r, g, a.record, a.m.covered)
+		back, stands := standsIgnoring(a.r, group, a.mutableRecord, a.machine.isCovered)
 		switch {
 		case !stands:
-			return a.rules.lateReturn(a, g)
+			return a.rules.noteLateReturn(a, group)
 		case back:
-			a.step(a.r, fanout, catalogv1.RolloutStep_KIND_BACK,
-				storedtext.New("back-as-before", "back: %s: shows again what it did", g.Group))
-			return a.set(g, GroupRolledBack, nil)
-		case a.staysFailed(g, o):
+			a.addPlainStep(a.r, fanoutActor, catalogv1.RolloutStep_KIND_BACK,
+				storedtext.New("back-as-before", "back: %s: shows again what it did", group.Group))
+			return a.setGroupState(group, GroupRolledBack, nil)
+		case a.staysFailed(group, observed):
 			return false
 		}
-		a.step(a.r, fanout, catalogv1.RolloutStep_KIND_BACK, storedtext.New("back-with-release", "back: %s: shows the release", g.Group))
-		return a.set(g, GroupSucceeded, nil)
+		a.addPlainStep(a.r, fanoutActor, catalogv1.RolloutStep_KIND_BACK, storedtext.New("back-with-release", "back: %s: shows the release", group.Group))
+		return a.setGroupState(group, GroupSucceeded, nil)
 	case GroupSkipped:
-		if a.m.level >= feature.LeftBehindGroups && o.State == ObservedDelivered && LeftBehind(a.r, g) {
-			return a.noteReturn(g)
+		if a.machine.level >= feature.LeftBehindGroups && observed.State == ObservedDelivered && LeftBehind(a.r, group) {
+			return a.noteReturn(group)
 		}
 	case GroupSucceeded:
-		if a.isOpen(g) {
-			return a.observeSucceeded(g, o)
+		if a.isInOpenWave(group) {
+			return a.observeSucceeded(group, observed)
 		}
 	}
 	return false
 }
 
-// isOpen reports whether a group's wave is the open one of a rollout that moves forward.
-func (a *walk) isOpen(g *catalogv1.RolloutGroup) bool {
-	return g.Wave == a.r.Wave && !Ended(a.r) && !isBack(a.r) && a.r.Waves[g.Wave].Opened != nil
+// isInOpenWave reports whether a group's wave is the open one of a rollout that moves forward.
+func (a *advancer) isInOpenWave(g *catalogv1.RolloutGroup) bool {
+	return g.Wave == a.r.Wave && !Ended(a.r) && !isRollingBack(a.r) && a.r.Waves[g.Wave].Opened != nil
 }
 
 // observeUnreleased handles a group that is not released.
-func (a *walk) observeUnreleased(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
-	waits := GroupPending
-	open := a.isOpen(g)
-	if open {
-		waits = GroupStaging
+func (a *advancer) observeUnreleased(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) bool {
+	waitingPhase := GroupPending
+	isWaveOpen := a.isInOpenWave(group)
+	if isWaveOpen {
+		waitingPhase = GroupStaging
 	}
-	switch o.State {
+	switch observed.State {
 	case ObservedStaged, ObservedDelivered:
-		if o.NothingToStage && a.m.level >= feature.NothingToStage {
-			g.NothingToStage = true
+		if observed.NothingToStage && a.machine.level >= feature.NothingToStage {
+			group.NothingToStage = true
 		}
-		return a.set(g, GroupStaged, nil)
+		return a.setGroupState(group, GroupStaged, nil)
 	case ObservedFailed:
-		if open && a.r.Phase != RolloutPaused {
-			a.failGroup(g, storedtext.Of(o))
+		if isWaveOpen && a.r.Phase != RolloutPaused {
+			a.failGroup(group, storedtext.Of(observed))
 			return true
 		}
 	case ObservedOffline, ObservedFrozen:
-		if open && a.r.Phase != RolloutPaused && a.r.Plan.Waves[g.Wave].OnOffline == OnOfflineFail {
-			a.failGroup(g, observedReason(o))
+		if isWaveOpen && a.r.Phase != RolloutPaused && a.r.Plan.Waves[group.Wave].OnOffline == OnOfflineFail {
+			a.failGroup(group, observedReason(observed))
 			return true
 		}
 	}
-	return a.setObserved(g, waits, o)
+	return a.setObservedState(group, waitingPhase, observed)
 }
 
 // observeReleased handles a group that should have the release.
-func (a *walk) observeReleased(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
-	if o.State == ObservedPending && a.staysSucceeded(g) {
-		a.succeedGroup(g)
+func (a *advancer) observeReleased(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) bool {
+	if observed.State == ObservedPending && a.staysSucceeded(group) {
+		a.succeedGroup(group)
 		return true
 	}
-	switch o.State {
+	switch observed.State {
 	case ObservedDelivered:
-		a.succeedGroup(g)
+		a.succeedGroup(group)
 		return true
 	case ObservedFailed:
-		a.failGroup(g, storedtext.Of(o))
+		a.failGroup(group, storedtext.Of(observed))
 		return true
 	case ObservedOffline, ObservedFrozen:
-		switch a.r.Plan.Waves[g.Wave].OnOffline {
+		switch a.r.Plan.Waves[group.Wave].OnOffline {
 		case OnOfflineSkip:
-			a.warn(a.r, storedtext.New("waited-no-more", "%s: waited for no more: %s", g.Group, observedReason(o)))
-			return a.setObserved(g, GroupOffline, o)
+			a.warn(a.r, storedtext.New("waited-no-more", "%s: waited for no more: %s", group.Group, observedReason(observed)))
+			return a.setObservedState(group, GroupOffline, observed)
 		case OnOfflineFail:
-			a.failGroup(g, observedReason(o))
+			a.failGroup(group, observedReason(observed))
 			return true
 		}
 	}
-	return a.setObserved(g, GroupRunning, o)
+	return a.setObservedState(group, GroupRunning, observed)
 }
 
 // observedReason describes why a group makes no progress.

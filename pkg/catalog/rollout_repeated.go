@@ -20,7 +20,7 @@ func repeats(r, earlier *catalogv1.Rollout) bool {
 		return false
 	}
 	return slices.ContainsFunc(earlier.Groups, func(g *catalogv1.RolloutGroup) bool { return g.Phase != GroupSucceeded }) ||
-		!slices.ContainsFunc(r.Items, func(it *catalogv1.RolloutItem) bool { return changes(r, it.Target.GetDigest()) })
+		!slices.ContainsFunc(r.Items, func(it *catalogv1.RolloutItem) bool { return introducesUncovered(r, it.Target.GetDigest()) })
 }
 
 // hasImage reports whether one of the items has the ref and the image of another.
@@ -30,12 +30,12 @@ func hasImage(items []*catalogv1.RolloutItem, it *catalogv1.RolloutItem) bool {
 	})
 }
 
-// repeated returns the earlier rollouts of the same release that go back together with a rollout. They are ended
+// repeatedBy returns the earlier rollouts of the same release that go back together with a rollout. They are ended
 // and unsettled. Each of their refs is covered by a rollout of the release, or by one with the same image.
-func (s *state) repeated(r *catalogv1.Rollout) (out []*catalogv1.Rollout) {
+func (s *state) repeatedBy(r *catalogv1.Rollout) (out []*catalogv1.Rollout) {
 	release := map[string]bool{r.Id: true}
 	inRelease := func(it *catalogv1.RolloutItem) bool { return release[s.coveredBy(it)] }
-	elsewhere := func(it *catalogv1.RolloutItem) bool { return !inRelease(it) && !s.coveredBySame(it) }
+	elsewhere := func(it *catalogv1.RolloutItem) bool { return !inRelease(it) && !s.isCoveredBySameImage(it) }
 	for found := true; found; {
 		found = false
 		s.rollouts.Scan(func(x *catalogv1.Rollout) bool {
@@ -51,8 +51,8 @@ func (s *state) repeated(r *catalogv1.Rollout) (out []*catalogv1.Rollout) {
 	return out
 }
 
-// coveredBySame reports whether the rollout that covers an item has the same image.
-func (s *state) coveredBySame(it *catalogv1.RolloutItem) bool {
+// isCoveredBySameImage reports whether the rollout that covers an item has the same image.
+func (s *state) isCoveredBySameImage(it *catalogv1.RolloutItem) bool {
 	return hasImage(s.rollout(it.SupersededBy).GetItems(), it)
 }
 

@@ -21,8 +21,8 @@ import (
 //
 // Any other wave knows only whether its groups answer. Its soak stops while none of those that have the release does.
 
-// refuseAwait refuses a plan that awaits health while older members would ignore that.
-func (m *Machine) refuseAwait(p *catalogv1.Plan) *Refusal {
+// refuseAwaitHealthy refuses a plan that awaits health while older members would ignore that.
+func (m *Machine) refuseAwaitHealthy(p *catalogv1.Plan) *Refusal {
 	if m.level < feature.Clusters && slices.ContainsFunc(p.GetWaves(), (*catalogv1.Wave).GetAwaitHealthy) {
 		return refuse(ErrInvalid, "await: healthy needs feature level %d: upgrade all agents of headquarters", feature.Clusters)
 	}
@@ -30,30 +30,30 @@ func (m *Machine) refuseAwait(p *catalogv1.Plan) *Refusal {
 }
 
 // failsLate reports whether a group that no wave waits for any more has failed all the same.
-func (a *walk) failsLate(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
+func (a *advancer) failsLate(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
 	isFailing := o.State == ObservedFailed && o.GetRunning().GetState() == running.Failing
 	isDone := g.Phase == GroupSucceeded || g.Phase == GroupOffline
-	return isFailing && isDone && running.AwaitsHealth(a.r, g) && !Ended(a.r) && !isBack(a.r)
+	return isFailing && isDone && running.AwaitsHealth(a.r, g) && !Ended(a.r) && !isRollingBack(a.r)
 }
 
 // staysFailed reports whether a failed group does not count as succeeded although its tags have moved.
-func (a *walk) staysFailed(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
+func (a *advancer) staysFailed(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
 	isSilent := o.Contact != catalogv1.Contact_CONTACT_UNSPECIFIED
 	return g.Phase == GroupFailed && (isSilent || running.AwaitsHealth(a.r, g))
 }
 
-// succeedGroup lets a running group succeed. A moment of health does not restart its deadline: see regainTime.
-func (a *walk) succeedGroup(g *catalogv1.RolloutGroup) {
+// succeedGroup lets a running group succeed. A moment of health does not restart its deadline: see refundDeadline.
+func (a *advancer) succeedGroup(g *catalogv1.RolloutGroup) {
 	waited := g.Waited
-	a.set(g, GroupSucceeded, nil)
+	a.setGroupState(g, GroupSucceeded, nil)
 	if running.AwaitsHealth(a.r, g) {
 		g.Waited = waited
 	}
 }
 
-// regainTime gives a group as much of its deadline back as it has been healthy. So a release that is mostly unhealthy misses
+// refundDeadline gives a group as much of its deadline back as it has been healthy. So a release that is mostly unhealthy misses
 // the deadline, but the scale-ups and evictions during a long soak do not add up to a failure.
-func regainTime(g *catalogv1.RolloutGroup, healthyFor time.Duration) {
+func refundDeadline(g *catalogv1.RolloutGroup, healthyFor time.Duration) {
 	waited := g.Waited.AsDuration() - healthyFor
 	g.Waited = nil
 	if waited > 0 {
@@ -62,7 +62,7 @@ func regainTime(g *catalogv1.RolloutGroup, healthyFor time.Duration) {
 }
 
 // observeSucceeded handles a group of the open wave that has succeeded.
-func (a *walk) observeSucceeded(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
+func (a *advancer) observeSucceeded(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
 	notHealthy := o.State != ObservedDelivered && o.Running != nil && !running.IsDone(o.Running.State)
 	lostInSoak := g.Obstacle == catalogv1.Obstacle_OBSTACLE_SILENCE && a.r.Phase == RolloutSoaking
 	switch {
@@ -70,7 +70,7 @@ func (a *walk) observeSucceeded(g *catalogv1.RolloutGroup, o *catalogv1.Observed
 		a.failGroup(g, storedtext.Of(o))
 	case notHealthy && running.AwaitsHealth(a.r, g) && !a.staysSucceeded(g):
 		waited := g.Waited
-		a.setObserved(g, GroupRunning, o)
+		a.setObservedState(g, GroupRunning, o)
 		g.Waited = waited
 	case lostInSoak && a.r.Plan.Waves[g.Wave].OnOffline == OnOfflineFail:
 		a.failGroup(g, storedtext.New("soak-unreachable", "unreachable during the soak"))
@@ -97,20 +97,20 @@ func isTesting(g *catalogv1.RolloutGroup) bool {
 }
 
 // watchSoak marks the groups without which the open wave can't soak. It reports whether a group has missed its deadline.
-func (a *walk) watchSoak(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
+func (a *advancer) watchSoak(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 	switch {
 	case plan.AwaitHealthy:
 		a.awaitCanaries()
 		a.takeShortestSoak(w)
 		return a.failOverdue()
-	case plan.SoakNeedsContact && w.Phase == WaveSoaking && a.m.level >= feature.Clusters:
-		a.await(a.silentTesters())
+	case plan.SoakNeedsContact && w.Phase == WaveSoaking && a.machine.level >= feature.Clusters:
+		a.markAwaited(a.silentTesters())
 	}
 	return false
 }
 
 // silentTesters returns the groups of the open wave that test the release, or nil if one of them answers.
-func (a *walk) silentTesters() (silent []*catalogv1.RolloutGroup) {
+func (a *advancer) silentTesters() (silent []*catalogv1.RolloutGroup) {
 	for g := range a.groupsOf(a.r.Wave) {
 		if !isTesting(g) || !canTest(a.r, g, g.Wave) {
 			continue
@@ -124,13 +124,13 @@ func (a *walk) silentTesters() (silent []*catalogv1.RolloutGroup) {
 }
 
 // failEarlierWave applies onFailure of a finished wave in which too many groups have failed since.
-func (a *walk) failEarlierWave() bool {
+func (a *advancer) failEarlierWave() bool {
 	for i, plan := range a.r.Plan.Waves[:a.r.Wave] {
 		if !plan.AwaitHealthy {
 			continue
 		}
-		if reason, over := a.failures(uint32(i)); over {
-			return a.fail(uint32(i), plan.OnFailure, reason)
+		if reason, over := a.tooManyFailures(uint32(i)); over {
+			return a.failWave(uint32(i), plan.OnFailure, reason)
 		}
 	}
 	return false

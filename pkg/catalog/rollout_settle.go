@@ -14,8 +14,8 @@ import (
 // the settings have another time: see Snapshot.HoldTime.
 const SettleAfter = DefaultHoldTime
 
-// maxUnder is how many layers below a new one can still be rolled back.
-const maxUnder = 2
+// maxUnsettledBelow is how many layers below a new one can still be rolled back.
+const maxUnsettledBelow = 2
 
 // SettleDue reports whether a rollout ended so long before a time that it can no longer be rolled back. See also
 // Snapshot.SettleDue.
@@ -46,8 +46,8 @@ func (s *state) settleDue(r *catalogv1.Rollout, now time.Time) bool {
 // settleOld settles the rollouts that ended long ago, and reports whether there were any.
 func (e *edit) settleOld() bool {
 	var due []string
-	e.m.rollouts.Scan(func(r *catalogv1.Rollout) bool {
-		if !e.m.timeDoubted && e.m.settleDue(r, e.m.clock) {
+	e.machine.rollouts.Scan(func(r *catalogv1.Rollout) bool {
+		if !e.machine.timeDoubted && e.machine.settleDue(r, e.machine.clock) {
 			due = append(due, r.Id)
 		}
 		return true
@@ -76,15 +76,15 @@ func (e *edit) settleBelow(rec *catalogv1.Record, top *catalogv1.Rollout) {
 		}
 		ref := RefOf(rec)
 		room := len(rec.Releases) <= maxReleases/2 && countReferrers(rec) <= maxReferrers/2
-		recent := countRollouts(layers[i+1:]) < maxUnder
+		recent := countRollouts(layers[i+1:]) < maxUnsettledBelow
 		sameImage := sameTarget(l.Target, itemOf(top, ref).GetTarget()) // top brings it to more groups
 		switch {
 		case r.SupersededBy == top.Id: // top has just ended it, and its other refs are halfway
 		case !room:
 			e.settle(r.Id)
-		case apart(r, top), e.isBeingRepeated(r, top), recent && e.belowUnsettled(r, ref, top):
+		case haveNoCommonGroup(r, top), e.isBeingRepeated(r, top), recent && e.isBelowUnsettled(r, ref, top):
 		case !r.Settled && Ended(r) && r.Phase != RolloutRolledBack && (sameImage || recent && e.allEnded(layers)):
-			if it := itemOf(e.rollout(r.Id), ref); it != nil && !e.m.covered(it) {
+			if it := itemOf(e.mutableRollout(r.Id), ref); it != nil && !e.machine.isCovered(it) {
 				e.cover(it, top.Id)
 			}
 		default:
@@ -93,14 +93,14 @@ func (e *edit) settleBelow(rec *catalogv1.Record, top *catalogv1.Rollout) {
 	}
 }
 
-// apart reports whether two rollouts have no group in common.
-func apart(a, b *catalogv1.Rollout) bool {
+// haveNoCommonGroup reports whether two rollouts have no group in common.
+func haveNoCommonGroup(a, b *catalogv1.Rollout) bool {
 	return !a.GetPlan().GetAllGroups() && !b.GetPlan().GetAllGroups() &&
 		!slices.ContainsFunc(a.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return hasGroup(b, g.Group) })
 }
 
-// belowUnsettled reports whether an ended rollout's ref is covered by an unsettled rollout other than top.
-func (e *edit) belowUnsettled(r *catalogv1.Rollout, ref Ref, top *catalogv1.Rollout) bool {
+// isBelowUnsettled reports whether an ended rollout's ref is covered by an unsettled rollout other than top.
+func (e *edit) isBelowUnsettled(r *catalogv1.Rollout, ref Ref, top *catalogv1.Rollout) bool {
 	by := e.readRollout(itemOf(r, ref).GetSupersededBy())
 	return Ended(r) && by != nil && by.Id != top.Id && !by.Settled
 }
@@ -121,7 +121,7 @@ func (e *edit) limitEnded() {
 			ended = append(ended, r)
 		}
 	}
-	e.m.rollouts.Scan(func(r *catalogv1.Rollout) bool {
+	e.machine.rollouts.Scan(func(r *catalogv1.Rollout) bool {
 		if _, touched := e.rollouts[r.Id]; !touched {
 			note(r)
 		}
@@ -141,10 +141,10 @@ func (e *edit) limitEnded() {
 }
 
 // dropEnded drops the oldest of some ended rollouts only if there are far too many. Usually the root archives it.
-func (current) dropEnded(e *edit, r *catalogv1.Rollout, ended int) {
+func (currentRules) dropEnded(e *edit, r *catalogv1.Rollout, ended int) {
 	if ended > 2*maxEnded {
-		e.m.keepUndone(r)
-		e.drop(r)
+		e.machine.rememberUndone(r)
+		e.dropRollout(r)
 	}
 }
 
@@ -153,17 +153,17 @@ func (e *edit) settle(id string) {
 	if r := e.readRollout(id); r == nil || r.Settled || !Ended(r) {
 		return
 	}
-	r := e.revise(id)
+	r := e.reviseRollout(id)
 	r.Settled = true
 	for _, it := range r.Items {
-		if rec := e.record(itemRef(it)); rec != nil {
+		if rec := e.mutableRecord(itemRef(it)); rec != nil {
 			e.fold(rec, r)
 		}
 	}
 }
 
-// forAllGroups reports whether a rollout is also meant for the groups that join later.
-func (current) forAllGroups(s *state, r *catalogv1.Rollout) bool {
+// isForAllGroups reports whether a rollout is also meant for the groups that join later.
+func (currentRules) isForAllGroups(s *state, r *catalogv1.Rollout) bool {
 	return r.GetPlan().GetAllGroups() && s.withholds(r.Plan, r.Items) == nil
 }
 
@@ -179,15 +179,15 @@ func (e *edit) fold(rec *catalogv1.Record, r *catalogv1.Rollout) {
 	// before stale are older than the base.
 	free, stale := 0, 0
 	for j, l := range rec.Releases[:i] {
-		if e.rules.unsettled(e, l) {
+		if e.rules.isUnsettled(e, l) {
 			free = j + 1
-			if e.m.replaced(itemOf(e.readRollout(l.Rollout), ref)) {
+			if e.machine.isReplaced(itemOf(e.readRollout(l.Rollout), ref)) {
 				stale = free
 			}
 		}
 	}
 	complete := len(own.Groups) == len(r.Groups)
-	toBase := r.Phase == RolloutSucceeded && e.rules.forAllGroups(&e.m.state, r) && !e.m.replaced(itemOf(r, ref)) &&
+	toBase := r.Phase == RolloutSucceeded && e.rules.isForAllGroups(&e.machine.state, r) && !e.machine.isReplaced(itemOf(r, ref)) &&
 		(complete || e.rules.canLeaveOut(rec, own))
 
 	for j, l := range rec.Releases[:i] { // a layer no longer names the groups from which it is hidden for good
@@ -201,7 +201,7 @@ func (e *edit) fold(rec *catalogv1.Record, r *catalogv1.Rollout) {
 		e.markReplaced(ref, rec.Releases[:free], r.Id)
 		if complete {
 			own.Groups = nil
-		} else if left := e.leftOut(rec, r, i, stale); len(left.Groups) > 0 {
+		} else if left := e.layerForLeftOut(rec, r, i, stale); len(left.Groups) > 0 {
 			rec.Releases = slices.Insert(rec.Releases, stale, left)
 			free++
 			i++
@@ -216,18 +216,18 @@ func (e *edit) fold(rec *catalogv1.Record, r *catalogv1.Rollout) {
 			l.Groups = nil
 		}
 	}
-	e.tidy(rec)
+	e.removeUselessLayers(rec)
 	e.updateBefore(rec)
 }
 
 // canLeaveOut reports whether a record has room to make a layer the base although some groups must keep the old one.
-func (current) canLeaveOut(rec *catalogv1.Record, l *layer) bool {
+func (currentRules) canLeaveOut(rec *catalogv1.Record, l *layer) bool {
 	return len(rec.Releases)+2 <= maxReleases && countReferrers(rec)+len(l.Referrers) <= maxReferrers
 }
 
-// leftOut returns a layer with the old base, for the groups that the rollout of layer i left out. It omits groups
+// layerForLeftOut returns a layer with the old base, for the groups that the rollout of layer i left out. It omits groups
 // that have a layer which stays.
-func (e *edit) leftOut(rec *catalogv1.Record, r *catalogv1.Rollout, i, stale int) *layer {
+func (e *edit) layerForLeftOut(rec *catalogv1.Record, r *catalogv1.Rollout, i, stale int) *layer {
 	left := &layer{Rollout: r.Id, Traceparent: rec.Traceparent}
 	if !rec.Deleted {
 		left.Target = rec.Target
@@ -235,7 +235,7 @@ func (e *edit) leftOut(rec *catalogv1.Record, r *catalogv1.Rollout, i, stale int
 	}
 	stay := slices.Clone(rec.Releases[:stale])
 	for _, l := range rec.Releases[stale : i+1] {
-		if !e.rules.unsettled(e, l) { // otherwise its groups may return to the old base
+		if !e.rules.isUnsettled(e, l) { // otherwise its groups may return to the old base
 			stay = append(stay, l)
 		}
 	}
@@ -262,9 +262,9 @@ func rebase(rec *catalogv1.Record, l *layer) {
 	}
 }
 
-// tidy removes the layers that have no effect and never will: those that name no group, and those that have the
+// removeUselessLayers removes the layers that have no effect and never will: those that name no group, and those that have the
 // image of the base and hide no other layer.
-func (e *edit) tidy(rec *catalogv1.Record) {
+func (e *edit) removeUselessLayers(rec *catalogv1.Record) {
 	for i := 0; i < len(rec.Releases); {
 		l := rec.Releases[i]
 		switch r := e.readRollout(l.Rollout); {
@@ -274,7 +274,7 @@ func (e *edit) tidy(rec *catalogv1.Record) {
 			rec.Releases = slices.Delete(rec.Releases, i, i+1)
 		case e.marksRelease(rec, l):
 			i++
-		case l.Target.GetDigest() == TagDigest(rec) && !e.rules.isNewest(rec, i) && !e.mayHide(rec, i):
+		case l.Target.GetDigest() == TagDigest(rec) && !e.rules.isTopOfSeveral(rec, i) && !e.mayHide(rec, i):
 			rec.Referrers = uniteDescriptors(rec.Referrers, l.Referrers)
 			rec.Releases = slices.Delete(rec.Releases, i, i+1)
 		default:
@@ -283,14 +283,16 @@ func (e *edit) tidy(rec *catalogv1.Record) {
 	}
 }
 
-// isNewest reports whether layer i is the top one of several. Agents report the top layer as the newest release,
+// isTopOfSeveral reports whether layer i is the top one of several. Agents report the top layer as the newest release,
 // so it stays while older ones do.
-func (current) isNewest(rec *catalogv1.Record, i int) bool { return i > 0 && i == len(rec.Releases)-1 }
+func (currentRules) isTopOfSeveral(rec *catalogv1.Record, i int) bool {
+	return i > 0 && i == len(rec.Releases)-1
+}
 
 // mayHide reports whether layer i hides a lower layer from some group, or can do so later.
 func (e *edit) mayHide(rec *catalogv1.Record, i int) bool {
 	return slices.ContainsFunc(rec.Releases[:i], func(l *layer) bool {
 		return overlaps(l.Groups, rec.Releases[i].Groups) ||
-			e.rules.unsettled(e, l) && !e.m.replaced(itemOf(e.readRollout(l.Rollout), RefOf(rec)))
+			e.rules.isUnsettled(e, l) && !e.machine.isReplaced(itemOf(e.readRollout(l.Rollout), RefOf(rec)))
 	})
 }

@@ -20,30 +20,30 @@ import (
 func (s *Snapshot) Shared(r *catalogv1.Rollout) map[string]string {
 	out := map[string]string{}
 	if Ended(r) && !r.GetSettled() {
-		for i, users := range s.groupRules().users(&s.state, r, s.repeated(r)) {
+		for i, users := range s.groupRules().imageUsers(&s.state, r, s.repeatedBy(r)) {
 			out[itemRef(r.Items[i]).String()] = users[len(users)-1].Id
 		}
 	}
 	return out
 }
 
-// users returns the later rollouts that found an image of a release in place, by the index of r's item and oldest
+// imageUsers returns the later rollouts that found an image of a release in place, by the index of r's item and oldest
 // first. The release is r and the rollouts that it repeated. If all of its images have users and these changed
 // nothing at all, they are only other names of the same release, and do not count.
-func (current) users(s *state, r *catalogv1.Rollout, repeated []*catalogv1.Rollout) map[int][]*catalogv1.Rollout {
-	since := r.GetStarted().AsTime()
-	for _, x := range repeated {
-		if at := x.Started.AsTime(); at.Before(since) {
+func (currentRules) imageUsers(s *state, rollout *catalogv1.Rollout, repeated []*catalogv1.Rollout) map[int][]*catalogv1.Rollout {
+	since := rollout.GetStarted().AsTime()
+	for _, other := range repeated {
+		if at := other.Started.AsTime(); at.Before(since) {
 			since = at
 		}
 	}
 	out := map[int][]*catalogv1.Rollout{}
-	aliases := true
-	for i, it := range r.GetItems() {
-		s.rollouts.Scan(func(x *catalogv1.Rollout) bool {
-			if x.Id != r.Id && !x.Started.AsTime().Before(since) && uses(x, r, it) {
-				out[i] = append(out[i], x)
-				aliases = aliases && len(x.Items) == 0
+	onlyAliases := true
+	for i, it := range rollout.GetItems() {
+		s.rollouts.Scan(func(other *catalogv1.Rollout) bool {
+			if other.Id != rollout.Id && !other.Started.AsTime().Before(since) && usesImage(other, rollout, it) {
+				out[i] = append(out[i], other)
+				onlyAliases = onlyAliases && len(other.Items) == 0
 			}
 			return true
 		})
@@ -51,115 +51,115 @@ func (current) users(s *state, r *catalogv1.Rollout, repeated []*catalogv1.Rollo
 			return a.Started.AsTime().Compare(b.Started.AsTime())
 		})
 	}
-	if aliases && len(out) == len(r.GetItems()) {
+	if onlyAliases && len(out) == len(rollout.GetItems()) {
 		return nil
 	}
 	return out
 }
 
-// uses reports whether rollout x needs an image that r brought.
-func uses(x, r *catalogv1.Rollout, it *catalogv1.RolloutItem) bool {
+// usesImage reports whether rollout x needs an image that r brought.
+func usesImage(user, r *catalogv1.Rollout, it *catalogv1.RolloutItem) bool {
 	switch {
-	case !hasImage(x.Unchanged, it), UndoneOf(x) != nil:
+	case !hasImage(user.Unchanged, it), UndoneOf(user) != nil:
 		return false
-	case len(x.Items) == 0: // with the same name, only the release file changed
-		return x.GetRelease().GetName() != r.GetRelease().GetName()
+	case len(user.Items) == 0: // with the same name, only the release file changed
+		return user.GetRelease().GetName() != r.GetRelease().GetName()
 	}
-	return !releasedNothing(x)
+	return !releasedNothing(user)
 }
 
-// share gives layers to the users of a release's images, before the release is rolled back.
-func (e *edit) share(r *catalogv1.Rollout, repeated []*catalogv1.Rollout) {
-	users := e.m.groupRules().users(&e.m.state, r, repeated)
+// shareImages gives layers to the users of a release's images, before the release is rolled back.
+func (e *edit) shareImages(rollout *catalogv1.Rollout, repeated []*catalogv1.Rollout) {
+	users := e.machine.groupRules().imageUsers(&e.machine.state, rollout, repeated)
 	for _, i := range slices.Sorted(maps.Keys(users)) {
-		it := r.Items[i]
-		own := e.layerOf(r, it)
+		item := rollout.Items[i]
+		own := e.layerOf(rollout, item)
 		if own == nil {
 			continue
 		}
-		reach := own.Groups
+		reached := own.Groups
 		for _, x := range repeated {
-			reach = mergeSorted(reach, e.layerOf(x, it).GetGroups())
+			reached = mergeSorted(reached, e.layerOf(x, item).GetGroups())
 		}
-		keepers := e.insertLayers(r, it, reach, users[i])
-		it.Shared = len(keepers) > 0
-		if !it.Shared {
+		withLayers := e.insertLayers(rollout, item, reached, users[i])
+		item.Shared = len(withLayers) > 0
+		if !item.Shared {
 			continue
 		}
-		for _, x := range append(keepers, r) {
-			if own := itemOf(x, itemRef(it)); own != nil {
+		for _, x := range append(withLayers, rollout) {
+			if own := itemOf(x, itemRef(item)); own != nil {
 				e.cover(own, e.rolloutAbove(x, own))
 			}
 		}
-		e.rules.setCover(it, &catalogv1.Cover{Kind: catalogv1.Cover_KIND_SHARED})
+		e.rules.setCover(item, &catalogv1.Cover{Kind: catalogv1.Cover_KIND_SHARED})
 	}
 }
 
 // insertLayers inserts a layer for each user of an item's image, directly above the layer of r. reach has the
 // groups that got the image from r's release. It returns the users that got a layer.
 func (e *edit) insertLayers(
-	r *catalogv1.Rollout, it *catalogv1.RolloutItem, reach []string, users []*catalogv1.Rollout,
-) (keepers []*catalogv1.Rollout) {
-	rec := e.record(itemRef(it))
-	own := e.layerOf(r, it)
-	below := e.recordBelow(r, it)
-	var settled *layer // all settled users have one layer together, since a record has no room for one each
-	for _, x := range users {
+	rollout *catalogv1.Rollout, item *catalogv1.RolloutItem, reached []string, users []*catalogv1.Rollout,
+) (withLayers []*catalogv1.Rollout) {
+	rec := e.mutableRecord(itemRef(item))
+	own := e.layerOf(rollout, item)
+	below := e.recordBelow(rollout, item)
+	var settledLayer *layer // all settled users have one layer together, since a record has no room for one each
+	for _, user := range users {
 		var groups []string
-		for _, g := range x.Groups {
-			if x.Settled || keepsRelease(g) {
+		for _, g := range user.Groups {
+			if user.Settled || keepsRelease(g) {
 				groups = append(groups, g.Group)
 			}
 		}
 		groups = sortedOnce(groups)
-		if x.Settled && settled != nil {
-			settled.Groups = mergeSorted(settled.Groups, groups)
+		if user.Settled && settledLayer != nil {
+			settledLayer.Groups = mergeSorted(settledLayer.Groups, groups)
 			continue
 		}
-		if !overlaps(reach, groups) && Ended(x) || len(rec.Releases) >= maxReleases {
+		if !overlaps(reached, groups) && Ended(user) || len(rec.Releases) >= maxReleases {
 			continue
 		}
-		l := &layer{Target: own.Target, Referrers: own.Referrers, Rollout: x.Id, Traceparent: x.Traceparent, Groups: groups}
-		rec.Releases = slices.Insert(rec.Releases, layerIndex(rec, r.Id)+len(keepers)+1, l)
-		x = e.revise(x.Id)
-		e.warn(x, storedtext.New("taken-from-rollback", "%s: taken over from rollout %s, which goes back", itemRef(it), r.Id))
-		if x.Settled {
-			settled = l
+		l := &layer{Target: own.Target, Referrers: own.Referrers, Rollout: user.Id, Traceparent: user.Traceparent, Groups: groups}
+		rec.Releases = slices.Insert(rec.Releases, layerIndex(rec, rollout.Id)+len(withLayers)+1, l)
+		user = e.reviseRollout(user.Id)
+		e.warn(user, storedtext.New("taken-from-rollback", "%s: taken over from rollout %s, which goes back", itemRef(item), rollout.Id))
+		if user.Settled {
+			settledLayer = l
 		} else {
-			adopt(x, itemRef(it), below)
+			adoptUnchangedRef(user, itemRef(item), below)
 		}
-		keepers = append(keepers, x)
+		withLayers = append(withLayers, user)
 	}
-	return keepers
+	return withLayers
 }
 
-// adopt turns an unchanged ref of a rollout into an item, which its rollback removes.
-func adopt(x *catalogv1.Rollout, ref Ref, below *catalogv1.Record) {
-	i := slices.IndexFunc(x.Unchanged, func(u *catalogv1.RolloutItem) bool { return itemRef(u) == ref })
-	x.Items = append(x.Items, x.Unchanged[i])
-	x.Unchanged = slices.Delete(x.Unchanged, i, i+1)
-	for _, g := range x.Groups {
+// adoptUnchangedRef turns an unchanged ref of a rollout into an item, which its rollback removes.
+func adoptUnchangedRef(rollout *catalogv1.Rollout, ref Ref, below *catalogv1.Record) {
+	i := slices.IndexFunc(rollout.Unchanged, func(u *catalogv1.RolloutItem) bool { return itemRef(u) == ref })
+	rollout.Items = append(rollout.Items, rollout.Unchanged[i])
+	rollout.Unchanged = slices.Delete(rollout.Unchanged, i, i+1)
+	for _, g := range rollout.Groups {
 		g.Before = append(g.Before, servedDigest(below, g.Group))
 	}
 }
 
 // endAliases marks the later rollouts that changed nothing as rolled back, if one of their images goes back with r.
 func (e *edit) endAliases(r *catalogv1.Rollout) {
-	goesBack := func(u *catalogv1.RolloutItem) bool {
-		it := itemOf(r, itemRef(u))
-		return it != nil && !it.Shared && !e.m.covered(it) && sameTarget(it.Target, u.Target)
+	goesBack := func(unchanged *catalogv1.RolloutItem) bool {
+		it := itemOf(r, itemRef(unchanged))
+		return it != nil && !it.Shared && !e.machine.isCovered(it) && sameTarget(it.Target, unchanged.Target)
 	}
-	e.m.rollouts.Scan(func(x *catalogv1.Rollout) bool {
-		if len(x.Items) > 0 || UndoneOf(x) != nil || x.Started.AsTime().Before(r.Started.AsTime()) ||
-			!slices.ContainsFunc(x.Unchanged, goesBack) {
+	e.machine.rollouts.Scan(func(alias *catalogv1.Rollout) bool {
+		if len(alias.Items) > 0 || UndoneOf(alias) != nil || alias.Started.AsTime().Before(r.Started.AsTime()) ||
+			!slices.ContainsFunc(alias.Unchanged, goesBack) {
 			return true
 		}
-		x = e.revise(x.Id)
-		x.Phase, x.Reason, x.Why, x.Undone = RolloutRolledBack, r.Reason, r.Why, proto.CloneOf(r.Undone)
-		for _, g := range x.Groups {
-			e.set(g, GroupRolledBack, nil)
+		alias = e.reviseRollout(alias.Id)
+		alias.Phase, alias.Reason, alias.Why, alias.Undone = RolloutRolledBack, r.Reason, r.Why, proto.CloneOf(r.Undone)
+		for _, g := range alias.Groups {
+			e.setGroupState(g, GroupRolledBack, nil)
 		}
-		e.stepWithReason(x, catalogv1.RolloutStep_KIND_ROLLED_BACK,
+		e.addStopStep(alias, catalogv1.RolloutStep_KIND_ROLLED_BACK,
 			storedtext.New("bringer-goes-back", "rollout %s, which had brought its images, goes back", r.Id))
 		return true
 	})

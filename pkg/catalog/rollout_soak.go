@@ -27,13 +27,13 @@ func isHealthyTester(g *catalogv1.RolloutGroup) bool {
 
 // addGroupSoaks adds elapsed time to the healthy groups of the open wave. The last moment of a soak counts only if the group has
 // just confirmed that nothing has happened.
-func addGroupSoaks(r *catalogv1.Rollout, elapsed time.Duration, seen map[string]*catalogv1.ObservedGroup) {
+func addGroupSoaks(r *catalogv1.Rollout, elapsed time.Duration, observed map[string]*catalogv1.ObservedGroup) {
 	for g := range groupsOf(r, r.Wave) {
 		left := running.SoakLeft(r, g)
-		if !running.SoaksByGroup(r, g) || isBack(r) || !isHealthyTester(g) || left <= 0 {
+		if !running.SoaksByGroup(r, g) || isRollingBack(r) || !isHealthyTester(g) || left <= 0 {
 			continue
 		}
-		o := seen[g.Group]
+		o := observed[g.Group]
 		if !o.GetConfirmed() || o.GetRunning().GetState() != running.Healthy || hasNewLoss(g, o) {
 			left -= time.Nanosecond
 		}
@@ -46,42 +46,42 @@ func hasNewLoss(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
 }
 
 // observeSoak notes what a group has tested, and restarts its soak after a loss. It reports whether the group has failed.
-func (a *walk) observeSoak(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
-	if !running.SoaksByGroup(a.r, g) || !a.isOpen(g) {
+func (a *advancer) observeSoak(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) bool {
+	if !running.SoaksByGroup(a.r, group) || !a.isInOpenWave(group) {
 		return false
 	}
-	w := a.r.Waves[g.Wave]
-	for _, item := range o.Tested {
-		if at, known := slices.BinarySearch(w.Tested, item); !known && int(item) < len(a.r.Items) {
-			w.Tested = slices.Insert(w.Tested, at, item)
+	wave := a.r.Waves[group.Wave]
+	for _, item := range observed.Tested {
+		if at, known := slices.BinarySearch(wave.Tested, item); !known && int(item) < len(a.r.Items) {
+			wave.Tested = slices.Insert(wave.Tested, at, item)
 		}
 	}
 	// Among hundreds of groups, some group always returns from an outage. It joins the others, or the wave would never end.
-	if a.isAway(g) && !isHealthyTester(g) && g.Soaked.AsDuration() < w.Soaked.AsDuration() && w.Phase == WaveSoaking {
-		g.Soaked = w.Soaked
+	if a.isAway(group) && !isHealthyTester(group) && group.Soaked.AsDuration() < wave.Soaked.AsDuration() && wave.Phase == WaveSoaking {
+		group.Soaked = wave.Soaked
 	}
-	if !hasNewLoss(g, o) {
+	if !hasNewLoss(group, observed) {
 		return false
 	}
-	g.LastLoss = o.Running.LastLoss
-	isLeftOut := g.Phase == GroupFailed || g.Phase == GroupSkipped
-	if isLeftOut || g.Soaked.AsDuration() == 0 || running.SoakLeft(a.r, g) <= 0 {
+	group.LastLoss = observed.Running.LastLoss
+	isLeftOut := group.Phase == GroupFailed || group.Phase == GroupSkipped
+	if isLeftOut || group.Soaked.AsDuration() == 0 || running.SoakLeft(a.r, group) <= 0 {
 		return false
 	}
-	g.Soaked = nil
-	g.SoakRestarts++
-	why := storedtext.Quote(o.Running.Reason)
-	if g.SoakRestarts > maxSoakRestarts {
-		a.failGroup(g, storedtext.Colon(storedtext.New("soak-losses", "lost pods %s times during its soak", g.SoakRestarts), why))
+	group.Soaked = nil
+	group.SoakRestarts++
+	why := storedtext.Quote(observed.Running.Reason)
+	if group.SoakRestarts > maxSoakRestarts {
+		a.failGroup(group, storedtext.Colon(storedtext.New("soak-losses", "lost pods %s times during its soak", group.SoakRestarts), why))
 		return true
 	}
-	a.warn(a.r, storedtext.Colon(storedtext.New("soak-restarts", "%s: lost a pod, so its soak begins again", g.Group), why))
+	a.warn(a.r, storedtext.Colon(storedtext.New("soak-restarts", "%s: lost a pod, so its soak begins again", group.Group), why))
 	return false
 }
 
 // staysSucceeded reports whether a group has succeeded although it is starting again: its soak is over, and the release is
 // healthy elsewhere. It can still fail.
-func (a *walk) staysSucceeded(g *catalogv1.RolloutGroup) bool {
+func (a *advancer) staysSucceeded(g *catalogv1.RolloutGroup) bool {
 	hasSoaked := g.Soaked.AsDuration() > 0 && running.SoakLeft(a.r, g) <= 0
 	return hasSoaked && g.Running.GetState() == running.Starting && slices.ContainsFunc(a.r.Groups, func(x *catalogv1.RolloutGroup) bool {
 		return x.Wave == g.Wave && isHealthyTester(x)
@@ -90,7 +90,7 @@ func (a *walk) staysSucceeded(g *catalogv1.RolloutGroup) bool {
 
 // takeShortestSoak gives the open wave the soak of the group that has come least far. If no group runs the release, the
 // wave's own time counts.
-func (a *walk) takeShortestSoak(w *catalogv1.RolloutWave) {
+func (a *advancer) takeShortestSoak(w *catalogv1.RolloutWave) {
 	var soaks []time.Duration
 	for g := range a.groupsOf(a.r.Wave) {
 		if isHealthyTester(g) || g.Phase == GroupRunning {
@@ -102,8 +102,8 @@ func (a *walk) takeShortestSoak(w *catalogv1.RolloutWave) {
 	}
 }
 
-// onlyUnused returns the groups of the open wave that do not run the release, unless another one tests it or may yet do so.
-func (a *walk) onlyUnused() (unused []*catalogv1.RolloutGroup) {
+// groupsNotRunningRelease returns the groups of the open wave that do not run the release, unless another one tests it or may yet do so.
+func (a *advancer) groupsNotRunningRelease() (unused []*catalogv1.RolloutGroup) {
 	for g := range a.groupsOf(a.r.Wave) {
 		switch {
 		case isHealthyTester(g):

@@ -34,7 +34,7 @@ func (s *Snapshot) WhyHeld(ref Ref) string {
 
 func (s *state) whyHeld(ref Ref, r *catalogv1.Rollout) string { return s.groupRules().whyHeld(ref, r) }
 
-func (current) whyHeld(ref Ref, r *catalogv1.Rollout) string {
+func (currentRules) whyHeld(ref Ref, r *catalogv1.Rollout) string {
 	return fmt.Sprintf("%s is under rollout %s, which is %s: wait for its end, abort it, or push a fix under another tag "+
 		"and run: fanoutctl promote %s:TAG --as %s --supersede --others finish", ref, r.Id, r.Phase, ref.Repository, ref.Tag)
 }
@@ -45,68 +45,68 @@ func underRollout(ref Ref, r *catalogv1.Rollout) *Refusal {
 }
 
 // startRollout starts a promotion. From now on all sites in scope fetch its content, but no tag has moved.
-func (m *Machine) startRollout(s *catalogv1.StartRollout, actor string) ([]Ref, *Refusal) {
+func (m *Machine) startRollout(start *catalogv1.StartRollout, actor string) ([]Ref, *Refusal) {
 	if err := m.checkHeadquarters(); err != nil {
 		return nil, err
 	}
-	given := s.GetRollout()
+	given := start.GetRollout()
 	if err := validateStart(given, actor); err != nil {
 		return nil, err
 	}
-	if err := m.refuseAwait(given.Plan); err != nil {
+	if err := m.refuseAwaitHealthy(given.Plan); err != nil {
 		return nil, err
 	}
 	if m.rollout(given.Id) != nil {
 		return nil, refuse(ErrUnchanged, "rollout %s was started already", given.Id)
 	}
-	e := m.edit(RolloutPublisher(given.Id))
-	if err := e.rules.start(e, s, actor); err != nil {
+	e := m.newEdit(RolloutPublisher(given.Id))
+	if err := e.rules.start(e, start, actor); err != nil {
 		return nil, err
 	}
 	return e.commit(Ref{}), nil
 }
 
 // start checks a new rollout against the policies, takes over its refs, and adds its layers.
-func (current) start(e *edit, s *catalogv1.StartRollout, actor string) *Refusal {
-	if err := e.m.refuseRolledBack(s); err != nil {
+func (currentRules) start(e *edit, start *catalogv1.StartRollout, actor string) *Refusal {
+	if err := e.machine.refuseRolledBack(start); err != nil {
 		return err
 	}
-	if err := e.m.refuseUnapproved(s.Rollout); err != nil {
+	if err := e.machine.refuseUnapproved(start.Rollout); err != nil {
 		return err
 	}
-	if err := e.takeOver(s, actor); err != nil {
+	if err := e.takeOver(start, actor); err != nil {
 		return err
 	}
-	r := e.newRollout(s.Rollout, actor)
-	if err := validateReleaseFile(s.Rollout.Release); err != nil {
+	rollout := e.newRollout(start.Rollout, actor)
+	if err := validateReleaseFile(start.Rollout.Release); err != nil {
 		return err
 	}
-	r.Release = proto.CloneOf(s.Rollout.Release)
-	r.Urgent = s.Rollout.Urgent && e.m.level >= feature.Lifecycle
-	for _, it := range s.Rollout.Unchanged {
-		r.Unchanged = append(r.Unchanged, proto.CloneOf(it))
+	rollout.Release = proto.CloneOf(start.Rollout.Release)
+	rollout.Urgent = start.Rollout.Urgent && e.machine.level >= feature.Lifecycle
+	for _, it := range start.Rollout.Unchanged {
+		rollout.Unchanged = append(rollout.Unchanged, proto.CloneOf(it))
 	}
-	for _, it := range r.Items { // only the machine sets these
+	for _, it := range rollout.Items { // only the machine sets these
 		e.cover(it, "")
 		it.Replaced = false
 		it.Shared = false
 	}
-	for i, it := range r.Items {
-		e.settleBelow(e.record(itemRef(it)), r)
-		if err := e.addLayer(r, i); err != nil {
+	for i, it := range rollout.Items {
+		e.settleBelow(e.mutableRecord(itemRef(it)), rollout)
+		if err := e.addLayer(rollout, i); err != nil {
 			return err
 		}
 	}
-	e.step(r, actor, catalogv1.RolloutStep_KIND_STARTED, storedtext.New("step-started", "started"))
-	if len(r.Items) == 0 {
-		e.endUnchanged(r)
+	e.addPlainStep(rollout, actor, catalogv1.RolloutStep_KIND_STARTED, storedtext.New("step-started", "started"))
+	if len(rollout.Items) == 0 {
+		e.endUnchanged(rollout)
 		return nil
 	}
-	if s.DespiteRollback != "" {
-		e.step(r, actor, catalogv1.RolloutStep_KIND_STARTED_DESPITE_ROLLBACK,
-			storedtext.New("started-despite-rollback", "started although images were rolled back: %s", storedtext.Quote(s.DespiteRollback)))
+	if start.DespiteRollback != "" {
+		e.addPlainStep(rollout, actor, catalogv1.RolloutStep_KIND_STARTED_DESPITE_ROLLBACK,
+			storedtext.New("started-despite-rollback", "started although images were rolled back: %s", storedtext.Quote(start.DespiteRollback)))
 	}
-	e.advance(r, observed{})
+	e.advance(rollout, observation{})
 	return nil
 }
 
@@ -127,7 +127,7 @@ func (s *state) refuseTooMany(ending int) *Refusal {
 
 // newRollout adds a rollout in its initial state, with the items and the plan of the given one.
 func (e *edit) newRollout(given *catalogv1.Rollout, actor string) *catalogv1.Rollout {
-	r := &catalogv1.Rollout{
+	rollout := &catalogv1.Rollout{
 		Id:          given.Id,
 		Plan:        proto.CloneOf(given.Plan),
 		Phase:       RolloutPending,
@@ -136,29 +136,29 @@ func (e *edit) newRollout(given *catalogv1.Rollout, actor string) *catalogv1.Rol
 		Version:     1,
 		Traceparent: given.Traceparent,
 	}
-	e.rollouts[r.Id] = r
+	e.rollouts[rollout.Id] = rollout
 	for _, it := range given.Items {
 		it = proto.CloneOf(it)
 		it.Referrers = uniteDescriptors(nil, it.Referrers)
-		r.Items = append(r.Items, it)
+		rollout.Items = append(rollout.Items, it)
 	}
-	for i, w := range r.Plan.Waves {
+	for i, w := range rollout.Plan.Waves {
 		slices.Sort(w.Groups)
-		r.Waves = append(r.Waves, &catalogv1.RolloutWave{
+		rollout.Waves = append(rollout.Waves, &catalogv1.RolloutWave{
 			Name:   w.Name,
 			Phase:  WavePending,
 			Soaked: durationpb.New(0),
 		})
 		for _, g := range w.Groups {
-			r.Groups = append(r.Groups, &catalogv1.RolloutGroup{
+			rollout.Groups = append(rollout.Groups, &catalogv1.RolloutGroup{
 				Group:  g,
 				Wave:   uint32(i),
 				Phase:  GroupPending,
-				Before: make([]string, len(r.Items)),
+				Before: make([]string, len(rollout.Items)),
 			})
 		}
 	}
-	return r
+	return rollout
 }
 
 var unchangedReason = storedtext.New("changed-nothing", "it changed nothing: all groups had its images before")
@@ -170,10 +170,10 @@ func (e *edit) endUnchanged(r *catalogv1.Rollout) {
 		w.Phase = WaveSkipped
 	}
 	for _, g := range r.Groups {
-		e.set(g, GroupSucceeded, nil)
+		e.setGroupState(g, GroupSucceeded, nil)
 	}
 	r.Wave = uint32(len(r.Waves))
 	r.Settled = true
-	e.end(r, RolloutSucceeded, unchangedReason)
-	e.step(r, fanout, catalogv1.RolloutStep_KIND_SUCCEEDED, storedtext.State(RolloutSucceeded))
+	e.endRollout(r, RolloutSucceeded, unchangedReason)
+	e.addPlainStep(r, fanoutActor, catalogv1.RolloutStep_KIND_SUCCEEDED, storedtext.State(RolloutSucceeded))
 }

@@ -22,51 +22,51 @@ const (
 )
 
 // steerRollout applies an operator's command. Repeating a command returns ErrUnchanged.
-func (m *Machine) steerRollout(s *catalogv1.SteerRollout, actor string) ([]Ref, *Refusal) {
+func (m *Machine) steerRollout(steer *catalogv1.SteerRollout, actor string) ([]Ref, *Refusal) {
 	if err := m.checkHeadquarters(); err != nil {
 		return nil, err
 	}
-	if err := validateText(actor, s.GetReason(), s.GetGroup()); err != nil {
+	if err := validateText(actor, steer.GetReason(), steer.GetGroup()); err != nil {
 		return nil, err
 	}
-	if m.rollout(s.GetId()) == nil {
-		return nil, refuse(ErrInvalid, "no rollout %s is known", quote(s.GetId()))
+	if m.rollout(steer.GetId()) == nil {
+		return nil, refuse(ErrInvalid, "no rollout %s is known", quote(steer.GetId()))
 	}
-	e := m.edit(RolloutPublisher(s.Id))
-	r := e.rollout(s.Id)
-	if Ended(r) && s.Verb != SteerRollback && s.Verb != SteerAbort {
-		return nil, refuse(ErrInvalid, "rollout %s has ended: it is %s", r.Id, r.Phase)
+	e := m.newEdit(RolloutPublisher(steer.Id))
+	rollout := e.mutableRollout(steer.Id)
+	if Ended(rollout) && steer.Verb != SteerRollback && steer.Verb != SteerAbort {
+		return nil, refuse(ErrInvalid, "rollout %s has ended: it is %s", rollout.Id, rollout.Phase)
 	}
-	r.Version++
-	if err := e.rules.steer(&walk{edit: e, r: r}, s, actor); err != nil {
+	rollout.Version++
+	if err := e.rules.steer(&advancer{edit: e, r: rollout}, steer, actor); err != nil {
 		return nil, err
 	}
-	e.advance(r, observed{})
+	e.advance(rollout, observation{})
 	return e.commit(Ref{}), nil
 }
 
 // steer applies the verb of a command, and adds its step.
-func (current) steer(a *walk, s *catalogv1.SteerRollout, actor string) (err *Refusal) {
-	switch s.Verb {
+func (currentRules) steer(a *advancer, steer *catalogv1.SteerRollout, actor string) (err *Refusal) {
+	switch steer.Verb {
 	case SteerPause:
-		err = a.steerPause(s, actor)
+		err = a.steerPause(steer, actor)
 	case SteerResume:
 		err = a.steerResume()
 	case SteerApprove, SteerReject:
-		err = a.decideApproval(s, actor)
+		err = a.decideApproval(steer, actor)
 	case SteerSkip, SteerRetry:
-		err = a.steerGroup(s)
+		err = a.steerGroup(steer)
 	case SteerAbort:
-		err = a.steerAbort(s, actor)
+		err = a.steerAbort(steer, actor)
 	case SteerRollback:
-		err = a.steerRollback(s, actor)
+		err = a.steerRollback(steer, actor)
 	case SteerContinue:
-		err = a.steerContinue(s, actor)
+		err = a.steerContinue(steer, actor)
 	default:
-		err = unknownVerb(s)
+		err = unknownVerb(steer)
 	}
 	if err == nil {
-		a.noteSteering(s, actor)
+		a.noteSteering(steer, actor)
 	}
 	return err
 }
@@ -84,7 +84,7 @@ var kindOfVerb = map[string]catalogv1.RolloutStep_Kind{
 }
 
 // noteSteering adds the step for a command.
-func (a *walk) noteSteering(s *catalogv1.SteerRollout, actor string) {
+func (a *advancer) noteSteering(s *catalogv1.SteerRollout, actor string) {
 	text := s.Verb
 	if s.Verb == SteerContinue || s.Verb == SteerRollback && s.Past == PastFreezes {
 		text += " past " + s.Past
@@ -104,47 +104,47 @@ func unknownVerb(s *catalogv1.SteerRollout) *Refusal {
 		s.Id, quote(s.Verb))
 }
 
-func (a *walk) steerPause(s *catalogv1.SteerRollout, actor string) *Refusal {
+func (a *advancer) steerPause(s *catalogv1.SteerRollout, actor string) *Refusal {
 	if a.r.Phase == RolloutPaused {
 		return refuse(ErrUnchanged, "rollout %s is paused: %s", a.r.Id, a.r.Reason)
 	}
-	a.pause(withWords(storedtext.New("paused-by", "paused by %s", actor), s.Reason))
+	a.pause(withUserReason(storedtext.New("paused-by", "paused by %s", actor), s.Reason))
 	return nil
 }
 
 // steerResume continues a paused rollout. It accepts the failures that paused it, tries failed gates again,
 // and restarts the waiting time of groups.
-func (a *walk) steerResume() *Refusal {
-	r := a.r
-	if r.Phase != RolloutPaused {
-		return refuse(ErrUnchanged, "rollout %s is not paused: it is %s", r.Id, r.Phase)
+func (a *advancer) steerResume() *Refusal {
+	rollout := a.r
+	if rollout.Phase != RolloutPaused {
+		return refuse(ErrUnchanged, "rollout %s is not paused: it is %s", rollout.Id, rollout.Phase)
 	}
-	back := r.ResumePhase == RolloutRollingBack
-	r.Phase = r.ResumePhase
-	r.ResumePhase = ""
-	r.Reason = ""
-	r.Why = nil
-	if !back {
-		a.uncover(r)
+	wasRollingBack := rollout.ResumePhase == RolloutRollingBack
+	rollout.Phase = rollout.ResumePhase
+	rollout.ResumePhase = ""
+	rollout.Reason = ""
+	rollout.Why = nil
+	if !wasRollingBack {
+		a.uncover(rollout)
 	}
-	if back || int(r.Wave) >= len(r.Waves) {
+	if wasRollingBack || int(rollout.Wave) >= len(rollout.Waves) {
 		return nil
 	}
-	w := r.Waves[r.Wave]
-	w.Reason = ""
-	w.Why = nil
-	for _, g := range w.Gates {
+	wave := rollout.Waves[rollout.Wave]
+	wave.Reason = ""
+	wave.Why = nil
+	for _, g := range wave.Gates {
 		if g.Result == GateFailed {
 			g.Result, g.Waited, g.At = GateWaiting, durationpb.New(0), a.now()
 			g.Good = 0
 			g.Bad = 0
-			if gateIn(r.Plan.Waves[r.Wave], g).GetApproval() != nil {
+			if gateOfWave(rollout.Plan.Waves[rollout.Wave], g).GetApproval() != nil {
 				g.By = ""
 				g.Detail = "" // who rejected it, and why, is in the steps
 			}
 		}
 	}
-	for g := range a.groupsOf(r.Wave) {
+	for g := range a.groupsOf(rollout.Wave) {
 		if g.Phase == GroupStaging {
 			g.Since = a.now()
 			g.Waited = nil
@@ -154,83 +154,83 @@ func (a *walk) steerResume() *Refusal {
 }
 
 // decideApproval approves or rejects the waiting gate.
-func (a *walk) decideApproval(s *catalogv1.SteerRollout, actor string) *Refusal {
-	r := a.r
-	if r.Phase == RolloutPaused {
-		return refuse(ErrInvalid, "rollout %s is paused: resume it first", r.Id)
+func (a *advancer) decideApproval(steer *catalogv1.SteerRollout, actor string) *Refusal {
+	rollout := a.r
+	if rollout.Phase == RolloutPaused {
+		return refuse(ErrInvalid, "rollout %s is paused: resume it first", rollout.Id)
 	}
-	if r.Phase != RolloutAwaitingApproval {
-		return refuse(ErrInvalid, "rollout %s waits for no approval: it is %s", r.Id, r.Phase)
+	if rollout.Phase != RolloutAwaitingApproval {
+		return refuse(ErrInvalid, "rollout %s waits for no approval: it is %s", rollout.Id, rollout.Phase)
 	}
-	w := r.Waves[r.Wave]
-	plan := r.Plan.Waves[r.Wave]
+	w := rollout.Waves[rollout.Wave]
+	plan := rollout.Plan.Waves[rollout.Wave]
 	for _, g := range w.Gates {
-		if g.Result != GateWaiting || gateIn(plan, g).GetApproval() == nil {
+		if g.Result != GateWaiting || gateOfWave(plan, g).GetApproval() == nil {
 			continue
 		}
-		g.By, g.Detail, g.At, g.Result = actor, s.Reason, a.now(), GatePassed
-		if s.Verb == SteerReject {
+		g.By, g.Detail, g.At, g.Result = actor, steer.Reason, a.now(), GatePassed
+		if steer.Verb == SteerReject {
 			g.Result = GateFailed
 		}
 		return nil
 	}
-	return refuse(ErrInvalid, "rollout %s waits for no approval", r.Id)
+	return refuse(ErrInvalid, "rollout %s waits for no approval", rollout.Id)
 }
 
 // steerGroup skips a group, or tries it again.
-func (a *walk) steerGroup(s *catalogv1.SteerRollout) *Refusal {
-	g := groupOf(a.r, s.Group)
-	if g == nil {
-		return refuse(ErrInvalid, "rollout %s: group %s is not in its plan", a.r.Id, quote(s.Group))
+func (a *advancer) steerGroup(steer *catalogv1.SteerRollout) *Refusal {
+	group := groupOf(a.r, steer.Group)
+	if group == nil {
+		return refuse(ErrInvalid, "rollout %s: group %s is not in its plan", a.r.Id, quote(steer.Group))
 	}
-	if s.Verb == SteerSkip {
+	if steer.Verb == SteerSkip {
 		switch {
-		case g.Phase == GroupSkipped:
-			return refuse(ErrUnchanged, "%s is skipped", g.Group)
-		case g.Phase == GroupSucceeded && !g.Awaited, g.Phase == GroupRolledBack:
-			return refuse(ErrInvalid, "%s is not waited for: it is %s", g.Group, g.Phase)
+		case group.Phase == GroupSkipped:
+			return refuse(ErrUnchanged, "%s is skipped", group.Group)
+		case group.Phase == GroupSucceeded && !group.Awaited, group.Phase == GroupRolledBack:
+			return refuse(ErrInvalid, "%s is not waited for: it is %s", group.Group, group.Phase)
 		}
-		a.set(g, GroupSkipped, storedtext.Quote(s.Reason))
+		a.setGroupState(group, GroupSkipped, storedtext.Quote(steer.Reason))
 		return nil
 	}
 	switch {
-	case g.Phase != GroupFailed && g.Phase != GroupSkipped:
-		return refuse(ErrInvalid, "%s has not failed: it is %s", g.Group, g.Phase)
-	case isBack(a.r):
+	case group.Phase != GroupFailed && group.Phase != GroupSkipped:
+		return refuse(ErrInvalid, "%s has not failed: it is %s", group.Group, group.Phase)
+	case isRollingBack(a.r):
 		return refuse(ErrInvalid, "rollout %s is being rolled back", a.r.Id)
-	case g.Wave > a.r.Wave, g.Wave == a.r.Wave && a.r.Waves[g.Wave].Opened == nil: // skipped before its turn
-		a.set(g, GroupPending, nil)
+	case group.Wave > a.r.Wave, group.Wave == a.r.Wave && a.r.Waves[group.Wave].Opened == nil: // skipped before its turn
+		a.setGroupState(group, GroupPending, nil)
 		return nil
-	case !a.isOpen(g):
-		return refuse(ErrInvalid, "%s: wave %s is over: promote again for groups that were left out", g.Group,
-			quote(a.r.Waves[g.Wave].Name))
+	case !a.isInOpenWave(group):
+		return refuse(ErrInvalid, "%s: wave %s is over: promote again for groups that were left out", group.Group,
+			quote(a.r.Waves[group.Wave].Name))
 	}
-	a.set(g, GroupStaging, nil)
-	g.Moved = a.r.Version
-	g.Counted = false
+	a.setGroupState(group, GroupStaging, nil)
+	group.Moved = a.r.Version
+	group.Counted = false
 	for _, it := range a.r.Items {
-		if a.record(itemRef(it)) != nil {
+		if a.mutableRecord(itemRef(it)) != nil {
 			a.touched[itemRef(it)] = true // a site that failed tries a new revision immediately
 		}
 	}
-	if w := a.r.Waves[g.Wave]; w.Phase != WaveRunning {
-		a.enter(w, WaveRunning) // the wave is incomplete again, and must soak again afterwards
+	if w := a.r.Waves[group.Wave]; w.Phase != WaveRunning {
+		a.setWavePhase(w, WaveRunning) // the wave is incomplete again, and must soak again afterwards
 	}
 	return nil
 }
 
 // steerAbort ends a rollout. What it released stays.
-func (a *walk) steerAbort(s *catalogv1.SteerRollout, actor string) *Refusal {
+func (a *advancer) steerAbort(s *catalogv1.SteerRollout, actor string) *Refusal {
 	switch {
 	case a.r.Phase == RolloutAborted:
 		return refuse(ErrUnchanged, "rollout %s is aborted", a.r.Id)
 	case Ended(a.r):
 		return refuse(ErrInvalid, "rollout %s has ended: it is %s", a.r.Id, a.r.Phase)
 	}
-	if isBack(a.r) { // the layers name no group any more, so this only stops waiting for the last groups
-		a.end(a.r, RolloutRolledBack, withWords(storedtext.New("rollback-ended-by", "rolled back without waiting by %s", actor), s.Reason))
+	if isRollingBack(a.r) { // the layers name no group any more, so this only stops waiting for the last groups
+		a.endRollout(a.r, RolloutRolledBack, withUserReason(storedtext.New("rollback-ended-by", "rolled back without waiting by %s", actor), s.Reason))
 		return nil
 	}
-	a.end(a.r, RolloutAborted, withWords(storedtext.New("aborted-by", "aborted by %s", actor), s.Reason))
+	a.endRollout(a.r, RolloutAborted, withUserReason(storedtext.New("aborted-by", "aborted by %s", actor), s.Reason))
 	return nil
 }

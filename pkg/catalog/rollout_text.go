@@ -9,9 +9,9 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// store returns the two fields of a text whose English has at most n bytes.
-func (e *edit) store(t *storedtext.Text, n int) (string, *storedtext.Text) {
-	if e.m.level < feature.TextIDs {
+// textFields returns the two fields of a text whose English has at most n bytes.
+func (e *edit) textFields(t *storedtext.Text, n int) (string, *storedtext.Text) {
+	if e.machine.level < feature.TextIDs {
 		return clip(t.GetText(), n), nil
 	}
 	return storedtext.Fields(clip(t.GetText(), n), t)
@@ -27,9 +27,9 @@ func withDetail(subject, detail *storedtext.Text) *storedtext.Text {
 	return t
 }
 
-// withWords adds the reason that came with a command.
-func withWords(subject *storedtext.Text, words string) *storedtext.Text {
-	return withDetail(subject, storedtext.Quote(words))
+// withUserReason adds the reason that came with a command.
+func withUserReason(subject *storedtext.Text, reason string) *storedtext.Text {
+	return withDetail(subject, storedtext.Quote(reason))
 }
 
 func inWave(w *catalogv1.RolloutWave, what *storedtext.Text) *storedtext.Text {

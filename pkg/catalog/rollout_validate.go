@@ -41,9 +41,9 @@ func validateStart(r *catalogv1.Rollout, actor string) *Refusal {
 		return err
 	}
 	refs := len(r.Items) + len(r.Unchanged) // these can become items: see share
-	if n := planGroups(r.Plan) * refs; n > maxBefore {
+	if n := countPlanGroups(r.Plan) * refs; n > maxBefore {
 		return refuse(ErrInvalid, "%d refs at %d groups, at most %d together: promote fewer at once",
-			refs, planGroups(r.Plan), maxBefore)
+			refs, countPlanGroups(r.Plan), maxBefore)
 	}
 	return nil
 }
@@ -54,8 +54,8 @@ func validateItems(items []*catalogv1.RolloutItem) *Refusal {
 	}
 	seen := map[Ref]bool{}
 	referrers := 0
-	for _, it := range items {
-		ref := itemRef(it)
+	for _, item := range items {
+		ref := itemRef(item)
 		if err := ref.validate(); err != nil {
 			return err
 		}
@@ -66,21 +66,21 @@ func validateItems(items []*catalogv1.RolloutItem) *Refusal {
 			return refuse(ErrInvalid, "%s is named twice", ref)
 		}
 		seen[ref] = true
-		if s := it.SourceRepository; s != "" && !validRepository(s) {
+		if s := item.SourceRepository; s != "" && !validRepository(s) {
 			return refuse(ErrInvalid, "%s: source repository %s", ref, quote(s))
 		}
-		if s := it.SourceTag; s != "" && !validTag(s) {
+		if s := item.SourceTag; s != "" && !validTag(s) {
 			return refuse(ErrInvalid, "%s: source tag %s", ref, quote(s))
 		}
-		if err := validateDescriptor(ref.String(), it.Target); err != nil {
+		if err := validateDescriptor(ref.String(), item.Target); err != nil {
 			return err
 		}
-		for _, d := range it.Referrers {
+		for _, d := range item.Referrers {
 			if err := validateDescriptor(ref.String(), d); err != nil {
 				return err
 			}
 		}
-		referrers += len(it.Referrers)
+		referrers += len(item.Referrers)
 	}
 	if referrers > maxReferrers {
 		return refuse(ErrInvalid, "%d referrers, at most %d can be moved together", referrers, maxReferrers)
@@ -90,7 +90,7 @@ func validateItems(items []*catalogv1.RolloutItem) *Refusal {
 
 func itemRef(it *catalogv1.RolloutItem) Ref { return Ref{it.GetRepository(), it.GetTag()} }
 
-func planGroups(p *catalogv1.Plan) int {
+func countPlanGroups(p *catalogv1.Plan) int {
 	n := 0
 	for _, w := range p.GetWaves() {
 		n += len(w.Groups)
@@ -98,70 +98,70 @@ func planGroups(p *catalogv1.Plan) int {
 	return n
 }
 
-func validatePlan(p *catalogv1.Plan) *Refusal {
-	if n := len(p.GetWaves()); n == 0 || n > maxWaves {
+func validatePlan(plan *catalogv1.Plan) *Refusal {
+	if n := len(plan.GetWaves()); n == 0 || n > maxWaves {
 		return refuse(ErrInvalid, "a plan with %d waves: write 1 to %d", n, maxWaves)
 	}
-	if err := validateText(p.Name, p.Timezone); err != nil {
+	if err := validateText(plan.Name, plan.Timezone); err != nil {
 		return err
 	}
-	waves := map[string]bool{}
-	groups := map[string]string{}
-	paths := 0
-	for _, w := range p.Waves {
-		if w.GetName() == "" || waves[w.Name] {
-			return refuse(ErrInvalid, "wave %s: each needs a name of its own", quote(w.GetName()))
+	waveNames := map[string]bool{}
+	waveOfGroup := map[string]string{}
+	pathBytes := 0
+	for _, wave := range plan.Waves {
+		if wave.GetName() == "" || waveNames[wave.Name] {
+			return refuse(ErrInvalid, "wave %s: each needs a name of its own", quote(wave.GetName()))
 		}
-		waves[w.Name] = true
-		if err := validateWave(w); err != nil {
+		waveNames[wave.Name] = true
+		if err := validateWave(wave); err != nil {
 			return err
 		}
-		for _, g := range w.Groups {
+		for _, g := range wave.Groups {
 			if err := validateGroupPath(g); err != nil {
 				return err
 			}
-			if in, twice := groups[g]; twice {
-				return refuse(ErrInvalid, "group %s is in wave %s and again in wave %s", g, quote(in),
-					quote(w.Name))
+			if earlierWave, twice := waveOfGroup[g]; twice {
+				return refuse(ErrInvalid, "group %s is in wave %s and again in wave %s", g, quote(earlierWave),
+					quote(wave.Name))
 			}
-			groups[g] = w.Name
-			paths += len(g)
+			waveOfGroup[g] = wave.Name
+			pathBytes += len(g)
 		}
 	}
-	if len(groups) > maxPlanGroups || paths > maxPlanPaths {
+	if len(waveOfGroup) > maxPlanGroups || pathBytes > maxPlanPaths {
 		return refuse(ErrInvalid, "a plan with %d groups, whose paths have %d bytes; at most %d with %d",
-			len(groups), paths, maxPlanGroups, maxPlanPaths)
+			len(waveOfGroup), pathBytes, maxPlanGroups, maxPlanPaths)
 	}
-	return validateConditional(p)
+	return validateConditional(plan)
 }
 
-func validateWave(w *catalogv1.Wave) *Refusal {
-	where := "wave " + quote(w.Name)
+func validateWave(wave *catalogv1.Wave) *Refusal {
+	where := "wave " + quote(wave.Name)
 	switch {
-	case len(w.Groups) == 0:
+	case len(wave.Groups) == 0:
 		return refuse(ErrInvalid, "%s has no groups", where)
-	case w.MaxConcurrent < 1 || w.MaxConcurrent > maxConcurrency:
-		return refuse(ErrInvalid, "%s: max_concurrent %d: write 1 to %d", where, w.MaxConcurrent,
+	case wave.MaxConcurrent < 1 || wave.MaxConcurrent > maxConcurrency:
+		return refuse(ErrInvalid, "%s: max_concurrent %d: write 1 to %d", where, wave.MaxConcurrent,
 			maxConcurrency)
-	case w.MaxFailures > maxGroups:
-		return refuse(ErrInvalid, "%s: max_failures %d: write 0 to %d", where, w.MaxFailures, maxGroups)
-	case !slices.Contains([]string{OnFailurePause, OnFailureAbort, OnFailureRollback}, w.OnFailure):
-		return refuse(ErrInvalid, "%s: on_failure %s: write %s, %s or %s", where, quote(w.OnFailure),
+	case wave.MaxFailures > maxGroups:
+		return refuse(ErrInvalid, "%s: max_failures %d: write 0 to %d", where, wave.MaxFailures, maxGroups)
+	case !slices.Contains([]string{OnFailurePause, OnFailureAbort, OnFailureRollback}, wave.OnFailure):
+		return refuse(ErrInvalid, "%s: on_failure %s: write %s, %s or %s", where, quote(wave.OnFailure),
 			OnFailurePause, OnFailureAbort, OnFailureRollback)
-	case !slices.Contains([]string{OnOfflineWait, OnOfflineSkip, OnOfflineFail}, w.OnOffline):
-		return refuse(ErrInvalid, "%s: on_offline %s: write %s, %s or %s", where, quote(w.OnOffline),
+	case !slices.Contains([]string{OnOfflineWait, OnOfflineSkip, OnOfflineFail}, wave.OnOffline):
+		return refuse(ErrInvalid, "%s: on_offline %s: write %s, %s or %s", where, quote(wave.OnOffline),
 			OnOfflineWait, OnOfflineSkip, OnOfflineFail)
 	}
-	if err := validateText(w.Name); err != nil {
+	if err := validateText(wave.Name); err != nil {
 		return err
 	}
-	if err := validateDuration(where+": soak", w.Soak, 0, maxSoak); err != nil {
+	if err := validateDuration(where+": soak", wave.Soak, 0, maxSoak); err != nil {
 		return err
 	}
-	if err := validateDuration(where+": deadline", w.Deadline, 0, maxWait); err != nil {
+	if err := validateDuration(where+": deadline", wave.Deadline, 0, maxWait); err != nil {
 		return err
 	}
-	for _, gates := range [][]*catalogv1.Gate{w.Before, w.After} {
+	for _, gates := range [][]*catalogv1.Gate{wave.Before, wave.After} {
 		if len(gates) > maxGates {
 			return refuse(ErrInvalid, "%s: %d gates, at most %d before and %d after", where, len(gates),
 				maxGates, maxGates)
@@ -172,13 +172,13 @@ func validateWave(w *catalogv1.Wave) *Refusal {
 			}
 		}
 	}
-	if w.Window == nil {
+	if wave.Window == nil {
 		return nil
 	}
-	if n := len(w.Window.Allow); n == 0 || n > maxSpans {
+	if n := len(wave.Window.Allow); n == 0 || n > maxSpans {
 		return refuse(ErrInvalid, "%s: a window with %d spans: write 1 to %d", where, n, maxSpans)
 	}
-	return validateText(w.Window.Allow...)
+	return validateText(wave.Window.Allow...)
 }
 
 func validateGate(where string, g *catalogv1.Gate) *Refusal {
@@ -223,37 +223,37 @@ var (
 )
 
 // validateRollout checks a rollout from a snapshot: the machine must be able to continue it.
-func validateRollout(r *catalogv1.Rollout) *Refusal {
-	if err := validateStart(r, r.GetActor()); err != nil {
+func validateRollout(rollout *catalogv1.Rollout) *Refusal {
+	if err := validateStart(rollout, rollout.GetActor()); err != nil {
 		return err
 	}
-	where := "rollout " + r.Id
+	where := "rollout " + rollout.Id
 	switch {
-	case !slices.Contains(rolloutPhases, r.Phase):
-		return refuse(ErrInvalid, "%s: phase %s", where, quote(r.Phase))
-	case len(r.Waves) != len(r.Plan.Waves) || int(r.Wave) > len(r.Waves):
-		return refuse(ErrInvalid, "%s: wave %d, %d waves of %d in the plan", where, r.Wave, len(r.Waves),
-			len(r.Plan.Waves))
-	case len(r.Groups) != planGroups(r.Plan):
-		return refuse(ErrInvalid, "%s: %d groups of %d in the plan", where, len(r.Groups), planGroups(r.Plan))
-	case len(r.Steps) > maxSteps:
-		return refuse(ErrInvalid, "%s: %d steps", where, len(r.Steps))
-	case Ended(r) != (r.Ended != nil):
-		return refuse(ErrInvalid, "%s: %s, but its end says otherwise", where, r.Phase)
+	case !slices.Contains(rolloutPhases, rollout.Phase):
+		return refuse(ErrInvalid, "%s: phase %s", where, quote(rollout.Phase))
+	case len(rollout.Waves) != len(rollout.Plan.Waves) || int(rollout.Wave) > len(rollout.Waves):
+		return refuse(ErrInvalid, "%s: wave %d, %d waves of %d in the plan", where, rollout.Wave, len(rollout.Waves),
+			len(rollout.Plan.Waves))
+	case len(rollout.Groups) != countPlanGroups(rollout.Plan):
+		return refuse(ErrInvalid, "%s: %d groups of %d in the plan", where, len(rollout.Groups), countPlanGroups(rollout.Plan))
+	case len(rollout.Steps) > maxSteps:
+		return refuse(ErrInvalid, "%s: %d steps", where, len(rollout.Steps))
+	case Ended(rollout) != (rollout.Ended != nil):
+		return refuse(ErrInvalid, "%s: %s, but its end says otherwise", where, rollout.Phase)
 	}
-	next := 0
-	for i, w := range r.Plan.Waves {
-		if err := validateRolloutWave(where, r.Waves[i], w); err != nil {
+	groupIndex := 0
+	for i, w := range rollout.Plan.Waves {
+		if err := validateRolloutWave(where, rollout.Waves[i], w); err != nil {
 			return err
 		}
 		for _, path := range w.Groups {
-			if err := validateRolloutGroup(where, r.Groups[next], path, uint32(i), len(r.Items)); err != nil {
+			if err := validateRolloutGroup(where, rollout.Groups[groupIndex], path, uint32(i), len(rollout.Items)); err != nil {
 				return err
 			}
-			next++
+			groupIndex++
 		}
 	}
-	for _, s := range r.Steps {
+	for _, s := range rollout.Steps {
 		if err := validateTime(where, s.GetAt()); err != nil {
 			return err
 		}
@@ -261,122 +261,122 @@ func validateRollout(r *catalogv1.Rollout) *Refusal {
 			return err
 		}
 	}
-	return validateRolloutRest(where, r)
+	return validateRolloutDetails(where, rollout)
 }
 
-func validateRolloutRest(where string, r *catalogv1.Rollout) *Refusal {
-	for _, t := range []*timestamppb.Timestamp{r.Started, r.Ended} {
+func validateRolloutDetails(where string, rollout *catalogv1.Rollout) *Refusal {
+	for _, t := range []*timestamppb.Timestamp{rollout.Started, rollout.Ended} {
 		if err := validateTime(where, t); err != nil {
 			return err
 		}
 	}
-	if r.SupersededBy != "" {
-		if err := validateID("rollout", r.SupersededBy); err != nil {
+	if rollout.SupersededBy != "" {
+		if err := validateID("rollout", rollout.SupersededBy); err != nil {
 			return err
 		}
 	}
-	if err := validateReleaseFile(r.Release); err != nil {
+	if err := validateReleaseFile(rollout.Release); err != nil {
 		return err
 	}
-	for _, it := range r.Items {
+	for _, it := range rollout.Items {
 		if it.SupersededBy != "" {
 			if err := validateID("rollout", it.SupersededBy); err != nil {
 				return err
 			}
 		}
 	}
-	if err := validateTime(where, r.GetUndone().GetAt()); err != nil {
+	if err := validateTime(where, rollout.GetUndone().GetAt()); err != nil {
 		return err
 	}
-	return validateText(r.Reason, r.ResumePhase, r.GetUndone().GetBy(), r.GetUndone().GetReason())
+	return validateText(rollout.Reason, rollout.ResumePhase, rollout.GetUndone().GetBy(), rollout.GetUndone().GetReason())
 }
 
-func validateRolloutWave(where string, w *catalogv1.RolloutWave, plan *catalogv1.Wave) *Refusal {
-	if w.GetName() != plan.Name || !slices.Contains(wavePhases, w.Phase) ||
-		len(w.Gates) > len(plan.Before)+len(plan.After) {
-		return refuse(ErrInvalid, "%s: wave %s, phase %s, %d gates", where, quote(w.GetName()),
-			quote(w.GetPhase()), len(w.GetGates()))
+func validateRolloutWave(where string, wave *catalogv1.RolloutWave, plan *catalogv1.Wave) *Refusal {
+	if wave.GetName() != plan.Name || !slices.Contains(wavePhases, wave.Phase) ||
+		len(wave.Gates) > len(plan.Before)+len(plan.After) {
+		return refuse(ErrInvalid, "%s: wave %s, phase %s, %d gates", where, quote(wave.GetName()),
+			quote(wave.GetPhase()), len(wave.GetGates()))
 	}
-	for _, g := range w.Gates {
+	for _, gate := range wave.Gates {
 		gates := plan.Before
-		if g.GetAfter() {
+		if gate.GetAfter() {
 			gates = plan.After
 		}
-		if int(g.GetIndex()) >= len(gates) || !slices.Contains(gateResults, g.Result) {
-			return refuse(ErrInvalid, "%s: wave %s: gate %d of %d, %s", where, quote(w.Name), g.GetIndex(),
-				len(gates), quote(g.GetResult()))
+		if int(gate.GetIndex()) >= len(gates) || !slices.Contains(gateResults, gate.Result) {
+			return refuse(ErrInvalid, "%s: wave %s: gate %d of %d, %s", where, quote(wave.Name), gate.GetIndex(),
+				len(gates), quote(gate.GetResult()))
 		}
-		if err := validateText(g.By, g.Detail, g.Skipped); err != nil {
+		if err := validateText(gate.By, gate.Detail, gate.Skipped); err != nil {
 			return err
 		}
-		if err := validateAnswers(where, g.Answers...); err != nil {
+		if err := validateAnswers(where, gate.Answers...); err != nil {
 			return err
 		}
-		if err := validateTime(where, g.At); err != nil {
+		if err := validateTime(where, gate.At); err != nil {
 			return err
 		}
-		if err := validateDuration(where, g.Took, 0, maxElapsed); err != nil {
+		if err := validateDuration(where, gate.Took, 0, maxElapsed); err != nil {
 			return err
 		}
-		if err := validateDuration(where, g.Waited, 0, maxElapsed); err != nil {
-			return err
-		}
-	}
-	for _, x := range w.Exceptions {
-		if err := validateText(x.GetPast(), x.GetBy(), x.GetReason()); err != nil {
-			return err
-		}
-		if err := validateTime(where, x.GetAt()); err != nil {
+		if err := validateDuration(where, gate.Waited, 0, maxElapsed); err != nil {
 			return err
 		}
 	}
-	for _, t := range []*timestamppb.Timestamp{w.Opened, w.Closed} {
+	for _, exception := range wave.Exceptions {
+		if err := validateText(exception.GetPast(), exception.GetBy(), exception.GetReason()); err != nil {
+			return err
+		}
+		if err := validateTime(where, exception.GetAt()); err != nil {
+			return err
+		}
+	}
+	for _, t := range []*timestamppb.Timestamp{wave.Opened, wave.Closed} {
 		if err := validateTime(where, t); err != nil {
 			return err
 		}
 	}
-	if err := validateDuration(where, w.Soaked, 0, maxElapsed); err != nil {
+	if err := validateDuration(where, wave.Soaked, 0, maxElapsed); err != nil {
 		return err
 	}
-	return validateText(w.Reason)
+	return validateText(wave.Reason)
 }
 
-func validateRolloutGroup(where string, g *catalogv1.RolloutGroup, path string, wave uint32,
+func validateRolloutGroup(where string, group *catalogv1.RolloutGroup, path string, wave uint32,
 	items int) *Refusal {
-	if g.GetGroup() != path || g.Wave != wave || !slices.Contains(groupPhases, g.Phase) ||
-		len(g.Before) != items || len(g.Reason) > maxReason {
-		return refuse(ErrInvalid, "%s: group %s, phase %s, in the place of %s", where, quote(g.GetGroup()),
-			quote(g.GetPhase()), path)
+	if group.GetGroup() != path || group.Wave != wave || !slices.Contains(groupPhases, group.Phase) ||
+		len(group.Before) != items || len(group.Reason) > maxReason {
+		return refuse(ErrInvalid, "%s: group %s, phase %s, in the place of %s", where, quote(group.GetGroup()),
+			quote(group.GetPhase()), path)
 	}
-	for _, d := range g.Before {
+	for _, d := range group.Before {
 		if d != "" && !ValidDigest(d) {
 			return refuse(ErrInvalid, "%s: group %s showed %s", where, path, quote(d))
 		}
 	}
-	for _, t := range []*timestamppb.Timestamp{g.Released, g.Since} {
+	for _, t := range []*timestamppb.Timestamp{group.Released, group.Since} {
 		if err := validateTime(where, t); err != nil {
 			return err
 		}
 	}
-	if len(g.Receipts) > maxReceipts {
-		return refuse(ErrInvalid, "%s: group %s has receipts of %d sites", where, path, len(g.Receipts))
+	if len(group.Receipts) > maxReceipts {
+		return refuse(ErrInvalid, "%s: group %s has receipts of %d sites", where, path, len(group.Receipts))
 	}
-	for i, x := range g.Receipts {
-		if x.GetSite() == "" || i > 0 && x.Site <= g.Receipts[i-1].Site {
+	for i, receipt := range group.Receipts {
+		if receipt.GetSite() == "" || i > 0 && receipt.Site <= group.Receipts[i-1].Site {
 			return refuse(ErrInvalid, "%s: group %s has a receipt of %s out of its order", where, path,
-				quote(x.GetSite()))
+				quote(receipt.GetSite()))
 		}
-		for _, at := range []*timestamppb.Timestamp{x.At, x.Got} {
+		for _, at := range []*timestamppb.Timestamp{receipt.At, receipt.Got} {
 			if err := validateTime(where, at); err != nil {
 				return err
 			}
 		}
-		if err := validateText(x.Site); err != nil {
+		if err := validateText(receipt.Site); err != nil {
 			return err
 		}
 	}
-	if err := validateDuration(where, g.Waited, 0, maxElapsed); err != nil {
+	if err := validateDuration(where, group.Waited, 0, maxElapsed); err != nil {
 		return err
 	}
-	return validateText(g.Reason)
+	return validateText(group.Reason)
 }

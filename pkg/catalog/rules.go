@@ -21,48 +21,48 @@ type rules interface {
 	// These changed at level 4.
 	setCover(*catalogv1.RolloutItem, *catalogv1.Cover)
 	isFollowUp(*catalogv1.Rollout, *catalogv1.RolloutItem) bool
-	forAllGroups(*state, *catalogv1.Rollout) bool
+	isForAllGroups(*state, *catalogv1.Rollout) bool
 
 	// These changed at level 3: commands,
 	start(e *edit, s *catalogv1.StartRollout, actor string) *Refusal
-	steer(a *walk, s *catalogv1.SteerRollout, actor string) *Refusal
+	steer(a *advancer, s *catalogv1.SteerRollout, actor string) *Refusal
 	whyHeld(Ref, *catalogv1.Rollout) string
 	// the way through the waves,
-	conditions(*catalogv1.Check) *catalogv1.Check
-	ignores(w *catalogv1.RolloutWave, past string) bool
-	showWindow(a *walk, w *catalogv1.RolloutWave, open bool) bool
-	takeIn(*edit, *catalogv1.Rollout, []*catalogv1.JoinedGroup)
-	releaseLate(*walk)
+	conditionsOf(*catalogv1.Check) *catalogv1.Check
+	hasException(w *catalogv1.RolloutWave, past string) bool
+	updateWindowPhase(a *advancer, w *catalogv1.RolloutWave, open bool) bool
+	addJoinedGroups(*edit, *catalogv1.Rollout, []*catalogv1.JoinedGroup)
+	releaseToLateGroups(*advancer)
 	// rollbacks,
-	refuseRollback(*walk) *Refusal
+	refuseRollback(*advancer) *Refusal
 	setUndone(*catalogv1.Rollout, *catalogv1.Undone)
-	rollBackGroups(*walk) bool
-	lateReturn(*walk, *catalogv1.RolloutGroup) bool
-	gotAt(*catalogv1.RolloutReceipt) *timestamppb.Timestamp
-	users(s *state, r *catalogv1.Rollout, repeated []*catalogv1.Rollout) map[int][]*catalogv1.Rollout
+	rollBackGroups(*advancer) bool
+	noteLateReturn(*advancer, *catalogv1.RolloutGroup) bool
+	receivedAt(*catalogv1.RolloutReceipt) *timestamppb.Timestamp
+	imageUsers(s *state, r *catalogv1.Rollout, repeated []*catalogv1.Rollout) map[int][]*catalogv1.Rollout
 	// and layers.
 	coveredBy(*catalogv1.RolloutItem) string
-	reached(*edit, *catalogv1.Rollout) map[string]bool
-	unsettled(*edit, *layer) bool
+	reachedGroups(*edit, *catalogv1.Rollout) map[string]bool
+	isUnsettled(*edit, *layer) bool
 	canLeaveOut(*catalogv1.Record, *layer) bool
-	isNewest(rec *catalogv1.Record, i int) bool
+	isTopOfSeveral(rec *catalogv1.Record, i int) bool
 	dropEnded(e *edit, r *catalogv1.Rollout, ended int)
 }
 
-// current has the rules of feature.Latest.
-type current struct{}
+// currentRules has the rules of feature.Latest.
+type currentRules struct{}
 
 // rulesOf is the only place that chooses the rules of rollouts by a feature level.
 func rulesOf(level uint32) rules {
 	switch {
 	case level >= feature.TypedReasons:
-		return current{}
+		return currentRules{}
 	case level >= feature.TypedRollouts:
-		return level5{}
+		return level5Rules{}
 	case level == feature.FlexibleRollouts:
-		return level3{}
+		return level3Rules{}
 	}
-	return level0{}
+	return level0Rules{}
 }
 
 // groupRules returns the rules by which the state is read.

@@ -86,7 +86,7 @@ func Union(scopes ...*catalogv1.Scope) *catalogv1.Scope {
 	var subs []*catalogv1.Subscription
 	for _, scope := range scopes {
 		for _, s := range scope.GetAnyOf() {
-			if c := canonical(s); c != nil {
+			if c := canonicalSubscription(s); c != nil {
 				subs = append(subs, c)
 			}
 		}
@@ -105,8 +105,8 @@ func Union(scopes ...*catalogv1.Scope) *catalogv1.Scope {
 	return out
 }
 
-// canonical returns s with sorted and unique patterns; nil if it selects nothing.
-func canonical(s *catalogv1.Subscription) *catalogv1.Subscription {
+// canonicalSubscription returns s with sorted and unique patterns; nil if it selects nothing.
+func canonicalSubscription(s *catalogv1.Subscription) *catalogv1.Subscription {
 	c := &catalogv1.Subscription{
 		Repositories: sortedOnce(s.GetRepositories()),
 		Exclude:      sortedOnce(s.GetExclude()),

@@ -17,7 +17,7 @@ import (
 func Combine(scopes ...*catalogv1.Scope) (combined *catalogv1.Scope, ok bool) {
 	u := Union(scopes...)
 	if Patterns(u) > maxPatterns {
-		u = merged(u)
+		u = mergeSubscriptions(u)
 	}
 	return u, Patterns(u) <= maxPatterns
 }
@@ -33,46 +33,46 @@ func Patterns(scope *catalogv1.Scope) (n int) {
 	return n
 }
 
-// merged returns a canonical scope that selects the same as u with fewer patterns.
-func merged(u *catalogv1.Scope) *catalogv1.Scope {
+// mergeSubscriptions returns a canonical scope that selects the same as u with fewer patterns.
+func mergeSubscriptions(scope *catalogv1.Scope) *catalogv1.Scope {
 	var subs []*catalogv1.Subscription
-	at := map[string]int{}
-	for _, s := range u.GetAnyOf() {
+	indexByKey := map[string]int{}
+	for _, s := range scope.GetAnyOf() {
 		key := fmt.Sprintf("%d %q", s.Keep, s.Exclude)
-		i, found := at[key]
+		i, found := indexByKey[key]
 		if !found {
 			i = len(subs)
-			at[key] = i
+			indexByKey[key] = i
 			subs = append(subs, &catalogv1.Subscription{Exclude: s.Exclude, Keep: s.Keep})
 		}
 		subs[i].Repositories = append(subs[i].Repositories, s.Repositories...)
 	}
-	c := newCoverage(subs)
+	patterns := newCoverage(subs)
 	out := &catalogv1.Scope{}
 	for i, s := range subs {
-		left := &catalogv1.Subscription{Exclude: s.Exclude, Keep: s.Keep}
+		remaining := &catalogv1.Subscription{Exclude: s.Exclude, Keep: s.Keep}
 		for _, p := range s.Repositories {
-			if !c.covers(p, s, func(by int, pattern string) bool { return by != i || pattern != p }) {
-				left.Repositories = append(left.Repositories, p)
+			if !patterns.covers(p, s, func(by int, pattern string) bool { return by != i || pattern != p }) {
+				remaining.Repositories = append(remaining.Repositories, p)
 			}
 		}
-		out.AnyOf = append(out.AnyOf, left)
+		out.AnyOf = append(out.AnyOf, remaining)
 	}
 	return Union(out)
 }
 
 // coverage finds the patterns of subscriptions that cover others.
 type coverage struct {
-	subs []*catalogv1.Subscription
-	by   map[string][]int // subscriptions that have a pattern
+	subs      []*catalogv1.Subscription
+	byPattern map[string][]int // subscriptions that have a pattern
 }
 
 func newCoverage(subs []*catalogv1.Subscription) coverage {
-	c := coverage{subs: subs, by: map[string][]int{}}
+	c := coverage{subs: subs, byPattern: map[string][]int{}}
 	for i, s := range subs {
 		for _, p := range s.Repositories {
-			if list := c.by[p]; len(list) == 0 || list[len(list)-1] != i {
-				c.by[p] = append(list, i)
+			if list := c.byPattern[p]; len(list) == 0 || list[len(list)-1] != i {
+				c.byPattern[p] = append(list, i)
 			}
 		}
 	}
@@ -84,9 +84,9 @@ func newCoverage(subs []*catalogv1.Subscription) coverage {
 func (c coverage) covers(pattern string, s *catalogv1.Subscription,
 	counts func(by int, pattern string) bool) bool {
 	for _, wider := range append(widerThan(pattern), pattern) {
-		for _, i := range c.by[wider] {
+		for _, i := range c.byPattern[wider] {
 			if o := c.subs[i]; counts(i, wider) && (o.Keep == 0 || s.Keep != 0 && s.Keep <= o.Keep) &&
-				subset(o.Exclude, s.Exclude) {
+				isSubset(o.Exclude, s.Exclude) {
 				return true
 			}
 		}
@@ -109,8 +109,8 @@ func widerThan(pattern string) []string {
 	return out
 }
 
-// subset reports whether each of the sorted patterns a is one of the sorted patterns b.
-func subset(a, b []string) bool {
+// isSubset reports whether each of the sorted patterns a is one of the sorted patterns b.
+func isSubset(a, b []string) bool {
 	for _, p := range a {
 		if _, found := slices.BinarySearch(b, p); !found {
 			return false

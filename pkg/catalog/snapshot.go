@@ -48,10 +48,10 @@ func (s *Snapshot) EpochOf(rec *catalogv1.Record) string {
 		// Headquarters' epoch never changes, and its answers may be newer than this snapshot.
 		return s.position.Epoch
 	}
-	held, ok := s.get(RefOf(rec))
+	stored, ok := s.get(RefOf(rec))
 	switch {
-	case !ok, s.outdated(RefOf(rec)), held.Revision < rec.GetRevision(),
-		held.Revision == rec.GetRevision() && !bytes.Equal(held.Sum, rec.GetSum()):
+	case !ok, s.outdated(RefOf(rec)), stored.Revision < rec.GetRevision(),
+		stored.Revision == rec.GetRevision() && !bytes.Equal(stored.Sum, rec.GetSum()):
 		return ""
 	}
 	return s.position.Epoch

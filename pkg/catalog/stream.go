@@ -25,29 +25,29 @@ const (
 	leveledFormat  = 2
 	// MaxItem is the largest item of a snapshot, in bytes.
 	MaxItem = 16 << 20
-	// seenPart is the number of a resync's refs in one item.
-	seenPart = 1000
+	// seenRefsPerItem is the number of a resync's refs in one item.
+	seenRefsPerItem = 1000
 )
 
 // WriteTo writes the snapshot as SnapshotItem messages, each preceded by its length as a varint. Equal states
 // give equal bytes.
 func (s *Snapshot) WriteTo(w io.Writer) (int64, error) {
-	out := &itemWriter{w: bufio.NewWriterSize(w, 64<<10), sum: sha256.New()}
-	s.items(out.put)
+	out := &itemWriter{out: bufio.NewWriterSize(w, 64<<10), sum: sha256.New()}
+	s.forEachItem(out.put)
 	out.put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Trailer{
 		Trailer: &catalogv1.SnapshotTrailer{Items: out.items, Sha256: out.sum.Sum(nil)},
 	}})
 	if out.err == nil {
-		out.err = out.w.Flush()
+		out.err = out.out.Flush()
 	}
 	if out.err != nil {
-		return out.n, fmt.Errorf("writing a catalog snapshot: %w", out.err)
+		return out.written, fmt.Errorf("writing a catalog snapshot: %w", out.err)
 	}
-	return out.n, nil
+	return out.written, nil
 }
 
-// items calls put with all items of the snapshot except the trailer. An item may change after the call.
-func (s *Snapshot) items(put func(*catalogv1.SnapshotItem)) {
+// forEachItem calls put with all items of the snapshot except the trailer. An item may change after the call.
+func (s *Snapshot) forEachItem(put func(*catalogv1.SnapshotItem)) {
 	header := &catalogv1.SnapshotHeader{
 		Format:       snapshotFormat,
 		Position:     s.position,
@@ -104,7 +104,7 @@ func (s *Snapshot) items(put func(*catalogv1.SnapshotItem)) {
 	}
 	s.resyncSeen.Scan(func(ref Ref) bool {
 		seen.Refs = append(seen.Refs, ref.String())
-		if len(seen.Refs) == seenPart {
+		if len(seen.Refs) == seenRefsPerItem {
 			flush()
 		}
 		return true
@@ -147,12 +147,12 @@ func (s *Snapshot) items(put func(*catalogv1.SnapshotItem)) {
 
 // itemWriter writes delimited items and computes their checksum.
 type itemWriter struct {
-	w     *bufio.Writer
-	sum   hash.Hash
-	buf   []byte
-	items uint64
-	n     int64
-	err   error
+	out     *bufio.Writer
+	sum     hash.Hash
+	buf     []byte
+	items   uint64
+	written int64
+	err     error
 }
 
 func (w *itemWriter) put(item *catalogv1.SnapshotItem) {
@@ -171,23 +171,23 @@ func (w *itemWriter) put(item *catalogv1.SnapshotItem) {
 	}
 	w.sum.Write(w.buf)
 	w.items++
-	n, err := w.w.Write(w.buf)
-	w.n += int64(n)
+	n, err := w.out.Write(w.buf)
+	w.written += int64(n)
 	w.err = err
 }
 
 // Restore reads what WriteTo wrote into a new machine. If the stream is truncated, modified or followed by
 // more data, the error wraps ErrCorrupt.
-func Restore(r io.Reader) (*Machine, error) { return read(r, (*Machine).restore) }
+func Restore(r io.Reader) (*Machine, error) { return readSnapshot(r, (*Machine).restoreItem) }
 
 // Scan checks what WriteTo wrote like Restore, in little memory. It calls each for the records, and returns the rest of
 // the catalog. That has only the records with releases.
 func Scan(r io.Reader, each func(*catalogv1.Record) error) (*Snapshot, error) {
 	var last Ref
-	m, err := read(r, func(m *Machine, item *catalogv1.SnapshotItem, first bool) error {
+	m, err := readSnapshot(r, func(m *Machine, item *catalogv1.SnapshotItem, first bool) error {
 		rec := item.GetRecord()
 		if rec == nil || first {
-			return m.restore(item, first)
+			return m.restoreItem(item, first)
 		}
 		if refusal := validateRecord(rec); refusal != nil {
 			return corrupt("%v", refusal)
@@ -207,9 +207,9 @@ func Scan(r io.Reader, each func(*catalogv1.Record) error) (*Snapshot, error) {
 	return m.Snapshot(), nil
 }
 
-// read gives each item but the trailer to apply, with a new machine.
-func read(r io.Reader, apply func(m *Machine, item *catalogv1.SnapshotItem, first bool) error) (*Machine, error) {
-	in := &itemReader{r: bufio.NewReaderSize(r, 64<<10), sum: sha256.New()}
+// readSnapshot gives each item but the trailer to apply, with a new machine.
+func readSnapshot(r io.Reader, apply func(m *Machine, item *catalogv1.SnapshotItem, first bool) error) (*Machine, error) {
+	in := &itemReader{in: bufio.NewReaderSize(r, 64<<10), sum: sha256.New()}
 	m := New()
 	for {
 		before := in.sum.Sum(nil)
@@ -218,7 +218,7 @@ func read(r io.Reader, apply func(m *Machine, item *catalogv1.SnapshotItem, firs
 			return nil, fmt.Errorf("restoring a catalog snapshot: item %d: %w", in.items+1, err)
 		}
 		if t := item.GetTrailer(); t != nil {
-			if err := m.finish(in, t, before); err != nil {
+			if err := m.finishRestore(in, t, before); err != nil {
 				return nil, fmt.Errorf("restoring a catalog snapshot: %w", err)
 			}
 			return m, nil
@@ -232,13 +232,13 @@ func read(r io.Reader, apply func(m *Machine, item *catalogv1.SnapshotItem, firs
 
 // itemReader reads delimited items and computes their checksum.
 type itemReader struct {
-	r     *bufio.Reader
+	in    *bufio.Reader
 	sum   hash.Hash
 	items uint64
 }
 
 func (r *itemReader) next() (*catalogv1.SnapshotItem, error) {
-	size, prefix, err := readLength(r.r)
+	size, prefix, err := readLength(r.in)
 	if err != nil {
 		return nil, err
 	}
@@ -247,7 +247,7 @@ func (r *itemReader) next() (*catalogv1.SnapshotItem, error) {
 	}
 	// The buffer grows with the received data, so a wrong length alone costs no memory.
 	var buf bytes.Buffer
-	if _, err := io.CopyN(&buf, r.r, int64(size)); err != nil {
+	if _, err := io.CopyN(&buf, r.in, int64(size)); err != nil {
 		return nil, unexpectedEnd(err)
 	}
 	item := &catalogv1.SnapshotItem{}
@@ -288,8 +288,8 @@ func corrupt(format string, args ...any) error {
 	return fmt.Errorf("%w: "+format, append([]any{ErrCorrupt}, args...)...)
 }
 
-// restore applies one item other than the trailer.
-func (m *Machine) restore(item *catalogv1.SnapshotItem, first bool) error {
+// restoreItem applies one item other than the trailer.
+func (m *Machine) restoreItem(item *catalogv1.SnapshotItem, first bool) error {
 	if _, isHeader := item.Kind.(*catalogv1.SnapshotItem_Header); isHeader != first {
 		return corrupt("the header comes first, once")
 	}
@@ -300,7 +300,7 @@ func (m *Machine) restore(item *catalogv1.SnapshotItem, first bool) error {
 	case *catalogv1.SnapshotItem_Record:
 		refusal = validateRecord(k.Record)
 		if refusal == nil {
-			if _, held := m.records.find(RefOf(k.Record)); held {
+			if _, exists := m.records.find(RefOf(k.Record)); exists {
 				return corrupt("%s twice", RefOf(k.Record))
 			}
 			m.put(m.withTracesRestored(k.Record))
@@ -362,129 +362,129 @@ func (m *Machine) restore(item *catalogv1.SnapshotItem, first bool) error {
 	return nil
 }
 
-func (m *Machine) restoreHeader(h *catalogv1.SnapshotHeader) error {
+func (m *Machine) restoreHeader(header *catalogv1.SnapshotHeader) error {
 	switch {
-	case h.Format > leveledFormat:
-		return fmt.Errorf("%w: format %d, and this version reads up to %d: upgrade it", ErrNewer, h.Format,
+	case header.Format > leveledFormat:
+		return fmt.Errorf("%w: format %d, and this version reads up to %d: upgrade it", ErrNewer, header.Format,
 			leveledFormat)
-	case h.Level > feature.Latest:
-		return fmt.Errorf("%w: feature level %d, and this version knows %d: upgrade it", ErrNewer, h.Level,
+	case header.Level > feature.Latest:
+		return fmt.Errorf("%w: feature level %d, and this version knows %d: upgrade it", ErrNewer, header.Level,
 			feature.Latest)
-	case h.Format < snapshotFormat, h.Format == snapshotFormat && h.Level > feature.FirstRelease:
-		return corrupt("format %d at feature level %d", h.Format, h.Level)
+	case header.Format < snapshotFormat, header.Format == snapshotFormat && header.Level > feature.FirstRelease:
+		return corrupt("format %d at feature level %d", header.Format, header.Level)
 	}
-	p := h.Position
-	if p == nil {
+	position := header.Position
+	if position == nil {
 		return corrupt("no position")
 	}
-	if p.Epoch != "" || h.Founded {
+	if position.Epoch != "" || header.Founded {
 		// A resync that has just begun has an epoch but no sum yet.
-		if p.Revision == 0 && len(p.Sum) == 0 && h.Resync != "" {
-			if err := validateEpoch(p.Epoch); err != nil {
+		if position.Revision == 0 && len(position.Sum) == 0 && header.Resync != "" {
+			if err := validateEpoch(position.Epoch); err != nil {
 				return corrupt("%v", err)
 			}
-		} else if err := validatePosition(p); err != nil {
+		} else if err := validatePosition(position); err != nil {
 			return corrupt("%v", err)
 		}
 	}
-	if err := validateAncestors(h.Ancestors); err != nil {
+	if err := validateAncestors(header.Ancestors); err != nil {
 		return corrupt("%v", err)
 	}
-	if h.Resync != "" && (h.Founded || p.Epoch == "") {
+	if header.Resync != "" && (header.Founded || position.Epoch == "") {
 		return corrupt("headquarters, or a catalog without an epoch, in a resync")
 	}
-	if h.Replacing && (h.Accepted == "" || h.Resync == "") ||
-		h.Restoring != "" && (h.Founded || p.Epoch != "") ||
-		h.Founded && (h.Accepted != "" || h.Demand != nil) {
+	if header.Replacing && (header.Accepted == "" || header.Resync == "") ||
+		header.Restoring != "" && (header.Founded || position.Epoch != "") ||
+		header.Founded && (header.Accepted != "" || header.Demand != nil) {
 		return corrupt("its header is inconsistent")
 	}
-	if err := ValidateScope(h.Demand); err != nil {
+	if err := ValidateScope(header.Demand); err != nil {
 		return corrupt("%v", err)
 	}
-	if h.Settings != nil {
-		if err := m.setSettings(h.Settings); err != nil {
+	if header.Settings != nil {
+		if err := m.setSettings(header.Settings); err != nil {
 			return corrupt("%v", err)
 		}
 	}
-	if err := validateTime("clock", h.Clock); err != nil {
+	if err := validateTime("clock", header.Clock); err != nil {
 		return corrupt("%v", err)
 	}
-	if h.Clock != nil {
-		m.clock = h.Clock.AsTime()
+	if header.Clock != nil {
+		m.clock = header.Clock.AsTime()
 	}
-	if err := m.restoreDelivery(h); err != nil {
+	if err := m.restoreDelivery(header); err != nil {
 		return err
 	}
-	if err := m.restoreResync(h); err != nil {
+	if err := m.restoreResync(header); err != nil {
 		return err
 	}
-	m.ancestors = h.Ancestors
-	m.isHeadquarters = h.Founded
-	m.resyncID = h.Resync
-	m.demand = h.Demand
-	m.prunedThrough = h.Pruned
-	m.acceptedEpoch = h.Accepted
-	m.replacingEpoch = h.Replacing
-	m.restoreID = h.Restoring
-	m.groupLevel = h.Level
-	m.prunedEarly = h.PrunedEarly
-	m.recovery = h.Recovery
-	m.position = p
-	if len(p.Sum) == sumSize {
-		m.setPosition(p)
+	m.ancestors = header.Ancestors
+	m.isHeadquarters = header.Founded
+	m.resyncID = header.Resync
+	m.demand = header.Demand
+	m.prunedThrough = header.Pruned
+	m.acceptedEpoch = header.Accepted
+	m.replacingEpoch = header.Replacing
+	m.restoreID = header.Restoring
+	m.groupLevel = header.Level
+	m.prunedEarly = header.PrunedEarly
+	m.recovery = header.Recovery
+	m.position = position
+	if len(position.Sum) == sumSize {
+		m.setPosition(position)
 	}
 	return nil
 }
 
 // restoreDelivery restores policies, freezes and who may do what.
-func (m *Machine) restoreDelivery(h *catalogv1.SnapshotHeader) error {
-	if err := validatePolicies(h.Policies); err != nil {
+func (m *Machine) restoreDelivery(header *catalogv1.SnapshotHeader) error {
+	if err := validatePolicies(header.Policies); err != nil {
 		return corrupt("%v", err)
 	}
-	if h.Freeze != nil {
-		if err := validateFreeze(h.Freeze); err != nil {
+	if header.Freeze != nil {
+		if err := validateFreeze(header.Freeze); err != nil {
 			return corrupt("%v", err)
 		}
 	}
-	if err := validateFreezesAbove(h.FreezesAbove); err != nil {
+	if err := validateFreezesAbove(header.FreezesAbove); err != nil {
 		return corrupt("%v", err)
 	}
-	if !slices.IsSortedFunc(h.FreezesAbove, compareFreezes) || h.Founded && len(h.FreezesAbove) > 0 {
+	if !slices.IsSortedFunc(header.FreezesAbove, compareFreezes) || header.Founded && len(header.FreezesAbove) > 0 {
 		return corrupt("its freezes are out of order")
 	}
-	if h.Access != nil {
-		if err := validateAccess(h.Access); err != nil {
+	if header.Access != nil {
+		if err := validateAccess(header.Access); err != nil {
 			return corrupt("%v", err)
 		}
 	}
-	if err := validateTokens(h.Tokens, h.Founded); err != nil {
+	if err := validateTokens(header.Tokens, header.Founded); err != nil {
 		return corrupt("%v", err)
 	}
-	if err := validatePlans(h.Plans); err != nil {
+	if err := validatePlans(header.Plans); err != nil {
 		return corrupt("%v", err)
 	}
-	if err := validateArchived(h.Archived...); err != nil {
+	if err := validateArchived(header.Archived...); err != nil {
 		return corrupt("%v", err)
 	}
-	m.policies = h.Policies
-	m.freeze = h.Freeze
-	m.freezesAbove = h.FreezesAbove
-	if err := validateReleased(h.Released); err != nil {
+	m.policies = header.Policies
+	m.freeze = header.Freeze
+	m.freezesAbove = header.FreezesAbove
+	if err := validateReleased(header.Released); err != nil {
 		return corrupt("%v", err)
 	}
-	if err := validateUndone(h.Undone); err != nil {
+	if err := validateUndone(header.Undone); err != nil {
 		return corrupt("%v", err)
 	}
-	m.putAccess(h.Access)
-	m.tokens = h.Tokens
-	m.plans = h.Plans
-	m.archived = h.Archived
-	m.released = h.Released
-	if err := validateRateOverride(h.RateOverride); err != nil {
+	m.putAccess(header.Access)
+	m.tokens = header.Tokens
+	m.plans = header.Plans
+	m.archived = header.Archived
+	m.released = header.Released
+	if err := validateRateOverride(header.RateOverride); err != nil {
 		return corrupt("%v", err)
 	}
-	m.undone = h.Undone
-	m.rateOverride = h.RateOverride
+	m.undone = header.Undone
+	m.rateOverride = header.RateOverride
 	return nil
 }
 
@@ -493,7 +493,7 @@ func (m *Machine) checkRollouts() (err error) {
 	m.rollouts.Scan(func(r *catalogv1.Rollout) bool {
 		for _, it := range r.Items {
 			rec, _ := m.get(itemRef(it))
-			if !Ended(r) && !m.covered(it) && !slices.ContainsFunc(rec.GetReleases(),
+			if !Ended(r) && !m.isCovered(it) && !slices.ContainsFunc(rec.GetReleases(),
 				func(rel *catalogv1.Release) bool { return rel.Rollout == r.Id }) {
 				err = corrupt("rollout %s is running, but %s has no release of it", r.Id, itemRef(it))
 			}
@@ -503,14 +503,14 @@ func (m *Machine) checkRollouts() (err error) {
 	return err
 }
 
-// finish compares the items with the trailer.
-func (m *Machine) finish(in *itemReader, t *catalogv1.SnapshotTrailer, sum []byte) error {
+// finishRestore compares the items with the trailer.
+func (m *Machine) finishRestore(in *itemReader, trailer *catalogv1.SnapshotTrailer, sum []byte) error {
 	switch {
 	case in.items == 0:
 		return corrupt("the header comes first, once")
-	case t.Items != in.items:
-		return corrupt("%d items instead of %d", in.items, t.Items)
-	case !bytes.Equal(t.Sha256, sum):
+	case trailer.Items != in.items:
+		return corrupt("%d items instead of %d", in.items, trailer.Items)
+	case !bytes.Equal(trailer.Sha256, sum):
 		return corrupt("its checksum does not match")
 	case m.resyncID == "" && m.resyncSeen.Len() > 0:
 		return corrupt("refs of a resync without its ID")
@@ -523,7 +523,7 @@ func (m *Machine) finish(in *itemReader, t *catalogv1.SnapshotTrailer, sum []byt
 			return err
 		}
 	}
-	if _, err := in.r.ReadByte(); !errors.Is(err, io.EOF) {
+	if _, err := in.in.ReadByte(); !errors.Is(err, io.EOF) {
 		if err != nil {
 			return err
 		}

@@ -12,13 +12,13 @@ import (
 // empty. Refs must be added in the order of repositories and tags, as Records yields them. It is not safe for
 // concurrent use.
 type Tally struct {
-	whole    hash.Hash
-	part     encoder
-	repo     string
-	anything bool
-	// each, if set, receives the digest of each repository.
-	each func(repository, digest string) bool
-	done bool
+	total       hash.Hash
+	repoContent encoder
+	repo        string
+	hasTags     bool
+	// yield, if set, receives the digest of each repository.
+	yield   func(repository, digest string) bool
+	stopped bool
 }
 
 // Add adds a tag with its target and the digests of its referrers, in order.
@@ -27,12 +27,12 @@ func (t *Tally) Add(repository, tag, target string, referrers ...string) {
 		t.flush()
 		t.repo = repository
 	}
-	t.anything = true
-	t.part.text(tag)
-	t.part.text(target)
-	t.part.number(uint64(len(referrers)))
+	t.hasTags = true
+	t.repoContent.text(tag)
+	t.repoContent.text(target)
+	t.repoContent.number(uint64(len(referrers)))
 	for _, d := range referrers {
-		t.part.text(d)
+		t.repoContent.text(d)
 	}
 }
 
@@ -57,31 +57,31 @@ func (t *Tally) AddRecord(rec *catalogv1.Record) {
 
 // flush ends a repository.
 func (t *Tally) flush() {
-	if !t.anything {
+	if !t.hasTags {
 		return
 	}
-	sum := sha256.Sum256(t.part.Bytes())
-	t.part.Reset()
-	t.anything = false
+	sum := sha256.Sum256(t.repoContent.Bytes())
+	t.repoContent.Reset()
+	t.hasTags = false
 	digest := hex.EncodeToString(sum[:])
-	if t.each != nil {
-		t.done = t.done || !t.each(t.repo, digest)
+	if t.yield != nil {
+		t.stopped = t.stopped || !t.yield(t.repo, digest)
 		return
 	}
-	if t.whole == nil {
-		t.whole = sha256.New()
+	if t.total == nil {
+		t.total = sha256.New()
 	}
 	var e encoder
 	e.text(t.repo)
 	e.text(digest)
-	t.whole.Write(e.Bytes())
+	t.total.Write(e.Bytes())
 }
 
 // Digest returns the digest of what was added. Nothing may be added after it.
 func (t *Tally) Digest() string {
 	t.flush()
-	if t.whole == nil {
-		t.whole = sha256.New()
+	if t.total == nil {
+		t.total = sha256.New()
 	}
-	return hex.EncodeToString(t.whole.Sum(nil))
+	return hex.EncodeToString(t.total.Sum(nil))
 }

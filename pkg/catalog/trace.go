@@ -13,12 +13,12 @@ import (
 // same reason, but is stored nowhere else: a group that learns of the deletion from a member that was
 // restored from a snapshot removes the tag in a trace of its own.
 
-// editable reports whether records are edited here. Only then are there rollouts.
-func (s *state) editable() bool { return s.isHeadquarters || s.restoreID != "" }
+// editsRecords reports whether records are edited here. Only then are there rollouts.
+func (s *state) editsRecords() bool { return s.isHeadquarters || s.restoreID != "" }
 
 // withoutTraces returns a record as snapshots contain it.
 func (s *state) withoutTraces(rec *catalogv1.Record) *catalogv1.Record {
-	if !s.editable() || rec.RemovalTraceparent == "" &&
+	if !s.editsRecords() || rec.RemovalTraceparent == "" &&
 		!slices.ContainsFunc(rec.Releases, func(r *catalogv1.Release) bool { return r.Traceparent != "" }) {
 		return rec
 	}
@@ -30,7 +30,7 @@ func (s *state) withoutTraces(rec *catalogv1.Record) *catalogv1.Record {
 // withTracesRestored returns a record of a snapshot with the traces that were left out, as far as they are
 // known. Rollouts come before records.
 func (s *state) withTracesRestored(rec *catalogv1.Record) *catalogv1.Record {
-	if !s.editable() || len(rec.Releases) == 0 {
+	if !s.editsRecords() || len(rec.Releases) == 0 {
 		return rec
 	}
 	return withTraces(rec, func(r *catalogv1.Release) string {
@@ -41,7 +41,7 @@ func (s *state) withTracesRestored(rec *catalogv1.Record) *catalogv1.Record {
 	})
 }
 
-func withTraces(rec *catalogv1.Record, of func(*catalogv1.Release) string) *catalogv1.Record {
+func withTraces(rec *catalogv1.Record, traceOf func(*catalogv1.Release) string) *catalogv1.Record {
 	out := copyRecord(rec)
 	if len(rec.Releases) == 0 {
 		return out
@@ -49,7 +49,7 @@ func withTraces(rec *catalogv1.Record, of func(*catalogv1.Release) string) *cata
 	out.Releases = make([]*catalogv1.Release, len(rec.Releases))
 	for i, r := range rec.Releases {
 		out.Releases[i] = copyRelease(r)
-		out.Releases[i].Traceparent = of(r)
+		out.Releases[i].Traceparent = traceOf(r)
 	}
 	return out
 }

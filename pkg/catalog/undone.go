@@ -9,13 +9,13 @@ import (
 // maxUndone bounds the images that are remembered as rolled back or refused after their rollouts were archived.
 const maxUndone = 1000
 
-// keepUndone remembers the images of a rollout that was rolled back or refused by a gate. After a success, it forgets
+// rememberUndone remembers the images of a rollout that was rolled back or refused by a gate. After a success, it forgets
 // the images that were outdone. It is called for each rollout that is archived or dropped, oldest first.
-func (m *Machine) keepUndone(r *catalogv1.Rollout) {
+func (m *Machine) rememberUndone(r *catalogv1.Rollout) {
 	u := UndoneOf(r)
 	wave := ""
 	if w := RefusedBy(r); u == nil && w != nil {
-		u = &catalogv1.Undone{By: fanout, At: r.Ended, Reason: w.Reason}
+		u = &catalogv1.Undone{By: fanoutActor, At: r.Ended, Reason: w.Reason}
 		wave = w.Name
 	}
 	if u == nil && r.GetPhase() != RolloutSucceeded {
@@ -23,12 +23,12 @@ func (m *Machine) keepUndone(r *catalogv1.Rollout) {
 	}
 	list := slices.DeleteFunc(slices.Clone(m.undone), func(x *catalogv1.UndoneImage) bool {
 		return (wave == "" || x.Wave != "") && // a refusal doesn't replace a rollback, which policies know
-			changes(r, x.Digest) && outdone(m.archivedOutline(x.Rollout), x.Digest, []*catalogv1.Rollout{r})
+			introducesUncovered(r, x.Digest) && succeededLater(m.archivedOutline(x.Rollout), x.Digest, []*catalogv1.Rollout{r})
 	})
 	for i, it := range r.Items {
 		digest := it.GetTarget().GetDigest()
 		same := func(other *catalogv1.RolloutItem) bool { return other.GetTarget().GetDigest() == digest }
-		if u != nil && !slices.ContainsFunc(r.Items[:i], same) && m.brought(r, digest) {
+		if u != nil && !slices.ContainsFunc(r.Items[:i], same) && m.introduces(r, digest) {
 			list = append(list, &catalogv1.UndoneImage{
 				Digest:  digest,
 				Rollout: r.Id,
@@ -53,34 +53,34 @@ func (s *state) archivedOutline(id string) *catalogv1.Rollout {
 	return r
 }
 
-// undoneImage is lastFailure for the rollouts that are no longer stored whole. succeeded has later rollouts that
+// lastArchivedFailure is lastFailure for the rollouts that are no longer stored whole. succeeded has later rollouts that
 // succeeded with the image.
-func (s *state) undoneImage(
+func (s *state) lastArchivedFailure(
 	digest string, failed func(*catalogv1.Rollout) bool, succeeded []*catalogv1.Rollout,
 ) *catalogv1.Rollout {
-	for _, x := range slices.Backward(s.undone) {
-		if x.Digest != digest {
+	for _, image := range slices.Backward(s.undone) {
+		if image.Digest != digest {
 			continue
 		}
-		r := &catalogv1.Rollout{
-			Id:      x.Rollout,
+		rollout := &catalogv1.Rollout{
+			Id:      image.Rollout,
 			Phase:   RolloutRolledBack,
-			Ended:   x.Undone.At,
+			Ended:   image.Undone.At,
 			Settled: true,
-			Undone:  x.Undone,
+			Undone:  image.Undone,
 		}
-		if x.Wave != "" {
-			r.Phase = RolloutFailed
-			r.Undone = nil
-			r.Waves = []*catalogv1.RolloutWave{{Name: x.Wave, Reason: x.Undone.Reason, Gates: []*catalogv1.RolloutGate{{Result: GateFailed}}}}
+		if image.Wave != "" {
+			rollout.Phase = RolloutFailed
+			rollout.Undone = nil
+			rollout.Waves = []*catalogv1.RolloutWave{{Name: image.Wave, Reason: image.Undone.Reason, Gates: []*catalogv1.RolloutGate{{Result: GateFailed}}}}
 		}
-		if at := s.archivedIndex(x.Rollout); at >= 0 {
+		if at := s.archivedIndex(image.Rollout); at >= 0 {
 			if whole, err := Unarchive(s.archived[at]); err == nil && failed(whole) {
-				r = whole
+				rollout = whole
 			}
 		}
-		if failed(r) && !outdone(r, digest, succeeded) {
-			return r
+		if failed(rollout) && !succeededLater(rollout, digest, succeeded) {
+			return rollout
 		}
 	}
 	return nil
@@ -90,17 +90,17 @@ func validateUndone(list []*catalogv1.UndoneImage) *Refusal {
 	if len(list) > maxUndone {
 		return refuse(ErrInvalid, "%d images that were rolled back, at most %d are remembered", len(list), maxUndone)
 	}
-	for _, x := range list {
-		if !ValidDigest(x.GetDigest()) || x.Undone == nil {
-			return refuse(ErrInvalid, "%s was rolled back, and nobody did it", quote(x.GetDigest()))
+	for _, image := range list {
+		if !ValidDigest(image.GetDigest()) || image.Undone == nil {
+			return refuse(ErrInvalid, "%s was rolled back, and nobody did it", quote(image.GetDigest()))
 		}
-		if err := validateID("rollout", x.Rollout); err != nil {
+		if err := validateID("rollout", image.Rollout); err != nil {
 			return err
 		}
-		if err := validateTime("rollback", x.Undone.At); err != nil {
+		if err := validateTime("rollback", image.Undone.At); err != nil {
 			return err
 		}
-		if err := validateText(x.Undone.By, x.Undone.Reason, x.Wave); err != nil {
+		if err := validateText(image.Undone.By, image.Undone.Reason, image.Wave); err != nil {
 			return err
 		}
 	}

@@ -12,8 +12,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// urgentTime is how long a record stays urgent. A site that returns later gets it as backlog.
-const urgentTime = 72 * time.Hour
+// urgentDuration is how long a record stays urgent. A site that returns later gets it as backlog.
+const urgentDuration = 72 * time.Hour
 
 // Urgent reports whether the content of a record goes before all other content at a time.
 func Urgent(rec *catalogv1.Record, now time.Time) bool {
@@ -26,21 +26,21 @@ func setUrgent(rec *catalogv1.Record, until *timestamppb.Timestamp) {
 	rec.Lifecycle.UrgentUntil = until
 }
 
-// raise makes a record urgent, and reports whether it has changed. A repeated call changes nothing within an hour.
-func (e *edit) raise(rec *catalogv1.Record) bool {
-	if e.m.level < feature.Lifecycle || Urgent(rec, e.m.clock.Add(urgentTime-time.Hour)) {
+// makeUrgent makes a record urgent, and reports whether it has changed. A repeated call changes nothing within an hour.
+func (e *edit) makeUrgent(rec *catalogv1.Record) bool {
+	if e.machine.level < feature.Lifecycle || Urgent(rec, e.machine.clock.Add(urgentDuration-time.Hour)) {
 		return false
 	}
-	setUrgent(rec, timestamppb.New(e.m.clock.Add(urgentTime)))
+	setUrgent(rec, timestamppb.New(e.machine.clock.Add(urgentDuration)))
 	return true
 }
 
-// raiseForRollout makes a record urgent whenever an urgent rollout changes it: at the start, at each wave, and in a
+// makeUrgentForRollout makes a record urgent whenever an urgent rollout changes it: at the start, at each wave, and in a
 // rollback.
-func (e *edit) raiseForRollout(rec *catalogv1.Record) {
-	if r := e.readRollout(RolloutOfPublisher(e.by)); r.GetUrgent() && !r.Settled {
-		if it := itemOf(r, RefOf(rec)); it != nil && !e.m.covered(it) {
-			e.raise(rec)
+func (e *edit) makeUrgentForRollout(rec *catalogv1.Record) {
+	if r := e.readRollout(RolloutOfPublisher(e.publisher)); r.GetUrgent() && !r.Settled {
+		if it := itemOf(r, RefOf(rec)); it != nil && !e.machine.isCovered(it) {
+			e.makeUrgent(rec)
 		}
 	}
 }

@@ -84,15 +84,15 @@ func validRepository(s string) bool {
 // validPathComponent reports whether s consists of words of a-z0-9, separated by one of . _ __ or any number
 // of -.
 func validPathComponent(s string) bool {
-	if s == "" || !alphanumeric(s[0]) || !alphanumeric(s[len(s)-1]) {
+	if s == "" || !isLowerAlphanumeric(s[0]) || !isLowerAlphanumeric(s[len(s)-1]) {
 		return false
 	}
 	for i := 0; i < len(s); i++ {
-		if alphanumeric(s[i]) {
+		if isLowerAlphanumeric(s[i]) {
 			continue
 		}
 		j := i
-		for !alphanumeric(s[j]) {
+		for !isLowerAlphanumeric(s[j]) {
 			j++ // terminates, since the last byte is alphanumeric
 		}
 		if sep := s[i:j]; sep != "." && sep != "_" && sep != "__" && strings.Trim(sep, "-") != "" {
@@ -103,14 +103,14 @@ func validPathComponent(s string) bool {
 	return true
 }
 
-func alphanumeric(c byte) bool { return 'a' <= c && c <= 'z' || '0' <= c && c <= '9' }
+func isLowerAlphanumeric(c byte) bool { return 'a' <= c && c <= 'z' || '0' <= c && c <= '9' }
 
 func validTag(s string) bool {
 	if s == "" || len(s) > maxTag || s[0] == '.' || s[0] == '-' {
 		return false
 	}
 	for i := 0; i < len(s); i++ {
-		if c := s[i]; !alphanumeric(c) && (c < 'A' || c > 'Z') && c != '_' && c != '.' && c != '-' {
+		if c := s[i]; !isLowerAlphanumeric(c) && (c < 'A' || c > 'Z') && c != '_' && c != '.' && c != '-' {
 			return false
 		}
 	}
@@ -148,13 +148,13 @@ func validateDescriptor(where string, d *catalogv1.Descriptor) *Refusal {
 }
 
 // validateText checks the length of short texts, and that they are printable.
-func validateText(words ...string) *Refusal {
-	for _, w := range words {
-		if len(w) > maxText {
-			return refuse(ErrInvalid, "%s has %d bytes, at most %d are kept", quote(w), len(w), maxText)
+func validateText(texts ...string) *Refusal {
+	for _, text := range texts {
+		if len(text) > maxText {
+			return refuse(ErrInvalid, "%s has %d bytes, at most %d are kept", quote(text), len(text), maxText)
 		}
-		if strings.ContainsFunc(w, func(r rune) bool { return r < ' ' || r == 0x7f }) {
-			return refuse(ErrInvalid, "%s has control characters", quote(w))
+		if strings.ContainsFunc(text, func(r rune) bool { return r < ' ' || r == 0x7f }) {
+			return refuse(ErrInvalid, "%s has control characters", quote(text))
 		}
 	}
 	return nil
@@ -179,36 +179,36 @@ func validateID(what, id string) *Refusal {
 
 func validateEpoch(id string) *Refusal { return validateID("epoch", id) }
 
-func validatePublish(p *catalogv1.Publish, actor string) *Refusal {
-	where := quote(p.GetRepository() + ":" + p.GetTag())
-	if err := validateDescriptor(where, p.GetTarget()); err != nil {
+func validatePublish(publish *catalogv1.Publish, actor string) *Refusal {
+	where := quote(publish.GetRepository() + ":" + publish.GetTag())
+	if err := validateDescriptor(where, publish.GetTarget()); err != nil {
 		return err
 	}
-	if len(p.Referrers) > maxReferrers {
-		return refuse(ErrInvalid, "%s: %d referrers, at most %d", where, len(p.Referrers), maxReferrers)
+	if len(publish.Referrers) > maxReferrers {
+		return refuse(ErrInvalid, "%s: %d referrers, at most %d", where, len(publish.Referrers), maxReferrers)
 	}
-	for _, d := range p.Referrers {
+	for _, d := range publish.Referrers {
 		if err := validateDescriptor(where, d); err != nil {
 			return err
 		}
 	}
-	if len(p.Settles) > maxHistory {
-		return refuse(ErrInvalid, "%s: %d digests that lost, at most %d", where, len(p.Settles), maxHistory)
+	if len(publish.Settles) > maxHistory {
+		return refuse(ErrInvalid, "%s: %d digests that lost, at most %d", where, len(publish.Settles), maxHistory)
 	}
-	for i, d := range p.Settles {
-		if !ValidDigest(d) || slices.Contains(p.Settles[:i], d) {
+	for i, d := range publish.Settles {
+		if !ValidDigest(d) || slices.Contains(publish.Settles[:i], d) {
 			return refuse(ErrInvalid, "%s: %s as a digest that lost", where, quote(d))
 		}
 	}
-	if err := cmp.Or(validateTime(where, p.PushedAt), validateTime(where, p.OrderedAt)); err != nil {
+	if err := cmp.Or(validateTime(where, publish.PushedAt), validateTime(where, publish.OrderedAt)); err != nil {
 		return err
 	}
-	if p.Group != "" {
-		if err := validateGroupPath(p.Group); err != nil {
+	if publish.Group != "" {
+		if err := validateGroupPath(publish.Group); err != nil {
 			return err
 		}
 	}
-	return validateText(actor, p.Origin, p.Traceparent)
+	return validateText(actor, publish.Origin, publish.Traceparent)
 }
 
 func validateRecord(rec *catalogv1.Record) *Refusal {
@@ -263,11 +263,11 @@ func validatePosition(p *catalogv1.Position) *Refusal {
 	return validateText(p.GetScope())
 }
 
-func validateAncestors(line []*catalogv1.Ancestor) *Refusal {
-	if len(line) > maxAncestors {
-		return refuse(ErrInvalid, "%d ancestors, at most %d", len(line), maxAncestors)
+func validateAncestors(ancestors []*catalogv1.Ancestor) *Refusal {
+	if len(ancestors) > maxAncestors {
+		return refuse(ErrInvalid, "%d ancestors, at most %d", len(ancestors), maxAncestors)
 	}
-	for _, a := range line {
+	for _, a := range ancestors {
 		if err := validatePosition(a.GetPosition()); err != nil {
 			return err
 		}

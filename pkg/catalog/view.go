@@ -11,9 +11,9 @@ import (
 // View is a snapshot as a group with a certain demand sees it: the records in its scope, up to the snapshot's
 // position. It is immutable.
 type View struct {
-	snap *Snapshot
-	hash string
-	all  bool
+	snap       *Snapshot
+	hash       string
+	matchesAll bool
 	// scope is canonical.
 	scope *catalogv1.Scope
 	// keep only the newest tags of each repository; 0: all.
@@ -21,8 +21,8 @@ type View struct {
 	rule *catalogv1.KeepRule // see Newest.Under
 	// group whose subtree is named in releases, and no other; empty: all groups are named.
 	group string
-	// exact means that the snapshot has all records of scope.
-	exact   bool
+	// isExact means that the snapshot has all records of scope.
+	isExact bool
 	partial *catalogv1.Partial // see Partial
 }
 
@@ -34,32 +34,32 @@ func (s *Snapshot) View(scope *catalogv1.Scope) View {
 func (s *Snapshot) view(scope *catalogv1.Scope, hash string) View {
 	all := len(scope.AnyOf) == 1 && len(scope.AnyOf[0].Exclude) == 0 &&
 		scope.AnyOf[0].Repositories[0] == everything
-	return View{snap: s, scope: scope, all: all, hash: hash}
+	return View{snap: s, scope: scope, matchesAll: all, hash: hash}
 }
 
 // Part returns the part of a child's demand that this group has itself. While this group waits for what the
 // child newly subscribes to, the child continues with this part, and it needs only one resync.
 func (s *Snapshot) Part(demand *catalogv1.Scope) *catalogv1.Scope {
-	if s.position.Scope == "" || !s.complete() {
+	if s.position.Scope == "" || !s.isComplete() {
 		return Union(demand)
 	}
 	return Common(demand, s.demand)
 }
 
-// complete reports whether the group has everything that it demands. It has less if its parent had less and
+// isComplete reports whether the group has everything that it demands. It has less if its parent had less and
 // ran the first release; then only the hash says what it has.
-func (s *state) complete() bool {
+func (s *state) isComplete() bool {
 	return s.demand != nil && s.position.Scope == partialHash(scopeHash("", s.demand), s.partial)
 }
 
 // Offer returns the view for a [Snapshot.Part], which is what a child receives. Its hash depends on the part
 // only, so a child may move to any parent that has the same.
 func (s *Snapshot) Offer(part *catalogv1.Scope) View {
-	if s.position.Scope != "" && !s.complete() {
+	if s.position.Scope != "" && !s.isComplete() {
 		return s.View(part)
 	}
 	v := s.view(Union(part), scopeHash("", part))
-	v.exact = true
+	v.isExact = true
 	return v
 }
 
@@ -103,7 +103,7 @@ func (v View) Pruned() uint64 { return v.snap.prunedThrough }
 // Match reports whether a record of the snapshot is in the view.
 func (v View) Match(rec *catalogv1.Record) bool {
 	return rec.GetRevision() <= v.snap.position.Revision &&
-		(v.all || MatchScope(v.scope, rec.GetRepository())) &&
+		(v.matchesAll || MatchScope(v.scope, rec.GetRepository())) &&
 		(v.keep == 0 && v.rule == nil || v.snap.Newest(v.keep).For(v.group).Under(v.rule).Has(RefOf(rec)))
 }
 
@@ -115,7 +115,7 @@ func (v View) Since(revision uint64) iter.Seq[*catalogv1.Record] {
 			if p.revision() > v.snap.position.Revision {
 				return
 			}
-			if !v.all && !MatchScope(v.scope, p.ref().Repository) { // without unpacking it
+			if !v.matchesAll && !MatchScope(v.scope, p.ref().Repository) { // without unpacking it
 				continue
 			}
 			if rec := v.snap.records.decode(p); v.Match(rec) && !yield(Within(rec, v.group)) {
@@ -129,14 +129,14 @@ func (v View) Since(revision uint64) iter.Seq[*catalogv1.Record] {
 // that revision reaches with them; if there are no more, that of the view. A group that continues from such a
 // position misses nothing, since a ref that changed in between has a higher revision and is still to come.
 func (v View) Batch(after uint64, limit int) (records []*catalogv1.Record, reached *catalogv1.Position) {
-	return v.fill(after, func(*catalogv1.Record) bool {
+	return v.batchThatFits(after, func(*catalogv1.Record) bool {
 		limit--
 		return limit >= 0
 	})
 }
 
-// fill is Batch for the records that fit. fits is called for one after another, and the first always fits.
-func (v View) fill(after uint64, fits func(*catalogv1.Record) bool) (records []*catalogv1.Record, reached *catalogv1.Position) {
+// batchThatFits is Batch for the records that fit. fits is called for one after another, and the first always fits.
+func (v View) batchThatFits(after uint64, fits func(*catalogv1.Record) bool) (records []*catalogv1.Record, reached *catalogv1.Position) {
 	for rec := range v.Since(after) {
 		if !fits(rec) && len(records) > 0 {
 			last := records[len(records)-1]
@@ -167,22 +167,22 @@ func (v View) Relation(child *catalogv1.Position) Relation {
 // same content there. Revisions are not included, since they say when, not what.
 func (v View) Digests() iter.Seq2[string, string] {
 	return func(yield func(repository, digest string) bool) {
-		t := Tally{each: yield}
+		t := Tally{yield: yield}
 		repo := ""
 		within := false
 		newest := v.snap.Newest(v.keep).For(v.group).Under(v.rule)
 		for rec := range v.snap.Records() {
-			if t.done {
+			if t.stopped {
 				return
 			}
 			if rec.Repository != repo {
-				repo, within = rec.Repository, v.all || MatchScope(v.scope, rec.Repository)
+				repo, within = rec.Repository, v.matchesAll || MatchScope(v.scope, rec.Repository)
 			}
 			if within && !Tombstone(rec) && rec.Revision <= v.snap.position.Revision && newest.Has(RefOf(rec)) {
 				t.AddRecord(Within(rec, v.group))
 			}
 		}
-		if !t.done {
+		if !t.stopped {
 			t.flush()
 		}
 	}
