@@ -105,25 +105,25 @@ func (m *Machine) haltRollouts() {
 		if Ended(rollout) {
 			continue
 		}
-		a := &advancer{edit: e, r: e.reviseRollout(rollout.Id)}
+		a := &advancer{edit: e, rollout: e.reviseRollout(rollout.Id)}
 		if m.level >= feature.UndecidedTags && !isRollingBack(rollout) {
-			a.r.Restored = true
+			a.rollout.Restored = true
 		}
 		kind := catalogv1.RolloutStep_KIND_PAUSED
 		switch {
 		case slices.ContainsFunc(rollout.Items, func(it *catalogv1.RolloutItem) bool {
 			return !m.isCovered(it) && e.layerOf(rollout, it) == nil
 		}):
-			e.endRollout(a.r, RolloutAborted,
+			e.endRollout(a.rollout, RolloutAborted,
 				storedtext.New("restored-without-records", "headquarters' catalog was restored without the records of this rollout"))
-			a.r.Settled = true
+			a.rollout.Settled = true
 			kind = catalogv1.RolloutStep_KIND_ABORTED
 		case rollout.Phase != RolloutPaused:
 			a.pause(reason)
 		default:
-			a.r.Reason, a.r.Why = e.textFields(reason, maxText)
+			a.rollout.Reason, a.rollout.Why = e.textFields(reason, maxText)
 		}
-		e.addStopStep(a.r, kind, storedtext.Of(a.r))
+		e.addStopStep(a.rollout, kind, storedtext.Of(a.rollout))
 	}
 	for _, rollout := range e.rollouts {
 		m.rollouts.Set(rollout)

@@ -32,7 +32,7 @@ type observation struct {
 // advancer advances one rollout as far as possible.
 type advancer struct {
 	*edit
-	r *catalogv1.Rollout
+	rollout *catalogv1.Rollout
 	observation
 	// releasedGroups are the groups that the rollout's layers should name.
 	releasedGroups map[string]bool
@@ -43,7 +43,7 @@ type advancer struct {
 // advance applies transitions until nothing changes any more. Then it writes the result into the rollout's layers,
 // and updates the rollouts below them.
 func (e *edit) advance(rollout *catalogv1.Rollout, observed observation) {
-	a := &advancer{edit: e, r: rollout, observation: observed, releasedGroups: e.rules.reachedGroups(e, rollout), waitsFor: e.rolloutsToWaitFor(rollout)}
+	a := &advancer{edit: e, rollout: rollout, observation: observed, releasedGroups: e.rules.reachedGroups(e, rollout), waitsFor: e.rolloutsToWaitFor(rollout)}
 	covered := e.coveredRefs(rollout)
 	for a.applyTransition() {
 	}
@@ -82,22 +82,22 @@ func (e *edit) advance(rollout *catalogv1.Rollout, observed observation) {
 func (a *advancer) applyTransition() bool {
 	groupsChanged := a.observeGroups()
 	switch {
-	case a.r.Phase == RolloutRollingBack:
+	case a.rollout.Phase == RolloutRollingBack:
 		return a.rules.rollBackGroups(a) || groupsChanged
-	case a.r.Phase == RolloutPaused:
+	case a.rollout.Phase == RolloutPaused:
 		return a.failOverdue() || groupsChanged
-	case Ended(a.r):
+	case Ended(a.rollout):
 		return groupsChanged
-	case int(a.r.Wave) >= len(a.r.Waves):
-		a.endRollout(a.r, RolloutSucceeded, nil)
-		a.addPlainStep(a.r, fanoutActor, catalogv1.RolloutStep_KIND_SUCCEEDED, storedtext.State(RolloutSucceeded))
+	case int(a.rollout.Wave) >= len(a.rollout.Waves):
+		a.endRollout(a.rollout, RolloutSucceeded, nil)
+		a.addPlainStep(a.rollout, fanoutActor, catalogv1.RolloutStep_KIND_SUCCEEDED, storedtext.State(RolloutSucceeded))
 		return true
 	}
 	if a.failEarlierWave() {
 		return true
 	}
-	wave := a.r.Waves[a.r.Wave]
-	plan := a.r.Plan.Waves[a.r.Wave]
+	wave := a.rollout.Waves[a.rollout.Wave]
+	plan := a.rollout.Plan.Waves[a.rollout.Wave]
 	var moved bool
 	switch {
 	case wave.Opened == nil:
@@ -121,7 +121,7 @@ func (a *advancer) openWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) b
 	wave.Opened = a.now()
 	wave.SoaksByGroup = plan.AwaitHealthy && a.machine.level >= feature.Workloads
 	a.setWavePhase(wave, WaveRunning)
-	for g := range a.groupsOf(a.r.Wave) {
+	for g := range a.groupsOf(a.rollout.Wave) {
 		if g.Phase == GroupPending {
 			a.setGroupPhase(g, GroupStaging)
 		}
@@ -132,7 +132,7 @@ func (a *advancer) openWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) b
 
 // isInWindow reports whether the groups of the open or next wave may start now.
 func (a *advancer) isInWindow() bool {
-	return a.isWindowOpen && a.windowWave == a.r.Wave || a.hasException(PastWindow)
+	return a.isWindowOpen && a.windowWave == a.rollout.Wave || a.hasException(PastWindow)
 }
 
 // runWave releases to the groups of the open wave, as many at once as the plan allows, and waits for them. Baselines are
@@ -141,8 +141,8 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bo
 	if a.failOverdue() {
 		return true
 	}
-	if reason, over := a.tooManyFailures(a.r.Wave); over {
-		return a.failWave(a.r.Wave, plan.OnFailure, reason)
+	if reason, over := a.tooManyFailures(a.rollout.Wave); over {
+		return a.failWave(a.rollout.Wave, plan.OnFailure, reason)
 	}
 	moved := false
 	waiting := 0
@@ -153,7 +153,7 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bo
 	measured := a.hasMeasuredBaselines(wave, plan)
 	measure := a.isMeasuringBaselines(wave, plan)
 	under := a.countRunning()
-	for group := range a.groupsOf(a.r.Wave) {
+	for group := range a.groupsOf(a.rollout.Wave) {
 		switch group.Phase {
 		case GroupPending, GroupStaging, GroupStaged:
 		case GroupRunning:
@@ -180,7 +180,7 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bo
 			// wait for it.
 			a.addToRelease(group)
 			a.setGroupPhase(group, GroupOffline)
-			a.warn(a.r, storedtext.New("not-waited-for", "%s: not waited for: %s", group.Group, storedtext.Of(group)))
+			a.warn(a.rollout, storedtext.New("not-waited-for", "%s: not waited for: %s", group.Group, storedtext.Of(group)))
 			moved = true
 		case may && group.Phase == GroupStaged && under < int(plan.MaxConcurrent):
 			under++
@@ -228,13 +228,13 @@ func waitsForRolloutReason(rolloutID string) *storedtext.Text {
 
 // soakWave waits until the wave was observed for long enough.
 func (a *advancer) soakWave(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
-	if reason, over := a.tooManyFailures(a.r.Wave); over {
-		return a.failWave(a.r.Wave, plan.OnFailure, reason)
+	if reason, over := a.tooManyFailures(a.rollout.Wave); over {
+		return a.failWave(a.rollout.Wave, plan.OnFailure, reason)
 	}
 	if a.watchSoak(w, plan) {
 		return true
 	}
-	isSoaked := w.Soaked.AsDuration() >= plan.Soak.AsDuration() && !running.SoakIsStopped(a.r)
+	isSoaked := w.Soaked.AsDuration() >= plan.Soak.AsDuration() && !running.SoakIsStopped(a.rollout)
 	if w.Phase == WaveSoaking && !isSoaked {
 		return false
 	}
@@ -246,12 +246,12 @@ func (a *advancer) closeWave(w *catalogv1.RolloutWave, plan *catalogv1.Wave) boo
 	if passed, moved := a.passGates(w, plan.After, true); !passed {
 		return moved
 	}
-	if running.SoakIsStopped(a.r) { // a group has stopped being healthy at a gate
+	if running.SoakIsStopped(a.rollout) { // a group has stopped being healthy at a gate
 		return false
 	}
 	w.Closed = a.now()
 	a.setWavePhase(w, WaveSucceeded)
-	a.r.Wave++
+	a.rollout.Wave++
 	return true
 }
 
@@ -275,11 +275,11 @@ func (a *advancer) passGates(wave *catalogv1.RolloutWave, list []*catalogv1.Gate
 		case GatePassed:
 			continue
 		case GateFailed:
-			onFailure := a.r.Plan.Waves[a.r.Wave].OnFailure
+			onFailure := a.rollout.Plan.Waves[a.rollout.Wave].OnFailure
 			if onFailure == OnFailureRollback && a.measuresBaseline(gate) && len(a.releasedGroups) == 0 {
 				onFailure = OnFailureAbort // there is nothing to roll back, and nothing is known against the images
 			}
-			return false, a.failWave(a.r.Wave, onFailure, gateReason(gate, gateState))
+			return false, a.failWave(a.rollout.Wave, onFailure, gateReason(gate, gateState))
 		}
 		phase := WaveAwaitingApproval
 		if gate.GetCheck() != nil {
@@ -312,14 +312,14 @@ func gateReason(gate *catalogv1.Gate, g *catalogv1.RolloutGate) *storedtext.Text
 // failOverdue fails the groups of the open wave whose deadline has passed, by the time that roots measured.
 // While the rollout is paused, or another one must come first, groups that were not released have no deadline.
 func (a *advancer) failOverdue() bool {
-	if int(a.r.Wave) >= len(a.r.Waves) || a.r.Waves[a.r.Wave].Opened == nil ||
-		a.r.ResumePhase == RolloutRollingBack {
+	if int(a.rollout.Wave) >= len(a.rollout.Waves) || a.rollout.Waves[a.rollout.Wave].Opened == nil ||
+		a.rollout.ResumePhase == RolloutRollingBack {
 		return false
 	}
-	limit := a.r.Plan.Waves[a.r.Wave].Deadline.AsDuration()
+	limit := a.rollout.Plan.Waves[a.rollout.Wave].Deadline.AsDuration()
 	moved := false
-	for group := range a.groupsOf(a.r.Wave) {
-		isStaging := group.Phase == GroupStaging && a.r.Phase != RolloutPaused && a.waitsFor[group.Group] == ""
+	for group := range a.groupsOf(a.rollout.Wave) {
+		isStaging := group.Phase == GroupStaging && a.rollout.Phase != RolloutPaused && a.waitsFor[group.Group] == ""
 		if limit <= 0 || group.Phase != GroupRunning && !isStaging || group.Waited.AsDuration() < limit {
 			continue
 		}
@@ -327,7 +327,7 @@ func (a *advancer) failOverdue() bool {
 		switch {
 		case isStaging && a.isAway(group):
 			reason = storedtext.New("overdue-away", "could not be given the release within %s", limit)
-		case !isStaging && running.AwaitsHealth(a.r, group) && len(group.Receipts) > 0:
+		case !isStaging && running.AwaitsHealth(a.rollout, group) && len(group.Receipts) > 0:
 			reason = storedtext.New("running-overdue", "not healthy within %s", limit)
 		case isStaging:
 			reason = storedtext.New("overdue-content", "content not there within %s", limit)
@@ -341,15 +341,15 @@ func (a *advancer) failOverdue() bool {
 func (a *advancer) failGroup(g *catalogv1.RolloutGroup, reason *storedtext.Text) {
 	a.setGroupState(g, GroupFailed, reason)
 	g.Counted = false
-	a.warn(a.r, withDetail(storedtext.New("group-failed", "%s: failed", g.Group), storedtext.Of(g)))
+	a.warn(a.rollout, withDetail(storedtext.New("group-failed", "%s: failed", g.Group), storedtext.Of(g)))
 }
 
 // tooManyFailures reports whether more groups of a wave failed than the plan allows.
 func (a *advancer) tooManyFailures(wave uint32) (reason *storedtext.Text, over bool) {
-	if a.machine.groupRules().hasException(a.r.Waves[wave], PastFailures) {
+	if a.machine.groupRules().hasException(a.rollout.Waves[wave], PastFailures) {
 		return nil, false
 	}
-	plan := a.r.Plan.Waves[wave]
+	plan := a.rollout.Plan.Waves[wave]
 	var failed []string
 	for g := range a.groupsOf(wave) {
 		if g.Phase == GroupFailed && !g.Counted {
@@ -365,7 +365,7 @@ func (a *advancer) tooManyFailures(wave uint32) (reason *storedtext.Text, over b
 	}
 	list := storedtext.Value(names)
 	if plan.AwaitHealthy || a.machine.level >= feature.WaveFailureCause { // a rollback or a late success replaces the reasons of the groups
-		list = storedtext.New("colon", "%s: %s", list, storedtext.Of(groupOf(a.r, failed[0])))
+		list = storedtext.New("colon", "%s: %s", list, storedtext.Of(groupOf(a.rollout, failed[0])))
 	}
 	switch {
 	case a.machine.level < feature.Lifecycle: // the text is stored, so older members must get the same
@@ -378,41 +378,41 @@ func (a *advancer) tooManyFailures(wave uint32) (reason *storedtext.Text, over b
 
 // failWave handles a failure as the plan says in on_failure.
 func (a *advancer) failWave(wave uint32, onFailure string, reason *storedtext.Text) bool {
-	w := a.r.Waves[wave]
+	w := a.rollout.Waves[wave]
 	w.Reason, w.Why = a.textFields(reason, maxText)
 	summary := inWave(w, reason)
 	switch onFailure {
 	case OnFailureAbort:
-		a.endRollout(a.r, RolloutFailed, summary)
-		a.addStopStep(a.r, catalogv1.RolloutStep_KIND_FAILED, summary)
+		a.endRollout(a.rollout, RolloutFailed, summary)
+		a.addStopStep(a.rollout, catalogv1.RolloutStep_KIND_FAILED, summary)
 	case OnFailureRollback:
-		a.startRollback(a.r, summary, fanoutActor, summary.Text)
-		a.addStopStep(a.r, catalogv1.RolloutStep_KIND_ROLLING_BACK, summary)
+		a.startRollback(a.rollout, summary, fanoutActor, summary.Text)
+		a.addStopStep(a.rollout, catalogv1.RolloutStep_KIND_ROLLING_BACK, summary)
 	default:
 		for g := range a.groupsOf(wave) {
 			g.Counted = g.Phase == GroupFailed // resuming accepts these failures
 		}
 		a.pause(summary)
-		a.addStopStep(a.r, catalogv1.RolloutStep_KIND_PAUSED, summary)
+		a.addStopStep(a.rollout, catalogv1.RolloutStep_KIND_PAUSED, summary)
 	}
 	return true
 }
 
 func (a *advancer) pause(reason *storedtext.Text) {
-	a.r.ResumePhase = a.r.Phase
-	if a.r.Phase != RolloutRollingBack {
-		a.r.ResumePhase = a.phaseFromWave()
+	a.rollout.ResumePhase = a.rollout.Phase
+	if a.rollout.Phase != RolloutRollingBack {
+		a.rollout.ResumePhase = a.phaseFromWave()
 	}
-	a.r.Phase = RolloutPaused
-	a.r.Reason, a.r.Why = a.textFields(reason, maxText)
+	a.rollout.Phase = RolloutPaused
+	a.rollout.Reason, a.rollout.Why = a.textFields(reason, maxText)
 }
 
 // phaseFromWave returns the phase of a rollout that moves forward: that of its wave, where a rollout has it.
 func (a *advancer) phaseFromWave() string {
-	if int(a.r.Wave) >= len(a.r.Waves) {
+	if int(a.rollout.Wave) >= len(a.rollout.Waves) {
 		return RolloutRunning
 	}
-	switch w := a.r.Waves[a.r.Wave]; w.Phase {
+	switch w := a.rollout.Waves[a.rollout.Wave]; w.Phase {
 	case WavePending:
 		return RolloutPending
 	case WaveAwaitingApproval:
@@ -423,7 +423,7 @@ func (a *advancer) phaseFromWave() string {
 		return RolloutSoaking
 	case WaveRunning:
 		waits := false
-		for g := range a.groupsOf(a.r.Wave) {
+		for g := range a.groupsOf(a.rollout.Wave) {
 			waits = waits || g.Phase == GroupStaging || g.Phase == GroupPending
 		}
 		if waits && a.countRunning() == 0 {
@@ -436,7 +436,7 @@ func (a *advancer) phaseFromWave() string {
 // countRunning counts the groups of the open wave that were released and have not delivered.
 func (a *advancer) countRunning() int {
 	n := 0
-	for g := range a.groupsOf(a.r.Wave) {
+	for g := range a.groupsOf(a.rollout.Wave) {
 		if g.Phase == GroupRunning {
 			n++
 		}
@@ -454,8 +454,8 @@ func (a *advancer) addToRelease(g *catalogv1.RolloutGroup) {
 	g.SoakRestarts = 0
 	g.Attempts++
 	g.Released = a.now()
-	g.Moved = a.r.Version
-	a.renewDecisions(a.r)
+	g.Moved = a.rollout.Version
+	a.renewDecisions(a.rollout)
 	a.warnLeftOut(g)
 }
 
@@ -481,7 +481,7 @@ func (a *advancer) setWavePhase(w *catalogv1.RolloutWave, phase string) bool {
 	if phase == WaveSoaking {
 		w.Soaked = durationpb.New(0)
 	}
-	a.addStep(a.r, &catalogv1.RolloutStep{
+	a.addStep(a.rollout, &catalogv1.RolloutStep{
 		Actor:     fanoutActor,
 		Kind:      catalogv1.RolloutStep_KIND_WAVE,
 		WavePhase: phase,
@@ -492,7 +492,7 @@ func (a *advancer) setWavePhase(w *catalogv1.RolloutWave, phase string) bool {
 
 // groupsOf yields the groups of a wave.
 func (a *advancer) groupsOf(wave uint32) func(func(*catalogv1.RolloutGroup) bool) {
-	return groupsOf(a.r, wave)
+	return groupsOf(a.rollout, wave)
 }
 
 func groupsOf(r *catalogv1.Rollout, wave uint32) func(func(*catalogv1.RolloutGroup) bool) {

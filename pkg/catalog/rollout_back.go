@@ -16,7 +16,7 @@ func isRollingBack(r *catalogv1.Rollout) bool {
 // steerRollback starts a rollback, or extends one to frozen groups. A rollout can't go back if later rollouts
 // control or need all of its refs.
 func (a *advancer) steerRollback(steer *catalogv1.SteerRollout, actor string) *Refusal {
-	rollout := a.r
+	rollout := a.rollout
 	var pastFreezes *catalogv1.Exception // who takes back frozen groups, too
 	if steer.Past == PastFreezes {
 		pastFreezes = &catalogv1.Exception{Past: steer.Past, By: actor, At: a.now(), Reason: steer.Reason}
@@ -64,7 +64,7 @@ func (a *advancer) steerRollback(steer *catalogv1.SteerRollout, actor string) *R
 // refuseRollback refuses to roll back an ended rollout that changed nothing, or that a later one has fixed. A fix
 // changes only refs of the rollout. Without the rollout, groups would show a set of images that nobody released.
 func (currentRules) refuseRollback(a *advancer) *Refusal {
-	rollout := a.r
+	rollout := a.rollout
 	if !Ended(rollout) {
 		return nil
 	}
@@ -132,12 +132,12 @@ func (currentRules) setUndone(r *catalogv1.Rollout, u *catalogv1.Undone) { r.Und
 func (currentRules) rollBackGroups(a *advancer) bool {
 	moved := false
 	waiting := false
-	for wave, plan := range a.r.Plan.Waves {
+	for wave, plan := range a.rollout.Plan.Waves {
 		moved = a.failOverdueRollbacks(uint32(wave), plan) || moved
 	}
-	for _, g := range a.r.Groups {
+	for _, g := range a.rollout.Groups {
 		// A wave may have reached the group after the backup. So it must confirm its return, like one that is known to have the release.
-		mayHaveLostWave := a.r.Restored && g.Attempts == 0
+		mayHaveLostWave := a.rollout.Restored && g.Attempts == 0
 		if mayHaveLostWave {
 			g.Attempts = 1
 		}
@@ -157,13 +157,13 @@ func (currentRules) rollBackGroups(a *advancer) bool {
 // removeFromRelease removes a group from the rollout's layers.
 func (a *advancer) removeFromRelease(g *catalogv1.RolloutGroup) {
 	delete(a.releasedGroups, g.Group)
-	g.Moved = a.r.Version
+	g.Moved = a.rollout.Version
 	a.setGroupState(g, GroupRollingBack, nil)
 }
 
 func (a *advancer) endRollback() {
-	a.endRollout(a.r, RolloutRolledBack, storedtext.Of(a.r))
-	a.addPlainStep(a.r, fanoutActor, catalogv1.RolloutStep_KIND_ROLLED_BACK, storedtext.State(RolloutRolledBack))
+	a.endRollout(a.rollout, RolloutRolledBack, storedtext.Of(a.rollout))
+	a.addPlainStep(a.rollout, fanoutActor, catalogv1.RolloutStep_KIND_ROLLED_BACK, storedtext.State(RolloutRolledBack))
 }
 
 // failOverdueRollbacks stops waiting for groups of a wave that are not rolled back in time. Their target

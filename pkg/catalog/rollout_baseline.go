@@ -85,7 +85,7 @@ func (a *advancer) isMeasuringBaselines(w *catalogv1.RolloutWave, plan *catalogv
 // forgetBaselines drops the baselines of a wave if a root saw its window close before any group got the release.
 // They are measured again when it opens.
 func (a *advancer) forgetBaselines(w *catalogv1.RolloutWave, plan *catalogv1.Wave) {
-	for g := range a.groupsOf(a.r.Wave) {
+	for g := range a.groupsOf(a.rollout.Wave) {
 		if g.Attempts > 0 || !a.isByLeader {
 			return
 		}
@@ -101,12 +101,12 @@ func (a *advancer) passWithoutBaseline(gate *catalogv1.Gate, g *catalogv1.Rollou
 	if check.GetBaseline() != BaselineCompare {
 		return
 	}
-	if b := Baseline(a.r, check.Url); b.GetSkipped() != "" {
+	if b := Baseline(a.rollout, check.Url); b.GetSkipped() != "" {
 		g.Result = GatePassed
 		g.By = b.By
 		g.Skipped = b.Skipped
 		g.Detail = "there is no baseline"
-		a.addPlainStep(a.r, fanoutActor, catalogv1.RolloutStep_KIND_CHECKED,
+		a.addPlainStep(a.rollout, fanoutActor, catalogv1.RolloutStep_KIND_CHECKED,
 			storedtext.New("check-skipped", "check %s skipped: there is no baseline", check.Url))
 	}
 }

@@ -56,12 +56,12 @@ func servesRelease(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 
 // awaitCanaries marks the canaries that the open wave waits for, and reports whether there are any.
 func (a *advancer) awaitCanaries() bool {
-	needsTest := a.r.Plan.Waves[a.r.Wave].NeedsCanary || a.r.Waves[a.r.Wave].SoaksByGroup
+	needsTest := a.rollout.Plan.Waves[a.rollout.Wave].NeedsCanary || a.rollout.Waves[a.rollout.Wave].SoaksByGroup
 	if a.machine.level < feature.Canaries || !needsTest {
 		return false
 	}
 	absent := a.absentCanaries()
-	if len(absent) > 0 && !a.r.Plan.Waves[a.r.Wave].AwaitHealthy && a.wasTestedEarlier() {
+	if len(absent) > 0 && !a.rollout.Plan.Waves[a.rollout.Wave].AwaitHealthy && a.wasTestedEarlier() {
 		absent = nil
 	}
 	if len(absent) == 0 {
@@ -73,12 +73,12 @@ func (a *advancer) awaitCanaries() bool {
 
 // markAwaited marks the groups that the open wave waits for, and says so in the rollout's reason.
 func (a *advancer) markAwaited(absent []*catalogv1.RolloutGroup) {
-	for g := range a.groupsOf(a.r.Wave) {
+	for g := range a.groupsOf(a.rollout.Wave) {
 		g.Awaited = false
 	}
 	if len(absent) == 0 {
-		a.r.Reason = ""
-		a.r.Why = nil
+		a.rollout.Reason = ""
+		a.rollout.Why = nil
 		return
 	}
 	for _, g := range absent {
@@ -87,20 +87,20 @@ func (a *advancer) markAwaited(absent []*catalogv1.RolloutGroup) {
 
 	first := absent[0]
 	why := storedtext.New("none-tested", "no group has tested the release: %s", whyAbsent(first))
-	if a.r.Waves[a.r.Wave].Phase == WaveSoaking {
+	if a.rollout.Waves[a.rollout.Wave].Phase == WaveSoaking {
 		why = storedtext.New("none-tests", "no group tests the release: %s", whyAbsent(first))
 	}
 	if more := len(absent) - 1; more > 0 {
 		why = storedtext.New("more-absent", "%s, and %s more can't test it either", why, more)
 	}
-	announced := a.r.Reason != ""
-	a.r.Reason, a.r.Why = a.textFields(storedtext.New("waits-for-canary",
-		"waits because %s; to continue without that group, run: fanoutctl rollout skip %s %s", why, a.r.Id, first.Group), maxText)
+	announced := a.rollout.Reason != ""
+	a.rollout.Reason, a.rollout.Why = a.textFields(storedtext.New("waits-for-canary",
+		"waits because %s; to continue without that group, run: fanoutctl rollout skip %s %s", why, a.rollout.Id, first.Group), maxText)
 	if !announced {
-		a.addStep(a.r, &catalogv1.RolloutStep{
+		a.addStep(a.rollout, &catalogv1.RolloutStep{
 			Actor:   fanoutActor,
 			Kind:    catalogv1.RolloutStep_KIND_WARNING,
-			What:    storedtext.Of(a.r),
+			What:    storedtext.Of(a.rollout),
 			Reason:  why.Text,
 			Awaited: first.Group,
 		})
@@ -109,13 +109,13 @@ func (a *advancer) markAwaited(absent []*catalogv1.RolloutGroup) {
 
 // absentCanaries returns the canaries of the open wave that can't get the release now, or nil if another one can.
 func (a *advancer) absentCanaries() (absent []*catalogv1.RolloutGroup) {
-	if !needsCanary(a.r, a.r.Wave) {
+	if !needsCanary(a.rollout, a.rollout.Wave) {
 		return nil
 	}
-	for g := range a.groupsOf(a.r.Wave) {
+	for g := range a.groupsOf(a.rollout.Wave) {
 		stillAway := g.Awaited && a.observationOf(g) == nil // not every command has an observation of the groups
 		switch {
-		case !canTest(a.r, g, a.r.Wave):
+		case !canTest(a.rollout, g, a.rollout.Wave):
 		case g.Phase == GroupSkipped, g.Phase == GroupFailed: // a person or maxFailures has accepted that
 		case g.Phase == GroupSucceeded: // it subscribes to none of the images, or does not run them
 		case g.Phase == GroupOffline, a.isAway(g), stillAway:
@@ -132,7 +132,7 @@ func (a *advancer) absentCanaries() (absent []*catalogv1.RolloutGroup) {
 func (a *advancer) wasTestedEarlier() bool {
 	for _, earlier := range a.machine.rollouts.Items() {
 		lacks := func(it *catalogv1.RolloutItem) bool { return !hasImage(earlier.Items, it) }
-		if earlier.Phase != RolloutSucceeded || slices.ContainsFunc(a.r.Items, lacks) {
+		if earlier.Phase != RolloutSucceeded || slices.ContainsFunc(a.rollout.Items, lacks) {
 			continue
 		}
 		for _, g := range earlier.Groups {
@@ -146,7 +146,7 @@ func (a *advancer) wasTestedEarlier() bool {
 
 // servesAllImages reports whether the records give a group all images of the rollout.
 func (a *advancer) servesAllImages(group string) bool {
-	return !slices.ContainsFunc(a.r.Items, func(it *catalogv1.RolloutItem) bool {
+	return !slices.ContainsFunc(a.rollout.Items, func(it *catalogv1.RolloutItem) bool {
 		return ShownBy(a.mutableRecord(itemRef(it)), group) != it.Target.GetDigest()
 	})
 }
@@ -170,6 +170,6 @@ func (a *advancer) hasCanaryReturned(g *catalogv1.RolloutGroup) bool {
 	if a.machine.level < feature.Canaries || g.Phase != GroupOffline || a.isAway(g) {
 		return false
 	}
-	mustBeHealthy := running.AwaitsHealth(a.r, g) && len(g.Receipts) > 0
-	return g.Awaited || a.isInOpenWave(g) && (mustBeHealthy || IsCanary(a.r, g))
+	mustBeHealthy := running.AwaitsHealth(a.rollout, g) && len(g.Receipts) > 0
+	return g.Awaited || a.isInOpenWave(g) && (mustBeHealthy || IsCanary(a.rollout, g))
 }

@@ -17,7 +17,7 @@ const (
 // steerContinue continues a rollout although its wave waits for a check or a window, or had failures. The reason stays
 // in the state of the wave.
 func (a *advancer) steerContinue(steer *catalogv1.SteerRollout, actor string) *Refusal {
-	rollout := a.r
+	rollout := a.rollout
 	switch {
 	case steer.Reason == "":
 		return refuse(ErrInvalid, "rollout %s: say why it continues: the reason stays in its history", rollout.Id)
@@ -72,7 +72,7 @@ func unpassedCheck(w *catalogv1.RolloutWave, plan *catalogv1.Wave) *catalogv1.Ro
 
 // hasException reports whether a person decided that the open wave continues in spite of something.
 func (a *advancer) hasException(past string) bool {
-	return a.machine.groupRules().hasException(a.r.Waves[a.r.Wave], past)
+	return a.machine.groupRules().hasException(a.rollout.Waves[a.rollout.Wave], past)
 }
 
 func (currentRules) hasException(w *catalogv1.RolloutWave, past string) bool {

@@ -185,8 +185,8 @@ func LeftOut(g *catalogv1.RolloutGroup) bool {
 // warnLeftOut adds a step if a group gets covered images because the rollout that covers them left it out.
 func (a *advancer) warnLeftOut(g *catalogv1.RolloutGroup) {
 	refsByRollout := map[string][]string{}
-	for _, it := range a.r.Items {
-		if !a.machine.isCovered(it) || a.layerOf(a.r, it) == nil || len(a.groupsToName(a.r, it, []string{g.Group})) == 0 {
+	for _, it := range a.rollout.Items {
+		if !a.machine.isCovered(it) || a.layerOf(a.rollout, it) == nil || len(a.groupsToName(a.rollout, it, []string{g.Group})) == 0 {
 			continue
 		}
 		if top := a.readRollout(it.SupersededBy); LeftOut(groupOf(top, g.Group)) {
@@ -194,7 +194,7 @@ func (a *advancer) warnLeftOut(g *catalogv1.RolloutGroup) {
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(refsByRollout)) {
-		a.warn(a.r, storedtext.New("left-out-by-other", "%s: gets %s of this rollout, since rollout %s left the group out", g.Group,
+		a.warn(a.rollout, storedtext.New("left-out-by-other", "%s: gets %s of this rollout, since rollout %s left the group out", g.Group,
 			strings.Join(refsByRollout[id], ", "), id))
 	}
 }
@@ -218,7 +218,7 @@ func (e *edit) coveredRefs(top *catalogv1.Rollout) map[string][]string {
 func (e *edit) forEachBelow(covered map[string][]string, do func(below *advancer, refs string)) {
 	for _, id := range slices.Sorted(maps.Keys(covered)) {
 		if !isRollingBack(e.readRollout(id)) {
-			do(&advancer{edit: e, r: e.reviseRollout(id)}, strings.Join(covered[id], ", "))
+			do(&advancer{edit: e, rollout: e.reviseRollout(id)}, strings.Join(covered[id], ", "))
 		}
 	}
 }
@@ -233,14 +233,14 @@ func (e *edit) afterEnd(top *catalogv1.Rollout, covered map[string][]string) {
 	}
 	e.forEachBelow(covered, func(below *advancer, refs string) {
 		if releasedToNoGroup {
-			e.uncover(below.r)
+			e.uncover(below.rollout)
 		}
-		if !hasJustFailed || Ended(below.r) {
+		if !hasJustFailed || Ended(below.rollout) {
 			return
 		}
 		what := storedtext.New("taker-ended", "rollout %s, which had taken over %s, ended as %s", top.Id, refs, storedtext.State(top.Phase))
 		if !below.pauseForDecision(storedtext.New("resume-without", "%s: resume to go on without it, or roll back", what)) {
-			e.warn(below.r, what)
+			e.warn(below.rollout, what)
 		}
 	})
 }
@@ -253,14 +253,14 @@ func (e *edit) afterRollback(top *catalogv1.Rollout, covered map[string][]string
 			"all refs, or roll back", top.Id, refs)) {
 			return
 		}
-		e.addStep(below.r, &catalogv1.RolloutStep{
+		e.addStep(below.rollout, &catalogv1.RolloutStep{
 			Actor:      fanoutActor,
 			Kind:       catalogv1.RolloutStep_KIND_BACK,
 			ReturnedBy: top.Id,
 			What:       storedtext.New("back-from-taker", "back: %s: rollout %s, which had taken it over, was rolled back", refs, top.Id),
 		})
-		if Ended(below.r) {
-			e.uncover(below.r)
+		if Ended(below.rollout) {
+			e.uncover(below.rollout)
 		}
 	})
 	// Settled rollouts may have no layer left, so they are searched for. Groups show their images again, too.
@@ -280,11 +280,11 @@ func (e *edit) afterRollback(top *catalogv1.Rollout, covered map[string][]string
 // pauseForDecision pauses a running rollout until a person decides how it continues. It returns false if the rollout is
 // paused already, or has ended.
 func (a *advancer) pauseForDecision(reason *storedtext.Text) bool {
-	if Ended(a.r) || a.r.Phase == RolloutPaused {
+	if Ended(a.rollout) || a.rollout.Phase == RolloutPaused {
 		return false
 	}
 	a.pause(reason)
-	a.addStopStep(a.r, catalogv1.RolloutStep_KIND_PAUSED, reason)
+	a.addStopStep(a.rollout, catalogv1.RolloutStep_KIND_PAUSED, reason)
 	return true
 }
 

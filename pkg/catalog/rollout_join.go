@@ -66,17 +66,17 @@ func canAddGroup(r *catalogv1.Rollout, j *catalogv1.JoinedGroup) bool {
 // releaseToLateGroups releases to groups that joined after their wave was complete. While the rollout runs, they wait for
 // a rollout that covers one of its refs, as all groups do.
 func (currentRules) releaseToLateGroups(a *advancer) {
-	if !TakesIn(a.r) {
+	if !TakesIn(a.rollout) {
 		return
 	}
-	for _, g := range a.r.Groups {
-		w := a.r.Waves[g.Wave]
+	for _, g := range a.rollout.Groups {
+		w := a.rollout.Waves[g.Wave]
 		past := w.Opened != nil && w.Phase != WaveRunning && w.Phase != WaveAwaitingWindow &&
-			!a.isMeasuringBaselines(w, a.r.Plan.Waves[g.Wave])
+			!a.isMeasuringBaselines(w, a.rollout.Plan.Waves[g.Wave])
 		if !past || !slices.Contains([]string{GroupPending, GroupStaging, GroupStaged}, g.Phase) {
 			continue
 		}
-		if first := a.waitsFor[g.Group]; first != "" && !Ended(a.r) {
+		if first := a.waitsFor[g.Group]; first != "" && !Ended(a.rollout) {
 			a.setGroupState(g, g.Phase, waitsForRolloutReason(first))
 			continue
 		}

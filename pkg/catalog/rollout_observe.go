@@ -208,7 +208,7 @@ func (e *edit) tryCheck(r *catalogv1.Rollout, gate *catalogv1.RolloutGate, check
 // observeGroups applies the observations of the groups.
 func (a *advancer) observeGroups() bool {
 	moved := false
-	for _, g := range a.r.Groups {
+	for _, g := range a.rollout.Groups {
 		if o := a.observationOf(g); o != nil {
 			moved = a.observeGroup(g, o) || moved
 		}
@@ -258,7 +258,7 @@ func (a *advancer) noteReceipts(group *catalogv1.RolloutGroup, observed *catalog
 	if len(observed.GetSites()) == 0 {
 		return
 	}
-	back, stands := standsIgnoring(a.r, group, a.mutableRecord, a.machine.isCovered)
+	back, stands := standsIgnoring(a.rollout, group, a.mutableRecord, a.machine.isCovered)
 	if !stands {
 		return
 	}
@@ -287,7 +287,7 @@ func (currentRules) receivedAt(receipt *catalogv1.RolloutReceipt) *timestamppb.T
 // noteLateReturn handles a group that catches up when its refs have changed again. After a rollback it counts as
 // rolled back, because it no longer shows the release.
 func (currentRules) noteLateReturn(a *advancer, g *catalogv1.RolloutGroup) bool {
-	if a.r.Phase != RolloutRolledBack {
+	if a.rollout.Phase != RolloutRolledBack {
 		return false
 	}
 	return a.noteReturn(g)
@@ -296,10 +296,10 @@ func (currentRules) noteLateReturn(a *advancer, g *catalogv1.RolloutGroup) bool 
 // noteReturn records that a rollback has nothing left to do in a group.
 func (a *advancer) noteReturn(g *catalogv1.RolloutGroup) bool {
 	text := storedtext.New("back-without-release", "back: %s: no longer shows the release", g.Group)
-	if _, stands := standsIgnoring(a.r, g, a.mutableRecord, a.machine.isCovered); !stands && a.machine.level >= feature.LeftBehindGroups {
+	if _, stands := standsIgnoring(a.rollout, g, a.mutableRecord, a.machine.isCovered); !stands && a.machine.level >= feature.LeftBehindGroups {
 		text = storedtext.New("back-later-change", "back: %s: has followed a later change", g.Group) // perhaps of the same images
 	}
-	a.addPlainStep(a.r, fanoutActor, catalogv1.RolloutStep_KIND_BACK, text)
+	a.addPlainStep(a.rollout, fanoutActor, catalogv1.RolloutStep_KIND_BACK, text)
 	return a.setGroupState(g, GroupRolledBack, nil)
 }
 
@@ -340,21 +340,21 @@ func (a *advancer) observeGroup(group *catalogv1.RolloutGroup, observed *catalog
 		if observed.State != ObservedDelivered || group.Attempts == 0 {
 			return false
 		}
-		back, stands := standsIgnoring(a.r, group, a.mutableRecord, a.machine.isCovered)
+		back, stands := standsIgnoring(a.rollout, group, a.mutableRecord, a.machine.isCovered)
 		switch {
 		case !stands:
 			return a.rules.noteLateReturn(a, group)
 		case back:
-			a.addPlainStep(a.r, fanoutActor, catalogv1.RolloutStep_KIND_BACK,
+			a.addPlainStep(a.rollout, fanoutActor, catalogv1.RolloutStep_KIND_BACK,
 				storedtext.New("back-as-before", "back: %s: shows again what it did", group.Group))
 			return a.setGroupState(group, GroupRolledBack, nil)
 		case a.staysFailed(group, observed):
 			return false
 		}
-		a.addPlainStep(a.r, fanoutActor, catalogv1.RolloutStep_KIND_BACK, storedtext.New("back-with-release", "back: %s: shows the release", group.Group))
+		a.addPlainStep(a.rollout, fanoutActor, catalogv1.RolloutStep_KIND_BACK, storedtext.New("back-with-release", "back: %s: shows the release", group.Group))
 		return a.setGroupState(group, GroupSucceeded, nil)
 	case GroupSkipped:
-		if a.machine.level >= feature.LeftBehindGroups && observed.State == ObservedDelivered && LeftBehind(a.r, group) {
+		if a.machine.level >= feature.LeftBehindGroups && observed.State == ObservedDelivered && LeftBehind(a.rollout, group) {
 			return a.noteReturn(group)
 		}
 	case GroupSucceeded:
@@ -367,7 +367,7 @@ func (a *advancer) observeGroup(group *catalogv1.RolloutGroup, observed *catalog
 
 // isInOpenWave reports whether a group's wave is the open one of a rollout that moves forward.
 func (a *advancer) isInOpenWave(g *catalogv1.RolloutGroup) bool {
-	return g.Wave == a.r.Wave && !Ended(a.r) && !isRollingBack(a.r) && a.r.Waves[g.Wave].Opened != nil
+	return g.Wave == a.rollout.Wave && !Ended(a.rollout) && !isRollingBack(a.rollout) && a.rollout.Waves[g.Wave].Opened != nil
 }
 
 // observeUnreleased handles a group that is not released.
@@ -384,12 +384,12 @@ func (a *advancer) observeUnreleased(group *catalogv1.RolloutGroup, observed *ca
 		}
 		return a.setGroupState(group, GroupStaged, nil)
 	case ObservedFailed:
-		if isWaveOpen && a.r.Phase != RolloutPaused {
+		if isWaveOpen && a.rollout.Phase != RolloutPaused {
 			a.failGroup(group, storedtext.Of(observed))
 			return true
 		}
 	case ObservedOffline, ObservedFrozen:
-		if isWaveOpen && a.r.Phase != RolloutPaused && a.r.Plan.Waves[group.Wave].OnOffline == OnOfflineFail {
+		if isWaveOpen && a.rollout.Phase != RolloutPaused && a.rollout.Plan.Waves[group.Wave].OnOffline == OnOfflineFail {
 			a.failGroup(group, observedReason(observed))
 			return true
 		}
@@ -411,9 +411,9 @@ func (a *advancer) observeReleased(group *catalogv1.RolloutGroup, observed *cata
 		a.failGroup(group, storedtext.Of(observed))
 		return true
 	case ObservedOffline, ObservedFrozen:
-		switch a.r.Plan.Waves[group.Wave].OnOffline {
+		switch a.rollout.Plan.Waves[group.Wave].OnOffline {
 		case OnOfflineSkip:
-			a.warn(a.r, storedtext.New("waited-no-more", "%s: waited for no more: %s", group.Group, observedReason(observed)))
+			a.warn(a.rollout, storedtext.New("waited-no-more", "%s: waited for no more: %s", group.Group, observedReason(observed)))
 			return a.setObservedState(group, GroupOffline, observed)
 		case OnOfflineFail:
 			a.failGroup(group, observedReason(observed))

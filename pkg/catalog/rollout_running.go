@@ -33,20 +33,20 @@ func (m *Machine) refuseAwaitHealthy(p *catalogv1.Plan) *Refusal {
 func (a *advancer) failsLate(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
 	isFailing := o.State == ObservedFailed && o.GetRunning().GetState() == running.Failing
 	isDone := g.Phase == GroupSucceeded || g.Phase == GroupOffline
-	return isFailing && isDone && running.AwaitsHealth(a.r, g) && !Ended(a.r) && !isRollingBack(a.r)
+	return isFailing && isDone && running.AwaitsHealth(a.rollout, g) && !Ended(a.rollout) && !isRollingBack(a.rollout)
 }
 
 // staysFailed reports whether a failed group does not count as succeeded although its tags have moved.
 func (a *advancer) staysFailed(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
 	isSilent := o.Contact != catalogv1.Contact_CONTACT_UNSPECIFIED
-	return g.Phase == GroupFailed && (isSilent || running.AwaitsHealth(a.r, g))
+	return g.Phase == GroupFailed && (isSilent || running.AwaitsHealth(a.rollout, g))
 }
 
 // succeedGroup lets a running group succeed. A moment of health does not restart its deadline: see refundDeadline.
 func (a *advancer) succeedGroup(g *catalogv1.RolloutGroup) {
 	waited := g.Waited
 	a.setGroupState(g, GroupSucceeded, nil)
-	if running.AwaitsHealth(a.r, g) {
+	if running.AwaitsHealth(a.rollout, g) {
 		g.Waited = waited
 	}
 }
@@ -64,15 +64,15 @@ func refundDeadline(g *catalogv1.RolloutGroup, healthyFor time.Duration) {
 // observeSucceeded handles a group of the open wave that has succeeded.
 func (a *advancer) observeSucceeded(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
 	notHealthy := o.State != ObservedDelivered && o.Running != nil && !running.IsDone(o.Running.State)
-	lostInSoak := g.Obstacle == catalogv1.Obstacle_OBSTACLE_SILENCE && a.r.Phase == RolloutSoaking
+	lostInSoak := g.Obstacle == catalogv1.Obstacle_OBSTACLE_SILENCE && a.rollout.Phase == RolloutSoaking
 	switch {
 	case o.State == ObservedFailed:
 		a.failGroup(g, storedtext.Of(o))
-	case notHealthy && running.AwaitsHealth(a.r, g) && !a.staysSucceeded(g):
+	case notHealthy && running.AwaitsHealth(a.rollout, g) && !a.staysSucceeded(g):
 		waited := g.Waited
 		a.setObservedState(g, GroupRunning, o)
 		g.Waited = waited
-	case lostInSoak && a.r.Plan.Waves[g.Wave].OnOffline == OnOfflineFail:
+	case lostInSoak && a.rollout.Plan.Waves[g.Wave].OnOffline == OnOfflineFail:
 		a.failGroup(g, storedtext.New("soak-unreachable", "unreachable during the soak"))
 	default:
 		return false
@@ -111,8 +111,8 @@ func (a *advancer) watchSoak(w *catalogv1.RolloutWave, plan *catalogv1.Wave) boo
 
 // silentTesters returns the groups of the open wave that test the release, or nil if one of them answers.
 func (a *advancer) silentTesters() (silent []*catalogv1.RolloutGroup) {
-	for g := range a.groupsOf(a.r.Wave) {
-		if !isTesting(g) || !canTest(a.r, g, g.Wave) {
+	for g := range a.groupsOf(a.rollout.Wave) {
+		if !isTesting(g) || !canTest(a.rollout, g, g.Wave) {
 			continue
 		}
 		if g.Obstacle != catalogv1.Obstacle_OBSTACLE_SILENCE {
@@ -125,7 +125,7 @@ func (a *advancer) silentTesters() (silent []*catalogv1.RolloutGroup) {
 
 // failEarlierWave applies onFailure of a finished wave in which too many groups have failed since.
 func (a *advancer) failEarlierWave() bool {
-	for i, plan := range a.r.Plan.Waves[:a.r.Wave] {
+	for i, plan := range a.rollout.Plan.Waves[:a.rollout.Wave] {
 		if !plan.AwaitHealthy {
 			continue
 		}

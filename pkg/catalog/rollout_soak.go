@@ -47,12 +47,12 @@ func hasNewLoss(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
 
 // observeSoak notes what a group has tested, and restarts its soak after a loss. It reports whether the group has failed.
 func (a *advancer) observeSoak(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) bool {
-	if !running.SoaksByGroup(a.r, group) || !a.isInOpenWave(group) {
+	if !running.SoaksByGroup(a.rollout, group) || !a.isInOpenWave(group) {
 		return false
 	}
-	wave := a.r.Waves[group.Wave]
+	wave := a.rollout.Waves[group.Wave]
 	for _, item := range observed.Tested {
-		if at, known := slices.BinarySearch(wave.Tested, item); !known && int(item) < len(a.r.Items) {
+		if at, known := slices.BinarySearch(wave.Tested, item); !known && int(item) < len(a.rollout.Items) {
 			wave.Tested = slices.Insert(wave.Tested, at, item)
 		}
 	}
@@ -65,7 +65,7 @@ func (a *advancer) observeSoak(group *catalogv1.RolloutGroup, observed *catalogv
 	}
 	group.LastLoss = observed.Running.LastLoss
 	isLeftOut := group.Phase == GroupFailed || group.Phase == GroupSkipped
-	if isLeftOut || group.Soaked.AsDuration() == 0 || running.SoakLeft(a.r, group) <= 0 {
+	if isLeftOut || group.Soaked.AsDuration() == 0 || running.SoakLeft(a.rollout, group) <= 0 {
 		return false
 	}
 	group.Soaked = nil
@@ -75,15 +75,15 @@ func (a *advancer) observeSoak(group *catalogv1.RolloutGroup, observed *catalogv
 		a.failGroup(group, storedtext.Colon(storedtext.New("soak-losses", "lost pods %s times during its soak", group.SoakRestarts), why))
 		return true
 	}
-	a.warn(a.r, storedtext.Colon(storedtext.New("soak-restarts", "%s: lost a pod, so its soak begins again", group.Group), why))
+	a.warn(a.rollout, storedtext.Colon(storedtext.New("soak-restarts", "%s: lost a pod, so its soak begins again", group.Group), why))
 	return false
 }
 
 // staysSucceeded reports whether a group has succeeded although it is starting again: its soak is over, and the release is
 // healthy elsewhere. It can still fail.
 func (a *advancer) staysSucceeded(g *catalogv1.RolloutGroup) bool {
-	hasSoaked := g.Soaked.AsDuration() > 0 && running.SoakLeft(a.r, g) <= 0
-	return hasSoaked && g.Running.GetState() == running.Starting && slices.ContainsFunc(a.r.Groups, func(x *catalogv1.RolloutGroup) bool {
+	hasSoaked := g.Soaked.AsDuration() > 0 && running.SoakLeft(a.rollout, g) <= 0
+	return hasSoaked && g.Running.GetState() == running.Starting && slices.ContainsFunc(a.rollout.Groups, func(x *catalogv1.RolloutGroup) bool {
 		return x.Wave == g.Wave && isHealthyTester(x)
 	})
 }
@@ -92,7 +92,7 @@ func (a *advancer) staysSucceeded(g *catalogv1.RolloutGroup) bool {
 // wave's own time counts.
 func (a *advancer) takeShortestSoak(w *catalogv1.RolloutWave) {
 	var soaks []time.Duration
-	for g := range a.groupsOf(a.r.Wave) {
+	for g := range a.groupsOf(a.rollout.Wave) {
 		if isHealthyTester(g) || g.Phase == GroupRunning {
 			soaks = append(soaks, g.Soaked.AsDuration())
 		}
@@ -104,7 +104,7 @@ func (a *advancer) takeShortestSoak(w *catalogv1.RolloutWave) {
 
 // groupsNotRunningRelease returns the groups of the open wave that do not run the release, unless another one tests it or may yet do so.
 func (a *advancer) groupsNotRunningRelease() (unused []*catalogv1.RolloutGroup) {
-	for g := range a.groupsOf(a.r.Wave) {
+	for g := range a.groupsOf(a.rollout.Wave) {
 		switch {
 		case isHealthyTester(g):
 			return nil

@@ -38,7 +38,7 @@ func (m *Machine) steerRollout(steer *catalogv1.SteerRollout, actor string) ([]R
 		return nil, refuse(ErrInvalid, "rollout %s has ended: it is %s", rollout.Id, rollout.Phase)
 	}
 	rollout.Version++
-	if err := e.rules.steer(&advancer{edit: e, r: rollout}, steer, actor); err != nil {
+	if err := e.rules.steer(&advancer{edit: e, rollout: rollout}, steer, actor); err != nil {
 		return nil, err
 	}
 	e.advance(rollout, observation{})
@@ -90,7 +90,7 @@ func (a *advancer) noteSteering(s *catalogv1.SteerRollout, actor string) {
 		text += " past " + s.Past
 	}
 	what := storedtext.Colon(storedtext.Colon(storedtext.Quote(text), storedtext.Value(s.Group)), storedtext.Quote(s.Reason))
-	a.addStep(a.r, &catalogv1.RolloutStep{
+	a.addStep(a.rollout, &catalogv1.RolloutStep{
 		Actor:     actor,
 		Kind:      kindOfVerb[s.Verb],
 		What:      what,
@@ -105,8 +105,8 @@ func unknownVerb(s *catalogv1.SteerRollout) *Refusal {
 }
 
 func (a *advancer) steerPause(s *catalogv1.SteerRollout, actor string) *Refusal {
-	if a.r.Phase == RolloutPaused {
-		return refuse(ErrUnchanged, "rollout %s is paused: %s", a.r.Id, a.r.Reason)
+	if a.rollout.Phase == RolloutPaused {
+		return refuse(ErrUnchanged, "rollout %s is paused: %s", a.rollout.Id, a.rollout.Reason)
 	}
 	a.pause(withUserReason(storedtext.New("paused-by", "paused by %s", actor), s.Reason))
 	return nil
@@ -115,7 +115,7 @@ func (a *advancer) steerPause(s *catalogv1.SteerRollout, actor string) *Refusal 
 // steerResume continues a paused rollout. It accepts the failures that paused it, tries failed gates again,
 // and restarts the waiting time of groups.
 func (a *advancer) steerResume() *Refusal {
-	rollout := a.r
+	rollout := a.rollout
 	if rollout.Phase != RolloutPaused {
 		return refuse(ErrUnchanged, "rollout %s is not paused: it is %s", rollout.Id, rollout.Phase)
 	}
@@ -155,7 +155,7 @@ func (a *advancer) steerResume() *Refusal {
 
 // decideApproval approves or rejects the waiting gate.
 func (a *advancer) decideApproval(steer *catalogv1.SteerRollout, actor string) *Refusal {
-	rollout := a.r
+	rollout := a.rollout
 	if rollout.Phase == RolloutPaused {
 		return refuse(ErrInvalid, "rollout %s is paused: resume it first", rollout.Id)
 	}
@@ -179,9 +179,9 @@ func (a *advancer) decideApproval(steer *catalogv1.SteerRollout, actor string) *
 
 // steerGroup skips a group, or tries it again.
 func (a *advancer) steerGroup(steer *catalogv1.SteerRollout) *Refusal {
-	group := groupOf(a.r, steer.Group)
+	group := groupOf(a.rollout, steer.Group)
 	if group == nil {
-		return refuse(ErrInvalid, "rollout %s: group %s is not in its plan", a.r.Id, quote(steer.Group))
+		return refuse(ErrInvalid, "rollout %s: group %s is not in its plan", a.rollout.Id, quote(steer.Group))
 	}
 	if steer.Verb == SteerSkip {
 		switch {
@@ -196,24 +196,24 @@ func (a *advancer) steerGroup(steer *catalogv1.SteerRollout) *Refusal {
 	switch {
 	case group.Phase != GroupFailed && group.Phase != GroupSkipped:
 		return refuse(ErrInvalid, "%s has not failed: it is %s", group.Group, group.Phase)
-	case isRollingBack(a.r):
-		return refuse(ErrInvalid, "rollout %s is being rolled back", a.r.Id)
-	case group.Wave > a.r.Wave, group.Wave == a.r.Wave && a.r.Waves[group.Wave].Opened == nil: // skipped before its turn
+	case isRollingBack(a.rollout):
+		return refuse(ErrInvalid, "rollout %s is being rolled back", a.rollout.Id)
+	case group.Wave > a.rollout.Wave, group.Wave == a.rollout.Wave && a.rollout.Waves[group.Wave].Opened == nil: // skipped before its turn
 		a.setGroupState(group, GroupPending, nil)
 		return nil
 	case !a.isInOpenWave(group):
 		return refuse(ErrInvalid, "%s: wave %s is over: promote again for groups that were left out", group.Group,
-			quote(a.r.Waves[group.Wave].Name))
+			quote(a.rollout.Waves[group.Wave].Name))
 	}
 	a.setGroupState(group, GroupStaging, nil)
-	group.Moved = a.r.Version
+	group.Moved = a.rollout.Version
 	group.Counted = false
-	for _, it := range a.r.Items {
+	for _, it := range a.rollout.Items {
 		if a.mutableRecord(itemRef(it)) != nil {
 			a.touched[itemRef(it)] = true // a site that failed tries a new revision immediately
 		}
 	}
-	if w := a.r.Waves[group.Wave]; w.Phase != WaveRunning {
+	if w := a.rollout.Waves[group.Wave]; w.Phase != WaveRunning {
 		a.setWavePhase(w, WaveRunning) // the wave is incomplete again, and must soak again afterwards
 	}
 	return nil
@@ -222,15 +222,15 @@ func (a *advancer) steerGroup(steer *catalogv1.SteerRollout) *Refusal {
 // steerAbort ends a rollout. What it released stays.
 func (a *advancer) steerAbort(s *catalogv1.SteerRollout, actor string) *Refusal {
 	switch {
-	case a.r.Phase == RolloutAborted:
-		return refuse(ErrUnchanged, "rollout %s is aborted", a.r.Id)
-	case Ended(a.r):
-		return refuse(ErrInvalid, "rollout %s has ended: it is %s", a.r.Id, a.r.Phase)
+	case a.rollout.Phase == RolloutAborted:
+		return refuse(ErrUnchanged, "rollout %s is aborted", a.rollout.Id)
+	case Ended(a.rollout):
+		return refuse(ErrInvalid, "rollout %s has ended: it is %s", a.rollout.Id, a.rollout.Phase)
 	}
-	if isRollingBack(a.r) { // the layers name no group any more, so this only stops waiting for the last groups
-		a.endRollout(a.r, RolloutRolledBack, withUserReason(storedtext.New("rollback-ended-by", "rolled back without waiting by %s", actor), s.Reason))
+	if isRollingBack(a.rollout) { // the layers name no group any more, so this only stops waiting for the last groups
+		a.endRollout(a.rollout, RolloutRolledBack, withUserReason(storedtext.New("rollback-ended-by", "rolled back without waiting by %s", actor), s.Reason))
 		return nil
 	}
-	a.endRollout(a.r, RolloutAborted, withUserReason(storedtext.New("aborted-by", "aborted by %s", actor), s.Reason))
+	a.endRollout(a.rollout, RolloutAborted, withUserReason(storedtext.New("aborted-by", "aborted by %s", actor), s.Reason))
 	return nil
 }

@@ -76,12 +76,12 @@ func (l level0Rules) steer(a *advancer, steer *catalogv1.SteerRollout, actor str
 	switch {
 	case steer.Verb == SteerContinue:
 		return unknownVerb(steer)
-	case steer.Verb == SteerAbort && isRollingBack(a.r) && !Ended(a.r):
-		a.endRollout(a.r, RolloutAborted, withUserReason(storedtext.New("aborted-by", "aborted by %s", actor), steer.Reason))
+	case steer.Verb == SteerAbort && isRollingBack(a.rollout) && !Ended(a.rollout):
+		a.endRollout(a.rollout, RolloutAborted, withUserReason(storedtext.New("aborted-by", "aborted by %s", actor), steer.Reason))
 		a.noteSteering(steer, actor)
 		return nil
-	case steer.Verb == SteerResume && int(a.r.Wave) < len(a.r.Waves):
-		for _, g := range a.r.Waves[a.r.Wave].Gates {
+	case steer.Verb == SteerResume && int(a.rollout.Wave) < len(a.rollout.Waves):
+		for _, g := range a.rollout.Waves[a.rollout.Wave].Gates {
 			defer func(by, detail string) {
 				g.By = by
 				g.Detail = detail
@@ -117,7 +117,7 @@ func (level0Rules) imageUsers(*state, *catalogv1.Rollout, []*catalogv1.Rollout) 
 
 // rollBackGroups starts with the last wave, and moves as many groups at once as the wave allows.
 func (level0Rules) rollBackGroups(a *advancer) bool {
-	for wave, plan := range slices.Backward(a.r.Plan.Waves) {
+	for wave, plan := range slices.Backward(a.rollout.Plan.Waves) {
 		moved := a.failOverdueRollbacks(uint32(wave), plan)
 		inProgress := 0
 		for g := range a.groupsOf(uint32(wave)) {
