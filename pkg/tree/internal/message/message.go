@@ -1,4 +1,4 @@
-// Package message checks what other agents send, and shortens texts before they are sent.
+// Package message validates the messages that other agents send, and shortens texts before they are sent.
 package message
 
 import (
@@ -8,16 +8,16 @@ import (
 )
 
 const (
-	// MaxReason is the maximum length of a text for people, such as a reason.
+	// MaxReason is the maximum length in bytes of a text for people, such as a reason.
 	MaxReason = 2 << 10
-	// maxName is the maximum length of names and other short texts.
+	// maxName is the maximum length in bytes of names and other short texts.
 	maxName = 512
 )
 
 // ErrInvalid means that the other side sent an invalid message.
 var ErrInvalid = errors.New("unacceptable message")
 
-// Errorf returns an ErrInvalid that describes what is wrong.
+// Errorf returns an error that wraps ErrInvalid and describes what is wrong.
 func Errorf(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrInvalid, fmt.Sprintf(format, args...))
 }
@@ -32,7 +32,8 @@ func ValidText(words ...string) bool {
 	return true
 }
 
-// Sanitize turns any string into one that ValidText accepts.
+// Sanitize turns any string into valid UTF-8 that ValidText accepts. It replaces invalid bytes and control
+// characters, and cuts the string if it is too long.
 func Sanitize(s string) string {
 	s = strings.Map(func(r rune) rune {
 		if r < ' ' || r == 0x7f {
@@ -49,7 +50,8 @@ func Sanitize(s string) string {
 // Shorten limits a text to MaxReason bytes.
 func Shorten(s string) string { return ShortenTo(s, MaxReason) }
 
-// ShortenTo limits a text to a number of bytes, with an ellipsis if it is longer.
+// ShortenTo limits a text to limit bytes. A longer text is cut between two characters, and ends with an
+// ellipsis.
 func ShortenTo(s string, limit int) string {
 	const ellipsis = "…"
 	if len(s) <= limit {

@@ -21,23 +21,31 @@ import (
 	"github.com/fanout-io/fanout/internal/files/boltfile"
 )
 
-// SnapshotsKept is the number of snapshots that raft keeps, and tries to restore.
+// SnapshotsKept is the number of snapshots that raft keeps. When it starts, it tries to restore each of them,
+// the newest first.
 const SnapshotsKept = 2
 
-// Content checks what raft passes to the state machine. An error is damage, unless it wraps boltfile.ErrNewer.
+// Content has the functions that check the data which raft passes to the state machine. An error from them
+// means that the data is damaged, unless it wraps boltfile.ErrNewer.
 type Content struct {
-	Command  func(data []byte) error
+	// Command checks the data of one log entry.
+	Command func(data []byte) error
+	// Snapshot checks the content of one snapshot.
 	Snapshot func(io.Reader) error
 }
 
-// Check returns an error with boltfile.ErrDamaged unless raft can rebuild its whole state from a directory: from a
-// snapshot and the entries after it. If any part is of a newer version, the error is boltfile.ErrNewer instead, because
-// this version can't judge the rest.
+// Check verifies that raft can rebuild its whole state from the files in dir: from a snapshot and the log
+// entries after it. If raft can't, the error wraps boltfile.ErrDamaged.
+//
+// If a newer version of fanout has written any part, the error wraps boltfile.ErrNewer instead, because this
+// version can't tell whether the rest is damaged.
 func Check(dir string, content Content) error {
 	usableIndex, newestIndex, snapshotErr := checkSnapshots(filepath.Join(dir, "snapshots"), content)
 	if snapshotErr != nil && !errors.Is(snapshotErr, boltfile.ErrDamaged) {
 		return snapshotErr
 	}
+
+	// Check the log even if a snapshot is damaged, since an error about a newer version takes precedence.
 	var lastIndex uint64
 	logErr := boltfile.Check(filepath.Join(dir, "raft.db"), func(tx *bbolt.Tx) (err error) {
 		lastIndex, err = checkLog(tx, usableIndex, content)
@@ -52,12 +60,13 @@ func Check(dir string, content Content) error {
 	return nil
 }
 
-// checkTerms checks the numbers in raft's stable store, which raft reads without a look at their length.
+// checkTerms checks the length of the terms in raft's stable store. Raft decodes them without checking it.
 func checkTerms(tx *bbolt.Tx) error {
 	stable, err := boltfile.FlatBucket(tx, []byte("conf"))
 	if err != nil {
 		return err
 	}
+
 	for _, key := range []string{"CurrentTerm", "LastVoteTerm"} {
 		if value := stable.Get([]byte(key)); value != nil && len(value) != 8 {
 			return fmt.Errorf("%s has %d bytes", key, len(value))
@@ -66,18 +75,23 @@ func checkTerms(tx *bbolt.Tx) error {
 	return nil
 }
 
-// checkLog checks all entries, and returns the last index. Those up to the snapshot count too, since a leader sends
-// them to other members. Only they may have gaps: a snapshot from the leader leaves one.
+// checkLog checks all log entries, and returns the last index. The entries up to snapshotIndex are checked
+// too, since a leader sends them to other members. Only those entries may have gaps, because installing a
+// snapshot from the leader leaves one.
+//
+// It returns the first damage that it finds, unless a later entry is from a newer version.
 func checkLog(tx *bbolt.Tx, snapshotIndex uint64, content Content) (last uint64, damage error) {
 	log, err := boltfile.FlatBucket(tx, []byte("logs"))
 	if err != nil {
 		return 0, err
 	}
+
 	for key, value := range boltfile.All(log) {
 		if len(key) != 8 {
 			damage = cmp.Or(damage, errors.New("an entry has no index"))
 			continue
 		}
+
 		index := binary.BigEndian.Uint64(key)
 		err := checkEntry(index, value, content)
 		switch next := max(last, snapshotIndex) + 1; {
@@ -94,6 +108,7 @@ func checkLog(tx *bbolt.Tx, snapshotIndex uint64, content Content) (last uint64,
 	return last, damage
 }
 
+// checkEntry checks the encoded log entry that is stored under index.
 func checkEntry(index uint64, value []byte, content Content) error {
 	var entry raft.Log
 	if err := decode(value, &entry); err != nil {
@@ -102,6 +117,7 @@ func checkEntry(index uint64, value []byte, content Content) error {
 	if entry.Index != index {
 		return errors.New("it has another index")
 	}
+
 	switch entry.Type {
 	case raft.LogCommand:
 		return content.Command(entry.Data)
@@ -115,24 +131,28 @@ func checkEntry(index uint64, value []byte, content Content) error {
 
 var msgpack codec.MsgpackHandle
 
-// decode reads raft's encoding. Raft's own functions panic on a damaged configuration. They also read from a stream, and
-// so allocate as much as a damaged length asks for.
+// decode decodes data in raft's msgpack encoding. Raft's own functions can't be used for damaged data: they
+// panic on a damaged configuration, and they read from a stream, so they allocate as much memory as a damaged
+// length asks for.
 func decode(data []byte, v any) error {
 	return codec.NewDecoderBytes(slices.Clip(data), &msgpack).Decode(v)
 }
 
-// snapshotMeta is the file meta.json of a snapshot. raft's own store can't be opened without writing to the disk.
+// snapshotMeta is the content of a snapshot's file meta.json. This package reads the file itself, because
+// raft's snapshot store can't be opened without writing to the disk.
 type snapshotMeta struct {
 	raft.SnapshotMeta
 	CRC []byte
 }
 
-// checkSnapshots returns the index of the snapshot that raft will restore, and that of the newest of all.
+// checkSnapshots returns the log index of the snapshot that raft will restore, and the log index of the newest
+// snapshot, whether that is usable or not. Each is 0 if there is no such snapshot.
 func checkSnapshots(dir string, content Content) (usable, newest uint64, err error) {
 	list, newest, err := listSnapshots(dir)
 	if err != nil {
 		return 0, 0, err
 	}
+
 	for _, meta := range list[:min(len(list), SnapshotsKept)] {
 		ok, err := canRestore(filepath.Join(dir, meta.ID, "state.bin"), meta, content)
 		if ok {
@@ -145,18 +165,21 @@ func checkSnapshots(dir string, content Content) (usable, newest uint64, err err
 	return 0, newest, nil
 }
 
-// listSnapshots returns the snapshots in the order in which raft tries them. newest also counts those that raft skips.
+// listSnapshots returns the snapshots in dir, in the order in which raft tries them. newest is the highest log
+// index of all snapshots, including those that raft skips because it can't read their metadata.
 func listSnapshots(dir string) (list []snapshotMeta, newest uint64, err error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, 0, err
 	}
+
 	for _, e := range entries {
 		var term, index uint64
 		if n, _ := fmt.Sscanf(e.Name(), "%d-%d-", &term, &index); n < 2 || filepath.Ext(e.Name()) == ".tmp" {
 			continue
 		}
 		newest = max(newest, index)
+
 		path := filepath.Join(dir, e.Name(), "meta.json")
 		data, err := os.ReadFile(path)
 		if err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -169,31 +192,36 @@ func listSnapshots(dir string) (list []snapshotMeta, newest uint64, err error) {
 		if meta.Version > raft.SnapshotVersionMax {
 			return nil, 0, fmt.Errorf("%s: %w: format %d", path, boltfile.ErrNewer, meta.Version)
 		}
-		// This file has no checksum, and raft believes it.
+
+		// The file has no checksum, and raft trusts its content. So compare it with the name of the directory.
 		matchesName := meta.ID == e.Name() && meta.Term == term && meta.Index == index
 		if !matchesName || meta.Version < 1 {
 			return nil, 0, fmt.Errorf("%s is %w", path, boltfile.ErrDamaged)
 		}
 		list = append(list, meta)
 	}
+
 	slices.SortFunc(list, func(a, b snapshotMeta) int {
 		return cmp.Or(cmp.Compare(b.Term, a.Term), cmp.Compare(b.Index, a.Index), strings.Compare(b.ID, a.ID))
 	})
 	return list, newest, nil
 }
 
-// canRestore reports whether a snapshot matches its checksum, and the state machine can read it.
+// canRestore reports whether the snapshot at path matches its checksum, and whether the state machine can read
+// it. Damage is not an error here. An error means that the file can't be read, or is from a newer version.
 func canRestore(path string, meta snapshotMeta, content Content) (bool, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return false, err
 	}
 	defer f.Close()
+
 	sum := crc64.New(crc64.MakeTable(crc64.ECMA))
 	size, err := io.Copy(sum, f)
 	if err != nil || !bytes.Equal(sum.Sum(nil), meta.CRC) {
 		return false, err
 	}
+
 	err = content.Snapshot(io.NewSectionReader(f, 0, size))
 	if errors.Is(err, boltfile.ErrNewer) {
 		return false, fmt.Errorf("%s: %w", path, err)

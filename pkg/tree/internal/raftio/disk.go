@@ -1,5 +1,6 @@
-// Package raftio connects raft to its surroundings: the disk that may be full, the network whose connections
-// name the server they are for, the snapshots with their index, and slog.
+// Package raftio adapts hashicorp/raft to the needs of pkg/tree. It has a log store that survives a full disk,
+// a check of raft's files for damage, a transport whose connections name the server that they are meant for, a
+// snapshot store that passes metadata to the state machine, and a logger that writes to slog.
 package raftio
 
 import (
@@ -26,30 +27,38 @@ const (
 // ErrStalled means that a write has not returned for a long time.
 var ErrStalled error = &fs.PathError{Op: "write", Path: "raft.db", Err: errors.New("the disk does not answer")}
 
-// Store is what raft writes to: raftboltdb.BoltStore.
+// Store is the storage to which raft writes its log and its term. raftboltdb.BoltStore implements it.
 type Store interface {
 	raft.LogStore
 	raft.StableStore
 }
 
-// Disk protects raft while its files can't be written, usually because the disk is full. Without it, raft
-// panics when it can't write its term, a follower that truncated its log and can't append to it is lost until
-// it restarts, and a root without other members loses and wins its leadership several times a second. So
-// writes are retried until they succeed. Meanwhile this member is silent as if it were down, and the group
-// works without it. A root with other members gives up its leadership instead, since one of them may have
-// free space.
+// Disk wraps a Store, and protects raft while its files can't be written, usually because the disk is full.
+// Raft itself handles failed writes badly:
+//
+//   - It panics when it can't write its term.
+//   - A follower that has truncated its log, and then can't append to it, stops working until it restarts.
+//   - A leader without other members loses and wins its leadership several times a second.
+//
+// So Disk retries a write until it succeeds. Meanwhile this member is silent, as if it were down, and the
+// group works without it. The exception is a leader with other members: it gives up its leadership, since one
+// of them may have free space.
 type Disk struct {
 	Store
 	injectFailure func(op string) error // see env.Env.DiskFault
 	log           *slog.Logger
-	// canYield reports whether raft may see that an append failed, and give up its leadership.
+	// canYield reports whether this member is a leader that another member can replace. Raft then gets the
+	// error of a failed append, and gives up its leadership.
 	canYield func() bool
-	// onChange is called when writes begin to fail or succeed again.
+	// onChange is called when writes begin to fail, stall, or succeed again.
 	onChange func()
+
+	// stopped is closed by Stop.
 	stopped  chan struct{}
 	stopOnce sync.Once
 
-	// retryingAsLeader is set while a leader repeats a write instead of yielding. For the others that is a disk that does not answer.
+	// retryingAsLeader is set while a leader that could yield must retry a write instead. To the other members
+	// that looks like a disk that does not answer, so Err reports ErrStalled.
 	retryingAsLeader atomic.Bool
 
 	mu            sync.Mutex
@@ -58,7 +67,8 @@ type Disk struct {
 	lastSlowWrite time.Time     // when a write last took long
 }
 
-// NewDisk returns a Disk that writes to store. fault is for tests, and may be nil.
+// NewDisk returns a Disk that writes to store. injectFailure is for tests, and may be nil. See the fields of
+// Disk for canYield and onChange.
 func NewDisk(store Store, injectFailure func(op string) error, log *slog.Logger, canYield func() bool, onChange func()) *Disk {
 	return &Disk{
 		Store:         store,
@@ -70,11 +80,11 @@ func NewDisk(store Store, injectFailure func(op string) error, log *slog.Logger,
 	}
 }
 
-// Stop ends all retries: writes that fail from now on return their error. It is called before raft is shut
-// down.
+// Stop ends all retries. From now on, a write that fails returns its error. Call it before raft is shut down.
 func (d *Disk) Stop() { d.stopOnce.Do(func() { close(d.stopped) }) }
 
-// Err returns the error of the last write, or ErrStalled; nil if it succeeded.
+// Err returns the error of the last write, or ErrStalled if a write is stalled. It returns nil if the last
+// write succeeded.
 func (d *Disk) Err() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -84,6 +94,8 @@ func (d *Disk) Err() error {
 	return d.lastErr
 }
 
+// recordResult stores the result of a write. If the disk has changed between working, failing and stalled, it
+// logs that and calls onChange.
 func (d *Disk) recordResult(err error) {
 	d.mu.Lock()
 	previous := d.lastErr
@@ -101,7 +113,8 @@ func (d *Disk) recordResult(err error) {
 	d.onChange()
 }
 
-// writeOnce writes once. A write that is stalled can't be given up, since it may still reach the log.
+// writeOnce makes one attempt to write, and records the result. If the write takes too long, it records
+// ErrStalled and keeps waiting. A stalled write can't be abandoned, since it may still reach the log.
 func (d *Disk) writeOnce(op string, write func() error) (err error) {
 	began := time.Now()
 	stallRecorded := make(chan struct{})
@@ -109,12 +122,15 @@ func (d *Disk) writeOnce(op string, write func() error) (err error) {
 		d.recordResult(ErrStalled)
 		close(stallRecorded)
 	})
+
 	if d.injectFailure != nil {
 		err = d.injectFailure(op)
 	}
 	if err == nil {
 		err = write()
 	}
+
+	// If the timer has fired, wait for it, so that ErrStalled can't overwrite the real result.
 	if !stallTimer.Stop() {
 		<-stallRecorded
 	}
@@ -124,10 +140,12 @@ func (d *Disk) writeOnce(op string, write func() error) (err error) {
 		d.lastSlowWrite = time.Now()
 		d.mu.Unlock()
 	}
+
 	d.recordResult(err)
 	return err
 }
 
+// stallTimeout returns after how long the next write counts as stalled.
 func (d *Disk) stallTimeout() time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -137,13 +155,14 @@ func (d *Disk) stallTimeout() time.Duration {
 	return min(max(2*d.slowestWrite, minStall), maxStall)
 }
 
-// writeWithRetries writes until it succeeds or stop is called.
+// writeWithRetries repeats a write until it succeeds. After Stop, it returns the error instead.
 func (d *Disk) writeWithRetries(op string, write func() error) error {
 	for {
 		err := d.writeOnce(op, write)
 		if err == nil {
 			return nil
 		}
+
 		select {
 		case <-d.stopped:
 			return err
@@ -152,14 +171,16 @@ func (d *Disk) writeWithRetries(op string, write func() error) error {
 	}
 }
 
-// StoreLogs implements raft.LogStore.
+// StoreLogs implements raft.LogStore. It retries a failed write, except at a leader that can yield.
 func (d *Disk) StoreLogs(logs []*raft.Log) error {
 	write := func() error { return d.Store.StoreLogs(logs) }
 	if d.canYield() {
 		if !slices.ContainsFunc(logs, func(l *raft.Log) bool { return l.Type == raft.LogConfiguration }) {
 			return d.writeOnce("raft.append", write)
 		}
-		// Raft would use a list of members that it has not stored, and that no other member ever gets.
+
+		// A change of the members must not fail. Raft would use a list of members that it has not stored, and
+		// that no other member ever gets.
 		d.retryingAsLeader.Store(true)
 		defer d.retryingAsLeader.Store(false)
 	}
@@ -180,9 +201,11 @@ func (d *Disk) SetUint64(key []byte, value uint64) error {
 	if stored, err := d.GetUint64(key); err == nil && stored == value {
 		return nil
 	}
+
 	err := d.writeWithRetries("raft.set", func() error { return d.Store.SetUint64(key, value) })
 	if err != nil {
-		// Raft would panic, but it is being stopped: end its goroutine instead.
+		// The write fails only after Stop, while raft is being shut down. Raft would panic on the error, so
+		// end its goroutine instead.
 		runtime.Goexit()
 	}
 	return nil

@@ -9,37 +9,46 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// This file adapts raft to a distant server without a vote, whose link is slow and metered.
+// This file adapts raft to a standby: a distant server without a vote, whose link is slow and metered.
 
-// idleThrottle answers raft's idle messages itself, of which there are twenty a second. That is safe only for a server
-// without a vote: neither a commit nor the leader's lease depends on its answers.
+// idleThrottle saves traffic while nothing happens. A raft leader sends each server about twenty requests
+// without entries every second. idleThrottle sends such a request only once in an interval, and answers the
+// repetitions with the last response.
+//
+// That is safe only for a server without a vote, since neither a commit nor the leader's lease depends on its
+// responses.
 type idleThrottle struct {
-	interval  time.Duration
+	interval time.Duration
+	// appliesTo reports whether the requests to a server are throttled.
 	appliesTo func(raft.ServerID) bool
 
-	mu     sync.Mutex
+	mu sync.Mutex
+	// recent has the results of the requests that were sent within the interval.
 	recent map[idleMessage]idleResult
 }
 
-// idleMessage identifies a request without entries: a heartbeat, or one that tells the commit index.
+// idleMessage identifies a request without entries: a heartbeat, or a request that only carries the commit
+// index.
 type idleMessage struct {
 	to                              raft.ServerID
 	term, prevLogIndex, commitIndex uint64
 }
 
+// idleResult is the result of a request that was really sent, and the time at which it returned.
 type idleResult struct {
 	at   time.Time
 	resp raft.AppendEntriesResponse
 	err  error
 }
 
-// ThrottleIdle sends equal requests without entries only once in an interval, to the servers for which applies returns true.
-// It must be called before raft starts.
+// ThrottleIdle makes the transport send equal requests without entries only once in an interval. It affects
+// the servers for which appliesTo returns true. It must be called before raft starts.
 func (t *transport) ThrottleIdle(interval time.Duration, appliesTo func(raft.ServerID) bool) {
 	t.throttle = &idleThrottle{interval: interval, appliesTo: appliesTo, recent: map[idleMessage]idleResult{}}
 }
 
-// sendIfDue calls send, or repeats the recent result of an equal request.
+// sendIfDue calls send, which fills resp. If an equal request was sent within the interval, it returns that
+// request's result instead.
 func (t *idleThrottle) sendIfDue(id raft.ServerID, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 	send func() error) error {
 	message := idleMessage{to: id, term: args.Term, prevLogIndex: args.PrevLogEntry, commitIndex: args.LeaderCommitIndex}
@@ -51,8 +60,11 @@ func (t *idleThrottle) sendIfDue(id raft.ServerID, args *raft.AppendEntriesReque
 		*resp = result.resp
 		return result.err
 	}
+
 	err := send()
-	// After other failures, raft backs off by itself, or sends the missing entries.
+
+	// Remember any result of a heartbeat, but only the success of another request. After such a request has
+	// failed, raft backs off by itself, or sends the missing entries.
 	isHeartbeat := args.PrevLogEntry == 0
 	if isHeartbeat || err == nil && resp.Success {
 		t.mu.Lock()
@@ -62,14 +74,16 @@ func (t *idleThrottle) sendIfDue(id raft.ServerID, args *raft.AppendEntriesReque
 	return err
 }
 
-// slowestRate is the rate in bytes per second for which a SlowConn allows.
+// slowestRate is the lowest speed of a link that a SlowConn tolerates, in bytes per second.
 const slowestRate = 16 << 10
 
-// SlowConn extends its deadline by the time that the written bytes may take. Raft gives each batch of entries the
-// same time, so it would repeat a large one for ever. Only one goroutine may use it, apart from Close.
+// SlowConn is a connection over a slow link. Each write extends the deadline by the time that its bytes may
+// take. Raft gives every batch of entries the same time, so without that it would retry a large batch forever.
+//
+// Only one goroutine may use a SlowConn, except for Close.
 type SlowConn struct {
 	net.Conn
-	// IsSlow reports whether to extend the deadline now.
+	// IsSlow reports whether writes should extend the deadline now.
 	IsSlow func() bool
 
 	deadline time.Time
@@ -81,6 +95,7 @@ func (c *SlowConn) SetDeadline(t time.Time) error {
 	return c.Conn.SetDeadline(t)
 }
 
+// Write implements net.Conn.
 func (c *SlowConn) Write(p []byte) (int, error) {
 	if !c.deadline.IsZero() && c.IsSlow() {
 		needed := time.Duration(len(p)) * time.Second / slowestRate

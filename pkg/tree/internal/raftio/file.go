@@ -12,19 +12,23 @@ import (
 	"github.com/fanout-io/fanout/internal/files/boltfile"
 )
 
-// File is the raft log's file. The log grows to the size of a snapshot, so its pages must not stay resident.
+// File is the bbolt file that stores the raft log. bbolt maps the whole file into memory, and each page that
+// was read counts as resident memory of the process. The log grows to the size of a snapshot, so File counts
+// its reads, and releases the pages from time to time: see boltfile.Reads.
 type File struct {
 	*raftboltdb.BoltStore
 	db    *bbolt.DB
 	reads boltfile.Reads
 }
 
+// openStore opens the file with raft-boltdb.
 func openStore(options raftboltdb.Options) (*File, error) {
 	store, err := raftboltdb.New(options)
 	if err != nil {
 		return nil, err
 	}
-	// BoltStore has no method that returns its database.
+
+	// BoltStore has no method that returns its database, so read its private field.
 	conn := reflect.ValueOf(store).Elem().FieldByName("conn")
 	if !conn.IsValid() || conn.Type() != reflect.TypeFor[*bbolt.DB]() {
 		return nil, errors.Join(errors.New("this version of raft-boltdb is not supported"), store.Close())
@@ -32,7 +36,7 @@ func openStore(options raftboltdb.Options) (*File, error) {
 	return &File{BoltStore: store, db: (*bbolt.DB)(conn.UnsafePointer())}, nil
 }
 
-// OpenFile opens the file, and compacts it if most of it is free.
+// OpenFile opens the file of the raft log. It first compacts the file if most of it is free space.
 func OpenFile(options raftboltdb.Options, log *slog.Logger) (*File, error) {
 	f, err := openStore(options)
 	if err != nil {
@@ -51,6 +55,7 @@ func OpenFile(options raftboltdb.Options, log *slog.Logger) (*File, error) {
 // manyReads is more than it takes to release the pages.
 const manyReads = 1 << 20
 
+// countReads adds to the count of reads, which may release the file's pages.
 func (f *File) countReads(reads uint32) {
 	_ = f.db.View(func(tx *bbolt.Tx) error {
 		f.reads.Add(tx, reads)
@@ -64,7 +69,7 @@ func (f *File) GetLog(index uint64, log *raft.Log) error {
 	return f.BoltStore.GetLog(index, log)
 }
 
-// StoreLogs implements raft.LogStore. It reads the page to which it appends.
+// StoreLogs implements raft.LogStore.
 func (f *File) StoreLogs(logs []*raft.Log) error {
 	defer f.countReads(4)
 	return f.BoltStore.StoreLogs(logs)

@@ -12,25 +12,28 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// raftLogger writes raft's log lines to slog. Raft's info lines become debug: operators read about roots, not
-// about raft states.
+// raftLogger implements hclog.Logger, and writes raft's log lines to slog. Raft's info lines are logged at the
+// debug level, because operators need to read about leaders, and not about the states of raft.
 type raftLogger struct {
 	log    *slog.Logger
 	args   []any
 	recent *recentWarnings
 }
 
-// recentWarnings limits raft's warnings: while a member is down, raft repeats the same one several times a
-// second.
+// recentWarnings limits how often raft's warnings are logged. While a member is down, raft repeats the same
+// warning several times a second.
 type recentWarnings struct {
-	mu   sync.Mutex
-	last map[string]time.Time // by message, of which raft has a few dozen
+	mu sync.Mutex
+	// last has the time at which each message was last logged as a warning. Raft has only a few dozen
+	// messages, so the map needs no limit.
+	last map[string]time.Time
 }
 
-// warnInterval is how often the same message of raft may be a warning. In between it is logged at debug.
+// warnInterval is the minimum time between two warnings with the same message. Repetitions in between are
+// logged at the debug level.
 const warnInterval = time.Minute
 
-// allow reports whether a message was not logged within warnInterval, and records it.
+// allow reports whether a message may be logged as a warning at that time. If so, it records the time.
 func (s *recentWarnings) allow(msg string, at time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -41,7 +44,8 @@ func (s *recentWarnings) allow(msg string, at time.Time) bool {
 	return true
 }
 
-// NewLogger puts raft's keys, one of which is "time", into a group of their own.
+// NewLogger returns a logger for raft that writes to l. It puts raft's attributes into a group of their own,
+// because one of their keys is "time".
 func NewLogger(l *slog.Logger) hclog.Logger {
 	return &raftLogger{
 		log:    l.With("part", "raft").WithGroup("raft"),
@@ -49,6 +53,7 @@ func NewLogger(l *slog.Logger) hclog.Logger {
 	}
 }
 
+// Log implements hclog.Logger.
 func (l *raftLogger) Log(level hclog.Level, msg string, args ...any) {
 	slogLevel := slog.LevelDebug
 	switch level {
@@ -58,12 +63,15 @@ func (l *raftLogger) Log(level hclog.Level, msg string, args ...any) {
 		// Most errors are about members that are down. Raft retries them forever, and none is fatal.
 		slogLevel = slog.LevelWarn
 	}
+
 	if slogLevel == slog.LevelWarn && !l.recent.allow(msg, time.Now()) {
 		slogLevel = slog.LevelDebug
 	}
 	if !l.log.Enabled(context.Background(), slogLevel) {
 		return
 	}
+
+	// Convert the values that slog would not print well.
 	for i, a := range args {
 		switch a := a.(type) {
 		case hclog.Format:
@@ -74,16 +82,20 @@ func (l *raftLogger) Log(level hclog.Level, msg string, args ...any) {
 			args[i] = pointee(a)
 		}
 	}
+
 	l.log.Log(context.Background(), slogLevel, msg, args...)
 }
 
-// pointee returns what p points to, or "" for nil. The log would otherwise show an address in memory.
+// pointee returns the string that p points to, or "" if p is nil. The log would otherwise show an address in
+// memory.
 func pointee[T ~string](p *T) string {
 	if p == nil {
 		return ""
 	}
 	return string(*p)
 }
+
+// The following methods implement the rest of hclog.Logger.
 
 func (l *raftLogger) Trace(msg string, args ...any) {}
 func (l *raftLogger) Debug(msg string, args ...any) { l.Log(hclog.Debug, msg, args...) }
@@ -98,6 +110,7 @@ func (l *raftLogger) IsWarn() bool  { return true }
 func (l *raftLogger) IsError() bool { return true }
 
 func (l *raftLogger) ImpliedArgs() []any { return l.args }
+
 func (l *raftLogger) With(args ...any) hclog.Logger {
 	return &raftLogger{
 		log:    l.log.With(args...),
@@ -105,10 +118,12 @@ func (l *raftLogger) With(args ...any) hclog.Logger {
 		recent: l.recent,
 	}
 }
+
 func (l *raftLogger) Name() string                   { return "raft" }
 func (l *raftLogger) Named(string) hclog.Logger      { return l }
 func (l *raftLogger) ResetNamed(string) hclog.Logger { return l }
 func (l *raftLogger) SetLevel(hclog.Level)           {}
+
 func (l *raftLogger) GetLevel() hclog.Level {
 	if l.IsDebug() {
 		return hclog.Debug
@@ -124,6 +139,7 @@ func (l *raftLogger) StandardWriter(*hclog.StandardLoggerOptions) io.Writer {
 	return slogWriter{l.log}
 }
 
+// slogWriter is an io.Writer that logs each write at the debug level.
 type slogWriter struct{ log *slog.Logger }
 
 func (w slogWriter) Write(p []byte) (int, error) {

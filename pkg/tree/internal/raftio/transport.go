@@ -9,7 +9,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// transport adds the ID of the intended server to the address that raft dials: see raftListener.
+// transport wraps raft's network transport. It appends the ID of the intended server to each address that raft
+// dials, so that the dialer can name that server (see SplitAddress). The listener of pkg/tree refuses a
+// connection that is meant for another server, such as the one that had its address before a disk was lost.
 type transport struct {
 	*raft.NetworkTransport
 	isSilent  func() bool
@@ -20,7 +22,8 @@ type transport struct {
 	wg        sync.WaitGroup
 }
 
-// NewTransport returns a transport that sends neither entries nor heartbeats while silent returns true.
+// NewTransport returns a transport that wraps network. It sends neither entries nor heartbeats while isSilent
+// returns true.
 func NewTransport(network *raft.NetworkTransport, isSilent func() bool) *transport {
 	t := &transport{NetworkTransport: network, isSilent: isSilent, rpcs: make(chan raft.RPC), closed: make(chan struct{})}
 	t.wg.Go(func() {
@@ -36,23 +39,27 @@ func NewTransport(network *raft.NetworkTransport, isSilent func() bool) *transpo
 	return t
 }
 
+// forward passes a request from the network to raft.
 func (t *transport) forward(rpc raft.RPC) {
 	if vote, ok := rpc.Command.(*raft.RequestVoteRequest); ok {
-		// Raft remembers its vote by the candidate's address, and repeats it for that address. After members have
-		// swapped addresses, that would be a second vote in one term.
+		// Raft remembers its vote by the candidate's address, and grants it again to that address. After
+		// members have swapped addresses, that would be a second vote in one term. So add the candidate's ID
+		// to the address.
 		vote.Addr = []byte(addressOf(raft.ServerID(vote.ID), raft.ServerAddress(vote.Addr)))
 	}
+
 	select {
 	case <-t.closed:
 	case t.rpcs <- rpc:
 	}
 }
 
-// Consumer implements raft.Transport. It returns the messages from the network and those of campaign.
+// Consumer implements raft.Transport. Its channel has the requests from the network, and those that Campaign
+// makes.
 func (t *transport) Consumer() <-chan raft.RPC { return t.rpcs }
 
-// Campaign starts an election immediately instead of after the election timeout. It sends the message by
-// which raft's leaders transfer leadership.
+// Campaign starts an election at once, instead of after the election timeout. It gives this member's raft the
+// request with which a leader transfers its leadership.
 func (t *transport) Campaign(ctx context.Context) {
 	command := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}
 	select {
@@ -68,27 +75,31 @@ func (t *transport) Close() error {
 	return t.NetworkTransport.Close()
 }
 
-// SplitAddress returns the address and the server ID of an address that raft dials through a transport.
+// SplitAddress splits an address that raft dials through a transport into the network address and the ID of
+// the intended server. ok is false if the address has no ID.
 func SplitAddress(address raft.ServerAddress) (addr string, id raft.ServerID, ok bool) {
 	addr, server, ok := strings.Cut(string(address), "|")
 	return addr, raft.ServerID(server), ok
 }
 
-// addressOf returns the address to dial for a server, with its ID.
+// addressOf joins the network address of a server and its ID. SplitAddress separates them again.
 func addressOf(id raft.ServerID, target raft.ServerAddress) raft.ServerAddress {
 	return target + "|" + raft.ServerAddress(id)
 }
 
+// AppendEntriesPipeline implements raft.Transport.
 func (t *transport) AppendEntriesPipeline(id raft.ServerID,
 	target raft.ServerAddress) (raft.AppendPipeline, error) {
 	return t.NetworkTransport.AppendEntriesPipeline(id, addressOf(id, target))
 }
 
+// AppendEntries implements raft.Transport. It returns ErrStalled while this member must be silent.
 func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest,
 	resp *raft.AppendEntriesResponse) error {
 	if t.isSilent() {
 		return ErrStalled
 	}
+
 	send := func() error { return t.NetworkTransport.AppendEntries(id, addressOf(id, target), args, resp) }
 	if t.throttle != nil && len(args.Entries) == 0 && t.throttle.appliesTo(id) {
 		return t.throttle.sendIfDue(id, args, resp, send)
@@ -96,21 +107,25 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 	return send()
 }
 
+// RequestVote implements raft.Transport.
 func (t *transport) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest,
 	resp *raft.RequestVoteResponse) error {
 	return t.NetworkTransport.RequestVote(id, addressOf(id, target), args, resp)
 }
 
+// RequestPreVote implements raft.WithPreVote.
 func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress,
 	args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
 	return t.NetworkTransport.RequestPreVote(id, addressOf(id, target), args, resp)
 }
 
+// InstallSnapshot implements raft.Transport.
 func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress,
 	args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
 	return t.NetworkTransport.InstallSnapshot(id, addressOf(id, target), args, resp, data)
 }
 
+// TimeoutNow implements raft.Transport.
 func (t *transport) TimeoutNow(id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest,
 	resp *raft.TimeoutNowResponse) error {
 	return t.NetworkTransport.TimeoutNow(id, addressOf(id, target), args, resp)
