@@ -22,10 +22,13 @@ func Errorf(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrInvalid, fmt.Sprintf(format, args...))
 }
 
+// isControl reports whether r is an ASCII control character.
+func isControl(r rune) bool { return r < ' ' || r == 0x7f }
+
 // ValidText reports whether names and other short texts have a valid length and no control characters.
 func ValidText(words ...string) bool {
 	for _, w := range words {
-		if len(w) > maxName || strings.ContainsFunc(w, func(r rune) bool { return r < ' ' || r == 0x7f }) {
+		if len(w) > maxName || strings.ContainsFunc(w, isControl) {
 			return false
 		}
 	}
@@ -35,14 +38,16 @@ func ValidText(words ...string) bool {
 // Sanitize turns any string into valid UTF-8 that ValidText accepts. It replaces invalid bytes and control
 // characters, and cuts the string if it is too long.
 func Sanitize(s string) string {
+	s = strings.ToValidUTF8(s, "?")
 	s = strings.Map(func(r rune) rune {
-		if r < ' ' || r == 0x7f {
+		if isControl(r) {
 			return ' '
 		}
 		return r
-	}, strings.ToValidUTF8(s, "?"))
+	}, s)
+
 	if len(s) > maxName {
-		s = strings.ToValidUTF8(s[:maxName], "")
+		s = strings.ToValidUTF8(s[:maxName], "") // the cut may have split a character
 	}
 	return s
 }

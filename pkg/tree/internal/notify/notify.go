@@ -38,7 +38,7 @@ func (n *Notifier) Notify() {
 	for ch := range n.watchers {
 		select {
 		case ch <- struct{}{}:
-		default:
+		default: // a notification is already waiting
 		}
 	}
 }

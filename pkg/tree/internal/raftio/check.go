@@ -54,11 +54,17 @@ func Check(dir string, content Content) error {
 	if err := cmp.Or(logErr, snapshotErr); err != nil {
 		return err
 	}
-	if usableIndex < newestIndex && (usableIndex == 0 || lastIndex < newestIndex) {
+
+	// If the newest snapshot can't be restored, raft needs an older one, and a log that reaches at least as far.
+	canUseOlder := usableIndex != 0 && lastIndex >= newestIndex
+	if usableIndex < newestIndex && !canUseOlder {
 		return fmt.Errorf("the newest snapshot in %s is %w", dir, boltfile.ErrDamaged)
 	}
 	return nil
 }
+
+// uint64Size is the size in bytes of a term or a log index as raft stores it.
+const uint64Size = 8
 
 // checkTerms checks the length of the terms in raft's stable store. Raft decodes them without checking it.
 func checkTerms(tx *bbolt.Tx) error {
@@ -68,7 +74,7 @@ func checkTerms(tx *bbolt.Tx) error {
 	}
 
 	for _, key := range []string{"CurrentTerm", "LastVoteTerm"} {
-		if value := stable.Get([]byte(key)); value != nil && len(value) != 8 {
+		if value := stable.Get([]byte(key)); value != nil && len(value) != uint64Size {
 			return fmt.Errorf("%s has %d bytes", key, len(value))
 		}
 	}
@@ -87,17 +93,19 @@ func checkLog(tx *bbolt.Tx, snapshotIndex uint64, content Content) (last uint64,
 	}
 
 	for key, value := range boltfile.All(log) {
-		if len(key) != 8 {
+		if len(key) != uint64Size {
 			damage = cmp.Or(damage, errors.New("an entry has no index"))
 			continue
 		}
 
 		index := binary.BigEndian.Uint64(key)
 		err := checkEntry(index, value, content)
-		switch next := max(last, snapshotIndex) + 1; {
+		next := max(last, snapshotIndex) + 1
+		switch {
 		case errors.Is(err, boltfile.ErrNewer):
 			return 0, fmt.Errorf("entry %d: %w", index, err)
-		case damage != nil: // the loop only looks for newer entries now
+		case damage != nil:
+			// After the first damage, the loop only looks for entries from a newer version.
 		case err != nil:
 			damage = fmt.Errorf("entry %d: %w", index, err)
 		case index > next:
@@ -174,8 +182,10 @@ func listSnapshots(dir string) (list []snapshotMeta, newest uint64, err error) {
 	}
 
 	for _, e := range entries {
+		// The name of a snapshot's directory begins with its term and index. An unfinished one ends with .tmp.
 		var term, index uint64
-		if n, _ := fmt.Sscanf(e.Name(), "%d-%d-", &term, &index); n < 2 || filepath.Ext(e.Name()) == ".tmp" {
+		parsed, _ := fmt.Sscanf(e.Name(), "%d-%d-", &term, &index)
+		if parsed < 2 || filepath.Ext(e.Name()) == ".tmp" {
 			continue
 		}
 		newest = max(newest, index)
@@ -186,8 +196,8 @@ func listSnapshots(dir string) (list []snapshotMeta, newest uint64, err error) {
 			return nil, 0, err
 		}
 		var meta snapshotMeta
-		if json.NewDecoder(bytes.NewReader(data)).Decode(&meta) != nil {
-			continue
+		if err := json.NewDecoder(bytes.NewReader(data)).Decode(&meta); err != nil {
+			continue // raft skips this snapshot, too
 		}
 		if meta.Version > raft.SnapshotVersionMax {
 			return nil, 0, fmt.Errorf("%s: %w: format %d", path, boltfile.ErrNewer, meta.Version)

@@ -19,9 +19,13 @@ import (
 const (
 	// retryPause is the pause between attempts to write to a disk that fails.
 	retryPause = time.Second
-	// A write is stalled after minStall, or after twice the time of the slowest one within slowWriteMemory, up to
-	// maxStall. So a disk that is merely slow causes one election, and not one for each write.
-	minStall, maxStall, slowWriteMemory = 15 * time.Second, 2 * time.Minute, time.Hour
+
+	// A write counts as stalled when it takes twice as long as the slowest recent write, but not before minStall,
+	// and at the latest after maxStall. So a disk that is merely slow causes one election, and not one for each write.
+	minStall = 15 * time.Second
+	maxStall = 2 * time.Minute
+	// slowWriteMemory is for how long a slow write counts as recent.
+	slowWriteMemory = time.Hour
 )
 
 // ErrStalled means that a write has not returned for a long time.
@@ -62,14 +66,16 @@ type Disk struct {
 	retryingAsLeader atomic.Bool
 
 	mu            sync.Mutex
-	lastErr       error
-	slowestWrite  time.Duration // of the recent writes
-	lastSlowWrite time.Time     // when a write last took long
+	lastErr       error         // the result of the last write, or ErrStalled
+	slowestWrite  time.Duration // the duration of the slowest recent write
+	lastSlowWrite time.Time     // when the last slow write ended
 }
 
 // NewDisk returns a Disk that writes to store. injectFailure is for tests, and may be nil. See the fields of
 // Disk for canYield and onChange.
-func NewDisk(store Store, injectFailure func(op string) error, log *slog.Logger, canYield func() bool, onChange func()) *Disk {
+func NewDisk(
+	store Store, injectFailure func(op string) error, log *slog.Logger, canYield func() bool, onChange func(),
+) *Disk {
 	return &Disk{
 		Store:         store,
 		injectFailure: injectFailure,
@@ -101,8 +107,11 @@ func (d *Disk) recordResult(err error) {
 	previous := d.lastErr
 	d.lastErr = err
 	d.mu.Unlock()
+
+	sameSuccess := (previous == nil) == (err == nil)
+	sameStall := (previous == ErrStalled) == (err == ErrStalled)
 	switch {
-	case (previous == nil) == (err == nil) && (previous == ErrStalled) == (err == ErrStalled):
+	case sameSuccess && sameStall:
 		return
 	case err != nil:
 		d.log.Warn("the raft log can't be written: this member takes no part in the group until it can",
@@ -134,7 +143,10 @@ func (d *Disk) writeOnce(op string, write func() error) (err error) {
 	if !stallTimer.Stop() {
 		<-stallRecorded
 	}
-	if took := time.Since(began); took > minStall/2 && took < maxStall {
+
+	// Remember a slow write, so that the next ones get more time.
+	took := time.Since(began)
+	if took > minStall/2 && took < maxStall {
 		d.mu.Lock()
 		d.slowestWrite = max(d.slowestWrite, took)
 		d.lastSlowWrite = time.Now()
@@ -175,7 +187,8 @@ func (d *Disk) writeWithRetries(op string, write func() error) error {
 func (d *Disk) StoreLogs(logs []*raft.Log) error {
 	write := func() error { return d.Store.StoreLogs(logs) }
 	if d.canYield() {
-		if !slices.ContainsFunc(logs, func(l *raft.Log) bool { return l.Type == raft.LogConfiguration }) {
+		isConfiguration := func(l *raft.Log) bool { return l.Type == raft.LogConfiguration }
+		if !slices.ContainsFunc(logs, isConfiguration) {
 			return d.writeOnce("raft.append", write)
 		}
 

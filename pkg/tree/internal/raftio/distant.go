@@ -51,7 +51,13 @@ func (t *transport) ThrottleIdle(interval time.Duration, appliesTo func(raft.Ser
 // request's result instead.
 func (t *idleThrottle) sendIfDue(id raft.ServerID, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 	send func() error) error {
-	message := idleMessage{to: id, term: args.Term, prevLogIndex: args.PrevLogEntry, commitIndex: args.LeaderCommitIndex}
+	message := idleMessage{
+		to:           id,
+		term:         args.Term,
+		prevLogIndex: args.PrevLogEntry,
+		commitIndex:  args.LeaderCommitIndex,
+	}
+
 	t.mu.Lock()
 	maps.DeleteFunc(t.recent, func(_ idleMessage, result idleResult) bool { return time.Since(result.at) >= t.interval })
 	result, isRecent := t.recent[message]
@@ -66,7 +72,8 @@ func (t *idleThrottle) sendIfDue(id raft.ServerID, args *raft.AppendEntriesReque
 	// Remember any result of a heartbeat, but only the success of another request. After such a request has
 	// failed, raft backs off by itself, or sends the missing entries.
 	isHeartbeat := args.PrevLogEntry == 0
-	if isHeartbeat || err == nil && resp.Success {
+	succeeded := err == nil && resp.Success
+	if isHeartbeat || succeeded {
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		t.recent[message] = idleResult{at: time.Now(), resp: *resp, err: err}

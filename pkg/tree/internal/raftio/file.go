@@ -42,36 +42,47 @@ func OpenFile(options raftboltdb.Options, log *slog.Logger) (*File, error) {
 	if err != nil {
 		return nil, err
 	}
-	switch replaced, err := boltfile.Compact(f.db, log); {
-	case err != nil:
+
+	replaced, err := boltfile.Compact(f.db, log)
+	if err != nil {
 		return nil, errors.Join(err, f.Close())
-	case replaced:
-		return OpenFile(options, log)
 	}
+	if replaced {
+		return OpenFile(options, log) // Compact has closed the old file
+	}
+
 	f.countReads(manyReads) // bbolt has read all pages, to find the free ones
 	return f, nil
 }
 
-// manyReads is more than it takes to release the pages.
-const manyReads = 1 << 20
+// These constants estimate how many reads an operation causes.
+const (
+	// manyReads is so high that the pages are released at once.
+	manyReads = 1 << 20
+	// readsPerAppend is for StoreLogs, which reads the page to which it appends.
+	readsPerAppend = 4
+	// bytesPerRead is how much data of a large entry counts as one more read.
+	bytesPerRead = 64 << 10
+)
 
 // countReads adds to the count of reads, which may release the file's pages.
 func (f *File) countReads(reads uint32) {
+	// View fails only after Close.
 	_ = f.db.View(func(tx *bbolt.Tx) error {
 		f.reads.Add(tx, reads)
 		return nil
-	}) // fails only after Close
+	})
 }
 
 // GetLog implements raft.LogStore.
 func (f *File) GetLog(index uint64, log *raft.Log) error {
-	defer func() { f.countReads(1 + uint32(len(log.Data)>>16)) }()
+	defer func() { f.countReads(1 + uint32(len(log.Data)/bytesPerRead)) }()
 	return f.BoltStore.GetLog(index, log)
 }
 
 // StoreLogs implements raft.LogStore.
 func (f *File) StoreLogs(logs []*raft.Log) error {
-	defer f.countReads(4)
+	defer f.countReads(readsPerAppend)
 	return f.BoltStore.StoreLogs(logs)
 }
 

@@ -75,7 +75,7 @@ func (l *raftLogger) Log(level hclog.Level, msg string, args ...any) {
 	for i, a := range args {
 		switch a := a.(type) {
 		case hclog.Format:
-			args[i] = a[min(1, len(a)):]
+			args[i] = a[min(1, len(a)):] // keep the arguments, and drop the format string
 		case *raft.ServerID:
 			args[i] = pointee(a)
 		case *raft.ServerAddress:

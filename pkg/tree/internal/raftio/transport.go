@@ -14,9 +14,13 @@ import (
 // connection that is meant for another server, such as the one that had its address before a disk was lost.
 type transport struct {
 	*raft.NetworkTransport
-	isSilent  func() bool
-	throttle  *idleThrottle // nil: every message is sent
-	rpcs      chan raft.RPC
+	// isSilent reports whether this member must send no entries and no heartbeats, because its disk is stalled.
+	isSilent func() bool
+	// throttle limits the idle requests to a standby. If it is nil, every request is sent.
+	throttle *idleThrottle
+	// rpcs delivers the incoming requests to raft.
+	rpcs chan raft.RPC
+
 	closed    chan struct{}
 	closeOnce sync.Once
 	wg        sync.WaitGroup
@@ -25,7 +29,13 @@ type transport struct {
 // NewTransport returns a transport that wraps network. It sends neither entries nor heartbeats while isSilent
 // returns true.
 func NewTransport(network *raft.NetworkTransport, isSilent func() bool) *transport {
-	t := &transport{NetworkTransport: network, isSilent: isSilent, rpcs: make(chan raft.RPC), closed: make(chan struct{})}
+	t := &transport{
+		NetworkTransport: network,
+		isSilent:         isSilent,
+		rpcs:             make(chan raft.RPC),
+		closed:           make(chan struct{}),
+	}
+
 	t.wg.Go(func() {
 		for {
 			select {
