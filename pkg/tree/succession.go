@@ -120,8 +120,8 @@ func (a *attachClient) checkOwnHeadquarters(ctx context.Context, welcome *treev1
 	ownEpoch := n.Catalog().Position().GetEpoch()
 	parents := n.known.Addresses(known.Parent)
 
-	// An older agent does not report its epoch. If the welcome came from a current agent, an older one is taken to
-	// belong to the group's own headquarters.
+	// An agent that runs an older version does not report its epoch. If the welcome came from an agent with a
+	// current version, such an older agent is treated as a member of the group's own headquarters.
 	offeredByCurrentAgent := welcome.GetRecovering() || welcome.GetTrust() != nil
 	isOwnHeadquarters := func(id *treev1.IdentifyResponse) bool {
 		if id.GetEpoch() == ownEpoch {

@@ -142,6 +142,7 @@ func (n *Node) answerTombstones(ctx context.Context, req *treev1.GetTombstonesRe
 		return n.askForTombstones(ctx, req.GetEpoch(), refNames)
 	}
 
+	// If headquarters signs its records, a member without the signing key can't answer.
 	signer := n.trust.signingKey(snap)
 	if document, _ := n.trust.keysAndNewest(); document != nil && signer == nil {
 		return nil, refused("%s has no signing key", n.cfg.Site)

@@ -72,6 +72,7 @@ type trustState struct {
 	// again.
 	recheck notify.Notifier
 
+	// mu guards the fields below.
 	mu sync.Mutex
 	// announced has the keys and the newest revision in their signed form, as they are sent to the members and
 	// to the groups below. It is nil if headquarters does not sign.

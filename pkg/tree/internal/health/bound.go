@@ -10,8 +10,8 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// This file has two limits. The first, below, is for what a group sends to its parent. The second, at fit, is
-// for what a group stores for each child.
+// This file has two limits: first for what a group sends to its parent, and then for what a group stores for
+// each child (see Table.fit).
 //
 // A group's report to its parent is limited, however many sites are below it. When a table has too many
 // pending refs, it withholds some from the readers of Diff. It chooses the refs with the highest revisions at
@@ -52,8 +52,8 @@ func newWithholdingState() withholdingState {
 	return withholdingState{limit: maxReported, target: targetReported, withheld: map[string]*withheldRefs{}}
 }
 
-// hasSpace reports whether enough withheld refs would fit again to make a balance worthwhile. That is so if
-// all of them fit, or if the listed refs have shrunk by a quarter since the last balance.
+// hasSpace reports whether enough withheld refs would fit again to make a call of Table.balance worthwhile.
+// That is so if all of them fit, or if the listed refs have shrunk by a quarter since the last call.
 func (s *withholdingState) hasSpace() bool {
 	all := s.listed
 	for _, withheld := range s.withheld {
@@ -123,6 +123,7 @@ func (t *Table) balance(readSeq uint64) {
 		return
 	}
 
+	// Collect the revisions of each site's pending refs, including the withheld ones.
 	revisionsBySite := map[string][]uint64{}
 	var lengths []int
 	for site, refs := range t.pending {
@@ -182,8 +183,8 @@ func (t *Table) balance(readSeq uint64) {
 	state.listedAfterBalance = state.listed
 }
 
-// withhold withholds a site's refs whose revision is from or higher, and lists the others. released has the
-// refs that were withheld before and are listed now. The caller must send them again. changed reports whether
+// withhold withholds the refs of a site whose revision is at least from, and lists the others. It returns the
+// refs that were withheld before and are listed now, which the caller must send again. changed reports whether
 // more refs are withheld, or the gap begins at another revision.
 func (t *Table) withhold(site string, from uint64) (released []*entry, changed bool) {
 	previous := t.withholding.withheld[site]

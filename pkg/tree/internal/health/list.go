@@ -179,10 +179,10 @@ func isOpen(state string) bool {
 	return !states.Ref(state).Is(states.Accepted, states.Held, states.Unpublished)
 }
 
-// interleaveRollouts orders refs so that the rollouts take turns: first the first ref of each rollout, then
-// the second of each, and so on. The refs without a rollout count as one more rollout. So every rollout gets
-// details for some of its refs, however many newer refs there are. It keeps at most maxDetailed refs of each
-// rollout.
+// interleaveRollouts orders refs so that the rollouts take turns: the first ref of each rollout, then the
+// second ref of each, and so on. The refs without a rollout count as one more rollout. So every rollout gets
+// details for some of its refs, however many newer refs there are. The result has at most maxDetailed refs of
+// each rollout.
 func interleaveRollouts(refs []*ownRef) []*ownRef {
 	if len(refs) <= maxDetailed {
 		return refs
