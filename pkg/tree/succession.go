@@ -99,7 +99,9 @@ func (a *attachClient) checkSuccessor(ctx context.Context, welcome *treev1.Welco
 		return nil
 	}
 
-	if _, err := a.leader.node.trust.verifyNewest(welcome.GetTrust()); err != nil && a.leader.node.cfg.Trust.Signed {
+	n := a.leader.node
+	_, err := n.trust.verifyNewest(welcome.GetTrust())
+	if err != nil && n.cfg.Trust.Signed {
 		return refused("%s; %s", unprovenSuccessorMessage(err), fixUnprovenSuccessor)
 	}
 	return a.checkOwnHeadquarters(ctx, welcome)
@@ -185,7 +187,8 @@ func (a *attachClient) followSuccessor(ctx context.Context, welcome *treev1.Welc
 	n := a.leader.node
 	snap := n.Catalog()
 	offered := welcome.GetPosition().GetEpoch()
-	if received == nil || welcome.GetRecovering() || len(n.cfg.Trust.Roots) == 0 || snap.Accepted() == offered {
+	canVerify := received != nil && len(n.cfg.Trust.Roots) > 0
+	if !canVerify || welcome.GetRecovering() || snap.Accepted() == offered {
 		return nil
 	}
 
@@ -199,7 +202,7 @@ func (a *attachClient) followSuccessor(ctx context.Context, welcome *treev1.Welc
 		a.explainForeignEpoch(unprovenSuccessorMessage(err), fixUnprovenSuccessor)
 		return nil
 	case newest.Epoch != offered || newest.Succession == 0 || offered == snap.Position().GetEpoch():
-		return nil
+		return nil // the signature is not that of a finished restore with an epoch that is new to this group
 	case isRival || !isSuccessorOf(newest, snap.Position().GetEpoch()):
 		a.explainForeignEpoch("this group follows another headquarters", "stop the wrong one; if that is the group's own, "+
 			"run this at the other: fanoutctl restore --finish --replace "+snap.Position().GetEpoch())
@@ -268,7 +271,7 @@ func (a *attachClient) notifyFormer(ctx context.Context, addr, successorAddr str
 	n := a.leader.node
 	_, newest := n.trust.keysAndNewest()
 	if newest == nil || newest.Succession == 0 || newest.Epoch != n.Catalog().Position().GetEpoch() {
-		return false
+		return false // this group does not follow a successor, so it has nothing to prove
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.Timeouts.Call)

@@ -57,7 +57,9 @@ func (n *Node) Tombstones(ctx context.Context, delivered map[catalog.Ref]uint64)
 
 // askForTombstones asks the parents about refs, and returns the first answer. It raises the answer's
 // PrunedEarly to the revision of this group's own last early prune.
-func (n *Node) askForTombstones(ctx context.Context, epoch string, refs []string) (*treev1.GetTombstonesResponse, error) {
+func (n *Node) askForTombstones(
+	ctx context.Context, epoch string, refs []string,
+) (*treev1.GetTombstonesResponse, error) {
 	req := &treev1.GetTombstonesRequest{Group: n.cfg.Group, Site: n.cfg.Site, Epoch: epoch, Refs: refs}
 	ask := func(ctx context.Context, addr string) (*treev1.GetTombstonesResponse, error) {
 		ctx, cancel := context.WithTimeout(ctx, n.cfg.Timeouts.Silence)
@@ -79,7 +81,9 @@ func (n *Node) askForTombstones(ctx context.Context, epoch string, refs []string
 }
 
 // GetTombstones implements the tree service. It is the parent's side of Node.Tombstones.
-func (s *service) GetTombstones(ctx context.Context, req *treev1.GetTombstonesRequest) (*treev1.GetTombstonesResponse, error) {
+func (s *service) GetTombstones(
+	ctx context.Context, req *treev1.GetTombstonesRequest,
+) (*treev1.GetTombstonesResponse, error) {
 	resp, err := s.node.answerTombstones(ctx, req)
 	if err != nil {
 		return nil, toStatus(err)
@@ -97,7 +101,9 @@ type memberRequest interface {
 // demandOfCaller authorizes the sender of a request, and returns the repositories about which it may ask: the
 // part of its group's demand that headquarters grants. It refuses a sender that is not in a known group below
 // this one, or that has another epoch.
-func (n *Node) demandOfCaller(ctx context.Context, snap *catalog.Snapshot, req memberRequest) (*catalogv1.Scope, error) {
+func (n *Node) demandOfCaller(
+	ctx context.Context, snap *catalog.Snapshot, req memberRequest,
+) (*catalogv1.Scope, error) {
 	if err := n.cfg.AuthorizePeer(ctx, req.GetGroup(), req.GetSite()); err != nil {
 		return nil, refused("%v", err)
 	}
@@ -114,7 +120,9 @@ func (n *Node) demandOfCaller(ctx context.Context, snap *catalog.Snapshot, req m
 
 // answerTombstones returns the tombstones of the requested refs that the caller may ask about. Only
 // headquarters can tell that a ref was deleted, so any other group forwards the question to its own parents.
-func (n *Node) answerTombstones(ctx context.Context, req *treev1.GetTombstonesRequest) (*treev1.GetTombstonesResponse, error) {
+func (n *Node) answerTombstones(
+	ctx context.Context, req *treev1.GetTombstonesRequest,
+) (*treev1.GetTombstonesResponse, error) {
 	if len(req.GetRefs()) > maxRefsPerRequest || !message.ValidText(req.GetGroup(), req.GetSite(), req.GetEpoch()) {
 		return nil, message.Errorf("a request for %d tombstones", len(req.GetRefs()))
 	}

@@ -223,7 +223,9 @@ func (s *trustState) renew(snap *catalog.Snapshot) {
 	interval := s.cfg.Timeouts.Newest / renewalsPerValidity
 	wasRecent := now.Sub(s.lastRenewal).Abs() < interval
 	hasSigned := s.signer != nil && s.newest != nil
-	isUpToDate := hasSigned && s.newest.Epoch == snap.Position().GetEpoch() && s.newest.Succession == successionOf(snap)
+	isUpToDate := hasSigned &&
+		s.newest.Epoch == snap.Position().GetEpoch() &&
+		s.newest.Succession == successionOf(snap)
 	canWait := isUpToDate || s.err != nil
 	if wasRecent && canWait {
 		return

@@ -71,8 +71,7 @@ func (s *withholdingState) hasSpace() bool {
 // the ref.
 func (t *Table) countPending(e *entry, isNew bool) bool {
 	switch {
-	case isNew:
-	// A new ref is listed until a balance withholds it.
+	case isNew: // a new ref is listed until Table.balance withholds it
 	case !e.withheld:
 		return true
 	case e.revision() >= t.withholding.withheld[e.name].from:

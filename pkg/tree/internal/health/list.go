@@ -137,7 +137,7 @@ func (l *Ledger) listRefs(report *treev1.SiteHealth, environment *env.Env) map[s
 		}
 
 		switch {
-		case listed[r.id()] != nil:
+		case listed[r.id()] != nil: // already listed in detail
 		case states.Of(r) == states.Unpublished:
 			// This is no gap, because the site's report counts unpublished pushes separately.
 		case !open:
