@@ -23,7 +23,7 @@ func testDoctorNoRegistry(t *testing.T) {
 		}
 		return nil
 	})
-	for _, c := range []diagnose.Check{hq.doctor.CheckRights(t.Context())[0], hq.doctor.RegistryAnswers(t.Context())} {
+	for _, c := range []diagnose.Check{hq.doctor.CheckRights(t.Context())[0], hq.doctor.CheckRegistryAnswers(t.Context())} {
 		if c.Detail != want || c.Fix != "start "+g.url+", or fix the network between it and s0" {
 			t.Errorf("%+v", c)
 		}

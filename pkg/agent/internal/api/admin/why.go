@@ -77,15 +77,15 @@ func (s *StatusHandlers) WhyWithoutLeader(
 	if site == s.Config.Site {
 		resp.Notes = append(resp.Notes, noLeaderReason+": nothing is known of the groups above; "+fix.GetText())
 		if s.Node.Replayed() {
-			s.Diagnosis.Judge(resp, record, desired)
+			s.Diagnosis.Explain(resp, record, desired)
 			return resp, nil
 		}
 		starting := causes.New(cause.NoLeader,
 			sentence.New("log-unconfirmed", "the agent has just started, and a root must confirm its log first"), fix)
 		resp.Hops[0].State = string(states.Unknown)
 		resp.Hops[0].Trouble = starting
-		s.Diagnosis.Judge(resp, record, desired)
-		diagnose.Answer(resp, sentence.New("answer-unknown-wanted", "it is not known whether %s should be at %s: %s",
+		s.Diagnosis.Explain(resp, record, desired)
+		diagnose.SetAnswer(resp, sentence.New("answer-unknown-wanted", "it is not known whether %s should be at %s: %s",
 			ref, site, causes.Summary(starting)), starting)
 		return resp, nil
 	}
@@ -108,8 +108,8 @@ func (s *StatusHandlers) WhyWithoutLeader(
 		State:   string(states.Unknown),
 		Trouble: unknown,
 	})
-	s.Diagnosis.Judge(resp, record, catalog.Project(record, sh.GetGroup()))
-	diagnose.Answer(resp, sentence.New("answer-unknown-here", "it is not known here whether %s is at %s: %s",
+	s.Diagnosis.Explain(resp, record, catalog.Project(record, sh.GetGroup()))
+	diagnose.SetAnswer(resp, sentence.New("answer-unknown-here", "it is not known here whether %s is at %s: %s",
 		ref, site, sentence.Quote(noLeaderReason)), unknown)
 	return resp, nil
 }
@@ -154,7 +154,7 @@ func (s *StatusHandlers) why(ctx context.Context, ref catalog.Ref, site, actor s
 		overview.DescribeUnread(s.Overview.UnreadRegistries()), s.Overview.UnlistedPushes(view))
 	resp.Unpublished = slices.DeleteFunc(s.Overview.UnpublishedPushesOf(view, ref),
 		func(p *treev1.PendingRef) bool { return !tree.Unpublished(p) })
-	s.Diagnosis.Judge(resp, record, catalog.Project(record, sh.GetGroup()))
+	s.Diagnosis.Explain(resp, record, catalog.Project(record, sh.GetGroup()))
 	s.Diagnosis.NameProblem(resp)
 	return resp, nil
 }

@@ -41,21 +41,21 @@ type file struct {
 
 // Archive returns a compressed tar archive with a file for each source in the directory dir. If not all of them fit,
 // the earlier ones take precedence. The file contents.txt says what is missing, and why.
-func Archive(ctx context.Context, dir string, now time.Time, r *Redactor, sources []Source) ([]byte, error) {
+func Archive(ctx context.Context, dir string, now time.Time, redactor *Redactor, sources []Source) ([]byte, error) {
 	var files []file
 	var contents []byte
-	room := MaxBytes - reservedBytes
-	for _, f := range readAll(ctx, r, sources) {
+	bytesLeft := MaxBytes - reservedBytes
+	for _, f := range readAll(ctx, redactor, sources) {
 		size := len(compress(f.data))
 		switch {
 		case f.err != nil:
-			contents = fmt.Appendf(contents, "%s: left out: %.500s\n", f.name, r.Text(f.err.Error()))
-		case size > room:
+			contents = fmt.Appendf(contents, "%s: left out: %.500s\n", f.name, redactor.Text(f.err.Error()))
+		case size > bytesLeft:
 			contents = fmt.Appendf(contents, "%s: left out: its %d bytes do not fit\n", f.name, len(f.data))
 		default:
 			contents = fmt.Appendf(contents, "%s: %d bytes\n", f.name, len(f.data))
 			files = append(files, f)
-			room -= size
+			bytesLeft -= size
 		}
 	}
 	if err := ctx.Err(); err != nil {
@@ -65,7 +65,7 @@ func Archive(ctx context.Context, dir string, now time.Time, r *Redactor, source
 }
 
 // readAll returns a file for each source. It does not wait for a source that ignores its context, as in a deadlock.
-func readAll(ctx context.Context, r *Redactor, sources []Source) []file {
+func readAll(ctx context.Context, redactor *Redactor, sources []Source) []file {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	type result struct {
@@ -77,7 +77,7 @@ func readAll(ctx context.Context, r *Redactor, sources []Source) []file {
 	for i, s := range sources {
 		files[i] = file{name: s.name, err: errors.New("the agent did not provide it in time")}
 		go func() {
-			data, err := s.read(ctx, r)
+			data, err := s.read(ctx, redactor)
 			results <- result{file{s.name, data, err}, i}
 		}()
 	}

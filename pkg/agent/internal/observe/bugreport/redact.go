@@ -11,42 +11,42 @@ const redacted = "REDACTED"
 const (
 	// secretName matches the end of a name whose value is secret.
 	secretName = `(?:password|\bpasswd|secret|token|credentials?|(?:api|access|secret|private)[-_]?key)`
-	// quoted matches a string in quotes, also within another such string.
-	quoted = `\\".*?\\"|"(?:[^"\\\n]|\\.)*"`
+	// quotedString matches a string in quotes, also within another such string.
+	quotedString = `\\".*?\\"|"(?:[^"\\\n]|\\.)*"`
 )
 
 var (
-	secretKey = regexp.MustCompile(`(?i)` + secretName + `$`)
-	// address matches a URL. Its groups are the user, the path, and the query with the fragment.
-	address = regexp.MustCompile(`(?i)(?:https?|socks5h?)://(?:([^\s"/]*)@)?[^\s"\\/?#]*/?([^\s"\\?#]*)[?#]?((?:[^\s"\\]|\\+u)*)`)
-	// publicPath matches the paths of registries, of agents and of the manual, and punctuation after them. Any other
+	secretKeyPattern = regexp.MustCompile(`(?i)` + secretName + `$`)
+	// urlPattern matches a URL. Its groups are the user, the path, and the query with the fragment.
+	urlPattern = regexp.MustCompile(`(?i)(?:https?|socks5h?)://(?:([^\s"/]*)@)?[^\s"\\/?#]*/?([^\s"\\?#]*)[?#]?((?:[^\s"\\]|\\+u)*)`)
+	// publicPathPattern matches the paths of registries, of agents and of the manual, and punctuation after them. Any other
 	// path may be a secret, as that of a chat's webhook is.
-	publicPath = regexp.MustCompile(
+	publicPathPattern = regexp.MustCompile(
 		`^(?:(?:v2|api/v2\.0|fanout-io/fanout)/[\w./:%-]*|service/token|hooks/harbor|hooks/distribution)?[.,;:)]*$`)
 	// secretForms match secrets by their form or by what precedes them. The first group stays.
 	secretForms = []*regexp.Regexp{
 		regexp.MustCompile(`(?s)()-----BEGIN [A-Z ]*PRIVATE KEY-----(?:[\w\s+/=\\:,-]*?-----END [A-Z ]*-----|[\w\s+/=\\]*)`),
 		regexp.MustCompile(`()\beyJ[\w-]+\.[\w-]+\.[\w-]*`), // a JSON Web Token
 		regexp.MustCompile(`()\$2[abxy]\$\d\d\$[\w./]{53}`), // a hash in an htpasswd file
-		regexp.MustCompile(`(?i)((?:authorization|cookie)\\*"?[:=] *\[?)(?:` + quoted + `|[^"\\\n]+)`),
+		regexp.MustCompile(`(?i)((?:authorization|cookie)\\*"?[:=] *\[?)(?:` + quotedString + `|[^"\\\n]+)`),
 		regexp.MustCompile(`(\b(?:[Bb]earer|Basic) +)[\w.~+/-]{8,}=*`),
-		regexp.MustCompile(`(?i)(` + secretName + `\\*"?[:=] *\[?|--` + secretName + ` )(?:` + quoted + `|[^\s"\\]+)`),
+		regexp.MustCompile(`(?i)(` + secretName + `\\*"?[:=] *\[?|--` + secretName + ` )(?:` + quotedString + `|[^\s"\\]+)`),
 	}
 )
 
 // Redactor removes secrets from text: those that the site has, by their values, and others by their form.
-type Redactor struct{ known secrets }
+type Redactor struct{ knownSecrets secrets }
 
 // Text returns text without secrets. All rules look at the original text, since one of them could otherwise remove
 // the word by which another recognizes a secret.
 func (r *Redactor) Text(text string) string {
 	m := mask{text: text, hidden: make([]bool, len(text))}
-	for _, secret := range r.known {
+	for _, secret := range r.knownSecrets {
 		m.hideAll(secret)
 	}
 	for _, form := range secretForms {
 		for _, match := range form.FindAllStringSubmatchIndex(text, -1) {
-			m.hide(group(match, 1).end, group(match, 0).end)
+			m.hide(submatch(match, 1).end, submatch(match, 0).end)
 		}
 	}
 	m.hideInAddresses()
@@ -56,7 +56,7 @@ func (r *Redactor) Text(text string) string {
 // span is a part of a text. Both ends are -1 for a group that did not match.
 type span struct{ start, end int }
 
-func group(match []int, n int) span { return span{match[2*n], match[2*n+1]} }
+func submatch(match []int, n int) span { return span{match[2*n], match[2*n+1]} }
 
 // mask marks the secret bytes of a text.
 type mask struct {
@@ -83,13 +83,13 @@ func (m mask) hideAll(secret string) {
 
 // hideInAddresses leaves the scheme and the host of each URL, and a path that is known to be public.
 func (m mask) hideInAddresses() {
-	for _, match := range address.FindAllStringSubmatchIndex(m.text, -1) {
-		user := group(match, 1)
-		path := group(match, 2)
-		query := group(match, 3)
+	for _, match := range urlPattern.FindAllStringSubmatchIndex(m.text, -1) {
+		user := submatch(match, 1)
+		path := submatch(match, 2)
+		query := submatch(match, 3)
 		m.hide(user.start, user.end)
 		m.hide(query.start, query.end)
-		if !publicPath.MatchString(m.text[path.start:path.end]) {
+		if !publicPathPattern.MatchString(m.text[path.start:path.end]) {
 			m.hide(path.start, path.end)
 		}
 	}
@@ -109,21 +109,21 @@ func (m mask) apply() string {
 	return out.String()
 }
 
-// document redacts the strings of a decoded JSON or YAML document in place, so that its syntax stays valid.
-func (r *Redactor) document(doc any) any {
+// redactDocument redacts the strings of a decoded JSON or YAML document in place, so that its syntax stays valid.
+func (r *Redactor) redactDocument(doc any) any {
 	switch doc := doc.(type) {
 	case string:
 		return r.Text(doc)
 	case []any:
 		for i, item := range doc {
-			doc[i] = r.document(item)
+			doc[i] = r.redactDocument(item)
 		}
 	case map[string]any:
 		for key, value := range doc {
-			if secretKey.MatchString(key) {
+			if secretKeyPattern.MatchString(key) {
 				value = redacted
 			}
-			doc[key] = r.document(value)
+			doc[key] = r.redactDocument(value)
 		}
 	}
 	return doc

@@ -18,11 +18,11 @@ import (
 )
 
 const (
-	// minSecret is the length from which a secret is searched for. A shorter one occurs in any text.
-	minSecret = 4
-	// minURLToken is the length from which a part of a webhook's URL counts as a secret on its own. The shorter ones
+	// minSecretLength is the length from which a secret is searched for. A shorter one occurs in any text.
+	minSecretLength = 4
+	// minURLTokenLength is the length from which a part of a webhook's URL counts as a secret on its own. The shorter ones
 	// are words such as "services".
-	minURLToken = 12
+	minURLTokenLength = 12
 )
 
 // NewRedactor returns a Redactor that knows the current passwords and tokens of a site.
@@ -42,7 +42,7 @@ func NewRedactor(cfg *config.Config, e *env.Env) *Redactor {
 	}
 	s.addProxies(e)
 	slices.Sort(s)
-	return &Redactor{known: slices.Compact(s)}
+	return &Redactor{knownSecrets: slices.Compact(s)}
 }
 
 // readSecret returns "" for a file that is not set or can't be read. The checks report the latter.
@@ -55,7 +55,7 @@ func readSecret(file string) string {
 type secrets []string
 
 func (s *secrets) add(secret string) {
-	if len(secret) < minSecret {
+	if len(secret) < minSecretLength {
 		return
 	}
 	unquoted := func(text string) string { return text[1 : len(text)-1] }
@@ -83,7 +83,7 @@ func (s *secrets) addHeader(value string) {
 	s.add(token)
 }
 
-func (s *secrets) addUser(u *url.URL) {
+func (s *secrets) addURLUser(u *url.URL) {
 	password, _ := u.User.Password()
 	s.addLogin(u.User.Username(), password)
 }
@@ -95,13 +95,13 @@ func (s *secrets) addWebhook(address string) {
 		s.add(address)
 		return
 	}
-	s.addUser(u)
+	s.addURLUser(u)
 	parts := strings.Split(u.Path, "/")
 	for _, values := range u.Query() {
 		parts = append(parts, values...)
 	}
 	for _, part := range append(parts, u.RequestURI()) {
-		if len(part) < minURLToken {
+		if len(part) < minURLTokenLength {
 			continue
 		}
 		s.add(strings.TrimPrefix(part, "/"))
@@ -116,7 +116,7 @@ func (s *secrets) addProxies(e *env.Env) {
 	for _, scheme := range []string{"http", "https"} {
 		proxy, err := e.Proxy(&http.Request{URL: &url.URL{Scheme: scheme, Host: "any.invalid"}})
 		if err == nil && proxy != nil {
-			s.addUser(proxy)
+			s.addURLUser(proxy)
 		}
 	}
 }

@@ -43,7 +43,7 @@ func JSON(name string, read func(context.Context) ([]byte, error)) Source {
 		if err := json.Unmarshal(data, &doc); err != nil {
 			return nil, err
 		}
-		return json.MarshalIndent(r.document(doc), "", "  ")
+		return json.MarshalIndent(r.redactDocument(doc), "", "  ")
 	}}
 }
 
@@ -58,15 +58,15 @@ func Config(cfg *config.Config) Source {
 		if err := yaml.Unmarshal(data, &doc); err != nil {
 			return nil, err
 		}
-		return yaml.Marshal(r.document(doc))
+		return yaml.Marshal(r.redactDocument(doc))
 	}}
 }
 
 // Metrics is what Prometheus would scrape.
-func Metrics(from prometheus.Gatherer) Source {
+func Metrics(gatherer prometheus.Gatherer) Source {
 	return Text("metrics.txt", func() string {
 		var out strings.Builder
-		families, err := from.Gather()
+		families, err := gatherer.Gather()
 		if err != nil {
 			fmt.Fprintf(&out, "# Some metrics are missing: %q\n", err)
 		}

@@ -12,16 +12,16 @@ import (
 // checkAccess describes the roles. If none apply, the problem access-open replaces the check.
 func (d *Doctor) checkAccess() Check {
 	const name = "access"
-	t := d.Node.Catalog().Access()
+	accessFile := d.Node.Catalog().Access()
 	switch {
 	case d.Identity != nil && !d.Node.Replayed():
 		return Unknown(name, "the roles are not known until a root confirms the log; only the socket answers")
-	case !access.Open(t):
-		return ok(name, "roles apply: "+phrase.Count(len(t.GetBindings()), "binding"))
+	case !access.Open(accessFile):
+		return pass(name, "roles apply: "+phrase.Count(len(accessFile.GetBindings()), "binding"))
 	case d.Identity == nil:
-		return ok(name, "without TLS, only users of this machine can call the agent")
+		return pass(name, "without TLS, only users of this machine can call the agent")
 	}
-	return ok(name, "no roles apply")
+	return pass(name, "no roles apply")
 }
 
 // checkLogin checks whether the server where people log in answers. There is no check if none is configured.
@@ -34,5 +34,5 @@ func (d *Doctor) checkLogin(ctx context.Context) []Check {
 		return []Check{Warn(name, fmt.Sprintf("%s can't be asked, so nobody can log in here: %s", d.Login.Issuer(),
 			wording.FirstLine(err.Error())), "start that server, or correct oidc.issuer or oidc.caFile")}
 	}
-	return []Check{ok(name, "people log in at "+d.Login.Issuer())}
+	return []Check{pass(name, "people log in at "+d.Login.Issuer())}
 }

@@ -22,7 +22,7 @@ func (d *Doctor) checkAuthority(ctx context.Context) []Check {
 	if errors.Is(err, identity.ErrNotYetValid) {
 		return []Check{Warn("authority", "this agent issues no certificates: "+wording.Error(err), setup.FixEarlyAuthority)}
 	}
-	h := holders{own: err == nil, dir: d.Config.Authority.Dir, problem: d.Issuer.AuthorityProblem()}
+	holders := authorityHolders{hasOwn: err == nil, dir: d.Config.Authority.Dir, problem: d.Issuer.AuthorityProblem()}
 	var sites, addrs []string
 	for _, m := range d.Node.Catalog().Members() {
 		if m.GetSite() != d.Config.Site && m.GetFabricAddress() != "" {
@@ -30,7 +30,7 @@ func (d *Doctor) checkAuthority(ctx context.Context) []Check {
 			addrs = append(addrs, m.GetFabricAddress())
 		}
 	}
-	states := inParallel(len(sites), func(i int) Check {
+	results := inParallel(len(sites), func(i int) Check {
 		switch has, err := d.Issuer.Holds(ctx, addrs[i]); {
 		case err != nil:
 			return Check{State: checkUnknown}
@@ -39,47 +39,47 @@ func (d *Doctor) checkAuthority(ctx context.Context) []Check {
 		}
 		return Check{State: CheckFail}
 	})
-	for i, s := range states {
+	for i, s := range results {
 		switch s.State {
 		case CheckOK:
-			h.have = append(h.have, sites[i])
+			holders.holding = append(holders.holding, sites[i])
 		case CheckFail:
-			h.lack = append(h.lack, sites[i])
+			holders.lacking = append(holders.lacking, sites[i])
 		default:
-			h.silent = append(h.silent, sites[i])
+			holders.unreachable = append(holders.unreachable, sites[i])
 		}
 	}
-	if c := h.judge(); c.State != checkUnknown { // other checks report members that can't be asked
+	if c := holders.evaluate(); c.State != checkUnknown { // other checks report members that can't be asked
 		return []Check{c}
 	}
 	return nil
 }
 
-// holders is which members of headquarters have the current authority.
-type holders struct {
-	own                bool   // this one has it
-	dir, problem       string // authority.dir here, and why it has no current authority
-	have, lack, silent []string
+// authorityHolders is which members of headquarters have the current authority.
+type authorityHolders struct {
+	hasOwn                        bool   // this one has it
+	dir, problem                  string // authority.dir here, and why it has no current authority
+	holding, lacking, unreachable []string
 }
 
-func (h holders) judge() Check {
+func (h authorityHolders) evaluate() Check {
 	const name = "authority"
-	all := strings.Join(h.have, ", ")
+	holdingSites := strings.Join(h.holding, ", ")
 	switch {
-	case !h.own && h.dir != "" && h.problem != "":
+	case !h.hasOwn && h.dir != "" && h.problem != "":
 		return Warn(name, "this agent issues no certificates: "+wording.OneLine(h.problem),
 			"let the agent's user write to "+h.dir+", and move away what does not belong there; then the agent gets the authority from another member")
-	case h.own && len(h.have) > 0:
-		return ok(name, "this site issues certificates, and so does "+all)
-	case len(h.have) > 0:
-		return ok(name, all+" issues certificates")
-	case h.own && len(h.lack) > 0:
+	case h.hasOwn && len(h.holding) > 0:
+		return pass(name, "this site issues certificates, and so does "+holdingSites)
+	case len(h.holding) > 0:
+		return pass(name, holdingSites+" issues certificates")
+	case h.hasOwn && len(h.lacking) > 0:
 		return Warn(name, "only this site can issue certificates: if its disk is lost, none renews any more", "set authority.dir at "+
-			strings.Join(h.lack, ", ")+" to a directory such as /etc/fanout/ca, and restart the agent, which copies the authority")
-	case len(h.silent) > 0:
-		return Unknown(name, strings.Join(h.silent, ", ")+" can't be asked for the authority now")
-	case h.own:
-		return ok(name, "this site issues certificates")
+			strings.Join(h.lacking, ", ")+" to a directory such as /etc/fanout/ca, and restart the agent, which copies the authority")
+	case len(h.unreachable) > 0:
+		return Unknown(name, strings.Join(h.unreachable, ", ")+" can't be asked for the authority now")
+	case h.hasOwn:
+		return pass(name, "this site issues certificates")
 	}
 	return Fail(name, "no member of headquarters has the current authority, so no certificate renews",
 		"copy its directory from a backup to authority.dir; if there is only an older one, run fanoutctl ca rotate there")

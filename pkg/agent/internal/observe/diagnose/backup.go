@@ -10,15 +10,15 @@ import (
 )
 
 const (
-	backupCheck = "backup"
-	makeBackups = "run fanoutctl backup FILE on this machine every day, or: " +
+	backupCheckName = "backup"
+	fixMakeBackups  = "run fanoutctl backup FILE on this machine every day, or: " +
 		"systemctl enable --now fanout-backup.timer && systemctl start fanout-backup"
 )
 
 // checkBackup checks the age of the last backup on this machine of headquarters.
 func (d *Doctor) checkBackup(now time.Time) Check {
 	if d.Config.Raft.Standby {
-		return ok(backupCheck, "a standby makes none")
+		return pass(backupCheckName, "a standby makes none")
 	}
 	snap := d.Node.Catalog()
 	due := false
@@ -27,7 +27,7 @@ func (d *Doctor) checkBackup(now time.Time) Check {
 		break
 	}
 	servesOthers := d.Config.TLS.Cert != "" && d.hasGroupsBelow() // without TLS, all sites are on this machine
-	return judgeBackup(d.Config.DataDir, due || servesOthers, now).about(cause.BackupMissing)
+	return evaluateBackup(d.Config.DataDir, due || servesOthers, now).withCause(cause.BackupMissing)
 }
 
 func (d *Doctor) hasGroupsBelow() bool {
@@ -37,18 +37,18 @@ func (d *Doctor) hasGroupsBelow() bool {
 	return false
 }
 
-// judgeBackup is checkBackup for a data directory. due means that there should be a backup by now.
-func judgeBackup(dataDir string, due bool, now time.Time) Check {
-	const name = backupCheck
+// evaluateBackup is checkBackup for a data directory. due means that there should be a backup by now.
+func evaluateBackup(dataDir string, due bool, now time.Time) Check {
+	const name = backupCheckName
 	last := backup.Last(dataDir)
 	hours := int(max(now.Sub(last), 0).Hours())
 	switch {
 	case last.IsZero() && due:
-		return Warn(name, "none was made on this machine", makeBackups)
+		return Warn(name, "none was made on this machine", fixMakeBackups)
 	case last.IsZero():
-		return ok(name, "none was made on this machine yet; fanoutctl backup makes one")
+		return pass(name, "none was made on this machine yet; fanoutctl backup makes one")
 	case now.Sub(last) > problem.BackupAge:
-		return Warn(name, "the last one on this machine is "+phrase.Count(hours/24, "day")+" old", makeBackups)
+		return Warn(name, "the last one on this machine is "+phrase.Count(hours/24, "day")+" old", fixMakeBackups)
 	}
-	return ok(name, "the last one on this machine is less than "+phrase.Count(hours+1, "hour")+" old")
+	return pass(name, "the last one on this machine is less than "+phrase.Count(hours+1, "hour")+" old")
 }

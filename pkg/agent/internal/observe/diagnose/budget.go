@@ -18,18 +18,18 @@ func (w *Why) addBudget(resp *adminv1.WhyResponse, raw *catalogv1.Record, report
 	hops := resp.GetHops()
 	now := w.Env.Now()
 	last := hops[len(hops)-1]
-	lacks := func(group string) bool {
+	lacksContent := func(group string) bool {
 		return !slices.ContainsFunc(hops, func(h *adminv1.WhyHop) bool {
 			return h.GetGroup() == group && states.Of(h).HasContent()
 		})
 	}
 	fetches := states.Of(last) == states.Delivering && last.GetBytesLeft() > 0 ||
 		states.Of(last) == states.Waiting && last.GetTrouble() == nil
-	if !fetches || catalog.Tombstone(raw) || !lacks(last.GetGroup()) {
+	if !fetches || catalog.Tombstone(raw) || !lacksContent(last.GetGroup()) {
 		return
 	}
 	limits := budgets.NewLimits(w.Node.Catalog(), w.Config.Group, reports)
-	switch why, stops := limits.To(last.GetGroup(), catalog.Urgent(raw, now), lacks).Explain(now); {
+	switch why, stops := limits.To(last.GetGroup(), catalog.Urgent(raw, now), lacksContent).Explain(now); {
 	case stops && last.GetLive() && last.GetAttempts() == 0 && last.GetTrouble() == nil:
 		last.Trouble = why
 	case why != nil:

@@ -15,8 +15,8 @@ const maxNamedAccounts = 5
 // checkClients says who can pull from the embedded registry.
 func (d *Doctor) checkClients() []Check {
 	const name = "registry clients"
-	who := serving.Clients(d.Config)
-	if who == "" {
+	clients := serving.Clients(d.Config)
+	if clients == "" {
 		return nil
 	}
 	rules := pull.For(d.Node.Catalog(), d.Config.Group)
@@ -28,21 +28,21 @@ func (d *Doctor) checkClients() []Check {
 	for _, a := range rules.Accounts {
 		accounts = append(accounts, a.Name)
 	}
-	closed := slices.Clone(rules.Login)
+	restricted := slices.Clone(rules.Login)
 	if rules.Private {
-		closed = slices.Insert(closed, 0, "private projects")
+		restricted = slices.Insert(restricted, 0, "private projects")
 	}
-	parts := []string{who}
-	if len(closed) > 0 {
-		parts = []string{"a login is required for " + phrase.List(closed, maxNamedAccounts), "for the rest, " + who}
+	parts := []string{clients}
+	if len(restricted) > 0 {
+		parts = []string{"a login is required for " + phrase.List(restricted, maxNamedAccounts), "for the rest, " + clients}
 	}
 	if len(accounts) > 0 {
 		parts = append(parts, "pull accounts: "+phrase.List(accounts, maxNamedAccounts))
 	}
 	detail := strings.Join(parts, "; ")
-	if len(closed) > 0 && len(accounts) == 0 && d.Config.Registry.Auth.Htpasswd == "" {
+	if len(restricted) > 0 && len(accounts) == 0 && d.Config.Registry.Auth.Htpasswd == "" {
 		return []Check{Warn(name, detail+", and no pull account is valid here",
 			"at headquarters, run fanoutctl pull-account create")}
 	}
-	return []Check{ok(name, detail)}
+	return []Check{pass(name, detail)}
 }

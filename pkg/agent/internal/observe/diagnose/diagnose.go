@@ -118,10 +118,10 @@ type Check struct {
 	Fix                 string // what a person does; empty if all is well
 	err                 string // the whole error, if Detail is a summary
 	cause               string // of the problem that the check is about, if any
-	manual              string // the link of that problem, while it is listed
+	manualLink          string // the link of that problem, while it is listed
 }
 
-func ok(name, detail string) Check { return Check{Name: name, State: CheckOK, Detail: detail} }
+func pass(name, detail string) Check { return Check{Name: name, State: CheckOK, Detail: detail} }
 
 // Warn returns a check that found a risk.
 func Warn(name, detail, fix string) Check {
@@ -138,22 +138,22 @@ func Unknown(name, detail string) Check {
 	return Check{Name: name, State: checkUnknown, Detail: detail}
 }
 
-// with adds the whole error.
-func (c Check) with(err error) Check {
+// withError adds the whole error.
+func (c Check) withError(err error) Check {
 	c.err = wording.Error(err)
 	return c
 }
 
-// about sets the cause of the problem that the check is about, so that this problem gets no second check.
-func (c Check) about(cause string) Check {
+// withCause sets the cause of the problem that the check is about, so that this problem gets no second check.
+func (c Check) withCause(cause string) Check {
 	c.cause = cause
 	return c
 }
 
 // Message returns the check as it is sent.
 func (c Check) Message() *adminv1.Check {
-	if c.manual != "" {
-		c.Fix += "; see " + c.manual
+	if c.manualLink != "" {
+		c.Fix += "; see " + c.manualLink
 	}
 	return &adminv1.Check{Name: c.Name, State: c.State, Detail: c.Detail, Mend: c.Fix, Error: c.err}
 }
@@ -172,7 +172,7 @@ func inParallel(n int, check func(i int) Check) []Check {
 // Examine makes all checks of this site, in a fixed order.
 func (d *Doctor) Examine(ctx context.Context) []Check {
 	checks := append(d.checkConfig(), d.checkSettings(), d.checkMembership(), d.checkEpoch())
-	checks = append(checks, d.checkQuorum(ctx).about(cause.NoLeader))
+	checks = append(checks, d.checkQuorum(ctx).withCause(cause.NoLeader))
 	checks = append(checks, d.checkClones()...)
 	checks = append(checks, d.checkNotify()...)
 	checks = append(checks, d.checkPorts(ctx)...)
@@ -183,8 +183,8 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 	checks = append(checks, d.checkAccess(), d.checkDisk())
 	checks = append(checks, d.checkLogin(ctx)...)
 	checks = append(checks, d.checkTrust(d.Env.Now())...)
-	alone := len(d.Node.Catalog().Members()) < 2 && !d.hasGroupsBelow()
-	checks = append(checks, checkRootKey(d.Config, alone)...)
+	isOnlySite := len(d.Node.Catalog().Members()) < 2 && !d.hasGroupsBelow()
+	checks = append(checks, checkRootKey(d.Config, isOnlySite)...)
 	checks = append(checks, d.checkParents(ctx)...)
 	checks = append(checks, d.checkClients()...)
 	if d.Registry != nil && d.Node.Suspended() {
@@ -201,15 +201,15 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 		}
 	}
 	if d.Config.Headquarters() {
-		checks = append(append(checks, d.checkBackup(d.Env.Now()), d.checkAllowed()), d.checkUnused()...)
+		checks = append(append(checks, d.checkBackup(d.Env.Now()), d.checkRolloutAddresses()), d.checkUnusedSettings()...)
 	}
 	checks = append(checks, d.checkPullsBelow()...)
 	checks = d.withFaults(append(checks, d.CheckWebhooksBelow()...))
 	return withProblems(withConditions(checks, d.Conditions()), d.Overview.ProblemsForDoctor(), d.Config.Group)
 }
 
-// inexact lists causes of which a check knows more than the general explanation: what it tried, and the right for it.
-var inexact = []string{
+// genericCauses lists causes of which a check knows more than the general explanation: what it tried, and the right for it.
+var genericCauses = []string{
 	"rights", "rights-read", "rights-delete", "registry-lacks", "registry-refuses",
 	"registry-answer", "agent-error",
 }
@@ -217,9 +217,9 @@ var inexact = []string{
 // registryFailed returns a check of the registry that failed, with the same explanation as why gives. fix is used where
 // only the check knows what to do.
 func (d *Doctor) registryFailed(name string, err error, fix string) Check {
-	t := d.Explainer.Explain(catalog.Ref{Repository: registry.ScratchRepository, Tag: registry.MarkerTag(d.Config.Site)}, err)
-	if !slices.Contains(inexact, causes.Exact(t)) {
-		fix = t.GetMend()
+	trouble := d.Explainer.Explain(catalog.Ref{Repository: registry.ScratchRepository, Tag: registry.MarkerTag(d.Config.Site)}, err)
+	if !slices.Contains(genericCauses, causes.Exact(trouble)) {
+		fix = trouble.GetMend()
 	}
-	return Fail(name, d.Explainer.Summarize(err), fix).with(err).about(causes.Exact(t))
+	return Fail(name, d.Explainer.Summarize(err), fix).withError(err).withCause(causes.Exact(trouble))
 }

@@ -22,21 +22,21 @@ import (
 
 // Essentials returns what this member needs on its own machine if another member has it, and whether it has it.
 func (d *Doctor) Essentials() (out []*adminv1.Essential) {
-	c := d.Config
-	if c.Headquarters() && !c.Raft.Standby {
+	cfg := d.Config
+	if cfg.Headquarters() && !cfg.Raft.Standby {
 		out = append(out, d.recentBackup(d.Env.Now()))
 	}
-	if c.Trust.Key != "" {
+	if cfg.Trust.Key != "" {
 		out = append(out, d.signingKey())
 	}
-	if file, needed := commonkeys.PasswordFile(c); needed && c.Headquarters() {
+	if file, needed := commonkeys.PasswordFile(cfg); needed && cfg.Headquarters() {
 		out = append(out, pushPasswords(file))
 	}
-	if !c.Headquarters() || c.Witness() {
+	if !cfg.Headquarters() || cfg.Witness() {
 		return out
 	}
 	out = append(out, d.reachableRegistry())
-	switch c.Registry.Type {
+	switch cfg.Registry.Type {
 	case registry.TypeHarbor:
 		return append(out, d.harborWebhooks())
 	case registry.TypeOCI:
@@ -55,10 +55,10 @@ func versionIf(has bool) uint64 {
 
 func (d *Doctor) recentBackup(now time.Time) *adminv1.Essential {
 	return &adminv1.Essential{
-		Name:    backupCheck,
+		Name:    backupCheckName,
 		Version: versionIf(now.Sub(backup.Last(d.Config.DataDir)) <= problem.BackupAge),
 		Problem: "{site} has made a backup in the last week, but this machine has not",
-		Mend:    makeBackups,
+		Mend:    fixMakeBackups,
 	}
 }
 
@@ -83,7 +83,7 @@ func (d *Doctor) reachableRegistry() *adminv1.Essential {
 
 func (d *Doctor) harborWebhooks() *adminv1.Essential {
 	return &adminv1.Essential{
-		Name:    webhooksOfProjects,
+		Name:    projectWebhooksCheckName,
 		Version: versionIf(d.Config.Webhook.URL != ""),
 		Problem: "{site} has webhook.url, but this agent has not, so on its own it finds pushes only by the sweep",
 		Mend:    asAdministrator + d.Explainer.HarborSetup(true),
@@ -102,24 +102,24 @@ func (d *Doctor) otherWebhooks() *adminv1.Essential {
 // pushPasswords takes the file that was changed last as the right one. Its checksum reveals no password, since the
 // file has random salts.
 func pushPasswords(file string) *adminv1.Essential {
-	e := &adminv1.Essential{
+	essential := &adminv1.Essential{
 		Name:    "passwords for pushes",
 		Problem: "the passwords in the htpasswd file of {site} do not work at this registry",
 		Mend:    "copy the file of registry.auth.htpasswd from {site}, set that key here, and restart the agent",
 	}
 	if file == "" {
-		return e
+		return essential
 	}
-	e.Mend = "check that the file of registry.auth.htpasswd at {site} has the right users, and copy it to " + file
+	essential.Mend = "check that the file of registry.auth.htpasswd at {site} has the right users, and copy it to " + file
 	data, err := files.ReadFile(file)
 	info, statErr := os.Stat(file)
 	if err != nil || statErr != nil {
-		return e
+		return essential
 	}
-	e.Version = uint64(max(info.ModTime().UnixNano(), 1))
-	e.Checksum = htpasswd.Checksum(data)
-	e.Problem = "the htpasswd file of {site} is newer and differs, so other passwords work there than here"
-	return e
+	essential.Version = uint64(max(info.ModTime().UnixNano(), 1))
+	essential.Checksum = htpasswd.Checksum(data)
+	essential.Problem = "the htpasswd file of {site} is newer and differs, so other passwords work there than here"
+	return essential
 }
 
 func (d *Doctor) reachableMetrics() *adminv1.Essential {
@@ -133,15 +133,15 @@ func (d *Doctor) reachableMetrics() *adminv1.Essential {
 
 // Compare adds a warning to the answer of each member that could not take over from another one.
 func Compare(members []*adminv1.DoctorResponse) {
-	listsDifference := func(c *adminv1.Check) bool { return c.GetName() == "problem: "+cause.MembersDiffer }
+	isMembersDifferCheck := func(c *adminv1.Check) bool { return c.GetName() == "problem: "+cause.MembersDiffer }
 	for _, m := range members {
 		if len(members) > 1 { // the comparison finds the same, and knows which file is newer
-			m.Checks = slices.DeleteFunc(m.Checks, listsDifference)
+			m.Checks = slices.DeleteFunc(m.Checks, isMembersDifferCheck)
 		}
 		compareSettings(m, members)
 		for _, own := range m.GetEssentials() {
-			site, best := newest(members, own.GetName())
-			if equivalent(own, best) {
+			site, best := newestEssential(members, own.GetName())
+			if areEquivalent(own, best) {
 				continue
 			}
 			fill := strings.NewReplacer("{site}", site).Replace
@@ -150,9 +150,9 @@ func Compare(members []*adminv1.DoctorResponse) {
 	}
 }
 
-// newest returns the highest version of an essential. Of the members that have it, it returns the first by name, so
+// newestEssential returns the highest version of an essential. Of the members that have it, it returns the first by name, so
 // that the result is the same at each member.
-func newest(members []*adminv1.DoctorResponse, name string) (site string, best *adminv1.Essential) {
+func newestEssential(members []*adminv1.DoctorResponse, name string) (site string, best *adminv1.Essential) {
 	for _, m := range members {
 		for _, e := range m.GetEssentials() {
 			better := cmp.Or(cmp.Compare(e.GetVersion(), best.GetVersion()), cmp.Compare(site, m.GetSite())) > 0
@@ -165,24 +165,24 @@ func newest(members []*adminv1.DoctorResponse, name string) (site string, best *
 	return site, best
 }
 
-func equivalent(a, b *adminv1.Essential) bool {
+func areEquivalent(a, b *adminv1.Essential) bool {
 	if a.GetChecksum() != "" {
 		return a.GetChecksum() == b.GetChecksum()
 	}
 	return a.GetVersion() == b.GetVersion()
 }
 
-// foundAlone are the essentials for which a member has a check of its own, with the same fix.
-var foundAlone = []string{backupCheck, webhooksOfProjects}
+// selfCheckedEssentials are the essentials for which a member has a check of its own, with the same fix.
+var selfCheckedEssentials = []string{backupCheckName, projectWebhooksCheckName}
 
 // addWarning adds a warning to an answer, in place of the passed check with the same name. It does not repeat a
 // check that has already found what the member lacks.
-func addWarning(r *adminv1.DoctorResponse, warning Check) {
-	i := slices.IndexFunc(r.GetChecks(), func(c *adminv1.Check) bool { return c.GetName() == warning.Name })
+func addWarning(resp *adminv1.DoctorResponse, warning Check) {
+	i := slices.IndexFunc(resp.GetChecks(), func(c *adminv1.Check) bool { return c.GetName() == warning.Name })
 	switch {
-	case i >= 0 && r.Checks[i].GetState() == CheckOK:
-		r.Checks[i] = warning.Message()
-	case i < 0 || !slices.Contains(foundAlone, warning.Name):
-		r.Checks = append(r.Checks, warning.Message())
+	case i >= 0 && resp.Checks[i].GetState() == CheckOK:
+		resp.Checks[i] = warning.Message()
+	case i < 0 || !slices.Contains(selfCheckedEssentials, warning.Name):
+		resp.Checks = append(resp.Checks, warning.Message())
 	}
 }

@@ -21,8 +21,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// lostMajority is the section of the manual for a group that can't elect a root any more.
-const lostMajority = `"A group that lost its majority for good" in docs/members.md`
+// lostMajoritySection is the section of the manual for a group that can't elect a root any more.
+const lostMajoritySection = `"A group that lost its majority for good" in docs/members.md`
 
 // checkSettings passes if the group's settings are known. A condition replaces it if they differ from the configuration.
 func (d *Doctor) checkSettings() Check {
@@ -31,7 +31,7 @@ func (d *Doctor) checkSettings() Check {
 		return Warn(name, "the group's settings are not known here yet",
 			"wait until the group has a root, then check again")
 	}
-	return ok(name, "this site's configuration matches them")
+	return pass(name, "this site's configuration matches them")
 }
 
 // checkMembership checks whether this site belongs to its group.
@@ -47,7 +47,7 @@ func (d *Doctor) checkMembership() Check {
 		return Warn(name, "raft.members lists no other member, so a new machine with this file would not find "+
 			"its group, and could create a second one", "set raft.members to "+members+", and restart the agent")
 	}
-	return ok(name, "a member of "+d.Config.Group)
+	return pass(name, "a member of "+d.Config.Group)
 }
 
 // unlistedMembers returns a value for raft.members if the group has other members, and that key lists none of them.
@@ -83,7 +83,7 @@ func (d *Doctor) checkClones() (checks []Check) {
 	for _, reason := range slices.Sorted(maps.Keys(reasons)) {
 		t := causes.Cloned(reason)
 		checks = append(checks, Fail("cloned machine", reason+"; nothing counts as delivered there", t.GetMend()).
-			about(causes.Exact(t)))
+			withCause(causes.Exact(t)))
 	}
 	return checks
 }
@@ -98,20 +98,20 @@ func (d *Doctor) checkEpoch() Check {
 		}
 		return Fail(name, problem, fix)
 	}
-	var other []string
+	var divergedGroups []string
 	for _, g := range d.Node.Health().Groups {
 		if d.Node.OtherHistory(g) && !d.Node.Suspended() {
-			other = append(other, g.GetGroup())
+			divergedGroups = append(divergedGroups, g.GetGroup())
 		}
 	}
-	if len(other) == 0 {
-		return ok(name, "no other history of the catalog is known here")
+	if len(divergedGroups) == 0 {
+		return pass(name, "no other history of the catalog is known here")
 	}
-	t := causes.OtherHistory(other[0])
-	if len(other) > 1 {
-		t.Summary += "; so have " + phrase.Count(len(other)-1, "other group")
+	trouble := causes.OtherHistory(divergedGroups[0])
+	if len(divergedGroups) > 1 {
+		trouble.Summary += "; so have " + phrase.Count(len(divergedGroups)-1, "other group")
 	}
-	return Warn(name, t.GetSummary(), t.GetMend())
+	return Warn(name, trouble.GetSummary(), trouble.GetMend())
 }
 
 // checkQuorum checks which losses the group can survive, and which it already has.
@@ -123,20 +123,20 @@ func (d *Doctor) checkQuorum(ctx context.Context) Check {
 			voters[s.Site] = true
 		}
 	}
-	n := len(voters)
-	if d.Node.Roster().Root == "" || n == 0 {
-		return d.checkWithoutLeader(ctx, n)
+	numVoters := len(voters)
+	if d.Node.Roster().Root == "" || numVoters == 0 {
+		return d.checkWithoutLeader(ctx, numVoters)
 	}
 	consequence := "no new records arrive"
 	if d.Config.Headquarters() {
 		consequence = "nothing is published"
 	}
-	switch n {
+	switch numVoters {
 	case 1:
 		if !d.Config.Headquarters() {
-			return ok(name, "one member: while it is down, "+consequence+"; it catches up afterwards")
+			return pass(name, "one member: while it is down, "+consequence+"; it catches up afterwards")
 		}
-		return ok(name, "one member: while it is down, "+consequence+", and only a backup replaces its disk; "+
+		return pass(name, "one member: while it is down, "+consequence+", and only a backup replaces its disk; "+
 			"docs/members.md shows how to add two members") // checkBackup warns if there is none
 	case 2:
 		return Warn(name, "two members with a vote: while either is down, "+consequence,
@@ -148,39 +148,39 @@ func (d *Doctor) checkQuorum(ctx context.Context) Check {
 			down = append(down, h.GetSite())
 		}
 	}
-	text := phrase.Count(n, "member") + " with a vote"
+	text := phrase.Count(numVoters, "member") + " with a vote"
 	if len(down) > 0 {
 		text += fmt.Sprintf(", of which %s can't be reached now", strings.Join(down, ", "))
-		if spare := (n-1)/2 - len(down); spare > 0 {
+		if spare := (numVoters-1)/2 - len(down); spare > 0 {
 			text += fmt.Sprintf("; %d more may fail", spare)
 		} else {
 			text += "; while one more is down, " + consequence
 		}
 		return Warn(name, text, d.FixUnreachable(down[0]))
 	}
-	text += fmt.Sprintf(", of which %d may be down", (n-1)/2)
+	text += fmt.Sprintf(", of which %d may be down", (numVoters-1)/2)
 	if d.Node.Roster().Root != d.Config.Site {
 		text += ", including those that are down now"
 	}
-	return ok(name, text)
+	return pass(name, text)
 }
 
 // checkWithoutLeader is the check of the quorum of a group without a root, which has n members with a vote.
-func (d *Doctor) checkWithoutLeader(ctx context.Context, n int) Check {
+func (d *Doctor) checkWithoutLeader(ctx context.Context, numVoters int) Check {
 	const name = "quorum"
 	const meanwhile = "; registries keep serving meanwhile"
-	majority := n/2 + 1
-	text := fmt.Sprintf("the group has no root: of its %s with a vote, %d must be up", phrase.Count(n, "member"), majority)
+	majority := numVoters/2 + 1
+	text := fmt.Sprintf("the group has no root: of its %s with a vote, %d must be up", phrase.Count(numVoters, "member"), majority)
 	if why := d.Node.Waiting(); why != "" {
 		text += "; " + wording.OneLine(why)
 	}
 	if d.Node.FormerName() != "" {
 		return Fail(name, text, "give this site its earlier name, or an empty dataDir"+meanwhile)
 	}
-	if lost := d.Node.Replaced(ctx); n > 0 && n-len(lost) < majority {
+	if lost := d.Node.Replaced(ctx); numVoters > 0 && numVoters-len(lost) < majority {
 		text += fmt.Sprintf("; the disk of %s was lost, so the other members can never elect a root",
 			strings.Join(lost, ", "))
-		return Fail(name, text, "create the group again, see "+lostMajority+meanwhile)
+		return Fail(name, text, "create the group again, see "+lostMajoritySection+meanwhile)
 	}
 	return Fail(name, text, "start the members that are down, or fix the network between them"+meanwhile)
 }
@@ -210,7 +210,7 @@ func (d *Doctor) FixUnreachable(site string) string {
 	fix := "start the agent of " + site +
 		", or fix the network to it; its log and fanoutctl doctor show there why it does not answer. "
 	if d.Node.Roster().Root == "" { // no member can be removed now
-		return fix + "Only if its disk is lost for good: see " + lostMajority
+		return fix + "Only if its disk is lost for good: see " + lostMajoritySection
 	}
 	return fix + "Only if it never comes back: run fanoutctl member remove " + site
 }
@@ -232,7 +232,7 @@ func (d *Doctor) checkClocks(ctx context.Context) []Check {
 		if err != nil {
 			return d.MemberUnreachable(name, sites[i], err)
 		}
-		return judgeClock(name, minDiff, maxDiff)
+		return evaluateClock(name, minDiff, maxDiff)
 	})...)
 }
 
@@ -244,24 +244,24 @@ func (d *Doctor) checkParentClock(ctx context.Context) []Check {
 	}
 	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
 	defer cancel()
-	v, err := d.Router.Member(ctx, parents[0].Addr).Version(peers.Forward(ctx), &adminv1.VersionRequest{})
-	ahead := d.Env.Since(v.GetNow().AsTime())
-	if err != nil || v.GetNow() == nil || v.GetMachineTime() != nil || ahead.Abs() <= clock.Tolerance {
+	resp, err := d.Router.Member(ctx, parents[0].Addr).Version(peers.Forward(ctx), &adminv1.VersionRequest{})
+	ahead := d.Env.Since(resp.GetNow().AsTime())
+	if err != nil || resp.GetNow() == nil || resp.GetMachineTime() != nil || ahead.Abs() <= clock.Tolerance {
 		return nil
 	}
-	return []Check{Fail("clock", fmt.Sprintf("it differs by %s from that of %s", ahead.Round(time.Minute), v.GetSite()),
+	return []Check{Fail("clock", fmt.Sprintf("it differs by %s from that of %s", ahead.Round(time.Minute), resp.GetSite()),
 		"synchronise the clocks of both machines with NTP")}
 }
 
-// judgeClock checks a clock that differs from the one here by least to most.
-func judgeClock(name string, minDiff, maxDiff time.Duration) Check {
+// evaluateClock checks a clock that differs from the one here by least to most.
+func evaluateClock(name string, minDiff, maxDiff time.Duration) Check {
 	text := fmt.Sprintf("it differs by %s to %s from the clock here", minDiff.Round(time.Millisecond),
 		maxDiff.Round(time.Millisecond))
 	if minDiff > causes.MaxClockDifference || maxDiff < -causes.MaxClockDifference {
 		return Fail(name, fmt.Sprintf("%s; more than %s can put pushes of one tag at two members in the wrong order", text, causes.MaxClockDifference),
 			"synchronise the clocks of both machines with NTP")
 	}
-	return ok(name, text)
+	return pass(name, text)
 }
 
 // clockDifference asks a member for its time. The answer was made between the question and its arrival, so the
@@ -270,14 +270,14 @@ func (d *Doctor) clockDifference(ctx context.Context, site string) (minDiff, max
 	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
 	defer cancel()
 	begin := d.Env.Now()
-	v, err := d.Router.Site(ctx, site).Version(peers.Forward(ctx), &adminv1.VersionRequest{})
+	resp, err := d.Router.Site(ctx, site).Version(peers.Forward(ctx), &adminv1.VersionRequest{})
 	if err != nil {
 		return 0, 0, err
 	}
 	end := d.Env.Now()
-	there := v.GetNow().AsTime()
-	if v.GetNow() == nil {
+	memberTime := resp.GetNow().AsTime()
+	if resp.GetNow() == nil {
 		return 0, 0, errors.New("its agent has a version that does not report its time")
 	}
-	return there.Sub(end), there.Sub(begin), nil
+	return memberTime.Sub(end), memberTime.Sub(begin), nil
 }

@@ -20,7 +20,7 @@ func TestJudgeClock(t *testing.T) {
 		{-10 * time.Second, -causes.MaxClockDifference - 1, CheckFail},
 		{causes.MaxClockDifference + 1, time.Minute, CheckFail},
 	} {
-		if got := judgeClock("clock", c.least, c.most); got.State != c.want || (got.Fix == "") != (c.want == CheckOK) {
+		if got := evaluateClock("clock", c.least, c.most); got.State != c.want || (got.Fix == "") != (c.want == CheckOK) {
 			t.Errorf("%s to %s: %+v, want %s", c.least, c.most, got, c.want)
 		}
 	}

@@ -9,20 +9,20 @@ import (
 )
 
 // checkPullRobots names the robots that differ from their pull accounts. command is that of "harbor setup".
-func (d *Doctor) checkPullRobots(ctx context.Context, client *harbor.Client, command string) (out []Check) {
+func (d *Doctor) checkPullRobots(ctx context.Context, client *harbor.Client, setupCommand string) (out []Check) {
 	const name = "registry: pull accounts in Harbor"
 	robots, err := d.Guard.CheckRobots(ctx, client)
 	if err != nil {
 		return []Check{Unknown(name, "Harbor does not list its robots: "+wording.Error(err))}
 	}
 	for _, r := range robots {
-		out = append(out, Warn(name, r.Summary().GetText(), r.Fix(command).GetText()).about(r.State.Cause()))
+		out = append(out, Warn(name, r.Summary().GetText(), r.Fix(setupCommand).GetText()).withCause(r.State.Cause()))
 	}
 	return out
 }
 
-// checkFollowsPrivate checks whether the agent can make projects private, if the settings ask for that.
-func (d *Doctor) checkFollowsPrivate(ctx context.Context, client *harbor.Client, command string) []Check {
+// checkPrivateProjects checks whether the agent can make projects private, if the settings ask for that.
+func (d *Doctor) checkPrivateProjects(ctx context.Context, client *harbor.Client, setupCommand string) []Check {
 	const name = "registry: private projects"
 	if !d.Guard.Closes() {
 		return nil
@@ -32,7 +32,7 @@ func (d *Doctor) checkFollowsPrivate(ctx context.Context, client *harbor.Client,
 		return []Check{Unknown(name, "Harbor does not tell the rights of the account: "+wording.Error(err))}
 	case !may:
 		return []Check{Warn(name, "the settings require a login, but a public project stays public, since the account lacks "+
-			harborrights.MakePrivate.String(), asAdministrator+command+" --follow-private")}
+			harborrights.MakePrivate.String(), asAdministrator+setupCommand+" --follow-private")}
 	}
-	return []Check{ok(name, "the agent makes a project private if all its repositories are from fanout, and need a login")}
+	return []Check{pass(name, "the agent makes a project private if all its repositories are from fanout, and need a login")}
 }

@@ -14,49 +14,49 @@ import (
 func (d *Doctor) checkHolds(ctx context.Context) Check {
 	const name = "holds"
 	const tags = "held content has tags " + registry.HoldPrefix + "* in its own repository"
-	meaning := ". So " + tags + ": retention rules, quotas and webhooks count them, and staged content can be pulled"
+	consequence := ". So " + tags + ": retention rules, quotas and webhooks count them, and staged content can be pulled"
 	repo := d.Registry.Store.Name(registry.HeldRepository)
 	switch {
 	case d.Desired.Shadows(registry.HeldRepository):
-		return ok(name, "in shadow mode, "+tags+", and staged content of repositories that were taken over can be pulled")
+		return pass(name, "in shadow mode, "+tags+", and staged content of repositories that were taken over can be pulled")
 	case !d.Desired.MayHoldPrivately():
-		return ok(name, "until all members of the group are upgraded, "+tags+", and staged content can be pulled")
+		return pass(name, "until all members of the group are upgraded, "+tags+", and staged content can be pulled")
 	}
 	err := d.Registry.TryPrivateHolds(ctx)
 	if err == nil {
 		err = d.Registry.OverQuota()
 	}
 	if d.Desired.StagesPrivately() && !local.IsPrivateUnsupported(err) {
-		meaning = ". So staged content does not arrive, rollouts fail here, and other " + tags
+		consequence = ". So staged content does not arrive, rollouts fail here, and other " + tags
 	}
 	var refusal *registry.Error
 	switch {
 	case errors.Is(err, registry.ErrQuota):
 		t := d.Explainer.Explain(catalog.Ref{Repository: registry.HeldRepository}, err)
-		return Warn(name, t.GetSummary()+meaning, t.GetMend()).with(err)
+		return Warn(name, t.GetSummary()+consequence, t.GetMend()).withError(err)
 	case errors.Is(err, registry.ErrDenied) && errors.As(err, &refusal) && refusal.Operation() == registry.OpFindProject:
 		// Before Harbor 2.8 no account may. Otherwise the check of rights asks for it.
-		text := "the account may not see whether the project of " + repo + " is private" + meaning
+		text := "the account may not see whether the project of " + repo + " is private" + consequence
 		if d.Desired.StagesPrivately() {
 			return Warn(name, text, "let the account read that project, or remove holds.staged and restart the agent")
 		}
-		return ok(name, text)
+		return pass(name, text)
 	case errors.Is(err, local.ErrPublic):
-		return Warn(name, "the project of "+repo+" is public"+meaning, "make the project "+
+		return Warn(name, "the project of "+repo+" is public"+consequence, "make the project "+
 			d.Explainer.ProjectHere(registry.HeldRepository)+" private")
 	case errors.Is(err, local.ErrNoMount):
-		return Warn(name, err.Error()+meaning, "enable cross-repository mounts, if the registry has them; "+
+		return Warn(name, err.Error()+consequence, "enable cross-repository mounts, if the registry has them; "+
 			"else let retention rules keep these tags without counting them")
 	case err != nil:
-		return Warn(name, d.Explainer.Summarize(err)+meaning,
-			"let the account push, pull and delete in "+repo+", and create that if the registry needs it").with(err)
+		return Warn(name, d.Explainer.Summarize(err)+consequence,
+			"let the account push, pull and delete in "+repo+", and create that if the registry needs it").withError(err)
 	case !d.Desired.StagesPrivately():
-		return ok(name, "held content is in "+repo+"; staged content has tags "+registry.HoldPrefix+
+		return pass(name, "held content is in "+repo+"; staged content has tags "+registry.HoldPrefix+
 			"* in its own repository and can be pulled, since holds.staged is not private")
 	}
 	if left, _ := d.Registry.Holds(false); len(left) > 0 {
-		return ok(name, "held and staged content goes to "+repo+", but "+phrase.Count(len(left), "image")+
+		return pass(name, "held and staged content goes to "+repo+", but "+phrase.Count(len(left), "image")+
 			" with a tag "+registry.HoldPrefix+"* can be pulled until a sweep has moved it")
 	}
-	return ok(name, "held and staged content is in "+repo)
+	return pass(name, "held and staged content is in "+repo)
 }

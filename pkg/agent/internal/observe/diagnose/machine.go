@@ -49,7 +49,7 @@ func (d *Doctor) checkConfig() []Check {
 		}
 	}
 	if len(checks) == 0 {
-		checks = append(checks, ok(name, "the agent runs with what the file says"))
+		checks = append(checks, pass(name, "the agent runs with what the file says"))
 	}
 	return checks
 }
@@ -57,35 +57,35 @@ func (d *Doctor) checkConfig() []Check {
 // withFaults adds a check for each fault, with the kind of file as its name.
 func (d *Doctor) withFaults(checks []Check) []Check {
 	for _, f := range d.Faults.All() {
-		checks = withFinding(checks, Fail(f.Of, f.Text, f.Fix).about(cause.SettingsFaulty)) // scripts rely on the exit code
+		checks = withFinding(checks, Fail(f.Of, f.Text, f.Fix).withCause(cause.SettingsFaulty)) // scripts rely on the exit code
 	}
 	return checks
 }
 
-// checkUnused names the parts of headquarters' budgets, policies, plans and grants that select nothing now, and such
+// checkUnusedSettings names the parts of headquarters' budgets, policies, plans and grants that select nothing now, and such
 // subscriptions of the groups below.
-func (d *Doctor) checkUnused() (checks []Check) {
+func (d *Doctor) checkUnusedSettings() (checks []Check) {
 	snap := d.Node.Catalog()
-	f := faults.FabricOf(snap, d.Config.Group)
-	for _, text := range slices.Concat(f.Budgets(snap.Budgets()), f.Policies(), f.Plans(), f.Access()) {
+	fabric := faults.FabricOf(snap, d.Config.Group)
+	for _, text := range slices.Concat(fabric.Budgets(snap.Budgets()), fabric.Policies(), fabric.Plans(), fabric.Access()) {
 		checks = append(checks, Warn("likely mistakes", text,
 			"unless that is intended, correct the file and apply it again"))
 	}
-	for _, text := range f.Subscriptions() {
+	for _, text := range fabric.Subscriptions() {
 		checks = append(checks, Warn("likely mistakes", text,
 			"unless that is intended, correct the configuration of all agents of these groups, and restart them"))
 	}
 	return checks
 }
 
-// checkAllowed checks whether people who start a rollout can make headquarters ask any address.
-func (d *Doctor) checkAllowed() Check {
+// checkRolloutAddresses checks whether people who start a rollout can make headquarters ask any address.
+func (d *Doctor) checkRolloutAddresses() Check {
 	const name = "checks of rollouts"
 	switch {
 	case d.Config.Rollouts.Checks != nil:
-		return ok(name, "they may ask only addresses in rollouts.checks")
+		return pass(name, "they may ask only addresses in rollouts.checks")
 	case d.Identity == nil:
-		return ok(name, "they may ask any address; without TLS, only users of this machine can start a rollout")
+		return pass(name, "they may ask any address; without TLS, only users of this machine can start a rollout")
 	}
 	return Warn(name, "whoever starts a rollout can make this agent ask any address that it reaches",
 		"set rollouts.checks to the addresses that plans need, such as [https://metrics.example.com]; [] allows none")
@@ -93,18 +93,18 @@ func (d *Doctor) checkAllowed() Check {
 
 // checkCertificates reads the files of the certificates.
 func (d *Doctor) checkCertificates(now time.Time) []Check {
-	out := []Check{ok("certificate", "no TLS: only loopback addresses are used")}
+	out := []Check{pass("certificate", "no TLS: only loopback addresses are used")}
 	if d.Identity != nil {
-		authority := judge(readCertificate("certificate authority", d.Config.TLS.CA, notice.Authority, now))
-		out = []Check{d.checkOwnCertificate(now), authority.about(cause.AuthorityExpires)}
+		authority := applyProblems(readCertificate("certificate authority", d.Config.TLS.CA, notice.Authority, now))
+		out = []Check{d.checkOwnCertificate(now), authority.withCause(cause.AuthorityExpires)}
 	}
 	if file := d.Config.HTTP.TLS.Cert; file != "" {
-		c := judge(readCertificate("http.tls certificate", file, notice.HTTP, now))
-		out = append(out, c.about(cause.HTTPCertificateExpires))
+		c := applyProblems(readCertificate("http.tls certificate", file, notice.HTTP, now))
+		out = append(out, c.withCause(cause.HTTPCertificateExpires))
 	}
 	if file := d.Config.Registry.TLS.Cert; file != "" {
-		c := judge(readCertificate("registry.tls certificate", file, notice.Registry, now))
-		out = append(out, c.about(cause.RegistryCertificateExpires))
+		c := applyProblems(readCertificate("registry.tls certificate", file, notice.Registry, now))
+		out = append(out, c.withCause(cause.RegistryCertificateExpires))
 	}
 	return out
 }
@@ -113,7 +113,7 @@ func (d *Doctor) checkCertificates(now time.Time) []Check {
 func (d *Doctor) checkOwnCertificate(now time.Time) Check {
 	const name = "certificate"
 	if err := d.Issuer.Refuse(d.Identity.ID(), d.Identity.Certificate().Leaf); err != nil {
-		return Fail(name, err.Error(), overview.FixRevoked(d.Config.Group, d.Config.Site).GetText()).about(cause.Revoked)
+		return Fail(name, err.Error(), overview.FixRevoked(d.Config.Group, d.Config.Site).GetText()).withCause(cause.Revoked)
 	}
 	if why := ClockBehind(d.Env, d.Identity); why != "" {
 		return Fail(name, why, "check the date here, and correct it with NTP; if it is right, the certificate was issued "+
@@ -124,7 +124,7 @@ func (d *Doctor) checkOwnCertificate(now time.Time) Check {
 	}
 	c, found := readCertificate(name, d.Config.TLS.Cert, notice.Fabric, now)
 	c.Fix = cmp.Or(c.Fix, "renew "+d.Config.TLS.Cert+"; the agent reads it again by itself, or on SIGHUP")
-	return judge(c.about(cause.CertificateExpires), found)
+	return applyProblems(c.withCause(cause.CertificateExpires), found)
 }
 
 // ClockBehind returns a sentence if the certificate of a site has not begun by a clock that is believed, and otherwise "".
@@ -144,21 +144,21 @@ func readCertificate(name, file string, kind notice.Kind, now time.Time) (Check,
 	if err != nil {
 		return Fail(name, err.Error(), "put a certificate into "+file), nil
 	}
-	var last *x509.Certificate
+	var chosen *x509.Certificate
 	for _, cert := range certs {
-		if last == nil || cert.IsCA && last.IsCA && cert.NotAfter.After(last.NotAfter) {
-			last = cert
+		if chosen == nil || cert.IsCA && chosen.IsCA && cert.NotAfter.After(chosen.NotAfter) {
+			chosen = cert
 		}
 	}
-	if last == nil {
+	if chosen == nil {
 		return Fail(name, file+" has no certificate", "put a certificate into "+file), nil
 	}
-	found := problem.OfExpiry(kind, last.NotAfter, last.NotAfter.Sub(last.NotBefore), now)
-	return ok(name, file+" "+validity(last.NotAfter, now)), found
+	found := problem.OfExpiry(kind, chosen.NotAfter, chosen.NotAfter.Sub(chosen.NotBefore), now)
+	return pass(name, file+" "+describeValidity(chosen.NotAfter, now)), found
 }
 
-// validity describes the end of a certificate or a key.
-func validity(end, now time.Time) string {
+// describeValidity describes the end of a certificate or a key.
+func describeValidity(end, now time.Time) string {
 	if now.Before(end) {
 		return "is valid until " + end.UTC().Format(time.RFC3339)
 	}
@@ -167,16 +167,16 @@ func validity(end, now time.Time) string {
 
 // checkRenewal checks a certificate that renews itself. failure is why that failed last; empty: it did not.
 func checkRenewal(failure string, end, now time.Time) Check {
-	c := ok("certificate", "it "+validity(end, now)+"; it renews itself").about(cause.CertificateExpires)
+	check := pass("certificate", "it "+describeValidity(end, now)+"; it renews itself").withCause(cause.CertificateExpires)
 	if failure == "" && now.Before(end) {
-		return c
+		return check
 	}
 	if failure != "" {
-		c.State = CheckWarn
-		c.Detail = "it " + validity(end, now) + " and can't be renewed now: " + failure
+		check.State = CheckWarn
+		check.Detail = "it " + describeValidity(end, now) + " and can't be renewed now: " + failure
 	}
-	c.Fix = "make sure that this agent reaches a group above; a site that was revoked or removed joins again with a new token"
-	return judge(c, problem.OfExpiry(notice.Fabric, end, 0, now))
+	check.Fix = "make sure that this agent reaches a group above; a site that was revoked or removed joins again with a new token"
+	return applyProblems(check, problem.OfExpiry(notice.Fabric, end, 0, now))
 }
 
 // checkDisk measures the disk of dataDir, in the steps of the site's reports.
@@ -185,15 +185,15 @@ func (d *Doctor) checkDisk() Check {
 	dir := d.Config.DataDir
 	if err := d.Node.DiskTrouble(); err != nil {
 		t := d.Explainer.ExplainWithError(err)
-		return Fail(name, "the raft log can't be written: "+t.GetSummary(), t.GetMend()).with(err).about(causes.Exact(t))
+		return Fail(name, "the raft log can't be written: "+t.GetSummary(), t.GetMend()).withError(err).withCause(causes.Exact(t))
 	}
 	disk := local.DiskOf(d.Env, dir)
 	if disk == nil {
 		return Warn(name, "the free space of "+dir+" can't be determined", "check it with df")
 	}
 	used, limit := d.Spool.Usage()
-	c := ok(name, fmt.Sprintf("%s has %s left; the spool uses %s of %s", dir, phrase.Bytes(disk.GetFree()),
+	c := pass(name, fmt.Sprintf("%s has %s left; the spool uses %s of %s", dir, phrase.Bytes(disk.GetFree()),
 		phrase.Bytes(used), phrase.Bytes(limit)))
 	c.Fix = "free space on the disk of " + dir + ", enlarge it, or keep fewer images there"
-	return judge(c.about(cause.DiskLow), problem.OfDisk(disk))
+	return applyProblems(c.withCause(cause.DiskLow), problem.OfDisk(disk))
 }

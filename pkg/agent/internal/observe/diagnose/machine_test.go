@@ -71,7 +71,7 @@ func TestJudgeCertificate(t *testing.T) {
 		{50 * time.Minute, 10 * time.Minute, CheckWarn},
 	} {
 		found := problem.OfExpiry(notice.Fabric, now.Add(c.left), c.lived+c.left, now)
-		if got := judge(ok("c", "").about("certificate-expires"), found); got.State != c.want {
+		if got := applyProblems(pass("c", "").withCause("certificate-expires"), found); got.State != c.want {
 			t.Errorf("lived %s, %s left: %+v, want %s", c.lived, c.left, got, c.want)
 		}
 	}
@@ -85,13 +85,13 @@ func TestJudgeCertificate(t *testing.T) {
 		}
 	}
 	file := filepath.Join(t.TempDir(), "tls.crt")
-	if got := judge(readCertificate("c", file, notice.Fabric, now)); got.State != CheckFail {
+	if got := applyProblems(readCertificate("c", file, notice.Fabric, now)); got.State != CheckFail {
 		t.Errorf("no file: %+v", got)
 	}
 	if err := os.WriteFile(file, []byte("rubbish"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if got := judge(readCertificate("c", file, notice.Fabric, now)); got.State != CheckFail {
+	if got := applyProblems(readCertificate("c", file, notice.Fabric, now)); got.State != CheckFail {
 		t.Errorf("an invalid file: %+v", got)
 	}
 }
@@ -111,7 +111,7 @@ func TestCheckAllowed(t *testing.T) {
 	} {
 		d := doctorOf(&config.Config{Rollouts: config.Rollouts{Checks: c.checks}})
 		d.Identity = c.identity
-		if got := d.checkAllowed(); got.State != c.want || (got.Fix == "") != (c.want == CheckOK) {
+		if got := d.checkRolloutAddresses(); got.State != c.want || (got.Fix == "") != (c.want == CheckOK) {
 			t.Errorf("%v: %+v", c.checks, got)
 		}
 	}

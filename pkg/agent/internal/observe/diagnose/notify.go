@@ -40,7 +40,7 @@ func (d *Doctor) TestNotify(ctx context.Context, actor string) (checks []Check) 
 		return []Check{Fail(name, "this agent has no target", "add notify to its configuration, and restart it")}
 	}
 	for _, r := range d.Notify.SendTest(ctx, d.Config.Site, actor) {
-		c := ok(name, r.Target+" has taken it")
+		c := pass(name, r.Target+" has taken it")
 		if r.Err != nil {
 			c = Fail(name, r.Target+" has not taken it: "+r.Err.Error(), notify.Fix.GetText())
 		}

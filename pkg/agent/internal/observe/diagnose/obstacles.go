@@ -15,99 +15,99 @@ import (
 // This file finds the hop above a site that keeps a record or its content from the site. Each function returns the
 // problem of that hop, or nil if there is none.
 
-// silentGroup finds the first group above the site that does not answer. Nothing is known of the groups below it.
-func (v *verdict) silentGroup() *treev1.Trouble {
-	hops := v.response.GetHops()
+// findSilentGroup finds the first group above the site that does not answer. Nothing is known of the groups below it.
+func (b *answerBuilder) findSilentGroup() *treev1.Trouble {
+	hops := b.response.GetHops()
 	for _, h := range hops[:len(hops)-1] {
 		groupIsSilent := h.GetAway() != "" && !h.GetSiteAway() && !h.GetLive()
-		isAbove := h.GetGroup() != v.last().GetGroup()
+		isAbove := h.GetGroup() != b.lastHop().GetGroup()
 		if !groupIsSilent || !isAbove {
 			continue
 		}
-		t := v.unreachableGroup(h)
+		t := b.unreachableGroup(h)
 		if h.GetLastContact() == nil {
 			silent := overview.NoReport(h.GetGroup(), h.GetReportExpected(), causes.Fix(t))
 			return causes.New(causes.Exact(t), causes.Summary(silent), causes.Fix(silent))
 		}
-		return reworded(t, unreachableSince(h))
+		return withSummary(t, unreachableSince(h))
 	}
 	return nil
 }
 
-// recordStuck finds the first group on the route that the record has not reached.
-func (v *verdict) recordStuck() *treev1.Trouble {
-	hops := v.response.GetHops()
-	for i, h := range hops {
-		last := i == len(hops)-1
-		behind := h.GetRevision() < h.GetWant()
-		otherEpoch := h.GetEpoch() != "" && v.epoch != "" && h.GetEpoch() != v.epoch
-		foreign := otherEpoch || v.other[h.GetGroup()]
-		hasRecord := !behind && !foreign
-		startsRoute := i == 0 && !last
-		othersAnswer := h.GetSiteAway() && !last // only this site of its group is away
+// findRecordBlocker finds the first group on the route that the record has not reached.
+func (b *answerBuilder) findRecordBlocker() *treev1.Trouble {
+	hops := b.response.GetHops()
+	for i, hop := range hops {
+		isLast := i == len(hops)-1
+		isBehind := hop.GetRevision() < hop.GetWant()
+		hasOtherEpoch := hop.GetEpoch() != "" && b.epoch != "" && hop.GetEpoch() != b.epoch
+		hasForeignCatalog := hasOtherEpoch || b.hasOtherHistory[hop.GetGroup()]
+		hasRecord := !isBehind && !hasForeignCatalog
+		startsRoute := i == 0 && !isLast
+		othersAnswer := hop.GetSiteAway() && !isLast // only this site of its group is away
 		if hasRecord || startsRoute || othersAnswer {
 			continue
 		}
-		who := h.GetGroup()
-		away := v.unreachableGroup(h)
-		isAskedSite := last && h.GetSite() == v.response.GetSite()
-		followsOwnLeader := i > 0 && hops[i-1].GetGroup() == h.GetGroup() && h.GetRoot() != h.GetSite()
+		who := hop.GetGroup()
+		unreachable := b.unreachableGroup(hop)
+		isAskedSite := isLast && hop.GetSite() == b.response.GetSite()
+		followsOwnLeader := i > 0 && hops[i-1].GetGroup() == hop.GetGroup() && hop.GetRoot() != hop.GetSite()
 		if isAskedSite && followsOwnLeader {
-			who = h.GetSite() // its group has the record
-			away = v.unreachable(who)
+			who = hop.GetSite() // its group has the record
+			unreachable = b.unreachableSite(who)
 		}
 		switch {
-		case h.GetDetachedSince() != nil:
-			return detached(h)
-		case foreign && h.GetLive():
-			return reworded(causes.OtherHistory(who), sentence.New("other-epoch", "%s has the catalog of another epoch", who))
-		case h.GetAway() != "" && h.GetLastContact() == nil:
-			return reworded(away, sentence.New("record-unknown", "it is not known whether its record has reached %s", who))
-		case h.GetAway() != "":
-			return reworded(away, sentence.New("record-stuck", "its record has not reached %s, which is unreachable since %s",
-				who, overview.FormatTime(h.GetLastContact())))
-		case h.GetTrouble().GetCause() == cause.Withheld:
-			return h.GetTrouble()
+		case hop.GetDetachedSince() != nil:
+			return detachedTrouble(hop)
+		case hasForeignCatalog && hop.GetLive():
+			return withSummary(causes.OtherHistory(who), sentence.New("other-epoch", "%s has the catalog of another epoch", who))
+		case hop.GetAway() != "" && hop.GetLastContact() == nil:
+			return withSummary(unreachable, sentence.New("record-unknown", "it is not known whether its record has reached %s", who))
+		case hop.GetAway() != "":
+			return withSummary(unreachable, sentence.New("record-stuck", "its record has not reached %s, which is unreachable since %s",
+				who, overview.FormatTime(hop.GetLastContact())))
+		case hop.GetTrouble().GetCause() == cause.Withheld:
+			return hop.GetTrouble()
 		}
-		if v.recordProblem != nil {
-			if t := v.recordProblem(h); t != nil {
+		if b.recordProblem != nil {
+			if t := b.recordProblem(hop); t != nil {
 				return t
 			}
 		}
 		return causes.New(cause.Record, sentence.New("record-on-its-way",
-			"its record is on the way to %s, which is at revision %s of %s", who, h.GetRevision(), h.GetWant()), nil)
+			"its record is on the way to %s, which is at revision %s of %s", who, hop.GetRevision(), hop.GetWant()), nil)
 	}
 	return nil
 }
 
-// contentStuck finds the group furthest up that keeps content from the site: the others wait for it.
-func (v *verdict) contentStuck() *treev1.Trouble {
-	if v.onlySite != "" {
-		return v.onlySource(v.onlySite)
+// findContentBlocker finds the group furthest up that keeps content from the site: the others wait for it.
+func (b *answerBuilder) findContentBlocker() *treev1.Trouble {
+	if b.onlySite != "" {
+		return b.onlySource(b.onlySite)
 	}
-	hops := v.response.GetHops()
-	for i, h := range hops {
-		last := i == len(hops)-1
+	hops := b.response.GetHops()
+	for i, hop := range hops {
+		isLast := i == len(hops)-1
 		switch {
-		case h.GetDetachedSince() != nil:
-			return detached(h)
-		case h.GetSiteAway() && states.Of(h).HasContent():
-			return v.onlySource(h.GetSite())
-		case h.GetSiteAway() && !last: // others of the group answer
-		case h.GetAway() != "":
-			return reworded(v.unreachableGroup(h), unreachableSince(h))
-		case !last && states.Of(h) == states.Failed && causes.IsSourceProblem(h.GetTrouble()):
-			if h.GetTrouble().GetSummary() == "" { // one of many refs, which is reported without its texts
+		case hop.GetDetachedSince() != nil:
+			return detachedTrouble(hop)
+		case hop.GetSiteAway() && states.Of(hop).HasContent():
+			return b.onlySource(hop.GetSite())
+		case hop.GetSiteAway() && !isLast: // others of the group answer
+		case hop.GetAway() != "":
+			return withSummary(b.unreachableGroup(hop), unreachableSince(hop))
+		case !isLast && states.Of(hop) == states.Failed && causes.IsSourceProblem(hop.GetTrouble()):
+			if hop.GetTrouble().GetSummary() == "" { // one of many refs, which is reported without its texts
 				return nil
 			}
-			return h.GetTrouble()
+			return hop.GetTrouble()
 		}
 	}
 	return nil
 }
 
-// reworded returns a problem with another summary.
-func reworded(t *treev1.Trouble, summary *sentence.Sentence) *treev1.Trouble {
+// withSummary returns a problem with another summary.
+func withSummary(t *treev1.Trouble, summary *sentence.Sentence) *treev1.Trouble {
 	return causes.New(causes.Exact(t), summary, causes.Fix(t))
 }
 
@@ -118,17 +118,17 @@ func unreachableSince(h *adminv1.WhyHop) *sentence.Sentence {
 	return sentence.New("unreachable-since", "%s is unreachable since %s", h.GetGroup(), overview.FormatTime(h.GetLastContact()))
 }
 
-func detached(h *adminv1.WhyHop) *treev1.Trouble {
+func detachedTrouble(h *adminv1.WhyHop) *treev1.Trouble {
 	group := h.GetGroup()
 	return causes.New(cause.NoParent,
 		sentence.New("detached", "%s is attached to no parent since %s", group, overview.FormatTime(h.GetDetachedSince())),
 		problem.FixDetached(group))
 }
 
-// unreachable is the problem of a site that does not answer.
-func (v *verdict) unreachable(site string) *treev1.Trouble {
-	if v.refused != nil {
-		if t := v.refused(site); t != nil {
+// unreachableSite is the problem of a site that does not answer.
+func (b *answerBuilder) unreachableSite(site string) *treev1.Trouble {
+	if b.whyRefused != nil {
+		if t := b.whyRefused(site); t != nil {
 			return t
 		}
 	}
@@ -136,15 +136,15 @@ func (v *verdict) unreachable(site string) *treev1.Trouble {
 }
 
 // unreachableGroup is the problem of a group whose root does not answer.
-func (v *verdict) unreachableGroup(h *adminv1.WhyHop) *treev1.Trouble {
-	if t := v.unreachable(h.GetRoot()); causes.Exact(t) != cause.Unreachable {
+func (b *answerBuilder) unreachableGroup(h *adminv1.WhyHop) *treev1.Trouble {
+	if t := b.unreachableSite(h.GetRoot()); causes.Exact(t) != cause.Unreachable {
 		return t
 	}
 	return causes.New(cause.Unreachable, nil, problem.FixUnreachable(h.GetGroup()))
 }
 
 // onlySource is the problem of content that only one site has, which does not answer.
-func (v *verdict) onlySource(site string) *treev1.Trouble {
+func (b *answerBuilder) onlySource(site string) *treev1.Trouble {
 	t := overview.OnlySource(site)
-	return causes.New(causes.Exact(t), causes.Summary(t), causes.Fix(v.unreachable(site)))
+	return causes.New(causes.Exact(t), causes.Summary(t), causes.Fix(b.unreachableSite(site)))
 }

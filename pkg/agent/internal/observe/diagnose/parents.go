@@ -20,12 +20,12 @@ import (
 
 // parentAnswer is what answers at an address of fabric.parents or fabric.fallbackParents.
 type parentAnswer struct {
-	addr     string
-	fallback bool
-	replaced bool // its member has left, and the group is attached without it
-	accepts  bool // the port accepts connections, although the call has timed out
-	id       *treev1.IdentifyResponse
-	err      error
+	addr       string
+	isFallback bool
+	isReplaced bool // its member has left, and the group is attached without it
+	isPortOpen bool // the port accepts connections, although the call has timed out
+	identity   *treev1.IdentifyResponse
+	err        error
 }
 
 // checkParents checks whether the group is attached, and whether a possible parent answers at each configured address.
@@ -39,12 +39,12 @@ func (d *Doctor) checkParents(ctx context.Context) []Check {
 	former := slices.Concat(above.Parent.Former, above.Fallback.Former)
 	answers := make([]parentAnswer, len(addrs))
 	checks := inParallel(len(addrs), func(i int) Check {
-		a := parentAnswer{addr: addrs[i], fallback: i >= len(above.Parent.Configured)}
-		a.replaced = roster.Parent != "" && slices.Contains(former, a.addr)
-		a.id, a.err = d.identify(ctx, addrs[i])
-		a.accepts = status.Code(a.err) == codes.DeadlineExceeded && d.dial(ctx, a.addr) == nil
+		a := parentAnswer{addr: addrs[i], isFallback: i >= len(above.Parent.Configured)}
+		a.isReplaced = roster.Parent != "" && slices.Contains(former, a.addr)
+		a.identity, a.err = d.identify(ctx, addrs[i])
+		a.isPortOpen = status.Code(a.err) == codes.DeadlineExceeded && d.dial(ctx, a.addr) == nil
 		answers[i] = a
-		c := judgeParent(d.Config.Group, d.Config.Site, a)
+		c := evaluateParent(d.Config.Group, d.Config.Site, a)
 		if proxy := d.Peers.Dialer.LastRoute(a.addr).Proxy; proxy != "" {
 			c.Detail += "; the connection goes through the proxy " + proxy +
 				" of the environment, since a direct one fails"
@@ -52,12 +52,12 @@ func (d *Doctor) checkParents(ctx context.Context) []Check {
 		return c
 	})
 	if learned := above.Learned(); len(learned) > 0 {
-		checks = append(checks, ok("learned parents", strings.Join(learned, ", ")))
+		checks = append(checks, pass("learned parents", strings.Join(learned, ", ")))
 	}
 	if len(above.Fallback.Learned) > 0 { // the group may be attached there, although no configured address answers
-		answers = append(answers, parentAnswer{fallback: true, id: &treev1.IdentifyResponse{Group: above.Fallback.Group}})
+		answers = append(answers, parentAnswer{isFallback: true, identity: &treev1.IdentifyResponse{Group: above.Fallback.Group}})
 	}
-	attachment := judgeAttachment(d.Config.Group, roster.Root, roster.Parent, answers)
+	attachment := evaluateAttachment(d.Config.Group, roster.Root, roster.Parent, answers)
 	if why := d.Node.Detached(); why != "" && attachment.State == CheckFail {
 		attachment.Detail += ": " + why
 	}
@@ -66,89 +66,89 @@ func (d *Doctor) checkParents(ctx context.Context) []Check {
 			overview.DescribeCutOff(cut)),
 			"run fanoutctl doctor at an agent of "+cut.GetGroup()+"; nothing is wrong here")
 	}
-	return append([]Check{attachment.about(cause.NoParent)}, checks...)
+	return append([]Check{attachment.withCause(cause.NoParent)}, checks...)
 }
 
-// judgeAttachment checks to which group this one is attached. parent is empty if there is none, and root if there is no
+// evaluateAttachment checks to which group this one is attached. parent is empty if there is none, and root if there is no
 // root that could attach the group.
-func judgeAttachment(group, leader, parent string, answers []parentAnswer) Check {
+func evaluateAttachment(group, leader, parent string, answers []parentAnswer) Check {
 	const name = "parent"
-	own := grouppath.Parent(group)
+	directParent := grouppath.Parent(group)
 	switch {
-	case parent == own:
-		return ok(name, "attached to "+parent)
+	case parent == directParent:
+		return pass(name, "attached to "+parent)
 	case parent == "" && leader == "":
 		return Warn(name, "without a root the group is attached to no parent", "see the check of the quorum")
 	case parent == "":
 		return Fail(name, "the group is attached to no parent",
 			"check which of fabric.parents answer; fanoutctl tree shows their errors")
 	}
-	configured := func(fallback bool) bool {
+	parentAnswersAt := func(fallback bool) bool {
 		return slices.ContainsFunc(answers, func(a parentAnswer) bool {
-			return a.fallback == fallback &&
-				a.id.GetGroup() == parent
+			return a.isFallback == fallback &&
+				a.identity.GetGroup() == parent
 		})
 	}
-	if configured(true) && !configured(false) {
-		return Warn(name, fmt.Sprintf("attached to the fallback parent %s: %s could not be reached", parent, own),
-			"start the agents of "+own+", or fix the network to them; the group returns to them by itself")
+	if parentAnswersAt(true) && !parentAnswersAt(false) {
+		return Warn(name, fmt.Sprintf("attached to the fallback parent %s: %s could not be reached", parent, directParent),
+			"start the agents of "+directParent+", or fix the network to them; the group returns to them by itself")
 	}
 	return Warn(name, fmt.Sprintf("attached to %s instead of %s, which neither knows this group nor forwards "+
-		"content to it", parent, own), fixParents(own))
+		"content to it", parent, directParent), fixParents(directParent))
 }
 
 // fixParents returns the fix if fabric.parents names other groups than the one above.
-func fixParents(own string) string {
+func fixParents(directParent string) string {
 	return fmt.Sprintf("name agents of %s in fabric.parents, and agents of groups further up in "+
-		"fabric.fallbackParents; if there is no group %s, this is right", own, own)
+		"fabric.fallbackParents; if there is no group %s, this is right", directParent, directParent)
 }
 
-// judgeParent checks what answers at an address. It should be an agent of the group above or, at a fallback address, of
+// evaluateParent checks what answers at an address. It should be an agent of the group above or, at a fallback address, of
 // any group further up.
-func judgeParent(group, site string, a parentAnswer) Check {
-	if a.err != nil {
+func evaluateParent(group, site string, answer parentAnswer) Check {
+	if answer.err != nil {
 		// With TLS, the certificate of an unrelated agent says who it is, and no call reaches it.
-		if id := peers.RefusedPeer(a.err); id != nil {
-			a.id = id
-			a.err = nil
+		if id := peers.RefusedPeer(answer.err); id != nil {
+			answer.identity = id
+			answer.err = nil
 		}
 	}
-	name := "parent at " + a.addr
+	name := "parent at " + answer.addr
 	key := "fabric.parents"
-	own := grouppath.Parent(group)
-	if a.fallback {
+	directParent := grouppath.Parent(group)
+	if answer.isFallback {
 		key = "fabric.fallbackParents"
 	}
-	there := a.id.GetGroup()
-	who := fmt.Sprintf("%s of %s", a.id.GetSite(), there)
-	replace := fmt.Sprintf("remove the address from %s, and name agents of %s there", key, own)
-	if a.fallback {
-		replace = fmt.Sprintf("remove the address from %s; it takes only agents of groups above %s", key, group)
+	peerGroup := answer.identity.GetGroup()
+	peer := fmt.Sprintf("%s of %s", answer.identity.GetSite(), peerGroup)
+	fixRemove := fmt.Sprintf("remove the address from %s, and name agents of %s there", key, directParent)
+	if answer.isFallback {
+		fixRemove = fmt.Sprintf("remove the address from %s; it takes only agents of groups above %s", key, group)
 	}
 	switch {
-	case a.replaced && !grouppath.Below(group, there):
-		return ok(name, "no member has this address any more, and the site has learned the current ones")
-	case a.err != nil:
-		if detail, fix := peers.ExplainHandshake(a.err); detail != "" {
+	case answer.isReplaced && !grouppath.Below(group, peerGroup):
+		return pass(name, "no member has this address any more, and the site has learned the current ones")
+	case answer.err != nil:
+		if detail, fix := peers.ExplainHandshake(answer.err); detail != "" {
 			return Warn(name, detail, fix)
 		}
-		if a.accepts {
+		if answer.isPortOpen {
 			return Warn(name, "it does not answer, although its port is open", "if that agent works, the network may drop "+
 				"large packets: correct its MTU, or set net.ipv4.tcp_mtu_probing=1 at both ends")
 		}
-		return Warn(name, "it does not answer ("+wording.Of(a.err)+")",
+		return Warn(name, "it does not answer ("+wording.Of(answer.err)+")",
 			"start that agent, fix the network to it, or remove the address from "+key)
-	case there == group && a.id.GetSite() == site:
-		return Warn(name, "it is this agent itself, which can't be its own parent", replace)
-	case there == group:
+	case peerGroup == group && answer.identity.GetSite() == site:
+		return Warn(name, "it is this agent itself, which can't be its own parent", fixRemove)
+	case peerGroup == group:
 		return Warn(name, fmt.Sprintf("it is %s, a member of this group, which can't be its parent",
-			a.id.GetSite()), replace)
-	case !grouppath.Below(group, there):
-		return Warn(name, fmt.Sprintf("%s answers, which is not above %s and refuses it", who, group), replace)
-	case !a.fallback && there != own:
-		return Warn(name, fmt.Sprintf("%s answers, which is above %s", who, own), fixParents(own))
+			answer.identity.GetSite()), fixRemove)
+	case !grouppath.Below(group, peerGroup):
+		return Warn(name, fmt.Sprintf("%s answers, which is not above %s and refuses it", peer, group), fixRemove)
+	case !answer.isFallback && peerGroup != directParent:
+		return Warn(name, fmt.Sprintf("%s answers, which is above %s", peer, directParent), fixParents(directParent))
 	}
-	return ok(name, who+" answers")
+	return pass(name, peer+" answers")
 }
 
 // identify asks the agent at a fabric address for its group and site.

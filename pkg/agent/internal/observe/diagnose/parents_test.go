@@ -30,25 +30,25 @@ func TestJudgeParents(t *testing.T) {
 		x                   parentAnswer
 		state, detail, mend string
 	}{
-		{parentAnswer{id: at("hq/gd", "gd-a")}, CheckOK, "gd-a of hq/gd answers", ""},
-		{parentAnswer{id: at("hq/gd", "gd-a"), fallback: true}, CheckOK, "gd-a of hq/gd answers", ""},
-		{parentAnswer{id: at("hq", "hq-a"), fallback: true}, CheckOK, "hq-a of hq answers", ""},
+		{parentAnswer{identity: at("hq/gd", "gd-a")}, CheckOK, "gd-a of hq/gd answers", ""},
+		{parentAnswer{identity: at("hq/gd", "gd-a"), isFallback: true}, CheckOK, "gd-a of hq/gd answers", ""},
+		{parentAnswer{identity: at("hq", "hq-a"), isFallback: true}, CheckOK, "hq-a of hq answers", ""},
 		{parentAnswer{err: errors.New("refused")}, CheckWarn, "it does not answer (refused)", "remove the address from fabric.parents"},
-		{parentAnswer{err: errors.New("refused"), fallback: true}, CheckWarn, "it does not answer", "remove the address from fabric.fallbackParents"},
-		{parentAnswer{id: at(group, site)}, CheckWarn, "this agent itself", "name agents of hq/gd there"},
-		{parentAnswer{id: at(group, "sz-b")}, CheckWarn, "it is sz-b, a member of this group", "name agents of hq/gd there"},
-		{parentAnswer{id: at("hq/gd/fs", "fs-a")}, CheckWarn, "fs-a of hq/gd/fs answers, which is not above hq/gd/sz", "name agents of hq/gd there"},
-		{parentAnswer{id: at("hq/g", "g-a")}, CheckWarn, "which is not above", "name agents of hq/gd there"},
-		{parentAnswer{id: at("hq/gd/sz/nh", "nh-a"), fallback: true}, CheckWarn, "which is not above", "from fabric.fallbackParents; it takes only agents of groups above hq/gd/sz"},
-		{parentAnswer{id: at("hq", "hq-a")}, CheckWarn, "hq-a of hq answers, which is above hq/gd", "agents of groups further up in fabric.fallbackParents"},
+		{parentAnswer{err: errors.New("refused"), isFallback: true}, CheckWarn, "it does not answer", "remove the address from fabric.fallbackParents"},
+		{parentAnswer{identity: at(group, site)}, CheckWarn, "this agent itself", "name agents of hq/gd there"},
+		{parentAnswer{identity: at(group, "sz-b")}, CheckWarn, "it is sz-b, a member of this group", "name agents of hq/gd there"},
+		{parentAnswer{identity: at("hq/gd/fs", "fs-a")}, CheckWarn, "fs-a of hq/gd/fs answers, which is not above hq/gd/sz", "name agents of hq/gd there"},
+		{parentAnswer{identity: at("hq/g", "g-a")}, CheckWarn, "which is not above", "name agents of hq/gd there"},
+		{parentAnswer{identity: at("hq/gd/sz/nh", "nh-a"), isFallback: true}, CheckWarn, "which is not above", "from fabric.fallbackParents; it takes only agents of groups above hq/gd/sz"},
+		{parentAnswer{identity: at("hq", "hq-a")}, CheckWarn, "hq-a of hq answers, which is above hq/gd", "agents of groups further up in fabric.fallbackParents"},
 	} {
-		got := judgeParent(group, site, c.x)
+		got := evaluateParent(group, site, c.x)
 		if got.State != c.state || !strings.Contains(got.Detail, c.detail) || !strings.Contains(got.Fix, c.mend) || (got.Fix == "") != (c.state == CheckOK) {
 			t.Errorf("%+v: %+v", c.x, got)
 		}
 	}
-	hq, gd := parentAnswer{id: at("hq", "hq-a")}, parentAnswer{id: at("hq/gd", "gd-a")}
-	fallback := parentAnswer{id: at("hq", "hq-b"), fallback: true}
+	hq, gd := parentAnswer{identity: at("hq", "hq-a")}, parentAnswer{identity: at("hq/gd", "gd-a")}
+	fallback := parentAnswer{identity: at("hq", "hq-b"), isFallback: true}
 	for _, c := range []struct {
 		root, parent  string
 		answers       []parentAnswer
@@ -61,7 +61,7 @@ func TestJudgeParents(t *testing.T) {
 		{"", "", nil, CheckWarn, "without a root"},
 		{"sz-a", "", []parentAnswer{gd}, CheckFail, "attached to no parent"},
 	} {
-		if got := judgeAttachment(group, c.root, c.parent, c.answers); got.State != c.state || !strings.Contains(got.Detail, c.detail) {
+		if got := evaluateAttachment(group, c.root, c.parent, c.answers); got.State != c.state || !strings.Contains(got.Detail, c.detail) {
 			t.Errorf("%+v: %+v", c, got)
 		}
 	}
@@ -122,7 +122,7 @@ func TestDoctor_Handshakes(t *testing.T) {
 			if err == nil {
 				t.Fatal("it answered")
 			}
-			got := judgeParent(group, site, parentAnswer{addr: c.addr, err: err})
+			got := evaluateParent(group, site, parentAnswer{addr: c.addr, err: err})
 			if got.State != CheckWarn || !strings.Contains(got.Detail, c.detail) || !strings.Contains(got.Fix, c.mend) {
 				t.Errorf("%+v\nof %v", got, err)
 			}

@@ -18,9 +18,9 @@ func (d *Doctor) checkPorts(ctx context.Context) []Check {
 		connect   func(context.Context) error
 	}
 	var ports []port
-	own := func(key, addr string, connect func(context.Context) error) {
+	addOwnPort := func(key, addr string, connect func(context.Context) error) {
 		// An address such as 0.0.0.0 leads each agent back to itself, so a connection to it proves nothing.
-		if addr != "" && !wildcard(addr) {
+		if addr != "" && !isWildcard(addr) {
 			ports = append(ports, port{key + " " + addr,
 				"set " + key + " to an address at which other agents reach this machine, " +
 					"or open that port; they may reach it even if this machine does not", Warn, connect})
@@ -28,8 +28,8 @@ func (d *Doctor) checkPorts(ctx context.Context) []Check {
 	}
 	fabric := d.Config.Fabric.Advertise
 	raft := d.Config.Raft.Advertise
-	own("fabric.advertise", fabric, func(ctx context.Context) error { return d.askHealth(ctx, fabric) })
-	own("raft.advertise", raft, func(ctx context.Context) error { return d.dial(ctx, raft) })
+	addOwnPort("fabric.advertise", fabric, func(ctx context.Context) error { return d.askHealth(ctx, fabric) })
+	addOwnPort("raft.advertise", raft, func(ctx context.Context) error { return d.dial(ctx, raft) })
 	for _, s := range d.Node.Servers() {
 		if s.Site != d.Config.Site { // without them nothing is decided
 			ports = append(ports, port{"raft port of " + s.Site, d.FixUnreachable(s.Site), Fail,
@@ -41,12 +41,12 @@ func (d *Doctor) checkPorts(ctx context.Context) []Check {
 		if err := p.connect(ctx); err != nil {
 			return p.failure(p.name, "it can't be reached from here ("+wording.Of(err)+")", p.fix)
 		}
-		return ok(p.name, "it can be reached from here")
+		return pass(p.name, "it can be reached from here")
 	})
 }
 
-// wildcard reports whether an address stands for all addresses of a machine, like 0.0.0.0:7400.
-func wildcard(addr string) bool {
+// isWildcard reports whether an address stands for all addresses of a machine, like 0.0.0.0:7400.
+func isWildcard(addr string) bool {
 	host, _, _ := net.SplitHostPort(addr)
 	return net.ParseIP(host).IsUnspecified()
 }

@@ -18,11 +18,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 )
 
-// judge lets a check stand for the problem that the rules find in its measurement, which may be newer than the site's last
+// applyProblems lets a check stand for the problem that the rules find in its measurement, which may be newer than the site's last
 // report. A fix of the check replaces the problem's, since it can name files.
-func judge(c Check, found []problem.Problem) Check {
+func applyProblems(c Check, found []problem.Problem) Check {
 	for _, p := range found {
-		c.State, c.Fix, c.manual = CheckWarn, cmp.Or(c.Fix, problemFix(p)), p.Manual()
+		c.State, c.Fix, c.manualLink = CheckWarn, cmp.Or(c.Fix, problemFix(p)), p.Manual()
 		if p.Severity == problem.Error {
 			c.State = CheckFail
 		}
@@ -33,8 +33,8 @@ func judge(c Check, found []problem.Problem) Check {
 	return c
 }
 
-// conditionChecks has the released names of the checks that fail if the site has a condition.
-var conditionChecks = map[string]string{
+// checkNameByCondition has the released names of the checks that fail if the site has a condition.
+var checkNameByCondition = map[string]string{
 	cause.NotMember:            "membership",
 	cause.Clock:                "clock",
 	cause.Subscription:         "group's settings",
@@ -46,26 +46,26 @@ var conditionChecks = map[string]string{
 
 // withConditions adds those checks.
 func withConditions(checks []Check, site problem.Report) []Check {
-	for _, cause := range slices.Sorted(maps.Keys(conditionChecks)) {
+	for _, cause := range slices.Sorted(maps.Keys(checkNameByCondition)) {
 		if t := problem.Condition(site, cause); t != nil {
-			checks = withFinding(checks, Fail(conditionChecks[cause], t.GetSummary(), t.GetMend()).about(cause))
+			checks = withFinding(checks, Fail(checkNameByCondition[cause], t.GetSummary(), t.GetMend()).withCause(cause))
 		}
 	}
 	return checks
 }
 
-// checkNames are the released names of the checks for some problems that need no probe.
-var checkNames = map[string]string{
+// checkNameByProblem are the released names of the checks for some problems that need no probe.
+var checkNameByProblem = map[string]string{
 	cause.AccessOpen:   "access",
 	cause.RegistryOpen: "configuration",
 	cause.NotifyFails:  "notifications",
-	cause.BackupFails:  backupCheck,
+	cause.BackupFails:  backupCheckName,
 }
 
 // withProblems adds the listed problems to the checks of a site in a group. A problem that a check is about only adds
 // its link to that check. The others become warnings, since only a failed check changes the exit code.
 func withProblems(checks []Check, problems []problem.Problem, group string) []Check {
-	for _, list := range byCause(problems, group) {
+	for _, list := range groupByCause(problems, group) {
 		p := list[0]
 		if isBelow(p, group) {
 			checks = append(checks, problemCheck("below: "+p.Cause, list, group))
@@ -75,11 +75,11 @@ func withProblems(checks []Check, problems []problem.Problem, group string) []Ch
 		for i, c := range checks {
 			covered = covered || c.cause == p.Cause
 			if c.cause == p.Cause && c.Fix != "" {
-				checks[i].manual = p.Manual()
+				checks[i].manualLink = p.Manual()
 			}
 		}
 		if !covered {
-			checks = withFinding(checks, problemCheck(cmp.Or(checkNames[p.Cause], "problem: "+p.Cause), list, group))
+			checks = withFinding(checks, problemCheck(cmp.Or(checkNameByProblem[p.Cause], "problem: "+p.Cause), list, group))
 		}
 	}
 	return checks
@@ -94,8 +94,8 @@ func isBelow(p problem.Problem, group string) bool {
 	return p.Subject.Group != group && grouppath.Within(p.Subject.Group, group)
 }
 
-// byCause returns one list for each cause, and another one for that cause in the groups below.
-func byCause(problems []problem.Problem, group string) (lists [][]problem.Problem) {
+// groupByCause returns one list for each cause, and another one for that cause in the groups below.
+func groupByCause(problems []problem.Problem, group string) (lists [][]problem.Problem) {
 	for _, p := range problems {
 		if mayBeOffline := p.Cause == cause.Unreachable && p.Severity == problem.Advice; mayBeOffline {
 			continue
@@ -117,20 +117,20 @@ const maxNamedGroups = 5
 
 // problemCheck returns one warning for problems with the same cause. It describes the first of them.
 func problemCheck(name string, list []problem.Problem, group string) Check {
-	p := list[0]
+	first := list[0]
 	subject := list[0].Subject
-	c := Warn(name, cmp.Or(p.Summary.GetText(), p.State), problemFix(p))
+	check := Warn(name, cmp.Or(first.Summary.GetText(), first.State), problemFix(first))
 	if other := cmp.Or(subject.Ref, subject.Rollout, subject.Site, subject.Group); other != "" && subject.Group != group {
-		c.Detail = other + ": " + c.Detail
+		check.Detail = other + ": " + check.Detail
 	}
-	if subject == (problem.Subject{}) && len(p.Affected) > 0 {
-		c.Detail = phrase.List(p.Affected, maxNamedGroups) + ": " + c.Detail
+	if subject == (problem.Subject{}) && len(first.Affected) > 0 {
+		check.Detail = phrase.List(first.Affected, maxNamedGroups) + ": " + check.Detail
 	}
 	if len(list) > 1 {
-		c.Detail += fmt.Sprintf("; fanoutctl status lists %d more", len(list)-1)
+		check.Detail += fmt.Sprintf("; fanoutctl status lists %d more", len(list)-1)
 	}
-	c.manual = p.Manual()
-	return c
+	check.manualLink = first.Manual()
+	return check
 }
 
 // problemFix returns what to do about a problem.
@@ -144,9 +144,9 @@ var (
 	noContact = []string{cause.Unreachable, cause.Unheard, cause.NoParent}
 )
 
-// effects has the problems that hold up an image without failing its delivery. For each of them, it lists the causes
+// effectsByProblem has the problems that hold up an image without failing its delivery. For each of them, it lists the causes
 // that the hops show instead.
-var effects = map[string][]string{
+var effectsByProblem = map[string][]string{
 	cause.DiskFull:           noRecord,
 	cause.DiskError:          noRecord,
 	cause.RaftLog:            noRecord,
@@ -155,9 +155,9 @@ var effects = map[string][]string{
 	cause.CertificateExpires: noContact,
 }
 
-// blocker returns the problem at some hops that has an effect, or nil. It skips the sites that do not answer, since they
+// findBlocker returns the problem at some hops that has an effect, or nil. It skips the sites that do not answer, since they
 // may have fixed their problems meanwhile.
-func blocker(problems []problem.Problem, hops []*adminv1.WhyHop, effect string) *problem.Problem {
+func findBlocker(problems []problem.Problem, hops []*adminv1.WhyHop, effect string) *problem.Problem {
 	for _, p := range problems {
 		isAt := func(h *adminv1.WhyHop) bool {
 			if p.Subject.Site != "" {
@@ -165,7 +165,7 @@ func blocker(problems []problem.Problem, hops []*adminv1.WhyHop, effect string) 
 			}
 			return p.Subject.Group == h.GetGroup() || slices.Contains(p.Affected, h.GetGroup())
 		}
-		if p.Severity == problem.Error && slices.Contains(effects[p.Cause], effect) && slices.ContainsFunc(hops, isAt) {
+		if p.Severity == problem.Error && slices.Contains(effectsByProblem[p.Cause], effect) && slices.ContainsFunc(hops, isAt) {
 			return &p
 		}
 	}
@@ -174,7 +174,7 @@ func blocker(problems []problem.Problem, hops []*adminv1.WhyHop, effect string) 
 
 // recordProblem returns the problem that keeps records from a hop, or nil if none is known.
 func (w *Why) recordProblem(h *adminv1.WhyHop) *treev1.Trouble {
-	p := blocker(w.Overview.Problems(), []*adminv1.WhyHop{h}, cause.Record)
+	p := findBlocker(w.Overview.Problems(), []*adminv1.WhyHop{h}, cause.Record)
 	if p == nil {
 		return nil
 	}
@@ -191,7 +191,7 @@ func (w *Why) NameProblem(resp *adminv1.WhyResponse) {
 
 // nameProblem keeps the cause that scripts know, and makes the problem the exact cause.
 func nameProblem(resp *adminv1.WhyResponse, problems []problem.Problem) {
-	p := blocker(problems, resp.GetHops(), cmp.Or(resp.GetExactCause(), resp.GetCause()))
+	p := findBlocker(problems, resp.GetHops(), cmp.Or(resp.GetExactCause(), resp.GetCause()))
 	if p == nil {
 		return
 	}

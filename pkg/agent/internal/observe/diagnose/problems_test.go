@@ -23,7 +23,7 @@ const repositoryRoot = "../../../../.."
 func TestProblems_EachCauseInDoctor(t *testing.T) {
 	for _, c := range problemtest.Cases(t, repositoryRoot) {
 		problems := c.Problems()
-		probe := Fail("probe", c.English, "fix it").about(c.Cause)
+		probe := Fail("probe", c.English, "fix it").withCause(c.Cause)
 		for state, before := range map[string][]Check{CheckWarn: nil, CheckFail: {probe}} {
 			response := &adminv1.DoctorResponse{Site: "hq-a", Group: "hq"}
 			for _, check := range withProblems(before, problems, "hq") {
@@ -81,7 +81,7 @@ func TestProblems_EachCauseInWhy(t *testing.T) {
 }
 
 func TestWithProblems(t *testing.T) {
-	checks := []Check{ok("access", "no roles apply"), ok("disk", "it has room again").about("disk-low")}
+	checks := []Check{pass("access", "no roles apply"), pass("disk", "it has room again").withCause("disk-low")}
 	var got []string
 	for _, c := range withProblems(checks, []problem.Problem{
 		{Cause: "disk-low", Subject: problem.Subject{Group: "hq", Site: "hq-a"}},
@@ -124,7 +124,7 @@ func TestJudge(t *testing.T) {
 		{"signing-key-expires", key(time.Hour), CheckWarn},
 		{"signing-key-expires", key(-time.Hour), CheckFail},
 	} {
-		got := judge(ok("check", "").about(c.cause), c.found).Message()
+		got := applyProblems(pass("check", "").withCause(c.cause), c.found).Message()
 		if linked := strings.HasSuffix(got.GetMend(), "#"+c.cause); got.GetState() != c.want || linked == (c.want == CheckOK) {
 			t.Errorf("%s: got %v, want %s", c.cause, got, c.want)
 		}

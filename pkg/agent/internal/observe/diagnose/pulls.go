@@ -18,32 +18,32 @@ import (
 // checkPulls names the refs that a rule of the registry refuses to serve. It returns nothing if there are none.
 func (d *Doctor) checkPulls() []Check {
 	var texts []string
-	c := Warn("pulls", "", "").about(cause.PullRule)
-	n := 0
+	check := Warn("pulls", "", "").withCause(cause.PullRule)
+	numReasons := 0
 	pending, _ := d.Refs.PendingRefs()
 	for p := range pending {
 		if !causes.IsPullRule(p.GetTrouble()) {
 			continue
 		}
 		if p.GetState() == refs.Failed {
-			c.State = CheckFail
+			check.State = CheckFail
 		}
 		if text := causes.Reason(p).GetText(); !slices.Contains(texts, text) { // the refs of a set have the same one
-			n++
-			if n <= overview.MaxPushesNamed {
+			numReasons++
+			if numReasons <= overview.MaxPushesNamed {
 				texts = append(texts, text)
-				c.Fix = p.GetTrouble().GetMend()
+				check.Fix = p.GetTrouble().GetMend()
 			}
 		}
 	}
-	if n == 0 {
+	if numReasons == 0 {
 		return nil
 	}
-	if n > len(texts) {
-		texts = append(texts, fmt.Sprintf("%d more", n-len(texts)))
+	if numReasons > len(texts) {
+		texts = append(texts, fmt.Sprintf("%d more", numReasons-len(texts)))
 	}
-	c.Detail = strings.Join(texts, "; ")
-	return []Check{c}
+	check.Detail = strings.Join(texts, "; ")
+	return []Check{check}
 }
 
 // checkPullsBelow names the sites below this group that report a refusal. Only a root knows them.
@@ -64,8 +64,8 @@ const maxProjectsAsked = 20
 func (d *Doctor) checkRescans(ctx context.Context) (checks []Check) {
 	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
 	defer cancel()
-	var found []string
-	needsReports := false
+	var rescanningProjects []string
+	needsScanReports := false
 	asked := map[string]bool{}
 	for rec := range d.Desired.Catalog().Marked() {
 		project := d.Explainer.ProjectHere(rec.GetRepository())
@@ -77,20 +77,20 @@ func (d *Doctor) checkRescans(ctx context.Context) (checks []Check) {
 		if err != nil || !rules.Scanned {
 			continue
 		}
-		needsReports = true
+		needsScanReports = true
 		if rules.ScanOnPush {
-			found = append(found, project)
+			rescanningProjects = append(rescanningProjects, project)
 		}
 	}
-	if needsReports {
+	if needsScanReports {
 		checks = d.checkScansOfHolds(ctx)
 	}
-	if len(found) == 0 || d.Config.Headquarters() { // which needs it for its pushes
+	if len(rescanningProjects) == 0 || d.Config.Headquarters() { // which needs it for its pushes
 		return checks
 	}
 	return append(checks, Warn("registry: scan on push",
 		fmt.Sprintf("in %s (%s), Harbor scans an image again when a tag moves to it, and refuses pulls until that scan ends",
-			phrase.Count(len(found), "project"), strings.Join(found, ", ")),
+			phrase.Count(len(rescanningProjects), "project"), strings.Join(rescanningProjects, ", ")),
 		`turn off "Automatically scan images on push" there; the agent asks for the scans that are missing`))
 }
 

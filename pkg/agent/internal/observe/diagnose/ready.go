@@ -23,42 +23,42 @@ const readyTimeout = 8 * time.Second
 func (d *Doctor) Readiness(ctx context.Context, needs []*adminv1.Need) *adminv1.ReadyResponse {
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
-	r := &adminv1.ReadyResponse{Site: d.Config.Site, Group: d.Config.Group}
+	resp := &adminv1.ReadyResponse{Site: d.Config.Site, Group: d.Config.Group}
 	if d.Registry == nil {
-		return r // a witness receives nothing
+		return resp // a witness receives nothing
 	}
-	r.Rate = d.Fetcher.LinkRate()
+	resp.Rate = d.Fetcher.LinkRate()
 	for _, n := range needs {
-		r.ExpectedSaving += d.ImageSaving(n.GetRepository(), n.GetBytes())
+		resp.ExpectedSaving += d.ImageSaving(n.GetRepository(), n.GetBytes())
 	}
 	// The tags of a rollout change at the same time, as many at once as a delivery has steps.
-	r.MixedSeconds = d.Registry.TagTime.Get().Seconds() * float64((len(needs)+wait.ParallelSteps-1)/wait.ParallelSteps)
-	checks := []Check{d.RegistryAnswers(ctx), d.spoolSpace(needs)}
+	resp.MixedSeconds = d.Registry.TagTime.Get().Seconds() * float64((len(needs)+wait.ParallelSteps-1)/wait.ParallelSteps)
+	checks := []Check{d.CheckRegistryAnswers(ctx), d.checkSpoolSpace(needs)}
 	if d.Config.Registry.Type == "embedded" {
-		checks = append(checks, d.registrySpace(ctx, needs))
+		checks = append(checks, d.checkRegistrySpace(ctx, needs))
 	}
 	if d.Config.Registry.Type == registry.TypeHarbor && checks[0].State == CheckOK {
-		checks = append(checks, d.quotas(ctx, needs)...)
+		checks = append(checks, d.checkQuotas(ctx, needs)...)
 	}
 	for _, c := range checks {
-		r.Checks = append(r.Checks, c.Message())
+		resp.Checks = append(resp.Checks, c.Message())
 	}
-	return r
+	return resp
 }
 
-// RegistryAnswers asks the registry itself, whatever its last check found.
-func (d *Doctor) RegistryAnswers(ctx context.Context) Check {
+// CheckRegistryAnswers asks the registry itself, whatever its last check found.
+func (d *Doctor) CheckRegistryAnswers(ctx context.Context) Check {
 	begin := time.Now()
 	err := d.Registry.Ping(ctx)
 	if err == nil {
-		return ok("registry", "it answered in "+time.Since(begin).Round(time.Millisecond).String())
+		return pass("registry", "it answered in "+time.Since(begin).Round(time.Millisecond).String())
 	}
 	return d.registryFailed("registry", err, fixLogin)
 }
 
-// spoolSpace checks whether the largest blob can pass through the spool. If it does not fit as a whole, it passes in
+// checkSpoolSpace checks whether the largest blob can pass through the spool. If it does not fit as a whole, it passes in
 // parts.
-func (d *Doctor) spoolSpace(needs []*adminv1.Need) Check {
+func (d *Doctor) checkSpoolSpace(needs []*adminv1.Need) Check {
 	const name = "spool"
 	largest := int64(0)
 	for _, n := range needs {
@@ -78,15 +78,15 @@ func (d *Doctor) spoolSpace(needs []*adminv1.Need) Check {
 		return Fail(name, text+"; a blob of "+phrase.Bytes(largest)+" must pass through it",
 			"free space on the disk of "+d.Config.DataDir)
 	}
-	return ok(name, text)
+	return pass(name, text)
 }
 
-// registrySpace checks whether the content fits on the disk of the embedded registry.
-func (d *Doctor) registrySpace(ctx context.Context, needs []*adminv1.Need) Check {
+// checkRegistrySpace checks whether the content fits on the disk of the embedded registry.
+func (d *Doctor) checkRegistrySpace(ctx context.Context, needs []*adminv1.Need) Check {
 	const name = "registry's disk"
-	want := int64(0)
+	neededBytes := int64(0)
 	for _, n := range needs {
-		want += n.GetBytes()
+		neededBytes += n.GetBytes()
 	}
 	dir := d.Config.Registry.Data
 	left, known := local.FreeSpace(d.Env, dir)
@@ -94,33 +94,33 @@ func (d *Doctor) registrySpace(ctx context.Context, needs []*adminv1.Need) Check
 		return Unknown(name, "the free space of "+dir+" can't be determined")
 	}
 	text := fmt.Sprintf("%s has %s left", dir, phrase.Bytes(left))
-	if lack := d.Disk.WouldLack(ctx, want); lack > 0 {
-		return Fail(name, fmt.Sprintf("%s; %s would be added", text, phrase.Bytes(want)),
+	if lack := d.Disk.WouldLack(ctx, neededBytes); lack > 0 {
+		return Fail(name, fmt.Sprintf("%s; %s would be added", text, phrase.Bytes(neededBytes)),
 			"free space on the disk of "+dir+": at least "+phrase.Bytes(left+lack)+" are needed")
 	}
-	return ok(name, text)
+	return pass(name, text)
 }
 
-// quotas checks whether the content fits into the quotas of Harbor's projects.
-func (d *Doctor) quotas(ctx context.Context, needs []*adminv1.Need) []Check {
-	want := map[string]int64{}
-	in := map[string]string{}
+// checkQuotas checks whether the content fits into the quotas of Harbor's projects.
+func (d *Doctor) checkQuotas(ctx context.Context, needs []*adminv1.Need) []Check {
+	neededBytes := map[string]int64{}
+	repoByProject := map[string]string{}
 	for _, n := range needs {
 		project := d.Explainer.ProjectHere(n.GetRepository())
-		want[project] += max(n.GetCounted(), n.GetBytes(), d.Registry.BytesToMount(n.GetRepository(), n.GetDigest()))
-		in[project] = n.GetRepository()
+		neededBytes[project] += max(n.GetCounted(), n.GetBytes(), d.Registry.BytesToMount(n.GetRepository(), n.GetDigest()))
+		repoByProject[project] = n.GetRepository()
 	}
-	projects := slices.Sorted(maps.Keys(want))
+	projects := slices.Sorted(maps.Keys(neededBytes))
 	return inParallel(len(projects), func(i int) Check {
-		return d.quota(ctx, projects[i], in[projects[i]],
-			want[projects[i]])
+		return d.checkQuota(ctx, projects[i], repoByProject[projects[i]],
+			neededBytes[projects[i]])
 	})
 }
 
-// quota checks the quota of a project. repo is one of its repositories.
-func (d *Doctor) quota(ctx context.Context, project, repo string, want int64) Check {
+// checkQuota checks the quota of a project. repo is one of its repositories.
+func (d *Doctor) checkQuota(ctx context.Context, project, repo string, neededBytes int64) Check {
 	name := "quota of project " + project
-	q, err := d.Registry.Quota(ctx, repo)
+	quota, err := d.Registry.Quota(ctx, repo)
 	switch {
 	case errors.Is(err, registry.ErrNotFound):
 		return Unknown(name, "the project does not exist yet; it is created with Harbor's default quota when content arrives")
@@ -128,13 +128,13 @@ func (d *Doctor) quota(ctx context.Context, project, repo string, want int64) Ch
 		return Unknown(name, "this account may not read it; docs/harbor.md#rights-of-the-robot-account describes the right for it")
 	case err != nil:
 		return Unknown(name, d.Explainer.Summarize(err))
-	case q.Limit < 0:
-		return ok(name, phrase.Bytes(q.Used)+" are used; there is no limit")
+	case quota.Limit < 0:
+		return pass(name, phrase.Bytes(quota.Used)+" are used; there is no limit")
 	}
-	text := fmt.Sprintf("%s of %s are used", phrase.Bytes(q.Used), phrase.Bytes(q.Limit))
-	if want > q.Limit-q.Used {
-		return Fail(name, fmt.Sprintf("%s, and up to %s would be added", text, phrase.Bytes(want)),
-			"raise the quota to "+phrase.Bytes(q.Used+want)+", or delete what is not needed there")
+	text := fmt.Sprintf("%s of %s are used", phrase.Bytes(quota.Used), phrase.Bytes(quota.Limit))
+	if neededBytes > quota.Limit-quota.Used {
+		return Fail(name, fmt.Sprintf("%s, and up to %s would be added", text, phrase.Bytes(neededBytes)),
+			"raise the quota to "+phrase.Bytes(quota.Used+neededBytes)+", or delete what is not needed there")
 	}
-	return ok(name, text)
+	return pass(name, text)
 }

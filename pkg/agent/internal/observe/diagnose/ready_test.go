@@ -34,7 +34,7 @@ func TestReadiness_Quota(t *testing.T) {
 		h.SetProject("prod", harbortest.Project{Quota: 1 << 20})
 		d := doctorOf(&config.Config{})
 		d.Registry = &local.Registry{Client: c}
-		return d.quotas(t.Context(), needs)
+		return d.checkQuotas(t.Context(), needs)
 	}
 	for _, c := range []struct {
 		name  string

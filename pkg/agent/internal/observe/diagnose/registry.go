@@ -39,19 +39,19 @@ func (d *Doctor) CheckRights(ctx context.Context) []Check {
 		return []Check{d.registryFailed("registry", err, fixLogin)}
 	}
 	if d.Desired.Shadows(registry.ScratchRepository) {
-		return []Check{ok("registry", "it answers and accepts the credentials; what else the account may do is not tried in shadow mode, "+
+		return []Check{pass("registry", "it answers and accepts the credentials; what else the account may do is not tried in shadow mode, "+
 			"which changes nothing"), d.checkHolds(ctx)}
 	}
-	return append([]Check{ok("registry", "it answers and accepts the credentials")}, d.tryRights(ctx)...)
+	return append([]Check{pass("registry", "it answers and accepts the credentials")}, d.tryRights(ctx)...)
 }
 
 // tryRights checks what the account may do.
 func (d *Doctor) tryRights(ctx context.Context) []Check {
-	p := probe{registry: d.Registry, tag: registry.MarkerTag(d.Config.Site), blob: []byte(local.EmptyLayer)}
-	grant := "let the account push and pull in " + registry.ScratchRepository +
+	image := testImage{registry: d.Registry, tag: registry.MarkerTag(d.Config.Site), blob: []byte(local.EmptyLayer)}
+	fixGrant := "let the account push and pull in " + registry.ScratchRepository +
 		" and in all repositories that are delivered"
 	if d.Config.Registry.Type == registry.TypeHarbor {
-		grant = asAdministrator + d.Explainer.HarborSetup(false)
+		fixGrant = asAdministrator + d.Explainer.HarborSetup(false)
 	}
 	manifest := local.OwnManifest("io.fanout.doctor", d.Config.Site)
 	steps := []struct {
@@ -60,40 +60,40 @@ func (d *Doctor) tryRights(ctx context.Context) []Check {
 		fix        string
 		required   bool // by the steps that follow
 	}{
-		{"registry: push a blob", "a blob was uploaded", func() error { return p.push(ctx) }, grant, true},
+		{"registry: push a blob", "a blob was uploaded", func() error { return image.push(ctx) }, fixGrant, true},
 		{"registry: push a manifest", "a manifest was pushed with a tag", func() error {
-			return d.Registry.PutOwnManifest(ctx, registry.ScratchRepository, p.tag, manifest)
-		}, grant + "; no rule may make its tags immutable", true},
+			return d.Registry.PutOwnManifest(ctx, registry.ScratchRepository, image.tag, manifest)
+		}, fixGrant + "; no rule may make its tags immutable", true},
 		{"registry: read", "the manifest and the blob were read back unchanged",
-			func() error { return p.read(ctx, manifest) }, grant, false},
-		{"registry: list tags", "the tag is listed", func() error { return p.findTag(ctx) }, grant, false},
+			func() error { return image.read(ctx, manifest) }, fixGrant, false},
+		{"registry: list tags", "the tag is listed", func() error { return image.findTag(ctx) }, fixGrant, false},
 	}
 	var out []Check
-	for _, s := range steps {
-		err := s.try()
+	for _, step := range steps {
+		err := step.try()
 		switch {
 		case err == nil:
-			out = append(out, ok(s.name, s.done))
+			out = append(out, pass(step.name, step.done))
 		case d.Explainer.MustCreate(err):
-			return append(out, d.pushMissing(ctx, s.name, err))
+			return append(out, d.missingRepositoryCheck(ctx, step.name, err))
 		default:
-			out = append(out, d.registryFailed(s.name, err, s.fix))
-			if s.required {
+			out = append(out, d.registryFailed(step.name, err, step.fix))
+			if step.required {
 				return out
 			}
 		}
 	}
-	return append(out, d.listRepositories(ctx), d.deleteTag(ctx, p.tag, grant), d.checkHolds(ctx))
+	return append(out, d.checkListRepositories(ctx), d.checkDeleteTag(ctx, image.tag, fixGrant), d.checkHolds(ctx))
 }
 
-// probe is the image that the check of rights pushes into the repository for checks, and reads back.
-type probe struct {
+// testImage is the image that the check of rights pushes into the repository for checks, and reads back.
+type testImage struct {
 	registry *local.Registry
 	tag      string
 	blob     []byte
 }
 
-func (p probe) push(ctx context.Context) error {
+func (p testImage) push(ctx context.Context) error {
 	if err := p.registry.EnsureRepository(ctx, registry.ScratchRepository); err != nil {
 		return err
 	}
@@ -101,7 +101,7 @@ func (p probe) push(ctx context.Context) error {
 	return err
 }
 
-func (p probe) read(ctx context.Context, m registry.Manifest) error {
+func (p testImage) read(ctx context.Context, m registry.Manifest) error {
 	if _, err := p.registry.Manifest(ctx, registry.ScratchRepository, m.Digest); err != nil {
 		return err
 	}
@@ -121,7 +121,7 @@ func (p probe) read(ctx context.Context, m registry.Manifest) error {
 	return nil
 }
 
-func (p probe) findTag(ctx context.Context) error {
+func (p testImage) findTag(ctx context.Context) error {
 	for tag, err := range p.registry.Tags(ctx, registry.ScratchRepository) {
 		if err != nil {
 			return err
@@ -133,7 +133,7 @@ func (p probe) findTag(ctx context.Context) error {
 	return fmt.Errorf("the tag %s:%s was pushed, but is not listed", registry.ScratchRepository, p.tag)
 }
 
-func (d *Doctor) listRepositories(ctx context.Context) Check {
+func (d *Doctor) checkListRepositories(ctx context.Context) Check {
 	const name = "registry: list repositories"
 	const fix = "let the account read the registry's catalog, or name the repositories in registry.repositories: " +
 		"the sweep needs the list to find pushes without a notification"
@@ -143,9 +143,9 @@ func (d *Doctor) listRepositories(ctx context.Context) Check {
 		case !causes.Refuses(err):
 			return d.registryFailed(name, err, fix)
 		case !d.Config.Headquarters():
-			return ok(name, "the registry refuses it; only headquarters needs it")
+			return pass(name, "the registry refuses it; only headquarters needs it")
 		case d.Config.Registry.Repositories == "":
-			return Fail(name, d.Explainer.Summarize(err), fix).with(err) // the registry accepted the credentials before
+			return Fail(name, d.Explainer.Summarize(err), fix).withError(err) // the registry accepted the credentials before
 		case !d.Publisher.PolledAt().IsZero():
 			return Warn(name, "the registry refuses it and sends no notifications, so pushes to repositories that "+
 				"registry.repositories does not name are never found",
@@ -153,32 +153,32 @@ func (d *Doctor) listRepositories(ctx context.Context) Check {
 		}
 		break // the first one is enough
 	}
-	return ok(name, "repositories are listed, or named in registry.repositories")
+	return pass(name, "repositories are listed, or named in registry.repositories")
 }
 
-// deleteTag also cleans up.
-func (d *Doctor) deleteTag(ctx context.Context, tag, grant string) Check {
+// checkDeleteTag also cleans up.
+func (d *Doctor) checkDeleteTag(ctx context.Context, tag, fixGrant string) Check {
 	const name = "registry: delete a tag"
 	const until = "; until then deletions are not carried out in it"
 	err := d.Registry.DeleteTag(ctx, registry.ScratchRepository, tag)
 	switch {
 	case err == nil:
-		return ok(name, "the tag was deleted again")
+		return pass(name, "the tag was deleted again")
 	case errors.Is(err, registry.ErrUnsupported):
 		return Warn(name, d.Explainer.Summarize(err),
-			"enable deletion in the registry"+until+", and unused content stays").with(err)
+			"enable deletion in the registry"+until+", and unused content stays").withError(err)
 	case d.Config.Registry.Type == registry.TypeHarbor:
-		grant = asAdministrator + d.Explainer.HarborSetup(false)
+		fixGrant = asAdministrator + d.Explainer.HarborSetup(false)
 	}
-	return d.registryFailed(name, err, grant+until)
+	return d.registryFailed(name, err, fixGrant+until)
 }
 
-// pushMissing is the check of a push that failed because a person must create something first.
-func (d *Doctor) pushMissing(ctx context.Context, name string, err error) Check {
+// missingRepositoryCheck is the check of a push that failed because a person must create something first.
+func (d *Doctor) missingRepositoryCheck(ctx context.Context, name string, err error) Check {
 	d.Explainer.NoteMissing(registry.ScratchRepository, err)
 	d.Missing.Search(ctx)
-	return Fail(name, d.Explainer.Summarize(err), d.fixMissing(registry.ScratchRepository)).with(err).
-		about(d.Explainer.MissingCause())
+	return Fail(name, d.Explainer.Summarize(err), d.fixMissing(registry.ScratchRepository)).withError(err).
+		withCause(d.Explainer.MissingCause())
 }
 
 func (d *Doctor) fixMissing(repo string) string {
@@ -196,52 +196,52 @@ func (d *Doctor) CheckMissing(ctx context.Context) []Check {
 	}
 	return []Check{Fail("registry: repositories",
 		"the registry lacks some that this site needs, and the agent can't create them", d.fixMissing("")).
-		about(d.Explainer.MissingCause())}
+		withCause(d.Explainer.MissingCause())}
 }
 
 // CheckNotifications makes the checks of Harbor, and that of the notifications of any registry.
 func (d *Doctor) CheckNotifications(ctx context.Context) []Check {
 	checks := d.CheckHarbor(ctx)
-	set := slices.ContainsFunc(checks, func(c Check) bool { return c.Name == webhooksOfProjects && c.State == CheckOK })
-	return append(checks, d.CheckWebhooks(set))
+	projectsHaveWebhooks := slices.ContainsFunc(checks, func(c Check) bool { return c.Name == projectWebhooksCheckName && c.State == CheckOK })
+	return append(checks, d.CheckWebhooks(projectsHaveWebhooks))
 }
 
 // CheckWebhooks checks whether the registry's notifications arrive and are accepted. set means that each project of Harbor
 // has a webhook: the first notification comes with the next push.
-func (d *Doctor) CheckWebhooks(set bool) Check {
+func (d *Doctor) CheckWebhooks(projectsHaveWebhooks bool) Check {
 	const name = "webhooks"
 	if r := d.Publisher.Webhooks.Refusal(); r.Count > 0 {
 		return refusedWebhooks(name, r.Since,
 			fmt.Sprintf("%s, the last one because %s", phrase.Count(r.Count, "webhook"), r.Why), r.Kind)
 	}
 	if at := d.Publisher.PolledAt(); !at.IsZero() {
-		what := "the registry sends none, so a push is found by the next sweep"
-		how := ". Let the registry send them to /hooks/distribution"
+		situation := "the registry sends none, so a push is found by the next sweep"
+		advice := ". Let the registry send them to /hooks/distribution"
 		switch {
-		case set && d.Publisher.Webhooks.AcceptedSince(time.Time{}):
-			what = "none has arrived for the last push that a sweep found"
-			how = ""
-		case set:
-			what = "none has arrived yet; the first one comes with the next push"
-			how = ""
+		case projectsHaveWebhooks && d.Publisher.Webhooks.AcceptedSince(time.Time{}):
+			situation = "none has arrived for the last push that a sweep found"
+			advice = ""
+		case projectsHaveWebhooks:
+			situation = "none has arrived yet; the first one comes with the next push"
+			advice = ""
 		case d.Config.Registry.Type == registry.TypeHarbor:
-			how = ". To have them, run: " + d.Explainer.HarborSetup(false)
+			advice = ". To have them, run: " + d.Explainer.HarborSetup(false)
 		}
-		return ok(name, fmt.Sprintf("%s; sweeps begin every %s, the last at %s%s", what, d.Config.Sweep.Interval,
-			overview.FormatTime(wording.Timestamp(at)), how))
+		return pass(name, fmt.Sprintf("%s; sweeps begin every %s, the last at %s%s", situation, d.Config.Sweep.Interval,
+			overview.FormatTime(wording.Timestamp(at)), advice))
 	}
-	return ok(name, "none was refused lately")
+	return pass(name, "none was refused lately")
 }
 
 // refusedWebhooks is the check if webhooks are refused. kind is that of the last one; agents of earlier versions
 // don't report it.
-func refusedWebhooks(name string, since time.Time, what, kind string) Check {
+func refusedWebhooks(name string, since time.Time, detail, kind string) Check {
 	fix := "check what the registry is configured to send to /hooks/distribution or /hooks/harbor"
 	if kind == telemetry.RefusedSecret {
 		fix = publish.CompareSecret
 	}
 	return Warn(name, fmt.Sprintf("refused since %s: %s; pushes are found only by the sweep",
-		overview.FormatTime(wording.Timestamp(since)), what), fix)
+		overview.FormatTime(wording.Timestamp(since)), detail), fix)
 }
 
 // CheckWebhooksBelow returns a check for each site below this group whose agent refuses webhooks. Only a root knows
@@ -260,12 +260,12 @@ func (d *Doctor) CheckWebhooksBelow() (out []Check) {
 func (d *Doctor) CheckExisting() Check {
 	const name = "images from before fanout"
 	if n := uint64(d.Existing.Images.Load()); n > 0 {
-		return Warn(name, view.ExistingText(n), "run "+problem.KindOf(cause.ExistingImages).Command).about(cause.ExistingImages)
+		return Warn(name, view.ExistingText(n), "run "+problem.KindOf(cause.ExistingImages).Command).withCause(cause.ExistingImages)
 	}
-	if !d.listed() {
+	if !d.hasListedRepositories() {
 		return Unknown(name, "the agent could not list the registry's repositories")
 	}
-	return ok(name, "none is left unpublished").about(cause.ExistingImages)
+	return pass(name, "none is left unpublished").withCause(cause.ExistingImages)
 }
 
 // CheckPushes checks whether this registry of headquarters has pushes that are not published.
@@ -274,12 +274,12 @@ func (d *Doctor) CheckPushes() Check {
 	pending := d.Refs.AllUnpublished()
 	if len(pending) == 0 {
 		if at := d.Publisher.PolledAt(); !at.IsZero() {
-			return ok(name, "all that the registry had at "+overview.FormatTime(wording.Timestamp(at))+" are published; newer ones are not known")
+			return pass(name, "all that the registry had at "+overview.FormatTime(wording.Timestamp(at))+" are published; newer ones are not known")
 		}
-		if !d.listed() {
-			return ok(name, "all known pushes are published; newer ones are not known")
+		if !d.hasListedRepositories() {
+			return pass(name, "all known pushes are published; newer ones are not known")
 		}
-		return ok(name, "all known pushes are published")
+		return pass(name, "all known pushes are published")
 	}
 	ids := slices.Sorted(maps.Keys(pending))
 	var texts, fixes []string
@@ -297,12 +297,12 @@ func (d *Doctor) CheckPushes() Check {
 	if len(fixes) == 0 {
 		return Warn(name, strings.Join(texts, "; "), "wait: the agent tries again by itself")
 	}
-	c := Warn(name, strings.Join(texts, "; "), strings.Join(fixes, "; "))
+	check := Warn(name, strings.Join(texts, "; "), strings.Join(fixes, "; "))
 	for _, id := range ids {
 		if t := pending[id].GetTrouble(); t.GetMend() != "" && !causes.IsPullRule(t) { // else it waits for its scan or signature
-			c.State = CheckFail
-			c.cause = cmp.Or(c.cause, causes.Exact(t))
+			check.State = CheckFail
+			check.cause = cmp.Or(check.cause, causes.Exact(t))
 		}
 	}
-	return c
+	return check
 }

@@ -36,17 +36,17 @@ func (d *Doctor) limitsDownload() bool {
 }
 
 // compareSettings adds a check to the answer of a member if a setting differs from that of most members.
-func compareSettings(r *adminv1.DoctorResponse, members []*adminv1.DoctorResponse) {
+func compareSettings(resp *adminv1.DoctorResponse, members []*adminv1.DoctorResponse) {
 	sums := problem.MemberChecksums{}
 	for _, m := range members {
 		sums[m.GetSite()] = m.GetSettings()
 	}
-	differing, others := sums.Differences(r.GetSite())
+	differing, others := sums.Differences(resp.GetSite())
 	if len(differing) == 0 {
 		return
 	}
 	keys := strings.Join(differing, ", ")
-	r.Checks = append(r.Checks, Warn("settings of all members", "it has other values than "+strings.Join(others, ", ")+" in "+keys+
+	resp.Checks = append(resp.Checks, Warn("settings of all members", "it has other values than "+strings.Join(others, ", ")+" in "+keys+
 		", so the group behaves differently when another member takes over",
-		"set "+keys+" to the same in the configuration of all members of "+r.GetGroup()+", and restart them").Message())
+		"set "+keys+" to the same in the configuration of all members of "+resp.GetGroup()+", and restart them").Message())
 }

@@ -13,12 +13,12 @@ func (d *Doctor) checkSharing() []Check {
 	switch members := d.Desired.SharingMembers(); {
 	case len(unknown) > 0 && err != nil:
 		detail += "the agent can't write to fanout/marker: " + d.Explainer.Summarize(err)
-		return []Check{Warn(name, detail, "let the agent push there"+orSetShared).with(err)}
+		return []Check{Warn(name, detail, "let the agent push there"+orSetShared).withError(err)}
 	case len(unknown) > 0:
 		detail += "their agents are too old or can't read their registries; if they do use it, they can overwrite newer pushes"
 		return []Check{Warn(name, detail, "upgrade those agents and give them accounts"+orSetShared)}
 	case len(members) > 0:
-		return []Check{ok(name, "also used by "+strings.Join(members, ", "))}
+		return []Check{pass(name, "also used by "+strings.Join(members, ", "))}
 	}
 	return nil
 }

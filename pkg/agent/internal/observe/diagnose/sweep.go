@@ -33,14 +33,14 @@ func (d *Doctor) CheckSweep() Check {
 	if err := state.SweepErr; err != nil {
 		t := d.Explainer.Explain(catalog.Ref{}, err)
 		return Warn(name, "the last sweep could not read everything: "+t.GetSummary()+"; "+text, t.GetMend()).
-			with(err).about(causes.Exact(t))
+			withError(err).withCause(causes.Exact(t))
 	}
-	return ok(name, text)
+	return pass(name, text)
 }
 
-// listed reports whether a sweep has ended, and the last one could list the repositories of the registry. Otherwise there
+// hasListedRepositories reports whether a sweep has ended, and the last one could list the repositories of the registry. Otherwise there
 // may be images and pushes that are not known.
-func (d *Doctor) listed() bool {
+func (d *Doctor) hasListedRepositories() bool {
 	state := d.Checks.State()
 	return state.Swept() && !sweep.IsListingFailure(state.SweepErr)
 }

@@ -18,13 +18,13 @@ import (
 )
 
 const (
-	rulesInHarbor = "registry: rules in Harbor"
+	harborRulesCheckName = "registry: rules in Harbor"
 	// rulesTimeout bounds reading the rules of all projects.
 	rulesTimeout = 10 * time.Second
 	// maxFindings bounds the rules that are named, and maxLatent those that do no harm yet.
 	maxFindings, maxLatent = 10, 2
-	// maxJudged is about how many tags are compared with the rules.
-	maxJudged = 50_000
+	// maxComparedTags is about how many tags are compared with the rules.
+	maxComparedTags = 50_000
 )
 
 // checkTagRules names the rules for retention and immutable tags that work against this agent.
@@ -44,32 +44,32 @@ func (d *Doctor) checkTagRules(ctx context.Context) []Check {
 			cfg.Subscribe.Keep = int(s.GetSubscribe().GetKeep())
 			cfg.Drift.Deleted = s.GetDrift().GetDeleted()
 		}
-		findings, err = tagrules.Examine(ctx, client, &cfg, projects, d.usage(&skipped))
+		findings, err = tagrules.Examine(ctx, client, &cfg, projects, d.repositoryUsage(&skipped))
 	}
 	var out []Check
 	var latent []string
 	for _, f := range findings {
 		if text := "in " + f.Where() + ", " + f.Problem; !f.Latent {
-			out = append(out, Warn(rulesInHarbor, text, f.Fix))
+			out = append(out, Warn(harborRulesCheckName, text, f.Fix))
 		} else if len(latent) < maxLatent {
 			latent = append(latent, text+": "+f.Fix)
 		}
 	}
 	if more := len(out) - maxFindings; more > 0 {
-		out = append(out[:maxFindings], Warn(rulesInHarbor, "there are "+phrase.Count(more, "further problem"),
+		out = append(out[:maxFindings], Warn(harborRulesCheckName, "there are "+phrase.Count(more, "further problem"),
 			"change the rules above, and run doctor again"))
 	}
 	if skipped > 0 {
-		out = append(out, Unknown(rulesInHarbor, fmt.Sprintf("they were compared with the first repositories of each "+
+		out = append(out, Unknown(harborRulesCheckName, fmt.Sprintf("they were compared with the first repositories of each "+
 			"project, but not with the other %d", skipped)))
 	}
 	refusal := new(harbor.Error)
 	switch {
 	case errors.As(err, &refusal) && refusal.Status == http.StatusForbidden:
-		return append(out, Unknown(rulesInHarbor, "the account may not read them, so a rule can delete images unnoticed; "+
+		return append(out, Unknown(harborRulesCheckName, "the account may not read them, so a rule can delete images unnoticed; "+
 			asAdministrator+d.Explainer.HarborSetup(false)))
 	case err != nil:
-		return append(out, Unknown(rulesInHarbor, "not all of them were read: "+wording.Error(err)))
+		return append(out, Unknown(harborRulesCheckName, "not all of them were read: "+wording.Error(err)))
 	case len(out) > 0:
 		return out
 	}
@@ -77,47 +77,47 @@ func (d *Doctor) checkTagRules(ctx context.Context) []Check {
 	if len(latent) > 0 {
 		detail += " now. Before you pin or purge an image, note that " + strings.Join(latent, "; ")
 	}
-	return []Check{ok(rulesInHarbor, detail)}
+	return []Check{pass(harborRulesCheckName, detail)}
 }
 
-// usage returns what this site keeps in each repository, by the names in its registry. Each project gets an equal share
-// of maxJudged, and skipped counts the repositories beyond that.
-func (d *Doctor) usage(skipped *int) tagrules.Usage {
+// repositoryUsage returns what this site keeps in each repository, by the names in its registry. Each project gets an equal share
+// of maxComparedTags, and skipped counts the repositories beyond that.
+func (d *Doctor) repositoryUsage(skipped *int) tagrules.Usage {
 	snap := d.Desired.Catalog()
-	held := d.holdTags()
-	kept := func(raw *catalogv1.Record) bool {
+	hasHolds := d.repositoriesWithHolds()
+	isKept := func(raw *catalogv1.Record) bool {
 		return !catalog.Tombstone(raw) && !isSignature(raw.GetTag()) && d.Desired.KeepsIn(snap, catalog.RefOf(raw))
 	}
-	used := tagrules.Usage{}
-	read := map[string]int{}
+	usage := tagrules.Usage{}
+	recordsRead := map[string]int{}
 	for repo := range snap.Repositories("**") {
 		name := d.Explainer.Names.Rules.Name(repo)
 		project, _, _ := strings.Cut(name, "/")
 		describe := func(r *tagrules.Repository) bool {
-			if read[project] > maxJudged/len(used) {
+			if recordsRead[project] > maxComparedTags/len(usage) {
 				*skipped++
 				return false
 			}
 			records := slices.Collect(snap.Repository(repo))
-			read[project] += len(records)
-			x := describeRepository(records, kept, d.Config.Group)
-			r.Images = x.Images
-			r.Moving = x.Moving
-			r.Pins = x.Pins
-			r.Redated = x.Redated
-			r.Untagged = x.Untagged
-			r.Attached = x.Attached
+			recordsRead[project] += len(records)
+			described := describeRepository(records, isKept, d.Config.Group)
+			r.Images = described.Images
+			r.Moving = described.Moving
+			r.Pins = described.Pins
+			r.Redated = described.Redated
+			r.Untagged = described.Untagged
+			r.Attached = described.Attached
 			r.Staged = snap.PolicyFor(repo).GetDelivery() == catalog.DeliveryStaged
 			return true
 		}
 		for raw := range snap.Repository(repo) {
-			if kept(raw) {
-				used.Add(tagrules.Repository{Name: name, Holds: held[repo], Describe: describe})
+			if isKept(raw) {
+				usage.Add(tagrules.Repository{Name: name, Holds: hasHolds[repo], Describe: describe})
 				break
 			}
 		}
 	}
-	return used
+	return usage
 }
 
 // isSignature reports whether Harbor shows a tag as a part of its image. Retention does not count these.
@@ -125,8 +125,8 @@ func isSignature(tag string) bool {
 	return catalog.SignedDigest(tag) != "" && strings.HasSuffix(tag, ".sig")
 }
 
-// holdTags returns the teams' repositories that have tags of holds.
-func (d *Doctor) holdTags() map[string]bool {
+// repositoriesWithHolds returns the teams' repositories that have tags of holds.
+func (d *Doctor) repositoriesWithHolds() map[string]bool {
 	holds, _ := d.Registry.Holds(false) // other checks report a store that fails
 	repositories := map[string]bool{}
 	for hold := range holds {
@@ -138,20 +138,20 @@ func (d *Doctor) holdTags() map[string]bool {
 
 // describeRepository returns the images, moving tags and pins that a group has of the records of a repository.
 func describeRepository(
-	records []*catalogv1.Record, kept func(*catalogv1.Record) bool, group string,
-) (r tagrules.Repository) {
+	records []*catalogv1.Record, isKept func(*catalogv1.Record) bool, group string,
+) (repo tagrules.Repository) {
 	tagged := map[string]bool{} // also by tags that the group does not keep: those images are older than the kept ones
 	for _, rec := range records {
 		if !catalog.Tombstone(rec) {
 			tagged[catalog.ShownBy(rec, group)] = true
 		}
 	}
-	records = slices.DeleteFunc(records, func(rec *catalogv1.Record) bool { return !kept(rec) })
+	records = slices.DeleteFunc(records, func(rec *catalogv1.Record) bool { return !isKept(rec) })
 	slices.SortFunc(records, catalog.CompareAge)
-	place := map[string]int{} // of a digest in r.Images
+	imageIndex := map[string]int{} // of a digest in r.Images
 	var pins []*catalogv1.Record
-	var newest time.Time
-	var earlier, attached []string // the digests that tags had before, and the tags of attestations
+	var newestPublishedAt time.Time
+	var earlierDigests, attachedTags []string // the digests that tags had before, and the tags of attestations
 	for _, rec := range records {
 		digest := catalog.ShownBy(rec, group)
 		if catalog.PinnedDigest(rec.GetTag()) != "" {
@@ -161,41 +161,41 @@ func describeRepository(
 		if digest == "" || catalog.Expired(rec) {
 			continue
 		}
-		earlier = append(earlier, rec.GetHistory()...)
+		earlierDigests = append(earlierDigests, rec.GetHistory()...)
 		if catalog.SignedDigest(rec.GetTag()) != "" {
-			attached = append(attached, rec.GetTag())
+			attachedTags = append(attachedTags, rec.GetTag())
 			continue
 		}
-		if len(r.Images) == 0 {
-			newest = rec.GetPublishedAt().AsTime()
+		if len(repo.Images) == 0 {
+			newestPublishedAt = rec.GetPublishedAt().AsTime()
 		}
-		if _, known := place[digest]; !known {
-			place[digest] = len(r.Images)
-			r.Images = append(r.Images, nil)
+		if _, known := imageIndex[digest]; !known {
+			imageIndex[digest] = len(repo.Images)
+			repo.Images = append(repo.Images, nil)
 		}
-		r.Images[place[digest]] = append(r.Images[place[digest]], rec.GetTag())
+		repo.Images[imageIndex[digest]] = append(repo.Images[imageIndex[digest]], rec.GetTag())
 		if len(rec.GetHistory()) > 0 || len(catalog.Content(rec)) > 1 {
-			r.Moving = append(r.Moving, rec.GetTag())
+			repo.Moving = append(repo.Moving, rec.GetTag())
 		}
 	}
-	r.Pins = len(pins) > 0
-	r.Attached = attachedToOne(attached, len(r.Images))
-	r.Untagged = slices.ContainsFunc(earlier, func(digest string) bool { return !tagged[digest] })
+	repo.Pins = len(pins) > 0
+	repo.Attached = attachedPerImage(attachedTags, len(repo.Images))
+	repo.Untagged = slices.ContainsFunc(earlierDigests, func(digest string) bool { return !tagged[digest] })
 	for _, pin := range pins {
-		if place[catalog.PinnedDigest(pin.GetTag())] > 0 && pin.GetPublishedAt().AsTime().After(newest) {
-			r.Redated++
+		if imageIndex[catalog.PinnedDigest(pin.GetTag())] > 0 && pin.GetPublishedAt().AsTime().After(newestPublishedAt) {
+			repo.Redated++
 		}
 	}
-	return r
+	return repo
 }
 
-// attachedToOne returns examples of the attestations and SBOMs that one of some images can have. Each platform of an
+// attachedPerImage returns examples of the attestations and SBOMs that one of some images can have. Each platform of an
 // image can have its own.
-func attachedToOne(tags []string, images int) (out []string) {
+func attachedPerImage(tags []string, numImages int) (out []string) {
 	for _, kind := range []string{".att", ".sbom"} {
-		of := slices.DeleteFunc(slices.Clone(tags), func(tag string) bool { return !strings.HasSuffix(tag, kind) })
-		if images > 0 {
-			out = append(out, of[:(len(of)+images-1)/images]...)
+		ofKind := slices.DeleteFunc(slices.Clone(tags), func(tag string) bool { return !strings.HasSuffix(tag, kind) })
+		if numImages > 0 {
+			out = append(out, ofKind[:(len(ofKind)+numImages-1)/numImages]...)
 		}
 	}
 	return out

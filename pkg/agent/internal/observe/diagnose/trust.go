@@ -24,36 +24,36 @@ func (d *Doctor) checkTrust(now time.Time) []Check {
 	if d.Node.Suspended() && !d.Node.Catalog().Founded() {
 		return nil // there is nothing to sign
 	}
-	return []Check{judgeTrust(d.Node.TrustStatus(), d.Config.Headquarters() && d.Config.Trust.Key == "", now)}
+	return []Check{evaluateTrust(d.Node.TrustStatus(), d.Config.Headquarters() && d.Config.Trust.Key == "", now)}
 }
 
-// judgeTrust checks what this site knows of the signing keys. keyless: it is at headquarters and has none.
-func judgeTrust(st tree.TrustStatus, keyless bool, now time.Time) Check {
+// evaluateTrust checks what this site knows of the signing keys. keyless: it is at headquarters and has none.
+func evaluateTrust(trust tree.TrustStatus, lacksKey bool, now time.Time) Check {
 	const name = "signed records"
-	detail := fmt.Sprintf("version %d of the signing keys %s", st.Version, validity(st.Ends, now))
-	keys := judge(ok(name, detail).about(cause.SigningKeyExpires), problem.OfExpiry(notice.SigningKey, st.Ends, 0, now))
+	detail := fmt.Sprintf("version %d of the signing keys %s", trust.Version, describeValidity(trust.Ends, now))
+	expiryCheck := applyProblems(pass(name, detail).withCause(cause.SigningKeyExpires), problem.OfExpiry(notice.SigningKey, trust.Ends, 0, now))
 	switch {
-	case keys.State == CheckFail: // nothing is signed any more, which also causes errors
-		return keys
-	case st.Err != nil:
-		return Warn(name, wording.Error(st.Err), "copy the newest file of trust.key to all agents of headquarters; trust.root must be "+
+	case expiryCheck.State == CheckFail: // nothing is signed any more, which also causes errors
+		return expiryCheck
+	case trust.Err != nil:
+		return Warn(name, wording.Error(trust.Err), "copy the newest file of trust.key to all agents of headquarters; trust.root must be "+
 			"the same file everywhere")
-	case keyless:
+	case lacksKey:
 		return Warn(name, "while this site is the root of headquarters, records are not signed", "set trust.key")
-	case st.Version == 0:
+	case trust.Version == 0:
 		return Warn(name, "headquarters does not sign its records", "set trust.key at headquarters")
 	}
-	return keys
+	return expiryCheck
 }
 
 // checkRootKey warns if the private root key is still where init has written it. A site that is alone in its fabric
 // gets no such warning, since checkQuorum already says that all depends on this machine.
-func checkRootKey(c *config.Config, alone bool) []Check {
-	file := backup.RootKey(c)
-	if file == "" || alone {
+func checkRootKey(cfg *config.Config, isOnlySite bool) []Check {
+	file := backup.RootKey(cfg)
+	if file == "" || isOnlySite {
 		return nil
 	}
 	return []Check{Warn("root key", file+" is still on this machine; neither the other members nor backups get it, "+
 		"and without it nobody can renew the signing key", "move "+file+" to a safe place on a machine that runs no agent").
-		about(cause.RootKeyOnline)}
+		withCause(cause.RootKeyOnline)}
 }

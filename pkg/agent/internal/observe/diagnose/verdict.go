@@ -20,26 +20,26 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/status"
 )
 
-// verdict finds the hop that keeps a ref from a site, and answers in one sentence.
-type verdict struct {
-	response *adminv1.WhyResponse
-	epoch    string
-	deleted  bool
-	origin   string          // the site where the ref was pushed
-	onlySite string          // the only site with the content, if it does not answer
-	other    map[string]bool // groups whose catalog has another history
-	// refused returns why the others refuse a site; nil: they don't, as far as is known.
-	refused func(site string) *treev1.Trouble
+// answerBuilder finds the hop that keeps a ref from a site, and answers in one sentence.
+type answerBuilder struct {
+	response        *adminv1.WhyResponse
+	epoch           string
+	deleted         bool
+	origin          string          // the site where the ref was pushed
+	onlySite        string          // the only site with the content, if it does not answer
+	hasOtherHistory map[string]bool // groups whose catalog has another history
+	// whyRefused returns why the others refuse a site; nil: they don't, as far as is known.
+	whyRefused func(site string) *treev1.Trouble
 	// recordProblem is Why.recordProblem. It may be nil.
 	recordProblem func(*adminv1.WhyHop) *treev1.Trouble
 }
 
-// Answer sets the answer of a response, and takes its cause and its fix from a problem, which may be nil.
-func Answer(r *adminv1.WhyResponse, answer *sentence.Sentence, t *treev1.Trouble) {
-	r.Answer, r.AnswerSentence = sentence.Fields(fullStop(answer))
-	r.Cause = t.GetCause()
-	r.ExactCause = t.GetExactCause()
-	setFix(r, causes.Fix(t))
+// SetAnswer sets the answer of a response, and takes its cause and its fix from a problem, which may be nil.
+func SetAnswer(resp *adminv1.WhyResponse, answer *sentence.Sentence, trouble *treev1.Trouble) {
+	resp.Answer, resp.AnswerSentence = sentence.Fields(fullStop(answer))
+	resp.Cause = trouble.GetCause()
+	resp.ExactCause = trouble.GetExactCause()
+	setFix(resp, causes.Fix(trouble))
 }
 
 func fullStop(s *sentence.Sentence) *sentence.Sentence { return sentence.New("full-stop", "%s.", s) }
@@ -48,35 +48,35 @@ func setFix(r *adminv1.WhyResponse, fix *sentence.Sentence) {
 	r.Mend, r.MendSentence = sentence.Fields(fix)
 }
 
-// judge sets the state, the answer and the fix of the response.
-func (v *verdict) judge() {
-	last := v.last()
-	v.response.State = last.GetState()
-	answer, t := v.answer(last)
-	Answer(v.response, answer, t)
+// build sets the state, the answer and the fix of the response.
+func (b *answerBuilder) build() {
+	last := b.lastHop()
+	b.response.State = last.GetState()
+	answer, t := b.answer(last)
+	SetAnswer(b.response, answer, t)
 }
 
-// last returns the hop of the site itself.
-func (v *verdict) last() *adminv1.WhyHop {
-	hops := v.response.GetHops()
+// lastHop returns the hop of the site itself.
+func (b *answerBuilder) lastHop() *adminv1.WhyHop {
+	hops := b.response.GetHops()
 	return hops[len(hops)-1]
 }
 
 // answer returns the answer, and the problem behind it.
-func (v *verdict) answer(last *adminv1.WhyHop) (*sentence.Sentence, *treev1.Trouble) {
-	ref := v.response.GetRef()
-	site := v.response.GetSite()
-	t := last.GetTrouble()
+func (b *answerBuilder) answer(last *adminv1.WhyHop) (*sentence.Sentence, *treev1.Trouble) {
+	ref := b.response.GetRef()
+	site := b.response.GetSite()
+	trouble := last.GetTrouble()
 	switch states.Of(last) {
 	case states.NoRegistry:
-		return sentence.New("answer-witness", "%s is a witness: it has no registry, so nothing is delivered to it", site), t
+		return sentence.New("answer-witness", "%s is a witness: it has no registry, so nothing is delivered to it", site), trouble
 	case states.Unsubscribed, states.Expired:
-		return sentence.New("answer-not-delivered", "%s is not delivered to %s: %s", ref, site, causes.Summary(t)), t
+		return sentence.New("answer-not-delivered", "%s is not delivered to %s: %s", ref, site, causes.Summary(trouble)), trouble
 	case states.Unknown:
-		return because(v.unknown(), cmp.Or(v.silentGroup(), t))
+		return withReason(b.unknownPrefix(), cmp.Or(b.findSilentGroup(), trouble))
 	}
-	if stuck := v.recordStuck(); stuck != nil {
-		return because(v.missing(), stuck)
+	if stuck := b.findRecordBlocker(); stuck != nil {
+		return withReason(b.missingPrefix(), stuck)
 	}
 	switch states.Of(last) {
 	case states.Unpublished:
@@ -84,208 +84,208 @@ func (v *verdict) answer(last *adminv1.WhyHop) (*sentence.Sentence, *treev1.Trou
 			Site:           site,
 			Digest:         last.GetDigest(),
 			Since:          last.GetSince(),
-			Trouble:        t,
+			Trouble:        trouble,
 			Reason:         last.GetReason(),
 			ReasonSentence: last.GetReasonSentence(),
 		}
-		return sentence.Join(overview.DescribePush(push), v.attempts(last)), t
+		return sentence.Join(overview.DescribePush(push), b.describeAttempts(last)), trouble
 	case states.Delivered:
-		return v.delivered(last)
+		return b.answerDelivered(last)
 	case states.Held, states.Drifted, states.Accepted:
-		return because(v.missing(), t)
+		return withReason(b.missingPrefix(), trouble)
 	case states.Failed:
-		if above := v.contentStuck(); above != nil && causes.IsSourceProblem(t) {
-			return because(v.missing(), above)
+		if above := b.findContentBlocker(); above != nil && causes.IsSourceProblem(trouble) {
+			return withReason(b.missingPrefix(), above)
 		}
-		return sentence.Join(sentence.Colon(v.missing(), causes.Summary(t)), v.attempts(last)), t
+		return sentence.Join(sentence.Colon(b.missingPrefix(), causes.Summary(trouble)), b.describeAttempts(last)), trouble
 	case states.Delivering:
-		return v.delivering(last)
+		return b.answerDelivering(last)
 	}
-	if above := v.silentGroup(); above != nil && !last.GetLive() { // what the site last reported may be over
-		return because(v.missing(), above)
+	if above := b.findSilentGroup(); above != nil && !last.GetLive() { // what the site last reported may be over
+		return withReason(b.missingPrefix(), above)
 	}
-	return because(v.missing(), cmp.Or(t, causes.New("", cmp.Or(causes.ReasonField(last), causes.Queued()), nil)))
+	return withReason(b.missingPrefix(), cmp.Or(trouble, causes.New("", cmp.Or(causes.ReasonField(last), causes.Queued()), nil)))
 }
 
-// because continues an answer with the summary of a problem.
-func because(answer *sentence.Sentence, t *treev1.Trouble) (*sentence.Sentence, *treev1.Trouble) {
+// withReason continues an answer with the summary of a problem.
+func withReason(answer *sentence.Sentence, t *treev1.Trouble) (*sentence.Sentence, *treev1.Trouble) {
 	return sentence.Colon(answer, causes.Summary(t)), t
 }
 
-// missing begins the answer if the site does not show what it should.
-func (v *verdict) missing() *sentence.Sentence {
-	ref := v.response.GetRef()
-	site := v.response.GetSite()
-	if v.deleted {
+// missingPrefix begins the answer if the site does not show what it should.
+func (b *answerBuilder) missingPrefix() *sentence.Sentence {
+	ref := b.response.GetRef()
+	site := b.response.GetSite()
+	if b.deleted {
 		return sentence.New("answer-still-there", "%s is deleted, but still at %s", ref, site)
 	}
 	return sentence.New("answer-missing", "%s is not at %s", ref, site)
 }
 
-// unknown begins the answer if the state of the site is not known.
-func (v *verdict) unknown() *sentence.Sentence {
-	ref := v.response.GetRef()
-	site := v.response.GetSite()
-	if v.deleted {
+// unknownPrefix begins the answer if the state of the site is not known.
+func (b *answerBuilder) unknownPrefix() *sentence.Sentence {
+	ref := b.response.GetRef()
+	site := b.response.GetSite()
+	if b.deleted {
 		return sentence.New("answer-unknown-deleted", "%s is deleted, but it is not known whether it is still at %s", ref, site)
 	}
 	return sentence.New("answer-unknown", "it is not known whether %s is at %s", ref, site)
 }
 
-func (v *verdict) delivered(last *adminv1.WhyHop) (*sentence.Sentence, *treev1.Trouble) {
-	ref := v.response.GetRef()
-	site := v.response.GetSite()
-	t := last.GetTrouble()
-	s := sentence.New("answer-delivered", "%s is at %s", ref, site)
-	switch r := last.GetReceipt(); {
-	case v.deleted:
-		s = sentence.New("answer-deleted", "%s is deleted, and no longer at %s", ref, site)
-	case r != nil && r.GetBytes() == 0:
-		s = sentence.New("receipt-empty", "%s since %s: all its content was there already", s, overview.FormatTime(r.GetAt()))
-	case r != nil:
-		s = sentence.New("receipt", "%s since %s: %s came from %s",
-			s, overview.FormatTime(r.GetAt()), phrase.Bytes(r.GetBytes()), strings.Join(r.GetSources(), ", "))
-	case site == v.origin:
-		s = sentence.New("at-origin", "%s, where it was pushed", s)
+func (b *answerBuilder) answerDelivered(last *adminv1.WhyHop) (*sentence.Sentence, *treev1.Trouble) {
+	ref := b.response.GetRef()
+	site := b.response.GetSite()
+	trouble := last.GetTrouble()
+	answer := sentence.New("answer-delivered", "%s is at %s", ref, site)
+	switch receipt := last.GetReceipt(); {
+	case b.deleted:
+		answer = sentence.New("answer-deleted", "%s is deleted, and no longer at %s", ref, site)
+	case receipt != nil && receipt.GetBytes() == 0:
+		answer = sentence.New("receipt-empty", "%s since %s: all its content was there already", answer, overview.FormatTime(receipt.GetAt()))
+	case receipt != nil:
+		answer = sentence.New("receipt", "%s since %s: %s came from %s",
+			answer, overview.FormatTime(receipt.GetAt()), phrase.Bytes(receipt.GetBytes()), strings.Join(receipt.GetSources(), ", "))
+	case site == b.origin:
+		answer = sentence.New("at-origin", "%s, where it was pushed", answer)
 	}
 	switch {
-	case t.GetCause() == cause.NoPlatform:
+	case trouble.GetCause() == cause.NoPlatform:
 		return sentence.New("answer-no-platform", "%s has nothing of %s that can be pulled: %s. Nothing is left to do",
-			site, ref, causes.Summary(t)), t
-	case t != nil:
-		return sentence.New("unchecked", "%s, but that can't be checked now: %s", s, causes.Summary(t)), t
+			site, ref, causes.Summary(trouble)), trouble
+	case trouble != nil:
+		return sentence.New("unchecked", "%s, but that can't be checked now: %s", answer, causes.Summary(trouble)), trouble
 	case !last.GetLive() && last.GetAway() != "":
-		return byLastReport(s, last), v.unreachable(site)
-	case last.GetReason() != "" && last.GetDigest() != v.response.GetDigest():
-		return but(s, causes.ReasonField(last)), nil
+		return byLastReport(answer, last), b.unreachableSite(site)
+	case last.GetReason() != "" && last.GetDigest() != b.response.GetDigest():
+		return withObjection(answer, causes.ReasonField(last)), nil
 	case last.GetReason() != "":
-		return sentence.New("and", "%s, and %s", s, causes.ReasonField(last)), nil
+		return sentence.New("and", "%s, and %s", answer, causes.ReasonField(last)), nil
 	}
-	return s, nil
+	return answer, nil
 }
 
-func but(s, objection *sentence.Sentence) *sentence.Sentence {
+func withObjection(s, objection *sentence.Sentence) *sentence.Sentence {
 	return sentence.New("but", "%s, but %s", s, objection)
 }
 
-func (v *verdict) delivering(last *adminv1.WhyHop) (*sentence.Sentence, *treev1.Trouble) {
+func (v *answerBuilder) answerDelivering(last *adminv1.WhyHop) (*sentence.Sentence, *treev1.Trouble) {
 	site := v.response.GetSite()
-	t := last.GetTrouble()
-	s := sentence.New("answer-delivering", "%s is on its way to %s", v.response.GetRef(), site)
+	trouble := last.GetTrouble()
+	answer := sentence.New("answer-delivering", "%s is on its way to %s", v.response.GetRef(), site)
 	if n := last.GetBytesLeft(); n > 0 {
-		s = sentence.Colon(s, sentence.New("bytes-left", "%s are left", phrase.Bytes(n)))
+		answer = sentence.Colon(answer, sentence.New("bytes-left", "%s are left", phrase.Bytes(n)))
 	}
-	switch b := last.GetBlob(); {
-	case b.GetRate() > 0:
-		s = sentence.Join(s, sentence.New("blob-arrives", "blob %s comes from %s at %s/s",
-			digests.Short(b.GetDigest()), b.GetSource(), phrase.Bytes(b.GetRate())))
-	case b != nil:
-		if above := v.contentStuck(); above != nil {
-			return sentence.New("nothing-arrives", "%s, but nothing arrives: %s", s, causes.Summary(above)), above
+	switch blob := last.GetBlob(); {
+	case blob.GetRate() > 0:
+		answer = sentence.Join(answer, sentence.New("blob-arrives", "blob %s comes from %s at %s/s",
+			digests.Short(blob.GetDigest()), blob.GetSource(), phrase.Bytes(blob.GetRate())))
+	case blob != nil:
+		if above := v.findContentBlocker(); above != nil {
+			return sentence.New("nothing-arrives", "%s, but nothing arrives: %s", answer, causes.Summary(above)), above
 		}
-		if step := states.DeltaSteps[b.GetDeltaStep()].Sentence; step != nil {
-			s = sentence.Join(s, sentence.New("blob-waits", "blob %s: %s", digests.Short(b.GetDigest()), step))
-		} else if b.GetSource() != "" {
-			s = sentence.New("blob-requested", "%s, requested from %s", s, b.GetSource())
+		if step := states.DeltaSteps[blob.GetDeltaStep()].Sentence; step != nil {
+			answer = sentence.Join(answer, sentence.New("blob-waits", "blob %s: %s", digests.Short(blob.GetDigest()), step))
+		} else if blob.GetSource() != "" {
+			answer = sentence.New("blob-requested", "%s, requested from %s", answer, blob.GetSource())
 		}
 	}
 	if last.GetAhead() {
-		s = sentence.Join(s, causes.ReasonField(last))
+		answer = sentence.Join(answer, causes.ReasonField(last))
 	}
-	if last.GetAttempts() > 0 && t != nil {
-		s = sentence.Join(s,
-			sentence.New("failed-before", "it failed %s before: %s", times(last.GetAttempts()), causes.Summary(t)))
+	if last.GetAttempts() > 0 && trouble != nil {
+		answer = sentence.Join(answer,
+			sentence.New("failed-before", "it failed %s before: %s", describeTimes(last.GetAttempts()), causes.Summary(trouble)))
 	}
 	switch {
 	case !last.GetLive() && last.GetAway() != "":
-		return byLastReport(s, last), v.unreachable(site)
-	case last.GetLive() && last.GetAttempts() == 0 && t != nil: // a problem of its registry
-		return but(s, causes.Summary(t)), t
+		return byLastReport(answer, last), v.unreachableSite(site)
+	case last.GetLive() && last.GetAttempts() == 0 && trouble != nil: // a problem of its registry
+		return withObjection(answer, causes.Summary(trouble)), trouble
 	}
-	return s, nil
+	return answer, nil
 }
 
-// purged replaces the answer about a deleted tag by the state of its purge, as where has it. While the tag is still there,
+// setPurgeAnswer replaces the answer about a deleted tag by the state of its purge, as where has it. While the tag is still there,
 // or the site is away, the answer already says what the purge waits for.
-func (v *verdict) purged(final status.Verdict, keptBy []string) {
-	isExplained := final.Cause != status.Purging || v.last().GetAway() != ""
+func (b *answerBuilder) setPurgeAnswer(final status.Verdict, keptBy []string) {
+	isExplained := final.Cause != status.Purging || b.lastHop().GetAway() != ""
 	if final.Purge == states.PurgeWaits && isExplained {
 		return
 	}
-	r := v.response
-	s := final.SiteRef()
-	ref := r.GetRef()
-	site := r.GetSite()
-	t := s.GetTrouble()
-	switch s.GetPurge() {
+	resp := b.response
+	siteRef := final.SiteRef()
+	ref := resp.GetRef()
+	site := resp.GetSite()
+	trouble := siteRef.GetTrouble()
+	switch siteRef.GetPurge() {
 	case states.Purged:
-		Answer(r, sentence.New("answer-purged", "%s is purged, and nothing of it is left at %s", ref, site), t)
+		SetAnswer(resp, sentence.New("answer-purged", "%s is purged, and nothing of it is left at %s", ref, site), trouble)
 	case states.PurgeAwaitsGC:
-		Answer(r, sentence.New("answer-awaits-gc", "%s is purged and can't be pulled, but its layers are still at %s", ref, site), t)
-		setFix(r, sentence.New("fix-awaits-gc",
+		SetAnswer(resp, sentence.New("answer-awaits-gc", "%s is purged and can't be pulled, but its layers are still at %s", ref, site), trouble)
+		setFix(resp, sentence.New("fix-awaits-gc",
 			"run the garbage collection of that registry; the embedded registry does so by itself"))
 	default:
-		why := cmp.Or(causes.ReasonField(s), sentence.New("purge-not-reported", "the site has not reported the purge yet"))
-		Answer(r, sentence.New("answer-purge-open", "%s is purged, but still at %s: %s", ref, site, why), t)
-		if s.GetPurge() == states.PurgeKept && r.GetMend() == "" {
-			setFix(r, sentence.New("fix-purge-kept", "purge what has the image, too: %s", strings.Join(keptBy, ", ")))
+		why := cmp.Or(causes.ReasonField(siteRef), sentence.New("purge-not-reported", "the site has not reported the purge yet"))
+		SetAnswer(resp, sentence.New("answer-purge-open", "%s is purged, but still at %s: %s", ref, site, why), trouble)
+		if siteRef.GetPurge() == states.PurgeKept && resp.GetMend() == "" {
+			setFix(resp, sentence.New("fix-purge-kept", "purge what has the image, too: %s", strings.Join(keptBy, ", ")))
 		}
 	}
 }
 
 // addUnpublished begins the answer with the newest push that is not published, since that is mostly the one that the
 // question is about.
-func (v *verdict) addUnpublished() {
-	w := v.response
-	if len(w.GetUnpublished()) == 0 {
+func (b *answerBuilder) addUnpublished() {
+	resp := b.response
+	if len(resp.GetUnpublished()) == 0 {
 		return
 	}
-	p := w.GetUnpublished()[0]
-	t := p.GetTrouble()
-	push := fullStop(sentence.Join(overview.DescribePush(p), v.attempts(p)))
-	answer := sentence.Of(w.GetAnswer(), w.GetAnswerSentence())
-	fix := sentence.Of(w.GetMend(), w.GetMendSentence())
+	pending := resp.GetUnpublished()[0]
+	trouble := pending.GetTrouble()
+	push := fullStop(sentence.Join(overview.DescribePush(pending), b.describeAttempts(pending)))
+	answer := sentence.Of(resp.GetAnswer(), resp.GetAnswerSentence())
+	fix := sentence.Of(resp.GetMend(), resp.GetMendSentence())
 	switch {
-	case p.GetReferrers():
+	case pending.GetReferrers():
 		answer = sentence.New("answer-and-referrers", "%s But %s", answer, push)
-		fix = sentence.Join(fix, causes.Fix(t))
-	case p.GetSite() == w.GetSite():
+		fix = sentence.Join(fix, causes.Fix(trouble))
+	case pending.GetSite() == resp.GetSite():
 		return // the answer is about it already
 	default:
 		answer = sentence.New("push-and-answer", "%s Of what is published: %s", push, answer)
-		fix = sentence.Join(causes.Fix(t), fix)
+		fix = sentence.Join(causes.Fix(trouble), fix)
 	}
-	w.Answer, w.AnswerSentence = sentence.Fields(answer)
-	setFix(w, fix)
-	if w.GetCause() == "" {
-		w.Cause = t.GetCause()
-		w.ExactCause = t.GetExactCause()
+	resp.Answer, resp.AnswerSentence = sentence.Fields(answer)
+	setFix(resp, fix)
+	if resp.GetCause() == "" {
+		resp.Cause = trouble.GetCause()
+		resp.ExactCause = trouble.GetExactCause()
 	}
 }
 
-// retried is a hop or a pending ref.
-type retried interface {
+// attemptInfo is a hop or a pending ref.
+type attemptInfo interface {
 	GetAttempts() uint32
 	GetSince() *timestamppb.Timestamp
 	GetNextAttempt() *timestamppb.Timestamp
 }
 
-// attempts describes the attempts at a site so far, and when the next one begins. It returns nil if none has failed.
-func (v *verdict) attempts(h retried) *sentence.Sentence {
+// describeAttempts describes the attempts at a site so far, and when the next one begins. It returns nil if none has failed.
+func (b *answerBuilder) describeAttempts(h attemptInfo) *sentence.Sentence {
 	if h.GetAttempts() == 0 {
 		return nil
 	}
-	tried := sentence.New("tried", "tried %s since %s", times(h.GetAttempts()), overview.FormatTime(h.GetSince()))
+	tried := sentence.New("tried", "tried %s since %s", describeTimes(h.GetAttempts()), overview.FormatTime(h.GetSince()))
 	if h.GetNextAttempt() == nil {
 		return tried
 	}
-	if wait := h.GetNextAttempt().AsTime().Sub(v.response.GetAsOf().AsTime()); wait > 0 {
+	if wait := h.GetNextAttempt().AsTime().Sub(b.response.GetAsOf().AsTime()); wait > 0 {
 		return sentence.New("again-in", "%s, again in %s", tried, wait.Round(time.Second))
 	}
 	return sentence.New("again-now", "%s, and again now", tried)
 }
 
-func times(n uint32) *sentence.Sentence {
+func describeTimes(n uint32) *sentence.Sentence {
 	if n == 1 {
 		return sentence.New("once", "once")
 	}

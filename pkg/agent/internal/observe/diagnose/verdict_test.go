@@ -191,7 +191,7 @@ func TestVerdict(t *testing.T) {
 
 // judged returns the answer for a ref on its route to sz-a.
 func judged(ref catalog.Ref, deleted bool, change func(hq, gd, sz *adminv1.WhyHop)) string {
-	v := verdict{response: &adminv1.WhyResponse{Ref: ref.String(), Site: "sz-a", Digest: "sha256:1", AsOf: ago(0), Hops: routeTo(change)}, epoch: "e", origin: "hq-a", deleted: deleted}
-	v.judge()
+	v := answerBuilder{response: &adminv1.WhyResponse{Ref: ref.String(), Site: "sz-a", Digest: "sha256:1", AsOf: ago(0), Hops: routeTo(change)}, epoch: "e", origin: "hq-a", deleted: deleted}
+	v.build()
 	return agenttest.WhyText(v.response)
 }

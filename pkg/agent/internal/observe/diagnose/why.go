@@ -70,20 +70,20 @@ func (w *Why) Route(view tree.HealthView, group string) []*treev1.GroupHealth {
 		byPath[g.GetGroup()] = g
 	}
 	var out []*treev1.GroupHealth
-	for at := group; at != "" && len(out) < maxRoute; {
-		g := byPath[at]
+	for current := group; current != "" && len(out) < maxRoute; {
+		g := byPath[current]
 		if g == nil {
-			g = &treev1.GroupHealth{Group: at, State: string(states.SiteUnknown), Reason: "no report yet"}
+			g = &treev1.GroupHealth{Group: current, State: string(states.SiteUnknown), Reason: "no report yet"}
 		}
 		out = append(out, g)
-		if at == w.Config.Group {
+		if current == w.Config.Group {
 			break
 		}
-		up := grouppath.Parent(at)
-		if p := g.GetParent(); p != "" && grouppath.Below(at, p) {
-			up = p
+		parent := grouppath.Parent(current)
+		if p := g.GetParent(); p != "" && grouppath.Below(current, p) {
+			parent = p
 		}
-		at = up
+		current = parent
 	}
 	slices.Reverse(out)
 	return out
@@ -93,7 +93,7 @@ func (w *Why) Route(view tree.HealthView, group string) []*treev1.GroupHealth {
 func (w *Why) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
 	snap := w.Node.Catalog()
 	roster := w.Node.Roster()
-	h := &adminv1.WhyHop{
+	hop := &adminv1.WhyHop{
 		Group:       w.Config.Group,
 		Root:        roster.Root,
 		Carrier:     roster.Carrier,
@@ -105,34 +105,34 @@ func (w *Why) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
 		LastContact: timestamppb.New(w.Env.Now()),
 	}
 	if roster.Root != "" { // without a root, the group is attached to no parent, whatever the last one reported
-		h.Parent = roster.Parent
+		hop.Parent = roster.Parent
 	}
 	if w.Registry == nil {
-		h.State = string(states.NoRegistry)
-		h.Trouble = causes.Witness()
-		return h
+		hop.State = string(states.NoRegistry)
+		hop.Trouble = causes.Witness()
+		return hop
 	}
 	raw, _ := w.Desired.Record(ref)
-	switch v := w.setOwn(h, ref, raw, nil); {
+	switch v := w.setLocalState(hop, ref, raw, nil); {
 	case v.Pending != nil:
 		for _, f := range source.Transfers(w.Fetcher.Active()) {
-			if h.Blob == nil && f.Request.Repository == ref.Repository && f.Request.Tag == ref.Tag {
-				h.Blob = source.BlobProgress(f)
+			if hop.Blob == nil && f.Request.Repository == ref.Repository && f.Request.Tag == ref.Tag {
+				hop.Blob = source.BlobProgress(f)
 			}
 		}
-		w.addRegistryProblem(h, ref)
+		w.addRegistryProblem(hop, ref)
 	case v.IsConfirmable():
-		w.compareRegistry(ctx, h, ref, raw, v)
+		w.compareRegistry(ctx, hop, ref, raw, v)
 	}
-	return h
+	return hop
 }
 
-// setOwn sets the state of a tag at this site, by the report that the site would send now, and by the answer of its
+// setLocalState sets the state of a tag at this site, by the report that the site would send now, and by the answer of its
 // registry, which may be nil. The agent that was asked first adds the state of a purge.
-func (w *Why) setOwn(h *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1.Record, answer *trust.Receipt) status.Verdict {
+func (w *Why) setLocalState(hop *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1.Record, answer *trust.Receipt) status.Verdict {
 	if raw == nil {
-		h.State = string(states.Waiting)
-		w.waitHere(h)
+		hop.State = string(states.Waiting)
+		w.explainMissingRecord(hop)
 		return status.Verdict{}
 	}
 	site := w.Refs.Coverage()
@@ -143,75 +143,75 @@ func (w *Why) setOwn(h *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1.Record, 
 	site.Group = w.Config.Group
 	site.State = string(states.Synced)
 	report := status.Report{Site: site, Pending: w.Refs.NextWork(ref), Answer: answer, TagOnly: true}
-	v := w.Overview.Fabric(w.Node.Health(ref)).AtWithReport(report, ref, raw)
-	copyVerdict(h, v)
+	verdict := w.Overview.Fabric(w.Node.Health(ref)).AtWithReport(report, ref, raw)
+	copyVerdict(hop, verdict)
 	switch {
-	case v.Pending != nil, v.Cause == status.Answered:
-	case v.State == states.Unsubscribed:
-		h.Trouble = w.whyNotKept(w.Config.Group, ref)
-	case v.State == states.Held:
-		h.Trouble = causes.Held(raw)
-	case v.State.Is(states.Waiting, states.Unknown):
-		w.waitHere(h)
+	case verdict.Pending != nil, verdict.Cause == status.Answered:
+	case verdict.State == states.Unsubscribed:
+		hop.Trouble = w.whyNotKept(w.Config.Group, ref)
+	case verdict.State == states.Held:
+		hop.Trouble = causes.Held(raw)
+	case verdict.State.Is(states.Waiting, states.Unknown):
+		w.explainMissingRecord(hop)
 	}
-	return v
+	return verdict
 }
 
 // copyVerdict gives a hop the state of a verdict, and what explains it.
-func copyVerdict(h *adminv1.WhyHop, v status.Verdict) {
-	s := v.SiteRef()
-	h.State, h.Digest, h.Trouble = s.GetState(), s.GetDigest(), cmp.Or(s.GetTrouble(), v.OnDemandReason())
+func copyVerdict(hop *adminv1.WhyHop, verdict status.Verdict) {
+	siteRef := verdict.SiteRef()
+	hop.State, hop.Digest, hop.Trouble = siteRef.GetState(), siteRef.GetDigest(), cmp.Or(siteRef.GetTrouble(), verdict.OnDemandReason())
 	switch {
-	case v.Cause == status.Listed:
-		setPending(h, v.Pending)
-	case v.Cause == status.NotReceived:
-		h.Trouble = lacksRecord(h.GetGroup())
-	case v.Cause == status.Answered && h.Trouble == nil && v.State == states.Waiting:
-		h.Trouble = causes.New("", causes.ReasonField(s), nil)
-	case v.Cause == status.Answered && h.Trouble == nil, v.Cause == status.Cloned, v.Cause == status.Purging:
-		h.Reason = s.GetReason()
-		h.ReasonSentence = s.GetReasonSentence()
+	case verdict.Cause == status.Listed:
+		setPending(hop, verdict.Pending)
+	case verdict.Cause == status.NotReceived:
+		hop.Trouble = lacksRecord(hop.GetGroup())
+	case verdict.Cause == status.Answered && hop.Trouble == nil && verdict.State == states.Waiting:
+		hop.Trouble = causes.New("", causes.ReasonField(siteRef), nil)
+	case verdict.Cause == status.Answered && hop.Trouble == nil, verdict.Cause == status.Cloned, verdict.Cause == status.Purging:
+		hop.Reason = siteRef.GetReason()
+		hop.ReasonSentence = siteRef.GetReasonSentence()
 	}
 }
 
 // compareRegistry asks the registry for a ref that this site should show.
-func (w *Why) compareRegistry(ctx context.Context, h *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1.Record, v status.Verdict) {
+func (w *Why) compareRegistry(ctx context.Context, hop *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1.Record, verdict status.Verdict) {
 	ctx, cancel := context.WithTimeout(ctx, registryTimeout)
 	defer cancel()
-	served, refusal, err := w.Registry.LookWithPlatforms(ctx, ref, v.Want)
+	served, refusal, err := w.Registry.LookWithPlatforms(ctx, ref, verdict.Want)
 	if err != nil {
-		h.Trouble = w.Explainer.Explain(ref, err)
-		h.Reason = wording.Error(err)
+		hop.Trouble = w.Explainer.Explain(ref, err)
+		hop.Reason = wording.Error(err)
 	} else {
-		r := trust.Receipt{Revision: raw.GetRevision(), Digest: v.Want, Asked: true, Shown: served}
+		answer := trust.Receipt{Revision: raw.GetRevision(), Digest: verdict.Want, Asked: true, Shown: served}
 		var refused *treev1.Trouble
-		if refusal != nil && v.State == states.Delivered {
+		if refusal != nil && verdict.State == states.Delivered {
 			refused = w.Explainer.Explain(ref, refusal)
-			r.Shown = ""
-			r.Refusal = refused.GetSummary()
-			r.Fix = refused.GetMend()
+			answer.Shown = ""
+			answer.Refusal = refused.GetSummary()
+			answer.Fix = refused.GetMend()
 		}
-		w.setOwn(h, ref, raw, &r)
-		if refused != nil && causes.IsPullRule(h.GetTrouble()) { // a receipt has only the plain texts
-			h.Trouble = causes.New(causes.Exact(h.GetTrouble()), causes.Summary(refused), causes.Fix(refused))
+		w.setLocalState(hop, ref, raw, &answer)
+		if refused != nil && causes.IsPullRule(hop.GetTrouble()) { // a receipt has only the plain texts
+			hop.Trouble = causes.New(causes.Exact(hop.GetTrouble()), causes.Summary(refused), causes.Fix(refused))
 		}
 	}
-	if err == nil && (served != v.Want || refusal != nil) && states.Of(h) != states.Expired {
+	if err == nil && (served != verdict.Want || refusal != nil) && states.Of(hop) != states.Expired {
 		w.Compare(ref)
 	}
-	if states.Of(h) != states.Delivered {
+	if states.Of(hop) != states.Delivered {
 		return
 	}
-	if st, err := w.Refs.Stored(ref); err == nil && st.Receipt != nil && st.Receipt.Digest == v.Want {
-		h.Receipt = &adminv1.Receipt{
+	if st, err := w.Refs.Stored(ref); err == nil && st.Receipt != nil && st.Receipt.Digest == verdict.Want {
+		hop.Receipt = &adminv1.Receipt{
 			At:         wording.Timestamp(st.Receipt.At),
 			Bytes:      st.Receipt.Bytes,
 			BytesSaved: st.Receipt.Saved,
 			Sources:    st.Receipt.Sources,
 		}
 	}
-	if served != "" && served == v.Want {
-		h.Trouble = overview.NoPlatform(w.Config.Site, w.Desired.Platforms, func() (store.Manifest, error) {
+	if served != "" && served == verdict.Want {
+		hop.Trouble = overview.NoPlatform(w.Config.Site, w.Desired.Platforms, func() (store.Manifest, error) {
 			return w.Content.ReadManifest(ctx, ref.Repository, served)
 		})
 	}
@@ -219,11 +219,11 @@ func (w *Why) compareRegistry(ctx context.Context, h *adminv1.WhyHop, ref catalo
 
 // addRegistryProblem adds the known problem of this site's registry to a ref without a failed attempt: an attempt takes
 // half a minute if the registry hangs.
-func (w *Why) addRegistryProblem(h *adminv1.WhyHop, ref catalog.Ref) {
+func (w *Why) addRegistryProblem(hop *adminv1.WhyHop, ref catalog.Ref) {
 	switch {
-	case states.Of(h) == states.Waiting && h.GetTrouble() == nil:
-	case states.Of(h) == states.Delivering && h.GetAttempts() == 0:
-		h.Trouble = nil // what it waited for before
+	case states.Of(hop) == states.Waiting && hop.GetTrouble() == nil:
+	case states.Of(hop) == states.Delivering && hop.GetAttempts() == 0:
+		hop.Trouble = nil // what it waited for before
 	default:
 		return
 	}
@@ -231,22 +231,22 @@ func (w *Why) addRegistryProblem(h *adminv1.WhyHop, ref catalog.Ref) {
 	if err == nil {
 		return
 	}
-	h.Reason = cmp.Or(h.GetReason(), wording.Error(err))
+	hop.Reason = cmp.Or(hop.GetReason(), wording.Error(err))
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = fmt.Errorf("%w: %w", causes.ErrSilent, err)
 	}
-	h.Trouble = w.Explainer.Explain(ref, err)
+	hop.Trouble = w.Explainer.Explain(ref, err)
 }
 
 func lacksRecord(group string) *treev1.Trouble {
 	return causes.New(cause.Record, sentence.New("record-not-received", "%s has not received the record yet", group), nil)
 }
 
-// waitHere explains why this site's group lacks a record.
-func (w *Why) waitHere(h *adminv1.WhyHop) {
-	h.Trouble = lacksRecord(h.GetGroup())
+// explainMissingRecord explains why this site's group lacks a record.
+func (w *Why) explainMissingRecord(hop *adminv1.WhyHop) {
+	hop.Trouble = lacksRecord(hop.GetGroup())
 	if why := w.Node.Withheld(); why != "" {
-		h.Reason, h.Trouble = why, causes.Withheld(w.Node.Roster().Parent)
+		hop.Reason, hop.Trouble = why, causes.Withheld(w.Node.Roster().Parent)
 	}
 }
 
@@ -273,154 +273,154 @@ func notKept(group string) *treev1.Trouble {
 			"tag serves it until newer ones have arrived", group))
 }
 
-func setPending(h *adminv1.WhyHop, p *treev1.PendingRef) {
-	h.Reason = p.GetReason()
-	h.ReasonSentence = p.GetReasonSentence()
-	h.Since = p.GetSince()
-	h.Trouble = p.GetTrouble()
-	h.Blob = p.GetBlob()
-	h.BytesLeft = p.GetBytesLeft()
-	h.Attempts = p.GetAttempts()
-	h.NextAttempt = p.GetNextAttempt()
-	h.Ahead = p.GetAhead()
+func setPending(hop *adminv1.WhyHop, pending *treev1.PendingRef) {
+	hop.Reason = pending.GetReason()
+	hop.ReasonSentence = pending.GetReasonSentence()
+	hop.Since = pending.GetSince()
+	hop.Trouble = pending.GetTrouble()
+	hop.Blob = pending.GetBlob()
+	hop.BytesLeft = pending.GetBytesLeft()
+	hop.Attempts = pending.GetAttempts()
+	hop.NextAttempt = pending.GetNextAttempt()
+	hop.Ahead = pending.GetAhead()
 }
 
 // RefreshHop updates the hop of this root's own group: its last report may be some tenths of a second old.
-func (w *Why) RefreshHop(h *adminv1.WhyHop, ref catalog.Ref) {
+func (w *Why) RefreshHop(hop *adminv1.WhyHop, ref catalog.Ref) {
 	pos := w.Node.Catalog().Position()
-	h.Revision = pos.GetRevision()
-	h.Epoch = pos.GetEpoch()
+	hop.Revision = pos.GetRevision()
+	hop.Epoch = pos.GetEpoch()
 	raw, _ := w.Desired.Record(ref)
 	if w.Registry == nil || raw == nil {
 		return
 	}
-	own := &adminv1.WhyHop{Group: h.GetGroup()}
-	if !w.setOwn(own, ref, raw, nil).State.HasContent() && h.GetSite() != w.Config.Site {
+	own := &adminv1.WhyHop{Group: hop.GetGroup()}
+	if !w.setLocalState(own, ref, raw, nil).State.HasContent() && hop.GetSite() != w.Config.Site {
 		return // the hop describes another member, which has the content or fetches it
 	}
-	h.Site = w.Config.Site
-	h.Registry = w.Explainer.Address
-	h.State = own.State
-	h.Digest = own.Digest
-	h.Reason = own.Reason
-	h.ReasonSentence = own.ReasonSentence
-	h.Since = own.Since
-	h.Trouble = own.Trouble
-	h.Blob = own.Blob
-	h.BytesLeft = own.BytesLeft
-	h.Attempts = own.Attempts
-	h.NextAttempt = own.NextAttempt
-	h.Ahead = own.Ahead
-	h.Live = true
-	h.Away = ""
-	h.ReportExpected = false
-	h.LastContact = timestamppb.New(w.Env.Now())
+	hop.Site = w.Config.Site
+	hop.Registry = w.Explainer.Address
+	hop.State = own.State
+	hop.Digest = own.Digest
+	hop.Reason = own.Reason
+	hop.ReasonSentence = own.ReasonSentence
+	hop.Since = own.Since
+	hop.Trouble = own.Trouble
+	hop.Blob = own.Blob
+	hop.BytesLeft = own.BytesLeft
+	hop.Attempts = own.Attempts
+	hop.NextAttempt = own.NextAttempt
+	hop.Ahead = own.Ahead
+	hop.Live = true
+	hop.Away = ""
+	hop.ReportExpected = false
+	hop.LastContact = timestamppb.New(w.Env.Now())
 }
 
 // ReportedHop returns what a group has reported: about a site, or about the member from which the groups below it can
 // have the ref first.
 func (w *Why) ReportedHop(
-	view tree.HealthView, g *treev1.GroupHealth, site string, ref catalog.Ref, raw *catalogv1.Record,
+	view tree.HealthView, group *treev1.GroupHealth, site string, ref catalog.Ref, raw *catalogv1.Record,
 ) *adminv1.WhyHop {
-	h := &adminv1.WhyHop{
-		Group:         g.GetGroup(),
-		Root:          g.GetRoot(),
-		Parent:        g.GetParent(),
-		DetachedSince: g.GetDetachedSince(),
-		Carrier:       g.GetCarrier(),
-		Revision:      g.GetPosition().GetRevision(),
-		Epoch:         g.GetPosition().GetEpoch(),
-		LastContact:   g.GetLastContact(),
-		Live:          g.GetGroup() == w.Config.Group && site == "",
+	hop := &adminv1.WhyHop{
+		Group:         group.GetGroup(),
+		Root:          group.GetRoot(),
+		Parent:        group.GetParent(),
+		DetachedSince: group.GetDetachedSince(),
+		Carrier:       group.GetCarrier(),
+		Revision:      group.GetPosition().GetRevision(),
+		Epoch:         group.GetPosition().GetEpoch(),
+		LastContact:   group.GetLastContact(),
+		Live:          group.GetGroup() == w.Config.Group && site == "",
 	}
-	if g.GetDetachedSince() != nil {
-		h.Link = g.GetReason()
+	if group.GetDetachedSince() != nil {
+		hop.Link = group.GetReason()
 	}
-	if g.GetLost() || g.GetRoot() == "" { // else the reason is that of a member
-		h.Away = g.GetReason()
-		h.ReportExpected = overview.ReportExpected(g.GetState(), g.GetLastContact())
+	if group.GetLost() || group.GetRoot() == "" { // else the reason is that of a member
+		hop.Away = group.GetReason()
+		hop.ReportExpected = overview.ReportExpected(group.GetState(), group.GetLastContact())
 	}
 	if raw == nil {
-		h.Site = g.GetCarrier()
-		h.State = string(states.Waiting)
-		h.Trouble = lacksRecord(g.GetGroup())
-		return h
+		hop.Site = group.GetCarrier()
+		hop.State = string(states.Waiting)
+		hop.Trouble = lacksRecord(group.GetGroup())
+		return hop
 	}
 	var best *treev1.SiteHealth
 	var bestRef *adminv1.SiteRef
-	for _, sh := range view.Sites {
-		if sh.GetGroup() != g.GetGroup() || sh.GetRegistryType() == "none" || site != "" && sh.GetSite() != site {
+	for _, report := range view.Sites {
+		if report.GetGroup() != group.GetGroup() || report.GetRegistryType() == "none" || site != "" && report.GetSite() != site {
 			continue
 		}
-		s := w.Overview.SiteRef(view, sh, ref, raw)
-		if best == nil || sourceRank(sh, s, g) > sourceRank(best, bestRef, g) {
-			best = sh
-			bestRef = s
+		siteRef := w.Overview.SiteRef(view, report, ref, raw)
+		if best == nil || sourceRank(report, siteRef, group) > sourceRank(best, bestRef, group) {
+			best = report
+			bestRef = siteRef
 		}
 	}
 	if best == nil {
-		h.Site = site
-		h.State = string(states.NoRegistry)
-		h.Trouble = causes.Witness()
-		return h
+		hop.Site = site
+		hop.State = string(states.NoRegistry)
+		hop.Trouble = causes.Witness()
+		return hop
 	}
-	setReported(h, best, bestRef, w.Overview.Fabric(view).At(best, ref, raw).Pending, w.Overview.Away(best))
-	return h
+	setReported(hop, best, bestRef, w.Overview.Fabric(view).At(best, ref, raw).Pending, w.Overview.Away(best))
+	return hop
 }
 
 // sourceRank ranks the members of a group by how soon the groups below can have the content from them: now, when the
 // member answers again, or when it has fetched it.
-func sourceRank(sh *treev1.SiteHealth, s *adminv1.SiteRef, g *treev1.GroupHealth) int {
-	n := 0
-	if states.Of(s).HasContent() {
-		n = 4
-		if overview.IsSilent(sh) {
-			n = 2
+func sourceRank(report *treev1.SiteHealth, siteRef *adminv1.SiteRef, group *treev1.GroupHealth) int {
+	rank := 0
+	if states.Of(siteRef).HasContent() {
+		rank = 4
+		if overview.IsSilent(report) {
+			rank = 2
 		}
 	}
-	if s.GetSite() == g.GetCarrier() {
-		n++
+	if siteRef.GetSite() == group.GetCarrier() {
+		rank++
 	}
-	return n
+	return rank
 }
 
 // setReported sets what a site has reported. away is why it does not answer, if it does not.
 func setReported(
-	h *adminv1.WhyHop, sh *treev1.SiteHealth, s *adminv1.SiteRef, p *treev1.PendingRef, away *treev1.Trouble,
+	hop *adminv1.WhyHop, report *treev1.SiteHealth, siteRef *adminv1.SiteRef, pending *treev1.PendingRef, away *treev1.Trouble,
 ) {
-	h.Site = sh.GetSite()
-	h.Registry = sh.GetRegistry()
-	if p != nil {
-		setPending(h, p)
+	hop.Site = report.GetSite()
+	hop.Registry = report.GetRegistry()
+	if pending != nil {
+		setPending(hop, pending)
 	}
-	h.State = s.GetState()
-	h.Since = s.GetSince()
-	h.Digest = s.GetDigest()
-	h.Reason = s.GetReason()
-	h.ReasonSentence = s.GetReasonSentence()
-	if c := causes.Exact(s.GetTrouble()); c == cause.NoPlatform || c == cause.Expired || c == cause.Foreign {
-		h.Trouble = s.GetTrouble()
+	hop.State = siteRef.GetState()
+	hop.Since = siteRef.GetSince()
+	hop.Digest = siteRef.GetDigest()
+	hop.Reason = siteRef.GetReason()
+	hop.ReasonSentence = siteRef.GetReasonSentence()
+	if c := causes.Exact(siteRef.GetTrouble()); c == cause.NoPlatform || c == cause.Expired || c == cause.Foreign {
+		hop.Trouble = siteRef.GetTrouble()
 	}
-	if overview.IsSilent(sh) {
-		h.Live = false
-		h.LastContact = sh.GetLastContact()
-		h.Revision = sh.GetRevision()
-		if h.Away == "" {
-			h.Away = sh.GetReason()
-			h.SiteAway = true
-			h.ReportExpected = overview.ReportExpected(sh.GetState(), sh.GetLastContact())
+	if overview.IsSilent(report) {
+		hop.Live = false
+		hop.LastContact = report.GetLastContact()
+		hop.Revision = report.GetRevision()
+		if hop.Away == "" {
+			hop.Away = report.GetReason()
+			hop.SiteAway = true
+			hop.ReportExpected = overview.ReportExpected(report.GetState(), report.GetLastContact())
 		}
 	}
 	switch {
-	case h.GetTrouble() != nil, states.Of(h).Is(states.Delivered, states.Delivering, states.Unsubscribed):
-	case states.Of(h) == states.Unknown:
-		h.Trouble = overview.NoReport(sh.GetSite(), h.GetReportExpected(), causes.Fix(away))
-	case h.GetAway() != "":
-		h.Trouble = away
-	case p == nil && states.Of(h) == states.Waiting:
-		h.Trouble = lacksRecord(h.GetGroup())
-	case p == nil:
-		h.Trouble = cmp.Or(s.GetTrouble(), causes.New("", causes.ReasonField(s), nil))
+	case hop.GetTrouble() != nil, states.Of(hop).Is(states.Delivered, states.Delivering, states.Unsubscribed):
+	case states.Of(hop) == states.Unknown:
+		hop.Trouble = overview.NoReport(report.GetSite(), hop.GetReportExpected(), causes.Fix(away))
+	case hop.GetAway() != "":
+		hop.Trouble = away
+	case pending == nil && states.Of(hop) == states.Waiting:
+		hop.Trouble = lacksRecord(hop.GetGroup())
+	case pending == nil:
+		hop.Trouble = cmp.Or(siteRef.GetTrouble(), causes.New("", causes.ReasonField(siteRef), nil))
 	}
 }
 

@@ -27,12 +27,12 @@ const (
 	// A problem is recorded when it was seen for notableAfter, or has occurred notableCount times. A shorter one is
 	// usually a restart or an election.
 	notableAfter, notableCount = 10 * time.Second, 3
-	// samePause is the longest pause after which a problem continues its episode.
-	samePause = 10 * time.Minute
+	// maxPause is the longest pause after which a problem continues its episode.
+	maxPause = 10 * time.Minute
 	// maxBackdating is how long before it was seen a problem may start. An earlier time may be that of a wrong clock.
 	maxBackdating = 2 * time.Minute
-	// maxSummary is in bytes.
-	maxSummary = 400
+	// maxSummaryBytes is in bytes.
+	maxSummaryBytes = 400
 )
 
 // episode is never modified once the journal has it.
@@ -40,49 +40,49 @@ type episode = catalogv1.Episode
 
 // journal has the episodes of one group during one term of its leader. It uses no clock and does no I/O.
 type journal struct {
-	group string
-	sight sight
+	group      string
+	visibility visibility
 
-	episodes map[uint64]*episode // by number
-	unsaved  map[uint64]bool     // the numbers of those that were changed or dropped
-	bytes    int                 // of all episodes
-	number   uint64              // the highest so far
+	episodes   map[uint64]*episode // by number
+	unsaved    map[uint64]bool     // the numbers of those that were changed or dropped
+	sizeBytes  int                 // of all episodes
+	lastNumber uint64              // the highest so far
 
-	origins map[string]*episode        // by group
-	recent  map[string]*track          // by problem
-	looked  time.Time                  // the last call of update
-	present map[string]problem.Problem // what that call has seen, by the problem of its episode
+	origins   map[string]*episode        // by group
+	recent    map[string]*trackedProblem // by problem
+	updatedAt time.Time                  // the last call of update
+	present   map[string]problem.Problem // what that call has seen, by the problem of its episode
 }
 
-// track follows a problem until samePause after its end. Its episode has no number while it is not notable.
-type track struct {
-	episode *episode
-	seen    time.Duration
+// trackedProblem follows a problem until maxPause after its end. Its episode has no number while it is not notable.
+type trackedProblem struct {
+	episode     *episode
+	observedFor time.Duration
 }
 
 // isOver reports whether the problem has paused for so long that its return would be a new episode.
-func (t *track) isOver(now time.Time) bool {
+func (t *trackedProblem) isOver(now time.Time) bool {
 	end := t.episode.GetEnd()
-	return end != nil && now.Sub(end.AsTime()).Abs() > samePause
+	return end != nil && now.Sub(end.AsTime()).Abs() > maxPause
 }
 
 // newJournal continues the stored episodes.
 func newJournal(group string, stored []*episode, now time.Time) *journal {
 	j := &journal{
-		group:    group,
-		sight:    sight{own: group},
-		looked:   now,
-		episodes: map[uint64]*episode{},
-		unsaved:  map[uint64]bool{},
-		origins:  map[string]*episode{},
-		recent:   map[string]*track{},
+		group:      group,
+		visibility: visibility{ownGroup: group},
+		updatedAt:  now,
+		episodes:   map[uint64]*episode{},
+		unsaved:    map[uint64]bool{},
+		origins:    map[string]*episode{},
+		recent:     map[string]*trackedProblem{},
 	}
 	for _, e := range stored {
 		j.put(e)
 		if isOrigin(e) {
 			j.origins[e.GetGroup()] = e
 		} else {
-			j.recent[e.GetProblem()] = &track{episode: e}
+			j.recent[e.GetProblem()] = &trackedProblem{episode: e}
 		}
 	}
 	clear(j.unsaved)
@@ -123,24 +123,24 @@ func (j *journal) noteGap(from, to time.Time) {
 		LastStart: timestamppb.New(from),
 		End:       timestamppb.New(to),
 	})
-	j.sight = sight{own: j.group}
-	j.looked = to
+	j.visibility = visibility{ownGroup: j.group}
+	j.updatedAt = to
 }
 
 // update compares the journal with the present problems, and returns the episodes that have begun or ended.
-func (j *journal) update(tree *adminv1.TreeResponse, problems []problem.Problem, now time.Time) (news []*episode) {
+func (j *journal) update(tree *adminv1.TreeResponse, problems []problem.Problem, now time.Time) (changed []*episode) {
 	j.noteOrigins(tree, now)
-	j.sight.update(tree, problems, now)
+	j.visibility.update(tree, problems, now)
 	j.present = map[string]problem.Problem{}
 	for _, p := range problems {
-		e := j.describe(p)
+		e := j.newEpisode(p)
 		worthRecording := p.Severity != problem.Advice || isOutage(e) // also one that maxOffline allows
-		if !worthRecording || !j.sight.believes(e) || j.isPresent(e.GetProblem()) {
+		if !worthRecording || !j.visibility.isCredible(e) || j.isPresent(e.GetProblem()) {
 			continue
 		}
 		j.present[e.GetProblem()] = p
 		if j.observe(e, j.startOf(p, e, now), now) {
-			news = append(news, e)
+			changed = append(changed, e)
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(j.recent)) {
@@ -152,15 +152,15 @@ func (j *journal) update(tree *adminv1.TreeResponse, problems []problem.Problem,
 		case t.episode.GetNumber() == 0 && j.echoesOutage(t.episode):
 			delete(j.recent, id)
 		case t.episode.GetNumber() == 0:
-			t.episode = ended(t.episode, now)
-		case j.sight.wouldShow(t.episode):
-			t.episode = ended(t.episode, now)
+			t.episode = withEnd(t.episode, now)
+		case j.visibility.wouldBeListed(t.episode):
+			t.episode = withEnd(t.episode, now)
 			j.put(t.episode)
-			news = append(news, t.episode)
+			changed = append(changed, t.episode)
 		}
 	}
-	j.looked = now
-	return news
+	j.updatedAt = now
+	return changed
 }
 
 func (j *journal) isPresent(problem string) bool {
@@ -168,24 +168,24 @@ func (j *journal) isPresent(problem string) bool {
 	return found
 }
 
-// describe returns a problem as an episode without times.
-func (j *journal) describe(p problem.Problem) *episode {
-	s := p.Subject
+// newEpisode returns a problem as an episode without times.
+func (j *journal) newEpisode(p problem.Problem) *episode {
+	about := p.Subject
 	e := &episode{
 		Problem:  p.ID(),
 		Cause:    p.Cause,
 		Args:     p.Args,
 		Severity: string(p.Severity),
 		State:    p.State,
-		Group:    cmp.Or(s.Group, j.group),
-		Site:     s.Site,
-		Ref:      s.Ref,
-		Rollout:  s.Rollout,
-		Summary:  phrase.Clip(p.Summary.GetText(), maxSummary),
+		Group:    cmp.Or(about.Group, j.group),
+		Site:     about.Site,
+		Ref:      about.Ref,
+		Rollout:  about.Rollout,
+		Summary:  phrase.Clip(p.Summary.GetText(), maxSummaryBytes),
 		Affected: p.Affected,
 	}
-	e.GroupLost = isOutage(e) && j.sight.subjects[subject{group: s.Group}].silent
-	if s.Ref != "" { // thousands of deletions can wait at once
+	e.GroupLost = isOutage(e) && j.visibility.subjects[subject{group: about.Group}].isSilent
+	if about.Ref != "" { // thousands of deletions can wait at once
 		e.Problem = p.Cause
 	}
 	return e
@@ -202,24 +202,24 @@ func (j *journal) echoesOutage(e *episode) bool {
 // startOf returns when a problem has begun, if it is new.
 func (j *journal) startOf(p problem.Problem, e *episode, now time.Time) time.Time {
 	start := now
-	s := j.sight.subjects[subjectOf(e)]
-	if isOutage(e) && s.silent {
+	s := j.visibility.subjects[subjectOf(e)]
+	if isOutage(e) && s.isSilent {
 		start = s.since
 	}
 	if p.Since != nil && p.Since.Before(start) && now.Sub(*p.Since) < maxBackdating {
 		start = *p.Since
 	}
-	return later(start, s.hidden)
+	return later(start, s.hiddenAt)
 }
 
 // observe notes that a problem exists, and reports whether its start is news.
 func (j *journal) observe(e *episode, start, now time.Time) (began bool) {
-	t := j.recent[e.GetProblem()]
-	if t == nil || t.isOver(start) {
-		t = &track{}
-		j.recent[e.GetProblem()] = t
+	tracked := j.recent[e.GetProblem()]
+	if tracked == nil || tracked.isOver(start) {
+		tracked = &trackedProblem{}
+		j.recent[e.GetProblem()] = tracked
 	}
-	old := t.episode
+	old := tracked.episode
 	e.Number = old.GetNumber()
 	e.Count = old.GetCount()
 	e.PauseSeconds = old.GetPauseSeconds()
@@ -232,8 +232,8 @@ func (j *journal) observe(e *episode, start, now time.Time) (began bool) {
 		e.Count = 1
 		e.Start = timestamppb.New(start)
 		e.LastStart = timestamppb.New(start)
-		if s := j.sight.subjects[subjectOf(e)]; isOutage(e) && s.silent {
-			t.seen = now.Sub(s.since)
+		if s := j.visibility.subjects[subjectOf(e)]; isOutage(e) && s.isSilent {
+			tracked.observedFor = now.Sub(s.since)
 		}
 	case old.GetEnd() != nil:
 		start = later(start, old.GetEnd().AsTime())
@@ -241,7 +241,7 @@ func (j *journal) observe(e *episode, start, now time.Time) (began bool) {
 		e.LastStart = timestamppb.New(start)
 		e.PauseSeconds += start.Sub(old.GetEnd().AsTime()).Seconds()
 	case old.GetNumber() == 0:
-		t.seen += max(0, now.Sub(j.looked))
+		tracked.observedFor += max(0, now.Sub(j.updatedAt))
 	default:
 		// Texts change all the time, so they alone are no reason to write.
 		escalated := e.GetSeverity() != old.GetSeverity() && e.GetSeverity() == string(problem.Error)
@@ -249,31 +249,31 @@ func (j *journal) observe(e *episode, start, now time.Time) (began bool) {
 			e.Notified = false
 		}
 		if escalated || len(e.GetAffected()) > len(old.GetAffected()) {
-			t.episode = e
+			tracked.episode = e
 			j.put(e)
 		}
 		return false
 	}
-	t.episode = e
-	notable := t.seen >= notableAfter || e.GetCount() >= notableCount
-	if e.GetNumber() == 0 && (!notable || j.full()) {
+	tracked.episode = e
+	isNotable := tracked.observedFor >= notableAfter || e.GetCount() >= notableCount
+	if e.GetNumber() == 0 && (!isNotable || j.isFull()) {
 		return false
 	}
 	j.put(e)
 	return true
 }
 
-// undecided reports whether a problem may soon be recorded or ended, only because time passes.
-func (j *journal) undecided() bool {
+// hasPendingDecisions reports whether a problem may soon be recorded or ended, only because time passes.
+func (j *journal) hasPendingDecisions() bool {
 	for _, t := range j.recent {
 		if t.episode.GetNumber() == 0 && t.episode.GetEnd() == nil {
 			return true
 		}
 	}
-	return j.sight.changedLately()
+	return j.visibility.hasChangedLately()
 }
 
-func ended(e *episode, now time.Time) *episode {
+func withEnd(e *episode, now time.Time) *episode {
 	e = proto.CloneOf(e)
 	e.End = timestamppb.New(later(now, e.GetLastStart().AsTime())) // the clock may have been set back
 	return e

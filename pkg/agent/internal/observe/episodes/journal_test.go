@@ -141,7 +141,7 @@ func TestTrim(t *testing.T) {
 	j.noteOrigins(treeOf("ok", "ok"), evening.Add(-2*Kept))
 	add := func(group string, ago time.Duration) *episode {
 		at := timestamppb.New(evening.Add(-ago))
-		e := &episode{Group: group, Summary: strings.Repeat("x", maxSummary), Start: at, End: at}
+		e := &episode{Group: group, Summary: strings.Repeat("x", maxSummaryBytes), Start: at, End: at}
 		if group == "open" {
 			e.End = nil
 		}
@@ -163,7 +163,7 @@ func TestTrim(t *testing.T) {
 			t.Errorf("episode %d of %q is kept: %v", e.GetNumber(), e.GetGroup(), got)
 		}
 	}
-	if note, _ := j.nextBatch(); j.bytes > trimBytes || len(note.GetDrop()) != maxBatch {
-		t.Errorf("%d bytes stay, and the first batch drops %d episodes", j.bytes, len(note.GetDrop()))
+	if note, _ := j.nextBatch(); j.sizeBytes > trimBytes || len(note.GetDrop()) != maxBatch {
+		t.Errorf("%d bytes stay, and the first batch drops %d episodes", j.sizeBytes, len(note.GetDrop()))
 	}
 }

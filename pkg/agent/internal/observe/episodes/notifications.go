@@ -29,7 +29,7 @@ var endDelays = []time.Duration{time.Minute, 5 * time.Minute, 30 * time.Minute}
 
 // takeNotifications returns the news that is due, and notes it as sent. A problem that nobody wants stays due, for a
 // target that is added later.
-func (j *journal) takeNotifications(now time.Time, wanted func(notify.Problem) bool) (news []notify.Problem) {
+func (j *journal) takeNotifications(now time.Time, isWanted func(notify.Problem) bool) (due []notify.Problem) {
 	notified := j.notifiedProblems()
 	for _, id := range slices.Sorted(maps.Keys(notified)) {
 		history := notified[id]
@@ -37,7 +37,7 @@ func (j *journal) takeNotifications(now time.Time, wanted func(notify.Problem) b
 			continue
 		}
 		sinceNotified := history[slices.IndexFunc(history, (*episode).GetNotified):]
-		news = append(news, notificationOf(sinceNotified...))
+		due = append(due, notificationOf(sinceNotified...))
 		j.setNotified(sinceNotified[0], false)
 	}
 	for _, id := range slices.Sorted(maps.Keys(j.present)) {
@@ -47,19 +47,19 @@ func (j *journal) takeNotifications(now time.Time, wanted func(notify.Problem) b
 		if !isDue || p.Severity == problem.Advice {
 			continue
 		}
-		n := notificationOf(e)
-		n.Summary = p.Summary.GetText()
-		n.Fix = p.Fix.GetText()
-		n.Command = p.Command
-		n.Affected = p.Affected
-		n.Severity = string(p.Severity)
-		n.Listed = p
-		if wanted(n) {
-			news = append(news, n)
+		notification := notificationOf(e)
+		notification.Summary = p.Summary.GetText()
+		notification.Fix = p.Fix.GetText()
+		notification.Command = p.Command
+		notification.Affected = p.Affected
+		notification.Severity = string(p.Severity)
+		notification.Listed = p
+		if isWanted(notification) {
+			due = append(due, notification)
 			j.setNotified(e, true)
 		}
 	}
-	return news
+	return due
 }
 
 // notifiedProblems returns all episodes of the problems whose end people wait for, oldest first.
@@ -118,7 +118,7 @@ func (j *journal) setNotified(old *episode, notified bool) {
 func notificationOf(episodes ...*episode) notify.Problem {
 	first := episodes[0]
 	last := episodes[len(episodes)-1]
-	n := notify.Problem{
+	notification := notify.Problem{
 		ID:       first.GetProblem(),
 		Cause:    first.GetCause(),
 		Severity: first.GetSeverity(),
@@ -136,10 +136,10 @@ func notificationOf(episodes ...*episode) notify.Problem {
 		LastStart: last.GetLastStart().AsTime(),
 	}
 	for _, e := range episodes {
-		n.Count += e.GetCount()
+		notification.Count += e.GetCount()
 	}
 	if last.GetEnd() != nil {
-		n.End = new(last.GetEnd().AsTime())
+		notification.End = new(last.GetEnd().AsTime())
 	}
-	return n
+	return notification
 }

@@ -48,7 +48,7 @@ func TestNotifications_TargetAddedLater(t *testing.T) {
 	j := follow("900 ok off", func(j *journal, now time.Time) {
 		j.takeNotifications(now, func(notify.Problem) bool { return false })
 	})
-	if news := j.takeNotifications(j.looked, func(notify.Problem) bool { return true }); len(news) != 1 {
+	if news := j.takeNotifications(j.updatedAt, func(notify.Problem) bool { return true }); len(news) != 1 {
 		t.Errorf("the new target gets %v, want the city", news)
 	}
 }

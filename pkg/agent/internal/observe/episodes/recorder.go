@@ -28,14 +28,14 @@ import (
 )
 
 const (
-	// The leader looks at the problems after lookEvery, and a little later for each group. While nothing changes, it
-	// looks after idleEvery, since problems also begin by the passing of time.
-	lookEvery, pausePerGroup, idleEvery = 2 * time.Second, 5 * time.Millisecond, 30 * time.Second
+	// The leader looks at the problems after updateInterval, and a little later for each group. While nothing changes, it
+	// looks after idleInterval, since problems also begin by the passing of time.
+	updateInterval, pausePerGroup, idleInterval = 2 * time.Second, 5 * time.Millisecond, 30 * time.Second
 	// minGap is the shortest time without a leader that is recorded. After a crash, RanUntil is up to a minute early.
 	minGap = 90 * time.Second
-	// flappingEvery is how often problems that come and go are saved.
-	flappingEvery = time.Minute
-	saveTimeout   = 5 * time.Second
+	// flappingSaveInterval is how often problems that come and go are saved.
+	flappingSaveInterval = time.Minute
+	saveTimeout          = 5 * time.Second
 )
 
 // Recorder keeps the journal while this agent leads its group.
@@ -52,33 +52,33 @@ type Recorder struct {
 	// RanUntil is when this agent last ran before its start; zero if that is not known.
 	RanUntil time.Time
 
-	covered  time.Time                  // when the group was last known to have a leader
-	notified time.Time                  // when the last notification was queued
-	current  atomic.Pointer[[]*episode] // of the journal; nil unless this agent leads
+	leaderSeenAt time.Time                  // when the group was last known to have a leader
+	notifiedAt   time.Time                  // when the last notification was queued
+	current      atomic.Pointer[[]*episode] // of the journal; nil unless this agent leads
 }
 
 // Run runs until ctx ends.
 func (r *Recorder) Run(ctx context.Context) {
 	changed, stop := r.Node.WatchRoster()
 	defer stop()
-	r.covered = r.RanUntil
+	r.leaderSeenAt = r.RanUntil
 	var term uint64
 	for {
-		if leading, ok := r.Node.RootContext(ctx); ok {
+		if leaderCtx, ok := r.Node.RootContext(ctx); ok {
 			if now := r.Node.Term(); now != term {
 				term = now
 				r.Events.Normal("Elected", "", fmt.Sprintf("%s is the root of %s, in term %d", r.Config.Site, r.Config.Group, term))
 			}
-			r.lead(leading)
+			r.lead(leaderCtx)
 		}
 		if leader := r.Node.Roster().Root; leader != "" && leader != r.Config.Site {
-			r.covered = r.now()
+			r.leaderSeenAt = r.now()
 		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-changed:
-		case <-time.After(idleEvery):
+		case <-time.After(idleInterval):
 		}
 	}
 }
@@ -93,31 +93,31 @@ func (r *Recorder) lead(ctx context.Context) {
 	defer r.current.Store(nil)
 	snap := r.Node.Catalog()
 	j := newJournal(r.Config.Group, snap.Episodes(), r.now())
-	var looked, saved time.Time
+	var updatedAt, savedAt time.Time
 	for pause := time.Duration(0); wait.Sleep(ctx, pause); {
 		now := r.now()
-		if !r.covered.IsZero() && now.Sub(r.covered) > minGap {
-			j.noteGap(r.covered, now)
+		if !r.leaderSeenAt.IsZero() && now.Sub(r.leaderSeenAt) > minGap {
+			j.noteGap(r.leaderSeenAt, now)
 		}
-		r.covered = now
+		r.leaderSeenAt = now
 
-		changed := received(reported) || snap != r.Node.Catalog()
-		if changed || j.undecided() || time.Since(looked) >= idleEvery {
+		changed := tryReceive(reported) || snap != r.Node.Catalog()
+		if changed || j.hasPendingDecisions() || time.Since(updatedAt) >= idleInterval {
 			snap = r.Node.Catalog()
-			looked = time.Now()
-			groups := r.look(j, now)
-			pause = lookEvery + time.Duration(groups)*pausePerGroup
+			updatedAt = time.Now()
+			groups := r.updateJournal(j, now)
+			pause = updateInterval + time.Duration(groups)*pausePerGroup
 		}
 
-		due := !j.onlyFlapping() || r.notified.After(saved) || time.Since(saved) >= flappingEvery
-		if len(j.unsaved) > 0 && due && r.canSave() {
-			saved = time.Now()
+		isSaveDue := !j.hasOnlyFlappingChanges() || r.notifiedAt.After(savedAt) || time.Since(savedAt) >= flappingSaveInterval
+		if len(j.unsaved) > 0 && isSaveDue && r.canSave() {
+			savedAt = time.Now()
 			r.save(ctx, j)
 		}
 	}
 }
 
-func received(c <-chan struct{}) bool {
+func tryReceive(c <-chan struct{}) bool {
 	select {
 	case <-c:
 		return true
@@ -126,32 +126,32 @@ func received(c <-chan struct{}) bool {
 	}
 }
 
-// look updates the journal, and returns the number of groups.
-func (r *Recorder) look(j *journal, now time.Time) int {
-	t := r.Overview.Tree("")
-	if !r.Node.IsRoot() || t.NoRoot != "" { // then the tree may be that of a member
+// updateJournal updates the journal, and returns the number of groups.
+func (r *Recorder) updateJournal(j *journal, now time.Time) int {
+	fabricTree := r.Overview.Tree("")
+	if !r.Node.IsRoot() || fabricTree.NoRoot != "" { // then the tree may be that of a member
 		return 0
 	}
-	news := j.update(t, r.Overview.ProblemsIn(t), now)
+	changed := j.update(fabricTree, r.Overview.ProblemsIn(fabricTree), now)
 	r.sendNotifications(j, now)
 	if len(j.unsaved) > 0 { // old episodes alone are no reason to write
 		j.trim(r.Env.Believed())
 		r.current.Store(new(j.all()))
 	}
-	for _, e := range news {
+	for _, e := range changed {
 		r.announce(e)
 	}
-	return len(t.Groups)
+	return len(fabricTree.Groups)
 }
 
 // sendNotifications queues them before their marks are saved, so a crash may repeat one, but loses none.
 func (r *Recorder) sendNotifications(j *journal, now time.Time) {
-	if !r.Notify.WantProblems() || r.Muted() || time.Since(r.notified) < notifyPause {
+	if !r.Notify.WantProblems() || r.Muted() || time.Since(r.notifiedAt) < notifyPause {
 		return
 	}
-	if news := j.takeNotifications(now, r.Notify.Want); len(news) > 0 {
-		r.Notify.AddProblems(news, groupconfig.DisplayNames(r.Node.Catalog().GroupConfigs()))
-		r.notified = time.Now()
+	if due := j.takeNotifications(now, r.Notify.Want); len(due) > 0 {
+		r.Notify.AddProblems(due, groupconfig.DisplayNames(r.Node.Catalog().GroupConfigs()))
+		r.notifiedAt = time.Now()
 	}
 }
 

@@ -28,41 +28,41 @@ func subjectOf(e *episode) subject { return subject{e.GetGroup(), e.GetSite()} }
 
 // contact is what the leader knows of a subject.
 type contact struct {
-	silent bool
-	since  time.Time // from when on it was silent, or was not
-	// hidden is the last time at which a silent subject had no way to report. It is zero if it has reported since.
-	hidden time.Time
-	report *adminv1.TreeMember // nil for a group
+	isSilent bool
+	since    time.Time // from when on it was silent, or was not
+	// hiddenAt is the last time at which a silent subject had no way to report. It is zero if it has reported since.
+	hiddenAt time.Time
+	report   *adminv1.TreeMember // nil for a group
 }
 
-// sight knows what the leader can see. The list of problems says nothing about the rest.
-type sight struct {
-	own      string // the leader's group
-	now      time.Time
-	subjects map[subject]contact
+// visibility knows what the leader can see. The list of problems says nothing about the rest.
+type visibility struct {
+	ownGroup  string // the leader's group
+	updatedAt time.Time
+	subjects  map[subject]contact
 }
 
-func (s *sight) update(tree *adminv1.TreeResponse, problems []problem.Problem, now time.Time) {
+func (s *visibility) update(tree *adminv1.TreeResponse, problems []problem.Problem, now time.Time) {
 	outages := problem.Outages(problems)
 	next := make(map[subject]contact, len(s.subjects))
-	note := func(x subject, silent bool, report *adminv1.TreeMember, lastContact *timestamppb.Timestamp) {
-		c, known := s.subjects[x]
-		clockWentBack := now.Before(later(c.since, c.hidden))
-		if !known || c.silent != silent || clockWentBack {
-			c = contact{silent: silent, since: now}
+	note := func(key subject, silent bool, report *adminv1.TreeMember, lastContact *timestamppb.Timestamp) {
+		c, known := s.subjects[key]
+		clockWentBack := now.Before(later(c.since, c.hiddenAt))
+		if !known || c.isSilent != silent || clockWentBack {
+			c = contact{isSilent: silent, since: now}
 		}
-		_, behindOutage := outages[x.group]
+		_, behindOutage := outages[key.group]
 		switch {
 		case !silent:
 		case behindOutage:
-			c.hidden = now
-		case s.sinceLastLook(lastContact.AsTime(), now): // it came and went, so it had a way to report
-			c.hidden = time.Time{}
-		case !known && x.group != s.own:
-			c.hidden = now
+			c.hiddenAt = now
+		case s.isSinceLastUpdate(lastContact.AsTime(), now): // it came and went, so it had a way to report
+			c.hiddenAt = time.Time{}
+		case !known && key.group != s.ownGroup:
+			c.hiddenAt = now
 		}
 		c.report = report
-		next[x] = c
+		next[key] = c
 	}
 	for _, g := range tree.Groups {
 		allSilent := !g.Answers
@@ -73,49 +73,49 @@ func (s *sight) update(tree *adminv1.TreeResponse, problems []problem.Problem, n
 		}
 		note(subject{group: g.Group}, allSilent, nil, g.LastContact)
 	}
-	s.now = now
+	s.updatedAt = now
 	s.subjects = next
 }
 
-// sinceLastLook reports whether a time is between the previous update and now.
-func (s *sight) sinceLastLook(t, now time.Time) bool {
-	return s.subjects != nil && t.After(s.now) && !t.After(now)
+// isSinceLastUpdate reports whether a time is between the previous update and now.
+func (s *visibility) isSinceLastUpdate(t, now time.Time) bool {
+	return s.subjects != nil && t.After(s.updatedAt) && !t.After(now)
 }
 
-// believes reports whether a problem in the list is more than a report that has not arrived yet.
-func (s *sight) believes(e *episode) bool {
+// isCredible reports whether a problem in the list is more than a report that has not arrived yet.
+func (s *visibility) isCredible(e *episode) bool {
 	if e.GetCause() == cause.Unheard {
 		return false
 	}
-	return !isOutage(e) || s.now.Sub(s.subjects[subjectOf(e)].hidden) >= reconnectTime
+	return !isOutage(e) || s.updatedAt.Sub(s.subjects[subjectOf(e)].hiddenAt) >= reconnectTime
 }
 
-// wouldShow reports whether a problem would be in the list if it still existed.
-func (s *sight) wouldShow(e *episode) bool {
+// wouldBeListed reports whether a problem would be in the list if it still existed.
+func (s *visibility) wouldBeListed(e *episode) bool {
 	c, exists := s.subjects[subjectOf(e)]
 	switch {
 	case !exists: // it was removed from the tree
 		return true
-	case c.silent:
+	case c.isSilent:
 		return false
 	}
 	if isOutage(e) {
 		return true
 	}
-	return s.now.Sub(c.since) >= recheckTime && !mayOmit(c.report, e)
+	return s.updatedAt.Sub(c.since) >= recheckTime && !mayOmit(c.report, e)
 }
 
 // mayOmit reports whether a site may leave out a condition that it still has. An older site reports one state at a time.
-func mayOmit(m *adminv1.TreeMember, e *episode) bool {
-	state := states.OfSite(m)
+func mayOmit(member *adminv1.TreeMember, e *episode) bool {
+	state := states.OfSite(member)
 	hasError := state == states.Degraded || state == states.Conflict
 	switch {
 	case e.GetCause() == string(states.Behind): // it is a state, which an error replaces
 		isSame := func(p problem.Problem) bool { return p.Cause == e.GetCause() }
-		hiddenByError := hasError && m.GetLag() > 0
-		hiddenByGroup := m != nil && slices.ContainsFunc(problem.OfSite(m, "", nil), isSame)
+		hiddenByError := hasError && member.GetLag() > 0
+		hiddenByGroup := member != nil && slices.ContainsFunc(problem.OfSite(member, "", nil), isSame)
 		return hiddenByError || hiddenByGroup
-	case m.GetAllTroubles():
+	case member.GetAllTroubles():
 		return false
 	case e.GetState() == "": // a warning is a condition, unless it comes from a measurement
 		return problem.KindOf(e.GetCause()).Severity == problem.Warning
@@ -125,10 +125,10 @@ func mayOmit(m *adminv1.TreeMember, e *episode) bool {
 	return hasError
 }
 
-// changedLately reports whether the answers above may change without a new report.
-func (s *sight) changedLately() bool {
+// hasChangedLately reports whether the answers above may change without a new report.
+func (s *visibility) hasChangedLately() bool {
 	for _, c := range s.subjects {
-		if s.now.Sub(later(c.since, c.hidden)) < reconnectTime {
+		if s.updatedAt.Sub(later(c.since, c.hiddenAt)) < reconnectTime {
 			return true
 		}
 	}

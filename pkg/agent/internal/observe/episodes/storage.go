@@ -24,22 +24,22 @@ const (
 // put adds or replaces an episode. It gives a number to a new one.
 func (j *journal) put(e *episode) {
 	if e.GetNumber() == 0 {
-		e.Number = j.number + 1
+		e.Number = j.lastNumber + 1
 	}
 	n := e.GetNumber()
-	j.bytes += proto.Size(e) - proto.Size(j.episodes[n])
+	j.sizeBytes += proto.Size(e) - proto.Size(j.episodes[n])
 	j.episodes[n] = e
 	j.unsaved[n] = true
-	j.number = max(j.number, n)
+	j.lastNumber = max(j.lastNumber, n)
 }
 
 func (j *journal) drop(e *episode) {
-	j.bytes -= proto.Size(e)
+	j.sizeBytes -= proto.Size(e)
 	j.unsaved[e.GetNumber()] = true
 	delete(j.episodes, e.GetNumber())
 }
 
-func (j *journal) full() bool { return j.bytes > maxBytes }
+func (j *journal) isFull() bool { return j.sizeBytes > maxBytes }
 
 // all returns the episodes by their numbers.
 func (j *journal) all() (list []*episode) {
@@ -62,7 +62,7 @@ func (j *journal) trim(now time.Time) {
 		}
 	}
 	groups := slices.Sorted(maps.Keys(byGroup))
-	for j.bytes > trimBytes && len(groups) > 0 {
+	for j.sizeBytes > trimBytes && len(groups) > 0 {
 		largest := slices.MaxFunc(groups, func(a, b string) int { return len(byGroup[a]) - len(byGroup[b]) })
 		if len(byGroup[largest]) == 0 {
 			return
@@ -72,8 +72,8 @@ func (j *journal) trim(now time.Time) {
 	}
 }
 
-// onlyFlapping reports whether all unsaved changes are those of problems that come and go.
-func (j *journal) onlyFlapping() bool {
+// hasOnlyFlappingChanges reports whether all unsaved changes are those of problems that come and go.
+func (j *journal) hasOnlyFlappingChanges() bool {
 	for n := range j.unsaved {
 		if j.episodes[n].GetCount() <= flappingCount {
 			return false

@@ -21,24 +21,24 @@ func (o *Overview) ProblemsIn(tree *adminv1.TreeResponse) []problem.Problem {
 
 // Facts adds to a tree what only headquarters knows.
 func (o *Overview) Facts(tree *adminv1.TreeResponse) problem.Facts {
-	f := problem.Facts{Tree: tree}
+	facts := problem.Facts{Tree: tree}
 	snap := o.Node.Catalog()
 	if !o.Config.Headquarters() || tree.GetNoRoot() != "" {
-		return f
+		return facts
 	}
 	for _, r := range snap.Rollouts() {
-		f.Rollouts = append(f.Rollouts, problem.RolloutOf(rollout.WithKept(snap, r)))
+		facts.Rollouts = append(facts.Rollouts, problem.RolloutOf(rollout.WithKept(snap, r)))
 	}
 	for c := range snap.AllConflicts() {
-		f.Conflicts = append(f.Conflicts, problem.Ref{Name: c.GetRepository() + ":" + c.GetTag(), Since: new(c.GetNotedAt().AsTime())})
+		facts.Conflicts = append(facts.Conflicts, problem.Ref{Name: c.GetRepository() + ":" + c.GetTag(), Since: new(c.GetNotedAt().AsTime())})
 	}
 	for d := range snap.AllDeletions() {
 		if DeletionState(d) == "held" {
-			f.HeldDeletions = append(f.HeldDeletions,
+			facts.HeldDeletions = append(facts.HeldDeletions,
 				problem.Ref{Name: d.GetRepository() + ":" + d.GetTag(), Since: new(d.GetNotedAt().AsTime())})
 		}
 	}
-	return f
+	return facts
 }
 
 // DeletionState returns the state of a deletion as commands show it.

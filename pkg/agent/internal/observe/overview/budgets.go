@@ -20,21 +20,21 @@ func (o *Overview) addEstimates(groups []*adminv1.TreeGroup, reports []*treev1.G
 		// The content of a group below may have passed already, so only a budget counts, and not the speed.
 		links[g.GetGroup()] = status.Link{Bytes: g.GetBytesLeft(), Capacity: status.FastLink}
 	}
-	above := func(group string) status.Link { return links[group] }
+	linkOf := func(group string) status.Link { return links[group] }
 	for _, g := range groups {
-		var limited budgets.Route
+		var routeLimits budgets.Route
 		for _, m := range g.GetMembers() {
 			if m.GetBytesLeft() == 0 || states.OfSite(m).Silent() {
 				continue
 			}
 			var route []status.Link
-			route, limited = status.Route(limits, g.GetGroup(), false, status.Link{Bytes: m.GetBytesLeft(), Rate: m.GetRate()}, above)
+			route, routeLimits = status.Route(limits, g.GetGroup(), false, status.Link{Bytes: m.GetBytesLeft(), Rate: m.GetRate()}, linkOf)
 			if end, known := status.Finish(now, route...); known {
 				m.EtaSeconds = end.Sub(now).Seconds()
 				g.EtaSeconds = max(g.GetEtaSeconds(), m.GetEtaSeconds())
 			}
 		}
-		if why, stops := limited.Explain(now); stops {
+		if why, stops := routeLimits.Explain(now); stops {
 			prependReason(g, why.GetSummary())
 		}
 	}

@@ -20,26 +20,26 @@ func (o *Overview) WhereNow(
 ) *adminv1.WhereResponse {
 	top := req.GetGroup()
 	isAsked := func(group string) bool { return top == "" || grouppath.Within(group, top) }
-	w := o.where(ref, rec, func(view tree.HealthView) answers {
+	resp := o.where(ref, rec, func(view tree.HealthView) answers {
 		if req.GetReported() {
 			return nil
 		}
 		return o.askSites(ctx, req.GetWatch(), view, isAsked, rec)
 	})
 	if !isAsked(o.Config.Group) {
-		w.Sites = slices.DeleteFunc(w.Sites, func(s *adminv1.SiteRef) bool { return !isAsked(s.GetGroup()) })
-		w.Unpublished = nil
-		w.Unread = nil
-		w.Notes = nil // they are about groups that the caller may not view
+		resp.Sites = slices.DeleteFunc(resp.Sites, func(s *adminv1.SiteRef) bool { return !isAsked(s.GetGroup()) })
+		resp.Unpublished = nil
+		resp.Unread = nil
+		resp.Notes = nil // they are about groups that the caller may not view
 	}
 	outages := o.Outages()
-	for _, s := range w.GetSites() {
+	for _, s := range resp.GetSites() {
 		s.Trouble = outages.Redirect(s.GetGroup(), s.GetTrouble())
 	}
-	if req.GetRunning() && !req.GetReported() && w.GetNoRoot() == "" {
-		w.Running = o.runningAt(ctx, w.GetSites(), ref, rec, req.GetWatch())
+	if req.GetRunning() && !req.GetReported() && resp.GetNoRoot() == "" {
+		resp.Running = o.runningAt(ctx, resp.GetSites(), ref, rec, req.GetWatch())
 	}
-	return w
+	return resp
 }
 
 // answers are what sites have said just now about their registries.
@@ -69,12 +69,12 @@ func (o *Overview) askSites(
 			}
 		}
 	}
-	got := answers{}
+	result := answers{}
 	for q, receipt := range o.served.get(ctx, questions, watch) {
 		// If the record has changed meanwhile, the answer may be about the new one.
 		if now, _ := o.Node.Catalog().Get(q.ref); now.GetRevision() == q.revision {
-			got[refAtSite{q.ref, q.site}] = &receipt
+			result[refAtSite{q.ref, q.site}] = &receipt
 		}
 	}
-	return got
+	return result
 }

@@ -19,9 +19,9 @@ import (
 )
 
 const (
-	// maxFormerRefs bounds the refs whose replaced records are kept, and maxFormer the records of each.
-	maxFormerRefs = 1000
-	maxFormer     = 8
+	// maxFormerRefs bounds the refs whose replaced records are kept, and maxFormerRecords the records of each.
+	maxFormerRefs    = 1000
+	maxFormerRecords = 8
 )
 
 // formerRecord is a record that was replaced.
@@ -30,8 +30,8 @@ type formerRecord struct {
 	until  uint64 // the last revision at which it is known to have been current
 }
 
-// currentAt reports whether the record was current at the revision that a site has reported.
-func (f formerRecord) currentAt(h *treev1.SiteHealth) bool {
+// wasCurrentAt reports whether the record was current at the revision that a site has reported.
+func (f formerRecord) wasCurrentAt(h *treev1.SiteHealth) bool {
 	return f.record.GetRevision() <= h.GetRevision() && h.GetRevision() <= f.until
 }
 
@@ -52,13 +52,13 @@ func (o *Overview) KeepFormer(ctx context.Context) {
 	}
 }
 
-func (o *Overview) keepReplaced(before, now *catalog.Snapshot) {
-	if before.Position().GetEpoch() != now.Position().GetEpoch() {
+func (o *Overview) keepReplaced(before, after *catalog.Snapshot) {
+	if before.Position().GetEpoch() != after.Position().GetEpoch() {
 		o.former.Purge() // the revisions may stand for other changes now
 		return
 	}
 	until := before.Position().GetRevision()
-	for rec := range now.Since(until) {
+	for rec := range after.Since(until) {
 		ref := catalog.RefOf(rec)
 		old, existed := before.Get(ref)
 		if !existed || old.GetRevision() > until {
@@ -66,7 +66,7 @@ func (o *Overview) keepReplaced(before, now *catalog.Snapshot) {
 		}
 		kept, _ := o.former.Get(ref)
 		kept = slices.Clone(kept) // readers may still use the old list
-		if len(kept) == maxFormer {
+		if len(kept) == maxFormerRecords {
 			kept = dropOne(kept, o.Node.Health().Sites)
 		}
 		o.former.Add(ref, append(kept, formerRecord{old, until}))
@@ -75,7 +75,7 @@ func (o *Overview) keepReplaced(before, now *catalog.Snapshot) {
 
 // dropOne removes the oldest record at which no site has stopped, or else the oldest one.
 func dropOne(kept []formerRecord, sites []*treev1.SiteHealth) []formerRecord {
-	unused := func(f formerRecord) bool { return !slices.ContainsFunc(sites, f.currentAt) }
+	unused := func(f formerRecord) bool { return !slices.ContainsFunc(sites, f.wasCurrentAt) }
 	i := max(0, slices.IndexFunc(kept, unused))
 	return slices.Delete(kept, i, i+1)
 }
@@ -84,7 +84,7 @@ func dropOne(kept []formerRecord, sites []*treev1.SiteHealth) []formerRecord {
 func (o *Overview) recordAt(h *treev1.SiteHealth, ref catalog.Ref) *catalogv1.Record {
 	kept, _ := o.former.Get(ref)
 	for _, f := range kept {
-		if f.currentAt(h) {
+		if f.wasCurrentAt(h) {
 			return f.record
 		}
 	}
@@ -92,21 +92,21 @@ func (o *Overview) recordAt(h *treev1.SiteHealth, ref catalog.Ref) *catalogv1.Re
 }
 
 // addLastSeen says what the tag showed at the last report of a site that does not answer.
-func (o *Overview) addLastSeen(s *adminv1.SiteRef, view tree.HealthView, h *treev1.SiteHealth, rec *catalogv1.Record) {
-	s.LastSeen = h.GetLastContact()
+func (o *Overview) addLastSeen(siteRef *adminv1.SiteRef, view tree.HealthView, report *treev1.SiteHealth, rec *catalogv1.Record) {
+	siteRef.LastSeen = report.GetLastContact()
 	ref := catalog.RefOf(rec)
 	kept, _ := o.former.Get(ref)
-	then := cmp.Or(o.recordAt(h, ref), rec)
-	switch v := o.Fabric(view).TagAt(h, ref, then); {
-	case v.Pending != nil:
-		s.LastDigest = v.Digest
-		s.LastUnknown = v.Pending.GetDigestUnknown()
-	case v.State.HasContent():
-		s.LastDigest = v.Digest
+	recordAtReport := cmp.Or(o.recordAt(report, ref), rec)
+	switch verdict := o.Fabric(view).TagAt(report, ref, recordAtReport); {
+	case verdict.Pending != nil:
+		siteRef.LastDigest = verdict.Digest
+		siteRef.LastUnknown = verdict.Pending.GetDigestUnknown()
+	case verdict.State.HasContent():
+		siteRef.LastDigest = verdict.Digest
 	default:
 		changedBefore := len(kept)+len(rec.GetHistory())+len(rec.GetReleases())+len(rec.GetReferrers()) > 0
 		isNewTag := !changedBefore && !rec.GetDeleted()
-		neverReceived := v.Cause == status.Silent && !v.Received
-		s.LastUnknown = !isNewTag || !neverReceived
+		neverReceived := verdict.Cause == status.Silent && !verdict.Received
+		siteRef.LastUnknown = !isNewTag || !neverReceived
 	}
 }

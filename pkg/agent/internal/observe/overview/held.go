@@ -17,10 +17,10 @@ import (
 
 // HeldTags explains tags that wait for a promotion, for one answer. It remembers the last repository.
 type HeldTags struct {
-	overview   *Overview
-	repository string
-	promotedAs map[string]catalog.Ref // by digest: the tag to which a rollout brings the image
-	earlierOf  map[string]catalog.Ref // by digest: a promoted tag that has the image in its history
+	overview    *Overview
+	repository  string
+	promotedAs  map[string]catalog.Ref // by digest: the tag to which a rollout brings the image
+	inHistoryOf map[string]catalog.Ref // by digest: a promoted tag that has the image in its history
 
 	lastPromotion *catalogv1.RolloutItem // the newest one from the repository
 }
@@ -31,20 +31,20 @@ func (o *Overview) HeldTags() *HeldTags { return &HeldTags{overview: o} }
 // Explainer returns a function that adds what this agent knows to a site's reason for holding a record. The function
 // returns other problems unchanged.
 func (x *HeldTags) Explainer(raw *catalogv1.Record) func(*treev1.Trouble) *treev1.Trouble {
-	back := sync.OnceValue(func() *catalogv1.Rollout { return x.overview.Node.Catalog().RolledBack(newestRelease(raw)) })
-	return func(t *treev1.Trouble) *treev1.Trouble {
+	rolledBack := sync.OnceValue(func() *catalogv1.Rollout { return x.overview.Node.Catalog().RolledBack(newestRelease(raw)) })
+	return func(trouble *treev1.Trouble) *treev1.Trouble {
 		if len(raw.GetReleases()) == 0 {
-			return t
+			return trouble
 		}
 		if x.overview.Config.Headquarters() {
-			t = causes.HeldFor(t, catalog.RefOf(raw), back())
+			trouble = causes.HeldFor(trouble, catalog.RefOf(raw), rolledBack())
 		}
-		if causes.Exact(t) != cause.Promotion {
-			return t
+		if causes.Exact(trouble) != cause.Promotion {
+			return trouble
 		}
 
 		ref := catalog.RefOf(raw)
-		fix := causes.Fix(t)
+		fix := causes.Fix(trouble)
 		atHeadquarters := x.overview.Config.Headquarters()
 		if why := x.underOtherTag(ref, newestRelease(raw)); why != nil {
 			if atHeadquarters {
@@ -53,9 +53,9 @@ func (x *HeldTags) Explainer(raw *catalogv1.Record) func(*treev1.Trouble) *treev
 			return causes.New(cause.Promotion, why, sentence.New("fix-tag-too", "if sites need this tag, too, %s", fix))
 		}
 		if !atHeadquarters {
-			return t
+			return trouble
 		}
-		return causes.New(cause.Promotion, causes.Summary(t), asPublisher(promoteLike(x.lastPromotion, ref)))
+		return causes.New(cause.Promotion, causes.Summary(trouble), asPublisher(promoteLike(x.lastPromotion, ref)))
 	}
 }
 
@@ -83,30 +83,30 @@ func promoteLike(last *catalogv1.RolloutItem, ref catalog.Ref) *sentence.Sentenc
 // underOtherTag names another tag that got the image of a held ref. It returns nil if none is known.
 func (x *HeldTags) underOtherTag(held catalog.Ref, digest string) *sentence.Sentence {
 	if x.repository != held.Repository {
-		x.read(held.Repository)
+		x.loadRepository(held.Repository)
 	}
 	if other, ok := x.promotedAs[digest]; ok && other != held {
 		return sentence.New("promoted-as", "this tag is held, but its image was promoted as %s", other.String())
 	}
-	if other, ok := x.earlierOf[digest]; ok && other != held {
+	if other, ok := x.inHistoryOf[digest]; ok && other != held {
 		return sentence.New("earlier-image-of", "this tag is held, and its image is an earlier one of %s", other.String())
 	}
 	return nil
 }
 
-func (x *HeldTags) read(repository string) {
+func (x *HeldTags) loadRepository(repository string) {
 	x.repository = repository
 	x.promotedAs = map[string]catalog.Ref{}
-	x.earlierOf = map[string]catalog.Ref{}
+	x.inHistoryOf = map[string]catalog.Ref{}
 	x.lastPromotion = nil
 
 	snap := x.overview.Node.Catalog()
 	for _, r := range snap.Rollouts() { // only they know of promotions into other repositories
-		for _, it := range r.GetItems() {
-			if it.GetSourceRepository() == repository {
-				x.promotedAs[it.GetTarget().GetDigest()] = catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
-				if catalog.PinnedDigest(it.GetTag()) == "" {
-					x.lastPromotion = it
+		for _, item := range r.GetItems() {
+			if item.GetSourceRepository() == repository {
+				x.promotedAs[item.GetTarget().GetDigest()] = catalog.Ref{Repository: item.GetRepository(), Tag: item.GetTag()}
+				if catalog.PinnedDigest(item.GetTag()) == "" {
+					x.lastPromotion = item
 				}
 			}
 		}
@@ -126,7 +126,7 @@ func (x *HeldTags) read(repository string) {
 			x.promotedAs[base] = ref
 		}
 		for _, digest := range rec.GetHistory() {
-			x.earlierOf[digest] = ref
+			x.inHistoryOf[digest] = ref
 		}
 	}
 }

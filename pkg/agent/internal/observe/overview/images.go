@@ -34,28 +34,28 @@ func Newest(records iter.Seq[*catalogv1.Record]) []*catalogv1.Record {
 	return slices.SortedFunc(records, catalog.CompareAge)
 }
 
-// published is the place of an image in lists by time.
-type published struct {
+// publishOrder is the place of an image in lists by time.
+type publishOrder struct {
 	ref      catalog.Ref
 	at       time.Time
 	revision uint64
 }
 
-func publishedOf(rec *catalogv1.Record) published {
-	return published{catalog.RefOf(rec), rec.GetPublishedAt().AsTime(), rec.GetRevision()}
+func publishOrderOf(rec *catalogv1.Record) publishOrder {
+	return publishOrder{catalog.RefOf(rec), rec.GetPublishedAt().AsTime(), rec.GetRevision()}
 }
 
 // compare puts the image first that changed last.
-func (x published) compare(y published) int {
+func (x publishOrder) compare(y publishOrder) int {
 	return cmp.Or(y.at.Compare(x.at), cmp.Compare(y.revision, x.revision), x.ref.Compare(y.ref))
 }
 
 // selection is the records that a request for images selects.
 type selection struct {
-	ctx      context.Context // when it ends, so do the records
-	snap     *catalog.Snapshot
-	pattern  string
-	selected func(*catalogv1.Record) bool
+	ctx        context.Context // when it ends, so do the records
+	snap       *catalog.Snapshot
+	pattern    string
+	isSelected func(*catalogv1.Record) bool
 }
 
 // byName yields the records in the order of "repository:tag".
@@ -63,7 +63,7 @@ func (s selection) byName(yield func(*catalogv1.Record) bool) {
 	byRef := func(x, y string) int { return strings.Compare(x+":", y+":") }
 	for _, repository := range slices.SortedFunc(s.snap.Repositories(s.pattern), byRef) {
 		for raw := range s.snap.Repository(repository) {
-			if s.ctx.Err() != nil || s.selected(raw) && !yield(raw) {
+			if s.ctx.Err() != nil || s.isSelected(raw) && !yield(raw) {
 				return
 			}
 		}
@@ -71,15 +71,15 @@ func (s selection) byName(yield func(*catalogv1.Record) bool) {
 }
 
 // newest returns up to n images, the one that changed last first. In the whole catalog it reads only the end.
-func (s selection) newest(n int) (top []published) {
-	keep := func() {
-		slices.SortFunc(top, published.compare)
+func (s selection) newest(n int) (top []publishOrder) {
+	truncate := func() {
+		slices.SortFunc(top, publishOrder.compare)
 		top = top[:min(n, len(top))]
 	}
 	add := func(raw *catalogv1.Record) bool {
-		top = append(top, publishedOf(raw))
+		top = append(top, publishOrderOf(raw))
 		if len(top) >= 2*n {
-			keep()
+			truncate()
 		}
 		return true
 	}
@@ -92,63 +92,63 @@ func (s selection) newest(n int) (top []published) {
 				if raw.GetRevision() > end || s.ctx.Err() != nil {
 					break
 				}
-				if s.selected(raw) {
+				if s.isSelected(raw) {
 					add(raw)
 				}
 			}
 			end = start
 		}
 	}
-	keep()
+	truncate()
 	return top
 }
 
 // Images sends the images that a request selects, sorted by name, and at how many sites of a region each is. It keeps
 // only one batch in memory. size returns the size of an image.
 func (o *Overview) Images(
-	ctx context.Context, req *adminv1.ImagesRequest, in *region.Region, size func(*catalogv1.Record) int64,
+	ctx context.Context, req *adminv1.ImagesRequest, scope *region.Region, size func(*catalogv1.Record) int64,
 	send func(*adminv1.ImagesResponse) error,
 ) error {
-	found := pasted.Finder(req.GetContains())
-	s := selection{ctx, o.Node.Catalog(), cmp.Or(req.GetRepository(), "**"), func(raw *catalogv1.Record) bool {
-		if !in.Gets(raw.GetRepository()) {
+	matches := pasted.Finder(req.GetContains())
+	selected := selection{ctx, o.Node.Catalog(), cmp.Or(req.GetRepository(), "**"), func(raw *catalogv1.Record) bool {
+		if !scope.Gets(raw.GetRepository()) {
 			return false
 		}
-		image := o.image(raw, in)
-		return (req.GetAll() || !image.Deleted && catalog.SignedDigest(raw.GetTag()) == "") && found(image.Ref, image.Digest)
+		image := o.describeImage(raw, scope)
+		return (req.GetAll() || !image.Deleted && catalog.SignedDigest(raw.GetTag()) == "") && matches(image.Ref, image.Digest)
 	}}
-	counted := 0 // only the root knows the sites
+	countLimit := 0 // only the root knows the sites
 	if o.Node.IsRoot() {
-		counted = maxCounted / max(1, len(o.Node.Health().Sites))
+		countLimit = maxCounted / max(1, len(o.Node.Health().Sites))
 	}
-	records := iter.Seq[*catalogv1.Record](s.byName)
-	top := []published(nil)
+	records := iter.Seq[*catalogv1.Record](selected.byName)
+	newest := []publishOrder(nil)
 	if n := int(req.GetNewest()); n > 0 {
-		top = s.newest(n)
-		named := slices.SortedFunc(slices.Values(top), func(x, y published) int {
+		newest = selected.newest(n)
+		sortedByName := slices.SortedFunc(slices.Values(newest), func(x, y publishOrder) int {
 			return strings.Compare(x.ref.String(), y.ref.String())
 		})
 		records = func(yield func(*catalogv1.Record) bool) {
-			for _, x := range named {
-				if raw, _ := s.snap.Get(x.ref); !yield(raw) {
+			for _, x := range sortedByName {
+				if raw, _ := selected.snap.Get(x.ref); !yield(raw) {
 					return
 				}
 			}
 		}
-	} else if counted > 0 && s.snap.Len() > counted {
-		top = s.newest(counted)
+	} else if countLimit > 0 && selected.snap.Len() > countLimit {
+		newest = selected.newest(countLimit)
 	}
-	isCounted := func(*catalogv1.Record) bool { return counted > 0 }
-	if counted > 0 && len(top) >= counted {
-		last := top[counted-1]
-		isCounted = func(raw *catalogv1.Record) bool { return publishedOf(raw).compare(last) <= 0 }
+	isCounted := func(*catalogv1.Record) bool { return countLimit > 0 }
+	if countLimit > 0 && len(newest) >= countLimit {
+		last := newest[countLimit-1]
+		isCounted = func(raw *catalogv1.Record) bool { return publishOrderOf(raw).compare(last) <= 0 }
 	}
 	versions := o.Versions()
 	var batch []*catalogv1.Record
 	for raw := range records {
 		batch = append(batch, raw)
 		if len(batch) == countBatch {
-			if err := o.sendImages(batch, in, versions, isCounted, size, send); err != nil {
+			if err := o.sendImages(batch, scope, versions, isCounted, size, send); err != nil {
 				return err
 			}
 			batch = batch[:0]
@@ -157,16 +157,16 @@ func (o *Overview) Images(
 	if ctx.Err() != nil {
 		return status.FromContextError(ctx.Err()).Err()
 	}
-	return o.sendImages(batch, in, versions, isCounted, size, send)
+	return o.sendImages(batch, scope, versions, isCounted, size, send)
 }
 
 func (o *Overview) sendImages(
-	batch []*catalogv1.Record, in *region.Region, versions *Versions, isCounted func(*catalogv1.Record) bool,
+	batch []*catalogv1.Record, scope *region.Region, versions *Versions, isCounted func(*catalogv1.Record) bool,
 	size func(*catalogv1.Record) int64, send func(*adminv1.ImagesResponse) error,
 ) error {
-	counts := o.count(in, slices.DeleteFunc(slices.Clone(batch), func(raw *catalogv1.Record) bool { return !isCounted(raw) }))
+	counts := o.countSites(scope, slices.DeleteFunc(slices.Clone(batch), func(raw *catalogv1.Record) bool { return !isCounted(raw) }))
 	for _, raw := range batch {
-		image := o.image(raw, in)
+		image := o.describeImage(raw, scope)
 		ref := catalog.RefOf(raw)
 		image.Version, image.HeldVersion = versions.Of(ref, image.Digest), versions.Of(ref, image.Held)
 		image.Size = size(o.Desired.Project(raw))
@@ -181,11 +181,11 @@ func (o *Overview) sendImages(
 	return nil
 }
 
-// image describes a record, without its size and its sites.
-func (o *Overview) image(raw *catalogv1.Record, in *region.Region) *adminv1.ImagesResponse {
+// describeImage describes a record, without its size and its sites.
+func (o *Overview) describeImage(raw *catalogv1.Record, scope *region.Region) *adminv1.ImagesResponse {
 	rec := o.Desired.Project(raw)
-	if in != nil {
-		rec = catalog.Project(raw, in.Top())
+	if scope != nil {
+		rec = catalog.Project(raw, scope.Top())
 	}
 	image := &adminv1.ImagesResponse{
 		Ref:         catalog.RefOf(rec).String(),
@@ -208,29 +208,29 @@ func (o *Overview) image(raw *catalogv1.Record, in *region.Region) *adminv1.Imag
 	return image
 }
 
-// count is at how many sites a ref is, and at how many it should be.
-type count struct{ delivered, sites uint32 }
+// siteCount is at how many sites a ref is, and at how many it should be.
+type siteCount struct{ delivered, sites uint32 }
 
-// count counts the sites of some records.
-func (o *Overview) count(in *region.Region, list []*catalogv1.Record) map[*catalogv1.Record]count {
-	if len(list) == 0 {
+// countSites counts the sites of some records.
+func (o *Overview) countSites(scope *region.Region, records []*catalogv1.Record) map[*catalogv1.Record]siteCount {
+	if len(records) == 0 {
 		return nil
 	}
-	out := map[*catalogv1.Record]count{}
-	refs := make([]catalog.Ref, len(list))
-	for i, rec := range list {
+	out := map[*catalogv1.Record]siteCount{}
+	refs := make([]catalog.Ref, len(records))
+	for i, rec := range records {
 		refs[i] = catalog.RefOf(rec)
 	}
 	view := o.Node.Health(refs...)
 	fabric := o.Fabric(view)
 	var reports []*treev1.SiteHealth
 	for _, h := range view.Sites {
-		if h.GetRegistryType() != "none" && in.Has(h.GetGroup()) {
+		if h.GetRegistryType() != "none" && scope.Has(h.GetGroup()) {
 			reports = append(reports, sitestatus.ReportFor(view, h))
 		}
 	}
-	for i, rec := range list {
-		var c count
+	for i, rec := range records {
+		var c siteCount
 		for _, h := range reports {
 			switch fabric.At(h, refs[i], rec).State {
 			case states.Unsubscribed, states.Expired:
