@@ -110,12 +110,12 @@ func (p *Purger) neededByCatalog(digests []string) *contentSet {
 
 // readManifest is a manifestReader that tries the store's cache first, and then the image's repository. It
 // adds nothing to the cache.
-func (i *removal) readManifest(ctx context.Context, digest string) (registry.Manifest, error) {
-	if m, err := i.Store.Manifest(digest); err == nil || i.Registry == nil {
+func (rm *removal) readManifest(ctx context.Context, digest string) (registry.Manifest, error) {
+	if m, err := rm.Store.Manifest(digest); err == nil || rm.Registry == nil {
 		return registry.Manifest(m), nil
 	}
 
-	m, err := i.Registry.Manifest(ctx, i.repo, digest)
+	m, err := rm.Registry.Manifest(ctx, rm.repo, digest)
 	if errors.Is(err, registry.ErrPullRule) || errors.Is(err, registry.ErrInvalid) || errors.Is(err, registry.ErrDigest) {
 		return registry.Manifest{}, nil
 	}

@@ -32,35 +32,35 @@ func (e *inUseError) Error() string { return "the image is used by " + strings.J
 // deleteManifests deletes the image's manifests, except those that something else in the repository needs.
 // Deleting a manifest also deletes its tags. It returns an *inUseError if a manifest remains. It deletes no
 // blobs, because only the registry can determine whether anything else needs them.
-func (i *removal) deleteManifests(ctx context.Context) error {
-	tags, err := i.readTags(ctx)
+func (rm *removal) deleteManifests(ctx context.Context) error {
+	tags, err := rm.readTags(ctx)
 	if err != nil {
 		return err
 	}
 
-	own, needed, users, err := i.classifyTags(ctx, tags)
+	own, needed, users, err := rm.classifyTags(ctx, tags)
 	switch {
 	case err != nil:
 		return err
-	case needed.has[i.digest]:
+	case needed.has[rm.digest]:
 		users.needsWholeImage = true
 		return users
-	case i.isKept():
+	case rm.isKept():
 		// The image was pushed again meanwhile.
 		return errBusy
 	}
 
 	// Afterwards, the reconciler checks the tags that were deleted with the image.
 	for _, ref := range own {
-		defer i.Queue.Add(queue.KeyOf(ref))
+		defer rm.Queue.Add(queue.KeyOf(ref))
 	}
 
-	for _, digest := range needed.notContained(i.note.Manifests) {
+	for _, digest := range needed.notContained(rm.note.Manifests) {
 		// A registry without the referrers API lists a manifest's referrers under a fallback tag. That list is
 		// deleted first.
-		err := i.deleteManifest(ctx, tags[registry.FallbackTag(digest)])
+		err := rm.deleteManifest(ctx, tags[registry.FallbackTag(digest)])
 		if err == nil {
-			err = i.deleteManifest(ctx, digest)
+			err = rm.deleteManifest(ctx, digest)
 		}
 		if err == nil {
 			continue
@@ -70,16 +70,16 @@ func (i *removal) deleteManifests(ctx context.Context) error {
 		}
 
 		// The registry may have refused because another index lists the manifest.
-		indexes := i.indexesWith(ctx, digest)
+		indexes := rm.indexesWith(ctx, digest)
 		if len(indexes) == 0 {
 			return err
 		}
 		for _, index := range indexes {
-			if name := i.repo + "@" + index; !slices.Contains(users.images, name) {
+			if name := rm.repo + "@" + index; !slices.Contains(users.images, name) {
 				users.images = append(users.images, name)
 			}
 		}
-		if digest == i.digest {
+		if digest == rm.digest {
 			break // The parts of the image can't be deleted either.
 		}
 	}
@@ -93,16 +93,16 @@ func (i *removal) deleteManifests(ctx context.Context) error {
 // deleteManifest deletes a manifest, and verifies that it is gone. It does nothing for an empty digest. It
 // first checks whether the manifest exists, because a registry that does not support deletions returns an
 // error even for a missing manifest.
-func (i *removal) deleteManifest(ctx context.Context, digest string) error {
+func (rm *removal) deleteManifest(ctx context.Context, digest string) error {
 	if digest == "" {
 		return nil
 	}
 
-	exists, err := i.hasManifest(ctx, digest)
+	exists, err := rm.hasManifest(ctx, digest)
 	if exists {
-		err = ignoreAbsent(i.Registry.DeleteManifest(ctx, i.repo, digest))
+		err = ignoreAbsent(rm.Registry.DeleteManifest(ctx, rm.repo, digest))
 		if err == nil {
-			exists, err = i.hasManifest(ctx, digest)
+			exists, err = rm.hasManifest(ctx, digest)
 		}
 	}
 	if err != nil {
@@ -112,30 +112,30 @@ func (i *removal) deleteManifest(ctx context.Context, digest string) error {
 		return fmt.Errorf("%s: %w", digest, errNotDeleted)
 	}
 
-	return i.Store.Forget(i.repo, digest)
+	return rm.Store.Forget(rm.repo, digest)
 }
 
 // indexesWith returns the other indexes in the repository that list a manifest. Some registries refuse to delete
 // such a manifest. Only Harbor lists indexes without a tag, so the histories of the records are searched, too.
-func (i *removal) indexesWith(ctx context.Context, digest string) (indexes []string) {
+func (rm *removal) indexesWith(ctx context.Context, digest string) (indexes []string) {
 	// An error is ignored, since the result only serves to explain a refusal.
-	untagged, _ := i.Registry.Untagged(ctx, i.repo)
+	untagged, _ := rm.Registry.Untagged(ctx, rm.repo)
 	candidates := slices.Collect(maps.Keys(untagged))
-	for rec := range i.Node.Catalog().Repository(i.repo) {
+	for rec := range rm.Node.Catalog().Repository(rm.repo) {
 		candidates = append(candidates, rec.GetTarget().GetDigest())
 		candidates = append(candidates, rec.GetHistory()...)
 	}
 	slices.Sort(candidates)
 
 	for _, index := range slices.Compact(candidates) {
-		if slices.Contains(i.note.Manifests, index) {
+		if slices.Contains(rm.note.Manifests, index) {
 			continue
 		}
 		var indexContent contentSet
-		if err := indexContent.addRecursive(ctx, i.readManifest, index); err != nil || !indexContent.has[digest] {
+		if err := indexContent.addRecursive(ctx, rm.readManifest, index); err != nil || !indexContent.has[digest] {
 			continue
 		}
-		if exists, _ := i.hasManifest(ctx, index); exists {
+		if exists, _ := rm.hasManifest(ctx, index); exists {
 			indexes = append(indexes, index)
 		}
 	}
@@ -143,8 +143,8 @@ func (i *removal) indexesWith(ctx context.Context, digest string) (indexes []str
 }
 
 // readTags returns the tags of the repository with their digests.
-func (i *removal) readTags(ctx context.Context) (map[string]string, error) {
-	tags, err := i.Registry.TagDigests(ctx, i.repo)
+func (rm *removal) readTags(ctx context.Context) (map[string]string, error) {
+	tags, err := rm.Registry.TagDigests(ctx, rm.repo)
 	if err != nil {
 		return nil, ignoreAbsent(err)
 	}
@@ -152,7 +152,7 @@ func (i *removal) readTags(ctx context.Context) (map[string]string, error) {
 	// Not every registry lists the digests together with the tags.
 	for tag, digest := range tags {
 		if digest == "" {
-			tags[tag], err = i.Registry.Observe(ctx, catalog.Ref{Repository: i.repo, Tag: tag})
+			tags[tag], err = rm.Registry.Observe(ctx, catalog.Ref{Repository: rm.repo, Tag: tag})
 			if err != nil {
 				return nil, err
 			}
@@ -167,12 +167,12 @@ func (i *removal) readTags(ctx context.Context) (map[string]string, error) {
 //   - own: the tags that are deleted together with the image.
 //   - needed: the manifests that the repository's other tags, records and holds need.
 //   - users: those of the other tags, records and holds that share a manifest with the image.
-func (i *removal) classifyTags(
+func (rm *removal) classifyTags(
 	ctx context.Context, tags map[string]string,
 ) (own []catalog.Ref, needed *contentSet, users *inUseError, err error) {
 	needed = new(contentSet)
 	users = new(inUseError)
-	holds, err := i.Registry.HoldsFor(i.repo)
+	holds, err := rm.Registry.HoldsFor(rm.repo)
 	if err != nil {
 		return nil, nil, nil, err
 	}
@@ -184,9 +184,9 @@ func (i *removal) classifyTags(
 			return
 		}
 		var userContent contentSet
-		err = userContent.addRecursive(ctx, i.readManifest, targets...)
+		err = userContent.addRecursive(ctx, rm.readManifest, targets...)
 		needed.include(userContent.manifests, nil)
-		sharesManifest := len(userContent.notContained(i.note.Manifests)) < len(i.note.Manifests)
+		sharesManifest := len(userContent.notContained(rm.note.Manifests)) < len(rm.note.Manifests)
 		if sharesManifest && !slices.Contains(users.all(), name) {
 			*list = append(*list, name)
 		}
@@ -194,14 +194,14 @@ func (i *removal) classifyTags(
 
 	// The records of the repository.
 	var live contentSet
-	for rec := range i.Node.Catalog().Repository(i.repo) {
+	for rec := range rm.Node.Catalog().Repository(rm.repo) {
 		addUser(&users.records, pasted.Pins(catalog.RefOf(rec).String()), liveTargets(rec)...)
 		live.include(liveTargets(rec), nil)
 	}
 
 	// The tags in the registry.
 	for _, tag := range slices.Sorted(maps.Keys(tags)) {
-		ref := catalog.Ref{Repository: i.repo, Tag: tag}
+		ref := catalog.Ref{Repository: rm.repo, Tag: tag}
 		served := tags[tag]
 		if _, fallback := registry.IsFallbackTag(tag); fallback || served == "" {
 			continue
@@ -210,25 +210,25 @@ func (i *removal) classifyTags(
 			holds[served] = true
 			continue
 		}
-		if served == i.digest {
-			managed, err := i.isManaged(ref)
+		if served == rm.digest {
+			managed, err := rm.isManaged(ref)
 			if err != nil {
 				return nil, nil, nil, err
 			}
 			if managed {
 				own = append(own, ref)
-				i.displayRef = ref
+				rm.displayRef = ref
 				continue
 			}
-			i.Queue.Add(queue.KeyOf(ref))
+			rm.Queue.Add(queue.KeyOf(ref))
 		}
 		addUser(&users.tags, pasted.Pins(ref.String()), served)
 	}
 
 	// The held images that no record has.
 	for _, held := range live.notContained(slices.Sorted(maps.Keys(holds))) {
-		if !i.endsHold(held) {
-			addUser(&users.images, i.repo+"@"+held, held)
+		if !rm.endsHold(held) {
+			addUser(&users.images, rm.repo+"@"+held, held)
 		}
 	}
 	return own, needed, users, err
@@ -237,35 +237,35 @@ func (i *removal) classifyTags(
 // endsHold reports whether the purge ends the hold of a manifest. The hold of the image itself always ends.
 // The hold of a part of the image stays only if a record needs it, and not merely because a cluster runs that
 // part.
-func (i *removal) endsHold(held string) bool {
-	if held == i.digest {
+func (rm *removal) endsHold(held string) bool {
+	if held == rm.digest {
 		return true
 	}
-	if !slices.Contains(i.note.Manifests, held) {
+	if !slices.Contains(rm.note.Manifests, held) {
 		return false
 	}
 
-	stage, err := i.Refs.Stage(i.Node.Catalog(), i.repo, held)
+	stage, err := rm.Refs.Stage(rm.Node.Catalog(), rm.repo, held)
 	return err == nil && !stage.NeedsHold()
 }
 
 // isManaged reports whether a tag points to the image because of a record, so that the purge may delete it. At
 // headquarters, a tag that this site has neither delivered nor published may be a new push, which is left to
 // the reconciler.
-func (i *removal) isManaged(ref catalog.Ref) (bool, error) {
-	snap := i.Node.Catalog()
+func (rm *removal) isManaged(ref catalog.Ref) (bool, error) {
+	snap := rm.Node.Catalog()
 	rec, hasRecord := snap.Get(ref)
-	if !hasRecord && !i.Config.Headquarters() {
+	if !hasRecord && !rm.Config.Headquarters() {
 		// A group that has lost its catalog gets the records in the order of their revisions. So the purge can arrive before
 		// the record that keeps the image.
 		return false, nil
 	}
 
-	st, err := i.Refs.Stored(ref)
-	isOwn := st.IsOwn(i.digest) && !st.IsOld()
+	st, err := rm.Refs.Stored(ref)
+	isOwn := st.IsOwn(rm.digest) && !st.IsOld()
 	delivered := isOwn && st.InEpochOf(snap).BaseRevision <= snap.Position().GetRevision()
 	if delivered {
 		return true, err
 	}
-	return !i.Config.Headquarters() && i.isFormerImageOf(rec), err
+	return !rm.Config.Headquarters() && rm.isFormerImageOf(rec), err
 }

@@ -67,42 +67,42 @@ type removal struct {
 
 // remove removes what is left of the image, and returns the state of the purge. See statesBestFirst for the
 // states.
-func (i *removal) remove(ctx context.Context) (string, error) {
-	if !i.Config.Headquarters() {
-		if err := i.Node.CheckRecord(i.rec); err != nil {
+func (rm *removal) remove(ctx context.Context) (string, error) {
+	if !rm.Config.Headquarters() {
+		if err := rm.Node.CheckRecord(rm.rec); err != nil {
 			return "", err
 		}
 	}
 
-	hasLeftover, err := i.hasLeftoverTag()
+	hasLeftover, err := rm.hasLeftoverTag()
 	if err != nil {
 		return "", err
 	}
-	if i.isKept() || hasLeftover {
-		return states.PurgeKept, i.Store.PutValue(i.noteKey(), nil)
+	if rm.isKept() || hasLeftover {
+		return states.PurgeKept, rm.Store.PutValue(rm.noteKey(), nil)
 	}
 
-	if err := i.Store.ReadValue(i.noteKey(), &i.note); err != nil {
+	if err := rm.Store.ReadValue(rm.noteKey(), &rm.note); err != nil {
 		return "", err
 	}
-	if err := i.stopDeliveries(); err != nil {
+	if err := rm.stopDeliveries(); err != nil {
 		return "", err
 	}
 
-	present, err := i.isPresent(ctx)
+	present, err := rm.isPresent(ctx)
 	if err != nil {
 		return "", err
 	}
-	if present || !i.note.Checked {
-		if err := i.removeAll(ctx, present); err != nil {
+	if present || !rm.note.Checked {
+		if err := rm.removeAll(ctx, present); err != nil {
 			return "", err
 		}
 	}
 
-	return i.checkCollected(ctx)
+	return rm.checkCollected(ctx)
 }
 
-func (i *removal) noteKey() string { return noteKeyPrefix + i.repo + "@" + i.digest }
+func (rm *removal) noteKey() string { return noteKeyPrefix + rm.repo + "@" + rm.digest }
 
 // HasRemoved reports whether this site has carried out the purge of an image. If so, any copy in the registry
 // arrived after the purge.
@@ -113,9 +113,9 @@ func (p *Purger) HasRemoved(repo, digest string) (bool, error) {
 }
 
 // isKept reports whether a record currently needs the image.
-func (i *removal) isKept() bool {
-	for rec := range i.Node.Catalog().Repository(i.repo) {
-		if desired.HasContent(rec, i.digest) {
+func (rm *removal) isKept() bool {
+	for rec := range rm.Node.Catalog().Repository(rm.repo) {
+		if desired.HasContent(rec, rm.digest) {
 			return true
 		}
 	}
@@ -125,57 +125,57 @@ func (i *removal) isKept() bool {
 // hasLeftoverTag reports whether the image has a tag whose record the group no longer gets. This site can't
 // know whether that tag was purged, too. If it was, the groups above find it in the site's report of
 // leftovers.
-func (i *removal) hasLeftoverTag() (found bool, _ error) {
-	snap := i.Node.Catalog()
-	if !desired.IsDropped(snap, i.repo) {
+func (rm *removal) hasLeftoverTag() (found bool, _ error) {
+	snap := rm.Node.Catalog()
+	if !desired.IsDropped(snap, rm.repo) {
 		return false, nil
 	}
 
-	err := i.Refs.EachOf(i.repo, func(tag string, st refs.Stored) bool {
-		_, hasRecord := snap.Get(catalog.Ref{Repository: i.repo, Tag: tag})
-		found = !hasRecord && st.TagMayExist() && st.IsOwn(i.digest)
+	err := rm.Refs.EachOf(rm.repo, func(tag string, st refs.Stored) bool {
+		_, hasRecord := snap.Get(catalog.Ref{Repository: rm.repo, Tag: tag})
+		found = !hasRecord && st.TagMayExist() && st.IsOwn(rm.digest)
 		return !found
 	})
 	return found, err
 }
 
 // isFormerImageOf reports whether the image is the target of rec, or is in its history.
-func (i *removal) isFormerImageOf(rec *catalogv1.Record) bool {
-	return rec.GetTarget().GetDigest() == i.digest || slices.Contains(rec.GetHistory(), i.digest)
+func (rm *removal) isFormerImageOf(rec *catalogv1.Record) bool {
+	return rec.GetTarget().GetDigest() == rm.digest || slices.Contains(rec.GetHistory(), rm.digest)
 }
 
 // stopDeliveries cancels the running deliveries of the image, and returns errBusy as long as there is one. No
 // new delivery of a purged image begins.
-func (i *removal) stopDeliveries() error {
+func (rm *removal) stopDeliveries() error {
 	underway := map[string]bool{}
-	i.Underway(i.repo, underway)
-	if !underway[i.digest] {
+	rm.Underway(rm.repo, underway)
+	if !underway[rm.digest] {
 		return nil
 	}
 
-	for rec := range i.Node.Catalog().Repository(i.repo) {
-		if i.isFormerImageOf(rec) {
-			i.Refs.CancelDelivery(catalog.RefOf(rec))
+	for rec := range rm.Node.Catalog().Repository(rm.repo) {
+		if rm.isFormerImageOf(rec) {
+			rm.Refs.CancelDelivery(catalog.RefOf(rec))
 		}
 	}
 	return errBusy
 }
 
 // isPresent reports whether the registry has the image, in its repository or under a hold.
-func (i *removal) isPresent(ctx context.Context) (bool, error) {
-	if i.Registry == nil {
+func (rm *removal) isPresent(ctx context.Context) (bool, error) {
+	if rm.Registry == nil {
 		return false, nil
 	}
-	if held, err := i.Registry.HasHold(i.repo, i.digest); held || err != nil {
+	if held, err := rm.Registry.HasHold(rm.repo, rm.digest); held || err != nil {
 		return held, err
 	}
-	return i.hasManifest(ctx, i.digest)
+	return rm.hasManifest(ctx, rm.digest)
 }
 
 // hasManifest reports whether the repository has a manifest. A manifest that a rule of the registry forbids to
 // pull exists, too.
-func (i *removal) hasManifest(ctx context.Context, digest string) (bool, error) {
-	_, err := i.Registry.Resolve(ctx, i.repo, digest)
+func (rm *removal) hasManifest(ctx context.Context, digest string) (bool, error) {
+	_, err := rm.Registry.Resolve(ctx, rm.repo, digest)
 	if err == nil || errors.Is(err, registry.ErrPullRule) {
 		return true, nil
 	}
@@ -192,54 +192,54 @@ func ignoreAbsent(err error) error {
 
 // removeAll removes the image from the caches and from the registry, and updates the note. It tries the
 // registry even if clearing the caches fails. present is the result of isPresent.
-func (i *removal) removeAll(ctx context.Context, present bool) error {
-	if err := i.recordContents(ctx); err != nil {
+func (rm *removal) removeAll(ctx context.Context, present bool) error {
+	if err := rm.recordContents(ctx); err != nil {
 		return err
 	}
 
-	needed, err := i.dropCached()
-	if i.Registry != nil {
-		deleteErr := i.deleteManifests(ctx)
-		releaseErr := i.Registry.Releaser().Release(ctx, i.repo, i.digest)
+	needed, err := rm.dropCached()
+	if rm.Registry != nil {
+		deleteErr := rm.deleteManifests(ctx)
+		releaseErr := rm.Registry.Releaser().Release(ctx, rm.repo, rm.digest)
 		err = errors.Join(deleteErr, releaseErr, err)
 	}
 	if err != nil {
 		return err
 	}
 
-	i.note.Removed = true
-	i.note.Checked = true
-	i.note.AskAt = i.Env.Now()
+	rm.note.Removed = true
+	rm.note.Checked = true
+	rm.note.AskAt = rm.Env.Now()
 	if present {
-		i.note.AskAt = i.Env.Now().Add(i.blobCheckInterval())
-		i.Events.Normal("Purged", catalog.RefOf(i.rec).String(), i.digest)
+		rm.note.AskAt = rm.Env.Now().Add(rm.blobCheckInterval())
+		rm.Events.Normal("Purged", catalog.RefOf(rm.rec).String(), rm.digest)
 	}
 
-	i.note.Blobs = needed.notContained(i.note.Blobs)
-	if err := i.Store.Forget(i.repo, i.note.Blobs...); err != nil {
+	rm.note.Blobs = needed.notContained(rm.note.Blobs)
+	if err := rm.Store.Forget(rm.repo, rm.note.Blobs...); err != nil {
 		return err
 	}
-	return i.Store.WriteValue(i.noteKey(), i.note)
+	return rm.Store.WriteValue(rm.noteKey(), rm.note)
 }
 
 // recordContents adds all manifests and blobs of the image and its referrers to the note, and stores the note.
-func (i *removal) recordContents(ctx context.Context) error {
+func (rm *removal) recordContents(ctx context.Context) error {
 	var found contentSet
-	targets := []string{i.digest}
-	if i.rec.GetTarget().GetDigest() == i.digest {
-		targets = digestsOf(desired.Targets(i.rec))
+	targets := []string{rm.digest}
+	if rm.rec.GetTarget().GetDigest() == rm.digest {
+		targets = digestsOf(desired.Targets(rm.rec))
 	}
 
 	// A referrer can have referrers of its own, so repeat until no new ones are found.
 	asked := 0 // The number of manifests in found whose referrers were requested.
 	for len(targets) > 0 {
-		if err := found.addRecursive(ctx, i.readManifest, targets...); err != nil {
+		if err := found.addRecursive(ctx, rm.readManifest, targets...); err != nil {
 			return err
 		}
 
 		targets = nil
-		for ; i.Registry != nil && asked < len(found.manifests); asked++ {
-			referrers, err := i.Registry.Referrers(ctx, i.repo, found.manifests[asked])
+		for ; rm.Registry != nil && asked < len(found.manifests); asked++ {
+			referrers, err := rm.Registry.Referrers(ctx, rm.repo, found.manifests[asked])
 			if err := ignoreAbsent(err); err != nil && !errors.Is(err, registry.ErrPullRule) {
 				return err
 			}
@@ -248,16 +248,16 @@ func (i *removal) recordContents(ctx context.Context) error {
 	}
 
 	// Keep what earlier attempts have found, since some manifests may be deleted already.
-	found.include(i.note.Manifests, i.note.Blobs)
-	i.note = purgeNote{Manifests: found.manifests, Blobs: found.blobs, Returned: i.note.Removed || i.note.Returned}
-	return i.Store.WriteValue(i.noteKey(), i.note)
+	found.include(rm.note.Manifests, rm.note.Blobs)
+	rm.note = purgeNote{Manifests: found.manifests, Blobs: found.blobs, Returned: rm.note.Removed || rm.note.Returned}
+	return rm.Store.WriteValue(rm.noteKey(), rm.note)
 }
 
 // dropCached removes from the spool and from the cache of manifests everything that only this image needs. It
 // returns the digests that stay because a record needs them.
-func (i *removal) dropCached() (needed *contentSet, _ error) {
-	spool := i.Store.Spool()
-	blobs := i.note.Blobs
+func (rm *removal) dropCached() (needed *contentSet, _ error) {
+	spool := rm.Store.Spool()
+	blobs := rm.note.Blobs
 	// If the image's manifest is not known here, any complete blob that no record needs may be one of its
 	// layers.
 	if len(blobs) == 0 {
@@ -268,9 +268,9 @@ func (i *removal) dropCached() (needed *contentSet, _ error) {
 		}
 	}
 
-	needed = i.neededByCatalog(slices.Concat(blobs, i.note.Manifests))
+	needed = rm.neededByCatalog(slices.Concat(blobs, rm.note.Manifests))
 	var errs []error
-	for _, digest := range i.withDeltas(needed.notContained(blobs)) {
+	for _, digest := range rm.withDeltas(needed.notContained(blobs)) {
 		err := spool.Remove(digest, nil)
 		if errors.Is(err, store.ErrBusy) {
 			errs = append(errs, errBusy)
@@ -279,20 +279,20 @@ func (i *removal) dropCached() (needed *contentSet, _ error) {
 		}
 	}
 
-	unneededManifests := needed.notContained(i.note.Manifests)
-	errs = append(errs, i.Store.RemoveManifests(unneededManifests...))
+	unneededManifests := needed.notContained(rm.note.Manifests)
+	errs = append(errs, rm.Store.RemoveManifests(unneededManifests...))
 	return needed, errors.Join(errs...)
 }
 
 // withDeltas returns the given blobs, preceded by the deltas in the spool from which one of them can be built.
 // It skips the search for deltas if an earlier attempt has removed the image.
-func (i *removal) withDeltas(blobs []string) (all []string) {
-	if i.note.Removed || len(blobs) == 0 {
+func (rm *removal) withDeltas(blobs []string) (all []string) {
+	if rm.note.Removed || len(blobs) == 0 {
 		return blobs
 	}
 
-	for _, b := range i.Store.Spool().List() {
-		if r, err := i.Store.Spool().Open(b.Digest); err == nil {
+	for _, b := range rm.Store.Spool().List() {
+		if r, err := rm.Store.Spool().Open(b.Digest); err == nil {
 			if layerdelta.LeadsTo(r, blobs) {
 				all = append(all, b.Digest)
 			}
@@ -305,30 +305,30 @@ func (i *removal) withDeltas(blobs []string) (all []string) {
 // checkCollected returns the state of an image whose manifests are gone: states.PurgeAwaitsGC while the
 // registry may still have one of its blobs, and otherwise states.Purged. It asks the registry only when the
 // note's AskAt has passed.
-func (i *removal) checkCollected(ctx context.Context) (string, error) {
-	note := &i.note
-	if i.Registry != nil && len(note.Blobs) > 0 && !i.Env.Now().Before(note.AskAt) {
+func (rm *removal) checkCollected(ctx context.Context) (string, error) {
+	note := &rm.note
+	if rm.Registry != nil && len(note.Blobs) > 0 && !rm.Env.Now().Before(note.AskAt) {
 		// The image that replaces this one usually shares some of its layers.
-		note.Blobs = i.neededByCatalog(note.Blobs).notContained(note.Blobs)
+		note.Blobs = rm.neededByCatalog(note.Blobs).notContained(note.Blobs)
 
 		// Drop the blobs that are gone from the list, and stop at the first one that still exists.
 		for ; len(note.Blobs) > 0; note.Blobs = note.Blobs[1:] {
-			_, err := i.Registry.StatBlob(ctx, i.repo, note.Blobs[0])
+			_, err := rm.Registry.StatBlob(ctx, rm.repo, note.Blobs[0])
 			if err == nil {
 				break
 			}
 			if ignoreAbsent(err) != nil {
-				return "", fmt.Errorf("asking for the layers of %s: %w", i.digest, err)
+				return "", fmt.Errorf("asking for the layers of %s: %w", rm.digest, err)
 			}
 		}
 
-		note.AskAt = i.Env.Now().Add(i.blobCheckInterval())
-		if err := i.Store.WriteValue(i.noteKey(), note); err != nil {
+		note.AskAt = rm.Env.Now().Add(rm.blobCheckInterval())
+		if err := rm.Store.WriteValue(rm.noteKey(), note); err != nil {
 			return "", err
 		}
 	}
 
-	if i.Registry != nil && len(note.Blobs) > 0 {
+	if rm.Registry != nil && len(note.Blobs) > 0 {
 		return states.PurgeAwaitsGC, nil
 	}
 	return states.Purged, nil
