@@ -5,7 +5,7 @@
 // delivered if the site has processed its revision and does not report it as pending. So a report must always
 // show when its list of pending refs is incomplete.
 //
-// A source may report only on its own subtree (authority.go). Its last reports stay in the table when its
+// A source may report only on its own subtree (permissions.go). Its last reports stay in the table when its
 // connection breaks. Reports are limited in size (list.go and bound.go), but a compact index still has the
 // state of every pending ref (index.go).
 package health
