@@ -168,10 +168,10 @@ func withObjection(s, objection *sentence.Sentence) *sentence.Sentence {
 	return sentence.New("but", "%s, but %s", s, objection)
 }
 
-func (v *answerBuilder) answerDelivering(last *adminv1.WhyHop) (*sentence.Sentence, *treev1.Trouble) {
-	site := v.response.GetSite()
+func (b *answerBuilder) answerDelivering(last *adminv1.WhyHop) (*sentence.Sentence, *treev1.Trouble) {
+	site := b.response.GetSite()
 	trouble := last.GetTrouble()
-	answer := sentence.New("answer-delivering", "%s is on its way to %s", v.response.GetRef(), site)
+	answer := sentence.New("answer-delivering", "%s is on its way to %s", b.response.GetRef(), site)
 	if n := last.GetBytesLeft(); n > 0 {
 		answer = sentence.Colon(answer, sentence.New("bytes-left", "%s are left", phrase.Bytes(n)))
 	}
@@ -180,7 +180,7 @@ func (v *answerBuilder) answerDelivering(last *adminv1.WhyHop) (*sentence.Senten
 		answer = sentence.Join(answer, sentence.New("blob-arrives", "blob %s comes from %s at %s/s",
 			digests.Short(blob.GetDigest()), blob.GetSource(), phrase.Bytes(blob.GetRate())))
 	case blob != nil:
-		if above := v.findContentBlocker(); above != nil {
+		if above := b.findContentBlocker(); above != nil {
 			return sentence.New("nothing-arrives", "%s, but nothing arrives: %s", answer, causes.Summary(above)), above
 		}
 		if step := states.DeltaSteps[blob.GetDeltaStep()].Sentence; step != nil {
@@ -198,7 +198,7 @@ func (v *answerBuilder) answerDelivering(last *adminv1.WhyHop) (*sentence.Senten
 	}
 	switch {
 	case !last.GetLive() && last.GetAway() != "":
-		return byLastReport(answer, last), v.unreachableSite(site)
+		return byLastReport(answer, last), b.unreachableSite(site)
 	case last.GetLive() && last.GetAttempts() == 0 && trouble != nil: // a problem of its registry
 		return withObjection(answer, causes.Summary(trouble)), trouble
 	}
