@@ -22,7 +22,7 @@ type AccessHandlers struct {
 	Issuer   *issuer.Issuer
 	Groups   *GroupHandlers
 
-	hashing wait.Lock // one secret is checked at a time, since that takes a processor
+	hashLock wait.Lock // one secret is checked at a time, since that takes a processor
 }
 
 // Access implements adminv1.AdminServiceServer. Each group has its own copy of the table, so no call is
@@ -34,8 +34,8 @@ func (s *AccessHandlers) Access(ctx context.Context, _ *adminv1.AccessRequest) (
 	}
 	table := pull.Without(s.Node.Catalog().Access())
 	if guard.Allow(ctx, access.Action{Verb: access.View}) != nil {
-		c, _ := guard.From(ctx)
-		table = access.Shown(table, c.Person)
+		caller, _ := guard.From(ctx)
+		table = access.Shown(table, caller.Person)
 	}
 	return &adminv1.AccessResponse{Access: table, Caller: actor}, nil
 }

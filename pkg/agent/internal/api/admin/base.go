@@ -38,33 +38,33 @@ type Base struct {
 
 // atHeadquarters answers a call at the root of headquarters. Other groups refuse it, and name the action what.
 func atHeadquarters[Req, Res any](
-	ctx context.Context, s *Base, what string, how route.Call, req *Req,
+	ctx context.Context, s *Base, action string, kind route.Call, req *Req,
 	call route.Method[Req, Res],
-	here func(ctx context.Context, req *Req, actor string) (*Res, error),
+	handle func(ctx context.Context, req *Req, actor string) (*Res, error),
 ) (*Res, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if err := s.headquarters(what); err != nil {
+	if err := s.requireHeadquarters(action); err != nil {
 		return nil, err
 	}
-	return route.AtLeader(ctx, s.Router, actor, how, req, call,
-		func(ctx context.Context) (*Res, error) { return here(ctx, req, actor) })
+	return route.AtLeader(ctx, s.Router, actor, kind, req, call,
+		func(ctx context.Context) (*Res, error) { return handle(ctx, req, actor) })
 }
 
 // atSite answers a call at a site of this group or of one below it.
 func atSite[Req, Res any](
 	ctx context.Context, s *Base, site string, req *Req,
 	call route.Method[Req, Res],
-	here func() (*Res, error),
+	handle func() (*Res, error),
 ) (*Res, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if s.isOwn(site) {
-		return here()
+	if s.isOwnSite(site) {
+		return handle()
 	}
 	return route.AtLeader(ctx, s.Router, actor, route.Ask, req, call, func(ctx context.Context) (*Res, error) {
 		if err := s.checkSite(site); err != nil {
@@ -77,20 +77,20 @@ func atSite[Req, Res any](
 // atGroupBelow passes a request on to a group below. what names the action in a refusal, such as "freeze". The
 // root calls done with the answer.
 func atGroupBelow[Req, Res any](
-	ctx context.Context, s *Base, actor, what, group string, req *Req,
-	call route.Method[Req, Res], done func(*Res),
+	ctx context.Context, s *Base, actor, action, group string, req *Req,
+	call route.Method[Req, Res], onResponse func(*Res),
 ) (*Res, error) {
 	own := s.Config.Group
 	if !grouppath.Below(group, own) {
 		return nil, status.Errorf(codes.FailedPrecondition, "this is an agent of group %s; to %s %s, ask an agent of that "+
-			"group or of one above it", own, what, group)
+			"group or of one above it", own, action, group)
 	}
 	return route.AtLeader(ctx, s.Router, actor, route.Ask, req, call, func(ctx context.Context) (*Res, error) {
 		if len(s.Node.Subtree(group)) == 0 {
 			return nil, s.Overview.UnknownGroup(s.Node.Health(), group)
 		}
 		resp, err := route.ChangeGroup(ctx, s.Router, group, actor, req, call)
-		done(resp)
+		onResponse(resp)
 		return resp, err
 	})
 }
@@ -105,8 +105,8 @@ func (s *Base) checkSite(site string) error {
 
 // actor returns the name of the caller, whom the guard has admitted.
 func (s *Base) actor(ctx context.Context) (string, error) {
-	if c, ok := guard.From(ctx); ok {
-		return c.Name, nil
+	if caller, ok := guard.From(ctx); ok {
+		return caller.Name, nil
 	}
 	if s.Local || !s.TLS {
 		return access.Local, nil
@@ -114,8 +114,8 @@ func (s *Base) actor(ctx context.Context) (string, error) {
 	return "", status.Error(codes.Unauthenticated, "the client showed no certificate with an identity")
 }
 
-// headquarters refuses what can be done at headquarters only.
-func (s *Base) headquarters(what string) error {
+// requireHeadquarters refuses what can be done at headquarters only.
+func (s *Base) requireHeadquarters(what string) error {
 	if s.Config.Headquarters() {
 		return nil
 	}
@@ -123,12 +123,12 @@ func (s *Base) headquarters(what string) error {
 		s.Config.Group, what, grouppath.Headquarters(s.Config.Group))
 }
 
-// isOwn reports whether a request is about this site: by name, or because it names none.
-func (s *Base) isOwn(site string) bool { return site == "" || site == s.Config.Site }
+// isOwnSite reports whether a request is about this site: by name, or because it names none.
+func (s *Base) isOwnSite(site string) bool { return site == "" || site == s.Config.Site }
 
 // inOwnGroup reports whether a site belongs to this group.
 func (s *Base) inOwnGroup(site string) bool {
-	return s.isOwn(site) || s.Node.SiteHealth(site).GetGroup() == s.Config.Group
+	return s.isOwnSite(site) || s.Node.SiteHealth(site).GetGroup() == s.Config.Group
 }
 
 // otherMembers returns the members of the group that are connected, without this one.

@@ -25,8 +25,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// reportPart is the size of the data in one message. It is small, so that the caller sees progress on a slow link.
-const reportPart = 16 << 10
+// reportChunkSize is the size of the data in one message. It is small, so that the caller sees progress on a slow link.
+const reportChunkSize = 16 << 10
 
 // BugReportHandlers collect what a report of a bug needs from a site.
 type BugReportHandlers struct {
@@ -48,8 +48,8 @@ func (s *BugReportHandlers) BugReport(
 	if err != nil {
 		return err
 	}
-	if s.isOwn(site) {
-		return s.reportHere(ctx, req, actor, stream.Send)
+	if s.isOwnSite(site) {
+		return s.sendOwnReport(ctx, req, actor, stream.Send)
 	}
 	forward := func() error {
 		if !s.Router.Knows(site) {
@@ -70,7 +70,7 @@ func (s *BugReportHandlers) BugReport(
 	return err
 }
 
-func (s *BugReportHandlers) reportHere(
+func (s *BugReportHandlers) sendOwnReport(
 	ctx context.Context, req *adminv1.BugReportRequest, actor string, send func(*adminv1.BugReportResponse) error,
 ) error {
 	s.Logger.Info("making a bug report", "actor", actor)
@@ -79,7 +79,7 @@ func (s *BugReportHandlers) reportHere(
 	if err != nil {
 		return err
 	}
-	for part := range slices.Chunk(archive, reportPart) {
+	for part := range slices.Chunk(archive, reportChunkSize) {
 		if err := send(&adminv1.BugReportResponse{Site: site, Data: part}); err != nil {
 			return err
 		}
@@ -129,15 +129,15 @@ func (s *BugReportHandlers) versionsText(client string) string {
 
 // problems returns the list as fanoutctl status prints it.
 func (s *BugReportHandlers) problems() []view.Problem {
-	f := s.Overview.Facts(s.Overview.Tree(""))
+	facts := s.Overview.Facts(s.Overview.Tree(""))
 	var conflicts view.Conflicts
 	var deletions view.Deletions
-	for _, ref := range f.Conflicts {
+	for _, ref := range facts.Conflicts {
 		conflicts.Conflicts = append(conflicts.Conflicts, view.Conflict{Ref: ref.Name, NotedAt: ref.Since})
 	}
-	for _, ref := range f.HeldDeletions {
+	for _, ref := range facts.HeldDeletions {
 		deletions.Deletions = append(deletions.Deletions, view.Deletion{Ref: ref.Name, NotedAt: ref.Since, State: "held"})
 	}
 	rollouts := view.RolloutsOf(&adminv1.RolloutsResponse{Rollouts: s.Node.Catalog().Rollouts()})
-	return view.ProblemsOf(view.TreeOf(f.Tree), rollouts, conflicts, deletions)
+	return view.ProblemsOf(view.TreeOf(facts.Tree), rollouts, conflicts, deletions)
 }

@@ -40,7 +40,7 @@ func (s *AccessHandlers) Calls(
 		var wg sync.WaitGroup
 		for _, m := range s.otherMembers() {
 			wg.Go(func() {
-				list, err := s.callsOf(stream.Context(), m.Addr, actor, req)
+				list, err := s.memberCalls(stream.Context(), m.Addr, actor, req)
 				if err != nil {
 					list = append(list, &adminv1.CallsResponse{Site: m.Site, Missing: true, Message: wording.Of(err)})
 				}
@@ -63,13 +63,13 @@ func (s *AccessHandlers) Calls(
 }
 
 func (s *AccessHandlers) ownCalls(req *adminv1.CallsRequest) ([]*adminv1.CallsResponse, error) {
-	about := func(subject string) bool { return concerns(subject, req.GetRef()) }
+	matchesRef := func(subject string) bool { return callSubjectMatches(subject, req.GetRef()) }
 	var since time.Time
 	if req.GetSince() != nil {
 		since = req.GetSince().AsTime()
 	}
 	list, err := s.CallLog.Calls(since, func(c calls.Call) bool {
-		return (req.GetUser() == "" || req.GetUser() == c.User) && (req.GetRef() == "" || slices.ContainsFunc(c.Subjects, about))
+		return (req.GetUser() == "" || req.GetUser() == c.User) && (req.GetRef() == "" || slices.ContainsFunc(c.Subjects, matchesRef))
 	})
 	out := make([]*adminv1.CallsResponse, 0, len(list))
 	for _, c := range list {
@@ -88,17 +88,17 @@ func (s *AccessHandlers) ownCalls(req *adminv1.CallsRequest) ([]*adminv1.CallsRe
 	return out, err
 }
 
-// concerns reports whether a subject of a call, which can be a pattern, includes a ref or a repository.
-func concerns(subject, about string) bool {
+// callSubjectMatches reports whether a subject of a call, which can be a pattern, includes a ref or a repository.
+func callSubjectMatches(subject, ref string) bool {
 	subject, _, _ = strings.Cut(subject, "@")
 	repository, tag, _ := strings.Cut(subject, ":")
-	wanted, wantedTag, _ := strings.Cut(about, ":")
-	return subject == about || catalog.MatchPatterns([]string{repository}, nil, wanted) &&
+	wantedRepository, wantedTag, _ := strings.Cut(ref, ":")
+	return subject == ref || catalog.MatchPatterns([]string{repository}, nil, wantedRepository) &&
 		(wantedTag == "" || tag == wantedTag || tag == "" && plan.IsPattern(repository))
 }
 
-// callsOf asks another member.
-func (s *AccessHandlers) callsOf(
+// memberCalls asks another member.
+func (s *AccessHandlers) memberCalls(
 	ctx context.Context, addr, actor string, req *adminv1.CallsRequest,
 ) (out []*adminv1.CallsResponse, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callsTimeout)

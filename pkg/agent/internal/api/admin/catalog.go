@@ -99,7 +99,7 @@ func (s *CatalogHandlers) RestoreCatalog(
 	if err != nil {
 		return err
 	}
-	if err := s.headquarters("restore the catalog"); err != nil {
+	if err := s.requireHeadquarters("restore the catalog"); err != nil {
 		return err
 	}
 	if err := s.Boot.Await(ctx); err != nil { // its roles and revocations decide about this call
@@ -132,26 +132,26 @@ func (s *CatalogHandlers) RestoreCatalog(
 	if err != nil {
 		return catalogStatus(err)
 	}
-	var at *catalogv1.Position
+	var position *catalogv1.Position
 	err = s.Boot.Supersede(ctx, func() (err error) {
-		at, err = s.Node.RestoreRecords(ctx, actor, saved, boot.RecordsIn(file))
+		position, err = s.Node.RestoreRecords(ctx, actor, saved, boot.RecordsIn(file))
 		return err
 	})
 	if err != nil {
 		s.Logger.Warn("restoring a catalog", "actor", actor, "error", err)
 		return catalogStatus(err)
 	}
-	from := saved.Position()
+	savedPosition := saved.Position()
 	s.Events.Normal("CatalogRestored", "",
 		fmt.Sprintf("%s restored a catalog of %s, %s and %s, saved in epoch %s; it continues from revision %d in epoch %s",
 			actor, phrase.Count(records, "record"), phrase.Count(len(saved.Policies()), "policy", "policies"),
 			phrase.Count(len(saved.Rollouts()), "rollout"),
-			from.GetEpoch(), at.GetRevision(), at.GetEpoch()))
+			savedPosition.GetEpoch(), position.GetRevision(), position.GetEpoch()))
 	report, _ := s.Node.FinishRestore(ctx, actor, &treev1.RecoveryOrder{DryRun: true}) // the restore has succeeded in any case
 	return stream.SendAndClose(&adminv1.RestoreCatalogResponse{
-		Epoch:    at.GetEpoch(),
-		From:     from.GetEpoch(),
-		Revision: at.GetRevision(),
+		Epoch:    position.GetEpoch(),
+		From:     savedPosition.GetEpoch(),
+		Revision: position.GetRevision(),
 		Records:  uint64(records),
 		Report:   report,
 	})

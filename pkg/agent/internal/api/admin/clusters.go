@@ -23,7 +23,7 @@ func (s *SiteHandlers) ReportCluster(
 	return route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.ReportCluster,
 		func(ctx context.Context) (*adminv1.ReportClusterResponse, error) {
 			before := s.Clusters.Repositories(req.GetCluster())
-			if err := s.takeReport(ctx, req, actor); err != nil {
+			if err := s.applyClusterReport(ctx, req, actor); err != nil {
 				return nil, asStatus(err)
 			}
 			after := s.Clusters.Repositories(req.GetCluster())
@@ -35,7 +35,7 @@ func (s *SiteHandlers) ReportCluster(
 		})
 }
 
-func (s *SiteHandlers) takeReport(ctx context.Context, req *adminv1.ReportClusterRequest, actor string) error {
+func (s *SiteHandlers) applyClusterReport(ctx context.Context, req *adminv1.ReportClusterRequest, actor string) error {
 	if !req.GetRetire() {
 		return s.Clusters.Take(ctx, req, actor)
 	}

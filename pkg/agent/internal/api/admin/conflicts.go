@@ -45,26 +45,26 @@ func (s *RecordHandlers) Conflicts(
 }
 
 // conflictInfo describes a conflict, and what its ref shows now.
-func conflictInfo(view *desired.View, versions *overview.Versions, c *catalogv1.Conflict) *adminv1.ConflictInfo {
-	ref := catalog.Ref{Repository: c.GetRepository(), Tag: c.GetTag()}
+func conflictInfo(view *desired.View, versions *overview.Versions, conflict *catalogv1.Conflict) *adminv1.ConflictInfo {
+	ref := catalog.Ref{Repository: conflict.GetRepository(), Tag: conflict.GetTag()}
 	_, rec := view.Record(ref)
 	info := &adminv1.ConflictInfo{
 		Ref:     ref.String(),
-		NotedAt: c.GetNotedAt(),
-		Reason:  c.GetReason(),
+		NotedAt: conflict.GetNotedAt(),
+		Reason:  conflict.GetReason(),
 		Loser: &adminv1.ConflictSide{
-			Digest:   c.GetTarget().GetDigest(),
-			Site:     c.GetSite(),
-			PushedAt: c.GetPushedAt(),
-			PushedBy: c.GetPushedBy(),
+			Digest:   conflict.GetTarget().GetDigest(),
+			Site:     conflict.GetSite(),
+			PushedAt: conflict.GetPushedAt(),
+			PushedBy: conflict.GetPushedBy(),
 		},
 		Winner: &adminv1.ConflictSide{
-			Digest:      c.GetWinner(),
-			Site:        c.GetWinnerSite(),
-			PushedAt:    c.GetWinnerPushedAt(),
-			PublishedBy: c.GetWinnerPublishedBy(),
-			PushedBy:    publish.PushedBy(c.GetWinnerPublishedBy()),
-			Revision:    c.GetRevision(),
+			Digest:      conflict.GetWinner(),
+			Site:        conflict.GetWinnerSite(),
+			PushedAt:    conflict.GetWinnerPushedAt(),
+			PublishedBy: conflict.GetWinnerPublishedBy(),
+			PushedBy:    publish.PushedBy(conflict.GetWinnerPublishedBy()),
+			Revision:    conflict.GetRevision(),
 		},
 		Now: &adminv1.ConflictSide{
 			Digest:      catalog.TagDigest(rec),
@@ -75,7 +75,7 @@ func conflictInfo(view *desired.View, versions *overview.Versions, c *catalogv1.
 			Revision:    rec.GetRevision(),
 		},
 	}
-	if info.Winner.GetPublishedBy() == "" && info.Now.GetDigest() == c.GetWinner() { // recorded by an early version
+	if info.Winner.GetPublishedBy() == "" && info.Now.GetDigest() == conflict.GetWinner() { // recorded by an early version
 		info.Winner.Site = info.Now.GetSite()
 		info.Winner.PushedAt = info.Now.GetPushedAt()
 		info.Winner.PublishedBy = info.Now.GetPublishedBy()
@@ -96,7 +96,7 @@ func (s *RecordHandlers) SettleConflict(
 	if err != nil {
 		return nil, err
 	}
-	if err := s.headquarters("settle conflicts"); err != nil {
+	if err := s.requireHeadquarters("settle conflicts"); err != nil {
 		return nil, err
 	}
 	ref, err := overview.ParseRef(req.GetRef())
@@ -119,59 +119,59 @@ func (s *RecordHandlers) resolveConflict(
 	if err != nil {
 		return nil, err
 	}
-	desired := s.Desired.Project(record)
+	current := s.Desired.Project(record)
 	losers := slices.Collect(snap.Conflicts(ref))
 	if len(losers) == 0 {
 		return nil, status.Errorf(codes.NotFound, "no conflict over %s is listed; 'fanoutctl conflicts' lists all", ref)
 	}
-	p := &catalogv1.Publish{
+	change := &catalogv1.Publish{
 		Expect:     record.GetRevision(),
 		Repository: ref.Repository,
 		Tag:        ref.Tag,
 		PushedAt:   timestamppb.New(s.Env.Now()),
 	}
 	for _, c := range losers {
-		if d := c.GetTarget().GetDigest(); !slices.Contains(p.Settles, d) && len(p.Settles) < maxResolved {
-			p.Settles = append(p.Settles, d)
+		if d := c.GetTarget().GetDigest(); !slices.Contains(change.Settles, d) && len(change.Settles) < maxResolved {
+			change.Settles = append(change.Settles, d)
 		}
 	}
 	keep := req.GetKeep()
-	lost := slices.IndexFunc(losers, func(c *catalogv1.Conflict) bool { return c.GetTarget().GetDigest() == keep })
+	loserIndex := slices.IndexFunc(losers, func(c *catalogv1.Conflict) bool { return c.GetTarget().GetDigest() == keep })
 	switch {
-	case catalog.TagDigest(desired) == keep:
-		p.Target = desired.GetTarget()
-	case lost >= 0 && losers[lost].GetSite() != s.Config.Site:
-		return s.resolveAt(ctx, losers[lost].GetSite(), actor, req)
-	case lost >= 0:
-		p.Target, p.Referrers, err = s.localImage(ctx, ref, keep)
+	case catalog.TagDigest(current) == keep:
+		change.Target = current.GetTarget()
+	case loserIndex >= 0 && losers[loserIndex].GetSite() != s.Config.Site:
+		return s.resolveAt(ctx, losers[loserIndex].GetSite(), actor, req)
+	case loserIndex >= 0:
+		change.Target, change.Referrers, err = s.localImage(ctx, ref, keep)
 	case slices.ContainsFunc(losers, func(c *catalogv1.Conflict) bool { return c.GetWinner() == keep }):
 		// It won, and was replaced since: no site keeps it on purpose, but a registry may still have it.
-		p.Target, p.Referrers, err = s.localImage(ctx, ref, keep)
+		change.Target, change.Referrers, err = s.localImage(ctx, ref, keep)
 		if status.Code(err) == codes.FailedPrecondition && !peers.Forwarded(ctx) {
 			return s.resolveAnywhere(ctx, ref, actor, req, losers)
 		}
 	default:
 		err = status.Errorf(codes.InvalidArgument, "%q is none of the digests that %s is in conflict over: keep %s",
-			keep, ref, choices(desired, losers, ""))
+			keep, ref, describeChoices(current, losers, ""))
 	}
 	if err != nil {
 		return nil, err
 	}
-	got, err := s.Tracer.TracePublish(ctx, telemetry.SpanSettle, ref, desired.GetTraceparent(), actor,
+	published, err := s.Tracer.TracePublish(ctx, telemetry.SpanSettle, ref, current.GetTraceparent(), actor,
 		func(ctx context.Context) (*catalogv1.Record, error) {
-			return s.Publisher.ProposePublish(ctx, p, actor)
+			return s.Publisher.ProposePublish(ctx, change, actor)
 		})
 	switch {
 	case errors.Is(err, causes.ErrChanged):
 		return nil, causes.ErrChanged
 	case err != nil:
 		return nil, s.Explainer.CallerError(ctx, ref, err)
-	case got.GetRevision() == record.GetRevision():
+	case published.GetRevision() == record.GetRevision():
 		return nil, causes.ErrChanged // another call has resolved it
 	}
 	resolved := 0
 	for _, c := range losers {
-		if slices.Contains(p.Settles, c.GetTarget().GetDigest()) {
+		if slices.Contains(change.Settles, c.GetTarget().GetDigest()) {
 			resolved++
 		}
 	}
@@ -179,19 +179,19 @@ func (s *RecordHandlers) resolveConflict(
 	return &adminv1.SettleConflictResponse{
 		Ref:      ref.String(),
 		Digest:   keep,
-		Revision: got.GetRevision(),
+		Revision: published.GetRevision(),
 		Settled:  uint32(resolved),
-		Losers:   p.GetSettles(),
+		Losers:   change.GetSettles(),
 	}, nil
 }
 
-// choices lists the digests that can be kept, without one that is gone.
-func choices(rec *catalogv1.Record, losers []*catalogv1.Conflict, gone string) string {
+// describeChoices lists the digests that can be kept, without one that is gone.
+func describeChoices(rec *catalogv1.Record, losers []*catalogv1.Conflict, unavailable string) string {
 	var out []string
-	named := []string{gone}
+	seen := []string{unavailable}
 	add := func(digest, what string) {
-		if digest != "" && !slices.Contains(named, digest) {
-			named = append(named, digest)
+		if digest != "" && !slices.Contains(seen, digest) {
+			seen = append(seen, digest)
 			out = append(out, digest+" ("+what+")")
 		}
 	}
@@ -242,7 +242,7 @@ func (s *RecordHandlers) resolveAnywhere(
 		text += " (" + strings.Join(failures, "; ") + ")"
 	}
 	return nil, status.Errorf(codes.FailedPrecondition, "%s: push it again, or keep %s", text,
-		choices(rec, losers, req.GetKeep()))
+		describeChoices(rec, losers, req.GetKeep()))
 }
 
 // localImage returns an image with its referrers, if this site's registry has all of it.

@@ -30,24 +30,24 @@ type copyCount struct {
 	delivered  int      // that have it
 	offline    []string // the sites of those that lack it and are offline, one for each registry
 
-	candidates int      // groups below that keep the whole image, or may do so
-	below      []string // the sites below that count as copies
+	candidates  int      // groups below that keep the whole image, or may do so
+	copiesBelow []string // the sites below that count as copies
 }
 
 // countCopies counts the copies in the status of a ref.
-func (s *PublishHandlers) countCopies(w *adminv1.WhereResponse, skipOffline bool) copyCount {
-	c := copyCount{configured: int(s.Node.Catalog().Settings().GetPublish().GetCopies()), skipOffline: skipOffline}
+func (s *PublishHandlers) countCopies(where *adminv1.WhereResponse, skipOffline bool) copyCount {
+	count := copyCount{configured: int(s.Node.Catalog().Settings().GetPublish().GetCopies()), skipOffline: skipOffline}
 	byStorage := map[string][]*adminv1.SiteRef{}
 	var below []*adminv1.SiteRef
-	for _, site := range w.GetSites() {
+	for _, site := range where.GetSites() {
 		state := states.Of(site)
-		showsIt := state == states.Held && site.GetDigest() == w.GetDigest() // it holds the image of a rollout that has just begun
-		canHaveIt := showsIt || !state.Left()
+		servesImage := state == states.Held && site.GetDigest() == where.GetDigest() // it holds the image of a rollout that has just begun
+		canHaveImage := servesImage || !state.Left()
 		switch {
 		case state == states.Unsubscribed:
 		case site.GetGroup() != s.Config.Group:
 			below = append(below, site)
-		case canHaveIt && !s.Desired.ProbablySharesWith(site.GetSite()):
+		case canHaveImage && !s.Desired.ProbablySharesWith(site.GetSite()):
 			// A stand-in's report is about its own storage, also if this member does not know yet that the two share.
 			reporter := cmp.Or(site.GetStandIn(), site.GetSite())
 			storage := s.Desired.Storage(reporter)
@@ -55,20 +55,20 @@ func (s *PublishHandlers) countCopies(w *adminv1.WhereResponse, skipOffline bool
 		}
 	}
 	for _, storage := range slices.Sorted(maps.Keys(byStorage)) {
-		c.addRegistry(byStorage[storage])
+		count.addRegistry(byStorage[storage])
 	}
-	c.addBelow(below, w.GetDigest())
-	return c
+	count.addBelow(below, where.GetDigest())
+	return count
 }
 
 // addRegistry counts a registry of headquarters by the members that use it.
 func (c *copyCount) addRegistry(members []*adminv1.SiteRef) {
-	delivered := func(s *adminv1.SiteRef) bool { return states.Of(s).HasContent() }
-	online := func(s *adminv1.SiteRef) bool { return !s.GetOffline() }
+	hasImage := func(s *adminv1.SiteRef) bool { return states.Of(s).HasContent() }
+	isOnline := func(s *adminv1.SiteRef) bool { return !s.GetOffline() }
 	c.registries++
-	if slices.ContainsFunc(members, delivered) {
+	if slices.ContainsFunc(members, hasImage) {
 		c.delivered++
-	} else if !slices.ContainsFunc(members, online) {
+	} else if !slices.ContainsFunc(members, isOnline) {
 		c.offline = append(c.offline, members[0].GetSite())
 	}
 }
@@ -82,22 +82,22 @@ func (c *copyCount) addBelow(sites []*adminv1.SiteRef, digest string) {
 		state := states.Of(site)
 		group := site.GetGroup()
 		isStaged := state == states.Held && site.GetHeld() == digest
-		keepsLess := site.KeepsWhole != nil && !site.GetKeepsWhole()
-		if keepsLess || state.Left() && !isStaged {
+		keepsOnlyPart := site.KeepsWhole != nil && !site.GetKeepsWhole()
+		if keepsOnlyPart || state.Left() && !isStaged {
 			continue
 		}
 		candidates[group] = true
 		isCopy := site.GetKeepsWhole() && !site.GetOffline() && state.HasContent()
-		isNeeded := c.skipOffline && len(c.below) < c.neededBelow()
+		isNeeded := c.skipOffline && len(c.copiesBelow) < c.neededBelow()
 		if isCopy && isNeeded && !counted[group] {
 			counted[group] = true
-			c.below = append(c.below, site.GetSite())
+			c.copiesBelow = append(c.copiesBelow, site.GetSite())
 		}
 	}
 	c.candidates = len(candidates)
 }
 
-func (c copyCount) have() int   { return c.delivered + len(c.below) }
+func (c copyCount) total() int  { return c.delivered + len(c.copiesBelow) }
 func (c copyCount) wanted() int { return min(c.configured, c.registries) }
 
 // neededBelow returns how many copies headquarters can't make, because registries are offline.
@@ -119,17 +119,17 @@ func (c copyCount) describeLimit(shared bool) string {
 	return note
 }
 
-// describeOffline says what the command waits for while a copy is missing because of an offline registry.
-func (c copyCount) describeOffline() string {
+// describeOfflineWait says what the command waits for while a copy is missing because of an offline registry.
+func (c copyCount) describeOfflineWait() string {
 	switch {
-	case len(c.below) == c.neededBelow():
+	case len(c.copiesBelow) == c.neededBelow():
 		return ""
 	case c.skipOffline && c.canReplaceOffline():
-		return c.describeLack() + ", so the command waits until a site below keeps the whole image"
+		return c.describeOfflineRegistries() + ", so the command waits until a site below keeps the whole image"
 	case c.skipOffline:
 		return "" // checkPossible ends the command
 	case c.canReplaceOffline():
-		return c.describeLack() + ": with --wait --skip-offline, a site below counts in its place"
+		return c.describeOfflineRegistries() + ": with --wait --skip-offline, a site below counts in its place"
 	}
 	return c.describeImpossible()
 }
@@ -142,13 +142,13 @@ func (c copyCount) checkPossible() error {
 	return status.Error(codes.FailedPrecondition, c.describeImpossible())
 }
 
-func (c copyCount) describeLack() string {
+func (c copyCount) describeOfflineRegistries() string {
 	return fmt.Sprintf("publish.copies is %d, and a registry of headquarters is offline (%s)", c.configured,
 		strings.Join(c.offline, ", "))
 }
 
 func (c copyCount) describeImpossible() string {
-	return c.describeLack() + ", but no site below can keep the whole image in its place; start that registry, or " +
+	return c.describeOfflineRegistries() + ", but no site below can keep the whole image in its place; start that registry, or " +
 		"use --wait --skip-offline with a group that subscribes without keep and platforms, or lower publish.copies " +
 		"at the members of headquarters and restart them"
 }

@@ -29,7 +29,7 @@ func (s *GroupHandlers) ForgetGroup(
 		return nil, err
 	}
 	if !peers.Forwarded(ctx) { // headquarters forwards it to the groups on the route
-		if err := s.headquarters("forget groups"); err != nil {
+		if err := s.requireHeadquarters("forget groups"); err != nil {
 			return nil, err
 		}
 	}

@@ -87,7 +87,7 @@ func (p Page) Conflicts(ctx context.Context) (*adminv1.ConflictsResponse, error)
 
 // Deletions implements web.Lists.
 func (p Page) Deletions(ctx context.Context) (*adminv1.DeletionsResponse, error) {
-	if err := p.Server.CatalogHandlers.headquarters("ask for deletions"); err != nil { // a waiting subscription is in the tree
+	if err := p.Server.CatalogHandlers.requireHeadquarters("ask for deletions"); err != nil { // a waiting subscription is in the tree
 		return nil, err
 	}
 	return p.Server.Deletions(ctx, &adminv1.DeletionsRequest{})

@@ -91,7 +91,7 @@ func (s *PublishHandlers) Publish(
 	if err != nil && !req.GetExisting() && len(req.GetImageIds()) == 0 {
 		return err
 	}
-	if err := s.headquarters("publish"); err != nil {
+	if err := s.requireHeadquarters("publish"); err != nil {
 		return err
 	}
 	if err := s.Router.Sync(ctx); err != nil {

@@ -227,7 +227,7 @@ func (s *PublishHandlers) publishProgress(
 		out.BytesLeft += site.GetBytesLeft()
 	}
 	setCounts(out, count)
-	out.Copies, out.CopiesWanted, out.CopiesBelow = uint32(copies.have()), uint32(copies.wanted()), copies.below
+	out.Copies, out.CopiesWanted, out.CopiesBelow = uint32(copies.total()), uint32(copies.wanted()), copies.copiesBelow
 	out.Urgent = catalog.Urgent(rec, s.Env.Now())
 	notes := []string{urgentNote(rec, s.Env.Now())}
 	for _, site := range w.GetSites() {
@@ -235,7 +235,7 @@ func (s *PublishHandlers) publishProgress(
 			notes = append(notes, site.GetReason())
 		}
 	}
-	notes = append(notes, copies.describeLimit(s.Desired.Shared()), copies.describeOffline())
+	notes = append(notes, copies.describeLimit(s.Desired.Shared()), copies.describeOfflineWait())
 	// A newer push that is not published, and registries that can't be read. Those that send no notifications are left
 	// out: the caller knows what was pushed.
 	for _, push := range w.GetUnpublished() {

@@ -38,10 +38,10 @@ func (s *AccessHandlers) PullAccounts(
 			if req.GetAccount() == "" {
 				return resp, nil
 			}
-			if err := s.hashing.Lock(ctx); err != nil {
+			if err := s.hashLock.Lock(ctx); err != nil {
 				return nil, status.FromContextError(err).Err()
 			}
-			defer s.hashing.Unlock()
+			defer s.hashLock.Unlock()
 			resp.Secret, resp.SecretChecked = pull.TableOf(s.Node.Catalog().Access()).FindSecret(req.GetAccount(), req.GetSecret())
 			return resp, nil
 		})

@@ -27,7 +27,7 @@ func (s *CatalogHandlers) FinishRestore(
 	if err != nil {
 		return nil, err
 	}
-	if err := s.headquarters("finish a restore"); err != nil {
+	if err := s.requireHeadquarters("finish a restore"); err != nil {
 		return nil, err
 	}
 	switch loading, err := s.Boot.Loading(); {

@@ -76,7 +76,7 @@ func (s *RolloutHandlers) Rollouts(
 				return stream.Send(&adminv1.RolloutsResponse{AsOf: timestamppb.New(s.Env.Now()), Regional: list()})
 			})
 	}
-	if err := s.headquarters("ask for rollouts"); err != nil {
+	if err := s.requireHeadquarters("ask for rollouts"); err != nil {
 		return err
 	}
 	return route.StreamAtLeader(s.Router, actor, route.ReadCatalog, req, stream, adminv1.AdminServiceClient.Rollouts,
