@@ -14,7 +14,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// AccessHandlers manage roles, tokens and revocations, and show the log of calls.
+// AccessHandlers implement the calls that manage roles, tokens, pull accounts and revocations, and that read
+// the audit log.
 type AccessHandlers struct {
 	*Base
 	Identity *identity.Source // nil without TLS
@@ -22,20 +23,25 @@ type AccessHandlers struct {
 	Issuer   *issuer.Issuer
 	Groups   *GroupHandlers
 
-	hashLock wait.Lock // one secret is checked at a time, since that takes a processor
+	// hashLock ensures that only one secret is checked at a time, because hashing a secret occupies a whole
+	// CPU.
+	hashLock wait.Lock
 }
 
-// Access implements adminv1.AdminServiceServer. Each group has its own copy of the table, so no call is
-// forwarded. A caller who may not view the whole table sees only their own entries.
+// Access returns the access table, which lists who may do what. Each group has its own copy of the table, so
+// the call is never forwarded. A caller who may not view the whole table gets only their own entries.
 func (s *AccessHandlers) Access(ctx context.Context, _ *adminv1.AccessRequest) (*adminv1.AccessResponse, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
 		return nil, err
 	}
+
+	// The table also stores the pull accounts and their hashes, which are left out here.
 	table := pull.Without(s.Node.Catalog().Access())
 	if guard.Allow(ctx, access.Action{Verb: access.View}) != nil {
 		caller, _ := guard.From(ctx)
 		table = access.Shown(table, caller.Person)
 	}
+
 	return &adminv1.AccessResponse{Access: table, Caller: actor}, nil
 }

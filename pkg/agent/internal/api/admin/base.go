@@ -21,7 +21,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// Base is what all handlers need: it identifies the caller, resolves names, and finds the agent that answers.
+// Base contains the parts that all handlers need to identify the caller, to resolve names, and to find the
+// agent that must answer a call.
 type Base struct {
 	Config   *config.Config
 	Env      *env.Env
@@ -31,12 +32,20 @@ type Base struct {
 	Events   *telemetry.Events
 	Logger   *slog.Logger
 
-	TLS    bool // the agent uses TLS, so callers must have an identity
-	Local  bool // the server answers this agent itself, without a guard
-	Tunnel bool // the server answers the groups above
+	// TLS is true if the agent uses TLS, so that callers must have an identity.
+	TLS bool
+	// Local is true if the server answers calls from within this agent, which do not pass the guard (the
+	// access check of package guard).
+	Local bool
+	// Tunnel is true if the server answers calls that the groups above send down through the tunnel.
+	Tunnel bool
 }
 
-// atHeadquarters answers a call at the root of headquarters. Other groups refuse it, and name the action what.
+// atHeadquarters runs handle at the leader of headquarters. Another member of headquarters forwards the
+// request to the leader with the client method call, by the rules of kind.
+//
+// An agent of any other group refuses the request. action describes the request in that error, such as "allow
+// deletions".
 func atHeadquarters[Req, Res any](
 	ctx context.Context, s *Base, action string, kind route.Call, req *Req,
 	call route.Method[Req, Res],
@@ -49,11 +58,14 @@ func atHeadquarters[Req, Res any](
 	if err := s.requireHeadquarters(action); err != nil {
 		return nil, err
 	}
+
 	return route.AtLeader(ctx, s.Router, actor, kind, req, call,
 		func(ctx context.Context) (*Res, error) { return handle(ctx, req, actor) })
 }
 
-// atSite answers a call at a site of this group or of one below it.
+// atSite runs handle at the given site, which must be in this group or in a group below it. An empty site
+// means this one. A request for another site is forwarded with the client method call, first to the leader and
+// from there toward the site.
 func atSite[Req, Res any](
 	ctx context.Context, s *Base, site string, req *Req,
 	call route.Method[Req, Res],
@@ -66,6 +78,7 @@ func atSite[Req, Res any](
 	if s.isOwnSite(site) {
 		return handle()
 	}
+
 	return route.AtLeader(ctx, s.Router, actor, route.Ask, req, call, func(ctx context.Context) (*Res, error) {
 		if err := s.checkSite(site); err != nil {
 			return nil, err
@@ -74,8 +87,11 @@ func atSite[Req, Res any](
 	})
 }
 
-// atGroupBelow passes a request on to a group below. what names the action in a refusal, such as "freeze". The
-// root calls done with the answer.
+// atGroupBelow forwards a request through the leader to a group below this one, with the client method call.
+// It refuses a group that is not below this one. action describes the request in that error, such as "freeze".
+//
+// The leader passes the group's response to onResponse before it returns it. The response is nil if the call
+// failed.
 func atGroupBelow[Req, Res any](
 	ctx context.Context, s *Base, actor, action, group string, req *Req,
 	call route.Method[Req, Res], onResponse func(*Res),
@@ -85,6 +101,7 @@ func atGroupBelow[Req, Res any](
 		return nil, status.Errorf(codes.FailedPrecondition, "this is an agent of group %s; to %s %s, ask an agent of that "+
 			"group or of one above it", own, action, group)
 	}
+
 	return route.AtLeader(ctx, s.Router, actor, route.Ask, req, call, func(ctx context.Context) (*Res, error) {
 		if len(s.Node.Subtree(group)) == 0 {
 			return nil, s.Overview.UnknownGroup(s.Node.Health(), group)
@@ -95,7 +112,8 @@ func atGroupBelow[Req, Res any](
 	})
 }
 
-// checkSite returns an error with suggestions if no site has a name.
+// checkSite returns an error if the site is not known in this group or below it. The error suggests similar
+// names.
 func (s *Base) checkSite(site string) error {
 	if s.Router.Knows(site) {
 		return nil
@@ -103,7 +121,9 @@ func (s *Base) checkSite(site string) error {
 	return s.Overview.UnknownSite(s.Node.Health(), site, "verify")
 }
 
-// actor returns the name of the caller, whom the guard has admitted.
+// actor returns the name of the caller, whom the guard has already admitted. A caller that the guard has not
+// identified counts as the local user if the call comes from within the agent, or if the agent runs without
+// TLS.
 func (s *Base) actor(ctx context.Context) (string, error) {
 	if caller, ok := guard.From(ctx); ok {
 		return caller.Name, nil
@@ -114,7 +134,8 @@ func (s *Base) actor(ctx context.Context) (string, error) {
 	return "", status.Error(codes.Unauthenticated, "the client showed no certificate with an identity")
 }
 
-// requireHeadquarters refuses what can be done at headquarters only.
+// requireHeadquarters returns an error unless this agent belongs to headquarters. action describes the refused
+// request in that error.
 func (s *Base) requireHeadquarters(what string) error {
 	if s.Config.Headquarters() {
 		return nil
@@ -123,7 +144,7 @@ func (s *Base) requireHeadquarters(what string) error {
 		s.Config.Group, what, grouppath.Headquarters(s.Config.Group))
 }
 
-// isOwnSite reports whether a request is about this site: by name, or because it names none.
+// isOwnSite reports whether the site name in a request refers to this site. An empty name does.
 func (s *Base) isOwnSite(site string) bool { return site == "" || site == s.Config.Site }
 
 // inOwnGroup reports whether a site belongs to this group.
@@ -131,7 +152,7 @@ func (s *Base) inOwnGroup(site string) bool {
 	return s.isOwnSite(site) || s.Node.SiteHealth(site).GetGroup() == s.Config.Group
 }
 
-// otherMembers returns the members of the group that are connected, without this one.
+// otherMembers returns the connected members of the group, except this member.
 func (s *Base) otherMembers() []tree.Peer {
 	return slices.DeleteFunc(slices.Clone(s.Node.Roster().Members),
 		func(m tree.Peer) bool { return m.Site == s.Config.Site })

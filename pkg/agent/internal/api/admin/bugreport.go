@@ -25,10 +25,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// reportChunkSize is the size of the data in one message. It is small, so that the caller sees progress on a slow link.
+// reportChunkSize is the number of bytes of a bug report in one message. It is small, so that the caller sees
+// progress on a slow link.
 const reportChunkSize = 16 << 10
 
-// BugReportHandlers collect what a report of a bug needs from a site.
+// BugReportHandlers collect the diagnostic data of a site for a bug report.
 type BugReportHandlers struct {
 	*Base
 	Sites        *SiteHandlers
@@ -38,7 +39,8 @@ type BugReportHandlers struct {
 	ProfileCPU   bool
 }
 
-// BugReport implements adminv1.AdminServiceServer. Within the group it needs no root.
+// BugReport streams an archive with the diagnostic data of a site. A request for a site of this group works
+// even while the group has no leader. A request for a site below is routed through the leader.
 func (s *BugReportHandlers) BugReport(
 	req *adminv1.BugReportRequest, stream grpc.ServerStreamingServer[adminv1.BugReportResponse],
 ) error {
@@ -51,6 +53,7 @@ func (s *BugReportHandlers) BugReport(
 	if s.isOwnSite(site) {
 		return s.sendOwnReport(ctx, req, actor, stream.Send)
 	}
+
 	forward := func() error {
 		if !s.Router.Knows(site) {
 			return s.Overview.UnknownSite(s.Node.Health(), site, "bug-report")
@@ -63,6 +66,7 @@ func (s *BugReportHandlers) BugReport(
 	} else {
 		err = route.StreamAtLeader(s.Router, actor, route.Ask, req, stream, adminv1.AdminServiceClient.BugReport, forward)
 	}
+
 	if unanswered(err) && !route.WithoutLeader(err) {
 		why, fix := s.whyUnanswered(site, err)
 		return status.Errorf(codes.FailedPrecondition, "%s can't be asked: %s; %s", site, why, fix)
@@ -79,6 +83,7 @@ func (s *BugReportHandlers) sendOwnReport(
 	if err != nil {
 		return err
 	}
+
 	for part := range slices.Chunk(archive, reportChunkSize) {
 		if err := send(&adminv1.BugReportResponse{Site: site, Data: part}); err != nil {
 			return err
@@ -100,7 +105,8 @@ func (s *BugReportHandlers) reportSources(req *adminv1.BugReportRequest, actor s
 		}),
 		bugreport.Message("health.json", func(context.Context) proto.Message {
 			health := proto.CloneOf(s.Node.SiteHealth(s.Config.Site))
-			clear(health.GetSafekeeping().GetChecksums()) // for the same reason
+			// These checksums could also be used to test guessed secrets.
+			clear(health.GetSafekeeping().GetChecksums())
 			return health
 		}),
 		bugreport.JSON("problems.json", func(context.Context) ([]byte, error) { return json.Marshal(s.problems()) }),
@@ -111,12 +117,14 @@ func (s *BugReportHandlers) reportSources(req *adminv1.BugReportRequest, actor s
 		bugreport.Metrics(s.Metrics),
 		bugreport.HeapProfile(),
 	}
+
 	if s.ProfileCPU {
 		sources = append(sources, bugreport.CPUProfile())
 	}
 	return sources
 }
 
+// versionsText returns the content of versions.txt. client is the version of the caller's fanoutctl.
 func (s *BugReportHandlers) versionsText(client string) string {
 	var out strings.Builder
 	fmt.Fprintf(&out, "site: %s\ngroup: %s\n", s.Config.Site, s.Config.Group)
@@ -127,9 +135,10 @@ func (s *BugReportHandlers) versionsText(client string) string {
 	return out.String()
 }
 
-// problems returns the list as fanoutctl status prints it.
+// problems returns the list of problems that "fanoutctl status" would print.
 func (s *BugReportHandlers) problems() []view.Problem {
 	facts := s.Overview.Facts(s.Overview.Tree(""))
+
 	var conflicts view.Conflicts
 	var deletions view.Deletions
 	for _, ref := range facts.Conflicts {
@@ -138,6 +147,7 @@ func (s *BugReportHandlers) problems() []view.Problem {
 	for _, ref := range facts.HeldDeletions {
 		deletions.Deletions = append(deletions.Deletions, view.Deletion{Ref: ref.Name, NotedAt: ref.Since, State: "held"})
 	}
+
 	rollouts := view.RolloutsOf(&adminv1.RolloutsResponse{Rollouts: s.Node.Catalog().Rollouts()})
 	return view.ProblemsOf(view.TreeOf(facts.Tree), rollouts, conflicts, deletions)
 }

@@ -20,10 +20,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/plan"
 )
 
-// callsTimeout bounds the question to another member.
+// callsTimeout limits the request for the audit log of another member.
 const callsTimeout = 8 * time.Second
 
-// Calls implements adminv1.AdminServiceServer. Each member has the calls that came to it.
+// Calls streams the entries of the group's audit log, oldest first. Each member logs only the calls that it
+// received, so the logs of all connected members are merged, unless the request asks only for this one. A
+// member that does not answer is represented by an entry with the field Missing.
 func (s *AccessHandlers) Calls(
 	req *adminv1.CallsRequest, stream grpc.ServerStreamingServer[adminv1.CallsResponse],
 ) error {
@@ -31,6 +33,7 @@ func (s *AccessHandlers) Calls(
 	if err != nil {
 		return err
 	}
+
 	all, err := s.ownCalls(req)
 	if err != nil {
 		return err
@@ -44,6 +47,7 @@ func (s *AccessHandlers) Calls(
 				if err != nil {
 					list = append(list, &adminv1.CallsResponse{Site: m.Site, Missing: true, Message: wording.Of(err)})
 				}
+
 				mu.Lock()
 				defer mu.Unlock()
 				all = append(all, list...)
@@ -51,6 +55,7 @@ func (s *AccessHandlers) Calls(
 		}
 		wg.Wait()
 	}
+
 	slices.SortStableFunc(all, func(a, b *adminv1.CallsResponse) int {
 		return a.GetTime().AsTime().Compare(b.GetTime().AsTime())
 	})
@@ -62,6 +67,8 @@ func (s *AccessHandlers) Calls(
 	return nil
 }
 
+// ownCalls returns the entries of this member's audit log that match the time, the user and the ref of a
+// request. If reading the log fails, it returns the error together with any entries that were read.
 func (s *AccessHandlers) ownCalls(req *adminv1.CallsRequest) ([]*adminv1.CallsResponse, error) {
 	matchesRef := func(subject string) bool { return callSubjectMatches(subject, req.GetRef()) }
 	var since time.Time
@@ -88,7 +95,8 @@ func (s *AccessHandlers) ownCalls(req *adminv1.CallsRequest) ([]*adminv1.CallsRe
 	return out, err
 }
 
-// callSubjectMatches reports whether a subject of a call, which can be a pattern, includes a ref or a repository.
+// callSubjectMatches reports whether the subject of a logged call includes ref, which may also be a repository
+// without a tag. The repository of the subject may be a pattern. A pattern without a tag includes all tags.
 func callSubjectMatches(subject, ref string) bool {
 	subject, _, _ = strings.Cut(subject, "@")
 	repository, tag, _ := strings.Cut(subject, ":")
@@ -97,12 +105,14 @@ func callSubjectMatches(subject, ref string) bool {
 		(wantedTag == "" || tag == wantedTag || tag == "" && plan.IsPattern(repository))
 }
 
-// memberCalls asks another member.
+// memberCalls returns the matching entries in the audit log of the member at the address addr. If the stream
+// fails, it returns the entries received so far together with the error.
 func (s *AccessHandlers) memberCalls(
 	ctx context.Context, addr, actor string, req *adminv1.CallsRequest,
 ) (out []*adminv1.CallsResponse, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callsTimeout)
 	defer cancel()
+
 	stream, err := s.Router.Member(ctx, addr).Calls(peers.OnBehalf(ctx, actor),
 		&adminv1.CallsRequest{Since: req.GetSince(), User: req.GetUser(), Ref: req.GetRef(), Here: true})
 	err = route.Relay(stream, err, func(c *adminv1.CallsResponse) error {

@@ -26,7 +26,8 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// CatalogHandlers save and restore the catalog, and manage its policies, takeovers and waiting deletions.
+// CatalogHandlers implement the calls that save and restore the catalog, and that manage its policies,
+// takeovers and pending deletions.
 type CatalogHandlers struct {
 	*Base
 	Boot      *boot.Loader
@@ -34,16 +35,18 @@ type CatalogHandlers struct {
 	Leftovers *leftovers.Tracker
 }
 
-// maxCatalogPart bounds one message of a saved catalog, in bytes.
+// maxCatalogPart is the maximum number of bytes of a saved catalog in one message.
 const maxCatalogPart = 1 << 20
 
-// SaveCatalog implements adminv1.AdminServiceServer. Any member saves what it has, since it may be the last one.
+// SaveCatalog streams a snapshot of the catalog. The call is not forwarded to the leader: every member saves
+// its own copy, because it may be the last member that is left.
 func (s *CatalogHandlers) SaveCatalog(
 	_ *adminv1.SaveCatalogRequest, stream grpc.ServerStreamingServer[adminv1.SaveCatalogResponse],
 ) error {
 	if _, err := s.actor(stream.Context()); err != nil {
 		return err
 	}
+
 	snap, err := s.Node.CatalogToSave()
 	if err != nil {
 		return catalogStatus(err)
@@ -56,7 +59,7 @@ func (s *CatalogHandlers) SaveCatalog(
 	return err
 }
 
-// partWriter writes parts that fit into a message.
+// partWriter is an io.Writer that passes its data to a function, in parts of at most maxCatalogPart bytes.
 type partWriter func([]byte) error
 
 func (w partWriter) Write(b []byte) (int, error) {
@@ -71,7 +74,7 @@ func (w partWriter) Write(b []byte) (int, error) {
 	return n, nil
 }
 
-// partReader reads the parts of a stream.
+// partReader is an io.Reader for data that arrives in the messages of a stream.
 type partReader struct {
 	next func() ([]byte, error)
 	part []byte
@@ -85,12 +88,14 @@ func (r *partReader) Read(b []byte) (int, error) {
 		}
 		r.part = part
 	}
+
 	n := copy(b, r.part)
 	r.part = r.part[n:]
 	return n, nil
 }
 
-// RestoreCatalog implements adminv1.AdminServiceServer.
+// RestoreCatalog receives a catalog that SaveCatalog has written, and restores it at the leader of
+// headquarters. Other members relay the upload to the leader.
 func (s *CatalogHandlers) RestoreCatalog(
 	stream grpc.ClientStreamingServer[adminv1.RestoreCatalogRequest, adminv1.RestoreCatalogResponse],
 ) error {
@@ -105,6 +110,7 @@ func (s *CatalogHandlers) RestoreCatalog(
 	if err := s.Boot.Await(ctx); err != nil { // its roles and revocations decide about this call
 		return catalogStatus(err)
 	}
+
 	leader, err := s.Router.Leader(ctx, route.Ask)
 	if err != nil {
 		return err
@@ -113,13 +119,16 @@ func (s *CatalogHandlers) RestoreCatalog(
 		to, err := leader.RestoreCatalog(peers.OnBehalf(ctx, actor))
 		return route.RelayUp(stream, to, err)
 	}
-	// The catalog is checked before anything changes, and it would not fit into memory twice.
+	// The whole upload is validated before anything changes. The catalog would not fit into memory twice, so
+	// the upload is copied to a temporary file, from which the restore reads it again.
 	file, err := os.CreateTemp(s.Config.DataDir, "restore-")
 	if err != nil {
 		return catalogStatus(err)
 	}
 	defer file.Close()
-	_ = os.Remove(file.Name()) // so that a crash leaves nothing behind
+	// The open file is unlinked at once, so that a crash leaves nothing behind.
+	_ = os.Remove(file.Name())
+
 	upload := &partReader{next: func() ([]byte, error) {
 		r, err := stream.Recv()
 		return r.GetData(), err
@@ -132,6 +141,7 @@ func (s *CatalogHandlers) RestoreCatalog(
 	if err != nil {
 		return catalogStatus(err)
 	}
+
 	var position *catalogv1.Position
 	err = s.Boot.Supersede(ctx, func() (err error) {
 		position, err = s.Node.RestoreRecords(ctx, actor, saved, boot.RecordsIn(file))
@@ -141,6 +151,7 @@ func (s *CatalogHandlers) RestoreCatalog(
 		s.Logger.Warn("restoring a catalog", "actor", actor, "error", err)
 		return catalogStatus(err)
 	}
+
 	savedPosition := saved.Position()
 	s.Events.Normal("CatalogRestored", "",
 		fmt.Sprintf("%s restored a catalog of %s, %s and %s, saved in epoch %s; it continues from revision %d in epoch %s",
@@ -157,7 +168,8 @@ func (s *CatalogHandlers) RestoreCatalog(
 	})
 }
 
-// catalogStatus converts an error of these calls for the caller.
+// catalogStatus converts an error from saving or restoring the catalog into a gRPC status error. It returns
+// nil if err is nil.
 func catalogStatus(err error) error {
 	switch {
 	case errors.Is(err, tree.ErrRefused):
@@ -171,6 +183,7 @@ func catalogStatus(err error) error {
 	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
 		return status.Error(status.FromContextError(err).Code(), wording.Error(err))
 	}
+
 	if _, ok := status.FromError(err); ok {
 		return err
 	}

@@ -25,10 +25,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// maxResolved bounds the conflicts that one call resolves, since a record remembers only so many digests that lost.
+// maxResolved is the maximum number of losing digests that one call resolves. A record can remember only a
+// limited number of them.
 const maxResolved = 10
 
-// Conflicts implements adminv1.AdminServiceServer.
+// Conflicts lists the unresolved conflicts. A conflict arises when the same tag is pushed to two registries of
+// headquarters. One push wins, and the other is listed until a person chooses which image to keep.
 func (s *RecordHandlers) Conflicts(
 	ctx context.Context, req *adminv1.ConflictsRequest,
 ) (*adminv1.ConflictsResponse, error) {
@@ -44,7 +46,8 @@ func (s *RecordHandlers) Conflicts(
 		})
 }
 
-// conflictInfo describes a conflict, and what its ref shows now.
+// conflictInfo describes the three sides of a conflict: the push that lost, the push that won, and the image
+// that the ref has now.
 func conflictInfo(view *desired.View, versions *overview.Versions, conflict *catalogv1.Conflict) *adminv1.ConflictInfo {
 	ref := catalog.Ref{Repository: conflict.GetRepository(), Tag: conflict.GetTag()}
 	_, rec := view.Record(ref)
@@ -81,14 +84,16 @@ func conflictInfo(view *desired.View, versions *overview.Versions, conflict *cat
 		info.Winner.PublishedBy = info.Now.GetPublishedBy()
 		info.Winner.PushedBy = info.Now.GetPushedBy()
 	}
+
 	for _, side := range []*adminv1.ConflictSide{info.Loser, info.Winner, info.Now} {
 		side.Version = versions.Of(ref, side.GetDigest())
 	}
 	return info
 }
 
-// SettleConflict implements adminv1.AdminServiceServer. A site that has the content makes one change: the record
-// shows the digest that is kept, and remembers those that lost, which are no longer listed.
+// SettleConflict resolves the conflicts of a ref in favor of the digest that the request names. A site that
+// has the content of that image makes a single change to the catalog: the record points to the digest that is
+// kept, and remembers the digests that lost. Their conflicts are then no longer listed.
 func (s *RecordHandlers) SettleConflict(
 	ctx context.Context, req *adminv1.SettleConflictRequest,
 ) (*adminv1.SettleConflictResponse, error) {
@@ -103,6 +108,7 @@ func (s *RecordHandlers) SettleConflict(
 	if err != nil {
 		return nil, err
 	}
+
 	return retryChanged(ctx, s.Env, ref, func() (*adminv1.SettleConflictResponse, error) {
 		if err := s.Router.Sync(ctx); err != nil {
 			return nil, err
@@ -111,6 +117,8 @@ func (s *RecordHandlers) SettleConflict(
 	})
 }
 
+// resolveConflict makes one attempt to settle the conflicts of a ref, or forwards the request to a site that
+// has the image to keep. It returns causes.ErrChanged if the record changed during the attempt.
 func (s *RecordHandlers) resolveConflict(
 	ctx context.Context, ref catalog.Ref, req *adminv1.SettleConflictRequest, actor string,
 ) (*adminv1.SettleConflictResponse, error) {
@@ -135,6 +143,9 @@ func (s *RecordHandlers) resolveConflict(
 			change.Settles = append(change.Settles, d)
 		}
 	}
+
+	// Find the image to keep. It is the current image of the ref, a loser (which is held at the site where it
+	// was pushed), or a former winner.
 	keep := req.GetKeep()
 	loserIndex := slices.IndexFunc(losers, func(c *catalogv1.Conflict) bool { return c.GetTarget().GetDigest() == keep })
 	switch {
@@ -145,7 +156,8 @@ func (s *RecordHandlers) resolveConflict(
 	case loserIndex >= 0:
 		change.Target, change.Referrers, err = s.localImage(ctx, ref, keep)
 	case slices.ContainsFunc(losers, func(c *catalogv1.Conflict) bool { return c.GetWinner() == keep }):
-		// It won, and was replaced since: no site keeps it on purpose, but a registry may still have it.
+		// The image won, but has been replaced since. No site keeps it on purpose, but some registry may still
+		// have it.
 		change.Target, change.Referrers, err = s.localImage(ctx, ref, keep)
 		if status.Code(err) == codes.FailedPrecondition && !peers.Forwarded(ctx) {
 			return s.resolveAnywhere(ctx, ref, actor, req, losers)
@@ -157,6 +169,7 @@ func (s *RecordHandlers) resolveConflict(
 	if err != nil {
 		return nil, err
 	}
+
 	published, err := s.Tracer.TracePublish(ctx, telemetry.SpanSettle, ref, current.GetTraceparent(), actor,
 		func(ctx context.Context) (*catalogv1.Record, error) {
 			return s.Publisher.ProposePublish(ctx, change, actor)
@@ -169,6 +182,7 @@ func (s *RecordHandlers) resolveConflict(
 	case published.GetRevision() == record.GetRevision():
 		return nil, causes.ErrChanged // another call has resolved it
 	}
+
 	resolved := 0
 	for _, c := range losers {
 		if slices.Contains(change.Settles, c.GetTarget().GetDigest()) {
@@ -185,7 +199,8 @@ func (s *RecordHandlers) resolveConflict(
 	}, nil
 }
 
-// describeChoices lists the digests that can be kept, without one that is gone.
+// describeChoices lists the digests that the user can choose to keep, for an error message. It omits the
+// digest unavailable, which may be empty.
 func describeChoices(rec *catalogv1.Record, losers []*catalogv1.Conflict, unavailable string) string {
 	var out []string
 	seen := []string{unavailable}
@@ -195,6 +210,7 @@ func describeChoices(rec *catalogv1.Record, losers []*catalogv1.Conflict, unavai
 			out = append(out, digest+" ("+what+")")
 		}
 	}
+
 	add(catalog.TagDigest(rec), "shown now")
 	for _, c := range losers {
 		add(c.GetTarget().GetDigest(), "lost, held at "+c.GetSite())
@@ -205,7 +221,8 @@ func describeChoices(rec *catalogv1.Record, losers []*catalogv1.Conflict, unavai
 	return strings.Join(out, " or ")
 }
 
-// resolveAt forwards the call to the site that has the content to keep.
+// resolveAt forwards the call to a site that should have the image to keep. It fails if that site is not
+// connected, or if the call has already been forwarded once.
 func (s *RecordHandlers) resolveAt(
 	ctx context.Context, site, actor string, req *adminv1.SettleConflictRequest,
 ) (*adminv1.SettleConflictResponse, error) {
@@ -219,7 +236,8 @@ func (s *RecordHandlers) resolveAt(
 		"%s is only at site %s, which is not connected now; try again when it is back", req.GetKeep(), site)
 }
 
-// resolveAnywhere forwards the call to the other members, one after another, until one has the content to keep.
+// resolveAnywhere forwards the call to the other members, one after another, until it finds a member that has
+// the image to keep.
 func (s *RecordHandlers) resolveAnywhere(
 	ctx context.Context, ref catalog.Ref, actor string, req *adminv1.SettleConflictRequest,
 	losers []*catalogv1.Conflict,
@@ -235,6 +253,7 @@ func (s *RecordHandlers) resolveAnywhere(
 			failures = append(failures, m.Site+": "+wording.Of(err))
 		}
 	}
+
 	_, rec := s.Desired.Record(ref)
 	text := fmt.Sprintf("%s won then and was replaced since, and no registry of headquarters that answers still "+
 		"has all of it", req.GetKeep())
@@ -245,16 +264,20 @@ func (s *RecordHandlers) resolveAnywhere(
 		describeChoices(rec, losers, req.GetKeep()))
 }
 
-// localImage returns an image with its referrers, if this site's registry has all of it.
+// localImage returns the descriptor and the referrers of an image in this site's registry. It fails with
+// codes.FailedPrecondition unless the registry has the complete image.
 func (s *RecordHandlers) localImage(
 	ctx context.Context, ref catalog.Ref, digest string,
 ) (target *catalogv1.Descriptor, referrers []*catalogv1.Descriptor, err error) {
 	if s.Registry == nil {
 		return nil, nil, status.Errorf(codes.FailedPrecondition, "%s has no registry", s.Config.Site)
 	}
+
+	// The image may have to be copied back from a private hold into its own repository first.
 	if err := s.Registry.Restore(ctx, ref.Repository, digest); err != nil {
 		return nil, nil, s.Explainer.CallerError(ctx, ref, err)
 	}
+
 	target, closure, err := s.Content.ReadToPublish(ctx, ref.Repository, digest)
 	if err == nil {
 		err = s.Auditor.CheckContent(ctx, ref, target)
@@ -263,6 +286,7 @@ func (s *RecordHandlers) localImage(
 		return nil, nil, status.Errorf(codes.FailedPrecondition,
 			"the registry of %s no longer has all of %s (%s); push it again", s.Config.Site, digest, s.Explainer.Summarize(err))
 	}
+
 	found, err := s.Publisher.ReferrersOf(ctx, ref, digest, closure.Manifests)
 	if err != nil {
 		return nil, nil, s.Explainer.CallerError(ctx, ref, err)

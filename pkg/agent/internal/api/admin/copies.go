@@ -17,10 +17,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// copyCount compares the registries that have an image with publish.copies.
+// copyCount counts the registries that have an image. A publish is complete only when there are as many copies
+// as the setting publish.copies requires.
 //
-// Copies are at headquarters. If the caller skips offline sites, one group below may take the place of each offline
-// registry that is needed. Headquarters gets the image back from there if it loses its own copies.
+// Normally, only registries of headquarters count as copies. If the caller skips offline sites, a group below
+// may count in place of each offline registry that is needed. Headquarters gets the image back from that group
+// if it loses its own copies.
 type copyCount struct {
 	configured  int // publish.copies
 	skipOffline bool
@@ -34,9 +36,11 @@ type copyCount struct {
 	copiesBelow []string // the sites below that count as copies
 }
 
-// countCopies counts the copies in the status of a ref.
+// countCopies counts the copies of an image, given the status of its ref at every site.
 func (s *PublishHandlers) countCopies(where *adminv1.WhereResponse, skipOffline bool) copyCount {
 	count := copyCount{configured: int(s.Node.Catalog().Settings().GetPublish().GetCopies()), skipOffline: skipOffline}
+
+	// Separate the sites below from the members of headquarters, and group the members by their storage.
 	byStorage := map[string][]*adminv1.SiteRef{}
 	var below []*adminv1.SiteRef
 	for _, site := range where.GetSites() {
@@ -48,12 +52,14 @@ func (s *PublishHandlers) countCopies(where *adminv1.WhereResponse, skipOffline 
 		case site.GetGroup() != s.Config.Group:
 			below = append(below, site)
 		case canHaveImage && !s.Desired.ProbablySharesWith(site.GetSite()):
-			// A stand-in's report is about its own storage, also if this member does not know yet that the two share.
+			// A stand-in is a member that reports for the site because both use one registry. Its report
+			// describes its own storage, even if this member does not know yet that the two share it.
 			reporter := cmp.Or(site.GetStandIn(), site.GetSite())
 			storage := s.Desired.Storage(reporter)
 			byStorage[storage] = append(byStorage[storage], site)
 		}
 	}
+
 	for _, storage := range slices.Sorted(maps.Keys(byStorage)) {
 		count.addRegistry(byStorage[storage])
 	}
@@ -61,10 +67,11 @@ func (s *PublishHandlers) countCopies(where *adminv1.WhereResponse, skipOffline 
 	return count
 }
 
-// addRegistry counts a registry of headquarters by the members that use it.
+// addRegistry counts one registry of headquarters, given the status of all members that use it.
 func (c *copyCount) addRegistry(members []*adminv1.SiteRef) {
 	hasImage := func(s *adminv1.SiteRef) bool { return states.Of(s).HasContent() }
 	isOnline := func(s *adminv1.SiteRef) bool { return !s.GetOffline() }
+
 	c.registries++
 	if slices.ContainsFunc(members, hasImage) {
 		c.delivered++
@@ -73,8 +80,8 @@ func (c *copyCount) addRegistry(members []*adminv1.SiteRef) {
 	}
 }
 
-// addBelow counts the sites below headquarters, after all its own registries. A group counts once, since its members
-// may share a storage.
+// addBelow counts the sites below headquarters. It must be called after all registries of headquarters have
+// been added. Each group counts only once, since its members may share a storage.
 func (c *copyCount) addBelow(sites []*adminv1.SiteRef, digest string) {
 	candidates := map[string]bool{}
 	counted := map[string]bool{}
@@ -87,6 +94,7 @@ func (c *copyCount) addBelow(sites []*adminv1.SiteRef, digest string) {
 			continue
 		}
 		candidates[group] = true
+
 		isCopy := site.GetKeepsWhole() && !site.GetOffline() && state.HasContent()
 		isNeeded := c.skipOffline && len(c.copiesBelow) < c.neededBelow()
 		if isCopy && isNeeded && !counted[group] {
@@ -103,14 +111,18 @@ func (c copyCount) wanted() int { return min(c.configured, c.registries) }
 // neededBelow returns how many copies headquarters can't make, because registries are offline.
 func (c copyCount) neededBelow() int { return max(0, c.wanted()-(c.registries-len(c.offline))) }
 
+// canReplaceOffline reports whether enough groups below can stand in for the offline registries.
 func (c copyCount) canReplaceOffline() bool { return c.candidates >= c.neededBelow() }
 
-// describeLimit says so if headquarters has too few registries. With the default, one is a normal setup.
+// describeLimit returns a note for the user if headquarters has fewer registries than publish.copies, or else
+// "". With the default value of the setting, a single registry is a normal setup and needs no note. shared is
+// true if members share a storage.
 func (c copyCount) describeLimit(shared bool) string {
 	isNormal := c.configured <= config.DefaultCopies && c.registries > 0
 	if c.registries >= c.configured || isNormal {
 		return ""
 	}
+
 	note := fmt.Sprintf("publish.copies is %d, but headquarters has %s that can have it", c.configured,
 		phrase.Count(c.registries, "registry", "registries"))
 	if shared {
@@ -119,7 +131,8 @@ func (c copyCount) describeLimit(shared bool) string {
 	return note
 }
 
-// describeOfflineWait says what the command waits for while a copy is missing because of an offline registry.
+// describeOfflineWait returns a note that explains what the command waits for while a copy is missing because
+// a registry is offline. It returns "" if there is nothing to explain.
 func (c copyCount) describeOfflineWait() string {
 	switch {
 	case len(c.copiesBelow) == c.neededBelow():
@@ -134,7 +147,8 @@ func (c copyCount) describeOfflineWait() string {
 	return c.describeImpossible()
 }
 
-// checkPossible returns an error if the caller does not wait for offline sites, and the copies need one of them.
+// checkPossible returns an error if the caller skips offline sites, but the required number of copies can't be
+// reached without them.
 func (c copyCount) checkPossible() error {
 	if !c.skipOffline || c.canReplaceOffline() {
 		return nil
@@ -142,11 +156,13 @@ func (c copyCount) checkPossible() error {
 	return status.Error(codes.FailedPrecondition, c.describeImpossible())
 }
 
+// describeOfflineRegistries returns the common beginning of the messages about offline registries.
 func (c copyCount) describeOfflineRegistries() string {
 	return fmt.Sprintf("publish.copies is %d, and a registry of headquarters is offline (%s)", c.configured,
 		strings.Join(c.offline, ", "))
 }
 
+// describeImpossible explains that no site below can replace an offline registry, and what the user can do.
 func (c copyCount) describeImpossible() string {
 	return c.describeOfflineRegistries() + ", but no site below can keep the whole image in its place; start that registry, or " +
 		"use --wait --skip-offline with a group that subscribes without keep and platforms, or lower publish.copies " +

@@ -21,22 +21,23 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
 )
 
-// credentialsTimeout bounds the search of the whole tree.
+// credentialsTimeout limits the search for credentials in the whole tree.
 const credentialsTimeout = 8 * time.Second
 
-// person is somebody who may have several names.
+// person is a user who may have several names.
 type person struct {
 	name   string
 	people []*catalogv1.Person // of the access table
 }
 
-// hasName reports whether a name belongs to the person, by the rule of approvals.
+// hasName reports whether a name belongs to the person.
 func (p person) hasName(name string) bool {
 	table := &catalogv1.Access{People: p.people, Bindings: []*catalogv1.AccessBinding{{}}} // the rule needs a binding
 	return access.MayApprove(table, access.Person{Name: name}, p.name) != nil
 }
 
-// Credentials implements adminv1.AdminServiceServer.
+// Credentials finds the credentials of a person that stay valid when their certificates are revoked, such as
+// passwords and tokens. Only agents call it.
 func (s *AccessHandlers) Credentials(ctx context.Context, req *adminv1.CredentialsRequest) (*adminv1.CredentialsResponse, error) {
 	who := person{req.GetUser(), req.GetPeople()}
 	if req.GetHere() {
@@ -45,7 +46,8 @@ func (s *AccessHandlers) Credentials(ctx context.Context, req *adminv1.Credentia
 	return s.gatherCredentials(ctx, who), nil
 }
 
-// gatherCredentials runs at a leader, and searches its group and those below. Each link carries one question.
+// gatherCredentials searches this group and all groups below it for the credentials of a person. It must run
+// at the leader. Each child group searches its own subtree, so each link carries only one request.
 func (s *AccessHandlers) gatherCredentials(ctx context.Context, who person) *adminv1.CredentialsResponse {
 	ctx, cancel := route.WithTierTimeout(ctx, credentialsTimeout)
 	defer cancel()
@@ -59,6 +61,7 @@ func (s *AccessHandlers) gatherCredentials(ctx context.Context, who person) *adm
 				Here:   group == s.Config.Group,
 			})
 		})
+
 	found := s.ownCredentials(who)
 	found.Absent = absent
 	for _, t := range s.reporterTokens() {
@@ -66,13 +69,15 @@ func (s *AccessHandlers) gatherCredentials(ctx context.Context, who person) *adm
 			found.Reporters = append(found.Reporters, &adminv1.CredentialsResponse_Reporter{Group: s.Config.Group, Token: t})
 		}
 	}
+
 	for _, answer := range answers {
 		proto.Merge(found, answer)
 	}
 	return found
 }
 
-// ownCredentials returns what is in this member's own files.
+// ownCredentials returns the credentials of a person that this member's own files contain. A file that can't
+// be read is listed in the response.
 func (s *AccessHandlers) ownCredentials(who person) *adminv1.CredentialsResponse {
 	found := &adminv1.CredentialsResponse{}
 	if server := s.Config.OIDC.Issuer; server != "" {
@@ -87,12 +92,14 @@ func (s *AccessHandlers) ownCredentials(who person) *adminv1.CredentialsResponse
 	return found
 }
 
-// addPasswords searches the users of the embedded registry. A standby has them for the day when it takes over.
+// addPasswords adds the person's entries in the password file of the embedded registry to found. A standby is
+// searched, too, because it keeps that file for the day when it takes over.
 func (s *AccessHandlers) addPasswords(found *adminv1.CredentialsResponse, who person) error {
 	file, _ := commonkeys.PasswordFile(s.Config)
 	if file == "" {
 		return nil
 	}
+
 	content, err := files.ReadFile(file)
 	if s.Config.Raft.Standby && errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -104,6 +111,7 @@ func (s *AccessHandlers) addPasswords(found *adminv1.CredentialsResponse, who pe
 	if err != nil {
 		return err
 	}
+
 	for _, name := range users.Names() {
 		if who.hasName(name) {
 			found.Passwords = append(found.Passwords, &adminv1.CredentialsResponse_Password{
@@ -116,19 +124,25 @@ func (s *AccessHandlers) addPasswords(found *adminv1.CredentialsResponse, who pe
 	return nil
 }
 
-// addTokenCalls searches the audit log, since the catalog forgets a join token when it ends or its creator loses the role.
-// One member may have created a token, and another one admitted its holder. So the leader matches the two.
+// addTokenCalls adds two kinds of entries from this member's audit log to found: the calls in which the person
+// created a join token, and all successful joins. It uses the audit log because the catalog forgets a join
+// token when the token expires or its creator loses the role.
+//
+// One member may have created a token, while another member admitted its holder. So it is left to the leader
+// to match the joins with the tokens.
 func (s *AccessHandlers) addTokenCalls(found *adminv1.CredentialsResponse, who person) error {
 	if !s.Config.Headquarters() {
 		return nil
 	}
+
 	entries, err := s.ownCalls(&adminv1.CallsRequest{})
 	for _, c := range entries {
 		switch {
 		case c.GetAction() == "Join" && c.GetResult() == calls.Done:
 			found.Joins = append(found.Joins, c)
 		case c.GetAction() == "CreateToken" && c.GetResult() != calls.Denied && who.hasName(c.GetUser()):
-			found.TokenCalls = append(found.TokenCalls, c) // a call that timed out may have stored its token
+			// A call that did not succeed counts, too, since a call that timed out may have stored its token.
+			found.TokenCalls = append(found.TokenCalls, c)
 		}
 	}
 	return err
