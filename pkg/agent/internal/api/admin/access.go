@@ -18,7 +18,7 @@ import (
 // the audit log.
 type AccessHandlers struct {
 	*Base
-	Identity *identity.Source // nil without TLS
+	Identity *identity.Source // Identity is nil if the agent runs without TLS.
 	CallLog  *calls.Log
 	Issuer   *issuer.Issuer
 	Groups   *GroupHandlers

@@ -136,12 +136,12 @@ func (s *Base) actor(ctx context.Context) (string, error) {
 
 // requireHeadquarters returns an error unless this agent belongs to headquarters. action describes the refused
 // request in that error.
-func (s *Base) requireHeadquarters(what string) error {
+func (s *Base) requireHeadquarters(action string) error {
 	if s.Config.Headquarters() {
 		return nil
 	}
 	return status.Errorf(codes.FailedPrecondition, "group %s is not headquarters; %s at an agent of %s",
-		s.Config.Group, what, grouppath.Headquarters(s.Config.Group))
+		s.Config.Group, action, grouppath.Headquarters(s.Config.Group))
 }
 
 // isOwnSite reports whether the site name in a request refers to this site. An empty name does.

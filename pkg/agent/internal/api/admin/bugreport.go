@@ -32,11 +32,14 @@ const reportChunkSize = 16 << 10
 // BugReportHandlers collect the diagnostic data of a site for a bug report.
 type BugReportHandlers struct {
 	*Base
-	Sites        *SiteHandlers
-	ActiveConfig func() *config.Config // with what was reloaded
-	Log          *bugreport.Log
-	Metrics      prometheus.Gatherer
-	ProfileCPU   bool
+	Sites   *SiteHandlers
+	Log     *bugreport.Log
+	Metrics prometheus.Gatherer
+
+	// ActiveConfig returns the configuration, including the changes that were reloaded since the start.
+	ActiveConfig func() *config.Config
+	// ProfileCPU adds a CPU profile to each report.
+	ProfileCPU bool
 }
 
 // BugReport streams an archive with the diagnostic data of a site. A request for a site of this group works
@@ -74,11 +77,13 @@ func (s *BugReportHandlers) BugReport(
 	return err
 }
 
+// sendOwnReport builds the archive for this site, and sends it in chunks.
 func (s *BugReportHandlers) sendOwnReport(
 	ctx context.Context, req *adminv1.BugReportRequest, actor string, send func(*adminv1.BugReportResponse) error,
 ) error {
 	s.Logger.Info("making a bug report", "actor", actor)
-	site, redactor := s.Config.Site, bugreport.NewRedactor(s.Config, s.Env)
+	site := s.Config.Site
+	redactor := bugreport.NewRedactor(s.Config, s.Env)
 	archive, err := bugreport.Archive(ctx, "fanout-"+site, s.Env.Now(), redactor, s.reportSources(req, actor))
 	if err != nil {
 		return err
@@ -100,8 +105,11 @@ func (s *BugReportHandlers) reportSources(req *adminv1.BugReportRequest, actor s
 		bugreport.Message("checks.json", func(ctx context.Context) proto.Message {
 			ctx, cancel := context.WithTimeout(ctx, diagnose.MemberTimeout)
 			defer cancel()
-			// The rest of the answer has checksums, against which somebody could test guessed secrets.
-			return &adminv1.DoctorResponse{Checks: s.Sites.examine(ctx, s.Config.Site, examination{actor: actor}).GetChecks()}
+
+			// Only the checks are included. The rest of the response contains checksums, against which
+			// somebody could test guessed secrets.
+			resp := s.Sites.examine(ctx, s.Config.Site, examination{actor: actor})
+			return &adminv1.DoctorResponse{Checks: resp.GetChecks()}
 		}),
 		bugreport.Message("health.json", func(context.Context) proto.Message {
 			health := proto.CloneOf(s.Node.SiteHealth(s.Config.Site))

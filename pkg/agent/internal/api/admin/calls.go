@@ -76,8 +76,12 @@ func (s *AccessHandlers) ownCalls(req *adminv1.CallsRequest) ([]*adminv1.CallsRe
 		since = req.GetSince().AsTime()
 	}
 	list, err := s.CallLog.Calls(since, func(c calls.Call) bool {
-		return (req.GetUser() == "" || req.GetUser() == c.User) && (req.GetRef() == "" || slices.ContainsFunc(c.Subjects, matchesRef))
+		if req.GetUser() != "" && req.GetUser() != c.User {
+			return false
+		}
+		return req.GetRef() == "" || slices.ContainsFunc(c.Subjects, matchesRef)
 	})
+
 	out := make([]*adminv1.CallsResponse, 0, len(list))
 	for _, c := range list {
 		out = append(out, &adminv1.CallsResponse{
@@ -101,8 +105,16 @@ func callSubjectMatches(subject, ref string) bool {
 	subject, _, _ = strings.Cut(subject, "@")
 	repository, tag, _ := strings.Cut(subject, ":")
 	wantedRepository, wantedTag, _ := strings.Cut(ref, ":")
-	return subject == ref || catalog.MatchPatterns([]string{repository}, nil, wantedRepository) &&
-		(wantedTag == "" || tag == wantedTag || tag == "" && plan.IsPattern(repository))
+	if subject == ref {
+		return true
+	}
+	if !catalog.MatchPatterns([]string{repository}, nil, wantedRepository) {
+		return false
+	}
+	if wantedTag == "" || tag == wantedTag {
+		return true
+	}
+	return tag == "" && plan.IsPattern(repository)
 }
 
 // memberCalls returns the matching entries in the audit log of the member at the address addr. If the stream

@@ -55,7 +55,9 @@ func (s *CatalogHandlers) SaveCatalog(
 		return status.Errorf(codes.FailedPrecondition,
 			"site %s has no complete catalog now: it is being created, received or restored", s.Config.Site)
 	}
-	_, err = snap.Portable().WriteTo(partWriter(func(b []byte) error { return stream.Send(&adminv1.SaveCatalogResponse{Data: b}) }))
+
+	send := func(part []byte) error { return stream.Send(&adminv1.SaveCatalogResponse{Data: part}) }
+	_, err = snap.Portable().WriteTo(partWriter(send))
 	return err
 }
 
@@ -76,8 +78,8 @@ func (w partWriter) Write(b []byte) (int, error) {
 
 // partReader is an io.Reader for data that arrives in the messages of a stream.
 type partReader struct {
-	next func() ([]byte, error)
-	part []byte
+	next func() ([]byte, error) // returns the data of the next message
+	part []byte                 // the unread rest of the current message
 }
 
 func (r *partReader) Read(b []byte) (int, error) {
@@ -107,7 +109,10 @@ func (s *CatalogHandlers) RestoreCatalog(
 	if err := s.requireHeadquarters("restore the catalog"); err != nil {
 		return err
 	}
-	if err := s.Boot.Await(ctx); err != nil { // its roles and revocations decide about this call
+
+	// The agent may still be loading a saved catalog from its disk. The roles and revocations in that catalog
+	// decide whether this call is allowed.
+	if err := s.Boot.Await(ctx); err != nil {
 		return catalogStatus(err)
 	}
 
@@ -158,7 +163,9 @@ func (s *CatalogHandlers) RestoreCatalog(
 			actor, phrase.Count(records, "record"), phrase.Count(len(saved.Policies()), "policy", "policies"),
 			phrase.Count(len(saved.Rollouts()), "rollout"),
 			savedPosition.GetEpoch(), position.GetRevision(), position.GetEpoch()))
-	report, _ := s.Node.FinishRestore(ctx, actor, &treev1.RecoveryOrder{DryRun: true}) // the restore has succeeded in any case
+
+	// The restore has succeeded, so the call must not fail if the report of this dry run is not available.
+	report, _ := s.Node.FinishRestore(ctx, actor, &treev1.RecoveryOrder{DryRun: true})
 	return stream.SendAndClose(&adminv1.RestoreCatalogResponse{
 		Epoch:    position.GetEpoch(),
 		From:     savedPosition.GetEpoch(),

@@ -78,7 +78,9 @@ func conflictInfo(view *desired.View, versions *overview.Versions, conflict *cat
 			Revision:    rec.GetRevision(),
 		},
 	}
-	if info.Winner.GetPublishedBy() == "" && info.Now.GetDigest() == conflict.GetWinner() { // recorded by an early version
+
+	// Early versions stored no details about the winner. If it is still the current image, the record has them.
+	if info.Winner.GetPublishedBy() == "" && info.Now.GetDigest() == conflict.GetWinner() {
 		info.Winner.Site = info.Now.GetSite()
 		info.Winner.PushedAt = info.Now.GetPushedAt()
 		info.Winner.PublishedBy = info.Now.GetPublishedBy()
@@ -132,6 +134,8 @@ func (s *RecordHandlers) resolveConflict(
 	if len(losers) == 0 {
 		return nil, status.Errorf(codes.NotFound, "no conflict over %s is listed; 'fanoutctl conflicts' lists all", ref)
 	}
+
+	// The change lists the losing digests that it settles.
 	change := &catalogv1.Publish{
 		Expect:     record.GetRevision(),
 		Repository: ref.Repository,
@@ -139,8 +143,9 @@ func (s *RecordHandlers) resolveConflict(
 		PushedAt:   timestamppb.New(s.Env.Now()),
 	}
 	for _, c := range losers {
-		if d := c.GetTarget().GetDigest(); !slices.Contains(change.Settles, d) && len(change.Settles) < maxResolved {
-			change.Settles = append(change.Settles, d)
+		digest := c.GetTarget().GetDigest()
+		if !slices.Contains(change.Settles, digest) && len(change.Settles) < maxResolved {
+			change.Settles = append(change.Settles, digest)
 		}
 	}
 
@@ -180,7 +185,7 @@ func (s *RecordHandlers) resolveConflict(
 	case err != nil:
 		return nil, s.Explainer.CallerError(ctx, ref, err)
 	case published.GetRevision() == record.GetRevision():
-		return nil, causes.ErrChanged // another call has resolved it
+		return nil, causes.ErrChanged // Another call has resolved the conflict.
 	}
 
 	resolved := 0
@@ -248,7 +253,7 @@ func (s *RecordHandlers) resolveAnywhere(
 		switch status.Code(err) {
 		case codes.OK:
 			return r, nil
-		case codes.FailedPrecondition: // it does not have the content either
+		case codes.FailedPrecondition: // This member does not have the image either.
 		default:
 			failures = append(failures, m.Site+": "+wording.Of(err))
 		}

@@ -24,16 +24,17 @@ import (
 // may count in place of each offline registry that is needed. Headquarters gets the image back from that group
 // if it loses its own copies.
 type copyCount struct {
-	configured  int // publish.copies
-	skipOffline bool
+	configured  int  // the value of publish.copies
+	skipOffline bool // whether the caller skips offline sites
 
-	// At headquarters, members that share a storage count as one registry.
-	registries int      // that can have the image
-	delivered  int      // that have it
-	offline    []string // the sites of those that lack it and are offline, one for each registry
+	// These fields count the registries of headquarters. Members that share a storage count as one registry.
+	registries int      // the number of registries that can have the image
+	delivered  int      // the number of registries that have the image
+	offline    []string // one site for each registry that is offline and lacks the image
 
-	candidates  int      // groups below that keep the whole image, or may do so
-	copiesBelow []string // the sites below that count as copies
+	// These fields count the groups below headquarters.
+	candidates  int      // the number of groups that keep the whole image, or may do so
+	copiesBelow []string // the sites that count as copies
 }
 
 // countCopies counts the copies of an image, given the status of its ref at every site.
@@ -45,10 +46,12 @@ func (s *PublishHandlers) countCopies(where *adminv1.WhereResponse, skipOffline 
 	var below []*adminv1.SiteRef
 	for _, site := range where.GetSites() {
 		state := states.Of(site)
-		servesImage := state == states.Held && site.GetDigest() == where.GetDigest() // it holds the image of a rollout that has just begun
+		// When a rollout has just begun, a site can be in the state "held" although it already serves the image.
+		servesImage := state == states.Held && site.GetDigest() == where.GetDigest()
 		canHaveImage := servesImage || !state.Left()
+
 		switch {
-		case state == states.Unsubscribed:
+		case state == states.Unsubscribed: // The site never gets the image.
 		case site.GetGroup() != s.Config.Group:
 			below = append(below, site)
 		case canHaveImage && !s.Desired.ProbablySharesWith(site.GetSite()):
@@ -88,9 +91,13 @@ func (c *copyCount) addBelow(sites []*adminv1.SiteRef, digest string) {
 	for _, site := range sites {
 		state := states.Of(site)
 		group := site.GetGroup()
+
+		// A site is no candidate if it keeps only a part of the image, or if it will not get the image until a
+		// person or a rollout acts. A site at which the image is staged does get the content.
 		isStaged := state == states.Held && site.GetHeld() == digest
 		keepsOnlyPart := site.KeepsWhole != nil && !site.GetKeepsWhole()
-		if keepsOnlyPart || state.Left() && !isStaged {
+		willNotGetImage := state.Left() && !isStaged
+		if keepsOnlyPart || willNotGetImage {
 			continue
 		}
 		candidates[group] = true
@@ -105,7 +112,10 @@ func (c *copyCount) addBelow(sites []*adminv1.SiteRef, digest string) {
 	c.candidates = len(candidates)
 }
 
-func (c copyCount) total() int  { return c.delivered + len(c.copiesBelow) }
+// total returns the number of copies that exist, at headquarters and below.
+func (c copyCount) total() int { return c.delivered + len(c.copiesBelow) }
+
+// wanted returns the number of copies to wait for. It never exceeds the number of registries at headquarters.
 func (c copyCount) wanted() int { return min(c.configured, c.registries) }
 
 // neededBelow returns how many copies headquarters can't make, because registries are offline.
@@ -140,7 +150,7 @@ func (c copyCount) describeOfflineWait() string {
 	case c.skipOffline && c.canReplaceOffline():
 		return c.describeOfflineRegistries() + ", so the command waits until a site below keeps the whole image"
 	case c.skipOffline:
-		return "" // checkPossible ends the command
+		return "" // checkPossible ends the command with an error.
 	case c.canReplaceOffline():
 		return c.describeOfflineRegistries() + ": with --wait --skip-offline, a site below counts in its place"
 	}

@@ -27,18 +27,22 @@ const credentialsTimeout = 8 * time.Second
 // person is a user who may have several names.
 type person struct {
 	name   string
-	people []*catalogv1.Person // of the access table
+	people []*catalogv1.Person // the access table's list of which names belong to the same person
 }
 
 // hasName reports whether a name belongs to the person.
 func (p person) hasName(name string) bool {
-	table := &catalogv1.Access{People: p.people, Bindings: []*catalogv1.AccessBinding{{}}} // the rule needs a binding
+	// Reuse the rule that nobody may approve their own rollout, not even under another name. The rule applies
+	// only to a table that has at least one binding.
+	table := &catalogv1.Access{People: p.people, Bindings: []*catalogv1.AccessBinding{{}}}
 	return access.MayApprove(table, access.Person{Name: name}, p.name) != nil
 }
 
 // Credentials finds the credentials of a person that stay valid when their certificates are revoked, such as
 // passwords and tokens. Only agents call it.
-func (s *AccessHandlers) Credentials(ctx context.Context, req *adminv1.CredentialsRequest) (*adminv1.CredentialsResponse, error) {
+func (s *AccessHandlers) Credentials(
+	ctx context.Context, req *adminv1.CredentialsRequest,
+) (*adminv1.CredentialsResponse, error) {
 	who := person{req.GetUser(), req.GetPeople()}
 	if req.GetHere() {
 		return s.ownCredentials(who), nil
@@ -51,9 +55,11 @@ func (s *AccessHandlers) Credentials(ctx context.Context, req *adminv1.Credentia
 func (s *AccessHandlers) gatherCredentials(ctx context.Context, who person) *adminv1.CredentialsResponse {
 	ctx, cancel := route.WithTierTimeout(ctx, credentialsTimeout)
 	defer cancel()
-	const asAgent = "" // users may not call Credentials
-	answers, absent := route.Each(ctx, s.Router, asAgent,
-		func(*treev1.SiteHealth) bool { return true }, func(string) bool { return true },
+
+	const asAgent = "" // The request is not made on behalf of a user, because users may not call Credentials.
+	everyMember := func(*treev1.SiteHealth) bool { return true }
+	everyGroup := func(string) bool { return true }
+	answers, absent := route.Each(ctx, s.Router, asAgent, everyMember, everyGroup,
 		func(ctx context.Context, c adminv1.AdminServiceClient, group string) (*adminv1.CredentialsResponse, error) {
 			return c.Credentials(ctx, &adminv1.CredentialsRequest{
 				User:   who.name,
@@ -83,7 +89,10 @@ func (s *AccessHandlers) ownCredentials(who person) *adminv1.CredentialsResponse
 	if server := s.Config.OIDC.Issuer; server != "" {
 		found.LoginServers = []string{server}
 	}
-	for _, err := range []error{s.addPasswords(found, who), s.addTokenCalls(found, who)} {
+
+	passwordsErr := s.addPasswords(found, who)
+	auditLogErr := s.addTokenCalls(found, who)
+	for _, err := range []error{passwordsErr, auditLogErr} {
 		if err != nil {
 			found.Unreadable = append(found.Unreadable,
 				&adminv1.Absent{Group: s.Config.Group, Site: s.Config.Site, Reason: wording.OneLine(err.Error())})
