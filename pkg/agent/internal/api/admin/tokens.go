@@ -84,7 +84,7 @@ func (s *AccessHandlers) createToken(
 	t.EndsAt = timestamppb.New(s.Env.Now().Add(valid))
 	table := s.Node.Catalog().Access()
 	issuer.Stamp(ctx, table, t, s.Env.Now())
-	if why := issuer.Void(table, t); why != "" { // the member that forwarded the call did not know yet
+	if why := issuer.VoidReason(table, t); why != "" { // the member that forwarded the call did not know yet
 		return nil, status.Error(codes.PermissionDenied, "the token would not be valid: "+why)
 	}
 	s.Node.WaitForLevel(ctx, feature.Access)
@@ -138,7 +138,7 @@ func (s *AccessHandlers) Tokens(ctx context.Context, req *adminv1.TokensRequest)
 			snap := s.Node.Catalog()
 			resp := &adminv1.TokensResponse{Group: s.Config.Group}
 			resp.Tokens = slices.DeleteFunc(snap.Tokens(), func(t *catalogv1.JoinToken) bool {
-				return !t.GetEndsAt().AsTime().After(now) || issuer.Void(snap.Access(), t) != "" ||
+				return !t.GetEndsAt().AsTime().After(now) || issuer.VoidReason(snap.Access(), t) != "" ||
 					guard.Allow(ctx, access.Action{Verb: access.View, Group: t.GetGroup()}) != nil
 			})
 			if guard.Allow(ctx, access.Action{Verb: access.View}) == nil {

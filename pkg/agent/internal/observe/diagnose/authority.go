@@ -31,7 +31,7 @@ func (d *Doctor) checkAuthority(ctx context.Context) []Check {
 		}
 	}
 	results := inParallel(len(sites), func(i int) Check {
-		switch has, err := d.Issuer.Holds(ctx, addrs[i]); {
+		switch has, err := d.Issuer.PeerHasAuthority(ctx, addrs[i]); {
 		case err != nil:
 			return Check{State: checkUnknown}
 		case has:

@@ -30,8 +30,10 @@ import (
 // errOutdated means that another member of headquarters has a newer authority.
 var errOutdated = errors.New("its authority is older than that of another member")
 
-// active returns the authority that issues certificates, as all groups know it; nil: none is known.
-func (i *Issuer) active() *catalogv1.Authority { return i.Node.Catalog().Access().GetAuthority() }
+// activeAuthority returns the authority that issues certificates, as all groups know it; nil: none is known.
+func (i *Issuer) activeAuthority() *catalogv1.Authority {
+	return i.Node.Catalog().Access().GetAuthority()
+}
 
 // Authority returns the authority of this agent, if it has the current one. New files become current.
 func (i *Issuer) Authority(ctx context.Context) (*identity.Authority, error) {
@@ -42,27 +44,27 @@ func (i *Issuer) Authority(ctx context.Context) (*identity.Authority, error) {
 	case i.Node.Removed():
 		return nil, errors.New("this site was removed from headquarters")
 	}
-	a, err := i.Identity.LoadAuthority(dir)
+	authority, err := i.Identity.LoadAuthority(dir)
 	if err != nil {
 		return nil, err
 	}
-	if newer, err := i.judge(a); err != nil || !newer || i.Node.Roster().Root == "" { // without a root, the others learn of it later
-		return a, err
+	if newer, err := i.compareWithActive(authority); err != nil || !newer || i.Node.Roster().Root == "" { // without a root, the others learn of it later
+		return authority, err
 	}
-	sctx, cancel := context.WithTimeout(ctx, syncTimeout)
+	syncCtx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
-	if err := i.Node.Sync(sctx); err != nil {
+	if err := i.Node.Sync(syncCtx); err != nil {
 		return nil, err
 	}
-	if newer, err := i.judge(a); err != nil || !newer { // what was known here after a start was old
-		return a, err
+	if newer, err := i.compareWithActive(authority); err != nil || !newer { // what was known here after a start was old
+		return authority, err
 	}
-	first := i.active() == nil
+	isFirst := i.activeAuthority() == nil
 	if err := i.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetAuthority{
-		SetAuthority: &catalogv1.SetAuthority{Authority: describe(a)}}}); err != nil {
+		SetAuthority: &catalogv1.SetAuthority{Authority: describeAuthority(authority)}}}); err != nil {
 		return nil, err
 	}
-	if !first {
+	if !isFirst {
 		i.Calls.Begin(calls.Call{
 			User:     actor,
 			Action:   "ReplaceAuthority",
@@ -72,7 +74,7 @@ func (i *Issuer) Authority(ctx context.Context) (*identity.Authority, error) {
 			Message:  "the files of the authority were changed there",
 		})
 	}
-	return a, nil
+	return authority, nil
 }
 
 // AuthoritySums returns the checksums by which a new site recognizes the fabric. Just after the authority was replaced, this
@@ -88,22 +90,22 @@ func (i *Issuer) AuthoritySums(ctx context.Context) (sums [][]byte) {
 	return sums
 }
 
-// judge compares an authority with the current one. It returns errOutdated if it is older.
-func (i *Issuer) judge(a *identity.Authority) (newer bool, err error) {
-	own := describe(a)
-	active := i.active()
+// compareWithActive compares an authority with the current one. It returns errOutdated if it is older.
+func (i *Issuer) compareWithActive(a *identity.Authority) (isNewer bool, err error) {
+	own := describeAuthority(a)
+	active := i.activeAuthority()
 	switch {
 	case active != nil && catalog.SameAuthority(own, active):
 		return false, nil
-	case active != nil && (!catalog.NewerAuthority(own, active) || a.ReplacedBy(active.GetKey(), i.known())):
+	case active != nil && (!catalog.NewerAuthority(own, active) || a.ReplacedBy(active.GetKey(), i.knownAuthorityCerts())):
 		return false, errOutdated
 	}
 	return true, nil
 }
 
-// known returns the certificates of authorities that came with this site's own certificate. They show which one came
+// knownAuthorityCerts returns the certificates of authorities that came with this site's own certificate. They show which one came
 // after which, also when old files were restored and look new.
-func (i *Issuer) known() []*x509.Certificate {
+func (i *Issuer) knownAuthorityCerts() []*x509.Certificate {
 	chain, err := join.ParseChain(i.Identity.Certificate().Certificate)
 	if err != nil {
 		return i.Identity.Authorities()
@@ -111,8 +113,8 @@ func (i *Issuer) known() []*x509.Certificate {
 	return append(chain[1:], i.Identity.Authorities()...)
 }
 
-// describe returns what all groups learn about an authority.
-func describe(a *identity.Authority) *catalogv1.Authority {
+// describeAuthority returns what all groups learn about an authority.
+func describeAuthority(a *identity.Authority) *catalogv1.Authority {
 	out := &catalogv1.Authority{Key: a.Key(), ChangedAt: timestamppb.New(a.Changed())}
 	out.Trusted = sumsOf(identity.Trusted(a.Certificates()))
 	return out
@@ -131,8 +133,8 @@ func sumsOf(certs []*x509.Certificate) (sums [][]byte) {
 const (
 	// authorityEvery is how often the files of the authority are checked for changes.
 	authorityEvery = 2 * time.Second
-	// copyPause is the longest pause after no other member could send the current ones. The first one is twice authorityEvery.
-	copyPause = 30 * time.Second
+	// maxCopyPause is the longest pause after no other member could send the current ones. The first one is twice authorityEvery.
+	maxCopyPause = 30 * time.Second
 	// copyTimeout bounds the question to one member.
 	copyTimeout = 10 * time.Second
 )
@@ -149,15 +151,15 @@ func (i *Issuer) AuthorityProblem() string {
 // tells all groups when the files here change, and gets them from another member when those there are newer.
 func (i *Issuer) WatchAuthority(ctx context.Context) {
 	for pause := authorityEvery; wait.Sleep(ctx, pause); {
-		last := pause
+		lastPause := pause
 		pause = authorityEvery
 		_, err := i.Authority(ctx)
-		if errors.Is(err, errOutdated) || i.missing() {
+		if errors.Is(err, errOutdated) || i.lacksAuthority() {
 			if i.Node.Roster().Root == "" || i.Node.Catalog().Member(i.Config.Site) == nil {
 				continue // the others do not know this member yet
 			}
 			if err = i.copyAuthority(ctx); err != nil {
-				pause = min(2*last, copyPause)
+				pause = min(2*lastPause, maxCopyPause)
 			}
 		}
 		if ctx.Err() != nil {
@@ -171,35 +173,35 @@ func (i *Issuer) WatchAuthority(ctx context.Context) {
 	}
 }
 
-// missing reports whether this agent should have an authority, and has none yet.
-func (i *Issuer) missing() bool {
+// lacksAuthority reports whether this agent should have an authority, and has none yet.
+func (i *Issuer) lacksAuthority() bool {
 	_, err := os.Stat(filepath.Join(i.Config.Authority.Dir, identity.CACertFile))
 	return errors.Is(err, fs.ErrNotExist)
 }
 
 // copyAuthority gets the current authority from another member of headquarters.
 func (i *Issuer) copyAuthority(ctx context.Context) error {
-	active := i.active()
+	active := i.activeAuthority()
 	if active == nil {
 		return errors.New("no member of headquarters has an authority")
 	}
 	var errs []error
-	for _, addr := range i.next() {
-		res, err := i.askAuthority(ctx, addr, nil)
+	for _, addr := range i.forwardAddresses() {
+		res, err := i.requestAuthority(ctx, addr, nil)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %s", addr, wording.Of(err)))
 			continue
 		}
-		a, err := i.Identity.ParseAuthority(identity.AuthorityFiles{
+		authority, err := i.Identity.ParseAuthority(identity.AuthorityFiles{
 			Certificates: res.GetCertificates(),
 			Key:          res.GetKey(),
 			Retired:      res.GetRetired(),
 		}, active.GetChangedAt().AsTime())
-		if err == nil && !catalog.SameAuthority(describe(a), active) {
+		if err == nil && !catalog.SameAuthority(describeAuthority(authority), active) {
 			err = errors.New("it has another authority than the current one")
 		}
 		if err == nil {
-			err = i.takeAuthority(ctx, a)
+			err = i.installAuthority(ctx, authority)
 		}
 		if err == nil {
 			i.Logger.Info("this agent issues certificates, too: it got the authority from another member", "address", addr)
@@ -210,9 +212,9 @@ func (i *Issuer) copyAuthority(ctx context.Context) error {
 	return fmt.Errorf("getting the current authority from another member: %w", errors.Join(errs...))
 }
 
-// takeAuthority replaces the files of this agent's authority, unless a person has changed them meanwhile, or has put an
+// installAuthority replaces the files of this agent's authority, unless a person has changed them meanwhile, or has put an
 // authority there that has nothing to do with the new one: its key may be nowhere else.
-func (i *Issuer) takeAuthority(ctx context.Context, a *identity.Authority) error {
+func (i *Issuer) installAuthority(ctx context.Context, a *identity.Authority) error {
 	if _, err := i.Authority(ctx); err == nil {
 		return nil
 	}
@@ -224,8 +226,8 @@ func (i *Issuer) takeAuthority(ctx context.Context, a *identity.Authority) error
 	return a.Write(dir)
 }
 
-// askAuthority asks another member of headquarters for its authority. The answer has no files if it is the one in have.
-func (i *Issuer) askAuthority(ctx context.Context, addr string, have *catalogv1.Authority) (*joinv1.CopyAuthorityResponse, error) {
+// requestAuthority asks another member of headquarters for its authority. The answer has no files if it is the one in have.
+func (i *Issuer) requestAuthority(ctx context.Context, addr string, have *catalogv1.Authority) (*joinv1.CopyAuthorityResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, copyTimeout)
 	defer cancel()
 	conn, err := i.Peers.Conn(ctx, addr)
@@ -235,9 +237,9 @@ func (i *Issuer) askAuthority(ctx context.Context, addr string, have *catalogv1.
 	return joinv1.NewJoinServiceClient(conn).CopyAuthority(ctx, &joinv1.CopyAuthorityRequest{Have: have})
 }
 
-// Holds reports whether another member of headquarters has the current authority.
-func (i *Issuer) Holds(ctx context.Context, addr string) (bool, error) {
-	_, err := i.askAuthority(ctx, addr, i.active())
+// PeerHasAuthority reports whether another member of headquarters has the current authority.
+func (i *Issuer) PeerHasAuthority(ctx context.Context, addr string) (bool, error) {
+	_, err := i.requestAuthority(ctx, addr, i.activeAuthority())
 	if status.Code(err) == codes.FailedPrecondition {
 		return false, nil
 	}
@@ -251,7 +253,7 @@ func (i *Service) CopyAuthority(ctx context.Context, req *joinv1.CopyAuthorityRe
 		return nil, status.Error(codes.PermissionDenied, "only members of headquarters get the authority")
 	}
 	call := callOf(ctx, id, "CopyAuthority")
-	a, err := i.authorityFor(ctx, id, chain)
+	authority, err := i.authorityFor(ctx, id, chain)
 	if err != nil {
 		if status.Code(err) == codes.PermissionDenied {
 			call.Result, call.Message = calls.Denied, status.Convert(err).Message()
@@ -259,21 +261,21 @@ func (i *Service) CopyAuthority(ctx context.Context, req *joinv1.CopyAuthorityRe
 		}
 		return nil, err
 	}
-	if catalog.SameAuthority(describe(a), req.GetHave()) {
+	if catalog.SameAuthority(describeAuthority(authority), req.GetHave()) {
 		return &joinv1.CopyAuthorityResponse{}, nil
 	}
-	f, err := a.Files()
+	files, err := authority.Files()
 	if err != nil {
 		return nil, status.Error(codes.Internal, wording.Error(err))
 	}
 	i.Calls.Begin(call)(calls.Done, "")
-	return &joinv1.CopyAuthorityResponse{Certificates: f.Certificates, Key: f.Key, Retired: f.Retired}, nil
+	return &joinv1.CopyAuthorityResponse{Certificates: files.Certificates, Key: files.Key, Retired: files.Retired}, nil
 }
 
 // authorityFor returns the authority for another member of headquarters. After it was replaced because of a stolen key,
 // this agent accepts certificates of the old one until it has a new one itself. They are not enough here.
 func (i *Service) authorityFor(ctx context.Context, id identity.ID, chain []*x509.Certificate) (*identity.Authority, error) {
-	if err := i.mayCopy(ctx, id, chain[0]); err != nil {
+	if err := i.checkMayCopy(ctx, id, chain[0]); err != nil {
 		return nil, err
 	}
 	a, err := i.Authority(ctx)
@@ -286,11 +288,11 @@ func (i *Service) authorityFor(ctx context.Context, id identity.ID, chain []*x50
 	return a, nil
 }
 
-// mayCopy returns an error unless a site is a member of headquarters now.
-func (i *Service) mayCopy(ctx context.Context, id identity.ID, cert *x509.Certificate) error {
-	sctx, cancel := context.WithTimeout(ctx, syncTimeout)
+// checkMayCopy returns an error unless a site is a member of headquarters now.
+func (i *Service) checkMayCopy(ctx context.Context, id identity.ID, cert *x509.Certificate) error {
+	syncCtx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
-	if err := i.Node.Sync(sctx); err != nil {
+	if err := i.Node.Sync(syncCtx); err != nil {
 		return status.Error(codes.Unavailable, "headquarters has no root now: "+wording.Error(err))
 	}
 	m := i.Node.Catalog().Member(id.Site)

@@ -21,13 +21,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/join"
 )
 
-// ask sends a request to another agent.
-type ask[Res any] = func(context.Context, joinv1.JoinServiceClient) (*Res, error)
+// forwardFunc sends a request to another agent.
+type forwardFunc[Res any] = func(context.Context, joinv1.JoinServiceClient) (*Res, error)
 
-// answer answers a request here if this agent has the authority. Otherwise it asks the other members of
+// answerOrForward answers a request here if this agent has the authority. Otherwise it asks the other members of
 // headquarters or, below it, the group above.
-func answer[Res any](
-	ctx context.Context, i *Issuer, hops *uint32, forward ask[Res], here func(context.Context, *identity.Authority) (*Res, error),
+func answerOrForward[Res any](
+	ctx context.Context, i *Issuer, hops *uint32, forward forwardFunc[Res], answerHere func(context.Context, *identity.Authority) (*Res, error),
 ) (*Res, error) {
 	if i.Identity == nil {
 		return nil, status.Errorf(codes.FailedPrecondition, "%s uses no TLS, so it needs no certificates", i.Config.Site)
@@ -40,25 +40,25 @@ func answer[Res any](
 	if i.Config.Headquarters() {
 		a, err := i.Authority(ctx)
 		if err == nil {
-			return here(ctx, a)
+			return answerHere(ctx, a)
 		}
 		errs = append(errs, fmt.Errorf("%s: %w", i.Config.Site, err))
 		if from, ok := identity.PeerID(ctx); ok && from.Group == i.Config.Group {
 			return nil, status.Error(codes.Unavailable, wording.Error(errors.Join(errs...)))
 		}
 	}
-	return elsewhere(ctx, i, forward, errs)
+	return forwardToOthers(ctx, i, forward, errs)
 }
 
-// elsewhere asks the other members of headquarters or, below it, the group above. errs says why this agent can't answer.
-func elsewhere[Res any](ctx context.Context, i *Issuer, forward ask[Res], errs []error) (*Res, error) {
+// forwardToOthers asks the other members of headquarters or, below it, the group above. errs says why this agent can't answer.
+func forwardToOthers[Res any](ctx context.Context, i *Issuer, forward forwardFunc[Res], errs []error) (*Res, error) {
 	type reply struct {
 		res     *Res
 		refusal error // which every other agent would repeat
 	}
-	addrs := i.next()
+	addrs := i.forwardAddresses()
 	got, err := known.Ask(ctx, addrs, func(ctx context.Context, addr string) (reply, error) {
-		res, err := askAt(ctx, i, addr, forward)
+		res, err := forwardTo(ctx, i, addr, forward)
 		switch {
 		case err == nil:
 			return reply{res: res}, nil
@@ -76,22 +76,22 @@ func elsewhere[Res any](ctx context.Context, i *Issuer, forward ask[Res], errs [
 	return nil, status.Error(codes.Unavailable, "no agent with the authority can be reached: "+wording.Error(errors.Join(errs...)))
 }
 
-// next returns the fabric addresses of the agents that are asked from here.
-func (i *Issuer) next() (out []string) {
+// forwardAddresses returns the fabric addresses of the agents that are asked from here.
+func (i *Issuer) forwardAddresses() (addrs []string) {
 	if !i.Config.Headquarters() {
 		return i.Node.Above().InOrder()
 	}
-	out = i.Node.OtherAddresses()
-	if len(out) > 0 && i.Node.Roster().Root != "" {
-		return out
+	addrs = i.Node.OtherAddresses()
+	if len(addrs) > 0 && i.Node.Roster().Root != "" {
+		return addrs
 	}
 	// Until there is a root, the catalog may be empty or have old addresses. So this uses the hosts of the raft servers
 	// and of raft.members, with this site's fabric port. Members usually have the same port.
 	_, port, _ := net.SplitHostPort(cmp.Or(i.Config.Fabric.Advertise, i.Config.Fabric.Listen))
 	add := func(site, raftAddr string) {
 		host, _, err := net.SplitHostPort(raftAddr)
-		if addr := net.JoinHostPort(host, port); err == nil && site != i.Config.Site && !slices.Contains(out, addr) {
-			out = append(out, addr)
+		if addr := net.JoinHostPort(host, port); err == nil && site != i.Config.Site && !slices.Contains(addrs, addr) {
+			addrs = append(addrs, addr)
 		}
 	}
 	for _, site := range slices.Sorted(maps.Keys(i.Config.Raft.Members)) {
@@ -100,21 +100,21 @@ func (i *Issuer) next() (out []string) {
 	for _, s := range i.Node.Servers() {
 		add(s.Site, s.Addr)
 	}
-	return out
+	return addrs
 }
 
-// askAt asks one agent with this site's certificate. If that has expired or is refused, it asks without one.
-func askAt[Res any](ctx context.Context, i *Issuer, addr string, call ask[Res]) (*Res, error) {
+// forwardTo asks one agent with this site's certificate. If that has expired or is refused, it asks without one.
+func forwardTo[Res any](ctx context.Context, i *Issuer, addr string, call forwardFunc[Res]) (*Res, error) {
 	if i.Env.Now().Before(i.Identity.NotAfter()) {
 		conn, err := i.Peers.Conn(ctx, addr)
 		if err != nil {
 			return nil, status.Error(codes.Unavailable, wording.Error(err))
 		}
-		cctx, cancel := context.WithTimeout(ctx, join.AskTimeout)
+		callCtx, cancel := context.WithTimeout(ctx, join.AskTimeout)
 		defer cancel()
-		res, err := call(cctx, joinv1.NewJoinServiceClient(conn))
-		var failed *callerr.Error
-		if !errors.As(err, &failed) || failed.Answered() || ctx.Err() != nil {
+		res, err := call(callCtx, joinv1.NewJoinServiceClient(conn))
+		var callErr *callerr.Error
+		if !errors.As(err, &callErr) || callErr.Answered() || ctx.Err() != nil {
 			return res, err
 		}
 	}

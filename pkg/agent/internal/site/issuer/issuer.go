@@ -77,8 +77,8 @@ type Issuer struct {
 	Events   *telemetry.Events
 	Logger   *slog.Logger
 
-	joins            calls.Repeats
-	problem          atomic.Pointer[string] // see Problem
+	joinRepeats      calls.Repeats
+	renewalProblem   atomic.Pointer[string] // see Problem
 	authorityProblem atomic.Pointer[string] // see AuthorityProblem
 }
 
@@ -88,7 +88,7 @@ func (i *Service) Join(ctx context.Context, req *joinv1.JoinRequest) (*joinv1.Jo
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
-	return answer(ctx, i.Issuer, &req.Hops, func(ctx context.Context, c joinv1.JoinServiceClient) (*joinv1.JoinResponse, error) {
+	return answerOrForward(ctx, i.Issuer, &req.Hops, func(ctx context.Context, c joinv1.JoinServiceClient) (*joinv1.JoinResponse, error) {
 		return c.Join(ctx, req)
 	}, func(ctx context.Context, a *identity.Authority) (*joinv1.JoinResponse, error) {
 		res, err := i.join(ctx, a, app, req)
@@ -99,7 +99,7 @@ func (i *Service) Join(ctx context.Context, req *joinv1.JoinRequest) (*joinv1.Jo
 
 // join answers at an agent that has the authority. Each step may be repeated.
 func (i *Service) join(
-	ctx context.Context, a *identity.Authority, app *join.Application, req *joinv1.JoinRequest,
+	ctx context.Context, authority *identity.Authority, app *join.Application, req *joinv1.JoinRequest,
 ) (*joinv1.JoinResponse, error) {
 	key := req.GetToken()
 	token, err := i.tokenOf(ctx, key, app.ID)
@@ -117,36 +117,36 @@ func (i *Service) join(
 	}}})
 	switch {
 	case errors.Is(err, catalog.ErrToken):
-		var why *catalog.Refusal
-		errors.As(err, &why)
-		return nil, status.Error(codes.PermissionDenied, why.Message)
+		var refusal *catalog.Refusal
+		errors.As(err, &refusal)
+		return nil, status.Error(codes.PermissionDenied, refusal.Message)
 	case err != nil:
 		return nil, status.Error(codes.Unavailable, "checking the token: "+wording.Error(err))
 	}
 	if app.ID.IsSite() {
-		i.noteTime(app.ID, req.GetTime())
-		return i.admitSite(ctx, a, app, token)
+		i.compareClock(app.ID, req.GetTime())
+		return i.admitSite(ctx, authority, app, token)
 	}
-	chain, err := i.issue(a, app.ID, nil, app.Key, token.GetCertificateLifetime().AsDuration())
+	chain, err := i.issue(authority, app.ID, nil, app.Key, token.GetCertificateLifetime().AsDuration())
 	if err != nil {
 		return nil, err
 	}
-	return &joinv1.JoinResponse{Chain: join.EncodeChain(chain), Authorities: join.EncodeChain(a.Certificates())}, nil
+	return &joinv1.JoinResponse{Chain: join.EncodeChain(chain), Authorities: join.EncodeChain(authority.Certificates())}, nil
 }
 
 // admitSite adds a site that has used a token to its group, and returns its certificate and settings.
 func (i *Service) admitSite(
-	ctx context.Context, a *identity.Authority, app *join.Application, token *catalogv1.JoinToken,
+	ctx context.Context, authority *identity.Authority, app *join.Application, token *catalogv1.JoinToken,
 ) (*joinv1.JoinResponse, error) {
-	ctx, cancel := byItself(ctx)
+	ctx, cancel := detachedContext(ctx)
 	defer cancel()
 	ctx = guard.For(ctx, token.GetCreatedBy())
 	res := &joinv1.JoinResponse{Members: map[string]string{app.GetSite(): app.GetRaftAddress()}, NewMember: true}
 	if app.GetGroup() != i.Config.Group {
 		res.Parents = i.AddressesAbove(ctx, i.Groups, app.GetGroup())
 	}
-	if i.exists(app.ID) {
-		got, err := i.Groups.AddMember(ctx, &adminv1.AddMemberRequest{
+	if i.hasOtherMembers(app.ID) {
+		added, err := i.Groups.AddMember(ctx, &adminv1.AddMemberRequest{
 			Group:       app.GetGroup(),
 			Site:        app.GetSite(),
 			RaftAddress: app.GetRaftAddress(),
@@ -155,27 +155,27 @@ func (i *Service) admitSite(
 		if err != nil {
 			return nil, status.Errorf(status.Code(err), "adding the site to %s: %s", app.GetGroup(), wording.Of(err))
 		}
-		res.Settings = got.GetSettings()
-		res.NewMember = got.GetMember().GetRole() == ""
-		for _, m := range got.GetMembers() {
+		res.Settings = added.GetSettings()
+		res.NewMember = added.GetMember().GetRole() == ""
+		for _, m := range added.GetMembers() {
 			if m.GetSite() != app.GetSite() && m.GetRole() != StandbyRole {
 				res.Members[m.GetSite()] = m.GetRaftAddress()
 			}
 		}
 	}
-	chain, err := i.issue(a, app.ID, token.GetRegistryHosts(), app.Key, i.Config.Authority.Lifetime)
+	chain, err := i.issue(authority, app.ID, token.GetRegistryHosts(), app.Key, i.Config.Authority.Lifetime)
 	if err != nil {
 		return nil, err
 	}
-	res.Chain, res.Authorities = join.EncodeChain(chain), join.EncodeChain(a.Certificates())
+	res.Chain, res.Authorities = join.EncodeChain(chain), join.EncodeChain(authority.Certificates())
 	if app.GetGroup() == i.Config.Group {
-		if err := i.equipMember(res, a, app, token); err != nil {
+		if err := i.addHeadquartersSettings(res, authority, app, token); err != nil {
 			return nil, status.Error(codes.Internal, err.Error())
 		}
 	}
 	if file := i.Config.Trust.Root; file != "" && i.Config.Trust.Key != "" {
 		if res.TrustRoot, err = files.ReadFile(file); err == nil {
-			res.TrustSignature, err = a.Sign(res.GetTrustRoot())
+			res.TrustSignature, err = authority.Sign(res.GetTrustRoot())
 		}
 		if err == nil && app.GetGroup() == i.Config.Group { // any member of headquarters may have to sign
 			var key []byte
@@ -195,33 +195,33 @@ func (i *Service) admitSite(
 // tokenOf returns the token with a key, or an error if it does not admit a site or user. The catalog checks whether
 // it was used.
 func (i *Issuer) tokenOf(ctx context.Context, key []byte, id identity.ID) (*catalogv1.JoinToken, error) {
-	sctx, cancel := context.WithTimeout(ctx, syncTimeout)
+	syncCtx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
-	if err := i.Node.Sync(sctx); err != nil {
+	if err := i.Node.Sync(syncCtx); err != nil {
 		return nil, status.Error(codes.Unavailable, "checking the token: "+wording.Error(err))
 	}
 	snap := i.Node.Catalog()
-	for _, t := range snap.Tokens() {
-		if !slices.Equal(t.GetKey(), key) {
+	for _, token := range snap.Tokens() {
+		if !slices.Equal(token.GetKey(), key) {
 			continue
 		}
-		switch why := Void(snap.Access(), t); {
+		switch why := VoidReason(snap.Access(), token); {
 		case why != "":
 			return nil, status.Errorf(codes.PermissionDenied, "this token is not valid: %s; make another one", why)
-		case idOf(t) == id:
+		case idOf(token) == id:
 			// Two tokens with the same host may have been created at the same moment, so check again. The token does not
 			// record whether it may share hosts within its group, so that is allowed here.
-			return t, i.checkHosts(t, true)
-		case t.GetUser() != "":
-			return nil, status.Errorf(codes.PermissionDenied, "this token is for user %s", t.GetUser())
+			return token, i.checkHosts(token, true)
+		case token.GetUser() != "":
+			return nil, status.Errorf(codes.PermissionDenied, "this token is for user %s", token.GetUser())
 		}
-		return nil, status.Errorf(codes.PermissionDenied, "this token is for site %s of group %s", t.GetSite(), t.GetGroup())
+		return nil, status.Errorf(codes.PermissionDenied, "this token is for site %s of group %s", token.GetSite(), token.GetGroup())
 	}
 	return nil, status.Error(codes.PermissionDenied, "this token is not valid, or has ended; make another one")
 }
 
-// byItself returns a context for calls that this agent makes for itself because of a request, which ends with it.
-func byItself(ctx context.Context) (context.Context, context.CancelFunc) {
+// detachedContext returns a context for calls that this agent makes for itself because of a request, which ends with it.
+func detachedContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	own, cancel := context.WithTimeout(context.Background(), join.AskTimeout)
 	stop := context.AfterFunc(ctx, cancel)
 	return own, func() {
@@ -230,8 +230,8 @@ func byItself(ctx context.Context) (context.Context, context.CancelFunc) {
 	}
 }
 
-// exists reports whether the group of a site has other members.
-func (i *Issuer) exists(id identity.ID) bool {
+// hasOtherMembers reports whether the group of a site has other members.
+func (i *Issuer) hasOtherMembers(id identity.ID) bool {
 	if id.Group == i.Config.Group {
 		return true
 	}
@@ -241,41 +241,41 @@ func (i *Issuer) exists(id identity.ID) bool {
 
 // AddressesAbove returns the fabric addresses of the agents that a site of a group asks: those of the group above,
 // or of its own at headquarters.
-func (i *Issuer) AddressesAbove(ctx context.Context, groups Groups, group string) (out []string) {
+func (i *Issuer) AddressesAbove(ctx context.Context, groups Groups, group string) (addrs []string) {
 	if group != i.Config.Group {
 		group = grouppath.Parent(group)
 	}
-	got, err := groups.Members(ctx, &adminv1.MembersRequest{Group: group})
+	resp, err := groups.Members(ctx, &adminv1.MembersRequest{Group: group})
 	if err != nil {
 		i.Logger.Info("the members of a group are not known now", "child", group, "error", err)
 	}
 	var witnesses []string // they come last, since they can't give a new member the keys of a registry
-	for _, m := range got.GetMembers() {
+	for _, m := range resp.GetMembers() {
 		switch {
 		case m.GetFabricAddress() == "" || m.GetRole() == StandbyRole:
 		case m.GetRegistryType() == "none":
 			witnesses = append(witnesses, m.GetFabricAddress())
 		default:
-			out = append(out, m.GetFabricAddress())
+			addrs = append(addrs, m.GetFabricAddress())
 		}
 	}
-	return append(out, witnesses...)
+	return append(addrs, witnesses...)
 }
 
 // issue signs a certificate. It counts as issued after any revocation of its name.
 func (i *Issuer) issue(
 	a *identity.Authority, id identity.ID, hosts []string, key any, lifetime time.Duration,
 ) ([]*x509.Certificate, error) {
-	at := i.Env.Now()
-	if r := revocationOf(i.Node.Catalog().Access(), id); r != nil && !r.GetAt().AsTime().Before(at) {
-		at = r.GetAt().AsTime().Add(time.Millisecond)
+	issuedAt := i.Env.Now()
+	if r := revocationOf(i.Node.Catalog().Access(), id); r != nil && !r.GetAt().AsTime().Before(issuedAt) {
+		issuedAt = r.GetAt().AsTime().Add(time.Millisecond)
 	}
-	return i.signWith(a, func() ([]*x509.Certificate, error) { return a.IssueWithHosts(id, hosts, key, at, lifetime) })
+	return i.signWith(a, func() ([]*x509.Certificate, error) { return a.IssueWithHosts(id, hosts, key, issuedAt, lifetime) })
 }
 
 // signWith calls sign, unless the authority was replaced since the call began.
 func (i *Issuer) signWith(a *identity.Authority, sign func() ([]*x509.Certificate, error)) ([]*x509.Certificate, error) {
-	if own, now := describe(a), i.active(); now != nil && !catalog.SameAuthority(own, now) && !catalog.NewerAuthority(own, now) {
+	if own, now := describeAuthority(a), i.activeAuthority(); now != nil && !catalog.SameAuthority(own, now) && !catalog.NewerAuthority(own, now) {
 		return nil, status.Error(codes.Unavailable, "the authority was changed only now; try again")
 	}
 	chain, err := sign()
@@ -285,16 +285,16 @@ func (i *Issuer) signWith(a *identity.Authority, sign func() ([]*x509.Certificat
 	return chain, nil
 }
 
-// noteTime lets a site below headquarters confirm the clock. Without a valid certificate, it can't be asked.
-func (i *Issuer) noteTime(id identity.ID, t *timestamppb.Timestamp) {
+// compareClock lets a site below headquarters confirm the clock. Without a valid certificate, it can't be asked.
+func (i *Issuer) compareClock(id identity.ID, t *timestamppb.Timestamp) {
 	if id.Group != i.Config.Group && t.IsValid() {
 		i.Env.Clock.Compare(clock.Reading{Site: id.Site, Time: t.AsTime(), Doubted: true, Below: true})
 	}
 }
 
 // revocationOf returns the revocation of a name; nil: there is none.
-func revocationOf(t *catalogv1.Access, id identity.ID) *catalogv1.Revocation {
-	for _, r := range t.GetRevocations() {
+func revocationOf(table *catalogv1.Access, id identity.ID) *catalogv1.Revocation {
+	for _, r := range table.GetRevocations() {
 		if r.GetId() == id.String() {
 			return r
 		}
@@ -302,9 +302,9 @@ func revocationOf(t *catalogv1.Access, id identity.ID) *catalogv1.Revocation {
 	return nil
 }
 
-// revokes reports whether a table refuses a certificate by its name and time of issue.
-func revokes(t *catalogv1.Access, id identity.ID, issued time.Time) bool {
-	r := revocationOf(t, id)
+// isRevoked reports whether a table refuses a certificate by its name and time of issue.
+func isRevoked(table *catalogv1.Access, id identity.ID, issued time.Time) bool {
+	r := revocationOf(table, id)
 	return r != nil && issued.Before(r.GetAt().AsTime())
 }
 
@@ -314,7 +314,7 @@ func (i *Service) Renew(ctx context.Context, req *joinv1.RenewRequest) (*joinv1.
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
-	return answer(ctx, i.Issuer, &req.Hops, func(ctx context.Context, c joinv1.JoinServiceClient) (*joinv1.RenewResponse, error) {
+	return answerOrForward(ctx, i.Issuer, &req.Hops, func(ctx context.Context, c joinv1.JoinServiceClient) (*joinv1.RenewResponse, error) {
 		return c.Renew(ctx, req)
 	}, func(ctx context.Context, a *identity.Authority) (*joinv1.RenewResponse, error) {
 		id, err := a.Verify(chain)
@@ -328,17 +328,17 @@ func (i *Service) Renew(ctx context.Context, req *joinv1.RenewRequest) (*joinv1.
 		if err != nil {
 			return nil, status.Errorf(codes.PermissionDenied, "the certificate can't be renewed: %v", err)
 		}
-		if err := i.mayRenew(ctx, id, identity.IssuedAt(chain[0])); err != nil {
+		if err := i.checkMayRenew(ctx, id, identity.IssuedAt(chain[0])); err != nil {
 			return nil, err
 		}
-		if table := i.Node.Catalog().Access(); revokes(table, id, identity.IssuedAt(chain[0])) {
+		if table := i.Node.Catalog().Access(); isRevoked(table, id, identity.IssuedAt(chain[0])) {
 			return nil, status.Errorf(codes.PermissionDenied, "%s was revoked by %s; let it join again with a new token, or undo "+
 				"it with 'fanoutctl ca unrevoke site %s --group %s'", id.Site, revocationOf(table, id).GetBy(), id.Site, id.Group)
 		}
-		i.noteTime(id, req.GetTime())
+		i.compareClock(id, req.GetTime())
 		lifetime := i.Config.Authority.Lifetime
 		if id.Group == i.Config.Group {
-			lifetime += i.unconfirmed()
+			lifetime += i.unconfirmedOffset()
 		}
 		issued, err := i.signWith(a, func() ([]*x509.Certificate, error) { return a.Renew(id, chain[0], i.Env.Now(), lifetime) })
 		if err != nil {
@@ -352,19 +352,19 @@ func (i *Service) Renew(ctx context.Context, req *joinv1.RenewRequest) (*joinv1.
 	})
 }
 
-// mayRenew returns an error if a site was removed from its group. It waits for the newest revocations. Only members
+// checkMayRenew returns an error if a site was removed from its group. It waits for the newest revocations. Only members
 // of headquarters get a certificate without that: while theirs have ended, headquarters can't elect a root.
-func (i *Service) mayRenew(ctx context.Context, id identity.ID, issued time.Time) error {
-	sctx, cancel := context.WithTimeout(ctx, syncTimeout)
+func (i *Service) checkMayRenew(ctx context.Context, id identity.ID, issued time.Time) error {
+	syncCtx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
-	if err := i.Node.Sync(sctx); err != nil && id.Group != i.Config.Group {
+	if err := i.Node.Sync(syncCtx); err != nil && id.Group != i.Config.Group {
 		return status.Error(codes.Unavailable, "headquarters has no root now: "+wording.Error(err))
 	}
-	removed := status.Errorf(codes.PermissionDenied, "%s is not a member of %s any more; let it join again with a new token",
+	errRemoved := status.Errorf(codes.PermissionDenied, "%s is not a member of %s any more; let it join again with a new token",
 		id.Site, id.Group)
 	if id.Group == i.Config.Group {
 		if i.Node.Catalog().Member(id.Site).GetRemoved() {
-			return removed
+			return errRemoved
 		}
 		return nil
 	}
@@ -373,16 +373,16 @@ func (i *Service) mayRenew(ctx context.Context, id identity.ID, issued time.Time
 		return nil
 	}
 	// It was removed, or has joined only now.
-	ctx, stop := byItself(ctx)
+	ctx, stop := detachedContext(ctx)
 	defer stop()
-	got, err := i.Groups.Members(ctx, &adminv1.MembersRequest{Group: id.Group})
+	resp, err := i.Groups.Members(ctx, &adminv1.MembersRequest{Group: id.Group})
 	switch {
-	case err != nil && i.joinedUnseen(id.Group, issued):
+	case err != nil && i.mayHaveJoinedUnreported(id.Group, issued):
 		return nil
 	case err != nil:
 		return status.Errorf(codes.Unavailable, "it is not known whether %s is a member of %s: %s", id.Site, id.Group, wording.Of(err))
-	case !slices.ContainsFunc(got.GetMembers(), func(m *adminv1.MemberInfo) bool { return m.GetSite() == id.Site }):
-		return removed
+	case !slices.ContainsFunc(resp.GetMembers(), func(m *adminv1.MemberInfo) bool { return m.GetSite() == id.Site }):
+		return errRemoved
 	}
 	return nil
 }

@@ -38,7 +38,7 @@ func (i *Issuer) logJoin(ctx context.Context, id identity.ID, err error) {
 	if status.Code(err) == codes.PermissionDenied {
 		call.Result = calls.Denied
 	}
-	if i.joins.First(key) {
+	if i.joinRepeats.First(key) {
 		i.Calls.Begin(call)
 	}
 }

@@ -23,7 +23,7 @@ import (
 const userLifetime = 90 * 24 * time.Hour
 
 // NewToken returns the part of a token that says whom it admits, or an error if the request must be refused.
-func (i *Issuer) NewToken(req *adminv1.CreateTokenRequest) (t *catalogv1.JoinToken, err error) {
+func (i *Issuer) NewToken(req *adminv1.CreateTokenRequest) (token *catalogv1.JoinToken, err error) {
 	if req.GetStandby() {
 		return i.newStandbyToken(req)
 	}
@@ -43,22 +43,22 @@ func (i *Issuer) NewToken(req *adminv1.CreateTokenRequest) (t *catalogv1.JoinTok
 			CertificateLifetime: durationpb.New(lifetime),
 		}, nil
 	}
-	t = &catalogv1.JoinToken{Group: req.GetGroup(), Site: req.GetSite()}
-	if t.RegistryHosts, err = hosts.Parse(req.GetRegistryHosts()); err != nil {
+	token = &catalogv1.JoinToken{Group: req.GetGroup(), Site: req.GetSite()}
+	if token.RegistryHosts, err = hosts.Parse(req.GetRegistryHosts()); err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
-	return t, cmp.Or(i.mayJoin(t.GetGroup(), t.GetSite()), i.checkHosts(t, req.GetShareHosts()))
+	return token, cmp.Or(i.checkMayJoin(token.GetGroup(), token.GetSite()), i.checkHosts(token, req.GetShareHosts()))
 }
 
 // checkHosts returns an error if another site has one of a token's hosts, or has a token for it. The catalog also has
 // the sites that are offline. With shareInGroup, the sites of the token's own group may have the same hosts.
-func (i *Issuer) checkHosts(t *catalogv1.JoinToken, shareInGroup bool) (err error) {
+func (i *Issuer) checkHosts(token *catalogv1.JoinToken, shareInGroup bool) (err error) {
 	check := func(group, site, host, fix string) {
-		mayShare := shareInGroup && group == t.GetGroup()
-		if site == t.GetSite() || mayShare {
+		mayShare := shareInGroup && group == token.GetGroup()
+		if site == token.GetSite() || mayShare {
 			return
 		}
-		if err == nil && slices.Contains(t.GetRegistryHosts(), host) {
+		if err == nil && slices.Contains(token.GetRegistryHosts(), host) {
 			err = status.Errorf(codes.FailedPrecondition, "%s is a host of site %s; choose another one, or %s", host, site, fix)
 		}
 	}
@@ -90,8 +90,8 @@ func (i *Issuer) checkHosts(t *catalogv1.JoinToken, shareInGroup bool) (err erro
 	return err
 }
 
-// mayJoin returns an error if a site can't be in a group.
-func (i *Issuer) mayJoin(group, site string) error {
+// checkMayJoin returns an error if a site can't be in a group.
+func (i *Issuer) checkMayJoin(group, site string) error {
 	if !config.ValidSite(site) {
 		return status.Errorf(codes.InvalidArgument, "%q is not a valid site name; use at most 63 lower-case letters, digits, '.', '_' and '-'", site)
 	}

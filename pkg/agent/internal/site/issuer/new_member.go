@@ -17,15 +17,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/join"
 )
 
-// equipMember adds to an answer what a new member or standby of headquarters needs to take over from this one.
-func (i *Issuer) equipMember(
-	res *joinv1.JoinResponse, a *identity.Authority, app *join.Application, token *catalogv1.JoinToken,
+// addHeadquartersSettings adds to an answer what a new member or standby of headquarters needs to take over from this one.
+func (i *Issuer) addHeadquartersSettings(
+	res *joinv1.JoinResponse, authority *identity.Authority, app *join.Application, token *catalogv1.JoinToken,
 ) (err error) {
 	res.Standby = token.GetStandby()
 	allowed := i.Config.Rollouts.Checks
 	res.RolloutChecks = &joinv1.RolloutChecks{Any: allowed == nil, Origins: allowed}
 	res.CertificateLifetime = durationpb.New(i.Config.Authority.Lifetime)
-	if res.Htpasswd, err = i.pushPasswords(app, token); err != nil {
+	if res.Htpasswd, err = i.sealedPushPasswords(app, token); err != nil {
 		return fmt.Errorf("copying registry.auth.htpasswd of %s: %w", i.Config.Site, err)
 	}
 	if info, err := os.Stat(i.Config.Registry.Auth.Htpasswd); err == nil {
@@ -38,13 +38,13 @@ func (i *Issuer) equipMember(
 	if res.CommonKeys, err = join.Seal(app.Key, keys); err != nil {
 		return err
 	}
-	res.CommonKeysSignature, err = a.Sign(res.GetCommonKeys())
+	res.CommonKeysSignature, err = authority.Sign(res.GetCommonKeys())
 	return err
 }
 
-// pushPasswords returns the users of this site's registry, encrypted for a standby, or for a new member whose registry
+// sealedPushPasswords returns the users of this site's registry, encrypted for a standby, or for a new member whose registry
 // serves its network. People can then push there when this machine is lost.
-func (i *Issuer) pushPasswords(app *join.Application, token *catalogv1.JoinToken) ([]byte, error) {
+func (i *Issuer) sealedPushPasswords(app *join.Application, token *catalogv1.JoinToken) ([]byte, error) {
 	file := i.Config.Registry.Auth.Htpasswd
 	if file == "" || len(token.GetRegistryHosts()) == 0 && !token.GetStandby() {
 		return nil, nil

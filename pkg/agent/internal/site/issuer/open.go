@@ -23,8 +23,8 @@ import (
 
 // Limits for clients without a certificate: anybody who reaches the fabric address.
 const (
-	maxOpenConns   = 64
-	maxOpenRequest = 128 << 10
+	maxOpenConns       = 64
+	maxOpenRequestSize = 128 << 10
 	// openConnAge is how long a connection may last. A request takes less.
 	openConnAge = time.Minute
 	// The rate limit for each host. A site sends a request only every few days.
@@ -38,18 +38,18 @@ type Open struct {
 	*alpn.Port
 	server    *grpc.Server
 	semaphore chan struct{} // has one element for each open connection
-	hosts     lru.Cache[string, *rate.Limiter]
+	limiters  lru.Cache[string, *rate.Limiter]
 	mu        sync.Mutex // for hosts: a host has one limiter
 }
 
 // NewOpen returns a server for the join service alone.
-func NewOpen(id *identity.Source, service joinv1.JoinServiceServer, handshake time.Duration) *Open {
+func NewOpen(id *identity.Source, service joinv1.JoinServiceServer, handshakeTimeout time.Duration) *Open {
 	o := &Open{Port: alpn.NewPort(join.Protocol, id.OpenServerTLS(join.Protocol)), semaphore: make(chan struct{}, maxOpenConns)}
-	o.hosts = lru.New[string, *rate.Limiter](maxHosts)
-	o.server = grpc.NewServer(grpc.MaxRecvMsgSize(maxOpenRequest), grpc.MaxConcurrentStreams(2),
-		grpc.MaxHeaderListSize(8<<10), grpc.ReadBufferSize(4<<10), grpc.WriteBufferSize(4<<10), grpc.ConnectionTimeout(handshake),
+	o.limiters = lru.New[string, *rate.Limiter](maxHosts)
+	o.server = grpc.NewServer(grpc.MaxRecvMsgSize(maxOpenRequestSize), grpc.MaxConcurrentStreams(2),
+		grpc.MaxHeaderListSize(8<<10), grpc.ReadBufferSize(4<<10), grpc.WriteBufferSize(4<<10), grpc.ConnectionTimeout(handshakeTimeout),
 		grpc.KeepaliveParams(keepalive.ServerParameters{
-			MaxConnectionIdle:     handshake,
+			MaxConnectionIdle:     handshakeTimeout,
 			MaxConnectionAge:      openConnAge,
 			MaxConnectionAgeGrace: time.Second,
 		}),
@@ -65,13 +65,13 @@ func (o *Open) limit(ctx context.Context, req any, _ *grpc.UnaryServerInfo, hand
 		host, _, _ = net.SplitHostPort(p.Addr.String())
 	}
 	o.mu.Lock()
-	l, known := o.hosts.Get(host)
+	limiter, known := o.limiters.Get(host)
 	if !known {
-		l = rate.NewLimiter(openRate, openBurst)
-		o.hosts.Add(host, l)
+		limiter = rate.NewLimiter(openRate, openBurst)
+		o.limiters.Add(host, limiter)
 	}
 	o.mu.Unlock()
-	if !l.Allow() {
+	if !limiter.Allow() {
 		return nil, status.Error(codes.ResourceExhausted, "too many requests from this address; try again in a minute")
 	}
 	ctx, cancel := context.WithTimeout(ctx, openConnAge)

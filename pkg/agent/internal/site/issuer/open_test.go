@@ -71,7 +71,7 @@ func asks(size int) func(context.Context, joinv1.JoinServiceClient) (*joinv1.Ren
 func TestOpen_Requests(t *testing.T) {
 	t.Parallel()
 	addr, conf := serveOpen(t)
-	if _, err := join.Ask(t.Context(), from("127.0.0.1"), addr, conf, asks(maxOpenRequest)); status.Code(err) != codes.ResourceExhausted {
+	if _, err := join.Ask(t.Context(), from("127.0.0.1"), addr, conf, asks(maxOpenRequestSize)); status.Code(err) != codes.ResourceExhausted {
 		t.Errorf("a request that is too large: %v", err)
 	}
 	_, err := join.Ask(t.Context(), from("127.0.0.1"), addr, conf,

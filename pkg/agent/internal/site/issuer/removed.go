@@ -21,11 +21,11 @@ import (
 const (
 	// removalGrace is how long "member add" alone undoes a removal. The rest of the week is for links that are down.
 	removalGrace = 3 * 24 * time.Hour
-	// removalCheck is how often the leader looks for removals.
-	removalCheck = time.Minute
-	// crowdedRevocations is the size of the list from which only people add to it. Otherwise a stolen site could fill
+	// removalCheckEvery is how often the leader looks for removals.
+	removalCheckEvery = time.Minute
+	// maxAutomaticRevocations is the size of the list from which only people add to it. Otherwise a stolen site could fill
 	// it with invented members, and nobody could revoke that site.
-	crowdedRevocations = 768
+	maxAutomaticRevocations = 768
 )
 
 // RemovedSites returns the former members of a group and of those below it whose certificates need a revocation, each
@@ -36,23 +36,23 @@ func (i *Issuer) RemovedSites(top string) iter.Seq2[identity.ID, time.Time] {
 		if lifetime <= config.DefaultCertificate {
 			return
 		}
-		for _, g := range i.Node.Health().Groups {
-			if !grouppath.Within(g.GetGroup(), top) {
+		for _, group := range i.Node.Health().Groups {
+			if !grouppath.Within(group.GetGroup(), top) {
 				continue
 			}
-			for _, r := range g.GetRemovals() {
+			for _, r := range group.GetRemovals() {
 				table := i.Node.Catalog().Access()
-				if len(table.GetRevocations()) >= crowdedRevocations {
+				if len(table.GetRevocations()) >= maxAutomaticRevocations {
 					return
 				}
-				id := identity.ID{Group: g.GetGroup(), Site: r.GetSite()}
-				at := r.GetAt().AsTime()
-				isMember := slices.ContainsFunc(g.GetSites(), func(s *catalogv1.GroupSite) bool { return s.GetSite() == id.Site })
-				isOut := i.Env.Since(at) > lifetime || revokes(table, id, at)
-				if id.Validate() != nil || isMember || isOut {
+				id := identity.ID{Group: group.GetGroup(), Site: r.GetSite()}
+				removedAt := r.GetAt().AsTime()
+				isMember := slices.ContainsFunc(group.GetSites(), func(s *catalogv1.GroupSite) bool { return s.GetSite() == id.Site })
+				isInvalid := i.Env.Since(removedAt) > lifetime || isRevoked(table, id, removedAt)
+				if id.Validate() != nil || isMember || isInvalid {
 					continue
 				}
-				if !yield(id, at) {
+				if !yield(id, removedAt) {
 					return
 				}
 			}
@@ -62,12 +62,12 @@ func (i *Issuer) RemovedSites(top string) iter.Seq2[identity.ID, time.Time] {
 
 // RevokeRemoved revokes the certificates of removed members while this agent leads headquarters, until ctx ends.
 func (i *Issuer) RevokeRemoved(ctx context.Context) {
-	for wait.Sleep(ctx, removalCheck) {
+	for wait.Sleep(ctx, removalCheckEvery) {
 		if !i.Node.IsRoot() {
 			continue
 		}
-		for id, at := range i.RemovedSites(i.Config.Group) {
-			if i.Env.Since(at) < removalGrace {
+		for id, removedAt := range i.RemovedSites(i.Config.Group) {
+			if i.Env.Since(removedAt) < removalGrace {
 				continue
 			}
 			err := i.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{

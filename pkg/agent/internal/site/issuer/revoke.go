@@ -17,7 +17,7 @@ func (i *Issuer) Refuse(id identity.ID, cert *x509.Certificate) error {
 
 // CheckRevoked returns an error if a table has revoked a certificate.
 func CheckRevoked(table *catalogv1.Access, id identity.ID, cert *x509.Certificate) error {
-	if revokes(table, id, identity.IssuedAt(cert)) {
+	if isRevoked(table, id, identity.IssuedAt(cert)) {
 		return fmt.Errorf("its certificate was revoked by %s", revocationOf(table, id).GetBy())
 	}
 	return nil
@@ -27,10 +27,10 @@ func CheckRevoked(table *catalogv1.Access, id identity.ID, cert *x509.Certificat
 func (i *Issuer) WatchRevocations(ctx context.Context) {
 	changed, stop := i.Node.Watch()
 	defer stop()
-	var known *catalogv1.Access // the versions of two epochs can be equal
+	var checked *catalogv1.Access // the versions of two epochs can be equal
 	for {
-		if now := i.Node.Catalog().Access(); now != known {
-			known = now
+		if table := i.Node.Catalog().Access(); table != checked {
+			checked = table
 			i.Identity.Recheck()
 		}
 		select {

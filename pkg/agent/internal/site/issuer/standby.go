@@ -29,7 +29,7 @@ func (i *Issuer) newStandbyToken(req *adminv1.CreateTokenRequest) (*catalogv1.Jo
 	case member.GetIncarnation() != "" && !member.GetRemoved() && !member.GetStandby():
 		return nil, status.Errorf(codes.FailedPrecondition, "%s is a member with a vote; first run 'fanoutctl member remove %[1]s'", site)
 	}
-	return &catalogv1.JoinToken{Group: group, Site: site, Standby: true}, i.mayJoin(group, site)
+	return &catalogv1.JoinToken{Group: group, Site: site, Standby: true}, i.checkMayJoin(group, site)
 }
 
 // StandbyProblem is that of the node, or else a problem with the standby's copy of the authority.
@@ -43,7 +43,7 @@ func (i *Issuer) StandbyProblem() *sentence.Sentence {
 	if why := i.AuthorityProblem(); why != "" {
 		return sentence.New("standby-authority", "the standby lacks the current certificate authority: %s", why)
 	}
-	if i.Config.Authority.Dir != "" && i.missing() { // a takeover would fail, so it is not ready
+	if i.Config.Authority.Dir != "" && i.lacksAuthority() { // a takeover would fail, so it is not ready
 		return sentence.New("standby-awaits-authority", "the certificate authority has not reached the standby yet")
 	}
 	return nil

@@ -21,51 +21,51 @@ import (
 const (
 	// MaxTokenValid is the longest time for which a token can be used.
 	MaxTokenValid = 30 * 24 * time.Hour
-	// deleteAgain is the wait after a void token could not be deleted.
-	deleteAgain = 5 * time.Second
+	// deleteRetryEvery is the wait after a void token could not be deleted.
+	deleteRetryEvery = 5 * time.Second
 )
 
 // Stamp adds what Void needs to know to a new token. The caller in ctx creates it.
-func Stamp(ctx context.Context, table *catalogv1.Access, t *catalogv1.JoinToken, now time.Time) {
-	if r := revocationOf(table, idOf(t)); r.GetAt().AsTime().After(now) { // the clock of an earlier root was ahead
+func Stamp(ctx context.Context, table *catalogv1.Access, token *catalogv1.JoinToken, now time.Time) {
+	if r := revocationOf(table, idOf(token)); r.GetAt().AsTime().After(now) { // the clock of an earlier root was ahead
 		now = r.GetAt().AsTime()
 	}
-	t.CreatedAt = timestamppb.New(now)
-	t.CreatorCertifiedAt = timestamppb.New(now)
-	c, _ := guard.From(ctx)
-	if !c.Certified.IsZero() {
-		t.CreatorCertifiedAt = timestamppb.New(c.Certified)
+	token.CreatedAt = timestamppb.New(now)
+	token.CreatorCertifiedAt = timestamppb.New(now)
+	caller, _ := guard.From(ctx)
+	if !caller.Certified.IsZero() {
+		token.CreatorCertifiedAt = timestamppb.New(caller.Certified)
 	}
-	for _, team := range c.Teams { // a person can be in hundreds of teams that have no role
-		named := func(b *catalogv1.AccessBinding) bool { return slices.Contains(b.GetTeams(), team) }
-		if slices.ContainsFunc(table.GetBindings(), named) {
-			t.CreatorTeams = append(t.CreatorTeams, team)
+	for _, team := range caller.Teams { // a person can be in hundreds of teams that have no role
+		namesTeam := func(b *catalogv1.AccessBinding) bool { return slices.Contains(b.GetTeams(), team) }
+		if slices.ContainsFunc(table.GetBindings(), namesTeam) {
+			token.CreatorTeams = append(token.CreatorTeams, team)
 		}
 	}
 }
 
-// Void returns why a token admits nobody any more; "" if it is valid. A token is valid as long as its creator could
+// VoidReason returns why a token admits nobody any more; "" if it is valid. A token is valid as long as its creator could
 // create it again, and until its site is revoked: the thief of a site's key may also have the token.
-func Void(table *catalogv1.Access, t *catalogv1.JoinToken) string {
-	created := t.GetCreatedAt().AsTime()
+func VoidReason(table *catalogv1.Access, token *catalogv1.JoinToken) string {
+	created := token.GetCreatedAt().AsTime()
 	creator := guard.Author{
-		Person:    access.Person{Name: t.GetCreatedBy(), Teams: t.GetCreatorTeams()},
-		Certified: t.GetCreatorCertifiedAt().AsTime(),
+		Person:    access.Person{Name: token.GetCreatedBy(), Teams: token.GetCreatorTeams()},
+		Certified: token.GetCreatorCertifiedAt().AsTime(),
 	}
-	if t.GetCreatedAt() == nil { // an older version created it, at this time or later
-		created = t.GetEndsAt().AsTime().Add(-MaxTokenValid)
-		creator = guard.AuthorOf(table, t.GetCreatedBy(), created)
+	if token.GetCreatedAt() == nil { // an older version created it, at this time or later
+		created = token.GetEndsAt().AsTime().Add(-MaxTokenValid)
+		creator = guard.AuthorOf(table, token.GetCreatedBy(), created)
 	}
-	verb := access.Methods[adminv1.AdminService_CreateToken_FullMethodName].VerbFor(t)
-	action := access.Action{Verb: verb, Group: t.GetGroup()}
-	if lost := creator.Lost(table, grouppath.Headquarters(t.GetGroup()), action); lost != "" {
+	verb := access.Methods[adminv1.AdminService_CreateToken_FullMethodName].VerbFor(token)
+	action := access.Action{Verb: verb, Group: token.GetGroup()}
+	if lost := creator.Lost(table, grouppath.Headquarters(token.GetGroup()), action); lost != "" {
 		return fmt.Sprintf("%s, who created it, %s", creator.Name, lost)
 	}
-	if t.GetCreatedAt() == nil && len(t.GetUsedBy()) == 0 {
+	if token.GetCreatedAt() == nil && len(token.GetUsedBy()) == 0 {
 		return "" // it may be the new token with which a revoked site comes back
 	}
-	switch id := idOf(t); {
-	case !revokes(table, id, created):
+	switch id := idOf(token); {
+	case !isRevoked(table, id, created):
 	case id.IsUser():
 		return fmt.Sprintf("its user was revoked by %s", revocationOf(table, id).GetBy())
 	default:
@@ -89,27 +89,27 @@ func (i *Issuer) DeleteVoidTokens(ctx context.Context) {
 	}
 	changed, stop := i.Node.Watch()
 	defer stop()
-	again := time.NewTicker(deleteAgain)
-	defer again.Stop()
-	var done *catalogv1.Access // the table under which all tokens are valid
+	retry := time.NewTicker(deleteRetryEvery)
+	defer retry.Stop()
+	var checked *catalogv1.Access // the table under which all tokens are valid
 	for {
 		if snap := i.Node.Catalog(); !i.Node.IsRoot() {
-			done = nil
-		} else if snap.Access() != done && i.deleteVoid(ctx, snap.Access(), snap.Tokens()) == nil {
-			done = snap.Access()
+			checked = nil
+		} else if snap.Access() != checked && i.deleteVoid(ctx, snap.Access(), snap.Tokens()) == nil {
+			checked = snap.Access()
 		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-changed:
-		case <-again.C:
+		case <-retry.C:
 		}
 	}
 }
 
 func (i *Issuer) deleteVoid(ctx context.Context, table *catalogv1.Access, tokens []*catalogv1.JoinToken) error {
 	for _, t := range tokens {
-		why := Void(table, t)
+		why := VoidReason(table, t)
 		if why == "" {
 			continue
 		}

@@ -58,7 +58,7 @@ func TestVoid(t *testing.T) {
 		if c.used {
 			token.UsedBy = []byte("key")
 		}
-		if got := Void(table, token); got != c.want {
+		if got := VoidReason(table, token); got != c.want {
 			t.Errorf("%+v: %q", c, got)
 		}
 	}
