@@ -2,14 +2,17 @@ package tree
 
 import "github.com/prometheus/client_golang/prometheus"
 
-// metrics of a node. Each agent reports on itself only, so groups and sites are not labels.
+// metrics has the Prometheus metrics of a node. Each agent reports only on itself, so no metric has a label
+// for the group or the site.
 type metrics struct {
 	isLeader, head, attached, children   prometheus.Gauge
 	proposals                            *prometheus.CounterVec
 	received, sent, resyncs, attachments prometheus.Counter
 }
 
-// newMetrics registers the metrics. The functions are called at each scrape.
+// newMetrics creates the metrics, and registers them unless registerer is nil. The four functions are called
+// at each scrape, and return the values of the gauges revision, members_connected, feature_level and
+// state_differs.
 func newMetrics(registerer prometheus.Registerer, revision, members, level, stateDiffers func() float64) (*metrics, error) {
 	gaugeFunc := func(name, help string, value func() float64) prometheus.Collector {
 		return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
@@ -35,6 +38,7 @@ func newMetrics(registerer prometheus.Registerer, revision, members, level, stat
 			Help:      help,
 		})
 	}
+
 	m := &metrics{
 		isLeader: gauge("root", "1 while this member is its group's root."),
 		head:     gauge("head_revision", "Newest revision of headquarters' catalog known to this member."),
@@ -55,6 +59,7 @@ func newMetrics(registerer prometheus.Registerer, revision, members, level, stat
 	if registerer == nil {
 		return m, nil
 	}
+
 	for _, c := range []prometheus.Collector{
 		m.isLeader, m.head, m.attached, m.children, m.received, m.sent, m.resyncs, m.attachments, m.proposals,
 		gaugeFunc("revision", "Revision of headquarters' catalog that this member has committed.", revision),
@@ -71,4 +76,5 @@ func newMetrics(registerer prometheus.Registerer, revision, members, level, stat
 	return m, nil
 }
 
+// countProposal counts a proposal with its outcome, which is "committed", "failed" or "again".
 func (m *metrics) countProposal(outcome string) { m.proposals.WithLabelValues(outcome).Inc() }

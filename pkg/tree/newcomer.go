@@ -27,35 +27,44 @@ type claim struct {
 	originalSites []string
 }
 
-// recognizeSite reports whether a site is known as one of a child group's. It returns an error for a newcomer while
-// a known site speaks for the group.
+// recognizeSite is called when a site attaches for a child group. It reports whether the site may represent
+// the whole group, because it is a known site or a newcomer that has waited long enough. It returns an error
+// for a newcomer while a known site represents the group.
 func (l *leadership) recognizeSite(group, site string) (known bool, err error) {
 	g, _ := l.node.Catalog().Group(group)
 	_, away := l.awaySince(group)
 	former := l.node.fsm.formerSites(group)
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	listed := siteNames(g.GetSites())
-	if len(listed) == 0 { // a new group, or one that was forgotten
+	// The group is new or was forgotten, so any site may represent it.
+	if len(listed) == 0 {
 		delete(l.claims, group)
 		return true, nil
 	}
+
 	c := l.claims[group]
 	if c == nil {
 		c = (&claim{})
-		if former != nil { // an earlier root has let newcomers speak for the group
+		// An earlier leader may have accepted a newcomer, whose report has replaced the sites in the catalog.
+		if former != nil {
 			c.acceptedNewcomer = listed[0]
 			c.originalSites = former
 		}
 		l.claims[group] = c
 	}
 	if c.acceptedNewcomer == "" && slices.Equal(c.originalSites, listed) {
-		c.originalSites = nil // the catalog has what a returned site has reported
+		// The catalog now has the sites that a returned site has reported, so it applies again.
+		c.originalSites = nil
 	}
+
 	current := l.children[group]
 	switch {
 	case c.isKnownSite(site, listed):
 		c.waitingSince = time.Time{}
+		// An original site that returns takes the place of the accepted newcomer.
 		if site != c.acceptedNewcomer && slices.Contains(c.originalSites, site) {
 			c.acceptedNewcomer = ""
 		}
@@ -69,6 +78,8 @@ func (l *leadership) recognizeSite(group, site string) (known bool, err error) {
 	case c.waitingSince.IsZero():
 		c.waitingSince = time.Now()
 	}
+
+	// The site is a newcomer, and all known sites are away. Accept it if that has lasted long enough.
 	if time.Since(c.waitingSince) < l.node.cfg.Timeouts.Newcomer {
 		return false, nil
 	}
@@ -80,7 +91,7 @@ func (l *leadership) recognizeSite(group, site string) (known bool, err error) {
 	return true, nil
 }
 
-// isKnownSite reports whether a site is known as one of the group's, whose sites in the catalog are listed.
+// isKnownSite reports whether a site may represent the group. listed has the group's sites in the catalog.
 func (c *claim) isKnownSite(site string, listed []string) bool {
 	switch {
 	case c.originalSites == nil:
@@ -91,8 +102,9 @@ func (c *claim) isKnownSite(site string, listed []string) bool {
 	return slices.Contains(c.originalSites, site)
 }
 
-// noteReportedSites stores which sites a group has according to one that has returned. Until the catalog has them, it
-// may still have those that a newcomer reported.
+// noteReportedSites updates the claim of a group whose original site has returned, with the sites in that
+// site's health update. The claim needs its own list for a while, because the catalog may still have the sites
+// that a newcomer has reported.
 func (l *leadership) noteReportedSites(c *child, update *treev1.HealthUpdate) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -107,18 +119,21 @@ func (l *leadership) noteReportedSites(c *child, update *treev1.HealthUpdate) {
 	}
 }
 
-// superviseNewcomer shows in the group's health that a newcomer is attached, and lets it attach again when it may
-// speak for the whole group. The returned function must be called when it is no longer attached.
+// superviseNewcomer reports in the group's health that a newcomer is attached. When the newcomer has waited
+// long enough, it ends the stream, so that the newcomer attaches again and is accepted. It does nothing for a
+// known site. The caller must call done when the stream has ended.
 func (l *leadership) superviseNewcomer(c *child) (done func()) {
 	if c.known {
 		return func() {}
 	}
+
 	until := time.Now().Add(l.node.cfg.Timeouts.Newcomer)
 	l.mu.Lock()
 	if claim := l.claims[c.group]; claim != nil && !claim.waitingSince.IsZero() {
 		until = claim.waitingSince.Add(l.node.cfg.Timeouts.Newcomer)
 	}
 	l.mu.Unlock()
+
 	g, stored := l.node.Catalog().Group(c.group)
 	if !stored {
 		g = &catalogv1.Group{Path: c.group} // it was forgotten just now
@@ -129,6 +144,7 @@ func (l *leadership) superviseNewcomer(c *child) (done func()) {
 	l.table.MarkRefused(g, reason)
 	l.node.log.Warn("an unknown site attached for a group", "child", c.group, "peer", c.site,
 		"reason", reason)
+
 	timer := time.AfterFunc(time.Until(until), func() {
 		c.stream.cancel(fmt.Errorf("%w: site %s may represent %s now", errAttachAgain, c.site, c.group))
 	})
@@ -138,6 +154,7 @@ func (l *leadership) superviseNewcomer(c *child) (done func()) {
 	}
 }
 
+// refuseNewcomer returns the error for a newcomer that attaches while another site represents its group.
 func refuseNewcomer(group, site, representative string) error {
 	return refused("%s represents %s, and %s is not one of its known sites: if it is new there, add it with "+
 		"'fanoutctl member add'; if it is at another place, give its group another path", representative, group, site)
@@ -163,18 +180,23 @@ type siteGroups struct {
 	groupsBySite  map[string][]string
 }
 
+// get returns the paths of the groups that list each site. The caller must not modify the result.
 func (s *siteGroups) get() map[string][]string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	index := s.node.fsm.appliedIndex()
 	if s.groupsBySite != nil && index == s.index {
 		return s.groupsBySite
 	}
+
 	s.index = index
 	listed := slices.Collect(s.node.Catalog().Groups())
-	if s.groupsBySite != nil && slices.Equal(listed, s.catalogGroups) { // groups are replaced, never modified
+	// The catalog replaces a group instead of modifying it, so comparing the pointers is enough.
+	if s.groupsBySite != nil && slices.Equal(listed, s.catalogGroups) {
 		return s.groupsBySite
 	}
+
 	s.catalogGroups = listed
 	s.groupsBySite = map[string][]string{}
 	for _, g := range listed {

@@ -1,37 +1,37 @@
-// Package tree connects the sites of one group, and the group with its parent group. A Node is one member: it
-// keeps the group's catalog in a raft log, leads the group while it is the elected root, and otherwise
-// follows the root.
+// Package tree connects the sites of one group with each other, and the group with its parent group. A [Node] is
+// one member of a group. It keeps the group's catalog in a raft log. It leads the group while it is the elected
+// leader, and otherwise follows the leader. Exported names, such as [Node.IsRoot], call the leader "root".
 //
-// The package moves no content and calls no registry. It knows which image should be where and how each site is
-// doing; pkg/agent acts on that.
+// The package moves no content and calls no registry. It records which image should be at which site, and the
+// health of each site. pkg/agent acts on that.
 //
 // # Life cycle
 //
-// New checks the configuration. Run opens the disk, joins the group and blocks until its context ends, the
-// raft listener fails, or a committed command can't be applied. All methods are safe for concurrent use, also
-// before and after Run: then the catalog is empty or old, and nothing can be proposed. No goroutine outlives
-// Run, except those of gRPC's own handlers.
+// [New] checks the configuration. [Node.Run] opens the raft log, joins the group, and blocks until its context
+// ends, the raft listener fails, or a committed command can't be applied. All methods are safe for concurrent
+// use, also before and after Run. The catalog is then empty or old, and nothing can be proposed. No goroutine
+// outlives Run, except for the goroutines of gRPC's own handlers.
 //
 // # Where state is kept
 //
-//   - In raft, durable: the catalog (records and position), the group's members and settings, and the groups
-//     below with their demands.
-//   - In a file of each member: the addresses of other agents that it has learned. See package known.
-//   - In the root's memory, for one term: connections, health and the roster. The next root learns them from
-//     the streams that reach it.
-//   - Nowhere: how far a child group has followed. The child sends its position each time it attaches.
+//   - Raft stores the catalog (its records and its position), the group's members and settings, and the groups
+//     below with their demands. A demand is what a group and the groups below it subscribe to.
+//   - Each member has a file with the addresses of other agents that it has learned. See package known.
+//   - The leader keeps connections, health and the [Roster] in memory, for one term. The next leader learns
+//     them again from the streams that reach it.
+//   - How far a child group has followed is not stored. The child sends its position each time it attaches.
 //
 // # Invariants
 //
-//   - A group is founded once: see joinGroup. A server that lost its disk is a new server, and never speaks
-//     for the old one: see raftListener.
-//   - A change reported as committed is on disk at a majority. A change that failed with ErrNotRoot was never
-//     in the log. Any other error is ErrUnknownOutcome.
-//   - Only the root assigns revisions, sends to children and imports from the parent, and all of it ends with
-//     its term: see leadership. A deposed root that doesn't know it yet can commit nothing, and shows only
-//     committed state.
-//   - A child at any position of the epoch's history can attach at any time and converges. What it receives
-//     twice is applied once.
+//   - A group is founded only once: see joinGroup. A member that has lost its disk is a new raft server, and
+//     never acts in the name of the old one: see raftListener.
+//   - A change that is reported as committed is on the disks of a majority. A change that has failed with
+//     [ErrNotRoot] was never in the log. Any other error is [ErrUnknownOutcome].
+//   - Only the leader assigns revisions, sends records to children and imports records from the parent. All of
+//     that ends with its term: see leadership. A leader that was replaced and has not noticed it yet can commit
+//     nothing, and serves only committed state.
+//   - A child can attach at any time, from any position in the history of the catalog's epoch, and catches up.
+//     A change that it receives twice is applied once.
 package tree
 
 import (
@@ -120,7 +120,7 @@ type Node struct {
 	streams       sync.WaitGroup
 }
 
-// New returns a node that is not running yet.
+// New checks a configuration, and returns a node that is not running yet.
 func New(cfg Config) (*Node, error) {
 	cfg.Members = maps.Clone(cfg.Members)
 	if err := cfg.validate(); err != nil {
@@ -138,6 +138,7 @@ func New(cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, fmt.Errorf("registering metrics: %w", err)
 	}
+
 	n = &Node{
 		cfg:           cfg,
 		id:            serverID(cfg.Site, cfg.Incarnation),
@@ -150,6 +151,7 @@ func New(cfg Config) (*Node, error) {
 		waitingReason: "starting",
 		level:         feature.Latest,
 	}
+
 	n.known = openKnownAddresses(&cfg)
 	n.indexChildren = lru.New[string, []string](maxCachedIndexes)
 	n.ownTable.Env = cfg.Env
@@ -160,8 +162,8 @@ func New(cfg Config) (*Node, error) {
 	return n, nil
 }
 
-// countConnected returns the number of members that follow this root, including itself; 0 if this member is not
-// the root.
+// countConnected returns the number of members that are connected to this leader, including itself. It returns
+// 0 if this member is not the leader.
 func (n *Node) countConnected() float64 {
 	l := n.leadership.Load()
 	if l == nil {
@@ -172,7 +174,8 @@ func (n *Node) countConnected() float64 {
 	return float64(len(l.followers) + 1)
 }
 
-// Run takes part in the group until ctx ends, and then returns nil. A root transfers its leadership first.
+// Run takes part in the group until ctx ends, and then returns nil. A leader transfers its leadership before
+// it returns. Run may be called only once.
 func (n *Node) Run(ctx context.Context) (err error) {
 	n.mu.Lock()
 	alreadyStarted := n.started
@@ -182,6 +185,7 @@ func (n *Node) Run(ctx context.Context) (err error) {
 		return errors.New("a node runs once")
 	}
 	defer close(n.stopped)
+
 	stores, err := n.openStores()
 	if err != nil {
 		return err
@@ -194,25 +198,31 @@ func (n *Node) Run(ctx context.Context) (err error) {
 	if err := n.resetHalfBootstrap(stores); err != nil {
 		return err
 	}
+
 	listener, err := n.listenRaft()
 	if err != nil {
 		return err
 	}
 	listener.wg.Go(listener.serve)
 	defer listener.stop()
+
 	r, err := n.startRaft(stores, listener)
 	if err != nil {
 		return err
 	}
 	n.lastIndexAtStart = r.LastIndex()
 	n.raft.Store(r)
+
 	err = n.runWorkers(ctx, r, stores.disk)
+
 	listener.closeNonvoters()
 	n.raft.Store(nil)
 	// When Shutdown returns, raft's goroutines have ended and its files are closed.
 	if e := r.Shutdown().Error(); e != nil {
 		err = errors.Join(err, fmt.Errorf("stopping raft: %w", e))
 	}
+
+	// Wait for the goroutines that serve streams, and let no new ones start.
 	n.mu.Lock()
 	n.ended = true
 	n.mu.Unlock()
@@ -220,16 +230,19 @@ func (n *Node) Run(ctx context.Context) (err error) {
 	return err
 }
 
-// runWorkers runs everything a member does while raft runs.
+// runWorkers runs the background goroutines of a member until ctx ends or the state machine breaks. It returns
+// when they have stopped.
 func (n *Node) runWorkers(ctx context.Context, r *raft.Raft, disk *raftio.Disk) error {
-	// A context of its own, since leadership is transferred while everything still works.
+	// The workers do not stop as soon as ctx ends, because the transfer of the leadership still needs them.
 	workerCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
 	defer disk.Stop() // ends pending retries of disk writes
+
 	observer, observed := n.observeLeaderChanges(r)
 	defer r.DeregisterObserver(observer)
+
 	wg.Go(func() { n.forwardLeaderChanges(workerCtx, observed) })
 	wg.Go(func() { n.forwardOwnHealth(workerCtx) })
 	wg.Go(func() { n.takeSnapshots(workerCtx, r) })
@@ -240,6 +253,7 @@ func (n *Node) runWorkers(ctx context.Context, r *raft.Raft, disk *raftio.Disk) 
 	wg.Go(func() { n.saveKnownAddresses(workerCtx) })
 	wg.Go(func() { n.watchFallbackSetting(workerCtx) })
 	wg.Go(func() { n.compareState(workerCtx) })
+
 	select {
 	case <-ctx.Done():
 		if !errors.Is(context.Cause(ctx), errKilled) {
@@ -247,13 +261,14 @@ func (n *Node) runWorkers(ctx context.Context, r *raft.Raft, disk *raftio.Disk) 
 		}
 		return nil
 	case <-n.fsm.broken:
-		n.transferLeadershipOnStop(r) // the others may be able to continue
+		// The other members may be able to continue.
+		n.transferLeadershipOnStop(r)
 		return n.fsm.failure()
 	}
 }
 
-// observeLeaderChanges subscribes to raft's leader changes. Raft drops observations while the channel is full, which is
-// fine: one pending observation is enough.
+// observeLeaderChanges subscribes to raft's changes of the leader. Raft drops observations while the channel
+// is full. That does no harm, because one pending observation is enough to notify the watchers.
 func (n *Node) observeLeaderChanges(r *raft.Raft) (*raft.Observer, <-chan raft.Observation) {
 	ch := make(chan raft.Observation, 1)
 	o := raft.NewObserver(ch, false, func(o *raft.Observation) bool {
@@ -264,6 +279,7 @@ func (n *Node) observeLeaderChanges(r *raft.Raft) (*raft.Observer, <-chan raft.O
 	return o, ch
 }
 
+// forwardLeaderChanges notifies the watchers of the roster after each change of the leader, until ctx ends.
 func (n *Node) forwardLeaderChanges(ctx context.Context, observed <-chan raft.Observation) {
 	for {
 		select {
@@ -275,11 +291,12 @@ func (n *Node) forwardLeaderChanges(ctx context.Context, observed <-chan raft.Ob
 	}
 }
 
-// forwardOwnHealth notifies watchers of this site's health. At a root, forwardHealth does this for the whole
-// group.
+// forwardOwnHealth notifies the watchers of the health after each change of this site's own health, until ctx
+// ends. At the leader it does nothing, because forwardHealth does that for the whole group.
 func (n *Node) forwardOwnHealth(ctx context.Context) {
 	changed, stop := n.ownTable.Changed.Watch()
 	defer stop()
+
 	for {
 		select {
 		case <-ctx.Done():
@@ -295,11 +312,11 @@ func (n *Node) forwardOwnHealth(ctx context.Context) {
 // Catalog returns the group's catalog as far as this member has replicated it.
 func (n *Node) Catalog() *catalog.Snapshot { return n.fsm.snapshot() }
 
-// Watch returns a channel that receives after each change of the catalog, and a function that stops the
-// watch.
+// Watch returns a channel that receives a value after each change of the catalog, and a function that stops
+// the watch.
 func (n *Node) Watch() (<-chan struct{}, func()) { return n.fsm.changed.Watch() }
 
-// RootSince returns when this member became the root; zero if it is not the root.
+// RootSince returns when this member became the leader. It returns the zero time if it is not the leader.
 func (n *Node) RootSince() time.Time {
 	if l := n.leadership.Load(); l != nil {
 		return l.elected
@@ -307,5 +324,5 @@ func (n *Node) RootSince() time.Time {
 	return time.Time{}
 }
 
-// IsRoot reports whether this member is the root of its group.
+// IsRoot reports whether this member is the leader of its group.
 func (n *Node) IsRoot() bool { return n.leadership.Load() != nil }

@@ -24,6 +24,8 @@ type offer struct {
 	hasSent   bool // a message with records
 }
 
+// view returns the view of a catalog from which the child is served. It computes o.part again if the scope of
+// the catalog has changed.
 func (o *offer) view(snap *catalog.Snapshot) catalog.View {
 	if scope := snap.Position().GetScope(); o.part == nil || scope != o.scope {
 		o.part = snap.Part(o.demand)
@@ -32,17 +34,19 @@ func (o *offer) view(snap *catalog.Snapshot) catalog.View {
 	return snap.Offer(o.part)
 }
 
+// setDemand replaces the demand. The next call of view computes the part for it.
 func (o *offer) setDemand(demand *catalogv1.Scope) {
 	o.demand = demand
 	o.part = nil
 }
 
-// hasGrown reports whether the last view has repositories that the child was told it does not get.
+// hasGrown reports whether the last view has repositories that an earlier message announced as left out.
 func (o *offer) hasGrown() bool {
 	return o.hasSent && !proto.Equal(o.announced, o.part) && !catalog.Covers(o.announced, o.part)
 }
 
-// announceDemand adds the demand to a message if the child doesn't know it yet.
+// announceDemand is called for each message of records. It adds the offered part of the demand to the message,
+// if that has changed since it was last announced.
 func (o *offer) announceDemand(msg *treev1.Records) {
 	o.hasSent = true
 	if !proto.Equal(o.announced, o.part) {
@@ -51,7 +55,8 @@ func (o *offer) announceDemand(msg *treev1.Records) {
 	}
 }
 
-// resumableResync returns the progress of a child's unfinished resync, if it is still useful.
+// resumableResync returns the progress of the unfinished resync that a child reports in its hello. It returns
+// nil if there is none, or if the resync has repositories that the child no longer requests.
 func resumableResync(hello *treev1.Hello) *catalogv1.ResyncProgress {
 	if p := hello.GetProgress(); p != nil && catalog.Covers(hello.GetDemand(), p.GetDemand()) {
 		return p
@@ -59,7 +64,8 @@ func resumableResync(hello *treev1.Hello) *catalogv1.ResyncProgress {
 	return nil
 }
 
-// checkReportedCatalog checks what a child says about its catalog.
+// checkReportedCatalog returns an error if a child's hello has a malformed description of its catalog, or of
+// its unfinished resync.
 func checkReportedCatalog(hello *treev1.Hello) error {
 	held := hello.GetHolding()
 	if err := cmp.Or(catalog.ValidateScope(held.GetDemand()), catalog.ValidatePartial(held.GetPartial()),
@@ -88,8 +94,9 @@ func (n *Node) Received(snap *catalog.Snapshot) *catalogv1.Scope {
 	return snap.Received(demand)
 }
 
-// ExpectsMore reports whether a result of Received lacks repositories that headquarters grants to this group. Those without
-// a grant never arrive.
+// ExpectsMore reports whether the group still waits for the records of some repositories. received is a result
+// of [Node.Received]. Repositories that headquarters does not grant to this group don't count, because their
+// records never arrive.
 func (n *Node) ExpectsMore(received *catalogv1.Scope) bool {
 	if received == nil || proto.Equal(received, n.demand()) {
 		return false
