@@ -13,7 +13,9 @@ type metrics struct {
 // newMetrics creates the metrics, and registers them unless registerer is nil. The four functions are called
 // at each scrape, and return the values of the gauges revision, members_connected, feature_level and
 // state_differs.
-func newMetrics(registerer prometheus.Registerer, revision, members, level, stateDiffers func() float64) (*metrics, error) {
+func newMetrics(
+	registerer prometheus.Registerer, revision, members, level, stateDiffers func() float64,
+) (*metrics, error) {
 	gaugeFunc := func(name, help string, value func() float64) prometheus.Collector {
 		return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Namespace: "fanout",

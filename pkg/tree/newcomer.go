@@ -11,19 +11,27 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// A site's certificate names its group. It does not say that the site is a member: it may have been removed, or
-// never have joined. A parent knows the members from the reports of the group's roots. A site that it does not
-// know yet, a newcomer, may be a new member that was elected before the last root could report it, or all
-// members may have been replaced. So a newcomer is served, but it can't replace a known site, and it speaks
-// only for itself until the known ones have been away for a while.
+// This file decides which sites may represent a child group at its parent.
+//
+// A site's certificate names its group, but it does not prove that the site is a member. The site may have been
+// removed, or may never have joined. So the parent relies on the sites that the group's leaders have reported
+// before, the known sites. Any other site is a newcomer.
+//
+// A newcomer may be genuine. It may be a new member that was elected before the last leader could report it, or
+// all members of the group may have been replaced. So a newcomer gets records, but it can't replace the stream
+// of a known site, and it may report only on itself. When the known sites have been away for Timeouts.Newcomer,
+// the newcomer is accepted and represents the whole group.
 
-// claim describes which sites may speak for a child group.
+// claim records which sites may represent a child group. It is guarded by leadership.mu.
 type claim struct {
-	// waitingSince is when newcomers began to attach while all known sites were away; zero if one is back.
+	// waitingSince is when newcomers began to attach while all known sites were away. It is zero if no newcomer
+	// is waiting, for example because a known site is back.
 	waitingSince time.Time
-	// acceptedNewcomer is the newcomer that speaks for the group now that the known sites have been away for long.
+	// acceptedNewcomer is the newcomer that represents the group, because the known sites were away for too
+	// long. It is empty if there is none.
 	acceptedNewcomer string
-	// originalSites may always return and replace it. Nil: as in the catalog.
+	// originalSites are the sites that were known before a newcomer was accepted. They may always return and
+	// replace the newcomer. It is nil if the known sites are simply the group's sites in the catalog.
 	originalSites []string
 }
 
@@ -47,7 +55,7 @@ func (l *leadership) recognizeSite(group, site string) (known bool, err error) {
 
 	c := l.claims[group]
 	if c == nil {
-		c = (&claim{})
+		c = &claim{}
 		// An earlier leader may have accepted a newcomer, whose report has replaced the sites in the catalog.
 		if former != nil {
 			c.acceptedNewcomer = listed[0]
@@ -83,7 +91,7 @@ func (l *leadership) recognizeSite(group, site string) (known bool, err error) {
 	if time.Since(c.waitingSince) < l.node.cfg.Timeouts.Newcomer {
 		return false, nil
 	}
-	c.waitingSince = (time.Time{})
+	c.waitingSince = time.Time{}
 	c.acceptedNewcomer = site
 	if c.originalSites == nil {
 		c.originalSites = listed
@@ -93,11 +101,15 @@ func (l *leadership) recognizeSite(group, site string) (known bool, err error) {
 
 // isKnownSite reports whether a site may represent the group. listed has the group's sites in the catalog.
 func (c *claim) isKnownSite(site string, listed []string) bool {
-	switch {
-	case c.originalSites == nil:
+	if c.originalSites == nil {
 		return slices.Contains(listed, site)
-	case c.acceptedNewcomer != "" && (site == c.acceptedNewcomer || slices.Contains(listed, site)):
-		return true
+	}
+
+	// While a newcomer is accepted, both it and the sites that it has reported to the catalog count as known.
+	if c.acceptedNewcomer != "" {
+		if site == c.acceptedNewcomer || slices.Contains(listed, site) {
+			return true
+		}
 	}
 	return slices.Contains(c.originalSites, site)
 }
@@ -108,10 +120,14 @@ func (c *claim) isKnownSite(site string, listed []string) bool {
 func (l *leadership) noteReportedSites(c *child, update *treev1.HealthUpdate) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	claim := l.claims[c.group]
-	if claim == nil || claim.acceptedNewcomer != "" || claim.originalSites == nil || !c.known || l.children[c.group] != c {
+	originalHasReturned := claim != nil && claim.acceptedNewcomer == "" && claim.originalSites != nil
+	representsGroup := c.known && l.children[c.group] == c
+	if !originalHasReturned || !representsGroup {
 		return
 	}
+
 	for _, g := range update.GetGroups() {
 		if g.GetGroup() == c.group && len(g.GetSites()) > 0 {
 			claim.originalSites = siteNames(g.GetSites())
@@ -138,9 +154,10 @@ func (l *leadership) superviseNewcomer(c *child) (done func()) {
 	if !stored {
 		g = &catalogv1.Group{Path: c.group} // it was forgotten just now
 	}
+	knownSites := strings.Join(siteNames(g.GetSites()), ", ")
 	reason := fmt.Sprintf("site %s has attached for this group, but is not one of its known sites (%s). If none "+
-		"of those returns, the new site represents the group from %s UTC", c.site, strings.Join(siteNames(g.GetSites()), ", "),
-		until.UTC().Format(time.TimeOnly))
+		"of those returns, the new site represents the group from %s UTC",
+		c.site, knownSites, until.UTC().Format(time.TimeOnly))
 	l.table.MarkRefused(g, reason)
 	l.node.log.Warn("an unknown site attached for a group", "child", c.group, "peer", c.site,
 		"reason", reason)
@@ -170,12 +187,15 @@ func siteNames(sites []*catalogv1.GroupSite) []string {
 	return out
 }
 
-// siteGroups caches in which groups below the catalog has each site. It is read at every health update, and the
-// groups rarely change.
+// siteGroups caches the groups below under which the catalog lists each site. The result is needed for every
+// health update, and the groups rarely change.
 type siteGroups struct {
-	node          *Node
-	mu            sync.Mutex
-	index         uint64 // of the raft log, up to which groups is current
+	node *Node
+
+	mu sync.Mutex
+	// index is the index of the raft log up to which groupsBySite is current.
+	index uint64
+	// catalogGroups are the groups from which groupsBySite was computed.
 	catalogGroups []*catalogv1.Group
 	groupsBySite  map[string][]string
 }

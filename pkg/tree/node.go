@@ -56,68 +56,99 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// Node is one member of a group.
+// Node is one member of a group. [New] creates it, and [Node.Run] makes it take part in the group.
 type Node struct {
-	cfg       Config
-	id        raft.ServerID
-	runID     string // a random ID of this process: copies of a data directory have the same server ID
-	log       *slog.Logger
-	metrics   *metrics
-	fsm       *fsm
-	ownTable  *health.Table  // this site's health only
-	ownSource *health.Source // of own
-	// indexChildren has the results of HealthView.Children.
-	indexChildren lru.Cache[string, []string]
+	cfg Config
+	id  raft.ServerID
+	// runID is a random ID of this process. It distinguishes agents that run on copies of one data directory,
+	// and thus have the same server ID.
+	runID string
+	// level is the newest feature level that this agent supports.
+	level   uint32
+	log     *slog.Logger
+	metrics *metrics
 
+	// fsm is raft's state machine, which has the catalog.
+	fsm *fsm
+	// trust has the keys with which records are signed and verified.
 	trust *trustState
+
+	// ownTable has the health of this site only, and ownSource identifies the site's reports in it.
+	ownTable  *health.Table
+	ownSource *health.Source
 
 	rosterChanged notify.Notifier
 	healthChanged notify.Notifier
 
-	lastDemand    demandCache
-	siteGroups    siteGroups
-	raftAddresses addressBook
-	known         *known.Book
-	callers       unknownCallers
-	lag           standbyLag
+	// indexChildren caches the results of HealthView.Children.
+	indexChildren lru.Cache[string, []string]
+	// lastDemand and siteGroups cache values that are computed from the catalog.
+	lastDemand demandCache
+	siteGroups siteGroups
 
-	raft atomic.Pointer[raft.Raft] // while Run runs
+	// raftAddresses has the current addresses of the members that have moved.
+	raftAddresses addressBook
+	// known has the addresses of other agents that this member has learned and stored.
+	known *known.Book
+	// callers are sites of this group whose raft has called this member, and which it does not know.
+	callers unknownCallers
+	// lag measures how far this member is behind its leader, if it is a standby.
+	lag standbyLag
+
+	// raft is nil unless Run is running.
+	raft atomic.Pointer[raft.Raft]
+	// disk is nil until Run has opened the raft log.
+	disk atomic.Pointer[raftio.Disk]
+	// lastIndexAtStart is the last index that the raft log had when Run began.
+	lastIndexAtStart uint64
 	// caughtUp caches a true result of CaughtUp.
-	caughtUp         atomic.Bool
-	lastIndexAtStart uint64                      // of the raft log when Run began
-	disk             atomic.Pointer[raftio.Disk] // set once Run has opened it
-	leadership       atomic.Pointer[leadership]  // while this member is the root
-	lastRoster       atomic.Pointer[treev1.Roster]
+	caughtUp atomic.Bool
+	// campaign starts an election immediately.
+	campaign func(context.Context)
+
+	// leadership is nil unless this member is the leader.
+	leadership atomic.Pointer[leadership]
+	// lastRoster is the last roster that this member has received from a leader, or has sent as the leader.
+	lastRoster atomic.Pointer[treev1.Roster]
+	// identifiedLeader has the fabric address of a leader that the catalog does not list yet.
 	identifiedLeader atomic.Pointer[identifiedLeader]
-	stored           atomic.Pointer[storedServers]
-	storedMu         sync.Mutex // held while stored is written
-	// shared is what SetShared has set; nil if Config.Shared applies.
+
+	// stored is the content of serversFile. storedMu is held while both are updated.
+	stored   atomic.Pointer[storedServers]
+	storedMu sync.Mutex
+
+	// shared is the argument of the last call of SetShared. It is nil if Config.Shared applies.
 	shared atomic.Pointer[string]
-	// externalURL is what SetExternalURL has set; nil if it was not called.
+	// externalURL is the argument of the last call of SetExternalURL. It is nil before the first call.
 	externalURL atomic.Pointer[string]
-	// checksums of this member's state, as last requested; nil if none were since New.
+	// checksums are the checksums of this member's state for the last request. It is nil if there was no
+	// request since New.
 	checksums atomic.Pointer[treev1.Checksums]
-	// reportedMembers are sites that other members call members of the group. Until this member has the
-	// catalog, it knows those missing in its configuration only from them.
+
+	// reportedMembers are the sites that other members have reported as members of the group. Until this member
+	// has the catalog, that is its only source for the members that its configuration does not list.
 	reportedMembers atomic.Pointer[map[string]bool]
 	// removedByPeer is set when another member reports that this site was removed from the group.
 	removedByPeer atomic.Bool
-	// level is the newest feature level that this agent supports.
-	level uint32
-	// otherGroupReason explains why the group on this root's disk may not be the configured one; nil or "" if it
-	// is.
+	// otherGroupReason explains why the group on this leader's disk may not be the configured group. It is nil
+	// or empty if there is no sign of that.
 	otherGroupReason atomic.Pointer[string]
-	// claimant is the restored headquarters that has last asked whether this one is alive.
+	// claimant is the last restored headquarters that has asked whether this headquarters is alive.
 	claimant atomic.Pointer[contact]
-	// campaign starts an election immediately.
-	campaign func(context.Context)
-	stopped  chan struct{}
 
-	mu            sync.Mutex
-	started       bool
-	ended         bool // no new tracked goroutines may start
+	// stopped is closed when Run returns.
+	stopped chan struct{}
+
+	// mu guards the fields below.
+	mu sync.Mutex
+	// started is set when Run is called.
+	started bool
+	// ended is set when Run has stopped raft. No goroutine may be added to streams after that.
+	ended bool
+	// waitingReason explains why this member sees no leader. See Waiting.
 	waitingReason string
-	streams       sync.WaitGroup
+	// streams tracks the goroutines that serve streams, so that Run can wait for them.
+	streams sync.WaitGroup
 }
 
 // New checks a configuration, and returns a node that is not running yet.
@@ -129,12 +160,14 @@ func New(cfg Config) (*Node, error) {
 	if err := checkDiverged(cfg.DataDir); err != nil {
 		return nil, err
 	}
+
+	// The gauges read n when they are scraped. It is assigned below.
 	var n *Node
-	m, err := newMetrics(cfg.Registerer, func() float64 {
-		return float64(n.Catalog().Position().GetRevision())
-	}, func() float64 { return n.countConnected() },
-		func() float64 { return float64(n.Catalog().Level()) },
-		func() float64 { return float64(min(1, len(n.currentRoster().GetSplit()))) })
+	revision := func() float64 { return float64(n.Catalog().Position().GetRevision()) }
+	members := func() float64 { return n.countConnected() }
+	level := func() float64 { return float64(n.Catalog().Level()) }
+	stateDiffers := func() float64 { return float64(min(1, len(n.currentRoster().GetSplit()))) }
+	m, err := newMetrics(cfg.Registerer, revision, members, level, stateDiffers)
 	if err != nil {
 		return nil, fmt.Errorf("registering metrics: %w", err)
 	}

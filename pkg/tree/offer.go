@@ -11,17 +11,24 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// offer is the part of a child's demand that this group can serve.
+// offer is the part of a child's demand that this group can serve on one stream. The demand is the set of
+// repositories that the child and the groups below it subscribe to. This group can serve less than that while
+// it is itself waiting for the records of some of these repositories.
 type offer struct {
-	// demand of the child. During an unfinished resync it is the demand of that resync, so that a change of
-	// subscriptions doesn't restart it.
+	// demand is the child's demand. During an unfinished resync it is the demand of that resync, so that a
+	// change of the subscriptions doesn't restart the resync.
 	demand *catalogv1.Scope
-	// part of the demand that is within the scope of this group's catalog.
-	part  *catalogv1.Scope
+
+	// part is the part of demand that is within the scope of this group's catalog. It is nil until view has
+	// computed it.
+	part *catalogv1.Scope
+	// scope identifies the scope of the catalog for which part was computed.
 	scope string
-	// announced is the demand that the child was told last.
+
+	// announced is the part that was last announced to the child. At first it is the child's whole demand.
 	announced *catalogv1.Scope
-	hasSent   bool // a message with records
+	// hasSent is set once a message of records was sent.
+	hasSent bool
 }
 
 // view returns the view of a catalog from which the child is served. It computes o.part again if the scope of
@@ -67,21 +74,31 @@ func resumableResync(hello *treev1.Hello) *catalogv1.ResyncProgress {
 // checkReportedCatalog returns an error if a child's hello has a malformed description of its catalog, or of
 // its unfinished resync.
 func checkReportedCatalog(hello *treev1.Hello) error {
-	held := hello.GetHolding()
-	if err := cmp.Or(catalog.ValidateScope(held.GetDemand()), catalog.ValidatePartial(held.GetPartial()),
-		catalog.ValidatePartial(hello.GetPartial())); err != nil {
+	holding := hello.GetHolding()
+	partial := hello.GetPartial()
+	err := cmp.Or(
+		catalog.ValidateScope(holding.GetDemand()),
+		catalog.ValidatePartial(holding.GetPartial()),
+		catalog.ValidatePartial(partial),
+	)
+	if err != nil {
 		return message.Errorf("the catalog of %s: %v", hello.GetGroup(), err)
 	}
-	if p := hello.GetPartial(); len(held.GetSum()) > 64 || len(hello.GetRefs()) > catalog.MaxRefHashes ||
-		p != nil && (p.Group != hello.GetGroup() || held == nil) {
+
+	// A child may request a partial catalog only for its own group, and must then report what it already has.
+	isValidPartial := partial == nil || (partial.Group == hello.GetGroup() && holding != nil)
+	isTooLarge := len(holding.GetSum()) > maxPositionSumBytes || len(hello.GetRefs()) > catalog.MaxRefHashes
+	if isTooLarge || !isValidPartial {
 		return message.Errorf("malformed description of the catalog of %s", hello.GetGroup())
 	}
-	p := hello.GetProgress()
-	at := p.GetPosition()
-	if !message.ValidText(p.GetId(), at.GetEpoch(), at.GetScope()) || len(at.GetSum()) > 64 {
+
+	progress := hello.GetProgress()
+	position := progress.GetPosition()
+	hasValidText := message.ValidText(progress.GetId(), position.GetEpoch(), position.GetScope())
+	if !hasValidText || len(position.GetSum()) > maxPositionSumBytes {
 		return message.Errorf("malformed progress of a resync")
 	}
-	if err := catalog.ValidateScope(p.GetDemand()); err != nil {
+	if err := catalog.ValidateScope(progress.GetDemand()); err != nil {
 		return message.Errorf("progress of a resync: %v", err)
 	}
 	return nil
