@@ -94,7 +94,8 @@ func lostApprover(rules *catalogv1.Access, hq string, r *catalogv1.Rollout) (per
 		}
 	}
 
-	// If the last approval gate has not passed, the rollout is already asking for the next approval.
+	// There is no approval to lose if the rollout has had no approval gate, or if it is waiting for a new
+	// approval.
 	if last.GetResult() != catalog.GatePassed || !movesForward(r) {
 		return "", ""
 	}

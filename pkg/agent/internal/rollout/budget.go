@@ -40,7 +40,7 @@ func (o *observer) budgetBlocker(r *catalogv1.Rollout, group string) *sentence.S
 	if !stops || !groupLacksContent(group) {
 		return nil
 	}
-	// See catalog.WaitsForBudget, which recognizes this reason.
+	// The text must begin with the prefix catalog.WaitsForBudget.
 	return sentence.New("waits-for-budget", "waits for a budget: %s", causes.Summary(why))
 }
 

@@ -36,7 +36,7 @@ func (o *observer) leftoverState(
 		return "", nil
 	}
 
-	// Find out whether the site's report can show yet if it serves the release.
+	// In each of the following cases, the site's report does not show yet whether it serves the release.
 	isUncompared := watched && verdict.State.Is(states.Waiting, states.Unknown, states.Failed)
 	missesRollback := o.servesOnDemand(site, ref.Repository) && status.FollowedRevision(site) < rec.GetRevision()
 	mayStillKeep := verdict.Cause == status.NotKept && o.mayStillKeep(site, ref, release, verdict)

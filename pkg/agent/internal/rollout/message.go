@@ -136,7 +136,8 @@ func outcomeOf(s Step, names notify.Names) (msg stepMessage) {
 	follow := sentence.New("chat-follow", "Follow it")
 	rolledBack := sentence.New("step-rolled-back", "rolled back")
 	facts := problem.RolloutOf(r)
-	// A step of the kind "back" records that a group has returned to its previous images.
+	// A step of the kind "back" records that a late group has caught up, or that refs have returned from
+	// another rollout.
 	isLastReturn := s.Kind == "back" && isLastOfKind(s)
 	endsRollback := s.Kind == "rolled-back" || isLastReturn
 

@@ -225,7 +225,8 @@ func (o *observer) observeGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup)
 	if allInShadow {
 		out = o.observeShadowGroup(r, g)
 		if out.GetState() == catalog.ObservedDelivered {
-			// That state covers only the tags that the group wants. A site may still serve the release under another.
+			// That state covers only the tags that the group wants. A site may still serve the release under a
+			// tag that the group no longer wants.
 			o.addShadowSites(out, r, g, nil)
 		}
 		return out
@@ -401,9 +402,10 @@ func (o *observer) addBlocker(
 }
 
 // isRolledBack reports whether all sites of a group report that they no longer serve any image of a
-// rolled-back rollout. It is for the case that something newer was published since. A frozen group then does
-// not match the catalog, even if it has completed the rollback. An image may stay if a later release has it,
-// too.
+// rolled-back rollout. A site may still serve an image that a later release also has.
+//
+// It is used when something newer was published after the rollback. Comparing the group with the catalog is
+// not enough then, because a frozen group does not match the catalog even if it has completed the rollback.
 func (o *observer) isRolledBack(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	for _, site := range o.sites[g.GetGroup()] {
 		for _, it := range r.GetItems() {

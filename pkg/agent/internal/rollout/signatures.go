@@ -205,7 +205,7 @@ func (s *signaturePublisher) findMissing(
 		}
 	}
 
-	// The promotions of the changed repositories are listed again below, which drops those that have ended.
+	// Forget the promotions of the changed repositories. The loop below adds back those that still exist.
 	changed, signed := s.changedRepositories(snap)
 	searched = maps.Clone(s.searched)
 	if searched == nil {

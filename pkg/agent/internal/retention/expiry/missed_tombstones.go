@@ -72,6 +72,7 @@ func (c *Collector) applyMissed(ctx context.Context) {
 			missed = nil
 		}
 
+		// Tombstones may be missing if they were pruned beyond the revision that this site has seen.
 		isBehindPrune := progress.Seen < snap.Pruned()
 		// Even a member that was online may have failed to apply a tombstone until its own group pruned it.
 		isRecheckDue := progress.Early != snap.PrunedEarly() && time.Since(searchedAt) > minSearchInterval

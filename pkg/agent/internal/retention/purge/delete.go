@@ -192,14 +192,14 @@ func (rm *removal) classifyTags(
 		}
 	}
 
-	// The records of the repository.
+	// Everything that a record of the repository has is needed.
 	var live contentSet
 	for rec := range rm.Node.Catalog().Repository(rm.repo) {
 		addUser(&users.records, pasted.Pins(catalog.RefOf(rec).String()), liveTargets(rec)...)
 		live.include(liveTargets(rec), nil)
 	}
 
-	// The tags in the registry.
+	// The content of a tag in the registry is needed, unless the tag is deleted with the image.
 	for _, tag := range slices.Sorted(maps.Keys(tags)) {
 		ref := catalog.Ref{Repository: rm.repo, Tag: tag}
 		served := tags[tag]
@@ -225,7 +225,7 @@ func (rm *removal) classifyTags(
 		addUser(&users.tags, pasted.Pins(ref.String()), served)
 	}
 
-	// The held images that no record has.
+	// A held image that no record has is needed, too, unless the purge ends its hold.
 	for _, held := range live.notContained(slices.Sorted(maps.Keys(holds))) {
 		if !rm.endsHold(held) {
 			addUser(&users.images, rm.repo+"@"+held, held)
