@@ -34,7 +34,9 @@ func movesForward(r *catalogv1.Rollout) bool {
 // whyRightLost returns why a person who started or approved a rollout at actedAt no longer has the right to do
 // so. verb is that right, and hq is the path of headquarters. It returns "" if the person still has the right,
 // or if somebody who has it has resumed the rollout since it was lost.
-func whyRightLost(rules *catalogv1.Access, hq string, r *catalogv1.Rollout, verb access.Verb, person string, actedAt time.Time) string {
+func whyRightLost(
+	rules *catalogv1.Access, hq string, r *catalogv1.Rollout, verb access.Verb, person string, actedAt time.Time,
+) string {
 	action := Action(verb, r.GetItems())
 	action.Group = hq
 	why := guard.AuthorOf(rules, person, actedAt).Lost(rules, hq, action)

@@ -47,7 +47,12 @@ const (
 // checked over http.
 func newCheckClient(e *env.Env, allowed []string, logins ...config.CheckLogin) *http.Client {
 	return &http.Client{
-		Transport: &allowedTransport{env: e, allowed: allowed, logins: logins, RoundTripper: newCheckTransport(e)},
+		Transport: &allowedTransport{
+			env:          e,
+			allowed:      allowed,
+			logins:       logins,
+			RoundTripper: newCheckTransport(e),
+		},
 		CheckRedirect: func(req *http.Request, via []*http.Request) error {
 			switch {
 			case req.URL.Scheme != via[0].URL.Scheme:

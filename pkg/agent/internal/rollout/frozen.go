@@ -107,6 +107,7 @@ func (c *Controller) requestFreezeExceptions(
 	freeze := sentence.Stored(observed.GetReason(), observed.GetWhy())
 	switch {
 	case !frozen:
+		// Only some sites keep the image, and the group's observed state stays as it is.
 	case lastError == "":
 		setState(observed, catalog.ObservedPending, sentence.New("despite-freeze", "in spite of the freeze %s", freeze))
 		observed.Obstacle = catalogv1.Obstacle_OBSTACLE_NONE
@@ -223,7 +224,8 @@ func (c *Controller) askException(
 		}
 
 		if why != "" && why != state.lastError && ctx.Err() == nil {
-			c.Logger.Warn("a frozen group does not go back yet; retrying", "child", group, "rollout", exception.GetRollout(), "error", err)
+			c.Logger.Warn("a frozen group does not go back yet; retrying",
+				"child", group, "rollout", exception.GetRollout(), "error", err)
 		}
 		state.lastError = why
 	})

@@ -55,11 +55,13 @@ func (o *observer) leftoverState(
 	case o.whyOffline(site) != nil:
 		return catalog.ObservedOffline, o.whyOffline(site)
 	case unreported:
-		return catalog.ObservedPending, sentence.New("serving-unreported", "has not reported yet whether it still serves %s", ref)
+		return catalog.ObservedPending,
+			sentence.New("serving-unreported", "has not reported yet whether it still serves %s", ref)
 	case watched:
 		return catalog.ObservedFailed, sentence.New("serves-in-shadow", "%s, which is in shadow mode there", serves)
 	case verdict.Cause == status.NotSubscribed:
-		return catalog.ObservedFailed, sentence.New("serves-dropped", "%s, and no longer gets the repository; see fanoutctl why", serves)
+		return catalog.ObservedFailed,
+			sentence.New("serves-dropped", "%s, and no longer gets the repository; see fanoutctl why", serves)
 	}
 	return catalog.ObservedPending, sentence.New("serves-until-removed", "%s, which it has yet to remove", serves)
 }

@@ -158,6 +158,7 @@ func (c *failureCounter) since(k failureKey, reported uint32) uint32 {
 	earlier, known := c.earlier[k]
 	switch {
 	case !known && k.moved > 0:
+		// This is the first report since the group has changed, so its failures are from before the change.
 		earlier = reported
 	case reported < earlier:
 		earlier = 0 // An attempt has succeeded meanwhile.
@@ -525,7 +526,8 @@ func (o *observer) refState(
 
 	switch {
 	case accepted && causes.IsShadow(pending.GetTrouble()) && !OnlyWatches(o.takeovers, site, ref.Repository):
-		return catalog.ObservedPending, sentence.New("takeover-unknown", "does not know yet that fanout took over %s", ref.Repository)
+		return catalog.ObservedPending,
+			sentence.New("takeover-unknown", "does not know yet that fanout took over %s", ref.Repository)
 	case verdict.IsTagCorrect() && wasReleased && causes.IsPullRule(pending.GetTrouble()):
 		// A rule of the registry forbids pulling the image. The site can't distinguish a rollback from a wave that
 		// will replace the refused image, so it reports the ref as held.
@@ -558,9 +560,10 @@ func (o *observer) refState(
 	case hasUserPush && wasReleased:
 		// The registry had the release, and a user pushed something else over it. No agent reverts that during the
 		// rollout.
-		return catalog.ObservedFailed, sentence.New("pushed-over-release", "%s was changed there meanwhile, and shows %s: push the "+
-			"release there again, or continue without it",
-			ref, sentence.Quote(describeServed(pending)))
+		return catalog.ObservedFailed,
+			sentence.New("pushed-over-release", "%s was changed there meanwhile, and shows %s: push the "+
+				"release there again, or continue without it",
+				ref, sentence.Quote(describeServed(pending)))
 	case verdict.State.Is(states.Held, states.Unpublished),
 		isUnreleased(g) && o.waitsForRefill(g.GetGroup(), ref, pending):
 		return catalog.ObservedStaged, causes.ReasonField(pending)
@@ -568,8 +571,9 @@ func (o *observer) refState(
 		// The group's wave will move the tag.
 		return catalog.ObservedStaged, causes.ReasonField(pending)
 	case verdict.State == states.Drifted:
-		return catalog.ObservedFailed, sentence.New("changed-not-reverted", "%s was changed there, and that is not reverted: %s", ref,
-			causes.ReasonField(pending))
+		return catalog.ObservedFailed,
+			sentence.New("changed-not-reverted", "%s was changed there, and that is not reverted: %s", ref,
+				causes.ReasonField(pending))
 	case verdict.State == states.Failed && failures >= states.FailedAttempts && exactCause == cause.Quota:
 		// Harbor's own error is too long for a reason, and does not name the quota.
 		return catalog.ObservedFailed, sentence.Colon(ref, causes.Reason(pending))
@@ -577,7 +581,8 @@ func (o *observer) refState(
 		return catalog.ObservedFailed, sentence.Colon(ref, causes.ReasonField(pending))
 	}
 
-	return catalog.ObservedPending, sentence.Colon(ref, cmp.Or(causes.ReasonField(pending), sentence.State(pending.GetState())))
+	detail := cmp.Or(causes.ReasonField(pending), sentence.State(pending.GetState()))
+	return catalog.ObservedPending, sentence.Colon(ref, detail)
 }
 
 // sourceOutage returns why a site can't fetch a pending ref, if the cause may be that a source registry in its

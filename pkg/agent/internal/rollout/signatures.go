@@ -328,6 +328,7 @@ func (s *signaturePublisher) signatureTagPublish(
 	case deletedSincePromotion, mayBePruned:
 		return nil
 	case served != "" && !slices.Contains(from.GetHistory(), served):
+		// The destination has a signature of its own.
 		return nil
 	}
 	return s.publishOf(rec, existing, to)

@@ -66,8 +66,9 @@ func (c *Collector) tidy(ctx context.Context) error {
 
 	// Checking the index takes time, so add the records that have arrived meanwhile.
 	latest := c.Node.Catalog()
-	addedThrough := snap.Position().GetRevision()
-	before, now := snap.Position(), latest.Position()
+	before := snap.Position()
+	now := latest.Position()
+	addedThrough := before.GetRevision()
 	if now.GetEpoch() != before.GetEpoch() || now.GetScope() != before.GetScope() {
 		addedThrough = 0
 	}
