@@ -1,5 +1,9 @@
-// Package boot decides where an agent without a catalog gets one. It notices that the data directory was lost, and restores
-// the file that "fanoutctl restore" has left there. internal/rules/recovery has the model.
+// Package boot decides where an agent that has no catalog gets one. It detects that the data directory was
+// lost, and it restores the saved catalog, a file that "fanoutctl restore" leaves in that directory. The
+// package internal/rules/recovery describes how a restore works.
+//
+// To distinguish a lost data directory from a new installation, the agent keeps a note: a small file beside
+// its certificate.
 package boot
 
 import (
@@ -17,40 +21,49 @@ import (
 )
 
 const (
-	// emptySinceKey in the store has the time at which that store replaced a lost one.
+	// emptySinceKey is the store's key for the time at which this store replaced a lost one.
 	emptySinceKey = "found-empty"
-	// noteText is only for people. The agent asks whether the note exists.
+	// noteText is the content of the note. It is only for people: the agent checks only whether the note
+	// exists.
 	noteText = "This site has had a catalog. So its agent does not take an empty dataDir for a new installation.\n"
 )
 
-// State is what the files of a machine say about its past. It is safe for concurrent use.
+// State is what the files on this machine show about earlier runs of the agent. It is safe for concurrent use.
 type State struct {
-	config     *config.Config
-	store      naming.Store
-	foundEmpty bool // by this process, although the site has run before
+	config *config.Config
+	store  naming.Store
+	// foundEmpty is true if this process found the data directory empty, although the site has run before.
+	foundEmpty bool
 
-	ranBefore  atomic.Bool
-	hasFile    atomic.Bool
+	// ranBefore is true if the note existed at the start. [Loader.StartFresh] clears it.
+	ranBefore atomic.Bool
+	// hasFile is true if the last check found a saved catalog.
+	hasFile atomic.Bool
+	// emptySince is a copy of the value under emptySinceKey.
 	emptySince atomic.Pointer[time.Time]
 }
 
-// Inspect looks at the files. It must come before the databases are created, and Open must follow.
+// Inspect checks the files and returns their State. Call it before the databases are created, and call
+// [State.Open] afterwards.
 func Inspect(cfg *config.Config) *State {
 	s := &State{config: cfg}
 	s.ranBefore.Store(cfg.TLS.Renew && mayExist(s.notePath()))
 	s.refreshHasFile()
+
 	raftFiles, _ := os.ReadDir(filepath.Join(cfg.DataDir, "raft"))
 	hasData := len(raftFiles) > 0 || mayExist(filepath.Join(cfg.DataDir, "store", "meta.db"))
 	s.foundEmpty = s.ranBefore.Load() && !hasData && !s.HasFile()
 	return s
 }
 
-// Open remembers a loss in the new store. So it outlasts a restart, and is gone when the old disk is back.
+// Open records a loss of the data directory in the new store, or reads the time of an earlier loss from the
+// store. Since the time is kept in the store, it survives a restart, and it is gone when the old disk is back.
 func (s *State) Open(store naming.Store, now time.Time) error {
 	s.store = store
 	if s.foundEmpty {
 		return s.setEmptySince(now)
 	}
+
 	var since time.Time
 	err := store.ReadValue(emptySinceKey, &since)
 	s.emptySince.Store(&since)
@@ -62,7 +75,8 @@ func (s *State) setEmptySince(t time.Time) error {
 	return s.store.WriteValue(emptySinceKey, t)
 }
 
-// EmptySince returns when the agent found its data directory empty, or zero.
+// EmptySince returns when the agent found its data directory empty. It returns the zero time if there is no
+// loss to report.
 func (s *State) EmptySince() time.Time { return *s.emptySince.Load() }
 
 // HasFile reports whether a saved catalog waits in the data directory.
@@ -78,15 +92,18 @@ func (s *State) savedCatalogPath() string {
 	return filepath.Join(s.config.DataDir, recovery.CatalogFile)
 }
 
+// refreshHasFile checks the disk for a saved catalog. Only an agent of headquarters uses such a file.
 func (s *State) refreshHasFile() {
 	s.hasFile.Store(s.config.Headquarters() && mayExist(s.savedCatalogPath()))
 }
 
-// notePath is beside the certificate. Only an agent that renews that may write there.
+// notePath returns the path of the note, which is beside the certificate. Only an agent that renews its
+// certificate may write to that directory.
 func (s *State) notePath() string {
 	return filepath.Join(filepath.Dir(s.config.TLS.Cert), "started-"+s.config.Site)
 }
 
+// writeNote creates the note, unless it exists or this agent does not renew its certificate.
 func (s *State) writeNote() error {
 	if !s.config.TLS.Renew || mayExist(s.notePath()) {
 		return nil
@@ -94,7 +111,7 @@ func (s *State) writeNote() error {
 	return atomicfile.Replace(s.notePath(), []byte(noteText), 0o600)
 }
 
-// mayExist is true in doubt.
+// mayExist returns false only if the file certainly does not exist. After any other error it returns true.
 func mayExist(path string) bool {
 	_, err := os.Stat(path)
 	return !errors.Is(err, fs.ErrNotExist)

@@ -129,7 +129,8 @@ func (l *Loader) restoreFile(ctx context.Context) error {
 	}
 	defer file.Close()
 
-	// The first pass only checks the file and reads its description. The second pass loads the records.
+	// The first pass checks the file and reads everything but the records. BeginRestore then reads the
+	// records.
 	saved, err := catalog.Scan(file, func(*catalogv1.Record) error { return ctx.Err() })
 	if err != nil {
 		return err

@@ -21,21 +21,24 @@ import (
 	"github.com/fanout-io/fanout/pkg/join"
 )
 
-// forwardFunc sends a request to another agent.
+// forwardFunc sends a request to another agent, through the given client.
 type forwardFunc[Res any] = func(context.Context, joinv1.JoinServiceClient) (*Res, error)
 
-// answerOrForward answers a request here if this agent has the authority. Otherwise it asks the other members of
-// headquarters or, below it, the group above.
+// answerOrForward answers a request with answerHere if this agent has the authority. Otherwise it forwards the
+// request: at headquarters to the other members, and in any other group to the group above. hops points to the
+// request's count of agents that it has passed, and is incremented.
 func answerOrForward[Res any](
 	ctx context.Context, i *Issuer, hops *uint32, forward forwardFunc[Res], answerHere func(context.Context, *identity.Authority) (*Res, error),
 ) (*Res, error) {
 	if i.Identity == nil {
 		return nil, status.Errorf(codes.FailedPrecondition, "%s uses no TLS, so it needs no certificates", i.Config.Site)
 	}
+
 	*hops++
 	if *hops > maxHops {
 		return nil, status.Error(codes.FailedPrecondition, "the request goes round in circles; check fabric.parents")
 	}
+
 	var errs []error
 	if i.Config.Headquarters() {
 		a, err := i.Authority(ctx)
@@ -43,6 +46,8 @@ func answerOrForward[Res any](
 			return answerHere(ctx, a)
 		}
 		errs = append(errs, fmt.Errorf("%s: %w", i.Config.Site, err))
+
+		// A member that has forwarded the request tries the other members itself.
 		if from, ok := identity.PeerID(ctx); ok && from.Group == i.Config.Group {
 			return nil, status.Error(codes.Unavailable, wording.Error(errors.Join(errs...)))
 		}
@@ -50,12 +55,16 @@ func answerOrForward[Res any](
 	return forwardToOthers(ctx, i, forward, errs)
 }
 
-// forwardToOthers asks the other members of headquarters or, below it, the group above. errs says why this agent can't answer.
+// forwardToOthers forwards a request to the agents at forwardAddresses, and returns the first answer or
+// refusal. errs contains the reasons why this agent can't answer. They become part of the error if no other
+// agent answers.
 func forwardToOthers[Res any](ctx context.Context, i *Issuer, forward forwardFunc[Res], errs []error) (*Res, error) {
 	type reply struct {
-		res     *Res
-		refusal error // which every other agent would repeat
+		res *Res
+		// refusal is an error that every other agent would return, too. So it ends the search like an answer.
+		refusal error
 	}
+
 	addrs := i.forwardAddresses()
 	got, err := known.Ask(ctx, addrs, func(ctx context.Context, addr string) (reply, error) {
 		res, err := forwardTo(ctx, i, addr, forward)
@@ -70,23 +79,27 @@ func forwardToOthers[Res any](ctx context.Context, i *Issuer, forward forwardFun
 	if err == nil {
 		return got.res, got.refusal
 	}
+
 	if len(addrs) > 0 { // the only member of headquarters has nobody to ask
 		errs = append(errs, err)
 	}
 	return nil, status.Error(codes.Unavailable, "no agent with the authority can be reached: "+wording.Error(errors.Join(errs...)))
 }
 
-// forwardAddresses returns the fabric addresses of the agents that are asked from here.
+// forwardAddresses returns the fabric addresses of the agents to which this agent forwards requests: the other
+// members at headquarters, and otherwise the members of the group above.
 func (i *Issuer) forwardAddresses() (addrs []string) {
 	if !i.Config.Headquarters() {
 		return i.Node.Above().InOrder()
 	}
+
 	addrs = i.Node.OtherAddresses()
 	if len(addrs) > 0 && i.Node.Roster().Root != "" {
 		return addrs
 	}
-	// Until there is a root, the catalog may be empty or have old addresses. So this uses the hosts of the raft servers
-	// and of raft.members, with this site's fabric port. Members usually have the same port.
+
+	// Until there is a leader, the catalog may be empty or contain old addresses. So add the hosts of the raft
+	// servers and of raft.members, with this site's fabric port. Members usually have the same port.
 	_, port, _ := net.SplitHostPort(cmp.Or(i.Config.Fabric.Advertise, i.Config.Fabric.Listen))
 	add := func(site, raftAddr string) {
 		host, _, err := net.SplitHostPort(raftAddr)
@@ -94,6 +107,7 @@ func (i *Issuer) forwardAddresses() (addrs []string) {
 			addrs = append(addrs, addr)
 		}
 	}
+
 	for _, site := range slices.Sorted(maps.Keys(i.Config.Raft.Members)) {
 		add(site, i.Config.Raft.Members[site])
 	}
@@ -103,13 +117,16 @@ func (i *Issuer) forwardAddresses() (addrs []string) {
 	return addrs
 }
 
-// forwardTo asks one agent with this site's certificate. If that has expired or is refused, it asks without one.
+// forwardTo sends a request to one agent, and authenticates with this site's certificate. If the certificate
+// has expired, or the call fails without an answer from the server, it sends the request without a
+// certificate. The server may have refused the certificate in the handshake.
 func forwardTo[Res any](ctx context.Context, i *Issuer, addr string, call forwardFunc[Res]) (*Res, error) {
 	if i.Env.Now().Before(i.Identity.NotAfter()) {
 		conn, err := i.Peers.Conn(ctx, addr)
 		if err != nil {
 			return nil, status.Error(codes.Unavailable, wording.Error(err))
 		}
+
 		callCtx, cancel := context.WithTimeout(ctx, join.AskTimeout)
 		defer cancel()
 		res, err := call(callCtx, joinv1.NewJoinServiceClient(conn))
@@ -118,5 +135,6 @@ func forwardTo[Res any](ctx context.Context, i *Issuer, addr string, call forwar
 			return res, err
 		}
 	}
+
 	return join.Ask(ctx, i.Peers.Dial, addr, i.Identity.OpenClientTLS(join.Protocol, join.Related(i.Config.Group)), call)
 }

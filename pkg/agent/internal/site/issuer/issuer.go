@@ -1,11 +1,13 @@
-// Package issuer gives sites their certificates. At headquarters, members that have the authority answer; all
-// other agents forward requests to them, group by group. Each request is signed, so it does not matter who
-// forwards it.
+// Package issuer issues, renews and revokes the certificates of sites and users. The authority is the fabric's
+// certificate authority (CA), with its key. The members of headquarters that have the authority answer
+// requests. All other agents forward requests to them, group by group. Each request is signed, so it does not
+// matter who forwards it.
 //
-// The hosts of a site's registry are in its token, and then in its certificate, from which each renewal copies them.
-// The site reports them, and the catalog keeps them until the site is removed, so that no other site gets them.
+// The host names of a site's registry are first in the site's join token, and then in its certificate, from
+// which each renewal copies them. The site reports these names, and the catalog keeps them until the site is
+// removed, so that no other site gets them.
 //
-// Sites without a valid certificate reach only this service: see Open.
+// The join service is the only service that a site without a valid certificate can reach; see [Open].
 package issuer
 
 import (
@@ -47,10 +49,11 @@ import (
 // maxHops is how often a request may be forwarded: once for each group above, and once at headquarters.
 const maxHops = 20
 
-// syncTimeout bounds how long the newest revocations are waited for.
+// syncTimeout is how long a request waits for this member's catalog to catch up, so that it has the newest
+// revocations.
 const syncTimeout = 5 * time.Second
 
-// actor makes the changes that follow from requests.
+// actor is the author of the catalog changes that this package makes.
 const actor = "fanoutd"
 
 // Groups changes and lists the members of any group. The admin service implements it.
@@ -66,23 +69,28 @@ type Service struct {
 	Groups Groups
 }
 
-// Issuer keeps this site's copy of the authority, and follows revocations and tokens.
+// Issuer maintains this site's copy of the authority, and checks revocations and join tokens.
 type Issuer struct {
-	Config   *config.Config
-	Env      *env.Env
-	Identity *identity.Source // nil without TLS
+	Config *config.Config
+	Env    *env.Env
+	// Identity is this site's own certificate. It is nil without TLS.
+	Identity *identity.Source
 	Node     *member.Member
 	Peers    *peers.Peers
 	Calls    *calls.Log
 	Events   *telemetry.Events
 	Logger   *slog.Logger
 
-	joinRepeats      calls.Repeats
-	renewalProblem   atomic.Pointer[string] // see Problem
-	authorityProblem atomic.Pointer[string] // see AuthorityProblem
+	// joinRepeats limits how often equal join attempts are logged.
+	joinRepeats calls.Repeats
+	// renewalProblem is the result of [Issuer.Problem].
+	renewalProblem atomic.Pointer[string]
+	// authorityProblem is the result of [Issuer.AuthorityProblem].
+	authorityProblem atomic.Pointer[string]
 }
 
-// Join implements joinv1.JoinServiceServer.
+// Join implements joinv1.JoinServiceServer. It gives a certificate to a new site or user that has a join
+// token.
 func (i *Service) Join(ctx context.Context, req *joinv1.JoinRequest) (*joinv1.JoinResponse, error) {
 	app, err := join.CheckRequest(req)
 	if err != nil {
@@ -97,7 +105,8 @@ func (i *Service) Join(ctx context.Context, req *joinv1.JoinRequest) (*joinv1.Jo
 	})
 }
 
-// join answers at an agent that has the authority. Each step may be repeated.
+// join answers a join request at an agent that has the authority. Each step is safe to repeat, so the client
+// may retry.
 func (i *Service) join(
 	ctx context.Context, authority *identity.Authority, app *join.Application, req *joinv1.JoinRequest,
 ) (*joinv1.JoinResponse, error) {
@@ -109,6 +118,7 @@ func (i *Service) join(
 	if token.GetStandby() && app.GetLevel() < feature.Recovery {
 		return nil, status.Error(codes.FailedPrecondition, "this token is for a standby, which needs a newer fanoutd")
 	}
+
 	err = i.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_UseToken{UseToken: &catalogv1.UseToken{
 		Key:    key,
 		Group:  token.GetGroup(),
@@ -123,10 +133,12 @@ func (i *Service) join(
 	case err != nil:
 		return nil, status.Error(codes.Unavailable, "checking the token: "+wording.Error(err))
 	}
+
 	if app.ID.IsSite() {
 		i.compareClock(app.ID, req.GetTime())
 		return i.admitSite(ctx, authority, app, token)
 	}
+
 	chain, err := i.issue(authority, app.ID, nil, app.Key, token.GetCertificateLifetime().AsDuration())
 	if err != nil {
 		return nil, err
@@ -134,17 +146,20 @@ func (i *Service) join(
 	return &joinv1.JoinResponse{Chain: join.EncodeChain(chain), Authorities: join.EncodeChain(authority.Certificates())}, nil
 }
 
-// admitSite adds a site that has used a token to its group, and returns its certificate and settings.
+// admitSite adds a site whose token was accepted to its group, and returns the site's certificate and
+// settings.
 func (i *Service) admitSite(
 	ctx context.Context, authority *identity.Authority, app *join.Application, token *catalogv1.JoinToken,
 ) (*joinv1.JoinResponse, error) {
 	ctx, cancel := detachedContext(ctx)
 	defer cancel()
 	ctx = guard.For(ctx, token.GetCreatedBy())
+
 	res := &joinv1.JoinResponse{Members: map[string]string{app.GetSite(): app.GetRaftAddress()}, NewMember: true}
 	if app.GetGroup() != i.Config.Group {
 		res.Parents = i.AddressesAbove(ctx, i.Groups, app.GetGroup())
 	}
+
 	if i.hasOtherMembers(app.ID) {
 		added, err := i.Groups.AddMember(ctx, &adminv1.AddMemberRequest{
 			Group:       app.GetGroup(),
@@ -163,11 +178,13 @@ func (i *Service) admitSite(
 			}
 		}
 	}
+
 	chain, err := i.issue(authority, app.ID, token.GetRegistryHosts(), app.Key, i.Config.Authority.Lifetime)
 	if err != nil {
 		return nil, err
 	}
 	res.Chain, res.Authorities = join.EncodeChain(chain), join.EncodeChain(authority.Certificates())
+
 	if app.GetGroup() == i.Config.Group {
 		if err := i.addHeadquartersSettings(res, authority, app, token); err != nil {
 			return nil, status.Error(codes.Internal, err.Error())
@@ -192,14 +209,15 @@ func (i *Service) admitSite(
 	return res, nil
 }
 
-// tokenOf returns the token with a key, or an error if it does not admit a site or user. The catalog checks whether
-// it was used.
+// tokenOf returns the join token that has a key. It returns an error if there is no such token, or if the
+// token does not admit id. It does not check whether the token was already used: the catalog does that.
 func (i *Issuer) tokenOf(ctx context.Context, key []byte, id identity.ID) (*catalogv1.JoinToken, error) {
 	syncCtx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
 	if err := i.Node.Sync(syncCtx); err != nil {
 		return nil, status.Error(codes.Unavailable, "checking the token: "+wording.Error(err))
 	}
+
 	snap := i.Node.Catalog()
 	for _, token := range snap.Tokens() {
 		if !slices.Equal(token.GetKey(), key) {
@@ -209,8 +227,8 @@ func (i *Issuer) tokenOf(ctx context.Context, key []byte, id identity.ID) (*cata
 		case why != "":
 			return nil, status.Errorf(codes.PermissionDenied, "this token is not valid: %s; make another one", why)
 		case idOf(token) == id:
-			// Two tokens with the same host may have been created at the same moment, so check again. The token does not
-			// record whether it may share hosts within its group, so that is allowed here.
+			// Two tokens with the same host may have been created at the same time, so check the hosts again.
+			// A token does not record whether it may share hosts within its group, so sharing is allowed here.
 			return token, i.checkHosts(token, true)
 		case token.GetUser() != "":
 			return nil, status.Errorf(codes.PermissionDenied, "this token is for user %s", token.GetUser())
@@ -220,7 +238,9 @@ func (i *Issuer) tokenOf(ctx context.Context, key []byte, id identity.ID) (*cata
 	return nil, status.Error(codes.PermissionDenied, "this token is not valid, or has ended; make another one")
 }
 
-// detachedContext returns a context for calls that this agent makes for itself because of a request, which ends with it.
+// detachedContext returns a context for calls that this agent makes in its own name while it handles a
+// request. The context has none of the values of ctx, such as the caller's identity. It ends with ctx, or
+// after join.AskTimeout.
 func detachedContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	own, cancel := context.WithTimeout(context.Background(), join.AskTimeout)
 	stop := context.AfterFunc(ctx, cancel)
@@ -230,7 +250,7 @@ func detachedContext(ctx context.Context) (context.Context, context.CancelFunc) 
 	}
 }
 
-// hasOtherMembers reports whether the group of a site has other members.
+// hasOtherMembers reports whether the group of a site has members other than that site.
 func (i *Issuer) hasOtherMembers(id identity.ID) bool {
 	if id.Group == i.Config.Group {
 		return true
@@ -239,8 +259,8 @@ func (i *Issuer) hasOtherMembers(id identity.ID) bool {
 	return known && slices.ContainsFunc(g.GetSites(), func(s *catalogv1.GroupSite) bool { return s.GetSite() != id.Site })
 }
 
-// AddressesAbove returns the fabric addresses of the agents that a site of a group asks: those of the group above,
-// or of its own at headquarters.
+// AddressesAbove returns the fabric addresses to which a site of a group sends its requests. They are the
+// addresses of the members of the parent group, or of headquarters' own members if group is headquarters.
 func (i *Issuer) AddressesAbove(ctx context.Context, groups Groups, group string) (addrs []string) {
 	if group != i.Config.Group {
 		group = grouppath.Parent(group)
@@ -249,7 +269,9 @@ func (i *Issuer) AddressesAbove(ctx context.Context, groups Groups, group string
 	if err != nil {
 		i.Logger.Info("the members of a group are not known now", "child", group, "error", err)
 	}
-	var witnesses []string // they come last, since they can't give a new member the keys of a registry
+
+	// Witnesses come last, since they can't give a new member the keys of a registry.
+	var witnesses []string
 	for _, m := range resp.GetMembers() {
 		switch {
 		case m.GetFabricAddress() == "" || m.GetRole() == StandbyRole:
@@ -262,7 +284,8 @@ func (i *Issuer) AddressesAbove(ctx context.Context, groups Groups, group string
 	return append(addrs, witnesses...)
 }
 
-// issue signs a certificate. It counts as issued after any revocation of its name.
+// issue signs a new certificate. A revocation applies to all certificates of its name that were issued before
+// it, so issue dates the certificate after any revocation of id.
 func (i *Issuer) issue(
 	a *identity.Authority, id identity.ID, hosts []string, key any, lifetime time.Duration,
 ) ([]*x509.Certificate, error) {
@@ -273,11 +296,13 @@ func (i *Issuer) issue(
 	return i.signWith(a, func() ([]*x509.Certificate, error) { return a.IssueWithHosts(id, hosts, key, issuedAt, lifetime) })
 }
 
-// signWith calls sign, unless the authority was replaced since the call began.
+// signWith calls sign, which signs with the authority a. It returns an error instead if a has been replaced
+// since the request began.
 func (i *Issuer) signWith(a *identity.Authority, sign func() ([]*x509.Certificate, error)) ([]*x509.Certificate, error) {
 	if own, now := describeAuthority(a), i.activeAuthority(); now != nil && !catalog.SameAuthority(own, now) && !catalog.NewerAuthority(own, now) {
 		return nil, status.Error(codes.Unavailable, "the authority was changed only now; try again")
 	}
+
 	chain, err := sign()
 	if err != nil {
 		return nil, status.Error(codes.Internal, err.Error())
@@ -285,14 +310,16 @@ func (i *Issuer) signWith(a *identity.Authority, sign func() ([]*x509.Certificat
 	return chain, nil
 }
 
-// compareClock lets a site below headquarters confirm the clock. Without a valid certificate, it can't be asked.
+// compareClock passes the time in a request to this agent's clock, so that a site below headquarters can
+// confirm that clock. The request is the only source of that time, since a site without a valid certificate
+// can't be asked.
 func (i *Issuer) compareClock(id identity.ID, t *timestamppb.Timestamp) {
 	if id.Group != i.Config.Group && t.IsValid() {
 		i.Env.Clock.Compare(clock.Reading{Site: id.Site, Time: t.AsTime(), Doubted: true, Below: true})
 	}
 }
 
-// revocationOf returns the revocation of a name; nil: there is none.
+// revocationOf returns the revocation of id in an access table, or nil if there is none.
 func revocationOf(table *catalogv1.Access, id identity.ID) *catalogv1.Revocation {
 	for _, r := range table.GetRevocations() {
 		if r.GetId() == id.String() {
@@ -302,13 +329,14 @@ func revocationOf(table *catalogv1.Access, id identity.ID) *catalogv1.Revocation
 	return nil
 }
 
-// isRevoked reports whether a table refuses a certificate by its name and time of issue.
+// isRevoked reports whether an access table revokes the certificate of id that was issued at a time.
 func isRevoked(table *catalogv1.Access, id identity.ID, issued time.Time) bool {
 	r := revocationOf(table, id)
 	return r != nil && issued.Before(r.GetAt().AsTime())
 }
 
-// Renew implements joinv1.JoinServiceServer.
+// Renew implements joinv1.JoinServiceServer. It gives a site a new certificate in exchange for its current
+// one.
 func (i *Service) Renew(ctx context.Context, req *joinv1.RenewRequest) (*joinv1.RenewResponse, error) {
 	chain, err := join.CheckRenewal(req)
 	if err != nil {
@@ -352,14 +380,18 @@ func (i *Service) Renew(ctx context.Context, req *joinv1.RenewRequest) (*joinv1.
 	})
 }
 
-// checkMayRenew returns an error if a site was removed from its group. It waits for the newest revocations. Only members
-// of headquarters get a certificate without that: while theirs have ended, headquarters can't elect a root.
+// checkMayRenew returns an error if a site was removed from its group. issued is the time at which the site's
+// current certificate was issued.
+//
+// It first waits for the newest revocations, which needs a leader. Only members of headquarters get a
+// certificate if that fails, because headquarters can't elect a leader while their certificates are expired.
 func (i *Service) checkMayRenew(ctx context.Context, id identity.ID, issued time.Time) error {
 	syncCtx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
 	if err := i.Node.Sync(syncCtx); err != nil && id.Group != i.Config.Group {
 		return status.Error(codes.Unavailable, "headquarters has no root now: "+wording.Error(err))
 	}
+
 	errRemoved := status.Errorf(codes.PermissionDenied, "%s is not a member of %s any more; let it join again with a new token",
 		id.Site, id.Group)
 	if id.Group == i.Config.Group {
@@ -368,11 +400,13 @@ func (i *Service) checkMayRenew(ctx context.Context, id identity.ID, issued time
 		}
 		return nil
 	}
+
 	g, known := i.Node.Catalog().Group(id.Group)
 	if !known || slices.ContainsFunc(g.GetSites(), func(s *catalogv1.GroupSite) bool { return s.GetSite() == id.Site }) {
 		return nil
 	}
-	// It was removed, or has joined only now.
+
+	// The catalog does not list the site. It was either removed, or has only just joined. Ask its group.
 	ctx, stop := detachedContext(ctx)
 	defer stop()
 	resp, err := i.Groups.Members(ctx, &adminv1.MembersRequest{Group: id.Group})

@@ -12,7 +12,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// callOf describes a call of a site for the log of calls.
+// callOf returns the entry in the log of calls for a site's request.
 func callOf(ctx context.Context, id identity.ID, action string) calls.Call {
 	call := calls.Call{User: "site " + id.Site, Identity: id.String(), Action: action, From: "socket"}
 	if p, ok := peer.FromContext(ctx); ok {
@@ -21,14 +21,15 @@ func callOf(ctx context.Context, id identity.ID, action string) calls.Call {
 	return call
 }
 
-// logJoin logs that a site or user joined, or why not. Anybody who reaches an agent can try, so the failures of a host are
-// logged once a minute.
+// logJoin writes to the log of calls that a site or user has joined, or why it could not. Anybody who reaches
+// an agent can try to join, so the failures of one host are logged only once a minute.
 func (i *Issuer) logJoin(ctx context.Context, id identity.ID, err error) {
 	call := callOf(ctx, id, "Join")
 	call.Subjects = []string{id.Group, id.Site}
 	if id.IsUser() {
 		call.User, call.Subjects = id.User, []string{id.User}
 	}
+
 	call.Result = calls.Done
 	key := call.Identity
 	if err != nil {
@@ -38,6 +39,7 @@ func (i *Issuer) logJoin(ctx context.Context, id identity.ID, err error) {
 	if status.Code(err) == codes.PermissionDenied {
 		call.Result = calls.Denied
 	}
+
 	if i.joinRepeats.First(key) {
 		i.Calls.Begin(call)
 	}

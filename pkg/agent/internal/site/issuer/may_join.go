@@ -19,14 +19,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/join"
 )
 
-// userLifetime is how long the certificate of a user is valid if nothing else is asked for.
+// userLifetime is the default lifetime of a user's certificate.
 const userLifetime = 90 * 24 * time.Hour
 
-// NewToken returns the part of a token that says whom it admits, or an error if the request must be refused.
+// NewToken checks a request for a join token, and returns a token with the fields that describe whom it
+// admits: a standby, a user or a site. The caller sets the remaining fields.
 func (i *Issuer) NewToken(req *adminv1.CreateTokenRequest) (token *catalogv1.JoinToken, err error) {
 	if req.GetStandby() {
 		return i.newStandbyToken(req)
 	}
+
 	if user := (identity.ID{User: req.GetUser()}); user.IsUser() {
 		lifetime := cmp.Or(req.GetCertificateLifetime().AsDuration(), userLifetime)
 		switch {
@@ -43,6 +45,7 @@ func (i *Issuer) NewToken(req *adminv1.CreateTokenRequest) (token *catalogv1.Joi
 			CertificateLifetime: durationpb.New(lifetime),
 		}, nil
 	}
+
 	token = &catalogv1.JoinToken{Group: req.GetGroup(), Site: req.GetSite()}
 	if token.RegistryHosts, err = hosts.Parse(req.GetRegistryHosts()); err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
@@ -50,9 +53,11 @@ func (i *Issuer) NewToken(req *adminv1.CreateTokenRequest) (token *catalogv1.Joi
 	return token, cmp.Or(i.checkMayJoin(token.GetGroup(), token.GetSite()), i.checkHosts(token, req.GetShareHosts()))
 }
 
-// checkHosts returns an error if another site has one of a token's hosts, or has a token for it. The catalog also has
-// the sites that are offline. With shareInGroup, the sites of the token's own group may have the same hosts.
+// checkHosts returns an error if one of a token's registry hosts belongs to another site, or is in another
+// site's token. It uses the catalog, which also lists the sites that are offline. If shareInGroup is true, the
+// sites of the token's own group may have the same hosts.
 func (i *Issuer) checkHosts(token *catalogv1.JoinToken, shareInGroup bool) (err error) {
+	// check sets err for the first host that conflicts. fix is the advice in that error.
 	check := func(group, site, host, fix string) {
 		mayShare := shareInGroup && group == token.GetGroup()
 		if site == token.GetSite() || mayShare {
@@ -67,6 +72,7 @@ func (i *Issuer) checkHosts(token *catalogv1.JoinToken, shareInGroup bool) (err 
 			check(group, site, hosts.OfURL(url), "if that site is gone, remove it with 'fanoutctl member remove' or 'fanoutctl group forget'")
 		}
 	}
+
 	snap := i.Node.Catalog()
 	for _, m := range snap.Members() {
 		checkURLs(i.Config.Group, m.GetSite(), m.GetRegistryUrls())
@@ -90,7 +96,8 @@ func (i *Issuer) checkHosts(token *catalogv1.JoinToken, shareInGroup bool) (err 
 	return err
 }
 
-// checkMayJoin returns an error if a site can't be in a group.
+// checkMayJoin returns an error if the name of a site or the path of its group is invalid, or if another group
+// has a site with that name.
 func (i *Issuer) checkMayJoin(group, site string) error {
 	if !config.ValidSite(site) {
 		return status.Errorf(codes.InvalidArgument, "%q is not a valid site name; use at most 63 lower-case letters, digits, '.', '_' and '-'", site)
@@ -99,6 +106,7 @@ func (i *Issuer) checkMayJoin(group, site string) error {
 		return status.Errorf(codes.InvalidArgument, "%q is not a valid group; write a path that begins with %s, such as %[2]s/guangdong",
 			group, i.Config.Group)
 	}
+
 	for _, h := range i.Node.Health().Sites {
 		if h.GetSite() == site && h.GetGroup() != group {
 			return status.Errorf(codes.FailedPrecondition, "site %s already exists in group %s, and names are unique", site, h.GetGroup())

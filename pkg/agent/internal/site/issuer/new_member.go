@@ -17,7 +17,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/join"
 )
 
-// addHeadquartersSettings adds to an answer what a new member or standby of headquarters needs to take over from this one.
+// addHeadquartersSettings adds to a join response the settings and secrets that a new member or standby of
+// headquarters needs to take over from this member.
 func (i *Issuer) addHeadquartersSettings(
 	res *joinv1.JoinResponse, authority *identity.Authority, app *join.Application, token *catalogv1.JoinToken,
 ) (err error) {
@@ -25,12 +26,14 @@ func (i *Issuer) addHeadquartersSettings(
 	allowed := i.Config.Rollouts.Checks
 	res.RolloutChecks = &joinv1.RolloutChecks{Any: allowed == nil, Origins: allowed}
 	res.CertificateLifetime = durationpb.New(i.Config.Authority.Lifetime)
+
 	if res.Htpasswd, err = i.sealedPushPasswords(app, token); err != nil {
 		return fmt.Errorf("copying registry.auth.htpasswd of %s: %w", i.Config.Site, err)
 	}
 	if info, err := os.Stat(i.Config.Registry.Auth.Htpasswd); err == nil {
 		res.HtpasswdChangedAt = timestamppb.New(info.ModTime())
 	}
+
 	keys, err := commonkeys.Encode(i.Config)
 	if err != nil {
 		return fmt.Errorf("copying notify, oidc and rollouts.logins of %s: %w", i.Config.Site, err)
@@ -42,18 +45,22 @@ func (i *Issuer) addHeadquartersSettings(
 	return err
 }
 
-// sealedPushPasswords returns the users of this site's registry, encrypted for a standby, or for a new member whose registry
-// serves its network. People can then push there when this machine is lost.
+// sealedPushPasswords returns the htpasswd file of this site's registry, encrypted for the joining site.
+// People can then push to that site when this machine is lost. Only a standby gets the file, or a new member
+// whose token has registry hosts, so that its registry serves its network. For other sites, or without such a
+// file, it returns nil.
 func (i *Issuer) sealedPushPasswords(app *join.Application, token *catalogv1.JoinToken) ([]byte, error) {
 	file := i.Config.Registry.Auth.Htpasswd
 	if file == "" || len(token.GetRegistryHosts()) == 0 && !token.GetStandby() {
 		return nil, nil
 	}
+
 	users, err := files.ReadFile(file)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := htpasswd.Parse(file, users); err != nil { // the new agent would not start
+	// The new agent would not start with an invalid file.
+	if _, err := htpasswd.Parse(file, users); err != nil {
 		return nil, err
 	}
 	return join.Seal(app.Key, users)

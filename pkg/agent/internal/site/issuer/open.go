@@ -21,7 +21,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/join"
 )
 
-// Limits for clients without a certificate: anybody who reaches the fabric address.
+// These are the limits for clients without a certificate. Anybody who reaches the fabric address can be such a
+// client.
 const (
 	maxOpenConns       = 64
 	maxOpenRequestSize = 128 << 10
@@ -33,7 +34,7 @@ const (
 	maxHosts  = 4096
 )
 
-// Open serves the clients that offer join.Protocol and show no certificate.
+// Open is the server for clients that offer join.Protocol in the TLS handshake and present no certificate.
 type Open struct {
 	*alpn.Port
 	server    *grpc.Server
@@ -42,7 +43,7 @@ type Open struct {
 	mu        sync.Mutex // for hosts: a host has one limiter
 }
 
-// NewOpen returns a server for the join service alone.
+// NewOpen returns a server that offers only the join service.
 func NewOpen(id *identity.Source, service joinv1.JoinServiceServer, handshakeTimeout time.Duration) *Open {
 	o := &Open{Port: alpn.NewPort(join.Protocol, id.OpenServerTLS(join.Protocol)), semaphore: make(chan struct{}, maxOpenConns)}
 	o.limiters = lru.New[string, *rate.Limiter](maxHosts)
@@ -58,12 +59,13 @@ func NewOpen(id *identity.Source, service joinv1.JoinServiceServer, handshakeTim
 	return o
 }
 
-// limit bounds the requests of each host, and the time of each.
+// limit is a gRPC interceptor that limits the rate of each host's requests, and the duration of each request.
 func (o *Open) limit(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	host := ""
 	if p, ok := peer.FromContext(ctx); ok {
 		host, _, _ = net.SplitHostPort(p.Addr.String())
 	}
+
 	o.mu.Lock()
 	limiter, known := o.limiters.Get(host)
 	if !known {
@@ -74,6 +76,7 @@ func (o *Open) limit(ctx context.Context, req any, _ *grpc.UnaryServerInfo, hand
 	if !limiter.Allow() {
 		return nil, status.Error(codes.ResourceExhausted, "too many requests from this address; try again in a minute")
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, openConnAge)
 	defer cancel()
 	return handler(ctx, req)
@@ -87,26 +90,28 @@ func (o *Open) Run(ctx context.Context) error {
 	return o.server.Serve(o)
 }
 
-// Accept implements net.Listener. It closes connections if there are too many.
+// Accept implements net.Listener. It closes new connections while maxOpenConns are open.
 func (o *Open) Accept() (net.Conn, error) {
 	for {
 		conn, err := o.Port.Accept()
 		if err != nil {
 			return nil, err
 		}
+
 		select {
 		case o.semaphore <- struct{}{}:
 			return &limitedConn{Conn: conn, release: sync.OnceFunc(func() { <-o.semaphore })}, nil
 		default:
 			if c, ok := conn.(*alpn.Conn); ok {
-				conn = c.NetConn() // without waiting for the client
+				// Close the connection below TLS, which does not wait for the client.
+				conn = c.NetConn()
 			}
 			_ = conn.Close()
 		}
 	}
 }
 
-// limitedConn is a connection that releases its semaphore when it is closed.
+// limitedConn is a connection that releases its place in Open.semaphore when it is closed.
 type limitedConn struct {
 	net.Conn
 	release func()

@@ -15,27 +15,30 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// A removed member must be out within seven days. It can't renew its certificate, which is enough if that lasts a week.
-// With a longer lifetime, headquarters revokes it. The groups report their removals until they see the revocations.
+// A removed member must lose its access within seven days. It can't renew its certificate, which is enough if
+// the certificate is valid for at most a week. If certificates have a longer lifetime, headquarters revokes
+// the certificate. Groups report their removals until they see the revocations.
 
 const (
-	// removalGrace is how long "member add" alone undoes a removal. The rest of the week is for links that are down.
+	// removalGrace is the time between a removal and the revocation. During this time, "member add" is enough
+	// to undo the removal. The rest of the week is a reserve for links that are down.
 	removalGrace = 3 * 24 * time.Hour
-	// removalCheckEvery is how often the leader looks for removals.
+	// removalCheckEvery is how often the leader checks for removals.
 	removalCheckEvery = time.Minute
-	// maxAutomaticRevocations is the size of the list from which only people add to it. Otherwise a stolen site could fill
-	// it with invented members, and nobody could revoke that site.
+	// maxAutomaticRevocations is the number of revocations above which only people can add more. Otherwise a
+	// stolen site could fill the list by reporting invented members, and then nobody could revoke that site.
 	maxAutomaticRevocations = 768
 )
 
-// RemovedSites returns the former members of a group and of those below it whose certificates need a revocation, each
-// with the time of its removal. Only the leader of headquarters knows them.
+// RemovedSites yields the former members of the group top, and of the groups below it, whose certificates need
+// a revocation. Each comes with the time of its removal. Only the leader of headquarters has this information.
 func (i *Issuer) RemovedSites(top string) iter.Seq2[identity.ID, time.Time] {
 	return func(yield func(identity.ID, time.Time) bool) {
 		lifetime := i.Config.Authority.Lifetime
 		if lifetime <= config.DefaultCertificate {
 			return
 		}
+
 		for _, group := range i.Node.Health().Groups {
 			if !grouppath.Within(group.GetGroup(), top) {
 				continue
@@ -45,6 +48,7 @@ func (i *Issuer) RemovedSites(top string) iter.Seq2[identity.ID, time.Time] {
 				if len(table.GetRevocations()) >= maxAutomaticRevocations {
 					return
 				}
+
 				id := identity.ID{Group: group.GetGroup(), Site: r.GetSite()}
 				removedAt := r.GetAt().AsTime()
 				isMember := slices.ContainsFunc(group.GetSites(), func(s *catalogv1.GroupSite) bool { return s.GetSite() == id.Site })

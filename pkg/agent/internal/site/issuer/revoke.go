@@ -15,7 +15,7 @@ func (i *Issuer) Refuse(id identity.ID, cert *x509.Certificate) error {
 	return CheckRevoked(i.Node.Catalog().Access(), id, cert)
 }
 
-// CheckRevoked returns an error if a table has revoked a certificate.
+// CheckRevoked returns an error if an access table revokes a certificate.
 func CheckRevoked(table *catalogv1.Access, id identity.ID, cert *x509.Certificate) error {
 	if isRevoked(table, id, identity.IssuedAt(cert)) {
 		return fmt.Errorf("its certificate was revoked by %s", revocationOf(table, id).GetBy())
@@ -27,7 +27,9 @@ func CheckRevoked(table *catalogv1.Access, id identity.ID, cert *x509.Certificat
 func (i *Issuer) WatchRevocations(ctx context.Context) {
 	changed, stop := i.Node.Watch()
 	defer stop()
-	var checked *catalogv1.Access // the versions of two epochs can be equal
+
+	// Tables are compared by pointer, since the tables of two epochs can have the same version.
+	var checked *catalogv1.Access
 	for {
 		if table := i.Node.Catalog().Access(); table != checked {
 			checked = table

@@ -14,7 +14,8 @@ import (
 // StandbyRole is the role of a standby in a list of members.
 const StandbyRole = "standby"
 
-// newStandbyToken is NewToken for a standby.
+// newStandbyToken implements NewToken for a standby: a witness of headquarters that never votes, and can take
+// over.
 func (i *Issuer) newStandbyToken(req *adminv1.CreateTokenRequest) (*catalogv1.JoinToken, error) {
 	group, site, snap := i.Config.Group, req.GetSite(), i.Node.Catalog()
 	member := snap.Member(site)
@@ -32,7 +33,8 @@ func (i *Issuer) newStandbyToken(req *adminv1.CreateTokenRequest) (*catalogv1.Jo
 	return &catalogv1.JoinToken{Group: group, Site: site, Standby: true}, i.checkMayJoin(group, site)
 }
 
-// StandbyProblem is that of the node, or else a problem with the standby's copy of the authority.
+// StandbyProblem returns the standby problem that the node reports, or else a problem with the standby's copy
+// of the authority. It returns nil if there is neither.
 func (i *Issuer) StandbyProblem() *sentence.Sentence {
 	if problem := i.Node.StandbyProblem(); problem != nil {
 		return problem
@@ -40,10 +42,12 @@ func (i *Issuer) StandbyProblem() *sentence.Sentence {
 	if !i.Config.Raft.Standby {
 		return nil
 	}
+
 	if why := i.AuthorityProblem(); why != "" {
 		return sentence.New("standby-authority", "the standby lacks the current certificate authority: %s", why)
 	}
-	if i.Config.Authority.Dir != "" && i.lacksAuthority() { // a takeover would fail, so it is not ready
+	// A takeover would fail without the authority, so the standby is not ready.
+	if i.Config.Authority.Dir != "" && i.lacksAuthority() {
 		return sentence.New("standby-awaits-authority", "the certificate authority has not reached the standby yet")
 	}
 	return nil

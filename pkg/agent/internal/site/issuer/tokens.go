@@ -21,17 +21,21 @@ import (
 const (
 	// MaxTokenValid is the longest time for which a token can be used.
 	MaxTokenValid = 30 * 24 * time.Hour
-	// deleteRetryEvery is the wait after a void token could not be deleted.
+	// deleteRetryEvery is how often the deletion of void tokens is retried after a failure.
 	deleteRetryEvery = 5 * time.Second
 )
 
-// Stamp adds what Void needs to know to a new token. The caller in ctx creates it.
+// Stamp sets the fields of a new token that [VoidReason] needs: the time of its creation, and the certificate
+// time and the teams of its creator. The creator is the caller in ctx.
 func Stamp(ctx context.Context, table *catalogv1.Access, token *catalogv1.JoinToken, now time.Time) {
-	if r := revocationOf(table, idOf(token)); r.GetAt().AsTime().After(now) { // the clock of an earlier root was ahead
+	// The revocation is in the future if the clock of an earlier leader was ahead. It must not void the new
+	// token.
+	if r := revocationOf(table, idOf(token)); r.GetAt().AsTime().After(now) {
 		now = r.GetAt().AsTime()
 	}
 	token.CreatedAt = timestamppb.New(now)
 	token.CreatorCertifiedAt = timestamppb.New(now)
+
 	caller, _ := guard.From(ctx)
 	if !caller.Certified.IsZero() {
 		token.CreatorCertifiedAt = timestamppb.New(caller.Certified)
@@ -44,8 +48,11 @@ func Stamp(ctx context.Context, table *catalogv1.Access, token *catalogv1.JoinTo
 	}
 }
 
-// VoidReason returns why a token admits nobody any more; "" if it is valid. A token is valid as long as its creator could
-// create it again, and until its site is revoked: the thief of a site's key may also have the token.
+// VoidReason returns why a token is void, so that it no longer admits anybody. It returns "" if the token is
+// valid.
+//
+// A token is valid as long as its creator could create it again, and until its site or user is revoked. A
+// thief who has a site's key may also have its token.
 func VoidReason(table *catalogv1.Access, token *catalogv1.JoinToken) string {
 	created := token.GetCreatedAt().AsTime()
 	creator := guard.Author{
@@ -56,6 +63,7 @@ func VoidReason(table *catalogv1.Access, token *catalogv1.JoinToken) string {
 		created = token.GetEndsAt().AsTime().Add(-MaxTokenValid)
 		creator = guard.AuthorOf(table, token.GetCreatedBy(), created)
 	}
+
 	verb := access.Methods[adminv1.AdminService_CreateToken_FullMethodName].VerbFor(token)
 	action := access.Action{Verb: verb, Group: token.GetGroup()}
 	if lost := creator.Lost(table, grouppath.Headquarters(token.GetGroup()), action); lost != "" {
@@ -74,6 +82,7 @@ func VoidReason(table *catalogv1.Access, token *catalogv1.JoinToken) string {
 	return ""
 }
 
+// idOf returns the site or user that a token admits.
 func idOf(t *catalogv1.JoinToken) identity.ID {
 	if t.GetUser() != "" {
 		return identity.ID{User: t.GetUser()}
@@ -81,12 +90,13 @@ func idOf(t *catalogv1.JoinToken) identity.ID {
 	return identity.ID{Group: t.GetGroup(), Site: t.GetSite()}
 }
 
-// DeleteVoidTokens deletes void tokens at the root of headquarters, until ctx ends. So they stay void when a role
-// comes back, and members with an older version refuse them, too.
+// DeleteVoidTokens deletes void tokens while this agent leads headquarters, until ctx ends. A deleted token
+// stays invalid when its creator gets a role back, and members with an older version refuse it, too.
 func (i *Issuer) DeleteVoidTokens(ctx context.Context) {
 	if !i.Config.Headquarters() {
 		return
 	}
+
 	changed, stop := i.Node.Watch()
 	defer stop()
 	retry := time.NewTicker(deleteRetryEvery)
@@ -98,6 +108,7 @@ func (i *Issuer) DeleteVoidTokens(ctx context.Context) {
 		} else if snap.Access() != checked && i.deleteVoid(ctx, snap.Access(), snap.Tokens()) == nil {
 			checked = snap.Access()
 		}
+
 		select {
 		case <-ctx.Done():
 			return
@@ -107,6 +118,7 @@ func (i *Issuer) DeleteVoidTokens(ctx context.Context) {
 	}
 }
 
+// deleteVoid deletes the tokens that are void under an access table.
 func (i *Issuer) deleteVoid(ctx context.Context, table *catalogv1.Access, tokens []*catalogv1.JoinToken) error {
 	for _, t := range tokens {
 		why := VoidReason(table, t)

@@ -2,12 +2,14 @@ package issuer
 
 import "time"
 
-// reportDelay is more than a group needs to report a new member.
+// reportDelay is an upper bound for the time that a group needs to report a new member.
 const reportDelay = time.Minute
 
-// mayHaveJoinedUnreported reports whether a site may have joined a group after the group's last report, because its certificate
-// is that new. The group may not come back without this site: it can be the only one, or be needed for a majority. So
-// its certificate must be renewed although the group can't confirm that it is a member.
+// mayHaveJoinedUnreported reports whether a site's certificate was issued so recently that the site may have
+// joined its group after the group's last report.
+//
+// The certificate of such a site must be renewed although the group can't confirm that the site is a member.
+// The group may not come back without this site, which can be its only member or be needed for a majority.
 func (i *Issuer) mayHaveJoinedUnreported(group string, issued time.Time) bool {
 	lastContact := i.Node.Health().Group(group).GetLastContact()
 	return lastContact == nil || issued.After(lastContact.AsTime().Add(-reportDelay))
