@@ -155,7 +155,8 @@ func (r Route) Explain(now time.Time) (_ *treev1.Trouble, stops bool) {
 	case next.IsZero():
 		text = sentence.New("budget-stops", "%s stops %s, and no time of the week lets content pass", source, links)
 	default:
-		text = sentence.New("budget-stops-until", "%s stops %s, so content waits for %s", source, links, lowest.wallClock(now, next))
+		text = sentence.New("budget-stops-until", "%s stops %s, so content waits for %s",
+			source, links, lowest.wallClock(now, next))
 	}
 	return causes.New(cause.Budget, text, fix), rate == 0
 }

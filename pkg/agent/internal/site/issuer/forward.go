@@ -28,7 +28,8 @@ type forwardFunc[Res any] = func(context.Context, joinv1.JoinServiceClient) (*Re
 // request: at headquarters to the other members, and in any other group to the group above. hops points to the
 // request's count of agents that it has passed, and is incremented.
 func answerOrForward[Res any](
-	ctx context.Context, i *Issuer, hops *uint32, forward forwardFunc[Res], answerHere func(context.Context, *identity.Authority) (*Res, error),
+	ctx context.Context, i *Issuer, hops *uint32, forward forwardFunc[Res],
+	answerHere func(context.Context, *identity.Authority) (*Res, error),
 ) (*Res, error) {
 	if i.Identity == nil {
 		return nil, status.Errorf(codes.FailedPrecondition, "%s uses no TLS, so it needs no certificates", i.Config.Site)
@@ -83,7 +84,8 @@ func forwardToOthers[Res any](ctx context.Context, i *Issuer, forward forwardFun
 	if len(addrs) > 0 { // the only member of headquarters has nobody to ask
 		errs = append(errs, err)
 	}
-	return nil, status.Error(codes.Unavailable, "no agent with the authority can be reached: "+wording.Error(errors.Join(errs...)))
+	return nil, status.Error(codes.Unavailable,
+		"no agent with the authority can be reached: "+wording.Error(errors.Join(errs...)))
 }
 
 // forwardAddresses returns the fabric addresses of the agents to which this agent forwards requests: the other
@@ -103,7 +105,8 @@ func (i *Issuer) forwardAddresses() (addrs []string) {
 	_, port, _ := net.SplitHostPort(cmp.Or(i.Config.Fabric.Advertise, i.Config.Fabric.Listen))
 	add := func(site, raftAddr string) {
 		host, _, err := net.SplitHostPort(raftAddr)
-		if addr := net.JoinHostPort(host, port); err == nil && site != i.Config.Site && !slices.Contains(addrs, addr) {
+		addr := net.JoinHostPort(host, port)
+		if err == nil && site != i.Config.Site && !slices.Contains(addrs, addr) {
 			addrs = append(addrs, addr)
 		}
 	}
@@ -131,7 +134,8 @@ func forwardTo[Res any](ctx context.Context, i *Issuer, addr string, call forwar
 		defer cancel()
 		res, err := call(callCtx, joinv1.NewJoinServiceClient(conn))
 		var callErr *callerr.Error
-		if !errors.As(err, &callErr) || callErr.Answered() || ctx.Err() != nil {
+		isUnanswered := errors.As(err, &callErr) && !callErr.Answered()
+		if !isUnanswered || ctx.Err() != nil {
 			return res, err
 		}
 	}

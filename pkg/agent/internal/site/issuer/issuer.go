@@ -96,13 +96,16 @@ func (i *Service) Join(ctx context.Context, req *joinv1.JoinRequest) (*joinv1.Jo
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
-	return answerOrForward(ctx, i.Issuer, &req.Hops, func(ctx context.Context, c joinv1.JoinServiceClient) (*joinv1.JoinResponse, error) {
+
+	forward := func(ctx context.Context, c joinv1.JoinServiceClient) (*joinv1.JoinResponse, error) {
 		return c.Join(ctx, req)
-	}, func(ctx context.Context, a *identity.Authority) (*joinv1.JoinResponse, error) {
-		res, err := i.join(ctx, a, app, req)
+	}
+	answerHere := func(ctx context.Context, authority *identity.Authority) (*joinv1.JoinResponse, error) {
+		res, err := i.join(ctx, authority, app, req)
 		i.logJoin(ctx, app.ID, err)
 		return res, err
-	})
+	}
+	return answerOrForward(ctx, i.Issuer, &req.Hops, forward, answerHere)
 }
 
 // join answers a join request at an agent that has the authority. Each step is safe to repeat, so the client
@@ -183,30 +186,49 @@ func (i *Service) admitSite(
 	if err != nil {
 		return nil, err
 	}
-	res.Chain, res.Authorities = join.EncodeChain(chain), join.EncodeChain(authority.Certificates())
+	res.Chain = join.EncodeChain(chain)
+	res.Authorities = join.EncodeChain(authority.Certificates())
 
 	if app.GetGroup() == i.Config.Group {
 		if err := i.addHeadquartersSettings(res, authority, app, token); err != nil {
 			return nil, status.Error(codes.Internal, err.Error())
 		}
 	}
-	if file := i.Config.Trust.Root; file != "" && i.Config.Trust.Key != "" {
-		if res.TrustRoot, err = files.ReadFile(file); err == nil {
-			res.TrustSignature, err = authority.Sign(res.GetTrustRoot())
-		}
-		if err == nil && app.GetGroup() == i.Config.Group { // any member of headquarters may have to sign
-			var key []byte
-			if key, err = files.ReadFile(i.Config.Trust.Key); err == nil {
-				res.TrustKey, err = join.Seal(app.Key, key)
-			}
-		}
-		if err != nil {
-			return nil, status.Errorf(codes.Internal, "signing the root key for signed records: %v", err)
-		}
+	if err := i.addTrustKeys(res, authority, app); err != nil {
+		return nil, status.Errorf(codes.Internal, "signing the root key for signed records: %v", err)
 	}
-	i.Events.Normal("SiteJoined", "", fmt.Sprintf("%s of %s got its certificate, with a token of %s", app.GetSite(), app.GetGroup(),
-		token.GetCreatedBy()))
+
+	i.Events.Normal("SiteJoined", "", fmt.Sprintf("%s of %s got its certificate, with a token of %s",
+		app.GetSite(), app.GetGroup(), token.GetCreatedBy()))
 	return res, nil
+}
+
+// addTrustKeys adds the keys for signed records to a join response, if this headquarters signs its records. Each site
+// gets the file trust.root, signed by the authority. A member of headquarters also gets the signing key, encrypted,
+// since any member may have to sign.
+func (i *Service) addTrustKeys(res *joinv1.JoinResponse, authority *identity.Authority, app *join.Application) error {
+	rootFile := i.Config.Trust.Root
+	if rootFile == "" || i.Config.Trust.Key == "" {
+		return nil
+	}
+
+	var err error
+	if res.TrustRoot, err = files.ReadFile(rootFile); err != nil {
+		return err
+	}
+	if res.TrustSignature, err = authority.Sign(res.GetTrustRoot()); err != nil {
+		return err
+	}
+	if app.GetGroup() != i.Config.Group {
+		return nil
+	}
+
+	signingKey, err := files.ReadFile(i.Config.Trust.Key)
+	if err != nil {
+		return err
+	}
+	res.TrustKey, err = join.Seal(app.Key, signingKey)
+	return err
 }
 
 // tokenOf returns the join token that has a key. It returns an error if there is no such token, or if the
@@ -223,7 +245,9 @@ func (i *Issuer) tokenOf(ctx context.Context, key []byte, id identity.ID) (*cata
 		if !slices.Equal(token.GetKey(), key) {
 			continue
 		}
-		switch why := VoidReason(snap.Access(), token); {
+
+		why := VoidReason(snap.Access(), token)
+		switch {
 		case why != "":
 			return nil, status.Errorf(codes.PermissionDenied, "this token is not valid: %s; make another one", why)
 		case idOf(token) == id:
@@ -275,6 +299,7 @@ func (i *Issuer) AddressesAbove(ctx context.Context, groups Groups, group string
 	for _, m := range resp.GetMembers() {
 		switch {
 		case m.GetFabricAddress() == "" || m.GetRole() == StandbyRole:
+			// This member is left out.
 		case m.GetRegistryType() == "none":
 			witnesses = append(witnesses, m.GetFabricAddress())
 		default:
@@ -293,13 +318,18 @@ func (i *Issuer) issue(
 	if r := revocationOf(i.Node.Catalog().Access(), id); r != nil && !r.GetAt().AsTime().Before(issuedAt) {
 		issuedAt = r.GetAt().AsTime().Add(time.Millisecond)
 	}
-	return i.signWith(a, func() ([]*x509.Certificate, error) { return a.IssueWithHosts(id, hosts, key, issuedAt, lifetime) })
+	return i.signWith(a, func() ([]*x509.Certificate, error) {
+		return a.IssueWithHosts(id, hosts, key, issuedAt, lifetime)
+	})
 }
 
 // signWith calls sign, which signs with the authority a. It returns an error instead if a has been replaced
 // since the request began.
 func (i *Issuer) signWith(a *identity.Authority, sign func() ([]*x509.Certificate, error)) ([]*x509.Certificate, error) {
-	if own, now := describeAuthority(a), i.activeAuthority(); now != nil && !catalog.SameAuthority(own, now) && !catalog.NewerAuthority(own, now) {
+	own := describeAuthority(a)
+	active := i.activeAuthority()
+	wasReplaced := active != nil && !catalog.SameAuthority(own, active) && !catalog.NewerAuthority(own, active)
+	if wasReplaced {
 		return nil, status.Error(codes.Unavailable, "the authority was changed only now; try again")
 	}
 
@@ -342,42 +372,59 @@ func (i *Service) Renew(ctx context.Context, req *joinv1.RenewRequest) (*joinv1.
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
-	return answerOrForward(ctx, i.Issuer, &req.Hops, func(ctx context.Context, c joinv1.JoinServiceClient) (*joinv1.RenewResponse, error) {
+
+	forward := func(ctx context.Context, c joinv1.JoinServiceClient) (*joinv1.RenewResponse, error) {
 		return c.Renew(ctx, req)
-	}, func(ctx context.Context, a *identity.Authority) (*joinv1.RenewResponse, error) {
-		id, err := a.Verify(chain)
-		if own := i.Identity; chain[0].Equal(own.Certificate().Leaf) {
-			id = own.ID()
-			err = nil // of a replaced authority, perhaps, but this agent has the current one
-		}
-		if err == nil && !id.IsSite() {
-			err = fmt.Errorf("%s is not a site", id)
-		}
-		if err != nil {
-			return nil, status.Errorf(codes.PermissionDenied, "the certificate can't be renewed: %v", err)
-		}
-		if err := i.checkMayRenew(ctx, id, identity.IssuedAt(chain[0])); err != nil {
-			return nil, err
-		}
-		if table := i.Node.Catalog().Access(); isRevoked(table, id, identity.IssuedAt(chain[0])) {
-			return nil, status.Errorf(codes.PermissionDenied, "%s was revoked by %s; let it join again with a new token, or undo "+
-				"it with 'fanoutctl ca unrevoke site %s --group %s'", id.Site, revocationOf(table, id).GetBy(), id.Site, id.Group)
-		}
-		i.compareClock(id, req.GetTime())
-		lifetime := i.Config.Authority.Lifetime
-		if id.Group == i.Config.Group {
-			lifetime += i.unconfirmedOffset()
-		}
-		issued, err := i.signWith(a, func() ([]*x509.Certificate, error) { return a.Renew(id, chain[0], i.Env.Now(), lifetime) })
-		if err != nil {
-			return nil, err
-		}
-		res := &joinv1.RenewResponse{Chain: join.EncodeChain(issued), Authorities: join.EncodeChain(a.Certificates())}
-		if len(hosts.Of(chain[0])) > 0 {
-			res.RegistryCertificate, err = a.IssueForRegistry(issued[0])
-		}
-		return res, err
+	}
+	answerHere := func(ctx context.Context, authority *identity.Authority) (*joinv1.RenewResponse, error) {
+		return i.renewHere(ctx, authority, chain, req)
+	}
+	return answerOrForward(ctx, i.Issuer, &req.Hops, forward, answerHere)
+}
+
+// renewHere answers a renewal request at an agent that has the authority. chain is the site's current certificate chain.
+func (i *Service) renewHere(
+	ctx context.Context, authority *identity.Authority, chain []*x509.Certificate, req *joinv1.RenewRequest,
+) (*joinv1.RenewResponse, error) {
+	id, err := authority.Verify(chain)
+	if own := i.Identity; chain[0].Equal(own.Certificate().Leaf) {
+		// This agent's own certificate may be from a replaced authority. It is accepted, since this agent has the
+		// active authority.
+		id = own.ID()
+		err = nil
+	}
+	if err == nil && !id.IsSite() {
+		err = fmt.Errorf("%s is not a site", id)
+	}
+	if err != nil {
+		return nil, status.Errorf(codes.PermissionDenied, "the certificate can't be renewed: %v", err)
+	}
+
+	if err := i.checkMayRenew(ctx, id, identity.IssuedAt(chain[0])); err != nil {
+		return nil, err
+	}
+	if table := i.Node.Catalog().Access(); isRevoked(table, id, identity.IssuedAt(chain[0])) {
+		return nil, status.Errorf(codes.PermissionDenied, "%s was revoked by %s; let it join again with a new token, or undo "+
+			"it with 'fanoutctl ca unrevoke site %s --group %s'", id.Site, revocationOf(table, id).GetBy(), id.Site, id.Group)
+	}
+
+	i.compareClock(id, req.GetTime())
+	lifetime := i.Config.Authority.Lifetime
+	if id.Group == i.Config.Group {
+		lifetime += i.unconfirmedOffset()
+	}
+	issued, err := i.signWith(authority, func() ([]*x509.Certificate, error) {
+		return authority.Renew(id, chain[0], i.Env.Now(), lifetime)
 	})
+	if err != nil {
+		return nil, err
+	}
+
+	res := &joinv1.RenewResponse{Chain: join.EncodeChain(issued), Authorities: join.EncodeChain(authority.Certificates())}
+	if len(hosts.Of(chain[0])) > 0 {
+		res.RegistryCertificate, err = authority.IssueForRegistry(issued[0])
+	}
+	return res, err
 }
 
 // checkMayRenew returns an error if a site was removed from its group. issued is the time at which the site's
@@ -402,7 +449,8 @@ func (i *Service) checkMayRenew(ctx context.Context, id identity.ID, issued time
 	}
 
 	g, known := i.Node.Catalog().Group(id.Group)
-	if !known || slices.ContainsFunc(g.GetSites(), func(s *catalogv1.GroupSite) bool { return s.GetSite() == id.Site }) {
+	isListed := func(s *catalogv1.GroupSite) bool { return s.GetSite() == id.Site }
+	if !known || slices.ContainsFunc(g.GetSites(), isListed) {
 		return nil
 	}
 
@@ -414,7 +462,8 @@ func (i *Service) checkMayRenew(ctx context.Context, id identity.ID, issued time
 	case err != nil && i.mayHaveJoinedUnreported(id.Group, issued):
 		return nil
 	case err != nil:
-		return status.Errorf(codes.Unavailable, "it is not known whether %s is a member of %s: %s", id.Site, id.Group, wording.Of(err))
+		return status.Errorf(codes.Unavailable, "it is not known whether %s is a member of %s: %s",
+			id.Site, id.Group, wording.Of(err))
 	case !slices.ContainsFunc(resp.GetMembers(), func(m *adminv1.MemberInfo) bool { return m.GetSite() == id.Site }):
 		return errRemoved
 	}

@@ -27,13 +27,15 @@ func (i *Issuer) logJoin(ctx context.Context, id identity.ID, err error) {
 	call := callOf(ctx, id, "Join")
 	call.Subjects = []string{id.Group, id.Site}
 	if id.IsUser() {
-		call.User, call.Subjects = id.User, []string{id.User}
+		call.User = id.User
+		call.Subjects = []string{id.User}
 	}
 
 	call.Result = calls.Done
 	key := call.Identity
 	if err != nil {
-		call.Result, call.Message = calls.Failed, status.Convert(err).Message()
+		call.Result = calls.Failed
+		call.Message = status.Convert(err).Message()
 		key, _, _ = net.SplitHostPort(call.From)
 	}
 	if status.Code(err) == codes.PermissionDenied {

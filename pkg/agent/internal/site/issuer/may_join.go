@@ -31,11 +31,12 @@ func (i *Issuer) NewToken(req *adminv1.CreateTokenRequest) (token *catalogv1.Joi
 
 	if user := (identity.ID{User: req.GetUser()}); user.IsUser() {
 		lifetime := cmp.Or(req.GetCertificateLifetime().AsDuration(), userLifetime)
+		hasSiteFields := req.GetGroup() != "" || req.GetSite() != "" || len(req.GetRegistryHosts()) > 0
 		switch {
 		case user.Validate() != nil:
 			return nil, status.Errorf(codes.InvalidArgument, "%.80q is not a valid user name; use at most 63 letters, "+
 				"digits, '.', '_' and '-'", user.User)
-		case req.GetGroup() != "" || req.GetSite() != "" || len(req.GetRegistryHosts()) > 0 || lifetime < 0:
+		case hasSiteFields || lifetime < 0:
 			return nil, status.Error(codes.InvalidArgument, "the token of a user has only a name and a positive lifetime")
 		}
 		return &catalogv1.JoinToken{
@@ -64,12 +65,14 @@ func (i *Issuer) checkHosts(token *catalogv1.JoinToken, shareInGroup bool) (err 
 			return
 		}
 		if err == nil && slices.Contains(token.GetRegistryHosts(), host) {
-			err = status.Errorf(codes.FailedPrecondition, "%s is a host of site %s; choose another one, or %s", host, site, fix)
+			err = status.Errorf(codes.FailedPrecondition, "%s is a host of site %s; choose another one, or %s",
+				host, site, fix)
 		}
 	}
 	checkURLs := func(group, site string, urls []string) {
 		for _, url := range urls {
-			check(group, site, hosts.OfURL(url), "if that site is gone, remove it with 'fanoutctl member remove' or 'fanoutctl group forget'")
+			check(group, site, hosts.OfURL(url),
+				"if that site is gone, remove it with 'fanoutctl member remove' or 'fanoutctl group forget'")
 		}
 	}
 
@@ -100,16 +103,18 @@ func (i *Issuer) checkHosts(token *catalogv1.JoinToken, shareInGroup bool) (err 
 // has a site with that name.
 func (i *Issuer) checkMayJoin(group, site string) error {
 	if !config.ValidSite(site) {
-		return status.Errorf(codes.InvalidArgument, "%q is not a valid site name; use at most 63 lower-case letters, digits, '.', '_' and '-'", site)
+		return status.Errorf(codes.InvalidArgument,
+			"%q is not a valid site name; use at most 63 lower-case letters, digits, '.', '_' and '-'", site)
 	}
 	if !grouppath.Valid(group) || !grouppath.Within(group, i.Config.Group) {
-		return status.Errorf(codes.InvalidArgument, "%q is not a valid group; write a path that begins with %s, such as %[2]s/guangdong",
-			group, i.Config.Group)
+		return status.Errorf(codes.InvalidArgument,
+			"%q is not a valid group; write a path that begins with %s, such as %[2]s/guangdong", group, i.Config.Group)
 	}
 
 	for _, h := range i.Node.Health().Sites {
 		if h.GetSite() == site && h.GetGroup() != group {
-			return status.Errorf(codes.FailedPrecondition, "site %s already exists in group %s, and names are unique", site, h.GetGroup())
+			return status.Errorf(codes.FailedPrecondition, "site %s already exists in group %s, and names are unique",
+				site, h.GetGroup())
 		}
 	}
 	return nil

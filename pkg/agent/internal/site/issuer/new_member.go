@@ -51,7 +51,8 @@ func (i *Issuer) addHeadquartersSettings(
 // file, it returns nil.
 func (i *Issuer) sealedPushPasswords(app *join.Application, token *catalogv1.JoinToken) ([]byte, error) {
 	file := i.Config.Registry.Auth.Htpasswd
-	if file == "" || len(token.GetRegistryHosts()) == 0 && !token.GetStandby() {
+	mayTakePushes := len(token.GetRegistryHosts()) > 0 || token.GetStandby()
+	if file == "" || !mayTakePushes {
 		return nil, nil
 	}
 

@@ -24,31 +24,52 @@ import (
 // These are the limits for clients without a certificate. Anybody who reaches the fabric address can be such a
 // client.
 const (
-	maxOpenConns       = 64
-	maxOpenRequestSize = 128 << 10
-	// openConnAge is how long a connection may last. A request takes less.
+	maxOpenConns = 64
+	// maxOpenStreams is the number of concurrent requests on one connection.
+	maxOpenStreams = 2
+	// openConnAge is how long a connection may last. A request takes less time.
 	openConnAge = time.Minute
-	// The rate limit for each host. A site sends a request only every few days.
+
+	// These sizes are in bytes.
+	maxOpenRequestSize = 128 << 10
+	maxOpenHeaderSize  = 8 << 10
+	openBufferSize     = 4 << 10
+
+	// openRate and openBurst limit the requests of each host. A site sends a request only every few days.
 	openRate  = rate.Limit(1)
 	openBurst = 30
-	maxHosts  = 4096
+	// maxHosts is the number of hosts for which a rate limiter is kept.
+	maxHosts = 4096
 )
 
 // Open is the server for clients that offer join.Protocol in the TLS handshake and present no certificate.
 type Open struct {
 	*alpn.Port
-	server    *grpc.Server
-	semaphore chan struct{} // has one element for each open connection
-	limiters  lru.Cache[string, *rate.Limiter]
-	mu        sync.Mutex // for hosts: a host has one limiter
+	server *grpc.Server
+	// semaphore has one element for each open connection.
+	semaphore chan struct{}
+
+	// mu makes the lookup and the creation of a limiter one step, so that a host has only one limiter.
+	mu sync.Mutex
+	// limiters has the rate limiter of each host.
+	limiters lru.Cache[string, *rate.Limiter]
 }
 
 // NewOpen returns a server that offers only the join service.
 func NewOpen(id *identity.Source, service joinv1.JoinServiceServer, handshakeTimeout time.Duration) *Open {
-	o := &Open{Port: alpn.NewPort(join.Protocol, id.OpenServerTLS(join.Protocol)), semaphore: make(chan struct{}, maxOpenConns)}
+	o := &Open{
+		Port:      alpn.NewPort(join.Protocol, id.OpenServerTLS(join.Protocol)),
+		semaphore: make(chan struct{}, maxOpenConns),
+	}
 	o.limiters = lru.New[string, *rate.Limiter](maxHosts)
-	o.server = grpc.NewServer(grpc.MaxRecvMsgSize(maxOpenRequestSize), grpc.MaxConcurrentStreams(2),
-		grpc.MaxHeaderListSize(8<<10), grpc.ReadBufferSize(4<<10), grpc.WriteBufferSize(4<<10), grpc.ConnectionTimeout(handshakeTimeout),
+
+	o.server = grpc.NewServer(
+		grpc.MaxRecvMsgSize(maxOpenRequestSize),
+		grpc.MaxConcurrentStreams(maxOpenStreams),
+		grpc.MaxHeaderListSize(maxOpenHeaderSize),
+		grpc.ReadBufferSize(openBufferSize),
+		grpc.WriteBufferSize(openBufferSize),
+		grpc.ConnectionTimeout(handshakeTimeout),
 		grpc.KeepaliveParams(keepalive.ServerParameters{
 			MaxConnectionIdle:     handshakeTimeout,
 			MaxConnectionAge:      openConnAge,

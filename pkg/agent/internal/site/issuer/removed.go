@@ -51,7 +51,9 @@ func (i *Issuer) RemovedSites(top string) iter.Seq2[identity.ID, time.Time] {
 
 				id := identity.ID{Group: group.GetGroup(), Site: r.GetSite()}
 				removedAt := r.GetAt().AsTime()
-				isMember := slices.ContainsFunc(group.GetSites(), func(s *catalogv1.GroupSite) bool { return s.GetSite() == id.Site })
+				isMember := slices.ContainsFunc(group.GetSites(), func(s *catalogv1.GroupSite) bool {
+					return s.GetSite() == id.Site
+				})
 				isInvalid := i.Env.Since(removedAt) > lifetime || isRevoked(table, id, removedAt)
 				if id.Validate() != nil || isMember || isInvalid {
 					continue
@@ -74,8 +76,10 @@ func (i *Issuer) RevokeRemoved(ctx context.Context) {
 			if i.Env.Since(removedAt) < removalGrace {
 				continue
 			}
-			err := i.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{
-				SetRevocation: &catalogv1.SetRevocation{Revocation: &catalogv1.Revocation{Id: id.String()}}}})
+
+			setRevocation := &catalogv1.SetRevocation{Revocation: &catalogv1.Revocation{Id: id.String()}}
+			change := &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{SetRevocation: setRevocation}}
+			err := i.Node.Change(ctx, actor, change)
 			if err != nil {
 				i.Logger.Warn("the certificate of a removed member was not revoked yet", "member", id.Site, "error", err)
 				break

@@ -17,18 +17,24 @@ const StandbyRole = "standby"
 // newStandbyToken implements NewToken for a standby: a witness of headquarters that never votes, and can take
 // over.
 func (i *Issuer) newStandbyToken(req *adminv1.CreateTokenRequest) (*catalogv1.JoinToken, error) {
-	group, site, snap := i.Config.Group, req.GetSite(), i.Node.Catalog()
+	group := i.Config.Group
+	site := req.GetSite()
+	snap := i.Node.Catalog()
 	member := snap.Member(site)
+	isVoter := member.GetIncarnation() != "" && !member.GetRemoved() && !member.GetStandby()
+
 	switch {
 	case req.GetGroup() != "" && req.GetGroup() != group:
 		return nil, status.Errorf(codes.InvalidArgument, "only headquarters, %s, can have a standby", group)
 	case req.GetUser() != "" || len(req.GetRegistryHosts()) > 0:
 		return nil, status.Error(codes.InvalidArgument, "a standby is a site without a registry")
 	case snap.Level() < feature.Recovery:
-		return nil, status.Errorf(codes.FailedPrecondition, "a standby needs feature level %d, and %s is at %d; upgrade all its agents",
+		return nil, status.Errorf(codes.FailedPrecondition,
+			"a standby needs feature level %d, and %s is at %d; upgrade all its agents",
 			feature.Recovery, group, snap.Level())
-	case member.GetIncarnation() != "" && !member.GetRemoved() && !member.GetStandby():
-		return nil, status.Errorf(codes.FailedPrecondition, "%s is a member with a vote; first run 'fanoutctl member remove %[1]s'", site)
+	case isVoter:
+		return nil, status.Errorf(codes.FailedPrecondition,
+			"%s is a member with a vote; first run 'fanoutctl member remove %[1]s'", site)
 	}
 	return &catalogv1.JoinToken{Group: group, Site: site, Standby: true}, i.checkMayJoin(group, site)
 }

@@ -40,7 +40,9 @@ func Stamp(ctx context.Context, table *catalogv1.Access, token *catalogv1.JoinTo
 	if !caller.Certified.IsZero() {
 		token.CreatorCertifiedAt = timestamppb.New(caller.Certified)
 	}
-	for _, team := range caller.Teams { // a person can be in hundreds of teams that have no role
+
+	// Store only the teams that have a role, since a person can be in hundreds of teams.
+	for _, team := range caller.Teams {
 		namesTeam := func(b *catalogv1.AccessBinding) bool { return slices.Contains(b.GetTeams(), team) }
 		if slices.ContainsFunc(table.GetBindings(), namesTeam) {
 			token.CreatorTeams = append(token.CreatorTeams, team)
@@ -59,7 +61,8 @@ func VoidReason(table *catalogv1.Access, token *catalogv1.JoinToken) string {
 		Person:    access.Person{Name: token.GetCreatedBy(), Teams: token.GetCreatorTeams()},
 		Certified: token.GetCreatorCertifiedAt().AsTime(),
 	}
-	if token.GetCreatedAt() == nil { // an older version created it, at this time or later
+	if token.GetCreatedAt() == nil {
+		// An older version created the token, and did not store the time. Assume the earliest possible time.
 		created = token.GetEndsAt().AsTime().Add(-MaxTokenValid)
 		creator = guard.AuthorOf(table, token.GetCreatedBy(), created)
 	}
@@ -69,17 +72,18 @@ func VoidReason(table *catalogv1.Access, token *catalogv1.JoinToken) string {
 	if lost := creator.Lost(table, grouppath.Headquarters(token.GetGroup()), action); lost != "" {
 		return fmt.Sprintf("%s, who created it, %s", creator.Name, lost)
 	}
+
 	if token.GetCreatedAt() == nil && len(token.GetUsedBy()) == 0 {
-		return "" // it may be the new token with which a revoked site comes back
+		return "" // it may be the new token with which a revoked site joins again
 	}
-	switch id := idOf(token); {
-	case !isRevoked(table, id, created):
-	case id.IsUser():
+	id := idOf(token)
+	if !isRevoked(table, id, created) {
+		return ""
+	}
+	if id.IsUser() {
 		return fmt.Sprintf("its user was revoked by %s", revocationOf(table, id).GetBy())
-	default:
-		return fmt.Sprintf("its site was revoked by %s", revocationOf(table, id).GetBy())
 	}
-	return ""
+	return fmt.Sprintf("its site was revoked by %s", revocationOf(table, id).GetBy())
 }
 
 // idOf returns the site or user that a token admits.
@@ -101,12 +105,17 @@ func (i *Issuer) DeleteVoidTokens(ctx context.Context) {
 	defer stop()
 	retry := time.NewTicker(deleteRetryEvery)
 	defer retry.Stop()
-	var checked *catalogv1.Access // the table under which all tokens are valid
+
+	// checked is the access table under which all remaining tokens are known to be valid.
+	var checked *catalogv1.Access
 	for {
-		if snap := i.Node.Catalog(); !i.Node.IsRoot() {
+		snap := i.Node.Catalog()
+		if !i.Node.IsRoot() {
 			checked = nil
-		} else if snap.Access() != checked && i.deleteVoid(ctx, snap.Access(), snap.Tokens()) == nil {
-			checked = snap.Access()
+		} else if snap.Access() != checked {
+			if err := i.deleteVoid(ctx, snap.Access(), snap.Tokens()); err == nil {
+				checked = snap.Access()
+			}
 		}
 
 		select {
@@ -125,8 +134,10 @@ func (i *Issuer) deleteVoid(ctx context.Context, table *catalogv1.Access, tokens
 		if why == "" {
 			continue
 		}
-		unchanged, err := i.Node.ChangeOrReason(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_DeleteToken{
-			DeleteToken: &catalogv1.DeleteToken{Key: t.GetKey()}}})
+
+		deleteToken := &catalogv1.DeleteToken{Key: t.GetKey()}
+		change := &catalogv1.Change{Kind: &catalogv1.Change_DeleteToken{DeleteToken: deleteToken}}
+		unchanged, err := i.Node.ChangeOrReason(ctx, actor, change)
 		if err != nil {
 			return err
 		}
