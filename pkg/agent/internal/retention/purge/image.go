@@ -107,9 +107,9 @@ func (rm *removal) noteKey() string { return noteKeyPrefix + rm.repo + "@" + rm.
 // HasRemoved reports whether this site has carried out the purge of an image. If so, any copy in the registry
 // arrived after the purge.
 func (p *Purger) HasRemoved(repo, digest string) (bool, error) {
-	i := &removal{Purger: p, repo: repo, digest: digest}
-	err := p.Store.ReadValue(i.noteKey(), &i.note)
-	return i.note.Removed || i.note.Returned, err
+	rm := &removal{Purger: p, repo: repo, digest: digest}
+	err := p.Store.ReadValue(rm.noteKey(), &rm.note)
+	return rm.note.Removed || rm.note.Returned, err
 }
 
 // isKept reports whether a record currently needs the image.
