@@ -535,7 +535,7 @@ func (o *observer) refState(
 	case verdict.State == states.Unsubscribed, verdict.IsTagCorrect(), accepted:
 		return catalog.ObservedDelivered, nil
 
-		// The site's report is missing or not conclusive, or the site can't work at the moment.
+	// The site's report is missing or not conclusive, or the site can't work at the moment.
 	case verdict.Cause == status.Cloned:
 		return catalog.ObservedPending, causes.ReasonField(site)
 	case states.OfSite(site) == states.SiteUnknown:
