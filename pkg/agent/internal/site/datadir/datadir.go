@@ -25,8 +25,8 @@ import (
 // validIncarnation matches a well-formed incarnation, including the empty incarnation of a new store.
 var validIncarnation = regexp.MustCompile(`^\w{0,64}$`)
 
-// Repair moves damaged databases aside. It returns the incarnation to open the store with. An incarnation
-// identifies one life of a member's data, so that its group notices when the member has lost that data.
+// Repair moves damaged databases aside. It returns the incarnation to open the store with. The incarnation is
+// the random ID of a member's data, and it changes when that data is lost.
 func Repair(cfg *config.Config, log *slog.Logger) (incarnation string, err error) {
 	dir := filepath.Join(cfg.DataDir, "store")
 	treeConfig := setup.ConfiguredTree(cfg)

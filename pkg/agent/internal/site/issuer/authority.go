@@ -30,12 +30,15 @@ import (
 // errOutdated means that another member of headquarters has a newer authority.
 var errOutdated = errors.New("its authority is older than that of another member")
 
-// activeAuthority returns the authority that issues certificates, as all groups know it; nil: none is known.
+// activeAuthority returns the catalog's description of the authority that issues certificates, which all
+// groups receive. It returns nil if the catalog has none.
 func (i *Issuer) activeAuthority() *catalogv1.Authority {
 	return i.Node.Catalog().Access().GetAuthority()
 }
 
-// Authority returns the authority of this agent, if it has the current one. New files become current.
+// Authority loads this agent's authority from its files. It returns an error if this agent has no authority,
+// or an older one than the active authority in the catalog. If the files are newer, Authority makes them the
+// active authority.
 func (i *Issuer) Authority(ctx context.Context) (*identity.Authority, error) {
 	dir := i.Config.Authority.Dir
 	switch {
@@ -44,6 +47,7 @@ func (i *Issuer) Authority(ctx context.Context) (*identity.Authority, error) {
 	case i.Node.Removed():
 		return nil, errors.New("this site was removed from headquarters")
 	}
+
 	authority, err := i.Identity.LoadAuthority(dir)
 	if err != nil {
 		return nil, err
@@ -77,8 +81,9 @@ func (i *Issuer) Authority(ctx context.Context) (*identity.Authority, error) {
 	return authority, nil
 }
 
-// AuthoritySums returns the checksums by which a new site recognizes the fabric. Just after the authority was replaced, this
-// agent's own files still have the old one, whose key may be stolen.
+// AuthoritySums returns the checksums of the authority's keys, by which a new site recognizes the fabric. It
+// prefers the active authority to this agent's TLS files. Just after the authority was replaced, those files
+// still contain the old authority, whose key may be stolen.
 func (i *Issuer) AuthoritySums(ctx context.Context) (sums [][]byte) {
 	a, err := i.Authority(ctx)
 	if err != nil || !i.Config.TLS.Renew {
@@ -90,7 +95,8 @@ func (i *Issuer) AuthoritySums(ctx context.Context) (sums [][]byte) {
 	return sums
 }
 
-// compareWithActive compares an authority with the current one. It returns errOutdated if it is older.
+// compareWithActive reports whether a is newer than the active authority, which is also the case if none is
+// active. It returns errOutdated if a is older.
 func (i *Issuer) compareWithActive(a *identity.Authority) (isNewer bool, err error) {
 	own := describeAuthority(a)
 	active := i.activeAuthority()
@@ -103,8 +109,8 @@ func (i *Issuer) compareWithActive(a *identity.Authority) (isNewer bool, err err
 	return true, nil
 }
 
-// knownAuthorityCerts returns the certificates of authorities that came with this site's own certificate. They show which one came
-// after which, also when old files were restored and look new.
+// knownAuthorityCerts returns the certificates of authorities that came with this site's own certificate.
+// Their signatures show which authority replaced which, even if old files were restored and so look new.
 func (i *Issuer) knownAuthorityCerts() []*x509.Certificate {
 	chain, err := join.ParseChain(i.Identity.Certificate().Certificate)
 	if err != nil {
@@ -113,14 +119,14 @@ func (i *Issuer) knownAuthorityCerts() []*x509.Certificate {
 	return append(chain[1:], i.Identity.Authorities()...)
 }
 
-// describeAuthority returns what all groups learn about an authority.
+// describeAuthority returns the description of an authority that the catalog distributes to all groups.
 func describeAuthority(a *identity.Authority) *catalogv1.Authority {
 	out := &catalogv1.Authority{Key: a.Key(), ChangedAt: timestamppb.New(a.Changed())}
 	out.Trusted = sumsOf(identity.Trusted(a.Certificates()))
 	return out
 }
 
-// sumsOf returns the checksums of certificates, sorted.
+// sumsOf returns the sorted SHA-256 checksums of certificates.
 func sumsOf(certs []*x509.Certificate) (sums [][]byte) {
 	for _, c := range certs {
 		sum := sha256.Sum256(c.Raw)
@@ -133,13 +139,15 @@ func sumsOf(certs []*x509.Certificate) (sums [][]byte) {
 const (
 	// authorityEvery is how often the files of the authority are checked for changes.
 	authorityEvery = 2 * time.Second
-	// maxCopyPause is the longest pause after no other member could send the current ones. The first one is twice authorityEvery.
+	// maxCopyPause is the longest pause after no other member could send the active authority. The pause
+	// starts at twice authorityEvery, and doubles with each failure.
 	maxCopyPause = 30 * time.Second
-	// copyTimeout bounds the question to one member.
+	// copyTimeout is the timeout for requesting the authority from one member.
 	copyTimeout = 10 * time.Second
 )
 
-// AuthorityProblem returns why this agent issues no certificates although it should; "" if all is well.
+// AuthorityProblem returns why this agent issues no certificates although it should. It returns "" if there is
+// no problem.
 func (i *Issuer) AuthorityProblem() string {
 	if p := i.authorityProblem.Load(); p != nil {
 		return *p
@@ -147,12 +155,14 @@ func (i *Issuer) AuthorityProblem() string {
 	return ""
 }
 
-// WatchAuthority keeps this agent's authority the same as that of the other members of headquarters, until ctx ends. It
-// tells all groups when the files here change, and gets them from another member when those there are newer.
+// WatchAuthority keeps this agent's authority equal to that of the other members of headquarters, until ctx
+// ends. When the local files change, it announces the new authority to all groups. When another member has
+// newer files, it copies them.
 func (i *Issuer) WatchAuthority(ctx context.Context) {
 	for pause := authorityEvery; wait.Sleep(ctx, pause); {
 		lastPause := pause
 		pause = authorityEvery
+
 		_, err := i.Authority(ctx)
 		if errors.Is(err, errOutdated) || i.lacksAuthority() {
 			if i.Node.Roster().Root == "" || i.Node.Catalog().Member(i.Config.Site) == nil {
@@ -162,6 +172,7 @@ func (i *Issuer) WatchAuthority(ctx context.Context) {
 				pause = min(2*lastPause, maxCopyPause)
 			}
 		}
+
 		if ctx.Err() != nil {
 			return
 		}
@@ -173,18 +184,20 @@ func (i *Issuer) WatchAuthority(ctx context.Context) {
 	}
 }
 
-// lacksAuthority reports whether this agent should have an authority, and has none yet.
+// lacksAuthority reports whether the authority's directory has no CA certificate yet. It is for agents that
+// are configured to have an authority.
 func (i *Issuer) lacksAuthority() bool {
 	_, err := os.Stat(filepath.Join(i.Config.Authority.Dir, identity.CACertFile))
 	return errors.Is(err, fs.ErrNotExist)
 }
 
-// copyAuthority gets the current authority from another member of headquarters.
+// copyAuthority copies the active authority from the first other member of headquarters that can send it.
 func (i *Issuer) copyAuthority(ctx context.Context) error {
 	active := i.activeAuthority()
 	if active == nil {
 		return errors.New("no member of headquarters has an authority")
 	}
+
 	var errs []error
 	for _, addr := range i.forwardAddresses() {
 		res, err := i.requestAuthority(ctx, addr, nil)
@@ -203,6 +216,7 @@ func (i *Issuer) copyAuthority(ctx context.Context) error {
 		if err == nil {
 			err = i.installAuthority(ctx, authority)
 		}
+
 		if err == nil {
 			i.Logger.Info("this agent issues certificates, too: it got the authority from another member", "address", addr)
 			return nil
@@ -212,12 +226,14 @@ func (i *Issuer) copyAuthority(ctx context.Context) error {
 	return fmt.Errorf("getting the current authority from another member: %w", errors.Join(errs...))
 }
 
-// installAuthority replaces the files of this agent's authority, unless a person has changed them meanwhile, or has put an
-// authority there that has nothing to do with the new one: its key may be nowhere else.
+// installAuthority replaces the files of this agent's authority with a. It keeps the files in two cases. A
+// person may have put valid files there in the meantime. Or the files contain an authority that is unrelated
+// to a, whose key may exist nowhere else.
 func (i *Issuer) installAuthority(ctx context.Context, a *identity.Authority) error {
 	if _, err := i.Authority(ctx); err == nil {
 		return nil
 	}
+
 	dir := i.Config.Authority.Dir
 	own, err := i.Identity.LoadAuthority(dir)
 	if err == nil && !own.Related(a) {
@@ -226,7 +242,8 @@ func (i *Issuer) installAuthority(ctx context.Context, a *identity.Authority) er
 	return a.Write(dir)
 }
 
-// requestAuthority asks another member of headquarters for its authority. The answer has no files if it is the one in have.
+// requestAuthority asks another member of headquarters for its authority. The response contains no files if
+// that authority is the one that have describes.
 func (i *Issuer) requestAuthority(ctx context.Context, addr string, have *catalogv1.Authority) (*joinv1.CopyAuthorityResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, copyTimeout)
 	defer cancel()
@@ -237,7 +254,7 @@ func (i *Issuer) requestAuthority(ctx context.Context, addr string, have *catalo
 	return joinv1.NewJoinServiceClient(conn).CopyAuthority(ctx, &joinv1.CopyAuthorityRequest{Have: have})
 }
 
-// PeerHasAuthority reports whether another member of headquarters has the current authority.
+// PeerHasAuthority reports whether the member of headquarters at addr has the active authority.
 func (i *Issuer) PeerHasAuthority(ctx context.Context, addr string) (bool, error) {
 	_, err := i.requestAuthority(ctx, addr, i.activeAuthority())
 	if status.Code(err) == codes.FailedPrecondition {
@@ -246,12 +263,14 @@ func (i *Issuer) PeerHasAuthority(ctx context.Context, addr string) (bool, error
 	return err == nil, err
 }
 
-// CopyAuthority implements joinv1.JoinServiceServer.
+// CopyAuthority implements joinv1.JoinServiceServer. It sends the files of the authority, including its key,
+// to another member of headquarters.
 func (i *Service) CopyAuthority(ctx context.Context, req *joinv1.CopyAuthorityRequest) (*joinv1.CopyAuthorityResponse, error) {
 	id, chain, ok := identity.PeerChain(ctx)
 	if !ok || !i.Config.Headquarters() || !id.IsSite() || id.Group != i.Config.Group {
 		return nil, status.Error(codes.PermissionDenied, "only members of headquarters get the authority")
 	}
+
 	call := callOf(ctx, id, "CopyAuthority")
 	authority, err := i.authorityFor(ctx, id, chain)
 	if err != nil {
@@ -261,6 +280,7 @@ func (i *Service) CopyAuthority(ctx context.Context, req *joinv1.CopyAuthorityRe
 		}
 		return nil, err
 	}
+
 	if catalog.SameAuthority(describeAuthority(authority), req.GetHave()) {
 		return &joinv1.CopyAuthorityResponse{}, nil
 	}
@@ -272,12 +292,16 @@ func (i *Service) CopyAuthority(ctx context.Context, req *joinv1.CopyAuthorityRe
 	return &joinv1.CopyAuthorityResponse{Certificates: files.Certificates, Key: files.Key, Retired: files.Retired}, nil
 }
 
-// authorityFor returns the authority for another member of headquarters. After it was replaced because of a stolen key,
-// this agent accepts certificates of the old one until it has a new one itself. They are not enough here.
+// authorityFor returns the authority, if the caller with this ID and certificate chain may copy it.
+//
+// The TLS handshake is not enough proof. After an authority was replaced because its key was stolen, this
+// agent still accepts certificates of the old authority until it has a new certificate itself. So the chain is
+// verified again, against the active authority.
 func (i *Service) authorityFor(ctx context.Context, id identity.ID, chain []*x509.Certificate) (*identity.Authority, error) {
 	if err := i.checkMayCopy(ctx, id, chain[0]); err != nil {
 		return nil, err
 	}
+
 	a, err := i.Authority(ctx)
 	if err != nil {
 		return nil, status.Error(codes.FailedPrecondition, i.Config.Site+" does not have the current authority: "+wording.Error(err))
@@ -288,13 +312,15 @@ func (i *Service) authorityFor(ctx context.Context, id identity.ID, chain []*x50
 	return a, nil
 }
 
-// checkMayCopy returns an error unless a site is a member of headquarters now.
+// checkMayCopy returns an error unless a site is currently a member of headquarters, and its certificate is
+// not revoked.
 func (i *Service) checkMayCopy(ctx context.Context, id identity.ID, cert *x509.Certificate) error {
 	syncCtx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
 	if err := i.Node.Sync(syncCtx); err != nil {
 		return status.Error(codes.Unavailable, "headquarters has no root now: "+wording.Error(err))
 	}
+
 	m := i.Node.Catalog().Member(id.Site)
 	if m == nil || m.GetRemoved() {
 		return status.Errorf(codes.PermissionDenied, "%s is not a member of headquarters", id.Site)

@@ -23,23 +23,27 @@ import (
 )
 
 const (
-	// renewCheckEvery is how often it is checked whether the certificate must be renewed.
+	// renewCheckEvery is how often the agent checks whether its certificate must be renewed.
 	renewCheckEvery = 2 * time.Second
 	// maxRenewPause is the longest pause after a failed attempt.
 	maxRenewPause = time.Minute
-	// maxIsolatedTime is how long a site may have no parent, or no root, before it renews its certificate in case the
-	// others do not accept it any more.
+	// maxIsolatedTime is how long a site may have no parent, or no leader, before it renews its certificate.
+	// The reason for the isolation may be that other agents no longer accept the certificate.
 	maxIsolatedTime = time.Minute
-	// maxRenewSpread bounds the time over which sites renew after the authority has changed.
+	// maxRenewSpread is the longest time over which the sites spread their renewals after the authority has
+	// changed.
 	maxRenewSpread = 30 * time.Second
 	// confirmTime is how long headquarters waits for other agents to confirm or refute its clock.
 	confirmTime = time.Minute
-	// minServingValidity is how long the site's own certificate must still be valid to be good enough for its registry.
-	// It is more than validity.NewFabric, so that a site that has just joined gets the longer certificate at once.
+	// minServingValidity is how long the site's own certificate must still be valid to serve as the
+	// certificate of its registry. With less time left, the site renews to get a separate registry
+	// certificate, which lasts longer. The value exceeds validity.NewFabric, so that a site that has just
+	// joined does this at once.
 	minServingValidity = 180 * 24 * time.Hour
 )
 
-// Problem returns why this site's certificate was not renewed although it should be; "" if all is well.
+// Problem returns why this site's certificate was not renewed although it is due. It returns "" if there is no
+// problem.
 func (i *Issuer) Problem() string {
 	if p := i.renewalProblem.Load(); p != nil {
 		return *p
@@ -47,23 +51,32 @@ func (i *Issuer) Problem() string {
 	return ""
 }
 
-// renewal is what the loop that renews a site's certificate remembers.
+// renewal is the state of the loop that renews this site's certificate. Its times are from the monotonic
+// clock.
 type renewal struct {
-	wasRevoked         bool      // the certificate was revoked when it was last checked
-	isolatedSince      time.Time // since when the site has had no parent or no root; zero: it has
-	authorityChangedAt time.Time // since when another authority has been current; zero: it is the same
-	renewedAt          time.Time // when the certificate was last renewed
-	retryPause         time.Duration
+	// wasRevoked is true if the certificate was revoked at the last check.
+	wasRevoked bool
+	// isolatedSince is when the site lost its parent or its leader. It is zero while the site has both.
+	isolatedSince time.Time
+	// authorityChangedAt is when the site noticed that another authority is active. It is zero if the
+	// authority is unchanged.
+	authorityChangedAt time.Time
+	// renewedAt is when the certificate was last renewed.
+	renewedAt time.Time
+	// retryPause is the pause after the last failed attempt. It grows with each failure.
+	retryPause time.Duration
 }
 
-// KeepCertificate renews this site's certificate until ctx ends: when two thirds of its lifetime are over, when the
-// authority has changed, and when others may not accept it any more.
+// KeepCertificate renews this site's certificate whenever that is due, until ctx ends. It is due when two
+// thirds of the lifetime are over, when the authority has changed, and when other agents may no longer accept
+// the certificate.
 func (i *Service) KeepCertificate(ctx context.Context) {
 	state := &renewal{}
 	for {
 		now := i.Env.Now()
 		lifetime := i.Identity.Lifetime()
 		pause := min(renewCheckEvery, lifetime/20)
+
 		if reason := state.dueReason(i.Issuer, now, lifetime); reason != "" {
 			err := i.RenewNow(ctx)
 			if ctx.Err() != nil {
@@ -75,7 +88,8 @@ func (i *Service) KeepCertificate(ctx context.Context) {
 				*state = renewal{renewedAt: time.Now()}
 			} else {
 				text := wording.Error(err)
-				if i.Problem() != text && reason != reasonIsolated { // without a parent it is clear that this fails
+				// An isolated site is expected to fail, so that is not reported as a problem.
+				if i.Problem() != text && reason != reasonIsolated {
 					i.Logger.Warn("the certificate could not be renewed", "reason", reason, "error", err)
 					i.renewalProblem.Store(&text)
 				}
@@ -83,20 +97,25 @@ func (i *Service) KeepCertificate(ctx context.Context) {
 				pause = max(pause, state.retryPause)
 			}
 		}
+
 		if !wait.Sleep(ctx, pause) {
 			return
 		}
 	}
 }
 
-// reasonIsolated is the reason of a renewal that may help.
+// reasonIsolated is the reason for a renewal by a site without a parent or a leader. Such a renewal is only a
+// guess at what may help.
 const reasonIsolated = "no other agent accepts it"
 
-// dueReason returns why the certificate must be renewed now; "": it need not.
+// dueReason returns why the certificate must be renewed now, or "" if no renewal is due. It also updates r
+// with the current state of the site.
 func (r *renewal) dueReason(i *Issuer, now time.Time, lifetime time.Duration) string {
 	cert := i.Identity.Certificate().Leaf
 	notAfter := i.Identity.NotAfter()
-	// Each certificate has its own moment, so that sites which joined together do not all ask together.
+
+	// jitter is a number from 0 to 1 that depends on the certificate. It delays the renewal, so that sites
+	// that joined together do not all renew together.
 	h := fnv.New32a()
 	_, _ = h.Write(cert.Raw)
 	jitter := float64(h.Sum32()) / (1 << 32)
@@ -109,12 +128,14 @@ func (r *renewal) dueReason(i *Issuer, now time.Time, lifetime time.Duration) st
 	if now.Add(i.unconfirmedOffset()).After(notAfter) && time.Since(r.renewedAt) > confirmTime {
 		return "it has ended by the clock of this machine, which may be right"
 	}
+
 	table := i.Node.Catalog().Access()
 	revoked := isRevoked(table, i.Identity.ID(), identity.IssuedAt(cert))
 	if r.wasRevoked && !revoked {
 		return "its revocation was undone"
 	}
 	r.wasRevoked = revoked
+
 	if !i.hasAuthorityChanged(table.GetAuthority()) {
 		r.authorityChangedAt = time.Time{}
 	} else if r.authorityChangedAt.IsZero() {
@@ -123,6 +144,7 @@ func (r *renewal) dueReason(i *Issuer, now time.Time, lifetime time.Duration) st
 	if !r.authorityChangedAt.IsZero() && time.Since(r.authorityChangedAt) >= time.Duration(jitter*float64(min(maxRenewSpread, lifetime/10))) {
 		return "the authority has changed"
 	}
+
 	roster := i.Node.Roster()
 	if roster.Root != "" && (i.Config.Headquarters() || roster.Parent != "") {
 		r.isolatedSince = time.Time{}
@@ -138,8 +160,11 @@ func (r *renewal) dueReason(i *Issuer, now time.Time, lifetime time.Duration) st
 	return ""
 }
 
-// unconfirmedOffset returns for how long this member of headquarters may have been off, if nobody has told it. Its certificate
-// must then be valid at both times. Otherwise no site could connect and tell it which one is right.
+// unconfirmedOffset returns how far the machine's clock is ahead of the time that this member of headquarters
+// believes, if no other agent has confirmed or refuted that clock within confirmTime. Otherwise it returns 0.
+//
+// The machine may have been switched off for that long. Its certificate must then be valid at both times, or
+// no site could connect and report which time is right.
 func (i *Issuer) unconfirmedOffset() time.Duration {
 	if d := i.Env.ClockDoubt(); d != nil && d.RefutedBy == "" && i.Config.Headquarters() && time.Since(d.Began) >= confirmTime {
 		return max(d.Offset, 0)
@@ -153,8 +178,8 @@ func (i *Issuer) servesRegistry() bool {
 	return r.Auth.Enabled() && r.TLS.Cert == "" && len(hosts.Of(i.Identity.Certificate().Leaf)) > 0
 }
 
-// hasAuthorityChanged reports whether this site has a certificate from another authority than the current one, or trusts
-// others.
+// hasAuthorityChanged reports whether this site's certificate is from an authority other than the active one,
+// or whether this site trusts other authorities than active lists.
 func (i *Issuer) hasAuthorityChanged(active *catalogv1.Authority) bool {
 	if active == nil {
 		return false
@@ -164,8 +189,9 @@ func (i *Issuer) hasAuthorityChanged(active *catalogv1.Authority) bool {
 	return !catalog.SameAuthority(own, active)
 }
 
-// requestRenewal gets a new certificate. A member of headquarters that has no root asks the other members first, also if it has
-// an authority: they may have changed to another one meanwhile, or have removed this site.
+// requestRenewal requests a new certificate for this site. A member of headquarters that has no leader asks
+// the other members first, even if it has an authority itself. They may have changed to another authority in
+// the meantime, or may have removed this site.
 func (i *Service) requestRenewal(ctx context.Context, req *joinv1.RenewRequest) (*joinv1.RenewResponse, error) {
 	if i.Config.Authority.Dir != "" && i.Node.Roster().Root == "" {
 		forwardCtx, cancel := context.WithTimeout(ctx, join.AskTimeout)
@@ -180,17 +206,19 @@ func (i *Service) requestRenewal(ctx context.Context, req *joinv1.RenewRequest) 
 	return i.Renew(ctx, req)
 }
 
-// RenewNow gets a new certificate and uses it.
+// RenewNow requests a new certificate for this site, and starts to use it.
 func (i *Service) RenewNow(ctx context.Context) error {
 	req, err := join.NewRenewal(i.Identity.Certificate())
 	if err != nil {
 		return err
 	}
 	req.Time = timestamppb.New(i.Env.Machine())
+
 	res, err := i.requestRenewal(ctx, req)
 	if err != nil {
 		return err
 	}
+
 	chain, err := join.ParseChain(res.GetChain())
 	if err != nil {
 		return err
@@ -199,6 +227,7 @@ func (i *Service) RenewNow(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	old := i.Identity.Certificate().Leaf
 	if chain[0].Equal(old) {
 		return nil
@@ -207,11 +236,13 @@ func (i *Service) RenewNow(ctx context.Context) error {
 	if i.servesRegistry() && len(hosts.Of(chain[0])) == 0 && isOldUsable {
 		return errors.New("an older agent of headquarters would drop the host names of the registry; upgrade it")
 	}
+
 	if err := i.Identity.Renew(chain, authorities); err != nil {
 		return err
 	}
 	i.Peers.Renewed()
 	i.Identity.Recheck() // an authority may not be trusted any more
+
 	if !i.servesRegistry() {
 		return nil
 	}
