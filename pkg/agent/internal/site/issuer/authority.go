@@ -52,20 +52,31 @@ func (i *Issuer) Authority(ctx context.Context) (*identity.Authority, error) {
 	if err != nil {
 		return nil, err
 	}
-	if newer, err := i.compareWithActive(authority); err != nil || !newer || i.Node.Roster().Root == "" { // without a root, the others learn of it later
+
+	isNewer, err := i.compareWithActive(authority)
+	if err != nil || !isNewer {
 		return authority, err
 	}
+	if i.Node.Roster().Root == "" {
+		// Without a leader the catalog can't change. A later call announces the new authority.
+		return authority, nil
+	}
+
+	// The catalog may be out of date after a start, so catch up and compare again.
 	syncCtx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
 	if err := i.Node.Sync(syncCtx); err != nil {
 		return nil, err
 	}
-	if newer, err := i.compareWithActive(authority); err != nil || !newer { // what was known here after a start was old
+	isNewer, err = i.compareWithActive(authority)
+	if err != nil || !isNewer {
 		return authority, err
 	}
+
 	isFirst := i.activeAuthority() == nil
-	if err := i.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetAuthority{
-		SetAuthority: &catalogv1.SetAuthority{Authority: describeAuthority(authority)}}}); err != nil {
+	setAuthority := &catalogv1.SetAuthority{Authority: describeAuthority(authority)}
+	change := &catalogv1.Change{Kind: &catalogv1.Change_SetAuthority{SetAuthority: setAuthority}}
+	if err := i.Node.Change(ctx, actor, change); err != nil {
 		return nil, err
 	}
 	if !isFirst {
@@ -100,10 +111,13 @@ func (i *Issuer) AuthoritySums(ctx context.Context) (sums [][]byte) {
 func (i *Issuer) compareWithActive(a *identity.Authority) (isNewer bool, err error) {
 	own := describeAuthority(a)
 	active := i.activeAuthority()
-	switch {
-	case active != nil && catalog.SameAuthority(own, active):
+	if active == nil {
+		return true, nil
+	}
+	if catalog.SameAuthority(own, active) {
 		return false, nil
-	case active != nil && (!catalog.NewerAuthority(own, active) || a.ReplacedBy(active.GetKey(), i.knownAuthorityCerts())):
+	}
+	if !catalog.NewerAuthority(own, active) || a.ReplacedBy(active.GetKey(), i.knownAuthorityCerts()) {
 		return false, errOutdated
 	}
 	return true, nil
@@ -205,11 +219,13 @@ func (i *Issuer) copyAuthority(ctx context.Context) error {
 			errs = append(errs, fmt.Errorf("%s: %s", addr, wording.Of(err)))
 			continue
 		}
-		authority, err := i.Identity.ParseAuthority(identity.AuthorityFiles{
+
+		files := identity.AuthorityFiles{
 			Certificates: res.GetCertificates(),
 			Key:          res.GetKey(),
 			Retired:      res.GetRetired(),
-		}, active.GetChangedAt().AsTime())
+		}
+		authority, err := i.Identity.ParseAuthority(files, active.GetChangedAt().AsTime())
 		if err == nil && !catalog.SameAuthority(describeAuthority(authority), active) {
 			err = errors.New("it has another authority than the current one")
 		}
@@ -244,7 +260,9 @@ func (i *Issuer) installAuthority(ctx context.Context, a *identity.Authority) er
 
 // requestAuthority asks another member of headquarters for its authority. The response contains no files if
 // that authority is the one that have describes.
-func (i *Issuer) requestAuthority(ctx context.Context, addr string, have *catalogv1.Authority) (*joinv1.CopyAuthorityResponse, error) {
+func (i *Issuer) requestAuthority(
+	ctx context.Context, addr string, have *catalogv1.Authority,
+) (*joinv1.CopyAuthorityResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, copyTimeout)
 	defer cancel()
 	conn, err := i.Peers.Conn(ctx, addr)
@@ -265,9 +283,12 @@ func (i *Issuer) PeerHasAuthority(ctx context.Context, addr string) (bool, error
 
 // CopyAuthority implements joinv1.JoinServiceServer. It sends the files of the authority, including its key,
 // to another member of headquarters.
-func (i *Service) CopyAuthority(ctx context.Context, req *joinv1.CopyAuthorityRequest) (*joinv1.CopyAuthorityResponse, error) {
+func (i *Service) CopyAuthority(
+	ctx context.Context, req *joinv1.CopyAuthorityRequest,
+) (*joinv1.CopyAuthorityResponse, error) {
 	id, chain, ok := identity.PeerChain(ctx)
-	if !ok || !i.Config.Headquarters() || !id.IsSite() || id.Group != i.Config.Group {
+	isHeadquartersSite := ok && i.Config.Headquarters() && id.IsSite() && id.Group == i.Config.Group
+	if !isHeadquartersSite {
 		return nil, status.Error(codes.PermissionDenied, "only members of headquarters get the authority")
 	}
 
@@ -275,7 +296,8 @@ func (i *Service) CopyAuthority(ctx context.Context, req *joinv1.CopyAuthorityRe
 	authority, err := i.authorityFor(ctx, id, chain)
 	if err != nil {
 		if status.Code(err) == codes.PermissionDenied {
-			call.Result, call.Message = calls.Denied, status.Convert(err).Message()
+			call.Result = calls.Denied
+			call.Message = status.Convert(err).Message()
 			i.Calls.Begin(call)
 		}
 		return nil, err
@@ -288,7 +310,9 @@ func (i *Service) CopyAuthority(ctx context.Context, req *joinv1.CopyAuthorityRe
 	if err != nil {
 		return nil, status.Error(codes.Internal, wording.Error(err))
 	}
-	i.Calls.Begin(call)(calls.Done, "")
+
+	endCall := i.Calls.Begin(call)
+	endCall(calls.Done, "")
 	return &joinv1.CopyAuthorityResponse{Certificates: files.Certificates, Key: files.Key, Retired: files.Retired}, nil
 }
 
@@ -297,17 +321,21 @@ func (i *Service) CopyAuthority(ctx context.Context, req *joinv1.CopyAuthorityRe
 // The TLS handshake is not enough proof. After an authority was replaced because its key was stolen, this
 // agent still accepts certificates of the old authority until it has a new certificate itself. So the chain is
 // verified again, against the active authority.
-func (i *Service) authorityFor(ctx context.Context, id identity.ID, chain []*x509.Certificate) (*identity.Authority, error) {
+func (i *Service) authorityFor(
+	ctx context.Context, id identity.ID, chain []*x509.Certificate,
+) (*identity.Authority, error) {
 	if err := i.checkMayCopy(ctx, id, chain[0]); err != nil {
 		return nil, err
 	}
 
 	a, err := i.Authority(ctx)
 	if err != nil {
-		return nil, status.Error(codes.FailedPrecondition, i.Config.Site+" does not have the current authority: "+wording.Error(err))
+		return nil, status.Error(codes.FailedPrecondition,
+			i.Config.Site+" does not have the current authority: "+wording.Error(err))
 	}
 	if _, err := a.Verify(chain); err != nil {
-		return nil, status.Error(codes.PermissionDenied, "the current authority does not accept the certificate: "+wording.Error(err))
+		return nil, status.Error(codes.PermissionDenied,
+			"the current authority does not accept the certificate: "+wording.Error(err))
 	}
 	return a, nil
 }

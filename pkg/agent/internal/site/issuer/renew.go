@@ -119,7 +119,8 @@ func (r *renewal) dueReason(i *Issuer, now time.Time, lifetime time.Duration) st
 	h := fnv.New32a()
 	_, _ = h.Write(cert.Raw)
 	jitter := float64(h.Sum32()) / (1 << 32)
-	if now.After(notAfter.Add(-lifetime/3 + time.Duration(jitter*float64(lifetime)/15))) {
+	renewAt := notAfter.Add(-lifetime/3 + time.Duration(jitter*float64(lifetime)/15))
+	if now.After(renewAt) {
 		return "its lifetime is nearly over"
 	}
 	if now.Before(cert.NotBefore) && i.Env.ClockDoubt() == nil {
@@ -141,14 +142,17 @@ func (r *renewal) dueReason(i *Issuer, now time.Time, lifetime time.Duration) st
 	} else if r.authorityChangedAt.IsZero() {
 		r.authorityChangedAt = time.Now()
 	}
-	if !r.authorityChangedAt.IsZero() && time.Since(r.authorityChangedAt) >= time.Duration(jitter*float64(min(maxRenewSpread, lifetime/10))) {
+	delay := time.Duration(jitter * float64(min(maxRenewSpread, lifetime/10)))
+	if !r.authorityChangedAt.IsZero() && time.Since(r.authorityChangedAt) >= delay {
 		return "the authority has changed"
 	}
 
 	roster := i.Node.Roster()
-	if roster.Root != "" && (i.Config.Headquarters() || roster.Parent != "") {
+	isAttached := i.Config.Headquarters() || roster.Parent != ""
+	if roster.Root != "" && isAttached {
 		r.isolatedSince = time.Time{}
-		if _, has := i.Identity.RegistryCertificate(); !has && i.servesRegistry() && notAfter.Sub(now) < minServingValidity {
+		_, hasRegistryCert := i.Identity.RegistryCertificate()
+		if !hasRegistryCert && i.servesRegistry() && notAfter.Sub(now) < minServingValidity {
 			return "the registry needs a certificate that outlasts an outage"
 		}
 	} else if r.isolatedSince.IsZero() {
@@ -166,10 +170,14 @@ func (r *renewal) dueReason(i *Issuer, now time.Time, lifetime time.Duration) st
 // The machine may have been switched off for that long. Its certificate must then be valid at both times, or
 // no site could connect and report which time is right.
 func (i *Issuer) unconfirmedOffset() time.Duration {
-	if d := i.Env.ClockDoubt(); d != nil && d.RefutedBy == "" && i.Config.Headquarters() && time.Since(d.Began) >= confirmTime {
-		return max(d.Offset, 0)
+	doubt := i.Env.ClockDoubt()
+	if doubt == nil || doubt.RefutedBy != "" {
+		return 0
 	}
-	return 0
+	if !i.Config.Headquarters() || time.Since(doubt.Began) < confirmTime {
+		return 0
+	}
+	return max(doubt.Offset, 0)
 }
 
 // servesRegistry reports whether clients of the embedded registry rely on the hosts in this site's certificate.
@@ -196,9 +204,10 @@ func (i *Service) requestRenewal(ctx context.Context, req *joinv1.RenewRequest) 
 	if i.Config.Authority.Dir != "" && i.Node.Roster().Root == "" {
 		forwardCtx, cancel := context.WithTimeout(ctx, join.AskTimeout)
 		defer cancel()
-		res, err := forwardToOthers(forwardCtx, i.Issuer, func(ctx context.Context, c joinv1.JoinServiceClient) (*joinv1.RenewResponse, error) {
+		forward := func(ctx context.Context, c joinv1.JoinServiceClient) (*joinv1.RenewResponse, error) {
 			return c.Renew(ctx, req)
-		}, nil)
+		}
+		res, err := forwardToOthers(forwardCtx, i.Issuer, forward, nil)
 		if err == nil || status.Code(err) == codes.PermissionDenied {
 			return res, err
 		}
@@ -233,7 +242,8 @@ func (i *Service) RenewNow(ctx context.Context) error {
 		return nil
 	}
 	isOldUsable := i.Env.Now().Before(old.NotAfter) && bytes.Equal(old.AuthorityKeyId, chain[0].AuthorityKeyId)
-	if i.servesRegistry() && len(hosts.Of(chain[0])) == 0 && isOldUsable {
+	losesRegistryHosts := i.servesRegistry() && len(hosts.Of(chain[0])) == 0
+	if losesRegistryHosts && isOldUsable {
 		return errors.New("an older agent of headquarters would drop the host names of the registry; upgrade it")
 	}
 
