@@ -8,14 +8,18 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// Headquarters remembers the release files that were applied for longer than it keeps their rollouts. A pipeline may
+// apply every file that it finds, so a file that the catalog had forgotten would bring an old release back.
+
 const (
-	// maxNotes bounds the notes of a release in bytes.
+	// maxNotes is the maximum size of the notes of a release, in bytes.
 	maxNotes = 8 << 10
-	// maxReleased bounds the release files that are remembered.
+	// maxReleased is the maximum number of release files that are remembered.
 	maxReleased = 1024
 )
 
-// validateReleaseFile checks what a rollout remembers of its release file; nil is valid.
+// validateReleaseFile checks the description of the release file from which a rollout was started. A nil
+// description is valid.
 func validateReleaseFile(f *catalogv1.ReleaseFile) *Refusal {
 	switch {
 	case f == nil:
@@ -30,7 +34,9 @@ func validateReleaseFile(f *catalogv1.ReleaseFile) *Refusal {
 	return validateText(f.Name, f.Version)
 }
 
-// rememberReleaseFile notes the phase of a rollout that was started from a release file.
+// rememberReleaseFile stores the release file from which a rollout was started, with the rollout's current
+// phase. It does nothing if the rollout has no release file. If there are too many files, the oldest is
+// forgotten.
 func (m *Machine) rememberReleaseFile(rollout *catalogv1.Rollout) {
 	if rollout.Release == nil {
 		return
@@ -39,6 +45,7 @@ func (m *Machine) rememberReleaseFile(rollout *catalogv1.Rollout) {
 	if i >= 0 && m.released[i].Phase == rollout.Phase {
 		return
 	}
+
 	entry := &catalogv1.Released{
 		Rollout: rollout.Id,
 		Phase:   rollout.Phase,
@@ -49,6 +56,7 @@ func (m *Machine) rememberReleaseFile(rollout *catalogv1.Rollout) {
 			Sha256:  rollout.Release.Sha256,
 		},
 	}
+
 	list := slices.Clone(m.released)
 	if i >= 0 {
 		list[i] = entry
@@ -58,10 +66,12 @@ func (m *Machine) rememberReleaseFile(rollout *catalogv1.Rollout) {
 	m.released = list[max(len(list)-maxReleased, 0):]
 }
 
+// validateReleased checks the remembered release files of a snapshot or a saved catalog.
 func validateReleased(list []*catalogv1.Released) *Refusal {
 	if len(list) > maxReleased {
 		return refuse(ErrInvalid, "%d releases, at most %d are remembered", len(list), maxReleased)
 	}
+
 	for _, entry := range list {
 		if entry.GetRelease() == nil || !slices.Contains(rolloutPhases, entry.Phase) {
 			return refuse(ErrInvalid, "a release without its file, in phase %s", quote(entry.GetPhase()))
@@ -79,7 +89,8 @@ func validateReleased(list []*catalogv1.Released) *Refusal {
 	return nil
 }
 
-// Released returns the release files with a name that were applied, oldest first. Their rollouts may no longer be kept.
+// Released returns the applied release files that have the given name, oldest first. The catalog may no longer
+// have their rollouts.
 func (s *Snapshot) Released(name string) (out []*catalogv1.Released) {
 	for _, entry := range s.released {
 		if entry.GetRelease().GetName() == name {

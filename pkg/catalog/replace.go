@@ -7,8 +7,10 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// replaceRecords replaces records that this group can't verify. They may have been changed on their way here, so
-// even their revisions may be wrong, and imports would leave them as they are.
+// replaceRecords replaces records whose signatures this group can't verify with the records that its parent
+// has now, and returns the refs that changed. Such a record may have been modified on its way here, so even
+// its revision may be wrong. An import can't repair that, since it only applies records with a higher
+// revision.
 func (m *Machine) replaceRecords(request *catalogv1.ReplaceRecords) ([]Ref, *Refusal) {
 	switch {
 	case m.level < feature.ReplaceRecords:
@@ -16,6 +18,7 @@ func (m *Machine) replaceRecords(request *catalogv1.ReplaceRecords) ([]Ref, *Ref
 	case m.isHeadquarters || m.restoreID != "":
 		return nil, refuse(ErrFounded, "headquarters imports nothing")
 	}
+
 	for _, replacement := range request.GetRecords() {
 		if replacement.GetRecord() == nil {
 			return nil, refuse(ErrInvalid, "a replacement without a record")
@@ -24,6 +27,8 @@ func (m *Machine) replaceRecords(request *catalogv1.ReplaceRecords) ([]Ref, *Ref
 			return nil, err
 		}
 	}
+
+	// A record that has changed since the leader checked it stays as it is.
 	var refs []Ref
 	for _, replacement := range request.GetRecords() {
 		ref := RefOf(replacement.Record)

@@ -12,18 +12,22 @@ import (
 )
 
 const (
-	// maxReporterTokens lets each cluster have a token, and a second one while that is replaced.
+	// maxReporterTokens is the maximum number of reporter tokens in a group. It allows one token for each
+	// cluster, and a second token while the first is being replaced.
 	maxReporterTokens = 2 * running.MaxClusters
-	// reporterKeySize is the size of a public key and of a seed of Ed25519.
+	// reporterKeySize is the size in bytes of an Ed25519 public key, and also of an Ed25519 seed.
 	reporterKeySize = 32
 )
 
-// ReporterTokens returns the tokens with which clusters report to this group, oldest first. The caller must not change them.
+// ReporterTokens returns the tokens with which the reporters of clusters authenticate to this group, oldest
+// first. The caller must not modify them.
 func (s *Snapshot) ReporterTokens() []*catalogv1.ReporterToken { return s.reporterTokens }
 
+// setReporterToken stores a new token, or deletes the token that has the given key.
 func (m *Machine) setReporterToken(set *catalogv1.SetReporterToken) *Refusal {
 	token := set.GetToken()
 	i := slices.IndexFunc(m.reporterTokens, func(x *catalogv1.ReporterToken) bool { return bytes.Equal(x.Key, token.GetKey()) })
+
 	switch {
 	case m.level < feature.Clusters:
 		return refuse(ErrUnknown, "a member of this group is too old for reporters: upgrade its agent")
@@ -43,6 +47,7 @@ func (m *Machine) setReporterToken(set *catalogv1.SetReporterToken) *Refusal {
 		return refuse(ErrInvalid, "this group already has %d tokens for reporters: delete one with 'fanoutctl token delete'",
 			maxReporterTokens)
 	}
+
 	m.reporterTokens = append(slices.Clone(m.reporterTokens), proto.CloneOf(token))
 	return nil
 }

@@ -12,9 +12,11 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// restoreCatalog applies a part of a saved catalog. Until the last part the machine has no epoch, so nothing
-// can be published, and children learn that this catalog is incomplete. An interrupted restore starts again
-// from the beginning.
+// restoreCatalog applies one part of a saved catalog, and returns the refs that changed. The last part starts
+// a new epoch and makes this group headquarters.
+//
+// Until then the machine has no epoch. So nothing can be published, and the child groups see that this catalog
+// is incomplete. An interrupted restore must start again from its first part.
 func (m *Machine) restoreCatalog(part *catalogv1.RestoreCatalog) ([]Ref, *Refusal) {
 	if err := m.validateRestore(part); err != nil {
 		return nil, err
@@ -22,9 +24,10 @@ func (m *Machine) restoreCatalog(part *catalogv1.RestoreCatalog) ([]Ref, *Refusa
 	if err := validateReleased(part.Released); err != nil && m.level >= feature.Plans {
 		return nil, err
 	}
+
 	var refs []Ref
 	if part.Begin {
-		// The remains of an earlier attempt are dropped.
+		// Drop the remains of an earlier attempt.
 		for p := range m.records.byRef.Scan {
 			refs = append(refs, p.ref())
 		}
@@ -45,6 +48,7 @@ func (m *Machine) restoreCatalog(part *catalogv1.RestoreCatalog) ([]Ref, *Refusa
 		m.undone = nil
 		m.recovery = nil
 	}
+
 	for _, rec := range part.Records {
 		if stored, ok := m.get(RefOf(rec)); ok && stored.Revision >= rec.Revision {
 			continue // the same part again
@@ -60,9 +64,12 @@ func (m *Machine) restoreCatalog(part *catalogv1.RestoreCatalog) ([]Ref, *Refusa
 	for _, x := range part.Rollouts {
 		m.rollouts.Set(m.migrated(x))
 	}
+
 	if !part.End {
 		return refs, nil
 	}
+
+	// This is the last part. The new epoch continues from the saved position, which is its last ancestor.
 	saved := part.Ancestors[len(part.Ancestors)-1].Position
 	m.ancestors = make([]*catalogv1.Ancestor, len(part.Ancestors))
 	for i, a := range part.Ancestors {
@@ -75,6 +82,8 @@ func (m *Machine) restoreCatalog(part *catalogv1.RestoreCatalog) ([]Ref, *Refusa
 		m.prunedEarly = min(part.PrunedEarly, m.prunedThrough)
 	}
 	m.setPosition(&catalogv1.Position{Epoch: part.Epoch, Revision: saved.Revision, Sum: saved.Sum})
+
+	// If the saved catalog has no policies, keep the policies that an operator has already set.
 	if len(part.Policies) > 0 { // otherwise the policies that an operator has already set stay
 		m.policies = copyPolicies(part.Policies)
 	}
@@ -89,18 +98,20 @@ func (m *Machine) restoreCatalog(part *catalogv1.RestoreCatalog) ([]Ref, *Refusa
 	if m.level >= feature.Recovery {
 		m.recovery = proto.CloneOf(part.Recovery)
 	}
+
 	m.haltRollouts()
 	return refs, nil
 }
 
-// haltRollouts pauses the rollouts that were running when the catalog was saved: the progress of the groups
-// since then is not known, and an operator must check it first. A rollout whose records were not saved with
-// it can't continue.
+// haltRollouts pauses the rollouts that were running when the catalog was saved. The groups may have made
+// progress since then, so an operator must check them first. A rollout whose layers are missing from the saved
+// records can't continue, and is aborted.
 func (m *Machine) haltRollouts() {
 	e := m.newEdit(fanoutActor)
 	reason := storedtext.New("restored-look",
 		"headquarters' catalog was restored: look at what the groups show now, then resume, abort "+
 			"or roll back")
+
 	for _, rollout := range m.rollouts.Items() {
 		if Ended(rollout) {
 			continue
@@ -125,11 +136,13 @@ func (m *Machine) haltRollouts() {
 		}
 		e.addStopStep(a.rollout, kind, storedtext.Of(a.rollout))
 	}
+
 	for _, rollout := range e.rollouts {
 		m.rollouts.Set(rollout)
 	}
 }
 
+// validateRestore checks that this machine may restore a catalog, and that the given part is valid.
 func (m *Machine) validateRestore(part *catalogv1.RestoreCatalog) *Refusal {
 	if err := validateID("restore", part.GetId()); err != nil {
 		return err
@@ -146,6 +159,8 @@ func (m *Machine) validateRestore(part *catalogv1.RestoreCatalog) *Refusal {
 	case m.groups.Len()+len(part.Groups) > maxGroups:
 		return refuse(ErrInvalid, "more than %d groups", maxGroups)
 	}
+
+	// Each revision must belong to one ref only, in this part and in the earlier parts together.
 	refByRevision := map[uint64]Ref{}
 	for _, rec := range part.Records {
 		if err := validateRecord(rec); err != nil {
@@ -163,11 +178,14 @@ func (m *Machine) validateRestore(part *catalogv1.RestoreCatalog) *Refusal {
 		}
 		refByRevision[rec.Revision] = ref
 	}
+
 	for _, g := range part.Groups {
 		if err := validateGroup(g); err != nil {
 			return err
 		}
 	}
+
+	// The limit is doubled, because the same part may arrive twice.
 	if n := m.rollouts.Len() + len(part.Rollouts); n > 2*(maxActive+maxEnded) { // the same part may arrive again
 		return refuse(ErrInvalid, "%d rollouts, at most %d are kept", n, maxActive+maxEnded)
 	}
@@ -179,6 +197,8 @@ func (m *Machine) validateRestore(part *catalogv1.RestoreCatalog) *Refusal {
 	if !part.End {
 		return nil
 	}
+
+	// The remaining fields are set only in the last part.
 	if err := validatePolicies(part.Policies); err != nil {
 		return err
 	}
@@ -196,6 +216,8 @@ func (m *Machine) validateRestore(part *catalogv1.RestoreCatalog) *Refusal {
 	if err := validateAncestors(part.Ancestors); err != nil {
 		return err
 	}
+
+	// No record may be newer than the saved position.
 	savedRevision := part.Ancestors[len(part.Ancestors)-1].Position.Revision
 	highest := uint64(0)
 	if p, ok := m.records.byRevision.Max(); ok && !part.Begin {

@@ -7,21 +7,27 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// A group whose scope changed receives what it lacks of the new one. Over a slow link this takes long, therefore:
+// If a child group can't continue from its position, for example because its scope has changed, its parent sends it a
+// resync: a series of messages with the records that the child lacks. Over a slow link this takes a long time, so a
+// resync works as follows:
 //
-//   - the newest changes are sent first, then the older records, newest first. What was received is a range
-//     of revisions that grows at both ends;
-//   - the group stores that range, and any member of a parent group with the same scope can continue from
-//     there;
-//   - the groups below are served from the group's previous scope, which the newest changes keep up to date.
+//   - The parent sends the newest changes first, and then the older records, from newer to older. So the child has
+//     received a range of revisions that grows at both ends.
+//   - The child stores this range as its progress. Any member of a parent group with the same scope can continue
+//     from there.
+//   - Meanwhile the child serves its own children from its previous scope, which the newest changes keep up to date.
 //
-// Only the group's leader reads the progress and what is served: no record and no result of a command depends on
-// them. So members that run the first release, which has neither, have the same catalog.
+// Only the child's leader reads the progress and the served scope. No record and no result of a command depends on
+// them. So members that run the first release, which stores neither, still compute the same catalog.
+//
+// A resync is a "difference" if it leaves out the records that the child had received completely before. This file has
+// the parent's side first, and then the child's side.
 
-// maxRecordsReadPerPart bounds the records that are read for one part of a resync. New changes need not wait for all of them.
+// maxRecordsReadPerPart is roughly the maximum number of records that the parent reads for one part of a
+// resync. With this limit, new changes need not wait until the parent has read its whole catalog.
 const maxRecordsReadPerPart = 50_000
 
-// Resync is a resync as its sender sees it.
+// Resync is the parent's state of a resync that it sends to a child.
 type Resync struct {
 	// ID of the resync.
 	ID string
@@ -36,25 +42,28 @@ type Resync struct {
 
 // ResyncPart is one message of a resync.
 type ResyncPart struct {
-	// Records in revision order.
+	// Records are in revision order.
 	Records []*catalogv1.Record
-	// Position and Since are the range that the child has after these records.
+	// Position and Since describe the range that the child has after this part: every record that it needs
+	// after the revision Since, up to Position.
 	Position *catalogv1.Position
 	Since    uint64
-	// Newest: the records are changes since the resync began, or since the child's last contact.
+	// Newest is true if the records are changes since the resync began, or since the child's last contact. It
+	// is false if they are older records.
 	Newest bool
-	// End of the resync.
+	// End is true for the last part of the resync.
 	End bool
-	// Difference: the resync leaves out what the child holds.
+	// Difference is true if the resync leaves out the records that the child already has.
 	Difference bool
 }
 
-// Resync starts a resync of this whole view for a child at a position.
+// Resync starts a resync that sends all records of this view. child is the position of the child.
 func (v View) Resync(id string, child *catalogv1.Position) *Resync {
 	return v.resyncFor(id, child, Child{})
 }
 
-// resyncFor starts a resync of this view that sends a child at a position as little as possible.
+// resyncFor starts a resync of this view for a child at the position at. It uses the child's description of
+// its records to send as few as possible.
 func (v View) resyncFor(id string, at *catalogv1.Position, child Child) *Resync {
 	resync := &Resync{
 		ID:            id,
@@ -80,16 +89,18 @@ func (v View) resyncFor(id string, at *catalogv1.Position, child Child) *Resync 
 	default:
 		child.Holding = nil
 	}
+
 	resync.startRevision = resync.position.Revision
 	resync.since = resync.position.Revision
 	resync.missing = newMissingRecords(v, child, resync.since, v.snap.position.Revision)
 	return resync
 }
 
-// Resume returns the resync that a child has received in part; nil if this view can't continue it.
+// Resume returns a resync that continues from the progress that a child has stored. It returns nil if this
+// view can't continue that resync.
 func (v View) Resume(p *catalogv1.ResyncProgress) *Resync { return v.resumeFor(p, Child{}) }
 
-// resumeFor is Resume for a child that says what it has.
+// resumeFor is like Resume, but uses the child's description of its records to send fewer.
 func (v View) resumeFor(progress *catalogv1.ResyncProgress, child Child) *Resync {
 	resync := &Resync{
 		ID:            progress.GetId(),
@@ -101,6 +112,7 @@ func (v View) resumeFor(progress *catalogv1.ResyncProgress, child Child) *Resync
 	if resync.ID == "" || resync.since > resync.startRevision || !resync.Continues(v) {
 		return nil
 	}
+
 	if !progress.GetDifference() || child.Holding.GetDemand() == nil {
 		child.Holding = nil
 	}
@@ -108,21 +120,24 @@ func (v View) resumeFor(progress *catalogv1.ResyncProgress, child Child) *Resync
 	return resync
 }
 
-// Continues reports whether a view can send the rest of a resync.
+// Continues reports whether a view can send the rest of the resync.
 func (r *Resync) Continues(v View) bool {
-	// A tombstone that was pruned since and did not reach the child may belong to a record that did.
+	// If a tombstone was pruned before the child got it, the child may keep a deleted record that it has
+	// already received.
 	complete := v.snap.prunedThrough <= r.position.GetRevision() || v.snap.prunedThrough == r.prunedThrough
 	return complete && r.position.GetEpoch() == v.snap.position.Epoch && r.position.GetScope() == v.hash
 }
 
-// Next returns the next part. fits reports for one record after another whether it fits into the part; the
-// first always does.
+// Next returns the next part of the resync. The part has the newest changes if there are any, and otherwise
+// older records. Next calls fits for one record after another, to ask whether the record fits into the part.
+// The first record is always included.
 func (r *Resync) Next(v View, fits func(*catalogv1.Record) bool) ResyncPart {
 	records, at := v.batchThatFits(r.position.GetRevision(), fits)
 	r.position = at
 	r.prunedThrough = v.snap.prunedThrough
 	hasChanges := len(records) > 0
 	isUpToDate := at.Revision == v.snap.position.Revision
+
 	isScanDone := r.missing.scan(v, r.startRevision)
 	if isScanDone && !hasChanges {
 		records = r.missing.takeNewest(v, fits)
@@ -134,6 +149,7 @@ func (r *Resync) Next(v View, fits func(*catalogv1.Record) bool) ResyncPart {
 	case v.partial != nil:
 		r.since = r.startRevision
 	}
+
 	return ResyncPart{
 		Records:    records,
 		Position:   at,
@@ -144,7 +160,8 @@ func (r *Resync) Next(v View, fits func(*catalogv1.Record) bool) ResyncPart {
 	}
 }
 
-// validateDifference checks an import that depends on what the group holds.
+// validateDifference checks an import that belongs to a difference or to a partial catalog. Such an import is
+// valid only together with the records that the group already has.
 func (m *Machine) validateDifference(im *catalogv1.Import) *Refusal {
 	switch {
 	case !im.Difference && im.Partial == nil:
@@ -159,11 +176,13 @@ func (m *Machine) validateDifference(im *catalogv1.Import) *Refusal {
 	return validatePartial(im.Partial)
 }
 
-// hasAllOfDemand reports whether the group has all of its demand up to its position. A resync removes nothing before its end,
-// so that stays true during one, and during another that replaces it.
+// hasAllOfDemand reports whether the group has all records of its demand, up to its position. A resync removes
+// nothing before its end. So this stays true during a resync, and during another resync that replaces the
+// first.
 func (s *state) hasAllOfDemand() bool { return s.wasComplete || s.isComplete() }
 
-// Holding returns what the group has received completely; nil if it can't apply a difference.
+// Holding describes the records that the group has received completely, so that its parent can leave them out
+// of a resync. It returns nil if the group's feature level is too low to apply a difference.
 func (s *Snapshot) Holding() *catalogv1.Holding {
 	switch {
 	case s.groupLevel < feature.Lifecycle:
@@ -174,7 +193,7 @@ func (s *Snapshot) Holding() *catalogv1.Holding {
 	return &catalogv1.Holding{Revision: s.position.Revision, Sum: s.position.Sum, Demand: s.demand, Partial: s.partial}
 }
 
-// holding returns what a child has that has received this view up to a position.
+// holding describes the records of a child that has received this view up to the position at.
 func (v View) holding(at *catalogv1.Position) *catalogv1.Holding {
 	if !v.isExact {
 		return &catalogv1.Holding{}
@@ -182,23 +201,26 @@ func (v View) holding(at *catalogv1.Position) *catalogv1.Holding {
 	return &catalogv1.Holding{Revision: at.GetRevision(), Sum: at.GetSum(), Demand: v.scope, Partial: v.partial}
 }
 
-// beginResync stores what was complete before the first import of a resync changes it.
+// beginResync starts to receive a resync. It must be called before the first import is applied, since it
+// stores which records the group had completely until then.
 func (m *Machine) beginResync(im *catalogv1.Import) {
 	m.wasComplete = m.level >= feature.Lifecycle && m.hasAllOfDemand()
 	m.resyncIsDifference = im.Difference
 	if m.resyncID == "" && m.isComplete() && m.partial == nil {
 		m.served = &catalogv1.Served{Position: m.position, Demand: m.demand}
 	}
-	// A new resync replaces an unfinished one. What the old one named says nothing about this parent. Records
-	// that it brought stay until the end of this one, since they are not older than those that it may name.
+
+	// A new resync replaces an unfinished one. The refs that the old resync has sent prove nothing about the
+	// new parent's catalog, so they are forgotten. Their records stay until the end of the new resync, since
+	// they are not older than the records that it may send.
 	m.resyncID = im.Resync
 	m.resyncSeen = newRefSet()
 	m.progress = nil
 	m.served = narrowServed(m.served, im.Demand)
 }
 
-// narrowServed returns the part of a complete scope that stays up to date during a resync for a demand; nil if
-// none does.
+// narrowServed returns the part of a served scope that stays up to date during a resync for a new demand. That
+// is the intersection of both. It returns nil if the intersection is empty, or if s is nil.
 func narrowServed(s *catalogv1.Served, demand *catalogv1.Scope) *catalogv1.Served {
 	common := Common(s.GetDemand(), demand)
 	if len(common.AnyOf) == 0 {
@@ -221,6 +243,7 @@ func (m *Machine) noteProgress(im *catalogv1.Import) {
 			Difference: m.resyncIsDifference,
 		}
 	}
+
 	served := m.served
 	if served == nil {
 		return
@@ -237,7 +260,8 @@ func (m *Machine) noteProgress(im *catalogv1.Import) {
 	}
 }
 
-// Progress returns the state of the current resync; nil if there is none, or it can't be resumed.
+// Progress returns the progress of the current resync. It returns nil if there is no resync, or if it can't be
+// resumed.
 func (s *Snapshot) Progress() *catalogv1.ResyncProgress { return s.progress }
 
 // Reached returns the position up to which the group has received changes. During a resync it may be later
@@ -252,12 +276,14 @@ func (s *Snapshot) Reached() *catalogv1.Position {
 	return at
 }
 
-// Served returns the catalog from which the groups below are served: this one or, during a resync, what was
-// complete before it, with the changes since.
+// Served returns the catalog from which the groups below are served. Usually that is s itself. During a
+// resync, it is a snapshot with the scope that was complete before the resync, and with the changes that have
+// arrived since.
 func (s *Snapshot) Served() *Snapshot {
 	if s.resyncID == "" || s.served == nil {
 		return s
 	}
+
 	c := *s
 	c.position = s.served.Position
 	c.demand = s.served.Demand
@@ -267,8 +293,9 @@ func (s *Snapshot) Served() *Snapshot {
 	return &c
 }
 
-// Received returns the part of a group's demand whose records it has received; nil if it has all of them, or
-// if that is not known: a parent that runs the first release doesn't report what it leaves out.
+// Received returns the part of the given demand whose records this group has received. It returns nil if the
+// group has all these records. It also returns nil if that is not known, because a parent that runs the first
+// release doesn't report which records it leaves out.
 func (s *Snapshot) Received(demand *catalogv1.Scope) *catalogv1.Scope {
 	s = s.Served()
 	switch {
@@ -280,7 +307,8 @@ func (s *Snapshot) Received(demand *catalogv1.Scope) *catalogv1.Scope {
 	return s.demand
 }
 
-// restoreResync restores the state of a resync from a snapshot.
+// restoreResync restores the state of a resync, and the description of a partial catalog, from the header of a
+// snapshot.
 func (m *Machine) restoreResync(header *catalogv1.SnapshotHeader) error {
 	if err := validatePartial(header.Partial); err != nil {
 		return corrupt("%v", err)
@@ -288,6 +316,7 @@ func (m *Machine) restoreResync(header *catalogv1.SnapshotHeader) error {
 	if header.Resync == "" && header.WasComplete || header.Difference && !header.WasComplete || header.Founded && header.Partial != nil {
 		return corrupt("its header is inconsistent")
 	}
+
 	m.partial = header.Partial
 	m.wasComplete = header.WasComplete
 	m.resyncIsDifference = header.Difference
@@ -297,6 +326,7 @@ func (m *Machine) restoreResync(header *catalogv1.SnapshotHeader) error {
 	if header.Resync == "" || header.Progress != nil && header.Progress.Id != header.Resync {
 		return corrupt("the progress of a resync that is not in progress")
 	}
+
 	check := func(p *catalogv1.Position, demand *catalogv1.Scope) error {
 		if err := validatePosition(p); err != nil {
 			return corrupt("%v", err)
@@ -316,6 +346,7 @@ func (m *Machine) restoreResync(header *catalogv1.SnapshotHeader) error {
 			return err
 		}
 	}
+
 	m.progress = header.Progress
 	m.served = header.Served
 	return nil

@@ -12,22 +12,26 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// This file has the code with which a parent finds the older records that a child lacks. resync.go explains resyncs.
+
 const (
 	// MaxRefHashes is the largest size of RefHashes, in bytes.
 	MaxRefHashes = 1 << 20
-	// shortBacklog is a number of changes that are always cheaper to send than a whole partial catalog.
+	// shortBacklog is a number of changes that is always cheaper to send than a whole partial catalog.
 	shortBacklog = 1000
 )
 
-// Child is what a child says that it has.
+// Child describes the records that a child group has, as the child has reported them.
 type Child struct {
-	// Holding is nil if the child can't apply a difference.
+	// Holding describes the records that the child has received completely. It is nil if the child can't apply
+	// a difference, which is a resync that leaves these records out.
 	Holding *catalogv1.Holding
-	// Refs is nil if the child's refs are not known.
+	// Refs contains the refs of the child's records. It is nil if they are not known.
 	Refs RefHashes
 }
 
-// RefHashes is a set of refs, as sorted hashes of four bytes. It may seem to have a few more.
+// RefHashes is a set of refs, stored as their sorted hashes of four bytes each. Hashes can collide, so the set
+// may appear to contain a few refs that were never added.
 type RefHashes []byte
 
 func hashRef(ref Ref) uint32 { return crc32.ChecksumIEEE([]byte(ref.String())) }
@@ -41,11 +45,13 @@ func (h RefHashes) has(ref Ref) bool {
 	return i < h.len() && at(i) == hash
 }
 
-// RefHashes returns the refs of all records, and some more; nil if the records are too many.
+// RefHashes returns a set with the refs of all records, and with as many of the refs in more as fit into
+// MaxRefHashes. It returns nil if the refs of the records alone do not fit.
 func (s *Snapshot) RefHashes(more ...Ref) RefHashes {
 	if 4*s.Len() > MaxRefHashes {
 		return nil
 	}
+
 	var hashes []uint32
 	for p := range s.records.byRef.Scan {
 		hashes = append(hashes, hashRef(p.ref()))
@@ -54,6 +60,7 @@ func (s *Snapshot) RefHashes(more ...Ref) RefHashes {
 		hashes = append(hashes, hashRef(ref))
 	}
 	slices.Sort(hashes)
+
 	out := RefHashes{}
 	for _, hash := range hashes {
 		out = binary.BigEndian.AppendUint32(out, hash)
@@ -61,8 +68,9 @@ func (s *Snapshot) RefHashes(more ...Ref) RefHashes {
 	return out
 }
 
-// missingRecords finds the older records that a resync must send. It reads the repositories one after another. A record that
-// changes meanwhile goes with the newest changes instead.
+// missingRecords finds the older records that a resync must send to a child. It reads the repositories one
+// after another, in several calls of scan. A record that changes meanwhile gets a new revision, and is sent
+// with the newest changes instead.
 type missingRecords struct {
 	Child                // Holding is set only for a difference
 	maxRevision uint64   // the child has the records after this revision that the unread repositories ask for
@@ -74,6 +82,8 @@ type missingRecords struct {
 	listedAsNeeded map[uint64]bool
 }
 
+// newMissingRecords prepares to find the records of a view that a child lacks, up to the revision through.
+// checked is the first value of the field checkedThrough.
 func newMissingRecords(v View, c Child, through, checked uint64) *missingRecords {
 	l := &missingRecords{Child: c, maxRevision: through, checkedThrough: checked, listedAsNeeded: map[uint64]bool{}}
 	if through == 0 {
@@ -87,12 +97,15 @@ func newMissingRecords(v View, c Child, through, checked uint64) *missingRecords
 	return l
 }
 
-// childHolds reports whether the child has a repository from before the resync.
+// childHolds reports whether the resync is a difference, and the child has received a repository before it.
 func (l *missingRecords) childHolds(repo string) bool { return MatchScope(l.Holding.GetDemand(), repo) }
 
-// scan reads more repositories, and reports whether all that is owed is known. Records after from are not owed.
+// scan reads the next repositories, and reports whether all missing records are known now. It ignores the
+// records after the revision from, which are sent as the newest changes.
 func (l *missingRecords) scan(v View, from uint64) bool {
 	before := len(l.pending)
+
+	// The changes since the last call may have made a partial catalog need more of the older records.
 	if v.partial != nil {
 		for repo := range v.changedRepositories(l.checkedThrough) {
 			if !l.childHolds(repo) || l.Holding.Partial != nil {
@@ -112,7 +125,8 @@ func (l *missingRecords) scan(v View, from uint64) bool {
 	return len(l.unreadRepos) == 0
 }
 
-// scanRepository adds what the child lacks of a repository, and returns the number of records that it has read.
+// scanRepository adds the records that the child lacks in a repository to the pending revisions. It returns
+// the cost of that, as a number of decoded records.
 func (l *missingRecords) scanRepository(v View, repo string) int {
 	held := l.childHolds(repo)
 	if !held && (v.partial == nil || l.Holding == nil && l.Refs == nil) {
@@ -124,9 +138,11 @@ func (l *missingRecords) scanRepository(v View, repo string) int {
 		}
 		return (len(l.pending) - before) / 10 // they are not unpacked
 	}
+
 	if held && proto.Equal(l.Holding.Partial, v.partial) && l.isUnchanged(v, repo) {
 		return 0
 	}
+
 	records := v.snap.recordsIn(repo)
 	has := l.childHasPredicate(v, repo)
 	if v.partial != nil {
@@ -144,10 +160,14 @@ func (l *missingRecords) scanRepository(v View, repo string) int {
 	return len(records)
 }
 
+// deletedAfter reports whether a record is a tombstone that was published after t.
 func deletedAfter(rec *catalogv1.Record, t time.Time) bool {
 	return Tombstone(rec) && rec.PublishedAt.AsTime().After(t)
 }
 
+// addNeeded adds the records that the child's partial catalog needs to the pending revisions. records are the
+// records of one repository. It skips the records after the revision through, and those for which has returns
+// true.
 func (l *missingRecords) addNeeded(v View, records []*catalogv1.Record, through uint64, has func(*catalogv1.Record) bool) {
 	for _, rec := range v.snap.neededRecords(v.partial, records) {
 		if rec.Revision <= through && !l.listedAsNeeded[rec.Revision] && !has(rec) {
@@ -157,7 +177,7 @@ func (l *missingRecords) addNeeded(v View, records []*catalogv1.Record, through 
 	}
 }
 
-// isUnchanged reports whether a repository is as it was at the revision that the child holds.
+// isUnchanged reports whether a repository is certainly the same as at the revision of the child's holding.
 func (l *missingRecords) isUnchanged(v View, repo string) bool {
 	for _, revision := range v.snap.Refs(repo) {
 		if revision > l.Holding.Revision {
@@ -167,7 +187,8 @@ func (l *missingRecords) isUnchanged(v View, repo string) bool {
 	return v.snap.prunedThrough <= l.Holding.Revision
 }
 
-// childHasPredicate returns a function that reports whether the child surely has a record of a repository, if its catalog is partial.
+// childHasPredicate returns a function that reports whether the child certainly has a record of a repository.
+// If the child holds that repository, its catalog must be a partial one.
 func (l *missingRecords) childHasPredicate(v View, repo string) func(*catalogv1.Record) bool {
 	switch {
 	case !l.childHolds(repo):
@@ -178,7 +199,9 @@ func (l *missingRecords) childHasPredicate(v View, repo string) func(*catalogv1.
 	return alwaysNeededPredicate(l.Holding.Partial, repo)
 }
 
-// takeNewest returns the newest of the owed records that fit, in revision order.
+// takeNewest removes the newest records from the pending revisions, as many as fit into a message, and returns
+// them in revision order. The first record is always included. It skips the records that are no longer in the
+// view.
 func (l *missingRecords) takeNewest(v View, fits func(*catalogv1.Record) bool) (records []*catalogv1.Record) {
 	for ; len(l.pending) > 0; l.pending = l.pending[:len(l.pending)-1] {
 		if rec := v.snap.At(l.newestPending()); rec != nil && v.Match(rec) {
@@ -193,7 +216,7 @@ func (l *missingRecords) takeNewest(v View, fits func(*catalogv1.Record) bool) (
 	return records
 }
 
-// newestPending returns the highest revision that is owed; 0 if none is.
+// newestPending returns the highest pending revision, or 0 if there is none.
 func (l *missingRecords) newestPending() uint64 {
 	if len(l.pending) == 0 {
 		return 0

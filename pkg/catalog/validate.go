@@ -29,7 +29,7 @@ const (
 	fallbackPrefix = "sha256-"
 )
 
-// quote returns a string from outside in quotes, shortened.
+// quote returns an untrusted string in quotes, for use in a message. It shortens a long string.
 func quote(s string) string {
 	if len(s) > 80 {
 		return strconv.Quote(s[:80]) + "…"
@@ -45,6 +45,7 @@ func (r Ref) Validate() error {
 	return nil
 }
 
+// validate is like Validate, but returns a *Refusal.
 func (r Ref) validate() *Refusal {
 	if !validRepository(r.Repository) {
 		return refuse(ErrInvalid, "repository %s: write lower-case words parted by . _ __ or -, joined by /, "+
@@ -57,7 +58,8 @@ func (r Ref) validate() *Refusal {
 	return nil
 }
 
-// validatePublishable refuses tags that are never refs.
+// validatePublishable refuses the tags that are never published, because each site manages them itself: hold
+// tags, and the fallback tags that list referrers.
 func validatePublishable(r Ref) *Refusal {
 	if strings.HasPrefix(r.Tag, holdPrefix) {
 		return refuse(ErrInvalid, "%s: tags %s… hold content and are never published", r, holdPrefix)
@@ -81,12 +83,13 @@ func validRepository(s string) bool {
 	return true
 }
 
-// validPathComponent reports whether s consists of words of a-z0-9, separated by one of . _ __ or any number
-// of -.
+// validPathComponent reports whether s consists of words of lower-case letters and digits. The separator
+// between two words must be ".", "_", "__", or any number of hyphens.
 func validPathComponent(s string) bool {
 	if s == "" || !isLowerAlphanumeric(s[0]) || !isLowerAlphanumeric(s[len(s)-1]) {
 		return false
 	}
+
 	for i := 0; i < len(s); i++ {
 		if isLowerAlphanumeric(s[i]) {
 			continue
@@ -122,6 +125,7 @@ func ValidDigest(s string) bool {
 	return len(s) == digestSize && strings.HasPrefix(s, digestAlgo) && isHex(s[len(digestAlgo):], 64)
 }
 
+// isHex reports whether s consists of exactly n lower-case hexadecimal digits.
 func isHex(s string, n int) bool {
 	if len(s) != n {
 		return false
@@ -134,6 +138,8 @@ func isHex(s string, n int) bool {
 	return true
 }
 
+// validateDescriptor checks a descriptor, which must not be nil. Here and in the other functions of this file,
+// where names the checked object in the message of the refusal.
 func validateDescriptor(where string, d *catalogv1.Descriptor) *Refusal {
 	switch {
 	case d == nil:
@@ -147,7 +153,7 @@ func validateDescriptor(where string, d *catalogv1.Descriptor) *Refusal {
 	return validateText(d.MediaType, d.ArtifactType)
 }
 
-// validateText checks the length of short texts, and that they are printable.
+// validateText checks that each text has at most maxText bytes, and no control characters.
 func validateText(texts ...string) *Refusal {
 	for _, text := range texts {
 		if len(text) > maxText {
@@ -160,6 +166,7 @@ func validateText(texts ...string) *Refusal {
 	return nil
 }
 
+// validateTime checks that a timestamp is in the valid range. A nil timestamp is valid.
 func validateTime(where string, t *timestamppb.Timestamp) *Refusal {
 	if t != nil && !t.IsValid() {
 		return refuse(ErrInvalid, "%s: time %d s %d ns does not exist", where, t.Seconds, t.Nanos)
@@ -167,7 +174,8 @@ func validateTime(where string, t *timestamppb.Timestamp) *Refusal {
 	return nil
 }
 
-// validateID checks the ID of an epoch, a resync or the like.
+// validateID checks the ID of an epoch, a resync, a restore or a rollout. what names the kind of ID in the
+// message of the refusal.
 func validateID(what, id string) *Refusal {
 	if id == "" || len(id) > maxID || strings.ContainsFunc(id, func(r rune) bool {
 		return (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9') && r != '-' && r != '_'
@@ -179,11 +187,13 @@ func validateID(what, id string) *Refusal {
 
 func validateEpoch(id string) *Refusal { return validateID("epoch", id) }
 
+// validatePublish checks the fields of a publish, except for its ref.
 func validatePublish(publish *catalogv1.Publish, actor string) *Refusal {
 	where := quote(publish.GetRepository() + ":" + publish.GetTag())
 	if err := validateDescriptor(where, publish.GetTarget()); err != nil {
 		return err
 	}
+
 	if len(publish.Referrers) > maxReferrers {
 		return refuse(ErrInvalid, "%s: %d referrers, at most %d", where, len(publish.Referrers), maxReferrers)
 	}
@@ -192,6 +202,7 @@ func validatePublish(publish *catalogv1.Publish, actor string) *Refusal {
 			return err
 		}
 	}
+
 	if len(publish.Settles) > maxHistory {
 		return refuse(ErrInvalid, "%s: %d digests that lost, at most %d", where, len(publish.Settles), maxHistory)
 	}
@@ -200,6 +211,7 @@ func validatePublish(publish *catalogv1.Publish, actor string) *Refusal {
 			return refuse(ErrInvalid, "%s: %s as a digest that lost", where, quote(d))
 		}
 	}
+
 	if err := cmp.Or(validateTime(where, publish.PushedAt), validateTime(where, publish.OrderedAt)); err != nil {
 		return err
 	}
@@ -211,11 +223,13 @@ func validatePublish(publish *catalogv1.Publish, actor string) *Refusal {
 	return validateText(actor, publish.Origin, publish.Traceparent)
 }
 
+// validateRecord checks a record that comes from a parent, a snapshot or a saved catalog.
 func validateRecord(rec *catalogv1.Record) *Refusal {
 	ref := RefOf(rec)
 	if err := ref.validate(); err != nil {
 		return err
 	}
+
 	where := ref.String()
 	switch {
 	case rec.Revision == 0:
@@ -227,6 +241,7 @@ func validateRecord(rec *catalogv1.Record) *Refusal {
 	case countReferrers(rec) > maxReferrers:
 		return refuse(ErrInvalid, "%s: %d referrers, at most %d", where, countReferrers(rec), maxReferrers)
 	}
+
 	if err := validateDescriptor(where, rec.Target); err != nil {
 		return err
 	}
@@ -236,6 +251,7 @@ func validateRecord(rec *catalogv1.Record) *Refusal {
 	if err := validateReleases(where, rec); err != nil {
 		return err
 	}
+
 	for _, d := range rec.History {
 		if !ValidDigest(d) {
 			return refuse(ErrInvalid, "%s: earlier digest %s", where, quote(d))
@@ -246,6 +262,7 @@ func validateRecord(rec *catalogv1.Record) *Refusal {
 			return err
 		}
 	}
+
 	if err := validateLifecycle(where, rec.Lifecycle); err != nil {
 		return err
 	}
@@ -275,6 +292,7 @@ func validateAncestors(ancestors []*catalogv1.Ancestor) *Refusal {
 	return nil
 }
 
+// validateImport checks the form of an import. It does not compare the import with the machine's state.
 func validateImport(im *catalogv1.Import) *Refusal {
 	if im.GetPosition() == nil {
 		return refuse(ErrInvalid, "an import without a position")
@@ -285,6 +303,7 @@ func validateImport(im *catalogv1.Import) *Refusal {
 	if err := validateAncestors(im.Ancestors); err != nil {
 		return err
 	}
+
 	if im.Resync != "" {
 		if err := validateID("resync", im.Resync); err != nil {
 			return err
@@ -295,6 +314,7 @@ func validateImport(im *catalogv1.Import) *Refusal {
 	if im.Position.Scope == "" {
 		return refuse(ErrInvalid, "a position without the hash of its scope")
 	}
+
 	last := uint64(0)
 	for _, rec := range im.Records {
 		if err := validateRecord(rec); err != nil {

@@ -8,8 +8,9 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// View is a snapshot as a group with a certain demand sees it: the records in its scope, up to the snapshot's
-// position. It is immutable.
+// View is the part of a snapshot that is visible to a group with a certain demand: the records in that scope,
+// up to the snapshot's position. A group's demand selects the repositories to which it and the groups below it
+// subscribe. A View is immutable.
 type View struct {
 	snap       *Snapshot
 	hash       string
@@ -31,14 +32,16 @@ func (s *Snapshot) View(scope *catalogv1.Scope) View {
 	return s.view(Union(scope), ScopeHash(s.position.Scope, s.demand, scope))
 }
 
+// view returns the view for a scope in canonical form, with the given scope hash.
 func (s *Snapshot) view(scope *catalogv1.Scope, hash string) View {
 	all := len(scope.AnyOf) == 1 && len(scope.AnyOf[0].Exclude) == 0 &&
 		scope.AnyOf[0].Repositories[0] == everything
 	return View{snap: s, scope: scope, matchesAll: all, hash: hash}
 }
 
-// Part returns the part of a child's demand that this group has itself. While this group waits for what the
-// child newly subscribes to, the child continues with this part, and it needs only one resync.
+// Part returns the part of a child's demand whose records this group has. If the child subscribes to more
+// repositories, this group may first have to get them from its own parent. Meanwhile the child continues with
+// this part, so it needs only one resync.
 func (s *Snapshot) Part(demand *catalogv1.Scope) *catalogv1.Scope {
 	if s.position.Scope == "" || !s.isComplete() {
 		return Union(demand)
@@ -46,14 +49,14 @@ func (s *Snapshot) Part(demand *catalogv1.Scope) *catalogv1.Scope {
 	return Common(demand, s.demand)
 }
 
-// isComplete reports whether the group has everything that it demands. It has less if its parent had less and
-// ran the first release; then only the hash says what it has.
+// isComplete reports whether the group has received its whole demand. It has received less if its parent had
+// less and ran the first release. Then only the scope hash identifies the records that it has.
 func (s *state) isComplete() bool {
 	return s.demand != nil && s.position.Scope == partialHash(scopeHash("", s.demand), s.partial)
 }
 
-// Offer returns the view for a [Snapshot.Part], which is what a child receives. Its hash depends on the part
-// only, so a child may move to any parent that has the same.
+// Offer returns the view that a child receives, given the result of [Snapshot.Part]. Its hash depends only on
+// that part, so the child can move to any other parent that has the same part.
 func (s *Snapshot) Offer(part *catalogv1.Scope) View {
 	if s.position.Scope != "" && !s.isComplete() {
 		return s.View(part)
@@ -66,8 +69,9 @@ func (s *Snapshot) Offer(part *catalogv1.Scope) View {
 // Demand returns the demand of the view in canonical form.
 func (v View) Demand() *catalogv1.Scope { return v.scope }
 
-// Newest limits the view to the newest tags of each repository, see [Snapshot.Newest]; 0: all. It describes
-// what a group's own registries have. For what a group receives, see Partial.
+// Newest limits the view to the newest keep tags of each repository: see [Snapshot.Newest]. If keep is 0,
+// there is no limit. Such a view describes the content of a group's own registries. For the records that a
+// group receives, see [View.Partial].
 func (v View) Newest(keep uint32) View {
 	v.keep = keep
 	v.rule = nil
@@ -81,7 +85,7 @@ func (v View) For(group string) View {
 	return v
 }
 
-// Shown returns the view of what this group's own registries should have.
+// Shown returns the view of the records that this group's own registries should serve.
 func (s *Snapshot) Shown() View {
 	v := s.View(&catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: []string{everything}}}})
 	v.keep, v.rule = s.Keep(), s.KeepRule()
@@ -125,9 +129,11 @@ func (v View) Since(revision uint64) iter.Seq[*catalogv1.Record] {
 	}
 }
 
-// Batch returns up to limit records after a revision, in revision order, and the position that a group at
-// that revision reaches with them; if there are no more, that of the view. A group that continues from such a
-// position misses nothing, since a ref that changed in between has a higher revision and is still to come.
+// Batch returns up to limit records after a revision, in revision order. It also returns the position that a
+// group at that revision reaches with them, which is the view's position if no more records follow.
+//
+// A group that continues from the returned position misses nothing. If a ref changes before the next batch,
+// its record gets a higher revision, and so comes in a later batch.
 func (v View) Batch(after uint64, limit int) (records []*catalogv1.Record, reached *catalogv1.Position) {
 	return v.batchThatFits(after, func(*catalogv1.Record) bool {
 		limit--
@@ -135,7 +141,8 @@ func (v View) Batch(after uint64, limit int) (records []*catalogv1.Record, reach
 	})
 }
 
-// batchThatFits is Batch for the records that fit. fits is called for one after another, and the first always fits.
+// batchThatFits is like Batch, but calls fits for one record after another, and stops at the first record for
+// which it returns false. The first record is always included.
 func (v View) batchThatFits(after uint64, fits func(*catalogv1.Record) bool) (records []*catalogv1.Record, reached *catalogv1.Position) {
 	for rec := range v.Since(after) {
 		if !fits(rec) && len(records) > 0 {
@@ -164,7 +171,7 @@ func (v View) Relation(child *catalogv1.Position) Relation {
 
 // Digests yields the name of each repository in the view that has live records, with a digest of its tags,
 // targets, referrers and releases. If two groups have equal digests for a repository, they should have the
-// same content there. Revisions are not included, since they say when, not what.
+// same content there. The digest does not include revisions, since they do not affect the content.
 func (v View) Digests() iter.Seq2[string, string] {
 	return func(yield func(repository, digest string) bool) {
 		t := Tally{yield: yield}
@@ -199,7 +206,8 @@ func digestsOf(list []*catalogv1.Descriptor) []string {
 	return out
 }
 
-// Digest returns one digest over all of Digests: groups with equal ones should have the same content.
+// Digest returns one digest over all results of Digests. Groups with equal digests should have the same
+// content.
 func (v View) Digest() string {
 	h := sha256.New()
 	for repo, digest := range v.Digests() {
