@@ -26,13 +26,15 @@ func validateReleaseFile(f *catalogv1.ReleaseFile) *Refusal {
 		return nil
 	case f.Name == "" || f.Version == "" || !isHex(f.Sha256, 2*keyOrChecksumBytes):
 		return refuse(ErrInvalid, "release %s %s without a name, a version or a sum", quote(f.Name), quote(f.Version))
-	case len(f.Notes) > maxNotes || !utf8.ValidString(f.Notes) ||
-		strings.ContainsFunc(f.Notes, func(r rune) bool { return r < ' ' && r != '\n' && r != '\t' || r == 0x7f }):
+	case len(f.Notes) > maxNotes || !utf8.ValidString(f.Notes) || strings.ContainsFunc(f.Notes, isForbiddenInNotes):
 		return refuse(ErrInvalid, "release %s: notes of %d bytes, or with control characters; at most %d are kept",
 			quote(f.Name), len(f.Notes), maxNotes)
 	}
 	return validateText(f.Name, f.Version)
 }
+
+// isForbiddenInNotes reports whether r is a control character other than a newline or a tab.
+func isForbiddenInNotes(r rune) bool { return isControl(r) && r != '\n' && r != '\t' }
 
 // rememberReleaseFile stores the release file from which a rollout was started, with the rollout's current
 // phase. It does nothing if the rollout has no release file. If there are too many files, the oldest is

@@ -26,7 +26,8 @@ func (s *Snapshot) ReporterTokens() []*catalogv1.ReporterToken { return s.report
 // setReporterToken stores a new token, or deletes the token that has the given key.
 func (m *Machine) setReporterToken(set *catalogv1.SetReporterToken) *Refusal {
 	token := set.GetToken()
-	i := slices.IndexFunc(m.reporterTokens, func(x *catalogv1.ReporterToken) bool { return bytes.Equal(x.Key, token.GetKey()) })
+	hasSameKey := func(stored *catalogv1.ReporterToken) bool { return bytes.Equal(stored.Key, token.GetKey()) }
+	i := slices.IndexFunc(m.reporterTokens, hasSameKey)
 
 	switch {
 	case m.level < feature.Clusters:

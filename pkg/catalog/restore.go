@@ -51,14 +51,14 @@ func (m *Machine) restoreCatalog(part *catalogv1.RestoreCatalog) ([]Ref, *Refusa
 
 	for _, rec := range part.Records {
 		if stored, ok := m.get(RefOf(rec)); ok && stored.Revision >= rec.Revision {
-			continue // the same part again
+			continue // This part has been applied before.
 		}
 		m.put(proto.CloneOf(rec))
 		refs = append(refs, RefOf(rec))
 	}
 	for _, g := range part.Groups {
 		if err := m.setGroup(g); err != nil {
-			panic(err) // everything was validated before
+			panic(err) // validateRestore has checked the group.
 		}
 	}
 	for _, x := range part.Rollouts {
@@ -84,7 +84,7 @@ func (m *Machine) restoreCatalog(part *catalogv1.RestoreCatalog) ([]Ref, *Refusa
 	m.setPosition(&catalogv1.Position{Epoch: part.Epoch, Revision: saved.Revision, Sum: saved.Sum})
 
 	// If the saved catalog has no policies, keep the policies that an operator has already set.
-	if len(part.Policies) > 0 { // otherwise the policies that an operator has already set stay
+	if len(part.Policies) > 0 {
 		m.policies = copyPolicies(part.Policies)
 	}
 	if part.Freeze != nil {
@@ -120,11 +120,11 @@ func (m *Machine) haltRollouts() {
 		if m.level >= feature.UndecidedTags && !isRollingBack(rollout) {
 			a.rollout.Restored = true
 		}
+
+		lacksLayer := func(it *catalogv1.RolloutItem) bool { return !m.isCovered(it) && e.layerOf(rollout, it) == nil }
 		kind := catalogv1.RolloutStep_KIND_PAUSED
 		switch {
-		case slices.ContainsFunc(rollout.Items, func(it *catalogv1.RolloutItem) bool {
-			return !m.isCovered(it) && e.layerOf(rollout, it) == nil
-		}):
+		case slices.ContainsFunc(rollout.Items, lacksLayer):
 			e.endRollout(a.rollout, RolloutAborted,
 				storedtext.New("restored-without-records", "headquarters' catalog was restored without the records of this rollout"))
 			a.rollout.Settled = true
@@ -186,7 +186,7 @@ func (m *Machine) validateRestore(part *catalogv1.RestoreCatalog) *Refusal {
 	}
 
 	// The limit is doubled, because the same part may arrive twice.
-	if n := m.rollouts.Len() + len(part.Rollouts); n > 2*(maxActive+maxEnded) { // the same part may arrive again
+	if n := m.rollouts.Len() + len(part.Rollouts); n > 2*(maxActive+maxEnded) {
 		return refuse(ErrInvalid, "%d rollouts, at most %d are kept", n, maxActive+maxEnded)
 	}
 	for _, x := range part.Rollouts {

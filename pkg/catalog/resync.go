@@ -29,15 +29,22 @@ const maxRecordsReadPerPart = 50_000
 
 // Resync is the parent's state of a resync that it sends to a child.
 type Resync struct {
-	// ID of the resync.
+	// ID identifies the resync.
 	ID string
-	// position is the position up to which every change after from was sent. The child has all that it needs between
-	// since and there.
-	position             *catalogv1.Position
-	startRevision, since uint64
-	// prunedThrough is the revision up to which tombstones were missing in what was sent.
+
+	// position is the position up to which the parent has sent all changes after startRevision.
+	position *catalogv1.Position
+	// startRevision divides the records. Those after it are sent as the newest changes, and the others as older
+	// records.
+	startRevision uint64
+	// since is the lower end of the range that was sent. The child has every record that it needs after since, up to
+	// position.
+	since uint64
+	// prunedThrough is the revision up to which the parent had pruned tombstones when it sent the last part.
 	prunedThrough uint64
-	missing       *missingRecords
+
+	// missing finds the older records that must still be sent.
+	missing *missingRecords
 }
 
 // ResyncPart is one message of a resync.
@@ -70,16 +77,24 @@ func (v View) resyncFor(id string, at *catalogv1.Position, child Child) *Resync 
 		position:      &catalogv1.Position{Epoch: v.snap.position.Epoch, Scope: v.hash},
 		prunedThrough: v.snap.prunedThrough,
 	}
+
 	follows := v.snap.relationTo(at) == RelationFollows
 	holding := child.Holding
-	difference := follows && v.isExact && holding.GetDemand() != nil && v.snap.prunedThrough <= holding.Revision && holding.Revision <= at.GetRevision()
-	// To name what a child has and needs may take fewer records than the changes since its position.
-	few := v.partial != nil && child.Refs != nil
+	canSendDifference := follows && v.isExact && holding.GetDemand() != nil &&
+		v.snap.prunedThrough <= holding.Revision && holding.Revision <= at.GetRevision()
+
+	// A child with a partial catalog has and needs only a few records. If it is far behind, sending all of these costs
+	// less than sending the changes since its position.
+	knowsPartialRefs := v.partial != nil && child.Refs != nil
+	isFarBehind := canSendDifference && knowsPartialRefs &&
+		v.snap.position.Revision-holding.Revision > uint64(2*child.Refs.len()+shortBacklog)
+
+	// Choose the revision from which the newest changes are sent. Only a difference uses the holding.
 	switch {
-	case difference && !(few && v.snap.position.Revision-holding.Revision > uint64(2*child.Refs.len()+shortBacklog)):
+	case canSendDifference && !isFarBehind:
 		resync.position.Revision = holding.Revision
 		resync.position.Sum = holding.Sum
-	case few:
+	case knowsPartialRefs:
 		resync.position = v.Position()
 		child.Holding = nil
 	case follows:
@@ -124,8 +139,8 @@ func (v View) resumeFor(progress *catalogv1.ResyncProgress, child Child) *Resync
 func (r *Resync) Continues(v View) bool {
 	// If a tombstone was pruned before the child got it, the child may keep a deleted record that it has
 	// already received.
-	complete := v.snap.prunedThrough <= r.position.GetRevision() || v.snap.prunedThrough == r.prunedThrough
-	return complete && r.position.GetEpoch() == v.snap.position.Epoch && r.position.GetScope() == v.hash
+	lostNoTombstone := v.snap.prunedThrough <= r.position.GetRevision() || v.snap.prunedThrough == r.prunedThrough
+	return lostNoTombstone && r.position.GetEpoch() == v.snap.position.Epoch && r.position.GetScope() == v.hash
 }
 
 // Next returns the next part of the resync. The part has the newest changes if there are any, and otherwise
@@ -142,9 +157,12 @@ func (r *Resync) Next(v View, fits func(*catalogv1.Record) bool) ResyncPart {
 	if isScanDone && !hasChanges {
 		records = r.missing.takeNewest(v, fits)
 	}
-	// What a partial catalog needs is known for this snapshot only, so the progress counts once the child is there.
+
+	// The records that a partial catalog needs were computed for this snapshot only. So the older records count as
+	// progress only once the child has all changes up to the snapshot.
+	canCountProgress := isUpToDate || v.partial == nil
 	switch {
-	case isScanDone && (isUpToDate || v.partial == nil):
+	case isScanDone && canCountProgress:
 		r.since = r.missing.newestPending()
 	case v.partial != nil:
 		r.since = r.startRevision
@@ -168,12 +186,19 @@ func (m *Machine) validateDifference(im *catalogv1.Import) *Refusal {
 		return nil
 	case im.Resync == "" || m.level < feature.Lifecycle:
 		return refuse(ErrInvalid, "a difference or a partial catalog needs a resync at feature level %d", feature.Lifecycle)
-	case im.Difference && (!m.hasAllOfDemand() || m.mayReplace(im) && im.Position.Epoch != m.position.Epoch):
+	case im.Difference && !m.canApplyDifference(im):
 		return refuse(ErrResync, "the group holds nothing to which a difference applies: attach again")
 	case im.Position.Scope != partialHash(scopeHash("", im.Demand), im.Partial):
 		return refuse(ErrInvalid, "the hash of the scope is not that of the demand")
 	}
 	return validatePartial(im.Partial)
+}
+
+// canApplyDifference reports whether the group has the records that a difference leaves out. That is not the case
+// if the import begins to replace the group's epoch.
+func (m *Machine) canApplyDifference(im *catalogv1.Import) bool {
+	replacesEpoch := m.mayReplace(im) && im.Position.Epoch != m.position.Epoch
+	return m.hasAllOfDemand() && !replacesEpoch
 }
 
 // hasAllOfDemand reports whether the group has all records of its demand, up to its position. A resync removes
@@ -248,15 +273,17 @@ func (m *Machine) noteProgress(im *catalogv1.Import) {
 	if served == nil {
 		return
 	}
-	// The newest changes also update the previous scope if they include everything in it: nothing is missing
-	// in between, no tombstone was pruned, and the parent has the whole scope.
-	if im.Since != nil && *im.Since <= served.Position.Revision && served.Position.Revision <= im.Position.Revision &&
-		im.Pruned <= served.Position.Revision && im.Position.Scope == scopeHash("", im.Demand) {
+
+	// The newest changes also bring the previous scope up to date, if they include every change in it. That requires
+	// that no revision is missing in between, that no tombstone was pruned, and that the parent has the whole scope.
+	servedRevision := served.Position.Revision
+	hasNoGap := im.Since != nil && *im.Since <= servedRevision && servedRevision <= im.Position.Revision
+	if hasNoGap && im.Pruned <= servedRevision && im.Position.Scope == scopeHash("", im.Demand) {
 		p := proto.CloneOf(im.Position)
 		p.Scope = served.Position.Scope
 		m.served = &catalogv1.Served{Position: p, Demand: served.Demand}
 	} else if served.Position.Epoch != im.Position.Epoch {
-		m.served = nil // the ancestors now belong to the new epoch
+		m.served = nil // The stored ancestors now belong to the new epoch.
 	}
 }
 
@@ -313,7 +340,10 @@ func (m *Machine) restoreResync(header *catalogv1.SnapshotHeader) error {
 	if err := validatePartial(header.Partial); err != nil {
 		return corrupt("%v", err)
 	}
-	if header.Resync == "" && header.WasComplete || header.Difference && !header.WasComplete || header.Founded && header.Partial != nil {
+	wasCompleteWithoutResync := header.Resync == "" && header.WasComplete
+	isDifferenceWithoutBase := header.Difference && !header.WasComplete
+	isPartialHeadquarters := header.Founded && header.Partial != nil
+	if wasCompleteWithoutResync || isDifferenceWithoutBase || isPartialHeadquarters {
 		return corrupt("its header is inconsistent")
 	}
 
@@ -323,7 +353,9 @@ func (m *Machine) restoreResync(header *catalogv1.SnapshotHeader) error {
 	if header.Progress == nil && header.Served == nil {
 		return nil
 	}
-	if header.Resync == "" || header.Progress != nil && header.Progress.Id != header.Resync {
+
+	isOfOtherResync := header.Progress != nil && header.Progress.Id != header.Resync
+	if header.Resync == "" || isOfOtherResync {
 		return corrupt("the progress of a resync that is not in progress")
 	}
 

@@ -19,6 +19,8 @@ const (
 	MaxRefHashes = 1 << 20
 	// shortBacklog is a number of changes that is always cheaper to send than a whole partial catalog.
 	shortBacklog = 1000
+	// refHashSize is the size of one hash in RefHashes, in bytes.
+	refHashSize = 4
 )
 
 // Child describes the records that a child group has, as the child has reported them.
@@ -36,11 +38,11 @@ type RefHashes []byte
 
 func hashRef(ref Ref) uint32 { return crc32.ChecksumIEEE([]byte(ref.String())) }
 
-func (h RefHashes) len() int { return len(h) / 4 }
+func (h RefHashes) len() int { return len(h) / refHashSize }
 
 func (h RefHashes) has(ref Ref) bool {
 	hash := hashRef(ref)
-	at := func(i int) uint32 { return binary.BigEndian.Uint32(h[4*i:]) }
+	at := func(i int) uint32 { return binary.BigEndian.Uint32(h[refHashSize*i:]) }
 	i := sort.Search(h.len(), func(i int) bool { return at(i) >= hash })
 	return i < h.len() && at(i) == hash
 }
@@ -48,7 +50,7 @@ func (h RefHashes) has(ref Ref) bool {
 // RefHashes returns a set with the refs of all records, and with as many of the refs in more as fit into
 // MaxRefHashes. It returns nil if the refs of the records alone do not fit.
 func (s *Snapshot) RefHashes(more ...Ref) RefHashes {
-	if 4*s.Len() > MaxRefHashes {
+	if refHashSize*s.Len() > MaxRefHashes {
 		return nil
 	}
 
@@ -56,7 +58,8 @@ func (s *Snapshot) RefHashes(more ...Ref) RefHashes {
 	for p := range s.records.byRef.Scan {
 		hashes = append(hashes, hashRef(p.ref()))
 	}
-	for _, ref := range more[:min(len(more), MaxRefHashes/4-len(hashes))] {
+	room := MaxRefHashes/refHashSize - len(hashes)
+	for _, ref := range more[:min(len(more), room)] {
 		hashes = append(hashes, hashRef(ref))
 	}
 	slices.Sort(hashes)
@@ -72,13 +75,19 @@ func (s *Snapshot) RefHashes(more ...Ref) RefHashes {
 // after another, in several calls of scan. A record that changes meanwhile gets a new revision, and is sent
 // with the newest changes instead.
 type missingRecords struct {
-	Child                // Holding is set only for a difference
-	maxRevision uint64   // the child has the records after this revision that the unread repositories ask for
-	unreadRepos []string // repositories
-	pending     []uint64 // revisions, sorted once all is read
-	// A change can make a partial catalog need older records. checked is the revision up to which that was looked at,
-	// and listed has the needed records that are owed or sent.
+	// Child describes the child's records. Its Holding is set only if the resync is a difference.
+	Child
+	// maxRevision is the highest revision that the child may lack in the repositories that are not read yet.
+	maxRevision uint64
+	// unreadRepos are the repositories that must still be read.
+	unreadRepos []string
+	// pending are the revisions of the records that must still be sent. They are sorted once all repositories are read.
+	pending []uint64
+
+	// A change can make a partial catalog need older records. checkedThrough is the revision up to which the changes
+	// were checked for that.
 	checkedThrough uint64
+	// listedAsNeeded contains the revisions of the needed records that are pending or were sent.
 	listedAsNeeded map[uint64]bool
 }
 
@@ -89,8 +98,9 @@ func newMissingRecords(v View, c Child, through, checked uint64) *missingRecords
 	if through == 0 {
 		return l
 	}
+
 	for repo := range v.snap.Repositories(everything) {
-		if (v.matchesAll || MatchScope(v.scope, repo)) && (!l.childHolds(repo) || l.Holding.Partial != nil) {
+		if v.hasRepository(repo) && l.mayLackRecordsOf(repo) {
 			l.unreadRepos = append(l.unreadRepos, repo)
 		}
 	}
@@ -100,6 +110,12 @@ func newMissingRecords(v View, c Child, through, checked uint64) *missingRecords
 // childHolds reports whether the resync is a difference, and the child has received a repository before it.
 func (l *missingRecords) childHolds(repo string) bool { return MatchScope(l.Holding.GetDemand(), repo) }
 
+// mayLackRecordsOf reports whether the child may lack older records of a repository. It may if the repository is new
+// to it, or if it has only a partial catalog.
+func (l *missingRecords) mayLackRecordsOf(repo string) bool {
+	return !l.childHolds(repo) || l.Holding.Partial != nil
+}
+
 // scan reads the next repositories, and reports whether all missing records are known now. It ignores the
 // records after the revision from, which are sent as the newest changes.
 func (l *missingRecords) scan(v View, from uint64) bool {
@@ -108,17 +124,21 @@ func (l *missingRecords) scan(v View, from uint64) bool {
 	// The changes since the last call may have made a partial catalog need more of the older records.
 	if v.partial != nil {
 		for repo := range v.changedRepositories(l.checkedThrough) {
-			if !l.childHolds(repo) || l.Holding.Partial != nil {
+			if l.mayLackRecordsOf(repo) {
 				l.addNeeded(v, v.snap.recordsIn(repo), from, l.childHasPredicate(v, repo))
 			}
 		}
 		l.checkedThrough = max(l.checkedThrough, v.snap.position.Revision)
 	}
-	changed := len(l.unreadRepos) > 0 || len(l.pending) > before
-	for n := 0; n < maxRecordsReadPerPart && len(l.unreadRepos) > 0; l.unreadRepos = l.unreadRepos[1:] {
-		n += l.scanRepository(v, l.unreadRepos[0])
+
+	needsSorting := len(l.unreadRepos) > 0 || len(l.pending) > before
+	recordsRead := 0
+	for recordsRead < maxRecordsReadPerPart && len(l.unreadRepos) > 0 {
+		recordsRead += l.scanRepository(v, l.unreadRepos[0])
+		l.unreadRepos = l.unreadRepos[1:]
 	}
-	if changed && len(l.unreadRepos) == 0 {
+
+	if needsSorting && len(l.unreadRepos) == 0 {
 		slices.Sort(l.pending)
 		l.pending = slices.Compact(l.pending)
 	}
@@ -129,14 +149,21 @@ func (l *missingRecords) scan(v View, from uint64) bool {
 // the cost of that, as a number of decoded records.
 func (l *missingRecords) scanRepository(v View, repo string) int {
 	held := l.childHolds(repo)
-	if !held && (v.partial == nil || l.Holding == nil && l.Refs == nil) {
+
+	// A repository that is new to the child is sent completely, unless the child gets a partial catalog and has
+	// described its records.
+	isChildUnknown := l.Holding == nil && l.Refs == nil
+	sendsAll := v.partial == nil || isChildUnknown
+	if !held && sendsAll {
 		before := len(l.pending)
 		for _, revision := range v.snap.Refs(repo) {
 			if revision <= l.maxRevision {
 				l.pending = append(l.pending, revision)
 			}
 		}
-		return (len(l.pending) - before) / 10 // they are not unpacked
+		// These records were not decoded, so they cost much less.
+		const recordsPerDecoded = 10
+		return (len(l.pending) - before) / recordsPerDecoded
 	}
 
 	if held && proto.Equal(l.Holding.Partial, v.partial) && l.isUnchanged(v, repo) {
@@ -148,12 +175,22 @@ func (l *missingRecords) scanRepository(v View, repo string) int {
 	if v.partial != nil {
 		l.addNeeded(v, records, l.maxRevision, has)
 	}
-	// The end of the resync drops what it has not named, so the child gets what it has, too. Older tombstones are pruned
-	// in a tree where no group is away.
+
+	// The end of the resync drops the records that it has not sent, except in the repositories that the child holds.
+	// So in the other repositories the child also gets the records that it already has, and the recent tombstones.
+	// Older tombstones would be pruned anyway in a tree where all groups are connected.
 	recent := v.snap.clock.Add(-DefaultHoldTime)
+	mustSend := func(rec *catalogv1.Record) bool {
+		if v.partial == nil && !has(rec) {
+			return true
+		}
+		if held {
+			return false
+		}
+		return l.Refs.has(RefOf(rec)) || deletedAfter(rec, recent)
+	}
 	for _, rec := range records {
-		if rec.Revision <= l.maxRevision && (v.partial == nil && !has(rec) ||
-			!held && (l.Refs.has(RefOf(rec)) || deletedAfter(rec, recent))) {
+		if rec.Revision <= l.maxRevision && mustSend(rec) {
 			l.pending = append(l.pending, rec.Revision)
 		}
 	}
@@ -203,7 +240,7 @@ func (l *missingRecords) childHasPredicate(v View, repo string) func(*catalogv1.
 // them in revision order. The first record is always included. It skips the records that are no longer in the
 // view.
 func (l *missingRecords) takeNewest(v View, fits func(*catalogv1.Record) bool) (records []*catalogv1.Record) {
-	for ; len(l.pending) > 0; l.pending = l.pending[:len(l.pending)-1] {
+	for len(l.pending) > 0 {
 		if rec := v.snap.At(l.newestPending()); rec != nil && v.Match(rec) {
 			rec = Within(rec, v.group)
 			if !fits(rec) && len(records) > 0 {
@@ -211,7 +248,9 @@ func (l *missingRecords) takeNewest(v View, fits func(*catalogv1.Record) bool) (
 			}
 			records = append(records, rec)
 		}
+		l.pending = l.pending[:len(l.pending)-1]
 	}
+
 	slices.Reverse(records)
 	return records
 }

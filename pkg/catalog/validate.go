@@ -11,28 +11,41 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Bounds of the machine's input. They keep a record below MaxItem.
+// These constants limit the machine's input. They keep a record smaller than MaxItem.
 const (
-	maxRepository  = 255
-	maxTag         = 128
-	maxText        = 512
-	maxID          = 64
-	maxReferrers   = 4096
-	maxAncestors   = 1024
-	maxSites       = 1024
-	maxLabels      = 256
-	maxGroups      = 1 << 16
-	maxMembers     = 64
-	digestAlgo     = "sha256:"
-	digestSize     = len(digestAlgo) + 64
-	holdPrefix     = "fanout-hold."
+	// These are lengths in bytes.
+	maxRepository = 255
+	maxTag        = 128
+	maxText       = 512
+	maxID         = 64
+
+	// These are numbers of elements.
+	maxReferrers = 4096
+	maxAncestors = 1024
+	maxSites     = 1024
+	maxLabels    = 256
+	maxGroups    = 1 << 16
+	maxMembers   = 64
+)
+
+const (
+	// A digest consists of digestAlgo and digestHexDigits hexadecimal digits. Its length is digestSize.
+	digestAlgo      = "sha256:"
+	digestHexDigits = 64
+	digestSize      = len(digestAlgo) + digestHexDigits
+
+	// holdPrefix begins the tags with which a site protects images from garbage collection.
+	holdPrefix = "fanout-hold."
+	// fallbackPrefix begins the fallback tag of the OCI distribution specification, which lists the referrers of an
+	// image. The signature tags of cosign begin with it, too.
 	fallbackPrefix = "sha256-"
 )
 
 // quote returns an untrusted string in quotes, for use in a message. It shortens a long string.
 func quote(s string) string {
-	if len(s) > 80 {
-		return strconv.Quote(s[:80]) + "…"
+	const maxQuoted = 80
+	if len(s) > maxQuoted {
+		return strconv.Quote(s[:maxQuoted]) + "…"
 	}
 	return strconv.Quote(s)
 }
@@ -64,7 +77,7 @@ func validatePublishable(r Ref) *Refusal {
 	if strings.HasPrefix(r.Tag, holdPrefix) {
 		return refuse(ErrInvalid, "%s: tags %s… hold content and are never published", r, holdPrefix)
 	}
-	if rest, ok := strings.CutPrefix(r.Tag, fallbackPrefix); ok && isHex(rest, 64) {
+	if rest, ok := strings.CutPrefix(r.Tag, fallbackPrefix); ok && isHex(rest, digestHexDigits) {
 		return refuse(ErrInvalid, "%s: this tag lists referrers and is never published; publish the image "+
 			"that it belongs to", r)
 	}
@@ -94,11 +107,13 @@ func validPathComponent(s string) bool {
 		if isLowerAlphanumeric(s[i]) {
 			continue
 		}
+
+		// A separator begins at i. The search for its end terminates, since the last byte is alphanumeric.
 		j := i
 		for !isLowerAlphanumeric(s[j]) {
-			j++ // terminates, since the last byte is alphanumeric
+			j++
 		}
-		if sep := s[i:j]; sep != "." && sep != "_" && sep != "__" && strings.Trim(sep, "-") != "" {
+		if !validSeparator(s[i:j]) {
 			return false
 		}
 		i = j
@@ -106,14 +121,35 @@ func validPathComponent(s string) bool {
 	return true
 }
 
-func isLowerAlphanumeric(c byte) bool { return 'a' <= c && c <= 'z' || '0' <= c && c <= '9' }
+// validSeparator reports whether sep may stand between two words in the name of a repository.
+func validSeparator(sep string) bool {
+	onlyHyphens := strings.Trim(sep, "-") == ""
+	return sep == "." || sep == "_" || sep == "__" || onlyHyphens
+}
+
+func isLowerAlphanumeric(c byte) bool {
+	isLower := 'a' <= c && c <= 'z'
+	isDigit := '0' <= c && c <= '9'
+	return isLower || isDigit
+}
+
+// isWordCharacter reports whether r is an ASCII letter, a digit, an underscore or a hyphen.
+func isWordCharacter(r rune) bool {
+	isLower := 'a' <= r && r <= 'z'
+	isUpper := 'A' <= r && r <= 'Z'
+	isDigit := '0' <= r && r <= '9'
+	return isLower || isUpper || isDigit || r == '_' || r == '-'
+}
+
+// isControl reports whether r is an ASCII control character.
+func isControl(r rune) bool { return r < ' ' || r == 0x7f }
 
 func validTag(s string) bool {
 	if s == "" || len(s) > maxTag || s[0] == '.' || s[0] == '-' {
 		return false
 	}
 	for i := 0; i < len(s); i++ {
-		if c := s[i]; !isLowerAlphanumeric(c) && (c < 'A' || c > 'Z') && c != '_' && c != '.' && c != '-' {
+		if !isWordCharacter(rune(s[i])) && s[i] != '.' {
 			return false
 		}
 	}
@@ -122,7 +158,7 @@ func validTag(s string) bool {
 
 // ValidDigest reports whether s is "sha256:" and 64 lower-case hexadecimal digits.
 func ValidDigest(s string) bool {
-	return len(s) == digestSize && strings.HasPrefix(s, digestAlgo) && isHex(s[len(digestAlgo):], 64)
+	return len(s) == digestSize && strings.HasPrefix(s, digestAlgo) && isHex(s[len(digestAlgo):], digestHexDigits)
 }
 
 // isHex reports whether s consists of exactly n lower-case hexadecimal digits.
@@ -131,7 +167,9 @@ func isHex(s string, n int) bool {
 		return false
 	}
 	for i := 0; i < n; i++ {
-		if c := s[i]; (c < '0' || c > '9') && (c < 'a' || c > 'f') {
+		isDigit := '0' <= s[i] && s[i] <= '9'
+		isHexLetter := 'a' <= s[i] && s[i] <= 'f'
+		if !isDigit && !isHexLetter {
 			return false
 		}
 	}
@@ -159,7 +197,7 @@ func validateText(texts ...string) *Refusal {
 		if len(text) > maxText {
 			return refuse(ErrInvalid, "%s has %d bytes, at most %d are kept", quote(text), len(text), maxText)
 		}
-		if strings.ContainsFunc(text, func(r rune) bool { return r < ' ' || r == 0x7f }) {
+		if strings.ContainsFunc(text, isControl) {
 			return refuse(ErrInvalid, "%s has control characters", quote(text))
 		}
 	}
@@ -177,9 +215,8 @@ func validateTime(where string, t *timestamppb.Timestamp) *Refusal {
 // validateID checks the ID of an epoch, a resync, a restore or a rollout. what names the kind of ID in the
 // message of the refusal.
 func validateID(what, id string) *Refusal {
-	if id == "" || len(id) > maxID || strings.ContainsFunc(id, func(r rune) bool {
-		return (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9') && r != '-' && r != '_'
-	}) {
+	isForbidden := func(r rune) bool { return !isWordCharacter(r) }
+	if id == "" || len(id) > maxID || strings.ContainsFunc(id, isForbidden) {
 		return refuse(ErrInvalid, "%s %s: write 1 to %d letters, digits, - and _", what, quote(id), maxID)
 	}
 	return nil

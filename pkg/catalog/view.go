@@ -12,19 +12,26 @@ import (
 // up to the snapshot's position. A group's demand selects the repositories to which it and the groups below it
 // subscribe. A View is immutable.
 type View struct {
-	snap       *Snapshot
-	hash       string
-	matchesAll bool
-	// scope is canonical.
+	snap *Snapshot
+
+	// scope selects the repositories of the view. It is in canonical form: see Union.
 	scope *catalogv1.Scope
-	// keep only the newest tags of each repository; 0: all.
-	keep uint32
-	rule *catalogv1.KeepRule // see Newest.Under
-	// group whose subtree is named in releases, and no other; empty: all groups are named.
-	group string
-	// isExact means that the snapshot has all records of scope.
+	// hash is the scope hash in the position of a group with this view.
+	hash string
+	// matchesAll is true if scope selects every repository.
+	matchesAll bool
+	// isExact is true if the snapshot has all records of scope.
 	isExact bool
-	partial *catalogv1.Partial // see Partial
+
+	// keep limits the view to this number of newest tags in each repository. It is 0 if there is no limit.
+	keep uint32
+	// rule refines the choice of these tags, and may be nil: see Newest.Under.
+	rule *catalogv1.KeepRule
+	// group limits the releases of the records to this group and the groups below it. If it is empty, the releases
+	// name all their groups.
+	group string
+	// partial describes the child's partial catalog. It is nil if the child gets all records: see View.Partial.
+	partial *catalogv1.Partial
 }
 
 // View returns the view for a scope, such as a child group's demand.
@@ -88,7 +95,8 @@ func (v View) For(group string) View {
 // Shown returns the view of the records that this group's own registries should serve.
 func (s *Snapshot) Shown() View {
 	v := s.View(&catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: []string{everything}}}})
-	v.keep, v.rule = s.Keep(), s.KeepRule()
+	v.keep = s.Keep()
+	v.rule = s.KeepRule()
 	return v
 }
 
@@ -106,10 +114,20 @@ func (v View) Pruned() uint64 { return v.snap.prunedThrough }
 
 // Match reports whether a record of the snapshot is in the view.
 func (v View) Match(rec *catalogv1.Record) bool {
-	return rec.GetRevision() <= v.snap.position.Revision &&
-		(v.matchesAll || MatchScope(v.scope, rec.GetRepository())) &&
-		(v.keep == 0 && v.rule == nil || v.snap.Newest(v.keep).For(v.group).Under(v.rule).Has(RefOf(rec)))
+	if rec.GetRevision() > v.snap.position.Revision || !v.hasRepository(rec.GetRepository()) {
+		return false
+	}
+	if v.keep == 0 && v.rule == nil {
+		return true
+	}
+	return v.keptTags().Has(RefOf(rec))
 }
+
+// hasRepository reports whether a repository is in the view's scope.
+func (v View) hasRepository(repo string) bool { return v.matchesAll || MatchScope(v.scope, repo) }
+
+// keptTags returns the set of refs to which keep and rule limit the view.
+func (v View) keptTags() *Newest { return v.snap.Newest(v.keep).For(v.group).Under(v.rule) }
 
 // Since yields the records of the view with a higher revision than the given one, in revision order,
 // including tombstones. Each ref appears once.
@@ -119,10 +137,13 @@ func (v View) Since(revision uint64) iter.Seq[*catalogv1.Record] {
 			if p.revision() > v.snap.position.Revision {
 				return
 			}
-			if !v.matchesAll && !MatchScope(v.scope, p.ref().Repository) { // without unpacking it
+			// Check the scope first, to avoid decoding the records outside of it.
+			if !v.matchesAll && !MatchScope(v.scope, p.ref().Repository) {
 				continue
 			}
-			if rec := v.snap.records.decode(p); v.Match(rec) && !yield(Within(rec, v.group)) {
+
+			rec := v.snap.records.decode(p)
+			if v.Match(rec) && !yield(Within(rec, v.group)) {
 				return
 			}
 		}
@@ -143,7 +164,9 @@ func (v View) Batch(after uint64, limit int) (records []*catalogv1.Record, reach
 
 // batchThatFits is like Batch, but calls fits for one record after another, and stops at the first record for
 // which it returns false. The first record is always included.
-func (v View) batchThatFits(after uint64, fits func(*catalogv1.Record) bool) (records []*catalogv1.Record, reached *catalogv1.Position) {
+func (v View) batchThatFits(
+	after uint64, fits func(*catalogv1.Record) bool,
+) (records []*catalogv1.Record, reached *catalogv1.Position) {
 	for rec := range v.Since(after) {
 		if !fits(rec) && len(records) > 0 {
 			last := records[len(records)-1]
@@ -161,12 +184,21 @@ func (v View) batchThatFits(after uint64, fits func(*catalogv1.Record) bool) (re
 
 // Relation returns how a child that demands this view must be served, given its committed position.
 func (v View) Relation(child *catalogv1.Position) Relation {
-	r := v.snap.relationTo(child)
-	if r == RelationFollows && (child.GetEpoch() != "" || v.partial != nil) &&
-		(child.GetScope() != v.hash || child.GetRevision() < v.snap.prunedThrough) {
-		return RelationResync // the scope was another, or a tombstone that the child has not seen may be pruned
+	relation := v.snap.relationTo(child)
+	if relation != RelationFollows {
+		return relation
 	}
-	return r
+
+	// A child without a catalog can get all records as ordinary changes, unless it gets a partial catalog.
+	if child.GetEpoch() == "" && v.partial == nil {
+		return RelationFollows
+	}
+
+	mayHaveMissedTombstone := child.GetRevision() < v.snap.prunedThrough
+	if child.GetScope() != v.hash || mayHaveMissedTombstone {
+		return RelationResync
+	}
+	return RelationFollows
 }
 
 // Digests yields the name of each repository in the view that has live records, with a digest of its tags,
@@ -174,23 +206,28 @@ func (v View) Relation(child *catalogv1.Position) Relation {
 // same content there. The digest does not include revisions, since they do not affect the content.
 func (v View) Digests() iter.Seq2[string, string] {
 	return func(yield func(repository, digest string) bool) {
-		t := Tally{yield: yield}
+		tally := Tally{yield: yield}
+		kept := v.keptTags()
 		repo := ""
-		within := false
-		newest := v.snap.Newest(v.keep).For(v.group).Under(v.rule)
+		isInScope := false
 		for rec := range v.snap.Records() {
-			if t.stopped {
+			if tally.stopped {
 				return
 			}
 			if rec.Repository != repo {
-				repo, within = rec.Repository, v.matchesAll || MatchScope(v.scope, rec.Repository)
+				repo = rec.Repository
+				isInScope = v.hasRepository(repo)
 			}
-			if within && !Tombstone(rec) && rec.Revision <= v.snap.position.Revision && newest.Has(RefOf(rec)) {
-				t.AddRecord(Within(rec, v.group))
+			if !isInScope || Tombstone(rec) || rec.Revision > v.snap.position.Revision {
+				continue
+			}
+			if kept.Has(RefOf(rec)) {
+				tally.AddRecord(Within(rec, v.group))
 			}
 		}
-		if !t.stopped {
-			t.flush()
+
+		if !tally.stopped {
+			tally.flush()
 		}
 	}
 }
