@@ -11,7 +11,7 @@ import (
 func (a *Agent) applyInitialAccess(ctx context.Context) {
 	changed, stop := a.Node.Watch()
 	defer stop()
-	logged := false
+	hasLoggedError := false
 	for a.initialAccess != nil {
 		snap := a.Node.Catalog()
 		if snap.Access().GetDecided() {
@@ -20,9 +20,9 @@ func (a *Agent) applyInitialAccess(ctx context.Context) {
 		if snap.Founded() && snap.Level() >= feature.Access && a.Node.IsRoot() {
 			err := a.member.Change(ctx, "access.initial", &catalogv1.Change{Kind: &catalogv1.Change_SetAccess{
 				SetAccess: &catalogv1.SetAccess{Access: a.initialAccess}}})
-			if err != nil && ctx.Err() == nil && !logged {
+			if err != nil && ctx.Err() == nil && !hasLoggedError {
 				a.Logger.Warn("access.initial is not applied yet", "error", err)
-				logged = true
+				hasLoggedError = true
 			}
 		}
 		select {

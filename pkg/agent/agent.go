@@ -125,7 +125,7 @@ type Agent struct {
 	// From the configuration and the data directory: see load.
 	opts          Options
 	env           *env.Env
-	log           *bugreport.Log                  // the latest lines of Logger
+	recentLog     *bugreport.Log                  // the latest lines of Logger
 	lastReload    atomic.Pointer[config.Config]   // see activeConfig
 	Login         *login.Provider                 // nil: people can't log in
 	httpCert      atomic.Pointer[tls.Certificate] // nil: http.listen has no TLS
@@ -157,7 +157,7 @@ type Agent struct {
 	explainer    *causes.Explainer
 	Events       *telemetry.Events
 	Counts       *telemetry.Counts
-	report       wait.Notifier // set when the site has something new to report
+	reportDue    wait.Notifier // set when the site has something new to report
 
 	// The parts that do the work: see parts.go.
 	loader           *boot.Loader
@@ -190,7 +190,7 @@ type Agent struct {
 	follower         *reconciler.Follower
 	sweeper          *sweep.Sweeper
 	monitor          *reconciler.Monitor
-	refused          wait.Notifier // set when a delivery suggests that the registry stores nothing
+	deliveryRefused  wait.Notifier // set when a delivery suggests that the registry stores nothing
 	missing          *reconciler.Missing
 	webhooks         *reconciler.Webhooks
 	promotions       *desired.Promotions
@@ -212,9 +212,9 @@ type Agent struct {
 	page             *webpage.Server
 	readers          *readers.Readers // nil: everybody reads the page
 
-	reported atomic.Bool   // see Agent.hasReported
-	reloaded wait.Notifier // set by Reload
-	serving  chan struct{} // see Agent.Serving
+	firstReportDone atomic.Bool   // see Agent.hasReported
+	reloaded        wait.Notifier // set by Reload
+	serving         chan struct{} // see Agent.Serving
 }
 
 // New opens the data directory and creates the parts, but starts nothing. Run must follow, or Close if Run is not
@@ -240,20 +240,20 @@ func siteLogger(cfg *config.Config, opts Options, log *bugreport.Log) *slog.Logg
 
 func emptyAgent(cfg *config.Config, opts Options, log *bugreport.Log) *Agent {
 	return &Agent{
-		Config:   cfg,
-		Version:  opts.Version,
-		Logger:   siteLogger(cfg, opts, log),
-		Metrics:  prometheus.NewRegistry(),
-		Tracer:   opts.Tracer,
-		opts:     opts,
-		env:      opts.Env.OrReal(),
-		Counts:   telemetry.NewCounts(),
-		queue:    queue.NewQueue(),
-		Checks:   local.NewChecks(),
-		report:   wait.NewNotifier(),
-		reloaded: wait.NewNotifier(),
-		serving:  make(chan struct{}),
-		log:      log,
+		Config:    cfg,
+		Version:   opts.Version,
+		Logger:    siteLogger(cfg, opts, log),
+		Metrics:   prometheus.NewRegistry(),
+		Tracer:    opts.Tracer,
+		opts:      opts,
+		env:       opts.Env.OrReal(),
+		Counts:    telemetry.NewCounts(),
+		queue:     queue.NewQueue(),
+		Checks:    local.NewChecks(),
+		reportDue: wait.NewNotifier(),
+		reloaded:  wait.NewNotifier(),
+		serving:   make(chan struct{}),
+		recentLog: log,
 	}
 }
 
@@ -344,44 +344,44 @@ func (a *Agent) Serving() <-chan struct{} { return a.serving }
 // Run runs the agent until ctx ends or a part fails for good. It returns nil after a clean stop.
 func (a *Agent) Run(ctx context.Context) error { return a.run(ctx, func() {}) }
 
-func (a *Agent) run(ctx context.Context, started func()) error {
+func (a *Agent) run(ctx context.Context, onStarted func()) error {
 	defer a.Close()
 	listeners, err := a.listen()
 	if err != nil {
 		return err
 	}
 	// The node stops first, and transfers its leadership. The servers run until that is done.
-	g, gctx := errgroup.WithContext(ctx)
-	serving, stopServing := context.WithCancel(context.WithoutCancel(ctx))
+	group, groupCtx := errgroup.WithContext(ctx)
+	serveCtx, stopServing := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopServing()
 	defer a.deltas.Close()
 	a.throttle.Hold()
-	g.Go(func() error {
-		a.throttle.Run(gctx)
+	group.Go(func() error {
+		a.throttle.Run(groupCtx)
 		return nil
 	})
-	a.serve(serving, g, listeners)
+	a.serve(serveCtx, group, listeners)
 	if a.Embedded != nil && !a.supervised {
-		g.Go(func() error { return a.Embedded.Run(gctx) })
+		group.Go(func() error { return a.Embedded.Run(groupCtx) })
 	}
-	g.Go(func() error {
+	group.Go(func() error {
 		defer stopServing()
-		return a.Node.Run(gctx)
+		return a.Node.Run(groupCtx)
 	})
-	g.Go(func() error { return a.sites.Fetcher.Run(gctx) })
+	group.Go(func() error { return a.sites.Fetcher.Run(groupCtx) })
 	if a.Identity != nil {
 		a.Identity.Refuse(a.issuer.Refuse)
 	}
 	for _, run := range a.loops() {
-		g.Go(func() error {
-			run(gctx)
+		group.Go(func() error {
+			run(groupCtx)
 			return nil
 		})
 	}
 	a.Logger.Info("agent started", "registry", a.explainer.Address, "fabric", a.Config.Fabric.Listen)
 	close(a.serving)
-	started()
-	err = g.Wait()
+	onStarted()
+	err = group.Wait()
 	if ctx.Err() != nil && (err == nil || errors.Is(err, context.Canceled)) {
 		return nil
 	}

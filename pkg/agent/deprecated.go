@@ -44,18 +44,18 @@ type released struct {
 	TagTime     *local.Average
 }
 
-func (a *Agent) setReleased() {
+func (a *Agent) setReleasedFields() {
 	a.Site = a
-	x := a.explainer
+	explainer := a.explainer
 	a.released = released{
-		Address:         x.Address,
-		ConfigFile:      x.ConfigFile,
+		Address:         explainer.Address,
+		ConfigFile:      explainer.ConfigFile,
 		Wants:           a.desired.Platforms,
-		Explainer:       x,
-		Missing:         x.Missing,
+		Explainer:       explainer,
+		Missing:         explainer.Missing,
 		RegistryChanged: a.refs.Written,
 		OldChanged:      a.refs.OldChanged,
-		Progress:        &releasedProgress{a.refs, a.report},
+		Progress:        &releasedProgress{a.refs, a.reportDue},
 		Ahead:           releasedAhead{a.refs},
 		FirstSeen:       releasedFirstSeen{a.refs},
 		Kept:            releasedKept{a.desired},
@@ -145,7 +145,7 @@ func (a *Agent) DifferentSetting() string { return setup.DifferentSetting(a.Conf
 
 // Deprecated: EndSpan is internal to the agent.
 func (a *Agent) EndSpan(ctx context.Context, span *tracing.Span, ref catalog.Ref, err error) {
-	a.spans().EndSpan(ctx, span, ref, err)
+	a.refTracer().EndSpan(ctx, span, ref, err)
 }
 
 // Deprecated: Explain is internal to the agent.
@@ -195,7 +195,7 @@ func (a *Agent) KeptAt(group string, ref catalog.Ref) bool { return a.desired.Ke
 
 // Deprecated: LinkTrace is internal to the agent.
 func (a *Agent) LinkTrace(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record) {
-	a.spans().LinkTrace(ctx, ref, rec)
+	a.refTracer().LinkTrace(ctx, ref, rec)
 }
 
 // Deprecated: LoadNames is internal to the agent.
@@ -351,7 +351,7 @@ func (a *Agent) ToCreate(cause, repo string, limit int) string {
 func (a *Agent) TracePublish(ctx context.Context, name string, ref catalog.Ref, link, actor string,
 	do func(context.Context) (*catalogv1.Record, error),
 ) (*catalogv1.Record, error) {
-	return a.spans().TracePublish(ctx, name, ref, link, actor, do)
+	return a.refTracer().TracePublish(ctx, name, ref, link, actor, do)
 }
 
 // Deprecated: Trim is internal to the agent.

@@ -18,7 +18,7 @@ func testDoctorNoRegistry(t *testing.T) {
 	hq := runTree(t, map[string]*gate{"hq": g}, "hq")["hq"]
 	const want = "the registry does not answer"
 	eventually(t, "it was noticed", func() error {
-		if got := hq.checks()["registry"]; got != want {
+		if got := hq.readinessChecks()["registry"]; got != want {
 			return errors.New(got)
 		}
 		return nil
@@ -28,7 +28,7 @@ func testDoctorNoRegistry(t *testing.T) {
 			t.Errorf("%+v", c)
 		}
 	}
-	for name, why := range hq.checks() {
+	for name, why := range hq.readinessChecks() {
 		if strings.Contains(why, "dial tcp") || strings.Contains(why, "\n") {
 			t.Errorf("%s: %s", name, why)
 		}

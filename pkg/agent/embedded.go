@@ -83,42 +83,42 @@ func (e *hostedRegistry) open() (_ *registry.Embedded, err error) {
 	if e.access, err = setup.LoadRegistryAccess(e.config, e.identity, e.rolesFor, e.logger); err != nil {
 		return nil, err
 	}
-	r := e.config.Registry
+	settings := e.config.Registry
 	roles := &catalogv1.Access{}
-	if data, err := os.ReadFile(filepath.Join(r.Data, rolesFile)); err == nil && protojson.Unmarshal(data, roles) == nil {
+	if data, err := os.ReadFile(filepath.Join(settings.Data, rolesFile)); err == nil && protojson.Unmarshal(data, roles) == nil {
 		e.lastRoles.Store(roles)
 	}
 	platforms, err := registry.ParsePlatforms(e.config.Subscribe.Platforms)
 	if err != nil {
 		return nil, err
 	}
-	c := registry.EmbeddedConfig{
+	cfg := registry.EmbeddedConfig{
 		TLS:       e.access.TLS,
 		Auth:      e.access.Auth,
 		Env:       e.env,
 		Logger:    e.logger,
 		Group:     e.config.Group,
-		Dir:       r.Data,
-		Listen:    r.Listen,
-		Collect:   r.GC.Interval,
-		Grace:     r.GC.Grace,
+		Dir:       settings.Data,
+		Listen:    settings.Listen,
+		Collect:   settings.GC.Interval,
+		Grace:     settings.GC.Grace,
 		Platforms: platforms,
-		Private:   naming.RenameRules(r.Names.List()).Name(registry.HeldRepository),
+		Private:   naming.RenameRules(settings.Names.List()).Name(registry.HeldRepository),
 	}
-	e.connect(&c)
-	e.registry, err = registry.NewEmbedded(c)
+	e.setCallbacks(&cfg)
+	e.registry, err = registry.NewEmbedded(cfg)
 	return e.registry, err
 }
 
-// connect adds the functions with which the registry calls the agent.
-func (e *hostedRegistry) connect(c *registry.EmbeddedConfig) {
-	c.Pulls = func() *registry.EmbeddedPulls {
+// setCallbacks adds the functions with which the registry calls the agent.
+func (e *hostedRegistry) setCallbacks(cfg *registry.EmbeddedConfig) {
+	cfg.Pulls = func() *registry.EmbeddedPulls {
 		if a := e.agent(); a != nil {
-			a.updatePulls()
+			a.updatePullRules()
 		}
 		return e.pulls.Pulls()
 	}
-	c.Keep = func(repo string) (map[string]bool, error) {
+	cfg.Keep = func(repo string) (map[string]bool, error) {
 		a := e.agent()
 		if a == nil {
 			return nil, errNoAgent
@@ -128,37 +128,37 @@ func (e *hostedRegistry) connect(c *registry.EmbeddedConfig) {
 		}
 		return a.collection.Keep(repo)
 	}
-	c.Forget = func(repo string, digests ...string) error {
+	cfg.Forget = func(repo string, digests ...string) error {
 		if a := e.agent(); a != nil {
 			return a.Store.ForgetAll(repo, digests...) // the store has the registry's names
 		}
 		return errNoAgent
 	}
-	c.KeepPrevious = func() time.Duration {
+	cfg.KeepPrevious = func() time.Duration {
 		if a := e.agent(); a != nil {
 			return a.desired.Catalog().HoldTime()
 		}
 		return math.MaxInt64
 	}
-	c.Admit = func(ctx context.Context, bytes int64, own bool) error {
+	cfg.Admit = func(ctx context.Context, bytes int64, own bool) error {
 		if a := e.agent(); a != nil {
 			return a.space.Admit(ctx, bytes, own)
 		}
 		return e.disk().Check(bytes)
 	}
-	c.Missing = missingContent{e.agent}
-	c.WhyMissing = func(name, tag string) string {
+	cfg.Missing = missingContent{e.agent}
+	cfg.WhyMissing = func(name, tag string) string {
 		if a := e.agent(); a != nil {
 			return a.overview.WhyMissing(a.Names, name, tag)
 		}
 		return errNoAgent.Error()
 	}
-	c.Collected = func(c registry.Collection, err error) {
+	cfg.Collected = func(cfg registry.Collection, err error) {
 		if a := e.agent(); a != nil {
-			a.countCollection(a.Events, c, err)
+			a.countCollection(a.Events, cfg, err)
 		}
 	}
-	c.Notify = func(ctx context.Context, body []byte) error {
+	cfg.Notify = func(ctx context.Context, body []byte) error {
 		for {
 			if a := e.agent(); a != nil {
 				return a.handleWebhook(ctx, registry.ParseDistribution, body)
@@ -218,49 +218,49 @@ func (e *hostedRegistry) close() error {
 }
 
 // rolesFor returns the table that decides about a user with a certificate. For a pull, the last known one is enough.
-func (e *hostedRegistry) rolesFor(cs tls.ConnectionState, push bool) (*catalogv1.Access, error) {
-	unknown := errNoAgent
+func (e *hostedRegistry) rolesFor(conn tls.ConnectionState, isPush bool) (*catalogv1.Access, error) {
+	reason := errNoAgent
 	if a := e.agent(); a != nil && a.member.AccessInDoubt() {
-		unknown = errSuspended
+		reason = errSuspended
 	} else if a != nil {
-		unknown = a.member.CheckRoles()
-		if unknown == nil {
+		reason = a.member.CheckRoles()
+		if reason == nil {
 			return a.Node.Catalog().Access(), nil
 		}
 	}
 	table := e.lastRoles.Load()
-	if push || table == nil || e.pulls.InDoubt() {
-		return nil, errors.New(wording.Of(unknown))
+	if isPush || table == nil || e.pulls.InDoubt() {
+		return nil, errors.New(wording.Of(reason))
 	}
-	id, err := identity.ConnID(cs)
-	return table, cmp.Or(err, issuer.CheckRevoked(table, id, cs.PeerCertificates[0]))
+	id, err := identity.ConnID(conn)
+	return table, cmp.Or(err, issuer.CheckRevoked(table, id, conn.PeerCertificates[0]))
 }
 
-// keepRoles stores the roles that a member knows, until ctx ends.
-func (e *hostedRegistry) keepRoles(ctx context.Context, m *member.Member) {
-	changed, stop := m.Watch()
+// persistRoles stores the roles that a member knows, until ctx ends.
+func (e *hostedRegistry) persistRoles(ctx context.Context, groupMember *member.Member) {
+	changed, stop := groupMember.Watch()
 	defer stop()
 	path := filepath.Join(e.config.Registry.Data, rolesFile)
-	none := &catalogv1.Access{}
+	emptyTable := &catalogv1.Access{}
 	stored := e.lastRoles.Load()
 	for {
-		var again <-chan time.Time
-		known := m.CheckRoles() == nil
-		if table := cmp.Or(pull.Without(m.Catalog().Access()), none); known && !proto.Equal(table, stored) {
+		var retry <-chan time.Time
+		known := groupMember.CheckRoles() == nil
+		if table := cmp.Or(pull.Without(groupMember.Catalog().Access()), emptyTable); known && !proto.Equal(table, stored) {
 			e.lastRoles.Store(table)
 			data, err := protojson.Marshal(table)
 			stored = table
 			if err != nil || atomicfile.Replace(path, data, 0o600) != nil {
 				_ = os.Remove(path) // the old file may admit somebody who is revoked now
 				stored = nil
-				again = time.After(time.Minute)
+				retry = time.After(time.Minute)
 			}
 		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-changed:
-		case <-again:
+		case <-retry:
 		}
 	}
 }

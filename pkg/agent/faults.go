@@ -10,25 +10,25 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
 )
 
-// repeatFaults is how often the log repeats a fault.
-const repeatFaults = time.Hour
+// faultRepeatInterval is how often the log repeats a fault.
+const faultRepeatInterval = time.Hour
 
 // watchFaults logs each fault until it is corrected, and then retries the pushes that waited for that. It ends
 // with ctx.
 func (a *Agent) watchFaults(ctx context.Context) {
 	changed, stop := a.Node.Watch()
 	defer stop()
-	var known []faults.Fault
-	for logged := time.Now(); ; {
-		now := a.faults.All()
-		again := time.Since(logged) >= repeatFaults
-		for _, f := range now {
-			if again || !slices.Contains(known, f) {
+	var previous []faults.Fault
+	for loggedAt := time.Now(); ; {
+		current := a.faults.All()
+		isRepeatDue := time.Since(loggedAt) >= faultRepeatInterval
+		for _, f := range current {
+			if isRepeatDue || !slices.Contains(previous, f) {
 				a.Logger.Warn("a setting can't do what its author meant", "reason", f.Text, "to_do", f.Fix)
-				logged = time.Now()
+				loggedAt = time.Now()
 			}
 		}
-		corrected := slices.DeleteFunc(known, func(f faults.Fault) bool { return slices.Contains(now, f) })
+		corrected := slices.DeleteFunc(previous, func(f faults.Fault) bool { return slices.Contains(current, f) })
 		for _, f := range corrected {
 			a.Logger.Info("a faulty setting was corrected", "reason", f.Text)
 		}
@@ -37,13 +37,13 @@ func (a *Agent) watchFaults(ctx context.Context) {
 				a.queue.Add(queue.Key{Repository: p.GetRepository(), Tag: p.GetTag()})
 			}
 		}
-		known = now
+		previous = current
 		if !wait.Sleep(ctx, time.Second) {
 			return
 		}
 		var repeat <-chan time.Time
-		if len(known) > 0 {
-			repeat = time.After(repeatFaults - time.Since(logged))
+		if len(previous) > 0 {
+			repeat = time.After(faultRepeatInterval - time.Since(loggedAt))
 		}
 		select {
 		case <-ctx.Done():

@@ -59,7 +59,7 @@ func (m *master) start() *master {
 func (m *master) waitReady() *master {
 	m.t.Helper()
 	eventually(m.t, "the registry is swept", func() error {
-		if checks := m.checks(); !isReady(checks) {
+		if checks := m.readinessChecks(); !isReady(checks) {
 			return fmt.Errorf("%v", checks)
 		}
 		return nil

@@ -12,48 +12,48 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// guard returns the guard of the calls that arrive on one way.
-func (a *Agent) guard(way guard.Way) *guard.Guard {
+// newGuard returns the guard of the calls that arrive on one way.
+func (a *Agent) newGuard(way guard.Way) *guard.Guard {
 	return &guard.Guard{
 		Group:        a.Config.Group,
 		Env:          a.env,
 		Way:          way,
 		TLS:          a.Identity != nil,
-		Tables:       tables{a},
+		Tables:       guardTables{a},
 		Log:          a.Calls,
-		Understand:   a.understand,
+		Understand:   a.resolveNames,
 		Ready:        a.member.CheckRoles,
 		Headquarters: a.member,
 		Catalog:      a.Node.Catalog,
 	}
 }
 
-// understand replaces the names in a person's request. The first agent that gets it does that, and the root, which
+// resolveNames replaces the names in a person's request. The first agent that gets it does that, and the root, which
 // knows more.
-func (a *Agent) understand(ctx context.Context, req any) error {
+func (a *Agent) resolveNames(ctx context.Context, req any) error {
 	if peers.Forwarded(ctx) && !a.Node.IsRoot() {
 		return nil
 	}
-	var outdated error
+	var syncErr error
 	if a.Config.Headquarters() && overview.ChangesByDigest(req) {
-		outdated = a.overview.Router.Sync(ctx)
+		syncErr = a.overview.Router.Sync(ctx)
 	}
 	var isPushed func(catalog.Ref) bool
 	if a.Config.Headquarters() {
 		isPushed = func(ref catalog.Ref) bool { return a.admin.IsPushed(ctx, ref) }
 	}
-	unclear := a.overview.UnderstandPushes(req, isPushed) // the check of roles needs the names in any case
-	return cmp.Or(outdated, unclear)
+	resolveErr := a.overview.UnderstandPushes(req, isPushed) // the check of roles needs the names in any case
+	return cmp.Or(syncErr, resolveErr)
 }
 
-// tables is what the guard looks up.
-type tables struct{ a *Agent }
+// guardTables is what the guard looks up.
+type guardTables struct{ agent *Agent }
 
 // Access implements guard.Tables.
-func (t tables) Access() *catalogv1.Access { return t.a.Node.Catalog().Access() }
+func (t guardTables) Access() *catalogv1.Access { return t.agent.Node.Catalog().Access() }
 
 // Rollout implements guard.Tables.
-func (t tables) Rollout(id string) *catalogv1.Rollout { return t.a.Node.Catalog().Rollout(id) }
+func (t guardTables) Rollout(id string) *catalogv1.Rollout { return t.agent.Node.Catalog().Rollout(id) }
 
 // GroupOf implements guard.Tables.
-func (t tables) GroupOf(site string) string { return t.a.Node.SiteHealth(site).GetGroup() }
+func (t guardTables) GroupOf(site string) string { return t.agent.Node.SiteHealth(site).GetGroup() }

@@ -85,41 +85,41 @@ func (a *Agent) handleEvent(ctx context.Context, ev registry.Event) {
 		return
 	}
 	a.pins.RecordPush(ev)
-	at := ev.Time
-	if now := a.env.Now(); at.IsZero() || at.After(now) {
-		at = now
+	eventTime := ev.Time
+	if now := a.env.Now(); eventTime.IsZero() || eventTime.After(now) {
+		eventTime = now
 	}
-	change := publish.Announcement{Deleted: ev.Action == registry.ActionDelete, Digest: ev.Digest, At: at}
+	change := publish.Announcement{Deleted: ev.Action == registry.ActionDelete, Digest: ev.Digest, At: eventTime}
 	if change.Deleted && a.Config.Headquarters() {
 		a.history.NoteDeleted(ev)
 	}
-	_, fallback := registry.IsFallbackTag(ev.Tag)
-	switch k := (queue.Key{Repository: ev.Repository, Tag: ev.Tag}); {
-	case fallback:
-		if !a.publisher.ExpectChange(k, change, 0) {
-			a.publisher.QueueChanged(ctx, k)
+	_, isFallbackTag := registry.IsFallbackTag(ev.Tag)
+	switch key := (queue.Key{Repository: ev.Repository, Tag: ev.Tag}); {
+	case isFallbackTag:
+		if !a.publisher.ExpectChange(key, change, 0) {
+			a.publisher.QueueChanged(ctx, key)
 		}
 	case ev.Tag != "":
 		if ev.Action == registry.ActionPush {
 			ref := catalog.Ref{Repository: ev.Repository, Tag: ev.Tag}
 			byAgent := a.isByAgent(ref, ev)
 			isOwnPut := byAgent && a.refs.HasJustPut(ref, ev.Digest) // before the push is noted
-			a.refs.NotePush(ref, refs.Push{At: at, Digest: ev.Digest, Actor: ev.Actor, ByAgent: byAgent})
-			a.history.StorePush(ref, ev.Digest, at)
+			a.refs.NotePush(ref, refs.Push{At: eventTime, Digest: ev.Digest, Actor: ev.Actor, ByAgent: byAgent})
+			a.history.StorePush(ref, ev.Digest, eventTime)
 			if isOwnPut {
 				return // the delivery has read the tag already
 			}
 		}
 		a.Logger.Debug("the registry reported a change", "ref", ev.Repository+":"+ev.Tag, "action", ev.Action)
-		a.publisher.ExpectChange(k, change, publish.FirstCheck)
-		a.queue.Add(k)
+		a.publisher.ExpectChange(key, change, publish.FirstCheck)
+		a.queue.Add(key)
 	case ev.Digest != "" && a.Config.Headquarters() && ev.Action == registry.ActionPush:
-		k.Digest = ev.Digest
-		a.publisher.ExpectChange(k, change, publish.FirstCheck)
-		a.queue.Add(k)
+		key.Digest = ev.Digest
+		a.publisher.ExpectChange(key, change, publish.FirstCheck)
+		a.queue.Add(key)
 	case ev.Digest != "" && ev.Action == registry.ActionDelete:
-		k.Digest = ev.Digest
-		a.queue.Later(k, reconciler.DeletionTime) // its tags may be deleted next
+		key.Digest = ev.Digest
+		a.queue.Later(key, reconciler.DeletionTime) // its tags may be deleted next
 	}
 }
 

@@ -18,27 +18,27 @@ func (a *Agent) openPeers() (err error) {
 	if a.meter, err = traffic.OpenMeter(a.env, a.Store.Store, a.Logger); err != nil {
 		return err
 	}
-	a.Peers = peers.NewPeers(a.env, a.Identity, a.Config.Group, a.countedTo, func(addr string, c net.Conn) net.Conn {
+	a.Peers = peers.NewPeers(a.env, a.Identity, a.Config.Group, a.statsHandlerFor, func(addr string, c net.Conn) net.Conn {
 		if a.Config.Headquarters() { // it has no link to a parent
 			return c
 		}
-		return a.meter.Count(c, func() bool { return a.isMember(addr) })
+		return a.meter.Count(c, func() bool { return a.isMemberAddress(addr) })
 	})
 	return nil
 }
 
-// countedTo returns the handler that counts the messages with an address.
-func (a *Agent) countedTo(addr string) stats.Handler {
+// statsHandlerFor returns the handler that counts the messages with an address.
+func (a *Agent) statsHandlerFor(addr string) stats.Handler {
 	return a.Counts.Links.Through(a.Config.Group, func() string {
-		if a.isMember(addr) {
+		if a.isMemberAddress(addr) {
 			return peers.LinkMember
 		}
 		return peers.LinkParent
 	})
 }
 
-// isMember reports whether a fabric address is that of a member of the group.
-func (a *Agent) isMember(addr string) bool {
+// isMemberAddress reports whether a fabric address is that of a member of the group.
+func (a *Agent) isMemberAddress(addr string) bool {
 	r := a.Node.Roster()
 	return addr == r.RootAddr || slices.ContainsFunc(r.Members, func(p tree.Peer) bool { return p.Addr == addr }) ||
 		slices.ContainsFunc(a.Node.Catalog().Members(), func(m *catalogv1.Member) bool { return m.GetFabricAddress() == addr })

@@ -28,7 +28,7 @@ import (
 // loginOptions returns the options of the server for people who log in.
 func (a *Agent) loginOptions() []grpc.ServerOption {
 	return []grpc.ServerOption{
-		grpc.Creds(unidentified{halfopen.NewSet(maxHandshakes)}), grpc.InTapHandle(a.authenticate),
+		grpc.Creds(loginCredentials{halfopen.NewSet(maxHandshakes)}), grpc.InTapHandle(a.authenticate),
 		grpc.MaxHeaderListSize(2 * login.MaxToken), grpc.MaxConcurrentStreams(100),
 		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionIdle: a.handshakeTimeout()}),
 	}
@@ -51,68 +51,68 @@ func (a *Agent) authenticate(ctx context.Context, call *tap.Info) (context.Conte
 		return ctx, a.loginRequired(err.Error())
 	}
 	if p, ok := peer.FromContext(ctx); ok {
-		if c, ok := p.AuthInfo.(clientInfo); ok {
-			c.identified()
+		if c, ok := p.AuthInfo.(loginAuthInfo); ok {
+			c.markIdentified()
 		}
 	}
 	return guard.WithLogin(ctx, person), nil
 }
 
 // loginRequired returns the answer to people who are not logged in. It says where they can do that.
-func (a *Agent) loginRequired(why string) error {
-	st := status.New(codes.Unauthenticated, why)
-	where := &adminv1.LoginRequired{Issuer: a.Login.Issuer(), ClientId: a.Login.ClientID(), Scopes: a.Config.OIDC.Scopes}
-	if detailed, err := st.WithDetails(where); err == nil {
+func (a *Agent) loginRequired(reason string) error {
+	st := status.New(codes.Unauthenticated, reason)
+	details := &adminv1.LoginRequired{Issuer: a.Login.Issuer(), ClientId: a.Login.ClientID(), Scopes: a.Config.OIDC.Scopes}
+	if detailed, err := st.WithDetails(details); err == nil {
 		st = detailed
 	}
 	return st.Err()
 }
 
-// unidentified are the credentials of a server whose connections have finished TLS. They bound the number of clients
+// loginCredentials are the credentials of a server whose connections have finished TLS. They bound the number of clients
 // that have not shown a valid token yet.
-type unidentified struct{ clients *halfopen.Set }
+type loginCredentials struct{ unidentified *halfopen.Set }
 
-// clientInfo belongs to a connection.
-type clientInfo struct {
+// loginAuthInfo belongs to a connection.
+type loginAuthInfo struct {
 	credentials.CommonAuthInfo
-	identified func()
+	markIdentified func()
 }
 
 // AuthType implements credentials.AuthInfo.
-func (clientInfo) AuthType() string { return "login" }
+func (loginAuthInfo) AuthType() string { return "login" }
 
 // ServerHandshake implements credentials.TransportCredentials.
-func (u unidentified) ServerHandshake(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	u.clients.Add(conn)
-	identified := sync.OnceFunc(func() { u.clients.Remove(conn) })
-	return client{conn, identified}, clientInfo{
+func (u loginCredentials) ServerHandshake(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	u.unidentified.Add(conn)
+	identified := sync.OnceFunc(func() { u.unidentified.Remove(conn) })
+	return loginConn{conn, identified}, loginAuthInfo{
 		credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity}, identified}, nil
 }
 
-// client is a connection that leaves the set when it is closed.
-type client struct {
+// loginConn is a connection that leaves the set when it is closed.
+type loginConn struct {
 	net.Conn
-	leave func()
+	leaveSet func()
 }
 
 // Close implements net.Conn.
-func (c client) Close() error {
-	c.leave()
+func (c loginConn) Close() error {
+	c.leaveSet()
 	return c.Conn.Close()
 }
 
 // ClientHandshake implements credentials.TransportCredentials.
-func (unidentified) ClientHandshake(context.Context, string, net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (loginCredentials) ClientHandshake(context.Context, string, net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	return nil, nil, errors.New("these credentials are for servers")
 }
 
 // Info implements credentials.TransportCredentials.
-func (unidentified) Info() credentials.ProtocolInfo {
+func (loginCredentials) Info() credentials.ProtocolInfo {
 	return credentials.ProtocolInfo{SecurityProtocol: "login"}
 }
 
 // Clone implements credentials.TransportCredentials.
-func (u unidentified) Clone() credentials.TransportCredentials { return u }
+func (u loginCredentials) Clone() credentials.TransportCredentials { return u }
 
 // OverrideServerName implements credentials.TransportCredentials.
-func (unidentified) OverrideServerName(string) error { return nil }
+func (loginCredentials) OverrideServerName(string) error { return nil }

@@ -16,7 +16,7 @@ func (a *Agent) loops() []loop {
 		a.runWithCatalog, a.health.Run, a.follower.FollowRoster, a.loader.Run, a.watchFaults, a.space.Run,
 		a.recorder.Run,
 	}
-	acting := []loop{a.rollouts.Run, a.applyInitialAccess}
+	suspendable := []loop{a.rollouts.Run, a.applyInitialAccess}
 	if len(a.Config.Notify) > 0 {
 		loops = append(loops, a.sendNotifications)
 	}
@@ -46,12 +46,12 @@ func (a *Agent) loops() []loop {
 	if a.Registry != nil {
 		loops = append(loops, a.monitor.Run, a.sweeper.Run, a.health.WatchAccount, a.projects.Run, a.projects.WatchExternalURL,
 			a.compareForBalancer)
-		acting = append(acting, a.sweeper.WatchRecent, a.history.KeepMarker, a.webhooks.Run, a.auditor.ScrubForever)
+		suspendable = append(suspendable, a.sweeper.WatchRecent, a.history.KeepMarker, a.webhooks.Run, a.auditor.ScrubForever)
 	}
-	if r := a.embedded.readiness; r != nil && !r.alone {
+	if r := a.embedded.readiness; r != nil && !r.isOnlyMember {
 		loops = append(loops, a.awaitCatchUp)
 	}
-	return append(loops, a.unlessSuspended(acting)...)
+	return append(loops, a.unlessSuspended(suspendable)...)
 }
 
 // unlessSuspended returns loops that act outside the agent in a form that pauses while headquarters is suspended.
@@ -67,7 +67,7 @@ func (a *Agent) sendNotifications(ctx context.Context) { a.member.UnlessUnoffici
 
 // clockChanged reports a new judgment of the clock, and closes the connections whose certificates have ended by it.
 func (a *Agent) clockChanged() {
-	a.report.Set()
+	a.reportDue.Set()
 	if a.Identity != nil {
 		a.Identity.Recheck()
 	}
@@ -79,28 +79,28 @@ func (a *Agent) runWithCatalog(ctx context.Context) {
 		return
 	}
 	loops := []loop{a.follower.FollowCatalog, a.overview.KeepFormer}
-	acting := []loop{a.expiry.Run, a.purger.Run}
+	suspendable := []loop{a.expiry.Run, a.purger.Run}
 	if a.Config.Headquarters() {
-		acting = append(acting, a.pins.EndPins, a.projects.KeepTable)
+		suspendable = append(suspendable, a.pins.EndPins, a.projects.KeepTable)
 	}
 	if a.Registry != nil {
 		loops = append(loops, a.deliverer.Dates.Run) // only deliveries give it work
-		acting = append(acting, a.reconciler.Work, a.missing.Run, a.history.CountExisting,
+		suspendable = append(suspendable, a.reconciler.Work, a.missing.Run, a.history.CountExisting,
 			a.publisher.CheckAnnounced, a.pins.PinPushes, a.sharing.Run, a.harborGuard.Run)
 	}
 	if a.Registry != nil && !a.Config.Headquarters() {
 		loops = append(loops, a.leftovers.Run)
 	}
 	if auth := a.embedded.access.Auth; auth != nil && auth.Certificate != nil {
-		acting = append(acting, func(ctx context.Context) { a.embedded.keepRoles(ctx, a.member) })
+		suspendable = append(suspendable, func(ctx context.Context) { a.embedded.persistRoles(ctx, a.member) })
 	}
 	if a.embedded.pulls != nil {
-		loops = append(loops, a.keepPulls)
+		loops = append(loops, a.maintainPulls)
 	}
 	var running sync.WaitGroup
 	for _, run := range loops {
 		running.Go(func() { run(ctx) })
 	}
-	a.member.UnlessSuspended(ctx, acting...)
+	a.member.UnlessSuspended(ctx, suspendable...)
 	running.Wait()
 }

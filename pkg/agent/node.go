@@ -44,30 +44,30 @@ func (a *Agent) openNode() (err error) {
 // through callbacks. Those that use a part look it up when they are called, because no part exists yet.
 func (a *Agent) treeConfig() tree.Config {
 	c := a.Config
-	tc := setup.ConfiguredTree(c)
-	tc.Incarnation = a.Store.Incarnation()
-	tc.Version = a.Version
-	tc.Trust = a.trust
-	tc.Trust.Replaced = func(s *trust.Signer, d *trust.Document) { setup.LogSigningKeys(a.Calls, c, s, d) }
-	tc.RegistryURLs = serving.URLs(c)
-	tc.Dial = a.Peers.Conn
-	tc.DialTunnel = a.Peers.Tunnel
-	tc.AuthorizePeer = func(ctx context.Context, group, site string) error {
+	treeCfg := setup.ConfiguredTree(c)
+	treeCfg.Incarnation = a.Store.Incarnation()
+	treeCfg.Version = a.Version
+	treeCfg.Trust = a.trust
+	treeCfg.Trust.Replaced = func(s *trust.Signer, d *trust.Document) { setup.LogSigningKeys(a.Calls, c, s, d) }
+	treeCfg.RegistryURLs = serving.URLs(c)
+	treeCfg.Dial = a.Peers.Conn
+	treeCfg.DialTunnel = a.Peers.Tunnel
+	treeCfg.AuthorizePeer = func(ctx context.Context, group, site string) error {
 		return source.AuthorizePeer(ctx, a.Identity != nil, group, site)
 	}
-	tc.Manifests = source.Manifests{Store: a.Store.Store}
-	tc.Referrers = func(ctx context.Context, ref catalog.Ref, digest string) ([]*catalogv1.Descriptor, error) {
+	treeCfg.Manifests = source.Manifests{Store: a.Store.Store}
+	treeCfg.Referrers = func(ctx context.Context, ref catalog.Ref, digest string) ([]*catalogv1.Descriptor, error) {
 		return a.publisher.FormerReferrers(ctx, ref, digest)
 	}
-	tc.Unlisted = func(snap *catalog.Snapshot, limit int) ([]catalog.Ref, error) { return a.refs.Unlisted(snap, limit) }
-	tc.HoldsSubscription = func(snap *catalog.Snapshot) bool { return a.desired.HoldsSubscription(snap) }
-	tc.AwaitsRestore = a.boot.AwaitsRestore
-	tc.OnParent = a.parentChanged
-	tc.ServeTunnel, tc.TunnelOptions = a.serveTunnel, a.tunnelOptions()
-	tc.Timeouts = a.opts.Timeouts
-	tc.Logger = a.Logger
-	tc.Registerer = a.Metrics
-	tc.Env = a.env
+	treeCfg.Unlisted = func(snap *catalog.Snapshot, limit int) ([]catalog.Ref, error) { return a.refs.Unlisted(snap, limit) }
+	treeCfg.HoldsSubscription = func(snap *catalog.Snapshot) bool { return a.desired.HoldsSubscription(snap) }
+	treeCfg.AwaitsRestore = a.boot.AwaitsRestore
+	treeCfg.OnParent = a.parentChanged
+	treeCfg.ServeTunnel, treeCfg.TunnelOptions = a.serveTunnel, a.tunnelOptions()
+	treeCfg.Timeouts = a.opts.Timeouts
+	treeCfg.Logger = a.Logger
+	treeCfg.Registerer = a.Metrics
+	treeCfg.Env = a.env
 	if a.Identity != nil {
 		isMember := func(id identity.ID) error {
 			if id.Group != c.Group || id.Site == "" {
@@ -75,8 +75,8 @@ func (a *Agent) treeConfig() tree.Config {
 			}
 			return nil
 		}
-		tc.RaftServerTLS, tc.RaftClientTLS = a.Identity.ServerTLS(), a.Identity.ClientTLS(isMember)
-		tc.WatchConn = func(c *tls.Conn) net.Conn { return a.Identity.Watch(c, c.NetConn(), c.ConnectionState(), isMember) }
+		treeCfg.RaftServerTLS, treeCfg.RaftClientTLS = a.Identity.ServerTLS(), a.Identity.ClientTLS(isMember)
+		treeCfg.WatchConn = func(c *tls.Conn) net.Conn { return a.Identity.Watch(c, c.NetConn(), c.ConnectionState(), isMember) }
 	}
-	return tc
+	return treeCfg
 }

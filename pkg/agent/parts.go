@@ -38,7 +38,7 @@ func (a *Agent) build() error {
 	a.connectCycles()
 
 	// The deprecated fields of Agent refer to the parts.
-	a.setReleased()
+	a.setReleasedFields()
 	a.Queue = &releasedQueue{a.queue, func() int { return a.queue.Waiting(queue.OlderTags) }}
 	return nil
 }

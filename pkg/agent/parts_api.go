@@ -15,7 +15,7 @@ func (a *Agent) buildAPI() (err error) {
 
 	page := webpage.Config{Fabric: admin.Page{Server: a.admin}, Logger: a.Logger, Registerer: a.Metrics}
 	if a.Login != nil {
-		a.readers = readers.New(a.Login, admin.Page{Server: a.admin}, a.guard(guard.Login), a.Config)
+		a.readers = readers.New(a.Login, admin.Page{Server: a.admin}, a.newGuard(guard.Login), a.Config)
 		page.Readers = a.readers
 	}
 	a.page, err = webpage.New(page)
@@ -80,7 +80,7 @@ func (a *Agent) newAdminServer(base *admin.Base, releases *promotion.Turns, sett
 			Base:         base,
 			Sites:        sites,
 			ActiveConfig: a.activeConfig,
-			Log:          a.log,
+			Log:          a.recentLog,
 			Metrics:      a.Metrics,
 			ProfileCPU:   a.opts.ProfileCPU,
 		},
@@ -98,13 +98,13 @@ func (a *Agent) newAdminServer(base *admin.Base, releases *promotion.Turns, sett
 			Auditor:   a.auditor,
 			Publisher: a.publisher,
 			Explainer: a.explainer,
-			Tracer:    a.spans(),
+			Tracer:    a.refTracer(),
 		},
 		RolloutHandlers: &admin.RolloutHandlers{
 			Base:         base,
 			Planner:      planner,
 			Releases:     releases,
-			Tracer:       a.spans(),
+			Tracer:       a.refTracer(),
 			CheckProject: a.projects.BeforePublish,
 			Publishing:   publishing,
 		},
@@ -144,7 +144,7 @@ func (a *Agent) newPublishHandlers(base *admin.Base, groups *admin.GroupHandlers
 		Publisher: a.publisher,
 		Groups:    groups,
 		Explainer: a.explainer,
-		Tracer:    a.spans(),
+		Tracer:    a.refTracer(),
 	}
 }
 

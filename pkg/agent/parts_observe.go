@@ -53,7 +53,7 @@ func (a *Agent) buildObserve() error {
 
 // buildLinks creates the part that reports what the link to the parent carries.
 func (a *Agent) buildLinks() error {
-	bits := func(l *rate.Limiter) int64 {
+	bitsPerSecond := func(l *rate.Limiter) int64 {
 		if bytes := l.Limit(); bytes != rate.Inf {
 			return 8 * int64(bytes)
 		}
@@ -69,7 +69,7 @@ func (a *Agent) buildLinks() error {
 		Logger:   a.Logger,
 		Backlog:  &traffic.Backlog{Refs: a.refs, Desired: a.desired, Store: a.Store.Store, Saving: a.deltas.Saving},
 		Stored:   &traffic.StoredRate{Fetcher: a.sites.Fetcher, Store: a.Store, Env: a.env},
-		Limits:   func() (download, upload int64) { return bits(a.download), bits(a.upload) },
+		Limits:   func() (download, upload int64) { return bitsPerSecond(a.download), bitsPerSecond(a.upload) },
 	}
 	a.links.Stored.Restore()
 	return a.Metrics.Register(a.links)
@@ -93,7 +93,7 @@ func (a *Agent) buildReports() error {
 		Checks:      a.Checks,
 		Existing:    &a.history.Existing,
 		Explainer:   a.explainer,
-		Changed:     a.report,
+		Changed:     a.reportDue,
 		Boot:        a.loader,
 		Sweeper:     a.sweeper,
 		Faults:      a.faults,
@@ -107,7 +107,7 @@ func (a *Agent) buildReports() error {
 		},
 		Projects:   a.projects.Last,
 		Pull:       a.pullState,
-		CatchingUp: a.balancer.catchingUp,
+		CatchingUp: a.balancer.isCatchingUp,
 		Leftovers:  a.leftovers.Report,
 		NoClients:  a.whyNoClients,
 		Notify:     a.notify,

@@ -37,7 +37,7 @@ func (a *Agent) buildReplicate() error {
 		return err
 	}
 	a.buildReconciler()
-	a.buildFeeders()
+	a.buildWorkFinders()
 	return nil
 }
 
@@ -93,7 +93,7 @@ func (a *Agent) buildOnDemand(server *source.Server) error {
 		Disk:    a.space,
 		// The follower needs the publisher, which needs the sources.
 		Queue:  func(snap *catalog.Snapshot, record *catalogv1.Record) { a.follower.QueueRecord(snap, record) },
-		Report: a.report,
+		Report: a.reportDue,
 		Logger: a.Logger,
 	})
 	if a.Embedded == nil {
@@ -133,7 +133,7 @@ func (a *Agent) buildTransferServer(server *source.Server) (err error) {
 		Node:    a.member,
 		Fetcher: a.sites.Fetcher,
 		Server:  a.transfer,
-		Report:  a.report,
+		Report:  a.reportDue,
 		Queue:   a.queue,
 		Logger:  a.Logger,
 	}
@@ -153,7 +153,7 @@ func (a *Agent) openHistory() (err error) {
 		Suspended:   a.member.Suspended,
 		NoteMissing: a.explainer.NoteMissing,
 		OnLost:      a.registryMayHaveChanged,
-		Report:      a.report,
+		Report:      a.reportDue,
 		Events:      a.Events,
 		Logger:      a.Logger,
 	})
@@ -180,7 +180,7 @@ func (a *Agent) buildDeliverer() {
 		RecheckSharing:  a.sharing.Recheck,
 		Counts:          a.Counts,
 		Events:          a.Events,
-		Tracer:          a.spans(),
+		Tracer:          a.refTracer(),
 		Logger:          a.Logger,
 		Disk:            a.space,
 		Window:          a.sites.Window,
@@ -273,7 +273,7 @@ func (a *Agent) openPublisher() (err error) {
 		CheckProject: a.projects.BeforePublish,
 		Counts:       a.Counts,
 		Events:       a.Events,
-		Tracer:       a.spans(),
+		Tracer:       a.refTracer(),
 		Logger:       a.Logger,
 	})
 	return err
@@ -290,7 +290,7 @@ func (a *Agent) buildReconciler() {
 		OnRecovery:  a.registryIsBack,
 		Checks:      a.Checks,
 		Env:         a.env,
-		Report:      a.report,
+		Report:      a.reportDue,
 		Events:      a.Events,
 		Logger:      a.Logger,
 	}
@@ -302,7 +302,7 @@ func (a *Agent) buildReconciler() {
 		Queue:     a.queue,
 	}
 
-	a.refused = wait.NewNotifier()
+	a.deliveryRefused = wait.NewNotifier()
 	reporter := &reconciler.Reporter{
 		Config:    a.Config,
 		Env:       a.env,
@@ -310,7 +310,7 @@ func (a *Agent) buildReconciler() {
 		Explainer: a.explainer,
 		DiskError: a.Node.DiskTrouble,
 		Recheck:   a.monitor.Recheck,
-		Refused:   a.refused,
+		Refused:   a.deliveryRefused,
 		Counts:    a.Counts,
 		Events:    a.Events,
 		Logger:    a.Logger,
@@ -338,8 +338,8 @@ func (a *Agent) buildReconciler() {
 	}
 }
 
-// buildFeeders creates the parts that find work for the workers: in webhooks, in the catalog, and in the registry.
-func (a *Agent) buildFeeders() {
+// buildWorkFinders creates the parts that find work for the workers: in webhooks, in the catalog, and in the registry.
+func (a *Agent) buildWorkFinders() {
 	a.webhooks = &reconciler.Webhooks{Config: a.Config, Registry: a.registry, Secret: a.webhookSecret, Logger: a.Logger}
 
 	a.follower = &reconciler.Follower{
@@ -355,7 +355,7 @@ func (a *Agent) buildFeeders() {
 		Own:         a.publisher,
 		SweptBefore: a.history.SweptBefore,
 		Stale:       a.history.Stale,
-		Report:      a.report,
+		Report:      a.reportDue,
 		Events:      a.Events,
 		Logger:      a.Logger,
 	}
@@ -380,7 +380,7 @@ func (a *Agent) buildFeeders() {
 		Queue:       a.queue,
 		CheckMarker: a.history.CheckMarker,
 		Stale:       a.history.Stale,
-		Report:      a.report,
+		Report:      a.reportDue,
 		Explainer:   a.explainer,
 		Counts:      a.Counts,
 		Events:      a.Events,

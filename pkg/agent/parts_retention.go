@@ -19,7 +19,7 @@ func (a *Agent) buildRetention() error {
 		Queue:     a.queue,
 		Underway:  a.deliverer.Underway.AddDigests,
 		Explainer: a.explainer,
-		Changed:   a.report,
+		Changed:   a.reportDue,
 		Events:    a.Events,
 		Logger:    a.Logger,
 	}
@@ -32,7 +32,7 @@ func (a *Agent) buildRetention() error {
 		Repositories: a.Store.Store.Repositories,
 		Watch:        a.Node.Watch,
 		Removed:      wait.NewNotifier(),
-		Changed:      a.report,
+		Changed:      a.reportDue,
 		Events:       a.Events,
 		Logger:       a.Logger,
 	}

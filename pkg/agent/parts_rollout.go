@@ -10,7 +10,7 @@ import (
 
 // buildRollout creates the part that moves tags wave by wave.
 func (a *Agent) buildRollout() (err error) {
-	c := rollout.Config{
+	cfg := rollout.Config{
 		Group:        a.Config.Group,
 		Headquarters: a.Config.Headquarters(),
 		Rollouts:     a.Config.Rollouts,
@@ -31,9 +31,9 @@ func (a *Agent) buildRollout() (err error) {
 		Env:     a.env,
 	}
 	if a.Config.Trust.Records == "signed" && a.Identity != nil {
-		c.VerifySigned = a.Identity.VerifySigned
+		cfg.VerifySigned = a.Identity.VerifySigned
 	}
 
-	a.rollouts, err = rollout.New(c)
+	a.rollouts, err = rollout.New(cfg)
 	return err
 }

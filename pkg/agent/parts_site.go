@@ -38,7 +38,7 @@ func (a *Agent) buildSite() (err error) {
 		Desired:      a.desired,
 		Names:        a.Names.Rules,
 		Queue:        a.queue,
-		Report:       a.report,
+		Report:       a.reportDue,
 		Env:          a.env,
 		Group:        a.Config.Group,
 		Embedded:     a.Config.Registry.Type == "embedded",
@@ -68,23 +68,23 @@ func (a *Agent) buildSite() (err error) {
 // openRegistry creates the client of the site's registry, and the registry itself if it is embedded. It returns
 // the registry's address.
 func (a *Agent) openRegistry() (address string, err error) {
-	r := a.Config.Registry
-	rc := setup.ConfiguredRegistry(r)
+	settings := a.Config.Registry
+	clientCfg := setup.ConfiguredRegistry(settings)
 	if a.Names.Rules != nil {
-		rc.Rename = a.Names.NameHere
+		clientCfg.Rename = a.Names.NameHere
 	}
 	// A new project gets the settings that it has at other sites, which only the sources can ask for.
-	rc.NewProject = func(ctx context.Context, repo string) (registry.ProjectSettings, error) {
+	clientCfg.NewProject = func(ctx context.Context, repo string) (registry.ProjectSettings, error) {
 		return a.neighbors.NewProject(ctx, repo)
 	}
-	rc.MayWrite = a.mayWrite
-	rc.UserAgent = userAgent(a.Version)
-	rc.HeaderTimeout = cmp.Or(a.opts.RegistryTimeout, registryTimeout)
-	rc.Logger = a.Logger
-	rc.Env = a.env
-	rc.ObeyRateLimit = true
+	clientCfg.MayWrite = a.mayWrite
+	clientCfg.UserAgent = userAgent(a.Version)
+	clientCfg.HeaderTimeout = cmp.Or(a.opts.RegistryTimeout, registryTimeout)
+	clientCfg.Logger = a.Logger
+	clientCfg.Env = a.env
+	clientCfg.ObeyRateLimit = true
 
-	switch r.Type {
+	switch settings.Type {
 	case "none":
 		return "", nil
 	case "embedded":
@@ -93,10 +93,10 @@ func (a *Agent) openRegistry() (address string, err error) {
 		}
 		a.registryCert = a.embedded.access.Cert
 		_, address, _ = strings.Cut(cmp.Or(serving.ClientURL(a.Config), a.Embedded.URL()), "://")
-		a.Registry, err = a.Embedded.Client(rc)
+		a.Registry, err = a.Embedded.Client(clientCfg)
 	default:
-		address = rc.URL
-		a.Registry, err = registry.New(rc)
+		address = clientCfg.URL
+		a.Registry, err = registry.New(clientCfg)
 	}
 
 	a.registry = &local.Registry{
@@ -145,7 +145,7 @@ func (a *Agent) buildEvents(address string) {
 	a.Events = telemetry.NewEvents(a.env, a.Config.Site, a.explainer.Summarize)
 }
 
-func (a *Agent) spans() telemetry.Tracer {
+func (a *Agent) refTracer() telemetry.Tracer {
 	return telemetry.Tracer{Tracer: a.Tracer, Catalog: a.Node.Catalog, Explain: a.explainer.Explain}
 }
 
@@ -162,7 +162,7 @@ func (a *Agent) buildProjects() {
 		Checks: a.Checks,
 		Harbor: harborClient,
 		Again:  wait.NewNotifier(),
-		Report: a.report,
+		Report: a.reportDue,
 		Logger: a.Logger,
 	}
 	a.harborGuard = &projects.Guard{
@@ -174,7 +174,7 @@ func (a *Agent) buildProjects() {
 		Harbor:       harborClient,
 		PrivateAbove: privateAbove,
 		Closed:       a.projects.Again,
-		Report:       a.report,
+		Report:       a.reportDue,
 		Events:       a.Events,
 		Logger:       a.Logger,
 	}
@@ -249,7 +249,7 @@ func (a *Agent) claimNames() error {
 	if a.Registry == nil {
 		return nil
 	}
-	before, err := a.Store.Value(namesKey)
+	previousRules, err := a.Store.Value(namesKey)
 	if err != nil && !errors.Is(err, store.ErrNotFound) {
 		return err
 	}
@@ -257,7 +257,7 @@ func (a *Agent) claimNames() error {
 	if err != nil {
 		return err
 	}
-	if rules := string(a.Config.Registry.Names); string(before) != rules {
+	if rules := string(a.Config.Registry.Names); string(previousRules) != rules {
 		if len(repos) > 0 {
 			a.Events.Normal("NamesChanged", "", "registry.names has changed: images are delivered under their new names; "+
 				"what is under the old ones stays, and can be deleted in the registry")

@@ -17,17 +17,17 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// updatePulls gives the embedded registry the rules for pulls that this agent knows.
-func (a *Agent) updatePulls() {
+// updatePullRules gives the embedded registry the rules for pulls that this agent knows.
+func (a *Agent) updatePullRules() {
 	replayed := a.member.Replayed()
 	rules := a.embedded.pulls
 	switch {
 	case a.member.AccessInDoubt():
 		// A registry on a disk of its own still has the latest rules, unless it comes from a backup.
 		hasOwnDisk := !strings.HasPrefix(a.Config.Registry.Data, filepath.Clean(a.Config.DataDir)+string(filepath.Separator))
-		restores := a.boot.HasFile() || a.Node.Catalog().Founded()
+		isRestoring := a.boot.HasFile() || a.Node.Catalog().Founded()
 		// Without registry.auth, pushes are anonymous too, and they must read.
-		rules.SetDoubt(a.Config.Registry.Auth.Enabled() && (restores || !hasOwnDisk))
+		rules.SetDoubt(a.Config.Registry.Auth.Enabled() && (isRestoring || !hasOwnDisk))
 		if replayed && !rules.InDoubt() {
 			rules.Update(a.Node.Catalog(), a.Names)
 		}
@@ -37,9 +37,9 @@ func (a *Agent) updatePulls() {
 	}
 }
 
-// keepPulls stores the rules for pulls whenever they change, even if no request comes, and serves pulls on demand,
+// maintainPulls stores the rules for pulls whenever they change, even if no request comes, and serves pulls on demand,
 // until ctx ends.
-func (a *Agent) keepPulls(ctx context.Context) {
+func (a *Agent) maintainPulls(ctx context.Context) {
 	changed, stop := a.member.Watch()
 	defer stop()
 	retry := time.NewTicker(pulls.RetryAfter)
@@ -47,7 +47,7 @@ func (a *Agent) keepPulls(ctx context.Context) {
 	waitForFetches := a.onDemand.Start(ctx)
 	defer waitForFetches()
 	for {
-		a.updatePulls()
+		a.updatePullRules()
 		a.onDemand.FollowCatalog()
 		select {
 		case <-ctx.Done():
@@ -62,7 +62,7 @@ func (a *Agent) keepPulls(ctx context.Context) {
 func (a *Agent) pullState() *treev1.PullState {
 	state := a.harborGuard.State()
 	if a.embedded.pulls != nil {
-		a.updatePulls()
+		a.updatePullRules()
 		state = a.embedded.pulls.State()
 	}
 	state = proto.CloneOf(state)

@@ -76,7 +76,7 @@ func (s healthService) Watch(req *healthv1.HealthCheckRequest, stream healthv1.H
 // Alive asks the running agent through its socket whether it works. If a part of it hangs, Alive returns an error, or
 // does not return. What the agent waits for does not matter: a restart would not help.
 func (a *Agent) Alive(ctx context.Context) error {
-	a.checks() // needs the locks of all parts
+	a.readinessChecks() // needs the locks of all parts
 	conn, err := grpc.NewClient("passthrough:///socket", grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
 			return a.env.Dial(ctx, "unix", a.Config.Fabric.Socket)
@@ -98,8 +98,8 @@ func isReady(checks map[string]string) bool {
 	return true
 }
 
-// checks returns for each thing that the agent needs "ok", or why it is missing.
-func (a *Agent) checks() map[string]string {
+// readinessChecks returns for each thing that the agent needs "ok", or why it is missing.
+func (a *Agent) readinessChecks() map[string]string {
 	state := a.Checks.State()
 	regErr, swept, sweepErr := state.Err, state.Swept(), state.SweepErr
 	roster := a.Node.Roster()
@@ -159,20 +159,20 @@ func certificateProblem(e *env.Env, id *identity.Source) string {
 
 // hasReported reports whether this site has reported on its replayed catalog. Until then, commands know nothing of it.
 func (a *Agent) hasReported() bool {
-	if !a.reported.Load() && a.health.Started() {
+	if !a.firstReportDone.Load() && a.health.Started() {
 		h := a.Node.SiteHealth(a.Config.Site)
-		a.reported.Store(states.OfSite(h) != states.SiteUnknown && !h.GetStarting())
+		a.firstReportDone.Store(states.OfSite(h) != states.SiteUnknown && !h.GetStarting())
 	}
-	return a.reported.Load()
+	return a.firstReportDone.Load()
 }
 
-// ready answers /readyz: whether the agent can work, and with ?verbose also the result of each check.
-func (a *Agent) ready(w http.ResponseWriter, r *http.Request) {
+// handleReadyz answers /readyz: whether the agent can work, and with ?verbose also the result of each check.
+func (a *Agent) handleReadyz(w http.ResponseWriter, r *http.Request) {
 	if r.URL.Query().Get("for") == "balancer" {
-		a.readyForBalancer(w, r)
+		a.handleBalancerCheck(w, r)
 		return
 	}
-	checks := a.checks()
+	checks := a.readinessChecks()
 	status := http.StatusOK
 	if !isReady(checks) {
 		status = http.StatusServiceUnavailable

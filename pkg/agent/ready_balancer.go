@@ -31,32 +31,34 @@ const (
 )
 
 var (
-	notCompared = sentence.New("master-not-compared", "the site has no contact with a leader of its group; run fanoutctl doctor --here")
-	returning   = sentence.New("master-returning", "the registry was away, and is being compared with the catalog")
+	reasonNotCompared = sentence.New("master-not-compared", "the site has no contact with a leader of its group; run fanoutctl doctor --here")
+	reasonReturning   = sentence.New("master-returning", "the registry was away, and is being compared with the catalog")
 )
 
 // balancerReadiness has the answer to /readyz?for=balancer: whether a load balancer should send clients to this registry
 // rather than to that of another member. DESIGN.md has the model.
 type balancerReadiness struct {
-	asked wait.Notifier // set by each health check
+	checkReceived wait.Notifier // set by each health check
 
-	mu       sync.Mutex
-	askedAt  time.Time
-	servedAt time.Time // of the last health check that succeeded, or of the first one
-	absences int       // counts the events after which the registry may lack images
-	last     comparison
+	mu            sync.Mutex
+	lastCheckAt   time.Time
+	lastSuccessAt time.Time // of the last health check that succeeded, or of the first one
+	absences      int       // counts the events after which the registry may lack images
+	last          comparison
 }
 
 // comparison is the result of comparing this site with the other members.
 type comparison struct {
-	began    time.Time
-	absences int                // before it began
-	behind   *sentence.Sentence // why the site has not caught up; nil: it has
-	damage   damageVerdict
-	offered  bool // clients should use it, because it has caught up, or no member is better
+	startedAt time.Time
+	absences  int                // before it began
+	whyBehind *sentence.Sentence // why the site has not caught up; nil: it has
+	damage    damageVerdict
+	isOffered bool // clients should use it, because it has caught up, or no member is better
 }
 
-func newBalancerReadiness() *balancerReadiness { return &balancerReadiness{asked: wait.NewNotifier()} }
+func newBalancerReadiness() *balancerReadiness {
+	return &balancerReadiness{checkReceived: wait.NewNotifier()}
+}
 
 // noteAbsence notes that the registry may have missed or lost images.
 func (b *balancerReadiness) noteAbsence() {
@@ -65,36 +67,36 @@ func (b *balancerReadiness) noteAbsence() {
 	b.absences++
 }
 
-// noteAsked notes a health check, and reports whether it is the first after a time without any.
-func (b *balancerReadiness) noteAsked() (first bool) {
+// noteCheck notes a health check, and reports whether it is the first after a time without any.
+func (b *balancerReadiness) noteCheck() (isFirst bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	first = time.Since(b.askedAt) >= balancerIdle
-	b.askedAt = time.Now()
-	if first {
-		b.servedAt = b.askedAt
+	isFirst = time.Since(b.lastCheckAt) >= balancerIdle
+	b.lastCheckAt = time.Now()
+	if isFirst {
+		b.lastSuccessAt = b.lastCheckAt
 	}
-	b.asked.Set()
-	return first
+	b.checkReceived.Set()
+	return isFirst
 }
 
-func (b *balancerReadiness) noteServed() {
+func (b *balancerReadiness) noteSuccess() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.servedAt = time.Now()
+	b.lastSuccessAt = time.Now()
 }
 
-// staysRefused reports whether health checks have failed for longer than they do after a restart.
-func (b *balancerReadiness) staysRefused() bool {
+// hasLastingFailure reports whether health checks have failed for longer than they do after a restart.
+func (b *balancerReadiness) hasLastingFailure() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return time.Since(b.askedAt) < balancerIdle && b.askedAt.Sub(b.servedAt) >= balancerLease
+	return time.Since(b.lastCheckAt) < balancerIdle && b.lastCheckAt.Sub(b.lastSuccessAt) >= balancerLease
 }
 
-func (b *balancerReadiness) isAsked() bool {
+func (b *balancerReadiness) isBeingChecked() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return time.Since(b.askedAt) < balancerIdle
+	return time.Since(b.lastCheckAt) < balancerIdle
 }
 
 // current returns the last comparison while it is valid. Otherwise the result has no time, and is not offered.
@@ -102,10 +104,10 @@ func (b *balancerReadiness) current() comparison {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	switch {
-	case time.Since(b.last.began) >= balancerLease:
-		return comparison{absences: b.absences, behind: notCompared}
+	case time.Since(b.last.startedAt) >= balancerLease:
+		return comparison{absences: b.absences, whyBehind: reasonNotCompared}
 	case b.last.absences != b.absences:
-		return comparison{absences: b.absences, behind: returning}
+		return comparison{absences: b.absences, whyBehind: reasonReturning}
 	}
 	return b.last
 }
@@ -116,29 +118,29 @@ func (b *balancerReadiness) store(c comparison) {
 	b.last = c
 }
 
-// catchingUp reports whether the other members should not leave their clients to this one.
-func (b *balancerReadiness) catchingUp() bool {
+// isCatchingUp reports whether the other members should not leave their clients to this one.
+func (b *balancerReadiness) isCatchingUp() bool {
 	c := b.current()
-	return b.isAsked() && (c.behind != nil || c.damage.reported)
+	return b.isBeingChecked() && (c.whyBehind != nil || c.damage.reportsCatchingUp)
 }
 
 // reason returns why a site is not offered.
-func (c comparison) reason() *sentence.Sentence { return cmp.Or(c.behind, c.damage.reason) }
+func (c comparison) reason() *sentence.Sentence { return cmp.Or(c.whyBehind, c.damage.reason) }
 
-// readyForBalancer answers /readyz?for=balancer.
-func (a *Agent) readyForBalancer(w http.ResponseWriter, r *http.Request) {
+// handleBalancerCheck answers /readyz?for=balancer.
+func (a *Agent) handleBalancerCheck(w http.ResponseWriter, r *http.Request) {
 	if a.Registry == nil {
 		http.Error(w, "the site is a witness, and has no registry; check the agents of the masters instead", http.StatusServiceUnavailable)
 		return
 	}
-	if first := a.balancer.noteAsked(); first && a.Checks.State().Err == nil {
+	if first := a.balancer.noteCheck(); first && a.Checks.State().Err == nil {
 		a.awaitComparison(r.Context())
 	}
 	if why := a.whyWithdrawn(); why != nil {
 		http.Error(w, why.GetText(), http.StatusServiceUnavailable)
 		return
 	}
-	a.balancer.noteServed()
+	a.balancer.noteSuccess()
 	_, _ = io.WriteString(w, "OK\n")
 }
 
@@ -147,7 +149,7 @@ func (a *Agent) whyWithdrawn() *sentence.Sentence {
 	if err := a.Checks.State().Err; err != nil {
 		return a.explainer.Describe(err)
 	}
-	if c := a.balancer.current(); !c.offered {
+	if c := a.balancer.current(); !c.isOffered {
 		return c.reason()
 	}
 	return nil
@@ -155,7 +157,7 @@ func (a *Agent) whyWithdrawn() *sentence.Sentence {
 
 // whyNoClients is whyWithdrawn for the site's report.
 func (a *Agent) whyNoClients() *sentence.Sentence {
-	if !a.balancer.staysRefused() {
+	if !a.balancer.hasLastingFailure() {
 		return nil
 	}
 	return a.whyWithdrawn()
@@ -165,8 +167,8 @@ func (a *Agent) whyNoClients() *sentence.Sentence {
 func (a *Agent) awaitComparison(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, balancerPoll)
 	defer cancel()
-	for a.balancer.current().began.IsZero() {
-		if !wait.Sleep(ctx, compareSoon) {
+	for a.balancer.current().startedAt.IsZero() {
+		if !wait.Sleep(ctx, fastCompareInterval) {
 			return
 		}
 	}
@@ -182,29 +184,29 @@ func (a *Agent) compareForBalancer(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-a.balancer.asked:
-		case <-a.refused:
+		case <-a.balancer.checkReceived:
+		case <-a.deliveryRefused:
 		case <-uploads.due():
 		}
-		if !a.balancer.isAsked() {
+		if !a.balancer.isBeingChecked() {
 			uploads.run(ctx)
 			continue
 		}
-		a.probeMode(ctx) // the first answer must know whether it accepts pushes
-		for range uploadFailures {
+		a.probeReadOnlyMode(ctx) // the first answer must know whether it accepts pushes
+		for range requiredUploadFailures {
 			uploads.run(ctx)
 		}
 		var probing sync.WaitGroup
-		probing.Go(func() { a.whileBalancerAsks(ctx, func() { a.probeMode(ctx) }) })
-		probing.Go(func() { a.whileBalancerAsks(ctx, func() { uploads.run(ctx) }) })
-		a.whileBalancerAsks(ctx, func() { a.compareOnce(ctx, missed, damaged) })
+		probing.Go(func() { a.repeatWhileChecked(ctx, func() { a.probeReadOnlyMode(ctx) }) })
+		probing.Go(func() { a.repeatWhileChecked(ctx, func() { uploads.run(ctx) }) })
+		a.repeatWhileChecked(ctx, func() { a.compareOnce(ctx, missed, damaged) })
 		probing.Wait()
 		a.noteProbe(func(s *local.RegistryState) { s.HasReadOnlyMode = false })
 	}
 }
 
-func (a *Agent) whileBalancerAsks(ctx context.Context, step func()) {
-	for ctx.Err() == nil && a.balancer.isAsked() {
+func (a *Agent) repeatWhileChecked(ctx context.Context, step func()) {
+	for ctx.Err() == nil && a.balancer.isBeingChecked() {
 		step()
 		wait.Sleep(ctx, balancerPoll)
 	}
@@ -214,55 +216,57 @@ func (a *Agent) whileBalancerAsks(ctx context.Context, step func()) {
 func (a *Agent) compareOnce(ctx context.Context, missed *missedImages, damaged *damagedLayers) {
 	ctx, cancel := context.WithTimeout(ctx, balancerTimeout)
 	defer cancel()
-	began := time.Now()
+	startedAt := time.Now()
 	members := a.membersAtLeader(ctx)
-	own := slices.IndexFunc(members, func(m *adminv1.TreeMember) bool { return m.GetSite() == a.Config.Site })
-	if own < 0 || !canServe(members[own]) {
+	ownIndex := slices.IndexFunc(members, func(m *adminv1.TreeMember) bool { return m.GetSite() == a.Config.Site })
+	if ownIndex < 0 || !canServe(members[ownIndex]) {
 		return
 	}
 	last := a.balancer.current()
-	readOnly := members[own].GetReadOnly() || !a.Checks.State().ReadOnlySince.IsZero()
-	if last.began.IsZero() || readOnly { // commands may have skipped this site until now
+	readOnly := members[ownIndex].GetReadOnly() || !a.Checks.State().ReadOnlySince.IsZero()
+	if last.startedAt.IsZero() || readOnly { // commands may have skipped this site until now
 		missed.reset()
 	}
-	next := comparison{began: began, absences: last.absences}
+	next := comparison{startedAt: startedAt, absences: last.absences}
 	if readOnly {
-		next.behind = a.whyNoPushes()
-	} else if last.behind != nil {
-		next.behind = missed.check(ctx)
+		next.whyBehind = a.whyNoPushes()
+	} else if last.whyBehind != nil {
+		next.whyBehind = missed.check(ctx)
 	}
-	if next.behind == nil {
+	if next.whyBehind == nil {
 		missed.completeAt = a.env.Now()
 	}
-	mayWithdraw := !last.offered || members[own].GetCatchingUp()
-	next.damage = damaged.judge(ctx, members, next.behind == nil, mayWithdraw)
-	if next.behind == nil {
-		next.offered = !next.damage.withdraws
+	mayWithdraw := !last.isOffered || members[ownIndex].GetCatchingUp()
+	next.damage = damaged.evaluate(ctx, members, next.whyBehind == nil, mayWithdraw)
+	if next.whyBehind == nil {
+		next.isOffered = !next.damage.mustWithdraw
 	} else {
-		next.offered = !a.hasBetterMember(members, last.offered)
+		next.isOffered = !a.hasBetterMember(members, last.isOffered)
 	}
 	a.balancer.store(next)
 	switch {
-	case next.offered && !last.offered:
+	case next.isOffered && !last.isOffered:
 		a.Logger.Info("the registry is offered to the load balancer")
-	case last.offered && !next.offered:
+	case last.isOffered && !next.isOffered:
 		a.Logger.Info("the registry is withdrawn from the load balancer", "reason", next.reason().GetText())
 	}
 }
 
 // hasBetterMember reports whether this site, which has not caught up, should leave its clients to another member. If none
 // has caught up, the furthest one is offered. It stays so, because each change breaks uploads.
-func (a *Agent) hasBetterMember(members []*adminv1.TreeMember, offered bool) bool {
-	isBetter := func(m *adminv1.TreeMember) bool { return m.GetSite() != a.Config.Site && isWell(m) }
+func (a *Agent) hasBetterMember(members []*adminv1.TreeMember, isOffered bool) bool {
+	isBetter := func(m *adminv1.TreeMember) bool { return m.GetSite() != a.Config.Site && canTakeAllClients(m) }
 	if slices.ContainsFunc(members, isBetter) {
 		return true
 	}
 	ahead, _ := memberAhead(members, a.Config.Site)
-	return !offered && (ahead != "" || slices.ContainsFunc(members, a.mayBeRestarting))
+	return !isOffered && (ahead != "" || slices.ContainsFunc(members, a.mayBeRestarting))
 }
 
-// isWell reports whether a member can take all clients.
-func isWell(m *adminv1.TreeMember) bool { return canServe(m) && !m.GetCatchingUp() && !m.GetReadOnly() }
+// canTakeAllClients reports whether a member can take all clients.
+func canTakeAllClients(m *adminv1.TreeMember) bool {
+	return canServe(m) && !m.GetCatchingUp() && !m.GetReadOnly()
+}
 
 // mayBeRestarting reports whether the agent of a member has fallen silent just now. Its registry may still serve.
 func (a *Agent) mayBeRestarting(m *adminv1.TreeMember) bool {

@@ -14,8 +14,8 @@ import (
 type damagedLayers struct {
 	agent *Agent
 
-	// ref is the image in which the last check has found damage.
-	ref catalog.Ref
+	// lastDamagedRef is the image in which the last check has found damage.
+	lastDamagedRef catalog.Ref
 	// absent has the other masters that were down or read-only, and have not caught up since.
 	absent map[string]bool
 }
@@ -23,16 +23,16 @@ type damagedLayers struct {
 // damageVerdict is empty for a registry without known damage.
 type damageVerdict struct {
 	reason *sentence.Sentence
-	// reported means that the site reports itself as catching up, so that no other master leaves its clients to it.
-	reported  bool
-	withdraws bool
+	// reportsCatchingUp means that the site reports itself as catching up, so that no other master leaves its clients to it.
+	reportsCatchingUp bool
+	mustWithdraw      bool
 }
 
-// judge compares this site with the members that the leader lists. hasCaughtUp means that this site has missed no image.
+// evaluate compares this site with the members that the leader lists. hasCaughtUp means that this site has missed no image.
 //
 // mayWithdraw is false while the site gets clients, and the leader does not list it as catching up. Without that, two
 // masters that find damage at the same time would leave their clients to each other.
-func (d *damagedLayers) judge(ctx context.Context, members []*adminv1.TreeMember, hasCaughtUp, mayWithdraw bool) damageVerdict {
+func (d *damagedLayers) evaluate(ctx context.Context, members []*adminv1.TreeMember, hasCaughtUp, mayWithdraw bool) damageVerdict {
 	a := d.agent
 	masters := a.desired.OtherRegistries()
 	others := slices.DeleteFunc(slices.Clone(members), func(m *adminv1.TreeMember) bool {
@@ -47,9 +47,9 @@ func (d *damagedLayers) judge(ctx context.Context, members []*adminv1.TreeMember
 	isPresent := func(m *adminv1.TreeMember) bool { return !d.absent[m.GetSite()] }
 	return damageVerdict{
 		// The answer needs no login, so it names no repository.
-		reason:    sentence.New("master-damaged", "the registry has a damaged layer; run fanoutctl verify %s --repair", a.Config.Site),
-		reported:  slices.ContainsFunc(others, isPresent),
-		withdraws: mayWithdraw && slices.ContainsFunc(others, isWell),
+		reason:            sentence.New("master-damaged", "the registry has a damaged layer; run fanoutctl verify %s --repair", a.Config.Site),
+		reportsCatchingUp: slices.ContainsFunc(others, isPresent),
+		mustWithdraw:      mayWithdraw && slices.ContainsFunc(others, canTakeAllClients),
 	}
 }
 
@@ -81,7 +81,7 @@ func (d *damagedLayers) isDamaged(ctx context.Context) bool {
 		}
 		return slices.ContainsFunc(suspects, func(layer string) bool { return a.content.IsUnder(ctx, record, layer) })
 	}
-	if isAffected(d.ref) {
+	if isAffected(d.lastDamagedRef) {
 		return true
 	}
 
@@ -90,7 +90,7 @@ func (d *damagedLayers) isDamaged(ctx context.Context) bool {
 		ref := catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}
 		hasFailed := p.GetTrouble() != nil || a.refs.RepairNumber(ref) > 0 // a backlog may be long
 		if hasFailed && isAffected(ref) {
-			d.ref = ref
+			d.lastDamagedRef = ref
 			return true
 		}
 	}

@@ -23,11 +23,11 @@ type missedImages struct {
 	// completeAt is when the site last had everything, or when its agent started.
 	completeAt time.Time
 
-	synced     bool
-	revision   uint64               // the newest one when the site returned, if synced
-	listedAt   time.Time            // when all records up to that one were delivered or pending; zero: they are not yet
-	expectedAt time.Time            // when the site last waited for an image that should arrive
-	deliberate map[catalog.Ref]bool // the results of wasDeleted
+	hasRevision    bool
+	returnRevision uint64               // the newest one when the site returned, if synced
+	reachedAt      time.Time            // when all records up to that one were delivered or pending; zero: they are not yet
+	expectedAt     time.Time            // when the site last waited for an image that should arrive
+	deletedByRef   map[catalog.Ref]bool // the results of wasDeleted
 }
 
 // reset makes the next check take its own time for the site's return.
@@ -36,27 +36,27 @@ func (m *missedImages) reset() { *m = missedImages{agent: m.agent, completeAt: m
 // check returns what the site still lacks, or nil. The leader must already know that the site is back.
 func (m *missedImages) check(ctx context.Context) *sentence.Sentence {
 	a := m.agent
-	if !m.synced {
+	if !m.hasRevision {
 		if !a.Node.CaughtUp() || a.Node.Sync(ctx) != nil {
-			return notCompared
+			return reasonNotCompared
 		}
-		m.synced, m.revision = true, a.Node.Catalog().Position().GetRevision()
+		m.hasRevision, m.returnRevision = true, a.Node.Catalog().Position().GetRevision()
 	}
-	if m.listedAt.IsZero() && a.refs.Reached() >= m.revision {
-		m.listedAt = a.env.Now()
+	if m.reachedAt.IsZero() && a.refs.Reached() >= m.returnRevision {
+		m.reachedAt = a.env.Now()
 	}
 	sweepIsDue := len(a.history.Stale) > 0
-	if m.listedAt.IsZero() || sweepIsDue || a.sweeper.Comparing() {
-		return returning
+	if m.reachedAt.IsZero() || sweepIsDue || a.sweeper.Comparing() {
+		return reasonReturning
 	}
 	if m.hasLostTags(ctx) {
 		return sentence.New("master-lost-tags", "the registry has lost tags while it was away; see fanoutctl deletions list")
 	}
-	expected, doubtful := m.outlook()
-	if expected || m.expectedAt.IsZero() {
+	isExpected, isUncertain := m.forecastArrivals()
+	if isExpected || m.expectedAt.IsZero() {
 		m.expectedAt = time.Now()
 	}
-	if expected || doubtful && time.Since(m.expectedAt) < missedTimeout {
+	if isExpected || isUncertain && time.Since(m.expectedAt) < missedTimeout {
 		// The answer needs no login, so it names no repository.
 		return sentence.New("master-lacks-images", "the registry lacks images that it has missed; see fanoutctl describe %s", a.Config.Site)
 	}
@@ -67,16 +67,16 @@ func (m *missedImages) check(ctx context.Context) *sentence.Sentence {
 // the marker has missed. They count as deleted there, so they are not pending.
 func (m *missedImages) hasLostTags(ctx context.Context) bool {
 	snap := m.agent.Node.Catalog()
-	since := m.listedAt.Add(-missedTimeout)
+	since := m.reachedAt.Add(-missedTimeout)
 	if m.completeAt.After(since) {
 		since = m.completeAt.Add(-causes.MaxClockDifference)
 	}
-	for d := range snap.AllDeletions() {
-		if d.GetSite() != m.agent.Config.Site || !d.GetNotedAt().AsTime().After(since) {
+	for deletion := range snap.AllDeletions() {
+		if deletion.GetSite() != m.agent.Config.Site || !deletion.GetNotedAt().AsTime().After(since) {
 			continue
 		}
-		ref := catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}
-		if d.GetRestore() || overview.IsLost(snap, d) && !m.wasDeleted(ctx, ref) {
+		ref := catalog.Ref{Repository: deletion.GetRepository(), Tag: deletion.GetTag()}
+		if deletion.GetRestore() || overview.IsLost(snap, deletion) && !m.wasDeleted(ctx, ref) {
 			return true
 		}
 	}
@@ -86,7 +86,7 @@ func (m *missedImages) hasLostTags(ctx context.Context) bool {
 // wasDeleted reports whether somebody has deleted a missing tag. That leaves its manifest or its blobs in the registry,
 // while a restore takes them along.
 func (m *missedImages) wasDeleted(ctx context.Context, ref catalog.Ref) bool {
-	if deleted, known := m.deliberate[ref]; known {
+	if deleted, known := m.deletedByRef[ref]; known {
 		return deleted
 	}
 	a := m.agent
@@ -98,38 +98,38 @@ func (m *missedImages) wasDeleted(ctx context.Context, ref catalog.Ref) bool {
 	if err != nil {
 		return false
 	}
-	if m.deliberate == nil {
-		m.deliberate = map[catalog.Ref]bool{}
+	if m.deletedByRef == nil {
+		m.deletedByRef = map[catalog.Ref]bool{}
 	}
-	m.deliberate[ref] = deleted
+	m.deletedByRef[ref] = deleted
 	return deleted
 }
 
-// outlook reports whether a missed image should still arrive, or else whether one may do so. That is doubtful while
+// forecastArrivals reports whether a missed image should still arrive, or else whether one may do so. That is doubtful while
 // Harbor scans it, or if it is the only one that keeps failing. If several fail, the registry as a whole may be broken.
-func (m *missedImages) outlook() (expected, doubtful bool) {
+func (m *missedImages) forecastArrivals() (isExpected, isUncertain bool) {
 	failingImage := ""
 	pending, _ := m.agent.refs.PendingRefs()
 	for p := range pending {
 		// A missed tag that has moved again has a later revision, but was pending all the time.
-		isLaterPush := p.GetRevision() > m.revision && p.GetSince().AsTime().After(m.listedAt)
+		isLaterPush := p.GetRevision() > m.returnRevision && p.GetSince().AsTime().After(m.reachedAt)
 		if isLaterPush || states.Of(p).Left() {
 			continue
 		}
 		_, wanted := m.agent.desired.Record(catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()})
 		image := catalog.TagDigest(wanted)
 		awaitsScan := states.Of(p) == states.Waiting && causes.IsPullRule(p.GetTrouble())
-		fails := states.Of(p) == states.Failed || p.GetRefused() // also during the next attempt
+		isFailing := states.Of(p) == states.Failed || p.GetRefused() // also during the next attempt
 		switch {
 		case awaitsScan, causes.WaitsForSet(p.GetTrouble()): // another tag of the set may never move
-			doubtful = true
-		case fails && causes.LastsForImage(p.GetTrouble()):
-		case fails && (failingImage == "" || failingImage == image):
+			isUncertain = true
+		case isFailing && causes.LastsForImage(p.GetTrouble()):
+		case isFailing && (failingImage == "" || failingImage == image):
 			failingImage = image
-			doubtful = true
+			isUncertain = true
 		default:
 			return true, false
 		}
 	}
-	return false, doubtful || m.agent.deliverer.LacksSkipped()
+	return false, isUncertain || m.agent.deliverer.LacksSkipped()
 }

@@ -22,24 +22,24 @@ import (
 // has no deliveries while all pushes go there.
 
 const (
-	// uploadEvery is the time between two test uploads that have the same result.
-	uploadEvery = 5 * time.Second
+	// uploadInterval is the time between two test uploads that have the same result.
+	uploadInterval = 5 * time.Second
 	// uploadSize is that of a test upload. A full disk often has room for a few more bytes.
 	uploadSize = 64 << 10
-	// uploadFailures is how many test uploads in a row must fail.
-	uploadFailures = 2
-	// uploadAgain is the time after the first of them.
-	uploadAgain = time.Second
+	// requiredUploadFailures is how many test uploads in a row must fail.
+	requiredUploadFailures = 2
+	// uploadRetryDelay is the time after the first of them.
+	uploadRetryDelay = time.Second
 )
 
-// probeMode asks a Harbor whether it is read-only. It also tells the monitor sooner that a registry has failed.
-func (a *Agent) probeMode(ctx context.Context) {
+// probeReadOnlyMode asks a Harbor whether it is read-only. It also tells the monitor sooner that a registry has failed.
+func (a *Agent) probeReadOnlyMode(ctx context.Context) {
 	if a.Embedded != nil || a.Checks.State().Err != nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, balancerTimeout)
 	defer cancel()
-	readOnly, err := a.saysReadOnly(ctx)
+	readOnly, err := a.queryReadOnlyMode(ctx)
 	if err != nil {
 		a.Logger.Debug("the registry did not answer a probe", "error", err)
 		a.monitor.Recheck.Set()
@@ -48,8 +48,8 @@ func (a *Agent) probeMode(ctx context.Context) {
 	a.noteProbe(func(s *local.RegistryState) { s.HasReadOnlyMode = readOnly })
 }
 
-// saysReadOnly asks a Harbor for its mode. Any other registry only has to answer.
-func (a *Agent) saysReadOnly(ctx context.Context) (bool, error) {
+// queryReadOnlyMode asks a Harbor for its mode. Any other registry only has to answer.
+func (a *Agent) queryReadOnlyMode(ctx context.Context) (bool, error) {
 	harbor, err := a.webhooks.Harbor()
 	if harbor == nil || err != nil {
 		return false, a.Registry.Ping(ctx)
@@ -62,23 +62,25 @@ func (a *Agent) saysReadOnly(ctx context.Context) (bool, error) {
 type uploadProbe struct {
 	agent *Agent
 
-	last         time.Time
-	failures     int  // in a row
-	uploadFailed bool // the last time
+	lastProbeAt      time.Time
+	failures         int  // in a row
+	lastUploadFailed bool // the last time
 }
 
 // isUnconfirmed reports whether the registry has failed, but not yet often enough.
-func (p *uploadProbe) isUnconfirmed() bool { return p.failures > 0 && p.failures < uploadFailures }
+func (p *uploadProbe) isUnconfirmed() bool {
+	return p.failures > 0 && p.failures < requiredUploadFailures
+}
 
 // due returns a channel that fires when run must be called again. It returns nil if only a refusal can make that necessary.
 func (p *uploadProbe) due() <-chan time.Time {
 	switch {
 	case p.isUnconfirmed():
-		return time.After(uploadAgain)
+		return time.After(uploadRetryDelay)
 	case p.failures > 0:
-		return time.After(uploadEvery)
-	case time.Since(p.last) < uploadEvery: // a refusal may have come too soon
-		return time.After(uploadEvery - time.Since(p.last))
+		return time.After(uploadInterval)
+	case time.Since(p.lastProbeAt) < uploadInterval: // a refusal may have come too soon
+		return time.After(uploadInterval - time.Since(p.lastProbeAt))
 	}
 	return nil
 }
@@ -86,17 +88,17 @@ func (p *uploadProbe) due() <-chan time.Time {
 // run makes a test upload if one is due. Without a load balancer, it does so only after a refusal.
 func (p *uploadProbe) run(ctx context.Context) {
 	a := p.agent
-	isDue := p.isUnconfirmed() || time.Since(p.last) >= uploadEvery
+	isDue := p.isUnconfirmed() || time.Since(p.lastProbeAt) >= uploadInterval
 	if !isDue || a.Checks.State().Err != nil {
 		return
 	}
-	found := p.refusals()
-	if found == noRefusal && p.failures == 0 && !a.balancer.isAsked() {
+	refusal := p.strongestEvidence()
+	if refusal == noRefusal && p.failures == 0 && !a.balancer.isBeingChecked() {
 		return
 	}
 
-	err := p.check(ctx, found)
-	p.last = time.Now()
+	err := p.check(ctx, refusal)
+	p.lastProbeAt = time.Now()
 	if err == nil {
 		p.failures = 0
 	} else {
@@ -108,17 +110,17 @@ func (p *uploadProbe) run(ctx context.Context) {
 }
 
 // check returns why the registry can store nothing, or nil.
-func (p *uploadProbe) check(ctx context.Context, found evidence) error {
-	if found == rateLimited {
+func (p *uploadProbe) check(ctx context.Context, refusal evidence) error {
+	if refusal == rateLimited {
 		return registry.ErrTooMany // a test upload would use up what the limit allows next
 	}
 
 	err := p.upload(ctx)
-	if err == nil && p.uploadFailed {
+	if err == nil && p.lastUploadFailed {
 		p.agent.retryRefused()
 	}
-	p.uploadFailed = err != nil
-	if err == nil && found == diskFull {
+	p.lastUploadFailed = err != nil
+	if err == nil && refusal == diskFull {
 		return registry.ErrDiskFull // what is left is too little for images
 	}
 	return err
@@ -148,31 +150,31 @@ func (p *uploadProbe) upload(ctx context.Context) error {
 type evidence int
 
 const (
-	noRefusal   evidence = iota
-	unexplained          // only a test upload can tell whether it concerns all images
+	noRefusal          evidence = iota
+	unexplainedRefusal          // only a test upload can tell whether it concerns all images
 	diskFull
 	rateLimited // and the registry has accepted nothing of that image since
 )
 
-// refusals returns the highest evidence among the pending refs.
-func (p *uploadProbe) refusals() evidence {
+// strongestEvidence returns the highest evidence among the pending refs.
+func (p *uploadProbe) strongestEvidence() evidence {
 	if counts, _ := p.agent.refs.Counts(); counts[refs.Failed] == 0 && p.failures == 0 {
 		return noRefusal // a backlog may be long
 	}
 
-	found := noRefusal
+	strongest := noRefusal
 	pending, _ := p.agent.refs.PendingRefs()
 	for ref := range pending {
 		switch exact := causes.Exact(ref.GetTrouble()); {
 		case exact == cause.RateLimited && ref.GetRefused():
 			return rateLimited
 		case exact == cause.RegistryDisk && p.isTooFull(ref):
-			found = diskFull
+			strongest = diskFull
 		case causes.SuggestsNoStorage(ref.GetTrouble()):
-			found = max(found, unexplained)
+			strongest = max(strongest, unexplainedRefusal)
 		}
 	}
-	return found
+	return strongest
 }
 
 // isTooFull reports whether a ref that the registry had no space for speaks for all images. It does not once a smaller image
@@ -189,22 +191,22 @@ func (a *Agent) retryRefused() {
 
 // noteProbe stores the result of a probe. When the registry accepts pushes again, what has failed is retried at once.
 func (a *Agent) noteProbe(change func(*local.RegistryState)) {
-	accepts := false
-	was := a.Checks.Update(func(s *local.RegistryState) {
+	acceptsPushes := false
+	previous := a.Checks.Update(func(s *local.RegistryState) {
 		change(s)
-		accepts = !s.HasReadOnlyMode && s.UploadErr == nil
-		if accepts {
+		acceptsPushes = !s.HasReadOnlyMode && s.UploadErr == nil
+		if acceptsPushes {
 			s.ReadOnlySince = time.Time{}
 		} else if s.ReadOnlySince.IsZero() {
 			s.ReadOnlySince = a.env.Now()
 		}
 	})
-	if accepts == was.ReadOnlySince.IsZero() {
+	if acceptsPushes == previous.ReadOnlySince.IsZero() {
 		return
 	}
-	a.report.Set()
-	wasLimited := errors.Is(was.UploadErr, registry.ErrTooMany) // the queue then adds one image at a time
-	if accepts && !wasLimited {
+	a.reportDue.Set()
+	wasLimited := errors.Is(previous.UploadErr, registry.ErrTooMany) // the queue then adds one image at a time
+	if acceptsPushes && !wasLimited {
 		a.retryRefused()
 	}
 }

@@ -28,10 +28,10 @@ const (
 	// rejoinTime is how long after its start an agent may look for its group, before its registry is offered without one.
 	// It keeps a restart of all members, one after another, from losing the majority.
 	rejoinTime = 30 * time.Second
-	// compareEvery is the time between two comparisons with the other members. During rejoinTime it is compareSoon,
+	// compareInterval is the time between two comparisons with the other members. During rejoinTime it is fastCompareInterval,
 	// because the group may lose its leader at any moment, and then nothing can be compared.
-	compareEvery = 3 * time.Second
-	compareSoon  = 100 * time.Millisecond
+	compareInterval     = 3 * time.Second
+	fastCompareInterval = 100 * time.Millisecond
 )
 
 // registryReadiness decides whether Kubernetes should send clients to the embedded registry: /readyz?for=registry.
@@ -42,23 +42,23 @@ const (
 // If it can't rejoin, it is still ready if it had caught up before with the same version and configuration. So the last
 // member serves after a power cut, but an empty one does not, and an update that breaks a member stops at that member.
 type registryReadiness struct {
-	alone   bool
-	file    string
-	stamp   string // of this version and configuration
-	started time.Time
+	isOnlyMember bool
+	file         string
+	stamp        string // of this version and configuration
+	startedAt    time.Time
 
 	caughtUpBefore bool                   // the file had this stamp at the start
 	caughtUp       atomic.Bool            // since the start
-	ahead          atomic.Pointer[string] // a member that was ahead at the last comparison; nil: there was no answer
+	aheadSite      atomic.Pointer[string] // a member that was ahead at the last comparison; nil: there was no answer
 }
 
 func newRegistryReadiness(cfg *config.Config, version string) *registryReadiness {
 	settings, _ := json.Marshal(cfg) // it has only plain values
 	r := &registryReadiness{
-		alone:   len(cfg.Raft.Members) <= 1,
-		file:    filepath.Join(cfg.Registry.Data, caughtUpFile),
-		stamp:   fmt.Sprintf("%s %x\n", version, sha256.Sum256(settings)),
-		started: time.Now(),
+		isOnlyMember: len(cfg.Raft.Members) <= 1,
+		file:         filepath.Join(cfg.Registry.Data, caughtUpFile),
+		stamp:        fmt.Sprintf("%s %x\n", version, sha256.Sum256(settings)),
+		startedAt:    time.Now(),
 	}
 	stored, _ := os.ReadFile(r.file)
 	r.caughtUpBefore = string(stored) == r.stamp
@@ -67,14 +67,14 @@ func newRegistryReadiness(cfg *config.Config, version string) *registryReadiness
 
 // check returns why clients should use another member, or nil.
 func (r *registryReadiness) check() error {
-	switch ahead := r.ahead.Load(); {
-	case r.alone || r.caughtUp.Load():
+	switch ahead := r.aheadSite.Load(); {
+	case r.isOnlyMember || r.caughtUp.Load():
 		return nil
 	case ahead != nil:
 		return fmt.Errorf("the registry has not caught up with that of %s yet", *ahead)
 	case !r.caughtUpBefore:
 		return errors.New("the registry has not yet caught up with its group with this version and configuration")
-	case time.Since(r.started) < rejoinTime:
+	case time.Since(r.startedAt) < rejoinTime:
 		return errors.New("the agent has just started, and has not rejoined its group yet")
 	}
 	return nil
@@ -82,23 +82,23 @@ func (r *registryReadiness) check() error {
 
 // awaitCatchUp compares the site with the other members until it has caught up with them, or ctx ends.
 func (a *Agent) awaitCatchUp(ctx context.Context) {
-	r := a.embedded.readiness
-	defer r.ahead.Store(nil)
-	for pause := compareSoon; !r.caughtUp.Load() && wait.Sleep(ctx, pause); {
+	readiness := a.embedded.readiness
+	defer readiness.aheadSite.Store(nil)
+	for pause := fastCompareInterval; !readiness.caughtUp.Load() && wait.Sleep(ctx, pause); {
 		ahead, known := a.compareWithMembers(ctx)
 		switch {
 		case !known:
-			r.ahead.Store(nil)
+			readiness.aheadSite.Store(nil)
 		case ahead != "":
-			r.ahead.Store(&ahead)
+			readiness.aheadSite.Store(&ahead)
 		default:
-			if err := atomicfile.Replace(r.file, []byte(r.stamp), 0o600); err != nil {
+			if err := atomicfile.Replace(readiness.file, []byte(readiness.stamp), 0o600); err != nil {
 				a.Logger.Warn("after a restart, the registry will be ready only with a majority of its group", "error", err)
 			}
-			r.caughtUp.Store(true)
+			readiness.caughtUp.Store(true)
 		}
-		if time.Since(r.started) > rejoinTime {
-			pause = compareEvery
+		if time.Since(readiness.startedAt) > rejoinTime {
+			pause = compareInterval
 		}
 	}
 }
@@ -106,7 +106,7 @@ func (a *Agent) awaitCatchUp(ctx context.Context) {
 // compareWithMembers asks the leader for a member that has more images than this site. Nothing is known until the site
 // has its vote, and has compared its registry with the catalog.
 func (a *Agent) compareWithMembers(ctx context.Context) (ahead string, known bool) {
-	checks := a.checks()
+	checks := a.readinessChecks()
 	delete(checks, "certificate") // a member that has a leader does not need it
 	if !isReady(checks) || !a.Node.CaughtUp() {
 		return "", false

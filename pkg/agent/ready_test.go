@@ -119,7 +119,7 @@ func testReadyCertificateEnded(t *testing.T) {
 	src := agenttest.EndingIdentity(t, ca, "hq", "s0")
 	hq := runTree(t, map[string]*gate{"hq": {url: "http://" + freeAddr(t)}}, "hq")["hq"]
 	secured := &Agent{health: new(report.Health), Config: hq.Config, Identity: src, Node: hq.Node, member: hq.member, Checks: local.NewChecks()}
-	says := func() string { return secured.checks()["certificate"] }
+	says := func() string { return secured.readinessChecks()["certificate"] }
 	if got := says(); time.Now().Before(src.NotAfter()) && got != "ok" {
 		t.Errorf("while it is good: %q", got)
 	}
@@ -129,7 +129,7 @@ func testReadyCertificateEnded(t *testing.T) {
 		}
 		return nil
 	})
-	if _, there := hq.checks()["certificate"]; there {
+	if _, there := hq.readinessChecks()["certificate"]; there {
 		t.Error("without TLS there is a certificate")
 	}
 }

@@ -72,7 +72,7 @@ func testRestartBeforeReplay(t *testing.T) {
 	s := a.admin
 	for name, err := range map[string]error{
 		"images --local": s.Images(&adminv1.ImagesRequest{Local: true}, &recordingStream[adminv1.ImagesResponse]{ctx: t.Context()}),
-		"roles":          a.guard(guard.Fabric).Ready(),
+		"roles":          a.newGuard(guard.Fabric).Ready(),
 	} {
 		if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "--server unix:") {
 			t.Errorf("%s: %v", name, err)

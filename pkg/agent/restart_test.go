@@ -68,11 +68,11 @@ func (s *largeSite) synced(records int) (most int) {
 		pending, _ := s.refs.AllPending()
 		most = max(most, len(pending))
 		h := overview.FindSite(s.Node.Health(), s.Config.Site)
-		if isReady(s.checks()) && h.GetState() == "synced" && s.Node.Catalog().Len() == records && s.queue.Idle() {
+		if isReady(s.readinessChecks()) && h.GetState() == "synced" && s.Node.Catalog().Len() == records && s.queue.Idle() {
 			return most
 		}
 		if time.Now().After(end) {
-			s.t.Fatalf("%d records, %v: %v", s.Node.Catalog().Len(), s.checks(), h)
+			s.t.Fatalf("%d records, %v: %v", s.Node.Catalog().Len(), s.readinessChecks(), h)
 		}
 	}
 }

@@ -57,24 +57,24 @@ type listeners struct{ fabric, socket, http net.Listener }
 
 // listen opens all addresses before anything is served, so that a wrong one stops the start.
 func (a *Agent) listen() (listeners, error) {
-	var l listeners
+	var opened listeners
 	var err error
-	if l.fabric, err = a.env.Listen("tcp", a.Config.Fabric.Listen); err != nil {
-		return l, fmt.Errorf("fabric.listen: %w", err)
+	if opened.fabric, err = a.env.Listen("tcp", a.Config.Fabric.Listen); err != nil {
+		return opened, fmt.Errorf("fabric.listen: %w", err)
 	}
-	if l.http, err = a.env.Listen("tcp", a.Config.HTTP.Listen); err != nil {
-		return l, errors.Join(fmt.Errorf("http.listen: %w", err), l.fabric.Close())
+	if opened.http, err = a.env.Listen("tcp", a.Config.HTTP.Listen); err != nil {
+		return opened, errors.Join(fmt.Errorf("http.listen: %w", err), opened.fabric.Close())
 	}
-	if l.socket, err = listenSocket(a.env, a.Config.Fabric); err != nil {
-		return l, errors.Join(fmt.Errorf("fabric.socket: %w", err), l.fabric.Close(), l.http.Close())
+	if opened.socket, err = listenSocket(a.env, a.Config.Fabric); err != nil {
+		return opened, errors.Join(fmt.Errorf("fabric.socket: %w", err), opened.fabric.Close(), opened.http.Close())
 	}
-	return l, nil
+	return opened, nil
 }
 
 // listenSocket opens a socket that only the agent's user and members of a group can use. It replaces one that a killed
 // agent has left: since this agent has locked the data directory, no other one serves it.
-func listenSocket(e *env.Env, f config.Fabric) (net.Listener, error) {
-	path := f.Socket
+func listenSocket(e *env.Env, fabric config.Fabric) (net.Listener, error) {
+	path := fabric.Socket
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return nil, err
 	}
@@ -83,17 +83,17 @@ func listenSocket(e *env.Env, f config.Fabric) (net.Listener, error) {
 			return nil, err
 		}
 	}
-	l, err := e.Listen("unix", path)
+	listener, err := e.Listen("unix", path)
 	if err != nil {
 		return nil, err
 	}
-	if _, isFile := l.(*net.UnixListener); !isFile {
-		return l, nil
+	if _, isFile := listener.(*net.UnixListener); !isFile {
+		return listener, nil
 	}
-	if err := setup.ProtectSocket(f); err != nil {
-		return nil, errors.Join(err, l.Close())
+	if err := setup.ProtectSocket(fabric); err != nil {
+		return nil, errors.Join(err, listener.Close())
 	}
-	return l, nil
+	return listener, nil
 }
 
 // routes returns what http.listen serves, by pattern.
@@ -102,7 +102,7 @@ func (a *Agent) routes() map[string]http.Handler {
 		"GET /healthz": http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			_, _ = io.WriteString(w, "ok\n")
 		}),
-		"GET /readyz":              a.embedded.withReadiness(http.HandlerFunc(a.ready)),
+		"GET /readyz":              a.embedded.withReadiness(http.HandlerFunc(a.handleReadyz)),
 		"GET /metrics":             promhttp.HandlerFor(a.Metrics, promhttp.HandlerOpts{}),
 		"POST /hooks/harbor":       a.webhookHandler(registry.ParseHarbor),
 		"POST /hooks/distribution": a.webhookHandler(registry.ParseDistribution),
@@ -115,30 +115,30 @@ func (a *Agent) routes() map[string]http.Handler {
 	return routes
 }
 
-func (a *Agent) serve(ctx context.Context, g *errgroup.Group, l listeners) {
-	fabric := append(transfer.ServerOptions(), grpc.MaxRecvMsgSize(tree.MaxMessage))
+func (a *Agent) serve(ctx context.Context, group *errgroup.Group, opened listeners) {
+	fabricOpts := append(transfer.ServerOptions(), grpc.MaxRecvMsgSize(tree.MaxMessage))
 	if a.Identity != nil {
-		open := issuer.NewOpen(a.Identity, a.issuer, a.handshakeTimeout())
-		g.Go(func() error { return open.Run(ctx) })
-		reports := reporters.New(a.listenerAdmin, a.member.Catalog, a.Config.Reporter.TokenFile, a.handshakeTimeout())
-		g.Go(func() error { return reports.Run(ctx) })
-		others := []*alpn.Port{open.Port, reports.Port}
+		joinServer := issuer.NewOpen(a.Identity, a.issuer, a.handshakeTimeout())
+		group.Go(func() error { return joinServer.Run(ctx) })
+		reporterServer := reporters.New(a.listenerAdmin, a.member.Catalog, a.Config.Reporter.TokenFile, a.handshakeTimeout())
+		group.Go(func() error { return reporterServer.Run(ctx) })
+		otherPorts := []*alpn.Port{joinServer.Port, reporterServer.Port}
 		if a.Login != nil {
-			logins := alpn.NewPort(login.Protocol, a.Identity.LoginServerTLS())
-			a.serveGRPC(ctx, g, logins, append(transfer.ServerOptions(), a.loginOptions()...), guard.Login)
-			others = append(others, logins)
+			loginPort := alpn.NewPort(login.Protocol, a.Identity.LoginServerTLS())
+			a.serveGRPC(ctx, group, loginPort, append(transfer.ServerOptions(), a.loginOptions()...), guard.Login)
+			otherPorts = append(otherPorts, loginPort)
 		}
-		fabric = append(fabric, grpc.Creds(halfopen.Credentials(
-			a.Identity.Watched(alpn.Credentials(a.Identity.ServerTLS(), others...), nil), maxHandshakes)))
+		fabricOpts = append(fabricOpts, grpc.Creds(halfopen.Credentials(
+			a.Identity.Watched(alpn.Credentials(a.Identity.ServerTLS(), otherPorts...), nil), maxHandshakes)))
 	}
-	a.serveGRPC(ctx, g, liveness.Listener(l.fabric), fabric, guard.Fabric)
-	a.serveGRPC(ctx, g, setup.SocketUsers{Listener: l.socket}, transfer.ServerOptions(), guard.Socket)
+	a.serveGRPC(ctx, group, liveness.Listener(opened.fabric), fabricOpts, guard.Fabric)
+	a.serveGRPC(ctx, group, setup.SocketUsers{Listener: opened.socket}, transfer.ServerOptions(), guard.Socket)
 
 	mux := http.NewServeMux()
 	for pattern, handler := range a.routes() {
 		mux.Handle(pattern, handler)
 	}
-	g.Go(func() error { return a.page.Run(ctx) })
+	group.Go(func() error { return a.page.Run(ctx) })
 	server := &http.Server{
 		Handler:           guard.OnlyHosts(a.Config.HTTP, guard.OnlyLocalPage(a.Config, mux)),
 		ReadHeaderTimeout: a.handshakeTimeout(),
@@ -148,27 +148,27 @@ func (a *Agent) serve(ctx context.Context, g *errgroup.Group, l listeners) {
 		ErrorLog:          slog.NewLogLogger(a.Logger.Handler(), slog.LevelDebug),
 	}
 	halfopen.CloseUnused(server)
-	g.Go(func() error {
+	group.Go(func() error {
 		var err error
 		if a.httpCert.Load() != nil {
 			server.TLSConfig = &tls.Config{
 				MinVersion:     tls.VersionTLS12,
 				GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return a.httpCert.Load(), nil },
 			}
-			err = server.ServeTLS(l.http, "", "")
+			err = server.ServeTLS(opened.http, "", "")
 		} else {
-			err = server.Serve(l.http)
+			err = server.Serve(opened.http)
 		}
 		if errors.Is(err, http.ErrServerClosed) {
 			return nil
 		}
 		return err
 	})
-	g.Go(func() error {
+	group.Go(func() error {
 		<-ctx.Done()
-		sctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
+		stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
 		defer cancel()
-		if err := server.Shutdown(sctx); err != nil {
+		if err := server.Shutdown(stopCtx); err != nil {
 			return server.Close()
 		}
 		return nil
@@ -177,36 +177,36 @@ func (a *Agent) serve(ctx context.Context, g *errgroup.Group, l listeners) {
 
 // serveGRPC serves all services to agents on the fabric address, and only those for people on the other ways.
 func (a *Agent) serveGRPC(
-	ctx context.Context, g *errgroup.Group, l net.Listener, opts []grpc.ServerOption, way guard.Way,
+	ctx context.Context, group *errgroup.Group, listener net.Listener, opts []grpc.ServerOption, way guard.Way,
 ) {
-	fabric := way == guard.Fabric
-	opts = append(append(opts, a.guard(way).Options()...), grpc.ConnectionTimeout(a.handshakeTimeout()))
-	if fabric {
+	isFabric := way == guard.Fabric
+	opts = append(append(opts, a.newGuard(way).Options()...), grpc.ConnectionTimeout(a.handshakeTimeout()))
+	if isFabric {
 		opts = append(opts, grpc.StatsHandler(a.Counts.Links.Through(a.Config.Group, nil)),
 			grpc.ConnectionTimeout(cmp.Or(a.opts.Timeouts.Call, liveness.Timeout))) // a link may have a long queue
 	}
 	server := grpc.NewServer(opts...)
 	adminv1.RegisterAdminServiceServer(server, a.listenerAdmin)
 	seedv1.RegisterSeedServiceServer(server, a.seed)
-	healthv1.RegisterHealthServer(server, newHealthService(ctx, func() bool { return isReady(a.checks()) }))
-	if fabric {
+	healthv1.RegisterHealthServer(server, newHealthService(ctx, func() bool { return isReady(a.readinessChecks()) }))
+	if isFabric {
 		transferv1.RegisterTransferServiceServer(server, a.transfer)
 		joinv1.RegisterJoinServiceServer(server, a.issuer)
 		a.Node.Register(server)
 	}
-	g.Go(func() error { return server.Serve(l) })
-	g.Go(func() error {
+	group.Go(func() error { return server.Serve(listener) })
+	group.Go(func() error {
 		<-ctx.Done()
 		stopped := make(chan struct{})
 		go func() {
 			server.GracefulStop()
 			close(stopped)
 		}()
-		t := time.NewTimer(stopTimeout)
-		defer t.Stop()
+		timer := time.NewTimer(stopTimeout)
+		defer timer.Stop()
 		select {
 		case <-stopped:
-		case <-t.C:
+		case <-timer.C:
 			server.Stop()
 			<-stopped
 		}

@@ -40,15 +40,15 @@ const (
 // agent. While the disk does not allow that, it says why and tries again. If the data is not for this agent, as that of
 // a newer version, it says why and waits to be stopped. An embedded registry serves all the time.
 type Supervisor struct {
-	opts     Options
-	logger   *slog.Logger
-	log      bugreport.Log    // shared by all its agents, so that a report shows why the last one ended
-	identity *identity.Source // nil without TLS
-	embedded *hostedRegistry
+	opts      Options
+	logger    *slog.Logger
+	recentLog bugreport.Log    // shared by all its agents, so that a report shows why the last one ended
+	identity  *identity.Source // nil without TLS
+	embedded  *hostedRegistry
 
-	config  atomic.Pointer[config.Config] // for the next start
-	agent   atomic.Pointer[Agent]
-	problem atomic.Pointer[treev1.Trouble] // why the last start has failed
+	config    atomic.Pointer[config.Config] // for the next start
+	agent     atomic.Pointer[Agent]
+	condition atomic.Pointer[treev1.Trouble] // why the last start has failed
 
 	serving    chan struct{}
 	setServing func()
@@ -61,7 +61,7 @@ func NewSupervisor(cfg *config.Config, opts Options) (s *Supervisor, err error) 
 	}
 	opts.Env = opts.Env.WithClock(filepath.Join(cfg.DataDir, "clock"))
 	s = &Supervisor{opts: opts, serving: make(chan struct{})}
-	s.logger = siteLogger(cfg, opts, &s.log)
+	s.logger = siteLogger(cfg, opts, &s.recentLog)
 	s.setServing = sync.OnceFunc(func() { close(s.serving) })
 	s.config.Store(cfg)
 	if s.identity, err = setup.LoadIdentity(opts.Env, cfg, true, s.logger); err != nil {
@@ -108,23 +108,23 @@ func (s *Supervisor) Reload(cfg *config.Config) error {
 func (s *Supervisor) Run(ctx context.Context) error {
 	defer s.embedded.close()
 	cfg := s.config.Load()
-	g, ctx := errgroup.WithContext(ctx)
+	group, ctx := errgroup.WithContext(ctx)
 	if cfg.Registry.Type == "embedded" {
-		g.Go(func() error { return s.runRegistry(ctx) })
+		group.Go(func() error { return s.runRegistry(ctx) })
 	}
 	reporter := &stopgap.Reporter{
 		Config:   cfg,
 		Env:      s.opts.Env,
 		Identity: s.identity,
-		Problem:  s.toReport,
-		Parents:  s.parents,
+		Problem:  s.conditionToReport,
+		Parents:  s.parentAddresses,
 	}
-	g.Go(func() error {
+	group.Go(func() error {
 		reporter.Run(ctx)
 		return nil
 	})
-	g.Go(func() error { return s.runAgents(ctx) })
-	return g.Wait()
+	group.Go(func() error { return s.runAgents(ctx) })
+	return group.Wait()
 }
 
 func (s *Supervisor) runRegistry(ctx context.Context) error {
@@ -150,14 +150,14 @@ func (s *Supervisor) runRegistry(ctx context.Context) error {
 func (s *Supervisor) runAgents(ctx context.Context) error {
 	endStopgap := func() {}
 	defer func() { endStopgap() }()
-	for pause, standing := time.Second, false; ; pause = min(2*pause, maxStartPause) {
+	for pause, stopgapRuns := time.Second, false; ; pause = min(2*pause, maxStartPause) {
 		cfg := s.config.Load()
-		began := time.Now()
+		startedAt := time.Now()
 		a, err := s.open(cfg)
-		took := time.Since(began)
+		openDuration := time.Since(startedAt)
 		if err == nil {
 			endStopgap()
-			standing = false
+			stopgapRuns = false
 			s.agent.Store(a)
 			err = a.run(ctx, s.setServing)
 			s.agent.Store(nil)
@@ -169,22 +169,22 @@ func (s *Supervisor) runAgents(ctx context.Context) error {
 		if siteErr == nil {
 			return err
 		}
-		t := stopgap.Explain(cfg, siteErr)
-		before := s.problem.Swap(t)
+		condition := stopgap.Explain(cfg, siteErr)
+		previous := s.condition.Swap(condition)
 		switch {
 		case datadir.Unusable(siteErr):
-			s.logger.Error("the agent can't use its data, and leaves it unchanged", "reason", t.GetSummary(), "error", siteErr,
-				"to_do", t.GetMend())
-		case before.GetCause() != t.GetCause() || time.Since(began) > time.Minute:
-			s.logger.Error("the agent can't start, and tries again", "reason", t.GetSummary(), "error", siteErr, "to_do", t.GetMend())
+			s.logger.Error("the agent can't use its data, and leaves it unchanged", "reason", condition.GetSummary(), "error", siteErr,
+				"to_do", condition.GetMend())
+		case previous.GetCause() != condition.GetCause() || time.Since(startedAt) > time.Minute:
+			s.logger.Error("the agent can't start, and tries again", "reason", condition.GetSummary(), "error", siteErr, "to_do", condition.GetMend())
 		}
-		if !standing {
+		if !stopgapRuns {
 			stop, err := s.startStopgap(cfg)
 			if err != nil {
 				return err
 			}
 			endStopgap = stop
-			standing = true
+			stopgapRuns = true
 		}
 		s.setServing()
 		if datadir.Unusable(siteErr) { // another start could come while a person has moved only half of the data
@@ -192,7 +192,7 @@ func (s *Supervisor) runAgents(ctx context.Context) error {
 			return nil
 		}
 		s.embedded.disk().FreeForAgent(ctx)
-		if !wait.Sleep(ctx, max(pause, min(5*took, time.Minute))) {
+		if !wait.Sleep(ctx, max(pause, min(5*openDuration, time.Minute))) {
 			return nil
 		}
 	}
@@ -211,7 +211,7 @@ func (s *Supervisor) open(cfg *config.Config) (*Agent, error) {
 }
 
 func (s *Supervisor) repairAndOpen(cfg *config.Config) (a *Agent, err error) {
-	a = emptyAgent(cfg, s.opts, &s.log)
+	a = emptyAgent(cfg, s.opts, &s.recentLog)
 	a.Identity = s.identity
 	a.embedded = s.embedded
 	a.supervised = true
@@ -242,12 +242,12 @@ func (s *Supervisor) startStopgap(cfg *config.Config) (stop func(), err error) {
 	if err != nil {
 		s.logger.Debug("the socket can't be opened", "error", err)
 	}
-	server := &stopgap.Server{Config: cfg, Problem: s.problem.Load}
+	server := &stopgap.Server{Config: cfg, Problem: s.condition.Load}
 	return server.Start(web, socket, s.embedded.withReadiness(server)), nil
 }
 
-// parents is stopgap.Reporter.Parents.
-func (s *Supervisor) parents() []string {
+// parentAddresses is stopgap.Reporter.Parents.
+func (s *Supervisor) parentAddresses() []string {
 	if a := s.Agent(); a != nil {
 		return a.Node.Above().InOrder()
 	}
@@ -255,12 +255,12 @@ func (s *Supervisor) parents() []string {
 	return above
 }
 
-// toReport is stopgap.Reporter.Problem.
-func (s *Supervisor) toReport() (_ *treev1.Trouble, members []string) {
+// conditionToReport is stopgap.Reporter.Problem.
+func (s *Supervisor) conditionToReport() (_ *treev1.Trouble, members []string) {
 	a := s.Agent()
 	if a == nil {
 		members, _ = tree.StoredAddresses(setup.ConfiguredTree(s.config.Load()))
-		return s.problem.Load(), members
+		return s.condition.Load(), members
 	}
 	err := a.Node.DiskTrouble()
 	if err == nil {

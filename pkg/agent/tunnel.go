@@ -27,7 +27,7 @@ func (a *Agent) tunnelOptions() []grpc.DialOption {
 
 // serveTunnel serves the group above.
 func (a *Agent) serveTunnel(ctx context.Context, conn *tree.TunnelConn) {
-	server := grpc.NewServer(append(append(transfer.ServerOptions(), a.guard(guard.Tunnel).Options()...),
+	server := grpc.NewServer(append(append(transfer.ServerOptions(), a.newGuard(guard.Tunnel).Options()...),
 		grpc.StatsHandler(a.Counts.Links.Through(a.Config.Group, func() string { return peers.LinkParent })),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: math.MaxInt64}),
 		grpc.MaxRecvMsgSize(tree.MaxMessage), grpc.Creds(tree.TunnelCredentials()))...)
