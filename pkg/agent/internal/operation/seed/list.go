@@ -38,7 +38,9 @@ type need struct {
 	lackingPlatforms, presentPlatforms []string
 }
 
-// ListSeed implements the SeedService. The root lists for groups below, because only it knows what they report.
+// ListSeed implements the SeedService. It lists the images that a group below lacks, or that this site lacks
+// if the request names no group. A request for a group below is forwarded to the leader, because only the
+// leader knows what that group reports. A request without a group is forwarded to the member that imports.
 func (s *Service) ListSeed(req *seedv1.ListSeedRequest, out grpc.ServerStreamingServer[seedv1.ListSeedResponse]) error {
 	group := strings.TrimRight(req.GetGroup(), "/")
 	site := s.importer()
@@ -48,6 +50,7 @@ func (s *Service) ListSeed(req *seedv1.ListSeedRequest, out grpc.ServerStreaming
 		}
 		site = s.Node.Roster().Root
 	}
+
 	client, ctx, err := s.clientFor(out.Context(), site)
 	if err != nil {
 		return err
@@ -59,6 +62,7 @@ func (s *Service) ListSeed(req *seedv1.ListSeedRequest, out grpc.ServerStreaming
 		}
 		return copyStream(remote.Recv, out.Send)
 	}
+
 	var needs []need
 	if group == "" {
 		needs, err = s.needsHere()
@@ -85,6 +89,7 @@ func (s *Service) needsHere() (needs []need, _ error) {
 	if err := s.requireRegistry(); err != nil {
 		return nil, err
 	}
+
 	snap := s.Node.Catalog()
 	switch {
 	case !desired.IsComplete(snap):
@@ -93,6 +98,7 @@ func (s *Service) needsHere() (needs []need, _ error) {
 	case s.Config.Mode == config.ModeShadow && s.Desired.Takeovers() == "":
 		return nil, status.Errorf(codes.FailedPrecondition, "%s is in shadow mode, and does not change its registry", s.Config.Site)
 	}
+
 	platforms := []string{strings.Join(s.Config.Subscribe.Platforms, " ")}
 	for repo := range snap.Repositories("**") {
 		for ref, revision := range snap.Refs(repo) {
@@ -106,7 +112,8 @@ func (s *Service) needsHere() (needs []need, _ error) {
 	return newestFirst(needs), nil
 }
 
-// isUndelivered reports whether this site has still to deliver a record. It needs no decoded record.
+// isUndelivered reports whether this site still has to deliver the record with a ref and a revision. It is
+// cheap, since it needs no decoded record.
 func (s *Service) isUndelivered(ref catalog.Ref, revision uint64) bool {
 	switch s.Refs.Pending(ref).GetState() {
 	case refs.Held, refs.Accepted, refs.Drifted:
@@ -117,13 +124,16 @@ func (s *Service) isUndelivered(ref catalog.Ref, revision uint64) bool {
 	return true
 }
 
+// isMissingHere reports whether this site should have the content of a record, and does not have it yet.
 func (s *Service) isMissingHere(record *catalogv1.Record) bool {
 	ref := catalog.RefOf(record)
 	return s.isUndelivered(ref, record.GetRevision()) && !s.Desired.MayLack(s.Config.Site, record) && s.Desired.Keeps(ref) &&
 		!s.Desired.Shadows(ref.Repository) && s.Node.CheckRecord(record) == nil
 }
 
-// needsBelow returns the records that a site of a group has, or that a site of it or below it lacks, the newest first.
+// needsBelow returns the records that matter for the seed disk of a group, the newest first. These are the
+// records that a site in or below the group lacks, and the records that a site of the group itself has. Blobs
+// that the group has need not be on the disk.
 func (s *Service) needsBelow(group string) (needs []need, _ error) {
 	snap := s.Node.Catalog()
 	if !s.Node.IsRoot() {
@@ -132,16 +142,19 @@ func (s *Service) needsBelow(group string) (needs []need, _ error) {
 	if _, known := snap.Group(group); !known {
 		return nil, s.unknownGroupError(group)
 	}
+
 	groups := s.Node.Subtree(group)
 	subscribed := func(repo string) bool {
 		return slices.ContainsFunc(groups, func(g *catalogv1.Group) bool { return s.InScope(g.GetPath(), repo) })
 	}
+
 	for batch := range batches(snap, subscribed) {
 		names := make([]catalog.Ref, len(batch))
 		for i, record := range batch {
 			names[i] = catalog.RefOf(record)
 		}
 		view := s.Node.Health(names...)
+
 		for i, record := range batch {
 			n := need{record: record}
 			for _, health := range view.Sites {
@@ -158,6 +171,9 @@ func (s *Service) needsBelow(group string) (needs []need, _ error) {
 					n.lackingPlatforms = addPlatforms(n.lackingPlatforms, health.GetPlatforms())
 				}
 			}
+
+			// No disk is needed for platforms that a site of the group has. The empty selection includes all
+			// platforms.
 			n.lackingPlatforms = slices.DeleteFunc(n.lackingPlatforms, func(p string) bool {
 				return slices.Contains(n.presentPlatforms, p) || slices.Contains(n.presentPlatforms, "")
 			})
@@ -169,7 +185,8 @@ func (s *Service) needsBelow(group string) (needs []need, _ error) {
 	return newestFirst(needs), nil
 }
 
-// batches yields the records of some repositories, healthBatch at a time, so that they are not all unpacked at once.
+// batches yields the records of the wanted repositories in batches of at most healthBatch, so that they are
+// not all decoded at once. The last batch may be empty.
 func batches(snap *catalog.Snapshot, wanted func(repo string) bool) iter.Seq[[]*catalogv1.Record] {
 	return func(yield func([]*catalogv1.Record) bool) {
 		var batch []*catalogv1.Record
@@ -191,6 +208,7 @@ func batches(snap *catalog.Snapshot, wanted func(repo string) bool) iter.Seq[[]*
 	}
 }
 
+// unknownGroupError returns the error for a name that is not a group below this agent's group.
 func (s *Service) unknownGroupError(group string) error {
 	view := s.Node.Health()
 	switch {
@@ -206,6 +224,8 @@ func (s *Service) unknownGroupError(group string) error {
 			"agent first; 'fanoutctl tree' lists the groups"))
 }
 
+// addPlatforms adds a site's selection of platforms to one of the lists of a need, unless the list already has
+// it.
 func addPlatforms(values, platforms []string) []string {
 	if p := strings.Join(platforms, " "); !slices.Contains(values, p) {
 		return append(values, p)
@@ -213,12 +233,14 @@ func addPlatforms(values, platforms []string) []string {
 	return values
 }
 
+// newestFirst sorts needs in place, and returns them.
 func newestFirst(needs []need) []need {
 	slices.SortStableFunc(needs, func(a, b need) int { return catalog.CompareAge(a.record, b.record) })
 	return needs
 }
 
-// fetchedImages returns the images of a record that sites fetch: also staged ones, but none that has expired or was purged.
+// fetchedImages returns the images of a record that sites fetch. They include staged images, but no image that
+// has expired or was purged.
 func fetchedImages(snap *catalog.Snapshot, record *catalogv1.Record) []catalog.Target {
 	return slices.DeleteFunc(catalog.Content(record), func(t catalog.Target) bool {
 		digest := t.Descriptor.GetDigest()
@@ -226,15 +248,17 @@ func fetchedImages(snap *catalog.Snapshot, record *catalogv1.Record) []catalog.T
 	})
 }
 
-// topManifests returns an image and its referrers.
+// topManifests returns the descriptors of an image and of its referrers.
 func topManifests(t catalog.Target) []*catalogv1.Descriptor {
 	return append([]*catalogv1.Descriptor{t.Descriptor}, t.Referrers...)
 }
 
-// imageParts are what lies under a root, each digest once.
+// imageParts are the manifests, the blobs and the foreign layers of an image. Each digest occurs once.
 type imageParts struct{ manifests, blobs, foreign []*catalogv1.Descriptor }
 
-// partsOf returns the parts under a root that sites with some values of subscribe.platforms need.
+// partsOf returns the parts of the image top that sites with the given selections of platforms need. It reads
+// the manifests from this site, or else from other sites. After an error, it returns the parts that it has
+// found so far.
 func (s *Service) partsOf(ctx context.Context, record *catalogv1.Record, top *catalogv1.Descriptor, platforms []string) (imageParts, error) {
 	get := func(ctx context.Context, digest string) (registry.Manifest, error) {
 		m, err := s.Content.Local.ReadManifest(ctx, record.GetRepository(), digest)
@@ -249,6 +273,7 @@ func (s *Service) partsOf(ctx context.Context, record *catalogv1.Record, top *ca
 		}
 		return registry.Manifest(m), err
 	}
+
 	var all imageParts
 	seen := map[string]bool{}
 	add := func(to *[]*catalogv1.Descriptor, list ...*catalogv1.Descriptor) {
@@ -259,6 +284,7 @@ func (s *Service) partsOf(ctx context.Context, record *catalogv1.Record, top *ca
 			}
 		}
 	}
+
 	for _, names := range platforms {
 		selector, _ := registry.ParsePlatforms(strings.Fields(names)) // after an error it selects all
 		err := selector.Walk(ctx, get, top, func(_ *registry.Descriptor, m registry.Manifest, p registry.Parsed) error {
@@ -278,7 +304,7 @@ func (s *Service) partsOf(ctx context.Context, record *catalogv1.Record, top *ca
 	return all, nil
 }
 
-// lister makes one list.
+// lister holds the state of one call of ListSeed.
 type lister struct {
 	*Service
 	group  string // empty: this site
@@ -287,7 +313,8 @@ type lister struct {
 	denied map[string]bool // repositories that the caller may not read
 }
 
-// excludeDelivered notes the blobs of a record that the group has. What can't be read now is listed again at worst.
+// excludeDelivered marks the blobs of a record that the group has, so that they are not listed. It ignores
+// errors. At worst, the list then has blobs that the group does not need.
 func (l *lister) excludeDelivered(ctx context.Context, n need) {
 	for _, t := range fetchedImages(l.snap, n.record) {
 		for _, top := range topManifests(t) {
@@ -299,19 +326,23 @@ func (l *lister) excludeDelivered(ctx context.Context, n need) {
 	}
 }
 
-// list sends the images of a record that is lacking.
+// list sends a response for each image of a record that sites lack, and for each of the image's referrers.
 func (l *lister) list(ctx context.Context, n need, send func(*seedv1.ListSeedResponse) error) error {
 	ref := catalog.RefOf(n.record)
 	images := fetchedImages(l.snap, n.record)
 	if len(n.lackingPlatforms) == 0 || len(images) == 0 || l.denied[ref.Repository] {
 		return nil
 	}
+
+	// A list for another group requires the right to publish the repository. A refusal is sent once for each
+	// repository.
 	if l.group != "" {
 		if err := guard.Allow(ctx, access.Action{Verb: access.Publish, Repositories: []string{ref.Repository}}); err != nil {
 			l.denied[ref.Repository] = true
 			return send(&seedv1.ListSeedResponse{Ref: ref.Repository, Problem: status.Convert(err).Message()})
 		}
 	}
+
 	for _, t := range images {
 		for _, top := range topManifests(t) {
 			image := &seedv1.ListSeedResponse{
@@ -332,7 +363,8 @@ func (l *lister) list(ctx context.Context, n need, send func(*seedv1.ListSeedRes
 	return nil
 }
 
-// takeUnlisted returns the blobs that are lacking and not listed yet. A foreign layer counts only if this site has it.
+// takeUnlisted returns the blobs of an image that are lacking and not listed yet, and marks them as listed. A
+// foreign layer counts only if this site has it.
 func (l *lister) takeUnlisted(p imageParts) (blobs []*catalogv1.Descriptor) {
 	for i, b := range slices.Concat(p.blobs, p.foreign) {
 		if l.listed[b.GetDigest()] {
@@ -342,6 +374,7 @@ func (l *lister) takeUnlisted(p imageParts) (blobs []*catalogv1.Descriptor) {
 		if here := len(repos) > 0; here && l.group == "" || !here && i >= len(p.blobs) {
 			continue
 		}
+
 		l.listed[b.GetDigest()] = true
 		blobs = append(blobs, b)
 	}
