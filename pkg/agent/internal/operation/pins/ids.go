@@ -65,8 +65,9 @@ func (r *Request) PinIDs(
 	_ = g.Wait() // each result has its own error
 
 	for _, res := range slices.Concat(results...) {
+		ctxErr := ctx.Err()
 		sendErr := send(res)
-		if err := cmp.Or(ctx.Err(), sendErr); err != nil {
+		if err := cmp.Or(ctxErr, sendErr); err != nil {
 			return nil, err
 		}
 		if res.GetOutcome() == Pinned {

@@ -23,6 +23,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/budgets"
 	verdicts "github.com/fanout-io/fanout/pkg/agent/internal/site/status"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/tree"
 )
 
 const (
@@ -32,10 +33,12 @@ const (
 	readyTimeout = 10 * time.Second
 )
 
-// itemContent is what an item of a rollout brings.
+// itemContent describes the content that sites need for an item of a rollout.
 type itemContent struct {
-	ref            catalog.Ref // from which it is taken
-	bytes, largest int64       // in total, and of the largest blob; 0 if not known
+	// ref is the source ref, from which the item's image is taken.
+	ref catalog.Ref
+	// bytes is the total size, and largest is the size of the largest blob. Both are 0 if they are not known.
+	bytes, largest int64
 }
 
 // Preflight describes each site that a rollout would wait for: its state, the images that it serves now, the
@@ -44,89 +47,111 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 	snap := pl.Node.Catalog()
 	var refs []catalog.Ref
 	var contents []itemContent
-	for _, it := range r.GetItems() {
-		ref := catalog.Ref{Repository: it.GetSourceRepository(), Tag: it.GetSourceTag()}
+	for _, item := range r.GetItems() {
+		ref := catalog.Ref{Repository: item.GetSourceRepository(), Tag: item.GetSourceTag()}
 		refs = append(refs, ref)
-		bytes, largest := pl.Content.ContentSize(ctx, it.GetSourceRepository(), it.GetTarget())
-		contents = append(contents, itemContent{ref, bytes, largest})
+		bytes, largest := pl.Content.ContentSize(ctx, item.GetSourceRepository(), item.GetTarget())
+		contents = append(contents, itemContent{ref: ref, bytes: bytes, largest: largest})
 	}
-	waves := map[string]string{}
+
+	waveOf := map[string]string{}
 	for _, g := range r.GetGroups() {
-		waves[g.GetGroup()] = r.GetWaves()[g.GetWave()].GetName()
+		waveOf[g.GetGroup()] = r.GetWaves()[g.GetWave()].GetName()
 	}
-	shows := map[string][]*adminv1.SiteRef{}
+	servedAt := map[string][]*adminv1.SiteRef{}
 	for _, s := range pl.Overview.RolloutSites(ctx, false, r) {
-		shows[s.GetSite()] = s.GetRefs()[:len(refs)] // without those that do not change
+		servedAt[s.GetSite()] = s.GetRefs()[:len(refs)] // the refs of the unchanged items follow, and are cut off
 	}
+
+	// Describe each site by its last report. needs[i] is the content that sites[i] needs.
 	view := pl.Node.Health(refs...)
-	var out []*adminv1.PreflightSite
-	var needs [][]*adminv1.Need
 	takeovers := catalog.Takeovers(snap.Access())
-	watching := map[string]string{}
-	for _, h := range view.Sites {
-		wave, in := waves[h.GetGroup()]
-		if !in || !verdicts.CountsInRollouts(h, view.Group(h.GetGroup()), view.Sites) {
+	var sites []*adminv1.PreflightSite
+	var needs [][]*adminv1.Need
+	shadowDetails := map[string]string{}
+	for _, health := range view.Sites {
+		wave, isInRollout := waveOf[health.GetGroup()]
+		if !isInRollout || !verdicts.CountsInRollouts(health, view.Group(health.GetGroup()), view.Sites) {
 			continue
 		}
+
 		site := &adminv1.PreflightSite{
-			Site:   h.GetSite(),
-			Group:  h.GetGroup(),
+			Site:   health.GetSite(),
+			Group:  health.GetGroup(),
 			Wave:   wave,
-			State:  string(states.OfSite(h)),
-			Reason: h.GetReason(),
+			State:  string(states.OfSite(health)),
+			Reason: health.GetReason(),
 			Shows:  make([]string, len(refs)),
 		}
-		for i, ref := range shows[h.GetSite()] {
+		for i, ref := range servedAt[health.GetSite()] {
 			site.Shows[i] = ref.GetDigest()
 		}
-		watching[h.GetSite()] = pl.describeShadowedTags(takeovers, r, h, site.Shows)
-		var list []*adminv1.Need
-		for i, it := range r.GetItems() {
-			if rollout.OnlyWatches(takeovers, h, it.GetRepository()) {
-				continue // nothing is delivered there
+		shadowDetails[health.GetSite()] = pl.describeShadowedTags(takeovers, r, health, site.Shows)
+
+		var siteNeeds []*adminv1.Need
+		for i, item := range r.GetItems() {
+			if rollout.OnlyWatches(takeovers, health, item.GetRepository()) {
+				continue // the site is in shadow mode, and gets nothing of this repository
 			}
-			n := &adminv1.Need{
-				Repository: it.GetRepository(),
-				Bytes: pl.missingBytes(snap, view, h, it,
-					contents[i]),
-				Largest: contents[i].largest,
-				Digest:  it.GetTarget().GetDigest(),
+			need := &adminv1.Need{
+				Repository: item.GetRepository(),
+				Bytes:      pl.missingBytes(snap, view, health, item, contents[i]),
+				Largest:    contents[i].largest,
+				Digest:     item.GetTarget().GetDigest(),
 			}
-			if it.GetRepository() != it.GetSourceRepository() && site.Shows[i] != it.GetTarget().GetDigest() &&
-				pl.Overview.InScope(h.GetGroup(), it.GetRepository()) {
-				n.Counted = contents[i].bytes // mounted from the other repository, which a quota counts
+
+			// An image from another repository is only mounted, but a quota counts all of its bytes.
+			isFromOtherRepository := item.GetRepository() != item.GetSourceRepository()
+			isServed := site.Shows[i] == item.GetTarget().GetDigest()
+			if isFromOtherRepository && !isServed && pl.Overview.InScope(health.GetGroup(), item.GetRepository()) {
+				need.Counted = contents[i].bytes
 			}
-			site.BytesMissing += n.GetBytes()
-			list = append(list, n)
+			site.BytesMissing += need.GetBytes()
+			siteNeeds = append(siteNeeds, need)
 		}
-		out = append(out, site)
-		needs = append(needs, list)
+		sites = append(sites, site)
+		needs = append(needs, siteNeeds)
 	}
-	ready := pl.askAllReady(ctx, out, needs, actor)
-	estimateTransferTimes(r, out, ready, budgets.NewLimits(snap, pl.Config.Group, view.Groups), pl.Env.Now())
+
+	ready := pl.askAllReady(ctx, sites, needs, actor)
+	estimateTransferTimes(r, sites, ready, budgets.NewLimits(snap, pl.Config.Group, view.Groups), pl.Env.Now())
+	pl.addSiteWarnings(snap, view, r, sites, shadowDetails)
+	return sites
+}
+
+// addSiteWarnings adds the warnings that need no answer from a site to its checks. They are about shadow mode, images
+// that are missing since a restore, and freezes. shadowDetails has the result of describeShadowedTags for each site.
+func (pl *Planner) addSiteWarnings(
+	snap *catalog.Snapshot, view tree.HealthView, r *catalogv1.Rollout, sites []*adminv1.PreflightSite,
+	shadowDetails map[string]string,
+) {
 	observer := rollout.NewObserver(pl.Config.Group, pl.Env.Now(), snap, rollout.FabricView{Groups: view.Groups}, nil)
-	for _, site := range out {
-		if detail := watching[site.GetSite()]; detail != "" {
+	for _, site := range sites {
+		if detail := shadowDetails[site.GetSite()]; detail != "" {
 			site.Checks = append(site.Checks, diagnose.Warn("shadow mode", detail, "when all is as you want it, take the "+
 				"repositories over with 'fanoutctl harbor cutover'; the rollout does not wait for this site").Message())
 		}
+
 		if refs := pl.refsNotRefilled(snap, r, site); len(refs) > 0 {
 			site.Checks = append(site.Checks, diagnose.Warn("rollback", "since the restore, it lacks the previous image of "+
-				phrase.List(refs, 5), "the rollout does not wait for that, but a rollback waits until a site has returned it").Message())
+				phrase.List(refs, maxDetailed),
+				"the rollout does not wait for that, but a rollback waits until a site has returned it").Message())
 		}
+
 		if why := observer.Frozen(r, site.GetGroup()).GetText(); why != "" {
 			site.Checks = append(site.Checks, diagnose.Warn("freeze", "its tags are frozen "+why,
 				"run fanoutctl thaw, or start after the freeze; until then it counts as offline").Message())
 		}
 	}
-	return out
 }
 
 // refsNotRefilled returns the refs of a rollout whose previous image a site of headquarters still lacks after
 // a restore from a backup. It returns nil for the sites of other groups.
-func (pl *Planner) refsNotRefilled(snap *catalog.Snapshot, r *catalogv1.Rollout, site *adminv1.PreflightSite) (refs []string) {
-	for i, it := range r.GetItems() {
-		rec, _ := snap.Get(catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
+func (pl *Planner) refsNotRefilled(
+	snap *catalog.Snapshot, r *catalogv1.Rollout, site *adminv1.PreflightSite,
+) (refs []string) {
+	for i, item := range r.GetItems() {
+		rec, _ := snap.Get(refOfItem(item))
 		previous := catalog.ShownBy(rec, site.GetGroup())
 		isMissing := previous != "" && site.GetShows()[i] != previous
 		if site.GetGroup() == pl.Config.Group && isMissing && recovery.HistoryOf(snap).IsRestored(rec, previous) {

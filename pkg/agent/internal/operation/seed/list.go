@@ -31,11 +31,16 @@ import (
 // healthBatch is the number of refs whose states at all sites are read at a time.
 const healthBatch = 1000
 
-// need is a record, and the values of subscribe.platforms at the sites that lack it and at those that have it. Each
-// value is joined by spaces.
+// need is a record whose content some sites lack or have.
+//
+// Sites can select platforms with subscribe.platforms. Each entry of the two lists is one such selection, with its
+// platforms joined by spaces. The empty entry selects all platforms.
 type need struct {
-	record                             *catalogv1.Record
-	lackingPlatforms, presentPlatforms []string
+	record *catalogv1.Record
+	// lackingPlatforms has the selections of the sites that lack the content.
+	lackingPlatforms []string
+	// presentPlatforms has the selections of the sites that have the content.
+	presentPlatforms []string
 }
 
 // ListSeed implements the SeedService. It lists the images that a group below lacks, or that this site lacks
@@ -45,7 +50,9 @@ func (s *Service) ListSeed(req *seedv1.ListSeedRequest, out grpc.ServerStreaming
 	group := strings.TrimRight(req.GetGroup(), "/")
 	site := s.importer()
 	if group != "" {
-		if err := s.requireRegistry(); err != nil && !peers.Forwarded(out.Context()) { // this agent is to send the content
+		// The agent that the client has called will also send the content, so it needs a registry. An agent to which
+		// the call was forwarded does not.
+		if err := s.requireRegistry(); err != nil && !peers.Forwarded(out.Context()) {
 			return err
 		}
 		site = s.Node.Roster().Root
@@ -72,7 +79,15 @@ func (s *Service) ListSeed(req *seedv1.ListSeedRequest, out grpc.ServerStreaming
 	if err != nil || len(needs) == 0 {
 		return err
 	}
-	l := &lister{Service: s, group: group, snap: s.Node.Catalog(), listed: map[string]bool{}, denied: map[string]bool{}}
+
+	// First mark all blobs that the group has, since any image may share them.
+	l := &lister{
+		Service: s,
+		group:   group,
+		snap:    s.Node.Catalog(),
+		listed:  map[string]bool{},
+		denied:  map[string]bool{},
+	}
 	for _, n := range needs {
 		l.excludeDelivered(ctx, n)
 	}
@@ -102,10 +117,11 @@ func (s *Service) needsHere() (needs []need, _ error) {
 	platforms := []string{strings.Join(s.Config.Subscribe.Platforms, " ")}
 	for repo := range snap.Repositories("**") {
 		for ref, revision := range snap.Refs(repo) {
-			if s.isUndelivered(ref, revision) {
-				if record, _ := snap.Get(ref); s.isMissingHere(record) {
-					needs = append(needs, need{record: record, lackingPlatforms: platforms})
-				}
+			if !s.isUndelivered(ref, revision) {
+				continue
+			}
+			if record, _ := snap.Get(ref); s.isMissingHere(record) {
+				needs = append(needs, need{record: record, lackingPlatforms: platforms})
 			}
 		}
 	}
@@ -118,7 +134,7 @@ func (s *Service) isUndelivered(ref catalog.Ref, revision uint64) bool {
 	switch s.Refs.Pending(ref).GetState() {
 	case refs.Held, refs.Accepted, refs.Drifted:
 		return false
-	case "":
+	case "": // the ref is not pending, so it is delivered if this site has reached the revision
 		return revision > s.Refs.Reached()
 	}
 	return true
@@ -127,8 +143,11 @@ func (s *Service) isUndelivered(ref catalog.Ref, revision uint64) bool {
 // isMissingHere reports whether this site should have the content of a record, and does not have it yet.
 func (s *Service) isMissingHere(record *catalogv1.Record) bool {
 	ref := catalog.RefOf(record)
-	return s.isUndelivered(ref, record.GetRevision()) && !s.Desired.MayLack(s.Config.Site, record) && s.Desired.Keeps(ref) &&
-		!s.Desired.Shadows(ref.Repository) && s.Node.CheckRecord(record) == nil
+	return s.isUndelivered(ref, record.GetRevision()) &&
+		!s.Desired.MayLack(s.Config.Site, record) &&
+		s.Desired.Keeps(ref) &&
+		!s.Desired.Shadows(ref.Repository) &&
+		s.Node.CheckRecord(record) == nil
 }
 
 // needsBelow returns the records that matter for the seed disk of a group, the newest first. These are the
@@ -162,9 +181,11 @@ func (s *Service) needsBelow(group string) (needs []need, _ error) {
 					continue
 				}
 				switch states.Of(s.SiteRef(view, health, names[i], record)) {
-				case states.Unsubscribed, states.Expired, states.Accepted, states.Drifted: // the first includes grants, keep and tag filters
+				case states.Unsubscribed, states.Expired, states.Accepted, states.Drifted:
+					// The site needs nothing. Unsubscribed also covers grants, subscribe.keep and tag filters.
 				case states.Delivered, states.Held:
-					if health.GetGroup() == group { // what a group below has would still cross the link
+					// Content that only a group further below has would still have to cross the link.
+					if health.GetGroup() == group {
 						n.presentPlatforms = addPlatforms(n.presentPlatforms, health.GetPlatforms())
 					}
 				default:
@@ -244,7 +265,8 @@ func newestFirst(needs []need) []need {
 func fetchedImages(snap *catalog.Snapshot, record *catalogv1.Record) []catalog.Target {
 	return slices.DeleteFunc(catalog.Content(record), func(t catalog.Target) bool {
 		digest := t.Descriptor.GetDigest()
-		return catalog.Optional(record) || digest == catalog.ExpiredBase(record) || snap.Purged(record.GetRepository(), digest)
+		isExpired := catalog.Optional(record) || digest == catalog.ExpiredBase(record)
+		return isExpired || snap.Purged(record.GetRepository(), digest)
 	})
 }
 
@@ -259,7 +281,9 @@ type imageParts struct{ manifests, blobs, foreign []*catalogv1.Descriptor }
 // partsOf returns the parts of the image top that sites with the given selections of platforms need. It reads
 // the manifests from this site, or else from other sites. After an error, it returns the parts that it has
 // found so far.
-func (s *Service) partsOf(ctx context.Context, record *catalogv1.Record, top *catalogv1.Descriptor, platforms []string) (imageParts, error) {
+func (s *Service) partsOf(
+	ctx context.Context, record *catalogv1.Record, top *catalogv1.Descriptor, platforms []string,
+) (imageParts, error) {
 	get := func(ctx context.Context, digest string) (registry.Manifest, error) {
 		m, err := s.Content.Local.ReadManifest(ctx, record.GetRepository(), digest)
 		if err != nil {
@@ -286,7 +310,7 @@ func (s *Service) partsOf(ctx context.Context, record *catalogv1.Record, top *ca
 	}
 
 	for _, names := range platforms {
-		selector, _ := registry.ParsePlatforms(strings.Fields(names)) // after an error it selects all
+		selector, _ := registry.ParsePlatforms(strings.Fields(names)) // an invalid selection selects all platforms
 		err := selector.Walk(ctx, get, top, func(_ *registry.Descriptor, m registry.Manifest, p registry.Parsed) error {
 			add(&all.manifests, &catalogv1.Descriptor{
 				MediaType: m.MediaType,
@@ -307,10 +331,13 @@ func (s *Service) partsOf(ctx context.Context, record *catalogv1.Record, top *ca
 // lister holds the state of one call of ListSeed.
 type lister struct {
 	*Service
-	group  string // empty: this site
-	snap   *catalog.Snapshot
-	listed map[string]bool // blobs that were listed, or that the group has
-	denied map[string]bool // repositories that the caller may not read
+	group string // It is empty if the list is for this site.
+	snap  *catalog.Snapshot
+
+	// listed has the digests of the blobs that were already listed, or that the group has.
+	listed map[string]bool
+	// denied has the repositories that the caller may not read.
+	denied map[string]bool
 }
 
 // excludeDelivered marks the blobs of a record that the group has, so that they are not listed. It ignores
@@ -353,7 +380,8 @@ func (l *lister) list(ctx context.Context, n need, send func(*seedv1.ListSeedRes
 			if p, err := l.partsOf(ctx, n.record, top, n.lackingPlatforms); err != nil {
 				image.Problem = "its manifests can't be read: " + wording.Error(err)
 			} else {
-				image.Manifests, image.Blobs = p.manifests, l.takeUnlisted(p)
+				image.Manifests = p.manifests
+				image.Blobs = l.takeUnlisted(p)
 			}
 			if err := send(image); err != nil {
 				return err
@@ -370,8 +398,14 @@ func (l *lister) takeUnlisted(p imageParts) (blobs []*catalogv1.Descriptor) {
 		if l.listed[b.GetDigest()] {
 			continue
 		}
+
 		repos, _ := l.Content.Local.Store.BlobRepositories(b.GetDigest())
-		if here := len(repos) > 0; here && l.group == "" || !here && i >= len(p.blobs) {
+		isHere := len(repos) > 0
+		isForeign := i >= len(p.blobs)
+		if isHere && l.group == "" {
+			continue // the list is for this site, which has the blob
+		}
+		if isForeign && !isHere {
 			continue
 		}
 
