@@ -11,8 +11,8 @@ import (
 	"github.com/fanout-io/fanout/internal/names/pattern"
 )
 
-// allGroupsPattern matches all groups that earlier waves have left.
-const allGroupsPattern = "**"
+// matchAllPattern matches all groups that earlier waves have left.
+const matchAllPattern = "**"
 
 var zoneName = regexp.MustCompile(`^[A-Za-z0-9_+-]+(/[A-Za-z0-9_+-]+)*$`)
 

@@ -124,7 +124,7 @@ func Default() *Plan {
 		Timezone: DefaultTimezone,
 		Waves: []Wave{{
 			Name:          "all",
-			Groups:        []string{allGroupsPattern},
+			Groups:        []string{matchAllPattern},
 			MaxConcurrent: DefaultMaxConcurrent,
 			OnFailure:     DefaultOnFailure,
 			OnOffline:     DefaultOnOffline,

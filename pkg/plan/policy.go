@@ -54,7 +54,7 @@ func ParsePolicies(name string, data []byte) ([]*catalogv1.Policy, []Warning, er
 					Text: "policy " + policy.Name + ": " + text + " " + what,
 				})
 			}
-			if first := cmp.Or(policyOfPattern[allGroupsPattern], policyOfPattern[text]); first != "" {
+			if first := cmp.Or(policyOfPattern[matchAllPattern], policyOfPattern[text]); first != "" {
 				warn("has no effect, because the earlier policy " + first + " already matches it")
 			}
 			if host, _, nested := strings.Cut(text, "/"); nested && strings.Contains(host, ".") && !isPattern(host) {

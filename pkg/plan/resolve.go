@@ -185,7 +185,7 @@ func (r *resolver) addMatching(wave int, description string, at place, match fun
 	switch {
 	case !found:
 		return nil, []selectionNote{{at, description + " matches no group" + pattern.RegexpHint(description)}}
-	case description == allGroupsPattern && len(added) > 0: // it means the remaining groups
+	case description == matchAllPattern && len(added) > 0: // it means the remaining groups
 		return added, nil
 	}
 	for _, otherWave := range slices.Sorted(maps.Keys(earlier)) {
