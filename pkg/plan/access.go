@@ -10,16 +10,17 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// userName is the name of a person in a binding: "*", alice, hq/guangdong/bob or oidc:carol@example.com.
+// userName matches the name of a user in a binding: "*", alice, hq/guangdong/bob or oidc:carol@example.com.
 var userName = regexp.MustCompile(`^(\*|[A-Za-z0-9._-]+(/[A-Za-z0-9._-]+)*|oidc:\S+)$`)
 
-// ParseAccess reads an access file. Errors have the same form as those of Parse.
+// ParseAccess reads an access file, which has the roles of users and the grants of groups. name is the name of
+// the file in errors, which have the same form as the errors of Parse.
 func ParseAccess(name string, data []byte) (*catalogv1.Access, error) {
 	return parseAccess(&source{name: name}, data)
 }
 
-// ParseInitialAccess is ParseAccess for a file that an agent reads at each start. It accepts patterns that nothing
-// can match, as earlier releases did.
+// ParseInitialAccess is like ParseAccess, but for a file that an agent reads at each start. It also accepts
+// patterns that no name can match, as earlier versions did.
 func ParseInitialAccess(name string, data []byte) (*catalogv1.Access, error) {
 	return parseAccess(&source{name: name, lenient: true}, data)
 }
@@ -33,6 +34,7 @@ func parseAccess(src *source, data []byte) (*catalogv1.Access, error) {
 		src.fail(invalid.Line, "", "%s", invalid.Text)
 		return nil, src.err()
 	}
+
 	a := &catalogv1.Access{}
 	if _, spec, ok := doc.header("Access"); ok {
 		if o, isObject := spec.object("bindings", "grants", "people", "allowSelfApproval"); isObject {
@@ -45,6 +47,7 @@ func parseAccess(src *source, data []byte) (*catalogv1.Access, error) {
 	return a, nil
 }
 
+// readAccess reads the spec of an access file into a.
 func (o object) readAccess(a *catalogv1.Access) {
 	if v, found := o.get("bindings"); found {
 		items, _ := v.list(maxEntries, "write bindings such as - {role: admin, users: [alice]}")
@@ -54,6 +57,7 @@ func (o object) readAccess(a *catalogv1.Access) {
 			}
 		}
 	}
+
 	if v, found := o.get("grants"); found {
 		items, _ := v.list(maxEntries, "write grants such as - {groups: [hq/guangdong/**], repositories: [app/**]}")
 		for _, item := range items {
@@ -65,9 +69,11 @@ func (o object) readAccess(a *catalogv1.Access) {
 			}
 		}
 	}
+
 	if o.keys["bindings"].node == nil && o.keys["grants"].node == nil {
 		o.fail("has neither bindings nor grants; write some, such as bindings: [{role: admin, users: [alice]}]")
 	}
+
 	if v, found := o.get("people"); found {
 		a.People = v.people()
 	}
@@ -76,11 +82,13 @@ func (o object) readAccess(a *catalogv1.Access) {
 	}
 }
 
-// people returns who has which names. Each name belongs to one person.
+// people reads a list of persons, each with the user names that belong to that person. A name may belong to
+// only one person.
 func (v value) people() (out []*catalogv1.Person) {
 	const fix = "write the names of one person, such as {names: [carol, 'oidc:carol@example.com']}"
 	items, _ := v.list(maxEntries, fix)
 	seen := map[string]int{}
+
 	for _, item := range items {
 		o, isObject := item.object("names")
 		if !isObject {
@@ -90,6 +98,7 @@ func (v value) people() (out []*catalogv1.Person) {
 		if !found {
 			continue
 		}
+
 		person := &catalogv1.Person{Names: names.users(fix)}
 		for _, name := range person.Names {
 			switch first, twice := seen[name]; {
@@ -105,7 +114,7 @@ func (v value) people() (out []*catalogv1.Person) {
 	return out
 }
 
-// users returns a list with the names of users.
+// users reads a list of user names. fix is the advice in the error if v is not a valid list.
 func (v value) users(fix string) (names []string) {
 	for _, item := range v.texts(maxEntries, fix) {
 		if !userName.MatchString(item.node.Value) {
@@ -117,15 +126,19 @@ func (v value) users(fix string) (names []string) {
 	return names
 }
 
+// binding reads an entry of bindings, which gives a role to users or teams. It returns nil if v is not a
+// mapping.
 func (v value) binding() *catalogv1.AccessBinding {
 	o, ok := v.object("role", "users", "teams", "groups", "repositories")
 	if !ok {
 		return nil
 	}
+
 	b := &catalogv1.AccessBinding{}
 	if r, found := o.require("role", "write viewer, operator, publisher, approver or admin"); found {
 		b.Role = r.oneOf(catalog.Roles...)
 	}
+
 	if u, found := o.get("users"); found {
 		b.Users = u.users("write names such as [alice]")
 	}
@@ -138,6 +151,8 @@ func (v value) binding() *catalogv1.AccessBinding {
 	if _, teams := o.get("teams"); !users && !teams {
 		v.fail("names nobody; write users: [alice], or teams")
 	}
+
+	// The roles publisher and approver can be limited to repositories, and the other roles to groups.
 	b.Groups = o.patterns("groups", "write patterns of groups such as ['hq/guangdong/**']", false)
 	b.Repositories = o.patterns("repositories", "write patterns such as ['app/**']", false)
 	repositoryRoles := []string{catalog.RolePublisher, catalog.RoleApprover}
@@ -150,7 +165,9 @@ func (v value) binding() *catalogv1.AccessBinding {
 	return b
 }
 
-// patterns returns a list of patterns.
+// patterns reads the list of patterns under a key. They are patterns of groups if the key is "groups", and
+// otherwise patterns of repositories. If the key is missing, patterns returns nil, and adds an error if
+// required is true.
 func (o object) patterns(key, fix string, required bool) []string {
 	v, found := o.get(key)
 	if required {
@@ -159,10 +176,12 @@ func (o object) patterns(key, fix string, required bool) []string {
 	if !found {
 		return nil
 	}
+
 	kind := pattern.Repositories
 	if key == "groups" {
 		kind = pattern.Groups("")
 	}
+
 	var out []string
 	for _, item := range v.texts(maxEntries, fix) {
 		item.checkPattern(kind)
@@ -171,6 +190,7 @@ func (o object) patterns(key, fix string, required bool) []string {
 	return out
 }
 
+// boolean reads true or false.
 func (v value) boolean() bool {
 	on, ok := textfile.Boolean(v.node.Value)
 	if !ok {

@@ -10,13 +10,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// comparesBaseline reports whether a gate compares a JSON document with the one before the release.
+// comparesBaseline reports whether a gate compares a JSON document with its baseline. The baseline is the
+// document that the same address returned before the release.
 func comparesBaseline(g *catalogv1.Gate) bool {
 	return g.GetCheck().GetBaseline() == catalog.BaselineCompare
 }
 
-// baselineGates returns a gate for each address whose documents are compared. Unlike Prometheus, it can't be asked later for
-// what it answered before the release, so the gate keeps that. It passes right before the first group gets the release.
+// baselineGates returns the gates that measure the baselines, one for each address whose documents are
+// compared. Unlike Prometheus, such an address can't be asked later for its answer before the release, so the
+// gate records that answer. These gates run right before the first group gets the release.
 func baselineGates(waves []Wave) (gates []*catalogv1.Gate) {
 	seen := map[string]bool{}
 	for _, w := range waves {
@@ -36,11 +38,13 @@ func baselineGates(waves []Wave) (gates []*catalogv1.Gate) {
 	return gates
 }
 
-// checkBaselines adds an error if baselines can't be measured before the first wave.
+// checkBaselines adds an error if the baselines can't be measured before the first wave. That is the case if a
+// gate before that wave already needs a baseline, or if there is no room for more gates.
 func (p *Plan) checkBaselines(src *source) {
 	if len(p.Waves) == 0 {
 		return
 	}
+
 	first := p.Waves[0]
 	at := first.place.child("gates.before")
 	if slices.ContainsFunc(first.Before, comparesBaseline) {

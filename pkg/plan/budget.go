@@ -28,8 +28,11 @@ type budgetReader struct {
 	warnings  []Warning
 }
 
-// ParseBudgets reads a file with one budget per document. Their order matters. Errors have the same form as those of
-// Parse. rates reads a rate in bits per second, and returns a negative one for no limit.
+// ParseBudgets reads a file with one budget per document, and returns the budgets in the order of the file,
+// which matters. A budget limits the bandwidth of links by a weekly schedule. Errors have the same form as the
+// errors of Parse.
+//
+// The function rates parses a rate and returns it in bits per second. It returns a negative rate for no limit.
 func ParseBudgets(
 	name string, data []byte, zones Zones, rates func(string) (int64, error),
 ) ([]*catalogv1.Budget, []Warning, error) {
@@ -43,6 +46,7 @@ func ParseBudgets(
 		src.fail(docs[maxBudgets].line, "", "has %d budgets; at most %d are allowed", len(docs), maxBudgets)
 		docs = nil
 	}
+
 	r := budgetReader{zones: zones, parseRate: rates}
 	var budgets []*catalogv1.Budget
 	nameLines := map[string]int{}
@@ -55,12 +59,14 @@ func ParseBudgets(
 		nameLines[b.Name] = doc.line
 		budgets = append(budgets, b)
 	}
+
 	if err := src.err(); err != nil {
 		return nil, nil, err
 	}
 	return budgets, r.warnings, nil
 }
 
+// budget reads one document. It never returns nil, but the result is incomplete if the document has errors.
 func (r *budgetReader) budget(doc value) *catalogv1.Budget {
 	name, spec, ok := doc.header("Budget")
 	b := &catalogv1.Budget{Name: name}
@@ -71,6 +77,7 @@ func (r *budgetReader) budget(doc value) *catalogv1.Budget {
 	if !ok {
 		return b
 	}
+
 	has := func(key string) bool {
 		_, found := o.get(key)
 		return found
@@ -81,6 +88,7 @@ func (r *budgetReader) budget(doc value) *catalogv1.Budget {
 	if !has("link") && !has("children") {
 		o.fail("has neither link nor children; write a schedule, such as link: [{rate: 2Mbps}]")
 	}
+
 	b.Groups = o.patterns("groups", "write paths or patterns such as [hq/guangdong, 'hq/hunan/*']", false)
 	if v, found := o.get("selector"); found {
 		b.MatchLabels = v.selector()
@@ -99,6 +107,7 @@ func (r *budgetReader) budget(doc value) *catalogv1.Budget {
 	return b
 }
 
+// warn adds a warning about the value v of the budget b.
 func (r *budgetReader) warn(v value, b *catalogv1.Budget, text string) {
 	r.warnings = append(r.warnings, Warning{
 		File: v.src.name,
@@ -108,7 +117,8 @@ func (r *budgetReader) warn(v value, b *catalogv1.Budget, text string) {
 	})
 }
 
-// schedule reads the periods below a key. It warns of those that never apply, and of a schedule that passes nothing.
+// schedule reads the periods under a key. Where periods overlap, the first one applies. schedule warns of
+// periods that never apply, and of a schedule that stops content all week.
 func (r *budgetReader) schedule(o object, key string, b *catalogv1.Budget) (periods []*catalogv1.RatePeriod) {
 	v, found := o.get(key)
 	if !found {
@@ -151,12 +161,14 @@ func markMinutes(week *[minutesOfWeek]bool, p *catalogv1.RatePeriod) (added int)
 	return added
 }
 
+// period reads one entry of a schedule. By default, a period covers all days and the whole day.
 func (r *budgetReader) period(v value) *catalogv1.RatePeriod {
 	p := &catalogv1.RatePeriod{Days: allDays, To: minutesOfDay}
 	o, ok := v.object("days", "from", "to", "rate")
 	if !ok {
 		return p
 	}
+
 	if d, found := o.get("days"); found {
 		p.Days = d.weekdays()
 	}
@@ -167,6 +179,7 @@ func (r *budgetReader) period(v value) *catalogv1.RatePeriod {
 	} else if begins || ends {
 		v.fail("has only one of from and to; write both, or neither for the whole day")
 	}
+
 	const fix = "write one such as 2Mbps, 0 to stop content, or unlimited"
 	if rate, found := o.require("rate", fix); found {
 		var err error
@@ -207,7 +220,8 @@ func (v value) weekdays() (bits uint32) {
 
 var timeOfDay = regexp.MustCompile(`^(\d\d?):([0-5]\d)$`)
 
-// minute reads a time of day as its minute, which is at most last.
+// minute reads a time of day such as "08:30", and returns it in minutes since midnight. A time after the
+// minute last is an error.
 func (v value) minute(last int) uint32 {
 	if m := timeOfDay.FindStringSubmatch(v.node.Value); m != nil {
 		hour, _ := strconv.Atoi(m[1])

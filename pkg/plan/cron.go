@@ -7,15 +7,16 @@ import (
 	"time"
 )
 
-// cron is a set of start times: minute, hour, day of month, month and day of week. Each bit stands for a
-// value.
+// cron is a parsed cron expression, which describes a set of start times.
 //
-// github.com/robfig/cron would change what plans mean: it refuses 7 for Sunday, omits a start that the clocks
-// skip, repeats one that they show twice, and reads "*/2" as a restricted day.
+// The library github.com/robfig/cron would change what plans mean. It refuses 7 for Sunday, omits a start that
+// the clocks skip, repeats a start that they show twice, and treats "*/2" as a restricted day.
 type cron struct {
+	// Each of these fields is a set of values, in which bit n stands for the value n.
 	minute, hour, dayOfMonth, month, dayOfWeek uint64
-	// eitherDay means that one of the two days must match, not both. As in cron, that applies if both fields are
-	// restricted, that is, if neither starts with a star.
+
+	// eitherDay is true if a date needs to match only one of dayOfMonth and dayOfWeek. As in the cron daemon,
+	// that applies if both fields are restricted, which means that neither starts with a star.
 	eitherDay bool
 }
 
@@ -37,15 +38,17 @@ var cronFields = [5]cronField{
 // daysIn is the largest number of days of each month, January first.
 var daysIn = [12]int{31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31}
 
-// searchYears limits the search for the next start. The rarest one is 29 February on a certain day of the
-// week: across the year 2100, it takes 40 years.
+// searchYears limits the search for the next start. The rarest start is 29 February on a certain day of the
+// week. Around the year 2100, there are 40 years between two such dates.
 const searchYears = 41
 
+// parseCron parses the five fields of a cron expression. It refuses an expression that matches no date.
 func parseCron(s string) (cron, error) {
 	words := strings.Fields(s)
 	if len(words) != len(cronFields) {
 		return cron{}, fmt.Errorf("%s has %d fields; write five: minute, hour, day of month, month, day of week", quote(s), len(words))
 	}
+
 	var bits [5]uint64
 	for i, f := range cronFields {
 		var err error
@@ -58,14 +61,15 @@ func parseCron(s string) (cron, error) {
 		c.dayOfWeek = c.dayOfWeek&^(1<<7) | 1
 	}
 	c.eitherDay = words[2][0] != '*' && words[4][0] != '*'
+
 	if c.neverMatches() {
 		return cron{}, fmt.Errorf("%s never matches, because its months don't have these days; write other days", quote(s))
 	}
 	return c, nil
 }
 
-// parse reads one field: a list of *, N or N-M, each with an optional /STEP. As in cron, N/STEP runs from N
-// to the end.
+// parse reads one field, and returns its values as a set of bits. A field is a list of *, N or N-M, each with
+// an optional /STEP. As in the cron daemon, N/STEP runs from N to the largest value.
 func (f cronField) parse(s string) (uint64, error) {
 	var bits uint64
 	for item := range strings.SplitSeq(s, ",") {
@@ -77,6 +81,7 @@ func (f cronField) parse(s string) (uint64, error) {
 				return 0, fmt.Errorf("%s is not a valid step for the %s; write one from 1 to %d", quote(stepText), f.name, f.max)
 			}
 		}
+
 		from := f.min
 		to := f.max
 		if part != "*" {
@@ -97,6 +102,7 @@ func (f cronField) parse(s string) (uint64, error) {
 				return 0, fmt.Errorf("%s is not a valid range for the %s; write the smaller value first", quote(part), f.name)
 			}
 		}
+
 		for v := from; v <= to; v += step {
 			bits |= 1 << v
 		}
@@ -104,6 +110,7 @@ func (f cronField) parse(s string) (uint64, error) {
 	return bits, nil
 }
 
+// parseValue reads one value of the field, as a name or as a number.
 func (f cronField) parseValue(s string) (int, error) {
 	for i, name := range f.names {
 		if strings.EqualFold(s, name) {
@@ -140,6 +147,7 @@ func (c cron) neverMatches() bool {
 	return true
 }
 
+// matchesDay reports whether a date matches the day of month and the day of week. It does not check the month.
 func (c cron) matchesDay(d time.Time) bool {
 	dom := hasBit(c.dayOfMonth, d.Day())
 	dow := hasBit(c.dayOfWeek, int(d.Weekday()))
@@ -151,8 +159,8 @@ func (c cron) matchesDay(d time.Time) bool {
 
 // next returns the first start after t, or the zero time if there is none within searchYears.
 func (c cron) next(t time.Time, tz *time.Location) time.Time {
-	// Dates are counted in UTC, where every day has 24 hours. A start on an earlier date than t's is before
-	// t, because a repeated time counts only once.
+	// The dates are counted in UTC, where every day has 24 hours. The search begins at the date of t. A start
+	// on an earlier date can't be after t, because a time that the clocks repeat counts only the first time.
 	y, m, d := t.In(tz).Date()
 	date := time.Date(y, m, d, 0, 0, 0, 0, time.UTC)
 	for end := date.AddDate(searchYears, 0, 0); date.Before(end); {
@@ -170,7 +178,8 @@ func (c cron) next(t time.Time, tz *time.Location) time.Time {
 	return time.Time{}
 }
 
-// nextOn returns the first start of a date that is after t.
+// nextOn returns the first start on a date that is after t, and reports whether there is one. date is midnight
+// in UTC.
 func (c cron) nextOn(date, t time.Time, tz *time.Location) (time.Time, bool) {
 	clock := func(h, m int) time.Time {
 		return firstInstant(date.Add(time.Duration(h)*time.Hour+time.Duration(m)*time.Minute), tz)
@@ -178,6 +187,7 @@ func (c cron) nextOn(date, t time.Time, tz *time.Location) (time.Time, bool) {
 	if !clock(23, 59).After(t) {
 		return time.Time{}, false
 	}
+
 	for h := range 24 {
 		if !hasBit(c.hour, h) || !clock(h, 59).After(t) {
 			continue
@@ -194,8 +204,9 @@ func (c cron) nextOn(date, t time.Time, tz *time.Location) (time.Time, bool) {
 	return time.Time{}, false
 }
 
-// firstInstant returns when the clocks of a time zone first show a time, which is given in UTC. If they skip it
-// because they are put forward, it returns the moment when they are.
+// firstInstant returns the first instant at which the clocks of a time zone show a wall clock time. wall is
+// that time, written as a time in UTC. If the clocks skip the time because they are put forward, firstInstant
+// returns the instant of that change.
 func firstInstant(wall time.Time, tz *time.Location) time.Time {
 	y, mo, d := wall.Date()
 	u := time.Date(y, mo, d, wall.Hour(), wall.Minute(), 0, 0, tz) // if this time is repeated or skipped, u is close to it
@@ -217,7 +228,7 @@ func firstInstant(wall time.Time, tz *time.Location) time.Time {
 	return u
 }
 
-// wallClock returns the wall clock time at u, as a time in UTC.
+// wallClock returns the time that the clocks of u's time zone show at the instant u, written as a time in UTC.
 func wallClock(u time.Time) time.Time {
 	_, offset := u.Zone()
 	return u.UTC().Add(time.Duration(offset) * time.Second)

@@ -1,12 +1,17 @@
-// Package plan reads plans (waves, gates, windows), policies (which repositories need a promotion) and release files
-// (what moves together).
+// Package plan reads the YAML documents with which people control releases and groups:
 //
-// Parse, ParsePolicies and ParseRelease are strict: unknown keys and invalid values are errors with the file, the line, the
-// key and the fix. All errors are reported at once. Resolve turns a plan into the form that a rollout stores,
-// with groups instead of patterns and numbers instead of percentages, and returns warnings about likely
-// mistakes. Open and Next evaluate windows.
+//   - A plan divides the groups into waves, with gates and windows.
+//   - A policy has the rules for some repositories, such as whether their pushes wait for a promotion.
+//   - A release file lists the images that move together.
+//   - Budgets, access files and the settings of groups are written in the same form.
 //
-// The package is pure: it reads no files and no clock, and gets time zones from a function. It doesn't run
-// rollouts; pkg/catalog does, with what Resolve returns. All results are plain data, and safe for concurrent
-// use as long as they are not modified.
+// The functions that parse these files are strict. Unknown keys and invalid values are errors, and each error
+// names the file, the line, the key and the fix. All errors are reported at once.
+//
+// Resolve turns a plan into the form that a rollout stores, with groups instead of patterns and numbers
+// instead of percentages. It also returns warnings about likely mistakes. Open and Next evaluate windows.
+//
+// The package is pure: it reads no files and no clock, and gets time zones from a function. It does not run
+// rollouts. pkg/catalog does that, with the result of Resolve. All results are plain data, and safe for
+// concurrent use as long as they are not modified.
 package plan

@@ -21,11 +21,14 @@ const (
 	maxCount      = 1000
 )
 
+// gates reads the list of gates under a key. A gate is an approval or an automatic check that a rollout must
+// pass before or after a wave.
 func (o object) gates(key string) []*catalogv1.Gate {
 	v, ok := o.get(key)
 	if !ok {
 		return nil
 	}
+
 	items, _ := v.list(MaxGates, "write gates such as [{approval: {}}]")
 	var gates []*catalogv1.Gate
 	for _, item := range items {
@@ -39,7 +42,8 @@ func (o object) gates(key string) []*catalogv1.Gate {
 	return gates
 }
 
-// gate reads the first gate of an entry, which should be the only one.
+// gate reads an entry in a list of gates. If the entry has several kinds of gates, which is an error, it reads
+// only one of them.
 func (o object) gate() *catalogv1.Gate {
 	if v, ok := o.get("approval"); ok {
 		if pairs, good := v.pairs("write approval: {}"); good && len(pairs) > 0 {
@@ -47,6 +51,7 @@ func (o object) gate() *catalogv1.Gate {
 		}
 		return &catalogv1.Gate{Kind: &catalogv1.Gate_Approval{Approval: &catalogv1.Approval{}}}
 	}
+
 	var c *catalogv1.Check
 	if v, ok := o.get("check"); ok {
 		c = v.statusCheck()
@@ -58,12 +63,13 @@ func (o object) gate() *catalogv1.Gate {
 	return &catalogv1.Gate{Kind: &catalogv1.Gate_Check{Check: c}}
 }
 
-// statusCheck reads a gate that needs a status of 2xx.
+// statusCheck reads a gate of the kind check, which passes when an address returns a status of 2xx.
 func (v value) statusCheck() *catalogv1.Check {
 	o, ok := v.object("url", "interval", "timeout")
 	if !ok {
 		return nil
 	}
+
 	c := &catalogv1.Check{}
 	if u, found := o.require("url", "write the address of the check, which must return a 2xx status"); found {
 		c.Url = u.address()
@@ -72,15 +78,17 @@ func (v value) statusCheck() *catalogv1.Check {
 	return c
 }
 
-// conditionKeys are the keys of gates that judge answers.
+// conditionKeys are the keys that the gates of the kinds prometheus and http have in common. These gates
+// evaluate conditions on the answers that they get.
 var conditionKeys = []string{"successCondition", "failureCondition", "interval", "count", "failureLimit", "timeout"}
 
-// prometheusCheck reads a gate on the answer to a query.
+// prometheusCheck reads a gate of the kind prometheus, which evaluates conditions on the result of a query.
 func (v value) prometheusCheck() *catalogv1.Check {
 	o, ok := v.object(append([]string{"url", "query"}, conditionKeys...)...)
 	if !ok {
 		return nil
 	}
+
 	c := &catalogv1.Check{}
 	if u, found := o.require("url", "write the address of the Prometheus server, such as http://prometheus:9090"); found {
 		c.Url = u.address()
@@ -88,12 +96,15 @@ func (v value) prometheusCheck() *catalogv1.Check {
 	if q, found := o.require("query", "write a query in PromQL"); found {
 		c.Query = q.query()
 	}
+
 	o.readConditions(c, func(text string) (string, error) {
 		const example = "result[0] < 0.01"
 		_, err := condition.Parse(text, condition.Values)
 		if err == nil {
 			return example, nil
 		}
+
+		// A condition that treats the result as a single number is valid only if the query uses scalar().
 		if _, asNumber := condition.Parse(text, condition.Number); asNumber != nil {
 			return example, err
 		}
@@ -105,16 +116,18 @@ func (v value) prometheusCheck() *catalogv1.Check {
 	return c
 }
 
-// httpCheck reads a gate on a JSON document.
+// httpCheck reads a gate of the kind http, which evaluates conditions on the JSON document at an address.
 func (v value) httpCheck() *catalogv1.Check {
 	o, ok := v.object(append([]string{"url"}, conditionKeys...)...)
 	if !ok {
 		return nil
 	}
+
 	c := &catalogv1.Check{}
 	if u, found := o.require("url", "write the address, which must return JSON"); found {
 		c.Url = u.address()
 	}
+
 	o.readConditions(c, func(text string) (string, error) {
 		parsed, err := condition.Parse(text, condition.Document)
 		if parsed.Baseline() {
@@ -125,8 +138,8 @@ func (v value) httpCheck() *catalogv1.Check {
 	return c
 }
 
-// readConditions reads what gates on answers have in common. parse returns the error in a condition, and an example of a
-// valid one.
+// readConditions reads the conditionKeys of a gate into c. parse checks the text of a condition. It returns an
+// example of a valid condition for the error message, and an error if the text is not valid.
 func (o object) readConditions(c *catalogv1.Check, parse func(string) (example string, err error)) {
 	found := false
 	for key, to := range map[string]*string{"successCondition": &c.SuccessCondition, "failureCondition": &c.FailureCondition} {
@@ -147,6 +160,7 @@ func (o object) readConditions(c *catalogv1.Check, parse func(string) (example s
 	if !found {
 		o.fail("has neither successCondition nor failureCondition; write one of them")
 	}
+
 	c.Count = 1
 	if v, ok := o.get("count"); ok {
 		c.Count = v.number(1, maxCount)
@@ -157,15 +171,18 @@ func (o object) readConditions(c *catalogv1.Check, parse func(string) (example s
 			v.fail("%d of %d answers may be bad, so the gate would always pass; write a lower limit", c.FailureLimit, c.Count)
 		}
 	}
+
 	o.readTiming(c)
 }
 
-// readTiming reads the interval and the timeout of a check. The default timeout starts with the last answer that the gate
-// needs.
+// readTiming reads the interval and the timeout of a check into c, whose Count must already be set. The
+// default timeout starts with the last answer that the gate needs, so the time until that answer is added to
+// it.
 func (o object) readTiming(c *catalogv1.Check) {
 	interval := DefaultCheckInterval
 	timeout := DefaultCheckTimeout
 	laterAnswers := time.Duration(max(1, c.Count) - 1)
+
 	timeoutValue, hasTimeout := o.get("timeout")
 	if hasTimeout {
 		timeout = timeoutValue.duration(time.Second, MaxTimeout)
@@ -178,6 +195,7 @@ func (o object) readTiming(c *catalogv1.Check) {
 	if !hasTimeout {
 		timeout = min(timeout+laterAnswers*interval, MaxTimeout)
 	}
+
 	switch {
 	case timeout == 0 || interval == 0: // an error is reported already
 	case interval > timeout:
@@ -186,10 +204,12 @@ func (o object) readTiming(c *catalogv1.Check) {
 		o.fail("%d answers, one every %s, take longer than timeout %s; write a shorter interval, a lower count or a longer timeout",
 			c.Count, formatDuration(interval), formatDuration(timeout))
 	}
+
 	c.Interval = durationpb.New(interval)
 	c.Timeout = durationpb.New(timeout)
 }
 
+// address reads an HTTP or HTTPS URL without a user name or password. It returns "" if the URL is invalid.
 func (v value) address() string {
 	s, ok := v.text()
 	if !ok {
@@ -200,7 +220,7 @@ func (v value) address() string {
 	case err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "":
 		v.fail("%s is not a valid address; write one such as https://HOST/PATH", quote(s))
 	case u.User != nil:
-		// The address is not quoted, because everyone can read plans and errors.
+		// The error does not include the address, because everyone can read plans and errors.
 		v.fail("contains a user name or password, and everyone can read plans; remove it")
 	default:
 		return s
@@ -208,7 +228,7 @@ func (v value) address() string {
 	return ""
 }
 
-// query returns a PromQL query, which may have several lines.
+// query reads a PromQL query, which may have several lines. It returns "" if the value is invalid.
 func (v value) query() string {
 	s := strings.TrimSpace(v.node.Value)
 	switch {
@@ -224,7 +244,7 @@ func (v value) query() string {
 	return ""
 }
 
-// number returns a whole number, or 0 if it is invalid.
+// number reads a whole number from minimum to maximum. It returns 0 if the value is invalid.
 func (v value) number(minimum, maximum uint32) uint32 {
 	n, err := strconv.ParseUint(v.node.Value, 10, 32)
 	if err != nil || v.node.Kind != yaml.ScalarNode || v.node.ShortTag() != "!!int" || n < uint64(minimum) || n > uint64(maximum) {

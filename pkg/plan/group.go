@@ -22,7 +22,8 @@ import (
 // maxDisplayName is the largest number of characters in a display name.
 const maxDisplayName = 64
 
-// ParseGroup reads a document of the kind Group. Errors have the same form as those of Parse.
+// ParseGroup reads a document of the kind Group, which has the settings of some groups. name is the name of
+// the file in errors, which have the same form as the errors of Parse.
 func ParseGroup(name string, data []byte) (*catalogv1.GroupConfig, error) {
 	src := &source{name: name}
 	c := &catalogv1.GroupConfig{}
@@ -32,12 +33,14 @@ func ParseGroup(name string, data []byte) (*catalogv1.GroupConfig, error) {
 			readGroup(c, spec)
 		}
 	}
+
 	if err := src.err(); err != nil {
 		return nil, err
 	}
 	return c, nil
 }
 
+// readGroup reads the spec of a Group document into c.
 func readGroup(c *catalogv1.GroupConfig, spec value) {
 	keys := []string{"groups", "displayName", "labels", "subscribe", "drift", "pull"}
 	for _, key := range groupconfig.Keys {
@@ -47,6 +50,7 @@ func readGroup(c *catalogv1.GroupConfig, spec value) {
 	if !ok {
 		return
 	}
+
 	c.Groups = o.patterns("groups", "write paths or patterns such as [hq/guangdong, 'hq/*/*']", true)
 	if v, found := o.get("displayName"); found {
 		switch c.DisplayName, _ = v.text(); {
@@ -59,11 +63,14 @@ func readGroup(c *catalogv1.GroupConfig, spec value) {
 	if v, found := o.get("pull"); found {
 		c.Pull = readPull(v)
 	}
+
+	// Each of these keys sets one field of c, which is a boolean or a duration.
 	for _, key := range groupconfig.Keys {
 		if v, found := o.get(key.Name); found {
 			c.ProtoReflect().Set(key.Field(), v.fieldValue(key.Field()))
 		}
 	}
+
 	values := &catalogv1.GroupValues{}
 	if v, found := o.get("labels"); found {
 		values.Labels = v.labels()
@@ -79,15 +86,16 @@ func readGroup(c *catalogv1.GroupConfig, spec value) {
 			}
 		}
 	}
+
 	if proto.Size(values) > 0 {
 		c.Values = values
 	}
 }
 
-// maxGroupDuration bounds the durations in a Group document.
+// maxGroupDuration is the longest duration in a Group document.
 const maxGroupDuration = 365 * 24 * time.Hour
 
-// fieldValue reads a boolean or a duration.
+// fieldValue reads the value for a field of GroupConfig, which is a boolean or a duration.
 func (v value) fieldValue(field protoreflect.FieldDescriptor) protoreflect.Value {
 	if field.Kind() == protoreflect.BoolKind {
 		return protoreflect.ValueOfBool(v.boolean())
@@ -95,7 +103,7 @@ func (v value) fieldValue(field protoreflect.FieldDescriptor) protoreflect.Value
 	return protoreflect.ValueOfMessage(durationpb.New(v.duration(0, maxGroupDuration)).ProtoReflect())
 }
 
-// readPull returns nil if the key sets nothing.
+// readPull reads the rules about who may pull from the sites of a group. It returns nil if they set nothing.
 func readPull(pull value) *catalogv1.PullRules {
 	o, _ := pull.object("private", "login")
 	rules := &catalogv1.PullRules{Login: o.optionalPatterns("login", "write patterns such as ['payroll/**']")}
@@ -108,7 +116,8 @@ func readPull(pull value) *catalogv1.PullRules {
 	return rules
 }
 
-// optionalPatterns returns the patterns below a key, or nil if the key is absent. The list may be empty.
+// optionalPatterns reads the patterns under a key. Unlike patterns, it accepts an empty list. It returns nil
+// only if the key is absent.
 func (o object) optionalPatterns(key, fix string) *catalogv1.Patterns {
 	v, found := o.get(key)
 	switch {
@@ -120,6 +129,8 @@ func (o object) optionalPatterns(key, fix string) *catalogv1.Patterns {
 	return &catalogv1.Patterns{Patterns: o.patterns(key, fix, false)}
 }
 
+// readSubscribe reads the subscription of a group, which selects the repositories and tags that the group
+// gets.
 func readSubscribe(to *catalogv1.GroupValues, subscribe value) {
 	o, _ := subscribe.object("repositories", "exclude", "keep", "tags", "platforms")
 	const fix = "write patterns such as ['shop/**']"
@@ -127,6 +138,7 @@ func readSubscribe(to *catalogv1.GroupValues, subscribe value) {
 		to.Repositories = &catalogv1.Patterns{Patterns: o.patterns("repositories", fix, false)}
 	}
 	to.Exclude = o.optionalPatterns("exclude", fix)
+
 	if v, found := o.get("keep"); found {
 		n, err := strconv.ParseUint(v.node.Value, 10, 32)
 		if err != nil || n > math.MaxInt32 || strconv.FormatUint(n, 10) != v.node.Value {
@@ -134,6 +146,7 @@ func readSubscribe(to *catalogv1.GroupValues, subscribe value) {
 		}
 		to.Keep = proto.Uint32(uint32(n))
 	}
+
 	if v, found := o.get("tags"); found {
 		to.Tags = v.tagFilter()
 	}
@@ -142,6 +155,7 @@ func readSubscribe(to *catalogv1.GroupValues, subscribe value) {
 	}
 }
 
+// tagFilter reads subscribe.tags, which selects tags for all repositories and, in its rules, for some of them.
 func (v value) tagFilter() *catalogv1.TagFilter {
 	o, _ := v.object("include", "exclude", "rules")
 	f := &catalogv1.TagFilter{Include: o.tags("include"), Exclude: o.tags("exclude")}
@@ -158,18 +172,20 @@ func (v value) tagFilter() *catalogv1.TagFilter {
 			}
 		}
 	}
+
 	if size := proto.Size(f); size > tagfilter.MaxBytes {
 		v.fail("has %d bytes, and at most %d fit; write fewer and wider patterns", size, tagfilter.MaxBytes)
 	}
 	return f
 }
 
-// tags returns the patterns and version ranges below a key.
+// tags reads the tag patterns and version ranges under a key, and returns the valid ones.
 func (o object) tags(key string) (valid []string) {
 	v, found := o.get(key)
 	if !found {
 		return nil
 	}
+
 	for _, item := range v.texts(maxEntries, "write patterns or ranges such as ['v*', '>=2.1']") {
 		if err := tagfilter.Check(item.node.Value); err != nil {
 			item.fail("%v", err)
@@ -177,6 +193,7 @@ func (o object) tags(key string) (valid []string) {
 			valid = append(valid, item.node.Value)
 		}
 	}
+
 	if err := tagfilter.CheckTogether(valid); err != nil {
 		v.fail("%v", err)
 	}

@@ -11,53 +11,63 @@ import (
 	"github.com/fanout-io/fanout/internal/names/pattern"
 )
 
-// matchAllPattern matches all groups that earlier waves have left.
+// matchAllPattern matches every name. In a wave, it selects all groups that no earlier wave has.
 const matchAllPattern = "**"
 
+// zoneName matches the form of an IANA time zone name, such as Asia/Shanghai.
 var zoneName = regexp.MustCompile(`^[A-Za-z0-9_+-]+(/[A-Za-z0-9_+-]+)*$`)
 
 // Zones returns a time zone by its IANA name, like time.LoadLocation.
 type Zones func(name string) (*time.Location, error)
 
-// Parse reads a plan. name is the name of the file in errors. The error joins all errors, one per line, as
-// "name:line: key: problem; fix".
+// Parse reads a plan file. name is the name of the file in errors. The returned error joins all errors, one
+// per line, each in the form "name:line: key: problem; fix".
 func Parse(name string, data []byte, zones Zones) (*Plan, error) {
 	src := &source{name: name}
 	doc, ok := src.document(data, "write a plan", "keep one plan per file")
 	if !ok {
 		return nil, src.err()
 	}
+
 	p := &Plan{file: name}
 	var spec value
 	if p.Name, spec, ok = doc.header("Plan"); ok {
 		p.read(spec, zones)
 	}
+
 	if err := src.err(); err != nil {
 		return nil, err
 	}
 	return p, nil
 }
 
+// read reads the spec of a plan into p.
 func (p *Plan) read(spec value, zones Zones) {
 	o, ok := spec.object("timezone", "defaults", "waves")
 	if !ok {
 		return
 	}
+
 	p.Timezone = DefaultTimezone
 	if v, found := o.get("timezone"); found {
 		p.Timezone = v.timezone(zones)
 	}
+
 	defaults := Default().Waves[0]
 	if v, found := o.get("defaults"); found {
 		if defaultsObject, isObject := v.object(waveSettingKeys...); isObject {
 			defaults.readSettings(defaultsObject)
 		}
 	}
+
 	v, found := o.require("waves", "write at least one")
 	if !found {
 		return
 	}
 	items, _ := v.list(MaxWaves, "write waves such as - {name: all, groups: ['**']}")
+
+	// These maps have the line of the wave in which each name and each group path was seen, to report
+	// duplicates.
 	nameLines := map[string]int{}
 	pathLines := map[string]int{}
 	for _, item := range items {
@@ -86,14 +96,17 @@ func (p *Plan) read(spec value, zones Zones) {
 		}
 		p.Waves = append(p.Waves, wave)
 	}
+
 	p.checkBaselines(v.src)
 }
 
+// timezone reads the IANA name of a time zone that zones knows. It returns "" if the name is invalid.
 func (v value) timezone(zones Zones) string {
 	s, ok := v.text()
 	if !ok {
 		return ""
 	}
+
 	if zoneName.MatchString(s) && s != "Local" {
 		if _, err := zones(s); err == nil {
 			return s
@@ -103,9 +116,10 @@ func (v value) timezone(zones Zones) string {
 	return ""
 }
 
-// waveSettingKeys are the keys that a wave and the defaults have in common.
+// waveSettingKeys are the keys that a wave and the defaults of a plan have in common.
 var waveSettingKeys = []string{"maxConcurrent", "maxFailures", "soak", "onFailure", "onOffline", "deadline", "await"}
 
+// readSettings reads the waveSettingKeys into w. A field whose key is missing keeps its value.
 func (w *Wave) readSettings(o object) {
 	if v, ok := o.get("maxConcurrent"); ok {
 		w.MaxConcurrent, _ = v.quantity(1, 1)
@@ -131,16 +145,19 @@ func (w *Wave) readSettings(o object) {
 	}
 }
 
+// read reads one entry of a plan's waves into w.
 func (w *Wave) read(v value) {
 	o, ok := v.object(append([]string{"name", "groups", "selector", "gates", "window"}, waveSettingKeys...)...)
 	if !ok {
 		return
 	}
+
 	if n, found := o.require("name", "give the wave a name"); found {
 		w.Name = n.name()
 	}
 	w.readSettings(o)
 	w.readSelection(o)
+
 	if g, found := o.get("gates"); found {
 		if gates, isObject := g.object("before", "after"); isObject {
 			w.Before, w.After = gates.gates("before"), gates.gates("after")
@@ -151,7 +168,7 @@ func (w *Wave) read(v value) {
 	}
 }
 
-// readSelection reads the groups of a wave, or their selector.
+// readSelection reads how a wave selects its groups: either by paths and patterns, or by labels.
 func (w *Wave) readSelection(o object) {
 	groups, byPath := o.get("groups")
 	selector, byLabel := o.get("selector")
@@ -162,6 +179,7 @@ func (w *Wave) readSelection(o object) {
 		}
 		o.fail("%s", message)
 	}
+
 	if byPath {
 		for _, item := range groups.texts(maxEntries, "write paths or patterns such as [hq/guangdong, hq/hunan/*]") {
 			s := item.node.Value
@@ -174,12 +192,13 @@ func (w *Wave) readSelection(o object) {
 			w.groupPlaces = append(w.groupPlaces, place{item.line, item.key})
 		}
 	}
+
 	if byLabel {
 		w.MatchLabels = selector.selector()
 	}
 }
 
-// selector returns the labels by which v selects groups.
+// selector reads a selector, and returns the labels by which it selects groups.
 func (v value) selector() map[string]string {
 	if o, isObject := v.object("matchLabels"); isObject {
 		if m, found := o.require("matchLabels", "write labels such as {tier: province}"); found {
@@ -192,13 +211,14 @@ func (v value) selector() map[string]string {
 // isPattern reports whether s is a pattern and not a path.
 func isPattern(s string) bool { return strings.ContainsAny(s, `*?[{\`) }
 
-// checkPattern checks v as a pattern of a kind of names.
+// checkPattern adds an error unless v is a valid pattern for a kind of names.
 func (v value) checkPattern(kind pattern.Kind) {
 	if err := kind.Check(v.node.Value); err != nil && (!v.src.lenient || pattern.Syntax(v.node.Value) != nil) {
 		v.fail("%v", err)
 	}
 }
 
+// labels reads a mapping from the names of labels to their values.
 func (v value) labels() map[string]string {
 	pairs, ok := v.pairs("write labels such as {tier: province}")
 	if !ok {
@@ -207,6 +227,7 @@ func (v value) labels() map[string]string {
 	if len(pairs) == 0 || len(pairs) > maxLabels {
 		v.fail("has %d labels; write from 1 to %d, such as {tier: province}", len(pairs), maxLabels)
 	}
+
 	labels := map[string]string{}
 	for _, p := range pairs {
 		if p.isEmpty() {
@@ -218,6 +239,7 @@ func (v value) labels() map[string]string {
 	return labels
 }
 
+// window reads the time ranges in which a wave may move tags.
 func (v value) window() *catalogv1.Window {
 	o, ok := v.object("allow")
 	if !ok {
@@ -228,6 +250,7 @@ func (v value) window() *catalogv1.Window {
 	if !ok {
 		return nil
 	}
+
 	w := &catalogv1.Window{}
 	for _, item := range allow.texts(MaxSpans, fix) {
 		if _, err := parseSpan(item.node.Value); err != nil {

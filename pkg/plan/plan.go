@@ -7,7 +7,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Defaults of a wave. They also apply to rollouts without a plan.
+// These are the defaults of a plan, of its waves and of their checks. They also apply to rollouts without a
+// plan.
 const (
 	DefaultOnFailure     = "pause"
 	DefaultOnOffline     = "skip"
@@ -17,10 +18,12 @@ const (
 	DefaultCheckTimeout  = 10 * time.Minute
 )
 
-// DefaultMaxConcurrent is how many groups of a wave are updated at a time. By default, no group may fail.
+// DefaultMaxConcurrent is how many groups of a wave are updated at a time by default. The default of
+// MaxFailures is zero, so no group may fail.
 var DefaultMaxConcurrent = Quantity{N: 25, Percent: true}
 
-// Limits of plans and policies. They are the same as in the catalog, so that it accepts every valid file.
+// These are the limits of plans and policies. They are the same as in the catalog, so that the catalog accepts
+// every valid file.
 const (
 	MaxWaves    = 64
 	MaxGates    = 16 // before a wave, and after it
@@ -68,7 +71,8 @@ func (q Quantity) Up(n int) uint32 {
 	return uint32((uint64(n)*uint64(q.N) + 99) / 100)
 }
 
-// Plan is a plan file. Its patterns are not resolved yet. Missing settings have their defaults.
+// Plan is a parsed plan file, which divides the groups into waves. Its patterns are not resolved to groups
+// yet: see Resolve. Settings that the file omits have their defaults.
 type Plan struct {
 	Name     string
 	Timezone string // an IANA name
@@ -100,17 +104,18 @@ type Wave struct {
 	groupPlaces []place // of Groups
 }
 
-// SkipsOfflineByDefault reports whether a wave skips offline groups only because its file does not set onOffline. Such
-// a wave waits for a canary if other waves follow.
+// SkipsOfflineByDefault reports whether a wave skips offline groups only because its file does not set
+// onOffline. If other waves follow, such a wave does not skip all its groups: it waits until a group below
+// headquarters has the release.
 func (w Wave) SkipsOfflineByDefault() bool { return w.OnOffline == DefaultOnOffline && !w.onOfflineSet }
 
-// place is a key in a file and its line. It is zero if the plan is not from a file.
+// place is the position of a key in a file. It is the zero value if the plan is not from a file.
 type place struct {
 	line int
 	key  string
 }
 
-// child returns the place of a key below p.
+// child returns the place of a key below p. It has the line of p.
 func (p place) child(key string) place {
 	if p.key == "" {
 		return p

@@ -11,8 +11,9 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// ParsePolicies reads a file with one policy per document. Their order matters. Errors have the same form as
-// those of Parse.
+// ParsePolicies reads a file with one policy per document. A policy has the rules for some repositories. The
+// order of the policies matters, since the first policy that matches a repository applies. Errors have the
+// same form as the errors of Parse.
 func ParsePolicies(name string, data []byte) ([]*catalogv1.Policy, []Warning, error) {
 	src := &source{name: name}
 	docs := src.documents(data)
@@ -26,6 +27,7 @@ func ParsePolicies(name string, data []byte) ([]*catalogv1.Policy, []Warning, er
 		src.fail(docs[MaxPolicies].line, "", "has %d policies; at most %d are allowed", len(docs), MaxPolicies)
 		return nil, nil, src.err()
 	}
+
 	var policies []*catalogv1.Policy
 	var warnings []Warning
 	patternCount := 0
@@ -68,12 +70,14 @@ func ParsePolicies(name string, data []byte) ([]*catalogv1.Policy, []Warning, er
 		}
 		policies = append(policies, policy)
 	}
+
 	if err := src.err(); err != nil {
 		return nil, nil, err
 	}
 	return policies, warnings, nil
 }
 
+// policy reads one Policy document. It returns nil if the document has another kind or no valid spec.
 func (v value) policy() *catalogv1.Policy {
 	name, spec, ok := v.header("Policy")
 	if !ok {
@@ -84,12 +88,14 @@ func (v value) policy() *catalogv1.Policy {
 	if !ok {
 		return nil
 	}
+
 	if r, found := o.require("repositories", "write patterns such as ['prod/**']"); found {
 		for _, item := range r.texts(maxEntries, "write patterns such as ['prod/**']") {
 			item.checkPattern(pattern.Repositories)
 			p.Repositories = append(p.Repositories, item.node.Value)
 		}
 	}
+
 	if d, found := o.require("delivery", "write cascade or staged"); found {
 		p.Delivery = d.oneOf("cascade", "staged")
 	}
@@ -102,6 +108,7 @@ func (v value) policy() *catalogv1.Policy {
 			d.fail("is required, but with delivery cascade a push reaches every group at once; write delivery: staged")
 		}
 	}
+
 	if d, found := o.get("plan"); found {
 		p.Plan = d.name()
 	}

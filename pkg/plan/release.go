@@ -20,44 +20,54 @@ const MaxNotes = 8 << 10
 // Release is a release file. It lists the refs that make up one version of a product, and that move together.
 type Release struct {
 	Name, Version, Notes string
-	// Refs are the images, as REPOSITORY:TAG or REPOSITORY:TAG@DIGEST. REPOSITORY can be a pattern; then there is no
-	// digest.
+	// Refs are the images, as REPOSITORY:TAG or REPOSITORY:TAG@DIGEST. REPOSITORY can be a pattern, and such a
+	// ref has no digest.
 	Refs []string
-	// As is the tag that the sites update. Empty: the tag of each ref.
+
+	// As is the tag that the sites update. If it is empty, they update the tag of each ref.
 	As string
-	// StoredPlan is the name of a plan that headquarters keeps. Plan is the plan in the file. At most one is set.
+
+	// StoredPlan is the name of a plan that headquarters keeps, and Plan is a plan that is written in the
+	// file. At most one of them is set.
 	StoredPlan string
 	Plan       *Plan
-	// Sum is the SHA-256 of the file in hex. Line endings don't count, since git may change them.
+
+	// Sum is the SHA-256 of the file in hex. It does not depend on the line endings, since git may change
+	// them.
 	Sum string
 }
 
 var versionPattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._+-]{0,127}$`)
 
-// ParseRelease reads a release file. Errors have the same form as those of Parse.
+// ParseRelease reads a release file. name is the name of the file in errors, which have the same form as the
+// errors of Parse.
 func ParseRelease(name string, data []byte, zones Zones) (*Release, error) {
 	src := &source{name: name}
 	doc, ok := src.document(data, "write a release", "keep one release per file")
 	if !ok {
 		return nil, src.err()
 	}
+
 	sum := sha256.Sum256(bytes.ReplaceAll(src.text, []byte("\r\n"), []byte("\n")))
 	r := &Release{Sum: hex.EncodeToString(sum[:])}
 	var spec value
 	if r.Name, spec, ok = doc.header("Release"); ok {
 		r.read(spec, zones)
 	}
+
 	if err := src.err(); err != nil {
 		return nil, err
 	}
 	return r, nil
 }
 
+// read reads the spec of a release file into r.
 func (r *Release) read(spec value, zones Zones) {
 	o, ok := spec.object("version", "refs", "as", "plan", "notes")
 	if !ok {
 		return
 	}
+
 	if v, found := o.require("version", "write that of the product, such as 2.4.0"); found {
 		if s, isText := v.text(); isText && !versionPattern.MatchString(s) {
 			v.fail("%s is not a valid version; use at most 128 letters, digits and '.', '_', '+', '-'", quote(s))
@@ -65,6 +75,7 @@ func (r *Release) read(spec value, zones Zones) {
 			r.Version = s
 		}
 	}
+
 	if v, found := o.get("as"); found {
 		if s, isText := v.text(); isText && !validTag(s) {
 			v.fail("%s is not a valid tag; write one such as stable", quote(s))
@@ -72,9 +83,12 @@ func (r *Release) read(spec value, zones Zones) {
 			r.As = s
 		}
 	}
+
 	if v, found := o.get("notes"); found {
 		r.Notes = v.notes()
 	}
+
+	// The plan is either written out, or is the name of a stored plan.
 	if v, found := o.get("plan"); found {
 		if v.node.Kind == yaml.MappingNode {
 			r.Plan = &Plan{Name: r.Name, file: v.src.name}
@@ -106,7 +120,8 @@ func (r *Release) read(spec value, zones Zones) {
 	}
 }
 
-// ref returns an image of a release with its tag, which is the version unless it has one.
+// ref reads an image of a release, and returns it as REPOSITORY:TAG or REPOSITORY:TAG@DIGEST. An image without
+// a tag gets the release's version as its tag. ref returns "" if the image is invalid.
 func (v value) ref(version string) string {
 	name, digest, hasDigest := strings.Cut(v.node.Value, "@")
 	if host, rest, nested := strings.Cut(name, "/"); nested && strings.Contains(host, ":") {
@@ -151,7 +166,7 @@ func (v value) ref(version string) string {
 // IsPattern reports whether s is a pattern of repositories or groups, and not a name.
 func IsPattern(s string) bool { return isPattern(s) }
 
-// cutTag splits REPOSITORY:TAG.
+// cutTag splits REPOSITORY:TAG at its last colon. ok is false if there is no colon.
 func cutTag(ref string) (repository, tag string, ok bool) {
 	i := strings.LastIndexByte(ref, ':')
 	if i < 0 {
@@ -160,9 +175,10 @@ func cutTag(ref string) (repository, tag string, ok bool) {
 	return ref[:i], ref[i+1:], true
 }
 
+// validTag reports whether s is a valid tag. The repository in the check is only a placeholder.
 func validTag(s string) bool { return catalog.Ref{Repository: "a", Tag: s}.Validate() == nil }
 
-// notes returns a text that may have several lines.
+// notes reads the notes of a release, which may have several lines. It returns "" if they are invalid.
 func (v value) notes() string {
 	switch {
 	case v.node.Kind != yaml.ScalarNode || v.node.ShortTag() != "!!str":

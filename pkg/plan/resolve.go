@@ -21,10 +21,13 @@ type Group struct {
 	Labels map[string]string
 }
 
-// Resolve looks up the groups of each wave and returns the plan in the form that a rollout stores. A group
-// belongs to the first wave that selects it. These are errors, and all of them are reported at once: a wave
-// without groups, a path without a group, and a path that a pattern of an earlier wave matches, because the
-// group would get the release earlier than the plan says.
+// Resolve looks up the groups of each wave, and returns the plan in the form that a rollout stores. A group
+// belongs to the first wave that selects it. The following are errors, which are all reported at once:
+//
+//   - A wave has no groups.
+//   - No group has a path that the plan names.
+//   - A pattern of an earlier wave matches a path that a later wave names. The group would then get the release
+//     earlier than the plan's author expects.
 func Resolve(p *Plan, groups []Group) (*catalogv1.Plan, []Warning, error) {
 	r := resolver{plan: p, src: &source{name: cmp.Or(p.file, "plan")}, waveOf: map[string]int{}}
 	for _, g := range slices.SortedFunc(slices.Values(groups), func(a, b Group) int { return strings.Compare(a.Path, b.Path) }) {
@@ -32,6 +35,7 @@ func Resolve(p *Plan, groups []Group) (*catalogv1.Plan, []Warning, error) {
 			r.groups = append(r.groups, g)
 		}
 	}
+
 	out := &catalogv1.Plan{Name: p.Name, Timezone: p.Timezone}
 	for i := range p.Waves {
 		out.Waves = append(out.Waves, r.resolveWave(i))
@@ -39,12 +43,14 @@ func Resolve(p *Plan, groups []Group) (*catalogv1.Plan, []Warning, error) {
 	if err := r.src.err(); err != nil {
 		return nil, nil, err
 	}
+
 	if baselines := baselineGates(p.Waves); len(baselines) > 0 {
 		out.Waves[0].Before = slices.Concat(out.Waves[0].Before, baselines) // the list itself belongs to p
 	}
 	if text := phrase.ReversedZone(p.Timezone); text != "" {
 		r.warnings = append(r.warnings, Warning{File: p.file, Key: "spec.timezone", Text: text})
 	}
+
 	var unselected []string
 	for _, g := range r.groups {
 		if _, taken := r.waveOf[g.Path]; !taken {
@@ -62,8 +68,9 @@ func Resolve(p *Plan, groups []Group) (*catalogv1.Plan, []Warning, error) {
 	return out, r.warnings, nil
 }
 
-// WaveFor returns the index of the wave to which a group belongs that joined after a plan was resolved; -1: the plan
-// leaves it out. A plan with all groups has each new one, too: in its last wave, unless another selects it.
+// WaveFor returns the index of the wave for a group that joined after the plan was resolved. It returns -1 if
+// the plan leaves the group out. A plan that had all groups also includes each new group, in its last wave
+// unless another wave selects it.
 func WaveFor(p *catalogv1.Plan, g Group) int {
 	for i, w := range p.GetWaves() {
 		if len(w.GetMatchLabels()) > 0 && hasLabels(w.GetMatchLabels(), g.Labels) ||
@@ -104,6 +111,8 @@ type selectionNote struct {
 	text string
 }
 
+// resolveWave selects the groups of the wave with index i, and returns the wave in its stored form. The
+// earlier waves must already be resolved.
 func (r *resolver) resolveWave(i int) *catalogv1.Wave {
 	w := &r.plan.Waves[i]
 	var groups []string
@@ -166,7 +175,9 @@ func (r *resolver) resolveWave(i int) *catalogv1.Wave {
 	return out
 }
 
-// addMatching adds the groups that match to a wave, except for those in earlier waves.
+// addMatching adds the groups that match to a wave, unless a wave already has them. It returns the paths that
+// it has added. It also returns notes if nothing matches, or if earlier waves have some of the groups.
+// description is the pattern or the selector, for these notes.
 func (r *resolver) addMatching(wave int, description string, at place, match func(Group) bool) (added []string, notes []selectionNote) {
 	found := false
 	earlier := map[int][]string{}
@@ -182,6 +193,7 @@ func (r *resolver) addMatching(wave int, description string, at place, match fun
 			earlier[otherWave] = append(earlier[otherWave], g.Path)
 		}
 	}
+
 	switch {
 	case !found:
 		return nil, []selectionNote{{at, description + " matches no group" + pattern.RegexpHint(description)}}
@@ -195,7 +207,8 @@ func (r *resolver) addMatching(wave int, description string, at place, match fun
 	return added, notes
 }
 
-// unmatchedAlternatives names the alternatives of a pattern that match no group, if others do.
+// unmatchedAlternatives returns a note for each alternative of a pattern such as hq/{a,b} that matches no
+// group. It returns nil if no alternative matches, since addMatching then reports the whole pattern.
 func (r *resolver) unmatchedAlternatives(entry string, at place) (notes []selectionNote) {
 	alternatives := pattern.Alternatives(entry)
 	for _, alternative := range alternatives {
@@ -209,13 +222,14 @@ func (r *resolver) unmatchedAlternatives(entry string, at place) (notes []select
 	return notes
 }
 
-// addByPath adds the group with a path to a wave, unless the wave has it already. ok is false if the group
-// doesn't exist or is in an earlier wave.
+// addByPath adds the group with a path to a wave, unless that wave already has it. If the group does not exist
+// or is in an earlier wave, it adds an error, and ok is false.
 func (r *resolver) addByPath(wave int, path string, at place) (added, ok bool) {
 	if _, known := slices.BinarySearchFunc(r.groups, path, func(g Group, s string) int { return strings.Compare(g.Path, s) }); !known {
 		r.fail(at, "group %s does not exist; check its spelling, or list the groups with fanoutctl tree", path)
 		return false, false
 	}
+
 	otherWave, taken := r.waveOf[path]
 	switch {
 	case !taken:
@@ -228,15 +242,18 @@ func (r *resolver) addByPath(wave int, path string, at place) (added, ok bool) {
 	return false, true
 }
 
-// warnOfMistakes adds warnings about likely mistakes in a resolved wave.
+// warnOfMistakes adds warnings about likely mistakes in the wave with index i. out is that wave in its
+// resolved form.
 func (r *resolver) warnOfMistakes(i int, out *catalogv1.Wave) {
 	w := &r.plan.Waves[i]
 	if n := uint32(len(out.Groups)); n > 0 && out.MaxFailures >= n {
 		r.warn(w, w.place.child("maxFailures"), "%s of %d groups lets every group fail, so onFailure: %s never applies", w.MaxFailures, n, w.OnFailure)
 	}
+
 	if w.OnOffline == "wait" && w.Deadline == 0 {
 		r.warn(w, w.place.child("deadline"), "is 0, so the wave waits for offline groups indefinitely")
 	}
+
 	if i+1 < len(r.plan.Waves) && w.Soak == 0 && len(w.After) == 0 {
 		if next := r.plan.Waves[i+1]; len(next.Before) == 0 && next.Window == nil {
 			r.warn(w, w.place.child("soak"), "is 0 and there is no gate, so wave %s starts as soon as this one is complete", next.Name)
@@ -244,6 +261,7 @@ func (r *resolver) warnOfMistakes(i int, out *catalogv1.Wave) {
 	}
 }
 
+// hasLabels reports whether labels includes all labels in want, with the same values.
 func hasLabels(want, labels map[string]string) bool {
 	for k, v := range want {
 		if got, ok := labels[k]; !ok || got != v {
@@ -253,6 +271,7 @@ func hasLabels(want, labels map[string]string) bool {
 	return true
 }
 
+// labelsText formats labels as "a=1,b=2", sorted by their names.
 func labelsText(labels map[string]string) string {
 	var out []string
 	for _, k := range slices.Sorted(maps.Keys(labels)) {

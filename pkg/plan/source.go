@@ -39,7 +39,7 @@ type fileError struct {
 	text string
 }
 
-// isFull reports whether no more errors are collected, so that reading on is useless.
+// isFull reports whether no more errors are collected, so that it is useless to continue reading.
 func (s *source) isFull() bool { return len(s.errors) == maxCollectedErrors }
 
 // fail adds an error about a key, or about the whole file if key is empty.
@@ -47,6 +47,7 @@ func (s *source) fail(line int, key, format string, args ...any) {
 	if s.isFull() {
 		return
 	}
+
 	where := s.name + ": "
 	if line > 0 {
 		where = fmt.Sprintf("%s:%d: ", s.name, line)
@@ -57,12 +58,13 @@ func (s *source) fail(line int, key, format string, args ...any) {
 	s.errors = append(s.errors, fileError{line, where + fmt.Sprintf(format, args...)})
 }
 
-// err joins all errors in the order of the file. A character that can't be seen comes first, because it can be the
-// cause of the others.
+// err joins the errors in the order of the file, and returns nil if there are none. If there are errors and
+// the file has an invisible character, that character is reported first, because it can be their cause.
 func (s *source) err() error {
 	slices.SortStableFunc(s.errors, func(a, b fileError) int {
 		return cmp.Or(cmp.Compare(a.line, b.line), strings.Compare(a.text, b.text))
 	})
+
 	var errs []error
 	if invalid := textfile.Suspect(s.text); invalid != nil && len(s.errors) > 0 {
 		errs = append(errs, fmt.Errorf("%s:%d: %s", s.name, invalid.Line, invalid.Text))
@@ -77,14 +79,18 @@ func (s *source) err() error {
 	return errors.Join(errs...)
 }
 
-// documents returns the documents that are not empty. The methods of value read only as deep as a plan or
-// policy can be, so aliases that refer to themselves do no harm, and the limits of lists and keys also limit
-// aliases.
+// documents decodes a file, and returns its YAML documents that are not empty. If the file can't be decoded,
+// it adds an error and returns nil.
+//
+// YAML aliases need no check here. The methods of value read only as deep as a valid document can be, so an
+// alias that refers to itself does no harm. And the limits of lists and keys also limit how far aliases
+// expand.
 func (s *source) documents(data []byte) []value {
 	if len(data) > MaxBytes {
 		s.fail(0, "", "is larger than %d bytes; check that this is the right file", MaxBytes)
 		return nil
 	}
+
 	text, invalid := textfile.Decode(data)
 	if invalid != nil {
 		s.fail(invalid.Line, "", "%s", invalid.Text)
@@ -107,6 +113,7 @@ func (s *source) documents(data []byte) []value {
 			s.fail(line, "", "is not valid YAML: %s", what)
 			return nil
 		}
+
 		if doc.Kind != yaml.DocumentNode || len(doc.Content) == 0 || isNull(doc.Content[0]) {
 			continue
 		}
@@ -114,8 +121,9 @@ func (s *source) documents(data []byte) []value {
 	}
 }
 
-// document returns the document of a file that must have one. empty and several say what to do otherwise. ok is false if
-// there is none to read.
+// document returns the document of a file that must have exactly one. fixIfEmpty and fixIfSeveral are the
+// advice in the errors for a file with no document and with several. ok is false if there is no document to
+// read.
 func (s *source) document(data []byte, fixIfEmpty, fixIfSeveral string) (doc value, ok bool) {
 	docs := s.documents(data)
 	switch {
@@ -132,7 +140,8 @@ func (s *source) document(data []byte, fixIfEmpty, fixIfSeveral string) (doc val
 
 func isNull(n *yaml.Node) bool { return n.Kind == yaml.ScalarNode && n.ShortTag() == "!!null" }
 
-// header checks the common keys of a document, and returns its name and spec.
+// header checks the keys that all documents have, and returns the document's name and its spec. kind is the
+// kind that the caller expects. ok is false if there is no spec to read.
 func (v value) header(kind string) (name string, spec value, ok bool) {
 	o, ok := v.object("apiVersion", "kind", "metadata", "spec")
 	if !ok {
@@ -171,6 +180,7 @@ func (v value) header(kind string) (name string, spec value, ok bool) {
 			a.fail("%s is not supported; write %s", quote(got), APIVersion)
 		}
 	}
+
 	if m, found := o.require("metadata", "write metadata: {name: NAME}"); found {
 		if mo, isObject := m.object("name"); isObject {
 			if n, named := mo.require("name", "write one"); named {
@@ -178,6 +188,7 @@ func (v value) header(kind string) (name string, spec value, ok bool) {
 			}
 		}
 	}
+
 	spec, ok = o.require("spec", "write the settings of the "+strings.ToLower(kind)+" under it")
 	return name, spec, ok
 }

@@ -15,14 +15,16 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
-// maxTextBytes is the largest length of names, labels and addresses in bytes. The catalog has the same limit.
+// maxTextBytes is the largest length of names, labels and addresses. The catalog has the same limit.
 const maxTextBytes = 512
 
 // maxKeys is the largest number of keys in a mapping, known or unknown.
 const maxKeys = 256
 
 var (
-	namePattern     = regexp.MustCompile(`^[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?$`)
+	// namePattern matches the name of a document or a wave.
+	namePattern = regexp.MustCompile(`^[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?$`)
+	// plainKeyPattern matches the keys that errors display without quotes.
 	plainKeyPattern = regexp.MustCompile(`^[A-Za-z0-9_/<-]{1,80}$`)
 )
 
@@ -34,6 +36,8 @@ type value struct {
 	node *yaml.Node
 }
 
+// newValue returns the value for a node, and follows an alias. line is the line of the node's key, or 0 if it
+// has none.
 func newValue(src *source, key string, line int, n *yaml.Node) value {
 	if n.Kind == yaml.AliasNode {
 		n = n.Alias
@@ -44,10 +48,11 @@ func newValue(src *source, key string, line int, n *yaml.Node) value {
 	return value{src, key, line, n}
 }
 
-// fail adds an error. Its text is the problem, a semicolon, and the fix.
+// fail adds an error about v. Its text should be the problem, a semicolon, and the fix.
 func (v value) fail(format string, args ...any) { v.src.fail(v.line, v.key, format, args...) }
 
-// childKey returns the path of a key below v. A key can be any text.
+// childKey returns the path of a key below v. The name comes from the file and can be any text, so it is
+// quoted if necessary.
 func (v value) childKey(name string) string {
 	if !plainKeyPattern.MatchString(name) {
 		name = quote(name)
@@ -74,12 +79,14 @@ func (v value) display() string {
 // quote quotes a text from a file, and shortens a long one.
 func quote(s string) string { return strconv.Quote(phrase.Clip(s, 80)) }
 
+// pair is a key of a mapping and its value.
 type pair struct {
 	name string
 	value
 }
 
-// pairs returns the keys of a mapping in their order, without duplicates.
+// pairs reads a mapping with any keys, and returns its entries in their order. An entry with a duplicate or
+// invalid key is an error, and is left out.
 func (v value) pairs(fix string) ([]pair, bool) {
 	if v.src.isFull() {
 		return nil, false
@@ -125,6 +132,7 @@ type object struct {
 	keys map[string]value
 }
 
+// object reads a mapping that may have only the known keys. Any other key is an error, and is left out.
 func (v value) object(known ...string) (object, bool) {
 	fix := "write keys such as " + strings.Join(known, ", ")
 	if len(known) == 1 {
@@ -134,6 +142,7 @@ func (v value) object(known ...string) (object, bool) {
 	if !ok {
 		return object{}, false
 	}
+
 	o := object{v, map[string]value{}}
 	for _, p := range pairs {
 		if !slices.Contains(known, p.name) {
@@ -145,13 +154,13 @@ func (v value) object(known ...string) (object, bool) {
 	return o, true
 }
 
-// get returns an optional key.
+// get returns the value of an optional key, and reports whether the key is present.
 func (o object) get(name string) (value, bool) {
 	v, ok := o.keys[name]
 	return v, ok
 }
 
-// require returns a required key.
+// require is like get, but adds an error if the key is missing.
 func (o object) require(name, fix string) (value, bool) {
 	v, ok := o.keys[name]
 	if !ok {
@@ -160,7 +169,7 @@ func (o object) require(name, fix string) (value, bool) {
 	return v, ok
 }
 
-// list returns the entries of a list, of which there must be at least one and at most most.
+// list reads a list that must have from 1 to limit entries.
 func (v value) list(limit int, fix string) ([]value, bool) {
 	if v.src.isFull() {
 		return nil, false
@@ -177,6 +186,7 @@ func (v value) list(limit int, fix string) ([]value, bool) {
 		v.fail("has %d entries; at most %d are allowed", n, limit)
 		return nil, false
 	}
+
 	out := make([]value, 0, len(v.node.Content))
 	for i, n := range v.node.Content {
 		out = append(out, newValue(v.src, fmt.Sprintf("%s[%d]", v.key, i), 0, n))
@@ -184,7 +194,7 @@ func (v value) list(limit int, fix string) ([]value, bool) {
 	return out, true
 }
 
-// text returns a string that is not empty.
+// text reads a string that is not empty and has at most maxTextBytes bytes.
 func (v value) text() (string, bool) {
 	switch {
 	case v.node.Kind != yaml.ScalarNode || v.node.ShortTag() != "!!str":
@@ -205,9 +215,10 @@ func (v value) isEmpty() bool {
 	return v.node.Kind == yaml.ScalarNode && v.node.ShortTag() == "!!str" && v.node.Value == ""
 }
 
-// texts returns the strings of a list without duplicates. Invalid entries are omitted.
+// texts reads a list of strings. An invalid or duplicate entry is an error, and is left out.
 func (v value) texts(limit int, fix string) []value {
 	items, _ := v.list(limit, fix)
+
 	var out []value
 	seen := map[string]int{}
 	for _, item := range items {
@@ -225,7 +236,7 @@ func (v value) texts(limit int, fix string) []value {
 	return out
 }
 
-// name returns the name of a plan, wave or policy, or "" if it is invalid.
+// name reads the name of a document or a wave. It returns "" if the name is invalid.
 func (v value) name() string {
 	s, ok := v.text()
 	if ok && !namePattern.MatchString(s) {
@@ -235,6 +246,7 @@ func (v value) name() string {
 	return s
 }
 
+// oneOf reads a string that must be one of the allowed ones. It returns "" otherwise.
 func (v value) oneOf(allowed ...string) string {
 	s, ok := v.text()
 	if ok && !slices.Contains(allowed, s) {
@@ -244,12 +256,13 @@ func (v value) oneOf(allowed ...string) string {
 	return s
 }
 
-// duration returns a duration between least and most, or 0 if it is invalid.
+// duration reads a duration from minimum to maximum. It returns 0 if the value is invalid.
 func (v value) duration(minimum, maximum time.Duration) time.Duration {
 	if v.node.Kind != yaml.ScalarNode || v.node.ShortTag() != "!!str" && v.node.Value != "0" {
 		v.fail("%s is not a duration; write one such as 5m", v.display())
 		return 0
 	}
+
 	d, err := parseDuration(v.node.Value, minimum, maximum)
 	if err != nil {
 		v.fail("%v", err)
@@ -258,6 +271,7 @@ func (v value) duration(minimum, maximum time.Duration) time.Duration {
 	return d
 }
 
+// parseDuration parses a duration from minimum to maximum. Its errors include the fix.
 func parseDuration(s string, minimum, maximum time.Duration) (time.Duration, error) {
 	d, err := duration.Parse(s)
 	switch {
@@ -269,7 +283,7 @@ func parseDuration(s string, minimum, maximum time.Duration) (time.Duration, err
 	return d, nil
 }
 
-// formatDuration formats a duration without zero units: 4h, not 4h0m0s.
+// formatDuration formats a duration without zero units at its end, such as 4h instead of 4h0m0s.
 func formatDuration(d time.Duration) string {
 	s := d.String()
 	if strings.HasSuffix(s, "m0s") {
@@ -283,7 +297,7 @@ func formatDuration(d time.Duration) string {
 
 var digitsPattern = regexp.MustCompile(`^\d+$`)
 
-// quantity returns a number of groups of at least least, or a percentage of at least leastPercent.
+// quantity reads a number of groups that is at least minNumber, or a percentage that is at least minPercent.
 func (v value) quantity(minNumber, minPercent uint32) (Quantity, bool) {
 	if v.node.Kind != yaml.ScalarNode {
 		v.fail("%s is neither a number nor a percentage; write one such as 4 or 25%%", v.display())
@@ -307,6 +321,7 @@ func (v value) quantity(minNumber, minPercent uint32) (Quantity, bool) {
 
 var errQuantity = errors.New("not a quantity")
 
+// parseQuantity parses a YAML integer such as 4, or a string such as "25%". It does not check the range.
 func parseQuantity(n *yaml.Node) (Quantity, error) {
 	s, percent := strings.CutSuffix(n.Value, "%")
 	if want := map[bool]string{false: "!!int", true: "!!str"}[percent]; n.ShortTag() != want {

@@ -10,10 +10,10 @@ import (
 	"github.com/fanout-io/fanout/internal/text/duration"
 )
 
-// MaxSpan is the longest time for which a window can stay open.
+// MaxSpan is the longest duration of a time range in a window.
 const MaxSpan = 31 * 24 * time.Hour
 
-// span is a period that starts at the times of a cron expression.
+// span is a time range of a window. It begins at each start time of a cron expression.
 type span struct {
 	start  cron
 	length time.Duration
@@ -26,6 +26,7 @@ func parseSpan(s string) (span, error) {
 	if i < 0 || len(strings.Fields(s[:i])) < 5 {
 		return span{}, fmt.Errorf("%s is not a valid time range; write five cron fields, a slash and a duration, such as 0 1 * * * / 4h", quote(s))
 	}
+
 	start, err := parseCron(strings.TrimSpace(s[:i]))
 	if err != nil {
 		return span{}, err
@@ -37,18 +38,20 @@ func parseSpan(s string) (span, error) {
 	return span{start, length}, nil
 }
 
-// spanInHours returns a time range without days. A rollout stores its ranges as text, and agents up to 0.3.0 would
-// ignore one with days.
+// spanInHours rewrites the duration of a time range so that it uses hours instead of days. A rollout stores
+// its time ranges as text, and agents up to version 0.3.0 would ignore a range whose duration has days.
 func spanInHours(s string) string {
 	length := strings.TrimSpace(s[strings.LastIndexByte(s, '/')+1:])
 	i := strings.LastIndex(s, length)
 	return s[:i] + duration.InHours(length) + s[i+len(length):]
 }
 
-// Open reports whether a window is open. A time range starts when the clocks in tz show the time of its cron
-// fields, and lasts for its duration, even past midnight or its next start. If clocks are put back, a
-// repeated time counts only once, the first time; if they are put forward, a skipped time counts as the
-// moment when they are. A missing window is always open. Invalid time ranges are ignored.
+// Open reports whether a window is open at the time now. A nil window is always open, and invalid time ranges
+// are ignored.
+//
+// A time range starts when the clocks in tz show the time of its cron fields. It lasts for its duration, even
+// past midnight or past its next start. If the clocks are put back, a repeated time counts only the first
+// time. If they are put forward, a skipped time counts as the instant of that change.
 func Open(w *catalogv1.Window, tz *time.Location, now time.Time) bool {
 	if w == nil {
 		return true
@@ -64,7 +67,8 @@ func Open(w *catalogv1.Window, tz *time.Location, now time.Time) bool {
 	return false
 }
 
-// Next returns when a window is open next: now if it is open, or the zero time if it never opens. See Open.
+// Next returns the next time at which a window is open. That is now if the window is open, and the zero time
+// if it never opens. See Open.
 func Next(w *catalogv1.Window, tz *time.Location, now time.Time) time.Time {
 	if Open(w, tz, now) {
 		return now
