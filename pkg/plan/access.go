@@ -26,11 +26,14 @@ func ParseInitialAccess(name string, data []byte) (*catalogv1.Access, error) {
 }
 
 func parseAccess(src *source, data []byte) (*catalogv1.Access, error) {
-	doc, ok := src.document(data, "write bindings. To allow everything to everybody again, run: fanoutctl access delete", "keep all bindings in one")
+	doc, ok := src.document(data,
+		"write bindings. To allow everything to everybody again, run: fanoutctl access delete", "keep all bindings in one")
 	if !ok {
 		return nil, src.err()
 	}
-	if invalid := textfile.Oversized(doc.node); invalid != nil { // the limits of its lists allow millions of entries
+
+	// The limits of the single lists would together allow millions of entries, so check the total size.
+	if invalid := textfile.Oversized(doc.node); invalid != nil {
 		src.fail(invalid.Line, "", "%s", invalid.Text)
 		return nil, src.err()
 	}
@@ -87,7 +90,7 @@ func (o object) readAccess(a *catalogv1.Access) {
 func (v value) people() (out []*catalogv1.Person) {
 	const fix = "write the names of one person, such as {names: [carol, 'oidc:carol@example.com']}"
 	items, _ := v.list(maxEntries, fix)
-	seen := map[string]int{}
+	seen := map[string]int{} // the line of each name
 
 	for _, item := range items {
 		o, isObject := item.object("names")
@@ -101,7 +104,8 @@ func (v value) people() (out []*catalogv1.Person) {
 
 		person := &catalogv1.Person{Names: names.users(fix)}
 		for _, name := range person.Names {
-			switch first, twice := seen[name]; {
+			first, twice := seen[name]
+			switch {
 			case name == "*":
 				names.fail("has *, which is everybody; %s", fix)
 			case twice:
@@ -147,8 +151,9 @@ func (v value) binding() *catalogv1.AccessBinding {
 			b.Teams = append(b.Teams, item.node.Value)
 		}
 	}
-	_, users := o.get("users")
-	if _, teams := o.get("teams"); !users && !teams {
+	_, hasUsers := o.get("users")
+	_, hasTeams := o.get("teams")
+	if !hasUsers && !hasTeams {
 		v.fail("names nobody; write users: [alice], or teams")
 	}
 

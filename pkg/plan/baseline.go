@@ -23,16 +23,20 @@ func baselineGates(waves []Wave) (gates []*catalogv1.Gate) {
 	seen := map[string]bool{}
 	for _, w := range waves {
 		for _, g := range slices.Concat(w.Before, w.After) {
-			if url := g.GetCheck().GetUrl(); comparesBaseline(g) && !seen[url] {
-				seen[url] = true
-				gates = append(gates, &catalogv1.Gate{Kind: &catalogv1.Gate_Check{Check: &catalogv1.Check{
-					Url:      url,
-					Baseline: catalog.BaselineMeasure,
-					Interval: durationpb.New(DefaultCheckInterval),
-					Timeout:  durationpb.New(DefaultCheckTimeout),
-					Count:    1,
-				}}})
+			url := g.GetCheck().GetUrl()
+			if !comparesBaseline(g) || seen[url] {
+				continue
 			}
+			seen[url] = true
+
+			check := &catalogv1.Check{
+				Url:      url,
+				Baseline: catalog.BaselineMeasure,
+				Interval: durationpb.New(DefaultCheckInterval),
+				Timeout:  durationpb.New(DefaultCheckTimeout),
+				Count:    1,
+			}
+			gates = append(gates, &catalogv1.Gate{Kind: &catalogv1.Gate_Check{Check: check}})
 		}
 	}
 	return gates
@@ -50,8 +54,11 @@ func (p *Plan) checkBaselines(src *source) {
 	if slices.ContainsFunc(first.Before, comparesBaseline) {
 		src.fail(at.line, at.key, "compares with the baseline before anything is released; move the gate to after, or to a later wave")
 	}
-	if own, more := len(first.Before), len(baselineGates(p.Waves)); more > 0 && own+more > MaxGates {
+
+	ownCount := len(first.Before)
+	baselineCount := len(baselineGates(p.Waves))
+	if baselineCount > 0 && ownCount+baselineCount > MaxGates {
 		src.fail(at.line, at.key, "has %d gates, and %d more will measure the baselines of http gates; at most %d are allowed together",
-			own, more, MaxGates)
+			ownCount, baselineCount, MaxGates)
 	}
 }

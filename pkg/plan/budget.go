@@ -12,13 +12,17 @@ import (
 )
 
 const (
-	// maxBudgets and maxPeriods bound a file of budgets, and each schedule.
+	// maxBudgets is the largest number of budgets in a file.
 	maxBudgets = 1024
+	// maxPeriods is the largest number of periods in a schedule.
 	maxPeriods = 64
 
+	daysOfWeek    = 7
 	minutesOfDay  = 24 * 60
-	minutesOfWeek = 7 * minutesOfDay
-	allDays       = 1<<7 - 1
+	minutesOfWeek = daysOfWeek * minutesOfDay
+
+	// allDays is the value of RatePeriod.Days with a bit for every day of the week.
+	allDays = 1<<daysOfWeek - 1
 )
 
 // budgetReader reads the documents of a file of budgets.
@@ -96,12 +100,14 @@ func (r *budgetReader) budget(doc value) *catalogv1.Budget {
 	if v, found := o.get("urgentExceeds"); found {
 		b.UrgentExceeds = v.boolean()
 	}
-	b.Link, b.Children = r.schedule(o, "link", b), r.schedule(o, "children", b)
+	b.Link = r.schedule(o, "link", b)
+	b.Children = r.schedule(o, "children", b)
+
+	// The time zone matters only if a period does not cover the whole week.
+	isPartOfWeek := func(p *catalogv1.RatePeriod) bool { return p.Days != allDays || p.To-p.From != minutesOfDay }
 	if v, found := o.get("timezone"); found {
 		b.Timezone = v.timezone(r.zones)
-	} else if slices.ContainsFunc(slices.Concat(b.Link, b.Children), func(p *catalogv1.RatePeriod) bool {
-		return p.Days != allDays || p.To-p.From != minutesOfDay
-	}) {
+	} else if slices.ContainsFunc(slices.Concat(b.Link, b.Children), isPartOfWeek) {
 		r.warn(spec, b, "has no timezone, so its days and times are in UTC; write one such as timezone: Asia/Shanghai")
 	}
 	return b
@@ -125,8 +131,9 @@ func (r *budgetReader) schedule(o object, key string, b *catalogv1.Budget) (peri
 		return nil
 	}
 	items, _ := v.list(maxPeriods, `write periods such as - {days: Mon-Fri, from: "08:00", to: "19:00", rate: 2Mbps}`)
+
 	var week [minutesOfWeek]bool
-	stopped := 0
+	stoppedMinutes := 0
 	for _, item := range items {
 		p := r.period(item)
 		periods = append(periods, p)
@@ -135,10 +142,11 @@ func (r *budgetReader) schedule(o object, key string, b *catalogv1.Budget) (peri
 			r.warn(item, b, "this period has no effect, because earlier ones cover all of its time; write it first")
 		}
 		if p.Rate == 0 {
-			stopped += added
+			stoppedMinutes += added
 		}
 	}
-	if stopped == minutesOfWeek {
+
+	if stoppedMinutes == minutesOfWeek {
 		r.warn(v, b, "the rate is 0 all week, which stops content; for no limit, write unlimited")
 	}
 	return periods
@@ -148,11 +156,16 @@ func (r *budgetReader) schedule(o object, key string, b *catalogv1.Budget) (peri
 func markMinutes(week *[minutesOfWeek]bool, p *catalogv1.RatePeriod) (added int) {
 	to := p.To
 	if to <= p.From {
-		to += minutesOfDay
+		to += minutesOfDay // the period ends on the next day
 	}
-	for day := range uint32(7) {
-		for m := p.From; m < to && p.Days>>day&1 == 1; m++ {
-			if at := (day*minutesOfDay + m) % minutesOfWeek; !week[at] {
+
+	for day := range uint32(daysOfWeek) {
+		beginsOnDay := p.Days>>day&1 == 1
+		if !beginsOnDay {
+			continue
+		}
+		for minute := p.From; minute < to; minute++ {
+			if at := (day*minutesOfDay + minute) % minutesOfWeek; !week[at] {
 				week[at] = true
 				added++
 			}
@@ -172,11 +185,13 @@ func (r *budgetReader) period(v value) *catalogv1.RatePeriod {
 	if d, found := o.get("days"); found {
 		p.Days = d.weekdays()
 	}
-	from, begins := o.get("from")
-	to, ends := o.get("to")
-	if begins && ends {
-		p.From, p.To = from.minute(minutesOfDay-1), to.minute(minutesOfDay)
-	} else if begins || ends {
+
+	from, hasFrom := o.get("from")
+	to, hasTo := o.get("to")
+	if hasFrom && hasTo {
+		p.From = from.minute(minutesOfDay - 1)
+		p.To = to.minute(minutesOfDay)
+	} else if hasFrom || hasTo {
 		v.fail("has only one of from and to; write both, or neither for the whole day")
 	}
 
@@ -197,9 +212,11 @@ func (v value) weekdays() (bits uint32) {
 	const fix = "write a day, a range or a list, such as Sat, Mon-Fri or [Mon, Wed-Fri]"
 	items := []value{v}
 	if v.node.Kind == yaml.SequenceNode {
-		items, _ = v.list(7, fix)
+		items, _ = v.list(daysOfWeek, fix)
 	}
-	day := func(name string) int { return slices.Index(cronFields[4].names, strings.ToLower(name)) }
+
+	dayNames := cronFields[cronDayOfWeek].names
+	day := func(name string) int { return slices.Index(dayNames, strings.ToLower(name)) }
 	for _, item := range items {
 		first, last, ranged := strings.Cut(item.node.Value, "-")
 		if !ranged {
@@ -211,8 +228,11 @@ func (v value) weekdays() (bits uint32) {
 			item.fail("%s is not a day of the week; %s", item.display(), fix)
 			continue
 		}
-		for i := range (to-from+7)%7 + 1 {
-			bits |= 1 << ((from + i) % 7)
+
+		// A range may wrap around the end of the week, as in Fri-Mon.
+		dayCount := (to-from+daysOfWeek)%daysOfWeek + 1
+		for i := range dayCount {
+			bits |= 1 << ((from + i) % daysOfWeek)
 		}
 	}
 	return bits

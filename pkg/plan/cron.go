@@ -20,19 +20,34 @@ type cron struct {
 	eitherDay bool
 }
 
-// cronField of a cron expression.
+// cronField describes one of the five fields of a cron expression.
 type cronField struct {
 	name     string
 	min, max int
-	names    []string // of the values, starting with min
+	// names are the names of the values, starting with the value min. They are nil if the values have no names.
+	names []string
 }
 
+// These are the positions of the fields in a cron expression.
+const (
+	cronMinute = iota
+	cronHour
+	cronDayOfMonth
+	cronMonth
+	cronDayOfWeek
+)
+
 var cronFields = [5]cronField{
-	{name: "minute", min: 0, max: 59},
-	{name: "hour", min: 0, max: 23},
-	{name: "day of month", min: 1, max: 31},
-	{name: "month", min: 1, max: 12, names: []string{"jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"}},
-	{name: "day of week", min: 0, max: 7, names: []string{"sun", "mon", "tue", "wed", "thu", "fri", "sat"}},
+	cronMinute:     {name: "minute", min: 0, max: 59},
+	cronHour:       {name: "hour", min: 0, max: 23},
+	cronDayOfMonth: {name: "day of month", min: 1, max: 31},
+	cronMonth: {
+		name:  "month",
+		min:   1,
+		max:   12,
+		names: []string{"jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"},
+	},
+	cronDayOfWeek: {name: "day of week", min: 0, max: 7, names: []string{"sun", "mon", "tue", "wed", "thu", "fri", "sat"}},
 }
 
 // daysIn is the largest number of days of each month, January first.
@@ -46,7 +61,8 @@ const searchYears = 41
 func parseCron(s string) (cron, error) {
 	words := strings.Fields(s)
 	if len(words) != len(cronFields) {
-		return cron{}, fmt.Errorf("%s has %d fields; write five: minute, hour, day of month, month, day of week", quote(s), len(words))
+		return cron{}, fmt.Errorf("%s has %d fields; write five: minute, hour, day of month, month, day of week",
+			quote(s), len(words))
 	}
 
 	var bits [5]uint64
@@ -56,11 +72,20 @@ func parseCron(s string) (cron, error) {
 			return cron{}, err
 		}
 	}
-	c := cron{minute: bits[0], hour: bits[1], dayOfMonth: bits[2], month: bits[3], dayOfWeek: bits[4]}
-	if hasBit(c.dayOfWeek, 7) { // Sunday is 0 and 7
+
+	c := cron{
+		minute:     bits[cronMinute],
+		hour:       bits[cronHour],
+		dayOfMonth: bits[cronDayOfMonth],
+		month:      bits[cronMonth],
+		dayOfWeek:  bits[cronDayOfWeek],
+		eitherDay:  words[cronDayOfMonth][0] != '*' && words[cronDayOfWeek][0] != '*',
+	}
+
+	// Both 0 and 7 mean Sunday, but time.Weekday has only 0.
+	if hasBit(c.dayOfWeek, 7) {
 		c.dayOfWeek = c.dayOfWeek&^(1<<7) | 1
 	}
-	c.eitherDay = words[2][0] != '*' && words[4][0] != '*'
 
 	if c.neverMatches() {
 		return cron{}, fmt.Errorf("%s never matches, because its months don't have these days; write other days", quote(s))
@@ -77,7 +102,8 @@ func (f cronField) parse(s string) (uint64, error) {
 		step := 1
 		if hasStep {
 			var err error
-			if step, err = parseSmallNumber(stepText); err != nil || step < 1 || step > f.max {
+			step, err = parseSmallNumber(stepText)
+			if err != nil || step < 1 || step > f.max {
 				return 0, fmt.Errorf("%s is not a valid step for the %s; write one from 1 to %d", quote(stepText), f.name, f.max)
 			}
 		}
@@ -140,7 +166,8 @@ func (c cron) neverMatches() bool {
 		return false
 	}
 	for m, days := range daysIn {
-		if hasBit(c.month, m+1) && c.dayOfMonth&(1<<(days+1)-1) != 0 {
+		daysOfMonth := uint64(1)<<(days+1) - 1 // a bit for each day that the month has
+		if hasBit(c.month, m+1) && c.dayOfMonth&daysOfMonth != 0 {
 			return false
 		}
 	}
@@ -149,12 +176,12 @@ func (c cron) neverMatches() bool {
 
 // matchesDay reports whether a date matches the day of month and the day of week. It does not check the month.
 func (c cron) matchesDay(d time.Time) bool {
-	dom := hasBit(c.dayOfMonth, d.Day())
-	dow := hasBit(c.dayOfWeek, int(d.Weekday()))
+	matchesDayOfMonth := hasBit(c.dayOfMonth, d.Day())
+	matchesDayOfWeek := hasBit(c.dayOfWeek, int(d.Weekday()))
 	if c.eitherDay {
-		return dom || dow
+		return matchesDayOfMonth || matchesDayOfWeek
 	}
-	return dom && dow
+	return matchesDayOfMonth && matchesDayOfWeek
 }
 
 // next returns the first start after t, or the zero time if there is none within searchYears.
@@ -163,7 +190,9 @@ func (c cron) next(t time.Time, tz *time.Location) time.Time {
 	// on an earlier date can't be after t, because a time that the clocks repeat counts only the first time.
 	y, m, d := t.In(tz).Date()
 	date := time.Date(y, m, d, 0, 0, 0, 0, time.UTC)
-	for end := date.AddDate(searchYears, 0, 0); date.Before(end); {
+	end := date.AddDate(searchYears, 0, 0)
+
+	for date.Before(end) {
 		if !hasBit(c.month, int(date.Month())) {
 			date = time.Date(date.Year(), date.Month()+1, 1, 0, 0, 0, 0, time.UTC)
 			continue
@@ -208,24 +237,31 @@ func (c cron) nextOn(date, t time.Time, tz *time.Location) (time.Time, bool) {
 // that time, written as a time in UTC. If the clocks skip the time because they are put forward, firstInstant
 // returns the instant of that change.
 func firstInstant(wall time.Time, tz *time.Location) time.Time {
-	y, mo, d := wall.Date()
-	u := time.Date(y, mo, d, wall.Hour(), wall.Minute(), 0, 0, tz) // if this time is repeated or skipped, u is close to it
-	start, end := u.ZoneBounds()
-	switch displayed := wallClock(u); {
+	// If the time is repeated or skipped, time.Date returns an instant close to it, on either side of the change.
+	year, month, day := wall.Date()
+	guess := time.Date(year, month, day, wall.Hour(), wall.Minute(), 0, 0, tz)
+	zoneStart, zoneEnd := guess.ZoneBounds()
+
+	// If the clocks show another time at that instant, they skip the wanted time.
+	displayed := wallClock(guess)
+	switch {
 	case displayed.After(wall):
-		return start
+		return zoneStart
 	case displayed.Before(wall):
-		return end
+		return zoneEnd
 	}
-	if start.IsZero() {
-		return u
+	if zoneStart.IsZero() {
+		return guess // the offset has never changed before
 	}
-	_, offset := u.Zone()
-	_, before := start.Add(-1).Zone()
-	if first := u.Add(time.Duration(offset-before) * time.Second); first.Before(start) && wallClock(first).Equal(wall) {
-		return first
+
+	// If the clocks were put back at zoneStart, they may already have shown the time with the previous offset.
+	_, offset := guess.Zone()
+	_, previousOffset := zoneStart.Add(-1).Zone()
+	earlier := guess.Add(time.Duration(offset-previousOffset) * time.Second)
+	if earlier.Before(zoneStart) && wallClock(earlier).Equal(wall) {
+		return earlier
 	}
-	return u
+	return guess
 }
 
 // wallClock returns the time that the clocks of u's time zone show at the instant u, written as a time in UTC.

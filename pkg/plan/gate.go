@@ -17,8 +17,10 @@ import (
 )
 
 const (
-	maxQueryBytes = 2 << 10 // bytes, as in the catalog
-	maxCount      = 1000
+	// maxQueryBytes is the largest size of a PromQL query. The catalog has the same limit.
+	maxQueryBytes = 2 << 10
+	// maxCount is the largest value of a gate's count and failureLimit.
+	maxCount = 1000
 )
 
 // gates reads the list of gates under a key. A gate is an approval or an automatic check that a rollout must
@@ -46,7 +48,7 @@ func (o object) gates(key string) []*catalogv1.Gate {
 // only one of them.
 func (o object) gate() *catalogv1.Gate {
 	if v, ok := o.get("approval"); ok {
-		if pairs, good := v.pairs("write approval: {}"); good && len(pairs) > 0 {
+		if pairs, isMapping := v.pairs("write approval: {}"); isMapping && len(pairs) > 0 {
 			pairs[0].fail("is an unknown key; write approval: {}")
 		}
 		return &catalogv1.Gate{Kind: &catalogv1.Gate_Approval{Approval: &catalogv1.Approval{}}}
@@ -105,7 +107,7 @@ func (v value) prometheusCheck() *catalogv1.Check {
 		}
 
 		// A condition that treats the result as a single number is valid only if the query uses scalar().
-		if _, asNumber := condition.Parse(text, condition.Number); asNumber != nil {
+		if _, numberErr := condition.Parse(text, condition.Number); numberErr != nil {
 			return example, err
 		}
 		if strings.Contains(c.Query, "scalar(") {
@@ -141,8 +143,9 @@ func (v value) httpCheck() *catalogv1.Check {
 // readConditions reads the conditionKeys of a gate into c. parse checks the text of a condition. It returns an
 // example of a valid condition for the error message, and an error if the text is not valid.
 func (o object) readConditions(c *catalogv1.Check, parse func(string) (example string, err error)) {
+	fields := map[string]*string{"successCondition": &c.SuccessCondition, "failureCondition": &c.FailureCondition}
 	found := false
-	for key, to := range map[string]*string{"successCondition": &c.SuccessCondition, "failureCondition": &c.FailureCondition} {
+	for key, field := range fields {
 		v, ok := o.get(key)
 		if !ok {
 			continue
@@ -152,8 +155,9 @@ func (o object) readConditions(c *catalogv1.Check, parse func(string) (example s
 		if !ok {
 			continue
 		}
-		*to = strings.Join(strings.Split(strings.TrimSpace(text), "\n"), " ")
-		if example, err := parse(*to); err != nil {
+
+		*field = strings.ReplaceAll(strings.TrimSpace(text), "\n", " ")
+		if example, err := parse(*field); err != nil {
 			v.fail("%s is not a valid condition: %v; write one such as %s", quote(text), err, example)
 		}
 	}
@@ -181,7 +185,7 @@ func (o object) readConditions(c *catalogv1.Check, parse func(string) (example s
 func (o object) readTiming(c *catalogv1.Check) {
 	interval := DefaultCheckInterval
 	timeout := DefaultCheckTimeout
-	laterAnswers := time.Duration(max(1, c.Count) - 1)
+	laterAnswers := time.Duration(max(1, c.Count) - 1) // the number of answers after the first one
 
 	timeoutValue, hasTimeout := o.get("timeout")
 	if hasTimeout {
@@ -190,16 +194,18 @@ func (o object) readTiming(c *catalogv1.Check) {
 	if d, found := o.get("interval"); found {
 		interval = d.duration(time.Second, MaxInterval)
 	} else if hasTimeout && timeout > 0 {
-		interval = min(interval, max(time.Second, timeout/(laterAnswers+1))) // so that the check runs at least twice
+		// Shorten the default interval, so that all answers fit into the timeout and the check runs at least twice.
+		interval = min(interval, max(time.Second, timeout/(laterAnswers+1)))
 	}
 	if !hasTimeout {
 		timeout = min(timeout+laterAnswers*interval, MaxTimeout)
 	}
 
 	switch {
-	case timeout == 0 || interval == 0: // an error is reported already
+	case timeout == 0 || interval == 0: // the value is invalid, and its error was already added
 	case interval > timeout:
-		o.fail("interval %s is longer than timeout %s, so the check would run only once; write a shorter interval", formatDuration(interval), formatDuration(timeout))
+		o.fail("interval %s is longer than timeout %s, so the check would run only once; write a shorter interval",
+			formatDuration(interval), formatDuration(timeout))
 	case laterAnswers*interval >= timeout && laterAnswers > 0:
 		o.fail("%d answers, one every %s, take longer than timeout %s; write a shorter interval, a lower count or a longer timeout",
 			c.Count, formatDuration(interval), formatDuration(timeout))
@@ -215,9 +221,11 @@ func (v value) address() string {
 	if !ok {
 		return ""
 	}
+
 	u, err := url.Parse(s)
+	isHTTP := err == nil && (u.Scheme == "http" || u.Scheme == "https")
 	switch {
-	case err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "":
+	case !isHTTP || u.Hostname() == "":
 		v.fail("%s is not a valid address; write one such as https://HOST/PATH", quote(s))
 	case u.User != nil:
 		// The error does not include the address, because everyone can read plans and errors.
@@ -232,7 +240,7 @@ func (v value) address() string {
 func (v value) query() string {
 	s := strings.TrimSpace(v.node.Value)
 	switch {
-	case v.node.Kind != yaml.ScalarNode || v.node.ShortTag() != "!!str":
+	case !isString(v.node):
 		v.fail("%s is not a string; write a query in PromQL, in quotes if necessary", v.display())
 	case s == "":
 		v.fail("is empty; write a query in PromQL")
@@ -247,7 +255,8 @@ func (v value) query() string {
 // number reads a whole number from minimum to maximum. It returns 0 if the value is invalid.
 func (v value) number(minimum, maximum uint32) uint32 {
 	n, err := strconv.ParseUint(v.node.Value, 10, 32)
-	if err != nil || v.node.Kind != yaml.ScalarNode || v.node.ShortTag() != "!!int" || n < uint64(minimum) || n > uint64(maximum) {
+	isNumber := err == nil && v.node.Kind == yaml.ScalarNode && v.node.ShortTag() == "!!int"
+	if !isNumber || n < uint64(minimum) || n > uint64(maximum) {
 		v.fail("%s is not a whole number from %d to %d; write one such as 5", v.display(), minimum, maximum)
 		return 0
 	}

@@ -2,6 +2,7 @@ package plan
 
 import (
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -27,7 +28,8 @@ const maxDisplayName = 64
 func ParseGroup(name string, data []byte) (*catalogv1.GroupConfig, error) {
 	src := &source{name: name}
 	c := &catalogv1.GroupConfig{}
-	if doc, ok := src.document(data, "write the settings of some groups", "give each document to fanoutctl apply"); ok {
+	doc, ok := src.document(data, "write the settings of some groups", "give each document to fanoutctl apply")
+	if ok {
 		var spec value
 		if c.Name, spec, ok = doc.header("Group"); ok {
 			readGroup(c, spec)
@@ -53,10 +55,12 @@ func readGroup(c *catalogv1.GroupConfig, spec value) {
 
 	c.Groups = o.patterns("groups", "write paths or patterns such as [hq/guangdong, 'hq/*/*']", true)
 	if v, found := o.get("displayName"); found {
-		switch c.DisplayName, _ = v.text(); {
-		case len(c.Groups) > 1 || len(c.Groups) == 1 && isPattern(c.Groups[0]):
+		c.DisplayName, _ = v.text()
+		isLong := utf8.RuneCountInString(c.DisplayName) > maxDisplayName
+		switch {
+		case len(c.Groups) > 1 || slices.ContainsFunc(c.Groups, isPattern):
 			v.fail("is for a single group; write one path in groups, and a document for each name")
-		case utf8.RuneCountInString(c.DisplayName) > maxDisplayName || strings.ContainsFunc(c.DisplayName, unicode.IsControl):
+		case isLong || strings.ContainsFunc(c.DisplayName, unicode.IsControl):
 			v.fail("is not a short name; write one line of at most %d characters", maxDisplayName)
 		}
 	}
@@ -80,9 +84,10 @@ func readGroup(c *catalogv1.GroupConfig, spec value) {
 	}
 	if v, found := o.get("drift"); found {
 		drift, _ := v.object("changed", "deleted")
-		for key, to := range map[string]*string{"changed": &values.DriftChanged, "deleted": &values.DriftDeleted} {
+		fields := map[string]*string{"changed": &values.DriftChanged, "deleted": &values.DriftDeleted}
+		for key, field := range fields {
 			if v, found := drift.get(key); found {
-				*to = v.oneOf("repair", "report", "accept")
+				*field = v.oneOf("repair", "report", "accept")
 			}
 		}
 	}
@@ -100,7 +105,8 @@ func (v value) fieldValue(field protoreflect.FieldDescriptor) protoreflect.Value
 	if field.Kind() == protoreflect.BoolKind {
 		return protoreflect.ValueOfBool(v.boolean())
 	}
-	return protoreflect.ValueOfMessage(durationpb.New(v.duration(0, maxGroupDuration)).ProtoReflect())
+	d := v.duration(0, maxGroupDuration)
+	return protoreflect.ValueOfMessage(durationpb.New(d).ProtoReflect())
 }
 
 // readPull reads the rules about who may pull from the sites of a group. It returns nil if they set nothing.
@@ -141,7 +147,8 @@ func readSubscribe(to *catalogv1.GroupValues, subscribe value) {
 
 	if v, found := o.get("keep"); found {
 		n, err := strconv.ParseUint(v.node.Value, 10, 32)
-		if err != nil || n > math.MaxInt32 || strconv.FormatUint(n, 10) != v.node.Value {
+		isPlainNumber := err == nil && strconv.FormatUint(n, 10) == v.node.Value // it has no leading zeros
+		if !isPlainNumber || n > math.MaxInt32 {
 			v.fail("%s is not a number of images; write one such as 3, or 0 for all", v.display())
 		}
 		to.Keep = proto.Uint32(uint32(n))

@@ -83,15 +83,20 @@ func (p *Plan) read(spec value, zones Zones) {
 			place:         place{item.line, item.key},
 		}
 		wave.read(item)
+
 		if first, twice := nameLines[wave.Name]; twice && wave.Name != "" {
-			item.src.fail(item.line, item.childKey("name"), "%s is also the name of the wave in line %d; give each wave its own name", quote(wave.Name), first)
+			item.src.fail(item.line, item.childKey("name"),
+				"%s is also the name of the wave in line %d; give each wave its own name", quote(wave.Name), first)
 		}
 		nameLines[wave.Name] = item.line
-		for i, g := range wave.Groups {
-			if first, twice := pathLines[g]; twice {
-				item.src.fail(wave.groupPlaces[i].line, wave.groupPlaces[i].key, "%s is also in the wave in line %d; remove it from one of them", g, first)
-			} else if !isPattern(g) {
-				pathLines[g] = wave.place.line
+
+		// Patterns may overlap, but a path may be in only one wave.
+		for i, group := range wave.Groups {
+			if first, twice := pathLines[group]; twice {
+				at := wave.groupPlaces[i]
+				item.src.fail(at.line, at.key, "%s is also in the wave in line %d; remove it from one of them", group, first)
+			} else if !isPattern(group) {
+				pathLines[group] = wave.place.line
 			}
 		}
 		p.Waves = append(p.Waves, wave)
@@ -160,7 +165,8 @@ func (w *Wave) read(v value) {
 
 	if g, found := o.get("gates"); found {
 		if gates, isObject := g.object("before", "after"); isObject {
-			w.Before, w.After = gates.gates("before"), gates.gates("after")
+			w.Before = gates.gates("before")
+			w.After = gates.gates("after")
 		}
 	}
 	if n, found := o.get("window"); found {
@@ -213,9 +219,14 @@ func isPattern(s string) bool { return strings.ContainsAny(s, `*?[{\`) }
 
 // checkPattern adds an error unless v is a valid pattern for a kind of names.
 func (v value) checkPattern(kind pattern.Kind) {
-	if err := kind.Check(v.node.Value); err != nil && (!v.src.lenient || pattern.Syntax(v.node.Value) != nil) {
-		v.fail("%v", err)
+	err := kind.Check(v.node.Value)
+	if err == nil {
+		return
 	}
+	if v.src.lenient && pattern.Syntax(v.node.Value) == nil {
+		return // the syntax is correct, although no name can match
+	}
+	v.fail("%v", err)
 }
 
 // labels reads a mapping from the names of labels to their values.

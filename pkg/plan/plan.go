@@ -25,20 +25,33 @@ var DefaultMaxConcurrent = Quantity{N: 25, Percent: true}
 // These are the limits of plans and policies. They are the same as in the catalog, so that the catalog accepts
 // every valid file.
 const (
-	MaxWaves    = 64
-	MaxGates    = 16 // before a wave, and after it
-	MaxSpans    = 32 // of a window
+	// MaxWaves is the largest number of waves in a plan.
+	MaxWaves = 64
+	// MaxGates is the largest number of gates before a wave, and also of gates after it.
+	MaxGates = 16
+	// MaxSpans is the largest number of time ranges in a window.
+	MaxSpans = 32
+	// MaxPolicies is the largest number of policies in a file.
 	MaxPolicies = 256
-	MaxSoak     = 30 * 24 * time.Hour
-	MaxTime     = 365 * 24 * time.Hour // of deadlines and freezes
-	MaxInterval = 24 * time.Hour       // of a check
-	MaxTimeout  = 30 * 24 * time.Hour  // of a check
-	maxGroups   = 1 << 16
-	// maxEntries is the largest number of patterns and paths in a wave, and of patterns in a policy.
-	// maxPatterns applies to all policies together.
-	maxEntries  = 1024
+
+	// MaxSoak is the longest soak time of a wave.
+	MaxSoak = 30 * 24 * time.Hour
+	// MaxTime is the longest deadline of a wave, and the longest freeze that a policy can allow.
+	MaxTime = 365 * 24 * time.Hour
+	// MaxInterval is the longest interval of a check.
+	MaxInterval = 24 * time.Hour
+	// MaxTimeout is the longest timeout of a check.
+	MaxTimeout = 30 * 24 * time.Hour
+
+	// maxGroups is the largest number of groups in a Quantity.
+	maxGroups = 1 << 16
+	// maxEntries is the largest number of entries in most lists, such as the groups of a wave or the patterns of a
+	// policy.
+	maxEntries = 1024
+	// maxPatterns is the largest number of patterns in all policies together.
 	maxPatterns = 4096
-	maxLabels   = 64
+	// maxLabels is the largest number of labels in a selector or a group.
+	maxLabels = 64
 )
 
 // Quantity is a number of groups, or a percentage of a wave's groups.
@@ -74,34 +87,49 @@ func (q Quantity) Up(n int) uint32 {
 // Plan is a parsed plan file, which divides the groups into waves. Its patterns are not resolved to groups
 // yet: see Resolve. Settings that the file omits have their defaults.
 type Plan struct {
-	Name     string
-	Timezone string // an IANA name
+	Name string
+	// Timezone is the IANA name of the time zone in which the windows are evaluated.
+	Timezone string
 	Waves    []Wave
 
+	// file is the name of the file in errors and warnings. It is empty if the plan is not from a file.
 	file string
 }
 
 // Wave is a set of groups that get a release together.
 type Wave struct {
 	Name string
-	// Groups are paths and patterns. Exactly one of Groups and MatchLabels is set.
+
+	// Groups are the paths and patterns of the wave's groups. Exactly one of Groups and MatchLabels is set.
 	Groups []string
 	// MatchLabels selects the groups that have all of these labels.
-	MatchLabels   map[string]string
+	MatchLabels map[string]string
+
+	// MaxConcurrent is how many groups are updated at a time.
 	MaxConcurrent Quantity
-	MaxFailures   Quantity
-	Soak          time.Duration
+	// MaxFailures is how many groups may fail before OnFailure applies.
+	MaxFailures Quantity
+	// Soak is the time that the rollout waits after the wave.
+	Soak time.Duration
+	// Before and After are the gates that the rollout must pass before and after the wave.
 	Before, After []*catalogv1.Gate
-	Window        *catalogv1.Window // nil: at any time
-	OnFailure     string            // pause, abort or rollback
-	OnOffline     string            // wait, skip or fail
-	Deadline      time.Duration     // 0: none
-	AwaitHealthy  bool              // a group counts only while its clusters report the release as healthy
+	// Window has the hours in which the wave may move tags. If it is nil, the wave may move them at any time.
+	Window *catalogv1.Window
+	// OnFailure is the reaction to too many failed groups: "pause", "abort" or "rollback".
+	OnFailure string
+	// OnOffline is the reaction to a group that is offline: "wait", "skip" or "fail".
+	OnOffline string
+	// Deadline is the time that a group has to complete the release. If it is 0, there is no deadline.
+	Deadline time.Duration
+	// AwaitHealthy means that a group counts as done only while its clusters report the release as healthy.
+	AwaitHealthy bool
 
-	onOfflineSet bool // the file sets OnOffline, in the wave or in the defaults
+	// onOfflineSet is true if the file sets OnOffline, either in the wave or in the defaults.
+	onOfflineSet bool
 
-	place       place   // in the file
-	groupPlaces []place // of Groups
+	// place is the position of the wave in the file, and groupPlaces has the position of each entry of Groups.
+	place       place
+	groupPlaces []place
 }
 
 // SkipsOfflineByDefault reports whether a wave skips offline groups only because its file does not set
@@ -140,9 +168,13 @@ func Default() *Plan {
 
 // Warning points to a likely mistake in a valid plan or policy.
 type Warning struct {
-	File string // empty if there is no file
-	Line int    // 0: not in the file
-	Key  string
+	// File is the name of the file. It is empty if there is no file.
+	File string
+	// Line is the line in the file. It is 0 if the warning is not about one line.
+	Line int
+	// Key is the path of the key, such as spec.waves[0].soak. It may be empty.
+	Key string
+	// Text describes the likely mistake.
 	Text string
 }
 

@@ -32,37 +32,48 @@ func ParsePolicies(name string, data []byte) ([]*catalogv1.Policy, []Warning, er
 	var warnings []Warning
 	patternCount := 0
 	nameLines := map[string]int{}
-	policyOfPattern := map[string]string{}
+	policyOfPattern := map[string]string{} // the name of the first policy that has each pattern
 	for _, doc := range docs {
 		policy := doc.policy()
 		if policy == nil {
 			continue
 		}
+
 		if first, twice := nameLines[policy.Name]; twice && policy.Name != "" {
-			src.fail(doc.line, "metadata.name", "%s is also the name of the policy in line %d; give each policy its own name", quote(policy.Name), first)
+			src.fail(doc.line, "metadata.name",
+				"%s is also the name of the policy in line %d; give each policy its own name", quote(policy.Name), first)
 		}
 		nameLines[policy.Name] = doc.line
+
 		patternCount += len(policy.Repositories)
 		if patternCount > maxPatterns {
-			src.fail(doc.line, "spec.repositories", "brings the policies to %d patterns, and at most %d are allowed; write fewer, more general patterns", patternCount, maxPatterns)
+			src.fail(doc.line, "spec.repositories",
+				"brings the policies to %d patterns, and at most %d are allowed; write fewer, more general patterns",
+				patternCount, maxPatterns)
 			break
 		}
+
 		for _, text := range policy.Repositories {
-			warn := func(what string) {
+			warn := func(mistake string) {
 				warnings = append(warnings, Warning{
 					File: name,
 					Line: doc.line,
 					Key:  "spec.repositories",
-					Text: "policy " + policy.Name + ": " + text + " " + what,
+					Text: "policy " + policy.Name + ": " + text + " " + mistake,
 				})
 			}
 			if first := cmp.Or(policyOfPattern[matchAllPattern], policyOfPattern[text]); first != "" {
 				warn("has no effect, because the earlier policy " + first + " already matches it")
 			}
-			if host, _, nested := strings.Cut(text, "/"); nested && strings.Contains(host, ".") && !isPattern(host) {
+
+			host, _, hasSlash := strings.Cut(text, "/")
+			looksLikeHost := hasSlash && strings.Contains(host, ".") && !isPattern(host)
+			if looksLikeHost {
 				warn("matches only repositories whose name begins with " + host + "; if that is the host of the registry, remove it")
 			}
 		}
+
+		// The patterns are added only now, so that the warnings above are about earlier policies only.
 		for _, text := range policy.Repositories {
 			if policyOfPattern[text] == "" {
 				policyOfPattern[text] = policy.Name

@@ -97,26 +97,37 @@ func (r *Release) read(spec value, zones Zones) {
 			r.StoredPlan = v.name()
 		}
 	}
+
 	const fix = "write images such as [prod/web:2.4.0, 'prod/api-*:2.4.0']"
 	if v, found := o.require("refs", fix); found {
-		seen := map[string]int{}
-		for _, item := range v.texts(maxEntries, fix) {
-			ref := item.ref(r.Version)
-			name, _, _ := strings.Cut(ref, "@")
-			one := name // what can be listed once
-			if repository, _, _ := cutTag(name); r.As != "" && !IsPattern(repository) {
-				one = repository + ":" + r.As
-			}
-			switch first, twice := seen[one]; {
-			case !twice || ref == "":
-			case one != name:
-				item.fail("line %d has another image for %s; remove one of them", first, one)
-			default:
-				item.fail("%s is already listed in line %d; remove one of them", name, first)
-			}
-			seen[one] = item.line
-			r.Refs = append(r.Refs, ref)
+		r.readRefs(v.texts(maxEntries, fix))
+	}
+}
+
+// readRefs reads the entries of the list refs into r, whose Version and As must already be set.
+func (r *Release) readRefs(items []value) {
+	targetLines := map[string]int{}
+	for _, item := range items {
+		ref := item.ref(r.Version)
+		name, _, _ := strings.Cut(ref, "@")
+
+		// Each tag that the sites update may get only one image. With As, that tag is the same for all refs of a
+		// repository.
+		target := name
+		if repository, _, _ := cutTag(name); r.As != "" && !IsPattern(repository) {
+			target = repository + ":" + r.As
 		}
+
+		first, twice := targetLines[target]
+		switch {
+		case !twice || ref == "": // an invalid ref already has its error
+		case target != name:
+			item.fail("line %d has another image for %s; remove one of them", first, target)
+		default:
+			item.fail("%s is already listed in line %d; remove one of them", name, first)
+		}
+		targetLines[target] = item.line
+		r.Refs = append(r.Refs, ref)
 	}
 }
 
@@ -128,19 +139,21 @@ func (v value) ref(version string) string {
 		v.fail("%s begins with the host of a registry; write %s", quote(name), rest)
 		return ""
 	}
-	slash := strings.LastIndexByte(name, '/') + 1
-	if i := strings.IndexByte(name[slash:], ':'); i < 0 {
+
+	lastPart := name[strings.LastIndexByte(name, '/')+1:]
+	if !strings.Contains(lastPart, ":") {
 		if version != "" && !validTag(version) {
 			v.fail("%s has no tag, and the version %s can't be one; write REPOSITORY:TAG", quote(name), quote(version))
 			return ""
 		}
 		name += ":" + version
-		if version == "" { // which is an error of its own
+		if version == "" { // the missing or invalid version already has its error
 			return ""
 		}
 	}
+
 	repository, tag, _ := cutTag(name)
-	refusal := (*catalog.Refusal)(nil)
+	var refusal *catalog.Refusal
 	patternErr := pattern.Repositories.Check(repository)
 	switch {
 	case IsPattern(repository) && hasDigest:
@@ -181,7 +194,7 @@ func validTag(s string) bool { return catalog.Ref{Repository: "a", Tag: s}.Valid
 // notes reads the notes of a release, which may have several lines. It returns "" if they are invalid.
 func (v value) notes() string {
 	switch {
-	case v.node.Kind != yaml.ScalarNode || v.node.ShortTag() != "!!str":
+	case !isString(v.node):
 		v.fail("%s is not a string; write one, in quotes if necessary", v.display())
 	case len(v.node.Value) > MaxNotes:
 		v.fail("has %d bytes; at most %d are allowed", len(v.node.Value), MaxNotes)

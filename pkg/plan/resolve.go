@@ -30,8 +30,10 @@ type Group struct {
 //     earlier than the plan's author expects.
 func Resolve(p *Plan, groups []Group) (*catalogv1.Plan, []Warning, error) {
 	r := resolver{plan: p, src: &source{name: cmp.Or(p.file, "plan")}, waveOf: map[string]int{}}
-	for _, g := range slices.SortedFunc(slices.Values(groups), func(a, b Group) int { return strings.Compare(a.Path, b.Path) }) {
-		if n := len(r.groups); n == 0 || r.groups[n-1].Path != g.Path {
+	byPath := func(a, b Group) int { return strings.Compare(a.Path, b.Path) }
+	for _, g := range slices.SortedFunc(slices.Values(groups), byPath) {
+		isDuplicate := len(r.groups) > 0 && r.groups[len(r.groups)-1].Path == g.Path
+		if !isDuplicate {
 			r.groups = append(r.groups, g)
 		}
 	}
@@ -45,7 +47,8 @@ func Resolve(p *Plan, groups []Group) (*catalogv1.Plan, []Warning, error) {
 	}
 
 	if baselines := baselineGates(p.Waves); len(baselines) > 0 {
-		out.Waves[0].Before = slices.Concat(out.Waves[0].Before, baselines) // the list itself belongs to p
+		// Concat makes a copy, because the wave shares its list of gates with p.
+		out.Waves[0].Before = slices.Concat(out.Waves[0].Before, baselines)
 	}
 	if text := phrase.ReversedZone(p.Timezone); text != "" {
 		r.warnings = append(r.warnings, Warning{File: p.file, Key: "spec.timezone", Text: text})
@@ -73,8 +76,8 @@ func Resolve(p *Plan, groups []Group) (*catalogv1.Plan, []Warning, error) {
 // unless another wave selects it.
 func WaveFor(p *catalogv1.Plan, g Group) int {
 	for i, w := range p.GetWaves() {
-		if len(w.GetMatchLabels()) > 0 && hasLabels(w.GetMatchLabels(), g.Labels) ||
-			catalog.MatchPatterns(w.GetPatterns(), nil, g.Path) {
+		matchesLabels := len(w.GetMatchLabels()) > 0 && hasLabels(w.GetMatchLabels(), g.Labels)
+		if matchesLabels || catalog.MatchPatterns(w.GetPatterns(), nil, g.Path) {
 			return i
 		}
 	}
@@ -84,11 +87,16 @@ func WaveFor(p *catalogv1.Plan, g Group) int {
 	return -1
 }
 
+// resolver holds the state of one call of Resolve.
 type resolver struct {
-	plan     *Plan
-	groups   []Group // sorted by path, without duplicates
+	plan *Plan
+	// groups are all groups, sorted by path and without duplicates.
+	groups []Group
+
+	// waveOf has the index of the wave for the path of each group that a wave has selected so far.
+	waveOf map[string]int
+	// src collects the errors.
 	src      *source
-	waveOf   map[string]int // by path
 	warnings []Warning
 }
 
@@ -115,43 +123,7 @@ type selectionNote struct {
 // earlier waves must already be resolved.
 func (r *resolver) resolveWave(i int) *catalogv1.Wave {
 	w := &r.plan.Waves[i]
-	var groups []string
-	var notes []selectionNote
-	hasError := false
-	if w.MatchLabels != nil {
-		groups, notes = r.addMatching(i, "selector "+labelsText(w.MatchLabels), w.place.child("selector"),
-			func(g Group) bool { return hasLabels(w.MatchLabels, g.Labels) })
-	}
-	for n, entry := range w.Groups {
-		at := w.place
-		if n < len(w.groupPlaces) {
-			at = w.groupPlaces[n]
-		}
-		if isPattern(entry) {
-			more, about := r.addMatching(i, entry, at, func(g Group) bool { return catalog.MatchPatterns([]string{entry}, nil, g.Path) })
-			groups = append(groups, more...)
-			notes = slices.Concat(notes, about, r.unmatchedAlternatives(entry, at))
-			continue
-		}
-		added, ok := r.addByPath(i, entry, at)
-		if added {
-			groups = append(groups, entry)
-		}
-		hasError = hasError || !ok
-	}
-	slices.Sort(groups)
-	switch {
-	case len(groups) > 0:
-		for _, n := range notes {
-			r.warn(w, n.at, "%s", n.text)
-		}
-	case !hasError: // otherwise the error is reported already
-		var reasons []string
-		for _, n := range notes {
-			reasons = append(reasons, n.text)
-		}
-		r.fail(w.place, "wave %s has no groups: %s; fix its groups or selector, or remove the wave", w.Name, strings.Join(reasons, "; "))
-	}
+	groups := r.selectGroups(i)
 	out := &catalogv1.Wave{
 		Name:          w.Name,
 		Groups:        groups,
@@ -166,21 +138,80 @@ func (r *resolver) resolveWave(i int) *catalogv1.Wave {
 		Deadline:      durationpb.New(w.Deadline),
 		Patterns:      slices.Clone(w.Groups),
 		MatchLabels:   maps.Clone(w.MatchLabels),
+		AwaitHealthy:  w.AwaitHealthy,
 	}
-	out.AwaitHealthy = w.AwaitHealthy
-	out.NeedsCanary = w.SkipsOfflineByDefault() && (w.AwaitHealthy || i+1 < len(r.plan.Waves))
+
+	// By default, a wave skips offline groups. But if it tests the release, for later waves or by awaiting health, it
+	// must not skip all of them.
+	testsRelease := w.AwaitHealthy || i+1 < len(r.plan.Waves)
+	out.NeedsCanary = w.SkipsOfflineByDefault() && testsRelease
+
+	// Unreachable groups matter during the soak, unless the file explicitly chooses to skip them.
 	alwaysSkips := w.OnOffline == DefaultOnOffline && w.onOfflineSet
 	out.SoakNeedsContact = w.Soak > 0 && !alwaysSkips
+
 	r.warnOfMistakes(i, out)
 	return out
+}
+
+// selectGroups assigns its groups to the wave with index i, and returns their sorted paths. It adds an error if the
+// wave gets no group, and otherwise warns of the entries that select fewer groups than they seem to.
+func (r *resolver) selectGroups(i int) []string {
+	w := &r.plan.Waves[i]
+	var groups []string
+	var notes []selectionNote
+	if w.MatchLabels != nil {
+		matches := func(g Group) bool { return hasLabels(w.MatchLabels, g.Labels) }
+		groups, notes = r.addMatching(i, "selector "+labelsText(w.MatchLabels), w.place.child("selector"), matches)
+	}
+
+	hasError := false
+	for n, entry := range w.Groups {
+		at := w.place
+		if n < len(w.groupPlaces) {
+			at = w.groupPlaces[n]
+		}
+
+		if isPattern(entry) {
+			matches := func(g Group) bool { return catalog.MatchPatterns([]string{entry}, nil, g.Path) }
+			added, patternNotes := r.addMatching(i, entry, at, matches)
+			groups = append(groups, added...)
+			notes = slices.Concat(notes, patternNotes, r.unmatchedAlternatives(entry, at))
+			continue
+		}
+
+		added, ok := r.addByPath(i, entry, at)
+		if added {
+			groups = append(groups, entry)
+		}
+		hasError = hasError || !ok
+	}
+	slices.Sort(groups)
+
+	switch {
+	case len(groups) > 0:
+		for _, note := range notes {
+			r.warn(w, note.at, "%s", note.text)
+		}
+	case !hasError: // otherwise, addByPath has already reported why the wave is empty
+		var reasons []string
+		for _, note := range notes {
+			reasons = append(reasons, note.text)
+		}
+		r.fail(w.place, "wave %s has no groups: %s; fix its groups or selector, or remove the wave",
+			w.Name, strings.Join(reasons, "; "))
+	}
+	return groups
 }
 
 // addMatching adds the groups that match to a wave, unless a wave already has them. It returns the paths that
 // it has added. It also returns notes if nothing matches, or if earlier waves have some of the groups.
 // description is the pattern or the selector, for these notes.
-func (r *resolver) addMatching(wave int, description string, at place, match func(Group) bool) (added []string, notes []selectionNote) {
+func (r *resolver) addMatching(
+	wave int, description string, at place, match func(Group) bool,
+) (added []string, notes []selectionNote) {
 	found := false
-	earlier := map[int][]string{}
+	earlier := map[int][]string{} // the matching groups of each earlier wave
 	for _, g := range r.groups {
 		if !match(g) {
 			continue
@@ -197,7 +228,7 @@ func (r *resolver) addMatching(wave int, description string, at place, match fun
 	switch {
 	case !found:
 		return nil, []selectionNote{{at, description + " matches no group" + pattern.RegexpHint(description)}}
-	case description == matchAllPattern && len(added) > 0: // it means the remaining groups
+	case description == matchAllPattern && len(added) > 0: // "**" means the remaining groups, so it needs no note
 		return added, nil
 	}
 	for _, otherWave := range slices.Sorted(maps.Keys(earlier)) {
@@ -212,11 +243,13 @@ func (r *resolver) addMatching(wave int, description string, at place, match fun
 func (r *resolver) unmatchedAlternatives(entry string, at place) (notes []selectionNote) {
 	alternatives := pattern.Alternatives(entry)
 	for _, alternative := range alternatives {
-		if !slices.ContainsFunc(r.groups, func(g Group) bool { return catalog.MatchPatterns([]string{alternative}, nil, g.Path) }) {
+		matches := func(g Group) bool { return catalog.MatchPatterns([]string{alternative}, nil, g.Path) }
+		if !slices.ContainsFunc(r.groups, matches) {
 			notes = append(notes, selectionNote{at, alternative + " in " + entry + " matches no group"})
 		}
 	}
-	if len(notes) == len(alternatives) { // take has named the whole pattern
+
+	if len(notes) == len(alternatives) {
 		return nil
 	}
 	return notes
@@ -225,7 +258,8 @@ func (r *resolver) unmatchedAlternatives(entry string, at place) (notes []select
 // addByPath adds the group with a path to a wave, unless that wave already has it. If the group does not exist
 // or is in an earlier wave, it adds an error, and ok is false.
 func (r *resolver) addByPath(wave int, path string, at place) (added, ok bool) {
-	if _, known := slices.BinarySearchFunc(r.groups, path, func(g Group, s string) int { return strings.Compare(g.Path, s) }); !known {
+	comparePath := func(g Group, path string) int { return strings.Compare(g.Path, path) }
+	if _, known := slices.BinarySearchFunc(r.groups, path, comparePath); !known {
 		r.fail(at, "group %s does not exist; check its spelling, or list the groups with fanoutctl tree", path)
 		return false, false
 	}
@@ -236,7 +270,9 @@ func (r *resolver) addByPath(wave int, path string, at place) (added, ok bool) {
 		r.waveOf[path] = wave
 		return true, true
 	case otherWave < wave:
-		r.fail(at, "%s is already in the earlier wave %s; change that wave so that it doesn't match the group, or remove the group here", path, r.plan.Waves[otherWave].Name)
+		r.fail(at,
+			"%s is already in the earlier wave %s; change that wave so that it doesn't match the group, or remove the group here",
+			path, r.plan.Waves[otherWave].Name)
 		return false, false
 	}
 	return false, true
@@ -247,7 +283,8 @@ func (r *resolver) addByPath(wave int, path string, at place) (added, ok bool) {
 func (r *resolver) warnOfMistakes(i int, out *catalogv1.Wave) {
 	w := &r.plan.Waves[i]
 	if n := uint32(len(out.Groups)); n > 0 && out.MaxFailures >= n {
-		r.warn(w, w.place.child("maxFailures"), "%s of %d groups lets every group fail, so onFailure: %s never applies", w.MaxFailures, n, w.OnFailure)
+		r.warn(w, w.place.child("maxFailures"), "%s of %d groups lets every group fail, so onFailure: %s never applies",
+			w.MaxFailures, n, w.OnFailure)
 	}
 
 	if w.OnOffline == "wait" && w.Deadline == 0 {
@@ -256,7 +293,8 @@ func (r *resolver) warnOfMistakes(i int, out *catalogv1.Wave) {
 
 	if i+1 < len(r.plan.Waves) && w.Soak == 0 && len(w.After) == 0 {
 		if next := r.plan.Waves[i+1]; len(next.Before) == 0 && next.Window == nil {
-			r.warn(w, w.place.child("soak"), "is 0 and there is no gate, so wave %s starts as soon as this one is complete", next.Name)
+			r.warn(w, w.place.child("soak"), "is 0 and there is no gate, so wave %s starts as soon as this one is complete",
+				next.Name)
 		}
 	}
 }
@@ -280,5 +318,8 @@ func labelsText(labels map[string]string) string {
 	return strings.Join(out, ",")
 }
 
-// listGroups joins names, and shortens a long list.
-func listGroups(paths []string) string { return phrase.List(paths, 20) }
+// maxListedGroups is the largest number of groups that a message names.
+const maxListedGroups = 20
+
+// listGroups joins the paths of groups for a message, and shortens a long list.
+func listGroups(paths []string) string { return phrase.List(paths, maxListedGroups) }

@@ -17,25 +17,29 @@ import (
 // MaxBytes is the largest size of a file.
 const MaxBytes = 1 << 20
 
-// maxReportedErrors is the largest number of reported errors, and maxCollectedErrors that of collected ones.
 const (
-	maxReportedErrors  = 100
+	// maxReportedErrors is the largest number of errors that are reported for a file.
+	maxReportedErrors = 100
+	// maxCollectedErrors is the largest number of errors that are collected. The reported errors are the first of
+	// these in the order of the file.
 	maxCollectedErrors = 1000
 )
 
 // APIVersion is the value of apiVersion in every file.
 const APIVersion = "fanout/v1"
 
-// source is a file that is being read, with the errors so far.
+// source is a file that is being read. It collects the errors, so that all of them can be reported at once.
 type source struct {
-	name    string
-	text    []byte
-	errors  []fileError
-	lenient bool // patterns that nothing can match are no errors
+	name   string
+	text   []byte
+	errors []fileError
+	// lenient is true if a pattern that no name can match is accepted.
+	lenient bool
 }
 
+// fileError is an error in a file. Its text begins with the name of the file.
 type fileError struct {
-	line int // 0: not in the file
+	line int // It is 0 if the error is not about one line.
 	text string
 }
 
@@ -97,20 +101,23 @@ func (s *source) documents(data []byte) []value {
 		return nil
 	}
 	s.text = text
+
 	var docs []value
-	for dec := yaml.NewDecoder(bytes.NewReader(text)); ; {
+	decoder := yaml.NewDecoder(bytes.NewReader(text))
+	for {
 		var doc yaml.Node
-		err := dec.Decode(&doc)
+		err := decoder.Decode(&doc)
 		if errors.Is(err, io.EOF) {
 			return docs
 		}
 		if err != nil {
-			line, what := textfile.YAMLError(err)
+			// If a value lacks its quotes, report that instead of the decoder's message.
+			line, message := textfile.YAMLError(err)
 			if invalid := textfile.Unquoted(text); invalid != nil {
 				line = invalid.Line
-				what = invalid.Text
+				message = invalid.Text
 			}
-			s.fail(line, "", "is not valid YAML: %s", what)
+			s.fail(line, "", "is not valid YAML: %s", message)
 			return nil
 		}
 
@@ -140,6 +147,8 @@ func (s *source) document(data []byte, fixIfEmpty, fixIfSeveral string) (doc val
 
 func isNull(n *yaml.Node) bool { return n.Kind == yaml.ScalarNode && n.ShortTag() == "!!null" }
 
+func isString(n *yaml.Node) bool { return n.Kind == yaml.ScalarNode && n.ShortTag() == "!!str" }
+
 // header checks the keys that all documents have, and returns the document's name and its spec. kind is the
 // kind that the caller expects. ok is false if there is no spec to read.
 func (v value) header(kind string) (name string, spec value, ok bool) {
@@ -147,32 +156,10 @@ func (v value) header(kind string) (name string, spec value, ok bool) {
 	if !ok {
 		return "", value{}, false
 	}
+
 	if k, found := o.require("kind", "write kind: "+kind); found {
-		switch got, isText := k.text(); {
-		case !isText:
-		case got == "Plan" && kind == "Policy":
-			k.fail("is Plan, but this command expects policies; use a plan with fanoutctl promote --plan")
+		if isOtherKind := k.checkKind(kind); isOtherKind {
 			return "", value{}, false
-		case got == "Release" && kind != got:
-			k.fail("is Release, but this command expects another kind; use it with fanoutctl release apply -f")
-			return "", value{}, false
-		case (got == "Access" || got == "Budget" || got == "Group") && kind != got:
-			k.fail("is %s, but this command expects another kind; use it with fanoutctl apply -f", got)
-			return "", value{}, false
-		case (got == "Plan" || got == "Policy") && kind == "Budget":
-			k.fail("is %s, but this command expects budgets; write kind: Budget", got)
-			return "", value{}, false
-		case (got == "Plan" || got == "Policy") && kind == "Release":
-			k.fail("is %s, but this command expects a release; write kind: Release", got)
-			return "", value{}, false
-		case (got == "Plan" || got == "Policy") && kind == "Access":
-			k.fail("is %s, but this command expects who may do what; write kind: Access", got)
-			return "", value{}, false
-		case got == "Policy" && kind == "Plan":
-			k.fail("is Policy, but this command expects a plan; use policies with fanoutctl apply -f")
-			return "", value{}, false
-		case got != kind:
-			k.fail("%s is not supported; write %s", quote(got), kind)
 		}
 	}
 	if a, found := o.require("apiVersion", "write apiVersion: "+APIVersion); found {
@@ -191,4 +178,35 @@ func (v value) header(kind string) (name string, spec value, ok bool) {
 
 	spec, ok = o.require("spec", "write the settings of the "+strings.ToLower(kind)+" under it")
 	return name, spec, ok
+}
+
+// checkKind adds an error unless v is the kind of document that the caller expects. It reports whether it has
+// recognized another kind of document. Reading the rest of that document would only add misleading errors.
+func (v value) checkKind(kind string) (isOtherKind bool) {
+	got, isText := v.text()
+	if !isText || got == kind {
+		return false
+	}
+
+	isPlanOrPolicy := got == "Plan" || got == "Policy"
+	switch {
+	case got == "Plan" && kind == "Policy":
+		v.fail("is Plan, but this command expects policies; use a plan with fanoutctl promote --plan")
+	case got == "Release":
+		v.fail("is Release, but this command expects another kind; use it with fanoutctl release apply -f")
+	case got == "Access" || got == "Budget" || got == "Group":
+		v.fail("is %s, but this command expects another kind; use it with fanoutctl apply -f", got)
+	case isPlanOrPolicy && kind == "Budget":
+		v.fail("is %s, but this command expects budgets; write kind: Budget", got)
+	case isPlanOrPolicy && kind == "Release":
+		v.fail("is %s, but this command expects a release; write kind: Release", got)
+	case isPlanOrPolicy && kind == "Access":
+		v.fail("is %s, but this command expects who may do what; write kind: Access", got)
+	case got == "Policy" && kind == "Plan":
+		v.fail("is Policy, but this command expects a plan; use policies with fanoutctl apply -f")
+	default:
+		v.fail("%s is not supported; write %s", quote(got), kind)
+		return false
+	}
+	return true
 }

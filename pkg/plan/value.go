@@ -3,6 +3,7 @@ package plan
 import (
 	"errors"
 	"fmt"
+	"math"
 	"regexp"
 	"slices"
 	"strconv"
@@ -28,11 +29,17 @@ var (
 	plainKeyPattern = regexp.MustCompile(`^[A-Za-z0-9_/<-]{1,80}$`)
 )
 
-// value is a value in a file. If it is invalid, its methods add an error and return false.
+// value is a YAML node with its position in a file. Its methods each read the node as one type. If the node is
+// invalid, they add an error to the source and return false or a zero value, so that the caller can continue and
+// find more errors.
+//
+// Many methods have a parameter fix. It is the advice that ends their errors, such as "write a list of groups".
 type value struct {
-	src  *source
-	key  string // such as spec.waves[0].soak
-	line int    // of the key, or of the value if it has no key
+	src *source
+	// key is the path of the value, such as spec.waves[0].soak.
+	key string
+	// line is the line that errors name. For a mapping or a list under a key, it is the line of that key.
+	line int
 	node *yaml.Node
 }
 
@@ -45,7 +52,7 @@ func newValue(src *source, key string, line int, n *yaml.Node) value {
 	if n.Kind == yaml.ScalarNode || line == 0 {
 		line = n.Line
 	}
-	return value{src, key, line, n}
+	return value{src: src, key: key, line: line, node: n}
 }
 
 // fail adds an error about v. Its text should be the problem, a semicolon, and the fix.
@@ -76,8 +83,11 @@ func (v value) display() string {
 	return quote(v.node.Value)
 }
 
-// quote quotes a text from a file, and shortens a long one.
-func quote(s string) string { return strconv.Quote(phrase.Clip(s, 80)) }
+// maxQuoted is the length to which errors shorten a text from a file.
+const maxQuoted = 80
+
+// quote quotes a text from a file for an error, and shortens a long text.
+func quote(s string) string { return strconv.Quote(phrase.Clip(s, maxQuoted)) }
 
 // pair is a key of a mapping and its value.
 type pair struct {
@@ -99,29 +109,33 @@ func (v value) pairs(fix string) ([]pair, bool) {
 		v.fail("has %d keys; at most %d are allowed", n, maxKeys)
 		return nil, false
 	}
+
 	var out []pair
 	lines := map[string]int{}
-	for i := 0; i+1 < len(v.node.Content); i += 2 {
-		k := v.node.Content[i]
-		n := v.node.Content[i+1]
-		if k.Kind == yaml.AliasNode {
-			k = k.Alias
+	for i := 0; i+1 < len(v.node.Content); i += 2 { // the keys and the values alternate
+		keyNode := v.node.Content[i]
+		valueNode := v.node.Content[i+1]
+		if keyNode.Kind == yaml.AliasNode {
+			keyNode = keyNode.Alias
 		}
-		name := k.Value
+
+		name := keyNode.Value
 		switch {
-		case k.Kind == yaml.ScalarNode && k.ShortTag() == "!!merge":
-			v.src.fail(k.Line, v.childKey(name), "YAML merge keys are not supported; write the keys, or an alias for each value")
+		case keyNode.Kind == yaml.ScalarNode && keyNode.ShortTag() == "!!merge":
+			v.src.fail(keyNode.Line, v.childKey(name),
+				"YAML merge keys are not supported; write the keys, or an alias for each value")
 			continue
-		case k.Kind != yaml.ScalarNode || k.ShortTag() != "!!str":
-			v.src.fail(k.Line, v.key, "has a key that is not a string; write the key in quotes")
+		case !isString(keyNode):
+			v.src.fail(keyNode.Line, v.key, "has a key that is not a string; write the key in quotes")
 			continue
 		}
 		if first, twice := lines[name]; twice {
-			v.src.fail(k.Line, v.childKey(name), "is already set in line %d; keep one of them", first)
+			v.src.fail(keyNode.Line, v.childKey(name), "is already set in line %d; keep one of them", first)
 			continue
 		}
-		lines[name] = k.Line
-		out = append(out, pair{name, newValue(v.src, v.childKey(name), k.Line, n)})
+
+		lines[name] = keyNode.Line
+		out = append(out, pair{name, newValue(v.src, v.childKey(name), keyNode.Line, valueNode)})
 	}
 	return out, true
 }
@@ -146,7 +160,8 @@ func (v value) object(known ...string) (object, bool) {
 	o := object{v, map[string]value{}}
 	for _, p := range pairs {
 		if !slices.Contains(known, p.name) {
-			v.src.fail(p.line, "", "unknown key %s; remove it, or check its spelling: the known keys are %s", p.key, strings.Join(known, ", "))
+			v.src.fail(p.line, "", "unknown key %s; remove it, or check its spelling: the known keys are %s",
+				p.key, strings.Join(known, ", "))
 			continue
 		}
 		o.keys[p.name] = p.value
@@ -197,7 +212,7 @@ func (v value) list(limit int, fix string) ([]value, bool) {
 // text reads a string that is not empty and has at most maxTextBytes bytes.
 func (v value) text() (string, bool) {
 	switch {
-	case v.node.Kind != yaml.ScalarNode || v.node.ShortTag() != "!!str":
+	case !isString(v.node):
 		v.fail("%s is not a string; write one, in quotes if necessary", v.display())
 		return "", false
 	case v.isEmpty():
@@ -212,7 +227,7 @@ func (v value) text() (string, bool) {
 
 // isEmpty reports whether the value is an empty string.
 func (v value) isEmpty() bool {
-	return v.node.Kind == yaml.ScalarNode && v.node.ShortTag() == "!!str" && v.node.Value == ""
+	return isString(v.node) && v.node.Value == ""
 }
 
 // texts reads a list of strings. An invalid or duplicate entry is an error, and is left out.
@@ -258,7 +273,8 @@ func (v value) oneOf(allowed ...string) string {
 
 // duration reads a duration from minimum to maximum. It returns 0 if the value is invalid.
 func (v value) duration(minimum, maximum time.Duration) time.Duration {
-	if v.node.Kind != yaml.ScalarNode || v.node.ShortTag() != "!!str" && v.node.Value != "0" {
+	isZero := v.node.Kind == yaml.ScalarNode && v.node.Value == "0" // a plain 0 is a number in YAML
+	if !isString(v.node) && !isZero {
 		v.fail("%s is not a duration; write one such as 5m", v.display())
 		return 0
 	}
@@ -278,7 +294,8 @@ func parseDuration(s string, minimum, maximum time.Duration) (time.Duration, err
 	case err != nil:
 		return 0, fmt.Errorf("%s is not a duration; write one such as 5m, at most %s", quote(s), formatDuration(maximum))
 	case d < minimum || d > maximum:
-		return 0, fmt.Errorf("%s is out of range; write a duration from %s to %s", s, formatDuration(minimum), formatDuration(maximum))
+		return 0, fmt.Errorf("%s is out of range; write a duration from %s to %s",
+			s, formatDuration(minimum), formatDuration(maximum))
 	}
 	return d, nil
 }
@@ -303,15 +320,18 @@ func (v value) quantity(minNumber, minPercent uint32) (Quantity, bool) {
 		v.fail("%s is neither a number nor a percentage; write one such as 4 or 25%%", v.display())
 		return Quantity{}, false
 	}
+
 	q, err := parseQuantity(v.node)
+	isValidPercent := q.N >= minPercent && q.N <= 100
+	isValidNumber := q.N >= minNumber && q.N <= maxGroups
 	switch {
 	case err != nil && v.node.ShortTag() == "!!str" && digitsPattern.MatchString(v.node.Value):
 		v.fail("%s is a string; write the number without quotes", v.display())
 	case err != nil:
 		v.fail("%s is neither a number of groups nor a percentage; write one such as 4 or 25%%", v.display())
-	case q.Percent && (q.N < minPercent || q.N > 100):
+	case q.Percent && !isValidPercent:
 		v.fail("%s is out of range; write a percentage from %d%% to 100%%", v.node.Value, minPercent)
-	case !q.Percent && (q.N < minNumber || q.N > maxGroups):
+	case !q.Percent && !isValidNumber:
 		v.fail("%s is out of range; write a number from %d to %d", v.node.Value, minNumber, maxGroups)
 	default:
 		return q, true
@@ -324,17 +344,25 @@ var errQuantity = errors.New("not a quantity")
 // parseQuantity parses a YAML integer such as 4, or a string such as "25%". It does not check the range.
 func parseQuantity(n *yaml.Node) (Quantity, error) {
 	s, percent := strings.CutSuffix(n.Value, "%")
-	if want := map[bool]string{false: "!!int", true: "!!str"}[percent]; n.ShortTag() != want {
+	wantTag := "!!int"
+	if percent {
+		wantTag = "!!str"
+	}
+	if n.ShortTag() != wantTag {
 		return Quantity{}, errQuantity
 	}
-	// Longer and negative numbers are out of range anyway.
+
 	digits := strings.TrimPrefix(s, "-")
-	if digits == "" || strings.Trim(digits, "0123456789") != "" || len(digits) > 1 && digits[0] == '0' {
+	isDecimal := digits != "" && strings.Trim(digits, "0123456789") == ""
+	hasLeadingZero := len(digits) > 1 && digits[0] == '0'
+	if !isDecimal || hasLeadingZero {
 		return Quantity{}, errQuantity
 	}
+
+	// A number that is negative or too large becomes the largest value, which the caller reports as out of range.
 	i, err := strconv.ParseUint(s, 10, 32)
 	if err != nil {
-		i = 1<<32 - 1
+		i = math.MaxUint32
 	}
 	return Quantity{N: uint32(i), Percent: percent}, nil
 }

@@ -23,7 +23,7 @@ type span struct {
 func parseSpan(s string) (span, error) {
 	// A cron field can contain a slash too, so the duration follows the last one.
 	i := strings.LastIndexByte(s, '/')
-	if i < 0 || len(strings.Fields(s[:i])) < 5 {
+	if i < 0 || len(strings.Fields(s[:i])) < len(cronFields) {
 		return span{}, fmt.Errorf("%s is not a valid time range; write five cron fields, a slash and a duration, such as 0 1 * * * / 4h", quote(s))
 	}
 
@@ -56,12 +56,17 @@ func Open(w *catalogv1.Window, tz *time.Location, now time.Time) bool {
 	if w == nil {
 		return true
 	}
-	for _, s := range w.Allow {
-		if p, err := parseSpan(s); err == nil {
-			// It is open if it started between that duration ago and now.
-			if at := p.start.next(now.Add(-p.length), tz); !at.IsZero() && !at.After(now) {
-				return true
-			}
+
+	for _, text := range w.Allow {
+		allowed, err := parseSpan(text)
+		if err != nil {
+			continue
+		}
+
+		// The range is open if it has started within its length before now.
+		start := allowed.start.next(now.Add(-allowed.length), tz)
+		if !start.IsZero() && !start.After(now) {
+			return true
 		}
 	}
 	return false
@@ -73,12 +78,20 @@ func Next(w *catalogv1.Window, tz *time.Location, now time.Time) time.Time {
 	if Open(w, tz, now) {
 		return now
 	}
+
 	var first time.Time
-	for _, s := range w.Allow {
-		if p, err := parseSpan(s); err == nil {
-			if at := p.start.next(now, tz); first.IsZero() || at.Before(first) && !at.IsZero() {
-				first = at
-			}
+	for _, text := range w.Allow {
+		allowed, err := parseSpan(text)
+		if err != nil {
+			continue
+		}
+
+		start := allowed.start.next(now, tz)
+		if start.IsZero() {
+			continue
+		}
+		if first.IsZero() || start.Before(first) {
+			first = start
 		}
 	}
 	return first
