@@ -1,10 +1,12 @@
-// Package bugreport makes the archive that a report of a bug needs from a site.
+// Package bugreport builds the archive of diagnostic files that a user attaches to a bug report.
 //
-// The site makes the whole archive in memory, so no secret leaves it, and a full disk does not matter. Each file has a
-// Source. The agent may be broken, so a source that fails, hangs or is too large costs only its own file.
+// The agent builds the whole archive in memory, so secrets are removed before anything leaves the site, and a
+// full disk does not matter. Each file comes from a Source. The agent may be broken, so if a source fails,
+// hangs or is too large, only its own file is left out.
 //
-// No source reads a file of keys or passwords, or the environment. But other programs may repeat a secret in an error,
-// and an address may contain one. So all text passes a Redactor. Profiles have only stacks and counts.
+// No source reads the environment, or a file that contains keys or passwords. But other programs may repeat a
+// secret in an error message, and a URL may contain a secret. So all text passes through a Redactor. Profiles
+// contain only stacks and counts.
 package bugreport
 
 import (
@@ -19,28 +21,31 @@ import (
 )
 
 const (
-	// MaxBytes bounds an archive, since links are slow and metered.
+	// MaxBytes is the maximum size of an archive. It is small because links are slow and metered.
 	MaxBytes = 1 << 20
-	// reservedBytes of an archive are for the list of its contents, and for the headers of its files.
+	// reservedBytes is the part of MaxBytes that is reserved for contents.txt and for the tar headers.
 	reservedBytes = 64 << 10
-	// readTimeout is how long the sources have. They are read at the same time.
+	// readTimeout limits the time for reading all sources. They are read concurrently.
 	readTimeout = 30 * time.Second
 )
 
-// Source is where a file of the archive comes from.
+// Source produces one file of the archive.
 type Source struct {
 	name string
+	// read returns the content of the file. It must pass all text through the Redactor.
 	read func(context.Context, *Redactor) ([]byte, error)
 }
 
+// file is the result of reading a Source. If err is set, the file is left out of the archive.
 type file struct {
 	name string
 	data []byte
 	err  error
 }
 
-// Archive returns a compressed tar archive with a file for each source in the directory dir. If not all of them fit,
-// the earlier ones take precedence. The file contents.txt says what is missing, and why.
+// Archive returns a compressed tar archive that contains one file for each source, in the directory dir. If
+// not all files fit into MaxBytes, the earlier sources take precedence. The additional file contents.txt lists
+// the files, and explains why any of them was left out.
 func Archive(ctx context.Context, dir string, now time.Time, redactor *Redactor, sources []Source) ([]byte, error) {
 	var files []file
 	var contents []byte
@@ -58,13 +63,16 @@ func Archive(ctx context.Context, dir string, now time.Time, redactor *Redactor,
 			bytesLeft -= size
 		}
 	}
+
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
+
 	return pack(dir, now, append(files, file{name: "contents.txt", data: contents}))
 }
 
-// readAll returns a file for each source. It does not wait for a source that ignores its context, as in a deadlock.
+// readAll reads the sources concurrently, and returns a file for each of them, in the same order. It returns
+// after readTimeout at the latest, even if a source ignores its context, for example because of a deadlock.
 func readAll(ctx context.Context, redactor *Redactor, sources []Source) []file {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
@@ -72,15 +80,18 @@ func readAll(ctx context.Context, redactor *Redactor, sources []Source) []file {
 		file
 		index int
 	}
+
 	files := make([]file, len(sources))
 	results := make(chan result, len(sources))
 	for i, s := range sources {
+		// The result replaces this entry if it arrives in time.
 		files[i] = file{name: s.name, err: errors.New("the agent did not provide it in time")}
 		go func() {
 			data, err := s.read(ctx, redactor)
 			results <- result{file{s.name, data, err}, i}
 		}()
 	}
+
 	for range sources {
 		select {
 		case done := <-results:
@@ -92,9 +103,11 @@ func readAll(ctx context.Context, redactor *Redactor, sources []Source) []file {
 	return files
 }
 
+// pack returns a compressed tar archive with the files in the directory dir.
 func pack(dir string, now time.Time, files []file) ([]byte, error) {
 	var out bytes.Buffer
 	w := tar.NewWriter(&out)
+
 	for _, f := range files {
 		header := &tar.Header{Name: path.Join(dir, f.name), Size: int64(len(f.data)), Mode: 0o600, ModTime: now}
 		if err := w.WriteHeader(header); err != nil {
@@ -104,6 +117,7 @@ func pack(dir string, now time.Time, files []file) ([]byte, error) {
 			return nil, err
 		}
 	}
+
 	if err := w.Close(); err != nil {
 		return nil, err
 	}
@@ -113,7 +127,8 @@ func pack(dir string, now time.Time, files []file) ([]byte, error) {
 func compress(data []byte) []byte {
 	var out bytes.Buffer
 	w := gzip.NewWriter(&out)
-	_, _ = w.Write(data) // a buffer takes everything
+	// Writes to a bytes.Buffer never fail.
+	_, _ = w.Write(data)
 	_ = w.Close()
 	return out.Bytes()
 }

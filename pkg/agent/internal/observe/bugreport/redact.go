@@ -5,25 +5,32 @@ import (
 	"strings"
 )
 
-// redacted stands in the place of a secret.
+// redacted is the text that replaces a secret.
 const redacted = "REDACTED"
 
 const (
 	// secretName matches the end of a name whose value is secret.
 	secretName = `(?:password|\bpasswd|secret|token|credentials?|(?:api|access|secret|private)[-_]?key)`
-	// quotedString matches a string in quotes, also within another such string.
+	// quotedString matches a string in double quotes. The quotes may be escaped, as they are inside another
+	// string.
 	quotedString = `\\".*?\\"|"(?:[^"\\\n]|\\.)*"`
 )
 
 var (
+	// secretKeyPattern matches the JSON and YAML keys whose values are secret.
 	secretKeyPattern = regexp.MustCompile(`(?i)` + secretName + `$`)
-	// urlPattern matches a URL. Its groups are the user, the path, and the query with the fragment.
+
+	// urlPattern matches a URL. Its three submatches are the user information, the path, and the query
+	// together with the fragment.
 	urlPattern = regexp.MustCompile(`(?i)(?:https?|socks5h?)://(?:([^\s"/]*)@)?[^\s"\\/?#]*/?([^\s"\\?#]*)[?#]?((?:[^\s"\\]|\\+u)*)`)
-	// publicPathPattern matches the paths of registries, of agents and of the manual, and punctuation after them. Any other
-	// path may be a secret, as that of a chat's webhook is.
+	// publicPathPattern matches the URL paths of registries, of agents and of the manual, including
+	// punctuation that follows the URL in a sentence. Any other path may be a secret, like the path of a chat
+	// service's webhook.
 	publicPathPattern = regexp.MustCompile(
 		`^(?:(?:v2|api/v2\.0|fanout-io/fanout)/[\w./:%-]*|service/token|hooks/harbor|hooks/distribution)?[.,;:)]*$`)
-	// secretForms match secrets by their form or by what precedes them. The first group stays.
+
+	// secretForms match secrets by their form, or by the text that precedes them. The first submatch of each
+	// pattern is that preceding text, which is kept. The rest of the match is redacted.
 	secretForms = []*regexp.Regexp{
 		regexp.MustCompile(`(?s)()-----BEGIN [A-Z ]*PRIVATE KEY-----(?:[\w\s+/=\\:,-]*?-----END [A-Z ]*-----|[\w\s+/=\\]*)`),
 		regexp.MustCompile(`()\beyJ[\w-]+\.[\w-]+\.[\w-]*`), // a JSON Web Token
@@ -34,28 +41,35 @@ var (
 	}
 )
 
-// Redactor removes secrets from text: those that the site has, by their values, and others by their form.
+// Redactor removes secrets from text. It recognizes the site's own secrets by their values, and other secrets
+// by their form.
 type Redactor struct{ knownSecrets secrets }
 
-// Text returns text without secrets. All rules look at the original text, since one of them could otherwise remove
-// the word by which another recognizes a secret.
+// Text returns the text with each secret replaced by "REDACTED".
+//
+// All rules are matched against the original text, and the replacements are made at the end. Otherwise one
+// rule could remove the word by which another rule recognizes a secret.
 func (r *Redactor) Text(text string) string {
 	m := mask{text: text, hidden: make([]bool, len(text))}
 	for _, secret := range r.knownSecrets {
 		m.hideAll(secret)
 	}
+
 	for _, form := range secretForms {
 		for _, match := range form.FindAllStringSubmatchIndex(text, -1) {
 			m.hide(submatch(match, 1).end, submatch(match, 0).end)
 		}
 	}
 	m.hideInAddresses()
+
 	return m.apply()
 }
 
-// span is a part of a text. Both ends are -1 for a group that did not match.
+// span is a range of bytes in a text. Both offsets are -1 for a submatch that did not match.
 type span struct{ start, end int }
 
+// submatch returns the span of submatch n in one result of FindAllStringSubmatchIndex. Submatch 0 is the whole
+// match.
 func submatch(match []int, n int) span { return span{match[2*n], match[2*n+1]} }
 
 // mask marks the secret bytes of a text.
@@ -70,6 +84,7 @@ func (m mask) hide(start, end int) {
 	}
 }
 
+// hideAll hides every occurrence of secret.
 func (m mask) hideAll(secret string) {
 	for from := 0; ; {
 		i := strings.Index(m.text[from:], secret)
@@ -81,7 +96,8 @@ func (m mask) hideAll(secret string) {
 	}
 }
 
-// hideInAddresses leaves the scheme and the host of each URL, and a path that is known to be public.
+// hideInAddresses hides the user information, the query and the path of each URL. The scheme and the host stay
+// visible, and so does a path that is known to be public.
 func (m mask) hideInAddresses() {
 	for _, match := range urlPattern.FindAllStringSubmatchIndex(m.text, -1) {
 		user := submatch(match, 1)
@@ -95,7 +111,7 @@ func (m mask) hideInAddresses() {
 	}
 }
 
-// apply replaces each run of hidden bytes.
+// apply returns the text with each run of hidden bytes replaced by "REDACTED".
 func (m mask) apply() string {
 	var out strings.Builder
 	for i, hidden := range m.hidden {
@@ -109,7 +125,8 @@ func (m mask) apply() string {
 	return out.String()
 }
 
-// redactDocument redacts the strings of a decoded JSON or YAML document in place, so that its syntax stays valid.
+// redactDocument redacts a decoded JSON or YAML document in place, and returns it. Working on the decoded
+// values, and not on the encoded text, keeps the syntax of the document valid.
 func (r *Redactor) redactDocument(doc any) any {
 	switch doc := doc.(type) {
 	case string:

@@ -18,20 +18,23 @@ import (
 )
 
 const (
-	// minSecretLength is the length from which a secret is searched for. A shorter one occurs in any text.
+	// minSecretLength is the minimum length of a secret that is searched for. A shorter string occurs in any
+	// text.
 	minSecretLength = 4
-	// minURLTokenLength is the length from which a part of a webhook's URL counts as a secret on its own. The shorter ones
-	// are words such as "services".
+	// minURLTokenLength is the minimum length at which a part of a webhook's URL counts as a secret on its
+	// own. Shorter parts are ordinary words such as "services".
 	minURLTokenLength = 12
 )
 
-// NewRedactor returns a Redactor that knows the current passwords and tokens of a site.
+// NewRedactor returns a Redactor for the current passwords and tokens of a site. It reads them from the files
+// that cfg names, and from the proxy settings of e.
 func NewRedactor(cfg *config.Config, e *env.Env) *Redactor {
 	var s secrets
 	s.addLogin(cfg.Registry.Username, readSecret(cfg.Registry.PasswordFile))
 	s.addLogin(cfg.OIDC.ClientID, readSecret(cfg.OIDC.ClientSecretFile))
 	s.addHeader(readSecret(cfg.Webhook.SecretFile))
 	s.addHeader(readSecret(cfg.Reporter.TokenFile))
+
 	for _, n := range cfg.Notify {
 		s.addWebhook(cmp.Or(readSecret(n.URLFile), n.URL))
 		s.addHeader(readSecret(n.SecretFile))
@@ -41,23 +44,27 @@ func NewRedactor(cfg *config.Config, e *env.Env) *Redactor {
 		s.addHeader(readSecret(l.TokenFile))
 	}
 	s.addProxies(e)
+
 	slices.Sort(s)
 	return &Redactor{knownSecrets: slices.Compact(s)}
 }
 
-// readSecret returns "" for a file that is not set or can't be read. The checks report the latter.
+// readSecret returns the secret in a file. It returns "" if no file is set, or if the file can't be read. The
+// doctor's checks report an unreadable file.
 func readSecret(file string) string {
 	data, _ := files.ReadFile(file)
 	return textfile.Value(data)
 }
 
-// secrets has each secret in all spellings that an error or a log may use.
+// secrets lists each secret in all spellings that an error message or a log line may use.
 type secrets []string
 
+// add adds a secret as it is, and in its escaped and encoded spellings.
 func (s *secrets) add(secret string) {
 	if len(secret) < minSecretLength {
 		return
 	}
+
 	unquoted := func(text string) string { return text[1 : len(text)-1] }
 	inJSON, _ := json.Marshal(secret) // a string can always be encoded
 	for _, spelling := range []string{
@@ -65,10 +72,12 @@ func (s *secrets) add(secret string) {
 		url.QueryEscape(secret), url.PathEscape(secret),
 		base64.RawStdEncoding.EncodeToString([]byte(secret)), base64.RawURLEncoding.EncodeToString([]byte(secret)),
 	} {
-		*s = append(*s, spelling, unquoted(strconv.Quote(spelling))) // the log quotes it once more
+		// The logger quotes values, which escapes each spelling once more.
+		*s = append(*s, spelling, unquoted(strconv.Quote(spelling)))
 	}
 }
 
+// addLogin adds a password, and the form "user:password" that basic authentication encodes.
 func (s *secrets) addLogin(user, password string) {
 	if password != "" {
 		s.add(password)
@@ -76,19 +85,22 @@ func (s *secrets) addLogin(user, password string) {
 	}
 }
 
-// addHeader adds a value that may begin with a scheme, such as "Bearer".
+// addHeader adds the value of an HTTP header. If the value begins with a scheme such as "Bearer", it also adds
+// the token after the scheme.
 func (s *secrets) addHeader(value string) {
 	_, token, _ := strings.Cut(value, " ")
 	s.add(value)
 	s.add(token)
 }
 
+// addURLUser adds the login in the user information of a URL.
 func (s *secrets) addURLUser(u *url.URL) {
 	password, _ := u.User.Password()
 	s.addLogin(u.User.Username(), password)
 }
 
-// addWebhook adds the parts of a chat's URL that may be its token.
+// addWebhook adds the parts of a chat service's webhook URL that may be its token. If the URL can't be parsed,
+// it adds the whole URL.
 func (s *secrets) addWebhook(address string) {
 	u, err := url.Parse(address)
 	if err != nil {
@@ -96,10 +108,12 @@ func (s *secrets) addWebhook(address string) {
 		return
 	}
 	s.addURLUser(u)
+
 	parts := strings.Split(u.Path, "/")
 	for _, values := range u.Query() {
 		parts = append(parts, values...)
 	}
+
 	for _, part := range append(parts, u.RequestURI()) {
 		if len(part) < minURLTokenLength {
 			continue
@@ -108,11 +122,13 @@ func (s *secrets) addWebhook(address string) {
 	}
 }
 
-// addProxies adds the passwords of the proxies. It only looks them up, and sends no request.
+// addProxies adds the passwords of the HTTP and HTTPS proxies. It only looks up the proxies, and sends no
+// request.
 func (s *secrets) addProxies(e *env.Env) {
 	if e.Proxy == nil {
 		return
 	}
+
 	for _, scheme := range []string{"http", "https"} {
 		proxy, err := e.Proxy(&http.Request{URL: &url.URL{Scheme: scheme, Host: "any.invalid"}})
 		if err == nil && proxy != nil {

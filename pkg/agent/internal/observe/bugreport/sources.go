@@ -19,26 +19,27 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// cpuProfileTime is for how long the use of the processor is sampled.
+// cpuProfileTime is the duration of the CPU profile.
 const cpuProfileTime = 5 * time.Second
 
-// Text is a file of plain text.
+// Text returns the source of a plain text file, whose content read returns.
 func Text(name string, read func() string) Source {
 	return Source{name, func(_ context.Context, r *Redactor) ([]byte, error) { return []byte(r.Text(read())), nil }}
 }
 
-// Message is a file with a message as JSON.
+// Message returns the source of a JSON file that contains the protobuf message that read returns.
 func Message(name string, read func(context.Context) proto.Message) Source {
 	return JSON(name, func(ctx context.Context) ([]byte, error) { return protojson.Marshal(read(ctx)) })
 }
 
-// JSON is a file with a JSON document.
+// JSON returns the source of a file that contains the JSON document that read returns.
 func JSON(name string, read func(context.Context) ([]byte, error)) Source {
 	return Source{name, func(ctx context.Context, r *Redactor) ([]byte, error) {
 		data, err := read(ctx)
 		if err != nil {
 			return nil, err
 		}
+
 		var doc any
 		if err := json.Unmarshal(data, &doc); err != nil {
 			return nil, err
@@ -47,13 +48,15 @@ func JSON(name string, read func(context.Context) ([]byte, error)) Source {
 	}}
 }
 
-// Config is the configuration with its defaults. The file itself is not used, since its comments may have secrets.
+// Config returns the source of a file with the parsed configuration, including its defaults. The configuration
+// file itself is not used, since its comments may contain secrets.
 func Config(cfg *config.Config) Source {
 	return Source{"config.yaml", func(_ context.Context, r *Redactor) ([]byte, error) {
 		data, err := yaml.Marshal(cfg)
 		if err != nil {
 			return nil, err
 		}
+
 		var doc any
 		if err := yaml.Unmarshal(data, &doc); err != nil {
 			return nil, err
@@ -62,7 +65,7 @@ func Config(cfg *config.Config) Source {
 	}}
 }
 
-// Metrics is what Prometheus would scrape.
+// Metrics returns the source of a file with the metrics, as Prometheus would scrape them.
 func Metrics(gatherer prometheus.Gatherer) Source {
 	return Text("metrics.txt", func() string {
 		var out strings.Builder
@@ -70,19 +73,25 @@ func Metrics(gatherer prometheus.Gatherer) Source {
 		if err != nil {
 			fmt.Fprintf(&out, "# Some metrics are missing: %q\n", err)
 		}
+
 		for _, family := range families {
-			_, _ = expfmt.MetricFamilyToText(&out, family) // Gather has checked it
+			// Gather has already validated the family.
+			_, _ = expfmt.MetricFamilyToText(&out, family)
 		}
 		return out.String()
 	})
 }
 
-// Goroutines has the stacks of all goroutines. This format omits the arguments of calls, which may be parts of keys.
+// Goroutines returns the source of a file with the stacks of all goroutines. The chosen format omits the
+// arguments of calls, which may be parts of keys.
 func Goroutines() Source { return profile("goroutines.txt", "goroutine", 1) }
 
-// HeapProfile shows which code has allocated memory. It has none of that memory's content.
+// HeapProfile returns the source of a profile that shows which code has allocated memory. The profile does not
+// include the content of that memory.
 func HeapProfile() Source { return profile("heap.pprof", "heap", 0) }
 
+// profile returns the source of the runtime profile of the given kind. format is the debug parameter of
+// pprof.Profile.WriteTo: 0 selects the binary format, and 1 selects text.
 func profile(name, kind string, format int) Source {
 	return Source{name, func(context.Context, *Redactor) ([]byte, error) {
 		var out bytes.Buffer
@@ -91,7 +100,8 @@ func profile(name, kind string, format int) Source {
 	}}
 }
 
-// CPUProfile shows which code uses the processor. A process can record only one at a time.
+// CPUProfile returns the source of a profile that shows which code uses the CPU. A process can record only one
+// CPU profile at a time, so the source fails while another profile is being recorded.
 func CPUProfile() Source {
 	return Source{"cpu.pprof", func(ctx context.Context, _ *Redactor) ([]byte, error) {
 		var out bytes.Buffer

@@ -9,10 +9,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/access"
 )
 
-// checkAccess describes the roles. If none apply, the problem access-open replaces the check.
+// checkAccess describes the roles that restrict calls to this agent. If no roles apply, the problem
+// "access-open" replaces the passed check: see withProblems.
 func (d *Doctor) checkAccess() Check {
 	const name = "access"
 	accessFile := d.Node.Catalog().Access()
+
 	switch {
 	case d.Identity != nil && !d.Node.Replayed():
 		return Unknown(name, "the roles are not known until a root confirms the log; only the socket answers")
@@ -24,12 +26,14 @@ func (d *Doctor) checkAccess() Check {
 	return pass(name, "no roles apply")
 }
 
-// checkLogin checks whether the server where people log in answers. There is no check if none is configured.
+// checkLogin checks whether the OIDC server at which people log in answers. It returns nil if no such server
+// is configured.
 func (d *Doctor) checkLogin(ctx context.Context) []Check {
 	const name = "login"
 	if d.Login == nil {
 		return nil
 	}
+
 	if err := d.Login.Ask(ctx); err != nil {
 		return []Check{Warn(name, fmt.Sprintf("%s can't be asked, so nobody can log in here: %s", d.Login.Issuer(),
 			wording.FirstLine(err.Error())), "start that server, or correct oidc.issuer or oidc.caFile")}

@@ -10,12 +10,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// checkAuthority checks whether certificates still renew when a member of headquarters is lost. There is no check if
-// no member issues certificates.
+// checkAuthority checks whether certificates can still be renewed if a member of headquarters is lost. That
+// requires a second member that has the certificate authority. It returns nil below headquarters, and if the
+// fabric does not issue its own certificates.
 func (d *Doctor) checkAuthority(ctx context.Context) []Check {
 	if !d.Config.Headquarters() || d.Node.Catalog().Access().GetAuthority() == nil {
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
 	defer cancel()
 	_, err := d.Issuer.Authority(ctx)
@@ -23,6 +25,8 @@ func (d *Doctor) checkAuthority(ctx context.Context) []Check {
 		return []Check{Warn("authority", "this agent issues no certificates: "+wording.Error(err), setup.FixEarlyAuthority)}
 	}
 	holders := authorityHolders{hasOwn: err == nil, dir: d.Config.Authority.Dir, problem: d.Issuer.AuthorityProblem()}
+
+	// Ask the other members whether they have the authority. The state of each result encodes the answer.
 	var sites, addrs []string
 	for _, m := range d.Node.Catalog().Members() {
 		if m.GetSite() != d.Config.Site && m.GetFabricAddress() != "" {
@@ -39,6 +43,7 @@ func (d *Doctor) checkAuthority(ctx context.Context) []Check {
 		}
 		return Check{State: CheckFail}
 	})
+
 	for i, s := range results {
 		switch s.State {
 		case CheckOK:
@@ -49,19 +54,22 @@ func (d *Doctor) checkAuthority(ctx context.Context) []Check {
 			holders.unreachable = append(holders.unreachable, sites[i])
 		}
 	}
+
+	// Leave out an unknown result, since other checks report the members that can't be asked.
 	if c := holders.evaluate(); c.State != checkUnknown { // other checks report members that can't be asked
 		return []Check{c}
 	}
 	return nil
 }
 
-// authorityHolders is which members of headquarters have the current authority.
+// authorityHolders describes which members of headquarters have the current certificate authority.
 type authorityHolders struct {
 	hasOwn                        bool   // this one has it
 	dir, problem                  string // authority.dir here, and why it has no current authority
 	holding, lacking, unreachable []string
 }
 
+// evaluate returns the result of the check "authority".
 func (h authorityHolders) evaluate() Check {
 	const name = "authority"
 	holdingSites := strings.Join(h.holding, ", ")

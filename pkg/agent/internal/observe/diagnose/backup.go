@@ -15,11 +15,14 @@ const (
 		"systemctl enable --now fanout-backup.timer && systemctl start fanout-backup"
 )
 
-// checkBackup checks the age of the last backup on this machine of headquarters.
+// checkBackup checks the age of the last backup on this machine, which belongs to headquarters.
 func (d *Doctor) checkBackup(now time.Time) Check {
 	if d.Config.Raft.Standby {
 		return pass(backupCheckName, "a standby makes none")
 	}
+
+	// A new fabric needs no backup yet. A backup is due when the catalog's first record is older than
+	// problem.BackupAge, or when other machines depend on this headquarters.
 	snap := d.Node.Catalog()
 	due := false
 	for oldest := range snap.Since(0) {
@@ -27,9 +30,11 @@ func (d *Doctor) checkBackup(now time.Time) Check {
 		break
 	}
 	servesOthers := d.Config.TLS.Cert != "" && d.hasGroupsBelow() // without TLS, all sites are on this machine
+
 	return evaluateBackup(d.Config.DataDir, due || servesOthers, now).withCause(cause.BackupMissing)
 }
 
+// hasGroupsBelow reports whether the catalog lists any group below this site's group.
 func (d *Doctor) hasGroupsBelow() bool {
 	for range d.Node.Catalog().Groups() {
 		return true
@@ -37,11 +42,13 @@ func (d *Doctor) hasGroupsBelow() bool {
 	return false
 }
 
-// evaluateBackup is checkBackup for a data directory. due means that there should be a backup by now.
+// evaluateBackup checks the age of the last backup of a data directory. due means that there should be a
+// backup by now.
 func evaluateBackup(dataDir string, due bool, now time.Time) Check {
 	const name = backupCheckName
 	last := backup.Last(dataDir)
 	hours := int(max(now.Sub(last), 0).Hours())
+
 	switch {
 	case last.IsZero() && due:
 		return Warn(name, "none was made on this machine", fixMakeBackups)

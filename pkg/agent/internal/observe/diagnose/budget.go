@@ -12,8 +12,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// addBudget names the budget that keeps content from the site: as the cause if it stops the content and nothing else is
-// wrong, and otherwise in a note.
+// addBudget adds to a response the bandwidth budget that limits the content on its way to the site. If the
+// budget stops the content completely and nothing else is wrong, it becomes the cause of the site's hop.
+// Otherwise it is mentioned in a note.
 func (w *Why) addBudget(resp *adminv1.WhyResponse, raw *catalogv1.Record, reports []*treev1.GroupHealth) {
 	hops := resp.GetHops()
 	now := w.Env.Now()
@@ -28,6 +29,7 @@ func (w *Why) addBudget(resp *adminv1.WhyResponse, raw *catalogv1.Record, report
 	if !fetches || catalog.Tombstone(raw) || !lacksContent(last.GetGroup()) {
 		return
 	}
+
 	limits := budgets.NewLimits(w.Node.Catalog(), w.Config.Group, reports)
 	switch why, stops := limits.To(last.GetGroup(), catalog.Urgent(raw, now), lacksContent).Explain(now); {
 	case stops && last.GetLive() && last.GetAttempts() == 0 && last.GetTrouble() == nil:

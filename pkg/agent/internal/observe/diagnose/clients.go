@@ -9,21 +9,24 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
-// maxNamedAccounts bounds the pull accounts and the patterns in a check.
+// maxNamedAccounts limits the number of pull accounts, and of repository patterns, that a check lists.
 const maxNamedAccounts = 5
 
-// checkClients says who can pull from the embedded registry.
+// checkClients describes who can pull from the embedded registry. It warns if the registry uses outdated pull
+// rules, or if it requires a login that nobody has.
 func (d *Doctor) checkClients() []Check {
 	const name = "registry clients"
 	clients := serving.Clients(d.Config)
 	if clients == "" {
 		return nil
 	}
+
 	rules := pull.For(d.Node.Catalog(), d.Config.Group)
 	if d.Pull().GetChecksum() != rules.State().GetChecksum() {
 		return []Check{Warn(name, "the registry keeps its last rules for pulls, because the agent has no newer ones",
 			"if headquarters was restored or set up again, apply a Group document that sets pull for this group")}
 	}
+
 	var accounts []string
 	for _, a := range rules.Accounts {
 		accounts = append(accounts, a.Name)
@@ -32,6 +35,7 @@ func (d *Doctor) checkClients() []Check {
 	if rules.Private {
 		restricted = slices.Insert(restricted, 0, "private projects")
 	}
+
 	parts := []string{clients}
 	if len(restricted) > 0 {
 		parts = []string{"a login is required for " + phrase.List(restricted, maxNamedAccounts), "for the rest, " + clients}

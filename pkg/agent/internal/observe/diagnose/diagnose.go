@@ -1,14 +1,20 @@
-// Package diagnose finds out what is wrong: with this agent and its registry (doctor), with a site that is about to
-// receive content (readiness), and with a ref at a site (why).
+// Package diagnose answers three questions about what is wrong:
 //
-// Package problem decides what is a problem, and how severe it is. Doctor and Why present its list: see problems.go.
-// Doctor adds the results of its own probes, and what only this machine knows, such as the names of files.
+//   - Doctor.Examine checks this agent and its registry, for "fanoutctl doctor".
+//   - Doctor.Readiness checks a site that is about to receive the content of a rollout.
+//   - Why explains why a ref is not at a site, for "fanoutctl why".
 //
-// A group must survive the loss of any machine. The agents replicate the catalog and the authority. Everything else on
-// a machine belongs to the people who run it: join copies it once, and no agent overwrites it. So each member tells
-// doctor what it has, and the member that was asked compares the answers: see Compare. Settings must be equal.
-// Essentials, such as the signing key, have a version, and a member with a lower one gets a warning. Members that do
-// not report an item are left out of its comparison. Nothing of this is stored.
+// Package problem decides what counts as a problem, and how severe it is. Doctor and Why present its list of
+// problems: see problems.go. Doctor adds the results of its own probes, and details that are available only on
+// this machine, such as the names of files.
+//
+// A group must survive the loss of any machine. The agents replicate the catalog and the certificate
+// authority. Everything else on a machine belongs to the people who run it: the join command copies it once,
+// and no agent overwrites it. So each member reports its settings and its essentials, and the member that the
+// user asked compares the answers: see Compare. Settings must be equal at all members. An essential is
+// something that a member needs in order to take over from another member, such as the signing key. It has a
+// version, and a member with a lower version gets a warning. Members that do not report an item are left out
+// of its comparison. None of this is stored.
 package diagnose
 
 import (
@@ -51,15 +57,15 @@ import (
 )
 
 const (
-	// doctorTimeout bounds one question to another agent.
+	// doctorTimeout limits one request to another agent.
 	doctorTimeout = 5 * time.Second
-	// rightsTimeout bounds the check of what the registry allows.
+	// rightsTimeout limits the check of the account's rights in the registry.
 	rightsTimeout = 12 * time.Second
-	// MemberTimeout bounds all checks of another member. fanoutctl waits longer.
+	// MemberTimeout limits the time for all checks of another member. The timeout of fanoutctl is longer.
 	MemberTimeout = 25 * time.Second
 )
 
-// Doctor finds out what is wrong with this agent, its group and its registry.
+// Doctor runs the checks that find out what is wrong with this agent, its group and its registry.
 type Doctor struct {
 	Config   *config.Config
 	Env      *env.Env
@@ -78,11 +84,12 @@ type Doctor struct {
 	Faults   *faults.Known
 	Fetcher  *transfer.Fetcher
 	Guard    *projects.Guard
-	// Conditions returns those that the site has now.
+
+	// Conditions returns the site's current conditions, which are the facts that it reports about itself.
 	Conditions func() problem.Report
-	// Pull returns what the site reports about its rules for pulls.
+	// Pull returns the state of the pull rules that the registry applies, as the site reports it.
 	Pull func() *treev1.PullState
-	// ImageSaving returns how many of the missing bytes of an image deltas are expected to save.
+	// ImageSaving estimates how many of an image's missing bytes need not be transferred, thanks to deltas.
 	ImageSaving func(repo string, missing int64) int64
 	Explainer   *causes.Explainer
 
@@ -94,10 +101,10 @@ type Doctor struct {
 	Existing  *history.Existing
 	Webhooks  *reconciler.Webhooks
 
-	// HookWait replaces the constant in tests, where no webhook will come; 0: the constant.
+	// HookWait overrides the constant HookWait if it is not 0. Tests in which no webhook will arrive set it.
 	HookWait time.Duration
 
-	// File reads the configuration file again; nil if there is none.
+	// File reads the configuration file again. It is nil if the agent has no such file.
 	File interface {
 		Load() (*config.Config, error)
 	}
@@ -108,7 +115,7 @@ const (
 	CheckOK   = "ok"
 	CheckWarn = "warn"
 	CheckFail = "fail"
-	// checkUnknown means that something can't be found out from here.
+	// checkUnknown means that the result can't be determined from this site.
 	checkUnknown = "unknown"
 )
 
@@ -121,6 +128,7 @@ type Check struct {
 	manualLink          string // the link of that problem, while it is listed
 }
 
+// pass returns a check that found nothing wrong.
 func pass(name, detail string) Check { return Check{Name: name, State: CheckOK, Detail: detail} }
 
 // Warn returns a check that found a risk.
@@ -138,19 +146,20 @@ func Unknown(name, detail string) Check {
 	return Check{Name: name, State: checkUnknown, Detail: detail}
 }
 
-// withError adds the whole error.
+// withError returns a copy of the check that includes the complete text of err.
 func (c Check) withError(err error) Check {
 	c.err = wording.Error(err)
 	return c
 }
 
-// withCause sets the cause of the problem that the check is about, so that this problem gets no second check.
+// withCause returns a copy of the check that covers the problem with the given cause. withProblems adds no
+// second check for that problem.
 func (c Check) withCause(cause string) Check {
 	c.cause = cause
 	return c
 }
 
-// Message returns the check as it is sent.
+// Message converts the check to its protobuf message.
 func (c Check) Message() *adminv1.Check {
 	if c.manualLink != "" {
 		c.Fix += "; see " + c.manualLink
@@ -158,7 +167,7 @@ func (c Check) Message() *adminv1.Check {
 	return &adminv1.Check{Name: c.Name, State: c.State, Detail: c.Detail, Mend: c.Fix, Error: c.err}
 }
 
-// inParallel makes checks at the same time, and returns them in order.
+// inParallel calls check concurrently for each index from 0 to n-1, and returns the results in that order.
 func inParallel(n int, check func(i int) Check) []Check {
 	out := make([]Check, n)
 	var wg sync.WaitGroup
@@ -169,14 +178,17 @@ func inParallel(n int, check func(i int) Check) []Check {
 	return out
 }
 
-// Examine makes all checks of this site, in a fixed order.
+// Examine runs all checks of this site, and returns their results in a fixed order.
 func (d *Doctor) Examine(ctx context.Context) []Check {
+	// Check the configuration, the group and the network.
 	checks := append(d.checkConfig(), d.checkSettings(), d.checkMembership(), d.checkEpoch())
 	checks = append(checks, d.checkQuorum(ctx).withCause(cause.NoLeader))
 	checks = append(checks, d.checkClones()...)
 	checks = append(checks, d.checkNotify()...)
 	checks = append(checks, d.checkPorts(ctx)...)
 	checks = append(checks, d.checkClocks(ctx)...)
+
+	// Check the credentials, the disk, the parents and the registry's clients.
 	checks = append(checks, d.checkCertificates(d.Env.Now())...)
 	checks = append(checks, d.checkAuthority(ctx)...)
 	checks = append(checks, d.checkOldAuthority()...)
@@ -187,6 +199,8 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 	checks = append(checks, checkRootKey(d.Config, isOnlySite)...)
 	checks = append(checks, d.checkParents(ctx)...)
 	checks = append(checks, d.checkClients()...)
+
+	// Check the registry, unless this site is a witness and has none.
 	if d.Registry != nil && d.Node.Suspended() {
 		checks = append(checks, Unknown("registry", "it is not tested while this headquarters must change nothing there"))
 	} else if d.Registry != nil {
@@ -200,6 +214,7 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 			checks = append(checks, d.CheckExisting(), d.CheckPushes())
 		}
 	}
+
 	if d.Config.Headquarters() {
 		checks = append(append(checks, d.checkBackup(d.Env.Now()), d.checkRolloutAddresses()), d.checkUnusedSettings()...)
 	}
@@ -208,14 +223,15 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 	return withProblems(withConditions(checks, d.Conditions()), d.Overview.ProblemsForDoctor(), d.Config.Group)
 }
 
-// genericCauses lists causes of which a check knows more than the general explanation: what it tried, and the right for it.
+// genericCauses lists the causes whose general fix is less precise than the fix of a check. The check can name
+// the operation that it tried, and the right that this operation needs.
 var genericCauses = []string{
 	"rights", "rights-read", "rights-delete", "registry-lacks", "registry-refuses",
 	"registry-answer", "agent-error",
 }
 
-// registryFailed returns a check of the registry that failed, with the same explanation as why gives. fix is used where
-// only the check knows what to do.
+// registryFailed returns a failed check for an error of the registry, with the same explanation that
+// "fanoutctl why" gives. The argument fix is used only if the cause of the error is in genericCauses.
 func (d *Doctor) registryFailed(name string, err error, fix string) Check {
 	trouble := d.Explainer.Explain(catalog.Ref{Repository: registry.ScratchRepository, Tag: registry.MarkerTag(d.Config.Site)}, err)
 	if !slices.Contains(genericCauses, causes.Exact(trouble)) {

@@ -20,7 +20,12 @@ import (
 	"github.com/fanout-io/fanout/internal/registry"
 )
 
-// Essentials returns what this member needs on its own machine if another member has it, and whether it has it.
+// Essentials returns the essentials of this member. An essential is something that a member needs on its own
+// machine in order to take over from another member that has it, such as a signing key or a recent backup.
+//
+// Each entry contains this member's version of the essential, which is 0 if the member lacks it. It also
+// contains the warning that Compare adds if another member has a higher version. In these texts, "{site}"
+// stands for that other member.
 func (d *Doctor) Essentials() (out []*adminv1.Essential) {
 	cfg := d.Config
 	if cfg.Headquarters() && !cfg.Raft.Standby {
@@ -32,6 +37,8 @@ func (d *Doctor) Essentials() (out []*adminv1.Essential) {
 	if file, needed := commonkeys.PasswordFile(cfg); needed && cfg.Headquarters() {
 		out = append(out, pushPasswords(file))
 	}
+
+	// The remaining essentials concern the members that accept pushes.
 	if !cfg.Headquarters() || cfg.Witness() {
 		return out
 	}
@@ -42,10 +49,12 @@ func (d *Doctor) Essentials() (out []*adminv1.Essential) {
 	case registry.TypeOCI:
 		return append(out, d.otherWebhooks())
 	}
-	return append(out, d.reachableMetrics()) // beside another registry, the port is open for its webhooks
+	// The metrics are checked only beside the embedded registry. Beside any other registry, the HTTP port is
+	// open anyway, for that registry's webhooks.
+	return append(out, d.reachableMetrics())
 }
 
-// versionIf returns the version of something that a member either has or lacks.
+// versionIf returns the version of an essential that a member either has (1) or lacks (0).
 func versionIf(has bool) uint64 {
 	if has {
 		return 1
@@ -99,8 +108,11 @@ func (d *Doctor) otherWebhooks() *adminv1.Essential {
 	}
 }
 
-// pushPasswords takes the file that was changed last as the right one. Its checksum reveals no password, since the
-// file has random salts.
+// pushPasswords returns the essential for the htpasswd file of the embedded registry. file is empty if none is
+// configured.
+//
+// The version is the file's modification time, so the member whose file was changed last is treated as
+// correct. The checksum reveals no password, since the file contains random salts.
 func pushPasswords(file string) *adminv1.Essential {
 	essential := &adminv1.Essential{
 		Name:    "passwords for pushes",
@@ -110,12 +122,14 @@ func pushPasswords(file string) *adminv1.Essential {
 	if file == "" {
 		return essential
 	}
+
 	essential.Mend = "check that the file of registry.auth.htpasswd at {site} has the right users, and copy it to " + file
 	data, err := files.ReadFile(file)
 	info, statErr := os.Stat(file)
 	if err != nil || statErr != nil {
 		return essential
 	}
+
 	essential.Version = uint64(max(info.ModTime().UnixNano(), 1))
 	essential.Checksum = htpasswd.Checksum(data)
 	essential.Problem = "the htpasswd file of {site} is newer and differs, so other passwords work there than here"
@@ -131,13 +145,15 @@ func (d *Doctor) reachableMetrics() *adminv1.Essential {
 	}
 }
 
-// Compare adds a warning to the answer of each member that could not take over from another one.
+// Compare compares the settings and the essentials in the responses of a group's members. It adds a warning to
+// the response of each member that could not take over from another member.
 func Compare(members []*adminv1.DoctorResponse) {
 	isMembersDifferCheck := func(c *adminv1.Check) bool { return c.GetName() == "problem: "+cause.MembersDiffer }
 	for _, m := range members {
 		if len(members) > 1 { // the comparison finds the same, and knows which file is newer
 			m.Checks = slices.DeleteFunc(m.Checks, isMembersDifferCheck)
 		}
+
 		compareSettings(m, members)
 		for _, own := range m.GetEssentials() {
 			site, best := newestEssential(members, own.GetName())
@@ -150,8 +166,8 @@ func Compare(members []*adminv1.DoctorResponse) {
 	}
 }
 
-// newestEssential returns the highest version of an essential. Of the members that have it, it returns the first by name, so
-// that the result is the same at each member.
+// newestEssential returns the highest version of the named essential, and the member that has it. If several
+// members have that version, it returns the first by name, so that every member computes the same result.
 func newestEssential(members []*adminv1.DoctorResponse, name string) (site string, best *adminv1.Essential) {
 	for _, m := range members {
 		for _, e := range m.GetEssentials() {
@@ -165,6 +181,8 @@ func newestEssential(members []*adminv1.DoctorResponse, name string) (site strin
 	return site, best
 }
 
+// areEquivalent reports whether two essentials have the same checksum or, if a has no checksum, the same
+// version.
 func areEquivalent(a, b *adminv1.Essential) bool {
 	if a.GetChecksum() != "" {
 		return a.GetChecksum() == b.GetChecksum()
@@ -172,11 +190,12 @@ func areEquivalent(a, b *adminv1.Essential) bool {
 	return a.GetVersion() == b.GetVersion()
 }
 
-// selfCheckedEssentials are the essentials for which a member has a check of its own, with the same fix.
+// selfCheckedEssentials are the essentials that each member also checks by itself, under the same name and
+// with the same fix.
 var selfCheckedEssentials = []string{backupCheckName, projectWebhooksCheckName}
 
-// addWarning adds a warning to an answer, in place of the passed check with the same name. It does not repeat a
-// check that has already found what the member lacks.
+// addWarning adds a warning to a response. The warning replaces a passed check of the same name. It is left
+// out if the member's own check has already found that the essential is missing.
 func addWarning(resp *adminv1.DoctorResponse, warning Check) {
 	i := slices.IndexFunc(resp.GetChecks(), func(c *adminv1.Check) bool { return c.GetName() == warning.Name })
 	switch {

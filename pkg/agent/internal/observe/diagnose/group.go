@@ -21,10 +21,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// lostMajoritySection is the section of the manual for a group that can't elect a root any more.
+// lostMajoritySection names the section of the manual for a group that can't elect a leader any more.
 const lostMajoritySection = `"A group that lost its majority for good" in docs/members.md`
 
-// checkSettings passes if the group's settings are known. A condition replaces it if they differ from the configuration.
+// checkSettings checks whether the group's settings are known at this site. If they differ from the site's
+// configuration, withConditions replaces the passed check with a failed one.
 func (d *Doctor) checkSettings() Check {
 	const name = "group's settings"
 	if !d.Node.Replayed() || d.Node.Catalog().Settings() == nil {
@@ -42,7 +43,9 @@ func (d *Doctor) checkMembership() Check {
 			"with fanoutctl member remove, "+
 			"move 'raft' and 'store' out of its dataDir, and add it again with fanoutctl member add")
 	}
-	// An agent that renews its certificate remembers the other members beside it. Any other one forgets them with its dataDir.
+
+	// An agent that renews its certificate stores the addresses of the other members next to the certificate.
+	// Any other agent loses these addresses with its dataDir, so it needs them in raft.members.
 	if members := d.unlistedMembers(); members != "" && !d.Config.TLS.Renew {
 		return Warn(name, "raft.members lists no other member, so a new machine with this file would not find "+
 			"its group, and could create a second one", "set raft.members to "+members+", and restart the agent")
@@ -50,8 +53,8 @@ func (d *Doctor) checkMembership() Check {
 	return pass(name, "a member of "+d.Config.Group)
 }
 
-// unlistedMembers returns a value for raft.members if the group has other members, and that key lists none of them.
-// That is so on the first machine of a group that has grown.
+// unlistedMembers suggests a value for raft.members if the group has other members, but raft.members lists
+// none of them. That happens on the first machine of a group that has grown. Otherwise it returns "".
 func (d *Doctor) unlistedMembers() string {
 	var entries []string
 	for _, m := range d.Node.Catalog().Members() {
@@ -65,13 +68,15 @@ func (d *Doctor) unlistedMembers() string {
 			entries = append(entries, fmt.Sprintf("%s: %q", m.GetSite(), m.GetRaftAddress()))
 		}
 	}
+
 	if len(entries) < 2 {
 		return ""
 	}
 	return "{" + strings.Join(entries, ", ") + "}"
 }
 
-// checkClones returns a failed check for each machine that was cloned, in this group or below it.
+// checkClones returns a failed check for each cloned machine in this group or below it. A machine counts as
+// cloned if two agents claim to be the same site.
 func (d *Doctor) checkClones() (checks []Check) {
 	reasons := map[string]bool{d.Node.Roster().Cloned: true}
 	for _, h := range d.Node.Health().Sites {
@@ -80,6 +85,7 @@ func (d *Doctor) checkClones() (checks []Check) {
 		}
 	}
 	delete(reasons, "")
+
 	for _, reason := range slices.Sorted(maps.Keys(reasons)) {
 		t := causes.Cloned(reason)
 		checks = append(checks, Fail("cloned machine", reason+"; nothing counts as delivered there", t.GetMend()).
@@ -88,8 +94,8 @@ func (d *Doctor) checkClones() (checks []Check) {
 	return checks
 }
 
-// checkEpoch checks whether this group, and those below it, have a catalog that follows the one above. Only a root knows
-// that.
+// checkEpoch checks whether the catalog of this group continues the history of its parent's catalog, and
+// whether the catalogs of the groups below continue this group's. Only the leader has that information.
 func (d *Doctor) checkEpoch() Check {
 	const name = "epoch"
 	if problem, fix := d.Node.EpochProblem(); problem != "" {
@@ -98,6 +104,7 @@ func (d *Doctor) checkEpoch() Check {
 		}
 		return Fail(name, problem, fix)
 	}
+
 	var divergedGroups []string
 	for _, g := range d.Node.Health().Groups {
 		if d.Node.OtherHistory(g) && !d.Node.Suspended() {
@@ -107,6 +114,7 @@ func (d *Doctor) checkEpoch() Check {
 	if len(divergedGroups) == 0 {
 		return pass(name, "no other history of the catalog is known here")
 	}
+
 	trouble := causes.OtherHistory(divergedGroups[0])
 	if len(divergedGroups) > 1 {
 		trouble.Summary += "; so have " + phrase.Count(len(divergedGroups)-1, "other group")
@@ -114,7 +122,8 @@ func (d *Doctor) checkEpoch() Check {
 	return Warn(name, trouble.GetSummary(), trouble.GetMend())
 }
 
-// checkQuorum checks which losses the group can survive, and which it already has.
+// checkQuorum checks how many voting members the group can lose while keeping its majority, and which of them
+// are down now.
 func (d *Doctor) checkQuorum(ctx context.Context) Check {
 	const name = "quorum"
 	voters := map[string]bool{}
@@ -123,10 +132,12 @@ func (d *Doctor) checkQuorum(ctx context.Context) Check {
 			voters[s.Site] = true
 		}
 	}
+
 	numVoters := len(voters)
 	if d.Node.Roster().Root == "" || numVoters == 0 {
 		return d.checkWithoutLeader(ctx, numVoters)
 	}
+
 	consequence := "no new records arrive"
 	if d.Config.Headquarters() {
 		consequence = "nothing is published"
@@ -148,6 +159,7 @@ func (d *Doctor) checkQuorum(ctx context.Context) Check {
 			down = append(down, h.GetSite())
 		}
 	}
+
 	text := phrase.Count(numVoters, "member") + " with a vote"
 	if len(down) > 0 {
 		text += fmt.Sprintf(", of which %s can't be reached now", strings.Join(down, ", "))
@@ -158,6 +170,7 @@ func (d *Doctor) checkQuorum(ctx context.Context) Check {
 		}
 		return Warn(name, text, d.FixUnreachable(down[0]))
 	}
+
 	text += fmt.Sprintf(", of which %d may be down", (numVoters-1)/2)
 	if d.Node.Roster().Root != d.Config.Site {
 		text += ", including those that are down now"
@@ -165,7 +178,7 @@ func (d *Doctor) checkQuorum(ctx context.Context) Check {
 	return pass(name, text)
 }
 
-// checkWithoutLeader is the check of the quorum of a group without a root, which has n members with a vote.
+// checkWithoutLeader returns the failed quorum check of a group that has no leader.
 func (d *Doctor) checkWithoutLeader(ctx context.Context, numVoters int) Check {
 	const name = "quorum"
 	const meanwhile = "; registries keep serving meanwhile"
@@ -174,6 +187,7 @@ func (d *Doctor) checkWithoutLeader(ctx context.Context, numVoters int) Check {
 	if why := d.Node.Waiting(); why != "" {
 		text += "; " + wording.OneLine(why)
 	}
+
 	if d.Node.FormerName() != "" {
 		return Fail(name, text, "give this site its earlier name, or an empty dataDir"+meanwhile)
 	}
@@ -185,7 +199,7 @@ func (d *Doctor) checkWithoutLeader(ctx context.Context, numVoters int) Check {
 	return Fail(name, text, "start the members that are down, or fix the network between them"+meanwhile)
 }
 
-// MemberUnreachable is the check of a member that can't be asked.
+// MemberUnreachable returns a failed check with the given name, for a member whose request failed with err.
 func (d *Doctor) MemberUnreachable(name, site string, err error) Check {
 	if t := d.Overview.Refused(site); t != nil {
 		return Fail(name, "it can't be asked: "+t.GetSummary(), t.GetMend())
@@ -196,7 +210,7 @@ func (d *Doctor) MemberUnreachable(name, site string, err error) Check {
 	return Fail(name, "it can't be asked ("+wording.Of(err)+")", d.FixUnreachable(site))
 }
 
-// FixUnreachable returns what a person does about a member that does not answer.
+// FixUnreachable returns what a person should do about a member that does not answer.
 func (d *Doctor) FixUnreachable(site string) string {
 	if t := d.Overview.Refused(site); t != nil {
 		return t.GetMend()
@@ -207,6 +221,7 @@ func (d *Doctor) FixUnreachable(site string) string {
 	if slices.ContainsFunc(d.Node.Roster().Members, func(p tree.Peer) bool { return p.Site == site }) {
 		return "the agent of " + site + " reports to its group, so check the firewall and the network from here to it"
 	}
+
 	fix := "start the agent of " + site +
 		", or fix the network to it; its log and fanoutctl doctor show there why it does not answer. "
 	if d.Node.Roster().Root == "" { // no member can be removed now
@@ -215,11 +230,13 @@ func (d *Doctor) FixUnreachable(site string) string {
 	return fix + "Only if it never comes back: run fanoutctl member remove " + site
 }
 
-// checkClocks compares the clock with those of the other members, unless a condition says that it is wrong.
+// checkClocks compares this site's clock with the clocks of its parent and of the other members. It returns
+// nil if this site already doubts its clock, since a condition reports that.
 func (d *Doctor) checkClocks(ctx context.Context) []Check {
 	if d.Env.ClockDoubt() != nil {
 		return nil
 	}
+
 	var sites []string
 	for _, m := range d.Node.Catalog().Members() {
 		if m.GetSite() != d.Config.Site {
@@ -236,12 +253,15 @@ func (d *Doctor) checkClocks(ctx context.Context) []Check {
 	})...)
 }
 
-// checkParentClock reports if this site and its parent believe different times. Then one was wrong from the start.
+// checkParentClock returns a failed check if this site and its parent both trust their clocks, but the clocks
+// differ. Since neither agent has noticed a jump, one of the clocks must have been wrong from the start. It
+// returns nil if the clocks agree, or can't be compared.
 func (d *Doctor) checkParentClock(ctx context.Context) []Check {
 	parents := d.Node.Roster().Parents
 	if len(parents) == 0 {
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
 	defer cancel()
 	resp, err := d.Router.Member(ctx, parents[0].Addr).Version(peers.Forward(ctx), &adminv1.VersionRequest{})
@@ -253,7 +273,8 @@ func (d *Doctor) checkParentClock(ctx context.Context) []Check {
 		"synchronise the clocks of both machines with NTP")}
 }
 
-// evaluateClock checks a clock that differs from the one here by least to most.
+// evaluateClock returns the check of a clock whose difference from this site's clock is between minDiff and
+// maxDiff. The check fails only if the difference is certain to be too large.
 func evaluateClock(name string, minDiff, maxDiff time.Duration) Check {
 	text := fmt.Sprintf("it differs by %s to %s from the clock here", minDiff.Round(time.Millisecond),
 		maxDiff.Round(time.Millisecond))
@@ -264,16 +285,19 @@ func evaluateClock(name string, minDiff, maxDiff time.Duration) Check {
 	return pass(name, text)
 }
 
-// clockDifference asks a member for its time. The answer was made between the question and its arrival, so the
-// difference is known to within a round trip.
+// clockDifference asks a member for its time, and returns the bounds of how far its clock is ahead of this
+// site's. The member read its clock at some point between the request and the arrival of the response, so the
+// bounds are one round trip apart.
 func (d *Doctor) clockDifference(ctx context.Context, site string) (minDiff, maxDiff time.Duration, err error) {
 	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
 	defer cancel()
+
 	begin := d.Env.Now()
 	resp, err := d.Router.Site(ctx, site).Version(peers.Forward(ctx), &adminv1.VersionRequest{})
 	if err != nil {
 		return 0, 0, err
 	}
+
 	end := d.Env.Now()
 	memberTime := resp.GetNow().AsTime()
 	if resp.GetNow() == nil {

@@ -30,19 +30,23 @@ const (
 	projectWebhooksCheckName = "webhooks of projects"
 	harborRightsCheckName    = "registry: rights in Harbor"
 
+	// asAdministrator precedes a command in a fix.
 	asAdministrator  = "as an administrator of Harbor, run: "
 	fixAllowWebhooks = "if Harbor refuses private addresses, " + harborrights.AllowWebhooks
-	// HookWait is how long Harbor may take to report a push: it looks for new ones every five seconds.
+
+	// HookWait is how long Harbor may take to send the webhook for a push. Harbor looks for new pushes every
+	// five seconds.
 	HookWait = 8 * time.Second
-	// recentHookAge is how long a webhook that arrived proves that others will.
+	// recentHookAge is how long an accepted webhook counts as proof that Harbor can reach this agent.
 	recentHookAge = time.Hour
 )
 
-// CheckHarbor checks the rights and the expiry of the robot account. At headquarters it also checks whether
-// each project reports pushes.
+// CheckHarbor checks the rights and the expiry of the agent's robot account. At headquarters it also checks
+// whether each project sends webhooks for pushes. It returns nil if the registry is not a Harbor.
 func (d *Doctor) CheckHarbor(ctx context.Context) []Check {
 	ctx, cancel := context.WithTimeout(ctx, rightsTimeout)
 	defer cancel()
+
 	client, err := d.Webhooks.Harbor()
 	if client == nil && err == nil {
 		return nil
@@ -58,17 +62,20 @@ func (d *Doctor) CheckHarbor(ctx context.Context) []Check {
 	if err != nil {
 		return []Check{Unknown(harborRightsCheckName, "Harbor does not tell its version: "+wording.Error(err))}
 	}
+
 	setupCommand := d.Explainer.HarborSetup(false)
 	rights := harborrights.For(version, d.Config.Webhook.URL != "")
 	var out []Check
 	if err := harborrights.Check(version); err != nil {
 		out = append(out, Warn(harborRightsCheckName, err.Error(), "after the upgrade, "+asAdministrator+setupCommand))
 	} else if len(projects) > 0 {
+		// Prefer a project other than fanout's own, since CheckRights already tests that project.
 		isUserProject := func(p harbor.Project) bool { return p.Name != naming.ProjectOf(registry.MarkerRepository) }
 		project := projects[max(0, slices.IndexFunc(projects, isUserProject))] // CheckRights tries fanout's own
 		out = append(out, checkHarborRights(ctx, client, project, rights, setupCommand))
 		out = append(out, d.checkImageAccess(ctx, client, setupCommand)...)
 	}
+
 	out = append(out, d.checkAccount(ctx, client, rights, setupCommand)...)
 	out = append(out, d.checkPrivateProjects(ctx, client, setupCommand)...)
 	out = append(out, d.checkPullRobots(ctx, client, setupCommand)...)
@@ -83,17 +90,22 @@ func (d *Doctor) CheckHarbor(ctx context.Context) []Check {
 	return out
 }
 
-// checkHarborRights checks whether the account has its rights in a project.
+// checkHarborRights checks whether the agent's account has the given rights in a project. setupCommand is the
+// "fanoutctl harbor setup" command that grants them.
 func checkHarborRights(ctx context.Context, client *harbor.Client, project harbor.Project, rights []harbor.Right, setupCommand string) Check {
 	missing, err := client.Missing(ctx, project, rights)
 	if err != nil {
 		return Unknown(harborRightsCheckName, "Harbor does not tell them: "+wording.Error(err))
 	}
+
+	// System-wide rights can be checked only if the account may read its own robot entry. The error is ignored
+	// here, since checkAccount reports it.
 	uncheckedSystemRights := slices.DeleteFunc(slices.Clone(rights), func(r harbor.Right) bool { return !r.System })
 	if robot, _ := client.OwnRobot(ctx); robot != nil { // checkAccount reports a failure
 		missing = append(missing, robot.Lacks(uncheckedSystemRights)...)
 		uncheckedSystemRights = nil
 	}
+
 	var texts []string
 	for _, r := range missing {
 		texts = append(texts, fmt.Sprintf("%s (%s)", r, r.For))
@@ -101,6 +113,7 @@ func checkHarborRights(ctx context.Context, client *harbor.Client, project harbo
 	if len(texts) > 0 {
 		return Warn(harborRightsCheckName, "the account lacks "+strings.Join(texts, ", "), asAdministrator+setupCommand)
 	}
+
 	for _, r := range uncheckedSystemRights {
 		texts = append(texts, r.String())
 	}
@@ -111,10 +124,13 @@ func checkHarborRights(ctx context.Context, client *harbor.Client, project harbo
 	return pass(harborRightsCheckName, detail)
 }
 
-// checkImageAccess reads an image that this site has, in each way that the agent needs. A new version of Harbor may list a right
-// for all projects, and still refuse it.
+// checkImageAccess reads one image of this site with each kind of request that the agent needs. Checking the
+// list of rights is not enough: a new version of Harbor may list a right for all projects, and still refuse
+// the request. It returns nil if the site has no image.
 func (d *Doctor) checkImageAccess(ctx context.Context, client *harbor.Client, setupCommand string) []Check {
 	const name = "registry: read an image"
+
+	// Find any ref that has an image here. The error is ignored, since another check reports a failing store.
 	var ref catalog.Ref
 	var digest string
 	_ = d.Refs.Each(func(r catalog.Ref, st refs.Stored) bool { // another check reports a store that fails
@@ -125,6 +141,7 @@ func (d *Doctor) checkImageAccess(ctx context.Context, client *harbor.Client, se
 	if digest == "" {
 		return nil
 	}
+
 	_, pullErr := d.Registry.Observe(ctx, ref)
 	_, readErr := d.Registry.PushTime(ctx, ref.Repository, ref.Tag, digest)
 	_, listErr := client.HasTags(ctx, d.Registry.Store.Name(ref.Repository))
@@ -138,6 +155,7 @@ func (d *Doctor) checkImageAccess(ctx context.Context, client *harbor.Client, se
 			refused = append(refused, right)
 		}
 	}
+
 	if len(refused) > 0 {
 		slices.Sort(refused)
 		return []Check{Warn(name, "Harbor refuses "+strings.Join(refused, ", ")+" outside of fanout's own project", asAdministrator+setupCommand)}
@@ -145,13 +163,15 @@ func (d *Doctor) checkImageAccess(ctx context.Context, client *harbor.Client, se
 	return []Check{pass(name, "Harbor refuses no request for an image outside of fanout's own project")}
 }
 
-// checkAccount asks when the robot account expires. rights are those that it can have in this Harbor.
+// checkAccount checks when the agent's robot account expires. rights are the rights that the account can have
+// in this version of Harbor. It returns nil if the account is not a system-wide robot account.
 func (d *Doctor) checkAccount(ctx context.Context, client *harbor.Client, rights []harbor.Right, setupCommand string) []Check {
 	const name = "registry: account in Harbor"
 	if !slices.ContainsFunc(rights, func(r harbor.Right) bool { return r.Resource == "robot" }) {
 		return []Check{pass(name, "Harbor before 2.12 does not tell an account when it expires; its administrator sees that with: "+
 			setupCommand+" --dry-run")}
 	}
+
 	robot, err := client.OwnRobot(ctx)
 	refusal := new(harbor.Error)
 	switch {
@@ -171,7 +191,9 @@ func (d *Doctor) checkAccount(ctx context.Context, client *harbor.Client, rights
 	return []Check{applyProblems(check.withCause(cause.AccountExpires), problem.OfExpiry(notice.Account, end, lifetime, d.Env.Now()))}
 }
 
-// checkProjectWebhooks checks whether each project has a webhook, and whether Harbor reaches this agent.
+// checkProjectWebhooks checks whether each project has a webhook. If webhook.url is set, the agent manages the
+// webhooks itself. The check then creates the missing ones, and also tests whether Harbor can reach this
+// agent.
 func (d *Doctor) checkProjectWebhooks(ctx context.Context, client *harbor.Client, projects []harbor.Project, setupCommand string) Check {
 	const name = projectWebhooksCheckName
 	const consequence = "pushes are found only by the sweep"
@@ -179,6 +201,7 @@ func (d *Doctor) checkProjectWebhooks(ctx context.Context, client *harbor.Client
 	if len(projects) == 0 {
 		return Unknown(name, "Harbor shows the agent no project")
 	}
+
 	if d.Config.Webhook.URL != "" {
 		if err := d.Webhooks.Ensure(ctx, true); err != nil {
 			if harborrights.RefusesAddress(err) {
@@ -186,6 +209,7 @@ func (d *Doctor) checkProjectWebhooks(ctx context.Context, client *harbor.Client
 			}
 			return Warn(name, "the agent can't give all projects a webhook, so "+consequence+": "+wording.Error(err), fix)
 		}
+
 		arrives, whyUntested := d.testWebhook(ctx)
 		switch {
 		case whyUntested != "":
@@ -197,6 +221,7 @@ func (d *Doctor) checkProjectWebhooks(ctx context.Context, client *harbor.Client
 		}
 		return pass(name, "each project reports its pushes to "+d.Config.Webhook.URL)
 	}
+
 	withoutWebhook, err := client.WithoutWebhook(ctx, projects)
 	switch {
 	case err != nil:
@@ -207,13 +232,16 @@ func (d *Doctor) checkProjectWebhooks(ctx context.Context, client *harbor.Client
 	return pass(name, "each project has one")
 }
 
-// checkRemovedMembers names the removed members that Harbor still notifies. It retries each of their webhooks, and
-// their accounts still work. One project tells that, since a member gives its webhook to all.
+// checkRemovedMembers warns about each removed member to which Harbor still sends webhooks. Harbor retries
+// each of these webhooks, and the member's account still works. It is enough to look at one project, since a
+// member adds its webhook to all projects.
 func (d *Doctor) checkRemovedMembers(ctx context.Context, client *harbor.Client, projects []harbor.Project) (out []Check) {
 	if len(projects) == 0 {
 		return nil
 	}
-	sites, _ := client.WebhookSites(ctx, projects[0]) // checkProjectWebhooks reports a failure
+
+	// The error is ignored, since checkProjectWebhooks reports it.
+	sites, _ := client.WebhookSites(ctx, projects[0])
 	for _, site := range sites {
 		if d.Node.Catalog().Member(site).GetRemoved() {
 			command := harbor.SetupCommand(d.Config.Registry.URL, d.Explainer.ConfigFile, false)
@@ -224,8 +252,11 @@ func (d *Doctor) checkRemovedMembers(ctx context.Context, client *harbor.Client,
 	return out
 }
 
-// testWebhook reports whether Harbor reaches this agent. If no webhook came lately, it pushes something and waits for
-// that one. If it can't push, untested says why: another check reports that, as it does a refused webhook.
+// testWebhook reports whether Harbor's webhooks reach this agent. If no webhook was accepted recently, it
+// pushes a test manifest and waits for the webhook of that push.
+//
+// If it can't push, whyUntested contains the reason. A webhook that this agent refuses counts as arrived.
+// Other checks report both a failed push and a refused webhook.
 func (d *Doctor) testWebhook(ctx context.Context) (arrives bool, whyUntested string) {
 	began := time.Now()
 	hooks := &d.Publisher.Webhooks
@@ -235,15 +266,18 @@ func (d *Doctor) testWebhook(ctx context.Context) (arrives bool, whyUntested str
 	if d.Desired.Shadows(registry.ScratchRepository) {
 		return false, "the agent pushes nothing in shadow mode"
 	}
+
 	tag := registry.MarkerTag(d.Config.Site)
 	manifest := local.OwnManifest("io.fanout.doctor", d.Config.Site)
 	if d.Registry.PutOwnManifest(ctx, registry.ScratchRepository, tag, manifest) != nil {
 		return false, "the agent's test push failed"
 	}
+
 	waitCtx, cancel := context.WithTimeout(ctx, cmp.Or(d.HookWait, HookWait))
 	defer cancel()
 	arrives = hooks.AwaitAccepted(waitCtx, began) || hooks.Refusal().Count > 0
-	// If this fails, the tag stays until the next doctor, as the check of rights reports.
+
+	// If the deletion fails, the tag stays until the next run of doctor. CheckRights reports that failure.
 	_ = d.Registry.DeleteTag(context.WithoutCancel(ctx), registry.ScratchRepository, tag)
 	return arrives, ""
 }

@@ -8,20 +8,23 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
-// checkPullRobots names the robots that differ from their pull accounts. command is that of "harbor setup".
+// checkPullRobots warns about each robot account in Harbor that differs from the pull account that it
+// implements. setupCommand is the "fanoutctl harbor setup" command for this site.
 func (d *Doctor) checkPullRobots(ctx context.Context, client *harbor.Client, setupCommand string) (out []Check) {
 	const name = "registry: pull accounts in Harbor"
 	robots, err := d.Guard.CheckRobots(ctx, client)
 	if err != nil {
 		return []Check{Unknown(name, "Harbor does not list its robots: "+wording.Error(err))}
 	}
+
 	for _, r := range robots {
 		out = append(out, Warn(name, r.Summary().GetText(), r.Fix(setupCommand).GetText()).withCause(r.State.Cause()))
 	}
 	return out
 }
 
-// checkPrivateProjects checks whether the agent can make projects private, if the settings ask for that.
+// checkPrivateProjects checks whether the agent has the right to make projects private. It returns nil if the
+// settings do not ask for private projects.
 func (d *Doctor) checkPrivateProjects(ctx context.Context, client *harbor.Client, setupCommand string) []Check {
 	const name = "registry: private projects"
 	if !d.Guard.Closes() {

@@ -10,18 +10,26 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// checkHolds checks where this site keeps held content.
+// checkHolds checks where this site keeps its holds, which are the extra tags that protect images from garbage
+// collection.
+//
+// A private hold is in registry.HeldRepository, where ordinary clients can't pull the image. If the site can't
+// use that repository, it puts the tags into the image's own repository. The check explains why, and what
+// follows from that.
 func (d *Doctor) checkHolds(ctx context.Context) Check {
 	const name = "holds"
 	const tags = "held content has tags " + registry.HoldPrefix + "* in its own repository"
 	consequence := ". So " + tags + ": retention rules, quotas and webhooks count them, and staged content can be pulled"
 	repo := d.Registry.Store.Name(registry.HeldRepository)
+
 	switch {
 	case d.Desired.Shadows(registry.HeldRepository):
 		return pass(name, "in shadow mode, "+tags+", and staged content of repositories that were taken over can be pulled")
 	case !d.Desired.MayHoldPrivately():
 		return pass(name, "until all members of the group are upgraded, "+tags+", and staged content can be pulled")
 	}
+
+	// Find out whether private holds work in this registry.
 	err := d.Registry.TryPrivateHolds(ctx)
 	if err == nil {
 		err = d.Registry.OverQuota()
@@ -29,13 +37,15 @@ func (d *Doctor) checkHolds(ctx context.Context) Check {
 	if d.Desired.StagesPrivately() && !local.IsPrivateUnsupported(err) {
 		consequence = ". So staged content does not arrive, rollouts fail here, and other " + tags
 	}
+
 	var refusal *registry.Error
 	switch {
 	case errors.Is(err, registry.ErrQuota):
 		t := d.Explainer.Explain(catalog.Ref{Repository: registry.HeldRepository}, err)
 		return Warn(name, t.GetSummary()+consequence, t.GetMend()).withError(err)
 	case errors.Is(err, registry.ErrDenied) && errors.As(err, &refusal) && refusal.Operation() == registry.OpFindProject:
-		// Before Harbor 2.8 no account may. Otherwise the check of rights asks for it.
+		// Before Harbor 2.8, no account may read whether a project is private. In later versions,
+		// checkHarborRights reports the missing right.
 		text := "the account may not see whether the project of " + repo + " is private" + consequence
 		if d.Desired.StagesPrivately() {
 			return Warn(name, text, "let the account read that project, or remove holds.staged and restart the agent")
@@ -54,6 +64,8 @@ func (d *Doctor) checkHolds(ctx context.Context) Check {
 		return pass(name, "held content is in "+repo+"; staged content has tags "+registry.HoldPrefix+
 			"* in its own repository and can be pulled, since holds.staged is not private")
 	}
+
+	// Private holds work. Some older holds may still be in the images' own repositories.
 	if left, _ := d.Registry.Holds(false); len(left) > 0 {
 		return pass(name, "held and staged content goes to "+repo+", but "+phrase.Count(len(left), "image")+
 			" with a tag "+registry.HoldPrefix+"* can be pulled until a sweep has moved it")

@@ -23,11 +23,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// Explain sets the answer to why: what keeps a ref from a site, and what a person does about it. raw is the record in the
-// catalog here, and rec what the site's group should show.
+// Explain completes a response whose hops are already set. It adds the answer, which describes what keeps the
+// ref from the site, and what a person should do about it.
+//
+// raw is the record as it is stored in this agent's catalog, or nil if there is none. rec is the projection of
+// raw for the site's group, which contains the digest that this group should serve.
 func (w *Why) Explain(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 	resp.Digest = catalog.TagDigest(rec)
 	resp.Revision = raw.GetRevision()
+
+	// Refine the cause that each hop has reported, with the information that this agent has.
 	explainHeld := w.Overview.HeldTags().Explainer(raw)
 	for _, h := range resp.GetHops() {
 		h.Want = raw.GetRevision()
@@ -38,6 +43,7 @@ func (w *Why) Explain(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 			h.Trouble = causes.FrozenBack(h.GetTrouble(), w.Node.Catalog().RolledBack(h.GetDigest()))
 		}
 	}
+
 	view := w.Node.Health(catalog.RefOf(raw))
 	builder := answerBuilder{
 		response:        resp,
@@ -54,12 +60,15 @@ func (w *Why) Explain(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 			return w.Overview.Refused(site)
 		},
 	}
+
 	for _, h := range resp.GetHops() {
-		// A group that has just followed a restore answers with the new epoch, while its last report has the old one.
+		// A group that has just followed a restore answers with the new epoch, while its last report still has
+		// the old epoch. Such a report is outdated, and does not prove that the group has another history.
 		reported := view.Group(h.GetGroup())
 		isOutdated := h.GetEpoch() != "" && h.GetEpoch() != reported.GetPosition().GetEpoch()
 		builder.hasOtherHistory[h.GetGroup()] = !isOutdated && w.Node.OtherHistory(reported)
 	}
+
 	var final status.Verdict
 	if last := builder.lastHop(); raw != nil {
 		final = w.finalVerdict(view, last, raw, builder.hasOtherHistory[last.GetGroup()])
@@ -69,6 +78,7 @@ func (w *Why) Explain(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 	if t := problem.Condition(overview.FindSite(view, resp.GetSite()), cause.Subscription); t != nil {
 		resp.Notes = append(resp.Notes, t.GetSummary()+"; "+t.GetMend())
 	}
+
 	builder.build()
 	if final.Purge != "" {
 		builder.setPurgeAnswer(final, w.Overview.Purge(raw).GetKeptBy())
@@ -76,7 +86,9 @@ func (w *Why) Explain(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 	builder.addUnpublished()
 }
 
-// finalVerdict returns the final state of a record at a site, and gives it to the site's hop.
+// finalVerdict decides the state of a record at the site that the question is about, from the site's last
+// report and from its hop. Unless the verdict only repeats the hop, it also updates the hop. otherHistory
+// means that the catalog of the site's group has another history than this agent's catalog.
 func (w *Why) finalVerdict(view tree.HealthView, last *adminv1.WhyHop, raw *catalogv1.Record, otherHistory bool) status.Verdict {
 	ref := catalog.RefOf(raw)
 	fabric := w.Overview.Fabric(view)
@@ -85,6 +97,7 @@ func (w *Why) finalVerdict(view tree.HealthView, last *adminv1.WhyHop, raw *cata
 	report := fabric.ReportOf(cmp.Or(overview.FindSite(view, last.GetSite()), unreported), ref)
 	report.Hop = last
 	verdict := fabric.AtWithReport(report, ref, raw)
+
 	if verdict.Cause != status.Relayed {
 		stateBefore := states.Of(last)
 		troubleBefore := last.GetTrouble()
@@ -99,25 +112,31 @@ func (w *Why) finalVerdict(view tree.HealthView, last *adminv1.WhyHop, raw *cata
 	return verdict
 }
 
-// addWave adds details of the wave that a group waits for, where the rollout is known: at headquarters.
+// addWave adds details to a hop whose group waits for its wave of a rollout: which wave that is, and what the
+// rollout is doing now. It needs the rollout, which only the catalog of headquarters contains.
 func (w *Why) addWave(hop *adminv1.WhyHop, raw *catalogv1.Record) {
 	if hop.GetTrouble().GetCause() != cause.Wave || len(raw.GetReleases()) == 0 {
 		return
 	}
+
 	id := raw.GetReleases()[len(raw.GetReleases())-1].GetRollout()
 	storedRollout := w.Node.Catalog().Rollout(id)
 	if storedRollout == nil && !w.Config.Headquarters() {
 		return
 	}
+
+	// The group may not be waiting for a wave at all, but may have missed the rollout.
 	labels := rollout.Labels(w.Node.Catalog(), w.Node.Health().Group(hop.GetGroup()))
 	if _, t := rollout.ExplainMissed(w.Node.Catalog(), raw, storedRollout, hop.GetGroup(), labels, w.Overview.Again(raw)); t != nil {
 		hop.Trouble = t
 		return
 	}
+
 	for _, g := range storedRollout.GetGroups() {
 		if g.GetGroup() != hop.GetGroup() || int(g.GetWave()) >= len(storedRollout.GetWaves()) {
 			continue
 		}
+
 		currentWave := storedRollout.GetWaves()[min(int(storedRollout.GetWave()), len(storedRollout.GetWaves())-1)]
 		why := sentence.New("waits-for-wave", "it waits for wave %s of rollout %s, which is %s",
 			strconv.Quote(storedRollout.GetWaves()[g.GetWave()].GetName()), id, sentence.State(storedRollout.GetPhase()))
@@ -131,23 +150,27 @@ func (w *Why) addWave(hop *adminv1.WhyHop, raw *catalogv1.Record) {
 		if reason := strings.TrimSpace(currentWave.GetReason()); reason != "" {
 			why = sentence.New("comma", "%s, %s", why, sentence.Stored(reason, currentWave.GetWhy()))
 		}
+
 		hop.Trouble = causes.New(cause.Wave, causes.Staged(why), causes.Fix(hop.GetTrouble()))
 	}
 }
 
-// adviseOnWave gives a site that waits for its wave the advice that a regional operator can follow. A rollout releases
-// nothing to a frozen group, and only headquarters knows more about a rollout.
+// adviseOnWave gives a site that waits for its wave a fix that a regional operator can follow. Below
+// headquarters, the fix is to ask a release manager, since only headquarters has the details of a rollout.
 func (w *Why) adviseOnWave(hop *adminv1.WhyHop, raw *catalogv1.Record, fabric status.Fabric) {
 	trouble := hop.GetTrouble()
 	if trouble.GetCause() != cause.Wave || len(raw.GetReleases()) == 0 {
 		return
 	}
+
 	id := raw.GetReleases()[len(raw.GetReleases())-1].GetRollout()
 	fix := causes.Fix(trouble)
 	if !w.Config.Headquarters() {
 		fix = sentence.New("fix-ask-release-manager",
 			"ask a release manager, who sees what the rollout waits for with fanoutctl rollout show %s at headquarters", id)
 	}
+
+	// A rollout releases nothing to a frozen group, so the freeze must end first.
 	summary := causes.Summary(trouble)
 	if freeze, until := catalog.FrozenBy(fabric.Freezes(hop.GetGroup()), raw, w.Env.Now()); freeze != nil {
 		frozen := causes.Frozen(freeze, until)
@@ -157,7 +180,7 @@ func (w *Why) adviseOnWave(hop *adminv1.WhyHop, raw *catalogv1.Record, fabric st
 	hop.Trouble = causes.New(causes.Exact(trouble), summary, fix)
 }
 
-// describeWindow describes the window for which a rollout waits.
+// describeWindow describes the closed window for which the current wave of a rollout waits.
 func describeWindow(r *catalogv1.Rollout, now time.Time) *sentence.Sentence {
 	window := r.GetPlan().GetWaves()[r.GetWave()].GetWindow()
 	times := strings.Join(window.GetAllow(), ", ")

@@ -23,7 +23,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// checkConfig checks the configuration file.
+// checkConfig checks the configuration file: whether the agent could start with it again, whether it has
+// changed since the start, and whether it contains questionable values.
 func (d *Doctor) checkConfig() []Check {
 	const name = "configuration"
 	var checks []Check
@@ -35,10 +36,12 @@ func (d *Doctor) checkConfig() []Check {
 			checks = append(checks, Warn(name, "the file has changed since the agent started", "restart the agent"))
 		}
 	}
+
 	if err := setup.CheckUsers(d.Config.Registry.Auth.Htpasswd); err != nil {
 		checks = append(checks, Warn(name, "the earlier passwords still work, and the agent would not start again: "+
 			wording.FirstLine(err.Error()), "correct that file, and let the agent's user read it"))
 	}
+
 	if keys := d.Config.NotInForce(); len(keys) > 0 {
 		checks = append(checks, Warn(name, "this version ignores "+strings.Join(keys, ", "),
 			"remove these keys from the file"))
@@ -48,13 +51,15 @@ func (d *Doctor) checkConfig() []Check {
 			checks = append(checks, Warn(name, w.Problem, w.Fix))
 		}
 	}
+
 	if len(checks) == 0 {
 		checks = append(checks, pass(name, "the agent runs with what the file says"))
 	}
 	return checks
 }
 
-// withFaults adds a check for each fault, with the kind of file as its name.
+// withFaults adds a failed check for each fault, which is a setting that can't do what its author meant. The
+// name of the check is the kind of file that contains the setting.
 func (d *Doctor) withFaults(checks []Check) []Check {
 	for _, f := range d.Faults.All() {
 		checks = withFinding(checks, Fail(f.Of, f.Text, f.Fix).withCause(cause.SettingsFaulty)) // scripts rely on the exit code
@@ -62,8 +67,8 @@ func (d *Doctor) withFaults(checks []Check) []Check {
 	return checks
 }
 
-// checkUnusedSettings names the parts of headquarters' budgets, policies, plans and grants that select nothing now, and such
-// subscriptions of the groups below.
+// checkUnusedSettings warns about the parts of headquarters' budgets, policies, plans and grants that
+// currently select nothing. It also warns about subscriptions of the groups below that select nothing.
 func (d *Doctor) checkUnusedSettings() (checks []Check) {
 	snap := d.Node.Catalog()
 	fabric := faults.FabricOf(snap, d.Config.Group)
@@ -78,7 +83,8 @@ func (d *Doctor) checkUnusedSettings() (checks []Check) {
 	return checks
 }
 
-// checkRolloutAddresses checks whether people who start a rollout can make headquarters ask any address.
+// checkRolloutAddresses warns if rollouts.checks is not set. Anybody who starts a rollout can then use its
+// automatic checks to make headquarters send requests to any address.
 func (d *Doctor) checkRolloutAddresses() Check {
 	const name = "checks of rollouts"
 	switch {
@@ -91,7 +97,7 @@ func (d *Doctor) checkRolloutAddresses() Check {
 		"set rollouts.checks to the addresses that plans need, such as [https://metrics.example.com]; [] allows none")
 }
 
-// checkCertificates reads the files of the certificates.
+// checkCertificates checks the expiry of each certificate that the configuration names.
 func (d *Doctor) checkCertificates(now time.Time) []Check {
 	out := []Check{pass("certificate", "no TLS: only loopback addresses are used")}
 	if d.Identity != nil {
@@ -119,15 +125,18 @@ func (d *Doctor) checkOwnCertificate(now time.Time) Check {
 		return Fail(name, why, "check the date here, and correct it with NTP; if it is right, the certificate was issued "+
 			"while the clock of headquarters was ahead: correct that one, and wait until the certificate is renewed or begins")
 	}
+
 	if d.Config.TLS.Renew {
 		return checkRenewal(d.Issuer.Problem(), d.Identity.NotAfter(), now)
 	}
+
 	c, found := readCertificate(name, d.Config.TLS.Cert, notice.Fabric, now)
 	c.Fix = cmp.Or(c.Fix, "renew "+d.Config.TLS.Cert+"; the agent reads it again by itself, or on SIGHUP")
 	return applyProblems(c.withCause(cause.CertificateExpires), found)
 }
 
-// ClockBehind returns a sentence if the certificate of a site has not begun by a clock that is believed, and otherwise "".
+// ClockBehind returns an explanation if the site's certificate is not valid yet, although the agent has no
+// reason to doubt its clock. Otherwise it returns "".
 func ClockBehind(e *env.Env, id *identity.Source) string {
 	if begins, now := id.Certificate().Leaf.NotBefore, e.Now(); now.Before(begins) && e.ClockDoubt() == nil {
 		return fmt.Sprintf("the clock of this machine shows %s, and the certificate begins at %s",
@@ -136,14 +145,17 @@ func ClockBehind(e *env.Env, id *identity.Source) string {
 	return ""
 }
 
-// readCertificate returns the arguments of judge for the first certificate in a file.
-// If the file has several authorities, it takes the one that is valid for longest.
-// The check fails only if the file has no certificate.
+// readCertificate reads the first certificate in a file. If the file contains several authorities, it takes
+// the one that expires last.
+//
+// It returns a check that describes the certificate, and the problems with its expiry, which the caller
+// combines with applyProblems. The check itself fails only if no certificate can be read from the file.
 func readCertificate(name, file string, kind notice.Kind, now time.Time) (Check, []problem.Problem) {
 	certs, err := serving.ReadCertificates(file)
 	if err != nil {
 		return Fail(name, err.Error(), "put a certificate into "+file), nil
 	}
+
 	var chosen *x509.Certificate
 	for _, cert := range certs {
 		if chosen == nil || cert.IsCA && chosen.IsCA && cert.NotAfter.After(chosen.NotAfter) {
@@ -153,11 +165,12 @@ func readCertificate(name, file string, kind notice.Kind, now time.Time) (Check,
 	if chosen == nil {
 		return Fail(name, file+" has no certificate", "put a certificate into "+file), nil
 	}
+
 	found := problem.OfExpiry(kind, chosen.NotAfter, chosen.NotAfter.Sub(chosen.NotBefore), now)
 	return pass(name, file+" "+describeValidity(chosen.NotAfter, now)), found
 }
 
-// describeValidity describes the end of a certificate or a key.
+// describeValidity describes when a certificate or a key expires, or when it expired.
 func describeValidity(end, now time.Time) string {
 	if now.Before(end) {
 		return "is valid until " + end.UTC().Format(time.RFC3339)
@@ -165,12 +178,14 @@ func describeValidity(end, now time.Time) string {
 	return "expired at " + end.UTC().Format(time.RFC3339)
 }
 
-// checkRenewal checks a certificate that renews itself. failure is why that failed last; empty: it did not.
+// checkRenewal checks a certificate that the agent renews by itself, and that expires at end. failure is why
+// the last renewal failed. It is empty if that renewal succeeded.
 func checkRenewal(failure string, end, now time.Time) Check {
 	check := pass("certificate", "it "+describeValidity(end, now)+"; it renews itself").withCause(cause.CertificateExpires)
 	if failure == "" && now.Before(end) {
 		return check
 	}
+
 	if failure != "" {
 		check.State = CheckWarn
 		check.Detail = "it " + describeValidity(end, now) + " and can't be renewed now: " + failure
@@ -179,7 +194,8 @@ func checkRenewal(failure string, end, now time.Time) Check {
 	return applyProblems(check, problem.OfExpiry(notice.Fabric, end, 0, now))
 }
 
-// checkDisk measures the disk of dataDir, in the steps of the site's reports.
+// checkDisk checks the free space on the disk of dataDir. It rounds the space in the same way as the site's
+// reports.
 func (d *Doctor) checkDisk() Check {
 	const name = "disk"
 	dir := d.Config.DataDir
@@ -187,10 +203,12 @@ func (d *Doctor) checkDisk() Check {
 		t := d.Explainer.ExplainWithError(err)
 		return Fail(name, "the raft log can't be written: "+t.GetSummary(), t.GetMend()).withError(err).withCause(causes.Exact(t))
 	}
+
 	disk := local.DiskOf(d.Env, dir)
 	if disk == nil {
 		return Warn(name, "the free space of "+dir+" can't be determined", "check it with df")
 	}
+
 	used, limit := d.Spool.Usage()
 	c := pass(name, fmt.Sprintf("%s has %s left; the spool uses %s of %s", dir, phrase.Bytes(disk.GetFree()),
 		phrase.Bytes(used), phrase.Bytes(limit)))

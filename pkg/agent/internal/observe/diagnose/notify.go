@@ -7,7 +7,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/notify"
 )
 
-// checkNotify finds the targets of notify that no problem or rollout can concern.
+// checkNotify warns about each notification target that is limited to a group that does not exist. Such a
+// target never receives a message about a problem or a rollout.
 func (d *Doctor) checkNotify() (checks []Check) {
 	const name = "notifications"
 	for _, group := range d.unknownNotifyGroups() {
@@ -17,7 +18,8 @@ func (d *Doctor) checkNotify() (checks []Check) {
 	return checks
 }
 
-// unknownNotifyGroups returns the groups in notify that the tree lacks. Only the leader knows the tree.
+// unknownNotifyGroups returns the groups that the setting notify names, but that are not in the tree. It
+// returns nil unless this site is the leader, since only the leader has the whole tree.
 func (d *Doctor) unknownNotifyGroups() (unknown []string) {
 	for _, n := range d.Config.Notify {
 		if n.Group != "" {
@@ -27,18 +29,21 @@ func (d *Doctor) unknownNotifyGroups() (unknown []string) {
 	if len(unknown) == 0 || !d.Node.IsRoot() {
 		return nil
 	}
+
 	for _, g := range d.Node.Health().Groups {
 		unknown = slices.DeleteFunc(unknown, func(group string) bool { return group == g.GetGroup() })
 	}
 	return unknown
 }
 
-// TestNotify sends a test message, and returns a check for each target.
+// TestNotify sends a test message to each notification target, and returns a check for each of them. actor is
+// the person who asked for the test.
 func (d *Doctor) TestNotify(ctx context.Context, actor string) (checks []Check) {
 	const name = "test message"
 	if len(d.Config.Notify) == 0 {
 		return []Check{Fail(name, "this agent has no target", "add notify to its configuration, and restart it")}
 	}
+
 	for _, r := range d.Notify.SendTest(ctx, d.Config.Site, actor) {
 		c := pass(name, r.Target+" has taken it")
 		if r.Err != nil {
