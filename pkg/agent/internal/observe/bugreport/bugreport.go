@@ -76,6 +76,7 @@ func Archive(ctx context.Context, dir string, now time.Time, redactor *Redactor,
 func readAll(ctx context.Context, redactor *Redactor, sources []Source) []file {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
+
 	type result struct {
 		file
 		index int

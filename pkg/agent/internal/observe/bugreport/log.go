@@ -24,9 +24,9 @@ func (l *Log) Tee(logger *slog.Logger) *slog.Logger {
 	// Find the lowest level that logger writes, and keep the lines from that level up.
 	for _, level := range []slog.Level{slog.LevelDebug, slog.LevelInfo, slog.LevelWarn, slog.LevelError} {
 		if logger.Enabled(context.Background(), level) {
-			return slog.New(slog.NewMultiHandler(logger.Handler(),
-				slog.NewTextHandler(&l.all, &slog.HandlerOptions{Level: level}),
-				slog.NewTextHandler(&l.warnings, &slog.HandlerOptions{Level: max(level, slog.LevelWarn)})))
+			all := slog.NewTextHandler(&l.all, &slog.HandlerOptions{Level: level})
+			warnings := slog.NewTextHandler(&l.warnings, &slog.HandlerOptions{Level: max(level, slog.LevelWarn)})
+			return slog.New(slog.NewMultiHandler(logger.Handler(), all, warnings))
 		}
 	}
 	return logger

@@ -67,11 +67,18 @@ func (s *secrets) add(secret string) {
 
 	unquoted := func(text string) string { return text[1 : len(text)-1] }
 	inJSON, _ := json.Marshal(secret) // a string can always be encoded
-	for _, spelling := range []string{
-		secret, unquoted(string(inJSON)), unquoted(strconv.Quote(secret)), html.EscapeString(secret),
-		url.QueryEscape(secret), url.PathEscape(secret),
-		base64.RawStdEncoding.EncodeToString([]byte(secret)), base64.RawURLEncoding.EncodeToString([]byte(secret)),
-	} {
+	spellings := []string{
+		secret,
+		unquoted(string(inJSON)),
+		unquoted(strconv.Quote(secret)),
+		html.EscapeString(secret),
+		url.QueryEscape(secret),
+		url.PathEscape(secret),
+		base64.RawStdEncoding.EncodeToString([]byte(secret)),
+		base64.RawURLEncoding.EncodeToString([]byte(secret)),
+	}
+
+	for _, spelling := range spellings {
 		// The logger quotes values, which escapes each spelling once more.
 		*s = append(*s, spelling, unquoted(strconv.Quote(spelling)))
 	}

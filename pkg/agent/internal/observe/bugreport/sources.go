@@ -24,7 +24,9 @@ const cpuProfileTime = 5 * time.Second
 
 // Text returns the source of a plain text file, whose content read returns.
 func Text(name string, read func() string) Source {
-	return Source{name, func(_ context.Context, r *Redactor) ([]byte, error) { return []byte(r.Text(read())), nil }}
+	return Source{name, func(_ context.Context, r *Redactor) ([]byte, error) {
+		return []byte(r.Text(read())), nil
+	}}
 }
 
 // Message returns the source of a JSON file that contains the protobuf message that read returns.

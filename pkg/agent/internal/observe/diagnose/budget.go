@@ -24,15 +24,23 @@ func (w *Why) addBudget(resp *adminv1.WhyResponse, raw *catalogv1.Record, report
 			return h.GetGroup() == group && states.Of(h).HasContent()
 		})
 	}
-	fetches := states.Of(last) == states.Delivering && last.GetBytesLeft() > 0 ||
-		states.Of(last) == states.Waiting && last.GetTrouble() == nil
-	if !fetches || catalog.Tombstone(raw) || !lacksContent(last.GetGroup()) {
+
+	// A budget matters only if the site needs content that no member of its group has.
+	isFetching := states.Of(last) == states.Delivering && last.GetBytesLeft() > 0
+	isQueued := states.Of(last) == states.Waiting && last.GetTrouble() == nil
+	if !isFetching && !isQueued {
+		return
+	}
+	if catalog.Tombstone(raw) || !lacksContent(last.GetGroup()) {
 		return
 	}
 
 	limits := budgets.NewLimits(w.Node.Catalog(), w.Config.Group, reports)
-	switch why, stops := limits.To(last.GetGroup(), catalog.Urgent(raw, now), lacksContent).Explain(now); {
-	case stops && last.GetLive() && last.GetAttempts() == 0 && last.GetTrouble() == nil:
+	route := limits.To(last.GetGroup(), catalog.Urgent(raw, now), lacksContent)
+	why, stops := route.Explain(now)
+	isOtherwiseHealthy := last.GetLive() && last.GetAttempts() == 0 && last.GetTrouble() == nil
+	switch {
+	case stops && isOtherwiseHealthy:
 		last.Trouble = why
 	case why != nil:
 		resp.Notes = append(resp.Notes, why.GetSummary()+"; "+why.GetMend())

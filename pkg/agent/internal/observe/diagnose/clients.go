@@ -44,7 +44,9 @@ func (d *Doctor) checkClients() []Check {
 		parts = append(parts, "pull accounts: "+phrase.List(accounts, maxNamedAccounts))
 	}
 	detail := strings.Join(parts, "; ")
-	if len(restricted) > 0 && len(accounts) == 0 && d.Config.Registry.Auth.Htpasswd == "" {
+
+	hasNoLogins := len(accounts) == 0 && d.Config.Registry.Auth.Htpasswd == ""
+	if len(restricted) > 0 && hasNoLogins {
 		return []Check{Warn(name, detail+", and no pull account is valid here",
 			"at headquarters, run fanoutctl pull-account create")}
 	}

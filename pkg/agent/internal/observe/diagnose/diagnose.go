@@ -70,20 +70,22 @@ type Doctor struct {
 	Config   *config.Config
 	Env      *env.Env
 	Identity *identity.Source // nil without TLS
-	Login    *login.Provider  // nil: people can't log in
+	Login    *login.Provider  // nil if people can't log in
+
 	Node     *member.Member
 	Peers    *peers.Peers
 	Issuer   *issuer.Issuer
 	Router   *route.Router
 	Overview *overview.Overview
 	Notify   *notify.Targets
-	Desired  *desired.View
-	Refs     *refs.Table
-	Spool    *store.Spool
-	Disk     *space.Disk
-	Faults   *faults.Known
-	Fetcher  *transfer.Fetcher
-	Guard    *projects.Guard
+
+	Desired *desired.View
+	Refs    *refs.Table
+	Spool   *store.Spool
+	Disk    *space.Disk
+	Faults  *faults.Known
+	Fetcher *transfer.Fetcher
+	Guard   *projects.Guard
 
 	// Conditions returns the site's current conditions, which are the facts that it reports about itself.
 	Conditions func() problem.Report
@@ -122,10 +124,15 @@ const (
 // Check is the result of one check.
 type Check struct {
 	Name, State, Detail string
-	Fix                 string // what a person does; empty if all is well
-	err                 string // the whole error, if Detail is a summary
-	cause               string // of the problem that the check is about, if any
-	manualLink          string // the link of that problem, while it is listed
+	// Fix is what a person should do. It is empty if all is well.
+	Fix string
+
+	// err is the complete error text, if Detail is only a summary of an error.
+	err string
+	// cause is the cause of the problem that this check covers. It may be empty.
+	cause string
+	// manualLink is the link to that problem's section in the manual. It is set only while the problem exists.
+	manualLink string
 }
 
 // pass returns a check that found nothing wrong.
@@ -208,19 +215,26 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 		checks = append(checks, d.checkSharing()...)
 		checks = append(checks, d.CheckMissing(ctx)...)
 		checks = append(checks, d.checkTagRules(ctx)...)
-		checks = append(append(checks, d.checkPulls()...), d.checkRescans(ctx)...)
-		checks = append(append(checks, d.CheckNotifications(ctx)...), d.CheckSweep())
+		checks = append(checks, d.checkPulls()...)
+		checks = append(checks, d.checkRescans(ctx)...)
+		checks = append(checks, d.CheckNotifications(ctx)...)
+		checks = append(checks, d.CheckSweep())
 		if d.Config.Headquarters() {
 			checks = append(checks, d.CheckExisting(), d.CheckPushes())
 		}
 	}
 
 	if d.Config.Headquarters() {
-		checks = append(append(checks, d.checkBackup(d.Env.Now()), d.checkRolloutAddresses()), d.checkUnusedSettings()...)
+		checks = append(checks, d.checkBackup(d.Env.Now()), d.checkRolloutAddresses())
+		checks = append(checks, d.checkUnusedSettings()...)
 	}
 	checks = append(checks, d.checkPullsBelow()...)
-	checks = d.withFaults(append(checks, d.CheckWebhooksBelow()...))
-	return withProblems(withConditions(checks, d.Conditions()), d.Overview.ProblemsForDoctor(), d.Config.Group)
+	checks = append(checks, d.CheckWebhooksBelow()...)
+
+	// Merge in the faults, conditions and problems that are known without a probe.
+	checks = d.withFaults(checks)
+	checks = withConditions(checks, d.Conditions())
+	return withProblems(checks, d.Overview.ProblemsForDoctor(), d.Config.Group)
 }
 
 // genericCauses lists the causes whose general fix is less precise than the fix of a check. The check can name
@@ -233,7 +247,8 @@ var genericCauses = []string{
 // registryFailed returns a failed check for an error of the registry, with the same explanation that
 // "fanoutctl why" gives. The argument fix is used only if the cause of the error is in genericCauses.
 func (d *Doctor) registryFailed(name string, err error, fix string) Check {
-	trouble := d.Explainer.Explain(catalog.Ref{Repository: registry.ScratchRepository, Tag: registry.MarkerTag(d.Config.Site)}, err)
+	probeRef := catalog.Ref{Repository: registry.ScratchRepository, Tag: registry.MarkerTag(d.Config.Site)}
+	trouble := d.Explainer.Explain(probeRef, err)
 	if !slices.Contains(genericCauses, causes.Exact(trouble)) {
 		fix = trouble.GetMend()
 	}

@@ -150,7 +150,8 @@ func (d *Doctor) reachableMetrics() *adminv1.Essential {
 func Compare(members []*adminv1.DoctorResponse) {
 	isMembersDifferCheck := func(c *adminv1.Check) bool { return c.GetName() == "problem: "+cause.MembersDiffer }
 	for _, m := range members {
-		if len(members) > 1 { // the comparison finds the same, and knows which file is newer
+		// The comparison finds the same differences as the listed problem, and also which file is newer.
+		if len(members) > 1 {
 			m.Checks = slices.DeleteFunc(m.Checks, isMembersDifferCheck)
 		}
 
@@ -171,8 +172,11 @@ func Compare(members []*adminv1.DoctorResponse) {
 func newestEssential(members []*adminv1.DoctorResponse, name string) (site string, best *adminv1.Essential) {
 	for _, m := range members {
 		for _, e := range m.GetEssentials() {
-			better := cmp.Or(cmp.Compare(e.GetVersion(), best.GetVersion()), cmp.Compare(site, m.GetSite())) > 0
-			if e.GetName() == name && (best == nil || better) {
+			if e.GetName() != name {
+				continue
+			}
+			isBetter := cmp.Or(cmp.Compare(e.GetVersion(), best.GetVersion()), cmp.Compare(site, m.GetSite())) > 0
+			if best == nil || isBetter {
 				site = m.GetSite()
 				best = e
 			}

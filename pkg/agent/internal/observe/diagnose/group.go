@@ -58,7 +58,8 @@ func (d *Doctor) checkMembership() Check {
 func (d *Doctor) unlistedMembers() string {
 	var entries []string
 	for _, m := range d.Node.Catalog().Members() {
-		if m.GetStandby() { // no new machine could join through it
+		// A new machine can't join through a standby.
+		if m.GetStandby() {
 			continue
 		}
 		if _, listed := d.Config.Raft.Members[m.GetSite()]; listed && m.GetSite() != d.Config.Site {
@@ -147,13 +148,16 @@ func (d *Doctor) checkQuorum(ctx context.Context) Check {
 		if !d.Config.Headquarters() {
 			return pass(name, "one member: while it is down, "+consequence+"; it catches up afterwards")
 		}
+		// checkBackup warns if there is no backup.
 		return pass(name, "one member: while it is down, "+consequence+", and only a backup replaces its disk; "+
-			"docs/members.md shows how to add two members") // checkBackup warns if there is none
+			"docs/members.md shows how to add two members")
 	case 2:
 		return Warn(name, "two members with a vote: while either is down, "+consequence,
 			"let a third site join this group, such as a witness (docs/members.md)")
 	}
-	var down []string // as the root knows it; another member knows only itself
+
+	// Only the leader can see which members are down. Any other member has only its own report.
+	var down []string
 	for _, h := range d.Node.Health().Sites {
 		if voters[h.GetSite()] && states.OfSite(h) == states.Unreachable {
 			down = append(down, h.GetSite())
@@ -183,7 +187,8 @@ func (d *Doctor) checkWithoutLeader(ctx context.Context, numVoters int) Check {
 	const name = "quorum"
 	const meanwhile = "; registries keep serving meanwhile"
 	majority := numVoters/2 + 1
-	text := fmt.Sprintf("the group has no root: of its %s with a vote, %d must be up", phrase.Count(numVoters, "member"), majority)
+	text := fmt.Sprintf("the group has no root: of its %s with a vote, %d must be up",
+		phrase.Count(numVoters, "member"), majority)
 	if why := d.Node.Waiting(); why != "" {
 		text += "; " + wording.OneLine(why)
 	}
@@ -215,7 +220,8 @@ func (d *Doctor) FixUnreachable(site string) string {
 	if t := d.Overview.Refused(site); t != nil {
 		return t.GetMend()
 	}
-	if h := d.Node.SiteHealth(site); h != nil && tree.Diverged(h) { // known at the root
+	// Only the leader has this report.
+	if h := d.Node.SiteHealth(site); h != nil && tree.Diverged(h) {
 		return overview.UnreachableSite(h).GetMend()
 	}
 	if slices.ContainsFunc(d.Node.Roster().Members, func(p tree.Peer) bool { return p.Site == site }) {
@@ -224,7 +230,8 @@ func (d *Doctor) FixUnreachable(site string) string {
 
 	fix := "start the agent of " + site +
 		", or fix the network to it; its log and fanoutctl doctor show there why it does not answer. "
-	if d.Node.Roster().Root == "" { // no member can be removed now
+	// Without a leader, no member can be removed.
+	if d.Node.Roster().Root == "" {
 		return fix + "Only if its disk is lost for good: see " + lostMajoritySection
 	}
 	return fix + "Only if it never comes back: run fanoutctl member remove " + site
@@ -243,14 +250,17 @@ func (d *Doctor) checkClocks(ctx context.Context) []Check {
 			sites = append(sites, m.GetSite())
 		}
 	}
-	return append(d.checkParentClock(ctx), inParallel(len(sites), func(i int) Check {
+
+	checks := d.checkParentClock(ctx)
+	memberChecks := inParallel(len(sites), func(i int) Check {
 		name := "clock of " + sites[i]
 		minDiff, maxDiff, err := d.clockDifference(ctx, sites[i])
 		if err != nil {
 			return d.MemberUnreachable(name, sites[i], err)
 		}
 		return evaluateClock(name, minDiff, maxDiff)
-	})...)
+	})
+	return append(checks, memberChecks...)
 }
 
 // checkParentClock returns a failed check if this site and its parent both trust their clocks, but the clocks
@@ -266,11 +276,16 @@ func (d *Doctor) checkParentClock(ctx context.Context) []Check {
 	defer cancel()
 	resp, err := d.Router.Member(ctx, parents[0].Addr).Version(peers.Forward(ctx), &adminv1.VersionRequest{})
 	ahead := d.Env.Since(resp.GetNow().AsTime())
-	if err != nil || resp.GetNow() == nil || resp.GetMachineTime() != nil || ahead.Abs() <= clock.Tolerance {
+	if err != nil || resp.GetNow() == nil {
 		return nil
 	}
-	return []Check{Fail("clock", fmt.Sprintf("it differs by %s from that of %s", ahead.Round(time.Minute), resp.GetSite()),
-		"synchronise the clocks of both machines with NTP")}
+	parentDoubtsClock := resp.GetMachineTime() != nil
+	if parentDoubtsClock || ahead.Abs() <= clock.Tolerance {
+		return nil
+	}
+
+	detail := fmt.Sprintf("it differs by %s from that of %s", ahead.Round(time.Minute), resp.GetSite())
+	return []Check{Fail("clock", detail, "synchronise the clocks of both machines with NTP")}
 }
 
 // evaluateClock returns the check of a clock whose difference from this site's clock is between minDiff and
@@ -279,8 +294,9 @@ func evaluateClock(name string, minDiff, maxDiff time.Duration) Check {
 	text := fmt.Sprintf("it differs by %s to %s from the clock here", minDiff.Round(time.Millisecond),
 		maxDiff.Round(time.Millisecond))
 	if minDiff > causes.MaxClockDifference || maxDiff < -causes.MaxClockDifference {
-		return Fail(name, fmt.Sprintf("%s; more than %s can put pushes of one tag at two members in the wrong order", text, causes.MaxClockDifference),
-			"synchronise the clocks of both machines with NTP")
+		detail := fmt.Sprintf("%s; more than %s can put pushes of one tag at two members in the wrong order",
+			text, causes.MaxClockDifference)
+		return Fail(name, detail, "synchronise the clocks of both machines with NTP")
 	}
 	return pass(name, text)
 }

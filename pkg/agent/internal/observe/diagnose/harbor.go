@@ -39,6 +39,9 @@ const (
 	HookWait = 8 * time.Second
 	// recentHookAge is how long an accepted webhook counts as proof that Harbor can reach this agent.
 	recentHookAge = time.Hour
+
+	// maxNamedProjects limits the number of projects that a check lists.
+	maxNamedProjects = 10
 )
 
 // CheckHarbor checks the rights and the expiry of the agent's robot account. At headquarters it also checks
@@ -71,7 +74,7 @@ func (d *Doctor) CheckHarbor(ctx context.Context) []Check {
 	} else if len(projects) > 0 {
 		// Prefer a project other than fanout's own, since CheckRights already tests that project.
 		isUserProject := func(p harbor.Project) bool { return p.Name != naming.ProjectOf(registry.MarkerRepository) }
-		project := projects[max(0, slices.IndexFunc(projects, isUserProject))] // CheckRights tries fanout's own
+		project := projects[max(0, slices.IndexFunc(projects, isUserProject))]
 		out = append(out, checkHarborRights(ctx, client, project, rights, setupCommand))
 		out = append(out, d.checkImageAccess(ctx, client, setupCommand)...)
 	}
@@ -84,15 +87,18 @@ func (d *Doctor) CheckHarbor(ctx context.Context) []Check {
 		out = append(out, d.checkRemovedMembers(ctx, client, projects)...)
 	}
 	if harborprojects.HasOtherHarbor(d.Config, d.Node.Catalog()) {
-		out = append(out, pass("masters", "status compares the visibility, the robots and the tag rules that their agents may read; "+
-			problem.NotCompared.GetText()))
+		out = append(out, pass("masters",
+			"status compares the visibility, the robots and the tag rules that their agents may read; "+
+				problem.NotCompared.GetText()))
 	}
 	return out
 }
 
 // checkHarborRights checks whether the agent's account has the given rights in a project. setupCommand is the
 // "fanoutctl harbor setup" command that grants them.
-func checkHarborRights(ctx context.Context, client *harbor.Client, project harbor.Project, rights []harbor.Right, setupCommand string) Check {
+func checkHarborRights(
+	ctx context.Context, client *harbor.Client, project harbor.Project, rights []harbor.Right, setupCommand string,
+) Check {
 	missing, err := client.Missing(ctx, project, rights)
 	if err != nil {
 		return Unknown(harborRightsCheckName, "Harbor does not tell them: "+wording.Error(err))
@@ -101,7 +107,7 @@ func checkHarborRights(ctx context.Context, client *harbor.Client, project harbo
 	// System-wide rights can be checked only if the account may read its own robot entry. The error is ignored
 	// here, since checkAccount reports it.
 	uncheckedSystemRights := slices.DeleteFunc(slices.Clone(rights), func(r harbor.Right) bool { return !r.System })
-	if robot, _ := client.OwnRobot(ctx); robot != nil { // checkAccount reports a failure
+	if robot, _ := client.OwnRobot(ctx); robot != nil {
 		missing = append(missing, robot.Lacks(uncheckedSystemRights)...)
 		uncheckedSystemRights = nil
 	}
@@ -133,7 +139,7 @@ func (d *Doctor) checkImageAccess(ctx context.Context, client *harbor.Client, se
 	// Find any ref that has an image here. The error is ignored, since another check reports a failing store.
 	var ref catalog.Ref
 	var digest string
-	_ = d.Refs.Each(func(r catalog.Ref, st refs.Stored) bool { // another check reports a store that fails
+	_ = d.Refs.Each(func(r catalog.Ref, st refs.Stored) bool {
 		ref = r
 		digest = st.Base
 		return digest == ""
@@ -145,8 +151,10 @@ func (d *Doctor) checkImageAccess(ctx context.Context, client *harbor.Client, se
 	_, pullErr := d.Registry.Observe(ctx, ref)
 	_, readErr := d.Registry.PushTime(ctx, ref.Repository, ref.Tag, digest)
 	_, listErr := client.HasTags(ctx, d.Registry.Store.Name(ref.Repository))
+	errByRight := map[string]error{"repository pull": pullErr, "artifact read": readErr, "artifact list": listErr}
+
 	var refused []string
-	for right, err := range map[string]error{"repository pull": pullErr, "artifact read": readErr, "artifact list": listErr} {
+	for right, err := range errByRight {
 		if local.IsTemporary(err) {
 			return []Check{Unknown(name, d.Explainer.Summarize(err))}
 		}
@@ -158,25 +166,30 @@ func (d *Doctor) checkImageAccess(ctx context.Context, client *harbor.Client, se
 
 	if len(refused) > 0 {
 		slices.Sort(refused)
-		return []Check{Warn(name, "Harbor refuses "+strings.Join(refused, ", ")+" outside of fanout's own project", asAdministrator+setupCommand)}
+		detail := "Harbor refuses " + strings.Join(refused, ", ") + " outside of fanout's own project"
+		return []Check{Warn(name, detail, asAdministrator+setupCommand)}
 	}
 	return []Check{pass(name, "Harbor refuses no request for an image outside of fanout's own project")}
 }
 
 // checkAccount checks when the agent's robot account expires. rights are the rights that the account can have
 // in this version of Harbor. It returns nil if the account is not a system-wide robot account.
-func (d *Doctor) checkAccount(ctx context.Context, client *harbor.Client, rights []harbor.Right, setupCommand string) []Check {
+func (d *Doctor) checkAccount(
+	ctx context.Context, client *harbor.Client, rights []harbor.Right, setupCommand string,
+) []Check {
 	const name = "registry: account in Harbor"
 	if !slices.ContainsFunc(rights, func(r harbor.Right) bool { return r.Resource == "robot" }) {
-		return []Check{pass(name, "Harbor before 2.12 does not tell an account when it expires; its administrator sees that with: "+
-			setupCommand+" --dry-run")}
+		return []Check{pass(name,
+			"Harbor before 2.12 does not tell an account when it expires; its administrator sees that with: "+
+				setupCommand+" --dry-run")}
 	}
 
 	robot, err := client.OwnRobot(ctx)
 	refusal := new(harbor.Error)
 	switch {
 	case errors.As(err, &refusal) && refusal.Status == http.StatusForbidden:
-		return []Check{Warn(name, "it lacks the right robot list, so the agent can't warn before it expires", asAdministrator+setupCommand)}
+		return []Check{Warn(name, "it lacks the right robot list, so the agent can't warn before it expires",
+			asAdministrator+setupCommand)}
 	case err != nil:
 		return []Check{Unknown(name, "Harbor does not tell when it expires: "+wording.Error(err))}
 	case robot == nil:
@@ -188,13 +201,16 @@ func (d *Doctor) checkAccount(ctx context.Context, client *harbor.Client, rights
 	check := pass(name, robot.Name+" expires on "+end.Format(time.DateOnly)+"; then this site receives and publishes nothing")
 	check.Fix = "extend it in Harbor, or let it never expire: " + asAdministrator + setupCommand
 	lifetime := notice.AccountLifetime(robot.Duration, time.Until(end))
-	return []Check{applyProblems(check.withCause(cause.AccountExpires), problem.OfExpiry(notice.Account, end, lifetime, d.Env.Now()))}
+	problems := problem.OfExpiry(notice.Account, end, lifetime, d.Env.Now())
+	return []Check{applyProblems(check.withCause(cause.AccountExpires), problems)}
 }
 
 // checkProjectWebhooks checks whether each project has a webhook. If webhook.url is set, the agent manages the
 // webhooks itself. The check then creates the missing ones, and also tests whether Harbor can reach this
 // agent.
-func (d *Doctor) checkProjectWebhooks(ctx context.Context, client *harbor.Client, projects []harbor.Project, setupCommand string) Check {
+func (d *Doctor) checkProjectWebhooks(
+	ctx context.Context, client *harbor.Client, projects []harbor.Project, setupCommand string,
+) Check {
 	const name = projectWebhooksCheckName
 	const consequence = "pushes are found only by the sweep"
 	fix := asAdministrator + setupCommand
@@ -213,10 +229,13 @@ func (d *Doctor) checkProjectWebhooks(ctx context.Context, client *harbor.Client
 		arrives, whyUntested := d.testWebhook(ctx)
 		switch {
 		case whyUntested != "":
-			return pass(name, fmt.Sprintf("each project has a webhook to %s; whether Harbor reaches that address was not tested, since %s", d.Config.Webhook.URL, whyUntested))
+			return pass(name, fmt.Sprintf(
+				"each project has a webhook to %s; whether Harbor reaches that address was not tested, since %s",
+				d.Config.Webhook.URL, whyUntested))
 		case !arrives:
 			return Warn(name, "Harbor did not report a push to "+d.Config.Webhook.URL+", so "+consequence,
-				"let Harbor's containers reach that address, or set another one with: "+d.Explainer.HarborSetup(true)+" --webhook ADDRESS; "+
+				"let Harbor's containers reach that address, or set another one with: "+
+					d.Explainer.HarborSetup(true)+" --webhook ADDRESS; "+
 					"check that its jobservice runs; "+fixAllowWebhooks)
 		}
 		return pass(name, "each project reports its pushes to "+d.Config.Webhook.URL)
@@ -227,7 +246,8 @@ func (d *Doctor) checkProjectWebhooks(ctx context.Context, client *harbor.Client
 	case err != nil:
 		return Warn(name, "the account may not see whether each project has one", fix)
 	case len(withoutWebhook) > 0:
-		return Warn(name, fmt.Sprintf("missing in %s, so %s", phrase.List(withoutWebhook, 10), consequence), fix)
+		names := phrase.List(withoutWebhook, maxNamedProjects)
+		return Warn(name, fmt.Sprintf("missing in %s, so %s", names, consequence), fix)
 	}
 	return pass(name, "each project has one")
 }
@@ -235,7 +255,9 @@ func (d *Doctor) checkProjectWebhooks(ctx context.Context, client *harbor.Client
 // checkRemovedMembers warns about each removed member to which Harbor still sends webhooks. Harbor retries
 // each of these webhooks, and the member's account still works. It is enough to look at one project, since a
 // member adds its webhook to all projects.
-func (d *Doctor) checkRemovedMembers(ctx context.Context, client *harbor.Client, projects []harbor.Project) (out []Check) {
+func (d *Doctor) checkRemovedMembers(
+	ctx context.Context, client *harbor.Client, projects []harbor.Project,
+) (out []Check) {
 	if len(projects) == 0 {
 		return nil
 	}

@@ -30,10 +30,12 @@ func (d *Doctor) checkPrivateProjects(ctx context.Context, client *harbor.Client
 	if !d.Guard.Closes() {
 		return nil
 	}
-	switch may, err := d.Guard.MayMakePrivate(ctx, client); {
+
+	mayMakePrivate, err := d.Guard.MayMakePrivate(ctx, client)
+	switch {
 	case err != nil:
 		return []Check{Unknown(name, "Harbor does not tell the rights of the account: "+wording.Error(err))}
-	case !may:
+	case !mayMakePrivate:
 		return []Check{Warn(name, "the settings require a login, but a public project stays public, since the account lacks "+
 			harborrights.MakePrivate.String(), asAdministrator+setupCommand+" --follow-private")}
 	}

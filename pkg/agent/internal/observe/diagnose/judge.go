@@ -89,7 +89,9 @@ func (w *Why) Explain(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 // finalVerdict decides the state of a record at the site that the question is about, from the site's last
 // report and from its hop. Unless the verdict only repeats the hop, it also updates the hop. otherHistory
 // means that the catalog of the site's group has another history than this agent's catalog.
-func (w *Why) finalVerdict(view tree.HealthView, last *adminv1.WhyHop, raw *catalogv1.Record, otherHistory bool) status.Verdict {
+func (w *Why) finalVerdict(
+	view tree.HealthView, last *adminv1.WhyHop, raw *catalogv1.Record, otherHistory bool,
+) status.Verdict {
 	ref := catalog.RefOf(raw)
 	fabric := w.Overview.Fabric(view)
 	fabric.OtherHistory = func(*treev1.GroupHealth) bool { return otherHistory }
@@ -103,7 +105,8 @@ func (w *Why) finalVerdict(view tree.HealthView, last *adminv1.WhyHop, raw *cata
 		troubleBefore := last.GetTrouble()
 		copyVerdict(last, verdict)
 		switch {
-		case verdict.Purge == states.PurgeWaits && last.GetAway() != "": // the purge's own problem may be over
+		case verdict.Purge == states.PurgeWaits && last.GetAway() != "":
+			// The site does not answer, so the problem that it last reported for the purge may be over.
 			last.Trouble = cmp.Or(troubleBefore, last.GetTrouble())
 		case stateBefore == verdict.State:
 			last.Trouble = cmp.Or(last.GetTrouble(), troubleBefore)
@@ -127,8 +130,10 @@ func (w *Why) addWave(hop *adminv1.WhyHop, raw *catalogv1.Record) {
 
 	// The group may not be waiting for a wave at all, but may have missed the rollout.
 	labels := rollout.Labels(w.Node.Catalog(), w.Node.Health().Group(hop.GetGroup()))
-	if _, t := rollout.ExplainMissed(w.Node.Catalog(), raw, storedRollout, hop.GetGroup(), labels, w.Overview.Again(raw)); t != nil {
-		hop.Trouble = t
+	_, missed := rollout.ExplainMissed(
+		w.Node.Catalog(), raw, storedRollout, hop.GetGroup(), labels, w.Overview.Again(raw))
+	if missed != nil {
+		hop.Trouble = missed
 		return
 	}
 
@@ -137,12 +142,13 @@ func (w *Why) addWave(hop *adminv1.WhyHop, raw *catalogv1.Record) {
 			continue
 		}
 
-		currentWave := storedRollout.GetWaves()[min(int(storedRollout.GetWave()), len(storedRollout.GetWaves())-1)]
+		waves := storedRollout.GetWaves()
+		currentWave := waves[min(int(storedRollout.GetWave()), len(waves)-1)]
 		why := sentence.New("waits-for-wave", "it waits for wave %s of rollout %s, which is %s",
-			strconv.Quote(storedRollout.GetWaves()[g.GetWave()].GetName()), id, sentence.State(storedRollout.GetPhase()))
+			strconv.Quote(waves[g.GetWave()].GetName()), id, sentence.State(storedRollout.GetPhase()))
 		if currentWave.GetPhase() != "" {
-			why = sentence.Colon(why,
-				sentence.New("wave-phase", "wave %s is %s", strconv.Quote(currentWave.GetName()), sentence.State(currentWave.GetPhase())))
+			why = sentence.Colon(why, sentence.New("wave-phase", "wave %s is %s",
+				strconv.Quote(currentWave.GetName()), sentence.State(currentWave.GetPhase())))
 		}
 		if currentWave.GetPhase() == catalog.WaveAwaitingWindow {
 			why = sentence.Colon(why, describeWindow(storedRollout, w.Env.Now()))

@@ -47,7 +47,8 @@ func (d *Doctor) checkConfig() []Check {
 			"remove these keys from the file"))
 	}
 	for _, w := range setup.Warnings(d.Config) {
-		if w.Cause == "" { // the list of problems has the others
+		// Warnings that have a cause appear in the list of problems instead.
+		if w.Cause == "" {
 			checks = append(checks, Warn(name, w.Problem, w.Fix))
 		}
 	}
@@ -62,7 +63,8 @@ func (d *Doctor) checkConfig() []Check {
 // name of the check is the kind of file that contains the setting.
 func (d *Doctor) withFaults(checks []Check) []Check {
 	for _, f := range d.Faults.All() {
-		checks = withFinding(checks, Fail(f.Of, f.Text, f.Fix).withCause(cause.SettingsFaulty)) // scripts rely on the exit code
+		// A fault is a failure and not a warning, since scripts rely on the exit code.
+		checks = withFinding(checks, Fail(f.Of, f.Text, f.Fix).withCause(cause.SettingsFaulty))
 	}
 	return checks
 }
@@ -119,7 +121,8 @@ func (d *Doctor) checkCertificates(now time.Time) []Check {
 func (d *Doctor) checkOwnCertificate(now time.Time) Check {
 	const name = "certificate"
 	if err := d.Issuer.Refuse(d.Identity.ID(), d.Identity.Certificate().Leaf); err != nil {
-		return Fail(name, err.Error(), overview.FixRevoked(d.Config.Group, d.Config.Site).GetText()).withCause(cause.Revoked)
+		fix := overview.FixRevoked(d.Config.Group, d.Config.Site).GetText()
+		return Fail(name, err.Error(), fix).withCause(cause.Revoked)
 	}
 	if why := ClockBehind(d.Env, d.Identity); why != "" {
 		return Fail(name, why, "check the date here, and correct it with NTP; if it is right, the certificate was issued "+
@@ -138,7 +141,9 @@ func (d *Doctor) checkOwnCertificate(now time.Time) Check {
 // ClockBehind returns an explanation if the site's certificate is not valid yet, although the agent has no
 // reason to doubt its clock. Otherwise it returns "".
 func ClockBehind(e *env.Env, id *identity.Source) string {
-	if begins, now := id.Certificate().Leaf.NotBefore, e.Now(); now.Before(begins) && e.ClockDoubt() == nil {
+	begins := id.Certificate().Leaf.NotBefore
+	now := e.Now()
+	if now.Before(begins) && e.ClockDoubt() == nil {
 		return fmt.Sprintf("the clock of this machine shows %s, and the certificate begins at %s",
 			now.UTC().Format(time.RFC3339), begins.UTC().Format(time.RFC3339))
 	}
@@ -158,7 +163,12 @@ func readCertificate(name, file string, kind notice.Kind, now time.Time) (Check,
 
 	var chosen *x509.Certificate
 	for _, cert := range certs {
-		if chosen == nil || cert.IsCA && chosen.IsCA && cert.NotAfter.After(chosen.NotAfter) {
+		if chosen == nil {
+			chosen = cert
+			continue
+		}
+		areAuthorities := cert.IsCA && chosen.IsCA
+		if areAuthorities && cert.NotAfter.After(chosen.NotAfter) {
 			chosen = cert
 		}
 	}
@@ -201,7 +211,8 @@ func (d *Doctor) checkDisk() Check {
 	dir := d.Config.DataDir
 	if err := d.Node.DiskTrouble(); err != nil {
 		t := d.Explainer.ExplainWithError(err)
-		return Fail(name, "the raft log can't be written: "+t.GetSummary(), t.GetMend()).withError(err).withCause(causes.Exact(t))
+		return Fail(name, "the raft log can't be written: "+t.GetSummary(), t.GetMend()).
+			withError(err).withCause(causes.Exact(t))
 	}
 
 	disk := local.DiskOf(d.Env, dir)

@@ -12,7 +12,8 @@ import (
 func (d *Doctor) checkNotify() (checks []Check) {
 	const name = "notifications"
 	for _, group := range d.unknownNotifyGroups() {
-		checks = append(checks, Warn(name, "a target is limited to the group "+group+", which is not in the tree, so it gets nothing",
+		checks = append(checks, Warn(name,
+			"a target is limited to the group "+group+", which is not in the tree, so it gets nothing",
 			"write the path that fanoutctl tree shows into notify, and restart the agent"))
 	}
 	return checks
