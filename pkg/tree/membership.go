@@ -18,11 +18,12 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// maxVoterLag is how many entries a server's log may lack when it gets a vote.
+// maxVoterLag is the number of log entries by which a server may be behind the leader when it gets a vote.
 const maxVoterLag = 256
 
-// acceptJoin records that a member wants to join. The member asks again until it has a root, so this needs no
-// durable state.
+// acceptJoin checks a request to join the group, and queues it for manageMembership. It returns ErrNotRoot if
+// this member is not the leader. The queue is in memory only, because the caller asks again until it has a
+// leader.
 func (n *Node) acceptJoin(join *treev1.JoinRequest) error {
 	member := join.GetMember()
 	l := n.leadership.Load()
@@ -34,6 +35,7 @@ func (n *Node) acceptJoin(join *treev1.JoinRequest) error {
 		!message.ValidText(member.GetSite(), member.GetIncarnation(), member.GetRaftAddress()) {
 		return message.Errorf("the joining member has no valid incarnation or raft address")
 	}
+
 	if !l.isOwnLog(join) {
 		return refused("the raft log of %s belongs to another group: stop its agent, move 'raft' and 'store' "+
 			"out of its dataDir, and start it again", member.GetSite())
@@ -41,30 +43,38 @@ func (n *Node) acceptJoin(join *treev1.JoinRequest) error {
 	if err := l.checkMemberLevel(member); err != nil {
 		return err
 	}
-	if member.GetStandby() && n.Catalog().Level() < feature.Recovery { // an older root would give it a vote
+
+	// Below this feature level, the next leader may be an older agent, which would give the standby a vote.
+	if member.GetStandby() && n.Catalog().Level() < feature.Recovery {
 		why, _ := sentence.Fields(sentence.New("standby-level", "%s can't be a standby until all agents of %s are upgraded",
 			member.GetSite(), n.cfg.Group))
 		return refused("%s", why)
 	}
+
+	// Only known sites may ask to join, so the number of members limits the size of the map.
 	l.mu.Lock()
-	l.joinRequests[member.GetSite()] = member // known sites only, so bounded by the number of members
+	l.joinRequests[member.GetSite()] = member
 	l.mu.Unlock()
 	l.joinRequested.Notify()
 	return nil
 }
 
-// manageMembership changes raft's configuration, one change at a time: it stores changed addresses, adds servers that
-// asked to join, gives a vote to those that have caught up, and transfers leadership away from a witness.
+// manageMembership changes raft's configuration, one change at a time, until the term ends. It stores changed
+// addresses, adds the servers that have asked to join, gives a vote to servers that have caught up, and
+// completes removals. If this member is a witness, it also tries to transfer the leadership to a member with a
+// registry.
 func (l *leadership) manageMembership() {
 	joined, stop := l.joinRequested.Watch()
 	defer stop()
 	tick := time.NewTicker(2 * l.node.cfg.Timeouts.Stream)
 	defer tick.Stop()
+
 	for {
 		l.mu.Lock()
 		joins := l.joinRequests
 		l.joinRequests = map[string]*catalogv1.Member{}
 		l.mu.Unlock()
+
 		if err := l.storeAddresses(); err != nil && l.ctx.Err() == nil {
 			l.node.log.Warn("storing the address of a member", "error", err)
 		}
@@ -79,9 +89,11 @@ func (l *leadership) manageMembership() {
 		if err := l.finishRemovals(); err != nil && l.ctx.Err() == nil {
 			l.node.log.Warn("finishing the removal of a member", "error", err)
 		}
+
 		if l.node.cfg.RegistryType == health.Witness {
 			l.transferFromWitness()
 		}
+
 		select {
 		case <-l.ctx.Done():
 			return
@@ -91,36 +103,41 @@ func (l *leadership) manageMembership() {
 	}
 }
 
-// addServer adds a member, unless it was removed since it asked.
+// addServer adds a member to raft's configuration, unless the member was removed after it asked to join.
 func (l *leadership) addServer(m *catalogv1.Member) error {
 	unlock, err := l.lockMembers(l.ctx)
 	if err != nil {
 		return err
 	}
 	defer unlock()
+
 	if !l.node.isMemberSite(m.Site) {
 		return nil
 	}
-	if err := l.checkMemberLevel(m); err != nil { // the level may have risen since it asked
+	// The group's feature level may have risen since the member asked.
+	if err := l.checkMemberLevel(m); err != nil {
 		return err
 	}
 	return l.addServerLocked(m)
 }
 
-// addServerLocked adds a server to raft's configuration, in place of its site's earlier one. membersLock is
-// held.
+// addServerLocked adds a member to raft's configuration as a server without a vote. If the member's site has a
+// server with another incarnation (another data directory), that server is removed first. The caller must hold
+// membersLock.
 func (l *leadership) addServerLocked(member *catalogv1.Member) error {
 	future := l.raft.GetConfiguration()
 	if err := future.Error(); err != nil {
 		return err
 	}
+
 	id := serverID(member.Site, member.Incarnation)
 	addr := raft.ServerAddress(member.RaftAddress)
 	for _, server := range future.Configuration().Servers {
 		site, incarnation := splitID(server.ID)
 		switch {
 		case server.ID == id:
-			return nil // it is a member; if it has moved, locateMembers finds it
+			// The server is a member already. If its address has changed, locateMembers finds it.
+			return nil
 		case site == member.Site:
 			// Only a server that is gone for good may be replaced: two agents with the same name must not
 			// replace each other in turn.
@@ -129,6 +146,7 @@ func (l *leadership) addServerLocked(member *catalogv1.Member) error {
 				return fmt.Errorf("site %s is up at %s with another data directory (incarnation %s): two "+
 					"agents have this name", site, server.Address, incarnation)
 			}
+
 			l.node.log.Info("replacing a member that lost its data", "member", site, "incarnation", member.Incarnation)
 			if err := l.raft.RemoveServer(server.ID, future.Index(), l.node.cfg.Timeouts.Call).Error(); err != nil {
 				return fmt.Errorf("removing server %s: %w", server.ID, err)
@@ -138,6 +156,7 @@ func (l *leadership) addServerLocked(member *catalogv1.Member) error {
 			return fmt.Errorf("raft address %s is that of site %s", addr, site)
 		}
 	}
+
 	if err := l.raft.AddNonvoter(id, addr, future.Index(), l.node.cfg.Timeouts.Call).Error(); err != nil {
 		return fmt.Errorf("adding server %s: %w", id, err)
 	}
@@ -146,8 +165,8 @@ func (l *leadership) addServerLocked(member *catalogv1.Member) error {
 	return nil
 }
 
-// promoteNonvoter gives a vote to a server that has caught up. An early vote would only slow the group down; it could
-// lose nothing.
+// promoteNonvoter gives a vote to at most one server that has caught up with the log. A vote before that would
+// not risk any data, but it would slow the group down.
 func (l *leadership) promoteNonvoter() error {
 	future := l.raft.GetConfiguration()
 	if err := future.Error(); err != nil {
@@ -165,8 +184,8 @@ func (l *leadership) promoteNonvoter() error {
 	return nil
 }
 
-// hasLogUpTo reports whether a server answers, and has the raft log up to an index. The log of a standby does
-// not count. It says itself that it is one, since the catalog learns that only after it has joined.
+// hasLogUpTo reports whether a server answers, and has the raft log up to index. It returns false for a
+// standby.
 func (l *leadership) hasLogUpTo(ctx context.Context, s raft.Server, index uint64) bool {
 	site, incarnation := splitID(s.ID)
 	id, err := l.node.identifyAt(ctx, l.node.addressOf(s), site)

@@ -64,6 +64,7 @@ type attachClient struct {
 	lastNotified *string
 }
 
+// newAttachClient returns the client for a new term. A group below headquarters starts as detached.
 func newAttachClient(l *leadership) *attachClient {
 	a := &attachClient{leader: l}
 	if !l.node.cfg.isHeadquarters() {
@@ -75,13 +76,14 @@ func newAttachClient(l *leadership) *attachClient {
 	return a
 }
 
+// parent returns the path of the parent group, or "" while the group is detached.
 func (a *attachClient) parent() string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.group
 }
 
-// detachedSince returns since when the group has had no parent; nil while it has one.
+// detachedSince returns when the group lost its parent. It returns nil while the group is attached.
 func (a *attachClient) detachedSince() *timestamppb.Timestamp {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -91,20 +93,21 @@ func (a *attachClient) detachedSince() *timestamppb.Timestamp {
 	return timestamppb.New(a.detachedAt)
 }
 
-// Detached returns why the group is attached to no parent. It is empty while the group is attached, and at
-// members that are not the root, which don't know the reason.
+// Detached returns why the group is not attached to a parent. It returns "" while the group is attached. It
+// also returns "" if this member is not the leader, because only the leader has the reason.
 func (n *Node) Detached() string {
 	l := n.leadership.Load()
 	if l == nil {
 		return ""
 	}
+
 	l.attach.mu.Lock()
 	defer l.attach.mu.Unlock()
 	return l.attach.whyDetached
 }
 
-// currentCutOff returns the group whose missing parent keeps news of headquarters from arriving here: this
-// group or one above it; nil if none is known.
+// currentCutOff returns the detached group that keeps the changes of headquarters from arriving here. That is
+// this group or a group above it. It returns nil if no such group is known.
 func (a *attachClient) currentCutOff() *treev1.CutOff {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -114,7 +117,8 @@ func (a *attachClient) currentCutOff() *treev1.CutOff {
 	return a.cutOff
 }
 
-// noteCutOff stores which group above the parent reports as detached.
+// noteCutOff stores which group the parent reports as detached. cutOff is nil if there is none. The group must
+// be the parent itself or a group above it.
 func (a *attachClient) noteCutOff(parent string, cutOff *treev1.CutOff) error {
 	if cutOff != nil && (!grouppath.Within(parent, cutOff.GetGroup()) || cutOff.GetSince().CheckValid() != nil) {
 		return message.Errorf("group %.80q reports that %.80q is cut off, which is not above it", parent,
@@ -129,8 +133,8 @@ func (a *attachClient) noteCutOff(parent string, cutOff *treev1.CutOff) error {
 	return nil
 }
 
-// parents returns the agents from which blobs may be fetched. While the group is detached these are the last
-// known ones, which may still answer.
+// parents returns the members of the parent group from which content can be fetched. While the group is
+// detached, it returns the last known members, which may still answer.
 func (a *attachClient) parents() []*treev1.ParentMember {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -144,7 +148,7 @@ func (a *attachClient) status() (state, reason string) {
 	return a.state, a.reason
 }
 
-// cause returns why the link is degraded, if it is.
+// cause returns the fixed word that names why the link is degraded. It is meaningful only for a degraded link.
 func (a *attachClient) cause() string {
 	switch parent, foreignEpoch := a.parentAndForeignEpoch(); {
 	case parent == "":
@@ -155,11 +159,14 @@ func (a *attachClient) cause() string {
 	return string(states.Degraded)
 }
 
+// update calls change with a.mu held. It then updates the metric, and wakes the leader so that it passes the
+// new state on.
 func (a *attachClient) update(change func()) {
 	a.mu.Lock()
 	change()
 	attached := a.group != ""
 	a.mu.Unlock()
+
 	if attached {
 		a.leader.node.metrics.attached.Set(1)
 	} else {
@@ -168,7 +175,8 @@ func (a *attachClient) update(change func()) {
 	a.leader.wake.Notify()
 }
 
-// noteDetached records that the group has no parent now.
+// noteDetached records that the group has no parent now. err is the reason why the stream has ended or the
+// attempt has failed.
 func (a *attachClient) noteDetached(err error) {
 	a.mu.Lock()
 	why := detachedReason(err, a.group)
@@ -192,11 +200,12 @@ func (a *attachClient) noteDetached(err error) {
 	}
 }
 
-// errParentNotLeader ends a stream to an agent that does not lead the parent group.
+// errParentNotLeader is the reason why a stream ends if the agent at its other end does not lead the parent
+// group.
 var errParentNotLeader = errors.New("it is not the root of its group now")
 
-// detachedReason describes for an operator why the group is detached; from is the group to which it was
-// attached until now, if any.
+// detachedReason describes for an operator why the group is detached. from is the group to which it was
+// attached until now, or "" if there was none.
 func detachedReason(err error, from string) string {
 	if from != "" && errors.Is(err, errParentNotLeader) {
 		return "the root of " + from + " changed; looking for the new one"
@@ -204,18 +213,20 @@ func detachedReason(err error, from string) string {
 	return wording.Of(err)
 }
 
-// callOnParent calls Config.OnParent if the parent changed since the last call.
+// callOnParent calls Config.OnParent, if the parent has changed since the last call.
 func (a *attachClient) callOnParent(parent, peer string, fallback bool, why string) {
 	a.mu.Lock()
 	changed := a.lastNotified == nil || *a.lastNotified != parent
 	a.lastNotified = &parent
 	a.mu.Unlock()
+
 	if changed && a.leader.node.cfg.OnParent != nil {
 		a.leader.node.cfg.OnParent(parent, peer, fallback, why)
 	}
 }
 
-// noteHead records a revision of headquarters' catalog.
+// noteHead raises a.head to a revision of headquarters' catalog that the parent has reported. It never lowers
+// it.
 func (a *attachClient) noteHead(revision uint64) {
 	for {
 		old := a.head.Load()
@@ -229,13 +240,17 @@ func (a *attachClient) noteHead(revision uint64) {
 	}
 }
 
-// checkParentBehind shows in the link's state whether the parent is behind this group.
+// checkParentBehind sets the state of the link to "behind" while the parent's catalog has a lower revision
+// than this group's, and clears that state when the parent has caught up. parent is the parent's position.
 func (a *attachClient) checkParentBehind(welcome *treev1.Welcome, parent *catalogv1.Position) {
 	const behind = "the parent is behind this group: "
 	own := a.leader.node.Catalog().Position()
 	isBehind := parent.GetEpoch() == own.GetEpoch() && parent.GetRevision() < own.GetRevision()
+
 	state, _ := a.status()
-	wasBehind := states.Site(state) == states.Behind // an attached link has this state for no other reason
+	// An attached link has this state for no other reason.
+	wasBehind := states.Site(state) == states.Behind
+
 	switch {
 	case isBehind && state == "":
 		a.update(func() {
@@ -251,14 +266,16 @@ func (a *attachClient) checkParentBehind(welcome *treev1.Welcome, parent *catalo
 	}
 }
 
-// unpublishedAbove returns what the parent reported; nil if it reported nothing, or the group is detached.
+// unpublishedAbove returns the unpublished pushes at headquarters, as the parent has reported them. It returns
+// nil if the parent has not reported them, or if the group is detached.
 func (a *attachClient) unpublishedAbove() *treev1.Unpublished {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.unpublished
 }
 
-// noteUnpublished stores what the parent reports; nil means no change.
+// noteUnpublished checks and stores the unpublished pushes that the parent reports. If u is nil, they have not
+// changed.
 func (a *attachClient) noteUnpublished(u *treev1.Unpublished) error {
 	if u == nil {
 		return nil
@@ -270,16 +287,17 @@ func (a *attachClient) noteUnpublished(u *treev1.Unpublished) error {
 	return nil
 }
 
-// parentAndForeignEpoch returns the parent group and its foreign epoch; each may be empty.
+// parentAndForeignEpoch returns the parent group, and its epoch if this group does not follow it. Each result
+// may be empty.
 func (a *attachClient) parentAndForeignEpoch() (parent, epoch string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.group, a.foreignEpoch
 }
 
-// ForeignEpoch explains why this group does not follow its parent, if their catalogs have different
-// histories. The text has the reason, a semicolon, and the fix. It is empty if the group follows its parent,
-// or if this member is not the root.
+// ForeignEpoch explains why this group does not follow its parent, if their catalogs have different histories
+// (epochs). The text has the reason, a semicolon, and the fix. It is empty if the group follows its parent, or
+// if this member is not the leader.
 func (n *Node) ForeignEpoch() string {
 	if problem, fix := n.EpochProblem(); problem != "" {
 		return problem + "; " + fix
@@ -287,12 +305,13 @@ func (n *Node) ForeignEpoch() string {
 	return ""
 }
 
-// EpochProblem returns the two parts of ForeignEpoch.
+// EpochProblem returns the reason and the fix of [Node.ForeignEpoch] separately.
 func (n *Node) EpochProblem() (problem, fix string) {
 	l := n.leadership.Load()
 	if l == nil || l.attach == nil {
 		return "", ""
 	}
+
 	a := l.attach
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -319,16 +338,19 @@ func (a *attachClient) setEpochProblem(problem, fix string) {
 func (n *Node) describeForeignEpoch(parent, epoch string) (problem, fix string) {
 	own := n.Catalog().Position()
 	if epoch == own.GetEpoch() {
-		// Revisions do not tell old from new here, neither in the catalog nor in what each site stores. So only a
-		// new start is safe.
+		// The epoch is the same, but its changes differ. The revisions, both in the catalog and in the stored
+		// state of each site, then no longer show what is newer. So the only safe fix is to start with empty
+		// data.
 		problem = fmt.Sprintf("%s has other changes in epoch %s than this group, which is at revision "+
 			"%d, as after a disk was restored from a copy", parent, epoch, own.GetRevision())
 		return problem, fmt.Sprintf("stop all agents of %s, move 'raft' and 'store' out of each dataDir, and start "+
 			"them: they receive the catalog again", n.cfg.Group)
 	}
+
 	if _, newest := n.trust.keysAndNewest(); isSuccessorOf(newest, epoch) {
 		return parent + " has the catalog of a headquarters that was replaced", "let it connect to the new one, or stop it"
 	}
+
 	problem = fmt.Sprintf("%s has epoch %s, this group has epoch %s up to revision %d, which it "+
 		"does not continue", parent, epoch, own.GetEpoch(), own.GetRevision())
 	return problem, fmt.Sprintf("an operator must accept it: fanoutctl --server %s epoch accept", n.cfg.FabricAdvertise)

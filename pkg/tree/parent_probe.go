@@ -30,18 +30,21 @@ type probeResult struct {
 	leaderAddr string // the fabric address of that agent's root; "" if it has none
 }
 
+// newProber returns a prober for the group with a role. The caller must call stop.
 func (a *attachClient) newProber(ctx context.Context, role known.Role) *prober {
 	p := &prober{client: a, role: role, pending: map[string]bool{}, results: make(chan probeResult)}
 	p.ctx, p.cancel = context.WithCancel(ctx)
 	return p
 }
 
+// stop cancels the probes and waits until they have ended.
 func (p *prober) stop() {
 	p.cancel()
 	p.probes.Wait()
 }
 
-// discardResults drops the results that have arrived. They are out of date after a stream has run.
+// discardResults drops the results that are ready. It is called when a stream has ended, because results from
+// before that stream are out of date.
 func (p *prober) discardResults() {
 	for {
 		select {
@@ -53,16 +56,19 @@ func (p *prober) discardResults() {
 	}
 }
 
-// probe asks at each address that has no pending probe, except for one.
+// probe starts a probe of each address that has no pending probe. It skips the address except, which may be
+// empty.
 func (p *prober) probe(addrs known.Addresses, except string) {
 	cfg := &p.client.leader.node.cfg
 	for _, addr := range slices.Concat(addrs.Configured, addrs.Learned) {
 		if p.pending[addr] || addr == except {
 			continue
 		}
+
 		p.pending[addr] = true
 		p.probes.Go(func() {
 			id := p.client.identify(p.ctx, addr, cfg.Timeouts.Silence)
+
 			// A learned address may belong to a machine of another group by now.
 			expected := slices.Contains(addrs.Configured, addr) || id.GetGroup() == addrs.Group
 			result := probeResult{addr: addr}
@@ -70,6 +76,7 @@ func (p *prober) probe(addrs known.Addresses, except string) {
 				result.answered = true
 				result.leaderAddr = id.GetRoot()
 			}
+
 			select {
 			case p.results <- result:
 			case <-p.ctx.Done():
@@ -78,25 +85,31 @@ func (p *prober) probe(addrs known.Addresses, except string) {
 	}
 }
 
-// attach makes one attempt to attach to the group, and returns when its stream has ended. If all members are
-// configured, it begins with the address of the index first.
+// attach makes one attempt to attach to the probed group, and returns when the stream has ended or the attempt
+// has failed. If there are no learned addresses, it tries the configured ones in turn, beginning at the index
+// first. Otherwise it first probes all addresses to choose among them.
 func (p *prober) attach(first int) attachAttempt {
 	addrs := p.client.leader.node.known.Addresses(p.role)
 	fallback := p.role == known.Fallback
+
+	// If the group's own headquarters has just answered somewhere, go there.
 	if own := p.client.preferredAddr.Swap(nil); own != nil && !fallback {
 		return p.client.attachToAny(p.ctx, []string{*own}, 0, false)
 	}
+
 	if len(addrs.Learned) == 0 {
 		return p.client.attachToAny(p.ctx, addrs.Configured, first, fallback)
 	}
 	return p.client.attachToAny(p.ctx, p.candidates(addrs), 0, fallback)
 }
 
-// candidates returns the addresses for one attempt, the configured ones first. A learned address must have answered. A
-// configured one is left out only while it is silent and another address has answered.
+// candidates probes all addresses, and returns the addresses to try in one attempt, the configured ones first.
+// A learned address is included only if it has answered. A configured address is left out only if its probe is
+// still pending and another address has answered.
 func (p *prober) candidates(addrs known.Addresses) []string {
 	p.probe(addrs, "")
 	answered := p.collectAnswers(addrs.Configured)
+
 	var out []string
 	for _, addr := range addrs.Configured {
 		if !p.pending[addr] {
@@ -108,8 +121,10 @@ func (p *prober) candidates(addrs known.Addresses) []string {
 			out = append(out, addr)
 		}
 	}
+
 	if len(out) == 0 && len(addrs.Configured) == 0 {
-		return addrs.Learned[:1] // an attempt needs an address, and its error says what is wrong
+		// An attempt needs at least one address, so that its error can explain what is wrong.
+		return addrs.Learned[:1]
 	}
 	if len(answered) == 0 || len(out) == 0 {
 		return addrs.Configured
@@ -117,12 +132,14 @@ func (p *prober) candidates(addrs known.Addresses) []string {
 	return out
 }
 
-// collectAnswers waits a short time for results, and returns the addresses that have answered. It returns as soon as it has
-// the best way to a root. A result that comes later counts for the next attempt.
+// collectAnswers waits up to Timeouts.Stream for the results of the probes, and returns the addresses that
+// have answered. It returns earlier when no better route to a leader can be expected. A result that arrives
+// later counts for the next attempt.
 func (p *prober) collectAnswers(configured []string) map[string]bool {
 	answered := map[string]bool{}
 	hasLeader := false
 	timeout := time.After(p.client.leader.node.cfg.Timeouts.Stream)
+
 	for len(p.pending) > 0 {
 		select {
 		case <-p.ctx.Done():
@@ -145,12 +162,14 @@ func (p *prober) collectAnswers(configured []string) map[string]bool {
 	return answered
 }
 
-// watchForParent ends a stream to a fallback parent when a parent has a root again.
+// watchForParent runs beside a stream to a fallback parent. It probes the real parent at intervals, and ends
+// the stream when a member there names a leader again.
 func (a *attachClient) watchForParent(live *liveStream) {
 	p := a.newProber(live.ctx, known.Parent)
 	defer p.stop()
 	tick := time.NewTicker(a.leader.node.cfg.Timeouts.Probe)
 	defer tick.Stop()
+
 	for {
 		select {
 		case <-live.ctx.Done():
@@ -166,14 +185,16 @@ func (a *attachClient) watchForParent(live *liveStream) {
 	}
 }
 
-// watchForNextLeader ends a silent stream when another parent names a new root. Silence alone may be a slow
-// link, so it ends a stream much later.
+// watchForNextLeader ends a silent stream as soon as another member of the parent group names a new leader.
+// leader is the site that serves the stream. Silence alone ends a stream only much later, because it may come
+// from a slow link.
 func (a *attachClient) watchForNextLeader(live *liveStream, routes *parentRoutes, leader string) {
 	timeouts := a.leader.node.cfg.Timeouts
 	p := a.newProber(live.ctx, known.Parent)
 	defer p.stop()
 	tick := time.NewTicker(timeouts.Stream)
 	defer tick.Stop()
+
 	for {
 		select {
 		case <-live.ctx.Done():

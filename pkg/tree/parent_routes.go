@@ -44,7 +44,7 @@ func (p *parentRoutes) setMembers(members *treev1.Parents) {
 	p.changed.Notify()
 }
 
-// advertisedAddr returns the address that a member advertises; "" if the parent has not listed it.
+// advertisedAddr returns the address that a member advertises, or "" if the parent has not listed the member.
 func (p *parentRoutes) advertisedAddr(site string) string {
 	for _, m := range p.members.Load().GetMembers() {
 		if m.GetSite() == site {
@@ -54,7 +54,8 @@ func (p *parentRoutes) advertisedAddr(site string) string {
 	return ""
 }
 
-// run keeps the group's sources of content current until ctx ends. It looks again while a member has no route.
+// run keeps the group's sources of content up to date until ctx ends. While a member has no route, it repeats
+// the search with growing pauses.
 func (p *parentRoutes) run(ctx context.Context) {
 	changed, stop := p.changed.Watch()
 	defer stop()
@@ -86,7 +87,8 @@ func (p *parentRoutes) run(ctx context.Context) {
 	}
 }
 
-// isDirect reports whether the gate is reached at the address that it advertises. Then the others probably are, too.
+// isDirect reports whether this group reaches the gateway at the address that the gateway advertises. The
+// advertised addresses of the other members then probably work too.
 func (p *parentRoutes) isDirect() bool { return p.advertisedAddr(p.gateway.Site) == p.gateway.Addr }
 
 // hasObviousRoute reports whether the route to a member is known without a search.
@@ -94,8 +96,9 @@ func (p *parentRoutes) hasObviousRoute(m *treev1.ParentMember) bool {
 	return m.GetSite() == p.gateway.Site || p.isDirect() && slices.Contains(p.configured, m.GetFabricAddress())
 }
 
-// search asks who answers at the configured addresses and at the advertised ones, and returns an address for each
-// site that does. A configured one wins.
+// search asks the configured and the advertised addresses which agent answers there. It returns an address for
+// each site of the parent group that has answered. If a site answers at several addresses, a configured one is
+// preferred.
 func (p *parentRoutes) search(ctx context.Context, members []*treev1.ParentMember) map[string]string {
 	addrs := slices.Clone(p.configured)
 	for _, m := range members {
@@ -103,12 +106,14 @@ func (p *parentRoutes) search(ctx context.Context, members []*treev1.ParentMembe
 			addrs = append(addrs, addr)
 		}
 	}
+
 	answers := make([]*treev1.IdentifyResponse, len(addrs))
 	var wg sync.WaitGroup
 	for i, addr := range addrs {
 		wg.Go(func() { answers[i] = p.client.identify(ctx, addr, p.client.leader.node.cfg.Timeouts.Call) })
 	}
 	wg.Wait()
+
 	found := map[string]string{}
 	for i, id := range answers {
 		if id.GetGroup() == p.group && found[id.GetSite()] == "" {
@@ -118,8 +123,8 @@ func (p *parentRoutes) search(ctx context.Context, members []*treev1.ParentMembe
 	return found
 }
 
-// publishSources makes the members that have a route the group's sources. If none has, the gate is the source, also if it is
-// a witness: any member passes content on.
+// publishSources makes the members of the parent group the sources of content, each with its route as its
+// address. found is the result of the last search.
 func (p *parentRoutes) publishSources(members []*treev1.ParentMember, found map[string]string) {
 	var sources []*treev1.ParentMember
 	for _, m := range members {
@@ -135,17 +140,21 @@ func (p *parentRoutes) publishSources(members []*treev1.ParentMember, found map[
 		}
 		sources = append(sources, m)
 	}
+
+	// If no member has a route, the gateway is the source. It may be a witness, which has no registry, but
+	// every member passes content on.
 	if len(sources) == 0 && len(members) > 0 {
 		sources = append(sources, &treev1.ParentMember{Site: p.gateway.Site, FabricAddress: p.gateway.Addr, Well: true})
 	}
 	p.client.update(func() { p.client.members = sources })
 }
 
-// identify returns the identity of the agent at a fabric address; nil if none answers. It notes in the book to
-// which member the address leads.
+// identify returns the identity of the agent at a fabric address, or nil if no agent answers in time. If the
+// agent belongs to a group above, it also records in Node.known to which member the address leads.
 func (a *attachClient) identify(ctx context.Context, addr string, timeout time.Duration) *treev1.IdentifyResponse {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	id := a.leader.node.identifyPeer(ctx, addr, &treev1.IdentifyRequest{})
 	if grouppath.Below(a.leader.node.cfg.Group, id.GetGroup()) && message.ValidText(id.GetFabricAddress()) {
 		a.leader.node.known.NoteRoute(addr, id.GetFabricAddress())

@@ -8,7 +8,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// wantedPartial returns the partial catalog that this group asks its parent for; nil if it needs all records.
+// wantedPartial returns the description of the partial catalog that this group requests from its parent. It
+// returns nil if the group needs all records.
 func (n *Node) wantedPartial(snap *catalog.Snapshot) *catalogv1.Partial {
 	if n.isFrozenWithFullCatalog(snap) {
 		return nil
@@ -16,15 +17,18 @@ func (n *Node) wantedPartial(snap *catalog.Snapshot) *catalogv1.Partial {
 	return snap.WantedPartial(n.cfg.Group, cmp.Or(n.wantedSettings(snap), snap.Settings()).GetSubscribe())
 }
 
-// isFrozenWithFullCatalog reports whether the group is frozen, and its catalog is not partial yet. It must not become so, since it
-// would lack the tags that the group kept when the freeze started.
+// isFrozenWithFullCatalog reports whether the group is frozen, and its catalog is not partial yet. The catalog
+// must not become partial then, because it would lack the tags that the group kept when the freeze started.
 func (n *Node) isFrozenWithFullCatalog(snap *catalog.Snapshot) bool {
 	return len(snap.Freezes(n.cfg.Env.Now())) > 0 && snap.Partial() == nil
 }
 
-// awaitLevel lets a new group raise its feature level before it attaches. At a lower level it would take records, but could
-// not store what limits them: budgets, Group documents, frozen tags and partial catalogs. The level stays low while a member
-// is old or has never answered, so the wait is bounded.
+// awaitLevel lets a new group raise its feature level before it attaches for the first time. At a lower level,
+// the group would accept records, but could not store what limits them: budgets, Group documents, frozen tags
+// and partial catalogs.
+//
+// It waits at most Timeouts.Call, because the level stays low while a member has an older agent or has never
+// answered.
 func (a *attachClient) awaitLevel() {
 	n := a.leader.node
 	changed, stop := n.fsm.changed.Watch()
@@ -41,8 +45,9 @@ func (a *attachClient) awaitLevel() {
 	}
 }
 
-// refsToReport returns the refs that a group with a partial catalog tells its parent, or nil. If it subscribes to a repository
-// again, it needs the records of the tags that it still shows there, to remove those that it no longer keeps.
+// refsToReport returns the hashes of the refs that a group with a partial catalog reports in its hello. With
+// them, the parent can leave out the records that the group neither needs nor has. It returns nil if a report
+// is not worth its size.
 func (n *Node) refsToReport(snap *catalog.Snapshot, demand *catalogv1.Scope) catalog.RefHashes {
 	switch {
 	case n.cfg.Unlisted != nil && !catalog.Covers(snap.Holding().GetDemand(), demand):
@@ -57,8 +62,8 @@ func (n *Node) refsToReport(snap *catalog.Snapshot, demand *catalogv1.Scope) cat
 	return nil
 }
 
-// mayBeFarBehind reports whether the changes since a group's position may be many, or no longer complete. Then it
-// pays to tell the parent which refs the group has.
+// mayBeFarBehind reports whether the parent may have many changes since the group's position, or may no longer
+// have all of them. It is then worth reporting to the parent which refs the group has.
 func mayBeFarBehind(snap *catalog.Snapshot, now time.Time) bool {
 	if snap.Resyncing() != "" || snap.Holding().GetDemand() == nil {
 		return true

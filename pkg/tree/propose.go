@@ -24,24 +24,30 @@ const (
 	maxRetryPause       = time.Second // between attempts while the group has no leader; an election ends the pause
 )
 
-// Propose sends changes to the group's root, from any member, and returns one result per change once a
-// majority has them on disk. The root assigns revisions and time. Changes are applied in order, and each is
-// accepted or refused on its own: see Result.Err. While the group has no root, Propose waits until ctx ends
-// and then returns ErrNoRoot. After ErrUnknownOutcome the changes may or may not be committed. Catalog at a
-// member that is not the root may show them slightly later.
+// Propose sends changes to the group's leader, and may be called at any member. It returns one result for each
+// change, once a majority of the members has them on disk. The leader assigns the revisions and the time. The
+// changes are applied in order, and each is accepted or refused on its own: see [catalog.Result].
+//
+// While the group has no leader, Propose waits until ctx ends, and then returns [ErrNoRoot]. After
+// [ErrUnknownOutcome], the changes may or may not be committed. At a member that is not the leader,
+// [Node.Catalog] may have the changes only slightly after Propose returns.
 func (n *Node) Propose(ctx context.Context, actor string,
 	changes ...*catalogv1.Change) ([]catalog.Result, error) {
 	if len(changes) == 0 {
 		return nil, nil
 	}
+
 	changed, stop := n.rosterChanged.Watch()
 	defer stop()
 	pauses := n.backoff(maxRetryPause)
+
 	for {
 		results, err := n.proposeOnce(ctx, actor, changes)
 		if !errors.Is(err, ErrNotRoot) {
 			return results, err
 		}
+
+		// Nothing was done, so it is safe to try again.
 		n.metrics.countProposal("again")
 		timer := time.NewTimer(pauses.nextPause())
 		select {
@@ -60,12 +66,14 @@ func (n *Node) Propose(ctx context.Context, actor string,
 	}
 }
 
-// proposeOnce returns ErrNotRoot only if nothing was done.
+// proposeOnce makes one attempt to propose changes, here if this member is the leader, and otherwise by a call
+// to the leader. It returns ErrNotRoot only if nothing was done.
 func (n *Node) proposeOnce(ctx context.Context, actor string,
 	changes []*catalogv1.Change) ([]catalog.Result, error) {
 	if l := n.leadership.Load(); l != nil {
 		return l.propose(ctx, actor, changes)
 	}
+
 	site, _ := n.leaderSite()
 	addr := n.leaderAddr()
 	if site == "" || site == n.cfg.Site || addr == "" {
@@ -75,6 +83,7 @@ func (n *Node) proposeOnce(ctx context.Context, actor string,
 	if err != nil {
 		return nil, fmt.Errorf("%w: dialling %s: %w", ErrNotRoot, addr, err)
 	}
+
 	ctx, cancel := n.untilLeaderChanges(ctx, site)
 	defer cancel()
 	resp, err := treev1.NewTreeServiceClient(conn).Propose(ctx,
@@ -85,6 +94,7 @@ func (n *Node) proposeOnce(ctx context.Context, actor string,
 		}
 		return nil, fmt.Errorf("proposing to %s: %w", site, fromStatus(err))
 	}
+
 	if len(resp.GetResults()) != len(changes) {
 		return nil, fmt.Errorf("%w: %s answered %d results to %d changes", ErrUnknownOutcome, site,
 			len(resp.GetResults()), len(changes))
@@ -96,9 +106,11 @@ func (n *Node) proposeOnce(ctx context.Context, actor string,
 	return results, nil
 }
 
-// untilLeaderChanges returns a context that also ends, with the cause ErrUnknownOutcome, when another member becomes
-// root. A root that hangs, because its machine is paused or cut off, doesn't answer and doesn't break the
-// connection, while the others continue without it. cancel must be called.
+// untilLeaderChanges returns a context that also ends when a member other than site becomes the leader. Its
+// cause is then ErrUnknownOutcome. The caller must call cancel.
+//
+// A call to the leader needs this context, because a leader whose machine is paused or cut off neither answers
+// nor closes the connection, while the other members continue without it.
 func (n *Node) untilLeaderChanges(ctx context.Context, site string) (_ context.Context, cancel func()) {
 	ctx, cancelWithCause := context.WithCancelCause(ctx)
 	done := make(chan struct{})
@@ -119,13 +131,14 @@ func (n *Node) untilLeaderChanges(ctx context.Context, site string) (_ context.C
 			}
 		}
 	}()
+
 	return ctx, func() {
 		cancelWithCause(nil)
 		<-done
 	}
 }
 
-// Propose implements the tree service.
+// Propose implements the tree service. It commits the changes that another member forwards to this leader.
 func (s *service) Propose(ctx context.Context, req *treev1.ProposeRequest) (*treev1.ProposeResponse, error) {
 	if err := s.node.authorizeMember(ctx, s.node.cfg.Group, req.GetSite()); err != nil {
 		return nil, toStatus(err)
@@ -139,6 +152,7 @@ func (s *service) Propose(ctx context.Context, req *treev1.ProposeRequest) (*tre
 			return nil, toStatus(message.Errorf("change %d: %T is not proposed by members", i+1, c.GetKind()))
 		}
 	}
+
 	l := s.node.leadership.Load()
 	if l == nil {
 		return nil, toStatus(ErrNotRoot)
@@ -147,6 +161,7 @@ func (s *service) Propose(ctx context.Context, req *treev1.ProposeRequest) (*tre
 	if err != nil {
 		return nil, toStatus(err)
 	}
+
 	resp := &treev1.ProposeResponse{}
 	for _, r := range results {
 		resp.Results = append(resp.Results, toResult(r))
@@ -154,9 +169,9 @@ func (s *service) Propose(ctx context.Context, req *treev1.ProposeRequest) (*tre
 	return resp, nil
 }
 
-// isForwardable reports whether other members may propose a change: those of publications, conflicts and what
-// people decide about rollouts. Changes of the group itself and observations of a rollout come from the root
-// only.
+// isForwardable reports whether a member other than the leader may propose a change. That is true for
+// publications, conflicts, and the decisions of people, such as about rollouts, access and settings. Only the
+// leader proposes changes of the group itself and observations of a rollout.
 func isForwardable(c *catalogv1.Change) bool {
 	switch c.GetKind().(type) {
 	case *catalogv1.Change_Publish, *catalogv1.Change_Unpublish, *catalogv1.Change_ForgetGroup,
@@ -186,7 +201,8 @@ type proposalOutcome struct {
 	err     error
 }
 
-// propose sends changes to the proposer of this term. ErrNotRoot: nothing was done.
+// propose checks changes, hands them to runProposer, and waits for their results. It returns ErrNotRoot only
+// if nothing was done.
 func (l *leadership) propose(ctx context.Context, actor string,
 	changes []*catalogv1.Change) ([]catalog.Result, error) {
 	p := &proposal{actor: actor, changes: make([]*catalogv1.Change, len(changes)), done: make(chan proposalOutcome, 1)}
@@ -194,8 +210,8 @@ func (l *leadership) propose(ctx context.Context, actor string,
 		return nil, message.Errorf("actor %q is not UTF-8", actor)
 	}
 	for i, c := range changes {
-		// A change that can't be encoded, or decoded by every member, must not reach the log, where it would
-		// spoil the entry that it shares with others.
+		// A change must not reach the log if it can't be encoded, or if a member can't decode it. It would
+		// make the whole entry invalid, with the changes of other proposals.
 		if c.GetKind() == nil {
 			return nil, message.Errorf("change %d has no kind", i+1)
 		}
@@ -210,8 +226,10 @@ func (l *leadership) propose(ctx context.Context, actor string,
 		p.changes[i] = cloneIfHasRevision(c)
 		p.size += proto.Size(c)
 	}
+
+	// The channel is unbuffered, so after a send, runProposer has the proposal and will answer it.
 	select {
-	case l.proposals <- p: // unbuffered: the proposer has received it
+	case l.proposals <- p:
 	case <-ctx.Done():
 		if err := l.node.DiskTrouble(); err != nil {
 			return nil, fmt.Errorf("the raft log can't be written: %w: %w", err, context.Cause(ctx))
@@ -220,6 +238,8 @@ func (l *leadership) propose(ctx context.Context, actor string,
 	case <-l.ctx.Done():
 		return nil, ErrNotRoot
 	}
+
+	// From here on, the changes may be committed even if the caller gives up.
 	select {
 	case out := <-p.done:
 		return out.results, out.err
@@ -232,7 +252,8 @@ func (l *leadership) propose(ctx context.Context, actor string,
 	}
 }
 
-// cloneIfHasRevision returns a change whose revision may be set.
+// cloneIfHasRevision returns a copy of a change whose revision assignRevisions will set, so that the caller's
+// change is not modified. It returns any other change as it is.
 func cloneIfHasRevision(c *catalogv1.Change) *catalogv1.Change {
 	if c.GetPublish() != nil || c.GetUnpublish() != nil {
 		return proto.CloneOf(c)
@@ -240,10 +261,13 @@ func cloneIfHasRevision(c *catalogv1.Change) *catalogv1.Change {
 	return c
 }
 
-// runProposer writes proposals to the log. It is the only writer in a term and has one entry in flight, so the
-// next revisions follow from the machine's last one; batching makes up for the lost concurrency. A change of
-// a rollout, or a push that takes over a promoted ref, uses revisions that can't be foreseen: the changes
-// behind it in the same entry are refused as stale and go into the next one.
+// runProposer writes proposals to the raft log until the term ends. It is the only writer of commands in a
+// term, and has only one entry in flight. So it can compute the next revisions from the last revision of the
+// catalog. Batching makes up for the lost concurrency.
+//
+// Some changes use a number of revisions that can't be predicted: a change of a rollout, and a push that takes
+// over a promoted ref. The changes after them in the same entry are refused as stale, and go into the next
+// entry.
 func (l *leadership) runProposer() {
 	for {
 		select {
@@ -255,11 +279,13 @@ func (l *leadership) runProposer() {
 	}
 }
 
-// collectBatch adds the proposals that already wait, as far as they fit into one entry.
+// collectBatch returns first together with the proposals that are already waiting, up to the limits of a
+// batch.
 func (l *leadership) collectBatch(first *proposal) []*proposal {
 	batch := []*proposal{first}
 	changes := len(first.changes)
 	size := first.size
+
 	for changes < maxBatchChanges && size < maxBatchBytes {
 		select {
 		case p := <-l.proposals:
@@ -273,7 +299,8 @@ func (l *leadership) collectBatch(first *proposal) []*proposal {
 	return batch
 }
 
-// commitBatch commits a batch. An entry has one actor, so the batch is split where the actor changes.
+// commitBatch commits a batch of proposals. An entry of the log has only one actor, so the batch is split
+// wherever the actor changes.
 func (l *leadership) commitBatch(batch []*proposal) {
 	for len(batch) > 0 {
 		count := 1
@@ -285,12 +312,13 @@ func (l *leadership) commitBatch(batch []*proposal) {
 	}
 }
 
-// changeSlot is one change of an entry, and its result.
+// changeSlot is one change of a log entry, together with its result.
 type changeSlot struct {
 	change *catalogv1.Change
 	result catalog.Result
 }
 
+// commitEntry commits proposals that have the same actor, and sends each proposal its outcome.
 func (l *leadership) commitEntry(proposals []*proposal) {
 	var slots []*changeSlot
 	for _, p := range proposals {
@@ -298,6 +326,7 @@ func (l *leadership) commitEntry(proposals []*proposal) {
 			slots = append(slots, &changeSlot{change: c})
 		}
 	}
+
 	partlyCommitted, err := l.applyAll(proposals[0].actor, slots)
 	if err != nil {
 		kind := ErrUnknownOutcome
@@ -309,6 +338,8 @@ func (l *leadership) commitEntry(proposals []*proposal) {
 	} else {
 		l.node.metrics.countProposal("committed")
 	}
+
+	// The slots are in the order of the proposals, so each proposal takes its results from the front.
 	for _, p := range proposals {
 		out := proposalOutcome{err: err}
 		for range p.changes {
@@ -322,9 +353,12 @@ func (l *leadership) commitEntry(proposals []*proposal) {
 	}
 }
 
-// applyAll applies changes until each has its final result. A change that was refused as stale only followed
-// one that was refused unexpectedly, and so got a wrong revision: it goes into the next entry. begun reports
-// whether something may be committed.
+// applyAll commits changes until each has its final result, and stores the results in the slots. If it returns
+// an error, partlyCommitted reports whether an earlier entry was already committed.
+//
+// A change is refused as stale if it was assigned a wrong revision. That happens when an earlier change of the
+// entry has used other revisions than predicted, for example because it was refused. Such a change goes into
+// the next entry. There are at most as many entries as changes.
 func (l *leadership) applyAll(actor string, slots []*changeSlot) (partlyCommitted bool, err error) {
 	for roundsLeft := len(slots); len(slots) > 0; roundsLeft-- {
 		l.assignRevisions(slots)
@@ -337,11 +371,13 @@ func (l *leadership) applyAll(actor string, slots []*changeSlot) (partlyCommitte
 		for _, s := range slots {
 			cmd.Changes = append(cmd.Changes, s.change)
 		}
+
 		results, err := l.apply(cmd)
 		if err != nil {
 			return partlyCommitted, err
 		}
 		partlyCommitted = true
+
 		var stale []*changeSlot
 		for i, s := range slots {
 			s.result = results[i]
@@ -354,16 +390,18 @@ func (l *leadership) applyAll(actor string, slots []*changeSlot) (partlyCommitte
 	return partlyCommitted, nil
 }
 
-// apply commits one entry.
+// apply commits a command as one entry of the log, and returns one result for each of its changes.
 func (l *leadership) apply(cmd *catalogv1.Command) ([]catalog.Result, error) {
 	data, err := encodeCommand(cmd)
 	if err != nil {
 		return nil, err
 	}
+
 	future := l.raft.Apply(data, l.node.cfg.Timeouts.Call)
 	if err := future.Error(); err != nil {
 		return nil, err
 	}
+
 	switch resp := future.Response().(type) {
 	case []catalog.Result:
 		if len(resp) == len(cmd.Changes) {
@@ -377,10 +415,12 @@ func (l *leadership) apply(cmd *catalogv1.Command) ([]catalog.Result, error) {
 	}
 }
 
+// hasRevision reports whether a change carries a revision, which the leader must assign.
 func hasRevision(c *catalogv1.Change) bool { return c.GetPublish() != nil || c.GetUnpublish() != nil }
 
-// assignRevisions gives consecutive revisions to the changes that will probably be accepted. Those that will be
-// refused use none.
+// assignRevisions gives consecutive revisions to the changes of one entry. A change that the catalog refuses
+// uses no revision. So assignRevisions predicts which changes will be accepted, and advances to the next
+// revision only after such a change. applyAll repeats the changes that follow a wrong prediction.
 func (l *leadership) assignRevisions(slots []*changeSlot) {
 	snap := l.node.Catalog()
 	next := snap.Position().GetRevision() + 1
@@ -424,17 +464,20 @@ func (l *leadership) assignRevisions(slots []*changeSlot) {
 	}
 }
 
-// changesTarget reports whether a publish has another target than the publisher's group should have.
+// changesTarget reports whether a publish has another image than the record gives to the publisher's group.
+// rec may be nil.
 func changesTarget(rec *catalogv1.Record, p *catalogv1.Publish) bool {
 	rec = catalog.Project(rec, p.GetGroup())
 	return rec == nil || rec.Deleted || catalog.Optional(rec) || rec.GetTarget().GetDigest() != p.GetTarget().GetDigest()
 }
 
-// isUnchanged reports whether a publish would leave a record as it is.
+// isUnchanged reports whether a publish would leave a record as it is: it has the same image, and no new
+// referrer.
 func isUnchanged(rec *catalogv1.Record, p *catalogv1.Publish) bool {
 	if changesTarget(rec, p) {
 		return false
 	}
+
 	rec = catalog.Project(rec, p.GetGroup())
 	referrers := map[string]bool{}
 	for _, d := range rec.Referrers {

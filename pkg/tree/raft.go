@@ -36,14 +36,19 @@ type raftStores struct {
 	snapshots *raft.FileSnapshotStore
 }
 
+// openStores opens raft's stores in the data directory, and creates them if necessary. The caller must close
+// the field bolt of the result.
 func (n *Node) openStores() (*raftStores, error) {
 	dir := filepath.Join(n.cfg.DataDir, "raft")
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("making %s: %w", dir, err)
 	}
-	if err := n.storeServers(); err != nil { // before a new log exists beside the ID of the old one
+
+	// Store the server ID first. Otherwise a crash could leave a new log beside the ID of an old one.
+	if err := n.storeServers(); err != nil {
 		return nil, err
 	}
+
 	path := filepath.Join(dir, "raft.db")
 	bolt, err := raftio.OpenFile(raftboltdb.Options{
 		Path:   path,
@@ -59,23 +64,28 @@ func (n *Node) openStores() (*raftStores, error) {
 	if err != nil {
 		return nil, fmt.Errorf("opening the raft log %s (does another agent use it?): %w", path, err)
 	}
+
 	snaps, err := raft.NewFileSnapshotStoreWithLogger(dir, raftio.SnapshotsKept, raftio.NewLogger(n.log))
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("opening the raft snapshots in %s: %w", dir, err), bolt.Close())
 	}
+
 	disk := raftio.NewDisk(bolt, n.cfg.Env.DiskFault, n.log, n.canYieldLeadership, n.diskChanged)
 	n.disk.Store(disk)
 	return &raftStores{bolt: bolt, disk: disk, snapshots: snaps}, nil
 }
 
-// resetHalfBootstrap repairs the founder's raft state after a crash between raft's two writes of a bootstrap.
-// The term is then set but the log is empty, and raft would refuse to bootstrap forever. Only the founder
-// may do this: with an empty log it was never a candidate, and no other member's configuration has it as a
-// voter, so it has no vote to forget.
+// resetHalfBootstrap repairs the raft state of the member that founds the group, after a crash between the two
+// writes of raft's bootstrap. The term is then set but the log is empty, and raft would refuse to bootstrap
+// forever. The repair resets the term to zero.
+//
+// That is safe only at the founder. With an empty log it was never a candidate, and no other member's
+// configuration has it as a voter. So it has no vote that it could forget.
 func (n *Node) resetHalfBootstrap(stores *raftStores) error {
 	if n.founder() != n.cfg.Site {
 		return nil
 	}
+
 	last, err := stores.bolt.LastIndex()
 	if err != nil {
 		return fmt.Errorf("reading the raft log: %w", err)
@@ -87,9 +97,11 @@ func (n *Node) resetHalfBootstrap(stores *raftStores) error {
 	if last > 0 || len(snaps) > 0 {
 		return nil
 	}
+
 	term, err := stores.bolt.GetUint64([]byte(keyCurrentTerm))
 	if err != nil || term == 0 {
-		return nil // no half bootstrap
+		// No term is stored, so no bootstrap was interrupted.
+		return nil
 	}
 	if err := stores.bolt.SetUint64([]byte(keyCurrentTerm), 0); err != nil {
 		return fmt.Errorf("resetting the raft term: %w", err)
@@ -97,14 +109,16 @@ func (n *Node) resetHalfBootstrap(stores *raftStores) error {
 	return nil
 }
 
-// canYieldLeadership reports whether another member can take over when this root can't write its raft log.
+// canYieldLeadership reports whether this member is the leader, and another voter could take over if this
+// member can't write its raft log.
 func (n *Node) canYieldLeadership() bool {
 	r := n.raft.Load()
 	return r != nil && r.State() == raft.Leader && n.countVoters() > 1
 }
 
-// isStalled reports whether this member's disk does not answer, and the others are a majority. Raft waits for the disk,
-// but its heartbeats continue. So the member then acts as if it were cut off: it neither leads nor follows.
+// isStalled reports whether this member's disk does not answer, while the other voters are a majority without
+// it. Raft waits for the disk but keeps sending heartbeats, so the others would not replace such a leader.
+// Therefore a stalled member acts as if it were cut off: it neither leads nor follows.
 func (n *Node) isStalled() bool { return n.DiskTrouble() == raftio.ErrStalled && n.countVoters() > 2 }
 
 func (n *Node) countVoters() (voters int) {
@@ -116,13 +130,14 @@ func (n *Node) countVoters() (voters int) {
 	return voters
 }
 
+// diskChanged is called when the result of DiskTrouble has changed, which affects the roster and the health.
 func (n *Node) diskChanged() {
 	n.rosterChanged.Notify()
 	n.healthChanged.Notify()
 }
 
-// DiskTrouble returns why the raft log can't be written; nil if it can. The write is retried every second,
-// and until then this member takes no part in the group.
+// DiskTrouble returns why the raft log can't be written, or nil if it can. The write is retried every second.
+// Until it succeeds, this member takes no part in the group.
 func (n *Node) DiskTrouble() error {
 	if d := n.disk.Load(); d != nil {
 		return d.Err()
@@ -130,7 +145,7 @@ func (n *Node) DiskTrouble() error {
 	return nil
 }
 
-// startRaft starts raft on the stores.
+// startRaft starts raft on the stores. layer provides the connections to the other members.
 func (n *Node) startRaft(stores *raftStores, layer raft.StreamLayer) (*raft.Raft, error) {
 	logger := raftio.NewLogger(n.log)
 	conf := raft.DefaultConfig()
@@ -143,12 +158,14 @@ func (n *Node) startRaft(stores *raftStores, layer raft.StreamLayer) (*raft.Raft
 	conf.ElectionTimeout = max(n.cfg.Timeouts.Election, conf.HeartbeatTimeout)
 	conf.LeaderLeaseTimeout = n.cfg.Timeouts.Lease
 	conf.CommitTimeout = min(conf.CommitTimeout, n.cfg.Timeouts.Heartbeat/2)
+
 	conf.Logger = logger
 	conf.ShutdownOnRemove = false // a member that was removed by mistake can join again
 	conf.SnapshotThreshold = snapshotEntries
 	conf.SnapshotInterval = snapshotInterval
 	conf.TrailingLogs = trailingLogs
 	conf.NoLegacyTelemetry = true
+
 	cache, err := raft.NewLogCache(logCacheEntries, stores.disk)
 	if err != nil {
 		return nil, fmt.Errorf("making the log cache: %w", err)
@@ -171,8 +188,8 @@ func (n *Node) startRaft(stores *raftStores, layer raft.StreamLayer) (*raft.Raft
 	return r, nil
 }
 
-// takeSnapshots takes a snapshot whenever enough log was applied. Raft itself counts entries, but ours differ
-// in size by four orders of magnitude.
+// takeSnapshots takes a snapshot whenever enough bytes of the log were applied, until ctx ends. Raft itself
+// only counts entries, but the sizes of our entries differ by four orders of magnitude.
 func (n *Node) takeSnapshots(ctx context.Context, r *raft.Raft) {
 	for {
 		select {
