@@ -30,9 +30,12 @@ func (n *Node) acceptJoin(join *treev1.JoinRequest) error {
 	if l == nil {
 		return ErrNotRoot
 	}
-	if member.GetIncarnation() == "" || member.GetRaftAddress() == "" ||
-		strings.ContainsAny(member.GetSite()+member.GetIncarnation(), "/ |") ||
-		!message.ValidText(member.GetSite(), member.GetIncarnation(), member.GetRaftAddress()) {
+
+	// The site and the incarnation become the server ID, so they must not contain a separator.
+	isComplete := member.GetIncarnation() != "" && member.GetRaftAddress() != ""
+	hasSeparator := strings.ContainsAny(member.GetSite()+member.GetIncarnation(), "/ |")
+	hasValidText := message.ValidText(member.GetSite(), member.GetIncarnation(), member.GetRaftAddress())
+	if !isComplete || hasSeparator || !hasValidText {
 		return message.Errorf("the joining member has no valid incarnation or raft address")
 	}
 
@@ -172,10 +175,16 @@ func (l *leadership) promoteNonvoter() error {
 	if err := future.Error(); err != nil {
 		return err
 	}
+
 	for _, s := range future.Configuration().Servers {
-		if s.Suffrage == raft.Voter || l.node.isStandby(s.ID) || !l.hasLogUpTo(l.ctx, s, max(l.raft.LastIndex(), maxVoterLag)-maxVoterLag) {
+		if s.Suffrage == raft.Voter || l.node.isStandby(s.ID) {
 			continue
 		}
+		minIndex := max(l.raft.LastIndex(), maxVoterLag) - maxVoterLag
+		if !l.hasLogUpTo(l.ctx, s, minIndex) {
+			continue
+		}
+
 		if err := l.raft.AddVoter(s.ID, s.Address, future.Index(), l.node.cfg.Timeouts.Call).Error(); err != nil {
 			return fmt.Errorf("server %s: %w", s.ID, err)
 		}
@@ -189,8 +198,13 @@ func (l *leadership) promoteNonvoter() error {
 func (l *leadership) hasLogUpTo(ctx context.Context, s raft.Server, index uint64) bool {
 	site, incarnation := splitID(s.ID)
 	id, err := l.node.identifyAt(ctx, l.node.addressOf(s), site)
+	if err != nil {
+		return false
+	}
+
+	// The server's own answer is used, because the catalog lists a standby as such only after it has joined.
 	if id.GetStandby() {
 		return false
 	}
-	return err == nil && id.GetIncarnation() == incarnation && !id.GetEmpty() && id.GetLastIndex() >= index
+	return id.GetIncarnation() == incarnation && !id.GetEmpty() && id.GetLastIndex() >= index
 }

@@ -22,45 +22,69 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree/internal/notify"
 )
 
-// attachClient keeps the group's stream to its parent's root. Its only lasting state is the catalog: it may
-// be cut off at any moment, and the next stream continues at the position that the group has committed.
+// attachClient keeps the group attached to the leader of its parent group, and has the state of that link. It
+// exists for one term of this group's leader. attach_client.go has the code that runs the stream.
+//
+// The only lasting state is the catalog. So the stream may end at any moment, and the next stream continues at
+// the position that the group has committed.
 type attachClient struct {
-	// answerTimeout is how long a parent may take to answer. Only run uses it.
+	leader *leadership
+
+	// answerTimeout is how long a parent may take to answer. Only the goroutine of run uses it.
 	answerTimeout time.Duration
-	leader        *leadership
-	head          atomic.Uint64
-	// lastHeartbeat is the number of the last one on the current stream.
+
+	// head is the newest revision of headquarters' catalog that the parent has reported.
+	head atomic.Uint64
+	// lastHeartbeat is the number of the last heartbeat on the current stream.
 	lastHeartbeat atomic.Uint64
-	// heartbeatPause is the longest time from that heartbeat to the next one; 0 if the parent does not rest.
+	// heartbeatPause is the longest time.Duration from that heartbeat to the next one. It is 0 if the parent
+	// sends its heartbeats at a fixed rate.
 	heartbeatPause atomic.Int64
-	// preferredAddr is where the group's own headquarters has answered, while it was attached to another one.
-	preferredAddr atomic.Pointer[string]
-	// headquartersContact is the last contact with the group's own headquarters, if that is its parent.
-	headquartersContact atomic.Pointer[contact]
 	// ackDue triggers an acknowledgement to the parent.
 	ackDue notify.Notifier
 
-	mu                     sync.Mutex
-	group                  string // the parent group; "" while detached
-	members                []*treev1.ParentMember
-	state                  string // of the link, as shown in health
-	reason                 string
-	whyDetached            string // the reason without its introduction; "" while attached
-	foreignEpoch           string // the foreign epoch that the parent has; "" if it has none
-	epochProblem, epochFix string // why the group does not follow that epoch, and what to do
-	cloneReport            string // what the parent said last about clones of this group's root
-	// offered is what is known about the catalog of the parent.
-	offered offeredCatalog
-	// detachedAt is since when the group has had no parent; zero while it has one.
-	detachedAt time.Time
+	// preferredAddr is the address at which the group's own headquarters has answered while the group was
+	// attached to another headquarters. The next attempt to attach uses it.
+	preferredAddr atomic.Pointer[string]
+	// headquartersContact is the last contact with the group's own headquarters, if that is its parent.
+	headquartersContact atomic.Pointer[contact]
+
+	// mu guards the fields below.
+	mu sync.Mutex
+
+	// group is the path of the parent group. It is empty while this group is detached, which means that it has
+	// no stream to a parent.
+	group string
+	// members are the members of the parent group from which content can be fetched.
+	members []*treev1.ParentMember
 	// attachedAt is when the group last attached to a parent.
 	attachedAt time.Time
-	// cutOff is the group above that is detached, as the parent reports it; nil if all are attached.
+	// detachedAt is when the group lost its parent. It is zero while the group is attached.
+	detachedAt time.Time
+
+	// state and reason describe the link in the group's health. They are empty while nothing is wrong.
+	state  string
+	reason string
+	// whyDetached is reason without the prefix "not attached to a parent". It is empty while the group is
+	// attached.
+	whyDetached string
+
+	// foreignEpoch is the parent's epoch, if this group does not follow it. Otherwise it is empty.
+	foreignEpoch string
+	// epochProblem explains why the group does not follow that epoch, and epochFix what an operator can do.
+	epochProblem, epochFix string
+	// offered is what this group has learned about the parent's catalog.
+	offered offeredCatalog
+
+	// cloneReport is the parent's last report of clones of this group's leader.
+	cloneReport string
+	// cutOff is the group above that the parent reports as detached. It is nil if all are attached.
 	cutOff *treev1.CutOff
-	// unpublished are the unpublished pushes at headquarters, as the parent reports them; nil if it reported
-	// none.
+	// unpublished has the unpublished pushes at headquarters. It is nil if the parent has not reported them.
 	unpublished *treev1.Unpublished
-	// lastNotified is the parent of the last call of Config.OnParent, "" for none; nil before the first.
+
+	// lastNotified is the parent in the last call of Config.OnParent. It is nil before the first call, and
+	// points to an empty string if that call reported no parent.
 	lastNotified *string
 }
 
@@ -120,10 +144,14 @@ func (a *attachClient) currentCutOff() *treev1.CutOff {
 // noteCutOff stores which group the parent reports as detached. cutOff is nil if there is none. The group must
 // be the parent itself or a group above it.
 func (a *attachClient) noteCutOff(parent string, cutOff *treev1.CutOff) error {
-	if cutOff != nil && (!grouppath.Within(parent, cutOff.GetGroup()) || cutOff.GetSince().CheckValid() != nil) {
-		return message.Errorf("group %.80q reports that %.80q is cut off, which is not above it", parent,
-			cutOff.GetGroup())
+	if cutOff != nil {
+		isAbove := grouppath.Within(parent, cutOff.GetGroup())
+		if !isAbove || cutOff.GetSince().CheckValid() != nil {
+			return message.Errorf("group %.80q reports that %.80q is cut off, which is not above it", parent,
+				cutOff.GetGroup())
+		}
 	}
+
 	a.mu.Lock()
 	same := proto.Equal(a.cutOff, cutOff)
 	a.mu.Unlock()
@@ -150,7 +178,8 @@ func (a *attachClient) status() (state, reason string) {
 
 // cause returns the fixed word that names why the link is degraded. It is meaningful only for a degraded link.
 func (a *attachClient) cause() string {
-	switch parent, foreignEpoch := a.parentAndForeignEpoch(); {
+	parent, foreignEpoch := a.parentAndForeignEpoch()
+	switch {
 	case parent == "":
 		return cause.NoParent
 	case foreignEpoch != "":
@@ -181,6 +210,9 @@ func (a *attachClient) noteDetached(err error) {
 	a.mu.Lock()
 	why := detachedReason(err, a.group)
 	a.mu.Unlock()
+
+	// A stream that was ended on purpose is opened again at once, so that is not reported as a failure.
+	isFailure := !errors.Is(err, errAttachAgain)
 	a.update(func() {
 		if a.detachedAt.IsZero() {
 			a.detachedAt = a.leader.node.cfg.Env.Now()
@@ -189,13 +221,14 @@ func (a *attachClient) noteDetached(err error) {
 		a.foreignEpoch = ""
 		a.cutOff = nil
 		a.unpublished = nil
-		if !errors.Is(err, errAttachAgain) {
+		if isFailure {
 			a.whyDetached = message.Shorten(why)
 			a.state = string(states.Degraded)
 			a.reason = message.Shorten(errNotAttached.Error() + ": " + why)
 		}
 	})
-	if !errors.Is(err, errAttachAgain) {
+
+	if isFailure {
 		a.callOnParent("", "", false, why)
 	}
 }

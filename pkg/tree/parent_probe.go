@@ -12,27 +12,44 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 )
 
-// prober asks who answers at the addresses of a group above. The probes run in the background, so that a silent
-// address delays no other. Only one goroutine may use a prober.
+// prober asks the addresses of a group above which agent answers there, and who its leader is. The probes run in
+// the background, so that a silent address does not delay the others. Only one goroutine may use a prober.
+//
+// An address is either configured (it is in the configuration file) or learned (another agent has reported it).
+// Configured addresses are preferred.
 type prober struct {
-	client  *attachClient
-	role    known.Role
-	ctx     context.Context
-	cancel  context.CancelFunc
-	probes  sync.WaitGroup
-	pending map[string]bool // by address; the receiver of a result deletes it
+	client *attachClient
+	// role selects the group that is probed: the parent or the fallback parent.
+	role known.Role
+
+	// ctx ends when stop is called.
+	ctx    context.Context
+	cancel context.CancelFunc
+	probes sync.WaitGroup
+
+	// pending has the addresses whose result has not been received yet. The code that receives from results
+	// must delete the address.
+	pending map[string]bool
 	results chan probeResult
 }
 
+// probeResult is the result of probing one address.
 type probeResult struct {
-	addr       string
-	answered   bool   // by an agent of the right group
-	leaderAddr string // the fabric address of that agent's root; "" if it has none
+	addr string
+	// answered is set if an agent of the expected group has answered.
+	answered bool
+	// leaderAddr is the fabric address of that agent's leader. It is empty if the agent has no leader.
+	leaderAddr string
 }
 
 // newProber returns a prober for the group with a role. The caller must call stop.
 func (a *attachClient) newProber(ctx context.Context, role known.Role) *prober {
-	p := &prober{client: a, role: role, pending: map[string]bool{}, results: make(chan probeResult)}
+	p := &prober{
+		client:  a,
+		role:    role,
+		pending: map[string]bool{},
+		results: make(chan probeResult),
+	}
 	p.ctx, p.cancel = context.WithCancel(ctx)
 	return p
 }
@@ -151,10 +168,17 @@ func (p *prober) collectAnswers(configured []string) map[string]bool {
 			if r.answered {
 				answered[r.addr] = true
 			}
-			hasLeader = hasLeader || r.leaderAddr != ""
-			isBest := r.leaderAddr != "" && slices.Contains(configured, r.addr)
-			betterMayCome := slices.ContainsFunc(configured, func(addr string) bool { return p.pending[addr] })
-			if isBest || hasLeader && !betterMayCome {
+
+			// The best route is a configured address that names a leader. A learned address is good enough when
+			// no configured address is pending any more.
+			if r.leaderAddr != "" {
+				hasLeader = true
+				if slices.Contains(configured, r.addr) {
+					return answered
+				}
+			}
+			isPending := func(addr string) bool { return p.pending[addr] }
+			if hasLeader && !slices.ContainsFunc(configured, isPending) {
 				return answered
 			}
 		}
@@ -200,13 +224,15 @@ func (a *attachClient) watchForNextLeader(live *liveStream, routes *parentRoutes
 		case <-live.ctx.Done():
 			return
 		case <-tick.C:
-			if live.silentFor() >= max(timeouts.silence(), a.overdueAfter()) {
+			maxSilence := max(timeouts.silence(), a.overdueAfter())
+			if live.silentFor() >= maxSilence {
 				p.probe(a.leader.node.known.Addresses(known.Parent), routes.gateway.Addr)
 			}
 		case r := <-p.results:
 			delete(p.pending, r.addr)
 			if r.leaderAddr != "" && r.leaderAddr != routes.advertisedAddr(leader) {
-				live.cancel(fmt.Errorf("%s is silent, and the root is at %s now", leader, message.Shorten(r.leaderAddr)))
+				live.cancel(fmt.Errorf("%s is silent, and the root is at %s now", leader,
+					message.Shorten(r.leaderAddr)))
 			}
 		}
 	}

@@ -16,20 +16,30 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// parentRoutes finds the addresses at which this group reaches the members of its parent group, while one stream is
-// attached. The addresses that they advertise may be private ones, behind NAT, forwarded ports or a load balancer.
+// maxSearchPauseFactor times Timeouts.Probe is the longest pause between two searches for a member without a
+// route.
+const maxSearchPauseFactor = 20
+
+// parentRoutes finds a route to each member of the parent group, for the duration of one stream. A route is an
+// address at which this group reaches the member. It may differ from the address that the member advertises,
+// which may be private: behind NAT, a forwarded port or a load balancer. The members with a route become the
+// group's sources of content.
 type parentRoutes struct {
 	client *attachClient
-	group  string // the parent group
-	role   known.Role
+	// group is the path of the parent group.
+	group string
+	// role is whether that group is the real parent or a fallback parent.
+	role known.Role
 	// gateway is the member at the other end of the stream's connection, with the address that was dialled.
 	gateway Peer
-	// configured are the addresses in the configuration, of the parents or of the fallback parents.
+	// configured are the addresses that the configuration has for this role.
 	configured []string
-	// isOtherHeadquarters means that the parent is another headquarters than the group's own, whose addresses must stay known.
+	// isOtherHeadquarters is set if the parent is a headquarters that this group does not follow. Its addresses
+	// are then not stored, because they would replace the addresses of the group's own headquarters.
 	isOtherHeadquarters bool
 
-	members atomic.Pointer[treev1.Parents] // as the parent reported them last
+	// members is the parent's last report of its members, and changed notifies run of a new report.
+	members atomic.Pointer[treev1.Parents]
 	changed notify.Notifier
 }
 
@@ -59,24 +69,33 @@ func (p *parentRoutes) advertisedAddr(site string) string {
 func (p *parentRoutes) run(ctx context.Context) {
 	changed, stop := p.changed.Watch()
 	defer stop()
-	pauses := p.client.leader.node.backoff(20 * p.client.leader.node.cfg.Timeouts.Probe)
+	node := p.client.leader.node
+	pauses := node.backoff(maxSearchPauseFactor * node.cfg.Timeouts.Probe)
+
+	// found has the routes from the last search, by site.
 	var found map[string]string
+	needsSearch := func(m *treev1.ParentMember) bool { return !p.hasObviousRoute(m) }
+	wasNotFound := func(m *treev1.ParentMember) bool {
+		return m.GetSite() != p.gateway.Site && found[m.GetSite()] == ""
+	}
+
 	for {
+		// A search may take long, so first publish the routes that are known without it.
 		members := p.members.Load().GetMembers()
 		p.publishSources(members, found)
+
 		var retry <-chan time.Time
-		if slices.ContainsFunc(members, func(m *treev1.ParentMember) bool { return !p.hasObviousRoute(m) }) {
+		if slices.ContainsFunc(members, needsSearch) {
 			found = p.search(ctx, members)
 			if ctx.Err() != nil {
 				return
 			}
 			p.publishSources(members, found)
-			if slices.ContainsFunc(members, func(m *treev1.ParentMember) bool {
-				return m.GetSite() != p.gateway.Site && found[m.GetSite()] == ""
-			}) {
+			if slices.ContainsFunc(members, wasNotFound) {
 				retry = time.After(pauses.nextPause())
 			}
 		}
+
 		select {
 		case <-ctx.Done():
 			return
@@ -93,7 +112,10 @@ func (p *parentRoutes) isDirect() bool { return p.advertisedAddr(p.gateway.Site)
 
 // hasObviousRoute reports whether the route to a member is known without a search.
 func (p *parentRoutes) hasObviousRoute(m *treev1.ParentMember) bool {
-	return m.GetSite() == p.gateway.Site || p.isDirect() && slices.Contains(p.configured, m.GetFabricAddress())
+	if m.GetSite() == p.gateway.Site {
+		return true
+	}
+	return p.isDirect() && slices.Contains(p.configured, m.GetFabricAddress())
 }
 
 // search asks the configured and the advertised addresses which agent answers there. It returns an address for
@@ -102,7 +124,8 @@ func (p *parentRoutes) hasObviousRoute(m *treev1.ParentMember) bool {
 func (p *parentRoutes) search(ctx context.Context, members []*treev1.ParentMember) map[string]string {
 	addrs := slices.Clone(p.configured)
 	for _, m := range members {
-		if addr := m.GetFabricAddress(); m.GetSite() != p.gateway.Site && !slices.Contains(addrs, addr) && !isWildcard(addr) {
+		addr := m.GetFabricAddress()
+		if m.GetSite() != p.gateway.Site && !slices.Contains(addrs, addr) && !isWildcard(addr) {
 			addrs = append(addrs, addr)
 		}
 	}
@@ -133,9 +156,11 @@ func (p *parentRoutes) publishSources(members []*treev1.ParentMember, found map[
 		case m.Site == p.gateway.Site:
 			m.FabricAddress = p.gateway.Addr
 		case p.hasObviousRoute(m):
+		// The advertised address is the route.
 		case found[m.Site] != "":
 			m.FabricAddress = found[m.Site]
 		case !p.isDirect():
+			// The member was not found, and its advertised address is unlikely to work.
 			continue
 		}
 		sources = append(sources, m)
@@ -144,7 +169,11 @@ func (p *parentRoutes) publishSources(members []*treev1.ParentMember, found map[
 	// If no member has a route, the gateway is the source. It may be a witness, which has no registry, but
 	// every member passes content on.
 	if len(sources) == 0 && len(members) > 0 {
-		sources = append(sources, &treev1.ParentMember{Site: p.gateway.Site, FabricAddress: p.gateway.Addr, Well: true})
+		sources = append(sources, &treev1.ParentMember{
+			Site:          p.gateway.Site,
+			FabricAddress: p.gateway.Addr,
+			Well:          true,
+		})
 	}
 	p.client.update(func() { p.client.members = sources })
 }

@@ -8,13 +8,26 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// A partial catalog has only the records that a group's own registries need, such as the newest tags of each
+// repository. Only a group without groups below it can have one.
+
+const (
+	// maxUnlistedRefs limits the delivered refs without a record that a group reports to its parent.
+	maxUnlistedRefs = catalog.MaxRefHashes / 4
+
+	// A catalog counts as recent if one of its last recentRevisions changes is younger than recentAge.
+	recentRevisions = 1000
+	recentAge       = 24 * time.Hour
+)
+
 // wantedPartial returns the description of the partial catalog that this group requests from its parent. It
 // returns nil if the group needs all records.
 func (n *Node) wantedPartial(snap *catalog.Snapshot) *catalogv1.Partial {
 	if n.isFrozenWithFullCatalog(snap) {
 		return nil
 	}
-	return snap.WantedPartial(n.cfg.Group, cmp.Or(n.wantedSettings(snap), snap.Settings()).GetSubscribe())
+	settings := cmp.Or(n.wantedSettings(snap), snap.Settings())
+	return snap.WantedPartial(n.cfg.Group, settings.GetSubscribe())
 }
 
 // isFrozenWithFullCatalog reports whether the group is frozen, and its catalog is not partial yet. The catalog
@@ -33,8 +46,15 @@ func (a *attachClient) awaitLevel() {
 	n := a.leader.node
 	changed, stop := n.fsm.changed.Watch()
 	defer stop()
+
 	timeout := time.After(n.cfg.Timeouts.Call)
-	for snap := n.Catalog(); snap.Position().GetEpoch() == "" && snap.Level() < n.level; snap = n.Catalog() {
+	for {
+		snap := n.Catalog()
+		isNewGroup := snap.Position().GetEpoch() == ""
+		if !isNewGroup || snap.Level() >= n.level {
+			return
+		}
+
 		select {
 		case <-changed:
 		case <-timeout:
@@ -51,8 +71,11 @@ func (a *attachClient) awaitLevel() {
 func (n *Node) refsToReport(snap *catalog.Snapshot, demand *catalogv1.Scope) catalog.RefHashes {
 	switch {
 	case n.cfg.Unlisted != nil && !catalog.Covers(snap.Holding().GetDemand(), demand):
-		unlisted, err := n.cfg.Unlisted(snap, catalog.MaxRefHashes/4)
-		if err != nil { // old tags must not keep new ones from arriving
+		// The group's demand has grown, perhaps by a repository that it subscribed to earlier. Its registry may
+		// still have tags there. The group needs their records, to remove the tags that it no longer keeps.
+		unlisted, err := n.cfg.Unlisted(snap, maxUnlistedRefs)
+		if err != nil {
+			// Continue without them, because old tags must not keep new ones from arriving.
 			n.log.Warn("old tags may stay in the repositories that the group subscribes to again", "error", err)
 		}
 		return snap.RefHashes(unlisted...)
@@ -68,10 +91,11 @@ func mayBeFarBehind(snap *catalog.Snapshot, now time.Time) bool {
 	if snap.Resyncing() != "" || snap.Holding().GetDemand() == nil {
 		return true
 	}
-	// The position may be that of a change outside of the scope, so a few before it count, too.
-	at := snap.Position().GetRevision()
-	for rec := range snap.Since(at - min(at, 1000)) {
-		if now.Sub(rec.GetPublishedAt().AsTime()) < 24*time.Hour {
+
+	// The newest change may be outside of the group's scope and have no record here, so earlier ones count too.
+	revision := snap.Position().GetRevision()
+	for rec := range snap.Since(revision - min(revision, recentRevisions)) {
+		if now.Sub(rec.GetPublishedAt().AsTime()) < recentAge {
 			return false
 		}
 	}

@@ -16,12 +16,22 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
+// A change of the catalog takes this way: Node.Propose at any member forwards it to the leader. There,
+// leadership.propose hands it to the goroutine of runProposer, which combines waiting proposals, assigns
+// revisions, and commits them as entries of the raft log.
+
 const (
-	maxBatchChanges     = 512     // changes in one entry of the log
-	maxBatchBytes       = 1 << 20 // bytes, likewise
-	maxForwardedChanges = 1000    // changes in one call
-	retryPause          = 50 * time.Millisecond
-	maxRetryPause       = time.Second // between attempts while the group has no leader; an election ends the pause
+	// No more proposals are added to a batch once it has maxBatchChanges changes or maxBatchBytes bytes.
+	maxBatchChanges = 512
+	maxBatchBytes   = 1 << 20
+	// maxForwardedChanges limits the changes that a member forwards to the leader in one call.
+	maxForwardedChanges = 1000
+
+	// retryPause is the pause before a failed call is repeated.
+	retryPause = 50 * time.Millisecond
+	// maxRetryPause is the longest pause between attempts while the group has no leader. An election ends the
+	// pause early.
+	maxRetryPause = time.Second
 )
 
 // Propose sends changes to the group's leader, and may be called at any member. It returns one result for each
@@ -118,10 +128,12 @@ func (n *Node) untilLeaderChanges(ctx context.Context, site string) (_ context.C
 		defer close(done)
 		changed, stop := n.rosterChanged.Watch()
 		defer stop()
+
 		for {
-			if current, _ := n.leaderSite(); current != "" && current != site {
-				cancelWithCause(fmt.Errorf("%w: the request went to %s, but %s is the root now", ErrUnknownOutcome, site,
-					current))
+			current, _ := n.leaderSite()
+			if current != "" && current != site {
+				cancelWithCause(fmt.Errorf("%w: the request went to %s, but %s is the root now",
+					ErrUnknownOutcome, site, current))
 				return
 			}
 			select {
@@ -188,14 +200,17 @@ func isForwardable(c *catalogv1.Change) bool {
 	return false
 }
 
-// proposal waits for its results. The proposer answers each one that it receives.
+// proposal is one call of leadership.propose that waits for its results.
 type proposal struct {
 	actor   string
 	changes []*catalogv1.Change
-	size    int
-	done    chan proposalOutcome
+	// size is the encoded size of the changes, in bytes.
+	size int
+	// done receives exactly one outcome, if runProposer has received the proposal.
+	done chan proposalOutcome
 }
 
+// proposalOutcome has either one result for each change of a proposal, or an error.
 type proposalOutcome struct {
 	results []catalog.Result
 	err     error
@@ -205,9 +220,14 @@ type proposalOutcome struct {
 // if nothing was done.
 func (l *leadership) propose(ctx context.Context, actor string,
 	changes []*catalogv1.Change) ([]catalog.Result, error) {
-	p := &proposal{actor: actor, changes: make([]*catalogv1.Change, len(changes)), done: make(chan proposalOutcome, 1)}
 	if !utf8.ValidString(actor) {
 		return nil, message.Errorf("actor %q is not UTF-8", actor)
+	}
+
+	p := &proposal{
+		actor:   actor,
+		changes: make([]*catalogv1.Change, len(changes)),
+		done:    make(chan proposalOutcome, 1),
 	}
 	for i, c := range changes {
 		// A change must not reach the log if it can't be encoded, or if a member can't decode it. It would
@@ -255,7 +275,7 @@ func (l *leadership) propose(ctx context.Context, actor string,
 // cloneIfHasRevision returns a copy of a change whose revision assignRevisions will set, so that the caller's
 // change is not modified. It returns any other change as it is.
 func cloneIfHasRevision(c *catalogv1.Change) *catalogv1.Change {
-	if c.GetPublish() != nil || c.GetUnpublish() != nil {
+	if hasRevision(c) {
 		return proto.CloneOf(c)
 	}
 	return c
@@ -424,51 +444,70 @@ func hasRevision(c *catalogv1.Change) bool { return c.GetPublish() != nil || c.G
 func (l *leadership) assignRevisions(slots []*changeSlot) {
 	snap := l.node.Catalog()
 	next := snap.Position().GetRevision() + 1
-	ahead := map[catalog.Ref]uint64{} // revisions assigned in this entry
+	// assigned has the revisions that earlier changes of this entry will give to their refs.
+	assigned := map[catalog.Ref]uint64{}
+
 	for _, s := range slots {
 		var (
-			ref       catalog.Ref
-			expect    uint64
-			unchanged bool
+			ref         catalog.Ref
+			expect      uint64 // the revision that the change expects the ref's record to have
+			hasNoEffect bool
 		)
 		switch {
 		case s.change.GetPublish() != nil:
-			p := s.change.GetPublish()
-			p.Revision = next
-			p.Group = l.node.cfg.Group
-			ref = catalog.Ref{Repository: p.Repository, Tag: p.Tag}
-			expect = p.Expect
-			held, _ := snap.Get(ref)
-			unchanged = ahead[ref] == 0 && (isUnchanged(held, p) && len(p.Settles) == 0 && p.Pin == nil ||
-				changesTarget(held, p) && snap.ActiveRollout(ref) != nil)
+			publish := s.change.GetPublish()
+			publish.Revision = next
+			publish.Group = l.node.cfg.Group
+			ref = catalog.Ref{Repository: publish.Repository, Tag: publish.Tag}
+			expect = publish.Expect
+			hasNoEffect = assigned[ref] == 0 && publishHasNoEffect(snap, ref, publish)
 		case s.change.GetUnpublish() != nil:
-			u := s.change.GetUnpublish()
-			u.Revision = next
-			ref = catalog.Ref{Repository: u.Repository, Tag: u.Tag}
-			expect = u.Expect
-			held, _ := snap.Get(ref)
-			unchanged = ahead[ref] == 0 && (held == nil || catalog.Tombstone(held) ||
-				snap.ActiveRollout(ref) != nil)
+			unpublish := s.change.GetUnpublish()
+			unpublish.Revision = next
+			ref = catalog.Ref{Repository: unpublish.Repository, Tag: unpublish.Tag}
+			expect = unpublish.Expect
+			hasNoEffect = assigned[ref] == 0 && unpublishHasNoEffect(snap, ref)
 		default:
 			continue
 		}
-		at, ok := ahead[ref]
+
+		current, ok := assigned[ref]
 		if !ok {
-			held, _ := snap.Get(ref)
-			at = held.GetRevision()
+			rec, _ := snap.Get(ref)
+			current = rec.GetRevision()
 		}
-		if at == expect && !unchanged {
-			ahead[ref] = next
+		if current == expect && !hasNoEffect {
+			assigned[ref] = next
 			next++
 		}
 	}
+}
+
+// publishHasNoEffect predicts whether the catalog will refuse to publish a ref, because nothing would change or
+// because a rollout controls the ref's image.
+func publishHasNoEffect(snap *catalog.Snapshot, ref catalog.Ref, p *catalogv1.Publish) bool {
+	rec, _ := snap.Get(ref)
+	if isUnchanged(rec, p) && len(p.Settles) == 0 && p.Pin == nil {
+		return true
+	}
+	return changesTarget(rec, p) && snap.ActiveRollout(ref) != nil
+}
+
+// unpublishHasNoEffect predicts whether the catalog will refuse to delete a ref, because the ref does not exist
+// or because a rollout controls it.
+func unpublishHasNoEffect(snap *catalog.Snapshot, ref catalog.Ref) bool {
+	rec, _ := snap.Get(ref)
+	return rec == nil || catalog.Tombstone(rec) || snap.ActiveRollout(ref) != nil
 }
 
 // changesTarget reports whether a publish has another image than the record gives to the publisher's group.
 // rec may be nil.
 func changesTarget(rec *catalogv1.Record, p *catalogv1.Publish) bool {
 	rec = catalog.Project(rec, p.GetGroup())
-	return rec == nil || rec.Deleted || catalog.Optional(rec) || rec.GetTarget().GetDigest() != p.GetTarget().GetDigest()
+	if rec == nil || rec.Deleted || catalog.Optional(rec) {
+		return true
+	}
+	return rec.GetTarget().GetDigest() != p.GetTarget().GetDigest()
 }
 
 // isUnchanged reports whether a publish would leave a record as it is: it has the same image, and no new

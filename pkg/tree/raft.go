@@ -16,23 +16,36 @@ import (
 )
 
 const (
-	// logCacheEntries is small, since an entry can have a megabyte. Members that are further behind are served from disk.
+	// logCacheEntries is the number of log entries that are kept in memory. It is small, because an entry can
+	// have a megabyte. Members that are further behind are served from disk.
 	logCacheEntries = 4
-	// maxRequestsInFlight is the number of AppendEntries requests in flight per member. Raft pipelines them from two on,
-	// and then a deposed leader's goroutine may block forever on a response that nothing receives, so that
-	// raft can't be stopped. Waiting entries are sent together in the next request.
+
+	// maxRequestsInFlight is the number of AppendEntries requests in flight to each member. With two or more,
+	// raft pipelines them. A goroutine of a former leader may then block forever on a response that nothing
+	// receives, so that raft can't be stopped. With one, waiting entries are sent together in the next request.
 	maxRequestsInFlight = 1
-	trailingLogs        = 512
-	snapshotEntries     = 1 << 16 // bounds the replay of many small entries
-	raftPoolSize        = 3
-	keyCurrentTerm      = "CurrentTerm" // the name of hashicorp/raft's key in its stable store
-	snapshotInterval    = 10 * time.Minute
+	// raftPoolSize is the number of idle connections that raft keeps to each member.
+	raftPoolSize = 3
+
+	// Raft checks once in snapshotInterval whether snapshotEntries entries were added, and then takes a
+	// snapshot. That limits the replay of many small entries. takeSnapshots handles large entries.
+	snapshotEntries  = 1 << 16
+	snapshotInterval = 10 * time.Minute
+	// trailingLogs is the number of entries that stay in the log after a snapshot.
+	trailingLogs = 512
+
+	// logLockTimeout limits the wait for the lock on the file of the log, which another agent may hold.
+	logLockTimeout = 2 * time.Second
+	// keyCurrentTerm is the key under which hashicorp/raft stores its term in the stable store.
+	keyCurrentTerm = "CurrentTerm"
 )
 
-// raftStores are what raft keeps on disk.
+// raftStores are the stores in which raft keeps its state on disk.
 type raftStores struct {
-	bolt      *raftio.File
-	disk      *raftio.Disk // bolt as raft uses it
+	// bolt is the database with the log, the term and the vote.
+	bolt *raftio.File
+	// disk wraps bolt for raft. It retries failed writes, and notices writes that hang.
+	disk      *raftio.Disk
 	snapshots *raft.FileSnapshotStore
 }
 
@@ -54,7 +67,7 @@ func (n *Node) openStores() (*raftStores, error) {
 		Path:   path,
 		NoSync: n.cfg.Env.NoSync,
 		BoltOptions: &bbolt.Options{
-			Timeout:        2 * time.Second,
+			Timeout:        logLockTimeout,
 			NoFreelistSync: true,
 			FreelistType:   bbolt.FreelistMapType,
 			NoSync:         n.cfg.Env.NoSync,
@@ -119,7 +132,9 @@ func (n *Node) canYieldLeadership() bool {
 // isStalled reports whether this member's disk does not answer, while the other voters are a majority without
 // it. Raft waits for the disk but keeps sending heartbeats, so the others would not replace such a leader.
 // Therefore a stalled member acts as if it were cut off: it neither leads nor follows.
-func (n *Node) isStalled() bool { return n.DiskTrouble() == raftio.ErrStalled && n.countVoters() > 2 }
+func (n *Node) isStalled() bool {
+	return n.DiskTrouble() == raftio.ErrStalled && n.countVoters() > 2
+}
 
 func (n *Node) countVoters() (voters int) {
 	for _, s := range n.Servers() {
@@ -151,9 +166,10 @@ func (n *Node) startRaft(stores *raftStores, layer raft.StreamLayer) (*raft.Raft
 	conf := raft.DefaultConfig()
 	conf.LocalID = n.id
 	conf.HeartbeatTimeout = n.cfg.Timeouts.Heartbeat
-	interval, silence := n.cfg.Timeouts.followerTiming(true)
+	// The leader sends a standby fewer heartbeats, so a standby must tolerate a longer silence.
+	standbyInterval, standbySilence := n.cfg.Timeouts.followerTiming(true)
 	if n.cfg.Standby {
-		conf.HeartbeatTimeout = max(conf.HeartbeatTimeout, silence)
+		conf.HeartbeatTimeout = max(conf.HeartbeatTimeout, standbySilence)
 	}
 	conf.ElectionTimeout = max(n.cfg.Timeouts.Election, conf.HeartbeatTimeout)
 	conf.LeaderLeaseTimeout = n.cfg.Timeouts.Lease
@@ -170,20 +186,24 @@ func (n *Node) startRaft(stores *raftStores, layer raft.StreamLayer) (*raft.Raft
 	if err != nil {
 		return nil, fmt.Errorf("making the log cache: %w", err)
 	}
-	trans := raftio.NewTransport(raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+
+	network := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream:                  layer,
 		MaxPool:                 raftPoolSize,
 		Timeout:                 n.cfg.Timeouts.Call,
 		Logger:                  logger,
 		MsgpackUseNewTimeFormat: true,
 		MaxRPCsInFlight:         maxRequestsInFlight,
-	}), n.isStalled)
-	trans.ThrottleIdle(interval, n.isStandby)
-	n.campaign = trans.Campaign
+	})
+	transport := raftio.NewTransport(network, n.isStalled)
+	transport.ThrottleIdle(standbyInterval, n.isStandby)
+	n.campaign = transport.Campaign
+
 	machine := n.fsm.observedBy(n.cfg.Env.Applied)
-	r, err := raft.NewRaft(conf, machine, cache, stores.disk, raftio.IndexedSnapshots{SnapshotStore: stores.snapshots}, trans)
+	snapshots := raftio.IndexedSnapshots{SnapshotStore: stores.snapshots}
+	r, err := raft.NewRaft(conf, machine, cache, stores.disk, snapshots, transport)
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("starting raft: %w", err), trans.Close())
+		return nil, errors.Join(fmt.Errorf("starting raft: %w", err), transport.Close())
 	}
 	return r, nil
 }
@@ -197,8 +217,10 @@ func (n *Node) takeSnapshots(ctx context.Context, r *raft.Raft) {
 			return
 		case <-n.fsm.snapshotDue:
 		}
-		if err := r.Snapshot().Error(); err != nil && !errors.Is(err, raft.ErrNothingNewToSnapshot) &&
-			!errors.Is(err, raft.ErrRaftShutdown) {
+
+		err := r.Snapshot().Error()
+		isHarmless := errors.Is(err, raft.ErrNothingNewToSnapshot) || errors.Is(err, raft.ErrRaftShutdown)
+		if err != nil && !isHarmless {
 			n.log.Warn("taking a raft snapshot", "error", err)
 			if !pause(ctx, n.cfg.Timeouts.Backoff) {
 				return
