@@ -19,8 +19,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// changeBatch bounds the changes in one proposal.
-const changeBatch = 200
+// maxChangesPerProposal bounds the changes in one proposal.
+const maxChangesPerProposal = 200
 
 // Deletions implements adminv1.AdminServiceServer.
 func (s *CatalogHandlers) Deletions(
@@ -31,18 +31,18 @@ func (s *CatalogHandlers) Deletions(
 			s.subscriptionDeletions)
 	}
 	return atHeadquarters(ctx, s.Base, "ask for deletions", route.ReadCatalog, req, adminv1.AdminServiceClient.Deletions,
-		s.deletions)
+		s.listDeletions)
 }
 
-func (s *CatalogHandlers) deletions(
+func (s *CatalogHandlers) listDeletions(
 	_ context.Context, req *adminv1.DeletionsRequest, _ string,
 ) (*adminv1.DeletionsResponse, error) {
 	resp := &adminv1.DeletionsResponse{Subscriptions: s.waitingSubscriptions()}
 	var last catalog.Ref
 	last.Repository, last.Tag, _ = strings.Cut(req.GetAfter(), ":")
 	snap := s.Node.Catalog()
-	for d := range snap.DeletionsAfter(last) {
-		ref := catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}
+	for deletion := range snap.DeletionsAfter(last) {
+		ref := catalog.Ref{Repository: deletion.GetRepository(), Tag: deletion.GetTag()}
 		if limit := int(req.GetLimit()); limit > 0 && len(resp.Deletions) >= limit && ref != last {
 			resp.Next = last.String()
 			break
@@ -52,10 +52,10 @@ func (s *CatalogHandlers) deletions(
 		info := &adminv1.DeletionInfo{
 			Ref:     ref.String(),
 			Digest:  rec.GetTarget().GetDigest(),
-			Site:    d.GetSite(),
-			NotedAt: d.GetNotedAt(),
-			State:   overview.DeletionState(d),
-			Lost:    overview.IsLost(snap, d),
+			Site:    deletion.GetSite(),
+			NotedAt: deletion.GetNotedAt(),
+			State:   overview.DeletionState(deletion),
+			Lost:    overview.IsLost(snap, deletion),
 		}
 		resp.Deletions = append(resp.Deletions, info)
 	}
@@ -77,9 +77,9 @@ func (s *CatalogHandlers) selectDeletions(refs []string, include func(*catalogv1
 	var out []catalog.Ref
 	for d := range snap.AllDeletions() { // those of one ref follow each other
 		ref := catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}
-		selected := named[ref] || include(d)
-		listed := len(out) > 0 && out[len(out)-1] == ref
-		if selected && !listed {
+		isSelected := named[ref] || include(d)
+		isDuplicate := len(out) > 0 && out[len(out)-1] == ref
+		if isSelected && !isDuplicate {
 			out = append(out, ref)
 		}
 		delete(named, ref)
@@ -168,17 +168,17 @@ func (s *CatalogHandlers) restoreDeletions(
 // proposeAll proposes a change for each ref, many at once. It counts those that are done, and those whose record has
 // changed meanwhile. If one fails, those before it stay done, and another call does the rest.
 func (s *CatalogHandlers) proposeAll(
-	ctx context.Context, actor string, refs []catalog.Ref, change func(catalog.Ref) *catalogv1.Change,
+	ctx context.Context, actor string, refs []catalog.Ref, changeFor func(catalog.Ref) *catalogv1.Change,
 ) (done, changed uint32, err error) {
 	for len(refs) > 0 {
-		part := refs[:min(changeBatch, len(refs))]
-		refs = refs[len(part):]
+		batch := refs[:min(maxChangesPerProposal, len(refs))]
+		refs = refs[len(batch):]
 		var changes []*catalogv1.Change
-		for _, ref := range part {
-			changes = append(changes, change(ref))
+		for _, ref := range batch {
+			changes = append(changes, changeFor(ref))
 		}
-		pctx, cancel := context.WithTimeout(ctx, member.ProposeTimeout)
-		results, err := s.Node.Propose(pctx, actor, changes...)
+		proposeCtx, cancel := context.WithTimeout(ctx, member.ProposeTimeout)
+		results, err := s.Node.Propose(proposeCtx, actor, changes...)
 		cancel()
 		if err != nil {
 			return done, changed, status.Errorf(codes.Unavailable, "after %d: %s", done, wording.Error(err))
@@ -192,7 +192,7 @@ func (s *CatalogHandlers) proposeAll(
 			case errors.Is(r.Err, catalog.ErrUnderRollout): // no other member would answer differently
 				return done, changed, status.Errorf(codes.FailedPrecondition, "after %d: %v", done, r.Err)
 			default:
-				return done, changed, status.Errorf(codes.Unavailable, "after %d: %s: %v", done, part[i], r.Err)
+				return done, changed, status.Errorf(codes.Unavailable, "after %d: %s: %v", done, batch[i], r.Err)
 			}
 		}
 	}

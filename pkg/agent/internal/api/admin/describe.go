@@ -33,8 +33,8 @@ import (
 const (
 	// describeTimeout bounds each question to other agents or to the registry.
 	describeTimeout = 5 * time.Second
-	// describeEvents bounds the events in a description.
-	describeEvents = 20
+	// maxDescribedEvents bounds the events in a description.
+	maxDescribedEvents = 20
 )
 
 // Kinds of subjects.
@@ -50,10 +50,10 @@ type subject struct{ kind, name string }
 func (x subject) String() string { return x.kind + "/" + x.name }
 
 // findSubject returns what a name stands for. A name with several meanings is refused, with the ways to write each.
-func findSubject(ctx context.Context, o *overview.Overview, view tree.HealthView, name string) (subject, error) {
+func findSubject(ctx context.Context, o *overview.Overview, health tree.HealthView, name string) (subject, error) {
 	exists := map[string]func(string) bool{
-		kindGroup: func(n string) bool { return slices.Contains(overview.GroupNames(view), n) },
-		kindSite:  func(n string) bool { return overview.FindSite(view, n) != nil },
+		kindGroup: func(n string) bool { return slices.Contains(overview.GroupNames(health), n) },
+		kindSite:  func(n string) bool { return overview.FindSite(health, n) != nil },
 		kindRef: func(n string) bool {
 			_, ok := o.FindRef(n)
 			return ok
@@ -76,31 +76,31 @@ func findSubject(ctx context.Context, o *overview.Overview, view tree.HealthView
 		}
 		return found[0], nil
 	case 0:
-		own := guard.RegionOf(ctx)
-		refs := slices.DeleteFunc(o.RefsLike(name), func(ref string) bool { return !own.Gets(pasted.Parse(ref).Whole()) })
-		names := slices.Concat(overview.GroupNames(view), overview.SiteNames(view, ""), refs)
+		callerRegion := guard.RegionOf(ctx)
+		refs := slices.DeleteFunc(o.RefsLike(name), func(ref string) bool { return !callerRegion.Gets(pasted.Parse(ref).Whole()) })
+		names := slices.Concat(overview.GroupNames(health), overview.SiteNames(health, ""), refs)
 		return subject{}, status.Error(codes.NotFound, overview.UnknownName("group, site or ref", name, names,
 			"'fanoutctl tree' and 'fanoutctl images' list them")+o.WhyIncomplete())
 	}
-	var ways []string
+	var spellings []string
 	for _, x := range found {
-		ways = append(ways, x.String())
+		spellings = append(spellings, x.String())
 	}
 	return subject{}, status.Errorf(codes.InvalidArgument, "%q has several meanings; write one of: %s", name,
-		strings.Join(ways, ", "))
+		strings.Join(spellings, ", "))
 }
 
-// allow returns an error unless the subject is in the caller's region.
-func (x subject) allow(ctx context.Context, view tree.HealthView) error {
-	own := guard.RegionOf(ctx)
-	isOwn := own.Has(x.name)
+// checkAccess returns an error unless the subject is in the caller's region.
+func (x subject) checkAccess(ctx context.Context, health tree.HealthView) error {
+	callerRegion := guard.RegionOf(ctx)
+	isInRegion := callerRegion.Has(x.name)
 	switch x.kind {
 	case kindSite:
-		isOwn = own.Has(overview.FindSite(view, x.name).GetGroup())
+		isInRegion = callerRegion.Has(overview.FindSite(health, x.name).GetGroup())
 	case kindRef:
-		isOwn = own.Gets(pasted.Parse(x.name).Whole())
+		isInRegion = callerRegion.Gets(pasted.Parse(x.name).Whole())
 	}
-	if isOwn {
+	if isInRegion {
 		return nil
 	}
 	return guard.Allow(ctx, access.Action{Verb: access.View})
@@ -112,96 +112,96 @@ func (s *StatusHandlers) Describe(ctx context.Context, req *adminv1.DescribeRequ
 	if err != nil {
 		return nil, err
 	}
-	d, err := route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Describe,
+	resp, err := route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Describe,
 		func(ctx context.Context) (*adminv1.DescribeResponse, error) {
 			return s.describe(ctx, req.GetName(), actor, "")
 		})
 	if noLeaderReason := s.Router.WhyNoLeader(); noLeaderReason != "" && route.WithoutLeader(err) && !peers.Forwarded(ctx) {
 		return s.describe(ctx, req.GetName(), actor, noLeaderReason)
 	}
-	return d, err
+	return resp, err
 }
 
 // describe describes a subject. Without a root, for which noRoot is the reason, it has only what this agent knows.
 func (s *StatusHandlers) describe(ctx context.Context, name, actor, noLeaderReason string) (*adminv1.DescribeResponse, error) {
-	view := s.Node.Health()
-	x, err := findSubject(ctx, s.Overview, view, name)
-	if ref, perr := catalog.ParseRef(name); perr == nil && status.Code(err) == codes.NotFound {
-		if _, ferr := s.Overview.Find(ctx, ref); ferr == nil { // a new push
-			x, err = findSubject(ctx, s.Overview, view, name)
+	health := s.Node.Health()
+	subj, err := findSubject(ctx, s.Overview, health, name)
+	if ref, parseErr := catalog.ParseRef(name); parseErr == nil && status.Code(err) == codes.NotFound {
+		if _, findErr := s.Overview.Find(ctx, ref); findErr == nil { // a new push
+			subj, err = findSubject(ctx, s.Overview, health, name)
 		}
 	}
 	if err != nil {
 		return nil, err
 	}
-	if err := x.allow(ctx, view); err != nil {
+	if err := subj.checkAccess(ctx, health); err != nil {
 		return nil, err
 	}
-	d := &adminv1.DescribeResponse{
-		Kind:         x.kind,
-		Name:         x.name,
+	resp := &adminv1.DescribeResponse{
+		Kind:         subj.kind,
+		Name:         subj.name,
 		AsOf:         timestamppb.New(s.Env.Now()),
 		Headquarters: s.Config.Headquarters(),
 	}
-	group := x.name
+	group := subj.name
 	site := ""
-	switch x.kind {
+	switch subj.kind {
 	case kindGroup:
-		s.describeGroup(d, view)
+		s.describeGroup(resp, health)
 	case kindSite:
-		s.describeSite(d, view)
-		group = overview.FindSite(view, x.name).GetGroup()
-		site = x.name
+		s.describeSite(resp, health)
+		group = overview.FindSite(health, subj.name).GetGroup()
+		site = subj.name
 	default:
-		s.describeRef(ctx, d)
-		s.describeContent(ctx, d)
+		s.describeRef(ctx, resp)
+		s.describeContent(ctx, resp)
 	}
-	q := newEventQuery(s.Base, x, guard.RegionOf(ctx))
-	sources := q.sources(view)
+	query := newEventQuery(s.Base, subj, guard.RegionOf(ctx))
+	sources := query.sources(health)
 	if noLeaderReason != "" {
-		d.Notes = append(d.Notes, "only what "+s.Config.Site+" knows itself: "+noLeaderReason)
+		resp.Notes = append(resp.Notes, "only what "+s.Config.Site+" knows itself: "+noLeaderReason)
 		sources = slices.DeleteFunc(sources, func(t *eventSource) bool { return t.site != s.Config.Site })
 	} else {
-		if x.kind != kindRef {
-			s.describeOutage(d, group)
-			s.describeActivity(ctx, d, group, site, actor)
+		if subj.kind != kindRef {
+			s.describeOutage(resp, group)
+			s.describeActivity(ctx, resp, group, site, actor)
 		}
 		if cut := s.Overview.CutOff(); cut != nil {
-			d.Notes = append(d.Notes, cut.GetGroup()+" "+overview.DescribeCutOff(cut))
+			resp.Notes = append(resp.Notes, cut.GetGroup()+" "+overview.DescribeCutOff(cut))
 		}
 	}
-	events := q.gather(peers.OnBehalf(ctx, actor), sources)
-	d.Events = events[max(0, len(events)-describeEvents):]
-	return d, nil
+	events := query.gather(peers.OnBehalf(ctx, actor), sources)
+	resp.Events = events[max(0, len(events)-maxDescribedEvents):]
+	return resp, nil
 }
 
 // describeOutage names the outage above a group, if that is why the group is silent.
-func (s *StatusHandlers) describeOutage(d *adminv1.DescribeResponse, group string) {
+func (s *StatusHandlers) describeOutage(resp *adminv1.DescribeResponse, group string) {
 	outages := s.Overview.Outages()
 	outage, hidden := outages.Hiding(group)
 	if !hidden {
 		return
 	}
-	outages.RedirectMembers(d.GetGroup())
+	outages.RedirectMembers(resp.GetGroup())
 	note := fmt.Sprintf("%s can't report, because %s is down; its own agents may well run", group, outage.Subject.Group)
 	if outage.Fix != nil {
 		note += "; fix: " + outage.Fix.GetText()
 	}
-	d.Notes = append(d.Notes, note)
+	resp.Notes = append(resp.Notes, note)
 }
 
 // describeActivity asks for what is not reported regularly: who has a vote, and what is being fetched.
-func (s *StatusHandlers) describeActivity(ctx context.Context, d *adminv1.DescribeResponse, group, site, actor string) {
+func (s *StatusHandlers) describeActivity(ctx context.Context, resp *adminv1.DescribeResponse, group, site, actor string) {
 	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
 	defer cancel()
-	m, err := s.Groups.Members(ctx, &adminv1.MembersRequest{Group: group})
+	members, err := s.Groups.Members(ctx, &adminv1.MembersRequest{Group: group})
 	switch {
 	case err != nil:
-		d.Notes = append(d.Notes, "who has a vote is not known: "+wording.Of(err))
-	case m.GetGroup() != group:
-		d.Notes = append(d.Notes, "who has a vote is not known: the group's root has an older version")
+		resp.Notes = append(resp.Notes, "who has a vote is not known: "+wording.Of(err))
+	case members.GetGroup() != group:
+		resp.Notes = append(resp.Notes, "who has a vote is not known: the group's root has an older version")
 	default:
-		d.Servers = slices.DeleteFunc(m.GetMembers(), func(x *adminv1.MemberInfo) bool {
+		resp.Servers = slices.DeleteFunc(members.GetMembers(), func(x *adminv1.MemberInfo) bool {
 			return site != "" &&
 				x.GetSite() != site
 		})
@@ -209,155 +209,155 @@ func (s *StatusHandlers) describeActivity(ctx context.Context, d *adminv1.Descri
 	top := s.gatherTop(ctx, actor, topScope{group, site})
 	for _, x := range top.GetAbsent() {
 		if x.GetSite() == site && site != "" || grouppath.Within(group, x.GetGroup()) {
-			d.Notes = append(d.Notes, fmt.Sprintf("what %s fetches is not known: %s",
+			resp.Notes = append(resp.Notes, fmt.Sprintf("what %s fetches is not known: %s",
 				cmp.Or(x.GetSite(), x.GetGroup()), x.GetReason()))
 		}
 	}
 	for _, x := range top.GetTransfers() {
 		if x.GetGroup() == group && (site == "" || x.GetSite() == site) {
-			d.Transfers = append(d.Transfers, x)
+			resp.Transfers = append(resp.Transfers, x)
 		}
 	}
 }
 
 // describeContent adds the size and the platforms of an image, if its manifests are here.
-func (s *StatusHandlers) describeContent(ctx context.Context, d *adminv1.DescribeResponse) {
-	rec := d.GetShown()
+func (s *StatusHandlers) describeContent(ctx context.Context, resp *adminv1.DescribeResponse) {
+	rec := resp.GetShown()
 	if rec.GetTarget() == nil || rec.GetDeleted() {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
 	defer cancel()
-	d.ImageBytes, _ = s.Content.ContentSize(ctx, rec.GetRepository(), rec.GetTarget())
+	resp.ImageBytes, _ = s.Content.ContentSize(ctx, rec.GetRepository(), rec.GetTarget())
 	if m, err := s.Content.ReadManifest(ctx, rec.GetRepository(), rec.GetTarget().GetDigest()); err == nil {
-		d.Platforms = registry.Platforms(m.Content)
+		resp.Platforms = registry.Platforms(m.Content)
 	}
 }
 
-func (s *StatusHandlers) describeGroup(d *adminv1.DescribeResponse, view tree.HealthView) {
+func (s *StatusHandlers) describeGroup(resp *adminv1.DescribeResponse, health tree.HealthView) {
 	all := s.Overview.Tree("").GetGroups()
-	d.Group = findGroup(all, d.GetName())
+	resp.Group = findGroup(all, resp.GetName())
 	for _, g := range all {
-		if g.GetParent() == d.GetName() && g != d.GetGroup() {
+		if g.GetParent() == resp.GetName() && g != resp.GetGroup() {
 			g.Members = nil
-			d.Children = append(d.Children, g)
+			resp.Children = append(resp.Children, g)
 		}
 	}
-	for _, h := range view.Groups {
-		if h.GetGroup() == d.GetName() {
-			d.Demand = h.GetDemand()
-			d.Keep = h.GetKeep()
-			d.Parents = h.GetParents()
-			d.FallbackParents = h.GetFallbackParents()
-			d.KeepRule = h.GetKeepRule()
-			noteParents(d, h)
-			describeValues(d, h, s.Node.Catalog().GroupConfigs())
-			describeKeys(d, h, s.Node.Catalog().GroupConfigs())
+	for _, h := range health.Groups {
+		if h.GetGroup() == resp.GetName() {
+			resp.Demand = h.GetDemand()
+			resp.Keep = h.GetKeep()
+			resp.Parents = h.GetParents()
+			resp.FallbackParents = h.GetFallbackParents()
+			resp.KeepRule = h.GetKeepRule()
+			noteMissingParents(resp, h)
+			describeValues(resp, h, s.Node.Catalog().GroupConfigs())
+			describeKeys(resp, h, s.Node.Catalog().GroupConfigs())
 		}
 	}
-	if d.GetName() == s.Config.Group {
-		d.Settings = s.Node.Catalog().Settings()
+	if resp.GetName() == s.Config.Group {
+		resp.Settings = s.Node.Catalog().Settings()
 	}
-	d.Rollouts = s.findRollouts(func(r *catalogv1.Rollout) bool {
+	resp.Rollouts = s.findRollouts(func(r *catalogv1.Rollout) bool {
 		return !catalog.Ended(r) && slices.ContainsFunc(r.GetGroups(),
-			func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == d.GetName() })
+			func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == resp.GetName() })
 	})
-	s.noteHeadquarters(d)
+	s.noteHeadquarters(resp)
 }
 
 // describeValues adds the settings that headquarters can set, each with its source.
-func describeValues(d *adminv1.DescribeResponse, h *treev1.GroupHealth, all *catalogv1.GroupConfigs) {
-	for _, v := range groupconfig.Values(h.GetOwn(), all, h.GetGroup()) {
-		if h.GetOwn() != nil {
-			d.Values = append(d.Values, &adminv1.GroupValue{Key: v.Key, Value: v.Text, Own: v.Own, Document: v.Document})
+func describeValues(resp *adminv1.DescribeResponse, group *treev1.GroupHealth, configs *catalogv1.GroupConfigs) {
+	for _, v := range groupconfig.Values(group.GetOwn(), configs, group.GetGroup()) {
+		if group.GetOwn() != nil {
+			resp.Values = append(resp.Values, &adminv1.GroupValue{Key: v.Key, Value: v.Text, Own: v.Own, Document: v.Document})
 		} else if v.Document != "" {
-			d.Notes = append(d.Notes, "it ignores the Group document "+v.Document+" until all of its agents are upgraded")
+			resp.Notes = append(resp.Notes, "it ignores the Group document "+v.Document+" until all of its agents are upgraded")
 			return
 		}
 	}
 }
 
 // describeKeys adds the keys that only a document can set.
-func describeKeys(d *adminv1.DescribeResponse, h *treev1.GroupHealth, all *catalogv1.GroupConfigs) {
+func describeKeys(resp *adminv1.DescribeResponse, group *treev1.GroupHealth, configs *catalogv1.GroupConfigs) {
 	for _, key := range groupconfig.Keys {
-		if c := key.Deciding(all, h.GetGroup()); c != nil {
-			d.Values = append(d.Values, &adminv1.GroupValue{
+		if c := key.Deciding(configs, group.GetGroup()); c != nil {
+			resp.Values = append(resp.Values, &adminv1.GroupValue{
 				Key:      key.Name,
 				Value:    fmt.Sprint(key.In(c)),
 				Document: c.GetName(),
 			})
 		}
 	}
-	if groupconfig.Fallback(all, h.GetGroup()) && len(h.GetFallbackParents()) == 0 {
-		d.Notes = append(d.Notes, "it has reported no fallback parents: the key fallback has not reached it, or "+
+	if groupconfig.Fallback(configs, group.GetGroup()) && len(group.GetFallbackParents()) == 0 {
+		resp.Notes = append(resp.Notes, "it has reported no fallback parents: the key fallback has not reached it, or "+
 			"its agents or those of its parent are too old")
 	}
 }
 
-// noteParents explains why a group that must have parents has none in the answer.
-func noteParents(d *adminv1.DescribeResponse, h *treev1.GroupHealth) {
-	if len(h.GetParents()) == 0 && grouppath.Parent(h.GetGroup()) != "" {
-		d.Notes = append(d.Notes, "its configured parents are not known: its root has not reported them yet, or "+
+// noteMissingParents explains why a group that must have parents has none in the answer.
+func noteMissingParents(resp *adminv1.DescribeResponse, group *treev1.GroupHealth) {
+	if len(group.GetParents()) == 0 && grouppath.Parent(group.GetGroup()) != "" {
+		resp.Notes = append(resp.Notes, "its configured parents are not known: its root has not reported them yet, or "+
 			"has an older version")
 	}
 }
 
 // noteHeadquarters adds a note about what only headquarters knows.
-func (s *StatusHandlers) noteHeadquarters(d *adminv1.DescribeResponse) {
+func (s *StatusHandlers) noteHeadquarters(resp *adminv1.DescribeResponse) {
 	if !s.Config.Headquarters() {
-		d.Notes = append(d.Notes, fmt.Sprintf("asked at %s: rollouts, policies and conflicts are known at "+
+		resp.Notes = append(resp.Notes, fmt.Sprintf("asked at %s: rollouts, policies and conflicts are known at "+
 			"headquarters only", s.Config.Group))
 	}
 }
 
-func (s *StatusHandlers) describeSite(d *adminv1.DescribeResponse, view tree.HealthView) {
-	h := overview.FindSite(view, d.GetName())
-	d.Incarnation = h.GetIncarnation()
-	if g := findGroup(s.Overview.Tree(h.GetGroup()).GetGroups(), h.GetGroup()); g != nil {
+func (s *StatusHandlers) describeSite(resp *adminv1.DescribeResponse, health tree.HealthView) {
+	site := overview.FindSite(health, resp.GetName())
+	resp.Incarnation = site.GetIncarnation()
+	if g := findGroup(s.Overview.Tree(site.GetGroup()).GetGroups(), site.GetGroup()); g != nil {
 		g.Members = slices.DeleteFunc(g.GetMembers(),
-			func(m *adminv1.TreeMember) bool { return m.GetSite() != d.GetName() })
-		d.Group = g
+			func(m *adminv1.TreeMember) bool { return m.GetSite() != resp.GetName() })
+		resp.Group = g
 	}
-	d.Pending = s.PendingAt(d.GetName())
-	if d.GetPending().GetRefsTotal() > uint64(len(d.GetPending().GetRefs())) {
-		note := fmt.Sprintf("%d refs are pending, of which %d are listed", d.GetPending().GetRefsTotal(),
-			len(d.GetPending().GetRefs()))
-		if d.GetName() != s.Config.Site {
-			note += "; the agent of " + d.GetName() + " may list more"
+	resp.Pending = s.PendingAt(resp.GetName())
+	if resp.GetPending().GetRefsTotal() > uint64(len(resp.GetPending().GetRefs())) {
+		note := fmt.Sprintf("%d refs are pending, of which %d are listed", resp.GetPending().GetRefsTotal(),
+			len(resp.GetPending().GetRefs()))
+		if resp.GetName() != s.Config.Site {
+			note += "; the agent of " + resp.GetName() + " may list more"
 		}
-		d.Notes = append(d.Notes, note)
+		resp.Notes = append(resp.Notes, note)
 	}
 	versions := s.Overview.Versions()
 	for c := range s.Node.Catalog().AllConflicts() {
-		if c.GetSite() == d.GetName() {
-			d.Conflicts = append(d.Conflicts, conflictInfo(s.Desired, versions, c))
+		if c.GetSite() == resp.GetName() {
+			resp.Conflicts = append(resp.Conflicts, conflictInfo(s.Desired, versions, c))
 		}
 	}
 }
 
-func (s *StatusHandlers) describeRef(ctx context.Context, d *adminv1.DescribeResponse) {
-	ref, _ := s.Overview.FindRef(d.GetName())
+func (s *StatusHandlers) describeRef(ctx context.Context, resp *adminv1.DescribeResponse) {
+	ref, _ := s.Overview.FindRef(resp.GetName())
 	snap := s.Node.Catalog()
 	rec, ok := snap.Get(ref)
 	if !ok {
 		return // its record was removed just now
 	}
-	d.Record, d.Shown = rec, s.Desired.Project(rec)
+	resp.Record, resp.Shown = rec, s.Desired.Project(rec)
 	if note := urgentNote(rec, s.Env.Now()); note != "" {
-		d.Notes = append(d.Notes, note)
+		resp.Notes = append(resp.Notes, note)
 	}
-	d.Sites = s.Overview.WhereNow(ctx, nil, ref, rec).GetSites()
+	resp.Sites = s.Overview.WhereNow(ctx, nil, ref, rec).GetSites()
 	versions := s.Overview.Versions()
 	for c := range snap.Conflicts(ref) {
-		d.Conflicts = append(d.Conflicts, conflictInfo(s.Desired, versions, c))
+		resp.Conflicts = append(resp.Conflicts, conflictInfo(s.Desired, versions, c))
 	}
-	d.Policy = snap.PolicyFor(ref.Repository)
-	d.Rollouts = s.findRollouts(func(r *catalogv1.Rollout) bool {
+	resp.Policy = snap.PolicyFor(ref.Repository)
+	resp.Rollouts = s.findRollouts(func(r *catalogv1.Rollout) bool {
 		return slices.ContainsFunc(r.GetItems(), func(i *catalogv1.RolloutItem) bool {
 			return i.GetRepository() == ref.Repository && i.GetTag() == ref.Tag
 		})
 	})
-	s.noteHeadquarters(d)
+	s.noteHeadquarters(resp)
 }
 
 // findRollouts returns the rollouts that match, newest first.

@@ -81,13 +81,13 @@ func (s *SiteHandlers) Examine(ctx context.Context, req *adminv1.ExamineRequest)
 			return s.Router.Site(ctx, site).Examine(peers.OnBehalf(ctx, actor), req)
 		})
 	if unanswered(err) && !route.WithoutLeader(err) {
-		return s.notExamined(req, err), nil
+		return s.unexaminedResponse(req, err), nil
 	}
 	return resp, err
 }
 
-// notExamined returns a failed check for each site of a request that did not reach their group.
-func (s *SiteHandlers) notExamined(req *adminv1.ExamineRequest, err error) *adminv1.ExamineResponse {
+// unexaminedResponse returns a failed check for each site of a request that did not reach their group.
+func (s *SiteHandlers) unexaminedResponse(req *adminv1.ExamineRequest, err error) *adminv1.ExamineResponse {
 	sites, group := []string{req.GetSite()}, s.Node.SiteHealth(req.GetSite()).GetGroup()
 	if req.GetMembers() && group != "" {
 		sites = overview.SiteNames(s.Node.Health(), group)
@@ -109,61 +109,61 @@ type examination struct {
 
 // examineInGroup returns the checks of a member of this group. With others, it adds those of all other members.
 func (s *SiteHandlers) examineInGroup(
-	ctx context.Context, member string, others bool, x examination,
+	ctx context.Context, member string, includeOthers bool, exam examination,
 ) ([]*adminv1.DoctorResponse, error) {
 	sites := []string{member}
 	for _, m := range s.Node.Catalog().Members() {
-		if others && m.GetSite() != member {
+		if includeOthers && m.GetSite() != member {
 			sites = append(sites, m.GetSite())
 		}
 	}
 	answers := make([]*adminv1.DoctorResponse, len(sites))
-	var asking sync.WaitGroup
+	var wg sync.WaitGroup
 	for i, site := range sites {
-		asking.Go(func() { answers[i] = s.examine(ctx, site, x) })
+		wg.Go(func() { answers[i] = s.examine(ctx, site, exam) })
 	}
-	asking.Wait()
+	wg.Wait()
 	diagnose.Compare(answers)
 	return answers, ctx.Err()
 }
 
 // examine returns the checks of this member or of another one.
-func (s *SiteHandlers) examine(ctx context.Context, site string, x examination) *adminv1.DoctorResponse {
-	r := &adminv1.DoctorResponse{Site: site, Group: s.Config.Group}
+func (s *SiteHandlers) examine(ctx context.Context, site string, exam examination) *adminv1.DoctorResponse {
+	resp := &adminv1.DoctorResponse{Site: site, Group: s.Config.Group}
 	if site != s.Config.Site {
-		answer, err := s.doctorAt(ctx, site, x)
+		answer, err := s.doctorAt(ctx, site, exam)
 		if err == nil {
 			return answer
 		}
-		r.Checks = append(r.Checks, s.Checks.MemberUnreachable("agent", site, err).Message())
-		return r
+		resp.Checks = append(resp.Checks, s.Checks.MemberUnreachable("agent", site, err).Message())
+		return resp
 	}
 	var checks []diagnose.Check
-	if x.testNotify {
-		checks = s.Checks.TestNotify(ctx, x.actor)
+	if exam.testNotify {
+		checks = s.Checks.TestNotify(ctx, exam.actor)
 	} else {
-		r.Settings, r.Essentials = s.Checks.Settings(), s.Checks.Essentials()
+		resp.Settings, resp.Essentials = s.Checks.Settings(), s.Checks.Essentials()
 		checks = s.Checks.Examine(ctx)
 	}
 	for _, c := range checks {
-		r.Checks = append(r.Checks, c.Message())
+		resp.Checks = append(resp.Checks, c.Message())
 	}
-	return r
+	return resp
 }
 
 // doctorAt asks another member to check itself.
-func (s *SiteHandlers) doctorAt(ctx context.Context, site string, x examination) (*adminv1.DoctorResponse, error) {
+func (s *SiteHandlers) doctorAt(ctx context.Context, site string, exam examination) (*adminv1.DoctorResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, diagnose.MemberTimeout)
 	defer cancel()
 	if err := s.checkSite(site); err != nil {
 		return nil, err
 	}
-	from, err := s.Router.Site(ctx, site).Doctor(peers.OnBehalf(ctx, x.actor),
-		&adminv1.DoctorRequest{Here: true, TestNotify: x.testNotify})
+	stream, err := s.Router.Site(ctx, site).Doctor(peers.OnBehalf(ctx, exam.actor),
+		&adminv1.DoctorRequest{Here: true, TestNotify: exam.testNotify})
 	if err != nil {
 		return nil, err
 	}
-	r, err := from.Recv()
+	r, err := stream.Recv()
 	if errors.Is(err, io.EOF) {
 		return nil, errors.New("its agent sent no answer")
 	}
@@ -183,7 +183,7 @@ func (s *SiteHandlers) Version(ctx context.Context, req *adminv1.VersionRequest)
 		resp.MachineTime = timestamppb.New(s.Env.Machine())
 	}
 	if req.GetMembers() {
-		s.addMembers(ctx, req.GetConfirm(), resp)
+		s.addFailoverInfo(ctx, req.GetConfirm(), resp)
 	}
 	return resp, nil
 }
@@ -194,12 +194,12 @@ func (s *SiteHandlers) AcceptClock(ctx context.Context, _ *adminv1.AcceptClockRe
 	if err != nil {
 		return nil, err
 	}
-	doubted := s.Env.ClockDoubt() != nil
-	if doubted {
+	wasInDoubt := s.Env.ClockDoubt() != nil
+	if wasInDoubt {
 		s.Env.Clock.Accept()
 	}
 	s.Events.Normal("ClockAccepted", "", actor+" accepted the clock of "+s.Config.Site)
-	return &adminv1.AcceptClockResponse{Site: s.Config.Site, Now: timestamppb.New(s.Env.Now()), Changed: doubted}, nil
+	return &adminv1.AcceptClockResponse{Site: s.Config.Site, Now: timestamppb.New(s.Env.Now()), Changed: wasInDoubt}, nil
 }
 
 // Ready implements adminv1.AdminServiceServer.

@@ -25,62 +25,62 @@ func (s *EventHandlers) Episodes(ctx context.Context, req *adminv1.EpisodesReque
 	if err != nil {
 		return nil, err
 	}
-	r, err := route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Episodes,
-		func(ctx context.Context) (*adminv1.EpisodesResponse, error) { return s.episodes(ctx, req) })
+	resp, err := route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Episodes,
+		func(ctx context.Context) (*adminv1.EpisodesResponse, error) { return s.listEpisodes(ctx, req) })
 	if route.WithoutLeader(err) && !peers.Forwarded(ctx) && s.Node.LogRead() {
-		return s.episodes(ctx, req)
+		return s.listEpisodes(ctx, req)
 	}
-	return r, err
+	return resp, err
 }
 
-func (s *EventHandlers) episodes(ctx context.Context, req *adminv1.EpisodesRequest) (*adminv1.EpisodesResponse, error) {
-	allow := func(group string) error { return guard.Allow(ctx, access.Action{Verb: access.View, Group: group}) }
+func (s *EventHandlers) listEpisodes(ctx context.Context, req *adminv1.EpisodesRequest) (*adminv1.EpisodesResponse, error) {
+	checkAccess := func(group string) error { return guard.Allow(ctx, access.Action{Verb: access.View, Group: group}) }
 	group := s.Config.Group
 	site := ""
 	if req.GetOf() != "" {
-		var unclear error
-		group, site, unclear = s.Overview.FindPlace(req.GetOf())
-		if err := allow(group); err != nil {
+		var nameErr error
+		group, site, nameErr = s.Overview.FindPlace(req.GetOf())
+		if err := checkAccess(group); err != nil {
 			return nil, err
 		}
-		if unclear != nil {
-			return nil, unclear
+		if nameErr != nil {
+			return nil, nameErr
 		}
 	}
 	since := req.GetSince().AsTime()
 	if req.GetLast() != nil {
 		since = s.Env.Now().Add(-req.GetLast().AsDuration())
 	}
-	r := s.Recorder.Since(since)
-	r.Group = group
+	resp := s.Recorder.Since(since)
+	resp.Group = group
 	if group == "" {
-		r.Episodes = nil
-		r.GroupRecordedSince = nil
-		return r, nil
+		resp.Episodes = nil
+		resp.GroupRecordedSince = nil
+		return resp, nil
 	}
-	r.Episodes = slices.DeleteFunc(r.GetEpisodes(), func(e *catalogv1.Episode) bool {
+	resp.Episodes = slices.DeleteFunc(resp.GetEpisodes(), func(e *catalogv1.Episode) bool {
 		ofOtherMember := e.GetGroup() == group && e.GetSite() != "" && e.GetSite() != site
 		return site != "" && ofOtherMember
 	})
-	LimitHistory(r, func(g string) bool {
+	LimitHistory(resp, func(g string) bool {
 		named := g == group || site == "" && grouppath.Below(g, group)
-		return named && allow(g) == nil
+		return named && checkAccess(g) == nil
 	})
-	return r, nil
+	return resp, nil
 }
 
 // LimitHistory leaves in an answer only the episodes that some groups had or suffered from, and no other group as affected.
-func LimitHistory(r *adminv1.EpisodesResponse, wanted func(group string) bool) {
+func LimitHistory(resp *adminv1.EpisodesResponse, isWanted func(group string) bool) {
 	var kept []*catalogv1.Episode
-	for _, e := range r.GetEpisodes() {
+	for _, e := range resp.GetEpisodes() {
 		if len(e.GetAffected()) > 0 {
 			e = proto.CloneOf(e)
-			e.Affected = slices.DeleteFunc(e.GetAffected(), func(g string) bool { return !wanted(g) })
+			e.Affected = slices.DeleteFunc(e.GetAffected(), func(g string) bool { return !isWanted(g) })
 		}
-		if wanted(e.GetGroup()) || len(e.GetAffected()) > 0 || e.GetCause() == cause.NotRecorded {
+		if isWanted(e.GetGroup()) || len(e.GetAffected()) > 0 || e.GetCause() == cause.NotRecorded {
 			kept = append(kept, e)
 		}
 	}
-	r.Episodes = kept
-	maps.DeleteFunc(r.GetGroupRecordedSince(), func(g string, _ *timestamppb.Timestamp) bool { return !wanted(g) })
+	resp.Episodes = kept
+	maps.DeleteFunc(resp.GetGroupRecordedSince(), func(g string, _ *timestamppb.Timestamp) bool { return !isWanted(g) })
 }

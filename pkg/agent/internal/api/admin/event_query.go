@@ -29,60 +29,60 @@ type eventSource struct {
 	ask         func(ctx context.Context, follow bool, send func(*adminv1.EventsResponse) error) error
 }
 
-func (t *eventSource) key() string { return t.group + " " + t.site }
+func (src *eventSource) key() string { return src.group + " " + src.site }
 
 // eventQuery collects the events about a subject from all its sources. If an agent is reached by another route than
 // before, it sends its past events again; these are recognised and dropped.
 type eventQuery struct {
-	base       *Base
-	subject    subject
-	region     *region.Region        // only its sites are asked
-	routes     map[string]string     // by group below: the attached group through which it was reached last
-	sourcesNow func() []*eventSource // those that exist now
-	isLeader   func() bool           // whether this agent is still the root
+	base           *Base
+	subject        subject
+	region         *region.Region        // only its sites are asked
+	routes         map[string]string     // by group below: the attached group through which it was reached last
+	currentSources func() []*eventSource // those that exist now
+	isLeader       func() bool           // whether this agent is still the root
 
-	mu       sync.Mutex           // held while an event is sent, so that the events of a site stay in order on all routes
-	taken    view.EventCursor     // the events so far
-	reported map[string]time.Time // by site and message: when it was last reported that a source can't be asked
+	mu         sync.Mutex           // held while an event is sent, so that the events of a site stay in order on all routes
+	cursor     view.EventCursor     // the events so far
+	notAskedAt map[string]time.Time // by site and message: when it was last reported that a source can't be asked
 }
 
 // newEventQuery returns a query about a subject.
-func newEventQuery(s *Base, x subject, r *region.Region) *eventQuery {
+func newEventQuery(s *Base, subj subject, callerRegion *region.Region) *eventQuery {
 	q := &eventQuery{
-		base:     s,
-		subject:  x,
-		region:   r,
-		routes:   map[string]string{},
-		isLeader: s.Node.IsRoot,
-		reported: map[string]time.Time{},
+		base:       s,
+		subject:    subj,
+		region:     callerRegion,
+		routes:     map[string]string{},
+		isLeader:   s.Node.IsRoot,
+		notAskedAt: map[string]time.Time{},
 	}
-	q.sourcesNow = func() []*eventSource { return q.sources(s.Node.Health()) }
+	q.currentSources = func() []*eventSource { return q.sources(s.Node.Health()) }
 	return q
 }
 
-// take sends an event, unless it came before.
-func (q *eventQuery) take(ev *adminv1.EventsResponse, send sendEvent) error {
+// sendIfNew sends an event, unless it came before.
+func (q *eventQuery) sendIfNew(ev *adminv1.EventsResponse, send sendEvent) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if !q.isNew(ev) {
+	if !q.recordIfNew(ev) {
 		return nil
 	}
 	return send(ev)
 }
 
-// isNew records an event, and reports whether it is new.
-func (q *eventQuery) isNew(ev *adminv1.EventsResponse) bool {
+// recordIfNew records an event, and reports whether it is new.
+func (q *eventQuery) recordIfNew(ev *adminv1.EventsResponse) bool {
 	if ev.GetReason() == view.NotAsked { // its time is that of a question, and earlier events of its site may still come
 		key := ev.GetSite() + " " + ev.GetMessage()
 		at := ev.GetTime().AsTime()
-		before, again := q.reported[key]
-		q.reported[key] = at
-		return !again || at.Sub(before) > repeatAfter
+		previous, wasReported := q.notAskedAt[key]
+		q.notAskedAt[key] = at
+		return !wasReported || at.Sub(previous) > notAskedRepeatInterval
 	}
-	if !q.taken.Before(ev) {
+	if !q.cursor.Before(ev) {
 		return false
 	}
-	q.taken.Note(ev)
+	q.cursor.Note(ev)
 	return true
 }
 
@@ -90,29 +90,29 @@ func (q *eventQuery) isNew(ev *adminv1.EventsResponse) bool {
 // groups below are reached.
 func (q *eventQuery) sources(health tree.HealthView) (out []*eventSource) {
 	s := q.base
-	x := q.subject
-	groups := map[string]string{} // by site
+	subj := q.subject
+	groupOfSite := map[string]string{} // by site
 	for _, h := range health.Sites {
-		groups[h.GetSite()] = h.GetGroup()
+		groupOfSite[h.GetSite()] = h.GetGroup()
 	}
-	relevant := func(ev *adminv1.EventsResponse) bool { return x.concerns(ev, groups) }
+	isRelevant := func(ev *adminv1.EventsResponse) bool { return subj.concerns(ev, groupOfSite) }
 	ref := ""
-	if x.kind == kindRef {
-		ref = x.name
+	if subj.kind == kindRef {
+		ref = subj.name
 	}
-	through := map[string]bool{}
+	addedChildren := map[string]bool{}
 	for _, h := range health.Sites {
 		group := h.GetGroup()
 		site := h.GetSite()
 		switch {
-		case x.kind == kindSite && site != x.name, x.kind == kindGroup && group != x.name, !q.region.Has(group):
+		case subj.kind == kindSite && site != subj.name, subj.kind == kindGroup && group != subj.name, !q.region.Has(group):
 		case site == s.Config.Site:
 			out = append(out, &eventSource{
 				group: group,
 				site:  site,
 				ask: func(ctx context.Context, follow bool,
 					send func(*adminv1.EventsResponse) error) error {
-					return ownEvents(ctx, s.Events, follow, ref, send)
+					return sendOwnEvents(ctx, s.Events, follow, ref, send)
 				},
 			})
 		case group == s.Config.Group:
@@ -123,13 +123,13 @@ func (q *eventQuery) sources(health tree.HealthView) (out []*eventSource) {
 					send func(*adminv1.EventsResponse) error) error {
 					return relayEvents(ctx, s.Router.Site(ctx, site),
 						&adminv1.EventsRequest{Follow: follow, Of: ref, Here: true},
-						relevant, send)
+						isRelevant, send)
 				},
 			})
 		default:
-			if child := q.route(group, s.Node.Toward); !through[child] {
-				through[child] = true
-				out = append(out, q.childSource(child, relevant))
+			if child := q.route(group, s.Node.Toward); !addedChildren[child] {
+				addedChildren[child] = true
+				out = append(out, q.childSource(child, isRelevant))
 			}
 		}
 	}
@@ -137,7 +137,7 @@ func (q *eventQuery) sources(health tree.HealthView) (out []*eventSource) {
 }
 
 // childSource returns the source for a group below.
-func (q *eventQuery) childSource(child string, relevant func(*adminv1.EventsResponse) bool) *eventSource {
+func (q *eventQuery) childSource(child string, isRelevant func(*adminv1.EventsResponse) bool) *eventSource {
 	return &eventSource{
 		group: child,
 		ask: func(ctx context.Context, follow bool,
@@ -145,7 +145,7 @@ func (q *eventQuery) childSource(child string, relevant func(*adminv1.EventsResp
 			err := relayEvents(ctx, q.base.Router.Group(child), &adminv1.EventsRequest{
 				Follow: follow,
 				Of:     q.subject.String(),
-			}, relevant, send)
+			}, isRelevant, send)
 			if q.subject.kind == kindRef && status.Code(err) == codes.NotFound {
 				return nil // it does not subscribe to the ref
 			}
@@ -165,7 +165,7 @@ func (q *eventQuery) route(group string, toward func(string) (tree.Tunnel, bool)
 
 // concerns reports whether an event is about the subject. Agents with an older version do not know subjects, and send
 // all their events. groups has the group of each known site.
-func (x subject) concerns(ev *adminv1.EventsResponse, groups map[string]string) bool {
+func (x subject) concerns(ev *adminv1.EventsResponse, groupOfSite map[string]string) bool {
 	if x.kind == kindRef {
 		return telemetry.Concerns(ev, x.name)
 	}
@@ -175,30 +175,30 @@ func (x subject) concerns(ev *adminv1.EventsResponse, groups map[string]string) 
 	if x.kind == kindSite {
 		return ev.GetSite() == x.name
 	}
-	group, known := groups[ev.GetSite()]
+	group, known := groupOfSite[ev.GetSite()]
 	return !known || group == x.name
 }
 
 // relayEvents asks another agent, and sends the events that are relevant.
 func relayEvents(
 	ctx context.Context, client adminv1.AdminServiceClient, req *adminv1.EventsRequest,
-	relevant func(*adminv1.EventsResponse) bool, send sendEvent,
+	isRelevant func(*adminv1.EventsResponse) bool, send sendEvent,
 ) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	from, err := client.Events(ctx, req)
 	return route.Relay(from, err, func(ev *adminv1.EventsResponse) error {
-		if !relevant(ev) {
+		if !isRelevant(ev) {
 			return nil
 		}
 		return send(ev)
 	})
 }
 
-// all sends the past events of all sources in the order of their times, and then, with follow, each new event. A
+// run sends the past events of all sources in the order of their times, and then, with follow, each new event. A
 // source that can't be asked is reported by an event with the reason view.NotAsked, and asked again.
-func (q *eventQuery) all(ctx context.Context, follow bool, send func(*adminv1.EventsResponse) error) error {
-	for _, ev := range q.gather(ctx, q.sourcesNow()) {
+func (q *eventQuery) run(ctx context.Context, follow bool, send func(*adminv1.EventsResponse) error) error {
+	for _, ev := range q.gather(ctx, q.currentSources()) {
 		if err := send(ev); err != nil {
 			return err
 		}
@@ -212,29 +212,29 @@ func (q *eventQuery) all(ctx context.Context, follow bool, send func(*adminv1.Ev
 // follow follows all sources, while groups attach and detach. It ends when this agent is no longer the root, since then
 // another one hears from the groups below.
 func (q *eventQuery) follow(ctx context.Context, send sendEvent) error {
-	g, ctx := errgroup.WithContext(ctx)
+	tasks, ctx := errgroup.WithContext(ctx)
 	followed := map[string]context.CancelFunc{}
-	g.Go(func() error {
+	tasks.Go(func() error {
 		for {
-			now := map[string]bool{}
-			for _, t := range q.sourcesNow() {
-				now[t.key()] = true
-				if followed[t.key()] != nil {
+			exists := map[string]bool{}
+			for _, source := range q.currentSources() {
+				exists[source.key()] = true
+				if followed[source.key()] != nil {
 					continue
 				}
-				sctx, stop := context.WithCancel(ctx)
-				followed[t.key()] = stop
-				g.Go(func() error {
+				sourceCtx, stop := context.WithCancel(ctx)
+				followed[source.key()] = stop
+				tasks.Go(func() error {
 					defer stop()
-					err := q.followSource(sctx, t, send)
-					if sctx.Err() != nil && ctx.Err() == nil {
+					err := q.followSource(sourceCtx, source, send)
+					if sourceCtx.Err() != nil && ctx.Err() == nil {
 						return nil // another route has retimed it
 					}
 					return err
 				})
 			}
 			for key, stop := range followed {
-				if !now[key] {
+				if !exists[key] {
 					stop()
 					delete(followed, key)
 				}
@@ -248,30 +248,30 @@ func (q *eventQuery) follow(ctx context.Context, send sendEvent) error {
 			}
 		}
 	})
-	return g.Wait()
+	return tasks.Wait()
 }
 
 // followSource sends the new events of one source, until ctx ends or sending fails.
 func (q *eventQuery) followSource(
-	ctx context.Context, t *eventSource, send func(*adminv1.EventsResponse) error,
+	ctx context.Context, source *eventSource, send func(*adminv1.EventsResponse) error,
 ) error {
-	reported := ""
+	lastFailure := ""
 	for {
-		var sending error
-		err := t.ask(ctx, true, func(ev *adminv1.EventsResponse) error {
-			reported = ""
-			sending = q.take(ev, send)
-			return sending
+		var sendErr error
+		err := source.ask(ctx, true, func(ev *adminv1.EventsResponse) error {
+			lastFailure = ""
+			sendErr = q.sendIfNew(ev, send)
+			return sendErr
 		})
-		if sending != nil {
-			return sending
+		if sendErr != nil {
+			return sendErr
 		}
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if err != nil && reported != wording.Of(err) {
-			reported = wording.Of(err)
-			if err := q.take(q.notAsked(t, err), send); err != nil {
+		if err != nil && lastFailure != wording.Of(err) {
+			lastFailure = wording.Of(err)
+			if err := q.sendIfNew(q.notAskedEvent(source, err), send); err != nil {
 				return err
 			}
 		}
@@ -285,28 +285,28 @@ func (q *eventQuery) followSource(
 func (q *eventQuery) gather(ctx context.Context, sources []*eventSource) (out []*adminv1.EventsResponse) {
 	ctx, cancel := route.WithTierTimeout(ctx, eventsTimeout)
 	defer cancel()
-	keep := func(ev *adminv1.EventsResponse) error {
+	collect := func(ev *adminv1.EventsResponse) error {
 		out = append(out, ev)
 		return nil
 	}
 	var g errgroup.Group
 	g.SetLimit(route.AgentsAtOnce)
-	for _, t := range sources {
+	for _, source := range sources {
 		g.Go(func() error {
-			err := t.ask(ctx, false, func(ev *adminv1.EventsResponse) error { return q.take(ev, keep) })
+			err := source.ask(ctx, false, func(ev *adminv1.EventsResponse) error { return q.sendIfNew(ev, collect) })
 			if err != nil {
-				return q.take(q.notAsked(t, err), keep)
+				return q.sendIfNew(q.notAskedEvent(source, err), collect)
 			}
 			return nil
 		})
 	}
 	_ = g.Wait() // keep never fails
-	return inOrder(out)
+	return sortEvents(out)
 }
 
-// inOrder sorts events by the clocks of their sites. The events of one site stay in their order, even if its clock
+// sortEvents sorts events by the clocks of their sites. The events of one site stay in their order, even if its clock
 // was set back.
-func inOrder(list []*adminv1.EventsResponse) []*adminv1.EventsResponse {
+func sortEvents(list []*adminv1.EventsResponse) []*adminv1.EventsResponse {
 	type timed struct {
 		ev *adminv1.EventsResponse
 		at time.Time
@@ -330,8 +330,8 @@ func inOrder(list []*adminv1.EventsResponse) []*adminv1.EventsResponse {
 	return list
 }
 
-// notAsked returns the event that the events of a source are missing.
-func (q *eventQuery) notAsked(t *eventSource, err error) *adminv1.EventsResponse {
+// notAskedEvent returns the event that the events of a source are missing.
+func (q *eventQuery) notAskedEvent(source *eventSource, err error) *adminv1.EventsResponse {
 	ev := &adminv1.EventsResponse{
 		Time:   timestamppb.New(q.base.Env.Now()),
 		First:  timestamppb.New(q.base.Env.Now()),
@@ -340,7 +340,7 @@ func (q *eventQuery) notAsked(t *eventSource, err error) *adminv1.EventsResponse
 		Site:   q.base.Config.Site,
 		Count:  1,
 	}
-	ev.Message = "the events of " + cmp.Or(t.site, t.group) + " are not among these: " + wording.Of(err)
+	ev.Message = "the events of " + cmp.Or(source.site, source.group) + " are not among these: " + wording.Of(err)
 	if q.subject.kind == kindRef {
 		ev.Ref = q.subject.name
 	}

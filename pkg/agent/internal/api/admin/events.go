@@ -33,9 +33,9 @@ const (
 	eventsTimeout = 8 * time.Second
 	// retryInterval is the wait before a source that was lost is asked again.
 	retryInterval = 2 * time.Second
-	// repeatAfter is the minimum time between two reports of an unreachable source. A source that is followed is
+	// notAskedRepeatInterval is the minimum time between two reports of an unreachable source. A source that is followed is
 	// asked twice: for its past events, and for new ones.
-	repeatAfter = 2 * eventsTimeout
+	notAskedRepeatInterval = 2 * eventsTimeout
 )
 
 // Events implements adminv1.AdminServiceServer. Without a subject it returns the events of this agent. With one, the
@@ -52,14 +52,14 @@ func (s *EventHandlers) Events(
 		return status.Error(codes.InvalidArgument, "the request names no group, site or ref")
 	}
 	if req.GetOf() == "" || req.GetHere() {
-		return ownEvents(ctx, s.Base.Events, req.GetFollow(), req.GetOf(), stream.Send)
+		return sendOwnEvents(ctx, s.Base.Events, req.GetFollow(), req.GetOf(), stream.Send)
 	}
 	return route.StreamAtLeader(s.Router, actor, route.Ask, req, stream, adminv1.AdminServiceClient.Events, func() error {
-		x, err := findSubject(ctx, s.Overview, s.Node.Health(), req.GetOf())
+		subj, err := findSubject(ctx, s.Overview, s.Node.Health(), req.GetOf())
 		if ref, isRef := followedRef(req); status.Code(err) == codes.NotFound && isRef {
-			x = subject{kindRef, ref.String()}
+			subj = subject{kindRef, ref.String()}
 			err = nil
-			if err := x.allow(ctx, s.Node.Health()); err != nil {
+			if err := subj.checkAccess(ctx, s.Node.Health()); err != nil {
 				return err
 			}
 			if !s.Tunnel {
@@ -84,10 +84,10 @@ func (s *EventHandlers) Events(
 		if err != nil {
 			return err
 		}
-		if err := x.allow(ctx, s.Node.Health()); err != nil {
+		if err := subj.checkAccess(ctx, s.Node.Health()); err != nil {
 			return err
 		}
-		return newEventQuery(s.Base, x, guard.RegionOf(ctx)).all(peers.OnBehalf(ctx, actor), req.GetFollow(), stream.Send)
+		return newEventQuery(s.Base, subj, guard.RegionOf(ctx)).run(peers.OnBehalf(ctx, actor), req.GetFollow(), stream.Send)
 	})
 }
 
@@ -105,11 +105,11 @@ func followedRef(req *adminv1.EventsRequest) (catalog.Ref, bool) {
 // sendEvent sends one event.
 type sendEvent = func(*adminv1.EventsResponse) error
 
-// ownEvents sends the events of this agent, or those about one ref.
-func ownEvents(ctx context.Context, log *telemetry.Events, follow bool, ref string, send sendEvent) error {
-	var n uint64
+// sendOwnEvents sends the events of this agent, or those about one ref.
+func sendOwnEvents(ctx context.Context, log *telemetry.Events, follow bool, ref string, send sendEvent) error {
+	var position uint64
 	for {
-		list, next, wake := log.Since(n)
+		list, next, wake := log.Since(position)
 		for _, ev := range list {
 			if ref != "" && !telemetry.Concerns(ev, ref) {
 				continue
@@ -118,7 +118,7 @@ func ownEvents(ctx context.Context, log *telemetry.Events, follow bool, ref stri
 				return err
 			}
 		}
-		n = next
+		position = next
 		if !follow {
 			return nil
 		}

@@ -37,7 +37,7 @@ func TestAsking_Fresh(t *testing.T) {
 		return &adminv1.EventsResponse{Site: site, Reason: reason,
 			Time: timestamppb.New(begin.Add(time.Duration(seconds) * time.Second))}
 	}
-	x := &eventQuery{reported: map[string]time.Time{}}
+	x := &eventQuery{notAskedAt: map[string]time.Time{}}
 	for i, c := range []struct {
 		ev   *adminv1.EventsResponse
 		want bool
@@ -54,7 +54,7 @@ func TestAsking_Fresh(t *testing.T) {
 		{at("gd-a", view.NotAsked, 16), false},
 		{at("gd-a", view.NotAsked, 33), true},
 	} {
-		if got := x.isNew(c.ev); got != c.want {
+		if got := x.recordIfNew(c.ev); got != c.want {
 			t.Errorf("%d, %v: %t", i, c.ev, got)
 		}
 	}
@@ -70,7 +70,7 @@ func TestInOrder(t *testing.T) {
 	}
 	missing := at("sz-a", "4", 25)
 	missing.Reason = view.NotAsked
-	list := inOrder([]*adminv1.EventsResponse{
+	list := sortEvents([]*adminv1.EventsResponse{
 		missing, at("gd-a", "1", 10), at("gd-a", "2", -3600), at("gd-a", "5", 30), at("sz-a", "0", 5), at("sz-a", "3", 20),
 	})
 	for i, ev := range list {
@@ -176,7 +176,7 @@ func TestAsking_AnotherWay(t *testing.T) {
 				if lost {
 					return status.Error(codes.Unavailable, "gone")
 				}
-				return ownEvents(ctx, city.Events, follow, "", send)
+				return sendOwnEvents(ctx, city.Events, follow, "", send)
 			}}
 		}
 		var ways atomic.Pointer[[]*eventSource]
@@ -184,8 +184,8 @@ func TestAsking_AnotherWay(t *testing.T) {
 		province, direct := at("hq/gd"), at("hq/gd/fs")
 		q := &eventQuery{
 			base: baseOf("hq-a", "hq"), subject: subject{kind: kindSite, name: "fs-a"},
-			reported:   map[string]time.Time{},
-			sourcesNow: func() []*eventSource { return *ways.Load() }, isLeader: func() bool { return true },
+			notAskedAt:     map[string]time.Time{},
+			currentSources: func() []*eventSource { return *ways.Load() }, isLeader: func() bool { return true },
 		}
 		var came []string
 		ctx, cancel := context.WithCancel(t.Context())
@@ -200,7 +200,7 @@ func TestAsking_AnotherWay(t *testing.T) {
 		}
 		happen(3)
 		go func() {
-			done <- q.all(ctx, true, func(ev *adminv1.EventsResponse) error { // calls are serialised
+			done <- q.run(ctx, true, func(ev *adminv1.EventsResponse) error { // calls are serialised
 				came = append(came, ev.GetReason()+" "+ev.GetMessage())
 				return nil
 			})

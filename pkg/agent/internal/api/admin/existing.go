@@ -59,18 +59,18 @@ func (s *PublishHandlers) listExisting(
 	}
 	last := &adminv1.PublishResponse{Done: true}
 	if !peers.Forwarded(ctx) {
-		last.Message = s.existingElsewhere(ctx, req, actor, send)
+		last.Message = s.listExistingElsewhere(ctx, req, actor, send)
 	}
 	return stream.Send(last)
 }
 
-// existingElsewhere sends what other members list. It returns a message about those that did not answer.
-func (s *PublishHandlers) existingElsewhere(
+// listExistingElsewhere sends what other members list. It returns a message about those that did not answer.
+func (s *PublishHandlers) listExistingElsewhere(
 	ctx context.Context, req *adminv1.PublishRequest, actor string, send func(ref string) error,
 ) string {
 	var silent []string
 	for _, m := range s.otherMembers() {
-		if err := s.existingAt(ctx, m.Addr, req, actor, send); err != nil {
+		if err := s.listExistingAt(ctx, m.Addr, req, actor, send); err != nil {
 			s.Logger.Info("a member did not list its old images", "member", m.Site, "error", err)
 			silent = append(silent, m.Site)
 		}
@@ -81,7 +81,7 @@ func (s *PublishHandlers) existingElsewhere(
 	return fmt.Sprintf("no list came from %s, which may have more", strings.Join(silent, ", "))
 }
 
-func (s *PublishHandlers) existingAt(
+func (s *PublishHandlers) listExistingAt(
 	ctx context.Context, addr string, req *adminv1.PublishRequest, actor string, send func(ref string) error,
 ) error {
 	ctx, cancel := context.WithTimeout(ctx, diagnose.MemberTimeout)

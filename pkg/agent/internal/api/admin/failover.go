@@ -17,8 +17,8 @@ import (
 // confirmTimeout bounds the check that this member reaches a root. The client asks other members meanwhile.
 const confirmTimeout = 2 * time.Second
 
-// addMembers tells a client whether this member can answer for its group, and who else can.
-func (s *Base) addMembers(ctx context.Context, confirm bool, resp *adminv1.VersionResponse) {
+// addFailoverInfo tells a client whether this member can answer for its group, and who else can.
+func (s *Base) addFailoverInfo(ctx context.Context, confirm bool, resp *adminv1.VersionResponse) {
 	if caller, _ := guard.From(ctx); caller.Agent.Site != "" && caller.Agent.Group != s.Config.Group {
 		return // any agent may ask for the version, but not for the members of another group
 	}

@@ -24,8 +24,8 @@ import (
 // This file finds the registry that has a caller's push. Behind a load balancer, the caller does not know that, and
 // the member that it asks may have an older image under the same tag.
 
-// pushToPublish is the time that a pipeline may take from its push to its publish.
-const pushToPublish = time.Minute
+// maxPushToPublishDelay is the time that a pipeline may take from its push to its publish.
+const maxPushToPublishDelay = time.Minute
 
 // mayBePushedElsewhere reports whether this member's image could be mistaken for the push that a caller means.
 func mayBePushedElsewhere(ctx context.Context, req *adminv1.PublishRequest) bool {
@@ -57,11 +57,11 @@ func (s *PublishHandlers) findPush(
 	if len(looks) == 0 {
 		return "", nil
 	}
-	wantedIsDown := req.GetFailover() || ownErr != nil
+	intendedIsDown := req.GetFailover() || ownErr != nil
 	for _, l := range looks {
 		switch found := l.Answer.GetFound(); {
 		case l.Err != nil, found == promotion.FoundNothing:
-		case wantedIsDown:
+		case intendedIsDown:
 			return l.Site, nil
 		case found == promotion.FoundNew:
 			return s.preferOwnPush(ctx, ref, l.Site), nil
@@ -73,15 +73,15 @@ func (s *PublishHandlers) findPush(
 
 	_, rec := s.Desired.Record(ref)
 	isMovingTag := catalog.TagDigest(rec) != "" && !promotion.NeverMoved(rec)
-	meansPublished := req.GetGoal().GetSkipOffline() && promotion.NeverMoved(rec)
-	mayBeAtWanted := wantedIsDown && !meansPublished
+	acceptsPublished := req.GetGoal().GetSkipOffline() && promotion.NeverMoved(rec)
+	mayBeAtIntended := intendedIsDown && !acceptsPublished
 	mayBeAtOther := isMovingTag && slices.ContainsFunc(looks, s.hasJustFailed)
-	restarting := slices.IndexFunc(looks, func(l *remote.Look) bool {
+	restartingIndex := slices.IndexFunc(looks, func(l *remote.Look) bool {
 		// A new tag that has come since the member fell silent is the caller's. Any other may have been pushed again.
-		isCallers := !isMovingTag && rec.GetPublishedAt().AsTime().After(s.Remote.UnreadSince(l.Site))
-		return mayWait && !isCallers && s.mayBeRestarting(l)
+		isCallersPush := !isMovingTag && rec.GetPublishedAt().AsTime().After(s.Remote.UnreadSince(l.Site))
+		return mayWait && !isCallersPush && s.mayBeRestarting(l)
 	})
-	if !mayBeAtWanted && !mayBeAtOther && restarting < 0 {
+	if !mayBeAtIntended && !mayBeAtOther && restartingIndex < 0 {
 		return "", nil
 	}
 	if ownErr == nil {
@@ -89,15 +89,15 @@ func (s *PublishHandlers) findPush(
 			return "", err
 		}
 	}
-	if restarting >= 0 {
-		return "", &silentMemberError{site: looks[restarting].Site}
+	if restartingIndex >= 0 {
+		return "", &silentMemberError{site: looks[restartingIndex].Site}
 	}
 	return "", s.ruleOutLostPush(ref, append(looks, &remote.Look{Site: s.Config.Site, Err: ownErr}))
 }
 
 // mayBeRestarting reports whether a member has fallen silent so recently that its answer is worth a wait.
-func (s *PublishHandlers) mayBeRestarting(l *remote.Look) bool {
-	return l.IsSilent() && s.hasJustFailed(l) && s.Env.Since(s.Remote.UnreadSince(l.Site)) < restartTime
+func (s *PublishHandlers) mayBeRestarting(look *remote.Look) bool {
+	return look.IsSilent() && s.hasJustFailed(look) && s.Env.Since(s.Remote.UnreadSince(look.Site)) < restartTime
 }
 
 // preferOwnPush returns "" if this member has a push of a ref, too, and else the other member that has one.
@@ -109,12 +109,12 @@ func (s *PublishHandlers) preferOwnPush(ctx context.Context, ref catalog.Ref, ot
 }
 
 // hasJustFailed reports whether a registry that can't be asked may still have taken the caller's push.
-func (s *PublishHandlers) hasJustFailed(l *remote.Look) bool {
-	tooOldToLook := status.Code(l.Err) == codes.InvalidArgument
-	if l.Err == nil || tooOldToLook || s.Desired.ProbablySharesWith(l.Site) {
+func (s *PublishHandlers) hasJustFailed(look *remote.Look) bool {
+	tooOldToLook := status.Code(look.Err) == codes.InvalidArgument
+	if look.Err == nil || tooOldToLook || s.Desired.ProbablySharesWith(look.Site) {
 		return false
 	}
-	return s.Env.Since(s.Remote.UnreadSince(l.Site)) < pushToPublish
+	return s.Env.Since(s.Remote.UnreadSince(look.Site)) < maxPushToPublishDelay
 }
 
 // hasPushHere reports whether this member's registry has an unpublished push of a ref.
@@ -129,22 +129,22 @@ func (s *PublishHandlers) hasPushHere(ctx context.Context, ref catalog.Ref) (boo
 
 // ruleOutLostPush returns an error if the caller's push may be in a registry that could not be asked.
 func (s *PublishHandlers) ruleOutLostPush(ref catalog.Ref, looks []*remote.Look) error {
-	read := map[string]bool{} // by storage
+	answeredStorages := map[string]bool{} // by storage
 	for _, l := range looks {
 		if l.Err == nil {
-			read[s.Desired.Storage(l.Site)] = true
+			answeredStorages[s.Desired.Storage(l.Site)] = true
 		}
 	}
 	_, rec := s.Desired.Record(ref)
-	originAnswers := read[s.Desired.Storage(rec.GetOrigin())]
+	originAnswers := answeredStorages[s.Desired.Storage(rec.GetOrigin())]
 	for _, l := range looks {
-		if read[s.Desired.Storage(l.Site)] {
+		if answeredStorages[s.Desired.Storage(l.Site)] {
 			continue
 		}
 		// A push that another registry took just before this one was lost, or since then, is that of the caller.
-		recent := rec.GetPublishedAt().AsTime().After(s.Remote.UnreadSince(l.Site).Add(-pushToPublish))
-		if !originAnswers || !recent {
-			return &silentMemberError{site: l.Site, final: unknownPush(l, ref, rec)}
+		isRecent := rec.GetPublishedAt().AsTime().After(s.Remote.UnreadSince(l.Site).Add(-maxPushToPublishDelay))
+		if !originAnswers || !isRecent {
+			return &silentMemberError{site: l.Site, final: unknownPushError(l, ref, rec)}
 		}
 	}
 	return nil
@@ -164,8 +164,8 @@ func (s *PublishHandlers) IsPushed(ctx context.Context, ref catalog.Ref) bool {
 	return slices.ContainsFunc(looks, func(l *remote.Look) bool { return l.Answer.GetDigest() != "" || l.Answer.GetTarget() != nil })
 }
 
-// unknownPush is the error for a push that may be in the registry of a silent member. rec may be nil.
-func unknownPush(silent *remote.Look, ref catalog.Ref, rec *catalogv1.Record) error {
+// unknownPushError is the error for a push that may be in the registry of a silent member. rec may be nil.
+func unknownPushError(silent *remote.Look, ref catalog.Ref, rec *catalogv1.Record) error {
 	fix := "push it to the registry of another member, or try again when " + silent.Site + " is back"
 	if digest := catalog.TagDigest(rec); digest != "" {
 		fix += fmt.Sprintf("; if you mean the image that is published, name it: %s@%s", ref, digest)

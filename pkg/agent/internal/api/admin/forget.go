@@ -69,7 +69,7 @@ func (s *GroupHandlers) forgetGroup(
 	if err := s.Node.Gone(group); err != nil {
 		return nil, err
 	}
-	skips := s.skipsFor(resp.GetGroups())
+	skips := s.rolloutSkipsFor(resp.GetGroups())
 	for _, skip := range skips {
 		if !slices.Contains(resp.GetRollouts(), skip.GetId()) {
 			resp.Rollouts = append(resp.Rollouts, skip.GetId())
@@ -126,22 +126,22 @@ func (s *GroupHandlers) revokeSites(ctx context.Context, sites []identity.ID, ac
 	return nil
 }
 
-// skipsFor returns the changes that make all rollouts skip some groups, as far as they still wait for them. The last
+// rolloutSkipsFor returns the changes that make all rollouts skip some groups, as far as they still wait for them. The last
 // canaries are not skipped: somebody who closes a site has not decided that a release may continue untested. The rollout
 // then waits, and asks for that decision.
-func (s *GroupHandlers) skipsFor(groups []string) (out []*catalogv1.SteerRollout) {
-	for _, r := range s.Node.Catalog().Rollouts() {
-		if catalog.Ended(r) {
+func (s *GroupHandlers) rolloutSkipsFor(groups []string) (out []*catalogv1.SteerRollout) {
+	for _, rollout := range s.Node.Catalog().Rollouts() {
+		if catalog.Ended(rollout) {
 			continue
 		}
-		for _, g := range r.GetGroups() {
+		for _, g := range rollout.GetGroups() {
 			switch g.GetPhase() {
 			case catalog.GroupSkipped, catalog.GroupSucceeded, catalog.GroupRolledBack:
 				continue
 			}
-			if slices.Contains(groups, g.GetGroup()) && !isLastCanary(r, g, groups) {
+			if slices.Contains(groups, g.GetGroup()) && !isLastCanary(rollout, g, groups) {
 				out = append(out, &catalogv1.SteerRollout{
-					Id:     r.GetId(),
+					Id:     rollout.GetId(),
 					Verb:   catalog.SteerSkip,
 					Group:  g.GetGroup(),
 					Reason: "the group was forgotten",
@@ -154,7 +154,7 @@ func (s *GroupHandlers) skipsFor(groups []string) (out []*catalogv1.SteerRollout
 
 // isLastCanary reports whether a group must test a release, since no other group that remains can do so in time.
 func isLastCanary(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, forgotten []string) bool {
-	replaces := func(other *catalogv1.RolloutGroup) bool {
+	canReplace := func(other *catalogv1.RolloutGroup) bool {
 		switch other.GetPhase() {
 		case catalog.GroupSkipped, catalog.GroupFailed, catalog.GroupSucceeded: // it is done, and has tested nothing
 			return false
@@ -162,5 +162,5 @@ func isLastCanary(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, forgotten []s
 		remains := !slices.Contains(forgotten, other.GetGroup())
 		return remains && other.GetWave() <= g.GetWave() && catalog.IsCanary(r, other)
 	}
-	return catalog.IsCanary(r, g) && !slices.ContainsFunc(r.GetGroups(), replaces)
+	return catalog.IsCanary(r, g) && !slices.ContainsFunc(r.GetGroups(), canReplace)
 }

@@ -32,9 +32,9 @@ func (s *GroupHandlers) SetFreeze(
 	if req.GetGroup() != "" && req.GetGroup() != group {
 		return s.setFreezeBelow(ctx, req, actor)
 	}
-	if x := req.GetException(); x != nil {
+	if exception := req.GetException(); exception != nil {
 		if err := s.Node.Change(ctx, actor,
-			&catalogv1.Change{Kind: &catalogv1.Change_AddFreezeException{AddFreezeException: x}}); err != nil {
+			&catalogv1.Change{Kind: &catalogv1.Change_AddFreezeException{AddFreezeException: exception}}); err != nil {
 			return nil, membershipStatus(err)
 		}
 		return &adminv1.SetFreezeResponse{Freeze: s.Node.Catalog().Freeze()}, nil
@@ -49,20 +49,20 @@ func (s *GroupHandlers) SetFreeze(
 		return nil, status.Errorf(codes.Unavailable, "%s has no catalog yet, and its parent may still return a freeze that it "+
 			"has lost; thaw it when it has connected", group)
 	}
-	unchanged, err := s.Node.ChangeOrReason(ctx, actor,
+	unchangedReason, err := s.Node.ChangeOrReason(ctx, actor,
 		&catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: set}})
 	if err != nil {
 		return nil, changeStatus(err)
 	}
 	if req.GetThaw() {
-		over := before != nil && !before.GetUntil().AsTime().After(s.Env.Now())
+		hadExpired := before != nil && !before.GetUntil().AsTime().After(s.Env.Now())
 		s.Logger.Info("the group was thawed", "actor", actor)
-		if unchanged == "" {
+		if unchangedReason == "" {
 			s.Events.Normal("Thawed", "", group+", by "+actor)
 		}
 		isOwn := func(f *catalogv1.Freeze) bool { return f.GetGroup() == group } // a follower may still have it
 		above := slices.DeleteFunc(s.Node.Catalog().Freezes(s.Env.Now()), isOwn)
-		return &adminv1.SetFreezeResponse{Thawed: unchanged == "" && !over, Above: above}, nil
+		return &adminv1.SetFreezeResponse{Thawed: unchangedReason == "" && !hadExpired, Above: above}, nil
 	}
 	s.Logger.Info("the group was frozen", "actor", actor, "until", req.GetUntil().AsTime(), "reason",
 		req.GetReason())
@@ -76,13 +76,13 @@ func (s *GroupHandlers) SetFreeze(
 func (s *GroupHandlers) setFreezeBelow(
 	ctx context.Context, req *adminv1.SetFreezeRequest, actor string,
 ) (*adminv1.SetFreezeResponse, error) {
-	what := "freeze"
+	action := "freeze"
 	if req.GetThaw() {
-		what = "thaw"
+		action = "thaw"
 	}
-	return atGroupBelow(ctx, s.Base, actor, what, req.GetGroup(), req, adminv1.AdminServiceClient.SetFreeze,
+	return atGroupBelow(ctx, s.Base, actor, action, req.GetGroup(), req, adminv1.AdminServiceClient.SetFreeze,
 		func(resp *adminv1.SetFreezeResponse) {
-			s.awaitRemembered(ctx, req.GetGroup(), resp.GetFreeze())
+			s.awaitFreezeStored(ctx, req.GetGroup(), resp.GetFreeze())
 			switch {
 			case !s.Config.Headquarters():
 			case resp.GetThawed():
@@ -93,13 +93,13 @@ func (s *GroupHandlers) setFreezeBelow(
 		})
 }
 
-// rememberTimeout bounds the wait for the report of a group that has just changed its freeze.
-const rememberTimeout = 2 * time.Second
+// freezeStoredTimeout bounds the wait for the report of a group that has just changed its freeze.
+const freezeStoredTimeout = 2 * time.Second
 
-// awaitRemembered waits until this group has stored the freeze of a group below, or its end. So the freeze outlives that
+// awaitFreezeStored waits until this group has stored the freeze of a group below, or its end. So the freeze outlives that
 // group's machines as soon as the command has ended.
-func (s *GroupHandlers) awaitRemembered(ctx context.Context, group string, want *catalogv1.Freeze) {
-	ctx, cancel := context.WithTimeout(ctx, rememberTimeout)
+func (s *GroupHandlers) awaitFreezeStored(ctx context.Context, group string, want *catalogv1.Freeze) {
+	ctx, cancel := context.WithTimeout(ctx, freezeStoredTimeout)
 	defer cancel()
 	changed, stop := s.Node.Watch()
 	defer stop()
@@ -122,17 +122,17 @@ func (s *GroupHandlers) awaitRemembered(ctx context.Context, group string, want 
 }
 
 // shorterFreezes returns how many refs a freeze keeps for a shorter time, because of their policies.
-func (s *GroupHandlers) shorterFreezes(f *catalogv1.Freeze) (out []*adminv1.SetFreezeResponse_Shorter) {
-	whole := f.GetUntil().AsTime().Sub(f.GetSince().AsTime())
+func (s *GroupHandlers) shorterFreezes(freeze *catalogv1.Freeze) (out []*adminv1.SetFreezeResponse_Shorter) {
+	duration := freeze.GetUntil().AsTime().Sub(freeze.GetSince().AsTime())
 	byLimit := map[time.Duration]*adminv1.SetFreezeResponse_Shorter{}
 	snap := s.Node.Catalog()
-	groups := []string{f.GetGroup()}
-	for _, g := range s.Node.Subtree(f.GetGroup()) {
+	groups := []string{freeze.GetGroup()}
+	for _, g := range s.Node.Subtree(freeze.GetGroup()) {
 		groups = append(groups, g.GetPath())
 	}
 	for repo := range snap.Repositories("**") {
-		ofPolicy := snap.PolicyFor(repo).GetMaxFreeze().AsDuration()
-		if s.Config.Headquarters() && (ofPolicy <= 0 || ofPolicy >= whole) {
+		policyLimit := snap.PolicyFor(repo).GetMaxFreeze().AsDuration()
+		if s.Config.Headquarters() && (policyLimit <= 0 || policyLimit >= duration) {
 			continue
 		}
 		subscribed := slices.DeleteFunc(slices.Clone(groups), func(group string) bool { return !s.Overview.InScope(group, repo) })
@@ -142,15 +142,15 @@ func (s *GroupHandlers) shorterFreezes(f *catalogv1.Freeze) (out []*adminv1.SetF
 		for rec := range snap.Repository(repo) {
 			limit := rec.GetMaxFreeze().AsDuration()
 			if s.Config.Headquarters() { // the next change of the tag has the limit of the policy
-				limit = ofPolicy
+				limit = policyLimit
 			}
-			shows := func(group string) bool { return catalog.ShownBy(rec, group) != "" }
-			if limit <= 0 || limit >= whole || !slices.ContainsFunc(subscribed, shows) {
+			servesTag := func(group string) bool { return catalog.ShownBy(rec, group) != "" }
+			if limit <= 0 || limit >= duration || !slices.ContainsFunc(subscribed, servesTag) {
 				continue
 			}
 			if byLimit[limit] == nil {
 				byLimit[limit] = &adminv1.SetFreezeResponse_Shorter{
-					Until:   timestamppb.New(f.GetSince().AsTime().Add(limit)),
+					Until:   timestamppb.New(freeze.GetSince().AsTime().Add(limit)),
 					Example: catalog.RefOf(rec).String(),
 				}
 			}

@@ -22,10 +22,10 @@ func (s *CatalogHandlers) GroupConfigs(context.Context, *adminv1.GroupConfigsReq
 }
 
 // previewGroupConfigs adds the warnings and the effects of some documents to a change.
-func (s *SettingsHandlers) previewGroupConfigs(ctx context.Context, c *settingsChange, all *catalogv1.GroupConfigs) {
-	c.warn(faults.FabricOf(c.draft.Result(), s.Config.Group).GroupConfigs(all)...)
-	c.warn(faults.OnDemand(all, s.Node.Health().Sites)...)
-	effects, skipped := desired.Effects(c.before, all, func(r *catalogv1.Record) (blobs []*catalogv1.Descriptor) {
+func (s *SettingsHandlers) previewGroupConfigs(ctx context.Context, change *settingsChange, configs *catalogv1.GroupConfigs) {
+	change.warn(faults.FabricOf(change.draft.Result(), s.Config.Group).GroupConfigs(configs)...)
+	change.warn(faults.OnDemand(configs, s.Node.Health().Sites)...)
+	effects, skipped := desired.Effects(change.before, configs, func(r *catalogv1.Record) (blobs []*catalogv1.Descriptor) {
 		for _, t := range catalog.Content(r) {
 			blobs = append(blobs, s.Content.Survey(ctx, r.GetRepository(), t.Descriptor).Blobs...)
 		}
@@ -39,12 +39,12 @@ func (s *SettingsHandlers) previewGroupConfigs(ctx context.Context, c *settingsC
 			Removed:      e.Removed,
 			Left:         e.Left,
 		}
-		if !all.GetAllowRemovals() {
+		if !configs.GetAllowRemovals() {
 			out.Waits = causes.SubscriptionWaits(e.Loss).GetSummary()
 		}
-		c.effects = append(c.effects, out)
+		change.effects = append(change.effects, out)
 	}
 	if len(skipped) > 0 {
-		c.warn("the catalog is too large to compute what would change at " + phrase.List(skipped, 5))
+		change.warn("the catalog is too large to compute what would change at " + phrase.List(skipped, 5))
 	}
 }

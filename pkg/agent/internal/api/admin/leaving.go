@@ -30,11 +30,11 @@ func (s *AccessHandlers) revocationWarnings(ctx context.Context, id identity.ID)
 // undoWarnings warns if a revocation that was just undone can return. Headquarters takes back each revocation from a table of
 // its predecessor, and a revoked site has had no chance to get a newer table.
 func undoWarnings(before *catalog.Snapshot, id identity.ID) []string {
-	restored := before.Recovery().GetFinishedAt()
+	restoredAt := before.Recovery().GetFinishedAt()
 	isFromPredecessor := func(r *catalogv1.Revocation) bool {
-		return r.GetId() == id.String() && r.GetAt().AsTime().Before(restored.AsTime())
+		return r.GetId() == id.String() && r.GetAt().AsTime().Before(restoredAt.AsTime())
 	}
-	if restored == nil || !slices.ContainsFunc(before.Access().GetRevocations(), isFromPredecessor) {
+	if restoredAt == nil || !slices.ContainsFunc(before.Access().GetRevocations(), isFromPredecessor) {
 		return nil
 	}
 	return []string{"this revocation is older than the restore of headquarters, so a group that has been away since then can " +

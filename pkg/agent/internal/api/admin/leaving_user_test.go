@@ -14,8 +14,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-func newLeaver() leaver {
-	return leaver{person{name: "alice"}, &catalogv1.Access{}, &adminv1.CredentialsResponse{}}
+func newLeaver() revokedUser {
+	return revokedUser{person{name: "alice"}, &catalogv1.Access{}, &adminv1.CredentialsResponse{}}
 }
 
 func requireWarnings(t *testing.T, got []string, want ...string) {
@@ -29,18 +29,18 @@ func atHour(n int64) *timestamppb.Timestamp { return timestamppb.New(time.Unix(n
 
 func TestLeaver_Logins(t *testing.T) {
 	l := newLeaver()
-	requireWarnings(t, l.logins())
-	l.found.LoginServers = []string{"https://login", "https://login"}
-	requireWarnings(t, l.logins(), "log in at https://login; ") // without roles, everybody may view
+	requireWarnings(t, l.loginWarnings())
+	l.credentials.LoginServers = []string{"https://login", "https://login"}
+	requireWarnings(t, l.loginWarnings(), "log in at https://login; ") // without roles, everybody may view
 	l.table.Bindings = []*catalogv1.AccessBinding{{Role: "admin", Users: []string{"root"}}}
-	requireWarnings(t, l.logins())
+	requireWarnings(t, l.loginWarnings())
 	l.table.Bindings[0].Teams = []string{"ops"}
-	requireWarnings(t, l.logins(), "through a team (ops)")
+	requireWarnings(t, l.loginWarnings(), "through a team (ops)")
 }
 
 func TestLeaver_JoinTokens(t *testing.T) {
 	const login = "oidc:alice@example.com"
-	requireWarnings(t, newLeaver().joinTokens([]*catalogv1.JoinToken{
+	requireWarnings(t, newLeaver().joinTokenWarnings([]*catalogv1.JoinToken{
 		{Site: "open", CreatedBy: login, EndsAt: atHour(3)},
 		{Site: "ended", CreatedBy: login, EndsAt: atHour(1)},
 		{Site: "used", CreatedBy: login, EndsAt: atHour(3), UsedBy: []byte{1}},
@@ -52,11 +52,11 @@ func TestLeaver_JoinTokens(t *testing.T) {
 func TestLeaver_Certificates(t *testing.T) {
 	l := newLeaver()
 	for name, joined := range map[string]int64{"alice": 3, "ci": 3, "earlier": 1, "revoked": 3, "returned": 3} {
-		l.found.TokenCalls = append(l.found.TokenCalls, &adminv1.CallsResponse{Time: atHour(2), Subjects: []string{name}})
-		l.found.Joins = append(l.found.Joins, &adminv1.CallsResponse{Time: atHour(joined), User: name, Identity: "user/" + name})
+		l.credentials.TokenCalls = append(l.credentials.TokenCalls, &adminv1.CallsResponse{Time: atHour(2), Subjects: []string{name}})
+		l.credentials.Joins = append(l.credentials.Joins, &adminv1.CallsResponse{Time: atHour(joined), User: name, Identity: "user/" + name})
 	}
 	l.table.Revocations = []*catalogv1.Revocation{{Id: "user/revoked", At: atHour(4)}, {Id: "user/returned", At: atHour(1)}}
-	requireWarnings(t, l.certificates(), "users got certificates with tokens of alice: ci, returned; ")
+	requireWarnings(t, l.certificateWarnings(), "users got certificates with tokens of alice: ci, returned; ")
 }
 
 func TestLeaver_PullSecrets(t *testing.T) {
@@ -75,7 +75,7 @@ func TestLeaver_PullSecrets(t *testing.T) {
 		if l.table.Pull, err = proto.Marshal(&catalogv1.PullAccess{Accounts: []*catalogv1.PullAccount{account}}); err != nil {
 			t.Fatal(err)
 		}
-		_, steps, _ := strings.Cut(strings.Join(l.pullSecrets(), ""), "to end it: ")
+		_, steps, _ := strings.Cut(strings.Join(l.pullSecretWarnings(), ""), "to end it: ")
 		if got := strings.ReplaceAll(steps, "fanoutctl pull-account ", ""); got != want {
 			t.Errorf("secrets of %s: %q, want %q", creators, got, want)
 		}
@@ -87,9 +87,9 @@ func TestLeaver_LargeTree(t *testing.T) {
 	l := newLeaver()
 	for i := range 330 {
 		group := fmt.Sprint("hq/c", i)
-		l.found.Reporters = append(l.found.Reporters, &adminv1.CredentialsResponse_Reporter{Group: group})
-		l.found.Absent = append(l.found.Absent, &adminv1.Absent{Group: group})
+		l.credentials.Reporters = append(l.credentials.Reporters, &adminv1.CredentialsResponse_Reporter{Group: group})
+		l.credentials.Absent = append(l.credentials.Absent, &adminv1.Absent{Group: group})
 	}
-	requireWarnings(t, limitWarnings(l.reporters(), "token")[maxRemaining:], "320 more tokens")
-	requireWarnings(t, l.absent(), "320 more")
+	requireWarnings(t, limitWarnings(l.reporterWarnings(), "token")[maxListedWarnings:], "320 more tokens")
+	requireWarnings(t, l.absentAgentWarnings(), "320 more")
 }

@@ -258,7 +258,7 @@ func (r *referrerSearch) mayLeaveOut(l *remote.Look, mayWait bool) bool {
 	if since.Before(r.pushedAt) {
 		return true
 	}
-	hasJustFailed := r.began.Sub(since) < pushToPublish
+	hasJustFailed := r.began.Sub(since) < maxPushToPublishDelay
 	if r.mayHaveOnlySignature(since, hasJustFailed) {
 		return false
 	}
