@@ -19,10 +19,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// maxChangesPerProposal bounds the changes in one proposal.
+// When a tag disappears from a registry of headquarters, the catalog lists that as a deletion until it is
+// applied at all sites or the tag is restored. A deletion that is "held" waits for a person to decide. A group
+// below headquarters has a similar list: the tags that a pending change of its subscription would remove.
+
+// maxChangesPerProposal is the maximum number of catalog changes in one raft proposal.
 const maxChangesPerProposal = 200
 
-// Deletions implements adminv1.AdminServiceServer.
+// Deletions lists the pending deletions of headquarters, or of a group below it.
 func (s *CatalogHandlers) Deletions(
 	ctx context.Context, req *adminv1.DeletionsRequest,
 ) (*adminv1.DeletionsResponse, error) {
@@ -34,6 +38,8 @@ func (s *CatalogHandlers) Deletions(
 		s.listDeletions)
 }
 
+// listDeletions returns one page of the deletions at headquarters. All deletions of a ref are on the same
+// page, so a page can exceed the requested limit.
 func (s *CatalogHandlers) listDeletions(
 	_ context.Context, req *adminv1.DeletionsRequest, _ string,
 ) (*adminv1.DeletionsResponse, error) {
@@ -48,6 +54,7 @@ func (s *CatalogHandlers) listDeletions(
 			break
 		}
 		last = ref
+
 		_, rec := s.Desired.Record(ref)
 		info := &adminv1.DeletionInfo{
 			Ref:     ref.String(),
@@ -62,8 +69,8 @@ func (s *CatalogHandlers) listDeletions(
 	return resp, nil
 }
 
-// selectDeletions returns the refs that a user named, and those with a deletion for which include returns true.
-// A deletion of each named ref must be listed.
+// selectDeletions returns the refs that the user named in refs, together with all refs that have a deletion
+// for which include returns true. It fails if a named ref has no listed deletion.
 func (s *CatalogHandlers) selectDeletions(refs []string, include func(*catalogv1.Deletion) bool) ([]catalog.Ref, error) {
 	snap := s.Node.Catalog()
 	named := map[catalog.Ref]bool{}
@@ -74,8 +81,10 @@ func (s *CatalogHandlers) selectDeletions(refs []string, include func(*catalogv1
 		}
 		named[ref] = true
 	}
+
+	// A ref can have a deletion at each site. Those deletions are adjacent in the list.
 	var out []catalog.Ref
-	for d := range snap.AllDeletions() { // those of one ref follow each other
+	for d := range snap.AllDeletions() {
 		ref := catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}
 		isSelected := named[ref] || include(d)
 		isDuplicate := len(out) > 0 && out[len(out)-1] == ref
@@ -84,6 +93,8 @@ func (s *CatalogHandlers) selectDeletions(refs []string, include func(*catalogv1
 		}
 		delete(named, ref)
 	}
+
+	// Any ref that is still in named has no deletion. Report one of them.
 	for ref := range named {
 		return nil, status.Errorf(codes.NotFound,
 			"no deletion of %s is listed; 'fanoutctl deletions list' shows those that are", ref)
@@ -91,7 +102,8 @@ func (s *CatalogHandlers) selectDeletions(refs []string, include func(*catalogv1
 	return out, nil
 }
 
-// AllowDeletions implements adminv1.AdminServiceServer.
+// AllowDeletions approves pending deletions. Depending on the request, it removes a group's leftover tags,
+// approves the pending change of a group's subscription, or approves deletions at headquarters.
 func (s *CatalogHandlers) AllowDeletions(
 	ctx context.Context, req *adminv1.AllowDeletionsRequest,
 ) (*adminv1.AllowDeletionsResponse, error) {
@@ -106,16 +118,18 @@ func (s *CatalogHandlers) AllowDeletions(
 		adminv1.AdminServiceClient.AllowDeletions, s.allowDeletions)
 }
 
-// allowDeletions deletes in the name of the user. So these deletions do not count towards the limit for what disappears
-// from a registry.
+// allowDeletions unpublishes the selected refs in the name of the user. These deletions therefore do not count
+// toward the limit on tags that disappear from a registry.
 func (s *CatalogHandlers) allowDeletions(
 	ctx context.Context, req *adminv1.AllowDeletionsRequest, actor string,
 ) (*adminv1.AllowDeletionsResponse, error) {
-	// Lost tags must be named: nobody has asked for their deletion at all sites.
+	// "All" selects only the held deletions. A lost tag (see overview.IsLost) must be named explicitly,
+	// because nobody has asked to delete it at all sites.
 	refs, err := s.selectDeletions(req.GetRefs(), func(d *catalogv1.Deletion) bool { return req.GetAll() && d.GetHeld() })
 	if err != nil {
 		return nil, err
 	}
+
 	snap := s.Node.Catalog()
 	done, changed, err := s.proposeAll(ctx, actor, refs, func(ref catalog.Ref) *catalogv1.Change {
 		rec, _ := snap.Get(ref)
@@ -128,11 +142,13 @@ func (s *CatalogHandlers) allowDeletions(
 	if err != nil {
 		return nil, err
 	}
+
 	s.Events.Normal("DeletionsAllowed", "", fmt.Sprintf("%d, by %s", done, actor))
 	return &adminv1.AllowDeletionsResponse{Settled: done, Changed: changed}, nil
 }
 
-// RestoreDeletions implements adminv1.AdminServiceServer.
+// RestoreDeletions rejects pending deletions, so that the tags are restored at the sites where they
+// disappeared.
 func (s *CatalogHandlers) RestoreDeletions(
 	ctx context.Context, req *adminv1.RestoreDeletionsRequest,
 ) (*adminv1.RestoreDeletionsResponse, error) {
@@ -140,7 +156,7 @@ func (s *CatalogHandlers) RestoreDeletions(
 		adminv1.AdminServiceClient.RestoreDeletions, s.restoreDeletions)
 }
 
-// restoreDeletions records the decision. The sites put the refs back when they receive it.
+// restoreDeletions records the decision in the catalog. The sites put the tags back when they receive it.
 func (s *CatalogHandlers) restoreDeletions(
 	ctx context.Context, req *adminv1.RestoreDeletionsRequest, actor string,
 ) (*adminv1.RestoreDeletionsResponse, error) {
@@ -151,6 +167,7 @@ func (s *CatalogHandlers) restoreDeletions(
 	if err != nil {
 		return nil, err
 	}
+
 	done, _, err := s.proposeAll(ctx, actor, refs, func(ref catalog.Ref) *catalogv1.Change {
 		return &catalogv1.Change{Kind: &catalogv1.Change_SettleDeletion{SettleDeletion: &catalogv1.SettleDeletion{
 			Repository: ref.Repository,
@@ -161,12 +178,16 @@ func (s *CatalogHandlers) restoreDeletions(
 	if err != nil {
 		return nil, err
 	}
+
 	s.Events.Normal("DeletionsRestored", "", fmt.Sprintf("%d, by %s", done, actor))
 	return &adminv1.RestoreDeletionsResponse{Settled: done}, nil
 }
 
-// proposeAll proposes a change for each ref, many at once. It counts those that are done, and those whose record has
-// changed meanwhile. If one fails, those before it stay done, and another call does the rest.
+// proposeAll proposes the change that changeFor returns for each ref, in batches. done is the number of
+// changes that were applied or were not needed. changed is the number of refs that were skipped because their
+// record has changed in the meantime.
+//
+// After an error, the earlier changes stay applied, and the user can repeat the call for the rest.
 func (s *CatalogHandlers) proposeAll(
 	ctx context.Context, actor string, refs []catalog.Ref, changeFor func(catalog.Ref) *catalogv1.Change,
 ) (done, changed uint32, err error) {
@@ -177,12 +198,14 @@ func (s *CatalogHandlers) proposeAll(
 		for _, ref := range batch {
 			changes = append(changes, changeFor(ref))
 		}
+
 		proposeCtx, cancel := context.WithTimeout(ctx, member.ProposeTimeout)
 		results, err := s.Node.Propose(proposeCtx, actor, changes...)
 		cancel()
 		if err != nil {
 			return done, changed, status.Errorf(codes.Unavailable, "after %d: %s", done, wording.Error(err))
 		}
+
 		for i, r := range results {
 			switch {
 			case r.Err == nil, errors.Is(r.Err, catalog.ErrUnchanged):

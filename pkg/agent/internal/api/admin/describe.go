@@ -31,13 +31,13 @@ import (
 )
 
 const (
-	// describeTimeout bounds each question to other agents or to the registry.
+	// describeTimeout limits each request to other agents or to the registry.
 	describeTimeout = 5 * time.Second
-	// maxDescribedEvents bounds the events in a description.
+	// maxDescribedEvents is the maximum number of events in a description.
 	maxDescribedEvents = 20
 )
 
-// Kinds of subjects.
+// These are the kinds of subjects. A user can write one as a prefix of a name, as in "site/NAME".
 const (
 	kindGroup = "group"
 	kindSite  = "site"
@@ -47,9 +47,12 @@ const (
 // subject is what a user named: a group, a site or a ref.
 type subject struct{ kind, name string }
 
+// String returns the subject in the unambiguous form "KIND/NAME".
 func (x subject) String() string { return x.kind + "/" + x.name }
 
-// findSubject returns what a name stands for. A name with several meanings is refused, with the ways to write each.
+// findSubject returns the subject that a name refers to. The name may have the form "KIND/NAME". If it matches
+// nothing, the error suggests similar names. If it matches several subjects, the error lists the unambiguous
+// form of each.
 func findSubject(ctx context.Context, o *overview.Overview, health tree.HealthView, name string) (subject, error) {
 	exists := map[string]func(string) bool{
 		kindGroup: func(n string) bool { return slices.Contains(overview.GroupNames(health), n) },
@@ -59,6 +62,7 @@ func findSubject(ctx context.Context, o *overview.Overview, health tree.HealthVi
 			return ok
 		},
 	}
+
 	var found []subject
 	for _, kind := range []string{kindGroup, kindSite, kindRef} {
 		if exists[kind](name) {
@@ -68,6 +72,7 @@ func findSubject(ctx context.Context, o *overview.Overview, health tree.HealthVi
 	if kind, rest, ok := strings.Cut(name, "/"); ok && exists[kind] != nil && exists[kind](rest) {
 		found = append(found, subject{kind, rest})
 	}
+
 	switch len(found) {
 	case 1:
 		if found[0].kind == kindRef {
@@ -82,6 +87,7 @@ func findSubject(ctx context.Context, o *overview.Overview, health tree.HealthVi
 		return subject{}, status.Error(codes.NotFound, overview.UnknownName("group, site or ref", name, names,
 			"'fanoutctl tree' and 'fanoutctl images' list them")+o.WhyIncomplete())
 	}
+
 	var spellings []string
 	for _, x := range found {
 		spellings = append(spellings, x.String())
@@ -90,7 +96,8 @@ func findSubject(ctx context.Context, o *overview.Overview, health tree.HealthVi
 		strings.Join(spellings, ", "))
 }
 
-// checkAccess returns an error unless the subject is in the caller's region.
+// checkAccess returns an error unless the subject is in the region that the caller may view, or the caller may
+// view everything.
 func (x subject) checkAccess(ctx context.Context, health tree.HealthView) error {
 	callerRegion := guard.RegionOf(ctx)
 	isInRegion := callerRegion.Has(x.name)
@@ -100,18 +107,21 @@ func (x subject) checkAccess(ctx context.Context, health tree.HealthView) error 
 	case kindRef:
 		isInRegion = callerRegion.Gets(pasted.Parse(x.name).Whole())
 	}
+
 	if isInRegion {
 		return nil
 	}
 	return guard.Allow(ctx, access.Action{Verb: access.View})
 }
 
-// Describe implements adminv1.AdminServiceServer.
+// Describe returns everything that is known about a group, a site or a ref. The leader answers the call. While
+// the group has no leader, this member answers with its own data.
 func (s *StatusHandlers) Describe(ctx context.Context, req *adminv1.DescribeRequest) (*adminv1.DescribeResponse, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	resp, err := route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Describe,
 		func(ctx context.Context) (*adminv1.DescribeResponse, error) {
 			return s.describe(ctx, req.GetName(), actor, "")
@@ -127,7 +137,8 @@ func (s *StatusHandlers) describe(ctx context.Context, name, actor, noLeaderReas
 	health := s.Node.Health()
 	subj, err := findSubject(ctx, s.Overview, health, name)
 	if ref, parseErr := catalog.ParseRef(name); parseErr == nil && status.Code(err) == codes.NotFound {
-		if _, findErr := s.Overview.Find(ctx, ref); findErr == nil { // a new push
+		// The ref may be a new push that the catalog did not have yet. If so, search again.
+		if _, findErr := s.Overview.Find(ctx, ref); findErr == nil {
 			subj, err = findSubject(ctx, s.Overview, health, name)
 		}
 	}
@@ -137,6 +148,7 @@ func (s *StatusHandlers) describe(ctx context.Context, name, actor, noLeaderReas
 	if err := subj.checkAccess(ctx, health); err != nil {
 		return nil, err
 	}
+
 	resp := &adminv1.DescribeResponse{
 		Kind:         subj.kind,
 		Name:         subj.name,
@@ -156,6 +168,8 @@ func (s *StatusHandlers) describe(ctx context.Context, name, actor, noLeaderReas
 		s.describeRef(ctx, resp)
 		s.describeContent(ctx, resp)
 	}
+
+	// Add the parts that come from other agents. Without a leader, only this agent's events are available.
 	query := newEventQuery(s.Base, subj, guard.RegionOf(ctx))
 	sources := query.sources(health)
 	if noLeaderReason != "" {
@@ -170,18 +184,20 @@ func (s *StatusHandlers) describe(ctx context.Context, name, actor, noLeaderReas
 			resp.Notes = append(resp.Notes, cut.GetGroup()+" "+overview.DescribeCutOff(cut))
 		}
 	}
+
 	events := query.gather(peers.OnBehalf(ctx, actor), sources)
 	resp.Events = events[max(0, len(events)-maxDescribedEvents):]
 	return resp, nil
 }
 
-// describeOutage names the outage above a group, if that is why the group is silent.
+// describeOutage adds a note if a group can't report because a group above it is down.
 func (s *StatusHandlers) describeOutage(resp *adminv1.DescribeResponse, group string) {
 	outages := s.Overview.Outages()
 	outage, hidden := outages.Hiding(group)
 	if !hidden {
 		return
 	}
+
 	outages.RedirectMembers(resp.GetGroup())
 	note := fmt.Sprintf("%s can't report, because %s is down; its own agents may well run", group, outage.Subject.Group)
 	if outage.Fix != nil {
@@ -190,10 +206,12 @@ func (s *StatusHandlers) describeOutage(resp *adminv1.DescribeResponse, group st
 	resp.Notes = append(resp.Notes, note)
 }
 
-// describeActivity asks for what is not reported regularly: who has a vote, and what is being fetched.
+// describeActivity asks other agents for two things that their regular reports do not contain: which members
+// have a vote, and which transfers are in progress. site is empty if the subject is the whole group.
 func (s *StatusHandlers) describeActivity(ctx context.Context, resp *adminv1.DescribeResponse, group, site, actor string) {
 	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
 	defer cancel()
+
 	members, err := s.Groups.Members(ctx, &adminv1.MembersRequest{Group: group})
 	switch {
 	case err != nil:
@@ -220,12 +238,13 @@ func (s *StatusHandlers) describeActivity(ctx context.Context, resp *adminv1.Des
 	}
 }
 
-// describeContent adds the size and the platforms of an image, if its manifests are here.
+// describeContent adds the size and the platforms of the ref's image, if this site has its manifests.
 func (s *StatusHandlers) describeContent(ctx context.Context, resp *adminv1.DescribeResponse) {
 	rec := resp.GetShown()
 	if rec.GetTarget() == nil || rec.GetDeleted() {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
 	defer cancel()
 	resp.ImageBytes, _ = s.Content.ContentSize(ctx, rec.GetRepository(), rec.GetTarget())
@@ -234,6 +253,8 @@ func (s *StatusHandlers) describeContent(ctx context.Context, resp *adminv1.Desc
 	}
 }
 
+// describeGroup adds the status of the group, its child groups, its settings, and the active rollouts that
+// include it.
 func (s *StatusHandlers) describeGroup(resp *adminv1.DescribeResponse, health tree.HealthView) {
 	all := s.Overview.Tree("").GetGroups()
 	resp.Group = findGroup(all, resp.GetName())
@@ -243,6 +264,7 @@ func (s *StatusHandlers) describeGroup(resp *adminv1.DescribeResponse, health tr
 			resp.Children = append(resp.Children, g)
 		}
 	}
+
 	for _, h := range health.Groups {
 		if h.GetGroup() == resp.GetName() {
 			resp.Demand = h.GetDemand()
@@ -255,6 +277,7 @@ func (s *StatusHandlers) describeGroup(resp *adminv1.DescribeResponse, health tr
 			describeKeys(resp, h, s.Node.Catalog().GroupConfigs())
 		}
 	}
+
 	if resp.GetName() == s.Config.Group {
 		resp.Settings = s.Node.Catalog().Settings()
 	}
@@ -265,7 +288,8 @@ func (s *StatusHandlers) describeGroup(resp *adminv1.DescribeResponse, health tr
 	s.noteHeadquarters(resp)
 }
 
-// describeValues adds the settings that headquarters can set, each with its source.
+// describeValues adds the group's settings that headquarters can set. Each value names its source, which is
+// the group's own configuration or a Group document.
 func describeValues(resp *adminv1.DescribeResponse, group *treev1.GroupHealth, configs *catalogv1.GroupConfigs) {
 	for _, v := range groupconfig.Values(group.GetOwn(), configs, group.GetGroup()) {
 		if group.GetOwn() != nil {
@@ -277,7 +301,7 @@ func describeValues(resp *adminv1.DescribeResponse, group *treev1.GroupHealth, c
 	}
 }
 
-// describeKeys adds the keys that only a document can set.
+// describeKeys adds the group's settings that only a Group document at headquarters can set.
 func describeKeys(resp *adminv1.DescribeResponse, group *treev1.GroupHealth, configs *catalogv1.GroupConfigs) {
 	for _, key := range groupconfig.Keys {
 		if c := key.Deciding(configs, group.GetGroup()); c != nil {
@@ -288,13 +312,14 @@ func describeKeys(resp *adminv1.DescribeResponse, group *treev1.GroupHealth, con
 			})
 		}
 	}
+
 	if groupconfig.Fallback(configs, group.GetGroup()) && len(group.GetFallbackParents()) == 0 {
 		resp.Notes = append(resp.Notes, "it has reported no fallback parents: the key fallback has not reached it, or "+
 			"its agents or those of its parent are too old")
 	}
 }
 
-// noteMissingParents explains why a group that must have parents has none in the answer.
+// noteMissingParents adds a note if a group below headquarters has not reported the addresses of its parents.
 func noteMissingParents(resp *adminv1.DescribeResponse, group *treev1.GroupHealth) {
 	if len(group.GetParents()) == 0 && grouppath.Parent(group.GetGroup()) != "" {
 		resp.Notes = append(resp.Notes, "its configured parents are not known: its root has not reported them yet, or "+
@@ -302,7 +327,8 @@ func noteMissingParents(resp *adminv1.DescribeResponse, group *treev1.GroupHealt
 	}
 }
 
-// noteHeadquarters adds a note about what only headquarters knows.
+// noteHeadquarters adds a note, at an agent below headquarters, that some data is available only at
+// headquarters.
 func (s *StatusHandlers) noteHeadquarters(resp *adminv1.DescribeResponse) {
 	if !s.Config.Headquarters() {
 		resp.Notes = append(resp.Notes, fmt.Sprintf("asked at %s: rollouts, policies and conflicts are known at "+
@@ -310,6 +336,7 @@ func (s *StatusHandlers) noteHeadquarters(resp *adminv1.DescribeResponse) {
 	}
 }
 
+// describeSite adds the status of the site, its pending refs, and the conflicts that its pushes have lost.
 func (s *StatusHandlers) describeSite(resp *adminv1.DescribeResponse, health tree.HealthView) {
 	site := overview.FindSite(health, resp.GetName())
 	resp.Incarnation = site.GetIncarnation()
@@ -318,6 +345,7 @@ func (s *StatusHandlers) describeSite(resp *adminv1.DescribeResponse, health tre
 			func(m *adminv1.TreeMember) bool { return m.GetSite() != resp.GetName() })
 		resp.Group = g
 	}
+
 	resp.Pending = s.PendingAt(resp.GetName())
 	if resp.GetPending().GetRefsTotal() > uint64(len(resp.GetPending().GetRefs())) {
 		note := fmt.Sprintf("%d refs are pending, of which %d are listed", resp.GetPending().GetRefsTotal(),
@@ -327,6 +355,7 @@ func (s *StatusHandlers) describeSite(resp *adminv1.DescribeResponse, health tre
 		}
 		resp.Notes = append(resp.Notes, note)
 	}
+
 	versions := s.Overview.Versions()
 	for c := range s.Node.Catalog().AllConflicts() {
 		if c.GetSite() == resp.GetName() {
@@ -335,6 +364,7 @@ func (s *StatusHandlers) describeSite(resp *adminv1.DescribeResponse, health tre
 	}
 }
 
+// describeRef adds the record of the ref, its status at each site, its conflicts, its policy and its rollouts.
 func (s *StatusHandlers) describeRef(ctx context.Context, resp *adminv1.DescribeResponse) {
 	ref, _ := s.Overview.FindRef(resp.GetName())
 	snap := s.Node.Catalog()
@@ -347,10 +377,12 @@ func (s *StatusHandlers) describeRef(ctx context.Context, resp *adminv1.Describe
 		resp.Notes = append(resp.Notes, note)
 	}
 	resp.Sites = s.Overview.WhereNow(ctx, nil, ref, rec).GetSites()
+
 	versions := s.Overview.Versions()
 	for c := range snap.Conflicts(ref) {
 		resp.Conflicts = append(resp.Conflicts, conflictInfo(s.Desired, versions, c))
 	}
+
 	resp.Policy = snap.PolicyFor(ref.Repository)
 	resp.Rollouts = s.findRollouts(func(r *catalogv1.Rollout) bool {
 		return slices.ContainsFunc(r.GetItems(), func(i *catalogv1.RolloutItem) bool {
@@ -370,6 +402,7 @@ func (s *StatusHandlers) findRollouts(match func(*catalogv1.Rollout) bool) (out 
 	return out
 }
 
+// findGroup returns the group with the given path, or nil if there is none.
 func findGroup(groups []*adminv1.TreeGroup, path string) *adminv1.TreeGroup {
 	for _, g := range groups {
 		if g.GetGroup() == path {

@@ -23,7 +23,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/sharing"
 )
 
-// SiteHandlers examine single sites: their agents, their catalogs and their registries.
+// SiteHandlers implement the calls that examine a single site: its agent, its catalog and its registry.
 type SiteHandlers struct {
 	*Base
 	AgentVersion string
@@ -34,7 +34,9 @@ type SiteHandlers struct {
 	Clusters     *clusters.Reports
 }
 
-// Doctor implements adminv1.AdminServiceServer. It needs no root, since it is needed most while there is none.
+// Doctor runs the health checks of this site and, unless the request asks only for this one, of all other
+// members of the group. It sends one message for each site. It works without a leader, since it is needed most
+// while there is none.
 func (s *SiteHandlers) Doctor(
 	req *adminv1.DoctorRequest, stream grpc.ServerStreamingServer[adminv1.DoctorResponse],
 ) error {
@@ -48,6 +50,7 @@ func (s *SiteHandlers) Doctor(
 	if err != nil {
 		return err
 	}
+
 	for _, r := range answers {
 		if err := stream.Send(r); err != nil {
 			return err
@@ -56,21 +59,26 @@ func (s *SiteHandlers) Doctor(
 	return nil
 }
 
-// examineTimeout bounds the checks of a site below, with the way there and back.
+// examineTimeout limits the checks of a site in a group below, including the round trip to that site.
 const examineTimeout = diagnose.MemberTimeout + 4*time.Second
 
-// Examine implements adminv1.AdminServiceServer. The call travels from root to root, and the first agent of the site's
-// group answers it. It is a method of its own, since an older agent would ignore a site in a DoctorRequest, and check itself.
+// Examine runs the checks of Doctor at a site of this group or of a group below. The call is forwarded from
+// leader to leader, until an agent of the site's group receives and answers it.
+//
+// It is a separate method because an older agent would ignore a site name in a DoctorRequest, and check itself
+// instead.
 func (s *SiteHandlers) Examine(ctx context.Context, req *adminv1.ExamineRequest) (*adminv1.ExamineResponse, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	site := cmp.Or(req.GetSite(), s.Config.Site)
 	if s.inOwnGroup(site) {
 		answers, err := s.examineInGroup(ctx, site, req.GetMembers(), examination{actor: actor})
 		return &adminv1.ExamineResponse{Sites: answers}, err
 	}
+
 	resp, err := route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Examine,
 		func(ctx context.Context) (*adminv1.ExamineResponse, error) {
 			if !s.Router.Knows(site) {
@@ -86,12 +94,14 @@ func (s *SiteHandlers) Examine(ctx context.Context, req *adminv1.ExamineRequest)
 	return resp, err
 }
 
-// unexaminedResponse returns a failed check for each site of a request that did not reach their group.
+// unexaminedResponse returns the response to a request that failed with err before it reached the site's
+// group. It contains one failed check for each requested site, which explains why the site could not be asked.
 func (s *SiteHandlers) unexaminedResponse(req *adminv1.ExamineRequest, err error) *adminv1.ExamineResponse {
 	sites, group := []string{req.GetSite()}, s.Node.SiteHealth(req.GetSite()).GetGroup()
 	if req.GetMembers() && group != "" {
 		sites = overview.SiteNames(s.Node.Health(), group)
 	}
+
 	resp := &adminv1.ExamineResponse{}
 	for _, site := range sites {
 		why, fix := s.whyUnanswered(site, err)
@@ -101,13 +111,14 @@ func (s *SiteHandlers) unexaminedResponse(req *adminv1.ExamineRequest, err error
 	return resp
 }
 
-// examination says who asks for checks, and for which.
+// examination describes a request for checks.
 type examination struct {
 	actor      string
 	testNotify bool // instead of the usual checks
 }
 
-// examineInGroup returns the checks of a member of this group. With others, it adds those of all other members.
+// examineInGroup returns the checks of a member of this group. If includeOthers is true, it also returns the
+// checks of all other members. The members are examined concurrently.
 func (s *SiteHandlers) examineInGroup(
 	ctx context.Context, member string, includeOthers bool, exam examination,
 ) ([]*adminv1.DoctorResponse, error) {
@@ -117,17 +128,21 @@ func (s *SiteHandlers) examineInGroup(
 			sites = append(sites, m.GetSite())
 		}
 	}
+
 	answers := make([]*adminv1.DoctorResponse, len(sites))
 	var wg sync.WaitGroup
 	for i, site := range sites {
 		wg.Go(func() { answers[i] = s.examine(ctx, site, exam) })
 	}
 	wg.Wait()
+
+	// Add a warning for each member that could not take over from another member.
 	diagnose.Compare(answers)
 	return answers, ctx.Err()
 }
 
-// examine returns the checks of this member or of another one.
+// examine returns the checks of one member, which may be this one. If another member does not answer, the
+// result has a single check that reports this.
 func (s *SiteHandlers) examine(ctx context.Context, site string, exam examination) *adminv1.DoctorResponse {
 	resp := &adminv1.DoctorResponse{Site: site, Group: s.Config.Group}
 	if site != s.Config.Site {
@@ -138,6 +153,7 @@ func (s *SiteHandlers) examine(ctx context.Context, site string, exam examinatio
 		resp.Checks = append(resp.Checks, s.Checks.MemberUnreachable("agent", site, err).Message())
 		return resp
 	}
+
 	var checks []diagnose.Check
 	if exam.testNotify {
 		checks = s.Checks.TestNotify(ctx, exam.actor)
@@ -158,6 +174,7 @@ func (s *SiteHandlers) doctorAt(ctx context.Context, site string, exam examinati
 	if err := s.checkSite(site); err != nil {
 		return nil, err
 	}
+
 	stream, err := s.Router.Site(ctx, site).Doctor(peers.OnBehalf(ctx, exam.actor),
 		&adminv1.DoctorRequest{Here: true, TestNotify: exam.testNotify})
 	if err != nil {
@@ -170,7 +187,8 @@ func (s *SiteHandlers) doctorAt(ctx context.Context, site string, exam examinati
 	return r, err
 }
 
-// Version implements adminv1.AdminServiceServer.
+// Version returns the version, the name and the time of this agent. On request, it adds the data that a client
+// needs to choose another member of the group.
 func (s *SiteHandlers) Version(ctx context.Context, req *adminv1.VersionRequest) (*adminv1.VersionResponse, error) {
 	resp := &adminv1.VersionResponse{
 		Version:       s.AgentVersion,
@@ -179,6 +197,8 @@ func (s *SiteHandlers) Version(ctx context.Context, req *adminv1.VersionRequest)
 		Now:           timestamppb.New(s.Env.Now()),
 		FabricAddress: s.Config.Fabric.Advertise,
 	}
+
+	// The machine's clock is reported only if the agent distrusts it and has not learned the time elsewhere.
 	if d := s.Env.ClockDoubt(); d != nil && !d.Corrected {
 		resp.MachineTime = timestamppb.New(s.Env.Machine())
 	}
@@ -188,12 +208,13 @@ func (s *SiteHandlers) Version(ctx context.Context, req *adminv1.VersionRequest)
 	return resp, nil
 }
 
-// AcceptClock implements adminv1.AdminServiceServer.
+// AcceptClock makes this agent trust the clock of its machine again. The call is never forwarded.
 func (s *SiteHandlers) AcceptClock(ctx context.Context, _ *adminv1.AcceptClockRequest) (*adminv1.AcceptClockResponse, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	wasInDoubt := s.Env.ClockDoubt() != nil
 	if wasInDoubt {
 		s.Env.Clock.Accept()
@@ -202,7 +223,8 @@ func (s *SiteHandlers) AcceptClock(ctx context.Context, _ *adminv1.AcceptClockRe
 	return &adminv1.AcceptClockResponse{Site: s.Config.Site, Now: timestamppb.New(s.Env.Now()), Changed: wasInDoubt}, nil
 }
 
-// Ready implements adminv1.AdminServiceServer.
+// Ready checks whether a site could receive content now, that is, whether its registry answers and has enough
+// free space.
 func (s *SiteHandlers) Ready(ctx context.Context, req *adminv1.ReadyRequest) (*adminv1.ReadyResponse, error) {
 	return atSite(ctx, s.Base, req.GetSite(), req, adminv1.AdminServiceClient.Ready, func() (*adminv1.ReadyResponse, error) {
 		return s.Checks.Readiness(ctx, req.GetNeeds()), nil

@@ -19,12 +19,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
 )
 
-// Episodes implements adminv1.AdminServiceServer. Without a root, this member answers with what it has stored.
+// Episodes returns the history of problems. An episode is a period in which one problem existed. The leader
+// answers the call. While the group has no leader, this member answers with the episodes that it has stored.
 func (s *EventHandlers) Episodes(ctx context.Context, req *adminv1.EpisodesRequest) (*adminv1.EpisodesResponse, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	resp, err := route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Episodes,
 		func(ctx context.Context) (*adminv1.EpisodesResponse, error) { return s.listEpisodes(ctx, req) })
 	if route.WithoutLeader(err) && !peers.Forwarded(ctx) && s.Node.LogRead() {
@@ -33,6 +35,8 @@ func (s *EventHandlers) Episodes(ctx context.Context, req *adminv1.EpisodesReque
 	return resp, err
 }
 
+// listEpisodes returns the episodes in the requested period that concern the requested site or group, and that
+// the caller may view. A request for a group includes the groups below it.
 func (s *EventHandlers) listEpisodes(ctx context.Context, req *adminv1.EpisodesRequest) (*adminv1.EpisodesResponse, error) {
 	checkAccess := func(group string) error { return guard.Allow(ctx, access.Action{Verb: access.View, Group: group}) }
 	group := s.Config.Group
@@ -47,6 +51,7 @@ func (s *EventHandlers) listEpisodes(ctx context.Context, req *adminv1.EpisodesR
 			return nil, nameErr
 		}
 	}
+
 	since := req.GetSince().AsTime()
 	if req.GetLast() != nil {
 		since = s.Env.Now().Add(-req.GetLast().AsDuration())
@@ -58,6 +63,8 @@ func (s *EventHandlers) listEpisodes(ctx context.Context, req *adminv1.EpisodesR
 		resp.GroupRecordedSince = nil
 		return resp, nil
 	}
+
+	// A request for a site includes the episodes of its group as a whole, but not those of the other members.
 	resp.Episodes = slices.DeleteFunc(resp.GetEpisodes(), func(e *catalogv1.Episode) bool {
 		ofOtherMember := e.GetGroup() == group && e.GetSite() != "" && e.GetSite() != site
 		return site != "" && ofOtherMember
@@ -69,7 +76,9 @@ func (s *EventHandlers) listEpisodes(ctx context.Context, req *adminv1.EpisodesR
 	return resp, nil
 }
 
-// LimitHistory leaves in an answer only the episodes that some groups had or suffered from, and no other group as affected.
+// LimitHistory reduces a response to the groups for which isWanted returns true. It keeps the episodes that
+// occurred in such a group or affected one, and removes all other groups from their lists of affected groups.
+// It also keeps the episodes that mark a gap in the recording.
 func LimitHistory(resp *adminv1.EpisodesResponse, isWanted func(group string) bool) {
 	var kept []*catalogv1.Episode
 	for _, e := range resp.GetEpisodes() {
@@ -81,6 +90,7 @@ func LimitHistory(resp *adminv1.EpisodesResponse, isWanted func(group string) bo
 			kept = append(kept, e)
 		}
 	}
+
 	resp.Episodes = kept
 	maps.DeleteFunc(resp.GetGroupRecordedSince(), func(g string, _ *timestamppb.Timestamp) bool { return !isWanted(g) })
 }

@@ -29,10 +29,12 @@ type eventSource struct {
 	ask         func(ctx context.Context, follow bool, send func(*adminv1.EventsResponse) error) error
 }
 
+// key returns a string that identifies the source.
 func (src *eventSource) key() string { return src.group + " " + src.site }
 
-// eventQuery collects the events about a subject from all its sources. If an agent is reached by another route than
-// before, it sends its past events again; these are recognised and dropped.
+// eventQuery collects the events about a subject from all its sources. A source sends its past events again
+// whenever it is asked again, for example over a new route. The query recognizes these duplicates and drops
+// them.
 type eventQuery struct {
 	base           *Base
 	subject        subject
@@ -46,7 +48,7 @@ type eventQuery struct {
 	notAskedAt map[string]time.Time // by site and message: when it was last reported that a source can't be asked
 }
 
-// newEventQuery returns a query about a subject.
+// newEventQuery returns a query for the events about a subject, from the sites in the caller's region.
 func newEventQuery(s *Base, subj subject, callerRegion *region.Region) *eventQuery {
 	q := &eventQuery{
 		base:       s,
@@ -60,7 +62,7 @@ func newEventQuery(s *Base, subj subject, callerRegion *region.Region) *eventQue
 	return q
 }
 
-// sendIfNew sends an event, unless it came before.
+// sendIfNew sends an event, unless it is a duplicate.
 func (q *eventQuery) sendIfNew(ev *adminv1.EventsResponse, send sendEvent) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -70,7 +72,7 @@ func (q *eventQuery) sendIfNew(ev *adminv1.EventsResponse, send sendEvent) error
 	return send(ev)
 }
 
-// recordIfNew records an event, and reports whether it is new.
+// recordIfNew records an event, and reports whether it is new. The caller must hold q.mu.
 func (q *eventQuery) recordIfNew(ev *adminv1.EventsResponse) bool {
 	if ev.GetReason() == view.NotAsked { // its time is that of a question, and earlier events of its site may still come
 		key := ev.GetSite() + " " + ev.GetMessage()
@@ -79,6 +81,7 @@ func (q *eventQuery) recordIfNew(ev *adminv1.EventsResponse) bool {
 		q.notAskedAt[key] = at
 		return !wasReported || at.Sub(previous) > notAskedRepeatInterval
 	}
+
 	if !q.cursor.Before(ev) {
 		return false
 	}
@@ -86,8 +89,8 @@ func (q *eventQuery) recordIfNew(ev *adminv1.EventsResponse) bool {
 	return true
 }
 
-// sources returns the sources of the subject: this agent, the members of its group, and the groups through which the
-// groups below are reached.
+// sources returns the sources of events about the subject. They can be this agent, other members of its group,
+// and the attached groups through which the groups below are reached.
 func (q *eventQuery) sources(health tree.HealthView) (out []*eventSource) {
 	s := q.base
 	subj := q.subject
@@ -100,6 +103,7 @@ func (q *eventQuery) sources(health tree.HealthView) (out []*eventSource) {
 	if subj.kind == kindRef {
 		ref = subj.name
 	}
+
 	addedChildren := map[string]bool{}
 	for _, h := range health.Sites {
 		group := h.GetGroup()
@@ -136,7 +140,7 @@ func (q *eventQuery) sources(health tree.HealthView) (out []*eventSource) {
 	return out
 }
 
-// childSource returns the source for a group below.
+// childSource returns the source for an attached group, whose leader collects the events of its own subtree.
 func (q *eventQuery) childSource(child string, isRelevant func(*adminv1.EventsResponse) bool) *eventSource {
 	return &eventSource{
 		group: child,
@@ -154,8 +158,9 @@ func (q *eventQuery) childSource(child string, isRelevant func(*adminv1.EventsRe
 	}
 }
 
-// route returns the attached group through which a group below is reached: now, or else last. So a group that is lost
-// is reported once, and not again under its other route.
+// route returns the attached group through which a group below is reached. If there is no route now, it
+// returns the last known one, or else the group itself. So a group that becomes unreachable is reported once,
+// and not a second time under another route.
 func (q *eventQuery) route(group string, toward func(string) (tree.Tunnel, bool)) string {
 	if t, ok := toward(group); ok {
 		q.routes[group] = t.Group
@@ -163,8 +168,8 @@ func (q *eventQuery) route(group string, toward func(string) (tree.Tunnel, bool)
 	return cmp.Or(q.routes[group], group)
 }
 
-// concerns reports whether an event is about the subject. Agents with an older version do not know subjects, and send
-// all their events. groups has the group of each known site.
+// concerns reports whether an event is about the subject. This filter is needed because older agents ignore
+// the subject of a request, and send all their events. groupOfSite maps each known site to its group.
 func (x subject) concerns(ev *adminv1.EventsResponse, groupOfSite map[string]string) bool {
 	if x.kind == kindRef {
 		return telemetry.Concerns(ev, x.name)
@@ -175,11 +180,12 @@ func (x subject) concerns(ev *adminv1.EventsResponse, groupOfSite map[string]str
 	if x.kind == kindSite {
 		return ev.GetSite() == x.name
 	}
+
 	group, known := groupOfSite[ev.GetSite()]
 	return !known || group == x.name
 }
 
-// relayEvents asks another agent, and sends the events that are relevant.
+// relayEvents requests events from another agent, and sends those for which isRelevant returns true.
 func relayEvents(
 	ctx context.Context, client adminv1.AdminServiceClient, req *adminv1.EventsRequest,
 	isRelevant func(*adminv1.EventsResponse) bool, send sendEvent,
@@ -195,8 +201,9 @@ func relayEvents(
 	})
 }
 
-// run sends the past events of all sources in the order of their times, and then, with follow, each new event. A
-// source that can't be asked is reported by an event with the reason view.NotAsked, and asked again.
+// run sends the past events of all sources, ordered by time. If follow is true, it then sends each new event.
+// A source that can't be asked is reported by an event with the reason view.NotAsked, and is asked again while
+// following.
 func (q *eventQuery) run(ctx context.Context, follow bool, send func(*adminv1.EventsResponse) error) error {
 	for _, ev := range q.gather(ctx, q.currentSources()) {
 		if err := send(ev); err != nil {
@@ -209,19 +216,22 @@ func (q *eventQuery) run(ctx context.Context, follow bool, send func(*adminv1.Ev
 	return q.follow(ctx, send)
 }
 
-// follow follows all sources, while groups attach and detach. It ends when this agent is no longer the root, since then
-// another one hears from the groups below.
+// follow sends the new events of all sources, with one goroutine for each. Groups attach and detach over time,
+// so it updates the set of sources periodically. It fails when this agent is no longer the leader, because the
+// groups below then connect to another member.
 func (q *eventQuery) follow(ctx context.Context, send sendEvent) error {
 	tasks, ctx := errgroup.WithContext(ctx)
 	followed := map[string]context.CancelFunc{}
 	tasks.Go(func() error {
 		for {
+			// Start following the sources that are new.
 			exists := map[string]bool{}
 			for _, source := range q.currentSources() {
 				exists[source.key()] = true
 				if followed[source.key()] != nil {
 					continue
 				}
+
 				sourceCtx, stop := context.WithCancel(ctx)
 				followed[source.key()] = stop
 				tasks.Go(func() error {
@@ -233,12 +243,15 @@ func (q *eventQuery) follow(ctx context.Context, send sendEvent) error {
 					return err
 				})
 			}
+
+			// Stop following the sources that no longer exist.
 			for key, stop := range followed {
 				if !exists[key] {
 					stop()
 					delete(followed, key)
 				}
 			}
+
 			if !wait.Sleep(ctx, retryInterval) {
 				return ctx.Err()
 			}
@@ -269,26 +282,32 @@ func (q *eventQuery) followSource(
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
+
 		if err != nil && lastFailure != wording.Of(err) {
 			lastFailure = wording.Of(err)
 			if err := q.sendIfNew(q.notAskedEvent(source, err), send); err != nil {
 				return err
 			}
 		}
+
 		if !wait.Sleep(ctx, retryInterval) {
 			return ctx.Err()
 		}
 	}
 }
 
-// gather returns the past events of some sources, oldest first.
+// gather returns the past events of the given sources, oldest first. A source that fails contributes an event
+// with the reason view.NotAsked.
 func (q *eventQuery) gather(ctx context.Context, sources []*eventSource) (out []*adminv1.EventsResponse) {
 	ctx, cancel := route.WithTierTimeout(ctx, eventsTimeout)
 	defer cancel()
+
+	// sendIfNew holds q.mu while it calls collect, so the goroutines can share out.
 	collect := func(ev *adminv1.EventsResponse) error {
 		out = append(out, ev)
 		return nil
 	}
+
 	var g errgroup.Group
 	g.SetLimit(route.AgentsAtOnce)
 	for _, source := range sources {
@@ -301,21 +320,25 @@ func (q *eventQuery) gather(ctx context.Context, sources []*eventSource) (out []
 		})
 	}
 	_ = g.Wait() // keep never fails
+
 	return sortEvents(out)
 }
 
-// sortEvents sorts events by the clocks of their sites. The events of one site stay in their order, even if its clock
-// was set back.
+// sortEvents sorts events in place by their times, which come from the clocks of their sites, and returns the
+// list. The events of one site keep their order, even if its clock was set back.
 func sortEvents(list []*adminv1.EventsResponse) []*adminv1.EventsResponse {
 	type timed struct {
 		ev *adminv1.EventsResponse
 		at time.Time
 	}
+
+	// Give each event a sort time that is not before that of the previous event of its site.
 	latest := map[string]time.Time{}
 	all := make([]timed, len(list))
 	for i, ev := range list {
 		at := ev.GetTime().AsTime()
-		if ev.GetReason() != view.NotAsked { // its time is that of a question
+		// A NotAsked event has the time of a failed request, and is not part of its site's sequence of events.
+		if ev.GetReason() != view.NotAsked {
 			if before := latest[ev.GetSite()]; at.Before(before) {
 				at = before
 			}
@@ -323,6 +346,7 @@ func sortEvents(list []*adminv1.EventsResponse) []*adminv1.EventsResponse {
 		}
 		all[i] = timed{ev, at}
 	}
+
 	slices.SortStableFunc(all, func(a, b timed) int { return a.at.Compare(b.at) })
 	for i, x := range all {
 		list[i] = x.ev
@@ -330,7 +354,7 @@ func sortEvents(list []*adminv1.EventsResponse) []*adminv1.EventsResponse {
 	return list
 }
 
-// notAskedEvent returns the event that the events of a source are missing.
+// notAskedEvent returns a warning event which reports that the events of a source are missing because of err.
 func (q *eventQuery) notAskedEvent(source *eventSource, err error) *adminv1.EventsResponse {
 	ev := &adminv1.EventsResponse{
 		Time:   timestamppb.New(q.base.Env.Now()),

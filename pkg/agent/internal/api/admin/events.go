@@ -22,24 +22,28 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// EventHandlers show the events of this agent and of others.
+// EventHandlers implement the calls that return the events of this agent and of others, and the history of
+// problems.
 type EventHandlers struct {
 	*Base
 	Recorder *episodes.Recorder
 }
 
 const (
-	// eventsTimeout bounds the question for the events of others; each tier has a little less time than the one above.
+	// eventsTimeout limits the request for the past events of other agents. Each tier of the tree gets a
+	// little less time than the tier above it.
 	eventsTimeout = 8 * time.Second
-	// retryInterval is the wait before a source that was lost is asked again.
+	// retryInterval is the pause before a source of events is asked again after its stream has ended.
 	retryInterval = 2 * time.Second
-	// notAskedRepeatInterval is the minimum time between two reports of an unreachable source. A source that is followed is
-	// asked twice: for its past events, and for new ones.
+	// notAskedRepeatInterval is the minimum time between two reports of the same unreachable source. A source
+	// that is followed is asked twice, first for its past events and then for new ones, and should be reported
+	// only once.
 	notAskedRepeatInterval = 2 * eventsTimeout
 )
 
-// Events implements adminv1.AdminServiceServer. Without a subject it returns the events of this agent. With one, the
-// root asks all agents that have events about it.
+// Events streams recent events and, if the request asks to follow, new ones as they happen. If the request
+// names no subject (a group, site or ref), it returns the events of this agent. Otherwise the leader collects
+// the events from all agents that may have some about the subject.
 func (s *EventHandlers) Events(
 	req *adminv1.EventsRequest, stream grpc.ServerStreamingServer[adminv1.EventsResponse],
 ) error {
@@ -91,8 +95,8 @@ func (s *EventHandlers) Events(
 	})
 }
 
-// followedRef returns the ref that a request follows. It need not exist yet, but must have a tag: otherwise every
-// word could be a ref.
+// followedRef returns the ref that a request wants to follow, and whether there is one. The ref need not exist
+// yet. But it must have an explicit tag, because otherwise any word would be accepted as a ref.
 func followedRef(req *adminv1.EventsRequest) (catalog.Ref, bool) {
 	name := strings.TrimPrefix(req.GetOf(), kindRef+"/")
 	if !req.GetFollow() || !strings.Contains(name, ":") {
@@ -102,10 +106,11 @@ func followedRef(req *adminv1.EventsRequest) (catalog.Ref, bool) {
 	return ref, err == nil
 }
 
-// sendEvent sends one event.
+// sendEvent is a function that sends one event to the caller.
 type sendEvent = func(*adminv1.EventsResponse) error
 
-// sendOwnEvents sends the events of this agent, or those about one ref.
+// sendOwnEvents sends the events in this agent's log. If ref is not empty, it sends only the events about that
+// ref. If follow is true, it continues with new events until ctx ends.
 func sendOwnEvents(ctx context.Context, log *telemetry.Events, follow bool, ref string, send sendEvent) error {
 	var position uint64
 	for {
@@ -119,6 +124,7 @@ func sendOwnEvents(ctx context.Context, log *telemetry.Events, follow bool, ref 
 			}
 		}
 		position = next
+
 		if !follow {
 			return nil
 		}

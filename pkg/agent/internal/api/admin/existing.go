@@ -20,8 +20,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// listExisting sends the refs that registries of headquarters had before fanout and that are not published: first those
-// of this site, in order, and then what only other members have.
+// listExisting sends the refs that the registries of headquarters had before fanout was installed, and that
+// are not published. It sends the refs of this site first, in order, and then the refs that only other members
+// have.
 func (s *PublishHandlers) listExisting(
 	req *adminv1.PublishRequest, actor string, stream grpc.ServerStreamingServer[adminv1.PublishResponse],
 ) error {
@@ -36,9 +37,12 @@ func (s *PublishHandlers) listExisting(
 			return status.Error(codes.InvalidArgument, err.Error())
 		}
 	}
+
+	// With an outdated catalog, a ref that was just published would be listed again.
 	if err := s.Router.Sync(ctx); err != nil {
 		return err // a ref that was just published would be listed again
 	}
+
 	sent := map[string]bool{}
 	send := func(ref string) error {
 		if sent[ref] {
@@ -47,6 +51,7 @@ func (s *PublishHandlers) listExisting(
 		sent[ref] = true
 		return stream.Send(&adminv1.PublishResponse{Ref: ref})
 	}
+
 	var sendErr error
 	err := s.History.EachExisting(func(ref catalog.Ref, _ refs.Stored) bool {
 		if len(patterns) == 0 || catalog.MatchPatterns(patterns, nil, ref.Repository) {
@@ -57,6 +62,7 @@ func (s *PublishHandlers) listExisting(
 	if err := errors.Join(err, sendErr); err != nil {
 		return err
 	}
+
 	last := &adminv1.PublishResponse{Done: true}
 	if !peers.Forwarded(ctx) {
 		last.Message = s.listExistingElsewhere(ctx, req, actor, send)
@@ -64,7 +70,8 @@ func (s *PublishHandlers) listExisting(
 	return stream.Send(last)
 }
 
-// listExistingElsewhere sends what other members list. It returns a message about those that did not answer.
+// listExistingElsewhere sends the existing refs of all other members. It returns a message for the user that
+// names the members that did not answer, or "" if all answered.
 func (s *PublishHandlers) listExistingElsewhere(
 	ctx context.Context, req *adminv1.PublishRequest, actor string, send func(ref string) error,
 ) string {
@@ -75,17 +82,20 @@ func (s *PublishHandlers) listExistingElsewhere(
 			silent = append(silent, m.Site)
 		}
 	}
+
 	if len(silent) == 0 {
 		return ""
 	}
 	return fmt.Sprintf("no list came from %s, which may have more", strings.Join(silent, ", "))
 }
 
+// listExistingAt sends the existing refs of the member at the address addr.
 func (s *PublishHandlers) listExistingAt(
 	ctx context.Context, addr string, req *adminv1.PublishRequest, actor string, send func(ref string) error,
 ) error {
 	ctx, cancel := context.WithTimeout(ctx, diagnose.MemberTimeout)
 	defer cancel()
+
 	from, err := s.Router.Member(ctx, addr).Publish(peers.OnBehalf(ctx, actor), req)
 	return route.Relay(from, err, func(r *adminv1.PublishResponse) error {
 		if r.GetRef() == "" {

@@ -12,12 +12,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
 )
 
-// This file serves clients that know several members of the group, and call another one when theirs fails.
+// This file supports failover between the members of a group. A client that knows several members calls
+// another one when its member fails. A member that can't reach its registry forwards a publish to another
+// member that shares the registry.
 
-// confirmTimeout bounds the check that this member reaches a root. The client asks other members meanwhile.
+// confirmTimeout limits the check that this member can reach the leader. The client asks other members in the
+// meantime.
 const confirmTimeout = 2 * time.Second
 
-// addFailoverInfo tells a client whether this member can answer for its group, and who else can.
+// addFailoverInfo adds to resp either the reason why this member can't answer for its group, or the addresses
+// of all members. See whyUnavailable for confirm.
 func (s *Base) addFailoverInfo(ctx context.Context, confirm bool, resp *adminv1.VersionResponse) {
 	if caller, _ := guard.From(ctx); caller.Agent.Site != "" && caller.Agent.Group != s.Config.Group {
 		return // any agent may ask for the version, but not for the members of another group
@@ -29,8 +33,10 @@ func (s *Base) addFailoverInfo(ctx context.Context, confirm bool, resp *adminv1.
 	}
 }
 
-// whyUnavailable returns why this member can't answer for its group; empty if it can. A member still names its root
-// for a moment after it has lost it, which only confirm finds out.
+// whyUnavailable returns the reason why this member can't answer for its group, or "" if it can.
+//
+// A member still names its leader for a short time after it has lost contact. If confirm is true,
+// whyUnavailable detects that by contacting the leader.
 func (s *Base) whyUnavailable(ctx context.Context, confirm bool) string {
 	if s.Node.Removed() {
 		return s.Node.RemovedReason()
@@ -38,6 +44,7 @@ func (s *Base) whyUnavailable(ctx context.Context, confirm bool) string {
 	if why := s.Router.WhyNoLeader(); why != "" {
 		return why
 	}
+
 	if confirm {
 		ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 		defer cancel()
@@ -45,11 +52,13 @@ func (s *Base) whyUnavailable(ctx context.Context, confirm bool) string {
 			return wording.Of(err)
 		}
 	}
+
 	return wording.Of(s.Node.CheckRoles())
 }
 
-// otherReader returns another member that can use this one's registry, and whether this one can, as far as the root knows.
-// It names none for a call that was forwarded already.
+// otherReader returns another member that can use the same registry as this member, or "" if there is none.
+// worksHere reports whether this member can use the registry itself. Both results are based on the leader's
+// roster. site is always empty for a call that has already been forwarded.
 func (s *Base) otherReader(ctx context.Context) (site string, worksHere bool) {
 	for _, m := range s.Node.Roster().Sharing {
 		if m.Site == s.Config.Site {
@@ -61,12 +70,15 @@ func (s *Base) otherReader(ctx context.Context) (site string, worksHere bool) {
 	return site, worksHere
 }
 
-// fallbackReader returns the member to ask after this one's registry has failed; "" if there is none. The root learns
-// the result of a probe some seconds after this member does.
+// fallbackReader returns the member to ask after a request to this member's registry has failed, or "" if
+// there is none.
 func (s *PublishHandlers) fallbackReader(ctx context.Context) string {
 	if site, _ := s.otherReader(ctx); site != "" || peers.Forwarded(ctx) {
 		return site
 	}
+
+	// The roster may be out of date, since the leader learns the result of a probe some seconds after this
+	// member does. So also try a member that only this member knows to share the registry.
 	for _, m := range s.Node.Roster().Members {
 		if m.Site != s.Config.Site && s.Desired.SharesWith(m.Site) {
 			return m.Site

@@ -21,35 +21,49 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// This file finds the registry that has a caller's push. Behind a load balancer, the caller does not know that, and
-// the member that it asks may have an older image under the same tag.
+// This file finds the registry of headquarters that has the caller's push. Behind a load balancer, the caller
+// does not know which registry received the push, and the member that it calls may have an older image under
+// the same tag.
+//
+// The search uses looks. A look is a request that asks a member what its registry has under a ref (see Look).
 
-// maxPushToPublishDelay is the time that a pipeline may take from its push to its publish.
+// maxPushToPublishDelay is the longest time that a pipeline is expected to take between its push and its
+// publish.
 const maxPushToPublishDelay = time.Minute
 
-// mayBePushedElsewhere reports whether this member's image could be mistaken for the push that a caller means.
+// mayBePushedElsewhere reports whether the other registries must be searched, because the image in this
+// member's registry could be mistaken for the caller's push. There is no such risk if the request names the
+// digest or resumes an earlier call, or if another member has forwarded it.
 func mayBePushedElsewhere(ctx context.Context, req *adminv1.PublishRequest) bool {
 	knowsImage := req.GetResumed() || wantedDigest(req) != ""
 	return !knowsImage && !peers.Forwarded(ctx)
 }
 
-// ownRegistryError returns why this member's registry can't be used, if the other registries should answer for it.
+// ownRegistryError returns the reason why this member's registry can't be used, so that the other registries
+// answer in its place. It returns nil if the registry works, if no other registry is readable, or if the call
+// was forwarded.
 func (s *PublishHandlers) ownRegistryError(ctx context.Context) error {
 	hasOther := slices.ContainsFunc(s.Desired.OtherRegistries(), func(site string) bool { return !s.Remote.IsUnreadable(site) })
 	if !hasOther || peers.Forwarded(ctx) {
 		return nil
 	}
+
 	if err := s.Checks.State().Err; err != nil {
 		return errors.New(s.Explainer.Summarize(err))
 	}
 	return nil
 }
 
-// findPush returns the other member whose registry has an unpublished push of a ref, or "" if this member can
-// publish it as usual.
+// findPush returns another member whose registry has an unpublished push of ref. It returns "" if this member
+// should publish the ref as usual. ownErr is the result of ownRegistryError.
 //
-// It fails if the push is likely to be in a registry that can't be asked. That may be the one of the member that the
-// caller wanted to ask, after a failover or with ownErr. For a moving tag, it may also be one that has just failed.
+// It fails with a silentMemberError if the push is likely to be in a registry that can't be asked. There are
+// three such cases:
+//
+//   - The registry that the caller intended to use is down. Either the caller has failed over to this member, or
+//     ownErr is set.
+//   - The tag is a moving tag, which has had several images, and another registry has just failed.
+//   - A member may be restarting, and mayWait allows waiting for it.
 func (s *PublishHandlers) findPush(
 	ctx context.Context, req *adminv1.PublishRequest, ref catalog.Ref, actor string, ownErr error, mayWait bool,
 ) (site string, err error) {
@@ -57,6 +71,9 @@ func (s *PublishHandlers) findPush(
 	if len(looks) == 0 {
 		return "", nil
 	}
+
+	// Use another registry that reports a push. Normally a push in this member's registry is preferred, but
+	// not if the caller's intended registry is down.
 	intendedIsDown := req.GetFailover() || ownErr != nil
 	for _, l := range looks {
 		switch found := l.Answer.GetFound(); {
@@ -71,36 +88,43 @@ func (s *PublishHandlers) findPush(
 		return "", err
 	}
 
+	// None of the other registries that answered has a push to publish. Decide whether a silent one may have
+	// it. A caller who skips offline sites accepts the published image of a tag that has never moved.
 	_, rec := s.Desired.Record(ref)
 	isMovingTag := catalog.TagDigest(rec) != "" && !promotion.NeverMoved(rec)
 	acceptsPublished := req.GetGoal().GetSkipOffline() && promotion.NeverMoved(rec)
 	mayBeAtIntended := intendedIsDown && !acceptsPublished
 	mayBeAtOther := isMovingTag && slices.ContainsFunc(looks, s.hasJustFailed)
 	restartingIndex := slices.IndexFunc(looks, func(l *remote.Look) bool {
-		// A new tag that has come since the member fell silent is the caller's. Any other may have been pushed again.
+		// If a new tag was published after the member became silent, that is the caller's push. Any other tag
+		// may have been pushed again at the silent member.
 		isCallersPush := !isMovingTag && rec.GetPublishedAt().AsTime().After(s.Remote.UnreadSince(l.Site))
 		return mayWait && !isCallersPush && s.mayBeRestarting(l)
 	})
 	if !mayBeAtIntended && !mayBeAtOther && restartingIndex < 0 {
 		return "", nil
 	}
+
+	// A push in this member's own registry counts as the caller's push.
 	if ownErr == nil {
 		if pushed, err := s.hasPushHere(ctx, ref); pushed || err != nil {
 			return "", err
 		}
 	}
+
 	if restartingIndex >= 0 {
 		return "", &silentMemberError{site: looks[restartingIndex].Site}
 	}
 	return "", s.ruleOutLostPush(ref, append(looks, &remote.Look{Site: s.Config.Site, Err: ownErr}))
 }
 
-// mayBeRestarting reports whether a member has fallen silent so recently that its answer is worth a wait.
+// mayBeRestarting reports whether a member became silent so recently that it is worth waiting for its answer.
 func (s *PublishHandlers) mayBeRestarting(look *remote.Look) bool {
 	return look.IsSilent() && s.hasJustFailed(look) && s.Env.Since(s.Remote.UnreadSince(look.Site)) < restartTime
 }
 
-// preferOwnPush returns "" if this member has a push of a ref, too, and else the other member that has one.
+// preferOwnPush chooses between this member and other, a member that has a push of ref. It returns "" if this
+// member's registry also has a push of ref, and otherwise other.
 func (s *PublishHandlers) preferOwnPush(ctx context.Context, ref catalog.Ref, other string) string {
 	if here, err := s.Look(ctx, ref.String()); err == nil && here.GetFound() != promotion.FoundNothing {
 		return ""
@@ -108,7 +132,8 @@ func (s *PublishHandlers) preferOwnPush(ctx context.Context, ref catalog.Ref, ot
 	return other
 }
 
-// hasJustFailed reports whether a registry that can't be asked may still have taken the caller's push.
+// hasJustFailed reports whether a look failed at a registry that became unreadable so recently that it may
+// still have received the caller's push.
 func (s *PublishHandlers) hasJustFailed(look *remote.Look) bool {
 	tooOldToLook := status.Code(look.Err) == codes.InvalidArgument
 	if look.Err == nil || tooOldToLook || s.Desired.ProbablySharesWith(look.Site) {
@@ -117,7 +142,8 @@ func (s *PublishHandlers) hasJustFailed(look *remote.Look) bool {
 	return s.Env.Since(s.Remote.UnreadSince(look.Site)) < maxPushToPublishDelay
 }
 
-// hasPushHere reports whether this member's registry has an unpublished push of a ref.
+// hasPushHere reports whether this member's registry has an unpublished push of ref. A tag that the registry
+// had before fanout was installed does not count.
 func (s *PublishHandlers) hasPushHere(ctx context.Context, ref catalog.Ref) (bool, error) {
 	here, err := s.Look(ctx, ref.String())
 	if err != nil {
@@ -127,7 +153,8 @@ func (s *PublishHandlers) hasPushHere(ctx context.Context, ref catalog.Ref) (boo
 	return here.GetFound() != promotion.FoundNothing && !olderThanFanout, nil
 }
 
-// ruleOutLostPush returns an error if the caller's push may be in a registry that could not be asked.
+// ruleOutLostPush returns a silentMemberError if the caller's push may be in a registry that could not be
+// asked. looks must include a look for this member.
 func (s *PublishHandlers) ruleOutLostPush(ref catalog.Ref, looks []*remote.Look) error {
 	answeredStorages := map[string]bool{} // by storage
 	for _, l := range looks {
@@ -135,6 +162,7 @@ func (s *PublishHandlers) ruleOutLostPush(ref catalog.Ref, looks []*remote.Look)
 			answeredStorages[s.Desired.Storage(l.Site)] = true
 		}
 	}
+
 	_, rec := s.Desired.Record(ref)
 	originAnswers := answeredStorages[s.Desired.Storage(rec.GetOrigin())]
 	for _, l := range looks {
@@ -150,11 +178,13 @@ func (s *PublishHandlers) ruleOutLostPush(ref catalog.Ref, looks []*remote.Look)
 	return nil
 }
 
-// IsPushed reports whether a registry of headquarters that answers has an unpublished push of a ref, or the image of a pin.
-// Afterwards this member's catalog has what was published meanwhile.
+// IsPushed reports whether any reachable registry of headquarters has an unpublished push of ref or, if ref is
+// a pin, has its image. It also tries to update this member's catalog, so that the catalog contains whatever
+// was published in the meantime.
 func (s *PublishHandlers) IsPushed(ctx context.Context, ref catalog.Ref) bool {
 	ctx, cancel := context.WithTimeout(ctx, 2*remote.LookTimeout)
 	defer cancel()
+
 	looks := s.Remote.LookAtAll(ctx, ref, access.Local)
 	if s.Checks.State().Err == nil {
 		here, _ := s.Look(ctx, ref.String())
@@ -164,7 +194,8 @@ func (s *PublishHandlers) IsPushed(ctx context.Context, ref catalog.Ref) bool {
 	return slices.ContainsFunc(looks, func(l *remote.Look) bool { return l.Answer.GetDigest() != "" || l.Answer.GetTarget() != nil })
 }
 
-// unknownPushError is the error for a push that may be in the registry of a silent member. rec may be nil.
+// unknownPushError returns the error for a push that may be in the registry of a silent member. rec is the
+// current record of ref, and may be nil.
 func unknownPushError(silent *remote.Look, ref catalog.Ref, rec *catalogv1.Record) error {
 	fix := "push it to the registry of another member, or try again when " + silent.Site + " is back"
 	if digest := catalog.TagDigest(rec); digest != "" {

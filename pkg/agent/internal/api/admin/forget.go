@@ -20,7 +20,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// ForgetGroup implements adminv1.AdminServiceServer.
+// ForgetGroup removes a group that is gone for good, and all groups below it, from every group above it. A
+// user must call it at headquarters.
 func (s *GroupHandlers) ForgetGroup(
 	ctx context.Context, req *adminv1.ForgetGroupRequest,
 ) (*adminv1.ForgetGroupResponse, error) {
@@ -33,6 +34,7 @@ func (s *GroupHandlers) ForgetGroup(
 			return nil, err
 		}
 	}
+
 	return route.AtLeader(ctx, s.Router, actor, route.ChangeMembers, req, adminv1.AdminServiceClient.ForgetGroup,
 		func(ctx context.Context) (*adminv1.ForgetGroupResponse, error) {
 			resp, err := s.forgetGroup(ctx, req, actor)
@@ -43,8 +45,8 @@ func (s *GroupHandlers) ForgetGroup(
 		})
 }
 
-// forgetGroup forgets a group and those below it. Every group above remembers them, and reports them upward again: so
-// the group on the route forgets them first.
+// forgetGroup runs at the leader. It forgets a group and the groups below it, revokes the certificates of
+// their sites, and makes rollouts skip them. For a dry run, it only returns what it would do.
 func (s *GroupHandlers) forgetGroup(
 	ctx context.Context, req *adminv1.ForgetGroupRequest, actor string,
 ) (*adminv1.ForgetGroupResponse, error) {
@@ -59,6 +61,7 @@ func (s *GroupHandlers) forgetGroup(
 		}
 	}
 	slices.Sort(resp.GetSites())
+
 	if group == s.Config.Group {
 		return nil, status.Errorf(codes.FailedPrecondition,
 			"%s is the group of this agent, which can forget only groups below it", group)
@@ -69,17 +72,22 @@ func (s *GroupHandlers) forgetGroup(
 	if err := s.Node.Gone(group); err != nil {
 		return nil, err
 	}
+
 	skips := s.rolloutSkipsFor(resp.GetGroups())
 	for _, skip := range skips {
 		if !slices.Contains(resp.GetRollouts(), skip.GetId()) {
 			resp.Rollouts = append(resp.Rollouts, skip.GetId())
 		}
 	}
-	// Headquarters renews the certificates of a group that it does not know, since it may have joined only now.
+	// Forgetting the sites is not enough. Headquarters renews the certificates of a group that it does not
+	// know, since such a group may have just joined. So the certificates must be revoked.
 	resp.Revoked = s.Config.Headquarters() && s.Node.Catalog().Access().GetAuthority() != nil
 	if req.GetDryRun() {
 		return resp, nil
 	}
+
+	// Every group above the forgotten group remembers it, and would report it upward again. So the next group
+	// on the route must forget it first.
 	if t, ok := s.Node.Toward(group); ok {
 		_, err := s.Router.Child(t.Group).ForgetGroup(peers.OnBehalf(ctx, actor),
 			&adminv1.ForgetGroupRequest{Group: group})
@@ -106,13 +114,14 @@ func (s *GroupHandlers) forgetGroup(
 	if err := s.Node.ForgetGroup(ctx, actor, group); err != nil {
 		return nil, err
 	}
+
 	s.Logger.Info("groups were forgotten", "child", resp.GetGroups(), "members", resp.GetSites(), "actor", actor)
 	s.Events.Normal("GroupForgotten", "", fmt.Sprintf("%s, with %s, by %s", strings.Join(resp.GetGroups(),
 		", "), phrase.Count(len(resp.GetSites()), "site"), actor))
 	return resp, nil
 }
 
-// revokeSites revokes the certificates that some sites have now.
+// revokeSites revokes all certificates that have been issued to the given sites so far.
 func (s *GroupHandlers) revokeSites(ctx context.Context, sites []identity.ID, actor string) error {
 	if err := s.mayRevoke(ctx); err != nil {
 		return err
@@ -126,14 +135,18 @@ func (s *GroupHandlers) revokeSites(ctx context.Context, sites []identity.ID, ac
 	return nil
 }
 
-// rolloutSkipsFor returns the changes that make all rollouts skip some groups, as far as they still wait for them. The last
-// canaries are not skipped: somebody who closes a site has not decided that a release may continue untested. The rollout
-// then waits, and asks for that decision.
+// rolloutSkipsFor returns the changes that make the active rollouts skip the given groups, where they still
+// wait for them.
+//
+// A canary is a group that tests a release before later waves get it. The last canaries of a rollout are not
+// skipped, because a person who closes a site has not decided that a release may continue untested. Such a
+// rollout waits, and asks for that decision.
 func (s *GroupHandlers) rolloutSkipsFor(groups []string) (out []*catalogv1.SteerRollout) {
 	for _, rollout := range s.Node.Catalog().Rollouts() {
 		if catalog.Ended(rollout) {
 			continue
 		}
+
 		for _, g := range rollout.GetGroups() {
 			switch g.GetPhase() {
 			case catalog.GroupSkipped, catalog.GroupSucceeded, catalog.GroupRolledBack:
@@ -152,7 +165,8 @@ func (s *GroupHandlers) rolloutSkipsFor(groups []string) (out []*catalogv1.Steer
 	return out
 }
 
-// isLastCanary reports whether a group must test a release, since no other group that remains can do so in time.
+// isLastCanary reports whether the group g must test the release of the rollout r, because no remaining group
+// of the same or an earlier wave can do so. forgotten lists the groups that will not remain.
 func isLastCanary(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, forgotten []string) bool {
 	canReplace := func(other *catalogv1.RolloutGroup) bool {
 		switch other.GetPhase() {
@@ -162,5 +176,6 @@ func isLastCanary(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, forgotten []s
 		remains := !slices.Contains(forgotten, other.GetGroup())
 		return remains && other.GetWave() <= g.GetWave() && catalog.IsCanary(r, other)
 	}
+
 	return catalog.IsCanary(r, g) && !slices.ContainsFunc(r.GetGroups(), canReplace)
 }

@@ -18,8 +18,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// SetFreeze implements adminv1.AdminServiceServer. A group always changes its freeze itself, so it knows who did that.
-// The groups above pass requests on to it.
+// SetFreeze freezes or thaws a group, or adds an exception to its freeze. While a group is frozen, no tag
+// changes in it or below it.
+//
+// Each group changes its own freeze, so that it records who made the change. A request for a group below is
+// forwarded to that group.
 func (s *GroupHandlers) SetFreeze(
 	ctx context.Context, req *adminv1.SetFreezeRequest,
 ) (*adminv1.SetFreezeResponse, error) {
@@ -27,6 +30,7 @@ func (s *GroupHandlers) SetFreeze(
 	if err != nil {
 		return nil, err
 	}
+
 	group := s.Config.Group
 	req.Group = strings.TrimRight(req.GetGroup(), "/")
 	if req.GetGroup() != "" && req.GetGroup() != group {
@@ -39,21 +43,28 @@ func (s *GroupHandlers) SetFreeze(
 		}
 		return &adminv1.SetFreezeResponse{Freeze: s.Node.Catalog().Freeze()}, nil
 	}
+
+	// A change without a freeze thaws the group.
 	set := &catalogv1.SetFreeze{}
 	if !req.GetThaw() {
 		set.Freeze = &catalogv1.Freeze{Group: group, Reason: req.GetReason(), By: actor, Until: req.GetUntil()}
 	}
 	before := s.Node.Catalog().Freeze()
+
+	// A group that has lost its data gets its freeze back from its parent with each new connection, until it
+	// has a catalog. So a thaw would not last.
 	awaitsCatalog := !s.Config.Headquarters() && s.Node.Catalog().Position().GetEpoch() == ""
-	if req.GetThaw() && awaitsCatalog { // until then, each new connection returns the freeze
+	if req.GetThaw() && awaitsCatalog {
 		return nil, status.Errorf(codes.Unavailable, "%s has no catalog yet, and its parent may still return a freeze that it "+
 			"has lost; thaw it when it has connected", group)
 	}
+
 	unchangedReason, err := s.Node.ChangeOrReason(ctx, actor,
 		&catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: set}})
 	if err != nil {
 		return nil, changeStatus(err)
 	}
+
 	if req.GetThaw() {
 		hadExpired := before != nil && !before.GetUntil().AsTime().After(s.Env.Now())
 		s.Logger.Info("the group was thawed", "actor", actor)
@@ -64,6 +75,7 @@ func (s *GroupHandlers) SetFreeze(
 		above := slices.DeleteFunc(s.Node.Catalog().Freezes(s.Env.Now()), isOwn)
 		return &adminv1.SetFreezeResponse{Thawed: unchangedReason == "" && !hadExpired, Above: above}, nil
 	}
+
 	s.Logger.Info("the group was frozen", "actor", actor, "until", req.GetUntil().AsTime(), "reason",
 		req.GetReason())
 	if f := s.Node.Catalog().Freeze(); f.GetUntil().AsTime().Equal(set.Freeze.GetUntil().AsTime()) {
@@ -72,7 +84,7 @@ func (s *GroupHandlers) SetFreeze(
 	return &adminv1.SetFreezeResponse{Freeze: set.Freeze, Shorter: s.shorterFreezes(set.Freeze)}, nil
 }
 
-// setFreezeBelow passes a request on to a group below.
+// setFreezeBelow forwards a request to freeze or thaw a group below this one.
 func (s *GroupHandlers) setFreezeBelow(
 	ctx context.Context, req *adminv1.SetFreezeRequest, actor string,
 ) (*adminv1.SetFreezeResponse, error) {
@@ -80,6 +92,7 @@ func (s *GroupHandlers) setFreezeBelow(
 	if req.GetThaw() {
 		action = "thaw"
 	}
+
 	return atGroupBelow(ctx, s.Base, actor, action, req.GetGroup(), req, adminv1.AdminServiceClient.SetFreeze,
 		func(resp *adminv1.SetFreezeResponse) {
 			s.awaitFreezeStored(ctx, req.GetGroup(), resp.GetFreeze())
@@ -93,16 +106,21 @@ func (s *GroupHandlers) setFreezeBelow(
 		})
 }
 
-// freezeStoredTimeout bounds the wait for the report of a group that has just changed its freeze.
+// freezeStoredTimeout limits the wait for the report of a group that has just changed its freeze.
 const freezeStoredTimeout = 2 * time.Second
 
-// awaitFreezeStored waits until this group has stored the freeze of a group below, or its end. So the freeze outlives that
-// group's machines as soon as the command has ended.
+// awaitFreezeStored waits until this group's catalog has stored want as the freeze of a group below. want is
+// nil after a thaw. The wait ensures that, once the command has returned, the freeze survives the loss of that
+// group's machines.
+//
+// It gives up after freezeStoredTimeout, and returns at once if the feature level is too low to store such
+// freezes.
 func (s *GroupHandlers) awaitFreezeStored(ctx context.Context, group string, want *catalogv1.Freeze) {
 	ctx, cancel := context.WithTimeout(ctx, freezeStoredTimeout)
 	defer cancel()
 	changed, stop := s.Node.Watch()
 	defer stop()
+
 	for snap := s.Node.Catalog(); snap.Level() >= feature.FreezeMemory; snap = s.Node.Catalog() {
 		var stored *catalogv1.Freeze
 		for _, f := range snap.FreezesBelow() {
@@ -113,6 +131,7 @@ func (s *GroupHandlers) awaitFreezeStored(ctx context.Context, group string, wan
 		if stored.GetUntil().AsTime().Equal(want.GetUntil().AsTime()) {
 			return
 		}
+
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -121,7 +140,8 @@ func (s *GroupHandlers) awaitFreezeStored(ctx context.Context, group string, wan
 	}
 }
 
-// shorterFreezes returns how many refs a freeze keeps for a shorter time, because of their policies.
+// shorterFreezes counts the refs for which a freeze ends early, because their policy limits how long they can
+// be frozen. It returns one entry for each such limit, the shortest first.
 func (s *GroupHandlers) shorterFreezes(freeze *catalogv1.Freeze) (out []*adminv1.SetFreezeResponse_Shorter) {
 	duration := freeze.GetUntil().AsTime().Sub(freeze.GetSince().AsTime())
 	byLimit := map[time.Duration]*adminv1.SetFreezeResponse_Shorter{}
@@ -130,6 +150,7 @@ func (s *GroupHandlers) shorterFreezes(freeze *catalogv1.Freeze) (out []*adminv1
 	for _, g := range s.Node.Subtree(freeze.GetGroup()) {
 		groups = append(groups, g.GetPath())
 	}
+
 	for repo := range snap.Repositories("**") {
 		policyLimit := snap.PolicyFor(repo).GetMaxFreeze().AsDuration()
 		if s.Config.Headquarters() && (policyLimit <= 0 || policyLimit >= duration) {
@@ -139,6 +160,7 @@ func (s *GroupHandlers) shorterFreezes(freeze *catalogv1.Freeze) (out []*adminv1
 		if len(subscribed) == 0 {
 			continue
 		}
+
 		for rec := range snap.Repository(repo) {
 			limit := rec.GetMaxFreeze().AsDuration()
 			if s.Config.Headquarters() { // the next change of the tag has the limit of the policy
@@ -148,6 +170,7 @@ func (s *GroupHandlers) shorterFreezes(freeze *catalogv1.Freeze) (out []*adminv1
 			if limit <= 0 || limit >= duration || !slices.ContainsFunc(subscribed, servesTag) {
 				continue
 			}
+
 			if byLimit[limit] == nil {
 				byLimit[limit] = &adminv1.SetFreezeResponse_Shorter{
 					Until:   timestamppb.New(freeze.GetSince().AsTime().Add(limit)),
@@ -157,6 +180,7 @@ func (s *GroupHandlers) shorterFreezes(freeze *catalogv1.Freeze) (out []*adminv1
 			byLimit[limit].Refs++
 		}
 	}
+
 	for _, limit := range slices.Sorted(maps.Keys(byLimit)) {
 		out = append(out, byLimit[limit])
 	}

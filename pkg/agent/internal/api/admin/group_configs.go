@@ -13,7 +13,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// GroupConfigs implements adminv1.AdminServiceServer. Each group has its own copy of them.
+// GroupConfigs returns the Group documents, which are the settings that headquarters gives to groups. Each
+// group has its own copy of them, so the call is never forwarded.
 func (s *CatalogHandlers) GroupConfigs(context.Context, *adminv1.GroupConfigsRequest) (*adminv1.GroupConfigsResponse, error) {
 	if err := s.Node.CheckReplayed(); err != nil {
 		return nil, err
@@ -21,7 +22,8 @@ func (s *CatalogHandlers) GroupConfigs(context.Context, *adminv1.GroupConfigsReq
 	return &adminv1.GroupConfigsResponse{Configs: s.Node.Catalog().GroupConfigs()}, nil
 }
 
-// previewGroupConfigs adds the warnings and the effects of some documents to a change.
+// previewGroupConfigs adds a preview of the new Group documents in configs to a change of the settings. The
+// preview consists of warnings about faults, and of the effects: how much each group would fetch or remove.
 func (s *SettingsHandlers) previewGroupConfigs(ctx context.Context, change *settingsChange, configs *catalogv1.GroupConfigs) {
 	change.warn(faults.FabricOf(change.draft.Result(), s.Config.Group).GroupConfigs(configs)...)
 	change.warn(faults.OnDemand(configs, s.Node.Health().Sites)...)

@@ -12,13 +12,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// This file tells the person who revokes or removes somebody which access remains.
+// This file builds the warnings for a person who revokes certificates or removes a member. The warnings list
+// the access that the user or the site still has afterwards.
 
-// revocationWarnings returns what the revocation of some certificates does not end.
+// revocationWarnings returns warnings about the access that a user or a site keeps after its certificates are
+// revoked.
 func (s *AccessHandlers) revocationWarnings(ctx context.Context, id identity.ID) []string {
 	if id.User != "" {
 		return s.userWarnings(ctx, access.NameOf(id.Group, id.User))
 	}
+
 	hasKeys := s.Config.Authority.Dir != "" || s.Config.Trust.Key != ""
 	if id.Group == s.Config.Group && hasKeys {
 		return []string{fmt.Sprintf("%s is a site of headquarters, so its disk may have the CA and the signing key; "+
@@ -27,8 +30,11 @@ func (s *AccessHandlers) revocationWarnings(ctx context.Context, id identity.ID)
 	return nil
 }
 
-// undoWarnings warns if a revocation that was just undone can return. Headquarters takes back each revocation from a table of
-// its predecessor, and a revoked site has had no chance to get a newer table.
+// undoWarnings returns a warning if the revocation of id, which was just undone, can come back. before is the
+// catalog before the undo.
+//
+// A restored headquarters adopts every revocation that it finds in an access table from before the restore. A
+// revoked site may still have such a table, since it has had no chance to get a newer one.
 func undoWarnings(before *catalog.Snapshot, id identity.ID) []string {
 	restoredAt := before.Recovery().GetFinishedAt()
 	isFromPredecessor := func(r *catalogv1.Revocation) bool {
@@ -37,11 +43,13 @@ func undoWarnings(before *catalog.Snapshot, id identity.ID) []string {
 	if restoredAt == nil || !slices.ContainsFunc(before.Access().GetRevocations(), isFromPredecessor) {
 		return nil
 	}
+
 	return []string{"this revocation is older than the restore of headquarters, so a group that has been away since then can " +
 		"bring it back; if 'fanoutctl access list' shows it again, get a new certificate with 'fanoutctl token create'"}
 }
 
-// removalWarnings warns if a member that was removed has never been revoked.
+// removalWarnings returns a warning if the certificate of a removed member is still valid, because it has
+// never been revoked.
 func (s *GroupHandlers) removalWarnings(site string) []string {
 	id := identity.ID{Group: s.Config.Group, Site: site}
 	revoked := slices.ContainsFunc(s.Node.Catalog().Access().GetRevocations(), func(r *catalogv1.Revocation) bool {
@@ -50,6 +58,7 @@ func (s *GroupHandlers) removalWarnings(site string) []string {
 	if revoked || s.Config.TLS.Cert == "" {
 		return nil
 	}
+
 	return []string{fmt.Sprintf("the certificate of %s stays valid until it expires or is revoked; to end it now, run at headquarters: "+
 		"fanoutctl ca revoke site %[1]s --group %s", site, id.Group)}
 }

@@ -19,24 +19,28 @@ import (
 )
 
 const (
-	// maxListedWarnings bounds the warnings of one kind, and the names in one warning.
+	// maxListedWarnings is the maximum number of warnings of one kind, and of names in one warning.
 	maxListedWarnings = 10
-	// auditSkew is how much the clocks in the audit logs of two members may differ.
+	// auditSkew is the tolerated difference between the clocks of two members, when their audit logs are
+	// compared.
 	auditSkew = time.Minute
 )
 
-// revokedUser is a person whose certificates are revoked, with all that the agents know about their other access.
+// revokedUser is a person whose certificates are being revoked. Its methods return warnings about the other
+// ways in which the person may still have access.
 type revokedUser struct {
 	person
 	table       *catalogv1.Access
 	credentials *adminv1.CredentialsResponse
 }
 
-// userWarnings names all access that a user has besides their certificates, and what could not be checked.
+// userWarnings returns warnings about all access that a user has besides their certificates, and about the
+// places that could not be checked.
 func (s *AccessHandlers) userWarnings(ctx context.Context, user string) []string {
 	snap := s.Node.Catalog()
 	who := person{user, snap.Access().GetPeople()}
 	revoked := revokedUser{who, snap.Access(), s.gatherCredentials(ctx, who)}
+
 	return slices.Concat(
 		revoked.unknownNameWarnings(),
 		limitWarnings(revoked.passwordWarnings(), "password"),
@@ -53,7 +57,8 @@ func (s *AccessHandlers) userWarnings(ctx context.Context, user string) []string
 	)
 }
 
-// limitWarnings sorts the warnings of one kind, and counts those that are too many.
+// limitWarnings sorts the warnings of one kind. It replaces those beyond maxListedWarnings with a single
+// warning that gives their number.
 func limitWarnings(warnings []string, kind string) []string {
 	slices.Sort(warnings)
 	if len(warnings) <= maxListedWarnings {
@@ -63,12 +68,13 @@ func limitWarnings(warnings []string, kind string) []string {
 	return append(warnings[:maxListedWarnings], "not shown: "+rest+"; deal with those above, and repeat this command")
 }
 
-// listUnique lists names in order, each once.
+// listUnique returns the names as a sorted list for a message, without duplicates.
 func listUnique(names []string) string {
 	return phrase.List(slices.Compact(slices.Sorted(slices.Values(names))), maxListedWarnings)
 }
 
-// unknownNameWarnings warns of a name that may be mistyped. It is not refused, since headquarters has no list of all certificates.
+// unknownNameWarnings warns if the name appears nowhere, and may therefore be mistyped. Such a name is not
+// refused, since headquarters has no list of all certificates.
 func (u revokedUser) unknownNameWarnings() []string {
 	givesRole := func(b *catalogv1.AccessBinding) bool { return slices.Contains(b.GetUsers(), u.name) }
 	isJoin := func(joined *adminv1.CallsResponse) bool { return joined.GetUser() == u.name }
@@ -77,28 +83,33 @@ func (u revokedUser) unknownNameWarnings() []string {
 	if isKnown {
 		return nil
 	}
+
 	return []string{fmt.Sprintf("no role, join or password has the name %s; check its spelling with: fanoutctl access list", u.name)}
 }
 
+// passwordWarnings warns about the person's passwords for embedded registries. Sites at which the same command
+// removes the password share one warning.
 func (u revokedUser) passwordWarnings() (warnings []string) {
 	sitesByFix := map[string][]string{}
 	for _, p := range u.credentials.GetPasswords() {
 		fix := "run there: htpasswd -D " + phrase.ShellQuote(p.GetFile()) + " " + phrase.ShellQuote(p.GetUser())
 		sitesByFix[fix] = append(sitesByFix[fix], p.GetSite())
 	}
+
 	for fix, sites := range sitesByFix {
 		warnings = append(warnings, fmt.Sprintf("%s still has a password for pushes at %s; %s", u.name, listUnique(sites), fix))
 	}
 	return warnings
 }
 
-// otherNameWarnings names the other identities of the person that have a role.
+// otherNameWarnings warns about the person's other names that have a role in the access table.
 func (u revokedUser) otherNameWarnings() (warnings []string) {
 	var names []string
 	for _, b := range u.table.GetBindings() {
 		names = append(names, b.GetUsers()...)
 	}
 	slices.Sort(names)
+
 	for _, name := range slices.Compact(names) {
 		if u.hasName(name) && name != u.name {
 			warnings = append(warnings, fmt.Sprintf("this revocation does not cover %s, who has a role; if that is the same "+
@@ -108,8 +119,9 @@ func (u revokedUser) otherNameWarnings() (warnings []string) {
 	return warnings
 }
 
-// loginWarnings warns if a login can give access to somebody whom the table does not name. Only the login server knows a
-// person's teams.
+// loginWarnings warns if the person may still get access by logging in with OIDC, without being named in the
+// access table. Only the login server knows the person's teams, so the check assumes that the person is in all
+// teams.
 func (u revokedUser) loginWarnings() []string {
 	var teams []string
 	for _, b := range u.table.GetBindings() {
@@ -120,6 +132,7 @@ func (u revokedUser) loginWarnings() []string {
 	if !givesAccess || len(u.credentials.GetLoginServers()) == 0 {
 		return nil
 	}
+
 	text := fmt.Sprintf("%s may still log in at %s", u.name, listUnique(u.credentials.GetLoginServers()))
 	if len(teams) > 0 {
 		text += ", and have a role through a team (" + listUnique(teams) + ")"
@@ -127,7 +140,8 @@ func (u revokedUser) loginWarnings() []string {
 	return []string{text + "; disable that account at the login server"}
 }
 
-// joinTokenWarnings names the unused tokens that the person created under other names. The revocation deletes the rest.
+// joinTokenWarnings warns about unused join tokens that the person created under another name. The revocation
+// itself deletes the tokens that were created by, or for, the revoked name.
 func (u revokedUser) joinTokenWarnings(tokens []*catalogv1.JoinToken, now time.Time) (warnings []string) {
 	for _, t := range tokens {
 		creator := t.GetCreatedBy()
@@ -141,7 +155,8 @@ func (u revokedUser) joinTokenWarnings(tokens []*catalogv1.JoinToken, now time.T
 	return warnings
 }
 
-// certificateWarnings names the users and sites that joined with the person's tokens. The person may have used those tokens.
+// certificateWarnings warns about the users and sites that joined with tokens that the person created. The
+// person may have used those tokens, and so may have the keys of their certificates.
 func (u revokedUser) certificateWarnings() (warnings []string) {
 	namesByKind := map[string][]string{}
 	for _, joined := range u.credentials.GetJoins() {
@@ -155,6 +170,7 @@ func (u revokedUser) certificateWarnings() (warnings []string) {
 			namesByKind[kind] = append(namesByKind[kind], name)
 		}
 	}
+
 	for _, kind := range slices.Sorted(maps.Keys(namesByKind)) {
 		names := namesByKind[kind]
 		list := listUnique(names)
@@ -167,7 +183,8 @@ func (u revokedUser) certificateWarnings() (warnings []string) {
 	return warnings
 }
 
-// hasInvited reports whether the person created a token for a name before it joined, and after its last revocation.
+// hasInvited reports whether the person created a join token for name before the given join, and after the
+// last revocation of the identity that joined.
 func (u revokedUser) hasInvited(name string, joined *adminv1.CallsResponse) bool {
 	var revokedAt time.Time
 	for _, r := range u.table.GetRevocations() {
@@ -175,6 +192,7 @@ func (u revokedUser) hasInvited(name string, joined *adminv1.CallsResponse) bool
 			revokedAt = r.GetAt().AsTime()
 		}
 	}
+
 	latest := joined.GetTime().AsTime().Add(auditSkew)
 	return slices.ContainsFunc(u.credentials.GetTokenCalls(), func(c *adminv1.CallsResponse) bool {
 		created := c.GetTime().AsTime()
@@ -182,21 +200,30 @@ func (u revokedUser) hasInvited(name string, joined *adminv1.CallsResponse) bool
 	})
 }
 
+// pullSecretWarnings warns about each pull account that has a secret which the person created, and lists the
+// steps that invalidate the secret.
 func (u revokedUser) pullSecretWarnings() (warnings []string) {
 	for _, account := range pull.TableOf(u.table).Accounts {
 		rotate := "fanoutctl pull-account rotate " + phrase.ShellQuote(account.GetName())
 		secrets := account.GetSecrets()
+
+		// An account has two secrets during a rotation, and the second is the new one. If the person created
+		// the new secret, the rotation must be aborted.
 		var steps []string
 		if len(secrets) == 2 && u.hasName(secrets[1].GetCreatedBy()) {
 			steps = append(steps, rotate+" --abort")
 			secrets = secrets[:1]
 		}
+
+		// If the person created the old secret, a rotation must replace it. Start one unless one is in
+		// progress.
 		if len(secrets) > 0 && u.hasName(secrets[0].GetCreatedBy()) {
 			if len(secrets) == 1 {
 				steps = append(steps, rotate)
 			}
 			steps = append(steps, "give your clusters the new secret", rotate+" --finish")
 		}
+
 		if len(steps) > 0 {
 			warnings = append(warnings, fmt.Sprintf("%s created a secret of the pull account %s; to end it: %s",
 				u.name, account.GetName(), strings.Join(steps, ", then ")))
@@ -205,6 +232,7 @@ func (u revokedUser) pullSecretWarnings() (warnings []string) {
 	return warnings
 }
 
+// reporterWarnings warns about the reporter tokens that the person created.
 func (u revokedUser) reporterWarnings() (warnings []string) {
 	for _, r := range u.credentials.GetReporters() {
 		t := r.GetToken()
@@ -214,6 +242,7 @@ func (u revokedUser) reporterWarnings() (warnings []string) {
 	return warnings
 }
 
+// unreadableFileWarnings warns about the sites that could not read a file during the search.
 func (u revokedUser) unreadableFileWarnings() (warnings []string) {
 	for _, a := range u.credentials.GetUnreadable() {
 		warnings = append(warnings, fmt.Sprintf("%s was not fully checked (%s); fix that, and repeat this command",
@@ -222,7 +251,8 @@ func (u revokedUser) unreadableFileWarnings() (warnings []string) {
 	return warnings
 }
 
-// absentAgentWarnings names the agents that did not answer, those of headquarters first.
+// absentAgentWarnings warns about the agents that did not answer the search. It lists those of headquarters
+// first.
 func (u revokedUser) absentAgentWarnings() []string {
 	route.SortAbsent(u.credentials.GetAbsent())
 	var names []string
@@ -233,6 +263,7 @@ func (u revokedUser) absentAgentWarnings() []string {
 			names = append(names, a.GetGroup()+"/**")
 		}
 	}
+
 	if len(names) == 0 {
 		return nil
 	}

@@ -19,7 +19,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
 )
 
-// removeLeftovers removes a group's tags in repositories that it no longer gets. Its root asks each member.
+// removeLeftovers removes a group's leftovers. These are the tags that its sites have delivered in
+// repositories that the group no longer gets. The refs of the request are patterns of such repositories. The
+// request goes to the group's leader, which asks each member to remove its own leftovers.
 func (s *CatalogHandlers) removeLeftovers(
 	ctx context.Context, req *adminv1.AllowDeletionsRequest,
 ) (*adminv1.AllowDeletionsResponse, error) {
@@ -31,9 +33,12 @@ func (s *CatalogHandlers) removeLeftovers(
 			return nil, status.Error(codes.InvalidArgument, err.Error())
 		}
 	}
+
+	// This is the leader's request to a single member.
 	if req.GetHere() && req.GetGroup() == s.Config.Group && peers.Forwarded(ctx) {
 		return s.removeOwnLeftovers(ctx, req)
 	}
+
 	if err := s.checkReportsLeftovers(req.GetGroup()); err != nil {
 		return nil, err
 	}
@@ -41,11 +46,13 @@ func (s *CatalogHandlers) removeLeftovers(
 		s.removeGroupLeftovers)
 }
 
-// checkReportsLeftovers returns an error if a site of a group has an agent that knows no leftovers.
+// checkReportsLeftovers returns an error if a site of the group has an agent that is too old to report and
+// remove leftovers. It does not check headquarters.
 func (s *CatalogHandlers) checkReportsLeftovers(group string) error {
 	if grouppath.Parent(group) == "" {
 		return nil
 	}
+
 	for _, h := range s.Node.Health().Sites {
 		delivers := h.GetGroup() == group && h.GetRegistryType() != "none" && h.GetRevision() > 0
 		if delivers && h.GetLeftovers() == nil {
@@ -56,6 +63,8 @@ func (s *CatalogHandlers) checkReportsLeftovers(group string) error {
 	return nil
 }
 
+// removeGroupLeftovers runs at the group's leader, and removes the leftovers at each member that has a
+// registry. The response has the largest number of tags that any member removed.
 func (s *CatalogHandlers) removeGroupLeftovers(
 	ctx context.Context, req *adminv1.AllowDeletionsRequest, actor string,
 ) (*adminv1.AllowDeletionsResponse, error) {
@@ -65,9 +74,11 @@ func (s *CatalogHandlers) removeGroupLeftovers(
 		if site == s.Config.Site {
 			return s.removeOwnLeftovers(ctx, req)
 		}
-		// The person was allowed to ask this group, but may have no role that its other members know.
+		// The user was allowed to make this request to the group, but may have no role that its other members
+		// know. So the call is marked as already allowed.
 		return s.Router.Site(ctx, site).AllowDeletions(peers.OnBehalf(guard.For(ctx, actor), actor), req)
 	}
+
 	var removed uint32
 	var failures []string
 	for _, m := range s.Node.Catalog().Members() {
@@ -88,10 +99,12 @@ func (s *CatalogHandlers) removeGroupLeftovers(
 		return nil, status.Errorf(codes.NotFound, "nothing was removed: %s still gets %s, or has no tags there that "+
 			"its agents have delivered", group, phrase.List(req.GetRefs(), 5))
 	}
+
 	s.Events.Normal("DeletionsAllowed", "", fmt.Sprintf("%d, by %s", removed, actor))
 	return &adminv1.AllowDeletionsResponse{Group: group, Settled: removed}, nil
 }
 
+// removeOwnLeftovers removes the leftovers from this site's registry.
 func (s *CatalogHandlers) removeOwnLeftovers(
 	ctx context.Context, req *adminv1.AllowDeletionsRequest,
 ) (*adminv1.AllowDeletionsResponse, error) {
@@ -104,6 +117,7 @@ func (s *CatalogHandlers) removeOwnLeftovers(
 	case len(s.Node.Catalog().Freezes(s.Env.Now())) > 0:
 		return nil, status.Error(codes.FailedPrecondition, "the group is frozen")
 	}
+
 	removed, err := s.Leftovers.Remove(ctx, req.GetRefs())
 	if err != nil {
 		return nil, status.Error(codes.FailedPrecondition, wording.Error(err))
