@@ -46,10 +46,13 @@ func (s *CatalogHandlers) listDeletions(
 	resp := &adminv1.DeletionsResponse{Subscriptions: s.waitingSubscriptions()}
 	var last catalog.Ref
 	last.Repository, last.Tag, _ = strings.Cut(req.GetAfter(), ":")
+
+	limit := int(req.GetLimit())
 	snap := s.Node.Catalog()
 	for deletion := range snap.DeletionsAfter(last) {
 		ref := catalog.Ref{Repository: deletion.GetRepository(), Tag: deletion.GetTag()}
-		if limit := int(req.GetLimit()); limit > 0 && len(resp.Deletions) >= limit && ref != last {
+		isPageFull := limit > 0 && len(resp.Deletions) >= limit
+		if isPageFull && ref != last {
 			resp.Next = last.String()
 			break
 		}
@@ -71,7 +74,9 @@ func (s *CatalogHandlers) listDeletions(
 
 // selectDeletions returns the refs that the user named in refs, together with all refs that have a deletion
 // for which include returns true. It fails if a named ref has no listed deletion.
-func (s *CatalogHandlers) selectDeletions(refs []string, include func(*catalogv1.Deletion) bool) ([]catalog.Ref, error) {
+func (s *CatalogHandlers) selectDeletions(
+	refs []string, include func(*catalogv1.Deletion) bool,
+) ([]catalog.Ref, error) {
 	snap := s.Node.Catalog()
 	named := map[catalog.Ref]bool{}
 	for _, text := range refs {
@@ -162,7 +167,10 @@ func (s *CatalogHandlers) restoreDeletions(
 ) (*adminv1.RestoreDeletionsResponse, error) {
 	snap := s.Node.Catalog()
 	refs, err := s.selectDeletions(req.GetRefs(), func(d *catalogv1.Deletion) bool {
-		return req.GetAll() && (d.GetHeld() || overview.IsLost(snap, d))
+		if !req.GetAll() {
+			return false
+		}
+		return d.GetHeld() || overview.IsLost(snap, d)
 	})
 	if err != nil {
 		return nil, err
@@ -212,7 +220,8 @@ func (s *CatalogHandlers) proposeAll(
 				done++
 			case errors.Is(r.Err, catalog.ErrConflict), errors.Is(r.Err, catalog.ErrStale):
 				changed++
-			case errors.Is(r.Err, catalog.ErrUnderRollout): // no other member would answer differently
+			case errors.Is(r.Err, catalog.ErrUnderRollout):
+				// The code is not Unavailable, because no other member would answer differently.
 				return done, changed, status.Errorf(codes.FailedPrecondition, "after %d: %v", done, r.Err)
 			default:
 				return done, changed, status.Errorf(codes.Unavailable, "after %d: %s: %v", done, batch[i], r.Err)

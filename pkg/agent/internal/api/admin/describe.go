@@ -44,8 +44,11 @@ const (
 	kindRef   = "ref"
 )
 
-// subject is what a user named: a group, a site or a ref.
-type subject struct{ kind, name string }
+// subject is the group, site or ref that a user asks about.
+type subject struct {
+	kind string // kindGroup, kindSite or kindRef
+	name string
+}
 
 // String returns the subject in the unambiguous form "KIND/NAME".
 func (x subject) String() string { return x.kind + "/" + x.name }
@@ -69,7 +72,8 @@ func findSubject(ctx context.Context, o *overview.Overview, health tree.HealthVi
 			found = append(found, subject{kind, name})
 		}
 	}
-	if kind, rest, ok := strings.Cut(name, "/"); ok && exists[kind] != nil && exists[kind](rest) {
+	kind, rest, hasSlash := strings.Cut(name, "/")
+	if hasSlash && exists[kind] != nil && exists[kind](rest) {
 		found = append(found, subject{kind, rest})
 	}
 
@@ -81,8 +85,11 @@ func findSubject(ctx context.Context, o *overview.Overview, health tree.HealthVi
 		}
 		return found[0], nil
 	case 0:
+		// Suggest only refs that the caller may view.
 		callerRegion := guard.RegionOf(ctx)
-		refs := slices.DeleteFunc(o.RefsLike(name), func(ref string) bool { return !callerRegion.Gets(pasted.Parse(ref).Whole()) })
+		refs := slices.DeleteFunc(o.RefsLike(name), func(ref string) bool {
+			return !callerRegion.Gets(pasted.Parse(ref).Whole())
+		})
 		names := slices.Concat(overview.GroupNames(health), overview.SiteNames(health, ""), refs)
 		return subject{}, status.Error(codes.NotFound, overview.UnknownName("group, site or ref", name, names,
 			"'fanoutctl tree' and 'fanoutctl images' list them")+o.WhyIncomplete())
@@ -126,14 +133,19 @@ func (s *StatusHandlers) Describe(ctx context.Context, req *adminv1.DescribeRequ
 		func(ctx context.Context) (*adminv1.DescribeResponse, error) {
 			return s.describe(ctx, req.GetName(), actor, "")
 		})
-	if noLeaderReason := s.Router.WhyNoLeader(); noLeaderReason != "" && route.WithoutLeader(err) && !peers.Forwarded(ctx) {
+
+	noLeaderReason := s.Router.WhyNoLeader()
+	if noLeaderReason != "" && route.WithoutLeader(err) && !peers.Forwarded(ctx) {
 		return s.describe(ctx, req.GetName(), actor, noLeaderReason)
 	}
 	return resp, err
 }
 
-// describe describes a subject. Without a root, for which noRoot is the reason, it has only what this agent knows.
-func (s *StatusHandlers) describe(ctx context.Context, name, actor, noLeaderReason string) (*adminv1.DescribeResponse, error) {
+// describe builds the description of the subject with the given name. noLeaderReason is empty at the leader.
+// Otherwise it explains why the group has no leader, and the description contains only this agent's own data.
+func (s *StatusHandlers) describe(
+	ctx context.Context, name, actor, noLeaderReason string,
+) (*adminv1.DescribeResponse, error) {
 	health := s.Node.Health()
 	subj, err := findSubject(ctx, s.Overview, health, name)
 	if ref, parseErr := catalog.ParseRef(name); parseErr == nil && status.Code(err) == codes.NotFound {
@@ -219,21 +231,23 @@ func (s *StatusHandlers) describeActivity(ctx context.Context, resp *adminv1.Des
 	case members.GetGroup() != group:
 		resp.Notes = append(resp.Notes, "who has a vote is not known: the group's root has an older version")
 	default:
-		resp.Servers = slices.DeleteFunc(members.GetMembers(), func(x *adminv1.MemberInfo) bool {
-			return site != "" &&
-				x.GetSite() != site
+		resp.Servers = slices.DeleteFunc(members.GetMembers(), func(member *adminv1.MemberInfo) bool {
+			return site != "" && member.GetSite() != site
 		})
 	}
+
 	top := s.gatherTop(ctx, actor, topScope{group, site})
-	for _, x := range top.GetAbsent() {
-		if x.GetSite() == site && site != "" || grouppath.Within(group, x.GetGroup()) {
+	for _, absent := range top.GetAbsent() {
+		isThisSite := absent.GetSite() == site && site != ""
+		if isThisSite || grouppath.Within(group, absent.GetGroup()) {
 			resp.Notes = append(resp.Notes, fmt.Sprintf("what %s fetches is not known: %s",
-				cmp.Or(x.GetSite(), x.GetGroup()), x.GetReason()))
+				cmp.Or(absent.GetSite(), absent.GetGroup()), absent.GetReason()))
 		}
 	}
-	for _, x := range top.GetTransfers() {
-		if x.GetGroup() == group && (site == "" || x.GetSite() == site) {
-			resp.Transfers = append(resp.Transfers, x)
+	for _, transfer := range top.GetTransfers() {
+		matchesSite := site == "" || transfer.GetSite() == site
+		if transfer.GetGroup() == group && matchesSite {
+			resp.Transfers = append(resp.Transfers, transfer)
 		}
 	}
 }
@@ -370,9 +384,11 @@ func (s *StatusHandlers) describeRef(ctx context.Context, resp *adminv1.Describe
 	snap := s.Node.Catalog()
 	rec, ok := snap.Get(ref)
 	if !ok {
-		return // its record was removed just now
+		return // The record was removed just now.
 	}
-	resp.Record, resp.Shown = rec, s.Desired.Project(rec)
+
+	resp.Record = rec
+	resp.Shown = s.Desired.Project(rec)
 	if note := urgentNote(rec, s.Env.Now()); note != "" {
 		resp.Notes = append(resp.Notes, note)
 	}

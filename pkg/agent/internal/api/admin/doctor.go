@@ -45,7 +45,9 @@ func (s *SiteHandlers) Doctor(
 	if err != nil {
 		return err
 	}
-	answers, err := s.examineInGroup(ctx, s.Config.Site, !req.GetHere() && !peers.Forwarded(ctx),
+
+	includeOthers := !req.GetHere() && !peers.Forwarded(ctx)
+	answers, err := s.examineInGroup(ctx, s.Config.Site, includeOthers,
 		examination{actor: actor, testNotify: req.GetTestNotify()})
 	if err != nil {
 		return err
@@ -97,7 +99,8 @@ func (s *SiteHandlers) Examine(ctx context.Context, req *adminv1.ExamineRequest)
 // unexaminedResponse returns the response to a request that failed with err before it reached the site's
 // group. It contains one failed check for each requested site, which explains why the site could not be asked.
 func (s *SiteHandlers) unexaminedResponse(req *adminv1.ExamineRequest, err error) *adminv1.ExamineResponse {
-	sites, group := []string{req.GetSite()}, s.Node.SiteHealth(req.GetSite()).GetGroup()
+	sites := []string{req.GetSite()}
+	group := s.Node.SiteHealth(req.GetSite()).GetGroup()
 	if req.GetMembers() && group != "" {
 		sites = overview.SiteNames(s.Node.Health(), group)
 	}
@@ -113,8 +116,8 @@ func (s *SiteHandlers) unexaminedResponse(req *adminv1.ExamineRequest, err error
 
 // examination describes a request for checks.
 type examination struct {
-	actor      string
-	testNotify bool // instead of the usual checks
+	actor      string // the user who asks
+	testNotify bool   // whether to test the notifications instead of running the usual checks
 }
 
 // examineInGroup returns the checks of a member of this group. If includeOthers is true, it also returns the
@@ -158,7 +161,8 @@ func (s *SiteHandlers) examine(ctx context.Context, site string, exam examinatio
 	if exam.testNotify {
 		checks = s.Checks.TestNotify(ctx, exam.actor)
 	} else {
-		resp.Settings, resp.Essentials = s.Checks.Settings(), s.Checks.Essentials()
+		resp.Settings = s.Checks.Settings()
+		resp.Essentials = s.Checks.Essentials()
 		checks = s.Checks.Examine(ctx)
 	}
 	for _, c := range checks {
@@ -209,7 +213,9 @@ func (s *SiteHandlers) Version(ctx context.Context, req *adminv1.VersionRequest)
 }
 
 // AcceptClock makes this agent trust the clock of its machine again. The call is never forwarded.
-func (s *SiteHandlers) AcceptClock(ctx context.Context, _ *adminv1.AcceptClockRequest) (*adminv1.AcceptClockResponse, error) {
+func (s *SiteHandlers) AcceptClock(
+	ctx context.Context, _ *adminv1.AcceptClockRequest,
+) (*adminv1.AcceptClockResponse, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
 		return nil, err
@@ -226,7 +232,8 @@ func (s *SiteHandlers) AcceptClock(ctx context.Context, _ *adminv1.AcceptClockRe
 // Ready checks whether a site could receive content now, that is, whether its registry answers and has enough
 // free space.
 func (s *SiteHandlers) Ready(ctx context.Context, req *adminv1.ReadyRequest) (*adminv1.ReadyResponse, error) {
-	return atSite(ctx, s.Base, req.GetSite(), req, adminv1.AdminServiceClient.Ready, func() (*adminv1.ReadyResponse, error) {
-		return s.Checks.Readiness(ctx, req.GetNeeds()), nil
-	})
+	return atSite(ctx, s.Base, req.GetSite(), req, adminv1.AdminServiceClient.Ready,
+		func() (*adminv1.ReadyResponse, error) {
+			return s.Checks.Readiness(ctx, req.GetNeeds()), nil
+		})
 }

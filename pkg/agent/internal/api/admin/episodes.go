@@ -38,7 +38,10 @@ func (s *EventHandlers) Episodes(ctx context.Context, req *adminv1.EpisodesReque
 // listEpisodes returns the episodes in the requested period that concern the requested site or group, and that
 // the caller may view. A request for a group includes the groups below it.
 func (s *EventHandlers) listEpisodes(ctx context.Context, req *adminv1.EpisodesRequest) (*adminv1.EpisodesResponse, error) {
-	checkAccess := func(group string) error { return guard.Allow(ctx, access.Action{Verb: access.View, Group: group}) }
+	checkAccess := func(group string) error {
+		return guard.Allow(ctx, access.Action{Verb: access.View, Group: group})
+	}
+
 	group := s.Config.Group
 	site := ""
 	if req.GetOf() != "" {
@@ -58,6 +61,8 @@ func (s *EventHandlers) listEpisodes(ctx context.Context, req *adminv1.EpisodesR
 	}
 	resp := s.Recorder.Since(since)
 	resp.Group = group
+
+	// The group is empty if the request names something else, such as a ref, which has no episodes.
 	if group == "" {
 		resp.Episodes = nil
 		resp.GroupRecordedSince = nil
@@ -70,8 +75,9 @@ func (s *EventHandlers) listEpisodes(ctx context.Context, req *adminv1.EpisodesR
 		return site != "" && ofOtherMember
 	})
 	LimitHistory(resp, func(g string) bool {
-		named := g == group || site == "" && grouppath.Below(g, group)
-		return named && checkAccess(g) == nil
+		isBelow := site == "" && grouppath.Below(g, group)
+		isRequested := g == group || isBelow
+		return isRequested && checkAccess(g) == nil
 	})
 	return resp, nil
 }

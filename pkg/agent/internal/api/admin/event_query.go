@@ -23,10 +23,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// eventSource is an agent, or a group below, that has events about a subject.
+// eventSource is an agent of this group, or a group below, that has events about a subject.
 type eventSource struct {
-	group, site string // site is empty for a group that is asked through its root
-	ask         func(ctx context.Context, follow bool, send func(*adminv1.EventsResponse) error) error
+	group string
+	site  string // empty for a group below, which is asked through its leader
+
+	// ask passes the source's past events to send. If follow is true, it then continues with new events.
+	ask func(ctx context.Context, follow bool, send sendEvent) error
 }
 
 // key returns a string that identifies the source.
@@ -36,16 +39,25 @@ func (src *eventSource) key() string { return src.group + " " + src.site }
 // whenever it is asked again, for example over a new route. The query recognizes these duplicates and drops
 // them.
 type eventQuery struct {
-	base           *Base
-	subject        subject
-	region         *region.Region        // only its sites are asked
-	routes         map[string]string     // by group below: the attached group through which it was reached last
-	currentSources func() []*eventSource // those that exist now
-	isLeader       func() bool           // whether this agent is still the root
+	base    *Base
+	subject subject
+	// region is the part of the tree that the caller may view. Only its sites are asked.
+	region *region.Region
 
-	mu         sync.Mutex           // held while an event is sent, so that the events of a site stay in order on all routes
-	cursor     view.EventCursor     // the events so far
-	notAskedAt map[string]time.Time // by site and message: when it was last reported that a source can't be asked
+	// routes maps each group below to the attached group through which it was last reached.
+	routes map[string]string
+	// currentSources returns the sources that exist at the time of the call.
+	currentSources func() []*eventSource
+	// isLeader reports whether this agent is still the leader.
+	isLeader func() bool
+
+	// mu guards the fields below. It is held while an event is sent, so that the events of a site stay in order
+	// even if they arrive over several routes.
+	mu sync.Mutex
+	// cursor tracks which events have been sent.
+	cursor view.EventCursor
+	// notAskedAt has the time of the last report that a source could not be asked, by site and message.
+	notAskedAt map[string]time.Time
 }
 
 // newEventQuery returns a query for the events about a subject, from the sites in the caller's region.
@@ -74,7 +86,9 @@ func (q *eventQuery) sendIfNew(ev *adminv1.EventsResponse, send sendEvent) error
 
 // recordIfNew records an event, and reports whether it is new. The caller must hold q.mu.
 func (q *eventQuery) recordIfNew(ev *adminv1.EventsResponse) bool {
-	if ev.GetReason() == view.NotAsked { // its time is that of a question, and earlier events of its site may still come
+	// A NotAsked event must not move the cursor. Its time is that of a failed request, and earlier events of its
+	// site may still arrive.
+	if ev.GetReason() == view.NotAsked {
 		key := ev.GetSite() + " " + ev.GetMessage()
 		at := ev.GetTime().AsTime()
 		previous, wasReported := q.notAskedAt[key]
@@ -94,7 +108,7 @@ func (q *eventQuery) recordIfNew(ev *adminv1.EventsResponse) bool {
 func (q *eventQuery) sources(health tree.HealthView) (out []*eventSource) {
 	s := q.base
 	subj := q.subject
-	groupOfSite := map[string]string{} // by site
+	groupOfSite := map[string]string{}
 	for _, h := range health.Sites {
 		groupOfSite[h.GetSite()] = h.GetGroup()
 	}
@@ -108,14 +122,18 @@ func (q *eventQuery) sources(health tree.HealthView) (out []*eventSource) {
 	for _, h := range health.Sites {
 		group := h.GetGroup()
 		site := h.GetSite()
+		isOtherSite := subj.kind == kindSite && site != subj.name
+		isOtherGroup := subj.kind == kindGroup && group != subj.name
+		if isOtherSite || isOtherGroup || !q.region.Has(group) {
+			continue
+		}
+
 		switch {
-		case subj.kind == kindSite && site != subj.name, subj.kind == kindGroup && group != subj.name, !q.region.Has(group):
 		case site == s.Config.Site:
 			out = append(out, &eventSource{
 				group: group,
 				site:  site,
-				ask: func(ctx context.Context, follow bool,
-					send func(*adminv1.EventsResponse) error) error {
+				ask: func(ctx context.Context, follow bool, send sendEvent) error {
 					return sendOwnEvents(ctx, s.Events, follow, ref, send)
 				},
 			})
@@ -123,15 +141,15 @@ func (q *eventQuery) sources(health tree.HealthView) (out []*eventSource) {
 			out = append(out, &eventSource{
 				group: group,
 				site:  site,
-				ask: func(ctx context.Context, follow bool,
-					send func(*adminv1.EventsResponse) error) error {
-					return relayEvents(ctx, s.Router.Site(ctx, site),
-						&adminv1.EventsRequest{Follow: follow, Of: ref, Here: true},
-						isRelevant, send)
+				ask: func(ctx context.Context, follow bool, send sendEvent) error {
+					req := &adminv1.EventsRequest{Follow: follow, Of: ref, Here: true}
+					return relayEvents(ctx, s.Router.Site(ctx, site), req, isRelevant, send)
 				},
 			})
 		default:
-			if child := q.route(group, s.Node.Toward); !addedChildren[child] {
+			// One source covers all sites that are reached through the same attached group.
+			child := q.route(group, s.Node.Toward)
+			if !addedChildren[child] {
 				addedChildren[child] = true
 				out = append(out, q.childSource(child, isRelevant))
 			}
@@ -144,14 +162,11 @@ func (q *eventQuery) sources(health tree.HealthView) (out []*eventSource) {
 func (q *eventQuery) childSource(child string, isRelevant func(*adminv1.EventsResponse) bool) *eventSource {
 	return &eventSource{
 		group: child,
-		ask: func(ctx context.Context, follow bool,
-			send func(*adminv1.EventsResponse) error) error {
-			err := relayEvents(ctx, q.base.Router.Group(child), &adminv1.EventsRequest{
-				Follow: follow,
-				Of:     q.subject.String(),
-			}, isRelevant, send)
+		ask: func(ctx context.Context, follow bool, send sendEvent) error {
+			req := &adminv1.EventsRequest{Follow: follow, Of: q.subject.String()}
+			err := relayEvents(ctx, q.base.Router.Group(child), req, isRelevant, send)
 			if q.subject.kind == kindRef && status.Code(err) == codes.NotFound {
-				return nil // it does not subscribe to the ref
+				return nil // The group does not subscribe to the ref.
 			}
 			return err
 		},
@@ -175,7 +190,7 @@ func (x subject) concerns(ev *adminv1.EventsResponse, groupOfSite map[string]str
 		return telemetry.Concerns(ev, x.name)
 	}
 	if ev.GetReason() == view.NotAsked {
-		return true // its site is the agent that asked
+		return true // The event's site is the agent that asked, and not the site whose events are missing.
 	}
 	if x.kind == kindSite {
 		return ev.GetSite() == x.name
@@ -204,7 +219,7 @@ func relayEvents(
 // run sends the past events of all sources, ordered by time. If follow is true, it then sends each new event.
 // A source that can't be asked is reported by an event with the reason view.NotAsked, and is asked again while
 // following.
-func (q *eventQuery) run(ctx context.Context, follow bool, send func(*adminv1.EventsResponse) error) error {
+func (q *eventQuery) run(ctx context.Context, follow bool, send sendEvent) error {
 	for _, ev := range q.gather(ctx, q.currentSources()) {
 		if err := send(ev); err != nil {
 			return err
@@ -221,7 +236,7 @@ func (q *eventQuery) run(ctx context.Context, follow bool, send func(*adminv1.Ev
 // groups below then connect to another member.
 func (q *eventQuery) follow(ctx context.Context, send sendEvent) error {
 	tasks, ctx := errgroup.WithContext(ctx)
-	followed := map[string]context.CancelFunc{}
+	followed := map[string]context.CancelFunc{} // by the key of the source
 	tasks.Go(func() error {
 		for {
 			// Start following the sources that are new.
@@ -238,7 +253,7 @@ func (q *eventQuery) follow(ctx context.Context, send sendEvent) error {
 					defer stop()
 					err := q.followSource(sourceCtx, source, send)
 					if sourceCtx.Err() != nil && ctx.Err() == nil {
-						return nil // another route has retimed it
+						return nil // Only this source was stopped, for example because another route has replaced it.
 					}
 					return err
 				})
@@ -264,10 +279,9 @@ func (q *eventQuery) follow(ctx context.Context, send sendEvent) error {
 	return tasks.Wait()
 }
 
-// followSource sends the new events of one source, until ctx ends or sending fails.
-func (q *eventQuery) followSource(
-	ctx context.Context, source *eventSource, send func(*adminv1.EventsResponse) error,
-) error {
+// followSource sends the new events of one source, until ctx ends or sending fails. Whenever the source's stream
+// ends, it asks again after a pause. It reports a failure only once, until the error changes or an event arrives.
+func (q *eventQuery) followSource(ctx context.Context, source *eventSource, send sendEvent) error {
 	lastFailure := ""
 	for {
 		var sendErr error
@@ -319,7 +333,7 @@ func (q *eventQuery) gather(ctx context.Context, sources []*eventSource) (out []
 			return nil
 		})
 	}
-	_ = g.Wait() // keep never fails
+	_ = g.Wait() // collect never fails.
 
 	return sortEvents(out)
 }

@@ -52,47 +52,67 @@ func (s *EventHandlers) Events(
 	if err != nil {
 		return err
 	}
-	if s.Tunnel && req.GetOf() == "" { // groups above read only what they name
+
+	// The groups above may read only the events about a subject that they name.
+	if s.Tunnel && req.GetOf() == "" {
 		return status.Error(codes.InvalidArgument, "the request names no group, site or ref")
 	}
 	if req.GetOf() == "" || req.GetHere() {
 		return sendOwnEvents(ctx, s.Base.Events, req.GetFollow(), req.GetOf(), stream.Send)
 	}
-	return route.StreamAtLeader(s.Router, actor, route.Ask, req, stream, adminv1.AdminServiceClient.Events, func() error {
-		subj, err := findSubject(ctx, s.Overview, s.Node.Health(), req.GetOf())
-		if ref, isRef := followedRef(req); status.Code(err) == codes.NotFound && isRef {
-			subj = subject{kindRef, ref.String()}
-			err = nil
-			if err := subj.checkAccess(ctx, s.Node.Health()); err != nil {
-				return err
-			}
-			if !s.Tunnel {
-				ev := &adminv1.EventsResponse{
-					Time:   timestamppb.New(s.Env.Now()),
-					First:  timestamppb.New(s.Env.Now()),
-					Type:   "Normal",
-					Reason: view.NotKnown,
-					Site:   s.Config.Site,
-					Ref:    ref.String(),
-					Count:  1,
-				}
-				ev.Message = "it is not in the catalog yet; its events are shown when they come"
-				if guard.RegionOf(ctx) == nil {
-					ev.Message += s.Overview.Nearby(ref)
-				}
-				if err := stream.Send(ev); err != nil {
-					return err
-				}
-			}
-		}
-		if err != nil {
-			return err
-		}
+
+	return route.StreamAtLeader(s.Router, actor, route.Ask, req, stream, adminv1.AdminServiceClient.Events,
+		func() error { return s.sendSubjectEvents(ctx, req, actor, stream.Send) })
+}
+
+// sendSubjectEvents runs at the leader, and sends the events about the subject of a request.
+func (s *EventHandlers) sendSubjectEvents(
+	ctx context.Context, req *adminv1.EventsRequest, actor string, send sendEvent,
+) error {
+	subj, err := findSubject(ctx, s.Overview, s.Node.Health(), req.GetOf())
+
+	// A user may follow a ref that does not exist yet. Only the first leader on the route sends a notice about it.
+	if ref, isRef := followedRef(req); status.Code(err) == codes.NotFound && isRef {
+		subj = subject{kindRef, ref.String()}
+		err = nil
 		if err := subj.checkAccess(ctx, s.Node.Health()); err != nil {
 			return err
 		}
-		return newEventQuery(s.Base, subj, guard.RegionOf(ctx)).run(peers.OnBehalf(ctx, actor), req.GetFollow(), stream.Send)
-	})
+		if !s.Tunnel {
+			if err := send(s.unknownRefEvent(ctx, ref)); err != nil {
+				return err
+			}
+		}
+	}
+	if err != nil {
+		return err
+	}
+	if err := subj.checkAccess(ctx, s.Node.Health()); err != nil {
+		return err
+	}
+
+	query := newEventQuery(s.Base, subj, guard.RegionOf(ctx))
+	return query.run(peers.OnBehalf(ctx, actor), req.GetFollow(), send)
+}
+
+// unknownRefEvent returns the notice that a followed ref is not in the catalog yet. It suggests similar refs
+// only to a caller who may view everything.
+func (s *EventHandlers) unknownRefEvent(ctx context.Context, ref catalog.Ref) *adminv1.EventsResponse {
+	ev := &adminv1.EventsResponse{
+		Time:   timestamppb.New(s.Env.Now()),
+		First:  timestamppb.New(s.Env.Now()),
+		Type:   "Normal",
+		Reason: view.NotKnown,
+		Site:   s.Config.Site,
+		Ref:    ref.String(),
+		Count:  1,
+	}
+
+	ev.Message = "it is not in the catalog yet; its events are shown when they come"
+	if guard.RegionOf(ctx) == nil {
+		ev.Message += s.Overview.Nearby(ref)
+	}
+	return ev
 }
 
 // followedRef returns the ref that a request wants to follow, and whether there is one. The ref need not exist

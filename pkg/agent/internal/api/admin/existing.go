@@ -40,7 +40,7 @@ func (s *PublishHandlers) listExisting(
 
 	// With an outdated catalog, a ref that was just published would be listed again.
 	if err := s.Router.Sync(ctx); err != nil {
-		return err // a ref that was just published would be listed again
+		return err
 	}
 
 	sent := map[string]bool{}
@@ -99,7 +99,7 @@ func (s *PublishHandlers) listExistingAt(
 	from, err := s.Router.Member(ctx, addr).Publish(peers.OnBehalf(ctx, actor), req)
 	return route.Relay(from, err, func(r *adminv1.PublishResponse) error {
 		if r.GetRef() == "" {
-			return nil
+			return nil // The last message of the list has no ref.
 		}
 		return send(r.GetRef())
 	})

@@ -23,9 +23,12 @@ const confirmTimeout = 2 * time.Second
 // addFailoverInfo adds to resp either the reason why this member can't answer for its group, or the addresses
 // of all members. See whyUnavailable for confirm.
 func (s *Base) addFailoverInfo(ctx context.Context, confirm bool, resp *adminv1.VersionResponse) {
-	if caller, _ := guard.From(ctx); caller.Agent.Site != "" && caller.Agent.Group != s.Config.Group {
-		return // any agent may ask for the version, but not for the members of another group
+	// Any agent may ask for the version, but not for the members of another group.
+	caller, _ := guard.From(ctx)
+	if caller.Agent.Site != "" && caller.Agent.Group != s.Config.Group {
+		return
 	}
+
 	resp.Unavailable = s.whyUnavailable(ctx, confirm)
 	if resp.Unavailable == "" {
 		resp.MemberAddresses = append(s.Node.OtherAddresses(), s.Config.Fabric.Advertise)

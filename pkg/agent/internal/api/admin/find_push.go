@@ -43,7 +43,8 @@ func mayBePushedElsewhere(ctx context.Context, req *adminv1.PublishRequest) bool
 // answer in its place. It returns nil if the registry works, if no other registry is readable, or if the call
 // was forwarded.
 func (s *PublishHandlers) ownRegistryError(ctx context.Context) error {
-	hasOther := slices.ContainsFunc(s.Desired.OtherRegistries(), func(site string) bool { return !s.Remote.IsUnreadable(site) })
+	isReadable := func(site string) bool { return !s.Remote.IsUnreadable(site) }
+	hasOther := slices.ContainsFunc(s.Desired.OtherRegistries(), isReadable)
 	if !hasOther || peers.Forwarded(ctx) {
 		return nil
 	}
@@ -76,15 +77,18 @@ func (s *PublishHandlers) findPush(
 	// not if the caller's intended registry is down.
 	intendedIsDown := req.GetFailover() || ownErr != nil
 	for _, l := range looks {
-		switch found := l.Answer.GetFound(); {
-		case l.Err != nil, found == promotion.FoundNothing:
+		found := l.Answer.GetFound()
+		switch {
+		case l.Err != nil, found == promotion.FoundNothing: // Try the next registry.
 		case intendedIsDown:
 			return l.Site, nil
 		case found == promotion.FoundNew:
 			return s.preferOwnPush(ctx, ref, l.Site), nil
 		}
 	}
-	if err := s.Router.Sync(ctx); err != nil { // the others may have published it meanwhile
+
+	// The other members may have published the push in the meantime.
+	if err := s.Router.Sync(ctx); err != nil {
 		return "", err
 	}
 
@@ -115,7 +119,8 @@ func (s *PublishHandlers) findPush(
 	if restartingIndex >= 0 {
 		return "", &silentMemberError{site: looks[restartingIndex].Site}
 	}
-	return "", s.ruleOutLostPush(ref, append(looks, &remote.Look{Site: s.Config.Site, Err: ownErr}))
+	ownLook := &remote.Look{Site: s.Config.Site, Err: ownErr}
+	return "", s.ruleOutLostPush(ref, append(looks, ownLook))
 }
 
 // mayBeRestarting reports whether a member became silent so recently that it is worth waiting for its answer.
@@ -126,7 +131,8 @@ func (s *PublishHandlers) mayBeRestarting(look *remote.Look) bool {
 // preferOwnPush chooses between this member and other, a member that has a push of ref. It returns "" if this
 // member's registry also has a push of ref, and otherwise other.
 func (s *PublishHandlers) preferOwnPush(ctx context.Context, ref catalog.Ref, other string) string {
-	if here, err := s.Look(ctx, ref.String()); err == nil && here.GetFound() != promotion.FoundNothing {
+	here, err := s.Look(ctx, ref.String())
+	if err == nil && here.GetFound() != promotion.FoundNothing {
 		return ""
 	}
 	return other
@@ -156,7 +162,7 @@ func (s *PublishHandlers) hasPushHere(ctx context.Context, ref catalog.Ref) (boo
 // ruleOutLostPush returns a silentMemberError if the caller's push may be in a registry that could not be
 // asked. looks must include a look for this member.
 func (s *PublishHandlers) ruleOutLostPush(ref catalog.Ref, looks []*remote.Look) error {
-	answeredStorages := map[string]bool{} // by storage
+	answeredStorages := map[string]bool{}
 	for _, l := range looks {
 		if l.Err == nil {
 			answeredStorages[s.Desired.Storage(l.Site)] = true
@@ -169,8 +175,11 @@ func (s *PublishHandlers) ruleOutLostPush(ref catalog.Ref, looks []*remote.Look)
 		if answeredStorages[s.Desired.Storage(l.Site)] {
 			continue
 		}
-		// A push that another registry took just before this one was lost, or since then, is that of the caller.
-		isRecent := rec.GetPublishedAt().AsTime().After(s.Remote.UnreadSince(l.Site).Add(-maxPushToPublishDelay))
+
+		// The published image counts as the caller's push if it came from a registry that answers, and was
+		// published shortly before the silent registry failed, or later.
+		earliest := s.Remote.UnreadSince(l.Site).Add(-maxPushToPublishDelay)
+		isRecent := rec.GetPublishedAt().AsTime().After(earliest)
 		if !originAnswers || !isRecent {
 			return &silentMemberError{site: l.Site, final: unknownPushError(l, ref, rec)}
 		}
@@ -190,8 +199,13 @@ func (s *PublishHandlers) IsPushed(ctx context.Context, ref catalog.Ref) bool {
 		here, _ := s.Look(ctx, ref.String())
 		looks = append(looks, &remote.Look{Site: s.Config.Site, Answer: here})
 	}
-	_ = s.Router.Sync(ctx) // the call itself fails without a root
-	return slices.ContainsFunc(looks, func(l *remote.Look) bool { return l.Answer.GetDigest() != "" || l.Answer.GetTarget() != nil })
+
+	// The error is ignored, because the caller's own request fails anyway if there is no leader.
+	_ = s.Router.Sync(ctx)
+
+	return slices.ContainsFunc(looks, func(l *remote.Look) bool {
+		return l.Answer.GetDigest() != "" || l.Answer.GetTarget() != nil
+	})
 }
 
 // unknownPushError returns the error for a push that may be in the registry of a silent member. rec is the

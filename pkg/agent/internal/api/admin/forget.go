@@ -29,7 +29,9 @@ func (s *GroupHandlers) ForgetGroup(
 	if err != nil {
 		return nil, err
 	}
-	if !peers.Forwarded(ctx) { // headquarters forwards it to the groups on the route
+
+	// A forwarded call is accepted in any group, because headquarters forwards it to the groups on the route.
+	if !peers.Forwarded(ctx) {
 		if err := s.requireHeadquarters("forget groups"); err != nil {
 			return nil, err
 		}
@@ -95,8 +97,11 @@ func (s *GroupHandlers) forgetGroup(
 			return nil, status.Errorf(code, "%s, between here and %s: %s", t.Group, group, wording.Of(err))
 		}
 	}
-	if resp.GetRevoked() { // while the sites are still known, so that the command can be repeated
-		for id := range s.Issuer.RemovedSites(group) { // nobody will report them again
+
+	// Revoke while the sites are still known, so that the command can be repeated after a failure.
+	if resp.GetRevoked() {
+		// Include the former members of the groups, since nobody will report them again.
+		for id := range s.Issuer.RemovedSites(group) {
 			if err := s.revokeSites(ctx, []identity.ID{id}, actor); err != nil {
 				return nil, err
 			}
@@ -105,9 +110,10 @@ func (s *GroupHandlers) forgetGroup(
 			return nil, err
 		}
 	}
+
 	for _, skip := range skips {
-		if err := s.Node.Change(ctx, actor,
-			&catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: skip}}); err != nil {
+		change := &catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: skip}}
+		if err := s.Node.Change(ctx, actor, change); err != nil {
 			return nil, changeStatus(err)
 		}
 	}
@@ -116,8 +122,8 @@ func (s *GroupHandlers) forgetGroup(
 	}
 
 	s.Logger.Info("groups were forgotten", "child", resp.GetGroups(), "members", resp.GetSites(), "actor", actor)
-	s.Events.Normal("GroupForgotten", "", fmt.Sprintf("%s, with %s, by %s", strings.Join(resp.GetGroups(),
-		", "), phrase.Count(len(resp.GetSites()), "site"), actor))
+	s.Events.Normal("GroupForgotten", "", fmt.Sprintf("%s, with %s, by %s",
+		strings.Join(resp.GetGroups(), ", "), phrase.Count(len(resp.GetSites()), "site"), actor))
 	return resp, nil
 }
 
@@ -126,9 +132,11 @@ func (s *GroupHandlers) revokeSites(ctx context.Context, sites []identity.ID, ac
 	if err := s.mayRevoke(ctx); err != nil {
 		return err
 	}
+
 	for _, id := range sites {
-		if err := s.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{
-			SetRevocation: &catalogv1.SetRevocation{Revocation: &catalogv1.Revocation{Id: id.String()}}}}); err != nil {
+		revocation := &catalogv1.SetRevocation{Revocation: &catalogv1.Revocation{Id: id.String()}}
+		change := &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{SetRevocation: revocation}}
+		if err := s.Node.Change(ctx, actor, change); err != nil {
 			return changeStatus(err)
 		}
 	}
@@ -170,8 +178,8 @@ func (s *GroupHandlers) rolloutSkipsFor(groups []string) (out []*catalogv1.Steer
 func isLastCanary(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, forgotten []string) bool {
 	canReplace := func(other *catalogv1.RolloutGroup) bool {
 		switch other.GetPhase() {
-		case catalog.GroupSkipped, catalog.GroupFailed, catalog.GroupSucceeded: // it is done, and has tested nothing
-			return false
+		case catalog.GroupSkipped, catalog.GroupFailed, catalog.GroupSucceeded:
+			return false // The rollout is done with this group, and the release is still untested.
 		}
 		remains := !slices.Contains(forgotten, other.GetGroup())
 		return remains && other.GetWave() <= g.GetWave() && catalog.IsCanary(r, other)

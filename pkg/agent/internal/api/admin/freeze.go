@@ -36,9 +36,10 @@ func (s *GroupHandlers) SetFreeze(
 	if req.GetGroup() != "" && req.GetGroup() != group {
 		return s.setFreezeBelow(ctx, req, actor)
 	}
+
 	if exception := req.GetException(); exception != nil {
-		if err := s.Node.Change(ctx, actor,
-			&catalogv1.Change{Kind: &catalogv1.Change_AddFreezeException{AddFreezeException: exception}}); err != nil {
+		change := &catalogv1.Change{Kind: &catalogv1.Change_AddFreezeException{AddFreezeException: exception}}
+		if err := s.Node.Change(ctx, actor, change); err != nil {
 			return nil, membershipStatus(err)
 		}
 		return &adminv1.SetFreezeResponse{Freeze: s.Node.Catalog().Freeze()}, nil
@@ -71,15 +72,21 @@ func (s *GroupHandlers) SetFreeze(
 		if unchangedReason == "" {
 			s.Events.Normal("Thawed", "", group+", by "+actor)
 		}
-		isOwn := func(f *catalogv1.Freeze) bool { return f.GetGroup() == group } // a follower may still have it
+
+		// A follower's catalog may still contain the freeze that has just ended.
+		isOwn := func(f *catalogv1.Freeze) bool { return f.GetGroup() == group }
 		above := slices.DeleteFunc(s.Node.Catalog().Freezes(s.Env.Now()), isOwn)
 		return &adminv1.SetFreezeResponse{Thawed: unchangedReason == "" && !hadExpired, Above: above}, nil
 	}
 
 	s.Logger.Info("the group was frozen", "actor", actor, "until", req.GetUntil().AsTime(), "reason",
 		req.GetReason())
-	if f := s.Node.Catalog().Freeze(); f.GetUntil().AsTime().Equal(set.Freeze.GetUntil().AsTime()) {
-		set.Freeze = f // with the time that the catalog has set; a member that is not the root may receive it later
+
+	// Prefer the freeze in the catalog, which has the start time that the catalog has set. A follower may not have
+	// received it yet.
+	stored := s.Node.Catalog().Freeze()
+	if stored.GetUntil().AsTime().Equal(set.Freeze.GetUntil().AsTime()) {
+		set.Freeze = stored
 	}
 	return &adminv1.SetFreezeResponse{Freeze: set.Freeze, Shorter: s.shorterFreezes(set.Freeze)}, nil
 }
@@ -96,11 +103,16 @@ func (s *GroupHandlers) setFreezeBelow(
 	return atGroupBelow(ctx, s.Base, actor, action, req.GetGroup(), req, adminv1.AdminServiceClient.SetFreeze,
 		func(resp *adminv1.SetFreezeResponse) {
 			s.awaitFreezeStored(ctx, req.GetGroup(), resp.GetFreeze())
+			if !s.Config.Headquarters() {
+				return
+			}
+
 			switch {
-			case !s.Config.Headquarters():
 			case resp.GetThawed():
-				s.Events.Normal("Thawed", "", req.GetGroup()+", by "+actor) // the group has one, too
-			case resp.GetFreeze() != nil: // the group doesn't know policies that are newer than its records
+				// The thawed group records such an event, too.
+				s.Events.Normal("Thawed", "", req.GetGroup()+", by "+actor)
+			case resp.GetFreeze() != nil:
+				// Replace the group's list, since the group does not know policies that are newer than its records.
 				resp.Shorter = s.shorterFreezes(resp.GetFreeze())
 			}
 		})
@@ -153,17 +165,23 @@ func (s *GroupHandlers) shorterFreezes(freeze *catalogv1.Freeze) (out []*adminv1
 
 	for repo := range snap.Repositories("**") {
 		policyLimit := snap.PolicyFor(repo).GetMaxFreeze().AsDuration()
-		if s.Config.Headquarters() && (policyLimit <= 0 || policyLimit >= duration) {
+		policyShortensFreeze := policyLimit > 0 && policyLimit < duration
+		if s.Config.Headquarters() && !policyShortensFreeze {
 			continue
 		}
-		subscribed := slices.DeleteFunc(slices.Clone(groups), func(group string) bool { return !s.Overview.InScope(group, repo) })
+
+		subscribed := slices.DeleteFunc(slices.Clone(groups), func(group string) bool {
+			return !s.Overview.InScope(group, repo)
+		})
 		if len(subscribed) == 0 {
 			continue
 		}
 
 		for rec := range snap.Repository(repo) {
+			// A record carries the limit that applied when it was written. Headquarters uses the limit of the
+			// current policy instead, because the next change of the tag will carry that limit.
 			limit := rec.GetMaxFreeze().AsDuration()
-			if s.Config.Headquarters() { // the next change of the tag has the limit of the policy
+			if s.Config.Headquarters() {
 				limit = policyLimit
 			}
 			servesTag := func(group string) bool { return catalog.ShownBy(rec, group) != "" }

@@ -15,7 +15,9 @@ import (
 
 // GroupConfigs returns the Group documents, which are the settings that headquarters gives to groups. Each
 // group has its own copy of them, so the call is never forwarded.
-func (s *CatalogHandlers) GroupConfigs(context.Context, *adminv1.GroupConfigsRequest) (*adminv1.GroupConfigsResponse, error) {
+func (s *CatalogHandlers) GroupConfigs(
+	context.Context, *adminv1.GroupConfigsRequest,
+) (*adminv1.GroupConfigsResponse, error) {
 	if err := s.Node.CheckReplayed(); err != nil {
 		return nil, err
 	}
@@ -24,15 +26,19 @@ func (s *CatalogHandlers) GroupConfigs(context.Context, *adminv1.GroupConfigsReq
 
 // previewGroupConfigs adds a preview of the new Group documents in configs to a change of the settings. The
 // preview consists of warnings about faults, and of the effects: how much each group would fetch or remove.
-func (s *SettingsHandlers) previewGroupConfigs(ctx context.Context, change *settingsChange, configs *catalogv1.GroupConfigs) {
+func (s *SettingsHandlers) previewGroupConfigs(
+	ctx context.Context, change *settingsChange, configs *catalogv1.GroupConfigs,
+) {
 	change.warn(faults.FabricOf(change.draft.Result(), s.Config.Group).GroupConfigs(configs)...)
 	change.warn(faults.OnDemand(configs, s.Node.Health().Sites)...)
-	effects, skipped := desired.Effects(change.before, configs, func(r *catalogv1.Record) (blobs []*catalogv1.Descriptor) {
+
+	blobsOf := func(r *catalogv1.Record) (blobs []*catalogv1.Descriptor) {
 		for _, t := range catalog.Content(r) {
 			blobs = append(blobs, s.Content.Survey(ctx, r.GetRepository(), t.Descriptor).Blobs...)
 		}
 		return blobs
-	})
+	}
+	effects, skipped := desired.Effects(change.before, configs, blobsOf)
 	for _, e := range effects {
 		out := &adminv1.GroupEffect{
 			Groups:       e.Groups,
@@ -46,7 +52,9 @@ func (s *SettingsHandlers) previewGroupConfigs(ctx context.Context, change *sett
 		}
 		change.effects = append(change.effects, out)
 	}
+
 	if len(skipped) > 0 {
-		change.warn("the catalog is too large to compute what would change at " + phrase.List(skipped, 5))
+		const maxListedGroups = 5
+		change.warn("the catalog is too large to compute what would change at " + phrase.List(skipped, maxListedGroups))
 	}
 }

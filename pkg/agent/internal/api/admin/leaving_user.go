@@ -30,8 +30,8 @@ const (
 // ways in which the person may still have access.
 type revokedUser struct {
 	person
-	table       *catalogv1.Access
-	credentials *adminv1.CredentialsResponse
+	table       *catalogv1.Access            // the access table
+	credentials *adminv1.CredentialsResponse // the result of searching all agents for the person's credentials
 }
 
 // userWarnings returns warnings about all access that a user has besides their certificates, and about the
@@ -78,9 +78,10 @@ func listUnique(names []string) string {
 func (u revokedUser) unknownNameWarnings() []string {
 	givesRole := func(b *catalogv1.AccessBinding) bool { return slices.Contains(b.GetUsers(), u.name) }
 	isJoin := func(joined *adminv1.CallsResponse) bool { return joined.GetUser() == u.name }
-	isKnown := slices.ContainsFunc(u.table.GetBindings(), givesRole) || slices.ContainsFunc(u.credentials.GetJoins(), isJoin) ||
-		len(u.credentials.GetPasswords()) > 0 || len(u.credentials.GetTokenCalls()) > 0
-	if isKnown {
+	hasRole := slices.ContainsFunc(u.table.GetBindings(), givesRole)
+	hasJoined := slices.ContainsFunc(u.credentials.GetJoins(), isJoin)
+	hasCredentials := len(u.credentials.GetPasswords()) > 0 || len(u.credentials.GetTokenCalls()) > 0
+	if hasRole || hasJoined || hasCredentials {
 		return nil
 	}
 

@@ -91,13 +91,15 @@ func (s *CatalogHandlers) removeGroupLeftovers(
 		}
 		removed = max(removed, resp.GetSettled())
 	}
+
+	const maxListedPatterns = 5
 	switch {
 	case len(failures) > 0:
 		return nil, status.Errorf(codes.FailedPrecondition, "tags may stay at %s; fix that, and run the command again",
 			strings.Join(failures, "; and at "))
 	case removed == 0:
 		return nil, status.Errorf(codes.NotFound, "nothing was removed: %s still gets %s, or has no tags there that "+
-			"its agents have delivered", group, phrase.List(req.GetRefs(), 5))
+			"its agents have delivered", group, phrase.List(req.GetRefs(), maxListedPatterns))
 	}
 
 	s.Events.Normal("DeletionsAllowed", "", fmt.Sprintf("%d, by %s", removed, actor))
@@ -108,8 +110,9 @@ func (s *CatalogHandlers) removeGroupLeftovers(
 func (s *CatalogHandlers) removeOwnLeftovers(
 	ctx context.Context, req *adminv1.AllowDeletionsRequest,
 ) (*adminv1.AllowDeletionsResponse, error) {
+	// With an outdated catalog, this member could miss a freeze or a change of the subscription.
 	if err := s.Router.Sync(ctx); err != nil {
-		return nil, err // this member may not know of a freeze, or of the subscription
+		return nil, err
 	}
 	switch {
 	case s.Config.Witness():
