@@ -179,9 +179,8 @@ func (o object) readConditions(c *catalogv1.Check, parse func(string) (example s
 	o.readTiming(c)
 }
 
-// readTiming reads the interval and the timeout of a check into c, whose Count must already be set. The
-// default timeout starts with the last answer that the gate needs, so the time until that answer is added to
-// it.
+// readTiming reads the interval and the timeout of a check into c, whose Count must already be set. If the
+// file sets no timeout, the gate gets the time for all its answers, and then DefaultCheckTimeout.
 func (o object) readTiming(c *catalogv1.Check) {
 	interval := DefaultCheckInterval
 	timeout := DefaultCheckTimeout

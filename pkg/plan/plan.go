@@ -119,7 +119,8 @@ type Wave struct {
 	OnFailure string
 	// OnOffline is the reaction to a group that is offline: "wait", "skip" or "fail".
 	OnOffline string
-	// Deadline is the time that a group has to complete the release. If it is 0, there is no deadline.
+	// Deadline limits how long a group may wait for its release, take to complete it, or take to roll it back.
+	// If it is 0, there is no limit.
 	Deadline time.Duration
 	// AwaitHealthy means that a group counts as done only while its clusters report the release as healthy.
 	AwaitHealthy bool

@@ -150,8 +150,8 @@ func (p *Pinner) expiredSignatures(snap *catalog.Snapshot, pin *catalogv1.Record
 	return slices.DeleteFunc(all, func(rec *catalogv1.Record) bool { return !catalog.Expired(rec) })
 }
 
-// reviveSignatures publishes the expired signatures of a pinned image again, if a registry still has them.
-// Note reports the signatures that stay expired.
+// reviveSignatures publishes the expired signatures of a pinned image again, if a registry still has them. The
+// method Note reports the signatures that stay expired.
 func (r *Request) reviveSignatures(ctx context.Context, pin *catalogv1.Record) {
 	snap := r.Node.Catalog()
 	for _, rec := range r.expiredSignatures(snap, pin) {
@@ -226,9 +226,10 @@ func endsBefore(end, minEnd *timestamppb.Timestamp) bool {
 	return minEnd == nil || end.AsTime().Before(minEnd.AsTime())
 }
 
-// approvedGroups returns the groups below headquarters that may have a pin, or reports that all groups may. A
-// pin must not bypass a rollout. So in a staged repository, it is only for the groups that serve the image
-// through a promotion, and for those that served it earlier, unless the image was rolled back.
+// approvedGroups returns the groups below headquarters that may have a pin, or reports that all groups may.
+//
+// A pin must not bypass a rollout. So in a staged repository, a pin is only for the groups that serve the
+// image through a promotion. Groups that served it earlier also count, unless the image was rolled back.
 func (r *Request) approvedGroups(snap *catalog.Snapshot, pin catalog.Ref) (groups []string, all bool) {
 	if snap.PolicyFor(pin.Repository).GetDelivery() != catalog.DeliveryStaged {
 		return nil, true
@@ -333,8 +334,9 @@ func (p *Pinner) EndPins(ctx context.Context) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 
-	// After a change of the catalog, only the records after the position seen are checked. When the timer fires,
-	// all records are checked again. No pin ends before nextCheck, which is zero if no pin has an end.
+	// After a change of the catalog, only the records that have changed since the position in seen are
+	// checked. When the timer fires, all records are checked again. No pin ends before nextCheck, which is
+	// zero if no pin has an end.
 	var seen *catalogv1.Position
 	var nextCheck time.Time
 	for {

@@ -95,6 +95,8 @@ func (p *Pinner) PinPushes(ctx context.Context) {
 			p.Logger.Warn("pushes by digest can't be published now", "error", err)
 		}
 
+		// While pushes wait, check often whether their repositories have become quiet. Without
+		// publish.digests, the loop only finishes the pushes that an earlier run has listed.
 		timeout := searchInterval - time.Since(lastSearch)
 		if waiting {
 			timeout = min(timeout, quietTime/4)
@@ -161,6 +163,7 @@ func (p *Pinner) searchMissed(ctx context.Context) error {
 // may still have pushes that wait.
 func (p *Pinner) processPushes(ctx context.Context) (waiting bool, err error) {
 	stored, err := p.Store.Values(pushKeyPrefix)
+	// Group the pushes by repository. The store returns the keys without their prefix.
 	repos := map[string]map[string]time.Time{}
 	for key, value := range stored {
 		var at time.Time

@@ -107,10 +107,11 @@ func (pl *Planner) itemsOf(
 	return items, warnings, nil
 }
 
-// resolveSource returns an item with the source ref, the image and the referrers for a requested ref. The
-// image is the first of these that applies:
+// resolveSource returns an item with the source ref, the image and the referrers for a requested ref. push is
+// nil unless a dry run has found a push that is not published yet. The image is the first of these that
+// applies:
 //
-//   - push, which is a push that a dry run has found and not published. It is usually nil.
+//   - The image of push.
 //   - The image that headquarters serves under the ref, if the user named no digest.
 //   - The image with the named digest, if the ref has or had it.
 func (pl *Planner) resolveSource(ctx context.Context, requested requestedRef, push *newPush) (*catalogv1.RolloutItem, error) {

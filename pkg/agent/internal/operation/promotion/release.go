@@ -23,8 +23,8 @@ import (
 // FindReleased returns the response to a request whose release file is the one that was applied last. It
 // returns nil if a rollout has to start.
 //
-// It refuses an older file unless the request has the option --again. A pipeline may apply all the files that
-// it finds, and must not bring back an old release by that.
+// It refuses an older file unless the request has the option --again. Otherwise, a pipeline that applies all
+// the files that it finds would bring back an old release.
 func (pl *Planner) FindReleased(ctx context.Context, req *adminv1.StartRolloutRequest) (*adminv1.StartRolloutResponse, error) {
 	file := req.GetRelease()
 	if file == nil {

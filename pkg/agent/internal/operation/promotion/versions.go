@@ -28,8 +28,8 @@ const (
 	maxDetailed = 5
 )
 
-// servedImage is the image that some groups serve now in place of an item. That is the image of the item's
-// ref, and tag is then empty. If the groups do not have the ref, it is the image of the newest tag in its
+// servedImage is the image that some groups serve before an item is promoted. If the groups have the item's
+// ref, it is the image of that ref, and tag is empty. Otherwise it is the image of the newest tag in the
 // repository.
 type servedImage struct{ digest, tag string }
 
@@ -116,7 +116,8 @@ func sourceTags(snap *catalog.Snapshot) map[promotedImage]string {
 	return out
 }
 
-// goesBack reports whether promoting the image to is a downgrade from the image that some groups serve now.
+// goesBack reports whether it is a downgrade to promote the image next where some groups serve the image
+// current.
 func goesBack(to *adminv1.ImageVersion, current *adminv1.VersionChange_Now) bool {
 	if !isOlder(to, withTagAsVersion(current.GetImage(), current.GetTag())) {
 		return false
@@ -132,8 +133,8 @@ func withTagAsVersion(v *adminv1.ImageVersion, tag string) *adminv1.ImageVersion
 	return &adminv1.ImageVersion{Digest: v.GetDigest(), Version: cmp.Or(v.GetVersion(), tag), Created: v.GetCreated()}
 }
 
-// currentImages returns the digests that the groups of a rollout serve now in place of an item, each with its
-// waves and its number of groups. It leaves out the groups that do not subscribe to the item's repository.
+// currentImages returns the images that the groups of a rollout serve before an item is promoted, each with
+// its waves and its number of groups. It leaves out the groups that do not subscribe to the item's repository.
 func (pl *Planner) currentImages(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *adminv1.VersionChange {
 	snap := pl.Node.Catalog()
 	ref := refOfItem(it)
