@@ -36,6 +36,9 @@ const (
 	// allows for an inaccurate clock in the registry.
 	searchOverlap = time.Hour
 
+	// sweepsPerSearch is the time between two searches for missed pushes, in sweep intervals.
+	sweepsPerSearch = 3
+
 	// pushKeyPrefix begins the store's key for each push. The repository, "@" and the digest follow. The value
 	// is the time of the push.
 	pushKeyPrefix = "pushed/"
@@ -81,7 +84,7 @@ func (p *Pinner) RecordPush(ev registry.Event) {
 // PinPushes pins images that are pushed without a tag, until ctx ends.
 func (p *Pinner) PinPushes(ctx context.Context) {
 	var lastSearch time.Time
-	searchInterval := 3 * time.Duration(p.Config.Sweep.Interval)
+	searchInterval := sweepsPerSearch * time.Duration(p.Config.Sweep.Interval)
 
 	for alive := true; alive; {
 		var err error
@@ -177,7 +180,8 @@ func (p *Pinner) processPushes(ctx context.Context) (waiting bool, err error) {
 
 	for repo, pushes := range repos {
 		times := slices.SortedFunc(maps.Values(pushes), time.Time.Compare)
-		oldest, newest := times[0], times[len(times)-1]
+		oldest := times[0]
+		newest := times[len(times)-1]
 		if p.Env.Since(newest) >= quietTime || p.Env.Since(oldest) >= maxQuietWait {
 			err = errors.Join(err, p.processRepository(ctx, repo, pushes))
 		}

@@ -114,7 +114,9 @@ func (pl *Planner) itemsOf(
 //   - The image of push.
 //   - The image that headquarters serves under the ref, if the user named no digest.
 //   - The image with the named digest, if the ref has or had it.
-func (pl *Planner) resolveSource(ctx context.Context, requested requestedRef, push *newPush) (*catalogv1.RolloutItem, error) {
+func (pl *Planner) resolveSource(
+	ctx context.Context, requested requestedRef, push *newPush,
+) (*catalogv1.RolloutItem, error) {
 	ref := requested.ref
 	digest := requested.digest
 	item := &catalogv1.RolloutItem{SourceRepository: ref.Repository, SourceTag: ref.Tag}
@@ -232,7 +234,9 @@ func wasReleased(snap *catalog.Snapshot, ref catalog.Ref, digest string) bool {
 
 // unknownDigestError returns the error for a digest that a ref never had. People often copy the digest that a
 // node displays, which belongs to a single platform. In that case, the error names the whole image.
-func (pl *Planner) unknownDigestError(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, digest string) error {
+func (pl *Planner) unknownDigestError(
+	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, digest string,
+) error {
 	projected := catalog.Project(rec, pl.Config.Group)
 	imageDigests := append([]string{catalog.TagDigest(projected)}, projected.GetHistory()...)
 	hasDigest := func(d *registry.Descriptor) bool { return d.GetDigest() == digest }

@@ -25,7 +25,9 @@ import (
 //
 // It refuses an older file unless the request has the option --again. Otherwise, a pipeline that applies all
 // the files that it finds would bring back an old release.
-func (pl *Planner) FindReleased(ctx context.Context, req *adminv1.StartRolloutRequest) (*adminv1.StartRolloutResponse, error) {
+func (pl *Planner) FindReleased(
+	ctx context.Context, req *adminv1.StartRolloutRequest,
+) (*adminv1.StartRolloutResponse, error) {
 	file := req.GetRelease()
 	if file == nil {
 		return nil, nil

@@ -118,13 +118,13 @@ func sourceTags(snap *catalog.Snapshot) map[promotedImage]string {
 
 // goesBack reports whether it is a downgrade to promote the image next where some groups serve the image
 // current.
-func goesBack(to *adminv1.ImageVersion, current *adminv1.VersionChange_Now) bool {
-	if !isOlder(to, withTagAsVersion(current.GetImage(), current.GetTag())) {
+func goesBack(next *adminv1.ImageVersion, current *adminv1.VersionChange_Now) bool {
+	if !isOlder(next, withTagAsVersion(current.GetImage(), current.GetTag())) {
 		return false
 	}
 	// If the current image has another tag, both images stay. A later build is then a fix of an old version, which
 	// stands beside the new version, and is no downgrade.
-	return current.GetTag() == "" || !isBuiltLater(to, current.GetImage())
+	return current.GetTag() == "" || !isBuiltLater(next, current.GetImage())
 }
 
 // withTagAsVersion returns a copy of v for comparisons, in which tag is the version if the image has no
