@@ -118,6 +118,6 @@ func chartWarnings(item *catalogv1.RolloutItem, chart manifests.Artifact) []stri
 }
 
 // refOfItem returns the ref that an item moves, which may differ from the item's source.
-func refOfItem(it *catalogv1.RolloutItem) catalog.Ref {
-	return catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
+func refOfItem(item *catalogv1.RolloutItem) catalog.Ref {
+	return catalog.Ref{Repository: item.GetRepository(), Tag: item.GetTag()}
 }

@@ -84,9 +84,9 @@ func (pl *Planner) checkSecondRef(advice string, items []*catalogv1.RolloutItem)
 	target := items[1]
 	text := fmt.Sprintf("each ref is released with its own image, so this does not move %s; %s", refOfItem(target), advice)
 
-	promotedToTarget := func(x *catalogv1.RolloutItem) bool {
-		fromElsewhere := x.GetSourceTag() != x.GetTag() || x.GetSourceRepository() != x.GetRepository()
-		return sameImage(x, target) && fromElsewhere && x.GetSourceRepository() == source.GetRepository()
+	promotedToTarget := func(item *catalogv1.RolloutItem) bool {
+		fromElsewhere := item.GetSourceTag() != item.GetTag() || item.GetSourceRepository() != item.GetRepository()
+		return sameImage(item, target) && fromElsewhere && item.GetSourceRepository() == source.GetRepository()
 	}
 	for _, r := range pl.Node.Catalog().Rollouts() {
 		if slices.ContainsFunc(r.GetItems(), promotedToTarget) {

@@ -123,18 +123,18 @@ func (pl *Planner) PlanOfPolicies(req *adminv1.StartRolloutRequest, items []*cat
 
 	snap := pl.Node.Catalog()
 	var first *catalogv1.Policy
-	for _, it := range items {
-		p := snap.PolicyFor(it.GetRepository())
+	for _, item := range items {
+		policy := snap.PolicyFor(item.GetRepository())
 		switch {
-		case p.GetPlan() == "":
-		case snap.Plan(p.GetPlan()) == nil:
+		case policy.GetPlan() == "":
+		case snap.Plan(policy.GetPlan()) == nil:
 			return "", status.Errorf(codes.FailedPrecondition, "the policy %s names the plan %s, which headquarters does not keep: "+
-				"store it with 'fanoutctl apply -f FILE', or name another one with --plan", p.GetName(), p.GetPlan())
+				"store it with 'fanoutctl apply -f FILE', or name another one with --plan", policy.GetName(), policy.GetPlan())
 		case first == nil:
-			first = p
-		case first.GetPlan() != p.GetPlan():
+			first = policy
+		case first.GetPlan() != policy.GetPlan():
 			return "", status.Errorf(codes.FailedPrecondition, "the policies %s and %s name different plans, %s and %s: "+
-				"choose one with --plan", first.GetName(), p.GetName(), first.GetPlan(), p.GetPlan())
+				"choose one with --plan", first.GetName(), policy.GetName(), first.GetPlan(), policy.GetPlan())
 		}
 	}
 	return first.GetPlan(), nil

@@ -147,8 +147,8 @@ func (pl *Planner) SupersededRollouts(
 		}
 	}
 
-	for _, it := range items {
-		add(snap.ActiveRollout(refOfItem(it)))
+	for _, item := range items {
+		add(snap.ActiveRollout(refOfItem(item)))
 	}
 	for _, r := range endedByRelease(snap, req.GetRelease(), req.GetOthers()) {
 		add(r)

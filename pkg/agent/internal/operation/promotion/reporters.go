@@ -107,9 +107,9 @@ func (pl *Planner) askUsage(ctx context.Context, groups []string, items []*catal
 		}
 	}
 
-	for _, it := range items {
-		if allAnswered && !used[it.GetRepository()] {
-			usage.untestedRefs = append(usage.untestedRefs, refOfItem(it).String())
+	for _, item := range items {
+		if allAnswered && !used[item.GetRepository()] {
+			usage.untestedRefs = append(usage.untestedRefs, refOfItem(item).String())
 		}
 	}
 	return usage

@@ -57,9 +57,9 @@ func restartDiffers(r *catalogv1.Rollout, resolved *catalogv1.Plan, file *catalo
 // rollout.
 func bringsExactly(r *catalogv1.Rollout, items []*catalogv1.RolloutItem) bool {
 	own := slices.Concat(r.GetItems(), r.GetUnchanged())
-	for _, it := range own {
-		isRequested := slices.ContainsFunc(items, func(x *catalogv1.RolloutItem) bool { return sameImage(x, it) })
-		if !isRequested || it.GetSupersededBy() != "" {
+	for _, item := range own {
+		isRequested := slices.ContainsFunc(items, func(x *catalogv1.RolloutItem) bool { return sameImage(x, item) })
+		if !isRequested || item.GetSupersededBy() != "" {
 			return false
 		}
 	}

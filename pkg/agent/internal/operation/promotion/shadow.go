@@ -50,11 +50,11 @@ func (pl *Planner) isAllInShadowMode(r *catalogv1.Rollout) bool {
 			continue
 		}
 
-		for _, it := range r.GetItems() {
-			if !pl.Overview.InScope(h.GetGroup(), it.GetRepository()) {
+		for _, item := range r.GetItems() {
+			if !pl.Overview.InScope(h.GetGroup(), item.GetRepository()) {
 				continue
 			}
-			if !rollout.OnlyWatches(takeovers, h, it.GetRepository()) {
+			if !rollout.OnlyWatches(takeovers, h, item.GetRepository()) {
 				return false
 			}
 			hasShadowSite = true

@@ -108,8 +108,8 @@ func PlannedRollout(snap *catalog.Snapshot, given *catalogv1.Rollout, actor stri
 		r.Waves = append(r.Waves, &catalogv1.RolloutWave{Name: w.GetName(), Phase: catalog.WavePending})
 		for _, path := range w.GetGroups() {
 			g := &catalogv1.RolloutGroup{Group: path, Wave: uint32(i), Phase: catalog.GroupPending}
-			for _, it := range r.GetItems() {
-				rec, _ := snap.Get(refOfItem(it))
+			for _, item := range r.GetItems() {
+				rec, _ := snap.Get(refOfItem(item))
 				g.Before = append(g.Before, catalog.ShownBy(rec, path))
 			}
 			r.Groups = append(r.Groups, g)

@@ -65,9 +65,9 @@ func (pl *Planner) ReportSuperseded(
 func stillPausedWarnings(rollouts []*catalogv1.Rollout, items []*catalogv1.RolloutItem) (warnings []string) {
 	for _, r := range rollouts {
 		var lost []string
-		for _, it := range r.GetItems() {
-			if it.GetSupersededBy() != "" && hasRef(items, refOfItem(it)) {
-				lost = append(lost, it.GetRepository()+":"+it.GetTag())
+		for _, item := range r.GetItems() {
+			if item.GetSupersededBy() != "" && hasRef(items, refOfItem(item)) {
+				lost = append(lost, item.GetRepository()+":"+item.GetTag())
 			}
 		}
 
@@ -99,10 +99,10 @@ func UpgradeRequired(action string) error {
 // the rollout has left, and counts the groups in which it has begun to release.
 func summarizeSuperseded(r *catalogv1.Rollout, items []*catalogv1.RolloutItem) *adminv1.SupersededRollout {
 	summary := &adminv1.SupersededRollout{Id: r.GetId(), Phase: r.GetPhase(), Groups: uint32(len(r.GetGroups()))}
-	for _, it := range r.GetItems() {
-		lost := it.GetSupersededBy() != "" || hasRef(items, refOfItem(it))
+	for _, item := range r.GetItems() {
+		lost := item.GetSupersededBy() != "" || hasRef(items, refOfItem(item))
 		if !lost && !isRollingBack(r) {
-			summary.Left = append(summary.Left, it.GetRepository()+":"+it.GetTag())
+			summary.Left = append(summary.Left, item.GetRepository()+":"+item.GetTag())
 		}
 	}
 

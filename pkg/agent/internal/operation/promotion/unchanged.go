@@ -25,11 +25,11 @@ func (pl *Planner) SplitUnchanged(
 		return items, nil, nil
 	}
 
-	for _, it := range items {
-		if snap.Changes(p, it) || snap.MakesLive(p, it) || isFromBackup(snap, it) {
-			changing = append(changing, it)
+	for _, item := range items {
+		if snap.Changes(p, item) || snap.MakesLive(p, item) || isFromBackup(snap, item) {
+			changing = append(changing, item)
 		} else {
-			unchanged = append(unchanged, it)
+			unchanged = append(unchanged, item)
 		}
 	}
 	if len(changing) > 0 {
@@ -51,10 +51,10 @@ func (pl *Planner) SplitUnchanged(
 
 // isFromBackup reports whether the image of an item was last chosen before headquarters was restored from a
 // backup. A site may then serve a newer image, and keeps that until somebody chooses an image again.
-func isFromBackup(snap *catalog.Snapshot, it *catalogv1.RolloutItem) bool {
-	rec, _ := snap.Get(refOfItem(it))
+func isFromBackup(snap *catalog.Snapshot, item *catalogv1.RolloutItem) bool {
+	rec, _ := snap.Get(refOfItem(item))
 	history := recovery.HistoryOf(snap)
-	return snap.Recovery() != nil && history.Decided(rec, it.GetTarget().GetDigest()).GetEpoch() != history.Epoch
+	return snap.Recovery() != nil && history.Decided(rec, item.GetTarget().GetDigest()).GetEpoch() != history.Epoch
 }
 
 // lastRolloutWith returns the last rollout that brought the image of one of the items, and was not rolled

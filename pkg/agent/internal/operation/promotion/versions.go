@@ -63,18 +63,18 @@ func (pl *Planner) Versions(ctx context.Context, r *catalogv1.Rollout) []*adminv
 	g.SetLimit(parallelImages)
 	items := slices.Concat(r.GetItems(), r.GetUnchanged())
 	changes := make([]*adminv1.VersionChange, len(items))
-	for i, it := range items {
-		change := pl.currentImages(r, it)
+	for i, item := range items {
+		change := pl.currentImages(r, item)
 		changes[i] = change
 		g.Go(func() error {
-			repository := cmp.Or(it.GetSourceRepository(), it.GetRepository())
-			change.To = pl.readImageVersion(ctx, repository, it.GetTarget().GetDigest())
+			repository := cmp.Or(item.GetSourceRepository(), item.GetRepository())
+			change.To = pl.readImageVersion(ctx, repository, item.GetTarget().GetDigest())
 			return nil
 		})
 		for _, current := range change.GetNow() {
 			if digest := current.GetImage().GetDigest(); digest != "" {
 				g.Go(func() error {
-					current.Image = pl.readImageVersion(ctx, it.GetRepository(), digest)
+					current.Image = pl.readImageVersion(ctx, item.GetRepository(), digest)
 					return nil
 				})
 			}
@@ -85,13 +85,13 @@ func (pl *Planner) Versions(ctx context.Context, r *catalogv1.Rollout) []*adminv
 	// If an image has no version label, the tag from which it is or was promoted stands in for it.
 	tags := sourceTags(pl.Node.Catalog())
 	for i, change := range changes {
-		it := items[i]
+		item := items[i]
 		// A tag such as "latest" that is promoted to itself is no version.
-		if it.GetSourceTag() != it.GetTag() || versionPattern.MatchString(it.GetTag()) {
-			change.To.Version = cmp.Or(change.GetTo().GetVersion(), it.GetSourceTag())
+		if item.GetSourceTag() != item.GetTag() || versionPattern.MatchString(item.GetTag()) {
+			change.To.Version = cmp.Or(change.GetTo().GetVersion(), item.GetSourceTag())
 		}
 		for _, current := range change.GetNow() {
-			key := promotedImage{it.GetRepository(), it.GetTag(), current.GetImage().GetDigest()}
+			key := promotedImage{item.GetRepository(), item.GetTag(), current.GetImage().GetDigest()}
 			current.Image.Version = cmp.Or(current.GetImage().GetVersion(), tags[key])
 			current.Backwards = goesBack(change.GetTo(), current)
 		}
@@ -107,9 +107,9 @@ type promotedImage struct{ repository, tag, digest string }
 func sourceTags(snap *catalog.Snapshot) map[promotedImage]string {
 	out := map[promotedImage]string{}
 	for _, r := range snap.Rollouts() { // a later rollout overwrites the entry of an earlier one
-		for _, it := range r.GetItems() {
-			if it.GetSourceTag() != it.GetTag() {
-				out[promotedImage{it.GetRepository(), it.GetTag(), it.GetTarget().GetDigest()}] = it.GetSourceTag()
+		for _, item := range r.GetItems() {
+			if item.GetSourceTag() != item.GetTag() {
+				out[promotedImage{item.GetRepository(), item.GetTag(), item.GetTarget().GetDigest()}] = item.GetSourceTag()
 			}
 		}
 	}
@@ -135,9 +135,9 @@ func withTagAsVersion(v *adminv1.ImageVersion, tag string) *adminv1.ImageVersion
 
 // currentImages returns the images that the groups of a rollout serve before an item is promoted, each with
 // its waves and its number of groups. It leaves out the groups that do not subscribe to the item's repository.
-func (pl *Planner) currentImages(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *adminv1.VersionChange {
+func (pl *Planner) currentImages(r *catalogv1.Rollout, item *catalogv1.RolloutItem) *adminv1.VersionChange {
 	snap := pl.Node.Catalog()
-	ref := refOfItem(it)
+	ref := refOfItem(item)
 	rec, _ := snap.Get(ref)
 	tags := overview.Newest(snap.Repository(ref.Repository))
 
@@ -201,9 +201,9 @@ func aheadOfWaveWarnings(snap *catalog.Snapshot, r *catalogv1.Rollout, headquart
 	}
 
 	var moved []string
-	for _, it := range r.GetItems() {
-		ref := refOfItem(it)
-		digest := it.GetTarget().GetDigest()
+	for _, item := range r.GetItems() {
+		ref := refOfItem(item)
+		digest := item.GetTarget().GetDigest()
 		rec, _ := snap.Get(ref)
 		hasOtherImage := func(g *catalogv1.RolloutGroup) bool {
 			served := catalog.ShownBy(rec, g.GetGroup())
