@@ -210,22 +210,22 @@ func (c cron) next(t time.Time, tz *time.Location) time.Time {
 // nextOn returns the first start on a date that is after t, and reports whether there is one. date is midnight
 // in UTC.
 func (c cron) nextOn(date, t time.Time, tz *time.Location) (time.Time, bool) {
-	clock := func(h, m int) time.Time {
+	instantOf := func(h, m int) time.Time {
 		return firstInstant(date.Add(time.Duration(h)*time.Hour+time.Duration(m)*time.Minute), tz)
 	}
-	if !clock(23, 59).After(t) {
+	if !instantOf(23, 59).After(t) {
 		return time.Time{}, false
 	}
 
 	for h := range 24 {
-		if !hasBit(c.hour, h) || !clock(h, 59).After(t) {
+		if !hasBit(c.hour, h) || !instantOf(h, 59).After(t) {
 			continue
 		}
 		for m := range 60 {
 			if !hasBit(c.minute, m) {
 				continue
 			}
-			if at := clock(h, m); at.After(t) {
+			if at := instantOf(h, m); at.After(t) {
 				return at, true
 			}
 		}
