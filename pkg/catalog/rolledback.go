@@ -6,22 +6,29 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// RolledBackRefuse is the value of Policy.rolled_back with which an image that was rolled back can't be promoted.
+// An image that was rolled back, or that a gate has refused, should not be promoted again by accident. This file
+// finds the rollout in which that happened. The image is known by its digest, and counts as failed until a later
+// rollout succeeds with it. undone.go keeps this information for the rollouts that are archived.
+
+// RolledBackRefuse is the value of Policy.rolled_back that forbids the promotion of an image that was rolled
+// back.
 const RolledBackRefuse = "refuse"
 
-// RolledBack returns the rollout because of which an image should not ship again: it was rolled back, or a gate
-// refused the image. It returns nil if there is none, or if the image has since succeeded in the same groups. If
-// the rollout is no longer kept, the result has only its ID and what happened.
+// RolledBack returns the rollout in which an image was rolled back, or refused by a gate. Such an image should
+// not ship again. RolledBack returns nil if there is no such rollout, or if the image has since succeeded in
+// the same groups. If the catalog no longer has the rollout, the result contains only its ID and its outcome.
 func (s *Snapshot) RolledBack(digest string) *catalogv1.Rollout {
 	return s.lastFailure(digest, func(r *catalogv1.Rollout) bool { return UndoneOf(r) != nil || RefusedBy(r) != nil })
 }
 
-// lastRollback ignores gates, since policies have always done so.
+// lastRollback is like Snapshot.RolledBack, but ignores the images that a gate has refused. Policies use it,
+// since they have always ignored gates.
 func (s *state) lastRollback(digest string) *catalogv1.Rollout {
 	return s.lastFailure(digest, func(r *catalogv1.Rollout) bool { return UndoneOf(r) != nil })
 }
 
-// lastFailure returns the last rollout with an image that has a fault; nil if the image succeeded in as many groups since.
+// lastFailure returns the latest rollout that introduced an image and for which failed returns true. It
+// ignores a rollout if the image has since succeeded in the same groups, and returns nil if none is left.
 func (s *state) lastFailure(digest string, failed func(*catalogv1.Rollout) bool) *catalogv1.Rollout {
 	var decided, succeeded []*catalogv1.Rollout
 	s.rollouts.Scan(func(r *catalogv1.Rollout) bool {
@@ -42,8 +49,9 @@ func (s *state) lastFailure(digest string, failed func(*catalogv1.Rollout) bool)
 	return s.lastArchivedFailure(digest, failed, succeeded)
 }
 
-// succeededLater reports whether a later rollout brought an image of r to the same refs again, in all groups of r or in
-// all groups that existed. A success in fewer groups, such as a lab, or under another ref does not count.
+// succeededLater reports whether one of the later rollouts, which have succeeded, brought an image of r to the
+// same refs again. That rollout must have included all groups of r, or all groups that existed. A success in
+// fewer groups, such as a lab, or under another ref does not count.
 func succeededLater(r *catalogv1.Rollout, digest string, later []*catalogv1.Rollout) bool {
 	return slices.ContainsFunc(later, func(x *catalogv1.Rollout) bool {
 		return (x.GetPlan().GetAllGroups() || includesAllGroups(x.GetPlan(), r.GetPlan())) &&
@@ -53,7 +61,8 @@ func succeededLater(r *catalogv1.Rollout, digest string, later []*catalogv1.Roll
 	})
 }
 
-// includesAllGroups reports whether a plan has all groups of another one, which is empty if it is not known.
+// includesAllGroups reports whether the plan p has all groups of another plan. It returns false if the other
+// plan is empty, which means that it is not known.
 func includesAllGroups(p, other *catalogv1.Plan) bool {
 	has := map[string]bool{}
 	for _, w := range p.GetWaves() {
@@ -61,12 +70,14 @@ func includesAllGroups(p, other *catalogv1.Plan) bool {
 			has[g] = true
 		}
 	}
+
 	return len(other.GetWaves()) > 0 && !slices.ContainsFunc(other.Waves, func(w *catalogv1.Wave) bool {
 		return slices.ContainsFunc(w.Groups, func(g string) bool { return !has[g] })
 	})
 }
 
-// RefusedBy returns the wave whose gate refused the images of a rollout that has ended; nil if none did.
+// RefusedBy returns the wave whose gate refused the images of a rollout that has failed or was aborted. It
+// returns nil if no gate did.
 func RefusedBy(r *catalogv1.Rollout) *catalogv1.RolloutWave {
 	if r.GetPhase() != RolloutFailed && r.GetPhase() != RolloutAborted {
 		return nil
@@ -81,18 +92,21 @@ func RefusedBy(r *catalogv1.Rollout) *catalogv1.RolloutWave {
 	return nil
 }
 
-// introducesUncovered reports whether an uncovered item of a rollout gives an image to a group that did not have it.
+// introducesUncovered reports whether a rollout introduces an image with an item that no later rollout covers.
+// See anyItemIntroduces.
 func introducesUncovered(r *catalogv1.Rollout, digest string) bool {
 	return anyItemIntroduces(r, digest, func(it *catalogv1.RolloutItem) bool { return it.SupersededBy == "" })
 }
 
-// introduces reports whether a rollout gave an image to a group that did not have it. An image that a hotfix has
-// replaced counts, but one that another product also has does not.
+// introduces reports whether a rollout introduces an image: see anyItemIntroduces. An image that a hotfix has
+// replaced still counts, but an image that the rollout shares with another product does not.
 func (s *state) introduces(r *catalogv1.Rollout, digest string) bool {
 	return anyItemIntroduces(r, digest, func(it *catalogv1.RolloutItem) bool { return !it.Shared && !s.isCoveredBySameImage(it) })
 }
 
-// anyItemIntroduces reports whether an item that kind selects gives an image to a group that did not have it.
+// anyItemIntroduces reports whether an item of a rollout introduces an image, which means that the item has
+// this image, and that some group of the rollout did not have it before. Only the items for which selects
+// returns true count.
 func anyItemIntroduces(r *catalogv1.Rollout, digest string, selects func(*catalogv1.RolloutItem) bool) bool {
 	for i, it := range r.Items {
 		if it.GetTarget().GetDigest() == digest && selects(it) && slices.ContainsFunc(r.Groups,
@@ -103,13 +117,15 @@ func anyItemIntroduces(r *catalogv1.Rollout, digest string, selects func(*catalo
 	return false
 }
 
-// Kept returns the refs with the image of a rollout that a group still has after a rollback, since it had them before,
-// while other groups went back to an older image. Headquarters does if somebody pushed the tag itself.
+// Kept returns the refs for which a group keeps the rollout's image after a rollback, while other groups go
+// back to an older image. That happens if the group had the image before the rollout, as headquarters does if
+// somebody pushed the tag itself.
 func Kept(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) (refs []string) {
 	isUndone := r.GetPhase() == RolloutRollingBack || r.GetPhase() == RolloutRolledBack // also before the group's wave
 	if !isUndone && g.GetPhase() != GroupRolledBack {
 		return nil
 	}
+
 	for i, it := range r.GetItems() {
 		digest := it.GetTarget().GetDigest()
 		older := func(x *catalogv1.RolloutGroup) bool {
@@ -122,7 +138,7 @@ func Kept(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) (refs []string) {
 	return refs
 }
 
-// UndoneOf returns who rolled a rollout back, and why; nil if nobody did.
+// UndoneOf returns who rolled a rollout back, when and why. It returns nil if the rollout was not rolled back.
 func UndoneOf(r *catalogv1.Rollout) *catalogv1.Undone {
 	if r.GetUndone() == nil && (isRollingBack(r) || r.GetPhase() == RolloutRolledBack) {
 		return undoneFromSteps(r)
@@ -130,7 +146,7 @@ func UndoneOf(r *catalogv1.Rollout) *catalogv1.Undone {
 	return r.GetUndone()
 }
 
-// DescribeUndone says who rolled a rollout back, when and why.
+// DescribeUndone returns a phrase for people that names who rolled a rollout back, when and why.
 func DescribeUndone(u *catalogv1.Undone) string {
 	text := "rolled back by " + u.GetBy()
 	if u.GetAt() != nil {
@@ -142,12 +158,14 @@ func DescribeUndone(u *catalogv1.Undone) string {
 	return text
 }
 
-// DescribeFault says why the images of a rollout should not ship again.
+// DescribeFault returns a phrase for people that explains why the images of a rollout should not ship again. r
+// is a result of [Snapshot.RolledBack].
 func DescribeFault(r *catalogv1.Rollout) string {
 	w := RefusedBy(r)
 	if UndoneOf(r) != nil || w == nil {
 		return DescribeUndone(UndoneOf(r))
 	}
+
 	text := "refused by a gate of wave " + w.Name
 	if w.Reason != "" {
 		text += " (" + w.Reason + ")"
@@ -155,8 +173,11 @@ func DescribeFault(r *catalogv1.Rollout) string {
 	return text
 }
 
-// refuseRolledBack refuses images that were rolled back, where a policy says so, unless a person says why they may ship
-// again. Images that went back together may come again with another version of one of them: that is the fix.
+// refuseRolledBack refuses a new rollout if it has an image that was rolled back, and the image's policy
+// forbids that. A person can override the policy by giving a reason.
+//
+// If several images were rolled back together, nobody knows which of them was bad. So they may ship again
+// together with a new version of one of them: see Fixes.
 func (m *Machine) refuseRolledBack(start *catalogv1.StartRollout) *Refusal {
 	if err := validateText(start.DespiteRollback); err != nil || start.DespiteRollback != "" {
 		return err
@@ -175,8 +196,9 @@ func (m *Machine) refuseRolledBack(start *catalogv1.StartRollout) *Refusal {
 	return nil
 }
 
-// Fixes reports whether a promotion has a new version of an image that was rolled back. The other images of that
-// rollout may then ship again. An image that groups had before the rollout is not new.
+// Fixes reports whether the items of a promotion have a new version of an image that was rolled back with the
+// rollout back. The other images of that rollout may then ship again. An image that a group had before that
+// rollout does not count as new.
 func Fixes(items []*catalogv1.RolloutItem, back *catalogv1.Rollout) bool {
 	for i, was := range back.Items {
 		before := func(digest string) bool {
@@ -191,9 +213,11 @@ func Fixes(items []*catalogv1.RolloutItem, back *catalogv1.Rollout) bool {
 	return false
 }
 
-// CheckStart returns the refusal that the start of a rollout would get; nil: it would start. It changes nothing.
+// CheckStart returns the error with which the machine would refuse to start a rollout, or nil if the rollout
+// would start. It changes nothing.
 func (s *Snapshot) CheckStart(start *catalogv1.StartRollout, actor string) error {
-	// A machine with what a start may change, and the rest as it is.
+	// Try the start on a scratch machine. It shares the snapshot's state, except for the collections that a
+	// start may modify. These begin empty.
 	m := New()
 	records := m.records
 	rollouts := m.rollouts
@@ -203,6 +227,8 @@ func (s *Snapshot) CheckStart(start *catalogv1.StartRollout, actor string) error
 	m.records = records
 	m.rollouts = rollouts
 	m.deletions = deletions
+
+	// Copy all rollouts, but only the records of the new rollout and of the rollouts that are not settled.
 	add := func(it *catalogv1.RolloutItem) {
 		if rec, ok := s.get(itemRef(it)); ok {
 			m.put(rec)
@@ -220,6 +246,7 @@ func (s *Snapshot) CheckStart(start *catalogv1.StartRollout, actor string) error
 		}
 		return true
 	})
+
 	if _, err := m.startRollout(start, actor); err != nil {
 		return err
 	}

@@ -8,7 +8,14 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Phases of a rollout.
+// A rollout is one promotion in progress. It moves some refs, its items, to new images. Its plan divides the groups
+// into waves, which get these images one after another. Only headquarters stores rollouts.
+//
+// This file has the constants of rollouts and the functions that read them. Three commands change a rollout: see
+// rollout_start.go, rollout_steer.go and rollout_observe.go. After each of them, the machine advances the rollout as
+// far as it can: see rollout_advance.go. "The model of rollouts" in DESIGN.md has an overview.
+
+// These are the phases of a rollout.
 const (
 	RolloutPending          = "pending"
 	RolloutStaging          = "staging"
@@ -24,7 +31,7 @@ const (
 	RolloutRolledBack       = "rolled-back"
 )
 
-// Phases of a wave.
+// These are the phases of a wave.
 const (
 	WavePending          = "pending"
 	WaveAwaitingWindow   = "awaiting-window"
@@ -37,7 +44,7 @@ const (
 	WaveSkipped          = "skipped"
 )
 
-// Phases of a group in a rollout.
+// These are the phases of a group in a rollout.
 const (
 	GroupPending     = "pending"
 	GroupStaging     = "staging"
@@ -51,7 +58,7 @@ const (
 	GroupRolledBack  = "rolled-back"
 )
 
-// States in which a group is observed.
+// These are the states in which the leader of headquarters can observe a group: see catalogv1.ObservedGroup.
 const (
 	ObservedStaged    = "staged"
 	ObservedDelivered = "delivered"
@@ -61,14 +68,14 @@ const (
 	ObservedFrozen    = "frozen"
 )
 
-// Results of a gate.
+// These are the results of a gate.
 const (
 	GateWaiting = "waiting"
 	GatePassed  = "passed"
 	GateFailed  = "failed"
 )
 
-// Values of a plan's on_failure and on_offline.
+// These are the values of a wave's on_failure and on_offline.
 const (
 	OnFailurePause    = "pause"
 	OnFailureAbort    = "abort"
@@ -98,12 +105,14 @@ func Ended(r *catalogv1.Rollout) bool {
 	return false
 }
 
+// rollout returns the rollout with an ID, or nil if it is archived or does not exist.
 func (s *state) rollout(id string) *catalogv1.Rollout {
 	r, _ := s.rollouts.Get(&catalogv1.Rollout{Id: id})
 	return r
 }
 
-// Rollout returns a rollout; nil if it is not stored.
+// Rollout returns the rollout with an ID, or nil if it is archived or does not exist. See also
+// [Snapshot.FindRollout].
 func (s *Snapshot) Rollout(id string) *catalogv1.Rollout { return s.rollout(id) }
 
 // Rollouts returns the running rollouts and the last ended ones, ordered by their start.
@@ -115,7 +124,8 @@ func (s *Snapshot) Rollouts() []*catalogv1.Rollout {
 	return out
 }
 
-// ActiveRollout returns the rollout that controls a ref, even while it is rolled back; nil if there is none.
+// ActiveRollout returns the rollout that controls a ref, or nil if there is none. A rollout still controls its
+// refs while it is being rolled back.
 func (s *Snapshot) ActiveRollout(ref Ref) *catalogv1.Rollout { return s.activeRolloutAt(ref) }
 
 func (s *state) activeRolloutAt(ref Ref) *catalogv1.Rollout {
@@ -123,13 +133,15 @@ func (s *state) activeRolloutAt(ref Ref) *catalogv1.Rollout {
 	return s.activeRolloutOf(rec)
 }
 
-// Changes reports whether promoting an item would change what a group of the plan shows, or would add referrers.
-// If the plan is for all groups, those that join later count, too. The ref of a running rollout always changes.
+// Changes reports whether promoting an item would change the image that a group of the plan serves, or would
+// add referrers. If the plan is for all groups, the groups that join later count, too. A ref that a running
+// rollout controls always counts as changed.
 func (s *Snapshot) Changes(plan *catalogv1.Plan, item *catalogv1.RolloutItem) bool {
 	rec, _ := s.get(itemRef(item))
 	if rec == nil || s.activeRolloutOf(rec) != nil {
 		return true
 	}
+
 	for _, w := range plan.GetWaves() {
 		for _, g := range w.GetGroups() {
 			if servedDigest(rec, g) != item.GetTarget().GetDigest() {
@@ -140,6 +152,8 @@ func (s *Snapshot) Changes(plan *catalogv1.Plan, item *catalogv1.RolloutItem) bo
 	if plan.GetAllGroups() && !s.reachesNewGroups(rec, item.GetTarget()) {
 		return true
 	}
+
+	// All groups have the image, so only new referrers are a change.
 	for _, c := range Content(rec) {
 		if sameTarget(c.Descriptor, item.GetTarget()) {
 			return len(uniteDescriptors(c.Referrers, item.GetReferrers())) > len(c.Referrers)
@@ -148,7 +162,8 @@ func (s *Snapshot) Changes(plan *catalogv1.Plan, item *catalogv1.RolloutItem) bo
 	return true
 }
 
-// reachesNewGroups reports whether groups that join get an image: it is the base, or that of a rollout to all groups.
+// reachesNewGroups reports whether the groups that join later get the image target. They get the image of the
+// latest rollout for all groups that still takes in new groups, or else the base.
 func (s *state) reachesNewGroups(rec *catalogv1.Record, target *catalogv1.Descriptor) bool {
 	for _, rel := range slices.Backward(rec.GetReleases()) {
 		if r := s.rollout(rel.Rollout); s.groupRules().isForAllGroups(s, r) && TakesIn(r) {
@@ -158,8 +173,9 @@ func (s *state) reachesNewGroups(rec *catalogv1.Record, target *catalogv1.Descri
 	return TagDigest(rec) == target.GetDigest()
 }
 
-// activeRolloutOf returns the running rollout that controls a record. A running rollout has a layer in the record of each
-// of its refs, even before it reaches a group. It does not control a ref that is covered.
+// activeRolloutOf returns the running rollout that controls a record, or nil if there is none. A running
+// rollout has a layer in the record of each of its refs, even before it reaches a group. But it does not
+// control a ref that a later rollout covers.
 func (s *state) activeRolloutOf(rec *catalogv1.Record) *catalogv1.Rollout {
 	for _, rel := range rec.GetReleases() {
 		if r := s.rollout(rel.Rollout); r != nil && !Ended(r) && !s.isCovered(itemOf(r, RefOf(rec))) {
@@ -169,7 +185,7 @@ func (s *state) activeRolloutOf(rec *catalogv1.Record) *catalogv1.Rollout {
 	return nil
 }
 
-// itemOf returns the item of a rollout for a ref; nil if it has none.
+// itemOf returns the item of a rollout for a ref, or nil if it has none.
 func itemOf(r *catalogv1.Rollout, ref Ref) *catalogv1.RolloutItem {
 	for _, it := range r.GetItems() {
 		if itemRef(it) == ref {
@@ -179,7 +195,7 @@ func itemOf(r *catalogv1.Rollout, ref Ref) *catalogv1.RolloutItem {
 	return nil
 }
 
-// groupOf returns the state of a group in a rollout; nil if its plan does not have the group.
+// groupOf returns the state of a group in a rollout, or nil if the rollout's plan does not have the group.
 func groupOf(r *catalogv1.Rollout, path string) *catalogv1.RolloutGroup {
 	for _, g := range r.GetGroups() {
 		if g.Group == path {
@@ -191,6 +207,8 @@ func groupOf(r *catalogv1.Rollout, path string) *catalogv1.RolloutGroup {
 
 func hasGroup(r *catalogv1.Rollout, path string) bool { return groupOf(r, path) != nil }
 
+// publisherPrefix is followed by the ID of a rollout in the publisher (Record.PublishedBy) of the records that
+// it changes.
 const publisherPrefix = "rollout/"
 
 // RolloutPublisher returns the publisher of the records that a rollout changes.

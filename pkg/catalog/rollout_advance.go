@@ -14,10 +14,21 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// fanoutActor is the actor of what the machine does by itself.
+// This file moves a rollout through its waves. Each wave passes these stages:
+//
+//  1. openWave waits for the gates before the wave, and for its window.
+//  2. runWave releases to the wave's groups, which means that the rollout's layers name them, and waits until they
+//     have the images.
+//  3. soakWave waits until the groups have had the images for long enough.
+//  4. closeWave waits for the gates after the wave.
+//
+// Each of these functions makes the transitions that are possible now, and reports whether it has changed anything.
+
+// fanoutActor is the actor of the steps that the machine takes by itself.
 const fanoutActor = "fanout"
 
-// observation is what a root observed; empty for an operator's command.
+// observation is what the leader of headquarters has observed of a rollout. The zero value stands for a
+// command without an observation, such as an operator's.
 type observation struct {
 	observedGroups map[string]*catalogv1.ObservedGroup
 	// seenVersion is the version of the rollout that the root had when it observed the groups.
@@ -29,19 +40,19 @@ type observation struct {
 	isByLeader bool
 }
 
-// advancer advances one rollout as far as possible.
+// advancer changes one rollout as part of an edit. Its fields after rollout are set only by edit.advance.
 type advancer struct {
 	*edit
 	rollout *catalogv1.Rollout
 	observation
-	// releasedGroups are the groups that the rollout's layers should name.
+	// releasedGroups contains the groups that the rollout's layers should name.
 	releasedGroups map[string]bool
-	// waitsFor are the groups that another rollout must reach first, by its ID.
+	// waitsFor maps the path of a group to the ID of another rollout that must reach that group first.
 	waitsFor map[string]string
 }
 
-// advance applies transitions until nothing changes any more. Then it writes the result into the rollout's layers,
-// and updates the rollouts below them.
+// advance applies transitions to a rollout until nothing changes any more. Then it writes the result into the
+// rollout's layers, and updates the rollouts whose refs it covers.
 func (e *edit) advance(rollout *catalogv1.Rollout, observed observation) {
 	a := &advancer{edit: e, rollout: rollout, observation: observed, releasedGroups: e.rules.reachedGroups(e, rollout), waitsFor: e.rolloutsToWaitFor(rollout)}
 	covered := e.coveredRefs(rollout)
@@ -77,8 +88,9 @@ func (e *edit) advance(rollout *catalogv1.Rollout, observed observation) {
 	}
 }
 
-// applyTransition applies one transition, and reports whether there may be another. Each either leads to a later phase
-// or stops the walk.
+// applyTransition applies the observations of the groups and one transition of the rollout. It reports whether
+// anything has changed, so that another transition may be possible. Repeated calls terminate, since each
+// transition either leads to a later phase or stops the rollout.
 func (a *advancer) applyTransition() bool {
 	groupsChanged := a.observeGroups()
 	switch {
@@ -93,9 +105,11 @@ func (a *advancer) applyTransition() bool {
 		a.addPlainStep(a.rollout, fanoutActor, catalogv1.RolloutStep_KIND_SUCCEEDED, storedtext.State(RolloutSucceeded))
 		return true
 	}
+
 	if a.failEarlierWave() {
 		return true
 	}
+
 	wave := a.rollout.Waves[a.rollout.Wave]
 	plan := a.rollout.Plan.Waves[a.rollout.Wave]
 	var moved bool
@@ -110,7 +124,8 @@ func (a *advancer) applyTransition() bool {
 	return moved || groupsChanged
 }
 
-// openWave passes the gates before a wave and waits for its window. Baselines are measured later: see run.
+// openWave opens a wave once the gates before it have passed and its window is open. The gates that measure
+// baselines, and the gates after those, are left to runWave.
 func (a *advancer) openWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 	if passed, moved := a.passGates(wave, plan.Before[:a.firstBaselineGate(plan)], false); !passed {
 		return moved
@@ -118,6 +133,7 @@ func (a *advancer) openWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) b
 	if plan.Window != nil && !a.isInWindow() {
 		return a.setWavePhase(wave, WaveAwaitingWindow)
 	}
+
 	wave.Opened = a.now()
 	wave.SoaksByGroup = plan.AwaitHealthy && a.machine.level >= feature.Workloads
 	a.setWavePhase(wave, WaveRunning)
@@ -130,13 +146,16 @@ func (a *advancer) openWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) b
 	return true
 }
 
-// isInWindow reports whether the groups of the open or next wave may start now.
+// isInWindow reports whether the window of the current wave is open, or a person has decided to ignore it.
 func (a *advancer) isInWindow() bool {
 	return a.isWindowOpen && a.windowWave == a.rollout.Wave || a.hasException(PastWindow)
 }
 
-// runWave releases to the groups of the open wave, as many at once as the plan allows, and waits for them. Baselines are
-// measured as soon as the first group can get the release, and not before: its content may take hours to arrive.
+// runWave releases to the groups of the open wave, as many at once as the plan allows, and waits for them.
+// When no group is left to wait for, the wave begins its soak.
+//
+// Baselines are measured as soon as the first group can get the release, and not when the wave opens, since
+// the content may take hours to arrive.
 func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 	if a.failOverdue() {
 		return true
@@ -210,8 +229,9 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bo
 	return a.closeWave(wave, plan)
 }
 
-// updateWindowPhase sets the phase of a wave in which groups still wait, and reports whether it changed. The wave awaits
-// its window again if that has closed and no group is under way. Only a root can see that a window is closed.
+// updateWindowPhase sets the phase of an open wave that still waits for groups, and reports whether the phase
+// has changed. open is true if the wave's window is open. If it has closed and no group is running, the wave
+// awaits its window again. Without an observation by the leader, it is not known that the window has closed.
 func (currentRules) updateWindowPhase(a *advancer, w *catalogv1.RolloutWave, open bool) bool {
 	switch {
 	case !open && !a.isByLeader:
@@ -222,11 +242,13 @@ func (currentRules) updateWindowPhase(a *advancer, w *catalogv1.RolloutWave, ope
 	return a.setWavePhase(w, WaveRunning)
 }
 
+// waitsForRolloutReason returns the reason of a group that another rollout must reach first.
 func waitsForRolloutReason(rolloutID string) *storedtext.Text {
 	return storedtext.New("waits-for-taker", "waits for rollout %s, which took over a part of this one", rolloutID)
 }
 
-// soakWave waits until the wave was observed for long enough.
+// soakWave waits until the open wave has soaked for long enough, and then closes it. It also handles a wave
+// that waits at the gates after its soak.
 func (a *advancer) soakWave(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 	if reason, over := a.tooManyFailures(a.rollout.Wave); over {
 		return a.failWave(a.rollout.Wave, plan.OnFailure, reason)
@@ -234,6 +256,7 @@ func (a *advancer) soakWave(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool
 	if a.watchSoak(w, plan) {
 		return true
 	}
+
 	isSoaked := w.Soaked.AsDuration() >= plan.Soak.AsDuration() && !running.SoakIsStopped(a.rollout)
 	if w.Phase == WaveSoaking && !isSoaked {
 		return false
@@ -241,7 +264,7 @@ func (a *advancer) soakWave(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool
 	return a.closeWave(w, plan)
 }
 
-// closeWave passes the gates after a wave and moves to the next wave.
+// closeWave closes the open wave once the gates after it have passed, and moves to the next wave.
 func (a *advancer) closeWave(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 	if passed, moved := a.passGates(w, plan.After, true); !passed {
 		return moved
@@ -255,7 +278,11 @@ func (a *advancer) closeWave(w *catalogv1.RolloutWave, plan *catalogv1.Wave) boo
 	return true
 }
 
-// passGates checks gates in order, and stops at the first that has not passed.
+// passGates goes through a list of the current wave's gates in order, and stops at the first gate that has not
+// passed. after is true for the gates after the wave. If that gate has failed, the wave fails. Otherwise the
+// wave enters the phase in which it waits for the gate.
+//
+// passed is true if all gates have passed, and moved if anything has changed.
 func (a *advancer) passGates(wave *catalogv1.RolloutWave, list []*catalogv1.Gate, after bool) (passed, moved bool) {
 	for i, gate := range list {
 		gateState := gateStateOf(wave, after, i)
@@ -271,6 +298,7 @@ func (a *advancer) passGates(wave *catalogv1.RolloutWave, list []*catalogv1.Gate
 			wave.Gates = append(wave.Gates, gateState)
 			moved = true
 		}
+
 		switch gateState.Result {
 		case GatePassed:
 			continue
@@ -281,6 +309,8 @@ func (a *advancer) passGates(wave *catalogv1.RolloutWave, list []*catalogv1.Gate
 			}
 			return false, a.failWave(a.rollout.Wave, onFailure, gateReason(gate, gateState))
 		}
+
+		// The gate is still waiting.
 		phase := WaveAwaitingApproval
 		if gate.GetCheck() != nil {
 			phase = WaveChecking
@@ -290,6 +320,8 @@ func (a *advancer) passGates(wave *catalogv1.RolloutWave, list []*catalogv1.Gate
 	return true, moved
 }
 
+// gateStateOf returns the state of a gate before or after a wave, given its index in the plan. It returns nil
+// if the wave has not reached that gate.
 func gateStateOf(w *catalogv1.RolloutWave, after bool, index int) *catalogv1.RolloutGate {
 	for _, g := range w.Gates {
 		if g.After == after && int(g.Index) == index {
@@ -299,6 +331,7 @@ func gateStateOf(w *catalogv1.RolloutWave, after bool, index int) *catalogv1.Rol
 	return nil
 }
 
+// gateReason describes why a gate has failed. g is the state of the gate.
 func gateReason(gate *catalogv1.Gate, g *catalogv1.RolloutGate) *storedtext.Text {
 	if c := gate.GetCheck(); Conditional(c) {
 		return conditionReason(c, g)
@@ -309,8 +342,9 @@ func gateReason(gate *catalogv1.Gate, g *catalogv1.RolloutGate) *storedtext.Text
 	return withUserReason(storedtext.New("rejected-by", "rejected by %s", g.By), g.Detail)
 }
 
-// failOverdue fails the groups of the open wave whose deadline has passed, by the time that roots measured.
-// While the rollout is paused, or another one must come first, groups that were not released have no deadline.
+// failOverdue fails the groups of the open wave that have missed their deadline, by the time that the leaders
+// have measured. It reports whether it has failed any. A group that does not have the release yet has no
+// deadline while the rollout is paused, or while another rollout must reach it first.
 func (a *advancer) failOverdue() bool {
 	if int(a.rollout.Wave) >= len(a.rollout.Waves) || a.rollout.Waves[a.rollout.Wave].Opened == nil ||
 		a.rollout.ResumePhase == RolloutRollingBack {
@@ -338,17 +372,20 @@ func (a *advancer) failOverdue() bool {
 	return moved
 }
 
+// failGroup marks a group as failed, and adds a warning to the rollout's steps.
 func (a *advancer) failGroup(g *catalogv1.RolloutGroup, reason *storedtext.Text) {
 	a.setGroupState(g, GroupFailed, reason)
 	g.Counted = false
 	a.warn(a.rollout, withDetail(storedtext.New("group-failed", "%s: failed", g.Group), storedtext.Of(g)))
 }
 
-// tooManyFailures reports whether more groups of a wave failed than the plan allows.
+// tooManyFailures reports whether more groups of a wave have failed than the plan allows, and if so returns
+// the reason for the wave's failure. It does not count the failures that a person has accepted.
 func (a *advancer) tooManyFailures(wave uint32) (reason *storedtext.Text, over bool) {
 	if a.machine.groupRules().hasException(a.rollout.Waves[wave], PastFailures) {
 		return nil, false
 	}
+
 	plan := a.rollout.Plan.Waves[wave]
 	var failed []string
 	for g := range a.groupsOf(wave) {
@@ -367,6 +404,7 @@ func (a *advancer) tooManyFailures(wave uint32) (reason *storedtext.Text, over b
 	if plan.AwaitHealthy || a.machine.level >= feature.WaveFailureCause { // a rollback or a late success replaces the reasons of the groups
 		list = storedtext.New("colon", "%s: %s", list, storedtext.Of(groupOf(a.rollout, failed[0])))
 	}
+
 	switch {
 	case a.machine.level < feature.Lifecycle: // the text is stored, so older members must get the same
 		return storedtext.New("groups-failed-old", "failed are %s of at most %s groups: %s", len(failed), plan.MaxFailures, list), true
@@ -376,11 +414,13 @@ func (a *advancer) tooManyFailures(wave uint32) (reason *storedtext.Text, over b
 	return storedtext.New("groups-failed", "%s groups failed, and the limit is %s: %s", len(failed), plan.MaxFailures, list), true
 }
 
-// failWave handles a failure as the plan says in on_failure.
+// failWave handles the failure of a wave. Depending on onFailure, it ends the rollout, rolls it back or pauses
+// it. It always returns true, since the rollout has changed.
 func (a *advancer) failWave(wave uint32, onFailure string, reason *storedtext.Text) bool {
 	w := a.rollout.Waves[wave]
 	w.Reason, w.Why = a.textFields(reason, maxText)
 	summary := inWave(w, reason)
+
 	switch onFailure {
 	case OnFailureAbort:
 		a.endRollout(a.rollout, RolloutFailed, summary)
@@ -398,6 +438,7 @@ func (a *advancer) failWave(wave uint32, onFailure string, reason *storedtext.Te
 	return true
 }
 
+// pause pauses the rollout, and stores the phase in which it will resume.
 func (a *advancer) pause(reason *storedtext.Text) {
 	a.rollout.ResumePhase = a.rollout.Phase
 	if a.rollout.Phase != RolloutRollingBack {
@@ -407,7 +448,8 @@ func (a *advancer) pause(reason *storedtext.Text) {
 	a.rollout.Reason, a.rollout.Why = a.textFields(reason, maxText)
 }
 
-// phaseFromWave returns the phase of a rollout that moves forward: that of its wave, where a rollout has it.
+// phaseFromWave returns the phase of a rollout that moves forward, which follows from the phase of its current
+// wave.
 func (a *advancer) phaseFromWave() string {
 	if int(a.rollout.Wave) >= len(a.rollout.Waves) {
 		return RolloutRunning
@@ -433,7 +475,8 @@ func (a *advancer) phaseFromWave() string {
 	return RolloutRunning
 }
 
-// countRunning counts the groups of the open wave that were released and have not delivered.
+// countRunning returns the number of groups in the open wave that were given the release, and have not
+// delivered it yet.
 func (a *advancer) countRunning() int {
 	n := 0
 	for g := range a.groupsOf(a.rollout.Wave) {
@@ -444,17 +487,19 @@ func (a *advancer) countRunning() int {
 	return n
 }
 
-// addToRelease adds a group to the release.
+// addToRelease gives a group the release: at the end of edit.advance, the rollout's layers will name it.
 func (a *advancer) addToRelease(g *catalogv1.RolloutGroup) {
 	a.releasedGroups[g.Group] = true
 	if g.Attempts == 0 && a.machine.level >= feature.Workloads {
 		g.ReleasedRevision = a.machine.position.Revision + 1
 	}
+
 	g.Soaked = nil
 	g.SoakRestarts = 0
 	g.Attempts++
 	g.Released = a.now()
 	g.Moved = a.rollout.Version
+
 	a.renewDecisions(a.rollout)
 	a.warnLeftOut(g)
 }
@@ -465,7 +510,8 @@ func (a *advancer) isAway(g *catalogv1.RolloutGroup) bool {
 	return o.GetState() == ObservedOffline || o.GetState() == ObservedFrozen
 }
 
-// observationOf returns the observation of a group since it last changed; nil if there is none.
+// observationOf returns the observed state of a group. It returns nil if there is none, or if the observation
+// is out of date because the group has since been released, rolled back or retried.
 func (a *advancer) observationOf(g *catalogv1.RolloutGroup) *catalogv1.ObservedGroup {
 	if g.Moved > a.seenVersion {
 		return nil
@@ -473,10 +519,12 @@ func (a *advancer) observationOf(g *catalogv1.RolloutGroup) *catalogv1.ObservedG
 	return a.observedGroups[g.Group]
 }
 
+// setWavePhase moves a wave to a phase, and adds a step for that. It reports whether the phase has changed.
 func (a *advancer) setWavePhase(w *catalogv1.RolloutWave, phase string) bool {
 	if w.Phase == phase {
 		return false
 	}
+
 	w.Phase = phase
 	if phase == WaveSoaking {
 		w.Soaked = durationpb.New(0)
@@ -495,6 +543,7 @@ func (a *advancer) groupsOf(wave uint32) func(func(*catalogv1.RolloutGroup) bool
 	return groupsOf(a.rollout, wave)
 }
 
+// groupsOf yields the groups of the wave with the given index.
 func groupsOf(r *catalogv1.Rollout, wave uint32) func(func(*catalogv1.RolloutGroup) bool) {
 	return func(yield func(*catalogv1.RolloutGroup) bool) {
 		for _, g := range r.Groups {

@@ -8,17 +8,21 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// Values of Check.baseline.
+// A check can compare a JSON document, such as a service's metrics, with a baseline: the same document before the
+// release. An earlier gate with the same URL measures that baseline, and the rollout stores it in that gate's answer.
+
+// These are the values of Check.baseline. A check either measures a baseline, or compares its answers with
+// one.
 const (
 	BaselineMeasure = "measure"
 	BaselineCompare = "compare"
 )
 
-// MaxBaseline bounds what is kept of a document as a baseline, in bytes.
+// MaxBaseline is the maximum size of a stored baseline, in bytes.
 const MaxBaseline = 2 << 10
 
-// Baseline returns the state of the gate that has measured the baseline for a URL, or that a person skipped; nil if
-// there is none yet.
+// Baseline returns the state of the gate that has measured the baseline for a URL, or that a person has
+// skipped. It returns nil if no such gate has passed yet.
 func Baseline(r *catalogv1.Rollout, url string) *catalogv1.RolloutGate {
 	for i, w := range r.GetWaves() {
 		for _, g := range w.GetGates() {
@@ -30,7 +34,8 @@ func Baseline(r *catalogv1.Rollout, url string) *catalogv1.RolloutGate {
 	return nil
 }
 
-// gateOfPlan returns the gate of a wave to which a state belongs; nil if the plan is not kept.
+// gateOfPlan returns the definition of a gate, given the index of its wave and its state g. It returns nil if
+// the rollout lacks its plan.
 func gateOfPlan(r *catalogv1.Rollout, wave int, g *catalogv1.RolloutGate) *catalogv1.Gate {
 	if wave >= len(r.GetPlan().GetWaves()) {
 		return nil
@@ -38,7 +43,8 @@ func gateOfPlan(r *catalogv1.Rollout, wave int, g *catalogv1.RolloutGate) *catal
 	return gateOfWave(r.Plan.Waves[wave], g)
 }
 
-// gateOfWave returns the gate to which a state belongs; nil if the wave has none.
+// gateOfWave returns the definition of a gate, given the plan of its wave and its state g. It returns nil if
+// the wave has no such gate.
 func gateOfWave(plan *catalogv1.Wave, g *catalogv1.RolloutGate) *catalogv1.Gate {
 	gates := plan.GetBefore()
 	if g.GetAfter() {
@@ -52,13 +58,13 @@ func gateOfWave(plan *catalogv1.Wave, g *catalogv1.RolloutGate) *catalogv1.Gate 
 
 func measuresBaseline(g *catalogv1.Gate) bool { return g.GetCheck().GetBaseline() == BaselineMeasure }
 
-// measuresBaseline reports whether the rollout measures a baseline at a gate.
+// measuresBaseline reports whether a gate measures a baseline under the rules of the current feature level.
 func (a *advancer) measuresBaseline(g *catalogv1.Gate) bool {
 	return a.rules.conditionsOf(g.GetCheck()).GetBaseline() == BaselineMeasure
 }
 
-// firstBaselineGate returns the index of the first gate before a wave that measures a baseline. That one and those after it
-// wait until a group can get the release.
+// firstBaselineGate returns the index of the first gate before a wave that measures a baseline, or the number
+// of these gates if none does. That gate and the following ones wait until a group can get the release.
 func (a *advancer) firstBaselineGate(plan *catalogv1.Wave) int {
 	if i := slices.IndexFunc(plan.Before, a.measuresBaseline); i >= 0 {
 		return i
@@ -66,7 +72,8 @@ func (a *advancer) firstBaselineGate(plan *catalogv1.Wave) int {
 	return len(plan.Before)
 }
 
-// hasMeasuredBaselines reports whether the gates that measure baselines before a wave have passed, or there are none.
+// hasMeasuredBaselines reports whether the gates before a wave have passed, from the first baseline gate on.
+// It returns true if the wave measures no baseline.
 func (a *advancer) hasMeasuredBaselines(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 	for i := a.firstBaselineGate(plan); i < len(plan.Before); i++ {
 		if gateStateOf(w, false, i).GetResult() != GatePassed {
@@ -76,14 +83,16 @@ func (a *advancer) hasMeasuredBaselines(w *catalogv1.RolloutWave, plan *catalogv
 	return true
 }
 
-// isMeasuringBaselines reports whether an open wave is at these gates, and not at those after it.
+// isMeasuringBaselines reports whether an open wave waits at one of the gates before it, from the first
+// baseline gate on, and not at a gate after it.
 func (a *advancer) isMeasuringBaselines(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 	return (w.Phase == WaveChecking || w.Phase == WaveAwaitingApproval) && a.firstBaselineGate(plan) < len(plan.Before) &&
 		!slices.ContainsFunc(w.Gates, (*catalogv1.RolloutGate).GetAfter)
 }
 
-// forgetBaselines drops the baselines of a wave if a root saw its window close before any group got the release.
-// They are measured again when it opens.
+// forgetBaselines is called for an open wave whose window is not known to be open. It drops the wave's
+// baselines if the leader has observed that the window is closed, and no group has got the release. They are
+// measured again when the window opens.
 func (a *advancer) forgetBaselines(w *catalogv1.RolloutWave, plan *catalogv1.Wave) {
 	for g := range a.groupsOf(a.rollout.Wave) {
 		if g.Attempts > 0 || !a.isByLeader {
@@ -95,12 +104,14 @@ func (a *advancer) forgetBaselines(w *catalogv1.RolloutWave, plan *catalogv1.Wav
 	})
 }
 
-// passWithoutBaseline passes a check that can't compare, because a person decided to continue without its baseline.
+// passWithoutBaseline passes a gate that compares with a baseline, if a person has decided to continue without
+// that baseline. g is the state of the gate.
 func (a *advancer) passWithoutBaseline(gate *catalogv1.Gate, g *catalogv1.RolloutGate) {
 	check := a.rules.conditionsOf(gate.GetCheck())
 	if check.GetBaseline() != BaselineCompare {
 		return
 	}
+
 	if b := Baseline(a.rollout, check.Url); b.GetSkipped() != "" {
 		g.Result = GatePassed
 		g.By = b.By

@@ -11,13 +11,18 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// A wave in which no group got the release has tested nothing. So until a group below headquarters has the release,
-// the groups of a wave are canaries, unless it is the last wave or its plan sets onOffline. The wave skips absent
-// canaries as usual while another one can still get the release. If none can, the absent ones are awaited: the wave
-// stays open, without a deadline, until one of them has the release or a person has skipped them all.
-// A wave that awaits health needs a healthy group of its own, even if it is the last one.
+// A wave in which no group got the release has tested nothing. So until a group below headquarters has the
+// release, the groups of a wave are "canaries", and the wave must not skip them all. This does not apply to
+// the last wave, or to a wave whose plan sets onOffline.
+//
+// While one canary can still get the release, the wave skips the absent canaries as usual. If none can, the
+// absent canaries are "awaited": the wave stays open, without a deadline, until one of them has the release or
+// a person has skipped them all.
+//
+// A wave that awaits health needs a healthy group of its own, even if it is the last wave.
 
-// IsCanary reports whether later waves still depend on a group, or on another one of its wave, to test the release.
+// IsCanary reports whether a group is a canary: the rollout still needs this group, or another group of its
+// wave, to test the release.
 func IsCanary(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	return needsCanary(r, g.GetWave()) && canTest(r, g, g.GetWave())
 }
@@ -36,15 +41,15 @@ func needsCanary(r *catalogv1.Rollout, wave uint32) bool {
 	})
 }
 
-// canTest reports whether it is enough for a wave that a group has the release. Headquarters counts only for a wave
-// that has no other group.
+// canTest reports whether a group can serve as a canary for a wave. Every group below headquarters can.
+// Headquarters can only for a wave that has no other group.
 func canTest(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, wave uint32) bool {
 	alone := g.Wave == wave && len(r.Plan.Waves[wave].Groups) == 1
 	return alone || grouppath.Parent(g.Group) != ""
 }
 
-// servesRelease reports whether a site of a group has confirmed the release, or the group is ready and had all images
-// before the rollout.
+// servesRelease reports whether a group is known to serve the images of a rollout. Either one of its sites has
+// confirmed the release, or the group is staged and had all these images before the rollout.
 func servesRelease(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	if g.Phase == GroupStaged {
 		return !g.NothingToStage && slices.EqualFunc(g.Before, r.Items, func(before string, it *catalogv1.RolloutItem) bool {
@@ -60,6 +65,7 @@ func (a *advancer) awaitCanaries() bool {
 	if a.machine.level < feature.Canaries || !needsTest {
 		return false
 	}
+
 	absent := a.absentCanaries()
 	if len(absent) > 0 && !a.rollout.Plan.Waves[a.rollout.Wave].AwaitHealthy && a.wasTestedEarlier() {
 		absent = nil
@@ -67,11 +73,13 @@ func (a *advancer) awaitCanaries() bool {
 	if len(absent) == 0 {
 		absent = a.groupsNotRunningRelease()
 	}
+
 	a.markAwaited(absent)
 	return len(absent) > 0
 }
 
-// markAwaited marks the groups that the open wave waits for, and says so in the rollout's reason.
+// markAwaited marks the absent groups as the ones that the open wave waits for, and explains that in the
+// rollout's reason. If absent is empty, it clears the marks and the reason.
 func (a *advancer) markAwaited(absent []*catalogv1.RolloutGroup) {
 	for g := range a.groupsOf(a.rollout.Wave) {
 		g.Awaited = false
@@ -93,6 +101,8 @@ func (a *advancer) markAwaited(absent []*catalogv1.RolloutGroup) {
 	if more := len(absent) - 1; more > 0 {
 		why = storedtext.New("more-absent", "%s, and %s more can't test it either", why, more)
 	}
+
+	// Add a step only when the wait begins.
 	announced := a.rollout.Reason != ""
 	a.rollout.Reason, a.rollout.Why = a.textFields(storedtext.New("waits-for-canary",
 		"waits because %s; to continue without that group, run: fanoutctl rollout skip %s %s", why, a.rollout.Id, first.Group), maxText)
@@ -127,8 +137,9 @@ func (a *advancer) absentCanaries() (absent []*catalogv1.RolloutGroup) {
 	return absent
 }
 
-// wasTestedEarlier reports whether a group below headquarters has confirmed all images in an earlier rollout, and still has
-// them. That group may be away now, or be in no wave of this rollout.
+// wasTestedEarlier reports whether a group below headquarters has confirmed all images of this rollout in an
+// earlier rollout, and still has them. That group may be away now, and need not be in the plan of this
+// rollout.
 func (a *advancer) wasTestedEarlier() bool {
 	for _, earlier := range a.machine.rollouts.Items() {
 		lacks := func(it *catalogv1.RolloutItem) bool { return !hasImage(earlier.Items, it) }
@@ -151,6 +162,7 @@ func (a *advancer) servesAllImages(group string) bool {
 	})
 }
 
+// whyAbsent describes why a canary does not test the release.
 func whyAbsent(g *catalogv1.RolloutGroup) *storedtext.Text {
 	if g.Phase == GroupSucceeded && g.Running.GetState() == running.Unused {
 		return storedtext.New("is-unused", "%s does not run it", g.Group)
@@ -164,8 +176,9 @@ func whyAbsent(g *catalogv1.RolloutGroup) *storedtext.Text {
 	return storedtext.New("is-offline", "%s is offline", g.Group)
 }
 
-// hasCanaryReturned reports whether a canary that went offline after its release is back. Its failures and its deadline
-// then count again. The same goes for each group that has the release, if its wave awaits health.
+// hasCanaryReturned reports whether a canary that went offline after its release is back. Its failures and its
+// deadline then count again. If a wave awaits health, the same applies to each of its groups that has the
+// release.
 func (a *advancer) hasCanaryReturned(g *catalogv1.RolloutGroup) bool {
 	if a.machine.level < feature.Canaries || g.Phase != GroupOffline || a.isAway(g) {
 		return false

@@ -6,7 +6,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Values of SteerRollout.past.
+// These are the values of SteerRollout.past, which names the blocker that a person decides to ignore.
+// PastFreezes is for a rollback, and the others are for the verb continue.
 const (
 	PastCheck    = "check"
 	PastWindow   = "window"
@@ -14,8 +15,9 @@ const (
 	PastFreezes  = "freezes" // of a rollback
 )
 
-// steerContinue continues a rollout although its wave waits for a check or a window, or had failures. The reason stays
-// in the state of the wave.
+// steerContinue applies an operator's command to continue a rollout although its current wave waits for a
+// check or a window, or has failed groups. It stores the operator's reason in the state of the wave, and
+// resumes a paused rollout.
 func (a *advancer) steerContinue(steer *catalogv1.SteerRollout, actor string) *Refusal {
 	rollout := a.rollout
 	switch {
@@ -26,6 +28,7 @@ func (a *advancer) steerContinue(steer *catalogv1.SteerRollout, actor string) *R
 	case int(rollout.Wave) >= len(rollout.Waves):
 		return refuse(ErrInvalid, "rollout %s waits for nothing: it is %s", rollout.Id, rollout.Phase)
 	}
+
 	wave := rollout.Waves[rollout.Wave]
 	plan := rollout.Plan.Waves[rollout.Wave]
 	switch steer.Past {
@@ -60,7 +63,8 @@ func (a *advancer) steerContinue(steer *catalogv1.SteerRollout, actor string) *R
 	return nil
 }
 
-// unpassedCheck returns the check that a wave waits for, or that has failed; nil: none.
+// unpassedCheck returns the state of the check that a wave waits for, or that has failed. It returns nil if
+// there is none.
 func unpassedCheck(w *catalogv1.RolloutWave, plan *catalogv1.Wave) *catalogv1.RolloutGate {
 	for _, g := range w.Gates {
 		if g.Result != GatePassed && gateOfWave(plan, g).GetCheck() != nil {
@@ -70,7 +74,8 @@ func unpassedCheck(w *catalogv1.RolloutWave, plan *catalogv1.Wave) *catalogv1.Ro
 	return nil
 }
 
-// hasException reports whether a person decided that the open wave continues in spite of something.
+// hasException reports whether a person has decided that the current wave ignores a blocker. past is
+// PastWindow or PastFailures.
 func (a *advancer) hasException(past string) bool {
 	return a.machine.groupRules().hasException(a.rollout.Waves[a.rollout.Wave], past)
 }
