@@ -18,7 +18,8 @@ const RolledBackRefuse = "refuse"
 // not ship again. RolledBack returns nil if there is no such rollout, or if the image has since succeeded in
 // the same groups. If the catalog no longer has the rollout, the result contains only its ID and its outcome.
 func (s *Snapshot) RolledBack(digest string) *catalogv1.Rollout {
-	return s.lastFailure(digest, func(r *catalogv1.Rollout) bool { return UndoneOf(r) != nil || RefusedBy(r) != nil })
+	failed := func(r *catalogv1.Rollout) bool { return UndoneOf(r) != nil || RefusedBy(r) != nil }
+	return s.lastFailure(digest, failed)
 }
 
 // lastRollback is like Snapshot.RolledBack, but ignores the images that a gate has refused. Policies use it,
@@ -30,14 +31,22 @@ func (s *state) lastRollback(digest string) *catalogv1.Rollout {
 // lastFailure returns the latest rollout that introduced an image and for which failed returns true. It
 // ignores a rollout if the image has since succeeded in the same groups, and returns nil if none is left.
 func (s *state) lastFailure(digest string, failed func(*catalogv1.Rollout) bool) *catalogv1.Rollout {
-	var decided, succeeded []*catalogv1.Rollout
+	// Collect the rollouts in which the image has failed or succeeded, newest first.
+	var decided []*catalogv1.Rollout
 	s.rollouts.Scan(func(r *catalogv1.Rollout) bool {
-		if failed(r) && s.introduces(r, digest) || r.Phase == RolloutSucceeded && introducesUncovered(r, digest) {
+		switch {
+		case failed(r) && s.introduces(r, digest):
+			decided = append(decided, r)
+		case r.Phase == RolloutSucceeded && introducesUncovered(r, digest):
 			decided = append(decided, r)
 		}
 		return true
 	})
-	slices.SortStableFunc(decided, func(a, b *catalogv1.Rollout) int { return b.Started.AsTime().Compare(a.Started.AsTime()) })
+	slices.SortStableFunc(decided, func(a, b *catalogv1.Rollout) int {
+		return b.Started.AsTime().Compare(a.Started.AsTime())
+	})
+
+	var succeeded []*catalogv1.Rollout
 	for _, r := range decided {
 		switch {
 		case !failed(r):
@@ -53,11 +62,14 @@ func (s *state) lastFailure(digest string, failed func(*catalogv1.Rollout) bool)
 // same refs again. That rollout must have included all groups of r, or all groups that existed. A success in
 // fewer groups, such as a lab, or under another ref does not count.
 func succeededLater(r *catalogv1.Rollout, digest string, later []*catalogv1.Rollout) bool {
-	return slices.ContainsFunc(later, func(x *catalogv1.Rollout) bool {
-		return (x.GetPlan().GetAllGroups() || includesAllGroups(x.GetPlan(), r.GetPlan())) &&
-			!slices.ContainsFunc(r.GetItems(), func(it *catalogv1.RolloutItem) bool {
-				return it.GetTarget().GetDigest() == digest && itemOf(x, itemRef(it)).GetTarget().GetDigest() != digest
-			})
+	return slices.ContainsFunc(later, func(success *catalogv1.Rollout) bool {
+		if !success.GetPlan().GetAllGroups() && !includesAllGroups(success.GetPlan(), r.GetPlan()) {
+			return false
+		}
+		isMissing := func(it *catalogv1.RolloutItem) bool {
+			return it.GetTarget().GetDigest() == digest && itemOf(success, itemRef(it)).GetTarget().GetDigest() != digest
+		}
+		return !slices.ContainsFunc(r.GetItems(), isMissing)
 	})
 }
 
@@ -82,10 +94,13 @@ func RefusedBy(r *catalogv1.Rollout) *catalogv1.RolloutWave {
 	if r.GetPhase() != RolloutFailed && r.GetPhase() != RolloutAborted {
 		return nil
 	}
+
 	for i, w := range r.Waves {
-		if slices.ContainsFunc(w.Gates, func(g *catalogv1.RolloutGate) bool {
-			return g.Result == GateFailed && !measuresBaseline(gateOfPlan(r, i, g)) // without a baseline, nothing was judged
-		}) {
+		// If a gate fails to measure a baseline, it has not tested the images.
+		hasRefused := func(g *catalogv1.RolloutGate) bool {
+			return g.Result == GateFailed && !measuresBaseline(gateOfPlan(r, i, g))
+		}
+		if slices.ContainsFunc(w.Gates, hasRefused) {
 			return w
 		}
 	}
@@ -101,7 +116,8 @@ func introducesUncovered(r *catalogv1.Rollout, digest string) bool {
 // introduces reports whether a rollout introduces an image: see anyItemIntroduces. An image that a hotfix has
 // replaced still counts, but an image that the rollout shares with another product does not.
 func (s *state) introduces(r *catalogv1.Rollout, digest string) bool {
-	return anyItemIntroduces(r, digest, func(it *catalogv1.RolloutItem) bool { return !it.Shared && !s.isCoveredBySameImage(it) })
+	isOwn := func(it *catalogv1.RolloutItem) bool { return !it.Shared && !s.isCoveredBySameImage(it) }
+	return anyItemIntroduces(r, digest, isOwn)
 }
 
 // anyItemIntroduces reports whether an item of a rollout introduces an image, which means that the item has
@@ -109,8 +125,8 @@ func (s *state) introduces(r *catalogv1.Rollout, digest string) bool {
 // returns true count.
 func anyItemIntroduces(r *catalogv1.Rollout, digest string, selects func(*catalogv1.RolloutItem) bool) bool {
 	for i, it := range r.Items {
-		if it.GetTarget().GetDigest() == digest && selects(it) && slices.ContainsFunc(r.Groups,
-			func(g *catalogv1.RolloutGroup) bool { return i < len(g.Before) && g.Before[i] != digest }) {
+		lackedImage := func(g *catalogv1.RolloutGroup) bool { return i < len(g.Before) && g.Before[i] != digest }
+		if it.GetTarget().GetDigest() == digest && selects(it) && slices.ContainsFunc(r.Groups, lackedImage) {
 			return true
 		}
 	}
@@ -121,17 +137,19 @@ func anyItemIntroduces(r *catalogv1.Rollout, digest string, selects func(*catalo
 // back to an older image. That happens if the group had the image before the rollout, as headquarters does if
 // somebody pushed the tag itself.
 func Kept(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) (refs []string) {
-	isUndone := r.GetPhase() == RolloutRollingBack || r.GetPhase() == RolloutRolledBack // also before the group's wave
+	// The phase of the rollout counts, too, since the rollback may have begun before the group's wave.
+	isUndone := r.GetPhase() == RolloutRollingBack || r.GetPhase() == RolloutRolledBack
 	if !isUndone && g.GetPhase() != GroupRolledBack {
 		return nil
 	}
 
 	for i, it := range r.GetItems() {
 		digest := it.GetTarget().GetDigest()
-		older := func(x *catalogv1.RolloutGroup) bool {
-			return i < len(x.Before) && x.Before[i] != "" && x.Before[i] != digest
+		hadOlderImage := func(other *catalogv1.RolloutGroup) bool {
+			return i < len(other.Before) && other.Before[i] != "" && other.Before[i] != digest
 		}
-		if it.GetSupersededBy() == "" && i < len(g.Before) && g.Before[i] == digest && slices.ContainsFunc(r.Groups, older) {
+		hadImage := i < len(g.Before) && g.Before[i] == digest
+		if it.GetSupersededBy() == "" && hadImage && slices.ContainsFunc(r.Groups, hadOlderImage) {
 			refs = append(refs, itemRef(it).String())
 		}
 	}
@@ -140,7 +158,9 @@ func Kept(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) (refs []string) {
 
 // UndoneOf returns who rolled a rollout back, when and why. It returns nil if the rollout was not rolled back.
 func UndoneOf(r *catalogv1.Rollout) *catalogv1.Undone {
-	if r.GetUndone() == nil && (isRollingBack(r) || r.GetPhase() == RolloutRolledBack) {
+	// Before feature level 3, only the steps recorded a rollback.
+	hasRollback := isRollingBack(r) || r.GetPhase() == RolloutRolledBack
+	if r.GetUndone() == nil && hasRollback {
 		return undoneFromSteps(r)
 	}
 	return r.GetUndone()
@@ -182,7 +202,9 @@ func (m *Machine) refuseRolledBack(start *catalogv1.StartRollout) *Refusal {
 	if err := validateText(start.DespiteRollback); err != nil || start.DespiteRollback != "" {
 		return err
 	}
-	together := slices.Concat(start.Rollout.Items, start.Rollout.Unchanged) // the fix may be everywhere already
+
+	// The unchanged refs count, too, since all groups may have the fixed image already.
+	together := slices.Concat(start.Rollout.Items, start.Rollout.Unchanged)
 	for _, it := range start.Rollout.Items {
 		policy := m.policyFor(it.Repository)
 		if policy.GetRolledBack() != RolledBackRefuse {
@@ -200,13 +222,22 @@ func (m *Machine) refuseRolledBack(start *catalogv1.StartRollout) *Refusal {
 // rollout back. The other images of that rollout may then ship again. An image that a group had before that
 // rollout does not count as new.
 func Fixes(items []*catalogv1.RolloutItem, back *catalogv1.Rollout) bool {
-	for i, was := range back.Items {
-		before := func(digest string) bool {
-			return slices.ContainsFunc(back.Groups, func(g *catalogv1.RolloutGroup) bool { return i < len(g.Before) && g.Before[i] == digest })
+	isNotShared := func(it *catalogv1.RolloutItem) bool { return !it.Shared }
+	for i, rolledBack := range back.Items {
+		if !anyItemIntroduces(back, rolledBack.GetTarget().GetDigest(), isNotShared) {
+			continue
 		}
-		if anyItemIntroduces(back, was.GetTarget().GetDigest(), func(it *catalogv1.RolloutItem) bool { return !it.Shared }) && slices.ContainsFunc(items, func(it *catalogv1.RolloutItem) bool {
-			return it.Repository == was.Repository && it.Target.Digest != was.Target.Digest && !before(it.Target.Digest)
-		}) {
+
+		wasServedBefore := func(digest string) bool {
+			return slices.ContainsFunc(back.Groups, func(g *catalogv1.RolloutGroup) bool {
+				return i < len(g.Before) && g.Before[i] == digest
+			})
+		}
+		isNewVersion := func(it *catalogv1.RolloutItem) bool {
+			return it.Repository == rolledBack.Repository && it.Target.Digest != rolledBack.Target.Digest &&
+				!wasServedBefore(it.Target.Digest)
+		}
+		if slices.ContainsFunc(items, isNewVersion) {
 			return true
 		}
 	}

@@ -86,11 +86,13 @@ const (
 )
 
 const (
-	// maxActive bounds the running rollouts, and maxEnded the ended ones that are kept.
+	// maxActive is the maximum number of rollouts that run at the same time.
 	maxActive = 256
-	maxEnded  = 100
-	maxSteps  = 200
-	// maxReceipts bounds the sites of a group in a rollout.
+	// maxEnded is the maximum number of ended rollouts that can still be rolled back: see limitEnded.
+	maxEnded = 100
+	// maxSteps is the maximum number of steps in the history of a rollout.
+	maxSteps = 200
+	// maxReceipts is the maximum number of sites in one group for which a rollout stores a receipt.
 	maxReceipts = 256
 )
 
@@ -166,7 +168,8 @@ func (s *Snapshot) Changes(plan *catalogv1.Plan, item *catalogv1.RolloutItem) bo
 // latest rollout for all groups that still takes in new groups, or else the base.
 func (s *state) reachesNewGroups(rec *catalogv1.Record, target *catalogv1.Descriptor) bool {
 	for _, rel := range slices.Backward(rec.GetReleases()) {
-		if r := s.rollout(rel.Rollout); s.groupRules().isForAllGroups(s, r) && TakesIn(r) {
+		r := s.rollout(rel.Rollout)
+		if s.groupRules().isForAllGroups(s, r) && TakesIn(r) {
 			return sameTarget(rel.Target, target)
 		}
 	}
@@ -178,7 +181,8 @@ func (s *state) reachesNewGroups(rec *catalogv1.Record, target *catalogv1.Descri
 // control a ref that a later rollout covers.
 func (s *state) activeRolloutOf(rec *catalogv1.Record) *catalogv1.Rollout {
 	for _, rel := range rec.GetReleases() {
-		if r := s.rollout(rel.Rollout); r != nil && !Ended(r) && !s.isCovered(itemOf(r, RefOf(rec))) {
+		r := s.rollout(rel.Rollout)
+		if r != nil && !Ended(r) && !s.isCovered(itemOf(r, RefOf(rec))) {
 			return r
 		}
 	}

@@ -30,13 +30,14 @@ const fanoutActor = "fanout"
 // observation is what the leader of headquarters has observed of a rollout. The zero value stands for a
 // command without an observation, such as an operator's.
 type observation struct {
+	// observedGroups contains the observed state of the groups, by path.
 	observedGroups map[string]*catalogv1.ObservedGroup
-	// seenVersion is the version of the rollout that the root had when it observed the groups.
+	// seenVersion is the version of the rollout that the leader had when it observed the groups.
 	seenVersion uint64
-	// isWindowOpen reports whether the window of the wave with this index is open.
+	// isWindowOpen is true if the window of the wave with the index windowWave is open.
 	isWindowOpen bool
 	windowWave   uint32
-	// isByLeader is set if a root observed this, and not for an operator's command.
+	// isByLeader is false only in the zero value.
 	isByLeader bool
 }
 
@@ -54,20 +55,32 @@ type advancer struct {
 // advance applies transitions to a rollout until nothing changes any more. Then it writes the result into the
 // rollout's layers, and updates the rollouts whose refs it covers.
 func (e *edit) advance(rollout *catalogv1.Rollout, observed observation) {
-	a := &advancer{edit: e, rollout: rollout, observation: observed, releasedGroups: e.rules.reachedGroups(e, rollout), waitsFor: e.rolloutsToWaitFor(rollout)}
+	a := &advancer{
+		edit:           e,
+		rollout:        rollout,
+		observation:    observed,
+		releasedGroups: e.rules.reachedGroups(e, rollout),
+		waitsFor:       e.rolloutsToWaitFor(rollout),
+	}
 	covered := e.coveredRefs(rollout)
+
 	for a.applyTransition() {
+		// Continue until no transition is possible.
 	}
 	e.rules.releaseToLateGroups(a)
 	e.nameGroups(rollout, slices.Sorted(maps.Keys(a.releasedGroups)))
-	// A person's command has already changed r, so this compares with what is committed.
+
+	// The covered rollouts wait in the groups that this one has not reached. If these groups have changed, the covered
+	// rollouts get a new version, so that the leader observes them again. The comparison is with the stored rollout,
+	// since an operator's command has already changed the copy.
 	if len(covered) > 0 && !maps.Equal(Unreached(e.machine.rollout(rollout.Id)), Unreached(rollout)) {
 		for id := range covered {
 			if !Ended(e.readRollout(id)) {
-				e.reviseRollout(id) // it waits for this rollout, and may be able to continue
+				e.reviseRollout(id)
 			}
 		}
 	}
+
 	switch {
 	case rollout.Phase == RolloutRolledBack:
 		isFirstTime := !rollout.Settled
@@ -76,7 +89,9 @@ func (e *edit) advance(rollout *catalogv1.Rollout, observed observation) {
 			e.afterRollback(rollout, covered)
 		}
 	case Ended(rollout):
-		rollout.Settled = rollout.Settled || len(a.releasedGroups) == 0 // nothing can be rolled back
+		if len(a.releasedGroups) == 0 {
+			rollout.Settled = true // There is nothing to roll back.
+		}
 		for _, it := range rollout.Items {
 			if rec := e.mutableRecord(itemRef(it)); rec != nil {
 				e.removeUselessLayers(rec)
@@ -116,7 +131,8 @@ func (a *advancer) applyTransition() bool {
 	switch {
 	case wave.Opened == nil:
 		moved = a.openWave(wave, plan)
-	case wave.Phase == WaveRunning, wave.Phase == WaveAwaitingWindow, a.isMeasuringBaselines(wave, plan): // its window may have closed
+	case wave.Phase == WaveRunning, wave.Phase == WaveAwaitingWindow, a.isMeasuringBaselines(wave, plan):
+		// An open wave can await its window again, if that has closed meanwhile.
 		moved = a.runWave(wave, plan)
 	default:
 		moved = a.soakWave(wave, plan)
@@ -127,7 +143,8 @@ func (a *advancer) applyTransition() bool {
 // openWave opens a wave once the gates before it have passed and its window is open. The gates that measure
 // baselines, and the gates after those, are left to runWave.
 func (a *advancer) openWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
-	if passed, moved := a.passGates(wave, plan.Before[:a.firstBaselineGate(plan)], false); !passed {
+	gates := plan.Before[:a.firstBaselineGate(plan)]
+	if passed, moved := a.passGates(wave, gates, false); !passed {
 		return moved
 	}
 	if plan.Window != nil && !a.isInWindow() {
@@ -148,7 +165,10 @@ func (a *advancer) openWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) b
 
 // isInWindow reports whether the window of the current wave is open, or a person has decided to ignore it.
 func (a *advancer) isInWindow() bool {
-	return a.isWindowOpen && a.windowWave == a.rollout.Wave || a.hasException(PastWindow)
+	if a.isWindowOpen && a.windowWave == a.rollout.Wave {
+		return true
+	}
+	return a.hasException(PastWindow)
 }
 
 // runWave releases to the groups of the open wave, as many at once as the plan allows, and waits for them.
@@ -163,46 +183,56 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bo
 	if reason, over := a.tooManyFailures(a.rollout.Wave); over {
 		return a.failWave(a.rollout.Wave, plan.OnFailure, reason)
 	}
+
 	moved := false
-	waiting := 0
+	waiting := 0 // is not zero while the wave must wait for something
 	if a.awaitCanaries() {
 		waiting++
 	}
-	may := plan.Window == nil || a.isInWindow()
-	measured := a.hasMeasuredBaselines(wave, plan)
-	measure := a.isMeasuringBaselines(wave, plan)
-	under := a.countRunning()
+	mayRelease := plan.Window == nil || a.isInWindow()
+	hasBaselines := a.hasMeasuredBaselines(wave, plan)
+	mustMeasure := a.isMeasuringBaselines(wave, plan)
+	inProgress := a.countRunning()
+
 	for group := range a.groupsOf(a.rollout.Wave) {
-		switch group.Phase {
-		case GroupPending, GroupStaging, GroupStaged:
-		case GroupRunning:
+		if group.Phase == GroupRunning {
 			waiting++
 			continue
-		default:
+		}
+		if !awaitsRelease(group) {
 			continue
 		}
-		away := a.isAway(group)
-		first := a.waitsFor[group.Group]
-		if first != "" {
-			group.Waited = nil // its deadline begins when the other rollout has reached it
+
+		isAway := a.isAway(group)
+		isStaged := group.Phase == GroupStaged
+		canBeSkipped := isAway && plan.OnOffline == OnOfflineSkip
+		isReady := isStaged || canBeSkipped
+
+		otherID := a.waitsFor[group.Group]
+		if otherID != "" {
+			group.Waited = nil // Its deadline begins when the other rollout has reached it.
 		}
+		awaitsContent := !isAway && !isStaged
+
 		switch {
-		case first != "" && (away || group.Phase == GroupStaged):
-			a.setGroupState(group, group.Phase, waitsForRolloutReason(first))
+		case otherID != "" && !awaitsContent:
+			a.setGroupState(group, group.Phase, waitsForRolloutReason(otherID))
 			waiting++
-		case group.Awaited: // it gets the release when it is back, so that windows, pauses and baselines apply to it
-		case may && !measured && (away && plan.OnOffline == OnOfflineSkip || group.Phase == GroupStaged):
-			measure = true
+		case group.Awaited:
+		// An absent canary gets the release only when it is back, so that windows, pauses and baselines apply
+		// to it.
+		case mayRelease && !hasBaselines && isReady:
+			mustMeasure = true
 			waiting++
-		case may && away && plan.OnOffline == OnOfflineSkip:
-			// The release includes it, so that it gets the release when it is back, but the rollout doesn't
-			// wait for it.
+		case mayRelease && canBeSkipped:
+			// The release includes the group, so that it gets the images when it is back. But the rollout doesn't
+			// wait for that.
 			a.addToRelease(group)
 			a.setGroupPhase(group, GroupOffline)
 			a.warn(a.rollout, storedtext.New("not-waited-for", "%s: not waited for: %s", group.Group, storedtext.Of(group)))
 			moved = true
-		case may && group.Phase == GroupStaged && under < int(plan.MaxConcurrent):
-			under++
+		case mayRelease && isStaged && inProgress < int(plan.MaxConcurrent):
+			inProgress++
 			waiting++
 			a.addToRelease(group)
 			a.setGroupState(group, GroupRunning, nil)
@@ -211,22 +241,33 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bo
 			waiting++
 		}
 	}
-	if !may && waiting > 0 {
+
+	// The wave must also pass the gates of its baselines if it has no group to wait for.
+	gatesAreDue := mustMeasure || waiting == 0
+	if !mayRelease && waiting > 0 {
 		a.forgetBaselines(wave, plan)
-	} else if !measured && (measure || waiting == 0) {
+	} else if !hasBaselines && gatesAreDue {
 		_, moved = a.passGates(wave, plan.Before, false)
 		return moved
 	}
-	if waiting > 0 && a.rules.updateWindowPhase(a, wave, may) {
-		moved = true
+
+	if waiting > 0 {
+		phaseChanged := a.rules.updateWindowPhase(a, wave, mayRelease)
+		return moved || phaseChanged
 	}
-	if moved || waiting > 0 {
-		return moved
+	if moved {
+		return true
 	}
+
 	if plan.Soak.AsDuration() > 0 {
 		return a.setWavePhase(wave, WaveSoaking)
 	}
 	return a.closeWave(wave, plan)
+}
+
+// awaitsRelease reports whether a group is in one of the phases before its release.
+func awaitsRelease(g *catalogv1.RolloutGroup) bool {
+	return g.Phase == GroupPending || g.Phase == GroupStaging || g.Phase == GroupStaged
 }
 
 // updateWindowPhase sets the phase of an open wave that still waits for groups, and reports whether the phase
@@ -269,9 +310,10 @@ func (a *advancer) closeWave(w *catalogv1.RolloutWave, plan *catalogv1.Wave) boo
 	if passed, moved := a.passGates(w, plan.After, true); !passed {
 		return moved
 	}
-	if running.SoakIsStopped(a.rollout) { // a group has stopped being healthy at a gate
-		return false
+	if running.SoakIsStopped(a.rollout) {
+		return false // A group has stopped being healthy while the wave waited at a gate.
 	}
+
 	w.Closed = a.now()
 	a.setWavePhase(w, WaveSucceeded)
 	a.rollout.Wave++
@@ -305,7 +347,8 @@ func (a *advancer) passGates(wave *catalogv1.RolloutWave, list []*catalogv1.Gate
 		case GateFailed:
 			onFailure := a.rollout.Plan.Waves[a.rollout.Wave].OnFailure
 			if onFailure == OnFailureRollback && a.measuresBaseline(gate) && len(a.releasedGroups) == 0 {
-				onFailure = OnFailureAbort // there is nothing to roll back, and nothing is known against the images
+				// There is nothing to roll back, and the images have not been tested.
+				onFailure = OnFailureAbort
 			}
 			return false, a.failWave(a.rollout.Wave, onFailure, gateReason(gate, gateState))
 		}
@@ -333,9 +376,11 @@ func gateStateOf(w *catalogv1.RolloutWave, after bool, index int) *catalogv1.Rol
 
 // gateReason describes why a gate has failed. g is the state of the gate.
 func gateReason(gate *catalogv1.Gate, g *catalogv1.RolloutGate) *storedtext.Text {
-	if c := gate.GetCheck(); Conditional(c) {
+	c := gate.GetCheck()
+	if Conditional(c) {
 		return conditionReason(c, g)
-	} else if c != nil {
+	}
+	if c != nil {
 		return storedtext.New("check-no-answer", "check %s: no answer of 2xx within %s: %s",
 			c.Url, c.Timeout.AsDuration(), storedtext.Quote(g.Detail))
 	}
@@ -346,17 +391,20 @@ func gateReason(gate *catalogv1.Gate, g *catalogv1.RolloutGate) *storedtext.Text
 // have measured. It reports whether it has failed any. A group that does not have the release yet has no
 // deadline while the rollout is paused, or while another rollout must reach it first.
 func (a *advancer) failOverdue() bool {
-	if int(a.rollout.Wave) >= len(a.rollout.Waves) || a.rollout.Waves[a.rollout.Wave].Opened == nil ||
-		a.rollout.ResumePhase == RolloutRollingBack {
+	hasOpenWave := int(a.rollout.Wave) < len(a.rollout.Waves) && a.rollout.Waves[a.rollout.Wave].Opened != nil
+	if !hasOpenWave || a.rollout.ResumePhase == RolloutRollingBack {
 		return false
 	}
+
 	limit := a.rollout.Plan.Waves[a.rollout.Wave].Deadline.AsDuration()
 	moved := false
 	for group := range a.groupsOf(a.rollout.Wave) {
 		isStaging := group.Phase == GroupStaging && a.rollout.Phase != RolloutPaused && a.waitsFor[group.Group] == ""
-		if limit <= 0 || group.Phase != GroupRunning && !isStaging || group.Waited.AsDuration() < limit {
+		hasDeadline := group.Phase == GroupRunning || isStaging
+		if limit <= 0 || !hasDeadline || group.Waited.AsDuration() < limit {
 			continue
 		}
+
 		reason := storedtext.New("overdue", "not delivered within %s", limit)
 		switch {
 		case isStaging && a.isAway(group):
@@ -396,22 +444,29 @@ func (a *advancer) tooManyFailures(wave uint32) (reason *storedtext.Text, over b
 	if len(failed) <= int(plan.MaxFailures) {
 		return nil, false
 	}
-	names := strings.Join(failed[:min(3, len(failed))], ", ")
-	if len(failed) > 3 {
+
+	const maxNamed = 3
+	names := strings.Join(failed[:min(maxNamed, len(failed))], ", ")
+	if len(failed) > maxNamed {
 		names += ", …"
 	}
 	list := storedtext.Value(names)
-	if plan.AwaitHealthy || a.machine.level >= feature.WaveFailureCause { // a rollback or a late success replaces the reasons of the groups
+
+	// Copy the reason of the first group, since a rollback or a late success will replace it there.
+	if plan.AwaitHealthy || a.machine.level >= feature.WaveFailureCause {
 		list = storedtext.New("colon", "%s: %s", list, storedtext.Of(groupOf(a.rollout, failed[0])))
 	}
 
 	switch {
-	case a.machine.level < feature.Lifecycle: // the text is stored, so older members must get the same
-		return storedtext.New("groups-failed-old", "failed are %s of at most %s groups: %s", len(failed), plan.MaxFailures, list), true
+	case a.machine.level < feature.Lifecycle:
+		// The text is part of the replicated state, so it must equal the text that older members compute.
+		return storedtext.New("groups-failed-old", "failed are %s of at most %s groups: %s",
+			len(failed), plan.MaxFailures, list), true
 	case len(failed) == 1:
 		return storedtext.New("one-group-failed", "1 group failed, and the limit is 0: %s", list), true
 	}
-	return storedtext.New("groups-failed", "%s groups failed, and the limit is %s: %s", len(failed), plan.MaxFailures, list), true
+	return storedtext.New("groups-failed", "%s groups failed, and the limit is %s: %s",
+		len(failed), plan.MaxFailures, list), true
 }
 
 // failWave handles the failure of a wave. Depending on onFailure, it ends the rollout, rolls it back or pauses
@@ -430,7 +485,7 @@ func (a *advancer) failWave(wave uint32, onFailure string, reason *storedtext.Te
 		a.addStopStep(a.rollout, catalogv1.RolloutStep_KIND_ROLLING_BACK, summary)
 	default:
 		for g := range a.groupsOf(wave) {
-			g.Counted = g.Phase == GroupFailed // resuming accepts these failures
+			g.Counted = g.Phase == GroupFailed // Resuming the rollout accepts these failures.
 		}
 		a.pause(summary)
 		a.addStopStep(a.rollout, catalogv1.RolloutStep_KIND_PAUSED, summary)
@@ -454,7 +509,8 @@ func (a *advancer) phaseFromWave() string {
 	if int(a.rollout.Wave) >= len(a.rollout.Waves) {
 		return RolloutRunning
 	}
-	switch w := a.rollout.Waves[a.rollout.Wave]; w.Phase {
+
+	switch a.rollout.Waves[a.rollout.Wave].Phase {
 	case WavePending:
 		return RolloutPending
 	case WaveAwaitingApproval:
@@ -464,11 +520,13 @@ func (a *advancer) phaseFromWave() string {
 	case WaveSoaking:
 		return RolloutSoaking
 	case WaveRunning:
-		waits := false
+		awaitsContent := false
 		for g := range a.groupsOf(a.rollout.Wave) {
-			waits = waits || g.Phase == GroupStaging || g.Phase == GroupPending
+			if g.Phase == GroupStaging || g.Phase == GroupPending {
+				awaitsContent = true
+			}
 		}
-		if waits && a.countRunning() == 0 {
+		if awaitsContent && a.countRunning() == 0 {
 			return RolloutStaging
 		}
 	}

@@ -26,7 +26,8 @@ const MaxBaseline = 2 << 10
 func Baseline(r *catalogv1.Rollout, url string) *catalogv1.RolloutGate {
 	for i, w := range r.GetWaves() {
 		for _, g := range w.GetGates() {
-			if gate := gateOfPlan(r, i, g); measuresBaseline(gate) && gate.GetCheck().GetUrl() == url && g.GetResult() == GatePassed {
+			gate := gateOfPlan(r, i, g)
+			if measuresBaseline(gate) && gate.GetCheck().GetUrl() == url && g.GetResult() == GatePassed {
 				return g
 			}
 		}
@@ -86,7 +87,8 @@ func (a *advancer) hasMeasuredBaselines(w *catalogv1.RolloutWave, plan *catalogv
 // isMeasuringBaselines reports whether an open wave waits at one of the gates before it, from the first
 // baseline gate on, and not at a gate after it.
 func (a *advancer) isMeasuringBaselines(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
-	return (w.Phase == WaveChecking || w.Phase == WaveAwaitingApproval) && a.firstBaselineGate(plan) < len(plan.Before) &&
+	isAtGate := w.Phase == WaveChecking || w.Phase == WaveAwaitingApproval
+	return isAtGate && a.firstBaselineGate(plan) < len(plan.Before) &&
 		!slices.ContainsFunc(w.Gates, (*catalogv1.RolloutGate).GetAfter)
 }
 

@@ -33,9 +33,11 @@ func needsCanary(r *catalogv1.Rollout, wave uint32) bool {
 	if waveIsOver || !r.Plan.Waves[wave].NeedsCanary {
 		return false
 	}
+
 	return !slices.ContainsFunc(r.Groups, func(g *catalogv1.RolloutGroup) bool {
 		if r.Plan.Waves[wave].AwaitHealthy {
-			return g.Wave == wave && canTest(r, g, wave) && isTesting(g) && g.GetRunning().GetState() == running.Healthy
+			isHealthy := g.GetRunning().GetState() == running.Healthy
+			return g.Wave == wave && canTest(r, g, wave) && isTesting(g) && isHealthy
 		}
 		return canTest(r, g, wave) && servesRelease(r, g)
 	})
@@ -52,9 +54,8 @@ func canTest(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, wave uint32) bool 
 // confirmed the release, or the group is staged and had all these images before the rollout.
 func servesRelease(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	if g.Phase == GroupStaged {
-		return !g.NothingToStage && slices.EqualFunc(g.Before, r.Items, func(before string, it *catalogv1.RolloutItem) bool {
-			return before == it.Target.GetDigest()
-		})
+		hadImage := func(before string, it *catalogv1.RolloutItem) bool { return before == it.Target.GetDigest() }
+		return !g.NothingToStage && slices.EqualFunc(g.Before, r.Items, hadImage)
 	}
 	return g.Phase != GroupFailed && len(g.Receipts) > 0
 }
@@ -122,12 +123,17 @@ func (a *advancer) absentCanaries() (absent []*catalogv1.RolloutGroup) {
 	if !needsCanary(a.rollout, a.rollout.Wave) {
 		return nil
 	}
+
 	for g := range a.groupsOf(a.rollout.Wave) {
-		stillAway := g.Awaited && a.observationOf(g) == nil // not every command has an observation of the groups
+		// Not every command has an observation of the groups. Without one, an awaited group counts as still away.
+		stillAway := g.Awaited && a.observationOf(g) == nil
 		switch {
 		case !canTest(a.rollout, g, a.rollout.Wave):
-		case g.Phase == GroupSkipped, g.Phase == GroupFailed: // a person or maxFailures has accepted that
-		case g.Phase == GroupSucceeded: // it subscribes to none of the images, or does not run them
+		// The group is not a canary.
+		case g.Phase == GroupSkipped, g.Phase == GroupFailed:
+		// A person, or maxFailures, has accepted that the group is left out.
+		case g.Phase == GroupSucceeded:
+		// The group subscribes to none of the images, or does not run them.
 		case g.Phase == GroupOffline, a.isAway(g), stillAway:
 			absent = append(absent, g)
 		default:
@@ -142,8 +148,8 @@ func (a *advancer) absentCanaries() (absent []*catalogv1.RolloutGroup) {
 // rollout.
 func (a *advancer) wasTestedEarlier() bool {
 	for _, earlier := range a.machine.rollouts.Items() {
-		lacks := func(it *catalogv1.RolloutItem) bool { return !hasImage(earlier.Items, it) }
-		if earlier.Phase != RolloutSucceeded || slices.ContainsFunc(a.rollout.Items, lacks) {
+		isNew := func(it *catalogv1.RolloutItem) bool { return !hasImage(earlier.Items, it) }
+		if earlier.Phase != RolloutSucceeded || slices.ContainsFunc(a.rollout.Items, isNew) {
 			continue
 		}
 		for _, g := range earlier.Groups {
@@ -183,6 +189,13 @@ func (a *advancer) hasCanaryReturned(g *catalogv1.RolloutGroup) bool {
 	if a.machine.level < feature.Canaries || g.Phase != GroupOffline || a.isAway(g) {
 		return false
 	}
+	if g.Awaited {
+		return true
+	}
+	if !a.isInOpenWave(g) {
+		return false
+	}
+
 	mustBeHealthy := running.AwaitsHealth(a.rollout, g) && len(g.Receipts) > 0
-	return g.Awaited || a.isInOpenWave(g) && (mustBeHealthy || IsCanary(a.rollout, g))
+	return mustBeHealthy || IsCanary(a.rollout, g)
 }

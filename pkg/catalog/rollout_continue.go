@@ -12,7 +12,7 @@ const (
 	PastCheck    = "check"
 	PastWindow   = "window"
 	PastFailures = "failures"
-	PastFreezes  = "freezes" // of a rollback
+	PastFreezes  = "freezes"
 )
 
 // steerContinue applies an operator's command to continue a rollout although its current wave waits for a
@@ -37,25 +37,30 @@ func (a *advancer) steerContinue(steer *catalogv1.SteerRollout, actor string) *R
 		if g == nil {
 			return refuse(ErrInvalid, "rollout %s waits for no check: it is %s", rollout.Id, rollout.Phase)
 		}
-		g.Result, g.By, g.At, g.Skipped = GatePassed, actor, a.now(), steer.Reason
+		g.Result = GatePassed
+		g.By = actor
+		g.At = a.now()
+		g.Skipped = steer.Reason
 	case PastWindow:
 		if plan.Window == nil || wave.Phase != WaveAwaitingWindow || a.hasException(PastWindow) {
 			return refuse(ErrInvalid, "rollout %s waits for no window: it is %s", rollout.Id, rollout.Phase)
 		}
 	case PastFailures:
+		hasFailedInWave := func(g *catalogv1.RolloutGroup) bool { return g.Wave == rollout.Wave && g.Phase == GroupFailed }
 		switch {
 		case a.hasException(PastFailures):
 			return refuse(ErrUnchanged, "rollout %s already continues past the failures of wave %s", rollout.Id, quote(wave.Name))
-		case !slices.ContainsFunc(rollout.Groups, func(g *catalogv1.RolloutGroup) bool {
-			return g.Wave == rollout.Wave && g.Phase == GroupFailed
-		}):
+		case !slices.ContainsFunc(rollout.Groups, hasFailedInWave):
 			return refuse(ErrInvalid, "rollout %s: no group of wave %s has failed", rollout.Id, quote(wave.Name))
 		}
 	default:
 		return refuse(ErrInvalid, "rollout %s: past %s: say check, window or failures", rollout.Id, quote(steer.Past))
 	}
+
+	// A skipped check is stored in its gate. The other decisions apply to the rest of the wave.
 	if steer.Past != PastCheck {
-		wave.Exceptions = append(wave.Exceptions, &catalogv1.Exception{Past: steer.Past, By: actor, At: a.now(), Reason: steer.Reason})
+		exception := &catalogv1.Exception{Past: steer.Past, By: actor, At: a.now(), Reason: steer.Reason}
+		wave.Exceptions = append(wave.Exceptions, exception)
 	}
 	if rollout.Phase == RolloutPaused {
 		return a.steerResume()
