@@ -10,11 +10,11 @@ import (
 
 // addGroups adds the problems of groups and sites, without those that are only effects of others.
 func (l *list) addGroups() {
-	listedByRef := map[string]bool{cause.Conflict: l.causes[cause.Conflict], cause.Deletion: l.causes[cause.Deletion]}
-	outages := map[string]int{} // for each group that hides those below it, the index of the problem to blame
-	shared := map[ending]int{}  // the index of each key or authority that ends
+	listedByRef := map[string]bool{cause.Conflict: l.hasCause[cause.Conflict], cause.Deletion: l.hasCause[cause.Deletion]}
+	outages := map[string]int{}   // for each group that hides those below it, the index of the problem to blame
+	shared := map[expiryKey]int{} // the index of each key or authority that ends
 	for _, g := range l.Tree.GetGroups() {
-		if l.blameSuspension(g) {
+		if l.attributeToSuspension(g) {
 			continue
 		}
 		silenceExplained := l.addOutage(g, outages)
@@ -28,27 +28,27 @@ func (l *list) addGroups() {
 					p.Subject.Site = ""
 					l.add(p)
 				case p.Cause == cause.Unheard && IsAwaited(s):
-					l.add(awaitedBy(g.Group, s))
+					l.add(awaitedReportsProblem(g.Group, s))
 				default:
-					l.add(asDecision(p))
+					l.add(subscriptionAsDecision(p))
 				}
 			}
-			l.addShared(g, s, shared)
+			l.addSharedExpiries(g, s, shared)
 		}
 		if !silenceExplained && HasOwnProblem(g) {
 			l.addOwnProblems(g)
 		}
 	}
-	l.allowOutages(outages)
+	l.downgradeAllowedOutages(outages)
 }
 
 // addOwnProblems adds the conditions of a group. An older leader reports only a state.
 func (l *list) addOwnProblems(g *group) {
 	if len(g.Troubles) == 0 {
-		l.add(groupState(g))
+		l.add(groupStateProblem(g))
 	}
 	for _, t := range g.Troubles {
-		p := ofCondition(t)
+		p := conditionProblem(t)
 		p.Subject.Group = g.Group
 		if p.Cause == cause.NoParent {
 			p.Since = timeOrNil(g.DetachedSince)
@@ -58,28 +58,28 @@ func (l *list) addOwnProblems(g *group) {
 	}
 }
 
-// addShared adds what ends at a site and at others together. A silent site may have missed the renewal.
-func (l *list) addShared(g *group, s *site, shared map[ending]int) {
+// addSharedExpiries adds what ends at a site and at others together. A silent site may have missed the renewal.
+func (l *list) addSharedExpiries(g *group, s *site, sharedExpiries map[expiryKey]int) {
 	if states.OfSite(s).Silent() {
 		return
 	}
-	for _, p := range expiries(s, l.now, notice.Authority, notice.SigningKey) {
+	for _, p := range reportedExpiryProblems(s, l.now, notice.Authority, notice.SigningKey) {
 		p.Subject.Group = g.Group
-		key := ending{p.Cause, p.end.Unix()}
-		if _, listed := shared[key]; !listed {
-			shared[key] = l.addEarliest(p)
+		key := expiryKey{p.Cause, p.expiresAt.Unix()}
+		if _, listed := sharedExpiries[key]; !listed {
+			sharedExpiries[key] = l.addEarliest(p)
 		}
-		l.affect(shared[key], g.Group)
+		l.markAffected(sharedExpiries[key], g.Group)
 	}
 }
 
-// ending identifies a key or an authority that several sites report.
-type ending struct {
+// expiryKey identifies a key or an authority that several sites report.
+type expiryKey struct {
 	cause string
 	end   int64
 }
 
-func groupState(g *group) Problem {
+func groupStateProblem(g *group) Problem {
 	p := Problem{
 		Cause:   causeOfState(g),
 		Subject: Subject{Group: g.Group},
@@ -108,9 +108,9 @@ func FixDetached(group string) *sentence.Sentence {
 	return sentence.New("fix-parent-missing", "check the agents of %s, and the network from %s to them", grouppath.Parent(group), group)
 }
 
-// asDecision turns the state of a site whose subscription waits into one decision for its whole group. It returns other
+// subscriptionAsDecision turns the state of a site whose subscription waits into one decision for its whole group. It returns other
 // problems as they are.
-func asDecision(p Problem) Problem {
+func subscriptionAsDecision(p Problem) Problem {
 	if p.Cause != cause.Subscription {
 		return p
 	}

@@ -16,7 +16,7 @@ const maxNamedProjects = 10
 // follows the manual has it, and an upgrade must not change the exit code of status.
 func (l *list) addOpenProjects() {
 	var projects, groups []string
-	var byHand, bySettings *sentence.Sentence
+	var fixInHarbor, fixInSettings *sentence.Sentence
 	for _, g := range l.Tree.GetGroups() {
 		if len(g.OpenProjects) == 0 {
 			continue
@@ -25,11 +25,11 @@ func (l *list) addOpenProjects() {
 		groups = append(groups, g.Group)
 		hasEmbedded := slices.ContainsFunc(g.Members, func(s *site) bool { return s.RegistryType == "embedded" })
 		if grouppath.Parent(g.Group) == "" && !hasEmbedded { // no agent changes a project of headquarters
-			byHand = sentence.New("fix-private-open-headquarters", "make %s private in each Harbor of headquarters",
+			fixInHarbor = sentence.New("fix-private-open-headquarters", "make %s private in each Harbor of headquarters",
 				sentence.List(g.OpenProjects, maxNamedProjects))
 			continue
 		}
-		bySettings = sentence.New("fix-private-open", "create a pull account, and set pull: {private: login} in a Group document; "+
+		fixInSettings = sentence.New("fix-private-open", "create a pull account, and set pull: {private: login} in a Group document; "+
 			"at a Harbor below headquarters, also run fanoutctl harbor setup --follow-private; "+
 			"if this is meant, set pull: {private: open}")
 	}
@@ -37,14 +37,14 @@ func (l *list) addOpenProjects() {
 		return
 	}
 	slices.Sort(projects)
-	named := phrase.List(slices.Compact(projects), maxNamedProjects)
+	names := phrase.List(slices.Compact(projects), maxNamedProjects)
 	p := Problem{
 		Cause:    cause.PrivateOpen,
 		Affected: groups,
-		Args:     map[string]string{"projects": named},
-		Summary:  sentence.Quote("private projects can be pulled without a login: " + named),
+		Args:     map[string]string{"projects": names},
+		Summary:  sentence.Quote("private projects can be pulled without a login: " + names),
 	}
-	p.Fix = sentence.Join(byHand, bySettings)
+	p.Fix = sentence.Join(fixInHarbor, fixInSettings)
 	l.add(p)
 }
 
@@ -62,11 +62,11 @@ func (l *list) addIgnoredLogins() {
 		return
 	}
 	slices.Sort(documents)
-	named := sentence.List(slices.Compact(documents), maxNamedProjects)
+	names := sentence.List(slices.Compact(documents), maxNamedProjects)
 	l.add(Problem{
 		Cause:    cause.LoginIgnored,
 		Affected: groups,
-		Summary:  sentence.New("login-ignored", "pull.login has no effect in these Group documents: %s", named),
+		Summary:  sentence.New("login-ignored", "pull.login has no effect in these Group documents: %s", names),
 		Fix:      sentence.New("fix-login-ignored", "a group uses only its first list, so add the patterns to that one"),
 	})
 }

@@ -57,7 +57,7 @@ func (l *list) addMixedSettings(g *group) {
 	}
 	p := Problem{Cause: cause.MastersDiffer, Subject: Subject{Group: g.Group}}
 	for _, mixed := range g.MixedSettings[:min(len(g.MixedSettings), maxDescribed)] {
-		p.Summary = sentence.Join(p.Summary, describeMixed(mixed))
+		p.Summary = sentence.Join(p.Summary, describeMixedSetting(mixed))
 	}
 	if len(g.MixedSettings) > maxDescribed {
 		p.Summary = sentence.Join(p.Summary, sentence.New("more-settings-differ", "more settings differ"))
@@ -66,19 +66,19 @@ func (l *list) addMixedSettings(g *group) {
 	l.add(p)
 }
 
-func describeMixed(mixed *adminv1.MixedSetting) *sentence.Sentence {
-	what := sentence.New("setting-robot", "the enabled robot %s", mixed.Name)
+func describeMixedSetting(mixed *adminv1.MixedSetting) *sentence.Sentence {
+	setting := sentence.New("setting-robot", "the enabled robot %s", mixed.Name)
 	switch mixed.Kind {
 	case SettingRetention:
-		what = sentence.New("setting-retention", "the retention policy of %s", mixed.Name)
+		setting = sentence.New("setting-retention", "the retention policy of %s", mixed.Name)
 	case SettingImmutability:
-		what = sentence.New("setting-immutability", "the tag immutability of %s", mixed.Name)
+		setting = sentence.New("setting-immutability", "the tag immutability of %s", mixed.Name)
 	}
 	present := strings.Join(mixed.PresentAt, ", ")
 	if len(mixed.MissingAt) == 0 {
-		return sentence.New("setting-unequal", "%s is not the same at %s", what, present)
+		return sentence.New("setting-unequal", "%s is not the same at %s", setting, present)
 	}
-	return sentence.New("setting-missing", "%s exists at %s, but not at %s", what, present, strings.Join(mixed.MissingAt, ", "))
+	return sentence.New("setting-missing", "%s exists at %s, but not at %s", setting, present, strings.Join(mixed.MissingAt, ", "))
 }
 
 // addLostTags adds a problem for each site of a group that has lost tags.

@@ -8,9 +8,9 @@ import (
 // maxNamedImages bounds the missed images in a summary. The group has all of them.
 const maxNamedImages = 3
 
-// addMisses adds one problem for the images that clients fail to pull from a group. It is only advice, since any client
+// addMissedPulls adds one problem for the images that clients fail to pull from a group. It is only advice, since any client
 // can cause it.
-func (l *list) addMisses(g *group) {
+func (l *list) addMissedPulls(g *group) {
 	if len(g.MissedImages) == 0 || len(g.Members) == 0 || IsDown(g) {
 		return
 	}

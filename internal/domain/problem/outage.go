@@ -13,13 +13,13 @@ import (
 	"github.com/fanout-io/fanout/internal/text/sentence"
 )
 
-// sameOutage is how much earlier than its parent a group may have fallen silent, and still count as hidden by it.
-const sameOutage = 5 * time.Minute
+// sameOutageTolerance is how much earlier than its parent a group may have fallen silent, and still count as hidden by it.
+const sameOutageTolerance = 5 * time.Minute
 
 // addOutage finds the one problem that explains why the sites of a group are silent, and reports whether there is one.
 // Reports travel through the parent, so nothing is known of the groups below one that is down.
 func (l *list) addOutage(g *group, outages map[string]int) bool {
-	if why := l.Tree.GetNoRoot(); why != "" && l.above(g) == "" {
+	if why := l.Tree.GetNoRoot(); why != "" && l.listedParent(g) == "" {
 		outages[g.Group] = l.add(Problem{
 			Cause:   cause.NoLeader,
 			Subject: Subject{Group: g.Group},
@@ -31,34 +31,34 @@ func (l *list) addOutage(g *group, outages map[string]int) bool {
 	if !IsDown(g) {
 		return false
 	}
-	parent := l.above(g)
+	parent := l.listedParent(g)
 	if i, hidden := outages[parent]; hidden {
-		began := l.all[i].Since
-		wasDownBefore := began != nil && g.LastContact != nil && began.Sub(g.LastContact.AsTime()) > sameOutage
+		began := l.problems[i].Since
+		wasDownBefore := began != nil && g.LastContact != nil && began.Sub(g.LastContact.AsTime()) > sameOutageTolerance
 		if !wasDownBefore {
 			outages[g.Group] = i
-			l.affect(i, g.Group)
-			if g.NoFallback && l.all[i].Subject.Group == parent {
-				l.all[i].suggestFallback()
+			l.markAffected(i, g.Group)
+			if g.NoFallback && l.problems[i].Subject.Group == parent {
+				l.problems[i].suggestFallback()
 			}
 			return true
 		}
 	}
 	if allAwaited := !slices.ContainsFunc(g.Members, func(s *site) bool { return !IsAwaited(s) }); allAwaited {
-		outages[g.Group] = l.add(awaitedBy(cmp.Or(parent, g.Group), g.Members[0]))
-		l.affect(outages[g.Group], g.Group)
+		outages[g.Group] = l.add(awaitedReportsProblem(cmp.Or(parent, g.Group), g.Members[0]))
+		l.markAffected(outages[g.Group], g.Group)
 		return true
 	}
-	p := siteState(g.Members[0], g.Group)
+	p := siteStateProblem(g.Members[0], g.Group)
 	if len(g.Members) > 1 && slices.ContainsFunc(g.Members, IsOnlySilent) {
-		p = groupState(g)
+		p = groupStateProblem(g)
 	}
 	outages[g.Group] = l.add(p)
 	return true
 }
 
-// allowOutages turns an outage into advice if each group that it hides may be offline.
-func (l *list) allowOutages(outages map[string]int) {
+// downgradeAllowedOutages turns an outage into advice if each group that it hides may be offline.
+func (l *list) downgradeAllowedOutages(outages map[string]int) {
 	ends := map[int][]*timestamppb.Timestamp{}
 	for _, g := range l.Tree.GetGroups() {
 		if i, isDown := outages[g.Group]; isDown {
@@ -66,7 +66,7 @@ func (l *list) allowOutages(outages map[string]int) {
 		}
 	}
 	for i, all := range ends {
-		p := &l.all[i]
+		p := &l.problems[i]
 		if p.Cause != cause.Unreachable || slices.Contains(all, nil) {
 			continue
 		}
@@ -78,10 +78,10 @@ func (l *list) allowOutages(outages map[string]int) {
 	}
 }
 
-// above returns the listed group through which a group reports, or "". A path can skip a tier.
-func (l *list) above(g *group) string {
+// listedParent returns the listed group through which a group reports, or "". A path can skip a tier.
+func (l *list) listedParent(g *group) string {
 	path := cmp.Or(g.Parent, grouppath.Parent(g.Group))
-	for path != "" && len(l.inTree([]string{path})) == 0 {
+	for path != "" && len(l.filterInTree([]string{path})) == 0 {
 		path = grouppath.Parent(path)
 	}
 	return path
@@ -125,14 +125,14 @@ func IsAwaited(s *site) bool {
 	return states.Site(s.State) == states.SiteUnknown && exactCause(s.Trouble) == ""
 }
 
-// awaitedBy returns the one problem of a group whose new leader lacks some reports, such as that of s. It blames none of
+// awaitedReportsProblem returns the one problem of a group whose new leader lacks some reports, such as that of s. It blames none of
 // those sites, but keeps the list from being empty while their state is not known.
-func awaitedBy(group string, s *site) Problem {
+func awaitedReportsProblem(group string, s *site) Problem {
 	return Problem{
 		Cause:   cause.Unheard,
 		Subject: Subject{Group: group},
 		State:   s.State,
-		Summary: siteState(s, group).Summary,
+		Summary: siteStateProblem(s, group).Summary,
 		Command: "fanoutctl tree " + group,
 	}
 }
@@ -147,4 +147,4 @@ func IsDown(g *group) bool {
 func (p Problem) isSilence() bool { return p.Cause == cause.Unreachable || p.Cause == cause.Unheard }
 
 // IsOnlySilent reports whether a site does not answer, and no more is known.
-func IsOnlySilent(s *site) bool { return siteState(s, "").isSilence() }
+func IsOnlySilent(s *site) bool { return siteStateProblem(s, "").isSilence() }

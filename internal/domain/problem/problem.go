@@ -27,7 +27,7 @@ type Problem struct {
 	Command      string
 	Affected     []string
 
-	end time.Time // of something that expires
+	expiresAt time.Time // of something that expires
 }
 
 // ID is made of the cause and the subject, so it stays the same while the problem lasts.
@@ -59,12 +59,12 @@ const (
 )
 
 // List returns what needs attention.
-func List(f Facts) []Problem {
-	l := list{Facts: f, now: timeOrNil(f.Tree.GetAsOf()), index: map[string]int{}, causes: map[string]bool{}}
-	for _, r := range f.Rollouts {
+func List(facts Facts) []Problem {
+	l := list{Facts: facts, now: timeOrNil(facts.Tree.GetAsOf()), indexByID: map[string]int{}, hasCause: map[string]bool{}}
+	for _, r := range facts.Rollouts {
 		l.addRollout(r)
 	}
-	for _, c := range f.Conflicts {
+	for _, c := range facts.Conflicts {
 		l.add(Problem{
 			Cause:    cause.Conflict,
 			Severity: Decision,
@@ -74,7 +74,7 @@ func List(f Facts) []Problem {
 			Command:  "fanoutctl conflicts",
 		})
 	}
-	for _, d := range f.HeldDeletions {
+	for _, d := range facts.HeldDeletions {
 		l.add(Problem{
 			Cause:    cause.Deletion,
 			Severity: Decision,
@@ -85,35 +85,35 @@ func List(f Facts) []Problem {
 		})
 	}
 	l.addGroups()
-	if c := f.Tree.GetCutOff(); c != nil && !l.causes[cause.NoParent] {
+	if c := facts.Tree.GetCutOff(); c != nil && !l.hasCause[cause.NoParent] {
 		l.add(Problem{
 			Cause:   cause.NoParent,
 			Subject: Subject{Group: c.GetGroup()},
 			Since:   timeOrNil(c.GetSince()),
 			Summary: sentence.Quote("not attached to a parent"),
 			Fix:     FixDetached(c.GetGroup()),
-			Command: doctor,
+			Command: doctorCommand,
 		})
 	}
-	if since := timeOrNil(f.Tree.GetAccessOpenSince()); since != nil {
+	if since := timeOrNil(facts.Tree.GetAccessOpenSince()); since != nil {
 		l.add(Problem{
 			Cause:   cause.AccessOpen,
 			Since:   since,
 			Summary: sentence.Quote("no roles apply, so everybody may do everything"),
 		})
 	}
-	for _, g := range f.Tree.GetGroups() {
+	for _, g := range facts.Tree.GetGroups() {
 		l.addMixedProjects(g)
 		l.addMixedSettings(g)
 		l.addLostTags(g)
-		l.addMisses(g)
+		l.addMissedPulls(g)
 		l.addUnlistedProjects(g)
 		l.addSafekeeping(g)
-		l.addDifferences(g)
+		l.addMemberDifferences(g)
 	}
 	l.addOpenProjects()
 	l.addIgnoredLogins()
-	return l.all
+	return l.problems
 }
 
 // list has each problem once.
@@ -121,35 +121,35 @@ type list struct {
 	Facts
 	now *time.Time
 
-	all    []Problem
-	index  map[string]int // by ID
-	causes map[string]bool
+	problems  []Problem
+	indexByID map[string]int // by ID
+	hasCause  map[string]bool
 }
 
 // add adds a problem unless the list has it, and returns its index.
 func (l *list) add(p Problem) int {
 	id := p.ID()
-	if _, listed := l.index[id]; !listed {
-		l.index[id] = len(l.all)
-		l.causes[p.Cause] = true
-		l.all = append(l.all, p.withKind())
+	if _, listed := l.indexByID[id]; !listed {
+		l.indexByID[id] = len(l.problems)
+		l.hasCause[p.Cause] = true
+		l.problems = append(l.problems, p.withKindDefaults())
 	}
-	return l.index[id]
+	return l.indexByID[id]
 }
 
 // addEarliest is add for something that ends. If the members of a group have different ends, the earliest counts.
 func (l *list) addEarliest(p Problem) int {
 	i := l.add(p)
-	if listed := &l.all[i]; p.end.Before(listed.end) {
+	if listed := &l.problems[i]; p.expiresAt.Before(listed.expiresAt) {
 		p.Affected = listed.Affected
 		*listed = p
 	}
 	return i
 }
 
-// affect notes that a group suffers from the i-th problem.
-func (l *list) affect(i int, group string) {
-	if p := &l.all[i]; group != p.Subject.Group && !slices.Contains(p.Affected, group) {
+// markAffected notes that a group suffers from the i-th problem.
+func (l *list) markAffected(i int, group string) {
+	if p := &l.problems[i]; group != p.Subject.Group && !slices.Contains(p.Affected, group) {
 		p.Affected = append(p.Affected, group)
 	}
 }

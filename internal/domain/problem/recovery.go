@@ -11,12 +11,12 @@ func isSuspension(p Problem) bool {
 	return p.Cause == cause.DataLost || p.Cause == cause.RestoreUnfinished || p.Cause == cause.Replaced
 }
 
-// blameSuspension reports whether a group is below such a headquarters. That one can't judge the group, so the group only
+// attributeToSuspension reports whether a group is below such a headquarters. That one can't judge the group, so the group only
 // counts as affected.
-func (l *list) blameSuspension(g *group) bool {
-	i := slices.IndexFunc(l.all, isSuspension)
+func (l *list) attributeToSuspension(g *group) bool {
+	i := slices.IndexFunc(l.problems, isSuspension)
 	if i >= 0 {
-		l.affect(i, g.Group)
+		l.markAffected(i, g.Group)
 	}
 	return i >= 0
 }

@@ -14,31 +14,31 @@ import (
 
 // Sites report what runs out as measurements, so that no report changes only because time passes.
 
-var severities = map[notice.Level]Severity{notice.Early: Advice, notice.Due: Warning, notice.Over: Error}
+var severityByLevel = map[notice.Level]Severity{notice.Early: Advice, notice.Due: Warning, notice.Over: Error}
 
 // diskProblems returns the disks that are nearly full, unless a condition already says that they are full.
 func diskProblems(s *site) (out []Problem) {
 	data := s.GetDisk()
 	registry := s.GetRegistryDisk()
-	oneDisk := data.GetFree() == registry.GetFree() && data.GetTotal() == registry.GetTotal()
+	isSameDisk := data.GetFree() == registry.GetFree() && data.GetTotal() == registry.GetTotal()
 	dataFull := Condition(s, cause.DiskFull) != nil
 	registryFull := Condition(s, cause.RegistryDisk, cause.ImageDoesNotFit) != nil
-	if oneDisk {
+	if isSameDisk {
 		dataFull = dataFull || registryFull
 	}
 	if !dataFull {
 		out = OfDisk(data)
 	}
-	if !registryFull && !oneDisk {
-		out = append(out, lowDisk(registry, cause.RegistryDiskLow, "its registry's disk")...)
+	if !registryFull && !isSameDisk {
+		out = append(out, lowDiskProblems(registry, cause.RegistryDiskLow, "its registry's disk")...)
 	}
 	return out
 }
 
 // OfDisk returns one problem if the disk of a data directory is nearly full, and otherwise none.
-func OfDisk(d *treev1.Disk) []Problem { return lowDisk(d, cause.DiskLow, "its disk") }
+func OfDisk(d *treev1.Disk) []Problem { return lowDiskProblems(d, cause.DiskLow, "its disk") }
 
-func lowDisk(d *treev1.Disk, cause, what string) []Problem {
+func lowDiskProblems(d *treev1.Disk, cause, diskName string) []Problem {
 	level := notice.ReportedDisk(d.GetFree(), d.GetTotal())
 	free := phrase.Bytes(d.GetFree())
 	if d == nil || level == notice.None {
@@ -46,16 +46,16 @@ func lowDisk(d *treev1.Disk, cause, what string) []Problem {
 	}
 	return []Problem{{
 		Cause:    cause,
-		Severity: severities[level],
+		Severity: severityByLevel[level],
 		Since:    timeOrNil(d.GetLowSince()),
 		Args:     map[string]string{"free": free},
-		Summary:  sentence.Quote(what + " has only " + free + " free"),
+		Summary:  sentence.Quote(diskName + " has only " + free + " free"),
 		Fix:      sentence.New("fix-disk-low", "enlarge the disk, or keep fewer images there"),
 	}}
 }
 
-// expiring has the texts for each thing that ends.
-var expiring = map[notice.Kind]struct {
+// expiryTexts has the texts for each thing that ends.
+var expiryTexts = map[notice.Kind]struct {
 	cause     string
 	what, fix *sentence.Sentence
 }{
@@ -80,28 +80,28 @@ var expiring = map[notice.Kind]struct {
 func OfExpiry(kind notice.Kind, end time.Time, lifetime time.Duration, now time.Time) []Problem {
 	left := end.Sub(now)
 	level := kind.Level(left, lifetime)
-	texts := expiring[kind]
+	texts := expiryTexts[kind]
 	if end.IsZero() || level == notice.None {
 		return nil
 	}
 	p := Problem{
-		Cause:    texts.cause,
-		Severity: severities[level],
-		Since:    new(end.Add(-kind.Period(lifetime))),
-		Args:     map[string]string{"end": end.Format(time.RFC3339)},
-		end:      end,
-		Summary:  sentence.New("has-expired", "%s has expired", texts.what),
-		Fix:      texts.fix,
+		Cause:     texts.cause,
+		Severity:  severityByLevel[level],
+		Since:     new(end.Add(-kind.Period(lifetime))),
+		Args:      map[string]string{"end": end.Format(time.RFC3339)},
+		expiresAt: end,
+		Summary:   sentence.New("has-expired", "%s has expired", texts.what),
+		Fix:       texts.fix,
 	}
 	if level != notice.Over {
 		p.Summary = sentence.New("expires-in", "%s expires in %s", texts.what, phrase.Span(left))
-		p.Command = doctor
+		p.Command = doctorCommand
 	}
 	return []Problem{p}
 }
 
-// expiries is OfExpiry for some of the things that a site has reported.
-func expiries(s *site, now *time.Time, kinds ...notice.Kind) (out []Problem) {
+// reportedExpiryProblems is OfExpiry for some of the things that a site has reported.
+func reportedExpiryProblems(s *site, now *time.Time, kinds ...notice.Kind) (out []Problem) {
 	for _, kind := range kinds {
 		var reported *treev1.Expiry
 		for _, e := range s.GetExpiries() {
@@ -120,9 +120,9 @@ func expiries(s *site, now *time.Time, kinds ...notice.Kind) (out []Problem) {
 	return out
 }
 
-// expiryProblems returns what ends at this site alone.
-func expiryProblems(s *site, group string, now *time.Time) (out []Problem) {
-	for _, p := range expiries(s, now, notice.Fabric) {
+// ownExpiryProblems returns what ends at this site alone.
+func ownExpiryProblems(s *site, group string, now *time.Time) (out []Problem) {
+	for _, p := range reportedExpiryProblems(s, now, notice.Fabric) {
 		if p.Severity == Error {
 			out = append(out, p)
 		} else if !s.GetCertificateRenews() {
@@ -130,5 +130,5 @@ func expiryProblems(s *site, group string, now *time.Time) (out []Problem) {
 			out = append(out, p)
 		}
 	}
-	return append(out, expiries(s, now, notice.HTTP, notice.Registry, notice.Account)...)
+	return append(out, reportedExpiryProblems(s, now, notice.HTTP, notice.Registry, notice.Account)...)
 }

@@ -25,14 +25,14 @@ const (
 	RobotImpossible        RobotState = "impossible"   // no robot can have the account's name or rights
 )
 
-// robotFaults are the states in which a Harbor is known to answer wrongly, the worst last.
-var robotFaults = []RobotState{RobotTooNarrow, RobotDisabled, RobotMissing, RobotTooWide, RobotSecretRevoked, RobotRevoked}
+// mismatchStates are the states in which a Harbor is known to answer wrongly, the worst last.
+var mismatchStates = []RobotState{RobotTooNarrow, RobotDisabled, RobotMissing, RobotTooWide, RobotSecretRevoked, RobotRevoked}
 
 // Rank is higher for a worse state.
-func (s RobotState) Rank() int { return slices.Index(robotFaults, s) }
+func (s RobotState) Rank() int { return slices.Index(mismatchStates, s) }
 
 // IsFault reports whether Harbor is known to answer wrongly. Other states are only advice.
-func (s RobotState) IsFault() bool { return slices.Contains(robotFaults, s) }
+func (s RobotState) IsFault() bool { return slices.Contains(mismatchStates, s) }
 
 // Cause returns the cause of the problem that has a robot in this state.
 func (s RobotState) Cause() string {

@@ -41,30 +41,30 @@ type UnknownHealth struct {
 
 // RolloutOf sums up a stored rollout.
 func RolloutOf(r *catalogv1.Rollout) Rollout {
-	s := Rollout{
+	summary := Rollout{
 		ID:      r.GetId(),
 		Title:   Title(r),
 		Phase:   r.GetPhase(),
 		Ended:   r.GetEnded() != nil,
 		Reason:  sentence.Stored(r.GetReason(), r.GetWhy()),
-		KeptFix: replaceKept(r.GetKept()),
+		KeptFix: commandsToReplaceKept(r.GetKept()),
 	}
 	if i := int(r.GetWave()); i < len(r.GetWaves()) {
-		s.Wave = fmt.Sprintf("%d/%d %s", i+1, len(r.GetWaves()), r.GetWaves()[i].GetName())
+		summary.Wave = fmt.Sprintf("%d/%d %s", i+1, len(r.GetWaves()), r.GetWaves()[i].GetName())
 	}
 	for _, step := range slices.Backward(r.GetSteps()) {
 		if step.GetPhase() != r.GetPhase() {
 			break
 		}
-		s.Since = timeOrNil(step.GetAt())
+		summary.Since = timeOrNil(step.GetAt())
 	}
-	for _, it := range r.GetItems() {
-		s.Repositories = append(s.Repositories, it.GetRepository())
+	for _, item := range r.GetItems() {
+		summary.Repositories = append(summary.Repositories, item.GetRepository())
 	}
 	for _, g := range r.GetGroups() {
-		s.addGroup(r, g)
+		summary.addGroup(r, g)
 	}
-	return s
+	return summary
 }
 
 func (s *Rollout) addGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) {
@@ -98,8 +98,8 @@ func (s *Rollout) addGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) {
 	}
 }
 
-// replaceKept returns the commands that take back the images which a rollback has left.
-func replaceKept(kept []*catalogv1.KeptImage) string {
+// commandsToReplaceKept returns the commands that take back the images which a rollback has left.
+func commandsToReplaceKept(kept []*catalogv1.KeptImage) string {
 	var earlier, commands []string
 	for _, k := range kept {
 		if k.GetEarlier() == "" {
@@ -124,12 +124,12 @@ func Title(r *catalogv1.Rollout) string {
 	if f := r.GetRelease(); f != nil {
 		release = f.GetName() + " " + f.GetVersion()
 	}
-	it := items[0]
-	return TitleOf(release, it.GetRepository()+":"+it.GetTag(), it.GetSourceRepository()+":"+it.GetSourceTag(), len(items))
+	first := items[0]
+	return TitleOf(release, first.GetRepository()+":"+first.GetTag(), first.GetSourceRepository()+":"+first.GetSourceTag(), len(items))
 }
 
 // TitleOf is Title for the name of a release file, which may be empty, the first ref with its source, and the number of refs.
-func TitleOf(release, ref, source string, refs int) string {
+func TitleOf(release, ref, source string, refCount int) string {
 	repository, tag, _ := strings.Cut(ref, ":")
 	_, version, _ := strings.Cut(source, ":")
 	title := ref
@@ -139,8 +139,8 @@ func TitleOf(release, ref, source string, refs int) string {
 	case version != "" && version != tag:
 		title += " (" + strings.TrimPrefix(pasted.Pins(source), repository+":") + ")"
 	}
-	if refs > 1 {
-		title += fmt.Sprintf(" +%d", refs-1)
+	if refCount > 1 {
+		title += fmt.Sprintf(" +%d", refCount-1)
 	}
 	return title
 }
@@ -153,7 +153,7 @@ func (l *list) addRollout(r Rollout) {
 		Args:    map[string]string{"title": r.Title, "wave": r.Wave},
 		Command: "fanoutctl rollout show " + r.ID,
 	}
-	if groups := l.leftBehind(r); len(groups) > 0 {
+	if groups := l.groupsLeftBehind(r); len(groups) > 0 {
 		behind := p
 		behind.Cause = cause.RollbackIncomplete
 		behind.Affected = groups
@@ -161,7 +161,7 @@ func (l *list) addRollout(r Rollout) {
 		behind.Fix = sentence.New("fix-rollback-incomplete", "bring these groups back, or end their freeze")
 		l.add(behind)
 	}
-	if groups := l.inTree(r.KeptBy); len(groups) > 0 {
+	if groups := l.filterInTree(r.KeptBy); len(groups) > 0 {
 		kept := p
 		kept.Cause = cause.RollbackKept
 		kept.Affected = groups
@@ -177,8 +177,8 @@ func (l *list) addRollout(r Rollout) {
 	switch {
 	case r.Ended:
 		return
-	case isRegion && len(l.inTree(slices.Concat(r.Awaited, r.Failed))) == 0:
-		isElsewhere := func(x UnknownHealth) bool { return len(l.inTree([]string{x.Group})) == 0 }
+	case isRegion && len(l.filterInTree(slices.Concat(r.Awaited, r.Failed))) == 0:
+		isElsewhere := func(x UnknownHealth) bool { return len(l.filterInTree([]string{x.Group})) == 0 }
 		r.UnknownHealth = slices.DeleteFunc(slices.Clone(r.UnknownHealth), isElsewhere)
 		l.addUnknownHealth(r, p)
 		return
@@ -198,23 +198,23 @@ func (l *list) addRollout(r Rollout) {
 	l.add(p)
 }
 
-// leftBehind returns the groups that a rollback has not reached. It leaves out those that have left the tree, and those
+// groupsLeftBehind returns the groups that a rollback has not reached. It leaves out those that have left the tree, and those
 // whose tags fanout does not change.
-func (l *list) leftBehind(r Rollout) (groups []string) {
-	changesAny := func(s *site) bool {
-		return slices.ContainsFunc(r.Repositories, func(repository string) bool { return changesTags(s, repository) })
+func (l *list) groupsLeftBehind(r Rollout) (groups []string) {
+	mayChangeAnyTag := func(s *site) bool {
+		return slices.ContainsFunc(r.Repositories, func(repository string) bool { return mayChangeTags(s, repository) })
 	}
 	for _, g := range l.Tree.GetGroups() {
-		if slices.Contains(r.LeftBehind, g.GetGroup()) && slices.ContainsFunc(g.GetMembers(), changesAny) {
+		if slices.Contains(r.LeftBehind, g.GetGroup()) && slices.ContainsFunc(g.GetMembers(), mayChangeAnyTag) {
 			groups = append(groups, g.GetGroup())
 		}
 	}
 	return groups
 }
 
-// changesTags reports whether fanout may change the tags of a repository at a site. In shadow mode, that needs a
+// mayChangeTags reports whether fanout may change the tags of a repository at a site. In shadow mode, that needs a
 // takeover. An older agent names only its rules, which may have any repository.
-func changesTags(s *site, repository string) bool {
+func mayChangeTags(s *site, repository string) bool {
 	if patterns := s.GetShadow().GetRepositories(); len(patterns) > 0 {
 		return catalog.MatchPatterns(patterns, nil, repository)
 	}

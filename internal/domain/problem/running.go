@@ -14,15 +14,15 @@ const maxNamedGroups = 3
 // addStillRunning adds a problem if clusters have not left a release that was rolled back. p has what all problems of the
 // rollout share.
 func (l *list) addStillRunning(r Rollout, p Problem) {
-	certain := l.inTree(r.StillRunning)
-	silent := l.inTree(r.MayStillRun)
+	stillRunning := l.filterInTree(r.StillRunning)
+	unreported := l.filterInTree(r.MayStillRun)
 	p.Cause = cause.RollbackStillRuns
-	p.Affected = slices.Concat(certain, silent)
+	p.Affected = slices.Concat(stillRunning, unreported)
 	if len(p.Affected) == 0 {
 		return
 	}
 	p.Summary = sentence.New("rollback-may-run", "may still run %s, which was rolled back", r.Title)
-	if len(certain) > 0 {
+	if len(stillRunning) > 0 {
 		p.Summary = sentence.New("rollback-still-runs", "still runs %s, which was rolled back", r.Title)
 		p.Fix = sentence.New("fix-rollback-still-runs", "let the clusters deploy the previous release, or stop those workloads")
 	}
@@ -30,10 +30,10 @@ func (l *list) addStillRunning(r Rollout, p Problem) {
 		p.Summary = sentence.Join(p.Summary, sentence.New("rollback-removed-tag",
 			"the rollback has removed the tag that these name, so their new pods can't pull it: %s", sentence.List(r.WithoutTag, running.MaxWithoutTag)))
 	}
-	if len(silent) > 0 {
-		names := sentence.List(silent, maxNamedGroups)
+	if len(unreported) > 0 {
+		names := sentence.List(unreported, maxNamedGroups)
 		p.Summary = sentence.Detailed(p.Summary, sentence.New("rollback-no-report", "no current report from %s", names))
-		p.Fix = sentence.Join(p.Fix, checkReporters(silent))
+		p.Fix = sentence.Join(p.Fix, fixCheckReporters(unreported))
 	}
 	l.add(p)
 }
@@ -54,17 +54,17 @@ func (l *list) addUnknownHealth(r Rollout, p Problem) {
 	if len(p.Affected) > 0 {
 		p.Cause = cause.RolloutCanary
 		p.State = r.Phase
-		p.Fix = checkReporters(p.Affected)
+		p.Fix = fixCheckReporters(p.Affected)
 		l.add(p)
 	}
 }
 
-func checkReporters(groups []string) *sentence.Sentence {
+func fixCheckReporters(groups []string) *sentence.Sentence {
 	return sentence.New("fix-check-reporters", "check the reporters and the link of %s", sentence.List(groups, maxNamedGroups))
 }
 
-// inTree returns some groups without those that have left the tree.
-func (l *list) inTree(paths []string) (found []string) {
+// filterInTree returns some groups without those that have left the tree.
+func (l *list) filterInTree(paths []string) (found []string) {
 	for _, g := range l.Tree.GetGroups() {
 		if slices.Contains(paths, g.Group) {
 			found = append(found, g.Group)

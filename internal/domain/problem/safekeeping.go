@@ -21,7 +21,7 @@ func (l *list) addSafekeeping(g *group) {
 	if !servesOthers || len(g.Members) == 0 || l.now == nil {
 		return
 	}
-	if slices.ContainsFunc(l.all, isSuspension) { // it has nothing that is worth a backup
+	if slices.ContainsFunc(l.problems, isSuspension) { // it has nothing that is worth a backup
 		return
 	}
 	mayHaveBackup := func(s *site) bool {
@@ -47,9 +47,9 @@ func (l *list) addSafekeeping(g *group) {
 	}
 }
 
-// addDifferences adds a problem for each member of headquarters that has other values than most members. It can't know which
+// addMemberDifferences adds a problem for each member of headquarters that has other values than most members. It can't know which
 // are right. A silent member does not count, since it may have been corrected.
-func (l *list) addDifferences(g *group) {
+func (l *list) addMemberDifferences(g *group) {
 	sums := MemberChecksums{}
 	for _, s := range g.Members {
 		if !states.OfSite(s).Silent() {
@@ -77,7 +77,7 @@ type MemberChecksums map[string]map[string]string
 // Differences returns the keys in which a site differs from most members, and those members.
 func (c MemberChecksums) Differences(site string) (keys, others []string) {
 	for _, key := range slices.Sorted(maps.Keys(c[site])) {
-		if majority := c.withUsualValue(key); !slices.Contains(majority, site) {
+		if majority := c.sitesWithCommonestValue(key); !slices.Contains(majority, site) {
 			keys = append(keys, key)
 			others = append(others, majority...)
 		}
@@ -86,8 +86,8 @@ func (c MemberChecksums) Differences(site string) (keys, others []string) {
 	return keys, slices.Compact(others)
 }
 
-// withUsualValue returns the sites that have the most frequent value of a key.
-func (c MemberChecksums) withUsualValue(key string) (majority []string) {
+// sitesWithCommonestValue returns the sites that have the most frequent value of a key.
+func (c MemberChecksums) sitesWithCommonestValue(key string) (majority []string) {
 	byValue := map[string][]string{}
 	for _, site := range slices.Sorted(maps.Keys(c)) {
 		value, applies := c[site][key]

@@ -12,22 +12,22 @@ import (
 	"github.com/fanout-io/fanout/internal/text/sentence"
 )
 
-// calm is how long a site can be behind and still count as healthy: each push makes all sites late for a
+// lagTolerance is how long a site can be behind and still count as healthy: each push makes all sites late for a
 // moment.
-const calm = time.Minute
+const lagTolerance = time.Minute
 
-// progress is a site or a group.
-type progress interface {
+// syncStatus is a site or a group.
+type syncStatus interface {
 	GetState() string
 	GetLagSeconds() float64
 }
 
-func goesWell(x progress) bool {
+func hasHealthyState(x syncStatus) bool {
 	switch states.OfSite(x) {
 	case states.Synced, states.Witness, states.Syncing:
 		return true
 	}
-	return states.OfSite(x) == states.Behind && x.GetLagSeconds() < calm.Seconds()
+	return states.OfSite(x) == states.Behind && x.GetLagSeconds() < lagTolerance.Seconds()
 }
 
 // Report is a message with the conditions of a site.
@@ -55,7 +55,7 @@ func SiteIsHealthy(s *site, now *time.Time) bool {
 
 // GroupIsHealthy reports whether a group and all its sites are healthy.
 func GroupIsHealthy(g *group, now *time.Time) bool {
-	return goesWell(g) && !slices.ContainsFunc(g.GetMembers(), func(s *site) bool { return !SiteIsHealthy(s, now) })
+	return hasHealthyState(g) && !slices.ContainsFunc(g.GetMembers(), func(s *site) bool { return !SiteIsHealthy(s, now) })
 }
 
 // HasOwnProblem reports whether a group has a problem that none of its sites explains, such as a foreign epoch. That affects
@@ -64,31 +64,31 @@ func HasOwnProblem(g *group) bool {
 	if len(g.GetTroubles()) > 0 {
 		return true
 	}
-	return !goesWell(g) && !slices.ContainsFunc(g.GetMembers(), func(s *site) bool { return !goesWell(s) })
+	return !hasHealthyState(g) && !slices.ContainsFunc(g.GetMembers(), func(s *site) bool { return !hasHealthyState(s) })
 }
 
 // OfSite returns the problems of one site, whether or not they are effects of others. A silent site has only that problem,
 // since the rest of its report may be out of date.
 func OfSite(s *site, group string, now *time.Time) (out []Problem) {
-	if !goesWell(s) {
-		out = append(out, siteState(s, group))
+	if !hasHealthyState(s) {
+		out = append(out, siteStateProblem(s, group))
 	}
 	if states.OfSite(s).Silent() {
 		return out
 	}
 	for _, t := range s.GetOtherTroubles() {
-		out = append(out, ofCondition(t))
+		out = append(out, conditionProblem(t))
 	}
-	out = slices.Concat(out, expiryProblems(s, group, now), diskProblems(s), settingProblems(s, group), robotProblems(s))
+	out = slices.Concat(out, ownExpiryProblems(s, group, now), diskProblems(s), settingProblems(s, group), robotProblems(s))
 	for i, p := range out {
 		p.Subject = Subject{Group: group, Site: s.GetSite()}
-		out[i] = p.withKind()
+		out[i] = p.withKindDefaults()
 	}
 	return out
 }
 
-// ofCondition returns a reported condition as a problem without a subject.
-func ofCondition(t *treev1.Trouble) Problem {
+// conditionProblem returns a reported condition as a problem without a subject.
+func conditionProblem(t *treev1.Trouble) Problem {
 	p := Problem{
 		Cause:   exactCause(t),
 		Since:   timeOrNil(t.GetSince()),
@@ -101,9 +101,9 @@ func ofCondition(t *treev1.Trouble) Problem {
 	return p
 }
 
-// siteState returns the problem behind the state of a site. That is its first condition, if it has any.
-func siteState(s *site, group string) Problem {
-	p := ofCondition(s.GetTrouble())
+// siteStateProblem returns the problem behind the state of a site. That is its first condition, if it has any.
+func siteStateProblem(s *site, group string) Problem {
+	p := conditionProblem(s.GetTrouble())
 	p.Cause = cmp.Or(p.Cause, causeOfState(s))
 	p.Severity = Error
 	p.State = s.GetState()
@@ -113,7 +113,7 @@ func siteState(s *site, group string) Problem {
 }
 
 // causeOfState returns the cause for a state that was reported without one.
-func causeOfState(x progress) string {
+func causeOfState(x syncStatus) string {
 	if states.OfSite(x) == states.SiteUnknown {
 		return cause.Unheard
 	}
