@@ -21,12 +21,13 @@ type Ref struct {
 	Since *time.Time
 }
 
+// These are short names for the messages of the admin API that describe a group and a site.
 type (
 	group = adminv1.TreeGroup
 	site  = adminv1.TreeMember
 )
 
-// timeOrNil returns nil for a time that is not known.
+// timeOrNil converts a timestamp. It returns nil if the timestamp is absent or invalid.
 func timeOrNil(t *timestamppb.Timestamp) *time.Time {
 	if !t.IsValid() {
 		return nil

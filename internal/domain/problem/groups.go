@@ -42,11 +42,14 @@ func (l *list) addGroups() {
 	l.downgradeAllowedOutages(outages)
 }
 
-// addOwnProblems adds the conditions of a group. An older leader reports only a state.
+// addOwnProblems adds a problem for each condition of the group itself, as opposed to the conditions of its
+// sites. A leader of an older version reports no conditions, so the problem is then derived from the group's
+// state.
 func (l *list) addOwnProblems(g *group) {
 	if len(g.Troubles) == 0 {
 		l.add(groupStateProblem(g))
 	}
+
 	for _, t := range g.Troubles {
 		p := conditionProblem(t)
 		p.Subject.Group = g.Group
@@ -58,11 +61,15 @@ func (l *list) addOwnProblems(g *group) {
 	}
 }
 
-// addSharedExpiries adds what ends at a site and at others together. A silent site may have missed the renewal.
+// addSharedExpiries adds a problem if the CA or the signing key that the site s uses has expired or expires
+// soon. Many sites use the same CA and key, so each expiry is listed once, and further groups are only marked
+// as affected. sharedExpiries holds the indexes of the problems that were added so far.
 func (l *list) addSharedExpiries(g *group, s *site, sharedExpiries map[expiryKey]int) {
+	// A silent site may have missed the renewal, so its last report does not count.
 	if states.OfSite(s).Silent() {
 		return
 	}
+
 	for _, p := range reportedExpiryProblems(s, l.now, notice.Authority, notice.SigningKey) {
 		p.Subject.Group = g.Group
 		key := expiryKey{p.Cause, p.expiresAt.Unix()}
@@ -73,12 +80,14 @@ func (l *list) addSharedExpiries(g *group, s *site, sharedExpiries map[expiryKey
 	}
 }
 
-// expiryKey identifies a key or an authority that several sites report.
+// expiryKey identifies the expiry of a signing key or a CA, which several sites report.
 type expiryKey struct {
 	cause string
 	end   int64
 }
 
+// groupStateProblem returns the problem that the state of a group implies, for example that the group is
+// unreachable or has no parent.
 func groupStateProblem(g *group) Problem {
 	p := Problem{
 		Cause:   causeOfState(g),
@@ -86,6 +95,7 @@ func groupStateProblem(g *group) Problem {
 		State:   g.State,
 		Summary: sentence.Quote(g.Reason),
 	}
+
 	switch {
 	case p.Cause == cause.Unreachable:
 		p.Since = timeOrNil(g.LastContact)
@@ -98,22 +108,23 @@ func groupStateProblem(g *group) Problem {
 	return p
 }
 
-// FixUnreachable returns what to do about a group that does not answer.
+// FixUnreachable returns the fix for a group that does not answer.
 func FixUnreachable(group string) *sentence.Sentence {
 	return sentence.New("fix-group-unreachable", "start the agents of %s, or fix the network from them to the group above", group)
 }
 
-// FixDetached returns what to do about a group that has no parent.
+// FixDetached returns the fix for a group that is not attached to a parent.
 func FixDetached(group string) *sentence.Sentence {
 	return sentence.New("fix-parent-missing", "check the agents of %s, and the network from %s to them", grouppath.Parent(group), group)
 }
 
-// subscriptionAsDecision turns the state of a site whose subscription waits into one decision for its whole group. It returns other
-// problems as they are.
+// subscriptionAsDecision converts a site's problem that a changed subscription waits for approval into a
+// decision for the whole group, so that it is listed only once. It returns other problems unchanged.
 func subscriptionAsDecision(p Problem) Problem {
 	if p.Cause != cause.Subscription {
 		return p
 	}
+
 	return Problem{
 		Cause:    p.Cause,
 		Severity: Decision,

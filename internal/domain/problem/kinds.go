@@ -23,6 +23,7 @@ type Kind struct {
 
 const doctorCommand, wholeTreeCommand = "fanoutctl doctor", "fanoutctl tree -o yaml"
 
+// These are the values of Kind.Consequence that several causes share.
 var (
 	effectNoImages         = sentence.New("effect-no-images", "It gets no new images.")
 	effectImagesMissing    = sentence.New("effect-some-images", "Some images may be missing or out of date there.")
@@ -34,7 +35,8 @@ var (
 	effectUnprotected      = sentence.New("effect-open", "People without a right to do so can change images.")
 )
 
-// kinds has the causes that differ from a plain error of a delivery.
+// kinds maps a cause to its Kind. It lists only the causes that differ from the default, which is an error
+// that holds up the delivery of some images. KindOf fills in the fields that are not set here.
 var kinds = map[string]Kind{
 	cause.Unreachable: {Consequence: effectNoImages},
 	cause.Revoked:     {Consequence: effectNoImages},
@@ -93,7 +95,8 @@ var kinds = map[string]Kind{
 	cause.RolloutCanary:      {Severity: Decision},
 	cause.RolloutPaused:      {Severity: Decision},
 
-	// These make their site degraded. A list that knows the refs or the group shows them as decisions.
+	// These causes are errors when a site reports them, because they make the site degraded. List sets the
+	// severity Decision where it can name the refs or the group instead.
 	cause.Conflict:     {Consequence: effectWaitsForDecision},
 	cause.Deletion:     {Consequence: effectWaitsForDecision},
 	cause.Subscription: {Consequence: effectWaitsForDecision},
@@ -113,7 +116,8 @@ var kinds = map[string]Kind{
 	cause.LoginIgnored:          {Severity: Advice},
 }
 
-// KindOf returns the kind of an exact cause.
+// KindOf returns the Kind of a cause, with defaults for the fields that the cause does not set. The argument
+// must be the exact cause of a condition, not the more general cause that is reported for older versions.
 func KindOf(cause string) Kind {
 	k := kinds[cause]
 	k.Severity = cmp.Or(k.Severity, Error)
@@ -124,7 +128,7 @@ func KindOf(cause string) Kind {
 	return k
 }
 
-// withKindDefaults completes a problem with what its cause implies.
+// withKindDefaults returns p with the severity and the command of its Kind, unless p has its own.
 func (p Problem) withKindDefaults() Problem {
 	k := KindOf(p.Cause)
 	p.Severity = cmp.Or(p.Severity, k.Severity)

@@ -9,11 +9,14 @@ import (
 	"github.com/fanout-io/fanout/internal/text/sentence"
 )
 
-// maxNamedProjects bounds the projects in a summary. The command tree lists all of them.
+// maxNamedProjects limits the number of projects that a summary names. "fanoutctl tree" lists all of them.
 const maxNamedProjects = 10
 
-// addOpenProjects adds one problem for all private projects that are open somewhere. It is only advice, since a tree that
-// follows the manual has it, and an upgrade must not change the exit code of status.
+// addOpenProjects adds a single problem for all projects that are private at headquarters, but that some site
+// serves without a login.
+//
+// The problem is only advice. A tree that was set up according to the manual has it, and an upgrade must not
+// change the exit code of "fanoutctl status".
 func (l *list) addOpenProjects() {
 	var projects, groups []string
 	var fixInHarbor, fixInSettings *sentence.Sentence
@@ -21,8 +24,10 @@ func (l *list) addOpenProjects() {
 		if len(g.OpenProjects) == 0 {
 			continue
 		}
+
 		projects = append(projects, g.OpenProjects...)
 		groups = append(groups, g.Group)
+
 		hasEmbedded := slices.ContainsFunc(g.Members, func(s *site) bool { return s.RegistryType == "embedded" })
 		if grouppath.Parent(g.Group) == "" && !hasEmbedded { // no agent changes a project of headquarters
 			fixInHarbor = sentence.New("fix-private-open-headquarters", "make %s private in each Harbor of headquarters",
@@ -36,6 +41,7 @@ func (l *list) addOpenProjects() {
 	if len(groups) == 0 {
 		return
 	}
+
 	slices.Sort(projects)
 	names := phrase.List(slices.Compact(projects), maxNamedProjects)
 	p := Problem{
@@ -48,8 +54,9 @@ func (l *list) addOpenProjects() {
 	l.add(p)
 }
 
-// addIgnoredLogins adds one problem for all lists in pull.login that have no effect somewhere. The command apply warns of
-// them, too, but it does not know the groups that join later.
+// addIgnoredLogins adds a single problem for all Group documents whose list pull.login has no effect in some
+// group, because an earlier list hides it. "fanoutctl apply" also warns about such lists, but it can't check
+// the groups that join later.
 func (l *list) addIgnoredLogins() {
 	var documents, groups []string
 	for _, g := range l.Tree.GetGroups() {
@@ -58,9 +65,11 @@ func (l *list) addIgnoredLogins() {
 			groups = append(groups, g.Group)
 		}
 	}
+
 	if len(groups) == 0 {
 		return
 	}
+
 	slices.Sort(documents)
 	names := sentence.List(slices.Compact(documents), maxNamedProjects)
 	l.add(Problem{
@@ -71,11 +80,13 @@ func (l *list) addIgnoredLogins() {
 	})
 }
 
-// addUnlistedProjects adds a problem if headquarters has more public projects than the groups can learn.
+// addUnlistedProjects adds a problem if headquarters has more public projects than fit into the list that it
+// sends to the groups. The remaining projects require a login at the sites.
 func (l *list) addUnlistedProjects(g *group) {
 	if len(g.UnlistedProjects) == 0 {
 		return
 	}
+
 	l.add(Problem{
 		Cause:   cause.TooManyPublicProjects,
 		Subject: Subject{Group: g.Group},

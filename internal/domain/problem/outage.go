@@ -78,7 +78,9 @@ func (l *list) downgradeAllowedOutages(outages map[string]int) {
 	}
 }
 
-// listedParent returns the listed group through which a group reports, or "". A path can skip a tier.
+// listedParent returns the path of the nearest group above g that is in the tree, which is the group through
+// which g reports. It returns "" if there is none. It may have to go up several levels, because a path can
+// contain a level at which no group exists.
 func (l *list) listedParent(g *group) string {
 	path := cmp.Or(g.Parent, grouppath.Parent(g.Group))
 	for path != "" && len(l.filterInTree([]string{path})) == 0 {
@@ -87,7 +89,8 @@ func (l *list) listedParent(g *group) string {
 	return path
 }
 
-// Outages returns, for each group that can't report because a group above it is down, the problem of that group.
+// Outages maps each group that can't report, because a group above it is down, to the problem of that outage.
+// problems is the result of List.
 func Outages(problems []Problem) map[string]Problem {
 	outages := map[string]Problem{}
 	for _, p := range problems {
@@ -100,15 +103,18 @@ func Outages(problems []Problem) map[string]Problem {
 	return outages
 }
 
-// IsOutage reports whether a problem means that its subject is down.
+// IsOutage reports whether a problem with this cause and state means that its site or group is down. A site
+// that has not yet reported to a new leader does not count as down.
 func IsOutage(exactCause, state string) bool {
 	return state != "" && states.Site(state).Silent() && exactCause != cause.Unheard
 }
 
-// SettingArg is the argument of a problem that names the key of a Group document that would have limited its effects.
+// SettingArg is a key of Problem.Args. Its value names the setting of a Group document that would have limited
+// the effects of the problem.
 const SettingArg = "setting"
 
-// suggestFallback adds to the problem of an unreachable group how the groups below it could have stayed connected.
+// suggestFallback extends the fix for an unreachable group with a hint: the groups below it could have stayed
+// connected through a fallback parent. It adds the hint only once, and ignores other problems.
 func (p *Problem) suggestFallback() {
 	if p.Cause != cause.Unreachable || p.Args[SettingArg] != "" {
 		return
@@ -119,14 +125,17 @@ func (p *Problem) suggestFallback() {
 			"but that key reaches them only while they are connected", p.Subject.Group))
 }
 
-// IsAwaited reports whether a site has not reported to a new leader yet. It may well be healthy: the leader calls it
-// unreachable only when it has had the time to report.
+// IsAwaited reports whether a newly elected leader still waits for the first report of a site. Such a site may
+// well be healthy: the leader marks it as unreachable only after it has had enough time to report.
 func IsAwaited(s *site) bool {
 	return states.Site(s.State) == states.SiteUnknown && exactCause(s.Trouble) == ""
 }
 
-// awaitedReportsProblem returns the one problem of a group whose new leader lacks some reports, such as that of s. It blames none of
-// those sites, but keeps the list from being empty while their state is not known.
+// awaitedReportsProblem returns the problem of a group whose new leader still waits for the reports of some
+// sites. s is one of these sites, and provides the state and the summary.
+//
+// The subject is the group, because the sites are not at fault. The problem exists so that the list is not
+// empty while their state is unknown.
 func awaitedReportsProblem(group string, s *site) Problem {
 	return Problem{
 		Cause:   cause.Unheard,
@@ -143,8 +152,9 @@ func IsDown(g *group) bool {
 	return !g.Answers && len(g.Members) > 0 && !slices.ContainsFunc(g.Members, answers)
 }
 
-// isSilence reports whether a site or a group does not answer, and no more is known.
+// isSilence reports whether the problem is only that a site or a group does not answer, without a known
+// reason.
 func (p Problem) isSilence() bool { return p.Cause == cause.Unreachable || p.Cause == cause.Unheard }
 
-// IsOnlySilent reports whether a site does not answer, and no more is known.
+// IsOnlySilent reports whether a site does not answer, and the reason for that is unknown.
 func IsOnlySilent(s *site) bool { return siteStateProblem(s, "").isSilence() }

@@ -1,8 +1,9 @@
-// Package problem decides what needs attention. Sites and groups report conditions and measurements, and List turns them
-// into problems. The rules pass texts on, but never read them.
+// Package problem decides what needs an operator's attention. Sites and groups report conditions, which are
+// facts about themselves, and measurements such as free disk space. List turns these reports into problems.
+// Its rules copy the reported texts, but never base a decision on them.
 //
-// Commands, the web page and the metrics only present that list, and leaders store its history. The program that
-// presents the list computes it, so it is also right for agents of older versions.
+// The commands, the web page and the metrics only present this list, and leaders store its history. The
+// program that presents the list also computes it, so the list is correct even for agents of older versions.
 package problem
 
 import (
@@ -30,16 +31,18 @@ type Problem struct {
 	expiresAt time.Time // of something that expires
 }
 
-// ID is made of the cause and the subject, so it stays the same while the problem lasts.
+// ID returns the identifier of the problem. It consists of the cause and the subject, so it stays the same
+// while the problem lasts.
 func (p Problem) ID() string {
 	parts := []string{p.Cause, cmp.Or(p.Subject.Group, p.Subject.Ref, p.Subject.Rollout), p.Subject.Site}
 	return strings.Join(slices.DeleteFunc(parts, func(part string) bool { return part == "" }), ":")
 }
 
-// Manual returns the place of the cause in the manual.
+// Manual returns a link to the entry of the manual that explains the cause.
 func (p Problem) Manual() string { return "docs/reference/causes.md#" + p.Cause }
 
-// Subject is what has a problem. If it is empty, it is the whole fabric.
+// Subject identifies the group, site, ref or rollout that has a problem. An empty Subject means the whole
+// fabric.
 type Subject struct {
 	Group   string `json:"group,omitempty"`
 	Site    string `json:"site,omitempty"`
@@ -50,7 +53,7 @@ type Subject struct {
 // Severity is how urgent a problem is.
 type Severity string
 
-// The severities.
+// These are the severities, from the most urgent to the least urgent.
 const (
 	Error    Severity = "error"    // something fails now
 	Warning  Severity = "warning"  // something will fail soon
@@ -64,6 +67,8 @@ func List(facts Facts) []Problem {
 	for _, r := range facts.Rollouts {
 		l.addRollout(r)
 	}
+
+	// The refs must be listed before the groups, because addGroups then omits what sites report about them.
 	for _, c := range facts.Conflicts {
 		l.add(Problem{
 			Cause:    cause.Conflict,
@@ -84,6 +89,7 @@ func List(facts Facts) []Problem {
 			Command:  "fanoutctl deletions list",
 		})
 	}
+
 	l.addGroups()
 	if c := facts.Tree.GetCutOff(); c != nil && !l.hasCause[cause.NoParent] {
 		l.add(Problem{
@@ -95,6 +101,7 @@ func List(facts Facts) []Problem {
 			Command: doctorCommand,
 		})
 	}
+
 	if since := timeOrNil(facts.Tree.GetAccessOpenSince()); since != nil {
 		l.add(Problem{
 			Cause:   cause.AccessOpen,
@@ -102,6 +109,7 @@ func List(facts Facts) []Problem {
 			Summary: sentence.Quote("no roles apply, so everybody may do everything"),
 		})
 	}
+
 	for _, g := range facts.Tree.GetGroups() {
 		l.addMixedProjects(g)
 		l.addMixedSettings(g)
@@ -111,6 +119,7 @@ func List(facts Facts) []Problem {
 		l.addSafekeeping(g)
 		l.addMemberDifferences(g)
 	}
+
 	l.addOpenProjects()
 	l.addIgnoredLogins()
 	return l.problems
@@ -126,7 +135,8 @@ type list struct {
 	hasCause  map[string]bool
 }
 
-// add adds a problem unless the list has it, and returns its index.
+// add appends a problem unless the list already contains a problem with the same ID. In both cases it returns
+// the index of the listed problem.
 func (l *list) add(p Problem) int {
 	id := p.ID()
 	if _, listed := l.indexByID[id]; !listed {
@@ -137,7 +147,8 @@ func (l *list) add(p Problem) int {
 	return l.indexByID[id]
 }
 
-// addEarliest is add for something that ends. If the members of a group have different ends, the earliest counts.
+// addEarliest is like add, but for a problem about an expiry. The members of a group may report different
+// expiry times, so p replaces the listed problem if p expires earlier.
 func (l *list) addEarliest(p Problem) int {
 	i := l.add(p)
 	if listed := &l.problems[i]; p.expiresAt.Before(listed.expiresAt) {
@@ -147,7 +158,7 @@ func (l *list) addEarliest(p Problem) int {
 	return i
 }
 
-// markAffected notes that a group suffers from the i-th problem.
+// markAffected records that a group suffers from the problem at index i, unless the group is its subject.
 func (l *list) markAffected(i int, group string) {
 	if p := &l.problems[i]; group != p.Subject.Group && !slices.Contains(p.Affected, group) {
 		p.Affected = append(p.Affected, group)

@@ -6,13 +6,16 @@ import (
 	"github.com/fanout-io/fanout/internal/names/cause"
 )
 
-// isSuspension reports whether a problem is that headquarters does not serve its groups.
+// isSuspension reports whether the problem is that headquarters is suspended, which means that it does not
+// serve its groups. That happens after it has lost its data, during a restore, and after another headquarters
+// has replaced it.
 func isSuspension(p Problem) bool {
 	return p.Cause == cause.DataLost || p.Cause == cause.RestoreUnfinished || p.Cause == cause.Replaced
 }
 
-// attributeToSuspension reports whether a group is below such a headquarters. That one can't judge the group, so the group only
-// counts as affected.
+// attributeToSuspension reports whether the list already contains the suspension of headquarters, and if so,
+// marks g as affected by it. A suspended headquarters can't assess the groups below it, so the caller then
+// skips the problems of g.
 func (l *list) attributeToSuspension(g *group) bool {
 	i := slices.IndexFunc(l.problems, isSuspension)
 	if i >= 0 {

@@ -12,20 +12,27 @@ import (
 	"github.com/fanout-io/fanout/internal/text/sentence"
 )
 
-// Sites report what runs out as measurements, so that no report changes only because time passes.
+// This file lists the problems of resources that run out: disk space, and the validity of certificates, keys
+// and accounts. Sites report these as measurements and not as conditions, so that a report does not change
+// only because time passes.
 
+// severityByLevel maps how close a resource is to running out to the severity of its problem.
 var severityByLevel = map[notice.Level]Severity{notice.Early: Advice, notice.Due: Warning, notice.Over: Error}
 
-// diskProblems returns the disks that are nearly full, unless a condition already says that they are full.
+// diskProblems returns a problem for each nearly full disk of a site: the disk of the data directory, and the
+// disk of the embedded registry. It skips a disk for which the site already reports the condition that it is
+// full.
 func diskProblems(s *site) (out []Problem) {
 	data := s.GetDisk()
 	registry := s.GetRegistryDisk()
 	isSameDisk := data.GetFree() == registry.GetFree() && data.GetTotal() == registry.GetTotal()
+
 	dataFull := Condition(s, cause.DiskFull) != nil
 	registryFull := Condition(s, cause.RegistryDisk, cause.ImageDoesNotFit) != nil
 	if isSameDisk {
 		dataFull = dataFull || registryFull
 	}
+
 	if !dataFull {
 		out = OfDisk(data)
 	}
@@ -38,12 +45,15 @@ func diskProblems(s *site) (out []Problem) {
 // OfDisk returns one problem if the disk of a data directory is nearly full, and otherwise none.
 func OfDisk(d *treev1.Disk) []Problem { return lowDiskProblems(d, cause.DiskLow, "its disk") }
 
+// lowDiskProblems returns one problem with the given cause if the disk is nearly full, and otherwise none.
+// diskName is how the summary refers to the disk. d may be nil.
 func lowDiskProblems(d *treev1.Disk, cause, diskName string) []Problem {
 	level := notice.ReportedDisk(d.GetFree(), d.GetTotal())
 	free := phrase.Bytes(d.GetFree())
 	if d == nil || level == notice.None {
 		return nil
 	}
+
 	return []Problem{{
 		Cause:    cause,
 		Severity: severityByLevel[level],
@@ -76,7 +86,9 @@ var expiryTexts = map[notice.Kind]struct {
 			"run fanoutctl trust renew with the root key, and copy the file of trust.key to all agents of headquarters")},
 }
 
-// OfExpiry returns one problem if an end is near or over, and otherwise none. A zero end or lifetime is not known.
+// OfExpiry returns one problem if a certificate, a key or an account has expired or expires soon, and
+// otherwise none. end is the time at which it expires, and lifetime is the whole duration of its validity.
+// Pass zero for a value that is unknown. If end is zero, there is no problem.
 func OfExpiry(kind notice.Kind, end time.Time, lifetime time.Duration, now time.Time) []Problem {
 	left := end.Sub(now)
 	level := kind.Level(left, lifetime)
@@ -84,6 +96,7 @@ func OfExpiry(kind notice.Kind, end time.Time, lifetime time.Duration, now time.
 	if end.IsZero() || level == notice.None {
 		return nil
 	}
+
 	p := Problem{
 		Cause:     texts.cause,
 		Severity:  severityByLevel[level],
@@ -93,6 +106,7 @@ func OfExpiry(kind notice.Kind, end time.Time, lifetime time.Duration, now time.
 		Summary:   sentence.New("has-expired", "%s has expired", texts.what),
 		Fix:       texts.fix,
 	}
+
 	if level != notice.Over {
 		p.Summary = sentence.New("expires-in", "%s expires in %s", texts.what, phrase.Span(left))
 		p.Command = doctorCommand
@@ -100,7 +114,8 @@ func OfExpiry(kind notice.Kind, end time.Time, lifetime time.Duration, now time.
 	return []Problem{p}
 }
 
-// reportedExpiryProblems is OfExpiry for some of the things that a site has reported.
+// reportedExpiryProblems applies OfExpiry to the expiry times of the given kinds that a site has reported. It
+// returns no problems if now is nil.
 func reportedExpiryProblems(s *site, now *time.Time, kinds ...notice.Kind) (out []Problem) {
 	for _, kind := range kinds {
 		var reported *treev1.Expiry
@@ -109,10 +124,12 @@ func reportedExpiryProblems(s *site, now *time.Time, kinds ...notice.Kind) (out 
 				reported = e
 			}
 		}
+
 		end := reported.GetNotAfter()
 		if kind == notice.Fabric {
 			end = cmp.Or(s.GetCertificateExpires(), end) // older agents report only this
 		}
+
 		if end.IsValid() && now != nil {
 			out = append(out, OfExpiry(kind, end.AsTime(), time.Duration(reported.GetLifetimeSeconds())*time.Second, *now)...)
 		}
@@ -120,8 +137,10 @@ func reportedExpiryProblems(s *site, now *time.Time, kinds ...notice.Kind) (out 
 	return out
 }
 
-// ownExpiryProblems returns what ends at this site alone.
+// ownExpiryProblems returns the problems of the certificates and the account that belong to this site alone.
+// addSharedExpiries handles the CA and the signing key, which sites share.
 func ownExpiryProblems(s *site, group string, now *time.Time) (out []Problem) {
+	// A certificate that renews itself is a problem only when it has already expired.
 	for _, p := range reportedExpiryProblems(s, now, notice.Fabric) {
 		if p.Severity == Error {
 			out = append(out, p)
@@ -130,5 +149,6 @@ func ownExpiryProblems(s *site, group string, now *time.Time) (out []Problem) {
 			out = append(out, p)
 		}
 	}
+
 	return append(out, reportedExpiryProblems(s, now, notice.HTTP, notice.Registry, notice.Account)...)
 }

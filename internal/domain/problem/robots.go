@@ -28,13 +28,14 @@ const (
 // mismatchStates are the states in which a Harbor is known to answer wrongly, the worst last.
 var mismatchStates = []RobotState{RobotTooNarrow, RobotDisabled, RobotMissing, RobotTooWide, RobotSecretRevoked, RobotRevoked}
 
-// Rank is higher for a worse state.
+// Rank returns a number that is higher for a worse state. It is -1 if the state is not a mismatch.
 func (s RobotState) Rank() int { return slices.Index(mismatchStates, s) }
 
-// IsFault reports whether Harbor is known to answer wrongly. Other states are only advice.
+// IsMismatch reports whether Harbor is known to allow or refuse the wrong requests in this state. The other
+// states lead only to advice.
 func (s RobotState) IsFault() bool { return slices.Contains(mismatchStates, s) }
 
-// Cause returns the cause of the problem that has a robot in this state.
+// Cause returns the cause of the problem that is listed for a robot in this state.
 func (s RobotState) Cause() string {
 	if s.IsFault() {
 		return cause.RobotDiffers
@@ -42,7 +43,7 @@ func (s RobotState) Cause() string {
 	return cause.RobotNotVerified
 }
 
-// AllowsTooMuch reports whether Harbor lets somebody in whom the account does not.
+// AllowsTooMuch reports whether Harbor grants access that the pull account does not allow.
 func (s RobotState) AllowsTooMuch() bool { return s.Rank() >= RobotTooWide.Rank() }
 
 // Robot is a difference between the Harbor of a site and a pull account.
@@ -78,7 +79,8 @@ func (r Robot) Summary() *sentence.Sentence {
 	return sentence.New("robots-not-compared", "its robots are not verified against the current pull accounts")
 }
 
-// Fix says how to end the difference. setup is the command "harbor setup", with the flags that are known.
+// Fix returns the advice that removes the difference. setup is the command line of "fanoutctl harbor setup",
+// with the flags that the caller can provide.
 func (r Robot) Fix(setup string) *sentence.Sentence {
 	hasOtherRights := r.State == RobotTooWide || r.State == RobotTooNarrow
 	switch {
@@ -96,6 +98,7 @@ func (r Robot) Fix(setup string) *sentence.Sentence {
 	case r.State == RobotNotCompared:
 		return sentence.New("fix-robots-not-compared", "upgrade its agent if it is older, and run fanoutctl doctor there")
 	}
+
 	needsSecret := r.State != RobotRevoked && r.State != RobotTooWide
 	if needsSecret {
 		setup += " --pull-account '" + r.Account + "' --pull-secret-file FILE"
@@ -103,7 +106,9 @@ func (r Robot) Fix(setup string) *sentence.Sentence {
 	return sentence.New("fix-robot-setup", "at that site, run %s", setup)
 }
 
-// robotProblems returns at most one problem and one piece of advice for a Harbor. The fix is that of the worst robot.
+// robotProblems returns the problems of the robots in a site's Harbor. It returns at most two: one for all
+// mismatches, and one for all robots that are not verified. Each has the fix of its first robot, which is the
+// worst because sites report them in that order.
 func robotProblems(s *site) (out []Problem) {
 	for _, d := range s.GetRobots() {
 		r := Robot{Account: d.GetAccount(), State: RobotState(d.GetState()), Project: d.GetProject(), ByHand: d.GetByHand()}
@@ -111,6 +116,7 @@ func robotProblems(s *site) (out []Problem) {
 			out[i].Summary = sentence.Join(out[i].Summary, r.Summary())
 			continue
 		}
+
 		out = append(out, Problem{
 			Cause:   r.State.Cause(),
 			Summary: r.Summary(),

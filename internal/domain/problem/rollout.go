@@ -39,7 +39,7 @@ type UnknownHealth struct {
 	Reason *sentence.Sentence
 }
 
-// RolloutOf sums up a stored rollout.
+// RolloutOf extracts the facts from a rollout as the catalog stores it.
 func RolloutOf(r *catalogv1.Rollout) Rollout {
 	summary := Rollout{
 		ID:      r.GetId(),
@@ -52,12 +52,15 @@ func RolloutOf(r *catalogv1.Rollout) Rollout {
 	if i := int(r.GetWave()); i < len(r.GetWaves()) {
 		summary.Wave = fmt.Sprintf("%d/%d %s", i+1, len(r.GetWaves()), r.GetWaves()[i].GetName())
 	}
+
+	// The phase began with the first of the latest steps that all have this phase.
 	for _, step := range slices.Backward(r.GetSteps()) {
 		if step.GetPhase() != r.GetPhase() {
 			break
 		}
 		summary.Since = timeOrNil(step.GetAt())
 	}
+
 	for _, item := range r.GetItems() {
 		summary.Repositories = append(summary.Repositories, item.GetRepository())
 	}
@@ -67,15 +70,18 @@ func RolloutOf(r *catalogv1.Rollout) Rollout {
 	return summary
 }
 
+// addGroup adds the group g of the rollout r to each list of s that applies to it.
 func (s *Rollout) addGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) {
 	path := g.GetGroup()
 	health := g.GetRunning().GetState()
+
 	if g.GetAwaited() && r.GetPhase() != catalog.RolloutPaused {
 		s.Awaited = append(s.Awaited, path)
 	}
 	if g.GetPhase() == catalog.GroupFailed && r.GetPhase() == catalog.RolloutPaused {
 		s.Failed = append(s.Failed, path)
 	}
+
 	if catalog.LeftBehind(r, g) {
 		s.LeftBehind = append(s.LeftBehind, path)
 	}
@@ -98,7 +104,8 @@ func (s *Rollout) addGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) {
 	}
 }
 
-// commandsToReplaceKept returns the commands that take back the images which a rollback has left.
+// commandsToReplaceKept returns a command line that takes back the images which a rollback has left in place.
+// It promotes the earlier image of each ref, and unpublishes the refs that had no earlier image.
 func commandsToReplaceKept(kept []*catalogv1.KeptImage) string {
 	var earlier, commands []string
 	for _, k := range kept {
@@ -108,13 +115,15 @@ func commandsToReplaceKept(kept []*catalogv1.KeptImage) string {
 			earlier = append(earlier, k.GetRef()+"@"+k.GetEarlier())
 		}
 	}
+
 	if len(earlier) > 0 {
 		commands = slices.Insert(commands, 0, "fanoutctl promote "+strings.Join(earlier, " "))
 	}
 	return strings.Join(commands, " && ")
 }
 
-// Title names what a rollout delivers, with its version: "shop/web:live (2.0) +1".
+// Title returns a short name for the images that a rollout delivers. For example, "shop/web:live (2.0) +1"
+// means that shop/web:live gets the image of the tag 2.0, and that the rollout has one more ref.
 func Title(r *catalogv1.Rollout) string {
 	items := slices.Concat(r.GetItems(), r.GetUnchanged())
 	release := ""
@@ -128,10 +137,13 @@ func Title(r *catalogv1.Rollout) string {
 	return TitleOf(release, first.GetRepository()+":"+first.GetTag(), first.GetSourceRepository()+":"+first.GetSourceTag(), len(items))
 }
 
-// TitleOf is Title for the name of a release file, which may be empty, the first ref with its source, and the number of refs.
+// TitleOf builds the same text as Title from its parts. release is the name and version of the release file
+// from which the rollout was started, or empty if there was none. ref is the first ref of the rollout, source
+// is the ref from which its image was promoted, and refCount is the number of all refs.
 func TitleOf(release, ref, source string, refCount int) string {
 	repository, tag, _ := strings.Cut(ref, ":")
 	_, version, _ := strings.Cut(source, ":")
+
 	title := ref
 	switch {
 	case release != "":
@@ -139,6 +151,7 @@ func TitleOf(release, ref, source string, refCount int) string {
 	case version != "" && version != tag:
 		title += " (" + strings.TrimPrefix(pasted.Pins(source), repository+":") + ")"
 	}
+
 	if refCount > 1 {
 		title += fmt.Sprintf(" +%d", refCount-1)
 	}
@@ -153,6 +166,7 @@ func (l *list) addRollout(r Rollout) {
 		Args:    map[string]string{"title": r.Title, "wave": r.Wave},
 		Command: "fanoutctl rollout show " + r.ID,
 	}
+
 	if groups := l.groupsLeftBehind(r); len(groups) > 0 {
 		behind := p
 		behind.Cause = cause.RollbackIncomplete
@@ -161,6 +175,7 @@ func (l *list) addRollout(r Rollout) {
 		behind.Fix = sentence.New("fix-rollback-incomplete", "bring these groups back, or end their freeze")
 		l.add(behind)
 	}
+
 	if groups := l.filterInTree(r.KeptBy); len(groups) > 0 {
 		kept := p
 		kept.Cause = cause.RollbackKept
@@ -170,6 +185,7 @@ func (l *list) addRollout(r Rollout) {
 		kept.Fix = sentence.New("fix-rollback-kept", "take the image back from these groups")
 		l.add(kept)
 	}
+
 	l.addStillRunning(r, p)
 	// A region has no problem only because a rollout waits for somebody at headquarters, or for another region.
 	groups := l.Tree.GetGroups()
@@ -178,6 +194,8 @@ func (l *list) addRollout(r Rollout) {
 	case r.Ended:
 		return
 	case isRegion && len(l.filterInTree(slices.Concat(r.Awaited, r.Failed))) == 0:
+		// It is not a problem of this region that the rollout waits for a person at headquarters, or for
+		// another region. Only the region's own groups count.
 		isElsewhere := func(x UnknownHealth) bool { return len(l.filterInTree([]string{x.Group})) == 0 }
 		r.UnknownHealth = slices.DeleteFunc(slices.Clone(r.UnknownHealth), isElsewhere)
 		l.addUnknownHealth(r, p)
@@ -193,17 +211,19 @@ func (l *list) addRollout(r Rollout) {
 		l.addUnknownHealth(r, p)
 		return
 	}
+
 	p.State = r.Phase
 	p.Summary = r.Reason
 	l.add(p)
 }
 
-// groupsLeftBehind returns the groups that a rollback has not reached. It leaves out those that have left the tree, and those
-// whose tags fanout does not change.
+// groupsLeftBehind returns the groups that a rollback has not reached. It omits the groups that have left the
+// tree, and the groups in which fanout may not change the tags of the rollout.
 func (l *list) groupsLeftBehind(r Rollout) (groups []string) {
 	mayChangeAnyTag := func(s *site) bool {
 		return slices.ContainsFunc(r.Repositories, func(repository string) bool { return mayChangeTags(s, repository) })
 	}
+
 	for _, g := range l.Tree.GetGroups() {
 		if slices.Contains(r.LeftBehind, g.GetGroup()) && slices.ContainsFunc(g.GetMembers(), mayChangeAnyTag) {
 			groups = append(groups, g.GetGroup())
@@ -212,11 +232,14 @@ func (l *list) groupsLeftBehind(r Rollout) (groups []string) {
 	return groups
 }
 
-// mayChangeTags reports whether fanout may change the tags of a repository at a site. In shadow mode, that needs a
-// takeover. An older agent names only its rules, which may have any repository.
+// mayChangeTags reports whether fanout may change the tags of a repository at a site. A site in shadow mode
+// may change only the repositories that it has taken over from Harbor's replication.
 func mayChangeTags(s *site, repository string) bool {
 	if patterns := s.GetShadow().GetRepositories(); len(patterns) > 0 {
 		return catalog.MatchPatterns(patterns, nil, repository)
 	}
+
+	// An older agent reports only the replication rules that it has taken over, which may cover any
+	// repository.
 	return s.GetShadow() == nil || len(s.GetShadow().GetTakenOver()) > 0
 }

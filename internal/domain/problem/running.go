@@ -8,11 +8,11 @@ import (
 	"github.com/fanout-io/fanout/internal/text/sentence"
 )
 
-// maxNamedGroups bounds the groups in a summary.
+// maxNamedGroups limits the number of groups that a summary or a fix names.
 const maxNamedGroups = 3
 
-// addStillRunning adds a problem if clusters have not left a release that was rolled back. p has what all problems of the
-// rollout share.
+// addStillRunning adds a problem if clusters still run, or may still run, a release that was rolled back. p
+// has the fields that all problems of the rollout share.
 func (l *list) addStillRunning(r Rollout, p Problem) {
 	stillRunning := l.filterInTree(r.StillRunning)
 	unreported := l.filterInTree(r.MayStillRun)
@@ -21,36 +21,43 @@ func (l *list) addStillRunning(r Rollout, p Problem) {
 	if len(p.Affected) == 0 {
 		return
 	}
+
 	p.Summary = sentence.New("rollback-may-run", "may still run %s, which was rolled back", r.Title)
 	if len(stillRunning) > 0 {
 		p.Summary = sentence.New("rollback-still-runs", "still runs %s, which was rolled back", r.Title)
 		p.Fix = sentence.New("fix-rollback-still-runs", "let the clusters deploy the previous release, or stop those workloads")
 	}
+
 	if len(r.WithoutTag) > 0 {
 		p.Summary = sentence.Join(p.Summary, sentence.New("rollback-removed-tag",
 			"the rollback has removed the tag that these name, so their new pods can't pull it: %s", sentence.List(r.WithoutTag, running.MaxWithoutTag)))
 	}
+
 	if len(unreported) > 0 {
 		names := sentence.List(unreported, maxNamedGroups)
 		p.Summary = sentence.Detailed(p.Summary, sentence.New("rollback-no-report", "no current report from %s", names))
 		p.Fix = sentence.Join(p.Fix, fixCheckReporters(unreported))
 	}
+
 	l.add(p)
 }
 
-// addUnknownHealth adds a problem if a wave has waited for reports longer than a working reporter needs. At the deadline,
-// that silence would fail a good release.
+// addUnknownHealth adds a problem if a wave has waited longer for the health reports of some groups than a
+// working reporter needs. If the reports are still missing at the deadline of the wave, even a good release
+// fails. p has the fields that all problems of the rollout share.
 func (l *list) addUnknownHealth(r Rollout, p Problem) {
 	for _, g := range r.UnknownHealth {
 		isOverdue := l.now != nil && l.now.Sub(g.Since) >= running.DefaultTTL
 		if !isOverdue {
 			continue
 		}
+
 		if len(p.Affected) == 0 {
 			p.Since, p.Summary = &g.Since, sentence.Colon(sentence.Value(g.Group), g.Reason)
 		}
 		p.Affected = append(p.Affected, g.Group)
 	}
+
 	if len(p.Affected) > 0 {
 		p.Cause = cause.RolloutCanary
 		p.State = r.Phase
@@ -59,11 +66,12 @@ func (l *list) addUnknownHealth(r Rollout, p Problem) {
 	}
 }
 
+// fixCheckReporters returns the fix for groups whose clusters do not report which images they run.
 func fixCheckReporters(groups []string) *sentence.Sentence {
 	return sentence.New("fix-check-reporters", "check the reporters and the link of %s", sentence.List(groups, maxNamedGroups))
 }
 
-// filterInTree returns some groups without those that have left the tree.
+// filterInTree returns the paths that belong to groups in the tree, in the order of the tree.
 func (l *list) filterInTree(paths []string) (found []string) {
 	for _, g := range l.Tree.GetGroups() {
 		if slices.Contains(paths, g.Group) {

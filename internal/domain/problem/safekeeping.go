@@ -12,18 +12,23 @@ import (
 	"github.com/fanout-io/fanout/internal/text/sentence"
 )
 
-// BackupAge is how long headquarters may go without a backup.
+// BackupAge is the maximum age of the latest backup of headquarters. After that, a new backup is advised.
 const BackupAge = 7 * 24 * time.Hour
 
-// addSafekeeping adds advice for a headquarters that would be hard to replace, once other groups depend on it.
+// addSafekeeping adds advice if headquarters has no recent backup, or if the root key is still stored beside
+// one of its agents. Both would make headquarters hard to replace. It does nothing if g is another group, or
+// if no other group depends on headquarters yet.
 func (l *list) addSafekeeping(g *group) {
 	servesOthers := grouppath.Parent(g.Group) == "" && len(l.Tree.GetGroups()) > 1
 	if !servesOthers || len(g.Members) == 0 || l.now == nil {
 		return
 	}
-	if slices.ContainsFunc(l.problems, isSuspension) { // it has nothing that is worth a backup
+	// A suspended headquarters has no data that is worth a backup.
+	if slices.ContainsFunc(l.problems, isSuspension) {
 		return
 	}
+
+	// A member that does not report on its backups may have a recent one.
 	mayHaveBackup := func(s *site) bool {
 		return s.Safekeeping == nil || l.now.Sub(s.Safekeeping.LastBackup.AsTime()) <= BackupAge
 	}
@@ -35,6 +40,7 @@ func (l *list) addSafekeeping(g *group) {
 			Fix:     sentence.New("fix-backup-missing", "make one at a member every day, as fanout-backup.timer does"),
 		})
 	}
+
 	for _, s := range g.Members {
 		if s.Safekeeping.GetHasRootKey() && !states.OfSite(s).Silent() {
 			l.add(Problem{
@@ -47,8 +53,9 @@ func (l *list) addSafekeeping(g *group) {
 	}
 }
 
-// addMemberDifferences adds a problem for each member of headquarters that has other values than most members. It can't know which
-// are right. A silent member does not count, since it may have been corrected.
+// addMemberDifferences adds a problem for each member of headquarters whose configuration has other values
+// than that of most members. It can't determine which values are right. Silent members are ignored, because
+// they may have been corrected since their last report.
 func (l *list) addMemberDifferences(g *group) {
 	sums := MemberChecksums{}
 	for _, s := range g.Members {
@@ -56,11 +63,13 @@ func (l *list) addMemberDifferences(g *group) {
 			sums[s.Site] = s.Safekeeping.GetChecksums()
 		}
 	}
+
 	for _, s := range g.Members {
 		keys, others := sums.Differences(s.Site)
 		if len(keys) == 0 {
 			continue
 		}
+
 		l.add(Problem{
 			Cause:   cause.MembersDiffer,
 			Subject: Subject{Group: g.Group, Site: s.Site},
@@ -71,10 +80,13 @@ func (l *list) addMemberDifferences(g *group) {
 	}
 }
 
-// MemberChecksums stand for the values that the members of a group should have in common, by site and key.
+// MemberChecksums contains the checksums of the configuration values that should be equal at all members of a
+// group. The outer map is indexed by the site, and the inner map by the configuration key. A key that does not
+// apply to a member is absent.
 type MemberChecksums map[string]map[string]string
 
-// Differences returns the keys in which a site differs from most members, and those members.
+// Differences returns the configuration keys in which a site differs from most members, and the members that
+// have the most common values of these keys. Both lists are sorted.
 func (c MemberChecksums) Differences(site string) (keys, others []string) {
 	for _, key := range slices.Sorted(maps.Keys(c[site])) {
 		if majority := c.sitesWithCommonestValue(key); !slices.Contains(majority, site) {
@@ -82,11 +94,12 @@ func (c MemberChecksums) Differences(site string) (keys, others []string) {
 			others = append(others, majority...)
 		}
 	}
+
 	slices.Sort(others)
 	return keys, slices.Compact(others)
 }
 
-// sitesWithCommonestValue returns the sites that have the most frequent value of a key.
+// sitesWithCommonestValue returns the sites that have the most common value of a configuration key.
 func (c MemberChecksums) sitesWithCommonestValue(key string) (majority []string) {
 	byValue := map[string][]string{}
 	for _, site := range slices.Sorted(maps.Keys(c)) {
@@ -94,6 +107,7 @@ func (c MemberChecksums) sitesWithCommonestValue(key string) (majority []string)
 		if !applies {
 			continue
 		}
+
 		byValue[value] = append(byValue[value], site)
 		if len(byValue[value]) > len(majority) {
 			majority = byValue[value]

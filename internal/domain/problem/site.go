@@ -12,16 +12,18 @@ import (
 	"github.com/fanout-io/fanout/internal/text/sentence"
 )
 
-// lagTolerance is how long a site can be behind and still count as healthy: each push makes all sites late for a
-// moment.
+// lagTolerance is how long a site can be behind and still count as healthy. Some lag is normal, because each
+// push puts all sites behind for a short time.
 const lagTolerance = time.Minute
 
-// syncStatus is a site or a group.
+// syncStatus is the part of the status that sites and groups have in common.
 type syncStatus interface {
 	GetState() string
 	GetLagSeconds() float64
 }
 
+// hasHealthyState reports whether the state of a site or a group needs no attention. That includes being
+// behind for less than lagTolerance.
 func hasHealthyState(x syncStatus) bool {
 	switch states.OfSite(x) {
 	case states.Synced, states.Witness, states.Syncing:
@@ -30,13 +32,15 @@ func hasHealthyState(x syncStatus) bool {
 	return states.OfSite(x) == states.Behind && x.GetLagSeconds() < lagTolerance.Seconds()
 }
 
-// Report is a message with the conditions of a site.
+// Report is a message that contains the conditions of a site, which the API calls troubles. GetTrouble returns
+// the condition that determines the state of the site, and GetOtherTroubles returns the rest.
 type Report interface {
 	GetTrouble() *treev1.Trouble
 	GetOtherTroubles() []*treev1.Trouble
 }
 
-// Condition returns the first condition of a site that has one of some exact causes, or nil.
+// Condition returns the first condition in a report whose exact cause is one of causes. It returns nil if
+// there is none.
 func Condition(r Report, causes ...string) *treev1.Trouble {
 	for _, t := range append([]*treev1.Trouble{r.GetTrouble()}, r.GetOtherTroubles()...) {
 		if slices.Contains(causes, exactCause(t)) {
@@ -46,6 +50,8 @@ func Condition(r Report, causes ...string) *treev1.Trouble {
 	return nil
 }
 
+// exactCause returns the most precise cause of a condition. If the field ExactCause is set, the field Cause
+// contains only a more general cause for older versions.
 func exactCause(t *treev1.Trouble) string { return cmp.Or(t.GetExactCause(), t.GetCause()) }
 
 // SiteIsHealthy reports whether nothing fails at a site, or is about to.
@@ -58,8 +64,9 @@ func GroupIsHealthy(g *group, now *time.Time) bool {
 	return hasHealthyState(g) && !slices.ContainsFunc(g.GetMembers(), func(s *site) bool { return !SiteIsHealthy(s, now) })
 }
 
-// HasOwnProblem reports whether a group has a problem that none of its sites explains, such as a foreign epoch. That affects
-// all of them: they match the group's catalog, but not that of headquarters.
+// HasOwnProblem reports whether a group has a problem that none of its sites explains. An example is a catalog
+// from another epoch than that of headquarters. Such a problem affects all sites of the group: they match the
+// group's catalog, but not the catalog of headquarters.
 func HasOwnProblem(g *group) bool {
 	if len(g.GetTroubles()) > 0 {
 		return true
@@ -67,8 +74,9 @@ func HasOwnProblem(g *group) bool {
 	return !hasHealthyState(g) && !slices.ContainsFunc(g.GetMembers(), func(s *site) bool { return !hasHealthyState(s) })
 }
 
-// OfSite returns the problems of one site, whether or not they are effects of others. A silent site has only that problem,
-// since the rest of its report may be out of date.
+// OfSite returns the problems of one site. Unlike List, it includes problems that are only effects of others.
+// For a silent site it returns only the problem of its silence, because the rest of its report may be out of
+// date. If now is nil, expiry times are not checked.
 func OfSite(s *site, group string, now *time.Time) (out []Problem) {
 	if !hasHealthyState(s) {
 		out = append(out, siteStateProblem(s, group))
@@ -76,6 +84,7 @@ func OfSite(s *site, group string, now *time.Time) (out []Problem) {
 	if states.OfSite(s).Silent() {
 		return out
 	}
+
 	for _, t := range s.GetOtherTroubles() {
 		out = append(out, conditionProblem(t))
 	}
@@ -87,7 +96,7 @@ func OfSite(s *site, group string, now *time.Time) (out []Problem) {
 	return out
 }
 
-// conditionProblem returns a reported condition as a problem without a subject.
+// conditionProblem converts a reported condition to a problem. The caller must set the subject.
 func conditionProblem(t *treev1.Trouble) Problem {
 	p := Problem{
 		Cause:   exactCause(t),
@@ -101,7 +110,8 @@ func conditionProblem(t *treev1.Trouble) Problem {
 	return p
 }
 
-// siteStateProblem returns the problem behind the state of a site. That is its first condition, if it has any.
+// siteStateProblem returns the problem that explains why a site is not in a healthy state. It is based on the
+// first condition of the site, or on the state alone if the site reports no condition.
 func siteStateProblem(s *site, group string) Problem {
 	p := conditionProblem(s.GetTrouble())
 	p.Cause = cmp.Or(p.Cause, causeOfState(s))
@@ -112,7 +122,7 @@ func siteStateProblem(s *site, group string) Problem {
 	return p
 }
 
-// causeOfState returns the cause for a state that was reported without one.
+// causeOfState derives a cause from the state of a site or a group. It is used if no cause was reported.
 func causeOfState(x syncStatus) string {
 	if states.OfSite(x) == states.SiteUnknown {
 		return cause.Unheard
@@ -120,6 +130,8 @@ func causeOfState(x syncStatus) string {
 	return x.GetState()
 }
 
+// settingProblems returns the problems in the setup of a site: faults in its settings, a registry to which
+// everybody can push, and images from before fanout was installed that are not published.
 func settingProblems(s *site, group string) (out []Problem) {
 	if len(s.GetFaults()) > 0 {
 		out = append(out, Problem{
@@ -128,6 +140,7 @@ func settingProblems(s *site, group string) (out []Problem) {
 			Command: "fanoutctl tree " + group,
 		})
 	}
+
 	if s.GetRegistryOpen() {
 		out = append(out, Problem{
 			Cause:   cause.RegistryOpen,
@@ -138,6 +151,7 @@ func settingProblems(s *site, group string) (out []Problem) {
 				"set registry: {auth: {htpasswd: FILE}} in its configuration, and check it with fanoutctl doctor"),
 		})
 	}
+
 	if s.GetExistingImages() > 0 {
 		out = append(out, Problem{
 			Cause:   cause.ExistingImages,
