@@ -8,17 +8,21 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// Facts are what an agent knows about a tree. Only headquarters knows more than Tree.
+// Facts is the input of List: the state of a tree of groups, as one agent sees it. Only headquarters has
+// the fields other than Tree.
 type Facts struct {
-	Tree                     *adminv1.TreeResponse
-	Rollouts                 []Rollout
+	// Tree contains the groups and their sites. Parents come before their children.
+	Tree     *adminv1.TreeResponse
+	Rollouts []Rollout
+	// Conflicts are the tags that got conflicting pushes, and HeldDeletions are the tags whose deletion waits
+	// for approval.
 	Conflicts, HeldDeletions []Ref
 }
 
-// Ref is a tag that waits for a decision.
+// Ref is a tag that waits for a person's decision.
 type Ref struct {
-	Name  string
-	Since *time.Time
+	Name  string     // REPOSITORY:TAG
+	Since *time.Time // when the wait began, or nil if that is unknown
 }
 
 // These are short names for the messages of the admin API that describe a group and a site.

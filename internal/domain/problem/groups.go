@@ -8,38 +8,62 @@ import (
 	"github.com/fanout-io/fanout/internal/text/sentence"
 )
 
-// addGroups adds the problems of groups and sites, without those that are only effects of others.
+// addGroups adds the problems of all groups and their sites. It leaves out problems that are only effects of
+// other problems. It relies on the order of the tree, in which parents come before their children.
 func (l *list) addGroups() {
-	listedByRef := map[string]bool{cause.Conflict: l.hasCause[cause.Conflict], cause.Deletion: l.hasCause[cause.Deletion]}
-	outages := map[string]int{}   // for each group that hides those below it, the index of the problem to blame
-	shared := map[expiryKey]int{} // the index of each key or authority that ends
+	// A site reports a conflict or a waiting deletion as its own condition. That adds nothing if the list
+	// already names the refs.
+	listedByRef := map[string]bool{
+		cause.Conflict: l.hasCause[cause.Conflict],
+		cause.Deletion: l.hasCause[cause.Deletion],
+	}
+
+	// Both maps contain indexes into l.problems.
+	outages := map[string]int{}           // for each group that is down, the problem that explains it
+	sharedExpiries := map[expiryKey]int{} // for each signing key or CA that expires, its problem
+
 	for _, g := range l.Tree.GetGroups() {
 		if l.attributeToSuspension(g) {
 			continue
 		}
+
 		silenceExplained := l.addOutage(g, outages)
 		for _, s := range g.Members {
 			for _, p := range OfSite(s, g.Group, l.now) {
-				switch {
-				case listedByRef[p.Cause], silenceExplained && p.isSilence(): // only an effect
-				case p.Cause == string(states.Behind) && len(g.Troubles) > 0: // the whole group gets no records
-				case p.Cause == cause.RefusedByCatalog && Condition(s, cause.PolicyLost) != nil: // a push waits for that policy
-				case isSuspension(p) || p.Cause == cause.PolicyLost: // all members report it
-					p.Subject.Site = ""
-					l.add(p)
-				case p.Cause == cause.Unheard && IsAwaited(s):
-					l.add(awaitedReportsProblem(g.Group, s))
-				default:
-					l.add(subscriptionAsDecision(p))
+				isAlreadyExplained := silenceExplained && p.isSilence()
+				if listedByRef[p.Cause] || isAlreadyExplained {
+					continue
 				}
+				l.addSiteProblem(g, s, p)
 			}
-			l.addSharedExpiries(g, s, shared)
+			l.addSharedExpiries(g, s, sharedExpiries)
 		}
+
 		if !silenceExplained && HasOwnProblem(g) {
 			l.addOwnProblems(g)
 		}
 	}
+
 	l.downgradeAllowedOutages(outages)
+}
+
+// addSiteProblem adds the problem p of the site s, which is a member of g. It leaves p out if another problem
+// of the site or the group explains it. If p concerns the whole group, it is added as a problem of the group.
+func (l *list) addSiteProblem(g *group, s *site, p Problem) {
+	switch {
+	case p.Cause == string(states.Behind) && len(g.Troubles) > 0:
+	// The site is behind only because the whole group gets no records.
+	case p.Cause == cause.RefusedByCatalog && Condition(s, cause.PolicyLost) != nil:
+	// The refused push waits for the lost policy, which is listed as a problem.
+	case isSuspension(p) || p.Cause == cause.PolicyLost:
+		// All members report this. Without the site in the subject, it is listed only once.
+		p.Subject.Site = ""
+		l.add(p)
+	case p.Cause == cause.Unheard && IsAwaited(s):
+		l.add(awaitedReportsProblem(g.Group, s))
+	default:
+		l.add(subscriptionAsDecision(p))
+	}
 }
 
 // addOwnProblems adds a problem for each condition of the group itself, as opposed to the conditions of its
@@ -83,7 +107,7 @@ func (l *list) addSharedExpiries(g *group, s *site, sharedExpiries map[expiryKey
 // expiryKey identifies the expiry of a signing key or a CA, which several sites report.
 type expiryKey struct {
 	cause string
-	end   int64
+	end   int64 // Unix time in seconds
 }
 
 // groupStateProblem returns the problem that the state of a group implies, for example that the group is
@@ -115,7 +139,8 @@ func FixUnreachable(group string) *sentence.Sentence {
 
 // FixDetached returns the fix for a group that is not attached to a parent.
 func FixDetached(group string) *sentence.Sentence {
-	return sentence.New("fix-parent-missing", "check the agents of %s, and the network from %s to them", grouppath.Parent(group), group)
+	return sentence.New("fix-parent-missing", "check the agents of %s, and the network from %s to them",
+		grouppath.Parent(group), group)
 }
 
 // subscriptionAsDecision converts a site's problem that a changed subscription waits for approval into a

@@ -7,21 +7,26 @@ import (
 	"github.com/fanout-io/fanout/internal/text/sentence"
 )
 
-// Kind is what all problems of one cause have in common.
+// Kind holds the properties that all problems with the same cause have in common.
 type Kind struct {
-	// Severity is Error by default. Something that runs out has the severity of what is left.
+	// Severity is the default severity of the problems. It is Error unless the cause has another one. If
+	// something expires or a disk fills up, the problem sets its own severity from the remaining time or space.
 	Severity Severity
-	// Command is the one to run next, unless that depends on the subject.
+	// Command is the command to run next. It is empty if there is none, or if it depends on the subject.
 	Command string
-	// StatusHasFix means that the command is not enough, so status prints the fix, too.
+	// StatusHasFix means that the command alone is not enough, so "fanoutctl status" also prints the fix.
 	StatusHasFix bool
-	// NotInTree means that the problem does not concern delivery.
+	// NotInTree means that the problem does not concern delivery, so "fanoutctl tree" leaves it out.
 	NotInTree bool
-	// Consequence says in a chat why the problem matters.
+	// Consequence explains why the problem matters. It is a part of the notifications that are sent to a chat.
 	Consequence *sentence.Sentence
 }
 
-const doctorCommand, wholeTreeCommand = "fanoutctl doctor", "fanoutctl tree -o yaml"
+// These commands are suggested for several causes.
+const (
+	doctorCommand    = "fanoutctl doctor"
+	wholeTreeCommand = "fanoutctl tree -o yaml"
+)
 
 // These are the values of Kind.Consequence that several causes share.
 var (
@@ -73,7 +78,10 @@ var kinds = map[string]Kind{
 	cause.BackupMissing:      {Severity: Advice, NotInTree: true, Command: "fanoutctl backup FILE"},
 	cause.RootKeyOnline:      {Severity: Advice, NotInTree: true, StatusHasFix: true, Command: doctorCommand},
 
-	cause.NoClients: {Severity: Warning, Consequence: sentence.New("effect-one-master", "Pushes and pulls depend on the other master.")},
+	cause.NoClients: {
+		Severity:    Warning,
+		Consequence: sentence.New("effect-one-master", "Pushes and pulls depend on the other master."),
+	},
 	cause.MembersDiffer: {
 		Severity:     Warning,
 		NotInTree:    true,

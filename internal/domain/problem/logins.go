@@ -29,7 +29,9 @@ func (l *list) addOpenProjects() {
 		groups = append(groups, g.Group)
 
 		hasEmbedded := slices.ContainsFunc(g.Members, func(s *site) bool { return s.RegistryType == "embedded" })
-		if grouppath.Parent(g.Group) == "" && !hasEmbedded { // no agent changes a project of headquarters
+		isHeadquarters := grouppath.Parent(g.Group) == ""
+		if isHeadquarters && !hasEmbedded {
+			// No agent changes a project in a Harbor of headquarters, so a person must do it.
 			fixInHarbor = sentence.New("fix-private-open-headquarters", "make %s private in each Harbor of headquarters",
 				sentence.List(g.OpenProjects, maxNamedProjects))
 			continue

@@ -13,28 +13,36 @@ import (
 	"github.com/fanout-io/fanout/internal/text/sentence"
 )
 
-// sameOutageTolerance is how much earlier than its parent a group may have fallen silent, and still count as hidden by it.
+// sameOutageTolerance is how much earlier than its parent a group may have become silent, and still count as a
+// part of the parent's outage.
 const sameOutageTolerance = 5 * time.Minute
 
-// addOutage finds the one problem that explains why the sites of a group are silent, and reports whether there is one.
-// Reports travel through the parent, so nothing is known of the groups below one that is down.
+// addOutage reports whether a single problem explains why the sites of g are silent. If so, it adds that
+// problem, or marks g as affected if the problem is already listed for a group above.
+//
+// Reports travel through the parent, so a group that is down hides all groups below it. outages maps each
+// group that is down to the index of the problem that explains it, and addOutage adds g to this map.
 func (l *list) addOutage(g *group, outages map[string]int) bool {
-	if why := l.Tree.GetNoRoot(); why != "" && l.listedParent(g) == "" {
+	// Only a leader has the reports of the whole subtree. If the top group has none, that explains all silence.
+	if reason := l.Tree.GetNoRoot(); reason != "" && l.listedParent(g) == "" {
 		outages[g.Group] = l.add(Problem{
 			Cause:   cause.NoLeader,
 			Subject: Subject{Group: g.Group},
 			State:   g.State,
-			Summary: sentence.Quote(why),
+			Summary: sentence.Quote(reason),
 		})
 		return true
 	}
 	if !IsDown(g) {
 		return false
 	}
+
+	// The outage of the parent explains the silence, unless this group was already down before.
 	parent := l.listedParent(g)
-	if i, hidden := outages[parent]; hidden {
-		began := l.problems[i].Since
-		wasDownBefore := began != nil && g.LastContact != nil && began.Sub(g.LastContact.AsTime()) > sameOutageTolerance
+	if i, isParentDown := outages[parent]; isParentDown {
+		outageStart := l.problems[i].Since
+		hasBothTimes := outageStart != nil && g.LastContact != nil
+		wasDownBefore := hasBothTimes && outageStart.Sub(g.LastContact.AsTime()) > sameOutageTolerance
 		if !wasDownBefore {
 			outages[g.Group] = i
 			l.markAffected(i, g.Group)
@@ -44,11 +52,18 @@ func (l *list) addOutage(g *group, outages map[string]int) bool {
 			return true
 		}
 	}
-	if allAwaited := !slices.ContainsFunc(g.Members, func(s *site) bool { return !IsAwaited(s) }); allAwaited {
-		outages[g.Group] = l.add(awaitedReportsProblem(cmp.Or(parent, g.Group), g.Members[0]))
+
+	// After an election, the group may be healthy although it has not reported to the new leader yet.
+	allAwaited := !slices.ContainsFunc(g.Members, func(s *site) bool { return !IsAwaited(s) })
+	if allAwaited {
+		waitingGroup := cmp.Or(parent, g.Group)
+		outages[g.Group] = l.add(awaitedReportsProblem(waitingGroup, g.Members[0]))
 		l.markAffected(outages[g.Group], g.Group)
 		return true
 	}
+
+	// The group has an outage of its own. It is listed for the group if one of several members is silent
+	// without a known cause, and otherwise for the first member.
 	p := siteStateProblem(g.Members[0], g.Group)
 	if len(g.Members) > 1 && slices.ContainsFunc(g.Members, IsOnlySilent) {
 		p = groupStateProblem(g)
@@ -57,20 +72,27 @@ func (l *list) addOutage(g *group, outages map[string]int) bool {
 	return true
 }
 
-// downgradeAllowedOutages turns an outage into advice if each group that it hides may be offline.
+// downgradeAllowedOutages lowers the severity of an outage to Advice if the setting maxOffline allows all of its
+// groups to be offline. outages is the map that addOutage has filled.
 func (l *list) downgradeAllowedOutages(outages map[string]int) {
-	ends := map[int][]*timestamppb.Timestamp{}
+	// Collect, by the index of the problem, until when each of its groups may be offline. The time is nil for
+	// a group that may not be offline.
+	deadlinesByProblem := map[int][]*timestamppb.Timestamp{}
 	for _, g := range l.Tree.GetGroups() {
 		if i, isDown := outages[g.Group]; isDown {
-			ends[i] = append(ends[i], g.MayBeOfflineUntil)
+			deadlinesByProblem[i] = append(deadlinesByProblem[i], g.MayBeOfflineUntil)
 		}
 	}
-	for i, all := range ends {
+
+	for i, deadlines := range deadlinesByProblem {
 		p := &l.problems[i]
-		if p.Cause != cause.Unreachable || slices.Contains(all, nil) {
+		if p.Cause != cause.Unreachable || slices.Contains(deadlines, nil) {
 			continue
 		}
-		until := slices.MinFunc(all, func(a, b *timestamppb.Timestamp) int { return a.AsTime().Compare(b.AsTime()) })
+
+		until := slices.MinFunc(deadlines, func(a, b *timestamppb.Timestamp) int {
+			return a.AsTime().Compare(b.AsTime())
+		})
 		p.Severity = Advice
 		p.Fix = nil
 		p.Args = nil

@@ -16,19 +16,30 @@ import (
 	"github.com/fanout-io/fanout/internal/text/sentence"
 )
 
-// Problem is something that needs attention. view.Problem is its document, and describes the fields.
+// Problem is something that needs attention. view.Problem is the form in which commands print it.
 type Problem struct {
-	Cause        string
-	Args         map[string]string
-	Severity     Severity
-	Subject      Subject
-	State        string
-	Since        *time.Time
-	Summary, Fix *sentence.Sentence // the page translates a quoted summary by Cause and Args
-	Command      string
-	Affected     []string
+	// Cause is one of the fixed words in docs/reference/causes.md.
+	Cause string
+	// Args contains the values that appear in the texts, for translations.
+	Args     map[string]string
+	Severity Severity
+	Subject  Subject
+	// State is the state of the site or the group, or the phase of the rollout. It is set only if the problem is
+	// the reason for that state.
+	State string
+	// Since is when the problem began. It is nil if that is unknown.
+	Since *time.Time
 
-	expiresAt time.Time // of something that expires
+	// Summary describes what is wrong, and Fix what to do about it. Both may be nil. A summary that was made with
+	// sentence.Quote has no ID, so the web page translates it by Cause and Args.
+	Summary, Fix *sentence.Sentence
+	// Command is the command to run next. It may be empty.
+	Command string
+	// Affected lists the other groups that suffer from the problem. They get no problem of their own for it.
+	Affected []string
+
+	// expiresAt is set only if the problem is about a certificate, a key or an account that expires.
+	expiresAt time.Time
 }
 
 // ID returns the identifier of the problem. It consists of the cause and the subject, so it stays the same
@@ -58,12 +69,19 @@ const (
 	Error    Severity = "error"    // something fails now
 	Warning  Severity = "warning"  // something will fail soon
 	Decision Severity = "decision" // something waits for a person
-	Advice   Severity = "advice"   // there is time, so it changes no exit code
+	Advice   Severity = "advice"   // nothing is urgent, so the exit code of commands is not affected
 )
 
-// List returns what needs attention.
+// List returns all problems that follow from the facts. Each problem appears once, and problems that are only
+// effects of others are left out.
 func List(facts Facts) []Problem {
-	l := list{Facts: facts, now: timeOrNil(facts.Tree.GetAsOf()), indexByID: map[string]int{}, hasCause: map[string]bool{}}
+	l := list{
+		Facts:     facts,
+		now:       timeOrNil(facts.Tree.GetAsOf()),
+		indexByID: map[string]int{},
+		hasCause:  map[string]bool{},
+	}
+
 	for _, r := range facts.Rollouts {
 		l.addRollout(r)
 	}
@@ -125,14 +143,15 @@ func List(facts Facts) []Problem {
 	return l.problems
 }
 
-// list has each problem once.
+// list collects the problems while List runs, and removes duplicates.
 type list struct {
 	Facts
+	// now is the time at which the tree was read. It is nil if that is unknown.
 	now *time.Time
 
 	problems  []Problem
-	indexByID map[string]int // by ID
-	hasCause  map[string]bool
+	indexByID map[string]int  // maps Problem.ID to the index in problems
+	hasCause  map[string]bool // the set of the causes in problems
 }
 
 // add appends a problem unless the list already contains a problem with the same ID. In both cases it returns

@@ -64,26 +64,44 @@ func lowDiskProblems(d *treev1.Disk, cause, diskName string) []Problem {
 	}}
 }
 
-// expiryTexts has the texts for each thing that ends.
+// expiryTexts contains the cause and the texts for each kind of certificate, key or account that expires.
 var expiryTexts = map[notice.Kind]struct {
 	cause     string
-	what, fix *sentence.Sentence
+	name, fix *sentence.Sentence
 }{
-	notice.Fabric: {cause.CertificateExpires, sentence.New("the-certificate", "its certificate"),
-		sentence.New("fix-certificate-expires",
-			"run fanoutctl doctor there if it should renew itself; otherwise put a new one into the file of tls.cert")},
-	notice.HTTP: {cause.HTTPCertificateExpires, sentence.New("the-http-certificate", "the certificate of its web page"),
-		sentence.New("fix-http-certificate-expires", "put a new certificate into the file of http.tls.cert")},
-	notice.Registry: {cause.RegistryCertificateExpires, sentence.New("the-registry-certificate", "the certificate of its registry"),
-		sentence.New("fix-registry-certificate-expires", "put a new certificate into the file of registry.tls.cert")},
-	notice.Account: {cause.AccountExpires, sentence.New("the-account", "its robot account in Harbor"),
-		sentence.New("fix-account-expires", "extend the account in Harbor, or run fanoutctl harbor setup there")},
-	notice.Authority: {cause.AuthorityExpires, sentence.New("the-authority", "the certificate authority"),
-		sentence.New("fix-authority-expires",
-			"run fanoutctl ca rotate at headquarters; with your own authority, add the next one to tls.ca of all agents")},
-	notice.SigningKey: {cause.SigningKeyExpires, sentence.New("the-signing-key", "the signing key"),
-		sentence.New("fix-signing-key-expires",
-			"run fanoutctl trust renew with the root key, and copy the file of trust.key to all agents of headquarters")},
+	notice.Fabric: {
+		cause: cause.CertificateExpires,
+		name:  sentence.New("the-certificate", "its certificate"),
+		fix: sentence.New("fix-certificate-expires",
+			"run fanoutctl doctor there if it should renew itself; otherwise put a new one into the file of tls.cert"),
+	},
+	notice.HTTP: {
+		cause: cause.HTTPCertificateExpires,
+		name:  sentence.New("the-http-certificate", "the certificate of its web page"),
+		fix:   sentence.New("fix-http-certificate-expires", "put a new certificate into the file of http.tls.cert"),
+	},
+	notice.Registry: {
+		cause: cause.RegistryCertificateExpires,
+		name:  sentence.New("the-registry-certificate", "the certificate of its registry"),
+		fix:   sentence.New("fix-registry-certificate-expires", "put a new certificate into the file of registry.tls.cert"),
+	},
+	notice.Account: {
+		cause: cause.AccountExpires,
+		name:  sentence.New("the-account", "its robot account in Harbor"),
+		fix:   sentence.New("fix-account-expires", "extend the account in Harbor, or run fanoutctl harbor setup there"),
+	},
+	notice.Authority: {
+		cause: cause.AuthorityExpires,
+		name:  sentence.New("the-authority", "the certificate authority"),
+		fix: sentence.New("fix-authority-expires",
+			"run fanoutctl ca rotate at headquarters; with your own authority, add the next one to tls.ca of all agents"),
+	},
+	notice.SigningKey: {
+		cause: cause.SigningKeyExpires,
+		name:  sentence.New("the-signing-key", "the signing key"),
+		fix: sentence.New("fix-signing-key-expires",
+			"run fanoutctl trust renew with the root key, and copy the file of trust.key to all agents of headquarters"),
+	},
 }
 
 // OfExpiry returns one problem if a certificate, a key or an account has expired or expires soon, and
@@ -103,12 +121,12 @@ func OfExpiry(kind notice.Kind, end time.Time, lifetime time.Duration, now time.
 		Since:     new(end.Add(-kind.Period(lifetime))),
 		Args:      map[string]string{"end": end.Format(time.RFC3339)},
 		expiresAt: end,
-		Summary:   sentence.New("has-expired", "%s has expired", texts.what),
+		Summary:   sentence.New("has-expired", "%s has expired", texts.name),
 		Fix:       texts.fix,
 	}
 
 	if level != notice.Over {
-		p.Summary = sentence.New("expires-in", "%s expires in %s", texts.what, phrase.Span(left))
+		p.Summary = sentence.New("expires-in", "%s expires in %s", texts.name, phrase.Span(left))
 		p.Command = doctorCommand
 	}
 	return []Problem{p}
@@ -127,11 +145,12 @@ func reportedExpiryProblems(s *site, now *time.Time, kinds ...notice.Kind) (out 
 
 		end := reported.GetNotAfter()
 		if kind == notice.Fabric {
-			end = cmp.Or(s.GetCertificateExpires(), end) // older agents report only this
+			end = cmp.Or(s.GetCertificateExpires(), end) // older agents report only the field CertificateExpires
 		}
 
 		if end.IsValid() && now != nil {
-			out = append(out, OfExpiry(kind, end.AsTime(), time.Duration(reported.GetLifetimeSeconds())*time.Second, *now)...)
+			lifetime := time.Duration(reported.GetLifetimeSeconds()) * time.Second
+			out = append(out, OfExpiry(kind, end.AsTime(), lifetime, *now)...)
 		}
 	}
 	return out

@@ -7,26 +7,44 @@ import (
 	"github.com/fanout-io/fanout/internal/text/sentence"
 )
 
-// RobotState says how a robot in a Harbor differs from its pull account. Sites report these words.
+// RobotState describes how a robot account in a site's Harbor differs from the pull account that it should
+// implement. A pull account is a name and a secret with which nodes may pull some repositories. Sites send these
+// values in their reports.
 type RobotState string
 
-// The states of a robot.
+// In these states, Harbor is known to allow or refuse the wrong requests.
 const (
-	RobotRevoked       RobotState = "revoked" // its account is revoked, or no longer valid at the site
+	// RobotRevoked means that the robot works, although its account is revoked or no longer valid at the site.
+	RobotRevoked RobotState = "revoked"
+	// RobotSecretRevoked means that the robot works with a secret that is revoked.
 	RobotSecretRevoked RobotState = "secret-revoked"
-	RobotTooWide       RobotState = "too-wide"
-	RobotMissing       RobotState = "missing"
-	RobotDisabled      RobotState = "disabled" // or expired
-	RobotTooNarrow     RobotState = "too-narrow"
-
-	RobotSecretNotVerified RobotState = "secret-not-verified"
-	RobotNotVisible        RobotState = "not-visible"  // Harbor does not show it to the agent
-	RobotNotCompared       RobotState = "not-compared" // the agent is too old, or has not reported on the current accounts
-	RobotImpossible        RobotState = "impossible"   // no robot can have the account's name or rights
+	// RobotTooWide means that the robot has more rights than its account.
+	RobotTooWide RobotState = "too-wide"
+	// RobotMissing means that Harbor has no robot for the account.
+	RobotMissing RobotState = "missing"
+	// RobotDisabled means that the robot is disabled or has expired, although its account is valid.
+	RobotDisabled RobotState = "disabled"
+	// RobotTooNarrow means that the robot can't pull from a project that its account allows.
+	RobotTooNarrow RobotState = "too-narrow"
 )
 
-// mismatchStates are the states in which a Harbor is known to answer wrongly, the worst last.
-var mismatchStates = []RobotState{RobotTooNarrow, RobotDisabled, RobotMissing, RobotTooWide, RobotSecretRevoked, RobotRevoked}
+// In these states, the robot could not be verified.
+const (
+	// RobotSecretNotVerified means that it is unknown whether the robot has the secret of its account.
+	RobotSecretNotVerified RobotState = "secret-not-verified"
+	// RobotNotVisible means that Harbor does not let the agent list the robot.
+	RobotNotVisible RobotState = "not-visible"
+	// RobotNotCompared means that the agent is too old, or has not yet reported on the current accounts.
+	RobotNotCompared RobotState = "not-compared"
+	// RobotImpossible means that no robot can have the name or the rights of the account.
+	RobotImpossible RobotState = "impossible"
+)
+
+// mismatchStates are the states in which Harbor is known to allow or refuse the wrong requests. They are
+// sorted by severity, with the worst state last.
+var mismatchStates = []RobotState{
+	RobotTooNarrow, RobotDisabled, RobotMissing, RobotTooWide, RobotSecretRevoked, RobotRevoked,
+}
 
 // Rank returns a number that is higher for a worse state. It is -1 if the state is not a mismatch.
 func (s RobotState) Rank() int { return slices.Index(mismatchStates, s) }
@@ -50,8 +68,8 @@ func (s RobotState) AllowsTooMuch() bool { return s.Rank() >= RobotTooWide.Rank(
 type Robot struct {
 	Site, Account string
 	State         RobotState
-	Project       string // one that the robot lacks
-	ByHand        bool   // "harbor setup" has not created the robot
+	Project       string // for RobotTooNarrow, a project from which the robot can't pull
+	ByHand        bool   // the robot was not created by "fanoutctl harbor setup"
 }
 
 // Summary describes the difference.
@@ -111,7 +129,13 @@ func (r Robot) Fix(setup string) *sentence.Sentence {
 // worst because sites report them in that order.
 func robotProblems(s *site) (out []Problem) {
 	for _, d := range s.GetRobots() {
-		r := Robot{Account: d.GetAccount(), State: RobotState(d.GetState()), Project: d.GetProject(), ByHand: d.GetByHand()}
+		r := Robot{
+			Account: d.GetAccount(),
+			State:   RobotState(d.GetState()),
+			Project: d.GetProject(),
+			ByHand:  d.GetByHand(),
+		}
+
 		if i := slices.IndexFunc(out, func(p Problem) bool { return p.Cause == r.State.Cause() }); i >= 0 {
 			out[i].Summary = sentence.Join(out[i].Summary, r.Summary())
 			continue

@@ -17,25 +17,48 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Rollout sums up an active or ended rollout. view.RolloutSummary describes most fields.
+// Rollout contains the facts about an active or ended rollout from which its problems are derived.
 type Rollout struct {
-	ID, Title, Wave, Phase string
-	Reason                 *sentence.Sentence
-	Since                  *time.Time
-	Ended                  bool
-	Repositories           []string
+	ID string
+	// Title names the images of the rollout. See the function Title.
+	Title string
+	// Wave is the position and the name of the current wave, such as "2/3 cities". It is empty after the last wave.
+	Wave  string
+	Phase string
+	// Reason explains the phase.
+	Reason *sentence.Sentence
+	// Since is when the phase began. It is nil if that is unknown.
+	Since *time.Time
+	Ended bool
+	// Repositories are the repositories whose tags the rollout moves.
+	Repositories []string
 
-	Awaited, Failed, LeftBehind, StillRunning, MayStillRun []string
-	UnknownHealth                                          []UnknownHealth
-	KeptBy                                                 []string
-	WithoutTag                                             []string
-	KeptFix                                                string
+	// Awaited lists the groups that the wave waits for, because no group has tested the release yet.
+	Awaited []string
+	// Failed lists the failed groups while the rollout is paused.
+	Failed []string
+	// UnknownHealth lists the groups that hold up the wave because they do not report the health of the release.
+	UnknownHealth []UnknownHealth
+
+	// LeftBehind lists the groups that a rollback no longer waits for, and that may still have the release.
+	LeftBehind []string
+	// StillRunning lists the groups whose clusters run the release although it was rolled back.
+	StillRunning []string
+	// MayStillRun lists the groups that ran the release before the rollback, and that have no current report.
+	MayStillRun []string
+	// WithoutTag lists some workloads, each with its group, that use a tag which the rollback has removed.
+	WithoutTag []string
+	// KeptBy lists the groups that serve the release after its rollback, because they had it before the rollout.
+	KeptBy []string
+	// KeptFix is the command line that takes the release back from the groups in KeptBy.
+	KeptFix string
 }
 
-// UnknownHealth is a group whose health a wave awaits, and that does not report it.
+// UnknownHealth describes a group that a wave waits for, because the group does not report whether the release
+// is healthy there.
 type UnknownHealth struct {
 	Group  string
-	Since  time.Time // when the wave began to wait for it
+	Since  time.Time // when the wave began to wait for the group
 	Reason *sentence.Sentence
 }
 
@@ -91,12 +114,21 @@ func (s *Rollout) addGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) {
 	for _, workload := range g.GetRunning().GetWithoutTag() {
 		s.WithoutTag = append(s.WithoutTag, workload+" ("+path+")")
 	}
+
 	holdsUpWave := g.GetPhase() == catalog.GroupRunning && running.AwaitsHealth(r, g)
 	if holdsUpWave && health == running.Unknown {
-		s.UnknownHealth = append(s.UnknownHealth, UnknownHealth{path, g.GetSince().AsTime(), reasons.Running(g.GetRunning())})
+		s.UnknownHealth = append(s.UnknownHealth, UnknownHealth{
+			Group:  path,
+			Since:  g.GetSince().AsTime(),
+			Reason: reasons.Running(g.GetRunning()),
+		})
 	}
+
 	switch {
-	case r.GetUndone() == nil, health == "", health == running.NotDeployed, health == running.Unused:
+	case r.GetUndone() == nil:
+	// The rollout was not rolled back, so the release may run.
+	case health == "", health == running.NotDeployed, health == running.Unused:
+	// No cluster of the group has reported that it runs the release.
 	case health == running.Unknown:
 		s.MayStillRun = append(s.MayStillRun, path)
 	default:
@@ -126,15 +158,19 @@ func commandsToReplaceKept(kept []*catalogv1.KeptImage) string {
 // means that shop/web:live gets the image of the tag 2.0, and that the rollout has one more ref.
 func Title(r *catalogv1.Rollout) string {
 	items := slices.Concat(r.GetItems(), r.GetUnchanged())
-	release := ""
 	if len(items) == 0 {
 		return ""
 	}
-	if f := r.GetRelease(); f != nil {
-		release = f.GetName() + " " + f.GetVersion()
+
+	release := ""
+	if file := r.GetRelease(); file != nil {
+		release = file.GetName() + " " + file.GetVersion()
 	}
+
 	first := items[0]
-	return TitleOf(release, first.GetRepository()+":"+first.GetTag(), first.GetSourceRepository()+":"+first.GetSourceTag(), len(items))
+	ref := first.GetRepository() + ":" + first.GetTag()
+	source := first.GetSourceRepository() + ":" + first.GetSourceTag()
+	return TitleOf(release, ref, source, len(items))
 }
 
 // TitleOf builds the same text as Title from its parts. release is the name and version of the release file
@@ -158,8 +194,11 @@ func TitleOf(release, ref, source string, refCount int) string {
 	return title
 }
 
+// addRollout adds the problems of a rollout: the groups that still have the release after a rollback, and the
+// reason why an active rollout does not continue by itself.
 func (l *list) addRollout(r Rollout) {
-	// The command is not "resume", which would accept the failures, nor "skip", which is not the first thing to try.
+	// p has the fields that all problems of the rollout share. Its command is not "rollout resume", which would
+	// accept the failures, nor "rollout skip", which is not the first thing to try.
 	p := Problem{
 		Subject: Subject{Rollout: r.ID},
 		Since:   r.Since,
@@ -181,13 +220,15 @@ func (l *list) addRollout(r Rollout) {
 		kept.Cause = cause.RollbackKept
 		kept.Affected = groups
 		kept.Command = r.KeptFix
-		kept.Summary = sentence.New("rollback-kept", "still serves %s, which was rolled back, since it had that image before the rollout", r.Title)
+		kept.Summary = sentence.New("rollback-kept",
+			"still serves %s, which was rolled back, since it had that image before the rollout", r.Title)
 		kept.Fix = sentence.New("fix-rollback-kept", "take the image back from these groups")
 		l.add(kept)
 	}
 
 	l.addStillRunning(r, p)
-	// A region has no problem only because a rollout waits for somebody at headquarters, or for another region.
+
+	// The tree is only a region if its top group is not headquarters.
 	groups := l.Tree.GetGroups()
 	isRegion := len(groups) > 0 && grouppath.Parent(groups[0].GetGroup()) != ""
 	switch {

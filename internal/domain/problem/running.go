@@ -29,8 +29,9 @@ func (l *list) addStillRunning(r Rollout, p Problem) {
 	}
 
 	if len(r.WithoutTag) > 0 {
+		workloads := sentence.List(r.WithoutTag, running.MaxWithoutTag)
 		p.Summary = sentence.Join(p.Summary, sentence.New("rollback-removed-tag",
-			"the rollback has removed the tag that these name, so their new pods can't pull it: %s", sentence.List(r.WithoutTag, running.MaxWithoutTag)))
+			"the rollback has removed the tag that these name, so their new pods can't pull it: %s", workloads))
 	}
 
 	if len(unreported) > 0 {
@@ -53,7 +54,8 @@ func (l *list) addUnknownHealth(r Rollout, p Problem) {
 		}
 
 		if len(p.Affected) == 0 {
-			p.Since, p.Summary = &g.Since, sentence.Colon(sentence.Value(g.Group), g.Reason)
+			p.Since = &g.Since
+			p.Summary = sentence.Colon(sentence.Value(g.Group), g.Reason)
 		}
 		p.Affected = append(p.Affected, g.Group)
 	}

@@ -73,7 +73,8 @@ func (l *list) addMemberDifferences(g *group) {
 		l.add(Problem{
 			Cause:   cause.MembersDiffer,
 			Subject: Subject{Group: g.Group, Site: s.Site},
-			Summary: sentence.New("members-differ", "it differs from %s in %s", strings.Join(others, ", "), strings.Join(keys, ", ")),
+			Summary: sentence.New("members-differ", "it differs from %s in %s",
+				strings.Join(others, ", "), strings.Join(keys, ", ")),
 			Fix: sentence.New("fix-members-differ",
 				"repeat the latest change at all members and the standby; doctor says which htpasswd or signing key is the newest"),
 		})

@@ -54,14 +54,16 @@ func Condition(r Report, causes ...string) *treev1.Trouble {
 // contains only a more general cause for older versions.
 func exactCause(t *treev1.Trouble) string { return cmp.Or(t.GetExactCause(), t.GetCause()) }
 
-// SiteIsHealthy reports whether nothing fails at a site, or is about to.
+// SiteIsHealthy reports whether a site has no problem with the severity Error or Warning.
 func SiteIsHealthy(s *site, now *time.Time) bool {
-	return !slices.ContainsFunc(OfSite(s, "", now), func(p Problem) bool { return p.Severity == Error || p.Severity == Warning })
+	isErrorOrWarning := func(p Problem) bool { return p.Severity == Error || p.Severity == Warning }
+	return !slices.ContainsFunc(OfSite(s, "", now), isErrorOrWarning)
 }
 
 // GroupIsHealthy reports whether a group and all its sites are healthy.
 func GroupIsHealthy(g *group, now *time.Time) bool {
-	return hasHealthyState(g) && !slices.ContainsFunc(g.GetMembers(), func(s *site) bool { return !SiteIsHealthy(s, now) })
+	isUnhealthy := func(s *site) bool { return !SiteIsHealthy(s, now) }
+	return hasHealthyState(g) && !slices.ContainsFunc(g.GetMembers(), isUnhealthy)
 }
 
 // HasOwnProblem reports whether a group has a problem that none of its sites explains. An example is a catalog
@@ -71,7 +73,9 @@ func HasOwnProblem(g *group) bool {
 	if len(g.GetTroubles()) > 0 {
 		return true
 	}
-	return !hasHealthyState(g) && !slices.ContainsFunc(g.GetMembers(), func(s *site) bool { return !hasHealthyState(s) })
+
+	hasUnhealthyState := func(s *site) bool { return !hasHealthyState(s) }
+	return !hasHealthyState(g) && !slices.ContainsFunc(g.GetMembers(), hasUnhealthyState)
 }
 
 // OfSite returns the problems of one site. Unlike List, it includes problems that are only effects of others.
@@ -88,7 +92,13 @@ func OfSite(s *site, group string, now *time.Time) (out []Problem) {
 	for _, t := range s.GetOtherTroubles() {
 		out = append(out, conditionProblem(t))
 	}
-	out = slices.Concat(out, ownExpiryProblems(s, group, now), diskProblems(s), settingProblems(s, group), robotProblems(s))
+	out = slices.Concat(out,
+		ownExpiryProblems(s, group, now),
+		diskProblems(s),
+		settingProblems(s, group),
+		robotProblems(s),
+	)
+
 	for i, p := range out {
 		p.Subject = Subject{Group: group, Site: s.GetSite()}
 		out[i] = p.withKindDefaults()
@@ -117,7 +127,8 @@ func siteStateProblem(s *site, group string) Problem {
 	p.Cause = cmp.Or(p.Cause, causeOfState(s))
 	p.Severity = Error
 	p.State = s.GetState()
-	p.Subject, p.Since = Subject{Group: group, Site: s.GetSite()}, cmp.Or(p.Since, timeOrNil(s.GetSince()))
+	p.Subject = Subject{Group: group, Site: s.GetSite()}
+	p.Since = cmp.Or(p.Since, timeOrNil(s.GetSince()))
 	p.Summary = sentence.Of(s.GetReason(), s.GetReasonSentence(), p.Summary)
 	return p
 }
