@@ -68,7 +68,7 @@ func (s *PublishHandlers) ownRegistryError(ctx context.Context) error {
 func (s *PublishHandlers) findPush(
 	ctx context.Context, req *adminv1.PublishRequest, ref catalog.Ref, actor string, ownErr error, mayWait bool,
 ) (site string, err error) {
-	looks := s.Remote.LookAtAll(ctx, ref, actor)
+	looks := s.Remote.LookUpAtAll(ctx, ref, actor)
 	if len(looks) == 0 {
 		return "", nil
 	}
@@ -99,7 +99,7 @@ func (s *PublishHandlers) findPush(
 	acceptsPublished := req.GetGoal().GetSkipOffline() && promotion.NeverMoved(rec)
 	mayBeAtIntended := intendedIsDown && !acceptsPublished
 	mayBeAtOther := isMovingTag && slices.ContainsFunc(looks, s.hasJustFailed)
-	restartingIndex := slices.IndexFunc(looks, func(l *remote.Look) bool {
+	restartingIndex := slices.IndexFunc(looks, func(l *remote.Lookup) bool {
 		// If a new tag was published after the member became silent, that is the caller's push. Any other tag
 		// may have been pushed again at the silent member.
 		isCallersPush := !isMovingTag && rec.GetPublishedAt().AsTime().After(s.Remote.UnreadSince(l.Site))
@@ -119,12 +119,12 @@ func (s *PublishHandlers) findPush(
 	if restartingIndex >= 0 {
 		return "", &silentMemberError{site: looks[restartingIndex].Site}
 	}
-	ownLook := &remote.Look{Site: s.Config.Site, Err: ownErr}
+	ownLook := &remote.Lookup{Site: s.Config.Site, Err: ownErr}
 	return "", s.ruleOutLostPush(ref, append(looks, ownLook))
 }
 
 // mayBeRestarting reports whether a member became silent so recently that it is worth waiting for its answer.
-func (s *PublishHandlers) mayBeRestarting(look *remote.Look) bool {
+func (s *PublishHandlers) mayBeRestarting(look *remote.Lookup) bool {
 	return look.IsSilent() && s.hasJustFailed(look) && s.Env.Since(s.Remote.UnreadSince(look.Site)) < restartTime
 }
 
@@ -140,7 +140,7 @@ func (s *PublishHandlers) preferOwnPush(ctx context.Context, ref catalog.Ref, ot
 
 // hasJustFailed reports whether a look failed at a registry that became unreadable so recently that it may
 // still have received the caller's push.
-func (s *PublishHandlers) hasJustFailed(look *remote.Look) bool {
+func (s *PublishHandlers) hasJustFailed(look *remote.Lookup) bool {
 	tooOldToLook := status.Code(look.Err) == codes.InvalidArgument
 	if look.Err == nil || tooOldToLook || s.Desired.ProbablySharesWith(look.Site) {
 		return false
@@ -161,7 +161,7 @@ func (s *PublishHandlers) hasPushHere(ctx context.Context, ref catalog.Ref) (boo
 
 // ruleOutLostPush returns a silentMemberError if the caller's push may be in a registry that could not be
 // asked. looks must include a look for this member.
-func (s *PublishHandlers) ruleOutLostPush(ref catalog.Ref, looks []*remote.Look) error {
+func (s *PublishHandlers) ruleOutLostPush(ref catalog.Ref, looks []*remote.Lookup) error {
 	answeredStorages := map[string]bool{}
 	for _, l := range looks {
 		if l.Err == nil {
@@ -191,26 +191,26 @@ func (s *PublishHandlers) ruleOutLostPush(ref catalog.Ref, looks []*remote.Look)
 // a pin, has its image. It also tries to update this member's catalog, so that the catalog contains whatever
 // was published in the meantime.
 func (s *PublishHandlers) IsPushed(ctx context.Context, ref catalog.Ref) bool {
-	ctx, cancel := context.WithTimeout(ctx, 2*remote.LookTimeout)
+	ctx, cancel := context.WithTimeout(ctx, 2*remote.LookupTimeout)
 	defer cancel()
 
-	looks := s.Remote.LookAtAll(ctx, ref, access.Local)
+	looks := s.Remote.LookUpAtAll(ctx, ref, access.Local)
 	if s.Checks.State().Err == nil {
 		here, _ := s.Look(ctx, ref.String())
-		looks = append(looks, &remote.Look{Site: s.Config.Site, Answer: here})
+		looks = append(looks, &remote.Lookup{Site: s.Config.Site, Answer: here})
 	}
 
 	// The error is ignored, because the caller's own request fails anyway if there is no leader.
 	_ = s.Router.Sync(ctx)
 
-	return slices.ContainsFunc(looks, func(l *remote.Look) bool {
+	return slices.ContainsFunc(looks, func(l *remote.Lookup) bool {
 		return l.Answer.GetDigest() != "" || l.Answer.GetTarget() != nil
 	})
 }
 
 // unknownPushError returns the error for a push that may be in the registry of a silent member. rec is the
 // current record of ref, and may be nil.
-func unknownPushError(silent *remote.Look, ref catalog.Ref, rec *catalogv1.Record) error {
+func unknownPushError(silent *remote.Lookup, ref catalog.Ref, rec *catalogv1.Record) error {
 	fix := "push it to the registry of another member, or try again when " + silent.Site + " is back"
 	if digest := catalog.TagDigest(rec); digest != "" {
 		fix += fmt.Sprintf("; if you mean the image that is published, name it: %s@%s", ref, digest)

@@ -164,7 +164,7 @@ func (s *PublishHandlers) LookAt(
 	if site == s.Config.Site {
 		return s.Look(ctx, ref.String())
 	}
-	return s.Remote.LookAt(ctx, site, ref, actor)
+	return s.Remote.LookUpAt(ctx, site, ref, actor)
 }
 
 // PublishAt asks one member to publish what its registry shows under a ref.

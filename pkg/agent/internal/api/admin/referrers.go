@@ -98,7 +98,7 @@ func (r *referrerSearch) run(ctx context.Context, until time.Time) error {
 		}
 
 		mayWait := time.Now().Before(until)
-		var silent *remote.Look
+		var silent *remote.Lookup
 		looks := r.askAll(ctx, pending)
 		for i, l := range looks {
 			if l.Err == nil {
@@ -141,8 +141,8 @@ func (r *referrerSearch) isDone(m *master) bool {
 }
 
 // askAll asks some masters at the same time, and returns their answers in the same order.
-func (r *referrerSearch) askAll(ctx context.Context, masters []*master) []*remote.Look {
-	looks := make([]*remote.Look, len(masters))
+func (r *referrerSearch) askAll(ctx context.Context, masters []*master) []*remote.Lookup {
+	looks := make([]*remote.Lookup, len(masters))
 	var asking sync.WaitGroup
 	for i, m := range masters {
 		asking.Go(func() { looks[i] = r.askAny(ctx, m.members) })
@@ -152,17 +152,17 @@ func (r *referrerSearch) askAll(ctx context.Context, masters []*master) []*remot
 }
 
 // askAny returns the first answer of the members that use one registry, or else an error of one of them.
-func (r *referrerSearch) askAny(ctx context.Context, members []string) (failed *remote.Look) {
+func (r *referrerSearch) askAny(ctx context.Context, members []string) (failed *remote.Lookup) {
 	var asking sync.WaitGroup
 	defer asking.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	looks := make(chan *remote.Look, len(members))
+	looks := make(chan *remote.Lookup, len(members))
 	for _, site := range members {
 		asking.Go(func() {
 			answer, err := r.ask(ctx, site)
-			looks <- &remote.Look{Site: site, Answer: answer, Err: err}
+			looks <- &remote.Lookup{Site: site, Answer: answer, Err: err}
 		})
 	}
 	for range members {
@@ -211,7 +211,7 @@ func (r *referrerSearch) ask(ctx context.Context, site string) (answer *adminv1.
 }
 
 // take publishes the signature tags in the answer of a master, and keeps its referrers.
-func (r *referrerSearch) take(ctx context.Context, m *master, l *remote.Look) error {
+func (r *referrerSearch) take(ctx context.Context, m *master, l *remote.Lookup) error {
 	for _, tag := range l.Answer.GetSignatureTags() {
 		err := r.handlers.PublishAt(ctx, l.Site, catalog.Ref{Repository: r.ref.Repository, Tag: tag}, r.actor)
 		switch {
@@ -241,7 +241,7 @@ func (r *referrerSearch) note(text string) {
 }
 
 // mayLeaveOut reports whether the command continues without the answer of a master.
-func (r *referrerSearch) mayLeaveOut(l *remote.Look, mayWait bool) bool {
+func (r *referrerSearch) mayLeaveOut(l *remote.Lookup, mayWait bool) bool {
 	s := r.handlers
 	if errors.Is(l.Err, errTooOld) || s.Desired.ProbablySharesWith(l.Site) {
 		return true
@@ -326,7 +326,7 @@ func without(list, known []*catalogv1.Descriptor) []*catalogv1.Descriptor {
 // unaskedError means that a master which may have a signature has not answered in time.
 type unaskedError struct {
 	ref            catalog.Ref
-	look           *remote.Look
+	look           *remote.Lookup
 	skipOffline    bool
 	hasOtherMaster bool
 }

@@ -48,7 +48,7 @@ func (d *Doctor) TestNotify(ctx context.Context, actor string) (checks []Check) 
 	for _, r := range d.Notify.SendTest(ctx, d.Config.Site, actor) {
 		c := pass(name, r.Target+" has taken it")
 		if r.Err != nil {
-			c = Fail(name, r.Target+" has not taken it: "+r.Err.Error(), notify.Fix.GetText())
+			c = Fail(name, r.Target+" has not taken it: "+r.Err.Error(), notify.FailureFix.GetText())
 		}
 		checks = append(checks, c)
 	}

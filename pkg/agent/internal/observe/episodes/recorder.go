@@ -146,10 +146,10 @@ func (r *Recorder) updateJournal(j *journal, now time.Time) int {
 
 // sendNotifications queues them before their marks are saved, so a crash may repeat one, but loses none.
 func (r *Recorder) sendNotifications(j *journal, now time.Time) {
-	if !r.Notify.WantProblems() || r.Muted() || time.Since(r.notifiedAt) < notifyPause {
+	if !r.Notify.AnyGetsProblems() || r.Muted() || time.Since(r.notifiedAt) < notifyPause {
 		return
 	}
-	if due := j.takeNotifications(now, r.Notify.Want); len(due) > 0 {
+	if due := j.takeNotifications(now, r.Notify.AnyGets); len(due) > 0 {
 		r.Notify.AddProblems(due, groupconfig.DisplayNames(r.Node.Catalog().GroupConfigs()))
 		r.notifiedAt = time.Now()
 	}

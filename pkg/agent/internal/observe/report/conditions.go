@@ -73,7 +73,7 @@ func (r *Health) conditions(h *treev1.SiteHealth, pending *Tally) (c conditions)
 		c.add(causes.Clock(r.Config.Site, doubt))
 	}
 	if failures := r.Notify.Failures(); failures != nil {
-		c.add(causes.New(cause.NotifyFails, failures, notify.Fix))
+		c.add(causes.New(cause.NotifyFails, failures, notify.FailureFix))
 	}
 	if why := r.backupFailure.Load(); why != nil && *why != "" {
 		c.add(causes.New(cause.BackupFails, sentence.New("backup-fails", "its backups keep failing: %s", sentence.Quote(*why)),

@@ -38,25 +38,25 @@ var errBusy = errors.New("the service is busy, or limits the rate of messages")
 // busyCodes are the codes for errBusy. Feishu has 9499, 11232 and 230020, WeCom 45009 and 45033, and DingTalk the others.
 var busyCodes = []int{-1, 9499, 11232, 230020, 45009, 45033, 90030, 130101, 410100, 660026}
 
-// retryAfter is errBusy with the time that the service has asked for.
-type retryAfter time.Duration
+// retryAfterError is errBusy with the time that the service has asked for.
+type retryAfterError time.Duration
 
-func (retryAfter) Error() string { return "status 429" }
-func (retryAfter) Unwrap() error { return errBusy }
+func (retryAfterError) Error() string { return "status 429" }
+func (retryAfterError) Unwrap() error { return errBusy }
 
 // tooManyRequests returns the error for an answer with that status.
 func tooManyRequests(h http.Header) error {
 	seconds, _ := strconv.ParseUint(h.Get("Retry-After"), 10, 16) // without a number, the usual pause applies
-	return retryAfter(min(time.Duration(seconds)*time.Second, busyGrace))
+	return retryAfterError(min(time.Duration(seconds)*time.Second, busyGrace))
 }
 
-// maxRefusal bounds what is kept of the answer of a chat, in characters.
-const maxRefusal = 120
+// maxRefusalLength bounds what is kept of the answer of a chat, in characters.
+const maxRefusalLength = 120
 
-// refusal is the error for a message that a chat doesn't take. Its text may be the reason.
-type refusal string
+// refusalError is the error for a message that a chat doesn't take. Its text may be the reason.
+type refusalError string
 
-func (r refusal) Error() string { return "refused: " + string(r) }
+func (r refusalError) Error() string { return "refused: " + string(r) }
 
 // object is a JSON object.
 type object map[string]any
@@ -128,7 +128,7 @@ var chats = map[string]chat{
 			case bytes.Contains(answer, []byte("returned HTTP error 429")):
 				return errBusy
 			case bytes.Contains(answer, []byte("returned HTTP error")):
-				return refusal(phrase.PrintableLine(string(answer), maxRefusal))
+				return refusalError(phrase.PrintableLine(string(answer), maxRefusalLength))
 			}
 			return checkAnyAnswer(answer)
 		},
@@ -151,7 +151,7 @@ func checkAnyAnswer(answer []byte) error {
 	}
 	doc := struct{ OK, Success bool }{OK: true, Success: true}
 	if json.Unmarshal(answer, &doc) == nil && !(doc.OK && doc.Success) {
-		return refusal(phrase.PrintableLine(string(answer), maxRefusal))
+		return refusalError(phrase.PrintableLine(string(answer), maxRefusalLength))
 	}
 	if err := checkCodeIn(answer, 0, http.StatusOK); !errors.Is(err, errNoCode) { // a gateway may repeat the status
 		return err
@@ -176,7 +176,7 @@ func checkCodeIn(answer []byte, successes ...int) error {
 		case slices.Contains(busyCodes, *code):
 			return fmt.Errorf("%w: code %d", errBusy, *code)
 		default:
-			return refusal(fmt.Sprintf("code %d, %s", *code, phrase.PrintableLine(doc.Msg+doc.ErrMsg, maxRefusal)))
+			return refusalError(fmt.Sprintf("code %d, %s", *code, phrase.PrintableLine(doc.Msg+doc.ErrMsg, maxRefusalLength)))
 		}
 	}
 	return nil

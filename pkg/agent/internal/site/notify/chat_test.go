@@ -137,7 +137,7 @@ func TestChats_Refused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sent := make(chan string, 10)
 		n := &notifier{
-			to: config.Notify{URL: "http://chat", Format: "wecom"}, secret: func() (string, error) { return "", nil }, Logger: slog.New(slog.DiscardHandler),
+			target: config.Notify{URL: "http://chat", Format: "wecom"}, readSecret: func() (string, error) { return "", nil }, Logger: slog.New(slog.DiscardHandler),
 			wake: make(chan struct{}, 1), Count: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "n"}, []string{"outcome"}),
 			Client: &http.Client{Transport: roundTrip(func(r *http.Request) (*http.Response, error) {
 				body, _ := io.ReadAll(r.Body)
@@ -170,7 +170,7 @@ func TestChats_Refused(t *testing.T) {
 // converse sends numbered messages to a chat for an hour. answer returns the status and the body for each request.
 func converse(t *testing.T, format string, messages int, answer func(number int, text string) (int, string)) {
 	n := &notifier{
-		to: config.Notify{URL: "http://chat", Format: format}, secret: func() (string, error) { return "", nil },
+		target: config.Notify{URL: "http://chat", Format: format}, readSecret: func() (string, error) { return "", nil },
 		Logger: slog.New(slog.DiscardHandler), wake: make(chan struct{}, 1),
 		Count: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "n"}, []string{"outcome"}),
 		Client: &http.Client{Transport: roundTrip(func(r *http.Request) (*http.Response, error) {

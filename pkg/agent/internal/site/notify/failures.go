@@ -19,22 +19,22 @@ type failure struct {
 	since time.Time
 }
 
-// noteResult remembers the result of an attempt.
-func (n *notifier) noteResult(err error) {
+// recordResult remembers the result of an attempt.
+func (n *notifier) recordResult(err error) {
 	if err == nil {
-		n.failed.Store(nil)
+		n.lastFailure.Store(nil)
 		return
 	}
 	f := &failure{err, time.Now()}
-	if earlier := n.failed.Load(); earlier != nil {
+	if earlier := n.lastFailure.Load(); earlier != nil {
 		f.since = earlier.since
 	}
-	n.failed.Store(f)
+	n.lastFailure.Store(f)
 }
 
-// failure returns why the target gets no messages, or nil. The error contains no secret.
-func (n *notifier) failure() error {
-	f := n.failed.Load()
+// currentFailure returns why the target gets no messages, or nil. The error contains no secret.
+func (n *notifier) currentFailure() error {
+	f := n.lastFailure.Load()
 	if f == nil || errors.Is(f.err, errBusy) && time.Since(f.since) < busyGrace {
 		return nil
 	}
@@ -48,16 +48,16 @@ const maxFailures = 3
 func (t *Targets) Failures() *sentence.Sentence {
 	var all []*sentence.Sentence
 	for _, n := range t.notifiers {
-		if err := n.failure(); err != nil && len(all) < maxFailures {
+		if err := n.currentFailure(); err != nil && len(all) < maxFailures {
 			all = append(all,
-				sentence.New("notification-fails", "the last notification to %s failed: %s", loggable(n.to), sentence.Quote(err.Error())))
+				sentence.New("notification-fails", "the last notification to %s failed: %s", loggableAddress(n.target), sentence.Quote(err.Error())))
 		}
 	}
 	return sentence.Join(all...)
 }
 
-// Fix says what to do about a failure.
-var Fix = sentence.New("fix-notification-fails", "check the address, the format and the secret in notify, and the network "+
+// FailureFix says what to do about a failure.
+var FailureFix = sentence.New("fix-notification-fails", "check the address, the format and the secret in notify, and the network "+
 	"to that address; then run fanoutctl doctor --test-notify")
 
 // TestResult is the answer of one target to a test message.
@@ -81,11 +81,11 @@ func (t *Targets) SendTest(ctx context.Context, site, actor string) []TestResult
 				Time:    now,
 				Data:    object{"actor": actor},
 			}
-			err := n.send(ctx, notice{event: t.complete(event), message: message.in(n.table), since: time.Now()})
+			err := n.send(ctx, notice{event: t.withCommonFields(event), message: message.render(n.translations), queuedAt: time.Now()})
 			if ctx.Err() == nil && !errors.Is(err, errBusy) { // nothing repeats a test, so the target would stay busy
-				n.noteResult(err)
+				n.recordResult(err)
 			}
-			results[i] = TestResult{loggable(n.to), err}
+			results[i] = TestResult{loggableAddress(n.target), err}
 		})
 	}
 	sending.Wait()

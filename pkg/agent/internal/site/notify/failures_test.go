@@ -47,13 +47,13 @@ func TestFailure_BusyForLong(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := new(notifier)
 		for range busyGrace / time.Minute {
-			n.noteResult(errBusy)
-			if n.failure() != nil {
+			n.recordResult(errBusy)
+			if n.currentFailure() != nil {
 				t.Fatal("a busy chat is a problem too early")
 			}
 			time.Sleep(time.Minute)
 		}
-		if n.failure() == nil {
+		if n.currentFailure() == nil {
 			t.Error("a chat that stays busy is no problem")
 		}
 	})

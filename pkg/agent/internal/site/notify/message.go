@@ -14,15 +14,15 @@ import (
 // Message is the lines of a message for people. Empty lines are left out.
 type Message []*sentence.Sentence
 
-// maxMessage is in bytes. The smallest message that a chat takes has 2,048, and a late one gets another line.
-const maxMessage = 1900
+// maxMessageSize is in bytes. The smallest message that a chat takes has 2,048, and a late one gets another line.
+const maxMessageSize = 1900
 
 // String returns the English.
-func (m Message) String() string { return m.in(nil) }
+func (m Message) String() string { return m.render(nil) }
 
-// in returns the message in Chinese, or in English if there is no table. If it is too long, its longest lines are shortened,
+// render returns the message in Chinese, or in English if there is no table. If it is too long, its longest lines are shortened,
 // so that the commands stay whole.
-func (m Message) in(table *chinese.Table) string {
+func (m Message) render(table *chinese.Table) string {
 	var lines []string
 	for _, s := range m {
 		text := s.GetText()
@@ -30,10 +30,10 @@ func (m Message) in(table *chinese.Table) string {
 			text = table.Text(s)
 		}
 		if text != "" {
-			lines = append(lines, phrase.PrintableLine(text, maxMessage))
+			lines = append(lines, phrase.PrintableLine(text, maxMessageSize))
 		}
 	}
-	for limit := maxMessage / 2; len(strings.Join(lines, "\n")) > maxMessage && limit > 0; limit = limit * 3 / 4 {
+	for limit := maxMessageSize / 2; len(strings.Join(lines, "\n")) > maxMessageSize && limit > 0; limit = limit * 3 / 4 {
 		for i, line := range lines {
 			lines[i] = phrase.Clip(line, limit)
 		}
@@ -67,7 +67,7 @@ func (n Names) List(groups []string) *sentence.Sentence {
 // localTime formats a time in the zone of the agent's machine.
 func localTime(t time.Time) string { return t.Local().Format("2006-01-02 15:04 MST") }
 
-var pageTable = sync.OnceValues(func() (*chinese.Table, error) {
+var loadChineseTable = sync.OnceValues(func() (*chinese.Table, error) {
 	page, err := web.Files()
 	if err != nil {
 		return nil, err

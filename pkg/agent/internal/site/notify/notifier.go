@@ -51,8 +51,8 @@ const (
 	noticeBackoffMax = time.Minute
 	// maxRefusals is how often a chat may refuse a message before later ones are tried.
 	maxRefusals = 3
-	// maxPassed is how many later messages one attempt tries then.
-	maxPassed = 4
+	// maxProbes is how many later messages one attempt tries then.
+	maxProbes = 4
 	// lateAfter is how long a message may wait before it says how old it is.
 	lateAfter = time.Minute
 )
@@ -71,67 +71,67 @@ type Event struct {
 
 // notice is an event that waits to be sent. Its message is for people.
 type notice struct {
-	event   Event
-	message string
-	since   time.Time
-	problem bool // otherwise it is the step of a rollout
+	event     Event
+	message   string
+	queuedAt  time.Time
+	isProblem bool // otherwise it is the step of a rollout
 }
 
 // isTooOld reports whether a notice is given up. A web service gets less time, since no event can pass one that it refuses.
-func (n *notifier) isTooOld(x notice) bool {
-	if x.problem && n.isChat() {
-		return time.Since(x.since) > problemAge
+func (n *notifier) isTooOld(item notice) bool {
+	if item.isProblem && n.isChat() {
+		return time.Since(item.queuedAt) > problemAge
 	}
-	return time.Since(x.since) > StepAge
+	return time.Since(item.queuedAt) > StepAge
 }
 
 // notifier sends events to one address, in their order: the next one waits until the address accepts the event, or
 // until it is too old. It is safe for concurrent use.
 type notifier struct {
-	to     config.Notify
-	env    *env.Env
-	secret func() (string, error) // empty: requests are not signed
-	Client *http.Client
-	Logger *slog.Logger
-	Count  *prometheus.CounterVec
-	// store keeps the notices that the next leader would not repeat. See waiting.go.
-	store func([]waiting) error
-	// requests has the times at which the last requests to a chat with a rate limit ended. Only Run uses it.
-	requests []time.Time
-	// failed is nil unless the last attempt has failed.
-	failed atomic.Pointer[failure]
-	table  *chinese.Table // nil for English
+	target     config.Notify
+	env        *env.Env
+	readSecret func() (string, error) // empty: requests are not signed
+	Client     *http.Client
+	Logger     *slog.Logger
+	Count      *prometheus.CounterVec
+	// writeStored keeps the notices that the next leader would not repeat. See waiting.go.
+	writeStored func([]storedNotice) error
+	// requestTimes has the times at which the last requests to a chat with a rate limit ended. Only Run uses it.
+	requestTimes []time.Time
+	// lastFailure is nil unless the last attempt has failed.
+	lastFailure  atomic.Pointer[failure]
+	translations *chinese.Table // nil for English
 
 	mu    sync.Mutex
 	queue []notice
 	wake  chan struct{}
 }
 
-func newNotifiers(e *env.Env, list []config.Notify, logger *slog.Logger, r prometheus.Registerer) ([]*notifier, error) {
+func newNotifiers(environment *env.Env, targets []config.Notify, logger *slog.Logger, metrics prometheus.Registerer) ([]*notifier, error) {
 	count := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "fanout_notifications_total",
 		Help: "Notifications about rollouts and problems, by outcome: sent, again (to be retried), dropped.",
 	}, []string{"outcome"})
-	if err := r.Register(count); err != nil {
+	if err := metrics.Register(count); err != nil {
 		return nil, err
 	}
 	for _, outcome := range []string{"sent", "again", "dropped"} {
 		count.WithLabelValues(outcome) // so that the first one is an increase from 0
 	}
-	var out []*notifier
-	for _, n := range list {
-		out = append(out, &notifier{
-			to:     n,
-			env:    e,
-			Client: newClient(e),
+	var notifiers []*notifier
+	for _, target := range targets {
+		notifiers = append(notifiers, &notifier{
+			target: target,
+			env:    environment,
+			Client: newClient(environment),
 			Logger: logger,
 			Count:  count,
 			wake:   make(chan struct{}, 1),
-			secret: func() (string, error) {
-				if n.SecretFile == "" {
+			readSecret: func() (string, error) {
+				if target.SecretFile == "" {
 					return "", nil
 				}
-				b, err := files.ReadFile(n.SecretFile)
+				b, err := files.ReadFile(target.SecretFile)
 				if err != nil {
 					return "", fmt.Errorf("reading notify.secretFile: %w", err)
 				}
@@ -143,7 +143,7 @@ func newNotifiers(e *env.Env, list []config.Notify, logger *slog.Logger, r prome
 			},
 		})
 	}
-	return out, nil
+	return notifiers, nil
 }
 
 // newClient returns a client that follows no redirect that changes the scheme or drops the body. It keeps no connection,
@@ -173,21 +173,21 @@ func (n *notifier) add(list ...notice) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	mustStore := false
-	for _, x := range list {
-		waitsAlready := slices.ContainsFunc(n.queue, func(y notice) bool { return y.event.ID == x.event.ID })
-		if waitsAlready || n.isChat() && x.message == "" {
+	for _, item := range list {
+		waitsAlready := slices.ContainsFunc(n.queue, func(y notice) bool { return y.event.ID == item.event.ID })
+		if waitsAlready || n.isChat() && item.message == "" {
 			continue
 		}
-		x.since = time.Now()
-		n.queue = append(n.queue, x)
-		mustStore = mustStore || !n.isRepeated(x)
+		item.queuedAt = time.Now()
+		n.queue = append(n.queue, item)
+		mustStore = mustStore || !n.isResent(item)
 	}
 	if excess := len(n.queue) - maxNotices; excess > 0 {
 		n.queue = n.queue[excess:]
 		n.Count.WithLabelValues("dropped").Add(float64(excess))
 	}
 	if mustStore {
-		n.keep()
+		n.storeQueue()
 	}
 	select {
 	case n.wake <- struct{}{}:
@@ -195,32 +195,32 @@ func (n *notifier) add(list ...notice) {
 	}
 }
 
-// first returns the events to send next. most limits their number.
-func (n *notifier) first(limit int) []notice {
+// peek returns the events to send next. most limits their number.
+func (n *notifier) peek(limit int) []notice {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return slices.Clone(n.queue[:min(limit, len(n.queue))])
 }
 
-// done removes the first event, unless it was dropped meanwhile.
-func (n *notifier) done(id string) {
+// removeFirst removes the first event, unless it was dropped meanwhile.
+func (n *notifier) removeFirst(id string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if len(n.queue) == 0 || n.queue[0].event.ID != id {
 		return
 	}
-	wasStored := !n.isRepeated(n.queue[0])
+	wasStored := !n.isResent(n.queue[0])
 	n.queue = n.queue[1:]
 	if wasStored {
-		n.keep()
+		n.storeQueue()
 	}
 }
 
 // drop gives up the first event.
 func (n *notifier) drop(id string, reason error) {
 	n.Count.WithLabelValues("dropped").Inc()
-	n.Logger.Warn("dropped a notification that could not be sent", "address", loggable(n.to), "id", id, "error", reason)
-	n.done(id)
+	n.Logger.Warn("dropped a notification that could not be sent", "address", loggableAddress(n.target), "id", id, "error", reason)
+	n.removeFirst(id)
 }
 
 // Run sends events until ctx ends.
@@ -228,9 +228,9 @@ func (n *notifier) Run(ctx context.Context) {
 	for failures, refusals := 0, 0; ; {
 		limit := 1
 		if refusals >= maxRefusals {
-			limit += maxPassed
+			limit += maxProbes
 		}
-		next := n.first(limit)
+		next := n.peek(limit)
 		if len(next) == 0 {
 			select {
 			case <-ctx.Done():
@@ -240,12 +240,12 @@ func (n *notifier) Run(ctx context.Context) {
 			continue
 		}
 		oldest := next[0]
-		if oldest.problem && n.isTooOld(oldest) { // another leader may have reported its end
+		if oldest.isProblem && n.isTooOld(oldest) { // another leader may have reported its end
 			n.drop(oldest.event.ID, errors.New("it is too old"))
 			continue
 		}
 		err := n.sendOneOf(ctx, next)
-		n.noteResult(err)
+		n.recordResult(err)
 		if err == nil {
 			failures = 0
 			refusals = 0
@@ -255,18 +255,18 @@ func (n *notifier) Run(ctx context.Context) {
 			return
 		}
 		pause := queue.Delay(n.env, failures, noticeBackoffMax, 0)
-		if asked, ok := errors.AsType[retryAfter](err); ok {
+		if asked, ok := errors.AsType[retryAfterError](err); ok {
 			pause = max(pause, time.Duration(asked))
 		}
 		failures++
-		if errors.As(err, new(refusal)) {
+		if errors.As(err, new(refusalError)) {
 			refusals++
 		}
 		if n.isTooOld(oldest) {
 			n.drop(oldest.event.ID, err)
 		} else {
 			n.Count.WithLabelValues("again").Inc()
-			n.Logger.Info("failed to send a notification", "address", loggable(n.to), "id", oldest.event.ID, "error", err, "retry_in", pause)
+			n.Logger.Info("failed to send a notification", "address", loggableAddress(n.target), "id", oldest.event.ID, "error", err, "retry_in", pause)
 		}
 		if !wait.Sleep(ctx, pause) {
 			return
@@ -278,9 +278,9 @@ func (n *notifier) Run(ctx context.Context) {
 // others, their texts were the reason. They are dropped, since a message must never arrive after a later one.
 func (n *notifier) sendOneOf(ctx context.Context, list []notice) error {
 	var refused []error
-	for _, x := range list {
-		err := n.sendPaced(ctx, x)
-		if errors.As(err, new(refusal)) {
+	for _, item := range list {
+		err := n.sendPaced(ctx, item)
+		if errors.As(err, new(refusalError)) {
 			refused = append(refused, err)
 			continue
 		}
@@ -291,7 +291,7 @@ func (n *notifier) sendOneOf(ctx context.Context, list []notice) error {
 			n.drop(list[i].event.ID, reason)
 		}
 		n.Count.WithLabelValues("sent").Inc()
-		n.done(x.event.ID)
+		n.removeFirst(item.event.ID)
 		return nil
 	}
 	return refused[0]
@@ -299,37 +299,37 @@ func (n *notifier) sendOneOf(ctx context.Context, list []notice) error {
 
 // sendPaced sends an event as soon as the rate limit of the chat allows it.
 func (n *notifier) sendPaced(ctx context.Context, next notice) error {
-	limit := chats[n.to.Format].perMinute
+	limit := chats[n.target.Format].perMinute
 	if limit == 0 {
 		return n.send(ctx, next)
 	}
-	if len(n.requests) == limit {
-		if !wait.Sleep(ctx, time.Until(n.requests[0].Add(time.Minute+time.Second))) {
+	if len(n.requestTimes) == limit {
+		if !wait.Sleep(ctx, time.Until(n.requestTimes[0].Add(time.Minute+time.Second))) {
 			return ctx.Err()
 		}
-		n.requests = n.requests[1:]
+		n.requestTimes = n.requestTimes[1:]
 	}
 	err := n.send(ctx, next)
-	n.requests = append(n.requests, time.Now())
+	n.requestTimes = append(n.requestTimes, time.Now())
 	return err
 }
 
 func (n *notifier) send(ctx context.Context, next notice) error {
-	secret, err := n.secret()
+	secret, err := n.readSecret()
 	if err != nil {
 		return err
 	}
-	address, err := n.to.Address()
+	address, err := n.target.Address()
 	if err != nil {
 		return err
 	}
 	contentType := "application/cloudevents+json; charset=UTF-8"
 	check := func([]byte) error { return nil }
 	var content any = next.event
-	if c, isChat := chats[n.to.Format]; isChat {
+	if c, isChat := chats[n.target.Format]; isChat {
 		now := n.env.Now()
-		if time.Since(next.since) > lateAfter { // a new root may have sent later messages meanwhile
-			next.message += "\n" + Message{sentence.New("chat-delayed", "Delayed since %s", localTime(next.since))}.in(n.table)
+		if time.Since(next.queuedAt) > lateAfter { // a new root may have sent later messages meanwhile
+			next.message += "\n" + Message{sentence.New("chat-delayed", "Delayed since %s", localTime(next.queuedAt))}.render(n.translations)
 		}
 		content = c.body(next.message, secret, now)
 		contentType = "application/json; charset=UTF-8"
@@ -366,7 +366,7 @@ func (n *notifier) send(ctx context.Context, next notice) error {
 		if err := check(answer); errors.Is(err, errBusy) {
 			return err
 		}
-		return refusal("status 400")
+		return refusalError("status 400")
 	case resp.StatusCode < 200 || resp.StatusCode > 299:
 		return fmt.Errorf("status %d", resp.StatusCode)
 	case err != nil:
@@ -375,8 +375,8 @@ func (n *notifier) send(ctx context.Context, next notice) error {
 	return check(answer)
 }
 
-// loggable returns what may be logged of an address: its host, or the file that has it.
-func loggable(n config.Notify) string {
+// loggableAddress returns what may be logged of an address: its host, or the file that has it.
+func loggableAddress(n config.Notify) string {
 	if u, err := url.Parse(n.URL); err == nil && n.URLFile == "" {
 		return u.Host
 	}

@@ -88,7 +88,7 @@ func TestNotifier_Away(t *testing.T) {
 		away, sent := true, []string{}
 		var mu sync.Mutex
 		n := &notifier{
-			to: config.Notify{URL: "http://away"}, secret: func() (string, error) { return "key", nil }, Logger: slog.New(slog.DiscardHandler), wake: make(chan struct{}, 1),
+			target: config.Notify{URL: "http://away"}, readSecret: func() (string, error) { return "key", nil }, Logger: slog.New(slog.DiscardHandler), wake: make(chan struct{}, 1),
 			Count: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "n"}, []string{"outcome"}),
 			Client: &http.Client{Transport: roundTrip(func(r *http.Request) (*http.Response, error) {
 				mu.Lock()
@@ -142,7 +142,7 @@ func TestNotifier_AddressInFile(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sent, log := make(chan string, 10), &bytes.Buffer{}
 		n := &notifier{
-			to: config.Notify{URLFile: file, Format: "slack"}, secret: func() (string, error) { return "", nil },
+			target: config.Notify{URLFile: file, Format: "slack"}, readSecret: func() (string, error) { return "", nil },
 			Logger: slog.New(slog.NewTextHandler(log, nil)), wake: make(chan struct{}, 1),
 			Count: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "n"}, []string{"outcome"}),
 			Client: &http.Client{Transport: roundTrip(func(r *http.Request) (*http.Response, error) {

@@ -35,10 +35,10 @@ func New(cfg *config.Config, e *env.Env, values Values, logger *slog.Logger, met
 		return nil, err
 	}
 	for _, n := range notifiers {
-		if n.to.Language == "zh" {
-			n.table, err = pageTable()
+		if n.target.Language == "zh" {
+			n.translations, err = loadChineseTable()
 		}
-		if err := errors.Join(err, n.keepWaiting(values)); err != nil {
+		if err := errors.Join(err, n.loadQueue(values)); err != nil {
 			return nil, err
 		}
 	}
@@ -57,8 +57,8 @@ func (t *Targets) Run(ctx context.Context) {
 // AddStep queues the step of a rollout to some groups. If the message is empty, chats do not get the step.
 func (t *Targets) AddStep(e Event, message Message, groups []string) {
 	for _, n := range t.notifiers {
-		if n.wantsRollouts() && n.coversAny(groups) {
-			n.add(notice{event: t.complete(e), message: message.in(n.table)})
+		if n.getsRollouts() && n.coversAny(groups) {
+			n.add(notice{event: t.withCommonFields(e), message: message.render(n.translations)})
 		}
 	}
 }
@@ -66,27 +66,29 @@ func (t *Targets) AddStep(e Event, message Message, groups []string) {
 // EndTerm drops the steps that the next leader sends again.
 func (t *Targets) EndTerm() {
 	for _, n := range t.notifiers {
-		n.dropRepeated()
+		n.dropResent()
 	}
 }
 
-// complete adds the fields that all events of this agent share.
-func (t *Targets) complete(e Event) Event {
+// withCommonFields adds the fields that all events of this agent share.
+func (t *Targets) withCommonFields(e Event) Event {
 	e.SpecVersion = "1.0"
 	e.Source = "/fanout/" + t.group
 	e.DataContentType = "application/json"
 	return e
 }
 
-func (n *notifier) wantsRollouts() bool { return n.to.About != "problems" }
+func (n *notifier) getsRollouts() bool { return n.target.About != "problems" }
 
-func (n *notifier) wantsProblems() bool { return n.to.About == "problems" || n.to.About == "all" }
+func (n *notifier) getsProblems() bool {
+	return n.target.About == "problems" || n.target.About == "all"
+}
 
 // covers reports whether a group is in the target's region.
 func (n *notifier) covers(group string) bool {
-	return n.to.Group == "" || grouppath.Within(group, n.to.Group)
+	return n.target.Group == "" || grouppath.Within(group, n.target.Group)
 }
 
 func (n *notifier) coversAny(groups []string) bool {
-	return n.to.Group == "" || slices.ContainsFunc(groups, n.covers)
+	return n.target.Group == "" || slices.ContainsFunc(groups, n.covers)
 }

@@ -10,36 +10,36 @@ import (
 
 // messageOf returns the chat message for problems of one cause. It names all of them, and describes the first. People's
 // filters rely on the start of its first line.
-func (n *notifier) messageOf(alike []Problem, names Names) string {
+func (n *notifier) messageOf(problems []Problem, names Names) string {
 	var subjects, affected []string
-	for _, p := range alike {
-		subjects = append(subjects, Message{p.who(names)}.in(n.table))
+	for _, p := range problems {
+		subjects = append(subjects, Message{p.subjectName(names)}.render(n.translations))
 		affected = append(affected, p.Affected...)
 	}
 	slices.Sort(affected)
-	first, title := alike[0], sentence.State(alike[0].Severity)
+	first, title := problems[0], sentence.State(problems[0].Severity)
 	if first.hasEnded() {
 		title = sentence.New("chat-ended", "ended")
 	}
-	m := Message{sentence.New("chat-problem", "fanout: %s: %s: %s", title, first.Cause, sentence.List(subjects, maxDisplayedNames))}
+	message := Message{sentence.New("chat-problem", "fanout: %s: %s: %s", title, first.Cause, sentence.List(subjects, maxDisplayedNames))}
 	if len(affected) > 0 && !first.hasEnded() {
-		m = append(m, sentence.New("chat-affected", "Affected groups: %s", names.List(slices.Compact(affected))))
+		message = append(message, sentence.New("chat-affected", "Affected groups: %s", names.List(slices.Compact(affected))))
 	}
-	if len(alike) > 1 {
-		m = append(m, sentence.New("chat-example", "For example, %s:", subjects[0]))
+	if len(problems) > 1 {
+		message = append(message, sentence.New("chat-example", "For example, %s:", subjects[0]))
 	}
-	m = append(m, first.period())
+	message = append(message, first.period())
 	if !first.hasEnded() {
-		m = append(m, n.details(first)...)
+		message = append(message, n.details(first)...)
 	}
-	return m.in(n.table)
+	return message.render(n.translations)
 }
 
 // details says what is wrong, why that matters, and what to do.
 func (n *notifier) details(p Problem) Message {
 	summary := sentence.Of(p.Summary, p.Listed.Summary)
-	if n.table != nil && !sentence.Translatable(summary) {
-		summary = cmp.Or(sentence.Value(n.table.Cause(p.Cause, p.Listed.Args)), summary)
+	if n.translations != nil && !sentence.Translatable(summary) {
+		summary = cmp.Or(sentence.Value(n.translations.Cause(p.Cause, p.Listed.Args)), summary)
 	}
 	m := Message{summary, problem.KindOf(p.Cause).Consequence}
 	if p.Fix != "" {
@@ -48,8 +48,8 @@ func (n *notifier) details(p Problem) Message {
 	return append(m, sentence.New("chat-run", "Run: %s", cmp.Or(p.Command, "fanoutctl status")))
 }
 
-// who names what has the problem.
-func (p Problem) who(names Names) *sentence.Sentence {
+// subjectName names what has the problem.
+func (p Problem) subjectName(names Names) *sentence.Sentence {
 	switch s := p.Subject; {
 	case s.Rollout != "":
 		return sentence.New("chat-rollout-of", "the rollout of %s", cmp.Or(p.Title, s.Rollout))

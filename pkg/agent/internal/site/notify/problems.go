@@ -32,43 +32,43 @@ type Problem struct {
 	Listed problem.Problem `json:"-"`
 }
 
-// WantProblems reports whether any target asks for problems.
-func (t *Targets) WantProblems() bool {
-	return slices.ContainsFunc(t.notifiers, (*notifier).wantsProblems)
+// AnyGetsProblems reports whether any target asks for problems.
+func (t *Targets) AnyGetsProblems() bool {
+	return slices.ContainsFunc(t.notifiers, (*notifier).getsProblems)
 }
 
-// Want reports whether any target asks for this problem.
-func (t *Targets) Want(p Problem) bool {
-	return slices.ContainsFunc(t.notifiers, func(n *notifier) bool { return n.wants(p) })
+// AnyGets reports whether any target asks for this problem.
+func (t *Targets) AnyGets(p Problem) bool {
+	return slices.ContainsFunc(t.notifiers, func(n *notifier) bool { return n.getsProblem(p) })
 }
 
-func (n *notifier) wants(p Problem) bool {
+func (n *notifier) getsProblem(p Problem) bool {
 	isStep := p.Cause == cause.RolloutPaused || p.Cause == cause.RolloutApproval
-	if !n.wantsProblems() || isStep && n.wantsRollouts() {
+	if !n.getsProblems() || isStep && n.getsRollouts() {
 		return false
 	}
-	if p.Cause == cause.NotifyFails && n.failure() != nil { // it would arrive when it is no longer true
+	if p.Cause == cause.NotifyFails && n.currentFailure() != nil { // it would arrive when it is no longer true
 		return false
 	}
 	return n.covers(p.Subject.Group) || n.coversAny(p.Affected)
 }
 
 // AddProblems queues news about problems. A web service gets an event for each, and a chat one message for each cause.
-func (t *Targets) AddProblems(news []Problem, names Names) {
+func (t *Targets) AddProblems(problems []Problem, names Names) {
 	for _, n := range t.notifiers {
 		var notices []notice
-		wanted := n.selectFrom(news)
+		selected := n.selectFrom(problems)
 		if n.isChat() {
-			for _, alike := range byCause(wanted) {
+			for _, similar := range groupByCause(selected) {
 				notices = append(notices, notice{
-					event:   alike[0].event(),
-					message: n.messageOf(alike, names),
-					problem: true,
+					event:     similar[0].event(),
+					message:   n.messageOf(similar, names),
+					isProblem: true,
 				})
 			}
 		} else {
-			for _, p := range wanted {
-				notices = append(notices, notice{event: t.complete(p.event()), problem: true})
+			for _, p := range selected {
+				notices = append(notices, notice{event: t.withCommonFields(p.event()), isProblem: true})
 			}
 		}
 		n.add(notices...)
@@ -76,20 +76,20 @@ func (t *Targets) AddProblems(news []Problem, names Names) {
 }
 
 // selectFrom returns the problems that the target wants, without the affected groups of other regions.
-func (n *notifier) selectFrom(news []Problem) (wanted []Problem) {
-	for _, p := range news {
-		if n.wants(p) {
+func (n *notifier) selectFrom(problems []Problem) (selected []Problem) {
+	for _, p := range problems {
+		if n.getsProblem(p) {
 			p.Affected = slices.DeleteFunc(slices.Clone(p.Affected), func(group string) bool { return !n.covers(group) })
-			wanted = append(wanted, p)
+			selected = append(selected, p)
 		}
 	}
-	return wanted
+	return selected
 }
 
-// byCause puts together the problems that can share a message.
-func byCause(news []Problem) (lists [][]Problem) {
-	for _, p := range news {
-		i := slices.IndexFunc(lists, func(l []Problem) bool { return l[0].isLike(p) })
+// groupByCause puts together the problems that can share a message.
+func groupByCause(problems []Problem) (lists [][]Problem) {
+	for _, p := range problems {
+		i := slices.IndexFunc(lists, func(l []Problem) bool { return l[0].canShareMessageWith(p) })
 		if i < 0 {
 			lists = append(lists, []Problem{p})
 		} else {
@@ -99,7 +99,7 @@ func byCause(news []Problem) (lists [][]Problem) {
 	return lists
 }
 
-func (p Problem) isLike(other Problem) bool {
+func (p Problem) canShareMessageWith(other Problem) bool {
 	sameKind := p.Cause == other.Cause && p.Severity == other.Severity
 	return sameKind && p.hasEnded() == other.hasEnded() && p.Subject.Rollout == other.Subject.Rollout
 }

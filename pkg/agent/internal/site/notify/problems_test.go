@@ -64,7 +64,7 @@ func TestTargets_KeepProblems(t *testing.T) {
 	before.EndTerm()
 	for _, targets := range []*Targets{before, openTargets(t, stored, to)} {
 		queue := targets.notifiers[0].queue
-		if len(queue) != 1 || !queue[0].problem {
+		if len(queue) != 1 || !queue[0].isProblem {
 			t.Fatalf("waiting: %+v", queue)
 		}
 		body, _ := json.Marshal(queue[0].event)

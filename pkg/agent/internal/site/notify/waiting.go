@@ -12,8 +12,8 @@ import (
 // last hour's messages in a chat. Instead, the agent that queued a message keeps trying to send it, even after
 // a restart or when it is no longer the root. It does the same with problems, also for a program.
 
-// waiting is a notice as it is stored.
-type waiting struct {
+// storedNotice is a notice as it is stored.
+type storedNotice struct {
 	ID      string    `json:"id"`
 	Message string    `json:"message"`
 	Since   time.Time `json:"since"`
@@ -23,52 +23,52 @@ type waiting struct {
 
 // isChat reports whether people read the notifications.
 func (n *notifier) isChat() bool {
-	_, ok := chats[n.to.Format]
+	_, ok := chats[n.target.Format]
 	return ok
 }
 
-// isRepeated reports whether the next leader sends a notice again.
-func (n *notifier) isRepeated(x notice) bool { return !x.problem && !n.isChat() }
+// isResent reports whether the next leader sends a notice again.
+func (n *notifier) isResent(x notice) bool { return !x.isProblem && !n.isChat() }
 
-// dropRepeated leaves to the next leader what it sends again.
-func (n *notifier) dropRepeated() {
+// dropResent leaves to the next leader what it sends again.
+func (n *notifier) dropResent() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.queue = slices.DeleteFunc(n.queue, n.isRepeated)
+	n.queue = slices.DeleteFunc(n.queue, n.isResent)
 }
 
-// keep stores the messages that wait. n.mu must be held.
-func (n *notifier) keep() {
-	if n.store == nil {
+// storeQueue stores the messages that wait. n.mu must be held.
+func (n *notifier) storeQueue() {
+	if n.writeStored == nil {
 		return
 	}
-	list := []waiting{}
-	for _, x := range n.queue {
-		if n.isRepeated(x) {
+	list := []storedNotice{}
+	for _, item := range n.queue {
+		if n.isResent(item) {
 			continue
 		}
-		stored := waiting{ID: x.event.ID, Message: x.message, Since: x.since, Problem: x.problem}
+		stored := storedNotice{ID: item.event.ID, Message: item.message, Since: item.queuedAt, Problem: item.isProblem}
 		if !n.isChat() {
-			stored.Event = &x.event
+			stored.Event = &item.event
 		}
 		list = append(list, stored)
 	}
-	if err := n.store(list); err != nil {
-		n.Logger.Warn("can't store the notifications that wait; a restart would lose them", "address", loggable(n.to), "error", err)
+	if err := n.writeStored(list); err != nil {
+		n.Logger.Warn("can't store the notifications that wait; a restart would lose them", "address", loggableAddress(n.target), "error", err)
 	}
 }
 
-// keepWaiting loads the messages that waited when this agent stopped, and stores them from now on.
-func (n *notifier) keepWaiting(values Values) error {
-	key := fmt.Sprintf("notify/%x", sha256.Sum256([]byte(n.to.Format+" "+n.to.URL+" "+n.to.URLFile)))
-	var list []waiting
+// loadQueue loads the messages that waited when this agent stopped, and stores them from now on.
+func (n *notifier) loadQueue(values Values) error {
+	key := fmt.Sprintf("notify/%x", sha256.Sum256([]byte(n.target.Format+" "+n.target.URL+" "+n.target.URLFile)))
+	var list []storedNotice
 	if err := values.ReadValue(key, &list); err != nil {
 		return err
 	}
-	for _, x := range list {
-		event := cmp.Or(x.Event, &Event{ID: x.ID})
-		n.queue = append(n.queue, notice{event: *event, message: x.Message, since: x.Since, problem: x.Problem})
+	for _, stored := range list {
+		event := cmp.Or(stored.Event, &Event{ID: stored.ID})
+		n.queue = append(n.queue, notice{event: *event, message: stored.Message, queuedAt: stored.Since, isProblem: stored.Problem})
 	}
-	n.store = func(list []waiting) error { return values.WriteValue(key, list) }
+	n.writeStored = func(list []storedNotice) error { return values.WriteValue(key, list) }
 	return nil
 }

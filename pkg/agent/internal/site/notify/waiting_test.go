@@ -45,7 +45,7 @@ func TestNotifier_KeepsForAChat(t *testing.T) {
 		} {
 			sent := 0
 			n := &notifier{
-				to: config.Notify{URL: "http://chat", Format: "slack"}, secret: func() (string, error) { return "", nil },
+				target: config.Notify{URL: "http://chat", Format: "slack"}, readSecret: func() (string, error) { return "", nil },
 				Logger: slog.New(slog.DiscardHandler), wake: make(chan struct{}, 1),
 				Count: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "n"}, []string{"outcome"}),
 				Client: &http.Client{Transport: roundTrip(func(*http.Request) (*http.Response, error) {
@@ -56,7 +56,7 @@ func TestNotifier_KeepsForAChat(t *testing.T) {
 					return &http.Response{StatusCode: 200, Body: http.NoBody}, nil
 				})},
 			}
-			if err := n.keepWaiting(stored); err != nil {
+			if err := n.loadQueue(stored); err != nil {
 				t.Fatal(err)
 			}
 			if tc.told {

@@ -21,19 +21,19 @@ import (
 // fanout never makes a project public, so it can't undo a mistake here. Harbor does not record who created a project.
 // So a project is closed only if all its repositories are from fanout, and each is known to need a login.
 
-// leftOpenMemory is how long deliveries rely on the finding that a project must stay public. To find that out takes a
+// staysPublicTTL is how long deliveries rely on the finding that a project must stay public. To find that out takes a
 // list of all repositories.
-const leftOpenMemory = time.Minute
+const staysPublicTTL = time.Minute
 
-// leftOpen says when a project was found to have a repository that must stay open, and under which access table.
-type leftOpen struct {
+// staysPublic says when a project was found to have a repository that must stay open, and under which access table.
+type staysPublic struct {
 	at    time.Time
 	table *catalogv1.Access
 }
 
-// notPublicMemory is how long deliveries rely on the finding that a project is not public. Each of them asks twice, before
+// notPublicTTL is how long deliveries rely on the finding that a project is not public. Each of them asks twice, before
 // its content and before its tag. For a small image, one answer serves both.
-const notPublicMemory = 5 * time.Second
+const notPublicTTL = 5 * time.Second
 
 // notPublic says when a project was found to be private or missing.
 type notPublic struct {
@@ -41,22 +41,22 @@ type notPublic struct {
 	at      time.Time
 }
 
-// mayChange reports whether this site's agent changes the visibility of projects at all.
-func (g *Guard) mayChange() bool {
+// mayChangeVisibility reports whether this site's agent changes the visibility of projects at all.
+func (g *Guard) mayChangeVisibility() bool {
 	return !g.Config.Headquarters() && g.Config.Mode != config.ModeShadow
 }
 
 // Closes reports whether the settings ask this agent to make projects private.
 func (g *Guard) Closes() bool {
-	return g.mayChange() && pull.Closes(pull.Setting(g.Node.Catalog().GroupConfigs(), g.Config.Group))
+	return g.mayChangeVisibility() && pull.Closes(pull.Setting(g.Node.Catalog().GroupConfigs(), g.Config.Group))
 }
 
 // NoteOwnRobot takes the agent's rights from its account, which another part has read anyway.
 func (g *Guard) NoteOwnRobot(r *harbor.Robot) {
-	g.noteRight(len(r.Lacks([]harbor.Right{harborrights.MakePrivate})) == 0)
+	g.recordRight(len(r.Lacks([]harbor.Right{harborrights.MakePrivate})) == 0)
 }
 
-func (g *Guard) noteRight(has bool) {
+func (g *Guard) recordRight(has bool) {
 	g.lacksRight.Store(!has)
 	g.update(func(s *treev1.PullState) { s.MayMakePrivate = has })
 }
@@ -75,12 +75,12 @@ func (g *Guard) hasRight(ctx context.Context, client *harbor.Client, p harbor.Pr
 	if err != nil {
 		return false, err
 	}
-	g.noteRight(len(missing) == 0)
+	g.recordRight(len(missing) == 0)
 	return len(missing) == 0, nil
 }
 
-// closeAll makes the public projects private that need a login.
-func (g *Guard) closeAll(ctx context.Context, client *harbor.Client) error {
+// makeAllPrivate makes the public projects private that need a login.
+func (g *Guard) makeAllPrivate(ctx context.Context, client *harbor.Client) error {
 	projects, err := client.ProjectDetails(ctx)
 	if err != nil || len(projects) == 0 {
 		return err
@@ -119,21 +119,21 @@ func (g *Guard) BeforeDelivery(ctx context.Context, repo string) error {
 		return nil
 	}
 	project := naming.ProjectOf(g.Names.Rules.Name(repo))
-	if last := g.lastNotPublic.Load(); last != nil && last.project == project && time.Since(last.at) < notPublicMemory {
+	if last := g.lastNotPublic.Load(); last != nil && last.project == project && time.Since(last.at) < notPublicTTL {
 		return nil
 	}
-	asked := time.Now()
-	p, err := client.PublicProject(ctx, project)
-	if p == nil && err == nil {
-		g.lastNotPublic.Store(&notPublic{project: project, at: asked})
+	askedAt := time.Now()
+	public, err := client.PublicProject(ctx, project)
+	if public == nil && err == nil {
+		g.lastNotPublic.Store(&notPublic{project: project, at: askedAt})
 		return nil
 	}
-	may := false
+	mayMakePrivate := false
 	if err == nil {
-		may, err = g.hasRight(ctx, client, *p)
+		mayMakePrivate, err = g.hasRight(ctx, client, *public)
 	}
 	switch {
-	case may:
+	case mayMakePrivate:
 		return g.makePrivate(ctx, client, project, repo)
 	case err != nil && !g.lacksRight.Load(): // without the right, the answer would change nothing
 		return fmt.Errorf("asking Harbor whether the project %s must be made private: %w", project, err)
@@ -144,16 +144,16 @@ func (g *Guard) BeforeDelivery(ctx context.Context, repo string) error {
 // makePrivate makes a project private, unless one of its repositories is not known to need a login. arriving is a
 // repository that it is about to get, or "".
 func (g *Guard) makePrivate(ctx context.Context, client *harbor.Client, project, arriving string) error {
-	if err := g.closing.Lock(ctx); err != nil {
+	if err := g.makePrivateLock.Lock(ctx); err != nil {
 		return err
 	}
-	defer g.closing.Unlock()
+	defer g.makePrivateLock.Unlock()
 	snap := g.Node.Catalog()
-	if left := g.left[project]; left.table == snap.Access() && time.Since(left.at) < leftOpenMemory {
+	if cached := g.stayPublic[project]; cached.table == snap.Access() && time.Since(cached.at) < staysPublicTTL {
 		return nil
 	}
-	p, err := client.PublicProject(ctx, project) // another delivery may have been faster
-	if p == nil || p.Upstream != 0 {
+	public, err := client.PublicProject(ctx, project) // another delivery may have been faster
+	if public == nil || public.Upstream != 0 {
 		return err
 	}
 	repos, onlyFanout, err := g.repositories(ctx, snap, project)
@@ -165,16 +165,16 @@ func (g *Guard) makePrivate(ctx context.Context, client *harbor.Client, project,
 	}
 	rules := pull.For(snap, g.Config.Group)
 	if !onlyFanout || slices.ContainsFunc(repos, func(repo string) bool { return !rules.NeedsLogin(repo) }) {
-		if g.left == nil {
-			g.left = map[string]leftOpen{}
+		if g.stayPublic == nil {
+			g.stayPublic = map[string]staysPublic{}
 		}
-		g.left[project] = leftOpen{at: time.Now(), table: snap.Access()}
+		g.stayPublic[project] = staysPublic{at: time.Now(), table: snap.Access()}
 		return nil
 	}
-	if confirmed, err := g.confirm(ctx, rules, repos); !confirmed {
+	if confirmed, err := g.confirmAllNeedLogin(ctx, rules, repos); !confirmed {
 		return err
 	}
-	if err := client.MakePrivate(ctx, *p); err != nil {
+	if err := client.MakePrivate(ctx, *public); err != nil {
 		return fmt.Errorf("making the project %s private: %w", project, err)
 	}
 	g.Events.Normal("ProjectMadePrivate", "", "the project "+project+" is private now, since its repositories need a login")
@@ -207,9 +207,9 @@ func (g *Guard) repositories(ctx context.Context, snap *catalog.Snapshot, projec
 	return repos, true, nil
 }
 
-// confirm reports whether there are repositories, and all are known to need a login. The list of public projects alone
+// confirmAllNeedLogin reports whether there are repositories, and all are known to need a login. The list of public projects alone
 // does not prove that, since it may lack one that is new or has just become public.
-func (g *Guard) confirm(ctx context.Context, rules pull.Rules, repos []string) (bool, error) {
+func (g *Guard) confirmAllNeedLogin(ctx context.Context, rules pull.Rules, repos []string) (bool, error) {
 	private := map[string]bool{} // projects of headquarters
 	for _, repo := range repos {
 		project := naming.ProjectOf(repo)

@@ -29,13 +29,13 @@ func (w *Watcher) WatchExternalURL(ctx context.Context) {
 			continue
 		}
 		w.Node.SetExternalURL(address)
-		pause = interval
+		pause = checkInterval
 	}
 }
 
 // externalURL returns Harbor's external_url as SCHEME://HOST[:PORT]. Harbor gives it to each account that can log in.
 func externalURL(ctx context.Context, client *harbor.Client) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	address, err := client.ExternalURL(ctx)
 	if err != nil {

@@ -50,9 +50,9 @@ type Guard struct {
 	Events       *telemetry.Events
 	Logger       *slog.Logger
 
-	listing wait.Lock           // the robots are compared once at a time, so that no older result replaces a newer one
-	closing wait.Lock           // one project is closed at a time; it guards left
-	left    map[string]leftOpen // by project
+	robotsLock      wait.Lock              // the robots are compared once at a time, so that no older result replaces a newer one
+	makePrivateLock wait.Lock              // one project is closed at a time; it guards left
+	stayPublic      map[string]staysPublic // by project
 
 	lacksRight    atomic.Bool // the agent is known to lack the right to make projects private
 	lastNotPublic atomic.Pointer[notPublic]
@@ -92,16 +92,16 @@ func (g *Guard) Run(ctx context.Context) {
 	defer stop()
 	tick := time.NewTicker(guardTick)
 	defer tick.Stop()
-	var table *catalogv1.Access
-	var due, robotsDue time.Time
-	setUp := g.lastSetup()
+	var checkedTable *catalogv1.Access
+	var fullCheckDue, robotsDue time.Time
+	seenSetup := g.lastSetup()
 	failed := false
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-changed:
-			if g.Node.Catalog().Access() == table {
+			if g.Node.Catalog().Access() == checkedTable {
 				continue
 			}
 		case <-tick.C:
@@ -112,26 +112,26 @@ func (g *Guard) Run(ctx context.Context) {
 		}
 		current := g.Node.Catalog().Access()
 		lastSetup := g.lastSetup()
-		setUpAgain := !lastSetup.Equal(setUp)
-		if current == table && !setUpAgain && time.Now().Before(due) {
+		isNewSetup := !lastSetup.Equal(seenSetup)
+		if current == checkedTable && !isNewSetup && time.Now().Before(fullCheckDue) {
 			if time.Now().After(robotsDue) {
 				_, _ = g.CheckRobots(ctx, client) // after an error, the site reports that its robots are not compared
 				robotsDue = time.Now().Add(robotInterval)
 			}
 			continue
 		}
-		table = current
-		setUp = lastSetup
+		checkedTable = current
+		seenSetup = lastSetup
 		_, err = g.CheckRobots(ctx, client)
-		err = errors.Join(err, g.checkProjects(ctx, client, setUpAgain))
+		err = errors.Join(err, g.checkProjects(ctx, client, isNewSetup))
 		if err != nil && !failed && ctx.Err() == nil {
 			g.Logger.Warn("Harbor may let more clients pull than the settings allow", "error", err)
 		}
 		failed = err != nil
-		due = time.Now().Add(interval)
+		fullCheckDue = time.Now().Add(checkInterval)
 		robotsDue = time.Now().Add(robotInterval)
 		if failed {
-			due = time.Now().Add(guardRetry)
+			fullCheckDue = time.Now().Add(guardRetry)
 		}
 	}
 }
@@ -146,13 +146,13 @@ func (g *Guard) lastSetup() time.Time {
 }
 
 // checkProjects makes the projects private that need a login. After a setup it also asks for the agent's rights.
-func (g *Guard) checkProjects(ctx context.Context, client *harbor.Client, setUpAgain bool) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+func (g *Guard) checkProjects(ctx context.Context, client *harbor.Client, isNewSetup bool) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	switch {
 	case g.Closes():
-		err = g.closeAll(ctx, client)
-	case setUpAgain && g.mayChange():
+		err = g.makeAllPrivate(ctx, client)
+	case isNewSetup && g.mayChangeVisibility():
 		_, err = g.MayMakePrivate(ctx, client)
 	}
 	return err

@@ -88,7 +88,7 @@ func (w *Watcher) KeepTable(ctx context.Context) {
 	defer stopReports()
 	retry := time.NewTicker(retryAfter)
 	defer retry.Stop()
-	var known []string
+	var lastPublic []string
 	for {
 		snap := w.Node.Catalog()
 		needsProjects := pull.NeedsProjects(snap.GroupConfigs())
@@ -100,8 +100,8 @@ func (w *Watcher) KeepTable(ctx context.Context) {
 			w.storeTable(ctx, snap)
 		}
 		// Another member has seen a change. If this one becomes the leader, its older answer must not undo that.
-		if public := pull.TableOf(snap.Access()).PublicProjects; !slices.Equal(public, known) {
-			known = public
+		if public := pull.TableOf(snap.Access()).PublicProjects; !slices.Equal(public, lastPublic) {
+			lastPublic = public
 			w.Again.Set()
 		}
 		if needsProjects && !wait.Sleep(ctx, minInterval) { // hundreds of sites keep reporting
@@ -142,10 +142,10 @@ func (w *Watcher) BeforePublish(ctx context.Context, repo string) error {
 		return nil
 	}
 	project := naming.ProjectOf(repo)
-	listed := func() bool {
+	isListed := func() bool {
 		return slices.Contains(pull.TableOf(w.Node.Catalog().Access()).PublicProjects, project)
 	}
-	wasListed := listed()
+	wasListed := isListed()
 	last := w.Last()
 	isNew := !slices.Contains(last.GetPublic(), project) && !slices.Contains(last.GetPrivate(), project)
 	if !wasListed && !isNew {
@@ -159,19 +159,19 @@ func (w *Watcher) BeforePublish(ctx context.Context, repo string) error {
 	if err != nil {
 		return fmt.Errorf("asking Harbor whether the project %s is public: %w", project, err)
 	}
-	public := found != nil
-	if isNew || public != wasListed {
+	isPublic := found != nil
+	if isNew || isPublic != wasListed {
 		w.Again.Set()
 	}
-	stored := w.await(ctx, func() bool { return listed() == public })
-	if !stored && !public {
+	stored := w.awaitCatalog(ctx, func() bool { return isListed() == isPublic })
+	if !stored && !isPublic {
 		return fmt.Errorf("the project %s has become private, and the leader of %s has not stored that yet", project, w.Config.Group)
 	}
 	return nil
 }
 
-// await reports whether a condition about the catalog becomes true in time.
-func (w *Watcher) await(ctx context.Context, done func() bool) bool {
+// awaitCatalog reports whether a condition about the catalog becomes true in time.
+func (w *Watcher) awaitCatalog(ctx context.Context, done func() bool) bool {
 	changed, stop := w.Node.Watch()
 	defer stop()
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)

@@ -20,12 +20,12 @@ const maxReportedRobots = 5
 // CheckRobots compares the robots of Harbor with the pull accounts, and reports the result. It sends no request if there
 // has never been an account.
 func (g *Guard) CheckRobots(ctx context.Context, client *harbor.Client) ([]problem.Robot, error) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	if err := g.listing.Lock(ctx); err != nil {
+	if err := g.robotsLock.Lock(ctx); err != nil {
 		return nil, err
 	}
-	defer g.listing.Unlock()
+	defer g.robotsLock.Unlock()
 	snap := g.Node.Catalog()
 	site := pullrobot.SiteOf(pull.TableOf(snap.Access()), g.Config.Group)
 	actual, err := g.readHarbor(ctx, client, site.Names())
@@ -34,30 +34,30 @@ func (g *Guard) CheckRobots(ctx context.Context, client *harbor.Client) ([]probl
 		return nil, err
 	}
 	if g.Names.Rules != nil && len(site.Accounts) > 0 {
-		site.Layout = pullrobot.LayoutOf(g.Names.Rules, slices.Values(withImages(snap)))
+		site.Layout = pullrobot.LayoutOf(g.Names.Rules, slices.Values(repositoriesWithTags(snap)))
 	}
-	found := slices.DeleteFunc(site.Compare(actual), func(r problem.Robot) bool { return r.Account == g.Config.Registry.Username })
+	differences := slices.DeleteFunc(site.Compare(actual), func(r problem.Robot) bool { return r.Account == g.Config.Registry.Username })
 	mayBeStale := func(r problem.Robot) bool { return r.State.AllowsTooMuch() || slices.Contains(site.Revoked, r.Account) }
 	g.update(func(s *treev1.PullState) {
-		s.Checksum, s.StaleRobots = site.Checksum(), slices.ContainsFunc(found, mayBeStale)
+		s.Checksum, s.StaleRobots = site.Checksum(), slices.ContainsFunc(differences, mayBeStale)
 		s.RobotsChecksum = site.FullChecksum()
 		s.Robots = nil
-		for _, r := range found[:min(len(found), maxReportedRobots)] {
+		for _, r := range differences[:min(len(differences), maxReportedRobots)] {
 			s.Robots = append(s.Robots,
 				&treev1.RobotDifference{Account: r.Account, State: string(r.State), Project: r.Project, ByHand: r.ByHand})
 		}
 	})
-	return found, nil
+	return differences, nil
 }
 
 // readHarbor returns the projects, and the robots that can have one of some names.
-func (g *Guard) readHarbor(ctx context.Context, client *harbor.Client, names []string) (h pullrobot.Harbor, err error) {
+func (g *Guard) readHarbor(ctx context.Context, client *harbor.Client, names []string) (actual pullrobot.Harbor, err error) {
 	if len(names) == 0 {
-		return h, nil
+		return actual, nil
 	}
-	h.Prefix = robotPrefix(g.Config.Registry.Username)
-	if h.Projects, err = client.ProjectDetails(ctx); err != nil {
-		return h, err
+	actual.Prefix = robotPrefix(g.Config.Registry.Username)
+	if actual.Projects, err = client.ProjectDetails(ctx); err != nil {
+		return actual, err
 	}
 	// add lists some robots, if one of the names can be among them.
 	add := func(among func(name string) bool, list func() ([]harbor.Robot, error)) error {
@@ -67,21 +67,21 @@ func (g *Guard) readHarbor(ctx context.Context, client *harbor.Client, names []s
 		}
 		robots, err := list()
 		if harbor.IsForbidden(err) {
-			h.Hidden = append(h.Hidden, candidates...)
+			actual.Hidden = append(actual.Hidden, candidates...)
 			return nil
 		}
-		h.Robots = append(h.Robots, robots...)
+		actual.Robots = append(actual.Robots, robots...)
 		return err
 	}
-	for _, p := range h.Projects {
+	for _, p := range actual.Projects {
 		among := func(name string) bool { return pullrobot.MayBelongTo(name, p.Name) }
 		if err := add(among, func() ([]harbor.Robot, error) { return client.ProjectRobots(ctx, p.Project) }); err != nil {
-			return h, err
+			return actual, err
 		}
 	}
 	ofWholeHarbor := func(name string) bool { return !pullrobot.OfProject(name) }
 	err = add(ofWholeHarbor, func() ([]harbor.Robot, error) { return client.Robots(ctx) })
-	return h, err
+	return actual, err
 }
 
 // robotPrefix returns Harbor's prefix for robots, as the agent's own login shows it. Only an administrator may read the setting.
@@ -95,8 +95,8 @@ func robotPrefix(login string) string {
 	return "robot$"
 }
 
-// withImages returns the repositories that have a tag.
-func withImages(snap *catalog.Snapshot) (repos []string) {
+// repositoriesWithTags returns the repositories that have a tag.
+func repositoriesWithTags(snap *catalog.Snapshot) (repos []string) {
 	for repo := range snap.Repositories("**") {
 		for record := range snap.Repository(repo) {
 			if !record.GetDeleted() {

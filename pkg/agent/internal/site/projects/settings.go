@@ -35,8 +35,8 @@ type settingsReader struct {
 
 type settingsKey struct{ kind, project string }
 
-// note stores a list. After an error other than a refusal, the last one stays.
-func (r *settingsReader) note(kind, project string, checksums map[string]uint32, err error) {
+// record stores a list. After an error other than a refusal, the last one stays.
+func (r *settingsReader) record(kind, project string, checksums map[string]uint32, err error) {
 	key := settingsKey{kind, project}
 	switch {
 	case err == nil:
@@ -48,34 +48,34 @@ func (r *settingsReader) note(kind, project string, checksums map[string]uint32,
 
 // readSettings reads the robots of the whole Harbor, and the lists of the next projects. It returns all that are known.
 func (w *Watcher) readSettings(ctx context.Context, client *harbor.Client, projects []harbor.ProjectDetails) []*treev1.HarborSettings {
-	r := &w.settings
-	if time.Since(r.readAt) < compareInterval/2 { // a publish may be waiting for this round
+	reader := &w.settings
+	if time.Since(reader.readAt) < compareInterval/2 { // a publish may be waiting for this round
 		return w.Last().GetSettings()
 	}
-	r.readAt = time.Now()
-	if r.lists == nil {
-		r.lists = map[settingsKey]*treev1.HarborSettings{}
+	reader.readAt = time.Now()
+	if reader.lists == nil {
+		reader.lists = map[settingsKey]*treev1.HarborSettings{}
 	}
 	robots, err := client.Robots(ctx)
-	r.note(problem.SettingRobot, "", w.robotChecksums(robots), err)
-	var refusal error // the right to list the robots of projects is rare, and the same for all
+	reader.record(problem.SettingRobot, "", w.robotChecksums(robots), err)
+	var robotsErr error // the right to list the robots of projects is rare, and the same for all
 	for range min(len(projects), projectsPerRound) {
-		p := projects[r.next%len(projects)]
-		r.next++
+		p := projects[reader.next%len(projects)]
+		reader.next++
 		retention, immutable, err := client.TagRules(ctx, p)
-		r.note(problem.SettingRetention, p.Name, ruleChecksums(retention), err)
-		r.note(problem.SettingImmutability, p.Name, ruleChecksums(immutable), err)
-		if !harbor.IsForbidden(refusal) {
-			robots, refusal = client.ProjectRobots(ctx, p.Project)
+		reader.record(problem.SettingRetention, p.Name, ruleChecksums(retention), err)
+		reader.record(problem.SettingImmutability, p.Name, ruleChecksums(immutable), err)
+		if !harbor.IsForbidden(robotsErr) {
+			robots, robotsErr = client.ProjectRobots(ctx, p.Project)
 		}
-		r.note(problem.SettingRobot, p.Name, w.robotChecksums(robots), refusal)
+		reader.record(problem.SettingRobot, p.Name, w.robotChecksums(robots), robotsErr)
 	}
 	exists := map[string]bool{"": true}
 	for _, p := range projects {
 		exists[p.Name] = true
 	}
-	maps.DeleteFunc(r.lists, func(key settingsKey, _ *treev1.HarborSettings) bool { return !exists[key.project] })
-	return slices.SortedFunc(maps.Values(r.lists), func(x, y *treev1.HarborSettings) int {
+	maps.DeleteFunc(reader.lists, func(key settingsKey, _ *treev1.HarborSettings) bool { return !exists[key.project] })
+	return slices.SortedFunc(maps.Values(reader.lists), func(x, y *treev1.HarborSettings) int {
 		return cmp.Or(cmp.Compare(x.GetProject(), y.GetProject()), cmp.Compare(x.GetKind(), y.GetKind()))
 	})
 }

@@ -30,8 +30,8 @@ import (
 )
 
 const (
-	// interval is how often Harbor is asked which of its projects are public.
-	interval = 5 * time.Minute
+	// checkInterval is how often Harbor is asked which of its projects are public.
+	checkInterval = 5 * time.Minute
 	// compareInterval replaces it at headquarters, while the sites close its private projects, or while it has several
 	// Harbors. Differences between those are a problem, which should end soon after a person has fixed it.
 	compareInterval = 30 * time.Second
@@ -39,8 +39,8 @@ const (
 	minInterval = 200 * time.Millisecond
 	// outagePoll is how soon the end of an outage of Harbor is noticed. That needs no request.
 	outagePoll = 2 * time.Second
-	// timeout bounds each check of Harbor.
-	timeout = 30 * time.Second
+	// checkTimeout bounds each check of Harbor.
+	checkTimeout = 30 * time.Second
 )
 
 // Watcher asks this site's Harbor about its projects, and about the address under which users reach them.
@@ -77,7 +77,7 @@ func (w *Watcher) Run(ctx context.Context) {
 			pause = outagePoll
 			continue
 		}
-		projects, err := w.list(ctx, client)
+		projects, err := w.listProjects(ctx, client)
 		if err != nil { // the last answer stays
 			if !failed && ctx.Err() == nil {
 				w.Logger.Warn("Harbor does not list its projects, so private ones that are open may go unnoticed", "error", err)
@@ -87,7 +87,7 @@ func (w *Watcher) Run(ctx context.Context) {
 			continue
 		}
 		failed = false
-		pause = interval
+		pause = checkInterval
 		w.last.Store(projects)
 		w.Report.Set()
 	}
@@ -116,10 +116,10 @@ func (w *Watcher) awaitTurn(ctx context.Context, pause time.Duration) bool {
 	return true
 }
 
-// list returns all projects at headquarters. Other reports cross a metered link, so they have only the public
+// listProjects returns all projects at headquarters. Other reports cross a metered link, so they have only the public
 // projects that get images from fanout.
-func (w *Watcher) list(ctx context.Context, client *harbor.Client) (*treev1.HarborProjects, error) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+func (w *Watcher) listProjects(ctx context.Context, client *harbor.Client) (*treev1.HarborProjects, error) {
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	all, err := client.ProjectDetails(ctx)
 	if err != nil {
@@ -130,20 +130,20 @@ func (w *Watcher) list(ctx context.Context, client *harbor.Client) (*treev1.Harb
 	for repo := range w.Node.Catalog().Repositories("**") {
 		used[naming.ProjectOf(names.Name(repo))] = true
 	}
-	out := &treev1.HarborProjects{}
+	report := &treev1.HarborProjects{}
 	for _, p := range all {
 		public := p.Metadata.Public == "true"
 		switch {
 		case public && (used[p.Name] || w.Config.Headquarters()):
-			out.Public = append(out.Public, p.Name)
+			report.Public = append(report.Public, p.Name)
 		case !public && w.Config.Headquarters():
-			out.Private = append(out.Private, p.Name)
+			report.Private = append(report.Private, p.Name)
 		}
 	}
-	slices.Sort(out.Public)
-	slices.Sort(out.Private)
+	slices.Sort(report.Public)
+	slices.Sort(report.Private)
 	if HasOtherHarbor(w.Config, w.Node.Catalog()) {
-		out.Settings = w.readSettings(ctx, client, all)
+		report.Settings = w.readSettings(ctx, client, all)
 	}
-	return out, nil
+	return report, nil
 }

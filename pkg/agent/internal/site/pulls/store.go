@@ -39,14 +39,14 @@ const (
 	FileName = "pull-rules.json"
 	// doubtSuffix makes the name of an empty file that exists while the rules are in doubt.
 	doubtSuffix = ".in-doubt"
-	// format changes only if an earlier version would open something by mistake. That version then closes everything.
-	format = 1
+	// fileFormat changes only if an earlier version would open something by mistake. That version then closes everything.
+	fileFormat = 1
 	// RetryAfter is the pause after the file could not be written.
 	RetryAfter = time.Minute
 )
 
-// file is the content of the file.
-type file struct {
+// rulesFile is the content of the file.
+type rulesFile struct {
 	Format int `json:"format"`
 	// Epoch and Version are those of the access table from which the rules are.
 	Epoch   string `json:"epoch"`
@@ -56,14 +56,14 @@ type file struct {
 	Names map[string]string `json:"names,omitempty"`
 }
 
-// atHeadquarters returns the name of a repository at headquarters. The probe gets the project of the repositories beside it.
-func (f file) atHeadquarters(name string) string {
+// nameAtHeadquarters returns the name of a repository at headquarters. The probe gets the project of the repositories beside it.
+func (f rulesFile) nameAtHeadquarters(name string) string {
 	if repo, renamed := f.Names[name]; renamed {
 		return repo
 	}
 	if dir, isProbe := strings.CutSuffix(name, "/"+probe.Repository); isProbe {
-		for here, repo := range f.Names {
-			if strings.HasPrefix(here, strings.TrimSuffix(dir, "/library")+"/") { // runtimes add that part for docker.io
+		for localName, repo := range f.Names {
+			if strings.HasPrefix(localName, strings.TrimSuffix(dir, "/library")+"/") { // runtimes add that part for docker.io
 				return naming.ProjectOf(repo) + "/" + probe.Repository
 			}
 		}
@@ -72,8 +72,8 @@ func (f file) atHeadquarters(name string) string {
 }
 
 // needsLogin is NeedsLogin for a name in the registry. The probe stands for all repositories of its project.
-func (f file) needsLogin(name string) bool {
-	repo := f.atHeadquarters(name)
+func (f rulesFile) needsLogin(name string) bool {
+	repo := f.nameAtHeadquarters(name)
 	isProbe := strings.HasSuffix(repo, "/"+probe.Repository)
 	return f.NeedsLogin(repo) || isProbe && f.ClosesProject(naming.ProjectOf(repo))
 }
@@ -83,37 +83,37 @@ type Store struct {
 	path, group string
 	logger      *slog.Logger
 
-	mu       sync.Mutex
-	inDoubt  bool
-	current  file
-	pulls    *registry.EmbeddedPulls // made from current
-	state    *treev1.PullState       // made from current
-	from     source                  // of the last update
-	failedAt time.Time               // when the file could not be written; zero if it is up to date
+	mu         sync.Mutex
+	inDoubt    bool
+	current    rulesFile
+	pulls      *registry.EmbeddedPulls // made from current
+	state      *treev1.PullState       // made from current
+	lastSource source                  // of the last update
+	failedAt   time.Time               // when the file could not be written; zero if it is up to date
 }
 
 // source identifies what the rules are made from.
 type source struct {
-	table   *catalogv1.Access
-	names   *naming.Names
-	renamed uint64
+	table       *catalogv1.Access
+	names       *naming.Names
+	nameChanges uint64
 }
 
 // Open reads the file in a directory. If that fails, all repositories need a login until the first update.
 func Open(dir, group string, logger *slog.Logger) *Store {
-	k := &Store{path: filepath.Join(dir, FileName), group: group, logger: logger}
-	f, err := read(k.path)
+	s := &Store{path: filepath.Join(dir, FileName), group: group, logger: logger}
+	f, err := readFile(s.path)
 	if err != nil {
-		logger.Warn("the registry refuses anonymous pulls and pull accounts until the agent knows who may pull", "path", k.path, "error", err)
-		f = file{Rules: pull.Rules{Login: []string{pattern.Everything}}}
+		logger.Warn("the registry refuses anonymous pulls and pull accounts until the agent knows who may pull", "path", s.path, "error", err)
+		f = rulesFile{Rules: pull.Rules{Login: []string{pattern.Everything}}}
 	}
-	k.use(f)
-	_, err = os.Stat(k.path + doubtSuffix)
-	k.inDoubt = err == nil
-	return k
+	s.activate(f)
+	_, err = os.Stat(s.path + doubtSuffix)
+	s.inDoubt = err == nil
+	return s
 }
 
-func read(path string) (f file, _ error) {
+func readFile(path string) (f rulesFile, _ error) {
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return f, nil
@@ -121,100 +121,100 @@ func read(path string) (f file, _ error) {
 	if err == nil {
 		err = json.Unmarshal(data, &f)
 	}
-	if err == nil && f.Format != format {
-		err = fmt.Errorf("it has format %d, and this version reads %d", f.Format, format)
+	if err == nil && f.Format != fileFormat {
+		err = fmt.Errorf("it has format %d, and this version reads %d", f.Format, fileFormat)
 	}
 	return f, err
 }
 
 // Pulls returns the rules for the registry, or nil if there are none.
-func (k *Store) Pulls() *registry.EmbeddedPulls {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if k.inDoubt {
+func (s *Store) Pulls() *registry.EmbeddedPulls {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.inDoubt {
 		return &registry.EmbeddedPulls{NeedsLogin: func(string) bool { return true }, MayPull: func(_, _ string) bool { return false }}
 	}
-	return k.pulls
+	return s.pulls
 }
 
 // InDoubt returns what SetDoubt has set.
-func (k *Store) InDoubt() bool {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.inDoubt
+func (s *Store) InDoubt() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.inDoubt
 }
 
 // SetDoubt sets whether the rules may be those of an old backup. If so, the registry refuses anonymous pulls and pull
 // accounts, also after a restart.
-func (k *Store) SetDoubt(inDoubt bool) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if k.inDoubt == inDoubt {
+func (s *Store) SetDoubt(inDoubt bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.inDoubt == inDoubt {
 		return
 	}
-	k.inDoubt = inDoubt
+	s.inDoubt = inDoubt
 	// The file only covers the time in which the next agent replays its log.
 	if inDoubt {
-		_ = os.WriteFile(k.path+doubtSuffix, nil, 0o600)
+		_ = os.WriteFile(s.path+doubtSuffix, nil, 0o600)
 	} else {
-		_ = os.Remove(k.path + doubtSuffix)
+		_ = os.Remove(s.path + doubtSuffix)
 	}
 }
 
 // State returns what the site reports about the rules.
-func (k *Store) State() *treev1.PullState {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.state
+func (s *Store) State() *treev1.PullState {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.state
 }
 
 // Update takes the rules from a catalog, which must have been replayed. It is cheap if nothing has changed.
-func (k *Store) Update(snap *catalog.Snapshot, names *naming.Names) {
-	from := source{table: snap.Access(), names: names, renamed: names.Changes()}
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	retry := !k.failedAt.IsZero() && time.Since(k.failedAt) >= RetryAfter
-	if from == k.from && !retry {
+func (s *Store) Update(snap *catalog.Snapshot, names *naming.Names) {
+	src := source{table: snap.Access(), names: names, nameChanges: names.Changes()}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	retry := !s.failedAt.IsZero() && time.Since(s.failedAt) >= RetryAfter
+	if src == s.lastSource && !retry {
 		return
 	}
-	k.from = from
+	s.lastSource = src
 
-	next := k.follow(snap)
+	next := s.nextRules(snap)
 	if !next.Empty() {
 		// A repository that has left the catalog may still be in the registry, so its name stays.
 		next.Names = map[string]string{}
-		maps.Copy(next.Names, k.current.Names)
+		maps.Copy(next.Names, s.current.Names)
 		maps.Copy(next.Names, names.Renamed())
 	}
-	sameRules := reflect.DeepEqual(next.Rules, k.current.Rules) && maps.Equal(next.Names, k.current.Names)
-	sameFile := sameRules && (next.Empty() || next.Epoch == k.current.Epoch)
+	sameRules := reflect.DeepEqual(next.Rules, s.current.Rules) && maps.Equal(next.Names, s.current.Names)
+	sameFile := sameRules && (next.Empty() || next.Epoch == s.current.Epoch)
 	if !sameRules {
-		k.use(next)
+		s.activate(next)
 	}
-	k.current = next
+	s.current = next
 	if !sameFile || retry {
-		k.store()
+		s.persist()
 	}
 }
 
-// follow returns what the current rules become under the access table of a catalog.
-func (k *Store) follow(snap *catalog.Snapshot) file {
+// nextRules returns what the current rules become under the access table of a catalog.
+func (s *Store) nextRules(snap *catalog.Snapshot) rulesFile {
 	access := snap.Access()
-	current := k.current
+	current := s.current
 	sameEpoch := access.GetEpoch() == current.Epoch
 	// A group that has lost its data waits for its parent. And that parent, or this member, may be behind.
 	if access == nil || sameEpoch && access.GetVersion() < current.Version {
 		return current
 	}
 	table := pull.TableOf(access)
-	next := file{Epoch: access.GetEpoch(), Version: access.GetVersion(), Rules: table.For(snap.GroupConfigs(), k.group)}
+	next := rulesFile{Epoch: access.GetEpoch(), Version: access.GetVersion(), Rules: table.For(snap.GroupConfigs(), s.group)}
 	if next.Private && table.ProjectsUnknown {
 		next.PublicProjects = current.PublicProjects
 	}
 
 	// A new headquarters may lack the settings by accident. So may a restored one, if this group has lost its own table.
 	// Only an admin opens a registry again.
-	hasSetting := proto.Size(pull.Setting(snap.GroupConfigs(), k.group)) > 0
+	hasSetting := proto.Size(pull.Setting(snap.GroupConfigs(), s.group)) > 0
 	wasDamaged := current.Epoch == ""
 	if sameEpoch || hasSetting || wasDamaged || !current.Closes() {
 		return next
@@ -230,55 +230,55 @@ func (k *Store) follow(snap *catalog.Snapshot) file {
 	return current
 }
 
-// use makes the registry check some rules.
-func (k *Store) use(f file) {
-	k.current, k.state, k.pulls = f, f.State(), nil
+// activate makes the registry check some rules.
+func (s *Store) activate(f rulesFile) {
+	s.current, s.state, s.pulls = f, f.State(), nil
 	if f.Empty() {
 		return
 	}
-	k.pulls = &registry.EmbeddedPulls{
+	s.pulls = &registry.EmbeddedPulls{
 		Accounts: map[string][][]byte{},
-		MayPull:  func(account, name string) bool { return f.MayPull(account, f.atHeadquarters(name)) },
+		MayPull:  func(account, name string) bool { return f.MayPull(account, f.nameAtHeadquarters(name)) },
 	}
 	if f.Closes() {
-		k.pulls.NeedsLogin = f.needsLogin
+		s.pulls.NeedsLogin = f.needsLogin
 	}
 	for _, a := range f.Accounts {
 		for _, hash := range a.Hashes {
-			k.pulls.Accounts[a.Name] = append(k.pulls.Accounts[a.Name], []byte(hash))
+			s.pulls.Accounts[a.Name] = append(s.pulls.Accounts[a.Name], []byte(hash))
 		}
 	}
 }
 
-// store makes the file match the current rules.
-func (k *Store) store() {
-	k.failedAt = time.Time{}
-	err := k.write()
+// persist makes the file match the current rules.
+func (s *Store) persist() {
+	s.failedAt = time.Time{}
+	err := s.writeFile()
 	if err == nil {
 		return
 	}
-	k.failedAt = time.Now()
-	k.logger.Warn("the rules for pulls can't be stored; they apply while the agent runs", "path", k.path, "error", err)
+	s.failedAt = time.Now()
+	s.logger.Warn("the rules for pulls can't be stored; they apply while the agent runs", "path", s.path, "error", err)
 	// The old file may open what is closed now. An empty one closes everything, and fits on a full disk.
-	if k.current.Closes() {
-		_ = os.WriteFile(k.path, nil, 0o600)
+	if s.current.Closes() {
+		_ = os.WriteFile(s.path, nil, 0o600)
 	} else {
-		_ = os.Remove(k.path)
+		_ = os.Remove(s.path)
 	}
 }
 
-func (k *Store) write() error {
-	if k.current.Empty() {
-		if err := os.Remove(k.path); !errors.Is(err, fs.ErrNotExist) {
+func (s *Store) writeFile() error {
+	if s.current.Empty() {
+		if err := os.Remove(s.path); !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 		return nil
 	}
-	f := k.current
-	f.Format = format
+	f := s.current
+	f.Format = fileFormat
 	data, err := json.MarshalIndent(f, "", "  ")
 	if err != nil {
 		return err
 	}
-	return atomicfile.Replace(k.path, append(data, '\n'), 0o600)
+	return atomicfile.Replace(s.path, append(data, '\n'), 0o600)
 }

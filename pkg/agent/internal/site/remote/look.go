@@ -18,67 +18,67 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// LookTimeout bounds the search for a ref in the registries of headquarters.
-const LookTimeout = 8 * time.Second
+// LookupTimeout bounds the search for a ref in the registries of headquarters.
+const LookupTimeout = 8 * time.Second
 
 // ErrDown is the error for a member whose registry is known to be unreadable.
 var ErrDown = status.Error(codes.Unavailable, "its agent or its registry is down")
 
-// Look is what a member has said about a ref in its registry.
-type Look struct {
+// Lookup is what a member has said about a ref in its registry.
+type Lookup struct {
 	Site   string
 	Answer *adminv1.PublishResponse
 	Err    error
 }
 
 // IsSilent reports whether the member or its registry has given no answer.
-func (l *Look) IsSilent() bool {
+func (l *Lookup) IsSilent() bool {
 	silent := []codes.Code{codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.Unknown}
 	return slices.Contains(silent, status.Code(l.Err))
 }
 
 // IsAgentSilent reports whether the member itself has given no answer. An agent explains each failure of its registry.
-func (l *Look) IsAgentSilent() bool {
+func (l *Lookup) IsAgentSilent() bool {
 	return l.IsSilent() && !route.HasProblem(l.Err, func(*treev1.Trouble) bool { return true })
 }
 
-// LookAt asks another member what its registry serves under a ref.
-func (r *Registries) LookAt(ctx context.Context, site string, ref catalog.Ref, actor string) (*adminv1.PublishResponse, error) {
+// LookUpAt asks another member what its registry serves under a ref.
+func (r *Registries) LookUpAt(ctx context.Context, site string, ref catalog.Ref, actor string) (*adminv1.PublishResponse, error) {
 	return r.Router.FirstPublishAnswer(ctx, site, actor, &adminv1.PublishRequest{Look: ref.String()})
 }
 
-// LookAtAll asks each member that has another registry than this site what it serves under a ref.
-func (r *Registries) LookAtAll(ctx context.Context, ref catalog.Ref, actor string) (looks []*Look) {
-	ctx, cancel := context.WithTimeout(ctx, LookTimeout)
+// LookUpAtAll asks each member that has another registry than this site what it serves under a ref.
+func (r *Registries) LookUpAtAll(ctx context.Context, ref catalog.Ref, actor string) (lookups []*Lookup) {
+	ctx, cancel := context.WithTimeout(ctx, LookupTimeout)
 	defer cancel()
 
 	var asking sync.WaitGroup
 	for _, site := range r.Desired.OtherRegistries() {
-		l := &Look{Site: site}
-		looks = append(looks, l)
-		if r.IsUnreadable(site) { // each job would wait for LookTimeout
-			l.Err = ErrDown
+		lookup := &Lookup{Site: site}
+		lookups = append(lookups, lookup)
+		if r.IsUnreadable(site) { // each job would wait for LookupTimeout
+			lookup.Err = ErrDown
 			continue
 		}
-		asking.Go(func() { l.Answer, l.Err = r.LookAt(ctx, l.Site, ref, actor) })
+		asking.Go(func() { lookup.Answer, lookup.Err = r.LookUpAt(ctx, lookup.Site, ref, actor) })
 	}
 	asking.Wait()
-	return looks
+	return lookups
 }
 
 // FindAtOtherMaster returns an image of a repository with its referrers. The result has no descriptor if no other
 // registry of headquarters has all of the image. An error means that one of them may have it.
 func (r *Registries) FindAtOtherMaster(ctx context.Context, repo, digest string) (_ catalog.Target, unanswered error) {
-	for _, l := range r.LookAtAll(ctx, catalog.PinRef(repo, digest), access.Local) {
-		if l.Answer.GetTarget() != nil {
-			return catalog.Target{Descriptor: l.Answer.GetTarget(), Referrers: l.Answer.GetReferrers()}, nil
+	for _, lookup := range r.LookUpAtAll(ctx, catalog.PinRef(repo, digest), access.Local) {
+		if lookup.Answer.GetTarget() != nil {
+			return catalog.Target{Descriptor: lookup.Answer.GetTarget(), Referrers: lookup.Answer.GetReferrers()}, nil
 		}
 
 		// Any other error may end, such as the refusal of a member that has lost its data.
-		tooOldToLook := status.Code(l.Err) == codes.InvalidArgument
-		isFinal := !l.IsSilent() && (tooOldToLook || route.HasProblem(l.Err, causes.LastsForImage))
-		if l.Err != nil && !isFinal {
-			unanswered = l.Err
+		tooOldToLook := status.Code(lookup.Err) == codes.InvalidArgument
+		isFinal := !lookup.IsSilent() && (tooOldToLook || route.HasProblem(lookup.Err, causes.LastsForImage))
+		if lookup.Err != nil && !isFinal {
+			unanswered = lookup.Err
 		}
 	}
 	return catalog.Target{}, unanswered

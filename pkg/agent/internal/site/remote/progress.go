@@ -32,11 +32,11 @@ func (r *Registries) ProgressOf(ctx context.Context, ref catalog.Ref, site strin
 	if err != nil {
 		return "", false
 	}
-	w, err := stream.Recv()
+	where, err := stream.Recv()
 	if err != nil {
 		return "", false
 	}
-	return progressIn(w, site)
+	return progressIn(where, site)
 }
 
 // reportedState returns the state of a ref at one site, by the reports that the leader has. It is the part of the
@@ -59,10 +59,10 @@ func (r *Registries) reportedState(ref catalog.Ref, site string) *adminv1.WhereR
 	return where
 }
 
-func progressIn(w *adminv1.WhereResponse, site string) (progress string, delivered bool) {
-	for _, s := range w.GetSites() {
+func progressIn(where *adminv1.WhereResponse, site string) (progress string, delivered bool) {
+	for _, s := range where.GetSites() {
 		if s.GetSite() == site && states.Of(s) != states.Failed {
-			progress = fmt.Sprintf("%s %s %d %d", s.GetState(), s.GetDigest(), s.GetBytesLeft(), w.GetRevision())
+			progress = fmt.Sprintf("%s %s %d %d", s.GetState(), s.GetDigest(), s.GetBytesLeft(), where.GetRevision())
 			return progress, states.Of(s) == states.Delivered
 		}
 	}
