@@ -18,42 +18,45 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
-// chat is a service that shows messages to people. All texts are sent as plain text, so that a reason that somebody
-// wrote mentions nobody and has no markup.
+// chat describes the webhook protocol of a chat service. All texts are sent as plain text, so that text from a
+// user, such as the reason for a rollback, can't mention anybody or contain markup.
 type chat struct {
-	// body returns the content of a request. The secret is empty if the service doesn't demand signatures.
+	// body returns the value to send as JSON. secret is empty if the target does not require signatures.
 	body func(text, secret string, now time.Time) any
-	// sign returns the address with a signature; nil: it stays as it is.
+	// sign returns the address with a signature added. It is nil if the service does not sign its addresses.
 	sign func(address, secret string, now time.Time) string
-	// check returns an error if an answer with a status of 2xx means that the message was refused.
+	// check returns an error if the body of a response with a 2xx status shows that the message was not
+	// accepted.
 	check func(answer []byte) error
-	// perMinute is how many requests the service takes in a minute; 0: not known. DingTalk blocks a bot that sends more
-	// for ten minutes.
+	// perMinute is how many requests the service accepts in a minute, or 0 if that is not known. DingTalk
+	// blocks a bot that sends more for ten minutes.
 	perMinute int
 }
 
-// errBusy means that a chat takes no message now, whatever its text.
+// errBusy means that a chat accepts no message at the moment, whatever its text.
 var errBusy = errors.New("the service is busy, or limits the rate of messages")
 
-// busyCodes are the codes for errBusy. Feishu has 9499, 11232 and 230020, WeCom 45009 and 45033, and DingTalk the others.
+// busyCodes are the error codes that mean errBusy. Feishu uses 9499, 11232 and 230020, WeCom uses 45009 and
+// 45033, and DingTalk uses the others.
 var busyCodes = []int{-1, 9499, 11232, 230020, 45009, 45033, 90030, 130101, 410100, 660026}
 
-// retryAfterError is errBusy with the time that the service has asked for.
+// retryAfterError is an errBusy with the pause that the service has requested.
 type retryAfterError time.Duration
 
 func (retryAfterError) Error() string { return "status 429" }
 func (retryAfterError) Unwrap() error { return errBusy }
 
-// tooManyRequests returns the error for an answer with that status.
+// tooManyRequests returns the error for a response with the status 429 and the header h.
 func tooManyRequests(h http.Header) error {
 	seconds, _ := strconv.ParseUint(h.Get("Retry-After"), 10, 16) // without a number, the usual pause applies
 	return retryAfterError(min(time.Duration(seconds)*time.Second, busyGrace))
 }
 
-// maxRefusalLength bounds what is kept of the answer of a chat, in characters.
+// maxRefusalLength is the number of characters of a chat's response that an error quotes.
 const maxRefusalLength = 120
 
-// refusalError is the error for a message that a chat doesn't take. Its text may be the reason.
+// refusalError is the error for a message that a chat has refused. Unlike with errBusy, the text of the
+// message may be the cause.
 type refusalError string
 
 func (r refusalError) Error() string { return "refused: " + string(r) }
@@ -135,6 +138,7 @@ var chats = map[string]chat{
 	},
 }
 
+// hmacOf returns the HMAC-SHA256 of text, in base64.
 func hmacOf(key, text string) string {
 	mac := hmac.New(sha256.New, []byte(key))
 	mac.Write([]byte(text))
@@ -143,12 +147,13 @@ func hmacOf(key, text string) string {
 
 var errNoCode = errors.New("the answer has no code, so it is not from the service")
 
-// checkAnyAnswer checks the answer for a format that many services accept, each with its own word for success. It recognizes
-// a web page, and the refusals of the known services.
+// checkAnyAnswer checks the response to a format that many services accept. Each of them reports success
+// differently, so it looks only for signs of failure: a web page, or a refusal in the form of a known service.
 func checkAnyAnswer(answer []byte) error {
 	if strings.HasPrefix(http.DetectContentType(answer), "text/html") {
 		return errors.New("the answer is a web page, so the address is not that of a chat")
 	}
+
 	doc := struct{ OK, Success bool }{OK: true, Success: true}
 	if json.Unmarshal(answer, &doc) == nil && !(doc.OK && doc.Success) {
 		return refusalError(phrase.PrintableLine(string(answer), maxRefusalLength))
@@ -159,9 +164,12 @@ func checkAnyAnswer(answer []byte) error {
 	return nil
 }
 
-// checkCode checks an answer of Feishu, DingTalk or WeCom, which has a status of 200 also if the message was refused.
+// checkCode checks a response of Feishu, DingTalk or WeCom. These services send the status 200 even if they
+// refuse a message, and put an error code in the body.
 func checkCode(answer []byte) error { return checkCodeIn(answer, 0) }
 
+// checkCodeIn returns an error if a JSON response has a code that is not in successes. It returns errNoCode if
+// the response has no code.
 func checkCodeIn(answer []byte, successes ...int) error {
 	var doc struct {
 		Code, StatusCode, ErrCode *int

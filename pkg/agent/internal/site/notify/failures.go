@@ -13,13 +13,15 @@ import (
 // busyGrace is how long a target may be busy before that is a problem. DingTalk blocks a bot for ten minutes.
 const busyGrace = 15 * time.Minute
 
-// failure is the error of the last attempt, and the time of the first one in a row that has failed.
+// failure describes an unbroken series of failed attempts to send.
 type failure struct {
-	err   error
+	// err is the error of the last attempt.
+	err error
+	// since is the time of the first attempt.
 	since time.Time
 }
 
-// recordResult remembers the result of an attempt.
+// recordResult records the result of an attempt to send.
 func (n *notifier) recordResult(err error) {
 	if err == nil {
 		n.lastFailure.Store(nil)
@@ -32,7 +34,8 @@ func (n *notifier) recordResult(err error) {
 	n.lastFailure.Store(f)
 }
 
-// currentFailure returns why the target gets no messages, or nil. The error contains no secret.
+// currentFailure returns why the target gets no messages. It returns nil if the last attempt has succeeded, or
+// if the target has been busy for less than busyGrace. The error contains no secret.
 func (n *notifier) currentFailure() error {
 	f := n.lastFailure.Load()
 	if f == nil || errors.Is(f.err, errBusy) && time.Since(f.since) < busyGrace {
@@ -41,10 +44,11 @@ func (n *notifier) currentFailure() error {
 	return f.err
 }
 
-// maxFailures bounds the targets that Failures names.
+// maxFailures is the maximum number of targets that Failures names.
 const maxFailures = 3
 
-// Failures describes the targets that get no messages, or returns nil. A failure lasts until its target takes one.
+// Failures describes the targets that get no messages. It returns nil if there are none. A failure lasts until
+// its target accepts a message.
 func (t *Targets) Failures() *sentence.Sentence {
 	var all []*sentence.Sentence
 	for _, n := range t.notifiers {
@@ -56,20 +60,22 @@ func (t *Targets) Failures() *sentence.Sentence {
 	return sentence.Join(all...)
 }
 
-// FailureFix says what to do about a failure.
+// FailureFix is the advice for an operator whose notifications fail.
 var FailureFix = sentence.New("fix-notification-fails", "check the address, the format and the secret in notify, and the network "+
 	"to that address; then run fanoutctl doctor --test-notify")
 
 // TestResult is the answer of one target to a test message.
 type TestResult struct {
-	Target string // its host, or the file with its address
+	// Target is the host of the target, or the name of the file that contains its address.
+	Target string
 	Err    error
 }
 
-// SendTest sends a message from this site to each target, ahead of those that wait.
+// SendTest sends a test message from this site to each target, ahead of the queued notifications.
 func (t *Targets) SendTest(ctx context.Context, site, actor string) []TestResult {
 	message := Message{sentence.New("chat-test", "fanout: test: %s has sent this message from %s", actor, site)}
 	results := make([]TestResult, len(t.notifiers))
+
 	var sending sync.WaitGroup
 	for i, n := range t.notifiers {
 		sending.Go(func() {

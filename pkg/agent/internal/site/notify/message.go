@@ -11,17 +11,18 @@ import (
 	"github.com/fanout-io/fanout/pkg/web"
 )
 
-// Message is the lines of a message for people. Empty lines are left out.
+// Message is a chat message, with one sentence for each line. Empty lines are left out.
 type Message []*sentence.Sentence
 
-// maxMessageSize is in bytes. The smallest message that a chat takes has 2,048, and a late one gets another line.
+// maxMessageSize is the maximum size of a message in bytes. The lowest limit of a chat service is 2,048 bytes,
+// and a late message needs room for one more line.
 const maxMessageSize = 1900
 
-// String returns the English.
+// String returns the message in English.
 func (m Message) String() string { return m.render(nil) }
 
-// render returns the message in Chinese, or in English if there is no table. If it is too long, its longest lines are shortened,
-// so that the commands stay whole.
+// render returns the message in Chinese, or in English if table is nil. If the message is too long, its
+// longest lines are shortened, so that the short lines with commands stay whole.
 func (m Message) render(table *chinese.Table) string {
 	var lines []string
 	for _, s := range m {
@@ -41,10 +42,11 @@ func (m Message) render(table *chinese.Table) string {
 	return strings.Join(lines, "\n")
 }
 
-// Names has the display names of groups by their paths.
+// Names maps the paths of groups to their display names.
 type Names map[string]string
 
-// Of returns "Shenzhen (hq/gd/sz)", or only the path.
+// Of returns the display name and the path of a group, such as "Shenzhen (hq/gd/sz)". It returns only the path
+// if the group has no display name.
 func (n Names) Of(group string) string {
 	if name := n[group]; name != "" {
 		return name + " (" + group + ")"
@@ -52,10 +54,10 @@ func (n Names) Of(group string) string {
 	return group
 }
 
-// maxDisplayedNames is how many groups or sites a line names.
+// maxDisplayedNames is the maximum number of groups or sites that one line names.
 const maxDisplayedNames = 8
 
-// List names some groups.
+// List returns a list of groups for a message, each formatted by [Names.Of].
 func (n Names) List(groups []string) *sentence.Sentence {
 	var all []string
 	for _, group := range groups {
@@ -67,6 +69,7 @@ func (n Names) List(groups []string) *sentence.Sentence {
 // localTime formats a time in the zone of the agent's machine.
 func localTime(t time.Time) string { return t.Local().Format("2006-01-02 15:04 MST") }
 
+// loadChineseTable returns the Chinese translations of the web page. It reads them only once.
 var loadChineseTable = sync.OnceValues(func() (*chinese.Table, error) {
 	page, err := web.Files()
 	if err != nil {

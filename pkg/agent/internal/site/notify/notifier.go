@@ -34,26 +34,31 @@ import (
 const (
 	// signatureHeader carries "sha256=" and the HMAC-SHA256 of the body in hex.
 	signatureHeader = "Fanout-Signature"
-	// maxNotices bounds the events that wait for one address. If there are more, the oldest are dropped.
+
+	// maxNotices is the maximum length of one target's queue. If there are more notices, the oldest are
+	// dropped.
 	maxNotices = 1000
-	// StepAge is for how long the step of a rollout is retried, and how far back a new leader begins.
-	// A problem for a web service is retried as long.
+	// StepAge is how long the step of a rollout is retried, and how far back a new leader starts to send
+	// steps. A problem is retried for as long if the target is a web service.
 	StepAge = time.Hour
-	// problemAge is for how long a problem is retried for a chat. The outage that it reports may also keep it from being sent.
+	// problemAge is how long a problem is retried if the target is a chat. This time is longer, since the
+	// outage that the message reports may also prevent the message from being sent.
 	problemAge = 24 * time.Hour
+
 	// maxRedirects bounds the redirects that one attempt follows.
 	maxRedirects = 5
 	// noticeTimeout bounds one attempt.
 	noticeTimeout = 10 * time.Second
-	// maxAnswer bounds what is read of an answer, in bytes.
+	// maxAnswer is the number of bytes that are read from a response.
 	maxAnswer = 4 << 10
 	// noticeBackoffMax bounds the wait between two attempts.
 	noticeBackoffMax = time.Minute
-	// maxRefusals is how often a chat may refuse a message before later ones are tried.
+
+	// maxRefusals is how often a chat may refuse a message before later messages are tried.
 	maxRefusals = 3
-	// maxProbes is how many later messages one attempt tries then.
+	// maxProbes is how many later messages one attempt tries after maxRefusals.
 	maxProbes = 4
-	// lateAfter is how long a message may wait before it says how old it is.
+	// lateAfter is how long a message may wait before it gets a line that reports the delay.
 	lateAfter = time.Minute
 )
 
@@ -69,15 +74,18 @@ type Event struct {
 	Data            any       `json:"data"`
 }
 
-// notice is an event that waits to be sent. Its message is for people.
+// notice is a notification in the queue of a target.
 type notice struct {
-	event     Event
-	message   string
-	queuedAt  time.Time
-	isProblem bool // otherwise it is the step of a rollout
+	event Event
+	// message is the text for a chat. A web service gets the event instead.
+	message  string
+	queuedAt time.Time
+	// isProblem is true for a problem, and false for the step of a rollout.
+	isProblem bool
 }
 
-// isTooOld reports whether a notice is given up. A web service gets less time, since no event can pass one that it refuses.
+// isTooOld reports whether a notice has waited so long that it is given up. A web service gets less time than
+// a chat, since an event that it refuses blocks all later events.
 func (n *notifier) isTooOld(item notice) bool {
 	if item.isProblem && n.isChat() {
 		return time.Since(item.queuedAt) > problemAge
@@ -85,26 +93,32 @@ func (n *notifier) isTooOld(item notice) bool {
 	return time.Since(item.queuedAt) > StepAge
 }
 
-// notifier sends events to one address, in their order: the next one waits until the address accepts the event, or
-// until it is too old. It is safe for concurrent use.
+// notifier sends notices to one target, in order: a notice waits until the target has accepted the one before
+// it, or until that one is too old. It is safe for concurrent use.
 type notifier struct {
-	target     config.Notify
-	env        *env.Env
-	readSecret func() (string, error) // empty: requests are not signed
+	target config.Notify
+	env    *env.Env
+	// readSecret returns the secret that signs requests, or "" if the target has none.
+	readSecret func() (string, error)
 	Client     *http.Client
 	Logger     *slog.Logger
-	Count      *prometheus.CounterVec
-	// writeStored keeps the notices that the next leader would not repeat. See waiting.go.
+	// outcomes counts the notifications by outcome.
+	Count *prometheus.CounterVec
+
+	// writeStored stores the notices that the next leader would not send again. See stored_queue.go.
 	writeStored func([]storedNotice) error
-	// requestTimes has the times at which the last requests to a chat with a rate limit ended. Only Run uses it.
+	// requestTimes has the end times of the last requests, if the chat has a rate limit. Only Run uses it.
 	requestTimes []time.Time
 	// lastFailure is nil unless the last attempt has failed.
-	lastFailure  atomic.Pointer[failure]
-	translations *chinese.Table // nil for English
+	lastFailure atomic.Pointer[failure]
+	// translations is nil if the messages are in English.
+	translations *chinese.Table
 
+	// mu guards queue.
 	mu    sync.Mutex
 	queue []notice
-	wake  chan struct{}
+	// wake signals to Run that the queue may have new notices.
+	wake chan struct{}
 }
 
 func newNotifiers(environment *env.Env, targets []config.Notify, logger *slog.Logger, metrics prometheus.Registerer) ([]*notifier, error) {
@@ -118,6 +132,7 @@ func newNotifiers(environment *env.Env, targets []config.Notify, logger *slog.Lo
 	for _, outcome := range []string{"sent", "again", "dropped"} {
 		count.WithLabelValues(outcome) // so that the first one is an increase from 0
 	}
+
 	var notifiers []*notifier
 	for _, target := range targets {
 		notifiers = append(notifiers, &notifier{
@@ -146,12 +161,13 @@ func newNotifiers(environment *env.Env, targets []config.Notify, logger *slog.Lo
 	return notifiers, nil
 }
 
-// newClient returns a client that follows no redirect that changes the scheme or drops the body. It keeps no connection,
-// since one may die unnoticed in the hours between two requests.
+// newClient returns an HTTP client that refuses redirects that change the scheme or drop the body. It keeps no
+// connection open, since a connection may die unnoticed in the hours between two requests.
 func newClient(e *env.Env) *http.Client {
 	transport := e.Transport()
 	transport.DialContext = e.DialWithin(noticeTimeout)
 	transport.DisableKeepAlives = true
+
 	return &http.Client{
 		Transport: transport,
 		CheckRedirect: func(req *http.Request, via []*http.Request) error {
@@ -168,10 +184,12 @@ func newClient(e *env.Env) *http.Client {
 	}
 }
 
-// add queues notices. A chat gets only those that have a message.
+// add appends notices to the queue. It skips a notice that is already queued. For a chat, it also skips a
+// notice without a message.
 func (n *notifier) add(list ...notice) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	mustStore := false
 	for _, item := range list {
 		waitsAlready := slices.ContainsFunc(n.queue, func(y notice) bool { return y.event.ID == item.event.ID })
@@ -182,6 +200,7 @@ func (n *notifier) add(list ...notice) {
 		n.queue = append(n.queue, item)
 		mustStore = mustStore || !n.isResent(item)
 	}
+
 	if excess := len(n.queue) - maxNotices; excess > 0 {
 		n.queue = n.queue[excess:]
 		n.Count.WithLabelValues("dropped").Add(float64(excess))
@@ -189,20 +208,22 @@ func (n *notifier) add(list ...notice) {
 	if mustStore {
 		n.storeQueue()
 	}
+
 	select {
 	case n.wake <- struct{}{}:
 	default:
 	}
 }
 
-// peek returns the events to send next. most limits their number.
+// peek returns the first notices of the queue, at most limit, without removing them.
 func (n *notifier) peek(limit int) []notice {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return slices.Clone(n.queue[:min(limit, len(n.queue))])
 }
 
-// removeFirst removes the first event, unless it was dropped meanwhile.
+// removeFirst removes the first notice of the queue if its event has the given ID. It does nothing if that
+// notice was dropped in the meantime.
 func (n *notifier) removeFirst(id string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -216,14 +237,14 @@ func (n *notifier) removeFirst(id string) {
 	}
 }
 
-// drop gives up the first event.
+// drop gives up the first notice of the queue, and logs the reason.
 func (n *notifier) drop(id string, reason error) {
 	n.Count.WithLabelValues("dropped").Inc()
 	n.Logger.Warn("dropped a notification that could not be sent", "address", loggableAddress(n.target), "id", id, "error", reason)
 	n.removeFirst(id)
 }
 
-// Run sends events until ctx ends.
+// Run sends the queued notices until ctx ends. After a failure it retries with a growing pause.
 func (n *notifier) Run(ctx context.Context) {
 	for failures, refusals := 0, 0; ; {
 		limit := 1
@@ -244,6 +265,7 @@ func (n *notifier) Run(ctx context.Context) {
 			n.drop(oldest.event.ID, errors.New("it is too old"))
 			continue
 		}
+
 		err := n.sendOneOf(ctx, next)
 		n.recordResult(err)
 		if err == nil {
@@ -254,6 +276,7 @@ func (n *notifier) Run(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
+
 		pause := queue.Delay(n.env, failures, noticeBackoffMax, 0)
 		if asked, ok := errors.AsType[retryAfterError](err); ok {
 			pause = max(pause, time.Duration(asked))
@@ -262,6 +285,7 @@ func (n *notifier) Run(ctx context.Context) {
 		if errors.As(err, new(refusalError)) {
 			refusals++
 		}
+
 		if n.isTooOld(oldest) {
 			n.drop(oldest.event.ID, err)
 		} else {
@@ -274,8 +298,10 @@ func (n *notifier) Run(ctx context.Context) {
 	}
 }
 
-// sendOneOf sends the first of some events that is not refused. If a chat takes a message right after it has refused
-// others, their texts were the reason. They are dropped, since a message must never arrive after a later one.
+// sendOneOf tries the notices in order, until one is not refused. list must not be empty.
+//
+// If a chat accepts a message right after it has refused others, their texts were the cause. The refused
+// messages are then dropped, since a message must never arrive after a later one.
 func (n *notifier) sendOneOf(ctx context.Context, list []notice) error {
 	var refused []error
 	for _, item := range list {
@@ -287,6 +313,7 @@ func (n *notifier) sendOneOf(ctx context.Context, list []notice) error {
 		if err != nil {
 			return err
 		}
+
 		for i, reason := range refused {
 			n.drop(list[i].event.ID, reason)
 		}
@@ -297,23 +324,26 @@ func (n *notifier) sendOneOf(ctx context.Context, list []notice) error {
 	return refused[0]
 }
 
-// sendPaced sends an event as soon as the rate limit of the chat allows it.
+// sendPaced sends a notice as soon as the rate limit of the chat allows it.
 func (n *notifier) sendPaced(ctx context.Context, next notice) error {
 	limit := chats[n.target.Format].perMinute
 	if limit == 0 {
 		return n.send(ctx, next)
 	}
+
 	if len(n.requestTimes) == limit {
 		if !wait.Sleep(ctx, time.Until(n.requestTimes[0].Add(time.Minute+time.Second))) {
 			return ctx.Err()
 		}
 		n.requestTimes = n.requestTimes[1:]
 	}
+
 	err := n.send(ctx, next)
 	n.requestTimes = append(n.requestTimes, time.Now())
 	return err
 }
 
+// send makes one attempt to send a notice: its message to a chat, or its event to a web service.
 func (n *notifier) send(ctx context.Context, next notice) error {
 	secret, err := n.readSecret()
 	if err != nil {
@@ -323,6 +353,7 @@ func (n *notifier) send(ctx context.Context, next notice) error {
 	if err != nil {
 		return err
 	}
+
 	contentType := "application/cloudevents+json; charset=UTF-8"
 	check := func([]byte) error { return nil }
 	var content any = next.event
@@ -338,10 +369,12 @@ func (n *notifier) send(ctx context.Context, next notice) error {
 			address = c.sign(address, secret, now)
 		}
 	}
+
 	body, err := json.Marshal(content)
 	if err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, noticeTimeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, address, bytes.NewReader(body))
@@ -353,11 +386,13 @@ func (n *notifier) send(ctx context.Context, next notice) error {
 	if !n.isChat() {
 		req.Header.Set(signatureHeader, signature(secret, body))
 	}
+
 	resp, err := n.Client.Do(req)
 	if err != nil {
 		return wording.WithoutURL(err)
 	}
 	defer resp.Body.Close()
+
 	answer, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
 	switch {
 	case resp.StatusCode == http.StatusTooManyRequests:
@@ -375,7 +410,8 @@ func (n *notifier) send(ctx context.Context, next notice) error {
 	return check(answer)
 }
 
-// loggableAddress returns what may be logged of an address: its host, or the file that has it.
+// loggableAddress returns the part of a target's address that is not secret: its host, or the name of the file
+// that contains the address.
 func loggableAddress(n config.Notify) string {
 	if u, err := url.Parse(n.URL); err == nil && n.URLFile == "" {
 		return u.Host

@@ -1,5 +1,6 @@
-// Package notify sends the steps of rollouts and the problems of a tree to web services and chats. Its callers decide when
-// there is news. It decides who gets it, and owns what waits to be sent. DESIGN.md has the reasons.
+// Package notify sends the steps of rollouts, and the problems of a tree, to web services and chats. Its
+// callers decide when there is something to report. This package decides which targets get it, and it queues
+// and retries the notifications. DESIGN.md explains the reasons.
 package notify
 
 import (
@@ -22,18 +23,22 @@ type Values interface {
 	WriteValue(key string, v any) error
 }
 
-// Targets are the addresses in the key notify. They are safe for concurrent use.
+// Targets sends notifications to the addresses under the configuration key notify. It is safe for concurrent
+// use.
 type Targets struct {
-	group     string // of this agent
+	// group is the path of this agent's group.
+	group     string
 	notifiers []*notifier
 }
 
-// New registers the metric and loads what is still waiting. It starts nothing.
+// New returns the Targets of a configuration. It registers the metric, and loads the notifications that were
+// still queued when the agent stopped. Nothing is sent until [Targets.Run] is called.
 func New(cfg *config.Config, e *env.Env, values Values, logger *slog.Logger, metrics prometheus.Registerer) (*Targets, error) {
 	notifiers, err := newNotifiers(e, cfg.Notify, logger, metrics)
 	if err != nil {
 		return nil, err
 	}
+
 	for _, n := range notifiers {
 		if n.target.Language == "zh" {
 			n.translations, err = loadChineseTable()
@@ -54,7 +59,8 @@ func (t *Targets) Run(ctx context.Context) {
 	running.Wait()
 }
 
-// AddStep queues the step of a rollout to some groups. If the message is empty, chats do not get the step.
+// AddStep queues a step of a rollout for the targets that cover one of the rollout's groups. If the message is
+// empty, chats do not get the step.
 func (t *Targets) AddStep(e Event, message Message, groups []string) {
 	for _, n := range t.notifiers {
 		if n.getsRollouts() && n.coversAny(groups) {
@@ -63,14 +69,14 @@ func (t *Targets) AddStep(e Event, message Message, groups []string) {
 	}
 }
 
-// EndTerm drops the steps that the next leader sends again.
+// EndTerm drops the queued steps that the next leader will send again. Call it when this agent stops leading.
 func (t *Targets) EndTerm() {
 	for _, n := range t.notifiers {
 		n.dropResent()
 	}
 }
 
-// withCommonFields adds the fields that all events of this agent share.
+// withCommonFields returns e with the fields that all events of this agent share.
 func (t *Targets) withCommonFields(e Event) Event {
 	e.SpecVersion = "1.0"
 	e.Source = "/fanout/" + t.group
@@ -84,7 +90,7 @@ func (n *notifier) getsProblems() bool {
 	return n.target.About == "problems" || n.target.About == "all"
 }
 
-// covers reports whether a group is in the target's region.
+// covers reports whether a group is in the target's region. A target without a group covers all groups.
 func (n *notifier) covers(group string) bool {
 	return n.target.Group == "" || grouppath.Within(group, n.target.Group)
 }

@@ -8,8 +8,9 @@ import (
 	"github.com/fanout-io/fanout/internal/text/sentence"
 )
 
-// messageOf returns the chat message for problems of one cause. It names all of them, and describes the first. People's
-// filters rely on the start of its first line.
+// messageOf returns one chat message for problems that have the same cause. The message names the subjects of
+// all problems, and describes the first problem. Do not change the start of its first line, since people's
+// filters rely on it.
 func (n *notifier) messageOf(problems []Problem, names Names) string {
 	var subjects, affected []string
 	for _, p := range problems {
@@ -35,12 +36,13 @@ func (n *notifier) messageOf(problems []Problem, names Names) string {
 	return message.render(n.translations)
 }
 
-// details says what is wrong, why that matters, and what to do.
+// details returns the lines that describe what is wrong, why it matters, and what to do.
 func (n *notifier) details(p Problem) Message {
 	summary := sentence.Of(p.Summary, p.Listed.Summary)
 	if n.translations != nil && !sentence.Translatable(summary) {
 		summary = cmp.Or(sentence.Value(n.translations.Cause(p.Cause, p.Listed.Args)), summary)
 	}
+
 	m := Message{summary, problem.KindOf(p.Cause).Consequence}
 	if p.Fix != "" {
 		m = append(m, sentence.New("chat-fix", "Fix: %s", sentence.Of(p.Fix, p.Listed.Fix)))
@@ -48,12 +50,13 @@ func (n *notifier) details(p Problem) Message {
 	return append(m, sentence.New("chat-run", "Run: %s", cmp.Or(p.Command, "fanoutctl status")))
 }
 
-// subjectName names what has the problem.
+// subjectName names the rollout, ref, site or group that has the problem.
 func (p Problem) subjectName(names Names) *sentence.Sentence {
 	switch s := p.Subject; {
 	case s.Rollout != "":
 		return sentence.New("chat-rollout-of", "the rollout of %s", cmp.Or(p.Title, s.Rollout))
-	case s.Ref != "": // the history has one episode for all refs
+		// The history of problems has only one episode for all refs, so other refs may have the problem, too.
+	case s.Ref != "":
 		return sentence.New("chat-refs", "%s, and any others", s.Ref)
 	case s.Site != "":
 		return sentence.New("chat-site", "%s of %s", s.Site, names.Of(s.Group))
@@ -61,7 +64,7 @@ func (p Problem) subjectName(names Names) *sentence.Sentence {
 	return sentence.Value(names.Of(p.Subject.Group))
 }
 
-// period says when the problem existed.
+// period returns the line that states when the problem existed, and how often.
 func (p Problem) period() *sentence.Sentence {
 	s := sentence.New("chat-since", "Since %s", localTime(p.Start))
 	if p.hasEnded() {

@@ -9,7 +9,8 @@ import (
 	"github.com/fanout-io/fanout/internal/names/cause"
 )
 
-// Problem is the news that a problem has lasted, or that it has ended. It is the data of a CloudEvent.
+// Problem is a notification that a problem has lasted long enough to be reported, or that it has ended. It is
+// the data of a CloudEvent.
 type Problem struct {
 	ID       string          `json:"id"`
 	Cause    string          `json:"cause"`
@@ -20,24 +21,28 @@ type Problem struct {
 	Fix      string          `json:"fix,omitempty"`
 	Command  string          `json:"command,omitempty"`
 	Affected []string        `json:"affected,omitempty"`
-	// Start is that of the first of Count occurrences. End is that of the last one, and absent while the problem lasts.
+
+	// Start is the start of the first of Count occurrences. End is the end of the last occurrence. End is nil
+	// while the problem lasts.
 	Start time.Time  `json:"start"`
 	End   *time.Time `json:"end,omitempty"`
 	Count uint32     `json:"count"`
+
 	// LastStart is the start of the last occurrence.
 	LastStart time.Time `json:"-"`
-	// Title names what a rollout delivers.
+	// Title names the images of the rollout, if the subject is a rollout.
 	Title string `json:"-"`
-	// Listed is the entry in the list of problems, for its translations. It is empty after the end.
+	// Listed is the entry in the list of problems, which is needed to translate the texts. It is empty after
+	// the problem has ended.
 	Listed problem.Problem `json:"-"`
 }
 
-// AnyGetsProblems reports whether any target asks for problems.
+// AnyGetsProblems reports whether any target is configured to get problems.
 func (t *Targets) AnyGetsProblems() bool {
 	return slices.ContainsFunc(t.notifiers, (*notifier).getsProblems)
 }
 
-// AnyGets reports whether any target asks for this problem.
+// AnyGets reports whether any target would get this problem.
 func (t *Targets) AnyGets(p Problem) bool {
 	return slices.ContainsFunc(t.notifiers, func(n *notifier) bool { return n.getsProblem(p) })
 }
@@ -53,7 +58,8 @@ func (n *notifier) getsProblem(p Problem) bool {
 	return n.covers(p.Subject.Group) || n.coversAny(p.Affected)
 }
 
-// AddProblems queues news about problems. A web service gets an event for each, and a chat one message for each cause.
+// AddProblems queues notifications about problems. A web service gets one event for each problem, and a chat
+// gets one message for each cause.
 func (t *Targets) AddProblems(problems []Problem, names Names) {
 	for _, n := range t.notifiers {
 		var notices []notice
@@ -75,7 +81,8 @@ func (t *Targets) AddProblems(problems []Problem, names Names) {
 	}
 }
 
-// selectFrom returns the problems that the target wants, without the affected groups of other regions.
+// selectFrom returns the problems that the target gets. It removes the affected groups that are outside the
+// target's region.
 func (n *notifier) selectFrom(problems []Problem) (selected []Problem) {
 	for _, p := range problems {
 		if n.getsProblem(p) {
@@ -86,7 +93,7 @@ func (n *notifier) selectFrom(problems []Problem) (selected []Problem) {
 	return selected
 }
 
-// groupByCause puts together the problems that can share a message.
+// groupByCause divides problems into lists, so that the problems of each list can share a message.
 func groupByCause(problems []Problem) (lists [][]Problem) {
 	for _, p := range problems {
 		i := slices.IndexFunc(lists, func(l []Problem) bool { return l[0].canShareMessageWith(p) })
@@ -106,7 +113,7 @@ func (p Problem) canShareMessageWith(other Problem) bool {
 
 func (p Problem) hasEnded() bool { return p.End != nil }
 
-// event returns the same ID at each leader.
+// event returns the CloudEvent for the problem. Every leader computes the same ID for it.
 func (p Problem) event() Event {
 	kind := "began"
 	at := p.LastStart

@@ -18,30 +18,34 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
-// fanout never makes a project public, so it can't undo a mistake here. Harbor does not record who created a project.
-// So a project is closed only if all its repositories are from fanout, and each is known to need a login.
+// This file closes projects, which means that it makes them private. fanout never makes a project public, so
+// it can't undo a mistake. And Harbor does not record who created a project. So a project is closed only if
+// all its repositories come from fanout, and each of them is known to need a login.
 
-// staysPublicTTL is how long deliveries rely on the finding that a project must stay public. To find that out takes a
-// list of all repositories.
+// staysPublicTTL is how long deliveries rely on the result that a project must stay public. Computing that
+// result requires a list of all repositories.
 const staysPublicTTL = time.Minute
 
-// staysPublic says when a project was found to have a repository that must stay open, and under which access table.
+// staysPublic records when a project was found to have a repository that must stay public, and under which
+// access table.
 type staysPublic struct {
 	at    time.Time
 	table *catalogv1.Access
 }
 
-// notPublicTTL is how long deliveries rely on the finding that a project is not public. Each of them asks twice, before
-// its content and before its tag. For a small image, one answer serves both.
+// notPublicTTL is how long deliveries rely on the result that a project is not public. Each delivery checks
+// twice, before it writes its content and before it sets its tag. For a small image, one request serves both
+// checks.
 const notPublicTTL = 5 * time.Second
 
-// notPublic says when a project was found to be private or missing.
+// notPublic records when a project was found to be private or missing.
 type notPublic struct {
 	project string
 	at      time.Time
 }
 
-// mayChangeVisibility reports whether this site's agent changes the visibility of projects at all.
+// mayChangeVisibility reports whether this agent may change the visibility of projects at all. It never does
+// so at headquarters or in shadow mode.
 func (g *Guard) mayChangeVisibility() bool {
 	return !g.Config.Headquarters() && g.Config.Mode != config.ModeShadow
 }
@@ -51,11 +55,13 @@ func (g *Guard) Closes() bool {
 	return g.mayChangeVisibility() && pull.Closes(pull.Setting(g.Node.Catalog().GroupConfigs(), g.Config.Group))
 }
 
-// NoteOwnRobot takes the agent's rights from its account, which another part has read anyway.
+// NoteOwnRobot records from the agent's own robot account whether the agent may make projects private. It is
+// for a caller that has read this account from Harbor anyway.
 func (g *Guard) NoteOwnRobot(r *harbor.Robot) {
 	g.recordRight(len(r.Lacks([]harbor.Right{harborrights.MakePrivate})) == 0)
 }
 
+// recordRight records whether the agent has the right to make projects private.
 func (g *Guard) recordRight(has bool) {
 	g.lacksRight.Store(!has)
 	g.update(func(s *treev1.PullState) { s.MayMakePrivate = has })
@@ -64,12 +70,14 @@ func (g *Guard) recordRight(has bool) {
 // MayMakePrivate asks Harbor whether the agent has the right to make projects private.
 func (g *Guard) MayMakePrivate(ctx context.Context, client *harbor.Client) (bool, error) {
 	projects, err := client.Projects(ctx)
-	if err != nil || len(projects) == 0 { // Harbor tells the rights only for a project
+	// Harbor reports rights only for a project. Without a project, the last result stands.
+	if err != nil || len(projects) == 0 {
 		return g.State().GetMayMakePrivate(), err
 	}
 	return g.hasRight(ctx, client, projects[0])
 }
 
+// hasRight asks Harbor whether the agent may make the project p private, and records the result.
 func (g *Guard) hasRight(ctx context.Context, client *harbor.Client, p harbor.Project) (bool, error) {
 	missing, err := client.Missing(ctx, p, []harbor.Right{harborrights.MakePrivate})
 	if err != nil {
@@ -79,7 +87,7 @@ func (g *Guard) hasRight(ctx context.Context, client *harbor.Client, p harbor.Pr
 	return len(missing) == 0, nil
 }
 
-// makeAllPrivate makes the public projects private that need a login.
+// makeAllPrivate makes each public project private whose repositories need a login.
 func (g *Guard) makeAllPrivate(ctx context.Context, client *harbor.Client) error {
 	projects, err := client.ProjectDetails(ctx)
 	if err != nil || len(projects) == 0 {
@@ -88,6 +96,7 @@ func (g *Guard) makeAllPrivate(ctx context.Context, client *harbor.Client) error
 	if may, err := g.hasRight(ctx, client, projects[0].Project); !may {
 		return err
 	}
+
 	snap := g.Node.Catalog()
 	rules := pull.For(snap, g.Config.Group)
 	needsLogin := map[string]bool{}
@@ -96,6 +105,7 @@ func (g *Guard) makeAllPrivate(ctx context.Context, client *harbor.Client) error
 			needsLogin[naming.ProjectOf(g.Names.Rules.Name(repo))] = true
 		}
 	}
+
 	var errs []error
 	for _, p := range projects {
 		if p.Metadata.Public == "true" && needsLogin[p.Name] {
@@ -105,8 +115,9 @@ func (g *Guard) makeAllPrivate(ctx context.Context, client *harbor.Client) error
 	return errors.Join(errs...)
 }
 
-// BeforeDelivery makes the public project of a repository private, if the repository needs a login. Only then does it send
-// requests. The project stays public without an error if the agent lacks the right, or if makePrivate leaves it open.
+// BeforeDelivery makes the project of a repository private, if the project is public and the repository needs
+// a login. It sends requests to Harbor only if the repository needs a login. If the agent lacks the right, or
+// if makePrivate finds that the project must stay public, the project stays public and no error is returned.
 func (g *Guard) BeforeDelivery(ctx context.Context, repo string) error {
 	if !g.Closes() {
 		return nil
@@ -118,16 +129,19 @@ func (g *Guard) BeforeDelivery(ctx context.Context, repo string) error {
 	if !pull.For(g.Node.Catalog(), g.Config.Group).NeedsLogin(repo) {
 		return nil
 	}
+
 	project := naming.ProjectOf(g.Names.Rules.Name(repo))
 	if last := g.lastNotPublic.Load(); last != nil && last.project == project && time.Since(last.at) < notPublicTTL {
 		return nil
 	}
+
 	askedAt := time.Now()
 	public, err := client.PublicProject(ctx, project)
 	if public == nil && err == nil {
 		g.lastNotPublic.Store(&notPublic{project: project, at: askedAt})
 		return nil
 	}
+
 	mayMakePrivate := false
 	if err == nil {
 		mayMakePrivate, err = g.hasRight(ctx, client, *public)
@@ -135,19 +149,21 @@ func (g *Guard) BeforeDelivery(ctx context.Context, repo string) error {
 	switch {
 	case mayMakePrivate:
 		return g.makePrivate(ctx, client, project, repo)
-	case err != nil && !g.lacksRight.Load(): // without the right, the answer would change nothing
+		// If the agent is known to lack the right, the answer would change nothing, so the error is ignored.
+	case err != nil && !g.lacksRight.Load():
 		return fmt.Errorf("asking Harbor whether the project %s must be made private: %w", project, err)
 	}
 	return nil
 }
 
-// makePrivate makes a project private, unless one of its repositories is not known to need a login. arriving is a
-// repository that it is about to get, or "".
+// makePrivate makes a project private, if all its repositories are known to need a login. arriving is a
+// repository that is about to be delivered into the project, or "" if there is none.
 func (g *Guard) makePrivate(ctx context.Context, client *harbor.Client, project, arriving string) error {
 	if err := g.makePrivateLock.Lock(ctx); err != nil {
 		return err
 	}
 	defer g.makePrivateLock.Unlock()
+
 	snap := g.Node.Catalog()
 	if cached := g.stayPublic[project]; cached.table == snap.Access() && time.Since(cached.at) < staysPublicTTL {
 		return nil
@@ -156,6 +172,7 @@ func (g *Guard) makePrivate(ctx context.Context, client *harbor.Client, project,
 	if public == nil || public.Upstream != 0 {
 		return err
 	}
+
 	repos, onlyFanout, err := g.repositories(ctx, snap, project)
 	if err != nil {
 		return fmt.Errorf("listing the repositories of the project %s, to make it private: %w", project, err)
@@ -171,9 +188,11 @@ func (g *Guard) makePrivate(ctx context.Context, client *harbor.Client, project,
 		g.stayPublic[project] = staysPublic{at: time.Now(), table: snap.Access()}
 		return nil
 	}
+
 	if confirmed, err := g.confirmAllNeedLogin(ctx, rules, repos); !confirmed {
 		return err
 	}
+
 	if err := client.MakePrivate(ctx, *public); err != nil {
 		return fmt.Errorf("making the project %s private: %w", project, err)
 	}
@@ -182,8 +201,8 @@ func (g *Guard) makePrivate(ctx context.Context, client *harbor.Client, project,
 	return nil
 }
 
-// repositories returns the repositories in a project of Harbor, by their names at headquarters. onlyFanout is false if
-// one of them is not in the catalog.
+// repositories returns the repositories in a project of Harbor, by their names at headquarters. If one of them
+// is not in the catalog, it returns no repositories, and onlyFanout is false.
 func (g *Guard) repositories(ctx context.Context, snap *catalog.Snapshot, project string) (repos []string, onlyFanout bool, _ error) {
 	inCatalog := func(repo string) bool {
 		for range snap.Repository(repo) {
@@ -191,6 +210,7 @@ func (g *Guard) repositories(ctx context.Context, snap *catalog.Snapshot, projec
 		}
 		return false
 	}
+
 	for name, err := range g.Registry.Repositories(ctx) {
 		if err != nil {
 			return nil, false, err
@@ -207,8 +227,9 @@ func (g *Guard) repositories(ctx context.Context, snap *catalog.Snapshot, projec
 	return repos, true, nil
 }
 
-// confirmAllNeedLogin reports whether there are repositories, and all are known to need a login. The list of public projects alone
-// does not prove that, since it may lack one that is new or has just become public.
+// confirmAllNeedLogin reports whether repos is not empty, and all its repositories are known to need a login.
+// The list of public projects in the rules does not prove that, since it may lack a project that is new or has
+// just become public. So the groups above are asked.
 func (g *Guard) confirmAllNeedLogin(ctx context.Context, rules pull.Rules, repos []string) (bool, error) {
 	private := map[string]bool{} // projects of headquarters
 	for _, repo := range repos {

@@ -10,18 +10,20 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
-// WatchExternalURL keeps asking a Harbor of headquarters which address it gives to its users, until ctx ends. The
-// group stores the answer for "fanoutctl mirror".
+// WatchExternalURL regularly asks a Harbor of headquarters for the address that it gives to its users, until
+// ctx ends. The group stores the address for "fanoutctl mirror".
 func (w *Watcher) WatchExternalURL(ctx context.Context) {
 	client, err := w.Harbor()
 	if client == nil || err != nil || !w.Config.Headquarters() {
 		return // the checks of the registry report the error
 	}
+
 	for pause := time.Duration(0); wait.Sleep(ctx, pause); {
 		if w.Checks.State().Err != nil {
 			pause = outagePoll
 			continue
 		}
+
 		address, err := externalURL(ctx, client)
 		if err != nil { // the last answer stays, and "mirror" warns if there is none
 			w.Logger.Debug("Harbor does not report its external URL", "error", err)
@@ -33,7 +35,7 @@ func (w *Watcher) WatchExternalURL(ctx context.Context) {
 	}
 }
 
-// externalURL returns Harbor's external_url as SCHEME://HOST[:PORT]. Harbor gives it to each account that can log in.
+// externalURL returns Harbor's external_url as SCHEME://HOST[:PORT]. Any account that can log in may read it.
 func externalURL(ctx context.Context, client *harbor.Client) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()

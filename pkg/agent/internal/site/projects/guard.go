@@ -25,38 +25,52 @@ import (
 )
 
 const (
-	// guardTick is how often the guard checks whether it has to ask Harbor. That needs no request.
+	// guardTick is how often the guard checks whether a request to Harbor is due. That check itself needs no
+	// request.
 	guardTick = 2 * time.Second
-	// guardRetry replaces interval after an error.
+	// guardRetry is the pause before the next full check after an error, in place of checkInterval.
 	guardRetry = 15 * time.Second
-	// robotInterval is how often the robots are compared. A person may change one at any time, or a project may arrive.
+	// robotInterval is how often the robots are compared with the pull accounts. A person may change a robot
+	// at any time, or a new project may appear.
 	robotInterval = 20 * time.Second
 )
 
-// Guard applies the rules for pulls to this site's Harbor, as far as the agent's account can. It makes projects private,
-// and finds the robots that differ from their pull accounts. It is safe for concurrent use.
+// Guard applies the rules for pulls to this site's Harbor, as far as the agent's account allows. It makes
+// projects private, and it finds the robots (Harbor's accounts for programs) that differ from their pull
+// accounts. It is safe for concurrent use.
 type Guard struct {
 	Config   *config.Config
 	Node     *member.Member
 	Checks   *local.Checks
 	Registry *local.Registry
 	Names    *naming.Names
-	// Harbor returns a client for the site's Harbor, or nil if it has another registry.
+
+	// Harbor returns a client for the site's Harbor, or nil if the site's registry is not a Harbor.
 	Harbor func() (*harbor.Client, error)
 	// PrivateAbove reports whether the groups above confirm that the project of a repository is private.
 	PrivateAbove func(ctx context.Context, repo string) (bool, error)
-	Closed       wait.Notifier // set when a project has become private
-	Report       wait.Notifier // set when State has changed
-	Events       *telemetry.Events
-	Logger       *slog.Logger
 
-	robotsLock      wait.Lock              // the robots are compared once at a time, so that no older result replaces a newer one
-	makePrivateLock wait.Lock              // one project is closed at a time; it guards left
-	stayPublic      map[string]staysPublic // by project
+	// Closed is set when a project has become private.
+	Closed wait.Notifier
+	// Report is set when the result of State has changed.
+	Report wait.Notifier
+	Events *telemetry.Events
+	Logger *slog.Logger
 
-	lacksRight    atomic.Bool // the agent is known to lack the right to make projects private
+	// robotsLock allows one comparison of the robots at a time, so that an older result never replaces a newer
+	// one.
+	robotsLock wait.Lock
+	// makePrivateLock is held while a project is made private. It also guards stayPublic.
+	makePrivateLock wait.Lock
+	// stayPublic has the projects that were found to have to stay public, by name.
+	stayPublic map[string]staysPublic
+
+	// lacksRight is true if the agent is known to lack the right to make projects private.
+	lacksRight atomic.Bool
+	// lastNotPublic is the project that a delivery has last found to be private or missing.
 	lastNotPublic atomic.Pointer[notPublic]
 
+	// mu guards state.
 	mu    sync.Mutex
 	state *treev1.PullState
 }
@@ -68,7 +82,8 @@ func (g *Guard) State() *treev1.PullState {
 	return cmp.Or(g.state, &treev1.PullState{})
 }
 
-// update changes a copy of the state, since readers keep the old one, and reports it if it differs.
+// update applies change to a copy of the state, since readers may still use the old state. If the copy
+// differs, it becomes the state, and a report is triggered.
 func (g *Guard) update(change func(*treev1.PullState)) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -81,17 +96,20 @@ func (g *Guard) update(change func(*treev1.PullState)) {
 	}
 }
 
-// Run checks Harbor whenever the access table changes, after "harbor setup", and from time to time, until ctx ends. While
-// there has never been a pull account and no setting requires a login, it asks only after a setup.
+// Run checks Harbor's robots and projects until ctx ends: whenever the access table changes, after each run of
+// "harbor setup", and at regular intervals. If there has never been a pull account and no setting requires a
+// login, it sends requests only after "harbor setup".
 func (g *Guard) Run(ctx context.Context) {
 	client, err := g.Harbor()
 	if client == nil || err != nil {
 		return // the registry is no Harbor, or its checks report the error
 	}
+
 	changed, stop := g.Node.Watch()
 	defer stop()
 	tick := time.NewTicker(guardTick)
 	defer tick.Stop()
+
 	var checkedTable *catalogv1.Access
 	var fullCheckDue, robotsDue time.Time
 	seenSetup := g.lastSetup()
@@ -106,10 +124,12 @@ func (g *Guard) Run(ctx context.Context) {
 			}
 		case <-tick.C:
 		}
-		// Harbor answers a wrong login like an anonymous one, so the login must be known to work.
+
+		// Harbor treats a wrong login like an anonymous request, so the login must be known to work.
 		if g.Checks.State().Err != nil {
 			continue
 		}
+
 		current := g.Node.Catalog().Access()
 		lastSetup := g.lastSetup()
 		isNewSetup := !lastSetup.Equal(seenSetup)
@@ -120,6 +140,7 @@ func (g *Guard) Run(ctx context.Context) {
 			}
 			continue
 		}
+
 		checkedTable = current
 		seenSetup = lastSetup
 		_, err = g.CheckRobots(ctx, client)
@@ -127,6 +148,7 @@ func (g *Guard) Run(ctx context.Context) {
 		if err != nil && !failed && ctx.Err() == nil {
 			g.Logger.Warn("Harbor may let more clients pull than the settings allow", "error", err)
 		}
+
 		failed = err != nil
 		fullCheckDue = time.Now().Add(checkInterval)
 		robotsDue = time.Now().Add(robotInterval)
@@ -136,7 +158,8 @@ func (g *Guard) Run(ctx context.Context) {
 	}
 }
 
-// lastSetup returns the time of the agent's password file, which each run of "harbor setup" renews.
+// lastSetup returns the modification time of the agent's password file, which each run of "harbor setup"
+// updates. It returns the zero time if the file can't be found.
 func (g *Guard) lastSetup() time.Time {
 	info, err := os.Stat(g.Config.Registry.PasswordFile)
 	if err != nil {
@@ -145,7 +168,8 @@ func (g *Guard) lastSetup() time.Time {
 	return info.ModTime()
 }
 
-// checkProjects makes the projects private that need a login. After a setup it also asks for the agent's rights.
+// checkProjects makes the projects private that need a login. If the settings require no login, it only asks
+// for the agent's rights, and only after a new run of "harbor setup".
 func (g *Guard) checkProjects(ctx context.Context, client *harbor.Client, isNewSetup bool) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
@@ -158,7 +182,9 @@ func (g *Guard) checkProjects(ctx context.Context, client *harbor.Client, isNewS
 	return err
 }
 
-// MayBePrivate reports whether the site has a Harbor that is not known to serve a project of headquarters to everybody.
+// MayBePrivate reports whether a project, given by its name at headquarters, may be private in this site's
+// Harbor. It returns false only if the project is known to be public there, or if the registry is not a
+// Harbor.
 func (g *Guard) MayBePrivate(ctx context.Context, project string) bool {
 	client, err := g.Harbor()
 	if client == nil {

@@ -18,14 +18,15 @@ import (
 )
 
 const (
-	// storeTimeout is how long a publish waits until the access table has a change of its project.
+	// storeTimeout is how long a publish waits for the access table to reflect a change of its project.
 	storeTimeout = 10 * time.Second
-	// retryAfter is the pause after the table could not be stored.
+	// retryAfter is the pause after the table could not be stored, or after a request to Harbor has failed.
 	retryAfter = time.Minute
 )
 
-// WantedTable returns what the access table in a catalog of headquarters should say about pulls. sites are the reports
-// that its leader has. leftOut are the public projects for which the table has no room.
+// WantedTable returns the pull rules that the access table should contain, with the current list of public
+// projects. snap is the catalog of headquarters, and sites are the reports that its leader has. leftOut are
+// the public projects for which the table has no room.
 func WantedTable(snap *catalog.Snapshot, headquarters string, sites []*treev1.SiteHealth) (_ pull.Table, leftOut []string) {
 	table := pull.TableOf(snap.Access())
 	if !pull.NeedsProjects(snap.GroupConfigs()) {
@@ -35,13 +36,17 @@ func WantedTable(snap *catalog.Snapshot, headquarters string, sites []*treev1.Si
 	if AwaitsHarbor(headquarters, sites) {
 		return table, nil
 	}
-	// The groups may still return a newer list. And a successor without a Harbor has no other.
+
+	// A list from before a restore stays while the restore is pending, since the groups may still return a
+	// newer list. It also stays if no member has reported projects: a successor without a Harbor has no other
+	// list.
 	hasAnswer := slices.ContainsFunc(sites, func(h *treev1.SiteHealth) bool {
 		return h.GetGroup() == headquarters && h.GetProjects() != nil
 	})
 	if table.ProjectsRestored && (recovery.IsPending(snap.Recovery()) || !hasAnswer) {
 		return table, nil
 	}
+
 	var public, private []string
 	for _, h := range sites {
 		if h.GetGroup() == headquarters {
@@ -49,7 +54,9 @@ func WantedTable(snap *catalog.Snapshot, headquarters string, sites []*treev1.Si
 			private = append(private, h.GetProjects().GetPrivate()...)
 		}
 	}
-	// A new Harbor gets its projects only when the images return. Until then, it says nothing about them.
+
+	// After a restore, a new Harbor gets its projects only when the images return. So a project from the
+	// restored list stays public until Harbor lists it.
 	if table.ProjectsRestored {
 		table.AbsentProjects = table.PublicProjects
 	}
@@ -57,7 +64,9 @@ func WantedTable(snap *catalog.Snapshot, headquarters string, sites []*treev1.Si
 		return slices.Contains(public, project) || slices.Contains(private, project)
 	})
 	public = append(public, table.AbsentProjects...)
-	// Members may have different Harbors, and one may have asked later than another.
+
+	// Members may have different Harbors, and one member may have asked later than another. A project that any
+	// member reports as private counts as private.
 	slices.Sort(private)
 	return table.WithProjects(slices.DeleteFunc(public, func(project string) bool {
 		_, isPrivate := slices.BinarySearch(private, project)
@@ -65,8 +74,8 @@ func WantedTable(snap *catalog.Snapshot, headquarters string, sites []*treev1.Si
 	}))
 }
 
-// AwaitsHarbor reports whether headquarters has a Harbor, and no member has reported its projects. Then the members have just
-// started, or Harbor is down.
+// AwaitsHarbor reports whether headquarters has a Harbor whose projects no member has reported yet. That
+// happens when the members have just started, or when Harbor is down.
 func AwaitsHarbor(headquarters string, sites []*treev1.SiteHealth) bool {
 	hasHarbor := false
 	hasAnswer := false
@@ -79,8 +88,8 @@ func AwaitsHarbor(headquarters string, sites []*treev1.SiteHealth) bool {
 	return hasHarbor && !hasAnswer
 }
 
-// KeepTable keeps the list of public projects in the access table current, and drops revoked secrets from it, while this
-// member leads headquarters. It runs until ctx ends.
+// KeepTable updates the access table while this member leads headquarters, until ctx ends. It keeps the list
+// of public projects current, and removes revoked secrets.
 func (w *Watcher) KeepTable(ctx context.Context) {
 	changed, stop := w.Node.Watch()
 	defer stop()
@@ -88,6 +97,7 @@ func (w *Watcher) KeepTable(ctx context.Context) {
 	defer stopReports()
 	retry := time.NewTicker(retryAfter)
 	defer retry.Stop()
+
 	var lastPublic []string
 	for {
 		snap := w.Node.Catalog()
@@ -99,12 +109,16 @@ func (w *Watcher) KeepTable(ctx context.Context) {
 		if w.Node.IsRoot() && (needsProjects || len(snap.Access().GetPull()) > 0) {
 			w.storeTable(ctx, snap)
 		}
-		// Another member has seen a change. If this one becomes the leader, its older answer must not undo that.
+
+		// If the list has changed, another member may have seen a change in Harbor. Ask Harbor again, so that
+		// this member's older answer does not undo the change if this member becomes the leader.
 		if public := pull.TableOf(snap.Access()).PublicProjects; !slices.Equal(public, lastPublic) {
 			lastPublic = public
 			w.Again.Set()
 		}
-		if needsProjects && !wait.Sleep(ctx, minInterval) { // hundreds of sites keep reporting
+
+		// Reports arrive all the time from hundreds of sites, so limit the rate of this loop.
+		if needsProjects && !wait.Sleep(ctx, minInterval) {
 			return
 		}
 		select {
@@ -117,30 +131,36 @@ func (w *Watcher) KeepTable(ctx context.Context) {
 	}
 }
 
+// storeTable commits the result of WantedTable, unless the access table already contains it.
 func (w *Watcher) storeTable(ctx context.Context, snap *catalog.Snapshot) {
 	var sites []*treev1.SiteHealth
 	if pull.NeedsProjects(snap.GroupConfigs()) {
 		sites = w.Node.Health().Sites
 	}
+
 	table, leftOut := WantedTable(snap, w.Config.Group, sites)
 	if table.StoredIn(snap.Access()) {
 		return
 	}
+
 	if len(leftOut) > 0 {
 		w.Logger.Warn("Harbor has too many public projects, so these need a login, too", "reason", phrase.List(leftOut, 10))
 	}
-	// The author of the table stays, since that person administers a table that has only grants.
+	// The change keeps the table's author, since that person is the administrator of a table that has only
+	// grants.
 	if err := w.Node.Change(ctx, snap.Access().GetChangedBy(), table.Change()); err != nil && ctx.Err() == nil {
 		w.Logger.Warn("the list of public projects is not stored yet", "error", err)
 	}
 }
 
-// BeforePublish waits until the access table knows whether the project of a repository is public. It returns an error
-// while the groups would take a private project for public. It costs a request only if the settings depend on that.
+// BeforePublish waits until the access table correctly shows whether the project of a repository is public. It
+// returns an error while the groups would treat a private project as public. It sends a request to Harbor only
+// if the settings depend on which projects are public.
 func (w *Watcher) BeforePublish(ctx context.Context, repo string) error {
 	if !pull.NeedsProjects(w.Node.Catalog().GroupConfigs()) {
 		return nil
 	}
+
 	project := naming.ProjectOf(repo)
 	isListed := func() bool {
 		return slices.Contains(pull.TableOf(w.Node.Catalog().Access()).PublicProjects, project)
@@ -151,6 +171,7 @@ func (w *Watcher) BeforePublish(ctx context.Context, repo string) error {
 	if !wasListed && !isNew {
 		return nil // the groups take it for private; if it has become public, they can learn that later
 	}
+
 	client, err := w.Harbor()
 	if client == nil || err != nil {
 		return err
@@ -159,6 +180,7 @@ func (w *Watcher) BeforePublish(ctx context.Context, repo string) error {
 	if err != nil {
 		return fmt.Errorf("asking Harbor whether the project %s is public: %w", project, err)
 	}
+
 	isPublic := found != nil
 	if isNew || isPublic != wasListed {
 		w.Again.Set()
@@ -170,12 +192,14 @@ func (w *Watcher) BeforePublish(ctx context.Context, repo string) error {
 	return nil
 }
 
-// awaitCatalog reports whether a condition about the catalog becomes true in time.
+// awaitCatalog calls done after each change of the catalog, and reports whether it returns true within
+// storeTimeout.
 func (w *Watcher) awaitCatalog(ctx context.Context, done func() bool) bool {
 	changed, stop := w.Node.Watch()
 	defer stop()
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
+
 	for !done() {
 		select {
 		case <-ctx.Done():

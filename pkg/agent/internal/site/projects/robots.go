@@ -14,11 +14,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
-// maxReportedRobots bounds the differences in a report, which crosses metered links. The command doctor names all.
+// maxReportedRobots is the maximum number of differences in a site's report, which may cross metered links.
+// "fanoutctl doctor" lists all differences.
 const maxReportedRobots = 5
 
-// CheckRobots compares the robots of Harbor with the pull accounts, and reports the result. It sends no request if there
-// has never been an account.
+// CheckRobots compares Harbor's robot accounts with the pull accounts, and returns the differences. It also
+// puts the result into the state that the site reports. It sends no request if there has never been a pull
+// account.
 func (g *Guard) CheckRobots(ctx context.Context, client *harbor.Client) ([]problem.Robot, error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
@@ -26,6 +28,7 @@ func (g *Guard) CheckRobots(ctx context.Context, client *harbor.Client) ([]probl
 		return nil, err
 	}
 	defer g.robotsLock.Unlock()
+
 	snap := g.Node.Catalog()
 	site := pullrobot.SiteOf(pull.TableOf(snap.Access()), g.Config.Group)
 	actual, err := g.readHarbor(ctx, client, site.Names())
@@ -33,6 +36,7 @@ func (g *Guard) CheckRobots(ctx context.Context, client *harbor.Client) ([]probl
 		g.update(func(s *treev1.PullState) { s.RobotsChecksum = 0 })
 		return nil, err
 	}
+
 	if g.Names.Rules != nil && len(site.Accounts) > 0 {
 		site.Layout = pullrobot.LayoutOf(g.Names.Rules, slices.Values(repositoriesWithTags(snap)))
 	}
@@ -50,11 +54,13 @@ func (g *Guard) CheckRobots(ctx context.Context, client *harbor.Client) ([]probl
 	return differences, nil
 }
 
-// readHarbor returns the projects, and the robots that can have one of some names.
+// readHarbor reads Harbor's projects, and each list of robots that may contain a robot with one of the given
+// names.
 func (g *Guard) readHarbor(ctx context.Context, client *harbor.Client, names []string) (actual pullrobot.Harbor, err error) {
 	if len(names) == 0 {
 		return actual, nil
 	}
+
 	actual.Prefix = robotPrefix(g.Config.Registry.Username)
 	if actual.Projects, err = client.ProjectDetails(ctx); err != nil {
 		return actual, err
@@ -73,6 +79,7 @@ func (g *Guard) readHarbor(ctx context.Context, client *harbor.Client, names []s
 		actual.Robots = append(actual.Robots, robots...)
 		return err
 	}
+
 	for _, p := range actual.Projects {
 		among := func(name string) bool { return pullrobot.MayBelongTo(name, p.Name) }
 		if err := add(among, func() ([]harbor.Robot, error) { return client.ProjectRobots(ctx, p.Project) }); err != nil {
@@ -84,7 +91,8 @@ func (g *Guard) readHarbor(ctx context.Context, client *harbor.Client, names []s
 	return actual, err
 }
 
-// robotPrefix returns Harbor's prefix for robots, as the agent's own login shows it. Only an administrator may read the setting.
+// robotPrefix returns Harbor's prefix for the names of robots. It derives the prefix from the agent's own
+// login, since only an administrator may read that setting.
 func robotPrefix(login string) string {
 	if i := strings.LastIndexAny(login, "$#"); i >= 0 {
 		return login[:i+1]
@@ -95,7 +103,7 @@ func robotPrefix(login string) string {
 	return "robot$"
 }
 
-// repositoriesWithTags returns the repositories that have a tag.
+// repositoriesWithTags returns the repositories that have at least one tag that is not deleted.
 func repositoriesWithTags(snap *catalog.Snapshot) (repos []string) {
 	for repo := range snap.Repositories("**") {
 		for record := range snap.Repository(repo) {

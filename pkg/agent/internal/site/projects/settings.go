@@ -20,22 +20,29 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
-// Behind one name, an admin changes only one Harbor. So each master reports checksums of the robots and the rules that its
-// account may read, and the leader compares them. A list that one of them can't read is not compared.
+// If several Harbors of headquarters are behind one host name, an admin who changes a setting reaches only one
+// of them. So each master reports checksums of the robots and the tag rules that its account may read, and the
+// leader compares the checksums. A list that one of the masters can't read is not compared.
 
-// projectsPerRound bounds the requests of one round. With more projects, these take turns.
+// projectsPerRound is the number of projects whose settings are read in one round. If there are more projects,
+// the next round continues with the next ones.
 const projectsPerRound = 20
 
-// settingsReader remembers the last answers of Harbor. Only Watcher.Run uses it.
+// settingsReader caches the checksums of the settings that were last read from Harbor. Only Watcher.Run uses
+// it.
 type settingsReader struct {
-	lists  map[settingsKey]*treev1.HarborSettings
-	next   int // the index of the project whose turn it is
+	lists map[settingsKey]*treev1.HarborSettings
+	// next is the index of the project to read next, modulo the number of projects.
+	next int
+	// readAt is the start of the last round.
 	readAt time.Time
 }
 
+// settingsKey identifies a list of settings. project is empty for the robots of the whole Harbor.
 type settingsKey struct{ kind, project string }
 
-// record stores a list. After an error other than a refusal, the last one stays.
+// record stores the checksums of a list, which was read with the result err. If Harbor has denied access, the
+// list is removed. After any other error, the previous checksums stay.
 func (r *settingsReader) record(kind, project string, checksums map[string]uint32, err error) {
 	key := settingsKey{kind, project}
 	switch {
@@ -46,7 +53,8 @@ func (r *settingsReader) record(kind, project string, checksums map[string]uint3
 	}
 }
 
-// readSettings reads the robots of the whole Harbor, and the lists of the next projects. It returns all that are known.
+// readSettings runs one round: it reads the robots of the whole Harbor, and the robots and tag rules of the
+// next projects. It returns the checksums of all lists, including those from earlier rounds.
 func (w *Watcher) readSettings(ctx context.Context, client *harbor.Client, projects []harbor.ProjectDetails) []*treev1.HarborSettings {
 	reader := &w.settings
 	if time.Since(reader.readAt) < compareInterval/2 { // a publish may be waiting for this round
@@ -56,6 +64,7 @@ func (w *Watcher) readSettings(ctx context.Context, client *harbor.Client, proje
 	if reader.lists == nil {
 		reader.lists = map[settingsKey]*treev1.HarborSettings{}
 	}
+
 	robots, err := client.Robots(ctx)
 	reader.record(problem.SettingRobot, "", w.robotChecksums(robots), err)
 	var robotsErr error // the right to list the robots of projects is rare, and the same for all
@@ -70,17 +79,21 @@ func (w *Watcher) readSettings(ctx context.Context, client *harbor.Client, proje
 		}
 		reader.record(problem.SettingRobot, p.Name, w.robotChecksums(robots), robotsErr)
 	}
+
+	// Forget the lists of deleted projects.
 	exists := map[string]bool{"": true}
 	for _, p := range projects {
 		exists[p.Name] = true
 	}
 	maps.DeleteFunc(reader.lists, func(key settingsKey, _ *treev1.HarborSettings) bool { return !exists[key.project] })
+
 	return slices.SortedFunc(maps.Values(reader.lists), func(x, y *treev1.HarborSettings) int {
 		return cmp.Or(cmp.Compare(x.GetProject(), y.GetProject()), cmp.Compare(x.GetKind(), y.GetKind()))
 	})
 }
 
-// robotChecksums leaves out the robots that can't log in, those of agents, and those that CheckRobots compares.
+// robotChecksums returns a checksum of each robot's permissions, by the robot's name. It leaves out the robots
+// that can't log in, the robots of agents, and the robots that CheckRobots compares.
 func (w *Watcher) robotChecksums(robots []harbor.Robot) map[string]uint32 {
 	accounts := pullrobot.SiteOf(pull.TableOf(w.Node.Catalog().Access()), w.Config.Group).Names()
 	checksums := map[string]uint32{}
@@ -88,6 +101,7 @@ func (w *Watcher) robotChecksums(robots []harbor.Robot) map[string]uint32 {
 		if harborrights.IsAgent(&r, w.Config.Registry.Username) || !r.Usable() || slices.Contains(accounts, r.Name) {
 			continue
 		}
+
 		var rights []string
 		for _, p := range r.Permissions {
 			for _, a := range p.Access {
@@ -99,6 +113,8 @@ func (w *Watcher) robotChecksums(robots []harbor.Robot) map[string]uint32 {
 	return checksums
 }
 
+// ruleChecksums returns one checksum of all enabled rules, under the key "". It returns nil if no rule is
+// enabled.
 func ruleChecksums(rules []harbor.TagRule) map[string]uint32 {
 	var enabled []string
 	for _, rule := range rules {
@@ -107,13 +123,15 @@ func ruleChecksums(rules []harbor.TagRule) map[string]uint32 {
 			enabled = append(enabled, string(text))
 		}
 	}
+
 	if len(enabled) == 0 {
 		return nil
 	}
 	return map[string]uint32{"": checksumOf(enabled)}
 }
 
-// checksumOf does not depend on the order of the items.
+// checksumOf returns a checksum that does not depend on the order of the items, or on duplicates. It modifies
+// items.
 func checksumOf(items []string) uint32 {
 	slices.Sort(items)
 	return crc32.ChecksumIEEE([]byte(strings.Join(slices.Compact(items), "")))

@@ -1,11 +1,13 @@
-// Package projects knows which projects of a site's Harbor are public, and who may pull from the others.
+// Package projects tracks which projects of a site's Harbor are public, and who may pull from the others.
 //
-// Each site asks its own Harbor from time to time, and reports the answer. If the settings require a login for private
-// projects, the leader of headquarters takes the public projects from its members' reports, and stores them in the access
-// table. A member of headquarters also asks before it publishes, so the table is right for each new image.
+// At each site, a [Watcher] regularly asks the site's Harbor for its projects, and the site reports the
+// answer. If the settings require a login for private projects, the leader of headquarters collects the public
+// projects from its members' reports. It stores them in the access table, the part of the catalog that has the
+// roles, grants and pull accounts. A member of headquarters also asks Harbor before it publishes, so that the
+// table is correct for each new image.
 //
-// Below headquarters, a Guard makes the projects private that need a login. At every Harbor it finds the robots that
-// differ from their pull accounts.
+// Below headquarters, a [Guard] makes the projects private that need a login. At every Harbor, it also finds
+// the robot accounts that differ from their pull accounts.
 package projects
 
 import (
@@ -32,14 +34,17 @@ import (
 const (
 	// checkInterval is how often Harbor is asked which of its projects are public.
 	checkInterval = 5 * time.Minute
-	// compareInterval replaces it at headquarters, while the sites close its private projects, or while it has several
-	// Harbors. Differences between those are a problem, which should end soon after a person has fixed it.
+	// compareInterval replaces checkInterval at headquarters in two cases: while the sites require a login for
+	// its private projects, and while it has several Harbors. A difference between those Harbors is a problem,
+	// which should end soon after a person has fixed it.
 	compareInterval = 30 * time.Second
-	// minInterval is the least time between two such questions, and between two updates of the access table.
+	// minInterval is the minimum time between two requests for the projects, and between two updates of the
+	// access table.
 	minInterval = 200 * time.Millisecond
-	// outagePoll is how soon the end of an outage of Harbor is noticed. That needs no request.
+	// outagePoll is how often the result of the registry's checks is read during an outage of Harbor. That
+	// needs no request.
 	outagePoll = 2 * time.Second
-	// checkTimeout bounds each check of Harbor.
+	// checkTimeout is the timeout for each check of Harbor.
 	checkTimeout = 30 * time.Second
 )
 
@@ -48,17 +53,19 @@ type Watcher struct {
 	Config *config.Config
 	Node   *member.Member
 	Checks *local.Checks
-	// Harbor returns a client for the site's Harbor, or nil if it has another registry.
+	// Harbor returns a client for the site's Harbor, or nil if the site's registry is not a Harbor.
 	Harbor func() (*harbor.Client, error)
-	Again  wait.Notifier // set when Harbor should be asked at once
-	Report wait.Notifier // set when there is a new answer
+	// Recheck is set to make Run ask Harbor at once.
+	Again wait.Notifier
+	// Report is set when Last has a new answer.
+	Report wait.Notifier
 	Logger *slog.Logger
 
 	last     atomic.Pointer[treev1.HarborProjects]
 	settings settingsReader
 }
 
-// Last returns the last answer, or nil if there is none.
+// Last returns Harbor's last answer about its projects, or nil if there is none yet.
 func (w *Watcher) Last() *treev1.HarborProjects { return w.last.Load() }
 
 // Run keeps asking Harbor which of its projects are public, until ctx ends.
@@ -72,11 +79,14 @@ func (w *Watcher) Run(ctx context.Context) {
 		if !w.awaitTurn(ctx, pause) {
 			return
 		}
-		// Harbor answers a wrong login with the public projects alone, so it is not asked while the login fails.
+
+		// After a wrong login, Harbor lists only the public projects. So it is not asked while the login
+		// fails.
 		if w.Checks.State().Err != nil {
 			pause = outagePoll
 			continue
 		}
+
 		projects, err := w.listProjects(ctx, client)
 		if err != nil { // the last answer stays
 			if !failed && ctx.Err() == nil {
@@ -86,6 +96,7 @@ func (w *Watcher) Run(ctx context.Context) {
 			pause = retryAfter
 			continue
 		}
+
 		failed = false
 		pause = checkInterval
 		w.last.Store(projects)
@@ -93,7 +104,8 @@ func (w *Watcher) Run(ctx context.Context) {
 	}
 }
 
-// HasOtherHarbor reports whether this site is at headquarters, and another member there has another Harbor.
+// HasOtherHarbor reports whether this site is at headquarters, and another member of headquarters has a
+// different Harbor. Members that share their storage count as one Harbor.
 func HasOtherHarbor(cfg *config.Config, snap *catalog.Snapshot) bool {
 	storage := snap.Member(cfg.Site).GetShared()
 	return cfg.Headquarters() && slices.ContainsFunc(snap.Members(), func(m *catalogv1.Member) bool {
@@ -102,8 +114,9 @@ func HasOtherHarbor(cfg *config.Config, snap *catalog.Snapshot) bool {
 	})
 }
 
-// awaitTurn waits until Harbor should be asked, at most for a pause. It returns false when ctx ends. It waits in steps,
-// because a second Harbor may join meanwhile.
+// awaitTurn waits until Harbor should be asked again, and at most for pause. It returns false if ctx ends. It
+// waits in steps of compareInterval, because a reason for that shorter interval may appear in the meantime,
+// such as a second Harbor.
 func (w *Watcher) awaitTurn(ctx context.Context, pause time.Duration) bool {
 	for left := pause; left > 0; left -= compareInterval {
 		prompted, alive := w.Again.Wait(ctx, minInterval, min(left, compareInterval))
@@ -116,8 +129,8 @@ func (w *Watcher) awaitTurn(ctx context.Context, pause time.Duration) bool {
 	return true
 }
 
-// listProjects returns all projects at headquarters. Other reports cross a metered link, so they have only the public
-// projects that get images from fanout.
+// listProjects returns the report about Harbor's projects. At headquarters it lists all projects. The reports
+// of other sites may cross a metered link, so they list only the public projects that get images from fanout.
 func (w *Watcher) listProjects(ctx context.Context, client *harbor.Client) (*treev1.HarborProjects, error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
@@ -125,11 +138,13 @@ func (w *Watcher) listProjects(ctx context.Context, client *harbor.Client) (*tre
 	if err != nil {
 		return nil, err
 	}
+
 	used := map[string]bool{}
 	names := naming.RenameRules(w.Config.Registry.Names.List())
 	for repo := range w.Node.Catalog().Repositories("**") {
 		used[naming.ProjectOf(names.Name(repo))] = true
 	}
+
 	report := &treev1.HarborProjects{}
 	for _, p := range all {
 		public := p.Metadata.Public == "true"
@@ -140,6 +155,7 @@ func (w *Watcher) listProjects(ctx context.Context, client *harbor.Client) (*tre
 			report.Private = append(report.Private, p.Name)
 		}
 	}
+
 	slices.Sort(report.Public)
 	slices.Sort(report.Private)
 	if HasOtherHarbor(w.Config, w.Node.Catalog()) {

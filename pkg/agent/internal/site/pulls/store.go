@@ -1,8 +1,10 @@
-// Package pulls keeps the rules that say who may pull from the embedded registry. internal/domain/pull decides them.
+// Package pulls stores the rules for who may pull from the embedded registry. The package internal/domain/pull
+// computes the rules.
 //
-// The registry outlives its agent, and must keep checking while the agent has no leader or can't read its databases. So
-// the last known rules are also in a file beside the registry. The registry asks for the rules before each request,
-// including those with which the agent delivers. So the file has new rules before the registry has the next image.
+// The embedded registry keeps running when its agent ends, and it must keep checking pulls while the agent has
+// no leader or can't read its databases. So the last known rules are also in a file in the registry's
+// directory. The registry asks for the rules before each request, including the requests with which the agent
+// delivers images. So the file contains new rules before the registry receives the next image.
 package pulls
 
 import (
@@ -37,30 +39,36 @@ import (
 const (
 	// FileName is the name of the file in registry.data. It exists only while there are rules or accounts.
 	FileName = "pull-rules.json"
-	// doubtSuffix makes the name of an empty file that exists while the rules are in doubt.
+	// doubtSuffix is appended to FileName to name an empty file that exists while the rules are in doubt; see
+	// [Store.SetDoubt].
 	doubtSuffix = ".in-doubt"
-	// fileFormat changes only if an earlier version would open something by mistake. That version then closes everything.
+	// fileFormat is the version of the file's format. Increase it only if an earlier version of fanout would
+	// allow a pull by mistake. A version that finds another format requires a login for all repositories.
 	fileFormat = 1
 	// RetryAfter is the pause after the file could not be written.
 	RetryAfter = time.Minute
 )
 
-// rulesFile is the content of the file.
+// rulesFile is the content of the file with the rules.
 type rulesFile struct {
 	Format int `json:"format"`
-	// Epoch and Version are those of the access table from which the rules are.
+	// Epoch and Version identify the access table from which the rules were computed.
 	Epoch   string `json:"epoch"`
 	Version uint64 `json:"version"`
 	pull.Rules
-	// Names has the names at headquarters of the repositories that have another name in the registry.
+	// Names maps the name of a repository in the registry to its name at headquarters, if the two differ.
 	Names map[string]string `json:"names,omitempty"`
 }
 
-// nameAtHeadquarters returns the name of a repository at headquarters. The probe gets the project of the repositories beside it.
+// nameAtHeadquarters translates the name of a repository in the registry to its name at headquarters.
+//
+// The probe is an image that the registry generates, with which a node tests where its pulls go. It is not in
+// Names, so it gets the project of the renamed repositories in the same directory.
 func (f rulesFile) nameAtHeadquarters(name string) string {
 	if repo, renamed := f.Names[name]; renamed {
 		return repo
 	}
+
 	if dir, isProbe := strings.CutSuffix(name, "/"+probe.Repository); isProbe {
 		for localName, repo := range f.Names {
 			if strings.HasPrefix(localName, strings.TrimSuffix(dir, "/library")+"/") { // runtimes add that part for docker.io
@@ -71,7 +79,8 @@ func (f rulesFile) nameAtHeadquarters(name string) string {
 	return name
 }
 
-// needsLogin is NeedsLogin for a name in the registry. The probe stands for all repositories of its project.
+// needsLogin reports whether a repository needs a login, given its name in the registry. The probe needs a
+// login if any repository of its project does.
 func (f rulesFile) needsLogin(name string) bool {
 	repo := f.nameAtHeadquarters(name)
 	isProbe := strings.HasSuffix(repo, "/"+probe.Repository)
@@ -92,14 +101,16 @@ type Store struct {
 	failedAt   time.Time               // when the file could not be written; zero if it is up to date
 }
 
-// source identifies what the rules are made from.
+// source identifies the input from which the rules are computed. Equal sources give equal rules.
 type source struct {
-	table       *catalogv1.Access
-	names       *naming.Names
+	table *catalogv1.Access
+	names *naming.Names
+	// nameChanges is the result of names.Changes.
 	nameChanges uint64
 }
 
-// Open reads the file in a directory. If that fails, all repositories need a login until the first update.
+// Open returns a Store with the rules from the file in dir. If the file exists but can't be read, all
+// repositories need a login until the first update.
 func Open(dir, group string, logger *slog.Logger) *Store {
 	s := &Store{path: filepath.Join(dir, FileName), group: group, logger: logger}
 	f, err := readFile(s.path)
@@ -107,17 +118,20 @@ func Open(dir, group string, logger *slog.Logger) *Store {
 		logger.Warn("the registry refuses anonymous pulls and pull accounts until the agent knows who may pull", "path", s.path, "error", err)
 		f = rulesFile{Rules: pull.Rules{Login: []string{pattern.Everything}}}
 	}
+
 	s.activate(f)
 	_, err = os.Stat(s.path + doubtSuffix)
 	s.inDoubt = err == nil
 	return s
 }
 
+// readFile reads the rules. If the file does not exist, it returns empty rules.
 func readFile(path string) (f rulesFile, _ error) {
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return f, nil
 	}
+
 	if err == nil {
 		err = json.Unmarshal(data, &f)
 	}
@@ -127,7 +141,8 @@ func readFile(path string) (f rulesFile, _ error) {
 	return f, err
 }
 
-// Pulls returns the rules for the registry, or nil if there are none.
+// Pulls returns the rules for the registry, or nil if there are none. While the rules are in doubt, it returns
+// rules that refuse anonymous pulls and all pull accounts.
 func (s *Store) Pulls() *registry.EmbeddedPulls {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -137,15 +152,15 @@ func (s *Store) Pulls() *registry.EmbeddedPulls {
 	return s.pulls
 }
 
-// InDoubt returns what SetDoubt has set.
+// InDoubt reports whether the rules may come from an old backup; see [Store.SetDoubt].
 func (s *Store) InDoubt() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.inDoubt
 }
 
-// SetDoubt sets whether the rules may be those of an old backup. If so, the registry refuses anonymous pulls and pull
-// accounts, also after a restart.
+// SetDoubt sets whether the rules may come from an old backup. While that is the case, the registry refuses
+// anonymous pulls and pull accounts, even after a restart.
 func (s *Store) SetDoubt(inDoubt bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -153,7 +168,9 @@ func (s *Store) SetDoubt(inDoubt bool) {
 		return
 	}
 	s.inDoubt = inDoubt
-	// The file only covers the time in which the next agent replays its log.
+
+	// The file is needed only after a restart, until the agent has replayed its raft log and calls SetDoubt
+	// again.
 	if inDoubt {
 		_ = os.WriteFile(s.path+doubtSuffix, nil, 0o600)
 	} else {
@@ -168,11 +185,13 @@ func (s *Store) State() *treev1.PullState {
 	return s.state
 }
 
-// Update takes the rules from a catalog, which must have been replayed. It is cheap if nothing has changed.
+// Update computes the rules from a catalog, and stores them. The raft log must have been replayed. Update is
+// cheap if nothing has changed.
 func (s *Store) Update(snap *catalog.Snapshot, names *naming.Names) {
 	src := source{table: snap.Access(), names: names, nameChanges: names.Changes()}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	retry := !s.failedAt.IsZero() && time.Since(s.failedAt) >= RetryAfter
 	if src == s.lastSource && !retry {
 		return
@@ -186,6 +205,7 @@ func (s *Store) Update(snap *catalog.Snapshot, names *naming.Names) {
 		maps.Copy(next.Names, s.current.Names)
 		maps.Copy(next.Names, names.Renamed())
 	}
+
 	sameRules := reflect.DeepEqual(next.Rules, s.current.Rules) && maps.Equal(next.Names, s.current.Names)
 	sameFile := sameRules && (next.Empty() || next.Epoch == s.current.Epoch)
 	if !sameRules {
@@ -197,7 +217,8 @@ func (s *Store) Update(snap *catalog.Snapshot, names *naming.Names) {
 	}
 }
 
-// nextRules returns what the current rules become under the access table of a catalog.
+// nextRules returns the rules that should replace the current rules, given the access table of a catalog. It
+// keeps the current rules if that table is missing or older, or if it may have lost them by accident.
 func (s *Store) nextRules(snap *catalog.Snapshot) rulesFile {
 	access := snap.Access()
 	current := s.current
@@ -206,20 +227,24 @@ func (s *Store) nextRules(snap *catalog.Snapshot) rulesFile {
 	if access == nil || sameEpoch && access.GetVersion() < current.Version {
 		return current
 	}
+
 	table := pull.TableOf(access)
 	next := rulesFile{Epoch: access.GetEpoch(), Version: access.GetVersion(), Rules: table.For(snap.GroupConfigs(), s.group)}
 	if next.Private && table.ProjectsUnknown {
 		next.PublicProjects = current.PublicProjects
 	}
 
-	// A new headquarters may lack the settings by accident. So may a restored one, if this group has lost its own table.
-	// Only an admin opens a registry again.
+	// A table from another epoch may lack the pull settings by accident. That happens with a new headquarters,
+	// and with a restored one if this group has lost its own table. Such a table must not open the registry:
+	// only an admin does that, with an explicit setting.
 	hasSetting := proto.Size(pull.Setting(snap.GroupConfigs(), s.group)) > 0
 	wasDamaged := current.Epoch == ""
 	if sameEpoch || hasSetting || wasDamaged || !current.Closes() {
 		return next
 	}
-	// It may lack accounts, too. Those that it knows follow its changes and its revocations.
+
+	// The current rules stay. The new table may also lack accounts. So the accounts that it has or has revoked
+	// follow the table, and the other accounts are kept.
 	revoked := table.Revoked()
 	for _, a := range current.Accounts {
 		if table.Account(a.Name) == nil && !slices.Contains(revoked, a.Name) {
@@ -230,12 +255,13 @@ func (s *Store) nextRules(snap *catalog.Snapshot) rulesFile {
 	return current
 }
 
-// activate makes the registry check some rules.
+// activate makes f the current rules, which the registry checks.
 func (s *Store) activate(f rulesFile) {
 	s.current, s.state, s.pulls = f, f.State(), nil
 	if f.Empty() {
 		return
 	}
+
 	s.pulls = &registry.EmbeddedPulls{
 		Accounts: map[string][][]byte{},
 		MayPull:  func(account, name string) bool { return f.MayPull(account, f.nameAtHeadquarters(name)) },
@@ -250,16 +276,19 @@ func (s *Store) activate(f rulesFile) {
 	}
 }
 
-// persist makes the file match the current rules.
+// persist writes the current rules to the file. If that fails, it makes sure that the old rules are not loaded
+// after a restart.
 func (s *Store) persist() {
 	s.failedAt = time.Time{}
 	err := s.writeFile()
 	if err == nil {
 		return
 	}
+
 	s.failedAt = time.Now()
 	s.logger.Warn("the rules for pulls can't be stored; they apply while the agent runs", "path", s.path, "error", err)
-	// The old file may open what is closed now. An empty one closes everything, and fits on a full disk.
+	// The old file may allow pulls that are refused now. An empty file is invalid, so that all repositories
+	// need a login, and it fits on a full disk.
 	if s.current.Closes() {
 		_ = os.WriteFile(s.path, nil, 0o600)
 	} else {
@@ -267,6 +296,7 @@ func (s *Store) persist() {
 	}
 }
 
+// writeFile replaces the file with the current rules, or removes it if there are none.
 func (s *Store) writeFile() error {
 	if s.current.Empty() {
 		if err := os.Remove(s.path); !errors.Is(err, fs.ErrNotExist) {
@@ -274,6 +304,7 @@ func (s *Store) writeFile() error {
 		}
 		return nil
 	}
+
 	f := s.current
 	f.Format = fileFormat
 	data, err := json.MarshalIndent(f, "", "  ")

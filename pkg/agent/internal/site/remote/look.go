@@ -18,26 +18,27 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// LookupTimeout bounds the search for a ref in the registries of headquarters.
+// LookupTimeout is the timeout for looking up a ref in the other registries of headquarters.
 const LookupTimeout = 8 * time.Second
 
 // ErrDown is the error for a member whose registry is known to be unreadable.
 var ErrDown = status.Error(codes.Unavailable, "its agent or its registry is down")
 
-// Lookup is what a member has said about a ref in its registry.
+// Lookup is the result of asking one member what its registry serves under a ref.
 type Lookup struct {
 	Site   string
 	Answer *adminv1.PublishResponse
 	Err    error
 }
 
-// IsSilent reports whether the member or its registry has given no answer.
+// IsSilent reports whether the lookup has failed because the member or its registry did not answer.
 func (l *Lookup) IsSilent() bool {
 	silent := []codes.Code{codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.Unknown}
 	return slices.Contains(silent, status.Code(l.Err))
 }
 
-// IsAgentSilent reports whether the member itself has given no answer. An agent explains each failure of its registry.
+// IsAgentSilent reports whether the member's agent did not answer. If only its registry fails, the agent
+// attaches a cause to the error.
 func (l *Lookup) IsAgentSilent() bool {
 	return l.IsSilent() && !route.HasProblem(l.Err, func(*treev1.Trouble) bool { return true })
 }
@@ -47,7 +48,7 @@ func (r *Registries) LookUpAt(ctx context.Context, site string, ref catalog.Ref,
 	return r.Router.FirstPublishAnswer(ctx, site, actor, &adminv1.PublishRequest{Look: ref.String()})
 }
 
-// LookUpAtAll asks each member that has another registry than this site what it serves under a ref.
+// LookUpAtAll calls LookUpAt concurrently for each member whose registry is not the same as this site's.
 func (r *Registries) LookUpAtAll(ctx context.Context, ref catalog.Ref, actor string) (lookups []*Lookup) {
 	ctx, cancel := context.WithTimeout(ctx, LookupTimeout)
 	defer cancel()
@@ -56,7 +57,8 @@ func (r *Registries) LookUpAtAll(ctx context.Context, ref catalog.Ref, actor str
 	for _, site := range r.Desired.OtherRegistries() {
 		lookup := &Lookup{Site: site}
 		lookups = append(lookups, lookup)
-		if r.IsUnreadable(site) { // each job would wait for LookupTimeout
+		// Do not ask a registry that is down, or each caller would wait for LookupTimeout.
+		if r.IsUnreadable(site) {
 			lookup.Err = ErrDown
 			continue
 		}
@@ -66,8 +68,9 @@ func (r *Registries) LookUpAtAll(ctx context.Context, ref catalog.Ref, actor str
 	return lookups
 }
 
-// FindAtOtherMaster returns an image of a repository with its referrers. The result has no descriptor if no other
-// registry of headquarters has all of the image. An error means that one of them may have it.
+// FindAtOtherMaster looks for an image in the other registries of headquarters, and returns it with its
+// referrers. The result has no descriptor if no other registry has the complete image. unanswered is then not
+// nil if a registry gave no final answer, and so may still have the image.
 func (r *Registries) FindAtOtherMaster(ctx context.Context, repo, digest string) (_ catalog.Target, unanswered error) {
 	for _, lookup := range r.LookUpAtAll(ctx, catalog.PinRef(repo, digest), access.Local) {
 		if lookup.Answer.GetTarget() != nil {

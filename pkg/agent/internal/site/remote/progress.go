@@ -16,9 +16,9 @@ import (
 // progressTimeout bounds the request for the progress of another member.
 const progressTimeout = 5 * time.Second
 
-// ProgressOf asks the leader for the progress of another member with a ref. The text differs whenever there was progress;
-// it is empty if the member failed or is unreachable, or if the leader can't be asked. delivered means that the member's
-// registry has the ref.
+// ProgressOf asks the leader how far another member is with the delivery of a ref. progress is an opaque text
+// that changes whenever the member makes progress. It is empty if the member has failed or is unreachable, or
+// if the leader can't be asked. delivered is true if the member's registry has the ref.
 func (r *Registries) ProgressOf(ctx context.Context, ref catalog.Ref, site string) (progress string, delivered bool) {
 	roster := r.Node.Roster()
 	if roster.IsRoot {
@@ -39,8 +39,8 @@ func (r *Registries) ProgressOf(ctx context.Context, ref catalog.Ref, site strin
 	return progressIn(where, site)
 }
 
-// reportedState returns the state of a ref at one site, by the reports that the leader has. It is the part of the
-// answer to Where that progressIn reads.
+// reportedState returns the state of a ref at one site, according to the reports that this leader has. It
+// fills in only the fields of the WhereResponse that progressIn reads.
 func (r *Registries) reportedState(ref catalog.Ref, site string) *adminv1.WhereResponse {
 	record, _ := r.Desired.Record(ref)
 	view := r.Node.Health(ref)
@@ -59,6 +59,7 @@ func (r *Registries) reportedState(ref catalog.Ref, site string) *adminv1.WhereR
 	return where
 }
 
+// progressIn extracts the results of ProgressOf for one site from a WhereResponse.
 func progressIn(where *adminv1.WhereResponse, site string) (progress string, delivered bool) {
 	for _, s := range where.GetSites() {
 		if s.GetSite() == site && states.Of(s) != states.Failed {

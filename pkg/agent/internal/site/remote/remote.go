@@ -1,5 +1,6 @@
-// Package remote finds out what the registries of the other members of the group have: which images the other masters
-// serve, and how far a member is with a delivery.
+// Package remote finds out what the registries of the group's other members contain: which images the other
+// masters serve, and how far a member is with a delivery. A master is one of several separate registries at
+// headquarters.
 package remote
 
 import (
@@ -33,19 +34,20 @@ func Unread(router *route.Router) []*treev1.UnreadRegistry {
 	return router.Node.Roster().Unpublished.GetUnread()
 }
 
-// IsUnreadable reports whether a member's registry can't be read, and not only for a moment.
+// IsUnreadable reports whether a member's registry has been unreadable for at least status.OfflineAfter.
 func (r *Registries) IsUnreadable(site string) bool {
 	return r.Env.Since(r.UnreadSince(site)) >= status.OfflineAfter
 }
 
-// UnreadSince returns since when a member's registry can't be read. That is now if the leader has not noticed it yet.
+// UnreadSince returns when a member's registry became unreadable. It returns the current time if the leader
+// has not noticed an outage yet.
 func (r *Registries) UnreadSince(site string) time.Time {
 	since, _ := r.DownSince(site)
 	return since
 }
 
-// DownSince returns since when a member's registry can't be read. If the leader knows of no outage, it returns the
-// current time and false.
+// DownSince returns when a member's registry became unreadable. If the leader has not noticed an outage, it
+// returns the current time and false.
 func (r *Registries) DownSince(site string) (since time.Time, isDown bool) {
 	for _, unread := range Unread(r.Router) {
 		if unread.GetSite() == site && !unread.GetPolled() && unread.GetSince() != nil {
