@@ -64,78 +64,88 @@ func (r refusalError) Error() string { return "refused: " + string(r) }
 // object is a JSON object.
 type object map[string]any
 
-// chats are the services by their format in the configuration.
+// chats has the supported services, by the name of their format in the configuration.
 var chats = map[string]chat{
-	"slack": {
-		body: func(text, _ string, _ time.Time) any {
-			text = strings.NewReplacer("&", "&amp;", "<", "&lt;", ">", "&gt;").Replace(text)
-			return object{"text": text, "mrkdwn": false, "unfurl_links": false, "unfurl_media": false}
-		},
-		check: checkAnyAnswer,
-	},
-	"feishu": {
-		body: func(text, secret string, now time.Time) any {
-			title, rest, _ := strings.Cut(text, "\n")
-			var lines [][]object
-			for line := range strings.SplitSeq(rest, "\n") {
-				lines = append(lines, []object{{"tag": "text", "text": line}})
-			}
-			out := object{"msg_type": "post", "content": object{"post": object{"zh_cn": object{"title": title, "content": lines}}}}
-			if secret != "" {
-				at := strconv.FormatInt(now.Unix(), 10)
-				out["timestamp"], out["sign"] = at, hmacOf(at+"\n"+secret, "")
-			}
-			return out
-		},
-		check:     checkCode,
-		perMinute: 100,
-	},
-	"dingtalk": {
-		body: func(text, _ string, _ time.Time) any {
-			return object{"msgtype": "text", "text": object{"content": text}, "at": object{"isAtAll": false}}
-		},
-		sign: func(address, secret string, now time.Time) string {
-			u, err := url.Parse(address)
-			if err != nil {
-				return address
-			}
-			at := strconv.FormatInt(now.UnixMilli(), 10)
-			q := u.Query()
-			q.Set("timestamp", at)
-			q.Set("sign", hmacOf(secret, at+"\n"+secret))
-			u.RawQuery = q.Encode()
-			return u.String()
-		},
-		check:     checkCode,
-		perMinute: 20,
-	},
-	"wecom": {
-		body: func(text, _ string, _ time.Time) any {
-			text = strings.ReplaceAll(text, "<@", "< @") // or it mentions a user
-			return object{"msgtype": "text", "text": object{"content": text}}
-		},
-		check:     checkCode,
-		perMinute: 20,
-	},
-	"teams": {
-		body: func(text, _ string, _ time.Time) any {
-			var lines []object
-			for line := range strings.SplitSeq(text, "\n") {
-				lines = append(lines, object{"type": "RichTextBlock", "inlines": []object{{"type": "TextRun", "text": line}}})
-			}
-			card := object{"$schema": "http://adaptivecards.io/schemas/adaptive-card.json", "type": "AdaptiveCard", "version": "1.2", "body": lines}
-			return object{"type": "message", "attachments": []object{{"contentType": "application/vnd.microsoft.card.adaptive", "content": card}}}
-		},
-		check: func(answer []byte) error {
-			switch {
-			case bytes.Contains(answer, []byte("returned HTTP error 429")):
-				return errBusy
-			case bytes.Contains(answer, []byte("returned HTTP error")):
-				return refusalError(phrase.PrintableLine(string(answer), maxRefusalLength))
-			}
-			return checkAnyAnswer(answer)
-		},
-	},
+	"slack":    {body: slackBody, check: checkAnyAnswer},
+	"feishu":   {body: feishuBody, check: checkCode, perMinute: 100},
+	"dingtalk": {body: dingTalkBody, sign: signDingTalkAddress, check: checkCode, perMinute: 20},
+	"wecom":    {body: weComBody, check: checkCode, perMinute: 20},
+	"teams":    {body: teamsBody, check: checkTeamsAnswer},
+}
+
+func slackBody(text, _ string, _ time.Time) any {
+	text = strings.NewReplacer("&", "&amp;", "<", "&lt;", ">", "&gt;").Replace(text)
+	return object{"text": text, "mrkdwn": false, "unfurl_links": false, "unfurl_media": false}
+}
+
+// feishuBody returns a post whose title is the first line of text. Feishu expects the signature in the body.
+func feishuBody(text, secret string, now time.Time) any {
+	title, rest, _ := strings.Cut(text, "\n")
+	var lines [][]object
+	for line := range strings.SplitSeq(rest, "\n") {
+		lines = append(lines, []object{{"tag": "text", "text": line}})
+	}
+
+	post := object{"zh_cn": object{"title": title, "content": lines}}
+	body := object{"msg_type": "post", "content": object{"post": post}}
+	if secret != "" {
+		timestamp := strconv.FormatInt(now.Unix(), 10)
+		body["timestamp"] = timestamp
+		body["sign"] = hmacOf(timestamp+"\n"+secret, "")
+	}
+	return body
+}
+
+func dingTalkBody(text, _ string, _ time.Time) any {
+	return object{"msgtype": "text", "text": object{"content": text}, "at": object{"isAtAll": false}}
+}
+
+// signDingTalkAddress adds the time and its signature to the query of an address.
+func signDingTalkAddress(address, secret string, now time.Time) string {
+	u, err := url.Parse(address)
+	if err != nil {
+		return address
+	}
+
+	timestamp := strconv.FormatInt(now.UnixMilli(), 10)
+	query := u.Query()
+	query.Set("timestamp", timestamp)
+	query.Set("sign", hmacOf(secret, timestamp+"\n"+secret))
+	u.RawQuery = query.Encode()
+	return u.String()
+}
+
+func weComBody(text, _ string, _ time.Time) any {
+	text = strings.ReplaceAll(text, "<@", "< @") // "<@" would mention a user
+	return object{"msgtype": "text", "text": object{"content": text}}
+}
+
+// teamsBody returns an Adaptive Card with one block for each line of text.
+func teamsBody(text, _ string, _ time.Time) any {
+	var lines []object
+	for line := range strings.SplitSeq(text, "\n") {
+		lines = append(lines, object{"type": "RichTextBlock", "inlines": []object{{"type": "TextRun", "text": line}}})
+	}
+
+	card := object{
+		"$schema": "http://adaptivecards.io/schemas/adaptive-card.json",
+		"type":    "AdaptiveCard",
+		"version": "1.2",
+		"body":    lines,
+	}
+	attachment := object{"contentType": "application/vnd.microsoft.card.adaptive", "content": card}
+	return object{"type": "message", "attachments": []object{attachment}}
+}
+
+// checkTeamsAnswer checks a response of Teams, which may report an HTTP error in the text of a successful response.
+func checkTeamsAnswer(answer []byte) error {
+	switch {
+	case bytes.Contains(answer, []byte("returned HTTP error 429")):
+		return errBusy
+	case bytes.Contains(answer, []byte("returned HTTP error")):
+		return refusalError(phrase.PrintableLine(string(answer), maxRefusalLength))
+	}
+	return checkAnyAnswer(answer)
 }
 
 // hmacOf returns the HMAC-SHA256 of text, in base64.
@@ -158,7 +168,9 @@ func checkAnyAnswer(answer []byte) error {
 	if json.Unmarshal(answer, &doc) == nil && !(doc.OK && doc.Success) {
 		return refusalError(phrase.PrintableLine(string(answer), maxRefusalLength))
 	}
-	if err := checkCodeIn(answer, 0, http.StatusOK); !errors.Is(err, errNoCode) { // a gateway may repeat the status
+
+	// A gateway may repeat the HTTP status as the code, so 200 also means success.
+	if err := checkCodeIn(answer, 0, http.StatusOK); !errors.Is(err, errNoCode) {
 		return err
 	}
 	return nil
@@ -175,9 +187,13 @@ func checkCodeIn(answer []byte, successes ...int) error {
 		Code, StatusCode, ErrCode *int
 		Msg, ErrMsg               string
 	}
-	if json.Unmarshal(answer, &doc) != nil || doc.Code == nil && doc.StatusCode == nil && doc.ErrCode == nil {
+	if json.Unmarshal(answer, &doc) != nil {
 		return errNoCode
 	}
+	if doc.Code == nil && doc.StatusCode == nil && doc.ErrCode == nil {
+		return errNoCode
+	}
+
 	for _, code := range []*int{doc.Code, doc.StatusCode, doc.ErrCode} {
 		switch {
 		case code == nil, slices.Contains(successes, *code):

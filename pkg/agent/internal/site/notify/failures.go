@@ -27,7 +27,8 @@ func (n *notifier) recordResult(err error) {
 		n.lastFailure.Store(nil)
 		return
 	}
-	f := &failure{err, time.Now()}
+
+	f := &failure{err: err, since: time.Now()}
 	if earlier := n.lastFailure.Load(); earlier != nil {
 		f.since = earlier.since
 	}
@@ -38,7 +39,10 @@ func (n *notifier) recordResult(err error) {
 // if the target has been busy for less than busyGrace. The error contains no secret.
 func (n *notifier) currentFailure() error {
 	f := n.lastFailure.Load()
-	if f == nil || errors.Is(f.err, errBusy) && time.Since(f.since) < busyGrace {
+	if f == nil {
+		return nil
+	}
+	if errors.Is(f.err, errBusy) && time.Since(f.since) < busyGrace {
 		return nil
 	}
 	return f.err
@@ -53,8 +57,8 @@ func (t *Targets) Failures() *sentence.Sentence {
 	var all []*sentence.Sentence
 	for _, n := range t.notifiers {
 		if err := n.currentFailure(); err != nil && len(all) < maxFailures {
-			all = append(all,
-				sentence.New("notification-fails", "the last notification to %s failed: %s", loggableAddress(n.target), sentence.Quote(err.Error())))
+			all = append(all, sentence.New("notification-fails", "the last notification to %s failed: %s",
+				loggableAddress(n.target), sentence.Quote(err.Error())))
 		}
 	}
 	return sentence.Join(all...)
@@ -87,11 +91,14 @@ func (t *Targets) SendTest(ctx context.Context, site, actor string) []TestResult
 				Time:    now,
 				Data:    object{"actor": actor},
 			}
-			err := n.send(ctx, notice{event: t.withCommonFields(event), message: message.render(n.translations), queuedAt: time.Now()})
-			if ctx.Err() == nil && !errors.Is(err, errBusy) { // nothing repeats a test, so the target would stay busy
+			test := notice{event: t.withCommonFields(event), message: message.render(n.translations), queuedAt: time.Now()}
+			err := n.send(ctx, test)
+
+			// A test is not retried. So if errBusy were recorded, the target would stay busy until the next notification.
+			if ctx.Err() == nil && !errors.Is(err, errBusy) {
 				n.recordResult(err)
 			}
-			results[i] = TestResult{loggableAddress(n.target), err}
+			results[i] = TestResult{Target: loggableAddress(n.target), Err: err}
 		})
 	}
 	sending.Wait()

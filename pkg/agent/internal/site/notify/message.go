@@ -34,7 +34,10 @@ func (m Message) render(table *chinese.Table) string {
 			lines = append(lines, phrase.PrintableLine(text, maxMessageSize))
 		}
 	}
-	for limit := maxMessageSize / 2; len(strings.Join(lines, "\n")) > maxMessageSize && limit > 0; limit = limit * 3 / 4 {
+
+	// Clip the lines to a shrinking limit until the message fits.
+	isTooLong := func() bool { return len(strings.Join(lines, "\n")) > maxMessageSize }
+	for limit := maxMessageSize / 2; isTooLong() && limit > 0; limit = limit * 3 / 4 {
 		for i, line := range lines {
 			lines[i] = phrase.Clip(line, limit)
 		}

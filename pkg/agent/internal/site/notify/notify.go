@@ -33,7 +33,9 @@ type Targets struct {
 
 // New returns the Targets of a configuration. It registers the metric, and loads the notifications that were
 // still queued when the agent stopped. Nothing is sent until [Targets.Run] is called.
-func New(cfg *config.Config, e *env.Env, values Values, logger *slog.Logger, metrics prometheus.Registerer) (*Targets, error) {
+func New(
+	cfg *config.Config, e *env.Env, values Values, logger *slog.Logger, metrics prometheus.Registerer,
+) (*Targets, error) {
 	notifiers, err := newNotifiers(e, cfg.Notify, logger, metrics)
 	if err != nil {
 		return nil, err

@@ -18,11 +18,15 @@ func (n *notifier) messageOf(problems []Problem, names Names) string {
 		affected = append(affected, p.Affected...)
 	}
 	slices.Sort(affected)
-	first, title := problems[0], sentence.State(problems[0].Severity)
+
+	first := problems[0]
+	title := sentence.State(first.Severity)
 	if first.hasEnded() {
 		title = sentence.New("chat-ended", "ended")
 	}
-	message := Message{sentence.New("chat-problem", "fanout: %s: %s: %s", title, first.Cause, sentence.List(subjects, maxDisplayedNames))}
+	subjectList := sentence.List(subjects, maxDisplayedNames)
+	message := Message{sentence.New("chat-problem", "fanout: %s: %s: %s", title, first.Cause, subjectList)}
+
 	if len(affected) > 0 && !first.hasEnded() {
 		message = append(message, sentence.New("chat-affected", "Affected groups: %s", names.List(slices.Compact(affected))))
 	}

@@ -47,12 +47,20 @@ func (t *Targets) AnyGets(p Problem) bool {
 	return slices.ContainsFunc(t.notifiers, func(n *notifier) bool { return n.getsProblem(p) })
 }
 
+// getsProblem reports whether this target gets a problem.
 func (n *notifier) getsProblem(p Problem) bool {
-	isStep := p.Cause == cause.RolloutPaused || p.Cause == cause.RolloutApproval
-	if !n.getsProblems() || isStep && n.getsRollouts() {
+	if !n.getsProblems() {
 		return false
 	}
-	if p.Cause == cause.NotifyFails && n.currentFailure() != nil { // it would arrive when it is no longer true
+
+	// These problems are also steps of a rollout, which the target would get twice.
+	isStep := p.Cause == cause.RolloutPaused || p.Cause == cause.RolloutApproval
+	if isStep && n.getsRollouts() {
+		return false
+	}
+
+	// A failing target would learn that notifications fail only when they work again.
+	if p.Cause == cause.NotifyFails && n.currentFailure() != nil {
 		return false
 	}
 	return n.covers(p.Subject.Group) || n.coversAny(p.Affected)

@@ -131,7 +131,8 @@ func (g *Guard) BeforeDelivery(ctx context.Context, repo string) error {
 	}
 
 	project := naming.ProjectOf(g.Names.Rules.Name(repo))
-	if last := g.lastNotPublic.Load(); last != nil && last.project == project && time.Since(last.at) < notPublicTTL {
+	last := g.lastNotPublic.Load()
+	if last != nil && last.project == project && time.Since(last.at) < notPublicTTL {
 		return nil
 	}
 
@@ -168,7 +169,9 @@ func (g *Guard) makePrivate(ctx context.Context, client *harbor.Client, project,
 	if cached := g.stayPublic[project]; cached.table == snap.Access() && time.Since(cached.at) < staysPublicTTL {
 		return nil
 	}
-	public, err := client.PublicProject(ctx, project) // another delivery may have been faster
+
+	// Read the project again, since another delivery may have made it private. A proxy cache is never changed.
+	public, err := client.PublicProject(ctx, project)
 	if public == nil || public.Upstream != 0 {
 		return err
 	}
@@ -180,8 +183,10 @@ func (g *Guard) makePrivate(ctx context.Context, client *harbor.Client, project,
 	if arriving != "" {
 		repos = append(repos, arriving)
 	}
+
 	rules := pull.For(snap, g.Config.Group)
-	if !onlyFanout || slices.ContainsFunc(repos, func(repo string) bool { return !rules.NeedsLogin(repo) }) {
+	needsNoLogin := func(repo string) bool { return !rules.NeedsLogin(repo) }
+	if !onlyFanout || slices.ContainsFunc(repos, needsNoLogin) {
 		if g.stayPublic == nil {
 			g.stayPublic = map[string]staysPublic{}
 		}
@@ -203,7 +208,9 @@ func (g *Guard) makePrivate(ctx context.Context, client *harbor.Client, project,
 
 // repositories returns the repositories in a project of Harbor, by their names at headquarters. If one of them
 // is not in the catalog, it returns no repositories, and onlyFanout is false.
-func (g *Guard) repositories(ctx context.Context, snap *catalog.Snapshot, project string) (repos []string, onlyFanout bool, _ error) {
+func (g *Guard) repositories(
+	ctx context.Context, snap *catalog.Snapshot, project string,
+) (repos []string, onlyFanout bool, _ error) {
 	inCatalog := func(repo string) bool {
 		for range snap.Repository(repo) {
 			return true
@@ -231,7 +238,7 @@ func (g *Guard) repositories(ctx context.Context, snap *catalog.Snapshot, projec
 // The list of public projects in the rules does not prove that, since it may lack a project that is new or has
 // just become public. So the groups above are asked.
 func (g *Guard) confirmAllNeedLogin(ctx context.Context, rules pull.Rules, repos []string) (bool, error) {
-	private := map[string]bool{} // projects of headquarters
+	private := map[string]bool{} // the confirmed projects, by their names at headquarters
 	for _, repo := range repos {
 		project := naming.ProjectOf(repo)
 		if private[project] || rules.AlwaysNeedsLogin(repo) {

@@ -15,7 +15,7 @@ import (
 func (w *Watcher) WatchExternalURL(ctx context.Context) {
 	client, err := w.Harbor()
 	if client == nil || err != nil || !w.Config.Headquarters() {
-		return // the checks of the registry report the error
+		return // if there is an error, the checks of the registry report it
 	}
 
 	for pause := time.Duration(0); wait.Sleep(ctx, pause); {
@@ -25,7 +25,8 @@ func (w *Watcher) WatchExternalURL(ctx context.Context) {
 		}
 
 		address, err := externalURL(ctx, client)
-		if err != nil { // the last answer stays, and "mirror" warns if there is none
+		if err != nil {
+			// The last address stays stored. "fanoutctl mirror" warns if there is none.
 			w.Logger.Debug("Harbor does not report its external URL", "error", err)
 			pause = retryAfter
 			continue

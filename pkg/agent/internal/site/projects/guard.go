@@ -102,7 +102,7 @@ func (g *Guard) update(change func(*treev1.PullState)) {
 func (g *Guard) Run(ctx context.Context) {
 	client, err := g.Harbor()
 	if client == nil || err != nil {
-		return // the registry is no Harbor, or its checks report the error
+		return // the registry is not a Harbor, or its checks report the error
 	}
 
 	changed, stop := g.Node.Watch()
@@ -133,9 +133,11 @@ func (g *Guard) Run(ctx context.Context) {
 		current := g.Node.Catalog().Access()
 		lastSetup := g.lastSetup()
 		isNewSetup := !lastSetup.Equal(seenSetup)
-		if current == checkedTable && !isNewSetup && time.Now().Before(fullCheckDue) {
+		isUnchanged := current == checkedTable && !isNewSetup
+		if isUnchanged && time.Now().Before(fullCheckDue) {
 			if time.Now().After(robotsDue) {
-				_, _ = g.CheckRobots(ctx, client) // after an error, the site reports that its robots are not compared
+				// After an error, the state reports that the robots were not compared.
+				_, _ = g.CheckRobots(ctx, client)
 				robotsDue = time.Now().Add(robotInterval)
 			}
 			continue

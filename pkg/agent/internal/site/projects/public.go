@@ -22,12 +22,17 @@ const (
 	storeTimeout = 10 * time.Second
 	// retryAfter is the pause after the table could not be stored, or after a request to Harbor has failed.
 	retryAfter = time.Minute
+
+	// maxLoggedProjects is the maximum number of projects that a log line names.
+	maxLoggedProjects = 10
 )
 
 // WantedTable returns the pull rules that the access table should contain, with the current list of public
 // projects. snap is the catalog of headquarters, and sites are the reports that its leader has. leftOut are
 // the public projects for which the table has no room.
-func WantedTable(snap *catalog.Snapshot, headquarters string, sites []*treev1.SiteHealth) (_ pull.Table, leftOut []string) {
+func WantedTable(
+	snap *catalog.Snapshot, headquarters string, sites []*treev1.SiteHealth,
+) (_ pull.Table, leftOut []string) {
 	table := pull.TableOf(snap.Access())
 	if !pull.NeedsProjects(snap.GroupConfigs()) {
 		table.AbsentProjects = nil
@@ -43,7 +48,8 @@ func WantedTable(snap *catalog.Snapshot, headquarters string, sites []*treev1.Si
 	hasAnswer := slices.ContainsFunc(sites, func(h *treev1.SiteHealth) bool {
 		return h.GetGroup() == headquarters && h.GetProjects() != nil
 	})
-	if table.ProjectsRestored && (recovery.IsPending(snap.Recovery()) || !hasAnswer) {
+	keepsRestoredList := table.ProjectsRestored && (recovery.IsPending(snap.Recovery()) || !hasAnswer)
+	if keepsRestoredList {
 		return table, nil
 	}
 
@@ -106,7 +112,9 @@ func (w *Watcher) KeepTable(ctx context.Context) {
 		if needsProjects {
 			nextReport = reports
 		}
-		if w.Node.IsRoot() && (needsProjects || len(snap.Access().GetPull()) > 0) {
+
+		usesTable := needsProjects || len(snap.Access().GetPull()) > 0
+		if w.Node.IsRoot() && usesTable {
 			w.storeTable(ctx, snap)
 		}
 
@@ -144,7 +152,8 @@ func (w *Watcher) storeTable(ctx context.Context, snap *catalog.Snapshot) {
 	}
 
 	if len(leftOut) > 0 {
-		w.Logger.Warn("Harbor has too many public projects, so these need a login, too", "reason", phrase.List(leftOut, 10))
+		w.Logger.Warn("Harbor has too many public projects, so these need a login, too",
+			"reason", phrase.List(leftOut, maxLoggedProjects))
 	}
 	// The change keeps the table's author, since that person is the administrator of a table that has only
 	// grants.
@@ -169,7 +178,8 @@ func (w *Watcher) BeforePublish(ctx context.Context, repo string) error {
 	last := w.Last()
 	isNew := !slices.Contains(last.GetPublic(), project) && !slices.Contains(last.GetPrivate(), project)
 	if !wasListed && !isNew {
-		return nil // the groups take it for private; if it has become public, they can learn that later
+		// The groups treat the project as private. If it has become public, they can learn that later.
+		return nil
 	}
 
 	client, err := w.Harbor()
@@ -187,7 +197,8 @@ func (w *Watcher) BeforePublish(ctx context.Context, repo string) error {
 	}
 	stored := w.awaitCatalog(ctx, func() bool { return isListed() == isPublic })
 	if !stored && !isPublic {
-		return fmt.Errorf("the project %s has become private, and the leader of %s has not stored that yet", project, w.Config.Group)
+		return fmt.Errorf("the project %s has become private, and the leader of %s has not stored that yet",
+			project, w.Config.Group)
 	}
 	return nil
 }

@@ -40,15 +40,24 @@ func (g *Guard) CheckRobots(ctx context.Context, client *harbor.Client) ([]probl
 	if g.Names.Rules != nil && len(site.Accounts) > 0 {
 		site.Layout = pullrobot.LayoutOf(g.Names.Rules, slices.Values(repositoriesWithTags(snap)))
 	}
-	differences := slices.DeleteFunc(site.Compare(actual), func(r problem.Robot) bool { return r.Account == g.Config.Registry.Username })
-	mayBeStale := func(r problem.Robot) bool { return r.State.AllowsTooMuch() || slices.Contains(site.Revoked, r.Account) }
+	isOwnRobot := func(r problem.Robot) bool { return r.Account == g.Config.Registry.Username }
+	differences := slices.DeleteFunc(site.Compare(actual), isOwnRobot)
+
+	mayBeStale := func(r problem.Robot) bool {
+		return r.State.AllowsTooMuch() || slices.Contains(site.Revoked, r.Account)
+	}
 	g.update(func(s *treev1.PullState) {
-		s.Checksum, s.StaleRobots = site.Checksum(), slices.ContainsFunc(differences, mayBeStale)
+		s.Checksum = site.Checksum()
+		s.StaleRobots = slices.ContainsFunc(differences, mayBeStale)
 		s.RobotsChecksum = site.FullChecksum()
 		s.Robots = nil
 		for _, r := range differences[:min(len(differences), maxReportedRobots)] {
-			s.Robots = append(s.Robots,
-				&treev1.RobotDifference{Account: r.Account, State: string(r.State), Project: r.Project, ByHand: r.ByHand})
+			s.Robots = append(s.Robots, &treev1.RobotDifference{
+				Account: r.Account,
+				State:   string(r.State),
+				Project: r.Project,
+				ByHand:  r.ByHand,
+			})
 		}
 	})
 	return differences, nil
@@ -56,7 +65,9 @@ func (g *Guard) CheckRobots(ctx context.Context, client *harbor.Client) ([]probl
 
 // readHarbor reads Harbor's projects, and each list of robots that may contain a robot with one of the given
 // names.
-func (g *Guard) readHarbor(ctx context.Context, client *harbor.Client, names []string) (actual pullrobot.Harbor, err error) {
+func (g *Guard) readHarbor(
+	ctx context.Context, client *harbor.Client, names []string,
+) (actual pullrobot.Harbor, err error) {
 	if len(names) == 0 {
 		return actual, nil
 	}
@@ -65,9 +76,11 @@ func (g *Guard) readHarbor(ctx context.Context, client *harbor.Client, names []s
 	if actual.Projects, err = client.ProjectDetails(ctx); err != nil {
 		return actual, err
 	}
-	// add lists some robots, if one of the names can be among them.
-	add := func(among func(name string) bool, list func() ([]harbor.Robot, error)) error {
-		candidates := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !among(name) })
+
+	// add reads one list of robots, unless mayContain rules out all names. If the agent may not read the list, the names
+	// that it could contain are recorded as hidden.
+	add := func(mayContain func(name string) bool, list func() ([]harbor.Robot, error)) error {
+		candidates := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !mayContain(name) })
 		if len(candidates) == 0 {
 			return nil
 		}
@@ -81,13 +94,15 @@ func (g *Guard) readHarbor(ctx context.Context, client *harbor.Client, names []s
 	}
 
 	for _, p := range actual.Projects {
-		among := func(name string) bool { return pullrobot.MayBelongTo(name, p.Name) }
-		if err := add(among, func() ([]harbor.Robot, error) { return client.ProjectRobots(ctx, p.Project) }); err != nil {
+		mayBeInProject := func(name string) bool { return pullrobot.MayBelongTo(name, p.Name) }
+		listRobots := func() ([]harbor.Robot, error) { return client.ProjectRobots(ctx, p.Project) }
+		if err := add(mayBeInProject, listRobots); err != nil {
 			return actual, err
 		}
 	}
-	ofWholeHarbor := func(name string) bool { return !pullrobot.OfProject(name) }
-	err = add(ofWholeHarbor, func() ([]harbor.Robot, error) { return client.Robots(ctx) })
+
+	isSystemRobot := func(name string) bool { return !pullrobot.OfProject(name) }
+	err = add(isSystemRobot, func() ([]harbor.Robot, error) { return client.Robots(ctx) })
 	return actual, err
 }
 

@@ -44,7 +44,7 @@ type settingsKey struct{ kind, project string }
 // record stores the checksums of a list, which was read with the result err. If Harbor has denied access, the
 // list is removed. After any other error, the previous checksums stay.
 func (r *settingsReader) record(kind, project string, checksums map[string]uint32, err error) {
-	key := settingsKey{kind, project}
+	key := settingsKey{kind: kind, project: project}
 	switch {
 	case err == nil:
 		r.lists[key] = &treev1.HarborSettings{Kind: kind, Project: project, Checksums: checksums}
@@ -55,9 +55,12 @@ func (r *settingsReader) record(kind, project string, checksums map[string]uint3
 
 // readSettings runs one round: it reads the robots of the whole Harbor, and the robots and tag rules of the
 // next projects. It returns the checksums of all lists, including those from earlier rounds.
-func (w *Watcher) readSettings(ctx context.Context, client *harbor.Client, projects []harbor.ProjectDetails) []*treev1.HarborSettings {
+func (w *Watcher) readSettings(
+	ctx context.Context, client *harbor.Client, projects []harbor.ProjectDetails,
+) []*treev1.HarborSettings {
 	reader := &w.settings
-	if time.Since(reader.readAt) < compareInterval/2 { // a publish may be waiting for this round
+	if time.Since(reader.readAt) < compareInterval/2 {
+		// A publish may have prompted this call and be waiting for it, so reuse the last round.
 		return w.Last().GetSettings()
 	}
 	reader.readAt = time.Now()
@@ -67,7 +70,10 @@ func (w *Watcher) readSettings(ctx context.Context, client *harbor.Client, proje
 
 	robots, err := client.Robots(ctx)
 	reader.record(problem.SettingRobot, "", w.robotChecksums(robots), err)
-	var robotsErr error // the right to list the robots of projects is rare, and the same for all
+
+	// Few accounts may list the robots of projects, and the right is the same for all projects. So after Harbor has
+	// denied it once, the other projects are not asked.
+	var robotsErr error
 	for range min(len(projects), projectsPerRound) {
 		p := projects[reader.next%len(projects)]
 		reader.next++
@@ -119,7 +125,7 @@ func ruleChecksums(rules []harbor.TagRule) map[string]uint32 {
 	var enabled []string
 	for _, rule := range rules {
 		if !rule.Disabled {
-			text, _ := json.Marshal(rule) // it was decoded from JSON
+			text, _ := json.Marshal(rule) // can't fail, since the rule was decoded from JSON
 			enabled = append(enabled, string(text))
 		}
 	}

@@ -72,10 +72,12 @@ func (w *Watcher) Last() *treev1.HarborProjects { return w.last.Load() }
 func (w *Watcher) Run(ctx context.Context) {
 	client, err := w.Harbor()
 	if client == nil || err != nil {
-		return // the registry is no Harbor, or its checks report the error
+		return // the registry is not a Harbor, or its checks report the error
 	}
+
 	failed := false
-	for pause := time.Second; ; {
+	pause := time.Second
+	for {
 		if !w.awaitTurn(ctx, pause) {
 			return
 		}
@@ -88,9 +90,11 @@ func (w *Watcher) Run(ctx context.Context) {
 		}
 
 		projects, err := w.listProjects(ctx, client)
-		if err != nil { // the last answer stays
+		if err != nil {
+			// The last answer stays valid. Only the first failure in a row is logged.
 			if !failed && ctx.Err() == nil {
-				w.Logger.Warn("Harbor does not list its projects, so private ones that are open may go unnoticed", "error", err)
+				w.Logger.Warn("Harbor does not list its projects, so private ones that are open may go unnoticed",
+					"error", err)
 			}
 			failed = true
 			pause = retryAfter
@@ -109,7 +113,8 @@ func (w *Watcher) Run(ctx context.Context) {
 func HasOtherHarbor(cfg *config.Config, snap *catalog.Snapshot) bool {
 	storage := snap.Member(cfg.Site).GetShared()
 	return cfg.Headquarters() && slices.ContainsFunc(snap.Members(), func(m *catalogv1.Member) bool {
-		sameRegistry := m.GetSite() == cfg.Site || storage != "" && m.GetShared() == storage
+		sharesStorage := storage != "" && m.GetShared() == storage
+		sameRegistry := m.GetSite() == cfg.Site || sharesStorage
 		return m.GetRegistryType() == registry.TypeHarbor && !sameRegistry
 	})
 }
@@ -147,11 +152,12 @@ func (w *Watcher) listProjects(ctx context.Context, client *harbor.Client) (*tre
 
 	report := &treev1.HarborProjects{}
 	for _, p := range all {
-		public := p.Metadata.Public == "true"
+		isPublic := p.Metadata.Public == "true"
+		isRelevant := used[p.Name] || w.Config.Headquarters()
 		switch {
-		case public && (used[p.Name] || w.Config.Headquarters()):
+		case isPublic && isRelevant:
 			report.Public = append(report.Public, p.Name)
-		case !public && w.Config.Headquarters():
+		case !isPublic && w.Config.Headquarters():
 			report.Private = append(report.Private, p.Name)
 		}
 	}

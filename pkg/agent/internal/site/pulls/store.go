@@ -70,8 +70,10 @@ func (f rulesFile) nameAtHeadquarters(name string) string {
 	}
 
 	if dir, isProbe := strings.CutSuffix(name, "/"+probe.Repository); isProbe {
+		// Container runtimes add "/library" to names of docker.io.
+		prefix := strings.TrimSuffix(dir, "/library") + "/"
 		for localName, repo := range f.Names {
-			if strings.HasPrefix(localName, strings.TrimSuffix(dir, "/library")+"/") { // runtimes add that part for docker.io
+			if strings.HasPrefix(localName, prefix) {
 				return naming.ProjectOf(repo) + "/" + probe.Repository
 			}
 		}
@@ -83,8 +85,11 @@ func (f rulesFile) nameAtHeadquarters(name string) string {
 // login if any repository of its project does.
 func (f rulesFile) needsLogin(name string) bool {
 	repo := f.nameAtHeadquarters(name)
+	if f.NeedsLogin(repo) {
+		return true
+	}
 	isProbe := strings.HasSuffix(repo, "/"+probe.Repository)
-	return f.NeedsLogin(repo) || isProbe && f.ClosesProject(naming.ProjectOf(repo))
+	return isProbe && f.ClosesProject(naming.ProjectOf(repo))
 }
 
 // Store owns the rules and their file. It is safe for concurrent use.
@@ -92,13 +97,17 @@ type Store struct {
 	path, group string
 	logger      *slog.Logger
 
-	mu         sync.Mutex
-	inDoubt    bool
-	current    rulesFile
-	pulls      *registry.EmbeddedPulls // made from current
-	state      *treev1.PullState       // made from current
-	lastSource source                  // of the last update
-	failedAt   time.Time               // when the file could not be written; zero if it is up to date
+	// mu guards the fields below.
+	mu      sync.Mutex
+	inDoubt bool
+	current rulesFile
+	// pulls and state are derived from current.
+	pulls *registry.EmbeddedPulls
+	state *treev1.PullState
+	// lastSource is the input of the last update.
+	lastSource source
+	// failedAt is when writing the file last failed. It is zero if the file is up to date.
+	failedAt time.Time
 }
 
 // source identifies the input from which the rules are computed. Equal sources give equal rules.
@@ -115,7 +124,8 @@ func Open(dir, group string, logger *slog.Logger) *Store {
 	s := &Store{path: filepath.Join(dir, FileName), group: group, logger: logger}
 	f, err := readFile(s.path)
 	if err != nil {
-		logger.Warn("the registry refuses anonymous pulls and pull accounts until the agent knows who may pull", "path", s.path, "error", err)
+		logger.Warn("the registry refuses anonymous pulls and pull accounts until the agent knows who may pull",
+			"path", s.path, "error", err)
 		f = rulesFile{Rules: pull.Rules{Login: []string{pattern.Everything}}}
 	}
 
@@ -147,7 +157,10 @@ func (s *Store) Pulls() *registry.EmbeddedPulls {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.inDoubt {
-		return &registry.EmbeddedPulls{NeedsLogin: func(string) bool { return true }, MayPull: func(_, _ string) bool { return false }}
+		return &registry.EmbeddedPulls{
+			NeedsLogin: func(string) bool { return true },
+			MayPull:    func(_, _ string) bool { return false },
+		}
 	}
 	return s.pulls
 }
@@ -207,7 +220,8 @@ func (s *Store) Update(snap *catalog.Snapshot, names *naming.Names) {
 	}
 
 	sameRules := reflect.DeepEqual(next.Rules, s.current.Rules) && maps.Equal(next.Names, s.current.Names)
-	sameFile := sameRules && (next.Empty() || next.Epoch == s.current.Epoch)
+	sameHeader := next.Empty() || next.Epoch == s.current.Epoch // empty rules have no file
+	sameFile := sameRules && sameHeader
 	if !sameRules {
 		s.activate(next)
 	}
@@ -223,13 +237,20 @@ func (s *Store) nextRules(snap *catalog.Snapshot) rulesFile {
 	access := snap.Access()
 	current := s.current
 	sameEpoch := access.GetEpoch() == current.Epoch
-	// A group that has lost its data waits for its parent. And that parent, or this member, may be behind.
-	if access == nil || sameEpoch && access.GetVersion() < current.Version {
+
+	// A group that has lost its data has no table until its parent sends one. And the parent's table, or this member's
+	// table, may be older than the current rules.
+	isOlder := sameEpoch && access.GetVersion() < current.Version
+	if access == nil || isOlder {
 		return current
 	}
 
 	table := pull.TableOf(access)
-	next := rulesFile{Epoch: access.GetEpoch(), Version: access.GetVersion(), Rules: table.For(snap.GroupConfigs(), s.group)}
+	next := rulesFile{
+		Epoch:   access.GetEpoch(),
+		Version: access.GetVersion(),
+		Rules:   table.For(snap.GroupConfigs(), s.group),
+	}
 	if next.Private && table.ProjectsUnknown {
 		next.PublicProjects = current.PublicProjects
 	}
@@ -257,7 +278,9 @@ func (s *Store) nextRules(snap *catalog.Snapshot) rulesFile {
 
 // activate makes f the current rules, which the registry checks.
 func (s *Store) activate(f rulesFile) {
-	s.current, s.state, s.pulls = f, f.State(), nil
+	s.current = f
+	s.state = f.State()
+	s.pulls = nil
 	if f.Empty() {
 		return
 	}

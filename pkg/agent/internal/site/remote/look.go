@@ -44,7 +44,9 @@ func (l *Lookup) IsAgentSilent() bool {
 }
 
 // LookUpAt asks another member what its registry serves under a ref.
-func (r *Registries) LookUpAt(ctx context.Context, site string, ref catalog.Ref, actor string) (*adminv1.PublishResponse, error) {
+func (r *Registries) LookUpAt(
+	ctx context.Context, site string, ref catalog.Ref, actor string,
+) (*adminv1.PublishResponse, error) {
 	return r.Router.FirstPublishAnswer(ctx, site, actor, &adminv1.PublishRequest{Look: ref.String()})
 }
 
@@ -71,15 +73,21 @@ func (r *Registries) LookUpAtAll(ctx context.Context, ref catalog.Ref, actor str
 // FindAtOtherMaster looks for an image in the other registries of headquarters, and returns it with its
 // referrers. The result has no descriptor if no other registry has the complete image. unanswered is then not
 // nil if a registry gave no final answer, and so may still have the image.
-func (r *Registries) FindAtOtherMaster(ctx context.Context, repo, digest string) (_ catalog.Target, unanswered error) {
+func (r *Registries) FindAtOtherMaster(
+	ctx context.Context, repo, digest string,
+) (_ catalog.Target, unanswered error) {
 	for _, lookup := range r.LookUpAtAll(ctx, catalog.PinRef(repo, digest), access.Local) {
 		if lookup.Answer.GetTarget() != nil {
 			return catalog.Target{Descriptor: lookup.Answer.GetTarget(), Referrers: lookup.Answer.GetReferrers()}, nil
 		}
 
-		// Any other error may end, such as the refusal of a member that has lost its data.
-		tooOldToLook := status.Code(lookup.Err) == codes.InvalidArgument
-		isFinal := !lookup.IsSilent() && (tooOldToLook || route.HasProblem(lookup.Err, causes.LastsForImage))
+		// An error is final if the member is too old for lookups, or if its cause lasts until a person acts. Any other
+		// error may be temporary, such as the refusal of a member that has lost its data.
+		isFinal := false
+		if !lookup.IsSilent() {
+			isTooOld := status.Code(lookup.Err) == codes.InvalidArgument
+			isFinal = isTooOld || route.HasProblem(lookup.Err, causes.LastsForImage)
+		}
 		if lookup.Err != nil && !isFinal {
 			unanswered = lookup.Err
 		}

@@ -27,8 +27,8 @@ func (r *Registries) ProgressOf(ctx context.Context, ref catalog.Ref, site strin
 
 	ctx, cancel := context.WithTimeout(ctx, progressTimeout)
 	defer cancel()
-	stream, err := r.Router.Member(ctx, roster.RootAddr).Where(peers.Forward(ctx),
-		&adminv1.WhereRequest{Ref: ref.String(), Reported: true})
+	req := &adminv1.WhereRequest{Ref: ref.String(), Reported: true}
+	stream, err := r.Router.Member(ctx, roster.RootAddr).Where(peers.Forward(ctx), req)
 	if err != nil {
 		return "", false
 	}
@@ -53,7 +53,7 @@ func (r *Registries) reportedState(ref catalog.Ref, site string) *adminv1.WhereR
 		}
 		report := fabric.ReportOf(status.ReportFor(view, health), ref)
 		state := fabric.AtWithReport(report, ref, record).SiteRef()
-		state.Site = site // the report may be that of a stand-in
+		state.Site = site // the report may come from another member that stands in for the site
 		where.Sites = append(where.Sites, state)
 	}
 	return where
