@@ -79,7 +79,7 @@ func (a *app) backUp(ctx context.Context, configFile, name string) error {
 	a.flags.server = socket
 	err = a.writeBackup(ctx, contents, name)
 	if err != nil {
-		if noteErr := backup.NoteFailure(cfg.DataDir, err); noteErr != nil {
+		if noteErr := backup.RecordFailure(cfg.DataDir, err); noteErr != nil {
 			a.printWarnings([]string{"status and the chats will not show that this backup has failed: " + noteErr.Error()})
 		}
 	}
@@ -129,7 +129,7 @@ func (a *app) writeBackup(ctx context.Context, contents *backup.Contents, name s
 	// Record the time of the backup for "fanoutctl doctor".
 	if saved.mayBeStale {
 		fmt.Fprintln(a.stderr, "fanoutctl doctor does not count this backup, since it may be out of date.")
-	} else if err := backup.Note(cfg.DataDir); err != nil {
+	} else if err := backup.RecordSuccess(cfg.DataDir); err != nil {
 		fmt.Fprintf(a.stderr, "Warning: fanoutctl doctor will not know of this backup: %v\n", err)
 	}
 	fmt.Fprintln(a.stderr, "The backup is secret: it has the configuration and the keys of headquarters. Keep it safe, on another machine.\n"+

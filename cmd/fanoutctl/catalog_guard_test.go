@@ -72,7 +72,7 @@ func TestSave_KeepsTheBetterFile(t *testing.T) {
 				}
 			}
 			counts := tt.code == exitOK && tt.unavailable == ""
-			if noted := !backup.Last(p.data).IsZero(); noted != counts {
+			if noted := !backup.LastTime(p.data).IsZero(); noted != counts {
 				t.Errorf("doctor counts the backup: %v", noted)
 			}
 		})

@@ -80,7 +80,7 @@ func TestDoctor_FirstMachine(t *testing.T) { inWorld(t, testDoctorFirstMachine) 
 func testDoctorFirstMachine(t *testing.T) {
 	all := newIssuingFabric(t, time.Hour).addMembers()
 	first := all[0]
-	must(t, backup.Note(first.Config.DataDir))
+	must(t, backup.RecordSuccess(first.Config.DataDir))
 	for _, asked := range all {
 		w := &doctorWarnings{t: t, fixes: map[string]string{}}
 		must(t, asked.admin.Doctor(&adminv1.DoctorRequest{}, w))

@@ -140,8 +140,8 @@ func TestNotifications_BackupsKeepFailing(t *testing.T) {
 			chat.requireNew(want...)
 		}
 		dataDir, full := hq.agent.Config.DataDir, errors.New("the disk is full")
-		after(backup.NoteFailure(dataDir, full))
-		after(backup.NoteFailure(dataDir, full), "fanout: warning: backup-fails: hq of hq")
-		after(backup.Note(dataDir), "fanout: ended: backup-fails: hq of hq")
+		after(backup.RecordFailure(dataDir, full))
+		after(backup.RecordFailure(dataDir, full), "fanout: warning: backup-fails: hq of hq")
+		after(backup.RecordSuccess(dataDir), "fanout: ended: backup-fails: hq of hq")
 	})
 }

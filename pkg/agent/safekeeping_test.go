@@ -23,7 +23,7 @@ func testSafekeeping(t *testing.T) {
 	hq.requireProblem("root-key-online", view.SeverityAdvice)
 
 	must(t, os.Remove(key))
-	must(t, backup.Note(all["hq-b"].agent.Config.DataDir)) // one member is enough
+	must(t, backup.RecordSuccess(all["hq-b"].agent.Config.DataDir)) // one member is enough
 	time.Sleep(15 * time.Second)
 	if advice := hq.status("").Advice; len(advice) > 0 {
 		t.Errorf("the advice is %+v", advice)

@@ -13,8 +13,8 @@ import (
 // An agent expands ${NAME} before it parses its file, so the file itself need not be valid YAML. While it is edited,
 // each variable is a plain word.
 var (
-	variable = regexp.MustCompile(`\$\{(\w+)\}`)
-	standIn  = regexp.MustCompile(`fanout-variable-(\w+)-`)
+	variablePattern    = regexp.MustCompile(`\$\{(\w+)\}`)
+	placeholderPattern = regexp.MustCompile(`fanout-variable-(\w+)-`)
 )
 
 // StartAlone changes the configuration so that its agent can start a new headquarters: it does not wait for the other
@@ -53,7 +53,7 @@ func parseConfig(data []byte) (*yaml.Node, error) {
 		return nil, errors.New(invalid.Text)
 	}
 	var doc yaml.Node
-	if err := yaml.Unmarshal(variable.ReplaceAll(text, []byte("fanout-variable-${1}-")), &doc); err != nil {
+	if err := yaml.Unmarshal(variablePattern.ReplaceAll(text, []byte("fanout-variable-${1}-")), &doc); err != nil {
 		return nil, err
 	}
 	if len(doc.Content) == 0 {
@@ -70,7 +70,7 @@ func formatConfig(doc *yaml.Node) ([]byte, error) {
 	if err := errors.Join(encoder.Encode(doc), encoder.Close()); err != nil {
 		return nil, err
 	}
-	return standIn.ReplaceAll(out.Bytes(), []byte("$${${1}}")), nil
+	return placeholderPattern.ReplaceAll(out.Bytes(), []byte("$${${1}}")), nil
 }
 
 // valueOf returns the value of a key in a mapping, or an empty node.

@@ -23,8 +23,8 @@ import (
 const (
 	// catalogFile is the name of the catalog in the archive. It lies beside the configuration.
 	catalogFile = "catalog.saved"
-	// noteFile is written to the agent's data directory after each backup.
-	noteFile = "last-backup"
+	// lastBackupFile is written to the agent's data directory after each backup.
+	lastBackupFile = "last-backup"
 	// digestRecord is the PAX record with the digest of a file. tar warns of keys that it does not know, but ignores this one.
 	digestRecord = "comment"
 )
@@ -40,18 +40,18 @@ type Contents struct {
 }
 
 // List reads the configuration of an agent. lookup returns the value of an environment variable.
-func List(file string, lookup func(string) (string, bool)) (*Contents, error) {
+func List(file string, lookupEnv func(string) (string, bool)) (*Contents, error) {
 	text, err := files.ReadFile(file)
 	if err != nil {
 		return nil, err
 	}
-	cfg, err := config.Parse(file, text, lookup)
+	cfg, err := config.Parse(file, text, lookupEnv)
 	if err != nil {
 		return nil, err
 	}
 	names := []string{file, cfg.Trust.Root, cfg.Trust.Key, cfg.Access.Initial, cfg.OIDC.ClientSecretFile, cfg.OIDC.CAFile}
 	// Check visits all other files. The faults that it finds stop neither an agent nor its backup.
-	_, _ = config.Check(file, text, lookup, func(name string) error {
+	_, _ = config.Check(file, text, lookupEnv, func(name string) error {
 		names = append(names, name)
 		return nil
 	})
@@ -64,23 +64,23 @@ func List(file string, lookup func(string) (string, bool)) (*Contents, error) {
 			}
 		}
 	}
-	names = append(names, pushPasswords(filepath.Dir(file))...)
-	c := &Contents{Config: cfg}
+	names = append(names, pushPasswordFiles(filepath.Dir(file))...)
+	contents := &Contents{Config: cfg}
 	for _, name := range names {
 		if err := files.Abs(&name); err != nil {
 			return nil, err
 		}
-		if name != "" && !slices.Contains(c.Files, name) {
-			c.Files = append(c.Files, name)
+		if name != "" && !slices.Contains(contents.Files, name) {
+			contents.Files = append(contents.Files, name)
 		}
 	}
-	c.Catalog = catalogBeside(c.Files[0])
-	return c, nil
+	contents.Catalog = catalogBeside(contents.Files[0])
+	return contents, nil
 }
 
-// pushPasswords returns the passwords that init has generated below the directory of a configuration. The configuration
+// pushPasswordFiles returns the passwords that init has generated below the directory of a configuration. The configuration
 // names only their hashes, with which nobody could push after a restore. A user may keep a password from the agent.
-func pushPasswords(dir string) (paths []string) {
+func pushPasswordFiles(dir string) (paths []string) {
 	names, _ := fs.Glob(os.DirFS(dir), "users/*/password") // the pattern is valid
 	for _, name := range names {
 		path := filepath.Join(dir, name)
@@ -92,17 +92,19 @@ func pushPasswords(dir string) (paths []string) {
 }
 
 // catalogBeside returns the path of the catalog in the archive of a configuration.
-func catalogBeside(config string) string { return filepath.Join(filepath.Dir(config), catalogFile) }
+func catalogBeside(configFile string) string {
+	return filepath.Join(filepath.Dir(configFile), catalogFile)
+}
 
 // Write writes the files, and the catalog in the file saved, as a tar archive that is unpacked in the root directory.
-func (c *Contents) Write(w io.Writer, saved *os.File) error {
+func (c *Contents) Write(w io.Writer, savedCatalog *os.File) error {
 	archive := tar.NewWriter(w)
 	for _, name := range c.Files {
 		if err := addFile(archive, name); err != nil {
 			return fmt.Errorf("saving a file that the configuration names: %w", err)
 		}
 	}
-	if err := add(archive, saved, c.Catalog); err != nil {
+	if err := addEntry(archive, savedCatalog, c.Catalog); err != nil {
 		return fmt.Errorf("saving the catalog: %w", err)
 	}
 	return archive.Close()
@@ -115,12 +117,12 @@ func addFile(archive *tar.Writer, name string) error {
 		return err
 	}
 	defer f.Close()
-	return add(archive, f, name)
+	return addEntry(archive, f, name)
 }
 
-// add adds a file with its digest, its mode, its owner and its exact time, which decides which of two authorities is newer.
-func add(archive *tar.Writer, f *os.File, as string) error {
-	info, err := f.Stat()
+// addEntry adds a file with its digest, its mode, its owner and its exact time, which decides which of two authorities is newer.
+func addEntry(archive *tar.Writer, file *os.File, path string) error {
+	info, err := file.Stat()
 	if err != nil {
 		return err
 	}
@@ -128,16 +130,16 @@ func add(archive *tar.Writer, f *os.File, as string) error {
 	if err != nil {
 		return err
 	}
-	header.Name = strings.TrimPrefix(filepath.ToSlash(as), "/")
+	header.Name = strings.TrimPrefix(filepath.ToSlash(path), "/")
 	header.Format = tar.FormatPAX
 	sum := sha256.New()
-	if _, err := io.Copy(sum, io.NewSectionReader(f, 0, header.Size)); err != nil {
+	if _, err := io.Copy(sum, io.NewSectionReader(file, 0, header.Size)); err != nil {
 		return err
 	}
 	header.PAXRecords = map[string]string{digestRecord: digests.Sum(sum)}
 	if err := archive.WriteHeader(header); err != nil {
 		return err
 	}
-	_, err = io.Copy(archive, io.NewSectionReader(f, 0, header.Size))
+	_, err = io.Copy(archive, io.NewSectionReader(file, 0, header.Size))
 	return err
 }

@@ -13,12 +13,12 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
-// notePath returns the file that says when the last backup was made.
-func notePath(dataDir string) string { return filepath.Join(dataDir, noteFile) }
+// lastBackupPath returns the file that says when the last backup was made.
+func lastBackupPath(dataDir string) string { return filepath.Join(dataDir, lastBackupFile) }
 
-// Last returns when the last backup was made; zero if none is known.
-func Last(dataDir string) time.Time {
-	info, err := os.Stat(notePath(dataDir))
+// LastTime returns when the last backup was made; zero if none is known.
+func LastTime(dataDir string) time.Time {
+	info, err := os.Stat(lastBackupPath(dataDir))
 	if err != nil {
 		return time.Time{}
 	}
@@ -28,28 +28,28 @@ func Last(dataDir string) time.Time {
 // failuresPath returns the file that has a line for each of the last failures since then.
 func failuresPath(dataDir string) string { return filepath.Join(dataDir, "failed-backups") }
 
-// Note notes that a backup was made now.
-func Note(dataDir string) error {
+// RecordSuccess notes that a backup was made now.
+func RecordSuccess(dataDir string) error {
 	if err := os.Remove(failuresPath(dataDir)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	return atomicfile.Replace(notePath(dataDir), nil, 0o600)
+	return atomicfile.Replace(lastBackupPath(dataDir), nil, 0o600)
 }
 
-// maxFailure bounds the text of a failure, in characters.
-const maxFailure = 200
+// maxFailureLength bounds the text of a failure, in characters.
+const maxFailureLength = 200
 
-// NoteFailure notes why a backup has failed. The agent can read the note even if root has written it.
-func NoteFailure(dataDir string, failure error) error {
-	lines := phrase.PrintableLine(failure.Error(), maxFailure)
+// RecordFailure notes why a backup has failed. The agent can read the note even if root has written it.
+func RecordFailure(dataDir string, failure error) error {
+	lines := phrase.PrintableLine(failure.Error(), maxFailureLength)
 	if previous, _ := lastFailure(dataDir); previous != "" {
 		lines += "\n" + previous
 	}
 	return atomicfile.Replace(failuresPath(dataDir), []byte(lines), 0o644)
 }
 
-// KeepsFailing returns why the last backup has failed, if the one before it has failed, too. Otherwise it returns "".
-func KeepsFailing(dataDir string) string {
+// RepeatedFailure returns why the last backup has failed, if the one before it has failed, too. Otherwise it returns "".
+func RepeatedFailure(dataDir string) string {
 	if why, repeated := lastFailure(dataDir); repeated {
 		return why
 	}
@@ -59,5 +59,5 @@ func KeepsFailing(dataDir string) string {
 func lastFailure(dataDir string) (why string, repeated bool) {
 	data, _ := files.ReadFile(failuresPath(dataDir)) // usually there is none
 	why, _, repeated = strings.Cut(string(data), "\n")
-	return phrase.PrintableLine(why, maxFailure), repeated
+	return phrase.PrintableLine(why, maxFailureLength), repeated
 }

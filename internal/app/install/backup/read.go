@@ -18,8 +18,8 @@ import (
 const (
 	// tarBlock is the unit of a tar archive. Two empty blocks end it.
 	tarBlock = 512
-	// tarMagic is at tarMagicAt in the first block.
-	tarMagic, tarMagicAt = "ustar\x0000", 257
+	// tarMagic is at tarMagicOffset in the first block.
+	tarMagic, tarMagicOffset = "ustar\x0000", 257
 	// maxFileBytes limits all files of an archive together, apart from the catalog, since they are kept in memory.
 	maxFileBytes = 4 * files.MaxBundle
 )
@@ -78,8 +78,8 @@ func readUnverified(r io.Reader) (*Archive, error) {
 		return nil, errNoBackup
 	}
 	entries := tar.NewReader(buffered)
-	var all []File
-	room := int64(maxFileBytes)
+	var unpacked []File
+	bytesLeft := int64(maxFileBytes)
 	for {
 		header, err := entries.Next()
 		if err != nil {
@@ -89,23 +89,23 @@ func readUnverified(r io.Reader) (*Archive, error) {
 			return nil, fmt.Errorf("%w: it has the path %q", errNoBackup, header.Name)
 		}
 		path := filepath.Join("/", header.Name)
-		isCatalog := len(all) > 0 && path == catalogBeside(all[0].Path)
+		isCatalog := len(unpacked) > 0 && path == catalogBeside(unpacked[0].Path)
 		if isCatalog {
-			catalog := &lastEntry{entry: entries, rest: buffered, size: header.Size}
-			return &Archive{Config: all[0], Files: all[1:], Catalog: catalog}, nil
+			catalog := &lastEntryReader{entry: entries, rest: buffered, size: header.Size}
+			return &Archive{Config: unpacked[0], Files: unpacked[1:], Catalog: catalog}, nil
 		}
 		if header.Typeflag != tar.TypeReg { // a configuration may name /dev/null
 			continue
 		}
-		room -= header.Size + tarBlock
-		if room < 0 {
+		bytesLeft -= header.Size + tarBlock
+		if bytesLeft < 0 {
 			return nil, fmt.Errorf("%w: its files have more than %d MiB", errNoBackup, maxFileBytes>>20)
 		}
 		data, err := io.ReadAll(entries)
 		if err != nil {
 			return nil, readError(err)
 		}
-		all = append(all, File{
+		unpacked = append(unpacked, File{
 			Path:     path,
 			Data:     data,
 			Mode:     header.FileInfo().Mode().Perm(),
@@ -131,7 +131,7 @@ func CatalogIn(r io.Reader) (io.Reader, error) {
 
 // isArchive reports whether a stream begins like a tar archive. It consumes nothing.
 func isArchive(r *bufio.Reader) (bool, error) {
-	start, err := r.Peek(tarMagicAt + len(tarMagic))
+	start, err := r.Peek(tarMagicOffset + len(tarMagic))
 	if errors.Is(err, io.EOF) {
 		return false, nil
 	}
@@ -146,28 +146,28 @@ func readError(err error) error {
 	return err
 }
 
-// lastEntry reads the last entry of an archive, and then checks that the two empty blocks follow. Package tar also
+// lastEntryReader reads the last entry of an archive, and then checks that the two empty blocks follow. Package tar also
 // accepts an archive without them, which may have been cut short.
-type lastEntry struct {
+type lastEntryReader struct {
 	entry, rest io.Reader
 	size        int64
-	end         error // what all further reads return
+	finalErr    error // what all further reads return
 }
 
-func (l *lastEntry) Read(p []byte) (n int, err error) {
-	if l.end != nil {
-		return 0, l.end
+func (l *lastEntryReader) Read(p []byte) (n int, err error) {
+	if l.finalErr != nil {
+		return 0, l.finalErr
 	}
 	n, err = l.entry.Read(p)
 	switch {
 	case errors.Is(err, io.EOF):
-		l.end = io.EOF
+		l.finalErr = io.EOF
 		padding := (tarBlock - l.size%tarBlock) % tarBlock
 		if _, err := io.CopyN(io.Discard, l.rest, padding+2*tarBlock); err != nil {
-			l.end = readError(err)
+			l.finalErr = readError(err)
 		}
 	case err != nil:
-		l.end = readError(err)
+		l.finalErr = readError(err)
 	}
-	return n, l.end
+	return n, l.finalErr
 }

@@ -7,9 +7,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// RootKey returns the file of the private root key if it is still where init has written it, and otherwise "". No backup
+// RootKeyFile returns the file of the private root key if it is still where init has written it, and otherwise "". No backup
 // has that key, so it would be lost with the machine.
-func RootKey(c *config.Config) string {
+func RootKeyFile(c *config.Config) string {
 	if c.Trust.Root == "" {
 		return ""
 	}

@@ -27,8 +27,8 @@ import (
 const (
 	// StandbyCatalog is the saved catalog of a standby.
 	StandbyCatalog = "standby.catalog"
-	// formerStandby is the directory to which its databases move.
-	formerStandby = "former-standby"
+	// formerStandbyDir is the directory to which its databases move.
+	formerStandbyDir = "former-standby"
 )
 
 // IsLeavingStandby reports whether a site is between the second step and the end of the third.
@@ -43,7 +43,7 @@ func WasStandby(cfg *config.Config) bool {
 	if IsLeavingStandby(cfg) {
 		return true
 	}
-	_, err := os.Stat(filepath.Join(cfg.DataDir, formerStandby))
+	_, err := os.Stat(filepath.Join(cfg.DataDir, formerStandbyDir))
 	return err == nil && !cfg.Raft.Standby
 }
 
@@ -53,16 +53,16 @@ func LeaveStandby(cfg *config.Config) error {
 		return nil
 	}
 	dir := cfg.DataDir
-	aside := filepath.Join(cfg.DataDir, formerStandby)
+	formerDir := filepath.Join(cfg.DataDir, formerStandbyDir)
 	if _, err := store.IncarnationIn(filepath.Join(dir, "store")); errors.Is(err, boltfile.ErrLocked) {
 		return err
 	}
-	if err := os.MkdirAll(aside, 0o700); err != nil {
+	if err := os.MkdirAll(formerDir, 0o700); err != nil {
 		return err
 	}
 	for _, name := range []string{"raft", "store"} {
 		from := filepath.Join(dir, name)
-		to := filepath.Join(aside, name)
+		to := filepath.Join(formerDir, name)
 		if _, err := os.Lstat(from); errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
@@ -73,7 +73,7 @@ func LeaveStandby(cfg *config.Config) error {
 			return err
 		}
 	}
-	if err := errors.Join(atomicfile.SyncDir(aside), atomicfile.SyncDir(dir)); err != nil {
+	if err := errors.Join(atomicfile.SyncDir(formerDir), atomicfile.SyncDir(dir)); err != nil {
 		return err
 	}
 	if err := os.Rename(filepath.Join(dir, StandbyCatalog), filepath.Join(dir, recovery.CatalogFile)); err != nil {
@@ -94,16 +94,16 @@ func AsHeadquarters(standby, other []byte) ([]byte, error) {
 		return nil, err
 	}
 	top := doc.Content[0]
-	from := otherDoc.Content[0]
+	otherTop := otherDoc.Content[0]
 	removeKey(valueOf(top, "raft"), "standby")
 	removeKey(valueOf(top, "raft"), "members") // the default is the site itself
 	for _, key := range []string{"registry", "publish", "labels", "subscribe", "drift"} {
-		copyKey(top, from, key)
+		copyKey(top, otherTop, key)
 	}
 	if holds := valueOf(top, "holds"); holds.Kind == yaml.MappingNode {
-		copyKey(holds, valueOf(from, "holds"), "duration")
+		copyKey(holds, valueOf(otherTop, "holds"), "duration")
 	} else {
-		copyKey(top, from, "holds")
+		copyKey(top, otherTop, "holds")
 	}
 	return formatConfig(doc)
 }

@@ -31,26 +31,26 @@ type Plan struct {
 
 // Plan compares the files with those of this machine. dirs are the absolute directories below which it may write.
 func (a *Archive) Plan(dirs []string) (*Plan, error) {
-	p := &Plan{}
+	plan := &Plan{}
 	for _, f := range slices.Concat(a.Files, []File{a.Config}) {
-		there, err := files.ReadFileUpTo(f.Path, files.MaxBundle)
-		missing := errors.Is(err, fs.ErrNotExist)
-		allowed := slices.ContainsFunc(dirs, func(dir string) bool { return isBelow(f.Path, dir) })
+		current, err := files.ReadFileUpTo(f.Path, files.MaxBundle)
+		isMissing := errors.Is(err, fs.ErrNotExist)
+		isAllowed := slices.ContainsFunc(dirs, func(dir string) bool { return isBelow(f.Path, dir) })
 		switch {
-		case missing && allowed:
-			p.Missing = append(p.Missing, f)
-		case missing:
-			p.Outside = append(p.Outside, f.Path)
+		case isMissing && isAllowed:
+			plan.Missing = append(plan.Missing, f)
+		case isMissing:
+			plan.Outside = append(plan.Outside, f.Path)
 		case err != nil:
 			return nil, err
-		case bytes.Equal(there, f.Data): // an earlier attempt has written it
+		case bytes.Equal(current, f.Data): // an earlier attempt has written it
 		case isBelow(f.Path, filepath.Dir(a.Config.Path)):
-			p.Conflicts = append(p.Conflicts, f.Path)
+			plan.Conflicts = append(plan.Conflicts, f.Path)
 		default:
-			p.Kept = append(p.Kept, f.Path)
+			plan.Kept = append(plan.Kept, f.Path)
 		}
 	}
-	return p, nil
+	return plan, nil
 }
 
 func isBelow(path, dir string) bool {
@@ -67,30 +67,30 @@ func (f File) Create() error {
 	if err := atomicfile.CreateAsOf(f.Path, f.Data, f.Mode, f.Modified); err != nil {
 		return err
 	}
-	return f.owner.give(f.Path)
+	return f.owner.chown(f.Path)
 }
 
 // PlaceCatalog puts a saved catalog where the agent of a configuration restores it by itself, in place of an earlier one. It
 // returns the path, or "" if the same catalog was there already.
 func (a *Archive) PlaceCatalog(cfg *config.Config, saved []byte) (string, error) {
-	agent := a.Config.owner
+	agentOwner := a.Config.owner
 	for _, f := range a.Files {
 		if f.Path == cfg.TLS.Key { // the configuration may belong to root
-			agent = f.owner
+			agentOwner = f.owner
 		}
 	}
-	if err := agent.makeDir(filepath.Dir(filepath.Clean(cfg.DataDir))); err != nil {
+	if err := agentOwner.makeDir(filepath.Dir(filepath.Clean(cfg.DataDir))); err != nil {
 		return "", err
 	}
 	err := os.Mkdir(cfg.DataDir, 0o750)
 	if err == nil {
-		err = agent.give(cfg.DataDir)
+		err = agentOwner.chown(cfg.DataDir)
 	}
 	if err != nil && !errors.Is(err, fs.ErrExist) {
 		return "", err
 	}
 	path := filepath.Join(cfg.DataDir, recovery.CatalogFile)
-	if there, err := os.ReadFile(path); err == nil && bytes.Equal(there, saved) {
+	if current, err := os.ReadFile(path); err == nil && bytes.Equal(current, saved) {
 		return "", nil
 	}
 	return path, atomicfile.Replace(path, saved, 0o600) // it gets the owner of the directory
@@ -113,12 +113,12 @@ func (o owner) makeDir(dir string) error {
 	if err := os.Mkdir(dir, 0o755); err != nil {
 		return err
 	}
-	return o.give(dir)
+	return o.chown(dir)
 }
 
-// give changes the owner of a file, if the process runs as root. It prefers the names of the user and the group to their
+// chown changes the owner of a file, if the process runs as root. It prefers the names of the user and the group to their
 // numbers, which differ between machines.
-func (o owner) give(path string) error {
+func (o owner) chown(path string) error {
 	if os.Geteuid() != 0 {
 		return nil
 	}

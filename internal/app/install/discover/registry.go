@@ -59,83 +59,83 @@ func (f Finding) String() string { return strings.TrimSpace(f.Text + " " + f.Fix
 // Registry completes the settings of a registry: URL may be a host name, "embedded" or "none". It finds the scheme of
 // the address, the type, and the authority that Docker uses for it. It tries the login; password replaces the content of
 // PasswordFile unless it is empty. file is the configuration that will have the settings.
-func Registry(ctx context.Context, r *config.Registry, password, file string) (Finding, error) {
-	return finder{dockerCerts, file}.registry(ctx, r, password)
+func Registry(ctx context.Context, r *config.Registry, password, configFile string) (Finding, error) {
+	return finder{dockerCerts, configFile}.registry(ctx, r, password)
 }
 
-type finder struct{ dockerCerts, file string }
+type finder struct{ dockerCerts, configFile string }
 
-func (f finder) registry(ctx context.Context, r *config.Registry, password string) (Finding, error) {
-	if err := files.Abs(&r.PasswordFile, &r.CAFile); err != nil { // the agent may run in another directory
+func (f finder) registry(ctx context.Context, reg *config.Registry, password string) (Finding, error) {
+	if err := files.Abs(&reg.PasswordFile, &reg.CAFile); err != nil { // the agent may run in another directory
 		return Finding{}, err
 	}
-	if r.URL == "embedded" || r.URL == "none" {
-		r.Type = r.URL
-		r.URL = ""
+	if reg.URL == "embedded" || reg.URL == "none" {
+		reg.Type = reg.URL
+		reg.URL = ""
 	}
-	if r.URL == "" {
+	if reg.URL == "" {
 		return Finding{}, nil
 	}
-	address := strings.TrimRight(r.URL, "/")
+	address := strings.TrimRight(reg.URL, "/")
 	schemes := []string{""}
 	if !strings.Contains(address, "://") {
 		schemes = []string{"https://", "http://"}
 	}
-	r.URL = schemes[0] + address
-	var first error
+	reg.URL = schemes[0] + address
+	var firstErr error
 	for _, scheme := range schemes {
-		tried := *r
-		tried.URL = scheme + address
-		id, err := f.identify(ctx, &tried)
+		candidate := *reg
+		candidate.URL = scheme + address
+		id, err := f.identify(ctx, &candidate)
 		if err == nil {
-			*r = tried
-			if r.Type == "" {
-				r.Type = id.Type
+			*reg = candidate
+			if reg.Type == "" {
+				reg.Type = id.Type
 			}
-			found := f.describe(ctx, *r, id, password)
+			found := f.describe(ctx, *reg, id, password)
 			found.Type = id.Type
 			return found, nil
 		}
 		if ctx.Err() != nil {
 			return Finding{}, context.Cause(ctx)
 		}
-		if first == nil {
-			first = err
+		if firstErr == nil {
+			firstErr = err
 		}
-		if badCertificate(err) || errors.Is(err, registry.ErrInvalid) { // something answers, or nothing ever can
+		if isCertificateError(err) || errors.Is(err, registry.ErrInvalid) { // something answers, or nothing ever can
 			break
 		}
 	}
 	fix := ""
-	if r.Type == "" {
-		r.Type = registry.TypeOCI
+	if reg.Type == "" {
+		reg.Type = registry.TypeOCI
 		fix = "If it is a Harbor, set registry.type to harbor."
 	}
-	if errors.As(first, new(x509.UnknownAuthorityError)) {
+	if errors.As(firstErr, new(x509.UnknownAuthorityError)) {
 		return Finding{
-			Text: "The certificate of " + r.URL + " is signed by an authority that this machine does not trust.",
+			Text: "The certificate of " + reg.URL + " is signed by an authority that this machine does not trust.",
 			Fix: "The agent can't use the registry without the certificate of that authority, which --registry-ca-file names. " +
 				"To add it afterwards, set registry.caFile. For a Harbor, run instead: " +
-				harbor.SetupCommand(r.URL, f.file, true) + " --ca-file FILE",
+				harbor.SetupCommand(reg.URL, f.configFile, true) + " --ca-file FILE",
 			Untrusted: true,
 		}, nil
 	}
-	first = wording.WithoutURL(first) // the sentence has it already
-	return Finding{Text: "The registry at " + r.URL + " could not be asked: " + wording.Of(first) + ".", Fix: fix}, nil
+	firstErr = wording.WithoutURL(firstErr) // the sentence has it already
+	return Finding{Text: "The registry at " + reg.URL + " could not be asked: " + wording.Of(firstErr) + ".", Fix: fix}, nil
 }
 
 // identify asks a registry what it is. If its certificate is not trusted, it tries the authorities that Docker trusts.
 func (f finder) identify(ctx context.Context, r *config.Registry) (registry.Identity, error) {
-	id, err := ask(ctx, *r)
+	id, err := requestIdentity(ctx, *r)
 	if r.CAFile != "" || !errors.As(err, new(x509.UnknownAuthorityError)) {
 		return id, err
 	}
 	_, host, _ := strings.Cut(r.URL, "://")
-	files, _ := filepath.Glob(filepath.Join(f.dockerCerts, host, "*.crt")) // fails only for a host with brackets
-	for _, file := range files {
-		with := *r
-		with.CAFile = file
-		if id, err := ask(ctx, with); err == nil {
+	caFiles, _ := filepath.Glob(filepath.Join(f.dockerCerts, host, "*.crt")) // fails only for a host with brackets
+	for _, file := range caFiles {
+		withCA := *r
+		withCA.CAFile = file
+		if id, err := requestIdentity(ctx, withCA); err == nil {
 			r.CAFile = file
 			return id, nil
 		}
@@ -143,11 +143,11 @@ func (f finder) identify(ctx context.Context, r *config.Registry) (registry.Iden
 	return id, err
 }
 
-func ask(ctx context.Context, r config.Registry) (registry.Identity, error) {
+func requestIdentity(ctx context.Context, r config.Registry) (registry.Identity, error) {
 	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
 	defer cancel()
 	r.Type = "" // it is what we want to know
-	c, err := client(r, "")
+	c, err := newClient(r, "")
 	if err != nil {
 		return registry.Identity{}, err
 	}
@@ -156,48 +156,48 @@ func ask(ctx context.Context, r config.Registry) (registry.Identity, error) {
 }
 
 // describe tries the login of a registry that answers, and says what is known.
-func (f finder) describe(ctx context.Context, r config.Registry, id registry.Identity, password string) Finding {
-	text := "Found an OCI registry at " + r.URL
+func (f finder) describe(ctx context.Context, reg config.Registry, id registry.Identity, password string) Finding {
+	text := "Found an OCI registry at " + reg.URL
 	if id.Type == registry.TypeHarbor {
-		text = "Found a Harbor at " + r.URL
+		text = "Found a Harbor at " + reg.URL
 	}
-	if r.CAFile != "" {
-		text += ", with the authority in " + r.CAFile
+	if reg.CAFile != "" {
+		text += ", with the authority in " + reg.CAFile
 	}
 	switch {
 	case !id.Login:
 		return Finding{Text: text + ". It needs no login.", Login: LoginNotNeeded}
-	case r.Username == "":
+	case reg.Username == "":
 		fix := "Set registry.username and registry.passwordFile."
 		if id.Type == registry.TypeHarbor {
-			fix = "To create the agent's account, run afterwards: " + harbor.SetupCommand(r.URL, f.file, true)
+			fix = "To create the agent's account, run afterwards: " + harbor.SetupCommand(reg.URL, f.configFile, true)
 		}
 		return Finding{Text: text + ". It needs a login.", Fix: fix, Login: LoginMissing}
 	}
 	if password == "" {
-		data, _ := files.ReadFile(r.PasswordFile) // a file that is missing has no password yet
+		data, _ := files.ReadFile(reg.PasswordFile) // a file that is missing has no password yet
 		password = textfile.Value(data)
 		if password == "" {
 			fix := "Set registry.passwordFile."
-			if r.PasswordFile != "" {
-				fix = "Write the password into " + r.PasswordFile + "."
+			if reg.PasswordFile != "" {
+				fix = "Write the password into " + reg.PasswordFile + "."
 			}
-			return Finding{Text: text + ". It needs the password of " + r.Username + ".", Fix: fix, Login: LoginMissing}
+			return Finding{Text: text + ". It needs the password of " + reg.Username + ".", Fix: fix, Login: LoginMissing}
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
 	defer cancel()
-	c, err := client(r, password)
+	c, err := newClient(reg, password)
 	if err == nil {
 		defer c.CloseIdle()
 		err = c.Ping(ctx)
 	}
 	switch {
 	case err == nil:
-		return Finding{Text: text + ". The login of " + r.Username + " works.", Login: LoginWorks}
+		return Finding{Text: text + ". The login of " + reg.Username + " works.", Login: LoginWorks}
 	case errors.Is(err, registry.ErrUnauthorized), errors.Is(err, registry.ErrDenied):
 		return Finding{
-			Text:  text + ". It refuses the login of " + r.Username + ".",
+			Text:  text + ". It refuses the login of " + reg.Username + ".",
 			Fix:   "Correct registry.username, or the password in registry.passwordFile.",
 			Login: LoginRefused,
 		}
@@ -205,7 +205,7 @@ func (f finder) describe(ctx context.Context, r config.Registry, id registry.Ide
 	return Finding{Text: text + ". The login could not be tried: " + wording.Of(err) + "."}
 }
 
-func client(r config.Registry, password string) (*registry.Client, error) {
+func newClient(r config.Registry, password string) (*registry.Client, error) {
 	if r.Type != registry.TypeHarbor {
 		r.Type = registry.TypeOCI
 	}
@@ -218,8 +218,8 @@ func client(r config.Registry, password string) (*registry.Client, error) {
 	})
 }
 
-// badCertificate reports whether a server was reached whose certificate is not valid for it here.
-func badCertificate(err error) bool {
+// isCertificateError reports whether a server was reached whose certificate is not valid for it here.
+func isCertificateError(err error) bool {
 	return slices.ContainsFunc([]any{new(x509.UnknownAuthorityError), new(x509.HostnameError), new(x509.CertificateInvalidError)},
 		func(target any) bool { return errors.As(err, target) })
 }

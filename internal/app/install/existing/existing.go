@@ -39,7 +39,7 @@ type Site struct {
 }
 
 // Read returns the site in a directory, or nil if there is none. lookup returns environment variables.
-func Read(dir string, lookup func(string) (string, bool)) (*Site, error) {
+func Read(dir string, lookupEnv func(string) (string, bool)) (*Site, error) {
 	file := filepath.Join(dir, join.ConfigFile)
 	text, err := files.ReadFileUpTo(file, config.MaxBytes)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -48,7 +48,7 @@ func Read(dir string, lookup func(string) (string, bool)) (*Site, error) {
 	if err != nil {
 		return nil, err
 	}
-	cfg, err := config.Parse(file, text, lookup)
+	cfg, err := config.Parse(file, text, lookupEnv)
 	if err != nil {
 		return nil, fmt.Errorf("%s exists and is not overwritten, but is not valid: %w", file, err)
 	}
@@ -107,7 +107,7 @@ func (s *Site) Differences(want join.Site) (found []string) {
 		registry.PasswordFile = ""
 	}
 	equal := func(want, have string) bool { return want == have }
-	for _, x := range []struct {
+	for _, comparison := range []struct {
 		flag, want, have string
 		same             func(want, have string) bool
 	}{
@@ -122,11 +122,11 @@ func (s *Site) Differences(want join.Site) (found []string) {
 		{"--registry-password-file", registry.PasswordFile, have.Registry.PasswordFile, sameFile},
 		{"--registry-ca-file", registry.CAFile, have.Registry.CAFile, sameFile},
 	} {
-		if x.want != "" && !x.same(x.want, x.have) {
-			found = append(found, fmt.Sprintf("%s is %s, but the site has %s", x.flag, x.want, cmp.Or(x.have, "none")))
+		if comparison.want != "" && !comparison.same(comparison.want, comparison.have) {
+			found = append(found, fmt.Sprintf("%s is %s, but the site has %s", comparison.flag, comparison.want, cmp.Or(comparison.have, "none")))
 		}
 	}
-	return slices.Concat(found, s.missingHosts(want.RegistryHosts), s.otherSettings(want.Extra))
+	return slices.Concat(found, s.missingHosts(want.RegistryHosts), s.differingSettings(want.Extra))
 }
 
 // hasOwnRobot reports whether the site logs in with the account that "harbor setup" makes for it. Harbor puts a prefix of
@@ -171,47 +171,47 @@ func (s *Site) missingHosts(want []string) (found []string) {
 	return found
 }
 
-// adjusted are the keys of --settings that the first run may write with another value: a free port, an absolute path,
+// adjustedKeys are the keys of --settings that the first run may write with another value: a free port, an absolute path,
 // or the value of a flag. Differences compares those that have a flag.
-var adjusted = []string{"dataDir", "http.listen", "registry.listen", "registry.data", "registry.type", "registry.url",
+var adjustedKeys = []string{"dataDir", "http.listen", "registry.listen", "registry.data", "registry.type", "registry.url",
 	"registry.username", "registry.passwordFile", "registry.caFile"}
 
-// otherSettings describes the keys of --settings that have another value in the configuration. It prints no values,
+// differingSettings describes the keys of --settings that have another value in the configuration. It prints no values,
 // since one may be a secret.
-func (s *Site) otherSettings(settings []byte) (found []string) {
+func (s *Site) differingSettings(settings []byte) (found []string) {
 	if len(settings) == 0 {
 		return nil
 	}
 	var want, have map[string]any
-	if err := errors.Join(decode(settings, &want), decode(s.text, &have)); err != nil {
+	if err := errors.Join(decodeSettings(settings, &want), decodeSettings(s.text, &have)); err != nil {
 		return []string{"--settings can't be compared: " + err.Error()}
 	}
-	for _, key := range otherKeys("", want, have) {
-		if !slices.Contains(adjusted, key) {
+	for _, key := range differingKeys("", want, have) {
+		if !slices.Contains(adjustedKeys, key) {
 			found = append(found, "--settings has another value for "+key)
 		}
 	}
 	return found
 }
 
-func decode(text []byte, keys *map[string]any) error {
+func decodeSettings(text []byte, keys *map[string]any) error {
 	_, doc, err := textfile.ParseYAML(text)
 	if err != nil {
 		return err
 	}
-	asTexts(doc)
+	normalizeScalars(doc)
 	return doc.Decode(keys)
 }
 
-// asTexts marks all values as texts, and gives each boolean one spelling. To the agent, the label 12 is the same
+// normalizeScalars marks all values as texts, and gives each boolean one spelling. To the agent, the label 12 is the same
 // as "12", but 1.10 differs from 1.1.
-func asTexts(n *yaml.Node) {
+func normalizeScalars(n *yaml.Node) {
 	switch n.ShortTag() {
 	case "!!int", "!!float", "!!bool", "!!timestamp":
 		n.Tag = "!!str"
 	}
 	for i, child := range n.Content {
-		asTexts(child)
+		normalizeScalars(child)
 		isKey := n.Kind == yaml.MappingNode && i%2 == 0
 		if on, isBoolean := textfile.Boolean(child.Value); isBoolean && !isKey {
 			child.Value = strconv.FormatBool(on)
@@ -219,12 +219,12 @@ func asTexts(n *yaml.Node) {
 	}
 }
 
-// otherKeys returns the full names of the keys in want that have another value in have.
-func otherKeys(prefix string, want, have map[string]any) (keys []string) {
+// differingKeys returns the full names of the keys in want that have another value in have.
+func differingKeys(prefix string, want, have map[string]any) (keys []string) {
 	for _, key := range slices.Sorted(maps.Keys(want)) {
 		if section, nested := want[key].(map[string]any); nested {
 			other, _ := have[key].(map[string]any)
-			keys = append(keys, otherKeys(prefix+key+".", section, other)...)
+			keys = append(keys, differingKeys(prefix+key+".", section, other)...)
 		} else if !reflect.DeepEqual(want[key], have[key]) {
 			keys = append(keys, prefix+key)
 		}

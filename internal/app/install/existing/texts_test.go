@@ -10,7 +10,7 @@ func TestOtherSettings_ComparesTexts(t *testing.T) {
 		`fabric: {siblings: false}`:          1,
 		`labels: {area: 493, version: 1.10}`: 2,
 	} {
-		if got := site.otherSettings([]byte(settings)); len(got) != differences {
+		if got := site.differingSettings([]byte(settings)); len(got) != differences {
 			t.Errorf("%s: got %q, want %d differences", settings, got, differences)
 		}
 	}

@@ -32,8 +32,8 @@ var (
 	}
 )
 
-// Check returns an error if a version is too old for an agent.
-func Check(version string) error {
+// CheckVersion returns an error if a version is too old for an agent.
+func CheckVersion(version string) error {
 	if harborversion.Before(version, 2, 5, 0) {
 		return fmt.Errorf("this Harbor has version %s, and fanout needs v2.5.0 or later; upgrade Harbor", version)
 	}
@@ -45,7 +45,7 @@ func For(version string, webhooks bool) []harbor.Right {
 	return slices.DeleteFunc(harbor.AgentRights(webhooks), func(r harbor.Right) bool {
 		refused := r.Resource == "robot" && harborversion.Before(version, 2, 12, 0)
 		ignored := (r.Resource == "project" || r.Resource == "quota") && harborversion.Before(version, 2, 8, 0)
-		return refused || ignored || harms(r, version)
+		return refused || ignored || isHarmful(r, version)
 	})
 }
 
@@ -55,19 +55,19 @@ func RevokeHarmful(r *harbor.Robot, version string) (revoked []harbor.Right) {
 		p := &r.Permissions[i]
 		p.Access = slices.DeleteFunc(p.Access, func(a harbor.Access) bool {
 			right := harbor.Right{System: p.Kind == "system", Resource: a.Resource, Action: a.Action}
-			if harms(right, version) {
+			if isHarmful(right, version) {
 				revoked = append(revoked, right)
 			}
-			return harms(right, version)
+			return isHarmful(right, version)
 		})
 	}
 	r.Permissions = slices.DeleteFunc(r.Permissions, func(p harbor.Permission) bool { return len(p.Access) == 0 })
 	return revoked
 }
 
-// harms reports whether a right does harm in a version. Before 2.10, an account with a system right loses all its
+// isHarmful reports whether a right does harm in a version. Before 2.10, an account with a system right loses all its
 // rights in projects. Version 2.10.0 refuses to store an account with a right to quotas.
-func harms(r harbor.Right, version string) bool {
+func isHarmful(r harbor.Right, version string) bool {
 	if harborversion.Before(version, 2, 10, 0) {
 		return r.System
 	}

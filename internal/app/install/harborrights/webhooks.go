@@ -7,8 +7,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
-// AllowWebhooks says how an administrator lets Harbor send webhooks to a private address.
-const AllowWebhooks = "set network.allow_private_network_access: true in harbor.yml, or from Harbor 2.16 on add the agent to " +
+// AllowWebhooksAdvice says how an administrator lets Harbor send webhooks to a private address.
+const AllowWebhooksAdvice = "set network.allow_private_network_access: true in harbor.yml, or from Harbor 2.16 on add the agent to " +
 	"webhook_egress.allowlist, and apply that with ./prepare and a restart; with Harbor's Helm chart, set the variable " +
 	"HARBOR_ALLOW_PRIVATE_NETWORK_ACCESS=true for both core and jobservice"
 

@@ -34,7 +34,7 @@ func (s *Setup) setUpAccount(ctx context.Context) (*account, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := harborrights.Check(version); err != nil {
+	if err := harborrights.CheckVersion(version); err != nil {
 		return nil, err
 	}
 	rights := harborrights.For(version, s.want.hook != "")

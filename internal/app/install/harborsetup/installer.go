@@ -119,7 +119,7 @@ func checkHarbor(ctx context.Context, client *harbor.Client) error {
 	if err != nil {
 		return err
 	}
-	if err := harborrights.Check(version); err != nil {
+	if err := harborrights.CheckVersion(version); err != nil {
 		return err
 	}
 

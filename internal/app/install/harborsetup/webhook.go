@@ -80,7 +80,7 @@ func (s *Setup) setUpWebhooks(ctx context.Context, projects []harbor.Project, ho
 func webhookProblem(p harbor.Project, err error) error {
 	hint := "Run the command again: it continues where something is missing."
 	if harborrights.RefusesAddress(err) {
-		hint = "If Harbor refuses private addresses, " + harborrights.AllowWebhooks + ". Then run the command again. " +
+		hint = "If Harbor refuses private addresses, " + harborrights.AllowWebhooksAdvice + ". Then run the command again. " +
 			"Until then, the agent finds a push only with 'fanoutctl publish' or its next sweep."
 	}
 	return &advice.Problem{What: "project " + p.Name + ": " + err.Error(), Hint: hint}

@@ -46,7 +46,7 @@ func (d *Doctor) hasGroupsBelow() bool {
 // backup by now.
 func evaluateBackup(dataDir string, due bool, now time.Time) Check {
 	const name = backupCheckName
-	last := backup.Last(dataDir)
+	last := backup.LastTime(dataDir)
 	hours := int(max(now.Sub(last), 0).Hours())
 
 	switch {

@@ -10,7 +10,7 @@ import (
 
 func TestJudgeBackup(t *testing.T) {
 	never, once := t.TempDir(), t.TempDir()
-	if err := backup.Note(once); err != nil {
+	if err := backup.RecordSuccess(once); err != nil {
 		t.Fatal(err)
 	}
 	for _, tt := range []struct {
@@ -24,7 +24,7 @@ func TestJudgeBackup(t *testing.T) {
 		{once, true, 90 * time.Minute, CheckOK, "less than 2 hours"},
 		{once, false, 8 * 24 * time.Hour, CheckWarn, "8 days"},
 	} {
-		if c := evaluateBackup(tt.dir, tt.due, backup.Last(once).Add(tt.age)); c.State != tt.state || !strings.Contains(c.Detail, tt.detail) {
+		if c := evaluateBackup(tt.dir, tt.due, backup.LastTime(once).Add(tt.age)); c.State != tt.state || !strings.Contains(c.Detail, tt.detail) {
 			t.Errorf("%+v: got %+v", tt, c)
 		}
 	}

@@ -65,7 +65,7 @@ func versionIf(has bool) uint64 {
 func (d *Doctor) recentBackup(now time.Time) *adminv1.Essential {
 	return &adminv1.Essential{
 		Name:    backupCheckName,
-		Version: versionIf(now.Sub(backup.Last(d.Config.DataDir)) <= problem.BackupAge),
+		Version: versionIf(now.Sub(backup.LastTime(d.Config.DataDir)) <= problem.BackupAge),
 		Problem: "{site} has made a backup in the last week, but this machine has not",
 		Mend:    fixMakeBackups,
 	}

@@ -50,7 +50,7 @@ func TestCompare_Essentials(t *testing.T) {
 	beside := func(kind string, hook config.Webhook) change {
 		return func(c *config.Config) { c.Registry, c.Webhook = config.Registry{Type: kind, URL: "https://r"}, hook }
 	}
-	backUp := func(c *config.Config) { _ = backup.Note(c.DataDir) }
+	backUp := func(c *config.Config) { _ = backup.RecordSuccess(c.DataDir) }
 	hook := config.Webhook{URL: "http://a/hooks/harbor", SecretFile: "secret"}
 	for name, tt := range map[string]struct {
 		first, second change

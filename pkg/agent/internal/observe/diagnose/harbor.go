@@ -32,7 +32,7 @@ const (
 
 	// asAdministrator precedes a command in a fix.
 	asAdministrator  = "as an administrator of Harbor, run: "
-	fixAllowWebhooks = "if Harbor refuses private addresses, " + harborrights.AllowWebhooks
+	fixAllowWebhooks = "if Harbor refuses private addresses, " + harborrights.AllowWebhooksAdvice
 
 	// HookWait is how long Harbor may take to send the webhook for a push. Harbor looks for new pushes every
 	// five seconds.
@@ -69,7 +69,7 @@ func (d *Doctor) CheckHarbor(ctx context.Context) []Check {
 	setupCommand := d.Explainer.HarborSetup(false)
 	rights := harborrights.For(version, d.Config.Webhook.URL != "")
 	var out []Check
-	if err := harborrights.Check(version); err != nil {
+	if err := harborrights.CheckVersion(version); err != nil {
 		out = append(out, Warn(harborRightsCheckName, err.Error(), "after the upgrade, "+asAdministrator+setupCommand))
 	} else if len(projects) > 0 {
 		// Prefer a project other than fanout's own, since CheckRights already tests that project.

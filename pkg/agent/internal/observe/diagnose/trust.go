@@ -49,7 +49,7 @@ func evaluateTrust(trust tree.TrustStatus, lacksKey bool, now time.Time) Check {
 // checkRootKey warns if the private root key is still where init has written it. A site that is alone in its fabric
 // gets no such warning, since checkQuorum already says that all depends on this machine.
 func checkRootKey(cfg *config.Config, isOnlySite bool) []Check {
-	file := backup.RootKey(cfg)
+	file := backup.RootKeyFile(cfg)
 	if file == "" || isOnlySite {
 		return nil
 	}

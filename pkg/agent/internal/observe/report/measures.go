@@ -213,7 +213,7 @@ func (m *Measures) own(ch chan<- prometheus.Metric) {
 		}
 	}
 	if m.Config.Headquarters() {
-		gauge(ch, descBackup, float64(max(backup.Last(m.Config.DataDir).Unix(), 0)))
+		gauge(ch, descBackup, float64(max(backup.LastTime(m.Config.DataDir).Unix(), 0)))
 	}
 	if keys := m.Node.TrustStatus(); keys.Version > 0 {
 		gauge(ch, descSigningKey, float64(keys.Ends.Unix()))

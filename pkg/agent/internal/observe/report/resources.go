@@ -26,7 +26,7 @@ func (r *Health) addResources(h *treev1.SiteHealth) {
 			r.registryDisk = r.measure(r.registryDisk, r.Config.Registry.Data)
 		}
 		r.safekeeping = r.readSafekeeping()
-		r.backupFailure.Store(new(backup.KeepsFailing(r.Config.DataDir)))
+		r.backupFailure.Store(new(backup.RepeatedFailure(r.Config.DataDir)))
 		if r.Identity != nil && !r.Config.TLS.Renew {
 			r.Identity.Refresh() // a site with lasting connections has no handshake that would notice new files
 		}
@@ -49,8 +49,8 @@ func (r *Health) readSafekeeping() *treev1.Safekeeping {
 		return nil
 	}
 	s := &treev1.Safekeeping{
-		LastBackup: wording.Timestamp(backup.Last(r.Config.DataDir)),
-		HasRootKey: backup.RootKey(r.Config) != "",
+		LastBackup: wording.Timestamp(backup.LastTime(r.Config.DataDir)),
+		HasRootKey: backup.RootKeyFile(r.Config) != "",
 		Checksums:  commonkeys.Checksums(r.Config),
 	}
 	if r.Config.Trust.Key != "" {
