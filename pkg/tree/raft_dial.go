@@ -17,16 +17,21 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree/internal/raftio"
 )
 
-// Dial implements raft.StreamLayer. The address also contains the ID of the intended server: see transport.
+// Dial implements raft.StreamLayer. It opens a channel, a connection for raft's own messages, to another
+// member. address contains both a network address and the ID of the intended server: see raftio.SplitAddress.
 func (l *raftListener) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
+
 	addr, id, ok := raftio.SplitAddress(address)
 	if !ok {
 		return nil, fmt.Errorf("dialing %s: no server ID", address)
 	}
+
+	// The server may have moved since raft's configuration stored its address.
 	addr = l.node.raftAddresses.address(id, addr)
 	site, _ := splitID(id)
+
 	hello := l.node.newRaftHello()
 	nonvoter := l.node.isNonvoter(id)
 	hello.Purpose = &treev1.RaftHello_Channel{Channel: &treev1.RaftChannel{To: string(id), Nonvoter: nonvoter}}
@@ -34,10 +39,13 @@ func (l *raftListener) Dial(address raft.ServerAddress, timeout time.Duration) (
 	if err != nil {
 		return nil, err
 	}
+
 	_ = conn.SetDeadline(time.Time{}) // raft sets its own deadlines
+	// A server without a vote may be a standby, which is far away behind a slow link.
 	if nonvoter {
 		conn = &raftio.SlowConn{Conn: conn, IsSlow: func() bool { return l.node.isStandby(id) }}
 	}
+
 	tracked := l.track(conn)
 	if tracked == nil {
 		return nil, net.ErrClosed
@@ -45,6 +53,7 @@ func (l *raftListener) Dial(address raft.ServerAddress, timeout time.Duration) (
 	return tracked, nil
 }
 
+// newRaftHello returns a hello that identifies this agent. The caller sets its purpose.
 func (n *Node) newRaftHello() *treev1.RaftHello {
 	return &treev1.RaftHello{
 		Group:       n.cfg.Group,
@@ -55,8 +64,8 @@ func (n *Node) newRaftHello() *treev1.RaftHello {
 	}
 }
 
-// dialRaft connects to a raft listener and sends a hello. If site is set, the listener must belong to it. The
-// deadline of ctx stays on the connection.
+// dialRaft connects to a raft listener and sends a hello. If site is not empty and TLS is used, the listener's
+// certificate must belong to that site. The deadline of ctx stays on the returned connection.
 func (n *Node) dialRaft(ctx context.Context, addr, site string,
 	hello *treev1.RaftHello) (_ net.Conn, err error) {
 	conn, err := n.cfg.Env.Dial(ctx, "tcp", addr)
@@ -69,11 +78,13 @@ func (n *Node) dialRaft(ctx context.Context, addr, site string,
 			_ = raw.Close()
 		}
 	}()
+
 	if deadline, ok := ctx.Deadline(); ok {
 		if err := conn.SetDeadline(deadline); err != nil {
 			return nil, err
 		}
 	}
+
 	if n.cfg.RaftClientTLS != nil {
 		conf := n.cfg.RaftClientTLS.Clone()
 		if conf.ServerName == "" {
@@ -83,6 +94,7 @@ func (n *Node) dialRaft(ctx context.Context, addr, site string,
 		if err := tlsConn.HandshakeContext(ctx); err != nil {
 			return nil, fmt.Errorf("TLS handshake with %s: %w", addr, err)
 		}
+
 		p := &peer.Peer{Addr: conn.RemoteAddr(), AuthInfo: credentials.TLSInfo{State: tlsConn.ConnectionState()}}
 		if site != "" {
 			if err := n.cfg.AuthorizePeer(peer.NewContext(ctx, p), n.cfg.Group, site); err != nil {
@@ -91,23 +103,28 @@ func (n *Node) dialRaft(ctx context.Context, addr, site string,
 		}
 		conn = n.watchConn(tlsConn)
 	}
+
 	return conn, writeFrame(conn, hello, helloByte)
 }
 
-// callRaftListener sends a hello to a raft listener and returns the response.
+// callRaftListener sends a hello to a raft listener and returns the reply. A refusal in the reply is returned
+// as an error that wraps ErrRemoved or ErrRefused.
 func (n *Node) callRaftListener(ctx context.Context, addr, site string, hello *treev1.RaftHello) (*treev1.RaftReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.Timeouts.Call)
 	defer cancel()
+
 	conn, err := n.dialRaft(ctx, addr, site, hello)
 	if err != nil {
 		return nil, err
 	}
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 	defer func() { _ = conn.Close() }()
+
 	reply := &treev1.RaftReply{}
 	if err := readFrame(conn, reply); err != nil {
 		return nil, fmt.Errorf("answer of %s: %w", addr, err)
 	}
+
 	if reply.GetRemoved() {
 		return nil, fmt.Errorf("%w: %s", ErrRemoved, reply.GetRefusal())
 	}
@@ -117,7 +134,9 @@ func (n *Node) callRaftListener(ctx context.Context, addr, site string, hello *t
 	return reply, nil
 }
 
-// identifyAt returns the identity of the agent at a raft address.
+// identifyAt returns the identity of the agent at a raft address. It returns an error if the agent belongs to
+// another group, or if site is not empty and the agent is another site. It also records the addresses of other
+// members that the agent reports.
 func (n *Node) identifyAt(ctx context.Context, addr, site string) (*treev1.IdentifyResponse, error) {
 	hello := n.newRaftHello()
 	hello.Purpose = &treev1.RaftHello_Identify{Identify: &treev1.IdentifyRequest{}}
@@ -125,6 +144,7 @@ func (n *Node) identifyAt(ctx context.Context, addr, site string) (*treev1.Ident
 	if err != nil {
 		return nil, err
 	}
+
 	id := reply.GetIdentify()
 	switch {
 	case id == nil:
@@ -134,6 +154,7 @@ func (n *Node) identifyAt(ctx context.Context, addr, site string) (*treev1.Ident
 	case site != "" && id.GetSite() != site:
 		return nil, refused("at %s is site %s, not %s: check raft.members", addr, id.GetSite(), site)
 	}
+
 	n.raftAddresses.noteReported(site, id.GetRaftAddresses())
 	return id, nil
 }

@@ -17,6 +17,7 @@ const (
 	maxFrameBytes = 64 << 10
 )
 
+// readHello reads the first byte of a connection and the hello that follows it.
 func readHello(conn io.Reader) (*treev1.RaftHello, error) {
 	var first [1]byte
 	if _, err := io.ReadFull(conn, first[:]); err != nil {
@@ -25,6 +26,7 @@ func readHello(conn io.Reader) (*treev1.RaftHello, error) {
 	if first[0] != helloByte {
 		return nil, message.Errorf("first byte %#x: is this an agent's raft address?", first[0])
 	}
+
 	h := &treev1.RaftHello{}
 	if err := readFrame(conn, h); err != nil {
 		return nil, err
@@ -32,7 +34,8 @@ func readHello(conn io.Reader) (*treev1.RaftHello, error) {
 	return h, nil
 }
 
-// readFrame reads the length of a message and the message, and not a byte more.
+// readFrame reads one frame into m. It does not read beyond the frame, because raft may use the connection
+// afterwards.
 func readFrame(conn io.Reader, m proto.Message) error {
 	var size [4]byte
 	if _, err := io.ReadFull(conn, size[:]); err != nil {
@@ -42,6 +45,7 @@ func readFrame(conn io.Reader, m proto.Message) error {
 	if n > maxFrameBytes {
 		return message.Errorf("a hello of %d bytes", n)
 	}
+
 	data := make([]byte, n)
 	if _, err := io.ReadFull(conn, data); err != nil {
 		return err
@@ -52,6 +56,7 @@ func readFrame(conn io.Reader, m proto.Message) error {
 	return nil
 }
 
+// writeFrame writes the bytes of prefix and then m as a frame, in a single write.
 func writeFrame(conn net.Conn, m proto.Message, prefix ...byte) error {
 	data, err := proto.Marshal(m)
 	if err != nil {

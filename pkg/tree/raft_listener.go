@@ -19,6 +19,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree/internal/raftio"
 )
 
+// maxHandshakes limits the open connections whose hello has not been processed yet.
 const maxHandshakes = 64
 
 // raftListener accepts the connections of other members. Each begins with a RaftHello. Connections that are
@@ -46,6 +47,7 @@ type raftListener struct {
 	wg      sync.WaitGroup
 }
 
+// listenRaft opens the raft listener. The caller must run serve, and finally call stop.
 func (n *Node) listenRaft() (*raftListener, error) {
 	l := &raftListener{
 		node:       n,
@@ -54,6 +56,7 @@ func (n *Node) listenRaft() (*raftListener, error) {
 		handshakes: halfopen.NewSet(maxHandshakes),
 		conns:      map[net.Conn]struct{}{},
 	}
+
 	if n.cfg.RaftListen != "" {
 		ln, err := n.cfg.Env.Listen("tcp", n.cfg.RaftListen)
 		if err != nil {
@@ -61,15 +64,18 @@ func (n *Node) listenRaft() (*raftListener, error) {
 		}
 		l.listener = ln
 	}
+
 	l.ctx, l.cancel = context.WithCancel(context.Background())
 	return l, nil
 }
 
-// serve accepts connections until stop. It must run in l.wg, so that stop waits for everything it starts.
+// serve accepts connections until stop is called. It must run in l.wg, so that stop waits for every goroutine
+// that it starts.
 func (l *raftListener) serve() {
 	if l.listener == nil {
 		return
 	}
+
 	pauses := l.node.backoff(time.Second)
 	for {
 		conn, err := l.listener.Accept()
@@ -86,11 +92,13 @@ func (l *raftListener) serve() {
 			continue
 		}
 		pauses.reset()
+
 		tracked := l.track(conn)
 		if tracked == nil {
 			return
 		}
-		l.handshakes.Add(tracked) // may close the oldest; members try again
+		// If there are too many handshakes, Add closes the oldest connection. A member then tries again.
+		l.handshakes.Add(tracked)
 		l.wg.Go(func() {
 			defer l.handshakes.Remove(tracked)
 			l.handle(tracked)
@@ -105,18 +113,20 @@ func (l *raftListener) stop() {
 	if l.listener != nil {
 		_ = l.listener.Close() // an error changes nothing
 	}
+
 	l.mu.Lock()
 	l.stopped = true
 	conns := l.conns
 	l.conns = nil
 	l.mu.Unlock()
+
 	for c := range conns {
 		_ = c.Close()
 	}
 	l.wg.Wait()
 }
 
-// trackedConn is a connection that stop closes.
+// trackedConn is a connection in raftListener.conns. Closing it removes it from there.
 type trackedConn struct {
 	net.Conn
 	listener *raftListener
@@ -129,6 +139,8 @@ func (c *trackedConn) Close() error {
 	return c.Conn.Close()
 }
 
+// track registers a connection, so that stop closes it. If the listener has already stopped, it closes the
+// connection and returns nil.
 func (l *raftListener) track(conn net.Conn) net.Conn {
 	c := &trackedConn{conn, l}
 	l.mu.Lock()
@@ -141,12 +153,16 @@ func (l *raftListener) track(conn net.Conn) net.Conn {
 	return c
 }
 
-// handle processes the hello of a new connection.
+// handle reads the hello of a new connection. It passes an admitted channel to raft, and closes any other
+// connection after it has answered or refused it.
 func (l *raftListener) handle(raw net.Conn) {
 	ctx, cancel := context.WithTimeout(l.ctx, l.node.cfg.Timeouts.Call)
 	defer cancel()
 	deadline, _ := ctx.Deadline()
-	_ = raw.SetDeadline(deadline) // without a deadline, the first read fails
+	// The deadline keeps a silent peer from blocking this goroutine. If it can't be set, the connection is
+	// broken, and the first read fails.
+	_ = raw.SetDeadline(deadline)
+
 	conn, ctx, err := l.secure(ctx, raw)
 	if err != nil {
 		l.node.log.Debug("raft connection refused", "address", conn.RemoteAddr().String(), "error", err)
@@ -173,7 +189,8 @@ func (l *raftListener) handle(raw net.Conn) {
 	_ = conn.Close()
 }
 
-// secure performs the TLS handshake and puts the peer into the context, as gRPC does.
+// secure performs the TLS handshake, if raft uses TLS. It returns the connection to use, and a context that
+// has the peer in the same form as in a gRPC call, for Config.AuthorizePeer.
 func (l *raftListener) secure(ctx context.Context, conn net.Conn) (net.Conn, context.Context, error) {
 	p := &peer.Peer{Addr: conn.RemoteAddr()}
 	if l.node.cfg.RaftServerTLS != nil {
@@ -187,6 +204,8 @@ func (l *raftListener) secure(ctx context.Context, conn net.Conn) (net.Conn, con
 	return conn, peer.NewContext(ctx, p), nil
 }
 
+// watchConn applies Config.WatchConn, which ends a connection when the peer's certificate is no longer
+// accepted.
 func (n *Node) watchConn(conn *tls.Conn) net.Conn {
 	if n.cfg.WatchConn == nil {
 		return conn
@@ -194,11 +213,13 @@ func (n *Node) watchConn(conn *tls.Conn) net.Conn {
 	return n.cfg.WatchConn(conn)
 }
 
-// admitChannel returns an error if a member may not open a channel for raft.
+// admitChannel returns an error if the sender of a hello may not open a channel to this server's raft.
 func (l *raftListener) admitChannel(ctx context.Context, hello *treev1.RaftHello) error {
-	if l.node.isStalled() { // each channel would leave a goroutine that waits for the disk
+	// While the disk hangs, each channel would leave a goroutine behind that waits for it.
+	if l.node.isStalled() {
 		return raftio.ErrStalled
 	}
+
 	l.node.noteCaller(ctx, hello)
 	if to := hello.GetChannel().GetTo(); to != string(l.node.id) {
 		return refused("the hello is for server %q, and this is %s", to, l.node.id)
@@ -229,6 +250,7 @@ func (l *raftListener) answer(ctx context.Context, hello *treev1.RaftHello) *tre
 		if m.GetSite() != hello.GetSite() || m.GetIncarnation() != hello.GetIncarnation() {
 			return &treev1.RaftReply{Refusal: "a site joins for itself only"}
 		}
+
 		err := l.node.refuseClone(ctx, hello)
 		if err == nil {
 			err = l.node.acceptJoin(hello.GetJoin())
@@ -241,7 +263,7 @@ func (l *raftListener) answer(ctx context.Context, hello *treev1.RaftHello) *tre
 	return &treev1.RaftReply{Refusal: "unknown purpose: is one of the two agents older than the other?"}
 }
 
-// Accept implements net.Listener for raft.
+// Accept implements net.Listener for raft. It returns the next admitted channel.
 func (l *raftListener) Accept() (net.Conn, error) {
 	select {
 	case c := <-l.channels:
@@ -251,7 +273,8 @@ func (l *raftListener) Accept() (net.Conn, error) {
 	}
 }
 
-// Close implements net.Listener for raft. Hellos are still answered until stop.
+// Close implements net.Listener for raft. It only ends Accept. The listener answers hellos until stop is
+// called.
 func (l *raftListener) Close() error {
 	l.closeOnce.Do(func() { close(l.closed) })
 	return nil
@@ -260,12 +283,14 @@ func (l *raftListener) Close() error {
 // Addr implements net.Listener for raft. It returns the address at which other members reach this server.
 func (l *raftListener) Addr() net.Addr { return advertisedAddr(l.node.cfg.RaftAdvertise) }
 
+// advertisedAddr is a net.Addr for an address of the form HOST:PORT, whose host may be a name.
 type advertisedAddr string
 
 func (a advertisedAddr) Network() string { return "tcp" }
 func (a advertisedAddr) String() string  { return string(a) }
 
-// identity returns the identity of this agent.
+// identity returns the identity of this agent. While raft runs, it also describes the agent's log, its leader
+// and the members that it knows.
 func (n *Node) identity() *treev1.IdentifyResponse {
 	id := &treev1.IdentifyResponse{
 		Site:          n.cfg.Site,
@@ -276,6 +301,7 @@ func (n *Node) identity() *treev1.IdentifyResponse {
 		Run:           n.runID,
 		Standby:       n.cfg.Standby,
 	}
+
 	if r := n.raft.Load(); r != nil {
 		id.LastIndex = r.LastIndex()
 		id.Empty = id.LastIndex == 0

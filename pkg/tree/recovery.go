@@ -49,7 +49,7 @@ type recoveryAnswers struct {
 	report     *treev1.RecoveryReport // set when this root has finished the restore
 }
 
-// answersFor returns the answers for the epoch of a catalog. Those for an earlier one are dropped.
+// answersFor returns the answers for the epoch of a catalog. It drops the answers for any other epoch.
 func (l *leadership) answersFor(snap *catalog.Snapshot) *recoveryAnswers {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -59,10 +59,12 @@ func (l *leadership) answersFor(snap *catalog.Snapshot) *recoveryAnswers {
 	return l.recoveryAnswers
 }
 
-// add stores the verified records of a child, and its answer if it has sent all.
+// add stores the verified records of a child's request. The child's last request also has its final answer,
+// which is stored too.
 func (a *recoveryAnswers) add(snap *catalog.Snapshot, req *treev1.RemindRequest, verified []*catalogv1.Record) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	for _, rec := range verified {
 		a.records.Add(recovery.HistoryOf(snap), req.GetGroup(), rec)
 	}
@@ -72,10 +74,12 @@ func (a *recoveryAnswers) add(snap *catalog.Snapshot, req *treev1.RemindRequest,
 	}
 }
 
-// missingGroups returns the groups directly below headquarters that have not answered.
+// missingGroups returns the paths of the groups that are directly below headquarters and have not sent their
+// final answer.
 func (a *recoveryAnswers) missingGroups(groups []*catalogv1.Group, headquarters string) (paths []string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	for _, g := range groups {
 		if grouppath.Parent(g.GetPath()) == headquarters && a.byGroup[g.GetPath()] == nil {
 			paths = append(paths, g.GetPath())
@@ -84,7 +88,9 @@ func (a *recoveryAnswers) missingGroups(groups []*catalogv1.Group, headquarters 
 	return paths
 }
 
-// GroupsHaveAnswered reports whether all groups have told this root what they know beyond the backup of a pending restore.
+// GroupsHaveAnswered reports whether all groups directly below a restored headquarters have returned to this
+// leader what they have beyond the backup. It returns false if this member is not the leader, or while the
+// backup is still being loaded.
 func (n *Node) GroupsHaveAnswered() bool {
 	l := n.leadership.Load()
 	snap := n.Catalog()
@@ -94,13 +100,15 @@ func (n *Node) GroupsHaveAnswered() bool {
 	return len(l.answersFor(snap).missingGroups(n.expectedGroups(snap), n.cfg.Group)) == 0
 }
 
-// expectedGroups returns the groups below, without those that are away and whose sites are all revoked. A revoked site may
-// have joined again.
+// expectedGroups returns the groups below whose answers a restore needs. It leaves out a group if all its
+// sites are revoked and there is no contact with it. A revocation alone is not enough, because a revoked site
+// may have joined again.
 func (n *Node) expectedGroups(snap *catalog.Snapshot) (groups []*catalogv1.Group) {
 	revoked := map[string]bool{}
 	for _, r := range snap.Access().GetRevocations() {
 		revoked[r.GetId()] = true
 	}
+
 	health := n.Health()
 	for g := range snap.Groups() {
 		mayConnect := func(s *catalogv1.GroupSite) bool {
@@ -114,13 +122,16 @@ func (n *Node) expectedGroups(snap *catalog.Snapshot) (groups []*catalogv1.Group
 	return groups
 }
 
-// planFinish returns what the end of the restore would do, and the changes that come before it.
+// planFinish returns a report of what finishing the restore would do, and the changes that must be committed
+// before it is finished. groups are the expected groups, and headquarters is the path of this group.
 func (a *recoveryAnswers) planFinish(
 	snap *catalog.Snapshot, groups []*catalogv1.Group, headquarters string,
 ) (*treev1.RecoveryReport, []*catalogv1.Change) {
 	report := &treev1.RecoveryReport{Missing: a.missingGroups(groups, headquarters), Succession: snap.Recovery().GetSuccession() + 1}
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
+	// The new succession must be higher than that of any headquarters that a group has followed.
 	report.Answered = slices.Sorted(maps.Keys(a.byGroup))
 	report.Unverified = a.unverified
 	for _, group := range report.Answered {
@@ -148,6 +159,8 @@ func (a *recoveryAnswers) planFinish(
 	return report, changes
 }
 
+// describeTaken describes a record that is taken back, for the report. It lists the record's base image and
+// the image of each release. A tombstone has one entry with an empty digest.
 func describeTaken(rec *catalogv1.Record) *treev1.NewerRef {
 	out := &treev1.NewerRef{Ref: catalog.RefOf(rec).String()}
 	if !rec.GetDeleted() || catalog.Tombstone(rec) {
@@ -159,7 +172,8 @@ func describeTaken(rec *catalogv1.Record) *treev1.NewerRef {
 	return out
 }
 
-// lostBudgets returns the names of the budgets that groups have in another form than a catalog. a.mu is held.
+// lostBudgets returns the names of the budgets that some group has, and that the restored catalog lacks or has
+// with other values. The caller must hold a.mu.
 func (a *recoveryAnswers) lostBudgets(snap *catalog.Snapshot) (names []string) {
 	for _, answer := range a.byGroup {
 		for _, b := range answer.GetBudgets() {
@@ -169,11 +183,13 @@ func (a *recoveryAnswers) lostBudgets(snap *catalog.Snapshot) (names []string) {
 			}
 		}
 	}
+
 	names = slices.Compact(slices.Sorted(slices.Values(names)))
 	return names[:min(len(names), maxReportedRefs)]
 }
 
-// commonFreeze returns the freeze of headquarters if all answers agree on it, since it is not signed. a.mu is held.
+// commonFreeze returns the freeze of headquarters that all answers report, or nil if they disagree. A freeze
+// is not signed, so it is trusted only if all groups agree. The caller must hold a.mu.
 func (a *recoveryAnswers) commonFreeze() (freeze *catalogv1.Freeze) {
 	for _, answer := range a.byGroup {
 		freeze = cmp.Or(freeze, answer.GetFreeze())
@@ -184,20 +200,24 @@ func (a *recoveryAnswers) commonFreeze() (freeze *catalogv1.Freeze) {
 	return freeze
 }
 
-// FinishRestore reports what the groups know beyond the backup of this headquarters. Unless the order is a dry run, it
-// takes that back, and lets the groups follow. It may be repeated after any error, and after its success.
+// FinishRestore reports what the groups have beyond the backup from which this headquarters was restored.
+// Unless order is a dry run, it also takes those changes back into the catalog, and lets the groups follow the
+// new epoch. It may be repeated after any error, and also after it has succeeded.
 //
-// After ErrNotRoot nothing was done. ErrRefused gives the reason why the restore can't be finished.
+// After [ErrNotRoot], nothing was done. An [ErrRefused] gives the reason why the restore can't be finished.
 func (n *Node) FinishRestore(ctx context.Context, actor string, order *treev1.RecoveryOrder) (*treev1.RecoveryReport, error) {
 	l := n.leadership.Load()
 	if l == nil {
 		return nil, ErrNotRoot
 	}
+
 	report, err := l.applyRecoveryOrder(ctx, actor, order)
 	if err != nil {
 		return nil, err
 	}
 	l.describeBlockers(report)
+
+	// A group that can verify this headquarters follows it without a person, so it is worth waiting for.
 	followsSoon := func(group string) bool { return !slices.Contains(report.Unsigned, group) }
 	if !order.GetDryRun() && slices.ContainsFunc(report.GetAnswered(), followsSoon) {
 		l.awaitFollower(ctx)
@@ -206,13 +226,15 @@ func (n *Node) FinishRestore(ctx context.Context, actor string, order *treev1.Re
 	return report, nil
 }
 
-// applyRecoveryOrder carries out an order, and returns the report of the restore itself.
+// applyRecoveryOrder checks that there is a restore to finish, and carries out an order. The returned report
+// does not have the blockers yet: see describeBlockers.
 func (l *leadership) applyRecoveryOrder(ctx context.Context, actor string, order *treev1.RecoveryOrder) (*treev1.RecoveryReport, error) {
 	n := l.node
 	if err := l.restoreLock.Lock(ctx); err != nil {
 		return nil, err
 	}
 	defer l.restoreLock.Unlock()
+
 	snap := n.Catalog()
 	state := snap.Recovery()
 	switch {
@@ -223,6 +245,7 @@ func (l *leadership) applyRecoveryOrder(ctx context.Context, actor string, order
 	case state.GetPhase() == catalogv1.Recovery_PHASE_LOADING:
 		return nil, refused("the restore was interrupted; run 'fanoutctl catalog restore FILE' again")
 	}
+
 	report, err := l.finishRestore(ctx, actor, snap, order)
 	if err != nil {
 		return nil, err
@@ -235,6 +258,9 @@ func (l *leadership) applyRecoveryOrder(ctx context.Context, actor string, order
 	return report, nil
 }
 
+// finishRestore takes the lost changes back and ends the restore. For a dry run, it only returns the report.
+// If the restore is already finished, it returns the earlier report, as far as this leader has it. The caller
+// must hold restoreLock.
 func (l *leadership) finishRestore(
 	ctx context.Context, actor string, snap *catalog.Snapshot, order *treev1.RecoveryOrder,
 ) (*treev1.RecoveryReport, error) {
@@ -244,11 +270,14 @@ func (l *leadership) finishRestore(
 		defer answers.mu.Unlock()
 		return proto.CloneOf(cmp.Or(answers.report, &treev1.RecoveryReport{Finished: true})), nil
 	}
+
+	// Plan the end of the restore. It must not end while the former headquarters still answers.
 	former := l.node.findFormer(ctx, snap, &treev1.IdentifyRequest{})
 	if ctx.Err() != nil { // the search was cut short
 		return nil, context.Cause(ctx)
 	}
-	snap = l.node.Catalog() // more purges and groups may have arrived
+	// More purges and groups may have arrived during the search.
+	snap = l.node.Catalog()
 	report, changes := answers.planFinish(snap, l.node.expectedGroups(snap), l.node.cfg.Group)
 	report.Former = former
 	if order.GetDryRun() {
@@ -257,6 +286,8 @@ func (l *leadership) finishRestore(
 	if err := checkFinish(report, order); err != nil {
 		return nil, err
 	}
+
+	// The phase changes last, so the next leader can repeat all of this after a crash.
 	if err := l.takeBack(ctx, actor, changes); err != nil {
 		return nil, err
 	}
@@ -275,6 +306,8 @@ func (l *leadership) finishRestore(
 	}); err != nil {
 		return nil, err
 	}
+
+	// Free the records, and keep the report for a repeated call.
 	report.Finished = true
 	answers.mu.Lock()
 	defer answers.mu.Unlock()
@@ -283,6 +316,7 @@ func (l *leadership) finishRestore(
 	return report, nil
 }
 
+// takeBackChanges wraps each TakeBack in a change of the catalog.
 func takeBackChanges(taken []*catalogv1.TakeBack) (changes []*catalogv1.Change) {
 	for _, t := range taken {
 		changes = append(changes, &catalogv1.Change{Kind: &catalogv1.Change_TakeBack{TakeBack: t}})
@@ -290,7 +324,8 @@ func takeBackChanges(taken []*catalogv1.TakeBack) (changes []*catalogv1.Change) 
 	return changes
 }
 
-// takeBack commits changes that the backup lacked. A refusal is no error, since the sites then keep their tags.
+// takeBack commits changes that the backup lacked, in batches. If the catalog refuses a change, that is only
+// logged, because the sites then keep their tags.
 func (l *leadership) takeBack(ctx context.Context, actor string, changes []*catalogv1.Change) error {
 	for batch := range slices.Chunk(changes, takeBackBatch) {
 		results, err := l.propose(ctx, actor, batch)
@@ -306,17 +341,20 @@ func (l *leadership) takeBack(ctx context.Context, actor string, changes []*cata
 	return nil
 }
 
-// checkFinish returns why a restore can't be finished by an order.
+// checkFinish returns an error if the report has a reason not to finish the restore, and order does not
+// override that reason.
 func checkFinish(report *treev1.RecoveryReport, order *treev1.RecoveryOrder) error {
 	if report.GetFormer() != "" {
 		return refused("the old headquarters still answers at %s; if this is no drill, stop its agents first", report.GetFormer())
 	}
+
 	for _, rival := range report.GetRivals() {
 		if !slices.Contains(order.GetReplace(), rival) {
 			return refused("some groups follow another restored headquarters; to replace that one, stop it and run "+
 				"'fanoutctl restore --finish --replace %s'", rival)
 		}
 	}
+
 	if len(report.GetMissing()) > 0 && !order.GetSkipOffline() {
 		return refused("there is no answer yet from %s; wait, upgrade older agents there, or add --skip-offline",
 			phrase.List(report.GetMissing(), maxNamedLosses))
@@ -324,7 +362,8 @@ func checkFinish(report *treev1.RecoveryReport, order *treev1.RecoveryOrder) err
 	return nil
 }
 
-// amendRecovery stores the decisions that a person can also make after the end of a restore.
+// amendRecovery stores the decisions of an order that a person can also make after the restore is finished:
+// that no policy is missing, and which rivals this headquarters replaces.
 func (l *leadership) amendRecovery(ctx context.Context, actor string, order *treev1.RecoveryOrder) error {
 	return l.changeRecovery(ctx, actor, func(r *catalogv1.Recovery) {
 		if order.GetWithoutPolicies() {
@@ -340,7 +379,8 @@ func (l *leadership) amendRecovery(ctx context.Context, actor string, order *tre
 	})
 }
 
-// describeBlockers adds to a report what needs a person even after the end of the restore.
+// describeBlockers adds to a report what still needs a person, even when the restore is finished. Examples are
+// repositories whose pushes wait for a policy, undecided refs, and groups that can't follow by themselves.
 func (l *leadership) describeBlockers(report *treev1.RecoveryReport) {
 	snap := l.node.Catalog()
 	report.Succession = max(report.GetSuccession(), snap.Recovery().GetSuccession())
@@ -349,6 +389,7 @@ func (l *leadership) describeBlockers(report *treev1.RecoveryReport) {
 	if report.GetFinished() && snap.Level() >= feature.UndecidedTags {
 		listUndecided(report, snap)
 	}
+
 	canSign := l.node.trust.signingKey(snap) != nil
 	for _, g := range l.node.Health().Groups {
 		if report.GetFinished() && g.GetPosition().GetEpoch() == snap.Position().GetEpoch() { // it may have answered late
@@ -364,7 +405,9 @@ func (l *leadership) describeBlockers(report *treev1.RecoveryReport) {
 	}
 }
 
-// listUndecided replaces the undecided refs of a report by those that still wait for a person.
+// listUndecided updates the undecided refs of a report, so that it lists the refs that still wait for a
+// person. These are the refs whose restored rollout is paused, and the records that the catalog marks as
+// undecided.
 func listUndecided(report *treev1.RecoveryReport, snap *catalog.Snapshot) {
 	refs := slices.DeleteFunc(report.Undecided, func(ref *treev1.NewerRef) bool {
 		return snap.Rollout(ref.GetRollout()).GetPhase() != catalog.RolloutPaused
@@ -372,6 +415,7 @@ func listUndecided(report *treev1.RecoveryReport, snap *catalog.Snapshot) {
 	for _, rec := range snap.Undecided() {
 		refs = append(refs, lost.Describe(snap, rec))
 	}
+
 	report.Undecided = refs[:min(len(refs), maxReportedRefs)]
 	report.UndecidedTotal = uint32(len(refs))
 }
@@ -380,8 +424,9 @@ func hasPolicy(snap *catalog.Snapshot, repository string) bool {
 	return snap.PolicyFor(repository) != nil
 }
 
-// holdRepository notes that the repository of a record from below may have lost a policy. The record needs no signature, since the
-// worst result is that pushes wait for a person.
+// holdRepository adds the repository of a record from a group below to state.Held, if the record suggests that
+// the repository has lost its policy in the restore. Pushes to a held repository wait. The record needs no
+// signature, because at worst pushes wait for a person.
 func holdRepository(state *catalogv1.Recovery, snap *catalog.Snapshot, rec *catalogv1.Record) {
 	repo := rec.GetRepository()
 	if state.GetWithoutPolicies() || !lost.SuggestsPolicy(rec) || hasPolicy(snap, repo) || catalog.MatchPatterns(state.Held, nil, repo) {
@@ -393,7 +438,8 @@ func holdRepository(state *catalogv1.Recovery, snap *catalog.Snapshot, rec *cata
 	}
 }
 
-// changeRecovery commits a change of the group's Recovery. It may call change several times.
+// changeRecovery calls change on a copy of the group's Recovery, and commits the result if it differs. If the
+// stored value has changed in the meantime, it starts again, so change may be called several times.
 func (l *leadership) changeRecovery(ctx context.Context, actor string, change func(*catalogv1.Recovery)) error {
 	for {
 		stored := l.node.Catalog().Recovery()
@@ -414,8 +460,9 @@ func (l *leadership) changeRecovery(ctx context.Context, actor string, change fu
 	}
 }
 
-// finishWhenAnswered finishes a restore that waits for no person, when all groups have answered or have had the time to.
-// It returns nil at once if there is no such restore.
+// finishWhenAnswered finishes a restore that is meant to finish without a person (PHASE_FINISHING). It first
+// waits until all groups have answered, or have had enough time to answer. If there is no such restore, it
+// returns nil at once.
 func (l *leadership) finishWhenAnswered(ctx context.Context) error {
 	n := l.node
 	began := time.Now()
@@ -437,11 +484,14 @@ func (l *leadership) finishWhenAnswered(ctx context.Context) error {
 			return context.Cause(ctx)
 		}
 	}
+
 	_, err := n.FinishRestore(ctx, leaderActor, &treev1.RecoveryOrder{SkipOffline: true})
 	if !errors.Is(err, ErrRefused) {
 		return err
 	}
-	// This may be a drill, which must not finish by itself when production has a short outage.
+
+	// After a refusal, only a person may finish the restore. It may be a drill, which must not finish by
+	// itself later, when the production headquarters has a short outage.
 	n.log.Warn("the restore waits for 'fanoutctl restore --finish'", "error", err)
 	return l.changeRecovery(ctx, leaderActor, func(r *catalogv1.Recovery) {
 		if r.Phase == catalogv1.Recovery_PHASE_FINISHING {
@@ -450,7 +500,8 @@ func (l *leadership) finishWhenAnswered(ctx context.Context) error {
 	})
 }
 
-// finishAutomatically repeats finishWhenAnswered until it succeeds, or the term ends. The next root then continues.
+// finishAutomatically repeats finishWhenAnswered until it succeeds or the term ends. In the latter case, the
+// next leader continues.
 func (l *leadership) finishAutomatically() {
 	for {
 		err := l.finishWhenAnswered(l.ctx)

@@ -17,15 +17,22 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// After a restore, headquarters takes back the newer settings that it can verify, and the groups keep the others.
-// internal/rules/recovery has the model.
+// This file recovers the settings in the access table after a restore of headquarters. The children return
+// their tables, which may be newer than the backup. Headquarters takes back the newer settings that it can
+// verify, and the groups keep the others.
+//
+// To show which of two settings is newer, a table stores the origin of each: the epoch and the version of the
+// table that it comes from. The whole model is in internal/rules/recovery/DESIGN.md.
 
-// restoreOrigins notes in the access table that its settings are only as new as a saved catalog.
+// restoreOrigins stores in the access table that its settings come from the saved catalog. A setting that a
+// child has changed since then will thus count as newer.
 func (l *leadership) restoreOrigins(ctx context.Context, actor string, saved *catalog.Snapshot) error {
 	table := proto.CloneOf(cmp.Or(saved.Access(), &catalogv1.Access{}))
 	if saved.Founded() || table.Epoch == "" {
-		table.Epoch = saved.Position().GetEpoch() // as it was sent
+		// Headquarters sends its table with the epoch of its catalog, so the children have it with that epoch.
+		table.Epoch = saved.Position().GetEpoch()
 	}
+
 	_, err := l.restoreAccess(ctx, func(next *catalogv1.Access) *catalogv1.Access {
 		next.Origins = recovery.RestoredOrigins(saved, table)
 		next.Merged = nil
@@ -37,7 +44,9 @@ func (l *leadership) restoreOrigins(ctx context.Context, actor string, saved *ca
 	return err
 }
 
-// restoreAccess commits what change makes of a copy of the access table. It may call change several times.
+// restoreAccess calls change on a copy of the access table, and commits the result if it differs. It reports
+// whether it has changed the table. If the stored table has changed in the meantime, it starts again, so
+// change may be called several times.
 func (l *leadership) restoreAccess(ctx context.Context, change func(*catalogv1.Access) *catalogv1.Access) (changed bool, _ error) {
 	for {
 		before := cmp.Or(l.node.Catalog().Access(), &catalogv1.Access{})
@@ -58,7 +67,8 @@ func (l *leadership) restoreAccess(ctx context.Context, change func(*catalogv1.A
 	}
 }
 
-// takeSettings takes back what is newer in the child's table, and the hashes that only the child has.
+// takeSettings merges the child's access table into the table of headquarters. It takes back the settings that
+// are newer there, and the hashes of pull secrets that only the child has. It does nothing below headquarters.
 func (r *remindCall) takeSettings(ctx context.Context) error {
 	n := r.leader.node
 	reported := r.req.GetAccess()
@@ -78,15 +88,19 @@ func (r *remindCall) takeSettings(ctx context.Context) error {
 		}
 		return next
 	})
-	if isRefusal(err) { // the child must attach nevertheless, and keeps its settings
+	// A refusal must not keep the child from attaching. The child then keeps its own settings.
+	if isRefusal(err) {
 		r.logSkipped("settings", err)
 		return nil
 	}
+
 	r.resp.Changed = r.resp.Changed || changed
 	return err
 }
 
-// keepNewerSettings returns the table that a group stores when its parent reports one.
+// keepNewerSettings returns the access table that a group stores when it receives one from its parent. That is
+// the received table, merged with the group's own settings that are newer. If a person has ordered the group
+// to move back to the received epoch, it is the received table alone.
 func keepNewerSettings(snap *catalog.Snapshot, received *catalogv1.Access, ancestors []*catalogv1.Ancestor) *catalogv1.Access {
 	if snap.Recovery().GetMoveBackTo() == received.GetEpoch() {
 		return received
@@ -94,13 +108,17 @@ func keepNewerSettings(snap *catalog.Snapshot, received *catalogv1.Access, ances
 	return recovery.History{Epoch: received.GetEpoch(), Ancestors: ancestors}.MergeSettings(received, snap.Access())
 }
 
-// tableToPassOn returns the access table for the children. They could not verify one in which this group has kept settings,
-// so they get that of the parent, and keep their own.
+// tableToPassOn returns the access table to send to the children. That is usually this group's own table.
+//
+// If this group has merged its own newer settings into a signed table, the children could not verify the
+// result. They then get the table as the parent has sent it, and merge their own settings into it. The result
+// is nil if this leader has not received that table yet.
 func (l *leadership) tableToPassOn(snap *catalog.Snapshot) *catalogv1.Access {
 	table := snap.Access()
 	if l.node.cfg.isHeadquarters() || len(table.GetMerged()) == 0 || table.GetSignature() == nil {
 		return table
 	}
+
 	l.attach.mu.Lock()
 	defer l.attach.mu.Unlock()
 	if offered := l.attach.offered.access; isSameVersion(offered, table) {
@@ -113,25 +131,29 @@ func isSameVersion(x, y *catalogv1.Access) bool {
 	return x.GetEpoch() == y.GetEpoch() && x.GetVersion() == y.GetVersion()
 }
 
-// differsInOrigins reports whether this group or its parent has merged newer settings into the same version of a table.
-// Either may have given them up since.
+// differsInOrigins reports whether two access tables have the same version but different origins. That means
+// that this group or its parent has merged newer settings into the table, or has given up such settings.
 func differsInOrigins(received, held *catalogv1.Access) bool {
 	return isSameVersion(received, held) &&
 		!proto.Equal(&catalogv1.Access{Origins: received.GetOrigins()}, &catalogv1.Access{Origins: held.GetOrigins()})
 }
 
-// takeRevocations repeats the revocations that takeSettings has left. It also works while a member is too old for that.
+// takeRevocations repeats the revocations in the child's table that this group still lacks after takeSettings.
+// Unlike takeSettings, it also works while a member has an older agent.
 func (r *remindCall) takeRevocations(ctx context.Context) error {
 	n := r.leader.node
 	reported := r.req.GetAccess()
 	if ancestorOf(n.Catalog().Ancestors(), reported.GetEpoch()) == nil {
 		return nil
 	}
-	// Two children may return different revocations of one name, and the later one must stay.
+
+	// Two children may return different revocations of the same name. The lock ensures that the later one
+	// stays.
 	if err := r.leader.remindLock.Lock(ctx); err != nil {
 		return err
 	}
 	defer r.leader.remindLock.Unlock()
+
 	own := n.Catalog().Access()
 	verifyErr := r.keys.VerifyAccess(reported, n.cfg.Env.Now())
 	for _, revocation := range lostRevocations(reported, own) {
@@ -148,12 +170,14 @@ func (r *remindCall) takeRevocations(ctx context.Context) error {
 	return nil
 }
 
-// lostRevocations returns the revocations of certificates that the next table lacks, or has with an earlier time.
+// lostRevocations returns the revocations of certificates that the table old has, and that the table next
+// lacks or has with an earlier time.
 func lostRevocations(old, next *catalogv1.Access) (lost []*catalogv1.Revocation) {
 	kept := map[string]time.Time{}
 	for _, r := range next.GetRevocations() {
 		kept[r.GetId()] = r.GetAt().AsTime()
 	}
+
 	for _, r := range old.GetRevocations() {
 		if !catalog.IsTakeover(r) && r.GetAt().AsTime().After(kept[r.GetId()]) {
 			lost = append(lost, r)
@@ -162,7 +186,7 @@ func lostRevocations(old, next *catalogv1.Access) (lost []*catalogv1.Revocation)
 	return lost
 }
 
-// lostAccess describes what is lost if one table replaces another.
+// lostAccess describes for an operator what a group loses if the access table next replaces its table old.
 func lostAccess(old, next *catalogv1.Access) (lost []string) {
 	rules := func(t *catalogv1.Access) *catalogv1.Access {
 		return &catalogv1.Access{
@@ -171,6 +195,7 @@ func lostAccess(old, next *catalogv1.Access) (lost []string) {
 			AllowSelfApproval: t.GetAllowSelfApproval(),
 		}
 	}
+
 	if old.GetDecided() && !proto.Equal(rules(old), rules(next)) {
 		lost = append(lost, "its roles and grants, which differ from those of headquarters")
 	}
@@ -180,6 +205,7 @@ func lostAccess(old, next *catalogv1.Access) (lost []string) {
 	if pull.LosesLogins(old, next) {
 		lost = append(lost, "its settings that require a login for pulls, which differ from those of headquarters")
 	}
+
 	var names []string
 	for _, r := range lostRevocations(old, next) {
 		names = append(names, r.GetId())

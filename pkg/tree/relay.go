@@ -26,7 +26,7 @@ const (
 	relayFromKey = "fanout-relay-from-bin" // the host from which the child connects
 )
 
-// relayingSite returns the site that has relayed a call; "" if none has.
+// relayingSite returns the site that has relayed a call, or "" if the call was not relayed.
 func relayingSite(ctx context.Context) string {
 	if sites := metadata.ValueFromIncomingContext(ctx, relayKey); len(sites) > 0 {
 		return sites[0]
@@ -34,11 +34,13 @@ func relayingSite(ctx context.Context) string {
 	return ""
 }
 
-// callerHost returns the host from which a caller connects; "" if it is not known.
+// callerHost returns the host from which the original caller connects, also for a relayed call. It returns ""
+// if the host is not known.
 func callerHost(ctx context.Context) string {
 	if from := metadata.ValueFromIncomingContext(ctx, relayFromKey); len(from) > 0 && message.ValidText(from[0]) {
 		return from[0]
 	}
+
 	p, ok := peer.FromContext(ctx)
 	if !ok || p.Addr == nil {
 		return ""
@@ -47,7 +49,8 @@ func callerHost(ctx context.Context) string {
 	return host
 }
 
-// authorizeChild returns an error unless the caller is this site of a child group, or a member that relays for it.
+// authorizeChild returns an error unless the caller is the given site of a child group, or a member of this
+// group that relays the call.
 func (n *Node) authorizeChild(ctx context.Context, group, site string) error {
 	if relay := relayingSite(ctx); relay != "" {
 		return n.authorizeMember(ctx, n.cfg.Group, relay)
@@ -61,15 +64,18 @@ func (n *Node) authorizeChild(ctx context.Context, group, site string) error {
 // dialFunc is the type of Config.Dial.
 type dialFunc = func(ctx context.Context, addr string) (grpc.ClientConnInterface, error)
 
-// relayToLeader returns a client of the root, and the context in which to relay the call of a child.
+// relayToLeader prepares to relay a child's call to the leader. It authorizes the child, and returns the
+// context and the client with which to make the call. It returns ErrNotRoot if the call can't be relayed.
 func (n *Node) relayToLeader(ctx context.Context, dial dialFunc, group, site string) (
 	context.Context, treev1.TreeServiceClient, error,
 ) {
 	if err := n.authorizeChild(ctx, group, site); err != nil {
 		return nil, nil, err
 	}
+
+	// A call is relayed only once, so that it can't go round in circles.
 	addr := n.otherLeaderAddr()
-	if addr == "" || relayingSite(ctx) != "" { // a call is relayed once, so it can't go round in circles
+	if addr == "" || relayingSite(ctx) != "" {
 		return nil, nil, ErrNotRoot
 	}
 	conn, err := dial(ctx, addr)
@@ -80,8 +86,9 @@ func (n *Node) relayToLeader(ctx context.Context, dial dialFunc, group, site str
 		treev1.NewTreeServiceClient(conn), nil
 }
 
-// otherLeaderAddr returns the fabric address of the root; "" if it is not known, or if raft has elected this member.
-// A standby leads no child to the root.
+// otherLeaderAddr returns the fabric address of the leader, for a child that has reached this member. It
+// returns "" if the address is not known, or if raft has elected this member. A standby always returns "",
+// because it must not lead children to the leader.
 func (n *Node) otherLeaderAddr() string {
 	if site, _ := n.leaderSite(); site == n.cfg.Site || n.cfg.Standby {
 		return ""
@@ -89,7 +96,8 @@ func (n *Node) otherLeaderAddr() string {
 	return n.leaderAddr()
 }
 
-// relayAttach serves a child at a member that is not the root: it names the root, or relays if the child asks for that.
+// relayAttach serves a child's Attach stream at a member that is not the leader. It redirects the child to the
+// leader, or relays the stream if the child asks for that.
 func (n *Node) relayAttach(child attachServerStream) error {
 	return relayStream(n, child, func(ctx context.Context, first *treev1.AttachRequest) (attachClientStream, error) {
 		hello := first.GetHello()
@@ -106,7 +114,7 @@ func (n *Node) relayAttach(child attachServerStream) error {
 	})
 }
 
-// relayTunnel serves a tunnel at a member that is not the root.
+// relayTunnel relays a child's Tunnel stream at a member that is not the leader.
 func (n *Node) relayTunnel(child grpc.BidiStreamingServer[treev1.TunnelRequest, treev1.TunnelResponse]) error {
 	return relayStream(n, child, func(ctx context.Context, first *treev1.TunnelRequest) (
 		grpc.BidiStreamingClient[treev1.TunnelRequest, treev1.TunnelResponse], error,
@@ -120,9 +128,11 @@ func (n *Node) relayTunnel(child grpc.BidiStreamingServer[treev1.TunnelRequest, 
 	})
 }
 
-// relayStream copies messages between a child and the root until one of them ends its stream, the root changes, or this
-// node stops. open gets the child's first message and returns the stream to the root; nil if it has answered the
-// child itself.
+// relayStream copies messages between a child and the leader. It returns when one of them ends its stream,
+// when the leader changes, or when this node stops.
+//
+// open is called with the child's first message, and returns the stream to the leader. It returns a nil stream
+// if it fails, or if it has answered the child itself.
 func relayStream[Req, Res any](n *Node, child grpc.BidiStreamingServer[Req, Res],
 	open func(ctx context.Context, first *Req) (grpc.BidiStreamingClient[Req, Res], error)) error {
 	ctx, cancel := context.WithCancelCause(child.Context())
@@ -171,7 +181,9 @@ func relayStream[Req, Res any](n *Node, child grpc.BidiStreamingServer[Req, Res]
 			}
 			return toStatus(err)
 		case <-changed:
-			if now, _ := n.leaderSite(); now != leaderSite { // a root that hangs ends no stream
+			// A leader that hangs does not end its streams, so end this one when there is another leader or
+			// none.
+			if now, _ := n.leaderSite(); now != leaderSite {
 				return toStatus(ErrNotRoot)
 			}
 		case <-ctx.Done():

@@ -40,7 +40,8 @@ type offeredCatalog struct {
 	purged        []string
 }
 
-// ancestorOf returns the position at which an epoch was saved; nil if it is none of the ancestors.
+// ancestorOf returns the position at which the backup of an epoch was saved. It returns nil if the epoch is
+// not one of the ancestors.
 func ancestorOf(ancestors []*catalogv1.Ancestor, epoch string) *catalogv1.Position {
 	for _, a := range ancestors {
 		if a.GetPosition().GetEpoch() == epoch {
@@ -50,13 +51,17 @@ func ancestorOf(ancestors []*catalogv1.Ancestor, epoch string) *catalogv1.Positi
 	return nil
 }
 
-// remind returns what this group knows beyond the backup to a parent whose catalog was restored. After an error the
-// stream must not be read.
+// remind sends a parent whose catalog was restored what this group has beyond the backup. It sends nothing if
+// the group has no such changes and the parent expects no answer. If it returns an error, the caller must not
+// read the stream.
 func (a *attachClient) remind(live *liveStream, conn grpc.ClientConnInterface, welcome *treev1.Welcome) error {
 	n := a.leader.node
+
+	// The stream is not read during the calls, so its silence must not end it.
 	live.busy.Store(true)
 	defer live.busy.Store(false)
 	defer live.touch()
+
 	changed := false
 	for _, req := range n.remindRequests(welcome) {
 		req.Group, req.Site, req.Keys = n.cfg.Group, n.cfg.Site, n.trust.current().GetDocument()
@@ -64,25 +69,33 @@ func (a *attachClient) remind(live *liveStream, conn grpc.ClientConnInterface, w
 		resp, err := treev1.NewTreeServiceClient(conn).Remind(ctx, req)
 		cancel()
 		if status.Code(err) == codes.Unimplemented {
+			// The parent has an older agent.
 			return nil
 		}
 		if err != nil {
-			pause(live.ctx, n.cfg.Timeouts.Stream) // the next stream would follow at once
+			// Without a pause, the next stream would follow at once.
+			pause(live.ctx, n.cfg.Timeouts.Stream)
 			return err
 		}
+
 		changed = changed || resp.GetChanged()
 		a.mu.Lock()
 		a.offered.accessVersion = resp.GetAccessVersion()
 		a.offered.purged = append(a.offered.purged, resp.GetPurged()...)
 		a.mu.Unlock()
 	}
-	if changed && !welcome.GetRecovering() { // the earlier answers, and what the stream holds already, are out of date
+
+	// If the parent's catalog has changed, the earlier responses and the messages that are waiting on the
+	// stream are out of date.
+	if changed && !welcome.GetRecovering() {
 		return errAttachAgain
 	}
 	return nil
 }
 
-// remindRequests returns what this group has beyond the backup of its parent, in parts that suit a slow link.
+// remindRequests returns the requests in which this group returns what it has beyond the backup of its parent:
+// first its access table, then its records, and last its final answer if the parent's restore is not finished.
+// The records are split into small requests, which suit a slow link.
 func (n *Node) remindRequests(welcome *treev1.Welcome) (requests []*treev1.RemindRequest) {
 	snap := n.Catalog()
 	if table := snap.Access(); table != nil && len(welcome.GetAncestors()) > 0 && table.GetEpoch() != welcome.GetPosition().GetEpoch() {
@@ -106,6 +119,7 @@ func (n *Node) remindRequests(welcome *treev1.Welcome) (requests []*treev1.Remin
 		requests = append(requests, &treev1.RemindRequest{Records: records[:count]})
 		records = records[count:]
 	}
+
 	if !welcome.GetRecovering() {
 		return requests
 	}
@@ -115,7 +129,8 @@ func (n *Node) remindRequests(welcome *treev1.Welcome) (requests []*treev1.Remin
 	case isRival:
 		answer.Rival = own.Epoch
 	case related && len(table.GetOrigins()) > 0 && ancestorOf(offered.Ancestors, table.GetEpoch()) == nil:
-		answer.Rival = table.GetEpoch() // a successor's table arrives before its records
+		// The group has begun to follow a rival, whose access table arrives before its records.
+		answer.Rival = table.GetEpoch()
 	}
 	if _, newest := n.trust.keysAndNewest(); newest != nil {
 		answer.Succession = newest.Succession
@@ -123,8 +138,9 @@ func (n *Node) remindRequests(welcome *treev1.Welcome) (requests []*treev1.Remin
 	return append(requests, &treev1.RemindRequest{Answer: answer})
 }
 
-// lostRecords returns the records after a saved revision that a parent can use. A restored headquarters gets all of
-// them, until the group has accepted it. Any other parent needs only those that prove a purge.
+// lostRecords returns the records after savedRevision that the parent can use, the purges first. A restored
+// headquarters gets all of them, until this group has accepted its epoch. Any other parent needs only the
+// records that prove a purge.
 func lostRecords(snap *catalog.Snapshot, savedRevision uint64, welcome *treev1.Welcome) []*catalogv1.Record {
 	var records []*catalogv1.Record
 	hasPurge := map[string]bool{}
@@ -136,7 +152,8 @@ func lostRecords(snap *catalog.Snapshot, savedRevision uint64, welcome *treev1.W
 			}
 		}
 	}
-	// Pins come first: they prove the purge of an image that a tag has in the backup.
+
+	// Pins come first, because they prove the purge of an image that a tag still has in the backup.
 	slices.SortStableFunc(records, func(x, y *catalogv1.Record) int {
 		return strings.Compare(catalog.PinnedDigest(y.GetTag()), catalog.PinnedDigest(x.GetTag()))
 	})
@@ -157,13 +174,16 @@ func lostRecords(snap *catalog.Snapshot, savedRevision uint64, welcome *treev1.W
 	return records
 }
 
-// Remind implements the tree service.
+// Remind implements the tree service. It handles the lost changes that a child returns after a restore.
+// Headquarters repeats the settings, revocations and purges at once. It collects the other records until the
+// restore is finished, and decides on later ones immediately. A member that is not the leader relays the call.
 func (s *service) Remind(ctx context.Context, req *treev1.RemindRequest) (*treev1.RemindResponse, error) {
 	n := s.node
 	validText := message.ValidText(req.GetGroup(), req.GetSite(), req.GetSuccessorAddress(), req.GetAnswer().GetRival())
 	if len(req.GetRecords()) > maxSendRecords || !validText {
 		return nil, toStatus(message.Errorf("a malformed reminder of %d records", len(req.GetRecords())))
 	}
+
 	l := n.leadership.Load()
 	if l == nil {
 		ctx, leader, err := n.relayToLeader(ctx, n.cfg.Dial, req.GetGroup(), req.GetSite())
@@ -175,9 +195,13 @@ func (s *service) Remind(ctx context.Context, req *treev1.RemindRequest) (*treev
 	if err := n.authorizeChild(ctx, req.GetGroup(), req.GetSite()); err != nil {
 		return nil, toStatus(err)
 	}
-	if l.activeRestores.Load() > 0 { // the saved revocations would replace newer ones
+
+	// While a restore is being written, its saved revocations would replace the newer ones from the child.
+	if l.activeRestores.Load() > 0 {
 		return nil, toStatus(errAttachAgain)
 	}
+
+	// A child also uses this call to prove to a former headquarters that it has been replaced.
 	if req.GetSuccessor() != nil {
 		if err := l.noteSuccessor(ctx, req.GetSuccessor(), req.GetSuccessorAddress()); err != nil {
 			return nil, toStatus(err)
@@ -192,6 +216,7 @@ func (s *service) Remind(ctx context.Context, req *treev1.RemindRequest) (*treev
 	if err := call.takeRevocations(ctx); err != nil {
 		return nil, toStatus(err)
 	}
+
 	verified := call.verifiedRecords()
 	if err := call.takePurges(ctx, verified); err != nil {
 		return nil, toStatus(err)
@@ -199,30 +224,36 @@ func (s *service) Remind(ctx context.Context, req *treev1.RemindRequest) (*treev
 	if err := call.holdRepositories(ctx); err != nil {
 		return nil, toStatus(err)
 	}
+
 	if snap := n.Catalog(); recovery.IsPending(snap.Recovery()) {
 		l.answersFor(snap).add(snap, req, verified)
 	} else if err := call.takeLateRecords(ctx, verified); err != nil {
 		return nil, toStatus(err)
 	}
-	if n.cfg.isHeadquarters() { // another parent may still have the table of the old epoch
+
+	// Only headquarters reports its version. Another parent may still have the table of the old epoch.
+	if n.cfg.isHeadquarters() {
 		call.resp.AccessVersion = n.Catalog().Access().GetVersion()
 	}
 	return call.resp, nil
 }
 
-// remindCall is one call of Remind at a root.
+// remindCall is the state of one call of Remind at the leader.
 type remindCall struct {
 	leader *leadership
 	req    *treev1.RemindRequest
 	resp   *treev1.RemindResponse
-	keys   *trust.Document // that verify the request
+	// keys are the signing keys with which the request is verified.
+	keys *trust.Document
 }
 
-// verifiedRecords returns the records of the request that headquarters has signed for the child and the groups below it.
+// verifiedRecords returns the records of the request whose signature is valid for the child. A record whose
+// releases name groups must also be valid for each group below the child.
 func (r *remindCall) verifiedRecords() (verified []*catalogv1.Record) {
 	n := r.leader.node
 	child := r.req.GetGroup()
 	var lastErr error
+
 	for _, rec := range r.req.GetRecords() {
 		err := r.keys.VerifyRecord(rec, child, n.cfg.Env.Now())
 		if err == nil && lost.NamesGroups(rec) {
@@ -238,22 +269,26 @@ func (r *remindCall) verifiedRecords() (verified []*catalogv1.Record) {
 		}
 		verified = append(verified, rec)
 	}
+
 	if lastErr != nil {
 		r.logSkipped("records and purges", lastErr)
 	}
 	return verified
 }
 
-// takeLateRecords takes the records of a child that answers after the end of the restore.
+// takeLateRecords takes back the records of a child that answers after the restore was finished.
 func (r *remindCall) takeLateRecords(ctx context.Context, verified []*catalogv1.Record) error {
 	n := r.leader.node
 	if len(verified) == 0 || successionOf(n.Catalog()) == 0 {
 		return nil
 	}
-	if err := r.leader.restoreLock.Lock(ctx); err != nil { // two answers may concern the same tag
+
+	// The answers of two children may concern the same tag, so they are handled one at a time.
+	if err := r.leader.restoreLock.Lock(ctx); err != nil {
 		return err
 	}
 	defer r.leader.restoreLock.Unlock()
+
 	snap := n.Catalog()
 	late := lost.Records{}
 	for _, rec := range verified {
@@ -262,12 +297,14 @@ func (r *remindCall) takeLateRecords(ctx context.Context, verified []*catalogv1.
 	return r.leader.takeBack(ctx, leaderActor, takeBackChanges(late.DecideLate(snap, n.cfg.Group, n.expectedGroups(snap))))
 }
 
-// holdRepositories lets the pushes wait that a lost policy might have staged.
+// holdRepositories makes pushes wait in the repositories that may have lost their policy in the restore,
+// because that policy might have staged them. It does nothing unless this group is a restored headquarters.
 func (r *remindCall) holdRepositories(ctx context.Context) error {
 	snap := r.leader.node.Catalog()
 	if !snap.Founded() || snap.Recovery() == nil {
 		return nil
 	}
+
 	return r.leader.changeRecovery(ctx, leaderActor, func(state *catalogv1.Recovery) {
 		for _, rec := range r.req.GetRecords() {
 			if catalog.RefOf(rec).Validate() == nil && catalog.MayHave(snap.Access(), r.req.GetGroup(), rec.GetRepository()) {
@@ -277,6 +314,8 @@ func (r *remindCall) holdRepositories(ctx context.Context) error {
 	})
 }
 
+// takePurges repeats the purges that the verified records prove and the catalog lacks. It then lists in the
+// response which of the child's purged images are purged here too.
 func (r *remindCall) takePurges(ctx context.Context, verified []*catalogv1.Record) error {
 	n := r.leader.node
 	for _, rec := range verified {
@@ -287,6 +326,7 @@ func (r *remindCall) takePurges(ctx context.Context, verified []*catalogv1.Recor
 			}
 		}
 	}
+
 	for _, rec := range verified {
 		if image := purgedImage(n.Catalog(), rec); image != "" {
 			r.resp.Purged = append(r.resp.Purged, image)
@@ -295,11 +335,14 @@ func (r *remindCall) takePurges(ctx context.Context, verified []*catalogv1.Recor
 	return nil
 }
 
-// repeatDecision proposes a decision again at headquarters. A refusal is no error, since the child must attach nevertheless.
+// repeatDecision proposes a lost change again, in the name of actor. what describes the change for the log. It
+// does nothing below headquarters. A refusal is only logged, because it must not keep the child from
+// attaching.
 func (r *remindCall) repeatDecision(ctx context.Context, what, actor string, change *catalogv1.Change) error {
 	if !r.leader.node.cfg.isHeadquarters() {
 		return nil
 	}
+
 	results, err := r.leader.propose(ctx, actor, []*catalogv1.Change{change})
 	switch {
 	case isRefusal(err):
@@ -317,13 +360,14 @@ func (r *remindCall) repeatDecision(ctx context.Context, what, actor string, cha
 	return nil
 }
 
+// logSkipped warns that some lost changes are not taken back. what describes them.
 func (r *remindCall) logSkipped(what string, err error) {
 	r.leader.node.log.Warn("decisions since the backup are not taken over; repeat them at headquarters", "child", r.req.GetGroup(),
 		"reason", what, "error", err)
 }
 
-// lostPurge returns the purge that a verified record proves and a restored catalog lacks, with its author; nil: none.
-// What has changed since the restore is a later decision, and stays.
+// lostPurge returns the change that repeats a purge, and the author of the purge, if a verified record proves
+// a purge that the restored catalog lacks. Otherwise it returns nil.
 func lostPurge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpublish, actor string) {
 	saved := ancestorOf(snap.Ancestors(), rec.GetSignature().GetEpoch())
 	current, _ := snap.Get(catalog.RefOf(rec))
@@ -338,14 +382,20 @@ func lostPurge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpu
 		Target:     rec.GetTarget(),
 		Decided:    lost.ChangeOf(rec),
 	}
-	purge.Decided.Revision-- // the record may be a corrected push that followed the purge
+	// The record may be a corrected push that followed the purge, so the purge counts as decided just before
+	// it.
+	purge.Decided.Revision--
+
+	// The record itself is the purge of a pinned image.
 	if catalog.Purges(rec, catalog.PinnedDigest(rec.GetTag())) {
 		return purge, rec.GetPublishedBy()
 	}
 	if current == nil {
 		return nil, ""
 	}
-	// The backup may have another image under the tag, which has not leaked.
+
+	// The tag is purged only if its image in the backup is a purged one. The backup may have another image
+	// under the tag, which has not leaked.
 	for _, image := range catalog.Content(current) {
 		digest := image.Descriptor.GetDigest()
 		if catalog.Purges(rec, digest) {
@@ -360,7 +410,8 @@ func lostPurge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpu
 	return nil, ""
 }
 
-// purgedImage returns REPOSITORY@DIGEST if a record is the purge of a pin, and the image is purged in a catalog.
+// purgedImage returns the image of a record as REPOSITORY@DIGEST, if the record is the purge of a pin and the
+// image is also purged in snap. Otherwise it returns "".
 func purgedImage(snap *catalog.Snapshot, rec *catalogv1.Record) string {
 	if digest := catalog.PinnedDigest(rec.GetTag()); catalog.Purges(rec, digest) && snap.Purged(rec.GetRepository(), digest) {
 		return rec.GetRepository() + "@" + digest
@@ -368,15 +419,19 @@ func purgedImage(snap *catalog.Snapshot, rec *catalogv1.Record) string {
 	return ""
 }
 
-// EpochLoss describes what this group loses if it accepts a foreign epoch. An empty epoch means the one that the parent
-// has now. The result is empty if nothing is lost, if the parent does not offer the epoch, or if this member is not
-// the root. The newer tags and settings that the group keeps after a restore are no loss.
+// EpochLoss describes for an operator what this group loses if it accepts a foreign epoch, which is a catalog
+// that does not continue its own. An empty epoch means the epoch that the parent has now. The newer tags and
+// settings that the group keeps after a restore are not a loss.
+//
+// The result is empty if nothing is lost, if the parent does not offer the epoch, or if this member is not the
+// leader.
 func (n *Node) EpochLoss(epoch string) string {
 	l := n.leadership.Load()
 	snap := n.Catalog()
 	if l == nil || l.attach == nil {
 		return ""
 	}
+
 	l.attach.mu.Lock()
 	foreign := l.attach.foreignEpoch
 	offered := l.attach.offered
@@ -405,6 +460,7 @@ func (n *Node) EpochLoss(epoch string) string {
 	if len(purges) > 0 {
 		losses = append(losses, "the purge of "+phrase.List(purges, maxNamedLosses))
 	}
+
 	if offered.access != nil {
 		losses = append(losses, lostAccess(snap.Access(), keepNewerSettings(snap, offered.access, offered.ancestors))...)
 	} else if snap.Access() != nil && len(offered.ancestors) == 0 {
@@ -413,7 +469,7 @@ func (n *Node) EpochLoss(epoch string) string {
 	return strings.Join(losses, "; ")
 }
 
-// hasMoved reports whether a tag has had another image, which a backup may still have.
+// hasMoved reports whether an existing tag has had another image, which a backup may still have.
 func hasMoved(rec *catalogv1.Record) bool {
 	hadOthers := len(rec.GetHistory()) > 0 || len(catalog.Content(rec)) > 1
 	return hadOthers && !catalog.Tombstone(rec)

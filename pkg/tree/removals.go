@@ -9,16 +9,18 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// maxRemovals bounds the removals in the report of a group.
+// maxRemovals limits the removals of members that a group lists in its health.
 const maxRemovals = 16
 
-// unrevokedRemovals returns the latest removals of members whose certificates were not revoked afterwards. Only
-// headquarters can revoke them.
+// unrevokedRemovals returns the removed members of a group whose certificates were not revoked after the
+// removal, the latest first. The group reports them upward, because only headquarters can revoke a
+// certificate.
 func unrevokedRemovals(snap *catalog.Snapshot, group string) (out []*treev1.MemberRemoval) {
 	for _, m := range snap.AllMembers() {
 		if !m.GetRemoved() {
 			continue
 		}
+
 		id := identity.ID{Group: group, Site: m.GetSite()}.String()
 		at := m.GetRemovedAt()
 		revoked := slices.ContainsFunc(snap.Access().GetRevocations(), func(r *catalogv1.Revocation) bool {

@@ -40,7 +40,8 @@ type storedServers struct {
 	Growing bool `json:"growing,omitempty"`
 }
 
-// canReplaceLog reports whether the other members or the parent have all that the log had.
+// canReplaceLog reports whether this member's log may be given up, because the other members or the parent
+// have everything that it had.
 func (s storedServers) canReplaceLog(cfg *Config) bool {
 	switch {
 	case s.New, cfg.Standby, len(s.Others) > 1:
@@ -51,8 +52,8 @@ func (s storedServers) canReplaceLog(cfg *Config) bool {
 	return len(s.Others) == 0 && !cfg.isHeadquarters()
 }
 
-// mayHaveGrownToThree reports whether a group of two voters may have a third one by now. The other voter and the new one
-// are a majority of three, so they can commit that vote without this member.
+// mayHaveGrownToThree reports whether a group of two voters may have a third voter by now. The other voter and
+// the new one are a majority of three, so they can commit the new vote without this member.
 func (s storedServers) mayHaveGrownToThree() bool { return s.Growing && len(s.Others) == 1 }
 
 func (s storedServers) equal(other storedServers) bool {
@@ -61,7 +62,7 @@ func (s storedServers) equal(other storedServers) bool {
 	return s.ID == other.ID && sameMembers && sameState
 }
 
-// readServers returns the zero value if the file is missing or damaged.
+// readServers reads serversFile. It returns the zero value if the file is missing or damaged.
 func readServers(dataDir string) (s storedServers) {
 	if data, err := os.ReadFile(filepath.Join(dataDir, "raft", serversFile)); err != nil || json.Unmarshal(data, &s) != nil {
 		return storedServers{}
@@ -69,10 +70,12 @@ func readServers(dataDir string) (s storedServers) {
 	return s
 }
 
-// storeServers updates the file. Until this member has caught up, its log may name the voters of long ago.
+// storeServers updates serversFile, if its content has changed. It stores the other voters only after this
+// member has caught up, because until then its log may name the voters of long ago.
 func (n *Node) storeServers() error {
 	n.storedMu.Lock()
 	defer n.storedMu.Unlock()
+
 	old := n.stored.Load()
 	updated := *old
 	updated.ID = n.id
@@ -87,6 +90,7 @@ func (n *Node) storeServers() error {
 		updated.Growing = n.isGrowing(updated.Others)
 		updated.Fabric = n.fabricAddressesOf(updated.Others)
 	} else if old.ID == "" {
+		// There is no file yet. The member is new only if it has no log either.
 		if _, err := os.Stat(filepath.Join(n.cfg.DataDir, "raft", "raft.db")); !errors.Is(err, fs.ErrNotExist) {
 			return nil
 		}
@@ -95,6 +99,7 @@ func (n *Node) storeServers() error {
 	if updated.equal(*old) {
 		return nil
 	}
+
 	data, err := json.Marshal(updated)
 	if err == nil {
 		err = atomicfile.Replace(filepath.Join(n.cfg.DataDir, "raft", serversFile), data, 0o600)
@@ -105,6 +110,8 @@ func (n *Node) storeServers() error {
 	return err
 }
 
+// fabricAddressesOf returns the fabric addresses that the catalog has for some voters. voters is keyed by
+// site.
 func (n *Node) fabricAddressesOf(voters map[string]string) (addrs []string) {
 	for _, m := range n.Catalog().Members() {
 		if voters[m.Site] != "" && m.FabricAddress != "" {
@@ -114,9 +121,10 @@ func (n *Node) fabricAddressesOf(voters map[string]string) (addrs []string) {
 	return addrs
 }
 
-// isGrowing reports whether a member waits for its vote. A site that was only announced, and has never run, does not count.
+// isGrowing reports whether a member of the group is waiting for its vote. A site that was only announced, and
+// has never run, does not count.
 func (n *Node) isGrowing(otherVoters map[string]string) bool {
-	// While a member is replaced, raft's configuration lacks it for a moment. The catalog does not.
+	// Check the catalog first, because raft's configuration lacks a member for a moment while it is replaced.
 	for _, m := range n.Catalog().Members() {
 		hasJoined := m.Incarnation != "" && !m.Removed
 		hasVote := m.Site == n.cfg.Site || otherVoters[m.Site] != ""
@@ -127,7 +135,8 @@ func (n *Node) isGrowing(otherVoters map[string]string) bool {
 	return slices.ContainsFunc(n.Servers(), func(s Server) bool { return !s.Voter && !n.isStandby(raft.ServerID(s.ID)) })
 }
 
-// formerVoters returns the other voters from before the start, until this member has caught up.
+// formerVoters returns the raft addresses of the other voters from before this agent's start, by site. It
+// returns nil once this member has caught up.
 func (n *Node) formerVoters() map[string]string {
 	if n.caughtUp.Load() {
 		return nil
@@ -135,9 +144,12 @@ func (n *Node) formerVoters() map[string]string {
 	return n.stored.Load().Others
 }
 
-// Repair checks the raft log before New, and returns the incarnation with which the member must run. cfg.Incarnation is the
-// one that it had; "": that is lost. A damaged log is moved aside if the other members or the parent can replace it.
-// Otherwise nothing changes, and the error is ErrLogNeeded. A log of a newer version is an error too, and stays as it is.
+// Repair checks the raft log, and returns the incarnation with which the member must run. Call it before
+// [New]. cfg.Incarnation is the incarnation that the member had, or empty if that is lost.
+//
+// If the log is damaged and the other members or the parent can replace it, Repair moves it aside and returns
+// a new incarnation. If they can't, it changes nothing and returns [ErrLogNeeded]. A log that a newer version
+// has written is also an error, and stays as it is.
 func Repair(cfg Config) (incarnation string, err error) {
 	dir := filepath.Join(cfg.DataDir, "raft")
 	stored := readServers(cfg.DataDir)
@@ -163,7 +175,10 @@ func Repair(cfg Config) (incarnation string, err error) {
 	case !stored.canReplaceLog(&cfg) && !stored.mayHaveGrownToThree():
 		return "", fmt.Errorf("%w: %w", ErrLogNeeded, damage)
 	}
-	for _, name := range []string{markFile, formerSitesFile, "snapshots", "raft.db"} { // a crash in between leaves it damaged
+
+	// The log is moved last. So after a crash in between, it still counts as damaged, and the repair is
+	// repeated.
+	for _, name := range []string{markFile, formerSitesFile, "snapshots", "raft.db"} {
 		if err := boltfile.MoveAside(filepath.Join(dir, name)); err != nil {
 			return "", err
 		}
@@ -172,8 +187,10 @@ func Repair(cfg Config) (incarnation string, err error) {
 	return randomID(), nil
 }
 
-// recoverIncarnation returns the incarnation of an intact log, or a new one if that is not certain.
+// recoverIncarnation returns the incarnation that belongs to the intact log in dir, or a new one if that is
+// not certain. id is the server ID from serversFile, and may be empty.
 func recoverIncarnation(site, dir string, id raft.ServerID) string {
+	// Without the file, the ID is certain only if the log lists a single server.
 	if conf, _ := storedConfiguration(dir); id == "" && len(conf.Servers) == 1 {
 		id = conf.Servers[0].ID
 	}
