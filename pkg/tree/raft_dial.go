@@ -32,8 +32,8 @@ func (l *raftListener) Dial(address raft.ServerAddress, timeout time.Duration) (
 	addr = l.node.raftAddresses.address(id, addr)
 	site, _ := splitID(id)
 
-	hello := l.node.newRaftHello()
 	nonvoter := l.node.isNonvoter(id)
+	hello := l.node.newRaftHello()
 	hello.Purpose = &treev1.RaftHello_Channel{Channel: &treev1.RaftChannel{To: string(id), Nonvoter: nonvoter}}
 	conn, err := l.node.dialRaft(ctx, addr, site, hello)
 	if err != nil {
@@ -117,7 +117,7 @@ func (n *Node) callRaftListener(ctx context.Context, addr, site string, hello *t
 	if err != nil {
 		return nil, err
 	}
-	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
+	defer context.AfterFunc(ctx, func() { _ = conn.Close() })() // interrupts the read below
 	defer func() { _ = conn.Close() }()
 
 	reply := &treev1.RaftReply{}

@@ -12,8 +12,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 )
 
+// Every connection to a raft listener begins with helloByte and a frame with a RaftHello. A frame is a protobuf
+// message, preceded by its length in four bytes, big endian. A RaftReply is a frame without helloByte.
+
 const (
-	helloByte     = 0xFA
+	// helloByte is the first byte of a connection. It distinguishes an agent from other programs.
+	helloByte = 0xFA
+	// maxFrameBytes limits the size of the message in a frame.
 	maxFrameBytes = 64 << 10
 )
 

@@ -22,29 +22,41 @@ import (
 // maxHandshakes limits the open connections whose hello has not been processed yet.
 const maxHandshakes = 64
 
-// raftListener accepts the connections of other members. Each begins with a RaftHello. Connections that are
-// channels for raft, and name this very server, are passed to raft. The others are answered here.
+// raftListener accepts the connections of other members, and implements raft.StreamLayer. Each connection begins
+// with a RaftHello that states its purpose. A channel, which is a connection for raft's own messages, is passed
+// to raft. The listener itself answers the other hellos, which ask for this agent's identity or ask to join.
 //
-// Invariant: raft never receives a message for another server ID. Raft itself does not check this. An agent
-// with an empty disk, at the address of the server that it used to be, would vote and acknowledge in that
-// server's name, and entries acknowledged by a majority could be lost. Nor does raft receive messages from a copy
-// of a server that still answers: each of the two could win an election of the same term.
+// The listener guarantees two things that raft does not check:
+//
+//   - Raft never receives a message for another server ID. Otherwise an agent that has lost its disk, and
+//     listens at its old address, would vote and acknowledge in the name of its old server. Entries that a
+//     majority has acknowledged could then be lost.
+//   - Raft receives no messages from a copy of a server while the original still answers. Otherwise each of the
+//     two could win an election in the same term.
 type raftListener struct {
-	node      *Node
-	listener  net.Listener // nil in a group of one without a raft address
-	channels  chan net.Conn
-	closed    chan struct{} // closed when raft accepts no more channels
+	node *Node
+	// listener is nil in a group of one member that has no raft address.
+	listener net.Listener
+
+	// channels passes admitted connections to Accept.
+	channels chan net.Conn
+	// closed is closed when raft accepts no more channels.
+	closed    chan struct{}
 	closeOnce sync.Once
-	// ctx ends at stop.
+
+	// ctx ends when stop is called.
 	ctx    context.Context
 	cancel context.CancelFunc
+	// wg tracks serve and the goroutines that it starts.
+	wg sync.WaitGroup
 	// handshakes are the connections whose hello has not been processed.
 	handshakes *halfopen.Set
 
-	mu      sync.Mutex
+	// mu guards the fields below.
+	mu sync.Mutex
+	// conns are all open connections, both accepted and dialled, so that stop can close them.
 	conns   map[net.Conn]struct{}
 	stopped bool
-	wg      sync.WaitGroup
 }
 
 // listenRaft opens the raft listener. The caller must run serve, and finally call stop.
@@ -82,7 +94,8 @@ func (l *raftListener) serve() {
 		if errors.Is(err, net.ErrClosed) {
 			return
 		}
-		if err != nil { // such as too many open files
+		if err != nil {
+			// The error may be temporary, such as too many open files.
 			l.node.log.Warn("accepting a raft connection", "error", err)
 			select {
 			case <-l.closed:
@@ -169,20 +182,26 @@ func (l *raftListener) handle(raw net.Conn) {
 		_ = conn.Close()
 		return
 	}
+
 	hello, err := readHello(conn)
-	if err == nil && hello.GetChannel() != nil {
-		if err = l.admitChannel(ctx, hello); err == nil {
+	switch {
+	case err != nil:
+	// The error is logged below.
+	case hello.GetChannel() == nil:
+		err = writeFrame(conn, l.answer(ctx, hello))
+	default:
+		err = l.admitChannel(ctx, hello)
+		if err == nil {
 			l.handshakes.Remove(raw)
 			_ = conn.SetDeadline(time.Time{})
 			select {
 			case l.channels <- conn:
-				return // now owned by raft
+				return // raft owns the connection now
 			case <-l.closed:
 			}
 		}
-	} else if err == nil {
-		err = writeFrame(conn, l.answer(ctx, hello))
 	}
+
 	if err != nil {
 		l.node.log.Debug("raft connection refused", "address", conn.RemoteAddr().String(), "error", err)
 	}
@@ -224,16 +243,27 @@ func (l *raftListener) admitChannel(ctx context.Context, hello *treev1.RaftHello
 	if to := hello.GetChannel().GetTo(); to != string(l.node.id) {
 		return refused("the hello is for server %q, and this is %s", to, l.node.id)
 	}
+
 	err := l.node.authorizeMember(ctx, hello.GetGroup(), hello.GetSite())
-	if errors.Is(err, ErrRemoved) && slices.ContainsFunc(l.node.Servers(),
-		func(s Server) bool { return s.Site == hello.GetSite() }) {
-		return l.node.cfg.AuthorizePeer(ctx, hello.GetGroup(), hello.GetSite()) // raft has yet to remove it
+	isCaller := func(s Server) bool { return s.Site == hello.GetSite() }
+	if errors.Is(err, ErrRemoved) && slices.ContainsFunc(l.node.Servers(), isCaller) {
+		// The catalog marks the site as removed, but raft's configuration still has it. So raft still needs
+		// its messages.
+		return l.node.cfg.AuthorizePeer(ctx, hello.GetGroup(), hello.GetSite())
 	}
 	if err != nil {
 		return err
 	}
-	l.node.raftAddresses.noteReported(hello.GetSite(), map[string]string{hello.GetSite(): callerRaftAddress(hello)})
+
+	l.noteCallerAddress(hello)
 	return l.node.refuseClone(ctx, hello)
+}
+
+// noteCallerAddress records the raft address of the authorized member that has sent a hello, in case that member
+// has moved.
+func (l *raftListener) noteCallerAddress(hello *treev1.RaftHello) {
+	site := hello.GetSite()
+	l.node.raftAddresses.noteReported(site, map[string]string{site: callerRaftAddress(hello)})
 }
 
 // answer returns the response to a hello that doesn't open a channel.
@@ -241,7 +271,8 @@ func (l *raftListener) answer(ctx context.Context, hello *treev1.RaftHello) *tre
 	if err := l.node.authorizeMember(ctx, hello.GetGroup(), hello.GetSite()); err != nil {
 		return &treev1.RaftReply{Refusal: err.Error(), Removed: errors.Is(err, ErrRemoved)}
 	}
-	l.node.raftAddresses.noteReported(hello.GetSite(), map[string]string{hello.GetSite(): callerRaftAddress(hello)})
+	l.noteCallerAddress(hello)
+
 	switch {
 	case hello.GetIdentify() != nil:
 		return &treev1.RaftReply{Identify: l.node.identity()}
@@ -308,7 +339,8 @@ func (n *Node) identity() *treev1.IdentifyResponse {
 		_, id.RootRaftAddress = n.leader(r)
 		id.Root = n.leaderAddr()
 		if !id.Empty {
-			id.Members, id.RaftAddresses = n.memberSites(), n.memberRaftAddresses()
+			id.Members = n.memberSites()
+			id.RaftAddresses = n.memberRaftAddresses()
 			id.RaftAddresses[n.cfg.Site] = n.cfg.RaftAdvertise
 		}
 	}

@@ -25,36 +25,58 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 )
 
-// This file is the root's side of a recovery at headquarters. internal/rules/recovery has the model.
+// This file finishes a restore at the leader of headquarters. A restored catalog (see restore.go) lacks the
+// changes since its backup, but the groups below still have them. They return them with Remind calls (see
+// lost_changes.go), and the leader collects these answers. To finish the restore, the leader takes the lost
+// changes back into its catalog, and then lets the groups follow its new epoch.
+//
+// The restored headquarters is the successor of the former one, and its succession is the number of finished
+// restores that have led to it. A rival is another successor that some groups follow. The whole model is in
+// internal/rules/recovery/DESIGN.md.
 
 const (
-	// maxReportedRefs bounds each list of refs in a report.
+	// maxReportedRefs limits each list of refs in a report.
 	maxReportedRefs = 200
-	// maxHeldRepositories is the number of held repositories above which all are held.
+	// maxHeldRepositories limits the list of repositories whose pushes wait for a policy. Above it, the pushes
+	// to all repositories wait.
 	maxHeldRepositories = 900
-	// maxSuccession bounds the number that a child reports, so that it can't make the next one overflow.
+	// maxSuccession limits the succession that a child may report, so that the next number can't overflow.
 	maxSuccession = 1 << 20
-	// takeBackBatch is the number of records in one entry of the log.
+	// takeBackBatch is the number of records that are taken back in one entry of the log.
 	takeBackBatch = 100
+	// maxAnswerGraces times Timeouts.Grace is how long a restore that finishes by itself waits for the groups.
+	maxAnswerGraces = 3
 )
 
-// recoveryAnswers is what the children have told a root about one restored epoch.
+// recoveryAnswers has what the children have returned to this leader for one restored epoch. It is in memory
+// only, because the children send everything again to a new leader.
 type recoveryAnswers struct {
 	epoch string
 
-	mu         sync.Mutex
-	records    lost.Records
-	byGroup    map[string]*treev1.RecoveryAnswer
+	// mu guards the fields below.
+	mu sync.Mutex
+	// records are the verified records that the backup lacks.
+	records lost.Records
+	// byGroup has the final answer of each child that has returned everything, by the child's path.
+	byGroup map[string]*treev1.RecoveryAnswer
+	// unverified counts the records that were ignored, because they could not be verified.
 	unverified uint32
-	report     *treev1.RecoveryReport // set when this root has finished the restore
+	// report is set when this leader has finished the restore.
+	report *treev1.RecoveryReport
 }
 
 // answersFor returns the answers for the epoch of a catalog. It drops the answers for any other epoch.
 func (l *leadership) answersFor(snap *catalog.Snapshot) *recoveryAnswers {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if epoch := snap.Position().GetEpoch(); l.recoveryAnswers == nil || l.recoveryAnswers.epoch != epoch {
-		l.recoveryAnswers = &recoveryAnswers{epoch: epoch, records: lost.Records{}, byGroup: map[string]*treev1.RecoveryAnswer{}}
+
+	epoch := snap.Position().GetEpoch()
+	if l.recoveryAnswers == nil || l.recoveryAnswers.epoch != epoch {
+		l.recoveryAnswers = &recoveryAnswers{
+			epoch:   epoch,
+			records: lost.Records{},
+			byGroup: map[string]*treev1.RecoveryAnswer{},
+		}
 	}
 	return l.recoveryAnswers
 }
@@ -97,7 +119,13 @@ func (n *Node) GroupsHaveAnswered() bool {
 	if l == nil || snap.Recovery().GetPhase() == catalogv1.Recovery_PHASE_LOADING {
 		return false
 	}
-	return len(l.answersFor(snap).missingGroups(n.expectedGroups(snap), n.cfg.Group)) == 0
+	return l.haveAllAnswered(snap)
+}
+
+// haveAllAnswered reports whether all expected groups directly below headquarters have sent their final answer.
+func (l *leadership) haveAllAnswered(snap *catalog.Snapshot) bool {
+	missing := l.answersFor(snap).missingGroups(l.node.expectedGroups(snap), l.node.cfg.Group)
+	return len(missing) == 0
 }
 
 // expectedGroups returns the groups below whose answers a restore needs. It leaves out a group if all its
@@ -127,7 +155,11 @@ func (n *Node) expectedGroups(snap *catalog.Snapshot) (groups []*catalogv1.Group
 func (a *recoveryAnswers) planFinish(
 	snap *catalog.Snapshot, groups []*catalogv1.Group, headquarters string,
 ) (*treev1.RecoveryReport, []*catalogv1.Change) {
-	report := &treev1.RecoveryReport{Missing: a.missingGroups(groups, headquarters), Succession: snap.Recovery().GetSuccession() + 1}
+	report := &treev1.RecoveryReport{
+		Missing:    a.missingGroups(groups, headquarters),
+		Succession: snap.Recovery().GetSuccession() + 1,
+	}
+
 	a.mu.Lock()
 	defer a.mu.Unlock()
 
@@ -141,20 +173,30 @@ func (a *recoveryAnswers) planFinish(
 		}
 		report.Succession = max(report.Succession, min(answer.GetSuccession(), maxSuccession)+1)
 	}
+
+	// Decide which records are taken back. An undecided record is committed too, but the report lists it
+	// separately.
 	taken, undecided := a.records.Decide(snap, headquarters, groups)
 	changes := takeBackChanges(taken)
 	taken = slices.DeleteFunc(taken, (*catalogv1.TakeBack).GetUndecided)
+
 	report.LostBudgets = a.lostBudgets(snap)
 	report.TakenTotal = uint32(len(taken))
 	report.UndecidedTotal = uint32(len(undecided))
 	report.Undecided = undecided[:min(len(undecided), maxReportedRefs)]
-	for _, t := range slices.Backward(taken[max(0, len(taken)-maxReportedRefs):]) {
+	newest := taken[max(0, len(taken)-maxReportedRefs):]
+	for _, t := range slices.Backward(newest) {
 		report.Taken = append(report.Taken, describeTaken(t.GetRecord()))
 	}
+
+	// Take back the freeze of headquarters, if the groups have one that ends later than the restored one.
 	freeze := a.commonFreeze()
-	if freeze.GetGroup() == headquarters && freeze.GetUntil().AsTime().After(snap.Freeze().GetUntil().AsTime()) {
+	endsLater := freeze.GetUntil().AsTime().After(snap.Freeze().GetUntil().AsTime())
+	if freeze.GetGroup() == headquarters && endsLater {
 		report.Settings = append(report.Settings, "the freeze of "+headquarters)
-		changes = append(changes, &catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: &catalogv1.SetFreeze{Freeze: freeze}}})
+		changes = append(changes, &catalogv1.Change{
+			Kind: &catalogv1.Change_SetFreeze{SetFreeze: &catalogv1.SetFreeze{Freeze: freeze}},
+		})
 	}
 	return report, changes
 }
@@ -167,7 +209,10 @@ func describeTaken(rec *catalogv1.Record) *treev1.NewerRef {
 		out.Images = append(out.Images, &treev1.ShownImage{Digest: catalog.TagDigest(rec)})
 	}
 	for _, staged := range rec.GetReleases() {
-		out.Images = append(out.Images, &treev1.ShownImage{Digest: staged.GetTarget().GetDigest(), Groups: staged.GetGroups()})
+		out.Images = append(out.Images, &treev1.ShownImage{
+			Digest: staged.GetTarget().GetDigest(),
+			Groups: staged.GetGroups(),
+		})
 	}
 	return out
 }
@@ -177,7 +222,8 @@ func describeTaken(rec *catalogv1.Record) *treev1.NewerRef {
 func (a *recoveryAnswers) lostBudgets(snap *catalog.Snapshot) (names []string) {
 	for _, answer := range a.byGroup {
 		for _, b := range answer.GetBudgets() {
-			isKept := slices.ContainsFunc(snap.Budgets(), func(own *catalogv1.Budget) bool { return proto.Equal(own, b) })
+			isEqual := func(own *catalogv1.Budget) bool { return proto.Equal(own, b) }
+			isKept := slices.ContainsFunc(snap.Budgets(), isEqual)
 			if !isKept && message.ValidText(b.GetName()) {
 				names = append(names, b.GetName())
 			}
@@ -205,7 +251,9 @@ func (a *recoveryAnswers) commonFreeze() (freeze *catalogv1.Freeze) {
 // new epoch. It may be repeated after any error, and also after it has succeeded.
 //
 // After [ErrNotRoot], nothing was done. An [ErrRefused] gives the reason why the restore can't be finished.
-func (n *Node) FinishRestore(ctx context.Context, actor string, order *treev1.RecoveryOrder) (*treev1.RecoveryReport, error) {
+func (n *Node) FinishRestore(
+	ctx context.Context, actor string, order *treev1.RecoveryOrder,
+) (*treev1.RecoveryReport, error) {
 	l := n.leadership.Load()
 	if l == nil {
 		return nil, ErrNotRoot
@@ -228,7 +276,9 @@ func (n *Node) FinishRestore(ctx context.Context, actor string, order *treev1.Re
 
 // applyRecoveryOrder checks that there is a restore to finish, and carries out an order. The returned report
 // does not have the blockers yet: see describeBlockers.
-func (l *leadership) applyRecoveryOrder(ctx context.Context, actor string, order *treev1.RecoveryOrder) (*treev1.RecoveryReport, error) {
+func (l *leadership) applyRecoveryOrder(
+	ctx context.Context, actor string, order *treev1.RecoveryOrder,
+) (*treev1.RecoveryReport, error) {
 	n := l.node
 	if err := l.restoreLock.Lock(ctx); err != nil {
 		return nil, err
@@ -291,19 +341,21 @@ func (l *leadership) finishRestore(
 	if err := l.takeBack(ctx, actor, changes); err != nil {
 		return nil, err
 	}
-	if err := l.changeRecovery(ctx, actor, func(r *catalogv1.Recovery) {
+	markFinished := func(r *catalogv1.Recovery) {
 		r.Phase = catalogv1.Recovery_PHASE_UNSPECIFIED
 		r.FormerAlive = ""
 		if snap.Level() >= feature.UndecidedTags {
 			r.AwaitedGroups = l.node.possibleFollowers(snap, report)
 			r.FinishedAt = timestamppb.New(l.node.cfg.Env.Now())
 		}
+		// The former headquarters is probed only while this one waits for its first follower.
 		if len(r.AwaitedGroups) == 0 {
 			r.FormerAddresses = nil
 		}
 		r.Succession = report.GetSuccession()
 		r.Replaces = report.GetRivals()
-	}); err != nil {
+	}
+	if err := l.changeRecovery(ctx, actor, markFinished); err != nil {
 		return nil, err
 	}
 
@@ -384,7 +436,8 @@ func (l *leadership) amendRecovery(ctx context.Context, actor string, order *tre
 func (l *leadership) describeBlockers(report *treev1.RecoveryReport) {
 	snap := l.node.Catalog()
 	report.Succession = max(report.GetSuccession(), snap.Recovery().GetSuccession())
-	report.Held = slices.DeleteFunc(slices.Clone(snap.Recovery().GetHeld()), func(repo string) bool { return hasPolicy(snap, repo) })
+	held := slices.Clone(snap.Recovery().GetHeld())
+	report.Held = slices.DeleteFunc(held, func(repo string) bool { return hasPolicy(snap, repo) })
 	report.Settings = append(report.Settings, snap.Access().GetMerged()...)
 	if report.GetFinished() && snap.Level() >= feature.UndecidedTags {
 		listUndecided(report, snap)
@@ -392,11 +445,18 @@ func (l *leadership) describeBlockers(report *treev1.RecoveryReport) {
 
 	canSign := l.node.trust.signingKey(snap) != nil
 	for _, g := range l.node.Health().Groups {
-		if report.GetFinished() && g.GetPosition().GetEpoch() == snap.Position().GetEpoch() { // it may have answered late
+		epoch := g.GetPosition().GetEpoch()
+
+		// A group that has the new epoch is no longer missing. It may have answered after the end.
+		if report.GetFinished() && epoch == snap.Position().GetEpoch() {
 			report.Missing = slices.DeleteFunc(report.Missing, func(group string) bool { return group == g.GetGroup() })
 		}
+
+		// Only a group below that has a foreign epoch may need help to follow.
+		if g.GetGroup() == l.node.cfg.Group || epoch == "" || !snap.Foreign(g.GetPosition()) {
+			continue
+		}
 		switch {
-		case g.GetGroup() == l.node.cfg.Group || g.GetPosition().GetEpoch() == "" || !snap.Foreign(g.GetPosition()):
 		case g.FollowsSuccessors == nil:
 			report.TooOld = append(report.TooOld, g.GetGroup())
 		case !g.GetFollowsSuccessors() || !canSign:
@@ -429,9 +489,13 @@ func hasPolicy(snap *catalog.Snapshot, repository string) bool {
 // signature, because at worst pushes wait for a person.
 func holdRepository(state *catalogv1.Recovery, snap *catalog.Snapshot, rec *catalogv1.Record) {
 	repo := rec.GetRepository()
-	if state.GetWithoutPolicies() || !lost.SuggestsPolicy(rec) || hasPolicy(snap, repo) || catalog.MatchPatterns(state.Held, nil, repo) {
+	if state.GetWithoutPolicies() || !lost.SuggestsPolicy(rec) {
 		return
 	}
+	if hasPolicy(snap, repo) || catalog.MatchPatterns(state.Held, nil, repo) {
+		return
+	}
+
 	state.Held = append(state.Held, repo)
 	if len(state.Held) > maxHeldRepositories {
 		state.Held = []string{"**"}
@@ -449,8 +513,11 @@ func (l *leadership) changeRecovery(ctx context.Context, actor string, change fu
 		if proto.Equal(before, next) {
 			return nil
 		}
-		results, err := l.propose(ctx, actor, []*catalogv1.Change{{Kind: &catalogv1.Change_SetRecovery{
-			SetRecovery: &catalogv1.SetRecovery{Expect: stored, Recovery: next}}}})
+
+		set := &catalogv1.SetRecovery{Expect: stored, Recovery: next}
+		results, err := l.propose(ctx, actor, []*catalogv1.Change{
+			{Kind: &catalogv1.Change_SetRecovery{SetRecovery: set}},
+		})
 		if err != nil {
 			return err
 		}
@@ -466,7 +533,8 @@ func (l *leadership) changeRecovery(ctx context.Context, actor string, change fu
 func (l *leadership) finishWhenAnswered(ctx context.Context) error {
 	n := l.node
 	began := time.Now()
-	for ready := false; ; {
+	ready := false
+	for {
 		snap := n.Catalog()
 		if snap.Recovery().GetPhase() != catalogv1.Recovery_PHASE_FINISHING {
 			return nil
@@ -474,13 +542,19 @@ func (l *leadership) finishWhenAnswered(ctx context.Context) error {
 		if ready {
 			break
 		}
-		// An adopted catalog does not know the other provinces, so they need the time to attach.
+
+		// An adopted catalog comes from a group below, and does not list the other groups below headquarters.
+		// So they get some time to attach.
 		ancestors := snap.Ancestors()
+		isAdopted := ancestors[len(ancestors)-1].GetAdopted()
 		waited := time.Since(began)
-		knowsAll := !ancestors[len(ancestors)-1].GetAdopted() || waited > n.cfg.Timeouts.Grace
-		answered := len(l.answersFor(snap).missingGroups(n.expectedGroups(snap), n.cfg.Group)) == 0
-		ready = knowsAll && answered || waited > 3*n.cfg.Timeouts.Grace
-		if !pause(ctx, n.cfg.Timeouts.Stream) { // also lets the last child report the groups below it
+		knowsAllGroups := !isAdopted || waited > n.cfg.Timeouts.Grace
+		allAnswered := l.haveAllAnswered(snap)
+		isComplete := knowsAllGroups && allAnswered
+		ready = isComplete || waited > maxAnswerGraces*n.cfg.Timeouts.Grace
+
+		// Pause even when ready, so that the last child can report the groups below it.
+		if !pause(ctx, n.cfg.Timeouts.Stream) {
 			return context.Cause(ctx)
 		}
 	}

@@ -47,15 +47,20 @@ func (l *leadership) restoreOrigins(ctx context.Context, actor string, saved *ca
 // restoreAccess calls change on a copy of the access table, and commits the result if it differs. It reports
 // whether it has changed the table. If the stored table has changed in the meantime, it starts again, so
 // change may be called several times.
-func (l *leadership) restoreAccess(ctx context.Context, change func(*catalogv1.Access) *catalogv1.Access) (changed bool, _ error) {
+func (l *leadership) restoreAccess(
+	ctx context.Context, change func(*catalogv1.Access) *catalogv1.Access,
+) (changed bool, _ error) {
 	for {
 		before := cmp.Or(l.node.Catalog().Access(), &catalogv1.Access{})
 		next := change(proto.CloneOf(before))
 		if proto.Equal(before, next) {
 			return false, nil
 		}
-		results, err := l.propose(ctx, next.GetChangedBy(), []*catalogv1.Change{{Kind: &catalogv1.Change_RestoreAccess{
-			RestoreAccess: &catalogv1.RestoreAccess{Access: next, Expect: before.GetVersion()}}}})
+
+		restore := &catalogv1.RestoreAccess{Access: next, Expect: before.GetVersion()}
+		results, err := l.propose(ctx, next.GetChangedBy(), []*catalogv1.Change{
+			{Kind: &catalogv1.Change_RestoreAccess{RestoreAccess: restore}},
+		})
 		switch {
 		case err != nil:
 			return false, err
@@ -73,14 +78,26 @@ func (r *remindCall) takeSettings(ctx context.Context) error {
 	n := r.leader.node
 	reported := r.req.GetAccess()
 	snap := n.Catalog()
-	isReplaced := slices.Contains(snap.Recovery().GetReplaces(), reported.GetEpoch())
-	if !n.cfg.isHeadquarters() || ancestorOf(snap.Ancestors(), reported.GetEpoch()) == nil && !isReplaced {
+	if !n.cfg.isHeadquarters() {
 		return nil
 	}
-	if r.keys.VerifyAccess(reported, n.cfg.Env.Now()) != nil {
-		// A hash needs no signature, since it counts only if headquarters has its checksum.
-		reported = &catalogv1.Access{Epoch: snap.Ancestors()[0].GetPosition().GetEpoch(), PullHashes: reported.GetPullHashes()}
+
+	// The table must come from an earlier epoch of this catalog, or from a rival that a person has replaced.
+	isFromAncestor := ancestorOf(snap.Ancestors(), reported.GetEpoch()) != nil
+	isFromReplaced := slices.Contains(snap.Recovery().GetReplaces(), reported.GetEpoch())
+	if !isFromAncestor && !isFromReplaced {
+		return nil
 	}
+
+	if r.keys.VerifyAccess(reported, n.cfg.Env.Now()) != nil {
+		// Use only the hashes of a table that can't be verified. A hash needs no signature, because it counts
+		// only if an account of headquarters has its checksum.
+		reported = &catalogv1.Access{
+			Epoch:      snap.Ancestors()[0].GetPosition().GetEpoch(),
+			PullHashes: reported.GetPullHashes(),
+		}
+	}
+
 	changed, err := r.leader.restoreAccess(ctx, func(own *catalogv1.Access) *catalogv1.Access {
 		next := recovery.HistoryOf(snap).MergeSettings(own, reported)
 		if !bytes.Equal(own.Pull, next.Pull) || !bytes.Equal(own.GroupConfigs, next.GroupConfigs) {
@@ -105,7 +122,8 @@ func keepNewerSettings(snap *catalog.Snapshot, received *catalogv1.Access, ances
 	if snap.Recovery().GetMoveBackTo() == received.GetEpoch() {
 		return received
 	}
-	return recovery.History{Epoch: received.GetEpoch(), Ancestors: ancestors}.MergeSettings(received, snap.Access())
+	history := recovery.History{Epoch: received.GetEpoch(), Ancestors: ancestors}
+	return history.MergeSettings(received, snap.Access())
 }
 
 // tableToPassOn returns the access table to send to the children. That is usually this group's own table.
@@ -134,8 +152,12 @@ func isSameVersion(x, y *catalogv1.Access) bool {
 // differsInOrigins reports whether two access tables have the same version but different origins. That means
 // that this group or its parent has merged newer settings into the table, or has given up such settings.
 func differsInOrigins(received, held *catalogv1.Access) bool {
-	return isSameVersion(received, held) &&
-		!proto.Equal(&catalogv1.Access{Origins: received.GetOrigins()}, &catalogv1.Access{Origins: held.GetOrigins()})
+	if !isSameVersion(received, held) {
+		return false
+	}
+	receivedOrigins := &catalogv1.Access{Origins: received.GetOrigins()}
+	heldOrigins := &catalogv1.Access{Origins: held.GetOrigins()}
+	return !proto.Equal(receivedOrigins, heldOrigins)
 }
 
 // takeRevocations repeats the revocations in the child's table that this group still lacks after takeSettings.
@@ -161,9 +183,13 @@ func (r *remindCall) takeRevocations(ctx context.Context) error {
 			r.logSkipped("revocations", verifyErr)
 			break
 		}
-		// The author of the table stays, since that person administers a table that has only grants.
-		if err := r.repeatDecision(ctx, "the revocation of "+revocation.GetId(), own.GetChangedBy(), &catalogv1.Change{
-			Kind: &catalogv1.Change_SetRevocation{SetRevocation: &catalogv1.SetRevocation{Revocation: revocation}}}); err != nil {
+
+		// The change is made in the name of the table's last author. If a table has only grants, that person is
+		// its administrator, and must remain so.
+		change := &catalogv1.Change{
+			Kind: &catalogv1.Change_SetRevocation{SetRevocation: &catalogv1.SetRevocation{Revocation: revocation}},
+		}
+		if err := r.repeatDecision(ctx, "the revocation of "+revocation.GetId(), own.GetChangedBy(), change); err != nil {
 			return err
 		}
 	}

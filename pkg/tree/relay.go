@@ -16,13 +16,14 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// A child may reach only some members of its parent group: those behind a forwarded port, or the one that a load
-// balancer chooses. Such a member checks who the child is, and relays its calls to the root. The root believes it,
-// since any member could be the root itself.
+// A child may be able to reach only some members of its parent group, such as the members behind a forwarded
+// port, or the member that a load balancer chooses. If that member is not the leader, it authorizes the child
+// and relays the child's calls to the leader. The leader trusts the relaying member, because any member could
+// be the leader itself.
 
-// Metadata of a relayed call.
+// These are the keys of the gRPC metadata of a relayed call.
 const (
-	relayKey     = "fanout-relay"          // the site that relays
+	relayKey     = "fanout-relay"          // the site that relays the call
 	relayFromKey = "fanout-relay-from-bin" // the host from which the child connects
 )
 
@@ -82,8 +83,9 @@ func (n *Node) relayToLeader(ctx context.Context, dial dialFunc, group, site str
 	if err != nil {
 		return nil, nil, err
 	}
-	return metadata.AppendToOutgoingContext(ctx, relayKey, n.cfg.Site, relayFromKey, callerHost(ctx)),
-		treev1.NewTreeServiceClient(conn), nil
+
+	ctx = metadata.AppendToOutgoingContext(ctx, relayKey, n.cfg.Site, relayFromKey, callerHost(ctx))
+	return ctx, treev1.NewTreeServiceClient(conn), nil
 }
 
 // otherLeaderAddr returns the fabric address of the leader, for a child that has reached this member. It
@@ -103,9 +105,10 @@ func (n *Node) relayAttach(child attachServerStream) error {
 		hello := first.GetHello()
 		leaderAddr := n.otherLeaderAddr()
 		if !hello.GetRelay() || leaderAddr == "" {
-			return nil, child.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Redirect{
-				Redirect: &treev1.Redirect{Group: n.cfg.Group, FabricAddress: leaderAddr}}})
+			redirect := &treev1.Redirect{Group: n.cfg.Group, FabricAddress: leaderAddr}
+			return nil, child.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Redirect{Redirect: redirect}})
 		}
+
 		ctx, client, err := n.relayToLeader(ctx, n.cfg.Dial, hello.GetGroup(), hello.GetSite())
 		if err != nil {
 			return nil, err
@@ -133,46 +136,45 @@ func (n *Node) relayTunnel(child grpc.BidiStreamingServer[treev1.TunnelRequest, 
 //
 // open is called with the child's first message, and returns the stream to the leader. It returns a nil stream
 // if it fails, or if it has answered the child itself.
-func relayStream[Req, Res any](n *Node, child grpc.BidiStreamingServer[Req, Res],
-	open func(ctx context.Context, first *Req) (grpc.BidiStreamingClient[Req, Res], error)) error {
+func relayStream[Req, Res any](
+	n *Node,
+	child grpc.BidiStreamingServer[Req, Res],
+	open func(ctx context.Context, first *Req) (grpc.BidiStreamingClient[Req, Res], error),
+) error {
 	ctx, cancel := context.WithCancelCause(child.Context())
 	defer cancel(nil)
-	helloTimer := time.AfterFunc(n.cfg.Timeouts.Silence, func() { cancel(fmt.Errorf("%w: no hello", errSilent)) })
+	helloTimer := time.AfterFunc(n.cfg.Timeouts.Silence, func() {
+		cancel(fmt.Errorf("%w: no hello", errSilent))
+	})
 	defer helloTimer.Stop()
+
 	changed, stop := n.rosterChanged.Watch()
 	defer stop()
 	leaderSite, _ := n.leaderSite()
-	result := make(chan error, 1)
-	// A blocked Send or Recv ends only after the handler has returned, and so do these goroutines.
-	go func() {
-		result <- func() error {
-			first, err := child.Recv()
-			helloTimer.Stop()
-			if err != nil {
-				return err
-			}
-			leader, err := open(ctx, first)
-			if leader == nil {
-				return err
-			}
-			go func() {
-				for req := first; leader.Send(req) == nil; { // if it fails, root.Recv returns the reason
-					var err error
-					if req, err = child.Recv(); err != nil {
-						cancel(err)
-						return
-					}
-				}
-			}()
-			for err == nil {
-				var res *Res
-				if res, err = leader.Recv(); err == nil {
-					err = child.Send(res)
-				}
-			}
+
+	serve := func() error {
+		first, err := child.Recv()
+		helloTimer.Stop()
+		if err != nil {
 			return err
-		}()
-	}()
+		}
+
+		leader, err := open(ctx, first)
+		if leader == nil {
+			return err
+		}
+		go copyRequests(leader, child, first, cancel)
+		if err != nil {
+			return err
+		}
+		return copyResponses(child, leader)
+	}
+
+	// This function can't wait for the goroutines that copy, because a blocked Send or Recv of the child's stream
+	// ends only after the handler has returned.
+	result := make(chan error, 1)
+	go func() { result <- serve() }()
+
 	for {
 		select {
 		case err := <-result:
@@ -190,6 +192,42 @@ func relayStream[Req, Res any](n *Node, child grpc.BidiStreamingServer[Req, Res]
 			return toStatus(context.Cause(ctx))
 		case <-n.stopped:
 			return toStatus(ErrStopped)
+		}
+	}
+}
+
+// copyRequests sends first and then all further messages of the child to the leader. It calls cancel when the
+// child's stream ends.
+func copyRequests[Req, Res any](
+	leader grpc.BidiStreamingClient[Req, Res], child grpc.BidiStreamingServer[Req, Res],
+	first *Req, cancel context.CancelCauseFunc,
+) {
+	req := first
+	for {
+		if err := leader.Send(req); err != nil {
+			return // leader.Recv returns the reason to copyResponses
+		}
+
+		var err error
+		req, err = child.Recv()
+		if err != nil {
+			cancel(err)
+			return
+		}
+	}
+}
+
+// copyResponses sends the messages of the leader to the child, and returns the error that ends either stream.
+func copyResponses[Req, Res any](
+	child grpc.BidiStreamingServer[Req, Res], leader grpc.BidiStreamingClient[Req, Res],
+) error {
+	for {
+		res, err := leader.Recv()
+		if err != nil {
+			return err
+		}
+		if err := child.Send(res); err != nil {
+			return err
 		}
 	}
 }

@@ -25,19 +25,30 @@ import (
 	"github.com/fanout-io/fanout/pkg/trust"
 )
 
-// A restored headquarters lacks the changes since its backup. Its children still have them, with its
-// signature, and return them before they take anything from the new catalog.
+// A restored headquarters lacks the changes since its backup. Its children still have these lost changes, with
+// the signatures of headquarters. A child returns them with Remind calls, before it accepts anything from the
+// new catalog. This file has both sides of that call. recovery.go has what headquarters does with the records.
+//
+// A restore starts a new epoch, which is a new history of the catalog. The earlier epochs that it continues are
+// its ancestors. The whole model is in internal/rules/recovery/DESIGN.md.
 
-// maxNamedLosses bounds each list of names in the description of a loss.
+// maxNamedLosses limits each list of names in a text that describes a loss.
 const maxNamedLosses = 20
 
 // offeredCatalog is what a child has learned on one stream about the catalog of its parent.
 type offeredCatalog struct {
+	// ancestors are the ancestors of the parent's epoch.
 	ancestors []*catalogv1.Ancestor
-	access    *catalogv1.Access // nil: none has arrived
-	// These are from the answers to Remind.
+	// access is the parent's access table. It is nil until one has arrived.
+	access *catalogv1.Access
+
+	// The fields below come from the responses to Remind.
+
+	// accessVersion is the version of the table of headquarters. Earlier versions may lack the revocations that
+	// this group has returned.
 	accessVersion uint64
-	purged        []string
+	// purged are the images of the returned purges that are purged at the parent too, as REPOSITORY@DIGEST.
+	purged []string
 }
 
 // ancestorOf returns the position at which the backup of an epoch was saved. It returns nil if the epoch is
@@ -64,7 +75,10 @@ func (a *attachClient) remind(live *liveStream, conn grpc.ClientConnInterface, w
 
 	changed := false
 	for _, req := range n.remindRequests(welcome) {
-		req.Group, req.Site, req.Keys = n.cfg.Group, n.cfg.Site, n.trust.current().GetDocument()
+		req.Group = n.cfg.Group
+		req.Site = n.cfg.Site
+		req.Keys = n.trust.current().GetDocument()
+
 		ctx, cancel := context.WithTimeout(live.ctx, n.cfg.Timeouts.Silence)
 		resp, err := treev1.NewTreeServiceClient(conn).Remind(ctx, req)
 		cancel()
@@ -98,16 +112,24 @@ func (a *attachClient) remind(live *liveStream, conn grpc.ClientConnInterface, w
 // The records are split into small requests, which suit a slow link.
 func (n *Node) remindRequests(welcome *treev1.Welcome) (requests []*treev1.RemindRequest) {
 	snap := n.Catalog()
-	if table := snap.Access(); table != nil && len(welcome.GetAncestors()) > 0 && table.GetEpoch() != welcome.GetPosition().GetEpoch() {
+	table := snap.Access()
+	wasRestored := len(welcome.GetAncestors()) > 0
+	if table != nil && wasRestored && table.GetEpoch() != welcome.GetPosition().GetEpoch() {
 		requests = append(requests, &treev1.RemindRequest{Access: table})
 	}
+
+	// The two epochs are related if they differ, but have a common history. The group then has either an
+	// ancestor of the parent's epoch, or the epoch of a rival: another restore of the same headquarters.
 	own := recovery.HistoryOf(snap)
 	offered := recovery.History{Epoch: welcome.GetPosition().GetEpoch(), Ancestors: welcome.GetAncestors()}
-	commonRevision, related := offered.Common(own)
-	related = related && own.Epoch != offered.Epoch
+	commonRevision, haveCommonHistory := offered.Common(own)
+	related := haveCommonHistory && own.Epoch != offered.Epoch
 	isRival := related && ancestorOf(offered.Ancestors, own.Epoch) == nil
+
+	// The records of a rival are returned only while the restore is not finished.
 	var records []*catalogv1.Record
-	if related && (!isRival || welcome.GetRecovering()) {
+	acceptsRecords := !isRival || welcome.GetRecovering()
+	if related && acceptsRecords {
 		records = lostRecords(snap, commonRevision, welcome)
 	}
 	for len(records) > 0 {
@@ -123,8 +145,8 @@ func (n *Node) remindRequests(welcome *treev1.Welcome) (requests []*treev1.Remin
 	if !welcome.GetRecovering() {
 		return requests
 	}
+
 	answer := &treev1.RecoveryAnswer{Freeze: freezeOf(snap, welcome.GetGroup()), Budgets: snap.Budgets()}
-	table := snap.Access()
 	switch {
 	case isRival:
 		answer.Rival = own.Epoch
@@ -157,14 +179,24 @@ func lostRecords(snap *catalog.Snapshot, savedRevision uint64, welcome *treev1.W
 	slices.SortStableFunc(records, func(x, y *catalogv1.Record) int {
 		return strings.Compare(catalog.PinnedDigest(y.GetTag()), catalog.PinnedDigest(x.GetTag()))
 	})
-	wantsAll := welcome.GetRecovering() || welcome.GetTrust() != nil && snap.Accepted() != welcome.GetPosition().GetEpoch()
+
+	// Only a restored headquarters sets Trust in its welcome.
+	isUnacceptedSuccessor := welcome.GetTrust() != nil && snap.Accepted() != welcome.GetPosition().GetEpoch()
+	needsAll := welcome.GetRecovering() || isUnacceptedSuccessor
 	for rec := range snap.Since(savedRevision) {
-		mayHidePurge := hasPurge[rec.GetRepository()] && (rec.GetDeleted() || len(rec.GetHistory()) > 0)
-		if !catalog.IsPurge(rec) && (wantsAll || mayHidePurge) {
+		// A tag that was deleted or has moved may still have a purged image in the backup.
+		hadOtherImage := rec.GetDeleted() || len(rec.GetHistory()) > 0
+		mayHidePurge := hasPurge[rec.GetRepository()] && hadOtherImage
+		isNeeded := needsAll || mayHidePurge
+		if !catalog.IsPurge(rec) && isNeeded {
 			records = append(records, rec)
 		}
 	}
-	if ancestors := welcome.GetAncestors(); welcome.GetRecovering() && ancestors[len(ancestors)-1].GetAdopted() {
+
+	// An adopted catalog comes from one group below, so its releases lack the names of all other groups. The
+	// parent then also needs the older records that name groups.
+	ancestors := welcome.GetAncestors()
+	if welcome.GetRecovering() && ancestors[len(ancestors)-1].GetAdopted() {
 		for rec := range snap.Records() {
 			if rec.GetRevision() <= savedRevision && lost.NamesGroups(rec) {
 				records = append(records, rec)
@@ -179,7 +211,9 @@ func lostRecords(snap *catalog.Snapshot, savedRevision uint64, welcome *treev1.W
 // restore is finished, and decides on later ones immediately. A member that is not the leader relays the call.
 func (s *service) Remind(ctx context.Context, req *treev1.RemindRequest) (*treev1.RemindResponse, error) {
 	n := s.node
-	validText := message.ValidText(req.GetGroup(), req.GetSite(), req.GetSuccessorAddress(), req.GetAnswer().GetRival())
+	validText := message.ValidText(
+		req.GetGroup(), req.GetSite(), req.GetSuccessorAddress(), req.GetAnswer().GetRival(),
+	)
 	if len(req.GetRecords()) > maxSendRecords || !validText {
 		return nil, toStatus(message.Errorf("a malformed reminder of %d records", len(req.GetRecords())))
 	}
@@ -208,8 +242,14 @@ func (s *service) Remind(ctx context.Context, req *treev1.RemindRequest) (*treev
 		}
 		return &treev1.RemindResponse{}, nil
 	}
+
 	n.trust.renew(n.Catalog())
-	call := &remindCall{leader: l, req: req, resp: &treev1.RemindResponse{}, keys: n.trust.newerKeys(req.GetKeys())}
+	call := &remindCall{
+		leader: l,
+		req:    req,
+		resp:   &treev1.RemindResponse{},
+		keys:   n.trust.newerKeys(req.GetKeys()),
+	}
 	if err := call.takeSettings(ctx); err != nil {
 		return nil, toStatus(err)
 	}
@@ -294,7 +334,8 @@ func (r *remindCall) takeLateRecords(ctx context.Context, verified []*catalogv1.
 	for _, rec := range verified {
 		late.Add(recovery.HistoryOf(snap), r.req.GetGroup(), rec)
 	}
-	return r.leader.takeBack(ctx, leaderActor, takeBackChanges(late.DecideLate(snap, n.cfg.Group, n.expectedGroups(snap))))
+	taken := late.DecideLate(snap, n.cfg.Group, n.expectedGroups(snap))
+	return r.leader.takeBack(ctx, leaderActor, takeBackChanges(taken))
 }
 
 // holdRepositories makes pushes wait in the repositories that may have lost their policy in the restore,
@@ -307,7 +348,10 @@ func (r *remindCall) holdRepositories(ctx context.Context) error {
 
 	return r.leader.changeRecovery(ctx, leaderActor, func(state *catalogv1.Recovery) {
 		for _, rec := range r.req.GetRecords() {
-			if catalog.RefOf(rec).Validate() == nil && catalog.MayHave(snap.Access(), r.req.GetGroup(), rec.GetRepository()) {
+			if catalog.RefOf(rec).Validate() != nil {
+				continue
+			}
+			if catalog.MayHave(snap.Access(), r.req.GetGroup(), rec.GetRepository()) {
 				holdRepository(state, snap, rec)
 			}
 		}
@@ -319,11 +363,13 @@ func (r *remindCall) holdRepositories(ctx context.Context) error {
 func (r *remindCall) takePurges(ctx context.Context, verified []*catalogv1.Record) error {
 	n := r.leader.node
 	for _, rec := range verified {
-		if u, by := lostPurge(n.Catalog(), rec); u != nil {
-			if err := r.repeatDecision(ctx, "the purge of "+catalog.RefOf(rec).String(), by,
-				&catalogv1.Change{Kind: &catalogv1.Change_Unpublish{Unpublish: u}}); err != nil {
-				return err
-			}
+		purge, actor := lostPurge(n.Catalog(), rec)
+		if purge == nil {
+			continue
+		}
+		change := &catalogv1.Change{Kind: &catalogv1.Change_Unpublish{Unpublish: purge}}
+		if err := r.repeatDecision(ctx, "the purge of "+catalog.RefOf(rec).String(), actor, change); err != nil {
+			return err
 		}
 	}
 
@@ -349,21 +395,23 @@ func (r *remindCall) repeatDecision(ctx context.Context, what, actor string, cha
 		r.logSkipped(what, err)
 	case err != nil:
 		return err
-	case errors.Is(results[0].Err, catalog.ErrConflict): // another child has returned it at the same time
+	case errors.Is(results[0].Err, catalog.ErrConflict):
+		// Another child has returned the same change at the same time.
 		return errAttachAgain
 	case results[0].Err != nil:
 		r.logSkipped(what, results[0].Err)
 	default:
 		r.resp.Changed = true
-		r.leader.node.log.Info("took over a decision that the restored catalog lacked", "child", r.req.GetGroup(), "reason", what)
+		r.leader.node.log.Info("took over a decision that the restored catalog lacked",
+			"child", r.req.GetGroup(), "reason", what)
 	}
 	return nil
 }
 
 // logSkipped warns that some lost changes are not taken back. what describes them.
 func (r *remindCall) logSkipped(what string, err error) {
-	r.leader.node.log.Warn("decisions since the backup are not taken over; repeat them at headquarters", "child", r.req.GetGroup(),
-		"reason", what, "error", err)
+	r.leader.node.log.Warn("decisions since the backup are not taken over; repeat them at headquarters",
+		"child", r.req.GetGroup(), "reason", what, "error", err)
 }
 
 // lostPurge returns the change that repeats a purge, and the author of the purge, if a verified record proves
@@ -371,9 +419,14 @@ func (r *remindCall) logSkipped(what string, err error) {
 func lostPurge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpublish, actor string) {
 	saved := ancestorOf(snap.Ancestors(), rec.GetSignature().GetEpoch())
 	current, _ := snap.Get(catalog.RefOf(rec))
-	if saved == nil || rec.GetRevision() <= saved.GetRevision() || current.GetRevision() > saved.GetRevision() || catalog.IsPurge(current) {
+	if saved == nil || rec.GetRevision() <= saved.GetRevision() {
+		return nil, "" // the record is not a lost change
+	}
+	// A change since the restore is a later decision than the purge, and stays.
+	if current.GetRevision() > saved.GetRevision() || catalog.IsPurge(current) {
 		return nil, ""
 	}
+
 	purge := &catalogv1.Unpublish{
 		Repository: rec.GetRepository(),
 		Tag:        rec.GetTag(),
@@ -401,9 +454,11 @@ func lostPurge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpu
 		if catalog.Purges(rec, digest) {
 			return purge, rec.GetPublishedBy()
 		}
+
+		// The image may have been purged through its pin. That counts if the record no longer has the image.
 		pin, _ := snap.Get(catalog.PinRef(rec.GetRepository(), digest))
-		if catalog.Purges(pin, digest) && !slices.ContainsFunc(catalog.Content(rec),
-			func(t catalog.Target) bool { return t.Descriptor.GetDigest() == digest }) {
+		hasDigest := func(t catalog.Target) bool { return t.Descriptor.GetDigest() == digest }
+		if catalog.Purges(pin, digest) && !slices.ContainsFunc(catalog.Content(rec), hasDigest) {
 			return purge, pin.GetPublishedBy()
 		}
 	}
@@ -413,7 +468,8 @@ func lostPurge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpu
 // purgedImage returns the image of a record as REPOSITORY@DIGEST, if the record is the purge of a pin and the
 // image is also purged in snap. Otherwise it returns "".
 func purgedImage(snap *catalog.Snapshot, rec *catalogv1.Record) string {
-	if digest := catalog.PinnedDigest(rec.GetTag()); catalog.Purges(rec, digest) && snap.Purged(rec.GetRepository(), digest) {
+	digest := catalog.PinnedDigest(rec.GetTag())
+	if catalog.Purges(rec, digest) && snap.Purged(rec.GetRepository(), digest) {
 		return rec.GetRepository() + "@" + digest
 	}
 	return ""
@@ -436,33 +492,51 @@ func (n *Node) EpochLoss(epoch string) string {
 	foreign := l.attach.foreignEpoch
 	offered := l.attach.offered
 	l.attach.mu.Unlock()
-	if foreign == "" || foreign == snap.Position().GetEpoch() || epoch != "" && epoch != foreign {
+	if foreign == "" || foreign == snap.Position().GetEpoch() {
 		return ""
 	}
-	var refs, moved, purges, losses []string
-	for rec := range snap.Since(ancestorOf(offered.ancestors, snap.Position().GetEpoch()).GetRevision()) {
-		if !catalog.IsPurge(rec) {
-			refs = append(refs, catalog.RefOf(rec).String())
-			if hasMoved(rec) {
-				moved = append(moved, catalog.RefOf(rec).String())
+	if epoch != "" && epoch != foreign {
+		return ""
+	}
+
+	// Collect the changes that the parent's catalog lacks. If it does not continue this group's epoch at all,
+	// the revision is 0, and it lacks all of them.
+	var refs, moved, purges []string
+	savedRevision := ancestorOf(offered.ancestors, snap.Position().GetEpoch()).GetRevision()
+	for rec := range snap.Since(savedRevision) {
+		if catalog.IsPurge(rec) {
+			image := purgedImage(snap, rec)
+			if image != "" && !slices.Contains(offered.purged, image) {
+				purges = append(purges, image)
 			}
-		} else if image := purgedImage(snap, rec); image != "" && !slices.Contains(offered.purged, image) {
-			purges = append(purges, image)
+			continue
+		}
+
+		ref := catalog.RefOf(rec).String()
+		refs = append(refs, ref)
+		if hasMoved(rec) {
+			moved = append(moved, ref)
 		}
 	}
+
+	// If the parent was restored, sites of a high enough feature level keep their newer tags.
+	var losses []string
 	keepsTags := snap.Level() >= feature.Recovery && len(offered.ancestors) > 0
 	if len(refs) > 0 && !keepsTags {
-		losses = append(losses, fmt.Sprintf("%s (%s)", phrase.Count(len(refs), "record"), phrase.List(refs, maxNamedLosses)))
+		count := phrase.Count(len(refs), "record")
+		losses = append(losses, fmt.Sprintf("%s (%s)", count, phrase.List(refs, maxNamedLosses)))
 	}
 	if len(moved) > 0 && !keepsTags {
-		losses = append(losses, "the current image of "+phrase.List(moved, maxNamedLosses)+", which may go back to an older one")
+		losses = append(losses,
+			"the current image of "+phrase.List(moved, maxNamedLosses)+", which may go back to an older one")
 	}
 	if len(purges) > 0 {
 		losses = append(losses, "the purge of "+phrase.List(purges, maxNamedLosses))
 	}
 
 	if offered.access != nil {
-		losses = append(losses, lostAccess(snap.Access(), keepNewerSettings(snap, offered.access, offered.ancestors))...)
+		nextTable := keepNewerSettings(snap, offered.access, offered.ancestors)
+		losses = append(losses, lostAccess(snap.Access(), nextTable)...)
 	} else if snap.Access() != nil && len(offered.ancestors) == 0 {
 		losses = append(losses, "perhaps roles and revocations, since those of headquarters have not arrived yet")
 	}

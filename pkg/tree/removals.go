@@ -30,6 +30,9 @@ func unrevokedRemovals(snap *catalog.Snapshot, group string) (out []*treev1.Memb
 			out = append(out, &treev1.MemberRemoval{Site: m.GetSite(), At: at})
 		}
 	}
-	slices.SortStableFunc(out, func(a, b *treev1.MemberRemoval) int { return b.GetAt().AsTime().Compare(a.GetAt().AsTime()) })
+
+	slices.SortStableFunc(out, func(a, b *treev1.MemberRemoval) int {
+		return b.GetAt().AsTime().Compare(a.GetAt().AsTime())
+	})
 	return out[:min(len(out), maxRemovals)]
 }

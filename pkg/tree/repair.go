@@ -19,10 +19,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree/internal/raftio"
 )
 
-// A server ID stands for one log and the votes that were cast with it. So a member that has lost its log continues under a
-// new ID, and one that has lost only its store keeps the old one. A small file beside the log has what either needs to
-// know then. The configuration is not enough, since it does not list the members that have joined later.
+// This file lets a member start again after its raft log, or the agent's store, was lost or damaged.
+//
+// A raft server ID consists of the site and an incarnation, a random ID that the agent keeps in its store. The
+// server ID stands for one log and the votes that were cast with it. So a member that has lost its log continues
+// under a new ID, while a member that has lost only its store keeps the old ID.
+//
+// Both need facts that were lost: the old ID, or the other voters. So a small file beside the log has a copy of
+// them. The configuration is not enough, because it does not list the members that have joined later.
 
+// serversFile is the name of that file in the directory of the raft log.
 const serversFile = "servers.json"
 
 // ErrLogNeeded means that the raft log is damaged, and that the group can't do without it.
@@ -30,13 +36,15 @@ var ErrLogNeeded = errors.New("the group can't do without this raft log")
 
 // storedServers is the content of serversFile.
 type storedServers struct {
-	ID     raft.ServerID     `json:"id"`
-	Others map[string]string `json:"others,omitempty"` // the raft addresses of the other voters, by site
+	// ID is the server ID of this member.
+	ID raft.ServerID `json:"id"`
+	// Others has the raft addresses of the other voters, by site.
+	Others map[string]string `json:"others,omitempty"`
 	// Fabric has the fabric addresses of the other voters.
 	Fabric []string `json:"fabric,omitempty"`
-	// New is set from the first start until the member has caught up.
+	// New is set from the first start until this member has caught up.
 	New bool `json:"new,omitempty"`
-	// Growing is set while a member of the group has no vote yet: it is new, or it replaces a log that it has lost.
+	// Growing is set while a member of the group has no vote yet, because it is new or has lost its log.
 	Growing bool `json:"growing,omitempty"`
 }
 
@@ -45,10 +53,15 @@ type storedServers struct {
 func (s storedServers) canReplaceLog(cfg *Config) bool {
 	switch {
 	case s.New, cfg.Standby, len(s.Others) > 1:
+		// The group does not depend on this member, or the other voters are a majority without it.
 		return true
-	case s.ID == "" && cfg.RaftListen != "": // more members may have joined
+	case s.ID == "" && cfg.RaftListen != "":
+		// The file is missing, and more members may have joined. Only a configuration with at least three
+		// members shows that the others are a majority.
 		return len(cfg.Members) > 2
 	}
+
+	// The only voter of a group gets the catalog from its parent again. A group of two needs both logs.
 	return len(s.Others) == 0 && !cfg.isHeadquarters()
 }
 
@@ -64,7 +77,11 @@ func (s storedServers) equal(other storedServers) bool {
 
 // readServers reads serversFile. It returns the zero value if the file is missing or damaged.
 func readServers(dataDir string) (s storedServers) {
-	if data, err := os.ReadFile(filepath.Join(dataDir, "raft", serversFile)); err != nil || json.Unmarshal(data, &s) != nil {
+	data, err := os.ReadFile(filepath.Join(dataDir, "raft", serversFile))
+	if err != nil {
+		return storedServers{}
+	}
+	if err := json.Unmarshal(data, &s); err != nil {
 		return storedServers{}
 	}
 	return s
@@ -101,13 +118,14 @@ func (n *Node) storeServers() error {
 	}
 
 	data, err := json.Marshal(updated)
-	if err == nil {
-		err = atomicfile.Replace(filepath.Join(n.cfg.DataDir, "raft", serversFile), data, 0o600)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		n.stored.Store(&updated)
+	if err := atomicfile.Replace(filepath.Join(n.cfg.DataDir, "raft", serversFile), data, 0o600); err != nil {
+		return err
 	}
-	return err
+	n.stored.Store(&updated)
+	return nil
 }
 
 // fabricAddressesOf returns the fabric addresses that the catalog has for some voters. voters is keyed by
@@ -132,7 +150,9 @@ func (n *Node) isGrowing(otherVoters map[string]string) bool {
 			return true
 		}
 	}
-	return slices.ContainsFunc(n.Servers(), func(s Server) bool { return !s.Voter && !n.isStandby(raft.ServerID(s.ID)) })
+
+	awaitsVote := func(s Server) bool { return !s.Voter && !n.isStandby(raft.ServerID(s.ID)) }
+	return slices.ContainsFunc(n.Servers(), awaitsVote)
 }
 
 // formerVoters returns the raft addresses of the other voters from before this agent's start, by site. It
@@ -153,24 +173,33 @@ func (n *Node) formerVoters() map[string]string {
 func Repair(cfg Config) (incarnation string, err error) {
 	dir := filepath.Join(cfg.DataDir, "raft")
 	stored := readServers(cfg.DataDir)
-	damage := raftio.Check(dir, logContent)
 	log := cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+
+	damage := raftio.Check(dir, logContent)
 	if damage == nil {
+		// The log is readable, but may have lost its last write. Such a log is replaced if that is possible, and
+		// used with a warning otherwise.
 		damage = boltfile.CheckLastWrite(filepath.Join(dir, "raft.db"))
 		if damage != nil && !stored.canReplaceLog(&cfg) {
-			log.Warn("the raft log may lack its last change; repeat the last command that 'fanoutctl audit' lists", "error", damage)
+			log.Warn("the raft log may lack its last change; repeat the last command that 'fanoutctl audit' lists",
+				"error", damage)
 			damage = nil
 		}
 	}
+
 	snapshots, _ := os.ReadDir(filepath.Join(dir, "snapshots"))
-	switch missing := errors.Is(damage, fs.ErrNotExist); {
+	missing := errors.Is(damage, fs.ErrNotExist)
+	switch {
 	case damage == nil && cfg.Incarnation != "":
 		return cfg.Incarnation, nil
 	case damage == nil:
+		// The log is intact, and only the incarnation is lost.
 		return recoverIncarnation(cfg.Site, dir, stored.ID), nil
 	case missing && stored.ID == "" && len(snapshots) == 0:
+		// The data directory is new.
 		return randomID(), nil
 	case !missing && !errors.Is(damage, boltfile.ErrDamaged):
+		// The error is not damage. For example, a newer version has written the log.
 		return "", damage
 	case !stored.canReplaceLog(&cfg) && !stored.mayHaveGrownToThree():
 		return "", fmt.Errorf("%w: %w", ErrLogNeeded, damage)
