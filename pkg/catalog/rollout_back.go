@@ -8,24 +8,29 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// isRollingBack reports whether a rollout that has not ended is being rolled back, even if it is paused.
+// isRollingBack reports whether a rollback of a rollout has begun and not ended, even if it is paused.
 func isRollingBack(r *catalogv1.Rollout) bool {
 	return r.GetPhase() == RolloutRollingBack || r.GetResumePhase() == RolloutRollingBack
 }
 
-// steerRollback starts a rollback, or extends one to frozen groups. A rollout can't go back if later rollouts
-// control or need all of its refs.
+// steerRollback applies an operator's command to roll back. If the rollback has begun already, the command can
+// only extend it to frozen groups. It refuses the command if later rollouts control or need all refs of the
+// rollout.
 func (a *advancer) steerRollback(steer *catalogv1.SteerRollout, actor string) *Refusal {
 	rollout := a.rollout
+
+	// pastFreezes is nil unless the frozen groups must go back, too.
 	var pastFreezes *catalogv1.Exception // who takes back frozen groups, too
 	if steer.Past == PastFreezes {
 		pastFreezes = &catalogv1.Exception{Past: steer.Past, By: actor, At: a.now(), Reason: steer.Reason}
 	}
+
 	switch {
 	case rollout.Phase == RolloutRollingBack || rollout.Phase == RolloutRolledBack:
 		if pastFreezes == nil || rollout.GetUndone().GetFrozen() != nil || !slices.ContainsFunc(rollout.Groups, keepsRelease) {
 			return refuse(ErrUnchanged, "rollout %s is %s", rollout.Id, rollout.Phase)
 		}
+
 		rollout.Undone = UndoneOf(rollout)
 		rollout.Undone.Frozen = pastFreezes
 		for _, g := range rollout.Groups {
@@ -54,6 +59,7 @@ func (a *advancer) steerRollback(steer *catalogv1.SteerRollout, actor string) *R
 		return refuse(ErrInvalid, "rollout %s can't be rolled back: rollout %s needs the same images: roll that one back first",
 			rollout.Id, rollout.Items[i].SupersededBy)
 	}
+
 	if pastFreezes != nil {
 		rollout.Undone.Frozen = pastFreezes
 	}
@@ -61,8 +67,9 @@ func (a *advancer) steerRollback(steer *catalogv1.SteerRollout, actor string) *R
 	return nil
 }
 
-// refuseRollback refuses to roll back an ended rollout that changed nothing, or that a later one has fixed. A fix
-// changes only refs of the rollout. Without the rollout, groups would show a set of images that nobody released.
+// refuseRollback refuses to roll back an ended rollout if a later rollout has fixed it, or if it changed
+// nothing. A fix is a follow-up that changes only refs of this rollout. If the rollout went back and the fix
+// stayed, groups would serve a set of images that nobody has released.
 func (currentRules) refuseRollback(a *advancer) *Refusal {
 	rollout := a.rollout
 	if !Ended(rollout) {
@@ -77,6 +84,7 @@ func (currentRules) refuseRollback(a *advancer) *Refusal {
 				rollout.Id, fix.Id)
 		}
 	}
+
 	changed := func(it *catalogv1.RolloutItem) bool {
 		return !a.machine.isCovered(it) && introducesUncovered(rollout, it.Target.GetDigest())
 	}
@@ -86,8 +94,9 @@ func (currentRules) refuseRollback(a *advancer) *Refusal {
 	return nil
 }
 
-// rollBackRelease starts the rollback that a person asked for. It includes the rollouts that r repeated, and spares
-// the images that other rollouts share. The arguments are those of startRollback.
+// rollBackRelease starts a rollback that a person has asked for. It also rolls back the earlier rollouts that
+// r has repeated, and leaves the images that other rollouts share to these rollouts. The arguments are as for
+// startRollback.
 func (e *edit) rollBackRelease(r *catalogv1.Rollout, summary *storedtext.Text, by, reason string) {
 	repeated := e.machine.repeatedBy(r)
 	e.shareImages(r, repeated)
@@ -100,7 +109,7 @@ func (e *edit) rollBackRelease(r *catalogv1.Rollout, summary *storedtext.Text, b
 	}
 }
 
-// keepsRelease reports whether a group got the release, and has not returned.
+// keepsRelease reports whether a group was given the release, and has not been rolled back.
 func keepsRelease(g *catalogv1.RolloutGroup) bool {
 	return g.GetAttempts() > 0 && g.GetPhase() != GroupRolledBack
 }
@@ -113,8 +122,8 @@ func LeftBehind(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	return isRollingBack(r) && keepsRelease(g) && g.GetPhase() != GroupRollingBack
 }
 
-// startRollback changes a rollout's direction. summary is the reason of the new phase. by and reason say who
-// decided it, and why.
+// startRollback moves a rollout to the phase RolloutRollingBack, even if it has ended. summary becomes the
+// reason of that phase. by is the actor who decided on the rollback, and reason is that actor's explanation.
 func (e *edit) startRollback(r *catalogv1.Rollout, summary *storedtext.Text, by, reason string) {
 	r.Phase = RolloutRollingBack
 	r.ResumePhase = ""
@@ -127,8 +136,9 @@ func (e *edit) startRollback(r *catalogv1.Rollout, summary *storedtext.Text, by,
 // setUndone stores who rolled a rollout back.
 func (currentRules) setUndone(r *catalogv1.Rollout, u *catalogv1.Undone) { r.Undone = u }
 
-// rollBackGroups takes the release from all groups at once, so that a group that does not answer holds up no other.
-// The rollback ends when each group has returned or missed its deadline.
+// rollBackGroups makes the next transitions of a rollback, and reports whether anything has changed. It
+// removes the release from all groups at once, so that a group that does not answer delays no other group. The
+// rollback ends when each group has returned to its earlier images, or has missed its deadline.
 func (currentRules) rollBackGroups(a *advancer) bool {
 	moved := false
 	waiting := false
@@ -136,7 +146,8 @@ func (currentRules) rollBackGroups(a *advancer) bool {
 		moved = a.failOverdueRollbacks(uint32(wave), plan) || moved
 	}
 	for _, g := range a.rollout.Groups {
-		// A wave may have reached the group after the backup. So it must confirm its return, like one that is known to have the release.
+		// If the rollout was restored from a backup, a wave may have reached the group after that backup. So
+		// the group must confirm its return, like a group that is known to have the release.
 		mayHaveLostWave := a.rollout.Restored && g.Attempts == 0
 		if mayHaveLostWave {
 			g.Attempts = 1
@@ -150,11 +161,13 @@ func (currentRules) rollBackGroups(a *advancer) bool {
 	if moved || waiting {
 		return moved
 	}
+
 	a.endRollback()
 	return true
 }
 
-// removeFromRelease removes a group from the rollout's layers.
+// removeFromRelease begins the rollback of a group: at the end of edit.advance, the rollout's layers will no
+// longer name it.
 func (a *advancer) removeFromRelease(g *catalogv1.RolloutGroup) {
 	delete(a.releasedGroups, g.Group)
 	g.Moved = a.rollout.Version
@@ -166,8 +179,9 @@ func (a *advancer) endRollback() {
 	a.addPlainStep(a.rollout, fanoutActor, catalogv1.RolloutStep_KIND_ROLLED_BACK, storedtext.State(RolloutRolledBack))
 }
 
-// failOverdueRollbacks stops waiting for groups of a wave that are not rolled back in time. Their target
-// stays the old one.
+// failOverdueRollbacks fails the groups of a wave that have not been rolled back in time, and reports whether
+// there were any. The rollback stops waiting for these groups, but the catalog still gives them their earlier
+// images.
 func (a *advancer) failOverdueRollbacks(wave uint32, plan *catalogv1.Wave) bool {
 	limit := plan.Deadline.AsDuration()
 	moved := false

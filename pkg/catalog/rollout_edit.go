@@ -16,8 +16,8 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// edit is a change in progress that may affect several records and rollouts. It works on copies, so a change
-// that is refused halfway modifies nothing.
+// edit is a change in progress that may affect several records and rollouts. It works on copies, and stores
+// them only in commit. So a change that is refused halfway modifies nothing.
 type edit struct {
 	machine *Machine
 	rules   rules
@@ -45,8 +45,8 @@ func (m *Machine) newEdit(publisher string) *edit {
 	}
 }
 
-// mutableRecord returns a copy of a record whose fields and releases may be modified, but not what they point to;
-// nil if there is none.
+// mutableRecord returns the edit's copy of a record, or nil if the ref has no record. The caller may modify
+// the fields of the copy and of its releases, but not the slices and messages to which these fields point.
 func (e *edit) mutableRecord(ref Ref) *catalogv1.Record {
 	if rec, ok := e.records[ref]; ok {
 		return rec
@@ -55,6 +55,7 @@ func (e *edit) mutableRecord(ref Ref) *catalogv1.Record {
 	if !ok {
 		return nil
 	}
+
 	rec := copyRecord(stored)
 	rec.Releases = make([]*catalogv1.Release, len(stored.Releases))
 	for i, r := range stored.Releases {
@@ -64,7 +65,8 @@ func (e *edit) mutableRecord(ref Ref) *catalogv1.Record {
 	return rec
 }
 
-// readRecord returns a record with the changes of this edit, read only; nil if there is none.
+// readRecord returns a record with the changes of this edit, or nil if the ref has no record. The caller must
+// not modify it.
 func (e *edit) readRecord(ref Ref) *catalogv1.Record {
 	if rec, ok := e.records[ref]; ok {
 		return rec
@@ -73,7 +75,8 @@ func (e *edit) readRecord(ref Ref) *catalogv1.Record {
 	return rec
 }
 
-// mutableRollout returns a rollout that may be modified; nil if there is none.
+// mutableRollout returns the edit's copy of a rollout, which the caller may modify. It returns nil if there is
+// no such rollout.
 func (e *edit) mutableRollout(id string) *catalogv1.Rollout {
 	if r, ok := e.rollouts[id]; ok {
 		return r
@@ -87,20 +90,22 @@ func (e *edit) mutableRollout(id string) *catalogv1.Rollout {
 	return r
 }
 
-// reviseRollout returns a rollout that may be modified, with a new version. The root observes it again because of that.
+// reviseRollout is like mutableRollout, but gives the rollout a new version, so that the leader observes it
+// again. The rollout must exist.
 func (e *edit) reviseRollout(id string) *catalogv1.Rollout {
 	r := e.mutableRollout(id)
 	r.Version++
 	return r
 }
 
-// dropRollout removes a rollout. Only commit may call it, because it changes the machine at once.
+// dropRollout removes a rollout. It must be called only during commit, because it changes the machine at once.
 func (e *edit) dropRollout(r *catalogv1.Rollout) {
 	e.rollouts[r.Id] = nil
 	e.machine.rollouts.Delete(r)
 }
 
-// readRollout returns a rollout with the changes of this edit, read only; nil if there is none.
+// readRollout returns a rollout with the changes of this edit, or nil if there is no such rollout. The caller
+// must not modify it.
 func (e *edit) readRollout(id string) *catalogv1.Rollout {
 	if r, ok := e.rollouts[id]; ok {
 		return r
@@ -108,17 +113,20 @@ func (e *edit) readRollout(id string) *catalogv1.Rollout {
 	return e.machine.rollout(id)
 }
 
-// commit applies the changes. Each record gets a revision of its own: first gets the next one, the others
-// follow in the order of refs.
+// commit stores the changes in the machine, and returns the refs whose records have changed. Each of these
+// records gets a revision of its own. first is the ref that the command names, or the zero Ref. It gets the
+// next revision, and the others follow in the order of refs.
 func (e *edit) commit(first Ref) []Ref {
 	e.limitEnded()
 	rolledBack := e.noteRollbacks()
+
 	refs := slices.SortedFunc(maps.Keys(e.records), func(a, b Ref) int {
 		if a == first || b == first {
 			return cmp.Compare(boolToInt(b == first), boolToInt(a == first))
 		}
 		return a.Compare(b)
 	})
+
 	var changed []Ref
 	for _, ref := range refs {
 		rec := e.records[ref]
@@ -130,8 +138,10 @@ func (e *edit) commit(first Ref) []Ref {
 		if proto.Equal(stored, rec) && len(lost) == 0 && !e.touched[ref] {
 			continue
 		}
+
 		if ref != first {
-			// The rollout changed it: no registry pushed it, and none may take it for its own push.
+			// A rollout has changed this record, not a push. No site may treat the change as a push to its own
+			// registry.
 			rec.Traceparent = ""
 			rec.Origin = ""
 		}
@@ -144,6 +154,7 @@ func (e *edit) commit(first Ref) []Ref {
 		e.keepPromotion(stored, rec)
 		e.makeUrgentForRollout(rec)
 		e.dateImages(stored, rec, rolledBack[ref])
+
 		rec.Revision = e.machine.position.Revision + 1
 		rec.PublishedAt = e.machine.now()
 		rec.PublishedBy = e.publisher
@@ -152,14 +163,18 @@ func (e *edit) commit(first Ref) []Ref {
 		if len(rec.Releases) == 0 {
 			rec.Releases = nil
 		}
+
 		e.machine.commit(rec)
 		changed = append(changed, ref)
 	}
+
 	for _, id := range slices.Sorted(maps.Keys(e.rollouts)) {
 		r := e.rollouts[id]
 		if r == nil {
 			continue
 		}
+
+		// The steps that this edit has added get the phase that the rollout has after the whole change.
 		for _, s := range slices.Backward(r.Steps) {
 			if s.Phase != "" || s.At.AsTime().Before(e.machine.clock) {
 				break
@@ -179,25 +194,28 @@ func boolToInt(b bool) int {
 	return 0
 }
 
-// setGroupState sets the phase of a group, with a reason that names no obstacle. It reports whether the phase changed.
+// setGroupState sets the phase and the reason of a group, and clears its blocker. It reports whether the phase
+// has changed.
 func (e *edit) setGroupState(g *catalogv1.RolloutGroup, phase string, reason *storedtext.Text) bool {
 	g.Reason, g.Why = e.textFields(reason, maxReason)
 	e.rules.setBlocker(g, catalogv1.Obstacle_OBSTACLE_NONE)
 	return e.setGroupPhase(g, phase)
 }
 
-// setObservedState is set with the reason and the obstacle of an observation.
+// setObservedState is like setGroupState, but takes the reason and the blocker from an observation.
 func (e *edit) setObservedState(g *catalogv1.RolloutGroup, phase string, o *catalogv1.ObservedGroup) bool {
 	g.Reason, g.Why = e.textFields(observedReason(o), maxReason)
 	e.rules.setBlocker(g, o.Obstacle)
 	return e.setGroupPhase(g, phase)
 }
 
+// setBlocker stores what keeps the rollout from changing a group, such as a freeze or a budget.
 func (currentRules) setBlocker(g *catalogv1.RolloutGroup, o catalogv1.Obstacle) { g.Obstacle = o }
 
+// blocker returns what keeps the rollout from changing a group.
 func (currentRules) blocker(g *catalogv1.RolloutGroup) catalogv1.Obstacle { return ObstacleOf(g) }
 
-// setGroupPhase is set for a group that keeps its reason and its obstacle.
+// setGroupPhase is like setGroupState, but the group keeps its reason and its blocker.
 func (e *edit) setGroupPhase(g *catalogv1.RolloutGroup, phase string) bool {
 	if g.Phase == phase {
 		return false
@@ -212,7 +230,8 @@ func (e *edit) setGroupPhase(g *catalogv1.RolloutGroup, phase string) bool {
 	return true
 }
 
-// endRollout ends a rollout. What it released stays.
+// endRollout ends a rollout in the given phase. It changes no layer, so the groups keep the images that they
+// were given.
 func (e *edit) endRollout(r *catalogv1.Rollout, phase string, reason *storedtext.Text) {
 	r.Phase, r.ResumePhase, r.Ended = phase, "", e.now()
 	r.Reason, r.Why = e.textFields(reason, maxText)
@@ -221,11 +240,13 @@ func (e *edit) endRollout(r *catalogv1.Rollout, phase string, reason *storedtext
 	}
 }
 
-// closeWaves ends the open wave and those after it.
+// closeWaves ends the waves of a rollout that stops early. The current wave fails, and the waves that have not
+// begun are skipped.
 func (e *edit) closeWaves(r *catalogv1.Rollout, reason *storedtext.Text) {
 	for _, g := range r.Groups {
 		g.Awaited = false
 	}
+
 	for _, w := range r.Waves {
 		switch w.Phase {
 		case WaveSucceeded, WaveFailed, WaveSkipped:
@@ -240,12 +261,12 @@ func (e *edit) closeWaves(r *catalogv1.Rollout, reason *storedtext.Text) {
 	}
 }
 
-// addPlainStep adds a step to a rollout's history.
+// addPlainStep adds a step that has only an actor, a kind and a text to a rollout's history.
 func (e *edit) addPlainStep(r *catalogv1.Rollout, actor string, kind catalogv1.RolloutStep_Kind, text *storedtext.Text) {
 	e.addStep(r, &catalogv1.RolloutStep{Actor: actor, Kind: kind, What: text})
 }
 
-// stopTexts begin the steps of addStopStep.
+// stopTexts contains the words with which the steps of addStopStep begin.
 var stopTexts = map[catalogv1.RolloutStep_Kind]*storedtext.Text{
 	catalogv1.RolloutStep_KIND_ABORTED:      storedtext.State(RolloutAborted),
 	catalogv1.RolloutStep_KIND_FAILED:       storedtext.State(RolloutFailed),
@@ -254,7 +275,8 @@ var stopTexts = map[catalogv1.RolloutStep_Kind]*storedtext.Text{
 	catalogv1.RolloutStep_KIND_ROLLED_BACK:  storedtext.New("step-rolled-back", "rolled back"),
 }
 
-// addStopStep adds a step in which fanout stops a rollout, or takes it back.
+// addStopStep adds a step in which the machine pauses, ends or rolls back a rollout for the given reason. kind
+// must be a key of stopTexts.
 func (e *edit) addStopStep(r *catalogv1.Rollout, kind catalogv1.RolloutStep_Kind, reason *storedtext.Text) {
 	e.addStep(r, &catalogv1.RolloutStep{
 		Actor:  fanoutActor,
@@ -269,8 +291,10 @@ func (e *edit) warn(r *catalogv1.Rollout, text *storedtext.Text) {
 	e.addPlainStep(r, fanoutActor, catalogv1.RolloutStep_KIND_WARNING, text)
 }
 
-// addStep adds a step that has more fields than step sets. The text is only for people. It is still part of the
-// replicated state, so another wording is a changed rule: see package feature.
+// addStep adds a step to a rollout's history. It sets the step's time, and derives its text from s.What.
+//
+// The text is only for people. But it is part of the replicated state, so a new wording is a changed rule that
+// needs a feature level: see package feature.
 func (e *edit) addStep(r *catalogv1.Rollout, s *catalogv1.RolloutStep) {
 	s.At = e.now()
 	s.Reason = clip(s.Reason, maxText)
@@ -289,10 +313,10 @@ func (currentRules) addStep(r *catalogv1.Rollout, s *catalogv1.RolloutStep) {
 	}
 }
 
-// now returns the machine's clock. Unlike the machine's own now, it is never nil.
+// now returns the machine's clock. Unlike Machine.now, it never returns nil.
 func (e *edit) now() *timestamppb.Timestamp { return timestamppb.New(e.machine.clock) }
 
-// clip limits a text to n bytes.
+// clip shortens a text to at most n bytes. A shortened text ends with an ellipsis.
 func clip(s string, n int) string {
 	if len(s) <= n {
 		return s
@@ -304,6 +328,7 @@ func clip(s string, n int) string {
 	return s[:cut] + "…"
 }
 
+// addElapsed returns the sum of d and elapsed, but at most maxElapsed.
 func addElapsed(d *durationpb.Duration, elapsed time.Duration) *durationpb.Duration {
 	return durationpb.New(min(d.AsDuration()+elapsed, maxElapsed))
 }

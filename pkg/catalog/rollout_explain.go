@@ -12,8 +12,9 @@ import (
 
 // This file explains to people what a rollback would do, or why it is refused. It changes nothing.
 
-// HalfWay returns the ended rollouts whose images some groups show again after a rollback of r, while other groups
-// never had them. Such a rollout did not succeed, or it brought the images of r to some groups first.
+// HalfWay returns the IDs of the ended rollouts that a rollback of r leaves half done: some groups serve their
+// images again, while other groups never had them. Such a rollout either did not succeed, or brought the
+// images of r to some groups first.
 func (s *Snapshot) HalfWay(r *catalogv1.Rollout) (ids []string) {
 	s.rollouts.Scan(func(x *catalogv1.Rollout) bool {
 		if x.Id == r.GetId() || !Ended(x) || x.Settled || UndoneOf(x) != nil || !wasCoveredBy(x, r.GetId()) {
@@ -30,7 +31,8 @@ func (s *Snapshot) HalfWay(r *catalogv1.Rollout) (ids []string) {
 	return ids
 }
 
-// wasCoveredBy reports whether a rollout covers refs of x, or did so until it was rolled back.
+// wasCoveredBy reports whether the rollout with the given ID covers refs of r, or did so until it was rolled
+// back.
 func wasCoveredBy(x *catalogv1.Rollout, id string) bool {
 	return id != "" && (x.SupersededBy == id ||
 		slices.ContainsFunc(x.Items, func(it *catalogv1.RolloutItem) bool { return it.SupersededBy == id }) ||
@@ -44,6 +46,8 @@ func (s *state) whyFinal(rollout *catalogv1.Rollout) string {
 	if len(rollout.Items) == 0 {
 		return s.explainUnchanged(rollout)
 	}
+
+	// Compose the advice on what to do in place of a rollback.
 	before, added, onlyRolledBack := s.servedBefore(rollout)
 	instead := ""
 	if len(before) > 0 {
@@ -55,6 +59,7 @@ func (s *state) whyFinal(rollout *catalogv1.Rollout) string {
 	if instead == "" && onlyRolledBack {
 		instead = "; promote a fixed image instead"
 	}
+
 	successorID := rollout.SupersededBy
 	if successorID == "" && !rollout.Settled {
 		successorID = rollout.Items[0].SupersededBy
@@ -75,9 +80,12 @@ func (s *state) whyFinal(rollout *catalogv1.Rollout) string {
 		" that ended" + instead
 }
 
-// servedBefore returns what most groups had before a rollout, as arguments for a promotion, and the refs that were
-// new and can be removed. It ignores the rollout's own image, which headquarters may have shown since its push. It
-// also ignores images that were rolled back, and sets faulty if a ref had only such images.
+// servedBefore describes how to undo a rollout without a rollback. before lists, as "ref@digest", the image
+// that most groups had for each ref before the rollout. added lists the refs that the rollout has created, and
+// that can be removed.
+//
+// It ignores the rollout's own image, which headquarters may have served since its push. It also ignores the
+// images that were rolled back. onlyRolledBack is true if a ref had only such images.
 func (s *state) servedBefore(rollout *catalogv1.Rollout) (before, added []string, onlyRolledBack bool) {
 	for i, item := range rollout.Items {
 		groupsByDigest := map[string]int{}
@@ -106,7 +114,8 @@ func (s *state) servedBefore(rollout *catalogv1.Rollout) (before, added []string
 	return before, added, onlyRolledBack
 }
 
-// lastToIntroduce returns the last other rollout that brought one of r's images; nil if there is none.
+// lastToIntroduce returns the latest other rollout that introduced one of r's images, and that has ended and
+// was not rolled back. It returns nil if there is none.
 func (s *state) lastToIntroduce(r *catalogv1.Rollout) (last *catalogv1.Rollout) {
 	s.rollouts.Scan(func(x *catalogv1.Rollout) bool {
 		if x.Id != r.Id && Ended(x) && UndoneOf(x) == nil && (last == nil || x.Started.AsTime().After(last.Started.AsTime())) &&
@@ -121,7 +130,8 @@ func (s *state) lastToIntroduce(r *catalogv1.Rollout) (last *catalogv1.Rollout) 
 	return last
 }
 
-// explainUnchanged describes why a rollout that changed nothing can't be rolled back, and how to go back.
+// explainUnchanged describes why a rollout that changed nothing can't be rolled back, and how to go back
+// instead.
 func (s *state) explainUnchanged(r *catalogv1.Rollout) string {
 	last := s.lastToIntroduce(r)
 	if last != nil && !last.Settled {
@@ -135,8 +145,9 @@ func (s *state) explainUnchanged(r *catalogv1.Rollout) string {
 	return unchangedReason.Text
 }
 
-// isOnlySource reports whether groups still show a ref that r's item i created, and no other rollout has that image.
-// Otherwise another product may need the ref.
+// isOnlySource reports whether the ref of r's item i exists only because of r: some group that lacked the ref
+// before now serves the item's image, and no other rollout has that image. Otherwise another product may need
+// the ref.
 func (s *state) isOnlySource(r *catalogv1.Rollout, i int) bool {
 	ref := itemRef(r.Items[i])
 	digest := r.Items[i].Target.GetDigest()
@@ -157,7 +168,7 @@ func (s *state) isOnlySource(r *catalogv1.Rollout, i int) bool {
 	return only
 }
 
-// listSuffix returns the end of a sentence that names the first of some refs.
+// listSuffix returns a colon followed by the first few refs, for the end of a message.
 func listSuffix(refs []string) string {
 	const limit = 3
 	if len(refs) > limit {

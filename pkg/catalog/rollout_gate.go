@@ -10,7 +10,11 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// Verdicts of an answer. An answer for which neither condition holds has none.
+// A gate is an approval or a check before or after a wave. The simplest check passes when its URL answers with a 2xx
+// status. This file has the checks with conditions, which need a number of answers and tolerate some bad ones.
+
+// These are the verdicts on an answer to a check. The verdict is empty if neither condition holds for the
+// answer.
 const (
 	AnswerGood = "good"
 	AnswerBad  = "bad"
@@ -24,17 +28,21 @@ const (
 	maxValue       = 160     // bytes of an answer
 )
 
-// Conditional reports whether a check uses the content of its answers: it judges them by conditions, or keeps a baseline
-// for those of other checks.
+// Conditional reports whether a check uses the content of its answers. It does if it has conditions, or if it
+// measures a baseline for the conditions of other checks.
 func Conditional(c *catalogv1.Check) bool {
 	return c.GetSuccessCondition() != "" || c.GetFailureCondition() != "" || c.GetBaseline() == BaselineMeasure
 }
 
-// conditionsOf returns the check from which the conditions and the baseline of a gate are read.
+// conditionsOf returns the check from which the conditions and the baseline of a gate are read. Only the rules
+// of older levels, which have neither, return something other than c.
 func (currentRules) conditionsOf(c *catalogv1.Check) *catalogv1.Check { return c }
 
-// countAnswer counts an answer. The gate passes with enough answers, and fails as soon as too many are bad. The root has
-// evaluated the conditions: a later version of their language must not change what happened.
+// countAnswer adds an answer to the state of a gate. The gate passes when it has enough answers, and fails as
+// soon as too many of them are bad.
+//
+// The leader has already evaluated the conditions, and the answer contains the verdict. So a later version of
+// the conditions' language can't change the result when the log is applied again.
 func (e *edit) countAnswer(r *catalogv1.Rollout, gate *catalogv1.RolloutGate, check *catalogv1.Check, answer *catalogv1.GateAnswer) {
 	if answer == nil {
 		return // the next attempt may get one
@@ -48,6 +56,7 @@ func (e *edit) countAnswer(r *catalogv1.Rollout, gate *catalogv1.RolloutGate, ch
 	case AnswerBad:
 		gate.Bad++
 	}
+
 	switch {
 	case gate.Bad > check.FailureLimit:
 		gate.Result = GateFailed
@@ -57,8 +66,8 @@ func (e *edit) countAnswer(r *catalogv1.Rollout, gate *catalogv1.RolloutGate, ch
 	}
 }
 
-// trimAnswers leaves out old answers if there are too many. Bad ones stay longest, since a person may have had the gate try
-// again; the newest always stays.
+// trimAnswers removes old answers until at most maxAnswers are left. The newest answer always stays. Bad
+// answers stay longest, so that they remain visible after a person has let the gate try again.
 func trimAnswers(list []*catalogv1.GateAnswer) []*catalogv1.GateAnswer {
 	for len(list) > maxAnswers {
 		i := slices.IndexFunc(list[:len(list)-1], func(a *catalogv1.GateAnswer) bool { return a.Verdict != AnswerBad })
@@ -80,6 +89,7 @@ func conditionReason(c *catalogv1.Check, g *catalogv1.RolloutGate) *storedtext.T
 	return storedtext.New("check-not-passed", "check %s: not passed within %s: %s", c.Url, timeout, detail)
 }
 
+// validateConditional refuses a plan that has too many checks with conditions.
 func validateConditional(p *catalogv1.Plan) *Refusal {
 	n := 0
 	for _, w := range p.Waves {
@@ -89,12 +99,14 @@ func validateConditional(p *catalogv1.Plan) *Refusal {
 			}
 		}
 	}
+
 	if n > maxConditional {
 		return refuse(ErrInvalid, "%d gates with conditions, at most %d are allowed", n, maxConditional)
 	}
 	return nil
 }
 
+// validateConditions checks the fields of a check that concern its conditions.
 func validateConditions(where string, c *catalogv1.Check) *Refusal {
 	if len(c.Query) > maxQuery || c.Count > maxCount || c.FailureLimit > maxCount {
 		return refuse(ErrInvalid, "%s: a check with a query of %d bytes, %d answers and %d failures; at most %d, %d and %d are allowed",
@@ -127,7 +139,8 @@ func validateAnswers(where string, list ...*catalogv1.GateAnswer) *Refusal {
 	return nil
 }
 
-// FailedCheck reports whether a check has failed, and nobody has continued since.
+// FailedCheck reports whether a check of a rollout has failed, and nobody has resumed or continued the rollout
+// since.
 func FailedCheck(r *catalogv1.Rollout) bool {
 	for i, w := range r.GetWaves() {
 		if slices.ContainsFunc(w.GetGates(), func(g *catalogv1.RolloutGate) bool {

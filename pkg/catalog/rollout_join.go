@@ -8,8 +8,8 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// TakesIn reports whether a rollout takes in groups that join: while it moves forward, and after its success
-// until it settles.
+// TakesIn reports whether a rollout accepts new groups that join the fabric. It does while it moves forward,
+// and after its success until it settles.
 func TakesIn(r *catalogv1.Rollout) bool {
 	switch r.GetPhase() {
 	case RolloutPaused, RolloutRollingBack:
@@ -20,7 +20,8 @@ func TakesIn(r *catalogv1.Rollout) bool {
 	return !Ended(r)
 }
 
-// addJoinedGroups adds groups that joined to a rollout, as if its plan had always had them.
+// addJoinedGroups adds new groups to a rollout, as if its plan had always had them. It ignores the groups that
+// are invalid, or that the plan can't take.
 func (currentRules) addJoinedGroups(e *edit, r *catalogv1.Rollout, joined []*catalogv1.JoinedGroup) {
 	for _, j := range joined {
 		if !TakesIn(r) || int(j.GetWave()) >= len(r.Waves) || validateGroupPath(j.GetGroup()) != nil || !canAddGroup(r, j) {
@@ -50,7 +51,8 @@ func (currentRules) addJoinedGroups(e *edit, r *catalogv1.Rollout, joined []*cat
 	}
 }
 
-// canAddGroup reports whether a plan does not have a group yet and can take it.
+// canAddGroup reports whether a group is not in a rollout yet, and the rollout stays within its limits with
+// it.
 func canAddGroup(r *catalogv1.Rollout, j *catalogv1.JoinedGroup) bool {
 	pathBytes := len(j.Group)
 	for _, g := range r.Groups {
@@ -59,12 +61,14 @@ func canAddGroup(r *catalogv1.Rollout, j *catalogv1.JoinedGroup) bool {
 		}
 		pathBytes += len(g.Group)
 	}
+
 	n := len(r.Groups) + 1
 	return n <= maxPlanGroups && pathBytes <= maxPlanPaths && n*len(r.Items) <= maxBefore
 }
 
-// releaseToLateGroups releases to groups that joined after their wave was complete. While the rollout runs, they wait for
-// a rollout that covers one of its refs, as all groups do.
+// releaseToLateGroups gives the release to the groups that joined after their wave had finished releasing.
+// While the rollout runs, such a group must first wait for any rollout that covers one of the refs, like all
+// other groups.
 func (currentRules) releaseToLateGroups(a *advancer) {
 	if !TakesIn(a.rollout) {
 		return

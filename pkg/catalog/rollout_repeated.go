@@ -6,11 +6,11 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// A promotion can be repeated for the groups that the first one left out. People see these rollouts as one
-// release, so a rollback of the last one removes the layers of all of them.
+// A promotion can be repeated for the groups that the first rollout left out. People see these rollouts as one
+// release, so a rollback of the last rollout removes the layers of all of them.
 
-// repeats reports whether a rollout repeats an earlier one. It has the same images and all of its groups, and
-// either the earlier one missed a group, or the later one brings nothing new.
+// repeats reports whether r repeats an earlier rollout. It must have the same images, and all groups of the
+// earlier rollout. In addition, either the earlier rollout has missed a group, or r brings nothing new.
 func repeats(r, earlier *catalogv1.Rollout) bool {
 	images := slices.Concat(r.Items, r.Unchanged)
 	theirs := slices.Concat(earlier.Items, earlier.Unchanged)
@@ -23,15 +23,16 @@ func repeats(r, earlier *catalogv1.Rollout) bool {
 		!slices.ContainsFunc(r.Items, func(it *catalogv1.RolloutItem) bool { return introducesUncovered(r, it.Target.GetDigest()) })
 }
 
-// hasImage reports whether one of the items has the ref and the image of another.
+// hasImage reports whether one of the items has the same ref and the same image as the item it.
 func hasImage(items []*catalogv1.RolloutItem, it *catalogv1.RolloutItem) bool {
 	return slices.ContainsFunc(items, func(x *catalogv1.RolloutItem) bool {
 		return itemRef(x) == itemRef(it) && sameTarget(x.Target, it.Target)
 	})
 }
 
-// repeatedBy returns the earlier rollouts of the same release that go back together with a rollout. They are ended
-// and unsettled. Each of their refs is covered by a rollout of the release, or by one with the same image.
+// repeatedBy returns the earlier rollouts that r repeats, and that are rolled back together with it. They have
+// ended and are not settled. Each of their items is covered by a rollout of the same release, or by a rollout
+// with the same image.
 func (s *state) repeatedBy(r *catalogv1.Rollout) (out []*catalogv1.Rollout) {
 	release := map[string]bool{r.Id: true}
 	inRelease := func(it *catalogv1.RolloutItem) bool { return release[s.coveredBy(it)] }
@@ -56,9 +57,8 @@ func (s *state) isCoveredBySameImage(it *catalogv1.RolloutItem) bool {
 	return hasImage(s.rollout(it.SupersededBy).GetItems(), it)
 }
 
-// anyRepetition reports whether match is true for a rollout that covers and repeats r, or in turn for a repetition
-// of that one. find returns the rollout that covers an item, or nil to ignore it. Covers can form a cycle,
-// because a shared layer may be inserted below others.
+// anyRepetition reports whether match returns true for a rollout that covers and repeats r, or in turn for a
+// repetition of such a rollout. find returns the rollout that covers an item, or nil to ignore the item.
 func anyRepetition(
 	r *catalogv1.Rollout, find func(*catalogv1.RolloutItem) *catalogv1.Rollout, match func(*catalogv1.Rollout) bool,
 ) bool {
@@ -77,7 +77,8 @@ func anyRepetition(
 	return false
 }
 
-// isBeingRepeated reports whether a rollout has a repetition that is running, or that top has just ended.
+// isBeingRepeated reports whether r has a repetition that is running, or that the new rollout top has just
+// superseded.
 func (e *edit) isBeingRepeated(r, top *catalogv1.Rollout) bool {
 	find := func(it *catalogv1.RolloutItem) *catalogv1.Rollout {
 		if it.SupersededBy == top.Id {

@@ -13,15 +13,20 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// A soak tests a release only while somebody could see it fail.
+// A soak tests a release only while a failure of the release would be noticed. This file has the rules for
+// that.
 //
-// In a wave that awaits health, a group has succeeded only while it is healthy. Otherwise it is running again, so its deadline
-// and onOffline apply, and its soak stops. A group that has failed stays so until a person retries it, because a pod that
-// crashes looks good now and then. It can also fail after its wave, for as long as the rollout runs.
+// A wave can await health, which the clusters of its groups report. In such a wave, a group counts as
+// succeeded only while the release is healthy there. Otherwise it returns to the phase "running", so that its
+// deadline and onOffline apply, and its soak stops. A failed group stays failed until a person retries it,
+// because a pod that keeps crashing looks healthy now and then. A group can also fail after its wave, for as
+// long as the rollout runs.
 //
-// Any other wave knows only whether its groups answer. Its soak stops while none of those that have the release does.
+// For any other wave, the only signal is whether its groups answer. Its soak stops while none of the groups
+// that have the release answers.
 
-// refuseAwaitHealthy refuses a plan that awaits health while older members would ignore that.
+// refuseAwaitHealthy refuses a plan that awaits health, if a member of headquarters is so old that it would
+// ignore that.
 func (m *Machine) refuseAwaitHealthy(p *catalogv1.Plan) *Refusal {
 	if m.level < feature.Clusters && slices.ContainsFunc(p.GetWaves(), (*catalogv1.Wave).GetAwaitHealthy) {
 		return refuse(ErrInvalid, "await: healthy needs feature level %d: upgrade all agents of headquarters", feature.Clusters)
@@ -29,20 +34,23 @@ func (m *Machine) refuseAwaitHealthy(p *catalogv1.Plan) *Refusal {
 	return nil
 }
 
-// failsLate reports whether a group that no wave waits for any more has failed all the same.
+// failsLate reports whether the release is failing in a group that awaits health, although the rollout has
+// stopped waiting for that group.
 func (a *advancer) failsLate(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
 	isFailing := o.State == ObservedFailed && o.GetRunning().GetState() == running.Failing
 	isDone := g.Phase == GroupSucceeded || g.Phase == GroupOffline
 	return isFailing && isDone && running.AwaitsHealth(a.rollout, g) && !Ended(a.rollout) && !isRollingBack(a.rollout)
 }
 
-// staysFailed reports whether a failed group does not count as succeeded although its tags have moved.
+// staysFailed reports whether a failed group must not count as succeeded although its tags have moved. That is
+// the case if it is not known to answer, or if its wave awaits health.
 func (a *advancer) staysFailed(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
 	isSilent := o.Contact != catalogv1.Contact_CONTACT_UNSPECIFIED
 	return g.Phase == GroupFailed && (isSilent || running.AwaitsHealth(a.rollout, g))
 }
 
-// succeedGroup lets a running group succeed. A moment of health does not restart its deadline: see refundDeadline.
+// succeedGroup marks a running group as succeeded. If its wave awaits health, the group keeps its waiting
+// time, so that a short period of health does not restart its deadline: see refundDeadline.
 func (a *advancer) succeedGroup(g *catalogv1.RolloutGroup) {
 	waited := g.Waited
 	a.setGroupState(g, GroupSucceeded, nil)
@@ -51,8 +59,9 @@ func (a *advancer) succeedGroup(g *catalogv1.RolloutGroup) {
 	}
 }
 
-// refundDeadline gives a group as much of its deadline back as it has been healthy. So a release that is mostly unhealthy misses
-// the deadline, but the scale-ups and evictions during a long soak do not add up to a failure.
+// refundDeadline reduces a group's waiting time by the time for which it has been healthy. So a release that
+// is mostly unhealthy misses the deadline, but the scale-ups and evictions during a long soak do not add up to
+// a failure.
 func refundDeadline(g *catalogv1.RolloutGroup, healthyFor time.Duration) {
 	waited := g.Waited.AsDuration() - healthyFor
 	g.Waited = nil
@@ -61,10 +70,12 @@ func refundDeadline(g *catalogv1.RolloutGroup, healthyFor time.Duration) {
 	}
 }
 
-// observeSucceeded handles a group of the open wave that has succeeded.
+// observeSucceeded applies the observation of a group in the open wave that has succeeded. The group may fail,
+// or return to the phase "running". It reports whether the group's phase has changed.
 func (a *advancer) observeSucceeded(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
 	notHealthy := o.State != ObservedDelivered && o.Running != nil && !running.IsDone(o.Running.State)
 	lostInSoak := g.Obstacle == catalogv1.Obstacle_OBSTACLE_SILENCE && a.rollout.Phase == RolloutSoaking
+
 	switch {
 	case o.State == ObservedFailed:
 		a.failGroup(g, storedtext.Of(o))
@@ -80,7 +91,8 @@ func (a *advancer) observeSucceeded(g *catalogv1.RolloutGroup, o *catalogv1.Obse
 	return true
 }
 
-// noteContact records whether a group that has the release still answers. What a new leader does not know stays as it is.
+// noteContact records in the blocker of a group with the release whether the group still answers. If the
+// leader is new and has not heard from the group yet, the blocker stays as it is.
 func noteContact(g *catalogv1.RolloutGroup, contact catalogv1.Contact) {
 	wasSilent := g.Obstacle == catalogv1.Obstacle_OBSTACLE_SILENCE
 	switch {
@@ -91,12 +103,14 @@ func noteContact(g *catalogv1.RolloutGroup, contact catalogv1.Contact) {
 	}
 }
 
-// isTesting reports whether a group is done, with the release at one of its sites. It is offline if another site is missing.
+// isTesting reports whether the rollout no longer waits for a group, and at least one of the group's sites has
+// the release. Such a group is in the phase "offline" if another of its sites is missing.
 func isTesting(g *catalogv1.RolloutGroup) bool {
 	return len(g.Receipts) > 0 && (g.Phase == GroupSucceeded || g.Phase == GroupOffline)
 }
 
-// watchSoak marks the groups without which the open wave can't soak. It reports whether a group has missed its deadline.
+// watchSoak marks the groups for which the soak of the open wave must wait. If the wave awaits health, it also
+// fails the groups that have missed their deadline, and reports whether there were any.
 func (a *advancer) watchSoak(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 	switch {
 	case plan.AwaitHealthy:
@@ -109,7 +123,8 @@ func (a *advancer) watchSoak(w *catalogv1.RolloutWave, plan *catalogv1.Wave) boo
 	return false
 }
 
-// silentTesters returns the groups of the open wave that test the release, or nil if one of them answers.
+// silentTesters returns the groups of the open wave that test the release, if none of them answers. Otherwise
+// it returns nil.
 func (a *advancer) silentTesters() (silent []*catalogv1.RolloutGroup) {
 	for g := range a.groupsOf(a.rollout.Wave) {
 		if !isTesting(g) || !canTest(a.rollout, g, g.Wave) {
@@ -123,7 +138,8 @@ func (a *advancer) silentTesters() (silent []*catalogv1.RolloutGroup) {
 	return silent
 }
 
-// failEarlierWave applies onFailure of a finished wave in which too many groups have failed since.
+// failEarlierWave applies onFailure of a finished wave if too many of its groups have failed since its end. It
+// reports whether there was such a wave.
 func (a *advancer) failEarlierWave() bool {
 	for i, plan := range a.rollout.Plan.Waves[:a.rollout.Wave] {
 		if !plan.AwaitHealthy {
