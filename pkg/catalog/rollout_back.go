@@ -20,7 +20,7 @@ func (a *advancer) steerRollback(steer *catalogv1.SteerRollout, actor string) *R
 	rollout := a.rollout
 
 	// pastFreezes is nil unless the frozen groups must go back, too.
-	var pastFreezes *catalogv1.Exception // who takes back frozen groups, too
+	var pastFreezes *catalogv1.Exception
 	if steer.Past == PastFreezes {
 		pastFreezes = &catalogv1.Exception{Past: steer.Past, By: actor, At: a.now(), Reason: steer.Reason}
 	}
@@ -35,16 +35,19 @@ func (a *advancer) steerRollback(steer *catalogv1.SteerRollout, actor string) *R
 		rollout.Undone.Frozen = pastFreezes
 		for _, g := range rollout.Groups {
 			if g.Phase == GroupSkipped && keepsRelease(g) {
-				a.setGroupPhase(g, GroupOffline) // it is observed again
+				a.setGroupPhase(g, GroupOffline) // The leader observes an offline group again.
 			}
 		}
 		return nil
 	case rollout.Settled:
 		return refuse(ErrInvalid, "rollout %s can't be rolled back: %s", rollout.Id, a.machine.whyFinal(rollout))
 	}
+
+	// Regain the refs whose covering rollout is gone. Then check that the rollout can go back.
 	a.uncover(rollout)
 	for _, it := range rollout.Items {
-		if other := a.machine.activeRolloutAt(itemRef(it)); other != nil && other.Id != rollout.Id && !a.machine.isCovered(it) {
+		other := a.machine.activeRolloutAt(itemRef(it))
+		if other != nil && other.Id != rollout.Id && !a.machine.isCovered(it) {
 			return underRollout(itemRef(it), other)
 		}
 	}
@@ -54,8 +57,14 @@ func (a *advancer) steerRollback(steer *catalogv1.SteerRollout, actor string) *R
 	if err := a.rules.refuseRollback(a); err != nil {
 		return err
 	}
-	a.rollBackRelease(rollout, withUserReason(storedtext.New("step-rolled-back-by", "rolled back by %s", actor), steer.Reason), actor, steer.Reason)
-	if i := slices.IndexFunc(rollout.Items, (*catalogv1.RolloutItem).GetShared); i >= 0 && a.machine.allCovered(rollout) {
+
+	summary := withUserReason(storedtext.New("step-rolled-back-by", "rolled back by %s", actor), steer.Reason)
+	a.rollBackRelease(rollout, summary, actor, steer.Reason)
+
+	// The rollback has left the shared images to the rollouts that need them. If no ref remains, the refusal discards
+	// the whole edit.
+	i := slices.IndexFunc(rollout.Items, (*catalogv1.RolloutItem).GetShared)
+	if i >= 0 && a.machine.allCovered(rollout) {
 		return refuse(ErrInvalid, "rollout %s can't be rolled back: rollout %s needs the same images: roll that one back first",
 			rollout.Id, rollout.Items[i].SupersededBy)
 	}
@@ -75,11 +84,14 @@ func (currentRules) refuseRollback(a *advancer) *Refusal {
 	if !Ended(rollout) {
 		return nil
 	}
-	foreign := func(it *catalogv1.RolloutItem) bool { return itemOf(rollout, itemRef(it)) == nil }
+
+	isOtherRef := func(it *catalogv1.RolloutItem) bool { return itemOf(rollout, itemRef(it)) == nil }
 	for _, it := range rollout.Items {
 		fix := a.readRollout(it.SupersededBy)
-		if fix != nil && a.rules.isFollowUp(rollout, it) && UndoneOf(fix) == nil && !hasImage(fix.Items, it) &&
-			!slices.ContainsFunc(fix.Items, foreign) {
+		if fix == nil || !a.rules.isFollowUp(rollout, it) || UndoneOf(fix) != nil {
+			continue
+		}
+		if !hasImage(fix.Items, it) && !slices.ContainsFunc(fix.Items, isOtherRef) {
 			return refuse(ErrInvalid, "rollout %s can't be rolled back: rollout %s took its place: roll that one back",
 				rollout.Id, fix.Id)
 		}
@@ -101,11 +113,13 @@ func (e *edit) rollBackRelease(r *catalogv1.Rollout, summary *storedtext.Text, b
 	repeated := e.machine.repeatedBy(r)
 	e.shareImages(r, repeated)
 	e.startRollback(r, summary, by, reason)
-	for _, x := range repeated {
-		x = e.reviseRollout(x.Id)
-		e.startRollback(x, storedtext.Of(r), by, reason)
-		e.addStopStep(x, catalogv1.RolloutStep_KIND_ROLLING_BACK, storedtext.New("had-repeated", "rollout %s had repeated it", r.Id))
-		e.advance(x, observation{})
+
+	for _, earlier := range repeated {
+		earlier = e.reviseRollout(earlier.Id)
+		e.startRollback(earlier, storedtext.Of(r), by, reason)
+		why := storedtext.New("had-repeated", "rollout %s had repeated it", r.Id)
+		e.addStopStep(earlier, catalogv1.RolloutStep_KIND_ROLLING_BACK, why)
+		e.advance(earlier, observation{})
 	}
 }
 
@@ -141,10 +155,13 @@ func (currentRules) setUndone(r *catalogv1.Rollout, u *catalogv1.Undone) { r.Und
 // rollback ends when each group has returned to its earlier images, or has missed its deadline.
 func (currentRules) rollBackGroups(a *advancer) bool {
 	moved := false
-	waiting := false
 	for wave, plan := range a.rollout.Plan.Waves {
-		moved = a.failOverdueRollbacks(uint32(wave), plan) || moved
+		if a.failOverdueRollbacks(uint32(wave), plan) {
+			moved = true
+		}
 	}
+
+	waiting := false
 	for _, g := range a.rollout.Groups {
 		// If the rollout was restored from a backup, a wave may have reached the group after that backup. So
 		// the group must confirm its return, like a group that is known to have the release.

@@ -20,15 +20,20 @@ import (
 // them only in commit. So a change that is refused halfway modifies nothing.
 type edit struct {
 	machine *Machine
-	rules   rules
-	// publisher is the publisher of the changed records.
+	// rules are the rules of the feature level at which the change is applied.
+	rules rules
+	// publisher becomes the publisher of the changed records.
 	publisher string
-	records   map[Ref]*catalogv1.Record
-	rollouts  map[string]*catalogv1.Rollout
-	// touched are records that get a new revision although nothing in them changes.
+
+	// records contains the copies of the records that the edit may modify.
+	records map[Ref]*catalogv1.Record
+	// rollouts contains the copies of the rollouts that the edit may modify, by ID. A dropped rollout has a nil entry.
+	rollouts map[string]*catalogv1.Rollout
+
+	// touched contains the refs whose records get a new revision even if nothing in them changes.
 	touched map[Ref]bool
-	// lostDigests are digests that lost against the record that is committed first, by an operator's decision. They
-	// make it a new revision.
+	// lostDigests are the digests that lost a conflict, by an operator's decision, against the record that is
+	// committed first. They go into that record's history, so it gets a new revision.
 	lostDigests []string
 	// decisions are the images that this edit chooses: see decisions.go.
 	decisions map[Ref][]*catalogv1.Decision
@@ -171,7 +176,7 @@ func (e *edit) commit(first Ref) []Ref {
 	for _, id := range slices.Sorted(maps.Keys(e.rollouts)) {
 		r := e.rollouts[id]
 		if r == nil {
-			continue
+			continue // The rollout was dropped.
 		}
 
 		// The steps that this edit has added get the phase that the rollout has after the whole change.
@@ -179,7 +184,7 @@ func (e *edit) commit(first Ref) []Ref {
 			if s.Phase != "" || s.At.AsTime().Before(e.machine.clock) {
 				break
 			}
-			s.Phase = r.Phase // the phase after the whole change
+			s.Phase = r.Phase
 		}
 		e.machine.rollouts.Set(r)
 		e.machine.rememberReleaseFile(r)
@@ -220,20 +225,27 @@ func (e *edit) setGroupPhase(g *catalogv1.RolloutGroup, phase string) bool {
 	if g.Phase == phase {
 		return false
 	}
-	// A new root must assume that content is missing where a site has not reported yet. Then a group returns
-	// from "staged" to "staging", but its waiting time must not start again.
-	if ahead := []string{GroupStaging, GroupStaged}; !slices.Contains(ahead, g.Phase) ||
-		!slices.Contains(ahead, phase) {
+
+	// The waiting time starts again in the new phase, except between "staging" and "staged". A new leader must assume
+	// that content is missing at a site that has not reported yet. The group then returns from "staged" to "staging",
+	// which must not extend its deadline.
+	stagingPhases := []string{GroupStaging, GroupStaged}
+	if !slices.Contains(stagingPhases, g.Phase) || !slices.Contains(stagingPhases, phase) {
 		g.Waited = nil
 	}
-	g.Phase, g.Since, g.Awaited = phase, e.now(), false
+
+	g.Phase = phase
+	g.Since = e.now()
+	g.Awaited = false
 	return true
 }
 
 // endRollout ends a rollout in the given phase. It changes no layer, so the groups keep the images that they
 // were given.
 func (e *edit) endRollout(r *catalogv1.Rollout, phase string, reason *storedtext.Text) {
-	r.Phase, r.ResumePhase, r.Ended = phase, "", e.now()
+	r.Phase = phase
+	r.ResumePhase = ""
+	r.Ended = e.now()
 	r.Reason, r.Why = e.textFields(reason, maxText)
 	if phase == RolloutFailed || phase == RolloutAborted {
 		e.closeWaves(r, reason)
@@ -250,10 +262,12 @@ func (e *edit) closeWaves(r *catalogv1.Rollout, reason *storedtext.Text) {
 	for _, w := range r.Waves {
 		switch w.Phase {
 		case WaveSucceeded, WaveFailed, WaveSkipped:
+			// The wave has ended already.
 		case WavePending:
 			w.Phase = WaveSkipped
 		default:
-			w.Phase, w.Closed = WaveFailed, e.now()
+			w.Phase = WaveFailed
+			w.Closed = e.now()
 			if w.Reason == "" {
 				w.Reason, w.Why = e.textFields(reason, maxText)
 			}

@@ -16,15 +16,21 @@ import (
 // images again, while other groups never had them. Such a rollout either did not succeed, or brought the
 // images of r to some groups first.
 func (s *Snapshot) HalfWay(r *catalogv1.Rollout) (ids []string) {
-	s.rollouts.Scan(func(x *catalogv1.Rollout) bool {
-		if x.Id == r.GetId() || !Ended(x) || x.Settled || UndoneOf(x) != nil || !wasCoveredBy(x, r.GetId()) {
+	s.rollouts.Scan(func(other *catalogv1.Rollout) bool {
+		canBeRolledBack := Ended(other) && !other.Settled && UndoneOf(other) == nil
+		if other.Id == r.GetId() || !canBeRolledBack || !wasCoveredBy(other, r.GetId()) {
 			return true
 		}
-		same := slices.ContainsFunc(x.Items, func(it *catalogv1.RolloutItem) bool { return hasImage(r.Items, it) })
-		missed := func(g *catalogv1.RolloutGroup) bool { return !keepsRelease(groupOf(x, g.Group)) }
-		if (same || x.Phase != RolloutSucceeded) && slices.ContainsFunc(x.Groups, keepsRelease) &&
-			slices.ContainsFunc(r.Groups, missed) {
-			ids = append(ids, x.Id)
+
+		isImageOfR := func(it *catalogv1.RolloutItem) bool { return hasImage(r.Items, it) }
+		sharesImage := slices.ContainsFunc(other.Items, isImageOfR)
+		if other.Phase == RolloutSucceeded && !sharesImage {
+			return true
+		}
+
+		wasMissed := func(g *catalogv1.RolloutGroup) bool { return !keepsRelease(groupOf(other, g.Group)) }
+		if slices.ContainsFunc(other.Groups, keepsRelease) && slices.ContainsFunc(r.Groups, wasMissed) {
+			ids = append(ids, other.Id)
 		}
 		return true
 	})
@@ -33,10 +39,14 @@ func (s *Snapshot) HalfWay(r *catalogv1.Rollout) (ids []string) {
 
 // wasCoveredBy reports whether the rollout with the given ID covers refs of r, or did so until it was rolled
 // back.
-func wasCoveredBy(x *catalogv1.Rollout, id string) bool {
-	return id != "" && (x.SupersededBy == id ||
-		slices.ContainsFunc(x.Items, func(it *catalogv1.RolloutItem) bool { return it.SupersededBy == id }) ||
-		slices.ContainsFunc(x.Steps, func(s *catalogv1.RolloutStep) bool { return TypedStep(s).ReturnedBy == id }))
+func wasCoveredBy(r *catalogv1.Rollout, id string) bool {
+	if id == "" {
+		return false
+	}
+
+	isCovered := func(it *catalogv1.RolloutItem) bool { return it.SupersededBy == id }
+	returnedRefs := func(s *catalogv1.RolloutStep) bool { return TypedStep(s).ReturnedBy == id }
+	return r.SupersededBy == id || slices.ContainsFunc(r.Items, isCovered) || slices.ContainsFunc(r.Steps, returnedRefs)
 }
 
 // WhyFinal describes why a settled rollout, which may be archived, can't be rolled back, and what to do instead.
@@ -65,13 +75,16 @@ func (s *state) whyFinal(rollout *catalogv1.Rollout) string {
 		successorID = rollout.Items[0].SupersededBy
 	}
 	successor := s.rollout(successorID)
+	canRollBackSuccessor := successor != nil && successor.Phase != RolloutRolledBack && !successor.Settled
+	wasReleased := func(g *catalogv1.RolloutGroup) bool { return g.Attempts > 0 }
+
 	switch {
-	case successor != nil && successor.Phase != RolloutRolledBack && !successor.Settled && len(before) == 0:
+	case canRollBackSuccessor && len(before) == 0:
 		return "rollout " + successorID + " took its place: roll that one back"
-	case successor != nil && successor.Phase != RolloutRolledBack && !successor.Settled:
+	case canRollBackSuccessor:
 		return "rollout " + successorID + " took its place: roll that one back, or promote what was shown " +
 			"before" + listSuffix(before)
-	case !slices.ContainsFunc(rollout.Groups, func(g *catalogv1.RolloutGroup) bool { return g.Attempts > 0 }):
+	case !slices.ContainsFunc(rollout.Groups, wasReleased):
 		return "it released nothing"
 	case !s.clock.Before(rollout.Ended.AsTime().Add(s.holdTime())):
 		return fmt.Sprintf("it ended more than %v ago%s", s.holdTime(), instead)
@@ -96,12 +109,16 @@ func (s *state) servedBefore(rollout *catalogv1.Rollout) (before, added []string
 		}
 		hadOtherImage := len(groupsByDigest) > 0
 		maps.DeleteFunc(groupsByDigest, func(d string, _ int) bool { return s.lastRollback(d) != nil })
+
+		// Of equally common images, choose the lowest digest, so that the result does not depend on the map's order.
 		mostCommon := ""
 		for d, n := range groupsByDigest {
-			if mostCommon == "" || cmp.Or(cmp.Compare(n, groupsByDigest[mostCommon]), strings.Compare(mostCommon, d)) > 0 {
+			order := cmp.Or(cmp.Compare(n, groupsByDigest[mostCommon]), strings.Compare(mostCommon, d))
+			if mostCommon == "" || order > 0 {
 				mostCommon = d
 			}
 		}
+
 		switch {
 		case mostCommon != "":
 			before = append(before, itemRef(item).String()+"@"+mostCommon)
@@ -117,13 +134,21 @@ func (s *state) servedBefore(rollout *catalogv1.Rollout) (before, added []string
 // lastToIntroduce returns the latest other rollout that introduced one of r's images, and that has ended and
 // was not rolled back. It returns nil if there is none.
 func (s *state) lastToIntroduce(r *catalogv1.Rollout) (last *catalogv1.Rollout) {
-	s.rollouts.Scan(func(x *catalogv1.Rollout) bool {
-		if x.Id != r.Id && Ended(x) && UndoneOf(x) == nil && (last == nil || x.Started.AsTime().After(last.Started.AsTime())) &&
-			slices.ContainsFunc(slices.Concat(r.Items, r.Unchanged), func(u *catalogv1.RolloutItem) bool {
-				it := itemOf(x, itemRef(u))
-				return it != nil && !s.isCovered(it) && sameTarget(it.Target, u.Target) && introducesUncovered(x, u.Target.GetDigest())
-			}) {
-			last = x
+	s.rollouts.Scan(func(other *catalogv1.Rollout) bool {
+		if other.Id == r.Id || !Ended(other) || UndoneOf(other) != nil {
+			return true
+		}
+
+		isLater := last == nil || other.Started.AsTime().After(last.Started.AsTime())
+		cameFromOther := func(own *catalogv1.RolloutItem) bool {
+			it := itemOf(other, itemRef(own))
+			if it == nil || s.isCovered(it) {
+				return false
+			}
+			return sameTarget(it.Target, own.Target) && introducesUncovered(other, own.Target.GetDigest())
+		}
+		if isLater && slices.ContainsFunc(slices.Concat(r.Items, r.Unchanged), cameFromOther) {
+			last = other
 		}
 		return true
 	})
@@ -139,7 +164,8 @@ func (s *state) explainUnchanged(r *catalogv1.Rollout) string {
 	}
 	if last != nil {
 		if before, _, _ := s.servedBefore(last); len(before) > 0 {
-			return fmt.Sprintf("it changed nothing: all groups had its images before; promote what was shown before instead%s", listSuffix(before))
+			return fmt.Sprintf("it changed nothing: all groups had its images before; promote what was shown before instead%s",
+				listSuffix(before))
 		}
 	}
 	return unchangedReason.Text
@@ -152,20 +178,21 @@ func (s *state) isOnlySource(r *catalogv1.Rollout, i int) bool {
 	ref := itemRef(r.Items[i])
 	digest := r.Items[i].Target.GetDigest()
 	rec, _ := s.get(ref)
-	if !slices.ContainsFunc(r.Groups, func(g *catalogv1.RolloutGroup) bool {
-		return g.Before[i] == "" && servedDigest(rec, g.Group) == digest
-	}) {
+	servesNewRef := func(g *catalogv1.RolloutGroup) bool { return g.Before[i] == "" && servedDigest(rec, g.Group) == digest }
+	if !slices.ContainsFunc(r.Groups, servesNewRef) {
 		return false
 	}
-	only := true
-	s.rollouts.Scan(func(x *catalogv1.Rollout) bool {
-		items := slices.Concat(x.Items, x.Unchanged)
-		only = x.Id == r.Id || x.Phase == RolloutRolledBack || !slices.ContainsFunc(items, func(it *catalogv1.RolloutItem) bool {
-			return itemRef(it) == ref && it.Target.GetDigest() == digest
-		})
-		return only
+
+	isSameImage := func(it *catalogv1.RolloutItem) bool { return itemRef(it) == ref && it.Target.GetDigest() == digest }
+	isOnly := true
+	s.rollouts.Scan(func(other *catalogv1.Rollout) bool {
+		if other.Id == r.Id || other.Phase == RolloutRolledBack {
+			return true
+		}
+		isOnly = !slices.ContainsFunc(slices.Concat(other.Items, other.Unchanged), isSameImage)
+		return isOnly
 	})
-	return only
+	return isOnly
 }
 
 // listSuffix returns a colon followed by the first few refs, for the end of a message.

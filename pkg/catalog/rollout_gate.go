@@ -21,11 +21,16 @@ const (
 )
 
 const (
-	maxConditional = 256     // checks with conditions in a plan
-	maxQuery       = 2 << 10 // bytes
-	maxCount       = 1000    // answers that a gate needs
-	maxAnswers     = 10      // that are kept of a gate
-	maxValue       = 160     // bytes of an answer
+	// maxConditional is the maximum number of checks with conditions in a plan.
+	maxConditional = 256
+	// maxQuery is the maximum size of a check's query, in bytes.
+	maxQuery = 2 << 10
+	// maxCount is the maximum number of answers that a check may require.
+	maxCount = 1000
+	// maxAnswers is the maximum number of answers that are stored for a gate.
+	maxAnswers = 10
+	// maxValue is the maximum size of an answer's value, in bytes.
+	maxValue = 160
 )
 
 // Conditional reports whether a check uses the content of its answers. It does if it has conditions, or if it
@@ -43,10 +48,13 @@ func (currentRules) conditionsOf(c *catalogv1.Check) *catalogv1.Check { return c
 //
 // The leader has already evaluated the conditions, and the answer contains the verdict. So a later version of
 // the conditions' language can't change the result when the log is applied again.
-func (e *edit) countAnswer(r *catalogv1.Rollout, gate *catalogv1.RolloutGate, check *catalogv1.Check, answer *catalogv1.GateAnswer) {
+func (e *edit) countAnswer(
+	r *catalogv1.Rollout, gate *catalogv1.RolloutGate, check *catalogv1.Check, answer *catalogv1.GateAnswer,
+) {
 	if answer == nil {
-		return // the next attempt may get one
+		return // The next attempt may get an answer.
 	}
+
 	answer = proto.CloneOf(answer)
 	answer.At = e.now()
 	gate.Answers = trimAnswers(append(gate.Answers, answer))
@@ -69,9 +77,11 @@ func (e *edit) countAnswer(r *catalogv1.Rollout, gate *catalogv1.RolloutGate, ch
 // trimAnswers removes old answers until at most maxAnswers are left. The newest answer always stays. Bad
 // answers stay longest, so that they remain visible after a person has let the gate try again.
 func trimAnswers(list []*catalogv1.GateAnswer) []*catalogv1.GateAnswer {
+	isNotBad := func(a *catalogv1.GateAnswer) bool { return a.Verdict != AnswerBad }
 	for len(list) > maxAnswers {
-		i := slices.IndexFunc(list[:len(list)-1], func(a *catalogv1.GateAnswer) bool { return a.Verdict != AnswerBad })
-		list = slices.Delete(list, max(i, 0), max(i, 0)+1)
+		// If all older answers are bad, remove the oldest.
+		i := max(slices.IndexFunc(list[:len(list)-1], isNotBad), 0)
+		list = slices.Delete(list, i, i+1)
 	}
 	return list
 }
@@ -122,8 +132,10 @@ func validateAnswers(where string, list ...*catalogv1.GateAnswer) *Refusal {
 	if len(list) > maxAnswers {
 		return refuse(ErrInvalid, "%s: a gate has %d answers", where, len(list))
 	}
+
 	for _, a := range list {
-		if !slices.Contains([]string{"", AnswerGood, AnswerBad}, a.GetVerdict()) || len(a.GetValue()) > maxValue || len(a.GetBaseline()) > maxValue {
+		isKnownVerdict := slices.Contains([]string{"", AnswerGood, AnswerBad}, a.GetVerdict())
+		if !isKnownVerdict || len(a.GetValue()) > maxValue || len(a.GetBaseline()) > maxValue {
 			return refuse(ErrInvalid, "%s: answer %s, %s", where, quote(a.GetValue()), quote(a.GetVerdict()))
 		}
 		if n := len(a.GetDocument()); n > MaxBaseline {
@@ -143,9 +155,10 @@ func validateAnswers(where string, list ...*catalogv1.GateAnswer) *Refusal {
 // since.
 func FailedCheck(r *catalogv1.Rollout) bool {
 	for i, w := range r.GetWaves() {
-		if slices.ContainsFunc(w.GetGates(), func(g *catalogv1.RolloutGate) bool {
+		isFailedCheck := func(g *catalogv1.RolloutGate) bool {
 			return g.GetResult() == GateFailed && gateOfPlan(r, i, g).GetCheck() != nil
-		}) {
+		}
+		if slices.ContainsFunc(w.GetGates(), isFailedCheck) {
 			return true
 		}
 	}

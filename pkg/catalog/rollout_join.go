@@ -23,30 +23,37 @@ func TakesIn(r *catalogv1.Rollout) bool {
 // addJoinedGroups adds new groups to a rollout, as if its plan had always had them. It ignores the groups that
 // are invalid, or that the plan can't take.
 func (currentRules) addJoinedGroups(e *edit, r *catalogv1.Rollout, joined []*catalogv1.JoinedGroup) {
-	for _, j := range joined {
-		if !TakesIn(r) || int(j.GetWave()) >= len(r.Waves) || validateGroupPath(j.GetGroup()) != nil || !canAddGroup(r, j) {
+	for _, newcomer := range joined {
+		if !TakesIn(r) || int(newcomer.GetWave()) >= len(r.Waves) {
 			continue
 		}
-		w := r.Plan.Waves[j.Wave]
-		before := 0
-		for _, earlier := range r.Plan.Waves[:j.Wave] {
-			before += len(earlier.Groups)
+		if validateGroupPath(newcomer.GetGroup()) != nil || !canAddGroup(r, newcomer) {
+			continue
 		}
-		at, _ := slices.BinarySearch(w.Groups, j.Group)
-		g := &catalogv1.RolloutGroup{Group: j.Group, Wave: j.Wave, Phase: GroupPending, Since: e.now()}
-		if r.Waves[j.Wave].Opened != nil {
-			g.Phase = GroupStaging
+
+		group := &catalogv1.RolloutGroup{Group: newcomer.Group, Wave: newcomer.Wave, Phase: GroupPending, Since: e.now()}
+		if r.Waves[newcomer.Wave].Opened != nil {
+			group.Phase = GroupStaging
 		}
 		for _, it := range r.Items {
-			g.Before = append(g.Before, servedDigest(e.recordBelow(r, it), j.Group))
+			group.Before = append(group.Before, servedDigest(e.recordBelow(r, it), newcomer.Group))
 		}
-		w.Groups = slices.Insert(w.Groups, at, j.Group)
-		r.Groups = slices.Insert(r.Groups, before+at, g)
+
+		// The groups of a rollout are ordered by wave and then by path, like the groups of its plan.
+		wave := r.Plan.Waves[newcomer.Wave]
+		inEarlierWaves := 0
+		for _, earlier := range r.Plan.Waves[:newcomer.Wave] {
+			inEarlierWaves += len(earlier.Groups)
+		}
+		indexInWave, _ := slices.BinarySearch(wave.Groups, newcomer.Group)
+		wave.Groups = slices.Insert(wave.Groups, indexInWave, newcomer.Group)
+		r.Groups = slices.Insert(r.Groups, inEarlierWaves+indexInWave, group)
+
 		e.addStep(r, &catalogv1.RolloutStep{
 			Actor:  fanoutActor,
 			Kind:   catalogv1.RolloutStep_KIND_JOINED,
-			Joined: j.Group,
-			What:   storedtext.New("group-joined", "joined: %s: wave %s", j.Group, w.Name),
+			Joined: newcomer.Group,
+			What:   storedtext.New("group-joined", "joined: %s: wave %s", newcomer.Group, wave.Name),
 		})
 	}
 }
@@ -73,15 +80,20 @@ func (currentRules) releaseToLateGroups(a *advancer) {
 	if !TakesIn(a.rollout) {
 		return
 	}
+
 	for _, g := range a.rollout.Groups {
 		w := a.rollout.Waves[g.Wave]
-		past := w.Opened != nil && w.Phase != WaveRunning && w.Phase != WaveAwaitingWindow &&
-			!a.isMeasuringBaselines(w, a.rollout.Plan.Waves[g.Wave])
-		if !past || !slices.Contains([]string{GroupPending, GroupStaging, GroupStaged}, g.Phase) {
+		if w.Opened == nil || !awaitsRelease(g) {
 			continue
 		}
-		if first := a.waitsFor[g.Group]; first != "" && !Ended(a.rollout) {
-			a.setGroupState(g, g.Phase, waitsForRolloutReason(first))
+		isWaveReleasing := w.Phase == WaveRunning || w.Phase == WaveAwaitingWindow ||
+			a.isMeasuringBaselines(w, a.rollout.Plan.Waves[g.Wave])
+		if isWaveReleasing {
+			continue
+		}
+
+		if otherID := a.waitsFor[g.Group]; otherID != "" && !Ended(a.rollout) {
+			a.setGroupState(g, g.Phase, waitsForRolloutReason(otherID))
 			continue
 		}
 		a.addToRelease(g)

@@ -13,14 +13,19 @@ import (
 // earlier rollout. In addition, either the earlier rollout has missed a group, or r brings nothing new.
 func repeats(r, earlier *catalogv1.Rollout) bool {
 	images := slices.Concat(r.Items, r.Unchanged)
-	theirs := slices.Concat(earlier.Items, earlier.Unchanged)
-	if len(images) != len(theirs) ||
-		slices.ContainsFunc(theirs, func(it *catalogv1.RolloutItem) bool { return !hasImage(images, it) }) ||
-		slices.ContainsFunc(earlier.Groups, func(g *catalogv1.RolloutGroup) bool { return !hasGroup(r, g.Group) }) {
+	earlierImages := slices.Concat(earlier.Items, earlier.Unchanged)
+	isOtherImage := func(it *catalogv1.RolloutItem) bool { return !hasImage(images, it) }
+	if len(images) != len(earlierImages) || slices.ContainsFunc(earlierImages, isOtherImage) {
 		return false
 	}
-	return slices.ContainsFunc(earlier.Groups, func(g *catalogv1.RolloutGroup) bool { return g.Phase != GroupSucceeded }) ||
-		!slices.ContainsFunc(r.Items, func(it *catalogv1.RolloutItem) bool { return introducesUncovered(r, it.Target.GetDigest()) })
+	isOtherGroup := func(g *catalogv1.RolloutGroup) bool { return !hasGroup(r, g.Group) }
+	if slices.ContainsFunc(earlier.Groups, isOtherGroup) {
+		return false
+	}
+
+	wasMissed := func(g *catalogv1.RolloutGroup) bool { return g.Phase != GroupSucceeded }
+	isNew := func(it *catalogv1.RolloutItem) bool { return introducesUncovered(r, it.Target.GetDigest()) }
+	return slices.ContainsFunc(earlier.Groups, wasMissed) || !slices.ContainsFunc(r.Items, isNew)
 }
 
 // hasImage reports whether one of the items has the same ref and the same image as the item it.
@@ -36,15 +41,22 @@ func hasImage(items []*catalogv1.RolloutItem, it *catalogv1.RolloutItem) bool {
 func (s *state) repeatedBy(r *catalogv1.Rollout) (out []*catalogv1.Rollout) {
 	release := map[string]bool{r.Id: true}
 	inRelease := func(it *catalogv1.RolloutItem) bool { return release[s.coveredBy(it)] }
-	elsewhere := func(it *catalogv1.RolloutItem) bool { return !inRelease(it) && !s.isCoveredBySameImage(it) }
+	isCoveredElsewhere := func(it *catalogv1.RolloutItem) bool { return !inRelease(it) && !s.isCoveredBySameImage(it) }
+
+	// Each rollout that joins the release may cover further ones, so search until a pass finds nothing.
 	for found := true; found; {
 		found = false
-		s.rollouts.Scan(func(x *catalogv1.Rollout) bool {
-			if !release[x.Id] && Ended(x) && !x.Settled && slices.ContainsFunc(x.Items, inRelease) &&
-				!slices.ContainsFunc(x.Items, elsewhere) && repeats(r, x) {
-				release[x.Id] = true
+		s.rollouts.Scan(func(earlier *catalogv1.Rollout) bool {
+			if release[earlier.Id] || !Ended(earlier) || earlier.Settled {
+				return true
+			}
+
+			isBelowRelease := slices.ContainsFunc(earlier.Items, inRelease) &&
+				!slices.ContainsFunc(earlier.Items, isCoveredElsewhere)
+			if isBelowRelease && repeats(r, earlier) {
+				release[earlier.Id] = true
 				found = true
-				out = append(out, x)
+				out = append(out, earlier)
 			}
 			return true
 		})
@@ -62,16 +74,23 @@ func (s *state) isCoveredBySameImage(it *catalogv1.RolloutItem) bool {
 func anyRepetition(
 	r *catalogv1.Rollout, find func(*catalogv1.RolloutItem) *catalogv1.Rollout, match func(*catalogv1.Rollout) bool,
 ) bool {
+	// This is a breadth-first search. Covers can form a cycle, because a shared layer may be inserted below others.
 	seen := map[string]bool{}
-	for todo := []*catalogv1.Rollout{r}; len(todo) > 0; todo = todo[1:] {
-		for _, it := range todo[0].Items {
-			if by := find(it); by != nil && !seen[by.Id] && repeats(by, todo[0]) {
-				if match(by) {
-					return true
-				}
-				seen[by.Id] = true
-				todo = append(todo, by)
+	queue := []*catalogv1.Rollout{r}
+	for len(queue) > 0 {
+		earlier := queue[0]
+		queue = queue[1:]
+
+		for _, it := range earlier.Items {
+			later := find(it)
+			if later == nil || seen[later.Id] || !repeats(later, earlier) {
+				continue
 			}
+			if match(later) {
+				return true
+			}
+			seen[later.Id] = true
+			queue = append(queue, later)
 		}
 	}
 	return false

@@ -39,14 +39,18 @@ func (m *Machine) refuseAwaitHealthy(p *catalogv1.Plan) *Refusal {
 func (a *advancer) failsLate(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
 	isFailing := o.State == ObservedFailed && o.GetRunning().GetState() == running.Failing
 	isDone := g.Phase == GroupSucceeded || g.Phase == GroupOffline
-	return isFailing && isDone && running.AwaitsHealth(a.rollout, g) && !Ended(a.rollout) && !isRollingBack(a.rollout)
+	movesForward := !Ended(a.rollout) && !isRollingBack(a.rollout)
+	return isFailing && isDone && running.AwaitsHealth(a.rollout, g) && movesForward
 }
 
 // staysFailed reports whether a failed group must not count as succeeded although its tags have moved. That is
 // the case if it is not known to answer, or if its wave awaits health.
 func (a *advancer) staysFailed(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
+	if g.Phase != GroupFailed {
+		return false
+	}
 	isSilent := o.Contact != catalogv1.Contact_CONTACT_UNSPECIFIED
-	return g.Phase == GroupFailed && (isSilent || running.AwaitsHealth(a.rollout, g))
+	return isSilent || running.AwaitsHealth(a.rollout, g)
 }
 
 // succeedGroup marks a running group as succeeded. If its wave awaits health, the group keeps its waiting
@@ -106,7 +110,8 @@ func noteContact(g *catalogv1.RolloutGroup, contact catalogv1.Contact) {
 // isTesting reports whether the rollout no longer waits for a group, and at least one of the group's sites has
 // the release. Such a group is in the phase "offline" if another of its sites is missing.
 func isTesting(g *catalogv1.RolloutGroup) bool {
-	return len(g.Receipts) > 0 && (g.Phase == GroupSucceeded || g.Phase == GroupOffline)
+	isDone := g.Phase == GroupSucceeded || g.Phase == GroupOffline
+	return len(g.Receipts) > 0 && isDone
 }
 
 // watchSoak marks the groups for which the soak of the open wave must wait. If the wave awaits health, it also
