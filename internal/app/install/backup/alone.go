@@ -10,21 +10,23 @@ import (
 	"github.com/fanout-io/fanout/internal/files/textfile"
 )
 
-// An agent expands ${NAME} before it parses its file, so the file itself need not be valid YAML. While it is edited,
-// each variable is a plain word.
+// An agent expands the variables of the form ${NAME} before it parses its configuration, so the file itself
+// need not be valid YAML. To edit the file as YAML, parseConfig replaces each variable with a placeholder that
+// is a plain word, and formatConfig puts the variables back.
 var (
 	variablePattern    = regexp.MustCompile(`\$\{(\w+)\}`)
 	placeholderPattern = regexp.MustCompile(`fanout-variable-(\w+)-`)
 )
 
-// StartAlone changes the configuration so that its agent can start a new headquarters: it does not wait for the other
-// members, and takes no old tag of the registry for a push. It returns a sentence for each change. A file that needs
-// none stays exactly as it is.
+// StartAlone changes the configuration in the archive so that its agent can start a new headquarters: the
+// agent does not wait for the other members, and does not treat the old tags of the registry as pushes. It
+// returns one sentence for each change. A configuration that needs no change stays exactly as it is.
 func (a *Archive) StartAlone() (changes []string, err error) {
 	doc, err := parseConfig(a.Config.Data)
 	if err != nil {
 		return nil, err
 	}
+
 	top := doc.Content[0]
 	raft := valueOf(top, "raft")
 	if members := valueOf(raft, "members"); len(members.Content) > 2 { // a key and a value for each
@@ -38,6 +40,7 @@ func (a *Archive) StartAlone() (changes []string, err error) {
 	if len(changes) == 0 {
 		return nil, nil
 	}
+
 	text, err := formatConfig(doc)
 	if err != nil {
 		return nil, err
@@ -46,7 +49,8 @@ func (a *Archive) StartAlone() (changes []string, err error) {
 	return changes, nil
 }
 
-// parseConfig returns the document of a configuration, with stand-ins for its variables. The document is not empty.
+// parseConfig parses a configuration as a YAML document, in which placeholders replace the variables. It
+// returns an error if the document is empty, so the caller may use Content[0].
 func parseConfig(data []byte) (*yaml.Node, error) {
 	text, invalid := textfile.Decode(data)
 	if invalid != nil {
@@ -62,7 +66,8 @@ func parseConfig(data []byte) (*yaml.Node, error) {
 	return &doc, nil
 }
 
-// formatConfig returns the text of a document from parseConfig, with its variables.
+// formatConfig returns the text of a document from parseConfig, and turns the placeholders back into
+// variables.
 func formatConfig(doc *yaml.Node) ([]byte, error) {
 	var out bytes.Buffer
 	encoder := yaml.NewEncoder(&out)
@@ -73,7 +78,8 @@ func formatConfig(doc *yaml.Node) ([]byte, error) {
 	return placeholderPattern.ReplaceAll(out.Bytes(), []byte("$${${1}}")), nil
 }
 
-// valueOf returns the value of a key in a mapping, or an empty node.
+// valueOf returns the value of a key in a YAML mapping. It returns an empty node if the key is missing, so
+// that calls can be nested.
 func valueOf(mapping *yaml.Node, key string) *yaml.Node {
 	for i := 0; i+1 < len(mapping.Content); i += 2 {
 		if mapping.Content[i].Value == key {

@@ -1,5 +1,8 @@
-// Package backup writes and reads the archive from which headquarters is restored on a new machine, and notes when one
-// was made. It is a tar archive with the configuration first, then the files that it names, and the catalog last.
+// Package backup writes and reads the backup from which headquarters is restored on a new machine. It also
+// records when the last backup was made, and turns a standby into headquarters.
+//
+// A backup is a tar archive. It has the agent's configuration first, then the files that the configuration
+// names, and the catalog last.
 package backup
 
 import (
@@ -21,25 +24,27 @@ import (
 )
 
 const (
-	// catalogFile is the name of the catalog in the archive. It lies beside the configuration.
+	// catalogFile is the name of the catalog in the archive. It is in the directory of the configuration.
 	catalogFile = "catalog.saved"
-	// lastBackupFile is written to the agent's data directory after each backup.
+	// lastBackupFile is an empty file that is written to the agent's data directory after each backup.
 	lastBackupFile = "last-backup"
-	// digestRecord is the PAX record with the digest of a file. tar warns of keys that it does not know, but ignores this one.
+	// digestRecord is the key of the PAX header record that holds the digest of a file. The tar program warns
+	// about unknown keys, but silently ignores this key.
 	digestRecord = "comment"
 )
 
-// Contents lists what belongs into an archive. All paths are absolute.
+// Contents lists the files that belong in a backup. All paths are absolute.
 type Contents struct {
 	Config *config.Config
-	// Files are the configuration, the files that it names, and the passwords for pushes. No directory is copied,
-	// since root.key may be in it.
+	// Files are the configuration, which comes first, the files that it names, and the passwords for pushes.
+	// No directory is copied as a whole, since it may contain the private root key (root.key).
 	Files []string
 	// Catalog is the path to which the catalog is unpacked.
 	Catalog string
 }
 
-// List reads the configuration of an agent. lookup returns the value of an environment variable.
+// List reads the configuration of an agent from file, and returns the contents of its backup. lookupEnv
+// returns the value of an environment variable.
 func List(file string, lookupEnv func(string) (string, bool)) (*Contents, error) {
 	text, err := files.ReadFile(file)
 	if err != nil {
@@ -49,15 +54,19 @@ func List(file string, lookupEnv func(string) (string, bool)) (*Contents, error)
 	if err != nil {
 		return nil, err
 	}
+
 	names := []string{file, cfg.Trust.Root, cfg.Trust.Key, cfg.Access.Initial, cfg.OIDC.ClientSecretFile, cfg.OIDC.CAFile}
-	// Check visits all other files. The faults that it finds stop neither an agent nor its backup.
+	// config.Check is only called to collect the names of all other files. Its error is ignored, because the
+	// faults that it finds stop neither an agent nor its backup.
 	_, _ = config.Check(file, text, lookupEnv, func(name string) error {
 		names = append(names, name)
 		return nil
 	})
+
 	if dir := cfg.Authority.Dir; dir != "" {
 		names = append(names, filepath.Join(dir, identity.CACertFile), filepath.Join(dir, identity.CAKeyFile))
-		// The second one is left by an interrupted rotation.
+		// These two files are optional. The file that ends in ".next" is left by an interrupted rotation of
+		// the CA.
 		for _, name := range []string{identity.RetiredFile, identity.CAKeyFile + ".next"} {
 			if _, err := os.Stat(filepath.Join(dir, name)); !errors.Is(err, fs.ErrNotExist) {
 				names = append(names, filepath.Join(dir, name))
@@ -65,6 +74,7 @@ func List(file string, lookupEnv func(string) (string, bool)) (*Contents, error)
 		}
 	}
 	names = append(names, pushPasswordFiles(filepath.Dir(file))...)
+
 	contents := &Contents{Config: cfg}
 	for _, name := range names {
 		if err := files.Abs(&name); err != nil {
@@ -78,8 +88,10 @@ func List(file string, lookupEnv func(string) (string, bool)) (*Contents, error)
 	return contents, nil
 }
 
-// pushPasswordFiles returns the passwords that init has generated below the directory of a configuration. The configuration
-// names only their hashes, with which nobody could push after a restore. A user may keep a password from the agent.
+// pushPasswordFiles returns the files with the passwords that "fanoutctl init" has generated below dir, the
+// directory of the configuration. The configuration only names the hashes of these passwords, so without the
+// files nobody could push after a restore. Files that can't be read are skipped, since a user may deny the
+// agent access to a password.
 func pushPasswordFiles(dir string) (paths []string) {
 	names, _ := fs.Glob(os.DirFS(dir), "users/*/password") // the pattern is valid
 	for _, name := range names {
@@ -91,12 +103,13 @@ func pushPasswordFiles(dir string) (paths []string) {
 	return paths
 }
 
-// catalogBeside returns the path of the catalog in the archive of a configuration.
+// catalogBeside returns the path that the catalog has in a backup with the given configuration file.
 func catalogBeside(configFile string) string {
 	return filepath.Join(filepath.Dir(configFile), catalogFile)
 }
 
-// Write writes the files, and the catalog in the file saved, as a tar archive that is unpacked in the root directory.
+// Write writes c.Files and then the content of savedCatalog to w, as a tar archive that is to be unpacked in
+// the root directory.
 func (c *Contents) Write(w io.Writer, savedCatalog *os.File) error {
 	archive := tar.NewWriter(w)
 	for _, name := range c.Files {
@@ -110,7 +123,8 @@ func (c *Contents) Write(w io.Writer, savedCatalog *os.File) error {
 	return archive.Close()
 }
 
-// addFile adds a file under its own name. Of a symbolic link, such as a secret in a pod, it adds the target's content.
+// addFile adds a file to the archive under its own name. For a symbolic link, such as a secret in a pod, it
+// adds the content of the link's target.
 func addFile(archive *tar.Writer, name string) error {
 	f, err := os.Open(name)
 	if err != nil {
@@ -120,7 +134,8 @@ func addFile(archive *tar.Writer, name string) error {
 	return addEntry(archive, f, name)
 }
 
-// addEntry adds a file with its digest, its mode, its owner and its exact time, which decides which of two authorities is newer.
+// addEntry adds an open file to the archive under path, with its digest, mode, owner and exact modification
+// time. The time matters because it decides which of two copies of the CA is newer.
 func addEntry(archive *tar.Writer, file *os.File, path string) error {
 	info, err := file.Stat()
 	if err != nil {
@@ -132,11 +147,13 @@ func addEntry(archive *tar.Writer, file *os.File, path string) error {
 	}
 	header.Name = strings.TrimPrefix(filepath.ToSlash(path), "/")
 	header.Format = tar.FormatPAX
+
 	sum := sha256.New()
 	if _, err := io.Copy(sum, io.NewSectionReader(file, 0, header.Size)); err != nil {
 		return err
 	}
 	header.PAXRecords = map[string]string{digestRecord: digests.Sum(sum)}
+
 	if err := archive.WriteHeader(header); err != nil {
 		return err
 	}

@@ -13,10 +13,11 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
-// lastBackupPath returns the file that says when the last backup was made.
+// lastBackupPath returns the path of the file whose modification time is the time of the last backup.
 func lastBackupPath(dataDir string) string { return filepath.Join(dataDir, lastBackupFile) }
 
-// LastTime returns when the last backup was made; zero if none is known.
+// LastTime returns when the last backup was made. It returns the zero time if no backup is recorded in
+// dataDir.
 func LastTime(dataDir string) time.Time {
 	info, err := os.Stat(lastBackupPath(dataDir))
 	if err != nil {
@@ -25,10 +26,11 @@ func LastTime(dataDir string) time.Time {
 	return info.ModTime()
 }
 
-// failuresPath returns the file that has a line for each of the last failures since then.
+// failuresPath returns the path of the file that records failures since the last successful backup. The file
+// has one line for each of the last two failures, with the newest first.
 func failuresPath(dataDir string) string { return filepath.Join(dataDir, "failed-backups") }
 
-// RecordSuccess notes that a backup was made now.
+// RecordSuccess records that a backup was made now, and removes the record of earlier failures.
 func RecordSuccess(dataDir string) error {
 	if err := os.Remove(failuresPath(dataDir)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -36,10 +38,11 @@ func RecordSuccess(dataDir string) error {
 	return atomicfile.Replace(lastBackupPath(dataDir), nil, 0o600)
 }
 
-// maxFailureLength bounds the text of a failure, in characters.
+// maxFailureLength is the maximum number of characters that are kept of a failure's text.
 const maxFailureLength = 200
 
-// RecordFailure notes why a backup has failed. The agent can read the note even if root has written it.
+// RecordFailure records why a backup has failed. Everybody may read the file, so that the agent can read it
+// even if the user root has written it.
 func RecordFailure(dataDir string, failure error) error {
 	lines := phrase.PrintableLine(failure.Error(), maxFailureLength)
 	if previous, _ := lastFailure(dataDir); previous != "" {
@@ -48,7 +51,8 @@ func RecordFailure(dataDir string, failure error) error {
 	return atomicfile.Replace(failuresPath(dataDir), []byte(lines), 0o644)
 }
 
-// RepeatedFailure returns why the last backup has failed, if the one before it has failed, too. Otherwise it returns "".
+// RepeatedFailure returns why the last backup has failed, if the backup before it has also failed. Otherwise
+// it returns "".
 func RepeatedFailure(dataDir string) string {
 	if why, repeated := lastFailure(dataDir); repeated {
 		return why
@@ -56,6 +60,8 @@ func RepeatedFailure(dataDir string) string {
 	return ""
 }
 
+// lastFailure returns why the last backup has failed, or "" if it has not failed. repeated reports whether the
+// backup before it has also failed.
 func lastFailure(dataDir string) (why string, repeated bool) {
 	data, _ := files.ReadFile(failuresPath(dataDir)) // usually there is none
 	why, _, repeated = strings.Cut(string(data), "\n")

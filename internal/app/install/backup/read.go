@@ -16,18 +16,19 @@ import (
 )
 
 const (
-	// tarBlock is the unit of a tar archive. Two empty blocks end it.
+	// tarBlock is the size in bytes of the blocks of a tar archive. Two empty blocks end the archive.
 	tarBlock = 512
 	// tarMagic is at tarMagicOffset in the first block.
 	tarMagic, tarMagicOffset = "ustar\x0000", 257
-	// maxFileBytes limits all files of an archive together, apart from the catalog, since they are kept in memory.
+	// maxFileBytes limits the total size of the files in an archive, since they are kept in memory. The
+	// catalog does not count.
 	maxFileBytes = 4 * files.MaxBundle
 )
 
 var (
 	// errNoBackup is the error for a file that Contents.Write has not written.
 	errNoBackup = errors.New(`it is not a file from "fanoutctl backup"`)
-	// errTruncated is the error for a backup of which the end is missing.
+	// errTruncated is the error for a backup whose end is missing.
 	errTruncated = errors.New("the backup ends early")
 	// errDamaged is the error for a backup in which a file does not match its digest.
 	errDamaged = errors.New("the backup is damaged")
@@ -41,20 +42,22 @@ type File struct {
 	Mode     fs.FileMode
 	Modified time.Time
 
-	owner  owner
-	digest string // older backups have none
+	owner owner
+	// digest is the digest of Data that the archive records. It is empty in older backups.
+	digest string
 }
 
 // Archive is a backup that is being read.
 type Archive struct {
-	// Config is the configuration of the agent, and Files are those that it names.
+	// Config is the configuration of the agent, and Files are the files that it names.
 	Config File
 	Files  []File
 	// Catalog reads the saved catalog. It returns io.EOF only if the archive is complete.
 	Catalog io.Reader
 }
 
-// Read reads a backup up to its catalog, which comes last and has its own checksum. It verifies the other files.
+// Read reads a backup up to the start of its catalog, and verifies the digests of the files before it. The
+// catalog comes last and has its own checksum. The caller reads it from Archive.Catalog.
 func Read(r io.Reader) (*Archive, error) {
 	archive, err := readUnverified(r)
 	if err != nil {
@@ -68,6 +71,7 @@ func Read(r io.Reader) (*Archive, error) {
 	return archive, nil
 }
 
+// readUnverified is like Read, but does not verify the digests of the files.
 func readUnverified(r io.Reader) (*Archive, error) {
 	buffered := bufio.NewReader(r)
 	isTar, err := isArchive(buffered)
@@ -77,6 +81,7 @@ func readUnverified(r io.Reader) (*Archive, error) {
 	if !isTar {
 		return nil, errNoBackup
 	}
+
 	entries := tar.NewReader(buffered)
 	var unpacked []File
 	bytesLeft := int64(maxFileBytes)
@@ -89,11 +94,13 @@ func readUnverified(r io.Reader) (*Archive, error) {
 			return nil, fmt.Errorf("%w: it has the path %q", errNoBackup, header.Name)
 		}
 		path := filepath.Join("/", header.Name)
+
 		isCatalog := len(unpacked) > 0 && path == catalogBeside(unpacked[0].Path)
 		if isCatalog {
 			catalog := &lastEntryReader{entry: entries, rest: buffered, size: header.Size}
 			return &Archive{Config: unpacked[0], Files: unpacked[1:], Catalog: catalog}, nil
 		}
+
 		if header.Typeflag != tar.TypeReg { // a configuration may name /dev/null
 			continue
 		}
@@ -101,6 +108,7 @@ func readUnverified(r io.Reader) (*Archive, error) {
 		if bytesLeft < 0 {
 			return nil, fmt.Errorf("%w: its files have more than %d MiB", errNoBackup, maxFileBytes>>20)
 		}
+
 		data, err := io.ReadAll(entries)
 		if err != nil {
 			return nil, readError(err)
@@ -116,13 +124,15 @@ func readUnverified(r io.Reader) (*Archive, error) {
 	}
 }
 
-// CatalogIn returns the catalog in a backup. Anything else is returned as it is, since it may be a saved catalog.
+// CatalogIn returns a reader of the catalog in the backup r. If r is not a tar archive, it may be a saved
+// catalog itself, so CatalogIn returns a reader of all of r.
 func CatalogIn(r io.Reader) (io.Reader, error) {
 	buffered := bufio.NewReader(r)
 	if isTar, err := isArchive(buffered); !isTar {
 		return buffered, err
 	}
-	archive, err := readUnverified(buffered) // the catalog is still of use if another file is damaged
+	// The digests are not verified, because the catalog is still useful if another file is damaged.
+	archive, err := readUnverified(buffered)
 	if err != nil {
 		return nil, err
 	}
@@ -146,8 +156,9 @@ func readError(err error) error {
 	return err
 }
 
-// lastEntryReader reads the last entry of an archive, and then checks that the two empty blocks follow. Package tar also
-// accepts an archive without them, which may have been cut short.
+// lastEntryReader reads the last entry of an archive, and then checks that the two empty blocks follow which
+// end the archive. Package tar also accepts an archive without these blocks, but such an archive may be
+// truncated.
 type lastEntryReader struct {
 	entry, rest io.Reader
 	size        int64
@@ -158,6 +169,7 @@ func (l *lastEntryReader) Read(p []byte) (n int, err error) {
 	if l.finalErr != nil {
 		return 0, l.finalErr
 	}
+
 	n, err = l.entry.Read(p)
 	switch {
 	case errors.Is(err, io.EOF):

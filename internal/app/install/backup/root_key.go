@@ -7,8 +7,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// RootKeyFile returns the file of the private root key if it is still where init has written it, and otherwise "". No backup
-// has that key, so it would be lost with the machine.
+// RootKeyFile returns the path of the private root key if the key is still where "fanoutctl init" has written
+// it, and otherwise "". No backup contains that key, so it would be lost with the machine.
 func RootKeyFile(c *config.Config) string {
 	if c.Trust.Root == "" {
 		return ""

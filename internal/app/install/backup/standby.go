@@ -16,29 +16,32 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// A standby becomes headquarters in three steps, each of which may be repeated after a crash:
+// A standby is a witness of headquarters at another place, which can replace headquarters. It becomes headquarters in
+// three steps, each of which may be repeated after a crash:
 //
-//  1. fanoutctl saves the standby's catalog in its data directory. That alone has no effect.
-//  2. fanoutctl replaces the configuration. This is the decision.
-//  3. fanoutd sees both, and stops the agent. It moves the databases aside, and then gives the catalog the name under which
-//     the next agent restores it.
+//  1. fanoutctl saves the standby's catalog in the data directory. This step alone has no effect.
+//  2. fanoutctl replaces the configuration. This step commits the change.
+//  3. fanoutd notices both changes, and stops the agent. It moves the databases aside, and then renames the saved
+//     catalog, so that the agent restores it at its next start.
 
-// Names in the data directory.
+// These are names in the agent's data directory.
 const (
-	// StandbyCatalog is the saved catalog of a standby.
+	// StandbyCatalog is the file with the saved catalog of a standby.
 	StandbyCatalog = "standby.catalog"
-	// formerStandbyDir is the directory to which its databases move.
+	// formerStandbyDir is the directory to which the standby's databases are moved.
 	formerStandbyDir = "former-standby"
 )
 
-// IsLeavingStandby reports whether a site is between the second step and the end of the third.
+// IsLeavingStandby reports whether the configuration of a standby has been replaced (step 2), and LeaveStandby
+// has not finished yet (step 3).
 func IsLeavingStandby(cfg *config.Config) bool {
 	_, err := os.Stat(filepath.Join(cfg.DataDir, StandbyCatalog))
 	isAlone := cfg.Headquarters() && len(cfg.Raft.Members) == 1
 	return err == nil && isAlone
 }
 
-// WasStandby reports whether a site has passed the second step.
+// WasStandby reports whether the site was a standby whose configuration has been replaced (step 2), whether or
+// not step 3 has finished.
 func WasStandby(cfg *config.Config) bool {
 	if IsLeavingStandby(cfg) {
 		return true
@@ -47,16 +50,20 @@ func WasStandby(cfg *config.Config) bool {
 	return err == nil && !cfg.Raft.Standby
 }
 
-// LeaveStandby takes the third step, if it is due. The agent must not run.
+// LeaveStandby moves the standby's databases aside, and prepares its saved catalog to be restored (step 3). It
+// does nothing unless IsLeavingStandby is true. The agent must not be running.
 func LeaveStandby(cfg *config.Config) error {
 	if !IsLeavingStandby(cfg) {
 		return nil
 	}
+
 	dir := cfg.DataDir
 	formerDir := filepath.Join(cfg.DataDir, formerStandbyDir)
+	// The store is only opened to find out whether an agent still has it locked.
 	if _, err := store.IncarnationIn(filepath.Join(dir, "store")); errors.Is(err, boltfile.ErrLocked) {
 		return err
 	}
+
 	if err := os.MkdirAll(formerDir, 0o700); err != nil {
 		return err
 	}
@@ -66,13 +73,15 @@ func LeaveStandby(cfg *config.Config) error {
 		if _, err := os.Lstat(from); errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
-		if err := os.RemoveAll(to); err != nil { // the machine was a standby once before
+		// The destination exists if the machine was a standby once before.
+		if err := os.RemoveAll(to); err != nil {
 			return err
 		}
 		if err := os.Rename(from, to); err != nil {
 			return err
 		}
 	}
+
 	if err := errors.Join(atomicfile.SyncDir(formerDir), atomicfile.SyncDir(dir)); err != nil {
 		return err
 	}
@@ -82,8 +91,9 @@ func LeaveStandby(cfg *config.Config) error {
 	return atomicfile.SyncDir(dir)
 }
 
-// AsHeadquarters turns the configuration of a standby into that of the only member of headquarters. It takes the registry
-// and the settings of the group from another configuration, and keeps all other keys with their comments.
+// AsHeadquarters turns the configuration of a standby into the configuration of the only member of
+// headquarters. It copies the registry and the settings of the group from the configuration other, and keeps
+// all remaining keys with their comments.
 func AsHeadquarters(standby, other []byte) ([]byte, error) {
 	doc, err := parseConfig(standby)
 	if err != nil {
@@ -93,10 +103,12 @@ func AsHeadquarters(standby, other []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	top := doc.Content[0]
 	otherTop := otherDoc.Content[0]
 	removeKey(valueOf(top, "raft"), "standby")
 	removeKey(valueOf(top, "raft"), "members") // the default is the site itself
+
 	for _, key := range []string{"registry", "publish", "labels", "subscribe", "drift"} {
 		copyKey(top, otherTop, key)
 	}
@@ -108,13 +120,15 @@ func AsHeadquarters(standby, other []byte) ([]byte, error) {
 	return formatConfig(doc)
 }
 
+// removeKey removes a key and its value from a YAML mapping, if the mapping has the key.
 func removeKey(mapping *yaml.Node, key string) {
 	if at := slices.Index(mapping.Content, valueOf(mapping, key)); at > 0 {
 		mapping.Content = slices.Delete(mapping.Content, at-1, at+1)
 	}
 }
 
-// copyKey gives a key the value that it has in another mapping, or removes it if it has none there.
+// copyKey copies a key and its value from one YAML mapping to another. If from lacks the key, copyKey removes
+// it from to.
 func copyKey(to, from *yaml.Node, key string) {
 	removeKey(to, key)
 	if value := valueOf(from, key); !value.IsZero() {

@@ -17,25 +17,31 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// Plan says what happens to each file of a backup on this machine. It leaves out those that are there already.
+// Plan describes what a restore does with each file of a backup on this machine. It omits the files that
+// already exist with the same content.
 type Plan struct {
 	// Missing are the files to write. The configuration comes last, because an agent may start as soon as it exists.
 	Missing []File
-	// Outside are missing, too, but are not below the directories that may be written.
+	// Outside are files that are also missing, but are not below the directories that the restore may write
+	// to.
 	Outside []string
-	// Conflicts have other content in the directory of the configuration. They would mix the keys of two sites.
+	// Conflicts are files in the directory of the configuration that exist with different content. A restore
+	// would mix the keys of two sites there.
 	Conflicts []string
-	// Kept have other content elsewhere, like a mounted password or the CAs of the system.
+	// Kept are files in other directories that exist with different content, such as a mounted password or the
+	// CAs of the system. They are not changed.
 	Kept []string
 }
 
-// Plan compares the files with those of this machine. dirs are the absolute directories below which it may write.
+// Plan compares the files of the archive with the files on this machine. dirs are the absolute directories
+// below which the restore may write.
 func (a *Archive) Plan(dirs []string) (*Plan, error) {
 	plan := &Plan{}
 	for _, f := range slices.Concat(a.Files, []File{a.Config}) {
 		current, err := files.ReadFileUpTo(f.Path, files.MaxBundle)
 		isMissing := errors.Is(err, fs.ErrNotExist)
 		isAllowed := slices.ContainsFunc(dirs, func(dir string) bool { return isBelow(f.Path, dir) })
+
 		switch {
 		case isMissing && isAllowed:
 			plan.Missing = append(plan.Missing, f)
@@ -53,13 +59,14 @@ func (a *Archive) Plan(dirs []string) (*Plan, error) {
 	return plan, nil
 }
 
+// isBelow reports whether path is inside dir, at any depth. A directory is not below itself.
 func isBelow(path, dir string) bool {
 	rel, err := filepath.Rel(dir, path)
 	return err == nil && rel != "." && filepath.IsLocal(rel)
 }
 
-// Create writes the file with its mode and its time. It never replaces one. If root calls it, the file and the
-// directories that it creates belong to the file's former owner.
+// Create writes the file with its mode and modification time. It never replaces an existing file. If the
+// process runs as root, the file and the directories that Create makes get the file's former owner.
 func (f File) Create() error {
 	if err := f.owner.makeDir(filepath.Dir(f.Path)); err != nil {
 		return err
@@ -70,9 +77,12 @@ func (f File) Create() error {
 	return f.owner.chown(f.Path)
 }
 
-// PlaceCatalog puts a saved catalog where the agent of a configuration restores it by itself, in place of an earlier one. It
-// returns the path, or "" if the same catalog was there already.
+// PlaceCatalog writes a saved catalog into the data directory of cfg, where the agent restores it by itself.
+// It replaces a catalog that still waits there. It returns the path of the file, or "" if the same catalog was
+// already there.
 func (a *Archive) PlaceCatalog(cfg *config.Config, saved []byte) (string, error) {
+	// The data directory must belong to the agent. The owner of the TLS key is preferred, because the
+	// configuration may belong to root.
 	agentOwner := a.Config.owner
 	for _, f := range a.Files {
 		if f.Path == cfg.TLS.Key { // the configuration may belong to root
@@ -89,6 +99,7 @@ func (a *Archive) PlaceCatalog(cfg *config.Config, saved []byte) (string, error)
 	if err != nil && !errors.Is(err, fs.ErrExist) {
 		return "", err
 	}
+
 	path := filepath.Join(cfg.DataDir, recovery.CatalogFile)
 	if current, err := os.ReadFile(path); err == nil && bytes.Equal(current, saved) {
 		return "", nil
@@ -96,13 +107,14 @@ func (a *Archive) PlaceCatalog(cfg *config.Config, saved []byte) (string, error)
 	return path, atomicfile.Replace(path, saved, 0o600) // it gets the owner of the directory
 }
 
-// owner is the account to which a file belonged.
+// owner is the Unix account to which a file belonged when the backup was made.
 type owner struct {
 	user, group string
 	uid, gid    int
 }
 
-// makeDir creates a directory and those above it. Everybody may enter them, since each file has its own mode and owner.
+// makeDir creates a directory and its missing parents, and gives them to o. Everybody may enter these
+// directories, since each file is protected by its own mode and owner.
 func (o owner) makeDir(dir string) error {
 	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -116,18 +128,20 @@ func (o owner) makeDir(dir string) error {
 	return o.chown(dir)
 }
 
-// chown changes the owner of a file, if the process runs as root. It prefers the names of the user and the group to their
-// numbers, which differ between machines.
+// chown makes o the owner of a file. It does nothing unless the process runs as root. It prefers the names of
+// the user and the group to their numeric IDs, which differ between machines.
 func (o owner) chown(path string) error {
 	if os.Geteuid() != 0 {
 		return nil
 	}
+
 	if u, err := user.Lookup(o.user); err == nil {
 		o.uid, _ = strconv.Atoi(u.Uid) // a number on every system that has root
 	}
 	if g, err := user.LookupGroup(o.group); err == nil {
 		o.gid, _ = strconv.Atoi(g.Gid)
 	}
+
 	if err := os.Lchown(path, o.uid, o.gid); err != nil {
 		return fmt.Errorf("giving a file to its former owner: %w", err)
 	}

@@ -1,7 +1,8 @@
-// Package discover finds out what the configuration of a new site must say about its registry: the user gives an
-// address, and the registry tells the rest.
+// Package discover completes the registry settings in the configuration of a new site. The user gives an
+// address, and the package gets the other settings by asking the registry.
 //
-// What a user has set is never changed, and a registry that does not answer is no error: its settings stay as they are.
+// It never changes a value that the user has set. A registry that does not answer is not an error: the user's
+// settings stay as they are.
 package discover
 
 import (
@@ -24,11 +25,11 @@ import (
 const (
 	// answerTimeout is how long a registry may take to answer.
 	answerTimeout = 10 * time.Second
-	// dockerCerts has the authorities that Docker trusts, in a directory for each registry.
+	// dockerCerts is the directory with the CAs that Docker trusts. It has a subdirectory for each registry.
 	dockerCerts = "/etc/docker/certs.d"
 )
 
-// Login is what a registry says of the login in its settings.
+// Login is the result of trying the login in the settings of a registry.
 type Login int
 
 // States of a login.
@@ -40,25 +41,30 @@ const (
 	LoginWorks
 )
 
-// Finding is what was found out about a registry.
+// Finding is the result of examining a registry.
 type Finding struct {
-	// Text is a sentence for the user; empty: there was nothing to find out.
+	// Text describes the result to the user. It is empty if there was no registry to examine.
 	Text string
-	// Fix is what to set in the configuration; empty: nothing.
+	// Fix tells the user what to set in the configuration. It is empty if there is no such advice.
 	Fix string
-	// Type is what the registry says that it is. It is empty if the registry gave no answer.
+	// Type is the type that the registry reports. It is empty if the registry gave no answer.
 	Type string
-	// Login says whether the login works.
+	// Login is the result of trying the login.
 	Login Login
-	// Untrusted: the certificate of the registry needs a caFile.
+	// Untrusted reports whether the registry's certificate is signed by an unknown CA, so that caFile must be
+	// set.
 	Untrusted bool
 }
 
 func (f Finding) String() string { return strings.TrimSpace(f.Text + " " + f.Fix) }
 
-// Registry completes the settings of a registry: URL may be a host name, "embedded" or "none". It finds the scheme of
-// the address, the type, and the authority that Docker uses for it. It tries the login; password replaces the content of
-// PasswordFile unless it is empty. file is the configuration that will have the settings.
+// Registry completes the settings r of a registry in place. r.URL may also be a host name, "embedded" or
+// "none". Registry finds the scheme of the address, the type of the registry, and the CA that Docker uses for
+// it.
+//
+// It also tries the login. If password is not empty, it is used in place of the content of r.PasswordFile.
+// configFile is the configuration that will contain the settings. It only appears in the commands that
+// Finding.Fix suggests.
 func Registry(ctx context.Context, r *config.Registry, password, configFile string) (Finding, error) {
 	return finder{dockerCerts, configFile}.registry(ctx, r, password)
 }
@@ -69,6 +75,7 @@ func (f finder) registry(ctx context.Context, reg *config.Registry, password str
 	if err := files.Abs(&reg.PasswordFile, &reg.CAFile); err != nil { // the agent may run in another directory
 		return Finding{}, err
 	}
+
 	if reg.URL == "embedded" || reg.URL == "none" {
 		reg.Type = reg.URL
 		reg.URL = ""
@@ -76,12 +83,15 @@ func (f finder) registry(ctx context.Context, reg *config.Registry, password str
 	if reg.URL == "" {
 		return Finding{}, nil
 	}
+
+	// If the address has no scheme, try HTTPS and then HTTP.
 	address := strings.TrimRight(reg.URL, "/")
 	schemes := []string{""}
 	if !strings.Contains(address, "://") {
 		schemes = []string{"https://", "http://"}
 	}
 	reg.URL = schemes[0] + address
+
 	var firstErr error
 	for _, scheme := range schemes {
 		candidate := *reg
@@ -96,16 +106,21 @@ func (f finder) registry(ctx context.Context, reg *config.Registry, password str
 			found.Type = id.Type
 			return found, nil
 		}
+
 		if ctx.Err() != nil {
 			return Finding{}, context.Cause(ctx)
 		}
 		if firstErr == nil {
 			firstErr = err
 		}
-		if isCertificateError(err) || errors.Is(err, registry.ErrInvalid) { // something answers, or nothing ever can
+		// Another scheme would not help: either a server has answered with a bad certificate, or the request
+		// itself is invalid.
+		if isCertificateError(err) || errors.Is(err, registry.ErrInvalid) {
 			break
 		}
 	}
+
+	// The registry could not be identified, so fall back to the generic type, and explain the failure.
 	fix := ""
 	if reg.Type == "" {
 		reg.Type = registry.TypeOCI
@@ -120,18 +135,22 @@ func (f finder) registry(ctx context.Context, reg *config.Registry, password str
 			Untrusted: true,
 		}, nil
 	}
+
 	firstErr = wording.WithoutURL(firstErr) // the sentence has it already
 	return Finding{Text: "The registry at " + reg.URL + " could not be asked: " + wording.Of(firstErr) + ".", Fix: fix}, nil
 }
 
-// identify asks a registry what it is. If its certificate is not trusted, it tries the authorities that Docker trusts.
+// identify asks a registry for its type. If the registry's certificate is not trusted and r.CAFile is empty,
+// it tries the CAs that Docker trusts for that host, and stores the first one that works in r.CAFile.
 func (f finder) identify(ctx context.Context, r *config.Registry) (registry.Identity, error) {
 	id, err := requestIdentity(ctx, *r)
 	if r.CAFile != "" || !errors.As(err, new(x509.UnknownAuthorityError)) {
 		return id, err
 	}
+
 	_, host, _ := strings.Cut(r.URL, "://")
-	caFiles, _ := filepath.Glob(filepath.Join(f.dockerCerts, host, "*.crt")) // fails only for a host with brackets
+	// Glob fails only for a host with brackets.
+	caFiles, _ := filepath.Glob(filepath.Join(f.dockerCerts, host, "*.crt"))
 	for _, file := range caFiles {
 		withCA := *r
 		withCA.CAFile = file
@@ -143,6 +162,7 @@ func (f finder) identify(ctx context.Context, r *config.Registry) (registry.Iden
 	return id, err
 }
 
+// requestIdentity makes one attempt to identify the registry with the settings r, without a password.
 func requestIdentity(ctx context.Context, r config.Registry) (registry.Identity, error) {
 	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
 	defer cancel()
@@ -155,7 +175,7 @@ func requestIdentity(ctx context.Context, r config.Registry) (registry.Identity,
 	return c.Identify(ctx)
 }
 
-// describe tries the login of a registry that answers, and says what is known.
+// describe tries the login of a registry that has answered, and returns the finding for the user.
 func (f finder) describe(ctx context.Context, reg config.Registry, id registry.Identity, password string) Finding {
 	text := "Found an OCI registry at " + reg.URL
 	if id.Type == registry.TypeHarbor {
@@ -164,6 +184,7 @@ func (f finder) describe(ctx context.Context, reg config.Registry, id registry.I
 	if reg.CAFile != "" {
 		text += ", with the authority in " + reg.CAFile
 	}
+
 	switch {
 	case !id.Login:
 		return Finding{Text: text + ". It needs no login.", Login: LoginNotNeeded}
@@ -174,8 +195,10 @@ func (f finder) describe(ctx context.Context, reg config.Registry, id registry.I
 		}
 		return Finding{Text: text + ". It needs a login.", Fix: fix, Login: LoginMissing}
 	}
+
 	if password == "" {
-		data, _ := files.ReadFile(reg.PasswordFile) // a file that is missing has no password yet
+		// A missing file means that there is no password yet.
+		data, _ := files.ReadFile(reg.PasswordFile)
 		password = textfile.Value(data)
 		if password == "" {
 			fix := "Set registry.passwordFile."
@@ -185,6 +208,7 @@ func (f finder) describe(ctx context.Context, reg config.Registry, id registry.I
 			return Finding{Text: text + ". It needs the password of " + reg.Username + ".", Fix: fix, Login: LoginMissing}
 		}
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
 	defer cancel()
 	c, err := newClient(reg, password)
@@ -192,6 +216,7 @@ func (f finder) describe(ctx context.Context, reg config.Registry, id registry.I
 		defer c.CloseIdle()
 		err = c.Ping(ctx)
 	}
+
 	switch {
 	case err == nil:
 		return Finding{Text: text + ". The login of " + reg.Username + " works.", Login: LoginWorks}
@@ -205,6 +230,8 @@ func (f finder) describe(ctx context.Context, reg config.Registry, id registry.I
 	return Finding{Text: text + ". The login could not be tried: " + wording.Of(err) + "."}
 }
 
+// newClient returns a client for the registry with the settings r. It treats every type but Harbor as a
+// generic OCI registry.
 func newClient(r config.Registry, password string) (*registry.Client, error) {
 	if r.Type != registry.TypeHarbor {
 		r.Type = registry.TypeOCI
@@ -218,7 +245,8 @@ func newClient(r config.Registry, password string) (*registry.Client, error) {
 	})
 }
 
-// isCertificateError reports whether a server was reached whose certificate is not valid for it here.
+// isCertificateError reports whether err means that a server was reached, but its certificate could not be
+// verified.
 func isCertificateError(err error) bool {
 	return slices.ContainsFunc([]any{new(x509.UnknownAuthorityError), new(x509.HostnameError), new(x509.CertificateInvalidError)},
 		func(target any) bool { return errors.As(err, target) })

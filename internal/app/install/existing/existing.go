@@ -1,7 +1,7 @@
-// Package existing compares a site that is installed with what a repeated "init" or "join" asks for.
+// Package existing compares an installed site with the flags of a repeated "init" or "join".
 //
-// It compares only what the user has named. The first run has found out the rest, such as free ports, and "harbor
-// setup" or a person may have added more since.
+// It compares only the values that the user has given. The first run has chosen the other values, such as free
+// ports, and "harbor setup" or a person may have added more since then.
 package existing
 
 import (
@@ -31,14 +31,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/join"
 )
 
-// Site is a site that has a configuration.
+// Site is a site that is already installed on this machine.
 type Site struct {
 	File   string
 	Config *config.Config
 	text   []byte
 }
 
-// Read returns the site in a directory, or nil if there is none. lookup returns environment variables.
+// Read returns the site whose configuration is in dir, or nil if dir has no configuration. lookupEnv returns
+// the value of an environment variable.
 func Read(dir string, lookupEnv func(string) (string, bool)) (*Site, error) {
 	file := filepath.Join(dir, join.ConfigFile)
 	text, err := files.ReadFileUpTo(file, config.MaxBytes)
@@ -48,6 +49,7 @@ func Read(dir string, lookupEnv func(string) (string, bool)) (*Site, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	cfg, err := config.Parse(file, text, lookupEnv)
 	if err != nil {
 		return nil, fmt.Errorf("%s exists and is not overwritten, but is not valid: %w", file, err)
@@ -61,7 +63,8 @@ func (s *Site) Host() string {
 	return host
 }
 
-// Conflict returns the error for some differences, or nil if there are none. want is the registry that the flags name.
+// Conflict returns an error that lists the differences between the flags and the site, or nil if there are
+// none. want is the registry that the flags name.
 func (s *Site) Conflict(differences []string, want config.Registry) error {
 	if len(differences) == 0 {
 		return nil
@@ -73,7 +76,8 @@ func (s *Site) Conflict(differences []string, want config.Registry) error {
 	}
 }
 
-// RegistryHint says how the site gets the registry that the flags name. It returns "" if they name no other one.
+// RegistryHint explains to the user how to change the site's registry to want, the registry that the flags
+// name. It returns "" if want has no address, or is the registry that the site already has.
 func (s *Site) RegistryHint(want config.Registry) string {
 	have := s.Config.Registry
 	hasAddress := want.URL != "" && want.URL != "embedded" && want.URL != "none"
@@ -94,7 +98,8 @@ func (s *Site) RegistryHint(want config.Registry) string {
 	return "To change the site's registry, edit \"registry\" in that file, and restart the agent. For a Harbor, this edits it:\n  " + command
 }
 
-// Differences describes each flag that the site does not match. Empty fields of want match everything.
+// Differences returns a description of each flag whose value differs from the site's configuration. want has
+// the values of the flags. Its empty fields match every value.
 func (s *Site) Differences(want join.Site) (found []string) {
 	have := s.Config
 	registry := want.Registry
@@ -102,7 +107,8 @@ func (s *Site) Differences(want join.Site) (found []string) {
 		registry.Type = registry.URL
 		registry.URL = ""
 	}
-	if s.hasOwnRobot() { // it has replaced the login of the first run
+	// The account from "harbor setup" has replaced the login of the first run, so that login is not compared.
+	if s.hasOwnRobot() {
 		registry.Username = ""
 		registry.PasswordFile = ""
 	}
@@ -126,16 +132,17 @@ func (s *Site) Differences(want join.Site) (found []string) {
 			found = append(found, fmt.Sprintf("%s is %s, but the site has %s", comparison.flag, comparison.want, cmp.Or(comparison.have, "none")))
 		}
 	}
+
 	return slices.Concat(found, s.missingHosts(want.RegistryHosts), s.differingSettings(want.Extra))
 }
 
-// hasOwnRobot reports whether the site logs in with the account that "harbor setup" makes for it. Harbor puts a prefix of
-// its own before that name.
+// hasOwnRobot reports whether the site logs in with the robot account that "harbor setup" creates for it. It
+// only compares the end of the name, because Harbor adds a prefix of its own.
 func (s *Site) hasOwnRobot() bool {
 	return strings.HasSuffix(s.Config.Registry.Username, "fanout-"+s.Config.Site)
 }
 
-// sameAddress compares the addresses of registries. The user may leave the scheme out.
+// sameAddress reports whether two addresses name the same registry. The user may omit the scheme in want.
 func sameAddress(want, have string) bool {
 	if !strings.Contains(want, "://") {
 		_, have, _ = strings.Cut(have, "://")
@@ -143,11 +150,13 @@ func sameAddress(want, have string) bool {
 	return strings.EqualFold(strings.TrimRight(want, "/"), strings.TrimRight(have, "/"))
 }
 
-// sameFile also accepts a copy, which the first run makes if the service can't read the user's file.
+// sameFile reports whether two paths name the same file, or files with the same content. The first run makes a
+// copy if the service can't read the user's file.
 func sameFile(want, have string) bool {
 	if path, err := filepath.Abs(want); err == nil && path == have {
 		return true
 	}
+
 	original, err := files.ReadFileUpTo(want, files.MaxBundle)
 	if err != nil {
 		return false
@@ -156,12 +165,14 @@ func sameFile(want, have string) bool {
 	return err == nil && bytes.Equal(bytes.TrimSpace(original), bytes.TrimSpace(copied))
 }
 
-// missingHosts describes the hosts of the embedded registry that the site's certificate lacks.
+// missingHosts returns a description of each host name in want for which the site's certificate is not valid.
+// want are the names of the embedded registry, from --registry-host.
 func (s *Site) missingHosts(want []string) (found []string) {
 	want, err := hosts.Parse(want)
 	if err != nil {
 		return []string{"--registry-host: " + err.Error()}
 	}
+
 	certs, _ := serving.ReadCertificates(s.Config.TLS.Cert) // without a certificate, all hosts are missing
 	for _, host := range want {
 		if len(certs) == 0 || certs[0].VerifyHostname(host) != nil {
@@ -171,21 +182,24 @@ func (s *Site) missingHosts(want []string) (found []string) {
 	return found
 }
 
-// adjustedKeys are the keys of --settings that the first run may write with another value: a free port, an absolute path,
-// or the value of a flag. Differences compares those that have a flag.
+// adjustedKeys are the keys of --settings that the first run may write with another value: a free port, an
+// absolute path, or the value of a flag. differingSettings skips them, and Differences compares the keys that
+// also have a flag.
 var adjustedKeys = []string{"dataDir", "http.listen", "registry.listen", "registry.data", "registry.type", "registry.url",
 	"registry.username", "registry.passwordFile", "registry.caFile"}
 
-// differingSettings describes the keys of --settings that have another value in the configuration. It prints no values,
-// since one may be a secret.
+// differingSettings returns a description of each key of --settings that has another value in the
+// configuration. The descriptions contain no values, since a value may be a secret.
 func (s *Site) differingSettings(settings []byte) (found []string) {
 	if len(settings) == 0 {
 		return nil
 	}
+
 	var want, have map[string]any
 	if err := errors.Join(decodeSettings(settings, &want), decodeSettings(s.text, &have)); err != nil {
 		return []string{"--settings can't be compared: " + err.Error()}
 	}
+
 	for _, key := range differingKeys("", want, have) {
 		if !slices.Contains(adjustedKeys, key) {
 			found = append(found, "--settings has another value for "+key)
@@ -194,6 +208,7 @@ func (s *Site) differingSettings(settings []byte) (found []string) {
 	return found
 }
 
+// decodeSettings parses a YAML document into keys, with scalars that are normalized for comparison.
 func decodeSettings(text []byte, keys *map[string]any) error {
 	_, doc, err := textfile.ParseYAML(text)
 	if err != nil {
@@ -203,13 +218,15 @@ func decodeSettings(text []byte, keys *map[string]any) error {
 	return doc.Decode(keys)
 }
 
-// normalizeScalars marks all values as texts, and gives each boolean one spelling. To the agent, the label 12 is the same
-// as "12", but 1.10 differs from 1.1.
+// normalizeScalars marks all numbers, booleans and timestamps below n as strings, and gives each boolean one
+// spelling. That is how the agent compares values: the label 12 is the same as "12", but 1.10 differs from
+// 1.1.
 func normalizeScalars(n *yaml.Node) {
 	switch n.ShortTag() {
 	case "!!int", "!!float", "!!bool", "!!timestamp":
 		n.Tag = "!!str"
 	}
+
 	for i, child := range n.Content {
 		normalizeScalars(child)
 		isKey := n.Kind == yaml.MappingNode && i%2 == 0
@@ -219,7 +236,8 @@ func normalizeScalars(n *yaml.Node) {
 	}
 }
 
-// differingKeys returns the full names of the keys in want that have another value in have.
+// differingKeys returns the full names, such as "http.listen", of the keys in want that have another value in
+// have. Each name begins with prefix.
 func differingKeys(prefix string, want, have map[string]any) (keys []string) {
 	for _, key := range slices.Sorted(maps.Keys(want)) {
 		if section, nested := want[key].(map[string]any); nested {

@@ -1,5 +1,5 @@
-// Package harborrights knows which rights an agent's robot account can have in each version of Harbor. A version
-// without numbers counts as the newest.
+// Package harborrights defines which rights an agent's robot account can have in each version of Harbor. A
+// version string without numbers is treated as the newest version.
 package harborrights
 
 import (
@@ -11,16 +11,17 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
-// AgentDescription begins the description of each account that "harbor setup" makes for an agent. It is the whole
-// description of one that several agents may use.
+// AgentDescription is the start of the description of each robot account that "harbor setup" creates for an
+// agent. It is the whole description of an account that several agents may share.
 const AgentDescription = "agent of fanout"
 
-// IsAgent reports whether a robot is the account of the agent with a login, or of another one.
+// IsAgent reports whether a robot is the account of any agent: either it has the name login, which this agent
+// uses, or its description marks it as an agent's account.
 func IsAgent(r *harbor.Robot, login string) bool {
 	return r.Name == login || strings.HasPrefix(r.Description, AgentDescription)
 }
 
-// An agent has these rights only where they are needed.
+// These rights are optional. An agent gets them only where it needs them.
 var (
 	// MakePrivate is granted by "harbor setup --follow-private".
 	MakePrivate = harbor.Right{Resource: "metadata", Action: "update", For: "make a project private when it needs a login"}
@@ -32,7 +33,7 @@ var (
 	}
 )
 
-// CheckVersion returns an error if a version is too old for an agent.
+// CheckVersion returns an error if a version of Harbor is too old for an agent.
 func CheckVersion(version string) error {
 	if harborversion.Before(version, 2, 5, 0) {
 		return fmt.Errorf("this Harbor has version %s, and fanout needs v2.5.0 or later; upgrade Harbor", version)
@@ -40,7 +41,8 @@ func CheckVersion(version string) error {
 	return nil
 }
 
-// For returns the rights that an agent needs and that a robot account can have in a version.
+// For returns the rights that an agent needs and that a robot account can have in a version of Harbor. If
+// webhooks is true, they include the rights to manage webhooks.
 func For(version string, webhooks bool) []harbor.Right {
 	return slices.DeleteFunc(harbor.AgentRights(webhooks), func(r harbor.Right) bool {
 		refused := r.Resource == "robot" && harborversion.Before(version, 2, 12, 0)
@@ -49,7 +51,8 @@ func For(version string, webhooks bool) []harbor.Right {
 	})
 }
 
-// RevokeHarmful removes the rights with which an account does not work in a version, and returns them.
+// RevokeHarmful removes from r the rights that break an account in a version of Harbor, and returns them. It
+// only changes r, so the caller must store the robot in Harbor.
 func RevokeHarmful(r *harbor.Robot, version string) (revoked []harbor.Right) {
 	for i := range r.Permissions {
 		p := &r.Permissions[i]
@@ -61,12 +64,14 @@ func RevokeHarmful(r *harbor.Robot, version string) (revoked []harbor.Right) {
 			return isHarmful(right, version)
 		})
 	}
+
 	r.Permissions = slices.DeleteFunc(r.Permissions, func(p harbor.Permission) bool { return len(p.Access) == 0 })
 	return revoked
 }
 
-// isHarmful reports whether a right does harm in a version. Before 2.10, an account with a system right loses all its
-// rights in projects. Version 2.10.0 refuses to store an account with a right to quotas.
+// isHarmful reports whether a right breaks an account in a version of Harbor. Before 2.10, an account with a
+// system right loses all its rights in projects. Version 2.10.0 refuses to store an account with a right to
+// quotas.
 func isHarmful(r harbor.Right, version string) bool {
 	if harborversion.Before(version, 2, 10, 0) {
 		return r.System
