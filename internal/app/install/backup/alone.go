@@ -29,11 +29,15 @@ func (a *Archive) StartAlone() (changes []string, err error) {
 
 	top := doc.Content[0]
 	raft := valueOf(top, "raft")
-	if members := valueOf(raft, "members"); len(members.Content) > 2 { // a key and a value for each
+	members := valueOf(raft, "members")
+	hasOtherMembers := len(members.Content) > 2 // Content has a key and a value for each member
+	if hasOtherMembers {
 		removeKey(raft, "members") // the default is the site itself
 		changes = append(changes, "raft.members was removed, so that the agent starts alone. The other members can join again.")
 	}
-	if existing := valueOf(valueOf(top, "publish"), "existing"); existing.Value != "" && existing.Value != "ignore" {
+
+	existing := valueOf(valueOf(top, "publish"), "existing")
+	if existing.Value != "" && existing.Value != "ignore" {
 		existing.SetString("ignore")
 		changes = append(changes, "publish.existing was set to ignore, so that the old tags of the registry are not taken for pushes.")
 	}
@@ -56,8 +60,10 @@ func parseConfig(data []byte) (*yaml.Node, error) {
 	if invalid != nil {
 		return nil, errors.New(invalid.Text)
 	}
+
+	withPlaceholders := variablePattern.ReplaceAll(text, []byte("fanout-variable-${1}-"))
 	var doc yaml.Node
-	if err := yaml.Unmarshal(variablePattern.ReplaceAll(text, []byte("fanout-variable-${1}-")), &doc); err != nil {
+	if err := yaml.Unmarshal(withPlaceholders, &doc); err != nil {
 		return nil, err
 	}
 	if len(doc.Content) == 0 {

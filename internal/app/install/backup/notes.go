@@ -63,7 +63,7 @@ func RepeatedFailure(dataDir string) string {
 // lastFailure returns why the last backup has failed, or "" if it has not failed. repeated reports whether the
 // backup before it has also failed.
 func lastFailure(dataDir string) (why string, repeated bool) {
-	data, _ := files.ReadFile(failuresPath(dataDir)) // usually there is none
+	data, _ := files.ReadFile(failuresPath(dataDir)) // usually the file does not exist
 	why, _, repeated = strings.Cut(string(data), "\n")
 	return phrase.PrintableLine(why, maxFailureLength), repeated
 }

@@ -18,8 +18,9 @@ import (
 const (
 	// tarBlock is the size in bytes of the blocks of a tar archive. Two empty blocks end the archive.
 	tarBlock = 512
-	// tarMagic is at tarMagicOffset in the first block.
-	tarMagic, tarMagicOffset = "ustar\x0000", 257
+	// tarMagic identifies a tar archive. It begins at tarMagicOffset in the first block.
+	tarMagic       = "ustar\x0000"
+	tarMagicOffset = 257
 	// maxFileBytes limits the total size of the files in an archive, since they are kept in memory. The
 	// catalog does not count.
 	maxFileBytes = 4 * files.MaxBundle
@@ -118,8 +119,13 @@ func readUnverified(r io.Reader) (*Archive, error) {
 			Data:     data,
 			Mode:     header.FileInfo().Mode().Perm(),
 			Modified: header.ModTime,
-			owner:    owner{user: header.Uname, group: header.Gname, uid: header.Uid, gid: header.Gid},
-			digest:   header.PAXRecords[digestRecord],
+			owner: owner{
+				user:  header.Uname,
+				group: header.Gname,
+				uid:   header.Uid,
+				gid:   header.Gid,
+			},
+			digest: header.PAXRecords[digestRecord],
 		})
 	}
 }
@@ -160,9 +166,10 @@ func readError(err error) error {
 // end the archive. Package tar also accepts an archive without these blocks, but such an archive may be
 // truncated.
 type lastEntryReader struct {
-	entry, rest io.Reader
-	size        int64
-	finalErr    error // what all further reads return
+	entry    io.Reader // the content of the entry
+	rest     io.Reader // the underlying stream of the archive
+	size     int64     // the size of the entry in bytes
+	finalErr error     // once it is set, all further reads return it
 }
 
 func (l *lastEntryReader) Read(p []byte) (n int, err error) {

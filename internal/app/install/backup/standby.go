@@ -122,7 +122,8 @@ func AsHeadquarters(standby, other []byte) ([]byte, error) {
 
 // removeKey removes a key and its value from a YAML mapping, if the mapping has the key.
 func removeKey(mapping *yaml.Node, key string) {
-	if at := slices.Index(mapping.Content, valueOf(mapping, key)); at > 0 {
+	value := valueOf(mapping, key)
+	if at := slices.Index(mapping.Content, value); at > 0 {
 		mapping.Content = slices.Delete(mapping.Content, at-1, at+1)
 	}
 }

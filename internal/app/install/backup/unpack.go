@@ -85,11 +85,13 @@ func (a *Archive) PlaceCatalog(cfg *config.Config, saved []byte) (string, error)
 	// configuration may belong to root.
 	agentOwner := a.Config.owner
 	for _, f := range a.Files {
-		if f.Path == cfg.TLS.Key { // the configuration may belong to root
+		if f.Path == cfg.TLS.Key {
 			agentOwner = f.owner
 		}
 	}
-	if err := agentOwner.makeDir(filepath.Dir(filepath.Clean(cfg.DataDir))); err != nil {
+
+	parentDir := filepath.Dir(filepath.Clean(cfg.DataDir))
+	if err := agentOwner.makeDir(parentDir); err != nil {
 		return "", err
 	}
 	err := os.Mkdir(cfg.DataDir, 0o750)
@@ -104,7 +106,7 @@ func (a *Archive) PlaceCatalog(cfg *config.Config, saved []byte) (string, error)
 	if current, err := os.ReadFile(path); err == nil && bytes.Equal(current, saved) {
 		return "", nil
 	}
-	return path, atomicfile.Replace(path, saved, 0o600) // it gets the owner of the directory
+	return path, atomicfile.Replace(path, saved, 0o600) // the file gets the owner of the directory
 }
 
 // owner is the Unix account to which a file belonged when the backup was made.
@@ -136,7 +138,7 @@ func (o owner) chown(path string) error {
 	}
 
 	if u, err := user.Lookup(o.user); err == nil {
-		o.uid, _ = strconv.Atoi(u.Uid) // a number on every system that has root
+		o.uid, _ = strconv.Atoi(u.Uid) // the ID is a number on every system that has the user root
 	}
 	if g, err := user.LookupGroup(o.group); err == nil {
 		o.gid, _ = strconv.Atoi(g.Gid)

@@ -32,13 +32,13 @@ const (
 // Login is the result of trying the login in the settings of a registry.
 type Login int
 
-// States of a login.
+// These are the values of Login.
 const (
-	LoginUnknown   Login = iota // the registry does not answer
-	LoginNotNeeded              // and there is none
-	LoginMissing
-	LoginRefused
-	LoginWorks
+	LoginUnknown   Login = iota // the registry gave no answer
+	LoginNotNeeded              // the registry does not ask for a login
+	LoginMissing                // the registry asks for a login, but the user name or the password is not set
+	LoginRefused                // the registry refuses the login
+	LoginWorks                  // the registry accepts the login
 )
 
 // Finding is the result of examining a registry.
@@ -69,7 +69,11 @@ func Registry(ctx context.Context, r *config.Registry, password, configFile stri
 	return finder{dockerCerts, configFile}.registry(ctx, r, password)
 }
 
-type finder struct{ dockerCerts, configFile string }
+// finder implements Registry. Tests give it a directory of their own for Docker's CAs.
+type finder struct {
+	dockerCerts string // the directory with the CAs that Docker trusts
+	configFile  string // the configuration that will contain the settings
+}
 
 func (f finder) registry(ctx context.Context, reg *config.Registry, password string) (Finding, error) {
 	if err := files.Abs(&reg.PasswordFile, &reg.CAFile); err != nil { // the agent may run in another directory
@@ -136,7 +140,7 @@ func (f finder) registry(ctx context.Context, reg *config.Registry, password str
 		}, nil
 	}
 
-	firstErr = wording.WithoutURL(firstErr) // the sentence has it already
+	firstErr = wording.WithoutURL(firstErr) // the sentence below already has the URL
 	return Finding{Text: "The registry at " + reg.URL + " could not be asked: " + wording.Of(firstErr) + ".", Fix: fix}, nil
 }
 
@@ -166,7 +170,8 @@ func (f finder) identify(ctx context.Context, r *config.Registry) (registry.Iden
 func requestIdentity(ctx context.Context, r config.Registry) (registry.Identity, error) {
 	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
 	defer cancel()
-	r.Type = "" // it is what we want to know
+
+	r.Type = "" // the type is yet to be found out
 	c, err := newClient(r, "")
 	if err != nil {
 		return registry.Identity{}, err
@@ -248,6 +253,6 @@ func newClient(r config.Registry, password string) (*registry.Client, error) {
 // isCertificateError reports whether err means that a server was reached, but its certificate could not be
 // verified.
 func isCertificateError(err error) bool {
-	return slices.ContainsFunc([]any{new(x509.UnknownAuthorityError), new(x509.HostnameError), new(x509.CertificateInvalidError)},
-		func(target any) bool { return errors.As(err, target) })
+	errorTypes := []any{new(x509.UnknownAuthorityError), new(x509.HostnameError), new(x509.CertificateInvalidError)}
+	return slices.ContainsFunc(errorTypes, func(target any) bool { return errors.As(err, target) })
 }

@@ -33,9 +33,9 @@ import (
 
 // Site is a site that is already installed on this machine.
 type Site struct {
-	File   string
+	File   string // the path of the configuration
 	Config *config.Config
-	text   []byte
+	text   []byte // the content of File
 }
 
 // Read returns the site whose configuration is in dir, or nil if dir has no configuration. lookupEnv returns
@@ -112,8 +112,9 @@ func (s *Site) Differences(want join.Site) (found []string) {
 		registry.Username = ""
 		registry.PasswordFile = ""
 	}
+
 	equal := func(want, have string) bool { return want == have }
-	for _, comparison := range []struct {
+	comparisons := []struct {
 		flag, want, have string
 		same             func(want, have string) bool
 	}{
@@ -127,9 +128,11 @@ func (s *Site) Differences(want join.Site) (found []string) {
 		{"--registry-username", registry.Username, have.Registry.Username, equal},
 		{"--registry-password-file", registry.PasswordFile, have.Registry.PasswordFile, sameFile},
 		{"--registry-ca-file", registry.CAFile, have.Registry.CAFile, sameFile},
-	} {
+	}
+	for _, comparison := range comparisons {
 		if comparison.want != "" && !comparison.same(comparison.want, comparison.have) {
-			found = append(found, fmt.Sprintf("%s is %s, but the site has %s", comparison.flag, comparison.want, cmp.Or(comparison.have, "none")))
+			found = append(found, fmt.Sprintf("%s is %s, but the site has %s",
+				comparison.flag, comparison.want, cmp.Or(comparison.have, "none")))
 		}
 	}
 

@@ -45,9 +45,10 @@ func CheckVersion(version string) error {
 // webhooks is true, they include the rights to manage webhooks.
 func For(version string, webhooks bool) []harbor.Right {
 	return slices.DeleteFunc(harbor.AgentRights(webhooks), func(r harbor.Right) bool {
-		refused := r.Resource == "robot" && harborversion.Before(version, 2, 12, 0)
-		ignored := (r.Resource == "project" || r.Resource == "quota") && harborversion.Before(version, 2, 8, 0)
-		return refused || ignored || isHarmful(r, version)
+		isRefusedByHarbor := r.Resource == "robot" && harborversion.Before(version, 2, 12, 0)
+		isProjectOrQuota := r.Resource == "project" || r.Resource == "quota"
+		isIgnoredByHarbor := isProjectOrQuota && harborversion.Before(version, 2, 8, 0)
+		return isRefusedByHarbor || isIgnoredByHarbor || isHarmful(r, version)
 	})
 }
 
