@@ -247,7 +247,7 @@ func newPullSecret() string {
 		random := make([]byte, 24) // 24 bytes are 32 characters in base64.
 		_, _ = rand.Read(random)   // rand.Read never fails.
 		secret := base64.StdEncoding.EncodeToString(random)
-		if harborsetup.HarborAccepts(secret) && !strings.ContainsAny(secret, "+/") {
+		if harborsetup.IsSecretAccepted(secret) && !strings.ContainsAny(secret, "+/") {
 			return secret
 		}
 	}

@@ -26,7 +26,7 @@ type account struct {
 	secret string        // "": no file has it. While the account can't log in, this is a guess
 }
 
-func (x *account) works() bool { return x.secret != "" && x.robot.Usable() }
+func (acct *account) canLogIn() bool { return acct.secret != "" && acct.robot.Usable() }
 
 // setUpAccount creates or corrects the site's account, and stores its secret.
 func (s *Setup) setUpAccount(ctx context.Context) (*account, error) {
@@ -37,46 +37,46 @@ func (s *Setup) setUpAccount(ctx context.Context) (*account, error) {
 	if err := harborrights.CheckVersion(version); err != nil {
 		return nil, err
 	}
-	rights := harborrights.For(version, s.want.hook != "")
-	s.noteVersion(version, rights)
+	rights := harborrights.For(version, s.want.hookURL != "")
+	s.noteUnavailableRights(version, rights)
 	if err := s.checkFiles(); err != nil {
 		return nil, err
 	}
-	x, err := s.findAccount(ctx)
+	acct, err := s.findAccount(ctx)
 	if err != nil {
 		return nil, err
 	}
-	rights = append(rights, s.optionalRights(x, version)...)
+	rights = append(rights, s.optionalRights(acct, version)...)
 	change := harbor.Created
 	missing := rights
-	if x.robot != nil {
-		missing = x.robot.Lacks(rights)
-		if change, err = s.correctAccount(ctx, x, missing, version); err != nil {
+	if acct.robot != nil {
+		missing = acct.robot.Lacks(rights)
+		if change, err = s.repairAccount(ctx, acct, missing, version); err != nil {
 			return nil, err
 		}
 	}
-	passwordChange, err := s.setUpPassword(ctx, x, rights)
+	passwordChange, err := s.setUpPassword(ctx, acct, rights)
 	if err != nil {
 		return nil, err
 	}
-	s.want.username = x.login
-	s.doc.Account = view.HarborAccount{
-		Name:           x.login,
+	s.want.username = acct.login
+	s.report.Account = view.HarborAccount{
+		Name:           acct.login,
 		Change:         string(change),
 		PasswordFile:   s.want.passwordFile,
 		PasswordChange: string(passwordChange),
 	}
 	for _, r := range rights {
-		s.doc.Account.Rights = append(s.doc.Account.Rights,
+		s.report.Account.Rights = append(s.report.Account.Rights,
 			view.HarborRight{Right: r.String(), Change: string(createdIf(slices.Contains(missing, r))), For: r.For})
 	}
-	return x, nil
+	return acct, nil
 }
 
 // optionalRights returns the rights that only some agents have. The account may not exist yet.
-func (s *Setup) optionalRights(x *account, version string) (rights []harbor.Right) {
-	has := func(r harbor.Right) bool { return x.robot != nil && len(x.robot.Lacks([]harbor.Right{r})) == 0 }
-	if s.opts.FollowPrivate || has(harborrights.MakePrivate) {
+func (s *Setup) optionalRights(acct *account, version string) (rights []harbor.Right) {
+	hasRight := func(r harbor.Right) bool { return acct.robot != nil && len(acct.robot.Lacks([]harbor.Right{r})) == 0 }
+	if s.opts.FollowPrivate || hasRight(harborrights.MakePrivate) {
 		rights = append(rights, harborrights.MakePrivate)
 	}
 	mayListRobots := !harborversion.Before(version, 2, 12, 0)
@@ -93,78 +93,78 @@ func createdIf(created bool) harbor.Change {
 	return harbor.Unchanged
 }
 
-// noteVersion notes the rights that an account can't have in a version of Harbor. given are the others.
-func (s *Setup) noteVersion(version string, given []harbor.Right) {
+// noteUnavailableRights notes the rights that an account can't have in a version of Harbor. given are the others.
+func (s *Setup) noteUnavailableRights(version string, available []harbor.Right) {
 	if !harborversion.Known(version) {
 		s.note("Harbor reports the version %q, so it is taken to be the newest.", view.Clean(version))
 	}
-	var lacking []string
-	for _, r := range harbor.AgentRights(s.want.hook != "") {
-		if !slices.Contains(given, r) {
-			lacking = append(lacking, fmt.Sprintf("  %s: %s", r, r.For))
+	var unavailable []string
+	for _, r := range harbor.AgentRights(s.want.hookURL != "") {
+		if !slices.Contains(available, r) {
+			unavailable = append(unavailable, fmt.Sprintf("  %s: %s", r, r.For))
 		}
 	}
-	if len(lacking) > 0 {
+	if len(unavailable) > 0 {
 		s.note("In Harbor %s the account can't have these rights. Run this command again after an upgrade of Harbor.\n%s",
-			view.Clean(version), strings.Join(lacking, "\n"))
+			view.Clean(version), strings.Join(unavailable, "\n"))
 	}
-	if !slices.ContainsFunc(given, func(r harbor.Right) bool { return r.System }) {
+	if !slices.ContainsFunc(available, func(r harbor.Right) bool { return r.System }) {
 		s.note("The agent still lists the repositories, with more requests. It creates projects if Harbor's setting " +
 			"Project Creation is Everyone.\nOtherwise create them yourself, and also the project fanout.")
 	}
 }
 
 // readAccount returns the account with a name, without its secret.
-func (s *Setup) readAccount(ctx context.Context, name string) (x *account, err error) {
-	x = &account{name: name, login: s.prefix + name}
-	if x.robot, err = s.harbor.Robot(ctx, name); x.robot != nil {
-		x.login = x.robot.Name
+func (s *Setup) readAccount(ctx context.Context, name string) (acct *account, err error) {
+	acct = &account{name: name, login: s.robotPrefix + name}
+	if acct.robot, err = s.harbor.Robot(ctx, name); acct.robot != nil {
+		acct.login = acct.robot.Name
 	}
-	return x, err
+	return acct, err
 }
 
 // findAccount returns the site's account, which may not exist yet.
 func (s *Setup) findAccount(ctx context.Context) (*account, error) {
 	var candidates []*account
-	for _, name := range s.agent.accountNames(s.opts.Robot, s.prefix) {
-		x, err := s.readAccount(ctx, name)
-		if err == nil && x.robot != nil {
-			x.secret, err = s.findSecret(ctx, x)
+	for _, name := range s.agent.accountNames(s.opts.Robot, s.robotPrefix) {
+		acct, err := s.readAccount(ctx, name)
+		if err == nil && acct.robot != nil {
+			acct.secret, err = s.findSecret(ctx, acct)
 		}
 		if err != nil {
 			return nil, err
 		}
-		candidates = append(candidates, x)
-		if x.works() {
+		candidates = append(candidates, acct)
+		if acct.canLogIn() {
 			break // don't try to log in to the others
 		}
 	}
-	x, ok := s.agent.chooseAccount(candidates, s.opts.Robot != "")
+	acct, ok := s.agent.chooseAccount(candidates, s.opts.Robot != "")
 	if !ok {
-		return nil, s.noPassword(x)
+		return nil, s.unknownPasswordError(acct)
 	}
-	return x, nil
+	return acct, nil
 }
 
-// noPassword returns the error for an account that others may use, and whose password is not known here.
-func (s *Setup) noPassword(x *account) error {
+// unknownPasswordError returns the error for an account that others may use, and whose password is not known here.
+func (s *Setup) unknownPasswordError(acct *account) error {
 	return &advice.Problem{
-		What: fmt.Sprintf("%s exists, and its password is not in %s", x.login, s.want.passwordFile),
+		What: fmt.Sprintf("%s exists, and its password is not in %s", acct.login, s.want.passwordFile),
 		Hint: "If another agent uses the account, copy the file with the password from there, or choose another " +
-			"name with --robot.\nIf none does, delete the account first: add --remove --robot " + x.name,
+			"name with --robot.\nIf none does, delete the account first: add --remove --robot " + acct.name,
 	}
 }
 
 // findSecret returns the secret of an account that exists, if a file has it. While the account can't log in,
 // it returns the first secret that it finds.
-func (s *Setup) findSecret(ctx context.Context, x *account) (string, error) {
+func (s *Setup) findSecret(ctx context.Context, acct *account) (string, error) {
 	files := []string{s.want.passwordFile, s.agent.password.path}
 	if files[0] == files[1] {
 		files[1] = s.otherPasswordFile()
 	}
 	tried := []string{""}
 	for _, path := range files {
-		if path == "" || s.agent.needs(path, x) { // the password of another account is not sent anywhere
+		if path == "" || s.agent.needsForOtherAccount(path, acct) { // the password of another account is not sent anywhere
 			continue
 		}
 		f := readSecret(path)
@@ -173,10 +173,10 @@ func (s *Setup) findSecret(ctx context.Context, x *account) (string, error) {
 			return "", f.err
 		case f.err != nil || slices.Contains(tried, f.text):
 			continue
-		case !x.robot.Usable():
+		case !acct.robot.Usable():
 			return f.text, nil
 		}
-		if works, err := logsIn(ctx, s.want.url, s.want.caFile, x.login, f.text); err != nil || works {
+		if works, err := tryLogin(ctx, s.want.url, s.want.caFile, acct.login, f.text); err != nil || works {
 			return f.text, err
 		}
 		tried = append(tried, f.text)
@@ -184,8 +184,8 @@ func (s *Setup) findSecret(ctx context.Context, x *account) (string, error) {
 	return "", nil
 }
 
-// logsIn reports whether Harbor's registry accepts a login.
-func logsIn(ctx context.Context, url, caFile, username, secret string) (bool, error) {
+// tryLogin reports whether Harbor's registry accepts a login.
+func tryLogin(ctx context.Context, url, caFile, username, secret string) (bool, error) {
 	c, err := registry.New(registry.Config{
 		Type:     registry.TypeHarbor,
 		URL:      url,
@@ -203,83 +203,83 @@ func logsIn(ctx context.Context, url, caFile, username, secret string) (bool, er
 	return err == nil, err
 }
 
-// correctAccount gives an account the rights that it needs, and lets it log in again.
-func (s *Setup) correctAccount(ctx context.Context, x *account, missing []harbor.Right, version string) (
+// repairAccount gives an account the rights that it needs, and lets it log in again.
+func (s *Setup) repairAccount(ctx context.Context, acct *account, missing []harbor.Right, version string) (
 	change harbor.Change, err error,
 ) {
-	r, usable, now := x.robot, x.robot.Usable(), "is now"
+	robot, wasUsable, tense := acct.robot, acct.robot.Usable(), "is now"
 	if s.opts.DryRun {
-		now = "would be"
+		tense = "would be"
 	}
-	revoked := harborrights.RevokeHarmful(r, version)
+	revoked := harborrights.RevokeHarmful(robot, version)
 	for _, right := range revoked {
-		s.note("The right %s %s removed, since the account does not work with it in this version of Harbor.", right, now)
+		s.note("The right %s %s removed, since the account does not work with it in this version of Harbor.", right, tense)
 	}
-	if r.Disable {
-		s.note("The account was disabled, and %s enabled.", now)
+	if robot.Disable {
+		s.note("The account was disabled, and %s enabled.", tense)
 	}
-	switch expiry := r.Expiry().Format(time.DateOnly); {
-	case r.ExpiresSoon():
-		s.note("The account's expiry was %s, and %s set to never.", expiry, now)
-	case !r.Expiry().IsZero():
+	switch expiry := robot.Expiry().Format(time.DateOnly); {
+	case robot.ExpiresSoon():
+		s.note("The account's expiry was %s, and %s set to never.", expiry, tense)
+	case !robot.Expiry().IsZero():
 		s.note("The account expires on %s. Before that day, extend it in Harbor.", expiry)
 	}
-	borrowed := s.agent.borrows(x)
+	borrowed := s.agent.borrows(acct)
 	if borrowed {
-		r.Description = harborrights.AgentDescription
-		s.note("Another site has created the account. It %s marked as shared, so that no site deletes it or changes its password.", now)
+		robot.Description = harborrights.AgentDescription
+		s.note("Another site has created the account. It %s marked as shared, so that no site deletes it or changes its password.", tense)
 	}
 	rightsMatch := len(missing)+len(revoked) == 0
-	staysEnabled := !r.Disable && !r.ExpiresSoon()
+	staysEnabled := !robot.Disable && !robot.ExpiresSoon()
 	if rightsMatch && staysEnabled && !borrowed {
 		return harbor.Unchanged, nil
 	}
 	if !s.opts.DryRun {
-		r.Grant(missing)
-		if err = s.harbor.UpdateRobot(ctx, r); err == nil && !usable {
-			x.secret, err = s.findSecret(ctx, x) // now the guess can be tested
+		robot.Grant(missing)
+		if err = s.harbor.UpdateRobot(ctx, robot); err == nil && !wasUsable {
+			acct.secret, err = s.findSecret(ctx, acct) // now the guess can be tested
 		}
 	}
 	return harbor.Updated, err
 }
 
 // setUpPassword stores the secret of an account. If none is known, it first gets a new one from Harbor.
-func (s *Setup) setUpPassword(ctx context.Context, x *account, rights []harbor.Right) (harbor.Change, error) {
-	file, err := s.passwordFile(x)
+func (s *Setup) setUpPassword(ctx context.Context, acct *account, rights []harbor.Right) (harbor.Change, error) {
+	file, err := s.passwordFile(acct)
 	if err != nil {
 		return "", err
 	}
 	s.want.passwordFile = file.path
-	change := createdIf(x.secret == "" || x.secret != file.text)
-	used := s.agent.password
+	change := createdIf(acct.secret == "" || acct.secret != file.text)
+	agentFile := s.agent.password
 	switch {
-	case x.secret != "" || x.robot == nil:
-	case !s.agent.owns(x.robot):
-		return "", s.noPassword(x)
-	case used.err != nil && s.agent.uses(x):
+	case acct.secret != "" || acct.robot == nil:
+	case !s.agent.owns(acct.robot):
+		return "", s.unknownPasswordError(acct)
+	case agentFile.err != nil && s.agent.uses(acct):
 		return "", &advice.Problem{
-			What: fmt.Sprintf("the agent uses %s, and its password can't be read: %v", x.login, used.err),
+			What: fmt.Sprintf("the agent uses %s, and its password can't be read: %v", acct.login, agentFile.err),
 			Hint: "Run the command as root, or choose another account with --robot.",
-			Err:  used.err,
+			Err:  agentFile.err,
 		}
 	}
 	if s.opts.DryRun {
 		return change, nil
 	}
-	if x.secret == "" {
-		if err := s.newSecret(ctx, x, rights); err != nil {
+	if acct.secret == "" {
+		if err := s.newSecret(ctx, acct, rights); err != nil {
 			return "", err
 		}
 	}
-	if x.secret != file.text {
-		if err := s.writeSecret(file.path, x.secret); err != nil {
+	if acct.secret != file.text {
+		if err := s.writeSecret(file.path, acct.secret); err != nil {
 			return "", err
 		}
 	}
 	// The running agent reads another file, whose password no longer works. If this user may not repair that file,
 	// the agent works again with the new settings.
-	if used.path != file.path && s.agent.here && s.agent.uses(x) && used.text != "" && used.text != x.secret {
-		if err := s.writeSecret(used.path, x.secret); !errors.Is(err, fs.ErrPermission) {
+	if agentFile.path != file.path && s.agent.usesThisHarbor && s.agent.uses(acct) && agentFile.text != "" && agentFile.text != acct.secret {
+		if err := s.writeSecret(agentFile.path, acct.secret); !errors.Is(err, fs.ErrPermission) {
 			return change, err
 		}
 	}
@@ -287,46 +287,46 @@ func (s *Setup) setUpPassword(ctx context.Context, x *account, rights []harbor.R
 }
 
 // passwordFile returns the file for the secret of an account.
-func (s *Setup) passwordFile(x *account) (secretFile, error) {
+func (s *Setup) passwordFile(acct *account) (secretFile, error) {
 	usual := readSecret(s.want.passwordFile)
-	f, ok := s.agent.choosePasswordFile(x, usual, readSecret(s.otherPasswordFile()))
-	if f.err == nil && !ok {
-		what := fmt.Sprintf("%s is not the password of %s", f.path, x.login)
-		if x.robot == nil {
-			what = fmt.Sprintf("%s exists, but the account %s does not, so the file is for another one", f.path, x.login)
+	file, ok := s.agent.choosePasswordFile(acct, usual, readSecret(s.otherPasswordFile()))
+	if file.err == nil && !ok {
+		what := fmt.Sprintf("%s is not the password of %s", file.path, acct.login)
+		if acct.robot == nil {
+			what = fmt.Sprintf("%s exists, but the account %s does not, so the file is for another one", file.path, acct.login)
 		}
-		return f, &advice.Problem{
+		return file, &advice.Problem{
 			What: what,
 			Hint: "Choose another file with --registry-password-file, or remove this one if nothing needs it.",
 		}
 	}
-	if f.path != usual.path && usual.path == s.agent.password.path && s.agent.username != "" {
+	if file.path != usual.path && usual.path == s.agent.password.path && s.agent.username != "" {
 		s.note("The agent used the account %s. After its restart it no longer needs %s.", s.agent.username, usual.path)
 	}
-	return f, f.err
+	return file, file.err
 }
 
 // newSecret creates an account, or renews its secret.
-func (s *Setup) newSecret(ctx context.Context, x *account, rights []harbor.Right) (err error) {
+func (s *Setup) newSecret(ctx context.Context, acct *account, rights []harbor.Right) (err error) {
 	if err := checkSecretFile(s.want.passwordFile); err != nil { // Harbor never shows the secret again
 		return err
 	}
-	if x.robot == nil {
-		x.login, x.secret, err = s.harbor.CreateRobot(ctx, x.name, s.agent.description(), rights)
+	if acct.robot == nil {
+		acct.login, acct.secret, err = s.harbor.CreateRobot(ctx, acct.name, s.agent.description(), rights)
 	} else {
-		x.secret, err = s.harbor.RenewSecret(ctx, x.robot)
+		acct.secret, err = s.harbor.RenewSecret(ctx, acct.robot)
 	}
 	return err
 }
 
 // wakeAgent makes the agent try a refused password again at once, and read its rights and the robots of pull accounts
 // again. It watches the time of its file.
-func (s *Setup) wakeAgent(x *account) {
+func (s *Setup) wakeAgent(acct *account) {
 	if s.opts.DryRun {
 		return
 	}
 	files := []string{s.want.passwordFile}
-	if s.agent.uses(x) {
+	if s.agent.uses(acct) {
 		files = append(files, s.agent.password.path)
 	}
 	for _, file := range files {

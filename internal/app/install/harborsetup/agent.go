@@ -20,9 +20,9 @@ type agent struct {
 	text   []byte         // of that file; nil: it does not exist
 	config *config.Config // empty if the file does not exist
 
-	username string
-	password secretFile // the path is empty if there is none
-	here     bool       // its registry is the Harbor that is set up
+	username       string
+	password       secretFile // the path is empty if there is none
+	usesThisHarbor bool       // its registry is the Harbor that is set up
 }
 
 // readAgent reads a configuration, and the password that it names. The configuration need not exist. If text is
@@ -54,14 +54,14 @@ func readAgent(file string, text []byte, env func(string) (string, bool)) (a age
 	return a, err
 }
 
-func (a agent) configured() bool { return a.text != nil }
+func (a agent) isConfigured() bool { return a.text != nil }
 
 // uses reports whether the agent logs in with an account.
-func (a agent) uses(x *account) bool { return a.username == x.login }
+func (a agent) uses(acct *account) bool { return a.username == acct.login }
 
-// needs reports whether the agent reads the password of another account from a file.
-func (a agent) needs(file string, x *account) bool {
-	return file == a.password.path && a.username != "" && !a.uses(x)
+// needsForOtherAccount reports whether the agent reads the password of another account from a file.
+func (a agent) needsForOtherAccount(file string, acct *account) bool {
+	return file == a.password.path && a.username != "" && !a.uses(acct)
 }
 
 // Each site has a robot account of its own. Harbor shows a secret only once, so a second agent could get it only
@@ -71,8 +71,8 @@ func (a agent) needs(file string, x *account) bool {
 // password. It is also the account of an agent without a configuration, whose site is not known.
 const commonRobot = "fanout"
 
-// manySeparators matches what the name of a site may have, and that of a robot account may not.
-var manySeparators = regexp.MustCompile(`[._-]{2,}`)
+// repeatedSeparators matches what the name of a site may have, and that of a robot account may not.
+var repeatedSeparators = regexp.MustCompile(`[._-]{2,}`)
 
 // accountNames returns the names that the site's account can have, best first and without Harbor's prefix.
 // chosen is the name that the user has asked for, if any.
@@ -82,7 +82,7 @@ func (a agent) accountNames(chosen, prefix string) []string {
 	}
 	names := []string{commonRobot}
 	if site := a.config.Site; site != "" {
-		names = []string{commonRobot + "-" + manySeparators.ReplaceAllString(site, "-"), commonRobot}
+		names = []string{commonRobot + "-" + repeatedSeparators.ReplaceAllString(site, "-"), commonRobot}
 	}
 	if used, found := strings.CutPrefix(a.username, prefix); found && used != "" {
 		names = []string{used, names[0]}
@@ -101,40 +101,40 @@ func (a agent) owns(r *harbor.Robot) bool {
 }
 
 // borrows reports whether the agent has the password of an account that another site takes for its own.
-func (a agent) borrows(x *account) bool {
-	ofOtherSite := strings.HasPrefix(x.robot.Description, harborrights.AgentDescription+" at ") && !a.owns(x.robot)
-	return a.config.Site != "" && x.works() && ofOtherSite
+func (a agent) borrows(acct *account) bool {
+	ofOtherSite := strings.HasPrefix(acct.robot.Description, harborrights.AgentDescription+" at ") && !a.owns(acct.robot)
+	return a.config.Site != "" && acct.canLogIn() && ofOtherSite
 }
 
 // chooseAccount returns the site's account among those that it can have. It prefers one that works, then one
 // that can be repaired, then a new one. If all belong to others, it returns the first of them and false.
 // chosen means that the user has named the account.
-func (a agent) chooseAccount(candidates []*account, chosen bool) (x *account, ok bool) {
+func (a agent) chooseAccount(candidates []*account, isNamedByUser bool) (acct *account, ok bool) {
 	var repairable, unused *account
-	for _, x := range candidates {
+	for _, acct := range candidates {
 		switch {
-		case x.robot == nil:
-			unused = cmp.Or(unused, x)
-		case x.works():
-			return x, true
-		case a.owns(x.robot), x.secret != "" && (chosen || a.uses(x)): // the secret may work once it is enabled
-			repairable = cmp.Or(repairable, x)
+		case acct.robot == nil:
+			unused = cmp.Or(unused, acct)
+		case acct.canLogIn():
+			return acct, true
+		case a.owns(acct.robot), acct.secret != "" && (isNamedByUser || a.uses(acct)): // the secret may work once it is enabled
+			repairable = cmp.Or(repairable, acct)
 		}
 	}
-	x = cmp.Or(repairable, unused)
-	return cmp.Or(x, candidates[0]), x != nil
+	acct = cmp.Or(repairable, unused)
+	return cmp.Or(acct, candidates[0]), acct != nil
 }
 
 // choosePasswordFile returns the file for the secret of an account. That is the usual file, unless the agent
 // needs it as it is, or an earlier run has chosen the other one. ok is false if the file has something else.
-func (a agent) choosePasswordFile(x *account, usual, other secretFile) (f secretFile, ok bool) {
-	free := func(f secretFile) bool {
-		outdated := a.here && a.uses(x) && f.text == a.password.text
-		return f.text == "" || f.text == x.secret || outdated
+func (a agent) choosePasswordFile(acct *account, usual, other secretFile) (f secretFile, ok bool) {
+	isAvailable := func(f secretFile) bool {
+		outdated := a.usesThisHarbor && a.uses(acct) && f.text == a.password.text
+		return f.text == "" || f.text == acct.secret || outdated
 	}
 	needed := usual.path == a.password.path && a.username != ""
-	if usual.err == nil && !free(usual) && (needed || other.text != "" && other.text == x.secret) {
-		return other, free(other)
+	if usual.err == nil && !isAvailable(usual) && (needed || other.text != "" && other.text == acct.secret) {
+		return other, isAvailable(other)
 	}
-	return usual, free(usual)
+	return usual, isAvailable(usual)
 }

@@ -33,7 +33,7 @@ func (s *Setup) writeSecret(path, secret string) error {
 	if err != nil {
 		return err
 	}
-	s.doc.Changed = true
+	s.report.Changed = true
 	if old != "" {
 		s.note("The earlier content of %s is in %s.", path, old)
 	}
@@ -51,7 +51,7 @@ func (s *Setup) checkFiles() error {
 		return nil
 	}
 	secrets := []string{s.want.passwordFile}
-	if s.want.hook != "" {
+	if s.want.hookURL != "" {
 		secrets = append(secrets, s.want.hookSecretFile)
 	}
 	for _, path := range secrets {
@@ -62,14 +62,14 @@ func (s *Setup) checkFiles() error {
 		}
 	}
 	if s.opts.Write {
-		return writableBeside(s.agent.file)
+		return checkDirWritable(s.agent.file)
 	}
 	return nil
 }
 
 // checkSecretFile returns an error if a secret can't be written to a file.
 func checkSecretFile(path string) error {
-	if err := writableBeside(path); err != nil {
+	if err := checkDirWritable(path); err != nil {
 		return &advice.Problem{
 			What: err.Error(),
 			Err:  err,
@@ -79,8 +79,8 @@ func checkSecretFile(path string) error {
 	return nil
 }
 
-// writableBeside returns an error if nothing can be created in the directory of a file. It creates the directory.
-func writableBeside(path string) error {
+// checkDirWritable returns an error if nothing can be created in the directory of a file. It creates the directory.
+func checkDirWritable(path string) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
 	}

@@ -41,7 +41,7 @@ func (r *Request) Connect(ctx context.Context, reg config.Registry, found discov
 		return nil, err
 	}
 	if password == "" {
-		return nil, wrongUsage("the password of "+r.Username+" at "+reg.URL+" is missing",
+		return nil, usageError("the password of "+r.Username+" at "+reg.URL+" is missing",
 			"Put it into the file of --harbor-password-file, or into the environment variable "+PasswordVariable+".")
 	}
 
@@ -102,7 +102,7 @@ func checkFinding(url string, found discover.Finding) error {
 	case found.Type == "":
 		return &advice.Problem{What: what, Hint: "Nothing was changed. Check --registry, or wait until Harbor has started. Then run the command again."}
 	case found.Type != registry.TypeHarbor:
-		return wrongUsage("--harbor-setup needs a Harbor, but "+url+" is another registry",
+		return usageError("--harbor-setup needs a Harbor, but "+url+" is another registry",
 			"Leave the flag out, and name the agent's account with --registry-username and --registry-password-file.")
 	}
 	return nil
@@ -149,16 +149,16 @@ func explainRefusal(ctx context.Context, client *harbor.Client, refusal error) e
 func (i *Installer) Complete(ctx context.Context, file string, text []byte, systemd *service.Systemd, dryRun bool) (
 	[]byte, *view.HarborSetup, error,
 ) {
-	s, err := i.run(ctx, Options{ConfigFile: file, planned: text, DryRun: dryRun}, systemd)
+	s, err := i.run(ctx, Options{ConfigFile: file, plannedConfig: text, DryRun: dryRun}, systemd)
 	if err != nil {
 		return nil, nil, err
 	}
 
-	edited, _, err := s.agent.edit(s.want.missing(s.agent.config))
+	edited, _, err := s.agent.editConfig(s.want.missingSettings(s.agent.config))
 	if err != nil {
 		return nil, nil, err
 	}
-	s.doc.Written = true
+	s.report.Written = true
 	return []byte(edited), s.result(), nil
 }
 
@@ -168,37 +168,37 @@ func (i *Installer) Update(ctx context.Context, file string, systemd *service.Sy
 	if err != nil {
 		return nil, err
 	}
-	if err := s.writeConfig(s.want.missing(s.agent.config)); err != nil {
+	if err := s.writeConfig(s.want.missingSettings(s.agent.config)); err != nil {
 		return nil, err
 	}
 
 	// The site may be an older one that has run without an account.
-	if _, err := os.Stat(s.Socket()); err == nil && s.doc.Written {
+	if _, err := os.Stat(s.Socket()); err == nil && s.report.Written {
 		s.note("The agent seems to run. Restart it, so that it uses the account.")
 	}
 	return s.result(), nil
 }
 
 // run does all of a setup but for the change of the configuration.
-func (i *Installer) run(ctx context.Context, o Options, systemd *service.Systemd) (*Setup, error) {
+func (i *Installer) run(ctx context.Context, opts Options, systemd *service.Systemd) (*Setup, error) {
 	defer i.client.Close()
 
-	o.URL = i.client.URL()
-	o.FindService = func(string) *service.Systemd { return systemd }
-	o.Env = func(name string) (string, bool) {
+	opts.URL = i.client.URL()
+	opts.FindService = func(string) *service.Systemd { return systemd }
+	opts.Env = func(name string) (string, bool) {
 		value := i.env(name)
 		return value, value != ""
 	}
 
-	s, err := New(o)
+	s, err := New(opts)
 	if err == nil {
 		_, err = s.Run(ctx, i.client, nil)
 	}
 	if err != nil {
-		return nil, unfinished(err)
+		return nil, explainUnfinished(err)
 	}
 
-	s.doc.Restart = ""
+	s.report.Restart = ""
 	opensPort := s.want.listen != "" && s.want.listen != s.agent.config.HTTP.Listen
 	if opensPort {
 		_, port, _ := net.SplitHostPort(s.want.listen)
@@ -207,8 +207,8 @@ func (i *Installer) run(ctx context.Context, o Options, systemd *service.Systemd
 	return s, nil
 }
 
-// unfinished explains the error of a setup. Its own hint may name flags that only "harbor setup" has.
-func unfinished(err error) error {
+// explainUnfinished explains the error of a setup. Its own hint may name flags that only "harbor setup" has.
+func explainUnfinished(err error) error {
 	hint := "The agent was not started. The same command continues the setup.\n" +
 		`For the flags of "fanoutctl harbor setup", replace --harbor-setup by --no-start, and run that command afterwards.`
 	if problem, ok := errors.AsType[*advice.Problem](err); ok && problem.Hint != "" {

@@ -19,9 +19,9 @@ func (s *Setup) setUpProjects(ctx context.Context) {
 		s.note("The projects were not checked: %s", view.Clean(err.Error()))
 		return
 	}
-	own := tagrules.OwnRepositories(s.agent.config)
-	if name, _, inProject := strings.Cut(own[0], "/"); inProject {
-		if err := s.setUpOwnProject(ctx, projects, name, own); err != nil {
+	ownRepos := tagrules.OwnRepositories(s.agent.config)
+	if name, _, inProject := strings.Cut(ownRepos[0], "/"); inProject {
+		if err := s.setUpOwnProject(ctx, projects, name, ownRepos); err != nil {
 			s.note("Make sure that the project %s is private and has no quota. That failed here: %s", name, view.Clean(err.Error()))
 		}
 	}
@@ -33,11 +33,11 @@ func (s *Setup) setUpProjects(ctx context.Context) {
 	}
 	findings, err := tagrules.Examine(ctx, s.harbor, s.agent.config, projects, used)
 	for _, f := range findings {
-		head := "Warning: in"
+		intro := "Warning: in"
 		if f.Latent {
-			head = "Before you pin or purge an image: in"
+			intro = "Before you pin or purge an image: in"
 		}
-		s.note("%s %s, %s.\n  Fix: %s.", head, view.Clean(f.Where()), view.Clean(f.Problem), view.Clean(f.Fix))
+		s.note("%s %s, %s.\n  Fix: %s.", intro, view.Clean(f.Where()), view.Clean(f.Problem), view.Clean(f.Fix))
 	}
 	if err != nil {
 		s.note("Not all rules for retention and immutable tags were checked: %s", view.Clean(err.Error()))
@@ -46,65 +46,65 @@ func (s *Setup) setUpProjects(ctx context.Context) {
 
 // setUpOwnProject makes sure that nobody else reads held content, and that no quota refuses it. A project that has other
 // repositories than fanout's own stays as it is, since people may depend on its settings.
-func (s *Setup) setUpOwnProject(ctx context.Context, projects []harbor.ProjectDetails, name string, own []string) error {
-	i := slices.IndexFunc(projects, func(p harbor.ProjectDetails) bool { return p.Name == name })
+func (s *Setup) setUpOwnProject(ctx context.Context, projects []harbor.ProjectDetails, name string, ownRepos []string) error {
+	i := slices.IndexFunc(projects, func(project harbor.ProjectDetails) bool { return project.Name == name })
 	if i < 0 {
 		return s.changeProject(name, "created, private and without a quota",
 			func() error { return s.harbor.CreatePrivateProject(ctx, name) })
 	}
-	p := projects[i].Project
-	public := projects[i].Metadata.Public == "true"
-	limited, err := s.harbor.HasQuota(ctx, p)
-	if err != nil || !public && !limited {
+	project := projects[i].Project
+	isPublic := projects[i].Metadata.Public == "true"
+	hasQuota, err := s.harbor.HasQuota(ctx, project)
+	if err != nil || !isPublic && !hasQuota {
 		return err
 	}
-	repositories, err := s.harbor.SomeRepositories(ctx, p)
+	repositories, err := s.harbor.SomeRepositories(ctx, project)
 	if err != nil {
 		return err
 	}
-	if i := slices.IndexFunc(repositories, func(r string) bool { return !slices.Contains(own, r) }); i >= 0 {
+	if i := slices.IndexFunc(repositories, func(r string) bool { return !slices.Contains(ownRepos, r) }); i >= 0 {
 		s.note("Warning: the project %s must be private and have no quota, since the agent holds images of all projects "+
 			"there. It was not changed, because it also has %s.\n  Fix: change the project in Harbor, or move the other "+
 			"repositories and run this command again.", name, view.Clean(repositories[i]))
 		return nil
 	}
-	if public {
-		err = s.changeProject(name, "made private", func() error { return s.harbor.MakePrivate(ctx, p) })
+	if isPublic {
+		err = s.changeProject(name, "made private", func() error { return s.harbor.MakePrivate(ctx, project) })
 	}
-	if limited && err == nil {
-		err = s.changeProject(name, "freed of its quota", func() error { return s.harbor.RemoveQuota(ctx, p) })
+	if hasQuota && err == nil {
+		err = s.changeProject(name, "freed of its quota", func() error { return s.harbor.RemoveQuota(ctx, project) })
 	}
 	return err
 }
 
 // changeProject makes a change unless this is a dry run, and notes it.
 func (s *Setup) changeProject(name, what string, change func() error) error {
-	was := "would be"
+	tense := "would be"
 	if !s.opts.DryRun {
 		if err := change(); err != nil {
 			return err
 		}
-		was = "was"
+		tense = "was"
 	}
-	s.doc.Changed = true
-	s.note("The project %s, where the agent holds images, %s %s.", name, was, what)
+	s.report.Changed = true
+	s.note("The project %s, where the agent holds images, %s %s.", name, tense, what)
 	return nil
 }
 
 // mayUse reports whether the agent may publish from a project, or deliver to it.
 func (a agent) mayUse(project string) bool {
-	c := a.config
-	patterns := c.Subscribe.Repositories
-	exclude := c.Subscribe.Exclude
-	if c.Headquarters() {
-		patterns = c.Publish.Repositories
-		exclude = c.Publish.Exclude
+	cfg := a.config
+	patterns := cfg.Subscribe.Repositories
+	exclude := cfg.Subscribe.Exclude
+	if cfg.Headquarters() {
+		patterns = cfg.Publish.Repositories
+		exclude = cfg.Publish.Exclude
 	}
-	if !a.configured() || c.Registry.Names != "" {
+	if !a.isConfigured() || cfg.Registry.Names != "" {
 		return true
 	}
-	all := project + "/**"
-	return !slices.Contains(exclude, all) && slices.ContainsFunc(patterns, func(p string) bool {
-		return slices.ContainsFunc(pattern.Alternatives(p), func(p string) bool { return pattern.Overlap(p, all) })
+	wholeProject := project + "/**"
+	return !slices.Contains(exclude, wholeProject) && slices.ContainsFunc(patterns, func(p string) bool {
+		return slices.ContainsFunc(pattern.Alternatives(p), func(p string) bool { return pattern.Overlap(p, wholeProject) })
 	})
 }

@@ -26,8 +26,8 @@ type Fabric interface {
 	Repositories(ctx context.Context) ([]string, error)
 }
 
-// pulls is what a setup knows about pull accounts.
-type pulls struct {
+// pullState is what a setup knows about pull accounts.
+type pullState struct {
 	harbor pullrobot.Harbor // with the robots of the system, and of all projects
 	site   *pullrobot.Site  // nil: the agent was not asked, or gave no answer
 	wanted []wantedRobot
@@ -36,29 +36,29 @@ type pulls struct {
 // Socket returns the socket that the agent's configuration names, or "" if there is no configuration.
 func (s *Setup) Socket() string { return s.agent.config.Fabric.Socket }
 
-// readPulls reads the robots and the pull accounts, and checks the accounts that the user has named. Without such
+// readPullState reads the robots and the pull accounts, and checks the accounts that the user has named. Without such
 // accounts a failure is only noted, since the agent works without all this.
-func (s *Setup) readPulls(ctx context.Context, fabric Fabric) error {
+func (s *Setup) readPullState(ctx context.Context, fabric Fabric) error {
 	if fabric == nil {
 		return nil
 	}
 
-	named := len(s.opts.PullAccounts) > 0
+	hasNamedAccounts := len(s.opts.PullAccounts) > 0
 	if err := s.readRobots(ctx); err != nil {
-		if named {
+		if hasNamedAccounts {
 			return err
 		}
 		s.note("The robots of pull accounts were not checked: %s", view.Clean(err.Error()))
 		return nil
 	}
 	marked := s.markedRobots()
-	if !named && len(marked) == 0 && !fabric.Expected() {
+	if !hasNamedAccounts && len(marked) == 0 && !fabric.Expected() {
 		return nil
 	}
 	var err error
-	s.pulls.site, err = s.askAgent(ctx, fabric)
+	s.pulls.site, err = s.fetchPullAccounts(ctx, fabric)
 	switch {
-	case err != nil && named:
+	case err != nil && hasNamedAccounts:
 		return &advice.Problem{
 			What: "--pull-account needs an answer of the agent: " + err.Error(),
 			Err:  err,
@@ -94,7 +94,7 @@ func (s *Setup) readRobots(ctx context.Context) error {
 		}
 		robots = append(robots, more...)
 	}
-	s.pulls.harbor = pullrobot.Harbor{Prefix: s.prefix, Robots: robots, Projects: projects}
+	s.pulls.harbor = pullrobot.Harbor{Prefix: s.robotPrefix, Robots: robots, Projects: projects}
 	return nil
 }
 
@@ -108,8 +108,8 @@ func (s *Setup) markedRobots() (names []string) {
 	return names
 }
 
-// askAgent returns the pull accounts. The configuration decides the group, since any agent knows all accounts.
-func (s *Setup) askAgent(ctx context.Context, fabric Fabric) (*pullrobot.Site, error) {
+// fetchPullAccounts returns the pull accounts. The configuration decides the group, since any agent knows all accounts.
+func (s *Setup) fetchPullAccounts(ctx context.Context, fabric Fabric) (*pullrobot.Site, error) {
 	answer, err := fabric.PullAccounts(ctx, &adminv1.PullAccountsRequest{})
 	if err != nil {
 		return nil, err
@@ -120,7 +120,7 @@ func (s *Setup) askAgent(ctx context.Context, fabric Fabric) (*pullrobot.Site, e
 		Revoked:      answer.GetRevoked(),
 		RevokedUntil: answer.GetRevokedUntil(),
 	}
-	if s.agent.configured() {
+	if s.agent.isConfigured() {
 		site.Group = s.agent.config.Group
 	}
 	var rules []rename.Rule
@@ -140,12 +140,12 @@ func (s *Setup) askAgent(ctx context.Context, fabric Fabric) (*pullrobot.Site, e
 }
 
 // hasProjectRobots reports whether a pull account has the name of a project's robot.
-func (p pulls) hasProjectRobots() bool {
+func (p pullState) hasProjectRobots() bool {
 	return p.site != nil && slices.ContainsFunc(p.site.Names(), pullrobot.OfProject)
 }
 
-// setUpPulls ends or narrows the robots that may pull too much, and sets up those that the user has named.
-func (s *Setup) setUpPulls(ctx context.Context) error {
+// setUpPullRobots ends or narrows the robots that may pull too much, and sets up those that the user has named.
+func (s *Setup) setUpPullRobots(ctx context.Context) error {
 	if s.pulls.site == nil {
 		return nil
 	}
@@ -158,14 +158,14 @@ func (s *Setup) setUpPulls(ctx context.Context) error {
 	for _, w := range s.pulls.wanted {
 		errs = append(errs, s.setUpRobot(ctx, w))
 	}
-	s.doc.WantedPullAccounts = s.pulls.site.Wanted(s.pulls.harbor)
+	s.report.WantedPullAccounts = s.pulls.site.Wanted(s.pulls.harbor)
 	return errors.Join(append(errs, s.noteDifferences(ctx))...)
 }
 
 // noteDifferences names the robots that still differ from their accounts.
 func (s *Setup) noteDifferences(ctx context.Context) error {
 	var changed []string
-	for _, a := range s.doc.PullAccounts {
+	for _, a := range s.report.PullAccounts {
 		if a.Change != string(harbor.Unchanged) {
 			changed = append(changed, a.Name)
 		}
@@ -186,31 +186,31 @@ func (s *Setup) noteDifferences(ctx context.Context) error {
 }
 
 // restrictRobot takes from a robot what its account does not allow. It never adds anything.
-func (s *Setup) restrictRobot(ctx context.Context, r *harbor.Robot) error {
+func (s *Setup) restrictRobot(ctx context.Context, robot *harbor.Robot) error {
 	site := s.pulls.site
-	mark, marked := pullrobot.MarkOf(r)
-	account := site.Account(r.Name)
-	ended := site.Ended(r)
+	mark, marked := pullrobot.MarkOf(robot)
+	account := site.Account(robot.Name)
+	endReason := site.Ended(robot)
 	switch {
 	case !marked:
-		wasNamed := !pullrobot.RecordedSecret(r).IsZero()
-		if wasNamed && ended != "" && r.Usable() {
-			return s.disableRobot(ctx, r, ended)
+		wasNamed := !pullrobot.RecordedSecret(robot).IsZero()
+		if wasNamed && endReason != "" && robot.Usable() {
+			return s.disableRobot(ctx, robot, endReason)
 		}
 		return nil
-	case mark.Group != site.Group && !s.agent.here:
+	case mark.Group != site.Group && !s.agent.usesThisHarbor:
 		s.note("%s was not checked, since it is for %s, and not for %s. Run the command at a site of that group.",
-			view.Clean(r.Name), view.Clean(mark.Group), site.Group)
+			view.Clean(robot.Name), view.Clean(mark.Group), site.Group)
 		return nil
-	case ended != "":
-		return s.deleteRobot(ctx, r, ended)
+	case endReason != "":
+		return s.deleteRobot(ctx, robot, endReason)
 	case account == nil:
-		s.note("%s stays, although the agent knows no such pull account. If there is none, delete it in Harbor.", view.Clean(r.Name))
+		s.note("%s stays, although the agent knows no such pull account. If there is none, delete it in Harbor.", view.Clean(robot.Name))
 		return nil
 	}
-	projects, _ := r.Pulls()
-	if !site.TooWide(r) {
-		s.listRobot(r.Name, harbor.Unchanged, projects, "")
+	projects, _ := robot.Pulls()
+	if !site.TooWide(robot) {
+		s.reportRobot(robot.Name, harbor.Unchanged, projects, "")
 		return nil
 	}
 	if slices.Contains(projects, harbor.AllProjects) && !site.Layout.Allows(account, harbor.AllProjects) {
@@ -218,15 +218,15 @@ func (s *Setup) restrictRobot(ctx context.Context, r *harbor.Robot) error {
 	}
 	projects = slices.DeleteFunc(projects, func(p string) bool { return !site.Layout.Allows(account, p) })
 	if len(projects) == 0 {
-		return s.deleteRobot(ctx, r, "its pull account allows none of its projects completely")
+		return s.deleteRobot(ctx, robot, "its pull account allows none of its projects completely")
 	}
 	if !s.opts.DryRun {
-		r.LimitToPulls(projects)
-		if err := s.harbor.StoreRobot(ctx, r); err != nil {
-			return fmt.Errorf("narrowing %s: %w", r.Name, err)
+		robot.LimitToPulls(projects)
+		if err := s.harbor.StoreRobot(ctx, robot); err != nil {
+			return fmt.Errorf("narrowing %s: %w", robot.Name, err)
 		}
 	}
-	s.listRobot(r.Name, harbor.Updated, projects, "its pull account allows less")
+	s.reportRobot(robot.Name, harbor.Updated, projects, "its pull account allows less")
 	return nil
 }
 
@@ -236,7 +236,7 @@ func (s *Setup) deleteRobot(ctx context.Context, r *harbor.Robot, why string) er
 			return fmt.Errorf("deleting %s: %w", r.Name, err)
 		}
 	}
-	s.listRobot(r.Name, harbor.Removed, nil, why)
+	s.reportRobot(r.Name, harbor.Removed, nil, why)
 	return nil
 }
 
@@ -248,7 +248,7 @@ func (s *Setup) disableRobot(ctx context.Context, r *harbor.Robot, why string) e
 			return fmt.Errorf("disabling %s: %w", r.Name, err)
 		}
 	}
-	s.listRobot(r.Name, harbor.Updated, nil, "it is disabled, because "+why)
+	s.reportRobot(r.Name, harbor.Updated, nil, "it is disabled, because "+why)
 	return nil
 }
 
@@ -257,13 +257,13 @@ func (s *Setup) isAgent(r *harbor.Robot) bool {
 	return harborrights.IsAgent(r, s.agent.username)
 }
 
-func (s *Setup) listRobot(name string, change harbor.Change, projects []string, why string) {
-	s.doc.PullAccounts = append(s.doc.PullAccounts,
+func (s *Setup) reportRobot(name string, change harbor.Change, projects []string, why string) {
+	s.report.PullAccounts = append(s.report.PullAccounts,
 		view.HarborPullAccount{Name: name, Change: string(change), Projects: projects, Reason: why})
 }
 
-// notePullsStay says that the robots of pull accounts outlive the agent. Clusters may still pull with them.
-func (s *Setup) notePullsStay(ctx context.Context) {
+// noteRemainingRobots says that the robots of pull accounts outlive the agent. Clusters may still pull with them.
+func (s *Setup) noteRemainingRobots(ctx context.Context) {
 	if err := s.readRobots(ctx); err != nil {
 		s.note("The robots of pull accounts stay, and were not listed: %s", view.Clean(err.Error()))
 	} else if marked := s.markedRobots(); len(marked) > 0 {

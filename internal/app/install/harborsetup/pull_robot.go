@@ -21,63 +21,63 @@ type PullAccount struct{ Name, Secret string }
 // wantedRobot is the robot that a pull account should have.
 type wantedRobot struct {
 	PullAccount
-	account     *catalogv1.PullAccount
-	robot       *harbor.Robot // nil: it does not exist
-	hasSecret   bool          // it logs in with the secret already
-	keepsRights bool          // it was made by hand, and the setup does not take it over
-	created     time.Time     // when headquarters got the secret; zero: the agent can't check secrets
+	account       *catalogv1.PullAccount
+	robot         *harbor.Robot // nil: it does not exist
+	hasSecret     bool          // it logs in with the secret already
+	keepsRights   bool          // it was made by hand, and the setup does not take it over
+	secretCreated time.Time     // when headquarters got the secret; zero: the agent can't check secrets
 
-	short     string // the name without Harbor's prefix and the project
+	shortName string // the name without Harbor's prefix and the project
 	ofProject bool
 	projects  []string
 }
 
-// HarborAccepts reports whether Harbor takes a secret whose length is right. It needs a capital letter, a small
+// IsSecretAccepted reports whether Harbor takes a secret whose length is right. It needs a capital letter, a small
 // one and a digit.
-func HarborAccepts(secret string) bool {
+func IsSecretAccepted(secret string) bool {
 	return strings.ContainsAny(secret, "ABCDEFGHIJKLMNOPQRSTUVWXYZ") &&
 		strings.ContainsAny(secret, "abcdefghijklmnopqrstuvwxyz") && strings.ContainsAny(secret, "0123456789")
 }
 
 // planRobot returns the robot for an account, or says why it can't have one. It changes nothing.
-func (s *Setup) planRobot(ctx context.Context, fabric Fabric, a PullAccount) (w wantedRobot, err error) {
+func (s *Setup) planRobot(ctx context.Context, fabric Fabric, named PullAccount) (wanted wantedRobot, err error) {
 	site := s.pulls.site
-	w = wantedRobot{PullAccount: a, account: site.Account(a.Name), robot: s.pulls.harbor.Robot(a.Name)}
-	owner, short, validName := s.pulls.harbor.SplitName(a.Name)
+	wanted = wantedRobot{PullAccount: named, account: site.Account(named.Name), robot: s.pulls.harbor.Robot(named.Name)}
+	owner, short, validName := s.pulls.harbor.SplitName(named.Name)
 	switch {
-	case w.account == nil:
-		return w, &advice.Problem{
-			What: "there is no pull account " + a.Name,
+	case wanted.account == nil:
+		return wanted, &advice.Problem{
+			What: "there is no pull account " + named.Name,
 			Hint: "To list the accounts, run: fanoutctl pull-account list\nPut a name with a dollar sign in single quotes.",
 		}
-	case !pull.ValidAt(w.account, site.Group) && !site.IsOriginal(w.robot):
-		return w, &advice.Problem{
-			What: fmt.Sprintf("the pull account %s is not valid at %s", a.Name, site.Group),
+	case !pull.ValidAt(wanted.account, site.Group) && !site.IsOriginal(wanted.robot):
+		return wanted, &advice.Problem{
+			What: fmt.Sprintf("the pull account %s is not valid at %s", named.Name, site.Group),
 			Hint: "At headquarters, add the group with 'fanoutctl pull-account update'.",
 		}
 	case !validName:
-		return w, &advice.Problem{
-			What: a.Name + " can't be the name of a robot in this Harbor",
+		return wanted, &advice.Problem{
+			What: named.Name + " can't be the name of a robot in this Harbor",
 			Hint: fmt.Sprintf("The name must begin with %s, and continue with small letters and digits, as in '%sclusters'.\n"+
 				"Create a pull account with such a name, or change \"Robot Name Prefix\" in Harbor's configuration, which "+
-				"renames all its robots.", s.prefix, s.prefix),
+				"renames all its robots.", s.robotPrefix, s.robotPrefix),
 		}
-	case !HarborAccepts(a.Secret):
-		return w, &advice.Problem{
-			What: "Harbor does not accept the secret of " + a.Name,
+	case !IsSecretAccepted(named.Secret):
+		return wanted, &advice.Problem{
+			What: "Harbor does not accept the secret of " + named.Name,
 			Hint: "It needs a capital letter, a small letter and a digit. 'fanoutctl pull-account rotate' makes such a secret.",
 		}
 	}
-	if w.created, err = s.checkSecret(ctx, fabric, a); err != nil {
-		return w, err
+	if wanted.secretCreated, err = s.checkSecret(ctx, fabric, named); err != nil {
+		return wanted, err
 	}
-	if err := s.checkRobot(ctx, &w); err != nil || w.keepsRights {
-		return w, err
+	if err := s.checkRobot(ctx, &wanted); err != nil || wanted.keepsRights {
+		return wanted, err
 	}
-	w.short = short
-	w.ofProject = owner != ""
-	w.projects, err = s.projectsFor(w.account, owner)
-	return w, err
+	wanted.shortName = short
+	wanted.ofProject = owner != ""
+	wanted.projects, err = s.projectsFor(wanted.account, owner)
+	return wanted, err
 }
 
 // checkSecret returns when headquarters got a secret of an account. It refuses one that the account does not have.
@@ -100,27 +100,27 @@ func (s *Setup) checkSecret(ctx context.Context, fabric Fabric, a PullAccount) (
 }
 
 // checkRobot decides what the setup may change of the robot that has the name of an account.
-func (s *Setup) checkRobot(ctx context.Context, w *wantedRobot) (err error) {
-	mayBeOwn := slices.Contains(s.agent.accountNames(s.opts.Robot, s.prefix), strings.TrimPrefix(w.Name, s.prefix))
-	if mayBeOwn || w.robot != nil && s.isAgent(w.robot) {
-		return &advice.Problem{What: w.Name + " is the name of an agent's account", Hint: "Create a pull account with another name."}
+func (s *Setup) checkRobot(ctx context.Context, wanted *wantedRobot) (err error) {
+	mayBeOwn := slices.Contains(s.agent.accountNames(s.opts.Robot, s.robotPrefix), strings.TrimPrefix(wanted.Name, s.robotPrefix))
+	if mayBeOwn || wanted.robot != nil && s.isAgent(wanted.robot) {
+		return &advice.Problem{What: wanted.Name + " is the name of an agent's account", Hint: "Create a pull account with another name."}
 	}
-	if w.robot == nil {
+	if wanted.robot == nil {
 		return nil
 	}
-	if w.robot.Usable() {
-		if w.hasSecret, err = logsIn(ctx, s.want.url, s.want.caFile, w.Name, w.Secret); err != nil {
+	if wanted.robot.Usable() {
+		if wanted.hasSecret, err = tryLogin(ctx, s.want.url, s.want.caFile, wanted.Name, wanted.Secret); err != nil {
 			return err
 		}
-	} else if s.pulls.site.IsOriginal(w.robot) { // it stays disabled, so only its record can tell
-		w.hasSecret = !w.created.IsZero() && pullrobot.RecordedSecret(w.robot).Equal(w.created)
+	} else if s.pulls.site.IsOriginal(wanted.robot) { // it stays disabled, so only its record can tell
+		wanted.hasSecret = !wanted.secretCreated.IsZero() && pullrobot.RecordedSecret(wanted.robot).Equal(wanted.secretCreated)
 	}
-	_, marked := pullrobot.MarkOf(w.robot)
-	knownBelowHeadquarters := s.agent.here && !s.agent.config.Headquarters()
-	w.keepsRights = !marked && !knownBelowHeadquarters
-	if w.keepsRights && !w.hasSecret && !s.mayReplaceSecret(w) {
+	_, marked := pullrobot.MarkOf(wanted.robot)
+	knownBelowHeadquarters := s.agent.usesThisHarbor && !s.agent.config.Headquarters()
+	wanted.keepsRights = !marked && !knownBelowHeadquarters
+	if wanted.keepsRights && !wanted.hasSecret && !s.mayReplaceSecret(wanted) {
 		return &advice.Problem{
-			What: w.Name + " exists in Harbor, and does not log in with this secret",
+			What: wanted.Name + " exists in Harbor, and does not log in with this secret",
 			Hint: "The command has not created this robot, and can't tell that it belongs to the account.\n" +
 				"Change the robot in Harbor, or delete it there and run the command again.",
 		}
@@ -131,19 +131,19 @@ func (s *Setup) checkRobot(ctx context.Context, w *wantedRobot) (err error) {
 // mayReplaceSecret reports whether a robot that was made by hand may get the secret of its account. That needs a sign that
 // they belong together, since a robot with the same name may serve something else.
 func (s *Setup) mayReplaceSecret(w *wantedRobot) bool {
-	if w.created.IsZero() {
+	if w.secretCreated.IsZero() {
 		return false
 	}
 	wasNamed := !pullrobot.RecordedSecret(w.robot).IsZero()
 	wasRotated := len(w.account.GetSecrets()) > 1 || s.pulls.site.RevokedUntil[w.Name] != nil
-	return wasNamed || wasRotated && s.agent.here
+	return wasNamed || wasRotated && s.agent.usesThisHarbor
 }
 
 // projectsFor returns the projects from which the robot of an account may pull. owner is its project, if it has one.
-func (s *Setup) projectsFor(a *catalogv1.PullAccount, owner string) ([]string, error) {
-	const again = "A project is created with its first image. Run the command again then."
+func (s *Setup) projectsFor(account *catalogv1.PullAccount, owner string) ([]string, error) {
+	const retryHint = "A project is created with its first image. Run the command again then."
 	layout, existing := s.pulls.site.Layout, s.pulls.harbor.ProjectNames()
-	projects, missing, err := layout.Projects(a, existing)
+	projects, missing, err := layout.Projects(account, existing)
 	switch {
 	case err != nil:
 		return nil, &advice.Problem{
@@ -153,67 +153,67 @@ func (s *Setup) projectsFor(a *catalogv1.PullAccount, owner string) ([]string, e
 				"whole projects, as in 'shop/**', or create another account for this site.",
 		}
 	case owner != "" && !slices.Contains(existing, owner):
-		return nil, &advice.Problem{What: a.GetName() + " belongs to the project " + owner + ", which this Harbor lacks", Hint: again}
-	case owner != "" && !layout.Allows(a, owner):
+		return nil, &advice.Problem{What: account.GetName() + " belongs to the project " + owner + ", which this Harbor lacks", Hint: retryHint}
+	case owner != "" && !layout.Allows(account, owner):
 		return nil, &advice.Problem{
-			What: a.GetName() + " belongs to the project " + owner + ", which the account may not pull",
+			What: account.GetName() + " belongs to the project " + owner + ", which the account may not pull",
 			Hint: "Add it with 'fanoutctl pull-account update', or create an account whose name has no plus sign.",
 		}
 	case owner != "":
 		if !slices.Equal(projects, []string{owner}) || len(missing) > 0 {
-			s.note("%s belongs to the project %s, so Harbor lets it pull from no other one.", a.GetName(), owner)
+			s.note("%s belongs to the project %s, so Harbor lets it pull from no other one.", account.GetName(), owner)
 		}
 		return []string{owner}, nil
 	case len(projects) == 0:
-		return nil, &advice.Problem{What: "this Harbor has no project from which " + a.GetName() + " may pull", Hint: again}
+		return nil, &advice.Problem{What: "this Harbor has no project from which " + account.GetName() + " may pull", Hint: retryHint}
 	case len(missing) > 0:
-		s.note("%s can't pull from %s yet, which this Harbor lacks. %s", a.GetName(), strings.Join(missing, ", "), again)
+		s.note("%s can't pull from %s yet, which this Harbor lacks. %s", account.GetName(), strings.Join(missing, ", "), retryHint)
 	}
 	return projects, nil
 }
 
 // setUpRobot creates or corrects the robot of a pull account.
-func (s *Setup) setUpRobot(ctx context.Context, w wantedRobot) error {
-	if w.keepsRights {
-		return s.setUpOriginal(ctx, w)
+func (s *Setup) setUpRobot(ctx context.Context, wanted wantedRobot) error {
+	if wanted.keepsRights {
+		return s.setUpOriginal(ctx, wanted)
 	}
-	mark := pullrobot.Mark{Group: s.pulls.site.Group, Secret: w.secretToRecord()}
+	mark := pullrobot.Mark{Group: s.pulls.site.Group, Secret: wanted.secretToRecord()}
 	change := harbor.Created
 	why := ""
-	if r := w.robot; r != nil {
+	if r := wanted.robot; r != nil {
 		_, marked := pullrobot.MarkOf(r)
 		switch {
 		case !marked:
 			why = "it was made by hand, and now has only the rights and the secret of the pull account"
-		case !w.hasSecret:
+		case !wanted.hasSecret:
 			why = "it has only the secret from the file now"
 		}
 		projects, only := r.Pulls()
-		sameRights := only && slices.Equal(projects, w.projects)
+		sameRights := only && slices.Equal(projects, wanted.projects)
 		sameSettings := r.Expiry().IsZero() && r.Description == mark.String()
 		change = harbor.Updated
-		if w.hasSecret && sameRights && sameSettings {
+		if wanted.hasSecret && sameRights && sameSettings {
 			change = harbor.Unchanged
 		}
 	}
 	if change != harbor.Unchanged && !s.opts.DryRun {
-		if err := s.writeRobot(ctx, w, mark); err != nil {
+		if err := s.writeRobot(ctx, wanted, mark); err != nil {
 			return &advice.Problem{
-				What: w.Name + " is not set up: " + err.Error(),
+				What: wanted.Name + " is not set up: " + err.Error(),
 				Err:  err,
 				Hint: "Run the command again.",
 			}
 		}
 	}
-	s.listRobot(w.Name, change, w.projects, why)
+	s.reportRobot(wanted.Name, change, wanted.projects, why)
 	return nil
 }
 
 // secretToRecord returns when headquarters got the secret. If the agent can't tell, a secret that is new to the robot
 // counts as the account's newest.
 func (w wantedRobot) secretToRecord() time.Time {
-	if !w.created.IsZero() {
-		return w.created
+	if !w.secretCreated.IsZero() {
+		return w.secretCreated
 	}
 	if w.hasSecret && !pullrobot.RecordedSecret(w.robot).IsZero() {
 		return pullrobot.RecordedSecret(w.robot)
@@ -224,47 +224,47 @@ func (w wantedRobot) secretToRecord() time.Time {
 
 // setUpOriginal gives the account's secret to a robot that was made by hand, and records that. The record comes last, so
 // an interrupted run leaves the older one.
-func (s *Setup) setUpOriginal(ctx context.Context, w wantedRobot) error {
-	r := w.robot
-	projects, _ := r.Pulls()
-	nothingToRecord := w.created.IsZero() || pullrobot.RecordedSecret(r).Equal(w.created)
-	if w.hasSecret && nothingToRecord {
-		s.listRobot(w.Name, harbor.Unchanged, projects, "it has this secret, and this command has not created it")
+func (s *Setup) setUpOriginal(ctx context.Context, wanted wantedRobot) error {
+	robot := wanted.robot
+	projects, _ := robot.Pulls()
+	nothingToRecord := wanted.secretCreated.IsZero() || pullrobot.RecordedSecret(robot).Equal(wanted.secretCreated)
+	if wanted.hasSecret && nothingToRecord {
+		s.reportRobot(wanted.Name, harbor.Unchanged, projects, "it has this secret, and this command has not created it")
 		return nil
 	}
 	if !s.opts.DryRun {
-		if !w.hasSecret {
-			if err := s.harbor.SetSecret(ctx, r, w.Secret); err != nil {
-				return fmt.Errorf("setting the secret of %s: %w", w.Name, err)
+		if !wanted.hasSecret {
+			if err := s.harbor.SetSecret(ctx, robot, wanted.Secret); err != nil {
+				return fmt.Errorf("setting the secret of %s: %w", wanted.Name, err)
 			}
 		}
-		r.Description = pullrobot.WithRecord(r.Description, w.created)
-		if err := s.harbor.StoreRobot(ctx, r); err != nil {
-			return fmt.Errorf("recording the secret of %s: %w", w.Name, err)
+		robot.Description = pullrobot.WithRecord(robot.Description, wanted.secretCreated)
+		if err := s.harbor.StoreRobot(ctx, robot); err != nil {
+			return fmt.Errorf("recording the secret of %s: %w", wanted.Name, err)
 		}
 	}
-	s.listRobot(w.Name, harbor.Updated, projects, "it has this secret and keeps its rights, since this command has not created it")
+	s.reportRobot(wanted.Name, harbor.Updated, projects, "it has this secret and keeps its rights, since this command has not created it")
 	return nil
 }
 
 // writeRobot stores a robot. Harbor takes a secret only in a request of its own. Until then the description says that the
 // robot is unfinished, and the secret never meets wider rights than the account has.
-func (s *Setup) writeRobot(ctx context.Context, w wantedRobot, mark pullrobot.Mark) (err error) {
-	r := w.robot
+func (s *Setup) writeRobot(ctx context.Context, wanted wantedRobot, mark pullrobot.Mark) (err error) {
+	robot := wanted.robot
 	unfinished := pullrobot.Mark{Group: mark.Group}.String()
-	if r == nil {
-		r, err = s.harbor.CreatePullRobot(ctx, w.short, unfinished, w.projects, w.ofProject)
-	} else if r.LimitToPulls(w.projects); !w.hasSecret {
-		r.Description = unfinished
-		err = s.harbor.StoreRobot(ctx, r)
+	if robot == nil {
+		robot, err = s.harbor.CreatePullRobot(ctx, wanted.shortName, unfinished, wanted.projects, wanted.ofProject)
+	} else if robot.LimitToPulls(wanted.projects); !wanted.hasSecret {
+		robot.Description = unfinished
+		err = s.harbor.StoreRobot(ctx, robot)
 	}
-	if err == nil && !w.hasSecret {
-		err = s.harbor.SetSecret(ctx, r, w.Secret)
+	if err == nil && !wanted.hasSecret {
+		err = s.harbor.SetSecret(ctx, robot, wanted.Secret)
 	}
 	if err != nil {
 		return err
 	}
-	r.Description = mark.String()
-	r.Enable()
-	return s.harbor.StoreRobot(ctx, r)
+	robot.Description = mark.String()
+	robot.Enable()
+	return s.harbor.StoreRobot(ctx, robot)
 }

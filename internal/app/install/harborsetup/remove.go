@@ -15,41 +15,41 @@ const unchanged, removed = string(harbor.Unchanged), string(harbor.Removed)
 // remove deletes the account, the webhooks and their secrets. The account comes first: it may push, and an agent that still
 // runs would use it to restore its webhooks. Once that is done, remove returns a document even with an error.
 func (s *Setup) remove(ctx context.Context) (*view.HarborSetup, error) {
-	s.doc.Webhook = &view.HarborWebhook{URL: s.want.hook, SecretChange: unchanged, Projects: []view.HarborProject{}}
+	s.report.Webhook = &view.HarborWebhook{URL: s.want.hookURL, SecretChange: unchanged, Projects: []view.HarborProject{}}
 	if err := s.removeAccount(ctx); err != nil {
 		return nil, err
 	}
 
 	errs := []error{s.removeWebhooks(ctx), s.removeHookSecret()}
 	if ctx.Err() == nil {
-		s.notePullsStay(ctx)
+		s.noteRemainingRobots(ctx)
 	}
 	return s.result(), errors.Join(errs...)
 }
 
 // removeAccount deletes the site's account. An account that other agents may use stays, unless the user has named it.
 func (s *Setup) removeAccount(ctx context.Context) error {
-	names := s.agent.accountNames(s.opts.Robot, s.prefix)
-	s.doc.Account = view.HarborAccount{
-		Name:           s.prefix + names[0],
+	names := s.agent.accountNames(s.opts.Robot, s.robotPrefix)
+	s.report.Account = view.HarborAccount{
+		Name:           s.robotPrefix + names[0],
 		Change:         unchanged,
 		Rights:         []view.HarborRight{},
 		PasswordFile:   s.want.passwordFile,
 		PasswordChange: unchanged,
 	}
 
-	doc := &s.doc.Account
+	report := &s.report.Account
 	for _, name := range names {
-		x, err := s.readAccount(ctx, name)
+		acct, err := s.readAccount(ctx, name)
 		switch {
 		case err != nil:
 			return err
-		case x.robot == nil:
-		case s.opts.Robot != "" || s.agent.owns(x.robot):
-			return s.deleteAccount(ctx, x)
-		case doc.Note == "":
-			doc.Name = x.login
-			doc.Note = "Other agents may use this account, so it stays. To delete it, add --robot " + name + "."
+		case acct.robot == nil:
+		case s.opts.Robot != "" || s.agent.owns(acct.robot):
+			return s.deleteAccount(ctx, acct)
+		case report.Note == "":
+			report.Name = acct.login
+			report.Note = "Other agents may use this account, so it stays. To delete it, add --robot " + name + "."
 		}
 	}
 	return nil
@@ -57,23 +57,23 @@ func (s *Setup) removeAccount(ctx context.Context) error {
 
 // deleteAccount deletes an account and the file with its password. A file that stays is only noted, since its password no
 // longer works.
-func (s *Setup) deleteAccount(ctx context.Context, x *account) error {
+func (s *Setup) deleteAccount(ctx context.Context, acct *account) error {
 	// Only a login shows which file has the password, so that comes first.
-	file, fileErr := s.findPasswordFile(ctx, x)
+	file, fileErr := s.findPasswordFile(ctx, acct)
 
 	if !s.opts.DryRun {
-		if err := s.harbor.DeleteRobot(ctx, x.robot); err != nil {
+		if err := s.harbor.DeleteRobot(ctx, acct.robot); err != nil {
 			return err
 		}
 	}
-	doc := &s.doc.Account
-	doc.Name = x.login
-	doc.Change = removed
-	doc.Note = ""
+	report := &s.report.Account
+	report.Name = acct.login
+	report.Change = removed
+	report.Note = ""
 
 	if file != "" {
-		doc.PasswordFile = file
-		doc.PasswordChange, fileErr = s.removeFile(file)
+		report.PasswordFile = file
+		report.PasswordChange, fileErr = s.removeFile(file)
 	}
 	if fileErr != nil {
 		s.note("Warning: the file with the account's password stays, so remove it yourself: %s", view.Clean(fileErr.Error()))
@@ -82,15 +82,15 @@ func (s *Setup) deleteAccount(ctx context.Context, x *account) error {
 }
 
 // findPasswordFile returns the file with the password of an account, or "" if none is known.
-func (s *Setup) findPasswordFile(ctx context.Context, x *account) (string, error) {
+func (s *Setup) findPasswordFile(ctx context.Context, acct *account) (string, error) {
 	if s.want.passwordFile == "" { // it was on another machine
 		return "", nil
 	}
-	if !x.robot.Usable() { // no login can show which file has it
+	if !acct.robot.Usable() { // no login can show which file has it
 		return "", nil
 	}
 
-	secret, err := s.findSecret(ctx, x)
+	secret, err := s.findSecret(ctx, acct)
 	if err != nil || secret == "" {
 		return "", err
 	}
@@ -104,10 +104,10 @@ func (s *Setup) findPasswordFile(ctx context.Context, x *account) (string, error
 
 // removeHookSecret removes the file with the secret of the webhooks.
 func (s *Setup) removeHookSecret() (err error) {
-	if s.want.hook == "" {
+	if s.want.hookURL == "" {
 		return nil
 	}
-	w := s.doc.Webhook
+	w := s.report.Webhook
 	w.SecretFile = s.want.hookSecretFile
 	w.SecretChange, err = s.removeFile(w.SecretFile)
 	return err

@@ -29,8 +29,8 @@ type hookRemoval struct {
 	err     error // of the last attempt to delete it
 }
 
-// busy reports whether Harbor has refused the deletion because of unfinished jobs.
-func (r *hookRemoval) busy() bool {
+// isBusy reports whether Harbor has refused the deletion because of unfinished jobs.
+func (r *hookRemoval) isBusy() bool {
 	refusal, ok := errors.AsType[*harbor.Error](r.err)
 	return ok && refusal.Status == http.StatusPreconditionFailed
 }
@@ -50,17 +50,17 @@ func (s *Setup) removeWebhooks(ctx context.Context) error {
 
 	var failed []*hookRemoval
 	for _, r := range removals {
-		done := view.HarborProject{Project: r.project.Name, Change: string(r.change)}
+		result := view.HarborProject{Project: r.project.Name, Change: string(r.change)}
 		if r.err != nil {
-			done.Error = r.err.Error()
+			result.Error = r.err.Error()
 			failed = append(failed, r)
 		}
-		s.doc.Webhook.Projects = append(s.doc.Webhook.Projects, done)
+		s.report.Webhook.Projects = append(s.report.Webhook.Projects, result)
 	}
 	if interrupted != nil || len(failed) == 0 {
 		return interrupted
 	}
-	return removalProblem(failed[0])
+	return removalError(failed[0])
 }
 
 // disableWebhook lets Harbor start no more jobs. A failure does not count, since the deletion may still succeed: a Harbor
@@ -102,21 +102,21 @@ func (s *Setup) tryDeletions(ctx context.Context, removals []*hookRemoval) (busy
 		if change == harbor.Removed {
 			r.change = change
 		}
-		if r.busy() {
+		if r.isBusy() {
 			busy = append(busy, r)
 		}
 	}
 	return busy
 }
 
-func removalProblem(r *hookRemoval) error {
-	const again = "Run the command again: it continues with the webhooks that are left."
-	if r.busy() {
+func removalError(r *hookRemoval) error {
+	const retryHint = "Run the command again: it continues with the webhooks that are left."
+	if r.isBusy() {
 		return &advice.Problem{
 			What: "project " + r.project.Name + ": Harbor does not delete the webhook while it has unfinished jobs",
-			Hint: "Check that Harbor's jobservice runs, and that its queue WEBHOOK is not paused.\n" + again,
+			Hint: "Check that Harbor's jobservice runs, and that its queue WEBHOOK is not paused.\n" + retryHint,
 			Err:  r.err,
 		}
 	}
-	return &advice.Problem{What: "project " + r.project.Name + ": " + r.err.Error(), Hint: again, Err: r.err}
+	return &advice.Problem{What: "project " + r.project.Name + ": " + r.err.Error(), Hint: retryHint, Err: r.err}
 }

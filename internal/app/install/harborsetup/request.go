@@ -44,11 +44,11 @@ func (r *Request) AddFlags(f FlagSet) {
 
 // Check returns an error if the flags contradict each other, or the settings of the site's registry. given reports
 // whether a flag was set.
-func (r *Request) Check(reg config.Registry, given func(flag string) bool) error {
+func (r *Request) Check(reg config.Registry, isFlagSet func(flag string) bool) error {
 	if !r.Wanted {
 		for _, flag := range []string{"harbor-username", "harbor-password-file"} {
-			if given(flag) {
-				return wrongUsage("--"+flag+" needs --harbor-setup", "Add --harbor-setup to create the agent's account in Harbor.")
+			if isFlagSet(flag) {
+				return usageError("--"+flag+" needs --harbor-setup", "Add --harbor-setup to create the agent's account in Harbor.")
 			}
 		}
 		return nil
@@ -57,13 +57,13 @@ func (r *Request) Check(reg config.Registry, given func(flag string) bool) error
 	hasAddress := reg.URL != "" && reg.URL != "embedded" && reg.URL != "none"
 	switch {
 	case reg.URL == "none" || reg.Type == "none":
-		return wrongUsage("--harbor-setup is not for a witness or a standby, which has no registry", "Leave the flag out.")
+		return usageError("--harbor-setup is not for a witness or a standby, which has no registry", "Leave the flag out.")
 	case !hasAddress:
-		return wrongUsage("--harbor-setup needs the address of a Harbor", "Set it, as in: --registry https://harbor.example.com")
+		return usageError("--harbor-setup needs the address of a Harbor", "Set it, as in: --registry https://harbor.example.com")
 	case reg.Type != "" && reg.Type != registry.TypeHarbor:
-		return wrongUsage("--harbor-setup needs a Harbor, but the registry's type is "+reg.Type, "Leave out the flag or the type.")
+		return usageError("--harbor-setup needs a Harbor, but the registry's type is "+reg.Type, "Leave out the flag or the type.")
 	case reg.Username != "" || reg.PasswordFile != "":
-		return wrongUsage("--harbor-setup creates the agent's account, so it can't be used with --registry-username or --registry-password-file",
+		return usageError("--harbor-setup creates the agent's account, so it can't be used with --registry-username or --registry-password-file",
 			"Leave them out, also in --settings. For the administrator's login, use --harbor-username and --harbor-password-file.")
 	}
 	return nil
@@ -96,6 +96,6 @@ func (r *Request) password(ctx context.Context, url string) (string, error) {
 	return r.Ask(ctx, "Password of "+r.Username+" at "+url)
 }
 
-func wrongUsage(what, hint string) error {
+func usageError(what, hint string) error {
 	return &advice.Problem{What: what, Hint: hint, Usage: true}
 }

@@ -23,34 +23,34 @@ import (
 // setting is a key of the agent's configuration, as it is and as it should be.
 type setting struct{ section, key, have, want string }
 
-// missing returns the keys that must change in a configuration.
-func (t target) missing(have *config.Config) []setting {
+// missingSettings returns the keys that must change in a configuration.
+func (d desiredConfig) missingSettings(have *config.Config) []setting {
 	r := have.Registry
 	if u, err := harbor.CleanURL(r.URL); err == nil {
 		r.URL = u
 	}
 	all := []setting{
 		{"registry", "type", r.Type, registry.TypeHarbor},
-		{"registry", "url", r.URL, t.url},
-		{"registry", "username", r.Username, t.username},
-		{"registry", "passwordFile", r.PasswordFile, t.passwordFile},
-		{"registry", "caFile", r.CAFile, t.caFile},
+		{"registry", "url", r.URL, d.url},
+		{"registry", "username", r.Username, d.username},
+		{"registry", "passwordFile", r.PasswordFile, d.passwordFile},
+		{"registry", "caFile", r.CAFile, d.caFile},
 	}
-	if t.hook != "" && t.listen != "" && t.listen != have.HTTP.Listen { // only Harbor needs that, so the page stays where it was
+	if d.hookURL != "" && d.listen != "" && d.listen != have.HTTP.Listen { // only Harbor needs that, so the page stays where it was
 		all = append(all,
-			setting{"http", "listen", have.HTTP.Listen, t.listen},
+			setting{"http", "listen", have.HTTP.Listen, d.listen},
 			setting{"http", "pageFrom", have.HTTP.PageFrom, cmp.Or(have.HTTP.PageFrom, "loopback")})
 	}
-	if t.hook != "" {
+	if d.hookURL != "" {
 		all = append(all,
-			setting{"webhook", "url", have.Webhook.URL, t.hook},
-			setting{"webhook", "secretFile", have.Webhook.SecretFile, t.hookSecretFile})
+			setting{"webhook", "url", have.Webhook.URL, d.hookURL},
+			setting{"webhook", "secretFile", have.Webhook.SecretFile, d.hookSecretFile})
 	}
 	return slices.DeleteFunc(all, func(x setting) bool { return x.have == x.want })
 }
 
-// describe returns settings as lines of the configuration.
-func describe(settings []setting) string {
+// formatSettings returns settings as lines of the configuration.
+func formatSettings(settings []setting) string {
 	var out strings.Builder
 	for i, x := range settings {
 		if i == 0 || x.section != settings[i-1].section {
@@ -65,9 +65,9 @@ func describe(settings []setting) string {
 // embeddedKeys are the keys of the section "registry" that only the agent's own registry has.
 var embeddedKeys = []string{"listen", "data", "gc", "tls", "auth"}
 
-// edit returns the agent's configuration with some settings, and the keys that had to be removed for them.
+// editConfig returns the agent's configuration with some settings, and the keys that had to be removed for them.
 // Everything else stays as it is.
-func (a agent) edit(settings []setting) (text string, removed []string, err error) {
+func (a agent) editConfig(settings []setting) (text string, removed []string, err error) {
 	decoded, invalid := textfile.Decode(a.text)
 	if invalid != nil {
 		return "", nil, errors.New(invalid.Text)
@@ -97,7 +97,7 @@ func (s *Setup) writeConfig(settings []setting) error {
 	if len(settings) == 0 {
 		return nil
 	}
-	text, removed, err := s.agent.edit(settings)
+	text, removed, err := s.agent.editConfig(settings)
 	if err == nil {
 		_, err = config.Parse(s.agent.file, []byte(text), s.opts.Env)
 	}
@@ -119,7 +119,7 @@ func (s *Setup) writeConfig(settings []setting) error {
 	if err := atomicfile.Replace(file, []byte(text), info.Mode().Perm()); err != nil {
 		return err
 	}
-	s.doc.Written = true
-	s.doc.Removed = removed
+	s.report.Written = true
+	s.report.Removed = removed
 	return nil
 }

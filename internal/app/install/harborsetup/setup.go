@@ -34,9 +34,9 @@ type Options struct {
 	URL    string // of Harbor
 	CAFile string // the authority of Harbor's certificate
 
-	ConfigFile string // of the agent; required
-	NeedConfig bool   // it is an error if that file does not exist
-	planned    []byte // the text of that file, if it is not written yet
+	ConfigFile    string // of the agent; required
+	NeedConfig    bool   // it is an error if that file does not exist
+	plannedConfig []byte // the text of that file, if it is not written yet
 
 	Robot        string // the name of the account, without Harbor's prefix
 	PasswordFile string // for its secret
@@ -98,81 +98,81 @@ type Harbor interface {
 type Setup struct {
 	opts    Options
 	agent   agent            // what the agent uses now
-	want    target           // what it should use
+	want    desiredConfig    // what it should use
 	systemd *service.Systemd // nil: something else runs the agent
 
-	harbor Harbor
-	prefix string // of the names of robot accounts
-	pulls  pulls
-	doc    view.HarborSetup
+	harbor      Harbor
+	robotPrefix string // of the names of robot accounts
+	pulls       pullState
+	report      view.HarborSetup
 }
 
-// target is what the agent's configuration should say after the setup.
-type target struct {
+// desiredConfig is what the agent's configuration should say after the setup.
+type desiredConfig struct {
 	url, caFile            string
 	username, passwordFile string
-	// hook is the address of the webhooks, or "" if the agent needs none.
-	hook, hookSecretFile string
+	// hookURL is the address of the webhooks, or "" if the agent needs none.
+	hookURL, hookSecretFile string
 	// listen is http.listen, or "" if it stays as it is.
 	listen string
 }
 
 // New reads the agent's configuration, and checks the options. It does not need Harbor yet.
-func New(o Options) (*Setup, error) {
-	if err := o.checkSite(); err != nil {
+func New(opts Options) (*Setup, error) {
+	if err := opts.checkSite(); err != nil {
 		return nil, err
 	}
 
-	a, err := readAgent(o.ConfigFile, o.planned, o.Env)
+	a, err := readAgent(opts.ConfigFile, opts.plannedConfig, opts.Env)
 	if err != nil {
 		return nil, err
 	}
-	url, err := harborURL(o.URL, a)
+	url, err := harborURL(opts.URL, a)
 	if err != nil {
 		return nil, err
 	}
 	agentURL, _ := harbor.CleanURL(a.config.Registry.URL) // an embedded registry has none
-	a.here = agentURL == url
+	a.usesThisHarbor = agentURL == url
 
-	s := &Setup{opts: o, agent: a}
-	if s.agent.configured() {
-		s.systemd = o.FindService(filepath.Dir(s.agent.file))
-	} else if o.NeedConfig || o.Write {
+	s := &Setup{opts: opts, agent: a}
+	if s.agent.isConfigured() {
+		s.systemd = opts.FindService(filepath.Dir(s.agent.file))
+	} else if opts.NeedConfig || opts.Write {
 		return nil, &advice.Problem{
 			What: s.agent.file + " does not exist",
 			Hint: "Name the agent's configuration with --config. " +
 				"Without --config and --write, the command prints what to set elsewhere.",
 		}
 	}
-	if o.FollowPrivate && s.agent.configured() && s.agent.config.Headquarters() {
+	if opts.FollowPrivate && s.agent.isConfigured() && s.agent.config.Headquarters() {
 		return nil, &advice.Problem{
 			What:  "--follow-private is for a Harbor below headquarters",
 			Usage: true,
 			Hint:  "fanout never changes which projects are private at headquarters. Leave the flag out here.",
 		}
 	}
-	if s.want, err = targetOf(o, url, s.agent); err != nil {
+	if s.want, err = desiredConfigOf(opts, url, s.agent); err != nil {
 		return nil, err
 	}
-	if o.Site != "" && o.Site != s.agent.config.Site {
+	if opts.Site != "" && opts.Site != s.agent.config.Site {
 		// The account, the address and the files of the agent on this machine must stay.
-		s.agent = agent{file: s.agent.file, config: &config.Config{Site: o.Site}}
-		s.want = target{url: url, caFile: s.want.caFile}
+		s.agent = agent{file: s.agent.file, config: &config.Config{Site: opts.Site}}
+		s.want = desiredConfig{url: url, caFile: s.want.caFile}
 		s.systemd = nil
 	}
-	s.doc = view.HarborSetup{
+	s.report = view.HarborSetup{
 		SchemaVersion: view.SchemaVersion,
-		DryRun:        o.DryRun,
-		Deleted:       o.Remove,
+		DryRun:        opts.DryRun,
+		Deleted:       opts.Remove,
 		Config:        s.agent.file,
-		ConfigMissing: !s.agent.configured(),
+		ConfigMissing: !s.agent.isConfigured(),
 	}
 	if s.systemd != nil {
-		s.doc.Restart = "systemctl restart " + service.Name
+		s.report.Restart = "systemctl restart " + service.Name
 	}
-	if s.want.hook != "" {
-		s.doc.Webhook = &view.HarborWebhook{
-			URL:        s.want.hook,
+	if s.want.hookURL != "" {
+		s.report.Webhook = &view.HarborWebhook{
+			URL:        s.want.hookURL,
 			SecretFile: s.want.hookSecretFile,
 			Projects:   []view.HarborProject{},
 		}
@@ -183,12 +183,12 @@ func New(o Options) (*Setup, error) {
 // harborURL returns the address that the user has given, or else that of the agent's Harbor.
 func harborURL(given string, a agent) (string, error) {
 	if given == "" && a.config.Registry.Type != registry.TypeHarbor {
-		return "", wrongUsage("--url is missing, and "+a.file+" names no Harbor", "Set it, as in: --url https://harbor.example.com")
+		return "", usageError("--url is missing, and "+a.file+" names no Harbor", "Set it, as in: --url https://harbor.example.com")
 	}
 
 	url, err := harbor.CleanURL(cmp.Or(given, a.config.Registry.URL))
 	if err != nil {
-		return "", wrongUsage(err.Error(), "")
+		return "", usageError(err.Error(), "")
 	}
 	return url, nil
 }
@@ -212,46 +212,46 @@ func (o Options) checkSite() error {
 	return nil
 }
 
-// targetOf completes the options from the agent's configuration.
-func targetOf(o Options, url string, a agent) (t target, err error) {
+// desiredConfigOf completes the options from the agent's configuration.
+func desiredConfigOf(opts Options, url string, a agent) (want desiredConfig, err error) {
 	have := a.config
 	dir := filepath.Dir(a.file)
 	password := have.Registry.PasswordFile
 	hookSecret := have.Webhook.SecretFile
-	if o.SecretsDir != "" {
-		dir = o.SecretsDir
+	if opts.SecretsDir != "" {
+		dir = opts.SecretsDir
 		password = ""
 		hookSecret = ""
 	}
-	t = target{
+	want = desiredConfig{
 		url:            url,
-		caFile:         cmp.Or(o.CAFile, have.Registry.CAFile),
-		hook:           o.Webhook,
-		passwordFile:   cmp.Or(o.PasswordFile, password, filepath.Join(dir, "registry-password")),
+		caFile:         cmp.Or(opts.CAFile, have.Registry.CAFile),
+		hookURL:        opts.Webhook,
+		passwordFile:   cmp.Or(opts.PasswordFile, password, filepath.Join(dir, "registry-password")),
 		hookSecretFile: cmp.Or(hookSecret, filepath.Join(dir, "webhook-secret")),
 	}
-	if a.configured() && have.Headquarters() {
-		t.hook = cmp.Or(t.hook, have.Webhook.URL)
-		if t.hook == "" {
-			t.hook = hookAddress(have, url)
-			t.listen = hookListen(have, t.hook)
+	if a.isConfigured() && have.Headquarters() {
+		want.hookURL = cmp.Or(want.hookURL, have.Webhook.URL)
+		if want.hookURL == "" {
+			want.hookURL = hookAddress(have, url)
+			want.listen = hookListen(have, want.hookURL)
 		}
-		if t.hook == "" && !o.Remove {
-			return t, &advice.Problem{
+		if want.hookURL == "" && !opts.Remove {
+			return want, &advice.Problem{
 				What:  "Harbor can't reach this agent at " + have.Fabric.Advertise,
 				Hint:  "Set --webhook to an address that it can reach.",
 				Usage: true,
 			}
 		}
 	}
-	if t.hook != "" && !strings.HasSuffix(t.hook, harbor.HookPath) {
-		return t, &advice.Problem{
-			What:  "--webhook " + t.hook + " is not an address for Harbor's webhooks",
+	if want.hookURL != "" && !strings.HasSuffix(want.hookURL, harbor.HookPath) {
+		return want, &advice.Problem{
+			What:  "--webhook " + want.hookURL + " is not an address for Harbor's webhooks",
 			Hint:  "Write http://HOST:PORT" + harbor.HookPath + ".",
 			Usage: true,
 		}
 	}
-	return t, files.Abs(&t.passwordFile, &t.caFile, &t.hookSecretFile)
+	return want, files.Abs(&want.passwordFile, &want.caFile, &want.hookSecretFile)
 }
 
 // URL returns the address of the Harbor.
@@ -262,50 +262,50 @@ func (s *Setup) CAFile() string { return s.want.caFile }
 
 // Run carries out the setup. Once the account is done, it returns a document even with an error: the user needs
 // the settings that it lists. fabric is nil if the agent has never run.
-func (s *Setup) Run(ctx context.Context, h Harbor, fabric Fabric) (doc *view.HarborSetup, err error) {
+func (s *Setup) Run(ctx context.Context, h Harbor, fabric Fabric) (report *view.HarborSetup, err error) {
 	s.harbor = h
-	if s.prefix, err = h.RobotPrefix(ctx); err != nil {
+	if s.robotPrefix, err = h.RobotPrefix(ctx); err != nil {
 		return nil, err
 	}
 	if s.opts.Remove {
 		return s.remove(ctx)
 	}
-	if err := s.readPulls(ctx, fabric); err != nil {
+	if err := s.readPullState(ctx, fabric); err != nil {
 		return nil, err
 	}
-	x, err := s.setUpAccount(ctx)
+	acct, err := s.setUpAccount(ctx)
 	if err != nil {
 		return nil, err
 	}
-	pullsErr := s.setUpPulls(ctx)
-	s.wakeAgent(x)
+	pullsErr := s.setUpPullRobots(ctx)
+	s.wakeAgent(acct)
 	s.setUpProjects(ctx)
 	if err = s.connectAgent(ctx); pullsErr != nil {
 		err = errors.Join(pullsErr, err)
 	}
-	s.doc.Settings = describe(s.want.missing(s.agent.config))
+	s.report.Settings = formatSettings(s.want.missingSettings(s.agent.config))
 	return s.result(), err
 }
 
 // result returns the document, and sets Changed if it lists a change. Steps that it does not list set that themselves.
 func (s *Setup) result() *view.HarborSetup {
-	doc := &s.doc
-	changes := []string{doc.Account.Change, doc.Account.PasswordChange}
-	if doc.Webhook != nil {
-		changes = append(changes, doc.Webhook.SecretChange)
-		for _, p := range doc.Webhook.Projects {
+	report := &s.report
+	changes := []string{report.Account.Change, report.Account.PasswordChange}
+	if report.Webhook != nil {
+		changes = append(changes, report.Webhook.SecretChange)
+		for _, p := range report.Webhook.Projects {
 			changes = append(changes, p.Change)
 		}
 	}
-	for _, robot := range doc.PullAccounts {
+	for _, robot := range report.PullAccounts {
 		changes = append(changes, robot.Change)
 	}
 	listed := slices.ContainsFunc(changes, func(change string) bool { return change != "" && change != unchanged })
-	wouldWrite := s.opts.DryRun && s.opts.Write && doc.Settings != ""
-	if listed || doc.Written || wouldWrite {
-		doc.Changed = true
+	wouldWrite := s.opts.DryRun && s.opts.Write && report.Settings != ""
+	if listed || report.Written || wouldWrite {
+		report.Changed = true
 	}
-	return doc
+	return report
 }
 
 // connectAgent does what follows the account: the webhooks, the agent's files and its configuration.
@@ -323,16 +323,16 @@ func (s *Setup) connectAgent(ctx context.Context) (err error) {
 	if err := s.adoptFiles(ctx); err != nil {
 		return err
 	}
-	failed, err := s.setUpWebhooks(ctx, projects, hook)
+	webhookFailure, err := s.setUpWebhooks(ctx, projects, hook)
 	if err != nil {
 		return err
 	}
 	if s.opts.Write && !s.opts.DryRun {
-		if err := s.writeConfig(s.want.missing(s.agent.config)); err != nil {
+		if err := s.writeConfig(s.want.missingSettings(s.agent.config)); err != nil {
 			return err
 		}
 	}
-	return failed
+	return webhookFailure
 }
 
 // adoptFiles copies the files that the agent's service can't read.
@@ -341,18 +341,18 @@ func (s *Setup) adoptFiles(ctx context.Context) error {
 		return nil
 	}
 	files := service.Login(&s.want.passwordFile, &s.want.caFile)
-	if s.want.hook != "" {
+	if s.want.hookURL != "" {
 		files = append(files, service.File{Path: &s.want.hookSecretFile, Name: "webhook-secret"})
 	}
 	notes, err := s.systemd.Adopt(ctx, filepath.Dir(s.agent.file), files)
-	s.doc.Notes = append(s.doc.Notes, notes...)
-	s.doc.Account.PasswordFile = s.want.passwordFile
-	if s.want.hook != "" {
-		s.doc.Webhook.SecretFile = s.want.hookSecretFile
+	s.report.Notes = append(s.report.Notes, notes...)
+	s.report.Account.PasswordFile = s.want.passwordFile
+	if s.want.hookURL != "" {
+		s.report.Webhook.SecretFile = s.want.hookSecretFile
 	}
 	return err
 }
 
 func (s *Setup) note(format string, args ...any) {
-	s.doc.Notes = append(s.doc.Notes, fmt.Sprintf(format, args...))
+	s.report.Notes = append(s.report.Notes, fmt.Sprintf(format, args...))
 }

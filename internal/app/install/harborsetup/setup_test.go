@@ -147,7 +147,7 @@ func (m *setupMachine) logsIn(r config.Registry) bool {
 	if err != nil || r.Username == "" {
 		return false
 	}
-	works, err := logsIn(m.t.Context(), r.URL, "", r.Username, textfile.Value(password))
+	works, err := tryLogin(m.t.Context(), r.URL, "", r.Username, textfile.Value(password))
 	if err != nil {
 		m.t.Fatal(err)
 	}

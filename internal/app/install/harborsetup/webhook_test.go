@@ -30,8 +30,8 @@ func TestHookAddress(t *testing.T) {
 			cfg.Fabric.Advertise = "127.0.0.1:7400"
 		}
 		got := hookAddress(cfg, tt.harbor)
-		if localURL(got) != strings.Contains(got, "127.") {
-			t.Errorf("%s: only for this machine: %v", got, localURL(got))
+		if isLoopbackURL(got) != strings.Contains(got, "127.") {
+			t.Errorf("%s: only for this machine: %v", got, isLoopbackURL(got))
 		}
 		if got != tt.address || got != "" && hookListen(cfg, got) != tt.listen {
 			t.Errorf("%+v: %s, %s", tt, got, hookListen(cfg, got))
