@@ -125,7 +125,7 @@ func (s *PublishHandlers) findPush(
 
 // mayBeRestarting reports whether a member became silent so recently that it is worth waiting for its answer.
 func (s *PublishHandlers) mayBeRestarting(look *remote.Lookup) bool {
-	return look.IsSilent() && s.hasJustFailed(look) && s.Env.Since(s.Remote.UnreadSince(look.Site)) < restartTime
+	return look.IsSilent() && s.hasJustFailed(look) && s.Env.Since(s.Remote.UnreadSince(look.Site)) < restartTimeout
 }
 
 // preferOwnPush chooses between this member and other, a member that has a push of ref. It returns "" if this
@@ -181,7 +181,7 @@ func (s *PublishHandlers) ruleOutLostPush(ref catalog.Ref, looks []*remote.Looku
 		earliest := s.Remote.UnreadSince(l.Site).Add(-maxPushToPublishDelay)
 		isRecent := rec.GetPublishedAt().AsTime().After(earliest)
 		if !originAnswers || !isRecent {
-			return &silentMemberError{site: l.Site, final: unknownPushError(l, ref, rec)}
+			return &silentMemberError{site: l.Site, finalErr: unknownPushError(l, ref, rec)}
 		}
 	}
 	return nil

@@ -35,7 +35,7 @@ func (s *LinkHandlers) Links(ctx context.Context, req *adminv1.LinksRequest) (*a
 	if req.GetHere() {
 		return s.Traffic.Part(req), nil
 	}
-	r, err := route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Links,
+	resp, err := route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Links,
 		func(ctx context.Context) (*adminv1.LinksResponse, error) {
 			top := cmp.Or(req.GetGroup(), s.Config.Group)
 			if view := s.Node.Health(); view.Group(top) == nil && !grouppath.Within(s.Config.Group, top) {
@@ -47,11 +47,11 @@ func (s *LinkHandlers) Links(ctx context.Context, req *adminv1.LinksRequest) (*a
 			return s.Traffic.Share(ctx, req, func() *adminv1.LinksResponse { return s.gatherLinks(ctx, actor, top, req) })
 		})
 	if route.WithoutLeader(err) {
-		r = s.Traffic.Part(req)
-		r.Absent = append(r.Absent, &adminv1.Absent{Group: s.Config.Group, Reason: wording.Of(err)})
-		return r, nil
+		resp = s.Traffic.Part(req)
+		resp.Absent = append(resp.Absent, &adminv1.Absent{Group: s.Config.Group, Reason: wording.Of(err)})
+		return resp, nil
 	}
-	return r, err
+	return resp, err
 }
 
 // gatherLinks asks the agents within the group top. It also asks witnesses, since a root's reports cross the link.
@@ -68,15 +68,15 @@ func (s *LinkHandlers) gatherLinks(
 		func(ctx context.Context, c adminv1.AdminServiceClient, group string) (*adminv1.LinksResponse, error) {
 			return c.Links(ctx, &adminv1.LinksRequest{Group: top, Here: group == s.Config.Group, Day: req.GetDay()})
 		})
-	view := s.Node.Health()
-	fetching := map[string]bool{}
-	r := s.Traffic.Merge(top, view.Groups, append([]*adminv1.LinksResponse{s.Traffic.Part(req)}, answers...), absent)
-	for _, h := range view.Sites {
-		if h.GetBytesLeft() > 0 && view.Group(h.GetGroup()).GetCarrier() == h.GetSite() {
-			fetching[h.GetGroup()] = true
+	health := s.Node.Health()
+	isFetching := map[string]bool{}
+	resp := s.Traffic.Merge(top, health.Groups, append([]*adminv1.LinksResponse{s.Traffic.Part(req)}, answers...), absent)
+	for _, h := range health.Sites {
+		if h.GetBytesLeft() > 0 && health.Group(h.GetGroup()).GetCarrier() == h.GetSite() {
+			isFetching[h.GetGroup()] = true
 		}
 	}
-	traffic.AddRoutes(r.Links, budgets.NewLimits(s.Node.Catalog(), s.Config.Group, view.Groups), fetching, s.Env.Now())
-	route.SortAbsent(r.Absent)
-	return r
+	traffic.AddRoutes(resp.Links, budgets.NewLimits(s.Node.Catalog(), s.Config.Group, health.Groups), isFetching, s.Env.Now())
+	route.SortAbsent(resp.Absent)
+	return resp
 }

@@ -30,8 +30,8 @@ import (
 // lookInterval is the time between two requests to a registry that is about to show a push.
 const lookInterval = 50 * time.Millisecond
 
-// newer are the verdicts on a registry that shows something which the catalog doesn't have.
-var newer = []reconcile.Action{reconcile.Publish, reconcile.Conflict, reconcile.Report, reconcile.Foreign}
+// unpublishedActions are the verdicts on a registry that shows something which the catalog doesn't have.
+var unpublishedActions = []reconcile.Action{reconcile.Publish, reconcile.Conflict, reconcile.Report, reconcile.Foreign}
 
 // answerLook answers the question of another member.
 func (s *PublishHandlers) answerLook(ctx context.Context, req *adminv1.PublishRequest) (*adminv1.PublishResponse, error) {
@@ -50,51 +50,51 @@ func (s *PublishHandlers) Look(ctx context.Context, name string) (*adminv1.Publi
 	if catalog.PinnedDigest(ref.Tag) != "" {
 		return s.lookForPin(ctx, ref)
 	}
-	p := &adminv1.PublishResponse{Ref: ref.String(), Found: promotion.FoundNothing, Done: true}
+	resp := &adminv1.PublishResponse{Ref: ref.String(), Found: promotion.FoundNothing, Done: true}
 	if s.Registry == nil {
-		return p, nil
+		return resp, nil
 	}
 	if err := s.Router.Sync(ctx); err != nil {
 		return nil, err
 	}
 	began := time.Now()
 	for {
-		digest, v, err := s.judge(ctx, ref)
+		digest, verdict, err := s.observeAndMerge(ctx, ref)
 		if errors.Is(err, registry.ErrProxyCache) {
-			return p, nil
+			return resp, nil
 		}
 		if err != nil {
 			return nil, status.Errorf(codes.Unavailable, "its registry can't be read: %s", s.Explainer.Summarize(err))
 		}
-		k := queue.KeyOf(ref)
+		key := queue.KeyOf(ref)
 		// The notification of a push orders it against another; it may be on its way.
-		early := v.Action == reconcile.Conflict && time.Since(began) < history.NotificationDelay
-		if (early || s.Publisher.Announced.Expects(k, digest)) && wait.Sleep(ctx, lookInterval) {
+		awaitsNotification := verdict.Action == reconcile.Conflict && time.Since(began) < history.NotificationDelay
+		if (awaitsNotification || s.Publisher.Announced.Expects(key, digest)) && wait.Sleep(ctx, lookInterval) {
 			continue
 		}
 		if ctx.Err() != nil {
 			return nil, ctx.Err()
 		}
-		if digest == "" || !slices.Contains(newer, v.Action) {
-			return p, nil
+		if digest == "" || !slices.Contains(unpublishedActions, verdict.Action) {
+			return resp, nil
 		}
-		p.Digest = digest
-		p.Message = s.whyRefused(ref, v)
-		if p.GetMessage() == "" {
-			p.Message = s.addContent(ctx, ref, p)
+		resp.Digest = digest
+		resp.Message = s.whyRefused(ref, verdict)
+		if resp.GetMessage() == "" {
+			resp.Message = s.addContent(ctx, ref, resp)
 		}
-		p.Found = promotion.FoundNew
-		if p.GetMessage() != "" {
-			p.Found = promotion.FoundKept
+		resp.Found = promotion.FoundNew
+		if resp.GetMessage() != "" {
+			resp.Found = promotion.FoundKept
 		}
-		return p, nil
+		return resp, nil
 	}
 }
 
-// judge returns what the registry shows under a ref, and what a publish would do about it.
-func (s *PublishHandlers) judge(ctx context.Context, ref catalog.Ref) (string, reconcile.Verdict, error) {
+// observeAndMerge returns what the registry shows under a ref, and what a publish would do about it.
+func (s *PublishHandlers) observeAndMerge(ctx context.Context, ref catalog.Ref) (string, reconcile.Verdict, error) {
 	_, rec := s.Desired.Record(ref)
-	st, err := s.Refs.Stored(ref)
+	stored, err := s.Refs.Stored(ref)
 	if err != nil {
 		return "", reconcile.Verdict{}, err
 	}
@@ -102,58 +102,58 @@ func (s *PublishHandlers) judge(ctx context.Context, ref catalog.Ref) (string, r
 	if err != nil {
 		return "", reconcile.Verdict{}, err
 	}
-	in, err := s.mergeInput(ctx, ref, rec, st, digest)
+	input, err := s.mergeInput(ctx, ref, rec, stored, digest)
 	if err != nil {
 		return "", reconcile.Verdict{}, err
 	}
-	in.Distrusted = s.History.Distrusted(ref, st, digest)
+	input.Distrusted = s.History.Distrusted(ref, stored, digest)
 	if rec == nil {
-		in.Existing = false // the user names it
+		input.Existing = false // the user names it
 	}
 	// This member's marker may have missed a restore of a shared registry. A worker would ask the same question.
-	facts := reconcile.Facts{Input: in, ByMember: s.Desired.SharesWith(rec.GetOrigin())}
+	facts := reconcile.Facts{Input: input, ByMember: s.Desired.SharesWith(rec.GetOrigin())}
 	if reconcile.Decide(facts).Question == reconcile.HasTarget {
-		has, err := reconciler.HasManifest(ctx, s.Registry, ref.Repository, catalog.TagDigest(rec))
+		hasTarget, err := reconciler.HasManifest(ctx, s.Registry, ref.Repository, catalog.TagDigest(rec))
 		if err != nil {
 			return "", reconcile.Verdict{}, err
 		}
-		in.Distrusted = !has
+		input.Distrusted = !hasTarget
 	}
-	return digest, reconcile.Merge(in), nil
+	return digest, reconcile.Merge(input), nil
 }
 
 // mergeInput returns what is known of a ref, with Harbor's push time if no webhook has come.
 func (s *PublishHandlers) mergeInput(
-	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, observed string,
+	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, stored refs.Stored, observed string,
 ) (reconcile.Input, error) {
-	in := s.History.MergeInput(ref, rec, st, observed)
-	dated, err := s.History.DatePush(ctx, ref, in)
-	if !dated {
-		return in, err
+	input := s.History.MergeInput(ref, rec, stored, observed)
+	foundPushTime, err := s.History.DatePush(ctx, ref, input)
+	if !foundPushTime {
+		return input, err
 	}
-	return s.History.MergeInput(ref, rec, st, observed), nil
+	return s.History.MergeInput(ref, rec, stored, observed), nil
 }
 
 // whyRefused returns why a publish of what the registry shows would be refused; empty if it would not.
-func (s *PublishHandlers) whyRefused(ref catalog.Ref, v reconcile.Verdict) string {
-	if v.Action != reconcile.Publish {
-		return v.Reason
+func (s *PublishHandlers) whyRefused(ref catalog.Ref, verdict reconcile.Verdict) string {
+	if verdict.Action != reconcile.Publish {
+		return verdict.Reason
 	}
 	return s.Node.Catalog().WhyHeld(ref)
 }
 
 // addContent adds the content to what was found, or returns why it can't be published.
-func (s *PublishHandlers) addContent(ctx context.Context, ref catalog.Ref, p *adminv1.PublishResponse) string {
-	target, closure, err := s.Content.ReadToPublish(ctx, ref.Repository, p.GetDigest())
+func (s *PublishHandlers) addContent(ctx context.Context, ref catalog.Ref, resp *adminv1.PublishResponse) string {
+	target, closure, err := s.Content.ReadToPublish(ctx, ref.Repository, resp.GetDigest())
 	if err != nil {
 		return s.Explainer.Summarize(err)
 	}
-	found, err := s.Publisher.ReferrersOf(ctx, ref, p.GetDigest(), closure.Manifests)
+	referrers, err := s.Publisher.ReferrersOf(ctx, ref, resp.GetDigest(), closure.Manifests)
 	if err != nil {
 		return s.Explainer.Summarize(err)
 	}
-	p.Target = target
-	p.Referrers = found
+	resp.Target = target
+	resp.Referrers = referrers
 	return ""
 }
 

@@ -41,25 +41,25 @@ func (s *PublishHandlers) lookForReferrers(ctx context.Context, req *adminv1.Pub
 		return nil, status.Error(codes.FailedPrecondition, "subjects must be the digests of one image and its referrers")
 	}
 
-	nothing := &adminv1.PublishResponse{Ref: ref.String(), Subjects: subjects, Done: true}
+	emptyResp := &adminv1.PublishResponse{Ref: ref.String(), Subjects: subjects, Done: true}
 	if s.Registry == nil {
-		return nothing, nil
+		return emptyResp, nil
 	}
-	p, err := s.readReferrers(ctx, ref, subjects)
+	resp, err := s.readReferrers(ctx, ref, subjects)
 	if local.IsClosed(err) {
-		return nothing, nil
+		return emptyResp, nil
 	}
-	return p, s.Explainer.CallerError(ctx, ref, err)
+	return resp, s.Explainer.CallerError(ctx, ref, err)
 }
 
 // readReferrers returns what this registry has attached to some manifests. The first one is the image.
 func (s *PublishHandlers) readReferrers(ctx context.Context, ref catalog.Ref, subjects []string) (*adminv1.PublishResponse, error) {
 	image := subjects[0]
-	parts, err := s.readParts(ctx, ref.Repository, image)
+	children, err := s.readChildManifests(ctx, ref.Repository, image)
 	if err != nil {
 		return nil, err
 	}
-	subjects = union(subjects, parts)
+	subjects = unionDigests(subjects, children)
 
 	var manifests []registry.Manifest
 	for _, digest := range subjects {
@@ -74,24 +74,24 @@ func (s *PublishHandlers) readReferrers(ctx context.Context, ref catalog.Ref, su
 	}
 	// Without a tag, a failed read never counts as a referrer that is left out.
 	repository := catalog.Ref{Repository: ref.Repository}
-	here, err := s.Publisher.FindReferrers(ctx, repository, manifests, known, s.Publisher.ReferrersLeft(ref, image))
+	result, err := s.Publisher.FindReferrers(ctx, repository, manifests, known, s.Publisher.ReferrersLeft(ref, image))
 	if err != nil {
 		return nil, err
 	}
 
-	p := &adminv1.PublishResponse{Ref: ref.String(), Referrers: here.Found, Done: true}
-	if !here.LeftOut.Empty() {
-		p.Message = here.LeftOut.Error()
+	resp := &adminv1.PublishResponse{Ref: ref.String(), Referrers: result.Found, Done: true}
+	if !result.LeftOut.Empty() {
+		resp.Message = result.LeftOut.Error()
 	}
-	p.Subjects = union(subjects, digestsOf(here.Found))
-	p.SignatureTags, err = s.findSignatureTags(ctx, ref.Repository, p.GetSubjects())
-	return p, err
+	resp.Subjects = unionDigests(subjects, digestsOf(result.Found))
+	resp.SignatureTags, err = s.findSignatureTags(ctx, ref.Repository, resp.GetSubjects())
+	return resp, err
 }
 
-// readParts returns the manifests below an image, as far as this site has its indexes.
-func (s *PublishHandlers) readParts(ctx context.Context, repo, image string) (parts []string, err error) {
+// readChildManifests returns the manifests below an image, as far as this site has its indexes.
+func (s *PublishHandlers) readChildManifests(ctx context.Context, repo, image string) (children []string, err error) {
 	indexes := []string{image}
-	for i := 0; i < len(indexes) && len(parts) < registry.MaxClosureManifests; i++ { // the list grows
+	for i := 0; i < len(indexes) && len(children) < registry.MaxClosureManifests; i++ { // the list grows
 		m, err := s.Content.ReadManifest(ctx, repo, indexes[i])
 		if errors.Is(err, transfer.ErrNotFound) || errors.Is(err, registry.ErrPullRule) {
 			continue // the site that has published the image names its parts
@@ -104,19 +104,19 @@ func (s *PublishHandlers) readParts(ctx context.Context, repo, image string) (pa
 			return nil, err
 		}
 		for _, child := range parsed.Children {
-			parts = append(parts, child.GetDigest())
+			children = append(children, child.GetDigest())
 			if desired.IsIndex(child) {
 				indexes = append(indexes, child.GetDigest())
 			}
 		}
 	}
-	return parts, nil
+	return children, nil
 }
 
 // findSignatureTags returns the unpublished tags of cosign's scheme for some manifests, and for those signatures in turn.
 func (s *PublishHandlers) findSignatureTags(ctx context.Context, repo string, subjects []string) (unpublished []string, err error) {
 	for seen := subjects; len(subjects) > 0; {
-		tags, err := s.possibleTags(ctx, repo, subjects)
+		tags, err := s.possibleSignatureTags(ctx, repo, subjects)
 		if err != nil {
 			return nil, err
 		}
@@ -136,13 +136,13 @@ func (s *PublishHandlers) findSignatureTags(ctx context.Context, repo string, su
 			}
 		}
 		subjects = slices.DeleteFunc(served, func(digest string) bool { return digest == "" || slices.Contains(seen, digest) })
-		seen = union(seen, subjects)
+		seen = unionDigests(seen, subjects)
 	}
 	return unpublished, nil
 }
 
-// possibleTags returns the tags of cosign's scheme that this registry may have for some manifests.
-func (s *PublishHandlers) possibleTags(ctx context.Context, repo string, subjects []string) ([]string, error) {
+// possibleSignatureTags returns the tags of cosign's scheme that this registry may have for some manifests.
+func (s *PublishHandlers) possibleSignatureTags(ctx context.Context, repo string, subjects []string) ([]string, error) {
 	var tags []string
 	for _, digest := range subjects {
 		tags = append(tags, catalog.SignatureTags(digest)...)
@@ -185,13 +185,13 @@ func (s *PublishHandlers) readSignatureTag(ctx context.Context, ref catalog.Ref)
 		return digest, false, nil
 	}
 
-	digest, verdict, err := s.judge(ctx, ref)
+	digest, verdict, err := s.observeAndMerge(ctx, ref)
 	isOutdated := verdict.Action == reconcile.Deliver || verdict.Action == reconcile.Remove
 	return digest, digest != "" && !isOutdated, err
 }
 
-// union returns the digests of a list, followed by the other ones of a second list.
-func union(first, more []string) []string {
+// unionDigests returns the digests of a list, followed by the other ones of a second list.
+func unionDigests(first, more []string) []string {
 	all := slices.Clone(first)
 	for _, digest := range more {
 		if !slices.Contains(all, digest) {

@@ -63,13 +63,13 @@ func (s *GroupHandlers) AddMember(
 			if info := s.memberInfo(m.GetSite()); info != nil {
 				return s.addMemberResponse(info), nil
 			}
-			return s.addMemberResponse(expectedMember(m)), nil
+			return s.addMemberResponse(pendingMemberInfo(m)), nil
 		})
 }
 
 // memberInfo describes a member by its name. It returns nil if the site is no member, or was removed.
 func (s *GroupHandlers) memberInfo(site string) *adminv1.MemberInfo {
-	all := s.members()
+	all := s.listMembers()
 	i := slices.IndexFunc(all, func(m *adminv1.MemberInfo) bool { return m.GetSite() == site })
 	if i < 0 || s.Node.Catalog().Member(site).GetRemoved() {
 		return nil
@@ -81,7 +81,7 @@ func (s *GroupHandlers) memberInfo(site string) *adminv1.MemberInfo {
 func (s *GroupHandlers) addMemberResponse(info *adminv1.MemberInfo) *adminv1.AddMemberResponse {
 	return &adminv1.AddMemberResponse{
 		Member:   info,
-		Members:  s.members(),
+		Members:  s.listMembers(),
 		Settings: groupconfig.Configured(s.Node.Catalog().Settings()),
 	}
 }
@@ -168,21 +168,21 @@ func (s *GroupHandlers) Members(ctx context.Context, req *adminv1.MembersRequest
 			}
 			return &adminv1.MembersResponse{
 				Group:   s.Config.Group,
-				Members: s.members(),
+				Members: s.listMembers(),
 				Level:   s.Node.Catalog().Level(),
 			}, nil
 		})
 }
 
-// members returns the members by name, including those that were added and have not joined yet.
-func (s *GroupHandlers) members() []*adminv1.MemberInfo {
-	reported := map[string]string{}
+// listMembers returns the members by name, including those that were added and have not joined yet.
+func (s *GroupHandlers) listMembers() []*adminv1.MemberInfo {
+	stateOfSite := map[string]string{}
 	for _, h := range s.Node.Health().Sites {
-		reported[h.GetSite()] = h.GetState()
+		stateOfSite[h.GetSite()] = h.GetState()
 	}
-	known := map[string]*catalogv1.Member{}
+	catalogMembers := map[string]*catalogv1.Member{}
 	for _, m := range s.Node.Catalog().Members() {
-		known[m.GetSite()] = m
+		catalogMembers[m.GetSite()] = m
 	}
 	var out []*adminv1.MemberInfo
 	for _, server := range s.Node.Servers() {
@@ -197,28 +197,28 @@ func (s *GroupHandlers) members() []*adminv1.MemberInfo {
 		if server.Leader {
 			info.Role = "root"
 		}
-		if known[server.Site].GetStandby() && !server.Voter {
+		if catalogMembers[server.Site].GetStandby() && !server.Voter {
 			info.Role = issuer.StandbyRole
 		}
-		if m := known[server.Site]; m != nil {
+		if m := catalogMembers[server.Site]; m != nil {
 			info.FabricAddress = m.GetFabricAddress()
 			info.RegistryType = m.GetRegistryType()
 			info.Level = m.GetLevel()
 		}
-		if state := reported[server.Site]; state != "" {
+		if state := stateOfSite[server.Site]; state != "" {
 			info.State = state
 		}
 		out = append(out, info)
 	}
 	for _, m := range s.Node.Pending() {
-		out = append(out, expectedMember(m))
+		out = append(out, pendingMemberInfo(m))
 	}
 	slices.SortFunc(out, func(x, y *adminv1.MemberInfo) int { return strings.Compare(x.GetSite(), y.GetSite()) })
 	return out
 }
 
-// expectedMember describes a member whose agent has not joined yet.
-func expectedMember(m *catalogv1.Member) *adminv1.MemberInfo {
+// pendingMemberInfo describes a member whose agent has not joined yet.
+func pendingMemberInfo(m *catalogv1.Member) *adminv1.MemberInfo {
 	return &adminv1.MemberInfo{Site: m.GetSite(), RaftAddress: m.GetRaftAddress(), State: "pending"}
 }
 

@@ -16,19 +16,19 @@ type Page struct{ Server *Server }
 
 var _ webpage.Fabric = Page{}
 
-// stream is the stream of a call within the process.
-type stream[T any] struct {
+// localStream is the stream of a call within the process.
+type localStream[T any] struct {
 	grpc.ServerStream // nil: its other methods are not used
 	ctx               context.Context
 	send              func(*T) error
 }
 
-func (s stream[T]) Context() context.Context { return s.ctx }
-func (s stream[T]) Send(m *T) error          { return s.send(m) }
+func (s localStream[T]) Context() context.Context { return s.ctx }
+func (s localStream[T]) Send(m *T) error          { return s.send(m) }
 
 // Tree implements web.Fabric.
 func (p Page) Tree(ctx context.Context, req *adminv1.TreeRequest, send func(*adminv1.TreeResponse) error) error {
-	return p.Server.Tree(req, stream[adminv1.TreeResponse]{ctx: ctx, send: send})
+	return p.Server.Tree(req, localStream[adminv1.TreeResponse]{ctx: ctx, send: send})
 }
 
 // Where implements web.Fabric.
@@ -36,21 +36,21 @@ func (p Page) Where(ctx context.Context, req *adminv1.WhereRequest, send func(*a
 	if err := p.Server.StatusHandlers.Overview.Understand(req); err != nil {
 		return err
 	}
-	return p.Server.Where(req, stream[adminv1.WhereResponse]{ctx: ctx, send: send})
+	return p.Server.Where(req, localStream[adminv1.WhereResponse]{ctx: ctx, send: send})
 }
 
 // Pending implements web.Fabric.
 func (p Page) Pending(
 	ctx context.Context, req *adminv1.PendingRequest, send func(*adminv1.PendingResponse) error,
 ) error {
-	return p.Server.Pending(req, stream[adminv1.PendingResponse]{ctx: ctx, send: send})
+	return p.Server.Pending(req, localStream[adminv1.PendingResponse]{ctx: ctx, send: send})
 }
 
 // Rollouts implements web.Fabric.
 func (p Page) Rollouts(
 	ctx context.Context, req *adminv1.RolloutsRequest, send func(*adminv1.RolloutsResponse) error,
 ) error {
-	return p.Server.Rollouts(req, stream[adminv1.RolloutsResponse]{ctx: ctx, send: send})
+	return p.Server.Rollouts(req, localStream[adminv1.RolloutsResponse]{ctx: ctx, send: send})
 }
 
 // Why implements web.Fabric.
@@ -65,14 +65,14 @@ func (p Page) Why(ctx context.Context, req *adminv1.WhyRequest) (*adminv1.WhyRes
 func (p Page) Images(
 	ctx context.Context, req *adminv1.ImagesRequest, send func(*adminv1.ImagesResponse) error,
 ) error {
-	return p.Server.Images(req, stream[adminv1.ImagesResponse]{ctx: ctx, send: send})
+	return p.Server.Images(req, localStream[adminv1.ImagesResponse]{ctx: ctx, send: send})
 }
 
 // Events implements web.Lists.
 func (p Page) Events(
 	ctx context.Context, req *adminv1.EventsRequest, send func(*adminv1.EventsResponse) error,
 ) error {
-	return p.Server.Events(req, stream[adminv1.EventsResponse]{ctx: ctx, send: send})
+	return p.Server.Events(req, localStream[adminv1.EventsResponse]{ctx: ctx, send: send})
 }
 
 // Episodes answers the page of the history.

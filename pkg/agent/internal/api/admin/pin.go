@@ -17,19 +17,19 @@ func (s *PublishHandlers) pin(
 	req *adminv1.PublishRequest, ref catalog.Ref, actor string, out grpc.ServerStreamingServer[adminv1.PublishResponse],
 ) error {
 	ctx := out.Context()
-	r, err := s.Pins.NewRequest(actor, req.GetPinFor().AsDuration())
+	pinRequest, err := s.Pins.NewRequest(actor, req.GetPinFor().AsDuration())
 	if err != nil {
 		return err
 	}
 	if len(req.GetImageIds()) > 0 {
-		return s.pinIDs(ctx, r, req.GetImageIds(), out.Send)
+		return s.pinIDs(ctx, pinRequest, req.GetImageIds(), out.Send)
 	}
-	rec, _, err := r.Pin(ctx, ref)
+	rec, _, err := pinRequest.Pin(ctx, ref)
 	if err != nil {
 		return err
 	}
-	note := r.Note(rec)
-	return s.followPublish(ctx, req, ref, rec, stream[adminv1.PublishResponse]{
+	note := pinRequest.Note(rec)
+	return s.followPublish(ctx, req, ref, rec, localStream[adminv1.PublishResponse]{
 		ctx: ctx,
 		send: func(p *adminv1.PublishResponse) error {
 			p.PinnedUntil, p.Message = catalog.PinnedUntil(rec), joinNotes(p.GetMessage(), note)
@@ -41,10 +41,10 @@ func (s *PublishHandlers) pin(
 // pinIDs pins image IDs, and waits until the new pins have their copies. It is not forwarded to the root, since only
 // this agent knows the caller's roles.
 func (s *PublishHandlers) pinIDs(
-	ctx context.Context, r *pins.Request, ids []string, send func(*adminv1.PublishResponse) error,
+	ctx context.Context, pinRequest *pins.Request, ids []string, send func(*adminv1.PublishResponse) error,
 ) error {
 	var groups []*adminv1.TreeGroup
-	err := s.Groups.Tree(&adminv1.TreeRequest{}, stream[adminv1.TreeResponse]{
+	err := s.Groups.Tree(&adminv1.TreeRequest{}, localStream[adminv1.TreeResponse]{
 		ctx: ctx,
 		send: func(t *adminv1.TreeResponse) error {
 			groups = t.GetGroups()
@@ -54,15 +54,15 @@ func (s *PublishHandlers) pinIDs(
 	if err != nil {
 		return err
 	}
-	added, err := r.PinIDs(ctx, ids, groups, send)
+	added, err := pinRequest.PinIDs(ctx, ids, groups, send)
 	if err != nil {
 		return err
 	}
-	quiet := stream[adminv1.PublishResponse]{ctx: ctx, send: func(*adminv1.PublishResponse) error { return nil }}
+	discard := localStream[adminv1.PublishResponse]{ctx: ctx, send: func(*adminv1.PublishResponse) error { return nil }}
 	for _, p := range added {
 		ref, _ := catalog.ParseRef(p.GetRef())
 		if rec, _ := s.Node.Catalog().Get(ref); catalog.IsPin(rec) {
-			if err := s.followPublish(ctx, nil, ref, rec, quiet); err != nil {
+			if err := s.followPublish(ctx, nil, ref, rec, discard); err != nil {
 				return err
 			}
 		}

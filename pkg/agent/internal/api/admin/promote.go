@@ -53,34 +53,34 @@ func (s *RolloutHandlers) startOnce(
 	if len(id) != rolloutIDLength || strings.Trim(id, rolloutIDAlphabet) != "" {
 		return nil, status.Errorf(codes.InvalidArgument, "rollout_id must have %d characters from a-z and 2-7", rolloutIDLength)
 	}
-	r, err := s.Node.Catalog().FindRollout(id)
+	existing, err := s.Node.Catalog().FindRollout(id)
 	if err != nil {
 		return nil, status.Error(codes.Internal, wording.Error(err))
 	}
-	if r == nil {
+	if existing == nil {
 		resp, err := s.startRollout(ctx, req, actor)
 		// The earlier attempt may have been committed meanwhile. Then this one was refused because of it.
-		r = s.Node.Catalog().Rollout(id)
-		if err == nil || r == nil {
+		existing = s.Node.Catalog().Rollout(id)
+		if err == nil || existing == nil {
 			return resp, err
 		}
 	}
-	if r.GetActor() != actor {
+	if existing.GetActor() != actor {
 		return nil, status.Errorf(codes.AlreadyExists, "another user has started rollout %s; choose another rollout_id", id)
 	}
-	if err := mayPublish(ctx, slices.Concat(r.GetItems(), r.GetUnchanged())); err != nil {
+	if err := checkMayPublish(ctx, slices.Concat(existing.GetItems(), existing.GetUnchanged())); err != nil {
 		return nil, err
 	}
-	resp := &adminv1.StartRolloutResponse{Rollout: r}
-	if catalog.Ended(r) {
+	resp := &adminv1.StartRolloutResponse{Rollout: existing}
+	if catalog.Ended(existing) {
 		return resp, nil
 	}
 	// The root may have failed before it ended the rollouts that this one replaces.
-	if err := mayEnd(ctx, s.Planner.SupersededRollouts(req, r.GetItems())); err != nil {
+	if err := checkMayEnd(ctx, s.Planner.SupersededRollouts(req, existing.GetItems())); err != nil {
 		return nil, err
 	}
-	if req.GetSupersede() && proto.Equal(req.GetRelease(), r.GetRelease()) {
-		resp.Warnings = s.Planner.EndReplaced(ctx, r, req.GetOthers(), actor)
+	if req.GetSupersede() && proto.Equal(req.GetRelease(), existing.GetRelease()) {
+		resp.Warnings = s.Planner.EndReplaced(ctx, existing, req.GetOthers(), actor)
 	}
 	return resp, nil
 }
@@ -88,62 +88,62 @@ func (s *RolloutHandlers) startOnce(
 func (s *RolloutHandlers) startRollout(
 	ctx context.Context, req *adminv1.StartRolloutRequest, actor string,
 ) (*adminv1.StartRolloutResponse, error) {
-	plans := s.Planner
-	if f := req.GetRelease(); f != nil && !req.GetDryRun() {
-		done, err := s.Releases.Take(ctx, f.GetName())
+	planner := s.Planner
+	if release := req.GetRelease(); release != nil && !req.GetDryRun() {
+		unlock, err := s.Releases.Take(ctx, release.GetName())
 		if err != nil {
 			return nil, err
 		}
-		defer done()
+		defer unlock()
 	}
-	released, err := plans.FindReleased(ctx, req)
+	released, err := planner.FindReleased(ctx, req)
 	if err != nil {
 		return nil, err
 	}
 	if released != nil {
 		r := released.GetRollout()
-		return s.publishForExisting(ctx, req, released, slices.Concat(r.GetItems(), r.GetUnchanged()), actor)
+		return s.publishReferrersOfExisting(ctx, req, released, slices.Concat(r.GetItems(), r.GetUnchanged()), actor)
 	}
 	s.awaitRollbacks(ctx, req)
-	p, items, warnings, err := s.resolve(ctx, req, actor)
+	plan, items, warnings, err := s.resolvePlanAndItems(ctx, req, actor)
 	if err != nil {
 		return nil, err
 	}
-	if r := plans.FindRunning(req, p, items); r != nil {
-		return s.publishForExisting(ctx, req, &adminv1.StartRolloutResponse{Rollout: r, Existing: true}, items, actor)
+	if r := planner.FindRunning(req, plan, items); r != nil {
+		return s.publishReferrersOfExisting(ctx, req, &adminv1.StartRolloutResponse{Rollout: r, Existing: true}, items, actor)
 	}
-	if err := plans.CheckUnderWay(req); err != nil {
+	if err := planner.CheckUnderWay(req); err != nil {
 		return nil, err
 	}
-	items, unchanged, before := plans.SplitUnchanged(p, items, req.GetRelease())
-	if before != nil {
+	items, unchanged, previous := planner.SplitUnchanged(plan, items, req.GetRelease())
+	if previous != nil {
 		// The versions name what was asked for, since before may have more refs, or fewer.
-		asked := &catalogv1.Rollout{Unchanged: unchanged, Groups: before.GetGroups(), Waves: before.GetWaves()}
+		requested := &catalogv1.Rollout{Unchanged: unchanged, Groups: previous.GetGroups(), Waves: previous.GetWaves()}
 		resp := &adminv1.StartRolloutResponse{
-			Rollout:  before,
+			Rollout:  previous,
 			Existing: true,
-			Versions: plans.Versions(ctx, asked),
+			Versions: planner.Versions(ctx, requested),
 			Warnings: warnings,
 		}
-		return s.publishForExisting(ctx, req, resp, unchanged, actor)
+		return s.publishReferrersOfExisting(ctx, req, resp, unchanged, actor)
 	}
-	ends := plans.SupersededRollouts(req, items)
-	if err := mayEnd(ctx, ends); err != nil {
+	superseded := planner.SupersededRollouts(req, items)
+	if err := checkMayEnd(ctx, superseded); err != nil {
 		return nil, err
 	}
-	unreported, err := plans.CheckReporters(ctx, p, items)
+	reporterWarnings, err := planner.CheckReporters(ctx, plan, items)
 	if err != nil {
 		return nil, err
 	}
-	resp := &adminv1.StartRolloutResponse{Warnings: slices.Concat(plans.WarnUnprotected(p, items), warnings, unreported)}
-	plans.ReportRolledBack(items, unchanged, resp)
+	resp := &adminv1.StartRolloutResponse{Warnings: slices.Concat(planner.WarnUnprotected(plan, items), warnings, reporterWarnings)}
+	planner.ReportRolledBack(items, unchanged, resp)
 	id := cmp.Or(req.GetRolloutId(), strings.ToLower(rand.Text()[:rolloutIDLength]))
 	start := &catalogv1.StartRollout{
 		Rollout: &catalogv1.Rollout{
 			Id:        id,
 			Items:     items,
 			Unchanged: unchanged,
-			Plan:      p,
+			Plan:      plan,
 			Release:   req.GetRelease(),
 		},
 		Supersede:       req.GetSupersede(),
@@ -151,7 +151,7 @@ func (s *RolloutHandlers) startRollout(
 		DespiteRollback: req.GetDespiteRollback(),
 	}
 	start.Rollout.Urgent = req.GetUrgent() && s.Node.Catalog().Level() >= feature.Lifecycle
-	if err := plans.ReportSuperseded(start, ends, resp); err != nil {
+	if err := planner.ReportSuperseded(start, superseded, resp); err != nil {
 		return nil, err
 	}
 	if req.GetDryRun() {
@@ -159,18 +159,18 @@ func (s *RolloutHandlers) startRollout(
 			return nil, changeStatus(err)
 		}
 		resp.Rollout = promotion.PlannedRollout(s.Node.Catalog(), start.Rollout, actor)
-		plans.Preview(ctx, resp, actor)
-		resp.Warnings = append(resp.Warnings, rollout.TryChecks(ctx, s.Env, s.Config.Rollouts, p)...)
+		planner.Preview(ctx, resp, actor)
+		resp.Warnings = append(resp.Warnings, rollout.TryChecks(ctx, s.Env, s.Config.Rollouts, plan)...)
 		return resp, nil
 	}
 	return s.commitStart(ctx, req, start, resp, actor)
 }
 
-// resolve returns the plan and the images of a request. If a policy chooses the plan, it writes that into the request.
-func (s *RolloutHandlers) resolve(
+// resolvePlanAndItems returns the plan and the images of a request. If a policy chooses the plan, it writes that into the request.
+func (s *RolloutHandlers) resolvePlanAndItems(
 	ctx context.Context, req *adminv1.StartRolloutRequest, actor string,
 ) (*catalogv1.Plan, []*catalogv1.RolloutItem, []string, error) {
-	p, planWarnings, err := s.Planner.Plan(req, s.Node.Health()) // first, since Items may publish a push
+	plan, planWarnings, err := s.Planner.Plan(req, s.Node.Health()) // first, since Items may publish a push
 	if err != nil {
 		return nil, nil, nil, err
 	}
@@ -178,26 +178,26 @@ func (s *RolloutHandlers) resolve(
 	if err != nil {
 		return nil, nil, nil, err
 	}
-	if err := mayPublish(ctx, items); err != nil { // the request may name another target
+	if err := checkMayPublish(ctx, items); err != nil { // the request may name another target
 		return nil, nil, nil, err
 	}
 	name, err := s.Planner.PlanOfPolicies(req, items)
 	if name != "" {
 		req.StoredPlan = name
-		p, planWarnings, err = s.Planner.Plan(req, s.Node.Health())
+		plan, planWarnings, err = s.Planner.Plan(req, s.Node.Health())
 	}
 	if err != nil {
 		return nil, nil, nil, err
 	}
-	if policy := s.Node.Catalog().Withholds(p, items); policy != nil && p.GetAllGroups() {
-		p.AllGroups = false
+	if policy := s.Node.Catalog().Withholds(plan, items); policy != nil && plan.GetAllGroups() {
+		plan.AllGroups = false
 		warnings = append(warnings, fmt.Sprintf("groups that join later don't get this release: the policy %s "+
 			"requires an approval, and the plan has none before its wave", policy.GetName()))
 	}
 	for _, w := range planWarnings {
 		warnings = append(warnings, w.String())
 	}
-	return p, items, warnings, nil
+	return plan, items, warnings, nil
 }
 
 // commitStart starts the rollout that was planned for a request, and completes the response.
@@ -224,10 +224,10 @@ func (s *RolloutHandlers) commitStart(
 	start.Rollout.Traceparent = span.Traceparent()
 	if err := s.Node.Change(ctx, actor,
 		&catalogv1.Change{Kind: &catalogv1.Change_StartRollout{StartRollout: start}}); err != nil {
-		own := start.GetRollout()
-		r := s.Planner.FindRunning(req, own.GetPlan(), slices.Concat(own.GetItems(), own.GetUnchanged()))
-		if r != nil && r.GetId() != own.GetId() { // an equal job was faster
-			return &adminv1.StartRolloutResponse{Rollout: r, Existing: true}, nil
+		proposed := start.GetRollout()
+		running := s.Planner.FindRunning(req, proposed.GetPlan(), slices.Concat(proposed.GetItems(), proposed.GetUnchanged()))
+		if running != nil && running.GetId() != proposed.GetId() { // an equal job was faster
+			return &adminv1.StartRolloutResponse{Rollout: running, Existing: true}, nil
 		}
 		return nil, changeStatus(err)
 	}
@@ -241,32 +241,32 @@ func (s *RolloutHandlers) commitStart(
 // awaitRollbacks gives the rollbacks in a request's repositories a moment to end. Sites show the old image a little before
 // their reports arrive, and a pipeline that has seen that image would be refused.
 func (s *RolloutHandlers) awaitRollbacks(ctx context.Context, req *adminv1.StartRolloutRequest) {
-	const longest, poll = 2 * time.Second, 50 * time.Millisecond
-	named := func(it *catalogv1.RolloutItem) bool {
+	const maxWait, pollInterval = 2 * time.Second, 50 * time.Millisecond
+	isRequested := func(it *catalogv1.RolloutItem) bool {
 		return slices.ContainsFunc(req.GetRefs(), func(ref string) bool { return strings.HasPrefix(ref, it.GetRepository()+":") })
 	}
-	blocks := func(r *catalogv1.Rollout) bool {
-		return r.GetPhase() == catalog.RolloutRollingBack && !req.GetSupersede() && slices.ContainsFunc(r.GetItems(), named)
+	blocksRequest := func(r *catalogv1.Rollout) bool {
+		return r.GetPhase() == catalog.RolloutRollingBack && !req.GetSupersede() && slices.ContainsFunc(r.GetItems(), isRequested)
 	}
-	for began := time.Now(); slices.ContainsFunc(s.Node.Catalog().Rollouts(), blocks); {
-		if time.Since(began) >= longest || !wait.Sleep(ctx, poll) {
+	for began := time.Now(); slices.ContainsFunc(s.Node.Catalog().Rollouts(), blocksRequest); {
+		if time.Since(began) >= maxWait || !wait.Sleep(ctx, pollInterval) {
 			return
 		}
 	}
 }
 
-// mayEnd returns an error if the caller may not end some rollouts.
-func mayEnd(ctx context.Context, ends []*catalogv1.Rollout) error {
-	for _, r := range ends {
-		if err := mayPublish(ctx, r.GetItems()); err != nil {
+// checkMayEnd returns an error if the caller may not end some rollouts.
+func checkMayEnd(ctx context.Context, rollouts []*catalogv1.Rollout) error {
+	for _, r := range rollouts {
+		if err := checkMayPublish(ctx, r.GetItems()); err != nil {
 			return status.Errorf(codes.PermissionDenied, "this would end rollout %s: %s", r.GetId(), status.Convert(err).Message())
 		}
 	}
 	return nil
 }
 
-// mayPublish returns an error if the caller may not change the refs of a rollout.
-func mayPublish(ctx context.Context, items []*catalogv1.RolloutItem) error {
+// checkMayPublish returns an error if the caller may not change the refs of a rollout.
+func checkMayPublish(ctx context.Context, items []*catalogv1.RolloutItem) error {
 	return guard.Allow(ctx, rollout.Action(access.Publish, items))
 }
 

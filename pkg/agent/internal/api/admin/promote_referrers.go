@@ -20,26 +20,26 @@ import (
 const (
 	// defaultSearchTimeout bounds the search for the referrers of a promotion if the call has no deadline.
 	defaultSearchTimeout = 20 * time.Second
-	// searchesAtOnce is the number of images whose referrers are searched for at the same time.
-	searchesAtOnce = 16
-	// copyTime is how long rollouts may take to copy a signature into another repository, and copyPoll the time between
+	// maxConcurrentSearches is the number of images whose referrers are searched for at the same time.
+	maxConcurrentSearches = 16
+	// signatureCopyTimeout is how long rollouts may take to copy a signature into another repository, and signatureCopyPoll the time between
 	// two checks.
-	copyTime = 2 * time.Second
-	copyPoll = 20 * time.Millisecond
+	signatureCopyTimeout = 2 * time.Second
+	signatureCopyPoll    = 20 * time.Millisecond
 )
 
-// publishForExisting completes the response for a rollout that has brought the images of a request, or is doing so. They may have
+// publishReferrersOfExisting completes the response for a rollout that has brought the images of a request, or is doing so. They may have
 // been signed since it started.
-func (s *RolloutHandlers) publishForExisting(
+func (s *RolloutHandlers) publishReferrersOfExisting(
 	ctx context.Context, req *adminv1.StartRolloutRequest, resp *adminv1.StartRolloutResponse, items []*catalogv1.RolloutItem,
 	actor string,
 ) (*adminv1.StartRolloutResponse, error) {
 	hasFailed := catalog.Ended(resp.GetRollout()) && resp.GetRollout().GetPhase() != catalog.RolloutSucceeded
-	onlyAsks := req.GetDryRun() && !req.GetPublishReferrers()
-	if hasFailed || onlyAsks || len(items) == 0 {
+	isReadOnly := req.GetDryRun() && !req.GetPublishReferrers()
+	if hasFailed || isReadOnly || len(items) == 0 {
 		return resp, nil
 	}
-	if err := mayPublish(ctx, items); err != nil {
+	if err := checkMayPublish(ctx, items); err != nil {
 		return nil, err
 	}
 	_, warnings, err := s.publishReferrers(ctx, items, actor)
@@ -59,7 +59,7 @@ func (s *RolloutHandlers) completeReferrers(
 		return nil, err
 	}
 	for i, it := range r.GetItems() {
-		it.Referrers = slices.Concat(it.GetReferrers(), without(found[i], it.GetReferrers()))
+		it.Referrers = slices.Concat(it.GetReferrers(), withoutDescriptors(found[i], it.GetReferrers()))
 	}
 	return warnings, nil
 }
@@ -75,14 +75,14 @@ func (s *RolloutHandlers) publishReferrers(
 	searchCtx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
 	g, searchCtx := errgroup.WithContext(searchCtx)
-	g.SetLimit(searchesAtOnce)
-	until := restartDeadline(searchCtx)
+	g.SetLimit(maxConcurrentSearches)
+	waitUntil := restartDeadline(searchCtx)
 
 	found = make([][]*catalogv1.Descriptor, len(items))
 	notes := make([][]string, len(items))
 	for i, it := range items {
 		g.Go(func() (err error) {
-			found[i], notes[i], err = s.Publishing.publishForItem(searchCtx, it, actor, until)
+			found[i], notes[i], err = s.Publishing.publishItemReferrers(searchCtx, it, actor, waitUntil)
 			return err
 		})
 	}
@@ -95,13 +95,13 @@ func (s *RolloutHandlers) publishReferrers(
 	return found, slices.Concat(notes...), err
 }
 
-// publishForItem searches the repository from which an image is promoted, and the one to which it was promoted before.
-func (s *PublishHandlers) publishForItem(
-	ctx context.Context, it *catalogv1.RolloutItem, actor string, until time.Time,
+// publishItemReferrers searches the repository from which an image is promoted, and the one to which it was promoted before.
+func (s *PublishHandlers) publishItemReferrers(
+	ctx context.Context, item *catalogv1.RolloutItem, actor string, waitUntil time.Time,
 ) (referrers []*catalogv1.Descriptor, notes []string, err error) {
-	image := it.GetTarget().GetDigest()
-	source := catalog.Ref{Repository: it.GetSourceRepository(), Tag: it.GetSourceTag()}
-	target := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
+	image := item.GetTarget().GetDigest()
+	source := catalog.Ref{Repository: item.GetSourceRepository(), Tag: item.GetSourceTag()}
+	target := catalog.Ref{Repository: item.GetRepository(), Tag: item.GetTag()}
 	if image == "" || source.Repository == "" {
 		return nil, nil, nil // the item removes a tag, or takes back another rollout
 	}
@@ -109,33 +109,33 @@ func (s *PublishHandlers) publishForItem(
 	// An urgent fix must be possible while a master is down. The planner has already refused images that may be outdated.
 	const skipOffline = true
 	search := s.newReferrerSearch(source, image, actor, skipOffline)
-	if err := search.run(ctx, until); err != nil {
+	if err := search.run(ctx, waitUntil); err != nil {
 		return nil, nil, err
 	}
-	if err := search.addTo(ctx, target); err != nil {
+	if err := search.addToRecord(ctx, target); err != nil {
 		return nil, nil, err
 	}
 	if _, rec := s.Desired.Record(target); target.Repository == source.Repository || catalog.TagDigest(rec) != image {
 		return search.referrers, search.notes, nil
 	}
 
-	s.awaitCopies(ctx, source.Repository, target.Repository, search.published)
-	atTarget := s.newReferrerSearch(target, image, actor, skipOffline)
-	err = atTarget.run(ctx, until)
-	return search.referrers, slices.Concat(search.notes, atTarget.notes), err
+	s.awaitSignatureCopies(ctx, source.Repository, target.Repository, search.publishedTags)
+	targetSearch := s.newReferrerSearch(target, image, actor, skipOffline)
+	err = targetSearch.run(ctx, waitUntil)
+	return search.referrers, slices.Concat(search.notes, targetSearch.notes), err
 }
 
-// awaitCopies gives rollouts a moment to copy new signature tags to where their image was promoted. They copy none that a
+// awaitSignatureCopies gives rollouts a moment to copy new signature tags to where their image was promoted. They copy none that a
 // person has deleted or replaced there.
-func (s *PublishHandlers) awaitCopies(ctx context.Context, from, to string, tags []string) {
+func (s *PublishHandlers) awaitSignatureCopies(ctx context.Context, from, to string, tags []string) {
 	isMissing := func(tag string) bool {
 		_, original := s.Desired.Record(catalog.Ref{Repository: from, Tag: tag})
 		_, copied := s.Desired.Record(catalog.Ref{Repository: to, Tag: tag})
 		return catalog.TagDigest(copied) != catalog.TagDigest(original)
 	}
 	began := time.Now()
-	for slices.ContainsFunc(tags, isMissing) && time.Since(began) < copyTime {
-		if !wait.Sleep(ctx, copyPoll) {
+	for slices.ContainsFunc(tags, isMissing) && time.Since(began) < signatureCopyTimeout {
+		if !wait.Sleep(ctx, signatureCopyPoll) {
 			return
 		}
 	}

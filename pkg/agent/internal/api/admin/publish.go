@@ -114,7 +114,7 @@ func (s *PublishHandlers) Publish(
 	if !desired.Publishable(settings.GetPublish(), ref) {
 		return overview.NotPublishable(ref)
 	}
-	return s.awaitingMembers(ctx, ref, func(mayWait bool) error { return s.publishTag(req, ref, actor, mayWait, stream) })
+	return s.retryWhileMemberSilent(ctx, ref, func(mayWait bool) error { return s.publishTag(req, ref, actor, mayWait, stream) })
 }
 
 // publishTag publishes the push of a tag, at the member whose registry has it.
@@ -122,16 +122,16 @@ func (s *PublishHandlers) publishTag(
 	req *adminv1.PublishRequest, ref catalog.Ref, actor string, mayWait bool, stream grpc.ServerStreamingServer[adminv1.PublishResponse],
 ) error {
 	ctx := stream.Context()
-	ask := func(site string) (grpc.ServerStreamingClient[adminv1.PublishResponse], error) {
+	callPublishAt := func(site string) (grpc.ServerStreamingClient[adminv1.PublishResponse], error) {
 		return s.Router.Site(ctx, site).Publish(peers.OnBehalf(ctx, actor), req)
 	}
-	relay := func(site string) error {
-		from, err := ask(site)
+	relayTo := func(site string) error {
+		from, err := callPublishAt(site)
 		return route.Relay(from, err, stream.Send)
 	}
 	if other, worksHere := s.otherReader(ctx); other != "" && !worksHere {
 		// The roster may be that of a leader that has just died, and name only that leader. Then this member tries it itself.
-		if from, err := ask(other); err == nil {
+		if from, err := callPublishAt(other); err == nil {
 			return route.Relay(from, nil, stream.Send)
 		}
 	}
@@ -142,20 +142,20 @@ func (s *PublishHandlers) publishTag(
 			return err
 		}
 		if site != "" {
-			return relay(site)
+			return relayTo(site)
 		}
 	}
 	if ownErr != nil {
 		return s.publishElsewhere(req, ref, actor, stream, errNothingNew)
 	}
 	ctx = s.Tracer.Join(ctx, peers.CallerTrace(ctx))
-	rec, err := s.publishScanned(ctx, req, ref, actor, stream.Send)
+	rec, err := s.publishAfterScan(ctx, req, ref, actor, stream.Send)
 	if errors.Is(err, errNothingNew) || errors.As(err, new(*causes.IncompleteError)) {
 		return s.publishElsewhere(req, ref, actor, stream, err)
 	}
 	if err != nil {
 		if other := s.fallbackReader(ctx); other != "" { // this member may have lost its way to the registry just now
-			return relay(other)
+			return relayTo(other)
 		}
 		return err
 	}
@@ -166,9 +166,9 @@ func (s *PublishHandlers) publishTag(
 // scanPoll is the time between two attempts to publish an image that Harbor is scanning.
 const scanPoll = 2 * time.Second
 
-// publishScanned is PublishHere for a request. One that waits also waits for Harbor's scan, since a pipeline publishes
+// publishAfterScan is PublishHere for a request. One that waits also waits for Harbor's scan, since a pipeline publishes
 // right after its push. Any other refusal needs a person, and ends the request.
-func (s *PublishHandlers) publishScanned(
+func (s *PublishHandlers) publishAfterScan(
 	ctx context.Context, req *adminv1.PublishRequest, ref catalog.Ref, actor string,
 	send func(*adminv1.PublishResponse) error,
 ) (*catalogv1.Record, error) {
@@ -217,14 +217,14 @@ func (s *PublishHandlers) PublishHere(
 	if s.Registry == nil {
 		return nil, errNothingNew
 	}
-	got, err := reconciler.WhileChanged(ctx, s.Env, s.Node.DiskTrouble, func() (*catalogv1.Record,
+	rec, err := reconciler.WhileChanged(ctx, s.Env, s.Node.DiskTrouble, func() (*catalogv1.Record,
 		error) {
 		return s.publishOnce(ctx, ref, want, actor)
 	})
 	if errors.Is(err, errNothingNew) {
 		return nil, err
 	}
-	return got, s.Explainer.CallerError(ctx, ref, err)
+	return rec, s.Explainer.CallerError(ctx, ref, err)
 }
 
 // publishOnce makes one attempt. No worker may have the ref meanwhile: it could put what it delivers over what is
@@ -252,11 +252,11 @@ func (s *PublishHandlers) publishOnce(
 	if observed == "" {
 		return nil, errNothingNew
 	}
-	st, err := s.Refs.Stored(ref)
+	stored, err := s.Refs.Stored(ref)
 	if err != nil {
 		return nil, err
 	}
-	if done, err := s.Publisher.RecoverOverwritten(ctx, ref, rec, st, observed); err != nil {
+	if done, err := s.Publisher.RecoverOverwritten(ctx, ref, rec, stored, observed); err != nil {
 		return nil, err
 	} else if done {
 		return nil, causes.ErrChanged // an earlier push was published first
@@ -267,24 +267,24 @@ func (s *PublishHandlers) publishOnce(
 		}
 		return rec, s.Publisher.WithdrawLapses(ctx, ref)
 	}
-	in, err := s.mergeInput(ctx, ref, rec, st, observed)
+	input, err := s.mergeInput(ctx, ref, rec, stored, observed)
 	if err != nil {
 		return nil, err
 	}
-	v := reconcile.Merge(in)
-	mayBeCallers := want == "" && in.PublishMatch && !in.Existing
-	if v.Action == reconcile.Conflict && (want == observed || mayBeCallers) {
+	verdict := reconcile.Merge(input)
+	mayBeCallersPush := want == "" && input.PublishMatch && !input.Existing
+	if verdict.Action == reconcile.Conflict && (want == observed || mayBeCallersPush) {
 		return nil, status.Errorf(codes.FailedPrecondition, "this push of %s is in conflict with another one at %s: %s; "+
-			"push it again, or see fanoutctl conflicts", ref, s.Config.Site, v.Reason)
+			"push it again, or see fanoutctl conflicts", ref, s.Config.Site, verdict.Reason)
 	}
-	if v.Action == reconcile.Deliver || v.Action == reconcile.Conflict {
+	if verdict.Action == reconcile.Deliver || verdict.Action == reconcile.Conflict {
 		return nil, errNothingNew // the catalog is newer; another site may have a push
 	}
 	if want != "" && want != observed {
-		return nil, &otherPushError{shows: observed}
+		return nil, &otherPushError{digest: observed}
 	}
 	isPurged := catalog.Purges(rec, observed) || s.Node.Catalog().Purged(ref.Repository, observed)
-	if v.Action == reconcile.Remove && isPurged { // the tag is only not removed yet, and a publish would end the purge
+	if verdict.Action == reconcile.Remove && isPurged { // the tag is only not removed yet, and a publish would end the purge
 		return nil, status.Errorf(codes.FailedPrecondition, "%s: %s was purged, which can't be undone: push another image",
 			ref, observed)
 	}
@@ -292,24 +292,24 @@ func (s *PublishHandlers) publishOnce(
 }
 
 // otherPushError is errNothingNew for a registry whose unpublished push is not the one that the caller names.
-type otherPushError struct{ shows string }
+type otherPushError struct{ digest string }
 
-func (e *otherPushError) Error() string { return "the registry has another push: " + e.shows }
+func (e *otherPushError) Error() string { return "the registry has another push: " + e.digest }
 func (e *otherPushError) Unwrap() error { return errNothingNew }
 
 // publishElsewhere asks the other members, unless one of them has forwarded the call. here is why this site can't
 // publish the ref.
 func (s *PublishHandlers) publishElsewhere(
 	req *adminv1.PublishRequest, ref catalog.Ref, actor string,
-	stream grpc.ServerStreamingServer[adminv1.PublishResponse], here error,
+	stream grpc.ServerStreamingServer[adminv1.PublishResponse], localErr error,
 ) error {
 	ctx := stream.Context()
 	notFound := status.Errorf(codes.NotFound, "no registry of headquarters that answers has %s; push it first%s",
 		ref, overview.HostHint(ref))
-	if incomplete := new(causes.IncompleteError); errors.As(here, &incomplete) {
+	if incomplete := new(causes.IncompleteError); errors.As(localErr, &incomplete) {
 		notFound = incomplete.GRPCStatus().Err()
 	}
-	if errors.Is(here, registry.ErrProxyCache) {
+	if errors.Is(localErr, registry.ErrProxyCache) {
 		notFound = status.Errorf(codes.NotFound,
 			"%s is in a proxy-cache project, from which nothing is published; push the image to another project", ref)
 	}
@@ -317,41 +317,41 @@ func (s *PublishHandlers) publishElsewhere(
 		return notFound
 	}
 	want := wantedDigest(req)
-	older := ""
-	isExplained := errors.As(here, new(*causes.IncompleteError)) || errors.Is(here, registry.ErrProxyCache)
-	other, hasOtherPush := errors.AsType[*otherPushError](here)
+	tooOldSite := ""
+	isExplained := errors.As(localErr, new(*causes.IncompleteError)) || errors.Is(localErr, registry.ErrProxyCache)
+	otherPush, hasOtherPush := errors.AsType[*otherPushError](localErr)
 	if hasOtherPush {
-		notFound = overview.OtherDigest(ref, want, other.shows)
+		notFound = overview.OtherDigest(ref, want, otherPush.digest)
 	}
-	silent := s.Desired.OtherRegistries()
+	silentSites := s.Desired.OtherRegistries()
 	if s.Registry != nil && s.Checks.State().Err != nil {
-		silent = append(silent, s.Config.Site)
+		silentSites = append(silentSites, s.Config.Site)
 	}
 	for _, m := range s.otherMembers() {
 		from, err := s.Router.Member(ctx, m.Addr).Publish(peers.OnBehalf(ctx, actor), req)
 		err = route.Relay(from, err, stream.Send)
 		if c := status.Code(err); c == codes.InvalidArgument && want != "" { // an older agent sees no ref
-			older = m.Site
+			tooOldSite = m.Site
 		} else if c != codes.NotFound && c != codes.Unavailable {
 			return err
 		}
 		if status.Code(err) != codes.Unavailable {
-			silent = slices.DeleteFunc(silent, func(site string) bool { return s.Desired.Storage(site) == s.Desired.Storage(m.Site) })
+			silentSites = slices.DeleteFunc(silentSites, func(site string) bool { return s.Desired.Storage(site) == s.Desired.Storage(m.Site) })
 		}
 	}
-	record, desired := s.Desired.Record(ref)
-	isLive := catalog.TagDigest(desired) != "" && !catalog.Expired(record)
-	isPublished := isLive && (want == "" || want == catalog.TagDigest(desired))
+	record, current := s.Desired.Record(ref)
+	isLive := catalog.TagDigest(current) != "" && !catalog.Expired(record)
+	isPublished := isLive && (want == "" || want == catalog.TagDigest(current))
 	switch {
-	case !isPublished && !isExplained && len(silent) > 0:
-		return &silentMemberError{site: silent[0], final: unaskedPush(ref, silent[0], isLive)}
+	case !isPublished && !isExplained && len(silentSites) > 0:
+		return &silentMemberError{site: silentSites[0], finalErr: pushNotFoundError(ref, silentSites[0], isLive)}
 	case catalog.Expired(record):
 		return overview.Expired(ref)
-	case older != "" && !isPublished:
+	case tooOldSite != "" && !isPublished:
 		return status.Errorf(codes.FailedPrecondition, "%s may have this push, but its agent is too old to compare the "+
-			"digest; upgrade it, or publish %s without the digest", older, ref)
+			"digest; upgrade it, or publish %s without the digest", tooOldSite, ref)
 	case isLive && !hasOtherPush:
-		return s.followPublish(ctx, req, ref, desired, stream)
+		return s.followPublish(ctx, req, ref, current, stream)
 	}
 	return notFound
 }

@@ -15,41 +15,41 @@ import (
 // A registry takes pushes while its agent restarts. So a publish waits for that agent before it denies a push.
 
 const (
-	// restartTime bounds that wait, and restartPoll is the time between two attempts.
-	restartTime = 30 * time.Second
-	restartPoll = time.Second
-	// goneAfter is the silence after which a member is not waited for.
-	goneAfter = 5 * time.Minute
+	// restartTimeout bounds that wait, and restartPoll is the time between two attempts.
+	restartTimeout = 30 * time.Second
+	restartPoll    = time.Second
+	// maxAwaitedSilence is the silence after which a member is not waited for.
+	maxAwaitedSilence = 5 * time.Minute
 )
 
 // silentMemberError means that a push may be in the registry of a member that does not answer.
 type silentMemberError struct {
-	site  string
-	final error // what the caller gets if the wait has ended
+	site     string
+	finalErr error // what the caller gets if the wait has ended
 }
 
 func (e *silentMemberError) Error() string { return e.site + " does not answer, and may have the push" }
 
-// awaitingMembers repeats an attempt while it returns a silentMemberError. The last one ends before the caller's deadline.
-func (s *PublishHandlers) awaitingMembers(ctx context.Context, ref catalog.Ref, attempt func(mayWait bool) error) error {
+// retryWhileMemberSilent repeats an attempt while it returns a silentMemberError. The last one ends before the caller's deadline.
+func (s *PublishHandlers) retryWhileMemberSilent(ctx context.Context, ref catalog.Ref, attempt func(mayWait bool) error) error {
 	began := time.Now()
-	limit := restartTime
+	limit := restartTimeout
 	if deadline, ok := ctx.Deadline(); ok {
 		limit = min(limit, time.Until(deadline)-3*restartPoll)
 	}
 	for first := true; ; first = false {
 		mayWait := time.Since(began) < limit
 		err := attempt(mayWait)
-		unknown, isUnknown := errors.AsType[*silentMemberError](err)
-		if !isUnknown {
+		silentErr, isSilent := errors.AsType[*silentMemberError](err)
+		if !isSilent {
 			return err
 		}
-		isGone := unknown.final != nil && s.Env.Since(s.Remote.UnreadSince(unknown.site)) > goneAfter
+		isGone := silentErr.finalErr != nil && s.Env.Since(s.Remote.UnreadSince(silentErr.site)) > maxAwaitedSilence
 		if !mayWait || isGone {
-			return unknown.final
+			return silentErr.finalErr
 		}
 		if first { // the caller gets no message yet, since the first one means that the image is published
-			s.Logger.Info("a publish waits for a member that may have its push", "ref", ref.String(), "member", unknown.site)
+			s.Logger.Info("a publish waits for a member that may have its push", "ref", ref.String(), "member", silentErr.site)
 		}
 		if !wait.Sleep(ctx, restartPoll) {
 			return ctx.Err()
@@ -57,14 +57,14 @@ func (s *PublishHandlers) awaitingMembers(ctx context.Context, ref catalog.Ref, 
 	}
 }
 
-// unaskedPush is the error for a push that none of the reachable registries has. hasTag means that the tag has another image.
-func unaskedPush(ref catalog.Ref, silent string, hasTag bool) error {
+// pushNotFoundError is the error for a push that none of the reachable registries has. hasTag means that the tag has another image.
+func pushNotFoundError(ref catalog.Ref, silentSite string, hasTag bool) error {
 	code := codes.NotFound
-	what := ref.String()
+	subject := ref.String()
 	if hasTag {
 		code = codes.FailedPrecondition
-		what = "this push of " + what
+		subject = "this push of " + subject
 	}
 	return status.Errorf(code, "no registry of headquarters that answers has %s, and %s can't be asked; push it again, or "+
-		"try again when %s is back", what, silent, silent)
+		"try again when %s is back", subject, silentSite, silentSite)
 }

@@ -32,8 +32,8 @@ func (s *PublishHandlers) followPublish(
 	stream grpc.ServerStreamingServer[adminv1.PublishResponse],
 ) error {
 	want := wantedDigest(req)
-	if has := rec.GetTarget().GetDigest(); want != "" && want != has && !catalog.IsPin(rec) {
-		return overview.OtherDigest(ref, want, has)
+	if published := rec.GetTarget().GetDigest(); want != "" && want != published && !catalog.IsPin(rec) {
+		return overview.OtherDigest(ref, want, published)
 	}
 	if req.GetUrgent() {
 		raised, err := s.raise(ctx, rec)
@@ -61,7 +61,7 @@ func (s *PublishHandlers) followWithReferrers(
 	search := s.newReferrerSearch(ref, image, actor, req.GetGoal().GetSkipOffline())
 
 	err = search.run(ctx, restartDeadline(ctx))
-	if errors.As(err, new(*unaskedError)) {
+	if errors.As(err, new(*silentMasterError)) {
 		// The wait may include that master, so ask it again when the image has arrived.
 		err = s.followRecord(ctx, req, rec, func(p *adminv1.PublishResponse) error {
 			if p.GetDone() {
@@ -80,8 +80,8 @@ func (s *PublishHandlers) followWithReferrers(
 		return err
 	}
 
-	if _, now := s.Desired.Record(ref); catalog.TagDigest(now) == image && now.GetRevision() > rec.GetRevision() {
-		rec = now
+	if _, current := s.Desired.Record(ref); catalog.TagDigest(current) == image && current.GetRevision() > rec.GetRevision() {
+		rec = current
 	}
 	return s.followRecord(ctx, req, rec, func(p *adminv1.PublishResponse) error {
 		p = proto.CloneOf(p) // the follower compares it with the next one
@@ -99,47 +99,47 @@ func (s *PublishHandlers) followRecord(
 		return err
 	}
 	ref := catalog.RefOf(rec)
-	f := &publishFollower{
+	follower := &publishFollower{
 		handlers:    s,
 		ref:         ref,
 		rec:         rec,
 		wait:        req.GetWait(),
-		exact:       wantedDigest(req) != "",
+		exactDigest: wantedDigest(req) != "",
 		send:        send,
 		goal:        req.GetGoal(),
 		deliveredAt: map[string]*timestamppb.Timestamp{},
 	}
 	where := &adminv1.WhereRequest{Ref: ref.String(), Watch: true, Reported: !req.GetWait()}
 	if leader != nil {
-		wctx, cancel := context.WithCancel(ctx)
+		watchCtx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		from, err := leader.Where(wctx, where)
-		return f.result(route.Relay(from, err, f.update))
+		from, err := leader.Where(watchCtx, where)
+		return follower.result(route.Relay(from, err, follower.update))
 	}
-	return f.result(s.Router.Repeat(ctx, true, route.RefreshInterval, func() error {
-		now, ok := s.Node.Catalog().Get(ref)
+	return follower.result(s.Router.Repeat(ctx, true, route.RefreshInterval, func() error {
+		current, ok := s.Node.Catalog().Get(ref)
 		if !ok {
 			return status.Errorf(codes.Aborted, "%s is no longer in the catalog", ref)
 		}
-		w := s.Overview.WhereNow(ctx, where, ref, now)
+		refStatus := s.Overview.WhereNow(ctx, where, ref, current)
 		if !s.Node.Roster().IsRoot {
-			w.NoRoot = s.Config.Site + " is no longer the root of headquarters"
+			refStatus.NoRoot = s.Config.Site + " is no longer the root of headquarters"
 		}
-		return f.update(w)
+		return follower.update(refStatus)
 	}))
 }
 
 // publishFollower turns the status of a ref into the progress of a publish.
 type publishFollower struct {
-	handlers *PublishHandlers
-	ref      catalog.Ref
-	rec      *catalogv1.Record // that is followed
-	wait     bool              // until it is everywhere
-	goal     *adminv1.WaitGoal // nil: wait means every site
-	exact    bool              // a later digest does not count
-	send     func(*adminv1.PublishResponse) error
+	handlers    *PublishHandlers
+	ref         catalog.Ref
+	rec         *catalogv1.Record // that is followed
+	wait        bool              // until it is everywhere
+	goal        *adminv1.WaitGoal // nil: wait means every site
+	exactDigest bool              // a later digest does not count
+	send        func(*adminv1.PublishResponse) error
 
-	last        *adminv1.PublishResponse
+	lastSent    *adminv1.PublishResponse
 	deliveredAt map[string]*timestamppb.Timestamp // by site: since when it was seen to show the record
 }
 
@@ -153,60 +153,60 @@ func (f *publishFollower) result(err error) error {
 	return err
 }
 
-func (f *publishFollower) update(w *adminv1.WhereResponse) error {
-	superseded := w.GetRevision() > f.rec.GetRevision()
-	if superseded && w.GetDigest() == "" {
+func (f *publishFollower) update(where *adminv1.WhereResponse) error {
+	superseded := where.GetRevision() > f.rec.GetRevision()
+	if superseded && where.GetDigest() == "" {
 		return status.Errorf(codes.Aborted, "%s was deleted as revision %d before it was everywhere", f.ref,
-			w.GetRevision())
+			where.GetRevision())
 	}
-	for _, site := range w.GetSites() {
+	for _, site := range where.GetSites() {
 		if states.Of(site) != states.Delivered {
 			delete(f.deliveredAt, site.GetSite())
 		} else if f.deliveredAt[site.GetSite()] == nil {
-			f.deliveredAt[site.GetSite()] = w.GetAsOf()
+			f.deliveredAt[site.GetSite()] = where.GetAsOf()
 		}
 	}
-	copies := f.handlers.countCopies(w, f.wait && f.goal.GetSkipOffline())
-	p := f.handlers.publishProgress(f.rec, w, copies)
-	if superseded && w.GetDigest() != f.rec.GetTarget().GetDigest() {
-		if f.exact {
+	copies := f.handlers.countCopies(where, f.wait && f.goal.GetSkipOffline())
+	progress := f.handlers.publishProgress(f.rec, where, copies)
+	if superseded && where.GetDigest() != f.rec.GetTarget().GetDigest() {
+		if f.exactDigest {
 			return status.Errorf(codes.Aborted, "%s was replaced by %s as revision %d before it was everywhere", f.ref,
-				w.GetDigest(), w.GetRevision())
+				where.GetDigest(), where.GetRevision())
 		}
-		p.Message = joinNotes(p.GetMessage(),
-			fmt.Sprintf("superseded by %s as revision %d, whose progress is shown", w.GetDigest(), w.GetRevision()))
+		progress.Message = joinNotes(progress.GetMessage(),
+			fmt.Sprintf("superseded by %s as revision %d, whose progress is shown", where.GetDigest(), where.GetRevision()))
 	}
-	ended := !f.wait || p.GetDelivered()+p.GetLeft() == p.GetSites()
+	ended := !f.wait || progress.GetDelivered()+progress.GetLeft() == progress.GetSites()
 	if f.wait && f.goal != nil {
-		if w.GetNoRoot() != "" { // only a root knows which sites are offline; the caller asks again
-			return status.Error(codes.Unavailable, w.GetNoRoot())
+		if where.GetNoRoot() != "" { // only a root knows which sites are offline; the caller asks again
+			return status.Error(codes.Unavailable, where.GetNoRoot())
 		}
-		r := waitgoal.Judge(f.goal, w.GetSites())
-		setCounts(p, r.Count)
-		p.SitesWanted, ended = uint32(r.Wanted), r.Ended()
+		outcome := waitgoal.Judge(f.goal, where.GetSites())
+		setCounts(progress, outcome.Count)
+		progress.SitesWanted, ended = uint32(outcome.Wanted), outcome.Ended()
 	}
-	p.Done = ended && p.GetCopies() >= p.GetCopiesWanted()
-	if p.GetDone() && f.wait {
-		p.Where = w.GetSites()
-		for _, site := range p.GetWhere() {
+	progress.Done = ended && progress.GetCopies() >= progress.GetCopiesWanted()
+	if progress.GetDone() && f.wait {
+		progress.Where = where.GetSites()
+		for _, site := range progress.GetWhere() {
 			if states.Of(site) == states.Delivered && site.GetSince() == nil {
 				site.Since = f.deliveredAt[site.GetSite()]
 			}
 		}
 	}
-	if f.last == nil || p.GetDone() || !samePublish(f.last, p) {
-		f.last = p
-		if err := f.send(p); err != nil {
+	if f.lastSent == nil || progress.GetDone() || !isSameProgress(f.lastSent, progress) {
+		f.lastSent = progress
+		if err := f.send(progress); err != nil {
 			return err
 		}
 	}
-	if p.GetDone() {
+	if progress.GetDone() {
 		return errPublishDone
 	}
 	return copies.checkPossible()
 }
 
-func samePublish(x, y *adminv1.PublishResponse) bool {
+func isSameProgress(x, y *adminv1.PublishResponse) bool {
 	return x.GetCopies() == y.GetCopies() && x.GetDelivered() == y.GetDelivered() &&
 		x.GetFailed() == y.GetFailed() && x.GetLeft() == y.GetLeft() &&
 		x.GetBytesLeft() == y.GetBytesLeft() && x.GetSites() == y.GetSites() &&
@@ -215,11 +215,11 @@ func samePublish(x, y *adminv1.PublishResponse) bool {
 
 // publishProgress counts the sites in the status of a ref.
 func (s *PublishHandlers) publishProgress(
-	rec *catalogv1.Record, w *adminv1.WhereResponse, copies copyCount,
+	rec *catalogv1.Record, where *adminv1.WhereResponse, copies copyCount,
 ) *adminv1.PublishResponse {
-	out := &adminv1.PublishResponse{Ref: w.GetRef(), Digest: rec.GetTarget().GetDigest(), Revision: rec.GetRevision()}
+	out := &adminv1.PublishResponse{Ref: where.GetRef(), Digest: rec.GetTarget().GetDigest(), Revision: rec.GetRevision()}
 	var count states.Count
-	for _, site := range w.GetSites() {
+	for _, site := range where.GetSites() {
 		if states.Of(site) == states.Unsubscribed {
 			continue
 		}
@@ -230,7 +230,7 @@ func (s *PublishHandlers) publishProgress(
 	out.Copies, out.CopiesWanted, out.CopiesBelow = uint32(copies.total()), uint32(copies.wanted()), copies.copiesBelow
 	out.Urgent = catalog.Urgent(rec, s.Env.Now())
 	notes := []string{urgentNote(rec, s.Env.Now())}
-	for _, site := range w.GetSites() {
+	for _, site := range where.GetSites() {
 		if causes.Exact(site.GetTrouble()) == cause.Cloned && !slices.Contains(notes, site.GetReason()) {
 			notes = append(notes, site.GetReason())
 		}
@@ -238,11 +238,11 @@ func (s *PublishHandlers) publishProgress(
 	notes = append(notes, copies.describeLimit(s.Desired.Shared()), copies.describeOfflineWait())
 	// A newer push that is not published, and registries that can't be read. Those that send no notifications are left
 	// out: the caller knows what was pushed.
-	for _, push := range w.GetUnpublished() {
+	for _, push := range where.GetUnpublished() {
 		notes = append(notes, overview.DescribePush(push).GetText())
 	}
-	unread := slices.DeleteFunc(slices.Clone(w.GetUnread()), (*treev1.UnreadRegistry).GetPolled)
-	notes = append(append(notes, overview.DescribeUnread(unread)...), w.GetNotes()...)
+	unread := slices.DeleteFunc(slices.Clone(where.GetUnread()), (*treev1.UnreadRegistry).GetPolled)
+	notes = append(append(notes, overview.DescribeUnread(unread)...), where.GetNotes()...)
 	out.Message = joinNotes(notes...)
 	return out
 }

@@ -34,7 +34,7 @@ func (s *AccessHandlers) PullAccounts(
 	}
 	return route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.PullAccounts,
 		func(ctx context.Context) (*adminv1.PullAccountsResponse, error) {
-			resp := s.pullAccounts()
+			resp := s.listPullAccounts()
 			if req.GetAccount() == "" {
 				return resp, nil
 			}
@@ -47,7 +47,7 @@ func (s *AccessHandlers) PullAccounts(
 		})
 }
 
-func (s *AccessHandlers) pullAccounts() *adminv1.PullAccountsResponse {
+func (s *AccessHandlers) listPullAccounts() *adminv1.PullAccountsResponse {
 	snap := s.Node.Catalog()
 	table := pull.TableOf(snap.Access())
 	resp := &adminv1.PullAccountsResponse{
@@ -56,24 +56,24 @@ func (s *AccessHandlers) pullAccounts() *adminv1.PullAccountsResponse {
 		RevokedUntil: table.RevokedUntil(),
 		Group:        s.Config.Group,
 	}
-	for _, h := range s.Node.Health().Sites {
+	for _, site := range s.Node.Health().Sites {
 		// A site that has not reported may have an account that is revoked.
-		mayBeStale := h.GetVersion() == "" && len(resp.Revoked) > 0
-		behind := false
-		switch h.GetRegistryType() {
+		mayBeStale := site.GetVersion() == "" && len(resp.Revoked) > 0
+		isBehind := false
+		switch site.GetRegistryType() {
 		case "embedded":
-			wanted := table.For(snap.GroupConfigs(), h.GetGroup()).State()
-			behind = mayBeStale || h.GetPull().GetChecksum() != wanted.GetChecksum()
+			wanted := table.For(snap.GroupConfigs(), site.GetGroup()).State()
+			isBehind = mayBeStale || site.GetPull().GetChecksum() != wanted.GetChecksum()
 		case registry.TypeHarbor:
 			isFault := func(r *treev1.RobotDifference) bool { return problem.RobotState(r.GetState()).IsFault() }
-			differs := h.GetPull().GetStaleRobots() || slices.ContainsFunc(h.GetPull().GetRobots(), isFault)
-			wanted := pullrobot.SiteOf(table, h.GetGroup())
-			compared := h.GetPull().GetRobotsChecksum()
+			differs := site.GetPull().GetStaleRobots() || slices.ContainsFunc(site.GetPull().GetRobots(), isFault)
+			wanted := pullrobot.SiteOf(table, site.GetGroup())
+			compared := site.GetPull().GetRobotsChecksum()
 			hasOtherSecrets := compared != 0 && compared != wanted.FullChecksum()
-			behind = differs || hasOtherSecrets || h.GetPull().GetChecksum() != wanted.Checksum()
+			isBehind = differs || hasOtherSecrets || site.GetPull().GetChecksum() != wanted.Checksum()
 		}
-		if behind {
-			resp.Behind = append(resp.Behind, h.GetSite())
+		if isBehind {
+			resp.Behind = append(resp.Behind, site.GetSite())
 		}
 	}
 	return resp

@@ -40,7 +40,7 @@ func (s *RecordHandlers) purge(
 		if err != nil && catalog.PinnedDigest(ref.Tag) != "" {
 			rec, err = s.Publisher.PlaceholderPin(ctx, ref)
 		}
-		already := catalog.IsPurge(rec)
+		wasPurged := catalog.IsPurge(rec)
 		var parts overview.SharedParts
 		if err == nil {
 			parts = s.Overview.SharedParts(rec)
@@ -54,7 +54,7 @@ func (s *RecordHandlers) purge(
 			return nil, s.Explainer.CallerError(ctx, ref, err)
 		}
 		resp := s.Overview.Purge(rec)
-		resp.Deletion.Already = already
+		resp.Deletion.Already = wasPurged
 		resp.Shared = parts.Manifests
 		resp.SharedWith = parts.With
 		resp.Elsewhere = append(resp.Elsewhere, parts.Elsewhere...)

@@ -108,14 +108,14 @@ func (s *CatalogHandlers) acceptEpoch(ctx context.Context, actor, epoch string) 
 func (s *RolloutHandlers) checkNoLostRelease(r *catalogv1.Rollout) error {
 	snap := s.Node.Catalog()
 	history := recovery.HistoryOf(snap)
-	for _, it := range r.GetItems() {
-		ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
-		digest := it.GetTarget().GetDigest()
+	for _, item := range r.GetItems() {
+		ref := catalog.Ref{Repository: item.GetRepository(), Tag: item.GetTag()}
+		digest := item.GetTarget().GetDigest()
 		rec, _ := snap.Get(ref)
-		base := catalog.TagDigest(rec)
-		wasTakenBack := r.GetSettled() && base != "" && base != digest && history.IsRestored(rec, base)
+		currentDigest := catalog.TagDigest(rec)
+		wasReplacedBeforeRestore := r.GetSettled() && currentDigest != "" && currentDigest != digest && history.IsRestored(rec, currentDigest)
 		isNewerAtASite := history.IsRestored(rec, digest) && s.keepsOtherImage(rec)
-		if wasTakenBack || recovery.IsUndecided(rec) || isNewerAtASite {
+		if wasReplacedBeforeRestore || recovery.IsUndecided(rec) || isNewerAtASite {
 			return status.Errorf(codes.FailedPrecondition, "rollout %s is from the backup of headquarters, and %s has changed "+
 				"since; promote the image that you want, such as this rollout's: fanoutctl promote %s@%s --as %s",
 				r.GetId(), ref, ref.Repository, digest, ref.Tag)
@@ -129,10 +129,10 @@ func (s *RolloutHandlers) keepsOtherImage(rec *catalogv1.Record) bool {
 	ref := catalog.RefOf(rec)
 	health := s.Node.Health(ref)
 	for _, h := range health.Sites {
-		p := health.Pending(h.GetSite(), ref)
-		isKept := func(image catalog.Target) bool { return image.Descriptor.GetDigest() == p.GetDigest() }
-		isNewer := causes.Exact(p.GetTrouble()) == cause.NewerThanBackup && p.GetDigest() != ""
-		if isNewer && !slices.ContainsFunc(catalog.Content(rec), isKept) {
+		pending := health.Pending(h.GetSite(), ref)
+		isSitesImage := func(image catalog.Target) bool { return image.Descriptor.GetDigest() == pending.GetDigest() }
+		isNewer := causes.Exact(pending.GetTrouble()) == cause.NewerThanBackup && pending.GetDigest() != ""
+		if isNewer && !slices.ContainsFunc(catalog.Content(rec), isSitesImage) {
 			return true
 		}
 	}
