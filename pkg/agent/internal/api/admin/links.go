@@ -15,14 +15,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/budgets"
 )
 
-// LinkHandlers show the traffic on links, and manage their budgets.
+// LinkHandlers implement the calls that report the traffic on links and manage their budgets. A link is the
+// connection between a group and its parent.
 type LinkHandlers struct {
 	*Base
 	Commands *budgets.Commands
 	Traffic  *traffic.Site
 }
 
-// Links implements adminv1.AdminServiceServer.
+// Links describes the link of each group at or below the requested group. The leader collects the data from
+// the agents. While the group has no leader, the response contains only this site's data.
 func (s *LinkHandlers) Links(ctx context.Context, req *adminv1.LinksRequest) (*adminv1.LinksResponse, error) {
 	actor, err := s.actor(ctx)
 	if err == nil {
@@ -31,10 +33,12 @@ func (s *LinkHandlers) Links(ctx context.Context, req *adminv1.LinksRequest) (*a
 	if err != nil {
 		return nil, err
 	}
+
 	req.Group = strings.TrimRight(req.GetGroup(), "/")
 	if req.GetHere() {
 		return s.Traffic.Part(req), nil
 	}
+
 	resp, err := route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Links,
 		func(ctx context.Context) (*adminv1.LinksResponse, error) {
 			top := cmp.Or(req.GetGroup(), s.Config.Group)
@@ -54,7 +58,8 @@ func (s *LinkHandlers) Links(ctx context.Context, req *adminv1.LinksRequest) (*a
 	return resp, err
 }
 
-// gatherLinks asks the agents within the group top. It also asks witnesses, since a root's reports cross the link.
+// gatherLinks collects and merges the traffic data of the agents in the group top and below it. It also asks
+// witnesses. They fetch no content, but a witness can be the leader, whose reports cross the link.
 func (s *LinkHandlers) gatherLinks(
 	ctx context.Context, actor, top string, req *adminv1.LinksRequest,
 ) *adminv1.LinksResponse {

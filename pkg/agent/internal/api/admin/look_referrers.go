@@ -22,10 +22,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// This file reads what one registry has attached to an image. The registry need not have the image itself: behind a load
-// balancer, a signature can arrive first.
+// This file reads what is attached to an image in this site's registry. That can be referrers (manifests that
+// refer to the image, such as signatures and SBOMs), and signatures that cosign stores under tags derived from
+// the image's digest.
+//
+// The registry need not have the image itself. Behind a load balancer, the signature can arrive before the
+// image.
 
-// maxTagProbes is the number of tags up to which asking for each one is cheaper than listing a large repository.
+// maxTagProbes is the number of tags up to which a request for each tag is cheaper than listing all tags of a
+// large repository.
 const maxTagProbes = 24
 
 // lookForReferrers answers a look with subjects. It changes nothing.
@@ -34,10 +39,12 @@ func (s *PublishHandlers) lookForReferrers(ctx context.Context, req *adminv1.Pub
 	if err != nil {
 		return nil, err
 	}
+
 	subjects := req.GetSubjects()
 	isInvalid := func(digest string) bool { return !registry.ValidDigest(digest) }
 	if slices.ContainsFunc(subjects, isInvalid) || len(subjects) > registry.MaxClosureManifests+catalog.MaxReferrers {
-		// InvalidArgument is the answer of an older agent, which the caller leaves out.
+		// The code must not be InvalidArgument. An older agent returns that code, and the caller would skip
+		// this member as too old.
 		return nil, status.Error(codes.FailedPrecondition, "subjects must be the digests of one image and its referrers")
 	}
 
@@ -65,6 +72,8 @@ func (s *PublishHandlers) readReferrers(ctx context.Context, ref catalog.Ref, su
 	for _, digest := range subjects {
 		manifests = append(manifests, registry.Manifest{Digest: digest})
 	}
+
+	// The referrers that the catalog already has for the image are always included.
 	var known []*catalogv1.Descriptor
 	record, _ := s.Desired.Record(ref)
 	for _, t := range catalog.Content(record) {
@@ -72,7 +81,8 @@ func (s *PublishHandlers) readReferrers(ctx context.Context, ref catalog.Ref, su
 			known = t.Referrers
 		}
 	}
-	// Without a tag, a failed read never counts as a referrer that is left out.
+
+	// The ref is passed without its tag, so that a failed read is never counted as a referrer that was left out.
 	repository := catalog.Ref{Repository: ref.Repository}
 	result, err := s.Publisher.FindReferrers(ctx, repository, manifests, known, s.Publisher.ReferrersLeft(ref, image))
 	if err != nil {
@@ -88,7 +98,8 @@ func (s *PublishHandlers) readReferrers(ctx context.Context, ref catalog.Ref, su
 	return resp, err
 }
 
-// readChildManifests returns the manifests below an image, as far as this site has its indexes.
+// readChildManifests returns the digests of all manifests below an image index, such as those of its
+// platforms. It skips the indexes that this site does not have or may not pull.
 func (s *PublishHandlers) readChildManifests(ctx context.Context, repo, image string) (children []string, err error) {
 	indexes := []string{image}
 	for i := 0; i < len(indexes) && len(children) < registry.MaxClosureManifests; i++ { // the list grows
@@ -99,6 +110,7 @@ func (s *PublishHandlers) readChildManifests(ctx context.Context, repo, image st
 		if err != nil {
 			return nil, err
 		}
+
 		parsed, err := registry.ParseManifest(registry.Manifest(m))
 		if err != nil {
 			return nil, err
@@ -120,6 +132,7 @@ func (s *PublishHandlers) findSignatureTags(ctx context.Context, repo string, su
 		if err != nil {
 			return nil, err
 		}
+
 		served := make([]string, len(tags))
 		isNew := make([]bool, len(tags))
 		err = wait.Each(ctx, len(tags), func(ctx context.Context, i int) (err error) {
@@ -141,7 +154,8 @@ func (s *PublishHandlers) findSignatureTags(ctx context.Context, repo string, su
 	return unpublished, nil
 }
 
-// possibleSignatureTags returns the tags of cosign's scheme that this registry may have for some manifests.
+// possibleSignatureTags returns the cosign tags that this registry may have for the given manifests. If there
+// are many candidates, it lists the repository and returns only the tags that exist.
 func (s *PublishHandlers) possibleSignatureTags(ctx context.Context, repo string, subjects []string) ([]string, error) {
 	var tags []string
 	for _, digest := range subjects {
@@ -167,7 +181,8 @@ func (s *PublishHandlers) possibleSignatureTags(ctx context.Context, repo string
 	return slices.DeleteFunc(tags, func(tag string) bool { return !listed[tag] }), nil
 }
 
-// readSignatureTag returns what this registry shows under a tag, and whether the catalog has yet to get that.
+// readSignatureTag returns the digest that this registry serves under a tag, and whether the tag still has to
+// be published.
 func (s *PublishHandlers) readSignatureTag(ctx context.Context, ref catalog.Ref) (digest string, isNew bool, err error) {
 	digest, err = s.Registry.Observe(ctx, ref)
 	if errors.Is(err, registry.ErrPullRule) {
@@ -179,18 +194,21 @@ func (s *PublishHandlers) readSignatureTag(ctx context.Context, ref catalog.Ref)
 	if s.Publisher.Announced.Expects(queue.KeyOf(ref), digest) {
 		return digest, true, nil // the registry is about to show a push, and a publish waits for it
 	}
+
 	_, rec := s.Desired.Record(ref)
 	isPublished := catalog.TagDigest(rec) == digest && !catalog.Expired(rec)
 	if digest == "" || isPublished {
 		return digest, false, nil
 	}
 
+	// The registry differs from the catalog. The tag is new unless it is the registry that is out of date.
 	digest, verdict, err := s.observeAndMerge(ctx, ref)
 	isOutdated := verdict.Action == reconcile.Deliver || verdict.Action == reconcile.Remove
 	return digest, digest != "" && !isOutdated, err
 }
 
-// unionDigests returns the digests of a list, followed by the other ones of a second list.
+// unionDigests returns a new list with the digests of first, followed by those of more that are not in the
+// list yet.
 func unionDigests(first, more []string) []string {
 	all := slices.Clone(first)
 	for _, digest := range more {
@@ -201,6 +219,7 @@ func unionDigests(first, more []string) []string {
 	return all
 }
 
+// digestsOf returns the digests of the descriptors, in the same order.
 func digestsOf(list []*catalogv1.Descriptor) (digests []string) {
 	for _, d := range list {
 		digests = append(digests, d.GetDigest())

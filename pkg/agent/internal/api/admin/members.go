@@ -26,14 +26,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// GroupHandlers show the tree, and manage the members and freezes of groups.
+// GroupHandlers implement the calls that return the status of the tree, and that manage the members and
+// freezes of groups.
 type GroupHandlers struct {
 	*Base
 	Publisher *publish.Publisher
 	Issuer    *issuer.Issuer
 }
 
-// AddMember implements adminv1.AdminServiceServer.
+// AddMember allows a site to join this group or a group below it. The site's agent becomes a member when it
+// next asks to join.
 func (s *GroupHandlers) AddMember(
 	ctx context.Context, req *adminv1.AddMemberRequest,
 ) (*adminv1.AddMemberResponse, error) {
@@ -41,6 +43,7 @@ func (s *GroupHandlers) AddMember(
 	if err != nil {
 		return nil, err
 	}
+
 	return route.AtLeader(ctx, s.Router, actor, route.ChangeMembers, req, adminv1.AdminServiceClient.AddMember,
 		func(ctx context.Context) (*adminv1.AddMemberResponse, error) {
 			if g := req.GetGroup(); g != "" && g != s.Config.Group {
@@ -52,6 +55,7 @@ func (s *GroupHandlers) AddMember(
 			if info := s.memberInfo(req.GetSite()); req.GetAgain() && info != nil {
 				return s.addMemberResponse(info), nil
 			}
+
 			m, err := s.Node.AddMember(ctx, actor, req.GetSite(), req.GetRaftAddress())
 			if err != nil {
 				return nil, membershipStatus(err)
@@ -60,6 +64,7 @@ func (s *GroupHandlers) AddMember(
 				s.Events.Normal("MemberAdded", "", fmt.Sprintf("%s at %s may join %s, by %s", m.GetSite(),
 					m.GetRaftAddress(), s.Config.Group, actor))
 			}
+
 			if info := s.memberInfo(m.GetSite()); info != nil {
 				return s.addMemberResponse(info), nil
 			}
@@ -67,7 +72,8 @@ func (s *GroupHandlers) AddMember(
 		})
 }
 
-// memberInfo describes a member by its name. It returns nil if the site is no member, or was removed.
+// memberInfo describes the member with the given site name. It returns nil if the site is not a member, or was
+// removed.
 func (s *GroupHandlers) memberInfo(site string) *adminv1.MemberInfo {
 	all := s.listMembers()
 	i := slices.IndexFunc(all, func(m *adminv1.MemberInfo) bool { return m.GetSite() == site })
@@ -77,7 +83,8 @@ func (s *GroupHandlers) memberInfo(site string) *adminv1.MemberInfo {
 	return all[i]
 }
 
-// addMemberResponse returns what a new member has to know.
+// addMemberResponse returns the data that a new member needs: its own entry, all members, and the group's
+// settings.
 func (s *GroupHandlers) addMemberResponse(info *adminv1.MemberInfo) *adminv1.AddMemberResponse {
 	return &adminv1.AddMemberResponse{
 		Member:   info,
@@ -86,7 +93,7 @@ func (s *GroupHandlers) addMemberResponse(info *adminv1.MemberInfo) *adminv1.Add
 	}
 }
 
-// RemoveMember implements adminv1.AdminServiceServer.
+// RemoveMember removes a site from this group.
 func (s *GroupHandlers) RemoveMember(
 	ctx context.Context, req *adminv1.RemoveMemberRequest,
 ) (*adminv1.RemoveMemberResponse, error) {
@@ -94,6 +101,7 @@ func (s *GroupHandlers) RemoveMember(
 	if err != nil {
 		return nil, err
 	}
+
 	return route.AtLeader(ctx, s.Router, actor, route.ChangeMembers, req, adminv1.AdminServiceClient.RemoveMember,
 		func(ctx context.Context) (*adminv1.RemoveMemberResponse, error) {
 			if err := s.Node.RemoveMember(ctx, actor, req.GetSite()); err != nil {
@@ -102,18 +110,20 @@ func (s *GroupHandlers) RemoveMember(
 			if err := s.Publisher.DropOrphanedDeletions(ctx); err != nil {
 				s.Logger.Info("the next sweep does that", "error", err)
 			}
+
 			s.Events.Normal("MemberRemoved", "", fmt.Sprintf("%s was removed from %s, by %s", req.GetSite(),
 				s.Config.Group, actor))
 			return &adminv1.RemoveMemberResponse{Warnings: s.removalWarnings(req.GetSite())}, nil
 		})
 }
 
-// Lead implements adminv1.AdminServiceServer.
+// Lead transfers the leadership of this group to another member.
 func (s *GroupHandlers) Lead(ctx context.Context, req *adminv1.LeadRequest) (*adminv1.LeadResponse, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	return route.AtLeader(ctx, s.Router, actor, route.ChangeMembers, req, adminv1.AdminServiceClient.Lead,
 		func(ctx context.Context) (*adminv1.LeadResponse, error) {
 			site, err := s.Node.Lead(ctx, req.GetSite())
@@ -128,12 +138,13 @@ func (s *GroupHandlers) Lead(ctx context.Context, req *adminv1.LeadRequest) (*ad
 		})
 }
 
-// membershipStatus converts an error of pkg/tree for the caller. codes.Unavailable means that nothing was done, so
-// that the call can be repeated at the next root.
+// membershipStatus converts an error of package tree into a gRPC status error. It uses codes.Unavailable only
+// if nothing was changed, so that the call can be repeated at the next leader.
 func membershipStatus(err error) error {
 	if _, ok := status.FromError(err); ok {
 		return err
 	}
+
 	code := codes.Internal
 	switch {
 	case errors.Is(err, tree.ErrNotRoot), errors.Is(err, tree.ErrNoRoot), errors.Is(err, tree.ErrStopped):
@@ -152,12 +163,13 @@ func membershipStatus(err error) error {
 	return status.Error(code, wording.Error(err))
 }
 
-// Members implements adminv1.AdminServiceServer.
+// Members lists the raft members of this group or of a group below it.
 func (s *GroupHandlers) Members(ctx context.Context, req *adminv1.MembersRequest) (*adminv1.MembersResponse, error) {
 	actor, err := s.actor(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	return route.AtLeader(ctx, s.Router, actor, route.ReadStatus, req, adminv1.AdminServiceClient.Members,
 		func(ctx context.Context) (*adminv1.MembersResponse, error) {
 			if g := req.GetGroup(); g != "" && g != s.Config.Group {
@@ -166,6 +178,7 @@ func (s *GroupHandlers) Members(ctx context.Context, req *adminv1.MembersRequest
 				}
 				return s.Router.Group(g).Members(peers.OnBehalf(ctx, actor), req)
 			}
+
 			return &adminv1.MembersResponse{
 				Group:   s.Config.Group,
 				Members: s.listMembers(),
@@ -174,7 +187,8 @@ func (s *GroupHandlers) Members(ctx context.Context, req *adminv1.MembersRequest
 		})
 }
 
-// listMembers returns the members by name, including those that were added and have not joined yet.
+// listMembers returns the members of this group, sorted by name. It includes the members that were added and
+// have not joined yet.
 func (s *GroupHandlers) listMembers() []*adminv1.MemberInfo {
 	stateOfSite := map[string]string{}
 	for _, h := range s.Node.Health().Sites {
@@ -184,6 +198,8 @@ func (s *GroupHandlers) listMembers() []*adminv1.MemberInfo {
 	for _, m := range s.Node.Catalog().Members() {
 		catalogMembers[m.GetSite()] = m
 	}
+
+	// Combine the raft configuration with each member's entry in the catalog and its last reported state.
 	var out []*adminv1.MemberInfo
 	for _, server := range s.Node.Servers() {
 		info := &adminv1.MemberInfo{
@@ -210,6 +226,7 @@ func (s *GroupHandlers) listMembers() []*adminv1.MemberInfo {
 		}
 		out = append(out, info)
 	}
+
 	for _, m := range s.Node.Pending() {
 		out = append(out, pendingMemberInfo(m))
 	}
@@ -222,7 +239,8 @@ func pendingMemberInfo(m *catalogv1.Member) *adminv1.MemberInfo {
 	return &adminv1.MemberInfo{Site: m.GetSite(), RaftAddress: m.GetRaftAddress(), State: "pending"}
 }
 
-// Tree implements adminv1.AdminServiceServer.
+// Tree sends the status of the groups and sites, once or after each change. The leader answers the call. While
+// the group has no leader, this member sends its own data, and the reason why there is no leader.
 func (s *GroupHandlers) Tree(req *adminv1.TreeRequest, stream grpc.ServerStreamingServer[adminv1.TreeResponse]) error {
 	actor, err := s.actor(stream.Context())
 	if err != nil {
@@ -233,6 +251,7 @@ func (s *GroupHandlers) Tree(req *adminv1.TreeRequest, stream grpc.ServerStreami
 			if req.GetMembersOnly() && req.GetGroup() == s.Config.Group {
 				return stream.Send(s.Overview.Members())
 			}
+
 			t := s.Overview.Tree(req.GetGroup())
 			if len(t.GetGroups()) == 0 {
 				return s.Overview.UnknownGroup(s.Node.Health(), req.GetGroup())

@@ -10,8 +10,8 @@ import (
 	webpage "github.com/fanout-io/fanout/pkg/web"
 )
 
-// Page gives the web page the answers of the admin service without a connection. The page may ask what a user of this
-// machine may ask, and can't change anything.
+// Page lets the web page call the admin service within the process, without a connection. The page may read
+// whatever a local user of this machine may read, but it can't change anything.
 type Page struct{ Server *Server }
 
 var _ webpage.Fabric = Page{}
@@ -31,7 +31,8 @@ func (p Page) Tree(ctx context.Context, req *adminv1.TreeRequest, send func(*adm
 	return p.Server.Tree(req, localStream[adminv1.TreeResponse]{ctx: ctx, send: send})
 }
 
-// Where implements web.Fabric.
+// Where implements web.Fabric. It first resolves names that a person may have pasted, such as a ref with a
+// registry host.
 func (p Page) Where(ctx context.Context, req *adminv1.WhereRequest, send func(*adminv1.WhereResponse) error) error {
 	if err := p.Server.StatusHandlers.Overview.Understand(req); err != nil {
 		return err
@@ -53,7 +54,7 @@ func (p Page) Rollouts(
 	return p.Server.Rollouts(req, localStream[adminv1.RolloutsResponse]{ctx: ctx, send: send})
 }
 
-// Why implements web.Fabric.
+// Why implements web.Fabric. Like Where, it first resolves pasted names.
 func (p Page) Why(ctx context.Context, req *adminv1.WhyRequest) (*adminv1.WhyResponse, error) {
 	if err := p.Server.StatusHandlers.Overview.Understand(req); err != nil {
 		return nil, err
@@ -75,7 +76,7 @@ func (p Page) Events(
 	return p.Server.Events(req, localStream[adminv1.EventsResponse]{ctx: ctx, send: send})
 }
 
-// Episodes answers the page of the history.
+// Episodes returns the data for the page that displays the history of problems.
 func (p Page) Episodes(ctx context.Context, req *adminv1.EpisodesRequest) (*adminv1.EpisodesResponse, error) {
 	return p.Server.Episodes(ctx, req)
 }
@@ -93,7 +94,7 @@ func (p Page) Deletions(ctx context.Context) (*adminv1.DeletionsResponse, error)
 	return p.Server.Deletions(ctx, &adminv1.DeletionsRequest{})
 }
 
-// Links answers the page of links.
+// Links returns the data for the page that displays the links.
 func (p Page) Links(ctx context.Context, req *adminv1.LinksRequest) (*adminv1.LinksResponse, error) {
 	return p.Server.Links(ctx, req)
 }

@@ -12,7 +12,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// pin answers a publish of a digest, or of image IDs.
+// pin handles a publish that names a digest or a list of image IDs. It pins these images, which means that
+// they are published by digest, without a tag of the user. ref is not used if the request has image IDs.
 func (s *PublishHandlers) pin(
 	req *adminv1.PublishRequest, ref catalog.Ref, actor string, out grpc.ServerStreamingServer[adminv1.PublishResponse],
 ) error {
@@ -24,10 +25,13 @@ func (s *PublishHandlers) pin(
 	if len(req.GetImageIds()) > 0 {
 		return s.pinIDs(ctx, pinRequest, req.GetImageIds(), out.Send)
 	}
+
 	rec, _, err := pinRequest.Pin(ctx, ref)
 	if err != nil {
 		return err
 	}
+
+	// Report the progress as for any publish, and add the details of the pin to each message.
 	note := pinRequest.Note(rec)
 	return s.followPublish(ctx, req, ref, rec, localStream[adminv1.PublishResponse]{
 		ctx: ctx,
@@ -38,8 +42,8 @@ func (s *PublishHandlers) pin(
 	})
 }
 
-// pinIDs pins image IDs, and waits until the new pins have their copies. It is not forwarded to the root, since only
-// this agent knows the caller's roles.
+// pinIDs pins the images with the given IDs, and waits until the new pins have enough copies. The call is not
+// forwarded to the leader, since only this agent knows the caller's roles.
 func (s *PublishHandlers) pinIDs(
 	ctx context.Context, pinRequest *pins.Request, ids []string, send func(*adminv1.PublishResponse) error,
 ) error {
@@ -54,10 +58,13 @@ func (s *PublishHandlers) pinIDs(
 	if err != nil {
 		return err
 	}
+
 	added, err := pinRequest.PinIDs(ctx, ids, groups, send)
 	if err != nil {
 		return err
 	}
+
+	// Wait for the copies of each new pin, without sending its progress to the caller.
 	discard := localStream[adminv1.PublishResponse]{ctx: ctx, send: func(*adminv1.PublishResponse) error { return nil }}
 	for _, p := range added {
 		ref, _ := catalog.ParseRef(p.GetRef())
@@ -70,7 +77,8 @@ func (s *PublishHandlers) pinIDs(
 	return send(&adminv1.PublishResponse{Done: true})
 }
 
-// lookForPin answers a look with the image that this site's registry has for a pin. That is never a push.
+// lookForPin answers a look (see Look) for a pin with the image that this site's registry has under the
+// digest. A pin is never a push, so the response always has promotion.FoundNothing.
 func (s *PublishHandlers) lookForPin(ctx context.Context, ref catalog.Ref) (*adminv1.PublishResponse, error) {
 	image, err := s.Pins.ReadImage(ctx, ref)
 	return &adminv1.PublishResponse{

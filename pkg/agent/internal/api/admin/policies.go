@@ -13,7 +13,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
 )
 
-// Policies implements adminv1.AdminServiceServer.
+// Policies lists the delivery policies. Only headquarters has them.
 func (s *CatalogHandlers) Policies(ctx context.Context, req *adminv1.PoliciesRequest) (*adminv1.PoliciesResponse, error) {
 	return atHeadquarters(ctx, s.Base, "ask for policies", route.ReadCatalog, req, adminv1.AdminServiceClient.Policies,
 		func(context.Context, *adminv1.PoliciesRequest, string) (*adminv1.PoliciesResponse, error) {
@@ -21,15 +21,19 @@ func (s *CatalogHandlers) Policies(ctx context.Context, req *adminv1.PoliciesReq
 		})
 }
 
-// newPolicies returns the change that a request makes to the current policies.
+// newPolicies returns the catalog change for a request to set policies. By default, the request replaces all
+// policies. A request that adds or removes single policies is merged with the current ones.
 func newPolicies(req *adminv1.SetPoliciesRequest, current []*catalogv1.Policy) (*catalogv1.SetPolicies, error) {
 	if !req.GetUpsert() && len(req.GetRemove()) == 0 {
 		return &catalogv1.SetPolicies{Policies: req.GetPolicies()}, nil
 	}
+
 	all, unknown, ok := named.Apply(current, req.GetPolicies(), req.GetRemove())
 	if !ok {
 		return nil, status.Errorf(codes.NotFound,
 			"there is no policy %q; 'fanoutctl get policies' lists them", unknown)
 	}
+
+	// The change applies only if nobody has changed the current policies in the meantime.
 	return &catalogv1.SetPolicies{Policies: all, Compare: true, Expect: current}, nil
 }

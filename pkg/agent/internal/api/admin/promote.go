@@ -28,13 +28,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// The ID of a rollout has rolloutIDLength characters of rolloutIDAlphabet.
+// The ID of a rollout consists of rolloutIDLength characters from rolloutIDAlphabet.
 const (
 	rolloutIDLength   = 10
 	rolloutIDAlphabet = "abcdefghijklmnopqrstuvwxyz234567"
 )
 
-// StartRollout implements adminv1.AdminServiceServer.
+// StartRollout promotes images: it starts a rollout, which moves their tags wave by wave. For a dry run, it
+// only returns what the rollout would do. The leader of headquarters handles the call.
 func (s *RolloutHandlers) StartRollout(
 	ctx context.Context, req *adminv1.StartRolloutRequest,
 ) (*adminv1.StartRolloutResponse, error) {
@@ -42,7 +43,8 @@ func (s *RolloutHandlers) StartRollout(
 		s.startOnce)
 }
 
-// startOnce starts a rollout, unless an earlier attempt of the same request has started it.
+// startOnce makes the start of a rollout safe to repeat. If the request has a rollout ID, and an earlier
+// attempt has already started a rollout with that ID, it returns that rollout. Otherwise it starts a new one.
 func (s *RolloutHandlers) startOnce(
 	ctx context.Context, req *adminv1.StartRolloutRequest, actor string,
 ) (*adminv1.StartRolloutResponse, error) {
@@ -53,18 +55,22 @@ func (s *RolloutHandlers) startOnce(
 	if len(id) != rolloutIDLength || strings.Trim(id, rolloutIDAlphabet) != "" {
 		return nil, status.Errorf(codes.InvalidArgument, "rollout_id must have %d characters from a-z and 2-7", rolloutIDLength)
 	}
+
 	existing, err := s.Node.Catalog().FindRollout(id)
 	if err != nil {
 		return nil, status.Error(codes.Internal, wording.Error(err))
 	}
 	if existing == nil {
 		resp, err := s.startRollout(ctx, req, actor)
-		// The earlier attempt may have been committed meanwhile. Then this one was refused because of it.
+		// The earlier attempt may have been committed in the meantime, and may be the reason why this attempt
+		// was refused.
 		existing = s.Node.Catalog().Rollout(id)
 		if err == nil || existing == nil {
 			return resp, err
 		}
 	}
+
+	// The rollout already exists. Return it only to the user who started it.
 	if existing.GetActor() != actor {
 		return nil, status.Errorf(codes.AlreadyExists, "another user has started rollout %s; choose another rollout_id", id)
 	}
@@ -75,7 +81,9 @@ func (s *RolloutHandlers) startOnce(
 	if catalog.Ended(existing) {
 		return resp, nil
 	}
-	// The root may have failed before it ended the rollouts that this one replaces.
+
+	// The leader that handled the earlier attempt may have failed before it ended the rollouts that this one
+	// replaces. So repeat that step.
 	if err := checkMayEnd(ctx, s.Planner.SupersededRollouts(req, existing.GetItems())); err != nil {
 		return nil, err
 	}
@@ -85,6 +93,8 @@ func (s *RolloutHandlers) startOnce(
 	return resp, nil
 }
 
+// startRollout plans and starts a rollout, or previews it for a dry run. It starts nothing if an existing
+// rollout already fulfills the request, and returns that rollout instead.
 func (s *RolloutHandlers) startRollout(
 	ctx context.Context, req *adminv1.StartRolloutRequest, actor string,
 ) (*adminv1.StartRolloutResponse, error) {
@@ -96,6 +106,8 @@ func (s *RolloutHandlers) startRollout(
 		}
 		defer unlock()
 	}
+
+	// Start nothing if the same release file has already been applied.
 	released, err := planner.FindReleased(ctx, req)
 	if err != nil {
 		return nil, err
@@ -104,6 +116,7 @@ func (s *RolloutHandlers) startRollout(
 		r := released.GetRollout()
 		return s.publishReferrersOfExisting(ctx, req, released, slices.Concat(r.GetItems(), r.GetUnchanged()), actor)
 	}
+
 	s.awaitRollbacks(ctx, req)
 	plan, items, warnings, err := s.resolvePlanAndItems(ctx, req, actor)
 	if err != nil {
@@ -115,9 +128,12 @@ func (s *RolloutHandlers) startRollout(
 	if err := planner.CheckUnderWay(req); err != nil {
 		return nil, err
 	}
+
+	// Start nothing if no tag would change. previous is then the last rollout that brought one of the images.
 	items, unchanged, previous := planner.SplitUnchanged(plan, items, req.GetRelease())
 	if previous != nil {
-		// The versions name what was asked for, since before may have more refs, or fewer.
+		// The versions must describe the requested refs, since the previous rollout may have more refs or
+		// fewer.
 		requested := &catalogv1.Rollout{Unchanged: unchanged, Groups: previous.GetGroups(), Waves: previous.GetWaves()}
 		resp := &adminv1.StartRolloutResponse{
 			Rollout:  previous,
@@ -127,6 +143,8 @@ func (s *RolloutHandlers) startRollout(
 		}
 		return s.publishReferrersOfExisting(ctx, req, resp, unchanged, actor)
 	}
+
+	// A new rollout is needed. Check that it may start, and collect the warnings.
 	superseded := planner.SupersededRollouts(req, items)
 	if err := checkMayEnd(ctx, superseded); err != nil {
 		return nil, err
@@ -137,6 +155,7 @@ func (s *RolloutHandlers) startRollout(
 	}
 	resp := &adminv1.StartRolloutResponse{Warnings: slices.Concat(planner.WarnUnprotected(plan, items), warnings, reporterWarnings)}
 	planner.ReportRolledBack(items, unchanged, resp)
+
 	id := cmp.Or(req.GetRolloutId(), strings.ToLower(rand.Text()[:rolloutIDLength]))
 	start := &catalogv1.StartRollout{
 		Rollout: &catalogv1.Rollout{
@@ -154,6 +173,7 @@ func (s *RolloutHandlers) startRollout(
 	if err := planner.ReportSuperseded(start, superseded, resp); err != nil {
 		return nil, err
 	}
+
 	if req.GetDryRun() {
 		if err := s.Node.Catalog().CheckStart(start, actor); err != nil {
 			return nil, changeStatus(err)
@@ -166,7 +186,8 @@ func (s *RolloutHandlers) startRollout(
 	return s.commitStart(ctx, req, start, resp, actor)
 }
 
-// resolvePlanAndItems returns the plan and the images of a request. If a policy chooses the plan, it writes that into the request.
+// resolvePlanAndItems returns the plan and the images of a request, together with warnings for the user. If a
+// policy chooses the plan, it writes the name of that plan into the request.
 func (s *RolloutHandlers) resolvePlanAndItems(
 	ctx context.Context, req *adminv1.StartRolloutRequest, actor string,
 ) (*catalogv1.Plan, []*catalogv1.RolloutItem, []string, error) {
@@ -181,6 +202,7 @@ func (s *RolloutHandlers) resolvePlanAndItems(
 	if err := checkMayPublish(ctx, items); err != nil { // the request may name another target
 		return nil, nil, nil, err
 	}
+
 	name, err := s.Planner.PlanOfPolicies(req, items)
 	if name != "" {
 		req.StoredPlan = name
@@ -189,6 +211,7 @@ func (s *RolloutHandlers) resolvePlanAndItems(
 	if err != nil {
 		return nil, nil, nil, err
 	}
+
 	if policy := s.Node.Catalog().Withholds(plan, items); policy != nil && plan.GetAllGroups() {
 		plan.AllGroups = false
 		warnings = append(warnings, fmt.Sprintf("groups that join later don't get this release: the policy %s "+
@@ -200,7 +223,8 @@ func (s *RolloutHandlers) resolvePlanAndItems(
 	return plan, items, warnings, nil
 }
 
-// commitStart starts the rollout that was planned for a request, and completes the response.
+// commitStart commits the planned rollout start to the catalog, and completes resp. It first checks the target
+// repositories, and publishes the referrers of the images.
 func (s *RolloutHandlers) commitStart(
 	ctx context.Context, req *adminv1.StartRolloutRequest, start *catalogv1.StartRollout,
 	resp *adminv1.StartRolloutResponse, actor string,
@@ -214,6 +238,7 @@ func (s *RolloutHandlers) commitStart(
 			}
 		}
 	}
+
 	warnings, err := s.completeReferrers(ctx, start.GetRollout(), actor)
 	if err != nil {
 		return nil, err
@@ -238,8 +263,9 @@ func (s *RolloutHandlers) commitStart(
 	return resp, nil
 }
 
-// awaitRollbacks gives the rollbacks in a request's repositories a moment to end. Sites show the old image a little before
-// their reports arrive, and a pipeline that has seen that image would be refused.
+// awaitRollbacks waits briefly for the end of rollbacks in the repositories of a request. Sites serve the old
+// image shortly before their reports arrive. Without this wait, a pipeline that has already seen the old image
+// would be refused because the rollback is still running.
 func (s *RolloutHandlers) awaitRollbacks(ctx context.Context, req *adminv1.StartRolloutRequest) {
 	const maxWait, pollInterval = 2 * time.Second, 50 * time.Millisecond
 	isRequested := func(it *catalogv1.RolloutItem) bool {
@@ -255,7 +281,7 @@ func (s *RolloutHandlers) awaitRollbacks(ctx context.Context, req *adminv1.Start
 	}
 }
 
-// checkMayEnd returns an error if the caller may not end some rollouts.
+// checkMayEnd returns an error unless the caller may end all the given rollouts.
 func checkMayEnd(ctx context.Context, rollouts []*catalogv1.Rollout) error {
 	for _, r := range rollouts {
 		if err := checkMayPublish(ctx, r.GetItems()); err != nil {
@@ -265,12 +291,12 @@ func checkMayEnd(ctx context.Context, rollouts []*catalogv1.Rollout) error {
 	return nil
 }
 
-// checkMayPublish returns an error if the caller may not change the refs of a rollout.
+// checkMayPublish returns an error unless the caller may change the refs of the given rollout items.
 func checkMayPublish(ctx context.Context, items []*catalogv1.RolloutItem) error {
 	return guard.Allow(ctx, rollout.Action(access.Publish, items))
 }
 
-// Plans implements adminv1.AdminServiceServer.
+// Plans lists the rollout plans that headquarters stores.
 func (s *RolloutHandlers) Plans(ctx context.Context, req *adminv1.PlansRequest) (*adminv1.PlansResponse, error) {
 	return atHeadquarters(ctx, s.Base, "ask for plans", route.ReadCatalog, req, adminv1.AdminServiceClient.Plans,
 		func(context.Context, *adminv1.PlansRequest, string) (*adminv1.PlansResponse, error) {

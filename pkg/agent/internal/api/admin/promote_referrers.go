@@ -28,8 +28,9 @@ const (
 	signatureCopyPoll    = 20 * time.Millisecond
 )
 
-// publishReferrersOfExisting completes the response for a rollout that has brought the images of a request, or is doing so. They may have
-// been signed since it started.
+// publishReferrersOfExisting handles a request whose images an existing rollout has delivered or is
+// delivering. The images may have been signed since that rollout started, so it publishes their referrers. It
+// returns resp with any warnings added.
 func (s *RolloutHandlers) publishReferrersOfExisting(
 	ctx context.Context, req *adminv1.StartRolloutRequest, resp *adminv1.StartRolloutResponse, items []*catalogv1.RolloutItem,
 	actor string,
@@ -39,6 +40,7 @@ func (s *RolloutHandlers) publishReferrersOfExisting(
 	if hasFailed || isReadOnly || len(items) == 0 {
 		return resp, nil
 	}
+
 	if err := checkMayPublish(ctx, items); err != nil {
 		return nil, err
 	}
@@ -50,7 +52,7 @@ func (s *RolloutHandlers) publishReferrersOfExisting(
 	return resp, nil
 }
 
-// completeReferrers gives the items of a new rollout all referrers that headquarters' registries have.
+// completeReferrers adds all referrers that the registries of headquarters have to the items of a new rollout.
 func (s *RolloutHandlers) completeReferrers(
 	ctx context.Context, r *catalogv1.Rollout, actor string,
 ) (warnings []string, err error) {
@@ -64,7 +66,8 @@ func (s *RolloutHandlers) completeReferrers(
 	return warnings, nil
 }
 
-// publishReferrers publishes the referrers and the signature tags of some items. It returns the referrers of each one.
+// publishReferrers publishes the referrers and the signature tags of the items' images. found[i] contains the
+// referrers of items[i].
 func (s *RolloutHandlers) publishReferrers(
 	ctx context.Context, items []*catalogv1.RolloutItem, actor string,
 ) (found [][]*catalogv1.Descriptor, warnings []string, err error) {
@@ -74,6 +77,7 @@ func (s *RolloutHandlers) publishReferrers(
 	}
 	searchCtx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
+
 	g, searchCtx := errgroup.WithContext(searchCtx)
 	g.SetLimit(maxConcurrentSearches)
 	waitUntil := restartDeadline(searchCtx)
@@ -86,6 +90,7 @@ func (s *RolloutHandlers) publishReferrers(
 			return err
 		})
 	}
+
 	err = g.Wait()
 	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
 		err = status.Errorf(codes.FailedPrecondition,
@@ -95,7 +100,9 @@ func (s *RolloutHandlers) publishReferrers(
 	return found, slices.Concat(notes...), err
 }
 
-// publishItemReferrers searches the repository from which an image is promoted, and the one to which it was promoted before.
+// publishItemReferrers publishes the referrers of one item, and returns them together with notes for the user.
+// It searches the repository from which the image is promoted. If the image has already been promoted to
+// another repository, it also searches that one. It waits for a silent registry until the time waitUntil.
 func (s *PublishHandlers) publishItemReferrers(
 	ctx context.Context, item *catalogv1.RolloutItem, actor string, waitUntil time.Time,
 ) (referrers []*catalogv1.Descriptor, notes []string, err error) {
@@ -106,7 +113,8 @@ func (s *PublishHandlers) publishItemReferrers(
 		return nil, nil, nil // the item removes a tag, or takes back another rollout
 	}
 
-	// An urgent fix must be possible while a master is down. The planner has already refused images that may be outdated.
+	// An urgent fix must be possible while a registry of headquarters is down. Skipping it is safe, because
+	// the planner has already refused images that may be outdated.
 	const skipOffline = true
 	search := s.newReferrerSearch(source, image, actor, skipOffline)
 	if err := search.run(ctx, waitUntil); err != nil {
@@ -119,20 +127,23 @@ func (s *PublishHandlers) publishItemReferrers(
 		return search.referrers, search.notes, nil
 	}
 
+	// The target repository already has the image, so it may have referrers of its own.
 	s.awaitSignatureCopies(ctx, source.Repository, target.Repository, search.publishedTags)
 	targetSearch := s.newReferrerSearch(target, image, actor, skipOffline)
 	err = targetSearch.run(ctx, waitUntil)
 	return search.referrers, slices.Concat(search.notes, targetSearch.notes), err
 }
 
-// awaitSignatureCopies gives rollouts a moment to copy new signature tags to where their image was promoted. They copy none that a
-// person has deleted or replaced there.
+// awaitSignatureCopies waits briefly until rollouts have copied the given signature tags from the repository
+// from to the repository to, where their image was promoted. The wait is limited because rollouts do not copy
+// a tag that a person has deleted or replaced there.
 func (s *PublishHandlers) awaitSignatureCopies(ctx context.Context, from, to string, tags []string) {
 	isMissing := func(tag string) bool {
 		_, original := s.Desired.Record(catalog.Ref{Repository: from, Tag: tag})
 		_, copied := s.Desired.Record(catalog.Ref{Repository: to, Tag: tag})
 		return catalog.TagDigest(copied) != catalog.TagDigest(original)
 	}
+
 	began := time.Now()
 	for slices.ContainsFunc(tags, isMissing) && time.Since(began) < signatureCopyTimeout {
 		if !wait.Sleep(ctx, signatureCopyPoll) {

@@ -12,7 +12,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A registry takes pushes while its agent restarts. So a publish waits for that agent before it denies a push.
+// A registry accepts pushes while its agent restarts. So a publish waits for a member that does not answer,
+// before it tells the caller that no registry has the push.
 
 const (
 	// restartTimeout bounds that wait, and restartPoll is the time between two attempts.
@@ -30,13 +31,16 @@ type silentMemberError struct {
 
 func (e *silentMemberError) Error() string { return e.site + " does not answer, and may have the push" }
 
-// retryWhileMemberSilent repeats an attempt while it returns a silentMemberError. The last one ends before the caller's deadline.
+// retryWhileMemberSilent repeats attempt as long as it returns a silentMemberError, for at most
+// restartTimeout. mayWait is false in the last attempt, which starts early enough to end before the caller's
+// deadline.
 func (s *PublishHandlers) retryWhileMemberSilent(ctx context.Context, ref catalog.Ref, attempt func(mayWait bool) error) error {
 	began := time.Now()
 	limit := restartTimeout
 	if deadline, ok := ctx.Deadline(); ok {
 		limit = min(limit, time.Until(deadline)-3*restartPoll)
 	}
+
 	for first := true; ; first = false {
 		mayWait := time.Since(began) < limit
 		err := attempt(mayWait)
@@ -44,6 +48,7 @@ func (s *PublishHandlers) retryWhileMemberSilent(ctx context.Context, ref catalo
 		if !isSilent {
 			return err
 		}
+
 		isGone := silentErr.finalErr != nil && s.Env.Since(s.Remote.UnreadSince(silentErr.site)) > maxAwaitedSilence
 		if !mayWait || isGone {
 			return silentErr.finalErr
@@ -57,7 +62,8 @@ func (s *PublishHandlers) retryWhileMemberSilent(ctx context.Context, ref catalo
 	}
 }
 
-// pushNotFoundError is the error for a push that none of the reachable registries has. hasTag means that the tag has another image.
+// pushNotFoundError returns the error for a push that no reachable registry has, while silentSite can't be
+// asked. hasTag is true if the tag is published with another image.
 func pushNotFoundError(ref catalog.Ref, silentSite string, hasTag bool) error {
 	code := codes.NotFound
 	subject := ref.String()

@@ -26,7 +26,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// followPublish reports the progress of a record until it has its copies and, if the request says so, is everywhere.
+// followPublish streams the progress of a record that has been published. It returns when the image has enough
+// copies and, if the request has the option "wait", has reached the sites. It first makes the image urgent if
+// the request asks for that.
 func (s *PublishHandlers) followPublish(
 	ctx context.Context, req *adminv1.PublishRequest, ref catalog.Ref, rec *catalogv1.Record,
 	stream grpc.ServerStreamingServer[adminv1.PublishResponse],
@@ -35,6 +37,7 @@ func (s *PublishHandlers) followPublish(
 	if published := rec.GetTarget().GetDigest(); want != "" && want != published && !catalog.IsPin(rec) {
 		return overview.OtherDigest(ref, want, published)
 	}
+
 	if req.GetUrgent() {
 		raised, err := s.raise(ctx, rec)
 		if err != nil {
@@ -42,13 +45,15 @@ func (s *PublishHandlers) followPublish(
 		}
 		rec = raised
 	}
+
 	if req.GetWait() {
 		return s.followWithReferrers(ctx, req, rec, stream.Send)
 	}
 	return s.followRecord(ctx, req, rec, stream.Send)
 }
 
-// followWithReferrers first publishes the referrers of a record's image, of which no notification may have come.
+// followWithReferrers is like followRecord, but first publishes the referrers of the image, such as its
+// signatures. No notification may have reported them yet.
 func (s *PublishHandlers) followWithReferrers(
 	ctx context.Context, req *adminv1.PublishRequest, rec *catalogv1.Record, send func(*adminv1.PublishResponse) error,
 ) error {
@@ -62,7 +67,8 @@ func (s *PublishHandlers) followWithReferrers(
 
 	err = search.run(ctx, restartDeadline(ctx))
 	if errors.As(err, new(*silentMasterError)) {
-		// The wait may include that master, so ask it again when the image has arrived.
+		// A registry of headquarters has not answered. The wait for the image may include that registry, so
+		// wait first and then search again. The end of this first wait is hidden from the caller.
 		err = s.followRecord(ctx, req, rec, func(p *adminv1.PublishResponse) error {
 			if p.GetDone() {
 				p = proto.CloneOf(p)
@@ -80,17 +86,20 @@ func (s *PublishHandlers) followWithReferrers(
 		return err
 	}
 
+	// New referrers raise the revision of the record, so follow the current one.
 	if _, current := s.Desired.Record(ref); catalog.TagDigest(current) == image && current.GetRevision() > rec.GetRevision() {
 		rec = current
 	}
 	return s.followRecord(ctx, req, rec, func(p *adminv1.PublishResponse) error {
-		p = proto.CloneOf(p) // the follower compares it with the next one
+		// The follower keeps the message to compare it with the next one, so change only a copy.
+		p = proto.CloneOf(p)
 		p.Message = joinNotes(append([]string{p.GetMessage()}, search.notes...)...)
 		return send(p)
 	})
 }
 
-// followRecord sends the progress of a record until the request is fulfilled.
+// followRecord sends the progress of a record until the request is fulfilled. It watches the status of the ref
+// at the leader, which alone receives the reports of all sites.
 func (s *PublishHandlers) followRecord(
 	ctx context.Context, req *adminv1.PublishRequest, rec *catalogv1.Record, send func(*adminv1.PublishResponse) error,
 ) error {
@@ -98,6 +107,7 @@ func (s *PublishHandlers) followRecord(
 	if err != nil {
 		return err
 	}
+
 	ref := catalog.RefOf(rec)
 	follower := &publishFollower{
 		handlers:    s,
@@ -109,6 +119,7 @@ func (s *PublishHandlers) followRecord(
 		goal:        req.GetGoal(),
 		deliveredAt: map[string]*timestamppb.Timestamp{},
 	}
+
 	where := &adminv1.WhereRequest{Ref: ref.String(), Watch: true, Reported: !req.GetWait()}
 	if leader != nil {
 		watchCtx, cancel := context.WithCancel(ctx)
@@ -116,6 +127,8 @@ func (s *PublishHandlers) followRecord(
 		from, err := leader.Where(watchCtx, where)
 		return follower.result(route.Relay(from, err, follower.update))
 	}
+
+	// This member is the leader, so it computes the status itself.
 	return follower.result(s.Router.Repeat(ctx, true, route.RefreshInterval, func() error {
 		current, ok := s.Node.Catalog().Get(ref)
 		if !ok {
@@ -129,7 +142,8 @@ func (s *PublishHandlers) followRecord(
 	}))
 }
 
-// publishFollower turns the status of a ref into the progress of a publish.
+// publishFollower converts each new status of a ref into a progress message of a publish, and decides when the
+// publish is done.
 type publishFollower struct {
 	handlers    *PublishHandlers
 	ref         catalog.Ref
@@ -143,9 +157,10 @@ type publishFollower struct {
 	deliveredAt map[string]*timestamppb.Timestamp // by site: since when it was seen to show the record
 }
 
-// errPublishDone ends the stream of a status when there is nothing more to follow.
+// errPublishDone is returned by update to stop watching the status when the publish is done.
 var errPublishDone = errors.New("done")
 
+// result converts the error that ended the watch into the result of the publish.
 func (f *publishFollower) result(err error) error {
 	if errors.Is(err, errPublishDone) {
 		return nil
@@ -153,12 +168,15 @@ func (f *publishFollower) result(err error) error {
 	return err
 }
 
+// update processes a new status of the ref, and sends the progress if it has changed. It returns
+// errPublishDone when the publish is done, and another error if the publish has failed.
 func (f *publishFollower) update(where *adminv1.WhereResponse) error {
 	superseded := where.GetRevision() > f.rec.GetRevision()
 	if superseded && where.GetDigest() == "" {
 		return status.Errorf(codes.Aborted, "%s was deleted as revision %d before it was everywhere", f.ref,
 			where.GetRevision())
 	}
+
 	for _, site := range where.GetSites() {
 		if states.Of(site) != states.Delivered {
 			delete(f.deliveredAt, site.GetSite())
@@ -166,6 +184,7 @@ func (f *publishFollower) update(where *adminv1.WhereResponse) error {
 			f.deliveredAt[site.GetSite()] = where.GetAsOf()
 		}
 	}
+
 	copies := f.handlers.countCopies(where, f.wait && f.goal.GetSkipOffline())
 	progress := f.handlers.publishProgress(f.rec, where, copies)
 	if superseded && where.GetDigest() != f.rec.GetTarget().GetDigest() {
@@ -176,6 +195,7 @@ func (f *publishFollower) update(where *adminv1.WhereResponse) error {
 		progress.Message = joinNotes(progress.GetMessage(),
 			fmt.Sprintf("superseded by %s as revision %d, whose progress is shown", where.GetDigest(), where.GetRevision()))
 	}
+
 	ended := !f.wait || progress.GetDelivered()+progress.GetLeft() == progress.GetSites()
 	if f.wait && f.goal != nil {
 		if where.GetNoRoot() != "" { // only a root knows which sites are offline; the caller asks again
@@ -185,8 +205,10 @@ func (f *publishFollower) update(where *adminv1.WhereResponse) error {
 		setCounts(progress, outcome.Count)
 		progress.SitesWanted, ended = uint32(outcome.Wanted), outcome.Ended()
 	}
+
 	progress.Done = ended && progress.GetCopies() >= progress.GetCopiesWanted()
 	if progress.GetDone() && f.wait {
+		// The last message has the status of each site. Fill in the missing times of delivery.
 		progress.Where = where.GetSites()
 		for _, site := range progress.GetWhere() {
 			if states.Of(site) == states.Delivered && site.GetSince() == nil {
@@ -194,18 +216,21 @@ func (f *publishFollower) update(where *adminv1.WhereResponse) error {
 			}
 		}
 	}
+
 	if f.lastSent == nil || progress.GetDone() || !isSameProgress(f.lastSent, progress) {
 		f.lastSent = progress
 		if err := f.send(progress); err != nil {
 			return err
 		}
 	}
+
 	if progress.GetDone() {
 		return errPublishDone
 	}
 	return copies.checkPossible()
 }
 
+// isSameProgress reports whether two progress messages have the same counts, revision and note.
 func isSameProgress(x, y *adminv1.PublishResponse) bool {
 	return x.GetCopies() == y.GetCopies() && x.GetDelivered() == y.GetDelivered() &&
 		x.GetFailed() == y.GetFailed() && x.GetLeft() == y.GetLeft() &&
@@ -213,7 +238,8 @@ func isSameProgress(x, y *adminv1.PublishResponse) bool {
 		x.GetRevision() == y.GetRevision() && x.GetMessage() == y.GetMessage()
 }
 
-// publishProgress counts the sites in the status of a ref.
+// publishProgress builds a progress message from the status of a ref. It counts the sites that subscribe to
+// the ref, and collects notes for the user.
 func (s *PublishHandlers) publishProgress(
 	rec *catalogv1.Record, where *adminv1.WhereResponse, copies copyCount,
 ) *adminv1.PublishResponse {
@@ -229,6 +255,8 @@ func (s *PublishHandlers) publishProgress(
 	setCounts(out, count)
 	out.Copies, out.CopiesWanted, out.CopiesBelow = uint32(copies.total()), uint32(copies.wanted()), copies.copiesBelow
 	out.Urgent = catalog.Urgent(rec, s.Env.Now())
+
+	// The notes mention urgency, sites for which two agents claim the same name, and missing copies.
 	notes := []string{urgentNote(rec, s.Env.Now())}
 	for _, site := range where.GetSites() {
 		if causes.Exact(site.GetTrouble()) == cause.Cloned && !slices.Contains(notes, site.GetReason()) {
@@ -236,8 +264,9 @@ func (s *PublishHandlers) publishProgress(
 		}
 	}
 	notes = append(notes, copies.describeLimit(s.Desired.Shared()), copies.describeOfflineWait())
-	// A newer push that is not published, and registries that can't be read. Those that send no notifications are left
-	// out: the caller knows what was pushed.
+
+	// They also mention newer pushes that are not published, and registries that can't be read. Registries that
+	// merely send no notifications, and are polled, are left out because the caller knows what was pushed.
 	for _, push := range where.GetUnpublished() {
 		notes = append(notes, overview.DescribePush(push).GetText())
 	}
@@ -247,6 +276,7 @@ func (s *PublishHandlers) publishProgress(
 	return out
 }
 
+// setCounts copies the numbers of sites into a progress message.
 func setCounts(p *adminv1.PublishResponse, c states.Count) {
 	p.Sites = uint32(c.Sites)
 	p.Delivered = uint32(c.Delivered)
@@ -254,6 +284,7 @@ func setCounts(p *adminv1.PublishResponse, c states.Count) {
 	p.Left = uint32(c.Left)
 }
 
+// joinNotes joins the notes that are not empty into one message. It may modify the slice of notes.
 func joinNotes(notes ...string) string {
 	return strings.Join(slices.DeleteFunc(notes, func(s string) bool { return s == "" }), "; ")
 }

@@ -24,7 +24,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// PullAccounts implements adminv1.AdminServiceServer.
+// PullAccounts lists the pull accounts, which are names and secrets with which nodes may pull some
+// repositories. If the request names an account, it also checks the request's secret against that account.
 func (s *AccessHandlers) PullAccounts(
 	ctx context.Context, req *adminv1.PullAccountsRequest,
 ) (*adminv1.PullAccountsResponse, error) {
@@ -32,12 +33,14 @@ func (s *AccessHandlers) PullAccounts(
 	if err != nil {
 		return nil, err
 	}
+
 	return route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.PullAccounts,
 		func(ctx context.Context) (*adminv1.PullAccountsResponse, error) {
 			resp := s.listPullAccounts()
 			if req.GetAccount() == "" {
 				return resp, nil
 			}
+
 			if err := s.hashLock.Lock(ctx); err != nil {
 				return nil, status.FromContextError(err).Err()
 			}
@@ -47,6 +50,8 @@ func (s *AccessHandlers) PullAccounts(
 		})
 }
 
+// listPullAccounts returns the pull accounts, and the sites that are behind because they have not confirmed
+// the current accounts.
 func (s *AccessHandlers) listPullAccounts() *adminv1.PullAccountsResponse {
 	snap := s.Node.Catalog()
 	table := pull.TableOf(snap.Access())
@@ -56,8 +61,9 @@ func (s *AccessHandlers) listPullAccounts() *adminv1.PullAccountsResponse {
 		RevokedUntil: table.RevokedUntil(),
 		Group:        s.Config.Group,
 	}
+
 	for _, site := range s.Node.Health().Sites {
-		// A site that has not reported may have an account that is revoked.
+		// A site that has not reported yet may still accept an account that was revoked.
 		mayBeStale := site.GetVersion() == "" && len(resp.Revoked) > 0
 		isBehind := false
 		switch site.GetRegistryType() {
@@ -65,6 +71,8 @@ func (s *AccessHandlers) listPullAccounts() *adminv1.PullAccountsResponse {
 			wanted := table.For(snap.GroupConfigs(), site.GetGroup()).State()
 			isBehind = mayBeStale || site.GetPull().GetChecksum() != wanted.GetChecksum()
 		case registry.TypeHarbor:
+			// A Harbor has a robot for each pull account. Its agent compares the robots with the accounts, and
+			// reports the differences together with checksums of the accounts that it used for the comparison.
 			isFault := func(r *treev1.RobotDifference) bool { return problem.RobotState(r.GetState()).IsFault() }
 			differs := site.GetPull().GetStaleRobots() || slices.ContainsFunc(site.GetPull().GetRobots(), isFault)
 			wanted := pullrobot.SiteOf(table, site.GetGroup())
@@ -79,7 +87,7 @@ func (s *AccessHandlers) listPullAccounts() *adminv1.PullAccountsResponse {
 	return resp
 }
 
-// ChangePullAccount implements adminv1.AdminServiceServer.
+// ChangePullAccount creates, changes or revokes a pull account. The leader of headquarters handles the call.
 func (s *AccessHandlers) ChangePullAccount(
 	ctx context.Context, req *adminv1.ChangePullAccountRequest,
 ) (*adminv1.ChangePullAccountResponse, error) {
@@ -87,6 +95,8 @@ func (s *AccessHandlers) ChangePullAccount(
 		adminv1.AdminServiceClient.ChangePullAccount, s.changePullAccount)
 }
 
+// changePullAccount applies a request to the table of pull accounts. If another change of the table is
+// committed first, it tries again with the new table.
 func (s *AccessHandlers) changePullAccount(
 	ctx context.Context, req *adminv1.ChangePullAccountRequest, actor string,
 ) (*adminv1.ChangePullAccountResponse, error) {
@@ -94,12 +104,14 @@ func (s *AccessHandlers) changePullAccount(
 		return nil, status.Errorf(codes.FailedPrecondition, "pull accounts can't be stored yet: upgrade all members of %s first",
 			s.Config.Group)
 	}
+
 	for tries := 0; ; tries++ {
 		before := pull.TableOf(s.Node.Catalog().Access())
 		change, err := pull.Edit{Request: req, Actor: actor, Now: s.Env.Now(), Headquarters: s.Config.Group}.Apply(before)
 		if err != nil {
 			return nil, err
 		}
+
 		if change != nil {
 			err := s.Node.Change(ctx, actor, change)
 			if errors.Is(err, catalog.ErrConflict) && wait.Sleep(ctx, reconciler.ChangedWait(s.Env, tries)) {
@@ -110,6 +122,7 @@ func (s *AccessHandlers) changePullAccount(
 			}
 			s.Events.Normal("PullAccountChanged", "", fmt.Sprintf("%s %s, by %s", req.GetVerb(), req.GetName(), actor))
 		}
+
 		snap := s.Node.Catalog()
 		after := pull.TableOf(snap.Access()).Account(req.GetName())
 		warnings := faults.FabricOf(snap, s.Config.Group).PullAccount(before.Account(req.GetName()), after, s.Node.Health().Sites)

@@ -17,12 +17,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Purge implements adminv1.AdminServiceServer.
+// Purge deletes a ref, and makes every site remove its images for good. The leader of headquarters handles the
+// call.
 func (s *RecordHandlers) Purge(ctx context.Context, req *adminv1.PurgeRequest) (*adminv1.PurgeResponse, error) {
 	return atHeadquarters(ctx, s.Base, "unpublish --purge", route.ChangeCatalog, req,
 		adminv1.AdminServiceClient.Purge, s.purge)
 }
 
+// purge runs at the leader. It records the purge in the catalog unless the request is a dry run, and describes
+// what the purge removes.
 func (s *RecordHandlers) purge(
 	ctx context.Context, req *adminv1.PurgeRequest, actor string,
 ) (*adminv1.PurgeResponse, error) {
@@ -34,6 +37,7 @@ func (s *RecordHandlers) purge(
 		return nil, status.Errorf(codes.FailedPrecondition, "nothing was purged: upgrade all agents of %s first; "+
 			"until then, 'fanoutctl unpublish' without --purge deletes only the tag", s.Config.Group)
 	}
+
 	ctx = s.Tracer.Join(ctx, peers.CallerTrace(ctx))
 	return retryChanged(ctx, s.Env, ref, func() (*adminv1.PurgeResponse, error) {
 		rec, err := s.Overview.Named(ref)
@@ -41,6 +45,9 @@ func (s *RecordHandlers) purge(
 			rec, err = s.Publisher.PlaceholderPin(ctx, ref)
 		}
 		wasPurged := catalog.IsPurge(rec)
+
+		// Find the manifests that other images share now, because the purge removes the manifests from the
+		// cache.
 		var parts overview.SharedParts
 		if err == nil {
 			parts = s.Overview.SharedParts(rec)
@@ -53,6 +60,7 @@ func (s *RecordHandlers) purge(
 		} else if err != nil {
 			return nil, s.Explainer.CallerError(ctx, ref, err)
 		}
+
 		resp := s.Overview.Purge(rec)
 		resp.Deletion.Already = wasPurged
 		resp.Shared = parts.Manifests

@@ -9,10 +9,11 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// maxReceipts is the number of refs in one request for receipts.
+// maxReceipts is the maximum number of refs in one request for receipts.
 const maxReceipts = 1000
 
-// Receipts implements adminv1.AdminServiceServer.
+// Receipts returns what a site has delivered for the requested refs. The site signs the receipts with the key
+// of its certificate, so that no agent on the route can forge them.
 func (s *SiteHandlers) Receipts(ctx context.Context, req *adminv1.ReceiptsRequest) (*adminv1.ReceiptsResponse, error) {
 	if len(req.GetRefs()) > maxReceipts {
 		return nil, status.Errorf(codes.InvalidArgument, "%d refs, at most %d", len(req.GetRefs()), maxReceipts)
@@ -23,7 +24,8 @@ func (s *SiteHandlers) Receipts(ctx context.Context, req *adminv1.ReceiptsReques
 		})
 }
 
-// Unused implements adminv1.AdminServiceServer.
+// Unused returns which of the given expired records are no longer present at any site of this group or below
+// it.
 func (s *SiteHandlers) Unused(ctx context.Context, req *adminv1.UnusedRequest) (*adminv1.UnusedResponse, error) {
 	return s.Expiry.Unused(ctx, req)
 }

@@ -19,7 +19,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// FinishRestore implements adminv1.AdminServiceServer.
+// FinishRestore completes the restore of headquarters from a backup. It reports the changes that the groups
+// have and the backup lacks, takes them back into the catalog, and lets the groups follow the restored
+// catalog. With the option "fresh", it starts an empty catalog instead.
 func (s *CatalogHandlers) FinishRestore(
 	ctx context.Context, req *adminv1.FinishRestoreRequest,
 ) (*adminv1.FinishRestoreResponse, error) {
@@ -53,7 +55,9 @@ func (s *CatalogHandlers) FinishRestore(
 		})
 }
 
-// AcceptEpoch implements adminv1.AdminServiceServer.
+// AcceptEpoch lets this group follow a catalog that does not continue the one it has. An epoch is the ID of
+// one history of the catalog, and a restore from a backup starts a new one. With the option "move back", the
+// group also gives up its tags and settings that are newer than the backup.
 func (s *CatalogHandlers) AcceptEpoch(
 	ctx context.Context, req *adminv1.AcceptEpochRequest,
 ) (*adminv1.AcceptEpochResponse, error) {
@@ -61,6 +65,7 @@ func (s *CatalogHandlers) AcceptEpoch(
 	if err != nil {
 		return nil, err
 	}
+
 	return route.AtLeader(ctx, s.Router, actor, route.Ask, req, adminv1.AdminServiceClient.AcceptEpoch,
 		func(ctx context.Context) (*adminv1.AcceptEpochResponse, error) {
 			resp, err := s.acceptEpoch(ctx, actor, req.GetEpoch())
@@ -74,12 +79,15 @@ func (s *CatalogHandlers) AcceptEpoch(
 		})
 }
 
+// acceptEpoch runs at the leader, and accepts the given epoch. An empty epoch means the one that the parent
+// offers.
 func (s *CatalogHandlers) acceptEpoch(ctx context.Context, actor, epoch string) (*adminv1.AcceptEpochResponse, error) {
 	snap := s.Node.Catalog()
 	followsParent := !s.Config.Headquarters() && s.Node.ForeignEpoch() == "" && s.Node.Detached() == ""
 	hasNewEpoch := len(snap.Ancestors()) > 0 || snap.Accepted() != ""
 	if epoch == "" && followsParent && hasNewEpoch {
-		// The group was quicker than the person, or than a script that accepts after each restore.
+		// The group has already switched to the new epoch, before the person or a script that runs after each
+		// restore could accept it. Report success, and change nothing.
 		held := snap.Position()
 		return &adminv1.AcceptEpochResponse{
 			Epoch:        cmp.Or(snap.Accepted(), held.GetEpoch()),
@@ -87,11 +95,13 @@ func (s *CatalogHandlers) acceptEpoch(ctx context.Context, actor, epoch string) 
 			HeldRevision: held.GetRevision(),
 		}, nil
 	}
+
 	loses := s.Node.EpochLoss(epoch)
 	epoch, held, err := s.Node.AcceptEpoch(ctx, actor, epoch)
 	if err != nil {
 		return nil, err
 	}
+
 	s.Events.Normal("EpochAccepted", "",
 		fmt.Sprintf("%s accepted epoch %s in place of epoch %s, which was held up to revision %d", actor, epoch,
 			held.GetEpoch(), held.GetRevision()))
@@ -103,8 +113,9 @@ func (s *CatalogHandlers) acceptEpoch(ctx context.Context, actor, epoch string) 
 	}, nil
 }
 
-// checkNoLostRelease refuses to roll back a rollout of the backup if a later release has followed it, whose rollout the
-// restore has lost. The person means that release.
+// checkNoLostRelease returns an error if the rollout r must not be rolled back after a restore. That is the
+// case if r comes from the backup, and was followed by a later release whose rollout the restore has lost. The
+// person then wants to roll back that later release, and not r.
 func (s *RolloutHandlers) checkNoLostRelease(r *catalogv1.Rollout) error {
 	snap := s.Node.Catalog()
 	history := recovery.HistoryOf(snap)
@@ -113,6 +124,7 @@ func (s *RolloutHandlers) checkNoLostRelease(r *catalogv1.Rollout) error {
 		digest := item.GetTarget().GetDigest()
 		rec, _ := snap.Get(ref)
 		currentDigest := catalog.TagDigest(rec)
+
 		wasReplacedBeforeRestore := r.GetSettled() && currentDigest != "" && currentDigest != digest && history.IsRestored(rec, currentDigest)
 		isNewerAtASite := history.IsRestored(rec, digest) && s.keepsOtherImage(rec)
 		if wasReplacedBeforeRestore || recovery.IsUndecided(rec) || isNewerAtASite {
@@ -124,7 +136,8 @@ func (s *RolloutHandlers) checkNoLostRelease(r *catalogv1.Rollout) error {
 	return nil
 }
 
-// keepsOtherImage reports whether a site keeps an image by a tag that is newer than the backup, and that the record lacks.
+// keepsOtherImage reports whether some site keeps an image under the record's tag that is newer than the
+// backup, and that the record does not contain.
 func (s *RolloutHandlers) keepsOtherImage(rec *catalogv1.Record) bool {
 	ref := catalog.RefOf(rec)
 	health := s.Node.Health(ref)
