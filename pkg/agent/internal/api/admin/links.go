@@ -27,10 +27,10 @@ type LinkHandlers struct {
 // the agents. While the group has no leader, the response contains only this site's data.
 func (s *LinkHandlers) Links(ctx context.Context, req *adminv1.LinksRequest) (*adminv1.LinksResponse, error) {
 	actor, err := s.actor(ctx)
-	if err == nil {
-		err = s.Node.CheckReplayed()
-	}
 	if err != nil {
+		return nil, err
+	}
+	if err := s.Node.CheckReplayed(); err != nil {
 		return nil, err
 	}
 
@@ -42,13 +42,18 @@ func (s *LinkHandlers) Links(ctx context.Context, req *adminv1.LinksRequest) (*a
 	resp, err := route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Links,
 		func(ctx context.Context) (*adminv1.LinksResponse, error) {
 			top := cmp.Or(req.GetGroup(), s.Config.Group)
-			if view := s.Node.Health(); view.Group(top) == nil && !grouppath.Within(s.Config.Group, top) {
-				return nil, s.Overview.UnknownGroup(view, top)
+			health := s.Node.Health()
+			if health.Group(top) == nil && !grouppath.Within(s.Config.Group, top) {
+				return nil, s.Overview.UnknownGroup(health, top)
 			}
-			if s.Tunnel { // the agent above shares the answer
-				return s.gatherLinks(ctx, actor, top, req), nil
+
+			// Callers share a recent answer, so that many readers do not load the links. For a call through the
+			// tunnel, the agent above has already done that.
+			gather := func() *adminv1.LinksResponse { return s.gatherLinks(ctx, actor, top, req) }
+			if s.Tunnel {
+				return gather(), nil
 			}
-			return s.Traffic.Share(ctx, req, func() *adminv1.LinksResponse { return s.gatherLinks(ctx, actor, top, req) })
+			return s.Traffic.Share(ctx, req, gather)
 		})
 	if route.WithoutLeader(err) {
 		resp = s.Traffic.Part(req)
@@ -65,23 +70,31 @@ func (s *LinkHandlers) gatherLinks(
 ) *adminv1.LinksResponse {
 	ctx, cancel := route.WithTierTimeout(ctx, topTimeout)
 	defer cancel()
-	answers, absent := route.Each(ctx, s.Router, actor,
-		func(*treev1.SiteHealth) bool {
-			return grouppath.Within(s.Config.Group, top) && !s.Config.Headquarters()
-		},
-		func(group string) bool { return grouppath.Within(group, top) || grouppath.Within(top, group) },
+
+	// Headquarters has no link to a parent, so its members are not asked.
+	askMember := func(*treev1.SiteHealth) bool {
+		return grouppath.Within(s.Config.Group, top) && !s.Config.Headquarters()
+	}
+	askGroup := func(group string) bool { return grouppath.Within(group, top) || grouppath.Within(top, group) }
+	answers, absent := route.Each(ctx, s.Router, actor, askMember, askGroup,
 		func(ctx context.Context, c adminv1.AdminServiceClient, group string) (*adminv1.LinksResponse, error) {
 			return c.Links(ctx, &adminv1.LinksRequest{Group: top, Here: group == s.Config.Group, Day: req.GetDay()})
 		})
+
 	health := s.Node.Health()
+	parts := append([]*adminv1.LinksResponse{s.Traffic.Part(req)}, answers...)
+	resp := s.Traffic.Merge(top, health.Groups, parts, absent)
+
+	// A group is fetching if its carrier, the member that uses the link, has content left to fetch.
 	isFetching := map[string]bool{}
-	resp := s.Traffic.Merge(top, health.Groups, append([]*adminv1.LinksResponse{s.Traffic.Part(req)}, answers...), absent)
 	for _, h := range health.Sites {
 		if h.GetBytesLeft() > 0 && health.Group(h.GetGroup()).GetCarrier() == h.GetSite() {
 			isFetching[h.GetGroup()] = true
 		}
 	}
-	traffic.AddRoutes(resp.Links, budgets.NewLimits(s.Node.Catalog(), s.Config.Group, health.Groups), isFetching, s.Env.Now())
+	limits := budgets.NewLimits(s.Node.Catalog(), s.Config.Group, health.Groups)
+	traffic.AddRoutes(resp.Links, limits, isFetching, s.Env.Now())
+
 	route.SortAbsent(resp.Absent)
 	return resp
 }

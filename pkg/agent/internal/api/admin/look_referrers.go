@@ -33,8 +33,11 @@ import (
 // large repository.
 const maxTagProbes = 24
 
-// lookForReferrers answers a look with subjects. It changes nothing.
-func (s *PublishHandlers) lookForReferrers(ctx context.Context, req *adminv1.PublishRequest) (*adminv1.PublishResponse, error) {
+// lookForReferrers answers a look (see Look) that has subjects. The subjects are the digests of the manifests
+// whose referrers and signature tags are wanted, and the first is the image itself. It changes nothing.
+func (s *PublishHandlers) lookForReferrers(
+	ctx context.Context, req *adminv1.PublishRequest,
+) (*adminv1.PublishResponse, error) {
 	ref, err := overview.ParseRef(req.GetLook())
 	if err != nil {
 		return nil, err
@@ -59,8 +62,11 @@ func (s *PublishHandlers) lookForReferrers(ctx context.Context, req *adminv1.Pub
 	return resp, s.Explainer.CallerError(ctx, ref, err)
 }
 
-// readReferrers returns what this registry has attached to some manifests. The first one is the image.
-func (s *PublishHandlers) readReferrers(ctx context.Context, ref catalog.Ref, subjects []string) (*adminv1.PublishResponse, error) {
+// readReferrers returns the referrers and the unpublished signature tags that this registry has for the given
+// subjects, and for the child manifests of the image. The first subject is the image.
+func (s *PublishHandlers) readReferrers(
+	ctx context.Context, ref catalog.Ref, subjects []string,
+) (*adminv1.PublishResponse, error) {
 	image := subjects[0]
 	children, err := s.readChildManifests(ctx, ref.Repository, image)
 	if err != nil {
@@ -102,10 +108,11 @@ func (s *PublishHandlers) readReferrers(ctx context.Context, ref catalog.Ref, su
 // platforms. It skips the indexes that this site does not have or may not pull.
 func (s *PublishHandlers) readChildManifests(ctx context.Context, repo, image string) (children []string, err error) {
 	indexes := []string{image}
-	for i := 0; i < len(indexes) && len(children) < registry.MaxClosureManifests; i++ { // the list grows
+	// The loop appends nested indexes to the list that it iterates over.
+	for i := 0; i < len(indexes) && len(children) < registry.MaxClosureManifests; i++ {
 		m, err := s.Content.ReadManifest(ctx, repo, indexes[i])
 		if errors.Is(err, transfer.ErrNotFound) || errors.Is(err, registry.ErrPullRule) {
-			continue // the site that has published the image names its parts
+			continue // The site that has published the image reports its child manifests.
 		}
 		if err != nil {
 			return nil, err
@@ -125,9 +132,13 @@ func (s *PublishHandlers) readChildManifests(ctx context.Context, repo, image st
 	return children, nil
 }
 
-// findSignatureTags returns the unpublished tags of cosign's scheme for some manifests, and for those signatures in turn.
-func (s *PublishHandlers) findSignatureTags(ctx context.Context, repo string, subjects []string) (unpublished []string, err error) {
-	for seen := subjects; len(subjects) > 0; {
+// findSignatureTags returns the unpublished cosign tags of the given manifests. A signature can be signed itself,
+// so the search repeats with the manifests that it has found, until it finds no more.
+func (s *PublishHandlers) findSignatureTags(
+	ctx context.Context, repo string, subjects []string,
+) (unpublished []string, err error) {
+	seen := subjects
+	for len(subjects) > 0 {
 		tags, err := s.possibleSignatureTags(ctx, repo, subjects)
 		if err != nil {
 			return nil, err
@@ -148,7 +159,10 @@ func (s *PublishHandlers) findSignatureTags(ctx context.Context, repo string, su
 				unpublished = append(unpublished, tag)
 			}
 		}
-		subjects = slices.DeleteFunc(served, func(digest string) bool { return digest == "" || slices.Contains(seen, digest) })
+
+		subjects = slices.DeleteFunc(served, func(digest string) bool {
+			return digest == "" || slices.Contains(seen, digest)
+		})
 		seen = unionDigests(seen, subjects)
 	}
 	return unpublished, nil
@@ -186,13 +200,13 @@ func (s *PublishHandlers) possibleSignatureTags(ctx context.Context, repo string
 func (s *PublishHandlers) readSignatureTag(ctx context.Context, ref catalog.Ref) (digest string, isNew bool, err error) {
 	digest, err = s.Registry.Observe(ctx, ref)
 	if errors.Is(err, registry.ErrPullRule) {
-		return "", true, nil // it exists, and a publish explains the refusal
+		return "", true, nil // The tag exists. A publish will explain why the registry refuses to serve it.
 	}
 	if err != nil {
 		return "", false, err
 	}
 	if s.Publisher.Announced.Expects(queue.KeyOf(ref), digest) {
-		return digest, true, nil // the registry is about to show a push, and a publish waits for it
+		return digest, true, nil // A push is about to appear in the registry, and a publish waits for it.
 	}
 
 	_, rec := s.Desired.Record(ref)

@@ -52,6 +52,8 @@ func (s *GroupHandlers) AddMember(
 				}
 				return s.Router.Group(g).AddMember(peers.OnBehalf(ctx, actor), req)
 			}
+
+			// A request with the option "again" succeeds without a change if the site is already a member.
 			if info := s.memberInfo(req.GetSite()); req.GetAgain() && info != nil {
 				return s.addMemberResponse(info), nil
 			}
@@ -246,7 +248,9 @@ func (s *GroupHandlers) Tree(req *adminv1.TreeRequest, stream grpc.ServerStreami
 	if err != nil {
 		return err
 	}
-	return route.WatchAtLeader(s.Router, actor, route.ReadStatus, req, req.GetWatch(), stream, adminv1.AdminServiceClient.Tree,
+
+	return route.WatchAtLeader(s.Router, actor, route.ReadStatus, req, req.GetWatch(), stream,
+		adminv1.AdminServiceClient.Tree,
 		func(noLeaderReason string) error {
 			if req.GetMembersOnly() && req.GetGroup() == s.Config.Group {
 				return stream.Send(s.Overview.Members())

@@ -16,11 +16,14 @@ type Page struct{ Server *Server }
 
 var _ webpage.Fabric = Page{}
 
-// localStream is the stream of a call within the process.
+// localStream is the server stream of a call within the process. It passes each message to a function.
 type localStream[T any] struct {
-	grpc.ServerStream // nil: its other methods are not used
-	ctx               context.Context
-	send              func(*T) error
+	// ServerStream is always nil. It only completes the interface, since the handlers call none of its methods
+	// other than Context.
+	grpc.ServerStream
+
+	ctx  context.Context
+	send func(*T) error
 }
 
 func (s localStream[T]) Context() context.Context { return s.ctx }
@@ -88,7 +91,8 @@ func (p Page) Conflicts(ctx context.Context) (*adminv1.ConflictsResponse, error)
 
 // Deletions implements web.Lists.
 func (p Page) Deletions(ctx context.Context) (*adminv1.DeletionsResponse, error) {
-	if err := p.Server.CatalogHandlers.requireHeadquarters("ask for deletions"); err != nil { // a waiting subscription is in the tree
+	// Below headquarters, the only deletions are those of a pending subscription, which the tree already displays.
+	if err := p.Server.CatalogHandlers.requireHeadquarters("ask for deletions"); err != nil {
 		return nil, err
 	}
 	return p.Server.Deletions(ctx, &adminv1.DeletionsRequest{})

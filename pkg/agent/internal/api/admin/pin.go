@@ -36,7 +36,8 @@ func (s *PublishHandlers) pin(
 	return s.followPublish(ctx, req, ref, rec, localStream[adminv1.PublishResponse]{
 		ctx: ctx,
 		send: func(p *adminv1.PublishResponse) error {
-			p.PinnedUntil, p.Message = catalog.PinnedUntil(rec), joinNotes(p.GetMessage(), note)
+			p.PinnedUntil = catalog.PinnedUntil(rec)
+			p.Message = joinNotes(p.GetMessage(), note)
 			return out.Send(p)
 		},
 	})

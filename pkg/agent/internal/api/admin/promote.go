@@ -99,6 +99,8 @@ func (s *RolloutHandlers) startRollout(
 	ctx context.Context, req *adminv1.StartRolloutRequest, actor string,
 ) (*adminv1.StartRolloutResponse, error) {
 	planner := s.Planner
+
+	// Requests for the same release run one at a time.
 	if release := req.GetRelease(); release != nil && !req.GetDryRun() {
 		unlock, err := s.Releases.Take(ctx, release.GetName())
 		if err != nil {
@@ -114,7 +116,8 @@ func (s *RolloutHandlers) startRollout(
 	}
 	if released != nil {
 		r := released.GetRollout()
-		return s.publishReferrersOfExisting(ctx, req, released, slices.Concat(r.GetItems(), r.GetUnchanged()), actor)
+		items := slices.Concat(r.GetItems(), r.GetUnchanged())
+		return s.publishReferrersOfExisting(ctx, req, released, items, actor)
 	}
 
 	s.awaitRollbacks(ctx, req)
@@ -122,8 +125,11 @@ func (s *RolloutHandlers) startRollout(
 	if err != nil {
 		return nil, err
 	}
+
+	// Start nothing if a running rollout has the same images and the same plan.
 	if r := planner.FindRunning(req, plan, items); r != nil {
-		return s.publishReferrersOfExisting(ctx, req, &adminv1.StartRolloutResponse{Rollout: r, Existing: true}, items, actor)
+		resp := &adminv1.StartRolloutResponse{Rollout: r, Existing: true}
+		return s.publishReferrersOfExisting(ctx, req, resp, items, actor)
 	}
 	if err := planner.CheckUnderWay(req); err != nil {
 		return nil, err
@@ -153,7 +159,9 @@ func (s *RolloutHandlers) startRollout(
 	if err != nil {
 		return nil, err
 	}
-	resp := &adminv1.StartRolloutResponse{Warnings: slices.Concat(planner.WarnUnprotected(plan, items), warnings, reporterWarnings)}
+	resp := &adminv1.StartRolloutResponse{
+		Warnings: slices.Concat(planner.WarnUnprotected(plan, items), warnings, reporterWarnings),
+	}
 	planner.ReportRolledBack(items, unchanged, resp)
 
 	id := cmp.Or(req.GetRolloutId(), strings.ToLower(rand.Text()[:rolloutIDLength]))
@@ -191,7 +199,8 @@ func (s *RolloutHandlers) startRollout(
 func (s *RolloutHandlers) resolvePlanAndItems(
 	ctx context.Context, req *adminv1.StartRolloutRequest, actor string,
 ) (*catalogv1.Plan, []*catalogv1.RolloutItem, []string, error) {
-	plan, planWarnings, err := s.Planner.Plan(req, s.Node.Health()) // first, since Items may publish a push
+	// The plan is checked first, because resolving the items may publish a push.
+	plan, planWarnings, err := s.Planner.Plan(req, s.Node.Health())
 	if err != nil {
 		return nil, nil, nil, err
 	}
@@ -199,7 +208,9 @@ func (s *RolloutHandlers) resolvePlanAndItems(
 	if err != nil {
 		return nil, nil, nil, err
 	}
-	if err := checkMayPublish(ctx, items); err != nil { // the request may name another target
+
+	// Check access to the resolved items, since the request may promote into another repository.
+	if err := checkMayPublish(ctx, items); err != nil {
 		return nil, nil, nil, err
 	}
 
@@ -231,11 +242,13 @@ func (s *RolloutHandlers) commitStart(
 ) (*adminv1.StartRolloutResponse, error) {
 	checked := map[string]bool{}
 	for _, item := range start.GetRollout().GetItems() {
-		if repo := item.GetRepository(); !checked[repo] {
-			checked[repo] = true
-			if err := s.CheckProject(ctx, repo); err != nil {
-				return nil, status.Error(codes.FailedPrecondition, err.Error())
-			}
+		repo := item.GetRepository()
+		if checked[repo] {
+			continue
+		}
+		checked[repo] = true
+		if err := s.CheckProject(ctx, repo); err != nil {
+			return nil, status.Error(codes.FailedPrecondition, err.Error())
 		}
 	}
 
@@ -247,19 +260,25 @@ func (s *RolloutHandlers) commitStart(
 
 	ctx, span := s.Tracer.Start(s.Tracer.Join(ctx, peers.CallerTrace(ctx)), rollout.SpanPromote)
 	start.Rollout.Traceparent = span.Traceparent()
-	if err := s.Node.Change(ctx, actor,
-		&catalogv1.Change{Kind: &catalogv1.Change_StartRollout{StartRollout: start}}); err != nil {
+	change := &catalogv1.Change{Kind: &catalogv1.Change_StartRollout{StartRollout: start}}
+	if err := s.Node.Change(ctx, actor, change); err != nil {
+		// An identical request may have started its rollout first. If so, return that rollout.
 		proposed := start.GetRollout()
-		running := s.Planner.FindRunning(req, proposed.GetPlan(), slices.Concat(proposed.GetItems(), proposed.GetUnchanged()))
-		if running != nil && running.GetId() != proposed.GetId() { // an equal job was faster
+		items := slices.Concat(proposed.GetItems(), proposed.GetUnchanged())
+		running := s.Planner.FindRunning(req, proposed.GetPlan(), items)
+		if running != nil && running.GetId() != proposed.GetId() {
 			return &adminv1.StartRolloutResponse{Rollout: running, Existing: true}, nil
 		}
 		return nil, changeStatus(err)
 	}
-	resp.Rollout = cmp.Or(s.Node.Catalog().Rollout(start.Rollout.Id), start.Rollout) // this member may be cut off now
+
+	// This member may have been cut off since the commit, so its catalog may lack the new rollout.
+	resp.Rollout = cmp.Or(s.Node.Catalog().Rollout(start.Rollout.Id), start.Rollout)
 	rollout.TracePromotion(span, resp.Rollout)
 	resp.Warnings = append(resp.Warnings, s.Planner.EndReplaced(ctx, resp.Rollout, req.GetOthers(), actor)...)
-	resp.Warnings = append(resp.Warnings, s.Planner.CheckArtifacts(ctx, resp.Rollout)...) // a script may have asked for no preview
+
+	// The preview checks the artifacts, too, but a script may start a rollout without a preview.
+	resp.Warnings = append(resp.Warnings, s.Planner.CheckArtifacts(ctx, resp.Rollout)...)
 	return resp, nil
 }
 
@@ -267,14 +286,23 @@ func (s *RolloutHandlers) commitStart(
 // image shortly before their reports arrive. Without this wait, a pipeline that has already seen the old image
 // would be refused because the rollback is still running.
 func (s *RolloutHandlers) awaitRollbacks(ctx context.Context, req *adminv1.StartRolloutRequest) {
-	const maxWait, pollInterval = 2 * time.Second, 50 * time.Millisecond
-	isRequested := func(it *catalogv1.RolloutItem) bool {
-		return slices.ContainsFunc(req.GetRefs(), func(ref string) bool { return strings.HasPrefix(ref, it.GetRepository()+":") })
+	const (
+		maxWait      = 2 * time.Second
+		pollInterval = 50 * time.Millisecond
+	)
+
+	isRequested := func(item *catalogv1.RolloutItem) bool {
+		return slices.ContainsFunc(req.GetRefs(), func(ref string) bool {
+			return strings.HasPrefix(ref, item.GetRepository()+":")
+		})
 	}
 	blocksRequest := func(r *catalogv1.Rollout) bool {
-		return r.GetPhase() == catalog.RolloutRollingBack && !req.GetSupersede() && slices.ContainsFunc(r.GetItems(), isRequested)
+		isRollingBack := r.GetPhase() == catalog.RolloutRollingBack
+		return isRollingBack && !req.GetSupersede() && slices.ContainsFunc(r.GetItems(), isRequested)
 	}
-	for began := time.Now(); slices.ContainsFunc(s.Node.Catalog().Rollouts(), blocksRequest); {
+
+	began := time.Now()
+	for slices.ContainsFunc(s.Node.Catalog().Rollouts(), blocksRequest) {
 		if time.Since(began) >= maxWait || !wait.Sleep(ctx, pollInterval) {
 			return
 		}
@@ -285,7 +313,8 @@ func (s *RolloutHandlers) awaitRollbacks(ctx context.Context, req *adminv1.Start
 func checkMayEnd(ctx context.Context, rollouts []*catalogv1.Rollout) error {
 	for _, r := range rollouts {
 		if err := checkMayPublish(ctx, r.GetItems()); err != nil {
-			return status.Errorf(codes.PermissionDenied, "this would end rollout %s: %s", r.GetId(), status.Convert(err).Message())
+			return status.Errorf(codes.PermissionDenied, "this would end rollout %s: %s",
+				r.GetId(), status.Convert(err).Message())
 		}
 	}
 	return nil

@@ -17,23 +17,27 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// This file publishes the referrers of the images in a promotion, such as their signatures, so that the sites
+// get them together with the images. The search itself is in referrers.go.
+
 const (
-	// defaultSearchTimeout bounds the search for the referrers of a promotion if the call has no deadline.
+	// defaultSearchTimeout limits the search for the referrers of a promotion if the call has no deadline.
 	defaultSearchTimeout = 20 * time.Second
-	// maxConcurrentSearches is the number of images whose referrers are searched for at the same time.
+	// maxConcurrentSearches is the maximum number of images whose referrers are searched for at the same time.
 	maxConcurrentSearches = 16
-	// signatureCopyTimeout is how long rollouts may take to copy a signature into another repository, and signatureCopyPoll the time between
-	// two checks.
+
+	// signatureCopyTimeout limits the wait for rollouts to copy a signature into another repository.
 	signatureCopyTimeout = 2 * time.Second
-	signatureCopyPoll    = 20 * time.Millisecond
+	// signatureCopyPoll is the pause between two checks during that wait.
+	signatureCopyPoll = 20 * time.Millisecond
 )
 
 // publishReferrersOfExisting handles a request whose images an existing rollout has delivered or is
 // delivering. The images may have been signed since that rollout started, so it publishes their referrers. It
 // returns resp with any warnings added.
 func (s *RolloutHandlers) publishReferrersOfExisting(
-	ctx context.Context, req *adminv1.StartRolloutRequest, resp *adminv1.StartRolloutResponse, items []*catalogv1.RolloutItem,
-	actor string,
+	ctx context.Context, req *adminv1.StartRolloutRequest, resp *adminv1.StartRolloutResponse,
+	items []*catalogv1.RolloutItem, actor string,
 ) (*adminv1.StartRolloutResponse, error) {
 	hasFailed := catalog.Ended(resp.GetRollout()) && resp.GetRollout().GetPhase() != catalog.RolloutSucceeded
 	isReadOnly := req.GetDryRun() && !req.GetPublishReferrers()
@@ -73,7 +77,8 @@ func (s *RolloutHandlers) publishReferrers(
 ) (found [][]*catalogv1.Descriptor, warnings []string, err error) {
 	searchTimeout := defaultSearchTimeout
 	if deadline, ok := ctx.Deadline(); ok {
-		searchTimeout = time.Until(deadline) * 2 / 3 // the rest of the call needs some time, too
+		// Leave a third of the time for the rest of the call.
+		searchTimeout = time.Until(deadline) * 2 / 3
 	}
 	searchCtx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
@@ -110,7 +115,7 @@ func (s *PublishHandlers) publishItemReferrers(
 	source := catalog.Ref{Repository: item.GetSourceRepository(), Tag: item.GetSourceTag()}
 	target := catalog.Ref{Repository: item.GetRepository(), Tag: item.GetTag()}
 	if image == "" || source.Repository == "" {
-		return nil, nil, nil // the item removes a tag, or takes back another rollout
+		return nil, nil, nil // The item removes a tag, or reverts another rollout.
 	}
 
 	// An urgent fix must be possible while a registry of headquarters is down. Skipping it is safe, because
@@ -123,7 +128,9 @@ func (s *PublishHandlers) publishItemReferrers(
 	if err := search.addToRecord(ctx, target); err != nil {
 		return nil, nil, err
 	}
-	if _, rec := s.Desired.Record(target); target.Repository == source.Repository || catalog.TagDigest(rec) != image {
+
+	_, rec := s.Desired.Record(target)
+	if target.Repository == source.Repository || catalog.TagDigest(rec) != image {
 		return search.referrers, search.notes, nil
 	}
 

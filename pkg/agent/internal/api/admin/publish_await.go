@@ -16,17 +16,20 @@ import (
 // before it tells the caller that no registry has the push.
 
 const (
-	// restartTimeout bounds that wait, and restartPoll is the time between two attempts.
+	// restartTimeout limits the wait for a member that may be restarting.
 	restartTimeout = 30 * time.Second
-	restartPoll    = time.Second
-	// maxAwaitedSilence is the silence after which a member is not waited for.
+	// restartPoll is the pause between two attempts during that wait.
+	restartPoll = time.Second
+	// maxAwaitedSilence is how long a member may have been silent for a publish to still wait for it.
 	maxAwaitedSilence = 5 * time.Minute
 )
 
 // silentMemberError means that a push may be in the registry of a member that does not answer.
 type silentMemberError struct {
-	site     string
-	finalErr error // what the caller gets if the wait has ended
+	site string
+	// finalErr is the error that the caller gets when the wait has ended. It is nil only if the attempt was
+	// allowed to wait, and the member has just become silent.
+	finalErr error
 }
 
 func (e *silentMemberError) Error() string { return e.site + " does not answer, and may have the push" }
@@ -53,8 +56,11 @@ func (s *PublishHandlers) retryWhileMemberSilent(ctx context.Context, ref catalo
 		if !mayWait || isGone {
 			return silentErr.finalErr
 		}
-		if first { // the caller gets no message yet, since the first one means that the image is published
-			s.Logger.Info("a publish waits for a member that may have its push", "ref", ref.String(), "member", silentErr.site)
+
+		// The wait is only logged, because the first message to the caller would mean that the image is published.
+		if first {
+			s.Logger.Info("a publish waits for a member that may have its push",
+				"ref", ref.String(), "member", silentErr.site)
 		}
 		if !wait.Sleep(ctx, restartPoll) {
 			return ctx.Err()

@@ -34,7 +34,8 @@ func (s *PublishHandlers) followPublish(
 	stream grpc.ServerStreamingServer[adminv1.PublishResponse],
 ) error {
 	want := wantedDigest(req)
-	if published := rec.GetTarget().GetDigest(); want != "" && want != published && !catalog.IsPin(rec) {
+	published := rec.GetTarget().GetDigest()
+	if want != "" && want != published && !catalog.IsPin(rec) {
 		return overview.OtherDigest(ref, want, published)
 	}
 
@@ -129,7 +130,7 @@ func (s *PublishHandlers) followRecord(
 	}
 
 	// This member is the leader, so it computes the status itself.
-	return follower.result(s.Router.Repeat(ctx, true, route.RefreshInterval, func() error {
+	err = s.Router.Repeat(ctx, true, route.RefreshInterval, func() error {
 		current, ok := s.Node.Catalog().Get(ref)
 		if !ok {
 			return status.Errorf(codes.Aborted, "%s is no longer in the catalog", ref)
@@ -139,22 +140,29 @@ func (s *PublishHandlers) followRecord(
 			refStatus.NoRoot = s.Config.Site + " is no longer the root of headquarters"
 		}
 		return follower.update(refStatus)
-	}))
+	})
+	return follower.result(err)
 }
 
 // publishFollower converts each new status of a ref into a progress message of a publish, and decides when the
 // publish is done.
 type publishFollower struct {
-	handlers    *PublishHandlers
-	ref         catalog.Ref
-	rec         *catalogv1.Record // that is followed
-	wait        bool              // until it is everywhere
-	goal        *adminv1.WaitGoal // nil: wait means every site
-	exactDigest bool              // a later digest does not count
-	send        func(*adminv1.PublishResponse) error
+	handlers *PublishHandlers
+	ref      catalog.Ref
+	rec      *catalogv1.Record // the record that was published
+	send     func(*adminv1.PublishResponse) error
 
-	lastSent    *adminv1.PublishResponse
-	deliveredAt map[string]*timestamppb.Timestamp // by site: since when it was seen to show the record
+	// wait is true if the caller waits for the sites, and not only for the copies at headquarters.
+	wait bool
+	// goal selects the sites to wait for. If it is nil, the caller waits for all sites.
+	goal *adminv1.WaitGoal
+	// exactDigest is true if the caller named a digest, so that the publish fails if another image replaces it.
+	exactDigest bool
+
+	// lastSent is the last message that was sent. It is nil at first.
+	lastSent *adminv1.PublishResponse
+	// deliveredAt has, for each site, the time when the follower first saw that the site serves the image.
+	deliveredAt map[string]*timestamppb.Timestamp
 }
 
 // errPublishDone is returned by update to stop watching the status when the publish is done.
@@ -198,12 +206,14 @@ func (f *publishFollower) update(where *adminv1.WhereResponse) error {
 
 	ended := !f.wait || progress.GetDelivered()+progress.GetLeft() == progress.GetSites()
 	if f.wait && f.goal != nil {
-		if where.GetNoRoot() != "" { // only a root knows which sites are offline; the caller asks again
+		// Only the leader knows which sites are offline. The caller repeats the request after this error.
+		if where.GetNoRoot() != "" {
 			return status.Error(codes.Unavailable, where.GetNoRoot())
 		}
 		outcome := waitgoal.Judge(f.goal, where.GetSites())
 		setCounts(progress, outcome.Count)
-		progress.SitesWanted, ended = uint32(outcome.Wanted), outcome.Ended()
+		progress.SitesWanted = uint32(outcome.Wanted)
+		ended = outcome.Ended()
 	}
 
 	progress.Done = ended && progress.GetCopies() >= progress.GetCopiesWanted()
@@ -253,7 +263,9 @@ func (s *PublishHandlers) publishProgress(
 		out.BytesLeft += site.GetBytesLeft()
 	}
 	setCounts(out, count)
-	out.Copies, out.CopiesWanted, out.CopiesBelow = uint32(copies.total()), uint32(copies.wanted()), copies.copiesBelow
+	out.Copies = uint32(copies.total())
+	out.CopiesWanted = uint32(copies.wanted())
+	out.CopiesBelow = copies.copiesBelow
 	out.Urgent = catalog.Urgent(rec, s.Env.Now())
 
 	// The notes mention urgency, sites for which two agents claim the same name, and missing copies.
@@ -271,7 +283,8 @@ func (s *PublishHandlers) publishProgress(
 		notes = append(notes, overview.DescribePush(push).GetText())
 	}
 	unread := slices.DeleteFunc(slices.Clone(where.GetUnread()), (*treev1.UnreadRegistry).GetPolled)
-	notes = append(append(notes, overview.DescribeUnread(unread)...), where.GetNotes()...)
+	notes = append(notes, overview.DescribeUnread(unread)...)
+	notes = append(notes, where.GetNotes()...)
 	out.Message = joinNotes(notes...)
 	return out
 }

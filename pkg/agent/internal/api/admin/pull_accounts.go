@@ -45,7 +45,8 @@ func (s *AccessHandlers) PullAccounts(
 				return nil, status.FromContextError(err).Err()
 			}
 			defer s.hashLock.Unlock()
-			resp.Secret, resp.SecretChecked = pull.TableOf(s.Node.Catalog().Access()).FindSecret(req.GetAccount(), req.GetSecret())
+			table := pull.TableOf(s.Node.Catalog().Access())
+			resp.Secret, resp.SecretChecked = table.FindSecret(req.GetAccount(), req.GetSecret())
 			return resp, nil
 		})
 }
@@ -107,7 +108,8 @@ func (s *AccessHandlers) changePullAccount(
 
 	for tries := 0; ; tries++ {
 		before := pull.TableOf(s.Node.Catalog().Access())
-		change, err := pull.Edit{Request: req, Actor: actor, Now: s.Env.Now(), Headquarters: s.Config.Group}.Apply(before)
+		edit := pull.Edit{Request: req, Actor: actor, Now: s.Env.Now(), Headquarters: s.Config.Group}
+		change, err := edit.Apply(before)
 		if err != nil {
 			return nil, err
 		}
@@ -125,7 +127,8 @@ func (s *AccessHandlers) changePullAccount(
 
 		snap := s.Node.Catalog()
 		after := pull.TableOf(snap.Access()).Account(req.GetName())
-		warnings := faults.FabricOf(snap, s.Config.Group).PullAccount(before.Account(req.GetName()), after, s.Node.Health().Sites)
+		fabric := faults.FabricOf(snap, s.Config.Group)
+		warnings := fabric.PullAccount(before.Account(req.GetName()), after, s.Node.Health().Sites)
 		return &adminv1.ChangePullAccountResponse{Account: after, Warnings: warnings}, nil
 	}
 }

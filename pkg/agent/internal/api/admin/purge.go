@@ -42,6 +42,7 @@ func (s *RecordHandlers) purge(
 	return retryChanged(ctx, s.Env, ref, func() (*adminv1.PurgeResponse, error) {
 		rec, err := s.Overview.Named(ref)
 		if err != nil && catalog.PinnedDigest(ref.Tag) != "" {
+			// An image can be purged by its digest even if the catalog has no pin for it.
 			rec, err = s.Publisher.PlaceholderPin(ctx, ref)
 		}
 		wasPurged := catalog.IsPurge(rec)
@@ -56,8 +57,9 @@ func (s *RecordHandlers) purge(
 			rec, err = s.Publisher.Purge(ctx, rec, actor)
 		}
 		if errors.Is(err, causes.ErrChanged) {
-			return nil, err
-		} else if err != nil {
+			return nil, err // retryChanged makes another attempt.
+		}
+		if err != nil {
 			return nil, s.Explainer.CallerError(ctx, ref, err)
 		}
 

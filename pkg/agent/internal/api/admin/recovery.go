@@ -32,16 +32,21 @@ func (s *CatalogHandlers) FinishRestore(
 	if err := s.requireHeadquarters("finish a restore"); err != nil {
 		return nil, err
 	}
-	switch loading, err := s.Boot.Loading(); {
-	case !loading || req.GetFresh():
-	case err != nil:
-		return nil, status.Errorf(codes.FailedPrecondition,
-			"the agent can't load the backup: %v; correct that, or run 'fanoutctl catalog restore FILE'", err)
-	case req.GetOrder().GetDryRun():
-		return &adminv1.FinishRestoreResponse{Loading: true}, nil
-	default:
-		return nil, status.Error(codes.Unavailable, "the agent still loads the backup: try again")
+
+	// The restore can't be finished while the agent is still loading the backup from its disk.
+	loading, loadErr := s.Boot.Loading()
+	if loading && !req.GetFresh() {
+		switch {
+		case loadErr != nil:
+			return nil, status.Errorf(codes.FailedPrecondition,
+				"the agent can't load the backup: %v; correct that, or run 'fanoutctl catalog restore FILE'", loadErr)
+		case req.GetOrder().GetDryRun():
+			return &adminv1.FinishRestoreResponse{Loading: true}, nil
+		default:
+			return nil, status.Error(codes.Unavailable, "the agent still loads the backup: try again")
+		}
 	}
+
 	return route.AtLeader(ctx, s.Router, actor, route.Ask, req, adminv1.AdminServiceClient.FinishRestore,
 		func(ctx context.Context) (*adminv1.FinishRestoreResponse, error) {
 			if req.GetFresh() {
