@@ -40,7 +40,7 @@ func Explain(cfg *config.Config, err error) *treev1.Trouble {
 	case errors.Is(err, tree.ErrDiverged):
 		t = causes.StateDiffers(cfg.Site)
 	case errors.Is(err, tree.ErrLogNeeded), errors.Is(err, tree.ErrBroken):
-		t = causes.LogNeeded(cfg.Site)
+		t = causes.RaftLogDamaged(cfg.Site)
 	default:
 		return (&causes.Explainer{Config: cfg, Names: &naming.Names{}, Missing: causes.NewMissing()}).ExplainWithError(err)
 	}

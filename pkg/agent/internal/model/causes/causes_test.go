@@ -165,7 +165,7 @@ func TestCauses_Wider(t *testing.T) {
 // TestShadow: a difference in shadow mode is not one that the settings accept for good, and the fix is the cutover.
 func TestShadow(t *testing.T) {
 	t.Parallel()
-	got := Shadow(Would("sha256:1"), "it is missing there")
+	got := Shadow(ShadowAction("sha256:1"), "it is missing there")
 	if got.GetCause() != cause.Accepted || got.GetExactCause() != "shadow-mode" || !strings.Contains(got.GetMend(), "harbor cutover") {
 		t.Errorf("got %v", got)
 	}

@@ -18,10 +18,10 @@ var (
 	// ErrNoParent and ErrNoMember mean that there is no site to fetch from.
 	ErrNoParent = errors.New("attached to no parent")
 	ErrNoMember = errors.New("no other member is reachable")
-	// ErrAlone is ErrNoMember at a headquarters that has only one registry.
-	ErrAlone = fmt.Errorf("it has no other registry, so %w", ErrNoMember)
-	// errSourceRuns means that the sources which sent nothing are known to run.
-	errSourceRuns = errors.New("its agent is connected")
+	// ErrOnlyRegistry is ErrNoMember at a headquarters that has only one registry.
+	ErrOnlyRegistry = fmt.Errorf("it has no other registry, so %w", ErrNoMember)
+	// errSourceConnected means that the sources which sent nothing are known to run.
+	errSourceConnected = errors.New("its agent is connected")
 
 	// ErrSilent means that a check of the registry got no answer in time. Whether the registry hangs or the network
 	// fails is not known then.
@@ -91,13 +91,13 @@ type LeftOutError struct {
 // Empty reports whether no referrer is left out.
 func (e *LeftOutError) Empty() bool { return len(e.Reasons) == 0 && e.Surplus == 0 }
 
-// registryFailure returns why the registry could not list the referrers, if that is why some are left out: then nothing
+// unwrapListingFailure returns why the registry could not list the referrers, if that is why some are left out: then nothing
 // is wrong with them. It returns any other error as it is.
-func registryFailure(err error) error {
+func unwrapListingFailure(err error) error {
 	var out *LeftOutError
 	if errors.As(err, &out) {
 		for _, reason := range out.Reasons {
-			if errors.Is(reason, registry.ErrUnavailable) || notAllowed(reason) {
+			if errors.Is(reason, registry.ErrUnavailable) || isAccessDenied(reason) {
 				return reason
 			}
 		}
@@ -203,8 +203,8 @@ type noAccountError struct{ Err error }
 func (e *noAccountError) Error() string { return e.Err.Error() }
 func (e *noAccountError) Unwrap() error { return e.Err }
 
-// ErrUnkept ends a delivery that is not kept up: the group keeps only newer tags, or other work for its ref goes first.
-var ErrUnkept = errors.New("the delivery was interrupted")
+// ErrDeliveryInterrupted ends a delivery that is not kept up: the group keeps only newer tags, or other work for its ref goes first.
+var ErrDeliveryInterrupted = errors.New("the delivery was interrupted")
 
 // RefusedError means that a rule of this site's registry refuses pulls of the image that a ref should show.
 type RefusedError struct {

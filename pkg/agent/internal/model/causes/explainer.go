@@ -51,15 +51,15 @@ type Explainer struct {
 // from the registry's answer.
 func (x *Explainer) Explain(ref catalog.Ref, err error) *treev1.Trouble {
 	if signature := new(SignatureError); errors.As(err, &signature) {
-		t := x.Explain(signature.Ref, signature.Err)
-		t.Summary, t.SummarySentence = sentence.Fields(SignatureMissing(signature.Ref.Tag, Summary(t)))
-		return t
+		explanation := x.Explain(signature.Ref, signature.Err)
+		explanation.Summary, explanation.SummarySentence = sentence.Fields(SignatureMissing(signature.Ref.Tag, Summary(explanation)))
+		return explanation
 	}
-	err = x.withContact(x.withoutAccount(registryFailure(err)))
-	c := causeOf(err)
-	var e *registry.Error
-	if errors.As(err, &e) && ref == (catalog.Ref{}) {
-		ref.Repository = e.Repository
+	err = x.markConnectedSources(x.markMissingAccount(unwrapListingFailure(err)))
+	errCause := causeOf(err)
+	var registryErr *registry.Error
+	if errors.As(err, &registryErr) && ref == (catalog.Ref{}) {
+		ref.Repository = registryErr.Repository
 	}
 	refused := new(RefusedError)
 	if errors.As(err, &refused) {
@@ -68,20 +68,20 @@ func (x *Explainer) Explain(ref catalog.Ref, err error) *treev1.Trouble {
 	if errors.As(err, new(*PrivateError)) {
 		ref = catalog.Ref{Repository: registry.HeldRepository}
 	}
-	v := x.placeholders(ref)
-	x.addDetails(v, c, err)
-	var stays *sentence.Sentence
+	vals := x.placeholders(ref)
+	x.addDetails(vals, errCause, err)
+	var tagStays *sentence.Sentence
 	if refused.Next != "" {
-		v["{ref}"] = ref.Repository + "@" + digests.Short(refused.Next)
-		stays = sentence.New("tag-stays", "the tag %s stays as it is", ref)
+		vals["{ref}"] = ref.Repository + "@" + digests.Short(refused.Next)
+		tagStays = sentence.New("tag-stays", "the tag %s stays as it is", ref)
 	}
-	t := New(c.Name, sentence.Join(c.summaryTemplate().fill(v), stays), x.fixOf(c, err).fill(v))
-	if e != nil {
-		t.Status = uint32(e.Status)
-		t.Code = e.Code
-		t.Message = e.Message
+	explanation := New(errCause.Name, sentence.Join(errCause.summaryTemplate().fill(vals), tagStays), x.fixOf(errCause, err).fill(vals))
+	if registryErr != nil {
+		explanation.Status = uint32(registryErr.Status)
+		explanation.Code = registryErr.Code
+		explanation.Message = registryErr.Message
 	}
-	return t
+	return explanation
 }
 
 // ExplainWithError is Explain without a ref, for reports that have no other place for the error itself.
@@ -97,8 +97,8 @@ func (x *Explainer) Summarize(err error) string { return x.Describe(err).GetText
 // Describe returns what an error means, in one sentence. Everything that people read about an error begins with it;
 // the whole error is in JSON documents and in the log.
 func (x *Explainer) Describe(err error) *sentence.Sentence {
-	var answer interface{ GRPCStatus() *status.Status }
-	if errors.As(err, &answer) && !errors.As(err, new(*transfer.SourcesError)) {
+	var statusErr interface{ GRPCStatus() *status.Status }
+	if errors.As(err, &statusErr) && !errors.As(err, new(*transfer.SourcesError)) {
 		return sentence.Quote(wording.Of(err)) // another agent has explained it
 	}
 	return Summary(x.Explain(catalog.Ref{}, err))
@@ -107,35 +107,35 @@ func (x *Explainer) Describe(err error) *sentence.Sentence {
 // CallerError returns what the caller of a command gets for an error: one sentence, with the action in its details. An
 // error that was written for callers stays as it is.
 func (x *Explainer) CallerError(ctx context.Context, ref catalog.Ref, err error) error {
-	var answer interface{ GRPCStatus() *status.Status }
-	if err == nil || ctx.Err() != nil || errors.As(err, &answer) {
+	var statusErr interface{ GRPCStatus() *status.Status }
+	if err == nil || ctx.Err() != nil || errors.As(err, &statusErr) {
 		return err
 	}
 	if refusal := new(catalog.Refusal); errors.As(err, &refusal) {
 		return status.Error(codes.FailedPrecondition, refusal.Message) // it says what is wrong, and the fix
 	}
-	t := x.Explain(ref, err)
+	explanation := x.Explain(ref, err)
 	code := codes.FailedPrecondition
-	if errors.Is(err, registry.ErrUnavailable) || t.GetCause() == cause.NoLeader {
+	if errors.Is(err, registry.ErrUnavailable) || explanation.GetCause() == cause.NoLeader {
 		code = codes.Unavailable
 	}
-	st := status.New(code, t.GetSummary())
-	if with, err := st.WithDetails(t); err == nil {
-		st = with
+	st := status.New(code, explanation.GetSummary())
+	if detailed, err := st.WithDetails(explanation); err == nil {
+		st = detailed
 	}
 	return st.Err()
 }
 
-// withoutAccount marks the refusal of a request by a registry for which no account is configured.
-func (x *Explainer) withoutAccount(err error) error {
-	if x.Config.Registry.Type != "embedded" && x.Config.Registry.Username == "" && notAllowed(err) {
+// markMissingAccount marks the refusal of a request by a registry for which no account is configured.
+func (x *Explainer) markMissingAccount(err error) error {
+	if x.Config.Registry.Type != "embedded" && x.Config.Registry.Username == "" && isAccessDenied(err) {
 		return &noAccountError{Err: err}
 	}
 	return err
 }
 
-// withContact marks the silence of sources whose heartbeats still arrive. Nobody needs to start those.
-func (x *Explainer) withContact(err error) error {
+// markConnectedSources marks the silence of sources whose heartbeats still arrive. Nobody needs to start those.
+func (x *Explainer) markConnectedSources(err error) error {
 	silent := transfer.SilentSites(err)
 	if len(silent) == 0 || x.Roster == nil {
 		return err
@@ -150,7 +150,7 @@ func (x *Explainer) withContact(err error) error {
 			return err
 		}
 	}
-	return fmt.Errorf("%w: %w", errSourceRuns, err)
+	return fmt.Errorf("%w: %w", errSourceConnected, err)
 }
 
 // HarborSetup returns the command that gives the agent what it lacks in Harbor. With write, or if something is missing in
@@ -203,7 +203,7 @@ func (x *Explainer) placeholders(ref catalog.Ref) values {
 }
 
 // addDetails adds the values that come from the error.
-func (x *Explainer) addDetails(v values, c Cause, err error) {
+func (x *Explainer) addDetails(vals values, c Cause, err error) {
 	var (
 		taken      *naming.TakenError
 		size       *SizeError
@@ -213,65 +213,65 @@ func (x *Explainer) addDetails(v values, c Cause, err error) {
 		redirect   *registry.RedirectError
 	)
 	if errors.As(err, &redirect) {
-		v["{certified}"] = sentence.New("redirect-target", "%s, to which the registry redirects,", redirect.Host)
-		v["{registry}"] = redirect.Host
+		vals["{certified}"] = sentence.New("redirect-target", "%s, to which the registry redirects,", redirect.Host)
+		vals["{registry}"] = redirect.Host
 		if errors.Is(err, registry.ErrStorage) {
-			v["{figures}"] = sentence.Quote(redirect.Err.Error())
+			vals["{figures}"] = sentence.Quote(redirect.Err.Error())
 		}
 	}
 	if private := new(PrivateError); c.Name == "holds-refused" && errors.As(err, &private) {
-		v["{figures}"] = quote(private.Err)
+		vals["{figures}"] = quoteError(private.Err)
 	}
 	if q, ok := registry.QuotaOf(err); ok && q.Limit != "" {
-		v["{figures}"] = sentence.New("quota-figures", "%s of %s, and %s more are needed", q.Used, q.Limit, q.Adding)
+		vals["{figures}"] = sentence.New("quota-figures", "%s of %s, and %s more are needed", q.Used, q.Limit, q.Adding)
 		if x.HeldBytes != nil {
 			if n := x.HeldBytes(q.Project); n > 0 {
-				v["{figures}"] = sentence.New("quota-figures-held",
+				vals["{figures}"] = sentence.New("quota-figures-held",
 					"%s of %s, of which %s are held content, and %s more are needed", q.Used, q.Limit, phrase.Bytes(n), q.Adding)
 			}
 		}
 	}
 	if errors.As(err, &size) {
-		v["{figures}"] = sentence.Quote(size.What())
+		vals["{figures}"] = sentence.Quote(size.What())
 	}
 	if errors.As(err, &incomplete) {
-		v["{figures}"] = sentence.New("part-missing", "%s is missing", sentence.Quote(incomplete.What))
+		vals["{figures}"] = sentence.New("part-missing", "%s is missing", sentence.Quote(incomplete.What))
 	}
 	if damaged := new(DamagedError); errors.As(err, &damaged) {
-		v["{figures}"] = sentence.New("damaged-figures", "%s of %s bytes", damaged.Has, damaged.Named)
+		vals["{figures}"] = sentence.New("damaged-figures", "%s of %s bytes", damaged.Has, damaged.Named)
 		if damaged.Has == damaged.Named {
-			v["{figures}"] = sentence.New("wrong-bytes", "its bytes do not match its digest")
+			vals["{figures}"] = sentence.New("wrong-bytes", "its bytes do not match its digest")
 		}
-		v["{file}"] = BlobFile(damaged.Blob)
+		vals["{file}"] = BlobFile(damaged.Blob)
 	}
 	if errors.As(err, &taken) {
-		v["{owner}"], v["{there}"] = taken.Owner, taken.Name
+		vals["{owner}"], vals["{there}"] = taken.Owner, taken.Name
 	}
 	if errors.As(err, &tokens) {
-		v["{tokenService}"] = tokens.Service
+		vals["{tokenService}"] = tokens.Service
 	}
 	if errors.As(err, &full) {
-		v["{storage}"] = sentence.New("disk-left", "%s, which has %s left", x.Config.Registry.Data, phrase.Bytes(full.Left))
+		vals["{storage}"] = sentence.New("disk-left", "%s, which has %s left", x.Config.Registry.Data, phrase.Bytes(full.Left))
 	}
 	if noRoom, ok := errors.AsType[*NoRoomError](err); ok {
-		v["{lacks}"] = phrase.Bytes(noRoom.Lacks)
+		vals["{lacks}"] = phrase.Bytes(noRoom.Lacks)
 	}
 	if older := transfer.OlderVersionOf(err); older != nil {
-		v["{older}"], v["{kind}"] = older.Site, sentence.Quote(older.What)
+		vals["{older}"], vals["{kind}"] = older.Site, sentence.Quote(older.What)
 	}
 	if sites := transfer.SilentSites(err); len(sites) > 0 {
-		v["{silent}"] = strings.Join(sites, ", ")
+		vals["{silent}"] = strings.Join(sites, ", ")
 	}
 	if sites := transfer.FailingSites(err); len(sites) > 0 {
-		v["{failing}"] = strings.Join(sites, ", ")
+		vals["{failing}"] = strings.Join(sites, ", ")
 	}
 	if site := badSource(err); site != "" {
-		v["{source}"] = " " + site
+		vals["{source}"] = " " + site
 	}
 	if strings.Contains(c.summary, "{said}") {
-		v["{said}"] = quote(err)
-	} else if c.Name == "content-invalid" && v["{figures}"] == nil {
-		v["{figures}"] = quote(err)
+		vals["{said}"] = quoteError(err)
+	} else if c.Name == "content-invalid" && vals["{figures}"] == nil {
+		vals["{figures}"] = quoteError(err)
 	}
 }
 
@@ -289,35 +289,35 @@ func badSource(err error) string {
 	return ""
 }
 
-// maxQuote bounds what a sentence quotes of an error, in bytes.
-const maxQuote = 120
+// maxQuoteBytes bounds what a sentence quotes of an error, in bytes.
+const maxQuoteBytes = 120
 
-// quote returns what distinguishes an error from others with the same cause: the message of a registry
+// quoteError returns what distinguishes an error from others with the same cause: the message of a registry
 // without its error code, or the innermost error of a chain.
-func quote(err error) *sentence.Sentence {
+func quoteError(err error) *sentence.Sentence {
 	var (
-		e       *registry.Error
-		refusal *catalog.Refusal
-		text    string
+		registryErr *registry.Error
+		refusal     *catalog.Refusal
+		text        string
 	)
 	switch {
-	case errors.As(err, &e):
-		text = e.Message
-		if e.Code == "" && e.Status != 0 { // from a proxy, and often a whole page
+	case errors.As(err, &registryErr):
+		text = registryErr.Message
+		if registryErr.Code == "" && registryErr.Status != 0 { // from a proxy, and often a whole page
 			text = ""
-		} else if e.Status < http.StatusInternalServerError {
-			text = afterCode(e.Code, text)
+		} else if registryErr.Status < http.StatusInternalServerError {
+			text = afterCode(registryErr.Code, text)
 		} else {
 			text = lastPart(text)
 		}
-		text, _, _ = strings.Cut(text, harborSetting)
-		text = cmp.Or(text, strings.TrimSpace(fmt.Sprintf("status %d %s", e.Status, e.Code)))
+		text, _, _ = strings.Cut(text, harborSettingPrefix)
+		text = cmp.Or(text, strings.TrimSpace(fmt.Sprintf("status %d %s", registryErr.Status, registryErr.Code)))
 	case errors.As(err, &refusal):
 		text = refusal.Message
 	default:
 		text = wording.Error(innermost(err))
 	}
-	text = phrase.Clip(text, maxQuote)
+	text = phrase.Clip(text, maxQuoteBytes)
 	return sentence.Quote(strings.TrimRight(text, "."))
 }
 
@@ -339,14 +339,14 @@ func lastPart(text string) string {
 // innermost returns the last error of a chain that wraps another one. The very last one is often only a kind, such as
 // registry.ErrInvalid.
 func innermost(err error) error {
-	for unwrap(unwrap(err)) != nil {
-		err = unwrap(err)
+	for unwrapLast(unwrapLast(err)) != nil {
+		err = unwrapLast(err)
 	}
 	return err
 }
 
-// unwrap is errors.Unwrap, but takes the last one of several errors.
-func unwrap(err error) error {
+// unwrapLast is errors.Unwrap, but takes the last one of several errors.
+func unwrapLast(err error) error {
 	var all []error
 	switch e := err.(type) {
 	case *transfer.SourcesError:

@@ -28,9 +28,9 @@ var (
 	fixPassword = template{"fix-password", "write the password of {username} into {passwordFile}"}
 )
 
-// fixesBelow are the fixes at sites below headquarters. Those can use other names. To leave the repository out is no fix:
+// fixesBelowHeadquarters are the fixes at sites below headquarters. Those can use other names. To leave the repository out is no fix:
 // a site also receives what the groups below it subscribe to.
-var fixesBelow = map[string]template{
+var fixesBelowHeadquarters = map[string]template{
 	"repository-name":      fixRename,
 	"name-without-project": fixAddProject,
 	"proxy-cache":          fixOtherProject,
@@ -40,7 +40,7 @@ var fixesBelow = map[string]template{
 
 // fixOf returns the fix for the cause of an error.
 func (x *Explainer) fixOf(c Cause, err error) template {
-	if fix, differs := fixesBelow[c.Name]; differs && !x.Config.Headquarters() {
+	if fix, differs := fixesBelowHeadquarters[c.Name]; differs && !x.Config.Headquarters() {
 		return fix
 	}
 	isHarbor := x.Config.Registry.Type == registry.TypeHarbor

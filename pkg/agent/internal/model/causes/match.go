@@ -23,30 +23,30 @@ var (
 	opsPut    = []registry.Operation{registry.OpPutManifest, registry.OpPutTag, registry.OpEnterReferrer}
 	opsDelete = []registry.Operation{registry.OpDeleteTag, registry.OpDeleteManifest, registry.OpDeleteBlob}
 
-	opsWrite    = slices.Concat(opsUpload, opsPut)
-	opsChange   = slices.Concat(opsWrite, opsDelete, []registry.Operation{registry.OpCreateProject})
-	opsTag      = slices.Concat(opsDelete, []registry.Operation{registry.OpPutTag, registry.OpEnterReferrer})
-	opsExisting = slices.Concat(opsRead, opsDelete)             // of content that should exist
-	opsAlways   = slices.Concat(opsLogin, opsProject)           // which every registry answers, even an empty one
-	opsNamed    = slices.Concat(opsRead, opsChange, opsProject) // with the name of a repository
+	opsWrite             = slices.Concat(opsUpload, opsPut)
+	opsChange            = slices.Concat(opsWrite, opsDelete, []registry.Operation{registry.OpCreateProject})
+	opsTag               = slices.Concat(opsDelete, []registry.Operation{registry.OpPutTag, registry.OpEnterReferrer})
+	opsOnExistingContent = slices.Concat(opsRead, opsDelete)             // of content that should exist
+	opsAlwaysServed      = slices.Concat(opsLogin, opsProject)           // which every registry answers, even an empty one
+	opsWithRepository    = slices.Concat(opsRead, opsChange, opsProject) // with the name of a repository
 )
 
-// harborSetting begins the long end of Harbor's refusal of a pull, which only names its setting.
-const harborSetting = " cannot be pulled due to"
+// harborSettingPrefix begins the long end of Harbor's refusal of a pull, which only names its setting.
+const harborSettingPrefix = " cannot be pulled due to"
 
-// when matches errors of some requests to a registry.
-func when(ops []registry.Operation, is func(error) bool) func(error) bool {
+// inRequest matches errors of some requests to a registry.
+func inRequest(ops []registry.Operation, matches func(error) bool) func(error) bool {
 	return func(err error) bool {
 		var e *registry.Error
-		return errors.As(err, &e) && slices.Contains(ops, e.Operation()) && is(err)
+		return errors.As(err, &e) && slices.Contains(ops, e.Operation()) && matches(err)
 	}
 }
 
-func of(target error) func(error) bool {
+func wraps(target error) func(error) bool {
 	return func(err error) bool { return errors.Is(err, target) }
 }
 
-func as[E error](err error) bool {
+func hasType[E error](err error) bool {
 	var e E
 	return errors.As(err, &e)
 }
@@ -55,59 +55,61 @@ func both(x, y func(error) bool) func(error) bool {
 	return func(err error) bool { return x(err) && y(err) }
 }
 
-func either(is ...func(error) bool) func(error) bool {
-	return func(err error) bool { return slices.ContainsFunc(is, func(f func(error) bool) bool { return f(err) }) }
+func either(matchers ...func(error) bool) func(error) bool {
+	return func(err error) bool {
+		return slices.ContainsFunc(matchers, func(f func(error) bool) bool { return f(err) })
+	}
 }
 
-// answered matches answers of a registry with a status in a range. Status 0 means that it did not answer.
-func answered(lowest, highest int) func(error) bool {
+// hasStatusIn matches answers of a registry with a status in a range. Status 0 means that it did not answer.
+func hasStatusIn(lowest, highest int) func(error) bool {
 	return func(err error) bool {
 		var e *registry.Error
 		return errors.As(err, &e) && e.Status >= lowest && e.Status <= highest
 	}
 }
 
-// coded matches answers of a registry with one of some error codes.
-func coded(codes ...string) func(error) bool {
+// hasErrorCode matches answers of a registry with one of some error codes.
+func hasErrorCode(codes ...string) func(error) bool {
 	return func(err error) bool {
 		var e *registry.Error
 		return errors.As(err, &e) && slices.Contains(codes, e.Code)
 	}
 }
 
-// anySource matches if any of the sources that were tried failed with an error. errors.Is alone finds only what all of
+// anySourceFailedWith matches if any of the sources that were tried failed with an error. errors.Is alone finds only what all of
 // them have in common.
-func anySource(target error) func(error) bool {
+func anySourceFailedWith(target error) func(error) bool {
 	return func(err error) bool {
 		var all *transfer.SourcesError
 		if errors.As(err, &all) {
-			return slices.ContainsFunc(all.Errs, of(target))
+			return slices.ContainsFunc(all.Errs, wraps(target))
 		}
 		return errors.Is(err, target)
 	}
 }
 
-// notAllowed matches the refusal of an account that the registry knows.
-func notAllowed(err error) bool {
+// isAccessDenied matches the refusal of an account that the registry knows.
+func isAccessDenied(err error) bool {
 	return errors.Is(err, registry.ErrUnauthorized) || errors.Is(err, registry.ErrDenied)
 }
 
-// passwordRefused matches a password that the registry refuses, or that can't be read.
-func passwordRefused(err error) bool {
+// isPasswordRefused matches a password that the registry refuses, or that can't be read.
+func isPasswordRefused(err error) bool {
 	var e *registry.Error
 	return errors.As(err, &e) && errors.Is(err, registry.ErrUnauthorized) && (e.Status == 0 || !e.NextLogin.IsZero())
 }
 
-// otherManifest matches the refusal of a manifest because of its kind. A 400 without an error code comes from a proxy.
-func otherManifest(err error) bool {
+// isManifestKindRefused matches the refusal of a manifest because of its kind. A 400 without an error code comes from a proxy.
+func isManifestKindRefused(err error) bool {
 	var e *registry.Error
 	return errors.As(err, &e) && e.Code != "" && (e.Status == http.StatusBadRequest ||
 		e.Status == http.StatusUnprocessableEntity) ||
-		answered(http.StatusUnsupportedMediaType, http.StatusUnsupportedMediaType)(err) ||
-		coded("MANIFEST_INVALID", "MANIFEST_UNVERIFIED", "UNSUPPORTED")(err)
+		hasStatusIn(http.StatusUnsupportedMediaType, http.StatusUnsupportedMediaType)(err) ||
+		hasErrorCode("MANIFEST_INVALID", "MANIFEST_UNVERIFIED", "UNSUPPORTED")(err)
 }
 
-func certificateExpired(err error) bool {
+func isCertificateExpired(err error) bool {
 	var e x509.CertificateInvalidError
 	return errors.As(err, &e) && e.Reason == x509.Expired
 }

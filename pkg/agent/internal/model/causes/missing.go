@@ -69,7 +69,7 @@ func (x *Explainer) NoteMissing(repo string, err error) {
 // MustCreate reports whether a push failed because a person must create something first: a project in Harbor, and a
 // repository elsewhere.
 func (x *Explainer) MustCreate(err error) bool {
-	return err != nil && causeOf(x.withoutAccount(err)).Name == x.MissingCause()
+	return err != nil && causeOf(x.markMissingAccount(err)).Name == x.MissingCause()
 }
 
 // MissingCause returns the cause of pushes that fail because something must be created first.
@@ -82,28 +82,28 @@ func (x *Explainer) MissingCause() string {
 
 // ToCreate returns what a person must create, such as "repositories a, b and 3 more": everything that is known to be
 // missing, and in any case what a repository needs, if one is given.
-func (x *Explainer) ToCreate(missing, repo string, limit int) *sentence.Sentence {
-	name := x.Names.Rules.Name
-	if missing == cause.NoProject {
-		name = x.ProjectHere
+func (x *Explainer) ToCreate(missingCause, repo string, limit int) *sentence.Sentence {
+	localName := x.Names.Rules.Name
+	if missingCause == cause.NoProject {
+		localName = x.ProjectHere
 	}
 	var names []string
-	if missing == x.MissingCause() {
+	if missingCause == x.MissingCause() {
 		for _, other := range x.Missing.All() {
-			names = append(names, name(other))
+			names = append(names, localName(other))
 		}
 	}
 	slices.Sort(names)
 	names = slices.Compact(names)
 	// The order is the same in all answers, unless the one that is asked about would not be shown.
-	if i := slices.Index(names, name(repo)); repo != "" && (i < 0 || i >= limit) {
-		names = append([]string{name(repo)}, slices.DeleteFunc(names,
-			func(n string) bool { return n == name(repo) })...)
+	if i := slices.Index(names, localName(repo)); repo != "" && (i < 0 || i >= limit) {
+		names = append([]string{localName(repo)}, slices.DeleteFunc(names,
+			func(n string) bool { return n == localName(repo) })...)
 	}
 	switch {
-	case missing == cause.NoProject && len(names) == 1:
+	case missingCause == cause.NoProject && len(names) == 1:
 		return sentence.New("project", "project %s", names[0])
-	case missing == cause.NoProject:
+	case missingCause == cause.NoProject:
 		return sentence.New("projects", "projects %s", sentence.List(names, limit))
 	case len(names) == 1:
 		return sentence.New("repository", "repository %s", names[0])

@@ -29,9 +29,9 @@ func NewerThanBackup(rec *catalogv1.Record, digest string) *treev1.Trouble {
 		fix = sentence.New("fix-deleted-since-backup", "push or promote the right image at headquarters, or run: "+
 			"fanoutctl unpublish %s", ref)
 	}
-	for _, l := range rec.GetReleases() {
-		if l.GetRollout() != "" && l.GetTarget().GetDigest() == digest {
-			fix = showRollout(l.GetRollout()) // its wave has passed since the backup
+	for _, release := range rec.GetReleases() {
+		if release.GetRollout() != "" && release.GetTarget().GetDigest() == digest {
+			fix = fixShowRollout(release.GetRollout()) // its wave has passed since the backup
 		}
 	}
 	return New(cause.NewerThanBackup, sentence.New("newer-than-backup",
@@ -63,15 +63,15 @@ func ImagesLost(exact string, refs []string) *treev1.Trouble {
 		sentence.New("fix-images-lost", "push them again, or run: fanoutctl unpublish --lost"))
 }
 
-// Unfollowed is the problem of a restored headquarters until a group follows it.
-func Unfollowed() *treev1.Trouble {
+// RestoreUnfollowed is the problem of a restored headquarters until a group follows it.
+func RestoreUnfollowed() *treev1.Trouble {
 	return New(cause.RestoreUnfinished,
 		sentence.New("restore-unfollowed", "no group has followed this headquarters yet, so it changes no registry but an embedded one"),
 		sentence.New("fix-restore-unfollowed", "if this is a drill, stop this agent; otherwise let a province connect"))
 }
 
-// FormerAlive is the problem of a restored headquarters that has found the old one before any group had followed.
-func FormerAlive(addr string) *treev1.Trouble {
+// FormerHeadquartersAlive is the problem of a restored headquarters that has found the old one before any group had followed.
+func FormerHeadquartersAlive(addr string) *treev1.Trouble {
 	return New(cause.RestoreUnfinished,
 		sentence.New("former-alive", "the old headquarters has answered at %s since the takeover, so this one is suspended", addr),
 		sentence.New("fix-former-alive", "stop this agent; or, if the old headquarters is gone now, run: fanoutctl restore --finish"))

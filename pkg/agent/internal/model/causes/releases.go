@@ -30,10 +30,10 @@ func Held(raw *catalogv1.Record) *treev1.Trouble {
 			Staged(sentence.New("held-or-rolled-back", "it has not been promoted yet, or it was rolled back")),
 			sentence.New("fix-ask-headquarters", "run fanoutctl why at an agent of headquarters, which knows more"))
 	}
-	return New(cause.Wave, Staged(sentence.New("held-by-wave", "it waits for a wave of rollout %s", id)), showRollout(id))
+	return New(cause.Wave, Staged(sentence.New("held-by-wave", "it waits for a wave of rollout %s", id)), fixShowRollout(id))
 }
 
-func showRollout(id string) *sentence.Sentence {
+func fixShowRollout(id string) *sentence.Sentence {
 	return sentence.New("fix-show-rollout", "run fanoutctl rollout show %s to see what the rollout waits for", id)
 }
 
@@ -54,21 +54,21 @@ type Advice struct {
 	Promotes bool
 }
 
-// missed returns the problem of a group that a rollout will not reach.
-func missed(why *sentence.Sentence, a Advice) *treev1.Trouble {
-	t := New(cause.Wave, Staged(why), a.Fix)
-	t.Promotes = a.Promotes
+// missedRollout returns the problem of a group that a rollout will not reach.
+func missedRollout(why *sentence.Sentence, advice Advice) *treev1.Trouble {
+	t := New(cause.Wave, Staged(why), advice.Fix)
+	t.Promotes = advice.Promotes
 	return t
 }
 
 // NoWave explains, at headquarters, that the plan leaves a group out. again is how the release comes to the group.
-func NoWave(r *catalogv1.Rollout, again Advice) *treev1.Trouble {
-	again.Fix = sentence.New("fix-no-wave", "add the group to a wave of the plan, then %s", again.Fix)
-	return missed(sentence.New("no-wave", "its group is in no wave of rollout %s", r.GetId()), again)
+func NoWave(r *catalogv1.Rollout, advice Advice) *treev1.Trouble {
+	advice.Fix = sentence.New("fix-no-wave", "add the group to a wave of the plan, then %s", advice.Fix)
+	return missedRollout(sentence.New("no-wave", "its group is in no wave of rollout %s", r.GetId()), advice)
 }
 
 // LeftOut explains, at headquarters, that a group was skipped or has failed, and that the rollout has continued.
-func LeftOut(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, again func() Advice) *treev1.Trouble {
+func LeftOut(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, getAdvice func() Advice) *treev1.Trouble {
 	why := sentence.New("left-out", "rollout %s left out its group", r.GetId())
 	if g.GetReason() != "" {
 		why = sentence.Colon(why, sentence.Quote(g.GetReason()))
@@ -77,28 +77,28 @@ func LeftOut(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, again func() Advic
 		return New(cause.Wave, Staged(why),
 			sentence.New("fix-retry", "run fanoutctl rollout retry %s %s", r.GetId(), g.GetGroup()))
 	}
-	return missed(why, again())
+	return missedRollout(why, getAdvice())
 }
 
 // Behind explains, at headquarters, that another rollout has taken over a part of this one, and comes first.
-func Behind(r, first *catalogv1.Rollout) *treev1.Trouble {
+func Behind(r, successor *catalogv1.Rollout) *treev1.Trouble {
 	why := sentence.New("behind-rollout", "it waits for rollout %s, which took over a part of rollout %s, and is %s",
-		first.GetId(), r.GetId(), sentence.State(first.GetPhase()))
-	return New(cause.Wave, Staged(why), showRollout(first.GetId()))
+		successor.GetId(), r.GetId(), sentence.State(successor.GetPhase()))
+	return New(cause.Wave, Staged(why), fixShowRollout(successor.GetId()))
 }
 
 // WaveEnded explains, at headquarters, that a rollout ended before a group's wave. r is nil if it is not stored whole any
 // more.
-func WaveEnded(id string, r *catalogv1.Rollout, again func() Advice) *treev1.Trouble {
+func WaveEnded(id string, r *catalogv1.Rollout, getAdvice func() Advice) *treev1.Trouble {
 	if r == nil {
-		return missed(sentence.New("rollout-ended", "rollout %s ended before it got there", id), again())
+		return missedRollout(sentence.New("rollout-ended", "rollout %s ended before it got there", id), getAdvice())
 	}
 	var t *treev1.Trouble
 	if catalog.RefusedBy(r) != nil {
 		t = Undone(r)
 	} else {
-		t = missed(sentence.New("rollout-ended-as", "rollout %s, which is %s, ended before it got there",
-			r.GetId(), sentence.State(r.GetPhase())), again())
+		t = missedRollout(sentence.New("rollout-ended-as", "rollout %s, which is %s, ended before it got there",
+			r.GetId(), sentence.State(r.GetPhase())), getAdvice())
 	}
 	if !r.GetSettled() {
 		t.Mend, t.MendSentence = sentence.Fields(
@@ -110,31 +110,31 @@ func WaveEnded(id string, r *catalogv1.Rollout, again func() Advice) *treev1.Tro
 // Undone explains, at headquarters, that a group does not get the image of a rollout, since it was rolled back or refused
 // by a gate.
 func Undone(r *catalogv1.Rollout) *treev1.Trouble {
-	fate := rolledBack(catalog.UndoneOf(r))
+	outcome := describeRollback(catalog.UndoneOf(r))
 	if wave := catalog.RefusedBy(r); wave != nil && catalog.UndoneOf(r) == nil {
-		fate = sentence.Detailed(sentence.New("refused-by-gate", "refused by a gate of wave %s", wave.GetName()),
+		outcome = sentence.Detailed(sentence.New("refused-by-gate", "refused by a gate of wave %s", wave.GetName()),
 			sentence.Quote(wave.GetReason()))
 	}
-	return New(cause.Back, sentence.New("rolled-back", "its newest image was %s", fate), PromoteAFix())
+	return New(cause.Back, sentence.New("rolled-back", "its newest image was %s", outcome), PromoteAFix())
 }
 
-func rolledBack(u *catalogv1.Undone) *sentence.Sentence {
+func describeRollback(u *catalogv1.Undone) *sentence.Sentence {
 	s := sentence.New("rolled-back-by", "rolled back by %s", u.GetBy())
 	if u.GetAt() != nil {
-		s = sentence.New("rolled-back-at", "rolled back by %s at %s", u.GetBy(), stamp(u.GetAt().AsTime()))
+		s = sentence.New("rolled-back-at", "rolled back by %s at %s", u.GetBy(), formatTime(u.GetAt().AsTime()))
 	}
 	return sentence.Detailed(s, sentence.Quote(u.GetReason()))
 }
 
-func stamp(t time.Time) string { return t.UTC().Format(time.RFC3339) }
+func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 
 // HeldFor explains, at headquarters, what a site waits for that gets an image only with a promotion. back is the rollout
 // that was rolled back with the image, or whose gate refused it; nil: there is none. It returns other problems unchanged.
-func HeldFor(t *treev1.Trouble, ref catalog.Ref, back *catalogv1.Rollout) *treev1.Trouble {
-	promotes := Exact(t) == cause.Promotion || t.GetPromotes()
+func HeldFor(t *treev1.Trouble, ref catalog.Ref, rolledBack *catalogv1.Rollout) *treev1.Trouble {
+	advisesPromotion := Exact(t) == cause.Promotion || t.GetPromotes()
 	switch {
-	case back != nil && promotes:
-		return Undone(back)
+	case rolledBack != nil && advisesPromotion:
+		return Undone(rolledBack)
 	case Exact(t) == cause.Promotion:
 		return New(cause.Promotion, Staged(sentence.New("held-for-promotion", "it has not been promoted yet")),
 			Promote(ref.String()))
@@ -162,30 +162,30 @@ func Frozen(f *catalogv1.Freeze, until time.Time) *treev1.Trouble {
 			f.GetGroup(), f.GetGroup()))
 }
 
-// FrozenBack adds, at headquarters, how a frozen site loses an image that was rolled back. It returns other problems
+// FrozenAfterRollback adds, at headquarters, how a frozen site loses an image that was rolled back. It returns other problems
 // unchanged.
-func FrozenBack(t *treev1.Trouble, back *catalogv1.Rollout) *treev1.Trouble {
-	undone := catalog.UndoneOf(back)
+func FrozenAfterRollback(t *treev1.Trouble, rolledBack *catalogv1.Rollout) *treev1.Trouble {
+	undone := catalog.UndoneOf(rolledBack)
 	if t.GetCause() != cause.Frozen || undone == nil || undone.GetFrozen() != nil {
 		return t
 	}
 	return New(cause.Frozen,
-		sentence.New("frozen-back", "%s; the site keeps an image that was %s", Summary(t), rolledBack(undone)),
-		sentence.New("fix-frozen-back", "to take it back there, too, run fanoutctl rollout rollback %s --frozen", back.GetId()))
+		sentence.New("frozen-back", "%s; the site keeps an image that was %s", Summary(t), describeRollback(undone)),
+		sentence.New("fix-frozen-back", "to take it back there, too, run fanoutctl rollout rollback %s --frozen", rolledBack.GetId()))
 }
 
 // DescribeFrozen describes the freeze of a group with its exceptions.
 func DescribeFrozen(f *catalogv1.Freeze) string {
 	text := "frozen " + DescribeFreeze(f, f.GetUntil().AsTime()).GetText()
-	for i, x := range f.GetExceptions() {
+	for i, exception := range f.GetExceptions() {
 		if i == 0 {
 			text += ", except for images that were rolled back: "
 		} else {
 			text += ", "
 		}
-		text += "rollout " + x.GetRollout() + " by " + x.GetBy()
-		if x.GetReason() != "" {
-			text += " (" + x.GetReason() + ")"
+		text += "rollout " + exception.GetRollout() + " by " + exception.GetBy()
+		if exception.GetReason() != "" {
+			text += " (" + exception.GetReason() + ")"
 		}
 	}
 	return text
@@ -193,9 +193,9 @@ func DescribeFrozen(f *catalogv1.Freeze) string {
 
 // DescribeFreeze returns in which group something was frozen, by whom, until when and why.
 func DescribeFreeze(f *catalogv1.Freeze, until time.Time) *sentence.Sentence {
-	s := sentence.New("freeze", "in %s until %s", f.GetGroup(), stamp(until))
+	s := sentence.New("freeze", "in %s until %s", f.GetGroup(), formatTime(until))
 	if f.GetBy() != "" {
-		s = sentence.New("freeze-by", "in %s by %s until %s", f.GetGroup(), f.GetBy(), stamp(until))
+		s = sentence.New("freeze-by", "in %s by %s until %s", f.GetGroup(), f.GetBy(), formatTime(until))
 	}
 	return sentence.Detailed(s, sentence.Value(f.GetReason()))
 }

@@ -13,23 +13,23 @@ type template struct{ id, text string }
 type values map[string]any
 
 var (
-	placeholder = regexp.MustCompile(`\{[a-zA-Z]+\}`)
-	// details are the placeholders that may end a text. Their values go into brackets.
-	details = regexp.MustCompile(`\{(figures|said)\}$`)
+	placeholderPattern = regexp.MustCompile(`\{[a-zA-Z]+\}`)
+	// detailsPlaceholder are the placeholders that may end a text. Their values go into brackets.
+	detailsPlaceholder = regexp.MustCompile(`\{(figures|said)\}$`)
 )
 
 // format returns the format of the template's sentence, whose arguments are the placeholders in their order.
 func (t template) format() string {
-	return placeholder.ReplaceAllString(details.ReplaceAllString(t.text, ""), "%s")
+	return placeholderPattern.ReplaceAllString(detailsPlaceholder.ReplaceAllString(t.text, ""), "%s")
 }
 
 // fill returns the sentence of a template.
 func (t template) fill(v values) *sentence.Sentence {
 	var args []any
-	for _, name := range placeholder.FindAllString(details.ReplaceAllString(t.text, ""), -1) {
+	for _, name := range placeholderPattern.FindAllString(detailsPlaceholder.ReplaceAllString(t.text, ""), -1) {
 		args = append(args, v[name])
 	}
-	inBrackets, _ := v[details.FindString(t.text)].(*sentence.Sentence)
+	inBrackets, _ := v[detailsPlaceholder.FindString(t.text)].(*sentence.Sentence)
 	return sentence.Detailed(sentence.New(t.id, t.format(), args...), inBrackets)
 }
 

@@ -34,15 +34,15 @@ func Summary(t *treev1.Trouble) *sentence.Sentence {
 // Fix returns what a person does about a problem, or nil.
 func Fix(t *treev1.Trouble) *sentence.Sentence { return sentence.Of(t.GetMend(), t.GetMendSentence()) }
 
-// reasoned is a message with a reason, and perhaps with a problem behind it.
-type reasoned interface {
+// messageWithReason is a message with a reason, and perhaps with a problem behind it.
+type messageWithReason interface {
 	GetReason() string
 	GetReasonSentence() *sentence.Sentence
 	GetTrouble() *treev1.Trouble
 }
 
 // ReasonField returns the field reason of a message as a sentence, or nil. It may be a whole error.
-func ReasonField(m reasoned) *sentence.Sentence {
+func ReasonField(m messageWithReason) *sentence.Sentence {
 	return sentence.Of(m.GetReason(), m.GetReasonSentence(), m.GetTrouble().GetSummarySentence())
 }
 

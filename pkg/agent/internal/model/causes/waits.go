@@ -115,14 +115,14 @@ func Upgrade(site string) *sentence.Sentence {
 }
 
 // Shadow explains a tag that a site in shadow mode leaves as it is. why is the reason of the decision.
-func Shadow(would *sentence.Sentence, why string) *treev1.Trouble {
+func Shadow(action *sentence.Sentence, why string) *treev1.Trouble {
 	return New(cause.Shadow,
-		sentence.New("shadow-mode", "the site is in shadow mode; otherwise it %s: %s", would, sentence.Quote(why)),
+		sentence.New("shadow-mode", "the site is in shadow mode; otherwise it %s: %s", action, sentence.Quote(why)),
 		sentence.New("fix-shadow-mode", "when all is as you want it, take the repositories over with 'fanoutctl harbor cutover'"))
 }
 
-// Would returns what a site in shadow mode would do to make a tag show a digest, or none.
-func Would(digest string) *sentence.Sentence {
+// ShadowAction returns what a site in shadow mode would do to make a tag show a digest, or none.
+func ShadowAction(digest string) *sentence.Sentence {
 	if digest == "" {
 		return sentence.New("would-delete", "would delete the tag")
 	}
@@ -186,29 +186,29 @@ func DeletionWaits(ref catalog.Ref) *treev1.Trouble {
 }
 
 // SubscriptionWaits explains why a changed subscription waits. It returns nil if nothing would be lost.
-func SubscriptionWaits(l *desired.Loss) *treev1.Trouble {
+func SubscriptionWaits(loss *desired.Loss) *treev1.Trouble {
 	var summary *sentence.Sentence
 	switch {
-	case l == nil:
+	case loss == nil:
 		return nil
-	case len(l.Emptied) > 0:
+	case len(loss.Emptied) > 0:
 		summary = sentence.New("subscription-empties", "the changed subscription waits for approval, because it would "+
-			"remove all tags of repositories such as %s", strings.Join(l.Emptied, ", "))
-	case l.Tags > 0:
+			"remove all tags of repositories such as %s", strings.Join(loss.Emptied, ", "))
+	case loss.Tags > 0:
 		summary = sentence.New("subscription-removes-tags", "the changed subscription waits for approval, because it "+
-			"would remove %s tags, which is more than half of all", l.Tags)
+			"would remove %s tags, which is more than half of all", loss.Tags)
 	default:
 		summary = sentence.New("subscription-removes-live", "the changed subscription waits for approval, because it "+
-			"would remove the live release %s", l.Live)
+			"would remove the live release %s", loss.Live)
 	}
-	if l.Central {
+	if loss.Central {
 		return New(cause.Subscription, summary, sentence.New("fix-subscription-documents", "correct the Group documents and "+
 			"apply them again, or allow the change with fanoutctl apply --allow-removals or with fanoutctl deletions "+
-			"allow --group %s; until then the earlier values apply", l.Group))
+			"allow --group %s; until then the earlier values apply", loss.Group))
 	}
 	return New(cause.Subscription, summary, sentence.New("fix-subscription-configuration", "correct subscribe.tags and "+
 		"subscribe.keep at all members and restart them, or allow the change with fanoutctl deletions allow --group %s; "+
-		"until then the earlier values apply", l.Group))
+		"until then the earlier values apply", loss.Group))
 }
 
 // Withheld explains why nothing new reaches a group that is attached to a parent.
@@ -232,8 +232,8 @@ func OtherHistory(group string) *treev1.Trouble {
 			"if this is the right headquarters, run fanoutctl epoch accept at an agent of %s; see docs/operations.md", group))
 }
 
-// LogNeeded is the problem of a member whose raft log is damaged, and can't be had again.
-func LogNeeded(site string) *treev1.Trouble {
+// RaftLogDamaged is the problem of a member whose raft log is damaged, and can't be had again.
+func RaftLogDamaged(site string) *treev1.Trouble {
 	return New(cause.LogDamaged,
 		sentence.New("raft-log-damaged", "the raft log of %s is damaged, and its group can't do without it", site),
 		sentence.New("fix-raft-log-damaged", "follow the section 'Damaged files' of docs/operations.md"))
@@ -255,36 +255,36 @@ func StateDiffers(site string) *treev1.Trouble {
 }
 
 // Clock is the problem of a site that does not believe its clock.
-func Clock(site string, d *clock.Doubt) *treev1.Trouble {
-	offset := d.Offset
-	if d.RefutedBy != "" {
-		offset = d.Difference
+func Clock(site string, doubt *clock.Doubt) *treev1.Trouble {
+	offset := doubt.Offset
+	if doubt.RefutedBy != "" {
+		offset = doubt.Difference
 	}
-	by := offset.Abs().Round(time.Minute)
+	amount := offset.Abs().Round(time.Minute)
 	sign := "+"
-	if by > 72*time.Hour {
-		by = by.Round(24 * time.Hour)
+	if amount > 72*time.Hour {
+		amount = amount.Round(24 * time.Hour)
 	}
 	if offset < 0 {
 		sign = "-"
 	}
-	if d.Blamed {
+	if doubt.Blamed {
 		return New(cause.Clock,
 			sentence.New("clock-wrong", "the clock of %s is wrong by %s, compared with that of %s",
-				site, sign+wording.Days(by), d.RefutedBy),
+				site, sign+wording.Days(amount), doubt.RefutedBy),
 			sentence.New("fix-clock-wrong", "synchronise the clock of %s with NTP; if it is right, run fanoutctl clock "+
-				"accept there, and check that of %s", site, d.RefutedBy))
+				"accept there, and check that of %s", site, doubt.RefutedBy))
 	}
-	if d.RefutedBy != "" {
+	if doubt.RefutedBy != "" {
 		return New(cause.Clock,
 			sentence.New("clocks-differ", "the clocks of %s and %s differ by %s, and either may be wrong",
-				site, d.RefutedBy, wording.Days(by)),
+				site, doubt.RefutedBy, wording.Days(amount)),
 			sentence.New("fix-clocks-differ", "check the date at %s and at %s: synchronise the wrong clock with NTP, and "+
-				"then run fanoutctl clock accept there", site, d.RefutedBy))
+				"then run fanoutctl clock accept there", site, doubt.RefutedBy))
 	}
 	return New(cause.Clock,
 		sentence.New("clock-unconfirmed", "the clock of %s differs by %s from the last time that it knew, and no other "+
-			"agent has confirmed it", site, sign+wording.Days(by)),
+			"agent has confirmed it", site, sign+wording.Days(amount)),
 		sentence.New("fix-clock-unconfirmed", "check the date at %s: correct it if it is wrong, and run fanoutctl clock "+
 			"accept there if it is right", site))
 }

@@ -95,7 +95,7 @@ func problems(t *testing.T) map[string]error {
 		"disk-error":             notThere,
 		"no-parent":              agenttest.SourcesError(fmt.Errorf("choosing sources: group hq/gd: %w", causes.ErrNoParent)),
 		"no-fellow":              agenttest.SourcesError(fmt.Errorf("choosing sources: group hq: %w", causes.ErrNoMember)),
-		"only-registry-lacks":    agenttest.SourcesError(fmt.Errorf("choosing sources: group hq: %w", causes.ErrAlone)),
+		"only-registry-lacks":    agenttest.SourcesError(fmt.Errorf("choosing sources: group hq: %w", causes.ErrOnlyRegistry)),
 		"transfer-stalls":        &transfer.SilentError{Site: "connected"},
 		"content-altered":        agenttest.SourcesError(transfer.ErrBadSource, transfer.ErrBadSource),
 		"content-nowhere":        agenttest.SourcesError(transfer.ErrNotFound, transfer.ErrNotFound),

@@ -40,7 +40,7 @@ func (w *Why) Explain(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 		w.addWave(h, raw)
 		h.Trouble = explainHeld(h.GetTrouble())
 		if w.Config.Headquarters() {
-			h.Trouble = causes.FrozenBack(h.GetTrouble(), w.Node.Catalog().RolledBack(h.GetDigest()))
+			h.Trouble = causes.FrozenAfterRollback(h.GetTrouble(), w.Node.Catalog().RolledBack(h.GetDigest()))
 		}
 	}
 

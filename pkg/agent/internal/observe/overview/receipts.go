@@ -93,7 +93,7 @@ func (o *Overview) SignReceipts(
 			Shown:         r.Shown,
 			BytesReceived: r.BytesReceived,
 			BytesSaved:    r.BytesSaved,
-			Refusal:       causes.Refusal(r.Refusal, r.Fix),
+			Refusal:       causes.PullRuleRefusal(r.Refusal, r.Fix),
 		})
 	}
 	if o.Identity == nil {

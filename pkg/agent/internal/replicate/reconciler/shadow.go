@@ -23,7 +23,7 @@ func (r *Reconciler) reportInShadow(ctx context.Context, facts *refFacts, decisi
 		}
 	}
 
-	would := causes.Would(catalog.TagDigest(facts.wanted))
+	would := causes.ShadowAction(catalog.TagDigest(facts.wanted))
 	why := causes.Shadow(would, decision.Reason)
 	switch decision.Action {
 	case reconcile.None, reconcile.Adopt:
@@ -31,7 +31,7 @@ func (r *Reconciler) reportInShadow(ctx context.Context, facts *refFacts, decisi
 	case reconcile.Foreign:
 		return r.leaveForeign(ctx, facts)
 	case reconcile.Remove, reconcile.Trim:
-		would = causes.Would("")
+		would = causes.ShadowAction("")
 		why = causes.Shadow(would, decision.Reason)
 	case reconcile.Report, reconcile.Accept:
 		would = sentence.New("would-leave", "would leave the tag as it is")

@@ -77,7 +77,7 @@ func (n *Neighbors) Sources(ctx context.Context, req transfer.Request) ([]transf
 			members = leaderLast(members, roster.Root)
 		}
 		if len(members) == 0 && n.Config.Headquarters() && !n.hasOtherRegistry() {
-			return nil, fmt.Errorf("group %s: %w", n.Config.Group, causes.ErrAlone)
+			return nil, fmt.Errorf("group %s: %w", n.Config.Group, causes.ErrOnlyRegistry)
 		}
 		if len(members) == 0 {
 			return nil, fmt.Errorf("group %s: %w", n.Config.Group, causes.ErrNoMember)

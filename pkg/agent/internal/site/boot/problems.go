@@ -28,9 +28,9 @@ func (l *Loader) Problem() *treev1.Trouble {
 	case recovery.IsReplaced(state):
 		return causes.Replaced(state.GetSuccessor())
 	case recovery.IsUnfollowed(state):
-		return causes.Unfollowed()
+		return causes.RestoreUnfollowed()
 	case state.GetFormerAlive() != "":
-		return causes.FormerAlive(state.GetFormerAlive())
+		return causes.FormerHeadquartersAlive(state.GetFormerAlive())
 	case err != nil:
 		return causes.RestoreFailed(l.savedCatalogPath(), err)
 	case !loading && isPartlyLoaded(snap):

@@ -100,7 +100,7 @@ func (t *Table) RunDelivery(
 		t.deps.Queue.Add(queue.KeyOf(ref)) // the tag of the replaced image may have to be removed again
 	}
 
-	if !errors.Is(context.Cause(ctx), causes.ErrUnkept) {
+	if !errors.Is(context.Cause(ctx), causes.ErrDeliveryInterrupted) {
 		return err
 	}
 	return causes.ErrChanged
@@ -141,7 +141,7 @@ func (e *entry) cancelDelivery() {
 	if e.delivery.isPaused() {
 		e.delivery = nil
 	} else if e.delivery != nil {
-		e.delivery.cancel(causes.ErrUnkept)
+		e.delivery.cancel(causes.ErrDeliveryInterrupted)
 	}
 }
 

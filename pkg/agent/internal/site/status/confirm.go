@@ -109,7 +109,7 @@ func (v Verdict) withAnswer(answer trust.Receipt, reader string) Verdict {
 		}
 		return v
 	case isRefused:
-		return answered(states.Failed, nil, causes.Refusal(answer.Refusal, answer.Fix))
+		return answered(states.Failed, nil, causes.PullRuleRefusal(answer.Refusal, answer.Fix))
 	case served == expected:
 		return v
 	case hasNewerRecord, isEmpty:

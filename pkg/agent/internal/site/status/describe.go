@@ -140,7 +140,7 @@ func FillReported(out *adminv1.SiteRef, pending *treev1.PendingRef) {
 	reason := causes.ReasonField(pending)
 	// A site in shadow mode with many differences reports them without their texts.
 	if causes.IsShadow(pending.GetTrouble()) && pending.GetTrouble().GetSummary() == "" {
-		reason = causes.Would(out.GetWant())
+		reason = causes.ShadowAction(out.GetWant())
 	}
 	if pending.GetDigestUnknown() {
 		reason = sentence.Join(reason, sentence.New("shows-another-image", "the tag shows another image"))

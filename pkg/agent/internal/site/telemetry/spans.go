@@ -126,7 +126,7 @@ func (t Tracer) EndSpan(ctx context.Context, span *tracing.Span, ref catalog.Ref
 	switch {
 	case !span.Recorded(), err == nil:
 	case errors.Is(err, causes.ErrChanged), errors.Is(err, causes.ErrWaits),
-		errors.As(err, new(transfer.StoppedError)), errors.Is(context.Cause(ctx), causes.ErrUnkept):
+		errors.As(err, new(transfer.StoppedError)), errors.Is(context.Cause(ctx), causes.ErrDeliveryInterrupted):
 		span.Text(tracing.Outcome, outcomeSuperseded)
 	case ctx.Err() != nil:
 		span.Text(tracing.Outcome, outcomeStopped)

@@ -58,7 +58,7 @@ func TestTraceEnd(t *testing.T) {
 	stopped, stop := context.WithCancel(t.Context())
 	stop()
 	unkept, drop := context.WithCancelCause(t.Context())
-	drop(causes.ErrUnkept)
+	drop(causes.ErrDeliveryInterrupted)
 	denied := &registry.Error{Op: "putting", Status: http.StatusForbidden, Code: "DENIED", Message: "no right to push"}
 	for _, c := range []struct {
 		name string
