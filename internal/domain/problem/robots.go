@@ -46,7 +46,8 @@ var mismatchStates = []RobotState{
 	RobotTooNarrow, RobotDisabled, RobotMissing, RobotTooWide, RobotSecretRevoked, RobotRevoked,
 }
 
-// Rank returns a number that is higher for a worse state. It is -1 if the state is not a mismatch.
+// IsFault reports whether the state is a mismatch, in which Harbor is known to allow or refuse the wrong
+// requests. The other states lead only to advice.
 func (s RobotState) Rank() int { return slices.Index(mismatchStates, s) }
 
 // IsMismatch reports whether Harbor is known to allow or refuse the wrong requests in this state. The other
