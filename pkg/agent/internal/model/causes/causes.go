@@ -1,5 +1,10 @@
-// Package causes explains errors to operators. Each explanation has a cause that scripts know, a sentence that says
-// what is wrong, and the action that fixes it.
+// Package causes explains to operators why an image is not delivered or published, and what is wrong at a
+// site.
+//
+// An explanation is a treev1.Trouble message. It has a cause, which is a fixed word on which scripts can rely,
+// a summary that describes what is wrong, and a fix that names the action to take. An Explainer derives
+// explanations from Go errors with the table All. The other functions build explanations for situations
+// without an error, such as a tag that waits for a rollout.
 package causes
 
 import (
@@ -26,8 +31,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/trust"
 )
 
-// widerCauses maps an exact cause to the wider one that earlier releases reported for it. Scripts and alerts know the
-// wider one, so it stays the cause in documents and metrics, and the exact one stands beside it.
+// widerCauses maps an exact cause to the more general cause that earlier versions reported in its place.
+// Scripts and alerts rely on the general cause, so documents and metrics still report it as the cause. The
+// exact cause is reported in a separate field.
 var widerCauses = map[string]string{
 	cause.NoAccount:                "credentials",
 	cause.BlobDamaged:              "registry-digest",
@@ -67,10 +73,12 @@ var widerCauses = map[string]string{
 	"upload-lost":                  "registry-refuses",
 }
 
-// IsPullRule reports whether a problem is that a rule of the registry refuses a pull.
+// IsPullRule reports whether an explanation means that a rule of the registry refuses pulls of an image, for
+// example because the image is not scanned or not signed.
 func IsPullRule(t *treev1.Trouble) bool { return t.GetCause() == cause.PullRule }
 
-// PullRuleRefusal returns such a problem from the words of the site that has it, or nil without a summary.
+// PullRuleRefusal rebuilds the explanation of a refused pull from the plain texts that a site has reported. It
+// returns nil if summary is empty.
 func PullRuleRefusal(summary, fix string) *treev1.Trouble {
 	if summary == "" {
 		return nil
@@ -88,13 +96,16 @@ type Cause struct {
 	fix     string // what a person does about it
 }
 
-// All causes of errors, checked in this order: exact ones come before wide ones, and the last one matches every error.
-// TestAdvice lists what each answer of a registry leads to.
+// All lists the causes of errors. Each entry has a name, a function that matches errors, a summary and a fix.
+// The first entry that matches applies, so specific causes come before general ones, and the last entry
+// matches every error. TestAdvice lists the cause that results from each response of a registry.
 //
-// If errors get a new cause, scripts and alerts still expect the one that they had: it goes into widerCauses. Tests ask
-// for that and for the rest: Chinese texts in pkg/web/assets, and a row in docs/reference/causes.md.
+// If you give some errors a new cause, add their previous cause to widerCauses, because scripts and alerts
+// still expect it. A new cause also needs Chinese texts in pkg/web/assets and a row in
+// docs/reference/causes.md. Tests check all three.
 var All = []Cause{
-	// The image itself, whatever the registry answered about its parts.
+	// These causes concern the image itself. They come first because they apply whatever the registry has
+	// answered about the parts of the image.
 	{"referrers-left-out", hasType[*LeftOutError],
 		"some signatures or other referrers of {ref} can't be carried",
 		"push them again in a valid format"},
@@ -117,7 +128,7 @@ var All = []Cause{
 		"the registry accepts an index only with all its platforms, but {site} subscribes to some",
 		"remove subscribe.platforms from the configuration of {site}, and restart its agent"},
 
-	// Answers of the registry. What they mean depends on the request.
+	// These causes are responses of the registry. The meaning of a response depends on the request.
 	{"registry-storage", wraps(registry.ErrStorage),
 		"the registry redirects to its storage at {registry}, which does not serve the content{figures}",
 		"check the storage at {registry}, the registry's keys for it, and the clocks of both"},
@@ -263,7 +274,7 @@ var All = []Cause{
 		"the registry rejects the request{said}",
 		"check the log of {registry}"},
 
-	// The disk of this site.
+	// These causes concern the disk of this site.
 	{"blob-larger-than-spool", wraps(store.ErrTooLarge),
 		"a blob is larger than the spool",
 		"raise limits.spool of {site} above the size of the blob, and restart its agent"},
@@ -277,7 +288,7 @@ var All = []Cause{
 		"the disk of the agent fails",
 		"check the disk of {disk}"},
 
-	// No site sends the content.
+	// These causes mean that no other site sends the content.
 	{cause.Older, func(err error) bool { return transfer.OlderVersionOf(err) != nil },
 		"{older} runs a version that does not carry {kind}",
 		"upgrade the agent of {older}"},
@@ -320,7 +331,7 @@ var All = []Cause{
 		"the image itself is invalid{figures}",
 		"build the image again, and push it at headquarters"},
 
-	// Signed records.
+	// These causes concern the signatures with which headquarters protects its records.
 	{"record-altered", wraps(trust.ErrForged),
 		"its record is not as headquarters signed it, so {site} keeps what it has",
 		"check the agents of {parent}: one of them, or of a group above it, changed the record"},
@@ -328,7 +339,7 @@ var All = []Cause{
 		"headquarters has not signed its record, and trust.records of {site} requires that",
 		"set trust.key at headquarters, and upgrade all agents between it and {site}"},
 
-	// Publishing, and everything else.
+	// These causes concern publishing, or belong to none of the sections above.
 	{cause.NoLeader, either(wraps(tree.ErrNoRoot), wraps(tree.ErrNotRoot), wraps(tree.ErrUnknownOutcome), wraps(tree.ErrStopped)),
 		"the group has no root now, so nothing can be published",
 		"start the members of {group} that are down"},
@@ -355,7 +366,7 @@ var All = []Cause{
 		"report it with the log of {site}"},
 }
 
-// causeOf returns the cause of an error.
+// causeOf returns the first cause in All that matches an error.
 func causeOf(err error) Cause {
 	for _, c := range All {
 		if c.matches(err) {
@@ -365,7 +376,8 @@ func causeOf(err error) Cause {
 	return All[len(All)-1]
 }
 
-// Refuses reports whether the registry refuses a request or does not support it, as opposed to having failed.
+// Refuses reports whether an error means that the registry refuses a request or does not support it, as
+// opposed to a failure of the registry.
 func Refuses(err error) bool {
 	return errors.Is(err, registry.ErrUnauthorized) || errors.Is(err, registry.ErrDenied) ||
 		errors.Is(err, registry.ErrNotFound) || errors.Is(err, registry.ErrUnsupported)

@@ -18,27 +18,28 @@ var (
 	// ErrNoParent and ErrNoMember mean that there is no site to fetch from.
 	ErrNoParent = errors.New("attached to no parent")
 	ErrNoMember = errors.New("no other member is reachable")
-	// ErrOnlyRegistry is ErrNoMember at a headquarters that has only one registry.
+	// ErrOnlyRegistry is the form of ErrNoMember at a headquarters that has only one registry.
 	ErrOnlyRegistry = fmt.Errorf("it has no other registry, so %w", ErrNoMember)
-	// errSourceConnected means that the sources which sent nothing are known to run.
+	// errSourceConnected means that the sources which sent no content are still connected, so their agents
+	// run.
 	errSourceConnected = errors.New("its agent is connected")
 
-	// ErrSilent means that a check of the registry got no answer in time. Whether the registry hangs or the network
-	// fails is not known then.
+	// ErrSilent means that a check of the registry got no response in time. It is unknown whether the registry
+	// hangs or the network has failed.
 	ErrSilent = errors.New("the registry is silent")
 
-	// ErrBehind means that the catalog of this member is out of date, so the root rejects what it proposes.
+	// ErrBehind means that the catalog of this member is out of date, so the leader rejects its proposals.
 	ErrBehind = errors.New("this site's catalog is behind, because its raft log can't be written")
 
-	// ErrWaits means that a step has not failed, but waits for an event: see refs.Wait.
+	// ErrWaits means that a step has not failed, but waits for an event. See refs.Wait.
 	ErrWaits = errors.New("it waits")
 
 	// ErrChanged means that the registry or the catalog changed during an attempt, which must be repeated soon.
 	ErrChanged = errors.New("changed meanwhile")
 )
 
-// IncompleteError means that the registry has an image, but not all its parts. A clean-up that deletes untagged
-// manifests leads to that, since the platforms of a tagged image have no tags.
+// IncompleteError means that the registry has an image, but not all of its parts. This happens if a cleanup
+// deletes untagged manifests, because the platform manifests of a multi-platform image have no tags.
 type IncompleteError struct {
 	What string // the missing part, with its digest
 	Err  error
@@ -49,12 +50,13 @@ func (e *IncompleteError) Error() string {
 }
 func (e *IncompleteError) Unwrap() error { return e.Err }
 
-// GRPCStatus returns the answer to a client that asked to publish the image.
+// GRPCStatus returns the status for a client that asked to publish the image.
 func (e *IncompleteError) GRPCStatus() *status.Status {
 	return status.New(codes.FailedPrecondition, e.Error())
 }
 
-// PolicyError means that a ref may not change, because a policy that seems to be meant for it has a fault.
+// PolicyError means that a ref may not change, because a policy that seems to be meant for it has a fault. A
+// fault is a setting that can't do what its author meant.
 type PolicyError struct {
 	Ref   catalog.Ref
 	Fault string
@@ -64,16 +66,17 @@ func (e *PolicyError) Error() string {
 	return fmt.Sprintf("repository %s waits until a policy is corrected: %s", e.Ref.Repository, e.Fault)
 }
 
-// GRPCStatus returns the answer to a client that asked to publish or promote the ref.
+// GRPCStatus returns the status for a client that asked to publish or promote the ref.
 func (e *PolicyError) GRPCStatus() *status.Status {
 	return status.New(codes.FailedPrecondition, e.Error())
 }
 
-// ErrFrozenLost means that a registry lacks a frozen tag, and can't get the image that the tag had.
+// ErrFrozenLost means that a tag of a frozen group is missing in the registry, and that no site can provide
+// the image which the tag had before the freeze.
 var ErrFrozenLost = errors.New("the image from before the freeze is lost")
 
-// PlatformsRefusedError means that the registry rejects an index without the platforms that this site does not
-// subscribe to.
+// PlatformsRefusedError means that the registry rejects a multi-platform index because some of its platforms
+// are missing. They are missing because this site does not subscribe to them.
 type PlatformsRefusedError struct{ Err error }
 
 func (e *PlatformsRefusedError) Error() string {
@@ -114,6 +117,7 @@ func (e *LeftOutError) Error() string {
 	if n := len(e.Reasons) - maxReasons; n > 0 {
 		parts = append(parts, fmt.Sprintf("%d more can't be carried", n))
 	}
+
 	if e.Surplus > 0 {
 		parts = append(parts, fmt.Sprintf("%s beyond the %d that an image can have", phrase.Count(e.Surplus,
 			"referrer"), catalog.MaxReferrers))
@@ -133,17 +137,17 @@ type SizeError struct {
 func (e *SizeError) Error() string { return e.What() + ": build the image again, and push it" }
 func (e *SizeError) Unwrap() error { return e.Err }
 
-// What returns what is wrong, without what to do about it.
+// What describes what is wrong. Unlike Error, it does not include the fix.
 func (e *SizeError) What() string {
 	return fmt.Sprintf("manifest %s names layer %s with %d bytes, but %s", e.Manifest, e.Blob, e.Named, e.Has)
 }
 
-// GRPCStatus returns the answer to a client that asked to publish the image.
+// GRPCStatus returns the status for a client that asked to publish the image.
 func (e *SizeError) GRPCStatus() *status.Status {
 	return status.New(codes.FailedPrecondition, e.Error())
 }
 
-// Is makes it an error of the image itself, which no retry fixes.
+// Is makes the error match registry.ErrInvalid, because the image itself is invalid and no retry can help.
 func (e *SizeError) Is(target error) bool { return target == registry.ErrInvalid }
 
 // DamagedError means that a registry has a damaged file in place of a blob.
@@ -162,13 +166,14 @@ func (e *DamagedError) Error() string {
 }
 func (e *DamagedError) Unwrap() error { return e.Err }
 
-// BlobFile returns where the distribution registry and Harbor store a blob.
+// BlobFile returns the relative path at which the distribution registry and Harbor store a blob.
 func BlobFile(digest string) string {
 	algorithm, hex, _ := strings.Cut(digest, ":")
 	return fmt.Sprintf("blobs/%s/%.2s/%s/data", algorithm, hex, hex)
 }
 
-// PrivateError means that the registry refuses fanout's own repository for an image that must not be pulled yet.
+// PrivateError means that staged content can't be kept private. An image that must not be pulled yet belongs
+// into fanout's own repository, registry.HeldRepository, but the registry refuses to store it there.
 type PrivateError struct{ Err error }
 
 func (e *PrivateError) Error() string {
@@ -176,7 +181,8 @@ func (e *PrivateError) Error() string {
 }
 func (e *PrivateError) Unwrap() error { return e.Err }
 
-// DiskFullError is an error of the embedded registry while its disk is full. The registry itself does not say so.
+// DiskFullError wraps an error that the embedded registry returned while its disk was full. The registry's own
+// error does not mention the disk.
 type DiskFullError struct {
 	Err  error
 	Left int64 // free bytes
@@ -203,7 +209,8 @@ type noAccountError struct{ Err error }
 func (e *noAccountError) Error() string { return e.Err.Error() }
 func (e *noAccountError) Unwrap() error { return e.Err }
 
-// ErrDeliveryInterrupted ends a delivery that is not kept up: the group keeps only newer tags, or other work for its ref goes first.
+// ErrDeliveryInterrupted is the reason with which a running delivery is canceled if the group now keeps only
+// newer tags, or if other work for the same ref must run first.
 var ErrDeliveryInterrupted = errors.New("the delivery was interrupted")
 
 // RefusedError means that a rule of this site's registry refuses pulls of the image that a ref should show.
@@ -217,7 +224,8 @@ type RefusedError struct {
 func (e *RefusedError) Error() string { return e.Err.Error() }
 func (e *RefusedError) Unwrap() error { return e.Err }
 
-// SignatureError means that a tag waits for a signature of its image that can't be put back.
+// SignatureError means that a tag waits for a signature of its image, and that the signature can't be restored
+// in the registry.
 type SignatureError struct {
 	Ref catalog.Ref // of the signature
 	Err error

@@ -47,8 +47,8 @@ type Explainer struct {
 	ConfigFile string // the agent's configuration; empty: it is not known
 }
 
-// Explain returns what an error means for a ref, and what a person does about it. Without a ref it takes the repository
-// from the registry's answer.
+// Explain returns the explanation of an error that occurred for a ref: its cause, a summary and a fix. If ref
+// is the zero value, the texts name the repository from the registry's error.
 func (x *Explainer) Explain(ref catalog.Ref, err error) *treev1.Trouble {
 	if signature := new(SignatureError); errors.As(err, &signature) {
 		explanation := x.Explain(signature.Ref, signature.Err)
@@ -68,6 +68,7 @@ func (x *Explainer) Explain(ref catalog.Ref, err error) *treev1.Trouble {
 	if errors.As(err, new(*PrivateError)) {
 		ref = catalog.Ref{Repository: registry.HeldRepository}
 	}
+
 	vals := x.placeholders(ref)
 	x.addDetails(vals, errCause, err)
 	var tagStays *sentence.Sentence
@@ -84,18 +85,19 @@ func (x *Explainer) Explain(ref catalog.Ref, err error) *treev1.Trouble {
 	return explanation
 }
 
-// ExplainWithError is Explain without a ref, for reports that have no other place for the error itself.
+// ExplainWithError is like Explain without a ref, but also stores the text of the error in the explanation. It
+// is for reports that have no other field for the error.
 func (x *Explainer) ExplainWithError(err error) *treev1.Trouble {
 	t := x.Explain(catalog.Ref{}, err)
 	t.Error = wording.Error(err)
 	return t
 }
 
-// Summarize returns the text of Describe.
+// Summarize returns the result of Describe as plain text.
 func (x *Explainer) Summarize(err error) string { return x.Describe(err).GetText() }
 
-// Describe returns what an error means, in one sentence. Everything that people read about an error begins with it;
-// the whole error is in JSON documents and in the log.
+// Describe summarizes an error in one sentence. Every text about an error that people read begins with this
+// sentence. The complete error appears in JSON documents and in the log.
 func (x *Explainer) Describe(err error) *sentence.Sentence {
 	var statusErr interface{ GRPCStatus() *status.Status }
 	if errors.As(err, &statusErr) && !errors.As(err, new(*transfer.SourcesError)) {
@@ -104,8 +106,11 @@ func (x *Explainer) Describe(err error) *sentence.Sentence {
 	return Summary(x.Explain(catalog.Ref{}, err))
 }
 
-// CallerError returns what the caller of a command gets for an error: one sentence, with the action in its details. An
-// error that was written for callers stays as it is.
+// CallerError converts an error to the gRPC error that the caller of a command receives. The message is the
+// one-sentence summary, and the details contain the whole explanation with the fix.
+//
+// It returns err unchanged if err is nil, if ctx has ended, or if err already has a gRPC status, which means
+// that it was written for callers.
 func (x *Explainer) CallerError(ctx context.Context, ref catalog.Ref, err error) error {
 	var statusErr interface{ GRPCStatus() *status.Status }
 	if err == nil || ctx.Err() != nil || errors.As(err, &statusErr) {
@@ -114,11 +119,13 @@ func (x *Explainer) CallerError(ctx context.Context, ref catalog.Ref, err error)
 	if refusal := new(catalog.Refusal); errors.As(err, &refusal) {
 		return status.Error(codes.FailedPrecondition, refusal.Message) // it says what is wrong, and the fix
 	}
+
 	explanation := x.Explain(ref, err)
 	code := codes.FailedPrecondition
 	if errors.Is(err, registry.ErrUnavailable) || explanation.GetCause() == cause.NoLeader {
 		code = codes.Unavailable
 	}
+
 	st := status.New(code, explanation.GetSummary())
 	if detailed, err := st.WithDetails(explanation); err == nil {
 		st = detailed
@@ -134,17 +141,22 @@ func (x *Explainer) markMissingAccount(err error) error {
 	return err
 }
 
-// markConnectedSources marks the silence of sources whose heartbeats still arrive. Nobody needs to start those.
+// markConnectedSources wraps err with errSourceConnected if some sources sent no content, although the
+// heartbeats of all of them still arrive. The fix must then not advise to start their agents. It returns other
+// errors unchanged.
 func (x *Explainer) markConnectedSources(err error) error {
 	silent := transfer.SilentSites(err)
 	if len(silent) == 0 || x.Roster == nil {
 		return err
 	}
+
 	roster := x.Roster()
 	connected := roster.Members
-	if roster.Parent != "" { // otherwise they are the last known ones
+	// While the group is not attached to a parent, Parents lists only the last known peers.
+	if roster.Parent != "" {
 		connected = slices.Concat(connected, roster.Parents)
 	}
+
 	for _, site := range silent {
 		if !slices.ContainsFunc(connected, func(p tree.Peer) bool { return p.Site == site }) {
 			return err
@@ -160,18 +172,20 @@ func (x *Explainer) HarborSetup(write bool) string {
 	return harbor.SetupCommand(c.Registry.URL, x.ConfigFile, write || c.Registry.Username == "" || c.Headquarters() && c.Webhook.URL == "")
 }
 
-// FixFor returns what a person does now about a cause that a ref has.
+// FixFor returns the current fix for a ref that is not delivered because of the named cause. The cause must be
+// in All.
 func (x *Explainer) FixFor(cause string, ref catalog.Ref) *sentence.Sentence {
 	i := slices.IndexFunc(All, func(c Cause) bool { return c.Name == cause })
 	return All[i].fixTemplate().fill(x.placeholders(ref))
 }
 
-// ProjectHere returns the first part of the name that a repository has in the registry.
+// LocalProject returns the project to which a repository belongs in the site's registry. That is the first
+// part of the name that the repository has there.
 func (x *Explainer) ProjectHere(repo string) string {
 	return naming.ProjectOf(x.Names.Rules.Name(repo))
 }
 
-// placeholders returns the values that do not depend on the error.
+// placeholders returns the values of the placeholders that do not depend on the error.
 func (x *Explainer) placeholders(ref catalog.Ref) values {
 	v := values{
 		"{ref}":          ref.Repository,
@@ -193,6 +207,7 @@ func (x *Explainer) placeholders(ref catalog.Ref) values {
 		"{repositories}": x.ToCreate(cause.NoRepository, ref.Repository, maxToCreate),
 		"{projects}":     x.ToCreate(cause.NoProject, ref.Repository, maxToCreate),
 	}
+
 	if ref.Tag != "" {
 		v["{ref}"] = ref.String()
 	}
@@ -202,7 +217,11 @@ func (x *Explainer) placeholders(ref catalog.Ref) values {
 	return v
 }
 
-// addDetails adds the values that come from the error.
+// addDetails adds to vals the values of the placeholders that depend on the error. c is the cause of err.
+//
+// The placeholders {figures} and {said} are details, which appear in parentheses at the end of a summary.
+// {said} quotes the error. If several kinds of error in the chain set the same placeholder, the last one below
+// applies.
 func (x *Explainer) addDetails(vals values, c Cause, err error) {
 	var (
 		taken      *naming.TakenError
@@ -212,6 +231,8 @@ func (x *Explainer) addDetails(vals values, c Cause, err error) {
 		full       *DiskFullError
 		redirect   *registry.RedirectError
 	)
+
+	// If the registry has redirected the request, the error concerns the target of the redirect.
 	if errors.As(err, &redirect) {
 		vals["{certified}"] = sentence.New("redirect-target", "%s, to which the registry redirects,", redirect.Host)
 		vals["{registry}"] = redirect.Host
@@ -219,9 +240,11 @@ func (x *Explainer) addDetails(vals values, c Cause, err error) {
 			vals["{figures}"] = sentence.Quote(redirect.Err.Error())
 		}
 	}
+
 	if private := new(PrivateError); c.Name == "holds-refused" && errors.As(err, &private) {
 		vals["{figures}"] = quoteError(private.Err)
 	}
+
 	if q, ok := registry.QuotaOf(err); ok && q.Limit != "" {
 		vals["{figures}"] = sentence.New("quota-figures", "%s of %s, and %s more are needed", q.Used, q.Limit, q.Adding)
 		if x.HeldBytes != nil {
@@ -231,6 +254,7 @@ func (x *Explainer) addDetails(vals values, c Cause, err error) {
 			}
 		}
 	}
+
 	if errors.As(err, &size) {
 		vals["{figures}"] = sentence.Quote(size.What())
 	}
@@ -244,18 +268,22 @@ func (x *Explainer) addDetails(vals values, c Cause, err error) {
 		}
 		vals["{file}"] = BlobFile(damaged.Blob)
 	}
+
 	if errors.As(err, &taken) {
 		vals["{owner}"], vals["{there}"] = taken.Owner, taken.Name
 	}
 	if errors.As(err, &tokens) {
 		vals["{tokenService}"] = tokens.Service
 	}
+
 	if errors.As(err, &full) {
 		vals["{storage}"] = sentence.New("disk-left", "%s, which has %s left", x.Config.Registry.Data, phrase.Bytes(full.Left))
 	}
 	if noRoom, ok := errors.AsType[*NoRoomError](err); ok {
 		vals["{lacks}"] = phrase.Bytes(noRoom.Lacks)
 	}
+
+	// These placeholders name the sites from which the content should have come.
 	if older := transfer.OlderVersionOf(err); older != nil {
 		vals["{older}"], vals["{kind}"] = older.Site, sentence.Quote(older.What)
 	}
@@ -268,6 +296,7 @@ func (x *Explainer) addDetails(vals values, c Cause, err error) {
 	if site := badSource(err); site != "" {
 		vals["{source}"] = " " + site
 	}
+
 	if strings.Contains(c.summary, "{said}") {
 		vals["{said}"] = quoteError(err)
 	} else if c.Name == "content-invalid" && vals["{figures}"] == nil {
@@ -289,11 +318,12 @@ func badSource(err error) string {
 	return ""
 }
 
-// maxQuoteBytes bounds what a sentence quotes of an error, in bytes.
+// maxQuoteBytes limits the length of the part of an error that a summary quotes.
 const maxQuoteBytes = 120
 
-// quoteError returns what distinguishes an error from others with the same cause: the message of a registry
-// without its error code, or the innermost error of a chain.
+// quoteError returns the part of an error that distinguishes it from other errors with the same cause. That is
+// the registry's message without its error code, the catalog's reason for a refusal, or the innermost error of
+// the chain.
 func quoteError(err error) *sentence.Sentence {
 	var (
 		registryErr *registry.Error
@@ -317,11 +347,13 @@ func quoteError(err error) *sentence.Sentence {
 	default:
 		text = wording.Error(innermost(err))
 	}
+
 	text = phrase.Clip(text, maxQuoteBytes)
 	return sentence.Quote(strings.TrimRight(text, "."))
 }
 
-// afterCode returns the first part of a message that says more than its error code.
+// afterCode splits a registry's message at ": ", and returns the first part that does not just repeat the
+// error code.
 func afterCode(code, message string) string {
 	parts := strings.Split(message, ": ")
 	for len(parts) > 1 && strings.EqualFold(strings.ReplaceAll(code, "_", " "), parts[0]) {
@@ -330,14 +362,15 @@ func afterCode(code, message string) string {
 	return parts[0]
 }
 
-// lastPart returns the end of a chain of errors in the message of a registry.
+// lastPart returns the text after the last ": " in the first line of a registry's message. If the message is a
+// chain of wrapped errors, that is the innermost one.
 func lastPart(text string) string {
 	text = wording.FirstLine(text)
 	return strings.TrimSpace(text[strings.LastIndex(text, ": ")+1:])
 }
 
-// innermost returns the last error of a chain that wraps another one. The very last one is often only a kind, such as
-// registry.ErrInvalid.
+// innermost returns the last error in a chain that still wraps another error. The very last error is often
+// only a sentinel without details, such as registry.ErrInvalid.
 func innermost(err error) error {
 	for unwrapLast(unwrapLast(err)) != nil {
 		err = unwrapLast(err)
@@ -345,7 +378,7 @@ func innermost(err error) error {
 	return err
 }
 
-// unwrapLast is errors.Unwrap, but takes the last one of several errors.
+// unwrapLast is like errors.Unwrap, but if err wraps several errors, it returns the last of them.
 func unwrapLast(err error) error {
 	var all []error
 	switch e := err.(type) {
@@ -354,6 +387,7 @@ func unwrapLast(err error) error {
 	case interface{ Unwrap() []error }:
 		all = e.Unwrap()
 	}
+
 	if len(all) > 0 {
 		return all[len(all)-1]
 	}

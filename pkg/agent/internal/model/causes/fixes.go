@@ -8,7 +8,7 @@ import (
 	"github.com/fanout-io/fanout/internal/registry"
 )
 
-// These fixes replace that of a cause at some sites, or for some errors.
+// These fixes replace the default fix of a cause at some sites, or for some errors. fixOf chooses among them.
 var (
 	fixRename = template{"fix-rename", "give {repository} a name that {registry} accepts, with registry.names in the " +
 		"configuration of {site}, and restart its agent"}
@@ -28,8 +28,9 @@ var (
 	fixPassword = template{"fix-password", "write the password of {username} into {passwordFile}"}
 )
 
-// fixesBelowHeadquarters are the fixes at sites below headquarters. Those can use other names. To leave the repository out is no fix:
-// a site also receives what the groups below it subscribe to.
+// fixesBelowHeadquarters maps a cause to the fix that applies at sites below headquarters. Most of these fixes
+// rename the repository, because such a site can use other names in its registry. Unsubscribing from the
+// repository would not help, because a site also receives what the groups below it subscribe to.
 var fixesBelowHeadquarters = map[string]template{
 	"repository-name":      fixRename,
 	"name-without-project": fixAddProject,
@@ -38,11 +39,13 @@ var fixesBelowHeadquarters = map[string]template{
 	"image-does-not-fit":   fixKeepLess,
 }
 
-// fixOf returns the fix for the cause of an error.
+// fixOf returns the fix for an error whose cause is c. The fix can depend on the site's place in the tree, on
+// the type of its registry, and on the error. The default is the fix of c.
 func (x *Explainer) fixOf(c Cause, err error) template {
 	if fix, differs := fixesBelowHeadquarters[c.Name]; differs && !x.Config.Headquarters() {
 		return fix
 	}
+
 	isHarbor := x.Config.Registry.Type == registry.TypeHarbor
 	if c.Name == cause.NoAccount && isHarbor {
 		return fixHarborSetup
@@ -50,6 +53,7 @@ func (x *Explainer) fixOf(c Cause, err error) template {
 	if c.Name == cause.BlobDamaged && isHarbor {
 		return fixHarborFile
 	}
+
 	if c.Name == "credentials" && errors.Is(err, fs.ErrPermission) {
 		return fixPasswordRights
 	}
@@ -59,5 +63,6 @@ func (x *Explainer) fixOf(c Cause, err error) template {
 		}
 		return fixPassword
 	}
+
 	return c.fixTemplate()
 }

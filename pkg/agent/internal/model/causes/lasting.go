@@ -8,7 +8,8 @@ import (
 	"github.com/fanout-io/fanout/internal/names/cause"
 )
 
-// lastingForImage are the causes that concern only an image or its project, and that no further attempt removes.
+// lastingForImage lists the exact causes that concern only one image or its project, and that a retry can't
+// remove.
 var lastingForImage = []string{
 	cause.BlobDamaged, "blob-larger-than-spool", "build-cache", "content-invalid", "digest-algorithm", "foreign-layers",
 	"frozen-image-lost", "holds-refused", "image-does-not-fit", "immutable-tag", "manifest-refused", "name-taken",
@@ -17,10 +18,12 @@ var lastingForImage = []string{
 	cause.NoProject, cause.NoRepository, cause.Older, cause.PullRule, "content-nowhere",
 }
 
-// LastsForImage reports whether a problem keeps an image from a site until a person acts, while other images arrive.
+// LastsForImage reports whether an explanation means that one image can't reach a site until a person acts,
+// while other images still arrive.
 func LastsForImage(t *treev1.Trouble) bool { return slices.Contains(lastingForImage, Exact(t)) }
 
-// IsSourceProblem reports whether a site lacks content because of others, not because of a problem of its own.
+// IsSourceProblem reports whether an explanation means that a site lacks content because other sites don't
+// provide it, and not because something is wrong at the site itself.
 func IsSourceProblem(t *treev1.Trouble) bool {
 	return slices.Contains([]string{
 		cause.OnlySource, cause.NoParent, cause.NoMember, cause.ContentNowhere,
@@ -28,15 +31,18 @@ func IsSourceProblem(t *treev1.Trouble) bool {
 	}, t.GetCause())
 }
 
-// WaitsForSet reports whether a tag only waits for the other tags of its rollout.
+// WaitsForSet reports whether an explanation means that a tag only waits for the other tags of its rollout,
+// which all move together.
 func WaitsForSet(t *treev1.Trouble) bool { return Exact(t) == cause.Together }
 
-// SuggestsReadOnly reports whether a problem may mean that the registry is set to accept no push at all.
+// SuggestsReadOnly reports whether an explanation may mean that the registry is configured to accept no pushes
+// at all.
 func SuggestsReadOnly(t *treev1.Trouble) bool {
 	return Exact(t) == cause.ReadOnly || Exact(t) == cause.RegistryTakesNoPush
 }
 
-// SuggestsNoStorage reports whether a problem may mean that the registry can store nothing, in any project.
+// SuggestsNoStorage reports whether an explanation may mean that the registry can't store anything, in any
+// project.
 func SuggestsNoStorage(t *treev1.Trouble) bool {
 	return slices.Contains(cause.MayBeOutage(), Exact(t))
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 )
 
-// maxToCreate bounds the names in one piece of advice.
+// maxToCreate limits the number of repositories or projects that one fix asks a person to create.
 const maxToCreate = 20
 
 // Missing collects the repositories that the registry lacks and does not create itself, so that a person can create all
@@ -24,9 +24,10 @@ type Missing struct {
 	repos map[string]bool // by their names in the catalog
 }
 
+// NewMissing returns an empty set of missing repositories.
 func NewMissing() *Missing { return &Missing{Found: wait.NewNotifier()} }
 
-// Replace sets the missing repositories, and returns those from before.
+// Replace replaces the set of missing repositories, and returns the previous set.
 func (m *Missing) Replace(repos map[string]bool) (before map[string]bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -58,7 +59,8 @@ func (m *Missing) add(repo string) {
 	m.repos[repo] = true
 }
 
-// NoteMissing records that a repository is missing if the error of a push means that.
+// NoteMissing adds a repository to x.Missing if err, the error of a push to it, means that the repository or
+// its project must be created first.
 func (x *Explainer) NoteMissing(repo string, err error) {
 	if x.MustCreate(err) && !x.Missing.Has(repo) {
 		x.Missing.add(repo)
@@ -66,13 +68,14 @@ func (x *Explainer) NoteMissing(repo string, err error) {
 	}
 }
 
-// MustCreate reports whether a push failed because a person must create something first: a project in Harbor, and a
-// repository elsewhere.
+// MustCreate reports whether a push failed because a person must create something first: a project in Harbor,
+// or a repository in other registries.
 func (x *Explainer) MustCreate(err error) bool {
 	return err != nil && causeOf(x.markMissingAccount(err)).Name == x.MissingCause()
 }
 
-// MissingCause returns the cause of pushes that fail because something must be created first.
+// MissingCause returns the cause that a push has at this site if something must be created first:
+// cause.NoProject for Harbor, and cause.NoRepository for other registries.
 func (x *Explainer) MissingCause() string {
 	if x.Config.Registry.Type == registry.TypeHarbor {
 		return cause.NoProject
@@ -80,13 +83,18 @@ func (x *Explainer) MissingCause() string {
 	return cause.NoRepository
 }
 
-// ToCreate returns what a person must create, such as "repositories a, b and 3 more": everything that is known to be
-// missing, and in any case what a repository needs, if one is given.
+// ToCreate returns a phrase that names what a person must create, such as "repositories a, b and 3 more". It
+// names projects if missingCause is cause.NoProject, and otherwise repositories. It spells out at most limit
+// names.
+//
+// The list covers all repositories that are known to be missing. If repo is not empty, its name or its project
+// is always among the names that are spelled out.
 func (x *Explainer) ToCreate(missingCause, repo string, limit int) *sentence.Sentence {
 	localName := x.Names.Rules.Name
 	if missingCause == cause.NoProject {
 		localName = x.ProjectHere
 	}
+
 	var names []string
 	if missingCause == x.MissingCause() {
 		for _, other := range x.Missing.All() {
@@ -100,6 +108,7 @@ func (x *Explainer) ToCreate(missingCause, repo string, limit int) *sentence.Sen
 		names = append([]string{localName(repo)}, slices.DeleteFunc(names,
 			func(n string) bool { return n == localName(repo) })...)
 	}
+
 	switch {
 	case missingCause == cause.NoProject && len(names) == 1:
 		return sentence.New("project", "project %s", names[0])

@@ -12,18 +12,21 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Reasons why a group does not show the newest release of a record: promotions, rollouts and freezes.
+// This file has the explanations for a group that does not serve the newest release of a record because of a
+// promotion, a rollout or a freeze. A release is one of the images that a record assigns to its tag.
 
-// Staged adds to a reason that only the tag waits.
+// Staged appends to a reason that the content has already arrived, so that only the tag waits.
 func Staged(why *sentence.Sentence) *sentence.Sentence {
 	return sentence.New("staged", "%s; its content is there", why)
 }
 
-// Held explains why a group does not show the newest release of a record yet.
+// Held explains why a group does not serve the newest release of a record yet. raw is the record as the
+// catalog stores it, and must have at least one release.
 func Held(raw *catalogv1.Record) *treev1.Trouble {
 	if recovery.IsUndecided(raw) {
 		return New(cause.NewerThanBackup, undecidedTag, fixUndecided)
 	}
+
 	id := raw.GetReleases()[len(raw.GetReleases())-1].GetRollout()
 	if id == "" {
 		return New(cause.Promotion,
@@ -33,46 +36,52 @@ func Held(raw *catalogv1.Record) *treev1.Trouble {
 	return New(cause.Wave, Staged(sentence.New("held-by-wave", "it waits for a wave of rollout %s", id)), fixShowRollout(id))
 }
 
+// fixShowRollout returns the advice to look up what a rollout waits for.
 func fixShowRollout(id string) *sentence.Sentence {
 	return sentence.New("fix-show-rollout", "run fanoutctl rollout show %s to see what the rollout waits for", id)
 }
 
-// Promote is the advice to promote refs. They may be followed by flags.
+// Promote returns the advice to run "fanoutctl promote". refs are the arguments of the command, and may be
+// followed by flags.
 func Promote(refs string) *sentence.Sentence {
 	return sentence.New("fix-promote", "run fanoutctl promote %s", refs)
 }
 
-// PromoteAFix is the advice for an image that should not ship again.
+// PromoteAFix returns the advice for an image that should not be released again.
 func PromoteAFix() *sentence.Sentence {
 	return sentence.New("fix-promote-a-fix", "push a fixed image and promote that")
 }
 
-// Advice says how the newest release of a record comes to the groups that did not get it.
+// Advice describes how a person can bring the newest release of a record to the groups that did not get it.
 type Advice struct {
 	Fix *sentence.Sentence
 	// Promotes means that Fix advises to promote the same image again.
 	Promotes bool
 }
 
-// missedRollout returns the problem of a group that a rollout will not reach.
+// missedRollout returns the explanation for a group that a rollout will not reach.
 func missedRollout(why *sentence.Sentence, advice Advice) *treev1.Trouble {
 	t := New(cause.Wave, Staged(why), advice.Fix)
 	t.Promotes = advice.Promotes
 	return t
 }
 
-// NoWave explains, at headquarters, that the plan leaves a group out. again is how the release comes to the group.
+// NoWave explains that the plan of a rollout has no wave for a group. advice describes how the release can
+// still reach the group. Only headquarters uses this explanation.
 func NoWave(r *catalogv1.Rollout, advice Advice) *treev1.Trouble {
 	advice.Fix = sentence.New("fix-no-wave", "add the group to a wave of the plan, then %s", advice.Fix)
 	return missedRollout(sentence.New("no-wave", "its group is in no wave of rollout %s", r.GetId()), advice)
 }
 
-// LeftOut explains, at headquarters, that a group was skipped or has failed, and that the rollout has continued.
+// LeftOut explains that a group was skipped or has failed, and that the rollout has continued without it. If
+// the rollout has not passed the group's wave, the fix is to retry the group. Otherwise getAdvice provides the
+// fix. Only headquarters uses this explanation.
 func LeftOut(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, getAdvice func() Advice) *treev1.Trouble {
 	why := sentence.New("left-out", "rollout %s left out its group", r.GetId())
 	if g.GetReason() != "" {
 		why = sentence.Colon(why, sentence.Quote(g.GetReason()))
 	}
+
 	if !catalog.Ended(r) && g.GetWave() >= r.GetWave() {
 		return New(cause.Wave, Staged(why),
 			sentence.New("fix-retry", "run fanoutctl rollout retry %s %s", r.GetId(), g.GetGroup()))
@@ -80,19 +89,22 @@ func LeftOut(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, getAdvice func() A
 	return missedRollout(why, getAdvice())
 }
 
-// Behind explains, at headquarters, that another rollout has taken over a part of this one, and comes first.
+// Behind explains that the rollout r waits for the rollout successor, which has taken over a part of r and
+// runs first. Only headquarters uses this explanation.
 func Behind(r, successor *catalogv1.Rollout) *treev1.Trouble {
 	why := sentence.New("behind-rollout", "it waits for rollout %s, which took over a part of rollout %s, and is %s",
 		successor.GetId(), r.GetId(), sentence.State(successor.GetPhase()))
 	return New(cause.Wave, Staged(why), fixShowRollout(successor.GetId()))
 }
 
-// WaveEnded explains, at headquarters, that a rollout ended before a group's wave. r is nil if it is not stored whole any
-// more.
+// WaveEnded explains that the rollout with the given ID ended before it reached a group's wave. r is that
+// rollout, or nil if it is no longer stored completely. getAdvice provides the fix, unless a gate refused the
+// images. Only headquarters uses this explanation.
 func WaveEnded(id string, r *catalogv1.Rollout, getAdvice func() Advice) *treev1.Trouble {
 	if r == nil {
 		return missedRollout(sentence.New("rollout-ended", "rollout %s ended before it got there", id), getAdvice())
 	}
+
 	var t *treev1.Trouble
 	if catalog.RefusedBy(r) != nil {
 		t = Undone(r)
@@ -100,6 +112,8 @@ func WaveEnded(id string, r *catalogv1.Rollout, getAdvice func() Advice) *treev1
 		t = missedRollout(sentence.New("rollout-ended-as", "rollout %s, which is %s, ended before it got there",
 			r.GetId(), sentence.State(r.GetPhase())), getAdvice())
 	}
+
+	// A rollout can still be rolled back until it is settled.
 	if !r.GetSettled() {
 		t.Mend, t.MendSentence = sentence.Fields(
 			sentence.New("fix-or-roll-back", "%s, or run fanoutctl rollout rollback %s", Fix(t), r.GetId()))
@@ -107,8 +121,8 @@ func WaveEnded(id string, r *catalogv1.Rollout, getAdvice func() Advice) *treev1
 	return t
 }
 
-// Undone explains, at headquarters, that a group does not get the image of a rollout, since it was rolled back or refused
-// by a gate.
+// Undone explains that a group does not get the image of a rollout, because the rollout was rolled back or a
+// gate refused it. Only headquarters uses this explanation.
 func Undone(r *catalogv1.Rollout) *treev1.Trouble {
 	outcome := describeRollback(catalog.UndoneOf(r))
 	if wave := catalog.RefusedBy(r); wave != nil && catalog.UndoneOf(r) == nil {
@@ -118,6 +132,7 @@ func Undone(r *catalogv1.Rollout) *treev1.Trouble {
 	return New(cause.Back, sentence.New("rolled-back", "its newest image was %s", outcome), PromoteAFix())
 }
 
+// describeRollback returns a phrase that states who rolled a rollout back, when and why.
 func describeRollback(u *catalogv1.Undone) *sentence.Sentence {
 	s := sentence.New("rolled-back-by", "rolled back by %s", u.GetBy())
 	if u.GetAt() != nil {
@@ -128,8 +143,11 @@ func describeRollback(u *catalogv1.Undone) *sentence.Sentence {
 
 func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 
-// HeldFor explains, at headquarters, what a site waits for that gets an image only with a promotion. back is the rollout
-// that was rolled back with the image, or whose gate refused it; nil: there is none. It returns other problems unchanged.
+// HeldFor refines the explanation t of a ref that waits for a promotion, with facts that only headquarters
+// has. It returns other explanations unchanged.
+//
+// rolledBack is the rollout of the same image that was rolled back or refused by a gate, or nil if there is
+// none. If there is one, the result no longer advises to promote that image.
 func HeldFor(t *treev1.Trouble, ref catalog.Ref, rolledBack *catalogv1.Rollout) *treev1.Trouble {
 	advisesPromotion := Exact(t) == cause.Promotion || t.GetPromotes()
 	switch {
@@ -142,41 +160,47 @@ func HeldFor(t *treev1.Trouble, ref catalog.Ref, rolledBack *catalogv1.Rollout) 
 	return t
 }
 
-// UnderRollout explains why a change at headquarters is not published: what happened to the ref, such as "pushed here".
+// UnderRollout explains that a change in a registry of headquarters is not published, because a rollout is
+// changing the same ref. what describes the change, such as "pushed here".
 func UnderRollout(what *sentence.Sentence) *treev1.Trouble {
 	return New(cause.Rollout, sentence.New("under-rollout", "it was %s while a rollout changes it", what),
 		sentence.New("fix-under-rollout", "wait for the end of the rollout"))
 }
 
-// MovesTogether explains why a tag waits for other refs of its rollout.
+// MovesTogether explains that a tag waits for the other refs of its rollout, because they all move together.
 func MovesTogether() *treev1.Trouble {
 	return New(cause.Together,
 		sentence.New("moves-together", "its tag changes together with other refs of the rollout, which are not ready there"),
 		sentence.New("fix-moves-together", "run fanoutctl why for the other refs of the rollout"))
 }
 
-// Frozen explains why a freeze keeps a tag as it is.
+// Frozen explains that the freeze f keeps a tag unchanged until the given time.
 func Frozen(f *catalogv1.Freeze, until time.Time) *treev1.Trouble {
 	return New(cause.Frozen, sentence.New("frozen", "its tag is frozen %s", DescribeFreeze(f, until)),
 		sentence.New("fix-frozen", "to end the freeze sooner, run fanoutctl thaw %s at an agent of %s or above it",
 			f.GetGroup(), f.GetGroup()))
 }
 
-// FrozenAfterRollback adds, at headquarters, how a frozen site loses an image that was rolled back. It returns other problems
-// unchanged.
+// FrozenAfterRollback extends the explanation t of a frozen tag whose image was rolled back, with the command
+// that takes the image back despite the freeze. rolledBack is the rollout of that image, and may be nil.
+//
+// It returns t unchanged if t has another cause, if there was no rollback, or if the rollback already includes
+// frozen groups. Only headquarters uses this function.
 func FrozenAfterRollback(t *treev1.Trouble, rolledBack *catalogv1.Rollout) *treev1.Trouble {
 	undone := catalog.UndoneOf(rolledBack)
 	if t.GetCause() != cause.Frozen || undone == nil || undone.GetFrozen() != nil {
 		return t
 	}
+
 	return New(cause.Frozen,
 		sentence.New("frozen-back", "%s; the site keeps an image that was %s", Summary(t), describeRollback(undone)),
 		sentence.New("fix-frozen-back", "to take it back there, too, run fanoutctl rollout rollback %s --frozen", rolledBack.GetId()))
 }
 
-// DescribeFrozen describes the freeze of a group with its exceptions.
+// DescribeFrozen describes the freeze of a group, including the rollbacks that are exempt from it.
 func DescribeFrozen(f *catalogv1.Freeze) string {
 	text := "frozen " + DescribeFreeze(f, f.GetUntil().AsTime()).GetText()
+
 	for i, exception := range f.GetExceptions() {
 		if i == 0 {
 			text += ", except for images that were rolled back: "
@@ -191,7 +215,7 @@ func DescribeFrozen(f *catalogv1.Freeze) string {
 	return text
 }
 
-// DescribeFreeze returns in which group something was frozen, by whom, until when and why.
+// DescribeFreeze returns a phrase that states which group is frozen, by whom, until when and why.
 func DescribeFreeze(f *catalogv1.Freeze, until time.Time) *sentence.Sentence {
 	s := sentence.New("freeze", "in %s until %s", f.GetGroup(), formatTime(until))
 	if f.GetBy() != "" {

@@ -6,15 +6,17 @@ import (
 	"github.com/fanout-io/fanout/internal/text/sentence"
 )
 
-// template is the text of a summary or a fix, with placeholders in braces.
+// template is the text of a summary or a fix, with placeholders in braces such as {site}. The id identifies
+// the sentence for translations.
 type template struct{ id, text string }
 
-// values has the value of each placeholder, as a string or a sentence.
+// values maps a placeholder, including its braces, to its value. A value is a string or a *sentence.Sentence.
 type values map[string]any
 
 var (
 	placeholderPattern = regexp.MustCompile(`\{[a-zA-Z]+\}`)
-	// detailsPlaceholder are the placeholders that may end a text. Their values go into brackets.
+	// detailsPlaceholder matches the optional placeholder at the end of a text. If it has a value, that is
+	// appended to the sentence in parentheses.
 	detailsPlaceholder = regexp.MustCompile(`\{(figures|said)\}$`)
 )
 

@@ -11,7 +11,9 @@ import (
 	"github.com/fanout-io/fanout/internal/text/wording"
 )
 
-// New returns a problem with a cause, one sentence about it, and what a person does. Both sentences may be nil.
+// New returns an explanation with a cause, a summary of what is wrong, and the fix that a person should apply.
+// Both sentences may be nil. If widerCauses has a more general cause, that goes into the field Cause, and the
+// given cause into the field ExactCause.
 func New(cause string, summary, fix *sentence.Sentence) *treev1.Trouble {
 	t := &treev1.Trouble{Cause: cause}
 	t.Summary, t.SummarySentence = sentence.Fields(summary)
@@ -23,30 +25,35 @@ func New(cause string, summary, fix *sentence.Sentence) *treev1.Trouble {
 	return t
 }
 
-// Exact returns the exact cause of a problem.
+// Exact returns the most precise cause of an explanation, which is the cause that was passed to New.
 func Exact(t *treev1.Trouble) string { return cmp.Or(t.GetExactCause(), t.GetCause()) }
 
-// Summary returns what is wrong, or nil.
+// Summary returns the sentence of an explanation that describes what is wrong. It returns nil if there is
+// none.
 func Summary(t *treev1.Trouble) *sentence.Sentence {
 	return sentence.Of(t.GetSummary(), t.GetSummarySentence())
 }
 
-// Fix returns what a person does about a problem, or nil.
+// Fix returns the sentence of an explanation that describes what a person should do. It returns nil if there
+// is none.
 func Fix(t *treev1.Trouble) *sentence.Sentence { return sentence.Of(t.GetMend(), t.GetMendSentence()) }
 
-// messageWithReason is a message with a reason, and perhaps with a problem behind it.
+// messageWithReason is a message that has a field reason, and optionally an explanation of that reason.
 type messageWithReason interface {
 	GetReason() string
 	GetReasonSentence() *sentence.Sentence
 	GetTrouble() *treev1.Trouble
 }
 
-// ReasonField returns the field reason of a message as a sentence, or nil. It may be a whole error.
+// ReasonField returns the field reason of a message as a sentence, or nil if the field is empty. Unlike the
+// result of Reason, it may be the complete text of an error.
 func ReasonField(m messageWithReason) *sentence.Sentence {
 	return sentence.Of(m.GetReason(), m.GetReasonSentence(), m.GetTrouble().GetSummarySentence())
 }
 
-// Reason returns why a pending ref is not delivered, in one sentence, or nil.
+// Reason returns one sentence that describes why a pending ref is not delivered. That is the summary of its
+// explanation if it has one, and otherwise its field reason, of which an error contributes only the first
+// line. It returns nil if both are empty.
 func Reason(p *treev1.PendingRef) *sentence.Sentence {
 	if summary := Summary(p.GetTrouble()); summary != nil {
 		return summary
@@ -57,7 +64,8 @@ func Reason(p *treev1.PendingRef) *sentence.Sentence {
 	return sentence.Quote(wording.FirstLine(p.GetReason()))
 }
 
-// PendingProblem returns the problem of a pending ref, with the error itself, or nil.
+// PendingProblem returns a copy of the explanation of a pending ref, in which the field Error contains the
+// ref's complete error. It returns nil if the ref has no explanation.
 func PendingProblem(p *treev1.PendingRef) *treev1.Trouble {
 	if p.GetTrouble() == nil {
 		return nil

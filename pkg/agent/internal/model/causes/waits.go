@@ -17,10 +17,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// Reasons why a site does not show what the catalog has, though nothing failed. Those of rollouts are in releases.go.
+// This file has the explanations for a site that does not serve what the catalog contains although no
+// operation has failed, and for some conditions of a whole site. The explanations for rollouts are in
+// releases.go.
 
-// ExplainDrift explains why a change that somebody made in the registry here is left alone. shown is the digest that
-// the tag has now; empty if it was deleted.
+// ExplainDrift explains why the agent does not undo a change that somebody made in this site's registry.
+// served is the digest that the tag points to now. It is empty if the tag was deleted.
 func (x *Explainer) ExplainDrift(ref catalog.Ref, served string) *treev1.Trouble {
 	if x.Config.Headquarters() && served == "" {
 		return New(cause.Drift,
@@ -28,6 +30,7 @@ func (x *Explainer) ExplainDrift(ref catalog.Ref, served string) *treev1.Trouble
 				"it was deleted in that registry, and by publish.deletes such a deletion is not published"),
 			sentence.New("fix-deletion-unpublished", "run fanoutctl unpublish %s to delete it everywhere", ref))
 	}
+
 	summary := sentence.New("drift-changed", "the tag was changed there, and drift is set to report")
 	if served == "" {
 		summary = sentence.New("drift-deleted", "the tag was deleted there, and drift is set to report")
@@ -36,19 +39,21 @@ func (x *Explainer) ExplainDrift(ref catalog.Ref, served string) *treev1.Trouble
 		"configuration of its agents sets it, change that and restart them", x.Config.Group))
 }
 
-// DifferenceAccepted explains a change in a registry that the settings accept.
+// DifferenceAccepted explains that a tag was changed in a site's registry, and that the settings accept such
+// changes.
 func DifferenceAccepted() *treev1.Trouble {
 	return New(cause.Accepted, sentence.New("drift-accepted", "the tag was changed there, and drift is set to accept"),
 		sentence.New("fix-drift-accepted", "set drift to repair in the Group document for the group, or, if the "+
 			"configuration of its agents sets it, change that and restart them"))
 }
 
-// NotSelected is the reason of a tag that a group does not subscribe to.
+// NotSelected returns the reason for a tag that a group does not subscribe to.
 func NotSelected(group, tag string) *sentence.Sentence {
 	return sentence.New("not-selected", "subscribe.tags of %s does not select the tag %s", group, tag)
 }
 
-// Expired explains why a site need not have a tag. everywhere is false if only its own registry has deleted the tag.
+// Expired explains that a site does not need a tag, because a registry's retention has deleted it. everywhere
+// is true if the tag has expired for all sites, and false if only the site's own registry has deleted it.
 func Expired(ref catalog.Ref, everywhere bool) *treev1.Trouble {
 	if everywhere {
 		return New(cause.Expired,
@@ -63,7 +68,8 @@ func Expired(ref catalog.Ref, everywhere bool) *treev1.Trouble {
 // maxPurgeNames bounds the names in the explanation of a purge.
 const maxPurgeNames = 5
 
-// PurgeBlocked explains that tags which a purge does not delete need its image.
+// PurgeBlocked explains that a purged image stays in a registry, because other tags need it that the purge
+// does not delete.
 func PurgeBlocked(tags []string) *treev1.Trouble {
 	return New(cause.Purge,
 		sentence.New("purge-blocked", "the image stays, since other tags in that registry need it: %s",
@@ -71,7 +77,8 @@ func PurgeBlocked(tags []string) *treev1.Trouble {
 		sentence.New("fix-purge-blocked", "delete these tags in the site's registry, or purge them if they are published"))
 }
 
-// PurgeShared explains that other images have manifests of a purged one.
+// PurgeShared explains that a purged image stays in a registry, because other images contain some of its
+// manifests. images must not be empty.
 func PurgeShared(images []string) *treev1.Trouble {
 	return New(cause.Purge,
 		sentence.New("purge-shared", "the image or a part of it stays, since these have it, too: %s",
@@ -80,7 +87,8 @@ func PurgeShared(images []string) *treev1.Trouble {
 			"published: fanoutctl unpublish %s --purge", images[0]))
 }
 
-// PurgePartStays explains that a purged image is deleted, except for the manifests that published refs need.
+// PurgePartStays explains that a purged image is deleted, except for the manifests that other published refs
+// need. refs must not be empty.
 func PurgePartStays(refs []string) *treev1.Trouble {
 	return New(cause.Purge,
 		sentence.New("purge-part-stays", "the image is deleted, except for the manifests that these have, too: %s",
@@ -89,39 +97,44 @@ func PurgePartStays(refs []string) *treev1.Trouble {
 			"if those manifests must go too, purge each of them: fanoutctl unpublish %s --purge", refs[0]))
 }
 
-// PurgeReferenced explains that an index, which the agent can't find, keeps a manifest of a purged image.
+// PurgeReferenced explains that a manifest of a purged image stays in a registry, because an untagged index
+// that the agent can't find refers to it.
 func PurgeReferenced(repo string) *treev1.Trouble {
 	return New(cause.Purge,
 		sentence.New("purge-referenced", "the image or a part of it stays, since an index without a tag names it"),
 		sentence.New("fix-purge-referenced", "delete the artifacts without a tag of %s in the site's registry", repo))
 }
 
-// PurgeIgnored explains that a registry accepts a deletion, and does not carry it out.
+// PurgeIgnored explains that a registry has accepted the deletion of a manifest, but still serves it.
 func PurgeIgnored() *treev1.Trouble {
 	return New(cause.Purge, sentence.New("purge-ignored", "the registry still serves a manifest that it has deleted"),
 		sentence.New("fix-purge-ignored", "clear the cache of the registry, or of a proxy in front of it"))
 }
 
-// PurgeUnknown explains that a site only deletes the tag of a purge.
+// PurgeUnknown explains that a site only deletes the tag of a purged image, because its agent or an agent
+// above it is too old to support purges.
 func PurgeUnknown(site string) *treev1.Trouble {
 	return New(cause.Older,
 		sentence.New("purge-unknown", "the image stays, since the agent there, or one above it, is too old to purge"),
 		sentence.New("fix-purge-unknown", "upgrade the agent of %s, and those above it", site))
 }
 
-// Upgrade is the advice for a site whose version is too old.
+// Upgrade returns the advice for a site whose agent is too old.
 func Upgrade(site string) *sentence.Sentence {
 	return sentence.New("fix-older-version", "upgrade the agent of %s", site)
 }
 
-// Shadow explains a tag that a site in shadow mode leaves as it is. why is the reason of the decision.
+// Shadow explains that a site leaves a tag unchanged because it is in shadow mode, in which the agent only
+// compares and reports. action is what the site would do otherwise, as ShadowAction returns it, and why is the
+// reason for that action.
 func Shadow(action *sentence.Sentence, why string) *treev1.Trouble {
 	return New(cause.Shadow,
 		sentence.New("shadow-mode", "the site is in shadow mode; otherwise it %s: %s", action, sentence.Quote(why)),
 		sentence.New("fix-shadow-mode", "when all is as you want it, take the repositories over with 'fanoutctl harbor cutover'"))
 }
 
-// ShadowAction returns what a site in shadow mode would do to make a tag show a digest, or none.
+// ShadowAction describes what a site would do if it were not in shadow mode: deliver the image with the given
+// digest, or delete the tag if digest is empty.
 func ShadowAction(digest string) *sentence.Sentence {
 	if digest == "" {
 		return sentence.New("would-delete", "would delete the tag")
@@ -129,24 +142,27 @@ func ShadowAction(digest string) *sentence.Sentence {
 	return sentence.New("would-deliver", "would deliver %s", digest)
 }
 
-// IsShadow reports whether a tag is left as it is because of the shadow mode.
+// IsShadow reports whether an explanation means that a tag is left unchanged because of shadow mode.
 func IsShadow(t *treev1.Trouble) bool { return t.GetExactCause() == cause.Shadow }
 
-// SignatureHeld explains a signature that a registry has collected with its image.
+// SignatureHeld explains that a signature is missing because the registry has deleted it together with its
+// image.
 func SignatureHeld() *treev1.Trouble {
 	return New(cause.Accepted,
 		sentence.New("signature-held", "the signature was deleted with its image, and comes back with it"), nil)
 }
 
-// SignatureMissing returns the reason of an image whose signature has a tag of its own, and is not delivered.
+// SignatureMissing returns the reason for an image whose signature is not delivered. The signature is stored
+// under a tag of its own, and why is the reason of that tag.
 func SignatureMissing(tag string, why *sentence.Sentence) *sentence.Sentence {
 	return sentence.New("signature-missing", "its signature %s is missing: %s", tag, why)
 }
 
-// Queued is the reason of a ref that waits, if no other is known.
+// Queued returns the reason for a ref that waits, if no more specific reason is known.
 func Queued() *sentence.Sentence { return sentence.New("queued", "it is queued there") }
 
-// SharedStorage explains why a site leaves a delivery to another one.
+// SharedStorage explains that a site leaves a delivery to the site deliverer, because both use the same
+// storage.
 func SharedStorage(deliverer string) *treev1.Trouble {
 	t := New(cause.Shared,
 		sentence.New("shared-storage", "%s delivers to the storage that this site shares with it", deliverer), nil)
@@ -159,14 +175,16 @@ func Witness() *treev1.Trouble {
 	return New(cause.Witness, sentence.New("witness", "it is a witness: it has no registry"), nil)
 }
 
-// Stop returns the error with which a budget stops transfers. The error crosses links, and Stopped reads it.
+// Stop returns the error with which a bandwidth budget stops transfers until the given time. The error can be
+// sent over a link, so it carries the explanation why in encoded form. Stopped decodes it.
 func Stop(why *treev1.Trouble, until time.Time) transfer.StoppedError {
 	// Encoding fails only for invalid text. The plain texts are enough then.
 	encoded, _ := proto.Marshal(&treev1.Trouble{SummarySentence: why.GetSummarySentence(), MendSentence: why.GetMendSentence()})
 	return transfer.StoppedError{Reason: why.GetSummary(), Fix: why.GetMend(), Sentences: string(encoded), Until: until}
 }
 
-// Stopped explains why a ref waits for a budget.
+// Stopped explains that a ref waits for a bandwidth budget. It rebuilds the explanation from an error that
+// Stop has returned, possibly at another site.
 func Stopped(stop transfer.StoppedError) *treev1.Trouble {
 	sent := &treev1.Trouble{}
 	if err := proto.Unmarshal([]byte(stop.Sentences), sent); err != nil {
@@ -175,7 +193,8 @@ func Stopped(stop transfer.StoppedError) *treev1.Trouble {
 	return New(cause.Budget, sentence.Of(stop.Reason, sent.GetSummarySentence()), sentence.Of(stop.Fix, sent.GetMendSentence()))
 }
 
-// DeletionWaits explains why a ref that is gone from a registry of headquarters still exists elsewhere.
+// DeletionWaits explains that a ref has disappeared from a registry of headquarters, but still exists
+// elsewhere because its deletion waits for approval.
 func DeletionWaits(ref catalog.Ref) *treev1.Trouble {
 	return New(cause.Deletion,
 		sentence.New("deletion-waits",
@@ -185,7 +204,8 @@ func DeletionWaits(ref catalog.Ref) *treev1.Trouble {
 			"allow %s to delete it everywhere", ref, ref))
 }
 
-// SubscriptionWaits explains why a changed subscription waits. It returns nil if nothing would be lost.
+// SubscriptionWaits explains that a changed subscription waits for approval, because it would remove the tags
+// that loss describes. It returns nil if loss is nil.
 func SubscriptionWaits(loss *desired.Loss) *treev1.Trouble {
 	var summary *sentence.Sentence
 	switch {
@@ -201,6 +221,7 @@ func SubscriptionWaits(loss *desired.Loss) *treev1.Trouble {
 		summary = sentence.New("subscription-removes-live", "the changed subscription waits for approval, because it "+
 			"would remove the live release %s", loss.Live)
 	}
+
 	if loss.Central {
 		return New(cause.Subscription, summary, sentence.New("fix-subscription-documents", "correct the Group documents and "+
 			"apply them again, or allow the change with fanoutctl apply --allow-removals or with fanoutctl deletions "+
@@ -211,19 +232,21 @@ func SubscriptionWaits(loss *desired.Loss) *treev1.Trouble {
 		"until then the earlier values apply", loss.Group))
 }
 
-// Withheld explains why nothing new reaches a group that is attached to a parent.
+// Withheld explains that a group is attached to its parent, but that the parent forwards nothing newly signed
+// by headquarters.
 func Withheld(parent string) *treev1.Trouble {
 	return New(cause.Withheld, sentence.New("news-withheld", "%s passes on nothing new that headquarters signed", parent),
 		sentence.New("fix-news-withheld", "check the agents of %s, trust.key at headquarters, and the clocks", parent))
 }
 
-// Cloned is the problem of a site that two agents claim to be. reason names them.
+// Cloned explains that two agents claim to be the same site. reason is a text that names both agents.
 func Cloned(reason string) *treev1.Trouble {
 	return New(cause.Cloned, sentence.Quote(reason), sentence.New("fix-site-cloned", "stop the agent that is the copy; "+
 		"if it should be another site, let it join under a new name with an empty dataDir"))
 }
 
-// OtherHistory is the problem of a group whose catalog is not in the history of the one here.
+// OtherHistory explains that the catalog of a group belongs to another epoch than the catalog of this agent,
+// so that the two can't be compared.
 func OtherHistory(group string) *treev1.Trouble {
 	return New(cause.Foreign,
 		sentence.New("foreign-epoch",
@@ -232,21 +255,22 @@ func OtherHistory(group string) *treev1.Trouble {
 			"if this is the right headquarters, run fanoutctl epoch accept at an agent of %s; see docs/operations.md", group))
 }
 
-// RaftLogDamaged is the problem of a member whose raft log is damaged, and can't be had again.
+// RaftLogDamaged explains that the raft log of a member is damaged, and that its group can't provide the log
+// again.
 func RaftLogDamaged(site string) *treev1.Trouble {
 	return New(cause.LogDamaged,
 		sentence.New("raft-log-damaged", "the raft log of %s is damaged, and its group can't do without it", site),
 		sentence.New("fix-raft-log-damaged", "follow the section 'Damaged files' of docs/operations.md"))
 }
 
-// NewerData is the problem of an agent that has found data of a newer version.
+// NewerData explains that an agent has found data that a newer version has written.
 func NewerData(site string) *treev1.Trouble {
 	return New(cause.NewerData, sentence.New("newer-data", "%s has data of a newer version; upgrade its agent", site),
 		sentence.New("fix-newer-data",
 			"install the newer version, or follow the section 'Go back to an earlier version' of docs/upgrade.md"))
 }
 
-// StateDiffers is the problem of a member whose catalog differs from that of the others.
+// StateDiffers explains that the catalog of a member differs from the catalog of the other members.
 func StateDiffers(site string) *treev1.Trouble {
 	return New(cause.StateDiffers,
 		sentence.New("state-differs", "the state of %s differs from that of the other members", site),
@@ -289,7 +313,7 @@ func Clock(site string, doubt *clock.Doubt) *treev1.Trouble {
 			"accept there if it is right", site))
 }
 
-// ContentDamaged is the problem of an image in which verify has found lost or damaged content.
+// ContentDamaged explains that "fanoutctl verify" has found lost or damaged content in an image.
 func ContentDamaged(site string) *treev1.Trouble {
 	return New("registry-lacks", sentence.New("verify-found-loss", "the registry has lost or damaged a part of the image"),
 		sentence.New("fix-verify-found-loss", "run fanoutctl verify %s --repair, or wait for the next sweep", site))
