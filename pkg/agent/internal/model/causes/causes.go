@@ -86,14 +86,19 @@ func PullRuleRefusal(summary, fix string) *treev1.Trouble {
 	return New(cause.PullRule, sentence.Quote(summary), sentence.Quote(fix))
 }
 
-// Cause is a reason why a ref can't be delivered or published. Names in braces in summary and fix are placeholders,
-// see Explainer.placeholders. Their order is part of a translation, and stays the same.
+// Cause is a reason why a ref can't be delivered or published.
+//
+// The names in braces in summary and fix are placeholders. Explainer.placeholders and Explainer.addDetails
+// provide their values. Translations refer to the placeholders by position, so their order must not change.
 type Cause struct {
-	Name    string // the same in all releases
+	// Name is the fixed word that scripts see. It is the same in all versions.
+	Name string
+	// matches reports whether an error has this cause. match.go has the functions from which these are built.
 	matches func(error) bool
-	// summary says in one sentence what is wrong. It follows "REF is not at SITE: ".
+	// summary describes in one sentence what is wrong. It is printed after "REF is not at SITE: ".
 	summary string
-	fix     string // what a person does about it
+	// fix is the action that a person should take.
+	fix string
 }
 
 // All lists the causes of errors. Each entry has a name, a function that matches errors, a summary and a fix.
@@ -183,8 +188,9 @@ var All = []Cause{
 	{cause.NoAccount, hasType[*noAccountError],
 		"the registry requires an account, but registry.username is not set",
 		"set registry.username and registry.passwordFile of {site}, and restart its agent"},
-	{"credentials", either(isPasswordRefused, inRequest(opsLogin, either(wraps(registry.ErrUnauthorized),
-		wraps(registry.ErrDenied)))),
+	{"credentials", either(
+		isPasswordRefused,
+		inRequest(opsLogin, either(wraps(registry.ErrUnauthorized), wraps(registry.ErrDenied)))),
 		"the registry does not accept the agent's credentials",
 		"set registry.username and registry.passwordFile of {site} to an account of {registry}, and restart its agent"},
 	{cause.RateLimited, wraps(registry.ErrTooMany),
@@ -340,7 +346,8 @@ var All = []Cause{
 		"set trust.key at headquarters, and upgrade all agents between it and {site}"},
 
 	// These causes concern publishing, or belong to none of the sections above.
-	{cause.NoLeader, either(wraps(tree.ErrNoRoot), wraps(tree.ErrNotRoot), wraps(tree.ErrUnknownOutcome), wraps(tree.ErrStopped)),
+	{cause.NoLeader, either(
+		wraps(tree.ErrNoRoot), wraps(tree.ErrNotRoot), wraps(tree.ErrUnknownOutcome), wraps(tree.ErrStopped)),
 		"the group has no root now, so nothing can be published",
 		"start the members of {group} that are down"},
 	{"refused-by-root", either(wraps(tree.ErrRefused), wraps(tree.ErrRubbish), wraps(tree.ErrRemoved)),

@@ -58,8 +58,11 @@ func (x *Explainer) fixOf(c Cause, err error) template {
 		return fixPasswordRights
 	}
 	if c.Name == "credentials" && x.Config.Registry.PasswordFile != "" {
-		if e := new(registry.Error); isHarbor && errors.As(err, &e) && e.Status != 0 {
-			return fixHarborAccount // Harbor gives the same answer in all these cases, and the command repairs each
+		var registryErr *registry.Error
+		if isHarbor && errors.As(err, &registryErr) && registryErr.Status != 0 {
+			// Harbor gives the same response for an expired account, a disabled account and a wrong password.
+			// The setup command repairs all three.
+			return fixHarborAccount
 		}
 		return fixPassword
 	}

@@ -14,14 +14,15 @@ import (
 // maxToCreate limits the number of repositories or projects that one fix asks a person to create.
 const maxToCreate = 20
 
-// Missing collects the repositories that the registry lacks and does not create itself, so that a person can create all
-// of them at once. Amazon ECR has only repositories that were created before, and a Harbor may have only such projects.
-// It is safe for concurrent use.
+// Missing collects the repositories that the registry lacks and does not create on a push, so that a person can
+// create all of them at once. For example, Amazon ECR accepts pushes only to repositories that were created
+// beforehand, and a Harbor may require the same for projects. Missing is safe for concurrent use.
 type Missing struct {
-	Found wait.Notifier // set when another one is found
+	// Found is set whenever NoteMissing adds a repository.
+	Found wait.Notifier
 
 	mu    sync.Mutex
-	repos map[string]bool // by their names in the catalog
+	repos map[string]bool // the keys are the names in the catalog, not the names in the registry
 }
 
 // NewMissing returns an empty set of missing repositories.
@@ -103,10 +104,15 @@ func (x *Explainer) ToCreate(missingCause, repo string, limit int) *sentence.Sen
 	}
 	slices.Sort(names)
 	names = slices.Compact(names)
-	// The order is the same in all answers, unless the one that is asked about would not be shown.
-	if i := slices.Index(names, localName(repo)); repo != "" && (i < 0 || i >= limit) {
-		names = append([]string{localName(repo)}, slices.DeleteFunc(names,
-			func(n string) bool { return n == localName(repo) })...)
+
+	// Keep the sorted order, so that the fixes of all refs have the same text. Only if the name for repo would
+	// not be displayed, put it first.
+	requested := localName(repo)
+	index := slices.Index(names, requested)
+	isDisplayed := index >= 0 && index < limit
+	if repo != "" && !isDisplayed {
+		others := slices.DeleteFunc(names, func(name string) bool { return name == requested })
+		names = append([]string{requested}, others...)
 	}
 
 	switch {

@@ -35,7 +35,8 @@ func NewerThanBackup(rec *catalogv1.Record, digest string) *treev1.Trouble {
 	}
 	for _, release := range rec.GetReleases() {
 		if release.GetRollout() != "" && release.GetTarget().GetDigest() == digest {
-			fix = fixShowRollout(release.GetRollout()) // its wave has passed since the backup
+			// The rollout has reached this group after the backup was made.
+			fix = fixShowRollout(release.GetRollout())
 		}
 	}
 
@@ -69,7 +70,8 @@ func Undecided(snap *catalog.Snapshot) *treev1.Trouble {
 // ImagesLost explains that headquarters can't get the images of refs from any site. exact is the exact cause
 // that these refs have.
 func ImagesLost(exact string, refs []string) *treev1.Trouble {
-	return New(exact, sentence.New("images-lost", "no site that answers has the images of %s", sentence.List(refs, maxNamedAfterRestore)),
+	return New(exact,
+		sentence.New("images-lost", "no site that answers has the images of %s", sentence.List(refs, maxNamedAfterRestore)),
 		sentence.New("fix-images-lost", "push them again, or run: fanoutctl unpublish --lost"))
 }
 
@@ -139,13 +141,18 @@ func Replaced(successor string) *treev1.Trouble {
 			"its dataDir away, run 'fanoutctl token create' there for a new member, and then 'fanoutd join' here"))
 }
 
-// maxNamedAfterRestore bounds the repositories or refs that a problem names.
-const maxNamedAfterRestore = 5
+const (
+	// maxNamedAfterRestore limits the number of repositories or refs that an explanation in this file names.
+	maxNamedAfterRestore = 5
+	// maxNamedProjects limits the number of projects that NewerSettings names.
+	maxNamedProjects = 10
+)
 
 // PolicyLost explains that pushes to some repositories wait, because the restore may have lost their policy.
 func PolicyLost(repositories []string) *treev1.Trouble {
 	return New(cause.PolicyLost,
-		sentence.New("policy-lost", "pushes to %s wait, since the restore may have lost a policy", sentence.List(repositories, maxNamedAfterRestore)),
+		sentence.New("policy-lost", "pushes to %s wait, since the restore may have lost a policy",
+			sentence.List(repositories, maxNamedAfterRestore)),
 		sentence.New("fix-policy-lost", "apply your policies again; if none is missing, run: fanoutctl restore --finish --without-policies"))
 }
 
@@ -175,7 +182,7 @@ func NewerSettings(snap *catalog.Snapshot, group string) *treev1.Trouble {
 
 	return New(cause.NewerThanBackup,
 		sentence.New("projects-withheld", "these projects are public in Harbor, but were not before the restore, so the "+
-			"groups still require a login: %s", phrase.List(withheld, 10)),
+			"groups still require a login: %s", phrase.List(withheld, maxNamedProjects)),
 		sentence.New("fix-projects-withheld", "make them private in Harbor; to open one, make it public again when this "+
 			"problem no longer names it"))
 }

@@ -20,19 +20,23 @@ var (
 	detailsPlaceholder = regexp.MustCompile(`\{(figures|said)\}$`)
 )
 
-// format returns the format of the template's sentence, whose arguments are the placeholders in their order.
+// withoutDetails returns the text without the optional placeholder at its end.
+func (t template) withoutDetails() string { return detailsPlaceholder.ReplaceAllString(t.text, "") }
+
+// format returns the format string for sentence.New, which has a %s in place of each placeholder.
 func (t template) format() string {
-	return placeholderPattern.ReplaceAllString(detailsPlaceholder.ReplaceAllString(t.text, ""), "%s")
+	return placeholderPattern.ReplaceAllString(t.withoutDetails(), "%s")
 }
 
-// fill returns the sentence of a template.
+// fill replaces the placeholders with their values, and returns the resulting sentence.
 func (t template) fill(v values) *sentence.Sentence {
 	var args []any
-	for _, name := range placeholderPattern.FindAllString(detailsPlaceholder.ReplaceAllString(t.text, ""), -1) {
+	for _, name := range placeholderPattern.FindAllString(t.withoutDetails(), -1) {
 		args = append(args, v[name])
 	}
-	inBrackets, _ := v[detailsPlaceholder.FindString(t.text)].(*sentence.Sentence)
-	return sentence.Detailed(sentence.New(t.id, t.format(), args...), inBrackets)
+
+	details, _ := v[detailsPlaceholder.FindString(t.text)].(*sentence.Sentence)
+	return sentence.Detailed(sentence.New(t.id, t.format(), args...), details)
 }
 
 func (c Cause) summaryTemplate() template { return template{c.Name, c.summary} }

@@ -178,9 +178,16 @@ func Witness() *treev1.Trouble {
 // Stop returns the error with which a bandwidth budget stops transfers until the given time. The error can be
 // sent over a link, so it carries the explanation why in encoded form. Stopped decodes it.
 func Stop(why *treev1.Trouble, until time.Time) transfer.StoppedError {
-	// Encoding fails only for invalid text. The plain texts are enough then.
-	encoded, _ := proto.Marshal(&treev1.Trouble{SummarySentence: why.GetSummarySentence(), MendSentence: why.GetMendSentence()})
-	return transfer.StoppedError{Reason: why.GetSummary(), Fix: why.GetMend(), Sentences: string(encoded), Until: until}
+	sentences := &treev1.Trouble{SummarySentence: why.GetSummarySentence(), MendSentence: why.GetMendSentence()}
+	// Encoding fails only for invalid text. The plain texts are enough in that case.
+	encoded, _ := proto.Marshal(sentences)
+
+	return transfer.StoppedError{
+		Reason:    why.GetSummary(),
+		Fix:       why.GetMend(),
+		Sentences: string(encoded),
+		Until:     until,
+	}
 }
 
 // Stopped explains that a ref waits for a bandwidth budget. It rebuilds the explanation from an error that
@@ -190,7 +197,10 @@ func Stopped(stop transfer.StoppedError) *treev1.Trouble {
 	if err := proto.Unmarshal([]byte(stop.Sentences), sent); err != nil {
 		sent = nil
 	}
-	return New(cause.Budget, sentence.Of(stop.Reason, sent.GetSummarySentence()), sentence.Of(stop.Fix, sent.GetMendSentence()))
+
+	summary := sentence.Of(stop.Reason, sent.GetSummarySentence())
+	fix := sentence.Of(stop.Fix, sent.GetMendSentence())
+	return New(cause.Budget, summary, fix)
 }
 
 // DeletionWaits explains that a ref has disappeared from a registry of headquarters, but still exists
@@ -278,20 +288,25 @@ func StateDiffers(site string) *treev1.Trouble {
 			"stop the agent of %s, move 'raft' and 'store' out of its dataDir, and start it again", site))
 }
 
-// Clock is the problem of a site that does not believe its clock.
+// Clock explains that a site does not trust its clock. The texts depend on whether another site contradicts the
+// clock, and on whether this site is known to be the one that is wrong.
 func Clock(site string, doubt *clock.Doubt) *treev1.Trouble {
 	offset := doubt.Offset
 	if doubt.RefutedBy != "" {
 		offset = doubt.Difference
 	}
+
+	// Round the offset to minutes, or to days if it is large.
+	const day = 24 * time.Hour
 	amount := offset.Abs().Round(time.Minute)
-	sign := "+"
-	if amount > 72*time.Hour {
-		amount = amount.Round(24 * time.Hour)
+	if amount > 3*day {
+		amount = amount.Round(day)
 	}
+	sign := "+"
 	if offset < 0 {
 		sign = "-"
 	}
+
 	if doubt.Blamed {
 		return New(cause.Clock,
 			sentence.New("clock-wrong", "the clock of %s is wrong by %s, compared with that of %s",
