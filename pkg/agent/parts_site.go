@@ -157,13 +157,13 @@ func (a *Agent) buildProjects() {
 	privateAbove := func(ctx context.Context, repo string) (bool, error) { return a.neighbors.PrivateAbove(ctx, repo) }
 
 	a.projects = &projects.Watcher{
-		Config: a.Config,
-		Node:   a.member,
-		Checks: a.Checks,
-		Harbor: harborClient,
-		Again:  wait.NewNotifier(),
-		Report: a.reportDue,
-		Logger: a.Logger,
+		Config:  a.Config,
+		Node:    a.member,
+		Checks:  a.Checks,
+		Harbor:  harborClient,
+		Recheck: wait.NewNotifier(),
+		Report:  a.reportDue,
+		Logger:  a.Logger,
 	}
 	a.harborGuard = &projects.Guard{
 		Config:       a.Config,
@@ -173,7 +173,7 @@ func (a *Agent) buildProjects() {
 		Names:        a.Names,
 		Harbor:       harborClient,
 		PrivateAbove: privateAbove,
-		Closed:       a.projects.Again,
+		Closed:       a.projects.Recheck,
 		Report:       a.reportDue,
 		Events:       a.Events,
 		Logger:       a.Logger,

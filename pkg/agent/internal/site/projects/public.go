@@ -122,7 +122,7 @@ func (w *Watcher) KeepTable(ctx context.Context) {
 		// this member's older answer does not undo the change if this member becomes the leader.
 		if public := pull.TableOf(snap.Access()).PublicProjects; !slices.Equal(public, lastPublic) {
 			lastPublic = public
-			w.Again.Set()
+			w.Recheck.Set()
 		}
 
 		// Reports arrive all the time from hundreds of sites, so limit the rate of this loop.
@@ -193,7 +193,7 @@ func (w *Watcher) BeforePublish(ctx context.Context, repo string) error {
 
 	isPublic := found != nil
 	if isNew || isPublic != wasListed {
-		w.Again.Set()
+		w.Recheck.Set()
 	}
 	stored := w.awaitCatalog(ctx, func() bool { return isListed() == isPublic })
 	if !stored && !isPublic {

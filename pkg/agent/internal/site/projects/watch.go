@@ -56,7 +56,7 @@ type Watcher struct {
 	// Harbor returns a client for the site's Harbor, or nil if the site's registry is not a Harbor.
 	Harbor func() (*harbor.Client, error)
 	// Recheck is set to make Run ask Harbor at once.
-	Again wait.Notifier
+	Recheck wait.Notifier
 	// Report is set when Last has a new answer.
 	Report wait.Notifier
 	Logger *slog.Logger
@@ -124,7 +124,7 @@ func HasOtherHarbor(cfg *config.Config, snap *catalog.Snapshot) bool {
 // such as a second Harbor.
 func (w *Watcher) awaitTurn(ctx context.Context, pause time.Duration) bool {
 	for left := pause; left > 0; left -= compareInterval {
-		prompted, alive := w.Again.Wait(ctx, minInterval, min(left, compareInterval))
+		prompted, alive := w.Recheck.Wait(ctx, minInterval, min(left, compareInterval))
 		sitesFollow := w.Config.Headquarters() && pull.NeedsProjects(w.Node.Catalog().GroupConfigs())
 		isDue := prompted || sitesFollow || HasOtherHarbor(w.Config, w.Node.Catalog())
 		if isDue || !alive {
