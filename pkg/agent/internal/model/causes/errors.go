@@ -41,12 +41,12 @@ var (
 // IncompleteError means that the registry has an image, but not all of its parts. This happens if a cleanup
 // deletes untagged manifests, because the platform manifests of a multi-platform image have no tags.
 type IncompleteError struct {
-	What string // the missing part, with its digest
-	Err  error
+	MissingPart string // the missing part, with its digest
+	Err         error
 }
 
 func (e *IncompleteError) Error() string {
-	return "the registry lacks " + e.What + ": push the image again"
+	return "the registry lacks " + e.MissingPart + ": push the image again"
 }
 func (e *IncompleteError) Unwrap() error { return e.Err }
 
@@ -129,8 +129,8 @@ func (e *LeftOutError) Error() string {
 // other images with that layer are not affected.
 type SizeError struct {
 	Manifest, Blob string
-	Named          int64
-	Has            string // what is known of the real size
+	DeclaredSize   int64
+	SizeDetail     string // what is known of the real size
 	Err            error  // may be nil
 }
 
@@ -139,7 +139,7 @@ func (e *SizeError) Unwrap() error { return e.Err }
 
 // What describes what is wrong. Unlike Error, it does not include the fix.
 func (e *SizeError) What() string {
-	return fmt.Sprintf("manifest %s names layer %s with %d bytes, but %s", e.Manifest, e.Blob, e.Named, e.Has)
+	return fmt.Sprintf("manifest %s names layer %s with %d bytes, but %s", e.Manifest, e.Blob, e.DeclaredSize, e.SizeDetail)
 }
 
 // GRPCStatus returns the status for a client that asked to publish the image.
@@ -152,17 +152,17 @@ func (e *SizeError) Is(target error) bool { return target == registry.ErrInvalid
 
 // DamagedError means that a registry has a damaged file in place of a blob.
 type DamagedError struct {
-	Blob       string
-	Has, Named int64
-	Kept       bool // an upload has not replaced it
-	Err        error
+	Blob                     string
+	ActualSize, ExpectedSize int64
+	SurvivedUpload           bool // an upload has not replaced it
+	Err                      error
 }
 
 func (e *DamagedError) Error() string {
-	if e.Has == e.Named {
+	if e.ActualSize == e.ExpectedSize {
 		return fmt.Sprintf("blob %s has wrong bytes: %v", e.Blob, e.Err)
 	}
-	return fmt.Sprintf("blob %s has %d bytes, not %d: %v", e.Blob, e.Has, e.Named, e.Err)
+	return fmt.Sprintf("blob %s has %d bytes, not %d: %v", e.Blob, e.ActualSize, e.ExpectedSize, e.Err)
 }
 func (e *DamagedError) Unwrap() error { return e.Err }
 
@@ -184,23 +184,23 @@ func (e *PrivateError) Unwrap() error { return e.Err }
 // DiskFullError wraps an error that the embedded registry returned while its disk was full. The registry's own
 // error does not mention the disk.
 type DiskFullError struct {
-	Err  error
-	Left int64 // free bytes
+	Err       error
+	FreeBytes int64 // free bytes
 }
 
 func (e *DiskFullError) Error() string {
-	return fmt.Sprintf("%v; the disk of the embedded registry has %s left", e.Err, phrase.Bytes(e.Left))
+	return fmt.Sprintf("%v; the disk of the embedded registry has %s left", e.Err, phrase.Bytes(e.FreeBytes))
 }
 func (e *DiskFullError) Unwrap() error { return e.Err }
 
 // NoRoomError means that content was not put into the embedded registry, because it would take the agent's reserve.
 type NoRoomError struct {
-	Lacks     int64 // bytes
-	InTransit bool  // it would fit without the blobs that are on their way
+	MissingBytes int64 // bytes
+	InTransit    bool  // it would fit without the blobs that are on their way
 }
 
 func (e *NoRoomError) Error() string {
-	return fmt.Sprintf("the disk of the registry is full, and the image needs %s more", phrase.Bytes(e.Lacks))
+	return fmt.Sprintf("the disk of the registry is full, and the image needs %s more", phrase.Bytes(e.MissingBytes))
 }
 
 // noAccountError means that a registry refuses a request, and that no account is configured for it.
@@ -215,10 +215,10 @@ var ErrDeliveryInterrupted = errors.New("the delivery was interrupted")
 
 // RefusedError means that a rule of this site's registry refuses pulls of the image that a ref should show.
 type RefusedError struct {
-	Ref   catalog.Ref
-	Waits bool   // nothing has failed: the tag has not moved, or a scan is running
-	Next  string // the digest of the refused image, if the tag has not moved to it
-	Err   error
+	Ref        catalog.Ref
+	Waits      bool   // nothing has failed: the tag has not moved, or a scan is running
+	NextDigest string // the digest of the refused image, if the tag has not moved to it
+	Err        error
 }
 
 func (e *RefusedError) Error() string { return e.Err.Error() }

@@ -72,8 +72,8 @@ func (x *Explainer) Explain(ref catalog.Ref, err error) *treev1.Trouble {
 	vals := x.placeholders(ref)
 	x.addDetails(vals, errCause, err)
 	var tagStays *sentence.Sentence
-	if refused.Next != "" {
-		vals["{ref}"] = ref.Repository + "@" + digests.Short(refused.Next)
+	if refused.NextDigest != "" {
+		vals["{ref}"] = ref.Repository + "@" + digests.Short(refused.NextDigest)
 		tagStays = sentence.New("tag-stays", "the tag %s stays as it is", ref)
 	}
 	explanation := New(errCause.Name, sentence.Join(errCause.summaryTemplate().fill(vals), tagStays), x.fixOf(errCause, err).fill(vals))
@@ -259,11 +259,11 @@ func (x *Explainer) addDetails(vals values, c Cause, err error) {
 		vals["{figures}"] = sentence.Quote(size.What())
 	}
 	if errors.As(err, &incomplete) {
-		vals["{figures}"] = sentence.New("part-missing", "%s is missing", sentence.Quote(incomplete.What))
+		vals["{figures}"] = sentence.New("part-missing", "%s is missing", sentence.Quote(incomplete.MissingPart))
 	}
 	if damaged := new(DamagedError); errors.As(err, &damaged) {
-		vals["{figures}"] = sentence.New("damaged-figures", "%s of %s bytes", damaged.Has, damaged.Named)
-		if damaged.Has == damaged.Named {
+		vals["{figures}"] = sentence.New("damaged-figures", "%s of %s bytes", damaged.ActualSize, damaged.ExpectedSize)
+		if damaged.ActualSize == damaged.ExpectedSize {
 			vals["{figures}"] = sentence.New("wrong-bytes", "its bytes do not match its digest")
 		}
 		vals["{file}"] = BlobFile(damaged.Blob)
@@ -277,10 +277,10 @@ func (x *Explainer) addDetails(vals values, c Cause, err error) {
 	}
 
 	if errors.As(err, &full) {
-		vals["{storage}"] = sentence.New("disk-left", "%s, which has %s left", x.Config.Registry.Data, phrase.Bytes(full.Left))
+		vals["{storage}"] = sentence.New("disk-left", "%s, which has %s left", x.Config.Registry.Data, phrase.Bytes(full.FreeBytes))
 	}
 	if noRoom, ok := errors.AsType[*NoRoomError](err); ok {
-		vals["{lacks}"] = phrase.Bytes(noRoom.Lacks)
+		vals["{lacks}"] = phrase.Bytes(noRoom.MissingBytes)
 	}
 
 	// These placeholders name the sites from which the content should have come.

@@ -224,5 +224,5 @@ func (d *delivery) asSizeError(blob string, err error) error {
 	if size, known := transfer.SizeOf(err); known {
 		actual = fmt.Sprintf("it has %d", size)
 	}
-	return &causes.SizeError{Manifest: manifest, Blob: blob, Named: d.blobSizes[blob], Has: actual, Err: err}
+	return &causes.SizeError{Manifest: manifest, Blob: blob, DeclaredSize: d.blobSizes[blob], SizeDetail: actual, Err: err}
 }

@@ -129,7 +129,7 @@ func (d *delivery) addManifests(target string, found []parsedManifest, sizes map
 		for _, b := range m.Blobs {
 			if size := sizes[b.GetDigest()]; size != b.GetSize() {
 				has := fmt.Sprintf("other manifests name it with %d", size)
-				return &causes.SizeError{Manifest: m.Digest, Blob: b.GetDigest(), Named: b.GetSize(), Has: has}
+				return &causes.SizeError{Manifest: m.Digest, Blob: b.GetDigest(), DeclaredSize: b.GetSize(), SizeDetail: has}
 			}
 		}
 	}

@@ -41,7 +41,7 @@ func (d *delivery) proveServed(ctx context.Context) error {
 
 	refused := reg.HandleRefusal(ctx, d.ref, digest, err)
 	refused.Waits = true
-	refused.Next = digest
+	refused.NextDigest = digest
 	return refused
 }
 

@@ -26,7 +26,7 @@ func asIncompleteError(seen iter.Seq[registry.Manifest], err error) error {
 		if platform := platformOf(seen, m.Digest); platform != "" {
 			part += " of platform " + platform
 		}
-		return &causes.IncompleteError{What: part + ", " + registryErr.Reference, Err: err}
+		return &causes.IncompleteError{MissingPart: part + ", " + registryErr.Reference, Err: err}
 	}
 	return err
 }

@@ -44,8 +44,8 @@ func (l *Local) refusePlaceholder(ctx context.Context, repo string, c registry.C
 		return nil
 	}
 	return &causes.IncompleteError{
-		What: "the image that regctl or regbot has replaced with a placeholder to delete its tag",
-		Err:  registry.ErrNotFound,
+		MissingPart: "the image that regctl or regbot has replaced with a placeholder to delete its tag",
+		Err:         registry.ErrNotFound,
 	}
 }
 

@@ -157,7 +157,7 @@ func (l *Local) ReadToPublish(
 	// it.
 	isExplained := errors.As(err, new(*causes.IncompleteError)) || errors.As(err, new(*causes.DamagedError))
 	if errors.Is(err, registry.ErrNotFound) && !isExplained {
-		err = &causes.IncompleteError{What: "the manifest " + digest, Err: err}
+		err = &causes.IncompleteError{MissingPart: "the manifest " + digest, Err: err}
 	}
 	return target, closure, err
 }
@@ -176,10 +176,10 @@ func (l *Local) checkSizes(ctx context.Context, repo string, closure registry.Cl
 
 		if size != b.GetSize() {
 			return &causes.SizeError{
-				Manifest: l.manifestNaming(ctx, repo, closure.Manifests, b.GetDigest()),
-				Blob:     b.GetDigest(),
-				Named:    b.GetSize(),
-				Has:      fmt.Sprintf("it has %d", size),
+				Manifest:     l.manifestNaming(ctx, repo, closure.Manifests, b.GetDigest()),
+				Blob:         b.GetDigest(),
+				DeclaredSize: b.GetSize(),
+				SizeDetail:   fmt.Sprintf("it has %d", size),
 			}
 		}
 	}

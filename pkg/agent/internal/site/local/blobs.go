@@ -76,11 +76,11 @@ func (r *Registry) CheckBlob(ctx context.Context, repo, digest string, size int6
 		return 0, fmt.Errorf("blob %s: %w", digest, ErrDamaged)
 	}
 	return 0, &causes.DamagedError{
-		Blob:  digest,
-		Has:   result.bytesRead,
-		Named: size,
-		Kept:  result.survivedUpload,
-		Err:   ErrDamaged,
+		Blob:           digest,
+		ActualSize:     result.bytesRead,
+		ExpectedSize:   size,
+		SurvivedUpload: result.survivedUpload,
+		Err:            ErrDamaged,
 	}
 }
 
@@ -191,7 +191,7 @@ func (r *Registry) discardDamagedBlob(ctx context.Context, digest string) error 
 // replace.
 func IsUnrepairedDamage(err error) bool {
 	damaged, ok := errors.AsType[*causes.DamagedError](err)
-	return ok && damaged.Kept
+	return ok && damaged.SurvivedUpload
 }
 
 // PushBlob mounts or uploads a blob like Client.PushBlob, and then checks what the registry has. If the blob
@@ -225,7 +225,7 @@ func (r *Registry) PushBlob(
 			return mounted, nil
 		case !mounted && fileStays:
 			r.anomalies.edit(digest, func(b *blobAnomaly) { b.survivedUpload = true })
-			damaged.Kept = true
+			damaged.SurvivedUpload = true
 			return false, damaged
 		case isLastAttempt:
 			return false, err

@@ -52,5 +52,5 @@ func WithFreeSpace(e *env.Env, cfg config.Registry, err error) error {
 	if left >= notice.MinFree {
 		return fmt.Errorf("%w; the disk of the embedded registry has %s left", err, phrase.Bytes(left))
 	}
-	return &causes.DiskFullError{Err: err, Left: left}
+	return &causes.DiskFullError{Err: err, FreeBytes: left}
 }

@@ -77,7 +77,7 @@ func (d *Disk) reclaimFor(
 	if plan.removesImages() || mayFitLater {
 		hadPulls := d.endPulls()
 		if hadPulls {
-			return false, &causes.NoRoomError{Lacks: shortfall, InTransit: true}
+			return false, &causes.NoRoomError{MissingBytes: shortfall, InTransit: true}
 		}
 	}
 
@@ -95,10 +95,10 @@ func (d *Disk) reclaimFor(
 	// The disk is reported as too small only if the space of all blobs in transit would not be enough either. An
 	// arriving image may replace another image, so only its arrival shows whether a person has to act.
 	if missing > busy+d.claimed.Load() {
-		return false, &causes.NoRoomError{Lacks: missing - busy}
+		return false, &causes.NoRoomError{MissingBytes: missing - busy}
 	}
 	if missing > 0 {
-		return false, &causes.NoRoomError{Lacks: missing, InTransit: true}
+		return false, &causes.NoRoomError{MissingBytes: missing, InTransit: true}
 	}
 
 	// The blobs of the deliveries ahead of this claim will leave the spool. Wait for that if it saves an image from
@@ -106,7 +106,7 @@ func (d *Disk) reclaimFor(
 	leavingSpool := min(busy, d.bytesAhead(claim))
 	planAfterWaiting, _ := planReclaim(shortfall-leavingSpool, idle, reclaimable)
 	if plan.removesMoreImagesThan(planAfterWaiting) {
-		return false, &causes.NoRoomError{Lacks: shortfall, InTransit: true}
+		return false, &causes.NoRoomError{MissingBytes: shortfall, InTransit: true}
 	}
 
 	d.Spool.Shrink(plan.spoolBytes)
@@ -117,7 +117,7 @@ func (d *Disk) reclaimFor(
 
 	shortfall = try()
 	if shortfall > 0 {
-		return true, &causes.NoRoomError{Lacks: shortfall}
+		return true, &causes.NoRoomError{MissingBytes: shortfall}
 	}
 	return false, nil
 }

@@ -157,7 +157,7 @@ func (d *Disk) shortfall(bytes int64) int64 {
 // Check returns a *causes.NoRoomError if the given bytes don't fit into the registry now. It frees no space.
 func (d *Disk) Check(bytes int64) error {
 	if lack := d.shortfall(min(bytes, unlimited)); lack > 0 {
-		return &causes.NoRoomError{Lacks: lack}
+		return &causes.NoRoomError{MissingBytes: lack}
 	}
 	return nil
 }
@@ -175,7 +175,7 @@ func (d *Disk) Admit(ctx context.Context, bytes int64, own bool) error {
 	room, reserve := d.measure(d.Config.Registry.Data)
 	allowed := room + reserve/2 // a claimed upload may finish in the first half of the reserve
 	if bytes > max(maxAlwaysAdmitted, allowed) {
-		return &causes.NoRoomError{Lacks: bytes - room}
+		return &causes.NoRoomError{MissingBytes: bytes - room}
 	}
 	return nil
 }
