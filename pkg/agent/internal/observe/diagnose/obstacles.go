@@ -12,10 +12,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
 )
 
-// This file finds the hop above a site that keeps a record or its content from the site. Each function returns the
-// problem of that hop, or nil if there is none.
+// This file finds the blocker on a route: the hop above a site that keeps a record or its content from the
+// site. Each function whose name begins with "find" returns the cause at that hop, or nil if there is no such
+// hop.
 
-// findSilentGroup finds the first group above the site that does not answer. Nothing is known of the groups below it.
+// findSilentGroup finds the first group above the site that does not answer. Nothing is known about the groups
+// below that group.
 func (b *answerBuilder) findSilentGroup() *treev1.Trouble {
 	hops := b.response.GetHops()
 	for _, h := range hops[:len(hops)-1] {
@@ -24,6 +26,7 @@ func (b *answerBuilder) findSilentGroup() *treev1.Trouble {
 		if !groupIsSilent || !isAbove {
 			continue
 		}
+
 		t := b.unreachableGroup(h)
 		if h.GetLastContact() == nil {
 			silent := overview.NoReport(h.GetGroup(), h.GetReportExpected(), causes.Fix(t))
@@ -34,7 +37,7 @@ func (b *answerBuilder) findSilentGroup() *treev1.Trouble {
 	return nil
 }
 
-// findRecordBlocker finds the first group on the route that the record has not reached.
+// findRecordBlocker finds the first group on the route that the ref's record has not reached.
 func (b *answerBuilder) findRecordBlocker() *treev1.Trouble {
 	hops := b.response.GetHops()
 	for i, hop := range hops {
@@ -43,11 +46,15 @@ func (b *answerBuilder) findRecordBlocker() *treev1.Trouble {
 		hasOtherEpoch := hop.GetEpoch() != "" && b.epoch != "" && hop.GetEpoch() != b.epoch
 		hasForeignCatalog := hasOtherEpoch || b.hasOtherHistory[hop.GetGroup()]
 		hasRecord := !isBehind && !hasForeignCatalog
+
 		startsRoute := i == 0 && !isLast
 		othersAnswer := hop.GetSiteAway() && !isLast // only this site of its group is away
 		if hasRecord || startsRoute || othersAnswer {
 			continue
 		}
+
+		// The answer names the group. But if the group's leader has the record, and only the site in question
+		// lacks it, the answer names that site.
 		who := hop.GetGroup()
 		unreachable := b.unreachableGroup(hop)
 		isAskedSite := isLast && hop.GetSite() == b.response.GetSite()
@@ -56,6 +63,7 @@ func (b *answerBuilder) findRecordBlocker() *treev1.Trouble {
 			who = hop.GetSite() // its group has the record
 			unreachable = b.unreachableSite(who)
 		}
+
 		switch {
 		case hop.GetDetachedSince() != nil:
 			return detachedTrouble(hop)
@@ -69,6 +77,7 @@ func (b *answerBuilder) findRecordBlocker() *treev1.Trouble {
 		case hop.GetTrouble().GetCause() == cause.Withheld:
 			return hop.GetTrouble()
 		}
+
 		if b.recordProblem != nil {
 			if t := b.recordProblem(hop); t != nil {
 				return t
@@ -80,11 +89,13 @@ func (b *answerBuilder) findRecordBlocker() *treev1.Trouble {
 	return nil
 }
 
-// findContentBlocker finds the group furthest up that keeps content from the site: the others wait for it.
+// findContentBlocker finds the highest group on the route that keeps the content from the site. The groups
+// below it only wait for that group.
 func (b *answerBuilder) findContentBlocker() *treev1.Trouble {
 	if b.onlySite != "" {
 		return b.onlySource(b.onlySite)
 	}
+
 	hops := b.response.GetHops()
 	for i, hop := range hops {
 		isLast := i == len(hops)-1
@@ -106,11 +117,13 @@ func (b *answerBuilder) findContentBlocker() *treev1.Trouble {
 	return nil
 }
 
-// withSummary returns a problem with another summary.
+// withSummary returns a cause with the exact cause and the fix of t, and with another summary.
 func withSummary(t *treev1.Trouble, summary *sentence.Sentence) *treev1.Trouble {
 	return causes.New(causes.Exact(t), summary, causes.Fix(t))
 }
 
+// unreachableSince returns the sentence that a hop's group is unreachable, with the time of the last contact
+// if there was any.
 func unreachableSince(h *adminv1.WhyHop) *sentence.Sentence {
 	if h.GetLastContact() == nil {
 		return overview.IsUnreachable(h.GetGroup())
@@ -118,6 +131,7 @@ func unreachableSince(h *adminv1.WhyHop) *sentence.Sentence {
 	return sentence.New("unreachable-since", "%s is unreachable since %s", h.GetGroup(), overview.FormatTime(h.GetLastContact()))
 }
 
+// detachedTrouble returns the cause for a hop whose group is attached to no parent.
 func detachedTrouble(h *adminv1.WhyHop) *treev1.Trouble {
 	group := h.GetGroup()
 	return causes.New(cause.NoParent,
@@ -125,7 +139,8 @@ func detachedTrouble(h *adminv1.WhyHop) *treev1.Trouble {
 		problem.FixDetached(group))
 }
 
-// unreachableSite is the problem of a site that does not answer.
+// unreachableSite returns the cause for a site that does not answer. If the other agents are known to refuse
+// the site, it returns the reason for that.
 func (b *answerBuilder) unreachableSite(site string) *treev1.Trouble {
 	if b.whyRefused != nil {
 		if t := b.whyRefused(site); t != nil {
@@ -135,7 +150,8 @@ func (b *answerBuilder) unreachableSite(site string) *treev1.Trouble {
 	return overview.Unreachable(site)
 }
 
-// unreachableGroup is the problem of a group whose root does not answer.
+// unreachableGroup returns the cause for a group whose leader does not answer. Unless a more specific cause is
+// known, the result has no summary, and the caller must add one.
 func (b *answerBuilder) unreachableGroup(h *adminv1.WhyHop) *treev1.Trouble {
 	if t := b.unreachableSite(h.GetRoot()); causes.Exact(t) != cause.Unreachable {
 		return t
@@ -143,7 +159,7 @@ func (b *answerBuilder) unreachableGroup(h *adminv1.WhyHop) *treev1.Trouble {
 	return causes.New(cause.Unreachable, nil, problem.FixUnreachable(h.GetGroup()))
 }
 
-// onlySource is the problem of content that only one site has, which does not answer.
+// onlySource returns the cause for content that exists only at one site, which does not answer.
 func (b *answerBuilder) onlySource(site string) *treev1.Trouble {
 	t := overview.OnlySource(site)
 	return causes.New(causes.Exact(t), causes.Summary(t), causes.Fix(b.unreachableSite(site)))

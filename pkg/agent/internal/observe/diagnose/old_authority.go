@@ -9,23 +9,28 @@ import (
 	"github.com/fanout-io/fanout/pkg/join"
 )
 
-// checkOldAuthority warns if this site still trusts an authority that headquarters has replaced and retired. There is no
-// check for a site that renews its certificate, because that also renews its authorities.
+// checkOldAuthority warns if this site still trusts a certificate authority that headquarters has replaced and
+// retired. It skips a site that renews its own certificate, because a renewal also updates the trusted
+// authorities.
 func (d *Doctor) checkOldAuthority() []Check {
 	published := d.Node.Catalog().Access().GetAuthority()
 	if d.Identity == nil || d.Config.TLS.Renew || published == nil {
 		return nil
 	}
+
 	trusted := d.Identity.Authorities()
 	chain, err := join.ParseChain(d.Identity.Certificate().Certificate)
 	isCurrent := func(c *x509.Certificate) bool { return bytes.Equal(c.SubjectKeyId, published.GetKey()) }
 	if err != nil || !slices.ContainsFunc(trusted, isCurrent) {
 		return nil
 	}
+
 	for _, authority := range trusted {
 		sum := sha256.Sum256(authority.Raw)
 		fabricTrusts := slices.ContainsFunc(published.GetTrusted(), func(s []byte) bool { return bytes.Equal(s, sum[:]) })
-		// A replaced authority has signed its successor. The operator has added any other one to the file on purpose.
+
+		// A replaced authority has signed its successor, which is in this site's chain. Any other authority is
+		// in the file because the operator added it on purpose.
 		hasSuccessor := slices.ContainsFunc(chain[1:], func(c *x509.Certificate) bool { return c.CheckSignatureFrom(authority) == nil })
 		if hasSuccessor && !fabricTrusts && isRootCA(authority) {
 			return []Check{Warn("old authority", d.Config.TLS.CA+" still trusts an authority that headquarters has retired",
@@ -35,4 +40,5 @@ func (d *Doctor) checkOldAuthority() []Check {
 	return nil
 }
 
+// isRootCA reports whether a certificate is self-signed.
 func isRootCA(c *x509.Certificate) bool { return c.CheckSignatureFrom(c) == nil }

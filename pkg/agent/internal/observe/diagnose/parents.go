@@ -18,7 +18,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
 )
 
-// parentAnswer is what answers at an address of fabric.parents or fabric.fallbackParents.
+// parentAnswer is the result of asking the agent at an address of fabric.parents or fabric.fallbackParents for
+// its identity.
 type parentAnswer struct {
 	addr       string
 	isFallback bool
@@ -28,15 +29,19 @@ type parentAnswer struct {
 	err        error
 }
 
-// checkParents checks whether the group is attached, and whether a possible parent answers at each configured address.
+// checkParents checks whether the group is attached to its parent, and whether a suitable parent answers at
+// each configured address. It returns nil at headquarters.
 func (d *Doctor) checkParents(ctx context.Context) []Check {
 	if d.Config.Headquarters() {
 		return nil
 	}
+
 	above := d.Node.Above()
 	roster := d.Node.Roster()
 	addrs := above.Configured()
 	former := slices.Concat(above.Parent.Former, above.Fallback.Former)
+
+	// Ask each configured address who answers there.
 	answers := make([]parentAnswer, len(addrs))
 	checks := inParallel(len(addrs), func(i int) Check {
 		a := parentAnswer{addr: addrs[i], isFallback: i >= len(above.Parent.Configured)}
@@ -44,6 +49,7 @@ func (d *Doctor) checkParents(ctx context.Context) []Check {
 		a.identity, a.err = d.identify(ctx, addrs[i])
 		a.isPortOpen = status.Code(a.err) == codes.DeadlineExceeded && d.dial(ctx, a.addr) == nil
 		answers[i] = a
+
 		c := evaluateParent(d.Config.Group, d.Config.Site, a)
 		if proxy := d.Peers.Dialer.LastRoute(a.addr).Proxy; proxy != "" {
 			c.Detail += "; the connection goes through the proxy " + proxy +
@@ -51,12 +57,14 @@ func (d *Doctor) checkParents(ctx context.Context) []Check {
 		}
 		return c
 	})
+
 	if learned := above.Learned(); len(learned) > 0 {
 		checks = append(checks, pass("learned parents", strings.Join(learned, ", ")))
 	}
 	if len(above.Fallback.Learned) > 0 { // the group may be attached there, although no configured address answers
 		answers = append(answers, parentAnswer{isFallback: true, identity: &treev1.IdentifyResponse{Group: above.Fallback.Group}})
 	}
+
 	attachment := evaluateAttachment(d.Config.Group, roster.Root, roster.Parent, answers)
 	if why := d.Node.Detached(); why != "" && attachment.State == CheckFail {
 		attachment.Detail += ": " + why
@@ -69,8 +77,9 @@ func (d *Doctor) checkParents(ctx context.Context) []Check {
 	return append([]Check{attachment.withCause(cause.NoParent)}, checks...)
 }
 
-// evaluateAttachment checks to which group this one is attached. parent is empty if there is none, and root if there is no
-// root that could attach the group.
+// evaluateAttachment checks whether a group is attached to the parent that its path names. parent is the group
+// to which it is attached now, or "" if there is none. leader is "" if the group has no leader, which alone
+// can attach it.
 func evaluateAttachment(group, leader, parent string, answers []parentAnswer) Check {
 	const name = "parent"
 	directParent := grouppath.Parent(group)
@@ -83,6 +92,9 @@ func evaluateAttachment(group, leader, parent string, answers []parentAnswer) Ch
 		return Fail(name, "the group is attached to no parent",
 			"check which of fabric.parents answer; fanoutctl tree shows their errors")
 	}
+
+	// The group is attached to another group than its direct parent. That is temporary if the other group is
+	// configured only as a fallback.
 	parentAnswersAt := func(fallback bool) bool {
 		return slices.ContainsFunc(answers, func(a parentAnswer) bool {
 			return a.isFallback == fallback &&
@@ -97,22 +109,25 @@ func evaluateAttachment(group, leader, parent string, answers []parentAnswer) Ch
 		"content to it", parent, directParent), fixParents(directParent))
 }
 
-// fixParents returns the fix if fabric.parents names other groups than the one above.
+// fixParents returns the fix for the case that fabric.parents names agents of another group than the direct
+// parent.
 func fixParents(directParent string) string {
 	return fmt.Sprintf("name agents of %s in fabric.parents, and agents of groups further up in "+
 		"fabric.fallbackParents; if there is no group %s, this is right", directParent, directParent)
 }
 
-// evaluateParent checks what answers at an address. It should be an agent of the group above or, at a fallback address, of
-// any group further up.
+// evaluateParent checks the answer from one configured address. group and site identify this agent. The answer
+// should come from an agent of the direct parent or, at a fallback address, of any group above this one.
 func evaluateParent(group, site string, answer parentAnswer) Check {
 	if answer.err != nil {
-		// With TLS, the certificate of an unrelated agent says who it is, and no call reaches it.
+		// With TLS, the connection to an agent of an unrelated group fails before any call is made. But that
+		// agent's certificate identifies it.
 		if id := peers.RefusedPeer(answer.err); id != nil {
 			answer.identity = id
 			answer.err = nil
 		}
 	}
+
 	name := "parent at " + answer.addr
 	key := "fabric.parents"
 	directParent := grouppath.Parent(group)
@@ -125,6 +140,7 @@ func evaluateParent(group, site string, answer parentAnswer) Check {
 	if answer.isFallback {
 		fixRemove = fmt.Sprintf("remove the address from %s; it takes only agents of groups above %s", key, group)
 	}
+
 	switch {
 	case answer.isReplaced && !grouppath.Below(group, peerGroup):
 		return pass(name, "no member has this address any more, and the site has learned the current ones")
@@ -151,7 +167,7 @@ func evaluateParent(group, site string, answer parentAnswer) Check {
 	return pass(name, peer+" answers")
 }
 
-// identify asks the agent at a fabric address for its group and site.
+// identify asks the agent at a fabric address for its group and its site name.
 func (d *Doctor) identify(ctx context.Context, addr string) (*treev1.IdentifyResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
 	defer cancel()

@@ -9,8 +9,9 @@ import (
 	"github.com/fanout-io/fanout/internal/text/wording"
 )
 
-// checkPorts checks whether the addresses that this site advertises lead to an agent, and whether the raft ports of the
-// other members can be reached. A firewall may block the raft port of an agent that can be reached otherwise.
+// checkPorts checks whether the addresses that this site advertises lead to an agent, and whether the raft
+// ports of the other members can be reached. A firewall may block the raft port of an agent whose fabric port
+// is open.
 func (d *Doctor) checkPorts(ctx context.Context) []Check {
 	type port struct {
 		name, fix string
@@ -18,6 +19,7 @@ func (d *Doctor) checkPorts(ctx context.Context) []Check {
 		connect   func(context.Context) error
 	}
 	var ports []port
+
 	addOwnPort := func(key, addr string, connect func(context.Context) error) {
 		// An address such as 0.0.0.0 leads each agent back to itself, so a connection to it proves nothing.
 		if addr != "" && !isWildcard(addr) {
@@ -26,16 +28,20 @@ func (d *Doctor) checkPorts(ctx context.Context) []Check {
 					"or open that port; they may reach it even if this machine does not", Warn, connect})
 		}
 	}
+
 	fabric := d.Config.Fabric.Advertise
 	raft := d.Config.Raft.Advertise
 	addOwnPort("fabric.advertise", fabric, func(ctx context.Context) error { return d.askHealth(ctx, fabric) })
 	addOwnPort("raft.advertise", raft, func(ctx context.Context) error { return d.dial(ctx, raft) })
+
+	// An unreachable member is a failure, since the group can decide nothing without its members.
 	for _, s := range d.Node.Servers() {
 		if s.Site != d.Config.Site { // without them nothing is decided
 			ports = append(ports, port{"raft port of " + s.Site, d.FixUnreachable(s.Site), Fail,
 				func(ctx context.Context) error { return d.dial(ctx, s.Addr) }})
 		}
 	}
+
 	return inParallel(len(ports), func(i int) Check {
 		p := ports[i]
 		if err := p.connect(ctx); err != nil {
@@ -51,7 +57,7 @@ func isWildcard(addr string) bool {
 	return net.ParseIP(host).IsUnspecified()
 }
 
-// dial opens a connection to an address, and closes it.
+// dial tests whether a TCP connection to an address can be opened.
 func (d *Doctor) dial(ctx context.Context, addr string) error {
 	conn, err := d.Env.DialWithin(doctorTimeout)(ctx, "tcp", addr)
 	if err != nil {
@@ -60,7 +66,8 @@ func (d *Doctor) dial(ctx context.Context, addr string) error {
 	return conn.Close()
 }
 
-// askHealth asks the agent at a fabric address for its health, whatever that is.
+// askHealth tests whether an agent at a fabric address answers a health request. The reported health is
+// ignored.
 func (d *Doctor) askHealth(ctx context.Context, addr string) error {
 	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
 	defer cancel()

@@ -18,8 +18,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 )
 
-// applyProblems lets a check stand for the problem that the rules find in its measurement, which may be newer than the site's last
-// report. A fix of the check replaces the problem's, since it can name files.
+// This file connects the checks of Doctor and the answers of Why to the list of problems, which package problem
+// computes and "fanoutctl status" displays.
+
+// applyProblems sets the state of a check from the problems that the rules of package problem have found in
+// the check's own measurement. That measurement may be newer than the site's last report.
+//
+// If the check has a fix, it takes precedence over the problem's fix, since it can name files. A check that
+// still passes loses its fix.
 func applyProblems(c Check, found []problem.Problem) Check {
 	for _, p := range found {
 		c.State, c.Fix, c.manualLink = CheckWarn, cmp.Or(c.Fix, problemFix(p)), p.Manual()
@@ -27,13 +33,15 @@ func applyProblems(c Check, found []problem.Problem) Check {
 			c.State = CheckFail
 		}
 	}
+
 	if c.State == CheckOK {
 		c.Fix = ""
 	}
 	return c
 }
 
-// checkNameByCondition has the released names of the checks that fail if the site has a condition.
+// checkNameByCondition maps the cause of a condition to the name of the check that fails while the site has
+// that condition. The names are released, and must not change.
 var checkNameByCondition = map[string]string{
 	cause.NotMember:            "membership",
 	cause.Clock:                "clock",
@@ -44,7 +52,7 @@ var checkNameByCondition = map[string]string{
 	cause.Replaced:             "epoch",
 }
 
-// withConditions adds those checks.
+// withConditions adds a failed check for each of the site's conditions that is in checkNameByCondition.
 func withConditions(checks []Check, site problem.Report) []Check {
 	for _, cause := range slices.Sorted(maps.Keys(checkNameByCondition)) {
 		if t := problem.Condition(site, cause); t != nil {
@@ -54,7 +62,8 @@ func withConditions(checks []Check, site problem.Report) []Check {
 	return checks
 }
 
-// checkNameByProblem are the released names of the checks for some problems that need no probe.
+// checkNameByProblem maps the causes of some problems that need no probe to the names of their checks. The
+// names are released, and must not change.
 var checkNameByProblem = map[string]string{
 	cause.AccessOpen:   "access",
 	cause.RegistryOpen: "configuration",
@@ -62,8 +71,10 @@ var checkNameByProblem = map[string]string{
 	cause.BackupFails:  backupCheckName,
 }
 
-// withProblems adds the listed problems to the checks of a site in a group. A problem that a check is about only adds
-// its link to that check. The others become warnings, since only a failed check changes the exit code.
+// withProblems merges the list of problems into the checks of a site. group is the site's group.
+//
+// If a check already covers a problem, that check only gets the problem's link to the manual. The other
+// problems are added as warnings, so they do not change the exit code: only a failed check does.
 func withProblems(checks []Check, problems []problem.Problem, group string) []Check {
 	for _, list := range groupByCause(problems, group) {
 		p := list[0]
@@ -71,6 +82,7 @@ func withProblems(checks []Check, problems []problem.Problem, group string) []Ch
 			checks = append(checks, problemCheck("below: "+p.Cause, list, group))
 			continue
 		}
+
 		covered := false
 		for i, c := range checks {
 			covered = covered || c.cause == p.Cause
@@ -90,16 +102,19 @@ func withFinding(checks []Check, found Check) []Check {
 	return append(slices.DeleteFunc(checks, func(c Check) bool { return c.Name == found.Name && c.State == CheckOK }), found)
 }
 
+// isBelow reports whether a problem belongs to a group below the given group.
 func isBelow(p problem.Problem, group string) bool {
 	return p.Subject.Group != group && grouppath.Within(p.Subject.Group, group)
 }
 
-// groupByCause returns one list for each cause, and another one for that cause in the groups below.
+// groupByCause splits problems into lists with the same cause. The problems of the groups below the given
+// group get separate lists. Unreachable sites that are allowed to be offline are left out.
 func groupByCause(problems []problem.Problem, group string) (lists [][]problem.Problem) {
 	for _, p := range problems {
 		if mayBeOffline := p.Cause == cause.Unreachable && p.Severity == problem.Advice; mayBeOffline {
 			continue
 		}
+
 		i := slices.IndexFunc(lists, func(list []problem.Problem) bool {
 			return list[0].Cause == p.Cause && isBelow(list[0], group) == isBelow(p, group)
 		})
@@ -112,14 +127,16 @@ func groupByCause(problems []problem.Problem, group string) (lists [][]problem.P
 	return lists
 }
 
-// maxNamedGroups bounds the groups that a check names.
+// maxNamedGroups limits the number of groups that a check lists.
 const maxNamedGroups = 5
 
-// problemCheck returns one warning for problems with the same cause. It describes the first of them.
+// problemCheck returns one warning for a list of problems with the same cause. It describes the first problem,
+// and counts the others. group is this site's group.
 func problemCheck(name string, list []problem.Problem, group string) Check {
 	first := list[0]
 	subject := list[0].Subject
 	check := Warn(name, cmp.Or(first.Summary.GetText(), first.State), problemFix(first))
+
 	if other := cmp.Or(subject.Ref, subject.Rollout, subject.Site, subject.Group); other != "" && subject.Group != group {
 		check.Detail = other + ": " + check.Detail
 	}
@@ -133,7 +150,8 @@ func problemCheck(name string, list []problem.Problem, group string) Check {
 	return check
 }
 
-// problemFix returns what to do about a problem.
+// problemFix returns the fix of a problem. If the problem has none, it advises a command that displays more
+// details.
 func problemFix(p problem.Problem) string {
 	command := cmp.Or(p.Command, "fanoutctl describe "+cmp.Or(p.Subject.Site, p.Subject.Group))
 	return cmp.Or(p.Fix.GetText(), "run "+command)
@@ -144,8 +162,9 @@ var (
 	noContact = []string{cause.Unreachable, cause.Unheard, cause.NoParent}
 )
 
-// effectsByProblem has the problems that hold up an image without failing its delivery. For each of them, it lists the causes
-// that the hops show instead.
+// effectsByProblem lists the problems that delay an image without making its delivery fail. It maps the cause
+// of each such problem to its effects, which are the causes that the hops report instead. For example, a hop
+// with a full disk reports only that it lacks the record.
 var effectsByProblem = map[string][]string{
 	cause.DiskFull:           noRecord,
 	cause.DiskError:          noRecord,
@@ -155,8 +174,9 @@ var effectsByProblem = map[string][]string{
 	cause.CertificateExpires: noContact,
 }
 
-// findBlocker returns the problem at some hops that has an effect, or nil. It skips the sites that do not answer, since they
-// may have fixed their problems meanwhile.
+// findBlocker returns the first problem at one of the hops that explains the given effect, or nil if there is
+// none. It skips the sites that do not answer, since they may have fixed their problems since their last
+// report.
 func findBlocker(problems []problem.Problem, hops []*adminv1.WhyHop, effect string) *problem.Problem {
 	for _, p := range problems {
 		isAt := func(h *adminv1.WhyHop) bool {
@@ -178,23 +198,27 @@ func (w *Why) recordProblem(h *adminv1.WhyHop) *treev1.Trouble {
 	if p == nil {
 		return nil
 	}
+
 	summary := sentence.Colon(cmp.Or(p.Subject.Site, p.Subject.Group), p.Summary)
 	return causes.New(p.Cause, summary, p.Fix)
 }
 
-// NameProblem completes an answer of Judge whose cause is only the effect of a problem on the route.
+// NameProblem completes a response of Explain. If the response's cause is only the effect of a problem on the
+// route, it adds that problem to the answer.
 func (w *Why) NameProblem(resp *adminv1.WhyResponse) {
 	if resp.GetCause() != "" && states.Of(resp) != states.Delivered {
 		nameProblem(resp, w.Overview.Problems())
 	}
 }
 
-// nameProblem keeps the cause that scripts know, and makes the problem the exact cause.
+// nameProblem implements NameProblem. The problem becomes the exact cause and provides the fix. The field
+// Cause stays as it is, since scripts rely on it.
 func nameProblem(resp *adminv1.WhyResponse, problems []problem.Problem) {
 	p := findBlocker(problems, resp.GetHops(), cmp.Or(resp.GetExactCause(), resp.GetCause()))
 	if p == nil {
 		return
 	}
+
 	resp.Answer, resp.AnswerSentence = sentence.Fields(sentence.New("answer-and-problem", "%s At %s, %s.",
 		sentence.Of(resp.GetAnswer(), resp.GetAnswerSentence()), cmp.Or(p.Subject.Site, p.Subject.Group),
 		p.Summary))

@@ -15,11 +15,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 )
 
-// checkPulls names the refs that a rule of the registry refuses to serve. It returns nothing if there are none.
+// checkPulls lists the refs that the registry refuses to serve because of a pull rule, such as Harbor's rule
+// against vulnerable images. It returns nil if there are none.
 func (d *Doctor) checkPulls() []Check {
 	var texts []string
 	check := Warn("pulls", "", "").withCause(cause.PullRule)
 	numReasons := 0
+
 	pending, _ := d.Refs.PendingRefs()
 	for p := range pending {
 		if !causes.IsPullRule(p.GetTrouble()) {
@@ -39,6 +41,7 @@ func (d *Doctor) checkPulls() []Check {
 	if numReasons == 0 {
 		return nil
 	}
+
 	if numReasons > len(texts) {
 		texts = append(texts, fmt.Sprintf("%d more", numReasons-len(texts)))
 	}
@@ -46,7 +49,8 @@ func (d *Doctor) checkPulls() []Check {
 	return []Check{check}
 }
 
-// checkPullsBelow names the sites below this group that report a refusal. Only a root knows them.
+// checkPullsBelow warns about each site below this group that reports pulls refused by a rule. Only the leader
+// has the reports of these sites.
 func (d *Doctor) checkPullsBelow() (out []Check) {
 	for _, h := range d.Node.Health().Sites {
 		if t := h.GetTrouble(); h.GetGroup() != d.Config.Group && causes.IsPullRule(t) {
@@ -56,14 +60,15 @@ func (d *Doctor) checkPullsBelow() (out []Check) {
 	return out
 }
 
-// maxProjectsAsked bounds the requests of checkRescans.
+// maxProjectsAsked limits the number of projects whose rules checkRescans requests.
 const maxProjectsAsked = 20
 
-// checkRescans warns of projects with staged releases in which Harbor refuses pulls after each move of a tag,
-// or after the end of a hold.
+// checkRescans warns about projects with staged releases in which Harbor scans an image again, and refuses
+// pulls until the scan ends. That happens after each move of a tag, or after the end of a hold.
 func (d *Doctor) checkRescans(ctx context.Context) (checks []Check) {
 	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
 	defer cancel()
+
 	var rescanningProjects []string
 	needsScanReports := false
 	asked := map[string]bool{}
@@ -82,6 +87,7 @@ func (d *Doctor) checkRescans(ctx context.Context) (checks []Check) {
 			rescanningProjects = append(rescanningProjects, project)
 		}
 	}
+
 	if needsScanReports {
 		checks = d.checkScansOfHolds(ctx)
 	}
@@ -94,7 +100,7 @@ func (d *Doctor) checkRescans(ctx context.Context) (checks []Check) {
 		`turn off "Automatically scan images on push" there; the agent asks for the scans that are missing`))
 }
 
-// checkScansOfHolds warns if Harbor scans the copies of images that holds keep.
+// checkScansOfHolds warns if Harbor scans the copies of images in registry.HeldRepository.
 func (d *Doctor) checkScansOfHolds(ctx context.Context) []Check {
 	rules, err := d.Registry.PullRules(ctx, registry.HeldRepository)
 	if err != nil || !rules.ScanOnPush {

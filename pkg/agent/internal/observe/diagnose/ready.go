@@ -16,23 +16,30 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 )
 
-// readyTimeout bounds the checks of readiness. The root waits a little longer for them.
+// readyTimeout limits the time for the readiness checks. The leader that asks for them waits a little longer.
 const readyTimeout = 8 * time.Second
 
-// Readiness checks whether this site could receive some content now.
+// Readiness checks whether this site could receive the content of a rollout now. needs describes that content,
+// with one entry for each image. The response also contains the figures from which the caller estimates the
+// duration.
 func (d *Doctor) Readiness(ctx context.Context, needs []*adminv1.Need) *adminv1.ReadyResponse {
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
+
 	resp := &adminv1.ReadyResponse{Site: d.Config.Site, Group: d.Config.Group}
 	if d.Registry == nil {
 		return resp // a witness receives nothing
 	}
+
 	resp.Rate = d.Fetcher.LinkRate()
 	for _, n := range needs {
 		resp.ExpectedSaving += d.ImageSaving(n.GetRepository(), n.GetBytes())
 	}
-	// The tags of a rollout change at the same time, as many at once as a delivery has steps.
+
+	// The tags of a rollout are moved in batches of wait.ParallelSteps. The site serves a mix of old and new
+	// images until the last batch is done.
 	resp.MixedSeconds = d.Registry.TagTime.Get().Seconds() * float64((len(needs)+wait.ParallelSteps-1)/wait.ParallelSteps)
+
 	checks := []Check{d.CheckRegistryAnswers(ctx), d.checkSpoolSpace(needs)}
 	if d.Config.Registry.Type == "embedded" {
 		checks = append(checks, d.checkRegistrySpace(ctx, needs))
@@ -40,13 +47,14 @@ func (d *Doctor) Readiness(ctx context.Context, needs []*adminv1.Need) *adminv1.
 	if d.Config.Registry.Type == registry.TypeHarbor && checks[0].State == CheckOK {
 		checks = append(checks, d.checkQuotas(ctx, needs)...)
 	}
+
 	for _, c := range checks {
 		resp.Checks = append(resp.Checks, c.Message())
 	}
 	return resp
 }
 
-// CheckRegistryAnswers asks the registry itself, whatever its last check found.
+// CheckRegistryAnswers pings the registry now. It ignores the result of the last regular check.
 func (d *Doctor) CheckRegistryAnswers(ctx context.Context) Check {
 	begin := time.Now()
 	err := d.Registry.Ping(ctx)
@@ -56,8 +64,8 @@ func (d *Doctor) CheckRegistryAnswers(ctx context.Context) Check {
 	return d.registryFailed("registry", err, fixLogin)
 }
 
-// checkSpoolSpace checks whether the largest blob can pass through the spool. If it does not fit as a whole, it passes in
-// parts.
+// checkSpoolSpace checks whether the disk has room for the largest blob to pass through the spool. A blob that
+// does not fit into the spool as a whole passes in parts, and needs only the room for these.
 func (d *Doctor) checkSpoolSpace(needs []*adminv1.Need) Check {
 	const name = "spool"
 	largest := int64(0)
@@ -66,12 +74,14 @@ func (d *Doctor) checkSpoolSpace(needs []*adminv1.Need) Check {
 			largest = max(largest, n.GetLargest())
 		}
 	}
+
 	used, _ := d.Spool.Usage()
 	largest = min(largest, d.Spool.WindowRoom(largest))
 	left, known := local.FreeSpace(d.Env, d.Config.DataDir)
 	if !known {
 		return Unknown(name, "the free space of "+d.Config.DataDir+" can't be determined")
 	}
+
 	text := fmt.Sprintf("%s has %s left, and the spool holds %s", d.Config.DataDir, phrase.Bytes(left),
 		phrase.Bytes(used))
 	if left+used < largest+d.Disk.MinSpoolBytes() { // content in the spool is removed when space is needed
@@ -88,11 +98,13 @@ func (d *Doctor) checkRegistrySpace(ctx context.Context, needs []*adminv1.Need) 
 	for _, n := range needs {
 		neededBytes += n.GetBytes()
 	}
+
 	dir := d.Config.Registry.Data
 	left, known := local.FreeSpace(d.Env, dir)
 	if !known {
 		return Unknown(name, "the free space of "+dir+" can't be determined")
 	}
+
 	text := fmt.Sprintf("%s has %s left", dir, phrase.Bytes(left))
 	if lack := d.Disk.WouldLack(ctx, neededBytes); lack > 0 {
 		return Fail(name, fmt.Sprintf("%s; %s would be added", text, phrase.Bytes(neededBytes)),
@@ -101,7 +113,8 @@ func (d *Doctor) checkRegistrySpace(ctx context.Context, needs []*adminv1.Need) 
 	return pass(name, text)
 }
 
-// checkQuotas checks whether the content fits into the quotas of Harbor's projects.
+// checkQuotas checks whether the content fits into the quotas of Harbor's projects. It returns one check for
+// each project.
 func (d *Doctor) checkQuotas(ctx context.Context, needs []*adminv1.Need) []Check {
 	neededBytes := map[string]int64{}
 	repoByProject := map[string]string{}
@@ -110,6 +123,7 @@ func (d *Doctor) checkQuotas(ctx context.Context, needs []*adminv1.Need) []Check
 		neededBytes[project] += max(n.GetCounted(), n.GetBytes(), d.Registry.BytesToMount(n.GetRepository(), n.GetDigest()))
 		repoByProject[project] = n.GetRepository()
 	}
+
 	projects := slices.Sorted(maps.Keys(neededBytes))
 	return inParallel(len(projects), func(i int) Check {
 		return d.checkQuota(ctx, projects[i], repoByProject[projects[i]],
@@ -117,7 +131,8 @@ func (d *Doctor) checkQuotas(ctx context.Context, needs []*adminv1.Need) []Check
 	})
 }
 
-// checkQuota checks the quota of a project. repo is one of its repositories.
+// checkQuota checks whether neededBytes fit into the quota of a project. repo is any repository of that
+// project.
 func (d *Doctor) checkQuota(ctx context.Context, project, repo string, neededBytes int64) Check {
 	name := "quota of project " + project
 	quota, err := d.Registry.Quota(ctx, repo)
@@ -131,6 +146,7 @@ func (d *Doctor) checkQuota(ctx context.Context, project, repo string, neededByt
 	case quota.Limit < 0:
 		return pass(name, phrase.Bytes(quota.Used)+" are used; there is no limit")
 	}
+
 	text := fmt.Sprintf("%s of %s are used", phrase.Bytes(quota.Used), phrase.Bytes(quota.Limit))
 	if neededBytes > quota.Limit-quota.Used {
 		return Fail(name, fmt.Sprintf("%s, and up to %s would be added", text, phrase.Bytes(neededBytes)),

@@ -27,17 +27,20 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// fixLogin is the fix if the registry does not let the account in, and gives no other reason.
+// fixLogin is the fix if the registry rejects the account without giving a more specific reason.
 const fixLogin = "set registry.username and registry.passwordFile to an account that may log in, and registry.url to the registry"
 
-// CheckRights tries everything that a delivery, a publish and a sweep need of the registry, in a repository of its own.
-// What depends on a step that failed is left out.
+// CheckRights tries each registry operation that a delivery, a publish or a sweep needs. It works in
+// registry.ScratchRepository, which exists for this purpose. If a step fails, the steps that depend on it are
+// skipped.
 func (d *Doctor) CheckRights(ctx context.Context) []Check {
 	ctx, cancel := context.WithTimeout(ctx, rightsTimeout)
 	defer cancel()
+
 	if err := d.Registry.Ping(ctx); err != nil {
 		return []Check{d.registryFailed("registry", err, fixLogin)}
 	}
+
 	if d.Desired.Shadows(registry.ScratchRepository) {
 		return []Check{pass("registry", "it answers and accepts the credentials; what else the account may do is not tried in shadow mode, "+
 			"which changes nothing"), d.checkHolds(ctx)}
@@ -45,7 +48,7 @@ func (d *Doctor) CheckRights(ctx context.Context) []Check {
 	return append([]Check{pass("registry", "it answers and accepts the credentials")}, d.tryRights(ctx)...)
 }
 
-// tryRights checks what the account may do.
+// tryRights pushes a test image, reads it, lists it and deletes it. It returns a check for each step.
 func (d *Doctor) tryRights(ctx context.Context) []Check {
 	image := testImage{registry: d.Registry, tag: registry.MarkerTag(d.Config.Site), blob: []byte(local.EmptyLayer)}
 	fixGrant := "let the account push and pull in " + registry.ScratchRepository +
@@ -53,6 +56,7 @@ func (d *Doctor) tryRights(ctx context.Context) []Check {
 	if d.Config.Registry.Type == registry.TypeHarbor {
 		fixGrant = asAdministrator + d.Explainer.HarborSetup(false)
 	}
+
 	manifest := local.OwnManifest("io.fanout.doctor", d.Config.Site)
 	steps := []struct {
 		name, done string
@@ -68,6 +72,7 @@ func (d *Doctor) tryRights(ctx context.Context) []Check {
 			func() error { return image.read(ctx, manifest) }, fixGrant, false},
 		{"registry: list tags", "the tag is listed", func() error { return image.findTag(ctx) }, fixGrant, false},
 	}
+
 	var out []Check
 	for _, step := range steps {
 		err := step.try()
@@ -83,16 +88,18 @@ func (d *Doctor) tryRights(ctx context.Context) []Check {
 			}
 		}
 	}
+
 	return append(out, d.checkListRepositories(ctx), d.checkDeleteTag(ctx, image.tag, fixGrant), d.checkHolds(ctx))
 }
 
-// testImage is the image that the check of rights pushes into the repository for checks, and reads back.
+// testImage is the image that tryRights pushes into registry.ScratchRepository, and reads back.
 type testImage struct {
 	registry *local.Registry
 	tag      string
 	blob     []byte
 }
 
+// push creates the repository if necessary, and uploads the blob.
 func (p testImage) push(ctx context.Context) error {
 	if err := p.registry.EnsureRepository(ctx, registry.ScratchRepository); err != nil {
 		return err
@@ -101,16 +108,19 @@ func (p testImage) push(ctx context.Context) error {
 	return err
 }
 
+// read fetches the manifest and the blob, and verifies the digest of the blob.
 func (p testImage) read(ctx context.Context, m registry.Manifest) error {
 	if _, err := p.registry.Manifest(ctx, registry.ScratchRepository, m.Digest); err != nil {
 		return err
 	}
+
 	digest := registry.DigestOf(p.blob)
 	rc, err := p.registry.OpenBlob(ctx, registry.ScratchRepository, digest, 0, -1)
 	if err != nil {
 		return err
 	}
 	defer rc.Close()
+
 	b, err := io.ReadAll(io.LimitReader(rc, int64(len(p.blob))+1))
 	if err != nil {
 		return err
@@ -121,6 +131,7 @@ func (p testImage) read(ctx context.Context, m registry.Manifest) error {
 	return nil
 }
 
+// findTag returns an error unless the registry lists the image's tag.
 func (p testImage) findTag(ctx context.Context) error {
 	for tag, err := range p.registry.Tags(ctx, registry.ScratchRepository) {
 		if err != nil {
@@ -133,10 +144,13 @@ func (p testImage) findTag(ctx context.Context) error {
 	return fmt.Errorf("the tag %s:%s was pushed, but is not listed", registry.ScratchRepository, p.tag)
 }
 
+// checkListRepositories checks whether the registry lets the agent list its repositories. The sweep of
+// headquarters needs that list to find pushes for which no webhook arrived.
 func (d *Doctor) checkListRepositories(ctx context.Context) Check {
 	const name = "registry: list repositories"
 	const fix = "let the account read the registry's catalog, or name the repositories in registry.repositories: " +
 		"the sweep needs the list to find pushes without a notification"
+
 	for _, err := range d.Registry.Repositories(ctx) {
 		switch {
 		case err == nil:
@@ -156,10 +170,12 @@ func (d *Doctor) checkListRepositories(ctx context.Context) Check {
 	return pass(name, "repositories are listed, or named in registry.repositories")
 }
 
-// checkDeleteTag also cleans up.
+// checkDeleteTag checks whether the account may delete tags. It deletes the tag of the test image, so it also
+// cleans up after tryRights.
 func (d *Doctor) checkDeleteTag(ctx context.Context, tag, fixGrant string) Check {
 	const name = "registry: delete a tag"
 	const until = "; until then deletions are not carried out in it"
+
 	err := d.Registry.DeleteTag(ctx, registry.ScratchRepository, tag)
 	switch {
 	case err == nil:
@@ -173,7 +189,8 @@ func (d *Doctor) checkDeleteTag(ctx context.Context, tag, fixGrant string) Check
 	return d.registryFailed(name, err, fixGrant+until)
 }
 
-// missingRepositoryCheck is the check of a push that failed because a person must create something first.
+// missingRepositoryCheck returns the failed check for a push that the registry refused because a person must
+// first create a project or a repository.
 func (d *Doctor) missingRepositoryCheck(ctx context.Context, name string, err error) Check {
 	d.Explainer.NoteMissing(registry.ScratchRepository, err)
 	d.Missing.Search(ctx)
@@ -181,15 +198,20 @@ func (d *Doctor) missingRepositoryCheck(ctx context.Context, name string, err er
 		withCause(d.Explainer.MissingCause())
 }
 
+// fixMissing returns the fix that lists the projects or repositories that a person must create. repo is a
+// repository that is known to be missing, or "".
 func (d *Doctor) fixMissing(repo string) string {
 	return "create " + d.Explainer.ToCreate(d.Explainer.MissingCause(), repo, reconciler.MaxSearched).GetText() + " in " + d.Explainer.Address
 }
 
-// CheckMissing lists what a person must create, unless the check of a push has done so.
+// CheckMissing lists the projects or repositories that a person must create in the registry. It returns nil if
+// none is missing, or if the failed test push of CheckRights has already listed them.
 func (d *Doctor) CheckMissing(ctx context.Context) []Check {
 	if len(d.Explainer.Missing.All()) == 0 {
 		return nil
 	}
+
+	// Search again, since somebody may have created them by now.
 	d.Missing.Search(ctx)
 	if len(d.Explainer.Missing.All()) == 0 || d.Explainer.Missing.Has(registry.ScratchRepository) {
 		return nil
@@ -199,21 +221,24 @@ func (d *Doctor) CheckMissing(ctx context.Context) []Check {
 		withCause(d.Explainer.MissingCause())}
 }
 
-// CheckNotifications makes the checks of Harbor, and that of the notifications of any registry.
+// CheckNotifications returns the checks of CheckHarbor, followed by the check of CheckWebhooks, which applies
+// to every type of registry.
 func (d *Doctor) CheckNotifications(ctx context.Context) []Check {
 	checks := d.CheckHarbor(ctx)
 	projectsHaveWebhooks := slices.ContainsFunc(checks, func(c Check) bool { return c.Name == projectWebhooksCheckName && c.State == CheckOK })
 	return append(checks, d.CheckWebhooks(projectsHaveWebhooks))
 }
 
-// CheckWebhooks checks whether the registry's notifications arrive and are accepted. set means that each project of Harbor
-// has a webhook: the first notification comes with the next push.
+// CheckWebhooks checks whether the registry's webhooks arrive and are accepted. projectsHaveWebhooks means
+// that each project in Harbor has a webhook, so that the next push will send one.
 func (d *Doctor) CheckWebhooks(projectsHaveWebhooks bool) Check {
 	const name = "webhooks"
 	if r := d.Publisher.Webhooks.Refusal(); r.Count > 0 {
 		return refusedWebhooks(name, r.Since,
 			fmt.Sprintf("%s, the last one because %s", phrase.Count(r.Count, "webhook"), r.Why), r.Kind)
 	}
+
+	// PolledAt is set only while sweeps are the only way in which this agent finds pushes.
 	if at := d.Publisher.PolledAt(); !at.IsZero() {
 		situation := "the registry sends none, so a push is found by the next sweep"
 		advice := ". Let the registry send them to /hooks/distribution"
@@ -233,8 +258,8 @@ func (d *Doctor) CheckWebhooks(projectsHaveWebhooks bool) Check {
 	return pass(name, "none was refused lately")
 }
 
-// refusedWebhooks is the check if webhooks are refused. kind is that of the last one; agents of earlier versions
-// don't report it.
+// refusedWebhooks returns the warning for an agent that refuses webhooks. kind is the kind of the last
+// refusal. It is empty for agents of earlier versions, which do not report it.
 func refusedWebhooks(name string, since time.Time, detail, kind string) Check {
 	fix := "check what the registry is configured to send to /hooks/distribution or /hooks/harbor"
 	if kind == telemetry.RefusedSecret {
@@ -244,8 +269,9 @@ func refusedWebhooks(name string, since time.Time, detail, kind string) Check {
 		overview.FormatTime(wording.Timestamp(since)), detail), fix)
 }
 
-// CheckWebhooksBelow returns a check for each site below this group whose agent refuses webhooks. Only a root knows
-// them; members of the group are asked themselves.
+// CheckWebhooksBelow returns a warning for each site below this group whose agent refuses webhooks. Only the
+// leader has the reports of these sites. The members of this group are left out, since doctor asks each of
+// them directly.
 func (d *Doctor) CheckWebhooksBelow() (out []Check) {
 	for _, h := range d.Node.Health().Sites {
 		if h.GetGroup() != d.Config.Group && h.GetWebhookRefusal() != "" {
@@ -256,7 +282,8 @@ func (d *Doctor) CheckWebhooksBelow() (out []Check) {
 	return out
 }
 
-// CheckExisting reports how many images from before fanout are not published.
+// CheckExisting checks how many images that were in the registry before fanout was installed are still not
+// published.
 func (d *Doctor) CheckExisting() Check {
 	const name = "images from before fanout"
 	if n := uint64(d.Existing.Images.Load()); n > 0 {
@@ -268,7 +295,8 @@ func (d *Doctor) CheckExisting() Check {
 	return pass(name, "none is left unpublished").withCause(cause.ExistingImages)
 }
 
-// CheckPushes checks whether this registry of headquarters has pushes that are not published.
+// CheckPushes checks whether this registry of headquarters has pushes that are not published. Such pushes are
+// a warning, or a failure if a person must act.
 func (d *Doctor) CheckPushes() Check {
 	const name = "pushes"
 	pending := d.Refs.AllUnpublished()
@@ -281,6 +309,7 @@ func (d *Doctor) CheckPushes() Check {
 		}
 		return pass(name, "all known pushes are published")
 	}
+
 	ids := slices.Sorted(maps.Keys(pending))
 	var texts, fixes []string
 	for _, id := range ids[:min(len(ids), overview.MaxPushesNamed)] {
@@ -294,6 +323,7 @@ func (d *Doctor) CheckPushes() Check {
 	if more := len(ids) - len(texts); more > 0 {
 		texts = append(texts, fmt.Sprintf("%d more", more))
 	}
+
 	if len(fixes) == 0 {
 		return Warn(name, strings.Join(texts, "; "), "wait: the agent tries again by itself")
 	}

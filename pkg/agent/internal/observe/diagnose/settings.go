@@ -10,10 +10,12 @@ import (
 	"github.com/fanout-io/fanout/internal/domain/problem"
 )
 
-// The catalog has the settings of a group on which all members agree, and checkSettings compares them. There are more
-// that should be equal at all members, since whichever leads the group uses them.
+// The catalog contains the settings of a group on which all members must agree, and checkSettings covers
+// those. This file compares further settings that are only in each member's configuration. They should be
+// equal at all members, too, since the group uses the values of whichever member leads it.
 
-// Settings returns checksums of these settings, by key: they may contain secrets.
+// Settings returns the settings that should be equal at all members, by key. It returns checksums instead of
+// the values, which may contain secrets.
 func (d *Doctor) Settings() map[string]string {
 	out := commonkeys.Checksums(d.Config)
 	if d.Desired.Shared() {
@@ -25,7 +27,8 @@ func (d *Doctor) Settings() map[string]string {
 	return out
 }
 
-// limitsDownload reports whether limits.download is set. It prefers the file, since a reload changes this key.
+// limitsDownload reports whether limits.download is set. It prefers the configuration file to d.Config, since
+// a reload changes this key while the agent runs.
 func (d *Doctor) limitsDownload() bool {
 	if d.File != nil {
 		if c, err := d.File.Load(); err == nil {
@@ -35,16 +38,19 @@ func (d *Doctor) limitsDownload() bool {
 	return d.Config.Limits.Download > 0
 }
 
-// compareSettings adds a check to the answer of a member if a setting differs from that of most members.
+// compareSettings adds a warning to a member's response if any of its settings differs from the value that
+// most members have.
 func compareSettings(resp *adminv1.DoctorResponse, members []*adminv1.DoctorResponse) {
 	sums := problem.MemberChecksums{}
 	for _, m := range members {
 		sums[m.GetSite()] = m.GetSettings()
 	}
+
 	differing, others := sums.Differences(resp.GetSite())
 	if len(differing) == 0 {
 		return
 	}
+
 	keys := strings.Join(differing, ", ")
 	resp.Checks = append(resp.Checks, Warn("settings of all members", "it has other values than "+strings.Join(others, ", ")+" in "+keys+
 		", so the group behaves differently when another member takes over",

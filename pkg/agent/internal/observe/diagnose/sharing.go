@@ -4,10 +4,12 @@ import (
 	"strings"
 )
 
-// checkSharing names the members that use this site's registry, or says why that is not known.
+// checkSharing lists the other members that use this site's registry. If that can't be determined for some
+// members, it warns and explains why. It returns nil if the registry is not shared.
 func (d *Doctor) checkSharing() []Check {
 	const name = "shared registry"
 	const orSetShared = ", or set registry.shared: to the same name at members with one registry, and else to different names"
+
 	unknown, err := d.Sharing.Unknown()
 	detail := "it is not known whether other members use this registry (" + strings.Join(unknown, ", ") + "), because "
 	switch members := d.Desired.SharingMembers(); {

@@ -12,11 +12,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// CheckSweep says how old this site's knowledge of its registry is, and what keeps it so old.
+// CheckSweep describes when the registry's tags were last compared with the catalog, and what the sweeps cost.
+// It warns if the last sweep could not read everything.
 func (d *Doctor) CheckSweep() Check {
 	const name = "sweep"
 	state := d.Checks.State()
 	cost := state.Sweep
+
 	tags := "all tags"
 	if state.SweepErr != nil && !sweep.IsListingFailure(state.SweepErr) {
 		tags = "all other tags"
@@ -30,6 +32,7 @@ func (d *Doctor) CheckSweep() Check {
 	if cost.Sweeps > 1 {
 		text += fmt.Sprintf(". The registry must be asked for each of %d tags, so %d sweeps take turns", cost.Tags, cost.Sweeps)
 	}
+
 	if err := state.SweepErr; err != nil {
 		t := d.Explainer.Explain(catalog.Ref{}, err)
 		return Warn(name, "the last sweep could not read everything: "+t.GetSummary()+"; "+text, t.GetMend()).
@@ -38,8 +41,8 @@ func (d *Doctor) CheckSweep() Check {
 	return pass(name, text)
 }
 
-// hasListedRepositories reports whether a sweep has ended, and the last one could list the repositories of the registry. Otherwise there
-// may be images and pushes that are not known.
+// hasListedRepositories reports whether a sweep has finished, and the last sweep could list the registry's
+// repositories. Otherwise the registry may contain images and pushes that the agent has not seen.
 func (d *Doctor) hasListedRepositories() bool {
 	state := d.Checks.State()
 	return state.Swept() && !sweep.IsListingFailure(state.SweepErr)

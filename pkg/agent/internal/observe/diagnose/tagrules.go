@@ -19,22 +19,26 @@ import (
 
 const (
 	harborRulesCheckName = "registry: rules in Harbor"
-	// rulesTimeout bounds reading the rules of all projects.
+
+	// rulesTimeout limits the time for reading the rules of all projects.
 	rulesTimeout = 10 * time.Second
 	// maxFindings bounds the rules that are named, and maxLatent those that do no harm yet.
 	maxFindings, maxLatent = 10, 2
-	// maxComparedTags is about how many tags are compared with the rules.
+	// maxComparedTags is the approximate limit for the number of tags that are compared with the rules.
 	maxComparedTags = 50_000
 )
 
-// checkTagRules names the rules for retention and immutable tags that work against this agent.
+// checkTagRules warns about Harbor's retention rules and immutable-tag rules that conflict with the work of
+// this agent. It returns nil if the registry is not a Harbor.
 func (d *Doctor) checkTagRules(ctx context.Context) []Check {
 	ctx, cancel := context.WithTimeout(ctx, rulesTimeout)
 	defer cancel()
+
 	client, err := d.Webhooks.Harbor()
 	if client == nil || err != nil {
 		return nil // CheckHarbor reports the error
 	}
+
 	var findings []tagrules.Finding
 	var skipped int
 	projects, err := client.ProjectDetails(ctx)
@@ -46,6 +50,7 @@ func (d *Doctor) checkTagRules(ctx context.Context) []Check {
 		}
 		findings, err = tagrules.Examine(ctx, client, &cfg, projects, d.repositoryUsage(&skipped))
 	}
+
 	var out []Check
 	var latent []string
 	for _, f := range findings {
@@ -55,6 +60,7 @@ func (d *Doctor) checkTagRules(ctx context.Context) []Check {
 			latent = append(latent, text+": "+f.Fix)
 		}
 	}
+
 	if more := len(out) - maxFindings; more > 0 {
 		out = append(out[:maxFindings], Warn(harborRulesCheckName, "there are "+phrase.Count(more, "further problem"),
 			"change the rules above, and run doctor again"))
@@ -63,6 +69,7 @@ func (d *Doctor) checkTagRules(ctx context.Context) []Check {
 		out = append(out, Unknown(harborRulesCheckName, fmt.Sprintf("they were compared with the first repositories of each "+
 			"project, but not with the other %d", skipped)))
 	}
+
 	refusal := new(harbor.Error)
 	switch {
 	case errors.As(err, &refusal) && refusal.Status == http.StatusForbidden:
@@ -73,6 +80,7 @@ func (d *Doctor) checkTagRules(ctx context.Context) []Check {
 	case len(out) > 0:
 		return out
 	}
+
 	detail := "no rule for retention or immutable tags works against the agent"
 	if len(latent) > 0 {
 		detail += " now. Before you pin or purge an image, note that " + strings.Join(latent, "; ")
@@ -80,24 +88,30 @@ func (d *Doctor) checkTagRules(ctx context.Context) []Check {
 	return []Check{pass(harborRulesCheckName, detail)}
 }
 
-// repositoryUsage returns what this site keeps in each repository, by the names in its registry. Each project gets an equal share
-// of maxComparedTags, and skipped counts the repositories beyond that.
+// repositoryUsage describes what this site keeps in each repository, under the names that the repositories
+// have in its registry.
+//
+// The details of a repository are computed later, and only if a rule applies to it. Each project gets an equal
+// share of maxComparedTags for that. Each repository beyond its project's share increments *skipped.
 func (d *Doctor) repositoryUsage(skipped *int) tagrules.Usage {
 	snap := d.Desired.Catalog()
 	hasHolds := d.repositoriesWithHolds()
 	isKept := func(raw *catalogv1.Record) bool {
 		return !catalog.Tombstone(raw) && !isSignature(raw.GetTag()) && d.Desired.KeepsIn(snap, catalog.RefOf(raw))
 	}
+
 	usage := tagrules.Usage{}
 	recordsRead := map[string]int{}
 	for repo := range snap.Repositories("**") {
 		name := d.Explainer.Names.Rules.Name(repo)
+
 		project, _, _ := strings.Cut(name, "/")
 		describe := func(r *tagrules.Repository) bool {
 			if recordsRead[project] > maxComparedTags/len(usage) {
 				*skipped++
 				return false
 			}
+
 			records := slices.Collect(snap.Repository(repo))
 			recordsRead[project] += len(records)
 			described := describeRepository(records, isKept, d.Config.Group)
@@ -110,6 +124,8 @@ func (d *Doctor) repositoryUsage(skipped *int) tagrules.Usage {
 			r.Staged = snap.PolicyFor(repo).GetDelivery() == catalog.DeliveryStaged
 			return true
 		}
+
+		// Add the repository if the site keeps at least one of its tags.
 		for raw := range snap.Repository(repo) {
 			if isKept(raw) {
 				usage.Add(tagrules.Repository{Name: name, Holds: hasHolds[repo], Describe: describe})
@@ -120,14 +136,16 @@ func (d *Doctor) repositoryUsage(skipped *int) tagrules.Usage {
 	return usage
 }
 
-// isSignature reports whether Harbor shows a tag as a part of its image. Retention does not count these.
+// isSignature reports whether a tag is a signature, which Harbor displays as a part of the signed image.
+// Retention rules do not count such tags.
 func isSignature(tag string) bool {
 	return catalog.SignedDigest(tag) != "" && strings.HasSuffix(tag, ".sig")
 }
 
-// repositoriesWithHolds returns the teams' repositories that have tags of holds.
+// repositoriesWithHolds returns the users' repositories that contain the tags of holds.
 func (d *Doctor) repositoriesWithHolds() map[string]bool {
-	holds, _ := d.Registry.Holds(false) // other checks report a store that fails
+	// The error is ignored, since other checks report a failing store.
+	holds, _ := d.Registry.Holds(false)
 	repositories := map[string]bool{}
 	for hold := range holds {
 		repo, _, _ := strings.Cut(hold, "@")
@@ -136,7 +154,9 @@ func (d *Doctor) repositoriesWithHolds() map[string]bool {
 	return repositories
 }
 
-// describeRepository returns the images, moving tags and pins that a group has of the records of a repository.
+// describeRepository describes the images, moving tags and pins that a group has in a repository. records are
+// all records of the repository, and isKept selects the records that the group keeps. It modifies the slice
+// records.
 func describeRepository(
 	records []*catalogv1.Record, isKept func(*catalogv1.Record) bool, group string,
 ) (repo tagrules.Repository) {
@@ -146,6 +166,8 @@ func describeRepository(
 			tagged[catalog.ShownBy(rec, group)] = true
 		}
 	}
+
+	// Go through the kept records, the newest first.
 	records = slices.DeleteFunc(records, func(rec *catalogv1.Record) bool { return !isKept(rec) })
 	slices.SortFunc(records, catalog.CompareAge)
 	imageIndex := map[string]int{} // of a digest in r.Images
@@ -161,11 +183,13 @@ func describeRepository(
 		if digest == "" || catalog.Expired(rec) {
 			continue
 		}
+
 		earlierDigests = append(earlierDigests, rec.GetHistory()...)
 		if catalog.SignedDigest(rec.GetTag()) != "" {
 			attachedTags = append(attachedTags, rec.GetTag())
 			continue
 		}
+
 		if len(repo.Images) == 0 {
 			newestPublishedAt = rec.GetPublishedAt().AsTime()
 		}
@@ -178,9 +202,12 @@ func describeRepository(
 			repo.Moving = append(repo.Moving, rec.GetTag())
 		}
 	}
+
 	repo.Pins = len(pins) > 0
 	repo.Attached = attachedPerImage(attachedTags, len(repo.Images))
 	repo.Untagged = slices.ContainsFunc(earlierDigests, func(digest string) bool { return !tagged[digest] })
+
+	// Count the older images that were pinned after the newest image was published.
 	for _, pin := range pins {
 		if imageIndex[catalog.PinnedDigest(pin.GetTag())] > 0 && pin.GetPublishedAt().AsTime().After(newestPublishedAt) {
 			repo.Redated++
@@ -189,8 +216,9 @@ func describeRepository(
 	return repo
 }
 
-// attachedPerImage returns examples of the attestations and SBOMs that one of some images can have. Each platform of an
-// image can have its own.
+// attachedPerImage returns a sample of the attestation and SBOM tags that a single image has. tags belong to
+// numImages images, and the sample has the average number per image, rounded up. That can be more than one of
+// a kind, since each platform of an image can have its own.
 func attachedPerImage(tags []string, numImages int) (out []string) {
 	for _, kind := range []string{".att", ".sbom"} {
 		ofKind := slices.DeleteFunc(slices.Clone(tags), func(tag string) bool { return !strings.HasSuffix(tag, kind) })

@@ -13,7 +13,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// checkTrust checks the keys for signed records, if they are configured.
+// checkTrust checks the keys with which records are signed and verified. It returns nil if trust.root is not
+// configured.
 func (d *Doctor) checkTrust(now time.Time) []Check {
 	if d.Config.Trust.Root == "" {
 		return nil
@@ -27,7 +28,8 @@ func (d *Doctor) checkTrust(now time.Time) []Check {
 	return []Check{evaluateTrust(d.Node.TrustStatus(), d.Config.Headquarters() && d.Config.Trust.Key == "", now)}
 }
 
-// evaluateTrust checks what this site knows of the signing keys. keyless: it is at headquarters and has none.
+// evaluateTrust checks the state of the signing keys at this site. lacksKey means that the site belongs to
+// headquarters, but has no signing key.
 func evaluateTrust(trust tree.TrustStatus, lacksKey bool, now time.Time) Check {
 	const name = "signed records"
 	detail := fmt.Sprintf("version %d of the signing keys %s", trust.Version, describeValidity(trust.Ends, now))
@@ -46,8 +48,9 @@ func evaluateTrust(trust tree.TrustStatus, lacksKey bool, now time.Time) Check {
 	return expiryCheck
 }
 
-// checkRootKey warns if the private root key is still where init has written it. A site that is alone in its fabric
-// gets no such warning, since checkQuorum already says that all depends on this machine.
+// checkRootKey warns if the private root key is still in the file to which the init command wrote it. The only
+// site of a fabric gets no such warning, since checkQuorum already reports that everything depends on this
+// machine.
 func checkRootKey(cfg *config.Config, isOnlySite bool) []Check {
 	file := backup.RootKeyFile(cfg)
 	if file == "" || isOnlySite {

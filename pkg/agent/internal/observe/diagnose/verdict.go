@@ -20,7 +20,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/status"
 )
 
-// answerBuilder finds the hop that keeps a ref from a site, and answers in one sentence.
+// answerBuilder finds the hop that keeps a ref from a site, and writes the answer of "fanoutctl why" into a
+// response. The answer is one sentence.
 type answerBuilder struct {
 	response        *adminv1.WhyResponse
 	epoch           string
@@ -30,11 +31,13 @@ type answerBuilder struct {
 	hasOtherHistory map[string]bool // groups whose catalog has another history
 	// whyRefused returns why the others refuse a site; nil: they don't, as far as is known.
 	whyRefused func(site string) *treev1.Trouble
-	// recordProblem is Why.recordProblem. It may be nil.
+	// recordProblem returns the problem that keeps records from a hop, or nil if none is known. The field may
+	// be nil.
 	recordProblem func(*adminv1.WhyHop) *treev1.Trouble
 }
 
-// SetAnswer sets the answer of a response, and takes its cause and its fix from a problem, which may be nil.
+// SetAnswer sets the answer of a response. It takes the response's cause and fix from trouble, which may be
+// nil.
 func SetAnswer(resp *adminv1.WhyResponse, answer *sentence.Sentence, trouble *treev1.Trouble) {
 	resp.Answer, resp.AnswerSentence = sentence.Fields(fullStop(answer))
 	resp.Cause = trouble.GetCause()
@@ -48,7 +51,7 @@ func setFix(r *adminv1.WhyResponse, fix *sentence.Sentence) {
 	r.Mend, r.MendSentence = sentence.Fields(fix)
 }
 
-// build sets the state, the answer and the fix of the response.
+// build sets the state, the answer, the cause and the fix of the response.
 func (b *answerBuilder) build() {
 	last := b.lastHop()
 	b.response.State = last.GetState()
@@ -56,17 +59,20 @@ func (b *answerBuilder) build() {
 	SetAnswer(b.response, answer, t)
 }
 
-// lastHop returns the hop of the site itself.
+// lastHop returns the hop of the site that the question is about.
 func (b *answerBuilder) lastHop() *adminv1.WhyHop {
 	hops := b.response.GetHops()
 	return hops[len(hops)-1]
 }
 
-// answer returns the answer, and the problem behind it.
+// answer returns the answer for the site's hop, and the cause behind that answer. The cause is nil if nothing
+// is wrong.
 func (b *answerBuilder) answer(last *adminv1.WhyHop) (*sentence.Sentence, *treev1.Trouble) {
 	ref := b.response.GetRef()
 	site := b.response.GetSite()
 	trouble := last.GetTrouble()
+
+	// In these states it does not matter how far the record has come.
 	switch states.Of(last) {
 	case states.NoRegistry:
 		return sentence.New("answer-witness", "%s is a witness: it has no registry, so nothing is delivered to it", site), trouble
@@ -75,9 +81,12 @@ func (b *answerBuilder) answer(last *adminv1.WhyHop) (*sentence.Sentence, *treev
 	case states.Unknown:
 		return withReason(b.unknownPrefix(), cmp.Or(b.findSilentGroup(), trouble))
 	}
+
+	// If the record has not reached the site, the site's state is about an earlier record.
 	if stuck := b.findRecordBlocker(); stuck != nil {
 		return withReason(b.missingPrefix(), stuck)
 	}
+
 	switch states.Of(last) {
 	case states.Unpublished:
 		push := &treev1.PendingRef{
@@ -107,12 +116,12 @@ func (b *answerBuilder) answer(last *adminv1.WhyHop) (*sentence.Sentence, *treev
 	return withReason(b.missingPrefix(), cmp.Or(trouble, causes.New("", cmp.Or(causes.ReasonField(last), causes.Queued()), nil)))
 }
 
-// withReason continues an answer with the summary of a problem.
+// withReason appends the summary of a cause to an answer. It returns the new answer and the cause.
 func withReason(answer *sentence.Sentence, t *treev1.Trouble) (*sentence.Sentence, *treev1.Trouble) {
 	return sentence.Colon(answer, causes.Summary(t)), t
 }
 
-// missingPrefix begins the answer if the site does not show what it should.
+// missingPrefix returns the beginning of the answer for a site that does not serve what it should.
 func (b *answerBuilder) missingPrefix() *sentence.Sentence {
 	ref := b.response.GetRef()
 	site := b.response.GetSite()
@@ -122,7 +131,7 @@ func (b *answerBuilder) missingPrefix() *sentence.Sentence {
 	return sentence.New("answer-missing", "%s is not at %s", ref, site)
 }
 
-// unknownPrefix begins the answer if the state of the site is not known.
+// unknownPrefix returns the beginning of the answer for a site whose state is not known.
 func (b *answerBuilder) unknownPrefix() *sentence.Sentence {
 	ref := b.response.GetRef()
 	site := b.response.GetSite()
@@ -132,10 +141,13 @@ func (b *answerBuilder) unknownPrefix() *sentence.Sentence {
 	return sentence.New("answer-unknown", "it is not known whether %s is at %s", ref, site)
 }
 
+// answerDelivered returns the answer and its cause for a site that has applied the record.
 func (b *answerBuilder) answerDelivered(last *adminv1.WhyHop) (*sentence.Sentence, *treev1.Trouble) {
 	ref := b.response.GetRef()
 	site := b.response.GetSite()
 	trouble := last.GetTrouble()
+
+	// Describe since when the ref is there, and where it came from.
 	answer := sentence.New("answer-delivered", "%s is at %s", ref, site)
 	switch receipt := last.GetReceipt(); {
 	case b.deleted:
@@ -148,6 +160,8 @@ func (b *answerBuilder) answerDelivered(last *adminv1.WhyHop) (*sentence.Sentenc
 	case site == b.origin:
 		answer = sentence.New("at-origin", "%s, where it was pushed", answer)
 	}
+
+	// Add any reservation about that statement.
 	switch {
 	case trouble.GetCause() == cause.NoPlatform:
 		return sentence.New("answer-no-platform", "%s has nothing of %s that can be pulled: %s. Nothing is left to do",
@@ -168,9 +182,11 @@ func withObjection(s, objection *sentence.Sentence) *sentence.Sentence {
 	return sentence.New("but", "%s, but %s", s, objection)
 }
 
+// answerDelivering returns the answer and its cause for a site that is still receiving the content.
 func (b *answerBuilder) answerDelivering(last *adminv1.WhyHop) (*sentence.Sentence, *treev1.Trouble) {
 	site := b.response.GetSite()
 	trouble := last.GetTrouble()
+
 	answer := sentence.New("answer-delivering", "%s is on its way to %s", b.response.GetRef(), site)
 	if n := last.GetBytesLeft(); n > 0 {
 		answer = sentence.Colon(answer, sentence.New("bytes-left", "%s are left", phrase.Bytes(n)))
@@ -189,6 +205,7 @@ func (b *answerBuilder) answerDelivering(last *adminv1.WhyHop) (*sentence.Senten
 			answer = sentence.New("blob-requested", "%s, requested from %s", answer, blob.GetSource())
 		}
 	}
+
 	if last.GetAhead() {
 		answer = sentence.Join(answer, causes.ReasonField(last))
 	}
@@ -196,6 +213,7 @@ func (b *answerBuilder) answerDelivering(last *adminv1.WhyHop) (*sentence.Senten
 		answer = sentence.Join(answer,
 			sentence.New("failed-before", "it failed %s before: %s", describeTimes(last.GetAttempts()), causes.Summary(trouble)))
 	}
+
 	switch {
 	case !last.GetLive() && last.GetAway() != "":
 		return byLastReport(answer, last), b.unreachableSite(site)
@@ -205,18 +223,23 @@ func (b *answerBuilder) answerDelivering(last *adminv1.WhyHop) (*sentence.Senten
 	return answer, nil
 }
 
-// setPurgeAnswer replaces the answer about a deleted tag by the state of its purge, as where has it. While the tag is still there,
-// or the site is away, the answer already says what the purge waits for.
+// setPurgeAnswer replaces the answer about a deleted tag with the state of its purge, as "fanoutctl where"
+// displays it. keptBy lists the refs that still have the image.
+//
+// While the tag is still at the site, or the site does not answer, the existing answer already explains what
+// the purge waits for, so it stays.
 func (b *answerBuilder) setPurgeAnswer(final status.Verdict, keptBy []string) {
 	isExplained := final.Cause != status.Purging || b.lastHop().GetAway() != ""
 	if final.Purge == states.PurgeWaits && isExplained {
 		return
 	}
+
 	resp := b.response
 	siteRef := final.SiteRef()
 	ref := resp.GetRef()
 	site := resp.GetSite()
 	trouble := siteRef.GetTrouble()
+
 	switch siteRef.GetPurge() {
 	case states.Purged:
 		SetAnswer(resp, sentence.New("answer-purged", "%s is purged, and nothing of it is left at %s", ref, site), trouble)
@@ -233,18 +256,20 @@ func (b *answerBuilder) setPurgeAnswer(final status.Verdict, keptBy []string) {
 	}
 }
 
-// addUnpublished begins the answer with the newest push that is not published, since that is mostly the one that the
-// question is about.
+// addUnpublished adds the newest unpublished push of the ref to the answer. The push comes first, since the
+// question is usually about it. A push that only adds referrers, such as signatures, comes last.
 func (b *answerBuilder) addUnpublished() {
 	resp := b.response
 	if len(resp.GetUnpublished()) == 0 {
 		return
 	}
+
 	pending := resp.GetUnpublished()[0]
 	trouble := pending.GetTrouble()
 	push := fullStop(sentence.Join(overview.DescribePush(pending), b.describeAttempts(pending)))
 	answer := sentence.Of(resp.GetAnswer(), resp.GetAnswerSentence())
 	fix := sentence.Of(resp.GetMend(), resp.GetMendSentence())
+
 	switch {
 	case pending.GetReferrers():
 		answer = sentence.New("answer-and-referrers", "%s But %s", answer, push)
@@ -255,6 +280,7 @@ func (b *answerBuilder) addUnpublished() {
 		answer = sentence.New("push-and-answer", "%s Of what is published: %s", push, answer)
 		fix = sentence.Join(causes.Fix(trouble), fix)
 	}
+
 	resp.Answer, resp.AnswerSentence = sentence.Fields(answer)
 	setFix(resp, fix)
 	if resp.GetCause() == "" {
@@ -263,14 +289,15 @@ func (b *answerBuilder) addUnpublished() {
 	}
 }
 
-// attemptInfo is a hop or a pending ref.
+// attemptInfo describes the failed attempts at a site. Hops and pending refs implement it.
 type attemptInfo interface {
 	GetAttempts() uint32
 	GetSince() *timestamppb.Timestamp
 	GetNextAttempt() *timestamppb.Timestamp
 }
 
-// describeAttempts describes the attempts at a site so far, and when the next one begins. It returns nil if none has failed.
+// describeAttempts describes the failed attempts at a site, and when the next attempt begins. It returns nil
+// if no attempt has failed.
 func (b *answerBuilder) describeAttempts(h attemptInfo) *sentence.Sentence {
 	if h.GetAttempts() == 0 {
 		return nil
@@ -292,7 +319,7 @@ func describeTimes(n uint32) *sentence.Sentence {
 	return sentence.New("times", "%s times", n)
 }
 
-// byLastReport marks an answer about a site that does not answer now.
+// byLastReport adds to an answer that it is based on the last report of a site that does not answer now.
 func byLastReport(s *sentence.Sentence, h *adminv1.WhyHop) *sentence.Sentence {
 	if h.GetLastContact() == nil {
 		return sentence.New("by-last-report", "%s, by its last report", s)

@@ -36,8 +36,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/trust"
 )
 
-// Why finds out what keeps a ref from a site. The answer is a list of hops: one for each group on the route from the
-// group that is asked to the site, and the site itself at the end. Judge makes a sentence of them.
+// Why finds out what keeps a ref from a site, for "fanoutctl why".
+//
+// The result is a list of hops. A hop describes the state of the ref at one step of the route: there is a hop
+// for each group from the group that is asked down to the site, and a last hop for the site itself. LocalHop
+// and ReportedHop create the hops, and Explain summarizes them in one sentence.
 type Why struct {
 	Config    *config.Config
 	Env       *env.Env
@@ -51,24 +54,28 @@ type Why struct {
 	Fetcher   *transfer.Fetcher
 	Explainer *causes.Explainer
 
-	// Compare queues a ref whose tag was found to differ.
+	// Compare queues a ref for the reconciler, after its tag in the registry was found to differ from the
+	// catalog.
 	Compare func(catalog.Ref)
 }
 
 const (
-	// registryTimeout bounds the question to this site's registry.
+	// registryTimeout limits the request to this site's registry.
 	registryTimeout = 5 * time.Second
-	// maxRoute bounds the groups on a route.
+	// maxRoute limits the number of groups on a route.
 	maxRoute = 64
 )
 
-// Route returns the groups from this one down to another: by their current parents, or by their paths where no parent
-// is known.
+// Route returns the reports of the groups from this site's group down to the given group. It follows the
+// parents to which the groups are attached now. If the parent of a group is not known, it follows the group's
+// path.
 func (w *Why) Route(view tree.HealthView, group string) []*treev1.GroupHealth {
 	byPath := map[string]*treev1.GroupHealth{}
 	for _, g := range view.Groups {
 		byPath[g.GetGroup()] = g
 	}
+
+	// Walk up from the given group, and reverse the result.
 	var out []*treev1.GroupHealth
 	for current := group; current != "" && len(out) < maxRoute; {
 		g := byPath[current]
@@ -79,17 +86,20 @@ func (w *Why) Route(view tree.HealthView, group string) []*treev1.GroupHealth {
 		if current == w.Config.Group {
 			break
 		}
+
 		parent := grouppath.Parent(current)
 		if p := g.GetParent(); p != "" && grouppath.Below(current, p) {
 			parent = p
 		}
 		current = parent
 	}
+
 	slices.Reverse(out)
 	return out
 }
 
-// LocalHop returns the state of a ref at this site. It asks the registry now.
+// LocalHop returns the hop of this site for a ref. If the ref should be in the registry, it asks the registry
+// now.
 func (w *Why) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
 	snap := w.Node.Catalog()
 	roster := w.Node.Roster()
@@ -107,11 +117,13 @@ func (w *Why) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
 	if roster.Root != "" { // without a root, the group is attached to no parent, whatever the last one reported
 		hop.Parent = roster.Parent
 	}
+
 	if w.Registry == nil {
 		hop.State = string(states.NoRegistry)
 		hop.Trouble = causes.Witness()
 		return hop
 	}
+
 	raw, _ := w.Desired.Record(ref)
 	switch v := w.setLocalState(hop, ref, raw, nil); {
 	case v.Pending != nil:
@@ -127,14 +139,20 @@ func (w *Why) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
 	return hop
 }
 
-// setLocalState sets the state of a tag at this site, by the report that the site would send now, and by the answer of its
-// registry, which may be nil. The agent that was asked first adds the state of a purge.
+// setLocalState sets the state of a tag at this site in hop, and returns the verdict behind it. It decides
+// from the report that the site would send now, and from the answer of the site's registry. answer is nil if
+// the registry was not asked, and raw is nil if the catalog has no record of the ref.
+//
+// It ignores purges. The agent that the user asked adds the state of a purge.
 func (w *Why) setLocalState(hop *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1.Record, answer *trust.Receipt) status.Verdict {
 	if raw == nil {
 		hop.State = string(states.Waiting)
 		w.explainMissingRecord(hop)
 		return status.Verdict{}
 	}
+
+	// Build the report. If the site has applied this record, the report may claim the catalog's revision, even
+	// if other records are still unprocessed.
 	site := w.Refs.Coverage()
 	if st, err := w.Refs.Stored(ref); err == nil && st.Known && st.InEpochOf(w.Node.Catalog()).BaseRevision >= raw.GetRevision() {
 		site = &treev1.SiteHealth{Revision: w.Node.Catalog().Position().GetRevision()} // it has applied this record
@@ -143,6 +161,7 @@ func (w *Why) setLocalState(hop *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1
 	site.Group = w.Config.Group
 	site.State = string(states.Synced)
 	report := status.Report{Site: site, Pending: w.Refs.NextWork(ref), Answer: answer, TagOnly: true}
+
 	verdict := w.Overview.Fabric(w.Node.Health(ref)).AtWithReport(report, ref, raw)
 	copyVerdict(hop, verdict)
 	switch {
@@ -157,7 +176,7 @@ func (w *Why) setLocalState(hop *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1
 	return verdict
 }
 
-// copyVerdict gives a hop the state of a verdict, and what explains it.
+// copyVerdict copies the state of a verdict and its explanation into a hop.
 func copyVerdict(hop *adminv1.WhyHop, verdict status.Verdict) {
 	siteRef := verdict.SiteRef()
 	hop.State, hop.Digest, hop.Trouble = siteRef.GetState(), siteRef.GetDigest(), cmp.Or(siteRef.GetTrouble(), verdict.OnDemandReason())
@@ -174,10 +193,13 @@ func copyVerdict(hop *adminv1.WhyHop, verdict status.Verdict) {
 	}
 }
 
-// compareRegistry asks the registry for a ref that this site should show.
+// compareRegistry asks the registry for a ref that this site should serve, and updates the hop with the
+// answer. verdict is the state of the ref without that answer. If the registry serves something else, the ref
+// is queued for the reconciler.
 func (w *Why) compareRegistry(ctx context.Context, hop *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1.Record, verdict status.Verdict) {
 	ctx, cancel := context.WithTimeout(ctx, registryTimeout)
 	defer cancel()
+
 	served, refusal, err := w.Registry.LookWithPlatforms(ctx, ref, verdict.Want)
 	if err != nil {
 		hop.Trouble = w.Explainer.Explain(ref, err)
@@ -191,6 +213,7 @@ func (w *Why) compareRegistry(ctx context.Context, hop *adminv1.WhyHop, ref cata
 			answer.Refusal = refused.GetSummary()
 			answer.Fix = refused.GetMend()
 		}
+
 		w.setLocalState(hop, ref, raw, &answer)
 		if refused != nil && causes.IsPullRule(hop.GetTrouble()) { // a receipt has only the plain texts
 			hop.Trouble = causes.New(causes.Exact(hop.GetTrouble()), causes.Summary(refused), causes.Fix(refused))
@@ -202,6 +225,8 @@ func (w *Why) compareRegistry(ctx context.Context, hop *adminv1.WhyHop, ref cata
 	if states.Of(hop) != states.Delivered {
 		return
 	}
+
+	// Add how the image was delivered, and whether it has a platform that this site can serve.
 	if st, err := w.Refs.Stored(ref); err == nil && st.Receipt != nil && st.Receipt.Digest == verdict.Want {
 		hop.Receipt = &adminv1.Receipt{
 			At:         wording.Timestamp(st.Receipt.At),
@@ -217,8 +242,9 @@ func (w *Why) compareRegistry(ctx context.Context, hop *adminv1.WhyHop, ref cata
 	}
 }
 
-// addRegistryProblem adds the known problem of this site's registry to a ref without a failed attempt: an attempt takes
-// half a minute if the registry hangs.
+// addRegistryProblem adds the known problem of this site's registry to the hop of a ref that has no failed
+// attempt yet. If the registry hangs, an attempt takes half a minute to fail, and the ref has no cause of its
+// own until then.
 func (w *Why) addRegistryProblem(hop *adminv1.WhyHop, ref catalog.Ref) {
 	switch {
 	case states.Of(hop) == states.Waiting && hop.GetTrouble() == nil:
@@ -227,10 +253,12 @@ func (w *Why) addRegistryProblem(hop *adminv1.WhyHop, ref catalog.Ref) {
 	default:
 		return
 	}
+
 	err := w.Checks.State().Err
 	if err == nil {
 		return
 	}
+
 	hop.Reason = cmp.Or(hop.GetReason(), wording.Error(err))
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = fmt.Errorf("%w: %w", causes.ErrSilent, err)
@@ -238,11 +266,12 @@ func (w *Why) addRegistryProblem(hop *adminv1.WhyHop, ref catalog.Ref) {
 	hop.Trouble = w.Explainer.Explain(ref, err)
 }
 
+// lacksRecord returns the cause for a group that has not received a ref's record.
 func lacksRecord(group string) *treev1.Trouble {
 	return causes.New(cause.Record, sentence.New("record-not-received", "%s has not received the record yet", group), nil)
 }
 
-// explainMissingRecord explains why this site's group lacks a record.
+// explainMissingRecord sets the cause of a hop whose record this site's group has not received.
 func (w *Why) explainMissingRecord(hop *adminv1.WhyHop) {
 	hop.Trouble = lacksRecord(hop.GetGroup())
 	if why := w.Node.Withheld(); why != "" {
@@ -250,7 +279,8 @@ func (w *Why) explainMissingRecord(hop *adminv1.WhyHop) {
 	}
 }
 
-// whyNotKept names the setting by which a group does not show a tag.
+// whyNotKept returns the cause for a group that does not serve a tag of a repository to which it subscribes.
+// The cause names the responsible setting, subscribe.tags or subscribe.keep.
 func (w *Why) whyNotKept(group string, ref catalog.Ref) *treev1.Trouble {
 	switch {
 	case !w.Desired.SelectedAt(group, ref):
@@ -265,7 +295,8 @@ func (w *Why) whyNotKept(group string, ref catalog.Ref) *treev1.Trouble {
 	return notKept(group)
 }
 
-// notKept explains why a group does not show a tag that is too old.
+// notKept returns the cause for a group that does not serve a tag because the tag is too old for
+// subscribe.keep.
 func notKept(group string) *treev1.Trouble {
 	return causes.New(cause.NotKept,
 		sentence.New("newer-tags-kept", "%s keeps only the newest tags of the repository, and this is not one of them", group),
@@ -273,6 +304,7 @@ func notKept(group string) *treev1.Trouble {
 			"tag serves it until newer ones have arrived", group))
 }
 
+// setPending copies the details of a pending ref into a hop.
 func setPending(hop *adminv1.WhyHop, pending *treev1.PendingRef) {
 	hop.Reason = pending.GetReason()
 	hop.ReasonSentence = pending.GetReasonSentence()
@@ -285,19 +317,23 @@ func setPending(hop *adminv1.WhyHop, pending *treev1.PendingRef) {
 	hop.Ahead = pending.GetAhead()
 }
 
-// RefreshHop updates the hop of this root's own group: its last report may be some tenths of a second old.
+// RefreshHop updates the hop of the leader's own group with this site's current state, since the group's last
+// report may be a few tenths of a second old. It must be called at the leader.
 func (w *Why) RefreshHop(hop *adminv1.WhyHop, ref catalog.Ref) {
 	pos := w.Node.Catalog().Position()
 	hop.Revision = pos.GetRevision()
 	hop.Epoch = pos.GetEpoch()
+
 	raw, _ := w.Desired.Record(ref)
 	if w.Registry == nil || raw == nil {
 		return
 	}
+
 	own := &adminv1.WhyHop{Group: hop.GetGroup()}
 	if !w.setLocalState(own, ref, raw, nil).State.HasContent() && hop.GetSite() != w.Config.Site {
 		return // the hop describes another member, which has the content or fetches it
 	}
+
 	hop.Site = w.Config.Site
 	hop.Registry = w.Explainer.Address
 	hop.State = own.State
@@ -311,14 +347,16 @@ func (w *Why) RefreshHop(hop *adminv1.WhyHop, ref catalog.Ref) {
 	hop.Attempts = own.Attempts
 	hop.NextAttempt = own.NextAttempt
 	hop.Ahead = own.Ahead
+
 	hop.Live = true
 	hop.Away = ""
 	hop.ReportExpected = false
 	hop.LastContact = timestamppb.New(w.Env.Now())
 }
 
-// ReportedHop returns what a group has reported: about a site, or about the member from which the groups below it can
-// have the ref first.
+// ReportedHop returns the hop of a group from its last reports, without asking the group. If site is set, the
+// hop describes that member. Otherwise it describes the member from which the groups below can get the ref
+// first. raw is the ref's record, or nil if the catalog has none.
 func (w *Why) ReportedHop(
 	view tree.HealthView, group *treev1.GroupHealth, site string, ref catalog.Ref, raw *catalogv1.Record,
 ) *adminv1.WhyHop {
@@ -340,36 +378,43 @@ func (w *Why) ReportedHop(
 		hop.Away = group.GetReason()
 		hop.ReportExpected = overview.ReportExpected(group.GetState(), group.GetLastContact())
 	}
+
 	if raw == nil {
 		hop.Site = group.GetCarrier()
 		hop.State = string(states.Waiting)
 		hop.Trouble = lacksRecord(group.GetGroup())
 		return hop
 	}
+
+	// Choose the member that the hop describes. A witness has no registry, and is never chosen.
 	var best *treev1.SiteHealth
 	var bestRef *adminv1.SiteRef
 	for _, report := range view.Sites {
 		if report.GetGroup() != group.GetGroup() || report.GetRegistryType() == "none" || site != "" && report.GetSite() != site {
 			continue
 		}
+
 		siteRef := w.Overview.SiteRef(view, report, ref, raw)
 		if best == nil || sourceRank(report, siteRef, group) > sourceRank(best, bestRef, group) {
 			best = report
 			bestRef = siteRef
 		}
 	}
+
 	if best == nil {
 		hop.Site = site
 		hop.State = string(states.NoRegistry)
 		hop.Trouble = causes.Witness()
 		return hop
 	}
+
 	setReported(hop, best, bestRef, w.Overview.Fabric(view).At(best, ref, raw).Pending, w.Overview.Away(best))
 	return hop
 }
 
-// sourceRank ranks the members of a group by how soon the groups below can have the content from them: now, when the
-// member answers again, or when it has fetched it.
+// sourceRank ranks a member of a group by how soon the groups below can get the content from it. A higher rank
+// is sooner. A member that has the content and answers ranks highest, followed by a member that has it but is
+// silent, and then by a member that must still fetch it. Among equal members, the carrier ranks higher.
 func sourceRank(report *treev1.SiteHealth, siteRef *adminv1.SiteRef, group *treev1.GroupHealth) int {
 	rank := 0
 	if states.Of(siteRef).HasContent() {
@@ -384,7 +429,9 @@ func sourceRank(report *treev1.SiteHealth, siteRef *adminv1.SiteRef, group *tree
 	return rank
 }
 
-// setReported sets what a site has reported. away is why it does not answer, if it does not.
+// setReported fills a hop from a site's last report. siteRef is the state of the ref that follows from that
+// report. pending is the ref's entry in the report, or nil. away is the reason why the site does not answer,
+// or nil if it answers.
 func setReported(
 	hop *adminv1.WhyHop, report *treev1.SiteHealth, siteRef *adminv1.SiteRef, pending *treev1.PendingRef, away *treev1.Trouble,
 ) {
@@ -393,6 +440,7 @@ func setReported(
 	if pending != nil {
 		setPending(hop, pending)
 	}
+
 	hop.State = siteRef.GetState()
 	hop.Since = siteRef.GetSince()
 	hop.Digest = siteRef.GetDigest()
@@ -401,6 +449,7 @@ func setReported(
 	if c := causes.Exact(siteRef.GetTrouble()); c == cause.NoPlatform || c == cause.Expired || c == cause.Foreign {
 		hop.Trouble = siteRef.GetTrouble()
 	}
+
 	if overview.IsSilent(report) {
 		hop.Live = false
 		hop.LastContact = report.GetLastContact()
@@ -411,6 +460,8 @@ func setReported(
 			hop.ReportExpected = overview.ReportExpected(report.GetState(), report.GetLastContact())
 		}
 	}
+
+	// Add a cause if the hop has none yet, and its state needs an explanation.
 	switch {
 	case hop.GetTrouble() != nil, states.Of(hop).Is(states.Delivered, states.Delivering, states.Unsubscribed):
 	case states.Of(hop) == states.Unknown:
@@ -424,7 +475,9 @@ func setReported(
 	}
 }
 
-// WhyUnsubscribed explains which group on a route does not subscribe to a ref.
+// WhyUnsubscribed explains why a ref is not sent along a route. It names the first group that has no grant for
+// the repository, or does not subscribe to it. If there is no such group, it explains why the last group does
+// not keep the tag.
 func (w *Why) WhyUnsubscribed(route []*treev1.GroupHealth, ref catalog.Ref) *treev1.Trouble {
 	for _, g := range route {
 		if !catalog.MayHave(w.Node.Catalog().Access(), g.GetGroup(), ref.Repository) {
