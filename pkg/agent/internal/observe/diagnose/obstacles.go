@@ -48,8 +48,8 @@ func (b *answerBuilder) findRecordBlocker() *treev1.Trouble {
 		hasRecord := !isBehind && !hasForeignCatalog
 
 		startsRoute := i == 0 && !isLast
-		othersAnswer := hop.GetSiteAway() && !isLast // only this site of its group is away
-		if hasRecord || startsRoute || othersAnswer {
+		onlySiteIsAway := hop.GetSiteAway() && !isLast // other members of its group answer
+		if hasRecord || startsRoute || onlySiteIsAway {
 			continue
 		}
 
@@ -60,7 +60,7 @@ func (b *answerBuilder) findRecordBlocker() *treev1.Trouble {
 		isAskedSite := isLast && hop.GetSite() == b.response.GetSite()
 		followsOwnLeader := i > 0 && hops[i-1].GetGroup() == hop.GetGroup() && hop.GetRoot() != hop.GetSite()
 		if isAskedSite && followsOwnLeader {
-			who = hop.GetSite() // its group has the record
+			who = hop.GetSite()
 			unreachable = b.unreachableSite(who)
 		}
 
@@ -68,12 +68,15 @@ func (b *answerBuilder) findRecordBlocker() *treev1.Trouble {
 		case hop.GetDetachedSince() != nil:
 			return detachedTrouble(hop)
 		case hasForeignCatalog && hop.GetLive():
-			return withSummary(causes.OtherHistory(who), sentence.New("other-epoch", "%s has the catalog of another epoch", who))
+			return withSummary(causes.OtherHistory(who),
+				sentence.New("other-epoch", "%s has the catalog of another epoch", who))
 		case hop.GetAway() != "" && hop.GetLastContact() == nil:
-			return withSummary(unreachable, sentence.New("record-unknown", "it is not known whether its record has reached %s", who))
+			return withSummary(unreachable,
+				sentence.New("record-unknown", "it is not known whether its record has reached %s", who))
 		case hop.GetAway() != "":
-			return withSummary(unreachable, sentence.New("record-stuck", "its record has not reached %s, which is unreachable since %s",
-				who, overview.FormatTime(hop.GetLastContact())))
+			return withSummary(unreachable,
+				sentence.New("record-stuck", "its record has not reached %s, which is unreachable since %s",
+					who, overview.FormatTime(hop.GetLastContact())))
 		case hop.GetTrouble().GetCause() == cause.Withheld:
 			return hop.GetTrouble()
 		}
@@ -104,11 +107,13 @@ func (b *answerBuilder) findContentBlocker() *treev1.Trouble {
 			return detachedTrouble(hop)
 		case hop.GetSiteAway() && states.Of(hop).HasContent():
 			return b.onlySource(hop.GetSite())
-		case hop.GetSiteAway() && !isLast: // others of the group answer
+		case hop.GetSiteAway() && !isLast:
+			// Other members of this group answer, so it is not the blocker.
 		case hop.GetAway() != "":
 			return withSummary(b.unreachableGroup(hop), unreachableSince(hop))
 		case !isLast && states.Of(hop) == states.Failed && causes.IsSourceProblem(hop.GetTrouble()):
-			if hop.GetTrouble().GetSummary() == "" { // one of many refs, which is reported without its texts
+			// A site with many pending refs reports some of them without texts, which explains nothing.
+			if hop.GetTrouble().GetSummary() == "" {
 				return nil
 			}
 			return hop.GetTrouble()
@@ -128,7 +133,8 @@ func unreachableSince(h *adminv1.WhyHop) *sentence.Sentence {
 	if h.GetLastContact() == nil {
 		return overview.IsUnreachable(h.GetGroup())
 	}
-	return sentence.New("unreachable-since", "%s is unreachable since %s", h.GetGroup(), overview.FormatTime(h.GetLastContact()))
+	return sentence.New("unreachable-since", "%s is unreachable since %s",
+		h.GetGroup(), overview.FormatTime(h.GetLastContact()))
 }
 
 // detachedTrouble returns the cause for a hop whose group is attached to no parent.

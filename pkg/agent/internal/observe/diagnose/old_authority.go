@@ -27,11 +27,15 @@ func (d *Doctor) checkOldAuthority() []Check {
 
 	for _, authority := range trusted {
 		sum := sha256.Sum256(authority.Raw)
-		fabricTrusts := slices.ContainsFunc(published.GetTrusted(), func(s []byte) bool { return bytes.Equal(s, sum[:]) })
+		fabricTrusts := slices.ContainsFunc(published.GetTrusted(), func(trustedSum []byte) bool {
+			return bytes.Equal(trustedSum, sum[:])
+		})
 
 		// A replaced authority has signed its successor, which is in this site's chain. Any other authority is
 		// in the file because the operator added it on purpose.
-		hasSuccessor := slices.ContainsFunc(chain[1:], func(c *x509.Certificate) bool { return c.CheckSignatureFrom(authority) == nil })
+		hasSuccessor := slices.ContainsFunc(chain[1:], func(c *x509.Certificate) bool {
+			return c.CheckSignatureFrom(authority) == nil
+		})
 		if hasSuccessor && !fabricTrusts && isRootCA(authority) {
 			return []Check{Warn("old authority", d.Config.TLS.CA+" still trusts an authority that headquarters has retired",
 				"replace that file by ca.crt from authority.dir of headquarters; the agent reads it by itself")}

@@ -21,12 +21,17 @@ import (
 // parentAnswer is the result of asking the agent at an address of fabric.parents or fabric.fallbackParents for
 // its identity.
 type parentAnswer struct {
-	addr       string
+	addr string
+	// isFallback is true for an address of fabric.fallbackParents.
 	isFallback bool
-	isReplaced bool // its member has left, and the group is attached without it
-	isPortOpen bool // the port accepts connections, although the call has timed out
-	identity   *treev1.IdentifyResponse
-	err        error
+	// isReplaced is true if the member at this address has left its group, and this site's group is attached
+	// without it.
+	isReplaced bool
+	// isPortOpen is true if the request timed out, although the port accepts connections.
+	isPortOpen bool
+
+	identity *treev1.IdentifyResponse
+	err      error
 }
 
 // checkParents checks whether the group is attached to its parent, and whether a suitable parent answers at
@@ -61,8 +66,10 @@ func (d *Doctor) checkParents(ctx context.Context) []Check {
 	if learned := above.Learned(); len(learned) > 0 {
 		checks = append(checks, pass("learned parents", strings.Join(learned, ", ")))
 	}
-	if len(above.Fallback.Learned) > 0 { // the group may be attached there, although no configured address answers
-		answers = append(answers, parentAnswer{isFallback: true, identity: &treev1.IdentifyResponse{Group: above.Fallback.Group}})
+	// The group may be attached to a fallback parent at a learned address, even if no configured address answers.
+	if len(above.Fallback.Learned) > 0 {
+		identity := &treev1.IdentifyResponse{Group: above.Fallback.Group}
+		answers = append(answers, parentAnswer{isFallback: true, identity: identity})
 	}
 
 	attachment := evaluateAttachment(d.Config.Group, roster.Root, roster.Parent, answers)
@@ -70,8 +77,8 @@ func (d *Doctor) checkParents(ctx context.Context) []Check {
 		attachment.Detail += ": " + why
 	}
 	if cut := d.Node.Roster().CutOff; cut != nil && attachment.State == CheckOK {
-		attachment = Warn(attachment.Name, fmt.Sprintf("%s; above, %s %s", attachment.Detail, cut.GetGroup(),
-			overview.DescribeCutOff(cut)),
+		detail := fmt.Sprintf("%s; above, %s %s", attachment.Detail, cut.GetGroup(), overview.DescribeCutOff(cut))
+		attachment = Warn(attachment.Name, detail,
 			"run fanoutctl doctor at an agent of "+cut.GetGroup()+"; nothing is wrong here")
 	}
 	return append([]Check{attachment.withCause(cause.NoParent)}, checks...)
@@ -97,8 +104,7 @@ func evaluateAttachment(group, leader, parent string, answers []parentAnswer) Ch
 	// configured only as a fallback.
 	parentAnswersAt := func(fallback bool) bool {
 		return slices.ContainsFunc(answers, func(a parentAnswer) bool {
-			return a.isFallback == fallback &&
-				a.identity.GetGroup() == parent
+			return a.isFallback == fallback && a.identity.GetGroup() == parent
 		})
 	}
 	if parentAnswersAt(true) && !parentAnswersAt(false) {

@@ -15,17 +15,22 @@ import (
 func (d *Doctor) checkPorts(ctx context.Context) []Check {
 	type port struct {
 		name, fix string
-		failure   func(name, detail, fix string) Check
-		connect   func(context.Context) error
+		// failure makes the check if the port can't be reached. It is Warn or Fail.
+		failure func(name, detail, fix string) Check
+		connect func(context.Context) error
 	}
 	var ports []port
 
 	addOwnPort := func(key, addr string, connect func(context.Context) error) {
 		// An address such as 0.0.0.0 leads each agent back to itself, so a connection to it proves nothing.
 		if addr != "" && !isWildcard(addr) {
-			ports = append(ports, port{key + " " + addr,
-				"set " + key + " to an address at which other agents reach this machine, " +
-					"or open that port; they may reach it even if this machine does not", Warn, connect})
+			ports = append(ports, port{
+				name: key + " " + addr,
+				fix: "set " + key + " to an address at which other agents reach this machine, " +
+					"or open that port; they may reach it even if this machine does not",
+				failure: Warn,
+				connect: connect,
+			})
 		}
 	}
 
@@ -36,9 +41,13 @@ func (d *Doctor) checkPorts(ctx context.Context) []Check {
 
 	// An unreachable member is a failure, since the group can decide nothing without its members.
 	for _, s := range d.Node.Servers() {
-		if s.Site != d.Config.Site { // without them nothing is decided
-			ports = append(ports, port{"raft port of " + s.Site, d.FixUnreachable(s.Site), Fail,
-				func(ctx context.Context) error { return d.dial(ctx, s.Addr) }})
+		if s.Site != d.Config.Site {
+			ports = append(ports, port{
+				name:    "raft port of " + s.Site,
+				fix:     d.FixUnreachable(s.Site),
+				failure: Fail,
+				connect: func(ctx context.Context) error { return d.dial(ctx, s.Addr) },
+			})
 		}
 	}
 

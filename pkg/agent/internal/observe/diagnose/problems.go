@@ -28,7 +28,9 @@ import (
 // still passes loses its fix.
 func applyProblems(c Check, found []problem.Problem) Check {
 	for _, p := range found {
-		c.State, c.Fix, c.manualLink = CheckWarn, cmp.Or(c.Fix, problemFix(p)), p.Manual()
+		c.State = CheckWarn
+		c.Fix = cmp.Or(c.Fix, problemFix(p))
+		c.manualLink = p.Manual()
 		if p.Severity == problem.Error {
 			c.State = CheckFail
 		}
@@ -56,7 +58,8 @@ var checkNameByCondition = map[string]string{
 func withConditions(checks []Check, site problem.Report) []Check {
 	for _, cause := range slices.Sorted(maps.Keys(checkNameByCondition)) {
 		if t := problem.Condition(site, cause); t != nil {
-			checks = withFinding(checks, Fail(checkNameByCondition[cause], t.GetSummary(), t.GetMend()).withCause(cause))
+			failed := Fail(checkNameByCondition[cause], t.GetSummary(), t.GetMend()).withCause(cause)
+			checks = withFinding(checks, failed)
 		}
 	}
 	return checks
@@ -91,7 +94,8 @@ func withProblems(checks []Check, problems []problem.Problem, group string) []Ch
 			}
 		}
 		if !covered {
-			checks = withFinding(checks, problemCheck(cmp.Or(checkNameByProblem[p.Cause], "problem: "+p.Cause), list, group))
+			name := cmp.Or(checkNameByProblem[p.Cause], "problem: "+p.Cause)
+			checks = withFinding(checks, problemCheck(name, list, group))
 		}
 	}
 	return checks
@@ -99,7 +103,8 @@ func withProblems(checks []Check, problems []problem.Problem, group string) []Ch
 
 // withFinding adds a check, and removes the passed checks of the same name.
 func withFinding(checks []Check, found Check) []Check {
-	return append(slices.DeleteFunc(checks, func(c Check) bool { return c.Name == found.Name && c.State == CheckOK }), found)
+	isSuperseded := func(c Check) bool { return c.Name == found.Name && c.State == CheckOK }
+	return append(slices.DeleteFunc(checks, isSuperseded), found)
 }
 
 // isBelow reports whether a problem belongs to a group below the given group.
@@ -111,7 +116,8 @@ func isBelow(p problem.Problem, group string) bool {
 // group get separate lists. Unreachable sites that are allowed to be offline are left out.
 func groupByCause(problems []problem.Problem, group string) (lists [][]problem.Problem) {
 	for _, p := range problems {
-		if mayBeOffline := p.Cause == cause.Unreachable && p.Severity == problem.Advice; mayBeOffline {
+		mayBeOffline := p.Cause == cause.Unreachable && p.Severity == problem.Advice
+		if mayBeOffline {
 			continue
 		}
 
@@ -137,8 +143,9 @@ func problemCheck(name string, list []problem.Problem, group string) Check {
 	subject := list[0].Subject
 	check := Warn(name, cmp.Or(first.Summary.GetText(), first.State), problemFix(first))
 
-	if other := cmp.Or(subject.Ref, subject.Rollout, subject.Site, subject.Group); other != "" && subject.Group != group {
-		check.Detail = other + ": " + check.Detail
+	subjectName := cmp.Or(subject.Ref, subject.Rollout, subject.Site, subject.Group)
+	if subjectName != "" && subject.Group != group {
+		check.Detail = subjectName + ": " + check.Detail
 	}
 	if subject == (problem.Subject{}) && len(first.Affected) > 0 {
 		check.Detail = phrase.List(first.Affected, maxNamedGroups) + ": " + check.Detail
@@ -179,13 +186,16 @@ var effectsByProblem = map[string][]string{
 // report.
 func findBlocker(problems []problem.Problem, hops []*adminv1.WhyHop, effect string) *problem.Problem {
 	for _, p := range problems {
-		isAt := func(h *adminv1.WhyHop) bool {
+		isAtHop := func(h *adminv1.WhyHop) bool {
 			if p.Subject.Site != "" {
-				return h.GetAway() == "" && (p.Subject.Site == h.GetSite() || p.Subject.Site == h.GetRoot())
+				isHopSite := p.Subject.Site == h.GetSite() || p.Subject.Site == h.GetRoot()
+				return h.GetAway() == "" && isHopSite
 			}
 			return p.Subject.Group == h.GetGroup() || slices.Contains(p.Affected, h.GetGroup())
 		}
-		if p.Severity == problem.Error && slices.Contains(effectsByProblem[p.Cause], effect) && slices.ContainsFunc(hops, isAt) {
+
+		hasEffect := p.Severity == problem.Error && slices.Contains(effectsByProblem[p.Cause], effect)
+		if hasEffect && slices.ContainsFunc(hops, isAtHop) {
 			return &p
 		}
 	}
@@ -219,9 +229,9 @@ func nameProblem(resp *adminv1.WhyResponse, problems []problem.Problem) {
 		return
 	}
 
-	resp.Answer, resp.AnswerSentence = sentence.Fields(sentence.New("answer-and-problem", "%s At %s, %s.",
-		sentence.Of(resp.GetAnswer(), resp.GetAnswerSentence()), cmp.Or(p.Subject.Site, p.Subject.Group),
-		p.Summary))
+	answer := sentence.New("answer-and-problem", "%s At %s, %s.",
+		sentence.Of(resp.GetAnswer(), resp.GetAnswerSentence()), cmp.Or(p.Subject.Site, p.Subject.Group), p.Summary)
+	resp.Answer, resp.AnswerSentence = sentence.Fields(answer)
 	resp.ExactCause = p.Cause
 	setFix(resp, p.Fix)
 }

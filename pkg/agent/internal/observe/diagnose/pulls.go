@@ -30,7 +30,10 @@ func (d *Doctor) checkPulls() []Check {
 		if p.GetState() == refs.Failed {
 			check.State = CheckFail
 		}
-		if text := causes.Reason(p).GetText(); !slices.Contains(texts, text) { // the refs of a set have the same one
+
+		// The refs of a set have the same reason, which is listed only once.
+		text := causes.Reason(p).GetText()
+		if !slices.Contains(texts, text) {
 			numReasons++
 			if numReasons <= overview.MaxPushesNamed {
 				texts = append(texts, text)
@@ -91,7 +94,9 @@ func (d *Doctor) checkRescans(ctx context.Context) (checks []Check) {
 	if needsScanReports {
 		checks = d.checkScansOfHolds(ctx)
 	}
-	if len(rescanningProjects) == 0 || d.Config.Headquarters() { // which needs it for its pushes
+
+	// Headquarters needs the scan on push for the images that people push there.
+	if len(rescanningProjects) == 0 || d.Config.Headquarters() {
 		return checks
 	}
 	return append(checks, Warn("registry: scan on push",

@@ -38,7 +38,8 @@ func (d *Doctor) Readiness(ctx context.Context, needs []*adminv1.Need) *adminv1.
 
 	// The tags of a rollout are moved in batches of wait.ParallelSteps. The site serves a mix of old and new
 	// images until the last batch is done.
-	resp.MixedSeconds = d.Registry.TagTime.Get().Seconds() * float64((len(needs)+wait.ParallelSteps-1)/wait.ParallelSteps)
+	numBatches := (len(needs) + wait.ParallelSteps - 1) / wait.ParallelSteps
+	resp.MixedSeconds = d.Registry.TagTime.Get().Seconds() * float64(numBatches)
 
 	checks := []Check{d.CheckRegistryAnswers(ctx), d.checkSpoolSpace(needs)}
 	if d.Config.Registry.Type == "embedded" {
@@ -84,7 +85,8 @@ func (d *Doctor) checkSpoolSpace(needs []*adminv1.Need) Check {
 
 	text := fmt.Sprintf("%s has %s left, and the spool holds %s", d.Config.DataDir, phrase.Bytes(left),
 		phrase.Bytes(used))
-	if left+used < largest+d.Disk.MinSpoolBytes() { // content in the spool is removed when space is needed
+	// The bytes in the spool count as available, since they are evicted when space is needed.
+	if left+used < largest+d.Disk.MinSpoolBytes() {
 		return Fail(name, text+"; a blob of "+phrase.Bytes(largest)+" must pass through it",
 			"free space on the disk of "+d.Config.DataDir)
 	}
@@ -120,14 +122,15 @@ func (d *Doctor) checkQuotas(ctx context.Context, needs []*adminv1.Need) []Check
 	repoByProject := map[string]string{}
 	for _, n := range needs {
 		project := d.Explainer.ProjectHere(n.GetRepository())
-		neededBytes[project] += max(n.GetCounted(), n.GetBytes(), d.Registry.BytesToMount(n.GetRepository(), n.GetDigest()))
+		bytesToMount := d.Registry.BytesToMount(n.GetRepository(), n.GetDigest())
+		neededBytes[project] += max(n.GetCounted(), n.GetBytes(), bytesToMount)
 		repoByProject[project] = n.GetRepository()
 	}
 
 	projects := slices.Sorted(maps.Keys(neededBytes))
 	return inParallel(len(projects), func(i int) Check {
-		return d.checkQuota(ctx, projects[i], repoByProject[projects[i]],
-			neededBytes[projects[i]])
+		project := projects[i]
+		return d.checkQuota(ctx, project, repoByProject[project], neededBytes[project])
 	})
 }
 

@@ -42,8 +42,12 @@ func (d *Doctor) CheckRights(ctx context.Context) []Check {
 	}
 
 	if d.Desired.Shadows(registry.ScratchRepository) {
-		return []Check{pass("registry", "it answers and accepts the credentials; what else the account may do is not tried in shadow mode, "+
-			"which changes nothing"), d.checkHolds(ctx)}
+		return []Check{
+			pass("registry",
+				"it answers and accepts the credentials; what else the account may do is not tried in shadow mode, "+
+					"which changes nothing"),
+			d.checkHolds(ctx),
+		}
 	}
 	return append([]Check{pass("registry", "it answers and accepts the credentials")}, d.tryRights(ctx)...)
 }
@@ -59,18 +63,40 @@ func (d *Doctor) tryRights(ctx context.Context) []Check {
 
 	manifest := local.OwnManifest("io.fanout.doctor", d.Config.Site)
 	steps := []struct {
-		name, done string
+		name       string
+		done       string // the detail if the step succeeds
 		try        func() error
 		fix        string
-		required   bool // by the steps that follow
+		isRequired bool // the later steps are skipped if this step fails
 	}{
-		{"registry: push a blob", "a blob was uploaded", func() error { return image.push(ctx) }, fixGrant, true},
-		{"registry: push a manifest", "a manifest was pushed with a tag", func() error {
-			return d.Registry.PutOwnManifest(ctx, registry.ScratchRepository, image.tag, manifest)
-		}, fixGrant + "; no rule may make its tags immutable", true},
-		{"registry: read", "the manifest and the blob were read back unchanged",
-			func() error { return image.read(ctx, manifest) }, fixGrant, false},
-		{"registry: list tags", "the tag is listed", func() error { return image.findTag(ctx) }, fixGrant, false},
+		{
+			name:       "registry: push a blob",
+			done:       "a blob was uploaded",
+			try:        func() error { return image.push(ctx) },
+			fix:        fixGrant,
+			isRequired: true,
+		},
+		{
+			name: "registry: push a manifest",
+			done: "a manifest was pushed with a tag",
+			try: func() error {
+				return d.Registry.PutOwnManifest(ctx, registry.ScratchRepository, image.tag, manifest)
+			},
+			fix:        fixGrant + "; no rule may make its tags immutable",
+			isRequired: true,
+		},
+		{
+			name: "registry: read",
+			done: "the manifest and the blob were read back unchanged",
+			try:  func() error { return image.read(ctx, manifest) },
+			fix:  fixGrant,
+		},
+		{
+			name: "registry: list tags",
+			done: "the tag is listed",
+			try:  func() error { return image.findTag(ctx) },
+			fix:  fixGrant,
+		},
 	}
 
 	var out []Check
@@ -83,7 +109,7 @@ func (d *Doctor) tryRights(ctx context.Context) []Check {
 			return append(out, d.missingRepositoryCheck(ctx, step.name, err))
 		default:
 			out = append(out, d.registryFailed(step.name, err, step.fix))
-			if step.required {
+			if step.isRequired {
 				return out
 			}
 		}
@@ -159,13 +185,14 @@ func (d *Doctor) checkListRepositories(ctx context.Context) Check {
 		case !d.Config.Headquarters():
 			return pass(name, "the registry refuses it; only headquarters needs it")
 		case d.Config.Registry.Repositories == "":
-			return Fail(name, d.Explainer.Summarize(err), fix).withError(err) // the registry accepted the credentials before
+			// This is no failure of the login, since the registry has already accepted the credentials.
+			return Fail(name, d.Explainer.Summarize(err), fix).withError(err)
 		case !d.Publisher.PolledAt().IsZero():
 			return Warn(name, "the registry refuses it and sends no notifications, so pushes to repositories that "+
 				"registry.repositories does not name are never found",
 				"let the registry send notifications, or name all repositories")
 		}
-		break // the first one is enough
+		break // the first entry is enough
 	}
 	return pass(name, "repositories are listed, or named in registry.repositories")
 }
@@ -201,7 +228,8 @@ func (d *Doctor) missingRepositoryCheck(ctx context.Context, name string, err er
 // fixMissing returns the fix that lists the projects or repositories that a person must create. repo is a
 // repository that is known to be missing, or "".
 func (d *Doctor) fixMissing(repo string) string {
-	return "create " + d.Explainer.ToCreate(d.Explainer.MissingCause(), repo, reconciler.MaxSearched).GetText() + " in " + d.Explainer.Address
+	toCreate := d.Explainer.ToCreate(d.Explainer.MissingCause(), repo, reconciler.MaxSearched)
+	return "create " + toCreate.GetText() + " in " + d.Explainer.Address
 }
 
 // CheckMissing lists the projects or repositories that a person must create in the registry. It returns nil if
@@ -225,7 +253,9 @@ func (d *Doctor) CheckMissing(ctx context.Context) []Check {
 // to every type of registry.
 func (d *Doctor) CheckNotifications(ctx context.Context) []Check {
 	checks := d.CheckHarbor(ctx)
-	projectsHaveWebhooks := slices.ContainsFunc(checks, func(c Check) bool { return c.Name == projectWebhooksCheckName && c.State == CheckOK })
+	projectsHaveWebhooks := slices.ContainsFunc(checks, func(c Check) bool {
+		return c.Name == projectWebhooksCheckName && c.State == CheckOK
+	})
 	return append(checks, d.CheckWebhooks(projectsHaveWebhooks))
 }
 
@@ -252,8 +282,8 @@ func (d *Doctor) CheckWebhooks(projectsHaveWebhooks bool) Check {
 		case d.Config.Registry.Type == registry.TypeHarbor:
 			advice = ". To have them, run: " + d.Explainer.HarborSetup(false)
 		}
-		return pass(name, fmt.Sprintf("%s; sweeps begin every %s, the last at %s%s", situation, d.Config.Sweep.Interval,
-			overview.FormatTime(wording.Timestamp(at)), advice))
+		return pass(name, fmt.Sprintf("%s; sweeps begin every %s, the last at %s%s",
+			situation, d.Config.Sweep.Interval, overview.FormatTime(wording.Timestamp(at)), advice))
 	}
 	return pass(name, "none was refused lately")
 }
@@ -287,7 +317,8 @@ func (d *Doctor) CheckWebhooksBelow() (out []Check) {
 func (d *Doctor) CheckExisting() Check {
 	const name = "images from before fanout"
 	if n := uint64(d.Existing.Images.Load()); n > 0 {
-		return Warn(name, view.ExistingText(n), "run "+problem.KindOf(cause.ExistingImages).Command).withCause(cause.ExistingImages)
+		fix := "run " + problem.KindOf(cause.ExistingImages).Command
+		return Warn(name, view.ExistingText(n), fix).withCause(cause.ExistingImages)
 	}
 	if !d.hasListedRepositories() {
 		return Unknown(name, "the agent could not list the registry's repositories")
@@ -302,7 +333,8 @@ func (d *Doctor) CheckPushes() Check {
 	pending := d.Refs.AllUnpublished()
 	if len(pending) == 0 {
 		if at := d.Publisher.PolledAt(); !at.IsZero() {
-			return pass(name, "all that the registry had at "+overview.FormatTime(wording.Timestamp(at))+" are published; newer ones are not known")
+			polledAt := overview.FormatTime(wording.Timestamp(at))
+			return pass(name, "all that the registry had at "+polledAt+" are published; newer ones are not known")
 		}
 		if !d.hasListedRepositories() {
 			return pass(name, "all known pushes are published; newer ones are not known")
@@ -329,7 +361,9 @@ func (d *Doctor) CheckPushes() Check {
 	}
 	check := Warn(name, strings.Join(texts, "; "), strings.Join(fixes, "; "))
 	for _, id := range ids {
-		if t := pending[id].GetTrouble(); t.GetMend() != "" && !causes.IsPullRule(t) { // else it waits for its scan or signature
+		// A push that a pull rule blocks is no failure: it only waits for its scan or its signature.
+		t := pending[id].GetTrouble()
+		if t.GetMend() != "" && !causes.IsPullRule(t) {
 			check.State = CheckFail
 			check.cause = cmp.Or(check.cause, causes.Exact(t))
 		}

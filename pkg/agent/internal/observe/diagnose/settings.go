@@ -52,7 +52,9 @@ func compareSettings(resp *adminv1.DoctorResponse, members []*adminv1.DoctorResp
 	}
 
 	keys := strings.Join(differing, ", ")
-	resp.Checks = append(resp.Checks, Warn("settings of all members", "it has other values than "+strings.Join(others, ", ")+" in "+keys+
-		", so the group behaves differently when another member takes over",
-		"set "+keys+" to the same in the configuration of all members of "+resp.GetGroup()+", and restart them").Message())
+	warning := Warn("settings of all members",
+		"it has other values than "+strings.Join(others, ", ")+" in "+keys+
+			", so the group behaves differently when another member takes over",
+		"set "+keys+" to the same in the configuration of all members of "+resp.GetGroup()+", and restart them")
+	resp.Checks = append(resp.Checks, warning.Message())
 }

@@ -12,7 +12,8 @@ func (d *Doctor) checkSharing() []Check {
 
 	unknown, err := d.Sharing.Unknown()
 	detail := "it is not known whether other members use this registry (" + strings.Join(unknown, ", ") + "), because "
-	switch members := d.Desired.SharingMembers(); {
+	members := d.Desired.SharingMembers()
+	switch {
 	case len(unknown) > 0 && err != nil:
 		detail += "the agent can't write to fanout/marker: " + d.Explainer.Summarize(err)
 		return []Check{Warn(name, detail, "let the agent push there"+orSetShared).withError(err)}

@@ -30,7 +30,8 @@ func (d *Doctor) CheckSweep() Check {
 			phrase.Count(cost.Requests, "request"))
 	}
 	if cost.Sweeps > 1 {
-		text += fmt.Sprintf(". The registry must be asked for each of %d tags, so %d sweeps take turns", cost.Tags, cost.Sweeps)
+		text += fmt.Sprintf(". The registry must be asked for each of %d tags, so %d sweeps take turns",
+			cost.Tags, cost.Sweeps)
 	}
 
 	if err := state.SweepErr; err != nil {

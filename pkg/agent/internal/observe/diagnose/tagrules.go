@@ -22,8 +22,10 @@ const (
 
 	// rulesTimeout limits the time for reading the rules of all projects.
 	rulesTimeout = 10 * time.Second
-	// maxFindings bounds the rules that are named, and maxLatent those that do no harm yet.
-	maxFindings, maxLatent = 10, 2
+	// maxFindings limits the number of harmful rules that are listed.
+	maxFindings = 10
+	// maxLatent limits the number of listed rules that do no harm until somebody pins or purges an image.
+	maxLatent = 2
 	// maxComparedTags is the approximate limit for the number of tags that are compared with the rules.
 	maxComparedTags = 50_000
 )
@@ -44,7 +46,8 @@ func (d *Doctor) checkTagRules(ctx context.Context) []Check {
 	projects, err := client.ProjectDetails(ctx)
 	if err == nil {
 		cfg := *d.Config
-		if s := d.Node.Catalog().Settings(); s.GetOwn() != nil { // headquarters has set some of them
+		// Headquarters may have set some of the group's settings, which then override the configuration.
+		if s := d.Node.Catalog().Settings(); s.GetOwn() != nil {
 			cfg.Subscribe.Keep = int(s.GetSubscribe().GetKeep())
 			cfg.Drift.Deleted = s.GetDrift().GetDeleted()
 		}
@@ -54,7 +57,8 @@ func (d *Doctor) checkTagRules(ctx context.Context) []Check {
 	var out []Check
 	var latent []string
 	for _, f := range findings {
-		if text := "in " + f.Where() + ", " + f.Problem; !f.Latent {
+		text := "in " + f.Where() + ", " + f.Problem
+		if !f.Latent {
 			out = append(out, Warn(harborRulesCheckName, text, f.Fix))
 		} else if len(latent) < maxLatent {
 			latent = append(latent, text+": "+f.Fix)
@@ -66,15 +70,17 @@ func (d *Doctor) checkTagRules(ctx context.Context) []Check {
 			"change the rules above, and run doctor again"))
 	}
 	if skipped > 0 {
-		out = append(out, Unknown(harborRulesCheckName, fmt.Sprintf("they were compared with the first repositories of each "+
-			"project, but not with the other %d", skipped)))
+		out = append(out, Unknown(harborRulesCheckName, fmt.Sprintf(
+			"they were compared with the first repositories of each "+
+				"project, but not with the other %d", skipped)))
 	}
 
 	refusal := new(harbor.Error)
 	switch {
 	case errors.As(err, &refusal) && refusal.Status == http.StatusForbidden:
-		return append(out, Unknown(harborRulesCheckName, "the account may not read them, so a rule can delete images unnoticed; "+
-			asAdministrator+d.Explainer.HarborSetup(false)))
+		return append(out, Unknown(harborRulesCheckName,
+			"the account may not read them, so a rule can delete images unnoticed; "+
+				asAdministrator+d.Explainer.HarborSetup(false)))
 	case err != nil:
 		return append(out, Unknown(harborRulesCheckName, "not all of them were read: "+wording.Error(err)))
 	case len(out) > 0:
@@ -160,7 +166,9 @@ func (d *Doctor) repositoriesWithHolds() map[string]bool {
 func describeRepository(
 	records []*catalogv1.Record, isKept func(*catalogv1.Record) bool, group string,
 ) (repo tagrules.Repository) {
-	tagged := map[string]bool{} // also by tags that the group does not keep: those images are older than the kept ones
+	// Collect the digests that have a tag. Tags that the group does not keep count, too: their images are older
+	// than the kept ones.
+	tagged := map[string]bool{}
 	for _, rec := range records {
 		if !catalog.Tombstone(rec) {
 			tagged[catalog.ShownBy(rec, group)] = true
@@ -170,10 +178,14 @@ func describeRepository(
 	// Go through the kept records, the newest first.
 	records = slices.DeleteFunc(records, func(rec *catalogv1.Record) bool { return !isKept(rec) })
 	slices.SortFunc(records, catalog.CompareAge)
-	imageIndex := map[string]int{} // of a digest in r.Images
-	var pins []*catalogv1.Record
-	var newestPublishedAt time.Time
-	var earlierDigests, attachedTags []string // the digests that tags had before, and the tags of attestations
+
+	var (
+		imageIndex        = map[string]int{} // the index of each digest in repo.Images
+		pins              []*catalogv1.Record
+		newestPublishedAt time.Time
+		earlierDigests    []string // the digests that tags pointed to before
+		attachedTags      []string // the tags of attestations and SBOMs
+	)
 	for _, rec := range records {
 		digest := catalog.ShownBy(rec, group)
 		if catalog.PinnedDigest(rec.GetTag()) != "" {
@@ -209,7 +221,8 @@ func describeRepository(
 
 	// Count the older images that were pinned after the newest image was published.
 	for _, pin := range pins {
-		if imageIndex[catalog.PinnedDigest(pin.GetTag())] > 0 && pin.GetPublishedAt().AsTime().After(newestPublishedAt) {
+		isOlderImage := imageIndex[catalog.PinnedDigest(pin.GetTag())] > 0
+		if isOlderImage && pin.GetPublishedAt().AsTime().After(newestPublishedAt) {
 			repo.Redated++
 		}
 	}
@@ -223,7 +236,8 @@ func attachedPerImage(tags []string, numImages int) (out []string) {
 	for _, kind := range []string{".att", ".sbom"} {
 		ofKind := slices.DeleteFunc(slices.Clone(tags), func(tag string) bool { return !strings.HasSuffix(tag, kind) })
 		if numImages > 0 {
-			out = append(out, ofKind[:(len(ofKind)+numImages-1)/numImages]...)
+			perImage := (len(ofKind) + numImages - 1) / numImages
+			out = append(out, ofKind[:perImage]...)
 		}
 	}
 	return out

@@ -25,7 +25,9 @@ func (d *Doctor) checkTrust(now time.Time) []Check {
 	if d.Node.Suspended() && !d.Node.Catalog().Founded() {
 		return nil // there is nothing to sign
 	}
-	return []Check{evaluateTrust(d.Node.TrustStatus(), d.Config.Headquarters() && d.Config.Trust.Key == "", now)}
+
+	lacksKey := d.Config.Headquarters() && d.Config.Trust.Key == ""
+	return []Check{evaluateTrust(d.Node.TrustStatus(), lacksKey, now)}
 }
 
 // evaluateTrust checks the state of the signing keys at this site. lacksKey means that the site belongs to
@@ -33,13 +35,17 @@ func (d *Doctor) checkTrust(now time.Time) []Check {
 func evaluateTrust(trust tree.TrustStatus, lacksKey bool, now time.Time) Check {
 	const name = "signed records"
 	detail := fmt.Sprintf("version %d of the signing keys %s", trust.Version, describeValidity(trust.Ends, now))
-	expiryCheck := applyProblems(pass(name, detail).withCause(cause.SigningKeyExpires), problem.OfExpiry(notice.SigningKey, trust.Ends, 0, now))
+	problems := problem.OfExpiry(notice.SigningKey, trust.Ends, 0, now)
+	expiryCheck := applyProblems(pass(name, detail).withCause(cause.SigningKeyExpires), problems)
+
 	switch {
-	case expiryCheck.State == CheckFail: // nothing is signed any more, which also causes errors
+	case expiryCheck.State == CheckFail:
+		// This case comes first: an expired key signs nothing any more, which also causes errors.
 		return expiryCheck
 	case trust.Err != nil:
-		return Warn(name, wording.Error(trust.Err), "copy the newest file of trust.key to all agents of headquarters; trust.root must be "+
-			"the same file everywhere")
+		return Warn(name, wording.Error(trust.Err),
+			"copy the newest file of trust.key to all agents of headquarters; trust.root must be "+
+				"the same file everywhere")
 	case lacksKey:
 		return Warn(name, "while this site is the root of headquarters, records are not signed", "set trust.key")
 	case trust.Version == 0:
@@ -56,7 +62,9 @@ func checkRootKey(cfg *config.Config, isOnlySite bool) []Check {
 	if file == "" || isOnlySite {
 		return nil
 	}
-	return []Check{Warn("root key", file+" is still on this machine; neither the other members nor backups get it, "+
-		"and without it nobody can renew the signing key", "move "+file+" to a safe place on a machine that runs no agent").
-		withCause(cause.RootKeyOnline)}
+
+	detail := file + " is still on this machine; neither the other members nor backups get it, " +
+		"and without it nobody can renew the signing key"
+	fix := "move " + file + " to a safe place on a machine that runs no agent"
+	return []Check{Warn("root key", detail, fix).withCause(cause.RootKeyOnline)}
 }

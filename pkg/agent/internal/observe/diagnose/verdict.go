@@ -23,13 +23,20 @@ import (
 // answerBuilder finds the hop that keeps a ref from a site, and writes the answer of "fanoutctl why" into a
 // response. The answer is one sentence.
 type answerBuilder struct {
-	response        *adminv1.WhyResponse
-	epoch           string
-	deleted         bool
-	origin          string          // the site where the ref was pushed
-	onlySite        string          // the only site with the content, if it does not answer
-	hasOtherHistory map[string]bool // groups whose catalog has another history
-	// whyRefused returns why the others refuse a site; nil: they don't, as far as is known.
+	response *adminv1.WhyResponse
+
+	// epoch is the epoch of this agent's catalog.
+	epoch string
+	// deleted is true if the ref's record is a deletion.
+	deleted bool
+	// origin is the site at which the ref was pushed.
+	origin string
+	// onlySite is the only site that has the content, if that site does not answer. Otherwise it is empty.
+	onlySite string
+	// hasOtherHistory is true for the groups whose catalog has another history than this agent's catalog.
+	hasOtherHistory map[string]bool
+
+	// whyRefused returns why the other agents refuse a site, or nil if no refusal is known. The field may be nil.
 	whyRefused func(site string) *treev1.Trouble
 	// recordProblem returns the problem that keeps records from a hop, or nil if none is known. The field may
 	// be nil.
@@ -77,7 +84,8 @@ func (b *answerBuilder) answer(last *adminv1.WhyHop) (*sentence.Sentence, *treev
 	case states.NoRegistry:
 		return sentence.New("answer-witness", "%s is a witness: it has no registry, so nothing is delivered to it", site), trouble
 	case states.Unsubscribed, states.Expired:
-		return sentence.New("answer-not-delivered", "%s is not delivered to %s: %s", ref, site, causes.Summary(trouble)), trouble
+		return sentence.New("answer-not-delivered", "%s is not delivered to %s: %s",
+			ref, site, causes.Summary(trouble)), trouble
 	case states.Unknown:
 		return withReason(b.unknownPrefix(), cmp.Or(b.findSilentGroup(), trouble))
 	}
@@ -106,14 +114,18 @@ func (b *answerBuilder) answer(last *adminv1.WhyHop) (*sentence.Sentence, *treev
 		if above := b.findContentBlocker(); above != nil && causes.IsSourceProblem(trouble) {
 			return withReason(b.missingPrefix(), above)
 		}
-		return sentence.Join(sentence.Colon(b.missingPrefix(), causes.Summary(trouble)), b.describeAttempts(last)), trouble
+		answer := sentence.Colon(b.missingPrefix(), causes.Summary(trouble))
+		return sentence.Join(answer, b.describeAttempts(last)), trouble
 	case states.Delivering:
 		return b.answerDelivering(last)
 	}
-	if above := b.findSilentGroup(); above != nil && !last.GetLive() { // what the site last reported may be over
+
+	// The site waits. If a group above it is silent, the reason that the site last reported may be outdated.
+	if above := b.findSilentGroup(); above != nil && !last.GetLive() {
 		return withReason(b.missingPrefix(), above)
 	}
-	return withReason(b.missingPrefix(), cmp.Or(trouble, causes.New("", cmp.Or(causes.ReasonField(last), causes.Queued()), nil)))
+	reason := cmp.Or(causes.ReasonField(last), causes.Queued())
+	return withReason(b.missingPrefix(), cmp.Or(trouble, causes.New("", reason, nil)))
 }
 
 // withReason appends the summary of a cause to an answer. It returns the new answer and the cause.
@@ -136,7 +148,8 @@ func (b *answerBuilder) unknownPrefix() *sentence.Sentence {
 	ref := b.response.GetRef()
 	site := b.response.GetSite()
 	if b.deleted {
-		return sentence.New("answer-unknown-deleted", "%s is deleted, but it is not known whether it is still at %s", ref, site)
+		return sentence.New("answer-unknown-deleted", "%s is deleted, but it is not known whether it is still at %s",
+			ref, site)
 	}
 	return sentence.New("answer-unknown", "it is not known whether %s is at %s", ref, site)
 }
@@ -149,14 +162,17 @@ func (b *answerBuilder) answerDelivered(last *adminv1.WhyHop) (*sentence.Sentenc
 
 	// Describe since when the ref is there, and where it came from.
 	answer := sentence.New("answer-delivered", "%s is at %s", ref, site)
-	switch receipt := last.GetReceipt(); {
+	receipt := last.GetReceipt()
+	switch {
 	case b.deleted:
 		answer = sentence.New("answer-deleted", "%s is deleted, and no longer at %s", ref, site)
 	case receipt != nil && receipt.GetBytes() == 0:
-		answer = sentence.New("receipt-empty", "%s since %s: all its content was there already", answer, overview.FormatTime(receipt.GetAt()))
+		answer = sentence.New("receipt-empty", "%s since %s: all its content was there already",
+			answer, overview.FormatTime(receipt.GetAt()))
 	case receipt != nil:
 		answer = sentence.New("receipt", "%s since %s: %s came from %s",
-			answer, overview.FormatTime(receipt.GetAt()), phrase.Bytes(receipt.GetBytes()), strings.Join(receipt.GetSources(), ", "))
+			answer, overview.FormatTime(receipt.GetAt()), phrase.Bytes(receipt.GetBytes()),
+			strings.Join(receipt.GetSources(), ", "))
 	case site == b.origin:
 		answer = sentence.New("at-origin", "%s, where it was pushed", answer)
 	}
@@ -167,7 +183,8 @@ func (b *answerBuilder) answerDelivered(last *adminv1.WhyHop) (*sentence.Sentenc
 		return sentence.New("answer-no-platform", "%s has nothing of %s that can be pulled: %s. Nothing is left to do",
 			site, ref, causes.Summary(trouble)), trouble
 	case trouble != nil:
-		return sentence.New("unchecked", "%s, but that can't be checked now: %s", answer, causes.Summary(trouble)), trouble
+		return sentence.New("unchecked", "%s, but that can't be checked now: %s",
+			answer, causes.Summary(trouble)), trouble
 	case !last.GetLive() && last.GetAway() != "":
 		return byLastReport(answer, last), b.unreachableSite(site)
 	case last.GetReason() != "" && last.GetDigest() != b.response.GetDigest():
@@ -191,7 +208,10 @@ func (b *answerBuilder) answerDelivering(last *adminv1.WhyHop) (*sentence.Senten
 	if n := last.GetBytesLeft(); n > 0 {
 		answer = sentence.Colon(answer, sentence.New("bytes-left", "%s are left", phrase.Bytes(n)))
 	}
-	switch blob := last.GetBlob(); {
+
+	// Describe the blob that the site is waiting for.
+	blob := last.GetBlob()
+	switch {
 	case blob.GetRate() > 0:
 		answer = sentence.Join(answer, sentence.New("blob-arrives", "blob %s comes from %s at %s/s",
 			digests.Short(blob.GetDigest()), blob.GetSource(), phrase.Bytes(blob.GetRate())))
@@ -200,7 +220,8 @@ func (b *answerBuilder) answerDelivering(last *adminv1.WhyHop) (*sentence.Senten
 			return sentence.New("nothing-arrives", "%s, but nothing arrives: %s", answer, causes.Summary(above)), above
 		}
 		if step := states.DeltaSteps[blob.GetDeltaStep()].Sentence; step != nil {
-			answer = sentence.Join(answer, sentence.New("blob-waits", "blob %s: %s", digests.Short(blob.GetDigest()), step))
+			answer = sentence.Join(answer,
+				sentence.New("blob-waits", "blob %s: %s", digests.Short(blob.GetDigest()), step))
 		} else if blob.GetSource() != "" {
 			answer = sentence.New("blob-requested", "%s, requested from %s", answer, blob.GetSource())
 		}
@@ -210,14 +231,15 @@ func (b *answerBuilder) answerDelivering(last *adminv1.WhyHop) (*sentence.Senten
 		answer = sentence.Join(answer, causes.ReasonField(last))
 	}
 	if last.GetAttempts() > 0 && trouble != nil {
-		answer = sentence.Join(answer,
-			sentence.New("failed-before", "it failed %s before: %s", describeTimes(last.GetAttempts()), causes.Summary(trouble)))
+		answer = sentence.Join(answer, sentence.New("failed-before", "it failed %s before: %s",
+			describeTimes(last.GetAttempts()), causes.Summary(trouble)))
 	}
 
 	switch {
 	case !last.GetLive() && last.GetAway() != "":
 		return byLastReport(answer, last), b.unreachableSite(site)
-	case last.GetLive() && last.GetAttempts() == 0 && trouble != nil: // a problem of its registry
+	case last.GetLive() && last.GetAttempts() == 0 && trouble != nil:
+		// No attempt has failed yet, so this is a known problem of the site's registry.
 		return withObjection(answer, causes.Summary(trouble)), trouble
 	}
 	return answer, nil
@@ -244,12 +266,16 @@ func (b *answerBuilder) setPurgeAnswer(final status.Verdict, keptBy []string) {
 	case states.Purged:
 		SetAnswer(resp, sentence.New("answer-purged", "%s is purged, and nothing of it is left at %s", ref, site), trouble)
 	case states.PurgeAwaitsGC:
-		SetAnswer(resp, sentence.New("answer-awaits-gc", "%s is purged and can't be pulled, but its layers are still at %s", ref, site), trouble)
+		answer := sentence.New("answer-awaits-gc", "%s is purged and can't be pulled, but its layers are still at %s",
+			ref, site)
+		SetAnswer(resp, answer, trouble)
 		setFix(resp, sentence.New("fix-awaits-gc",
 			"run the garbage collection of that registry; the embedded registry does so by itself"))
 	default:
-		why := cmp.Or(causes.ReasonField(siteRef), sentence.New("purge-not-reported", "the site has not reported the purge yet"))
-		SetAnswer(resp, sentence.New("answer-purge-open", "%s is purged, but still at %s: %s", ref, site, why), trouble)
+		why := cmp.Or(causes.ReasonField(siteRef),
+			sentence.New("purge-not-reported", "the site has not reported the purge yet"))
+		answer := sentence.New("answer-purge-open", "%s is purged, but still at %s: %s", ref, site, why)
+		SetAnswer(resp, answer, trouble)
 		if siteRef.GetPurge() == states.PurgeKept && resp.GetMend() == "" {
 			setFix(resp, sentence.New("fix-purge-kept", "purge what has the image, too: %s", strings.Join(keptBy, ", ")))
 		}
@@ -275,7 +301,7 @@ func (b *answerBuilder) addUnpublished() {
 		answer = sentence.New("answer-and-referrers", "%s But %s", answer, push)
 		fix = sentence.Join(fix, causes.Fix(trouble))
 	case pending.GetSite() == resp.GetSite():
-		return // the answer is about it already
+		return // the answer is already about this push
 	default:
 		answer = sentence.New("push-and-answer", "%s Of what is published: %s", push, answer)
 		fix = sentence.Join(causes.Fix(trouble), fix)
@@ -302,11 +328,14 @@ func (b *answerBuilder) describeAttempts(h attemptInfo) *sentence.Sentence {
 	if h.GetAttempts() == 0 {
 		return nil
 	}
-	tried := sentence.New("tried", "tried %s since %s", describeTimes(h.GetAttempts()), overview.FormatTime(h.GetSince()))
+
+	tried := sentence.New("tried", "tried %s since %s",
+		describeTimes(h.GetAttempts()), overview.FormatTime(h.GetSince()))
 	if h.GetNextAttempt() == nil {
 		return tried
 	}
-	if wait := h.GetNextAttempt().AsTime().Sub(b.response.GetAsOf().AsTime()); wait > 0 {
+	wait := h.GetNextAttempt().AsTime().Sub(b.response.GetAsOf().AsTime())
+	if wait > 0 {
 		return sentence.New("again-in", "%s, again in %s", tried, wait.Round(time.Second))
 	}
 	return sentence.New("again-now", "%s, and again now", tried)

@@ -114,7 +114,8 @@ func (w *Why) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
 		Live:        true,
 		LastContact: timestamppb.New(w.Env.Now()),
 	}
-	if roster.Root != "" { // without a root, the group is attached to no parent, whatever the last one reported
+	// A group without a leader is attached to no parent, whatever its last leader reported.
+	if roster.Root != "" {
 		hop.Parent = roster.Parent
 	}
 
@@ -125,16 +126,17 @@ func (w *Why) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
 	}
 
 	raw, _ := w.Desired.Record(ref)
-	switch v := w.setLocalState(hop, ref, raw, nil); {
-	case v.Pending != nil:
+	verdict := w.setLocalState(hop, ref, raw, nil)
+	switch {
+	case verdict.Pending != nil:
 		for _, f := range source.Transfers(w.Fetcher.Active()) {
 			if hop.Blob == nil && f.Request.Repository == ref.Repository && f.Request.Tag == ref.Tag {
 				hop.Blob = source.BlobProgress(f)
 			}
 		}
 		w.addRegistryProblem(hop, ref)
-	case v.IsConfirmable():
-		w.compareRegistry(ctx, hop, ref, raw, v)
+	case verdict.IsConfirmable():
+		w.compareRegistry(ctx, hop, ref, raw, verdict)
 	}
 	return hop
 }
@@ -144,7 +146,9 @@ func (w *Why) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
 // the registry was not asked, and raw is nil if the catalog has no record of the ref.
 //
 // It ignores purges. The agent that the user asked adds the state of a purge.
-func (w *Why) setLocalState(hop *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1.Record, answer *trust.Receipt) status.Verdict {
+func (w *Why) setLocalState(
+	hop *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1.Record, answer *trust.Receipt,
+) status.Verdict {
 	if raw == nil {
 		hop.State = string(states.Waiting)
 		w.explainMissingRecord(hop)
@@ -154,8 +158,10 @@ func (w *Why) setLocalState(hop *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1
 	// Build the report. If the site has applied this record, the report may claim the catalog's revision, even
 	// if other records are still unprocessed.
 	site := w.Refs.Coverage()
-	if st, err := w.Refs.Stored(ref); err == nil && st.Known && st.InEpochOf(w.Node.Catalog()).BaseRevision >= raw.GetRevision() {
-		site = &treev1.SiteHealth{Revision: w.Node.Catalog().Position().GetRevision()} // it has applied this record
+	stored, err := w.Refs.Stored(ref)
+	isApplied := err == nil && stored.Known && stored.InEpochOf(w.Node.Catalog()).BaseRevision >= raw.GetRevision()
+	if isApplied {
+		site = &treev1.SiteHealth{Revision: w.Node.Catalog().Position().GetRevision()}
 	}
 	site.Site = w.Config.Site
 	site.Group = w.Config.Group
@@ -166,6 +172,7 @@ func (w *Why) setLocalState(hop *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1
 	copyVerdict(hop, verdict)
 	switch {
 	case verdict.Pending != nil, verdict.Cause == status.Answered:
+		// copyVerdict has already set the explanation.
 	case verdict.State == states.Unsubscribed:
 		hop.Trouble = w.whyNotKept(w.Config.Group, ref)
 	case verdict.State == states.Held:
@@ -179,15 +186,19 @@ func (w *Why) setLocalState(hop *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1
 // copyVerdict copies the state of a verdict and its explanation into a hop.
 func copyVerdict(hop *adminv1.WhyHop, verdict status.Verdict) {
 	siteRef := verdict.SiteRef()
-	hop.State, hop.Digest, hop.Trouble = siteRef.GetState(), siteRef.GetDigest(), cmp.Or(siteRef.GetTrouble(), verdict.OnDemandReason())
+	hop.State = siteRef.GetState()
+	hop.Digest = siteRef.GetDigest()
+	hop.Trouble = cmp.Or(siteRef.GetTrouble(), verdict.OnDemandReason())
+
+	isUnexplainedAnswer := verdict.Cause == status.Answered && hop.Trouble == nil
 	switch {
 	case verdict.Cause == status.Listed:
 		setPending(hop, verdict.Pending)
 	case verdict.Cause == status.NotReceived:
 		hop.Trouble = lacksRecord(hop.GetGroup())
-	case verdict.Cause == status.Answered && hop.Trouble == nil && verdict.State == states.Waiting:
+	case isUnexplainedAnswer && verdict.State == states.Waiting:
 		hop.Trouble = causes.New("", causes.ReasonField(siteRef), nil)
-	case verdict.Cause == status.Answered && hop.Trouble == nil, verdict.Cause == status.Cloned, verdict.Cause == status.Purging:
+	case isUnexplainedAnswer, verdict.Cause == status.Cloned, verdict.Cause == status.Purging:
 		hop.Reason = siteRef.GetReason()
 		hop.ReasonSentence = siteRef.GetReasonSentence()
 	}
@@ -196,7 +207,9 @@ func copyVerdict(hop *adminv1.WhyHop, verdict status.Verdict) {
 // compareRegistry asks the registry for a ref that this site should serve, and updates the hop with the
 // answer. verdict is the state of the ref without that answer. If the registry serves something else, the ref
 // is queued for the reconciler.
-func (w *Why) compareRegistry(ctx context.Context, hop *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1.Record, verdict status.Verdict) {
+func (w *Why) compareRegistry(
+	ctx context.Context, hop *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1.Record, verdict status.Verdict,
+) {
 	ctx, cancel := context.WithTimeout(ctx, registryTimeout)
 	defer cancel()
 
@@ -215,11 +228,15 @@ func (w *Why) compareRegistry(ctx context.Context, hop *adminv1.WhyHop, ref cata
 		}
 
 		w.setLocalState(hop, ref, raw, &answer)
-		if refused != nil && causes.IsPullRule(hop.GetTrouble()) { // a receipt has only the plain texts
+
+		// A trust.Receipt carries only plain texts, so restore the sentences that can be translated.
+		if refused != nil && causes.IsPullRule(hop.GetTrouble()) {
 			hop.Trouble = causes.New(causes.Exact(hop.GetTrouble()), causes.Summary(refused), causes.Fix(refused))
 		}
 	}
-	if err == nil && (served != verdict.Want || refusal != nil) && states.Of(hop) != states.Expired {
+
+	differs := served != verdict.Want || refusal != nil
+	if err == nil && differs && states.Of(hop) != states.Expired {
 		w.Compare(ref)
 	}
 	if states.Of(hop) != states.Delivered {
@@ -227,7 +244,8 @@ func (w *Why) compareRegistry(ctx context.Context, hop *adminv1.WhyHop, ref cata
 	}
 
 	// Add how the image was delivered, and whether it has a platform that this site can serve.
-	if st, err := w.Refs.Stored(ref); err == nil && st.Receipt != nil && st.Receipt.Digest == verdict.Want {
+	st, err := w.Refs.Stored(ref)
+	if err == nil && st.Receipt != nil && st.Receipt.Digest == verdict.Want {
 		hop.Receipt = &adminv1.Receipt{
 			At:         wording.Timestamp(st.Receipt.At),
 			Bytes:      st.Receipt.Bytes,
@@ -249,7 +267,7 @@ func (w *Why) addRegistryProblem(hop *adminv1.WhyHop, ref catalog.Ref) {
 	switch {
 	case states.Of(hop) == states.Waiting && hop.GetTrouble() == nil:
 	case states.Of(hop) == states.Delivering && hop.GetAttempts() == 0:
-		hop.Trouble = nil // what it waited for before
+		hop.Trouble = nil // this described what the ref waited for before its delivery began
 	default:
 		return
 	}
@@ -275,7 +293,8 @@ func lacksRecord(group string) *treev1.Trouble {
 func (w *Why) explainMissingRecord(hop *adminv1.WhyHop) {
 	hop.Trouble = lacksRecord(hop.GetGroup())
 	if why := w.Node.Withheld(); why != "" {
-		hop.Reason, hop.Trouble = why, causes.Withheld(w.Node.Roster().Parent)
+		hop.Reason = why
+		hop.Trouble = causes.Withheld(w.Node.Roster().Parent)
 	}
 }
 
@@ -330,7 +349,8 @@ func (w *Why) RefreshHop(hop *adminv1.WhyHop, ref catalog.Ref) {
 	}
 
 	own := &adminv1.WhyHop{Group: hop.GetGroup()}
-	if !w.setLocalState(own, ref, raw, nil).State.HasContent() && hop.GetSite() != w.Config.Site {
+	verdict := w.setLocalState(own, ref, raw, nil)
+	if !verdict.State.HasContent() && hop.GetSite() != w.Config.Site {
 		return // the hop describes another member, which has the content or fetches it
 	}
 
@@ -374,7 +394,8 @@ func (w *Why) ReportedHop(
 	if group.GetDetachedSince() != nil {
 		hop.Link = group.GetReason()
 	}
-	if group.GetLost() || group.GetRoot() == "" { // else the reason is that of a member
+	// In all other cases, the reason in the group's report is about a single member.
+	if group.GetLost() || group.GetRoot() == "" {
 		hop.Away = group.GetReason()
 		hop.ReportExpected = overview.ReportExpected(group.GetState(), group.GetLastContact())
 	}
@@ -390,7 +411,10 @@ func (w *Why) ReportedHop(
 	var best *treev1.SiteHealth
 	var bestRef *adminv1.SiteRef
 	for _, report := range view.Sites {
-		if report.GetGroup() != group.GetGroup() || report.GetRegistryType() == "none" || site != "" && report.GetSite() != site {
+		if report.GetGroup() != group.GetGroup() || report.GetRegistryType() == "none" {
+			continue
+		}
+		if site != "" && report.GetSite() != site {
 			continue
 		}
 
@@ -408,7 +432,8 @@ func (w *Why) ReportedHop(
 		return hop
 	}
 
-	setReported(hop, best, bestRef, w.Overview.Fabric(view).At(best, ref, raw).Pending, w.Overview.Away(best))
+	pending := w.Overview.Fabric(view).At(best, ref, raw).Pending
+	setReported(hop, best, bestRef, pending, w.Overview.Away(best))
 	return hop
 }
 
@@ -416,11 +441,16 @@ func (w *Why) ReportedHop(
 // is sooner. A member that has the content and answers ranks highest, followed by a member that has it but is
 // silent, and then by a member that must still fetch it. Among equal members, the carrier ranks higher.
 func sourceRank(report *treev1.SiteHealth, siteRef *adminv1.SiteRef, group *treev1.GroupHealth) int {
+	const (
+		rankHasContent        = 4
+		rankSilentWithContent = 2
+	)
+
 	rank := 0
 	if states.Of(siteRef).HasContent() {
-		rank = 4
+		rank = rankHasContent
 		if overview.IsSilent(report) {
-			rank = 2
+			rank = rankSilentWithContent
 		}
 	}
 	if siteRef.GetSite() == group.GetCarrier() {
@@ -433,7 +463,8 @@ func sourceRank(report *treev1.SiteHealth, siteRef *adminv1.SiteRef, group *tree
 // report. pending is the ref's entry in the report, or nil. away is the reason why the site does not answer,
 // or nil if it answers.
 func setReported(
-	hop *adminv1.WhyHop, report *treev1.SiteHealth, siteRef *adminv1.SiteRef, pending *treev1.PendingRef, away *treev1.Trouble,
+	hop *adminv1.WhyHop, report *treev1.SiteHealth, siteRef *adminv1.SiteRef, pending *treev1.PendingRef,
+	away *treev1.Trouble,
 ) {
 	hop.Site = report.GetSite()
 	hop.Registry = report.GetRegistry()
@@ -446,7 +477,8 @@ func setReported(
 	hop.Digest = siteRef.GetDigest()
 	hop.Reason = siteRef.GetReason()
 	hop.ReasonSentence = siteRef.GetReasonSentence()
-	if c := causes.Exact(siteRef.GetTrouble()); c == cause.NoPlatform || c == cause.Expired || c == cause.Foreign {
+	switch causes.Exact(siteRef.GetTrouble()) {
+	case cause.NoPlatform, cause.Expired, cause.Foreign:
 		hop.Trouble = siteRef.GetTrouble()
 	}
 
