@@ -7,10 +7,13 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// applyInitialAccess applies the table of access.initial while headquarters has none. Later only people change it.
+// applyInitialAccess writes the access table from the file access.initial to the catalog, if headquarters has
+// no table yet. After that, only people change the table. It tries again after each change of the node, and
+// returns when the catalog has a table or ctx ends.
 func (a *Agent) applyInitialAccess(ctx context.Context) {
 	changed, stop := a.Node.Watch()
 	defer stop()
+
 	hasLoggedError := false
 	for a.initialAccess != nil {
 		snap := a.Node.Catalog()
@@ -25,6 +28,7 @@ func (a *Agent) applyInitialAccess(ctx context.Context) {
 				hasLoggedError = true
 			}
 		}
+
 		select {
 		case <-ctx.Done():
 			return

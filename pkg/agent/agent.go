@@ -79,32 +79,37 @@ import (
 	webpage "github.com/fanout-io/fanout/pkg/web"
 )
 
-// registryTimeout is how long the registry may take to begin an answer, before it counts as hanging.
+// registryTimeout is the default of Options.RegistryTimeout.
 const registryTimeout = 30 * time.Second
 
 // Options are settings that are not in the configuration file.
 type Options struct {
-	// Version of the software.
+	// Version is the version of the software.
 	Version string
-	// Logger; nil discards.
+	// Logger receives the agent's log. If it is nil, the log is discarded.
 	Logger *slog.Logger
-	// Timeouts of the group; the zero value stands for the defaults.
+	// Timeouts are the timeouts of the group. The zero value selects the defaults.
 	Timeouts tree.Timeouts
-	// RegistryTimeout is how long the registry may take to begin an answer; 0: 30s.
+	// RegistryTimeout is how long the registry may take to begin a response before it is treated as hanging.
+	// Zero means 30 seconds.
 	RegistryTimeout time.Duration
-	// Configuration, if set, reads the configuration again, so that doctor can report that a restart is needed.
+	// Configuration reads the configuration file again, so that 'fanoutctl doctor' can report that a restart
+	// is needed. It may be nil.
 	Configuration interface {
 		Load() (*config.Config, error)
 	}
-	// Tracer records what is published and delivered; it may be nil. The caller closes it after Run.
+	// Tracer records what is published and delivered. It may be nil. The caller closes it after Run has
+	// returned.
 	Tracer *tracing.Tracer
-	// Env replaces the network, the disks and the randomness of the machine in tests; nil: the real ones.
+	// Env lets tests replace the network, the disks and the randomness of the machine. If it is nil, the agent
+	// uses the real ones.
 	Env *env.Env
-	// ProfileCPU lets bug reports use the CPU profiler, of which a process has only one.
+	// ProfileCPU allows bug reports to use the CPU profiler. A process has only one such profiler.
 	ProfileCPU bool
 }
 
-// Agent runs one site. Make it with New, then call Run once. Its fields must not be changed.
+// Agent runs one site, which is a registry and the agent beside it. Create it with New, then call Run once.
+// Callers must not change its fields.
 type Agent struct {
 	Config   *config.Config
 	Version  string // of the software
@@ -217,16 +222,20 @@ type Agent struct {
 	serving         chan struct{} // see Agent.Serving
 }
 
-// New opens the data directory and creates the parts, but starts nothing. Run must follow, or Close if Run is not
-// called. A Supervisor also repairs the directory, and waits for a disk that fails.
+// New opens the data directory and creates the parts of an agent, but starts nothing. The caller must then
+// call either Run or Close. New does not repair a damaged data directory, and does not wait for a failing
+// disk. Use a Supervisor for that.
 func New(cfg *config.Config, opts Options) (_ *Agent, err error) {
-	if err := setup.Check(cfg, false); err != nil { // first, so that a start refuses nothing that --check accepts
+	// This check comes first, so that a start refuses nothing that 'fanoutd --check' accepts.
+	if err := setup.Check(cfg, false); err != nil {
 		return nil, err
 	}
+
 	a := emptyAgent(cfg, opts, new(bugreport.Log))
 	if a.Identity, err = setup.LoadIdentity(a.env, cfg, false, a.Logger); err != nil {
 		return nil, err
 	}
+
 	a.embedded = newHostedRegistry(cfg, opts, a.Identity, a.Logger, func() *Agent { return a })
 	if err := a.open(""); err != nil {
 		return nil, err
@@ -234,10 +243,12 @@ func New(cfg *config.Config, opts Options) (_ *Agent, err error) {
 	return a, nil
 }
 
+// siteLogger returns a logger that adds the site and the group to each line, and also copies each line to log.
 func siteLogger(cfg *config.Config, opts Options, log *bugreport.Log) *slog.Logger {
 	return log.Tee(cmp.Or(opts.Logger, slog.New(slog.DiscardHandler)).With("site", cfg.Site, "group", cfg.Group))
 }
 
+// emptyAgent returns an agent that has not opened its data directory and has not created its parts.
 func emptyAgent(cfg *config.Config, opts Options, log *bugreport.Log) *Agent {
 	return &Agent{
 		Config:    cfg,
@@ -257,7 +268,8 @@ func emptyAgent(cfg *config.Config, opts Options, log *bugreport.Log) *Agent {
 	}
 }
 
-// open opens the data directory and creates the parts. incarnation is as in store.Config.
+// open opens the data directory and creates the parts. If incarnation is not empty, it replaces the stored
+// incarnation, which is the random ID of this member's data.
 func (a *Agent) open(incarnation string) error {
 	if err := a.load(incarnation); err != nil {
 		return err
@@ -268,7 +280,7 @@ func (a *Agent) open(incarnation string) error {
 	return nil
 }
 
-// load reads the files that the configuration names, and opens the store.
+// load reads the files that the configuration refers to, and opens the store.
 func (a *Agent) load(incarnation string) error {
 	cfg := a.Config
 	cert, err := setup.LoadHTTPCert(cfg)
@@ -276,6 +288,7 @@ func (a *Agent) load(incarnation string) error {
 		return err
 	}
 	a.httpCert.Store(cert)
+
 	if a.Login, err = setup.LoadLogin(a.env, cfg); err != nil {
 		return err
 	}
@@ -285,6 +298,7 @@ func (a *Agent) load(incarnation string) error {
 	if err := setup.CheckReporterToken(cfg); err != nil {
 		return err
 	}
+
 	if cfg.Webhook.SecretFile != "" {
 		secret, err := files.ReadFile(cfg.Webhook.SecretFile)
 		if err != nil {
@@ -295,9 +309,11 @@ func (a *Agent) load(incarnation string) error {
 	if a.initialAccess, err = setup.LoadInitialAccess(cfg); err != nil {
 		return err
 	}
+
 	if err := os.MkdirAll(cfg.DataDir, 0o750); err != nil {
 		return fmt.Errorf("making dataDir: %w", err)
 	}
+
 	a.boot = boot.Inspect(cfg)
 	a.space = &space.Disk{Config: cfg, Env: a.env, Logger: a.Logger, LowSpace: wait.NewNotifier()}
 	a.Store.Store, err = store.Open(store.Config{
@@ -313,7 +329,7 @@ func (a *Agent) load(incarnation string) error {
 	return err
 }
 
-// Close releases what New opened. Run calls it.
+// Close releases the resources that New has opened. Run calls it before it returns.
 func (a *Agent) Close() error {
 	a.queue.Stop()
 	if a.publisher != nil {
@@ -328,6 +344,7 @@ func (a *Agent) Close() error {
 	if a.Login != nil {
 		a.Login.Close()
 	}
+
 	var err error
 	if !a.supervised {
 		err = a.embedded.close()
@@ -341,9 +358,10 @@ func (a *Agent) Close() error {
 // Serving returns a channel that is closed once the agent accepts connections.
 func (a *Agent) Serving() <-chan struct{} { return a.serving }
 
-// Run runs the agent until ctx ends or a part fails for good. It returns nil after a clean stop.
+// Run runs the agent until ctx ends or a part fails permanently. It returns nil after a clean stop.
 func (a *Agent) Run(ctx context.Context) error { return a.run(ctx, func() {}) }
 
+// run implements Run. It calls onStarted once the agent accepts connections.
 func (a *Agent) run(ctx context.Context, onStarted func()) error {
 	defer a.Close()
 	listeners, err := a.listen()
@@ -360,6 +378,7 @@ func (a *Agent) run(ctx context.Context, onStarted func()) error {
 		a.throttle.Run(groupCtx)
 		return nil
 	})
+
 	a.serve(serveCtx, group, listeners)
 	if a.Embedded != nil && !a.supervised {
 		group.Go(func() error { return a.Embedded.Run(groupCtx) })
@@ -369,6 +388,7 @@ func (a *Agent) run(ctx context.Context, onStarted func()) error {
 		return a.Node.Run(groupCtx)
 	})
 	group.Go(func() error { return a.sites.Fetcher.Run(groupCtx) })
+
 	if a.Identity != nil {
 		a.Identity.Refuse(a.issuer.Refuse)
 	}
@@ -378,9 +398,11 @@ func (a *Agent) run(ctx context.Context, onStarted func()) error {
 			return nil
 		})
 	}
+
 	a.Logger.Info("agent started", "registry", a.explainer.Address, "fabric", a.Config.Fabric.Listen)
 	close(a.serving)
 	onStarted()
+
 	err = group.Wait()
 	if ctx.Err() != nil && (err == nil || errors.Is(err, context.Canceled)) {
 		return nil

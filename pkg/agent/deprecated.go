@@ -23,10 +23,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/trust"
 )
 
-// In version 0.2.0, Agent embedded an internal type, and so exported its methods and fields. They remain for
-// programs that use them. Each forwards to the part that has the job now. The agent itself uses none of them.
+// In version 0.2.0, Agent embedded an internal type, and thereby exported the methods and fields of that type.
+// This file keeps them for programs that use them. Each of them forwards to the part that does the job now.
+// The agent itself uses none of them.
 
-// released has the deprecated fields of Agent.
+// released contains the deprecated fields of Agent, which were part of an earlier release. Agent embeds it.
 type released struct {
 	Address, ConfigFile         string
 	Wants                       registry.PlatformSelector
@@ -44,6 +45,7 @@ type released struct {
 	TagTime     *local.Average
 }
 
+// setReleasedFields points the deprecated fields of Agent to the parts, which must exist already.
 func (a *Agent) setReleasedFields() {
 	a.Site = a
 	explainer := a.explainer
@@ -69,6 +71,7 @@ func (a *Agent) setReleasedFields() {
 	}
 }
 
+// releasedProgress is the type of Agent.Progress, which tracks the refs that are not delivered yet.
 type releasedProgress struct {
 	refs  *refs.Table
 	Dirty chan struct{}
@@ -85,6 +88,7 @@ func (p *releasedProgress) Snapshot() (map[string]*treev1.PendingRef, uint64) {
 	return p.refs.AllPending()
 }
 
+// releasedAhead is the type of Agent.Ahead. It forwards to the table of refs.
 type releasedAhead struct{ refs *refs.Table }
 
 func (a releasedAhead) Has(record *catalogv1.Record) bool     { return a.refs.HasAhead(record) }
@@ -92,16 +96,19 @@ func (a releasedAhead) Note(ref catalog.Ref, revision uint64) { a.refs.SetAhead(
 func (a releasedAhead) Forget(ref catalog.Ref)                { a.refs.SetAhead(ref, 0) }
 func (a releasedAhead) ForgetAll()                            { a.refs.ForgetAhead() }
 
+// releasedFirstSeen is the type of Agent.FirstSeen, which reports when this site first saw a record.
 type releasedFirstSeen struct{ refs *refs.Table }
 
 func (f releasedFirstSeen) At(ref catalog.Ref, record *catalogv1.Record) time.Time {
 	return f.refs.SeenAt(&catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Revision: record.GetRevision()})
 }
 
+// releasedKept is the type of Agent.Kept, which reports whether this site keeps a ref.
 type releasedKept struct{ view *desired.View }
 
 func (k releasedKept) Has(s *catalog.Snapshot, ref catalog.Ref) bool { return k.view.KeepsIn(s, ref) }
 
+// releasedLacksLayers is the type of Agent.LacksLayers, which tracks the images with missing layers.
 type releasedLacksLayers struct{ refs *refs.Table }
 
 func (l releasedLacksLayers) Forget(ref catalog.Ref) { l.refs.SetMissingLayers(ref, "", nil) }
@@ -110,6 +117,7 @@ func (l releasedLacksLayers) Why(ref catalog.Ref, digest string) (why *transfer.
 	return l.refs.MissingLayers(ref, digest)
 }
 
+// releasedReceipts is the type of Agent.Receipts, which notes where the bytes of an image came from.
 type releasedReceipts struct{ refs *refs.Table }
 
 func (r releasedReceipts) Note(ref catalog.Ref, digest string, from map[string]int64) {

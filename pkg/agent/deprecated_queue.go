@@ -7,7 +7,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
 )
 
-// releasedQueue is the type of Agent.Queue. It adds what the queue had in earlier releases.
+// releasedQueue is the type of the deprecated field Agent.Queue. It adds the methods and fields that the work
+// queue had in earlier releases, so that programs which use them still compile. The agent itself does not use
+// it.
 type releasedQueue struct {
 	*queue.Queue
 	InLine func() int

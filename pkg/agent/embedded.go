@@ -36,7 +36,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
-// rolesFile in registry.data has the last known roles and revocations, for the time in which the agent does not know them.
+// rolesFile is the name of a file in registry.data that stores the last known roles and revocations. The
+// registry uses them while no agent can provide the current ones.
 const rolesFile = "roles.json"
 
 var (
@@ -44,7 +45,8 @@ var (
 	errSuspended = errors.New("headquarters waits for its restore, or was replaced: run 'fanoutctl status' there")
 )
 
-// hostedRegistry connects the embedded registry with the agent that runs now. Without one it serves what it has, and
+// hostedRegistry connects the embedded registry to the agent that is currently running. Under a Supervisor,
+// the registry outlives its agents. While no agent runs, the registry serves the content that it has, and it
 // collects garbage only if the disk is too full for an agent to start.
 type hostedRegistry struct {
 	config   *config.Config
@@ -73,21 +75,24 @@ func newHostedRegistry(
 	return e
 }
 
-// open creates the registry, unless it exists.
+// open returns the embedded registry. It creates the registry if no earlier call has done so.
 func (e *hostedRegistry) open() (_ *registry.Embedded, err error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.registry != nil {
 		return e.registry, nil
 	}
+
 	if e.access, err = setup.LoadRegistryAccess(e.config, e.identity, e.rolesFor, e.logger); err != nil {
 		return nil, err
 	}
+
 	settings := e.config.Registry
 	roles := &catalogv1.Access{}
 	if data, err := os.ReadFile(filepath.Join(settings.Data, rolesFile)); err == nil && protojson.Unmarshal(data, roles) == nil {
 		e.lastRoles.Store(roles)
 	}
+
 	platforms, err := registry.ParsePlatforms(e.config.Subscribe.Platforms)
 	if err != nil {
 		return nil, err
@@ -110,7 +115,8 @@ func (e *hostedRegistry) open() (_ *registry.Embedded, err error) {
 	return e.registry, err
 }
 
-// setCallbacks adds the functions with which the registry calls the agent.
+// setCallbacks sets the functions through which the registry calls the agent. Each of them looks up the
+// running agent when it is called, and handles the case that there is none.
 func (e *hostedRegistry) setCallbacks(cfg *registry.EmbeddedConfig) {
 	cfg.Pulls = func() *registry.EmbeddedPulls {
 		if a := e.agent(); a != nil {
@@ -118,6 +124,8 @@ func (e *hostedRegistry) setCallbacks(cfg *registry.EmbeddedConfig) {
 		}
 		return e.pulls.Pulls()
 	}
+
+	// These callbacks steer the garbage collection. Only an agent can decide which content is still needed.
 	cfg.Keep = func(repo string) (map[string]bool, error) {
 		a := e.agent()
 		if a == nil {
@@ -130,7 +138,8 @@ func (e *hostedRegistry) setCallbacks(cfg *registry.EmbeddedConfig) {
 	}
 	cfg.Forget = func(repo string, digests ...string) error {
 		if a := e.agent(); a != nil {
-			return a.Store.ForgetAll(repo, digests...) // the store has the registry's names
+			// The store uses the repository names of the registry, so repo needs no translation.
+			return a.Store.ForgetAll(repo, digests...)
 		}
 		return errNoAgent
 	}
@@ -140,6 +149,8 @@ func (e *hostedRegistry) setCallbacks(cfg *registry.EmbeddedConfig) {
 		}
 		return math.MaxInt64
 	}
+
+	// These callbacks concern uploads, and pulls of content that the registry does not have.
 	cfg.Admit = func(ctx context.Context, bytes int64, own bool) error {
 		if a := e.agent(); a != nil {
 			return a.space.Admit(ctx, bytes, own)
@@ -153,11 +164,14 @@ func (e *hostedRegistry) setCallbacks(cfg *registry.EmbeddedConfig) {
 		}
 		return errNoAgent.Error()
 	}
+
 	cfg.Collected = func(cfg registry.Collection, err error) {
 		if a := e.agent(); a != nil {
 			a.countCollection(a.Events, cfg, err)
 		}
 	}
+
+	// The notification of a push or a deletion waits until an agent runs.
 	cfg.Notify = func(ctx context.Context, body []byte) error {
 		for {
 			if a := e.agent(); a != nil {
@@ -170,8 +184,9 @@ func (e *hostedRegistry) setCallbacks(cfg *registry.EmbeddedConfig) {
 	}
 }
 
-// withReadiness answers /readyz?for=registry, and passes other requests on. Without an embedded registry it passes all of
-// them on, so the answer is that of /readyz, as it is from an older agent.
+// withReadiness returns a handler that answers /readyz?for=registry, and passes all other requests to next. If
+// the site has no embedded registry, it passes that request to next as well. The answer is then the same as
+// for /readyz, which is also how an older agent answers.
 func (e *hostedRegistry) withReadiness(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		asksForRegistry := r.URL.Path == "/readyz" && r.URL.Query().Get("for") == "registry"
@@ -179,10 +194,12 @@ func (e *hostedRegistry) withReadiness(next http.Handler) http.Handler {
 			next.ServeHTTP(w, r)
 			return
 		}
+
 		err := e.readiness.check()
 		if !e.isOpen() {
 			err = errors.New("the registry has not started yet")
 		}
+
 		if err != nil {
 			http.Error(w, err.Error(), http.StatusServiceUnavailable)
 			return
@@ -197,7 +214,7 @@ func (e *hostedRegistry) isOpen() bool {
 	return e.registry != nil
 }
 
-// disk returns the site's disk for the time in which no agent runs.
+// disk returns a view of the site's disk that needs no agent, for use while none runs.
 func (e *hostedRegistry) disk() *space.Disk {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -217,7 +234,9 @@ func (e *hostedRegistry) close() error {
 	return e.registry.Close()
 }
 
-// rolesFor returns the table that decides about a user with a certificate. For a pull, the last known one is enough.
+// rolesFor returns the access table that decides what a user with a client certificate may do. It returns the
+// current table if a running agent has it. Otherwise it uses the last known table for a pull, and returns an
+// error for a push.
 func (e *hostedRegistry) rolesFor(conn tls.ConnectionState, isPush bool) (*catalogv1.Access, error) {
 	reason := errNoAgent
 	if a := e.agent(); a != nil && a.member.AccessInDoubt() {
@@ -232,14 +251,17 @@ func (e *hostedRegistry) rolesFor(conn tls.ConnectionState, isPush bool) (*catal
 	if isPush || table == nil || e.pulls.InDoubt() {
 		return nil, errors.New(wording.Of(reason))
 	}
+
 	id, err := identity.ConnID(conn)
 	return table, cmp.Or(err, issuer.CheckRevoked(table, id, conn.PeerCertificates[0]))
 }
 
-// persistRoles stores the roles that a member knows, until ctx ends.
+// persistRoles copies the roles from the member's catalog to lastRoles and to rolesFile whenever they change.
+// It runs until ctx ends.
 func (e *hostedRegistry) persistRoles(ctx context.Context, groupMember *member.Member) {
 	changed, stop := groupMember.Watch()
 	defer stop()
+
 	path := filepath.Join(e.config.Registry.Data, rolesFile)
 	emptyTable := &catalogv1.Access{}
 	stored := e.lastRoles.Load()
@@ -256,6 +278,7 @@ func (e *hostedRegistry) persistRoles(ctx context.Context, groupMember *member.M
 				retry = time.After(time.Minute)
 			}
 		}
+
 		select {
 		case <-ctx.Done():
 			return

@@ -4,7 +4,9 @@ import (
 	"fmt"
 )
 
-// parentChanged adds an event when the group attaches to a parent, or loses it.
+// parentChanged records an event when the group attaches to a parent group or loses its parent. It is the
+// callback tree.Config.OnParent. If the group has attached, peer is the site of the parent that serves it. If
+// the group is detached, parent is empty and why contains the reason.
 func (a *Agent) parentChanged(parent, peer string, fallback bool, why string) {
 	switch {
 	case parent == "":

@@ -10,14 +10,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
 )
 
-// faultRepeatInterval is how often the log repeats a fault.
+// faultRepeatInterval is how often the log repeats a fault that is not corrected.
 const faultRepeatInterval = time.Hour
 
-// watchFaults logs each fault until it is corrected, and then retries the pushes that waited for that. It ends
-// with ctx.
+// watchFaults logs the faults, which are settings that can't do what their author meant. It logs each fault
+// when it appears, and then regularly until it is corrected. After a correction it retries the unpublished
+// pushes, which may have waited for that correction. It runs until ctx ends.
 func (a *Agent) watchFaults(ctx context.Context) {
 	changed, stop := a.Node.Watch()
 	defer stop()
+
 	var previous []faults.Fault
 	for loggedAt := time.Now(); ; {
 		current := a.faults.All()
@@ -28,6 +30,7 @@ func (a *Agent) watchFaults(ctx context.Context) {
 				loggedAt = time.Now()
 			}
 		}
+
 		corrected := slices.DeleteFunc(previous, func(f faults.Fault) bool { return slices.Contains(current, f) })
 		for _, f := range corrected {
 			a.Logger.Info("a faulty setting was corrected", "reason", f.Text)
@@ -38,6 +41,8 @@ func (a *Agent) watchFaults(ctx context.Context) {
 			}
 		}
 		previous = current
+
+		// The pause limits the checks to one per second, however often the node changes.
 		if !wait.Sleep(ctx, time.Second) {
 			return
 		}

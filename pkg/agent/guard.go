@@ -12,7 +12,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// newGuard returns the guard of the calls that arrive on one way.
+// newGuard returns the guard that authorizes incoming gRPC calls. way is the route by which the calls arrive:
+// the fabric address, the socket, a tunnel or a login.
 func (a *Agent) newGuard(way guard.Way) *guard.Guard {
 	return &guard.Guard{
 		Group:        a.Config.Group,
@@ -28,16 +29,21 @@ func (a *Agent) newGuard(way guard.Way) *guard.Guard {
 	}
 }
 
-// resolveNames replaces the names in a person's request. The first agent that gets it does that, and the root, which
-// knows more.
+// resolveNames replaces the names that a person wrote in a request with the names that the catalog uses. The
+// first agent that receives the request does this. If the request is forwarded, the leader does it again,
+// because it has more information.
 func (a *Agent) resolveNames(ctx context.Context, req any) error {
 	if peers.Forwarded(ctx) && !a.Node.IsRoot() {
 		return nil
 	}
+
+	// If a digest decides which tag the request changes, the catalog must be up to date.
 	var syncErr error
 	if a.Config.Headquarters() && overview.ChangesByDigest(req) {
 		syncErr = a.overview.Router.Sync(ctx)
 	}
+
+	// At headquarters, a request may refer to a push that is not published yet.
 	var isPushed func(catalog.Ref) bool
 	if a.Config.Headquarters() {
 		isPushed = func(ref catalog.Ref) bool { return a.admin.IsPushed(ctx, ref) }
@@ -46,7 +52,7 @@ func (a *Agent) resolveNames(ctx context.Context, req any) error {
 	return cmp.Or(syncErr, resolveErr)
 }
 
-// guardTables is what the guard looks up.
+// guardTables implements guard.Tables. It looks up the data on which the guard's decisions depend.
 type guardTables struct{ agent *Agent }
 
 // Access implements guard.Tables.

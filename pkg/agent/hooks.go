@@ -19,11 +19,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
-// maxWebhookBody bounds the body of a webhook, in bytes.
+// maxWebhookBody is the maximum size of a webhook's body, in bytes.
 const maxWebhookBody = 4 << 20
 
-// webhookHandler accepts the notifications of a registry. A notification only says where to look: the agent asks the
-// registry what has changed. Its time orders the pushes of one tag at several registries, unless it is in the future.
+// webhookHandler returns the handler for the notifications of a registry. parse reads the format of that
+// registry.
+//
+// A notification is only a hint: the agent asks the registry what has really changed. The time in a
+// notification is used to order pushes of the same tag at several registries, unless that time is in the
+// future.
 func (a *Agent) webhookHandler(parse func([]byte) ([]registry.Event, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if a.webhookSecret != "" && subtle.ConstantTimeCompare([]byte(r.Header.Get("Authorization")),
@@ -36,6 +40,7 @@ func (a *Agent) webhookHandler(parse func([]byte) ([]registry.Event, error)) htt
 			http.Error(w, "the header Authorization does not carry the webhook secret", http.StatusUnauthorized)
 			return
 		}
+
 		body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxWebhookBody))
 		if tooLarge := new(http.MaxBytesError); errors.As(err, &tooLarge) {
 			a.publisher.WebhookRefused(telemetry.RefusedSize, fmt.Sprintf("the body has more than %d bytes",
@@ -49,21 +54,26 @@ func (a *Agent) webhookHandler(parse func([]byte) ([]registry.Event, error)) htt
 			http.Error(w, "reading the body: "+err.Error(), http.StatusBadRequest)
 			return
 		}
+
 		if err := a.handleWebhook(r.Context(), parse, body); err != nil {
 			a.publisher.WebhookRefused(telemetry.RefusedInvalid, "it can't be read: "+wording.Error(err), r.RemoteAddr)
 			status := http.StatusBadRequest
 			if errors.Is(err, registry.ErrEvent) {
-				status = http.StatusAccepted // otherwise distribution repeats it, which blocks all later events
+				// After an error status, the distribution registry would send the event again, which blocks
+				// all later events.
+				status = http.StatusAccepted
 			}
 			http.Error(w, err.Error(), status)
 			return
 		}
+
 		a.publisher.WebhookAccepted()
 		w.WriteHeader(http.StatusOK)
 	}
 }
 
-// handleWebhook processes one notification. It skips invalid events, and then returns an error.
+// handleWebhook processes the events of one notification. If some events are invalid, it processes the valid
+// ones and then returns an error. It ignores repositories that have no name in the catalog.
 func (a *Agent) handleWebhook(ctx context.Context, parse func([]byte) ([]registry.Event, error), body []byte) error {
 	events, err := parse(body)
 	known := false
@@ -93,6 +103,7 @@ func (a *Agent) handleEvent(ctx context.Context, ev registry.Event) {
 	if change.Deleted && a.Config.Headquarters() {
 		a.history.NoteDeleted(ev)
 	}
+
 	_, isFallbackTag := registry.IsFallbackTag(ev.Tag)
 	switch key := (queue.Key{Repository: ev.Repository, Tag: ev.Tag}); {
 	case isFallbackTag:
@@ -103,13 +114,15 @@ func (a *Agent) handleEvent(ctx context.Context, ev registry.Event) {
 		if ev.Action == registry.ActionPush {
 			ref := catalog.Ref{Repository: ev.Repository, Tag: ev.Tag}
 			byAgent := a.isByAgent(ref, ev)
-			isOwnPut := byAgent && a.refs.HasJustPut(ref, ev.Digest) // before the push is noted
+			// HasJustPut must be called before NotePush, which changes its result.
+			isOwnPut := byAgent && a.refs.HasJustPut(ref, ev.Digest)
 			a.refs.NotePush(ref, refs.Push{At: eventTime, Digest: ev.Digest, Actor: ev.Actor, ByAgent: byAgent})
 			a.history.StorePush(ref, ev.Digest, eventTime)
 			if isOwnPut {
 				return // the delivery has read the tag already
 			}
 		}
+
 		a.Logger.Debug("the registry reported a change", "ref", ev.Repository+":"+ev.Tag, "action", ev.Action)
 		a.publisher.ExpectChange(key, change, publish.FirstCheck)
 		a.queue.Add(key)
@@ -119,12 +132,16 @@ func (a *Agent) handleEvent(ctx context.Context, ev registry.Event) {
 		a.queue.Add(key)
 	case ev.Digest != "" && ev.Action == registry.ActionDelete:
 		key.Digest = ev.Digest
-		a.queue.Later(key, reconciler.DeletionTime) // its tags may be deleted next
+		// The registry may delete the tags of this manifest next, so the check waits for that.
+		a.queue.Later(key, reconciler.DeletionTime)
 	}
 }
 
-// isByAgent reports whether the notification of a push is taken for that of the agent's own put. Call it once for each. Those
-// with the agent's user agent have been dropped before. Harbor names only the account, and some registries name nobody.
+// isByAgent reports whether the notification of a push is treated as the result of the agent's own put. Call
+// it only once for each notification, because each put matches only one.
+//
+// Notifications that carry the agent's user agent never get here. But Harbor reports only the account, and
+// some registries report no sender at all.
 func (a *Agent) isByAgent(ref catalog.Ref, ev registry.Event) bool {
 	if a.Config.Registry.Type == registry.TypeHarbor {
 		return ev.Actor == a.Config.Registry.Username

@@ -5,5 +5,6 @@ import (
 	enroll "github.com/fanout-io/fanout/pkg/join"
 )
 
-// Dial returns how agents connect to others: directly, or else through the proxy of the environment.
+// Dial returns the dialer with which agents connect to each other. It connects directly, or else through the
+// proxy that the environment variables specify.
 func Dial() enroll.Dialer { return peers.NewPeers(nil, nil, "", nil, nil).Dial }

@@ -27,7 +27,8 @@ func (a *Agent) openPeers() (err error) {
 	return nil
 }
 
-// statsHandlerFor returns the handler that counts the messages with an address.
+// statsHandlerFor returns the gRPC stats handler that counts the messages exchanged with the agent at addr.
+// They count as traffic within the group if that agent is a member, and otherwise as traffic with the parent.
 func (a *Agent) statsHandlerFor(addr string) stats.Handler {
 	return a.Counts.Links.Through(a.Config.Group, func() string {
 		if a.isMemberAddress(addr) {
@@ -37,7 +38,7 @@ func (a *Agent) statsHandlerFor(addr string) stats.Handler {
 	})
 }
 
-// isMemberAddress reports whether a fabric address is that of a member of the group.
+// isMemberAddress reports whether addr is the fabric address of a member of this site's group.
 func (a *Agent) isMemberAddress(addr string) bool {
 	r := a.Node.Roster()
 	return addr == r.RootAddr || slices.ContainsFunc(r.Members, func(p tree.Peer) bool { return p.Addr == addr }) ||

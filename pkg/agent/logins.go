@@ -22,8 +22,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/guard"
 )
 
-// People who log in share the fabric address with the agents, and have a server of their own there. It has only the
-// admin service, and reads no request before it has verified the token.
+// People who log in with OIDC connect to the same fabric address as other agents, but a separate gRPC server
+// handles their calls. That server offers only the services for people, and it verifies the token of a call
+// before it reads the request.
 
 // loginOptions returns the options of the server for people who log in.
 func (a *Agent) loginOptions() []grpc.ServerOption {
@@ -34,7 +35,7 @@ func (a *Agent) loginOptions() []grpc.ServerOption {
 	}
 }
 
-// authenticate finds out who makes a call from its token.
+// authenticate verifies the bearer token of a call, and returns a context that contains the caller's identity.
 func (a *Agent) authenticate(ctx context.Context, call *tap.Info) (context.Context, error) {
 	token := ""
 	if h := call.Header.Get("authorization"); len(h) == 1 {
@@ -43,6 +44,7 @@ func (a *Agent) authenticate(ctx context.Context, call *tap.Info) (context.Conte
 	if token == "" {
 		return ctx, a.loginRequired("you are not logged in")
 	}
+
 	person, err := a.Login.Verify(ctx, token)
 	if errors.Is(err, login.ErrUnavailable) {
 		return ctx, status.Errorf(codes.Unavailable, "this agent can't verify your login: %v", err)
@@ -50,6 +52,8 @@ func (a *Agent) authenticate(ctx context.Context, call *tap.Info) (context.Conte
 	if err != nil {
 		return ctx, a.loginRequired(err.Error())
 	}
+
+	// The connection no longer counts toward the limit of unidentified clients.
 	if p, ok := peer.FromContext(ctx); ok {
 		if c, ok := p.AuthInfo.(loginAuthInfo); ok {
 			c.markIdentified()
@@ -58,7 +62,8 @@ func (a *Agent) authenticate(ctx context.Context, call *tap.Info) (context.Conte
 	return guard.WithLogin(ctx, person), nil
 }
 
-// loginRequired returns the answer to people who are not logged in. It says where they can do that.
+// loginRequired returns the error for a caller who is not logged in. Its details contain the login server to
+// use.
 func (a *Agent) loginRequired(reason string) error {
 	st := status.New(codes.Unauthenticated, reason)
 	details := &adminv1.LoginRequired{Issuer: a.Login.Issuer(), ClientId: a.Login.ClientID(), Scopes: a.Config.OIDC.Scopes}
@@ -68,11 +73,12 @@ func (a *Agent) loginRequired(reason string) error {
 	return st.Err()
 }
 
-// loginCredentials are the credentials of a server whose connections have finished TLS. They bound the number of clients
-// that have not shown a valid token yet.
+// loginCredentials are the transport credentials of the server for logins. Its connections have already
+// finished their TLS handshake, so these credentials only limit the number of clients that have not presented
+// a valid token yet.
 type loginCredentials struct{ unidentified *halfopen.Set }
 
-// loginAuthInfo belongs to a connection.
+// loginAuthInfo is the credentials.AuthInfo of one connection to the server for logins.
 type loginAuthInfo struct {
 	credentials.CommonAuthInfo
 	markIdentified func()
@@ -89,7 +95,7 @@ func (u loginCredentials) ServerHandshake(conn net.Conn) (net.Conn, credentials.
 		credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity}, identified}, nil
 }
 
-// loginConn is a connection that leaves the set when it is closed.
+// loginConn is a connection that leaves the set of unidentified clients when it is closed.
 type loginConn struct {
 	net.Conn
 	leaveSet func()

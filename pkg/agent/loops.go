@@ -10,7 +10,8 @@ import (
 // loop runs a part of the agent until ctx ends.
 type loop = func(ctx context.Context)
 
-// loops returns what runs from the start.
+// loops returns the loops that start together with the agent. The loops that need the catalog start later, in
+// runWithCatalog.
 func (a *Agent) loops() []loop {
 	loops := []loop{
 		a.runWithCatalog, a.health.Run, a.follower.FollowRoster, a.loader.Run, a.watchFaults, a.space.Run,
@@ -34,6 +35,8 @@ func (a *Agent) loops() []loop {
 	if !a.Config.Headquarters() {
 		loops = append(loops, a.links.Run)
 	}
+
+	// These loops maintain certificates and join tokens.
 	if a.Config.Authority.Dir != "" {
 		loops = append(loops, a.issuer.WatchAuthority, a.issuer.RevokeRemoved)
 	}
@@ -43,6 +46,8 @@ func (a *Agent) loops() []loop {
 	if a.Config.TLS.Renew {
 		loops = append(loops, a.issuer.KeepCertificate)
 	}
+
+	// These loops need a registry.
 	if a.Registry != nil {
 		loops = append(loops, a.monitor.Run, a.sweeper.Run, a.health.WatchAccount, a.projects.Run, a.projects.WatchExternalURL,
 			a.compareForBalancer)
@@ -51,10 +56,13 @@ func (a *Agent) loops() []loop {
 	if r := a.embedded.readiness; r != nil && !r.isOnlyMember {
 		loops = append(loops, a.awaitCatchUp)
 	}
+
 	return append(loops, a.unlessSuspended(suspendable)...)
 }
 
-// unlessSuspended returns loops that act outside the agent in a form that pauses while headquarters is suspended.
+// unlessSuspended wraps loops so that they pause while headquarters is suspended. That is the case, for
+// example, while headquarters waits for its restore, or after it was replaced. Below headquarters, it returns
+// the loops unchanged.
 func (a *Agent) unlessSuspended(loops []loop) []loop {
 	if !a.Config.Headquarters() {
 		return loops
@@ -62,10 +70,13 @@ func (a *Agent) unlessSuspended(loops []loop) []loop {
 	return []loop{func(ctx context.Context) { a.member.UnlessSuspended(ctx, loops...) }}
 }
 
-// sendNotifications waits at a restored headquarters until a group follows it. It may be a drill, with production's addresses.
+// sendNotifications sends notifications until ctx ends. At a restored headquarters, it first waits until a
+// group follows that headquarters. The restore may be only a drill, whose configuration has the addresses of
+// production.
 func (a *Agent) sendNotifications(ctx context.Context) { a.member.UnlessUnofficial(ctx, a.notify.Run) }
 
-// clockChanged reports a new judgment of the clock, and closes the connections whose certificates have ended by it.
+// clockChanged is called when the agent's assessment of its clock has changed. It triggers a new report, and
+// closes the connections whose certificates have expired according to the new time.
 func (a *Agent) clockChanged() {
 	a.reportDue.Set()
 	if a.Identity != nil {
@@ -73,18 +84,22 @@ func (a *Agent) clockChanged() {
 	}
 }
 
-// runWithCatalog runs the parts that act on the catalog, from when the log is replayed until ctx ends.
+// runWithCatalog waits until the raft log is replayed, because the catalog is out of date before that. It then
+// runs the loops that act on the catalog, until ctx ends.
 func (a *Agent) runWithCatalog(ctx context.Context) {
 	if !a.member.WaitForCatalog(ctx) {
 		return
 	}
+
 	loops := []loop{a.follower.FollowCatalog, a.overview.KeepFormer}
 	suspendable := []loop{a.expiry.Run, a.purger.Run}
+
 	if a.Config.Headquarters() {
 		suspendable = append(suspendable, a.pins.EndPins, a.projects.KeepTable)
 	}
 	if a.Registry != nil {
-		loops = append(loops, a.deliverer.Dates.Run) // only deliveries give it work
+		// This loop need not be suspended, because only deliveries give it work.
+		loops = append(loops, a.deliverer.Dates.Run)
 		suspendable = append(suspendable, a.reconciler.Work, a.missing.Run, a.history.CountExisting,
 			a.publisher.CheckAnnounced, a.pins.PinPushes, a.sharing.Run, a.harborGuard.Run)
 	}
@@ -97,6 +112,7 @@ func (a *Agent) runWithCatalog(ctx context.Context) {
 	if a.embedded.pulls != nil {
 		loops = append(loops, a.maintainPulls)
 	}
+
 	var running sync.WaitGroup
 	for _, run := range loops {
 		running.Go(func() { run(ctx) })

@@ -19,8 +19,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/trust"
 )
 
-// openNode opens the node of the tree, on which all layers build, and what the node needs before it exists: the log of
-// calls, the state of the start, and the connections to other agents.
+// openNode opens the tree.Node, which replicates the catalog and on which all layers build. It first opens the
+// things that the node needs: the log of calls, the boot state, and the connections to other agents.
 func (a *Agent) openNode() (err error) {
 	cfg := a.Config
 	if a.Calls, err = calls.Open(a.env, filepath.Join(cfg.DataDir, "calls"), a.Logger); err != nil {
@@ -40,8 +40,9 @@ func (a *Agent) openNode() (err error) {
 	return err
 }
 
-// treeConfig returns the configuration of the node. The package tree is below all parts of the agent, so it reaches them
-// through callbacks. Those that use a part look it up when they are called, because no part exists yet.
+// treeConfig returns the configuration of the node. Package tree is a lower layer than all parts of the agent,
+// so the node reaches the parts through callbacks. No part exists yet, so each callback looks up its part when
+// it is called.
 func (a *Agent) treeConfig() tree.Config {
 	c := a.Config
 	treeCfg := setup.ConfiguredTree(c)
@@ -55,6 +56,7 @@ func (a *Agent) treeConfig() tree.Config {
 	treeCfg.AuthorizePeer = func(ctx context.Context, group, site string) error {
 		return source.AuthorizePeer(ctx, a.Identity != nil, group, site)
 	}
+
 	treeCfg.Manifests = source.Manifests{Store: a.Store.Store}
 	treeCfg.Referrers = func(ctx context.Context, ref catalog.Ref, digest string) ([]*catalogv1.Descriptor, error) {
 		return a.publisher.FormerReferrers(ctx, ref, digest)
@@ -64,6 +66,7 @@ func (a *Agent) treeConfig() tree.Config {
 	treeCfg.AwaitsRestore = a.boot.AwaitsRestore
 	treeCfg.OnParent = a.parentChanged
 	treeCfg.ServeTunnel, treeCfg.TunnelOptions = a.serveTunnel, a.tunnelOptions()
+
 	treeCfg.Timeouts = a.opts.Timeouts
 	treeCfg.Logger = a.Logger
 	treeCfg.Registerer = a.Metrics

@@ -13,10 +13,13 @@ import (
 
 // build creates the parts of the agent, from the lowest layer to the highest. It starts nothing.
 //
-// A part gets what it needs when it is created, so it can only be given parts that exist already. A method value such
-// as a.history.CheckMarker binds its receiver at once, even if that is still nil. There are two exceptions. A callback
-// to a later part is a closure, which looks the part up when it is called and has a comment with its reason. A field
-// that holds a later part is set in connectCycles.
+// A part receives its dependencies when it is created, so it can only receive parts that already exist. Note
+// that a method value such as a.history.CheckMarker binds its receiver immediately, even if the receiver is
+// still nil.
+//
+// A part can use a later part in two ways. It can get a closure, which looks up the later part when it is
+// called. Each such closure has a comment with its reason. Or it can have a field that connectCycles sets at
+// the end.
 func (a *Agent) build() error {
 	steps := []func() error{
 		a.openNode,
@@ -43,26 +46,30 @@ func (a *Agent) build() error {
 	return nil
 }
 
-// connectCycles sets the fields through which a part uses another one that is created after it.
+// connectCycles sets the fields through which a part uses another part that is created after it.
 func (a *Agent) connectCycles() {
-	// The store asks the disk for room, so the disk exists before all parts. But it needs them to measure and free space.
+	// The store asks a.space for free disk space, so a.space is created before all other parts. But a.space
+	// needs some of those parts to measure and to free space.
 	a.space.Spool = a.Store.Spool()
 	a.space.Holds = a.holds
 	a.space.EndPulls = a.onDemand.GiveWay
 	a.space.Resumable = a.isResumable
 	a.space.LogError = a.Node.DiskTrouble
-	if a.Embedded != nil { // a nil pointer in the interface would count as a registry
+	// A nil pointer in the interface field would not compare equal to nil, and would count as a registry.
+	if a.Embedded != nil {
 		a.space.Registry = a.Embedded
 	}
 
-	// Pulls on demand fetch through the sources, and the sources must know what is pulled on demand.
+	// Pulls on demand fetch their content through a.sites, which in turn must look up what is being pulled on
+	// demand.
 	a.sites.OnDemand = a.onDemand
 
-	// A join changes groups through the admin service, which uses the issuer in turn.
+	// When a site joins, the issuer changes groups through the admin service, which in turn uses the issuer.
 	a.issuer.Groups = a.admin
 }
 
-// buildModel creates what all parts talk about: the member, the desired state, and the names of repositories.
+// buildModel creates the model that all parts share: this member of the group, the desired state, and the
+// names of repositories.
 func (a *Agent) buildModel() (err error) {
 	a.member = member.New(a.Node, a.Config)
 	a.member.Boot = a.boot
@@ -80,16 +87,18 @@ func (a *Agent) buildModel() (err error) {
 	a.promotions = new(desired.Promotions)
 
 	rules := naming.RenameRules(a.Config.Registry.Names.List())
-	a.Store.Name = rules.Name // before any part gets its copy of a.Store
+	// a.Store is copied by value, so this must happen before any part gets its copy.
+	a.Store.Name = rules.Name
 	a.Names = &naming.Names{
 		Rules: rules,
-		// Only the table of refs knows which repositories are in use.
+		// Only the table of refs, which is created later, can report which repositories are in use.
 		InUse: func(repo string) (bool, error) { return a.refs.IsRepositoryInUse(repo) },
 	}
 	return nil
 }
 
-// buildRPC creates the router for calls to other agents. The connections are older, since the node dials through them.
+// buildRPC creates the router for calls to other agents. The connections in a.Peers exist already, because the
+// node needs them to dial.
 func (a *Agent) buildRPC() error {
 	a.router = &route.Router{Config: a.Config, Node: a.member, Peers: a.Peers}
 	return nil

@@ -9,7 +9,7 @@ import (
 	webpage "github.com/fanout-io/fanout/pkg/web"
 )
 
-// buildAPI creates the parts that answer people and other agents.
+// buildAPI creates the parts that serve people and other agents: the admin service and the web page.
 func (a *Agent) buildAPI() (err error) {
 	a.buildAdminServers()
 
@@ -22,7 +22,8 @@ func (a *Agent) buildAPI() (err error) {
 	return err
 }
 
-// buildAdminServers creates the admin service for each kind of caller: the agent itself, its listeners, and the tunnel.
+// buildAdminServers creates one admin server for each source of calls: the agent itself, its listeners, and
+// the tunnel from the groups above.
 func (a *Agent) buildAdminServers() {
 	// All servers must share these locks.
 	releases := new(promotion.Turns)
@@ -53,7 +54,8 @@ func (a *Agent) adminBase() *admin.Base {
 	}
 }
 
-// newAdminServer returns the admin service for one kind of caller.
+// newAdminServer returns the admin server for one source of calls. releases and settings are the locks that
+// serialize the changes of releases and of settings.
 func (a *Agent) newAdminServer(base *admin.Base, releases *promotion.Turns, settings *wait.Lock) *admin.Server {
 	groups := &admin.GroupHandlers{Base: base, Publisher: a.publisher, Issuer: a.issuer.Issuer}
 	publishing := a.newPublishHandlers(base, groups)
@@ -129,6 +131,7 @@ func (a *Agent) newAdminServer(base *admin.Base, releases *promotion.Turns, sett
 	}
 }
 
+// newPublishHandlers returns the handlers with which one admin server publishes images.
 func (a *Agent) newPublishHandlers(base *admin.Base, groups *admin.GroupHandlers) *admin.PublishHandlers {
 	return &admin.PublishHandlers{
 		Base:      base,
@@ -164,7 +167,8 @@ func (a *Agent) newPlanner(publishing *admin.PublishHandlers) *promotion.Planner
 		Doctor:    a.doctor,
 		Overview:  a.overview,
 		Explainer: a.explainer,
-		// A promotion first publishes what was pushed. It does so through the handlers, which check the rights of the caller.
+		// A promotion first publishes the pushed images. It does so through the handlers, because they check
+		// the rights of the caller.
 		Look:    publishing.LookAt,
 		Publish: publishing.PublishAt,
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// buildObserve creates the parts that observe the tree and explain it.
+// buildObserve creates the parts that observe the sites and groups, and explain their state.
 func (a *Agent) buildObserve() error {
 	a.overview = overview.New(overview.Deps{
 		Config:    a.Config,
@@ -51,8 +51,9 @@ func (a *Agent) buildObserve() error {
 	return nil
 }
 
-// buildLinks creates the part that reports what the link to the parent carries.
+// buildLinks creates the part that reports the traffic on the link to the parent group.
 func (a *Agent) buildLinks() error {
+	// bitsPerSecond returns the limit of a limiter, or 0 if it is unlimited.
 	bitsPerSecond := func(l *rate.Limiter) int64 {
 		if bytes := l.Limit(); bytes != rate.Inf {
 			return 8 * int64(bytes)
@@ -75,7 +76,7 @@ func (a *Agent) buildLinks() error {
 	return a.Metrics.Register(a.links)
 }
 
-// buildReports creates the parts that say how this site is.
+// buildReports creates the parts that report the state of this site: its health report and its metrics.
 func (a *Agent) buildReports() error {
 	certificates := map[string]func() *tls.Certificate{"http": a.httpCert.Load, "registry": a.registryCert}
 	a.health = &report.Health{

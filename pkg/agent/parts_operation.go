@@ -7,8 +7,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 )
 
-// buildOperation creates the parts that carry out a person's order across sites. The planner of promotions calls the
-// handlers of an admin server, so each server creates its own: see newAdminServer.
+// buildOperation creates the parts that carry out a person's command across sites: pins and seed disks.
+//
+// The promotion planner also belongs to this layer. But it calls the handlers of an admin server, so each
+// admin server creates its own planner in newAdminServer.
 func (a *Agent) buildOperation() error {
 	a.pins = &pins.Pinner{
 		Config:      a.Config,

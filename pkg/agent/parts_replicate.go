@@ -26,16 +26,18 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// buildReplicate creates the main path, which keeps the registry equal to the catalog.
+// buildReplicate creates the parts of the main path, which keeps the registry equal to the catalog.
 func (a *Agent) buildReplicate() error {
 	if err := errors.Join(a.buildSources(), a.openHistory()); err != nil {
 		return err
 	}
+
 	a.buildDeliverer()
 	a.buildHolds()
 	if err := errors.Join(a.openPublisher(), a.deliverer.LoadSkipped()); err != nil {
 		return err
 	}
+
 	a.buildReconciler()
 	a.buildWorkFinders()
 	return nil
@@ -65,7 +67,8 @@ func (a *Agent) buildSources() (err error) {
 	}
 	a.sites, err = source.NewSites(a.neighbors, a.content, a.refs, transfer.FetcherConfig{
 		Download: a.download,
-		// A fetch may rebuild its blob from a delta, which is fetched in turn.
+		// A fetch may rebuild its blob from a delta. a.deltas is created later, because it needs the fetcher
+		// to fetch the delta.
 		Rebuild:    func(ctx context.Context, r *transfer.Rebuild) error { return a.deltas.Rebuild(ctx, r) },
 		Logger:     a.Logger,
 		Registerer: a.Metrics,
@@ -81,7 +84,8 @@ func (a *Agent) buildSources() (err error) {
 	return a.buildTransferServer(server)
 }
 
-// buildOnDemand creates the part that serves images which this site does not keep.
+// buildOnDemand creates the part that serves pulls of images which this site does not keep, by fetching them
+// on demand.
 func (a *Agent) buildOnDemand(server *source.Server) error {
 	a.onDemand = ondemand.New(ondemand.Deps{
 		Config:  a.Config,
@@ -91,19 +95,21 @@ func (a *Agent) buildOnDemand(server *source.Server) error {
 		Names:   a.Names,
 		Content: server,
 		Disk:    a.space,
-		// The follower needs the publisher, which needs the sources.
+		// The follower is created later, because it needs the publisher, which needs the sources.
 		Queue:  func(snap *catalog.Snapshot, record *catalogv1.Record) { a.follower.QueueRecord(snap, record) },
 		Report: a.reportDue,
 		Logger: a.Logger,
 	})
+
 	if a.Embedded == nil {
 		return nil
 	}
 	return a.onDemand.Register(a.Metrics)
 }
 
-// buildTransferServer creates the server of blobs and deltas, and the throttle. The throttle belongs to the site, but
-// it steers the fetcher and this server.
+// buildTransferServer creates the server that sends blobs and deltas to other sites, and the throttle that
+// applies the bandwidth budgets. The throttle belongs to the site layer, but it is created here because it
+// controls the fetcher and this server.
 func (a *Agent) buildTransferServer(server *source.Server) (err error) {
 	a.deltas, err = deltas.New(deltas.Deps{
 		Config:   a.Config,
@@ -111,7 +117,8 @@ func (a *Agent) buildTransferServer(server *source.Server) (err error) {
 		Metrics:  a.Metrics,
 		Logger:   a.Logger,
 		DiskFull: func() bool { return a.space.DataRoom() < 0 },
-		// The meter only counts here. It exists already, because the connections of the node use it.
+		// The meter belongs to a higher layer, and is only used for counting here. It exists already, because
+		// the node's connections use it.
 		Saved: func(n int64) {
 			a.Counts.Saved.WithLabelValues(telemetry.SavedDelta).Add(float64(n))
 			a.meter.AddSaved(n)
@@ -127,6 +134,7 @@ func (a *Agent) buildTransferServer(server *source.Server) (err error) {
 		Logger:     a.Logger,
 		Registerer: a.Metrics,
 	})
+
 	a.throttle = &budgets.Throttle{
 		Config:  a.Config,
 		Env:     a.env,
@@ -140,7 +148,7 @@ func (a *Agent) buildTransferServer(server *source.Server) (err error) {
 	return err
 }
 
-// openHistory loads what this site knows of the earlier content of its registry.
+// openHistory loads the stored facts about the earlier content of this site's registry.
 func (a *Agent) openHistory() (err error) {
 	a.history, err = history.Open(history.Deps{
 		Config:      a.Config,
@@ -160,7 +168,8 @@ func (a *Agent) openHistory() (err error) {
 	return err
 }
 
-// buildDeliverer creates the part that changes the registry, and the auditor that checks and repairs its content.
+// buildDeliverer creates the deliverer, which writes images to the registry, and the auditor, which checks and
+// repairs the registry's content.
 func (a *Agent) buildDeliverer() {
 	a.deliverer = &deliver.Deliverer{
 		Config:          a.Config,
@@ -249,7 +258,7 @@ func (a *Agent) buildHolds() {
 	}
 }
 
-// openPublisher creates the part that changes the catalog.
+// openPublisher creates the publisher, which writes the changes of the registry to the catalog.
 func (a *Agent) openPublisher() (err error) {
 	a.publisher, err = publish.Open(publish.Deps{
 		Config:     a.Config,
@@ -266,8 +275,8 @@ func (a *Agent) openPublisher() (err error) {
 		Queue:      a.queue,
 		Policies:   a.faults.Policies,
 		Promotions: a.promotions,
-		// The publisher must tell a copy that awaits its purge from a new push of the same image. Only the purger, in the
-		// layer above, knows whether it has removed the image here.
+		// The publisher must distinguish a copy that awaits its purge from a new push of the same image. Only
+		// the purger, in the layer above, can report whether it has already removed the image at this site.
 		HasRemoved:   func(repo, digest string) (bool, error) { return a.purger.HasRemoved(repo, digest) },
 		Published:    a.deltas.Published,
 		CheckProject: a.projects.BeforePublish,
@@ -279,7 +288,8 @@ func (a *Agent) openPublisher() (err error) {
 	return err
 }
 
-// buildReconciler creates the workers, and the monitor of the registry.
+// buildReconciler creates the reconciler, whose workers process the queue, and the parts that monitor the
+// registry.
 func (a *Agent) buildReconciler() {
 	a.monitor = &reconciler.Monitor{
 		Ping:        a.Registry.Ping,
@@ -338,7 +348,8 @@ func (a *Agent) buildReconciler() {
 	}
 }
 
-// buildWorkFinders creates the parts that find work for the workers: in webhooks, in the catalog, and in the registry.
+// buildWorkFinders creates the parts that find work for the reconciler. The work comes from webhooks, from
+// changes of the catalog, and from sweeps of the registry.
 func (a *Agent) buildWorkFinders() {
 	a.webhooks = &reconciler.Webhooks{Config: a.Config, Registry: a.registry, Secret: a.webhookSecret, Logger: a.Logger}
 
@@ -389,7 +400,8 @@ func (a *Agent) buildWorkFinders() {
 	})
 }
 
-// isResumable reports whether an upload in the embedded registry is that of a blob which this site still wants. In doubt it is.
+// isResumable reports whether the upload with the given ID in the embedded registry belongs to a blob that
+// this site still needs. If an error prevents the answer, it returns true, so that the upload is kept.
 func (a *Agent) isResumable(repo, id string) bool {
 	digest, err := a.deliverer.BlobOfUpload(id)
 	if digest == "" {
@@ -399,13 +411,15 @@ func (a *Agent) isResumable(repo, id string) bool {
 	return err != nil || wanted[digest]
 }
 
-// registryMayHaveChanged discards what was concluded from the registry's content before an outage or a loss.
+// registryMayHaveChanged is called after an outage of the registry or a loss of its data. It discards the
+// conclusions that were drawn from the registry's earlier content.
 func (a *Agent) registryMayHaveChanged() {
 	a.sharing.Forget()
 	a.balancer.noteAbsence()
 }
 
-// registryIsBack resumes the work after an outage, in which the registry may have changed in any way.
+// registryIsBack resumes the work after an outage of the registry. The registry may have changed in any way
+// meanwhile, so it also requests a sweep.
 func (a *Agent) registryIsBack() {
 	a.registryMayHaveChanged()
 	a.refs.RejoinOrder()

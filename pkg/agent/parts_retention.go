@@ -7,7 +7,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/purge"
 )
 
-// buildRetention creates the parts that remove what may go.
+// buildRetention creates the parts that remove images which are no longer wanted.
 func (a *Agent) buildRetention() error {
 	a.purger = &purge.Purger{
 		Config:    a.Config,

@@ -8,7 +8,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 )
 
-// buildRollout creates the part that moves tags wave by wave.
+// buildRollout creates the part that runs rollouts, which move tags in one wave of groups after another.
 func (a *Agent) buildRollout() (err error) {
 	cfg := rollout.Config{
 		Group:        a.Config.Group,
@@ -20,7 +20,8 @@ func (a *Agent) buildRollout() (err error) {
 		Store:        a.Store,
 		Router:       a.router,
 		Promotions:   a.promotions,
-		// This site's own receipts are signed by the overview, which also answers that call for other agents.
+		// The overview, which is created later, signs this site's own receipts. It also answers that call for
+		// other agents.
 		AskReceipts: func(ctx context.Context, site string, refs []string) (*adminv1.ReceiptsResponse, error) {
 			return a.overview.AskReceipts(ctx, site, refs)
 		},

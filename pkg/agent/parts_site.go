@@ -29,7 +29,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// buildSite creates the parts that know this machine, its registry and its group.
+// buildSite creates the parts that manage this machine, its registry and its group.
 func (a *Agent) buildSite() (err error) {
 	a.balancer = newBalancerReadiness()
 	a.refs, err = refs.Open(refs.Deps{
@@ -52,6 +52,7 @@ func (a *Agent) buildSite() (err error) {
 	if err != nil {
 		return err
 	}
+
 	a.buildEvents(address)
 	a.buildProjects()
 	a.buildGroupParts()
@@ -65,15 +66,16 @@ func (a *Agent) buildSite() (err error) {
 	return errors.Join(a.claimNames(), a.openNotifyAndSharing())
 }
 
-// openRegistry creates the client of the site's registry, and the registry itself if it is embedded. It returns
-// the registry's address.
+// openRegistry creates the client of the site's registry, and also the registry itself if it is embedded. It
+// returns the registry's address, which is empty if the site has no registry.
 func (a *Agent) openRegistry() (address string, err error) {
 	settings := a.Config.Registry
 	clientCfg := setup.ConfiguredRegistry(settings)
 	if a.Names.Rules != nil {
 		clientCfg.Rename = a.Names.NameHere
 	}
-	// A new project gets the settings that it has at other sites, which only the sources can ask for.
+	// A new project gets the settings that it has at other sites. Only a.neighbors, which is created later,
+	// can ask for them.
 	clientCfg.NewProject = func(ctx context.Context, repo string) (registry.ProjectSettings, error) {
 		return a.neighbors.NewProject(ctx, repo)
 	}
@@ -109,16 +111,19 @@ func (a *Agent) openRegistry() (address string, err error) {
 		WantsPrivate: a.refs.HoldsPrivately,
 		Platforms:    a.desired.Platforms,
 		NeedsPrivate: a.refs.MustStayPrivate,
-		// The registry notices a damaged blob, but the repair needs content from other sites.
+		// a.registry detects a damaged blob. The auditor, which is created later, repairs it with content from
+		// other sites.
 		RepairImages: func(ctx context.Context, digest string) error { return a.auditor.RepairImages(ctx, digest) },
 	}
+
 	if a.Embedded != nil {
 		a.registry.Embedded = a.Embedded
 	}
 	return address, errors.Join(err, a.registry.LoadSuspects())
 }
 
-// mayWrite is asked before each request that changes the registry.
+// mayWrite reports whether the agent may change a repository now. The registry client calls it before each
+// request that changes the registry. If ok is true, the client must call done after the request.
 func (a *Agent) mayWrite(repository string) (done func(), ok bool) {
 	if a.member.Suspended() {
 		return nil, false
@@ -126,10 +131,12 @@ func (a *Agent) mayWrite(repository string) (done func(), ok bool) {
 	return a.desired.MayWrite(repository)
 }
 
+// userAgent returns the User-Agent header of the agent's requests to its registry.
 func userAgent(version string) string { return "fanoutd/" + version }
 
-// buildEvents creates the log of events, and the explainer that words its errors. The explainer belongs to the model,
-// but needs the address of the registry, which an embedded one has only when it is open.
+// buildEvents creates the event log, and the explainer that turns errors into texts for people. The explainer
+// belongs to the model layer. It is created here because it needs the registry's address, and an embedded
+// registry has an address only after it is opened.
 func (a *Agent) buildEvents(address string) {
 	a.explainer = &causes.Explainer{
 		Config:    a.Config,
@@ -145,15 +152,18 @@ func (a *Agent) buildEvents(address string) {
 	a.Events = telemetry.NewEvents(a.env, a.Config.Site, a.explainer.Summarize)
 }
 
+// refTracer returns the tracer with which the parts record the publishing and the delivery of refs.
 func (a *Agent) refTracer() telemetry.Tracer {
 	return telemetry.Tracer{Tracer: a.Tracer, Catalog: a.Node.Catalog, Explain: a.explainer.Explain}
 }
 
-// buildProjects creates the parts that watch Harbor's projects. They do nothing beside another registry.
+// buildProjects creates the parts that watch Harbor's projects. They do nothing if the registry is not a
+// Harbor.
 func (a *Agent) buildProjects() {
-	// The client of Harbor's API belongs to the part that installs the webhooks.
+	// The client of Harbor's API belongs to a.webhooks, which is created later.
 	harborClient := func() (*harbor.Client, error) { return a.webhooks.Harbor() }
-	// The groups above are asked through the transfer service, which belongs to the sources.
+	// The groups above are asked through the transfer service. Its client belongs to a.neighbors, which is
+	// created later.
 	privateAbove := func(ctx context.Context, repo string) (bool, error) { return a.neighbors.PrivateAbove(ctx, repo) }
 
 	a.projects = &projects.Watcher{
@@ -220,7 +230,8 @@ func (a *Agent) buildGroupParts() {
 	a.issuer = &issuer.Service{Issuer: authority}
 }
 
-// openNotifyAndSharing loads the notifications that wait, and the name of a shared storage.
+// openNotifyAndSharing creates the sender of notifications and the detector of a storage that several members
+// share. Both load their state from the store: the unsent notifications, and the name of the shared storage.
 func (a *Agent) openNotifyAndSharing() (err error) {
 	a.notify, err = notify.New(a.Config, a.env, a.Store, a.Logger, a.Metrics)
 	if err != nil {
@@ -240,15 +251,17 @@ func (a *Agent) openNotifyAndSharing() (err error) {
 	return err
 }
 
-// namesKey is the key in the store of registry.names as they were at the last start.
+// namesKey is the key under which the store keeps the value that registry.names had at the last start.
 const namesKey = "names"
 
-// claimNames finds out which repositories have names in the registry already, and reports if the rules have
-// changed.
+// claimNames prepares the rules of registry.names, which give repositories other names in this site's
+// registry. It records an event if the rules have changed since the last start. It then claims the names of
+// the repositories that are already in use, so that no other repository gets the same name.
 func (a *Agent) claimNames() error {
 	if a.Registry == nil {
 		return nil
 	}
+
 	previousRules, err := a.Store.Value(namesKey)
 	if err != nil && !errors.Is(err, store.ErrNotFound) {
 		return err
@@ -257,6 +270,7 @@ func (a *Agent) claimNames() error {
 	if err != nil {
 		return err
 	}
+
 	if rules := string(a.Config.Registry.Names); string(previousRules) != rules {
 		if len(repos) > 0 {
 			a.Events.Normal("NamesChanged", "", "registry.names has changed: images are delivered under their new names; "+
@@ -267,6 +281,7 @@ func (a *Agent) claimNames() error {
 			return err
 		}
 	}
+
 	if a.Names.Rules == nil {
 		return nil
 	}
