@@ -20,9 +20,13 @@ func (a *Agent) applyInitialAccess(ctx context.Context) {
 		if snap.Access().GetDecided() {
 			return
 		}
-		if snap.Founded() && snap.Level() >= feature.Access && a.Node.IsRoot() {
-			err := a.member.Change(ctx, "access.initial", &catalogv1.Change{Kind: &catalogv1.Change_SetAccess{
-				SetAccess: &catalogv1.SetAccess{Access: a.initialAccess}}})
+
+		canApply := snap.Founded() && snap.Level() >= feature.Access && a.Node.IsRoot()
+		if canApply {
+			change := &catalogv1.Change{
+				Kind: &catalogv1.Change_SetAccess{SetAccess: &catalogv1.SetAccess{Access: a.initialAccess}},
+			}
+			err := a.member.Change(ctx, "access.initial", change)
 			if err != nil && ctx.Err() == nil && !hasLoggedError {
 				a.Logger.Warn("access.initial is not applied yet", "error", err)
 				hasLoggedError = true

@@ -112,13 +112,13 @@ type Options struct {
 // Callers must not change its fields.
 type Agent struct {
 	Config   *config.Config
-	Version  string // of the software
+	Version  string // the version of the software
 	Logger   *slog.Logger
 	Metrics  *prometheus.Registry
 	Tracer   *tracing.Tracer
 	Identity *identity.Source // nil without TLS
 	Node     *tree.Node
-	Registry *registry.Client   // nil at a witness
+	Registry *registry.Client   // nil at a witness, which is a site without a registry
 	Embedded *registry.Embedded // nil unless the registry is embedded
 
 	// Deprecated: Site is the agent itself.
@@ -127,23 +127,24 @@ type Agent struct {
 	// Deprecated: Queue is internal to the agent.
 	Queue *releasedQueue
 
-	// From the configuration and the data directory: see load.
+	// These fields come from the options, the configuration and the data directory. See load.
 	opts          Options
 	env           *env.Env
-	recentLog     *bugreport.Log                  // the latest lines of Logger
-	lastReload    atomic.Pointer[config.Config]   // see activeConfig
-	Login         *login.Provider                 // nil: people can't log in
-	httpCert      atomic.Pointer[tls.Certificate] // nil: http.listen has no TLS
+	recentLog     *bugreport.Log                  // the latest lines of Logger, for bug reports
+	lastReload    atomic.Pointer[config.Config]   // the configuration of the last Reload, or nil
+	Login         *login.Provider                 // nil unless people can log in with OIDC
+	httpCert      atomic.Pointer[tls.Certificate] // nil if http.listen has no TLS
 	trust         tree.Trust                      // the keys for signed records
-	webhookSecret string                          // required in the header Authorization; empty: none is
-	initialAccess *catalogv1.Access               // see applyInitialAccess
+	webhookSecret string                          // the Authorization header that webhooks must send, if any
+	initialAccess *catalogv1.Access               // the table from the file access.initial, or nil
 	boot          *boot.State
 	Store         naming.Store
 	Calls         *calls.Log
-	// RegistryOpenSince is since when everybody can push to the embedded registry; zero: a push needs a login.
+	// RegistryOpenSince is the time since which everybody can push to the embedded registry. It is zero if a
+	// push needs a login.
 	RegistryOpenSince time.Time
 
-	// The owners of state: see openNode, buildModel and buildSite.
+	// These parts own the state that all other parts share. See openNode, buildModel and buildSite.
 	Peers        *peers.Peers
 	member       *member.Member
 	router       *route.Router
@@ -155,71 +156,86 @@ type Agent struct {
 	Names        *naming.Names
 	Checks       *local.Checks
 	registry     *local.Registry // nil at a witness
-	embedded     *hostedRegistry
+	embedded     *hostedRegistry // never nil, even if the registry is not embedded
 	space        *space.Disk
-	supervised   bool                    // a Supervisor runs and closes the embedded registry
-	registryCert func() *tls.Certificate // nil: registry.tls is not configured
+	supervised   bool                    // true if a Supervisor runs and closes the embedded registry
+	registryCert func() *tls.Certificate // nil if registry.tls is not configured
 	explainer    *causes.Explainer
 	Events       *telemetry.Events
 	Counts       *telemetry.Counts
 	reportDue    wait.Notifier // set when the site has something new to report
 
-	// The parts that do the work: see parts.go.
-	loader           *boot.Loader
+	// The parts below do the work. They are grouped by the file that creates them. See build in parts.go.
+
+	// The site: this machine, its registry and its group (parts_site.go).
+	loader         *boot.Loader
+	balancer       *balancerReadiness
+	projects       *projects.Watcher
+	harborGuard    *projects.Guard
+	remote         *remote.Registries
+	clusters       *clusters.Reports
+	budgetCommands *budgets.Commands
+	issuer         *issuer.Service
+	notify         *notify.Targets
+	sharing        *sharing.Detector
+
+	// Fetching and serving content (parts_replicate.go).
+	download, upload *rate.Limiter
 	neighbors        *source.Neighbors
 	content          *source.Local
 	sites            *source.Sites
-	transfer         *transfer.Server
-	download, upload *rate.Limiter
-	history          *history.History
-	sharing          *sharing.Detector
-	overview         *overview.Overview
-	recorder         *episodes.Recorder
-	notify           *notify.Targets
-	ranUntil         time.Time // when the agent last ran before this start; zero if that is not known
-	deliverer        *deliver.Deliverer
-	publisher        *publish.Publisher
-	holds            *holds.Reconciler
-	collection       *holds.Collection
-	countCollection  func(*telemetry.Events, registry.Collection, error)
-	purger           *purge.Purger
-	leftovers        *leftovers.Tracker
 	onDemand         *ondemand.Site
-	remote           *remote.Registries
-	clusters         *clusters.Reports
-	pins             *pins.Pinner
-	projects         *projects.Watcher
-	harborGuard      *projects.Guard
-	auditor          *audit.Auditor
-	reconciler       *reconciler.Reconciler
-	follower         *reconciler.Follower
-	sweeper          *sweep.Sweeper
-	monitor          *reconciler.Monitor
-	deliveryRefused  wait.Notifier // set when a delivery suggests that the registry stores nothing
-	missing          *reconciler.Missing
-	webhooks         *reconciler.Webhooks
-	promotions       *desired.Promotions
-	rollouts         *rollout.Runner
-	budgetCommands   *budgets.Commands
-	throttle         *budgets.Throttle
 	deltas           *deltas.Site
-	issuer           *issuer.Service
-	links            *traffic.Site
-	health           *report.Health
-	balancer         *balancerReadiness
-	diagnosis        *diagnose.Why
-	doctor           *diagnose.Doctor
-	expiry           *expiry.Collector
-	admin            *admin.Server // for the agent itself, without a guard
-	listenerAdmin    *admin.Server
-	tunnelAdmin      *admin.Server
-	seed             *seed.Service
-	page             *webpage.Server
-	readers          *readers.Readers // nil: everybody reads the page
+	transfer         *transfer.Server
+	throttle         *budgets.Throttle
 
-	firstReportDone atomic.Bool   // see Agent.hasReported
+	// Keeping the registry equal to the catalog (parts_replicate.go).
+	history         *history.History
+	deliverer       *deliver.Deliverer
+	auditor         *audit.Auditor
+	holds           *holds.Reconciler
+	collection      *holds.Collection
+	countCollection func(*telemetry.Events, registry.Collection, error)
+	publisher       *publish.Publisher
+	monitor         *reconciler.Monitor
+	missing         *reconciler.Missing
+	deliveryRefused wait.Notifier // set when a failed delivery suggests that the registry can store nothing
+	reconciler      *reconciler.Reconciler
+	webhooks        *reconciler.Webhooks
+	follower        *reconciler.Follower
+	sweeper         *sweep.Sweeper
+
+	// Removing images (parts_retention.go).
+	purger    *purge.Purger
+	leftovers *leftovers.Tracker
+	expiry    *expiry.Collector
+
+	// Rollouts and other operations across sites (parts.go, parts_rollout.go and parts_operation.go).
+	promotions *desired.Promotions
+	rollouts   *rollout.Runner
+	pins       *pins.Pinner
+	seed       *seed.Service
+
+	// Observing and explaining (parts_observe.go).
+	overview  *overview.Overview
+	recorder  *episodes.Recorder
+	links     *traffic.Site
+	health    *report.Health
+	doctor    *diagnose.Doctor
+	diagnosis *diagnose.Why
+
+	// The API (parts_api.go).
+	admin         *admin.Server // serves calls from the agent itself, which pass no guard
+	listenerAdmin *admin.Server // serves calls that arrive at the listeners
+	tunnelAdmin   *admin.Server // serves calls from the groups above
+	page          *webpage.Server
+	readers       *readers.Readers // nil if reading the web page needs no login
+
+	// The state of this run.
+	ranUntil        time.Time     // when the agent last ran before this start, or zero if that is unknown
+	firstReportDone atomic.Bool   // caches the result of hasReported
 	reloaded        wait.Notifier // set by Reload
-	serving         chan struct{} // see Agent.Serving
+	serving         chan struct{} // closed once the agent accepts connections
 }
 
 // New opens the data directory and creates the parts of an agent, but starts nothing. The caller must then
@@ -245,7 +261,8 @@ func New(cfg *config.Config, opts Options) (_ *Agent, err error) {
 
 // siteLogger returns a logger that adds the site and the group to each line, and also copies each line to log.
 func siteLogger(cfg *config.Config, opts Options, log *bugreport.Log) *slog.Logger {
-	return log.Tee(cmp.Or(opts.Logger, slog.New(slog.DiscardHandler)).With("site", cfg.Site, "group", cfg.Group))
+	logger := cmp.Or(opts.Logger, slog.New(slog.DiscardHandler))
+	return log.Tee(logger.With("site", cfg.Site, "group", cfg.Group))
 }
 
 // emptyAgent returns an agent that has not opened its data directory and has not created its parts.
@@ -368,11 +385,15 @@ func (a *Agent) run(ctx context.Context, onStarted func()) error {
 	if err != nil {
 		return err
 	}
-	// The node stops first, and transfers its leadership. The servers run until that is done.
+
+	// When ctx ends, the node first transfers its leadership, and the servers must run until it has done so.
+	// They therefore get their own context, which ends when the node has stopped.
 	group, groupCtx := errgroup.WithContext(ctx)
 	serveCtx, stopServing := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopServing()
 	defer a.deltas.Close()
+
+	// No content may be transferred until the throttle has read the bandwidth budgets.
 	a.throttle.Hold()
 	group.Go(func() error {
 		a.throttle.Run(groupCtx)
@@ -404,7 +425,8 @@ func (a *Agent) run(ctx context.Context, onStarted func()) error {
 	onStarted()
 
 	err = group.Wait()
-	if ctx.Err() != nil && (err == nil || errors.Is(err, context.Canceled)) {
+	hasNoFailure := err == nil || errors.Is(err, context.Canceled)
+	if ctx.Err() != nil && hasNoFailure {
 		return nil
 	}
 	return err

@@ -40,6 +40,9 @@ import (
 // registry uses them while no agent can provide the current ones.
 const rolesFile = "roles.json"
 
+// agentPollInterval is how often a waiting notification checks whether an agent has started.
+const agentPollInterval = 100 * time.Millisecond
+
 var (
 	errNoAgent   = errors.New("the agent of this registry is not running")
 	errSuspended = errors.New("headquarters waits for its restore, or was replaced: run 'fanoutctl status' there")
@@ -53,15 +56,15 @@ type hostedRegistry struct {
 	env      *env.Env
 	identity *identity.Source // nil without TLS
 	logger   *slog.Logger
-	agent    func() *Agent // returns nil while none runs
+	agent    func() *Agent // returns the running agent, or nil
 
 	readiness *registryReadiness               // nil unless the site has an embedded registry
-	lastRoles atomic.Pointer[catalogv1.Access] // nil: they were never known
-	pulls     *pulls.Store                     // nil unless the site has an embedded registry
+	lastRoles atomic.Pointer[catalogv1.Access] // the last known roles, or nil if they were never known
+	pulls     *pulls.Store                     // the rules for pulls, or nil without an embedded registry
 
 	mu       sync.Mutex
-	registry *registry.Embedded
-	access   setup.RegistryAccess
+	registry *registry.Embedded   // nil until open has succeeded
+	access   setup.RegistryAccess // set by open
 }
 
 func newHostedRegistry(
@@ -89,7 +92,8 @@ func (e *hostedRegistry) open() (_ *registry.Embedded, err error) {
 
 	settings := e.config.Registry
 	roles := &catalogv1.Access{}
-	if data, err := os.ReadFile(filepath.Join(settings.Data, rolesFile)); err == nil && protojson.Unmarshal(data, roles) == nil {
+	data, err := os.ReadFile(filepath.Join(settings.Data, rolesFile))
+	if err == nil && protojson.Unmarshal(data, roles) == nil {
 		e.lastRoles.Store(roles)
 	}
 
@@ -177,7 +181,7 @@ func (e *hostedRegistry) setCallbacks(cfg *registry.EmbeddedConfig) {
 			if a := e.agent(); a != nil {
 				return a.handleWebhook(ctx, registry.ParseDistribution, body)
 			}
-			if err := wait.For(ctx, 100*time.Millisecond); err != nil {
+			if err := wait.For(ctx, agentPollInterval); err != nil {
 				return err
 			}
 		}
@@ -238,15 +242,19 @@ func (e *hostedRegistry) close() error {
 // current table if a running agent has it. Otherwise it uses the last known table for a pull, and returns an
 // error for a push.
 func (e *hostedRegistry) rolesFor(conn tls.ConnectionState, isPush bool) (*catalogv1.Access, error) {
+	// reason is why the current table is not available.
 	reason := errNoAgent
-	if a := e.agent(); a != nil && a.member.AccessInDoubt() {
-		reason = errSuspended
-	} else if a != nil {
-		reason = a.member.CheckRoles()
+	if a := e.agent(); a != nil {
+		if a.member.AccessInDoubt() {
+			reason = errSuspended
+		} else {
+			reason = a.member.CheckRoles()
+		}
 		if reason == nil {
 			return a.Node.Catalog().Access(), nil
 		}
 	}
+
 	table := e.lastRoles.Load()
 	if isPush || table == nil || e.pulls.InDoubt() {
 		return nil, errors.New(wording.Of(reason))
@@ -267,13 +275,19 @@ func (e *hostedRegistry) persistRoles(ctx context.Context, groupMember *member.M
 	stored := e.lastRoles.Load()
 	for {
 		var retry <-chan time.Time
-		known := groupMember.CheckRoles() == nil
-		if table := cmp.Or(pull.Without(groupMember.Catalog().Access()), emptyTable); known && !proto.Equal(table, stored) {
+		areRolesKnown := groupMember.CheckRoles() == nil
+		table := cmp.Or(pull.Without(groupMember.Catalog().Access()), emptyTable)
+		if areRolesKnown && !proto.Equal(table, stored) {
 			e.lastRoles.Store(table)
-			data, err := protojson.Marshal(table)
 			stored = table
-			if err != nil || atomicfile.Replace(path, data, 0o600) != nil {
-				_ = os.Remove(path) // the old file may admit somebody who is revoked now
+
+			data, err := protojson.Marshal(table)
+			if err == nil {
+				err = atomicfile.Replace(path, data, 0o600)
+			}
+			if err != nil {
+				// The old file may admit somebody who is revoked now, so it must not stay.
+				_ = os.Remove(path)
 				stored = nil
 				retry = time.After(time.Minute)
 			}

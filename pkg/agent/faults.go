@@ -21,7 +21,8 @@ func (a *Agent) watchFaults(ctx context.Context) {
 	defer stop()
 
 	var previous []faults.Fault
-	for loggedAt := time.Now(); ; {
+	loggedAt := time.Now()
+	for {
 		current := a.faults.All()
 		isRepeatDue := time.Since(loggedAt) >= faultRepeatInterval
 		for _, f := range current {

@@ -48,7 +48,9 @@ func (a *Agent) resolveNames(ctx context.Context, req any) error {
 	if a.Config.Headquarters() {
 		isPushed = func(ref catalog.Ref) bool { return a.admin.IsPushed(ctx, ref) }
 	}
-	resolveErr := a.overview.UnderstandPushes(req, isPushed) // the check of roles needs the names in any case
+
+	// The names are resolved even if the sync has failed, because the check of roles needs them in any case.
+	resolveErr := a.overview.UnderstandPushes(req, isPushed)
 	return cmp.Or(syncErr, resolveErr)
 }
 

@@ -30,10 +30,10 @@ const maxWebhookBody = 4 << 20
 // future.
 func (a *Agent) webhookHandler(parse func([]byte) ([]registry.Event, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		if a.webhookSecret != "" && subtle.ConstantTimeCompare([]byte(r.Header.Get("Authorization")),
-			[]byte(a.webhookSecret)) != 1 {
+		authorization := r.Header.Get("Authorization")
+		if a.webhookSecret != "" && subtle.ConstantTimeCompare([]byte(authorization), []byte(a.webhookSecret)) != 1 {
 			why := "the header Authorization is not the text of webhook.secretFile"
-			if r.Header.Get("Authorization") == "" {
+			if authorization == "" {
 				why = "there is no header Authorization with the text of webhook.secretFile"
 			}
 			a.publisher.WebhookRefused(telemetry.RefusedSecret, why, r.RemoteAddr)
@@ -43,10 +43,9 @@ func (a *Agent) webhookHandler(parse func([]byte) ([]registry.Event, error)) htt
 
 		body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxWebhookBody))
 		if tooLarge := new(http.MaxBytesError); errors.As(err, &tooLarge) {
-			a.publisher.WebhookRefused(telemetry.RefusedSize, fmt.Sprintf("the body has more than %d bytes",
-				tooLarge.Limit), r.RemoteAddr)
-			http.Error(w, fmt.Sprintf("the body has more than %d bytes", tooLarge.Limit),
-				http.StatusRequestEntityTooLarge)
+			why := fmt.Sprintf("the body has more than %d bytes", tooLarge.Limit)
+			a.publisher.WebhookRefused(telemetry.RefusedSize, why, r.RemoteAddr)
+			http.Error(w, why, http.StatusRequestEntityTooLarge)
 			return
 		}
 		if err != nil {
@@ -87,14 +86,26 @@ func (a *Agent) handleWebhook(ctx context.Context, parse func([]byte) ([]registr
 	return err
 }
 
-// handleEvent queues the tag or the digest that an event names.
+// isIgnoredEvent reports whether an event needs no action. This applies to the agent's own requests, tags and
+// repositories, to proxy caches, and to all events at a site without a registry.
+func (a *Agent) isIgnoredEvent(ev registry.Event) bool {
+	if a.Registry == nil {
+		return true
+	}
+
+	isOwnContent := registry.IsHoldTag(ev.Tag) ||
+		desired.OwnRepository(ev.Repository) ||
+		registry.IsPlaceholder(ev.Repository, ev.Tag, ev.Digest)
+	return isOwnContent || ev.UserAgent == userAgent(a.Version) || a.Registry.InProxyCache(ev.Repository)
+}
+
+// handleEvent adds the tag or the digest of an event to the work queue.
 func (a *Agent) handleEvent(ctx context.Context, ev registry.Event) {
-	if a.Registry == nil || registry.IsHoldTag(ev.Tag) || desired.OwnRepository(ev.Repository) ||
-		registry.IsPlaceholder(ev.Repository, ev.Tag, ev.Digest) || ev.UserAgent == userAgent(a.Version) ||
-		a.Registry.InProxyCache(ev.Repository) {
+	if a.isIgnoredEvent(ev) {
 		return
 	}
 	a.pins.RecordPush(ev)
+
 	eventTime := ev.Time
 	if now := a.env.Now(); eventTime.IsZero() || eventTime.After(now) {
 		eventTime = now
@@ -105,8 +116,10 @@ func (a *Agent) handleEvent(ctx context.Context, ev registry.Event) {
 	}
 
 	_, isFallbackTag := registry.IsFallbackTag(ev.Tag)
-	switch key := (queue.Key{Repository: ev.Repository, Tag: ev.Tag}); {
+	key := queue.Key{Repository: ev.Repository, Tag: ev.Tag}
+	switch {
 	case isFallbackTag:
+		// A fallback tag lists the referrers of a manifest, such as its signatures.
 		if !a.publisher.ExpectChange(key, change, 0) {
 			a.publisher.QueueChanged(ctx, key)
 		}
@@ -119,7 +132,7 @@ func (a *Agent) handleEvent(ctx context.Context, ev registry.Event) {
 			a.refs.NotePush(ref, refs.Push{At: eventTime, Digest: ev.Digest, Actor: ev.Actor, ByAgent: byAgent})
 			a.history.StorePush(ref, ev.Digest, eventTime)
 			if isOwnPut {
-				return // the delivery has read the tag already
+				return // The delivery has already read the tag.
 			}
 		}
 

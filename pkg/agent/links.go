@@ -18,12 +18,14 @@ func (a *Agent) openPeers() (err error) {
 	if a.meter, err = traffic.OpenMeter(a.env, a.Store.Store, a.Logger); err != nil {
 		return err
 	}
-	a.Peers = peers.NewPeers(a.env, a.Identity, a.Config.Group, a.statsHandlerFor, func(addr string, c net.Conn) net.Conn {
-		if a.Config.Headquarters() { // it has no link to a parent
-			return c
+
+	countBytes := func(addr string, conn net.Conn) net.Conn {
+		if a.Config.Headquarters() {
+			return conn // Headquarters has no link to a parent, so there is nothing to measure.
 		}
-		return a.meter.Count(c, func() bool { return a.isMemberAddress(addr) })
-	})
+		return a.meter.Count(conn, func() bool { return a.isMemberAddress(addr) })
+	}
+	a.Peers = peers.NewPeers(a.env, a.Identity, a.Config.Group, a.statsHandlerFor, countBytes)
 	return nil
 }
 
@@ -40,7 +42,14 @@ func (a *Agent) statsHandlerFor(addr string) stats.Handler {
 
 // isMemberAddress reports whether addr is the fabric address of a member of this site's group.
 func (a *Agent) isMemberAddress(addr string) bool {
-	r := a.Node.Roster()
-	return addr == r.RootAddr || slices.ContainsFunc(r.Members, func(p tree.Peer) bool { return p.Addr == addr }) ||
-		slices.ContainsFunc(a.Node.Catalog().Members(), func(m *catalogv1.Member) bool { return m.GetFabricAddress() == addr })
+	roster := a.Node.Roster()
+	if addr == roster.RootAddr {
+		return true
+	}
+	if slices.ContainsFunc(roster.Members, func(p tree.Peer) bool { return p.Addr == addr }) {
+		return true
+	}
+
+	hasAddress := func(m *catalogv1.Member) bool { return m.GetFabricAddress() == addr }
+	return slices.ContainsFunc(a.Node.Catalog().Members(), hasAddress)
 }

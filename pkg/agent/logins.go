@@ -26,11 +26,16 @@ import (
 // handles their calls. That server offers only the services for people, and it verifies the token of a call
 // before it reads the request.
 
+// maxLoginStreams is the maximum number of concurrent calls on one connection to the server for logins.
+const maxLoginStreams = 100
+
 // loginOptions returns the options of the server for people who log in.
 func (a *Agent) loginOptions() []grpc.ServerOption {
 	return []grpc.ServerOption{
-		grpc.Creds(loginCredentials{halfopen.NewSet(maxHandshakes)}), grpc.InTapHandle(a.authenticate),
-		grpc.MaxHeaderListSize(2 * login.MaxToken), grpc.MaxConcurrentStreams(100),
+		grpc.Creds(loginCredentials{halfopen.NewSet(maxHandshakes)}),
+		grpc.InTapHandle(a.authenticate),
+		grpc.MaxHeaderListSize(2 * login.MaxToken),
+		grpc.MaxConcurrentStreams(maxLoginStreams),
 		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionIdle: a.handshakeTimeout()}),
 	}
 }
@@ -66,7 +71,11 @@ func (a *Agent) authenticate(ctx context.Context, call *tap.Info) (context.Conte
 // use.
 func (a *Agent) loginRequired(reason string) error {
 	st := status.New(codes.Unauthenticated, reason)
-	details := &adminv1.LoginRequired{Issuer: a.Login.Issuer(), ClientId: a.Login.ClientID(), Scopes: a.Config.OIDC.Scopes}
+	details := &adminv1.LoginRequired{
+		Issuer:   a.Login.Issuer(),
+		ClientId: a.Login.ClientID(),
+		Scopes:   a.Config.OIDC.Scopes,
+	}
 	if detailed, err := st.WithDetails(details); err == nil {
 		st = detailed
 	}
@@ -81,18 +90,25 @@ type loginCredentials struct{ unidentified *halfopen.Set }
 // loginAuthInfo is the credentials.AuthInfo of one connection to the server for logins.
 type loginAuthInfo struct {
 	credentials.CommonAuthInfo
+
+	// markIdentified removes the connection from the set of unidentified clients.
 	markIdentified func()
 }
 
 // AuthType implements credentials.AuthInfo.
 func (loginAuthInfo) AuthType() string { return "login" }
 
-// ServerHandshake implements credentials.TransportCredentials.
-func (u loginCredentials) ServerHandshake(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	u.unidentified.Add(conn)
-	identified := sync.OnceFunc(func() { u.unidentified.Remove(conn) })
-	return loginConn{conn, identified}, loginAuthInfo{
-		credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity}, identified}, nil
+// ServerHandshake implements credentials.TransportCredentials. It adds the connection to the set of unidentified
+// clients, where it stays until it presents a valid token or is closed.
+func (c loginCredentials) ServerHandshake(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	c.unidentified.Add(conn)
+	leaveSet := sync.OnceFunc(func() { c.unidentified.Remove(conn) })
+
+	info := loginAuthInfo{
+		CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity},
+		markIdentified: leaveSet,
+	}
+	return loginConn{conn, leaveSet}, info, nil
 }
 
 // loginConn is a connection that leaves the set of unidentified clients when it is closed.
@@ -118,7 +134,7 @@ func (loginCredentials) Info() credentials.ProtocolInfo {
 }
 
 // Clone implements credentials.TransportCredentials.
-func (u loginCredentials) Clone() credentials.TransportCredentials { return u }
+func (c loginCredentials) Clone() credentials.TransportCredentials { return c }
 
 // OverrideServerName implements credentials.TransportCredentials.
 func (loginCredentials) OverrideServerName(string) error { return nil }

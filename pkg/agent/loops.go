@@ -14,10 +14,17 @@ type loop = func(ctx context.Context)
 // runWithCatalog.
 func (a *Agent) loops() []loop {
 	loops := []loop{
-		a.runWithCatalog, a.health.Run, a.follower.FollowRoster, a.loader.Run, a.watchFaults, a.space.Run,
+		a.runWithCatalog,
+		a.health.Run,
+		a.follower.FollowRoster,
+		a.loader.Run,
+		a.watchFaults,
+		a.space.Run,
 		a.recorder.Run,
 	}
+	// These loops have effects outside the agent, so they must pause while headquarters is suspended.
 	suspendable := []loop{a.rollouts.Run, a.applyInitialAccess}
+
 	if len(a.Config.Notify) > 0 {
 		loops = append(loops, a.sendNotifications)
 	}
@@ -49,9 +56,20 @@ func (a *Agent) loops() []loop {
 
 	// These loops need a registry.
 	if a.Registry != nil {
-		loops = append(loops, a.monitor.Run, a.sweeper.Run, a.health.WatchAccount, a.projects.Run, a.projects.WatchExternalURL,
-			a.compareForBalancer)
-		suspendable = append(suspendable, a.sweeper.WatchRecent, a.history.KeepMarker, a.webhooks.Run, a.auditor.ScrubForever)
+		loops = append(loops,
+			a.monitor.Run,
+			a.sweeper.Run,
+			a.health.WatchAccount,
+			a.projects.Run,
+			a.projects.WatchExternalURL,
+			a.compareForBalancer,
+		)
+		suspendable = append(suspendable,
+			a.sweeper.WatchRecent,
+			a.history.KeepMarker,
+			a.webhooks.Run,
+			a.auditor.ScrubForever,
+		)
 	}
 	if r := a.embedded.readiness; r != nil && !r.isOnlyMember {
 		loops = append(loops, a.awaitCatchUp)
@@ -100,8 +118,15 @@ func (a *Agent) runWithCatalog(ctx context.Context) {
 	if a.Registry != nil {
 		// This loop need not be suspended, because only deliveries give it work.
 		loops = append(loops, a.deliverer.Dates.Run)
-		suspendable = append(suspendable, a.reconciler.Work, a.missing.Run, a.history.CountExisting,
-			a.publisher.CheckAnnounced, a.pins.PinPushes, a.sharing.Run, a.harborGuard.Run)
+		suspendable = append(suspendable,
+			a.reconciler.Work,
+			a.missing.Run,
+			a.history.CountExisting,
+			a.publisher.CheckAnnounced,
+			a.pins.PinPushes,
+			a.sharing.Run,
+			a.harborGuard.Run,
+		)
 	}
 	if a.Registry != nil && !a.Config.Headquarters() {
 		loops = append(loops, a.leftovers.Run)

@@ -44,13 +44,14 @@ func (a *Agent) openNode() (err error) {
 // so the node reaches the parts through callbacks. No part exists yet, so each callback looks up its part when
 // it is called.
 func (a *Agent) treeConfig() tree.Config {
-	c := a.Config
-	treeCfg := setup.ConfiguredTree(c)
+	cfg := a.Config
+	treeCfg := setup.ConfiguredTree(cfg)
 	treeCfg.Incarnation = a.Store.Incarnation()
 	treeCfg.Version = a.Version
 	treeCfg.Trust = a.trust
-	treeCfg.Trust.Replaced = func(s *trust.Signer, d *trust.Document) { setup.LogSigningKeys(a.Calls, c, s, d) }
-	treeCfg.RegistryURLs = serving.URLs(c)
+	treeCfg.Trust.Replaced = func(s *trust.Signer, d *trust.Document) { setup.LogSigningKeys(a.Calls, cfg, s, d) }
+	treeCfg.RegistryURLs = serving.URLs(cfg)
+
 	treeCfg.Dial = a.Peers.Conn
 	treeCfg.DialTunnel = a.Peers.Tunnel
 	treeCfg.AuthorizePeer = func(ctx context.Context, group, site string) error {
@@ -61,25 +62,33 @@ func (a *Agent) treeConfig() tree.Config {
 	treeCfg.Referrers = func(ctx context.Context, ref catalog.Ref, digest string) ([]*catalogv1.Descriptor, error) {
 		return a.publisher.FormerReferrers(ctx, ref, digest)
 	}
-	treeCfg.Unlisted = func(snap *catalog.Snapshot, limit int) ([]catalog.Ref, error) { return a.refs.Unlisted(snap, limit) }
+	treeCfg.Unlisted = func(snap *catalog.Snapshot, limit int) ([]catalog.Ref, error) {
+		return a.refs.Unlisted(snap, limit)
+	}
 	treeCfg.HoldsSubscription = func(snap *catalog.Snapshot) bool { return a.desired.HoldsSubscription(snap) }
 	treeCfg.AwaitsRestore = a.boot.AwaitsRestore
 	treeCfg.OnParent = a.parentChanged
-	treeCfg.ServeTunnel, treeCfg.TunnelOptions = a.serveTunnel, a.tunnelOptions()
+	treeCfg.ServeTunnel = a.serveTunnel
+	treeCfg.TunnelOptions = a.tunnelOptions()
 
 	treeCfg.Timeouts = a.opts.Timeouts
 	treeCfg.Logger = a.Logger
 	treeCfg.Registerer = a.Metrics
 	treeCfg.Env = a.env
+
+	// With TLS, raft accepts only the certificates of this group's sites.
 	if a.Identity != nil {
-		isMember := func(id identity.ID) error {
-			if id.Group != c.Group || id.Site == "" {
-				return fmt.Errorf("%s is not a member of group %s", id, c.Group)
+		checkMember := func(id identity.ID) error {
+			if id.Group != cfg.Group || id.Site == "" {
+				return fmt.Errorf("%s is not a member of group %s", id, cfg.Group)
 			}
 			return nil
 		}
-		treeCfg.RaftServerTLS, treeCfg.RaftClientTLS = a.Identity.ServerTLS(), a.Identity.ClientTLS(isMember)
-		treeCfg.WatchConn = func(c *tls.Conn) net.Conn { return a.Identity.Watch(c, c.NetConn(), c.ConnectionState(), isMember) }
+		treeCfg.RaftServerTLS = a.Identity.ServerTLS()
+		treeCfg.RaftClientTLS = a.Identity.ClientTLS(checkMember)
+		treeCfg.WatchConn = func(conn *tls.Conn) net.Conn {
+			return a.Identity.Watch(conn, conn.NetConn(), conn.ConnectionState(), checkMember)
+		}
 	}
 	return treeCfg
 }

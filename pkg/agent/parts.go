@@ -42,7 +42,10 @@ func (a *Agent) build() error {
 
 	// The deprecated fields of Agent refer to the parts.
 	a.setReleasedFields()
-	a.Queue = &releasedQueue{a.queue, func() int { return a.queue.Waiting(queue.OlderTags) }}
+	a.Queue = &releasedQueue{
+		Queue:  a.queue,
+		InLine: func() int { return a.queue.Waiting(queue.OlderTags) },
+	}
 	return nil
 }
 

@@ -86,7 +86,12 @@ func (a *Agent) newAdminServer(base *admin.Base, releases *promotion.Turns, sett
 			Metrics:      a.Metrics,
 			ProfileCPU:   a.opts.ProfileCPU,
 		},
-		CatalogHandlers: &admin.CatalogHandlers{Base: base, Boot: a.loader, Desired: a.desired, Leftovers: a.leftovers},
+		CatalogHandlers: &admin.CatalogHandlers{
+			Base:      base,
+			Boot:      a.loader,
+			Desired:   a.desired,
+			Leftovers: a.leftovers,
+		},
 		EventHandlers:   &admin.EventHandlers{Base: base, Recorder: a.recorder},
 		GroupHandlers:   groups,
 		LinkHandlers:    &admin.LinkHandlers{Base: base, Commands: a.budgetCommands, Traffic: a.links},

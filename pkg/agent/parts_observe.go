@@ -68,9 +68,14 @@ func (a *Agent) buildLinks() error {
 		Meter:    a.meter,
 		Capacity: a.sites.Fetcher.LinkRate,
 		Logger:   a.Logger,
-		Backlog:  &traffic.Backlog{Refs: a.refs, Desired: a.desired, Store: a.Store.Store, Saving: a.deltas.Saving},
-		Stored:   &traffic.StoredRate{Fetcher: a.sites.Fetcher, Store: a.Store, Env: a.env},
-		Limits:   func() (download, upload int64) { return bitsPerSecond(a.download), bitsPerSecond(a.upload) },
+		Backlog: &traffic.Backlog{
+			Refs:    a.refs,
+			Desired: a.desired,
+			Store:   a.Store.Store,
+			Saving:  a.deltas.Saving,
+		},
+		Stored: &traffic.StoredRate{Fetcher: a.sites.Fetcher, Store: a.Store, Env: a.env},
+		Limits: func() (download, upload int64) { return bitsPerSecond(a.download), bitsPerSecond(a.upload) },
 	}
 	a.links.Stored.Restore()
 	return a.Metrics.Register(a.links)

@@ -285,10 +285,13 @@ func (a *Agent) claimNames() error {
 	if a.Names.Rules == nil {
 		return nil
 	}
-	for _, repo := range append([]string{registry.MarkerRepository, registry.ScratchRepository, registry.HeldRepository}, repos...) {
-		if has, err := a.refs.HasTags(repo); err != nil {
+	ownRepos := []string{registry.MarkerRepository, registry.ScratchRepository, registry.HeldRepository}
+	for _, repo := range append(ownRepos, repos...) {
+		hasTags, err := a.refs.HasTags(repo)
+		if err != nil {
 			return err
-		} else if has || desired.OwnRepository(repo) {
+		}
+		if hasTags || desired.OwnRepository(repo) {
 			a.Names.Claim(repo)
 		}
 	}
