@@ -134,7 +134,7 @@ func (r *Health) addUploadFailure(c *conditions) {
 }
 
 func (r *Health) addSettings(c *conditions) {
-	if site := setup.IgnoresTags(r.Config, r.Desired); site != "" {
+	if site := setup.MemberIgnoringTags(r.Config, r.Desired); site != "" {
 		c.add(causes.New(cause.ConfigurationDiffers, sentence.New("tags-ignored", "subscribe.tags is set, but the agent of %s "+
 			"is too old for it, so the group may get all tags; upgrade that agent", site), causes.Upgrade(site)))
 	}

@@ -69,8 +69,8 @@ func Warnings(cfg *config.Config) []config.Warning {
 	}
 	if dir := cfg.Authority.Dir; dir != "" {
 		_, err := identity.LoadAuthority(dir, cfg.TLS.TrustDomain)
-		_, missing := os.Stat(filepath.Join(dir, identity.CACertFile))
-		if err != nil && (!errors.Is(missing, fs.ErrNotExist) || len(cfg.Raft.Members) < 2) { // else another member sends it
+		_, statErr := os.Stat(filepath.Join(dir, identity.CACertFile))
+		if err != nil && (!errors.Is(statErr, fs.ErrNotExist) || len(cfg.Raft.Members) < 2) { // else another member sends it
 			fix := "correct authority.dir"
 			if errors.Is(err, identity.ErrNotYetValid) {
 				fix = FixEarlyAuthority
@@ -82,7 +82,7 @@ func Warnings(cfg *config.Config) []config.Warning {
 			})
 		}
 	}
-	return append(append(warnings, warnRegistryCert(cfg)...), readableSecrets(cfg)...)
+	return append(append(warnings, warnRegistryCert(cfg)...), warnReadableSecrets(cfg)...)
 }
 
 // FixEarlyAuthority is what a person does about a certificate authority that is not valid yet.
@@ -130,21 +130,21 @@ func checkRegistryConfig(r config.Registry) error {
 	if r.Type == "none" {
 		return nil
 	}
-	rc := ConfiguredRegistry(r)
+	clientConfig := ConfiguredRegistry(r)
 	if r.Type == "embedded" {
-		rc.URL = "http://127.0.0.1" // the real one is known once it listens
+		clientConfig.URL = "http://127.0.0.1" // the real one is known once it listens
 	}
-	_, err := registry.New(rc)
+	_, err := registry.New(clientConfig)
 	return err
 }
 
 func checkTreeConfig(cfg *config.Config) error {
-	tc := ConfiguredTree(cfg)
-	tc.Incarnation = "unknown" // it is in the data directory
-	tc.Dial = func(context.Context, string) (grpc.ClientConnInterface, error) {
+	treeConfig := ConfiguredTree(cfg)
+	treeConfig.Incarnation = "unknown" // it is in the data directory
+	treeConfig.Dial = func(context.Context, string) (grpc.ClientConnInterface, error) {
 		return nil, errors.New("not connected")
 	}
-	return tree.Check(tc)
+	return tree.Check(treeConfig)
 }
 
 // Faults returns the faults of a configuration, and of the access file that it names.

@@ -15,7 +15,7 @@ import (
 // CheckData returns an error if a new site can't use its data directory, because another site did. A raft log names the members
 // of its group, so under another name the agent never gets a root. What can't be read is left to the agent, which
 // reports it.
-func CheckData(dataDir, site string, founds bool) error {
+func CheckData(dataDir, site string, foundsGroup bool) error {
 	members, err := tree.MembersIn(dataDir)
 	if errors.Is(err, tree.ErrInUse) {
 		return fmt.Errorf("an agent uses the data directory %s; stop it first, or choose another one with --data-dir", dataDir)
@@ -26,8 +26,8 @@ func CheckData(dataDir, site string, founds bool) error {
 	}
 	was := "site " + members[incarnation]
 	switch {
-	case members[incarnation] != "" && (founds || len(members) == 1): // else the other members may let it in again
-	case founds:
+	case members[incarnation] != "" && (foundsGroup || len(members) == 1): // else the other members may let it in again
+	case foundsGroup:
 		was = "a former member of the group of " + strings.Join(slices.Sorted(maps.Values(members)), ", ")
 	default:
 		return nil

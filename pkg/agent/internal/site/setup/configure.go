@@ -43,32 +43,32 @@ func peersDir(c *config.Config) string {
 
 // ConfiguredRegistry returns the part of the registry client's configuration that follows from the file. An
 // embedded registry's address is known once it listens.
-func ConfiguredRegistry(r config.Registry) registry.Config {
-	rc := registry.Config{
-		Type:               r.Type,
-		URL:                r.URL,
-		TokenService:       r.TokenService,
-		Username:           r.Username,
-		CAFile:             r.CAFile,
-		InsecureSkipVerify: r.InsecureSkipVerify,
+func ConfiguredRegistry(settings config.Registry) registry.Config {
+	clientConfig := registry.Config{
+		Type:               settings.Type,
+		URL:                settings.URL,
+		TokenService:       settings.TokenService,
+		Username:           settings.Username,
+		CAFile:             settings.CAFile,
+		InsecureSkipVerify: settings.InsecureSkipVerify,
 	}
-	if r.Type == "embedded" {
-		rc.Type = registry.TypeOCI
+	if settings.Type == "embedded" {
+		clientConfig.Type = registry.TypeOCI
 	}
-	if r.PasswordFile != "" {
-		rc.Password = func() (string, error) {
-			b, err := files.ReadFile(r.PasswordFile)
+	if settings.PasswordFile != "" {
+		clientConfig.Password = func() (string, error) {
+			b, err := files.ReadFile(settings.PasswordFile)
 			return textfile.Value(b), err
 		}
 	}
-	if r.PasswordFile != "" && r.Type == registry.TypeHarbor { // "fanoutctl harbor setup" touches the file
-		rc.PasswordWritten = func() time.Time {
-			info, err := os.Stat(r.PasswordFile)
+	if settings.PasswordFile != "" && settings.Type == registry.TypeHarbor { // "fanoutctl harbor setup" touches the file
+		clientConfig.PasswordWritten = func() time.Time {
+			info, err := os.Stat(settings.PasswordFile)
 			if err != nil {
 				return time.Time{}
 			}
 			return info.ModTime()
 		}
 	}
-	return rc
+	return clientConfig
 }

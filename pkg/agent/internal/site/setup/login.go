@@ -13,27 +13,27 @@ import (
 // LoadLogin returns the issuer where people log in; nil: none is configured. It reads files, and asks the issuer
 // nothing.
 func LoadLogin(e *env.Env, cfg *config.Config) (*login.Provider, error) {
-	o := cfg.OIDC
-	if !o.Enabled() {
+	oidc := cfg.OIDC
+	if !oidc.Enabled() {
 		return nil, nil
 	}
-	c := login.Config{
-		Issuer:        o.Issuer,
-		ClientID:      o.ClientID,
-		CAFile:        o.CAFile,
-		UsernameClaim: o.UsernameClaim,
-		TeamsClaim:    o.TeamsClaim,
-		Scopes:        o.Scopes,
+	loginConfig := login.Config{
+		Issuer:        oidc.Issuer,
+		ClientID:      oidc.ClientID,
+		CAFile:        oidc.CAFile,
+		UsernameClaim: oidc.UsernameClaim,
+		TeamsClaim:    oidc.TeamsClaim,
+		Scopes:        oidc.Scopes,
 		Env:           e,
 	}
-	if o.ClientSecretFile != "" {
-		secret, err := files.ReadFile(o.ClientSecretFile)
+	if oidc.ClientSecretFile != "" {
+		secret, err := files.ReadFile(oidc.ClientSecretFile)
 		if err != nil {
 			return nil, fmt.Errorf("reading oidc.clientSecretFile: %w", err)
 		}
-		c.ClientSecret = textfile.Value(secret)
+		loginConfig.ClientSecret = textfile.Value(secret)
 	}
-	p, err := login.New(c)
+	p, err := login.New(loginConfig)
 	if err != nil {
 		return nil, fmt.Errorf("reading oidc.caFile: %w", err)
 	}

@@ -34,34 +34,34 @@ type RegistryAccess struct {
 // LoadRegistryAccess reads the certificate and the users of the embedded registry. id may be nil. table returns the
 // roles of users with a certificate.
 func LoadRegistryAccess(
-	cfg *config.Config, id *identity.Source, table func(cs tls.ConnectionState, push bool) (*catalogv1.Access, error),
+	cfg *config.Config, id *identity.Source, accessTable func(cs tls.ConnectionState, push bool) (*catalogv1.Access, error),
 	log *slog.Logger,
-) (a RegistryAccess, err error) {
-	r := cfg.Registry
-	if r.Type != "embedded" {
-		return a, nil
+) (result RegistryAccess, err error) {
+	settings := cfg.Registry
+	if settings.Type != "embedded" {
+		return result, nil
 	}
-	if r.TLS.Cert != "" {
+	if settings.TLS.Cert != "" {
 		pair, err := files.NewReloaded(log, func(contents [][]byte) (*tls.Certificate, error) {
 			cert, err := tls.X509KeyPair(contents[0], contents[1])
 			return &cert, err
-		}, r.TLS.Cert, r.TLS.Key)
+		}, settings.TLS.Cert, settings.TLS.Key)
 		if err != nil {
-			return a, fmt.Errorf("loading registry.tls: %w", err)
+			return result, fmt.Errorf("loading registry.tls: %w", err)
 		}
-		a.Cert = pair.Get
-		a.TLS = &tls.Config{
+		result.Cert = pair.Get
+		result.TLS = &tls.Config{
 			MinVersion:     tls.VersionTLS12,
 			GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return pair.Get(), nil },
 		}
 	}
-	if !r.Auth.Enabled() {
-		return a, nil
+	if !settings.Auth.Enabled() {
+		return result, nil
 	}
-	a.Auth = &registry.EmbeddedAuth{Htpasswd: r.Auth.Htpasswd, AnonymousPull: r.Auth.AnonymousPull}
+	result.Auth = &registry.EmbeddedAuth{Htpasswd: settings.Auth.Htpasswd, AnonymousPull: settings.Auth.AnonymousPull}
 	if id != nil {
-		if a.TLS == nil {
-			a.TLS = &tls.Config{
+		if result.TLS == nil {
+			result.TLS = &tls.Config{
 				MinVersion: tls.VersionTLS12,
 				GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 					cert, _ := id.RegistryCertificate()
@@ -69,8 +69,8 @@ func LoadRegistryAccess(
 				},
 			}
 		}
-		a.TLS.ClientAuth = tls.RequestClientCert
-		a.Auth.Certificate = func(cs tls.ConnectionState, repository string, push bool) error {
+		result.TLS.ClientAuth = tls.RequestClientCert
+		result.Auth.Certificate = func(cs tls.ConnectionState, repository string, push bool) error {
 			user, err := certificateUser(id, cfg.Group, cs)
 			if err != nil {
 				return err
@@ -80,30 +80,30 @@ func LoadRegistryAccess(
 				action.Verb = access.Publish
 				action.Repositories = []string{repository}
 			}
-			roles, err := table(cs, push)
+			roles, err := accessTable(cs, push)
 			if err != nil {
 				return err
 			}
 			return access.Check(roles, user, action)
 		}
 	}
-	return a, CheckUsers(r.Auth.Htpasswd)
+	return result, CheckUsers(settings.Auth.Htpasswd)
 }
 
-// openKey is the key in the store of the result of RegistryOpenSince.
-const openKey = "registry-open"
+// openSinceKey is the key in the store of the result of RegistryOpenSince.
+const openSinceKey = "registry-open"
 
 // RegistryOpenSince returns since when everybody can push to the embedded registry: since the first start of the
 // agent that found it open. It is zero if a push needs a login.
 func RegistryOpenSince(cfg *config.Config, s naming.Store) (since time.Time, err error) {
-	if err := s.ReadValue(openKey, &since); err != nil || cfg.OpenRegistry() != since.IsZero() {
+	if err := s.ReadValue(openSinceKey, &since); err != nil || cfg.OpenRegistry() != since.IsZero() {
 		return since, err
 	}
 	if !since.IsZero() {
-		return time.Time{}, s.PutValue(openKey, nil)
+		return time.Time{}, s.PutValue(openSinceKey, nil)
 	}
 	since = time.Now()
-	return since, s.WriteValue(openKey, since)
+	return since, s.WriteValue(openSinceKey, since)
 }
 
 // CheckUsers checks the file registry.auth.htpasswd.

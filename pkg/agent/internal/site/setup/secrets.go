@@ -9,9 +9,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// readableSecrets returns a warning for each file with a key, password or secret that all users of the machine can
+// warnReadableSecrets returns a warning for each file with a key, password or secret that all users of the machine can
 // read.
-func readableSecrets(cfg *config.Config) (warnings []config.Warning) {
+func warnReadableSecrets(cfg *config.Config) (warnings []config.Warning) {
 	type secret struct{ key, file string }
 	files := []secret{
 		{"tls.key", cfg.TLS.Key}, {"http.tls.key", cfg.HTTP.TLS.Key},
@@ -25,7 +25,7 @@ func readableSecrets(cfg *config.Config) (warnings []config.Warning) {
 		files = append(files, secret{"rollouts.logins", l.TokenFile}, secret{"rollouts.logins", l.PasswordFile})
 	}
 	for _, f := range files {
-		if f.file != "" && !mounted(f.file) && readableByAll(f.file) {
+		if f.file != "" && !isMountedSecret(f.file) && isReadableByAll(f.file) {
 			warnings = append(warnings, config.Warning{
 				Problem: fmt.Sprintf("all users of this machine can read %s, the file of %s", f.file, f.key),
 				Fix:     "let only the agent's user read it: give it to that user, and run chmod 600 " + f.file,
@@ -35,16 +35,16 @@ func readableSecrets(cfg *config.Config) (warnings []config.Warning) {
 	return warnings
 }
 
-// mounted reports whether a file is a secret that Kubernetes or Docker mounted into a container. Kubernetes gives them
+// isMountedSecret reports whether a file is a secret that Kubernetes or Docker mounted into a container. Kubernetes gives them
 // mode 0644 by default, and there are no other users who could read them. Its files are links into a directory ..data.
-func mounted(file string) bool {
+func isMountedSecret(file string) bool {
 	target, err := os.Readlink(file)
 	return err == nil && strings.HasPrefix(target, "..data/") || strings.HasPrefix(file, "/run/secrets/")
 }
 
-// readableByAll reports whether users who are neither the owner nor in the group of a file can read it. They also need
+// isReadableByAll reports whether users who are neither the owner nor in the group of a file can read it. They also need
 // to pass all directories above it.
-func readableByAll(file string) bool {
+func isReadableByAll(file string) bool {
 	path, err := filepath.Abs(file)
 	if err == nil {
 		path, err = filepath.EvalSymlinks(path)
@@ -52,9 +52,9 @@ func readableByAll(file string) bool {
 	if err != nil {
 		return false // the agent can't read it either, and says so
 	}
-	for need := os.FileMode(0o004); ; need = 0o001 {
+	for neededBit := os.FileMode(0o004); ; neededBit = 0o001 {
 		info, err := os.Stat(path)
-		if err != nil || info.Mode().Perm()&need == 0 {
+		if err != nil || info.Mode().Perm()&neededBit == 0 {
 			return false
 		}
 		above := filepath.Dir(path)

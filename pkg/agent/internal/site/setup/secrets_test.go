@@ -28,7 +28,7 @@ func TestReadableSecrets(t *testing.T) {
 		}
 		return file
 	}
-	if !readableByAll(put("open/file", 0o644, 0o755)) {
+	if !isReadableByAll(put("open/file", 0o644, 0o755)) {
 		t.Skip("others can't reach the directory for temporary files")
 	}
 	mount := put("mount/..2026/key", 0o644, 0o755)
@@ -45,7 +45,7 @@ func TestReadableSecrets(t *testing.T) {
 		cfg.TLS.Key, cfg.HTTP.TLS.Key, cfg.Registry.PasswordFile, cfg.Webhook.SecretFile = file, file, file, file
 		cfg.Notify = []config.Notify{{URLFile: file, SecretFile: file}}
 		cfg.Rollouts.Logins = []config.CheckLogin{{TokenFile: file}}
-		got := readableSecrets(cfg)
+		got := warnReadableSecrets(cfg)
 		if len(got) != map[bool]int{true: 7}[want] {
 			t.Errorf("%s: %v", file, got)
 		}

@@ -14,42 +14,42 @@ import (
 
 // NeedsRestart reports whether a configuration differs from the active one in more than Reload can change.
 func NeedsRestart(active, cfg *config.Config) bool {
-	now := *active
+	current := *active
 	next := *cfg
-	now.Limits.Download = next.Limits.Download
-	now.Limits.Upload = next.Limits.Upload
-	now.Faults = next.Faults
-	return !reflect.DeepEqual(now, next)
+	current.Limits.Download = next.Limits.Download
+	current.Limits.Upload = next.Limits.Upload
+	current.Faults = next.Faults
+	return !reflect.DeepEqual(current, next)
 }
 
 // DifferentSetting returns the key in which this site's file differs from the group's active settings; empty:
 // none does.
-func DifferentSetting(cfg *config.Config, v *desired.View) string {
-	in := groupconfig.Configured(v.Catalog().Settings())
+func DifferentSetting(cfg *config.Config, view *desired.View) string {
+	active := groupconfig.Configured(view.Catalog().Settings())
 	own := desired.Settings(cfg)
 	switch {
-	case in == nil:
+	case active == nil:
 		return ""
-	case !maps.Equal(in.GetLabels(), own.GetLabels()):
+	case !maps.Equal(active.GetLabels(), own.GetLabels()):
 		return "labels"
-	case !proto.Equal(in.GetSubscribe(), own.GetSubscribe()):
+	case !proto.Equal(active.GetSubscribe(), own.GetSubscribe()):
 		return "subscribe"
-	case !proto.Equal(in.GetPublish(), own.GetPublish()):
+	case !proto.Equal(active.GetPublish(), own.GetPublish()):
 		return "publish"
-	case !proto.Equal(in.GetDrift(), own.GetDrift()):
+	case !proto.Equal(active.GetDrift(), own.GetDrift()):
 		return "drift"
-	case v.Catalog().Level() >= feature.Lifecycle && !proto.Equal(in.GetHoldTime(), own.GetHoldTime()):
+	case view.Catalog().Level() >= feature.Lifecycle && !proto.Equal(active.GetHoldTime(), own.GetHoldTime()):
 		return "holds.duration"
-	case v.SharesDifferently():
+	case view.SharesDifferently():
 		return "registry.names or subscribe.platforms, though they share a storage"
 	}
 	return ""
 }
 
-// IgnoresTags returns a member of the group whose agent is too old for this site's subscribe.tags; empty: there is none.
+// MemberIgnoringTags returns a member of the group whose agent is too old for this site's subscribe.tags; empty: there is none.
 // Such a member delivers all tags. While it is root, the group's settings have no filter at all.
-func IgnoresTags(cfg *config.Config, v *desired.View) string {
-	if snap := v.Catalog(); cfg.Subscribe.Tags.Filter() != nil && snap.Level() < feature.Lifecycle {
+func MemberIgnoringTags(cfg *config.Config, view *desired.View) string {
+	if snap := view.Catalog(); cfg.Subscribe.Tags.Filter() != nil && snap.Level() < feature.Lifecycle {
 		for _, m := range snap.Members() {
 			if m.GetIncarnation() != "" && !m.GetRemoved() && m.GetLevel() < feature.Lifecycle && m.GetSite() != cfg.Site {
 				return m.GetSite()

@@ -20,34 +20,34 @@ type signingKey struct {
 }
 
 // LoadTrust reads the keys for signed records. A changed signing key is read again.
-func LoadTrust(cfg *config.Config, log *slog.Logger) (t tree.Trust, err error) {
-	c := cfg.Trust
-	if c.Root == "" {
-		return t, nil
+func LoadTrust(cfg *config.Config, log *slog.Logger) (keys tree.Trust, err error) {
+	settings := cfg.Trust
+	if settings.Root == "" {
+		return keys, nil
 	}
-	data, err := files.ReadFile(c.Root)
+	data, err := files.ReadFile(settings.Root)
 	if err != nil {
-		return t, fmt.Errorf("reading trust.root: %w", err)
+		return keys, fmt.Errorf("reading trust.root: %w", err)
 	}
-	if t.Roots, err = trust.DecodePublic(data); err != nil {
-		return t, fmt.Errorf("trust.root: %s: %w", c.Root, err)
+	if keys.Roots, err = trust.DecodePublic(data); err != nil {
+		return keys, fmt.Errorf("trust.root: %s: %w", settings.Root, err)
 	}
-	t.Signed = c.Records == "signed"
-	if c.Key == "" {
-		return t, nil
+	keys.Signed = settings.Records == "signed"
+	if settings.Key == "" {
+		return keys, nil
 	}
 	file, err := files.NewReloaded(log, func(contents [][]byte) (k signingKey, err error) {
-		k.signer, k.document, _, err = trust.DecodeSigning(t.Roots, contents[0])
+		k.signer, k.document, _, err = trust.DecodeSigning(keys.Roots, contents[0])
 		return k, err
-	}, c.Key)
+	}, settings.Key)
 	if err != nil {
-		return t, fmt.Errorf("trust.key: %s: %w", c.Key, err)
+		return keys, fmt.Errorf("trust.key: %s: %w", settings.Key, err)
 	}
-	t.Signing = func() (*trust.Signer, []byte, error) {
+	keys.Signing = func() (*trust.Signer, []byte, error) {
 		k := file.Get()
 		return k.signer, k.document, nil
 	}
-	return t, nil
+	return keys, nil
 }
 
 // LogSigningKeys adds to the log of calls that headquarters takes over another list of signing keys. fanoutctl trust

@@ -21,46 +21,46 @@ func chooseName(site, current string, others []*catalogv1.Member, results map[st
 		sharing    = []string{site}
 		configured []string
 		// lead counts the members with a name that use this registry, minus those with that name that use another one.
-		lead = map[string]int{current: 1}
+		votes = map[string]int{current: 1}
 		// absentHolder means that a member without a finding has the current name.
-		absentHolder bool
+		hasAbsentHolder bool
 	)
 	for _, m := range others {
 		name := desired.StorageWord(m.GetShared())
-		f := results[m.GetSite()]
+		result := results[m.GetSite()]
 		switch {
-		case f.member == nil:
-			absentHolder = absentHolder || name == current
-		case f.same:
-			lead[name]++
+		case result.member == nil:
+			hasAbsentHolder = hasAbsentHolder || name == current
+		case result.isShared:
+			votes[name]++
 			sharing = append(sharing, m.GetSite())
-			if key := f.member.GetShared(); key != "" {
+			if key := result.member.GetShared(); key != "" {
 				configured = append(configured, key)
 			}
 		default:
-			lead[name]--
+			votes[name]--
 		}
 	}
 
 	// If members with one name turn out to have several registries, only the majority may keep the name.
 	var usable []string
-	for name, n := range lead {
+	for name, n := range votes {
 		if name != "" && n > 0 {
 			usable = append(usable, name)
 		}
 	}
-	alone := len(sharing) == 1
+	isAlone := len(sharing) == 1
 	switch {
 	case len(configured) > 0:
 		return slices.Min(configured)
-	case alone && !absentHolder:
+	case isAlone && !hasAbsentHolder:
 		return ""
 	case len(usable) > 0:
 		return slices.Min(usable)
-	case alone:
+	case isAlone:
 		return ""
 	}
-	return newName(sharing, lead)
+	return newName(sharing, votes)
 }
 
 // newName returns a name that is no key of taken. It is the same at each of some sites.

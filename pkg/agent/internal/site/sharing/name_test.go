@@ -25,7 +25,7 @@ func chooseAt(group []peer, self int) string {
 		}
 		others = append(others, &catalogv1.Member{Site: fmt.Sprint(i), Shared: p.name})
 		if p.registry != 0 {
-			findings[fmt.Sprint(i)] = probeResult{member: &adminv1.RegistryUser{Shared: p.key}, same: p.registry == group[self].registry}
+			findings[fmt.Sprint(i)] = probeResult{member: &adminv1.RegistryUser{Shared: p.key}, isShared: p.registry == group[self].registry}
 		}
 	}
 	return chooseName(fmt.Sprint(self), group[self].name, others, findings)

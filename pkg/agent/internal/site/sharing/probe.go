@@ -44,8 +44,8 @@ func (d *Detector) probe(ctx context.Context, members []*catalogv1.Member) error
 		d.Logger.Debug("the registry was not compared with those of the other members", "error", err)
 		return err
 	}
-	for i, f := range results {
-		d.note(members[i].GetSite(), f)
+	for i, result := range results {
+		d.recordResult(members[i].GetSite(), result)
 	}
 	d.updateName()
 	return nil
@@ -91,7 +91,7 @@ func (d *Detector) ask(ctx context.Context, m *catalogv1.Member, digest string) 
 	if resp.GetMember().GetSite() != m.GetSite() { // another member has its address by now
 		return probeResult{}
 	}
-	return probeResult{member: resp.GetMember(), same: resp.GetFound()}
+	return probeResult{member: resp.GetMember(), isShared: resp.GetFound()}
 }
 
 // Answer answers the probe of another member. If the registry has the blob, this member learns that before the caller does.
@@ -111,22 +111,22 @@ func (d *Detector) Answer(ctx context.Context, req *adminv1.ProbeRegistryRequest
 	switch {
 	case err == nil:
 		resp.Found = true
-		d.note(site, probeResult{member: req.GetMember(), same: true})
+		d.recordResult(site, probeResult{member: req.GetMember(), isShared: true})
 		d.updateName()
 	case errors.Is(err, registry.ErrNotFound):
-		d.doubt(site)
+		d.recheckIfShared(site)
 	default:
 		return nil, status.Error(codes.Unavailable, wording.Error(err))
 	}
 	return resp, nil
 }
 
-// doubt makes this member probe one that seemed to share its registry, and whose blob is missing here. The lack alone
+// recheckIfShared makes this member probe one that seemed to share its registry, and whose blob is missing here. The lack alone
 // is no finding, since only the writer knows whether the blob still exists.
-func (d *Detector) doubt(site string) {
+func (d *Detector) recheckIfShared(site string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.results[site].same {
+	if d.results[site].isShared {
 		delete(d.results, site)
 		d.announce()
 	}

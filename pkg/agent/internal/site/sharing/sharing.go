@@ -63,8 +63,8 @@ type Deps struct {
 // Detector owns the findings of a member and the name of its storage. Other parts read them through desired.View.
 type Detector struct {
 	Deps
-	probing wait.Lock // one probe at a time
-	stored  string    // the name in the store; only Run uses it
+	probeLock  wait.Lock // one probe at a time
+	storedName string    // the name in the store; only Run uses it
 
 	mu       sync.Mutex
 	name     string                 // empty: this member shares with none
@@ -74,23 +74,23 @@ type Detector struct {
 
 // probeResult is the result of the last probe between this member and another one.
 type probeResult struct {
-	member *adminv1.RegistryUser // nil: there was no answer
-	same   bool                  // both use one registry
-	at     time.Time
-	// announced is the name that the member had in the catalog then.
-	announced string
-	// pause is the time until a member that has not answered is asked again.
-	pause time.Duration
+	member   *adminv1.RegistryUser // nil: there was no answer
+	isShared bool                  // both use one registry
+	probedAt time.Time
+	// announcedName is the name that the member had in the catalog then.
+	announcedName string
+	// retryPause is the time until a member that has not answered is asked again.
+	retryPause time.Duration
 }
 
 // Open returns the detector of a member, with the name that an earlier process stored. Call it before the node runs.
 func Open(deps Deps) (*Detector, error) {
 	d := &Detector{Deps: deps, results: map[string]probeResult{}}
-	if err := d.Store.ReadValue(nameKey, &d.stored); err != nil {
+	if err := d.Store.ReadValue(nameKey, &d.storedName); err != nil {
 		return nil, err
 	}
 	if d.Registry != nil {
-		d.name = cmp.Or(d.Config.Registry.Shared, d.stored)
+		d.name = cmp.Or(d.Config.Registry.Shared, d.storedName)
 	}
 	d.announce()
 	return d, nil
@@ -104,18 +104,18 @@ func (d *Detector) Check(ctx context.Context) { d.checkAfter(ctx, time.Time{}) }
 func (d *Detector) Recheck(ctx context.Context) { d.checkAfter(ctx, time.Now().Add(-recheckEvery)) }
 
 func (d *Detector) checkAfter(ctx context.Context, after time.Time) {
-	due := func(m *catalogv1.Member, f probeResult) bool { return !f.at.After(after) || d.isOutdated(m, f) }
+	due := func(m *catalogv1.Member, f probeResult) bool { return !f.probedAt.After(after) || d.isOutdated(m, f) }
 	if d.Config.Registry.Shared != "" || len(d.membersWith(due)) == 0 {
 		return
 	}
-	if err := d.probing.Lock(ctx); err != nil {
+	if err := d.probeLock.Lock(ctx); err != nil {
 		return
 	}
-	defer d.probing.Unlock()
+	defer d.probeLock.Unlock()
 	members := d.membersWith(due) // another worker may have asked them meanwhile
 	if err := d.probe(ctx, members); err != nil && ctx.Err() == nil {
 		for _, m := range members {
-			d.note(m.GetSite(), probeResult{})
+			d.recordResult(m.GetSite(), probeResult{})
 		}
 	}
 }
@@ -157,36 +157,36 @@ func (d *Detector) Run(ctx context.Context) {
 			}
 			nextWrite = time.Now().Add(pause)
 		}
-		d.store(d.updateName())
+		d.storeName(d.updateName())
 	}
 }
 
 func (d *Detector) probeDue(ctx context.Context) error {
-	if err := d.probing.Lock(ctx); err != nil {
+	if err := d.probeLock.Lock(ctx); err != nil {
 		return err
 	}
-	defer d.probing.Unlock()
+	defer d.probeLock.Unlock()
 	return d.probe(ctx, d.membersWith(func(m *catalogv1.Member, f probeResult) bool {
-		if f.at.IsZero() || d.isOutdated(m, f) {
+		if f.probedAt.IsZero() || d.isOutdated(m, f) {
 			return true
 		}
-		return f.member == nil && time.Since(f.at) >= f.pause && d.isConnected(m)
+		return f.member == nil && time.Since(f.probedAt) >= f.retryPause && d.isConnected(m)
 	}))
 }
 
 // isOutdated reports whether a member has announced a new name that contradicts the finding. It may have got another
 // registry while the two could not reach each other.
-func (d *Detector) isOutdated(m *catalogv1.Member, f probeResult) bool {
+func (d *Detector) isOutdated(m *catalogv1.Member, result probeResult) bool {
 	sameName := d.name != "" && desired.StorageWord(m.GetShared()) == d.name
-	return f.member != nil && m.GetShared() != f.announced && sameName != f.same
+	return result.member != nil && m.GetShared() != result.announcedName && sameName != result.isShared
 }
 
 func (d *Detector) isConnected(m *catalogv1.Member) bool {
 	return slices.ContainsFunc(d.Node.Roster().Members, func(p tree.Peer) bool { return p.Site == m.GetSite() })
 }
 
-// others returns the other members that have a registry. A member without a registry type has never run.
-func (d *Detector) others() (members []*catalogv1.Member) {
+// otherMembers returns the other members that have a registry. A member without a registry type has never run.
+func (d *Detector) otherMembers() (members []*catalogv1.Member) {
 	for _, m := range d.Node.Catalog().Members() {
 		hasRegistry := m.GetRegistryType() != "" && m.GetRegistryType() != "none"
 		if hasRegistry && m.GetSite() != d.Config.Site {
@@ -200,18 +200,18 @@ func (d *Detector) others() (members []*catalogv1.Member) {
 func (d *Detector) membersWith(match func(*catalogv1.Member, probeResult) bool) []*catalogv1.Member {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return slices.DeleteFunc(d.others(), func(m *catalogv1.Member) bool { return !match(m, d.results[m.GetSite()]) })
+	return slices.DeleteFunc(d.otherMembers(), func(m *catalogv1.Member) bool { return !match(m, d.results[m.GetSite()]) })
 }
 
-// note replaces the finding about a member.
-func (d *Detector) note(site string, f probeResult) {
+// recordResult replaces the finding about a member.
+func (d *Detector) recordResult(site string, result probeResult) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	f.at, f.announced = time.Now(), d.Node.Catalog().Member(site).GetShared()
-	if f.member == nil {
-		f.pause = min(2*d.results[site].pause+pollEvery, maxAskPause)
+	result.probedAt, result.announcedName = time.Now(), d.Node.Catalog().Member(site).GetShared()
+	if result.member == nil {
+		result.retryPause = min(2*d.results[site].retryPause+pollEvery, maxAskPause)
 	}
-	d.results[site] = f
+	d.results[site] = result
 	d.announce()
 }
 
@@ -222,7 +222,7 @@ func (d *Detector) updateName() string {
 	if d.Config.Registry.Shared != "" || !d.Node.HasCatalog() {
 		return d.name
 	}
-	if name := chooseName(d.Config.Site, d.name, d.others(), d.results); name != d.name {
+	if name := chooseName(d.Config.Site, d.name, d.otherMembers(), d.results); name != d.name {
 		d.name = name
 		d.announce()
 		d.Logger.Info("the members that share this registry have changed", "members", d.Desired.SharingMembers())
@@ -233,25 +233,25 @@ func (d *Detector) updateName() string {
 // announce gives the name to the group, and the name and the findings to the other parts. The caller holds d.mu.
 func (d *Detector) announce() {
 	own := d.self()
-	s := desired.Sharing{Name: desired.StorageName(d.Config, d.name), Probed: map[string]bool{}}
-	for site, f := range d.results {
-		bothConfigured := own.GetShared() != "" && f.member.GetShared() != ""
-		if f.member != nil && !bothConfigured {
-			s.Probed[site] = f.same && f.member.GetLayout() == own.GetLayout()
+	sharing := desired.Sharing{Name: desired.StorageName(d.Config, d.name), Probed: map[string]bool{}}
+	for site, result := range d.results {
+		bothConfigured := own.GetShared() != "" && result.member.GetShared() != ""
+		if result.member != nil && !bothConfigured {
+			sharing.Probed[site] = result.isShared && result.member.GetLayout() == own.GetLayout()
 		}
 	}
-	d.Desired.SetSharing(s)
-	d.Node.SetShared(s.Name)
+	d.Desired.SetSharing(sharing)
+	d.Node.SetShared(sharing.Name)
 }
 
-// store writes the name if it has changed. After a failure, Run calls it again.
-func (d *Detector) store(name string) {
-	if name == d.stored {
+// storeName writes the name if it has changed. After a failure, Run calls it again.
+func (d *Detector) storeName(name string) {
+	if name == d.storedName {
 		return
 	}
 	if err := d.Store.WriteValue(nameKey, name); err != nil {
 		d.Logger.Debug("the name of the shared storage was not stored", "error", err)
 		return
 	}
-	d.stored = name
+	d.storedName = name
 }

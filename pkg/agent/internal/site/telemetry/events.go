@@ -22,18 +22,18 @@ const maxEvents = 1000
 type Events struct {
 	site      string
 	env       *env.Env
-	run       string // differs after each start, when the numbers begin again
+	runID     string // differs after each start, when the numbers begin again
 	summarize func(error) string
 
-	mu    sync.Mutex
-	first uint64 // number of list[0]
-	list  []*adminv1.EventsResponse
-	wake  chan struct{}
+	mu         sync.Mutex
+	firstIndex uint64 // number of list[0]
+	list       []*adminv1.EventsResponse
+	wake       chan struct{}
 }
 
 // NewEvents returns an empty log for a site. summarize turns an error into a short text for people.
 func NewEvents(e *env.Env, site string, summarize func(error) string) *Events {
-	return &Events{env: e, site: site, summarize: summarize, run: rand.Text()[:16], wake: make(chan struct{})}
+	return &Events{env: e, site: site, summarize: summarize, runID: rand.Text()[:16], wake: make(chan struct{})}
 }
 
 // Normal adds an event that needs no attention.
@@ -48,8 +48,8 @@ func (e *Events) ReportError(reason, ref, prefix string, err error) {
 }
 
 // Add adds an event. full is the whole text of an error that the message summarizes.
-func (e *Events) Add(kind, reason, ref, message, full string) {
-	e.AddSentence(kind, reason, []string{ref}, sentence.Quote(message), full)
+func (e *Events) Add(kind, reason, ref, message, errorText string) {
+	e.AddSentence(kind, reason, []string{ref}, sentence.Quote(message), errorText)
 }
 
 // AddForAll adds one event about several refs.
@@ -65,7 +65,7 @@ func Concerns(ev *adminv1.EventsResponse, ref string) bool {
 }
 
 // AddSentence is Add for a message with an ID. New messages need one, so that the web page can translate them.
-func (e *Events) AddSentence(kind, reason string, refs []string, message *sentence.Sentence, full string) {
+func (e *Events) AddSentence(kind, reason string, refs []string, message *sentence.Sentence, errorText string) {
 	ref := ""
 	if len(refs) > 0 {
 		ref = refs[0]
@@ -73,36 +73,36 @@ func (e *Events) AddSentence(kind, reason string, refs []string, message *senten
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	now := timestamppb.New(e.env.Now())
-	ev := &adminv1.EventsResponse{
+	event := &adminv1.EventsResponse{
 		Time:   now,
 		First:  now,
 		Type:   kind,
 		Reason: reason,
 		Site:   e.site,
 		Ref:    ref,
-		Error:  full,
+		Error:  errorText,
 		Count:  1,
-		Run:    e.run,
-		Number: e.first + uint64(len(e.list)) + 1,
+		Run:    e.runID,
+		Number: e.firstIndex + uint64(len(e.list)) + 1,
 	}
-	ev.Message, ev.MessageSentence = sentence.Fields(message)
+	event.Message, event.MessageSentence = sentence.Fields(message)
 	if len(refs) > 1 {
-		ev.Refs = refs
+		event.Refs = refs
 	}
 	for i := len(e.list) - 1; i >= max(0, len(e.list)-32); i-- {
 		old := e.list[i]
-		if old.GetType() == kind && old.GetReason() == reason && old.GetRef() == ref && old.GetMessage() == ev.GetMessage() {
-			ev.First = old.GetFirst()
-			ev.Count = old.GetCount() + 1
+		if old.GetType() == kind && old.GetReason() == reason && old.GetRef() == ref && old.GetMessage() == event.GetMessage() {
+			event.First = old.GetFirst()
+			event.Count = old.GetCount() + 1
 			// Clients that have read the old event get the new one with its count.
 			e.list[i] = nil
 			break
 		}
 	}
-	e.list = append(e.list, ev)
+	e.list = append(e.list, event)
 	if drop := len(e.list) - maxEvents; drop > 0 {
 		e.list = append([]*adminv1.EventsResponse(nil), e.list[drop:]...)
-		e.first += uint64(drop)
+		e.firstIndex += uint64(drop)
 	}
 	close(e.wake)
 	e.wake = make(chan struct{})
@@ -113,12 +113,12 @@ func (e *Events) AddSentence(kind, reason string, refs []string, message *senten
 func (e *Events) Since(n uint64) ([]*adminv1.EventsResponse, uint64, <-chan struct{}) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	start := max(n, e.first) - e.first
-	var out []*adminv1.EventsResponse
+	start := max(n, e.firstIndex) - e.firstIndex
+	var events []*adminv1.EventsResponse
 	for _, ev := range e.list[min(start, uint64(len(e.list))):] {
 		if ev != nil {
-			out = append(out, ev)
+			events = append(events, ev)
 		}
 	}
-	return out, e.first + uint64(len(e.list)), e.wake
+	return events, e.firstIndex + uint64(len(e.list)), e.wake
 }

@@ -31,7 +31,7 @@ const (
 )
 
 func NewCounts() *Counts {
-	m := &Counts{
+	counts := &Counts{
 		deliveries: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "fanout_deliveries_total",
 			Help: "Attempts to deliver a ref to the registry, by result: delivered, failed.",
@@ -70,12 +70,12 @@ func NewCounts() *Counts {
 		Scrub: newScrubMetrics(),
 	}
 	for _, reason := range webhookReasons {
-		m.Webhooks.WithLabelValues(reason)
+		counts.Webhooks.WithLabelValues(reason)
 	}
 	for _, how := range []string{SavedMounted, SavedPresent, SavedDelta} {
-		m.Saved.WithLabelValues(how) // with 0, so that an increase has something to begin with
+		counts.Saved.WithLabelValues(how) // with 0, so that an increase has something to begin with
 	}
-	return m
+	return counts
 }
 
 func (m *Counts) Collectors() []prometheus.Collector {

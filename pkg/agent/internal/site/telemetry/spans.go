@@ -50,8 +50,8 @@ type Tracer struct {
 // LinkTrace adds a link to the trace of the caller if the image that it wanted published was published in
 // another trace. That happens if the registry's notification was faster.
 func (t Tracer) LinkTrace(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record) {
-	asked := t.Traceparent(ctx)
-	if asked == "" || tracing.Same(asked, rec.GetTraceparent()) {
+	callerTrace := t.Traceparent(ctx)
+	if callerTrace == "" || tracing.Same(callerTrace, rec.GetTraceparent()) {
 		return
 	}
 	_, span := t.StartFrom(ctx, SpanPublish, tracing.From{Link: rec.GetTraceparent()})
@@ -73,21 +73,21 @@ func DescribeRecord(span *tracing.Span, ref catalog.Ref, rec *catalogv1.Record) 
 // TracePublish calls do, which proposes a record, in a new span that the record refers to. The span is
 // dropped if there is no such record, since another member was first.
 func (t Tracer) TracePublish(ctx context.Context, name string, ref catalog.Ref, link, actor string,
-	do func(context.Context) (*catalogv1.Record, error),
+	propose func(context.Context) (*catalogv1.Record, error),
 ) (*catalogv1.Record, error) {
 	ctx, span := t.StartFrom(ctx, name, tracing.From{Link: link})
-	rec, err := do(ctx)
+	rec, err := propose(ctx)
 	if span == nil {
 		return rec, err
 	}
 	span.Text(tracing.Actor, actor)
-	made := rec
+	published := rec
 	if err != nil {
-		made, _ = t.Catalog().Get(ref) // it may exist, and only the answer was lost
+		published, _ = t.Catalog().Get(ref) // it may exist, and only the answer was lost
 	}
 	switch {
-	case span.Traceparent() == recordTrace(made):
-		DescribeRecord(span, ref, made)
+	case span.Traceparent() == recordTrace(published):
+		DescribeRecord(span, ref, published)
 		t.EndSpan(ctx, span, ref, nil)
 	case err != nil && !errors.Is(err, causes.ErrChanged) && !errors.Is(err, catalog.ErrHeld): // else it is tried again
 		span.Text(tracing.Ref, ref.String())
@@ -107,8 +107,8 @@ func recordTrace(rec *catalogv1.Record) string {
 // TraceCause returns the span that caused a tag to change from the digest that it shows: that of the record,
 // as this group should show it. On the way back from a release it is that of the promotion, so that a rollout
 // and its rollback are one trace.
-func TraceCause(record, rec *catalogv1.Record, group, observed string) string {
-	if rollout, back := desired.RolloutOf(record, group, observed); back {
+func TraceCause(record, desiredRec *catalogv1.Record, group, observed string) string {
+	if rollout, isRollback := desired.RolloutOf(record, group, observed); isRollback {
 		for _, r := range record.GetReleases() {
 			if r.GetRollout() == rollout {
 				return r.GetTraceparent()
@@ -118,7 +118,7 @@ func TraceCause(record, rec *catalogv1.Record, group, observed string) string {
 	if catalog.Tombstone(record) {
 		return record.GetRemovalTraceparent()
 	}
-	return rec.GetTraceparent()
+	return desiredRec.GetTraceparent()
 }
 
 // EndSpan ends a span with the outcome that an error stands for.

@@ -30,8 +30,8 @@ const (
 	// learnedGrace is how long learned parents are waited for when a configured one has answered. Their addresses may
 	// be private ones, which never answer here.
 	learnedGrace = time.Second
-	// askedBelow is how many groups below are asked.
-	askedBelow = 5
+	// maxGroupsBelow is how many groups below are asked.
+	maxGroupsBelow = 5
 )
 
 // Checker looks after the clock of one agent.
@@ -48,28 +48,28 @@ type Checker struct {
 // Run runs until ctx ends.
 func (c *Checker) Run(ctx context.Context) {
 	defer c.save()
-	var known *clock.Doubt
-	var saved, asked time.Time
+	var lastDoubt *clock.Doubt
+	var savedAt, askedAt time.Time
 	for pause := time.Duration(0); ; {
-		if c.Clock.Doubt() != nil && time.Since(asked) >= pause {
-			readings := c.ask(ctx)
+		if c.Clock.Doubt() != nil && time.Since(askedAt) >= pause {
+			readings := c.collectReadings(ctx)
 			maxPause := unansweredPause
 			c.Clock.Compare(readings...)
 			if len(readings) > 0 {
 				maxPause = answeredPause
 			}
-			asked = time.Now()
+			askedAt = time.Now()
 			pause = min(2*pause+time.Second, maxPause)
 		}
-		if doubt := c.Clock.Doubt(); doubt != known {
-			known = doubt
+		if doubt := c.Clock.Doubt(); doubt != lastDoubt {
+			lastDoubt = doubt
 			pause = 0
-			saved = time.Time{}
-			c.log(doubt)
+			savedAt = time.Time{}
+			c.logDoubt(doubt)
 			c.Changed()
 		}
-		if time.Since(saved) >= saveEvery {
-			saved = time.Now()
+		if time.Since(savedAt) >= saveEvery {
+			savedAt = time.Now()
 			c.save()
 		}
 		if !wait.Sleep(ctx, time.Second) {
@@ -84,38 +84,38 @@ func (c *Checker) save() {
 	}
 }
 
-func (c *Checker) log(doubt *clock.Doubt) {
+func (c *Checker) logDoubt(doubt *clock.Doubt) {
 	if doubt == nil {
 		c.Logger.Info("the clock of this machine is believed again")
 		return
 	}
-	t := causes.Clock(c.Config.Site, doubt)
-	c.Logger.Warn("the clock of this machine is not believed, so nothing expires here", "reason", t.GetSummary(), "to_do", t.GetMend())
+	condition := causes.Clock(c.Config.Site, doubt)
+	c.Logger.Warn("the clock of this machine is not believed, so nothing expires here", "reason", condition.GetSummary(), "to_do", condition.GetMend())
 }
 
-// ask returns the readings of the parents, of the other members, and of some groups below.
-func (c *Checker) ask(ctx context.Context) []clock.Reading {
+// collectReadings returns the readings of the parents, of the other members, and of some groups below.
+func (c *Checker) collectReadings(ctx context.Context) []clock.Reading {
 	var agents []adminv1.AdminServiceClient
 	above := c.Node.Above()
 	for _, addr := range slices.Concat(above.Learned(), above.Configured(), c.Node.OtherAddresses()) {
 		agents = append(agents, c.Router.Member(ctx, addr))
 	}
 	firstBelow := len(agents)
-	alone := c.Node.Replayed()
+	hasNoGroupsBelow := c.Node.Replayed()
 	for g := range c.Node.Catalog().Groups() {
-		alone = alone && g.GetPath() == c.Config.Group
-		if t, ok := c.Node.Toward(g.GetPath()); ok && t.Group == g.GetPath() && len(agents) < firstBelow+askedBelow {
+		hasNoGroupsBelow = hasNoGroupsBelow && g.GetPath() == c.Config.Group
+		if t, ok := c.Node.Toward(g.GetPath()); ok && t.Group == g.GetPath() && len(agents) < firstBelow+maxGroupsBelow {
 			agents = append(agents, c.Router.Child(t.Group))
 		}
 	}
 	ctx, cancel := context.WithTimeout(peers.Forward(ctx), askTimeout)
 	defer cancel()
 	readings := make([]clock.Reading, len(agents))
-	learned := len(above.Learned())
+	learnedCount := len(above.Learned())
 	var askingLearned, askingOthers sync.WaitGroup
 	for i, agent := range agents {
 		asking := &askingOthers
-		if i < learned {
+		if i < learnedCount {
 			asking = &askingLearned
 		}
 		asking.Go(func() {
@@ -130,7 +130,7 @@ func (c *Checker) ask(ctx context.Context) []clock.Reading {
 		})
 	}
 	askingOthers.Wait()
-	ofConfigured := readings[learned : learned+len(above.Configured())]
+	ofConfigured := readings[learnedCount : learnedCount+len(above.Configured())]
 	if slices.ContainsFunc(ofConfigured, func(r clock.Reading) bool { return r.Site != "" }) {
 		grace := time.AfterFunc(learnedGrace, cancel)
 		defer grace.Stop()
@@ -140,7 +140,7 @@ func (c *Checker) ask(ctx context.Context) []clock.Reading {
 	// Machines at one place, or in one province, are often wrong together. So two doubted clocks count only at the top:
 	// those of the groups below, or of the members if there is no such group.
 	return slices.DeleteFunc(readings, func(r clock.Reading) bool {
-		return r.Site == "" || r.Doubted && !(c.Config.Headquarters() && (r.Below || alone))
+		return r.Site == "" || r.Doubted && !(c.Config.Headquarters() && (r.Below || hasNoGroupsBelow))
 	})
 }
 
