@@ -1,8 +1,9 @@
-// Package episodes records when problems begin and end.
+// Package episodes records when problems begin and end. An episode is a period in which a problem existed.
 //
-// The leader of each group compares the present list of problems with its journal, and commits the difference to the
-// group's raft log. The next leader continues from there. The list comes from the reports that the leader has anyway, so
-// each group records its whole subtree, and nothing crosses a link. pkg/agent/DESIGN.md has the reasons for the rules.
+// The leader of each group compares the current list of problems with its journal of episodes, and commits the
+// difference to the group's raft log. The next leader continues from there. The list is computed from the
+// reports that the leader has anyway, so each group records its whole subtree, and nothing crosses a link.
+// pkg/agent/DESIGN.md gives the reasons for the rules.
 package episodes
 
 import (
@@ -27,18 +28,21 @@ const (
 	// A problem is recorded when it was seen for notableAfter, or has occurred notableCount times. A shorter one is
 	// usually a restart or an election.
 	notableAfter, notableCount = 10 * time.Second, 3
-	// maxPause is the longest pause after which a problem continues its episode.
+	// maxPause is the longest pause after which a returning problem continues its episode. After a longer
+	// pause it begins a new episode.
 	maxPause = 10 * time.Minute
-	// maxBackdating is how long before it was seen a problem may start. An earlier time may be that of a wrong clock.
+	// maxBackdating limits how long before its first observation a problem may start. If a site reports an
+	// earlier start, its clock may be wrong.
 	maxBackdating = 2 * time.Minute
-	// maxSummaryBytes is in bytes.
+	// maxSummaryBytes limits the length of an episode's summary.
 	maxSummaryBytes = 400
 )
 
-// episode is never modified once the journal has it.
+// episode is a period in which a problem existed, possibly with short pauses. An episode is never modified
+// once it is in the journal: a change replaces it with a copy.
 type episode = catalogv1.Episode
 
-// journal has the episodes of one group during one term of its leader. It uses no clock and does no I/O.
+// journal contains the episodes of one group during one term of its leader. It reads no clock and does no I/O.
 type journal struct {
 	group      string
 	visibility visibility
@@ -54,19 +58,21 @@ type journal struct {
 	present   map[string]problem.Problem // what that call has seen, by the problem of its episode
 }
 
-// trackedProblem follows a problem until maxPause after its end. Its episode has no number while it is not notable.
+// trackedProblem follows a problem from its first observation until maxPause after its end.
 type trackedProblem struct {
-	episode     *episode
+	// episode is the problem's latest episode. Its number is 0 until the problem is notable and is recorded.
+	episode *episode
+	// observedFor is how long the problem has existed before it was recorded.
 	observedFor time.Duration
 }
 
-// isOver reports whether the problem has paused for so long that its return would be a new episode.
+// isOver reports whether the problem ended so long ago that its return would begin a new episode.
 func (t *trackedProblem) isOver(now time.Time) bool {
 	end := t.episode.GetEnd()
 	return end != nil && now.Sub(end.AsTime()).Abs() > maxPause
 }
 
-// newJournal continues the stored episodes.
+// newJournal returns a journal that continues the stored episodes.
 func newJournal(group string, stored []*episode, now time.Time) *journal {
 	j := &journal{
 		group:      group,
@@ -77,6 +83,7 @@ func newJournal(group string, stored []*episode, now time.Time) *journal {
 		origins:    map[string]*episode{},
 		recent:     map[string]*trackedProblem{},
 	}
+
 	for _, e := range stored {
 		j.put(e)
 		if isOrigin(e) {
@@ -89,10 +96,12 @@ func newJournal(group string, stored []*episode, now time.Time) *journal {
 	return j
 }
 
-// isOrigin reports whether an episode stands for all the time before its group was first seen.
+// isOrigin reports whether an episode is the origin of its group. An origin is an episode without a start. It
+// stands for all the time before the group was first seen, when nothing was recorded about it.
 func isOrigin(e *episode) bool { return e.GetStart() == nil }
 
-// noteOrigins keeps one origin for each group of the tree.
+// noteOrigins adds an origin for each new group in the tree, and drops the origins of the groups that have
+// left it.
 func (j *journal) noteOrigins(tree *adminv1.TreeResponse, now time.Time) {
 	present := make(map[string]bool, len(tree.Groups))
 	for _, g := range tree.Groups {
@@ -102,6 +111,7 @@ func (j *journal) noteOrigins(tree *adminv1.TreeResponse, now time.Time) {
 			j.put(j.origins[g.Group])
 		}
 	}
+
 	for group, origin := range j.origins {
 		if !present[group] {
 			j.drop(origin)
@@ -110,7 +120,7 @@ func (j *journal) noteOrigins(tree *adminv1.TreeResponse, now time.Time) {
 	}
 }
 
-// noteGap records a time in which the group had no leader that could look.
+// noteGap records a period in which nothing was recorded, because the group was down or had no leader.
 func (j *journal) noteGap(from, to time.Time) {
 	j.put(&episode{
 		Problem:   cause.NotRecorded,
@@ -123,14 +133,19 @@ func (j *journal) noteGap(from, to time.Time) {
 		LastStart: timestamppb.New(from),
 		End:       timestamppb.New(to),
 	})
+
+	// Anything may have happened during the gap, so forget which subjects were answering.
 	j.visibility = visibility{ownGroup: j.group}
 	j.updatedAt = to
 }
 
-// update compares the journal with the present problems, and returns the episodes that have begun or ended.
+// update compares the journal with the current list of problems, and returns the episodes that have begun or
+// ended.
 func (j *journal) update(tree *adminv1.TreeResponse, problems []problem.Problem, now time.Time) (changed []*episode) {
 	j.noteOrigins(tree, now)
 	j.visibility.update(tree, problems, now)
+
+	// Begin or continue an episode for each problem that exists.
 	j.present = map[string]problem.Problem{}
 	for _, p := range problems {
 		e := j.newEpisode(p)
@@ -138,11 +153,14 @@ func (j *journal) update(tree *adminv1.TreeResponse, problems []problem.Problem,
 		if !worthRecording || !j.visibility.isCredible(e) || j.isPresent(e.GetProblem()) {
 			continue
 		}
+
 		j.present[e.GetProblem()] = p
 		if j.observe(e, j.startOf(p, e, now), now) {
 			changed = append(changed, e)
 		}
 	}
+
+	// End or forget the problems that are not in the list any more.
 	for _, id := range slices.Sorted(maps.Keys(j.recent)) {
 		switch t := j.recent[id]; {
 		case j.isPresent(id):
@@ -159,16 +177,18 @@ func (j *journal) update(tree *adminv1.TreeResponse, problems []problem.Problem,
 			changed = append(changed, t.episode)
 		}
 	}
+
 	j.updatedAt = now
 	return changed
 }
 
+// isPresent reports whether the last call of update found the problem with the given ID.
 func (j *journal) isPresent(problem string) bool {
 	_, found := j.present[problem]
 	return found
 }
 
-// newEpisode returns a problem as an episode without times.
+// newEpisode converts a problem to an episode that has no number and no times yet.
 func (j *journal) newEpisode(p problem.Problem) *episode {
 	about := p.Subject
 	e := &episode{
@@ -191,15 +211,19 @@ func (j *journal) newEpisode(p problem.Problem) *episode {
 	return e
 }
 
+// isOutage reports whether an episode is about a site or a group that is unreachable.
 func isOutage(e *episode) bool { return states.OfSite(e) == states.Unreachable }
 
-// echoesOutage reports whether a short problem only repeats an outage. The first report of a group that has just attached
-// may still say that it has no parent.
+// echoesOutage reports whether a short problem is only an aftereffect of an outage. The first report of a
+// group that has just attached again may still state that the group has no parent.
 func (j *journal) echoesOutage(e *episode) bool {
 	return e.GetCause() == cause.NoParent && e.GetGroup() != j.group
 }
 
-// startOf returns when a problem has begun, if it is new.
+// startOf returns the start to use if the problem p is new. e is the episode for p.
+//
+// The start is now, unless the subject has been silent for longer, or the problem has a recent start time of
+// its own. It is never earlier than the last time at which the subject had no way to report.
 func (j *journal) startOf(p problem.Problem, e *episode, now time.Time) time.Time {
 	start := now
 	s := j.visibility.subjects[subjectOf(e)]
@@ -212,13 +236,18 @@ func (j *journal) startOf(p problem.Problem, e *episode, now time.Time) time.Tim
 	return later(start, s.hiddenAt)
 }
 
-// observe notes that a problem exists, and reports whether its start is news.
+// observe notes that the problem of the new episode e exists now. It merges e with the problem's earlier
+// episode, if that is not over. start is used if the problem is new or has returned.
+//
+// It reports whether this call has recorded the beginning of an occurrence.
 func (j *journal) observe(e *episode, start, now time.Time) (began bool) {
 	tracked := j.recent[e.GetProblem()]
 	if tracked == nil || tracked.isOver(start) {
 		tracked = &trackedProblem{}
 		j.recent[e.GetProblem()] = tracked
 	}
+
+	// Carry over the history of the earlier episode. old is nil if there is none.
 	old := tracked.episode
 	e.Number = old.GetNumber()
 	e.Count = old.GetCount()
@@ -243,7 +272,8 @@ func (j *journal) observe(e *episode, start, now time.Time) (began bool) {
 	case old.GetNumber() == 0:
 		tracked.observedFor += max(0, now.Sub(j.updatedAt))
 	default:
-		// Texts change all the time, so they alone are no reason to write.
+		// The problem continues, and is recorded. Its texts change all the time, so they alone are no reason
+		// to write the episode again.
 		escalated := e.GetSeverity() != old.GetSeverity() && e.GetSeverity() == string(problem.Error)
 		if escalated { // people were told that something will fail, and now it does
 			e.Notified = false
@@ -254,6 +284,7 @@ func (j *journal) observe(e *episode, start, now time.Time) (began bool) {
 		}
 		return false
 	}
+
 	tracked.episode = e
 	isNotable := tracked.observedFor >= notableAfter || e.GetCount() >= notableCount
 	if e.GetNumber() == 0 && (!isNotable || j.isFull()) {
@@ -263,7 +294,8 @@ func (j *journal) observe(e *episode, start, now time.Time) (began bool) {
 	return true
 }
 
-// hasPendingDecisions reports whether a problem may soon be recorded or ended, only because time passes.
+// hasPendingDecisions reports whether a problem may soon be recorded or ended only because time passes,
+// without any new report.
 func (j *journal) hasPendingDecisions() bool {
 	for _, t := range j.recent {
 		if t.episode.GetNumber() == 0 && t.episode.GetEnd() == nil {
@@ -273,9 +305,11 @@ func (j *journal) hasPendingDecisions() bool {
 	return j.visibility.hasChangedLately()
 }
 
+// withEnd returns a copy of an episode that ends now.
 func withEnd(e *episode, now time.Time) *episode {
 	e = proto.CloneOf(e)
-	e.End = timestamppb.New(later(now, e.GetLastStart().AsTime())) // the clock may have been set back
+	// The end must not precede the start, even if the clock was set back.
+	e.End = timestamppb.New(later(now, e.GetLastStart().AsTime()))
 	return e
 }
 

@@ -11,26 +11,32 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/notify"
 )
 
-// People hear of a problem when it has lasted, and again when it has stayed away. In between, one of its episodes is marked
-// as notified. The mark is saved with the episode, so the next leader repeats nothing, and reports the end.
+// People are notified of a problem when it has lasted for some time, and again when it has stayed away for
+// some time. In between, one of the problem's episodes is marked as notified. The mark is saved with the
+// episode, so the next leader repeats no notification, and reports the end.
 
 const (
-	// notifyAfter is how long a problem lasts before people hear of it. A restart or an upgrade takes less.
+	// notifyAfter is how long a problem must last before people are notified. A restart or an upgrade takes
+	// less time.
 	notifyAfter = 3 * time.Minute
-	// notifyPause follows a notification. What becomes due meanwhile is sent together.
+	// notifyPause is the minimum time between two notifications. The problems that become due during the pause
+	// are sent together.
 	notifyPause = time.Minute
-	// relapseTime is how long an occurrence makes the return of its problem likely.
+	// relapseTime is how long after an occurrence the problem is considered likely to return.
 	relapseTime = 2 * time.Hour
 )
 
-// endDelays has how long a problem must stay away before its end is reported: after one occurrence within relapseTime,
-// after two, and after more.
+// endDelays lists how long a problem must stay away before its end is reported. The entries apply to a problem
+// that has occurred once within relapseTime, twice, and more often.
 var endDelays = []time.Duration{time.Minute, 5 * time.Minute, 30 * time.Minute}
 
-// takeNotifications returns the news that is due, and notes it as sent. A problem that nobody wants stays due, for a
-// target that is added later.
+// takeNotifications returns the notifications that are due, and marks them as sent. isWanted reports whether
+// any target accepts a notification. A problem that no target accepts stays due, in case a target is added
+// later.
 func (j *journal) takeNotifications(now time.Time, isWanted func(notify.Problem) bool) (due []notify.Problem) {
 	notified := j.notifiedProblems()
+
+	// Report the end of each notified problem that has stayed away.
 	for _, id := range slices.Sorted(maps.Keys(notified)) {
 		history := notified[id]
 		if j.isPresent(id) || !hasStayedAway(history, now) {
@@ -40,6 +46,8 @@ func (j *journal) takeNotifications(now time.Time, isWanted func(notify.Problem)
 		due = append(due, notificationOf(sinceNotified...))
 		j.setNotified(sinceNotified[0], false)
 	}
+
+	// Report each recorded problem that has lasted, unless people were already notified of it.
 	for _, id := range slices.Sorted(maps.Keys(j.present)) {
 		e := j.recent[id].episode
 		p := j.present[id]
@@ -47,6 +55,7 @@ func (j *journal) takeNotifications(now time.Time, isWanted func(notify.Problem)
 		if !isDue || p.Severity == problem.Advice {
 			continue
 		}
+
 		notification := notificationOf(e)
 		notification.Summary = p.Summary.GetText()
 		notification.Fix = p.Fix.GetText()
@@ -62,7 +71,8 @@ func (j *journal) takeNotifications(now time.Time, isWanted func(notify.Problem)
 	return due
 }
 
-// notifiedProblems returns all episodes of the problems whose end people wait for, oldest first.
+// notifiedProblems returns the problems whose beginning was reported, but whose end was not. It maps the ID of
+// each problem to all of its episodes, the oldest first.
 func (j *journal) notifiedProblems() map[string][]*episode {
 	problems := map[string][]*episode{}
 	for _, e := range j.episodes {
@@ -73,6 +83,7 @@ func (j *journal) notifiedProblems() map[string][]*episode {
 	if len(problems) == 0 {
 		return nil
 	}
+
 	for _, e := range j.all() {
 		if history, found := problems[e.GetProblem()]; found {
 			problems[e.GetProblem()] = append(history, e)
@@ -81,7 +92,8 @@ func (j *journal) notifiedProblems() map[string][]*episode {
 	return problems
 }
 
-// hasLasted reports whether a present problem has existed for long enough: without a pause, or in many occurrences together.
+// hasLasted reports whether a problem that exists now has existed for notifyAfter. Normally only its latest
+// occurrence counts. If it has occurred at least notableCount times, all occurrences count together.
 func hasLasted(e *episode, now time.Time) bool {
 	if e.GetCount() < notableCount {
 		return now.Sub(e.GetLastStart().AsTime()).Abs() >= notifyAfter // the clock may have been set back
@@ -89,22 +101,27 @@ func hasLasted(e *episode, now time.Time) bool {
 	return now.Sub(e.GetStart().AsTime()).Abs().Seconds()-e.GetPauseSeconds() >= notifyAfter.Seconds()
 }
 
-// hasStayedAway reports whether the last episode of a problem has ended long enough ago.
+// hasStayedAway reports whether the last episode of a problem ended long enough ago for the end to be
+// reported. history contains the problem's episodes, the oldest first. The more often the problem has occurred
+// recently, the longer the delay is.
 func hasStayedAway(history []*episode, now time.Time) bool {
 	end := history[len(history)-1].GetEnd()
 	if end == nil {
 		return false
 	}
+
 	occurrences := 0
 	for _, e := range history {
 		if end.AsTime().Sub(e.GetEnd().AsTime()) < relapseTime {
 			occurrences += int(e.GetCount())
 		}
 	}
+
 	delay := endDelays[min(max(occurrences, 1), len(endDelays))-1]
 	return now.Sub(end.AsTime()).Abs() >= delay
 }
 
+// setNotified replaces an episode in the journal with a copy that has the given mark.
 func (j *journal) setNotified(old *episode, notified bool) {
 	e := proto.CloneOf(old)
 	e.Notified = notified
@@ -114,7 +131,8 @@ func (j *journal) setNotified(old *episode, notified bool) {
 	}
 }
 
-// notificationOf describes episodes of one problem together.
+// notificationOf returns one notification for one or more episodes of the same problem, which are ordered from
+// oldest to newest.
 func notificationOf(episodes ...*episode) notify.Problem {
 	first := episodes[0]
 	last := episodes[len(episodes)-1]
@@ -135,6 +153,7 @@ func notificationOf(episodes ...*episode) notify.Problem {
 		Start:     first.GetStart().AsTime(),
 		LastStart: last.GetLastStart().AsTime(),
 	}
+
 	for _, e := range episodes {
 		notification.Count += e.GetCount()
 	}

@@ -31,14 +31,19 @@ const (
 	// The leader looks at the problems after updateInterval, and a little later for each group. While nothing changes, it
 	// looks after idleInterval, since problems also begin by the passing of time.
 	updateInterval, pausePerGroup, idleInterval = 2 * time.Second, 5 * time.Millisecond, 30 * time.Second
-	// minGap is the shortest time without a leader that is recorded. After a crash, RanUntil is up to a minute early.
+	// minGap is the shortest period without a leader that is recorded as a gap. It must be more than a minute,
+	// since Recorder.RanUntil is up to a minute too early after a crash.
 	minGap = 90 * time.Second
-	// flappingSaveInterval is how often problems that come and go are saved.
+
+	// flappingSaveInterval is the time between two saves if only flapping problems have changed. A problem
+	// flaps if it comes and goes many times.
 	flappingSaveInterval = time.Minute
-	saveTimeout          = 5 * time.Second
+	// saveTimeout limits the commit of one batch of episodes.
+	saveTimeout = 5 * time.Second
 )
 
-// Recorder keeps the journal while this agent leads its group.
+// Recorder maintains the journal of episodes while this agent leads its group, and sends the notifications
+// about problems.
 type Recorder struct {
 	Config   *config.Config
 	Env      *env.Env
@@ -47,9 +52,11 @@ type Recorder struct {
 	Events   *telemetry.Events
 	Logger   *slog.Logger
 	Notify   *notify.Targets
+
 	// Muted reports whether this is a headquarters that must send no notifications, such as one that was replaced.
 	Muted func() bool
-	// RanUntil is when this agent last ran before its start; zero if that is not known.
+	// RanUntil is the last time at which this agent ran before its current start. It is zero if that is not
+	// known.
 	RanUntil time.Time
 
 	leaderSeenAt time.Time                  // when the group was last known to have a leader
@@ -57,10 +64,11 @@ type Recorder struct {
 	current      atomic.Pointer[[]*episode] // of the journal; nil unless this agent leads
 }
 
-// Run runs until ctx ends.
+// Run records episodes whenever this agent leads its group, until ctx ends.
 func (r *Recorder) Run(ctx context.Context) {
 	changed, stop := r.Node.WatchRoster()
 	defer stop()
+
 	r.leaderSeenAt = r.RanUntil
 	var term uint64
 	for {
@@ -71,9 +79,12 @@ func (r *Recorder) Run(ctx context.Context) {
 			}
 			r.lead(leaderCtx)
 		}
+
+		// While another member leads, that member records, so this period is no gap.
 		if leader := r.Node.Roster().Root; leader != "" && leader != r.Config.Site {
 			r.leaderSeenAt = r.now()
 		}
+
 		select {
 		case <-ctx.Done():
 			return
@@ -83,14 +94,16 @@ func (r *Recorder) Run(ctx context.Context) {
 	}
 }
 
-// now has no monotonic reading, so that differences include the time in which the machine was suspended.
+// now returns the current time without a monotonic reading, so that differences between two results include
+// the time during which the machine was suspended.
 func (r *Recorder) now() time.Time { return r.Env.Now().Round(0) }
 
-// lead records for one term.
+// lead records episodes for one term. ctx ends when this agent stops being the leader.
 func (r *Recorder) lead(ctx context.Context) {
 	reported, stop := r.Node.WatchHealth()
 	defer stop()
 	defer r.current.Store(nil)
+
 	snap := r.Node.Catalog()
 	j := newJournal(r.Config.Group, snap.Episodes(), r.now())
 	var updatedAt, savedAt time.Time
@@ -117,6 +130,7 @@ func (r *Recorder) lead(ctx context.Context) {
 	}
 }
 
+// tryReceive reports whether a value could be received from c without blocking.
 func tryReceive(c <-chan struct{}) bool {
 	select {
 	case <-c:
@@ -126,25 +140,29 @@ func tryReceive(c <-chan struct{}) bool {
 	}
 }
 
-// updateJournal updates the journal, and returns the number of groups.
+// updateJournal compares the journal with the current problems, and sends the resulting notifications and
+// events. It returns the number of groups in the tree, or 0 if this agent is not the leader any more.
 func (r *Recorder) updateJournal(j *journal, now time.Time) int {
 	fabricTree := r.Overview.Tree("")
 	if !r.Node.IsRoot() || fabricTree.NoRoot != "" { // then the tree may be that of a member
 		return 0
 	}
+
 	changed := j.update(fabricTree, r.Overview.ProblemsIn(fabricTree), now)
 	r.sendNotifications(j, now)
 	if len(j.unsaved) > 0 { // old episodes alone are no reason to write
 		j.trim(r.Env.Believed())
 		r.current.Store(new(j.all()))
 	}
+
 	for _, e := range changed {
 		r.announce(e)
 	}
 	return len(fabricTree.Groups)
 }
 
-// sendNotifications queues them before their marks are saved, so a crash may repeat one, but loses none.
+// sendNotifications queues the notifications that are due. They are queued before their marks are saved, so a
+// crash may repeat a notification, but loses none.
 func (r *Recorder) sendNotifications(j *journal, now time.Time) {
 	if !r.Notify.AnyGetsProblems() || r.Muted() || time.Since(r.notifiedAt) < notifyPause {
 		return
@@ -155,8 +173,8 @@ func (r *Recorder) sendNotifications(j *journal, now time.Time) {
 	}
 }
 
-// announce adds outages and clones to this agent's own events. The texts are always the same, so that equal events are
-// counted.
+// announce adds an event to this agent's own events if an episode is about an outage or a cloned site. The
+// texts contain no changing details, so that repeated events are equal and are counted together.
 func (r *Recorder) announce(e *episode) {
 	group := e.GetGroup()
 	began := e.GetEnd() == nil
@@ -175,14 +193,17 @@ func (r *Recorder) announce(e *episode) {
 	}
 }
 
+// canSave reports whether episodes can be committed now: all members must support them, and the raft log must
+// be writable.
 func (r *Recorder) canSave() bool {
 	return r.Node.Catalog().Level() >= feature.Episodes && r.Node.DiskTrouble() == nil
 }
 
-// save commits one batch. If that fails, its episodes stay unsaved.
+// save commits one batch of unsaved episodes to the raft log. If that fails, the episodes stay unsaved.
 func (r *Recorder) save(ctx context.Context, j *journal) {
 	ctx, cancel := context.WithTimeout(ctx, saveTimeout)
 	defer cancel()
+
 	note, numbers := j.nextBatch()
 	results, err := r.Node.Propose(ctx, "fanout", &catalogv1.Change{Kind: &catalogv1.Change_NoteEpisodes{NoteEpisodes: note}})
 	if err == nil {
@@ -192,12 +213,14 @@ func (r *Recorder) save(ctx context.Context, j *journal) {
 		r.Logger.Debug("the history of problems was not stored", "error", err)
 		return
 	}
+
 	for _, n := range numbers {
 		delete(j.unsaved, n)
 	}
 }
 
-// Since returns the episodes that have not ended before a time. They are read only.
+// Since returns the episodes that still last, or that ended at or after the given time, ordered by their
+// start. The caller must not modify the episodes.
 func (r *Recorder) Since(since time.Time) *adminv1.EpisodesResponse {
 	now := r.now()
 	since = later(since, now.Add(-Kept))
@@ -208,6 +231,7 @@ func (r *Recorder) Since(since time.Time) *adminv1.EpisodesResponse {
 		Volatile:           r.Node.IsRoot() && !r.canSave(),
 		GroupRecordedSince: map[string]*timestamppb.Timestamp{},
 	}
+
 	for _, e := range *cmp.Or(r.current.Load(), new(r.Node.Catalog().Episodes())) {
 		switch {
 		case isOrigin(e):
@@ -216,6 +240,7 @@ func (r *Recorder) Since(since time.Time) *adminv1.EpisodesResponse {
 			out.Episodes = append(out.Episodes, e)
 		}
 	}
+
 	out.RecordedSince = out.GetGroupRecordedSince()[r.Config.Group]
 	slices.SortStableFunc(out.GetEpisodes(), func(a, b *episode) int { return a.GetStart().AsTime().Compare(b.GetStart().AsTime()) })
 	return out

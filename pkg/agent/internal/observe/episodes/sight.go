@@ -14,19 +14,19 @@ import (
 )
 
 const (
-	// reconnectTime is how long a group may need to find a parent that has returned, or has a new leader. It may first
-	// have to notice that its old connection is dead.
+	// reconnectTime is how long a group may need to reconnect to a parent that has returned, or that has a new
+	// leader. The group may first have to notice that its old connection is dead.
 	reconnectTime = time.Minute
-	// recheckTime is how long a site that has returned may need to find its problems again.
+	// recheckTime is how long a site that has returned may need to detect its problems again.
 	recheckTime = 30 * time.Second
 )
 
-// subject is a group, or one of its sites.
+// subject is the group or the site that a problem is about. For a group, site is empty.
 type subject struct{ group, site string }
 
 func subjectOf(e *episode) subject { return subject{e.GetGroup(), e.GetSite()} }
 
-// contact is what the leader knows of a subject.
+// contact describes whether the leader receives reports from a subject.
 type contact struct {
 	isSilent bool
 	since    time.Time // from when on it was silent, or was not
@@ -35,22 +35,31 @@ type contact struct {
 	report   *adminv1.TreeMember // nil for a group
 }
 
-// visibility knows what the leader can see. The list of problems says nothing about the rest.
+// visibility tracks which groups and sites the leader can see.
+//
+// The list of problems is reliable only for those subjects. If a site can't report, its problems disappear
+// from the list without being solved. And it is listed as unreachable, although only a group above it may be
+// down.
 type visibility struct {
 	ownGroup  string // the leader's group
 	updatedAt time.Time
-	subjects  map[subject]contact
+	// subjects is nil before the first update.
+	subjects map[subject]contact
 }
 
+// update notes which groups and sites of the tree answer now.
 func (s *visibility) update(tree *adminv1.TreeResponse, problems []problem.Problem, now time.Time) {
 	outages := problem.Outages(problems)
 	next := make(map[subject]contact, len(s.subjects))
+
+	// note computes the new contact of one subject from its previous contact.
 	note := func(key subject, silent bool, report *adminv1.TreeMember, lastContact *timestamppb.Timestamp) {
 		c, known := s.subjects[key]
 		clockWentBack := now.Before(later(c.since, c.hiddenAt))
 		if !known || c.isSilent != silent || clockWentBack {
 			c = contact{isSilent: silent, since: now}
 		}
+
 		_, behindOutage := outages[key.group]
 		switch {
 		case !silent:
@@ -61,9 +70,12 @@ func (s *visibility) update(tree *adminv1.TreeResponse, problems []problem.Probl
 		case !known && key.group != s.ownGroup:
 			c.hiddenAt = now
 		}
+
 		c.report = report
 		next[key] = c
 	}
+
+	// A group is silent if neither the group nor any of its members answers.
 	for _, g := range tree.Groups {
 		allSilent := !g.Answers
 		for _, m := range g.Members {
@@ -73,16 +85,18 @@ func (s *visibility) update(tree *adminv1.TreeResponse, problems []problem.Probl
 		}
 		note(subject{group: g.Group}, allSilent, nil, g.LastContact)
 	}
+
 	s.updatedAt = now
 	s.subjects = next
 }
 
-// isSinceLastUpdate reports whether a time is between the previous update and now.
+// isSinceLastUpdate reports whether t is between the previous update and now.
 func (s *visibility) isSinceLastUpdate(t, now time.Time) bool {
 	return s.subjects != nil && t.After(s.updatedAt) && !t.After(now)
 }
 
-// isCredible reports whether a problem in the list is more than a report that has not arrived yet.
+// isCredible reports whether a listed problem is real, and does not only mean that a report has not arrived
+// yet. An outage is credible once its subject has had reconnectTime in which it could have reported.
 func (s *visibility) isCredible(e *episode) bool {
 	if e.GetCause() == cause.Unheard {
 		return false
@@ -90,7 +104,8 @@ func (s *visibility) isCredible(e *episode) bool {
 	return !isOutage(e) || s.updatedAt.Sub(s.subjects[subjectOf(e)].hiddenAt) >= reconnectTime
 }
 
-// wouldBeListed reports whether a problem would be in the list if it still existed.
+// wouldBeListed reports whether the problem of an episode would be in the list if it still existed. Only then
+// does its absence from the list prove that it has ended.
 func (s *visibility) wouldBeListed(e *episode) bool {
 	c, exists := s.subjects[subjectOf(e)]
 	switch {
@@ -99,16 +114,20 @@ func (s *visibility) wouldBeListed(e *episode) bool {
 	case c.isSilent:
 		return false
 	}
+
 	if isOutage(e) {
 		return true
 	}
 	return s.updatedAt.Sub(c.since) >= recheckTime && !mayOmit(c.report, e)
 }
 
-// mayOmit reports whether a site may leave out a condition that it still has. An older site reports one state at a time.
+// mayOmit reports whether a site's report may leave out the condition of an episode, although the site still
+// has that condition. A site with an older version reports only one state at a time, so one condition can hide
+// another. member is nil if the episode is about a group.
 func mayOmit(member *adminv1.TreeMember, e *episode) bool {
 	state := states.OfSite(member)
 	hasError := state == states.Degraded || state == states.Conflict
+
 	switch {
 	case e.GetCause() == string(states.Behind): // it is a state, which an error replaces
 		isSame := func(p problem.Problem) bool { return p.Cause == e.GetCause() }
@@ -125,7 +144,8 @@ func mayOmit(member *adminv1.TreeMember, e *episode) bool {
 	return hasError
 }
 
-// hasChangedLately reports whether the answers above may change without a new report.
+// hasChangedLately reports whether the contact with any subject has changed so recently that isCredible or
+// wouldBeListed may change their results without a new report. It is also true before the first update.
 func (s *visibility) hasChangedLately() bool {
 	for _, c := range s.subjects {
 		if s.updatedAt.Sub(later(c.since, c.hiddenAt)) < reconnectTime {

@@ -15,17 +15,20 @@ const (
 	Kept = 30 * 24 * time.Hour
 	// Above trimBytes, ended episodes are dropped. Above maxBytes, no new ones are recorded.
 	trimBytes, maxBytes = 3 << 20, 4 << 20
-	// maxBatch is the number of episodes in one raft entry.
+	// maxBatch is the maximum number of episodes in one raft entry.
 	maxBatch = 500
-	// flappingCount is the number of occurrences after which an episode is no longer saved at each change.
+	// flappingCount is the number of occurrences above which a problem counts as flapping. Its episode is then
+	// no longer saved at each change.
 	flappingCount = 10
 )
 
-// put adds or replaces an episode. It gives a number to a new one.
+// put adds or replaces an episode, and marks it as unsaved. If the episode has no number yet, put assigns the
+// next number.
 func (j *journal) put(e *episode) {
 	if e.GetNumber() == 0 {
 		e.Number = j.lastNumber + 1
 	}
+
 	n := e.GetNumber()
 	j.sizeBytes += proto.Size(e) - proto.Size(j.episodes[n])
 	j.episodes[n] = e
@@ -33,6 +36,7 @@ func (j *journal) put(e *episode) {
 	j.lastNumber = max(j.lastNumber, n)
 }
 
+// drop removes an episode, and marks the removal as unsaved.
 func (j *journal) drop(e *episode) {
 	j.sizeBytes -= proto.Size(e)
 	j.unsaved[e.GetNumber()] = true
@@ -41,7 +45,7 @@ func (j *journal) drop(e *episode) {
 
 func (j *journal) isFull() bool { return j.sizeBytes > maxBytes }
 
-// all returns the episodes by their numbers.
+// all returns all episodes, ordered by number.
 func (j *journal) all() (list []*episode) {
 	for _, n := range slices.Sorted(maps.Keys(j.episodes)) {
 		list = append(list, j.episodes[n])
@@ -49,7 +53,8 @@ func (j *journal) all() (list []*episode) {
 	return list
 }
 
-// trim drops the episodes that are too old. If the rest is too large, the group with the most episodes loses its oldest.
+// trim drops the episodes that ended more than Kept ago. While the journal is still larger than trimBytes, it
+// drops the oldest episode of the group that has the most episodes.
 func (j *journal) trim(now time.Time) {
 	byGroup := map[string][]*episode{}
 	for _, e := range j.all() {
@@ -61,6 +66,7 @@ func (j *journal) trim(now time.Time) {
 			byGroup[e.GetGroup()] = append(byGroup[e.GetGroup()], e)
 		}
 	}
+
 	groups := slices.Sorted(maps.Keys(byGroup))
 	for j.sizeBytes > trimBytes && len(groups) > 0 {
 		largest := slices.MaxFunc(groups, func(a, b string) int { return len(byGroup[a]) - len(byGroup[b]) })
@@ -72,7 +78,7 @@ func (j *journal) trim(now time.Time) {
 	}
 }
 
-// hasOnlyFlappingChanges reports whether all unsaved changes are those of problems that come and go.
+// hasOnlyFlappingChanges reports whether all unsaved changes belong to problems that come and go many times.
 func (j *journal) hasOnlyFlappingChanges() bool {
 	for n := range j.unsaved {
 		if j.episodes[n].GetCount() <= flappingCount {
@@ -82,10 +88,12 @@ func (j *journal) hasOnlyFlappingChanges() bool {
 	return true
 }
 
-// nextBatch returns a change that saves some episodes, and their numbers. It is safe to apply it twice.
+// nextBatch returns a catalog change that saves up to maxBatch unsaved episodes, and the numbers of these
+// episodes. It is safe to apply the change twice.
 func (j *journal) nextBatch() (*catalogv1.NoteEpisodes, []uint64) {
 	numbers := slices.Sorted(maps.Keys(j.unsaved))
 	numbers = numbers[:min(len(numbers), maxBatch)]
+
 	note := &catalogv1.NoteEpisodes{}
 	for _, n := range numbers {
 		if e := j.episodes[n]; e != nil {

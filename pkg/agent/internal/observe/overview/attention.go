@@ -11,21 +11,24 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 )
 
-// Problems returns the list that fanoutctl status makes of this agent's answers.
+// Problems returns the problems that need an operator's attention. It is the list that "fanoutctl status"
+// computes from this agent's answers.
 func (o *Overview) Problems() []problem.Problem { return o.ProblemsIn(o.Tree("")) }
 
-// ProblemsIn is Problems for a caller that already has the whole tree.
+// ProblemsIn is like Problems, for a caller that already has the whole tree.
 func (o *Overview) ProblemsIn(tree *adminv1.TreeResponse) []problem.Problem {
 	return problem.List(o.Facts(tree))
 }
 
-// Facts adds to a tree what only headquarters knows.
+// Facts returns the input for problem.List. It contains the tree and, at a headquarters that has a leader,
+// also the rollouts, the conflicts and the held deletions.
 func (o *Overview) Facts(tree *adminv1.TreeResponse) problem.Facts {
 	facts := problem.Facts{Tree: tree}
 	snap := o.Node.Catalog()
 	if !o.Config.Headquarters() || tree.GetNoRoot() != "" {
 		return facts
 	}
+
 	for _, r := range snap.Rollouts() {
 		facts.Rollouts = append(facts.Rollouts, problem.RolloutOf(rollout.WithKept(snap, r)))
 	}
@@ -41,7 +44,7 @@ func (o *Overview) Facts(tree *adminv1.TreeResponse) problem.Facts {
 	return facts
 }
 
-// DeletionState returns the state of a deletion as commands show it.
+// DeletionState returns the state of a deletion as commands display it.
 func DeletionState(d *catalogv1.Deletion) string {
 	switch {
 	case d.GetRestore():
@@ -54,14 +57,17 @@ func DeletionState(d *catalogv1.Deletion) string {
 	return "noted"
 }
 
-// ProblemsForDoctor returns the problems that doctor presents for this site. Those of the other members are left out,
-// since doctor asks each of them. Only the leader adds the groups below, the rollouts and the refs.
+// ProblemsForDoctor returns the problems that "fanoutctl doctor" presents for this site. It leaves out the
+// problems of the other members, since doctor asks each of them. Only the leader includes the problems of the
+// groups below, of rollouts and of refs.
 func (o *Overview) ProblemsForDoctor() []problem.Problem {
 	tree := o.Tree(o.Config.Group)
 	i := slices.IndexFunc(tree.Groups, func(g *adminv1.TreeGroup) bool { return g.Group == o.Config.Group })
 	if i < 0 {
 		return nil
 	}
+
+	// Reduce this site's group to this site. Other checks of doctor probe the group as a whole.
 	own := tree.Groups[i]
 	own.Members = slices.DeleteFunc(own.Members, func(m *adminv1.TreeMember) bool { return m.Site != o.Config.Site })
 	own.State = string(states.Synced)
@@ -71,6 +77,7 @@ func (o *Overview) ProblemsForDoctor() []problem.Problem {
 			m.State = string(states.Synced)
 		}
 	}
+
 	if own.Root == o.Config.Site {
 		return o.ProblemsIn(tree)
 	}

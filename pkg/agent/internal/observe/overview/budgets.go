@@ -11,22 +11,27 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/status"
 )
 
-// addEstimates sets when the sites of some groups have what they lack, and says which groups wait for a budget.
+// addEstimates sets, for the given groups and their members, the estimated time until the missing content has
+// arrived. If a bandwidth budget stops the content of a group, it adds that to the group's reason.
 func (o *Overview) addEstimates(groups []*adminv1.TreeGroup, reports []*treev1.GroupHealth) {
 	limits := budgets.NewLimits(o.Node.Catalog(), o.Config.Group, reports)
 	now := o.Env.Now()
+
+	// Describe the link of each group for the estimates of the groups below it. The content for those groups
+	// may have crossed this link already, so only a budget counts here, and not the link's speed.
 	links := map[string]status.Link{}
 	for _, g := range groups {
-		// The content of a group below may have passed already, so only a budget counts, and not the speed.
 		links[g.GetGroup()] = status.Link{Bytes: g.GetBytesLeft(), Capacity: status.FastLink}
 	}
 	linkOf := func(group string) status.Link { return links[group] }
+
 	for _, g := range groups {
 		var routeLimits budgets.Route
 		for _, m := range g.GetMembers() {
 			if m.GetBytesLeft() == 0 || states.OfSite(m).Silent() {
 				continue
 			}
+
 			var route []status.Link
 			route, routeLimits = status.Route(limits, g.GetGroup(), false, status.Link{Bytes: m.GetBytesLeft(), Rate: m.GetRate()}, linkOf)
 			if end, known := status.Finish(now, route...); known {
@@ -34,13 +39,15 @@ func (o *Overview) addEstimates(groups []*adminv1.TreeGroup, reports []*treev1.G
 				g.EtaSeconds = max(g.GetEtaSeconds(), m.GetEtaSeconds())
 			}
 		}
+
 		if why, stops := routeLimits.Explain(now); stops {
 			prependReason(g, why.GetSummary())
 		}
 	}
 }
 
-// Overdue is Lag without the time in which the schedule of a budget stopped content on its way to the site.
+// Overdue is like Lag, but leaves out the time during which the schedule of a budget stopped the content on
+// its way to the site. The result is never less than the time for which the site has lacked a record.
 func (o *Overview) Overdue(h *treev1.SiteHealth) time.Duration {
 	lag := o.Lag(h)
 	now := o.Env.Now()

@@ -14,49 +14,59 @@ import (
 	"github.com/fanout-io/fanout/pkg/trust"
 )
 
-// WhereNow is Where after asking the sites themselves, if the request does not forbid that. A watch asks less often.
+// WhereNow is like Where, but first asks the sites what their registries serve now, unless the request asks
+// only for the last reports. For a request that watches the ref, the sites are asked less often.
 func (o *Overview) WhereNow(
 	ctx context.Context, req *adminv1.WhereRequest, ref catalog.Ref, rec *catalogv1.Record,
 ) *adminv1.WhereResponse {
 	top := req.GetGroup()
 	isAsked := func(group string) bool { return top == "" || grouppath.Within(group, top) }
+
 	resp := o.where(ref, rec, func(view tree.HealthView) answers {
 		if req.GetReported() {
 			return nil
 		}
 		return o.askSites(ctx, req.GetWatch(), view, isAsked, rec)
 	})
+
+	// If the request is limited to a part of the tree below this group, remove everything outside that part.
 	if !isAsked(o.Config.Group) {
 		resp.Sites = slices.DeleteFunc(resp.Sites, func(s *adminv1.SiteRef) bool { return !isAsked(s.GetGroup()) })
 		resp.Unpublished = nil
 		resp.Unread = nil
 		resp.Notes = nil // they are about groups that the caller may not view
 	}
+
 	outages := o.Outages()
 	for _, s := range resp.GetSites() {
 		s.Trouble = outages.Redirect(s.GetGroup(), s.GetTrouble())
 	}
+
 	if req.GetRunning() && !req.GetReported() && resp.GetNoRoot() == "" {
 		resp.Running = o.runningAt(ctx, resp.GetSites(), ref, rec, req.GetWatch())
 	}
 	return resp
 }
 
-// answers are what sites have said just now about their registries.
+// answers contains what sites have just answered about the refs in their registries.
 type answers map[refAtSite]*trust.Receipt
 
+// refAtSite identifies a ref at one site.
 type refAtSite struct {
 	ref  catalog.Ref
 	site string
 }
 
-// askSites asks the sites of some groups whether they show the records that they should show by their reports.
+// askSites asks sites to confirm that they serve the given records. It asks the sites of the groups that
+// isAsked selects, and only about the records that they should serve according to their last reports. It
+// returns nil if the group has no leader.
 func (o *Overview) askSites(
 	ctx context.Context, watch bool, view tree.HealthView, isAsked func(group string) bool, records ...*catalogv1.Record,
 ) answers {
 	if o.Router.WhyNoLeader() != "" {
 		return nil
 	}
+
 	var questions []question
 	for _, h := range view.Sites {
 		if h.GetRegistryType() == "none" || IsSilent(h) || !isAsked(h.GetGroup()) {
@@ -69,9 +79,10 @@ func (o *Overview) askSites(
 			}
 		}
 	}
+
 	result := answers{}
 	for q, receipt := range o.served.get(ctx, questions, watch) {
-		// If the record has changed meanwhile, the answer may be about the new one.
+		// If the record has changed in the meantime, the answer may be about the new record, so it is ignored.
 		if now, _ := o.Node.Catalog().Get(q.ref); now.GetRevision() == q.revision {
 			result[refAtSite{q.ref, q.site}] = &receipt
 		}

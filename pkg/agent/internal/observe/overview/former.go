@@ -1,8 +1,11 @@
 package overview
 
-// A site reports its revision, and not the digests that it has delivered. If a tag moves while the site is offline, only
-// the record that was replaced tells what the site still serves. So each member keeps replaced records in memory, within
-// a bound. They decide nothing. After a restart they are lost, and what such a site has is reported as unknown.
+// A site reports its catalog revision, and not the digests that it has delivered. If a tag moves while the
+// site is offline, only the replaced record reveals what the site still serves. So each member keeps a limited
+// number of replaced records in memory.
+//
+// These records are only displayed, and no decision depends on them. A restart loses them. The image of such a
+// site is then reported as unknown.
 
 import (
 	"cmp"
@@ -19,15 +22,17 @@ import (
 )
 
 const (
-	// maxFormerRefs bounds the refs whose replaced records are kept, and maxFormerRecords the records of each.
-	maxFormerRefs    = 1000
+	// maxFormerRefs limits the number of refs whose replaced records are kept.
+	maxFormerRefs = 1000
+	// maxFormerRecords limits the number of replaced records of one ref.
 	maxFormerRecords = 8
 )
 
-// formerRecord is a record that was replaced.
+// formerRecord is a record that a newer record of the same ref has replaced.
 type formerRecord struct {
 	record *catalogv1.Record
-	until  uint64 // the last revision at which it is known to have been current
+	// until is the last catalog revision at which the record is known to have been current.
+	until uint64
 }
 
 // wasCurrentAt reports whether the record was current at the revision that a site has reported.
@@ -39,6 +44,7 @@ func (f formerRecord) wasCurrentAt(h *treev1.SiteHealth) bool {
 func (o *Overview) KeepFormer(ctx context.Context) {
 	changed, stop := o.Node.Watch()
 	defer stop()
+
 	before := o.Node.Catalog()
 	for {
 		select {
@@ -46,17 +52,20 @@ func (o *Overview) KeepFormer(ctx context.Context) {
 			return
 		case <-changed:
 		}
+
 		now := o.Node.Catalog()
 		o.keepReplaced(before, now)
 		before = now
 	}
 }
 
+// keepReplaced remembers the records of the snapshot before that are replaced in the snapshot after.
 func (o *Overview) keepReplaced(before, after *catalog.Snapshot) {
 	if before.Position().GetEpoch() != after.Position().GetEpoch() {
 		o.former.Purge() // the revisions may stand for other changes now
 		return
 	}
+
 	until := before.Position().GetRevision()
 	for rec := range after.Since(until) {
 		ref := catalog.RefOf(rec)
@@ -64,6 +73,7 @@ func (o *Overview) keepReplaced(before, after *catalog.Snapshot) {
 		if !existed || old.GetRevision() > until {
 			continue
 		}
+
 		kept, _ := o.former.Get(ref)
 		kept = slices.Clone(kept) // readers may still use the old list
 		if len(kept) == maxFormerRecords {
@@ -73,14 +83,16 @@ func (o *Overview) keepReplaced(before, after *catalog.Snapshot) {
 	}
 }
 
-// dropOne removes the oldest record at which no site has stopped, or else the oldest one.
+// dropOne removes one record from kept: the oldest record that no site's last report refers to, or the oldest
+// record of all if each of them is in use.
 func dropOne(kept []formerRecord, sites []*treev1.SiteHealth) []formerRecord {
 	unused := func(f formerRecord) bool { return !slices.ContainsFunc(sites, f.wasCurrentAt) }
 	i := max(0, slices.IndexFunc(kept, unused))
 	return slices.Delete(kept, i, i+1)
 }
 
-// recordAt returns the replaced record that a site had at its last report, or nil.
+// recordAt returns the replaced record of a ref that was current at a site's last report. It returns nil if no
+// such record is kept.
 func (o *Overview) recordAt(h *treev1.SiteHealth, ref catalog.Ref) *catalogv1.Record {
 	kept, _ := o.former.Get(ref)
 	for _, f := range kept {
@@ -91,9 +103,11 @@ func (o *Overview) recordAt(h *treev1.SiteHealth, ref catalog.Ref) *catalogv1.Re
 	return nil
 }
 
-// addLastSeen says what the tag showed at the last report of a site that does not answer.
+// addLastSeen adds to siteRef which image the tag pointed to at the last report of a site that does not
+// answer. rec is the ref's current record.
 func (o *Overview) addLastSeen(siteRef *adminv1.SiteRef, view tree.HealthView, report *treev1.SiteHealth, rec *catalogv1.Record) {
 	siteRef.LastSeen = report.GetLastContact()
+
 	ref := catalog.RefOf(rec)
 	kept, _ := o.former.Get(ref)
 	recordAtReport := cmp.Or(o.recordAt(report, ref), rec)
@@ -104,6 +118,8 @@ func (o *Overview) addLastSeen(siteRef *adminv1.SiteRef, view tree.HealthView, r
 	case verdict.State.HasContent():
 		siteRef.LastDigest = verdict.Digest
 	default:
+		// The site is certain to have had no image only if the tag is new, and its record never reached the
+		// site.
 		changedBefore := len(kept)+len(rec.GetHistory())+len(rec.GetReleases())+len(rec.GetReferrers()) > 0
 		isNewTag := !changedBefore && !rec.GetDeleted()
 		neverReceived := verdict.Cause == status.Silent && !verdict.Received

@@ -1,7 +1,8 @@
 package overview
 
-// A site knows only that a tag is held. "promote web:2.4.0 --as live" moves another tag, so web:2.4.0 stays held while
-// its image is live. Only the other records and the rollouts tell that.
+// A tag is held if its image is staged and waits for a promotion. A site reports only that fact, which can
+// mislead: "promote web:2.4.0 --as live" moves another tag, so web:2.4.0 stays held although its image is
+// live. Only the other records and the rollouts reveal that. This file uses them to improve the explanation.
 
 import (
 	"sync"
@@ -15,7 +16,8 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// HeldTags explains tags that wait for a promotion, for one answer. It remembers the last repository.
+// HeldTags explains why tags wait for a promotion. It caches the promotions of the last repository that it was
+// asked about, so it must be used for one response only.
 type HeldTags struct {
 	overview    *Overview
 	repository  string
@@ -25,11 +27,11 @@ type HeldTags struct {
 	lastPromotion *catalogv1.RolloutItem // the newest one from the repository
 }
 
-// HeldTags returns a new HeldTags.
+// HeldTags returns a new HeldTags with an empty cache.
 func (o *Overview) HeldTags() *HeldTags { return &HeldTags{overview: o} }
 
-// Explainer returns a function that adds what this agent knows to a site's reason for holding a record. The function
-// returns other problems unchanged.
+// Explainer returns a function that refines the cause that a site reports for holding the record raw. The
+// function adds details from this agent's catalog, and returns all other causes unchanged.
 func (x *HeldTags) Explainer(raw *catalogv1.Record) func(*treev1.Trouble) *treev1.Trouble {
 	rolledBack := sync.OnceValue(func() *catalogv1.Rollout { return x.overview.Node.Catalog().RolledBack(newestRelease(raw)) })
 	return func(trouble *treev1.Trouble) *treev1.Trouble {
@@ -52,6 +54,7 @@ func (x *HeldTags) Explainer(raw *catalogv1.Record) func(*treev1.Trouble) *treev
 			}
 			return causes.New(cause.Promotion, why, sentence.New("fix-tag-too", "if sites need this tag, too, %s", fix))
 		}
+
 		if !atHeadquarters {
 			return trouble
 		}
@@ -59,12 +62,14 @@ func (x *HeldTags) Explainer(raw *catalogv1.Record) func(*treev1.Trouble) *treev
 	}
 }
 
-// asPublisher names the role that a promotion needs. Everybody who may view an image reads the advice.
+// asPublisher adds to a fix the role that a promotion requires. Everybody who may view an image reads the fix,
+// including people without that role.
 func asPublisher(fix *sentence.Sentence) *sentence.Sentence {
 	return sentence.New("fix-as-publisher", "with the role publisher, %s", fix)
 }
 
-// promoteLike advises to promote a ref in the way of the last promotion from its repository, which may be nil.
+// promoteLike returns the advice to promote a ref with the same options as the last promotion from its
+// repository. last is nil if there was no such promotion.
 func promoteLike(last *catalogv1.RolloutItem, ref catalog.Ref) *sentence.Sentence {
 	if last == nil {
 		return sentence.New("fix-promote-as", "%s, with --as TAG if your clusters pull another tag", causes.Promote(ref.String()))
@@ -80,11 +85,13 @@ func promoteLike(last *catalogv1.RolloutItem, ref catalog.Ref) *sentence.Sentenc
 	return causes.Promote(args)
 }
 
-// underOtherTag names another tag that got the image of a held ref. It returns nil if none is known.
+// underOtherTag returns a sentence that names another tag to which the image of a held ref was promoted. It
+// returns nil if no such tag is known.
 func (x *HeldTags) underOtherTag(held catalog.Ref, digest string) *sentence.Sentence {
 	if x.repository != held.Repository {
 		x.loadRepository(held.Repository)
 	}
+
 	if other, ok := x.promotedAs[digest]; ok && other != held {
 		return sentence.New("promoted-as", "this tag is held, but its image was promoted as %s", other.String())
 	}
@@ -94,6 +101,7 @@ func (x *HeldTags) underOtherTag(held catalog.Ref, digest string) *sentence.Sent
 	return nil
 }
 
+// loadRepository fills the cache with the promotions from a repository.
 func (x *HeldTags) loadRepository(repository string) {
 	x.repository = repository
 	x.promotedAs = map[string]catalog.Ref{}
@@ -119,6 +127,8 @@ func (x *HeldTags) loadRepository(repository string) {
 				x.promotedAs[release.GetTarget().GetDigest()] = ref
 			}
 		}
+
+		// If a rollout made the last change of the record, the tag's current image and its history count, too.
 		if desired.ChangedBy(rec) == "" {
 			continue
 		}

@@ -23,18 +23,19 @@ import (
 )
 
 const (
-	// maxCounted bounds the states of refs at sites that one list of images counts. The newest images come first.
+	// maxCounted limits the work of counting sites for one list of images: it is the maximum number of images
+	// times the number of sites. If the list is longer, only the newest images are counted.
 	maxCounted = 200_000
-	// countBatch is the number of images per request.
+	// countBatch is the number of images whose sites are counted together.
 	countBatch = 100
 )
 
-// Newest returns the records of a repository, the newest release first.
+// Newest returns the records of a repository, sorted with the newest release first.
 func Newest(records iter.Seq[*catalogv1.Record]) []*catalogv1.Record {
 	return slices.SortedFunc(records, catalog.CompareAge)
 }
 
-// publishOrder is the place of an image in lists by time.
+// publishOrder is the key by which images are sorted by the time of their publication.
 type publishOrder struct {
 	ref      catalog.Ref
 	at       time.Time
@@ -45,12 +46,12 @@ func publishOrderOf(rec *catalogv1.Record) publishOrder {
 	return publishOrder{catalog.RefOf(rec), rec.GetPublishedAt().AsTime(), rec.GetRevision()}
 }
 
-// compare puts the image first that changed last.
+// compare orders the most recently changed image first.
 func (x publishOrder) compare(y publishOrder) int {
 	return cmp.Or(y.at.Compare(x.at), cmp.Compare(y.revision, x.revision), x.ref.Compare(y.ref))
 }
 
-// selection is the records that a request for images selects.
+// selection describes the records that a request for images selects.
 type selection struct {
 	ctx        context.Context // when it ends, so do the records
 	snap       *catalog.Snapshot
@@ -58,7 +59,7 @@ type selection struct {
 	isSelected func(*catalogv1.Record) bool
 }
 
-// byName yields the records in the order of "repository:tag".
+// byName yields the selected records in the order of "repository:tag".
 func (s selection) byName(yield func(*catalogv1.Record) bool) {
 	byRef := func(x, y string) int { return strings.Compare(x+":", y+":") }
 	for _, repository := range slices.SortedFunc(s.snap.Repositories(s.pattern), byRef) {
@@ -70,8 +71,9 @@ func (s selection) byName(yield func(*catalogv1.Record) bool) {
 	}
 }
 
-// newest returns up to n images, the one that changed last first. In the whole catalog it reads only the end.
+// newest returns up to n selected images, the most recently changed image first.
 func (s selection) newest(n int) (top []publishOrder) {
+	// To limit the memory, top is cut back to the n newest images whenever it has grown to twice that size.
 	truncate := func() {
 		slices.SortFunc(top, publishOrder.compare)
 		top = top[:min(n, len(top))]
@@ -83,6 +85,7 @@ func (s selection) newest(n int) (top []publishOrder) {
 		}
 		return true
 	}
+
 	if s.pattern != "**" {
 		s.byName(add)
 	} else {
@@ -99,12 +102,14 @@ func (s selection) newest(n int) (top []publishOrder) {
 			end = start
 		}
 	}
+
 	truncate()
 	return top
 }
 
-// Images sends the images that a request selects, sorted by name, and at how many sites of a region each is. It keeps
-// only one batch in memory. size returns the size of an image.
+// Images calls send for each image that a request selects, in the order of their names. Each message includes
+// at how many sites of the region scope the image is delivered. size returns the size of an image. Images
+// keeps only one batch of images in memory.
 func (o *Overview) Images(
 	ctx context.Context, req *adminv1.ImagesRequest, scope *region.Region, size func(*catalogv1.Record) int64,
 	send func(*adminv1.ImagesResponse) error,
@@ -121,6 +126,9 @@ func (o *Overview) Images(
 	if o.Node.IsRoot() {
 		countLimit = maxCounted / max(1, len(o.Node.Health().Sites))
 	}
+
+	// Choose the records to send. The newest images are needed if the request asks only for them, or if there
+	// are too many images to count the sites of all.
 	records := iter.Seq[*catalogv1.Record](selected.byName)
 	newest := []publishOrder(nil)
 	if n := int(req.GetNewest()); n > 0 {
@@ -138,11 +146,13 @@ func (o *Overview) Images(
 	} else if countLimit > 0 && selected.snap.Len() > countLimit {
 		newest = selected.newest(countLimit)
 	}
+
 	isCounted := func(*catalogv1.Record) bool { return countLimit > 0 }
 	if countLimit > 0 && len(newest) >= countLimit {
 		last := newest[countLimit-1]
 		isCounted = func(raw *catalogv1.Record) bool { return publishOrderOf(raw).compare(last) <= 0 }
 	}
+
 	versions := o.Versions()
 	var batch []*catalogv1.Record
 	for raw := range records {
@@ -154,12 +164,14 @@ func (o *Overview) Images(
 			batch = batch[:0]
 		}
 	}
+
 	if ctx.Err() != nil {
 		return status.FromContextError(ctx.Err()).Err()
 	}
 	return o.sendImages(batch, scope, versions, isCounted, size, send)
 }
 
+// sendImages sends one batch of images. It counts the sites only for the records that isCounted selects.
 func (o *Overview) sendImages(
 	batch []*catalogv1.Record, scope *region.Region, versions *Versions, isCounted func(*catalogv1.Record) bool,
 	size func(*catalogv1.Record) int64, send func(*adminv1.ImagesResponse) error,
@@ -181,12 +193,14 @@ func (o *Overview) sendImages(
 	return nil
 }
 
-// describeImage describes a record, without its size and its sites.
+// describeImage returns the message for a record, without its size and its numbers of sites. It describes the
+// image that the top group of scope should serve, or this site's group if scope is nil.
 func (o *Overview) describeImage(raw *catalogv1.Record, scope *region.Region) *adminv1.ImagesResponse {
 	rec := o.Desired.Project(raw)
 	if scope != nil {
 		rec = catalog.Project(raw, scope.Top())
 	}
+
 	image := &adminv1.ImagesResponse{
 		Ref:         catalog.RefOf(rec).String(),
 		Digest:      rec.GetTarget().GetDigest(),
@@ -200,6 +214,9 @@ func (o *Overview) describeImage(raw *catalogv1.Record, scope *region.Region) *a
 		Expired:     catalog.Expired(raw),
 		PinnedUntil: catalog.PinnedUntil(raw),
 	}
+
+	// If the newest release is still held, the message has both the digest that the tag points to, and the
+	// held digest.
 	if desired.HeldReason(raw, rec) != nil {
 		image.Digest = catalog.TagDigest(rec)
 		image.Held = newestRelease(raw)
@@ -208,14 +225,16 @@ func (o *Overview) describeImage(raw *catalogv1.Record, scope *region.Region) *a
 	return image
 }
 
-// siteCount is at how many sites a ref is, and at how many it should be.
+// siteCount contains the number of sites at which a ref is delivered, and the number of sites that should have
+// it.
 type siteCount struct{ delivered, sites uint32 }
 
-// countSites counts the sites of some records.
+// countSites returns the siteCount of each record, for the sites in scope that have a registry.
 func (o *Overview) countSites(scope *region.Region, records []*catalogv1.Record) map[*catalogv1.Record]siteCount {
 	if len(records) == 0 {
 		return nil
 	}
+
 	out := map[*catalogv1.Record]siteCount{}
 	refs := make([]catalog.Ref, len(records))
 	for i, rec := range records {
@@ -223,12 +242,14 @@ func (o *Overview) countSites(scope *region.Region, records []*catalogv1.Record)
 	}
 	view := o.Node.Health(refs...)
 	fabric := o.Fabric(view)
+
 	var reports []*treev1.SiteHealth
 	for _, h := range view.Sites {
 		if h.GetRegistryType() != "none" && scope.Has(h.GetGroup()) {
 			reports = append(reports, sitestatus.ReportFor(view, h))
 		}
 	}
+
 	for i, rec := range records {
 		var c siteCount
 		for _, h := range reports {
