@@ -25,9 +25,11 @@ import (
 )
 
 const (
-	// A problem is recorded when it was seen for notableAfter, or has occurred notableCount times. A shorter one is
-	// usually a restart or an election.
-	notableAfter, notableCount = 10 * time.Second, 3
+	// A problem is notable, and is recorded, when it has been observed for notableAfter, or has occurred
+	// notableCount times. A shorter problem is usually caused by a restart or an election.
+	notableAfter = 10 * time.Second
+	notableCount = 3
+
 	// maxPause is the longest pause after which a returning problem continues its episode. After a longer
 	// pause it begins a new episode.
 	maxPause = 10 * time.Minute
@@ -47,15 +49,23 @@ type journal struct {
 	group      string
 	visibility visibility
 
-	episodes   map[uint64]*episode // by number
-	unsaved    map[uint64]bool     // the numbers of those that were changed or dropped
-	sizeBytes  int                 // of all episodes
-	lastNumber uint64              // the highest so far
+	// episodes contains the recorded episodes, by number.
+	episodes map[uint64]*episode
+	// unsaved contains the numbers of the episodes that were changed or dropped since they were last saved.
+	unsaved map[uint64]bool
+	// sizeBytes is the encoded size of all episodes.
+	sizeBytes int
+	// lastNumber is the highest number that an episode has had.
+	lastNumber uint64
 
-	origins   map[string]*episode        // by group
-	recent    map[string]*trackedProblem // by problem
-	updatedAt time.Time                  // the last call of update
-	present   map[string]problem.Problem // what that call has seen, by the problem of its episode
+	// origins contains the origin of each group, by the group's path. See isOrigin.
+	origins map[string]*episode
+	// recent contains the problems that exist or have ended recently, by problem ID.
+	recent map[string]*trackedProblem
+	// updatedAt is the time of the last call of update.
+	updatedAt time.Time
+	// present contains the problems that the last call of update found, by the problem ID of their episodes.
+	present map[string]problem.Problem
 }
 
 // trackedProblem follows a problem from its first observation until maxPause after its end.
@@ -149,27 +159,33 @@ func (j *journal) update(tree *adminv1.TreeResponse, problems []problem.Problem,
 	j.present = map[string]problem.Problem{}
 	for _, p := range problems {
 		e := j.newEpisode(p)
-		worthRecording := p.Severity != problem.Advice || isOutage(e) // also one that maxOffline allows
+		// An outage is recorded even if it is only advice, because maxOffline allows it.
+		worthRecording := p.Severity != problem.Advice || isOutage(e)
 		if !worthRecording || !j.visibility.isCredible(e) || j.isPresent(e.GetProblem()) {
 			continue
 		}
 
 		j.present[e.GetProblem()] = p
-		if j.observe(e, j.startOf(p, e, now), now) {
+		began := j.observe(e, j.startOf(p, e, now), now)
+		if began {
 			changed = append(changed, e)
 		}
 	}
 
 	// End or forget the problems that are not in the list any more.
 	for _, id := range slices.Sorted(maps.Keys(j.recent)) {
-		switch t := j.recent[id]; {
+		t := j.recent[id]
+		isRecorded := t.episode.GetNumber() != 0
+		switch {
 		case j.isPresent(id):
+		// The problem still exists.
 		case t.isOver(now):
 			delete(j.recent, id)
 		case t.episode.GetEnd() != nil:
-		case t.episode.GetNumber() == 0 && j.echoesOutage(t.episode):
+		// The episode has ended, but the problem may still return and continue it.
+		case !isRecorded && j.echoesOutage(t.episode):
 			delete(j.recent, id)
-		case t.episode.GetNumber() == 0:
+		case !isRecorded:
 			t.episode = withEnd(t.episode, now)
 		case j.visibility.wouldBeListed(t.episode):
 			t.episode = withEnd(t.episode, now)
@@ -205,7 +221,9 @@ func (j *journal) newEpisode(p problem.Problem) *episode {
 		Affected: p.Affected,
 	}
 	e.GroupLost = isOutage(e) && j.visibility.subjects[subject{group: about.Group}].isSilent
-	if about.Ref != "" { // thousands of deletions can wait at once
+
+	// Thousands of deletions can wait at once, so all refs with the same cause share one episode.
+	if about.Ref != "" {
 		e.Problem = p.Cause
 	}
 	return e
@@ -255,9 +273,12 @@ func (j *journal) observe(e *episode, start, now time.Time) (began bool) {
 	e.Start = old.GetStart()
 	e.LastStart = old.GetLastStart()
 	e.Notified = old.GetNotified()
-	e.Affected = slices.Compact(slices.Sorted(slices.Values(slices.Concat(old.GetAffected(), e.GetAffected()))))
+	affected := slices.Concat(old.GetAffected(), e.GetAffected())
+	e.Affected = slices.Compact(slices.Sorted(slices.Values(affected)))
+
 	switch {
 	case old == nil:
+		// The problem is new.
 		e.Count = 1
 		e.Start = timestamppb.New(start)
 		e.LastStart = timestamppb.New(start)
@@ -265,17 +286,20 @@ func (j *journal) observe(e *episode, start, now time.Time) (began bool) {
 			tracked.observedFor = now.Sub(s.since)
 		}
 	case old.GetEnd() != nil:
+		// The problem has returned after a pause.
 		start = later(start, old.GetEnd().AsTime())
 		e.Count = e.GetCount() + 1
 		e.LastStart = timestamppb.New(start)
 		e.PauseSeconds += start.Sub(old.GetEnd().AsTime()).Seconds()
 	case old.GetNumber() == 0:
+		// The problem continues, and is not recorded yet.
 		tracked.observedFor += max(0, now.Sub(j.updatedAt))
 	default:
 		// The problem continues, and is recorded. Its texts change all the time, so they alone are no reason
 		// to write the episode again.
 		escalated := e.GetSeverity() != old.GetSeverity() && e.GetSeverity() == string(problem.Error)
-		if escalated { // people were told that something will fail, and now it does
+		if escalated {
+			// People were notified that something will fail. Now that it does, they are notified again.
 			e.Notified = false
 		}
 		if escalated || len(e.GetAffected()) > len(old.GetAffected()) {
@@ -287,8 +311,10 @@ func (j *journal) observe(e *episode, start, now time.Time) (began bool) {
 
 	tracked.episode = e
 	isNotable := tracked.observedFor >= notableAfter || e.GetCount() >= notableCount
-	if e.GetNumber() == 0 && (!isNotable || j.isFull()) {
-		return false
+	if e.GetNumber() == 0 {
+		if !isNotable || j.isFull() {
+			return false
+		}
 	}
 	j.put(e)
 	return true

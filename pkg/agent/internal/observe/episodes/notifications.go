@@ -96,9 +96,11 @@ func (j *journal) notifiedProblems() map[string][]*episode {
 // occurrence counts. If it has occurred at least notableCount times, all occurrences count together.
 func hasLasted(e *episode, now time.Time) bool {
 	if e.GetCount() < notableCount {
-		return now.Sub(e.GetLastStart().AsTime()).Abs() >= notifyAfter // the clock may have been set back
+		return now.Sub(e.GetLastStart().AsTime()).Abs() >= notifyAfter // Abs, since the clock may have been set back
 	}
-	return now.Sub(e.GetStart().AsTime()).Abs().Seconds()-e.GetPauseSeconds() >= notifyAfter.Seconds()
+
+	totalSeconds := now.Sub(e.GetStart().AsTime()).Abs().Seconds() - e.GetPauseSeconds()
+	return totalSeconds >= notifyAfter.Seconds()
 }
 
 // hasStayedAway reports whether the last episode of a problem ended long enough ago for the end to be

@@ -28,11 +28,15 @@ func subjectOf(e *episode) subject { return subject{e.GetGroup(), e.GetSite()} }
 
 // contact describes whether the leader receives reports from a subject.
 type contact struct {
+	// isSilent is true if the subject does not answer.
 	isSilent bool
-	since    time.Time // from when on it was silent, or was not
-	// hiddenAt is the last time at which a silent subject had no way to report. It is zero if it has reported since.
+	// since is when isSilent got its current value.
+	since time.Time
+	// hiddenAt is the last time at which a silent subject had no way to report: a group above it was down, or this
+	// leader had only just begun to watch it. It is zero if the subject has reported since then.
 	hiddenAt time.Time
-	report   *adminv1.TreeMember // nil for a group
+	// report is the last report of a site. It is nil for a group.
+	report *adminv1.TreeMember
 }
 
 // visibility tracks which groups and sites the leader can see.
@@ -41,8 +45,8 @@ type contact struct {
 // from the list without being solved. And it is listed as unreachable, although only a group above it may be
 // down.
 type visibility struct {
-	ownGroup  string // the leader's group
-	updatedAt time.Time
+	ownGroup  string    // the leader's group
+	updatedAt time.Time // the time of the last call of update
 	// subjects is nil before the first update.
 	subjects map[subject]contact
 }
@@ -63,11 +67,14 @@ func (s *visibility) update(tree *adminv1.TreeResponse, problems []problem.Probl
 		_, behindOutage := outages[key.group]
 		switch {
 		case !silent:
+		// A subject that answers is not hidden.
 		case behindOutage:
 			c.hiddenAt = now
-		case s.isSinceLastUpdate(lastContact.AsTime(), now): // it came and went, so it had a way to report
+		case s.isSinceLastUpdate(lastContact.AsTime(), now):
+			// The subject connected and fell silent again between two updates, so it had a way to report.
 			c.hiddenAt = time.Time{}
 		case !known && key.group != s.ownGroup:
+			// The subject may not have had the time yet to connect to this leader.
 			c.hiddenAt = now
 		}
 
@@ -109,7 +116,7 @@ func (s *visibility) isCredible(e *episode) bool {
 func (s *visibility) wouldBeListed(e *episode) bool {
 	c, exists := s.subjects[subjectOf(e)]
 	switch {
-	case !exists: // it was removed from the tree
+	case !exists: // the subject was removed from the tree
 		return true
 	case c.isSilent:
 		return false
@@ -129,14 +136,16 @@ func mayOmit(member *adminv1.TreeMember, e *episode) bool {
 	hasError := state == states.Degraded || state == states.Conflict
 
 	switch {
-	case e.GetCause() == string(states.Behind): // it is a state, which an error replaces
+	case e.GetCause() == string(states.Behind):
+		// "Behind" is a state, and an error state replaces it.
 		isSame := func(p problem.Problem) bool { return p.Cause == e.GetCause() }
 		hiddenByError := hasError && member.GetLag() > 0
 		hiddenByGroup := member != nil && slices.ContainsFunc(problem.OfSite(member, "", nil), isSame)
 		return hiddenByError || hiddenByGroup
 	case member.GetAllTroubles():
 		return false
-	case e.GetState() == "": // a warning is a condition, unless it comes from a measurement
+	case e.GetState() == "":
+		// The problem is not a state. A warning is a condition, unless it comes from a measurement.
 		return problem.KindOf(e.GetCause()).Severity == problem.Warning
 	case state == states.Syncing:
 		return e.GetCause() == cause.Drift || e.GetCause() == cause.NewerThanBackup

@@ -13,8 +13,10 @@ import (
 const (
 	// Kept is how long an episode is kept after its end.
 	Kept = 30 * 24 * time.Hour
-	// Above trimBytes, ended episodes are dropped. Above maxBytes, no new ones are recorded.
-	trimBytes, maxBytes = 3 << 20, 4 << 20
+	// trimBytes is the size of the journal above which episodes that have ended are dropped.
+	trimBytes = 3 << 20
+	// maxBytes is the size of the journal above which no new episodes are recorded.
+	maxBytes = 4 << 20
 	// maxBatch is the maximum number of episodes in one raft entry.
 	maxBatch = 500
 	// flappingCount is the number of occurrences above which a problem counts as flapping. Its episode is then
@@ -60,6 +62,7 @@ func (j *journal) trim(now time.Time) {
 	for _, e := range j.all() {
 		switch {
 		case e.GetEnd() == nil || isOrigin(e) || e.GetNotified():
+			// Never drop an episode that still lasts, an origin, or an episode whose end must still be reported.
 		case now.Sub(e.GetEnd().AsTime()) > Kept:
 			j.drop(e)
 		default:

@@ -33,12 +33,17 @@ func (o *Overview) Facts(tree *adminv1.TreeResponse) problem.Facts {
 		facts.Rollouts = append(facts.Rollouts, problem.RolloutOf(rollout.WithKept(snap, r)))
 	}
 	for c := range snap.AllConflicts() {
-		facts.Conflicts = append(facts.Conflicts, problem.Ref{Name: c.GetRepository() + ":" + c.GetTag(), Since: new(c.GetNotedAt().AsTime())})
+		facts.Conflicts = append(facts.Conflicts, problem.Ref{
+			Name:  c.GetRepository() + ":" + c.GetTag(),
+			Since: new(c.GetNotedAt().AsTime()),
+		})
 	}
 	for d := range snap.AllDeletions() {
 		if DeletionState(d) == "held" {
-			facts.HeldDeletions = append(facts.HeldDeletions,
-				problem.Ref{Name: d.GetRepository() + ":" + d.GetTag(), Since: new(d.GetNotedAt().AsTime())})
+			facts.HeldDeletions = append(facts.HeldDeletions, problem.Ref{
+				Name:  d.GetRepository() + ":" + d.GetTag(),
+				Since: new(d.GetNotedAt().AsTime()),
+			})
 		}
 	}
 	return facts
@@ -71,9 +76,10 @@ func (o *Overview) ProblemsForDoctor() []problem.Problem {
 	own := tree.Groups[i]
 	own.Members = slices.DeleteFunc(own.Members, func(m *adminv1.TreeMember) bool { return m.Site != o.Config.Site })
 	own.State = string(states.Synced)
-	own.Troubles = nil // other checks probe the group as a whole
+	own.Troubles = nil
 	for _, m := range own.Members {
-		if states.Site(m.State).Silent() { // the agent answers, so it has only just started
+		// This agent is answering. If the tree lists it as silent, it has only just started.
+		if states.Site(m.State).Silent() {
 			m.State = string(states.Synced)
 		}
 	}

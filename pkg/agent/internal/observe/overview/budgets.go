@@ -33,7 +33,8 @@ func (o *Overview) addEstimates(groups []*adminv1.TreeGroup, reports []*treev1.G
 			}
 
 			var route []status.Link
-			route, routeLimits = status.Route(limits, g.GetGroup(), false, status.Link{Bytes: m.GetBytesLeft(), Rate: m.GetRate()}, linkOf)
+			ownLink := status.Link{Bytes: m.GetBytesLeft(), Rate: m.GetRate()}
+			route, routeLimits = status.Route(limits, g.GetGroup(), false, ownLink, linkOf)
 			if end, known := status.Finish(now, route...); known {
 				m.EtaSeconds = end.Sub(now).Seconds()
 				g.EtaSeconds = max(g.GetEtaSeconds(), m.GetEtaSeconds())
@@ -54,7 +55,10 @@ func (o *Overview) Overdue(h *treev1.SiteHealth) time.Duration {
 	if lag == 0 {
 		return 0
 	}
-	route := budgets.NewLimits(o.Node.Catalog(), o.Config.Group, nil).To(h.GetGroup(), false,
-		func(string) bool { return true })
-	return max(lag-route.Schedules().Stopped(now.Add(-lag), now), o.recordLag(h.GetGroup(), status.FollowedRevision(h)))
+
+	// Assume that the content has to cross every link down to the site.
+	lacksContent := func(string) bool { return true }
+	route := budgets.NewLimits(o.Node.Catalog(), o.Config.Group, nil).To(h.GetGroup(), false, lacksContent)
+	stopped := route.Schedules().Stopped(now.Add(-lag), now)
+	return max(lag-stopped, o.recordLag(h.GetGroup(), status.FollowedRevision(h)))
 }

@@ -61,7 +61,8 @@ type refAtSite struct {
 // isAsked selects, and only about the records that they should serve according to their last reports. It
 // returns nil if the group has no leader.
 func (o *Overview) askSites(
-	ctx context.Context, watch bool, view tree.HealthView, isAsked func(group string) bool, records ...*catalogv1.Record,
+	ctx context.Context, watch bool, view tree.HealthView, isAsked func(group string) bool,
+	records ...*catalogv1.Record,
 ) answers {
 	if o.Router.WhyNoLeader() != "" {
 		return nil
@@ -74,8 +75,9 @@ func (o *Overview) askSites(
 		}
 		for _, rec := range records {
 			ref := catalog.RefOf(rec)
-			if v := o.Fabric(view).At(status.ReportFor(view, h), ref, rec); rec != nil && v.IsConfirmable() {
-				questions = append(questions, question{h.GetGroup(), h.GetSite(), ref, rec.GetRevision(), v.Digest})
+			verdict := o.Fabric(view).At(status.ReportFor(view, h), ref, rec)
+			if rec != nil && verdict.IsConfirmable() {
+				questions = append(questions, question{h.GetGroup(), h.GetSite(), ref, rec.GetRevision(), verdict.Digest})
 			}
 		}
 	}
@@ -83,7 +85,7 @@ func (o *Overview) askSites(
 	result := answers{}
 	for q, receipt := range o.served.get(ctx, questions, watch) {
 		// If the record has changed in the meantime, the answer may be about the new record, so it is ignored.
-		if now, _ := o.Node.Catalog().Get(q.ref); now.GetRevision() == q.revision {
+		if current, _ := o.Node.Catalog().Get(q.ref); current.GetRevision() == q.revision {
 			result[refAtSite{q.ref, q.site}] = &receipt
 		}
 	}

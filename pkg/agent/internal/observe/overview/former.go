@@ -62,7 +62,7 @@ func (o *Overview) KeepFormer(ctx context.Context) {
 // keepReplaced remembers the records of the snapshot before that are replaced in the snapshot after.
 func (o *Overview) keepReplaced(before, after *catalog.Snapshot) {
 	if before.Position().GetEpoch() != after.Position().GetEpoch() {
-		o.former.Purge() // the revisions may stand for other changes now
+		o.former.Purge() // in a new epoch, the same revisions may stand for other changes
 		return
 	}
 
@@ -111,7 +111,9 @@ func (o *Overview) addLastSeen(siteRef *adminv1.SiteRef, view tree.HealthView, r
 	ref := catalog.RefOf(rec)
 	kept, _ := o.former.Get(ref)
 	recordAtReport := cmp.Or(o.recordAt(report, ref), rec)
-	switch verdict := o.Fabric(view).TagAt(report, ref, recordAtReport); {
+	verdict := o.Fabric(view).TagAt(report, ref, recordAtReport)
+
+	switch {
 	case verdict.Pending != nil:
 		siteRef.LastDigest = verdict.Digest
 		siteRef.LastUnknown = verdict.Pending.GetDigestUnknown()

@@ -19,12 +19,16 @@ import (
 // HeldTags explains why tags wait for a promotion. It caches the promotions of the last repository that it was
 // asked about, so it must be used for one response only.
 type HeldTags struct {
-	overview    *Overview
-	repository  string
-	promotedAs  map[string]catalog.Ref // by digest: the tag to which a rollout brings the image
-	inHistoryOf map[string]catalog.Ref // by digest: a promoted tag that has the image in its history
+	overview *Overview
 
-	lastPromotion *catalogv1.RolloutItem // the newest one from the repository
+	// repository is the repository that the following fields describe.
+	repository string
+	// promotedAs maps the digest of an image to the tag that a rollout moves, or has moved, to that image.
+	promotedAs map[string]catalog.Ref
+	// inHistoryOf maps the digest of an image to a promoted tag that pointed to that image earlier.
+	inHistoryOf map[string]catalog.Ref
+	// lastPromotion is the newest promotion from the repository, not counting pins. It is nil if there is none.
+	lastPromotion *catalogv1.RolloutItem
 }
 
 // HeldTags returns a new HeldTags with an empty cache.
@@ -33,7 +37,10 @@ func (o *Overview) HeldTags() *HeldTags { return &HeldTags{overview: o} }
 // Explainer returns a function that refines the cause that a site reports for holding the record raw. The
 // function adds details from this agent's catalog, and returns all other causes unchanged.
 func (x *HeldTags) Explainer(raw *catalogv1.Record) func(*treev1.Trouble) *treev1.Trouble {
-	rolledBack := sync.OnceValue(func() *catalogv1.Rollout { return x.overview.Node.Catalog().RolledBack(newestRelease(raw)) })
+	rolledBack := sync.OnceValue(func() *catalogv1.Rollout {
+		return x.overview.Node.Catalog().RolledBack(newestRelease(raw))
+	})
+
 	return func(trouble *treev1.Trouble) *treev1.Trouble {
 		if len(raw.GetReleases()) == 0 {
 			return trouble
@@ -52,7 +59,8 @@ func (x *HeldTags) Explainer(raw *catalogv1.Record) func(*treev1.Trouble) *treev
 			if atHeadquarters {
 				fix = asPublisher(fix)
 			}
-			return causes.New(cause.Promotion, why, sentence.New("fix-tag-too", "if sites need this tag, too, %s", fix))
+			fix = sentence.New("fix-tag-too", "if sites need this tag, too, %s", fix)
+			return causes.New(cause.Promotion, why, fix)
 		}
 
 		if !atHeadquarters {
@@ -72,7 +80,8 @@ func asPublisher(fix *sentence.Sentence) *sentence.Sentence {
 // repository. last is nil if there was no such promotion.
 func promoteLike(last *catalogv1.RolloutItem, ref catalog.Ref) *sentence.Sentence {
 	if last == nil {
-		return sentence.New("fix-promote-as", "%s, with --as TAG if your clusters pull another tag", causes.Promote(ref.String()))
+		return sentence.New("fix-promote-as", "%s, with --as TAG if your clusters pull another tag",
+			causes.Promote(ref.String()))
 	}
 
 	args := ref.String()
@@ -109,13 +118,17 @@ func (x *HeldTags) loadRepository(repository string) {
 	x.lastPromotion = nil
 
 	snap := x.overview.Node.Catalog()
-	for _, r := range snap.Rollouts() { // only they know of promotions into other repositories
+
+	// Only the rollouts contain the promotions into other repositories.
+	for _, r := range snap.Rollouts() {
 		for _, item := range r.GetItems() {
-			if item.GetSourceRepository() == repository {
-				x.promotedAs[item.GetTarget().GetDigest()] = catalog.Ref{Repository: item.GetRepository(), Tag: item.GetTag()}
-				if catalog.PinnedDigest(item.GetTag()) == "" {
-					x.lastPromotion = item
-				}
+			if item.GetSourceRepository() != repository {
+				continue
+			}
+			promoted := catalog.Ref{Repository: item.GetRepository(), Tag: item.GetTag()}
+			x.promotedAs[item.GetTarget().GetDigest()] = promoted
+			if catalog.PinnedDigest(item.GetTag()) == "" {
+				x.lastPromotion = item
 			}
 		}
 	}

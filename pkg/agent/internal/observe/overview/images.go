@@ -53,9 +53,12 @@ func (x publishOrder) compare(y publishOrder) int {
 
 // selection describes the records that a request for images selects.
 type selection struct {
-	ctx        context.Context // when it ends, so do the records
-	snap       *catalog.Snapshot
-	pattern    string
+	// ctx ends the iteration over the records early.
+	ctx  context.Context
+	snap *catalog.Snapshot
+	// pattern selects the repositories. "**" selects all of them.
+	pattern string
+	// isSelected selects records within these repositories.
 	isSelected func(*catalogv1.Record) bool
 }
 
@@ -64,7 +67,10 @@ func (s selection) byName(yield func(*catalogv1.Record) bool) {
 	byRef := func(x, y string) int { return strings.Compare(x+":", y+":") }
 	for _, repository := range slices.SortedFunc(s.snap.Repositories(s.pattern), byRef) {
 		for raw := range s.snap.Repository(repository) {
-			if s.ctx.Err() != nil || s.isSelected(raw) && !yield(raw) {
+			if s.ctx.Err() != nil {
+				return
+			}
+			if s.isSelected(raw) && !yield(raw) {
 				return
 			}
 		}
@@ -89,7 +95,10 @@ func (s selection) newest(n int) (top []publishOrder) {
 	if s.pattern != "**" {
 		s.byName(add)
 	} else {
-		for end, step := s.snap.Position().GetRevision(), uint64(n); end > 0 && len(top) < n; step *= 2 {
+		// For the whole catalog it is enough to read the latest revisions. Go backward from the end, in ranges
+		// that double in size, until n images are found.
+		end := s.snap.Position().GetRevision()
+		for step := uint64(n); end > 0 && len(top) < n; step *= 2 {
 			start := end - min(end, step)
 			for raw := range s.snap.Since(start) {
 				if raw.GetRevision() > end || s.ctx.Err() != nil {
@@ -115,14 +124,25 @@ func (o *Overview) Images(
 	send func(*adminv1.ImagesResponse) error,
 ) error {
 	matches := pasted.Finder(req.GetContains())
-	selected := selection{ctx, o.Node.Catalog(), cmp.Or(req.GetRepository(), "**"), func(raw *catalogv1.Record) bool {
-		if !scope.Gets(raw.GetRepository()) {
-			return false
-		}
-		image := o.describeImage(raw, scope)
-		return (req.GetAll() || !image.Deleted && catalog.SignedDigest(raw.GetTag()) == "") && matches(image.Ref, image.Digest)
-	}}
-	countLimit := 0 // only the root knows the sites
+	selected := selection{
+		ctx:     ctx,
+		snap:    o.Node.Catalog(),
+		pattern: cmp.Or(req.GetRepository(), "**"),
+		isSelected: func(raw *catalogv1.Record) bool {
+			if !scope.Gets(raw.GetRepository()) {
+				return false
+			}
+			image := o.describeImage(raw, scope)
+			isListedByDefault := !image.Deleted && catalog.SignedDigest(raw.GetTag()) == ""
+			if !req.GetAll() && !isListedByDefault {
+				return false
+			}
+			return matches(image.Ref, image.Digest)
+		},
+	}
+
+	// countLimit is the number of images whose sites are counted. Only the leader has the reports of the sites.
+	countLimit := 0
 	if o.Node.IsRoot() {
 		countLimit = maxCounted / max(1, len(o.Node.Health().Sites))
 	}
@@ -130,7 +150,7 @@ func (o *Overview) Images(
 	// Choose the records to send. The newest images are needed if the request asks only for them, or if there
 	// are too many images to count the sites of all.
 	records := iter.Seq[*catalogv1.Record](selected.byName)
-	newest := []publishOrder(nil)
+	var newest []publishOrder
 	if n := int(req.GetNewest()); n > 0 {
 		newest = selected.newest(n)
 		sortedByName := slices.SortedFunc(slices.Values(newest), func(x, y publishOrder) int {
@@ -138,7 +158,8 @@ func (o *Overview) Images(
 		})
 		records = func(yield func(*catalogv1.Record) bool) {
 			for _, x := range sortedByName {
-				if raw, _ := selected.snap.Get(x.ref); !yield(raw) {
+				raw, _ := selected.snap.Get(x.ref)
+				if !yield(raw) {
 					return
 				}
 			}
@@ -176,11 +197,14 @@ func (o *Overview) sendImages(
 	batch []*catalogv1.Record, scope *region.Region, versions *Versions, isCounted func(*catalogv1.Record) bool,
 	size func(*catalogv1.Record) int64, send func(*adminv1.ImagesResponse) error,
 ) error {
-	counts := o.countSites(scope, slices.DeleteFunc(slices.Clone(batch), func(raw *catalogv1.Record) bool { return !isCounted(raw) }))
+	counted := slices.DeleteFunc(slices.Clone(batch), func(raw *catalogv1.Record) bool { return !isCounted(raw) })
+	counts := o.countSites(scope, counted)
+
 	for _, raw := range batch {
 		image := o.describeImage(raw, scope)
 		ref := catalog.RefOf(raw)
-		image.Version, image.HeldVersion = versions.Of(ref, image.Digest), versions.Of(ref, image.Held)
+		image.Version = versions.Of(ref, image.Digest)
+		image.HeldVersion = versions.Of(ref, image.Held)
 		image.Size = size(o.Desired.Project(raw))
 		if !image.Deleted && !image.Expired {
 			image.Delivered = counts[raw].delivered
