@@ -17,7 +17,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// updatePullRules gives the embedded registry the rules for pulls that this agent knows.
+// updatePullRules copies the rules that decide who may pull from the catalog to the embedded registry. It
+// copies nothing until the raft log is replayed.
 func (a *Agent) updatePullRules() {
 	replayed := a.member.Replayed()
 	rules := a.embedded.pulls
@@ -37,15 +38,17 @@ func (a *Agent) updatePullRules() {
 	}
 }
 
-// maintainPulls stores the rules for pulls whenever they change, even if no request comes, and serves pulls on demand,
-// until ctx ends.
+// maintainPulls stores the rules for pulls whenever they change, even if no request arrives. It also enables
+// pulls on demand. It runs until ctx ends.
 func (a *Agent) maintainPulls(ctx context.Context) {
 	changed, stop := a.member.Watch()
 	defer stop()
 	retry := time.NewTicker(pulls.RetryAfter)
 	defer retry.Stop()
+
 	waitForFetches := a.onDemand.Start(ctx)
 	defer waitForFetches()
+
 	for {
 		a.updatePullRules()
 		a.onDemand.FollowCatalog()
@@ -58,26 +61,31 @@ func (a *Agent) maintainPulls(ctx context.Context) {
 	}
 }
 
-// pullState returns what this site reports about pulls.
+// pullState returns the part of this site's report that concerns pulls.
 func (a *Agent) pullState() *treev1.PullState {
 	state := a.harborGuard.State()
 	if a.embedded.pulls != nil {
 		a.updatePullRules()
 		state = a.embedded.pulls.State()
 	}
+
 	state = proto.CloneOf(state)
 	state.OnDemand, state.Misses, state.Awaited = new(a.onDemand.On()), a.onDemand.Misses(), a.onDemand.Awaited()
 	return state
 }
 
-// missingContent implements registry.Missing with the agent that runs now.
+// missingContent implements registry.Missing. When a client pulls content that the embedded registry does not
+// have, it asks the running agent to fetch that content on demand.
 type missingContent struct{ agent func() *Agent }
 
+// Manifest implements registry.Missing. If a manifest that is requested by digest is not found, the error
+// explains why.
 func (c missingContent) Manifest(ctx context.Context, name, reference string) (registry.Manifest, error) {
 	a := c.agent()
 	if a == nil {
 		return registry.Manifest{}, errNoAgent
 	}
+
 	m, err := a.onDemand.Manifest(ctx, name, reference)
 	if errors.Is(err, registry.ErrNotFound) && catalog.ValidDigest(reference) {
 		return m, &registry.Miss{Reason: a.overview.WhyMissing(a.Names, name, reference)}
@@ -85,6 +93,7 @@ func (c missingContent) Manifest(ctx context.Context, name, reference string) (r
 	return m, err
 }
 
+// Blob implements registry.Missing.
 func (c missingContent) Blob(ctx context.Context, name, digest string) (io.ReadSeekCloser, error) {
 	if a := c.agent(); a != nil {
 		return a.onDemand.Blob(ctx, name, digest)

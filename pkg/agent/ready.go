@@ -23,14 +23,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// healthService is gRPC's health service. Its status is that of /readyz, and its service "live" is always serving.
-// The status is computed only while somebody asks or watches.
+// healthService implements gRPC's health service. The overall status, whose service name is empty, is the same
+// as the result of /readyz. It is computed only while a client asks for it or watches it. The service "live"
+// is always serving.
 type healthService struct {
 	*health.Server
 	ready func() bool
 }
 
-// newHealthService returns a service that reports that it is not serving once ctx has ended.
+// newHealthService returns a health service that gets its overall status from ready. Once ctx has ended, it
+// reports that it is not serving.
 func newHealthService(ctx context.Context, ready func() bool) healthService {
 	s := healthService{health.NewServer(), ready}
 	s.SetServingStatus("live", healthv1.HealthCheckResponse_SERVING)
@@ -38,6 +40,7 @@ func newHealthService(ctx context.Context, ready func() bool) healthService {
 	return s
 }
 
+// update computes the overall status again.
 func (s healthService) update() {
 	status := healthv1.HealthCheckResponse_SERVING
 	if !s.ready() {
@@ -73,8 +76,9 @@ func (s healthService) Watch(req *healthv1.HealthCheckRequest, stream healthv1.H
 	return s.Server.Watch(req, stream)
 }
 
-// Alive asks the running agent through its socket whether it works. If a part of it hangs, Alive returns an error, or
-// does not return. What the agent waits for does not matter: a restart would not help.
+// Alive checks that the running agent works, by calling it through its socket. If a part of the agent hangs,
+// Alive returns an error or does not return. An agent that only waits for something counts as alive, because a
+// restart would not help.
 func (a *Agent) Alive(ctx context.Context) error {
 	a.readinessChecks() // needs the locks of all parts
 	conn, err := grpc.NewClient("passthrough:///socket", grpc.WithTransportCredentials(insecure.NewCredentials()),
@@ -85,10 +89,12 @@ func (a *Agent) Alive(ctx context.Context) error {
 		return err
 	}
 	defer conn.Close()
+
 	_, err = healthv1.NewHealthClient(conn).Check(ctx, &healthv1.HealthCheckRequest{Service: "live"})
 	return err
 }
 
+// isReady reports whether all results of readinessChecks are "ok".
 func isReady(checks map[string]string) bool {
 	for _, why := range checks {
 		if why != "ok" {
@@ -98,7 +104,8 @@ func isReady(checks map[string]string) bool {
 	return true
 }
 
-// readinessChecks returns for each thing that the agent needs "ok", or why it is missing.
+// readinessChecks checks everything that the agent needs in order to work. The result maps the name of each
+// check to "ok", or to the reason why the check has failed.
 func (a *Agent) readinessChecks() map[string]string {
 	state := a.Checks.State()
 	regErr, swept, sweepErr := state.Err, state.Swept(), state.SweepErr
@@ -110,6 +117,7 @@ func (a *Agent) readinessChecks() map[string]string {
 		}
 		checks[name] = why
 	}
+
 	noLeaderReason := "the group has no root now"
 	if why := a.Node.Waiting(); why != "" {
 		noLeaderReason += ": " + wording.OneLine(why)
@@ -132,6 +140,7 @@ func (a *Agent) readinessChecks() map[string]string {
 	if recovery.IsReplaced(a.Node.Catalog().Recovery()) {
 		checks["catalog"] = "another headquarters has replaced this one"
 	}
+
 	if a.Registry != nil {
 		checks["registry"] = "ok"
 		if regErr != nil {
@@ -146,7 +155,8 @@ func (a *Agent) readinessChecks() map[string]string {
 	return checks
 }
 
-// certificateProblem returns why this site's certificate is not valid now, or "".
+// certificateProblem returns why this site's certificate is not valid now. It returns "" if the certificate is
+// valid or the site has none.
 func certificateProblem(e *env.Env, id *identity.Source) string {
 	if id == nil {
 		return ""
@@ -157,7 +167,8 @@ func certificateProblem(e *env.Env, id *identity.Source) string {
 	return diagnose.ClockBehind(e, id)
 }
 
-// hasReported reports whether this site has reported on its replayed catalog. Until then, commands know nothing of it.
+// hasReported reports whether this site has sent a health report since it replayed its catalog. Until then,
+// commands have no information about the site.
 func (a *Agent) hasReported() bool {
 	if !a.firstReportDone.Load() && a.health.Started() {
 		h := a.Node.SiteHealth(a.Config.Site)
@@ -166,23 +177,27 @@ func (a *Agent) hasReported() bool {
 	return a.firstReportDone.Load()
 }
 
-// handleReadyz answers /readyz: whether the agent can work, and with ?verbose also the result of each check.
+// handleReadyz answers /readyz, which reports whether the agent can work. With ?verbose, the response contains
+// the result of each check. With ?for=balancer, handleBalancerCheck answers instead.
 func (a *Agent) handleReadyz(w http.ResponseWriter, r *http.Request) {
 	if r.URL.Query().Get("for") == "balancer" {
 		a.handleBalancerCheck(w, r)
 		return
 	}
+
 	checks := a.readinessChecks()
 	status := http.StatusOK
 	if !isReady(checks) {
 		status = http.StatusServiceUnavailable
 	}
+
 	if _, verbose := r.URL.Query()["verbose"]; verbose {
 		w.Header().Set("Content-Type", "application/json")
 		w.WriteHeader(status)
 		_ = json.NewEncoder(w).Encode(checks)
 		return
 	}
+
 	w.WriteHeader(status)
 	_, _ = io.WriteString(w, http.StatusText(status)+"\n")
 }

@@ -10,40 +10,50 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// damagedLayers decides whether a master leaves its clients to another one because of a damaged layer.
+// damagedLayers decides whether a master (a registry of headquarters) should leave its clients to another
+// master because it has a damaged layer. It is part of the answer to /readyz?for=balancer. See
+// ready_balancer.go.
 type damagedLayers struct {
 	agent *Agent
 
-	// lastDamagedRef is the image in which the last check has found damage.
+	// lastDamagedRef is the ref in which damage was last found. The next check looks at it first.
 	lastDamagedRef catalog.Ref
-	// absent has the other masters that were down or read-only, and have not caught up since.
+	// absent contains the other masters that were down or read-only, and have not caught up since then.
 	absent map[string]bool
 }
 
-// damageVerdict is empty for a registry without known damage.
+// damageVerdict is the result of damagedLayers.evaluate. It is the zero value for a registry without known
+// damage.
 type damageVerdict struct {
 	reason *sentence.Sentence
-	// reportsCatchingUp means that the site reports itself as catching up, so that no other master leaves its clients to it.
+	// reportsCatchingUp is true if the site reports itself as catching up, so that no other master leaves its
+	// clients to it.
 	reportsCatchingUp bool
-	mustWithdraw      bool
+	// mustWithdraw is true if the load balancer should send the clients to another master.
+	mustWithdraw bool
 }
 
-// evaluate compares this site with the members that the leader lists. hasCaughtUp means that this site has missed no image.
+// evaluate checks this site for damage, and compares it with the members that the leader lists. hasCaughtUp is
+// true if this site has missed no image.
 //
-// mayWithdraw is false while the site gets clients, and the leader does not list it as catching up. Without that, two
-// masters that find damage at the same time would leave their clients to each other.
+// mayWithdraw is false while the site gets clients and the leader does not yet list it as catching up.
+// Otherwise two masters that find damage at the same time would leave their clients to each other.
 func (d *damagedLayers) evaluate(ctx context.Context, members []*adminv1.TreeMember, hasCaughtUp, mayWithdraw bool) damageVerdict {
 	a := d.agent
+
+	// Only a master with a separate storage can have an intact copy of the layer.
 	masters := a.desired.OtherRegistries()
 	others := slices.DeleteFunc(slices.Clone(members), func(m *adminv1.TreeMember) bool {
 		return !slices.Contains(masters, m.GetSite()) || a.desired.ProbablySharesWith(m.GetSite())
 	})
 	d.noteAbsences(others, hasCaughtUp)
+
 	if !d.isDamaged(ctx) {
 		return damageVerdict{}
 	}
 
-	// A damaged layer is less bad than missed images or refused pushes. Such masters must still leave their clients here.
+	// A damaged layer is less serious than missed images or refused pushes. So an absent master must still be
+	// able to leave its clients to this site, and the damage is reported only if some other master is present.
 	isPresent := func(m *adminv1.TreeMember) bool { return !d.absent[m.GetSite()] }
 	return damageVerdict{
 		// The answer needs no login, so it names no repository.
@@ -53,7 +63,8 @@ func (d *damagedLayers) evaluate(ctx context.Context, members []*adminv1.TreeMem
 	}
 }
 
-// noteAbsences updates absent. A site that is behind itself forgets them, since it is no better than they are.
+// noteAbsences updates d.absent. If this site has not caught up itself, it treats no master as absent, because
+// it is no better than they are.
 func (d *damagedLayers) noteAbsences(others []*adminv1.TreeMember, hasCaughtUp bool) {
 	absent := map[string]bool{}
 	for _, m := range others {
@@ -66,14 +77,15 @@ func (d *damagedLayers) noteAbsences(others []*adminv1.TreeMember, hasCaughtUp b
 	d.absent = absent
 }
 
-// isDamaged reports whether an image that this site should have contains a damaged layer. The layer alone is not enough:
-// nothing repairs it after its images were deleted.
+// isDamaged reports whether an image that this site should have contains a damaged layer. A damaged layer that
+// belongs to no such image does not count, because nothing repairs a layer after its images were deleted.
 func (d *damagedLayers) isDamaged(ctx context.Context) bool {
 	a := d.agent
 	suspects := a.registry.Suspects()
 	if len(suspects) == 0 {
 		return false
 	}
+
 	isAffected := func(ref catalog.Ref) bool {
 		record, _ := a.desired.Record(ref)
 		if record == nil || catalog.Tombstone(record) || catalog.Expired(record) {
@@ -88,7 +100,8 @@ func (d *damagedLayers) isDamaged(ctx context.Context) bool {
 	pending, _ := a.refs.PendingRefs()
 	for p := range pending {
 		ref := catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}
-		hasFailed := p.GetTrouble() != nil || a.refs.RepairNumber(ref) > 0 // a backlog may be long
+		// The backlog may be long, so only the refs that have failed or need a repair are examined.
+		hasFailed := p.GetTrouble() != nil || a.refs.RepairNumber(ref) > 0
 		if hasFailed && isAffected(ref) {
 			d.lastDamagedRef = ref
 			return true

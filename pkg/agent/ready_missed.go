@@ -13,14 +13,18 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// missedTimeout is how long a site waits for missed images that may or may not arrive. It covers one more attempt.
+// missedTimeout is how long a site waits for missed images whose arrival is uncertain. It is long enough for
+// one more delivery attempt.
 const missedTimeout = queue.BackoffMax + time.Minute
 
-// missedImages finds out whether a site has all that was published before it returned. Later pushes do not count:
-// commands wait for the site again, and it would never catch up with busy pipelines.
+// missedImages determines whether a site that has returned from an absence has all images that were published
+// before its return. It is part of the answer to /readyz?for=balancer. See ready_balancer.go.
+//
+// Later pushes do not count, for two reasons. Commands wait for the site again once it has returned. And with
+// busy pipelines, the site would never catch up.
 type missedImages struct {
 	agent *Agent
-	// completeAt is when the site last had everything, or when its agent started.
+	// completeAt is when the site last had all images, or when its agent started.
 	completeAt time.Time
 
 	hasRevision    bool
@@ -30,10 +34,11 @@ type missedImages struct {
 	deletedByRef   map[catalog.Ref]bool // the results of wasDeleted
 }
 
-// reset makes the next check take its own time for the site's return.
+// reset makes the next call of check treat its own time as the time of the site's return.
 func (m *missedImages) reset() { *m = missedImages{agent: m.agent, completeAt: m.completeAt} }
 
-// check returns what the site still lacks, or nil. The leader must already know that the site is back.
+// check returns why the site has not caught up yet, or nil if it has. Call it only after the leader has
+// learned that the site is back.
 func (m *missedImages) check(ctx context.Context) *sentence.Sentence {
 	a := m.agent
 	if !m.hasRevision {
@@ -42,6 +47,9 @@ func (m *missedImages) check(ctx context.Context) *sentence.Sentence {
 		}
 		m.hasRevision, m.returnRevision = true, a.Node.Catalog().Position().GetRevision()
 	}
+
+	// The pending refs are complete only after the site has reached that revision and a sweep has compared the
+	// registry with the catalog.
 	if m.reachedAt.IsZero() && a.refs.Reached() >= m.returnRevision {
 		m.reachedAt = a.env.Now()
 	}
@@ -52,6 +60,7 @@ func (m *missedImages) check(ctx context.Context) *sentence.Sentence {
 	if m.hasLostTags(ctx) {
 		return sentence.New("master-lost-tags", "the registry has lost tags while it was away; see fanoutctl deletions list")
 	}
+
 	isExpected, isUncertain := m.forecastArrivals()
 	if isExpected || m.expectedAt.IsZero() {
 		m.expectedAt = time.Now()
@@ -63,14 +72,19 @@ func (m *missedImages) check(ctx context.Context) *sentence.Sentence {
 	return nil
 }
 
-// hasLostTags reports whether the registry has returned without tags that another master has, as after a restore that
-// the marker has missed. They count as deleted there, so they are not pending.
+// hasLostTags reports whether the registry has returned without some tags that another master has. This
+// happens after a restore from a backup that the marker (an image that the agent keeps in its registry to
+// notice restores) did not reveal. The catalog lists such tags as deleted at this site, so they are not
+// pending.
 func (m *missedImages) hasLostTags(ctx context.Context) bool {
 	snap := m.agent.Node.Catalog()
+
+	// Only deletions that were noted around the time of the absence count.
 	since := m.reachedAt.Add(-missedTimeout)
 	if m.completeAt.After(since) {
 		since = m.completeAt.Add(-causes.MaxClockDifference)
 	}
+
 	for deletion := range snap.AllDeletions() {
 		if deletion.GetSite() != m.agent.Config.Site || !deletion.GetNotedAt().AsTime().After(since) {
 			continue
@@ -83,12 +97,14 @@ func (m *missedImages) hasLostTags(ctx context.Context) bool {
 	return false
 }
 
-// wasDeleted reports whether somebody has deleted a missing tag. That leaves its manifest or its blobs in the registry,
-// while a restore takes them along.
+// wasDeleted reports whether somebody has deleted a missing tag on purpose. A deletion leaves the manifest or
+// the blobs in the registry, while a restore from a backup removes them too. It returns false if the registry
+// can't be asked.
 func (m *missedImages) wasDeleted(ctx context.Context, ref catalog.Ref) bool {
 	if deleted, known := m.deletedByRef[ref]; known {
 		return deleted
 	}
+
 	a := m.agent
 	_, wanted := a.desired.Record(ref)
 	deleted, err := reconciler.HasManifest(ctx, a.registry, ref.Repository, wanted.GetTarget().GetDigest())
@@ -98,6 +114,7 @@ func (m *missedImages) wasDeleted(ctx context.Context, ref catalog.Ref) bool {
 	if err != nil {
 		return false
 	}
+
 	if m.deletedByRef == nil {
 		m.deletedByRef = map[catalog.Ref]bool{}
 	}
@@ -105,17 +122,22 @@ func (m *missedImages) wasDeleted(ctx context.Context, ref catalog.Ref) bool {
 	return deleted
 }
 
-// forecastArrivals reports whether a missed image should still arrive, or else whether one may do so. That is doubtful while
-// Harbor scans it, or if it is the only one that keeps failing. If several fail, the registry as a whole may be broken.
+// forecastArrivals examines the missed images that are still pending. isExpected is true if at least one of
+// them should still arrive. Otherwise isUncertain is true if one of them may or may not arrive.
+//
+// An arrival is uncertain while Harbor scans the image, or if it is the only image that keeps failing. If
+// several images fail, the registry as a whole may be broken, so they count as expected.
 func (m *missedImages) forecastArrivals() (isExpected, isUncertain bool) {
 	failingImage := ""
 	pending, _ := m.agent.refs.PendingRefs()
 	for p := range pending {
-		// A missed tag that has moved again has a later revision, but was pending all the time.
+		// A missed tag that has moved again also has a later revision. But it was pending all the time, so it
+		// is not treated as a later push.
 		isLaterPush := p.GetRevision() > m.returnRevision && p.GetSince().AsTime().After(m.reachedAt)
 		if isLaterPush || states.Of(p).Left() {
 			continue
 		}
+
 		_, wanted := m.agent.desired.Record(catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()})
 		image := catalog.TagDigest(wanted)
 		awaitsScan := states.Of(p) == states.Waiting && causes.IsPullRule(p.GetTrouble())

@@ -23,24 +23,30 @@ import (
 )
 
 const (
-	// caughtUpFile in registry.data names the version and the configuration with which the registry last caught up.
+	// caughtUpFile is the name of a file in registry.data. It records the version and the configuration with
+	// which the registry last caught up with its group.
 	caughtUpFile = "caught-up"
-	// rejoinTime is how long after its start an agent may look for its group, before its registry is offered without one.
-	// It keeps a restart of all members, one after another, from losing the majority.
+	// rejoinTime is how long an agent may look for its group after a start. Only after that time can its
+	// registry become ready without the group. The delay prevents a rolling restart of all members from losing
+	// the majority.
 	rejoinTime = 30 * time.Second
-	// compareInterval is the time between two comparisons with the other members. During rejoinTime it is fastCompareInterval,
-	// because the group may lose its leader at any moment, and then nothing can be compared.
-	compareInterval     = 3 * time.Second
+	// compareInterval is the time between two comparisons with the other members.
+	compareInterval = 3 * time.Second
+	// fastCompareInterval replaces compareInterval during rejoinTime. The group may lose its leader at any
+	// time, and no comparison is possible after that.
 	fastCompareInterval = 100 * time.Millisecond
 )
 
-// registryReadiness decides whether Kubernetes should send clients to the embedded registry: /readyz?for=registry.
+// registryReadiness decides whether Kubernetes should send clients to the embedded registry. It provides the
+// answer to /readyz?for=registry.
 //
-// The only member of a group is always ready. One of several is ready once it has rejoined its group and caught up with
-// the other members, and then for as long as its process runs. Kubernetes restarts the next pod when this one is ready.
+// The only member of a group is always ready. In a group of several members, a member becomes ready when it
+// has rejoined its group and caught up with the others. It then stays ready for as long as its process runs.
+// During a rolling update, Kubernetes restarts the next pod when this pod is ready.
 //
-// If it can't rejoin, it is still ready if it had caught up before with the same version and configuration. So the last
-// member serves after a power cut, but an empty one does not, and an update that breaks a member stops at that member.
+// A member that can't rejoin its group still becomes ready if it had caught up earlier with the same version
+// and configuration. So the last member that is left after a power cut serves clients, but an empty member
+// does not. And an update that breaks a member stops at that member.
 type registryReadiness struct {
 	isOnlyMember bool
 	file         string
@@ -53,19 +59,21 @@ type registryReadiness struct {
 }
 
 func newRegistryReadiness(cfg *config.Config, version string) *registryReadiness {
-	settings, _ := json.Marshal(cfg) // it has only plain values
+	// Marshal can't fail, because the configuration contains only plain values.
+	settings, _ := json.Marshal(cfg)
 	r := &registryReadiness{
 		isOnlyMember: len(cfg.Raft.Members) <= 1,
 		file:         filepath.Join(cfg.Registry.Data, caughtUpFile),
 		stamp:        fmt.Sprintf("%s %x\n", version, sha256.Sum256(settings)),
 		startedAt:    time.Now(),
 	}
+
 	stored, _ := os.ReadFile(r.file)
 	r.caughtUpBefore = string(stored) == r.stamp
 	return r
 }
 
-// check returns why clients should use another member, or nil.
+// check returns why clients should use another member. It returns nil if the registry is ready.
 func (r *registryReadiness) check() error {
 	switch ahead := r.aheadSite.Load(); {
 	case r.isOnlyMember || r.caughtUp.Load():
@@ -97,27 +105,31 @@ func (a *Agent) awaitCatchUp(ctx context.Context) {
 			}
 			readiness.caughtUp.Store(true)
 		}
+
 		if time.Since(readiness.startedAt) > rejoinTime {
 			pause = compareInterval
 		}
 	}
 }
 
-// compareWithMembers asks the leader for a member that has more images than this site. Nothing is known until the site
-// has its vote, and has compared its registry with the catalog.
+// compareWithMembers asks the leader for a member that has more images than this site. ahead is empty if there
+// is no such member. known is false if no comparison is possible. In particular, that is the case until the
+// site has its vote in the group and has compared its registry with the catalog.
 func (a *Agent) compareWithMembers(ctx context.Context) (ahead string, known bool) {
 	checks := a.readinessChecks()
-	delete(checks, "certificate") // a member that has a leader does not need it
+	// A member that has a leader does not need this check.
+	delete(checks, "certificate")
 	if !isReady(checks) || !a.Node.CaughtUp() {
 		return "", false
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
 	return memberAhead(a.membersAtLeader(ctx), a.Config.Site)
 }
 
-// membersAtLeader returns the members of this site's group, or nil if no leader answers. Only the leader has the reports
-// of all members.
+// membersAtLeader returns the members of this site's group, or nil if no leader answers. It asks the leader,
+// because only the leader has the reports of all members.
 func (a *Agent) membersAtLeader(ctx context.Context) []*adminv1.TreeMember {
 	tree, err := a.treeAtLeader(ctx)
 	if err != nil {
@@ -130,15 +142,18 @@ func (a *Agent) membersAtLeader(ctx context.Context) []*adminv1.TreeMember {
 	return tree.GetGroups()[0].GetMembers()
 }
 
-// treeAtLeader returns a tree that begins with this site's group.
+// treeAtLeader returns the leader's view of the tree of groups. The first group in the result is this site's
+// group.
 func (a *Agent) treeAtLeader(ctx context.Context) (*adminv1.TreeResponse, error) {
 	leader, err := a.router.Leader(ctx, route.Call{})
 	if err != nil {
 		return nil, err
 	}
+
 	if leader == nil {
 		return a.overview.Members(), nil
 	}
+
 	req := &adminv1.TreeRequest{Group: a.Config.Group, MembersOnly: true}
 	stream, err := leader.Tree(peers.OnBehalf(ctx, access.Local), req)
 	if err != nil {
@@ -147,14 +162,16 @@ func (a *Agent) treeAtLeader(ctx context.Context) (*adminv1.TreeResponse, error)
 	return stream.Recv()
 }
 
-// canServe reports whether the leader knows that a member has a registry that answers.
+// canServe reports whether a member has a registry that responds, according to the leader.
 func canServe(m *adminv1.TreeMember) bool {
 	isWitness := states.OfSite(m) == states.Witness || m.GetRegistryType() == "none"
 	return !isWitness && !states.OfSite(m).Silent() && !m.GetRegistryFails()
 }
 
-// memberAhead returns a member whose registry is further than that of a site, or "". The order is strict, so one
-// member always has nobody ahead of it.
+// memberAhead returns a member whose registry is ahead of the registry of site, or "" if there is none. A
+// member is ahead if it has a higher revision, or the same revision with fewer pending refs. This order is
+// strict, so there is always a member that has nobody ahead of it. known is false if site is not among the
+// members that can serve.
 func memberAhead(members []*adminv1.TreeMember, site string) (ahead string, known bool) {
 	var own *adminv1.TreeMember
 	var others []*adminv1.TreeMember
@@ -168,9 +185,11 @@ func memberAhead(members []*adminv1.TreeMember, site string) (ahead string, know
 			others = append(others, m)
 		}
 	}
+
 	if own == nil {
 		return "", false
 	}
+
 	for _, m := range others {
 		lacksFewer := m.GetRevision() == own.GetRevision() && m.GetPending() < own.GetPending()
 		if m.GetRevision() > own.GetRevision() || lacksFewer {

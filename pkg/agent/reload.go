@@ -11,8 +11,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// Reload applies new rate limits, and reads the certificates again. All other changes need a restart: if there are
-// any, or if the configuration has faults, Reload changes nothing and returns an error.
+// Reload applies new rate limits, and reads the certificates again. All other changes need a restart. If cfg
+// contains such a change, or if it has faults (see config.Config.Faults), Reload changes nothing and returns
+// an error.
 func (a *Agent) Reload(cfg *config.Config) error {
 	if err := setup.RefuseFaults(cfg); err != nil {
 		return err
@@ -21,6 +22,7 @@ func (a *Agent) Reload(cfg *config.Config) error {
 		return fmt.Errorf("the configuration changed in more than limits.download and limits.upload; restart the " +
 			"agent to apply that")
 	}
+
 	cert, err := setup.LoadHTTPCert(cfg)
 	if err != nil {
 		return err
@@ -30,6 +32,7 @@ func (a *Agent) Reload(cfg *config.Config) error {
 			return fmt.Errorf("reading the certificates again: %w", err)
 		}
 	}
+
 	a.httpCert.Store(cert)
 	a.setLimits(cfg.Limits)
 	a.faults.SetConfig(setup.Faults(cfg))
@@ -52,6 +55,7 @@ func (a *Agent) setLimits(l config.Limits) {
 		limiter.SetLimit(rate.Limit(r.BytesPerSecond()))
 		limiter.SetBurst(int(max(r.BytesPerSecond()/10, audit.MinBurst)))
 	}
+
 	set(a.download, l.Download)
 	set(a.upload, l.Upload)
 }

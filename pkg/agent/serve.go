@@ -43,19 +43,20 @@ import (
 const (
 	// stopTimeout is how long clients may take to finish when the agent stops.
 	stopTimeout = 3 * time.Second
-	// handshakeTimeout is the default for how long a client that is no agent may take to identify itself.
+	// handshakeTimeout is the default for how long a client other than an agent may take to identify itself.
 	handshakeTimeout = 10 * time.Second
-	// maxHandshakes is the maximum number of clients that have not identified themselves.
+	// maxHandshakes is the maximum number of connected clients that have not identified themselves yet.
 	maxHandshakes = 256
 )
 
+// handshakeTimeout returns how long a client other than an agent may take to identify itself.
 func (a *Agent) handshakeTimeout() time.Duration {
 	return cmp.Or(a.opts.Timeouts.Call, handshakeTimeout)
 }
 
 type listeners struct{ fabric, socket, http net.Listener }
 
-// listen opens all addresses before anything is served, so that a wrong one stops the start.
+// listen opens all listeners before anything is served, so that a wrong address stops the start.
 func (a *Agent) listen() (listeners, error) {
 	var opened listeners
 	var err error
@@ -71,8 +72,9 @@ func (a *Agent) listen() (listeners, error) {
 	return opened, nil
 }
 
-// listenSocket opens a socket that only the agent's user and members of a group can use. It replaces one that a killed
-// agent has left: since this agent has locked the data directory, no other one serves it.
+// listenSocket opens the Unix socket, which only the agent's user and the members of fabric.socketGroup can
+// use. It replaces a socket that a killed agent has left behind. That is safe, because this agent has locked
+// the data directory, so no other agent can be serving the socket.
 func listenSocket(e *env.Env, fabric config.Fabric) (net.Listener, error) {
 	path := fabric.Socket
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
@@ -83,10 +85,13 @@ func listenSocket(e *env.Env, fabric config.Fabric) (net.Listener, error) {
 			return nil, err
 		}
 	}
+
 	listener, err := e.Listen("unix", path)
 	if err != nil {
 		return nil, err
 	}
+
+	// A listener of a simulated network has no file to protect.
 	if _, isFile := listener.(*net.UnixListener); !isFile {
 		return listener, nil
 	}
@@ -96,7 +101,7 @@ func listenSocket(e *env.Env, fabric config.Fabric) (net.Listener, error) {
 	return listener, nil
 }
 
-// routes returns what http.listen serves, by pattern.
+// routes returns the handlers of the HTTP server, keyed by their http.ServeMux patterns.
 func (a *Agent) routes() map[string]http.Handler {
 	routes := map[string]http.Handler{
 		"GET /healthz": http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -115,6 +120,7 @@ func (a *Agent) routes() map[string]http.Handler {
 	return routes
 }
 
+// serve starts all servers as goroutines of group. They stop when ctx ends.
 func (a *Agent) serve(ctx context.Context, group *errgroup.Group, opened listeners) {
 	fabricOpts := append(transfer.ServerOptions(), grpc.MaxRecvMsgSize(tree.MaxMessage))
 	if a.Identity != nil {
@@ -122,6 +128,7 @@ func (a *Agent) serve(ctx context.Context, group *errgroup.Group, opened listene
 		group.Go(func() error { return joinServer.Run(ctx) })
 		reporterServer := reporters.New(a.listenerAdmin, a.member.Catalog, a.Config.Reporter.TokenFile, a.handshakeTimeout())
 		group.Go(func() error { return reporterServer.Run(ctx) })
+
 		otherPorts := []*alpn.Port{joinServer.Port, reporterServer.Port}
 		if a.Login != nil {
 			loginPort := alpn.NewPort(login.Protocol, a.Identity.LoginServerTLS())
@@ -131,6 +138,7 @@ func (a *Agent) serve(ctx context.Context, group *errgroup.Group, opened listene
 		fabricOpts = append(fabricOpts, grpc.Creds(halfopen.Credentials(
 			a.Identity.Watched(alpn.Credentials(a.Identity.ServerTLS(), otherPorts...), nil), maxHandshakes)))
 	}
+
 	a.serveGRPC(ctx, group, liveness.Listener(opened.fabric), fabricOpts, guard.Fabric)
 	a.serveGRPC(ctx, group, setup.SocketUsers{Listener: opened.socket}, transfer.ServerOptions(), guard.Socket)
 
@@ -139,6 +147,7 @@ func (a *Agent) serve(ctx context.Context, group *errgroup.Group, opened listene
 		mux.Handle(pattern, handler)
 	}
 	group.Go(func() error { return a.page.Run(ctx) })
+
 	server := &http.Server{
 		Handler:           guard.OnlyHosts(a.Config.HTTP, guard.OnlyLocalPage(a.Config, mux)),
 		ReadHeaderTimeout: a.handshakeTimeout(),
@@ -148,6 +157,7 @@ func (a *Agent) serve(ctx context.Context, group *errgroup.Group, opened listene
 		ErrorLog:          slog.NewLogLogger(a.Logger.Handler(), slog.LevelDebug),
 	}
 	halfopen.CloseUnused(server)
+
 	group.Go(func() error {
 		var err error
 		if a.httpCert.Load() != nil {
@@ -164,6 +174,7 @@ func (a *Agent) serve(ctx context.Context, group *errgroup.Group, opened listene
 		}
 		return err
 	})
+
 	group.Go(func() error {
 		<-ctx.Done()
 		stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
@@ -175,7 +186,9 @@ func (a *Agent) serve(ctx context.Context, group *errgroup.Group, opened listene
 	})
 }
 
-// serveGRPC serves all services to agents on the fabric address, and only those for people on the other ways.
+// serveGRPC starts a gRPC server on listener, and stops it when ctx ends. way is the route by which its calls
+// arrive. The server on the fabric address offers all services. The other servers offer only the services for
+// people.
 func (a *Agent) serveGRPC(
 	ctx context.Context, group *errgroup.Group, listener net.Listener, opts []grpc.ServerOption, way guard.Way,
 ) {
@@ -185,6 +198,7 @@ func (a *Agent) serveGRPC(
 		opts = append(opts, grpc.StatsHandler(a.Counts.Links.Through(a.Config.Group, nil)),
 			grpc.ConnectionTimeout(cmp.Or(a.opts.Timeouts.Call, liveness.Timeout))) // a link may have a long queue
 	}
+
 	server := grpc.NewServer(opts...)
 	adminv1.RegisterAdminServiceServer(server, a.listenerAdmin)
 	seedv1.RegisterSeedServiceServer(server, a.seed)
@@ -194,6 +208,7 @@ func (a *Agent) serveGRPC(
 		joinv1.RegisterJoinServiceServer(server, a.issuer)
 		a.Node.Register(server)
 	}
+
 	group.Go(func() error { return server.Serve(listener) })
 	group.Go(func() error {
 		<-ctx.Done()
@@ -202,6 +217,8 @@ func (a *Agent) serveGRPC(
 			server.GracefulStop()
 			close(stopped)
 		}()
+
+		// Calls that have not finished within stopTimeout are canceled.
 		timer := time.NewTimer(stopTimeout)
 		defer timer.Stop()
 		select {

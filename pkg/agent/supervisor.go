@@ -30,15 +30,19 @@ import (
 )
 
 const (
-	// registryDelay is how long the embedded registry waits for the first start of its agent.
+	// registryDelay is how long the embedded registry waits for the first start of an agent. It is also the
+	// pause between two attempts to open the registry.
 	registryDelay = 2 * time.Second
 	// maxStartPause bounds the pause between two starts, unless a start itself takes long.
 	maxStartPause = 10 * time.Second
 )
 
-// Supervisor runs a site on a machine that nobody looks after. It owns the clock, repairs the data directory and starts the
-// agent. While the disk does not allow that, it says why and tries again. If the data is not for this agent, as that of
-// a newer version, it says why and waits to be stopped. An embedded registry serves all the time.
+// Supervisor runs a site on an unattended machine. It owns the clock, repairs the data directory, and starts
+// the agent.
+//
+// While a disk problem prevents the start, the Supervisor reports the reason and keeps trying. If the agent
+// can't use the data, for example because a newer version wrote it, the Supervisor reports the reason and
+// waits to be stopped. An embedded registry keeps serving in both cases.
 type Supervisor struct {
 	opts      Options
 	logger    *slog.Logger
@@ -54,16 +58,19 @@ type Supervisor struct {
 	setServing func()
 }
 
-// NewSupervisor checks a configuration. Unlike New, it accepts a certificate that is not valid now.
+// NewSupervisor checks the configuration and returns a Supervisor for it. Unlike New, it accepts a certificate
+// that is not valid at the current time.
 func NewSupervisor(cfg *config.Config, opts Options) (s *Supervisor, err error) {
 	if err := setup.Check(cfg, true); err != nil {
 		return nil, err
 	}
+
 	opts.Env = opts.Env.WithClock(filepath.Join(cfg.DataDir, "clock"))
 	s = &Supervisor{opts: opts, serving: make(chan struct{})}
 	s.logger = siteLogger(cfg, opts, &s.recentLog)
 	s.setServing = sync.OnceFunc(func() { close(s.serving) })
 	s.config.Store(cfg)
+
 	if s.identity, err = setup.LoadIdentity(opts.Env, cfg, true, s.logger); err != nil {
 		return nil, err
 	}
@@ -73,6 +80,7 @@ func NewSupervisor(cfg *config.Config, opts Options) (s *Supervisor, err error) 
 	if why := certificateProblem(opts.Env, s.identity); why != "" {
 		s.logger.Warn("the certificate is not valid now", "reason", why)
 	}
+
 	s.embedded = newHostedRegistry(cfg, opts, s.identity, s.logger, s.Agent)
 	return s, nil
 }
@@ -80,10 +88,12 @@ func NewSupervisor(cfg *config.Config, opts Options) (s *Supervisor, err error) 
 // Agent returns the running agent, or nil.
 func (s *Supervisor) Agent() *Agent { return s.agent.Load() }
 
-// Serving returns a channel that is closed once the agent accepts connections, or waits for its disk.
+// Serving returns a channel that is closed once the agent accepts connections, or once the Supervisor answers
+// in place of an agent that can't start.
 func (s *Supervisor) Serving() <-chan struct{} { return s.serving }
 
-// Alive is Agent.Alive. A restart does not help against a disk, so an agent that waits for one counts as alive.
+// Alive calls Agent.Alive on the running agent. It returns nil while no agent runs or the agent waits for its
+// disk, because a restart would not help then.
 func (s *Supervisor) Alive(ctx context.Context) error {
 	if a := s.Agent(); a != nil && a.Node.DiskTrouble() == nil {
 		return a.Alive(ctx)
@@ -91,12 +101,13 @@ func (s *Supervisor) Alive(ctx context.Context) error {
 	return nil
 }
 
-// Reload is Agent.Reload.
+// Reload calls Agent.Reload on the running agent. If that succeeds, later agents also start with cfg.
 func (s *Supervisor) Reload(cfg *config.Config) error {
 	a := s.Agent()
 	if a == nil {
 		return errors.New("the agent has not started yet; restart it to apply the configuration")
 	}
+
 	err := a.Reload(cfg)
 	if err == nil {
 		s.config.Store(cfg)
@@ -112,6 +123,7 @@ func (s *Supervisor) Run(ctx context.Context) error {
 	if cfg.Registry.Type == "embedded" {
 		group.Go(func() error { return s.runRegistry(ctx) })
 	}
+
 	reporter := &stopgap.Reporter{
 		Config:   cfg,
 		Env:      s.opts.Env,
@@ -123,10 +135,13 @@ func (s *Supervisor) Run(ctx context.Context) error {
 		reporter.Run(ctx)
 		return nil
 	})
+
 	group.Go(func() error { return s.runAgents(ctx) })
 	return group.Wait()
 }
 
+// runRegistry runs the embedded registry until ctx ends. It first waits briefly for the agent, so that after a
+// normal start all addresses begin to answer at the same time.
 func (s *Supervisor) runRegistry(ctx context.Context) error {
 	select {
 	case <-ctx.Done():
@@ -146,7 +161,9 @@ func (s *Supervisor) runRegistry(ctx context.Context) error {
 	}
 }
 
-// runAgents starts one agent after another, as long as the machine is the reason why they end.
+// runAgents runs one agent after another, for as long as they fail because of the disk or the data on it. It
+// returns any other error. While no agent runs, a stopgap server answers in the agent's place and reports the
+// reason.
 func (s *Supervisor) runAgents(ctx context.Context) error {
 	endStopgap := func() {}
 	defer func() { endStopgap() }()
@@ -165,6 +182,7 @@ func (s *Supervisor) runAgents(ctx context.Context) error {
 		if err == nil {
 			return nil
 		}
+
 		siteErr := datadir.Diagnose(cfg.DataDir, err)
 		if siteErr == nil {
 			return err
@@ -178,6 +196,7 @@ func (s *Supervisor) runAgents(ctx context.Context) error {
 		case previous.GetCause() != condition.GetCause() || time.Since(startedAt) > time.Minute:
 			s.logger.Error("the agent can't start, and tries again", "reason", condition.GetSummary(), "error", siteErr, "to_do", condition.GetMend())
 		}
+
 		if !stopgapRuns {
 			stop, err := s.startStopgap(cfg)
 			if err != nil {
@@ -198,7 +217,8 @@ func (s *Supervisor) runAgents(ctx context.Context) error {
 	}
 }
 
-// open opens an agent. Only its parts can tell whether their values in the store are damaged, so that takes two attempts.
+// open repairs the data directory and opens an agent. Damaged values in the store are detected only when the
+// agent's parts read them. In that case, open moves the store aside and makes a second attempt.
 func (s *Supervisor) open(cfg *config.Config) (*Agent, error) {
 	a, err := s.repairAndOpen(cfg)
 	if !errors.Is(err, naming.ErrDamagedValue) {
@@ -210,11 +230,14 @@ func (s *Supervisor) open(cfg *config.Config) (*Agent, error) {
 	return s.repairAndOpen(cfg)
 }
 
+// repairAndOpen moves damaged databases aside, and then opens an agent that uses the Supervisor's identity and
+// embedded registry.
 func (s *Supervisor) repairAndOpen(cfg *config.Config) (a *Agent, err error) {
 	a = emptyAgent(cfg, s.opts, &s.recentLog)
 	a.Identity = s.identity
 	a.embedded = s.embedded
 	a.supervised = true
+
 	incarnation, err := datadir.Repair(cfg, s.logger)
 	if err != nil {
 		return nil, err
@@ -226,11 +249,14 @@ func (s *Supervisor) repairAndOpen(cfg *config.Config) (a *Agent, err error) {
 	return a, a.open(incarnation)
 }
 
+// startStopgap starts the server that answers on the HTTP address and on the socket while no agent can start.
+// The returned function stops it.
 func (s *Supervisor) startStopgap(cfg *config.Config) (stop func(), err error) {
 	cert, err := setup.LoadHTTPCert(cfg)
 	if err != nil {
 		return nil, err
 	}
+
 	web, err := s.opts.Env.Listen("tcp", cfg.HTTP.Listen)
 	if err != nil {
 		return nil, fmt.Errorf("http.listen: %w", err)
@@ -238,15 +264,18 @@ func (s *Supervisor) startStopgap(cfg *config.Config) (stop func(), err error) {
 	if cert != nil {
 		web = tls.NewListener(web, &tls.Config{MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{*cert}})
 	}
+
 	socket, err := listenSocket(s.opts.Env, cfg.Fabric)
 	if err != nil {
 		s.logger.Debug("the socket can't be opened", "error", err)
 	}
+
 	server := &stopgap.Server{Config: cfg, Problem: s.condition.Load}
 	return server.Start(web, socket, s.embedded.withReadiness(server)), nil
 }
 
-// parentAddresses is stopgap.Reporter.Parents.
+// parentAddresses returns the fabric addresses of the groups above. Without a running agent, it returns the
+// addresses that were last stored.
 func (s *Supervisor) parentAddresses() []string {
 	if a := s.Agent(); a != nil {
 		return a.Node.Above().InOrder()
@@ -255,13 +284,15 @@ func (s *Supervisor) parentAddresses() []string {
 	return above
 }
 
-// conditionToReport is stopgap.Reporter.Problem.
+// conditionToReport returns why this site can't take part in its group, or nil if it can. It also returns the
+// fabric addresses of the other members, to which the stopgap.Reporter reports that condition.
 func (s *Supervisor) conditionToReport() (_ *treev1.Trouble, members []string) {
 	a := s.Agent()
 	if a == nil {
 		members, _ = tree.StoredAddresses(setup.ConfiguredTree(s.config.Load()))
 		return s.condition.Load(), members
 	}
+
 	err := a.Node.DiskTrouble()
 	if err == nil {
 		return nil, nil

@@ -16,8 +16,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// tunnelOptions returns the options of connections through tunnels. These need no keepalive, since the connection
-// that carries the tunnel has one.
+// A group connects to its parent, and not the other way around. To call a group below it, an agent uses a
+// tunnel, which is a gRPC connection inside the connection that the lower group has opened.
+
+// tunnelOptions returns the dial options for connections through a tunnel. They turn off the keepalive,
+// because the connection that carries the tunnel has its own.
 func (a *Agent) tunnelOptions() []grpc.DialOption {
 	return append(transfer.DialOptions(), grpc.WithStatsHandler(a.Counts.Links.Through(a.Config.Group,
 		func() string { return peers.LinkChild })),
@@ -25,7 +28,8 @@ func (a *Agent) tunnelOptions() []grpc.DialOption {
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(tree.MaxMessage)))
 }
 
-// serveTunnel serves the group above.
+// serveTunnel serves the calls that the group above makes through a tunnel, until the tunnel closes or ctx
+// ends.
 func (a *Agent) serveTunnel(ctx context.Context, conn *tree.TunnelConn) {
 	server := grpc.NewServer(append(append(transfer.ServerOptions(), a.newGuard(guard.Tunnel).Options()...),
 		grpc.StatsHandler(a.Counts.Links.Through(a.Config.Group, func() string { return peers.LinkParent })),
@@ -33,6 +37,7 @@ func (a *Agent) serveTunnel(ctx context.Context, conn *tree.TunnelConn) {
 		grpc.MaxRecvMsgSize(tree.MaxMessage), grpc.Creds(tree.TunnelCredentials()))...)
 	transferv1.RegisterTransferServiceServer(server, a.transfer)
 	adminv1.RegisterAdminServiceServer(server, a.tunnelAdmin)
+
 	stop := context.AfterFunc(ctx, server.Stop)
 	defer stop()
 	if err := server.Serve(peers.OneConn(conn)); err != nil && ctx.Err() == nil {
