@@ -24,11 +24,16 @@ func (a *Agent) updatePullRules() {
 	rules := a.embedded.pulls
 	switch {
 	case a.member.AccessInDoubt():
-		// A registry on a disk of its own still has the latest rules, unless it comes from a backup.
-		hasOwnDisk := !strings.HasPrefix(a.Config.Registry.Data, filepath.Clean(a.Config.DataDir)+string(filepath.Separator))
+		// This headquarters has lost its data, so the stored rules may be out of date. If they are marked as in
+		// doubt, the registry refuses anonymous pulls and pull accounts. A registry on its own disk still has the
+		// latest rules, unless it comes from a backup.
+		dataDirPrefix := filepath.Clean(a.Config.DataDir) + string(filepath.Separator)
+		hasOwnDisk := !strings.HasPrefix(a.Config.Registry.Data, dataDirPrefix)
 		isRestoring := a.boot.HasFile() || a.Node.Catalog().Founded()
-		// Without registry.auth, pushes are anonymous too, and they must read.
-		rules.SetDoubt(a.Config.Registry.Auth.Enabled() && (isRestoring || !hasOwnDisk))
+		mayBeOutdated := isRestoring || !hasOwnDisk
+
+		// Without registry.auth, pushes are anonymous too. They must be able to read, so nothing is refused then.
+		rules.SetDoubt(a.Config.Registry.Auth.Enabled() && mayBeOutdated)
 		if replayed && !rules.InDoubt() {
 			rules.Update(a.Node.Catalog(), a.Names)
 		}
@@ -70,7 +75,9 @@ func (a *Agent) pullState() *treev1.PullState {
 	}
 
 	state = proto.CloneOf(state)
-	state.OnDemand, state.Misses, state.Awaited = new(a.onDemand.On()), a.onDemand.Misses(), a.onDemand.Awaited()
+	state.OnDemand = new(a.onDemand.On())
+	state.Misses = a.onDemand.Misses()
+	state.Awaited = a.onDemand.Awaited()
 	return state
 }
 

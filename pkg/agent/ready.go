@@ -80,11 +80,16 @@ func (s healthService) Watch(req *healthv1.HealthCheckRequest, stream healthv1.H
 // Alive returns an error or does not return. An agent that only waits for something counts as alive, because a
 // restart would not help.
 func (a *Agent) Alive(ctx context.Context) error {
-	a.readinessChecks() // needs the locks of all parts
-	conn, err := grpc.NewClient("passthrough:///socket", grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
-			return a.env.Dial(ctx, "unix", a.Config.Fabric.Socket)
-		}))
+	// The result is ignored. The call takes the locks of all parts, so it blocks if one of them hangs.
+	a.readinessChecks()
+
+	dialSocket := func(ctx context.Context, _ string) (net.Conn, error) {
+		return a.env.Dial(ctx, "unix", a.Config.Fabric.Socket)
+	}
+	conn, err := grpc.NewClient("passthrough:///socket",
+		grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithContextDialer(dialSocket),
+	)
 	if err != nil {
 		return err
 	}
@@ -108,8 +113,8 @@ func isReady(checks map[string]string) bool {
 // check to "ok", or to the reason why the check has failed.
 func (a *Agent) readinessChecks() map[string]string {
 	state := a.Checks.State()
-	regErr, swept, sweepErr := state.Err, state.Swept(), state.SweepErr
 	roster := a.Node.Roster()
+
 	checks := map[string]string{}
 	check := func(name string, ok bool, why string) {
 		if ok {
@@ -132,8 +137,11 @@ func (a *Agent) readinessChecks() map[string]string {
 	if err := a.Node.DiskTrouble(); err != nil {
 		checks["raft"] = "the raft log can't be written: " + a.explainer.Summarize(err)
 	}
-	suspended := a.member.Suspended() // it must be reachable for its restore
-	check("catalog", a.Node.Catalog().Position().GetEpoch() != "" || suspended, "no catalog was received yet")
+
+	// A suspended headquarters must be reachable for its restore, so it needs neither a catalog nor a sweep.
+	suspended := a.member.Suspended()
+	hasCatalog := a.Node.Catalog().Position().GetEpoch() != ""
+	check("catalog", hasCatalog || suspended, "no catalog was received yet")
 	if checks["catalog"] == "ok" {
 		check("catalog", a.hasReported(), "the log of the group is not replayed yet")
 	}
@@ -143,14 +151,15 @@ func (a *Agent) readinessChecks() map[string]string {
 
 	if a.Registry != nil {
 		checks["registry"] = "ok"
-		if regErr != nil {
-			checks["registry"] = a.explainer.Summarize(regErr)
+		if state.Err != nil {
+			checks["registry"] = a.explainer.Summarize(state.Err)
 		}
+
 		why := "the first sweep of the registry is not complete"
-		if sweepErr != nil {
-			why += ": " + a.explainer.Summarize(sweepErr)
+		if state.SweepErr != nil {
+			why += ": " + a.explainer.Summarize(state.SweepErr)
 		}
-		check("sweep", swept || suspended, why)
+		check("sweep", state.Swept() || suspended, why)
 	}
 	return checks
 }

@@ -38,7 +38,9 @@ type damageVerdict struct {
 //
 // mayWithdraw is false while the site gets clients and the leader does not yet list it as catching up.
 // Otherwise two masters that find damage at the same time would leave their clients to each other.
-func (d *damagedLayers) evaluate(ctx context.Context, members []*adminv1.TreeMember, hasCaughtUp, mayWithdraw bool) damageVerdict {
+func (d *damagedLayers) evaluate(
+	ctx context.Context, members []*adminv1.TreeMember, hasCaughtUp, mayWithdraw bool,
+) damageVerdict {
 	a := d.agent
 
 	// Only a master with a separate storage can have an intact copy of the layer.
@@ -56,8 +58,9 @@ func (d *damagedLayers) evaluate(ctx context.Context, members []*adminv1.TreeMem
 	// able to leave its clients to this site, and the damage is reported only if some other master is present.
 	isPresent := func(m *adminv1.TreeMember) bool { return !d.absent[m.GetSite()] }
 	return damageVerdict{
-		// The answer needs no login, so it names no repository.
-		reason:            sentence.New("master-damaged", "the registry has a damaged layer; run fanoutctl verify %s --repair", a.Config.Site),
+		// The health check needs no login, so its answer must not contain the name of a repository.
+		reason: sentence.New("master-damaged",
+			"the registry has a damaged layer; run fanoutctl verify %s --repair", a.Config.Site),
 		reportsCatchingUp: slices.ContainsFunc(others, isPresent),
 		mustWithdraw:      mayWithdraw && slices.ContainsFunc(others, canTakeAllClients),
 	}

@@ -27,11 +27,16 @@ type missedImages struct {
 	// completeAt is when the site last had all images, or when its agent started.
 	completeAt time.Time
 
+	// returnRevision is the newest revision of the catalog at the site's return. It is set if hasRevision is true.
+	returnRevision uint64
 	hasRevision    bool
-	returnRevision uint64               // the newest one when the site returned, if synced
-	reachedAt      time.Time            // when all records up to that one were delivered or pending; zero: they are not yet
-	expectedAt     time.Time            // when the site last waited for an image that should arrive
-	deletedByRef   map[catalog.Ref]bool // the results of wasDeleted
+	// reachedAt is when all records up to returnRevision were either delivered or listed as pending. It is zero
+	// until then.
+	reachedAt time.Time
+	// expectedAt is when the site last waited for an image that was expected to arrive.
+	expectedAt time.Time
+	// deletedByRef caches the results of wasDeleted.
+	deletedByRef map[catalog.Ref]bool
 }
 
 // reset makes the next call of check treat its own time as the time of the site's return.
@@ -42,10 +47,14 @@ func (m *missedImages) reset() { *m = missedImages{agent: m.agent, completeAt: m
 func (m *missedImages) check(ctx context.Context) *sentence.Sentence {
 	a := m.agent
 	if !m.hasRevision {
-		if !a.Node.CaughtUp() || a.Node.Sync(ctx) != nil {
+		if !a.Node.CaughtUp() {
 			return reasonNotCompared
 		}
-		m.hasRevision, m.returnRevision = true, a.Node.Catalog().Position().GetRevision()
+		if err := a.Node.Sync(ctx); err != nil {
+			return reasonNotCompared
+		}
+		m.returnRevision = a.Node.Catalog().Position().GetRevision()
+		m.hasRevision = true
 	}
 
 	// The pending refs are complete only after the site has reached that revision and a sweep has compared the
@@ -58,16 +67,19 @@ func (m *missedImages) check(ctx context.Context) *sentence.Sentence {
 		return reasonReturning
 	}
 	if m.hasLostTags(ctx) {
-		return sentence.New("master-lost-tags", "the registry has lost tags while it was away; see fanoutctl deletions list")
+		return sentence.New("master-lost-tags",
+			"the registry has lost tags while it was away; see fanoutctl deletions list")
 	}
 
 	isExpected, isUncertain := m.forecastArrivals()
 	if isExpected || m.expectedAt.IsZero() {
 		m.expectedAt = time.Now()
 	}
-	if isExpected || isUncertain && time.Since(m.expectedAt) < missedTimeout {
-		// The answer needs no login, so it names no repository.
-		return sentence.New("master-lacks-images", "the registry lacks images that it has missed; see fanoutctl describe %s", a.Config.Site)
+	isWorthWaiting := isUncertain && time.Since(m.expectedAt) < missedTimeout
+	if isExpected || isWorthWaiting {
+		// The health check needs no login, so its answer must not contain the name of a repository.
+		return sentence.New("master-lacks-images",
+			"the registry lacks images that it has missed; see fanoutctl describe %s", a.Config.Site)
 	}
 	return nil
 }
@@ -90,7 +102,10 @@ func (m *missedImages) hasLostTags(ctx context.Context) bool {
 			continue
 		}
 		ref := catalog.Ref{Repository: deletion.GetRepository(), Tag: deletion.GetTag()}
-		if deletion.GetRestore() || overview.IsLost(snap, deletion) && !m.wasDeleted(ctx, ref) {
+		if deletion.GetRestore() {
+			return true // An operator has asked for the tag to be restored.
+		}
+		if overview.IsLost(snap, deletion) && !m.wasDeleted(ctx, ref) {
 			return true
 		}
 	}
@@ -141,12 +156,15 @@ func (m *missedImages) forecastArrivals() (isExpected, isUncertain bool) {
 		_, wanted := m.agent.desired.Record(catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()})
 		image := catalog.TagDigest(wanted)
 		awaitsScan := states.Of(p) == states.Waiting && causes.IsPullRule(p.GetTrouble())
-		isFailing := states.Of(p) == states.Failed || p.GetRefused() // also during the next attempt
+		isFailing := states.Of(p) == states.Failed || p.GetRefused() // GetRefused stays true during a retry.
+		noOtherImageFails := failingImage == "" || failingImage == image
 		switch {
-		case awaitsScan, causes.WaitsForSet(p.GetTrouble()): // another tag of the set may never move
+		case awaitsScan, causes.WaitsForSet(p.GetTrouble()):
+			// The scan may refuse the image, or another tag of the rollout's set may never move.
 			isUncertain = true
 		case isFailing && causes.LastsForImage(p.GetTrouble()):
-		case isFailing && (failingImage == "" || failingImage == image):
+		// The image won't arrive until a person acts, so the site does not wait for it.
+		case isFailing && noOtherImageFails:
 			failingImage = image
 			isUncertain = true
 		default:

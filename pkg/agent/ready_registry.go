@@ -49,13 +49,17 @@ const (
 // does not. And an update that breaks a member stops at that member.
 type registryReadiness struct {
 	isOnlyMember bool
-	file         string
-	stamp        string // of this version and configuration
+	file         string // the path of caughtUpFile
+	stamp        string // identifies the current version and configuration
 	startedAt    time.Time
 
-	caughtUpBefore bool                   // the file had this stamp at the start
-	caughtUp       atomic.Bool            // since the start
-	aheadSite      atomic.Pointer[string] // a member that was ahead at the last comparison; nil: there was no answer
+	// caughtUpBefore is true if the file contained the current stamp at the start.
+	caughtUpBefore bool
+	// caughtUp is true if the registry has caught up since the start.
+	caughtUp atomic.Bool
+	// aheadSite is a member that was ahead of this site at the last comparison. It is nil if that comparison had
+	// no result.
+	aheadSite atomic.Pointer[string]
 }
 
 func newRegistryReadiness(cfg *config.Config, version string) *registryReadiness {
@@ -75,7 +79,8 @@ func newRegistryReadiness(cfg *config.Config, version string) *registryReadiness
 
 // check returns why clients should use another member. It returns nil if the registry is ready.
 func (r *registryReadiness) check() error {
-	switch ahead := r.aheadSite.Load(); {
+	ahead := r.aheadSite.Load()
+	switch {
 	case r.isOnlyMember || r.caughtUp.Load():
 		return nil
 	case ahead != nil:
@@ -92,7 +97,13 @@ func (r *registryReadiness) check() error {
 func (a *Agent) awaitCatchUp(ctx context.Context) {
 	readiness := a.embedded.readiness
 	defer readiness.aheadSite.Store(nil)
-	for pause := fastCompareInterval; !readiness.caughtUp.Load() && wait.Sleep(ctx, pause); {
+
+	pause := fastCompareInterval
+	for !readiness.caughtUp.Load() {
+		if !wait.Sleep(ctx, pause) {
+			return
+		}
+
 		ahead, known := a.compareWithMembers(ctx)
 		switch {
 		case !known:
@@ -151,7 +162,7 @@ func (a *Agent) treeAtLeader(ctx context.Context) (*adminv1.TreeResponse, error)
 	}
 
 	if leader == nil {
-		return a.overview.Members(), nil
+		return a.overview.Members(), nil // This member is the leader.
 	}
 
 	req := &adminv1.TreeRequest{Group: a.Config.Group, MembersOnly: true}

@@ -45,6 +45,10 @@ func (a *Agent) Reload(cfg *config.Config) error {
 // activeConfig returns the configuration with the changes that Reload has applied.
 func (a *Agent) activeConfig() *config.Config { return cmp.Or(a.lastReload.Load(), a.Config) }
 
+// burstsPerSecond limits a burst to the bytes that the rate allows in a tenth of a second.
+const burstsPerSecond = 10
+
+// setLimits applies the configured bandwidth limits to the limiters. A rate of 0 means unlimited.
 func (a *Agent) setLimits(l config.Limits) {
 	set := func(limiter *rate.Limiter, r config.Rate) {
 		if r == 0 {
@@ -53,7 +57,7 @@ func (a *Agent) setLimits(l config.Limits) {
 			return
 		}
 		limiter.SetLimit(rate.Limit(r.BytesPerSecond()))
-		limiter.SetBurst(int(max(r.BytesPerSecond()/10, audit.MinBurst)))
+		limiter.SetBurst(int(max(r.BytesPerSecond()/burstsPerSecond, audit.MinBurst)))
 	}
 
 	set(a.download, l.Download)

@@ -54,7 +54,12 @@ func (a *Agent) handshakeTimeout() time.Duration {
 	return cmp.Or(a.opts.Timeouts.Call, handshakeTimeout)
 }
 
-type listeners struct{ fabric, socket, http net.Listener }
+// listeners are the open listeners of an agent.
+type listeners struct {
+	fabric net.Listener // gRPC for other agents and for remote users
+	socket net.Listener // gRPC for users on this machine
+	http   net.Listener // the web page, health checks, metrics and webhooks
+}
 
 // listen opens all listeners before anything is served, so that a wrong address stops the start.
 func (a *Agent) listen() (listeners, error) {
@@ -124,9 +129,13 @@ func (a *Agent) routes() map[string]http.Handler {
 func (a *Agent) serve(ctx context.Context, group *errgroup.Group, opened listeners) {
 	fabricOpts := append(transfer.ServerOptions(), grpc.MaxRecvMsgSize(tree.MaxMessage))
 	if a.Identity != nil {
+		// With TLS, more servers share the fabric address. A client chooses its server by the protocol that it
+		// offers in the handshake. These servers are for sites that join, for reporters, and for people who log in.
 		joinServer := issuer.NewOpen(a.Identity, a.issuer, a.handshakeTimeout())
 		group.Go(func() error { return joinServer.Run(ctx) })
-		reporterServer := reporters.New(a.listenerAdmin, a.member.Catalog, a.Config.Reporter.TokenFile, a.handshakeTimeout())
+
+		tokenFile := a.Config.Reporter.TokenFile
+		reporterServer := reporters.New(a.listenerAdmin, a.member.Catalog, tokenFile, a.handshakeTimeout())
 		group.Go(func() error { return reporterServer.Run(ctx) })
 
 		otherPorts := []*alpn.Port{joinServer.Port, reporterServer.Port}
@@ -135,13 +144,19 @@ func (a *Agent) serve(ctx context.Context, group *errgroup.Group, opened listene
 			a.serveGRPC(ctx, group, loginPort, append(transfer.ServerOptions(), a.loginOptions()...), guard.Login)
 			otherPorts = append(otherPorts, loginPort)
 		}
-		fabricOpts = append(fabricOpts, grpc.Creds(halfopen.Credentials(
-			a.Identity.Watched(alpn.Credentials(a.Identity.ServerTLS(), otherPorts...), nil), maxHandshakes)))
+
+		creds := alpn.Credentials(a.Identity.ServerTLS(), otherPorts...)
+		creds = a.Identity.Watched(creds, nil)
+		fabricOpts = append(fabricOpts, grpc.Creds(halfopen.Credentials(creds, maxHandshakes)))
 	}
 
 	a.serveGRPC(ctx, group, liveness.Listener(opened.fabric), fabricOpts, guard.Fabric)
 	a.serveGRPC(ctx, group, setup.SocketUsers{Listener: opened.socket}, transfer.ServerOptions(), guard.Socket)
+	a.serveHTTP(ctx, group, opened.http)
+}
 
+// serveHTTP starts the HTTP server and the web page as goroutines of group. They stop when ctx ends.
+func (a *Agent) serveHTTP(ctx context.Context, group *errgroup.Group, listener net.Listener) {
 	mux := http.NewServeMux()
 	for pattern, handler := range a.routes() {
 		mux.Handle(pattern, handler)
@@ -165,9 +180,9 @@ func (a *Agent) serve(ctx context.Context, group *errgroup.Group, opened listene
 				MinVersion:     tls.VersionTLS12,
 				GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return a.httpCert.Load(), nil },
 			}
-			err = server.ServeTLS(opened.http, "", "")
+			err = server.ServeTLS(listener, "", "")
 		} else {
-			err = server.Serve(opened.http)
+			err = server.Serve(listener)
 		}
 		if errors.Is(err, http.ErrServerClosed) {
 			return nil
@@ -193,10 +208,12 @@ func (a *Agent) serveGRPC(
 	ctx context.Context, group *errgroup.Group, listener net.Listener, opts []grpc.ServerOption, way guard.Way,
 ) {
 	isFabric := way == guard.Fabric
-	opts = append(append(opts, a.newGuard(way).Options()...), grpc.ConnectionTimeout(a.handshakeTimeout()))
+	opts = append(opts, a.newGuard(way).Options()...)
+	opts = append(opts, grpc.ConnectionTimeout(a.handshakeTimeout()))
 	if isFabric {
-		opts = append(opts, grpc.StatsHandler(a.Counts.Links.Through(a.Config.Group, nil)),
-			grpc.ConnectionTimeout(cmp.Or(a.opts.Timeouts.Call, liveness.Timeout))) // a link may have a long queue
+		opts = append(opts, grpc.StatsHandler(a.Counts.Links.Through(a.Config.Group, nil)))
+		// This timeout replaces the one above, because the link of another agent may have a long queue.
+		opts = append(opts, grpc.ConnectionTimeout(cmp.Or(a.opts.Timeouts.Call, liveness.Timeout)))
 	}
 
 	server := grpc.NewServer(opts...)

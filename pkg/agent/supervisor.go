@@ -33,8 +33,11 @@ const (
 	// registryDelay is how long the embedded registry waits for the first start of an agent. It is also the
 	// pause between two attempts to open the registry.
 	registryDelay = 2 * time.Second
-	// maxStartPause bounds the pause between two starts, unless a start itself takes long.
+	// maxStartPause is the longest pause between two attempts to start an agent, unless the attempts are slow.
 	maxStartPause = 10 * time.Second
+	// After a slow attempt, the pause is slowStartFactor times as long as the attempt, up to maxSlowStartPause.
+	slowStartFactor   = 5
+	maxSlowStartPause = time.Minute
 )
 
 // Supervisor runs a site on an unattended machine. It owns the clock, repairs the data directory, and starts
@@ -46,16 +49,16 @@ const (
 type Supervisor struct {
 	opts      Options
 	logger    *slog.Logger
-	recentLog bugreport.Log    // shared by all its agents, so that a report shows why the last one ended
+	recentLog bugreport.Log    // shared by all agents, so that a bug report shows why the last agent ended
 	identity  *identity.Source // nil without TLS
 	embedded  *hostedRegistry
 
-	config    atomic.Pointer[config.Config] // for the next start
-	agent     atomic.Pointer[Agent]
+	config    atomic.Pointer[config.Config]  // the configuration for the next start
+	agent     atomic.Pointer[Agent]          // the running agent, or nil
 	condition atomic.Pointer[treev1.Trouble] // why the last start has failed
 
-	serving    chan struct{}
-	setServing func()
+	serving    chan struct{} // returned by Serving
+	setServing func()        // closes serving, and may be called more than once
 }
 
 // NewSupervisor checks the configuration and returns a Supervisor for it. Unlike New, it accepts a certificate
@@ -149,13 +152,18 @@ func (s *Supervisor) runRegistry(ctx context.Context) error {
 	case <-s.serving:
 	case <-time.After(registryDelay):
 	}
+
 	for {
-		if r, err := s.embedded.open(); err == nil {
-			return r.Run(ctx)
-		} else if !files.IsDiskError(err) {
+		embedded, err := s.embedded.open()
+		if err == nil {
+			return embedded.Run(ctx)
+		}
+		if !files.IsDiskError(err) {
 			return err
 		}
-		if !wait.Sleep(ctx, registryDelay) { // the start of the agent fails too, and says why
+
+		// The error is not logged here, because the start of the agent fails too and reports the reason.
+		if !wait.Sleep(ctx, registryDelay) {
 			return nil
 		}
 	}
@@ -167,7 +175,9 @@ func (s *Supervisor) runRegistry(ctx context.Context) error {
 func (s *Supervisor) runAgents(ctx context.Context) error {
 	endStopgap := func() {}
 	defer func() { endStopgap() }()
-	for pause, stopgapRuns := time.Second, false; ; pause = min(2*pause, maxStartPause) {
+	stopgapRuns := false
+
+	for pause := time.Second; ; pause = min(2*pause, maxStartPause) {
 		cfg := s.config.Load()
 		startedAt := time.Now()
 		a, err := s.open(cfg)
@@ -191,10 +201,12 @@ func (s *Supervisor) runAgents(ctx context.Context) error {
 		previous := s.condition.Swap(condition)
 		switch {
 		case datadir.Unusable(siteErr):
-			s.logger.Error("the agent can't use its data, and leaves it unchanged", "reason", condition.GetSummary(), "error", siteErr,
-				"to_do", condition.GetMend())
+			s.logger.Error("the agent can't use its data, and leaves it unchanged",
+				"reason", condition.GetSummary(), "error", siteErr, "to_do", condition.GetMend())
 		case previous.GetCause() != condition.GetCause() || time.Since(startedAt) > time.Minute:
-			s.logger.Error("the agent can't start, and tries again", "reason", condition.GetSummary(), "error", siteErr, "to_do", condition.GetMend())
+			// Quickly repeated failures with the same cause are logged only once.
+			s.logger.Error("the agent can't start, and tries again",
+				"reason", condition.GetSummary(), "error", siteErr, "to_do", condition.GetMend())
 		}
 
 		if !stopgapRuns {
@@ -206,12 +218,16 @@ func (s *Supervisor) runAgents(ctx context.Context) error {
 			stopgapRuns = true
 		}
 		s.setServing()
-		if datadir.Unusable(siteErr) { // another start could come while a person has moved only half of the data
+
+		// Unusable data gets no further attempt, which could start when a person has moved only half of the data.
+		if datadir.Unusable(siteErr) {
 			<-ctx.Done()
 			return nil
 		}
+
 		s.embedded.disk().FreeForAgent(ctx)
-		if !wait.Sleep(ctx, max(pause, min(5*openDuration, time.Minute))) {
+		slowStartPause := min(slowStartFactor*openDuration, maxSlowStartPause)
+		if !wait.Sleep(ctx, max(pause, slowStartPause)) {
 			return nil
 		}
 	}
@@ -242,9 +258,12 @@ func (s *Supervisor) repairAndOpen(cfg *config.Config) (a *Agent, err error) {
 	if err != nil {
 		return nil, err
 	}
+
+	// The clock is saved before a database can get a date from a wrong clock. If the directory can't be created,
+	// a.open reports that.
 	a.ranUntil = a.env.Clock.Saved()
-	if os.MkdirAll(cfg.DataDir, 0o750) == nil { // otherwise the agent reports it
-		_ = a.env.Clock.Save() // before a database gets a date from a wrong clock
+	if err := os.MkdirAll(cfg.DataDir, 0o750); err == nil {
+		_ = a.env.Clock.Save()
 	}
 	return a, a.open(incarnation)
 }

@@ -22,19 +22,27 @@ import (
 // tunnelOptions returns the dial options for connections through a tunnel. They turn off the keepalive,
 // because the connection that carries the tunnel has its own.
 func (a *Agent) tunnelOptions() []grpc.DialOption {
-	return append(transfer.DialOptions(), grpc.WithStatsHandler(a.Counts.Links.Through(a.Config.Group,
-		func() string { return peers.LinkChild })),
+	counter := a.Counts.Links.Through(a.Config.Group, func() string { return peers.LinkChild })
+	return append(transfer.DialOptions(),
+		grpc.WithStatsHandler(counter),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: math.MaxInt64}),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(tree.MaxMessage)))
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(tree.MaxMessage)),
+	)
 }
 
 // serveTunnel serves the calls that the group above makes through a tunnel, until the tunnel closes or ctx
 // ends.
 func (a *Agent) serveTunnel(ctx context.Context, conn *tree.TunnelConn) {
-	server := grpc.NewServer(append(append(transfer.ServerOptions(), a.newGuard(guard.Tunnel).Options()...),
-		grpc.StatsHandler(a.Counts.Links.Through(a.Config.Group, func() string { return peers.LinkParent })),
+	opts := append(transfer.ServerOptions(), a.newGuard(guard.Tunnel).Options()...)
+	counter := a.Counts.Links.Through(a.Config.Group, func() string { return peers.LinkParent })
+	opts = append(opts,
+		grpc.StatsHandler(counter),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: math.MaxInt64}),
-		grpc.MaxRecvMsgSize(tree.MaxMessage), grpc.Creds(tree.TunnelCredentials()))...)
+		grpc.MaxRecvMsgSize(tree.MaxMessage),
+		grpc.Creds(tree.TunnelCredentials()),
+	)
+
+	server := grpc.NewServer(opts...)
 	transferv1.RegisterTransferServiceServer(server, a.transfer)
 	adminv1.RegisterAdminServiceServer(server, a.tunnelAdmin)
 
