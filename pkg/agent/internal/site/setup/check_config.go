@@ -1,5 +1,6 @@
-// Package setup turns a configuration into what an agent is built from: certificates, keys, the socket, and the
-// settings of its libraries. It reads files and checks them. It has no state and makes no connections.
+// Package setup turns a configuration into the inputs from which an agent is built: certificates, keys, the
+// socket, and the settings of its libraries. It reads and checks the files that the configuration names. It
+// has no state and makes no connections.
 package setup
 
 import (
@@ -25,8 +26,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// Check reports why an agent can't start with a configuration. It reads the files that the configuration
-// names. It writes nothing and connects to nothing. anyTime accepts a certificate that is not valid now.
+// Check returns an error with all reasons why an agent can't start with a configuration. It reads the files
+// that the configuration names, but writes nothing and connects to nothing. If anyTime is true, it accepts a
+// certificate that has expired or is not valid yet.
 func Check(cfg *config.Config, anyTime bool) error {
 	id, identityErr := LoadIdentity(nil, cfg, anyTime, nil)
 	_, certErr := LoadHTTPCert(cfg)
@@ -39,7 +41,7 @@ func Check(cfg *config.Config, anyTime bool) error {
 		checkTreeConfig(cfg), CheckReporterToken(cfg))
 }
 
-// Warnings returns the settings with which an agent starts, but does not work as the file intends.
+// Warnings describes the settings with which an agent starts, but does not work as the file's author intended.
 func Warnings(cfg *config.Config) []config.Warning {
 	warnings := cfg.Warnings()
 	if err := catalog.ValidateSettings(desired.Settings(cfg)); err != nil {
@@ -49,6 +51,7 @@ func Warnings(cfg *config.Config) []config.Warning {
 				"the group will not take labels, subscribe, publish and drift from this file: %v", err),
 		})
 	}
+
 	if file := cfg.Webhook.SecretFile; file != "" {
 		if secret, err := files.ReadFile(file); err == nil && textfile.Value(secret) == "" {
 			warnings = append(warnings, config.Warning{
@@ -58,6 +61,7 @@ func Warnings(cfg *config.Config) []config.Warning {
 			})
 		}
 	}
+
 	for _, n := range cfg.Notify {
 		if _, err := n.Address(); err != nil {
 			warnings = append(warnings, config.Warning{
@@ -67,6 +71,7 @@ func Warnings(cfg *config.Config) []config.Warning {
 			})
 		}
 	}
+
 	if dir := cfg.Authority.Dir; dir != "" {
 		_, err := identity.LoadAuthority(dir, cfg.TLS.TrustDomain)
 		_, statErr := os.Stat(filepath.Join(dir, identity.CACertFile))
@@ -85,11 +90,12 @@ func Warnings(cfg *config.Config) []config.Warning {
 	return append(append(warnings, warnRegistryCert(cfg)...), warnReadableSecrets(cfg)...)
 }
 
-// FixEarlyAuthority is what a person does about a certificate authority that is not valid yet.
+// FixEarlyAuthority is the advice for a certificate authority that is not valid yet.
 const FixEarlyAuthority = "check the date here; if it is right, the certificate authority was made while a clock was ahead: " +
 	"wait until it begins, or install headquarters again if it is new"
 
-// checkPaths reports files in the place of folders or of the socket.
+// checkPaths returns an error if a file is in the way of a configured directory or of the socket, or if the
+// socket's group does not exist.
 func checkPaths(cfg *config.Config) error {
 	var errs []error
 	for _, p := range []struct{ key, path string }{
@@ -99,6 +105,7 @@ func checkPaths(cfg *config.Config) error {
 			errs = append(errs, fmt.Errorf("%s: %s is a file, and must be a folder; choose another path", p.key, file))
 		}
 	}
+
 	if _, err := socketGroup(cfg.Fabric); err != nil {
 		errs = append(errs, err)
 	}
@@ -108,7 +115,8 @@ func checkPaths(cfg *config.Config) error {
 	return errors.Join(errs...)
 }
 
-// fileInPath returns the part of a path that is a file; empty: there is none.
+// fileInPath returns the longest existing prefix of a path, if that prefix is not a directory. Otherwise it
+// returns "".
 func fileInPath(path string) string {
 	for path != "" {
 		if fi, err := os.Stat(path); err == nil {
@@ -117,6 +125,7 @@ func fileInPath(path string) string {
 			}
 			return path
 		}
+
 		above := filepath.Dir(path)
 		if above == path {
 			return ""
@@ -126,10 +135,12 @@ func fileInPath(path string) string {
 	return ""
 }
 
+// checkRegistryConfig returns an error if no registry client can be created from the configuration.
 func checkRegistryConfig(r config.Registry) error {
 	if r.Type == "none" {
 		return nil
 	}
+
 	clientConfig := ConfiguredRegistry(r)
 	if r.Type == "embedded" {
 		clientConfig.URL = "http://127.0.0.1" // the real one is known once it listens
@@ -138,6 +149,8 @@ func checkRegistryConfig(r config.Registry) error {
 	return err
 }
 
+// checkTreeConfig checks the settings for package tree. It uses placeholders for the values that only a
+// running agent has.
 func checkTreeConfig(cfg *config.Config) error {
 	treeConfig := ConfiguredTree(cfg)
 	treeConfig.Incarnation = "unknown" // it is in the data directory
@@ -147,7 +160,8 @@ func checkTreeConfig(cfg *config.Config) error {
 	return tree.Check(treeConfig)
 }
 
-// Faults returns the faults of a configuration, and of the access file that it names.
+// Faults returns the faults of a configuration, and of the access file that it names. A fault is a setting
+// that can't do what its author meant.
 func Faults(cfg *config.Config) []string {
 	out := slices.Clone(cfg.Faults)
 	table, _ := LoadInitialAccess(cfg) // Check reports the error
@@ -157,7 +171,8 @@ func Faults(cfg *config.Config) []string {
 	return out
 }
 
-// RefuseFaults returns an error if a configuration has faults. An agent still starts with them.
+// RefuseFaults returns an error if a configuration has faults. It is for checks and reloads: faults do not
+// prevent an agent from starting.
 func RefuseFaults(cfg *config.Config) error {
 	if found := Faults(cfg); len(found) > 0 {
 		return errors.New(faults.Join(found))

@@ -12,14 +12,17 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// CheckData returns an error if a new site can't use its data directory, because another site did. A raft log names the members
-// of its group, so under another name the agent never gets a root. What can't be read is left to the agent, which
-// reports it.
+// CheckData returns an error if a new site can't use a data directory, because an agent is using it or another
+// site has used it. A raft log names the members of its group, so an agent with another name would never get a
+// leader. foundsGroup is true if the site starts a new group, and false if it joins an existing one.
+//
+// CheckData ignores data that can't be read. The agent reports that when it starts.
 func CheckData(dataDir, site string, foundsGroup bool) error {
 	members, err := tree.MembersIn(dataDir)
 	if errors.Is(err, tree.ErrInUse) {
 		return fmt.Errorf("an agent uses the data directory %s; stop it first, or choose another one with --data-dir", dataDir)
 	}
+
 	incarnation, storeErr := store.IncarnationIn(filepath.Join(dataDir, "store"))
 	if err != nil || storeErr != nil || len(members) == 0 || members[incarnation] == site {
 		return nil

@@ -13,7 +13,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// ConfiguredTree returns the part of the tree's configuration that follows from the file.
+// ConfiguredTree returns a tree.Config with the fields that follow from the configuration file.
 func ConfiguredTree(c *config.Config) tree.Config {
 	return tree.Config{
 		Site:            c.Site,
@@ -32,8 +32,9 @@ func ConfiguredTree(c *config.Config) tree.Config {
 	}
 }
 
-// peersDir returns where the agent remembers the addresses of other agents. They complete its configuration, and should
-// outlast the loss of dataDir. An agent that renews its certificate may write beside it.
+// peersDir returns the directory in which the agent stores the addresses of other agents that it has learned.
+// These addresses complete its configuration, and should survive the loss of dataDir. So they are stored
+// beside the certificate if the agent may write there, which it may if it renews the certificate.
 func peersDir(c *config.Config) string {
 	if c.TLS.Renew {
 		return filepath.Dir(c.TLS.Cert)
@@ -41,8 +42,8 @@ func peersDir(c *config.Config) string {
 	return c.DataDir
 }
 
-// ConfiguredRegistry returns the part of the registry client's configuration that follows from the file. An
-// embedded registry's address is known once it listens.
+// ConfiguredRegistry returns a registry.Config with the fields that follow from the configuration file. The
+// caller must set the URL of an embedded registry, which is known only when that registry listens.
 func ConfiguredRegistry(settings config.Registry) registry.Config {
 	clientConfig := registry.Config{
 		Type:               settings.Type,
@@ -55,13 +56,15 @@ func ConfiguredRegistry(settings config.Registry) registry.Config {
 	if settings.Type == "embedded" {
 		clientConfig.Type = registry.TypeOCI
 	}
+
 	if settings.PasswordFile != "" {
 		clientConfig.Password = func() (string, error) {
 			b, err := files.ReadFile(settings.PasswordFile)
 			return textfile.Value(b), err
 		}
 	}
-	if settings.PasswordFile != "" && settings.Type == registry.TypeHarbor { // "fanoutctl harbor setup" touches the file
+	// "fanoutctl harbor setup" updates the modification time of the password file.
+	if settings.PasswordFile != "" && settings.Type == registry.TypeHarbor {
 		clientConfig.PasswordWritten = func() time.Time {
 			info, err := os.Stat(settings.PasswordFile)
 			if err != nil {

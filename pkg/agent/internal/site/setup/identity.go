@@ -12,12 +12,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// LoadHTTPCert reads the certificate of http.listen; nil: none is configured.
+// LoadHTTPCert reads the certificate for http.listen. It returns nil if none is configured.
 func LoadHTTPCert(cfg *config.Config) (*tls.Certificate, error) {
 	t := cfg.HTTP.TLS
 	if t.Cert == "" {
 		return nil, nil
 	}
+
 	chain, certErr := files.ReadFile(t.Cert)
 	key, keyErr := files.ReadFile(t.Key)
 	cert, err := tls.X509KeyPair(chain, key)
@@ -28,12 +29,14 @@ func LoadHTTPCert(cfg *config.Config) (*tls.Certificate, error) {
 	return &cert, nil
 }
 
-// LoadIdentity reads this site's certificate and checks that it is for the configured site; nil: TLS is not
-// configured. anyTime accepts one that is not valid now.
+// LoadIdentity reads this site's certificate, and checks that it was issued for the configured site. It
+// returns nil if TLS is not configured. If anyTime is true, it accepts a certificate that has expired or is
+// not valid yet.
 func LoadIdentity(e *env.Env, cfg *config.Config, anyTime bool, logger *slog.Logger) (*identity.Source, error) {
 	if !cfg.TLS.Enabled() {
 		return nil, nil
 	}
+
 	files := identity.Files{
 		Cert:        cfg.TLS.Cert,
 		Key:         cfg.TLS.Key,
@@ -47,6 +50,7 @@ func LoadIdentity(e *env.Env, cfg *config.Config, anyTime bool, logger *slog.Log
 	if err != nil {
 		return nil, fmt.Errorf("loading the identity: %w", err)
 	}
+
 	if id := source.ID(); id.Group != cfg.Group || id.Site != cfg.Site {
 		return nil, fmt.Errorf("the certificate %s is for %s, but this is site %q of group %q; issue one for it",
 			cfg.TLS.Cert, id, cfg.Site, cfg.Group)

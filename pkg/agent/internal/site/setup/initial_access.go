@@ -9,12 +9,14 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// LoadInitialAccess reads who may do what at a new headquarters; nil: the configuration names no file.
+// LoadInitialAccess reads the file access.initial, which has the roles and grants with which a new
+// headquarters starts. It returns nil if the configuration names no such file.
 func LoadInitialAccess(cfg *config.Config) (*catalogv1.Access, error) {
 	file := cfg.Access.Initial
 	if file == "" {
 		return nil, nil
 	}
+
 	data, err := files.ReadFile(file)
 	if err != nil {
 		return nil, fmt.Errorf("access.initial: %w", err)

@@ -10,13 +10,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// LoadLogin returns the issuer where people log in; nil: none is configured. It reads files, and asks the issuer
-// nothing.
+// LoadLogin returns the OpenID Connect provider at which people log in, or nil if none is configured. It only
+// reads files, and sends no request to the provider.
 func LoadLogin(e *env.Env, cfg *config.Config) (*login.Provider, error) {
 	oidc := cfg.OIDC
 	if !oidc.Enabled() {
 		return nil, nil
 	}
+
 	loginConfig := login.Config{
 		Issuer:        oidc.Issuer,
 		ClientID:      oidc.ClientID,
@@ -33,6 +34,7 @@ func LoadLogin(e *env.Env, cfg *config.Config) (*login.Provider, error) {
 		}
 		loginConfig.ClientSecret = textfile.Value(secret)
 	}
+
 	p, err := login.New(loginConfig)
 	if err != nil {
 		return nil, fmt.Errorf("reading oidc.caFile: %w", err)

@@ -21,9 +21,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// RegistryAccess is how the embedded registry is reached, and by whom.
+// RegistryAccess describes how clients connect to the embedded registry, and how they are authenticated.
 type RegistryAccess struct {
-	// TLS is nil if it serves plain HTTP, which only loopback addresses and registries without users do.
+	// TLS is nil if the registry serves plain HTTP. That is allowed only on a loopback address, or for a
+	// registry without users.
 	TLS *tls.Config
 	// Cert returns the certificate of registry.tls. It is nil if none is configured.
 	Cert func() *tls.Certificate
@@ -31,8 +32,12 @@ type RegistryAccess struct {
 	Auth *registry.EmbeddedAuth
 }
 
-// LoadRegistryAccess reads the certificate and the users of the embedded registry. id may be nil. table returns the
-// roles of users with a certificate.
+// LoadRegistryAccess reads the certificate and the users of the embedded registry. For any other registry, it
+// returns the zero value.
+//
+// id is the site's own certificate, and is nil without TLS. If it is set, users can also authenticate with a
+// client certificate. accessTable is then called for each such request, and returns the table with the users'
+// roles.
 func LoadRegistryAccess(
 	cfg *config.Config, id *identity.Source, accessTable func(cs tls.ConnectionState, push bool) (*catalogv1.Access, error),
 	log *slog.Logger,
@@ -41,6 +46,7 @@ func LoadRegistryAccess(
 	if settings.Type != "embedded" {
 		return result, nil
 	}
+
 	if settings.TLS.Cert != "" {
 		pair, err := files.NewReloaded(log, func(contents [][]byte) (*tls.Certificate, error) {
 			cert, err := tls.X509KeyPair(contents[0], contents[1])
@@ -55,11 +61,13 @@ func LoadRegistryAccess(
 			GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return pair.Get(), nil },
 		}
 	}
+
 	if !settings.Auth.Enabled() {
 		return result, nil
 	}
 	result.Auth = &registry.EmbeddedAuth{Htpasswd: settings.Auth.Htpasswd, AnonymousPull: settings.Auth.AnonymousPull}
 	if id != nil {
+		// Without registry.tls, the registry uses the certificate that the fabric has issued.
 		if result.TLS == nil {
 			result.TLS = &tls.Config{
 				MinVersion: tls.VersionTLS12,
@@ -69,12 +77,14 @@ func LoadRegistryAccess(
 				},
 			}
 		}
+
 		result.TLS.ClientAuth = tls.RequestClientCert
 		result.Auth.Certificate = func(cs tls.ConnectionState, repository string, push bool) error {
 			user, err := certificateUser(id, cfg.Group, cs)
 			if err != nil {
 				return err
 			}
+
 			action := access.Action{Verb: access.View, Group: cfg.Group}
 			if push {
 				action.Verb = access.Publish
@@ -90,11 +100,12 @@ func LoadRegistryAccess(
 	return result, CheckUsers(settings.Auth.Htpasswd)
 }
 
-// openSinceKey is the key in the store of the result of RegistryOpenSince.
+// openSinceKey is the store's key for the result of RegistryOpenSince.
 const openSinceKey = "registry-open"
 
-// RegistryOpenSince returns since when everybody can push to the embedded registry: since the first start of the
-// agent that found it open. It is zero if a push needs a login.
+// RegistryOpenSince returns since when everybody can push to the embedded registry. That is the first start of
+// the agent that found the registry open. It returns the zero time if a push needs a login. It updates the
+// stored time when the configuration has changed.
 func RegistryOpenSince(cfg *config.Config, s naming.Store) (since time.Time, err error) {
 	if err := s.ReadValue(openSinceKey, &since); err != nil || cfg.OpenRegistry() != since.IsZero() {
 		return since, err
@@ -106,11 +117,13 @@ func RegistryOpenSince(cfg *config.Config, s naming.Store) (since time.Time, err
 	return since, s.WriteValue(openSinceKey, since)
 }
 
-// CheckUsers checks the file registry.auth.htpasswd.
+// CheckUsers returns an error if the file of registry.auth.htpasswd can't be read or parsed. file may be
+// empty.
 func CheckUsers(file string) error {
 	if file == "" {
 		return nil
 	}
+
 	content, err := files.ReadFile(file)
 	if err == nil {
 		_, err = htpasswd.Parse(file, content)
@@ -121,8 +134,9 @@ func CheckUsers(file string) error {
 	return nil
 }
 
-// certificateUser returns the owner of a client certificate: a user of the whole tree, of this group, or of one above
-// it. Sites are refused: agents exchange images among themselves, and each gets only what its group subscribes to.
+// certificateUser returns the owner of a client certificate. The owner must be a user of the whole tree, of
+// this group, or of a group above it. The certificates of sites are refused: agents exchange images with each
+// other directly, so that each gets only what its group subscribes to.
 func certificateUser(id *identity.Source, group string, cs tls.ConnectionState) (p access.Person, err error) {
 	peer, err := id.Verify(cs)
 	switch {
@@ -136,7 +150,8 @@ func certificateUser(id *identity.Source, group string, cs tls.ConnectionState) 
 	return access.Person{Name: access.NameOf(peer.Group, peer.User)}, nil
 }
 
-// warnRegistryCert warns of a certificate with which docker would refuse the embedded registry.
+// warnRegistryCert returns a warning if the embedded registry's certificate names no host, since docker
+// refuses such a certificate.
 func warnRegistryCert(cfg *config.Config) []config.Warning {
 	file := serving.CertFile(cfg)
 	if certs, _ := serving.ReadCertificates(file); len(certs) == 0 || len(hosts.Of(certs[0])) > 0 {

@@ -8,7 +8,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// CheckReporterToken returns an error if reporter.tokenFile is set, but would admit no reporter.
+// CheckReporterToken returns an error if reporter.tokenFile is set, but no reporter could use it: because TLS
+// is off, or because the file has no valid token. A reporter is the program that reports which images run at a
+// cluster.
 func CheckReporterToken(cfg *config.Config) error {
 	if cfg.Reporter.TokenFile == "" {
 		return nil

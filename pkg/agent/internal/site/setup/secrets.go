@@ -9,8 +9,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// warnReadableSecrets returns a warning for each file with a key, password or secret that all users of the machine can
-// read.
+// warnReadableSecrets returns a warning for each file with a key, password or secret that all users of the
+// machine can read.
 func warnReadableSecrets(cfg *config.Config) (warnings []config.Warning) {
 	type secret struct{ key, file string }
 	files := []secret{
@@ -24,6 +24,7 @@ func warnReadableSecrets(cfg *config.Config) (warnings []config.Warning) {
 	for _, l := range cfg.Rollouts.Logins {
 		files = append(files, secret{"rollouts.logins", l.TokenFile}, secret{"rollouts.logins", l.PasswordFile})
 	}
+
 	for _, f := range files {
 		if f.file != "" && !isMountedSecret(f.file) && isReadableByAll(f.file) {
 			warnings = append(warnings, config.Warning{
@@ -35,15 +36,16 @@ func warnReadableSecrets(cfg *config.Config) (warnings []config.Warning) {
 	return warnings
 }
 
-// isMountedSecret reports whether a file is a secret that Kubernetes or Docker mounted into a container. Kubernetes gives them
-// mode 0644 by default, and there are no other users who could read them. Its files are links into a directory ..data.
+// isMountedSecret reports whether a file is a secret that Kubernetes or Docker has mounted into a container.
+// Kubernetes gives such files the mode 0644 by default, but the container has no other users who could read
+// them.
 func isMountedSecret(file string) bool {
 	target, err := os.Readlink(file)
 	return err == nil && strings.HasPrefix(target, "..data/") || strings.HasPrefix(file, "/run/secrets/")
 }
 
-// isReadableByAll reports whether users who are neither the owner nor in the group of a file can read it. They also need
-// to pass all directories above it.
+// isReadableByAll reports whether users who are neither the owner of a file nor in its group can read it. That
+// requires their read permission on the file, and their execute permission on all directories above it.
 func isReadableByAll(file string) bool {
 	path, err := filepath.Abs(file)
 	if err == nil {

@@ -12,7 +12,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// NeedsRestart reports whether a configuration differs from the active one in more than Reload can change.
+// NeedsRestart reports whether cfg differs from the active configuration in a key that a reload can't change.
 func NeedsRestart(active, cfg *config.Config) bool {
 	current := *active
 	next := *cfg
@@ -22,11 +22,12 @@ func NeedsRestart(active, cfg *config.Config) bool {
 	return !reflect.DeepEqual(current, next)
 }
 
-// DifferentSetting returns the key in which this site's file differs from the group's active settings; empty:
-// none does.
+// DifferentSetting returns the first key in which this site's configuration file differs from the group's
+// active settings. It returns "" if there is no difference.
 func DifferentSetting(cfg *config.Config, view *desired.View) string {
 	active := groupconfig.Configured(view.Catalog().Settings())
 	own := desired.Settings(cfg)
+
 	switch {
 	case active == nil:
 		return ""
@@ -46,8 +47,9 @@ func DifferentSetting(cfg *config.Config, view *desired.View) string {
 	return ""
 }
 
-// MemberIgnoringTags returns a member of the group whose agent is too old for this site's subscribe.tags; empty: there is none.
-// Such a member delivers all tags. While it is root, the group's settings have no filter at all.
+// MemberIgnoringTags returns a member of the group whose agent is too old for this site's subscribe.tags, or
+// "" if there is none. Such a member delivers all tags. While it is the leader, the group's settings have no
+// tag filter at all.
 func MemberIgnoringTags(cfg *config.Config, view *desired.View) string {
 	if snap := view.Catalog(); cfg.Subscribe.Tags.Filter() != nil && snap.Level() < feature.Lifecycle {
 		for _, m := range snap.Members() {

@@ -11,7 +11,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// ProtectSocket lets only the agent's user and members of fabric.socketGroup open the socket.
+// ProtectSocket sets the group and the mode of the agent's Unix socket, so that only the agent's user and the
+// members of fabric.socketGroup can open it.
 func ProtectSocket(f config.Fabric) error {
 	gid, err := socketGroup(f)
 	if err != nil {
@@ -28,7 +29,8 @@ func ProtectSocket(f config.Fabric) error {
 	return os.Chmod(f.Socket, 0o660)
 }
 
-// socketGroup returns the number of fabric.socketGroup, or -1 if none is set.
+// socketGroup returns the group ID for fabric.socketGroup, which is a name or a number. It returns -1 if the
+// key is not set.
 func socketGroup(f config.Fabric) (int, error) {
 	if f.SocketGroup == "" {
 		return -1, nil
@@ -36,6 +38,7 @@ func socketGroup(f config.Fabric) (int, error) {
 	if gid, err := strconv.ParseUint(f.SocketGroup, 10, 31); err == nil {
 		return int(gid), nil
 	}
+
 	g, err := user.LookupGroup(f.SocketGroup)
 	if err != nil {
 		return 0, fmt.Errorf("fabric.socketGroup: this machine has no group %s: create it with groupadd, or name another one", f.SocketGroup)

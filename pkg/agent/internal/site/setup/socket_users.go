@@ -6,7 +6,8 @@ import (
 	"strconv"
 )
 
-// SocketUsers names the users of an agent's socket: the address of each client is its user on this machine.
+// SocketUsers is a listener for the agent's Unix socket that identifies its clients. The RemoteAddr of each
+// accepted connection is the name of the client's user on this machine.
 type SocketUsers struct{ net.Listener }
 
 // Accept implements net.Listener.
@@ -18,7 +19,8 @@ func (l SocketUsers) Accept() (net.Conn, error) {
 	return c, err
 }
 
-// userName returns the name of a user of this machine, or the number if it has none; "" for a number below 0.
+// userName returns the name for a user ID of this machine, or the ID as text if it has no name. It returns ""
+// for a negative ID.
 func userName(id int) socketUser {
 	if id < 0 {
 		return ""
@@ -30,6 +32,7 @@ func userName(id int) socketUser {
 	return socketUser(number)
 }
 
+// socketClient is a connection whose remote address is the client's user.
 type socketClient struct {
 	net.Conn
 	user socketUser
@@ -38,7 +41,7 @@ type socketClient struct {
 // RemoteAddr implements net.Conn.
 func (c socketClient) RemoteAddr() net.Addr { return c.user }
 
-// socketUser is the address of a client.
+// socketUser is the name of a client's user, in the form of a net.Addr.
 type socketUser string
 
 // Network implements net.Addr.

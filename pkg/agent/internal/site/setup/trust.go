@@ -15,16 +15,20 @@ import (
 
 // signingKey is the content of trust.key.
 type signingKey struct {
-	signer   *trust.Signer
+	signer *trust.Signer
+	// document is the encoded list of signing keys that came with the key.
 	document []byte
 }
 
-// LoadTrust reads the keys for signed records. A changed signing key is read again.
+// LoadTrust reads the keys for signed records: the public root keys from trust.root, and the signing key from
+// trust.key, if that is set. The signing key is read again whenever its file changes. Without trust.root,
+// LoadTrust returns the zero value.
 func LoadTrust(cfg *config.Config, log *slog.Logger) (keys tree.Trust, err error) {
 	settings := cfg.Trust
 	if settings.Root == "" {
 		return keys, nil
 	}
+
 	data, err := files.ReadFile(settings.Root)
 	if err != nil {
 		return keys, fmt.Errorf("reading trust.root: %w", err)
@@ -33,6 +37,7 @@ func LoadTrust(cfg *config.Config, log *slog.Logger) (keys tree.Trust, err error
 		return keys, fmt.Errorf("trust.root: %s: %w", settings.Root, err)
 	}
 	keys.Signed = settings.Records == "signed"
+
 	if settings.Key == "" {
 		return keys, nil
 	}
@@ -50,13 +55,15 @@ func LoadTrust(cfg *config.Config, log *slog.Logger) (keys tree.Trust, err error
 	return keys, nil
 }
 
-// LogSigningKeys adds to the log of calls that headquarters takes over another list of signing keys. fanoutctl trust
-// creates such lists, and calls no agent.
+// LogSigningKeys records in the log of calls that headquarters starts to use another list of signing keys.
+// "fanoutctl trust" creates such lists without calling an agent, so the change would otherwise be missing from
+// that log.
 func LogSigningKeys(log *calls.Log, cfg *config.Config, signer *trust.Signer, d *trust.Document) {
 	ids := make([]string, len(d.Keys))
 	for i, k := range d.Keys {
 		ids[i] = trust.KeyID(k)
 	}
+
 	log.Begin(calls.Call{
 		User:     "fanoutd",
 		Action:   "ReplaceSigningKeys",

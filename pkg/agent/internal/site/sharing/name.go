@@ -11,11 +11,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 )
 
-// chooseName returns the name for the storage of a member without registry.shared. It is empty if the member shares with
-// none. current is its name so far.
+// chooseName returns the name of the storage for a member whose configuration has no registry.shared. It
+// returns "" if the member shares its registry with no other member. current is the member's name so far, and
+// results are its probe results by site.
 //
-// Members that share a registry have the same findings, so they come to the same name without a vote. A name changes as
-// rarely as possible, because a member that is down can't follow.
+// Members that share a registry have the same probe results, so they arrive at the same name without talking
+// to each other. The order of preference is: a name that a sharing member has configured, a name that is
+// already in use, and a new name. A name changes as rarely as possible, because a member that is down can't
+// follow the change.
 func chooseName(site, current string, others []*catalogv1.Member, results map[string]probeResult) string {
 	var (
 		sharing    = []string{site}
@@ -42,13 +45,15 @@ func chooseName(site, current string, others []*catalogv1.Member, results map[st
 		}
 	}
 
-	// If members with one name turn out to have several registries, only the majority may keep the name.
+	// If members with the same name turn out to have different registries, only the majority may keep the
+	// name.
 	var usable []string
 	for name, n := range votes {
 		if name != "" && n > 0 {
 			usable = append(usable, name)
 		}
 	}
+
 	isAlone := len(sharing) == 1
 	switch {
 	case len(configured) > 0:
@@ -63,7 +68,8 @@ func chooseName(site, current string, others []*catalogv1.Member, results map[st
 	return newName(sharing, votes)
 }
 
-// newName returns a name that is no key of taken. It is the same at each of some sites.
+// newName derives a name from a set of sites, so that each of these sites computes the same name. The name is
+// not a key of taken.
 func newName(sites []string, taken map[string]int) string {
 	name := strings.Join(slices.Sorted(slices.Values(sites)), " ")
 	for {

@@ -22,20 +22,22 @@ import (
 )
 
 const (
-	// probeTimeout bounds a whole probe.
+	// probeTimeout is the timeout for a whole probe.
 	probeTimeout = 30 * time.Second
-	// askTimeout bounds the question to a member, whose registry may be slow.
+	// askTimeout is the timeout for the request to one member, whose registry may be slow.
 	askTimeout = 10 * time.Second
-	// absentTimeout takes its place for a member that the leader has no contact with, and that is probably down.
+	// absentTimeout replaces askTimeout for a member that has no contact with the leader, and so is probably
+	// down.
 	absentTimeout = 2 * time.Second
 )
 
-// probe asks some members, and notes a finding about each. It fails only if this member's own registry does.
-// The caller holds d.probing.
+// probe finds out which of the given members use this member's registry, and records a result for each. It
+// returns an error only if this member's own registry fails. d.probeLock must be held.
 func (d *Detector) probe(ctx context.Context, members []*catalogv1.Member) error {
 	if len(members) == 0 {
 		return nil
 	}
+
 	results, err := d.writeAndAsk(ctx, members)
 	d.mu.Lock()
 	d.writeErr = err
@@ -44,6 +46,7 @@ func (d *Detector) probe(ctx context.Context, members []*catalogv1.Member) error
 		d.Logger.Debug("the registry was not compared with those of the other members", "error", err)
 		return err
 	}
+
 	for i, result := range results {
 		d.recordResult(members[i].GetSite(), result)
 	}
@@ -51,9 +54,12 @@ func (d *Detector) probe(ctx context.Context, members []*catalogv1.Member) error
 	return nil
 }
 
+// writeAndAsk writes a random blob to this member's registry, and asks each of the members whether its
+// registry has that blob. The results are in the order of members.
 func (d *Detector) writeAndAsk(ctx context.Context, members []*catalogv1.Member) ([]probeResult, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
+
 	blob := local.InMemory("fanout probe " + rand.Text())
 	digest := registry.DigestOf(blob)
 	if err := d.Registry.EnsureRepository(ctx, registry.MarkerRepository); err != nil {
@@ -75,6 +81,8 @@ func (d *Detector) writeAndAsk(ctx context.Context, members []*catalogv1.Member)
 	return results, err
 }
 
+// ask asks one member whether its registry has a blob. It returns the zero result if the member does not
+// answer.
 func (d *Detector) ask(ctx context.Context, m *catalogv1.Member, digest string) probeResult {
 	timeout := absentTimeout
 	if d.isConnected(m) {
@@ -82,6 +90,7 @@ func (d *Detector) ask(ctx context.Context, m *catalogv1.Member, digest string) 
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	req := &adminv1.ProbeRegistryRequest{Digest: digest, Member: d.self()}
 	resp, err := d.Router.Member(ctx, m.GetFabricAddress()).ProbeRegistry(peers.Forward(ctx), req)
 	if err != nil {
@@ -94,17 +103,19 @@ func (d *Detector) ask(ctx context.Context, m *catalogv1.Member, digest string) 
 	return probeResult{member: resp.GetMember(), isShared: resp.GetFound()}
 }
 
-// Answer answers the probe of another member. If the registry has the blob, this member learns that before the caller does.
-// So it knows when the caller publishes its first push.
+// Answer answers the probe of another member. If this registry has the blob, Answer records the result before
+// it responds. So this member already treats the registry as shared when the caller publishes its first push.
 func (d *Detector) Answer(ctx context.Context, req *adminv1.ProbeRegistryRequest) (*adminv1.ProbeRegistryResponse, error) {
 	site := req.GetMember().GetSite()
 	if site == "" || !digests.Valid(req.GetDigest()) {
 		return nil, status.Error(codes.InvalidArgument, "a probe needs a member and a digest")
 	}
+
 	resp := &adminv1.ProbeRegistryResponse{Member: d.self()}
 	if d.Registry == nil {
 		return resp, nil
 	}
+
 	ctx, answered := d.Checks.WhileAnswering(ctx)
 	_, err := d.Registry.StatBlob(ctx, registry.MarkerRepository, req.GetDigest())
 	answered()
@@ -121,8 +132,9 @@ func (d *Detector) Answer(ctx context.Context, req *adminv1.ProbeRegistryRequest
 	return resp, nil
 }
 
-// recheckIfShared makes this member probe one that seemed to share its registry, and whose blob is missing here. The lack alone
-// is no finding, since only the writer knows whether the blob still exists.
+// recheckIfShared is called when this registry lacks the blob of another member's probe. If that member seemed
+// to share this registry, it drops the result, so that this member runs a probe of its own. The missing blob
+// alone proves nothing, since only its writer can check that it still exists.
 func (d *Detector) recheckIfShared(site string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -132,6 +144,7 @@ func (d *Detector) recheckIfShared(site string) {
 	}
 }
 
+// self returns the description of this member for a probe and its answer.
 func (d *Detector) self() *adminv1.RegistryUser {
 	return &adminv1.RegistryUser{Site: d.Config.Site, Shared: d.Config.Registry.Shared, Layout: desired.Layout(d.Config)}
 }

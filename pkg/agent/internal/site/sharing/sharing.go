@@ -1,16 +1,19 @@
-// Package sharing finds out which members of a group use the same registry. Members that don't know it take each push for
-// several, and write older images over newer ones.
+// Package sharing finds out which members of a group use the same registry. Members that are unaware of a
+// shared registry treat each push as several pushes, and write older images over newer ones.
 //
-// Addresses prove nothing, so a member probes: it writes a random blob that no manifest names, and asks the others whether
-// their registries have it. No backup has that blob, and no replication copies it. Both ends learn the result, the finding.
+// The addresses of registries prove nothing, so a member runs a probe: it writes a random blob that no
+// manifest refers to, and asks the other members whether their registries have that blob. No backup contains
+// the blob, and no replication copies it. Both members learn the result.
 //
-// Findings are in memory. What lasts is the name of the storage, which takes the place of registry.shared. Each member
-// derives its name from its findings (name.go), stores it, and announces it to the group, whose catalog keeps it. Members
-// without a finding about each other share if their names are equal. So a restart or a partition changes nothing, and a new
-// member also learns about one that is down.
+// Probe results are kept only in memory. What is stored is a name for the storage, which takes the place of
+// the key registry.shared. Each member derives this name from its results (see name.go), stores it, and
+// announces it to the group, whose catalog keeps it. Two members that have no probe result about each other
+// count as sharing if their names are equal. So a restart or a network partition changes nothing, and a new
+// member also learns about a member that is down.
 //
-// A member probes when it starts, when it learns of a new member, and when its registry may have been replaced. Its workers
-// wait for that probe, but not for the later ones that follow if a member has not answered.
+// A member probes when it starts, when it learns of a new member, and when its registry may have been
+// replaced. The workers that handle refs wait for that probe. They do not wait for the retries that follow if
+// a member has not answered.
 package sharing
 
 import (
@@ -35,55 +38,67 @@ import (
 )
 
 const (
-	// nameKey is the key in the store of the name that this member has found.
+	// nameKey is the store's key for the name of the storage that this member has derived.
 	nameKey = "shared-storage"
-	// pollEvery is how often Run looks for something to do. That costs no request.
+	// pollEvery is how often Run checks whether a probe is due. That check needs no request.
 	pollEvery = time.Second
-	// recheckEvery is the least time between two probes of Recheck, however many tags cause a doubt.
+	// recheckEvery is the minimum time between two probes of Recheck, however often it is called.
 	recheckEvery = 20 * time.Second
 	// maxWritePause bounds the pause after the registry has refused the blob.
 	maxWritePause = time.Minute
-	// maxAskPause bounds the pause after a member has not answered. It is long because each probe leaves a blob, and
-	// because that member probes by itself when it is upgraded or its registry is back.
+	// maxAskPause bounds the pause after a member has not answered. It is long because each probe leaves a
+	// blob behind, and because that member runs a probe itself when it is upgraded or when its registry is
+	// back.
 	maxAskPause = 24 * time.Hour
 )
 
-// Deps is what a Detector needs.
+// Deps are the dependencies of a Detector.
 type Deps struct {
-	Config   *config.Config
-	Node     *member.Member
-	Router   *route.Router
-	Registry *local.Registry // nil at a witness
+	Config *config.Config
+	Node   *member.Member
+	Router *route.Router
+	// Registry is nil at a witness.
+	Registry *local.Registry
 	Checks   *local.Checks
 	Store    naming.Store
 	Desired  *desired.View
 	Logger   *slog.Logger
 }
 
-// Detector owns the findings of a member and the name of its storage. Other parts read them through desired.View.
+// Detector runs the probes of one member. It owns the results and the name of the member's storage. Other
+// parts of the agent read them through desired.View.
 type Detector struct {
 	Deps
-	probeLock  wait.Lock // one probe at a time
-	storedName string    // the name in the store; only Run uses it
+	// probeLock is held during a probe.
+	probeLock wait.Lock
+	// storedName is the name that is in the store. After Open, only Run uses it.
+	storedName string
 
-	mu       sync.Mutex
-	name     string                 // empty: this member shares with none
-	results  map[string]probeResult // by site; a member without one was not asked yet
-	writeErr error                  // why the last probe could not write its blob
+	// mu guards the fields below.
+	mu sync.Mutex
+	// name is the name of the storage. It is empty if this member shares its registry with no other member.
+	name string
+	// results has the last result for each site. A member without an entry has not been asked yet.
+	results map[string]probeResult
+	// writeErr is the error of this member's registry in the last probe, or nil.
+	writeErr error
 }
 
 // probeResult is the result of the last probe between this member and another one.
 type probeResult struct {
-	member   *adminv1.RegistryUser // nil: there was no answer
-	isShared bool                  // both use one registry
+	// member is the other member's description of itself. It is nil if that member did not answer.
+	member *adminv1.RegistryUser
+	// isShared is true if both members use the same registry.
+	isShared bool
 	probedAt time.Time
-	// announcedName is the name that the member had in the catalog then.
+	// announcedName is the storage name that the catalog had for the other member at probedAt.
 	announcedName string
-	// retryPause is the time until a member that has not answered is asked again.
+	// retryPause is the time until a member that did not answer is asked again.
 	retryPause time.Duration
 }
 
-// Open returns the detector of a member, with the name that an earlier process stored. Call it before the node runs.
+// Open returns a Detector that starts with the storage name from the last run of the agent. Call it before the
+// node runs.
 func Open(deps Deps) (*Detector, error) {
 	d := &Detector{Deps: deps, results: map[string]probeResult{}}
 	if err := d.Store.ReadValue(nameKey, &d.storedName); err != nil {
@@ -96,11 +111,13 @@ func Open(deps Deps) (*Detector, error) {
 	return d, nil
 }
 
-// Check probes unless all members were asked. A worker calls it before it decides about a tag. If the registry refuses
-// the blob, the worker continues with the name that is known: a full registry must still have its old tags removed.
+// Check probes the members that have not been asked yet, or whose result is outdated. A worker calls it before
+// it decides about a tag. If the registry refuses the blob, the worker continues with the known name, since a
+// full registry must still have its old tags removed.
 func (d *Detector) Check(ctx context.Context) { d.checkAfter(ctx, time.Time{}) }
 
-// Recheck is Check for a worker that has a reason to doubt the findings. Only recent ones count.
+// Recheck is like Check, but it also probes the members whose result is older than recheckEvery. It is for a
+// worker that has a reason to distrust the results.
 func (d *Detector) Recheck(ctx context.Context) { d.checkAfter(ctx, time.Now().Add(-recheckEvery)) }
 
 func (d *Detector) checkAfter(ctx context.Context, after time.Time) {
@@ -120,7 +137,8 @@ func (d *Detector) checkAfter(ctx context.Context, after time.Time) {
 	}
 }
 
-// Forget drops all findings, because the registry may have been replaced. The name stays until a probe refutes it.
+// Forget drops all probe results. Call it when the registry may have been replaced. The name of the storage
+// stays until a probe refutes it.
 func (d *Detector) Forget() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -128,8 +146,8 @@ func (d *Detector) Forget() {
 	d.announce()
 }
 
-// Unknown returns the running members of which it is not known whether they use this registry. writeErr is set if that is
-// because the registry has refused the blob.
+// Unknown returns the connected members for which it is not known whether they use this registry. writeErr is
+// not nil if the reason is that this registry has refused the blob.
 func (d *Detector) Unknown() (sites []string, writeErr error) {
 	for _, m := range d.membersWith(func(m *catalogv1.Member, f probeResult) bool { return f.member == nil && d.isConnected(m) }) {
 		hasOwn := m.GetRegistryType() == "embedded"
@@ -138,13 +156,15 @@ func (d *Detector) Unknown() (sites []string, writeErr error) {
 			sites = append(sites, m.GetSite())
 		}
 	}
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return sites, d.writeErr
 }
 
-// Run probes without a worker, repeats the probes that had no result, and stores the name. It ends with ctx. The member must
-// have its catalog.
+// Run probes in the background until ctx ends. It asks the members that no worker has asked, repeats the
+// probes that got no answer, and stores the name of the storage. Call it only after the member has its
+// catalog.
 func (d *Detector) Run(ctx context.Context) {
 	var pause time.Duration
 	var nextWrite time.Time
@@ -161,6 +181,8 @@ func (d *Detector) Run(ctx context.Context) {
 	}
 }
 
+// probeDue probes the members that have no result or an outdated one, and the connected members whose retry is
+// due.
 func (d *Detector) probeDue(ctx context.Context) error {
 	if err := d.probeLock.Lock(ctx); err != nil {
 		return err
@@ -174,18 +196,20 @@ func (d *Detector) probeDue(ctx context.Context) error {
 	}))
 }
 
-// isOutdated reports whether a member has announced a new name that contradicts the finding. It may have got another
-// registry while the two could not reach each other.
+// isOutdated reports whether a member has announced a new name that contradicts the probe result. The member
+// may have changed its registry while the two members could not reach each other. d.mu must be held.
 func (d *Detector) isOutdated(m *catalogv1.Member, result probeResult) bool {
 	sameName := d.name != "" && desired.StorageWord(m.GetShared()) == d.name
 	return result.member != nil && m.GetShared() != result.announcedName && sameName != result.isShared
 }
 
+// isConnected reports whether a member is connected to the leader.
 func (d *Detector) isConnected(m *catalogv1.Member) bool {
 	return slices.ContainsFunc(d.Node.Roster().Members, func(p tree.Peer) bool { return p.Site == m.GetSite() })
 }
 
-// otherMembers returns the other members that have a registry. A member without a registry type has never run.
+// otherMembers returns the other members that have a registry. It leaves out members without a registry type,
+// which have never run.
 func (d *Detector) otherMembers() (members []*catalogv1.Member) {
 	for _, m := range d.Node.Catalog().Members() {
 		hasRegistry := m.GetRegistryType() != "" && m.GetRegistryType() != "none"
@@ -196,14 +220,16 @@ func (d *Detector) otherMembers() (members []*catalogv1.Member) {
 	return members
 }
 
-// membersWith returns the other members that match. It calls match with d.mu held.
+// membersWith returns the other members for which match returns true. It calls match with d.mu held, and
+// passes the member's last result.
 func (d *Detector) membersWith(match func(*catalogv1.Member, probeResult) bool) []*catalogv1.Member {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return slices.DeleteFunc(d.otherMembers(), func(m *catalogv1.Member) bool { return !match(m, d.results[m.GetSite()]) })
 }
 
-// recordResult replaces the finding about a member.
+// recordResult replaces the probe result for a member. For a member that did not answer, it doubles the pause
+// before the next probe.
 func (d *Detector) recordResult(site string, result probeResult) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -215,13 +241,15 @@ func (d *Detector) recordResult(site string, result probeResult) {
 	d.announce()
 }
 
-// updateName derives the name from the findings and from the names of the other members, and returns it.
+// updateName derives the name of the storage from the probe results and from the names of the other members,
+// and returns it.
 func (d *Detector) updateName() string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.Config.Registry.Shared != "" || !d.Node.HasCatalog() {
 		return d.name
 	}
+
 	if name := chooseName(d.Config.Site, d.name, d.otherMembers(), d.results); name != d.name {
 		d.name = name
 		d.announce()
@@ -230,7 +258,8 @@ func (d *Detector) updateName() string {
 	return d.name
 }
 
-// announce gives the name to the group, and the name and the findings to the other parts. The caller holds d.mu.
+// announce passes the name of the storage to the group, and the name and the probe results to the other parts
+// of this agent. d.mu must be held.
 func (d *Detector) announce() {
 	own := d.self()
 	sharing := desired.Sharing{Name: desired.StorageName(d.Config, d.name), Probed: map[string]bool{}}
@@ -240,11 +269,12 @@ func (d *Detector) announce() {
 			sharing.Probed[site] = result.isShared && result.member.GetLayout() == own.GetLayout()
 		}
 	}
+
 	d.Desired.SetSharing(sharing)
 	d.Node.SetShared(sharing.Name)
 }
 
-// storeName writes the name if it has changed. After a failure, Run calls it again.
+// storeName writes the name to the store if it has changed. After a failure, Run calls it again.
 func (d *Detector) storeName(name string) {
 	if name == d.storedName {
 		return

@@ -17,18 +17,24 @@ import (
 // maxEvents is how many events are kept.
 const maxEvents = 1000
 
-// Events has the last events of this site. If a new event equals one of the last few, it replaces that one
-// and counts both. It is safe for concurrent use.
+// Events keeps the last events of this site in memory. If a new event equals one of the last few, it replaces
+// that event and counts both. It is safe for concurrent use.
 type Events struct {
-	site      string
-	env       *env.Env
-	runID     string // differs after each start, when the numbers begin again
+	site string
+	env  *env.Env
+	// runID is a random ID that differs after each start. It shows clients that the numbers of events have
+	// started again.
+	runID     string
 	summarize func(error) string
 
-	mu         sync.Mutex
-	firstIndex uint64 // number of list[0]
-	list       []*adminv1.EventsResponse
-	wake       chan struct{}
+	// mu guards the fields below.
+	mu sync.Mutex
+	// firstIndex is the number of events that were dropped from the front of list.
+	firstIndex uint64
+	// list has the events, oldest first. An entry is nil if a later event has replaced it.
+	list []*adminv1.EventsResponse
+	// wake is closed and replaced when an event is added.
+	wake chan struct{}
 }
 
 // NewEvents returns an empty log for a site. summarize turns an error into a short text for people.
@@ -42,12 +48,14 @@ func (e *Events) Normal(reason, ref, message string) { e.Add("Normal", reason, r
 // Warning adds an event that may need attention.
 func (e *Events) Warning(reason, ref, message string) { e.Add("Warning", reason, ref, message, "") }
 
-// ReportError adds a warning about an error. Its message is prefix and a summary of the error.
+// ReportError adds a warning about an error. Its message is prefix, followed by a summary of the error.
 func (e *Events) ReportError(reason, ref, prefix string, err error) {
 	e.Add("Warning", reason, ref, prefix+e.summarize(err), wording.Error(err))
 }
 
-// Add adds an event. full is the whole text of an error that the message summarizes.
+// Add adds an event. kind is "Normal" or "Warning", and reason is a fixed word such as "SiteJoined". ref is
+// empty if the event is about no ref. errorText is the whole text of the error that the message summarizes, or
+// empty.
 func (e *Events) Add(kind, reason, ref, message, errorText string) {
 	e.AddSentence(kind, reason, []string{ref}, sentence.Quote(message), errorText)
 }
@@ -64,14 +72,17 @@ func Concerns(ev *adminv1.EventsResponse, ref string) bool {
 	return ev.GetRef() == ref || slices.Contains(ev.GetRefs(), ref)
 }
 
-// AddSentence is Add for a message with an ID. New messages need one, so that the web page can translate them.
+// AddSentence is like Add, but takes any number of refs, and a message with an ID. Use it for new messages,
+// since the web page needs the ID to translate them.
 func (e *Events) AddSentence(kind, reason string, refs []string, message *sentence.Sentence, errorText string) {
 	ref := ""
 	if len(refs) > 0 {
 		ref = refs[0]
 	}
+
 	e.mu.Lock()
 	defer e.mu.Unlock()
+
 	now := timestamppb.New(e.env.Now())
 	event := &adminv1.EventsResponse{
 		Time:   now,
@@ -94,25 +105,29 @@ func (e *Events) AddSentence(kind, reason string, refs []string, message *senten
 		if old.GetType() == kind && old.GetReason() == reason && old.GetRef() == ref && old.GetMessage() == event.GetMessage() {
 			event.First = old.GetFirst()
 			event.Count = old.GetCount() + 1
-			// Clients that have read the old event get the new one with its count.
+			// The merged event goes to the end, so that clients that have read the old event get the new
+			// count.
 			e.list[i] = nil
 			break
 		}
 	}
+
 	e.list = append(e.list, event)
 	if drop := len(e.list) - maxEvents; drop > 0 {
 		e.list = append([]*adminv1.EventsResponse(nil), e.list[drop:]...)
 		e.firstIndex += uint64(drop)
 	}
+
 	close(e.wake)
 	e.wake = make(chan struct{})
 }
 
-// Since returns the events from a number on, the number to ask for next, and a channel that is closed with
-// the next event.
+// Since returns the events whose numbers are greater than n. It also returns the n to pass in the next call,
+// and a channel that is closed when the next event is added.
 func (e *Events) Since(n uint64) ([]*adminv1.EventsResponse, uint64, <-chan struct{}) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
+
 	start := max(n, e.firstIndex) - e.firstIndex
 	var events []*adminv1.EventsResponse
 	for _, ev := range e.list[min(start, uint64(len(e.list))):] {

@@ -8,28 +8,32 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
 )
 
-// Counts are the metrics that the agent itself counts. Each one is explained in docs/reference/metrics.md.
-// No label is a ref, tag, digest or blob: their number has no bound.
+// Counts has the metrics that the agent updates while it works. docs/reference/metrics.md explains each of
+// them. No label contains a ref, tag, digest or blob, since the number of those has no bound.
 type Counts struct {
 	deliveries  *prometheus.CounterVec
 	failures    *prometheus.CounterVec
 	duration    prometheus.Histogram
 	LastSuccess prometheus.Gauge
 	Saved       *prometheus.CounterVec
-	Sweep       prometheus.Histogram
-	Questions   prometheus.Counter
-	Webhooks    *prometheus.CounterVec
-	Links       *peers.Links
-	Scrub       ScrubMetrics
+
+	Sweep     prometheus.Histogram
+	Questions prometheus.Counter
+	Webhooks  *prometheus.CounterVec
+
+	Links *peers.Links
+	Scrub ScrubMetrics
 }
 
-// Labels of saved bytes.
+// These are the labels of Counts.Saved. They name the reason why the bytes of a blob did not have to be
+// fetched.
 const (
 	SavedMounted = "mounted" // taken from another repository of the same registry
 	SavedPresent = "present" // in the repository already
 	SavedDelta   = "delta"   // rebuilt from a delta
 )
 
+// NewCounts creates the metrics. The caller registers them; see [Counts.Collectors].
 func NewCounts() *Counts {
 	counts := &Counts{
 		deliveries: prometheus.NewCounterVec(prometheus.CounterOpts{
@@ -69,6 +73,8 @@ func NewCounts() *Counts {
 		Links: peers.NewLinks(),
 		Scrub: newScrubMetrics(),
 	}
+
+	// Start each series at 0, so that its first count shows as an increase.
 	for _, reason := range webhookReasons {
 		counts.Webhooks.WithLabelValues(reason)
 	}
@@ -78,23 +84,27 @@ func NewCounts() *Counts {
 	return counts
 }
 
+// Collectors returns all metrics, for their registration.
 func (m *Counts) Collectors() []prometheus.Collector {
 	return []prometheus.Collector{m.deliveries, m.failures, m.duration, m.LastSuccess, m.Saved, m.Sweep,
 		m.Questions, m.Webhooks, m.Links.Bytes, m.Scrub.Checked, m.Scrub.Bytes, m.Scrub.Damaged}
 }
 
-// Delivered notes an attempt that began then and went well.
+// Delivered counts a successful attempt to deliver a ref, which started at began.
 func (m *Counts) Delivered(began time.Time) {
 	m.deliveries.WithLabelValues("delivered").Inc()
 	m.duration.Observe(time.Since(began).Seconds())
 	m.LastSuccess.SetToCurrentTime()
 }
 
+// Failed counts a failed attempt to deliver a ref.
 func (m *Counts) Failed(reason string) {
 	m.deliveries.WithLabelValues("failed").Inc()
 	m.failures.WithLabelValues(reason).Inc()
 }
 
+// ScrubMetrics are the metrics of the scrub, the regular check that reads all content of a registry to find
+// damage.
 type ScrubMetrics struct{ Checked, Bytes, Damaged prometheus.Counter }
 
 func newScrubMetrics() ScrubMetrics {

@@ -15,7 +15,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// Names of spans. Each is explained in docs/reference/telemetry.md.
+// These are the names of spans. docs/reference/telemetry.md explains each of them.
 const (
 	SpanPublish   = "publish"
 	SpanReferrers = "publish referrers"
@@ -23,44 +23,50 @@ const (
 	SpanUnpublish = "unpublish"
 	SpanSettle    = "settle conflict"
 	SpanPropose   = "propose"
-	SpanDeliver   = "deliver"
-	SpanHold      = "hold"
-	SpanRepair    = "repair"
-	SpanGather    = "gather manifests"
-	SpanBlob      = "put blob"
-	SpanTag       = "put tag"
-	SpanRemove    = "remove tag"
+
+	SpanDeliver = "deliver"
+	SpanHold    = "hold"
+	SpanRepair  = "repair"
+	SpanGather  = "gather manifests"
+	SpanBlob    = "put blob"
+	SpanTag     = "put tag"
+	SpanRemove  = "remove tag"
 )
 
-// Outcomes of spans that neither failed nor did what they began for.
+// These are the outcomes of spans that did not fail, but also did not complete their work.
 const (
-	outcomeSuperseded = "superseded" // something changed meanwhile, and another span follows
-	outcomeStopped    = "stopped"    // the agent ended, or another part of the work failed
-	outcomeAlready    = "already"    // it was published before
+	// outcomeSuperseded means that something has changed in the meantime, and another span follows.
+	outcomeSuperseded = "superseded"
+	// outcomeStopped means that the agent has ended, or that another part of the work has failed.
+	outcomeStopped = "stopped"
+	// outcomeAlready means that the image was already published.
+	outcomeAlready = "already"
 )
 
 // Tracer records spans. The zero value records nothing.
 type Tracer struct {
 	*tracing.Tracer
+	// Catalog returns the current catalog.
 	Catalog func() *catalog.Snapshot
-	// Explain returns the cause of a ref's error.
+	// Explain returns the cause for an error in the work on a ref.
 	Explain func(catalog.Ref, error) *treev1.Trouble
 }
 
-// LinkTrace adds a link to the trace of the caller if the image that it wanted published was published in
-// another trace. That happens if the registry's notification was faster.
+// LinkTrace links the caller's trace to the trace in which rec was published, if the two differ. That happens
+// if the caller asks to publish an image, but the registry's notification has arrived first.
 func (t Tracer) LinkTrace(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record) {
 	callerTrace := t.Traceparent(ctx)
 	if callerTrace == "" || tracing.Same(callerTrace, rec.GetTraceparent()) {
 		return
 	}
+
 	_, span := t.StartFrom(ctx, SpanPublish, tracing.From{Link: rec.GetTraceparent()})
 	DescribeRecord(span, ref, rec)
 	span.Text(tracing.Outcome, outcomeAlready)
 	span.End()
 }
 
-// DescribeRecord adds a ref and its record to a span.
+// DescribeRecord adds a ref, and the digest and revision of its record, to the attributes of a span.
 func DescribeRecord(span *tracing.Span, ref catalog.Ref, rec *catalogv1.Record) {
 	if !span.Recorded() {
 		return
@@ -70,8 +76,11 @@ func DescribeRecord(span *tracing.Span, ref catalog.Ref, rec *catalogv1.Record) 
 	span.Number(tracing.Revision, int64(rec.GetRevision()))
 }
 
-// TracePublish calls do, which proposes a record, in a new span that the record refers to. The span is
-// dropped if there is no such record, since another member was first.
+// TracePublish calls propose in a new span, and returns its results. propose proposes a record, which refers
+// to that span. link is the traceparent of a span to link to, or empty.
+//
+// The span is dropped if no record refers to it because another member was faster, or because the attempt will
+// be repeated. A span is dropped by not ending it.
 func (t Tracer) TracePublish(ctx context.Context, name string, ref catalog.Ref, link, actor string,
 	propose func(context.Context) (*catalogv1.Record, error),
 ) (*catalogv1.Record, error) {
@@ -80,6 +89,7 @@ func (t Tracer) TracePublish(ctx context.Context, name string, ref catalog.Ref, 
 	if span == nil {
 		return rec, err
 	}
+
 	span.Text(tracing.Actor, actor)
 	published := rec
 	if err != nil {
@@ -96,7 +106,8 @@ func (t Tracer) TracePublish(ctx context.Context, name string, ref catalog.Ref, 
 	return rec, err
 }
 
-// recordTrace returns the span in which a record was published, or a tombstone was made.
+// recordTrace returns the traceparent of the span in which a record was published. For a tombstone, it returns
+// that of the span in which the tag was removed.
 func recordTrace(rec *catalogv1.Record) string {
 	if catalog.Tombstone(rec) {
 		return rec.GetRemovalTraceparent()
@@ -104,9 +115,12 @@ func recordTrace(rec *catalogv1.Record) string {
 	return rec.GetTraceparent()
 }
 
-// TraceCause returns the span that caused a tag to change from the digest that it shows: that of the record,
-// as this group should show it. On the way back from a release it is that of the promotion, so that a rollout
-// and its rollback are one trace.
+// TraceCause returns the traceparent of the span that causes a tag to change at a site. record is the ref's
+// record in the catalog, desiredRec is that record as the group should serve it, and observed is the digest
+// that the registry serves now.
+//
+// The cause is usually the span of desiredRec. For a rollback it is the span of the promotion, so that a
+// rollout and its rollback are one trace.
 func TraceCause(record, desiredRec *catalogv1.Record, group, observed string) string {
 	if rollout, isRollback := desired.RolloutOf(record, group, observed); isRollback {
 		for _, r := range record.GetReleases() {
@@ -115,13 +129,14 @@ func TraceCause(record, desiredRec *catalogv1.Record, group, observed string) st
 			}
 		}
 	}
+
 	if catalog.Tombstone(record) {
 		return record.GetRemovalTraceparent()
 	}
 	return desiredRec.GetTraceparent()
 }
 
-// EndSpan ends a span with the outcome that an error stands for.
+// EndSpan ends a span, and sets its outcome or failure according to err.
 func (t Tracer) EndSpan(ctx context.Context, span *tracing.Span, ref catalog.Ref, err error) {
 	switch {
 	case !span.Recorded(), err == nil:

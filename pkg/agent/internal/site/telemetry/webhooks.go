@@ -1,6 +1,6 @@
 package telemetry
 
-// Reasons for which a webhook is refused, as labels of a metric.
+// These are the reasons for which a registry's webhook is refused. They are the labels of Counts.Webhooks.
 const (
 	RefusedSecret  = "secret"
 	RefusedSize    = "size"

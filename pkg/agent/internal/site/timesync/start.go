@@ -11,8 +11,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// LastKnown returns what an agent goes by if it has stored no time: when a database was last written, or when its certificate
-// was issued. It returns zero if the machine's time must do. id may be nil.
+// LastKnown returns the last known time for an agent that has not stored one. The agent compares the machine's
+// clock with that time at its start. It is the time at which a database was last written, or at which the
+// agent's certificate was issued if that is clearly later.
+//
+// It returns the zero time if the agent must rely on the machine's clock. machine is the time of that clock.
+// id is nil without TLS.
 func LastKnown(cfg *config.Config, id *identity.Source, machine time.Time) (last time.Time) {
 	for _, name := range []string{"raft/raft.db", "store/meta.db", "store/cache.db"} {
 		if info, err := os.Stat(filepath.Join(cfg.DataDir, name)); err == nil && info.ModTime().After(last) {
@@ -22,11 +26,13 @@ func LastKnown(cfg *config.Config, id *identity.Source, machine time.Time) (last
 	if id == nil {
 		return last
 	}
+
 	cert := id.Certificate().Leaf
 	// A new headquarters has nobody to ask, and is often started long after its certificate was issued.
 	if last.IsZero() && cfg.Headquarters() && machine.After(cert.NotBefore) && machine.Before(cert.NotAfter) {
 		return last
 	}
+
 	signed := validity.SignedAt(cert, identity.IssuedAt(cert))
 	if last.Before(signed.Add(-clock.Tolerance)) {
 		return signed

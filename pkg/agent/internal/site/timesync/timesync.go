@@ -1,5 +1,7 @@
-// Package timesync stores the time for the next start, and asks other agents for theirs while the clock is in doubt. It
-// chooses the voters, and package clock counts their votes. A clock that is believed costs no bytes.
+// Package timesync checks the clock of this machine against other agents. It stores the time for the next
+// start. While package clock doubts the machine's clock, for example after a jump, this package asks other
+// agents for their time. It chooses the agents whose readings count, and package clock evaluates those
+// readings. A clock that is not in doubt causes no network traffic.
 package timesync
 
 import (
@@ -22,32 +24,35 @@ import (
 )
 
 const (
-	// saveEvery is well below clock.Tolerance, so that a quick restart after a crash leaves no doubt.
+	// saveEvery is how often the time is stored. It is well below clock.Tolerance, so that a quick restart
+	// after a crash does not put the clock in doubt.
 	saveEvery = time.Minute
 	// The pause between two rounds of questions doubles up to these bounds: while nobody answers, and otherwise.
 	unansweredPause, answeredPause = 10 * time.Second, 10 * time.Minute
 	askTimeout                     = 20 * time.Second
-	// learnedGrace is how long learned parents are waited for when a configured one has answered. Their addresses may
-	// be private ones, which never answer here.
+	// learnedGrace is how long a round waits for the parents at learned addresses after a configured parent
+	// has answered. Learned addresses may be private ones that can't be reached from here.
 	learnedGrace = time.Second
-	// maxGroupsBelow is how many groups below are asked.
+	// maxGroupsBelow is the maximum number of child groups that are asked.
 	maxGroupsBelow = 5
 )
 
-// Checker looks after the clock of one agent.
+// Checker stores and checks the time of one agent.
 type Checker struct {
 	Config *config.Config
 	Clock  *clock.Clock
 	Node   *member.Member
 	Router *route.Router
-	// Changed is called when a doubt has begun, changed or ended.
+	// Changed is called when a doubt about the clock has begun, changed or ended.
 	Changed func()
 	Logger  *slog.Logger
 }
 
-// Run runs until ctx ends.
+// Run stores the time regularly, and asks other agents for their time while the clock is in doubt. It returns
+// when ctx ends.
 func (c *Checker) Run(ctx context.Context) {
 	defer c.save()
+
 	var lastDoubt *clock.Doubt
 	var savedAt, askedAt time.Time
 	for pause := time.Duration(0); ; {
@@ -61,6 +66,7 @@ func (c *Checker) Run(ctx context.Context) {
 			askedAt = time.Now()
 			pause = min(2*pause+time.Second, maxPause)
 		}
+
 		if doubt := c.Clock.Doubt(); doubt != lastDoubt {
 			lastDoubt = doubt
 			pause = 0
@@ -68,6 +74,7 @@ func (c *Checker) Run(ctx context.Context) {
 			c.logDoubt(doubt)
 			c.Changed()
 		}
+
 		if time.Since(savedAt) >= saveEvery {
 			savedAt = time.Now()
 			c.save()
@@ -79,7 +86,8 @@ func (c *Checker) Run(ctx context.Context) {
 }
 
 func (c *Checker) save() {
-	if err := c.Clock.Save(); err != nil { // other parts report a disk that fails
+	// Other parts of the agent report a failing disk, so a debug message is enough.
+	if err := c.Clock.Save(); err != nil {
 		c.Logger.Debug("the time was not stored", "error", err)
 	}
 }
@@ -93,13 +101,16 @@ func (c *Checker) logDoubt(doubt *clock.Doubt) {
 	c.Logger.Warn("the clock of this machine is not believed, so nothing expires here", "reason", condition.GetSummary(), "to_do", condition.GetMend())
 }
 
-// collectReadings returns the readings of the parents, of the other members, and of some groups below.
+// collectReadings asks the parents, the other members and some child groups for their time. It returns the
+// readings that count, at most one for each site.
 func (c *Checker) collectReadings(ctx context.Context) []clock.Reading {
+	// The order of agents matters below: learned parents, configured parents, other members, and child groups.
 	var agents []adminv1.AdminServiceClient
 	above := c.Node.Above()
 	for _, addr := range slices.Concat(above.Learned(), above.Configured(), c.Node.OtherAddresses()) {
 		agents = append(agents, c.Router.Member(ctx, addr))
 	}
+
 	firstBelow := len(agents)
 	hasNoGroupsBelow := c.Node.Replayed()
 	for g := range c.Node.Catalog().Groups() {
@@ -108,6 +119,7 @@ func (c *Checker) collectReadings(ctx context.Context) []clock.Reading {
 			agents = append(agents, c.Router.Child(t.Group))
 		}
 	}
+
 	ctx, cancel := context.WithTimeout(peers.Forward(ctx), askTimeout)
 	defer cancel()
 	readings := make([]clock.Reading, len(agents))
@@ -129,6 +141,7 @@ func (c *Checker) collectReadings(ctx context.Context) []clock.Reading {
 			}
 		})
 	}
+
 	askingOthers.Wait()
 	ofConfigured := readings[learnedCount : learnedCount+len(above.Configured())]
 	if slices.ContainsFunc(ofConfigured, func(r clock.Reading) bool { return r.Site != "" }) {
@@ -136,6 +149,7 @@ func (c *Checker) collectReadings(ctx context.Context) []clock.Reading {
 		defer grace.Stop()
 	}
 	askingLearned.Wait()
+
 	readings = oncePerSite(readings)
 	// Machines at one place, or in one province, are often wrong together. So two doubted clocks count only at the top:
 	// those of the groups below, or of the members if there is no such group.
@@ -144,7 +158,7 @@ func (c *Checker) collectReadings(ctx context.Context) []clock.Reading {
 	})
 }
 
-// oncePerSite removes the second reading of a site that has answered at two addresses.
+// oncePerSite keeps only the first reading of each site, since a site may answer at two addresses.
 func oncePerSite(readings []clock.Reading) (out []clock.Reading) {
 	for _, r := range readings {
 		if !slices.ContainsFunc(out, func(other clock.Reading) bool { return other.Site == r.Site }) {
