@@ -36,9 +36,11 @@ func Check(cfg *config.Config, anyTime bool) error {
 	_, loginErr := LoadLogin(nil, cfg)
 	_, trustErr := LoadTrust(cfg, slog.New(slog.DiscardHandler))
 	_, initialErr := LoadInitialAccess(cfg)
-	return errors.Join(identityErr, certErr, accessErr, loginErr, trustErr, initialErr, checkPaths(cfg),
-		checkRegistryConfig(cfg.Registry),
-		checkTreeConfig(cfg), CheckReporterToken(cfg))
+
+	return errors.Join(
+		identityErr, certErr, accessErr, loginErr, trustErr, initialErr,
+		checkPaths(cfg), checkRegistryConfig(cfg.Registry), checkTreeConfig(cfg), CheckReporterToken(cfg),
+	)
 }
 
 // Warnings describes the settings with which an agent starts, but does not work as the file's author intended.
@@ -65,9 +67,8 @@ func Warnings(cfg *config.Config) []config.Warning {
 	for _, n := range cfg.Notify {
 		if _, err := n.Address(); err != nil {
 			warnings = append(warnings, config.Warning{
-				Fix: "correct that file; it is read for each notification",
-				Problem: fmt.Sprintf(
-					"notifications are not sent: %v", err),
+				Fix:     "correct that file; it is read for each notification",
+				Problem: fmt.Sprintf("notifications are not sent: %v", err),
 			})
 		}
 	}
@@ -75,19 +76,22 @@ func Warnings(cfg *config.Config) []config.Warning {
 	if dir := cfg.Authority.Dir; dir != "" {
 		_, err := identity.LoadAuthority(dir, cfg.TLS.TrustDomain)
 		_, statErr := os.Stat(filepath.Join(dir, identity.CACertFile))
-		if err != nil && (!errors.Is(statErr, fs.ErrNotExist) || len(cfg.Raft.Members) < 2) { // else another member sends it
+		// Missing files are expected in a group of several members, since another member sends the authority.
+		getsCopy := errors.Is(statErr, fs.ErrNotExist) && len(cfg.Raft.Members) >= 2
+		if err != nil && !getsCopy {
 			fix := "correct authority.dir"
 			if errors.Is(err, identity.ErrNotYetValid) {
 				fix = FixEarlyAuthority
 			}
 			warnings = append(warnings, config.Warning{
-				Fix: fix,
-				Problem: fmt.Sprintf(
-					"this agent can't issue certificates: %v", err),
+				Fix:     fix,
+				Problem: fmt.Sprintf("this agent can't issue certificates: %v", err),
 			})
 		}
 	}
-	return append(append(warnings, warnRegistryCert(cfg)...), warnReadableSecrets(cfg)...)
+
+	warnings = append(warnings, warnRegistryCert(cfg)...)
+	return append(warnings, warnReadableSecrets(cfg)...)
 }
 
 // FixEarlyAuthority is the advice for a certificate authority that is not valid yet.
@@ -97,10 +101,14 @@ const FixEarlyAuthority = "check the date here; if it is right, the certificate 
 // checkPaths returns an error if a file is in the way of a configured directory or of the socket, or if the
 // socket's group does not exist.
 func checkPaths(cfg *config.Config) error {
+	dirs := []struct{ key, path string }{
+		{"dataDir", cfg.DataDir},
+		{"registry.data", cfg.Registry.Data},
+		{"fabric.socket", filepath.Dir(cfg.Fabric.Socket)},
+	}
+
 	var errs []error
-	for _, p := range []struct{ key, path string }{
-		{"dataDir", cfg.DataDir}, {"registry.data", cfg.Registry.Data}, {"fabric.socket", filepath.Dir(cfg.Fabric.Socket)},
-	} {
+	for _, p := range dirs {
 		if file := fileInPath(p.path); file != "" {
 			errs = append(errs, fmt.Errorf("%s: %s is a file, and must be a folder; choose another path", p.key, file))
 		}
@@ -143,7 +151,7 @@ func checkRegistryConfig(r config.Registry) error {
 
 	clientConfig := ConfiguredRegistry(r)
 	if r.Type == "embedded" {
-		clientConfig.URL = "http://127.0.0.1" // the real one is known once it listens
+		clientConfig.URL = "http://127.0.0.1" // a placeholder: the real URL is known only when the registry listens
 	}
 	_, err := registry.New(clientConfig)
 	return err
@@ -153,7 +161,7 @@ func checkRegistryConfig(r config.Registry) error {
 // running agent has.
 func checkTreeConfig(cfg *config.Config) error {
 	treeConfig := ConfiguredTree(cfg)
-	treeConfig.Incarnation = "unknown" // it is in the data directory
+	treeConfig.Incarnation = "unknown" // the real one is in the data directory
 	treeConfig.Dial = func(context.Context, string) (grpc.ClientConnInterface, error) {
 		return nil, errors.New("not connected")
 	}

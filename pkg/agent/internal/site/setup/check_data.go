@@ -24,21 +24,29 @@ func CheckData(dataDir, site string, foundsGroup bool) error {
 	}
 
 	incarnation, storeErr := store.IncarnationIn(filepath.Join(dataDir, "store"))
-	if err != nil || storeErr != nil || len(members) == 0 || members[incarnation] == site {
+	if err != nil || storeErr != nil {
 		return nil
 	}
-	was := "site " + members[incarnation]
-	switch {
-	case members[incarnation] != "" && (foundsGroup || len(members) == 1): // else the other members may let it in again
-	case foundsGroup:
-		was = "a former member of the group of " + strings.Join(slices.Sorted(maps.Values(members)), ", ")
-	default:
+
+	// owner is the site whose data this is. It is empty if the raft log does not list the store's incarnation.
+	owner := members[incarnation]
+	if len(members) == 0 || owner == site {
 		return nil
 	}
-	way := ""
-	if members[incarnation] != "" {
-		way = "use --site " + members[incarnation] + ", "
+
+	// If the site joins a group, the other members in the raft log may admit it again.
+	mayBeAdmitted := owner == "" || len(members) > 1
+	if !foundsGroup && mayBeAdmitted {
+		return nil
+	}
+
+	var formerUser, siteAdvice string
+	if owner != "" {
+		formerUser = "site " + owner
+		siteAdvice = "use --site " + owner + ", "
+	} else {
+		formerUser = "a former member of the group of " + strings.Join(slices.Sorted(maps.Values(members)), ", ")
 	}
 	return fmt.Errorf("%s has the data of %s, which %s can't use; %schoose another directory with --data-dir, or move "+
-		"'raft' and 'store' out of this one", dataDir, was, site, way)
+		"'raft' and 'store' out of this one", dataDir, formerUser, site, siteAdvice)
 }

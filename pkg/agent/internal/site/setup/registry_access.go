@@ -39,8 +39,8 @@ type RegistryAccess struct {
 // client certificate. accessTable is then called for each such request, and returns the table with the users'
 // roles.
 func LoadRegistryAccess(
-	cfg *config.Config, id *identity.Source, accessTable func(cs tls.ConnectionState, push bool) (*catalogv1.Access, error),
-	log *slog.Logger,
+	cfg *config.Config, id *identity.Source,
+	accessTable func(cs tls.ConnectionState, push bool) (*catalogv1.Access, error), log *slog.Logger,
 ) (result RegistryAccess, err error) {
 	settings := cfg.Registry
 	if settings.Type != "embedded" {
@@ -48,10 +48,11 @@ func LoadRegistryAccess(
 	}
 
 	if settings.TLS.Cert != "" {
-		pair, err := files.NewReloaded(log, func(contents [][]byte) (*tls.Certificate, error) {
+		parsePair := func(contents [][]byte) (*tls.Certificate, error) {
 			cert, err := tls.X509KeyPair(contents[0], contents[1])
 			return &cert, err
-		}, settings.TLS.Cert, settings.TLS.Key)
+		}
+		pair, err := files.NewReloaded(log, parsePair, settings.TLS.Cert, settings.TLS.Key)
 		if err != nil {
 			return result, fmt.Errorf("loading registry.tls: %w", err)
 		}
@@ -107,10 +108,15 @@ const openSinceKey = "registry-open"
 // the agent that found the registry open. It returns the zero time if a push needs a login. It updates the
 // stored time when the configuration has changed.
 func RegistryOpenSince(cfg *config.Config, s naming.Store) (since time.Time, err error) {
-	if err := s.ReadValue(openSinceKey, &since); err != nil || cfg.OpenRegistry() != since.IsZero() {
+	if err := s.ReadValue(openSinceKey, &since); err != nil {
 		return since, err
 	}
-	if !since.IsZero() {
+
+	wasOpen := !since.IsZero()
+	if cfg.OpenRegistry() == wasOpen {
+		return since, nil
+	}
+	if wasOpen {
 		return time.Time{}, s.PutValue(openSinceKey, nil)
 	}
 	since = time.Now()
@@ -154,7 +160,8 @@ func certificateUser(id *identity.Source, group string, cs tls.ConnectionState) 
 // refuses such a certificate.
 func warnRegistryCert(cfg *config.Config) []config.Warning {
 	file := serving.CertFile(cfg)
-	if certs, _ := serving.ReadCertificates(file); len(certs) == 0 || len(hosts.Of(certs[0])) > 0 {
+	certs, _ := serving.ReadCertificates(file)
+	if len(certs) == 0 || len(hosts.Of(certs[0])) > 0 {
 		return nil
 	}
 	return []config.Warning{{

@@ -14,9 +14,12 @@ import (
 func warnReadableSecrets(cfg *config.Config) (warnings []config.Warning) {
 	type secret struct{ key, file string }
 	files := []secret{
-		{"tls.key", cfg.TLS.Key}, {"http.tls.key", cfg.HTTP.TLS.Key},
-		{"registry.tls.key", cfg.Registry.TLS.Key}, {"registry.passwordFile", cfg.Registry.PasswordFile},
-		{"webhook.secretFile", cfg.Webhook.SecretFile}, {"reporter.tokenFile", cfg.Reporter.TokenFile},
+		{"tls.key", cfg.TLS.Key},
+		{"http.tls.key", cfg.HTTP.TLS.Key},
+		{"registry.tls.key", cfg.Registry.TLS.Key},
+		{"registry.passwordFile", cfg.Registry.PasswordFile},
+		{"webhook.secretFile", cfg.Webhook.SecretFile},
+		{"reporter.tokenFile", cfg.Reporter.TokenFile},
 	}
 	for _, n := range cfg.Notify {
 		files = append(files, secret{"notify", n.URLFile}, secret{"notify", n.SecretFile})
@@ -41,7 +44,8 @@ func warnReadableSecrets(cfg *config.Config) (warnings []config.Warning) {
 // them.
 func isMountedSecret(file string) bool {
 	target, err := os.Readlink(file)
-	return err == nil && strings.HasPrefix(target, "..data/") || strings.HasPrefix(file, "/run/secrets/")
+	isFromKubernetes := err == nil && strings.HasPrefix(target, "..data/") // its files are links into this directory
+	return isFromKubernetes || strings.HasPrefix(file, "/run/secrets/")
 }
 
 // isReadableByAll reports whether users who are neither the owner of a file nor in its group can read it. That
@@ -52,9 +56,11 @@ func isReadableByAll(file string) bool {
 		path, err = filepath.EvalSymlinks(path)
 	}
 	if err != nil {
-		return false // the agent can't read it either, and says so
+		return false // the agent can't read the file either, and reports that elsewhere
 	}
-	for neededBit := os.FileMode(0o004); ; neededBit = 0o001 {
+
+	const othersRead, othersExecute os.FileMode = 0o004, 0o001
+	for neededBit := othersRead; ; neededBit = othersExecute {
 		info, err := os.Stat(path)
 		if err != nil || info.Mode().Perm()&neededBit == 0 {
 			return false

@@ -51,11 +51,15 @@ func DifferentSetting(cfg *config.Config, view *desired.View) string {
 // "" if there is none. Such a member delivers all tags. While it is the leader, the group's settings have no
 // tag filter at all.
 func MemberIgnoringTags(cfg *config.Config, view *desired.View) string {
-	if snap := view.Catalog(); cfg.Subscribe.Tags.Filter() != nil && snap.Level() < feature.Lifecycle {
-		for _, m := range snap.Members() {
-			if m.GetIncarnation() != "" && !m.GetRemoved() && m.GetLevel() < feature.Lifecycle && m.GetSite() != cfg.Site {
-				return m.GetSite()
-			}
+	snap := view.Catalog()
+	if cfg.Subscribe.Tags.Filter() == nil || snap.Level() >= feature.Lifecycle {
+		return ""
+	}
+
+	for _, m := range snap.Members() {
+		isActive := m.GetIncarnation() != "" && !m.GetRemoved()
+		if isActive && m.GetLevel() < feature.Lifecycle && m.GetSite() != cfg.Site {
+			return m.GetSite()
 		}
 	}
 	return ""

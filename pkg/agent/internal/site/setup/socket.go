@@ -21,9 +21,12 @@ func ProtectSocket(f config.Fabric) error {
 	if gid < 0 {
 		return os.Chmod(f.Socket, 0o600)
 	}
-	if err := os.Chown(f.Socket, -1, gid); errors.Is(err, fs.ErrPermission) {
+
+	err = os.Chown(f.Socket, -1, gid)
+	if errors.Is(err, fs.ErrPermission) {
 		return fmt.Errorf("fabric.socketGroup: add the agent's user to the group %s: %w", f.SocketGroup, err)
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	return os.Chmod(f.Socket, 0o660)
@@ -41,7 +44,8 @@ func socketGroup(f config.Fabric) (int, error) {
 
 	g, err := user.LookupGroup(f.SocketGroup)
 	if err != nil {
-		return 0, fmt.Errorf("fabric.socketGroup: this machine has no group %s: create it with groupadd, or name another one", f.SocketGroup)
+		return 0, fmt.Errorf(
+			"fabric.socketGroup: this machine has no group %s: create it with groupadd, or name another one", f.SocketGroup)
 	}
 	return strconv.Atoi(g.Gid)
 }

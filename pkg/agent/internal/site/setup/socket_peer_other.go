@@ -4,5 +4,5 @@ package setup
 
 import "net"
 
-// peerOf returns -1: on this system it is not known who uses a socket.
-func peerOf(*net.UnixConn) int { return -1 }
+// peerUID returns -1, since the user at the other end of a socket is determined only on Linux.
+func peerUID(*net.UnixConn) int { return -1 }

@@ -14,7 +14,7 @@ type SocketUsers struct{ net.Listener }
 func (l SocketUsers) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
 	if u, ok := c.(*net.UnixConn); ok {
-		return socketClient{c, userName(peerOf(u))}, err
+		return socketClient{Conn: c, user: userName(peerUID(u))}, err
 	}
 	return c, err
 }

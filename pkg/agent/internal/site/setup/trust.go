@@ -41,10 +41,11 @@ func LoadTrust(cfg *config.Config, log *slog.Logger) (keys tree.Trust, err error
 	if settings.Key == "" {
 		return keys, nil
 	}
-	file, err := files.NewReloaded(log, func(contents [][]byte) (k signingKey, err error) {
+	decodeKey := func(contents [][]byte) (k signingKey, err error) {
 		k.signer, k.document, _, err = trust.DecodeSigning(keys.Roots, contents[0])
 		return k, err
-	}, settings.Key)
+	}
+	file, err := files.NewReloaded(log, decodeKey, settings.Key)
 	if err != nil {
 		return keys, fmt.Errorf("trust.key: %s: %w", settings.Key, err)
 	}

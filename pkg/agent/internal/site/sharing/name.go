@@ -21,11 +21,14 @@ import (
 // follow the change.
 func chooseName(site, current string, others []*catalogv1.Member, results map[string]probeResult) string {
 	var (
-		sharing    = []string{site}
+		// sharing are the members that use this registry.
+		sharing = []string{site}
+		// configured are the values of registry.shared at those members.
 		configured []string
-		// lead counts the members with a name that use this registry, minus those with that name that use another one.
+		// votes has, for each name, the number of members with that name that use this registry, minus the number
+		// of members with that name that use another registry.
 		votes = map[string]int{current: 1}
-		// absentHolder means that a member without a finding has the current name.
+		// hasAbsentHolder is true if a member that has not answered a probe has the current name.
 		hasAbsentHolder bool
 	)
 	for _, m := range others {

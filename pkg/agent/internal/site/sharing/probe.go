@@ -97,7 +97,7 @@ func (d *Detector) ask(ctx context.Context, m *catalogv1.Member, digest string) 
 		d.Logger.Debug("a member did not say whether it shares this registry", "member", m.GetSite(), "error", err)
 		return probeResult{}
 	}
-	if resp.GetMember().GetSite() != m.GetSite() { // another member has its address by now
+	if resp.GetMember().GetSite() != m.GetSite() { // the address now belongs to another member
 		return probeResult{}
 	}
 	return probeResult{member: resp.GetMember(), isShared: resp.GetFound()}

@@ -120,17 +120,23 @@ func (d *Detector) Check(ctx context.Context) { d.checkAfter(ctx, time.Time{}) }
 // worker that has a reason to distrust the results.
 func (d *Detector) Recheck(ctx context.Context) { d.checkAfter(ctx, time.Now().Add(-recheckEvery)) }
 
+// checkAfter probes the members that have no valid result from after the given time.
 func (d *Detector) checkAfter(ctx context.Context, after time.Time) {
-	due := func(m *catalogv1.Member, f probeResult) bool { return !f.probedAt.After(after) || d.isOutdated(m, f) }
-	if d.Config.Registry.Shared != "" || len(d.membersWith(due)) == 0 {
+	isDue := func(m *catalogv1.Member, result probeResult) bool {
+		return !result.probedAt.After(after) || d.isOutdated(m, result)
+	}
+	if d.Config.Registry.Shared != "" || len(d.membersWith(isDue)) == 0 {
 		return
 	}
+
 	if err := d.probeLock.Lock(ctx); err != nil {
 		return
 	}
 	defer d.probeLock.Unlock()
-	members := d.membersWith(due) // another worker may have asked them meanwhile
+
+	members := d.membersWith(isDue) // another worker may have asked them in the meantime
 	if err := d.probe(ctx, members); err != nil && ctx.Err() == nil {
+		// Record the members as not answering, so that Run repeats the probe and other workers do not wait for it.
 		for _, m := range members {
 			d.recordResult(m.GetSite(), probeResult{})
 		}
@@ -149,10 +155,12 @@ func (d *Detector) Forget() {
 // Unknown returns the connected members for which it is not known whether they use this registry. writeErr is
 // not nil if the reason is that this registry has refused the blob.
 func (d *Detector) Unknown() (sites []string, writeErr error) {
-	for _, m := range d.membersWith(func(m *catalogv1.Member, f probeResult) bool { return f.member == nil && d.isConnected(m) }) {
-		hasOwn := m.GetRegistryType() == "embedded"
-		named := d.Desired.SharesWith(m.GetSite()) || m.GetShared() != "" && d.Config.Registry.Shared != ""
-		if !hasOwn && !named {
+	isUnanswered := func(m *catalogv1.Member, result probeResult) bool { return result.member == nil && d.isConnected(m) }
+	for _, m := range d.membersWith(isUnanswered) {
+		hasOwnRegistry := m.GetRegistryType() == "embedded"
+		bothHaveNames := m.GetShared() != "" && d.Config.Registry.Shared != ""
+		isKnownByName := d.Desired.SharesWith(m.GetSite()) || bothHaveNames
+		if !hasOwnRegistry && !isKnownByName {
 			sites = append(sites, m.GetSite())
 		}
 	}
@@ -188,12 +196,14 @@ func (d *Detector) probeDue(ctx context.Context) error {
 		return err
 	}
 	defer d.probeLock.Unlock()
-	return d.probe(ctx, d.membersWith(func(m *catalogv1.Member, f probeResult) bool {
-		if f.probedAt.IsZero() || d.isOutdated(m, f) {
+
+	isDue := func(m *catalogv1.Member, result probeResult) bool {
+		if result.probedAt.IsZero() || d.isOutdated(m, result) {
 			return true
 		}
-		return f.member == nil && time.Since(f.probedAt) >= f.retryPause && d.isConnected(m)
-	}))
+		return result.member == nil && time.Since(result.probedAt) >= result.retryPause && d.isConnected(m)
+	}
+	return d.probe(ctx, d.membersWith(isDue))
 }
 
 // isOutdated reports whether a member has announced a new name that contradicts the probe result. The member
@@ -225,7 +235,9 @@ func (d *Detector) otherMembers() (members []*catalogv1.Member) {
 func (d *Detector) membersWith(match func(*catalogv1.Member, probeResult) bool) []*catalogv1.Member {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return slices.DeleteFunc(d.otherMembers(), func(m *catalogv1.Member) bool { return !match(m, d.results[m.GetSite()]) })
+	return slices.DeleteFunc(d.otherMembers(), func(m *catalogv1.Member) bool {
+		return !match(m, d.results[m.GetSite()])
+	})
 }
 
 // recordResult replaces the probe result for a member. For a member that did not answer, it doubles the pause
@@ -233,7 +245,9 @@ func (d *Detector) membersWith(match func(*catalogv1.Member, probeResult) bool) 
 func (d *Detector) recordResult(site string, result probeResult) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	result.probedAt, result.announcedName = time.Now(), d.Node.Catalog().Member(site).GetShared()
+
+	result.probedAt = time.Now()
+	result.announcedName = d.Node.Catalog().Member(site).GetShared()
 	if result.member == nil {
 		result.retryPause = min(2*d.results[site].retryPause+pollEvery, maxAskPause)
 	}

@@ -14,8 +14,14 @@ import (
 	"github.com/fanout-io/fanout/internal/text/wording"
 )
 
-// maxEvents is how many events are kept.
-const maxEvents = 1000
+const (
+	// maxEvents is how many events are kept.
+	maxEvents = 1000
+	// mergeWindow is how many of the last events are compared with a new event.
+	mergeWindow = 32
+	// runIDLength is the number of characters in Events.runID.
+	runIDLength = 16
+)
 
 // Events keeps the last events of this site in memory. If a new event equals one of the last few, it replaces
 // that event and counts both. It is safe for concurrent use.
@@ -39,7 +45,13 @@ type Events struct {
 
 // NewEvents returns an empty log for a site. summarize turns an error into a short text for people.
 func NewEvents(e *env.Env, site string, summarize func(error) string) *Events {
-	return &Events{env: e, site: site, summarize: summarize, runID: rand.Text()[:16], wake: make(chan struct{})}
+	return &Events{
+		env:       e,
+		site:      site,
+		summarize: summarize,
+		runID:     rand.Text()[:runIDLength],
+		wake:      make(chan struct{}),
+	}
 }
 
 // Normal adds an event that needs no attention.
@@ -100,9 +112,12 @@ func (e *Events) AddSentence(kind, reason string, refs []string, message *senten
 	if len(refs) > 1 {
 		event.Refs = refs
 	}
-	for i := len(e.list) - 1; i >= max(0, len(e.list)-32); i-- {
+
+	// Merge the event with a recent equal one.
+	for i := len(e.list) - 1; i >= max(0, len(e.list)-mergeWindow); i-- {
 		old := e.list[i]
-		if old.GetType() == kind && old.GetReason() == reason && old.GetRef() == ref && old.GetMessage() == event.GetMessage() {
+		sameKind := old.GetType() == kind && old.GetReason() == reason
+		if sameKind && old.GetRef() == ref && old.GetMessage() == event.GetMessage() {
 			event.First = old.GetFirst()
 			event.Count = old.GetCount() + 1
 			// The merged event goes to the end, so that clients that have read the old event get the new

@@ -79,15 +79,18 @@ func NewCounts() *Counts {
 		counts.Webhooks.WithLabelValues(reason)
 	}
 	for _, how := range []string{SavedMounted, SavedPresent, SavedDelta} {
-		counts.Saved.WithLabelValues(how) // with 0, so that an increase has something to begin with
+		counts.Saved.WithLabelValues(how)
 	}
 	return counts
 }
 
 // Collectors returns all metrics, for their registration.
 func (m *Counts) Collectors() []prometheus.Collector {
-	return []prometheus.Collector{m.deliveries, m.failures, m.duration, m.LastSuccess, m.Saved, m.Sweep,
-		m.Questions, m.Webhooks, m.Links.Bytes, m.Scrub.Checked, m.Scrub.Bytes, m.Scrub.Damaged}
+	return []prometheus.Collector{
+		m.deliveries, m.failures, m.duration, m.LastSuccess, m.Saved,
+		m.Sweep, m.Questions, m.Webhooks, m.Links.Bytes,
+		m.Scrub.Checked, m.Scrub.Bytes, m.Scrub.Damaged,
+	}
 }
 
 // Delivered counts a successful attempt to deliver a ref, which started at began.
@@ -109,8 +112,17 @@ type ScrubMetrics struct{ Checked, Bytes, Damaged prometheus.Counter }
 
 func newScrubMetrics() ScrubMetrics {
 	return ScrubMetrics{
-		Checked: prometheus.NewCounter(prometheus.CounterOpts{Name: "fanout_scrub_looked_total", Help: "Manifests and blobs checked for damage."}),
-		Bytes:   prometheus.NewCounter(prometheus.CounterOpts{Name: "fanout_scrub_read_bytes_total", Help: "Bytes read to check content for damage."}),
-		Damaged: prometheus.NewCounter(prometheus.CounterOpts{Name: "fanout_scrub_damaged_total", Help: "Manifests and blobs found missing or damaged."}),
+		Checked: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "fanout_scrub_looked_total",
+			Help: "Manifests and blobs checked for damage.",
+		}),
+		Bytes: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "fanout_scrub_read_bytes_total",
+			Help: "Bytes read to check content for damage.",
+		}),
+		Damaged: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "fanout_scrub_damaged_total",
+			Help: "Manifests and blobs found missing or damaged.",
+		}),
 	}
 }

@@ -81,7 +81,8 @@ func DescribeRecord(span *tracing.Span, ref catalog.Ref, rec *catalogv1.Record) 
 //
 // The span is dropped if no record refers to it because another member was faster, or because the attempt will
 // be repeated. A span is dropped by not ending it.
-func (t Tracer) TracePublish(ctx context.Context, name string, ref catalog.Ref, link, actor string,
+func (t Tracer) TracePublish(
+	ctx context.Context, name string, ref catalog.Ref, link, actor string,
 	propose func(context.Context) (*catalogv1.Record, error),
 ) (*catalogv1.Record, error) {
 	ctx, span := t.StartFrom(ctx, name, tracing.From{Link: link})
@@ -93,13 +94,15 @@ func (t Tracer) TracePublish(ctx context.Context, name string, ref catalog.Ref, 
 	span.Text(tracing.Actor, actor)
 	published := rec
 	if err != nil {
-		published, _ = t.Catalog().Get(ref) // it may exist, and only the answer was lost
+		published, _ = t.Catalog().Get(ref) // the record may have been committed, and only the answer was lost
 	}
+
+	willRetry := errors.Is(err, causes.ErrChanged) || errors.Is(err, catalog.ErrHeld)
 	switch {
 	case span.Traceparent() == recordTrace(published):
 		DescribeRecord(span, ref, published)
 		t.EndSpan(ctx, span, ref, nil)
-	case err != nil && !errors.Is(err, causes.ErrChanged) && !errors.Is(err, catalog.ErrHeld): // else it is tried again
+	case err != nil && !willRetry:
 		span.Text(tracing.Ref, ref.String())
 		t.EndSpan(ctx, span, ref, err)
 	}
@@ -140,6 +143,7 @@ func TraceCause(record, desiredRec *catalogv1.Record, group, observed string) st
 func (t Tracer) EndSpan(ctx context.Context, span *tracing.Span, ref catalog.Ref, err error) {
 	switch {
 	case !span.Recorded(), err == nil:
+		// There is no outcome to set.
 	case errors.Is(err, causes.ErrChanged), errors.Is(err, causes.ErrWaits),
 		errors.As(err, new(transfer.StoppedError)), errors.Is(context.Cause(ctx), causes.ErrDeliveryInterrupted):
 		span.Text(tracing.Outcome, outcomeSuperseded)

@@ -28,8 +28,10 @@ func LastKnown(cfg *config.Config, id *identity.Source, machine time.Time) (last
 	}
 
 	cert := id.Certificate().Leaf
-	// A new headquarters has nobody to ask, and is often started long after its certificate was issued.
-	if last.IsZero() && cfg.Headquarters() && machine.After(cert.NotBefore) && machine.Before(cert.NotAfter) {
+	// A new headquarters has no other agent to ask, and is often started long after its certificate was issued. So it
+	// accepts any time at which the certificate is valid.
+	isCertValid := machine.After(cert.NotBefore) && machine.Before(cert.NotAfter)
+	if last.IsZero() && cfg.Headquarters() && isCertValid {
 		return last
 	}
 

@@ -27,9 +27,12 @@ const (
 	// saveEvery is how often the time is stored. It is well below clock.Tolerance, so that a quick restart
 	// after a crash does not put the clock in doubt.
 	saveEvery = time.Minute
-	// The pause between two rounds of questions doubles up to these bounds: while nobody answers, and otherwise.
-	unansweredPause, answeredPause = 10 * time.Second, 10 * time.Minute
-	askTimeout                     = 20 * time.Second
+	// The pause between two rounds of requests doubles up to a limit. The limit is unansweredPause while no agent
+	// answers, and answeredPause otherwise.
+	unansweredPause = 10 * time.Second
+	answeredPause   = 10 * time.Minute
+	// askTimeout is the timeout for one round of requests.
+	askTimeout = 20 * time.Second
 	// learnedGrace is how long a round waits for the parents at learned addresses after a configured parent
 	// has answered. Learned addresses may be private ones that can't be reached from here.
 	learnedGrace = time.Second
@@ -55,11 +58,12 @@ func (c *Checker) Run(ctx context.Context) {
 
 	var lastDoubt *clock.Doubt
 	var savedAt, askedAt time.Time
-	for pause := time.Duration(0); ; {
+	var pause time.Duration
+	for {
 		if c.Clock.Doubt() != nil && time.Since(askedAt) >= pause {
 			readings := c.collectReadings(ctx)
-			maxPause := unansweredPause
 			c.Clock.Compare(readings...)
+			maxPause := unansweredPause
 			if len(readings) > 0 {
 				maxPause = answeredPause
 			}
@@ -98,7 +102,8 @@ func (c *Checker) logDoubt(doubt *clock.Doubt) {
 		return
 	}
 	condition := causes.Clock(c.Config.Site, doubt)
-	c.Logger.Warn("the clock of this machine is not believed, so nothing expires here", "reason", condition.GetSummary(), "to_do", condition.GetMend())
+	c.Logger.Warn("the clock of this machine is not believed, so nothing expires here",
+		"reason", condition.GetSummary(), "to_do", condition.GetMend())
 }
 
 // collectReadings asks the parents, the other members and some child groups for their time. It returns the
@@ -115,8 +120,10 @@ func (c *Checker) collectReadings(ctx context.Context) []clock.Reading {
 	hasNoGroupsBelow := c.Node.Replayed()
 	for g := range c.Node.Catalog().Groups() {
 		hasNoGroupsBelow = hasNoGroupsBelow && g.GetPath() == c.Config.Group
-		if t, ok := c.Node.Toward(g.GetPath()); ok && t.Group == g.GetPath() && len(agents) < firstBelow+maxGroupsBelow {
-			agents = append(agents, c.Router.Child(t.Group))
+		next, ok := c.Node.Toward(g.GetPath())
+		isChild := ok && next.Group == g.GetPath()
+		if isChild && len(agents) < firstBelow+maxGroupsBelow {
+			agents = append(agents, c.Router.Child(next.Group))
 		}
 	}
 
@@ -151,10 +158,18 @@ func (c *Checker) collectReadings(ctx context.Context) []clock.Reading {
 	askingLearned.Wait()
 
 	readings = oncePerSite(readings)
-	// Machines at one place, or in one province, are often wrong together. So two doubted clocks count only at the top:
-	// those of the groups below, or of the members if there is no such group.
+	// Machines at one location, or in one province, often have the same wrong time. So the reading of a clock that is
+	// itself in doubt counts only at headquarters, and only if it is from a group below. If there is no such group, the
+	// readings of the other members count.
 	return slices.DeleteFunc(readings, func(r clock.Reading) bool {
-		return r.Site == "" || r.Doubted && !(c.Config.Headquarters() && (r.Below || hasNoGroupsBelow))
+		if r.Site == "" {
+			return true // the agent did not answer
+		}
+		if !r.Doubted {
+			return false
+		}
+		isIndependent := r.Below || hasNoGroupsBelow
+		return !c.Config.Headquarters() || !isIndependent
 	})
 }
 
