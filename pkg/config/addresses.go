@@ -11,17 +11,17 @@ import (
 	"unicode/utf8"
 )
 
-// maxSocket is the longest path of a unix socket that all systems support, in bytes.
-const maxSocket = 103
+// maxSocketPath is the longest path of a unix socket that all systems support, in bytes.
+const maxSocketPath = 103
 
-// numeric matches hosts that can only be IP addresses: the last part of a host name contains a letter.
-var numeric = regexp.MustCompile(`^[0-9.]+$`)
+// numericHost matches hosts that can only be IP addresses: the last part of a host name contains a letter.
+var numericHost = regexp.MustCompile(`^[0-9.]+$`)
 
-// dotted matches hosts that are meant as IP addresses of version 4.
-var dotted = regexp.MustCompile(`^[0-9]+(\.[0-9]+){3}$`)
+// dottedQuad matches hosts that are meant as IP addresses of version 4.
+var dottedQuad = regexp.MustCompile(`^[0-9]+(\.[0-9]+){3}$`)
 
-// listener is an address with its key.
-type listener struct{ key, addr string }
+// keyedAddress is an address with its key.
+type keyedAddress struct{ key, addr string }
 
 func (c *Config) validateAddresses(v *validator) {
 	check := func(path, addr string, required bool) {
@@ -34,7 +34,7 @@ func (c *Config) validateAddresses(v *validator) {
 		host, port, err := net.SplitHostPort(addr)
 		if err != nil || port == "" || host != "" && !ValidHost(host) || (strings.HasSuffix(path, "advertise") && (host == "" || port == "0")) {
 			v.fail(path, "%q is not a valid address; write HOST:PORT", addr)
-		} else if err := bindable(host, port); err != nil && strings.HasSuffix(path, "listen") {
+		} else if err := checkBindable(host, port); err != nil && strings.HasSuffix(path, "listen") {
 			v.fail(path, "can't listen on %q: %v; write HOST:PORT", addr, err)
 		}
 	}
@@ -49,15 +49,15 @@ func (c *Config) validateAddresses(v *validator) {
 	for _, a := range c.Fabric.FallbackParents {
 		check("fabric.fallbackParents", a, true)
 	}
-	if len(c.Fabric.Socket) > maxSocket {
-		v.fail("fabric.socket", "%q is longer than %d bytes, the system's limit; set a shorter path", c.Fabric.Socket, maxSocket)
+	if len(c.Fabric.Socket) > maxSocketPath {
+		v.fail("fabric.socket", "%q is longer than %d bytes, the system's limit; set a shorter path", c.Fabric.Socket, maxSocketPath)
 	}
-	var taken []listener
-	for _, l := range []listener{
+	var taken []keyedAddress
+	for _, l := range []keyedAddress{
 		{"raft.listen", c.Raft.Listen}, {"fabric.listen", c.Fabric.Listen}, {"http.listen", c.HTTP.Listen}, {"registry.listen", c.Registry.Listen},
 	} {
 		for _, other := range taken {
-			if collide(l.addr, other.addr) {
+			if addressesCollide(l.addr, other.addr) {
 				v.fail(l.key, "%q is also the address of %s; give each its own port", l.addr, other.key)
 			}
 		}
@@ -76,58 +76,58 @@ func ValidHost(host string) bool {
 	if _, err := netip.ParseAddr(host); err == nil {
 		return true
 	}
-	return host != "" && !dotted.MatchString(host) && !strings.ContainsFunc(host, func(r rune) bool {
+	return host != "" && !dottedQuad.MatchString(host) && !strings.ContainsFunc(host, func(r rune) bool {
 		letter := r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= utf8.RuneSelf // names of other scripts may be in /etc/hosts
 		return !letter && (r < '0' || r > '9') && !strings.ContainsRune("-._", r)
 	})
 }
 
-// collide reports whether one machine can't listen on both addresses.
-func collide(a, b string) bool {
+// addressesCollide reports whether one machine can't listen on both addresses.
+func addressesCollide(a, b string) bool {
 	hostA, portA, errA := net.SplitHostPort(a)
 	hostB, portB, errB := net.SplitHostPort(b)
 	if errA != nil || errB != nil || portA != portB || portA == "0" {
 		return false
 	}
-	return hostA == hostB || wildcard(hostA) || wildcard(hostB)
+	return hostA == hostB || isWildcardHost(hostA) || isWildcardHost(hostB)
 }
 
-// wildcard reports whether a host stands for all addresses of a machine.
-func wildcard(host string) bool {
+// isWildcardHost reports whether a host stands for all addresses of a machine.
+func isWildcardHost(host string) bool {
 	ip := net.ParseIP(host)
 	return host == "" || ip != nil && ip.IsUnspecified()
 }
 
-// wildcards returns the advertised addresses that other machines can't connect to, because they stand for all
+// wildcardAdvertises returns the advertised addresses that other machines can't connect to, because they stand for all
 // addresses. Without an advertise key, they are from the listen key.
-func (c *Config) wildcards() []listener {
-	var out []listener
-	for _, a := range []listener{{"raft.advertise", c.Raft.Advertise}, {"fabric.advertise", c.Fabric.Advertise}} {
-		if host, _, err := net.SplitHostPort(a.addr); err == nil && wildcard(host) {
+func (c *Config) wildcardAdvertises() []keyedAddress {
+	var out []keyedAddress
+	for _, a := range []keyedAddress{{"raft.advertise", c.Raft.Advertise}, {"fabric.advertise", c.Fabric.Advertise}} {
+		if host, _, err := net.SplitHostPort(a.addr); err == nil && isWildcardHost(host) {
 			out = append(out, a)
 		}
 	}
 	return out
 }
 
-// elsewhere returns a member of the group that is certainly on another machine, or "".
-func (c *Config) elsewhere() string {
+// memberOnOtherMachine returns a member of the group that is certainly on another machine, or "".
+func (c *Config) memberOnOtherMachine() string {
 	own, _, _ := net.SplitHostPort(c.Raft.Advertise)
 	for _, site := range slices.Sorted(maps.Keys(c.Raft.Members)) {
 		addr := c.Raft.Members[site]
-		if host, _, err := net.SplitHostPort(addr); err == nil && site != c.Site && host != own && !wildcard(host) && !loopback(addr) {
+		if host, _, err := net.SplitHostPort(addr); err == nil && site != c.Site && host != own && !isWildcardHost(host) && !isLoopback(addr) {
 			return site
 		}
 	}
 	return ""
 }
 
-// bindable returns an error if no machine can listen on the address. It doesn't look up host names.
-func bindable(host, port string) error {
+// checkBindable returns an error if no machine can listen on the address. It doesn't look up host names.
+func checkBindable(host, port string) error {
 	if _, err := net.LookupPort("tcp", port); err != nil {
 		return fmt.Errorf("%q is not a port", port)
 	}
-	if net.ParseIP(host) == nil && numeric.MatchString(host) {
+	if net.ParseIP(host) == nil && numericHost.MatchString(host) {
 		return fmt.Errorf("%q is not an IP address", host)
 	}
 	return nil
@@ -135,34 +135,34 @@ func bindable(host, port string) error {
 
 // validateLoopback checks that an agent without TLS only uses loopback addresses, to listen and to connect.
 func (c *Config) validateLoopback(v *validator) {
-	binds := func(key, addr, fix string) {
-		if addr != "" && !loopback(addr) {
+	checkListen := func(key, addr, fix string) {
+		if addr != "" && !isLoopback(addr) {
 			v.fail(key, "%q is not a loopback address, which requires TLS; set %s, or listen on 127.0.0.1", addr, fix)
 		}
 	}
-	binds("raft.listen", c.Raft.Listen, "tls")
-	binds("fabric.listen", c.Fabric.Listen, "tls")
+	checkListen("raft.listen", c.Raft.Listen, "tls")
+	checkListen("fabric.listen", c.Fabric.Listen, "tls")
 	if c.Registry.TLS.Cert == "" {
-		binds("registry.listen", c.Registry.Listen, "registry.tls or tls")
+		checkListen("registry.listen", c.Registry.Listen, "registry.tls or tls")
 	}
 	if c.HTTP.TLS.Cert == "" {
-		binds("http.listen", c.HTTP.Listen, "http.tls or tls")
+		checkListen("http.listen", c.HTTP.Listen, "http.tls or tls")
 	}
-	speaks := func(key string, addrs ...string) {
+	checkConnect := func(key string, addrs ...string) {
 		for _, a := range addrs {
-			if a != "" && !loopback(a) {
+			if a != "" && !isLoopback(a) {
 				v.fail(key, "%q is not a loopback address, which requires TLS; set tls", a)
 			}
 		}
 	}
-	speaks("fabric.parents", c.Fabric.Parents...)
-	speaks("fabric.fallbackParents", c.Fabric.FallbackParents...)
+	checkConnect("fabric.parents", c.Fabric.Parents...)
+	checkConnect("fabric.fallbackParents", c.Fabric.FallbackParents...)
 	for site, a := range c.Raft.Members {
-		speaks("raft.members."+site, a)
+		checkConnect("raft.members."+site, a)
 	}
 }
 
-func loopback(addr string) bool {
+func isLoopback(addr string) bool {
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil {
 		return true // reported by another check

@@ -34,9 +34,9 @@ const (
 	// the memory for one delta.
 	DefaultDeltaScratch Size = 20 << 30
 	LeastDeltaMemory    Size = 128 << 20
-	// leastSpool is the smallest recommended spool. In a smaller one, large blobs are transferred in small
+	// minRecommendedSpool is the smallest recommended spool. In a smaller one, large blobs are transferred in small
 	// parts.
-	leastSpool Size = 256 << 20
+	minRecommendedSpool Size = 256 << 20
 	// DefaultCertificate is how long the certificates are valid that headquarters issues.
 	DefaultCertificate = 7 * 24 * time.Hour
 	// DefaultGCInterval is the interval between garbage collections of the embedded registry.
@@ -316,7 +316,7 @@ func (c *Config) Headquarters() bool { return len(c.Fabric.Parents) == 0 }
 
 // OpenRegistry reports whether other machines may push to the embedded registry without a login.
 func (c *Config) OpenRegistry() bool {
-	return c.Registry.Type == "embedded" && !c.Registry.Auth.Enabled() && !loopback(c.Registry.Listen)
+	return c.Registry.Type == "embedded" && !c.Registry.Auth.Enabled() && !isLoopback(c.Registry.Listen)
 }
 
 // Witness reports whether the site has no registry.
@@ -325,7 +325,7 @@ func (c *Config) Witness() bool { return c.Registry.Type == "none" }
 func defaults() Config {
 	return Config{
 		HTTP:      HTTP{Listen: DefaultHTTPListen},
-		Registry:  Registry{GC: GC{Interval: DefaultGCInterval, Grace: DefaultGCGrace}, Projects: sameProjects},
+		Registry:  Registry{GC: GC{Interval: DefaultGCInterval, Grace: DefaultGCGrace}, Projects: defaultProjects},
 		Publish:   Publish{Repositories: []string{"**"}, Existing: "ignore", Deletes: "ignore", Copies: DefaultCopies},
 		Subscribe: Subscribe{Repositories: []string{"**"}},
 		Sweep:     Interval{DefaultSweep},
@@ -373,25 +373,25 @@ func (c *Config) Warnings() []Warning {
 			}
 		}
 	}
-	first := map[string]string{}
+	siteByAddress := map[string]string{}
 	for _, site := range slices.Sorted(maps.Keys(c.Raft.Members)) {
 		addr := c.Raft.Members[site]
-		if other, twice := first[addr]; twice {
+		if other, twice := siteByAddress[addr]; twice {
 			warn("give each member its own address",
 				"raft.members has the address %s for both %s and %s, so the group can't start", addr, other, site)
 			continue
 		}
-		first[addr] = site
+		siteByAddress[addr] = site
 	}
 	for _, t := range []struct{ key, value string }{
 		{"dataDir", c.DataDir}, {"registry.data", c.Registry.Data}, {"registry.username", c.Registry.Username}, {"registry.shared", c.Registry.Shared},
 	} {
-		if strings.TrimFunc(t.value, invisible) != t.value {
+		if strings.TrimFunc(t.value, isInvisible) != t.value {
 			warn("remove it", "%s is %q, which starts or ends with an invisible character", t.key, t.value)
 		}
 	}
-	if c.Limits.Spool < leastSpool {
-		warn("set it to at least "+humanize.IBytes(uint64(leastSpool))+", or better, to more than the largest layer",
+	if c.Limits.Spool < minRecommendedSpool {
+		warn("set it to at least "+humanize.IBytes(uint64(minRecommendedSpool))+", or better, to more than the largest layer",
 			"limits.spool is %s, so most layers are transferred in small parts, which is slower",
 			humanize.IBytes(uint64(c.Limits.Spool)))
 	}
@@ -400,12 +400,12 @@ func (c *Config) Warnings() []Warning {
 			"registry.listen is %s, where everybody can push and delete images", c.Registry.Listen)
 		out[len(out)-1].Cause = cause.RegistryOpen
 	}
-	for _, s := range c.sent() {
-		if u, err := url.Parse(s.url); err == nil && u.Scheme == "http" && !loopback(net.JoinHostPort(u.Hostname(), "80")) {
+	for _, s := range c.sentSecrets() {
+		if u, err := url.Parse(s.url); err == nil && u.Scheme == "http" && !isLoopback(net.JoinHostPort(u.Hostname(), "80")) {
 			warn("use https", "%s is %s, so the %s is sent unencrypted", s.key, s.url, s.secret)
 		}
 	}
-	if c.OIDC.Enabled() && c.HTTP.TLS.Cert == "" && !loopback(c.HTTP.Listen) &&
+	if c.OIDC.Enabled() && c.HTTP.TLS.Cert == "" && !isLoopback(c.HTTP.Listen) &&
 		!strings.HasPrefix(c.OIDC.RedirectURL, "https:") {
 		warn("set http.tls, or oidc.redirectURL to the https:// address of a proxy before it",
 			"http.listen is %s without TLS, so others on the way can read logins and use them", c.HTTP.Listen)
@@ -416,7 +416,7 @@ func (c *Config) Warnings() []Warning {
 			"oidc.usernameClaim is not set, so people who can change their email address or user name at the login server "+
 				"may get another person's roles")
 	}
-	for _, a := range c.wildcards() {
+	for _, a := range c.wildcardAdvertises() {
 		warn("set it to the HOST:PORT at which they can reach this agent",
 			"%s is %s, which other machines can't connect to", a.key, a.addr)
 	}
@@ -426,8 +426,8 @@ func (c *Config) Warnings() []Warning {
 // sentSecret is a secret that is sent to the address of a key.
 type sentSecret struct{ key, url, secret string }
 
-// sent returns the secrets that the agent sends to servers.
-func (c *Config) sent() (list []sentSecret) {
+// sentSecrets returns the secrets that the agent sends to servers.
+func (c *Config) sentSecrets() (list []sentSecret) {
 	if c.Registry.Username != "" {
 		const secret = "registry's password"
 		list = append(list, sentSecret{"registry.url", c.Registry.URL, secret},
@@ -441,7 +441,7 @@ func (c *Config) sent() (list []sentSecret) {
 	return list
 }
 
-func invisible(r rune) bool { return unicode.IsSpace(r) || !unicode.IsGraphic(r) }
+func isInvisible(r rune) bool { return unicode.IsSpace(r) || !unicode.IsGraphic(r) }
 
 // NotInForce returns the keys that are set but have no effect in this version.
 func (c *Config) NotInForce() []string {

@@ -14,14 +14,14 @@ import (
 )
 
 var (
-	unknownField = regexp.MustCompile(`^line (\d+): field (.*) not found in type `)
-	wrongType    = regexp.MustCompile("(?s)^line (\\d+): cannot unmarshal (!!\\S+)(?: `(.*)`)? into (\\S+)$")
-	otherError   = regexp.MustCompile(`(?s)^line (\d+): (.*)$`)
+	unknownFieldMessage = regexp.MustCompile(`^line (\d+): field (.*) not found in type `)
+	wrongTypeMessage    = regexp.MustCompile("(?s)^line (\\d+): cannot unmarshal (!!\\S+)(?: `(.*)`)? into (\\S+)$")
+	otherMessage        = regexp.MustCompile(`(?s)^line (\d+): (.*)$`)
 )
 
-// wanted maps types of the configuration to what the user should write. Keys that contain other keys are not
+// expectedByType maps types of the configuration to what the user should write. Keys that contain other keys are not
 // in it.
-var wanted = map[string]string{
+var expectedByType = map[string]string{
 	"time.Duration":     "a duration; write one such as 5m",
 	"string":            "a string; write one, in quotes if necessary",
 	"[]string":          "a list; write one such as [a, b]",
@@ -37,36 +37,36 @@ var wanted = map[string]string{
 // decodeError returns an error of the YAML decoder in the form of all errors here: name:line: key: problem;
 // fix.
 func decodeError(name string, doc *yaml.Node, err error) error {
-	var te *yaml.TypeError
-	if !errors.As(textfile.Shorten(err), &te) {
+	var typeErr *yaml.TypeError
+	if !errors.As(textfile.Shorten(err), &typeErr) {
 		line, what := textfile.YAMLError(err)
 		if line == 0 { // unknown
 			return fmt.Errorf("%s: is not valid YAML: %s", name, what)
 		}
 		return fmt.Errorf("%s:%d: is not valid YAML: %s", name, line, what)
 	}
-	errs := make([]error, 0, len(te.Errors))
-	for _, msg := range te.Errors {
-		errs = append(errs, decodeProblem(name, doc, msg))
+	errs := make([]error, 0, len(typeErr.Errors))
+	for _, msg := range typeErr.Errors {
+		errs = append(errs, translateMessage(name, doc, msg))
 	}
 	return errors.Join(errs...)
 }
 
-func decodeProblem(name string, doc *yaml.Node, msg string) error {
-	if m := unknownField.FindStringSubmatch(msg); m != nil {
-		path := find(doc, func(_ string, key, _ *yaml.Node) bool { return strconv.Itoa(key.Line) == m[1] && key.Value == m[2] })
+func translateMessage(name string, doc *yaml.Node, msg string) error {
+	if m := unknownFieldMessage.FindStringSubmatch(msg); m != nil {
+		path := findPath(doc, func(_ string, key, _ *yaml.Node) bool { return strconv.Itoa(key.Line) == m[1] && key.Value == m[2] })
 		if path == "" {
 			path = m[2]
 		}
 		return fmt.Errorf("%s:%s: unknown key %s; remove it, or check its spelling", name, m[1], path)
 	}
-	if m := wrongType.FindStringSubmatch(msg); m != nil {
+	if m := wrongTypeMessage.FindStringSubmatch(msg); m != nil {
 		line := m[1]
 		tag := m[2]
 		value := strings.TrimSuffix(m[3], "...")
 		into := m[4]
-		path := find(doc, func(path string, _, v *yaml.Node) bool {
-			found := strconv.Itoa(v.Line) == line && v.ShortTag() == tag && strings.HasPrefix(v.Value, value) && holds(path, into)
+		path := findPath(doc, func(path string, _, v *yaml.Node) bool {
+			found := strconv.Itoa(v.Line) == line && v.ShortTag() == tag && strings.HasPrefix(v.Value, value) && keyHasType(path, into)
 			if found && len(v.Value) < 100 {
 				value = v.Value // the decoder shortens it
 			}
@@ -79,7 +79,7 @@ func decodeProblem(name string, doc *yaml.Node, msg string) error {
 		if what == "" {
 			what = strconv.Quote(value)
 		}
-		want := wanted[into]
+		want := expectedByType[into]
 		if want == "" && strings.HasPrefix(into, "[]") {
 			want = "a list; begin each of its entries with '- '"
 		} else if want == "" {
@@ -87,7 +87,7 @@ func decodeProblem(name string, doc *yaml.Node, msg string) error {
 		}
 		return fmt.Errorf("%s:%s: %s: %s is not %s", name, line, path, what, want)
 	}
-	if m := otherError.FindStringSubmatch(msg); m != nil {
+	if m := otherMessage.FindStringSubmatch(msg); m != nil {
 		if strings.Contains(m[2], "already defined at line") {
 			m[2] += "; keep one of them"
 		}
@@ -96,12 +96,12 @@ func decodeProblem(name string, doc *yaml.Node, msg string) error {
 	return fmt.Errorf("%s: %s", name, msg)
 }
 
-// find returns the dotted path of the first key for which match returns true, or "".
-func find(n *yaml.Node, match func(path string, key, value *yaml.Node) bool) string {
-	return findBelow("", n, match)
+// findPath returns the dotted path of the first key for which match returns true, or "".
+func findPath(n *yaml.Node, match func(path string, key, value *yaml.Node) bool) string {
+	return findPathBelow("", n, match)
 }
 
-func findBelow(prefix string, n *yaml.Node, match func(path string, key, value *yaml.Node) bool) string {
+func findPathBelow(prefix string, n *yaml.Node, match func(path string, key, value *yaml.Node) bool) string {
 	if n.Kind == yaml.DocumentNode && len(n.Content) > 0 {
 		n = n.Content[0]
 	}
@@ -110,7 +110,7 @@ func findBelow(prefix string, n *yaml.Node, match func(path string, key, value *
 			if path := strings.TrimSuffix(prefix, "."); match(path, &yaml.Node{}, value) {
 				return path
 			}
-			if below := findBelow(prefix, value, match); below != "" {
+			if below := findPathBelow(prefix, value, match); below != "" {
 				return below
 			}
 		}
@@ -122,15 +122,15 @@ func findBelow(prefix string, n *yaml.Node, match func(path string, key, value *
 		if match(path, key, value) {
 			return path
 		}
-		if below := findBelow(path+".", value, match); below != "" {
+		if below := findPathBelow(path+".", value, match); below != "" {
 			return below
 		}
 	}
 	return ""
 }
 
-// holds reports whether a key of the configuration, or a key below it, has the named type.
-func holds(path, typ string) bool {
+// keyHasType reports whether a key of the configuration, or a key below it, has the named type.
+func keyHasType(path, typeName string) bool {
 	t := reflect.TypeFor[Config]()
 	for _, name := range strings.Split(path, ".") {
 		if t.Kind() == reflect.Slice && t.Elem().Kind() == reflect.Struct {
@@ -155,10 +155,10 @@ func holds(path, typ string) bool {
 	case reflect.TypeFor[Renames]():
 		t = reflect.TypeFor[[]Rename]()
 	}
-	return t.String() == typ || t.Kind() != reflect.Struct && t.Kind() != reflect.Int64 && strings.HasSuffix(t.String(), typ)
+	return t.String() == typeName || t.Kind() != reflect.Struct && t.Kind() != reflect.Int64 && strings.HasSuffix(t.String(), typeName)
 }
 
-// notA returns the decoder's error for a value that doesn't fit a type of this package.
-func notA(n *yaml.Node, what string) error {
-	return &yaml.TypeError{Errors: []string{fmt.Sprintf("line %d: cannot unmarshal %s `%s` into config.%s", n.Line, n.ShortTag(), n.Value, what)}}
+// wrongTypeError returns the decoder's error for a value that doesn't fit a type of this package.
+func wrongTypeError(n *yaml.Node, typeName string) error {
+	return &yaml.TypeError{Errors: []string{fmt.Sprintf("line %d: cannot unmarshal %s `%s` into config.%s", n.Line, n.ShortTag(), n.Value, typeName)}}
 }

@@ -20,15 +20,15 @@ import (
 
 // findFaults records the faults of a valid configuration, and closes the guards that they would leave open.
 func (c *Config) findFaults(v *validator) {
-	v.selection("publish", c.Publish.Repositories, &c.Publish.Exclude)
-	v.selection("subscribe", c.Subscribe.Repositories, &c.Subscribe.Exclude)
-	v.rate("limits.download", c.Limits.Download)
-	v.rate("limits.upload", c.Limits.Upload)
-	v.number("subscribe.keep", c.Subscribe.Keep)
-	v.number("publish.deleteLimit", c.Publish.DeleteLimit)
-	v.number("publish.copies", c.Publish.Copies)
-	v.labels(c.Labels)
-	if isNull(v.value("rollouts.checks")) && c.Headquarters() {
+	v.checkSelection("publish", c.Publish.Repositories, &c.Publish.Exclude)
+	v.checkSelection("subscribe", c.Subscribe.Repositories, &c.Subscribe.Exclude)
+	v.checkRate("limits.download", c.Limits.Download)
+	v.checkRate("limits.upload", c.Limits.Upload)
+	v.checkNumber("subscribe.keep", c.Subscribe.Keep)
+	v.checkNumber("publish.deleteLimit", c.Publish.DeleteLimit)
+	v.checkNumber("publish.copies", c.Publish.Copies)
+	v.checkLabels(c.Labels)
+	if isNull(v.valueAt("rollouts.checks")) && c.Headquarters() {
 		v.fail("rollouts.checks", "has no value, so checks may ask no address; list the addresses, or write []")
 		c.Rollouts.Checks = []string{}
 	}
@@ -37,66 +37,66 @@ func (c *Config) findFaults(v *validator) {
 			v.failItem("http.hosts", i, "%q is not one host name; write each as an entry of its own", name)
 		}
 	}
-	c.Faults = v.texts()
+	c.Faults = v.sortedTexts()
 }
 
-// selection checks the patterns of publish or subscribe. A faulty pattern selects nothing more than before, and a
+// checkSelection checks the patterns of publish or subscribe. A faulty pattern selects nothing more than before, and a
 // faulty exclusion excludes what it probably means.
-func (v *validator) selection(key string, include []string, exclude *[]string) {
+func (v *validator) checkSelection(key string, include []string, exclude *[]string) {
 	for _, path := range []string{key + ".repositories", key + ".exclude"} {
-		if list := v.value(path); list != nil && slices.ContainsFunc(list.Content, isNull) {
+		if list := v.valueAt(path); list != nil && slices.ContainsFunc(list.Content, isNull) {
 			v.fail(path, "has an entry without a value; write a pattern there, or remove the entry")
 		}
 	}
 	written := *exclude
 	*exclude = slices.DeleteFunc(slices.Clone(written), func(p string) bool { return pattern.Repositories.Check(p) != nil })
-	excludeMeant := func(p string) string {
-		meant := pattern.Repositories.Meant(p)
-		for _, m := range meant {
+	excludeIntended := func(p string) string {
+		intended := pattern.Repositories.Meant(p)
+		for _, m := range intended {
 			if !slices.Contains(*exclude, m) {
 				*exclude = append(*exclude, m)
 			}
 		}
-		return " (until then the agent excludes " + strings.Join(meant, ", ") + ")"
+		return " (until then the agent excludes " + strings.Join(intended, ", ") + ")"
 	}
 	for i, p := range written {
 		if err := pattern.Repositories.Check(p); err != nil {
-			v.failItem(key+".exclude", i, "%v%s", err, excludeMeant(p))
+			v.failItem(key+".exclude", i, "%v%s", err, excludeIntended(p))
 		}
 	}
 	for i, p := range include {
 		switch err := pattern.Repositories.Check(p); {
 		case strings.HasPrefix(p, "!"):
 			v.failItem(key+".repositories", i, "%q has '!', but a pattern can't be negated; list it in %s.exclude%s", p, key,
-				excludeMeant(p))
+				excludeIntended(p))
 		case err != nil:
 			v.failItem(key+".repositories", i, "%v", err)
 		}
 	}
 }
 
-// rate checks a rate, which was read in bits whatever the case of its unit.
-func (v *validator) rate(path string, read Rate) {
-	switch n := v.value(path); {
+// checkRate checks a rate, which was read in bits whatever the case of its unit.
+func (v *validator) checkRate(path string, parsed Rate) {
+	switch n := v.valueAt(path); {
 	case n == nil:
 	case isNull(n):
 		v.fail(path, "has no value, so nothing is limited; write a rate such as 200Mbps, or unlimited")
-	case inBytes(n.Value):
-		v.fail(path, "%v", bytesError(n.Value, read))
+	case hasByteUnit(n.Value):
+		v.fail(path, "%v", bytesError(n.Value, parsed))
 	}
 }
 
-var decimal = regexp.MustCompile(`^\+?(0|[1-9][0-9]*)$`)
+var plainDecimal = regexp.MustCompile(`^\+?(0|[1-9][0-9]*)$`)
 
-// number checks a whole number. YAML reads 010 as 8, and the decoder cuts off fractions.
-func (v *validator) number(path string, read int) {
-	switch n := v.value(path); {
+// checkNumber checks a whole number. YAML reads 010 as 8, and the decoder cuts off fractions.
+func (v *validator) checkNumber(path string, parsed int) {
+	switch n := v.valueAt(path); {
 	case n == nil:
 	case isNull(n):
-		v.fail(path, "has no value, and is read as %d; write a number", read)
-	case !decimal.MatchString(n.Value):
-		v.fail(path, "%s is read as %d; write a whole number with only digits, and without a leading zero", n.Value, read)
-	case read > math.MaxInt32:
+		v.fail(path, "has no value, and is read as %d; write a number", parsed)
+	case !plainDecimal.MatchString(n.Value):
+		v.fail(path, "%s is read as %d; write a whole number with only digits, and without a leading zero", n.Value, parsed)
+	case parsed > math.MaxInt32:
 		v.fail(path, "%s is too large; write at most %d", n.Value, math.MaxInt32)
 	}
 }
@@ -108,10 +108,10 @@ var (
 	pairInValue = regexp.MustCompile(`[，、].+[:=：]`)
 )
 
-// labels checks labels by which no plan would find the group.
-func (v *validator) labels(labels map[string]string) {
-	stray := func(r rune) bool { return invisible(r) || strings.ContainsRune("“”„‘’，、", r) }
-	written := valuesOf(v.value("labels"))
+// checkLabels checks labels by which no plan would find the group.
+func (v *validator) checkLabels(labels map[string]string) {
+	isStray := func(r rune) bool { return isInvisible(r) || strings.ContainsRune("“”„‘’，、", r) }
+	written := valuesOf(v.valueAt("labels"))
 	for _, key := range slices.Sorted(maps.Keys(labels)) {
 		value := labels[key]
 		problem := ""
@@ -122,18 +122,18 @@ func (v *validator) labels(labels map[string]string) {
 			problem = fmt.Sprintf(`%q has no value; write one, or "" for an empty label`, key)
 		case pairInValue.MatchString(value):
 			problem = fmt.Sprintf("%q is read as one value; write ', ' between labels", value)
-		case strings.TrimFunc(key, stray) != key || strings.TrimFunc(value, stray) != value:
+		case strings.TrimFunc(key, isStray) != key || strings.TrimFunc(value, isStray) != value:
 			problem = fmt.Sprintf("%+q: %+q begins or ends with a quotation mark, a comma or an invisible character; remove it",
 				key, value)
 		default:
 			continue
 		}
-		v.note("labels", lineOf(v.doc, []string{"labels", key}), problem)
+		v.failAtLine("labels", lineOf(v.doc, []string{"labels", key}), problem)
 	}
 }
 
-// value returns the value that the decoder uses for a dotted path, or nil.
-func (v *validator) value(path string) *yaml.Node {
+// valueAt returns the value that the decoder uses for a dotted path, or nil.
+func (v *validator) valueAt(path string) *yaml.Node {
 	n := v.doc
 	if n.Kind == yaml.DocumentNode && len(n.Content) > 0 {
 		n = n.Content[0]

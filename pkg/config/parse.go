@@ -19,8 +19,8 @@ import (
 // MaxBytes is the largest size of a configuration file.
 const MaxBytes = 1 << 20
 
-// variable matches a reference to an environment variable.
-var variable = regexp.MustCompile(`\$\{([A-Za-z_][A-Za-z0-9_]*)\}`)
+// variableReference matches a reference to an environment variable.
+var variableReference = regexp.MustCompile(`\$\{([A-Za-z_][A-Za-z0-9_]*)\}`)
 
 // Parse reads a configuration. name is the name of the file in errors; lookup returns the value of ${NAME}.
 // The error joins all errors, one per line, as "name:line: key: problem; fix". Faults are no errors here: see
@@ -103,7 +103,7 @@ func parse(name string, data []byte, lookup func(string) (string, bool)) (*Confi
 }
 
 func parseText(name string, data []byte, lookup func(string) (string, bool)) (*Config, *validator, error) {
-	data, err := expand(name, data, lookup)
+	data, err := expandVariables(name, data, lookup)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -126,8 +126,8 @@ func parseText(name string, data []byte, lookup func(string) (string, bool)) (*C
 	if err := dec.Decode(new(yaml.Node)); !errors.Is(err, io.EOF) {
 		return nil, nil, fmt.Errorf("%s: has more than one document; keep one, and remove the '---' line and the other documents", name)
 	}
-	c.fill()
-	v := &validator{name: name, doc: &doc}
+	c.fillDefaults()
+	v := &validator{fileName: name, doc: &doc}
 	c.validate(v)
 	if err := v.err(); err != nil {
 		return nil, nil, err
@@ -141,13 +141,13 @@ func parseText(name string, data []byte, lookup func(string) (string, bool)) (*C
 func decoderSpelling(path string, v *yaml.Node) string {
 	on, isBoolean := textfile.Boolean(v.Value)
 	mayChange := v.Kind == yaml.ScalarNode && v.ShortTag() == "!!str" && v.Anchor == "" // an alias may need the text
-	if isBoolean && mayChange && holds(path, "bool") {
+	if isBoolean && mayChange && keyHasType(path, "bool") {
 		if on {
 			return "yes"
 		}
 		return "no"
 	}
-	if hours := duration.InHours(v.Value); hours != v.Value && holds(path, "time.Duration") {
+	if hours := duration.InHours(v.Value); hours != v.Value && keyHasType(path, "time.Duration") {
 		return hours
 	}
 	return v.Value
@@ -158,7 +158,7 @@ func decoderSpelling(path string, v *yaml.Node) string {
 func respell(data []byte, doc *yaml.Node) []byte {
 	var values []*yaml.Node
 	spellings := map[*yaml.Node]string{}
-	find(doc, func(path string, _, v *yaml.Node) bool {
+	findPath(doc, func(path string, _, v *yaml.Node) bool {
 		if spelling := decoderSpelling(path, v); spelling != v.Value {
 			spellings[v] = spelling
 			values = append(values, v)
@@ -175,8 +175,8 @@ func respell(data []byte, doc *yaml.Node) []byte {
 	return []byte(strings.Join(lines, "\n"))
 }
 
-// expand replaces ${NAME} line by line, so that errors can name the line. It ignores comments.
-func expand(name string, data []byte, lookup func(string) (string, bool)) ([]byte, error) {
+// expandVariables replaces ${NAME} line by line, so that errors can name the line. It ignores comments.
+func expandVariables(name string, data []byte, lookup func(string) (string, bool)) ([]byte, error) {
 	var errs []error
 	size := len(data)
 	lines := strings.Split(string(data), "\n")
@@ -184,7 +184,7 @@ func expand(name string, data []byte, lookup func(string) (string, bool)) ([]byt
 		if strings.HasPrefix(strings.TrimSpace(line), "#") {
 			continue
 		}
-		lines[i] = variable.ReplaceAllStringFunc(line, func(m string) string {
+		lines[i] = variableReference.ReplaceAllStringFunc(line, func(m string) string {
 			key := m[2 : len(m)-1]
 			value, ok := lookup(key)
 			if !ok {
@@ -207,8 +207,8 @@ func expand(name string, data []byte, lookup func(string) (string, bool)) ([]byt
 	return []byte(strings.Join(lines, "\n")), errors.Join(errs[:min(len(errs), textfile.MaxErrors)]...)
 }
 
-// fill sets the defaults that depend on other keys.
-func (c *Config) fill() {
+// fillDefaults sets the defaults that depend on other keys.
+func (c *Config) fillDefaults() {
 	if c.Raft.Advertise == "" {
 		c.Raft.Advertise = c.Raft.Listen
 	}

@@ -22,7 +22,7 @@ type Projects struct {
 	Metadata string `yaml:"metadata"`
 }
 
-var sameProjects = Projects{Visibility: Same, Quota: Same, Metadata: Same}
+var defaultProjects = Projects{Visibility: Same, Quota: Same, Metadata: Same}
 
 // AskAbove reports whether some setting depends on headquarters.
 func (p Projects) AskAbove() bool {
@@ -41,7 +41,7 @@ func (p Projects) StorageLimit() int64 {
 func (c *Config) validateProjects(v *validator) {
 	p := c.Registry.Projects
 	const key = "registry.projects"
-	if c.Registry.Type != "harbor" && p != sameProjects {
+	if c.Registry.Type != "harbor" && p != defaultProjects {
 		v.fail(key, "is only for type harbor; remove it")
 		return
 	}

@@ -90,9 +90,9 @@ func (c *Config) validateRenames(v *validator) {
 	if !valid {
 		return
 	}
-	m, problems := rename.New(rules)
+	mapper, problems := rename.New(rules)
 	if len(problems) == 0 {
-		problems = m.Contradictions()
+		problems = mapper.Contradictions()
 	}
 	for _, p := range problems {
 		v.failItem(key, p.Rule, "%s", p.Text)
@@ -101,12 +101,12 @@ func (c *Config) validateRenames(v *validator) {
 
 // failItem adds an error about an entry of the list with a dotted path.
 func (v *validator) failItem(path string, i int, format string, args ...any) {
-	if v.full() {
+	if v.isFull() {
 		return
 	}
 	line := lineOf(v.doc, strings.Split(path, "."))
-	if list := v.value(path); list != nil && list.Kind == yaml.SequenceNode && i < len(list.Content) {
+	if list := v.valueAt(path); list != nil && list.Kind == yaml.SequenceNode && i < len(list.Content) {
 		line = list.Content[i].Line
 	}
-	v.note(path, line, fmt.Sprintf(format, args...))
+	v.failAtLine(path, line, fmt.Sprintf(format, args...))
 }

@@ -19,19 +19,19 @@ const maxNotify = 100
 
 // Whether notifications are signed. Formats without signatures have a secret in their address.
 const (
-	signed = iota
-	mayBeSigned
-	unsigned
+	signatureRequired = iota
+	signatureOptional
+	signatureUnsupported
 )
 
 // notifyFormats are the formats of notifications.
 var notifyFormats = map[string]int{
-	"cloudevents": signed,
-	"feishu":      mayBeSigned,
-	"dingtalk":    mayBeSigned,
-	"slack":       unsigned,
-	"wecom":       unsigned,
-	"teams":       unsigned,
+	"cloudevents": signatureRequired,
+	"feishu":      signatureOptional,
+	"dingtalk":    signatureOptional,
+	"slack":       signatureUnsupported,
+	"wecom":       signatureUnsupported,
+	"teams":       signatureUnsupported,
 }
 
 func (c *Config) validateLogins(v *validator) {
@@ -40,20 +40,20 @@ func (c *Config) validateLogins(v *validator) {
 		v.fail(key, "is only for headquarters, which runs the rollouts; remove it")
 	}
 	var earlier []string
-	for i, l := range c.Rollouts.Logins {
-		u, err := url.Parse(l.URL)
+	for i, login := range c.Rollouts.Logins {
+		u, err := url.Parse(login.URL)
 		switch {
-		case err != nil || origin.Check(l.URL) != nil || strings.Contains(u.Host, "*"):
-			v.failItem(key, i, "%q is not the address of one server; write https://HOST[:PORT]", l.URL)
+		case err != nil || origin.Check(login.URL) != nil || strings.Contains(u.Host, "*"):
+			v.failItem(key, i, "%q is not the address of one server; write https://HOST[:PORT]", login.URL)
 			continue
 		case !origin.Allows(c.Rollouts.Checks, u):
-			v.failItem(key, i, "%s is not in rollouts.checks; add it there", l.URL)
+			v.failItem(key, i, "%s is not in rollouts.checks; add it there", login.URL)
 		case origin.Allows(earlier, u):
-			v.failItem(key, i, "%s is listed twice; remove one of them", l.URL)
-		case (l.Username == "") != (l.PasswordFile == "") || l.TokenFile != "" && l.Username != "" || l.TokenFile+l.Username+l.CAFile == "":
-			v.failItem(key, i, "%s: write either tokenFile, or username and passwordFile, or only caFile", l.URL)
+			v.failItem(key, i, "%s is listed twice; remove one of them", login.URL)
+		case (login.Username == "") != (login.PasswordFile == "") || login.TokenFile != "" && login.Username != "" || login.TokenFile+login.Username+login.CAFile == "":
+			v.failItem(key, i, "%s: write either tokenFile, or username and passwordFile, or only caFile", login.URL)
 		}
-		earlier = append(earlier, l.URL)
+		earlier = append(earlier, login.URL)
 	}
 }
 
@@ -74,28 +74,28 @@ func (c *Config) validateNotify(v *validator) {
 		v.fail("notify", "has %d addresses; write at most %d", len(c.Notify), maxNotify)
 	}
 	seen := map[string]bool{}
-	for _, n := range c.Notify {
-		u, err := url.Parse(n.URL)
-		to := cmp.Or(n.URLFile, n.URL)
+	for _, target := range c.Notify {
+		u, err := url.Parse(target.URL)
+		address := cmp.Or(target.URLFile, target.URL)
 		switch {
-		case n.URL != "" && n.URLFile != "":
-			v.fail("notify", "has both url and urlFile %s; remove one of them", n.URLFile)
-		case n.URLFile == "" && (err != nil || !notifiable(u)):
-			v.fail("notify", "%q is not a valid address; write https://HOST[:PORT]/PATH", n.URL)
-		case n.URLFile == "" && u.User != nil:
+		case target.URL != "" && target.URLFile != "":
+			v.fail("notify", "has both url and urlFile %s; remove one of them", target.URLFile)
+		case target.URLFile == "" && (err != nil || !isHTTPURL(u)):
+			v.fail("notify", "%q is not a valid address; write https://HOST[:PORT]/PATH", target.URL)
+		case target.URLFile == "" && u.User != nil:
 			v.fail("notify", "the address at %s contains a user; remove it, and use secretFile to authenticate", u.Host)
-		case seen[to]:
-			v.fail("notify", "%q is listed twice; remove one of them", to)
+		case seen[address]:
+			v.fail("notify", "%q is listed twice; remove one of them", address)
 		}
-		seen[to] = true
-		c.validateNotifyFilter(v, n)
-		switch secret, known := notifyFormats[cmp.Or(n.Format, "cloudevents")]; {
+		seen[address] = true
+		c.validateNotifyFilter(v, target)
+		switch secret, known := notifyFormats[cmp.Or(target.Format, "cloudevents")]; {
 		case !known:
-			v.fail("notify", "%q is not a format; write one of %s", n.Format, strings.Join(slices.Sorted(maps.Keys(notifyFormats)), ", "))
-		case secret == signed && n.SecretFile == "":
-			v.fail("notify", "%q has no secretFile; set a file with the secret that signs the notifications, or set the format of a chat", to)
-		case secret == unsigned && n.SecretFile != "":
-			v.fail("notify", "%s needs no secretFile, since its secret is in the url; remove it", n.Format)
+			v.fail("notify", "%q is not a format; write one of %s", target.Format, strings.Join(slices.Sorted(maps.Keys(notifyFormats)), ", "))
+		case secret == signatureRequired && target.SecretFile == "":
+			v.fail("notify", "%q has no secretFile; set a file with the secret that signs the notifications, or set the format of a chat", address)
+		case secret == signatureUnsupported && target.SecretFile != "":
+			v.fail("notify", "%s needs no secretFile, since its secret is in the url; remove it", target.Format)
 		}
 	}
 }
@@ -120,8 +120,8 @@ func (c *Config) validateNotifyFilter(v *validator, n Notify) {
 	}
 }
 
-// notifiable reports whether notifications can be sent to an address.
-func notifiable(u *url.URL) bool { return u.Host != "" && (u.Scheme == "http" || u.Scheme == "https") }
+// isHTTPURL reports whether notifications can be sent to an address.
+func isHTTPURL(u *url.URL) bool { return u.Host != "" && (u.Scheme == "http" || u.Scheme == "https") }
 
 // Address returns where the notifications go. A file is read each time, since it may change.
 func (n Notify) Address() (string, error) {
@@ -133,7 +133,7 @@ func (n Notify) Address() (string, error) {
 		return "", fmt.Errorf("reading notify.urlFile: %w", err)
 	}
 	address := textfile.Value(data)
-	if u, err := url.Parse(address); err != nil || !notifiable(u) { // the error would quote the secret in it
+	if u, err := url.Parse(address); err != nil || !isHTTPURL(u) { // the error would quote the secret in it
 		return "", fmt.Errorf("notify.urlFile: %s has no valid address; write https://HOST[:PORT]/PATH", n.URLFile)
 	}
 	return address, nil

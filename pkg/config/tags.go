@@ -44,7 +44,7 @@ func (t Tags) Filter() *catalogv1.TagFilter {
 // validateTags checks subscribe.tags.
 func (c *Config) validateTags(v *validator) {
 	const key = "subscribe.tags"
-	node := v.value(key)
+	node := v.valueAt(key)
 	tags := c.Subscribe.Tags
 	switch size := proto.Size(tags.Filter()); {
 	case node == nil:
@@ -58,36 +58,36 @@ func (c *Config) validateTags(v *validator) {
 		v.fail(key, "has %d bytes, and at most %d fit; write fewer and wider patterns", size, tagfilter.MaxBytes)
 		return
 	}
-	v.tagLists(key, node)
-	for i, item := range v.items(key+".rules", valuesOf(node)["rules"]) {
+	v.checkTagLists(key, node)
+	for i, item := range v.listItems(key+".rules", valuesOf(node)["rules"]) {
 		path := fmt.Sprintf("%s.rules[%d]", key, i)
-		v.tagLists(path, item)
+		v.checkTagLists(path, item)
 		repositories := valuesOf(item)["repositories"]
 		if repositories == nil {
-			v.note(path, item.Line, "names no repositories; add repositories, such as [team/**]")
+			v.failAtLine(path, item.Line, "names no repositories; add repositories, such as [team/**]")
 		}
-		v.entries(path+".repositories", repositories, pattern.Repositories.Check)
+		v.checkEntries(path+".repositories", repositories, pattern.Repositories.Check)
 	}
 }
 
-// tagLists checks include and exclude in a mapping.
-func (v *validator) tagLists(path string, mapping *yaml.Node) {
+// checkTagLists checks include and exclude in a mapping.
+func (v *validator) checkTagLists(path string, mapping *yaml.Node) {
 	for _, name := range []string{"include", "exclude"} {
 		list := valuesOf(mapping)[name]
 		if name == "exclude" && list != nil && list.Kind == yaml.SequenceNode && len(list.Content) == 0 {
 			continue // it says what it does
 		}
-		if err := tagfilter.CheckTogether(v.entries(path+"."+name, list, tagfilter.Check)); err != nil {
-			v.note(path+"."+name, list.Line, err.Error())
+		if err := tagfilter.CheckTogether(v.checkEntries(path+"."+name, list, tagfilter.Check)); err != nil {
+			v.failAtLine(path+"."+name, list.Line, err.Error())
 		}
 	}
 }
 
-// entries checks the entries of a list, and returns the valid ones.
-func (v *validator) entries(path string, list *yaml.Node, check func(string) error) (valid []string) {
-	for _, item := range v.items(path, list) {
+// checkEntries checks the entries of a list, and returns the valid ones.
+func (v *validator) checkEntries(path string, list *yaml.Node, check func(string) error) (valid []string) {
+	for _, item := range v.listItems(path, list) {
 		if err := check(item.Value); err != nil {
-			v.note(path, item.Line, err.Error())
+			v.failAtLine(path, item.Line, err.Error())
 		} else {
 			valid = append(valid, item.Value)
 		}
@@ -95,9 +95,9 @@ func (v *validator) entries(path string, list *yaml.Node, check func(string) err
 	return valid
 }
 
-// items returns the items of a list, if its key is there. The list and its items must have values, since the
+// listItems returns the items of a list, if its key is there. The list and its items must have values, since the
 // decoder drops those that have none.
-func (v *validator) items(path string, list *yaml.Node) (items []*yaml.Node) {
+func (v *validator) listItems(path string, list *yaml.Node) (items []*yaml.Node) {
 	if list == nil {
 		return nil
 	}
@@ -108,7 +108,7 @@ func (v *validator) items(path string, list *yaml.Node) (items []*yaml.Node) {
 		items = append(items, item)
 	}
 	if len(items) == 0 || slices.ContainsFunc(items, isNull) {
-		v.note(path, list.Line, "is empty, or has an entry without a value; fill it, or remove it. Put an entry "+
+		v.failAtLine(path, list.Line, "is empty, or has an entry without a value; fill it, or remove it. Put an entry "+
 			"into quotes if it begins with *, > or !")
 		return nil
 	}

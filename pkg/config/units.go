@@ -19,7 +19,7 @@ func (r Rate) BytesPerSecond() int64 { return int64(r) / 8 }
 // Size is a number of bytes.
 type Size int64
 
-var quantity = regexp.MustCompile(`^([0-9]+(?:\.[0-9]+)?)\s*([A-Za-z/]*)$`)
+var quantityPattern = regexp.MustCompile(`^([0-9]+(?:\.[0-9]+)?)\s*([A-Za-z/]*)$`)
 
 var rateUnits = map[string]float64{
 	"bps":    1,
@@ -49,20 +49,20 @@ var sizeUnits = map[string]float64{
 // Mbit/s. It refuses a unit with a capital B, which stands for bytes.
 func ParseRate(s string) (Rate, error) {
 	r, err := parseBits(s)
-	if err == nil && inBytes(s) {
+	if err == nil && hasByteUnit(s) {
 		return 0, bytesError(s, r)
 	}
 	return r, err
 }
 
-// inBytes reports whether a valid rate has a unit such as MBps.
-func inBytes(s string) bool { return strings.Contains(s, "B") && !strings.Contains(s, "/") }
+// hasByteUnit reports whether a valid rate has a unit such as MBps.
+func hasByteUnit(s string) bool { return strings.Contains(s, "B") && !strings.Contains(s, "/") }
 
 // bytesError is the error for a rate in bytes that was read as a rate in bits.
-func bytesError(s string, read Rate) error {
+func bytesError(s string, parsed Rate) error {
 	mbps := func(bits float64) string { return strconv.FormatFloat(bits/1e6, 'f', -1, 64) + "Mbps" }
 	return fmt.Errorf("%q has a capital B, which means bytes, but rates are in bits; write %s if you mean bytes, or %s",
-		s, mbps(8*float64(read)), mbps(float64(read)))
+		s, mbps(8*float64(parsed)), mbps(float64(parsed)))
 }
 
 // parseBits reads a rate in bits, whatever the case of its unit.
@@ -87,7 +87,7 @@ func ParseSize(s string) (Size, error) {
 }
 
 func parseQuantity(s string, units map[string]float64) (int64, error) {
-	m := quantity.FindStringSubmatch(strings.TrimSpace(s))
+	m := quantityPattern.FindStringSubmatch(strings.TrimSpace(s))
 	if m == nil {
 		return 0, fmt.Errorf("%q is not a quantity", s)
 	}
@@ -106,7 +106,7 @@ func parseQuantity(s string, units map[string]float64) (int64, error) {
 func (r *Rate) UnmarshalYAML(n *yaml.Node) error {
 	v, err := parseBits(n.Value) // bytes are a fault: see Config.Faults
 	if err != nil || n.Kind != yaml.ScalarNode {
-		return notA(n, "Rate")
+		return wrongTypeError(n, "Rate")
 	}
 	*r = v
 	return nil
@@ -116,7 +116,7 @@ func (r *Rate) UnmarshalYAML(n *yaml.Node) error {
 func (s *Size) UnmarshalYAML(n *yaml.Node) error {
 	v, err := ParseSize(n.Value)
 	if err != nil || n.Kind != yaml.ScalarNode {
-		return notA(n, "Size")
+		return wrongTypeError(n, "Size")
 	}
 	*s = v
 	return nil

@@ -27,26 +27,26 @@ var siteName = regexp.MustCompile(`^[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?$`)
 const maxPatterns = 4096
 
 type validator struct {
-	name     string
+	fileName string
 	doc      *yaml.Node
-	problems []problem
+	errs     []locatedError
 }
 
-type problem struct {
+type locatedError struct {
 	line int // 0: not in the file
 	text string
 }
 
-// texts returns all errors in the order of the file.
-func (v *validator) texts() (out []string) {
-	slices.SortStableFunc(v.problems, func(a, b problem) int {
+// sortedTexts returns all errors in the order of the file.
+func (v *validator) sortedTexts() (out []string) {
+	slices.SortStableFunc(v.errs, func(a, b locatedError) int {
 		return cmp.Or(cmp.Compare(a.line, b.line), strings.Compare(a.text, b.text))
 	})
-	for _, p := range v.problems {
+	for _, p := range v.errs {
 		out = append(out, p.text)
 	}
-	if v.full() {
-		out = append(out, v.name+": more errors are not shown")
+	if v.isFull() {
+		out = append(out, v.fileName+": more errors are not shown")
 	}
 	return out
 }
@@ -54,30 +54,30 @@ func (v *validator) texts() (out []string) {
 // err joins all errors.
 func (v *validator) err() error {
 	var errs []error
-	for _, text := range v.texts() {
+	for _, text := range v.sortedTexts() {
 		errs = append(errs, errors.New(text))
 	}
 	return errors.Join(errs...)
 }
 
-// full reports whether no more errors are collected.
-func (v *validator) full() bool { return len(v.problems) == textfile.MaxErrors }
+// isFull reports whether no more errors are collected.
+func (v *validator) isFull() bool { return len(v.errs) == textfile.MaxErrors }
 
 // fail adds an error about the key with a dotted path.
 func (v *validator) fail(path, format string, args ...any) {
-	v.note(path, lineOf(v.doc, strings.Split(path, ".")), fmt.Sprintf(format, args...))
+	v.failAtLine(path, lineOf(v.doc, strings.Split(path, ".")), fmt.Sprintf(format, args...))
 }
 
-// note adds an error. The line is 0 if the key is not in the file.
-func (v *validator) note(path string, line int, text string) {
-	if v.full() {
+// failAtLine adds an error. The line is 0 if the key is not in the file.
+func (v *validator) failAtLine(path string, line int, text string) {
+	if v.isFull() {
 		return
 	}
-	where := v.name
+	where := v.fileName
 	if line > 0 {
-		where = fmt.Sprintf("%s:%d", v.name, line)
+		where = fmt.Sprintf("%s:%d", v.fileName, line)
 	}
-	v.problems = append(v.problems, problem{line, fmt.Sprintf("%s: %.200s: %.2000s", where, path, text)})
+	v.errs = append(v.errs, locatedError{line, fmt.Sprintf("%s: %.200s: %.2000s", where, path, text)})
 }
 
 // lineOf returns the line of a key, or of its closest parent in the file.
@@ -181,8 +181,8 @@ func (c *Config) validateTree(v *validator) {
 			v.fail("raft.members."+c.Site, "is %q, but raft.advertise is %q; use the same address for both", addr, c.Raft.Advertise)
 		}
 	}
-	for _, a := range c.wildcards() {
-		if other := c.elsewhere(); other != "" {
+	for _, a := range c.wildcardAdvertises() {
+		if other := c.memberOnOtherMachine(); other != "" {
 			v.fail(a.key, "is %q, which member %s on another machine can't connect to; write the HOST:PORT at which the other members can reach this agent", a.addr, other)
 		}
 	}
@@ -193,11 +193,11 @@ func (c *Config) validateTree(v *validator) {
 	if len(c.Raft.Members) > 7 {
 		v.fail("raft.members", "has %d members; a group can have at most 7", len(c.Raft.Members))
 	}
-	deep := strings.Contains(c.Group, "/")
-	if deep && c.Headquarters() {
+	hasParentPath := strings.Contains(c.Group, "/")
+	if hasParentPath && c.Headquarters() {
 		v.fail("fabric.parents", "is missing; the group %q is below %q, so list the fabric addresses of that group's agents", c.Group, c.Group[:strings.LastIndex(c.Group, "/")])
 	}
-	if !deep && !c.Headquarters() {
+	if !hasParentPath && !c.Headquarters() {
 		v.fail("fabric.parents", "is set, but the group %q is headquarters, the top of the tree; remove it, or write the full group path, such as hq/guangdong", c.Group)
 	}
 	if c.Headquarters() && len(c.Fabric.FallbackParents) > 0 {
@@ -206,60 +206,60 @@ func (c *Config) validateTree(v *validator) {
 }
 
 func (c *Config) validateRegistry(v *validator) {
-	r := c.Registry
-	switch r.Type {
+	registry := c.Registry
+	switch registry.Type {
 	case "harbor", "oci":
-		u, err := url.Parse(r.URL)
+		u, err := url.Parse(registry.URL)
 		switch {
 		case err != nil || u.Host == "" || (u.Scheme != "http" && u.Scheme != "https") || u.User != nil:
-			v.fail("registry.url", "%q is not a valid registry address; write https://HOST[:PORT], and set the user with registry.username", r.URL)
+			v.fail("registry.url", "%q is not a valid registry address; write https://HOST[:PORT], and set the user with registry.username", registry.URL)
 		case strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.Fragment != "":
 			v.fail("registry.url", "%q has a path or query; write only the address that you use with docker login, such as %s://%s", u.Redacted(), u.Scheme, u.Host)
 		}
-		if r.Listen != "" {
+		if registry.Listen != "" {
 			v.fail("registry.listen", "is only for type embedded; remove it")
 		}
 	case "embedded":
-		host, port, err := net.SplitHostPort(r.Listen)
+		host, port, err := net.SplitHostPort(registry.Listen)
 		if err == nil {
-			err = bindable(host, port)
+			err = checkBindable(host, port)
 		}
 		if err != nil {
-			v.fail("registry.listen", "%q is not a valid address; write HOST:PORT, such as 127.0.0.1:5000", r.Listen)
+			v.fail("registry.listen", "%q is not a valid address; write HOST:PORT, such as 127.0.0.1:5000", registry.Listen)
 		}
-		if r.URL != "" {
+		if registry.URL != "" {
 			v.fail("registry.url", "is not for type embedded; remove it")
 		}
 	case "none":
-		if r.URL != "" || r.Listen != "" {
+		if registry.URL != "" || registry.Listen != "" {
 			v.fail("registry.type", "is none, which means that this site has no registry; remove url and listen, or set another type")
 		}
-		if r.Shared != "" {
+		if registry.Shared != "" {
 			v.fail("registry.shared", "is only for sites with a registry, and this site is a witness; remove it")
 		}
 	default:
-		v.fail("registry.type", "%q is not one of harbor, oci, embedded, none", r.Type)
+		v.fail("registry.type", "%q is not one of harbor, oci, embedded, none", registry.Type)
 	}
 	c.validateTokenService(v)
 	c.validateRenames(v)
 	c.validateProjects(v)
 	c.validateGC(v)
-	c.validateAccess(v)
-	if (r.Username == "") != (r.PasswordFile == "") {
+	c.validateRegistryAccess(v)
+	if (registry.Username == "") != (registry.PasswordFile == "") {
 		v.fail("registry.username", "must be set together with registry.passwordFile; set both, or neither to use ~/.docker/config.json")
 	}
-	if r.Repositories != "" && (!c.Headquarters() || r.Type == "none") {
+	if registry.Repositories != "" && (!c.Headquarters() || registry.Type == "none") {
 		v.fail("registry.repositories", "is only for registries at headquarters; remove it")
 	}
-	for _, repo := range r.Repositories.List() {
+	for _, repo := range registry.Repositories.List() {
 		if !repositoryName.MatchString(repo) {
 			v.fail("registry.repositories", "%q is not a valid repository name; write names such as team/app, without a host, tag or pattern", repo)
 		}
 	}
 }
 
-// validateAccess checks who may use the embedded registry, and with which certificate it is served.
-func (c *Config) validateAccess(v *validator) {
+// validateRegistryAccess checks who may use the embedded registry, and with which certificate it is served.
+func (c *Config) validateRegistryAccess(v *validator) {
 	r := c.Registry
 	if r.Type != "embedded" {
 		for _, key := range []string{"tls", "auth"} {
@@ -342,7 +342,7 @@ func (c *Config) validatePolicy(v *validator) {
 	if d := c.Holds.Duration; d < time.Minute || d > 365*24*time.Hour {
 		v.fail("holds.duration", "is %s; write a duration from 1m to 8760h, such as 168h", d)
 	}
-	patterns := func(path string, list []string) {
+	checkPatterns := func(path string, list []string) {
 		if len(list) > maxPatterns {
 			v.fail(path, "has %d patterns; write at most %d", len(list), maxPatterns)
 			return
@@ -355,15 +355,15 @@ func (c *Config) validatePolicy(v *validator) {
 			}
 		}
 	}
-	patterns("publish.repositories", c.Publish.Repositories)
-	patterns("publish.exclude", c.Publish.Exclude)
+	checkPatterns("publish.repositories", c.Publish.Repositories)
+	checkPatterns("publish.exclude", c.Publish.Exclude)
 	for i, p := range c.Publish.Digests {
 		if err := pattern.Repositories.Check(p); err != nil {
 			v.failItem("publish.digests", i, "%v", err)
 		}
 	}
-	patterns("subscribe.repositories", c.Subscribe.Repositories)
-	patterns("subscribe.exclude", c.Subscribe.Exclude)
+	checkPatterns("subscribe.repositories", c.Subscribe.Repositories)
+	checkPatterns("subscribe.exclude", c.Subscribe.Exclude)
 	if !c.Headquarters() && lineOf(v.doc, []string{"publish"}) > 0 {
 		v.fail("publish", "is only for headquarters; remove it")
 	}
