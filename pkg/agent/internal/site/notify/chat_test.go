@@ -138,7 +138,7 @@ func TestChats_Refused(t *testing.T) {
 		sent := make(chan string, 10)
 		n := &notifier{
 			target: config.Notify{URL: "http://chat", Format: "wecom"}, readSecret: func() (string, error) { return "", nil }, Logger: slog.New(slog.DiscardHandler),
-			wake: make(chan struct{}, 1), Count: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "n"}, []string{"outcome"}),
+			wake: make(chan struct{}, 1), Outcomes: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "n"}, []string{"outcome"}),
 			Client: &http.Client{Transport: roundTrip(func(r *http.Request) (*http.Response, error) {
 				body, _ := io.ReadAll(r.Body)
 				answer := `{"errcode":0}`
@@ -172,7 +172,7 @@ func converse(t *testing.T, format string, messages int, answer func(number int,
 	n := &notifier{
 		target: config.Notify{URL: "http://chat", Format: format}, readSecret: func() (string, error) { return "", nil },
 		Logger: slog.New(slog.DiscardHandler), wake: make(chan struct{}, 1),
-		Count: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "n"}, []string{"outcome"}),
+		Outcomes: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "n"}, []string{"outcome"}),
 		Client: &http.Client{Transport: roundTrip(func(r *http.Request) (*http.Response, error) {
 			text, _ := io.ReadAll(r.Body)
 			number, _ := strconv.Atoi(strings.Split(string(text), "#")[1])

@@ -103,7 +103,7 @@ type notifier struct {
 	Client     *http.Client
 	Logger     *slog.Logger
 	// outcomes counts the notifications by outcome.
-	Count *prometheus.CounterVec
+	Outcomes *prometheus.CounterVec
 
 	// writeStored stores the notices that the next leader would not send again. See stored_queue.go.
 	writeStored func([]storedNotice) error
@@ -136,12 +136,12 @@ func newNotifiers(environment *env.Env, targets []config.Notify, logger *slog.Lo
 	var notifiers []*notifier
 	for _, target := range targets {
 		notifiers = append(notifiers, &notifier{
-			target: target,
-			env:    environment,
-			Client: newClient(environment),
-			Logger: logger,
-			Count:  count,
-			wake:   make(chan struct{}, 1),
+			target:   target,
+			env:      environment,
+			Client:   newClient(environment),
+			Logger:   logger,
+			Outcomes: count,
+			wake:     make(chan struct{}, 1),
 			readSecret: func() (string, error) {
 				if target.SecretFile == "" {
 					return "", nil
@@ -203,7 +203,7 @@ func (n *notifier) add(list ...notice) {
 
 	if excess := len(n.queue) - maxNotices; excess > 0 {
 		n.queue = n.queue[excess:]
-		n.Count.WithLabelValues("dropped").Add(float64(excess))
+		n.Outcomes.WithLabelValues("dropped").Add(float64(excess))
 	}
 	if mustStore {
 		n.storeQueue()
@@ -239,7 +239,7 @@ func (n *notifier) removeFirst(id string) {
 
 // drop gives up the first notice of the queue, and logs the reason.
 func (n *notifier) drop(id string, reason error) {
-	n.Count.WithLabelValues("dropped").Inc()
+	n.Outcomes.WithLabelValues("dropped").Inc()
 	n.Logger.Warn("dropped a notification that could not be sent", "address", loggableAddress(n.target), "id", id, "error", reason)
 	n.removeFirst(id)
 }
@@ -289,7 +289,7 @@ func (n *notifier) Run(ctx context.Context) {
 		if n.isTooOld(oldest) {
 			n.drop(oldest.event.ID, err)
 		} else {
-			n.Count.WithLabelValues("again").Inc()
+			n.Outcomes.WithLabelValues("again").Inc()
 			n.Logger.Info("failed to send a notification", "address", loggableAddress(n.target), "id", oldest.event.ID, "error", err, "retry_in", pause)
 		}
 		if !wait.Sleep(ctx, pause) {
@@ -317,7 +317,7 @@ func (n *notifier) sendOneOf(ctx context.Context, list []notice) error {
 		for i, reason := range refused {
 			n.drop(list[i].event.ID, reason)
 		}
-		n.Count.WithLabelValues("sent").Inc()
+		n.Outcomes.WithLabelValues("sent").Inc()
 		n.removeFirst(item.event.ID)
 		return nil
 	}

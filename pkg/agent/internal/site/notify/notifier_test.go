@@ -89,7 +89,7 @@ func TestNotifier_Away(t *testing.T) {
 		var mu sync.Mutex
 		n := &notifier{
 			target: config.Notify{URL: "http://away"}, readSecret: func() (string, error) { return "key", nil }, Logger: slog.New(slog.DiscardHandler), wake: make(chan struct{}, 1),
-			Count: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "n"}, []string{"outcome"}),
+			Outcomes: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "n"}, []string{"outcome"}),
 			Client: &http.Client{Transport: roundTrip(func(r *http.Request) (*http.Response, error) {
 				mu.Lock()
 				defer mu.Unlock()
@@ -144,7 +144,7 @@ func TestNotifier_AddressInFile(t *testing.T) {
 		n := &notifier{
 			target: config.Notify{URLFile: file, Format: "slack"}, readSecret: func() (string, error) { return "", nil },
 			Logger: slog.New(slog.NewTextHandler(log, nil)), wake: make(chan struct{}, 1),
-			Count: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "n"}, []string{"outcome"}),
+			Outcomes: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "n"}, []string{"outcome"}),
 			Client: &http.Client{Transport: roundTrip(func(r *http.Request) (*http.Response, error) {
 				sent <- r.URL.String()
 				return &http.Response{StatusCode: 200, Body: http.NoBody}, nil

@@ -47,7 +47,7 @@ func TestNotifier_KeepsForAChat(t *testing.T) {
 			n := &notifier{
 				target: config.Notify{URL: "http://chat", Format: "slack"}, readSecret: func() (string, error) { return "", nil },
 				Logger: slog.New(slog.DiscardHandler), wake: make(chan struct{}, 1),
-				Count: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "n"}, []string{"outcome"}),
+				Outcomes: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "n"}, []string{"outcome"}),
 				Client: &http.Client{Transport: roundTrip(func(*http.Request) (*http.Response, error) {
 					if tc.away {
 						return nil, io.ErrUnexpectedEOF
