@@ -27,13 +27,17 @@ import (
 	"github.com/fanout-io/fanout/pkg/reconcile"
 )
 
-// lookInterval is the time between two requests to a registry that is about to show a push.
+// This file answers looks. A look is a read-only request with which a member of headquarters asks whether a
+// registry has a push that is not published yet. It is sent as a PublishRequest with the field look.
+
+// lookInterval is the pause between two requests to a registry while a look waits for a push to appear.
 const lookInterval = 50 * time.Millisecond
 
-// unpublishedActions are the verdicts on a registry that shows something which the catalog doesn't have.
+// unpublishedActions are the verdicts which mean that the registry serves an image that the catalog does not
+// have.
 var unpublishedActions = []reconcile.Action{reconcile.Publish, reconcile.Conflict, reconcile.Report, reconcile.Foreign}
 
-// answerLook answers the question of another member.
+// answerLook answers a look from another member. A look with subjects asks for the referrers of an image.
 func (s *PublishHandlers) answerLook(ctx context.Context, req *adminv1.PublishRequest) (*adminv1.PublishResponse, error) {
 	if len(req.GetSubjects()) > 0 {
 		return s.lookForReferrers(ctx, req)
@@ -41,7 +45,9 @@ func (s *PublishHandlers) answerLook(ctx context.Context, req *adminv1.PublishRe
 	return s.Look(ctx, req.GetLook())
 }
 
-// Look returns what a publish of a ref would add to the catalog. It changes nothing.
+// Look returns what a publish of the named ref would add to the catalog from this site's registry. It changes
+// nothing. The response's field Found is promotion.FoundNothing, FoundNew, or FoundKept for a push that can't
+// be published.
 func (s *PublishHandlers) Look(ctx context.Context, name string) (*adminv1.PublishResponse, error) {
 	ref, err := overview.ParseRef(name)
 	if err != nil {
@@ -50,6 +56,7 @@ func (s *PublishHandlers) Look(ctx context.Context, name string) (*adminv1.Publi
 	if catalog.PinnedDigest(ref.Tag) != "" {
 		return s.lookForPin(ctx, ref)
 	}
+
 	resp := &adminv1.PublishResponse{Ref: ref.String(), Found: promotion.FoundNothing, Done: true}
 	if s.Registry == nil {
 		return resp, nil
@@ -57,6 +64,7 @@ func (s *PublishHandlers) Look(ctx context.Context, name string) (*adminv1.Publi
 	if err := s.Router.Sync(ctx); err != nil {
 		return nil, err
 	}
+
 	began := time.Now()
 	for {
 		digest, verdict, err := s.observeAndMerge(ctx, ref)
@@ -78,6 +86,8 @@ func (s *PublishHandlers) Look(ctx context.Context, name string) (*adminv1.Publi
 		if digest == "" || !slices.Contains(unpublishedActions, verdict.Action) {
 			return resp, nil
 		}
+
+		// There is an unpublished push. The message is the reason why it can't be published, if there is one.
 		resp.Digest = digest
 		resp.Message = s.whyRefused(ref, verdict)
 		if resp.GetMessage() == "" {
@@ -91,7 +101,8 @@ func (s *PublishHandlers) Look(ctx context.Context, name string) (*adminv1.Publi
 	}
 }
 
-// observeAndMerge returns what the registry shows under a ref, and what a publish would do about it.
+// observeAndMerge returns the digest that the registry serves under a ref, and the verdict of comparing it
+// with the catalog. The verdict is what a publish would do. The digest is empty if the registry lacks the tag.
 func (s *PublishHandlers) observeAndMerge(ctx context.Context, ref catalog.Ref) (string, reconcile.Verdict, error) {
 	_, rec := s.Desired.Record(ref)
 	stored, err := s.Refs.Stored(ref)
@@ -102,6 +113,7 @@ func (s *PublishHandlers) observeAndMerge(ctx context.Context, ref catalog.Ref) 
 	if err != nil {
 		return "", reconcile.Verdict{}, err
 	}
+
 	input, err := s.mergeInput(ctx, ref, rec, stored, digest)
 	if err != nil {
 		return "", reconcile.Verdict{}, err
@@ -110,7 +122,10 @@ func (s *PublishHandlers) observeAndMerge(ctx context.Context, ref catalog.Ref) 
 	if rec == nil {
 		input.Existing = false // the user names it
 	}
-	// This member's marker may have missed a restore of a shared registry. A worker would ask the same question.
+
+	// A shared registry may have been restored from a backup without this member's marker (the image that
+	// detects restores) revealing it. So check whether the registry still has the record's image, in the same
+	// cases in which a worker of the reconciler would check that.
 	facts := reconcile.Facts{Input: input, ByMember: s.Desired.SharesWith(rec.GetOrigin())}
 	if reconcile.Decide(facts).Question == reconcile.HasTarget {
 		hasTarget, err := reconciler.HasManifest(ctx, s.Registry, ref.Repository, catalog.TagDigest(rec))
@@ -122,7 +137,8 @@ func (s *PublishHandlers) observeAndMerge(ctx context.Context, ref catalog.Ref) 
 	return digest, reconcile.Merge(input), nil
 }
 
-// mergeInput returns what is known of a ref, with Harbor's push time if no webhook has come.
+// mergeInput returns the input for reconcile.Merge. If no notification has reported the time of the push, it
+// may ask Harbor for that time and build the input again.
 func (s *PublishHandlers) mergeInput(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, stored refs.Stored, observed string,
 ) (reconcile.Input, error) {
@@ -134,7 +150,8 @@ func (s *PublishHandlers) mergeInput(
 	return s.History.MergeInput(ref, rec, stored, observed), nil
 }
 
-// whyRefused returns why a publish of what the registry shows would be refused; empty if it would not.
+// whyRefused returns the reason why a publish of a ref with this verdict would be refused, or "" if it would
+// be accepted.
 func (s *PublishHandlers) whyRefused(ref catalog.Ref, verdict reconcile.Verdict) string {
 	if verdict.Action != reconcile.Publish {
 		return verdict.Reason
@@ -142,7 +159,8 @@ func (s *PublishHandlers) whyRefused(ref catalog.Ref, verdict reconcile.Verdict)
 	return s.Node.Catalog().WhyHeld(ref)
 }
 
-// addContent adds the content to what was found, or returns why it can't be published.
+// addContent adds the descriptor and the referrers of the image to resp. It returns the reason why the image
+// can't be published, or "" if it can.
 func (s *PublishHandlers) addContent(ctx context.Context, ref catalog.Ref, resp *adminv1.PublishResponse) string {
 	target, closure, err := s.Content.ReadToPublish(ctx, ref.Repository, resp.GetDigest())
 	if err != nil {
@@ -152,12 +170,13 @@ func (s *PublishHandlers) addContent(ctx context.Context, ref catalog.Ref, resp 
 	if err != nil {
 		return s.Explainer.Summarize(err)
 	}
+
 	resp.Target = target
 	resp.Referrers = referrers
 	return ""
 }
 
-// LookAt asks one member what its registry shows under a ref.
+// LookAt asks one member, which may be this one, for an unpublished push of a ref in its registry.
 func (s *PublishHandlers) LookAt(
 	ctx context.Context, site string, ref catalog.Ref, actor string,
 ) (*adminv1.PublishResponse, error) {
@@ -167,12 +186,13 @@ func (s *PublishHandlers) LookAt(
 	return s.Remote.LookUpAt(ctx, site, ref, actor)
 }
 
-// PublishAt asks one member to publish what its registry shows under a ref.
+// PublishAt asks one member, which may be this one, to publish the image that its registry serves under a ref.
 func (s *PublishHandlers) PublishAt(ctx context.Context, site string, ref catalog.Ref, actor string) error {
-	// The ref may come from a pattern.
+	// Check the caller's access to this repository, since the original request may have named only a pattern.
 	if err := guard.Allow(ctx, access.Action{Verb: access.Publish, Repositories: []string{ref.Repository}}); err != nil {
 		return err
 	}
+
 	if site == s.Config.Site {
 		_, err := s.PublishHere(s.Tracer.Join(ctx, peers.CallerTrace(ctx)), ref, "", actor)
 		return err

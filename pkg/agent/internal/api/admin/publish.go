@@ -37,7 +37,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/reconcile"
 )
 
-// PublishHandlers publish tags and pin digests.
+// PublishHandlers implement the call Publish, which publishes tags and pins digests. To publish is to record a
+// push to a registry of headquarters in the catalog, so that the image is sent to the other groups.
 type PublishHandlers struct {
 	*Base
 	Registry  *local.Registry // nil at a witness
@@ -58,7 +59,11 @@ type PublishHandlers struct {
 // errNothingNew means that this site's registry has no unpublished push of a ref.
 var errNothingNew = errors.New("nothing here that is not published")
 
-// Publish implements adminv1.AdminServiceServer.
+// Publish publishes the image that a registry of headquarters has under a ref, and streams the progress. If
+// the ref is a digest, it pins that image.
+//
+// The same call also serves three other kinds of requests, which have no ref: pinning a list of image IDs,
+// listing the images that existed before fanout, and looks from other members (see Look).
 func (s *PublishHandlers) Publish(
 	req *adminv1.PublishRequest, stream grpc.ServerStreamingServer[adminv1.PublishResponse],
 ) error {
@@ -70,6 +75,8 @@ func (s *PublishHandlers) Publish(
 	if err := waitgoal.Check(req.GetGoal()); err != nil {
 		return status.Error(codes.InvalidArgument, err.Error())
 	}
+
+	// Handle the requests that have no ref.
 	if s.Config.Headquarters() {
 		switch {
 		case len(req.GetImageIds()) > 0: // first, since the guard leaves the repositories of such a request to it
@@ -97,6 +104,7 @@ func (s *PublishHandlers) Publish(
 	if err := s.Router.Sync(ctx); err != nil {
 		return err // what is here may have been replaced long ago
 	}
+
 	want := wantedDigest(req)
 	if pinned := catalog.PinnedDigest(ref.Tag); pinned != "" {
 		if want != "" && want != pinned {
@@ -104,6 +112,7 @@ func (s *PublishHandlers) Publish(
 		}
 		return s.pin(req, ref, actor, stream)
 	}
+
 	if req.GetPinFor() != nil {
 		return status.Errorf(codes.InvalidArgument, "%s is a tag, and only a digest can be pinned for a time", ref)
 	}
@@ -117,7 +126,8 @@ func (s *PublishHandlers) Publish(
 	return s.retryWhileMemberSilent(ctx, ref, func(mayWait bool) error { return s.publishTag(req, ref, actor, mayWait, stream) })
 }
 
-// publishTag publishes the push of a tag, at the member whose registry has it.
+// publishTag makes one attempt to publish the push of a tag, at the member whose registry has it, and streams
+// the progress. mayWait is true if there is still time to wait for a member that is restarting.
 func (s *PublishHandlers) publishTag(
 	req *adminv1.PublishRequest, ref catalog.Ref, actor string, mayWait bool, stream grpc.ServerStreamingServer[adminv1.PublishResponse],
 ) error {
@@ -129,12 +139,17 @@ func (s *PublishHandlers) publishTag(
 		from, err := callPublishAt(site)
 		return route.Relay(from, err, stream.Send)
 	}
+
+	// If this member can't use its registry, but another member that shares it can, let that member publish.
 	if other, worksHere := s.otherReader(ctx); other != "" && !worksHere {
-		// The roster may be that of a leader that has just died, and name only that leader. Then this member tries it itself.
+		// The roster may come from a leader that has just died, and name only that leader. If the call fails,
+		// this member therefore tries to publish the tag itself.
 		if from, err := callPublishAt(other); err == nil {
 			return route.Relay(from, nil, stream.Send)
 		}
 	}
+
+	// The caller's push may be in the registry of another member.
 	ownErr := s.ownRegistryError(ctx)
 	if mayBePushedElsewhere(ctx, req) {
 		site, err := s.findPush(ctx, req, ref, actor, ownErr, mayWait)
@@ -148,6 +163,8 @@ func (s *PublishHandlers) publishTag(
 	if ownErr != nil {
 		return s.publishElsewhere(req, ref, actor, stream, errNothingNew)
 	}
+
+	// Publish from this member's registry. If it has no complete new push, ask the other members.
 	ctx = s.Tracer.Join(ctx, peers.CallerTrace(ctx))
 	rec, err := s.publishAfterScan(ctx, req, ref, actor, stream.Send)
 	if errors.Is(err, errNothingNew) || errors.As(err, new(*causes.IncompleteError)) {
@@ -159,15 +176,17 @@ func (s *PublishHandlers) publishTag(
 		}
 		return err
 	}
+
 	s.Tracer.LinkTrace(ctx, ref, rec)
 	return s.followPublish(ctx, req, ref, rec, stream)
 }
 
-// scanPoll is the time between two attempts to publish an image that Harbor is scanning.
+// scanPoll is the pause between two attempts to publish an image that Harbor is scanning.
 const scanPoll = 2 * time.Second
 
-// publishAfterScan is PublishHere for a request. One that waits also waits for Harbor's scan, since a pipeline publishes
-// right after its push. Any other refusal needs a person, and ends the request.
+// publishAfterScan calls PublishHere for a request. Harbor may refuse to serve an image until it has scanned
+// it, and a pipeline publishes right after its push. So a request with the option "wait" is retried until the
+// scan has ended. Any other refusal needs a person to act, and ends the request.
 func (s *PublishHandlers) publishAfterScan(
 	ctx context.Context, req *adminv1.PublishRequest, ref catalog.Ref, actor string,
 	send func(*adminv1.PublishResponse) error,
@@ -188,10 +207,12 @@ func (s *PublishHandlers) publishAfterScan(
 	}
 }
 
-// isPullRule reports whether an error of PublishHere says that the registry refuses to serve the image.
+// isPullRule reports whether an error of PublishHere means that a rule of the registry forbids pulling the
+// image.
 func isPullRule(err error) bool { return route.HasProblem(err, causes.IsPullRule) }
 
-// refToPublish returns the ref of a request, without the digest that it must have.
+// refToPublish returns the ref that a request names. For the form REPOSITORY:TAG@DIGEST, it validates the
+// digest and returns the ref without it.
 func refToPublish(req *adminv1.PublishRequest) (catalog.Ref, error) {
 	if req.GetExactRef() == "" {
 		return overview.ParseRef(req.GetRef())
@@ -203,14 +224,19 @@ func refToPublish(req *adminv1.PublishRequest) (catalog.Ref, error) {
 	return overview.ParseRef(name)
 }
 
-// wantedDigest returns the digest that the tag of a request must have. It is empty if any will do.
+// wantedDigest returns the digest that the tag of a request must have, or "" if the request accepts any
+// digest.
 func wantedDigest(req *adminv1.PublishRequest) string {
 	_, digest, _ := strings.Cut(req.GetExactRef(), "@")
 	return digest
 }
 
-// PublishHere publishes what this site's registry has, which must be the digest want unless that is empty. It returns
-// errNothingNew if that is published already.
+// PublishHere publishes the image that this site's registry has under a ref, and returns its record. If want
+// is not empty, the image must have that digest. If the image is already the one in the catalog, PublishHere
+// returns the existing record.
+//
+// It returns an error that matches errNothingNew if the registry lacks the tag, is behind the catalog, or has
+// another image than want.
 func (s *PublishHandlers) PublishHere(
 	ctx context.Context, ref catalog.Ref, want, actor string,
 ) (*catalogv1.Record, error) {
@@ -227,16 +253,18 @@ func (s *PublishHandlers) PublishHere(
 	return rec, s.Explainer.CallerError(ctx, ref, err)
 }
 
-// publishOnce makes one attempt. No worker may have the ref meanwhile: it could put what it delivers over what is
-// published here, and this site would take its own change for a later push.
+// publishOnce makes one attempt of PublishHere. It returns causes.ErrChanged if the attempt must be repeated.
 func (s *PublishHandlers) publishOnce(
 	ctx context.Context, ref catalog.Ref, want, actor string,
 ) (*catalogv1.Record, error) {
+	// Keep the reconciler's workers away from the ref. A worker could overwrite the tag with the image that it
+	// delivers, and this site would then treat its own change as a later push.
 	release, err := s.Queue.Reserve(ctx, ref)
 	if err != nil {
 		return nil, err
 	}
 	defer release()
+
 	observedAt := s.Env.Now()
 	observed, err := s.Registry.Observe(ctx, ref)
 	if errors.Is(err, registry.ErrProxyCache) {
@@ -248,6 +276,7 @@ func (s *PublishHandlers) publishOnce(
 	if s.Publisher.Announced.Expects(queue.KeyOf(ref), observed) {
 		return nil, causes.ErrChanged // the registry is about to show another push
 	}
+
 	_, rec := s.Desired.Record(ref)
 	if observed == "" {
 		return nil, errNothingNew
@@ -283,11 +312,15 @@ func (s *PublishHandlers) publishOnce(
 	if want != "" && want != observed {
 		return nil, &otherPushError{digest: observed}
 	}
+
+	// After a purge, the registry has the tag until the reconciler removes it. A publish would cancel the
+	// purge.
 	isPurged := catalog.Purges(rec, observed) || s.Node.Catalog().Purged(ref.Repository, observed)
-	if verdict.Action == reconcile.Remove && isPurged { // the tag is only not removed yet, and a publish would end the purge
+	if verdict.Action == reconcile.Remove && isPurged {
 		return nil, status.Errorf(codes.FailedPrecondition, "%s: %s was purged, which can't be undone: push another image",
 			ref, observed)
 	}
+
 	return s.Publisher.Publish(ctx, ref, observed, rec, actor, observedAt)
 }
 
@@ -297,13 +330,16 @@ type otherPushError struct{ digest string }
 func (e *otherPushError) Error() string { return "the registry has another push: " + e.digest }
 func (e *otherPushError) Unwrap() error { return errNothingNew }
 
-// publishElsewhere asks the other members, unless one of them has forwarded the call. here is why this site can't
-// publish the ref.
+// publishElsewhere handles a publish for which this site's registry has no usable push. localErr is the
+// reason. It asks the other members in turn, unless one of them has forwarded the call. If none of them has a
+// push but the ref is already published, it streams the progress of the existing record.
 func (s *PublishHandlers) publishElsewhere(
 	req *adminv1.PublishRequest, ref catalog.Ref, actor string,
 	stream grpc.ServerStreamingServer[adminv1.PublishResponse], localErr error,
 ) error {
 	ctx := stream.Context()
+
+	// Prepare the error for the case that no member has the push.
 	notFound := status.Errorf(codes.NotFound, "no registry of headquarters that answers has %s; push it first%s",
 		ref, overview.HostHint(ref))
 	if incomplete := new(causes.IncompleteError); errors.As(localErr, &incomplete) {
@@ -316,6 +352,7 @@ func (s *PublishHandlers) publishElsewhere(
 	if peers.Forwarded(ctx) {
 		return notFound
 	}
+
 	want := wantedDigest(req)
 	tooOldSite := ""
 	isExplained := errors.As(localErr, new(*causes.IncompleteError)) || errors.Is(localErr, registry.ErrProxyCache)
@@ -323,6 +360,9 @@ func (s *PublishHandlers) publishElsewhere(
 	if hasOtherPush {
 		notFound = overview.OtherDigest(ref, want, otherPush.digest)
 	}
+
+	// Ask the other members. silentSites starts with all sites whose registry has not been read, and each
+	// answer removes the sites that use the answering member's storage.
 	silentSites := s.Desired.OtherRegistries()
 	if s.Registry != nil && s.Checks.State().Err != nil {
 		silentSites = append(silentSites, s.Config.Site)
@@ -339,6 +379,8 @@ func (s *PublishHandlers) publishElsewhere(
 			silentSites = slices.DeleteFunc(silentSites, func(site string) bool { return s.Desired.Storage(site) == s.Desired.Storage(m.Site) })
 		}
 	}
+
+	// No member that answered has a push. The result depends on what the catalog already has.
 	record, current := s.Desired.Record(ref)
 	isLive := catalog.TagDigest(current) != "" && !catalog.Expired(record)
 	isPublished := isLive && (want == "" || want == catalog.TagDigest(current))

@@ -23,14 +23,25 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A pipeline signs an image, and then waits for it or promotes it. The signature may be in any registry of headquarters,
-// and its notification may be late or lost. So these commands ask each registry, and publish what they find.
+// This file finds and publishes the referrers of an image. Referrers are manifests that are attached to the
+// image, such as signatures and SBOMs. cosign can also store a signature under a tag that is derived from the
+// image's digest.
+//
+// A pipeline signs an image, and then waits for it or promotes it. The signature may be in any registry of
+// headquarters, and its notification may be late or lost. So "publish --wait" and "promote" ask each registry,
+// and publish what they find.
 
-// maxPushToSignatureDelay is how long after its push an image may be signed without the catalog knowing it. A sweep has found the
-// signature by then.
+// maxPushToSignatureDelay is how long after its push an image may have a signature that the catalog does not
+// know. After that time, a sweep (the regular comparison of a registry with the catalog) has found the
+// signature.
 const maxPushToSignatureDelay = time.Hour
 
-// referrerSearch publishes the referrers of one image, and its signatures that have tags.
+// referrerSearch finds and publishes the referrers and the signature tags of one image.
+//
+// It asks each master (each separate registry of headquarters) what is attached to a list of manifests, the
+// subjects. At first, the image is the only subject. Each answer can add subjects, such as the image's
+// platforms and the referrers themselves. The masters are asked again until each has examined all subjects, or
+// is left out.
 type referrerSearch struct {
 	handlers    *PublishHandlers
 	ref         catalog.Ref
@@ -49,14 +60,15 @@ type referrerSearch struct {
 	notes         []string                // what the caller must know
 }
 
-// master is a registry of headquarters in a search.
+// master is one registry of headquarters, with its progress in a search.
 type master struct {
 	members          []string // that use it
 	examinedSubjects []string // the subjects for which it has answered
 	isLeftOut        bool
 }
 
-// newReferrerSearch prepares a search for an image that a ref has or had.
+// newReferrerSearch prepares a search for the image with the given digest, to which ref points or once
+// pointed.
 func (s *PublishHandlers) newReferrerSearch(ref catalog.Ref, image, actor string, skipOffline bool) *referrerSearch {
 	r := &referrerSearch{
 		handlers:    s,
@@ -70,7 +82,9 @@ func (s *PublishHandlers) newReferrerSearch(ref catalog.Ref, image, actor string
 	if _, rec := s.Desired.Record(ref); catalog.TagDigest(rec) == image {
 		r.pushedAt = cmp.Or(rec.GetPushedAt(), rec.GetPublishedAt()).AsTime()
 	}
+
 	for _, members := range s.Desired.Registries() {
+		// If this member can read the registry itself, it need not ask the others that share it.
 		if slices.Contains(members, s.Config.Site) && s.Registry != nil && s.Checks.State().Err == nil {
 			members = []string{s.Config.Site}
 		}
@@ -79,8 +93,8 @@ func (s *PublishHandlers) newReferrerSearch(ref catalog.Ref, image, actor string
 	return r
 }
 
-// restartDeadline returns until when a search waits for a master that restarts. That leaves half of the caller's time for
-// the rest of the command.
+// restartDeadline returns the time until which a search waits for a master that is restarting. It leaves at
+// least half of the caller's remaining time for the rest of the command.
 func restartDeadline(ctx context.Context) time.Time {
 	limit := restartTimeout
 	if deadline, ok := ctx.Deadline(); ok {
@@ -89,7 +103,11 @@ func restartDeadline(ctx context.Context) time.Time {
 	return time.Now().Add(limit)
 }
 
-// run repeats the search until each master has answered or may be left out. It waits for a silent one until a time.
+// run asks the masters in rounds, until each has answered for all subjects or is left out. It publishes the
+// results after each round.
+//
+// It waits for a silent master until the time waitUntil, and then returns a silentMasterError. It can be
+// called again after that error, and continues where it stopped.
 func (r *referrerSearch) run(ctx context.Context, waitUntil time.Time) error {
 	for {
 		pending := slices.DeleteFunc(slices.Clone(r.masters), r.isDone)
@@ -120,6 +138,7 @@ func (r *referrerSearch) run(ctx context.Context, waitUntil time.Time) error {
 				silent = l
 			}
 		}
+
 		if err := r.addToRecord(ctx, r.ref); err != nil {
 			return err
 		}
@@ -134,13 +153,14 @@ func (r *referrerSearch) run(ctx context.Context, waitUntil time.Time) error {
 	}
 }
 
-// isDone reports whether a master need not be asked again. One that lacks the image learns of its platforms only from the
-// answer of another one.
+// isDone reports whether a master need not be asked again, because it is left out or has examined all
+// subjects. One answer may not be enough: a master that lacks the image learns the digests of its platforms
+// only from the answer of another master.
 func (r *referrerSearch) isDone(m *master) bool {
 	return m.isLeftOut || len(unionDigests(m.examinedSubjects, r.subjects)) == len(m.examinedSubjects)
 }
 
-// askAll asks some masters at the same time, and returns their answers in the same order.
+// askAll asks the given masters concurrently, and returns their answers in the same order.
 func (r *referrerSearch) askAll(ctx context.Context, masters []*master) []*remote.Lookup {
 	looks := make([]*remote.Lookup, len(masters))
 	var wg sync.WaitGroup
@@ -151,7 +171,8 @@ func (r *referrerSearch) askAll(ctx context.Context, masters []*master) []*remot
 	return looks
 }
 
-// askAny returns the first answer of the members that use one registry, or else an error of one of them.
+// askAny asks the members of one registry concurrently, and returns the first successful answer. If all fail,
+// it returns one of the failures, and prefers any other error to errTooOld.
 func (r *referrerSearch) askAny(ctx context.Context, members []string) (failed *remote.Lookup) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -165,6 +186,7 @@ func (r *referrerSearch) askAny(ctx context.Context, members []string) (failed *
 			looks <- &remote.Lookup{Site: site, Answer: answer, Err: err}
 		})
 	}
+
 	for range members {
 		l := <-looks
 		if l.Err == nil {
@@ -177,14 +199,17 @@ func (r *referrerSearch) askAny(ctx context.Context, members []string) (failed *
 	return failed
 }
 
+// errTooOld means that a member's agent is too old to answer a request for referrers.
 var errTooOld = status.Error(codes.Unimplemented, "its agent has an older version")
 
-// ask asks one member. A large image takes its time, so the call ends early only if the member turns out to be down.
+// ask asks one member what its registry has attached to the subjects. The call has no timeout of its own,
+// since a large image takes a long time. It is canceled early only if the member turns out to be down.
 func (r *referrerSearch) ask(ctx context.Context, site string) (answer *adminv1.PublishResponse, err error) {
 	s := r.handlers
 	if s.Remote.IsUnreadable(site) {
 		return nil, remote.ErrDown
 	}
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go func() {
@@ -210,7 +235,8 @@ func (r *referrerSearch) ask(ctx context.Context, site string) (answer *adminv1.
 	return answer, err
 }
 
-// processAnswer publishes the signature tags in the answer of a master, and keeps its referrers.
+// processAnswer publishes the signature tags in the answer of the master m, and adds its referrers and
+// subjects to the search.
 func (r *referrerSearch) processAnswer(ctx context.Context, m *master, look *remote.Lookup) error {
 	for _, tag := range look.Answer.GetSignatureTags() {
 		err := r.handlers.PublishAt(ctx, look.Site, catalog.Ref{Repository: r.ref.Repository, Tag: tag}, r.actor)
@@ -218,7 +244,8 @@ func (r *referrerSearch) processAnswer(ctx context.Context, m *master, look *rem
 		case err == nil, errors.Is(err, errNothingNew), status.Code(err) == codes.NotFound: // a worker may have been faster
 			r.publishedTags = append(r.publishedTags, tag)
 		case isPullRule(err) && !strings.HasSuffix(tag, ".sig"):
-			// Harbor's rules refuse attestations and SBOMs, which nobody scans or signs. That must not stop each release.
+			// Harbor's pull rules refuse attestations and SBOMs, because nobody scans or signs those. That
+			// must not block every release.
 			r.addNote(fmt.Sprintf("%s is left out at %s: %s", tag, look.Site, wording.Of(err)))
 		default:
 			return err
@@ -234,47 +261,57 @@ func (r *referrerSearch) processAnswer(ctx context.Context, m *master, look *rem
 	return nil
 }
 
+// addNote adds a note for the caller, unless the search already has it.
 func (r *referrerSearch) addNote(text string) {
 	if !slices.Contains(r.notes, text) {
 		r.notes = append(r.notes, text)
 	}
 }
 
-// mayLeaveOut reports whether the command continues without the answer of a master.
+// mayLeaveOut reports whether the search may continue without a master whose look has failed. mayWait is true
+// if there is still time to wait for that master.
 func (r *referrerSearch) mayLeaveOut(look *remote.Lookup, mayWait bool) bool {
 	s := r.handlers
 	if errors.Is(look.Err, errTooOld) || s.Desired.ProbablySharesWith(look.Site) {
 		return true
 	}
 
-	// A new leader needs longer to call a member unreachable than a promotion may wait.
+	// Any other master can be left out only if it is down. A new leader takes longer to declare a member
+	// unreachable than a promotion may wait, so an agent that is still silent after the wait also counts as
+	// down.
 	downSince, isDown := s.Remote.DownSince(look.Site)
 	hasStayedSilent := !mayWait && look.IsAgentSilent()
 	if !isDown && !hasStayedSilent {
 		return false
 	}
 
-	// A master that has failed before the push can't have the signature.
+	// A master that went down before the push can't have the signature.
 	if downSince.Before(r.pushedAt) {
 		return true
 	}
+
 	hasJustFailed := r.began.Sub(downSince) < maxPushToPublishDelay
 	if r.mayHaveOnlySignature(downSince, hasJustFailed) {
 		return false
 	}
+
+	// A master that has been down for a while is left out. A master that has just failed is left out only if
+	// the caller skips offline sites, and only after it has had time to restart.
 	isRestarting := mayWait && s.Env.Since(downSince) < restartTimeout
 	isSkipped := r.skipOffline && !isRestarting
 	return !hasJustFailed || isSkipped
 }
 
-// mayHaveOnlySignature reports whether an image without a known signature may have got one at a master that has been down
-// since some time. No flag skips such a master, since clusters would refuse the image.
+// mayHaveOnlySignature reports whether the image has no known signature, but may have been signed at a master
+// that has been down since downSince. No option skips such a master, because clusters would refuse the image
+// without its signature.
 func (r *referrerSearch) mayHaveOnlySignature(downSince time.Time, hasJustFailed bool) bool {
 	snap := r.handlers.Desired.Catalog()
 	record, _ := snap.Get(r.ref)
 	if len(r.referrers) > 0 || len(r.publishedTags) > 0 || isSigned(snap, record, r.image) {
 		return false
 	}
+
 	if hasJustFailed && len(r.masters) == 1 {
 		return true
 	}
@@ -282,14 +319,15 @@ func (r *referrerSearch) mayHaveOnlySignature(downSince time.Time, hasJustFailed
 	return mayBeUnreported && isRepositorySigned(snap, r.ref.Repository)
 }
 
-// isSigned reports whether the catalog has a referrer or a signature tag for one of a record's images.
+// isSigned reports whether the catalog has a referrer or a signature tag for image, which is the digest of one
+// of the record's images.
 func isSigned(snap *catalog.Snapshot, record *catalogv1.Record, image string) bool {
 	hasReferrers := func(t catalog.Target) bool { return t.Descriptor.GetDigest() == image && len(t.Referrers) > 0 }
 	return slices.ContainsFunc(catalog.Content(record), hasReferrers) || len(snap.SignaturesOf(record, image, nil)) > 0
 }
 
-// isRepositorySigned reports whether one of the images that a repository has got last is signed. The very last may be that of
-// another pipeline, which has yet to sign it.
+// isRepositorySigned reports whether any of the most recent images of a repository is signed. The very last
+// image alone would not be enough, since it may belong to another pipeline that has not signed it yet.
 func isRepositorySigned(snap *catalog.Snapshot, repo string) bool {
 	const recentImages = 10
 	newestFirst := func(a, b *catalogv1.Record) int { return cmp.Compare(b.GetRevision(), a.GetRevision()) }
@@ -299,7 +337,8 @@ func isRepositorySigned(snap *catalog.Snapshot, repo string) bool {
 	})
 }
 
-// addToRecord adds the referrers that were found to the record of a ref, if headquarters shows the image under it.
+// addToRecord adds the referrers that were found to the record of ref, as far as they fit. It changes nothing
+// if the ref points to another image at headquarters, or has expired.
 func (r *referrerSearch) addToRecord(ctx context.Context, ref catalog.Ref) error {
 	s := r.handlers
 	_, err := reconciler.WhileChanged(ctx, s.Env, s.Node.DiskTrouble, func() (struct{}, error) {
@@ -317,7 +356,7 @@ func (r *referrerSearch) addToRecord(ctx context.Context, ref catalog.Ref) error
 	return s.Explainer.CallerError(ctx, ref, err)
 }
 
-// withoutDescriptors returns the descriptors of a list that another one lacks.
+// withoutDescriptors returns the descriptors in list whose digests do not occur in known.
 func withoutDescriptors(list, known []*catalogv1.Descriptor) []*catalogv1.Descriptor {
 	digests := digestsOf(known)
 	return slices.DeleteFunc(slices.Clone(list), func(d *catalogv1.Descriptor) bool { return slices.Contains(digests, d.GetDigest()) })
@@ -343,7 +382,8 @@ func (e *silentMasterError) Error() string {
 	return fmt.Sprintf("%s can't say whether it has signatures of %s: %s; %s", e.look.Site, e.ref, wording.Of(e.look.Err), fix)
 }
 
-// GRPCStatus makes the error final. Callers would try another member after codes.Unavailable.
+// GRPCStatus returns a status that makes the error final. After codes.Unavailable, callers would try another
+// member.
 func (e *silentMasterError) GRPCStatus() *status.Status {
 	return status.New(codes.FailedPrecondition, e.Error())
 }
