@@ -74,10 +74,14 @@ func (s *PublishHandlers) Look(ctx context.Context, name string) (*adminv1.Publi
 		if err != nil {
 			return nil, status.Errorf(codes.Unavailable, "its registry can't be read: %s", s.Explainer.Summarize(err))
 		}
+
+		// Observe again while the result is about to change. A conflict may be resolved by the notification of
+		// the push, which orders it against the other push and may still be on its way. And a push that was just
+		// announced may not be visible in the registry yet.
 		key := queue.KeyOf(ref)
-		// The notification of a push orders it against another; it may be on its way.
 		awaitsNotification := verdict.Action == reconcile.Conflict && time.Since(began) < history.NotificationDelay
-		if (awaitsNotification || s.Publisher.Announced.Expects(key, digest)) && wait.Sleep(ctx, lookInterval) {
+		shouldRetry := awaitsNotification || s.Publisher.Announced.Expects(key, digest)
+		if shouldRetry && wait.Sleep(ctx, lookInterval) {
 			continue
 		}
 		if ctx.Err() != nil {
@@ -120,7 +124,7 @@ func (s *PublishHandlers) observeAndMerge(ctx context.Context, ref catalog.Ref) 
 	}
 	input.Distrusted = s.History.Distrusted(ref, stored, digest)
 	if rec == nil {
-		input.Existing = false // the user names it
+		input.Existing = false // The user has named the tag, so it counts even if it is older than fanout.
 	}
 
 	// A shared registry may have been restored from a backup without this member's marker (the image that

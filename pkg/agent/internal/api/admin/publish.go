@@ -41,17 +41,24 @@ import (
 // push to a registry of headquarters in the catalog, so that the image is sent to the other groups.
 type PublishHandlers struct {
 	*Base
-	Registry  *local.Registry // nil at a witness
-	Checks    *local.Checks
-	Desired   *desired.View
-	Refs      *refs.Table
-	Queue     *queue.Queue
-	Content   *source.Local
-	Remote    *remote.Registries
-	History   *history.History
+	Groups *GroupHandlers
+
+	// These parts give access to the registries of headquarters.
+	Registry *local.Registry // Registry is nil at a witness, which has no registry.
+	Checks   *local.Checks
+	Content  *source.Local
+	Remote   *remote.Registries
+
+	// These parts have the desired and the known state of each ref.
+	Desired *desired.View
+	Refs    *refs.Table
+	History *history.History
+	Queue   *queue.Queue
+
+	// These parts change the catalog.
 	Pins      *pins.Pinner
 	Publisher *publish.Publisher
-	Groups    *GroupHandlers
+
 	Explainer *causes.Explainer
 	Tracer    telemetry.Tracer
 }
@@ -79,7 +86,9 @@ func (s *PublishHandlers) Publish(
 	// Handle the requests that have no ref.
 	if s.Config.Headquarters() {
 		switch {
-		case len(req.GetImageIds()) > 0: // first, since the guard leaves the repositories of such a request to it
+		case len(req.GetImageIds()) > 0:
+			// This case must come first. The guard does not check the repositories of a request with image IDs,
+			// and leaves that to the code that pins them.
 			if err := s.Router.Sync(ctx); err != nil {
 				return err
 			}
@@ -94,6 +103,9 @@ func (s *PublishHandlers) Publish(
 			return stream.Send(p)
 		}
 	}
+
+	// Requests for existing images or image IDs get here only outside headquarters. They are refused for that
+	// reason below, and not for their missing ref.
 	ref, err := refToPublish(req)
 	if err != nil && !req.GetExisting() && len(req.GetImageIds()) == 0 {
 		return err
@@ -101,8 +113,10 @@ func (s *PublishHandlers) Publish(
 	if err := s.requireHeadquarters("publish"); err != nil {
 		return err
 	}
+
+	// This member's catalog may be outdated, and contain a record that was replaced long ago.
 	if err := s.Router.Sync(ctx); err != nil {
-		return err // what is here may have been replaced long ago
+		return err
 	}
 
 	want := wantedDigest(req)
@@ -123,13 +137,17 @@ func (s *PublishHandlers) Publish(
 	if !desired.Publishable(settings.GetPublish(), ref) {
 		return overview.NotPublishable(ref)
 	}
-	return s.retryWhileMemberSilent(ctx, ref, func(mayWait bool) error { return s.publishTag(req, ref, actor, mayWait, stream) })
+
+	return s.retryWhileMemberSilent(ctx, ref, func(mayWait bool) error {
+		return s.publishTag(req, ref, actor, mayWait, stream)
+	})
 }
 
 // publishTag makes one attempt to publish the push of a tag, at the member whose registry has it, and streams
 // the progress. mayWait is true if there is still time to wait for a member that is restarting.
 func (s *PublishHandlers) publishTag(
-	req *adminv1.PublishRequest, ref catalog.Ref, actor string, mayWait bool, stream grpc.ServerStreamingServer[adminv1.PublishResponse],
+	req *adminv1.PublishRequest, ref catalog.Ref, actor string, mayWait bool,
+	stream grpc.ServerStreamingServer[adminv1.PublishResponse],
 ) error {
 	ctx := stream.Context()
 	callPublishAt := func(site string) (grpc.ServerStreamingClient[adminv1.PublishResponse], error) {
@@ -171,7 +189,8 @@ func (s *PublishHandlers) publishTag(
 		return s.publishElsewhere(req, ref, actor, stream, err)
 	}
 	if err != nil {
-		if other := s.fallbackReader(ctx); other != "" { // this member may have lost its way to the registry just now
+		// This member may have lost its connection to the registry just now.
+		if other := s.fallbackReader(ctx); other != "" {
 			return relayTo(other)
 		}
 		return err
@@ -196,8 +215,10 @@ func (s *PublishHandlers) publishAfterScan(
 		if !req.GetWait() || !isPullRule(err) || !s.Registry.AwaitsScan(ctx, ref, err) {
 			return rec, err
 		}
+
 		if first {
-			if err := send(&adminv1.PublishResponse{Ref: ref.String(), Message: "Harbor is scanning the image"}); err != nil {
+			notice := &adminv1.PublishResponse{Ref: ref.String(), Message: "Harbor is scanning the image"}
+			if err := send(notice); err != nil {
 				return nil, err
 			}
 		}
@@ -243,8 +264,8 @@ func (s *PublishHandlers) PublishHere(
 	if s.Registry == nil {
 		return nil, errNothingNew
 	}
-	rec, err := reconciler.WhileChanged(ctx, s.Env, s.Node.DiskTrouble, func() (*catalogv1.Record,
-		error) {
+
+	rec, err := reconciler.WhileChanged(ctx, s.Env, s.Node.DiskTrouble, func() (*catalogv1.Record, error) {
 		return s.publishOnce(ctx, ref, want, actor)
 	})
 	if errors.Is(err, errNothingNew) {
@@ -274,7 +295,7 @@ func (s *PublishHandlers) publishOnce(
 		return nil, err
 	}
 	if s.Publisher.Announced.Expects(queue.KeyOf(ref), observed) {
-		return nil, causes.ErrChanged // the registry is about to show another push
+		return nil, causes.ErrChanged // Another push is about to appear in the registry.
 	}
 
 	_, rec := s.Desired.Record(ref)
@@ -285,29 +306,41 @@ func (s *PublishHandlers) publishOnce(
 	if err != nil {
 		return nil, err
 	}
-	if done, err := s.Publisher.RecoverOverwritten(ctx, ref, rec, stored, observed); err != nil {
+
+	// If a delivery has overwritten an earlier push, that push must be published first.
+	recovered, err := s.Publisher.RecoverOverwritten(ctx, ref, rec, stored, observed)
+	if err != nil {
 		return nil, err
-	} else if done {
-		return nil, causes.ErrChanged // an earlier push was published first
 	}
-	if rec != nil && !rec.GetDeleted() && !catalog.Expired(rec) && rec.GetTarget().GetDigest() == observed {
+	if recovered {
+		return nil, causes.ErrChanged
+	}
+
+	isLive := rec != nil && !rec.GetDeleted() && !catalog.Expired(rec)
+	if isLive && rec.GetTarget().GetDigest() == observed {
+		// The registry's image is already published.
 		if want != "" && want != observed {
-			return nil, errNothingNew // another site may have the push
+			return nil, errNothingNew // Another site may have the wanted push.
 		}
 		return rec, s.Publisher.WithdrawLapses(ctx, ref)
 	}
+
+	// The registry differs from the catalog. The merge decides which of the two is newer.
 	input, err := s.mergeInput(ctx, ref, rec, stored, observed)
 	if err != nil {
 		return nil, err
 	}
 	verdict := reconcile.Merge(input)
+
+	// A conflict is reported only if it may concern the caller's own push.
 	mayBeCallersPush := want == "" && input.PublishMatch && !input.Existing
-	if verdict.Action == reconcile.Conflict && (want == observed || mayBeCallersPush) {
+	concernsCaller := want == observed || mayBeCallersPush
+	if verdict.Action == reconcile.Conflict && concernsCaller {
 		return nil, status.Errorf(codes.FailedPrecondition, "this push of %s is in conflict with another one at %s: %s; "+
 			"push it again, or see fanoutctl conflicts", ref, s.Config.Site, verdict.Reason)
 	}
 	if verdict.Action == reconcile.Deliver || verdict.Action == reconcile.Conflict {
-		return nil, errNothingNew // the catalog is newer; another site may have a push
+		return nil, errNothingNew // The catalog is newer than this registry. Another site may have a push.
 	}
 	if want != "" && want != observed {
 		return nil, &otherPushError{digest: observed}
@@ -324,8 +357,11 @@ func (s *PublishHandlers) publishOnce(
 	return s.Publisher.Publish(ctx, ref, observed, rec, actor, observedAt)
 }
 
-// otherPushError is errNothingNew for a registry whose unpublished push is not the one that the caller names.
-type otherPushError struct{ digest string }
+// otherPushError means that this site's registry has an unpublished push, but not with the digest that the caller
+// wants. It matches errNothingNew.
+type otherPushError struct {
+	digest string // the digest of the push in the registry
+}
 
 func (e *otherPushError) Error() string { return "the registry has another push: " + e.digest }
 func (e *otherPushError) Unwrap() error { return errNothingNew }
@@ -354,7 +390,6 @@ func (s *PublishHandlers) publishElsewhere(
 	}
 
 	want := wantedDigest(req)
-	tooOldSite := ""
 	isExplained := errors.As(localErr, new(*causes.IncompleteError)) || errors.Is(localErr, registry.ErrProxyCache)
 	otherPush, hasOtherPush := errors.AsType[*otherPushError](localErr)
 	if hasOtherPush {
@@ -367,23 +402,30 @@ func (s *PublishHandlers) publishElsewhere(
 	if s.Registry != nil && s.Checks.State().Err != nil {
 		silentSites = append(silentSites, s.Config.Site)
 	}
+	tooOldSite := ""
 	for _, m := range s.otherMembers() {
 		from, err := s.Router.Member(ctx, m.Addr).Publish(peers.OnBehalf(ctx, actor), req)
 		err = route.Relay(from, err, stream.Send)
-		if c := status.Code(err); c == codes.InvalidArgument && want != "" { // an older agent sees no ref
+
+		code := status.Code(err)
+		if code == codes.InvalidArgument && want != "" {
+			// An older agent does not know the field with the exact ref, so it finds no ref in the request.
 			tooOldSite = m.Site
-		} else if c != codes.NotFound && c != codes.Unavailable {
-			return err
+		} else if code != codes.NotFound && code != codes.Unavailable {
+			return err // The member has handled the request. err is nil if it has published the push.
 		}
-		if status.Code(err) != codes.Unavailable {
-			silentSites = slices.DeleteFunc(silentSites, func(site string) bool { return s.Desired.Storage(site) == s.Desired.Storage(m.Site) })
+		if code != codes.Unavailable {
+			silentSites = slices.DeleteFunc(silentSites, func(site string) bool {
+				return s.Desired.Storage(site) == s.Desired.Storage(m.Site)
+			})
 		}
 	}
 
 	// No member that answered has a push. The result depends on what the catalog already has.
 	record, current := s.Desired.Record(ref)
 	isLive := catalog.TagDigest(current) != "" && !catalog.Expired(record)
-	isPublished := isLive && (want == "" || want == catalog.TagDigest(current))
+	hasWantedDigest := want == "" || want == catalog.TagDigest(current)
+	isPublished := isLive && hasWantedDigest
 	switch {
 	case !isPublished && !isExplained && len(silentSites) > 0:
 		return &silentMemberError{site: silentSites[0], finalErr: pushNotFoundError(ref, silentSites[0], isLive)}
