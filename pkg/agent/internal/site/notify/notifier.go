@@ -93,8 +93,8 @@ func (n *notifier) isTooOld(item notice) bool {
 	return time.Since(item.queuedAt) > StepAge
 }
 
-// notifier sends notices to one target, in order: a notice waits until the target has accepted the one before
-// it, or until that one is too old. It is safe for concurrent use.
+// notifier sends notices to one target, a chat or a web service, in order: a notice waits until the target has
+// accepted the notice before it, or until that notice is too old. It is safe for concurrent use.
 type notifier struct {
 	target config.Notify
 	env    *env.Env
@@ -102,7 +102,7 @@ type notifier struct {
 	readSecret func() (string, error)
 	Client     *http.Client
 	Logger     *slog.Logger
-	// outcomes counts the notifications by outcome.
+	// Outcomes counts the notifications by outcome.
 	Outcomes *prometheus.CounterVec
 
 	// writeStored stores the notices that the next leader would not send again. See stored_queue.go.
@@ -230,6 +230,7 @@ func (n *notifier) removeFirst(id string) {
 	if len(n.queue) == 0 || n.queue[0].event.ID != id {
 		return
 	}
+
 	wasStored := !n.isResent(n.queue[0])
 	n.queue = n.queue[1:]
 	if wasStored {
