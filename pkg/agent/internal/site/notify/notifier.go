@@ -121,7 +121,10 @@ type notifier struct {
 	wake chan struct{}
 }
 
-func newNotifiers(environment *env.Env, targets []config.Notify, logger *slog.Logger, metrics prometheus.Registerer) ([]*notifier, error) {
+// newNotifiers registers the counter of notifications, and returns a notifier for each target.
+func newNotifiers(
+	environment *env.Env, targets []config.Notify, logger *slog.Logger, metrics prometheus.Registerer,
+) ([]*notifier, error) {
 	count := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "fanout_notifications_total",
 		Help: "Notifications about rollouts and problems, by outcome: sent, again (to be retried), dropped.",
@@ -130,35 +133,39 @@ func newNotifiers(environment *env.Env, targets []config.Notify, logger *slog.Lo
 		return nil, err
 	}
 	for _, outcome := range []string{"sent", "again", "dropped"} {
-		count.WithLabelValues(outcome) // so that the first one is an increase from 0
+		count.WithLabelValues(outcome) // starts the series at 0, so that the first notification is an increase
 	}
 
 	var notifiers []*notifier
 	for _, target := range targets {
 		notifiers = append(notifiers, &notifier{
-			target:   target,
-			env:      environment,
-			Client:   newClient(environment),
-			Logger:   logger,
-			Outcomes: count,
-			wake:     make(chan struct{}, 1),
-			readSecret: func() (string, error) {
-				if target.SecretFile == "" {
-					return "", nil
-				}
-				b, err := files.ReadFile(target.SecretFile)
-				if err != nil {
-					return "", fmt.Errorf("reading notify.secretFile: %w", err)
-				}
-				secret := textfile.Value(b)
-				if secret == "" { // while it is being replaced
-					return "", fmt.Errorf("notify.secretFile is empty")
-				}
-				return secret, nil
-			},
+			target:     target,
+			env:        environment,
+			Client:     newClient(environment),
+			Logger:     logger,
+			Outcomes:   count,
+			wake:       make(chan struct{}, 1),
+			readSecret: func() (string, error) { return readSecretFile(target.SecretFile) },
 		})
 	}
 	return notifiers, nil
+}
+
+// readSecretFile returns the secret in a file, or "" if path is empty.
+func readSecretFile(path string) (string, error) {
+	if path == "" {
+		return "", nil
+	}
+
+	content, err := files.ReadFile(path)
+	if err != nil {
+		return "", fmt.Errorf("reading notify.secretFile: %w", err)
+	}
+	secret := textfile.Value(content)
+	if secret == "" { // this happens while the file is being replaced
+		return "", fmt.Errorf("notify.secretFile is empty")
+	}
+	return secret, nil
 }
 
 // newClient returns an HTTP client that refuses redirects that change the scheme or drop the body. It keeps no
@@ -175,7 +182,8 @@ func newClient(e *env.Env) *http.Client {
 			case req.URL.Scheme != via[0].URL.Scheme:
 				return fmt.Errorf("redirected from %s to %s", via[0].URL.Scheme, req.URL.Scheme)
 			case req.Method != http.MethodPost:
-				return fmt.Errorf("status %d: the address redirects to a page, which would not get the message", req.Response.StatusCode)
+				return fmt.Errorf("status %d: the address redirects to a page, which would not get the message",
+					req.Response.StatusCode)
 			case len(via) > maxRedirects:
 				return fmt.Errorf("more than %d redirects", maxRedirects)
 			}
@@ -192,8 +200,9 @@ func (n *notifier) add(list ...notice) {
 
 	mustStore := false
 	for _, item := range list {
-		waitsAlready := slices.ContainsFunc(n.queue, func(y notice) bool { return y.event.ID == item.event.ID })
-		if waitsAlready || n.isChat() && item.message == "" {
+		isQueued := slices.ContainsFunc(n.queue, func(queued notice) bool { return queued.event.ID == item.event.ID })
+		lacksMessage := n.isChat() && item.message == ""
+		if isQueued || lacksMessage {
 			continue
 		}
 		item.queuedAt = time.Now()
@@ -241,13 +250,16 @@ func (n *notifier) removeFirst(id string) {
 // drop gives up the first notice of the queue, and logs the reason.
 func (n *notifier) drop(id string, reason error) {
 	n.Outcomes.WithLabelValues("dropped").Inc()
-	n.Logger.Warn("dropped a notification that could not be sent", "address", loggableAddress(n.target), "id", id, "error", reason)
+	n.Logger.Warn("dropped a notification that could not be sent",
+		"address", loggableAddress(n.target), "id", id, "error", reason)
 	n.removeFirst(id)
 }
 
 // Run sends the queued notices until ctx ends. After a failure it retries with a growing pause.
 func (n *notifier) Run(ctx context.Context) {
-	for failures, refusals := 0, 0; ; {
+	failures, refusals := 0, 0 // since the last success
+	for {
+		// If a chat keeps refusing the first message, try later ones, too. That shows whether its text is the cause.
 		limit := 1
 		if refusals >= maxRefusals {
 			limit += maxProbes
@@ -261,8 +273,10 @@ func (n *notifier) Run(ctx context.Context) {
 			}
 			continue
 		}
+
+		// An old problem is not even tried, since another leader may have reported its end.
 		oldest := next[0]
-		if oldest.isProblem && n.isTooOld(oldest) { // another leader may have reported its end
+		if oldest.isProblem && n.isTooOld(oldest) {
 			n.drop(oldest.event.ID, errors.New("it is too old"))
 			continue
 		}
@@ -291,7 +305,8 @@ func (n *notifier) Run(ctx context.Context) {
 			n.drop(oldest.event.ID, err)
 		} else {
 			n.Outcomes.WithLabelValues("again").Inc()
-			n.Logger.Info("failed to send a notification", "address", loggableAddress(n.target), "id", oldest.event.ID, "error", err, "retry_in", pause)
+			n.Logger.Info("failed to send a notification",
+				"address", loggableAddress(n.target), "id", oldest.event.ID, "error", err, "retry_in", pause)
 		}
 		if !wait.Sleep(ctx, pause) {
 			return
@@ -333,7 +348,9 @@ func (n *notifier) sendPaced(ctx context.Context, next notice) error {
 	}
 
 	if len(n.requestTimes) == limit {
-		if !wait.Sleep(ctx, time.Until(n.requestTimes[0].Add(time.Minute+time.Second))) {
+		// Wait until the oldest request is more than a minute old.
+		allowedAt := n.requestTimes[0].Add(time.Minute + time.Second)
+		if !wait.Sleep(ctx, time.Until(allowedAt)) {
 			return ctx.Err()
 		}
 		n.requestTimes = n.requestTimes[1:]
@@ -360,8 +377,10 @@ func (n *notifier) send(ctx context.Context, next notice) error {
 	var content any = next.event
 	if c, isChat := chats[n.target.Format]; isChat {
 		now := n.env.Now()
-		if time.Since(next.queuedAt) > lateAfter { // a new root may have sent later messages meanwhile
-			next.message += "\n" + Message{sentence.New("chat-delayed", "Delayed since %s", localTime(next.queuedAt))}.render(n.translations)
+		if time.Since(next.queuedAt) > lateAfter {
+			// A new leader may have sent later messages in the meantime, so show the time of this one.
+			delayed := Message{sentence.New("chat-delayed", "Delayed since %s", localTime(next.queuedAt))}
+			next.message += "\n" + delayed.render(n.translations)
 		}
 		content = c.body(next.message, secret, now)
 		contentType = "application/json; charset=UTF-8"
@@ -398,7 +417,8 @@ func (n *notifier) send(ctx context.Context, next notice) error {
 	switch {
 	case resp.StatusCode == http.StatusTooManyRequests:
 		return tooManyRequests(resp.Header)
-	case resp.StatusCode == http.StatusBadRequest && n.isChat(): // Slack and Teams refuse a message so
+	case resp.StatusCode == http.StatusBadRequest && n.isChat():
+		// Slack and Teams refuse a message with this status.
 		if err := check(answer); errors.Is(err, errBusy) {
 			return err
 		}

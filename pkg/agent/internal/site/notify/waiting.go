@@ -58,7 +58,8 @@ func (n *notifier) storeQueue() {
 	}
 
 	if err := n.writeStored(list); err != nil {
-		n.Logger.Warn("can't store the notifications that wait; a restart would lose them", "address", loggableAddress(n.target), "error", err)
+		n.Logger.Warn("can't store the notifications that wait; a restart would lose them",
+			"address", loggableAddress(n.target), "error", err)
 	}
 }
 
@@ -73,7 +74,12 @@ func (n *notifier) loadQueue(values Values) error {
 
 	for _, stored := range list {
 		event := cmp.Or(stored.Event, &Event{ID: stored.ID})
-		n.queue = append(n.queue, notice{event: *event, message: stored.Message, queuedAt: stored.Since, isProblem: stored.Problem})
+		n.queue = append(n.queue, notice{
+			event:     *event,
+			message:   stored.Message,
+			queuedAt:  stored.Since,
+			isProblem: stored.Problem,
+		})
 	}
 
 	n.writeStored = func(list []storedNotice) error { return values.WriteValue(key, list) }
