@@ -164,20 +164,7 @@ func (s *RolloutHandlers) startRollout(
 	}
 	planner.ReportRolledBack(items, unchanged, resp)
 
-	id := cmp.Or(req.GetRolloutId(), strings.ToLower(rand.Text()[:rolloutIDLength]))
-	start := &catalogv1.StartRollout{
-		Rollout: &catalogv1.Rollout{
-			Id:        id,
-			Items:     items,
-			Unchanged: unchanged,
-			Plan:      plan,
-			Release:   req.GetRelease(),
-		},
-		Supersede:       req.GetSupersede(),
-		Others:          req.GetOthers(),
-		DespiteRollback: req.GetDespiteRollback(),
-	}
-	start.Rollout.Urgent = req.GetUrgent() && s.Node.Catalog().Level() >= feature.Lifecycle
+	start := s.newStartChange(req, plan, items, unchanged)
 	if err := planner.ReportSuperseded(start, superseded, resp); err != nil {
 		return nil, err
 	}
@@ -192,6 +179,29 @@ func (s *RolloutHandlers) startRollout(
 		return resp, nil
 	}
 	return s.commitStart(ctx, req, start, resp, actor)
+}
+
+// newStartChange returns the catalog change that starts a rollout for a request. items are the images whose tags
+// will move, and unchanged are the requested images that are already in place.
+func (s *RolloutHandlers) newStartChange(
+	req *adminv1.StartRolloutRequest, plan *catalogv1.Plan, items, unchanged []*catalogv1.RolloutItem,
+) *catalogv1.StartRollout {
+	id := cmp.Or(req.GetRolloutId(), strings.ToLower(rand.Text()[:rolloutIDLength]))
+	start := &catalogv1.StartRollout{
+		Rollout: &catalogv1.Rollout{
+			Id:        id,
+			Items:     items,
+			Unchanged: unchanged,
+			Plan:      plan,
+			Release:   req.GetRelease(),
+		},
+		Supersede:       req.GetSupersede(),
+		Others:          req.GetOthers(),
+		DespiteRollback: req.GetDespiteRollback(),
+	}
+
+	start.Rollout.Urgent = req.GetUrgent() && s.Node.Catalog().Level() >= feature.Lifecycle
+	return start
 }
 
 // resolvePlanAndItems returns the plan and the images of a request, together with warnings for the user. If a
