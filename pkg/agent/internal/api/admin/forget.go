@@ -179,7 +179,7 @@ func isLastCanary(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, forgotten []s
 	canReplace := func(other *catalogv1.RolloutGroup) bool {
 		switch other.GetPhase() {
 		case catalog.GroupSkipped, catalog.GroupFailed, catalog.GroupSucceeded:
-			return false // The rollout is done with this group, and the release is still untested.
+			return false // This group is done, and has not tested the release.
 		}
 		remains := !slices.Contains(forgotten, other.GetGroup())
 		return remains && other.GetWave() <= g.GetWave() && catalog.IsCanary(r, other)

@@ -130,7 +130,10 @@ func (s *RolloutHandlers) checkNoLostRelease(r *catalogv1.Rollout) error {
 		rec, _ := snap.Get(ref)
 		currentDigest := catalog.TagDigest(rec)
 
-		wasReplacedBeforeRestore := r.GetSettled() && currentDigest != "" && currentDigest != digest && history.IsRestored(rec, currentDigest)
+		// A later release is known in three ways: the record has another image that was chosen before the
+		// restore, the record has candidates that nobody has decided on, or a site has a newer image.
+		hasOtherImage := currentDigest != "" && currentDigest != digest
+		wasReplacedBeforeRestore := r.GetSettled() && hasOtherImage && history.IsRestored(rec, currentDigest)
 		isNewerAtASite := history.IsRestored(rec, digest) && s.keepsOtherImage(rec)
 		if wasReplacedBeforeRestore || recovery.IsUndecided(rec) || isNewerAtASite {
 			return status.Errorf(codes.FailedPrecondition, "rollout %s is from the backup of headquarters, and %s has changed "+

@@ -45,26 +45,29 @@ const maxPushToSignatureDelay = time.Hour
 type referrerSearch struct {
 	handlers    *PublishHandlers
 	ref         catalog.Ref
-	image       string
+	image       string // the digest of the image
 	actor       string
-	skipOffline bool
+	skipOffline bool // whether the caller accepts that masters which are down are skipped
 	began       time.Time
-	pushedAt    time.Time // of the image; zero if the ref has another one
+
+	// pushedAt is when the image was pushed. It is zero if the ref now points to another image.
+	pushedAt time.Time
 
 	masters []*master
-	// subjects are the manifests to which something may be attached. The first one is the image.
+	// subjects are the digests of the manifests to which something may be attached. The first is the image.
 	subjects []string
 
-	referrers     []*catalogv1.Descriptor // all that were found, also those that the catalog had
-	publishedTags []string                // the tags of signatures
-	notes         []string                // what the caller must know
+	// These fields are the results of the search.
+	referrers     []*catalogv1.Descriptor // all referrers that were found, including those that the catalog had
+	publishedTags []string                // the signature tags that were published
+	notes         []string                // warnings for the caller
 }
 
 // master is one registry of headquarters, with its progress in a search.
 type master struct {
-	members          []string // that use it
-	examinedSubjects []string // the subjects for which it has answered
-	isLeftOut        bool
+	members          []string // the members that can be asked about the registry
+	examinedSubjects []string // the subjects that its last answer covered
+	isLeftOut        bool     // whether the search continues without its answer
 }
 
 // newReferrerSearch prepares a search for the image with the given digest, to which ref points or once
@@ -116,21 +119,24 @@ func (r *referrerSearch) run(ctx context.Context, waitUntil time.Time) error {
 		}
 
 		mayWait := time.Now().Before(waitUntil)
-		var silent *remote.Lookup
 		looks := r.askAll(ctx, pending)
 		for i, l := range looks {
 			if l.Err == nil {
 				l.Err = r.processAnswer(ctx, pending[i], l)
 			}
 		}
+
+		// A master that failed is left out, ends the search with an error, or is asked again in the next round.
+		var silent *remote.Lookup
 		for i, l := range looks {
 			switch {
 			case ctx.Err() != nil:
 				return ctx.Err()
-			case l.Err == nil:
+			case l.Err == nil: // The master has answered.
 			case r.mayLeaveOut(l, mayWait):
 				pending[i].isLeftOut = true
-				r.addNote(fmt.Sprintf("%s can't say whether it has more signatures of %s: %s", l.Site, r.ref, wording.Of(l.Err)))
+				r.addNote(fmt.Sprintf("%s can't say whether it has more signatures of %s: %s",
+					l.Site, r.ref, wording.Of(l.Err)))
 			case !l.IsSilent():
 				return status.Errorf(codes.FailedPrecondition, "the signatures of %s at %s can't be published: %s",
 					r.ref, l.Site, wording.Of(l.Err))
@@ -143,11 +149,18 @@ func (r *referrerSearch) run(ctx context.Context, waitUntil time.Time) error {
 			return err
 		}
 
-		switch {
-		case silent == nil:
-		case !mayWait:
-			return &silentMasterError{ref: r.ref, look: silent, skipOffline: r.skipOffline, hasOtherMaster: len(r.masters) > 1}
-		case !wait.Sleep(ctx, restartPoll):
+		if silent == nil {
+			continue
+		}
+		if !mayWait {
+			return &silentMasterError{
+				ref:            r.ref,
+				look:           silent,
+				skipOffline:    r.skipOffline,
+				hasOtherMaster: len(r.masters) > 1,
+			}
+		}
+		if !wait.Sleep(ctx, restartPoll) {
 			return ctx.Err()
 		}
 	}
@@ -226,10 +239,14 @@ func (r *referrerSearch) ask(ctx context.Context, site string) (answer *adminv1.
 	} else {
 		answer, err = s.Router.FirstPublishAnswer(ctx, site, r.actor, req)
 	}
-	switch {
-	case err != nil && ctx.Err() != nil:
+
+	if err != nil && ctx.Err() != nil {
 		return nil, context.Cause(ctx)
-	case status.Code(err) == codes.InvalidArgument, err == nil && len(answer.GetSubjects()) == 0:
+	}
+
+	// An older agent either rejects the request, or ignores its subjects and returns none.
+	ignoredSubjects := err == nil && len(answer.GetSubjects()) == 0
+	if status.Code(err) == codes.InvalidArgument || ignoredSubjects {
 		return nil, errTooOld
 	}
 	return answer, err
@@ -241,7 +258,8 @@ func (r *referrerSearch) processAnswer(ctx context.Context, m *master, look *rem
 	for _, tag := range look.Answer.GetSignatureTags() {
 		err := r.handlers.PublishAt(ctx, look.Site, catalog.Ref{Repository: r.ref.Repository, Tag: tag}, r.actor)
 		switch {
-		case err == nil, errors.Is(err, errNothingNew), status.Code(err) == codes.NotFound: // a worker may have been faster
+		case err == nil, errors.Is(err, errNothingNew), status.Code(err) == codes.NotFound:
+			// If there was nothing to publish, a worker of the reconciler may have published the tag first.
 			r.publishedTags = append(r.publishedTags, tag)
 		case isPullRule(err) && !strings.HasSuffix(tag, ".sig"):
 			// Harbor's pull rules refuse attestations and SBOMs, because nobody scans or signs those. That
@@ -350,8 +368,10 @@ func (r *referrerSearch) addToRecord(ctx context.Context, ref catalog.Ref) error
 		}
 		return struct{}{}, s.Publisher.AddReferrers(ctx, rec, missing, rec.GetOrigin(), r.actor)
 	})
+
+	// The caller reads the new revision from this member's catalog, so a follower must catch up first.
 	if err == nil && len(r.referrers) > 0 && !s.Node.IsRoot() {
-		err = s.Router.Sync(ctx) // the caller reads the new revision here
+		err = s.Router.Sync(ctx)
 	}
 	return s.Explainer.CallerError(ctx, ref, err)
 }
@@ -359,27 +379,30 @@ func (r *referrerSearch) addToRecord(ctx context.Context, ref catalog.Ref) error
 // withoutDescriptors returns the descriptors in list whose digests do not occur in known.
 func withoutDescriptors(list, known []*catalogv1.Descriptor) []*catalogv1.Descriptor {
 	digests := digestsOf(known)
-	return slices.DeleteFunc(slices.Clone(list), func(d *catalogv1.Descriptor) bool { return slices.Contains(digests, d.GetDigest()) })
+	return slices.DeleteFunc(slices.Clone(list), func(d *catalogv1.Descriptor) bool {
+		return slices.Contains(digests, d.GetDigest())
+	})
 }
 
 // silentMasterError means that a master which may have a signature has not answered in time.
 type silentMasterError struct {
 	ref            catalog.Ref
-	look           *remote.Lookup
+	look           *remote.Lookup // the failed request to the master
 	skipOffline    bool
 	hasOtherMaster bool
 }
 
 func (e *silentMasterError) Error() string {
 	fix := "try again when it answers"
-	switch {
-	case !e.hasOtherMaster:
-	case e.skipOffline:
-		fix += ", or sign the image again at another master"
-	default:
-		fix += ", or add --skip-offline if it is down"
+	if e.hasOtherMaster {
+		if e.skipOffline {
+			fix += ", or sign the image again at another master"
+		} else {
+			fix += ", or add --skip-offline if it is down"
+		}
 	}
-	return fmt.Sprintf("%s can't say whether it has signatures of %s: %s; %s", e.look.Site, e.ref, wording.Of(e.look.Err), fix)
+	return fmt.Sprintf("%s can't say whether it has signatures of %s: %s; %s",
+		e.look.Site, e.ref, wording.Of(e.look.Err), fix)
 }
 
 // GRPCStatus returns a status that makes the error final. After codes.Unavailable, callers would try another
