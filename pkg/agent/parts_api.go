@@ -174,7 +174,7 @@ func (a *Agent) newPlanner(publishing *admin.PublishHandlers) *promotion.Planner
 		Explainer: a.explainer,
 		// A promotion first publishes the pushed images. It does so through the handlers, because they check
 		// the rights of the caller.
-		Look:    publishing.LookAt,
+		Look:    publishing.LookUpAt,
 		Publish: publishing.PublishAt,
 	}
 }

@@ -54,7 +54,7 @@ func testProxyCacheIsNotRead(t *testing.T) {
 	if status.Code(refused) != codes.NotFound || !strings.Contains(refused.Error(), "upstream/app:1 is in a proxy-cache project") {
 		t.Errorf("publish: %v", refused)
 	}
-	if found, err := hq.admin.Look(t.Context(), "upstream/app:1"); err != nil || found.GetFound() != promotion.FoundNothing {
+	if found, err := hq.admin.LookUp(t.Context(), "upstream/app:1"); err != nil || found.GetFound() != promotion.FoundNothing {
 		t.Errorf("a promotion finds %v, %v", found, err)
 	}
 	for name, h := range map[string]*harbortest.Harbor{"the site": atSite, "headquarters": atHQ} {

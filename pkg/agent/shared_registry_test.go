@@ -266,7 +266,7 @@ func testOneHarborRestoredWhileMemberIsDown(t *testing.T) {
 		s.restartWith(g.URL, backup.URL)
 	}
 	c.waitReady()
-	if look, err := c.agent.admin.Look(t.Context(), ref); err != nil || look.GetFound() != "nothing" {
+	if look, err := c.agent.admin.LookUp(t.Context(), ref); err != nil || look.GetFound() != "nothing" {
 		t.Errorf("a promotion would take the image of the backup for a push: %v, %v", look, err)
 	}
 	writable()

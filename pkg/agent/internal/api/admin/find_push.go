@@ -68,15 +68,15 @@ func (s *PublishHandlers) ownRegistryError(ctx context.Context) error {
 func (s *PublishHandlers) findPush(
 	ctx context.Context, req *adminv1.PublishRequest, ref catalog.Ref, actor string, ownErr error, mayWait bool,
 ) (site string, err error) {
-	looks := s.Remote.LookUpAtAll(ctx, ref, actor)
-	if len(looks) == 0 {
+	lookups := s.Remote.LookUpAtAll(ctx, ref, actor)
+	if len(lookups) == 0 {
 		return "", nil
 	}
 
 	// Use another registry that reports a push. Normally a push in this member's registry is preferred, but
 	// not if the caller's intended registry is down.
 	intendedIsDown := req.GetFailover() || ownErr != nil
-	for _, l := range looks {
+	for _, l := range lookups {
 		found := l.Answer.GetFound()
 		switch {
 		case l.Err != nil, found == promotion.FoundNothing: // Try the next registry.
@@ -98,8 +98,8 @@ func (s *PublishHandlers) findPush(
 	isMovingTag := catalog.TagDigest(rec) != "" && !promotion.NeverMoved(rec)
 	acceptsPublished := req.GetGoal().GetSkipOffline() && promotion.NeverMoved(rec)
 	mayBeAtIntended := intendedIsDown && !acceptsPublished
-	mayBeAtOther := isMovingTag && slices.ContainsFunc(looks, s.hasJustFailed)
-	restartingIndex := slices.IndexFunc(looks, func(l *remote.Lookup) bool {
+	mayBeAtOther := isMovingTag && slices.ContainsFunc(lookups, s.hasJustFailed)
+	restartingIndex := slices.IndexFunc(lookups, func(l *remote.Lookup) bool {
 		// If a new tag was published after the member became silent, that is the caller's push. Any other tag
 		// may have been pushed again at the silent member.
 		isCallersPush := !isMovingTag && rec.GetPublishedAt().AsTime().After(s.Remote.UnreadSince(l.Site))
@@ -117,21 +117,21 @@ func (s *PublishHandlers) findPush(
 	}
 
 	if restartingIndex >= 0 {
-		return "", &silentMemberError{site: looks[restartingIndex].Site}
+		return "", &silentMemberError{site: lookups[restartingIndex].Site}
 	}
-	ownLook := &remote.Lookup{Site: s.Config.Site, Err: ownErr}
-	return "", s.ruleOutLostPush(ref, append(looks, ownLook))
+	ownLookup := &remote.Lookup{Site: s.Config.Site, Err: ownErr}
+	return "", s.ruleOutLostPush(ref, append(lookups, ownLookup))
 }
 
 // mayBeRestarting reports whether a member became silent so recently that it is worth waiting for its answer.
-func (s *PublishHandlers) mayBeRestarting(look *remote.Lookup) bool {
-	return look.IsSilent() && s.hasJustFailed(look) && s.Env.Since(s.Remote.UnreadSince(look.Site)) < restartTimeout
+func (s *PublishHandlers) mayBeRestarting(lookup *remote.Lookup) bool {
+	return lookup.IsSilent() && s.hasJustFailed(lookup) && s.Env.Since(s.Remote.UnreadSince(lookup.Site)) < restartTimeout
 }
 
 // preferOwnPush chooses between this member and other, a member that has a push of ref. It returns "" if this
 // member's registry also has a push of ref, and otherwise other.
 func (s *PublishHandlers) preferOwnPush(ctx context.Context, ref catalog.Ref, other string) string {
-	here, err := s.Look(ctx, ref.String())
+	here, err := s.LookUp(ctx, ref.String())
 	if err == nil && here.GetFound() != promotion.FoundNothing {
 		return ""
 	}
@@ -140,18 +140,18 @@ func (s *PublishHandlers) preferOwnPush(ctx context.Context, ref catalog.Ref, ot
 
 // hasJustFailed reports whether a look failed at a registry that became unreadable so recently that it may
 // still have received the caller's push.
-func (s *PublishHandlers) hasJustFailed(look *remote.Lookup) bool {
-	tooOldToLook := status.Code(look.Err) == codes.InvalidArgument
-	if look.Err == nil || tooOldToLook || s.Desired.ProbablySharesWith(look.Site) {
+func (s *PublishHandlers) hasJustFailed(lookup *remote.Lookup) bool {
+	isTooOld := status.Code(lookup.Err) == codes.InvalidArgument
+	if lookup.Err == nil || isTooOld || s.Desired.ProbablySharesWith(lookup.Site) {
 		return false
 	}
-	return s.Env.Since(s.Remote.UnreadSince(look.Site)) < maxPushToPublishDelay
+	return s.Env.Since(s.Remote.UnreadSince(lookup.Site)) < maxPushToPublishDelay
 }
 
 // hasPushHere reports whether this member's registry has an unpublished push of ref. A tag that the registry
 // had before fanout was installed does not count.
 func (s *PublishHandlers) hasPushHere(ctx context.Context, ref catalog.Ref) (bool, error) {
-	here, err := s.Look(ctx, ref.String())
+	here, err := s.LookUp(ctx, ref.String())
 	if err != nil {
 		return false, err
 	}
@@ -161,9 +161,9 @@ func (s *PublishHandlers) hasPushHere(ctx context.Context, ref catalog.Ref) (boo
 
 // ruleOutLostPush returns a silentMemberError if the caller's push may be in a registry that could not be
 // asked. looks must include a look for this member.
-func (s *PublishHandlers) ruleOutLostPush(ref catalog.Ref, looks []*remote.Lookup) error {
+func (s *PublishHandlers) ruleOutLostPush(ref catalog.Ref, lookups []*remote.Lookup) error {
 	answeredStorages := map[string]bool{}
-	for _, l := range looks {
+	for _, l := range lookups {
 		if l.Err == nil {
 			answeredStorages[s.Desired.Storage(l.Site)] = true
 		}
@@ -171,7 +171,7 @@ func (s *PublishHandlers) ruleOutLostPush(ref catalog.Ref, looks []*remote.Looku
 
 	_, rec := s.Desired.Record(ref)
 	originAnswers := answeredStorages[s.Desired.Storage(rec.GetOrigin())]
-	for _, l := range looks {
+	for _, l := range lookups {
 		if answeredStorages[s.Desired.Storage(l.Site)] {
 			continue
 		}
@@ -194,16 +194,16 @@ func (s *PublishHandlers) IsPushed(ctx context.Context, ref catalog.Ref) bool {
 	ctx, cancel := context.WithTimeout(ctx, 2*remote.LookupTimeout)
 	defer cancel()
 
-	looks := s.Remote.LookUpAtAll(ctx, ref, access.Local)
+	lookups := s.Remote.LookUpAtAll(ctx, ref, access.Local)
 	if s.Checks.State().Err == nil {
-		here, _ := s.Look(ctx, ref.String())
-		looks = append(looks, &remote.Lookup{Site: s.Config.Site, Answer: here})
+		here, _ := s.LookUp(ctx, ref.String())
+		lookups = append(lookups, &remote.Lookup{Site: s.Config.Site, Answer: here})
 	}
 
 	// The error is ignored, because the caller's own request fails anyway if there is no leader.
 	_ = s.Router.Sync(ctx)
 
-	return slices.ContainsFunc(looks, func(l *remote.Lookup) bool {
+	return slices.ContainsFunc(lookups, func(l *remote.Lookup) bool {
 		return l.Answer.GetDigest() != "" || l.Answer.GetTarget() != nil
 	})
 }

@@ -30,31 +30,31 @@ import (
 // This file answers looks. A look is a read-only request with which a member of headquarters asks whether a
 // registry has a push that is not published yet. It is sent as a PublishRequest with the field look.
 
-// lookInterval is the pause between two requests to a registry while a look waits for a push to appear.
-const lookInterval = 50 * time.Millisecond
+// lookupInterval is the pause between two requests to a registry while a look waits for a push to appear.
+const lookupInterval = 50 * time.Millisecond
 
 // unpublishedActions are the verdicts which mean that the registry serves an image that the catalog does not
 // have.
 var unpublishedActions = []reconcile.Action{reconcile.Publish, reconcile.Conflict, reconcile.Report, reconcile.Foreign}
 
-// answerLook answers a look from another member. A look with subjects asks for the referrers of an image.
-func (s *PublishHandlers) answerLook(ctx context.Context, req *adminv1.PublishRequest) (*adminv1.PublishResponse, error) {
+// answerLookup answers a look from another member. A look with subjects asks for the referrers of an image.
+func (s *PublishHandlers) answerLookup(ctx context.Context, req *adminv1.PublishRequest) (*adminv1.PublishResponse, error) {
 	if len(req.GetSubjects()) > 0 {
-		return s.lookForReferrers(ctx, req)
+		return s.lookUpReferrers(ctx, req)
 	}
-	return s.Look(ctx, req.GetLook())
+	return s.LookUp(ctx, req.GetLook())
 }
 
-// Look returns what a publish of the named ref would add to the catalog from this site's registry. It changes
+// LookUp returns what a publish of the named ref would add to the catalog from this site's registry. It changes
 // nothing. The response's field Found is promotion.FoundNothing, FoundNew, or FoundKept for a push that can't
 // be published.
-func (s *PublishHandlers) Look(ctx context.Context, name string) (*adminv1.PublishResponse, error) {
+func (s *PublishHandlers) LookUp(ctx context.Context, name string) (*adminv1.PublishResponse, error) {
 	ref, err := overview.ParseRef(name)
 	if err != nil {
 		return nil, err
 	}
 	if catalog.PinnedDigest(ref.Tag) != "" {
-		return s.lookForPin(ctx, ref)
+		return s.lookUpPin(ctx, ref)
 	}
 
 	resp := &adminv1.PublishResponse{Ref: ref.String(), Found: promotion.FoundNothing, Done: true}
@@ -81,7 +81,7 @@ func (s *PublishHandlers) Look(ctx context.Context, name string) (*adminv1.Publi
 		key := queue.KeyOf(ref)
 		awaitsNotification := verdict.Action == reconcile.Conflict && time.Since(began) < history.NotificationDelay
 		shouldRetry := awaitsNotification || s.Publisher.Announced.Expects(key, digest)
-		if shouldRetry && wait.Sleep(ctx, lookInterval) {
+		if shouldRetry && wait.Sleep(ctx, lookupInterval) {
 			continue
 		}
 		if ctx.Err() != nil {
@@ -180,12 +180,12 @@ func (s *PublishHandlers) addContent(ctx context.Context, ref catalog.Ref, resp 
 	return ""
 }
 
-// LookAt asks one member, which may be this one, for an unpublished push of a ref in its registry.
-func (s *PublishHandlers) LookAt(
+// LookUpAt asks one member, which may be this one, for an unpublished push of a ref in its registry.
+func (s *PublishHandlers) LookUpAt(
 	ctx context.Context, site string, ref catalog.Ref, actor string,
 ) (*adminv1.PublishResponse, error) {
 	if site == s.Config.Site {
-		return s.Look(ctx, ref.String())
+		return s.LookUp(ctx, ref.String())
 	}
 	return s.Remote.LookUpAt(ctx, site, ref, actor)
 }

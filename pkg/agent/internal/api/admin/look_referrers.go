@@ -33,9 +33,9 @@ import (
 // large repository.
 const maxTagProbes = 24
 
-// lookForReferrers answers a look (see Look) that has subjects. The subjects are the digests of the manifests
+// lookUpReferrers answers a look (see Look) that has subjects. The subjects are the digests of the manifests
 // whose referrers and signature tags are wanted, and the first is the image itself. It changes nothing.
-func (s *PublishHandlers) lookForReferrers(
+func (s *PublishHandlers) lookUpReferrers(
 	ctx context.Context, req *adminv1.PublishRequest,
 ) (*adminv1.PublishResponse, error) {
 	ref, err := overview.ParseRef(req.GetLook())

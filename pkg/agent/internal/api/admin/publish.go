@@ -96,7 +96,7 @@ func (s *PublishHandlers) Publish(
 		case req.GetExisting():
 			return s.listExisting(req, actor, stream)
 		case req.GetLook() != "":
-			p, err := s.answerLook(ctx, req)
+			p, err := s.answerLookup(ctx, req)
 			if err != nil {
 				return err
 			}
@@ -390,7 +390,7 @@ func (s *PublishHandlers) publishElsewhere(
 	}
 
 	want := wantedDigest(req)
-	isExplained := errors.As(localErr, new(*causes.IncompleteError)) || errors.Is(localErr, registry.ErrProxyCache)
+	hasLocalExplanation := errors.As(localErr, new(*causes.IncompleteError)) || errors.Is(localErr, registry.ErrProxyCache)
 	otherPush, hasOtherPush := errors.AsType[*otherPushError](localErr)
 	if hasOtherPush {
 		notFound = overview.OtherDigest(ref, want, otherPush.digest)
@@ -427,7 +427,7 @@ func (s *PublishHandlers) publishElsewhere(
 	hasWantedDigest := want == "" || want == catalog.TagDigest(current)
 	isPublished := isLive && hasWantedDigest
 	switch {
-	case !isPublished && !isExplained && len(silentSites) > 0:
+	case !isPublished && !hasLocalExplanation && len(silentSites) > 0:
 		return &silentMemberError{site: silentSites[0], finalErr: pushNotFoundError(ref, silentSites[0], isLive)}
 	case catalog.Expired(record):
 		return overview.Expired(ref)

@@ -119,8 +119,8 @@ func (r *referrerSearch) run(ctx context.Context, waitUntil time.Time) error {
 		}
 
 		mayWait := time.Now().Before(waitUntil)
-		looks := r.askAll(ctx, pending)
-		for i, l := range looks {
+		lookups := r.askAll(ctx, pending)
+		for i, l := range lookups {
 			if l.Err == nil {
 				l.Err = r.processAnswer(ctx, pending[i], l)
 			}
@@ -128,7 +128,7 @@ func (r *referrerSearch) run(ctx context.Context, waitUntil time.Time) error {
 
 		// A master that failed is left out, ends the search with an error, or is asked again in the next round.
 		var silent *remote.Lookup
-		for i, l := range looks {
+		for i, l := range lookups {
 			switch {
 			case ctx.Err() != nil:
 				return ctx.Err()
@@ -155,7 +155,7 @@ func (r *referrerSearch) run(ctx context.Context, waitUntil time.Time) error {
 		if !mayWait {
 			return &silentMasterError{
 				ref:            r.ref,
-				look:           silent,
+				lookup:         silent,
 				skipOffline:    r.skipOffline,
 				hasOtherMaster: len(r.masters) > 1,
 			}
@@ -175,13 +175,13 @@ func (r *referrerSearch) isDone(m *master) bool {
 
 // askAll asks the given masters concurrently, and returns their answers in the same order.
 func (r *referrerSearch) askAll(ctx context.Context, masters []*master) []*remote.Lookup {
-	looks := make([]*remote.Lookup, len(masters))
+	lookups := make([]*remote.Lookup, len(masters))
 	var wg sync.WaitGroup
 	for i, m := range masters {
-		wg.Go(func() { looks[i] = r.askAny(ctx, m.members) })
+		wg.Go(func() { lookups[i] = r.askAny(ctx, m.members) })
 	}
 	wg.Wait()
-	return looks
+	return lookups
 }
 
 // askAny asks the members of one registry concurrently, and returns the first successful answer. If all fail,
@@ -192,16 +192,16 @@ func (r *referrerSearch) askAny(ctx context.Context, members []string) (failed *
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	looks := make(chan *remote.Lookup, len(members))
+	lookups := make(chan *remote.Lookup, len(members))
 	for _, site := range members {
 		wg.Go(func() {
 			answer, err := r.ask(ctx, site)
-			looks <- &remote.Lookup{Site: site, Answer: answer, Err: err}
+			lookups <- &remote.Lookup{Site: site, Answer: answer, Err: err}
 		})
 	}
 
 	for range members {
-		l := <-looks
+		l := <-lookups
 		if l.Err == nil {
 			return l
 		}
@@ -235,7 +235,7 @@ func (r *referrerSearch) ask(ctx context.Context, site string) (answer *adminv1.
 
 	req := &adminv1.PublishRequest{Look: r.ref.String(), Subjects: r.subjects}
 	if site == s.Config.Site {
-		answer, err = s.lookForReferrers(ctx, req)
+		answer, err = s.lookUpReferrers(ctx, req)
 	} else {
 		answer, err = s.Router.FirstPublishAnswer(ctx, site, r.actor, req)
 	}
@@ -254,9 +254,9 @@ func (r *referrerSearch) ask(ctx context.Context, site string) (answer *adminv1.
 
 // processAnswer publishes the signature tags in the answer of the master m, and adds its referrers and
 // subjects to the search.
-func (r *referrerSearch) processAnswer(ctx context.Context, m *master, look *remote.Lookup) error {
-	for _, tag := range look.Answer.GetSignatureTags() {
-		err := r.handlers.PublishAt(ctx, look.Site, catalog.Ref{Repository: r.ref.Repository, Tag: tag}, r.actor)
+func (r *referrerSearch) processAnswer(ctx context.Context, m *master, lookup *remote.Lookup) error {
+	for _, tag := range lookup.Answer.GetSignatureTags() {
+		err := r.handlers.PublishAt(ctx, lookup.Site, catalog.Ref{Repository: r.ref.Repository, Tag: tag}, r.actor)
 		switch {
 		case err == nil, errors.Is(err, errNothingNew), status.Code(err) == codes.NotFound:
 			// If there was nothing to publish, a worker of the reconciler may have published the tag first.
@@ -264,17 +264,17 @@ func (r *referrerSearch) processAnswer(ctx context.Context, m *master, look *rem
 		case isPullRule(err) && !strings.HasSuffix(tag, ".sig"):
 			// Harbor's pull rules refuse attestations and SBOMs, because nobody scans or signs those. That
 			// must not block every release.
-			r.addNote(fmt.Sprintf("%s is left out at %s: %s", tag, look.Site, wording.Of(err)))
+			r.addNote(fmt.Sprintf("%s is left out at %s: %s", tag, lookup.Site, wording.Of(err)))
 		default:
 			return err
 		}
 	}
 
-	r.referrers = append(r.referrers, withoutDescriptors(look.Answer.GetReferrers(), r.referrers)...)
-	m.examinedSubjects = unionDigests(r.subjects[:1], look.Answer.GetSubjects())
+	r.referrers = append(r.referrers, withoutDescriptors(lookup.Answer.GetReferrers(), r.referrers)...)
+	m.examinedSubjects = unionDigests(r.subjects[:1], lookup.Answer.GetSubjects())
 	r.subjects = unionDigests(r.subjects, m.examinedSubjects)
-	if leftOut := look.Answer.GetMessage(); leftOut != "" {
-		r.addNote(fmt.Sprintf("%s has referrers of %s that were %s", look.Site, r.ref, leftOut))
+	if leftOut := lookup.Answer.GetMessage(); leftOut != "" {
+		r.addNote(fmt.Sprintf("%s has referrers of %s that were %s", lookup.Site, r.ref, leftOut))
 	}
 	return nil
 }
@@ -288,17 +288,17 @@ func (r *referrerSearch) addNote(text string) {
 
 // mayLeaveOut reports whether the search may continue without a master whose look has failed. mayWait is true
 // if there is still time to wait for that master.
-func (r *referrerSearch) mayLeaveOut(look *remote.Lookup, mayWait bool) bool {
+func (r *referrerSearch) mayLeaveOut(lookup *remote.Lookup, mayWait bool) bool {
 	s := r.handlers
-	if errors.Is(look.Err, errTooOld) || s.Desired.ProbablySharesWith(look.Site) {
+	if errors.Is(lookup.Err, errTooOld) || s.Desired.ProbablySharesWith(lookup.Site) {
 		return true
 	}
 
 	// Any other master can be left out only if it is down. A new leader takes longer to declare a member
 	// unreachable than a promotion may wait, so an agent that is still silent after the wait also counts as
 	// down.
-	downSince, isDown := s.Remote.DownSince(look.Site)
-	hasStayedSilent := !mayWait && look.IsAgentSilent()
+	downSince, isDown := s.Remote.DownSince(lookup.Site)
+	hasStayedSilent := !mayWait && lookup.IsAgentSilent()
 	if !isDown && !hasStayedSilent {
 		return false
 	}
@@ -387,7 +387,7 @@ func withoutDescriptors(list, known []*catalogv1.Descriptor) []*catalogv1.Descri
 // silentMasterError means that a master which may have a signature has not answered in time.
 type silentMasterError struct {
 	ref            catalog.Ref
-	look           *remote.Lookup // the failed request to the master
+	lookup         *remote.Lookup // the failed request to the master
 	skipOffline    bool
 	hasOtherMaster bool
 }
@@ -402,7 +402,7 @@ func (e *silentMasterError) Error() string {
 		}
 	}
 	return fmt.Sprintf("%s can't say whether it has signatures of %s: %s; %s",
-		e.look.Site, e.ref, wording.Of(e.look.Err), fix)
+		e.lookup.Site, e.ref, wording.Of(e.lookup.Err), fix)
 }
 
 // GRPCStatus returns a status that makes the error final. After codes.Unavailable, callers would try another
