@@ -90,6 +90,7 @@ func (e *hostedRegistry) open() (_ *registry.Embedded, err error) {
 		return nil, err
 	}
 
+	// The last known roles are optional, so a missing or damaged file is ignored.
 	settings := e.config.Registry
 	roles := &catalogv1.Access{}
 	data, err := os.ReadFile(filepath.Join(settings.Data, rolesFile))

@@ -17,8 +17,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// updatePullRules copies the rules that decide who may pull from the catalog to the embedded registry. It
-// copies nothing until the raft log is replayed.
+// updatePullRules gives the embedded registry the catalog's rules about who may pull. It copies no rules until
+// the raft log is replayed.
 func (a *Agent) updatePullRules() {
 	replayed := a.member.Replayed()
 	rules := a.embedded.pulls

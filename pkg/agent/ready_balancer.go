@@ -18,15 +18,24 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/status"
 )
 
+// Headquarters can have several registries, the masters, behind a load balancer. The load balancer checks
+// /readyz?for=balancer at the agent of each master. A master is "offered" if that check succeeds, so that it
+// gets clients, and "withdrawn" otherwise.
+//
+// While health checks arrive, the agent regularly compares its site with the other members of the group. A site
+// that was away is "catching up" until it has all images that were published meanwhile. During that time it is
+// offered only if no other member is better. See "Which master gets clients" in DESIGN.md.
+
 const (
-	// balancerLease is how long a comparison with the other members is valid. It outlasts an election, and leaves a load
-	// balancer three seconds before commands skip this site as offline.
+	// balancerLease is how long a comparison with the other members is valid. It is longer than an election.
+	// It ends three seconds before commands skip this site as offline, which gives the load balancer time to
+	// react.
 	balancerLease = status.OfflineAfter - 3*time.Second
 	// balancerPoll is the time between two comparisons, and between two probes of the registry.
 	balancerPoll = time.Second
-	// balancerTimeout bounds one comparison or probe.
+	// balancerTimeout is the timeout of one comparison or probe.
 	balancerTimeout = 2 * time.Second
-	// balancerIdle is how long they continue after the last health check.
+	// balancerIdle is how long the comparisons and probes continue after the last health check.
 	balancerIdle = 5 * time.Minute
 )
 
@@ -35,8 +44,8 @@ var (
 	reasonReturning   = sentence.New("master-returning", "the registry was away, and is being compared with the catalog")
 )
 
-// balancerReadiness has the answer to /readyz?for=balancer: whether a load balancer should send clients to this registry
-// rather than to that of another member. DESIGN.md has the model.
+// balancerReadiness holds the state behind /readyz?for=balancer: whether a load balancer should send clients
+// to this registry rather than to the registry of another member.
 type balancerReadiness struct {
 	checkReceived wait.Notifier // set by each health check
 
@@ -60,17 +69,19 @@ func newBalancerReadiness() *balancerReadiness {
 	return &balancerReadiness{checkReceived: wait.NewNotifier()}
 }
 
-// noteAbsence notes that the registry may have missed or lost images.
+// noteAbsence records that the registry may have missed or lost images. This invalidates the last comparison.
 func (b *balancerReadiness) noteAbsence() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.absences++
 }
 
-// noteCheck notes a health check, and reports whether it is the first after a time without any.
+// noteCheck records a health check. It reports whether this is the first check, or the first after a pause of
+// at least balancerIdle.
 func (b *balancerReadiness) noteCheck() (isFirst bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	isFirst = time.Since(b.lastCheckAt) >= balancerIdle
 	b.lastCheckAt = time.Now()
 	if isFirst {
@@ -80,29 +91,34 @@ func (b *balancerReadiness) noteCheck() (isFirst bool) {
 	return isFirst
 }
 
+// noteSuccess records that a health check has succeeded.
 func (b *balancerReadiness) noteSuccess() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.lastSuccessAt = time.Now()
 }
 
-// hasLastingFailure reports whether health checks have failed for longer than they do after a restart.
+// hasLastingFailure reports whether health checks arrive, and have been failing for longer than is normal
+// after a restart.
 func (b *balancerReadiness) hasLastingFailure() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return time.Since(b.lastCheckAt) < balancerIdle && b.lastCheckAt.Sub(b.lastSuccessAt) >= balancerLease
 }
 
+// isBeingChecked reports whether a load balancer has sent a health check recently.
 func (b *balancerReadiness) isBeingChecked() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return time.Since(b.lastCheckAt) < balancerIdle
 }
 
-// current returns the last comparison while it is valid. Otherwise the result has no time, and is not offered.
+// current returns the last comparison if it is still valid. Otherwise it returns a comparison whose startedAt
+// is zero and in which the site is not offered.
 func (b *balancerReadiness) current() comparison {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	switch {
 	case time.Since(b.last.startedAt) >= balancerLease:
 		return comparison{absences: b.absences, whyBehind: reasonNotCompared}
@@ -118,13 +134,14 @@ func (b *balancerReadiness) store(c comparison) {
 	b.last = c
 }
 
-// isCatchingUp reports whether the other members should not leave their clients to this one.
+// isCatchingUp reports whether the site should report itself as catching up. The other members then do not
+// leave their clients to it.
 func (b *balancerReadiness) isCatchingUp() bool {
 	c := b.current()
 	return b.isBeingChecked() && (c.whyBehind != nil || c.damage.reportsCatchingUp)
 }
 
-// reason returns why a site is not offered.
+// reason returns why the site is not offered.
 func (c comparison) reason() *sentence.Sentence { return cmp.Or(c.whyBehind, c.damage.reason) }
 
 // handleBalancerCheck answers /readyz?for=balancer.
@@ -136,15 +153,17 @@ func (a *Agent) handleBalancerCheck(w http.ResponseWriter, r *http.Request) {
 	if first := a.balancer.noteCheck(); first && a.Checks.State().Err == nil {
 		a.awaitComparison(r.Context())
 	}
+
 	if why := a.whyWithdrawn(); why != nil {
 		http.Error(w, why.GetText(), http.StatusServiceUnavailable)
 		return
 	}
+
 	a.balancer.noteSuccess()
 	_, _ = io.WriteString(w, "OK\n")
 }
 
-// whyWithdrawn returns why clients should use another member, or nil.
+// whyWithdrawn returns why clients should use another member. It returns nil if this site is offered.
 func (a *Agent) whyWithdrawn() *sentence.Sentence {
 	if err := a.Checks.State().Err; err != nil {
 		return a.explainer.Describe(err)
@@ -155,7 +174,8 @@ func (a *Agent) whyWithdrawn() *sentence.Sentence {
 	return nil
 }
 
-// whyNoClients is whyWithdrawn for the site's report.
+// whyNoClients returns why the load balancer sends no clients to this site, for the site's report. Unlike
+// whyWithdrawn, it returns nil until the health checks have been failing for some time.
 func (a *Agent) whyNoClients() *sentence.Sentence {
 	if !a.balancer.hasLastingFailure() {
 		return nil
@@ -163,7 +183,8 @@ func (a *Agent) whyNoClients() *sentence.Sentence {
 	return a.whyWithdrawn()
 }
 
-// awaitComparison gives the first comparison a moment, so that a single request gets a true answer.
+// awaitComparison waits briefly for the first comparison, so that even a single health check gets a correct
+// answer.
 func (a *Agent) awaitComparison(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, balancerPoll)
 	defer cancel()
@@ -174,12 +195,14 @@ func (a *Agent) awaitComparison(ctx context.Context) {
 	}
 }
 
-// compareForBalancer keeps the answer for a load balancer up to date while one asks, until ctx ends. Without one it still
-// tests uploads, so that commands and waves can skip a registry that stores nothing.
+// compareForBalancer keeps the answer to /readyz?for=balancer up to date while a load balancer sends health
+// checks. Without a load balancer it still runs test uploads, so that commands and rollouts can skip a
+// registry that can store nothing. It runs until ctx ends.
 func (a *Agent) compareForBalancer(ctx context.Context) {
 	uploads := &uploadProbe{agent: a}
 	missed := &missedImages{agent: a, completeAt: a.env.Now()}
 	damaged := &damagedLayers{agent: a}
+
 	for {
 		select {
 		case <-ctx.Done():
@@ -188,6 +211,7 @@ func (a *Agent) compareForBalancer(ctx context.Context) {
 		case <-a.deliveryRefused:
 		case <-uploads.due():
 		}
+
 		if !a.balancer.isBeingChecked() {
 			uploads.run(ctx)
 			continue
@@ -196,15 +220,19 @@ func (a *Agent) compareForBalancer(ctx context.Context) {
 		for range requiredUploadFailures {
 			uploads.run(ctx)
 		}
+
 		var probing sync.WaitGroup
 		probing.Go(func() { a.repeatWhileChecked(ctx, func() { a.probeReadOnlyMode(ctx) }) })
 		probing.Go(func() { a.repeatWhileChecked(ctx, func() { uploads.run(ctx) }) })
 		a.repeatWhileChecked(ctx, func() { a.compareOnce(ctx, missed, damaged) })
 		probing.Wait()
+
+		// The probes have ended, so their last result about the read-only mode would become stale.
 		a.noteProbe(func(s *local.RegistryState) { s.HasReadOnlyMode = false })
 	}
 }
 
+// repeatWhileChecked calls step repeatedly until the health checks stop or ctx ends.
 func (a *Agent) repeatWhileChecked(ctx context.Context, step func()) {
 	for ctx.Err() == nil && a.balancer.isBeingChecked() {
 		step()
@@ -212,21 +240,25 @@ func (a *Agent) repeatWhileChecked(ctx context.Context, step func()) {
 	}
 }
 
-// compareOnce renews the comparison, if the leader answers and knows that this site can serve.
+// compareOnce compares this site with the other members and stores the result, which renews the lease. It
+// stores nothing unless the leader answers and lists this site as able to serve.
 func (a *Agent) compareOnce(ctx context.Context, missed *missedImages, damaged *damagedLayers) {
 	ctx, cancel := context.WithTimeout(ctx, balancerTimeout)
 	defer cancel()
+
 	startedAt := time.Now()
 	members := a.membersAtLeader(ctx)
 	ownIndex := slices.IndexFunc(members, func(m *adminv1.TreeMember) bool { return m.GetSite() == a.Config.Site })
 	if ownIndex < 0 || !canServe(members[ownIndex]) {
 		return
 	}
+
 	last := a.balancer.current()
 	readOnly := members[ownIndex].GetReadOnly() || !a.Checks.State().ReadOnlySince.IsZero()
 	if last.startedAt.IsZero() || readOnly { // commands may have skipped this site until now
 		missed.reset()
 	}
+
 	next := comparison{startedAt: startedAt, absences: last.absences}
 	if readOnly {
 		next.whyBehind = a.whyNoPushes()
@@ -236,6 +268,7 @@ func (a *Agent) compareOnce(ctx context.Context, missed *missedImages, damaged *
 	if next.whyBehind == nil {
 		missed.completeAt = a.env.Now()
 	}
+
 	mayWithdraw := !last.isOffered || members[ownIndex].GetCatchingUp()
 	next.damage = damaged.evaluate(ctx, members, next.whyBehind == nil, mayWithdraw)
 	if next.whyBehind == nil {
@@ -244,6 +277,7 @@ func (a *Agent) compareOnce(ctx context.Context, missed *missedImages, damaged *
 		next.isOffered = !a.hasBetterMember(members, last.isOffered)
 	}
 	a.balancer.store(next)
+
 	switch {
 	case next.isOffered && !last.isOffered:
 		a.Logger.Info("the registry is offered to the load balancer")
@@ -252,8 +286,9 @@ func (a *Agent) compareOnce(ctx context.Context, missed *missedImages, damaged *
 	}
 }
 
-// hasBetterMember reports whether this site, which has not caught up, should leave its clients to another member. If none
-// has caught up, the furthest one is offered. It stays so, because each change breaks uploads.
+// hasBetterMember reports whether this site, which has not caught up, should leave its clients to another
+// member. If no member has caught up, the member that is furthest ahead is offered. It then stays offered,
+// because each switch to another member breaks running uploads.
 func (a *Agent) hasBetterMember(members []*adminv1.TreeMember, isOffered bool) bool {
 	isBetter := func(m *adminv1.TreeMember) bool { return m.GetSite() != a.Config.Site && canTakeAllClients(m) }
 	if slices.ContainsFunc(members, isBetter) {
@@ -263,12 +298,13 @@ func (a *Agent) hasBetterMember(members []*adminv1.TreeMember, isOffered bool) b
 	return !isOffered && (ahead != "" || slices.ContainsFunc(members, a.mayBeRestarting))
 }
 
-// canTakeAllClients reports whether a member can take all clients.
+// canTakeAllClients reports whether a member can serve, has caught up, and accepts pushes.
 func canTakeAllClients(m *adminv1.TreeMember) bool {
 	return canServe(m) && !m.GetCatchingUp() && !m.GetReadOnly()
 }
 
-// mayBeRestarting reports whether the agent of a member has fallen silent just now. Its registry may still serve.
+// mayBeRestarting reports whether the contact with a member's agent was lost only recently, or its state is
+// unknown. The registry of such a member may still be serving.
 func (a *Agent) mayBeRestarting(m *adminv1.TreeMember) bool {
 	if m.GetRegistryType() == "none" {
 		return false

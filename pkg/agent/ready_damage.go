@@ -25,6 +25,7 @@ type damagedLayers struct {
 // damageVerdict is the result of damagedLayers.evaluate. It is the zero value for a registry without known
 // damage.
 type damageVerdict struct {
+	// reason explains the damage in the answer to the health check.
 	reason *sentence.Sentence
 	// reportsCatchingUp is true if the site reports itself as catching up, so that no other master leaves its
 	// clients to it.

@@ -20,8 +20,8 @@ const missedTimeout = queue.BackoffMax + time.Minute
 // missedImages determines whether a site that has returned from an absence has all images that were published
 // before its return. It is part of the answer to /readyz?for=balancer. See ready_balancer.go.
 //
-// Later pushes do not count, for two reasons. Commands wait for the site again once it has returned. And with
-// busy pipelines, the site would never catch up.
+// Later pushes do not count. Commands such as 'fanoutctl publish' wait for the site again once it has
+// returned, so they cover those pushes. Besides, the site would never catch up with busy pipelines.
 type missedImages struct {
 	agent *Agent
 	// completeAt is when the site last had all images, or when its agent started.
@@ -84,10 +84,11 @@ func (m *missedImages) check(ctx context.Context) *sentence.Sentence {
 	return nil
 }
 
-// hasLostTags reports whether the registry has returned without some tags that another master has. This
-// happens after a restore from a backup that the marker (an image that the agent keeps in its registry to
-// notice restores) did not reveal. The catalog lists such tags as deleted at this site, so they are not
-// pending.
+// hasLostTags reports whether the registry has returned without some tags that another master has. The catalog
+// lists such tags as deleted at this site, so they are not pending.
+//
+// The agent keeps a marker image in its registry to notice a restore from a backup. Tags are lost in this way
+// if the marker has missed such a restore.
 func (m *missedImages) hasLostTags(ctx context.Context) bool {
 	snap := m.agent.Node.Catalog()
 

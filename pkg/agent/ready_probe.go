@@ -18,25 +18,31 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// These probes find a registry that answers, but can store nothing. A refused delivery does not prove that, and a master
-// has no deliveries while all pushes go there.
+// The probes in this file detect a registry that responds, but can store nothing. Deliveries are not enough
+// for that. A refused delivery may concern only its own image, and a master (a registry of headquarters) has
+// no deliveries at all while it receives all pushes itself.
 
 const (
-	// uploadInterval is the time between two test uploads that have the same result.
+	// uploadInterval is the time between two test uploads while their result stays the same.
 	uploadInterval = 5 * time.Second
-	// uploadSize is that of a test upload. A full disk often has room for a few more bytes.
+	// uploadSize is the size of a test upload in bytes. It is not tiny, because a full disk often has room for
+	// a few more bytes.
 	uploadSize = 64 << 10
-	// requiredUploadFailures is how many test uploads in a row must fail.
+	// requiredUploadFailures is how many test uploads in a row must fail before the registry counts as
+	// read-only.
 	requiredUploadFailures = 2
-	// uploadRetryDelay is the time after the first of them.
+	// uploadRetryDelay is the time between the first failed test upload and the next one.
 	uploadRetryDelay = time.Second
 )
 
-// probeReadOnlyMode asks a Harbor whether it is read-only. It also tells the monitor sooner that a registry has failed.
+// probeReadOnlyMode asks a Harbor whether it is in read-only mode, and stores the answer. If the registry does
+// not respond, it triggers the monitor, which then detects the outage sooner. It does nothing for an embedded
+// registry.
 func (a *Agent) probeReadOnlyMode(ctx context.Context) {
 	if a.Embedded != nil || a.Checks.State().Err != nil {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, balancerTimeout)
 	defer cancel()
 	readOnly, err := a.queryReadOnlyMode(ctx)
@@ -45,10 +51,12 @@ func (a *Agent) probeReadOnlyMode(ctx context.Context) {
 		a.monitor.Recheck.Set()
 		return
 	}
+
 	a.noteProbe(func(s *local.RegistryState) { s.HasReadOnlyMode = readOnly })
 }
 
-// queryReadOnlyMode asks a Harbor for its mode. Any other registry only has to answer.
+// queryReadOnlyMode reports whether the registry is a Harbor in read-only mode. Any other registry is only
+// pinged.
 func (a *Agent) queryReadOnlyMode(ctx context.Context) (bool, error) {
 	harbor, err := a.webhooks.Harbor()
 	if harbor == nil || err != nil {
@@ -57,8 +65,8 @@ func (a *Agent) queryReadOnlyMode(ctx context.Context) (bool, error) {
 	return harbor.ReadOnly(ctx)
 }
 
-// uploadProbe uploads to the agent's own repository, since a refused delivery may say something only about its image or
-// its project.
+// uploadProbe tests whether the registry can store content. It uploads a blob to the agent's own repository,
+// because a refused delivery may concern only one image or one project.
 type uploadProbe struct {
 	agent *Agent
 
@@ -67,12 +75,13 @@ type uploadProbe struct {
 	lastUploadFailed bool // the last time
 }
 
-// isUnconfirmed reports whether the registry has failed, but not yet often enough.
+// isUnconfirmed reports whether the probe has failed, but not yet often enough to confirm the failure.
 func (p *uploadProbe) isUnconfirmed() bool {
 	return p.failures > 0 && p.failures < requiredUploadFailures
 }
 
-// due returns a channel that fires when run must be called again. It returns nil if only a refusal can make that necessary.
+// due returns a channel that fires when run must be called again. It returns nil if run is needed only after
+// the next refused delivery.
 func (p *uploadProbe) due() <-chan time.Time {
 	switch {
 	case p.isUnconfirmed():
@@ -85,13 +94,15 @@ func (p *uploadProbe) due() <-chan time.Time {
 	return nil
 }
 
-// run makes a test upload if one is due. Without a load balancer, it does so only after a refusal.
+// run probes the registry if a probe is due, and stores a confirmed result. Without a load balancer, it probes
+// only after a refused delivery, and then until a probe succeeds.
 func (p *uploadProbe) run(ctx context.Context) {
 	a := p.agent
 	isDue := p.isUnconfirmed() || time.Since(p.lastProbeAt) >= uploadInterval
 	if !isDue || a.Checks.State().Err != nil {
 		return
 	}
+
 	refusal := p.strongestEvidence()
 	if refusal == noRefusal && p.failures == 0 && !a.balancer.isBeingChecked() {
 		return
@@ -109,10 +120,12 @@ func (p *uploadProbe) run(ctx context.Context) {
 	}
 }
 
-// check returns why the registry can store nothing, or nil.
+// check returns why the registry can store nothing, or nil if it can store content. refusal is the evidence
+// from the failed deliveries.
 func (p *uploadProbe) check(ctx context.Context, refusal evidence) error {
 	if refusal == rateLimited {
-		return registry.ErrTooMany // a test upload would use up what the limit allows next
+		// A test upload would use up the next request that the rate limit allows.
+		return registry.ErrTooMany
 	}
 
 	err := p.upload(ctx)
@@ -120,23 +133,30 @@ func (p *uploadProbe) check(ctx context.Context, refusal evidence) error {
 		p.agent.retryRefused()
 	}
 	p.lastUploadFailed = err != nil
+
 	if err == nil && refusal == diskFull {
-		return registry.ErrDiskFull // what is left is too little for images
+		// The test blob fits, but the remaining space is too small for images.
+		return registry.ErrDiskFull
 	}
 	return err
 }
 
-// upload returns an error only if the registry as a whole refuses a blob.
+// upload makes one test upload. It returns an error only if the failure suggests that the registry as a whole
+// can store nothing.
 func (p *uploadProbe) upload(ctx context.Context) error {
 	a := p.agent
 	ref := catalog.Ref{Repository: registry.MarkerRepository}
-	if a.Embedded != nil && a.space.Check(uploadSize) != nil { // the agent's own upload could still use the reserve
+	// The disk is checked first, because the agent's own upload could still succeed by using the reserved
+	// space.
+	if a.Embedded != nil && a.space.Check(uploadSize) != nil {
 		return registry.ErrDiskFull
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, local.CheckEvery)
 	defer cancel()
 	blob := make(local.InMemory, uploadSize)
 	_, err := a.Registry.PushBlob(ctx, ref.Repository, registry.DigestOf(blob), blob)
+
 	if errors.Is(err, context.DeadlineExceeded) {
 		return fmt.Errorf("test upload: %w", registry.ErrHangs)
 	}
@@ -146,7 +166,8 @@ func (p *uploadProbe) upload(ctx context.Context) error {
 	return err
 }
 
-// evidence is what the failed deliveries suggest about the registry. A higher one says more.
+// evidence describes what the failed deliveries suggest about the registry. A higher value is stronger
+// evidence.
 type evidence int
 
 const (
@@ -156,7 +177,7 @@ const (
 	rateLimited // and the registry has accepted nothing of that image since
 )
 
-// strongestEvidence returns the highest evidence among the pending refs.
+// strongestEvidence returns the strongest evidence among the pending refs.
 func (p *uploadProbe) strongestEvidence() evidence {
 	if counts, _ := p.agent.refs.Counts(); counts[refs.Failed] == 0 && p.failures == 0 {
 		return noRefusal // a backlog may be long
@@ -177,19 +198,22 @@ func (p *uploadProbe) strongestEvidence() evidence {
 	return strongest
 }
 
-// isTooFull reports whether a ref that the registry had no space for speaks for all images. It does not once a smaller image
-// has fitted. A master must still leave its clients to another one, which has room for all their pushes.
+// isTooFull reports whether the registry counts as full for all images, given a ref for which it had no space.
+// Normally that ends once the registry has stored a smaller image. But if there is another master, this master
+// still counts as full, so that it leaves its clients to a master with room for all their pushes.
 func (p *uploadProbe) isTooFull(ref *treev1.PendingRef) bool {
 	a := p.agent
 	return a.desired.HasOtherMaster() || !a.refs.HasStoredSince(ref.GetSince().AsTime())
 }
 
+// retryRefused immediately retries the deliveries that the registry has refused.
 func (a *Agent) retryRefused() {
 	a.queue.Hurry()
 	a.queue.Wake(queue.Registry | queue.Space)
 }
 
-// noteProbe stores the result of a probe. When the registry accepts pushes again, what has failed is retried at once.
+// noteProbe stores the result of a probe by applying change to the state of the registry. If the registry now
+// accepts pushes again, the refused deliveries are retried immediately.
 func (a *Agent) noteProbe(change func(*local.RegistryState)) {
 	acceptsPushes := false
 	previous := a.Checks.Update(func(s *local.RegistryState) {
@@ -204,14 +228,16 @@ func (a *Agent) noteProbe(change func(*local.RegistryState)) {
 	if acceptsPushes == previous.ReadOnlySince.IsZero() {
 		return
 	}
+
 	a.reportDue.Set()
-	wasLimited := errors.Is(previous.UploadErr, registry.ErrTooMany) // the queue then adds one image at a time
+	// After a rate limit, the queue itself resumes the deliveries, one image at a time.
+	wasLimited := errors.Is(previous.UploadErr, registry.ErrTooMany)
 	if acceptsPushes && !wasLimited {
 		a.retryRefused()
 	}
 }
 
-// whyNoPushes says why a registry with ReadOnlySince accepts none.
+// whyNoPushes returns why the registry accepts no pushes. Call it only if the registry counts as read-only.
 func (a *Agent) whyNoPushes() *sentence.Sentence {
 	err := a.Checks.State().UploadErr
 	if err == nil || causes.SuggestsReadOnly(a.explainer.Explain(catalog.Ref{}, err)) {
