@@ -152,7 +152,7 @@ func (e *hostedRegistry) setCallbacks(cfg *registry.EmbeddedConfig) {
 		if a := e.agent(); a != nil {
 			return a.desired.Catalog().HoldTime()
 		}
-		return math.MaxInt64
+		return math.MaxInt64 // Without an agent, the earlier images of tags stay.
 	}
 
 	// These callbacks concern uploads, and pulls of content that the registry does not have.
@@ -170,9 +170,9 @@ func (e *hostedRegistry) setCallbacks(cfg *registry.EmbeddedConfig) {
 		return errNoAgent.Error()
 	}
 
-	cfg.Collected = func(cfg registry.Collection, err error) {
+	cfg.Collected = func(result registry.Collection, err error) {
 		if a := e.agent(); a != nil {
-			a.countCollection(a.Events, cfg, err)
+			a.countCollection(a.Events, result, err)
 		}
 	}
 

@@ -39,9 +39,12 @@ const (
 	balancerIdle = 5 * time.Minute
 )
 
+// These are two of the reasons why a site is withdrawn.
 var (
-	reasonNotCompared = sentence.New("master-not-compared", "the site has no contact with a leader of its group; run fanoutctl doctor --here")
-	reasonReturning   = sentence.New("master-returning", "the registry was away, and is being compared with the catalog")
+	reasonNotCompared = sentence.New("master-not-compared",
+		"the site has no contact with a leader of its group; run fanoutctl doctor --here")
+	reasonReturning = sentence.New("master-returning",
+		"the registry was away, and is being compared with the catalog")
 )
 
 // balancerReadiness holds the state behind /readyz?for=balancer: whether a load balancer should send clients
@@ -49,20 +52,30 @@ var (
 type balancerReadiness struct {
 	checkReceived wait.Notifier // set by each health check
 
-	mu            sync.Mutex
-	lastCheckAt   time.Time
-	lastSuccessAt time.Time // of the last health check that succeeded, or of the first one
-	absences      int       // counts the events after which the registry may lack images
-	last          comparison
+	mu sync.Mutex
+	// lastCheckAt is the time of the last health check.
+	lastCheckAt time.Time
+	// lastSuccessAt is the time of the last successful health check. Until a check succeeds, it is the time of
+	// the first check.
+	lastSuccessAt time.Time
+	// absences counts the events after which the registry may lack images, such as outages.
+	absences int
+	// last is the latest comparison. It may no longer be valid, so read it through current.
+	last comparison
 }
 
 // comparison is the result of comparing this site with the other members.
 type comparison struct {
+	// startedAt is when the comparison started. Its lease runs from then.
 	startedAt time.Time
-	absences  int                // before it began
-	whyBehind *sentence.Sentence // why the site has not caught up; nil: it has
-	damage    damageVerdict
-	isOffered bool // clients should use it, because it has caught up, or no member is better
+	// absences is the value of balancerReadiness.absences before the comparison. A later absence invalidates it.
+	absences int
+	// whyBehind is why the site has not caught up. It is nil if the site has caught up.
+	whyBehind *sentence.Sentence
+	// damage describes the effect of a damaged layer in the registry.
+	damage damageVerdict
+	// isOffered is true if clients should use this site, because it has caught up or no member is better.
+	isOffered bool
 }
 
 func newBalancerReadiness() *balancerReadiness {
@@ -138,7 +151,8 @@ func (b *balancerReadiness) store(c comparison) {
 // leave their clients to it.
 func (b *balancerReadiness) isCatchingUp() bool {
 	c := b.current()
-	return b.isBeingChecked() && (c.whyBehind != nil || c.damage.reportsCatchingUp)
+	isBehindOrDamaged := c.whyBehind != nil || c.damage.reportsCatchingUp
+	return b.isBeingChecked() && isBehindOrDamaged
 }
 
 // reason returns why the site is not offered.
@@ -147,10 +161,13 @@ func (c comparison) reason() *sentence.Sentence { return cmp.Or(c.whyBehind, c.d
 // handleBalancerCheck answers /readyz?for=balancer.
 func (a *Agent) handleBalancerCheck(w http.ResponseWriter, r *http.Request) {
 	if a.Registry == nil {
-		http.Error(w, "the site is a witness, and has no registry; check the agents of the masters instead", http.StatusServiceUnavailable)
+		http.Error(w, "the site is a witness, and has no registry; check the agents of the masters instead",
+			http.StatusServiceUnavailable)
 		return
 	}
-	if first := a.balancer.noteCheck(); first && a.Checks.State().Err == nil {
+
+	isFirst := a.balancer.noteCheck()
+	if isFirst && a.Checks.State().Err == nil {
 		a.awaitComparison(r.Context())
 	}
 
@@ -216,7 +233,9 @@ func (a *Agent) compareForBalancer(ctx context.Context) {
 			uploads.run(ctx)
 			continue
 		}
-		a.probeReadOnlyMode(ctx) // the first answer must know whether it accepts pushes
+
+		// The first answer must already take into account whether the registry accepts pushes.
+		a.probeReadOnlyMode(ctx)
 		for range requiredUploadFailures {
 			uploads.run(ctx)
 		}
@@ -255,7 +274,8 @@ func (a *Agent) compareOnce(ctx context.Context, missed *missedImages, damaged *
 
 	last := a.balancer.current()
 	readOnly := members[ownIndex].GetReadOnly() || !a.Checks.State().ReadOnlySince.IsZero()
-	if last.startedAt.IsZero() || readOnly { // commands may have skipped this site until now
+	if last.startedAt.IsZero() || readOnly {
+		// Commands may have skipped this site until now, so it must catch up with all that is published so far.
 		missed.reset()
 	}
 
@@ -294,8 +314,12 @@ func (a *Agent) hasBetterMember(members []*adminv1.TreeMember, isOffered bool) b
 	if slices.ContainsFunc(members, isBetter) {
 		return true
 	}
+
+	if isOffered {
+		return false
+	}
 	ahead, _ := memberAhead(members, a.Config.Site)
-	return !isOffered && (ahead != "" || slices.ContainsFunc(members, a.mayBeRestarting))
+	return ahead != "" || slices.ContainsFunc(members, a.mayBeRestarting)
 }
 
 // canTakeAllClients reports whether a member can serve, has caught up, and accepts pushes.

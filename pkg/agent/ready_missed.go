@@ -164,7 +164,8 @@ func (m *missedImages) forecastArrivals() (isExpected, isUncertain bool) {
 			// The scan may refuse the image, or another tag of the rollout's set may never move.
 			isUncertain = true
 		case isFailing && causes.LastsForImage(p.GetTrouble()):
-		// The image won't arrive until a person acts, so the site does not wait for it.
+			// The image won't arrive until a person acts, so the site does not wait for it.
+			continue
 		case isFailing && noOtherImageFails:
 			failingImage = image
 			isUncertain = true

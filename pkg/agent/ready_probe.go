@@ -70,9 +70,11 @@ func (a *Agent) queryReadOnlyMode(ctx context.Context) (bool, error) {
 type uploadProbe struct {
 	agent *Agent
 
-	lastProbeAt      time.Time
-	failures         int  // in a row
-	lastUploadFailed bool // the last time
+	lastProbeAt time.Time
+	// failures is the number of consecutive probes that have failed.
+	failures int
+	// lastUploadFailed is true if the last test upload has failed. A probe can also fail for other reasons.
+	lastUploadFailed bool
 }
 
 // isUnconfirmed reports whether the probe has failed, but not yet often enough to confirm the failure.
@@ -88,7 +90,8 @@ func (p *uploadProbe) due() <-chan time.Time {
 		return time.After(uploadRetryDelay)
 	case p.failures > 0:
 		return time.After(uploadInterval)
-	case time.Since(p.lastProbeAt) < uploadInterval: // a refusal may have come too soon
+	case time.Since(p.lastProbeAt) < uploadInterval:
+		// A delivery may have been refused so soon after the last probe that run has skipped the probe for it.
 		return time.After(uploadInterval - time.Since(p.lastProbeAt))
 	}
 	return nil
@@ -171,22 +174,30 @@ func (p *uploadProbe) upload(ctx context.Context) error {
 type evidence int
 
 const (
-	noRefusal          evidence = iota
-	unexplainedRefusal          // only a test upload can tell whether it concerns all images
+	// noRefusal means that no failed delivery suggests a problem with the storage.
+	noRefusal evidence = iota
+	// unexplainedRefusal means that only a test upload can show whether a refusal concerns all images.
+	unexplainedRefusal
+	// diskFull means that the registry had no space for an image.
 	diskFull
-	rateLimited // and the registry has accepted nothing of that image since
+	// rateLimited means that the registry's rate limit has refused an image, and that the registry has accepted
+	// no content of that image since then.
+	rateLimited
 )
 
 // strongestEvidence returns the strongest evidence among the pending refs.
 func (p *uploadProbe) strongestEvidence() evidence {
-	if counts, _ := p.agent.refs.Counts(); counts[refs.Failed] == 0 && p.failures == 0 {
-		return noRefusal // a backlog may be long
+	// The backlog may be long, so it is read only if something has failed.
+	counts, _ := p.agent.refs.Counts()
+	if counts[refs.Failed] == 0 && p.failures == 0 {
+		return noRefusal
 	}
 
 	strongest := noRefusal
 	pending, _ := p.agent.refs.PendingRefs()
 	for ref := range pending {
-		switch exact := causes.Exact(ref.GetTrouble()); {
+		exact := causes.Exact(ref.GetTrouble())
+		switch {
 		case exact == cause.RateLimited && ref.GetRefused():
 			return rateLimited
 		case exact == cause.RegistryDisk && p.isTooFull(ref):
@@ -225,7 +236,9 @@ func (a *Agent) noteProbe(change func(*local.RegistryState)) {
 			s.ReadOnlySince = a.env.Now()
 		}
 	})
-	if acceptsPushes == previous.ReadOnlySince.IsZero() {
+
+	acceptedBefore := previous.ReadOnlySince.IsZero()
+	if acceptsPushes == acceptedBefore {
 		return
 	}
 

@@ -160,7 +160,6 @@ func (a *Agent) treeAtLeader(ctx context.Context) (*adminv1.TreeResponse, error)
 	if err != nil {
 		return nil, err
 	}
-
 	if leader == nil {
 		return a.overview.Members(), nil // This member is the leader.
 	}
