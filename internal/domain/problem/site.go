@@ -32,8 +32,8 @@ func hasHealthyState(x syncStatus) bool {
 	return states.OfSite(x) == states.Behind && x.GetLagSeconds() < lagTolerance.Seconds()
 }
 
-// Report is a message that contains the conditions of a site, which the API calls troubles. GetTrouble returns
-// the condition that determines the state of the site, and GetOtherTroubles returns the rest.
+// Report is a message that contains the conditions of a site. GetTrouble returns the condition that determines
+// the state of the site, and GetOtherTroubles returns the rest.
 type Report interface {
 	GetTrouble() *treev1.Trouble
 	GetOtherTroubles() []*treev1.Trouble

@@ -173,7 +173,7 @@ func BlobFile(digest string) string {
 }
 
 // PrivateError means that staged content can't be kept private. An image that must not be pulled yet belongs
-// into fanout's own repository, registry.HeldRepository, but the registry refuses to store it there.
+// in fanout's own repository, registry.HeldRepository, but the registry refuses to store it there.
 type PrivateError struct{ Err error }
 
 func (e *PrivateError) Error() string {

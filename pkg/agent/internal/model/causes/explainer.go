@@ -179,7 +179,7 @@ func (x *Explainer) FixFor(cause string, ref catalog.Ref) *sentence.Sentence {
 	return All[i].fixTemplate().fill(x.placeholders(ref))
 }
 
-// LocalProject returns the project to which a repository belongs in the site's registry. That is the first
+// ProjectHere returns the project to which a repository belongs in this site's registry. That is the first
 // part of the name that the repository has there.
 func (x *Explainer) ProjectHere(repo string) string {
 	return naming.ProjectOf(x.Names.Rules.Name(repo))
@@ -340,6 +340,7 @@ func quoteError(err error) *sentence.Sentence {
 		} else {
 			text = lastPart(text)
 		}
+
 		text, _, _ = strings.Cut(text, harborSettingPrefix)
 		text = cmp.Or(text, strings.TrimSpace(fmt.Sprintf("status %d %s", registryErr.Status, registryErr.Code)))
 	case errors.As(err, &refusal):

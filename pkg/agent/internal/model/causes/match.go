@@ -10,7 +10,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// What an answer of a registry means depends on the request. These are the groups of requests that causes tell apart.
+// This file has the matchers from which the table All is built. A matcher is a func(error) bool that reports
+// whether an error has a certain property.
+
+// The meaning of a registry's response depends on the request. These are the sets of requests that the causes
+// distinguish.
 var (
 	opsLogin   = []registry.Operation{registry.OpPing, registry.OpLogin}
 	opsProject = []registry.Operation{registry.OpReadQuota, registry.OpFindProject, registry.OpCreateProject}
@@ -31,10 +35,12 @@ var (
 	opsWithRepository    = slices.Concat(opsRead, opsChange, opsProject) // with the name of a repository
 )
 
-// harborSettingPrefix begins the long end of Harbor's refusal of a pull, which only names its setting.
+// harborSettingPrefix starts the long last part of the message with which Harbor refuses a pull. That part
+// only names Harbor's setting, so quotes of the message end before it.
 const harborSettingPrefix = " cannot be pulled due to"
 
-// inRequest matches errors of some requests to a registry.
+// inRequest returns a matcher for the errors that satisfy matches, and that come from one of the given
+// requests to a registry.
 func inRequest(ops []registry.Operation, matches func(error) bool) func(error) bool {
 	return func(err error) bool {
 		var e *registry.Error
@@ -42,26 +48,31 @@ func inRequest(ops []registry.Operation, matches func(error) bool) func(error) b
 	}
 }
 
+// wraps returns a matcher for the errors that are or wrap target.
 func wraps(target error) func(error) bool {
 	return func(err error) bool { return errors.Is(err, target) }
 }
 
+// hasType reports whether the chain of err contains an error of the type E.
 func hasType[E error](err error) bool {
 	var e E
 	return errors.As(err, &e)
 }
 
+// both returns a matcher for the errors that satisfy x and y.
 func both(x, y func(error) bool) func(error) bool {
 	return func(err error) bool { return x(err) && y(err) }
 }
 
+// either returns a matcher for the errors that satisfy at least one of the matchers.
 func either(matchers ...func(error) bool) func(error) bool {
 	return func(err error) bool {
 		return slices.ContainsFunc(matchers, func(f func(error) bool) bool { return f(err) })
 	}
 }
 
-// hasStatusIn matches answers of a registry with a status in a range. Status 0 means that it did not answer.
+// hasStatusIn returns a matcher for the errors of a registry whose HTTP status is between lowest and highest,
+// inclusive. The status 0 means that the registry did not respond.
 func hasStatusIn(lowest, highest int) func(error) bool {
 	return func(err error) bool {
 		var e *registry.Error
@@ -69,7 +80,7 @@ func hasStatusIn(lowest, highest int) func(error) bool {
 	}
 }
 
-// hasErrorCode matches answers of a registry with one of some error codes.
+// hasErrorCode returns a matcher for the errors of a registry that have one of the given error codes.
 func hasErrorCode(codes ...string) func(error) bool {
 	return func(err error) bool {
 		var e *registry.Error
@@ -77,8 +88,9 @@ func hasErrorCode(codes ...string) func(error) bool {
 	}
 }
 
-// anySourceFailedWith matches if any of the sources that were tried failed with an error. errors.Is alone finds only what all of
-// them have in common.
+// anySourceFailedWith returns a matcher for the errors of a transfer in which at least one source failed with
+// target. errors.Is is not enough for that, because it matches only what the errors of all sources have in
+// common.
 func anySourceFailedWith(target error) func(error) bool {
 	return func(err error) bool {
 		var all *transfer.SourcesError
@@ -89,7 +101,7 @@ func anySourceFailedWith(target error) func(error) bool {
 	}
 }
 
-// isAccessDenied matches the refusal of an account that the registry knows.
+// isAccessDenied reports whether the registry has refused a request as unauthorized or forbidden.
 func isAccessDenied(err error) bool {
 	return errors.Is(err, registry.ErrUnauthorized) || errors.Is(err, registry.ErrDenied)
 }
