@@ -15,8 +15,9 @@ import (
 )
 
 var (
-	// ErrNoParent and ErrNoMember mean that there is no site to fetch from.
+	// ErrNoParent means that there is no site to fetch from, because the group is not attached to a parent.
 	ErrNoParent = errors.New("attached to no parent")
+	// ErrNoMember means that there is no site to fetch from, because no other member of the group is reachable.
 	ErrNoMember = errors.New("no other member is reachable")
 	// ErrOnlyRegistry is the form of ErrNoMember at a headquarters that has only one registry.
 	ErrOnlyRegistry = fmt.Errorf("it has no other registry, so %w", ErrNoMember)
@@ -41,7 +42,7 @@ var (
 // IncompleteError means that the registry has an image, but not all of its parts. This happens if a cleanup
 // deletes untagged manifests, because the platform manifests of a multi-platform image have no tags.
 type IncompleteError struct {
-	MissingPart string // the missing part, with its digest
+	MissingPart string // describes the part, including its digest
 	Err         error
 }
 
@@ -84,22 +85,26 @@ func (e *PlatformsRefusedError) Error() string {
 }
 func (e *PlatformsRefusedError) Unwrap() error { return e.Err }
 
-// LeftOutError lists referrers that are not published with an image.
+// LeftOutError means that some referrers of an image, such as signatures, were not published with the image.
 type LeftOutError struct {
-	Revision uint64 // of the record that the site shows
-	Reasons  []error
-	Surplus  int // number of referrers beyond what a record can hold
+	// Revision is the revision of the record whose image the site serves.
+	Revision uint64
+	// Reasons contains the errors that caused referrers to be left out.
+	Reasons []error
+	// Surplus is the number of referrers that exceed the limit of a record, catalog.MaxReferrers.
+	Surplus int
 }
 
 // Empty reports whether no referrer is left out.
 func (e *LeftOutError) Empty() bool { return len(e.Reasons) == 0 && e.Surplus == 0 }
 
-// unwrapListingFailure returns why the registry could not list the referrers, if that is why some are left out: then nothing
-// is wrong with them. It returns any other error as it is.
+// unwrapListingFailure returns the registry's error if err is a LeftOutError that was caused by an unavailable
+// registry or by missing rights. In that case nothing is wrong with the referrers, so the registry's error is the
+// one to explain. It returns any other error unchanged.
 func unwrapListingFailure(err error) error {
-	var out *LeftOutError
-	if errors.As(err, &out) {
-		for _, reason := range out.Reasons {
+	var leftOut *LeftOutError
+	if errors.As(err, &leftOut) {
+		for _, reason := range leftOut.Reasons {
 			if errors.Is(reason, registry.ErrUnavailable) || isAccessDenied(reason) {
 				return reason
 			}
@@ -119,18 +124,18 @@ func (e *LeftOutError) Error() string {
 	}
 
 	if e.Surplus > 0 {
-		parts = append(parts, fmt.Sprintf("%s beyond the %d that an image can have", phrase.Count(e.Surplus,
-			"referrer"), catalog.MaxReferrers))
+		surplus := phrase.Count(e.Surplus, "referrer")
+		parts = append(parts, fmt.Sprintf("%s beyond the %d that an image can have", surplus, catalog.MaxReferrers))
 	}
 	return "left out: " + strings.Join(parts, "; ")
 }
 
-// SizeError means that a manifest gives a wrong size for a layer or config. The manifest is wrong, not the layer, so
-// other images with that layer are not affected.
+// SizeError means that a manifest declares a wrong size for a layer or a config. The manifest is wrong and not
+// the blob, so other images with the same blob are not affected.
 type SizeError struct {
-	Manifest, Blob string
-	DeclaredSize   int64
-	SizeDetail     string // what is known of the real size
+	Manifest, Blob string // digests
+	DeclaredSize   int64  // the size of the blob according to the manifest
+	SizeDetail     string // describes the actual size, as far as it is known
 	Err            error  // may be nil
 }
 
@@ -139,7 +144,8 @@ func (e *SizeError) Unwrap() error { return e.Err }
 
 // What describes what is wrong. Unlike Error, it does not include the fix.
 func (e *SizeError) What() string {
-	return fmt.Sprintf("manifest %s names layer %s with %d bytes, but %s", e.Manifest, e.Blob, e.DeclaredSize, e.SizeDetail)
+	return fmt.Sprintf("manifest %s names layer %s with %d bytes, but %s",
+		e.Manifest, e.Blob, e.DeclaredSize, e.SizeDetail)
 }
 
 // GRPCStatus returns the status for a client that asked to publish the image.
@@ -152,10 +158,14 @@ func (e *SizeError) Is(target error) bool { return target == registry.ErrInvalid
 
 // DamagedError means that a registry has a damaged file in place of a blob.
 type DamagedError struct {
-	Blob                     string
+	// Blob is the digest of the blob.
+	Blob string
+	// ActualSize is the size of the file, and ExpectedSize is the size of the blob. If they are equal, the file
+	// has wrong bytes.
 	ActualSize, ExpectedSize int64
-	SurvivedUpload           bool // an upload has not replaced it
-	Err                      error
+	// SurvivedUpload means that the blob was uploaded again, but the registry has kept the damaged file.
+	SurvivedUpload bool
+	Err            error
 }
 
 func (e *DamagedError) Error() string {
@@ -185,7 +195,7 @@ func (e *PrivateError) Unwrap() error { return e.Err }
 // error does not mention the disk.
 type DiskFullError struct {
 	Err       error
-	FreeBytes int64 // free bytes
+	FreeBytes int64
 }
 
 func (e *DiskFullError) Error() string {
@@ -193,10 +203,13 @@ func (e *DiskFullError) Error() string {
 }
 func (e *DiskFullError) Unwrap() error { return e.Err }
 
-// NoRoomError means that content was not put into the embedded registry, because it would take the agent's reserve.
+// NoRoomError means that content was not stored in the embedded registry, because it would use the disk space
+// that the agent keeps in reserve.
 type NoRoomError struct {
-	MissingBytes int64 // bytes
-	InTransit    bool  // it would fit without the blobs that are on their way
+	// MissingBytes is how much more free space the content needs.
+	MissingBytes int64
+	// InTransit means that the content would fit without the blobs that are being transferred now.
+	InTransit bool
 }
 
 func (e *NoRoomError) Error() string {
@@ -213,11 +226,13 @@ func (e *noAccountError) Unwrap() error { return e.Err }
 // newer tags, or if other work for the same ref must run first.
 var ErrDeliveryInterrupted = errors.New("the delivery was interrupted")
 
-// RefusedError means that a rule of this site's registry refuses pulls of the image that a ref should show.
+// RefusedError means that a rule of this site's registry refuses pulls of the image that a ref should point to.
 type RefusedError struct {
-	Ref        catalog.Ref
-	Waits      bool   // nothing has failed: the tag has not moved, or a scan is running
-	NextDigest string // the digest of the refused image, if the tag has not moved to it
+	Ref catalog.Ref
+	// Waits means that nothing has failed: either the tag has not been moved to the image, or a scan is running.
+	Waits bool
+	// NextDigest is the digest of the refused image. It is set only if the tag has not been moved to that image.
+	NextDigest string
 	Err        error
 }
 
@@ -227,7 +242,7 @@ func (e *RefusedError) Unwrap() error { return e.Err }
 // SignatureError means that a tag waits for a signature of its image, and that the signature can't be restored
 // in the registry.
 type SignatureError struct {
-	Ref catalog.Ref // of the signature
+	Ref catalog.Ref // the ref of the signature, not of the image
 	Err error
 }
 

@@ -33,37 +33,52 @@ import (
 // MaxClockDifference is how much the clocks of two sites of headquarters may differ.
 const MaxClockDifference = 2 * time.Second
 
-// Explainer explains errors of one site.
+// Explainer turns the errors of one site into explanations for operators. It fills the texts of the causes in All
+// with values from the error and from the configuration of the site.
 type Explainer struct {
-	Config  *config.Config
-	Names   *naming.Names
+	Config *config.Config
+	// Names maps repositories to their names in the site's registry.
+	Names *naming.Names
+	// Missing collects the repositories that a person must create in the registry.
 	Missing *Missing
-	// HeldBytes returns how much of a project is held content; nil: none.
+
+	// HeldBytes returns how many bytes of a project are held content, which fanout protects from garbage
+	// collection. If the function is nil, no content counts as held.
 	HeldBytes func(project string) int64
-	// Roster returns the agents that are connected now; nil: that is not known.
+	// Roster returns the agents that are connected now. The function may be nil if they are unknown.
 	Roster func() tree.Roster
 
-	Address    string // of the registry; empty at a witness
-	ConfigFile string // the agent's configuration; empty: it is not known
+	// Address is the address of the site's registry. It is empty at a witness.
+	Address string
+	// ConfigFile is the path of the agent's configuration. It is empty if the path is unknown.
+	ConfigFile string
 }
 
 // Explain returns the explanation of an error that occurred for a ref: its cause, a summary and a fix. If ref
 // is the zero value, the texts name the repository from the registry's error.
 func (x *Explainer) Explain(ref catalog.Ref, err error) *treev1.Trouble {
+	// If the tag waits for a signature, explain the error of that signature.
 	if signature := new(SignatureError); errors.As(err, &signature) {
 		explanation := x.Explain(signature.Ref, signature.Err)
-		explanation.Summary, explanation.SummarySentence = sentence.Fields(SignatureMissing(signature.Ref.Tag, Summary(explanation)))
+		summary := SignatureMissing(signature.Ref.Tag, Summary(explanation))
+		explanation.Summary, explanation.SummarySentence = sentence.Fields(summary)
 		return explanation
 	}
-	err = x.markConnectedSources(x.markMissingAccount(unwrapListingFailure(err)))
+
+	// Some causes depend on facts that the error does not contain, so add these before looking up the cause.
+	err = unwrapListingFailure(err)
+	err = x.markMissingAccount(err)
+	err = x.markConnectedSources(err)
 	errCause := causeOf(err)
+
+	// Choose the ref that the texts name.
 	var registryErr *registry.Error
 	if errors.As(err, &registryErr) && ref == (catalog.Ref{}) {
 		ref.Repository = registryErr.Repository
 	}
 	refused := new(RefusedError)
 	if errors.As(err, &refused) {
-		ref = refused.Ref // it may be another ref of the same set
+		ref = refused.Ref // this may be another one of the tags that move together
 	}
 	if errors.As(err, new(*PrivateError)) {
 		ref = catalog.Ref{Repository: registry.HeldRepository}
@@ -76,7 +91,10 @@ func (x *Explainer) Explain(ref catalog.Ref, err error) *treev1.Trouble {
 		vals["{ref}"] = ref.Repository + "@" + digests.Short(refused.NextDigest)
 		tagStays = sentence.New("tag-stays", "the tag %s stays as it is", ref)
 	}
-	explanation := New(errCause.Name, sentence.Join(errCause.summaryTemplate().fill(vals), tagStays), x.fixOf(errCause, err).fill(vals))
+
+	summary := sentence.Join(errCause.summaryTemplate().fill(vals), tagStays)
+	fix := x.fixOf(errCause, err).fill(vals)
+	explanation := New(errCause.Name, summary, fix)
 	if registryErr != nil {
 		explanation.Status = uint32(registryErr.Status)
 		explanation.Code = registryErr.Code
@@ -101,7 +119,7 @@ func (x *Explainer) Summarize(err error) string { return x.Describe(err).GetText
 func (x *Explainer) Describe(err error) *sentence.Sentence {
 	var statusErr interface{ GRPCStatus() *status.Status }
 	if errors.As(err, &statusErr) && !errors.As(err, new(*transfer.SourcesError)) {
-		return sentence.Quote(wording.Of(err)) // another agent has explained it
+		return sentence.Quote(wording.Of(err)) // another agent has already explained the error
 	}
 	return Summary(x.Explain(catalog.Ref{}, err))
 }
@@ -117,7 +135,8 @@ func (x *Explainer) CallerError(ctx context.Context, ref catalog.Ref, err error)
 		return err
 	}
 	if refusal := new(catalog.Refusal); errors.As(err, &refusal) {
-		return status.Error(codes.FailedPrecondition, refusal.Message) // it says what is wrong, and the fix
+		// The message of the refusal already contains the reason and the fix.
+		return status.Error(codes.FailedPrecondition, refusal.Message)
 	}
 
 	explanation := x.Explain(ref, err)
@@ -133,9 +152,11 @@ func (x *Explainer) CallerError(ctx context.Context, ref catalog.Ref, err error)
 	return st.Err()
 }
 
-// markMissingAccount marks the refusal of a request by a registry for which no account is configured.
+// markMissingAccount wraps err in a noAccountError if an external registry has denied access, and no account is
+// configured for it. It returns other errors unchanged.
 func (x *Explainer) markMissingAccount(err error) error {
-	if x.Config.Registry.Type != "embedded" && x.Config.Registry.Username == "" && isAccessDenied(err) {
+	lacksAccount := x.Config.Registry.Type != "embedded" && x.Config.Registry.Username == ""
+	if lacksAccount && isAccessDenied(err) {
 		return &noAccountError{Err: err}
 	}
 	return err
@@ -165,11 +186,13 @@ func (x *Explainer) markConnectedSources(err error) error {
 	return fmt.Errorf("%w: %w", errSourceConnected, err)
 }
 
-// HarborSetup returns the command that gives the agent what it lacks in Harbor. With write, or if something is missing in
-// the agent's configuration, it also changes that.
+// HarborSetup returns the command line of "fanoutctl harbor setup", which gives the agent what it lacks in Harbor.
+// The command also updates the agent's configuration if write is true, or if the configuration is incomplete.
 func (x *Explainer) HarborSetup(write bool) string {
-	c := x.Config
-	return harbor.SetupCommand(c.Registry.URL, x.ConfigFile, write || c.Registry.Username == "" || c.Headquarters() && c.Webhook.URL == "")
+	cfg := x.Config
+	lacksAccount := cfg.Registry.Username == ""
+	lacksWebhook := cfg.Headquarters() && cfg.Webhook.URL == ""
+	return harbor.SetupCommand(cfg.Registry.URL, x.ConfigFile, write || lacksAccount || lacksWebhook)
 }
 
 // FixFor returns the current fix for a ref that is not delivered because of the named cause. The cause must be
@@ -193,7 +216,7 @@ func (x *Explainer) placeholders(ref catalog.Ref) values {
 		"{there}":        x.Names.Rules.Name(ref.Repository), // the repository's name in the registry
 		"{project}":      x.ProjectHere(ref.Repository),
 		"{registry}":     x.Address,
-		"{certified}":    sentence.New("the-registry", "the registry"), // what presented a certificate
+		"{certified}":    sentence.New("the-registry", "the registry"), // the server that presented a certificate
 		"{storage}":      x.Address,
 		"{disk}":         x.Config.DataDir,
 		"{username}":     x.Config.Registry.Username,
@@ -202,7 +225,7 @@ func (x *Explainer) placeholders(ref catalog.Ref) values {
 		"{setup}":        x.HarborSetup(true),
 		"{group}":        x.Config.Group,
 		"{parent}":       cmp.Or(grouppath.Parent(x.Config.Group), x.Config.Group),
-		"{source}":       "", // the site that sent wrong bytes, as an argument
+		"{source}":       "", // the site that sent wrong bytes, as an argument of a command
 
 		"{repositories}": x.ToCreate(cause.NoRepository, ref.Repository, maxToCreate),
 		"{projects}":     x.ToCreate(cause.NoProject, ref.Repository, maxToCreate),
@@ -245,12 +268,14 @@ func (x *Explainer) addDetails(vals values, c Cause, err error) {
 		vals["{figures}"] = quoteError(private.Err)
 	}
 
-	if q, ok := registry.QuotaOf(err); ok && q.Limit != "" {
-		vals["{figures}"] = sentence.New("quota-figures", "%s of %s, and %s more are needed", q.Used, q.Limit, q.Adding)
+	if quota, ok := registry.QuotaOf(err); ok && quota.Limit != "" {
+		vals["{figures}"] = sentence.New("quota-figures", "%s of %s, and %s more are needed",
+			quota.Used, quota.Limit, quota.Adding)
 		if x.HeldBytes != nil {
-			if n := x.HeldBytes(q.Project); n > 0 {
+			if held := x.HeldBytes(quota.Project); held > 0 {
 				vals["{figures}"] = sentence.New("quota-figures-held",
-					"%s of %s, of which %s are held content, and %s more are needed", q.Used, q.Limit, phrase.Bytes(n), q.Adding)
+					"%s of %s, of which %s are held content, and %s more are needed",
+					quota.Used, quota.Limit, phrase.Bytes(held), quota.Adding)
 			}
 		}
 	}
@@ -270,14 +295,16 @@ func (x *Explainer) addDetails(vals values, c Cause, err error) {
 	}
 
 	if errors.As(err, &taken) {
-		vals["{owner}"], vals["{there}"] = taken.Owner, taken.Name
+		vals["{owner}"] = taken.Owner
+		vals["{there}"] = taken.Name
 	}
 	if errors.As(err, &tokens) {
 		vals["{tokenService}"] = tokens.Service
 	}
 
 	if errors.As(err, &full) {
-		vals["{storage}"] = sentence.New("disk-left", "%s, which has %s left", x.Config.Registry.Data, phrase.Bytes(full.FreeBytes))
+		vals["{storage}"] = sentence.New("disk-left", "%s, which has %s left",
+			x.Config.Registry.Data, phrase.Bytes(full.FreeBytes))
 	}
 	if noRoom, ok := errors.AsType[*NoRoomError](err); ok {
 		vals["{lacks}"] = phrase.Bytes(noRoom.MissingBytes)
@@ -285,7 +312,8 @@ func (x *Explainer) addDetails(vals values, c Cause, err error) {
 
 	// These placeholders name the sites from which the content should have come.
 	if older := transfer.OlderVersionOf(err); older != nil {
-		vals["{older}"], vals["{kind}"] = older.Site, sentence.Quote(older.What)
+		vals["{older}"] = older.Site
+		vals["{kind}"] = sentence.Quote(older.What)
 	}
 	if sites := transfer.SilentSites(err); len(sites) > 0 {
 		vals["{silent}"] = strings.Join(sites, ", ")
@@ -304,15 +332,20 @@ func (x *Explainer) addDetails(vals values, c Cause, err error) {
 	}
 }
 
-// badSource returns the site that sent content with wrong bytes, or "" if it is not known.
+// badSource returns the site that sent content with wrong bytes. It returns "" if that site is unknown.
 func badSource(err error) string {
-	var all *transfer.SourcesError
-	if errors.As(err, &all) {
-		for i, err := range all.Errs {
-			if s := all.Sources[i]; s.Site != "" && (errors.Is(err, transfer.ErrBadSource) || errors.Is(err,
-				transfer.ErrCorrupt)) {
-				return s.Site
-			}
+	var sourcesErr *transfer.SourcesError
+	if !errors.As(err, &sourcesErr) {
+		return ""
+	}
+
+	for i, err := range sourcesErr.Errs {
+		site := sourcesErr.Sources[i].Site
+		if site == "" {
+			continue
+		}
+		if errors.Is(err, transfer.ErrBadSource) || errors.Is(err, transfer.ErrCorrupt) {
+			return site
 		}
 	}
 	return ""
@@ -333,7 +366,8 @@ func quoteError(err error) *sentence.Sentence {
 	switch {
 	case errors.As(err, &registryErr):
 		text = registryErr.Message
-		if registryErr.Code == "" && registryErr.Status != 0 { // from a proxy, and often a whole page
+		if registryErr.Code == "" && registryErr.Status != 0 {
+			// A response without an error code comes from a proxy, and is often a whole web page.
 			text = ""
 		} else if registryErr.Status < http.StatusInternalServerError {
 			text = afterCode(registryErr.Code, text)

@@ -27,12 +27,16 @@ var (
 	opsPut    = []registry.Operation{registry.OpPutManifest, registry.OpPutTag, registry.OpEnterReferrer}
 	opsDelete = []registry.Operation{registry.OpDeleteTag, registry.OpDeleteManifest, registry.OpDeleteBlob}
 
-	opsWrite             = slices.Concat(opsUpload, opsPut)
-	opsChange            = slices.Concat(opsWrite, opsDelete, []registry.Operation{registry.OpCreateProject})
-	opsTag               = slices.Concat(opsDelete, []registry.Operation{registry.OpPutTag, registry.OpEnterReferrer})
-	opsOnExistingContent = slices.Concat(opsRead, opsDelete)             // of content that should exist
-	opsAlwaysServed      = slices.Concat(opsLogin, opsProject)           // which every registry answers, even an empty one
-	opsWithRepository    = slices.Concat(opsRead, opsChange, opsProject) // with the name of a repository
+	opsWrite  = slices.Concat(opsUpload, opsPut)
+	opsChange = slices.Concat(opsWrite, opsDelete, []registry.Operation{registry.OpCreateProject})
+	opsTag    = slices.Concat(opsDelete, []registry.Operation{registry.OpPutTag, registry.OpEnterReferrer})
+
+	// opsOnExistingContent are the requests for content that should exist.
+	opsOnExistingContent = slices.Concat(opsRead, opsDelete)
+	// opsAlwaysServed are the requests that every registry serves, even an empty one.
+	opsAlwaysServed = slices.Concat(opsLogin, opsProject)
+	// opsWithRepository are the requests that contain the name of a repository or its project.
+	opsWithRepository = slices.Concat(opsRead, opsChange, opsProject)
 )
 
 // harborSettingPrefix starts the long last part of the message with which Harbor refuses a pull. That part
@@ -106,19 +110,35 @@ func isAccessDenied(err error) bool {
 	return errors.Is(err, registry.ErrUnauthorized) || errors.Is(err, registry.ErrDenied)
 }
 
-// isPasswordRefused matches a password that the registry refuses, or that can't be read.
+// isPasswordRefused reports whether the registry has refused the agent's password, or the password can't be read.
 func isPasswordRefused(err error) bool {
 	var e *registry.Error
-	return errors.As(err, &e) && errors.Is(err, registry.ErrUnauthorized) && (e.Status == 0 || !e.NextLogin.IsZero())
+	if !errors.As(err, &e) || !errors.Is(err, registry.ErrUnauthorized) {
+		return false
+	}
+
+	hasNoResponse := e.Status == 0
+	wasLoginRefused := !e.NextLogin.IsZero()
+	return hasNoResponse || wasLoginRefused
 }
 
-// isManifestKindRefused matches the refusal of a manifest because of its kind. A 400 without an error code comes from a proxy.
+// isManifestKindRefused reports whether the registry has refused a manifest because it does not accept that kind
+// of manifest.
 func isManifestKindRefused(err error) bool {
 	var e *registry.Error
-	return errors.As(err, &e) && e.Code != "" && (e.Status == http.StatusBadRequest ||
-		e.Status == http.StatusUnprocessableEntity) ||
-		hasStatusIn(http.StatusUnsupportedMediaType, http.StatusUnsupportedMediaType)(err) ||
-		hasErrorCode("MANIFEST_INVALID", "MANIFEST_UNVERIFIED", "UNSUPPORTED")(err)
+	if !errors.As(err, &e) {
+		return false
+	}
+
+	// A status 400 without an error code comes from a proxy, so it does not count.
+	isBadRequest := e.Status == http.StatusBadRequest || e.Status == http.StatusUnprocessableEntity
+	if isBadRequest && e.Code != "" {
+		return true
+	}
+	if e.Status == http.StatusUnsupportedMediaType {
+		return true
+	}
+	return hasErrorCode("MANIFEST_INVALID", "MANIFEST_UNVERIFIED", "UNSUPPORTED")(err)
 }
 
 func isCertificateExpired(err error) bool {
