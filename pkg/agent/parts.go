@@ -85,7 +85,7 @@ func (a *Agent) buildModel() (err error) {
 		return err
 	}
 	a.desired.Env = a.env
-	a.desired.Few = env.Bound(a.env, a.desired.Few)
+	a.desired.BatchSize = env.Bound(a.env, a.desired.BatchSize)
 	a.queue.Backlog = env.Bound(a.env, a.queue.Backlog)
 	a.promotions = new(desired.Promotions)
 

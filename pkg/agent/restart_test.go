@@ -44,7 +44,7 @@ func newLargeSite(t *testing.T, group string, parent *largeSite) *largeSite {
 		sp = spec{name: "city", group: group, parents: []string{parent.Config.Fabric.Listen}}
 	}
 	sp.extra += fmt.Sprintf("registry: {type: oci, url: %q}\n", s.url)
-	sp.prepare = func(a *Agent) { a.desired.Few, a.queue.Backlog = fewTags, smallBacklog }
+	sp.prepare = func(a *Agent) { a.desired.BatchSize, a.queue.Backlog = fewTags, smallBacklog }
 	s.site = prepareAtHome(t, sp)
 	return s
 }

@@ -45,7 +45,7 @@ func (s *SettingsHandlers) previewGroupConfigs(
 			Fetched:      e.Fetched,
 			FetchedBytes: e.Bytes,
 			Removed:      e.Removed,
-			Left:         e.Left,
+			Left:         e.Unfollowed,
 		}
 		if !configs.GetAllowRemovals() {
 			out.Waits = causes.SubscriptionWaits(e.Loss).GetSummary()

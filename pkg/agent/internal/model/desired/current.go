@@ -14,29 +14,29 @@ const maxLatest = 30
 
 // Current are the images of a repository that a site must not lose to a retention rule.
 type Current struct {
-	Newest string          // the digest of the newest release that the group shows
-	Only   bool            // the group shows no other image
-	Live   map[string]bool // the digests of the live tags
+	Newest      string          // the digest of the newest release that the group shows
+	IsOnlyImage bool            // the group shows no other image
+	Live        map[string]bool // the digests of the live tags
 	// Latest has the newest record of each of the newest images, newest first.
 	Latest []*catalogv1.Record
 }
 
 // Current returns the current images of a repository. The result is shared: read only.
 func (v *View) Current(snap *catalog.Snapshot, repo string) Current {
-	return v.currents.get(snap, repo, v.findCurrent)
+	return v.currentImages.get(snap, repo, v.findCurrent)
 }
 
 func (v *View) findCurrent(snap *catalog.Snapshot, repo string) Current {
 	var newest *catalogv1.Record
 	group := v.config.Group
-	images := map[string]*catalogv1.Record{}
+	newestByImage := map[string]*catalogv1.Record{}
 	for record := range snap.Releases(repo) {
 		digest := catalog.ShownBy(record, group)
 		if digest == "" || catalog.Expired(record) || !v.KeepsIn(snap, catalog.RefOf(record)) {
 			continue
 		}
-		if other := images[digest]; other == nil || catalog.CompareAge(record, other) < 0 {
-			images[digest] = record
+		if other := newestByImage[digest]; other == nil || catalog.CompareAge(record, other) < 0 {
+			newestByImage[digest] = record
 		}
 		if newest == nil || catalog.CompareAge(record, newest) < 0 {
 			newest = record
@@ -46,7 +46,7 @@ func (v *View) findCurrent(snap *catalog.Snapshot, repo string) Current {
 	for _, t := range v.Tags(snap, repo).Live() {
 		live[t.Image] = true
 	}
-	latest := slices.SortedFunc(maps.Values(images), catalog.CompareAge)
+	latest := slices.SortedFunc(maps.Values(newestByImage), catalog.CompareAge)
 	latest = slices.Clone(latest[:min(len(latest), maxLatest)])
-	return Current{Latest: latest, Newest: catalog.ShownBy(newest, group), Only: len(images) == 1, Live: live}
+	return Current{Latest: latest, Newest: catalog.ShownBy(newest, group), IsOnlyImage: len(newestByImage) == 1, Live: live}
 }

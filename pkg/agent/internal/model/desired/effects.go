@@ -14,15 +14,15 @@ import (
 )
 
 const (
-	// maxCompared bounds the records that Effects reads, and maxMeasured the images whose blobs it asks for.
-	maxCompared, maxMeasured = 2_000_000, 5000
+	// maxComparedRecords bounds the records that Effects reads, and maxMeasuredImages the images whose blobs it asks for.
+	maxComparedRecords, maxMeasuredImages = 2_000_000, 5000
 )
 
 // Effect is what other settings would do at each of some groups.
 type Effect struct {
 	Groups []string
 	// These count tags. Those that are left stay in the registry, and no longer follow headquarters.
-	Fetched, Removed, Left uint64
+	Fetched, Removed, Unfollowed uint64
 	// Bytes are those of the blobs to fetch; 0 if that is not known.
 	Bytes int64
 	// Loss is why the removals would wait for approval, or nil.
@@ -35,25 +35,25 @@ type Effect struct {
 func Effects(snap *catalog.Snapshot, next *catalogv1.GroupConfigs, blobs func(*catalogv1.Record) []*catalogv1.Descriptor) (
 	effects []*Effect, skipped []string) {
 	before := slices.Collect(snap.Groups())
-	after := groupsUnder(snap, next)
-	shared := map[string]*Effect{}
-	compared := 0
-	c := comparison{snap: snap, blobs: blobs}
-	for _, was := range before {
-		will := after[was.GetPath()]
+	after := groupsWithConfigs(snap, next)
+	effectByKey := map[string]*Effect{}
+	comparedRecords := 0
+	comparer := comparison{snap: snap, blobs: blobs}
+	for _, oldGroup := range before {
+		newGroup := after[oldGroup.GetPath()]
 		settings := func(g *catalogv1.Group) string { return fmt.Sprint(g.GetDemand(), g.GetKeep(), g.GetKeepRule()) }
-		key := fmt.Sprint(settings(was), settings(will), catalog.Granted(snap.Access(), was.GetPath()))
-		switch e := shared[key]; {
-		case settings(was) == settings(will):
+		key := fmt.Sprint(settings(oldGroup), settings(newGroup), catalog.Granted(snap.Access(), oldGroup.GetPath()))
+		switch e := effectByKey[key]; {
+		case settings(oldGroup) == settings(newGroup):
 		case e != nil:
-			e.Groups = append(e.Groups, was.GetPath())
-		case compared > maxCompared:
-			skipped = append(skipped, was.GetPath())
+			e.Groups = append(e.Groups, oldGroup.GetPath())
+		case comparedRecords > maxComparedRecords:
+			skipped = append(skipped, oldGroup.GetPath())
 		default:
-			e = c.effect(was, will)
-			compared += snap.Len()
-			shared[key] = e
-			if e.Fetched+e.Removed+e.Left > 0 {
+			e = comparer.effect(oldGroup, newGroup)
+			comparedRecords += snap.Len()
+			effectByKey[key] = e
+			if e.Fetched+e.Removed+e.Unfollowed > 0 {
 				effects = append(effects, e)
 			}
 		}
@@ -61,10 +61,10 @@ func Effects(snap *catalog.Snapshot, next *catalogv1.GroupConfigs, blobs func(*c
 	return effects, skipped
 }
 
-// groupsUnder returns the groups below headquarters as they would report themselves under some documents.
-func groupsUnder(snap *catalog.Snapshot, next *catalogv1.GroupConfigs) map[string]*catalogv1.Group {
+// groupsWithConfigs returns the groups below headquarters as they would report themselves under some documents.
+func groupsWithConfigs(snap *catalog.Snapshot, next *catalogv1.GroupConfigs) map[string]*catalogv1.Group {
 	groups := map[string]*catalogv1.Group{}
-	below := map[string][]*catalogv1.Scope{}
+	demandsBelow := map[string][]*catalogv1.Scope{}
 	for _, g := range slices.Backward(slices.Collect(snap.Groups())) { // each before the one above it
 		g = proto.CloneOf(g)
 		if g.Own != nil {
@@ -78,73 +78,73 @@ func groupsUnder(snap *catalog.Snapshot, next *catalogv1.GroupConfigs) map[strin
 				g.KeepRule = &catalogv1.KeepRule{Tags: s.Tags, Live: live}
 			}
 		}
-		g.Demand = catalog.Union(snap.Cut(g.Path, catalog.Union(append(below[g.Path], g.Demand)...)))
+		g.Demand = catalog.Union(snap.Cut(g.Path, catalog.Union(append(demandsBelow[g.Path], g.Demand)...)))
 		groups[g.Path] = g
-		below[grouppath.Parent(g.Path)] = append(below[grouppath.Parent(g.Path)], g.Demand)
+		demandsBelow[grouppath.Parent(g.Path)] = append(demandsBelow[grouppath.Parent(g.Path)], g.Demand)
 	}
 	return groups
 }
 
 // comparison computes effects.
 type comparison struct {
-	snap     *catalog.Snapshot
-	blobs    func(*catalogv1.Record) []*catalogv1.Descriptor
-	measured int
+	snap           *catalog.Snapshot
+	blobs          func(*catalogv1.Record) []*catalogv1.Descriptor
+	measuredImages int
 }
 
-func (c *comparison) effect(was, will *catalogv1.Group) *Effect {
-	group := was.GetPath()
+func (c *comparison) effect(oldGroup, newGroup *catalogv1.Group) *Effect {
+	group := oldGroup.GetPath()
 	follows := func(g *catalogv1.Group, repo string) bool {
 		return catalog.MatchScope(g.GetDemand(), repo) && catalog.MayHave(c.snap.Access(), group, repo)
 	}
 	change := keepChange{
-		group:   group,
-		central: true,
-		follows: func(repo string) bool { return follows(was, repo) },
-		before:  c.snap.Newest(was.GetKeep()).For(group).Under(was.GetKeepRule()),
-		after:   c.snap.Newest(will.GetKeep()).For(group).Under(will.GetKeepRule()),
+		group:          group,
+		byHeadquarters: true,
+		follows:        func(repo string) bool { return follows(oldGroup, repo) },
+		before:         c.snap.Newest(oldGroup.GetKeep()).For(group).Under(oldGroup.GetKeepRule()),
+		after:          c.snap.Newest(newGroup.GetKeep()).For(group).Under(newGroup.GetKeepRule()),
 	}
-	e := &Effect{Groups: []string{group}, Loss: change.loss(c.snap)}
+	effect := &Effect{Groups: []string{group}, Loss: change.loss(c.snap)}
 	var present, wanted []*catalogv1.Record
 	for repo := range c.snap.Repositories("**") {
-		followed := follows(was, repo)
-		follow := follows(will, repo)
-		others := len(present)
-		fetched := e.Fetched
+		followedBefore := follows(oldGroup, repo)
+		followsAfter := follows(newGroup, repo)
+		presentInOtherRepos := len(present)
+		fetchedInOtherRepos := effect.Fetched
 		for record := range c.snap.Repository(repo) {
 			ref := catalog.RefOf(record)
-			switch has, keeps := followed && change.before.Has(ref), change.after.Has(ref); {
+			switch has, keeps := followedBefore && change.before.Has(ref), change.after.Has(ref); {
 			case catalog.Tombstone(record):
 			case has:
 				present = append(present, record)
 				if !keeps && catalog.ShownBy(record, group) != "" {
-					e.Removed++
-				} else if !follow && catalog.ShownBy(record, group) != "" {
-					e.Left++
+					effect.Removed++
+				} else if !followsAfter && catalog.ShownBy(record, group) != "" {
+					effect.Unfollowed++
 				}
-			case keeps && follow && !catalog.Expired(record):
-				e.Fetched++
-				if len(wanted) <= maxMeasured {
+			case keeps && followsAfter && !catalog.Expired(record):
+				effect.Fetched++
+				if len(wanted) <= maxMeasuredImages {
 					wanted = append(wanted, record)
 				}
 			}
 		}
-		if e.Fetched == fetched || others > maxMeasured { // its images probably share no blob with the new ones
-			present = present[:others]
+		if effect.Fetched == fetchedInOtherRepos || presentInOtherRepos > maxMeasuredImages { // its images probably share no blob with the new ones
+			present = present[:presentInOtherRepos]
 		}
 	}
-	e.Bytes = c.missing(present, wanted)
-	return e
+	effect.Bytes = c.missingBytes(present, wanted)
+	return effect
 }
 
-// missing returns the size of the blobs that only the wanted images have, or 0 if there are too many images.
-func (c *comparison) missing(present, wanted []*catalogv1.Record) (bytes int64) {
-	if c.measured+len(present)+len(wanted) > maxMeasured {
+// missingBytes returns the size of the blobs that only the wanted images have, or 0 if there are too many images.
+func (c *comparison) missingBytes(present, wanted []*catalogv1.Record) (bytes int64) {
+	if c.measuredImages+len(present)+len(wanted) > maxMeasuredImages {
 		return 0
 	}
 	seen := map[string]bool{}
 	for i, record := range slices.Concat(present, wanted) {
-		c.measured++
+		c.measuredImages++
 		for _, b := range c.blobs(record) {
 			if !seen[b.GetDigest()] && i >= len(present) {
 				bytes += b.GetSize()

@@ -12,20 +12,20 @@ func (v *View) MayLack(site string, rec *catalogv1.Record) bool {
 	return catalog.Optional(rec) || v.Catalog().Lapsed(catalog.RefOf(rec), site)
 }
 
-// Lasts reports whether a record must not expire. Only headquarters knows that.
-func (v *View) Lasts(record *catalogv1.Record) bool {
+// MustNotExpire reports whether a record must not expire. Only headquarters knows that.
+func (v *View) MustNotExpire(record *catalogv1.Record) bool {
 	snap := v.Catalog()
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.expiryOf != snap {
-		v.expiryOf, v.expiry = snap, snap.Expiry()
+	if v.expirySnap != snap {
+		v.expirySnap, v.expiry = snap, snap.Expiry()
 	}
 	return v.expiry.Lasts(record)
 }
 
-// Rests reports whether this registry has deleted the tag of a record, and nothing is left to do about it.
-func (v *View) Rests(ref catalog.Ref) bool {
+// StaysDeleted reports whether this registry has deleted the tag of a record, and nothing is left to do about it.
+func (v *View) StaysDeleted(ref catalog.Ref) bool {
 	snap := v.Catalog()
 	record, _ := snap.Get(ref)
-	return snap.Lapsed(ref, v.config.Site) && !v.Lasts(record)
+	return snap.Lapsed(ref, v.config.Site) && !v.MustNotExpire(record)
 }

@@ -55,14 +55,14 @@ func (v *View) ServedAtFreeze(snap *catalog.Snapshot, f *catalogv1.Freeze, recor
 	if reported := snap.ReportedFrozen(f, ref, v.config.Group); reported != "" {
 		return reported, true
 	}
-	then, known := snap.AtFreeze(f, record)
+	recordAtFreeze, known := snap.AtFreeze(f, record)
 	if !known {
 		return "", !v.KeepsIn(snap, ref)
 	}
-	if then == nil || !v.keptAtFreeze(snap, f, ref) {
+	if recordAtFreeze == nil || !v.keptAtFreeze(snap, f, ref) {
 		return "", true
 	}
-	return catalog.ShownBy(then, v.config.Group), true
+	return catalog.ShownBy(recordAtFreeze, v.config.Group), true
 }
 
 // keptAtFreeze is KeepsIn for the start of a freeze. A group that keeps only some tags can tell only from a complete catalog.
@@ -73,11 +73,11 @@ func (v *View) keptAtFreeze(snap *catalog.Snapshot, f *catalogv1.Freeze, ref cat
 	if !IsComplete(snap) {
 		return false
 	}
-	tags := v.keptFrozen.get(snap, f.GetGroup()+" "+ref.Repository, func(*catalog.Snapshot, string) map[string]bool {
-		past := snap.RepositoryAtFreeze(f, ref.Repository)
-		kept := v.keptSet(past)
+	tags := v.keptTagsAtFreeze.get(snap, f.GetGroup()+" "+ref.Repository, func(*catalog.Snapshot, string) map[string]bool {
+		snapAtFreeze := snap.RepositoryAtFreeze(f, ref.Repository)
+		kept := v.keptSet(snapAtFreeze)
 		tags := map[string]bool{}
-		for other := range past.Refs(ref.Repository) {
+		for other := range snapAtFreeze.Refs(ref.Repository) {
 			tags[other.Tag] = kept.Has(other)
 		}
 		return tags

@@ -9,15 +9,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// byRepository caches what follows from the records of a repository in one snapshot, since a sweep asks for it for each
+// repositoryCache caches what follows from the records of a repository in one snapshot, since a sweep asks for it for each
 // tag or hold. It has few repositories, so go through them in order.
-type byRepository[T any] struct {
+type repositoryCache[T any] struct {
 	mu     sync.Mutex
 	snap   *catalog.Snapshot
 	values map[string]T
 }
 
-func (c *byRepository[T]) get(snap *catalog.Snapshot, repo string, find func(*catalog.Snapshot, string) T) T {
+func (c *repositoryCache[T]) get(snap *catalog.Snapshot, repo string, find func(*catalog.Snapshot, string) T) T {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	const maxEntries = 64
@@ -31,13 +31,13 @@ func (c *byRepository[T]) get(snap *catalog.Snapshot, repo string, find func(*ca
 	return c.values[repo]
 }
 
-// Naming returns the records of a repository that have, had or purge an image, or have a conflict about it. The result is
+// RecordsOfImage returns the records of a repository that have, had or purge an image, or have a conflict about it. The result is
 // shared: read only.
-func (v *View) Naming(snap *catalog.Snapshot, repo, digest string) []*catalogv1.Record {
-	return v.naming.get(snap, repo, byDigest)[digest]
+func (v *View) RecordsOfImage(snap *catalog.Snapshot, repo, digest string) []*catalogv1.Record {
+	return v.recordsByDigest.get(snap, repo, indexByDigest)[digest]
 }
 
-func byDigest(snap *catalog.Snapshot, repo string) map[string][]*catalogv1.Record {
+func indexByDigest(snap *catalog.Snapshot, repo string) map[string][]*catalogv1.Record {
 	index := map[string][]*catalogv1.Record{}
 	for rec := range snap.Repository(repo) {
 		digests := slices.Concat([]string{rec.GetTarget().GetDigest()}, rec.GetHistory(), rec.GetLifecycle().GetPurged())

@@ -29,7 +29,7 @@ func OnDemand(snap *catalog.Snapshot, record *catalogv1.Record, group string, fr
 		return Unreleased
 	}
 	if freeze := catalog.FirstFreeze(freezes, record, now); freeze != nil {
-		if then, _ := snap.AtFreeze(freeze, record); then.GetRevision() != record.GetRevision() {
+		if recordAtFreeze, _ := snap.AtFreeze(freeze, record); recordAtFreeze.GetRevision() != record.GetRevision() {
 			return AfterFreeze
 		}
 	}

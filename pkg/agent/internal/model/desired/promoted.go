@@ -36,11 +36,11 @@ func (p Promotion) Key() PromotionKey { return PromotionKey{p.Rollout, p.From, p
 // Promotions finds promotions in the catalog. It finds none below headquarters, because only headquarters stores
 // rollouts. It unpacks each archived rollout once. The zero value is ready, and is safe for concurrent use.
 type Promotions struct {
-	mu       sync.Mutex
-	archived []*catalogv1.ArchivedRollout // as they were last read
-	read     map[string][]Promotion       // by rollout
-	of       map[string][]Promotion       // the archived ones, by both repositories
-	sources  map[image][]catalog.Ref      // of the archived ones
+	mu           sync.Mutex
+	archived     []*catalogv1.ArchivedRollout // as they were last read
+	byRollout    map[string][]Promotion       // by rollout
+	byRepository map[string][]Promotion       // the archived ones, by both repositories
+	sources      map[image][]catalog.Ref      // of the archived ones
 }
 
 // image is an image in a repository.
@@ -69,7 +69,7 @@ func (x *Promotions) Of(snap *catalog.Snapshot, repos map[string]bool) (out []Pr
 	defer x.mu.Unlock()
 	x.update(snap)
 	for repo := range repos {
-		for _, p := range x.of[repo] {
+		for _, p := range x.byRepository[repo] {
 			if repo == p.To.Repository || !repos[p.To.Repository] { // each once
 				out = append(out, p)
 			}
@@ -96,45 +96,45 @@ func (x *Promotions) Of(snap *catalog.Snapshot, repos map[string]bool) (out []Pr
 
 // update reads the rollouts that were archived since the last time.
 func (x *Promotions) update(snap *catalog.Snapshot) {
-	list := snap.Archived()
-	if len(list) == len(x.archived) && (len(list) == 0 || &list[0] == &x.archived[0]) { // the catalog never changes a list
+	archived := snap.Archived()
+	if len(archived) == len(x.archived) && (len(archived) == 0 || &archived[0] == &x.archived[0]) { // the catalog never changes a list
 		return
 	}
-	read := make(map[string][]Promotion, len(list))
-	x.archived = list
-	x.of = map[string][]Promotion{}
+	byRollout := make(map[string][]Promotion, len(archived))
+	x.archived = archived
+	x.byRepository = map[string][]Promotion{}
 	x.sources = map[image][]catalog.Ref{}
-	for _, a := range list {
-		found, ok := x.read[a.GetId()]
+	for _, a := range archived {
+		promotions, ok := x.byRollout[a.GetId()]
 		if !ok {
 			r, err := catalog.Outline(a)
 			if err != nil {
 				r = nil // fanoutctl rollout list --all reports it
 			}
-			found = promotionsOf(r)
+			promotions = promotionsOf(r)
 		}
-		read[a.GetId()] = found
-		for _, p := range found {
+		byRollout[a.GetId()] = promotions
+		for _, p := range promotions {
 			p.Archived = true
-			x.of[p.From.Repository] = append(x.of[p.From.Repository], p)
-			x.of[p.To.Repository] = append(x.of[p.To.Repository], p)
+			x.byRepository[p.From.Repository] = append(x.byRepository[p.From.Repository], p)
+			x.byRepository[p.To.Repository] = append(x.byRepository[p.To.Repository], p)
 			if to := (image{p.To.Repository, p.Target.GetDigest()}); !slices.Contains(x.sources[to], p.From) {
 				x.sources[to] = append(x.sources[to], p.From)
 			}
 		}
 	}
-	x.read = read
+	x.byRollout = byRollout
 }
 
 func promotionsOf(r *catalogv1.Rollout) (out []Promotion) {
-	for _, it := range r.GetItems() {
-		if it.GetSourceRepository() != "" && it.GetSourceRepository() != it.GetRepository() {
+	for _, item := range r.GetItems() {
+		if item.GetSourceRepository() != "" && item.GetSourceRepository() != item.GetRepository() {
 			out = append(out, Promotion{
 				Rollout: r.GetId(),
 				Started: r.GetStarted().AsTime(),
-				Target:  it.GetTarget(),
-				From:    catalog.Ref{Repository: it.GetSourceRepository(), Tag: it.GetSourceTag()},
-				To:      catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()},
+				Target:  item.GetTarget(),
+				From:    catalog.Ref{Repository: item.GetSourceRepository(), Tag: item.GetSourceTag()},
+				To:      catalog.Ref{Repository: item.GetRepository(), Tag: item.GetTag()},
 			})
 		}
 	}

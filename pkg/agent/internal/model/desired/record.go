@@ -24,10 +24,10 @@ func (v *View) Project(record *catalogv1.Record) *catalogv1.Record {
 
 // Record returns the record of a ref as the catalog has it, and as this site's group should show it; nil:
 // there is none.
-func (v *View) Record(ref catalog.Ref) (record, rec *catalogv1.Record) {
+func (v *View) Record(ref catalog.Ref) (record, projected *catalogv1.Record) {
 	record, ok := v.Catalog().Get(ref)
 	if !ok {
-		if missed := v.missed.Load(); missed != nil {
+		if missed := v.missedTombstones.Load(); missed != nil {
 			record = (*missed)[ref]
 		}
 		return record, record
@@ -37,7 +37,9 @@ func (v *View) Record(ref catalog.Ref) (record, rec *catalogv1.Record) {
 
 // SetMissed sets the tombstones that the catalog has pruned before this site applied them. Record returns them for refs
 // without a record. The map must not be modified any more.
-func (v *View) SetMissed(tombstones map[catalog.Ref]*catalogv1.Record) { v.missed.Store(&tombstones) }
+func (v *View) SetMissed(tombstones map[catalog.Ref]*catalogv1.Record) {
+	v.missedTombstones.Store(&tombstones)
+}
 
 // IsIndex reports whether a manifest is an index, with an image for each platform.
 func IsIndex(d *catalogv1.Descriptor) bool {
@@ -74,12 +76,12 @@ func (v *View) Released(record *catalogv1.Record, digest string) bool {
 }
 
 // HeldReason returns why a group does not show the newest release of a record yet; nil: it does.
-func HeldReason(record, rec *catalogv1.Record) *sentence.Sentence {
+func HeldReason(record, projected *catalogv1.Record) *sentence.Sentence {
 	if len(record.GetReleases()) == 0 {
 		return nil
 	}
 	switch newest := record.GetReleases()[len(record.GetReleases())-1]; {
-	case newest.GetTarget().GetDigest() == catalog.TagDigest(rec):
+	case newest.GetTarget().GetDigest() == catalog.TagDigest(projected):
 		return nil
 	case newest.GetRollout() == "", recovery.IsCandidate(newest):
 		return sentence.New("wait-promotion", "waits for a promotion; its content is here")
@@ -104,7 +106,7 @@ func ChangedBy(rec *catalogv1.Record) string { return catalog.RolloutOfPublisher
 
 // WithdrawnBy returns the newest rollout that moved a tag to a digest and no longer includes a group, or "".
 func WithdrawnBy(record *catalogv1.Record, group, observed string) string {
-	for _, r := range slices.Backward(above(record, group)) {
+	for _, r := range slices.Backward(releasesAboveGroup(record, group)) {
 		if r.GetRollout() != "" && observed != "" && r.GetTarget().GetDigest() == observed && !slices.Contains(r.GetGroups(), group) {
 			return r.GetRollout()
 		}
@@ -114,21 +116,21 @@ func WithdrawnBy(record *catalogv1.Record, group, observed string) string {
 
 // TakenOver reports whether a group has the release of a later rollout of a ref, instead of that of the given one.
 func TakenOver(rec *catalogv1.Record, rollout, group string) bool {
-	applies := ReleaseFor(rec, group)
-	if applies.GetTarget() == nil || applies.GetRollout() == "" {
+	groupRelease := ReleaseFor(rec, group)
+	if groupRelease.GetTarget() == nil || groupRelease.GetRollout() == "" {
 		return false
 	}
 	for _, r := range rec.GetReleases() {
-		if r == applies || r.GetRollout() == rollout {
-			return r != applies
+		if r == groupRelease || r.GetRollout() == rollout {
+			return r != groupRelease
 		}
 	}
 	return false
 }
 
-// above returns the releases above the one that applies to a group. What lies below it was replaced, by a push for
+// releasesAboveGroup returns the releases above the one that applies to a group. What lies below it was replaced, by a push for
 // example, and not withdrawn.
-func above(record *catalogv1.Record, group string) []*catalogv1.Release {
+func releasesAboveGroup(record *catalogv1.Record, group string) []*catalogv1.Release {
 	for i, r := range slices.Backward(record.GetReleases()) {
 		if slices.Contains(r.GetGroups(), group) {
 			return record.GetReleases()[i+1:]
@@ -139,7 +141,7 @@ func above(record *catalogv1.Record, group string) []*catalogv1.Release {
 
 // IsWithdrawn reports whether a record has a release of a rollout that does not include a group.
 func IsWithdrawn(rec *catalogv1.Record, rollout, group string) bool {
-	return slices.ContainsFunc(above(rec, group), func(r *catalogv1.Release) bool {
+	return slices.ContainsFunc(releasesAboveGroup(rec, group), func(r *catalogv1.Release) bool {
 		return r.GetRollout() == rollout && r.GetTarget() != nil && !slices.Contains(r.GetGroups(), group)
 	})
 }
@@ -162,16 +164,16 @@ func (v *View) Needed(record *catalogv1.Record) []catalog.Target {
 	if v.config.Headquarters() {
 		return content
 	}
-	coming := map[string]bool{} // the images of the last rollout, and of the staged pushes since
+	upcoming := map[string]bool{} // the images of the last rollout, and of the staged pushes since
 	for _, r := range slices.Backward(record.GetReleases()) {
-		coming[r.GetTarget().GetDigest()] = true
+		upcoming[r.GetTarget().GetDigest()] = true
 		if r.GetRollout() != "" && r.GetTarget() != nil {
 			break
 		}
 	}
 	return slices.DeleteFunc(content, func(t catalog.Target) bool {
 		digest := t.Descriptor.GetDigest()
-		return !coming[digest] && !v.Released(record, digest)
+		return !upcoming[digest] && !v.Released(record, digest)
 	})
 }
 

@@ -10,31 +10,31 @@ import (
 )
 
 // Settings returns the group's settings as a configuration has them.
-func Settings(c *config.Config) *catalogv1.GroupSettings {
-	s := &catalogv1.GroupSettings{
-		Labels: c.Labels,
+func Settings(cfg *config.Config) *catalogv1.GroupSettings {
+	settings := &catalogv1.GroupSettings{
+		Labels: cfg.Labels,
 		Subscribe: &catalogv1.Subscription{
-			Repositories: c.Subscribe.Repositories,
-			Exclude:      c.Subscribe.Exclude,
-			Keep:         uint32(c.Subscribe.Keep),
-			Tags:         c.Subscribe.Tags.Filter(),
+			Repositories: cfg.Subscribe.Repositories,
+			Exclude:      cfg.Subscribe.Exclude,
+			Keep:         uint32(cfg.Subscribe.Keep),
+			Tags:         cfg.Subscribe.Tags.Filter(),
 		},
-		Drift:    &catalogv1.DriftSettings{Changed: c.Drift.Changed, Deleted: c.Drift.Deleted},
-		Siblings: c.Fabric.Siblings,
+		Drift:    &catalogv1.DriftSettings{Changed: cfg.Drift.Changed, Deleted: cfg.Drift.Deleted},
+		Siblings: cfg.Fabric.Siblings,
 	}
-	if d := c.Holds.Duration; d > 0 && d != catalog.DefaultHoldTime {
-		s.HoldTime = durationpb.New(d)
+	if d := cfg.Holds.Duration; d > 0 && d != catalog.DefaultHoldTime {
+		settings.HoldTime = durationpb.New(d)
 	}
-	if c.Headquarters() {
-		s.Publish = &catalogv1.PublishSettings{
-			Repositories: c.Publish.Repositories,
-			Exclude:      c.Publish.Exclude,
-			Existing:     c.Publish.Existing,
-			Deletes:      c.Publish.Deletes,
-			DeleteLimit:  uint32(c.Publish.DeleteLimit),
-			Copies:       uint32(c.Publish.Copies),
-			Digests:      c.Publish.Digests,
+	if cfg.Headquarters() {
+		settings.Publish = &catalogv1.PublishSettings{
+			Repositories: cfg.Publish.Repositories,
+			Exclude:      cfg.Publish.Exclude,
+			Existing:     cfg.Publish.Existing,
+			Deletes:      cfg.Publish.Deletes,
+			DeleteLimit:  uint32(cfg.Publish.DeleteLimit),
+			Copies:       uint32(cfg.Publish.Copies),
+			Digests:      cfg.Publish.Digests,
 		}
 	}
-	return s
+	return settings
 }

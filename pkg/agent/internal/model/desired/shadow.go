@@ -17,21 +17,21 @@ import (
 // request that changes something, so nothing can be forgotten; all others ask Shadows first, and don't even try. Only the
 // agent's own tags from before are removed: see package sweep.
 
-// shadow has the takeovers of this site, and the changes in progress. It is safe for concurrent use.
-type shadow struct {
-	mu        sync.Mutex
-	table     *catalogv1.Access // that has these takeovers
-	takeovers []catalog.Takeover
-	writing   map[string]int // requests in progress that change the registry, by the rule that allows them
+// shadowState has the takeovers of this site, and the changes in progress. It is safe for concurrent use.
+type shadowState struct {
+	mu           sync.Mutex
+	table        *catalogv1.Access // that has these takeovers
+	takeovers    []catalog.Takeover
+	writesByRule map[string]int // requests in progress that change the registry, by the rule that allows them
 }
 
 // Shadows reports whether the agent only watches a repository of its registry.
 func (v *View) Shadows(repository string) bool {
-	return v.config.Mode == config.ModeShadow && v.ruleFor(repository) == ""
+	return v.config.Mode == config.ModeShadow && v.takeoverRuleFor(repository) == ""
 }
 
-// ruleFor returns the rule of a takeover that has a repository; empty: none has.
-func (v *View) ruleFor(repository string) string {
+// takeoverRuleFor returns the rule of a takeover that has a repository; empty: none has.
+func (v *View) takeoverRuleFor(repository string) string {
 	if repository == "" || OwnRepository(repository) { // "": the registry itself
 		return ""
 	}
@@ -62,22 +62,22 @@ func (v *View) MayWrite(repository string) (done func(), ok bool) {
 	if v.config.Mode != config.ModeShadow {
 		return func() {}, true
 	}
-	rule := v.ruleFor(repository)
+	rule := v.takeoverRuleFor(repository)
 	if rule == "" {
 		return nil, false
 	}
 	v.shadow.mu.Lock()
 	defer v.shadow.mu.Unlock()
-	if v.shadow.writing == nil {
-		v.shadow.writing = map[string]int{}
+	if v.shadow.writesByRule == nil {
+		v.shadow.writesByRule = map[string]int{}
 	}
-	v.shadow.writing[rule]++
+	v.shadow.writesByRule[rule]++
 	return func() {
 		v.shadow.mu.Lock()
 		defer v.shadow.mu.Unlock()
-		v.shadow.writing[rule]--
-		if v.shadow.writing[rule] == 0 {
-			delete(v.shadow.writing, rule)
+		v.shadow.writesByRule[rule]--
+		if v.shadow.writesByRule[rule] == 0 {
+			delete(v.shadow.writesByRule, rule)
 		}
 	}, true
 }
@@ -94,7 +94,7 @@ func (v *View) Shadow() *treev1.Shadow {
 	}
 	v.shadow.mu.Lock()
 	defer v.shadow.mu.Unlock()
-	for rule := range v.shadow.writing {
+	for rule := range v.shadow.writesByRule {
 		out.TakenOver = append(out.TakenOver, rule)
 	}
 	slices.Sort(out.TakenOver)

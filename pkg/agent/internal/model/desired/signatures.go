@@ -20,10 +20,10 @@ func Signatures(snap *catalog.Snapshot, repo string, manifests ...string) (found
 	return found
 }
 
-// Containing returns the images that have a manifest as a child or as a referrer, among those that rollouts, pins and
+// ImagesContaining returns the images that have a manifest as a child or as a referrer, among those that rollouts, pins and
 // deletions hold. children returns those of an index. The result is shared: read only.
-func (v *View) Containing(snap *catalog.Snapshot, repo, digest string, children func(string) []string) []string {
-	return v.containing.get(snap, repo, func(snap *catalog.Snapshot, repo string) map[string][]string {
+func (v *View) ImagesContaining(snap *catalog.Snapshot, repo, digest string, children func(string) []string) []string {
+	return v.imagesByPart.get(snap, repo, func(snap *catalog.Snapshot, repo string) map[string][]string {
 		images := map[string][]string{}
 		for rec := range snap.Repository(repo) {
 			if !HoldsContent(rec) && !catalog.Tombstone(rec) {

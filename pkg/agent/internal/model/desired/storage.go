@@ -9,8 +9,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// layoutMark separates the two parts of a StorageName.
-const layoutMark = ", own "
+// layoutSeparator separates the two parts of a StorageName.
+const layoutSeparator = ", own "
 
 // Sharing is what a site knows of the members that use its registry, or the same storage. Package sharing finds it out.
 type Sharing struct {
@@ -116,12 +116,12 @@ func StorageName(c *config.Config, word string) string {
 	if word == "" || Layout(c) == "" {
 		return word
 	}
-	return word + layoutMark + Layout(c)
+	return word + layoutSeparator + Layout(c)
 }
 
 // StorageWord returns a StorageName without its Layout.
 func StorageWord(name string) string {
-	word, _, _ := strings.Cut(name, layoutMark)
+	word, _, _ := strings.Cut(name, layoutSeparator)
 	return word
 }
 

@@ -19,12 +19,12 @@ import (
 // earlier values until then. Nothing else is stored: see ../refs/DESIGN.md.
 
 const (
-	// manyRepositories is the number of repositories that a change must not empty without an approval.
-	manyRepositories = 5
-	// manyTags is the number of tags from which a change by headquarters must not remove more than half of all.
-	manyTags = 10
-	// judgeEvery is the least time between two judgments of a change, since each may read the whole catalog.
-	judgeEvery = time.Minute
+	// emptiedRepositoriesLimit is the number of repositories that a change must not empty without an approval.
+	emptiedRepositoriesLimit = 5
+	// removedTagsLimit is the number of tags from which a change by headquarters must not remove more than half of all.
+	removedTagsLimit = 10
+	// lossCheckInterval is the least time between two judgments of a change, since each may read the whole catalog.
+	lossCheckInterval = time.Minute
 )
 
 // Loss is what a changed subscription would remove, and must not without an approval.
@@ -40,24 +40,24 @@ type Loss struct {
 	Central bool
 }
 
-// judgment is the last answer to whether the change waits.
-type judgment struct {
-	mu     sync.Mutex
-	of     *catalog.Snapshot
-	at     time.Time
-	reason *Loss
+// lossCheck is the last answer to whether the change waits.
+type lossCheck struct {
+	mu        sync.Mutex
+	snap      *catalog.Snapshot
+	checkedAt time.Time
+	loss      *Loss
 }
 
 // SubscriptionLoss returns why the subscription that this site wants waits for approval, or nil. The answer
 // may be a minute old.
-func (v *View) SubscriptionLoss() *Loss { return v.judge(v.Catalog(), false) }
+func (v *View) SubscriptionLoss() *Loss { return v.checkLoss(v.Catalog(), false) }
 
 // HoldsSubscription reports whether the group must keep its active subscribe.keep and subscribe.tags.
-func (v *View) HoldsSubscription(snap *catalog.Snapshot) bool { return v.judge(snap, true) != nil }
+func (v *View) HoldsSubscription(snap *catalog.Snapshot) bool { return v.checkLoss(snap, true) != nil }
 
-// judge returns why the change waits. With strict, only snap itself can show that it need not.
-func (v *View) judge(snap *catalog.Snapshot, strict bool) *Loss {
-	wanted := v.wanted(snap)
+// checkLoss returns why the change waits. With strict, only snap itself can show that it need not.
+func (v *View) checkLoss(snap *catalog.Snapshot, strict bool) *Loss {
+	wanted := v.wantedSettings(snap)
 	active := snap.Settings().GetSubscribe()
 	next := wanted.GetSubscribe()
 	if v.config.Headquarters() || active == nil ||
@@ -65,43 +65,43 @@ func (v *View) judge(snap *catalog.Snapshot, strict bool) *Loss {
 		snap.GroupConfigs().GetAllowRemovals() && groupconfig.ByHeadquarters(wanted, snap.Settings()) {
 		return nil
 	}
-	j := &v.judgment
+	j := &v.lossCheck
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	fresh := j.of != nil && j.of.Settings() == snap.Settings() && j.of.GroupConfigs() == snap.GroupConfigs() &&
-		time.Since(j.at) < judgeEvery
-	if j.of != snap && (!fresh || strict && j.reason == nil) {
-		j.of, j.at, j.reason = snap, time.Now(), v.change(snap).loss(snap)
+	fresh := j.snap != nil && j.snap.Settings() == snap.Settings() && j.snap.GroupConfigs() == snap.GroupConfigs() &&
+		time.Since(j.checkedAt) < lossCheckInterval
+	if j.snap != snap && (!fresh || strict && j.loss == nil) {
+		j.snap, j.checkedAt, j.loss = snap, time.Now(), v.wantedKeepChange(snap).loss(snap)
 	}
-	return j.reason
+	return j.loss
 }
 
-// wanted returns the settings by this site's configuration and by headquarters.
-func (v *View) wanted(snap *catalog.Snapshot) *catalogv1.GroupSettings {
+// wantedSettings returns the settings by this site's configuration and by headquarters.
+func (v *View) wantedSettings(snap *catalog.Snapshot) *catalogv1.GroupSettings {
 	return groupconfig.Wanted(v.settings, snap, v.config.Group)
 }
 
 // keepChange is a change of the tags that a group keeps.
 type keepChange struct {
-	group         string
-	before, after *catalog.Newest
-	follows       func(repository string) bool // nil: the group follows all that the catalog has
-	central       bool                         // headquarters has made the change
+	group          string
+	before, after  *catalog.Newest
+	follows        func(repository string) bool // nil: the group follows all that the catalog has
+	byHeadquarters bool                         // headquarters has made the change
 }
 
-// change returns the change from the active settings to the wanted ones.
-func (v *View) change(snap *catalog.Snapshot) keepChange {
-	group, wanted := v.config.Group, v.wanted(snap)
+// wantedKeepChange returns the change from the active settings to the wanted ones.
+func (v *View) wantedKeepChange(snap *catalog.Snapshot) keepChange {
+	group, wanted := v.config.Group, v.wantedSettings(snap)
 	keep := wanted.GetSubscribe().GetKeep()
 	rule := &catalogv1.KeepRule{Tags: wanted.GetSubscribe().GetTags(), Live: true}
 	if rule.Tags == nil && snap.Level() < feature.Lifecycle { // as in Snapshot.KeepRule
 		rule = nil
 	}
 	return keepChange{
-		group:   group,
-		central: groupconfig.ByHeadquarters(wanted, snap.Settings()),
-		before:  v.keptSet(snap),
-		after:   snap.Newest(keep).For(group).Under(rule),
+		group:          group,
+		byHeadquarters: groupconfig.ByHeadquarters(wanted, snap.Settings()),
+		before:         v.keptSet(snap),
+		after:          snap.Newest(keep).For(group).Under(rule),
 	}
 }
 
@@ -130,7 +130,7 @@ func (c keepChange) loss(snap *catalog.Snapshot) *Loss {
 		stays := func(record *catalogv1.Record) bool { return after.Has(catalog.RefOf(record)) }
 		for _, live := range before.Tags(repo).Live() {
 			if ref := (catalog.Ref{Repository: repo, Tag: live.Name}); before.Has(ref) && !after.Has(ref) {
-				return &Loss{Group: group, Central: c.central, Live: ref}
+				return &Loss{Group: group, Central: c.byHeadquarters, Live: ref}
 			}
 		}
 		all := len(served)
@@ -140,15 +140,15 @@ func (c keepChange) loss(snap *catalog.Snapshot) *Loss {
 		removed += gone
 		if gone == all {
 			emptied = append(emptied, repo)
-			if len(emptied) == manyRepositories {
-				return &Loss{Group: group, Central: c.central, Emptied: emptied}
+			if len(emptied) == emptiedRepositoriesLimit {
+				return &Loss{Group: group, Central: c.byHeadquarters, Emptied: emptied}
 			}
 		}
 	}
 	if 2*len(emptied) > repositories { // in a small group, that is many
-		return &Loss{Group: group, Central: c.central, Emptied: emptied}
+		return &Loss{Group: group, Central: c.byHeadquarters, Emptied: emptied}
 	}
-	if c.central && removed >= manyTags && 2*removed > tags {
+	if c.byHeadquarters && removed >= removedTagsLimit && 2*removed > tags {
 		return &Loss{Group: group, Central: true, Tags: removed}
 	}
 	return nil
@@ -158,7 +158,7 @@ func (c keepChange) loss(snap *catalog.Snapshot) *Loss {
 // this site wants. They are sorted, and begin after a ref.
 func (v *View) WouldRemove(snap *catalog.Snapshot, last catalog.Ref) iter.Seq[*catalogv1.Record] {
 	return func(yield func(*catalogv1.Record) bool) {
-		c := v.change(snap)
+		change := v.wantedKeepChange(snap)
 		for repo := range snap.Repositories("**") {
 			if repo < last.Repository {
 				continue
@@ -166,7 +166,7 @@ func (v *View) WouldRemove(snap *catalog.Snapshot, last catalog.Ref) iter.Seq[*c
 			for record := range snap.Repository(repo) {
 				ref := catalog.RefOf(record)
 				if ref.Compare(last) > 0 && !catalog.Tombstone(record) && catalog.ShownBy(record, v.config.Group) != "" &&
-					c.before.Has(ref) && !c.after.Has(ref) && !yield(record) {
+					change.before.Has(ref) && !change.after.Has(ref) && !yield(record) {
 					return
 				}
 			}

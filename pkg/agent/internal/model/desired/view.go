@@ -27,33 +27,33 @@ type View struct {
 	Catalog func() *catalog.Snapshot
 	// Platforms are those of an index that this site subscribes to.
 	Platforms registry.PlatformSelector
-	// Few is how many records, tags or holds are checked in one go, such as after a start.
-	Few int
+	// BatchSize is how many records, tags or holds are checked in one go, such as after a start.
+	BatchSize int
 	// Env has the clock. It may be nil.
 	Env *env.Env
 
-	config     *config.Config
-	settings   *catalogv1.GroupSettings // of config
-	shadow     shadow
-	sharing    atomic.Pointer[Sharing]
-	missed     atomic.Pointer[map[catalog.Ref]*catalogv1.Record]
-	reported   atomic.Pointer[reported]
-	currents   byRepository[Current]
-	tags       byRepository[*keep.Repository]
-	naming     byRepository[map[string][]*catalogv1.Record]
-	containing byRepository[map[string][]string]
-	keptFrozen byRepository[map[string]bool] // by frozen group and repository
-	judgment   judgment
+	config           *config.Config
+	settings         *catalogv1.GroupSettings // of config
+	shadow           shadowState
+	sharing          atomic.Pointer[Sharing]
+	missedTombstones atomic.Pointer[map[catalog.Ref]*catalogv1.Record]
+	reportedCache    atomic.Pointer[reportedImages]
+	currentImages    repositoryCache[Current]
+	tags             repositoryCache[*keep.Repository]
+	recordsByDigest  repositoryCache[map[string][]*catalogv1.Record]
+	imagesByPart     repositoryCache[map[string][]string]
+	keptTagsAtFreeze repositoryCache[map[string]bool] // by frozen group and repository
+	lossCheck        lossCheck
 
-	mu     sync.Mutex
-	keptOf *catalog.Snapshot
-	kept   *catalog.Newest // the tags that the group keeps in keptOf
+	mu       sync.Mutex
+	keptSnap *catalog.Snapshot
+	kept     *catalog.Newest // the tags that the group keeps in keptSnap
 
-	keptBelowOf *catalog.Snapshot
-	keptBelow   map[string]*catalog.Newest // the same for the groups below
+	keptBelowSnap *catalog.Snapshot
+	keptBelow     map[string]*catalog.Newest // the same for the groups below
 
-	expiryOf *catalog.Snapshot
-	expiry   *catalog.Expiry // for expiryOf
+	expirySnap *catalog.Snapshot
+	expiry     *catalog.Expiry // for expirySnap
 }
 
 // New returns the view of the site with a configuration.
@@ -62,7 +62,7 @@ func New(cfg *config.Config, snapshot func() *catalog.Snapshot) (*View, error) {
 	if err != nil {
 		return nil, fmt.Errorf("subscribe.platforms: %w", err)
 	}
-	return &View{Catalog: snapshot, Platforms: platforms, Few: 1000, config: cfg, settings: Settings(cfg)}, nil
+	return &View{Catalog: snapshot, Platforms: platforms, BatchSize: 1000, config: cfg, settings: Settings(cfg)}, nil
 }
 
 // At returns a view of one snapshot, for questions about a group and those below it.
@@ -73,7 +73,7 @@ func At(snap *catalog.Snapshot, group string) *View {
 // BeforeRecent returns the revision after which records are checked after a start, however many there are.
 func (v *View) BeforeRecent(snap *catalog.Snapshot) uint64 {
 	head := snap.Position().GetRevision()
-	return head - min(head, uint64(v.Few)) //nolint:gosec // it is not negative
+	return head - min(head, uint64(v.BatchSize)) //nolint:gosec // it is not negative
 }
 
 // Keeps reports whether this group's registries should show a ref. With subscribe.keep and subscribe.tags they
@@ -87,8 +87,8 @@ func (v *View) KeepsIn(snap *catalog.Snapshot, ref catalog.Ref) bool {
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.keptOf != snap {
-		v.keptOf, v.kept = snap, v.keptSet(snap)
+	if v.keptSnap != snap {
+		v.keptSnap, v.kept = snap, v.keptSet(snap)
 	}
 	return v.kept.Has(ref)
 }
@@ -123,8 +123,8 @@ func (v *View) KeptAt(group string, ref catalog.Ref) bool {
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.keptBelowOf != snap {
-		v.keptBelowOf = snap
+	if v.keptBelowSnap != snap {
+		v.keptBelowSnap = snap
 		v.keptBelow = map[string]*catalog.Newest{}
 	}
 	if v.keptBelow[group] == nil {
@@ -138,7 +138,7 @@ func (v *View) KeptAt(group string, ref catalog.Ref) bool {
 // taken a place before it.
 func (v *View) KeptSince(group string, record *catalogv1.Record, revision uint64) bool {
 	snap := v.Catalog()
-	limit, rule := v.keepOf(snap, group)
+	limit, rule := v.keepSettingsOf(snap, group)
 	if limit == 0 || revision >= snap.Position().GetRevision() || catalog.Tombstone(record) || catalog.IsPin(record) {
 		return true
 	}
@@ -171,8 +171,8 @@ func (v *View) KeptSince(group string, record *catalogv1.Record, revision uint64
 	return changed == 0
 }
 
-// keepOf returns subscribe.keep of a group and its rule, as far as this site knows.
-func (v *View) keepOf(snap *catalog.Snapshot, group string) (uint32, *catalogv1.KeepRule) {
+// keepSettingsOf returns subscribe.keep of a group and its rule, as far as this site knows.
+func (v *View) keepSettingsOf(snap *catalog.Snapshot, group string) (uint32, *catalogv1.KeepRule) {
 	if group == v.config.Group {
 		return snap.Keep(), snap.KeepRule()
 	}
@@ -182,7 +182,7 @@ func (v *View) keepOf(snap *catalog.Snapshot, group string) (uint32, *catalogv1.
 
 // SelectedAt reports whether subscribe.tags of a group selects a ref, as far as this site knows.
 func (v *View) SelectedAt(group string, ref catalog.Ref) bool {
-	_, rule := v.keepOf(v.Catalog(), group)
+	_, rule := v.keepSettingsOf(v.Catalog(), group)
 	selects := tagfilter.For(rule.GetTags(), ref.Repository)
 	return selects == nil || !catalog.IsRelease(ref.Tag) || selects(ref.Tag)
 }

@@ -21,28 +21,28 @@ import (
 
 // Fault is a fault of an active setting, as a site reports it.
 type Fault struct {
-	Of   string // the kind of file
-	Text string // what is wrong, and what to write
-	Fix  string // how the correction takes effect
+	FileKind string // the kind of file
+	Text     string // what is wrong, and what to write
+	Fix      string // how the correction takes effect
 }
 
 // Patterns returns the faults in the patterns of an access table. headquarters is the path of that group.
-func Patterns(t *catalogv1.Access, headquarters string) (out []string) {
+func Patterns(table *catalogv1.Access, headquarters string) (out []string) {
 	check := func(what string, i int, groups, repositories []string) {
-		for _, err := range slices.Concat(wrong(pattern.Groups(headquarters), groups), wrong(pattern.Repositories, repositories)) {
+		for _, err := range slices.Concat(patternErrors(pattern.Groups(headquarters), groups), patternErrors(pattern.Repositories, repositories)) {
 			out = append(out, fmt.Sprintf("%s %d of the access table: %v", what, i+1, err))
 		}
 	}
-	for i, b := range t.GetBindings() {
+	for i, b := range table.GetBindings() {
 		check("binding", i, b.GetGroups(), b.GetRepositories())
 	}
-	for i, g := range t.GetGrants() {
+	for i, g := range table.GetGrants() {
 		check("grant", i, g.GetGroups(), g.GetRepositories())
 	}
 	return out
 }
 
-func wrong(kind pattern.Kind, patterns []string) (errs []error) {
+func patternErrors(kind pattern.Kind, patterns []string) (errs []error) {
 	for _, p := range patterns {
 		if err := kind.Check(p); err != nil {
 			errs = append(errs, err)
@@ -52,8 +52,8 @@ func wrong(kind pattern.Kind, patterns []string) (errs []error) {
 }
 
 // GrantsOnly returns the fault of an access table that limits groups and gives no roles, or nothing.
-func GrantsOnly(t *catalogv1.Access) []string {
-	if len(t.GetGrants()) == 0 || len(t.GetBindings()) > 0 {
+func GrantsOnly(table *catalogv1.Access) []string {
+	if len(table.GetGrants()) == 0 || len(table.GetBindings()) > 0 {
 		return nil
 	}
 	return []string{"the access table has grants but no bindings, so everybody with a user certificate may operate, " +

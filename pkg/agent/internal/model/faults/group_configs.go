@@ -19,15 +19,15 @@ func (f Fabric) GroupConfigs(all *catalogv1.GroupConfigs) []string {
 	var w warnings
 	for _, c := range all.GetConfigs() {
 		owner := "Group " + c.GetName()
-		w.each(owner, c.GetGroups(), func(one string) string { return f.noGroup(one, nil, nil) })
+		w.checkPatterns(owner, c.GetGroups(), func(one string) string { return f.groupPatternWarning(one, nil, nil) })
 		v := c.GetValues()
 		repositories := slices.Concat(v.GetRepositories().GetPatterns(), v.GetExclude().GetPatterns(), c.GetPull().GetLogin().GetPatterns())
-		w.each(owner, repositories, func(one string) string { return f.noRepository(one, nil) })
+		w.checkPatterns(owner, repositories, func(one string) string { return f.repositoryPatternWarning(one, nil) })
 		tags := slices.Concat(v.GetTags().GetInclude(), v.GetTags().GetExclude())
 		for _, rule := range v.GetTags().GetRules() {
 			tags = slices.Concat(tags, rule.GetInclude(), rule.GetExclude())
 		}
-		w.each(owner, slices.DeleteFunc(tags, tagfilter.IsRange), func(one string) string {
+		w.checkPatterns(owner, slices.DeleteFunc(tags, tagfilter.IsRange), func(one string) string {
 			if pattern.LooksLikeRegexp(one) {
 				return "is read as a pattern of tags"
 			}
@@ -60,10 +60,10 @@ func (f Fabric) GroupConfigs(all *catalogv1.GroupConfigs) []string {
 		}
 	}
 	for _, text := range slices.Sorted(maps.Keys(groups))[:min(len(groups), maxWarnings)] {
-		w = append(w, text+": "+phrase.List(groups[text], maxNamed))
+		w = append(w, text+": "+phrase.List(groups[text], maxNamesInWarning))
 	}
 	return w
 }
 
-// maxNamed bounds the groups in a warning about those that will not follow. Somebody has to visit each of them.
-const maxNamed = 30
+// maxNamesInWarning bounds the groups in a warning about those that will not follow. Somebody has to visit each of them.
+const maxNamesInWarning = 30

@@ -15,27 +15,27 @@ type Known struct {
 	Config  *config.Config
 	Catalog func() *catalog.Snapshot
 
-	mu       sync.Mutex
-	config   []string // of the file that was read last
-	policies *Policies
-	access   *catalogv1.Access
-	ofAccess []string
-	plans    []*catalogv1.StoredPlan
-	ofPlans  []string
+	mu           sync.Mutex
+	configFaults []string // of the file that was read last
+	policies     *Policies
+	access       *catalogv1.Access
+	accessFaults []string
+	plans        []*catalogv1.StoredPlan
+	planFaults   []string
 }
 
 // SetConfig sets the faults of the configuration that the agent now runs with.
 func (k *Known) SetConfig(found []string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.config = found
+	k.configFaults = found
 }
 
 // Policies returns the faults of the current policies.
 func (k *Known) Policies() *Policies {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if list := k.Catalog().Policies(); !k.policies.Are(list) {
+	if list := k.Catalog().Policies(); !k.policies.IsFor(list) {
 		k.policies = OfPolicies(list)
 	}
 	return k.policies
@@ -45,7 +45,7 @@ func (k *Known) Policies() *Policies {
 func (k *Known) All() (out []Fault) {
 	add := func(of, fix string, texts []string) {
 		for _, text := range First(texts, 20) {
-			out = append(out, Fault{Of: of, Text: text, Fix: fix})
+			out = append(out, Fault{FileKind: of, Text: text, Fix: fix})
 		}
 	}
 	if k.Config.Headquarters() {
@@ -58,18 +58,18 @@ func (k *Known) All() (out []Fault) {
 		snap := k.Catalog()
 		if table := snap.Access(); table != k.access {
 			k.access = table
-			k.ofAccess = Patterns(table, k.Config.Group)
+			k.accessFaults = Patterns(table, k.Config.Group)
 			if k.Config.TLS.Enabled() { // without TLS there are no users
-				k.ofAccess = append(k.ofAccess, GrantsOnly(table)...)
+				k.accessFaults = append(k.accessFaults, GrantsOnly(table)...)
 			}
 		}
 		if plans := snap.Plans(); !slices.Equal(plans, k.plans) {
 			k.plans = plans
-			k.ofPlans = Plans(plans)
+			k.planFaults = Plans(plans)
 		}
-		add("access", "correct the file, and run fanoutctl apply -f FILE", k.ofAccess)
-		add("plans", "correct the file, and run fanoutctl apply -f FILE; until then promotions with it are refused", k.ofPlans)
+		add("access", "correct the file, and run fanoutctl apply -f FILE", k.accessFaults)
+		add("plans", "correct the file, and run fanoutctl apply -f FILE; until then promotions with it are refused", k.planFaults)
 	}
-	add("configuration", "correct the file, check it with fanoutd --check, and restart the agent", k.config)
+	add("configuration", "correct the file, check it with fanoutd --check, and restart the agent", k.configFaults)
 	return out
 }

@@ -22,7 +22,7 @@ func OnDemand(all *catalogv1.GroupConfigs, sites []*treev1.SiteHealth) []string 
 		on := groupconfig.OnDemand(all, h.GetGroup())
 		switch {
 		case !on || !hasRegistry(h):
-		case h.GetRegistryType() != embedded:
+		case h.GetRegistryType() != embeddedRegistry:
 			found.add(h, "onDemand: only embedded registries can fetch on demand, so these sites do not")
 		case h.GetVersion() == "":
 			found.add(h, "onDemand: these sites have not reported, and ignore it if their agents are too old")

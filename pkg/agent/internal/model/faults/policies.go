@@ -20,10 +20,10 @@ type Policies struct {
 
 // policyFault is a part of a policy that never applies.
 type policyFault struct {
-	policy int      // index in the list
-	meant  []string // patterns of the repositories that it was probably meant for
-	hidden bool     // earlier policies take them; otherwise no repository can match
-	text   string
+	policyIndex      int      // index in the list
+	intendedPatterns []string // patterns of the repositories that it was probably meant for
+	hidden           bool     // earlier policies take them; otherwise no repository can match
+	text             string
 }
 
 // OfPolicies finds the faults of a list of policies.
@@ -35,9 +35,9 @@ func OfPolicies(list []*catalogv1.Policy) *Policies {
 		for _, text := range p.GetRepositories() {
 			if err := pattern.Repositories.Check(text); err != nil {
 				ps.faults = append(ps.faults, policyFault{
-					policy: i,
-					meant:  pattern.Repositories.Meant(text),
-					text:   fmt.Sprintf("policy %s: %v", p.GetName(), err),
+					policyIndex:      i,
+					intendedPatterns: pattern.Repositories.Meant(text),
+					text:             fmt.Sprintf("policy %s: %v", p.GetName(), err),
 				})
 			} else {
 				valid = append(valid, text)
@@ -53,73 +53,73 @@ func OfPolicies(list []*catalogv1.Policy) *Policies {
 
 // findHidden adds a fault if earlier policies take all repositories of a policy, or if they take all of one of its
 // patterns and guard them less. An exception before a wider policy is no fault.
-func (ps *Policies) findHidden(i int, patterns []string, earlier *pattern.List) {
-	p := ps.list[i]
+func (ps *Policies) findHidden(index int, patterns []string, earlier *pattern.List) {
+	policy := ps.list[index]
 	var hidden, weakened []string
-	var by, byWeaker []int
-	all := true
+	var hiddenBy, weakenedBy []int
+	allHidden := true
 	for _, text := range patterns {
-		for _, one := range pattern.Alternatives(text) {
-			owners := earlier.Hiders(one)
-			all = all && owners != nil
+		for _, alternative := range pattern.Alternatives(text) {
+			owners := earlier.Hiders(alternative)
+			allHidden = allHidden && owners != nil
 			if owners != nil {
-				hidden = append(hidden, one)
-				by = append(by, owners...)
+				hidden = append(hidden, alternative)
+				hiddenBy = append(hiddenBy, owners...)
 			}
-			if slices.ContainsFunc(owners, func(j int) bool { return guardsMore(p, ps.list[j]) }) {
-				weakened = append(weakened, one)
-				byWeaker = append(byWeaker, owners...)
+			if slices.ContainsFunc(owners, func(j int) bool { return isStricter(policy, ps.list[j]) }) {
+				weakened = append(weakened, alternative)
+				weakenedBy = append(weakenedBy, owners...)
 			}
 		}
 	}
-	if !all {
+	if !allHidden {
 		hidden = weakened
-		by = byWeaker
+		hiddenBy = weakenedBy
 	}
 	if len(hidden) == 0 {
 		return
 	}
-	slices.Sort(by)
+	slices.Sort(hiddenBy)
 	var names []string
-	for _, j := range slices.Compact(by) {
+	for _, j := range slices.Compact(hiddenBy) {
 		names = append(names, ps.list[j].GetName())
 	}
 	hiders := "policy " + names[0] + " comes first and matches"
 	if len(names) > 1 {
-		hiders = "policies " + few(names) + " come first and match"
+		hiders = "policies " + listFirstNames(names) + " come first and match"
 	}
 	ps.faults = append(ps.faults, policyFault{
-		policy: i,
-		meant:  hidden,
-		hidden: true,
+		policyIndex:      index,
+		intendedPatterns: hidden,
+		hidden:           true,
 		text: fmt.Sprintf(
 			"policy %s never applies to %s, because %s all these repositories; put all policies into one file, with %[1]s "+
-				"before %[4]s, and run fanoutctl apply -f FILE", p.GetName(), few(hidden), hiders, names[0]),
+				"before %[4]s, and run fanoutctl apply -f FILE", policy.GetName(), listFirstNames(hidden), hiders, names[0]),
 	})
 }
 
-// few lists the first names.
-func few(names []string) string { return phrase.List(names, 5) }
+// listFirstNames lists the first names.
+func listFirstNames(names []string) string { return phrase.List(names, 5) }
 
-// guardsMore reports whether a policy stops something that another one allows. other may be nil.
-func guardsMore(p, other *catalogv1.Policy) bool {
+// isStricter reports whether a policy stops something that another one allows. other may be nil.
+func isStricter(p, other *catalogv1.Policy) bool {
 	limit := p.GetMaxFreeze().AsDuration()
 	otherLimit := other.GetMaxFreeze().AsDuration()
-	return stopsPushes(p, other) || stopsPromotions(p, other) || limit > 0 && (otherLimit == 0 || limit < otherLimit)
+	return restrictsPushesMore(p, other) || restrictsPromotionsMore(p, other) || limit > 0 && (otherLimit == 0 || limit < otherLimit)
 }
 
-func stopsPushes(p, other *catalogv1.Policy) bool {
+func restrictsPushesMore(p, other *catalogv1.Policy) bool {
 	return p.GetDelivery() == catalog.DeliveryStaged && other.GetDelivery() != catalog.DeliveryStaged
 }
 
-func stopsPromotions(p, other *catalogv1.Policy) bool {
+func restrictsPromotionsMore(p, other *catalogv1.Policy) bool {
 	adds := func(rule, otherRule string) bool { return rule != "" && otherRule == "" }
 	return adds(p.GetApproval(), other.GetApproval()) || adds(p.GetRolledBack(), other.GetRolledBack()) ||
 		adds(p.GetPlan(), other.GetPlan())
 }
 
-// Are reports whether ps was made from an equal list of policies. ps may be nil.
-func (ps *Policies) Are(list []*catalogv1.Policy) bool {
+// IsFor reports whether ps was made from an equal list of policies. ps may be nil.
+func (ps *Policies) IsFor(list []*catalogv1.Policy) bool {
 	return ps != nil && slices.EqualFunc(ps.list, list, func(a, b *catalogv1.Policy) bool { return a == b || proto.Equal(a, b) })
 }
 
@@ -135,12 +135,12 @@ func (ps *Policies) Faults() (out []string) {
 // causes in others. Faults that were there before do not count, so they can be corrected one at a time.
 func (ps *Policies) CausedBy(applied []*catalogv1.Policy, before *Policies) (out []string) {
 	for _, f := range ps.faults {
-		name := ps.list[f.policy].GetName()
+		name := ps.list[f.policyIndex].GetName()
 		old := slices.ContainsFunc(before.faults, func(b policyFault) bool {
-			return before.list[b.policy].GetName() == name && b.hidden == f.hidden &&
-				!slices.ContainsFunc(f.meant, func(p string) bool { return !slices.Contains(b.meant, p) })
+			return before.list[b.policyIndex].GetName() == name && b.hidden == f.hidden &&
+				!slices.ContainsFunc(f.intendedPatterns, func(p string) bool { return !slices.Contains(b.intendedPatterns, p) })
 		})
-		if len(applied) > 0 && !old || slices.Contains(applied, ps.list[f.policy]) {
+		if len(applied) > 0 && !old || slices.Contains(applied, ps.list[f.policyIndex]) {
 			out = append(out, f.text)
 		}
 	}
@@ -149,27 +149,29 @@ func (ps *Policies) CausedBy(applied []*catalogv1.Policy, before *Policies) (out
 
 // StopsPush returns the fault that makes a push to a repository wait, or "". A push waits if it would
 // reach all groups at once, although a faulty policy was probably meant to stage it.
-func (ps *Policies) StopsPush(repository string) string { return ps.stops(repository, stopsPushes) }
+func (ps *Policies) StopsPush(repository string) string {
+	return ps.blockingFault(repository, restrictsPushesMore)
+}
 
 // StopsPromotion is StopsPush for a promotion that a faulty policy was probably meant to restrict.
 func (ps *Policies) StopsPromotion(repository string) string {
-	return ps.stops(repository, stopsPromotions)
+	return ps.blockingFault(repository, restrictsPromotionsMore)
 }
 
-func (ps *Policies) stops(repository string, more func(p, other *catalogv1.Policy) bool) string {
+func (ps *Policies) blockingFault(repository string, restrictsMore func(p, other *catalogv1.Policy) bool) string {
 	for _, f := range ps.faults {
-		if !catalog.MatchPatterns(f.meant, nil, repository) {
+		if !catalog.MatchPatterns(f.intendedPatterns, nil, repository) {
 			continue
 		}
-		var applies *catalogv1.Policy
+		var applied *catalogv1.Policy
 		first := slices.IndexFunc(ps.list, func(p *catalogv1.Policy) bool {
 			return catalog.MatchPatterns(p.GetRepositories(), nil, repository)
 		})
 		if first >= 0 {
-			applies = ps.list[first]
+			applied = ps.list[first]
 		}
-		exception := !f.hidden && first >= 0 && first < f.policy // it would also apply after the correction
-		if !exception && more(ps.list[f.policy], applies) {
+		exception := !f.hidden && first >= 0 && first < f.policyIndex // it would also apply after the correction
+		if !exception && restrictsMore(ps.list[f.policyIndex], applied) {
 			return f.text
 		}
 	}

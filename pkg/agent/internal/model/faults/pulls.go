@@ -15,7 +15,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-const embedded = "embedded"
+const embeddedRegistry = "embedded"
 
 // siteWarnings has the names of sites or groups by the start of their warning.
 type siteWarnings map[string][]string
@@ -27,42 +27,42 @@ func (s siteWarnings) add(h *treev1.SiteHealth, format string, args ...any) {
 
 func (s siteWarnings) list() (out []string) {
 	for _, text := range slices.Sorted(maps.Keys(s)) {
-		out = append(out, text+": "+phrase.List(s[text], maxNamed))
+		out = append(out, text+": "+phrase.List(s[text], maxNamesInWarning))
 	}
 	return out
 }
 
 // PullRules returns the warnings about the sites at which the settings require a login.
 func (f Fabric) PullRules(sites []*treev1.SiteHealth) []string {
-	all := f.snap.GroupConfigs()
+	configs := f.snap.GroupConfigs()
 	table := pull.TableOf(f.snap.Access())
 	headquarters := f.groups[0].Path
 	found := siteWarnings{}
 	hasHarbor := false
-	for _, h := range sites {
-		kind := h.GetRegistryType()
-		hasHarbor = hasHarbor || h.GetGroup() == headquarters && kind == registry.TypeHarbor
-		if !hasRegistry(h) || !pull.Closes(pull.Setting(all, h.GetGroup())) {
+	for _, site := range sites {
+		registryType := site.GetRegistryType()
+		hasHarbor = hasHarbor || site.GetGroup() == headquarters && registryType == registry.TypeHarbor
+		if !hasRegistry(site) || !pull.Closes(pull.Setting(configs, site.GetGroup())) {
 			continue
 		}
-		validHere := func(a *catalogv1.PullAccount) bool { return pull.ValidAt(a, h.GetGroup()) }
+		validHere := func(a *catalogv1.PullAccount) bool { return pull.ValidAt(a, site.GetGroup()) }
 		switch {
-		case kind != embedded && kind != registry.TypeHarbor:
-			found.add(h, "pull: fanout can't require a login at the registries of these sites, so do that in each registry")
-		case h.GetVersion() == "":
-			found.add(h, "pull: these sites have not reported, and stay open if their agents are too old")
-		case h.GetPull() == nil:
-			found.add(h, "pull: these sites are too old to require a login, and stay open until they are upgraded")
-		case kind == registry.TypeHarbor && h.GetGroup() != headquarters && !h.GetPull().GetMayMakePrivate():
-			found.add(h, "pull: these sites have not reported the right to make projects private, so public ones stay public; "+
+		case registryType != embeddedRegistry && registryType != registry.TypeHarbor:
+			found.add(site, "pull: fanout can't require a login at the registries of these sites, so do that in each registry")
+		case site.GetVersion() == "":
+			found.add(site, "pull: these sites have not reported, and stay open if their agents are too old")
+		case site.GetPull() == nil:
+			found.add(site, "pull: these sites are too old to require a login, and stay open until they are upgraded")
+		case registryType == registry.TypeHarbor && site.GetGroup() != headquarters && !site.GetPull().GetMayMakePrivate():
+			found.add(site, "pull: these sites have not reported the right to make projects private, so public ones stay public; "+
 				"run 'fanoutctl harbor setup --follow-private' there")
-		case kind == embedded && !slices.ContainsFunc(table.Accounts, validHere):
-			found.add(h, "pull: no pull account is valid at these sites, so their nodes can't pull what needs a login; "+
+		case registryType == embeddedRegistry && !slices.ContainsFunc(table.Accounts, validHere):
+			found.add(site, "pull: no pull account is valid at these sites, so their nodes can't pull what needs a login; "+
 				"create one with 'fanoutctl pull-account create'")
 		}
 	}
 	w := append(found.list(), f.ignoredLogins()...)
-	if pull.NeedsProjects(all) && !hasHarbor {
+	if pull.NeedsProjects(configs) && !hasHarbor {
 		w = append(w, "pull.private: headquarters has no Harbor, so no project is public, and all repositories need a login; "+
 			"to name some, use pull.login")
 	}
@@ -85,30 +85,30 @@ func (f Fabric) ignoredLogins() []string {
 
 // NewLogins says what needs a login in this fabric, and needed none in an earlier catalog.
 func (f Fabric) NewLogins(before *catalog.Snapshot, sites []*treev1.SiteHealth) []string {
-	was := pull.TableOf(before.Access())
-	is := pull.TableOf(f.snap.Access())
-	was.Accounts, is.Accounts = nil, nil // they do not matter, and there may be hundreds
+	oldTable := pull.TableOf(before.Access())
+	newTable := pull.TableOf(f.snap.Access())
+	oldTable.Accounts, newTable.Accounts = nil, nil // they do not matter, and there may be hundreds
 	found := siteWarnings{}
 	closedByChange := map[string][]string{} // hundreds of groups have only a few different changes
-	for _, h := range sites {
-		isEmbedded := h.GetRegistryType() == embedded
-		isHarborBelow := h.GetRegistryType() == registry.TypeHarbor && h.GetGroup() != f.groups[0].Path
+	for _, site := range sites {
+		isEmbedded := site.GetRegistryType() == embeddedRegistry
+		isHarborBelow := site.GetRegistryType() == registry.TypeHarbor && site.GetGroup() != f.groups[0].Path
 		if !isEmbedded && !isHarborBelow {
 			continue
 		}
-		old := was.For(before.GroupConfigs(), h.GetGroup())
-		next := is.For(f.snap.GroupConfigs(), h.GetGroup())
-		change := fmt.Sprint(old.Private, old.Login, next.Private, next.Login)
+		oldRules := oldTable.For(before.GroupConfigs(), site.GetGroup())
+		newRules := newTable.For(f.snap.GroupConfigs(), site.GetGroup())
+		change := fmt.Sprint(oldRules.Private, oldRules.Login, newRules.Private, newRules.Login)
 		if _, known := closedByChange[change]; !known {
-			closedByChange[change] = f.closedProjects(old, next)
+			closedByChange[change] = f.closedProjects(oldRules, newRules)
 		}
 		if closed := closedByChange[change]; len(closed) > 0 {
-			found.add(h, "pull: this requires a login for images in %s; nodes pull the pause image and those of other registries "+
+			found.add(site, "pull: this requires a login for images in %s; nodes pull the pause image and those of other registries "+
 				"without a pod's secret, so they may need 'fanoutctl mirror --pull-account' at these sites",
-				phrase.List(closed, maxNamed))
+				phrase.List(closed, maxNamesInWarning))
 		}
-		if isEmbedded && next.Private && !old.Private {
-			found.add(h, "pull.private: this also closes a site's own images, unless their project is public at headquarters; "+
+		if isEmbedded && newRules.Private && !oldRules.Private {
+			found.add(site, "pull.private: this also closes a site's own images, unless their project is public at headquarters; "+
 				"pull accounts must include them at these sites")
 		}
 	}
@@ -130,35 +130,35 @@ func (f Fabric) closedProjects(old, next pull.Rules) []string {
 // PullAccount returns the warnings about a change of an account. before and after are nil if it does not exist.
 func (f Fabric) PullAccount(before, after *catalogv1.PullAccount, sites []*treev1.SiteHealth) []string {
 	var w warnings
-	w.each("groups", after.GetGroups(), func(one string) string { return f.noGroup(one, nil, nil) })
-	w.each("repositories", after.GetRepositories(), func(one string) string { return f.noRepository(one, nil) })
+	w.checkPatterns("groups", after.GetGroups(), func(one string) string { return f.groupPatternWarning(one, nil, nil) })
+	w.checkPatterns("repositories", after.GetRepositories(), func(one string) string { return f.repositoryPatternWarning(one, nil) })
 	found := siteWarnings{}
-	for _, h := range sites {
-		was := pull.ValidAt(before, h.GetGroup())
-		is := pull.ValidAt(after, h.GetGroup())
-		isHarbor := h.GetRegistryType() == registry.TypeHarbor
-		atHeadquarters := h.GetGroup() == f.groups[0].Path
-		needsRobot := isHarbor && is
+	for _, site := range sites {
+		wasValid := pull.ValidAt(before, site.GetGroup())
+		isValid := pull.ValidAt(after, site.GetGroup())
+		isHarbor := site.GetRegistryType() == registry.TypeHarbor
+		atHeadquarters := site.GetGroup() == f.groups[0].Path
+		needsRobot := isHarbor && isValid
 		mayHaveOriginal := isHarbor && atHeadquarters
 		losesSecret := after != nil && len(after.GetSecrets()) < len(before.GetSecrets())
 		revoked := before != nil && after == nil
-		tooOld := h.GetRegistryType() == embedded && h.GetVersion() != "" && h.GetPull() == nil
+		tooOld := site.GetRegistryType() == embeddedRegistry && site.GetVersion() != "" && site.GetPull() == nil
 		switch {
 		case needsRobot && len(after.GetSecrets()) > 1:
-			found.add(h, "a robot has only one secret, so the old one ends when you run 'fanoutctl harbor setup --pull-account'; "+
+			found.add(site, "a robot has only one secret, so the old one ends when you run 'fanoutctl harbor setup --pull-account'; "+
 				"do that when the clusters of these sites change their pull secret")
 		case losesSecret && (needsRobot || mayHaveOriginal):
-			found.add(h, "a robot that has the removed secret keeps it until you run 'fanoutctl harbor setup --pull-account'; "+
+			found.add(site, "a robot that has the removed secret keeps it until you run 'fanoutctl harbor setup --pull-account'; "+
 				"'fanoutctl status' says which of these sites need that")
 		case needsRobot:
-			found.add(h, "Harbor does not follow by itself; run 'fanoutctl harbor setup --pull-account' at these sites")
+			found.add(site, "Harbor does not follow by itself; run 'fanoutctl harbor setup --pull-account' at these sites")
 		case mayHaveOriginal && revoked:
-			found.add(h, "if headquarters' Harbor has a robot of this name, it keeps working until you disable it there; "+
+			found.add(site, "if headquarters' Harbor has a robot of this name, it keeps working until you disable it there; "+
 				"'fanoutctl harbor setup' does that if --pull-account has named it before")
-		case isHarbor && was && !is:
-			found.add(h, "a robot of this name keeps working in Harbor until you run 'fanoutctl harbor setup' at these sites")
-		case is && tooOld:
-			found.add(h, "these sites are too old for pull accounts")
+		case isHarbor && wasValid && !isValid:
+			found.add(site, "a robot of this name keeps working in Harbor until you run 'fanoutctl harbor setup' at these sites")
+		case isValid && tooOld:
+			found.add(site, "these sites are too old for pull accounts")
 		}
 	}
 	return append(w, found.list()...)

@@ -13,62 +13,62 @@ import (
 )
 
 const (
-	// maxGroups bounds the groups that a warning names.
-	maxGroups = 5
-	// maxTags bounds the tags that are checked for all filters together.
-	maxTags = 2_000_000
+	// maxGroupsInWarning bounds the groups that a warning names.
+	maxGroupsInWarning = 5
+	// maxCheckedTags bounds the tags that are checked for all filters together.
+	maxCheckedTags = 2_000_000
 )
 
 // Subscriptions returns the warnings about the subscriptions of the groups below. Groups with the same mistake share one.
 func (f Fabric) Subscriptions() []string {
 	var w warnings
-	having := map[string][]string{} // the groups by pattern
+	groupsByPattern := map[string][]string{} // the groups by pattern
 	for g := range f.snap.Groups() {
 		for _, s := range g.GetDemand().GetAnyOf() {
 			for _, p := range s.GetRepositories() {
 				// A demand includes those of the groups below, which come later. Only the lowest group certainly has the pattern.
 				covered := func(other string) bool { return other == g.GetPath() || other == path.Dir(g.GetPath()) }
-				having[p] = append(slices.DeleteFunc(having[p], covered), g.GetPath())
+				groupsByPattern[p] = append(slices.DeleteFunc(groupsByPattern[p], covered), g.GetPath())
 			}
 		}
 	}
-	for _, p := range slices.Sorted(maps.Keys(having)) {
-		w.each("subscribe.repositories of "+phrase.List(having[p], maxGroups), []string{p}, func(one string) string {
-			return f.noRepository(one, nil)
+	for _, p := range slices.Sorted(maps.Keys(groupsByPattern)) {
+		w.checkPatterns("subscribe.repositories of "+phrase.List(groupsByPattern[p], maxGroupsInWarning), []string{p}, func(one string) string {
+			return f.repositoryPatternWarning(one, nil)
 		})
 	}
 
-	alike := map[string][]string{} // the groups by filter and demand
+	groupsByFilter := map[string][]string{} // the groups by filter and demand
 	for g := range f.snap.Groups() {
 		if tags := g.GetKeepRule().GetTags(); tags != nil {
 			key := tags.String() + "\n" + g.GetDemand().String()
-			alike[key] = append(alike[key], g.GetPath())
+			groupsByFilter[key] = append(groupsByFilter[key], g.GetPath())
 		}
 	}
-	left := maxTags
-	for _, groups := range slices.SortedFunc(maps.Values(alike), slices.Compare) {
-		if g, _ := f.snap.Group(groups[0]); len(w) < maxWarnings && f.noTag(g, &left) {
-			w = append(w, "subscribe.tags of "+phrase.List(groups, maxGroups)+" selects no tag now")
+	checksLeft := maxCheckedTags
+	for _, groups := range slices.SortedFunc(maps.Values(groupsByFilter), slices.Compare) {
+		if g, _ := f.snap.Group(groups[0]); len(w) < maxWarnings && f.selectsNoTag(g, &checksLeft) {
+			w = append(w, "subscribe.tags of "+phrase.List(groups, maxGroupsInWarning)+" selects no tag now")
 		}
 	}
 	return w
 }
 
-// noTag reports whether a group's repositories have tags, and its filter selects none. It counts down the tags that it
+// selectsNoTag reports whether a group's repositories have tags, and its filter selects none. It counts down the tags that it
 // may check, and reports false when none are left.
-func (f Fabric) noTag(g *catalogv1.Group, left *int) (none bool) {
+func (f Fabric) selectsNoTag(g *catalogv1.Group, checksLeft *int) (hasTags bool) {
 	for repo := range f.snap.Repositories("**") {
 		if !catalog.MatchScope(g.GetDemand(), repo) {
 			continue
 		}
 		selects := tagfilter.For(g.GetKeepRule().GetTags(), repo)
 		for ref := range f.snap.Refs(repo) {
-			*left--
-			if *left < 0 || catalog.IsRelease(ref.Tag) && (selects == nil || selects(ref.Tag)) {
+			*checksLeft--
+			if *checksLeft < 0 || catalog.IsRelease(ref.Tag) && (selects == nil || selects(ref.Tag)) {
 				return false
 			}
-			none = true
+			hasTags = true
 		}
 	}
-	return none
+	return hasTags
 }

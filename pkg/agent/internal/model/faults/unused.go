@@ -22,8 +22,8 @@ import (
 const (
 	// maxWarnings bounds the warnings about one kind of settings.
 	maxWarnings = 20
-	// maxTaken bounds the repositories that are checked for one pattern.
-	maxTaken = 1000
+	// maxCheckedRepositories bounds the repositories that are checked for one pattern.
+	maxCheckedRepositories = 1000
 )
 
 // Fabric is what headquarters' settings can select.
@@ -52,8 +52,8 @@ func (f Fabric) WithLabels(labels map[string]map[string]string) Fabric {
 // warnings collects at most maxWarnings texts.
 type warnings []string
 
-// each calls problem for each alternative of some patterns, and adds what it returns.
-func (w *warnings) each(owner string, patterns []string, problem func(one string) string) {
+// checkPatterns calls problem for each alternative of some patterns, and adds what it returns.
+func (w *warnings) checkPatterns(owner string, patterns []string, problem func(one string) string) {
 	for _, p := range patterns {
 		for _, one := range pattern.Alternatives(p) {
 			if len(*w) == maxWarnings {
@@ -66,15 +66,15 @@ func (w *warnings) each(owner string, patterns []string, problem func(one string
 	}
 }
 
-func (w *warnings) zone(owner, name string) {
+func (w *warnings) checkTimezone(owner, name string) {
 	if text := phrase.ReversedZone(name); text != "" && len(*w) < maxWarnings {
 		*w = append(*w, owner+": "+text)
 	}
 }
 
-// noGroup returns the problem of a pattern that applies to no group with some labels, or "". earlier names what takes
+// groupPatternWarning returns the problem of a pattern that applies to no group with some labels, or "". earlier names what takes
 // a group first, or returns "".
-func (f Fabric) noGroup(one string, labels map[string]string, earlier func(plan.Group) string) string {
+func (f Fabric) groupPatternWarning(one string, labels map[string]string, earlier func(plan.Group) string) string {
 	if pattern.Groups(f.groups[0].Path).Check(one) != nil { // that is a fault
 		return ""
 	}
@@ -95,8 +95,8 @@ func (f Fabric) noGroup(one string, labels map[string]string, earlier func(plan.
 	return problem
 }
 
-// noRepository is noGroup for repositories. An empty catalog says nothing about them.
-func (f Fabric) noRepository(one string, earlier func(repository string) string) string {
+// repositoryPatternWarning is groupPatternWarning for repositories. An empty catalog says nothing about them.
+func (f Fabric) repositoryPatternWarning(one string, earlier func(repository string) string) string {
 	if f.snap.Len() == 0 || pattern.Repositories.Check(one) != nil { // the latter is a fault
 		return ""
 	}
@@ -104,7 +104,7 @@ func (f Fabric) noRepository(one string, earlier func(repository string) string)
 	taken := 0
 	for repo := range f.snap.Repositories(one) {
 		taken++
-		if earlier == nil || earlier(repo) == "" || taken > maxTaken {
+		if earlier == nil || earlier(repo) == "" || taken > maxCheckedRepositories {
 			return ""
 		}
 		problem = "applies to no repository now, because the earlier " + earlier(repo) + " takes " + repo
@@ -117,27 +117,27 @@ func (f Fabric) Budgets(all []*catalogv1.Budget) []string {
 	var w warnings
 	for _, b := range all {
 		owner := "budget " + b.GetName()
-		w.each(owner, orAll(b.GetGroups()), func(one string) string {
-			return cmp.Or(f.noGroup(one, b.GetMatchLabels(), func(g plan.Group) string {
+		w.checkPatterns(owner, patternsOrEverything(b.GetGroups()), func(one string) string {
+			return cmp.Or(f.groupPatternWarning(one, b.GetMatchLabels(), func(g plan.Group) string {
 				if first := budget.For(all, g.Path, g.Labels); first != b {
 					return "budget " + first.GetName()
 				}
 				return ""
-			}), f.noLink(all, b, one, len(b.GetLink()) > 0, len(b.GetChildren()) > 0))
+			}), f.unusedLimitWarning(all, b, one, len(b.GetLink()) > 0, len(b.GetChildren()) > 0))
 		})
 		if len(b.GetLink()) > 0 && len(b.GetChildren()) > 0 {
-			w.each(owner, []string{"link", "children"}, func(key string) string {
-				return f.noLink(all, b, pattern.Everything, key == "link", key == "children")
+			w.checkPatterns(owner, []string{"link", "children"}, func(key string) string {
+				return f.unusedLimitWarning(all, b, pattern.Everything, key == "link", key == "children")
 			})
 		}
-		w.zone(owner, b.GetTimezone())
+		w.checkTimezone(owner, b.GetTimezone())
 	}
 	return w
 }
 
-// noLink returns the problem of a pattern whose groups get a budget, but have none of the links that it limits: that to
+// unusedLimitWarning returns the problem of a pattern whose groups get a budget, but have none of the links that it limits: that to
 // the parent, or those to the children. It returns "" if there is no such problem.
-func (f Fabric) noLink(all []*catalogv1.Budget, b *catalogv1.Budget, one string, parent, children bool) (problem string) {
+func (f Fabric) unusedLimitWarning(all []*catalogv1.Budget, b *catalogv1.Budget, one string, parent, children bool) (problem string) {
 	for i, g := range f.groups {
 		isChild := func(x plan.Group) bool { return path.Dir(x.Path) == g.Path }
 		switch {
@@ -153,8 +153,8 @@ func (f Fabric) noLink(all []*catalogv1.Budget, b *catalogv1.Budget, one string,
 	return problem
 }
 
-// orAll returns the patterns of something that may have only a selector.
-func orAll(patterns []string) []string {
+// patternsOrEverything returns the patterns of something that may have only a selector.
+func patternsOrEverything(patterns []string) []string {
 	if len(patterns) == 0 {
 		return []string{pattern.Everything}
 	}
@@ -170,8 +170,8 @@ func (f Fabric) Plans() []string {
 			continue
 		}
 		for i, wave := range p.Waves {
-			w.each("plan "+p.Name+", wave "+wave.Name, orAll(wave.Groups), func(one string) string {
-				return f.noGroup(one, wave.MatchLabels, func(g plan.Group) string {
+			w.checkPatterns("plan "+p.Name+", wave "+wave.Name, patternsOrEverything(wave.Groups), func(one string) string {
+				return f.groupPatternWarning(one, wave.MatchLabels, func(g plan.Group) string {
 					for _, x := range p.Waves[:i] {
 						if budget.Selects(&catalogv1.Budget{Groups: x.Groups, MatchLabels: x.MatchLabels}, g.Path, g.Labels) {
 							return "wave " + x.Name
@@ -181,7 +181,7 @@ func (f Fabric) Plans() []string {
 				})
 			})
 		}
-		w.zone("plan "+p.Name, p.Timezone)
+		w.checkTimezone("plan "+p.Name, p.Timezone)
 	}
 	return w
 }
@@ -190,8 +190,8 @@ func (f Fabric) Plans() []string {
 func (f Fabric) Policies() []string {
 	var w warnings
 	for _, p := range f.snap.Policies() {
-		w.each("policy "+p.GetName(), slices.DeleteFunc(slices.Clone(p.GetRepositories()), isEverything), func(one string) string {
-			return f.noRepository(one, func(repo string) string {
+		w.checkPatterns("policy "+p.GetName(), slices.DeleteFunc(slices.Clone(p.GetRepositories()), isEverything), func(one string) string {
+			return f.repositoryPatternWarning(one, func(repo string) string {
 				if first := f.snap.PolicyFor(repo).GetName(); first != p.GetName() {
 					return "policy " + first
 				}
@@ -210,8 +210,8 @@ func (f Fabric) Access() []string {
 	var w warnings
 	check := func(what string, i int, groups, repositories []string) {
 		owner := fmt.Sprintf("%s %d of the access table", what, i+1)
-		w.each(owner, groups, func(one string) string { return f.noGroup(one, nil, nil) })
-		w.each(owner, repositories, func(one string) string { return f.noRepository(one, nil) })
+		w.checkPatterns(owner, groups, func(one string) string { return f.groupPatternWarning(one, nil, nil) })
+		w.checkPatterns(owner, repositories, func(one string) string { return f.repositoryPatternWarning(one, nil) })
 	}
 	for i, g := range f.snap.Access().GetGrants() {
 		check("grant", i, g.GetGroups(), g.GetRepositories())

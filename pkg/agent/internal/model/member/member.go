@@ -27,8 +27,8 @@ type Member struct {
 // New returns the member for a node.
 func New(node *tree.Node, cfg *config.Config) *Member { return &Member{Node: node, config: cfg} }
 
-// replayPoll is how often WaitForCatalog asks. The replay may end without a change of the catalog.
-const replayPoll = 50 * time.Millisecond
+// replayPollInterval is how often WaitForCatalog asks. The replay may end without a change of the catalog.
+const replayPollInterval = 50 * time.Millisecond
 
 // Replayed reports whether this member has read the log of its group. Until then its catalog is empty or out of
 // date, and so are the settings, roles and takeovers in it: nothing may act or report on them. It needs a root.
@@ -66,7 +66,7 @@ func (m *Member) HasCatalog() bool {
 // WaitForCatalog waits for HasCatalog. It returns false if ctx ended first.
 func (m *Member) WaitForCatalog(ctx context.Context) bool {
 	for !m.HasCatalog() {
-		if !wait.Sleep(ctx, replayPoll) {
+		if !wait.Sleep(ctx, replayPollInterval) {
 			return false
 		}
 	}
@@ -96,15 +96,15 @@ func (m *Member) WaitForLevel(ctx context.Context, level uint32) bool {
 // revisions mean other changes, and say nothing about what its sites show. Headquarters has each revision first, so a
 // group that is ahead of it has changes that headquarters lost. The health must be older than this call.
 func (m *Member) OtherHistory(g *treev1.GroupHealth) bool {
-	at := g.GetPosition()
-	if g == nil || g.GetGroup() == m.config.Group || at.GetEpoch() == "" {
+	position := g.GetPosition()
+	if g == nil || g.GetGroup() == m.config.Group || position.GetEpoch() == "" {
 		return false
 	}
 	snap := m.Catalog()
 	own := snap.Position()
-	lost := snap.Founded() && m.Roster().IsRoot && at.GetEpoch() == own.GetEpoch() &&
-		at.GetRevision() > own.GetRevision()
-	return lost || snap.Foreign(at)
+	hasLostChanges := snap.Founded() && m.Roster().IsRoot && position.GetEpoch() == own.GetEpoch() &&
+		position.GetRevision() > own.GetRevision()
+	return hasLostChanges || snap.Foreign(position)
 }
 
 // OtherAddresses returns the fabric addresses of the other members.

@@ -22,12 +22,12 @@ func (m *Member) AccessOpenSince(id *identity.Source) time.Time {
 
 // openSince returns since when a table allows everything: since it was left without roles, or, if headquarters never
 // decided, since there is an authority that issues certificates.
-func openSince(t *catalogv1.Access, authorities []*x509.Certificate) (since time.Time) {
+func openSince(table *catalogv1.Access, authorities []*x509.Certificate) (since time.Time) {
 	switch {
-	case !access.Open(t):
+	case !access.Open(table):
 		return time.Time{}
-	case t.GetDecided():
-		return t.GetChangedAt().AsTime()
+	case table.GetDecided():
+		return table.GetChangedAt().AsTime()
 	}
 	for _, ca := range authorities {
 		if at := identity.IssuedAt(ca); since.IsZero() || at.Before(since) {

@@ -48,32 +48,32 @@ func (m *Member) AccessInDoubt() bool {
 // UnlessSuspended runs some loops until ctx ends. At headquarters they wait for the log, which may suspend it. They are
 // stopped during a suspension, and started again after it.
 func (m *Member) UnlessSuspended(ctx context.Context, loops ...func(context.Context)) {
-	m.unless(ctx, m.Suspended, loops)
+	m.runUnless(ctx, m.Suspended, loops)
 }
 
 // UnlessUnofficial is UnlessSuspended for loops that must also wait until a group follows this headquarters.
 func (m *Member) UnlessUnofficial(ctx context.Context, loops ...func(context.Context)) {
-	m.unless(ctx, m.Unofficial, loops)
+	m.runUnless(ctx, m.Unofficial, loops)
 }
 
-func (m *Member) unless(ctx context.Context, condition func() bool, loops []func(context.Context)) {
+func (m *Member) runUnless(ctx context.Context, condition func() bool, loops []func(context.Context)) {
 	if m.config.Headquarters() && !m.WaitForCatalog(ctx) {
 		return
 	}
-	for m.await(ctx, condition, false) {
+	for m.waitForCondition(ctx, condition, false) {
 		active, stop := context.WithCancel(ctx)
 		var running sync.WaitGroup
 		for _, run := range loops {
 			running.Go(func() { run(active) })
 		}
-		m.await(ctx, condition, true)
+		m.waitForCondition(ctx, condition, true)
 		stop()
 		running.Wait()
 	}
 }
 
-// await waits until a condition has a value. It returns false if ctx has ended.
-func (m *Member) await(ctx context.Context, condition func() bool, want bool) bool {
+// waitForCondition waits until a condition has a value. It returns false if ctx has ended.
+func (m *Member) waitForCondition(ctx context.Context, condition func() bool, want bool) bool {
 	changed, stop := m.Watch()
 	defer stop()
 	for ctx.Err() == nil && condition() != want {

@@ -136,7 +136,7 @@ func (n *Names) NameHere(repo string) (string, error) {
 	if owner == "" || owner == repo {
 		return name, nil
 	}
-	if kept, err := n.InUse(owner); err != nil || kept {
+	if inUse, err := n.InUse(owner); err != nil || inUse {
 		return name, errors.Join(err, &TakenError{Repository: repo, Name: name, Owner: owner})
 	}
 	n.Reassign(name, owner, repo)

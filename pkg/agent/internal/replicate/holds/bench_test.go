@@ -66,7 +66,7 @@ func releaseHolds(b *testing.B, n int) {
 		Password: func() (string, error) { return fake.Password(), nil }})
 	must(err)
 	site := parttest.New(b, &config.Config{Site: "hq-a", Group: "hq"})
-	site.Desired.Few = n // so that one sweep examines all
+	site.Desired.BatchSize = n // so that one sweep examines all
 	s := &Reconciler{Config: site.Config, Desired: site.Desired, Refs: site.Refs, Node: rootNode{},
 		Registry: &local.Registry{Client: client, Store: site.Store, Logger: site.Logger}}
 	apply := func(c *catalogv1.Change) {

@@ -66,7 +66,7 @@ func (r *Reconciler) reviewInUse(ctx context.Context, afterOutage bool) error {
 // examined before, unless shouldRecheck returns true for it. The caller must hold r.runLock.
 func (r *Reconciler) holdInUse(ctx context.Context, shouldRecheck func(digest string) bool) (errs error) {
 	snap := r.Desired.Catalog()
-	reported := r.Desired.Reported(snap)
+	reported := r.Desired.ReportedImages(snap)
 	r.forgetStoppedImages(reported)
 
 	search := &inUseSearch{Reconciler: r, snap: snap, indexes: map[string]map[string][]string{}}

@@ -102,7 +102,7 @@ func (p *pass) observe(ctx context.Context) error {
 // shareCount returns the number of passes over which the work on a number of items is spread. It is 1 for few
 // items, and at most passesPerRound.
 func (r *Reconciler) shareCount(items int) uint32 {
-	extraPasses := min(items/(r.Desired.Few+1), env.Bound(r.Env, passesPerRound-1))
+	extraPasses := min(items/(r.Desired.BatchSize+1), env.Bound(r.Env, passesPerRound-1))
 	return uint32(1 + extraPasses) //nolint:gosec // it is positive
 }
 

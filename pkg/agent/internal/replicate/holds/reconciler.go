@@ -258,7 +258,7 @@ func (p *pass) release(ctx context.Context, h hold, state local.HoldState) error
 
 // refsOf returns the refs whose records contain the image of a hold.
 func (r *Reconciler) refsOf(h hold) (list []catalog.Ref) {
-	for _, record := range r.Desired.Naming(r.Desired.Catalog(), h.repo, h.digest) {
+	for _, record := range r.Desired.RecordsOfImage(r.Desired.Catalog(), h.repo, h.digest) {
 		if desired.HasContent(record, h.digest) {
 			list = append(list, catalog.RefOf(record))
 		}

@@ -69,7 +69,7 @@ func (s *site) follow() (stop func()) {
 func TestBookmark(t *testing.T) {
 	for _, n := range []int{100, 1000} {
 		withSite(t, func(t *testing.T, s *site) {
-			s.Desired.Few = 10
+			s.Desired.BatchSize = 10
 			records := s.addRecords(n)
 			for _, wanted := range records[1:] {
 				s.must(s.Refs.MarkDelivered(wanted, time.Now()))
@@ -83,7 +83,7 @@ func TestBookmark(t *testing.T) {
 			stop()
 			t.Logf("%d records: a start reads %d states without the bookmark, and %d with it", n, without, with)
 			pending, reached := s.Refs.AllPending()
-			if with > 3*s.Desired.Few || len(pending) != 2 || pending["0:1"] == nil || pending["1:1"] == nil || reached != uint64(n+1) {
+			if with > 3*s.Desired.BatchSize || len(pending) != 2 || pending["0:1"] == nil || pending["1:1"] == nil || reached != uint64(n+1) {
 				t.Errorf("revision %d is reached, and these are pending: %v", reached, pending)
 			}
 

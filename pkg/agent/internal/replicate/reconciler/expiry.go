@@ -38,7 +38,7 @@ func (r *Reconciler) lapse(ctx context.Context, facts *refFacts) error {
 		}
 	}
 
-	if r.Desired.Lasts(facts.record) {
+	if r.Desired.MustNotExpire(facts.record) {
 		if err := r.Deliverer.HoldContent(ctx, facts.wanted); err != nil {
 			r.Refs.WantAgain(facts.ref, facts.wanted.GetRevision())
 			return err

@@ -155,7 +155,7 @@ func (r *Reconciler) gatherAcceptedDeletion(facts *refFacts, snap *catalog.Snaps
 	signed := catalog.SignedDigest(facts.ref.Tag) // empty unless the tag is a signature
 	image := cmp.Or(signed, facts.wanted.GetTarget().GetDigest())
 	facts.Newest = image == current.Newest
-	facts.Only = current.Only
+	facts.Only = current.IsOnlyImage
 	facts.Live = current.Live[image]
 
 	// The signatures of a pinned image are put back like those of the live release.

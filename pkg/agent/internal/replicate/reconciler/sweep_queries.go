@@ -15,7 +15,7 @@ import (
 // IsUpToDate reports whether a worker would find nothing to do for a ref whose tag has the digest served. The
 // sweep then need not queue the ref, which saves a request to the registry.
 func (r *Reconciler) IsUpToDate(ref catalog.Ref, served string) (bool, error) {
-	if served == "" || r.Desired.Rests(ref) {
+	if served == "" || r.Desired.StaysDeleted(ref) {
 		return false, nil
 	}
 	if r.Refs.Pending(ref) != nil || r.HasOpenWork(ref) {
@@ -67,7 +67,7 @@ func (r *Reconciler) HasOpenWork(ref catalog.Ref) bool {
 	if !r.Desired.Shadows(ref.Repository) && !r.Refs.HasAhead(record) {
 		return true
 	}
-	return r.Desired.Catalog().Deletion(ref, r.Config.Site) != nil && !r.Desired.Rests(ref)
+	return r.Desired.Catalog().Deletion(ref, r.Config.Site) != nil && !r.Desired.StaysDeleted(ref)
 }
 
 // NoteMissing makes a ref pending if its tag is missing because the registry was wiped or restored. Tags are

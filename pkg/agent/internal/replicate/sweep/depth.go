@@ -52,7 +52,7 @@ func (s *Sweeper) chooseDepth(neverSwept bool) {
 	// The store can be trusted if the marker shows no loss of the registry since all tags were last compared.
 	isStoreTrusted := !neverSwept && s.Baseline.HasMarker() && s.Baseline.LastLoss().Losses == s.stored.Losses
 	tagCount := max(snap.Len(), s.share.Tags)
-	if s.depth == depthWhole && isStoreTrusted && tagCount > s.Desired.Few {
+	if s.depth == depthWhole && isStoreTrusted && tagCount > s.Desired.BatchSize {
 		s.depth = depthQuick
 	}
 

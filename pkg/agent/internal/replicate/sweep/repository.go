@@ -379,7 +379,7 @@ func (s *Sweeper) sweepMissing(ref catalog.Ref, rec *catalogv1.Record, due bool)
 		s.Queue.Add(key)
 	}
 
-	if s.isShadowResultCurrent(ref, "") || s.Desired.Rests(ref) {
+	if s.isShadowResultCurrent(ref, "") || s.Desired.StaysDeleted(ref) {
 		return nil
 	}
 	if isRequired(rec) && s.Desired.Keeps(ref) {

@@ -313,7 +313,7 @@ func (t *Table) hasDeliveredNewer(than *catalogv1.Record) bool {
 // hasDeliveredImage reports whether this site has delivered an image under any tag of a repository.
 func (t *Table) hasDeliveredImage(repo, digest string) bool {
 	view := t.deps.Desired
-	records := view.Naming(view.Catalog(), repo, digest)
+	records := view.RecordsOfImage(view.Catalog(), repo, digest)
 	return slices.ContainsFunc(records, func(record *catalogv1.Record) bool {
 		st, err := t.Stored(catalog.RefOf(record))
 		return err == nil && st.TagMayExist() && st.Base == digest

@@ -72,7 +72,7 @@ func (t *Table) StageOfHold(snap *catalog.Snapshot, repo, digest string, private
 
 // ClusterRuns reports whether a cluster of the group runs an image or one of its platforms, under any name.
 func (t *Table) ClusterRuns(snap *catalog.Snapshot, image string) bool {
-	reported := t.deps.Desired.Reported(snap)
+	reported := t.deps.Desired.ReportedImages(snap)
 	if len(reported) == 0 {
 		return false
 	}
@@ -93,7 +93,7 @@ func (t *Table) stage(snap *catalog.Snapshot, repo, digest string, depth int) (S
 
 	highest := Unwanted
 	undoable := false
-	for _, record := range t.deps.Desired.Naming(snap, repo, digest) {
+	for _, record := range t.deps.Desired.RecordsOfImage(snap, repo, digest) {
 		stage, err := t.stageByRecord(snap, record, digest)
 		if err != nil {
 			return Unwanted, err
@@ -138,7 +138,7 @@ func (t *Table) heldImagesOf(snap *catalog.Snapshot, record *catalogv1.Record, d
 		return nil, nil
 	}
 
-	containing := t.deps.Desired.Containing(snap, repo, signed, t.Children)
+	containing := t.deps.Desired.ImagesContaining(snap, repo, signed, t.Children)
 	for _, image := range append([]string{signed}, containing...) {
 		stage, err := t.stage(snap, repo, image, depth)
 		if err != nil {
@@ -178,7 +178,7 @@ func (t *Table) stageByRecord(snap *catalog.Snapshot, record *catalogv1.Record, 
 		if catalog.IsPin(record) && !view.Project(record).GetDeleted() {
 			return Pinned, nil
 		}
-		if snap.Lapsed(ref, t.deps.Site) && view.Lasts(record) {
+		if snap.Lapsed(ref, t.deps.Site) && view.MustNotExpire(record) {
 			return Staged, nil // this registry has deleted the tag, but the record must not expire
 		}
 
@@ -244,7 +244,7 @@ func (t *Table) MustStayPrivate(repo, digest string) (bool, error) {
 	}
 
 	snap := view.Catalog()
-	for _, record := range view.Naming(snap, repo, digest) {
+	for _, record := range view.RecordsOfImage(snap, repo, digest) {
 		st, err := t.Stored(catalog.RefOf(record))
 		freeze, _ := view.Frozen(record)
 		if err != nil {
