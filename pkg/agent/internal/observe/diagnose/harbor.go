@@ -197,6 +197,7 @@ func (d *Doctor) checkAccount(
 	case robot.Expiry().IsZero():
 		return []Check{pass(name, robot.Name+" does not expire").withCause(cause.AccountExpires)}
 	}
+
 	end := robot.Expiry()
 	check := pass(name, robot.Name+" expires on "+end.Format(time.DateOnly)+"; then this site receives and publishes nothing")
 	check.Fix = "extend it in Harbor, or let it never expire: " + asAdministrator + setupCommand

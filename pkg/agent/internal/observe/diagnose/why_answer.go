@@ -21,7 +21,8 @@ import (
 )
 
 // answerBuilder finds the hop that keeps a ref from a site, and writes the answer of "fanoutctl why" into a
-// response. The answer is one sentence.
+// response. A hop is the state of the ref at one step of the route to the site: see Why. The answer is one
+// sentence.
 type answerBuilder struct {
 	response *adminv1.WhyResponse
 
@@ -43,7 +44,7 @@ type answerBuilder struct {
 	recordProblem func(*adminv1.WhyHop) *treev1.Trouble
 }
 
-// SetAnswer sets the answer of a response. It takes the response's cause and fix from trouble, which may be
+// SetAnswer sets the answer of a response. The last argument provides the response's cause and fix, and may be
 // nil.
 func SetAnswer(resp *adminv1.WhyResponse, answer *sentence.Sentence, trouble *treev1.Trouble) {
 	resp.Answer, resp.AnswerSentence = sentence.Fields(fullStop(answer))

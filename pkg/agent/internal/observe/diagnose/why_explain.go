@@ -61,6 +61,7 @@ func (w *Why) Explain(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 		},
 	}
 
+	// Find the groups whose catalog has another history than this agent's catalog.
 	for _, h := range resp.GetHops() {
 		// A group that has just followed a restore answers with the new epoch, while its last report still has
 		// the old epoch. Such a report is outdated, and does not prove that the group has another history.
@@ -69,6 +70,7 @@ func (w *Why) Explain(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 		builder.hasOtherHistory[h.GetGroup()] = !isOutdated && w.Node.OtherHistory(reported)
 	}
 
+	// Complete the site's own hop and the notes, before the answer is built from them.
 	var final status.Verdict
 	if last := builder.lastHop(); raw != nil {
 		final = w.finalVerdict(view, last, raw, builder.hasOtherHistory[last.GetGroup()])

@@ -159,7 +159,7 @@ func (j *journal) update(tree *adminv1.TreeResponse, problems []problem.Problem,
 	j.present = map[string]problem.Problem{}
 	for _, p := range problems {
 		e := j.newEpisode(p)
-		// An outage is recorded even if it is only advice, because maxOffline allows it.
+		// An outage is recorded even if maxOffline allows it, which lowers its severity to advice.
 		worthRecording := p.Severity != problem.Advice || isOutage(e)
 		if !worthRecording || !j.visibility.isCredible(e) || j.isPresent(e.GetProblem()) {
 			continue
@@ -178,11 +178,11 @@ func (j *journal) update(tree *adminv1.TreeResponse, problems []problem.Problem,
 		isRecorded := t.episode.GetNumber() != 0
 		switch {
 		case j.isPresent(id):
-		// The problem still exists.
+			// The problem still exists.
 		case t.isOver(now):
 			delete(j.recent, id)
 		case t.episode.GetEnd() != nil:
-		// The episode has ended, but the problem may still return and continue it.
+			// The episode has ended, but the problem may still return and continue it.
 		case !isRecorded && j.echoesOutage(t.episode):
 			delete(j.recent, id)
 		case !isRecorded:

@@ -116,9 +116,9 @@ func (s selection) newest(n int) (top []publishOrder) {
 	return top
 }
 
-// Images calls send for each image that a request selects, in the order of their names. Each message includes
-// at how many sites of the region scope the image is delivered. size returns the size of an image. Images
-// keeps only one batch of images in memory.
+// Images calls send for each image that a request selects, in the order of their names. scope is the region
+// that the caller may view, or nil for all groups. Each message includes the number of sites in scope that
+// have the image. size returns the size of an image. Images keeps only one batch of images in memory.
 func (o *Overview) Images(
 	ctx context.Context, req *adminv1.ImagesRequest, scope *region.Region, size func(*catalogv1.Record) int64,
 	send func(*adminv1.ImagesResponse) error,
