@@ -24,7 +24,11 @@ func (d *Doctor) checkAuthority(ctx context.Context) []Check {
 	if errors.Is(err, identity.ErrNotYetValid) {
 		return []Check{Warn("authority", "this agent issues no certificates: "+wording.Error(err), setup.FixEarlyAuthority)}
 	}
-	holders := authorityHolders{hasOwn: err == nil, dir: d.Config.Authority.Dir, problem: d.Issuer.AuthorityProblem()}
+	holders := authorityHolders{
+		hasOwn:  err == nil,
+		dir:     d.Config.Authority.Dir,
+		problem: d.Issuer.AuthorityProblem(),
+	}
 
 	// Ask the other members whether they have the authority. The state of each result encodes the answer.
 	var sites, addrs []string
@@ -35,7 +39,8 @@ func (d *Doctor) checkAuthority(ctx context.Context) []Check {
 		}
 	}
 	results := inParallel(len(sites), func(i int) Check {
-		switch has, err := d.Issuer.PeerHasAuthority(ctx, addrs[i]); {
+		has, err := d.Issuer.PeerHasAuthority(ctx, addrs[i])
+		switch {
 		case err != nil:
 			return Check{State: checkUnknown}
 		case has:
@@ -56,7 +61,7 @@ func (d *Doctor) checkAuthority(ctx context.Context) []Check {
 	}
 
 	// Leave out an unknown result, since other checks report the members that can't be asked.
-	if c := holders.evaluate(); c.State != checkUnknown { // other checks report members that can't be asked
+	if c := holders.evaluate(); c.State != checkUnknown {
 		return []Check{c}
 	}
 	return nil
@@ -64,8 +69,14 @@ func (d *Doctor) checkAuthority(ctx context.Context) []Check {
 
 // authorityHolders describes which members of headquarters have the current certificate authority.
 type authorityHolders struct {
-	hasOwn                        bool   // this one has it
-	dir, problem                  string // authority.dir here, and why it has no current authority
+	// hasOwn is true if this site has the authority.
+	hasOwn bool
+	// dir is the setting authority.dir of this site.
+	dir string
+	// problem is why this site does not have the authority although it should. It may be empty.
+	problem string
+
+	// These are the other members that have the authority, that lack it, and that could not be asked.
 	holding, lacking, unreachable []string
 }
 
@@ -73,17 +84,21 @@ type authorityHolders struct {
 func (h authorityHolders) evaluate() Check {
 	const name = "authority"
 	holdingSites := strings.Join(h.holding, ", ")
+	failsToGetAuthority := !h.hasOwn && h.dir != "" && h.problem != ""
+
 	switch {
-	case !h.hasOwn && h.dir != "" && h.problem != "":
+	case failsToGetAuthority:
 		return Warn(name, "this agent issues no certificates: "+wording.OneLine(h.problem),
-			"let the agent's user write to "+h.dir+", and move away what does not belong there; then the agent gets the authority from another member")
+			"let the agent's user write to "+h.dir+
+				", and move away what does not belong there; then the agent gets the authority from another member")
 	case h.hasOwn && len(h.holding) > 0:
 		return pass(name, "this site issues certificates, and so does "+holdingSites)
 	case len(h.holding) > 0:
 		return pass(name, holdingSites+" issues certificates")
 	case h.hasOwn && len(h.lacking) > 0:
-		return Warn(name, "only this site can issue certificates: if its disk is lost, none renews any more", "set authority.dir at "+
-			strings.Join(h.lacking, ", ")+" to a directory such as /etc/fanout/ca, and restart the agent, which copies the authority")
+		return Warn(name, "only this site can issue certificates: if its disk is lost, none renews any more",
+			"set authority.dir at "+strings.Join(h.lacking, ", ")+
+				" to a directory such as /etc/fanout/ca, and restart the agent, which copies the authority")
 	case len(h.unreachable) > 0:
 		return Unknown(name, strings.Join(h.unreachable, ", ")+" can't be asked for the authority now")
 	case h.hasOwn:

@@ -83,7 +83,8 @@ func (b *answerBuilder) answer(last *adminv1.WhyHop) (*sentence.Sentence, *treev
 	// In these states it does not matter how far the record has come.
 	switch states.Of(last) {
 	case states.NoRegistry:
-		return sentence.New("answer-witness", "%s is a witness: it has no registry, so nothing is delivered to it", site), trouble
+		return sentence.New("answer-witness", "%s is a witness: it has no registry, so nothing is delivered to it",
+			site), trouble
 	case states.Unsubscribed, states.Expired:
 		return sentence.New("answer-not-delivered", "%s is not delivered to %s: %s",
 			ref, site, causes.Summary(trouble)), trouble

@@ -72,7 +72,8 @@ func (w *Why) Explain(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 
 	// Complete the site's own hop and the notes, before the answer is built from them.
 	var final status.Verdict
-	if last := builder.lastHop(); raw != nil {
+	if raw != nil {
+		last := builder.lastHop()
 		final = w.finalVerdict(view, last, raw, builder.hasOtherHistory[last.GetGroup()])
 	}
 	w.addBudget(resp, raw, view.Groups)

@@ -28,9 +28,14 @@ import (
 )
 
 const (
-	// The leader looks at the problems after updateInterval, and a little later for each group. While nothing changes, it
-	// looks after idleInterval, since problems also begin by the passing of time.
-	updateInterval, pausePerGroup, idleInterval = 2 * time.Second, 5 * time.Millisecond, 30 * time.Second
+	// updateInterval is the minimum time between two updates of the journal.
+	updateInterval = 2 * time.Second
+	// pausePerGroup is added to updateInterval for each group in the tree.
+	pausePerGroup = 5 * time.Millisecond
+	// idleInterval is the time between two updates while nothing changes. These updates are needed because some
+	// problems begin only through the passing of time.
+	idleInterval = 30 * time.Second
+
 	// minGap is the shortest period without a leader that is recorded as a gap. It must be more than a minute,
 	// since Recorder.RanUntil is up to a minute too early after a crash.
 	minGap = 90 * time.Second
@@ -59,9 +64,12 @@ type Recorder struct {
 	// known.
 	RanUntil time.Time
 
-	leaderSeenAt time.Time                  // when the group was last known to have a leader
-	notifiedAt   time.Time                  // when the last notification was queued
-	current      atomic.Pointer[[]*episode] // of the journal; nil unless this agent leads
+	// leaderSeenAt is the last time at which the group was known to have a leader.
+	leaderSeenAt time.Time
+	// notifiedAt is when the last notification was queued.
+	notifiedAt time.Time
+	// current contains the episodes of the journal, including unsaved changes. It is nil unless this agent leads.
+	current atomic.Pointer[[]*episode]
 }
 
 // Run records episodes whenever this agent leads its group, until ctx ends.
@@ -73,9 +81,10 @@ func (r *Recorder) Run(ctx context.Context) {
 	var term uint64
 	for {
 		if leaderCtx, ok := r.Node.RootContext(ctx); ok {
-			if now := r.Node.Term(); now != term {
-				term = now
-				r.Events.Normal("Elected", "", fmt.Sprintf("%s is the root of %s, in term %d", r.Config.Site, r.Config.Group, term))
+			if currentTerm := r.Node.Term(); currentTerm != term {
+				term = currentTerm
+				r.Events.Normal("Elected", "",
+					fmt.Sprintf("%s is the root of %s, in term %d", r.Config.Site, r.Config.Group, term))
 			}
 			r.lead(leaderCtx)
 		}
@@ -107,7 +116,8 @@ func (r *Recorder) lead(ctx context.Context) {
 	snap := r.Node.Catalog()
 	j := newJournal(r.Config.Group, snap.Episodes(), r.now())
 	var updatedAt, savedAt time.Time
-	for pause := time.Duration(0); wait.Sleep(ctx, pause); {
+	var pause time.Duration
+	for wait.Sleep(ctx, pause) {
 		now := r.now()
 		if !r.leaderSeenAt.IsZero() && now.Sub(r.leaderSeenAt) > minGap {
 			j.noteGap(r.leaderSeenAt, now)
@@ -122,7 +132,9 @@ func (r *Recorder) lead(ctx context.Context) {
 			pause = updateInterval + time.Duration(groups)*pausePerGroup
 		}
 
-		isSaveDue := !j.hasOnlyFlappingChanges() || r.notifiedAt.After(savedAt) || time.Since(savedAt) >= flappingSaveInterval
+		// Changes of flapping problems are saved only now and then. The mark of a notification is saved at once.
+		isSaveDue := !j.hasOnlyFlappingChanges() || r.notifiedAt.After(savedAt) ||
+			time.Since(savedAt) >= flappingSaveInterval
 		if len(j.unsaved) > 0 && isSaveDue && r.canSave() {
 			savedAt = time.Now()
 			r.save(ctx, j)
@@ -144,13 +156,16 @@ func tryReceive(c <-chan struct{}) bool {
 // events. It returns the number of groups in the tree, or 0 if this agent is not the leader any more.
 func (r *Recorder) updateJournal(j *journal, now time.Time) int {
 	fabricTree := r.Overview.Tree("")
-	if !r.Node.IsRoot() || fabricTree.NoRoot != "" { // then the tree may be that of a member
+	// If this agent has just stopped leading, the tree may be the partial view of an ordinary member.
+	if !r.Node.IsRoot() || fabricTree.NoRoot != "" {
 		return 0
 	}
 
 	changed := j.update(fabricTree, r.Overview.ProblemsIn(fabricTree), now)
 	r.sendNotifications(j, now)
-	if len(j.unsaved) > 0 { // old episodes alone are no reason to write
+
+	// Old episodes are dropped only together with other changes, so that an idle group writes nothing.
+	if len(j.unsaved) > 0 {
 		j.trim(r.Env.Believed())
 		r.current.Store(new(j.all()))
 	}
@@ -167,7 +182,8 @@ func (r *Recorder) sendNotifications(j *journal, now time.Time) {
 	if !r.Notify.AnyGetsProblems() || r.Muted() || time.Since(r.notifiedAt) < notifyPause {
 		return
 	}
-	if due := j.takeNotifications(now, r.Notify.AnyGets); len(due) > 0 {
+	due := j.takeNotifications(now, r.Notify.AnyGets)
+	if len(due) > 0 {
 		r.Notify.AddProblems(due, groupconfig.DisplayNames(r.Node.Catalog().GroupConfigs()))
 		r.notifiedAt = time.Now()
 	}
@@ -182,10 +198,12 @@ func (r *Recorder) announce(e *episode) {
 	case e.GetCause() == cause.Cloned && began:
 		r.Events.Warning("SiteCloned", "", e.GetSummary())
 	case e.GetGroupLost() && began:
-		r.Events.Warning("GroupLost", "", fmt.Sprintf("%s is not attached to %s any more", group, grouppath.Parent(group)))
+		r.Events.Warning("GroupLost", "",
+			fmt.Sprintf("%s is not attached to %s any more", group, grouppath.Parent(group)))
 	case e.GetGroupLost():
 		r.Events.Normal("GroupBack", "", fmt.Sprintf("%s is attached to %s again", group, grouppath.Parent(group)))
 	case !isOutage(e) || group != r.Config.Group:
+		// The outage of a single site is announced only within its own group.
 	case began:
 		r.Events.Warning("MemberLost", "", fmt.Sprintf("%s of %s does not respond any more", e.GetSite(), group))
 	default:
@@ -205,11 +223,13 @@ func (r *Recorder) save(ctx context.Context, j *journal) {
 	defer cancel()
 
 	note, numbers := j.nextBatch()
-	results, err := r.Node.Propose(ctx, "fanout", &catalogv1.Change{Kind: &catalogv1.Change_NoteEpisodes{NoteEpisodes: note}})
+	change := &catalogv1.Change{Kind: &catalogv1.Change_NoteEpisodes{NoteEpisodes: note}}
+	results, err := r.Node.Propose(ctx, "fanout", change)
 	if err == nil {
 		err = results[0].Err
 	}
-	if err != nil { // other parts report a disk or a majority that fails
+	if err != nil {
+		// The debug level is enough, since other parts of the agent report a failing disk or a lost majority.
 		r.Logger.Debug("the history of problems was not stored", "error", err)
 		return
 	}
@@ -232,7 +252,9 @@ func (r *Recorder) Since(since time.Time) *adminv1.EpisodesResponse {
 		GroupRecordedSince: map[string]*timestamppb.Timestamp{},
 	}
 
-	for _, e := range *cmp.Or(r.current.Load(), new(r.Node.Catalog().Episodes())) {
+	// The leader's journal is ahead of the catalog, so prefer it.
+	episodes := cmp.Or(r.current.Load(), new(r.Node.Catalog().Episodes()))
+	for _, e := range *episodes {
 		switch {
 		case isOrigin(e):
 			out.GroupRecordedSince[e.GetGroup()] = e.GetEnd()
@@ -242,6 +264,8 @@ func (r *Recorder) Since(since time.Time) *adminv1.EpisodesResponse {
 	}
 
 	out.RecordedSince = out.GetGroupRecordedSince()[r.Config.Group]
-	slices.SortStableFunc(out.GetEpisodes(), func(a, b *episode) int { return a.GetStart().AsTime().Compare(b.GetStart().AsTime()) })
+	slices.SortStableFunc(out.GetEpisodes(), func(a, b *episode) int {
+		return a.GetStart().AsTime().Compare(b.GetStart().AsTime())
+	})
 	return out
 }

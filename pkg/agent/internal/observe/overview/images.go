@@ -133,9 +133,11 @@ func (o *Overview) Images(
 				return false
 			}
 			image := o.describeImage(raw, scope)
-			isListedByDefault := !image.Deleted && catalog.SignedDigest(raw.GetTag()) == ""
-			if !req.GetAll() && !isListedByDefault {
-				return false
+			if !req.GetAll() {
+				// By default, deleted tags and the tags of signatures and attestations are left out.
+				if image.Deleted || catalog.SignedDigest(raw.GetTag()) != "" {
+					return false
+				}
 			}
 			return matches(image.Ref, image.Digest)
 		},
