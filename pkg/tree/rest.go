@@ -24,8 +24,8 @@ type restingSender struct {
 	document string            // the list of signing keys, as last sent
 }
 
-// stateOf returns the fields of a heartbeat that are always set. The others are set when they change.
-func stateOf(h *treev1.Heartbeat) *treev1.Heartbeat {
+// permanentFields returns the fields of a heartbeat that are always set. The others are set when they change.
+func permanentFields(h *treev1.Heartbeat) *treev1.Heartbeat {
 	return &treev1.Heartbeat{
 		Position: h.Position,
 		Head:     h.Head,
@@ -42,10 +42,10 @@ func (r *restingSender) tick() { r.waited += r.timeouts.Stream }
 func (r *restingSender) wake() { r.pause = 0 }
 
 // shorten returns what must be sent of a heartbeat; nil if it has no news and is not due.
-func (r *restingSender) shorten(h *treev1.Heartbeat) *treev1.Heartbeat {
+func (r *restingSender) shorten(heartbeat *treev1.Heartbeat) *treev1.Heartbeat {
 	timeouts := r.timeouts
-	state := stateOf(h)
-	hasNews := h.Unpublished != nil || h.Access != nil || h.Trust != nil || !proto.Equal(state, r.state)
+	state := permanentFields(heartbeat)
+	hasNews := heartbeat.Unpublished != nil || heartbeat.Access != nil || heartbeat.Trust != nil || !proto.Equal(state, r.state)
 	if r.waited >= r.pause {
 		r.pause = max(timeouts.Stream, min(2*r.pause, maxRestTicks*timeouts.Stream, timeouts.Silence/3).Truncate(timeouts.Stream))
 	} else if !hasNews {
@@ -55,15 +55,15 @@ func (r *restingSender) shorten(h *treev1.Heartbeat) *treev1.Heartbeat {
 	r.state = state
 	switch {
 	case !hasNews:
-		h = &treev1.Heartbeat{}
-	case h.Trust == nil:
-	case string(h.Trust.Document) == r.document:
-		h.Trust = &treev1.Trust{Newest: h.Trust.Newest}
+		heartbeat = &treev1.Heartbeat{}
+	case heartbeat.Trust == nil:
+	case string(heartbeat.Trust.Document) == r.document:
+		heartbeat.Trust = &treev1.Trust{Newest: heartbeat.Trust.Newest}
 	default:
-		r.document = string(h.Trust.Document)
+		r.document = string(heartbeat.Trust.Document)
 	}
-	h.Next = durationpb.New(r.pause)
-	return h
+	heartbeat.Next = durationpb.New(r.pause)
+	return heartbeat
 }
 
 // restingReceiver restores what a restingSender has left out.
@@ -73,15 +73,15 @@ type restingReceiver struct {
 }
 
 // restore adds to a heartbeat what is as in an earlier one.
-func (r *restingReceiver) restore(h *treev1.Heartbeat) {
-	if h.GetNext() == nil {
+func (r *restingReceiver) restore(heartbeat *treev1.Heartbeat) {
+	if heartbeat.GetNext() == nil {
 		return
 	}
-	if h.Time == nil {
-		proto.Merge(h, r.state)
+	if heartbeat.Time == nil {
+		proto.Merge(heartbeat, r.state)
 	}
-	r.state = stateOf(h)
-	if t := h.Trust; t != nil {
+	r.state = permanentFields(heartbeat)
+	if t := heartbeat.Trust; t != nil {
 		if len(t.Document) == 0 {
 			t.Document = r.document
 		}
