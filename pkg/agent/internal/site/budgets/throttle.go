@@ -151,14 +151,16 @@ func (t *Throttle) apply(now time.Time) time.Duration {
 
 	t.Fetcher.SetBudget(linkBudget)
 	t.Server.SetUpwardBudget(linkBudget)
+
+	// Refs that wait for the link are tried again when the reason to stop them has changed.
 	if linkBudget.Stop != t.stopErr || linkBudget.UrgentExceeds != t.urgentExceeds {
 		t.stopErr = linkBudget.Stop
 		t.urgentExceeds = linkBudget.UrgentExceeds
 		t.Queue.Wake(queue.Link)
 	}
 
-	// Only the carrier may use a limited link. Without a reroute, a former carrier would finish its blobs at
-	// the full rate, in addition to the new carrier.
+	// Only the carrier, the member that fetches content for the group, may use a limited link. Without a
+	// reroute, a former carrier would finish its blobs at the full rate, in addition to the new carrier.
 	leavesLinkToCarrier := linkBudget.Limited && roster.Carrier != "" && !roster.IsCarrier
 	if leavesLinkToCarrier && !t.rerouted {
 		t.Fetcher.Reroute()

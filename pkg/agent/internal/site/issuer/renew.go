@@ -75,6 +75,8 @@ func (i *Service) KeepCertificate(ctx context.Context) {
 	for {
 		now := i.Env.Now()
 		lifetime := i.Identity.Lifetime()
+		// Here and in dueReason, each wait is also limited to a fraction of the lifetime, which may be very
+		// short.
 		pause := min(renewCheckEvery, lifetime/20)
 
 		if reason := state.dueReason(i.Issuer, now, lifetime); reason != "" {
@@ -119,10 +121,13 @@ func (r *renewal) dueReason(i *Issuer, now time.Time, lifetime time.Duration) st
 	h := fnv.New32a()
 	_, _ = h.Write(cert.Raw)
 	jitter := float64(h.Sum32()) / (1 << 32)
+
+	// Renew when a third of the lifetime is left, or up to a fifteenth of the lifetime later.
 	renewAt := notAfter.Add(-lifetime/3 + time.Duration(jitter*float64(lifetime)/15))
 	if now.After(renewAt) {
 		return "its lifetime is nearly over"
 	}
+
 	if now.Before(cert.NotBefore) && i.Env.ClockDoubt() == nil {
 		return "it has not begun"
 	}
@@ -251,6 +256,7 @@ func (i *Service) RenewNow(ctx context.Context) error {
 		return err
 	}
 	i.Peers.Renewed()
+
 	i.Identity.Recheck() // an authority may not be trusted any more
 
 	if !i.servesRegistry() {

@@ -259,6 +259,7 @@ func (s *Store) nextRules(snap *catalog.Snapshot) rulesFile {
 	// and with a restored one if this group has lost its own table. Such a table must not open the registry:
 	// only an admin does that, with an explicit setting.
 	hasSetting := proto.Size(pull.Setting(snap.GroupConfigs(), s.group)) > 0
+	// Rules without an epoch come from no table: Open sets them if the file is damaged.
 	wasDamaged := current.Epoch == ""
 	if sameEpoch || hasSetting || wasDamaged || !current.Closes() {
 		return next

@@ -127,6 +127,7 @@ func (c *Checker) collectReadings(ctx context.Context) []clock.Reading {
 		}
 	}
 
+	// Ask all agents concurrently. An agent that does not answer leaves its reading empty.
 	ctx, cancel := context.WithTimeout(peers.Forward(ctx), askTimeout)
 	defer cancel()
 	readings := make([]clock.Reading, len(agents))
@@ -149,6 +150,7 @@ func (c *Checker) collectReadings(ctx context.Context) []clock.Reading {
 		})
 	}
 
+	// If a configured parent has answered, wait only briefly for the learned addresses.
 	askingOthers.Wait()
 	ofConfigured := readings[learnedCount : learnedCount+len(above.Configured())]
 	if slices.ContainsFunc(ofConfigured, func(r clock.Reading) bool { return r.Site != "" }) {
