@@ -205,11 +205,14 @@ func (l *Loader) Supersede(ctx context.Context, restore func() error) error {
 // until that catalog exists.
 func (l *Loader) StartFresh(ctx context.Context) error {
 	snap := l.Node.Catalog()
+	wasUsed := snap.Position().GetRevision() > 0 || snap.Restoring() || snap.Recovery() != nil
 	switch {
-	case snap.Position().GetRevision() > 0 || snap.Restoring() || snap.Recovery() != nil:
-		return status.Error(codes.FailedPrecondition, "this headquarters has a catalog; --fresh is only for one that has lost its data")
+	case wasUsed:
+		return status.Error(codes.FailedPrecondition,
+			"this headquarters has a catalog; --fresh is only for one that has lost its data")
 	case mayExist(l.savedCatalogPath()):
-		return status.Errorf(codes.FailedPrecondition, "a backup waits to be restored; to do without it, delete %s", l.savedCatalogPath())
+		return status.Errorf(codes.FailedPrecondition,
+			"a backup waits to be restored; to do without it, delete %s", l.savedCatalogPath())
 	}
 
 	l.ranBefore.Store(false)

@@ -29,7 +29,12 @@ type Limits struct {
 // NewLimits returns the Limits for the catalog of ownGroup. reports supplies the overrides and the current
 // parents of groups, and may be nil.
 func NewLimits(snap *catalog.Snapshot, ownGroup string, reports []*treev1.GroupHealth) *Limits {
-	l := &Limits{snap: snap, ownGroup: ownGroup, health: map[string]*treev1.GroupHealth{}, cache: map[string]budget.Group{}}
+	l := &Limits{
+		snap:     snap,
+		ownGroup: ownGroup,
+		health:   map[string]*treev1.GroupHealth{},
+		cache:    map[string]budget.Group{},
+	}
 	for _, g := range reports {
 		l.health[g.GetGroup()] = g
 	}
@@ -68,9 +73,12 @@ func (l *Limits) groupLimits(group string) budget.Group {
 // exceed are left out.
 func (l *Limits) To(group string, urgent bool, lacksContent func(group string) bool) (route Route) {
 	for isFirst := true; grouppath.Parent(group) != ""; isFirst = false {
-		crossesLink := isFirst || (grouppath.Within(group, l.ownGroup) && lacksContent(group))
-		if !crossesLink {
-			break
+		// The link to the first group always counts. A link further up counts only if content must still cross it.
+		if !isFirst {
+			needsContent := grouppath.Within(group, l.ownGroup) && lacksContent(group)
+			if !needsContent {
+				break
+			}
 		}
 
 		// A group may be connected to a fallback parent higher up.
@@ -134,7 +142,7 @@ func (r Route) Explain(now time.Time) (_ *treev1.Trouble, stops bool) {
 		return nil, false
 	}
 
-	lowest := r[slices.IndexFunc(r, func(lowest Limit) bool { return lowest.At(now) == rate })]
+	lowest := r[slices.IndexFunc(r, func(l Limit) bool { return l.At(now) == rate })]
 	source := sentence.New("budget-named", "budget %s", lowest.budget)
 	links := sentence.New("link-to", "the link to %s", lowest.group)
 	if lowest.Overridden(now) {

@@ -180,7 +180,7 @@ func (i *Issuer) WatchAuthority(ctx context.Context) {
 		_, err := i.Authority(ctx)
 		if errors.Is(err, errOutdated) || i.lacksAuthority() {
 			if i.Node.Roster().Root == "" || i.Node.Catalog().Member(i.Config.Site) == nil {
-				continue // the others do not know this member yet
+				continue // the other members would refuse, since the group does not list this member yet
 			}
 			if err = i.copyAuthority(ctx); err != nil {
 				pause = min(2*lastPause, maxCopyPause)

@@ -59,8 +59,8 @@ func (p Problem) subjectName(names Names) *sentence.Sentence {
 	switch s := p.Subject; {
 	case s.Rollout != "":
 		return sentence.New("chat-rollout-of", "the rollout of %s", cmp.Or(p.Title, s.Rollout))
-		// The history of problems has only one episode for all refs, so other refs may have the problem, too.
 	case s.Ref != "":
+		// The history of problems has only one episode for all refs, so other refs may have the problem, too.
 		return sentence.New("chat-refs", "%s, and any others", s.Ref)
 	case s.Site != "":
 		return sentence.New("chat-site", "%s of %s", s.Site, names.Of(s.Group))

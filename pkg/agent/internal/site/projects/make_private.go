@@ -147,11 +147,12 @@ func (g *Guard) BeforeDelivery(ctx context.Context, repo string) error {
 	if err == nil {
 		mayMakePrivate, err = g.hasRight(ctx, client, *public)
 	}
-	switch {
-	case mayMakePrivate:
+	if mayMakePrivate {
 		return g.makePrivate(ctx, client, project, repo)
-		// If the agent is known to lack the right, the answer would change nothing, so the error is ignored.
-	case err != nil && !g.lacksRight.Load():
+	}
+
+	// If the agent is known to lack the right, the answer would change nothing, so an error is ignored.
+	if err != nil && !g.lacksRight.Load() {
 		return fmt.Errorf("asking Harbor whether the project %s must be made private: %w", project, err)
 	}
 	return nil

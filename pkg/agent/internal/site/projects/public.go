@@ -48,8 +48,9 @@ func WantedTable(
 	hasAnswer := slices.ContainsFunc(sites, func(h *treev1.SiteHealth) bool {
 		return h.GetGroup() == headquarters && h.GetProjects() != nil
 	})
-	keepsRestoredList := table.ProjectsRestored && (recovery.IsPending(snap.Recovery()) || !hasAnswer)
-	if keepsRestoredList {
+	mayGetNewerList := table.ProjectsRestored && recovery.IsPending(snap.Recovery())
+	hasNoOtherList := table.ProjectsRestored && !hasAnswer
+	if mayGetNewerList || hasNoOtherList {
 		return table, nil
 	}
 

@@ -139,13 +139,15 @@ func (c *Checker) collectReadings(ctx context.Context) []clock.Reading {
 			asking = &askingLearned
 		}
 		asking.Go(func() {
-			if v, err := agent.Version(ctx, &adminv1.VersionRequest{}); err == nil && v.GetNow().IsValid() {
-				readings[i] = clock.Reading{
-					Site:    v.GetSite(),
-					Time:    cmp.Or(v.GetMachineTime(), v.GetNow()).AsTime(),
-					Doubted: v.GetMachineTime() != nil,
-					Below:   i >= firstBelow,
-				}
+			v, err := agent.Version(ctx, &adminv1.VersionRequest{})
+			if err != nil || !v.GetNow().IsValid() {
+				return
+			}
+			readings[i] = clock.Reading{
+				Site:    v.GetSite(),
+				Time:    cmp.Or(v.GetMachineTime(), v.GetNow()).AsTime(),
+				Doubted: v.GetMachineTime() != nil,
+				Below:   i >= firstBelow,
 			}
 		})
 	}
