@@ -12,9 +12,9 @@ import (
 )
 
 // CaughtUp reports whether this member has applied everything that was committed before it got its vote. A
-// member that joined with an empty disk first replays the group's history, and its catalog is out of date
-// until then. A restarted member has caught up when it has replayed its log that far. Once true, the result
-// stays true while Run runs.
+// member that has joined with an empty disk first replays the group's history, and its catalog is out of date
+// until then. A restarted member has caught up when it has replayed its own log up to that point. Once the
+// result is true, it stays true while Run runs.
 func (n *Node) CaughtUp() bool {
 	if n.caughtUp.Load() {
 		return true
@@ -23,25 +23,29 @@ func (n *Node) CaughtUp() bool {
 	if r == nil {
 		return false
 	}
-	// Raft uses a configuration as soon as it is in the log, which may be long before the entries ahead of it are applied.
+
+	// Raft uses a configuration as soon as it is in the log, which may be long before the earlier entries are
+	// applied. So the configuration that the state machine has applied must list this member too.
 	applied := n.fsm.configuration.Load()
 	if applied == nil || !n.hasJoined(*applied) || !n.hasJoined(r.GetConfiguration().Configuration()) {
 		return false
 	}
+
 	n.caughtUp.Store(true)
 	return true
 }
 
-// hasJoined reports whether this member has its vote in a configuration. A standby only needs to be listed.
+// hasJoined reports whether a raft configuration lists this member as a voter. A standby never gets a vote, so
+// it only needs to be listed.
 func (n *Node) hasJoined(conf raft.Configuration) bool {
 	return slices.ContainsFunc(conf.Servers, func(s raft.Server) bool {
 		return s.ID == n.id && (s.Suffrage == raft.Voter || n.cfg.Standby)
 	})
 }
 
-// LogRead reports whether this member has applied what its log contained when Run began. Until then its
-// catalog is older than before the restart, as raft applies entries only when a leader confirms that they are
-// committed. Once true, the result stays true while Run runs.
+// LogRead reports whether this member has applied all commands that its log contained when Run began. Until
+// then, its catalog is older than before the restart, because raft applies entries only after a leader has
+// confirmed that they are committed. Once the result is true, it stays true while Run runs.
 func (n *Node) LogRead() bool {
 	if n.fsm.logRead.Load() {
 		return true
@@ -65,18 +69,21 @@ func (n *Node) LogRead() bool {
 	return true
 }
 
-// CatalogToSave returns the newest catalog that this member can give for a restore. Without a leader, raft applies
-// nothing, so a restarted member has only its last snapshot in memory. CatalogToSave then applies the rest of the log to
-// a copy. The last entries may not be committed. That is safe for a restore, which starts a new epoch, but the agent must
-// not act on the result.
+// CatalogToSave returns the newest catalog that this member can provide for a restore.
+//
+// Without a leader, raft applies nothing, so a restarted member has only its last snapshot in memory.
+// CatalogToSave then applies the rest of the log to a copy. The last entries may not be committed. That is
+// safe for a restore, which starts a new epoch, but the agent must not act on the result.
 func (n *Node) CatalogToSave() (*catalog.Snapshot, error) {
 	r := n.raft.Load()
 	disk := n.disk.Load()
-	followsLeader := n.LogRead() && n.Roster().Root != "" && !n.cfg.Standby // which notices the loss of its leader late
+	// A standby notices the loss of its leader only late, so it never relies on having one.
+	followsLeader := n.LogRead() && n.Roster().Root != "" && !n.cfg.Standby
 	snap, applied := n.fsm.snapshotWithIndex()
 	if r == nil || disk == nil || followsLeader {
 		return snap, nil
 	}
+
 	last := r.LastIndex()
 	if last <= applied {
 		return snap, nil
@@ -88,7 +95,8 @@ func (n *Node) CatalogToSave() (*catalog.Snapshot, error) {
 	return snap, nil
 }
 
-// replayOnCopy applies the entries from first to last to a copy of a catalog.
+// replayOnCopy applies the log entries from first to last, inclusive, to a copy of a catalog, and returns the
+// copy.
 func replayOnCopy(snap *catalog.Snapshot, log raft.LogStore, first, last uint64) (*catalog.Snapshot, error) {
 	var saved bytes.Buffer
 	if _, err := snap.WriteTo(&saved); err != nil {
@@ -98,6 +106,7 @@ func replayOnCopy(snap *catalog.Snapshot, log raft.LogStore, first, last uint64)
 	if err != nil {
 		return nil, err
 	}
+
 	var end raft.Log
 	if err := log.GetLog(last, &end); err != nil {
 		return nil, err
@@ -107,11 +116,13 @@ func replayOnCopy(snap *catalog.Snapshot, log raft.LogStore, first, last uint64)
 		if err := log.GetLog(index, &entry); err != nil {
 			return nil, err
 		}
-		// A new leader may replace entries during this loop. It then replaces the last one, too, so compare
-		// that entry's term with the one from before the loop.
+
+		// A new leader may replace entries during this loop. It then also replaces the last entry, so that
+		// entry's term differs from the term that was read before the loop.
 		if index == last && entry.Term != end.Term {
 			return nil, errors.New("a new leader has changed the log; try again")
 		}
+
 		if entry.Type != raft.LogCommand {
 			continue
 		}

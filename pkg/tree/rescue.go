@@ -28,13 +28,16 @@ const (
 	maxRestoreBytes = 256 << 10
 )
 
-// RestoreCatalog restores a saved catalog at the root of a headquarters that has published nothing. It
-// returns the position at which the new epoch begins. The restore is first tried on an empty state machine. It
-// then waits a short time for what the groups know, and finishes as FinishRestore does, if that needs no person.
+// RestoreCatalog restores a saved catalog. It must be called at the leader of a headquarters that has
+// published nothing. It returns the position at which the new epoch begins.
 //
-// After ErrNotRoot nothing was done. ErrRefused gives the reason why the catalog can't be restored. After any
-// other error the catalog may be partly restored, and nothing can be published until the caller restores it
-// again.
+// The restore is first tried on an empty state machine. After the real restore, RestoreCatalog waits a short
+// time for the groups to return what they have beyond the backup. It then finishes the restore like
+// [Node.FinishRestore], unless that needs a person.
+//
+// After [ErrNotRoot], nothing was done. An [ErrRefused] gives the reason why the catalog can't be restored.
+// After any other error, the catalog may be partly restored, and nothing can be published until the caller
+// restores it again.
 func (n *Node) RestoreCatalog(ctx context.Context, actor string,
 	saved *catalog.Snapshot) (*catalogv1.Position, error) {
 	return n.RestoreRecords(ctx, actor, saved, func(yield func(*catalogv1.Record, error) bool) {
@@ -42,24 +45,30 @@ func (n *Node) RestoreCatalog(ctx context.Context, actor string,
 	})
 }
 
-// RestoreRecords is RestoreCatalog with other records than those in saved, such as those of a file. It reads them twice.
-// The trial is over before the restore begins, so only one copy of the catalog is in memory.
+// RestoreRecords is like [Node.RestoreCatalog], but takes the records from an iterator instead of from saved,
+// so that they can be read from a file. It iterates twice: for the trial and for the real restore. The trial
+// is over before the restore begins, so only one copy of the catalog is in memory.
 func (n *Node) RestoreRecords(ctx context.Context, actor string, saved *catalog.Snapshot,
 	records iter.Seq2[*catalogv1.Record, error]) (*catalogv1.Position, error) {
 	at, err := n.restore(ctx, actor, saved, records, catalogv1.Recovery_PHASE_FINISHING)
+
+	// Try to finish even after an error. The caller may have given up, or the last step may have succeeded
+	// although its outcome is unknown.
 	if l := n.leadership.Load(); l != nil {
-		l.finishAutomatically() // also if the caller has given up, or has not learned that the last step succeeded
+		l.finishAutomatically()
 	}
 	return at, err
 }
 
-// BeginRestore is RestoreRecords for a restore that only FinishRestore ends.
+// BeginRestore is like [Node.RestoreRecords], but does not finish the restore. Only [Node.FinishRestore] does
+// that.
 func (n *Node) BeginRestore(ctx context.Context, actor string, saved *catalog.Snapshot,
 	records iter.Seq2[*catalogv1.Record, error]) (*catalogv1.Position, error) {
 	return n.restore(ctx, actor, saved, records, catalogv1.Recovery_PHASE_WAITING)
 }
 
-// restore writes a saved catalog to the log, and leaves headquarters in a phase.
+// restore writes a saved catalog to the raft log, and leaves the recovery of headquarters in the given phase.
+// It returns the position at which the new epoch begins.
 func (n *Node) restore(ctx context.Context, actor string, saved *catalog.Snapshot,
 	records iter.Seq2[*catalogv1.Record, error], phase catalogv1.Recovery_Phase) (*catalogv1.Position, error) {
 	if !n.cfg.isHeadquarters() {
@@ -73,10 +82,12 @@ func (n *Node) restore(ctx context.Context, actor string, saved *catalog.Snapsho
 	if err := checkRestorable(saved); err != nil {
 		return nil, err
 	}
+
 	if err := l.restoreLock.Lock(ctx); err != nil {
 		return nil, err
 	}
 	defer l.restoreLock.Unlock()
+
 	settings, err := n.restoredSettings(l, saved)
 	if err != nil {
 		return nil, err
@@ -92,6 +103,7 @@ func (n *Node) restore(ctx context.Context, actor string, saved *catalog.Snapsho
 		Epoch:    epoch,
 		Recovery: state,
 	})
+
 	total, err := n.runRestoreTrial(ctx, actor, parts)
 	if err != nil {
 		return nil, err
@@ -133,7 +145,7 @@ func (n *Node) restore(ctx context.Context, actor string, saved *catalog.Snapsho
 	return &catalogv1.Position{Epoch: epoch, Revision: saved.Position().GetRevision(), Sum: saved.Position().GetSum()}, nil
 }
 
-// newRecovery returns the state in which the restore of a saved catalog begins.
+// newRecovery returns the Recovery with which the restore of a saved catalog begins.
 func (n *Node) newRecovery(saved *catalog.Snapshot) *catalogv1.Recovery {
 	state := &catalogv1.Recovery{
 		Phase:           catalogv1.Recovery_PHASE_LOADING,
@@ -141,6 +153,9 @@ func (n *Node) newRecovery(saved *catalog.Snapshot) *catalogv1.Recovery {
 		Succession:      saved.Recovery().GetSuccession(),
 		FormerAddresses: slices.Concat(saved.Recovery().GetFormerAddresses(), n.Catalog().Recovery().GetFormerAddresses()),
 	}
+
+	// If the catalog was saved at headquarters, its members are the former headquarters. The restore is not
+	// finished while that still answers.
 	for _, m := range saved.Members() {
 		if saved.Founded() && !isWildcard(m.GetFabricAddress()) {
 			state.FormerAddresses = append(state.FormerAddresses, m.GetFabricAddress())
@@ -150,17 +165,20 @@ func (n *Node) newRecovery(saved *catalog.Snapshot) *catalogv1.Recovery {
 	return state
 }
 
-// adoptedRecords converts the records of a group below for headquarters, and notes in state which repositories may have
-// had a policy. It refuses a record that differs from what a key of this headquarters has signed.
+// adoptedRecords converts the records from the catalog of a group below into records of headquarters. While it
+// iterates, it adds the repositories that may have had a policy to state.Held. It yields an error for a record
+// that differs from what a key of this headquarters has signed.
 func (n *Node) adoptedRecords(
 	saved *catalog.Snapshot, records iter.Seq2[*catalogv1.Record, error], state *catalogv1.Recovery,
 ) iter.Seq2[*catalogv1.Record, error] {
 	var keys *trust.Document
 	if n.cfg.Trust.Signing != nil {
 		if _, signed, err := n.cfg.Trust.Signing(); err == nil {
-			keys, _ = trust.OpenDocument(n.cfg.Trust.Roots, signed) // status reports keys that can't be used
+			// An error is ignored here, because the site's status reports keys that can't be used.
+			keys, _ = trust.OpenDocument(n.cfg.Trust.Roots, signed)
 		}
 	}
+
 	return func(yield func(*catalogv1.Record, error) bool) {
 		for rec, err := range records {
 			if err == nil && keys != nil && keys.Names(rec.GetSignature().GetKeyId()) {
@@ -171,16 +189,20 @@ func (n *Node) adoptedRecords(
 				return
 			}
 		}
-		keys = nil // the trial has verified them
+
+		// The first iteration, the trial, has verified all records. The second one need not do that again.
+		keys = nil
 	}
 }
 
-// verifyAdopted verifies a record for each group that it names.
+// verifyAdopted returns an error if the signature of a record is forged, for this group or for any group that
+// the record's releases name. It ignores other reasons why a signature can't be verified.
 func (n *Node) verifyAdopted(keys *trust.Document, rec *catalogv1.Record) error {
 	groups := []string{n.cfg.Group}
 	for _, release := range rec.GetReleases() {
 		groups = append(groups, release.GetGroups()...)
 	}
+
 	for _, group := range groups {
 		if err := keys.VerifyRecord(rec, group, n.cfg.Env.Now()); errors.Is(err, trust.ErrForged) {
 			return refused("the record of %s: %v; adopt the catalog of another group", catalog.RefOf(rec), err)
@@ -189,7 +211,8 @@ func (n *Node) verifyAdopted(keys *trust.Document, rec *catalogv1.Record) error 
 	return nil
 }
 
-// runRestoreTrial applies the parts of a restore to an empty state machine, and counts them.
+// runRestoreTrial applies the parts of a restore to an empty state machine, to find errors before anything is
+// written to the log. It returns the number of parts.
 func (n *Node) runRestoreTrial(ctx context.Context, actor string, parts iter.Seq2[*catalogv1.Change, error]) (total int, _ error) {
 	trial := catalog.New()
 	for part, err := range parts {
@@ -208,7 +231,9 @@ func (n *Node) runRestoreTrial(ctx context.Context, actor string, parts iter.Seq
 	return total, nil
 }
 
-// restoredSettings returns the changes that follow the end of a restore.
+// restoredSettings returns the changes that restore the settings and the archived rollouts of a saved catalog.
+// They are committed after its records. It returns an error if the group's feature level is too low for one of
+// the settings.
 func (n *Node) restoredSettings(l *leadership, saved *catalog.Snapshot) (parts []*catalogv1.Change, _ error) {
 	if table := proto.CloneOf(saved.Access()); table != nil {
 		table.Origins = nil
@@ -219,17 +244,22 @@ func (n *Node) restoredSettings(l *leadership, saved *catalog.Snapshot) (parts [
 				SetRevocation: &catalogv1.SetRevocation{Revocation: r}}})
 		}
 	}
+
 	if budgets := saved.Budgets(); len(budgets) > 0 {
 		parts = append(parts, &catalogv1.Change{Kind: &catalogv1.Change_SetBudgets{
 			SetBudgets: &catalogv1.SetBudgets{Budgets: budgets}}})
 	}
-	if configs := saved.GroupConfigs().GetConfigs(); len(configs) > 0 { // without the approval, since groups have changed since
+
+	// The Group documents are restored without their approval, because the groups have changed since the
+	// backup.
+	if configs := saved.GroupConfigs().GetConfigs(); len(configs) > 0 {
 		change, err := catalog.GroupConfigsChange(&catalogv1.GroupConfigs{Configs: configs})
 		if err != nil {
 			return nil, err
 		}
 		parts = append(parts, change)
 	}
+
 	if change := pull.Restored(saved); change != nil {
 		parts = append(parts, change)
 	}
@@ -237,14 +267,17 @@ func (n *Node) restoredSettings(l *leadership, saved *catalog.Snapshot) (parts [
 		parts = append(parts, &catalogv1.Change{Kind: &catalogv1.Change_SetPlan{
 			SetPlan: &catalogv1.SetPlan{Name: p.GetName(), File: p.GetFile()}}})
 	}
+
 	for _, part := range parts {
 		if err := l.checkChangeLevel(part); err != nil {
 			return nil, err
 		}
 	}
+
+	// Archived rollouts only inform people, so they are left out if the feature level is too low for them.
 	for _, r := range saved.Archived() {
 		if n.Catalog().Level() < feature.RolloutArchive {
-			break // they are for people only
+			break
 		}
 		parts = append(parts, &catalogv1.Change{Kind: &catalogv1.Change_ArchiveRollout{
 			ArchiveRollout: &catalogv1.ArchiveRollout{Rollout: r}}})
@@ -252,7 +285,7 @@ func (n *Node) restoredSettings(l *leadership, saved *catalog.Snapshot) (parts [
 	return parts, nil
 }
 
-// checkRestorable returns an error if a snapshot is not a complete catalog.
+// checkRestorable returns an error if a saved catalog is empty or incomplete.
 func checkRestorable(saved *catalog.Snapshot) error {
 	switch p := saved.Position(); {
 	case saved.Restoring():
@@ -267,7 +300,8 @@ func checkRestorable(saved *catalog.Snapshot) error {
 	return nil
 }
 
-// restoreRefusal adds to a refusal of the catalog what an operator can do about it.
+// restoreRefusal converts the catalog's refusal of a part into an ErrRefused, and adds what an operator can do
+// about it. It returns nil if the part was accepted or changes nothing.
 func restoreRefusal(err error) error {
 	switch {
 	case err == nil, errors.Is(err, catalog.ErrUnchanged): // somebody has applied the same file before
@@ -280,8 +314,10 @@ func restoreRefusal(err error) error {
 	return refused("%v", err)
 }
 
-// restoreParts splits a saved catalog into changes, and appends some. Groups that are not below this one are left out.
-// end has the values that do not come from the saved catalog.
+// restoreParts splits a saved catalog into changes that each fit into one entry of the log. It yields them,
+// and then the changes in after. group is the path of headquarters, and saved groups that are not below it are
+// left out. end has the values that do not come from the saved catalog: the ID of the restore, the new epoch
+// and the Recovery.
 func restoreParts(saved *catalog.Snapshot, records iter.Seq2[*catalogv1.Record, error], after []*catalogv1.Change,
 	group string, end *catalogv1.RestoreCatalog) iter.Seq2[*catalogv1.Change, error] {
 	id := end.GetId()
@@ -341,7 +377,8 @@ func restoreParts(saved *catalog.Snapshot, records iter.Seq2[*catalogv1.Record, 
 	}
 }
 
-// freezeOf returns a group's freeze from its own catalog or that of a group below it; nil if there is none.
+// freezeOf returns the freeze of a group, even if it has ended, or nil if there is none. saved may be the
+// catalog of that group or of a group below it.
 func freezeOf(saved *catalog.Snapshot, group string) *catalogv1.Freeze {
 	for _, f := range saved.Freezes(time.Time{}) {
 		if f.GetGroup() == group {
@@ -355,12 +392,12 @@ func restoreChange(r *catalogv1.RestoreCatalog) *catalogv1.Change {
 	return &catalogv1.Change{Kind: &catalogv1.Change_RestoreCatalog{RestoreCatalog: r}}
 }
 
-// AcceptEpoch lets this group follow a catalog that does not continue its own. An empty epoch means the one
-// that the parent has now. The parent then sends its whole catalog, which replaces the group's catalog in one
-// step. AcceptEpoch returns the epoch and the position that is replaced. Accepting the group's own epoch
-// cancels an earlier call.
+// AcceptEpoch lets this group follow a foreign epoch, which is a catalog that does not continue its own. An
+// empty epoch means the epoch that the parent has now. The parent then sends its whole catalog, which replaces
+// the group's catalog in one step. Accepting the group's own epoch cancels an earlier call.
 //
-// After ErrNotRoot nothing was done. ErrRefused gives the reason why there is nothing to accept.
+// AcceptEpoch returns the accepted epoch, and the group's position that will be replaced. After [ErrNotRoot],
+// nothing was done. An [ErrRefused] gives the reason why there is nothing to accept.
 func (n *Node) AcceptEpoch(ctx context.Context, actor, epoch string) (string, *catalogv1.Position, error) {
 	if n.cfg.isHeadquarters() {
 		return "", nil, refused("group %s is headquarters, which follows only its own epoch; accept the "+
@@ -370,6 +407,7 @@ func (n *Node) AcceptEpoch(ctx context.Context, actor, epoch string) (string, *c
 	if l == nil {
 		return "", nil, ErrNotRoot
 	}
+
 	snap := n.Catalog()
 	if epoch == "" {
 		parent, offered := l.attach.parentAndForeignEpoch()
@@ -390,6 +428,7 @@ func (n *Node) AcceptEpoch(ctx context.Context, actor, epoch string) (string, *c
 		problem, fix := n.describeForeignEpoch(parent, epoch)
 		return "", nil, refused("%s; %s", problem, fix)
 	}
+
 	results, err := l.propose(ctx, actor, []*catalogv1.Change{
 		{Kind: &catalogv1.Change_AcceptEpoch{AcceptEpoch: &catalogv1.AcceptEpoch{Epoch: epoch}}}})
 	if err != nil {
@@ -401,8 +440,8 @@ func (n *Node) AcceptEpoch(ctx context.Context, actor, epoch string) (string, *c
 	return epoch, held, nil
 }
 
-// acceptIfEmpty accepts a foreign epoch without an operator if this group has no records, so that it has nothing to
-// lose: headquarters was created again before it published anything.
+// acceptIfEmpty accepts the parent's foreign epoch without an operator, if this group has no records and thus
+// nothing to lose. That happens when headquarters was created again before it had published anything.
 func (a *attachClient) acceptIfEmpty(ctx context.Context, welcome *treev1.Welcome) {
 	epoch := welcome.GetPosition().GetEpoch()
 	snap := a.leader.node.Catalog()

@@ -15,14 +15,18 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// A group may have records that it can't verify: they came before headquarters signed, with a key that was
-// replaced since, through an older agent, or a group above changed them. The parent doesn't send them again by
-// itself, because the group has their revisions. So the group asks for them, until it can verify all.
+// A group may have records whose signature it can't verify. They may have arrived before headquarters began to
+// sign, or through an older agent. Their signing key may have been replaced, or a group above may have changed
+// them. The parent does not send such records again by itself, because the group already has their revisions. So
+// the group's leader requests them with GetRecords, until it can verify all of them.
 
-// maxRefsPerRequest is the number of refs in one request for records.
+// maxRefsPerRequest limits the refs in one call of GetRecords.
 const maxRefsPerRequest = 500
 
-// replaceUnverifiedRecords replaces records that can't be verified, as long as the stream to the parent is open.
+// replaceUnverifiedRecords runs beside a stream to the parent, and replaces the records that this member can't
+// verify. It checks the catalog after each change, beginning at the verifiedMark, and raises the mark if all
+// records up to a revision are verified. Records that the parent can't replace are requested again after
+// growing pauses.
 func (a *attachClient) replaceUnverifiedRecords(h *liveStream, conn grpc.ClientConnInterface) {
 	n := a.leader.node
 	changed, stop := n.fsm.changed.Watch()
@@ -77,8 +81,8 @@ func (a *attachClient) replaceUnverifiedRecords(h *liveStream, conn grpc.ClientC
 	}
 }
 
-// findUnverified returns records after a revision that this member can't verify, in revision order and at most
-// maxRefsPerRequest, and the revision up to which it has checked.
+// findUnverified returns the records after a revision that this member can't verify, in revision order. It
+// stops after maxRefsPerRequest records. reached is the revision up to which it has checked.
 func (s *trustState) findUnverified(snap *catalog.Snapshot, after uint64) (records []*catalogv1.Record, reached uint64) {
 	for rec := range snap.Since(after) {
 		reached = rec.GetRevision()
@@ -92,7 +96,8 @@ func (s *trustState) findUnverified(snap *catalog.Snapshot, after uint64) (recor
 	return records, max(after, reached)
 }
 
-// refetchRecords asks the parent for records, and stores those that verify.
+// refetchRecords requests unverified records from the parent again, and replaces each one whose new copy can
+// be verified. It returns the number of replaced records, also with an error.
 func (a *attachClient) refetchRecords(ctx context.Context, conn grpc.ClientConnInterface,
 	unverified []*catalogv1.Record) (replaced int, err error) {
 	n := a.leader.node
@@ -104,6 +109,7 @@ func (a *attachClient) refetchRecords(ctx context.Context, conn grpc.ClientConnI
 			held[ref] = rec
 			req.Refs = append(req.Refs, ref.String())
 		}
+
 		callCtx, cancel := context.WithTimeout(ctx, n.cfg.Timeouts.Silence)
 		resp, err := treev1.NewTreeServiceClient(conn).GetRecords(callCtx, req)
 		cancel()
@@ -113,6 +119,7 @@ func (a *attachClient) refetchRecords(ctx context.Context, conn grpc.ClientConnI
 		if resp.GetAnswered() == 0 || int(resp.GetAnswered()) > len(unverified) {
 			return replaced, message.Errorf("%d of %d records answered", resp.GetAnswered(), len(unverified))
 		}
+
 		change := &catalogv1.ReplaceRecords{}
 		snap := n.Catalog()
 		for _, rec := range resp.GetRecords() {
@@ -126,6 +133,7 @@ func (a *attachClient) refetchRecords(ctx context.Context, conn grpc.ClientConnI
 			}
 			change.Records = append(change.Records, &catalogv1.ReplaceRecord{Record: rec, Expect: old.GetRevision()})
 		}
+
 		if len(change.Records) > 0 {
 			results, err := a.leader.propose(ctx, leaderActor, []*catalogv1.Change{
 				{Kind: &catalogv1.Change_ReplaceRecords{ReplaceRecords: change}}})
@@ -137,13 +145,16 @@ func (a *attachClient) refetchRecords(ctx context.Context, conn grpc.ClientConnI
 			}
 			replaced += len(change.Records)
 		}
+
+		// The parent answers only as many refs as fit into one message.
 		unverified = unverified[resp.GetAnswered():]
 	}
 	return replaced, nil
 }
 
-// belongsToHistory reports whether a record was signed in the history of a catalog. After a restore of headquarters, a parent may
-// already have records of the next epoch. Their revisions would make older images look new here.
+// belongsToHistory reports whether a record was signed in the epoch of a catalog or in one of its ancestors,
+// and the epoch of the catalog's own record for that ref is known. After a restore of headquarters, a parent
+// may already have records of the next epoch. Their revisions would make older images look new here.
 func belongsToHistory(snap *catalog.Snapshot, rec *catalogv1.Record) bool {
 	epoch := rec.GetSignature().GetEpoch()
 	inHistory := epoch == snap.Position().GetEpoch() || ancestorOf(snap.Ancestors(), epoch) != nil
@@ -151,7 +162,8 @@ func belongsToHistory(snap *catalog.Snapshot, rec *catalogv1.Record) bool {
 	return inHistory && snap.EpochOf(held) != ""
 }
 
-// GetRecords implements the tree service.
+// GetRecords implements the tree service. It returns the current records of some refs to an attached child, in
+// the same form as its stream would. A member that is not the leader relays the call.
 func (s *service) GetRecords(ctx context.Context, req *treev1.GetRecordsRequest) (*treev1.GetRecordsResponse, error) {
 	n := s.node
 	if len(req.GetRefs()) > maxRefsPerRequest || !message.ValidText(req.GetGroup(), req.GetSite()) {
@@ -168,12 +180,15 @@ func (s *service) GetRecords(ctx context.Context, req *treev1.GetRecordsRequest)
 	if err := n.authorizeChild(ctx, req.GetGroup(), req.GetSite()); err != nil {
 		return nil, toStatus(err)
 	}
+
+	// The child must be attached here, because its stream has the demand that limits what it may get.
 	l.mu.Lock()
 	child := l.children[req.GetGroup()]
 	l.mu.Unlock()
 	if child == nil || child.site != req.GetSite() {
 		return nil, toStatus(ErrNotRoot)
 	}
+
 	snap := n.Catalog()
 	view := snap.View(snap.Cut(req.GetGroup(), child.demand))
 	resp := &treev1.GetRecordsResponse{}
@@ -191,6 +206,7 @@ func (s *service) GetRecords(ctx context.Context, req *treev1.GetRecordsRequest)
 		}
 		resp.Answered++
 	}
+
 	resp.Records = n.trust.signRecords(resp.Records, req.GetGroup(), snap)
 	return resp, nil
 }

@@ -24,7 +24,8 @@ type restingSender struct {
 	document string            // the list of signing keys, as last sent
 }
 
-// permanentFields returns the fields of a heartbeat that are always set. The others are set when they change.
+// permanentFields returns the fields that every complete heartbeat has, apart from its time and number. The
+// other fields are set only when they have changed.
 func permanentFields(h *treev1.Heartbeat) *treev1.Heartbeat {
 	return &treev1.Heartbeat{
 		Position: h.Position,
@@ -35,13 +36,14 @@ func permanentFields(h *treev1.Heartbeat) *treev1.Heartbeat {
 	}
 }
 
-// tick notes that a tick has passed.
+// tick records that a tick has passed.
 func (r *restingSender) tick() { r.waited += r.timeouts.Stream }
 
-// wake makes the next heartbeat due, and the pauses short again.
+// wake makes the next heartbeat due at once, and starts again with the shortest pause.
 func (r *restingSender) wake() { r.pause = 0 }
 
-// shorten returns what must be sent of a heartbeat; nil if it has no news and is not due.
+// shorten returns the part of a heartbeat that must be sent, with the time until the next one. It returns nil
+// if nothing has changed and no heartbeat is due. It may modify heartbeat.
 func (r *restingSender) shorten(heartbeat *treev1.Heartbeat) *treev1.Heartbeat {
 	timeouts := r.timeouts
 	state := permanentFields(heartbeat)
@@ -72,15 +74,19 @@ type restingReceiver struct {
 	document []byte
 }
 
-// restore adds to a heartbeat what is as in an earlier one.
+// restore completes a shortened heartbeat with the values of earlier heartbeats.
 func (r *restingReceiver) restore(heartbeat *treev1.Heartbeat) {
 	if heartbeat.GetNext() == nil {
+		// The parent does not shorten its heartbeats.
 		return
 	}
+
+	// A heartbeat without a time means that nothing has changed.
 	if heartbeat.Time == nil {
 		proto.Merge(heartbeat, r.state)
 	}
 	r.state = permanentFields(heartbeat)
+
 	if t := heartbeat.Trust; t != nil {
 		if len(t.Document) == 0 {
 			t.Document = r.document
@@ -89,7 +95,8 @@ func (r *restingReceiver) restore(heartbeat *treev1.Heartbeat) {
 	}
 }
 
-// noteHeartbeat records the number of a heartbeat, and when the next one is due.
+// noteHeartbeat records the number of a heartbeat and when the next one is due, and triggers an
+// acknowledgement if one is needed.
 func (a *attachClient) noteHeartbeat(heartbeat *treev1.Heartbeat) {
 	a.heartbeatPause.Store(int64(min(max(heartbeat.GetNext().AsDuration(), 0), a.leader.node.cfg.Timeouts.Silence/2)))
 	// The first one is confirmed at once, so that a clone is noticed before its reports count for long.
@@ -98,7 +105,8 @@ func (a *attachClient) noteHeartbeat(heartbeat *treev1.Heartbeat) {
 	}
 }
 
-// overdueAfter returns after how much silence the parent's next heartbeat is late.
+// overdueAfter returns the length of the silence after which the parent's next heartbeat is late. That is the
+// announced pause and two more ticks.
 func (a *attachClient) overdueAfter() time.Duration {
 	return time.Duration(a.heartbeatPause.Load()) + 2*a.leader.node.cfg.Timeouts.Stream
 }
@@ -110,8 +118,8 @@ type acknowledger struct {
 	sentAt time.Time
 }
 
-// next returns the acknowledgement to send now; nil if the stream rests and none is needed. A parent also gets one
-// if its heartbeat is late, since that may wait behind a large message.
+// next returns the acknowledgement to send now. On a resting stream, it returns nil if nothing has changed,
+// and leaves out an unchanged position.
 func (k *acknowledger) next() *treev1.Ack {
 	l := k.client.leader
 	l.mu.Lock()

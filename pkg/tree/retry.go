@@ -11,11 +11,12 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 )
 
-// pause waits for d, and reports whether ctx is still alive.
+// pause waits for the duration d. It returns false if ctx ends first.
 func pause(ctx context.Context, d time.Duration) bool { return wait.For(ctx, d) == nil }
 
-// pauseForParents is pause. With early, it also ends when a connection to a parent works again. gRPC has its own
-// back-off for that, and the two would add up.
+// pauseForParents is like pause, for the time between two attempts to attach. If endOnReconnect is set, it
+// also ends as soon as a failed connection to a parent works again. gRPC has its own backoff for such a
+// connection, and the two pauses would otherwise add up.
 func (n *Node) pauseForParents(ctx context.Context, d time.Duration, endOnReconnect bool) bool {
 	if !endOnReconnect {
 		return pause(ctx, d)

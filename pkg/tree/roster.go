@@ -16,7 +16,7 @@ import (
 // Peer is an agent from which content may be fetched.
 type Peer struct {
 	Site string
-	// Addr is its fabric address.
+	// Addr is the agent's fabric address.
 	Addr string
 }
 
@@ -55,7 +55,8 @@ type Roster struct {
 	IsRoot, IsCarrier bool
 }
 
-// Roster returns the group's roster. While there is no root, it is the one that the last root sent.
+// Roster returns the group's roster. While there is no leader, it is based on the roster that the last leader
+// has sent.
 func (n *Node) Roster() Roster {
 	current := n.currentRoster()
 	r := Roster{
@@ -70,6 +71,7 @@ func (n *Node) Roster() Roster {
 		Split:       current.GetSplit(),
 		Cloned:      current.GetCloned(),
 	}
+
 	r.Root, _ = n.leaderSite()
 	r.RootAddr = n.leaderAddr()
 	r.IsCarrier = r.Carrier == n.cfg.Site
@@ -78,8 +80,8 @@ func (n *Node) Roster() Roster {
 	return r
 }
 
-// currentRoster returns the roster that this root sends its members, or the one that this member received
-// last.
+// currentRoster returns the roster that this leader sends to its members. At any other member, it returns the
+// last received roster, which may be nil.
 func (n *Node) currentRoster() *treev1.Roster {
 	if l := n.leadership.Load(); l != nil {
 		return l.roster.Load()
@@ -87,7 +89,7 @@ func (n *Node) currentRoster() *treev1.Roster {
 	return n.lastRoster.Load()
 }
 
-// SetShared replaces Config.Shared, and tells the group.
+// SetShared replaces the value of Config.Shared, and announces the new value to the group.
 func (n *Node) SetShared(name string) {
 	if name == n.sharedName() {
 		return
@@ -96,7 +98,7 @@ func (n *Node) SetShared(name string) {
 	n.announceMember()
 }
 
-// SetExternalURL tells the group which address this site's registry gives to its users.
+// SetExternalURL announces to the group the address that this site's registry gives to its users.
 func (n *Node) SetExternalURL(address string) {
 	before := n.externalURL.Swap(&address)
 	if before == nil || *before != address {
@@ -104,6 +106,7 @@ func (n *Node) SetExternalURL(address string) {
 	}
 }
 
+// knownExternalURL returns the address from SetExternalURL, or "" if that was not called.
 func (n *Node) knownExternalURL() string {
 	if address := n.externalURL.Load(); address != nil {
 		return *address
@@ -111,14 +114,17 @@ func (n *Node) knownExternalURL() string {
 	return ""
 }
 
-// announceMember tells the root that the result of member has changed.
+// announceMember makes the leader notice that the result of Node.member has changed.
 func (n *Node) announceMember() {
-	n.ownTable.Changed.Notify() // a follower sends it with its health
+	// A follower sends its member description together with its health.
+	n.ownTable.Changed.Notify()
 	if l := n.leadership.Load(); l != nil {
 		l.wake.Notify()
 	}
 }
 
+// sharedName returns the name of the storage that this site's registry shares with others, or "" if it has its
+// own.
 func (n *Node) sharedName() string {
 	if name := n.shared.Load(); name != nil {
 		return *name
@@ -126,10 +132,13 @@ func (n *Node) sharedName() string {
 	return n.cfg.Shared
 }
 
+// sharingPeers returns the members of a roster whose registries work and use the storage with the name shared.
+// The carrier comes first.
 func sharingPeers(roster *treev1.Roster, shared string) (set []Peer) {
 	if shared == "" {
 		return nil
 	}
+
 	for _, m := range roster.GetMembers() {
 		if m.GetShared() != shared || !m.GetWell() {
 			continue
@@ -144,10 +153,11 @@ func sharingPeers(roster *treev1.Roster, shared string) (set []Peer) {
 	return set
 }
 
-// WatchRoster returns a channel that receives after each change of the roster, and a function that stops the
-// watch.
+// WatchRoster returns a channel that receives a value after each change of the roster, and a function that
+// stops the watch.
 func (n *Node) WatchRoster() (<-chan struct{}, func()) { return n.rosterChanged.Watch() }
 
+// peersExcept converts members to peers, and leaves out the site except.
 func peersExcept(list []*treev1.ParentMember, except string) []Peer {
 	var out []Peer
 	for _, m := range list {
@@ -158,7 +168,8 @@ func peersExcept(list []*treev1.ParentMember, except string) []Peer {
 	return out
 }
 
-// leaderSite returns the site and raft address of the root, as raft knows them.
+// leaderSite returns the site and the raft address of the leader, according to raft. Both are empty if there
+// is no leader.
 func (n *Node) leaderSite() (site, raftAddr string) {
 	r := n.raft.Load()
 	if r == nil {
@@ -167,7 +178,7 @@ func (n *Node) leaderSite() (site, raftAddr string) {
 	return n.leader(r)
 }
 
-// leaderAddr returns the root's fabric address; "" if it is not known.
+// leaderAddr returns the fabric address of the leader, or "" if it is not known.
 func (n *Node) leaderAddr() string {
 	site, raftAddr := n.leaderSite()
 	switch site {
@@ -176,25 +187,30 @@ func (n *Node) leaderAddr() string {
 	case n.cfg.Site:
 		return n.cfg.FabricAdvertise
 	}
+
 	for _, m := range n.Catalog().Members() {
 		if m.Site == site && m.FabricAddress != "" {
 			return m.FabricAddress
 		}
 	}
+
+	// The catalog may not list the leader yet. Then use the address that the leader itself has reported.
 	if known := n.identifiedLeader.Load(); known != nil && known.site == site && known.raftAddr == raftAddr {
 		return known.fabricAddr
 	}
 	return ""
 }
 
-// identifiedLeader is the fabric address of a root that is not among the catalog's members yet.
+// identifiedLeader has the fabric address of a leader that is not among the catalog's members yet.
 type identifiedLeader struct {
 	site, raftAddr, fabricAddr string
 }
 
-// makeRoster returns the group's current roster. Invariant: the carrier is the root if its registry works,
-// else the first member by name with a working registry, else a substitute. A group without any registry only
-// passes content on: there the root is the carrier.
+// makeRoster computes the group's current roster, and chooses the carrier.
+//
+// The carrier is the leader if its registry works. Otherwise it is the first member by name whose registry
+// works. If no registry works, substituteCarrier chooses. A group without any registry only passes content on,
+// and its carrier is the leader.
 func (l *leadership) makeRoster() *treev1.Roster {
 	n := l.node
 	roster := &treev1.Roster{
@@ -232,6 +248,7 @@ func (l *leadership) makeRoster() *treev1.Roster {
 			}
 		}
 	}
+
 	if roster.Carrier == "" {
 		roster.Carrier = l.substituteCarrier(substitutes)
 	}
@@ -240,9 +257,12 @@ func (l *leadership) makeRoster() *treev1.Roster {
 	return roster
 }
 
-// substituteCarrier returns the carrier while no registry of the group works, since the groups below still need content.
-// failing are the members whose registries fail. The last carrier keeps its role, so that a registry that fails
-// again and again moves no transfers to another member.
+// substituteCarrier returns the carrier for a group in which no registry works. The group still needs one,
+// because the groups below need content. failing are the sites whose registries fail, and the result is empty
+// if there are none.
+//
+// The last carrier keeps its role if possible, so that a registry that fails again and again does not move the
+// transfers to another member. The second choice is the leader.
 func (l *leadership) substituteCarrier(failing []string) string {
 	last := cmp.Or(l.roster.Load().GetCarrier(), l.node.lastRoster.Load().GetCarrier())
 	for _, site := range []string{last, l.node.cfg.Site} {
@@ -250,19 +270,22 @@ func (l *leadership) substituteCarrier(failing []string) string {
 			return site
 		}
 	}
+
 	if len(failing) > 0 {
 		return failing[0]
 	}
 	return ""
 }
 
+// hasOnlyWitnesses reports whether none of the members has a registry. A member without an incarnation has
+// never run, and does not count.
 func hasOnlyWitnesses(members []*catalogv1.Member) bool {
 	return !slices.ContainsFunc(members, func(m *catalogv1.Member) bool {
-		return m.GetIncarnation() != "" && m.GetRegistryType() != health.Witness // else it has never run
+		return m.GetIncarnation() != "" && m.GetRegistryType() != health.Witness
 	})
 }
 
-// connectedMembers returns this member and those that follow it, ordered by site.
+// connectedMembers returns this member and the members that have a stream to it, ordered by site.
 func (l *leadership) connectedMembers() []*catalogv1.Member {
 	out := []*catalogv1.Member{l.node.member()}
 	l.mu.Lock()
@@ -272,11 +295,12 @@ func (l *leadership) connectedMembers() []*catalogv1.Member {
 		}
 	}
 	l.mu.Unlock()
+
 	slices.SortFunc(out, func(a, b *catalogv1.Member) int { return strings.Compare(a.Site, b.Site) })
 	return out
 }
 
-// member returns this agent as a member of its group.
+// member returns the description of this agent as a member of its group.
 func (n *Node) member() *catalogv1.Member {
 	return &catalogv1.Member{
 		Site:          n.cfg.Site,
@@ -292,12 +316,13 @@ func (n *Node) member() *catalogv1.Member {
 	}
 }
 
-// publishRoster stores a roster and notifies watchers, if it changed.
+// publishRoster stores a roster and notifies the watchers, if the roster has changed.
 func (l *leadership) publishRoster(r *treev1.Roster) {
 	last := l.roster.Load()
 	if proto.Equal(last, r) {
 		return
 	}
+
 	if r.Split != "" && r.Split != last.GetSplit() {
 		l.node.log.Warn("members of the group differ in their state", "reason", r.Split)
 	}

@@ -17,7 +17,8 @@ type Server struct {
 	Voter, Leader  bool
 }
 
-// Servers returns the raft group as this member knows it.
+// Servers returns the servers in this member's raft configuration, ordered by ID. It returns nil if the node
+// is not running.
 func (n *Node) Servers() []Server {
 	r := n.raft.Load()
 	if r == nil {
@@ -27,6 +28,7 @@ func (n *Node) Servers() []Server {
 	if future.Error() != nil {
 		return nil
 	}
+
 	_, leaderID := r.LeaderWithID()
 	var out []Server
 	for _, s := range future.Configuration().Servers {
@@ -39,21 +41,25 @@ func (n *Node) Servers() []Server {
 			Leader: s.ID == leaderID,
 		})
 	}
+
 	slices.SortFunc(out, func(a, b Server) int { return strings.Compare(a.ID, b.ID) })
 	return out
 }
 
-// Replaced asks the voters for their identities, and returns the sites that answer with another data
-// directory: their disks were lost. It is bounded by ctx and Timeouts.Call.
+// Replaced asks the other voters for their identities. It returns the sites, sorted, that answer with another
+// data directory than raft's configuration expects, which means that they have lost their disks. It waits at
+// most Timeouts.Call, or until ctx ends.
 func (n *Node) Replaced(ctx context.Context) (out []string) {
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.Timeouts.Call)
 	defer cancel()
+
 	var voters []raft.Server
 	for _, s := range n.Servers() {
 		if s.Voter {
 			voters = append(voters, raft.Server{ID: raft.ServerID(s.ID), Address: raft.ServerAddress(s.Addr)})
 		}
 	}
+
 	for id, answer := range n.askIncarnations(ctx, voters) {
 		if site, incarnation := splitID(id); answer != "" && answer != incarnation {
 			out = append(out, site)
@@ -63,7 +69,7 @@ func (n *Node) Replaced(ctx context.Context) (out []string) {
 	return out
 }
 
-// Term returns the current term of the raft group.
+// Term returns the current raft term, or 0 if the node is not running.
 func (n *Node) Term() uint64 {
 	if r := n.raft.Load(); r != nil {
 		return r.CurrentTerm()
@@ -71,11 +77,12 @@ func (n *Node) Term() uint64 {
 	return 0
 }
 
-// unreachableServers returns the sites of the servers that don't answer, or answer with a new data directory.
-// It returns within a bounded time.
+// unreachableServers returns the sites, sorted, of the other servers that don't answer in time, or that answer
+// with a new data directory.
 func (n *Node) unreachableServers(ctx context.Context, servers []raft.Server) (out []string) {
 	ctx, cancel := context.WithTimeout(ctx, min(n.cfg.Timeouts.Call, 2*n.cfg.Timeouts.silence()))
 	defer cancel()
+
 	for id, answer := range n.askIncarnations(ctx, servers) {
 		if site, incarnation := splitID(id); answer != incarnation {
 			out = append(out, site)
@@ -85,11 +92,13 @@ func (n *Node) unreachableServers(ctx context.Context, servers []raft.Server) (o
 	return out
 }
 
-// askIncarnations asks the other servers for their current incarnations. An empty one means no answer.
+// askIncarnations asks all servers except this one for their current incarnations, the random IDs of their
+// data directories. The incarnation of a server that does not answer is empty.
 func (n *Node) askIncarnations(ctx context.Context, servers []raft.Server) map[raft.ServerID]string {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	out := map[raft.ServerID]string{}
+
 	for _, s := range servers {
 		if s.ID == n.id {
 			continue
@@ -97,6 +106,7 @@ func (n *Node) askIncarnations(ctx context.Context, servers []raft.Server) map[r
 		wg.Go(func() {
 			site, _ := splitID(s.ID)
 			id, err := n.identifyAt(ctx, n.addressOf(s), site)
+
 			mu.Lock()
 			defer mu.Unlock()
 			out[s.ID] = ""
@@ -105,11 +115,12 @@ func (n *Node) askIncarnations(ctx context.Context, servers []raft.Server) map[r
 			}
 		})
 	}
+
 	wg.Wait()
 	return out
 }
 
-// servers returns raft's configuration.
+// servers returns the servers in raft's configuration.
 func (l *leadership) servers() ([]raft.Server, error) {
 	future := l.raft.GetConfiguration()
 	if err := future.Error(); err != nil {
@@ -118,7 +129,7 @@ func (l *leadership) servers() ([]raft.Server, error) {
 	return future.Configuration().Servers, nil
 }
 
-// raftError translates an error of raft into one of this package.
+// raftError translates an error of raft into an error of this package. It returns an unknown error as it is.
 func (l *leadership) raftError(err error) error {
 	switch {
 	case errors.Is(err, raft.ErrRaftShutdown):
@@ -131,12 +142,13 @@ func (l *leadership) raftError(err error) error {
 	return err
 }
 
+// isServerOf reports whether a raft server belongs to a site.
 func isServerOf(s raft.Server, site string) bool {
 	name, _ := splitID(s.ID)
 	return name == site
 }
 
-// countServers returns the number of members, and how many of them have a vote.
+// countServers returns the number of servers in raft's configuration, and how many of them have a vote.
 func (l *leadership) countServers() (servers, voters int, err error) {
 	all, err := l.servers()
 	for _, s := range all {
@@ -147,8 +159,8 @@ func (l *leadership) countServers() (servers, voters int, err error) {
 	return len(all), voters, err
 }
 
-// serverID returns the raft server ID of a site with a data directory. An agent that lost its disk is a new
-// server.
+// serverID returns the raft server ID of a site. incarnation is the random ID of the site's data directory, so
+// an agent that has lost its disk is a new server.
 func serverID(site, incarnation string) raft.ServerID {
 	return raft.ServerID(site + "/" + incarnation)
 }
@@ -159,7 +171,8 @@ func splitID(id raft.ServerID) (site, incarnation string) {
 	return site, incarnation
 }
 
-// leader returns the site and raft address of the leader that this member knows; "" if there is none.
+// leader returns the site and the raft address of the leader, according to r. Both are empty if there is no
+// leader, or while this member acts as cut off because its disk does not answer.
 func (n *Node) leader(r *raft.Raft) (site, addr string) {
 	a, id := r.LeaderWithID()
 	if a == "" || id == "" || n.isStalled() {

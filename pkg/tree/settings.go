@@ -13,7 +13,9 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// wantedSettings returns the settings that this member gives its group as the root; nil keeps the current ones.
+// wantedSettings returns the settings that this member gives its group while it is the leader. If it returns
+// nil, the group keeps its current settings. While Config.HoldsSubscription returns true, the result keeps the
+// active subscription in place of a changed one.
 func (n *Node) wantedSettings(snap *catalog.Snapshot) *catalogv1.GroupSettings {
 	s := n.allSettings(snap)
 	if s.GetSubscribe() != nil && n.cfg.HoldsSubscription != nil && n.cfg.HoldsSubscription(snap) {
@@ -22,12 +24,15 @@ func (n *Node) wantedSettings(snap *catalog.Snapshot) *catalogv1.GroupSettings {
 	return s
 }
 
-// allSettings returns the settings of this member, completed by those from headquarters.
+// allSettings returns the settings in this member's configuration, combined with the settings that
+// headquarters has given to the group. It ignores Config.HoldsSubscription.
 func (n *Node) allSettings(snap *catalog.Snapshot) *catalogv1.GroupSettings {
 	return settingsAt(groupconfig.Wanted(n.cfg.Settings, snap, n.cfg.Group), snap.Level())
 }
 
-// ownValues returns what the group reports of its configuration; nil if it does not obey headquarters.
+// ownValues returns the values that the group's own configuration sets, which the group reports to
+// headquarters. It returns nil if the group has no settings yet, or if its feature level is too low for
+// settings from headquarters.
 func ownValues(snap *catalog.Snapshot) *catalogv1.GroupValues {
 	if snap.Level() < feature.GroupConfigs || snap.Settings() == nil {
 		return nil
@@ -35,8 +40,9 @@ func ownValues(snap *catalog.Snapshot) *catalogv1.GroupValues {
 	return groupconfig.Own(snap.Settings())
 }
 
-// applyHeadquartersSettings stores the settings that headquarters has just changed. It ends the stream if the group now wants other records. So
-// a group that is new or was away gets no record by its earlier subscription.
+// applyHeadquartersSettings stores the group's new settings, if headquarters has changed its Group documents
+// since the catalog before. If the group's subscription has changed, it returns errAttachAgain, which ends the
+// stream. So a group that is new or was away gets no records for its earlier subscription.
 func (a *attachClient) applyHeadquartersSettings(ctx context.Context, before *catalog.Snapshot) error {
 	n := a.leader.node
 	snap := n.Catalog()
@@ -55,8 +61,8 @@ func (a *attachClient) applyHeadquartersSettings(ctx context.Context, before *ca
 	return nil
 }
 
-// OwnSettings returns the change that gives the group all settings of this member, whatever Config.HoldsSubscription
-// says.
+// OwnSettings returns the change that gives the group all settings of this member, including a changed
+// subscription that Config.HoldsSubscription would hold back.
 func (n *Node) OwnSettings() *catalogv1.Change {
 	return setSettings(n.allSettings(n.Catalog()))
 }
@@ -65,7 +71,8 @@ func setSettings(s *catalogv1.GroupSettings) *catalogv1.Change {
 	return &catalogv1.Change{Kind: &catalogv1.Change_SetSettings{SetSettings: &catalogv1.SetSettings{Settings: s}}}
 }
 
-// settingsAt returns settings without the fields that a feature level does not have.
+// settingsAt returns the settings without the fields that are unknown at a feature level. It does not modify
+// s.
 func settingsAt(s *catalogv1.GroupSettings, level uint32) *catalogv1.GroupSettings {
 	if s == nil || level >= feature.Lifecycle {
 		return s
