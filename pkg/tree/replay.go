@@ -39,7 +39,10 @@ func (n *Node) CaughtUp() bool {
 // it only needs to be listed.
 func (n *Node) hasJoined(conf raft.Configuration) bool {
 	return slices.ContainsFunc(conf.Servers, func(s raft.Server) bool {
-		return s.ID == n.id && (s.Suffrage == raft.Voter || n.cfg.Standby)
+		if s.ID != n.id {
+			return false
+		}
+		return s.Suffrage == raft.Voter || n.cfg.Standby
 	})
 }
 
@@ -55,16 +58,22 @@ func (n *Node) LogRead() bool {
 	if r == nil || disk == nil {
 		return false
 	}
-	reached := n.fsm.appliedIndex()
-	// The log may have become shorter, if its end was never committed.
-	for i := min(n.lastIndexAtStart, r.LastIndex()); i > reached; i-- {
+
+	// Look for a command among the entries that are not applied yet. The log may have become shorter since the
+	// start, if its end was never committed.
+	applied := n.fsm.appliedIndex()
+	last := min(n.lastIndexAtStart, r.LastIndex())
+	for i := last; i > applied; i-- {
 		var entry raft.Log
-		if err := disk.GetLog(i, &entry); errors.Is(err, raft.ErrLogNotFound) {
-			break // a snapshot has replaced it
-		} else if err != nil || entry.Type == raft.LogCommand {
+		err := disk.GetLog(i, &entry)
+		if errors.Is(err, raft.ErrLogNotFound) {
+			break // a snapshot has replaced this entry and the earlier ones
+		}
+		if err != nil || entry.Type == raft.LogCommand {
 			return false
 		}
 	}
+
 	n.fsm.logRead.Store(true)
 	return true
 }

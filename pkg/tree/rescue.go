@@ -22,7 +22,11 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// Bounds of one part of a restore. Each part is one entry of the log.
+// This file restores a saved catalog at headquarters, which starts a new epoch. recovery.go finishes the restore,
+// when the groups have returned what they have beyond the backup. This file also lets a group below accept an
+// epoch that does not continue its own.
+
+// A restore is written in parts, each as one entry of the raft log. These constants limit one part.
 const (
 	maxRestoreItems = 500
 	maxRestoreBytes = 256 << 10
@@ -40,9 +44,14 @@ const (
 // restores it again.
 func (n *Node) RestoreCatalog(ctx context.Context, actor string,
 	saved *catalog.Snapshot) (*catalogv1.Position, error) {
-	return n.RestoreRecords(ctx, actor, saved, func(yield func(*catalogv1.Record, error) bool) {
-		saved.Records()(func(rec *catalogv1.Record) bool { return yield(rec, nil) })
-	})
+	records := func(yield func(*catalogv1.Record, error) bool) {
+		for rec := range saved.Records() {
+			if !yield(rec, nil) {
+				return
+			}
+		}
+	}
+	return n.RestoreRecords(ctx, actor, saved, records)
 }
 
 // RestoreRecords is like [Node.RestoreCatalog], but takes the records from an iterator instead of from saved,
@@ -108,32 +117,17 @@ func (n *Node) restore(ctx context.Context, actor string, saved *catalog.Snapsho
 	if err != nil {
 		return nil, err
 	}
-	runtime.GC() // or the trial stays in memory while the catalog grows again
+	// Without a collection, the catalog of the trial would stay in memory while the real one grows.
+	runtime.GC()
+
 	l.activeRestores.Add(1)
 	defer l.activeRestores.Add(-1)
-	done := 0
-	for part, err := range parts {
-		// One after the other: each part builds on the one before.
-		var results []catalog.Result
-		if err == nil {
-			results, err = l.propose(ctx, actor, []*catalogv1.Change{part})
-		}
-		if err == nil {
-			err = restoreRefusal(results[0].Err)
-		}
-		switch done++; {
-		case err == nil:
-		case done == 1 && (errors.Is(err, ErrNotRoot) || errors.Is(err, ErrRefused)):
-			return nil, err
-		case errors.Is(err, ErrNotRoot):
-			err = fmt.Errorf("%w: the root of %s changed", ErrUnknownOutcome, n.cfg.Group)
-			fallthrough
-		default:
-			return nil, fmt.Errorf("restoring part %d of %d; check the catalog, and restore again if it is "+
-				"not complete: %w", done, total, err)
-		}
+	if err := l.commitRestoreParts(ctx, actor, parts, total); err != nil {
+		return nil, err
 	}
-	if n.Catalog().Recovery() != nil { // otherwise a member is too old, and the restore is finished
+
+	// The catalog has no Recovery if a member has an older agent. The restore is then already finished.
+	if n.Catalog().Recovery() != nil {
 		err := l.restoreOrigins(ctx, actor, saved)
 		if err == nil {
 			err = l.changeRecovery(ctx, actor, func(r *catalogv1.Recovery) { r.Phase = phase })
@@ -142,7 +136,45 @@ func (n *Node) restore(ctx context.Context, actor string, saved *catalog.Snapsho
 			return nil, fmt.Errorf("%w: the restore may not be complete, so repeat it: %v", ErrUnknownOutcome, err)
 		}
 	}
-	return &catalogv1.Position{Epoch: epoch, Revision: saved.Position().GetRevision(), Sum: saved.Position().GetSum()}, nil
+
+	return &catalogv1.Position{
+		Epoch:    epoch,
+		Revision: saved.Position().GetRevision(),
+		Sum:      saved.Position().GetSum(),
+	}, nil
+}
+
+// commitRestoreParts commits the parts of a restore one after the other, because each builds on the previous
+// one. total is the number of parts, for the text of an error.
+func (l *leadership) commitRestoreParts(
+	ctx context.Context, actor string, parts iter.Seq2[*catalogv1.Change, error], total int,
+) error {
+	number := 0
+	for part, err := range parts {
+		number++
+		var results []catalog.Result
+		if err == nil {
+			results, err = l.propose(ctx, actor, []*catalogv1.Change{part})
+		}
+		if err == nil {
+			err = restoreRefusal(results[0].Err)
+		}
+		if err == nil {
+			continue
+		}
+
+		// These two errors promise the caller that nothing was done. That is true only for the first part.
+		wasRejected := errors.Is(err, ErrNotRoot) || errors.Is(err, ErrRefused)
+		if number == 1 && wasRejected {
+			return err
+		}
+		if errors.Is(err, ErrNotRoot) {
+			err = fmt.Errorf("%w: the root of %s changed", ErrUnknownOutcome, l.node.cfg.Group)
+		}
+		return fmt.Errorf("restoring part %d of %d; check the catalog, and restore again if it is "+
+			"not complete: %w", number, total, err)
+	}
+	return nil
 }
 
 // newRecovery returns the Recovery with which the restore of a saved catalog begins.
@@ -213,17 +245,21 @@ func (n *Node) verifyAdopted(keys *trust.Document, rec *catalogv1.Record) error 
 
 // runRestoreTrial applies the parts of a restore to an empty state machine, to find errors before anything is
 // written to the log. It returns the number of parts.
-func (n *Node) runRestoreTrial(ctx context.Context, actor string, parts iter.Seq2[*catalogv1.Change, error]) (total int, _ error) {
+func (n *Node) runRestoreTrial(
+	ctx context.Context, actor string, parts iter.Seq2[*catalogv1.Change, error],
+) (total int, _ error) {
 	trial := catalog.New()
 	for part, err := range parts {
 		if err = cmp.Or(err, ctx.Err()); err != nil {
 			return 0, err
 		}
-		if err := trial.Apply(&catalogv1.Command{
+
+		results := trial.Apply(&catalogv1.Command{
 			Actor:   actor,
 			Level:   n.Catalog().Level(),
 			Changes: []*catalogv1.Change{part},
-		})[0].Err; err != nil {
+		})
+		if err := results[0].Err; err != nil {
 			return 0, refused("the saved catalog can't be restored: %v", err)
 		}
 		total++
@@ -236,9 +272,11 @@ func (n *Node) runRestoreTrial(ctx context.Context, actor string, parts iter.Seq
 // the settings.
 func (n *Node) restoredSettings(l *leadership, saved *catalog.Snapshot) (parts []*catalogv1.Change, _ error) {
 	if table := proto.CloneOf(saved.Access()); table != nil {
+		// Older members would keep these two fields, and never update them. restoreOrigins sets them later.
 		table.Origins = nil
-		table.Merged = nil // older members would keep them, and never update them
-		parts = append(parts, &catalogv1.Change{Kind: &catalogv1.Change_SetAccess{SetAccess: &catalogv1.SetAccess{Access: table}}})
+		table.Merged = nil
+		parts = append(parts, &catalogv1.Change{Kind: &catalogv1.Change_SetAccess{
+			SetAccess: &catalogv1.SetAccess{Access: table}}})
 		for _, r := range table.GetRevocations() {
 			parts = append(parts, &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{
 				SetRevocation: &catalogv1.SetRevocation{Revocation: r}}})
@@ -304,7 +342,8 @@ func checkRestorable(saved *catalog.Snapshot) error {
 // about it. It returns nil if the part was accepted or changes nothing.
 func restoreRefusal(err error) error {
 	switch {
-	case err == nil, errors.Is(err, catalog.ErrUnchanged): // somebody has applied the same file before
+	case err == nil, errors.Is(err, catalog.ErrUnchanged):
+		// A setting is unchanged if somebody has applied the same file before the restore.
 		return nil
 	case errors.Is(err, catalog.ErrFounded):
 		return refused("%v. To start with an empty one, stop all agents of headquarters, move the dataDir of "+
@@ -318,63 +357,97 @@ func restoreRefusal(err error) error {
 // and then the changes in after. group is the path of headquarters, and saved groups that are not below it are
 // left out. end has the values that do not come from the saved catalog: the ID of the restore, the new epoch
 // and the Recovery.
-func restoreParts(saved *catalog.Snapshot, records iter.Seq2[*catalogv1.Record, error], after []*catalogv1.Change,
-	group string, end *catalogv1.RestoreCatalog) iter.Seq2[*catalogv1.Change, error] {
+func restoreParts(
+	saved *catalog.Snapshot, records iter.Seq2[*catalogv1.Record, error], after []*catalogv1.Change,
+	group string, end *catalogv1.RestoreCatalog,
+) iter.Seq2[*catalogv1.Change, error] {
 	id := end.GetId()
-	return func(send func(*catalogv1.Change, error) bool) {
+	return func(yield func(*catalogv1.Change, error) bool) {
+		// emit yields a value, unless the consumer has stopped or an error was yielded.
+		stopped := false
+		emit := func(c *catalogv1.Change, err error) {
+			if !stopped {
+				wantsMore := yield(c, err)
+				stopped = !wantsMore || err != nil
+			}
+		}
+
+		// partFor returns the part to which the caller must add item. If the current part is full, it is emitted,
+		// and a new one begins.
 		part := &catalogv1.RestoreCatalog{Id: id, Begin: true}
 		items := 0
 		size := 0
-		more := true
-		yield := func(c *catalogv1.Change, err error) { more = more && send(c, err) && err == nil }
-		add := func(m proto.Message) *catalogv1.RestoreCatalog {
-			n := proto.Size(m)
-			if items > 0 && (items == maxRestoreItems || size+n > maxRestoreBytes) {
-				yield(restoreChange(part), nil)
+		partFor := func(item proto.Message) *catalogv1.RestoreCatalog {
+			itemSize := proto.Size(item)
+			isFull := items == maxRestoreItems || size+itemSize > maxRestoreBytes
+			if items > 0 && isFull {
+				emit(restoreChange(part), nil)
 				part = &catalogv1.RestoreCatalog{Id: id}
 				items = 0
 				size = 0
 			}
 			items++
-			size += n
+			size += itemSize
 			return part
 		}
+
 		for g := range saved.Groups() {
 			if grouppath.Below(g.GetPath(), group) {
-				p := add(g)
+				p := partFor(g)
 				p.Groups = append(p.Groups, g)
 			}
 		}
 		for rec, err := range records {
-			if err != nil || !more {
-				yield(nil, err)
+			if err != nil || stopped {
+				emit(nil, err)
 				return
 			}
 			if rec.GetSignature() != nil {
 				rec = catalog.WithSignature(rec, nil) // headquarters signs it again when it sends it
 			}
-			p := add(rec)
+			p := partFor(rec)
 			p.Records = append(p.Records, rec)
 		}
 		for _, r := range saved.Rollouts() {
-			p := add(r)
+			p := partFor(r)
 			p.Rollouts = append(p.Rollouts, r)
 		}
-		at := saved.Position()
-		part.Policies = saved.Policies()
-		part.Freeze = freezeOf(saved, group)
-		part.Released, part.PrunedEarly = saved.AllReleased(), saved.PrunedEarly()
-		part.End, part.Epoch, part.Pruned, part.Recovery = true, end.GetEpoch(), saved.Pruned(), end.GetRecovery()
-		part.Ancestors = append(append([]*catalogv1.Ancestor{}, saved.Ancestors()...), &catalogv1.Ancestor{
-			Position: &catalogv1.Position{Epoch: at.GetEpoch(), Revision: at.GetRevision(), Sum: at.GetSum()},
-			Whole:    saved.Whole(),
-			Adopted:  !saved.Founded(),
-		})
-		yield(restoreChange(part), nil)
+
+		completeLastPart(part, saved, group, end)
+		emit(restoreChange(part), nil)
 		for _, c := range after {
-			yield(c, nil)
+			emit(c, nil)
 		}
 	}
+}
+
+// completeLastPart marks part as the end of a restore, and adds the values that exist only once in a catalog.
+// The other parameters are those of restoreParts.
+func completeLastPart(
+	part *catalogv1.RestoreCatalog, saved *catalog.Snapshot, group string, end *catalogv1.RestoreCatalog,
+) {
+	part.End = true
+	part.Epoch = end.GetEpoch()
+	part.Recovery = end.GetRecovery()
+
+	part.Policies = saved.Policies()
+	part.Freeze = freezeOf(saved, group)
+	part.Released = saved.AllReleased()
+	part.Pruned = saved.Pruned()
+	part.PrunedEarly = saved.PrunedEarly()
+
+	// The saved epoch becomes the newest ancestor of the new one.
+	position := saved.Position()
+	savedEpoch := &catalogv1.Ancestor{
+		Position: &catalogv1.Position{
+			Epoch:    position.GetEpoch(),
+			Revision: position.GetRevision(),
+			Sum:      position.GetSum(),
+		},
+		Whole:   saved.Whole(),
+		Adopted: !saved.Founded(),
+	}
+	part.Ancestors = append(slices.Clone(saved.Ancestors()), savedEpoch)
 }
 
 // freezeOf returns the freeze of a group, even if it has ended, or nil if there is none. saved may be the
@@ -423,8 +496,11 @@ func (n *Node) AcceptEpoch(ctx context.Context, actor, epoch string) (string, *c
 		}
 		epoch = offered
 	}
+
+	// If the parent has different changes in this group's own epoch, accepting that epoch can't help.
 	held := snap.Position()
-	if parent, offered := l.attach.parentAndForeignEpoch(); epoch == held.GetEpoch() && offered == epoch {
+	parent, offered := l.attach.parentAndForeignEpoch()
+	if epoch == held.GetEpoch() && offered == epoch {
 		problem, fix := n.describeForeignEpoch(parent, epoch)
 		return "", nil, refused("%s; %s", problem, fix)
 	}
@@ -445,13 +521,21 @@ func (n *Node) AcceptEpoch(ctx context.Context, actor, epoch string) (string, *c
 func (a *attachClient) acceptIfEmpty(ctx context.Context, welcome *treev1.Welcome) {
 	epoch := welcome.GetPosition().GetEpoch()
 	snap := a.leader.node.Catalog()
-	if !welcome.GetForeignEpoch() || welcome.GetRecovering() || snap.Len() > 0 || epoch == snap.Position().GetEpoch() || epoch == snap.Accepted() {
+	if !welcome.GetForeignEpoch() || welcome.GetRecovering() || snap.Len() > 0 {
 		return
 	}
-	if table := snap.Access(); len(table.GetRevocations()) > 0 && ancestorOf(welcome.GetAncestors(), table.GetEpoch()) == nil {
-		return // a restore may follow, and needs them
+	if epoch == snap.Position().GetEpoch() || epoch == snap.Accepted() {
+		return
 	}
+
+	// Keep revocations that the new epoch would lose. Headquarters may still be restored, and then needs them.
+	table := snap.Access()
+	if len(table.GetRevocations()) > 0 && ancestorOf(welcome.GetAncestors(), table.GetEpoch()) == nil {
+		return
+	}
+
+	// After a failure, the next stream tries again.
 	if _, _, err := a.leader.node.AcceptEpoch(ctx, "fanoutd", epoch); err != nil && ctx.Err() == nil {
-		a.leader.node.log.Warn("the parent's new catalog was not accepted", "error", err) // the next attachment tries again
+		a.leader.node.log.Warn("the parent's new catalog was not accepted", "error", err)
 	}
 }

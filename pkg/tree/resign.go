@@ -34,18 +34,26 @@ func (a *attachClient) replaceUnverifiedRecords(h *liveStream, conn grpc.ClientC
 	recheck, stopRecheck := n.trust.recheck.Watch()
 	defer stopRecheck()
 	pauses := n.backoff(n.cfg.Timeouts.Newest / 2)
+
+	// checked is the revision up to which the records have been checked.
 	checked := uint64(0)
-	left := false              // left: not all up to checked could be replaced
-	var again <-chan time.Time // when those are asked for again
+	// hasUnreplaced is set if some record up to checked could not be replaced. The mark then stays where it is,
+	// and only newer records are checked. Clearing it starts the check at the mark again.
+	hasUnreplaced := false
+	// retry fires when those records are due to be requested again.
+	var retry <-chan time.Time
+
 	for {
-		if document, _ := n.trust.keysAndNewest(); document != nil && n.Catalog().Level() >= feature.ReplaceRecords {
+		keys, _ := n.trust.keysAndNewest()
+		if keys != nil && n.Catalog().Level() >= feature.ReplaceRecords {
 			snap := n.Catalog()
 			mark := n.trust.currentMark(snap)
-			if !left {
+			if !hasUnreplaced {
 				checked = mark.Revision
 			}
-			bad, reached := n.trust.findUnverified(snap, checked)
-			replaced, err := a.refetchRecords(h.ctx, conn, bad)
+
+			unverified, reached := n.trust.findUnverified(snap, checked)
+			replaced, err := a.refetchRecords(h.ctx, conn, unverified)
 			if err != nil {
 				n.log.Debug("the parent does not send records again", "error", err)
 			}
@@ -54,26 +62,36 @@ func (a *attachClient) replaceUnverifiedRecords(h *liveStream, conn grpc.ClientC
 				pauses.reset()
 			}
 			checked = reached
-			left = left || replaced < len(bad)
-			overtaken := !left && !n.trust.mark.raise(mark, min(reached, snap.Reached().GetRevision()))
-			if overtaken || len(bad) == maxRefsPerRequest && err == nil {
-				continue
+			if replaced < len(unverified) {
+				hasUnreplaced = true
+			}
+
+			if !hasUnreplaced {
+				raised := n.trust.mark.raise(mark, min(reached, snap.Reached().GetRevision()))
+				if !raised {
+					continue // the mark has changed during the check, so start at its new value
+				}
+			}
+			if len(unverified) == maxRefsPerRequest && err == nil {
+				continue // there may be more records than fit into one request
 			}
 		}
-		if left && again == nil { // it must end although the catalog keeps changing
-			again = time.After(pauses.nextPause())
+
+		// A running timer is not restarted, so that it fires even if the catalog keeps changing.
+		if hasUnreplaced && retry == nil {
+			retry = time.After(pauses.nextPause())
 		}
 		select {
 		case <-h.ctx.Done():
 			return
 		case <-changed:
 		case <-recheck:
-			left = false
-			again = nil
+			hasUnreplaced = false
+			retry = nil
 			pauses.reset()
-		case <-again:
-			left = false
-			again = nil
+		case <-retry:
+			hasUnreplaced = false
+			retry = nil
 		}
 		if !pause(h.ctx, n.cfg.Timeouts.Settle) {
 			return
@@ -83,7 +101,9 @@ func (a *attachClient) replaceUnverifiedRecords(h *liveStream, conn grpc.ClientC
 
 // findUnverified returns the records after a revision that this member can't verify, in revision order. It
 // stops after maxRefsPerRequest records. reached is the revision up to which it has checked.
-func (s *trustState) findUnverified(snap *catalog.Snapshot, after uint64) (records []*catalogv1.Record, reached uint64) {
+func (s *trustState) findUnverified(
+	snap *catalog.Snapshot, after uint64,
+) (records []*catalogv1.Record, reached uint64) {
 	for rec := range snap.Since(after) {
 		reached = rec.GetRevision()
 		if s.checkRecord(rec, snap) != nil {
@@ -126,9 +146,13 @@ func (a *attachClient) refetchRecords(ctx context.Context, conn grpc.ClientConnI
 			if !belongsToHistory(snap, rec) {
 				continue
 			}
+			// Accept only a requested record that differs from the stored one. A revision that the group has not
+			// reached yet will arrive on the stream.
 			old := held[catalog.RefOf(rec)]
-			if old == nil || proto.Equal(old, rec) || rec.GetRevision() > snap.Reached().GetRevision() ||
-				n.trust.checkRecord(rec, snap) != nil {
+			if old == nil || proto.Equal(old, rec) || rec.GetRevision() > snap.Reached().GetRevision() {
+				continue
+			}
+			if n.trust.checkRecord(rec, snap) != nil {
 				continue
 			}
 			change.Records = append(change.Records, &catalogv1.ReplaceRecord{Record: rec, Expect: old.GetRevision()})
@@ -169,6 +193,7 @@ func (s *service) GetRecords(ctx context.Context, req *treev1.GetRecordsRequest)
 	if len(req.GetRefs()) > maxRefsPerRequest || !message.ValidText(req.GetGroup(), req.GetSite()) {
 		return nil, toStatus(message.Errorf("a request for %d records", len(req.GetRefs())))
 	}
+
 	l := n.leadership.Load()
 	if l == nil {
 		ctx, leader, err := n.relayToLeader(ctx, n.cfg.Dial, req.GetGroup(), req.GetSite())

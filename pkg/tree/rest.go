@@ -9,19 +9,31 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// A link is paid for by the byte, so a stream rests while nothing happens. The parent still makes a heartbeat at each
-// tick, but sends it only if it has news or is due. The pause doubles with each heartbeat that was due.
+// A link may be paid for by the byte, so a stream to a child rests while nothing happens: it carries fewer and
+// shorter heartbeats. The parent still creates a heartbeat at each tick, once in Timeouts.Stream. But it sends
+// the heartbeat only if something in it has changed, or if the pause since the last one is over. The pause doubles
+// each time that it is over. The child saves acknowledgements in the same way.
 
 // maxRestTicks is the longest pause between two heartbeats, in ticks.
 const maxRestTicks = 15
 
-// restingSender chooses and shortens the heartbeats for a child that understands Heartbeat.next.
+// minHeartbeatsPerSilence is the number of heartbeats that must fit into Timeouts.Silence, after which the child
+// ends the stream.
+const minHeartbeatsPerSilence = 3
+
+// restingSender is the parent's side of a resting stream. It decides which heartbeats are sent, and leaves out
+// what the child already has. It is used only for a child that understands Heartbeat.next.
 type restingSender struct {
 	timeouts *Timeouts
-	pause    time.Duration     // until the next heartbeat is due, from the last one
-	waited   time.Duration     // since the last one, counted in ticks
-	state    *treev1.Heartbeat // as last sent
-	document string            // the list of signing keys, as last sent
+	// pause is the time from the last sent heartbeat until the next one is due.
+	pause time.Duration
+	// waited is the time since the last sent heartbeat, as a sum of ticks.
+	waited time.Duration
+
+	// state has the permanentFields that were sent last.
+	state *treev1.Heartbeat
+	// document is the signed list of signing keys that was sent last.
+	document string
 }
 
 // permanentFields returns the fields that every complete heartbeat has, apart from its time and number. The
@@ -47,19 +59,29 @@ func (r *restingSender) wake() { r.pause = 0 }
 func (r *restingSender) shorten(heartbeat *treev1.Heartbeat) *treev1.Heartbeat {
 	timeouts := r.timeouts
 	state := permanentFields(heartbeat)
-	hasNews := heartbeat.Unpublished != nil || heartbeat.Access != nil || heartbeat.Trust != nil || !proto.Equal(state, r.state)
-	if r.waited >= r.pause {
-		r.pause = max(timeouts.Stream, min(2*r.pause, maxRestTicks*timeouts.Stream, timeouts.Silence/3).Truncate(timeouts.Stream))
-	} else if !hasNews {
+	hasOptionalField := heartbeat.Unpublished != nil || heartbeat.Access != nil || heartbeat.Trust != nil
+	hasNews := hasOptionalField || !proto.Equal(state, r.state)
+	isDue := r.waited >= r.pause
+	if !isDue && !hasNews {
 		return nil
+	}
+
+	if isDue {
+		// Double the pause, up to its limit. It is a whole number of ticks, and at least one.
+		maxPause := min(maxRestTicks*timeouts.Stream, timeouts.Silence/minHeartbeatsPerSilence)
+		doubled := min(2*r.pause, maxPause)
+		r.pause = max(timeouts.Stream, doubled.Truncate(timeouts.Stream))
 	}
 	r.waited = 0
 	r.state = state
+
 	switch {
 	case !hasNews:
 		heartbeat = &treev1.Heartbeat{}
 	case heartbeat.Trust == nil:
+	// There is nothing to leave out.
 	case string(heartbeat.Trust.Document) == r.document:
+		// The child already has this list of keys.
 		heartbeat.Trust = &treev1.Trust{Newest: heartbeat.Trust.Newest}
 	default:
 		r.document = string(heartbeat.Trust.Document)
@@ -68,9 +90,11 @@ func (r *restingSender) shorten(heartbeat *treev1.Heartbeat) *treev1.Heartbeat {
 	return heartbeat
 }
 
-// restingReceiver restores what a restingSender has left out.
+// restingReceiver is the child's side of a resting stream. It restores what a restingSender has left out.
 type restingReceiver struct {
-	state    *treev1.Heartbeat
+	// state has the permanentFields of the last heartbeat.
+	state *treev1.Heartbeat
+	// document is the signed list of signing keys that was received last.
 	document []byte
 }
 
@@ -98,9 +122,15 @@ func (r *restingReceiver) restore(heartbeat *treev1.Heartbeat) {
 // noteHeartbeat records the number of a heartbeat and when the next one is due, and triggers an
 // acknowledgement if one is needed.
 func (a *attachClient) noteHeartbeat(heartbeat *treev1.Heartbeat) {
-	a.heartbeatPause.Store(int64(min(max(heartbeat.GetNext().AsDuration(), 0), a.leader.node.cfg.Timeouts.Silence/2)))
-	// The first one is confirmed at once, so that a clone is noticed before its reports count for long.
-	if first := a.lastHeartbeat.Swap(heartbeat.GetNumber()) == 0 && heartbeat.GetNumber() > 0; first || heartbeat.GetNext() != nil {
+	untilNext := max(heartbeat.GetNext().AsDuration(), 0)
+	untilNext = min(untilNext, a.leader.node.cfg.Timeouts.Silence/2)
+	a.heartbeatPause.Store(int64(untilNext))
+	previous := a.lastHeartbeat.Swap(heartbeat.GetNumber())
+
+	// The first heartbeat is acknowledged at once, so that the parent notices a clone before its reports have
+	// counted for long. On a resting stream, every heartbeat is.
+	isFirst := previous == 0 && heartbeat.GetNumber() > 0
+	if isFirst || heartbeat.GetNext() != nil {
 		a.ackDue.Notify()
 	}
 }
@@ -111,9 +141,10 @@ func (a *attachClient) overdueAfter() time.Duration {
 	return time.Duration(a.heartbeatPause.Load()) + 2*a.leader.node.cfg.Timeouts.Stream
 }
 
-// acknowledger makes the acknowledgements of one stream.
+// acknowledger creates the acknowledgements that a child sends on one stream.
 type acknowledger struct {
 	client *attachClient
+	// last is the complete form of the last acknowledgement, and sentAt is when that was sent.
 	last   *treev1.Ack
 	sentAt time.Time
 }
@@ -125,12 +156,20 @@ func (k *acknowledger) next() *treev1.Ack {
 	l.mu.Lock()
 	children := uint32(len(l.children))
 	l.mu.Unlock()
-	ack := &treev1.Ack{Position: l.node.Catalog().Position(), Heartbeat: k.client.lastHeartbeat.Load(), Children: children}
+	ack := &treev1.Ack{
+		Position:  l.node.Catalog().Position(),
+		Heartbeat: k.client.lastHeartbeat.Load(),
+		Children:  children,
+	}
+
+	// An unchanged acknowledgement is still sent if the parent's heartbeat is late. The heartbeat may be waiting
+	// behind a large message, and the parent must not take this child for dead.
 	isResting := k.client.heartbeatPause.Load() > 0
 	last := k.last
 	if isResting && proto.Equal(ack, last) && time.Since(k.sentAt) < k.client.overdueAfter() {
 		return nil
 	}
+
 	k.last = ack
 	k.sentAt = time.Now()
 	if isResting && proto.Equal(ack.Position, last.GetPosition()) {

@@ -21,34 +21,49 @@ func (n *Node) pauseForParents(ctx context.Context, d time.Duration, endOnReconn
 	if !endOnReconnect {
 		return pause(ctx, d)
 	}
+
 	waitCtx, stop := context.WithTimeout(ctx, d)
 	defer stop()
 	for _, addr := range n.cfg.Parents {
-		conn, _ := n.cfg.Dial(waitCtx, addr) // the next attempt reports an error
-		if c, ok := conn.(*grpc.ClientConn); ok && c != nil && c.GetState() == connectivity.TransientFailure {
-			go func() {
-				if c.WaitForStateChange(waitCtx, connectivity.TransientFailure) && c.GetState() == connectivity.Ready {
-					stop()
-				}
-			}()
+		conn, _ := n.cfg.Dial(waitCtx, addr) // the next attempt to attach reports an error
+		client, ok := conn.(*grpc.ClientConn)
+		if !ok || client == nil || client.GetState() != connectivity.TransientFailure {
+			continue
 		}
+
+		go func() {
+			changed := client.WaitForStateChange(waitCtx, connectivity.TransientFailure)
+			if changed && client.GetState() == connectivity.Ready {
+				stop()
+			}
+		}()
 	}
+
 	<-waitCtx.Done()
 	return ctx.Err() == nil
 }
 
-// backoff grows from a fiftieth of its limit to the limit, with jitter so that a thousand children don't
-// return at the same time.
+// firstPauseDivisor is the ratio of a backoff's limit to its first pause.
+const firstPauseDivisor = 50
+
+// backoff computes the pauses between attempts. They double up to a limit, and have a random part, so that a
+// thousand children don't all return at the same time.
 type backoff struct {
-	env            *env.Env
-	limit, current time.Duration
+	env   *env.Env
+	limit time.Duration
+	// current is the last pause without its random part. It is zero before the first pause.
+	current time.Duration
 }
 
+// backoff returns a backoff whose longest pause is limit.
 func (n *Node) backoff(limit time.Duration) backoff { return backoff{env: n.cfg.Env, limit: limit} }
 
+// reset starts again with the shortest pause.
 func (b *backoff) reset() { b.current = 0 }
 
+// nextPause doubles the pause, and returns a random duration between half of it and all of it.
 func (b *backoff) nextPause() time.Duration {
-	b.current = min(max(2*b.current, b.limit/50), b.limit)
+	doubled := max(2*b.current, b.limit/firstPauseDivisor)
+	b.current = min(doubled, b.limit)
 	return b.env.Between(b.current/2, b.current)
 }

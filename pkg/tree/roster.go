@@ -20,38 +20,44 @@ type Peer struct {
 	Addr string
 }
 
-// Roster describes the members of a group and their roles, as this member knows them.
+// Roster describes the members of a group, their roles, and the group's link to its parent. The leader computes
+// it and sends it to the other members.
 type Roster struct {
-	// Root is the site of the root, RootAddr its fabric address; empty if there is none.
+	// Root is the site of the leader, and RootAddr is its fabric address. They are empty if there is no leader.
 	Root, RootAddr string
-	// Carrier is the site that fetches across the link to the parent; empty if none can.
+	// Carrier is the site that fetches content over the link to the parent. It is empty if no site can do that.
 	Carrier string
-	// Members are the other members that are connected to the root and have a registry; those with a working
-	// registry come first.
+	// Members are the other members that are connected to the leader and have a registry. The members whose
+	// registry works come first.
 	Members []Peer
-	// Sharing are the members with a working registry that share this one's storage, including itself: the
-	// carrier first, then by name. Empty if this site shares its storage with no other.
+	// Sharing are the members, including this one, whose working registries use the same storage as this
+	// member's registry. The carrier comes first, and the others are ordered by name. It is empty if this site
+	// does not share its storage.
 	Sharing []Peer
-	// Parents are the members of the parent group from which content can be fetched, at the addresses at which
-	// this group reaches them; those with a working registry come first.
+
+	// Parents are the members of the parent group from which content can be fetched, with the addresses at which
+	// this group reaches them. The members whose registry works come first.
 	Parents []Peer
-	// Parent is the group to which this one is attached; empty while it is detached.
+	// Parent is the group to which this group is attached. It is empty while the group is detached.
 	Parent string
 	// Head is the newest known revision of headquarters' catalog.
 	Head uint64
-	// CutOff is the group, this one or one above it, that is attached to no parent, so that nothing new
-	// arrives from headquarters; nil if none is known.
+	// CutOff names a group that is not attached to a parent, so that no changes arrive from headquarters. That
+	// is this group or a group above it. It is nil if no such group is known.
 	CutOff *treev1.CutOff
-	// Unpublished is what the registries of headquarters have in this group's scope and the catalog does not,
-	// as far as known. Read only.
+	// Unpublished describes the pushes in this group's scope that the registries of headquarters have and the
+	// catalog does not, as far as they are known. The caller must not modify it.
 	Unpublished *treev1.Unpublished
-	// Split names the members whose states differ without a majority for either; "" if none are known.
+
+	// Split names members whose states differ, if no majority agrees on the correct state. It is empty if no
+	// such members are known.
 	Split string
-	// Cloned names two agents that claim to be one member of this group; "" if none are known.
+	// Cloned names two agents that claim to be the same member of this group. It is empty if no such agents are
+	// known.
 	Cloned string
-	// Senders are the sites that share the budget for the group's children now.
+	// Senders are the sites that now share the bandwidth budget for the group's children.
 	Senders []string
-	// IsRoot and IsCarrier describe this site.
+	// IsRoot and IsCarrier report whether this site is the leader and the carrier.
 	IsRoot, IsCarrier bool
 }
 
@@ -195,8 +201,9 @@ func (n *Node) leaderAddr() string {
 	}
 
 	// The catalog may not list the leader yet. Then use the address that the leader itself has reported.
-	if known := n.identifiedLeader.Load(); known != nil && known.site == site && known.raftAddr == raftAddr {
-		return known.fabricAddr
+	identified := n.identifiedLeader.Load()
+	if identified != nil && identified.site == site && identified.raftAddr == raftAddr {
+		return identified.fabricAddr
 	}
 	return ""
 }
@@ -221,21 +228,31 @@ func (l *leadership) makeRoster() *treev1.Roster {
 		Unpublished: l.unpublishedAtHeadquarters(),
 		Trust:       n.trust.current(),
 	}
-	roster.KnownParents, roster.KnownFallbacks = n.routesTo(known.Parent), n.routesTo(known.Fallback)
+	roster.KnownParents = n.routesTo(known.Parent)
+	roster.KnownFallbacks = n.routesTo(known.Fallback)
+
+	// Witnesses are sources of content only in a group that has no registry at all.
 	connected := slices.DeleteFunc(l.connectedMembers(), (*catalogv1.Member).GetStandby)
 	onlyForwards := hasOnlyWitnesses(connected) && hasOnlyWitnesses(n.Catalog().Members())
+
 	var working, failing []*treev1.ParentMember
 	var substitutes []string
 	for _, m := range connected {
-		if m.RegistryType == health.Witness && !onlyForwards || m.RegistryType == "" {
+		if m.RegistryType == "" {
 			continue
 		}
+		if m.RegistryType == health.Witness && !onlyForwards {
+			continue
+		}
+
 		entry := &treev1.ParentMember{Site: m.Site, FabricAddress: m.FabricAddress, Shared: m.Shared}
 		siteHealth, live := l.table.Site(m.Site)
 		if live && siteHealth.GetSending() {
 			roster.Senders = append(roster.Senders, m.Site)
 		}
-		if onlyForwards || live && siteHealth.GetRegistryOk() {
+
+		registryWorks := live && siteHealth.GetRegistryOk()
+		if registryWorks || onlyForwards {
 			entry.Well = true
 			working = append(working, entry)
 			if roster.Carrier == "" || m.Site == n.cfg.Site {

@@ -11,10 +11,13 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Server is one member of the raft group.
+// Server is one member of the group, as raft's configuration lists it.
 type Server struct {
+	// ID is the raft server ID, of the form SITE/INCARNATION, and Site is its first part. Addr is the raft
+	// address.
 	ID, Site, Addr string
-	Voter, Leader  bool
+	// Voter and Leader report whether the server has a vote, and whether it is the leader.
+	Voter, Leader bool
 }
 
 // Servers returns the servers in this member's raft configuration, ordered by ID. It returns nil if the node
@@ -80,7 +83,8 @@ func (n *Node) Term() uint64 {
 // unreachableServers returns the sites, sorted, of the other servers that don't answer in time, or that answer
 // with a new data directory.
 func (n *Node) unreachableServers(ctx context.Context, servers []raft.Server) (out []string) {
-	ctx, cancel := context.WithTimeout(ctx, min(n.cfg.Timeouts.Call, 2*n.cfg.Timeouts.silence()))
+	timeout := min(n.cfg.Timeouts.Call, 2*n.cfg.Timeouts.silence())
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
 	for id, answer := range n.askIncarnations(ctx, servers) {

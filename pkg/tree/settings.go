@@ -49,13 +49,20 @@ func (a *attachClient) applyHeadquartersSettings(ctx context.Context, before *ca
 	if snap.GroupConfigs() == before.GroupConfigs() {
 		return nil
 	}
-	s := n.wantedSettings(snap)
-	if s == nil || proto.Equal(s, snap.Settings()) {
-		s = snap.Settings() // upkeep may have been faster
-	} else if _, err := a.leader.propose(ctx, leaderActor, []*catalogv1.Change{setSettings(s)}); err != nil { // upkeep reports a refusal
-		return fmt.Errorf("storing the settings from headquarters: %w", err)
+
+	// The leader's reconcile loop stores the same settings, and may have been faster. It also reports if the
+	// catalog refuses them, so the result of the change is ignored here.
+	settings := n.wantedSettings(snap)
+	if settings == nil || proto.Equal(settings, snap.Settings()) {
+		settings = snap.Settings()
+	} else {
+		if _, err := a.leader.propose(ctx, leaderActor, []*catalogv1.Change{setSettings(settings)}); err != nil {
+			return fmt.Errorf("storing the settings from headquarters: %w", err)
+		}
 	}
-	if !proto.Equal(s.GetSubscribe(), cmp.Or(before.Settings(), n.cfg.Settings).GetSubscribe()) {
+
+	previous := cmp.Or(before.Settings(), n.cfg.Settings)
+	if !proto.Equal(settings.GetSubscribe(), previous.GetSubscribe()) {
 		return fmt.Errorf("%w: headquarters has changed the group's subscription", errAttachAgain)
 	}
 	return nil
