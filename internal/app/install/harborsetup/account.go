@@ -18,7 +18,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// account is a robot account that the site has, or can have.
+// account is a robot account in Harbor that the site's agent uses, or could use.
 type account struct {
 	name   string        // without Harbor's prefix
 	login  string        // with it
@@ -26,9 +26,11 @@ type account struct {
 	secret string        // "": no file has it. While the account can't log in, this is a guess
 }
 
+// canLogIn reports whether the secret of the account is known, and the account is neither disabled nor
+// expired.
 func (acct *account) canLogIn() bool { return acct.secret != "" && acct.robot.Usable() }
 
-// setUpAccount creates or corrects the site's account, and stores its secret.
+// setUpAccount creates or repairs the site's account, stores its secret, and adds the result to the report.
 func (s *Setup) setUpAccount(ctx context.Context) (*account, error) {
 	version, err := s.harbor.Version(ctx)
 	if err != nil {
@@ -42,11 +44,13 @@ func (s *Setup) setUpAccount(ctx context.Context) (*account, error) {
 	if err := s.checkFiles(); err != nil {
 		return nil, err
 	}
+
 	acct, err := s.findAccount(ctx)
 	if err != nil {
 		return nil, err
 	}
 	rights = append(rights, s.optionalRights(acct, version)...)
+
 	change := harbor.Created
 	missing := rights
 	if acct.robot != nil {
@@ -55,10 +59,12 @@ func (s *Setup) setUpAccount(ctx context.Context) (*account, error) {
 			return nil, err
 		}
 	}
+
 	passwordChange, err := s.setUpPassword(ctx, acct, rights)
 	if err != nil {
 		return nil, err
 	}
+
 	s.want.username = acct.login
 	s.report.Account = view.HarborAccount{
 		Name:           acct.login,
@@ -73,12 +79,13 @@ func (s *Setup) setUpAccount(ctx context.Context) (*account, error) {
 	return acct, nil
 }
 
-// optionalRights returns the rights that only some agents have. The account may not exist yet.
+// optionalRights returns the rights that only some agents get. The account does not have to exist yet.
 func (s *Setup) optionalRights(acct *account, version string) (rights []harbor.Right) {
 	hasRight := func(r harbor.Right) bool { return acct.robot != nil && len(acct.robot.Lacks([]harbor.Right{r})) == 0 }
 	if s.opts.FollowPrivate || hasRight(harborrights.MakePrivate) {
 		rights = append(rights, harborrights.MakePrivate)
 	}
+
 	mayListRobots := !harborversion.Before(version, 2, 12, 0)
 	if mayListRobots && s.pulls.hasProjectRobots() {
 		rights = append(rights, harborrights.ListProjectRobots)
@@ -86,6 +93,7 @@ func (s *Setup) optionalRights(acct *account, version string) (rights []harbor.R
 	return rights
 }
 
+// createdIf returns harbor.Created if created is true, and otherwise harbor.Unchanged.
 func createdIf(created bool) harbor.Change {
 	if created {
 		return harbor.Created
@@ -93,11 +101,13 @@ func createdIf(created bool) harbor.Change {
 	return harbor.Unchanged
 }
 
-// noteUnavailableRights notes the rights that an account can't have in a version of Harbor. given are the others.
+// noteUnavailableRights adds notes about the rights that an account can't have in a version of Harbor.
+// available are the rights that it can have.
 func (s *Setup) noteUnavailableRights(version string, available []harbor.Right) {
 	if !harborversion.Known(version) {
 		s.note("Harbor reports the version %q, so it is taken to be the newest.", view.Clean(version))
 	}
+
 	var unavailable []string
 	for _, r := range harbor.AgentRights(s.want.hookURL != "") {
 		if !slices.Contains(available, r) {
@@ -114,7 +124,8 @@ func (s *Setup) noteUnavailableRights(version string, available []harbor.Right) 
 	}
 }
 
-// readAccount returns the account with a name, without its secret.
+// readAccount reads the account with the given name from Harbor. The result has no secret, and its robot is
+// nil if the account does not exist.
 func (s *Setup) readAccount(ctx context.Context, name string) (acct *account, err error) {
 	acct = &account{name: name, login: s.robotPrefix + name}
 	if acct.robot, err = s.harbor.Robot(ctx, name); acct.robot != nil {
@@ -123,7 +134,7 @@ func (s *Setup) readAccount(ctx context.Context, name string) (acct *account, er
 	return acct, err
 }
 
-// findAccount returns the site's account, which may not exist yet.
+// findAccount returns the account that the site should use. That account may not exist yet.
 func (s *Setup) findAccount(ctx context.Context) (*account, error) {
 	var candidates []*account
 	for _, name := range s.agent.accountNames(s.opts.Robot, s.robotPrefix) {
@@ -134,11 +145,13 @@ func (s *Setup) findAccount(ctx context.Context) (*account, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		candidates = append(candidates, acct)
 		if acct.canLogIn() {
 			break // don't try to log in to the others
 		}
 	}
+
 	acct, ok := s.agent.chooseAccount(candidates, s.opts.Robot != "")
 	if !ok {
 		return nil, s.unknownPasswordError(acct)
@@ -146,7 +159,8 @@ func (s *Setup) findAccount(ctx context.Context) (*account, error) {
 	return acct, nil
 }
 
-// unknownPasswordError returns the error for an account that others may use, and whose password is not known here.
+// unknownPasswordError returns the error for an account that other agents may use, and whose password is not
+// on this machine.
 func (s *Setup) unknownPasswordError(acct *account) error {
 	return &advice.Problem{
 		What: fmt.Sprintf("%s exists, and its password is not in %s", acct.login, s.want.passwordFile),
@@ -155,8 +169,9 @@ func (s *Setup) unknownPasswordError(acct *account) error {
 	}
 }
 
-// findSecret returns the secret of an account that exists, if a file has it. While the account can't log in,
-// it returns the first secret that it finds.
+// findSecret looks for the secret of an existing account in the password files, and tests each candidate with
+// a login. It returns "" if no file has the secret. While the account is disabled or expired, no login can
+// succeed, so findSecret returns the first secret that it finds.
 func (s *Setup) findSecret(ctx context.Context, acct *account) (string, error) {
 	files := []string{s.want.passwordFile, s.agent.password.path}
 	if files[0] == files[1] {
@@ -164,9 +179,11 @@ func (s *Setup) findSecret(ctx context.Context, acct *account) (string, error) {
 	}
 	tried := []string{""}
 	for _, path := range files {
-		if path == "" || s.agent.needsForOtherAccount(path, acct) { // the password of another account is not sent anywhere
+		// The password of another account is not sent anywhere.
+		if path == "" || s.agent.needsForOtherAccount(path, acct) {
 			continue
 		}
+
 		f := readSecret(path)
 		switch {
 		case f.err != nil && path != s.agent.password.path: // setUpPassword explains it for the agent's file
@@ -184,7 +201,7 @@ func (s *Setup) findSecret(ctx context.Context, acct *account) (string, error) {
 	return "", nil
 }
 
-// tryLogin reports whether Harbor's registry accepts a login.
+// tryLogin reports whether Harbor's registry accepts a login. A refused login is not an error.
 func tryLogin(ctx context.Context, url, caFile, username, secret string) (bool, error) {
 	c, err := registry.New(registry.Config{
 		Type:     registry.TypeHarbor,
@@ -203,7 +220,9 @@ func tryLogin(ctx context.Context, url, caFile, username, secret string) (bool, 
 	return err == nil, err
 }
 
-// repairAccount gives an account the rights that it needs, and lets it log in again.
+// repairAccount brings an existing account up to date. It grants the missing rights, removes harmful rights,
+// enables the account, and removes an expiry that is near. It also marks the account as shared if another site
+// has created it.
 func (s *Setup) repairAccount(ctx context.Context, acct *account, missing []harbor.Right, version string) (
 	change harbor.Change, err error,
 ) {
@@ -211,10 +230,12 @@ func (s *Setup) repairAccount(ctx context.Context, acct *account, missing []harb
 	if s.opts.DryRun {
 		tense = "would be"
 	}
+
 	revoked := harborrights.RevokeHarmful(robot, version)
 	for _, right := range revoked {
 		s.note("The right %s %s removed, since the account does not work with it in this version of Harbor.", right, tense)
 	}
+
 	if robot.Disable {
 		s.note("The account was disabled, and %s enabled.", tense)
 	}
@@ -224,16 +245,19 @@ func (s *Setup) repairAccount(ctx context.Context, acct *account, missing []harb
 	case !robot.Expiry().IsZero():
 		s.note("The account expires on %s. Before that day, extend it in Harbor.", expiry)
 	}
+
 	borrowed := s.agent.borrows(acct)
 	if borrowed {
 		robot.Description = harborrights.AgentDescription
 		s.note("Another site has created the account. It %s marked as shared, so that no site deletes it or changes its password.", tense)
 	}
+
 	rightsMatch := len(missing)+len(revoked) == 0
 	staysEnabled := !robot.Disable && !robot.ExpiresSoon()
 	if rightsMatch && staysEnabled && !borrowed {
 		return harbor.Unchanged, nil
 	}
+
 	if !s.opts.DryRun {
 		robot.Grant(missing)
 		if err = s.harbor.UpdateRobot(ctx, robot); err == nil && !wasUsable {
@@ -243,7 +267,8 @@ func (s *Setup) repairAccount(ctx context.Context, acct *account, missing []harb
 	return harbor.Updated, err
 }
 
-// setUpPassword stores the secret of an account. If none is known, it first gets a new one from Harbor.
+// setUpPassword stores the secret of an account in its password file. If no secret is known, it first gets a
+// new one from Harbor, which creates the account with the given rights if it does not exist.
 func (s *Setup) setUpPassword(ctx context.Context, acct *account, rights []harbor.Right) (harbor.Change, error) {
 	file, err := s.passwordFile(acct)
 	if err != nil {
@@ -266,6 +291,7 @@ func (s *Setup) setUpPassword(ctx context.Context, acct *account, rights []harbo
 	if s.opts.DryRun {
 		return change, nil
 	}
+
 	if acct.secret == "" {
 		if err := s.newSecret(ctx, acct, rights); err != nil {
 			return "", err
@@ -286,7 +312,8 @@ func (s *Setup) setUpPassword(ctx context.Context, acct *account, rights []harbo
 	return change, nil
 }
 
-// passwordFile returns the file for the secret of an account.
+// passwordFile returns the file in which to store the secret of an account. It returns an error if that file
+// can't be read, or contains another password that must not be overwritten.
 func (s *Setup) passwordFile(acct *account) (secretFile, error) {
 	usual := readSecret(s.want.passwordFile)
 	file, ok := s.agent.choosePasswordFile(acct, usual, readSecret(s.otherPasswordFile()))
@@ -306,11 +333,14 @@ func (s *Setup) passwordFile(acct *account) (secretFile, error) {
 	return file, file.err
 }
 
-// newSecret creates an account, or renews its secret.
+// newSecret gets a new secret from Harbor, and sets it in acct. It creates the account with the given rights
+// if it does not exist, and otherwise renews its secret.
 func (s *Setup) newSecret(ctx context.Context, acct *account, rights []harbor.Right) (err error) {
-	if err := checkSecretFile(s.want.passwordFile); err != nil { // Harbor never shows the secret again
+	// Harbor returns a secret only once, so first make sure that it can be stored.
+	if err := checkSecretFile(s.want.passwordFile); err != nil {
 		return err
 	}
+
 	if acct.robot == nil {
 		acct.login, acct.secret, err = s.harbor.CreateRobot(ctx, acct.name, s.agent.description(), rights)
 	} else {
@@ -319,17 +349,19 @@ func (s *Setup) newSecret(ctx context.Context, acct *account, rights []harbor.Ri
 	return err
 }
 
-// wakeAgent makes the agent try a refused password again at once, and read its rights and the robots of pull accounts
-// again. It watches the time of its file.
+// wakeAgent updates the modification time of the password files, which the agent watches. The agent then
+// retries a refused password at once, and reads its rights and the robots of pull accounts again.
 func (s *Setup) wakeAgent(acct *account) {
 	if s.opts.DryRun {
 		return
 	}
+
 	files := []string{s.want.passwordFile}
 	if s.agent.uses(acct) {
 		files = append(files, s.agent.password.path)
 	}
 	for _, file := range files {
-		_ = os.Chtimes(file, time.Time{}, time.Now()) // otherwise the agent tries again after some minutes
+		// An error is ignored, because the agent also tries again by itself after some minutes.
+		_ = os.Chtimes(file, time.Time{}, time.Now())
 	}
 }

@@ -25,13 +25,15 @@ type agent struct {
 	usesThisHarbor bool       // its registry is the Harbor that is set up
 }
 
-// readAgent reads a configuration, and the password that it names. The configuration need not exist. If text is
-// not nil, it stands for the content of the file.
+// readAgent reads the configuration in file, and the password that it names. The file does not have to exist.
+// If text is not nil, it is used in place of the file's content. env looks up the variables in the
+// configuration.
 func readAgent(file string, text []byte, env func(string) (string, bool)) (a agent, err error) {
 	a = agent{file: file, config: &config.Config{}}
 	if err := files.Abs(&a.file); err != nil {
 		return a, err
 	}
+
 	if text == nil {
 		text, err = files.ReadFile(a.file)
 	}
@@ -44,6 +46,7 @@ func readAgent(file string, text []byte, env func(string) (string, bool)) (a age
 	if a.config, err = config.Parse(a.file, text, env); err != nil {
 		return a, err
 	}
+
 	r := a.config.Registry
 	a.text = text
 	a.username = r.Username
@@ -54,32 +57,38 @@ func readAgent(file string, text []byte, env func(string) (string, bool)) (a age
 	return a, err
 }
 
+// isConfigured reports whether the agent has a configuration.
 func (a agent) isConfigured() bool { return a.text != nil }
 
 // uses reports whether the agent logs in with an account.
 func (a agent) uses(acct *account) bool { return a.username == acct.login }
 
-// needsForOtherAccount reports whether the agent reads the password of another account from a file.
+// needsForOtherAccount reports whether file is the agent's password file, and the agent logs in with an
+// account other than acct.
 func (a agent) needsForOtherAccount(file string, acct *account) bool {
 	return file == a.password.path && a.username != "" && !a.uses(acct)
 }
 
-// Each site has a robot account of its own. Harbor shows a secret only once, so a second agent could get it only
-// by renewing it, which would lock out the first one.
+// Each site has a robot account of its own. Harbor returns a secret only once, so a second agent could get a
+// secret only by renewing it, which would lock out the first agent.
 
-// commonRobot is the account that earlier versions gave to all agents. A site keeps it as long as it has the
-// password. It is also the account of an agent without a configuration, whose site is not known.
+// commonRobot is the name of the account that earlier versions gave to all agents. A site keeps that account
+// as long as it has the password. An agent without a configuration also gets it, because the name of its site
+// is unknown.
 const commonRobot = "fanout"
 
-// repeatedSeparators matches what the name of a site may have, and that of a robot account may not.
+// repeatedSeparators matches two or more separators in a row. The name of a site may have them, but the name
+// of a robot account may not.
 var repeatedSeparators = regexp.MustCompile(`[._-]{2,}`)
 
-// accountNames returns the names that the site's account can have, best first and without Harbor's prefix.
-// chosen is the name that the user has asked for, if any.
+// accountNames returns the names that the site's account can have, in order of preference and without prefix,
+// which is Harbor's prefix for robots. If the user has asked for a name, chosen is that name, and no other is
+// returned.
 func (a agent) accountNames(chosen, prefix string) []string {
 	if chosen != "" {
 		return []string{chosen}
 	}
+
 	names := []string{commonRobot}
 	if site := a.config.Site; site != "" {
 		names = []string{commonRobot + "-" + repeatedSeparators.ReplaceAllString(site, "-"), commonRobot}
@@ -90,25 +99,28 @@ func (a agent) accountNames(chosen, prefix string) []string {
 	return slices.Compact(names)
 }
 
-// description returns the description of the site's account. It shows who uses the account.
+// description returns the description of the site's account in Harbor. It names the site, if that is known, so
+// that a later run can find out who uses the account.
 func (a agent) description() string {
 	return strings.TrimSuffix(harborrights.AgentDescription+" at "+a.config.Site, " at ")
 }
 
-// owns reports whether no other agent uses an account.
+// owns reports whether the description of a robot names this agent's site, which means that no other agent
+// uses it.
 func (a agent) owns(r *harbor.Robot) bool {
 	return a.config.Site != "" && r.Description == a.description()
 }
 
-// borrows reports whether the agent has the password of an account that another site takes for its own.
+// borrows reports whether the agent has the password of an account whose description names another site as its
+// owner.
 func (a agent) borrows(acct *account) bool {
 	ofOtherSite := strings.HasPrefix(acct.robot.Description, harborrights.AgentDescription+" at ") && !a.owns(acct.robot)
 	return a.config.Site != "" && acct.canLogIn() && ofOtherSite
 }
 
-// chooseAccount returns the site's account among those that it can have. It prefers one that works, then one
-// that can be repaired, then a new one. If all belong to others, it returns the first of them and false.
-// chosen means that the user has named the account.
+// chooseAccount returns the site's account among the candidates. It prefers an account that can log in, then
+// an account that can be repaired, and then one that does not exist yet. If all candidates belong to others,
+// it returns the first one and false. isNamedByUser reports whether the user has named the account.
 func (a agent) chooseAccount(candidates []*account, isNamedByUser bool) (acct *account, ok bool) {
 	var repairable, unused *account
 	for _, acct := range candidates {
@@ -125,8 +137,9 @@ func (a agent) chooseAccount(candidates []*account, isNamedByUser bool) (acct *a
 	return cmp.Or(acct, candidates[0]), acct != nil
 }
 
-// choosePasswordFile returns the file for the secret of an account. That is the usual file, unless the agent
-// needs it as it is, or an earlier run has chosen the other one. ok is false if the file has something else.
+// choosePasswordFile chooses one of two files for the secret of an account. It returns usual, unless that file
+// has another password, and either the agent still needs that password or an earlier run has stored the secret
+// in other. ok is false if the chosen file contains another password, which must not be overwritten.
 func (a agent) choosePasswordFile(acct *account, usual, other secretFile) (f secretFile, ok bool) {
 	isAvailable := func(f secretFile) bool {
 		outdated := a.usesThisHarbor && a.uses(acct) && f.text == a.password.text

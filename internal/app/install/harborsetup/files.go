@@ -12,13 +12,14 @@ import (
 	"github.com/fanout-io/fanout/internal/text/advice"
 )
 
-// secretFile is a file for a secret, as it was read.
+// secretFile is the result of reading a file that holds a secret.
 type secretFile struct {
 	path string
 	text string // "" if the file does not exist
 	err  error  // why it can't be read
 }
 
+// readSecret reads a file that holds a secret. A missing file is treated as empty.
 func readSecret(path string) secretFile {
 	b, err := files.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -27,12 +28,14 @@ func readSecret(path string) secretFile {
 	return secretFile{path, textfile.Value(b), err}
 }
 
-// writeSecret writes a file that only the agent can read. If it had other content, that stays beside it.
+// writeSecret writes a secret to a file that only the agent can read. If the file had other content, that
+// content is kept in another file beside it.
 func (s *Setup) writeSecret(path, secret string) error {
 	old, err := atomicfile.Supersede(path, []byte(secret+"\n"))
 	if err != nil {
 		return err
 	}
+
 	s.report.Changed = true
 	if old != "" {
 		s.note("The earlier content of %s is in %s.", path, old)
@@ -40,16 +43,19 @@ func (s *Setup) writeSecret(path, secret string) error {
 	return nil
 }
 
-// otherPasswordFile is for the account's secret if the usual file has the password of another account.
+// otherPasswordFile returns the file that takes the account's secret if the usual file has the password of
+// another account.
 func (s *Setup) otherPasswordFile() string {
 	return filepath.Join(filepath.Dir(s.want.passwordFile), "robot-password")
 }
 
-// checkFiles returns an error if a file that is missing can't be written. It runs before anything changes.
+// checkFiles returns an error if the setup will have to write a secret or the configuration, and can't do so.
+// It is called before anything is changed.
 func (s *Setup) checkFiles() error {
 	if s.opts.DryRun {
 		return nil
 	}
+
 	secrets := []string{s.want.passwordFile}
 	if s.want.hookURL != "" {
 		secrets = append(secrets, s.want.hookSecretFile)
@@ -61,6 +67,7 @@ func (s *Setup) checkFiles() error {
 			}
 		}
 	}
+
 	if s.opts.Write {
 		return checkDirWritable(s.agent.file)
 	}
@@ -79,7 +86,8 @@ func checkSecretFile(path string) error {
 	return nil
 }
 
-// checkDirWritable returns an error if nothing can be created in the directory of a file. It creates the directory.
+// checkDirWritable returns an error if no file can be created in the directory that contains path. It creates
+// the directory if it is missing.
 func checkDirWritable(path string) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err

@@ -19,18 +19,19 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// Installer sets up Harbor for "init" and "join", before the agent first starts. It has the login of an administrator
-// that Harbor has accepted, so those commands make it before they write a file or use a token.
+// Installer sets up Harbor for the commands "init" and "join", before the agent first starts. It holds the
+// login of an administrator, which Harbor has already accepted. Those commands create the Installer before
+// they write a file or use a token, so that a wrong login changes nothing.
 //
-// The configuration gets the account only when all else has succeeded. So a site without one is unfinished, and the same
-// command continues it.
+// The account is written to the configuration only after all other steps have succeeded. So a site without an
+// account is unfinished, and the same command continues its setup.
 type Installer struct {
 	client *harbor.Client
 	env    func(name string) string
 }
 
-// Connect logs in to a registry, and checks that it is a Harbor that can be set up now. It changes nothing. found is what
-// discover has found out about the registry.
+// Connect logs in to the registry reg, and checks that it is a Harbor that can be set up now. It changes
+// nothing. found is the result of discover.Registry for that registry.
 func (r *Request) Connect(ctx context.Context, reg config.Registry, found discover.Finding) (*Installer, error) {
 	if err := checkFinding(reg.URL, found); err != nil {
 		return nil, err
@@ -57,8 +58,9 @@ func (r *Request) Connect(ctx context.Context, reg config.Registry, found discov
 	return &Installer{client: client, env: r.Env}, nil
 }
 
-// Resume is Connect for a site that has its configuration. It returns nil if the site has an account already, since the
-// command that starts an agent each time must not depend on Harbor.
+// Resume is like Connect, for a site whose configuration cfg already exists in file. It returns nil if no
+// setup was requested. It also returns nil if the site already has an account: the command may run at every
+// start of the agent, and that start must not depend on Harbor.
 func (r *Request) Resume(ctx context.Context, file string, cfg *config.Config) (*Installer, error) {
 	if !r.Wanted || hasAccount(cfg) {
 		return nil, nil
@@ -83,7 +85,8 @@ func hasAccount(cfg *config.Config) bool {
 	return !errors.Is(err, os.ErrNotExist)
 }
 
-// NextCommand returns the command that gives a site its account, or "" if it has no Harbor or names an account.
+// NextCommand returns the command that creates the account of the site with the configuration file. It returns
+// "" if the registry reg is not a Harbor, or already has an account.
 func NextCommand(file string, reg config.Registry) string {
 	if reg.Type != registry.TypeHarbor || reg.Username != "" {
 		return ""
@@ -93,7 +96,7 @@ func NextCommand(file string, reg config.Registry) string {
 
 const nothingChanged = "Nothing was changed. Correct that, and run the same command again."
 
-// checkFinding returns an error unless a Harbor has answered.
+// checkFinding returns an error unless found shows that a Harbor has answered at url.
 func checkFinding(url string, found discover.Finding) error {
 	what := "Harbor can't be set up. " + strings.TrimSuffix(found.Text, ".")
 	switch {
@@ -108,9 +111,11 @@ func checkFinding(url string, found discover.Finding) error {
 	return nil
 }
 
-// checkHarbor returns an error if a setup would fail for its login, or for Harbor's version or mode.
+// checkHarbor returns an error if a setup would fail because of a wrong login, an old version of Harbor, or
+// its read-only mode.
 func checkHarbor(ctx context.Context, client *harbor.Client) error {
-	// Most requests answer a wrong password with what everybody may see. This one needs an administrator.
+	// With a wrong password, most requests succeed and return only public data. This request needs an
+	// administrator, so it tests the login.
 	if _, err := client.Robot(ctx, commonRobot); err != nil {
 		return explainRefusal(ctx, client, err)
 	}
@@ -133,8 +138,9 @@ func checkHarbor(ctx context.Context, client *harbor.Client) error {
 	return nil
 }
 
-// explainRefusal returns why a request has failed. A Harbor without its database refuses the right password, too. But then it
-// also fails to list its projects, which needs no login.
+// explainRefusal returns the error to report for a request that has failed with refusal. A Harbor whose
+// database is down also refuses the right password. To detect that case, explainRefusal lists the projects,
+// which needs no login and then fails with a server error.
 func explainRefusal(ctx context.Context, client *harbor.Client, refusal error) error {
 	_, err := client.Projects(ctx)
 	answer, ok := errors.AsType[*harbor.Error](err)
@@ -144,8 +150,9 @@ func explainRefusal(ctx context.Context, client *harbor.Client, refusal error) e
 	return refusal
 }
 
-// Complete sets up Harbor for a configuration that will be written to file, and returns it with the account and the
-// webhook. With dryRun it changes nothing. systemd is nil unless it will run the agent.
+// Complete sets up Harbor for a configuration that has not been written yet. text is that configuration, and
+// file is its future path. Complete returns the text with the settings for the account and the webhook, and
+// the report of the setup. With dryRun it changes nothing. systemd is nil unless systemd will run the agent.
 func (i *Installer) Complete(ctx context.Context, file string, text []byte, systemd *service.Systemd, dryRun bool) (
 	[]byte, *view.HarborSetup, error,
 ) {
@@ -162,7 +169,7 @@ func (i *Installer) Complete(ctx context.Context, file string, text []byte, syst
 	return []byte(edited), s.result(), nil
 }
 
-// Update is Complete for a configuration that exists, and changes it.
+// Update is like Complete, for a configuration that already exists. It writes the new settings to file.
 func (i *Installer) Update(ctx context.Context, file string, systemd *service.Systemd) (*view.HarborSetup, error) {
 	s, err := i.run(ctx, Options{ConfigFile: file, NeedConfig: true}, systemd)
 	if err != nil {
@@ -179,7 +186,7 @@ func (i *Installer) Update(ctx context.Context, file string, systemd *service.Sy
 	return s.result(), nil
 }
 
-// run does all of a setup but for the change of the configuration.
+// run performs all steps of a setup except the change of the configuration.
 func (i *Installer) run(ctx context.Context, opts Options, systemd *service.Systemd) (*Setup, error) {
 	defer i.client.Close()
 
@@ -207,7 +214,8 @@ func (i *Installer) run(ctx context.Context, opts Options, systemd *service.Syst
 	return s, nil
 }
 
-// explainUnfinished explains the error of a setup. Its own hint may name flags that only "harbor setup" has.
+// explainUnfinished adds a hint on how to continue to the error of a setup. The error's own hint may name
+// flags that only "harbor setup" has, so the new hint also explains how to use that command.
 func explainUnfinished(err error) error {
 	hint := "The agent was not started. The same command continues the setup.\n" +
 		`For the flags of "fanoutctl harbor setup", replace --harbor-setup by --no-start, and run that command afterwards.`

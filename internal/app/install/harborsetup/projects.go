@@ -11,26 +11,32 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// setUpProjects prepares fanout's own project, and notes the rules that work against the agent. The agent works
-// without both, so a failure is only noted.
+// setUpProjects prepares fanout's own project in Harbor, and adds a note about each rule for retention or
+// immutable tags that interferes with the agent. The agent works without either step, so a failure only
+// results in a note.
 func (s *Setup) setUpProjects(ctx context.Context) {
 	projects, err := s.harbor.ProjectDetails(ctx)
 	if err != nil {
 		s.note("The projects were not checked: %s", view.Clean(err.Error()))
 		return
 	}
+
 	ownRepos := tagrules.OwnRepositories(s.agent.config)
 	if name, _, inProject := strings.Cut(ownRepos[0], "/"); inProject {
 		if err := s.setUpOwnProject(ctx, projects, name, ownRepos); err != nil {
 			s.note("Make sure that the project %s is private and has no quota. That failed here: %s", name, view.Clean(err.Error()))
 		}
 	}
+
+	// The repositories are not known here, so the rules of each project that the agent may use are checked in
+	// general.
 	used := tagrules.Usage{}
 	for _, p := range projects {
 		if s.agent.mayUse(p.Name) {
 			used[p.Name] = nil
 		}
 	}
+
 	findings, err := tagrules.Examine(ctx, s.harbor, s.agent.config, projects, used)
 	for _, f := range findings {
 		intro := "Warning: in"
@@ -44,14 +50,16 @@ func (s *Setup) setUpProjects(ctx context.Context) {
 	}
 }
 
-// setUpOwnProject makes sure that nobody else reads held content, and that no quota refuses it. A project that has other
-// repositories than fanout's own stays as it is, since people may depend on its settings.
+// setUpOwnProject makes sure that the project name, in which the agent holds images, exists, is private and
+// has no quota. Then nobody else can read held content, and no quota refuses it. If the project has other
+// repositories than ownRepos, it is not changed, since people may depend on its settings.
 func (s *Setup) setUpOwnProject(ctx context.Context, projects []harbor.ProjectDetails, name string, ownRepos []string) error {
 	i := slices.IndexFunc(projects, func(project harbor.ProjectDetails) bool { return project.Name == name })
 	if i < 0 {
 		return s.changeProject(name, "created, private and without a quota",
 			func() error { return s.harbor.CreatePrivateProject(ctx, name) })
 	}
+
 	project := projects[i].Project
 	isPublic := projects[i].Metadata.Public == "true"
 	hasQuota, err := s.harbor.HasQuota(ctx, project)
@@ -68,6 +76,7 @@ func (s *Setup) setUpOwnProject(ctx context.Context, projects []harbor.ProjectDe
 			"repositories and run this command again.", name, view.Clean(repositories[i]))
 		return nil
 	}
+
 	if isPublic {
 		err = s.changeProject(name, "made private", func() error { return s.harbor.MakePrivate(ctx, project) })
 	}
@@ -77,7 +86,8 @@ func (s *Setup) setUpOwnProject(ctx context.Context, projects []harbor.ProjectDe
 	return err
 }
 
-// changeProject makes a change unless this is a dry run, and notes it.
+// changeProject calls change unless this is a dry run, and adds a note. what describes the change, as in "made
+// private".
 func (s *Setup) changeProject(name, what string, change func() error) error {
 	tense := "would be"
 	if !s.opts.DryRun {
@@ -86,12 +96,14 @@ func (s *Setup) changeProject(name, what string, change func() error) error {
 		}
 		tense = "was"
 	}
+
 	s.report.Changed = true
 	s.note("The project %s, where the agent holds images, %s %s.", name, tense, what)
 	return nil
 }
 
-// mayUse reports whether the agent may publish from a project, or deliver to it.
+// mayUse reports whether the agent may publish from a project, or deliver to it. It returns true if that can't
+// be decided, because there is no configuration or because registry.names renames the repositories.
 func (a agent) mayUse(project string) bool {
 	cfg := a.config
 	patterns := cfg.Subscribe.Repositories

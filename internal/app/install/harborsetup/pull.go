@@ -17,16 +17,19 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// Fabric is the running agent, which knows the pull accounts.
+// Fabric is the connection to a running agent, from which the setup gets the pull accounts. A pull account is
+// a name and a secret with which nodes may pull. At a Harbor, a robot with the same name represents it.
 type Fabric interface {
-	// Expected reports whether an agent is likely to answer. Otherwise it is asked only if the setup needs the answer.
+	// Expected reports whether an agent is likely to answer. If not, the setup only asks it when it needs the
+	// answer.
 	Expected() bool
+	// PullAccounts returns the pull accounts, and checks the secret in req, if there is one.
 	PullAccounts(ctx context.Context, req *adminv1.PullAccountsRequest) (*adminv1.PullAccountsResponse, error)
-	// Repositories returns those that have images.
+	// Repositories returns the names of the repositories that have images.
 	Repositories(ctx context.Context) ([]string, error)
 }
 
-// pullState is what a setup knows about pull accounts.
+// pullState is the data that a setup has collected about pull accounts and their robots.
 type pullState struct {
 	harbor pullrobot.Harbor // with the robots of the system, and of all projects
 	site   *pullrobot.Site  // nil: the agent was not asked, or gave no answer
@@ -36,8 +39,9 @@ type pullState struct {
 // Socket returns the socket that the agent's configuration names, or "" if there is no configuration.
 func (s *Setup) Socket() string { return s.agent.config.Fabric.Socket }
 
-// readPullState reads the robots and the pull accounts, and checks the accounts that the user has named. Without such
-// accounts a failure is only noted, since the agent works without all this.
+// readPullState fills s.pulls: it reads the robots from Harbor and the pull accounts from the agent, and
+// checks the accounts that the user has named. If the user has named none, a failure only results in a note,
+// since the agent works without these robots.
 func (s *Setup) readPullState(ctx context.Context, fabric Fabric) error {
 	if fabric == nil {
 		return nil
@@ -51,10 +55,12 @@ func (s *Setup) readPullState(ctx context.Context, fabric Fabric) error {
 		s.note("The robots of pull accounts were not checked: %s", view.Clean(err.Error()))
 		return nil
 	}
+
 	marked := s.markedRobots()
 	if !hasNamedAccounts && len(marked) == 0 && !fabric.Expected() {
 		return nil
 	}
+
 	var err error
 	s.pulls.site, err = s.fetchPullAccounts(ctx, fabric)
 	switch {
@@ -68,6 +74,7 @@ func (s *Setup) readPullState(ctx context.Context, fabric Fabric) error {
 		s.note("Warning: these robots were not compared with their pull accounts, and work even if those are revoked: %s.\n"+
 			"  The agent gave no answer: %s", view.Clean(strings.Join(marked, ", ")), view.Clean(err.Error()))
 	}
+
 	for _, a := range s.opts.PullAccounts {
 		w, err := s.planRobot(ctx, fabric, a)
 		if err != nil {
@@ -78,11 +85,13 @@ func (s *Setup) readPullState(ctx context.Context, fabric Fabric) error {
 	return nil
 }
 
+// readRobots reads the projects and all robots from Harbor into s.pulls.harbor.
 func (s *Setup) readRobots(ctx context.Context) error {
 	robots, err := s.harbor.Robots(ctx)
 	if err != nil {
 		return err
 	}
+
 	projects, err := s.harbor.ProjectDetails(ctx)
 	if err != nil {
 		return err
@@ -94,6 +103,7 @@ func (s *Setup) readRobots(ctx context.Context) error {
 		}
 		robots = append(robots, more...)
 	}
+
 	s.pulls.harbor = pullrobot.Harbor{Prefix: s.robotPrefix, Robots: robots, Projects: projects}
 	return nil
 }
@@ -108,7 +118,9 @@ func (s *Setup) markedRobots() (names []string) {
 	return names
 }
 
-// fetchPullAccounts returns the pull accounts. The configuration decides the group, since any agent knows all accounts.
+// fetchPullAccounts gets the pull accounts from the agent. Every agent has all accounts, so the agent that
+// answers may be in another group. Therefore the site's group is taken from the configuration, if there is
+// one.
 func (s *Setup) fetchPullAccounts(ctx context.Context, fabric Fabric) (*pullrobot.Site, error) {
 	answer, err := fabric.PullAccounts(ctx, &adminv1.PullAccountsRequest{})
 	if err != nil {
@@ -123,6 +135,9 @@ func (s *Setup) fetchPullAccounts(ctx context.Context, fabric Fabric) (*pullrobo
 	if s.agent.isConfigured() {
 		site.Group = s.agent.config.Group
 	}
+
+	// If registry.names renames repositories, the projects in this Harbor differ from those at headquarters.
+	// The layout maps between them.
 	var rules []rename.Rule
 	for _, r := range s.agent.config.Registry.Names.List() {
 		rules = append(rules, rename.Rule(r))
@@ -130,6 +145,7 @@ func (s *Setup) fetchPullAccounts(ctx context.Context, fabric Fabric) (*pullrobo
 	if len(rules) == 0 || len(site.Accounts) == 0 {
 		return site, nil
 	}
+
 	repositories, err := fabric.Repositories(ctx)
 	if err != nil {
 		return nil, err
@@ -139,12 +155,13 @@ func (s *Setup) fetchPullAccounts(ctx context.Context, fabric Fabric) (*pullrobo
 	return site, nil
 }
 
-// hasProjectRobots reports whether a pull account has the name of a project's robot.
+// hasProjectRobots reports whether any pull account has the name of a robot that belongs to a single project.
 func (p pullState) hasProjectRobots() bool {
 	return p.site != nil && slices.ContainsFunc(p.site.Names(), pullrobot.OfProject)
 }
 
-// setUpPullRobots ends or narrows the robots that may pull too much, and sets up those that the user has named.
+// setUpPullRobots deletes, disables or restricts the robots that may pull more than their accounts allow. It
+// then sets up the robots of the accounts that the user has named.
 func (s *Setup) setUpPullRobots(ctx context.Context) error {
 	if s.pulls.site == nil {
 		return nil
@@ -162,7 +179,7 @@ func (s *Setup) setUpPullRobots(ctx context.Context) error {
 	return errors.Join(append(errs, s.noteDifferences(ctx))...)
 }
 
-// noteDifferences names the robots that still differ from their accounts.
+// noteDifferences adds a warning for each robot that still differs from its pull account.
 func (s *Setup) noteDifferences(ctx context.Context) error {
 	var changed []string
 	for _, a := range s.report.PullAccounts {
@@ -175,6 +192,7 @@ func (s *Setup) noteDifferences(ctx context.Context) error {
 			return fmt.Errorf("reading the robots again: %w", err)
 		}
 	}
+
 	for _, r := range s.pulls.site.Compare(s.pulls.harbor) {
 		wouldChange := s.opts.DryRun && slices.Contains(changed, r.Account)
 		if !wouldChange && r.Account != s.agent.username {
@@ -185,14 +203,18 @@ func (s *Setup) noteDifferences(ctx context.Context) error {
 	return nil
 }
 
-// restrictRobot takes from a robot what its account does not allow. It never adds anything.
+// restrictRobot removes the rights of a robot that its pull account does not allow. If the robot must not work
+// at all, it is deleted, or disabled if it was made by hand. restrictRobot never adds a right.
 func (s *Setup) restrictRobot(ctx context.Context, robot *harbor.Robot) error {
 	site := s.pulls.site
 	mark, marked := pullrobot.MarkOf(robot)
 	account := site.Account(robot.Name)
 	endReason := site.Ended(robot)
+
 	switch {
 	case !marked:
+		// The robot was made by hand. It is only disabled if an earlier run has linked it to the account by
+		// recording a secret.
 		wasNamed := !pullrobot.RecordedSecret(robot).IsZero()
 		if wasNamed && endReason != "" && robot.Usable() {
 			return s.disableRobot(ctx, robot, endReason)
@@ -208,11 +230,14 @@ func (s *Setup) restrictRobot(ctx context.Context, robot *harbor.Robot) error {
 		s.note("%s stays, although the agent knows no such pull account. If there is none, delete it in Harbor.", view.Clean(robot.Name))
 		return nil
 	}
+
 	projects, _ := robot.Pulls()
 	if !site.TooWide(robot) {
 		s.reportRobot(robot.Name, harbor.Unchanged, projects, "")
 		return nil
 	}
+
+	// Keep only the projects that the account allows completely.
 	if slices.Contains(projects, harbor.AllProjects) && !site.Layout.Allows(account, harbor.AllProjects) {
 		projects = s.pulls.harbor.ProjectNames()
 	}
@@ -220,6 +245,7 @@ func (s *Setup) restrictRobot(ctx context.Context, robot *harbor.Robot) error {
 	if len(projects) == 0 {
 		return s.deleteRobot(ctx, robot, "its pull account allows none of its projects completely")
 	}
+
 	if !s.opts.DryRun {
 		robot.LimitToPulls(projects)
 		if err := s.harbor.StoreRobot(ctx, robot); err != nil {
@@ -230,6 +256,7 @@ func (s *Setup) restrictRobot(ctx context.Context, robot *harbor.Robot) error {
 	return nil
 }
 
+// deleteRobot deletes a robot unless this is a dry run, and reports that with the reason why.
 func (s *Setup) deleteRobot(ctx context.Context, r *harbor.Robot, why string) error {
 	if !s.opts.DryRun {
 		if err := s.harbor.DeleteRobot(ctx, r); err != nil {
@@ -240,7 +267,8 @@ func (s *Setup) deleteRobot(ctx context.Context, r *harbor.Robot, why string) er
 	return nil
 }
 
-// disableRobot ends a robot that was made by hand. Its maker can enable it again.
+// disableRobot disables a robot that was made by hand, unless this is a dry run, and reports that with the
+// reason why. Such a robot is not deleted, so that its creator can enable it again.
 func (s *Setup) disableRobot(ctx context.Context, r *harbor.Robot, why string) error {
 	if !s.opts.DryRun {
 		r.Disable = true
@@ -257,12 +285,15 @@ func (s *Setup) isAgent(r *harbor.Robot) bool {
 	return harborrights.IsAgent(r, s.agent.username)
 }
 
+// reportRobot adds the robot of a pull account to the report. why is the reason for the change, and may be
+// empty.
 func (s *Setup) reportRobot(name string, change harbor.Change, projects []string, why string) {
 	s.report.PullAccounts = append(s.report.PullAccounts,
 		view.HarborPullAccount{Name: name, Change: string(change), Projects: projects, Reason: why})
 }
 
-// noteRemainingRobots says that the robots of pull accounts outlive the agent. Clusters may still pull with them.
+// noteRemainingRobots adds a note that a removal leaves the robots of pull accounts in Harbor. They stay
+// because clusters may still pull with them.
 func (s *Setup) noteRemainingRobots(ctx context.Context) {
 	if err := s.readRobots(ctx); err != nil {
 		s.note("The robots of pull accounts stay, and were not listed: %s", view.Clean(err.Error()))

@@ -15,7 +15,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// PullAccount is an account that the user has named, with its secret.
+// PullAccount is a pull account that the user has named, with its secret.
 type PullAccount struct{ Name, Secret string }
 
 // wantedRobot is the robot that a pull account should have.
@@ -32,18 +32,20 @@ type wantedRobot struct {
 	projects  []string
 }
 
-// IsSecretAccepted reports whether Harbor takes a secret whose length is right. It needs a capital letter, a small
-// one and a digit.
+// IsSecretAccepted reports whether a secret has the characters that Harbor requires: a capital letter, a small
+// letter and a digit. It does not check the length.
 func IsSecretAccepted(secret string) bool {
 	return strings.ContainsAny(secret, "ABCDEFGHIJKLMNOPQRSTUVWXYZ") &&
 		strings.ContainsAny(secret, "abcdefghijklmnopqrstuvwxyz") && strings.ContainsAny(secret, "0123456789")
 }
 
-// planRobot returns the robot for an account, or says why it can't have one. It changes nothing.
+// planRobot returns the robot that a named pull account should have, or an error that explains why it can't
+// have one. It changes nothing.
 func (s *Setup) planRobot(ctx context.Context, fabric Fabric, named PullAccount) (wanted wantedRobot, err error) {
 	site := s.pulls.site
 	wanted = wantedRobot{PullAccount: named, account: site.Account(named.Name), robot: s.pulls.harbor.Robot(named.Name)}
 	owner, short, validName := s.pulls.harbor.SplitName(named.Name)
+
 	switch {
 	case wanted.account == nil:
 		return wanted, &advice.Problem{
@@ -68,19 +70,23 @@ func (s *Setup) planRobot(ctx context.Context, fabric Fabric, named PullAccount)
 			Hint: "It needs a capital letter, a small letter and a digit. 'fanoutctl pull-account rotate' makes such a secret.",
 		}
 	}
+
 	if wanted.secretCreated, err = s.checkSecret(ctx, fabric, named); err != nil {
 		return wanted, err
 	}
 	if err := s.checkRobot(ctx, &wanted); err != nil || wanted.keepsRights {
 		return wanted, err
 	}
+
 	wanted.shortName = short
 	wanted.ofProject = owner != ""
 	wanted.projects, err = s.projectsFor(wanted.account, owner)
 	return wanted, err
 }
 
-// checkSecret returns when headquarters got a secret of an account. It refuses one that the account does not have.
+// checkSecret asks the agent whether a.Secret is a valid secret of the account, and returns an error if it is
+// not. It returns the time at which headquarters got that secret, or the zero time if the agent can't check
+// it.
 func (s *Setup) checkSecret(ctx context.Context, fabric Fabric, a PullAccount) (created time.Time, _ error) {
 	answer, err := fabric.PullAccounts(ctx, &adminv1.PullAccountsRequest{Account: a.Name, Secret: a.Secret})
 	switch {
@@ -99,7 +105,8 @@ func (s *Setup) checkSecret(ctx context.Context, fabric Fabric, a PullAccount) (
 	return answer.GetSecret().GetCreatedAt().AsTime(), nil
 }
 
-// checkRobot decides what the setup may change of the robot that has the name of an account.
+// checkRobot examines the existing robot with the account's name, if there is one, and sets wanted.hasSecret
+// and wanted.keepsRights. It returns an error if the setup must not change that robot.
 func (s *Setup) checkRobot(ctx context.Context, wanted *wantedRobot) (err error) {
 	mayBeOwn := slices.Contains(s.agent.accountNames(s.opts.Robot, s.robotPrefix), strings.TrimPrefix(wanted.Name, s.robotPrefix))
 	if mayBeOwn || wanted.robot != nil && s.isAgent(wanted.robot) {
@@ -115,6 +122,9 @@ func (s *Setup) checkRobot(ctx context.Context, wanted *wantedRobot) (err error)
 	} else if s.pulls.site.IsOriginal(wanted.robot) { // it stays disabled, so only its record can tell
 		wanted.hasSecret = !wanted.secretCreated.IsZero() && pullrobot.RecordedSecret(wanted.robot).Equal(wanted.secretCreated)
 	}
+
+	// The setup only takes over a robot that was made by hand if this Harbor is known to be below
+	// headquarters.
 	_, marked := pullrobot.MarkOf(wanted.robot)
 	knownBelowHeadquarters := s.agent.usesThisHarbor && !s.agent.config.Headquarters()
 	wanted.keepsRights = !marked && !knownBelowHeadquarters
@@ -128,22 +138,27 @@ func (s *Setup) checkRobot(ctx context.Context, wanted *wantedRobot) (err error)
 	return nil
 }
 
-// mayReplaceSecret reports whether a robot that was made by hand may get the secret of its account. That needs a sign that
-// they belong together, since a robot with the same name may serve something else.
+// mayReplaceSecret reports whether a robot that was made by hand may get the secret of its account. That
+// requires evidence that the two belong together, since a robot with the same name may have another purpose.
+// Either an earlier run has recorded a secret in the robot, or the account's secret was rotated and this is
+// the agent's own Harbor.
 func (s *Setup) mayReplaceSecret(w *wantedRobot) bool {
 	if w.secretCreated.IsZero() {
 		return false
 	}
+
 	wasNamed := !pullrobot.RecordedSecret(w.robot).IsZero()
 	wasRotated := len(w.account.GetSecrets()) > 1 || s.pulls.site.RevokedUntil[w.Name] != nil
 	return wasNamed || wasRotated && s.agent.usesThisHarbor
 }
 
-// projectsFor returns the projects from which the robot of an account may pull. owner is its project, if it has one.
+// projectsFor returns the projects from which the robot of an account may pull. owner is the project to which
+// the robot belongs, or "" for a robot of the whole Harbor.
 func (s *Setup) projectsFor(account *catalogv1.PullAccount, owner string) ([]string, error) {
 	const retryHint = "A project is created with its first image. Run the command again then."
 	layout, existing := s.pulls.site.Layout, s.pulls.harbor.ProjectNames()
 	projects, missing, err := layout.Projects(account, existing)
+
 	switch {
 	case err != nil:
 		return nil, &advice.Problem{
@@ -177,6 +192,7 @@ func (s *Setup) setUpRobot(ctx context.Context, wanted wantedRobot) error {
 	if wanted.keepsRights {
 		return s.setUpOriginal(ctx, wanted)
 	}
+
 	mark := pullrobot.Mark{Group: s.pulls.site.Group, Secret: wanted.secretToRecord()}
 	change := harbor.Created
 	why := ""
@@ -188,6 +204,7 @@ func (s *Setup) setUpRobot(ctx context.Context, wanted wantedRobot) error {
 		case !wanted.hasSecret:
 			why = "it has only the secret from the file now"
 		}
+
 		projects, only := r.Pulls()
 		sameRights := only && slices.Equal(projects, wanted.projects)
 		sameSettings := r.Expiry().IsZero() && r.Description == mark.String()
@@ -196,6 +213,7 @@ func (s *Setup) setUpRobot(ctx context.Context, wanted wantedRobot) error {
 			change = harbor.Unchanged
 		}
 	}
+
 	if change != harbor.Unchanged && !s.opts.DryRun {
 		if err := s.writeRobot(ctx, wanted, mark); err != nil {
 			return &advice.Problem{
@@ -209,8 +227,9 @@ func (s *Setup) setUpRobot(ctx context.Context, wanted wantedRobot) error {
 	return nil
 }
 
-// secretToRecord returns when headquarters got the secret. If the agent can't tell, a secret that is new to the robot
-// counts as the account's newest.
+// secretToRecord returns the time that identifies the secret in the robot's description: when headquarters got
+// that secret. If the agent could not check the secret, the recorded time stays as long as the robot's secret
+// does not change. A secret that is new to the robot is treated as the account's newest secret.
 func (w wantedRobot) secretToRecord() time.Time {
 	if !w.secretCreated.IsZero() {
 		return w.secretCreated
@@ -222,8 +241,9 @@ func (w wantedRobot) secretToRecord() time.Time {
 	return secrets[len(secrets)-1].GetCreatedAt().AsTime()
 }
 
-// setUpOriginal gives the account's secret to a robot that was made by hand, and records that. The record comes last, so
-// an interrupted run leaves the older one.
+// setUpOriginal gives the account's secret to a robot that was made by hand, and records the time of that
+// secret in the robot's description. The description is changed last, so an interrupted run leaves the time of
+// the older secret.
 func (s *Setup) setUpOriginal(ctx context.Context, wanted wantedRobot) error {
 	robot := wanted.robot
 	projects, _ := robot.Pulls()
@@ -232,6 +252,7 @@ func (s *Setup) setUpOriginal(ctx context.Context, wanted wantedRobot) error {
 		s.reportRobot(wanted.Name, harbor.Unchanged, projects, "it has this secret, and this command has not created it")
 		return nil
 	}
+
 	if !s.opts.DryRun {
 		if !wanted.hasSecret {
 			if err := s.harbor.SetSecret(ctx, robot, wanted.Secret); err != nil {
@@ -243,12 +264,16 @@ func (s *Setup) setUpOriginal(ctx context.Context, wanted wantedRobot) error {
 			return fmt.Errorf("recording the secret of %s: %w", wanted.Name, err)
 		}
 	}
+
 	s.reportRobot(wanted.Name, harbor.Updated, projects, "it has this secret and keeps its rights, since this command has not created it")
 	return nil
 }
 
-// writeRobot stores a robot. Harbor takes a secret only in a request of its own. Until then the description says that the
-// robot is unfinished, and the secret never meets wider rights than the account has.
+// writeRobot creates or updates the robot of a pull account in Harbor, and gives it the description mark.
+//
+// Harbor accepts a secret only in a separate request. So writeRobot first stores the rights, with a
+// description that marks the robot as unfinished, then sets the secret, and finally stores mark. In this
+// order, the secret never grants more rights than the account has.
 func (s *Setup) writeRobot(ctx context.Context, wanted wantedRobot, mark pullrobot.Mark) (err error) {
 	robot := wanted.robot
 	unfinished := pullrobot.Mark{Group: mark.Group}.String()
@@ -264,6 +289,7 @@ func (s *Setup) writeRobot(ctx context.Context, wanted wantedRobot, mark pullrob
 	if err != nil {
 		return err
 	}
+
 	robot.Description = mark.String()
 	robot.Enable()
 	return s.harbor.StoreRobot(ctx, robot)

@@ -12,8 +12,9 @@ import (
 
 const unchanged, removed = string(harbor.Unchanged), string(harbor.Removed)
 
-// remove deletes the account, the webhooks and their secrets. The account comes first: it may push, and an agent that still
-// runs would use it to restore its webhooks. Once that is done, remove returns a document even with an error.
+// remove deletes the account, the webhooks and their secrets. The account is deleted first, because it may
+// push, and because an agent that still runs would use it to restore its webhooks. After that step, remove
+// returns a report even together with an error.
 func (s *Setup) remove(ctx context.Context) (*view.HarborSetup, error) {
 	s.report.Webhook = &view.HarborWebhook{URL: s.want.hookURL, SecretChange: unchanged, Projects: []view.HarborProject{}}
 	if err := s.removeAccount(ctx); err != nil {
@@ -55,10 +56,10 @@ func (s *Setup) removeAccount(ctx context.Context) error {
 	return nil
 }
 
-// deleteAccount deletes an account and the file with its password. A file that stays is only noted, since its password no
-// longer works.
+// deleteAccount deletes an account and the file with its password. If the file can't be removed, that only
+// results in a note, since the password no longer works.
 func (s *Setup) deleteAccount(ctx context.Context, acct *account) error {
-	// Only a login shows which file has the password, so that comes first.
+	// Only a login shows which file has the password, so look for the file while the account still exists.
 	file, fileErr := s.findPasswordFile(ctx, acct)
 
 	if !s.opts.DryRun {
@@ -83,10 +84,12 @@ func (s *Setup) deleteAccount(ctx context.Context, acct *account) error {
 
 // findPasswordFile returns the file with the password of an account, or "" if none is known.
 func (s *Setup) findPasswordFile(ctx context.Context, acct *account) (string, error) {
-	if s.want.passwordFile == "" { // it was on another machine
+	// With --site, the password file was on the other site's machine.
+	if s.want.passwordFile == "" {
 		return "", nil
 	}
-	if !acct.robot.Usable() { // no login can show which file has it
+	// A disabled or expired account can't log in, so there is no way to find out which file has its password.
+	if !acct.robot.Usable() {
 		return "", nil
 	}
 
@@ -113,7 +116,8 @@ func (s *Setup) removeHookSecret() (err error) {
 	return err
 }
 
-// removeFile removes a file if it exists.
+// removeFile removes a file unless this is a dry run. It returns removed, or unchanged if the file does not
+// exist.
 func (s *Setup) removeFile(path string) (change string, err error) {
 	if _, err = os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
 		return unchanged, nil

@@ -13,10 +13,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// Harbor deletes no webhook that has unfinished jobs. Its API can't stop those of one webhook, but only all that are
-// queued, which would lose other people's events. So a removal disables its webhooks, and waits.
+// Harbor refuses to delete a webhook that has unfinished jobs. Its API can't stop the jobs of a single
+// webhook, only all queued jobs, which would lose other people's events. So a removal disables its webhooks,
+// and waits for their jobs to end.
 const (
-	// jobsTimeout bounds that wait. A job's three attempts take up to three minutes, and Harbor notices its end within 30 seconds.
+	// jobsTimeout limits that wait. The three attempts of a job take up to three minutes, and Harbor notices
+	// the end of a job within 30 seconds.
 	jobsTimeout = 4 * time.Minute
 	// jobsPause is the time between two attempts to delete a webhook.
 	jobsPause = 3 * time.Second
@@ -35,7 +37,8 @@ func (r *hookRemoval) isBusy() bool {
 	return ok && refusal.Status == http.StatusPreconditionFailed
 }
 
-// removeWebhooks deletes the site's webhook in all projects. A failure does not stop the others.
+// removeWebhooks deletes the site's webhook in all projects. A failure in one project does not stop the
+// deletion in the others.
 func (s *Setup) removeWebhooks(ctx context.Context) error {
 	projects, err := s.harbor.Projects(ctx)
 	if err != nil {
@@ -57,14 +60,16 @@ func (s *Setup) removeWebhooks(ctx context.Context) error {
 		}
 		s.report.Webhook.Projects = append(s.report.Webhook.Projects, result)
 	}
+
 	if interrupted != nil || len(failed) == 0 {
 		return interrupted
 	}
 	return removalError(failed[0])
 }
 
-// disableWebhook lets Harbor start no more jobs. A failure does not count, since the deletion may still succeed: a Harbor
-// that forbids private addresses refuses each change of such a webhook.
+// disableWebhook disables the site's webhook in a project, so that Harbor starts no more jobs for it. A
+// failure is ignored, since the deletion may still succeed: a Harbor that forbids private addresses refuses
+// every change to a webhook with such an address.
 func (s *Setup) disableWebhook(ctx context.Context, p harbor.Project) harbor.Change {
 	if s.opts.DryRun {
 		return harbor.Unchanged
@@ -76,7 +81,8 @@ func (s *Setup) disableWebhook(ctx context.Context, p harbor.Project) harbor.Cha
 	return change
 }
 
-// deleteWebhooks tries each deletion, and repeats those that are busy until jobsTimeout. It returns an error only if ctx ends.
+// deleteWebhooks tries each deletion, and retries the webhooks with unfinished jobs for at most jobsTimeout.
+// The results are in removals. It returns an error only if ctx ends.
 func (s *Setup) deleteWebhooks(ctx context.Context, removals []*hookRemoval) error {
 	busy := s.tryDeletions(ctx, removals)
 	if len(busy) > 0 && s.opts.Waiting != nil {
@@ -94,7 +100,8 @@ func (s *Setup) deleteWebhooks(ctx context.Context, removals []*hookRemoval) err
 	return context.Cause(ctx)
 }
 
-// tryDeletions tries each deletion once, and returns those that are busy.
+// tryDeletions tries each deletion once, and returns the removals that Harbor has refused because of
+// unfinished jobs.
 func (s *Setup) tryDeletions(ctx context.Context, removals []*hookRemoval) (busy []*hookRemoval) {
 	for _, r := range removals {
 		change, err := s.harbor.RemoveWebhook(ctx, r.project, s.webhook(), s.opts.DryRun)
@@ -109,6 +116,7 @@ func (s *Setup) tryDeletions(ctx context.Context, removals []*hookRemoval) (busy
 	return busy
 }
 
+// removalError returns the error for a removal that has failed, with a hint for the user.
 func removalError(r *hookRemoval) error {
 	const retryHint = "Run the command again: it continues with the webhooks that are left."
 	if r.isBusy() {

@@ -12,10 +12,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// PasswordVariable is the environment variable with the password of an administrator.
+// PasswordVariable is the environment variable with the password of an administrator of Harbor.
 const PasswordVariable = "FANOUT_HARBOR_PASSWORD"
 
-// Request has the flags with which "init" and "join" are asked to set up Harbor.
+// Request holds the flags with which the user asks "init" or "join" to set up Harbor.
 type Request struct {
 	Wanted       bool
 	Username     string // of an administrator
@@ -42,8 +42,8 @@ func (r *Request) AddFlags(f FlagSet) {
 		"with --harbor-setup: file with the administrator's password (default: $"+PasswordVariable+", or you are asked)")
 }
 
-// Check returns an error if the flags contradict each other, or the settings of the site's registry. given reports
-// whether a flag was set.
+// Check returns an error if the flags contradict each other, or contradict reg, the settings of the site's
+// registry. isFlagSet reports whether the user has set a flag.
 func (r *Request) Check(reg config.Registry, isFlagSet func(flag string) bool) error {
 	if !r.Wanted {
 		for _, flag := range []string{"harbor-username", "harbor-password-file"} {
@@ -69,8 +69,9 @@ func (r *Request) Check(reg config.Registry, isFlagSet func(flag string) bool) e
 	return nil
 }
 
-// Address returns the address under which the registry is looked for. Without a scheme, HTTP would be tried after HTTPS.
-// But the administrator's password is sent without TLS only if the user says so.
+// Address returns the address at which to look for the registry. If a setup is requested, it adds "https://"
+// to a url without a scheme. Otherwise HTTP would be tried after HTTPS, and the administrator's password must
+// only be sent without TLS if the user asks for that.
 func (r *Request) Address(url string) string {
 	if r.Wanted && !strings.Contains(url, "://") {
 		return "https://" + url
@@ -78,7 +79,8 @@ func (r *Request) Address(url string) string {
 	return url
 }
 
-// password returns the password of the administrator of a Harbor.
+// password returns the administrator's password for the Harbor at url. It takes it from the password file,
+// from the environment or from the terminal, in that order. It returns "" if none of these is available.
 func (r *Request) password(ctx context.Context, url string) (string, error) {
 	if r.PasswordFile != "" {
 		text, err := files.ReadFile(r.PasswordFile)
@@ -87,15 +89,18 @@ func (r *Request) password(ctx context.Context, url string) (string, error) {
 		}
 		return textfile.Value(text), nil
 	}
+
 	if password := r.Env(PasswordVariable); password != "" {
 		return password, nil
 	}
+
 	if r.Ask == nil {
 		return "", nil
 	}
 	return r.Ask(ctx, "Password of "+r.Username+" at "+url)
 }
 
+// usageError returns the error for a command line that is wrong.
 func usageError(what, hint string) error {
 	return &advice.Problem{What: what, Hint: hint, Usage: true}
 }

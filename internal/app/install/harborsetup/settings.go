@@ -20,15 +20,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
-// setting is a key of the agent's configuration, as it is and as it should be.
+// setting is a key of the agent's configuration, with its current value (have) and its desired value (want).
 type setting struct{ section, key, have, want string }
 
-// missingSettings returns the keys that must change in a configuration.
+// missingSettings returns the settings in which the configuration have differs from d.
 func (d desiredConfig) missingSettings(have *config.Config) []setting {
 	r := have.Registry
 	if u, err := harbor.CleanURL(r.URL); err == nil {
 		r.URL = u
 	}
+
 	all := []setting{
 		{"registry", "type", r.Type, registry.TypeHarbor},
 		{"registry", "url", r.URL, d.url},
@@ -46,10 +47,11 @@ func (d desiredConfig) missingSettings(have *config.Config) []setting {
 			setting{"webhook", "url", have.Webhook.URL, d.hookURL},
 			setting{"webhook", "secretFile", have.Webhook.SecretFile, d.hookSecretFile})
 	}
+
 	return slices.DeleteFunc(all, func(x setting) bool { return x.have == x.want })
 }
 
-// formatSettings returns settings as lines of the configuration.
+// formatSettings returns the desired values of settings as YAML lines for the configuration.
 func formatSettings(settings []setting) string {
 	var out strings.Builder
 	for i, x := range settings {
@@ -62,17 +64,19 @@ func formatSettings(settings []setting) string {
 	return out.String()
 }
 
-// embeddedKeys are the keys of the section "registry" that only the agent's own registry has.
+// embeddedKeys are the keys of the section "registry" that only apply to the embedded registry.
 var embeddedKeys = []string{"listen", "data", "gc", "tls", "auth"}
 
-// editConfig returns the agent's configuration with some settings, and the keys that had to be removed for them.
-// Everything else stays as it is.
+// editConfig returns the text of the agent's configuration with the settings applied. If the agent has used
+// the embedded registry so far, the keys of that registry are removed, and returned in removed. The rest of
+// the text stays as it is.
 func (a agent) editConfig(settings []setting) (text string, removed []string, err error) {
 	decoded, invalid := textfile.Decode(a.text)
 	if invalid != nil {
 		return "", nil, errors.New(invalid.Text)
 	}
 	text = string(decoded)
+
 	if a.config.Registry.Type == "embedded" {
 		for _, key := range embeddedKeys {
 			before := text
@@ -84,6 +88,7 @@ func (a agent) editConfig(settings []setting) (text string, removed []string, er
 			}
 		}
 	}
+
 	for _, x := range settings {
 		if text, err = yamledit.Set(text, x.section, x.key, x.want); err != nil {
 			return "", nil, err
@@ -92,11 +97,13 @@ func (a agent) editConfig(settings []setting) (text string, removed []string, er
 	return text, removed, nil
 }
 
-// writeConfig changes settings in the agent's configuration, if the result is valid.
+// writeConfig applies settings to the agent's configuration file. It changes nothing if the result would not
+// be a valid configuration.
 func (s *Setup) writeConfig(settings []setting) error {
 	if len(settings) == 0 {
 		return nil
 	}
+
 	text, removed, err := s.agent.editConfig(settings)
 	if err == nil {
 		_, err = config.Parse(s.agent.file, []byte(text), s.opts.Env)
@@ -108,6 +115,7 @@ func (s *Setup) writeConfig(settings []setting) error {
 			Err:  err,
 		}
 	}
+
 	file, err := filepath.EvalSymlinks(s.agent.file)
 	if err != nil {
 		return err
@@ -119,6 +127,7 @@ func (s *Setup) writeConfig(settings []setting) error {
 	if err := atomicfile.Replace(file, []byte(text), info.Mode().Perm()); err != nil {
 		return err
 	}
+
 	s.report.Written = true
 	s.report.Removed = removed
 	return nil

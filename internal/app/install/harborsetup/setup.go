@@ -1,13 +1,13 @@
-// Package harborsetup prepares a Harbor for the agent on this machine, and removes that again. It gives the
-// agent a robot account, gives the projects of headquarters a webhook, stores both secrets, and finds the lines
-// that the agent's configuration needs. It also keeps the robots that stand for pull accounts.
+// Package harborsetup prepares a Harbor for the agent on this machine, and can undo that. It gives the agent a
+// robot account, gives the projects of headquarters a webhook, stores both secrets, and finds the settings
+// that the agent's configuration needs. It also maintains the robots that represent pull accounts.
 //
-// Each step reads what exists, decides what must change, and changes only that. So a setup can be repeated, and
-// it continues one that has failed.
+// Each step reads the current state, decides what must change, and changes only that. So a setup can be
+// repeated, and a repeated setup continues one that has failed.
 //
-// The agent keeps its configuration until somebody restarts it, so what it uses must keep working. A file that
-// the configuration names gets other content only if its password no longer works. An account gets a new secret
-// only if no file has one that works, and no other agent uses the account.
+// The agent keeps its configuration until somebody restarts it, so the files and the account that it uses must
+// keep working. A file that the configuration names is only overwritten if its password no longer works. An
+// account only gets a new secret if no file has a working secret, and no other agent uses the account.
 package harborsetup
 
 import (
@@ -29,7 +29,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// Options are what the user asks for. What is empty follows from the agent's configuration.
+// Options describe the setup that the user asks for. Empty fields get their values from the agent's
+// configuration.
 type Options struct {
 	URL    string // of Harbor
 	CAFile string // the authority of Harbor's certificate
@@ -53,12 +54,13 @@ type Options struct {
 	// Site makes Remove delete the account and the webhooks of another site, whose machine is gone.
 	Site string
 
-	// Waiting tells the user why the command takes long. It may be nil.
+	// Waiting is called with the reason when the setup has to wait for a long time. It may be nil.
 	Waiting func(why string)
 
 	// Env looks up the variables in the configuration.
 	Env func(name string) (string, bool)
-	// FindService returns what runs the agent that has its configuration in a directory, or nil if it is unknown.
+	// FindService returns the service manager that runs the agent whose configuration is in dir, or nil if it
+	// is unknown.
 	FindService func(dir string) *service.Systemd
 }
 
@@ -94,7 +96,7 @@ type Harbor interface {
 	RemoveWebhook(ctx context.Context, p harbor.Project, w harbor.Webhook, dryRun bool) (harbor.Change, error)
 }
 
-// Setup is one run.
+// Setup is one run of the setup, or of the removal. Create it with New, and then call Run.
 type Setup struct {
 	opts    Options
 	agent   agent            // what the agent uses now
@@ -107,7 +109,7 @@ type Setup struct {
 	report      view.HarborSetup
 }
 
-// desiredConfig is what the agent's configuration should say after the setup.
+// desiredConfig holds the values that the agent's configuration should have after the setup.
 type desiredConfig struct {
 	url, caFile            string
 	username, passwordFile string
@@ -151,15 +153,18 @@ func New(opts Options) (*Setup, error) {
 			Hint:  "fanout never changes which projects are private at headquarters. Leave the flag out here.",
 		}
 	}
+
 	if s.want, err = desiredConfigOf(opts, url, s.agent); err != nil {
 		return nil, err
 	}
 	if opts.Site != "" && opts.Site != s.agent.config.Site {
-		// The account, the address and the files of the agent on this machine must stay.
+		// Another site is to be removed. The account, the webhook address and the files of the agent on this
+		// machine must stay, so forget them.
 		s.agent = agent{file: s.agent.file, config: &config.Config{Site: opts.Site}}
 		s.want = desiredConfig{url: url, caFile: s.want.caFile}
 		s.systemd = nil
 	}
+
 	s.report = view.HarborSetup{
 		SchemaVersion: view.SchemaVersion,
 		DryRun:        opts.DryRun,
@@ -193,6 +198,7 @@ func harborURL(given string, a agent) (string, error) {
 	return url, nil
 }
 
+// checkSite returns an error if Site is set without Remove, or is not a valid name.
 func (o Options) checkSite() error {
 	switch {
 	case o.Site == "":
@@ -212,7 +218,9 @@ func (o Options) checkSite() error {
 	return nil
 }
 
-// desiredConfigOf completes the options from the agent's configuration.
+// desiredConfigOf returns the desired configuration for the Harbor at url. The options come first, then the
+// values in the agent's configuration, and then defaults. It leaves username empty, since the account is not
+// known yet.
 func desiredConfigOf(opts Options, url string, a agent) (want desiredConfig, err error) {
 	have := a.config
 	dir := filepath.Dir(a.file)
@@ -223,6 +231,7 @@ func desiredConfigOf(opts Options, url string, a agent) (want desiredConfig, err
 		password = ""
 		hookSecret = ""
 	}
+
 	want = desiredConfig{
 		url:            url,
 		caFile:         cmp.Or(opts.CAFile, have.Registry.CAFile),
@@ -230,6 +239,8 @@ func desiredConfigOf(opts Options, url string, a agent) (want desiredConfig, err
 		passwordFile:   cmp.Or(opts.PasswordFile, password, filepath.Join(dir, "registry-password")),
 		hookSecretFile: cmp.Or(hookSecret, filepath.Join(dir, "webhook-secret")),
 	}
+
+	// Headquarters needs webhooks, even if the user has named no address for them.
 	if a.isConfigured() && have.Headquarters() {
 		want.hookURL = cmp.Or(want.hookURL, have.Webhook.URL)
 		if want.hookURL == "" {
@@ -251,17 +262,20 @@ func desiredConfigOf(opts Options, url string, a agent) (want desiredConfig, err
 			Usage: true,
 		}
 	}
+
 	return want, files.Abs(&want.passwordFile, &want.caFile, &want.hookSecretFile)
 }
 
 // URL returns the address of the Harbor.
 func (s *Setup) URL() string { return s.want.url }
 
-// CAFile returns the authority that a client for this Harbor must trust, or "" for those of the system.
+// CAFile returns the file with the CA that a client for this Harbor must trust, or "" for the CAs of the
+// system.
 func (s *Setup) CAFile() string { return s.want.caFile }
 
-// Run carries out the setup. Once the account is done, it returns a document even with an error: the user needs
-// the settings that it lists. fabric is nil if the agent has never run.
+// Run carries out the setup, or the removal, and returns its report. Once the account is set up, Run returns a
+// report even together with an error, because the user needs the settings in it. fabric is nil if the agent
+// has never run.
 func (s *Setup) Run(ctx context.Context, h Harbor, fabric Fabric) (report *view.HarborSetup, err error) {
 	s.harbor = h
 	if s.robotPrefix, err = h.RobotPrefix(ctx); err != nil {
@@ -270,6 +284,7 @@ func (s *Setup) Run(ctx context.Context, h Harbor, fabric Fabric) (report *view.
 	if s.opts.Remove {
 		return s.remove(ctx)
 	}
+
 	if err := s.readPullState(ctx, fabric); err != nil {
 		return nil, err
 	}
@@ -277,17 +292,20 @@ func (s *Setup) Run(ctx context.Context, h Harbor, fabric Fabric) (report *view.
 	if err != nil {
 		return nil, err
 	}
+
 	pullsErr := s.setUpPullRobots(ctx)
 	s.wakeAgent(acct)
 	s.setUpProjects(ctx)
 	if err = s.connectAgent(ctx); pullsErr != nil {
 		err = errors.Join(pullsErr, err)
 	}
+
 	s.report.Settings = formatSettings(s.want.missingSettings(s.agent.config))
 	return s.result(), err
 }
 
-// result returns the document, and sets Changed if it lists a change. Steps that it does not list set that themselves.
+// result returns the report, and sets its field Changed if the report lists a change. A step whose change is
+// not listed, such as a change to a project, sets Changed itself.
 func (s *Setup) result() *view.HarborSetup {
 	report := &s.report
 	changes := []string{report.Account.Change, report.Account.PasswordChange}
@@ -300,6 +318,7 @@ func (s *Setup) result() *view.HarborSetup {
 	for _, robot := range report.PullAccounts {
 		changes = append(changes, robot.Change)
 	}
+
 	listed := slices.ContainsFunc(changes, func(change string) bool { return change != "" && change != unchanged })
 	wouldWrite := s.opts.DryRun && s.opts.Write && report.Settings != ""
 	if listed || report.Written || wouldWrite {
@@ -308,7 +327,9 @@ func (s *Setup) result() *view.HarborSetup {
 	return report
 }
 
-// connectAgent does what follows the account: the webhooks, the agent's files and its configuration.
+// connectAgent performs the steps that follow the account: it sets up the webhooks, copies files for the
+// agent, and writes its configuration. The configuration is written even if the webhook of a project has
+// failed.
 func (s *Setup) connectAgent(ctx context.Context) (err error) {
 	var projects []harbor.Project
 	hook := s.webhook()
@@ -320,13 +341,16 @@ func (s *Setup) connectAgent(ctx context.Context) (err error) {
 			return err
 		}
 	}
+
 	if err := s.adoptFiles(ctx); err != nil {
 		return err
 	}
+
 	webhookFailure, err := s.setUpWebhooks(ctx, projects, hook)
 	if err != nil {
 		return err
 	}
+
 	if s.opts.Write && !s.opts.DryRun {
 		if err := s.writeConfig(s.want.missingSettings(s.agent.config)); err != nil {
 			return err
@@ -335,16 +359,19 @@ func (s *Setup) connectAgent(ctx context.Context) (err error) {
 	return webhookFailure
 }
 
-// adoptFiles copies the files that the agent's service can't read.
+// adoptFiles copies the secrets and the CA file into the directory of the configuration if the agent's service
+// can't read them where they are. It updates their paths in s.want and in the report.
 func (s *Setup) adoptFiles(ctx context.Context) error {
 	if s.systemd == nil || s.opts.DryRun {
 		return nil
 	}
+
 	files := service.Login(&s.want.passwordFile, &s.want.caFile)
 	if s.want.hookURL != "" {
 		files = append(files, service.File{Path: &s.want.hookSecretFile, Name: "webhook-secret"})
 	}
 	notes, err := s.systemd.Adopt(ctx, filepath.Dir(s.agent.file), files)
+
 	s.report.Notes = append(s.report.Notes, notes...)
 	s.report.Account.PasswordFile = s.want.passwordFile
 	if s.want.hookURL != "" {
@@ -353,6 +380,7 @@ func (s *Setup) adoptFiles(ctx context.Context) error {
 	return err
 }
 
+// note adds a note for the user to the report.
 func (s *Setup) note(format string, args ...any) {
 	s.report.Notes = append(s.report.Notes, fmt.Sprintf(format, args...))
 }

@@ -21,13 +21,15 @@ func (s *Setup) webhook() harbor.Webhook {
 	return harbor.Webhook{Name: harbor.WebhookName(s.agent.config.Site), Address: s.want.hookURL}
 }
 
-// setUpHookSecret returns the secret of the webhooks, and stores it. A secret that is in use stays: the agent
-// refuses any other, and so do the other agents that Harbor reaches at the same address.
+// setUpHookSecret returns the secret of the webhooks, and stores it if its file is missing or empty. A secret
+// that is already in use is kept, because the agent refuses any other secret, and so do the other agents that
+// Harbor reaches at the same address.
 func (s *Setup) setUpHookSecret(ctx context.Context, projects []harbor.Project) (string, error) {
 	file := readSecret(s.want.hookSecretFile)
 	if file.err != nil {
 		return "", file.err
 	}
+
 	var agentFile secretFile
 	if path := s.agent.config.Webhook.SecretFile; path != "" {
 		agentFile = readSecret(path)
@@ -35,6 +37,9 @@ func (s *Setup) setUpHookSecret(ctx context.Context, projects []harbor.Project) 
 	if agentFile.err != nil && !errors.Is(agentFile.err, fs.ErrPermission) {
 		return "", agentFile.err
 	}
+
+	// If no file has the secret, or the agent's file can't be read, prefer the secret of the existing webhooks
+	// in Harbor. Create a new secret only if none is found.
 	secret := cmp.Or(agentFile.text, file.text)
 	if secret == "" || agentFile.err != nil {
 		inHarbor, err := s.harbor.WebhookSecret(ctx, projects, s.want.hookURL)
@@ -43,6 +48,7 @@ func (s *Setup) setUpHookSecret(ctx context.Context, projects []harbor.Project) 
 		}
 		secret = cmp.Or(inHarbor, secret, rand.Text())
 	}
+
 	s.report.Webhook.SecretChange = string(createdIf(file.text == ""))
 	switch {
 	case file.text == "" && !s.opts.DryRun:
@@ -56,7 +62,8 @@ func (s *Setup) setUpHookSecret(ctx context.Context, projects []harbor.Project) 
 	return secret, nil
 }
 
-// setUpWebhooks gives each project the webhook. A failure does not stop the others; it returns the first one.
+// setUpWebhooks gives each project the webhook. A failure in one project does not stop the others, and the
+// first such failure is returned as firstFailure. err is only set if ctx has ended.
 func (s *Setup) setUpWebhooks(ctx context.Context, projects []harbor.Project, hook harbor.Webhook) (firstFailure, err error) {
 	for _, p := range projects {
 		change, err := s.harbor.EnsureWebhook(ctx, p, hook, s.opts.DryRun)
@@ -70,6 +77,7 @@ func (s *Setup) setUpWebhooks(ctx context.Context, projects []harbor.Project, ho
 		}
 		s.report.Webhook.Projects = append(s.report.Webhook.Projects, result)
 	}
+
 	if isLoopbackURL(hook.Address) {
 		s.note("Warning: if Harbor runs in containers, it can't reach %s, and pushes wait for the next sweep. "+
 			"Set --webhook to an address of this machine that it can reach.", hook.Address)
@@ -77,6 +85,8 @@ func (s *Setup) setUpWebhooks(ctx context.Context, projects []harbor.Project, ho
 	return firstFailure, nil
 }
 
+// webhookError returns the error for a webhook that could not be set up in a project, with a hint for the
+// user.
 func webhookError(p harbor.Project, err error) error {
 	hint := "Run the command again: it continues where something is missing."
 	if harborrights.RefusesAddress(err) {
@@ -86,9 +96,12 @@ func webhookError(p harbor.Project, err error) error {
 	return &advice.Problem{What: "project " + p.Name + ": " + err.Error(), Hint: hint}
 }
 
-// hookAddress returns the address at which Harbor probably reaches an agent: the one at which other agents do.
-// That is also true for a Harbor on this machine, because it runs in containers. If the agent has only a loopback
-// address, it returns that for a Harbor on this machine, and "" for another one.
+// hookAddress returns the URL at which Harbor probably reaches an agent. It uses the host at which other
+// agents reach the agent. That host is also right for a Harbor on this machine, because Harbor runs in
+// containers.
+//
+// If the agent has only a loopback address, hookAddress uses that address for a Harbor on this machine, and
+// returns "" for any other Harbor.
 func hookAddress(cfg *config.Config, harborURL string) string {
 	listenHost, port, _ := net.SplitHostPort(cfg.HTTP.Listen)
 	host := listenHost
@@ -107,6 +120,7 @@ func hookAddress(cfg *config.Config, harborURL string) string {
 			host = listenHost
 		}
 	}
+
 	scheme := "http"
 	if cfg.HTTP.TLS.Cert != "" {
 		scheme = "https"
@@ -114,7 +128,7 @@ func hookAddress(cfg *config.Config, harborURL string) string {
 	return scheme + "://" + net.JoinHostPort(host, port) + harbor.HookPath
 }
 
-// hookListen returns the value of http.listen with which the agent can be reached at an address.
+// hookListen returns the value that http.listen needs, so that the agent can be reached at the URL hook.
 func hookListen(cfg *config.Config, hook string) string {
 	if host, port, _ := net.SplitHostPort(cfg.HTTP.Listen); isLoopbackHost(host) && !isLoopbackURL(hook) {
 		return net.JoinHostPort("0.0.0.0", port)
@@ -122,9 +136,10 @@ func hookListen(cfg *config.Config, hook string) string {
 	return cfg.HTTP.Listen
 }
 
-// isLoopbackHost reports whether a host is a loopback address or its name.
+// isLoopbackHost reports whether a host is a loopback address or "localhost".
 func isLoopbackHost(host string) bool { return host == "localhost" || net.ParseIP(host).IsLoopback() }
 
+// isLoopbackURL reports whether the host of a URL is a loopback address or "localhost".
 func isLoopbackURL(address string) bool {
 	u, err := url.Parse(address)
 	return err == nil && isLoopbackHost(u.Hostname())
