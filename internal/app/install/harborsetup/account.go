@@ -20,10 +20,12 @@ import (
 
 // account is a robot account in Harbor that the site's agent uses, or could use.
 type account struct {
-	name   string        // without Harbor's prefix
-	login  string        // with it
-	robot  *harbor.Robot // nil: it does not exist
-	secret string        // "": no file has it. While the account can't log in, this is a guess
+	name  string        // the name without Harbor's prefix
+	login string        // the name with Harbor's prefix
+	robot *harbor.Robot // it is nil if the account does not exist
+	// secret is the account's secret, or "" if no file has it. While the account is disabled or expired, the secret
+	// can't be tested, so it is only a guess.
+	secret string
 }
 
 // canLogIn reports whether the secret of the account is known, and the account is neither disabled nor
@@ -81,7 +83,9 @@ func (s *Setup) setUpAccount(ctx context.Context) (*account, error) {
 
 // optionalRights returns the rights that only some agents get. The account does not have to exist yet.
 func (s *Setup) optionalRights(acct *account, version string) (rights []harbor.Right) {
-	hasRight := func(r harbor.Right) bool { return acct.robot != nil && len(acct.robot.Lacks([]harbor.Right{r})) == 0 }
+	hasRight := func(r harbor.Right) bool {
+		return acct.robot != nil && len(acct.robot.Lacks([]harbor.Right{r})) == 0
+	}
 	if s.opts.FollowPrivate || hasRight(harborrights.MakePrivate) {
 		rights = append(rights, harborrights.MakePrivate)
 	}
@@ -118,7 +122,9 @@ func (s *Setup) noteUnavailableRights(version string, available []harbor.Right) 
 		s.note("In Harbor %s the account can't have these rights. Run this command again after an upgrade of Harbor.\n%s",
 			view.Clean(version), strings.Join(unavailable, "\n"))
 	}
-	if !slices.ContainsFunc(available, func(r harbor.Right) bool { return r.System }) {
+
+	hasSystemRight := slices.ContainsFunc(available, func(r harbor.Right) bool { return r.System })
+	if !hasSystemRight {
 		s.note("The agent still lists the repositories, with more requests. It creates projects if Harbor's setting " +
 			"Project Creation is Everyone.\nOtherwise create them yourself, and also the project fanout.")
 	}
@@ -128,7 +134,8 @@ func (s *Setup) noteUnavailableRights(version string, available []harbor.Right) 
 // nil if the account does not exist.
 func (s *Setup) readAccount(ctx context.Context, name string) (acct *account, err error) {
 	acct = &account{name: name, login: s.robotPrefix + name}
-	if acct.robot, err = s.harbor.Robot(ctx, name); acct.robot != nil {
+	acct.robot, err = s.harbor.Robot(ctx, name)
+	if acct.robot != nil {
 		acct.login = acct.robot.Name
 	}
 	return acct, err
@@ -177,7 +184,8 @@ func (s *Setup) findSecret(ctx context.Context, acct *account) (string, error) {
 	if files[0] == files[1] {
 		files[1] = s.otherPasswordFile()
 	}
-	tried := []string{""}
+
+	tried := []string{""} // an empty secret is never tried
 	for _, path := range files {
 		// The password of another account is not sent anywhere.
 		if path == "" || s.agent.needsForOtherAccount(path, acct) {
@@ -186,14 +194,16 @@ func (s *Setup) findSecret(ctx context.Context, acct *account) (string, error) {
 
 		f := readSecret(path)
 		switch {
-		case f.err != nil && path != s.agent.password.path: // setUpPassword explains it for the agent's file
+		case f.err != nil && path != s.agent.password.path: // setUpPassword reports an error of the agent's own file
 			return "", f.err
 		case f.err != nil || slices.Contains(tried, f.text):
 			continue
 		case !acct.robot.Usable():
 			return f.text, nil
 		}
-		if works, err := tryLogin(ctx, s.want.url, s.want.caFile, acct.login, f.text); err != nil || works {
+
+		works, err := tryLogin(ctx, s.want.url, s.want.caFile, acct.login, f.text)
+		if err != nil || works {
 			return f.text, err
 		}
 		tried = append(tried, f.text)
@@ -214,7 +224,9 @@ func tryLogin(ctx context.Context, url, caFile, username, secret string) (bool, 
 		return false, err
 	}
 	defer c.CloseIdle()
-	if err = c.Ping(ctx); errors.Is(err, registry.ErrUnauthorized) {
+
+	err = c.Ping(ctx)
+	if errors.Is(err, registry.ErrUnauthorized) {
 		return false, nil
 	}
 	return err == nil, err
@@ -226,7 +238,9 @@ func tryLogin(ctx context.Context, url, caFile, username, secret string) (bool, 
 func (s *Setup) repairAccount(ctx context.Context, acct *account, missing []harbor.Right, version string) (
 	change harbor.Change, err error,
 ) {
-	robot, wasUsable, tense := acct.robot, acct.robot.Usable(), "is now"
+	robot := acct.robot
+	wasUsable := acct.robot.Usable()
+	tense := "is now"
 	if s.opts.DryRun {
 		tense = "would be"
 	}
@@ -239,7 +253,8 @@ func (s *Setup) repairAccount(ctx context.Context, acct *account, missing []harb
 	if robot.Disable {
 		s.note("The account was disabled, and %s enabled.", tense)
 	}
-	switch expiry := robot.Expiry().Format(time.DateOnly); {
+	expiry := robot.Expiry().Format(time.DateOnly)
+	switch {
 	case robot.ExpiresSoon():
 		s.note("The account's expiry was %s, and %s set to never.", expiry, tense)
 	case !robot.Expiry().IsZero():
@@ -260,8 +275,9 @@ func (s *Setup) repairAccount(ctx context.Context, acct *account, missing []harb
 
 	if !s.opts.DryRun {
 		robot.Grant(missing)
-		if err = s.harbor.UpdateRobot(ctx, robot); err == nil && !wasUsable {
-			acct.secret, err = s.findSecret(ctx, acct) // now the guess can be tested
+		err = s.harbor.UpdateRobot(ctx, robot)
+		if err == nil && !wasUsable {
+			acct.secret, err = s.findSecret(ctx, acct) // the account can log in again, so the guessed secret can be tested
 		}
 	}
 	return harbor.Updated, err
@@ -276,16 +292,20 @@ func (s *Setup) setUpPassword(ctx context.Context, acct *account, rights []harbo
 	}
 	s.want.passwordFile = file.path
 	change := createdIf(acct.secret == "" || acct.secret != file.text)
+
+	// Renewing the secret locks out every agent that has the old one.
 	agentFile := s.agent.password
-	switch {
-	case acct.secret != "" || acct.robot == nil:
-	case !s.agent.owns(acct.robot):
-		return "", s.unknownPasswordError(acct)
-	case agentFile.err != nil && s.agent.uses(acct):
-		return "", &advice.Problem{
-			What: fmt.Sprintf("the agent uses %s, and its password can't be read: %v", acct.login, agentFile.err),
-			Hint: "Run the command as root, or choose another account with --robot.",
-			Err:  agentFile.err,
+	needsRenewal := acct.secret == "" && acct.robot != nil
+	if needsRenewal {
+		if !s.agent.owns(acct.robot) {
+			return "", s.unknownPasswordError(acct)
+		}
+		if agentFile.err != nil && s.agent.uses(acct) {
+			return "", &advice.Problem{
+				What: fmt.Sprintf("the agent uses %s, and its password can't be read: %v", acct.login, agentFile.err),
+				Hint: "Run the command as root, or choose another account with --robot.",
+				Err:  agentFile.err,
+			}
 		}
 	}
 	if s.opts.DryRun {
@@ -302,9 +322,12 @@ func (s *Setup) setUpPassword(ctx context.Context, acct *account, rights []harbo
 			return "", err
 		}
 	}
-	// The running agent reads another file, whose password no longer works. If this user may not repair that file,
-	// the agent works again with the new settings.
-	if agentFile.path != file.path && s.agent.usesThisHarbor && s.agent.uses(acct) && agentFile.text != "" && agentFile.text != acct.secret {
+
+	// The running agent may read another file, whose password no longer works, so repair that file, too. If this user
+	// is not permitted to, the agent works again as soon as it has the new settings.
+	agentUsesAccount := s.agent.usesThisHarbor && s.agent.uses(acct)
+	isOutdated := agentFile.text != "" && agentFile.text != acct.secret
+	if agentFile.path != file.path && agentUsesAccount && isOutdated {
 		if err := s.writeSecret(agentFile.path, acct.secret); !errors.Is(err, fs.ErrPermission) {
 			return change, err
 		}
@@ -316,7 +339,8 @@ func (s *Setup) setUpPassword(ctx context.Context, acct *account, rights []harbo
 // can't be read, or contains another password that must not be overwritten.
 func (s *Setup) passwordFile(acct *account) (secretFile, error) {
 	usual := readSecret(s.want.passwordFile)
-	file, ok := s.agent.choosePasswordFile(acct, usual, readSecret(s.otherPasswordFile()))
+	other := readSecret(s.otherPasswordFile())
+	file, ok := s.agent.choosePasswordFile(acct, usual, other)
 	if file.err == nil && !ok {
 		what := fmt.Sprintf("%s is not the password of %s", file.path, acct.login)
 		if acct.robot == nil {
@@ -327,7 +351,9 @@ func (s *Setup) passwordFile(acct *account) (secretFile, error) {
 			Hint: "Choose another file with --registry-password-file, or remove this one if nothing needs it.",
 		}
 	}
-	if file.path != usual.path && usual.path == s.agent.password.path && s.agent.username != "" {
+
+	agentUsesUsualFile := usual.path == s.agent.password.path && s.agent.username != ""
+	if file.path != usual.path && agentUsesUsualFile {
 		s.note("The agent used the account %s. After its restart it no longer needs %s.", s.agent.username, usual.path)
 	}
 	return file, file.err

@@ -17,12 +17,12 @@ import (
 // agent is the agent on this machine, as it is configured before the setup.
 type agent struct {
 	file   string         // the absolute path of its configuration
-	text   []byte         // of that file; nil: it does not exist
-	config *config.Config // empty if the file does not exist
+	text   []byte         // the content of that file, or nil if the file does not exist
+	config *config.Config // the parsed configuration, which is empty if the file does not exist
 
-	username       string
-	password       secretFile // the path is empty if there is none
-	usesThisHarbor bool       // its registry is the Harbor that is set up
+	username       string     // the login for its registry
+	password       secretFile // the file with the password for that login; its path is empty if none is configured
+	usesThisHarbor bool       // its registry is the Harbor that is being set up
 }
 
 // readAgent reads the configuration in file, and the password that it names. The file does not have to exist.
@@ -123,16 +123,21 @@ func (a agent) borrows(acct *account) bool {
 // it returns the first one and false. isNamedByUser reports whether the user has named the account.
 func (a agent) chooseAccount(candidates []*account, isNamedByUser bool) (acct *account, ok bool) {
 	var repairable, unused *account
-	for _, acct := range candidates {
+	for _, candidate := range candidates {
+		// The secret of a disabled or expired account may work once the account is enabled.
+		isRequested := isNamedByUser || a.uses(candidate)
+		hasPossibleSecret := candidate.secret != "" && isRequested
+
 		switch {
-		case acct.robot == nil:
-			unused = cmp.Or(unused, acct)
-		case acct.canLogIn():
-			return acct, true
-		case a.owns(acct.robot), acct.secret != "" && (isNamedByUser || a.uses(acct)): // the secret may work once it is enabled
-			repairable = cmp.Or(repairable, acct)
+		case candidate.robot == nil:
+			unused = cmp.Or(unused, candidate)
+		case candidate.canLogIn():
+			return candidate, true
+		case a.owns(candidate.robot), hasPossibleSecret:
+			repairable = cmp.Or(repairable, candidate)
 		}
 	}
+
 	acct = cmp.Or(repairable, unused)
 	return cmp.Or(acct, candidates[0]), acct != nil
 }
@@ -145,8 +150,12 @@ func (a agent) choosePasswordFile(acct *account, usual, other secretFile) (f sec
 		outdated := a.usesThisHarbor && a.uses(acct) && f.text == a.password.text
 		return f.text == "" || f.text == acct.secret || outdated
 	}
-	needed := usual.path == a.password.path && a.username != ""
-	if usual.err == nil && !isAvailable(usual) && (needed || other.text != "" && other.text == acct.secret) {
+
+	isUsualOccupied := usual.err == nil && !isAvailable(usual)
+	agentNeedsUsual := usual.path == a.password.path && a.username != ""
+	otherHasSecret := other.text != "" && other.text == acct.secret
+	prefersOther := agentNeedsUsual || otherHasSecret
+	if isUsualOccupied && prefersOther {
 		return other, isAvailable(other)
 	}
 	return usual, isAvailable(usual)

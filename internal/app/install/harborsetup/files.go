@@ -15,8 +15,8 @@ import (
 // secretFile is the result of reading a file that holds a secret.
 type secretFile struct {
 	path string
-	text string // "" if the file does not exist
-	err  error  // why it can't be read
+	text string // the secret, or "" if the file does not exist
+	err  error  // why the file can't be read
 }
 
 // readSecret reads a file that holds a secret. A missing file is treated as empty.

@@ -101,9 +101,15 @@ func checkFinding(url string, found discover.Finding) error {
 	what := "Harbor can't be set up. " + strings.TrimSuffix(found.Text, ".")
 	switch {
 	case found.Untrusted:
-		return &advice.Problem{What: what, Hint: "Nothing was changed. Name the certificate of that authority with --registry-ca-file."}
+		return &advice.Problem{
+			What: what,
+			Hint: "Nothing was changed. Name the certificate of that authority with --registry-ca-file.",
+		}
 	case found.Type == "":
-		return &advice.Problem{What: what, Hint: "Nothing was changed. Check --registry, or wait until Harbor has started. Then run the command again."}
+		return &advice.Problem{
+			What: what,
+			Hint: "Nothing was changed. Check --registry, or wait until Harbor has started. Then run the command again.",
+		}
 	case found.Type != registry.TypeHarbor:
 		return usageError("--harbor-setup needs a Harbor, but "+url+" is another registry",
 			"Leave the flag out, and name the agent's account with --registry-username and --registry-password-file.")

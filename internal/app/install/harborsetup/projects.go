@@ -63,14 +63,19 @@ func (s *Setup) setUpOwnProject(ctx context.Context, projects []harbor.ProjectDe
 	project := projects[i].Project
 	isPublic := projects[i].Metadata.Public == "true"
 	hasQuota, err := s.harbor.HasQuota(ctx, project)
-	if err != nil || !isPublic && !hasQuota {
+	if err != nil {
 		return err
 	}
+	if !isPublic && !hasQuota {
+		return nil
+	}
+
 	repositories, err := s.harbor.SomeRepositories(ctx, project)
 	if err != nil {
 		return err
 	}
-	if i := slices.IndexFunc(repositories, func(r string) bool { return !slices.Contains(ownRepos, r) }); i >= 0 {
+	isForeign := func(repo string) bool { return !slices.Contains(ownRepos, repo) }
+	if i := slices.IndexFunc(repositories, isForeign); i >= 0 {
 		s.note("Warning: the project %s must be private and have no quota, since the agent holds images of all projects "+
 			"there. It was not changed, because it also has %s.\n  Fix: change the project in Harbor, or move the other "+
 			"repositories and run this command again.", name, view.Clean(repositories[i]))
@@ -115,8 +120,13 @@ func (a agent) mayUse(project string) bool {
 	if !a.isConfigured() || cfg.Registry.Names != "" {
 		return true
 	}
+
 	wholeProject := project + "/**"
-	return !slices.Contains(exclude, wholeProject) && slices.ContainsFunc(patterns, func(p string) bool {
-		return slices.ContainsFunc(pattern.Alternatives(p), func(p string) bool { return pattern.Overlap(p, wholeProject) })
+	if slices.Contains(exclude, wholeProject) {
+		return false
+	}
+	overlapsProject := func(alternative string) bool { return pattern.Overlap(alternative, wholeProject) }
+	return slices.ContainsFunc(patterns, func(p string) bool {
+		return slices.ContainsFunc(pattern.Alternatives(p), overlapsProject)
 	})
 }

@@ -31,9 +31,9 @@ type Fabric interface {
 
 // pullState is the data that a setup has collected about pull accounts and their robots.
 type pullState struct {
-	harbor pullrobot.Harbor // with the robots of the system, and of all projects
-	site   *pullrobot.Site  // nil: the agent was not asked, or gave no answer
-	wanted []wantedRobot
+	harbor pullrobot.Harbor // Harbor's projects, its system robots, and the robots of all projects
+	site   *pullrobot.Site  // the pull accounts; it is nil if the agent was not asked, or gave no answer
+	wanted []wantedRobot    // one robot for each account that the user has named
 }
 
 // Socket returns the socket that the agent's configuration names, or "" if there is no configuration.
@@ -166,17 +166,21 @@ func (s *Setup) setUpPullRobots(ctx context.Context) error {
 	if s.pulls.site == nil {
 		return nil
 	}
-	var errs []error // one robot must not keep another from being ended
+
+	var errs []error // a failure with one robot must not leave another robot with too many rights
 	for _, r := range s.pulls.harbor.Robots {
-		if !slices.ContainsFunc(s.pulls.wanted, func(w wantedRobot) bool { return w.Name == r.Name }) {
+		isWanted := slices.ContainsFunc(s.pulls.wanted, func(w wantedRobot) bool { return w.Name == r.Name })
+		if !isWanted {
 			errs = append(errs, s.restrictRobot(ctx, &r))
 		}
 	}
 	for _, w := range s.pulls.wanted {
 		errs = append(errs, s.setUpRobot(ctx, w))
 	}
+
 	s.report.WantedPullAccounts = s.pulls.site.Wanted(s.pulls.harbor)
-	return errors.Join(append(errs, s.noteDifferences(ctx))...)
+	errs = append(errs, s.noteDifferences(ctx))
+	return errors.Join(errs...)
 }
 
 // noteDifferences adds a warning for each robot that still differs from its pull account.

@@ -21,15 +21,18 @@ type PullAccount struct{ Name, Secret string }
 // wantedRobot is the robot that a pull account should have.
 type wantedRobot struct {
 	PullAccount
-	account       *catalogv1.PullAccount
-	robot         *harbor.Robot // nil: it does not exist
-	hasSecret     bool          // it logs in with the secret already
-	keepsRights   bool          // it was made by hand, and the setup does not take it over
-	secretCreated time.Time     // when headquarters got the secret; zero: the agent can't check secrets
+	account     *catalogv1.PullAccount // the account as the agent has reported it
+	robot       *harbor.Robot          // it is nil if the robot does not exist yet
+	hasSecret   bool                   // the robot already has the account's secret
+	keepsRights bool                   // the robot was made by hand, and the setup does not take it over
 
-	shortName string // the name without Harbor's prefix and the project
-	ofProject bool
-	projects  []string
+	// secretCreated is when headquarters got the secret. It is zero if the agent could not check the secret.
+	secretCreated time.Time
+
+	// The following fields are not set if keepsRights is true.
+	shortName string   // the name without Harbor's prefix and the project
+	ofProject bool     // the robot belongs to a single project, and not to the whole Harbor
+	projects  []string // the projects from which the robot may pull
 }
 
 // IsSecretAccepted reports whether a secret has the characters that Harbor requires: a capital letter, a small
@@ -108,18 +111,26 @@ func (s *Setup) checkSecret(ctx context.Context, fabric Fabric, a PullAccount) (
 // checkRobot examines the existing robot with the account's name, if there is one, and sets wanted.hasSecret
 // and wanted.keepsRights. It returns an error if the setup must not change that robot.
 func (s *Setup) checkRobot(ctx context.Context, wanted *wantedRobot) (err error) {
-	mayBeOwn := slices.Contains(s.agent.accountNames(s.opts.Robot, s.robotPrefix), strings.TrimPrefix(wanted.Name, s.robotPrefix))
-	if mayBeOwn || wanted.robot != nil && s.isAgent(wanted.robot) {
-		return &advice.Problem{What: wanted.Name + " is the name of an agent's account", Hint: "Create a pull account with another name."}
+	agentNames := s.agent.accountNames(s.opts.Robot, s.robotPrefix)
+	mayBeOwn := slices.Contains(agentNames, strings.TrimPrefix(wanted.Name, s.robotPrefix))
+	isAgentRobot := wanted.robot != nil && s.isAgent(wanted.robot)
+	if mayBeOwn || isAgentRobot {
+		return &advice.Problem{
+			What: wanted.Name + " is the name of an agent's account",
+			Hint: "Create a pull account with another name.",
+		}
 	}
 	if wanted.robot == nil {
 		return nil
 	}
+
 	if wanted.robot.Usable() {
-		if wanted.hasSecret, err = tryLogin(ctx, s.want.url, s.want.caFile, wanted.Name, wanted.Secret); err != nil {
+		wanted.hasSecret, err = tryLogin(ctx, s.want.url, s.want.caFile, wanted.Name, wanted.Secret)
+		if err != nil {
 			return err
 		}
-	} else if s.pulls.site.IsOriginal(wanted.robot) { // it stays disabled, so only its record can tell
+	} else if s.pulls.site.IsOriginal(wanted.robot) {
+		// This robot stays disabled, so no login can test its secret. Only its description shows which secret it has.
 		wanted.hasSecret = !wanted.secretCreated.IsZero() && pullrobot.RecordedSecret(wanted.robot).Equal(wanted.secretCreated)
 	}
 
@@ -149,14 +160,19 @@ func (s *Setup) mayReplaceSecret(w *wantedRobot) bool {
 
 	wasNamed := !pullrobot.RecordedSecret(w.robot).IsZero()
 	wasRotated := len(w.account.GetSecrets()) > 1 || s.pulls.site.RevokedUntil[w.Name] != nil
-	return wasNamed || wasRotated && s.agent.usesThisHarbor
+	if wasNamed {
+		return true
+	}
+	return wasRotated && s.agent.usesThisHarbor
 }
 
 // projectsFor returns the projects from which the robot of an account may pull. owner is the project to which
 // the robot belongs, or "" for a robot of the whole Harbor.
 func (s *Setup) projectsFor(account *catalogv1.PullAccount, owner string) ([]string, error) {
 	const retryHint = "A project is created with its first image. Run the command again then."
-	layout, existing := s.pulls.site.Layout, s.pulls.harbor.ProjectNames()
+
+	layout := s.pulls.site.Layout
+	existing := s.pulls.harbor.ProjectNames()
 	projects, missing, err := layout.Projects(account, existing)
 
 	switch {
@@ -168,7 +184,10 @@ func (s *Setup) projectsFor(account *catalogv1.PullAccount, owner string) ([]str
 				"whole projects, as in 'shop/**', or create another account for this site.",
 		}
 	case owner != "" && !slices.Contains(existing, owner):
-		return nil, &advice.Problem{What: account.GetName() + " belongs to the project " + owner + ", which this Harbor lacks", Hint: retryHint}
+		return nil, &advice.Problem{
+			What: account.GetName() + " belongs to the project " + owner + ", which this Harbor lacks",
+			Hint: retryHint,
+		}
 	case owner != "" && !layout.Allows(account, owner):
 		return nil, &advice.Problem{
 			What: account.GetName() + " belongs to the project " + owner + ", which the account may not pull",
@@ -277,11 +296,15 @@ func (s *Setup) setUpOriginal(ctx context.Context, wanted wantedRobot) error {
 func (s *Setup) writeRobot(ctx context.Context, wanted wantedRobot, mark pullrobot.Mark) (err error) {
 	robot := wanted.robot
 	unfinished := pullrobot.Mark{Group: mark.Group}.String()
+
 	if robot == nil {
 		robot, err = s.harbor.CreatePullRobot(ctx, wanted.shortName, unfinished, wanted.projects, wanted.ofProject)
-	} else if robot.LimitToPulls(wanted.projects); !wanted.hasSecret {
-		robot.Description = unfinished
-		err = s.harbor.StoreRobot(ctx, robot)
+	} else {
+		robot.LimitToPulls(wanted.projects)
+		if !wanted.hasSecret {
+			robot.Description = unfinished
+			err = s.harbor.StoreRobot(ctx, robot)
+		}
 	}
 	if err == nil && !wanted.hasSecret {
 		err = s.harbor.SetSecret(ctx, robot, wanted.Secret)

@@ -10,7 +10,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-const unchanged, removed = string(harbor.Unchanged), string(harbor.Removed)
+// These are values of harbor.Change, as the strings that the report uses.
+const (
+	unchanged = string(harbor.Unchanged)
+	removed   = string(harbor.Removed)
+)
 
 // remove deletes the account, the webhooks and their secrets. The account is deleted first, because it may
 // push, and because an agent that still runs would use it to restore its webhooks. After that step, remove

@@ -28,7 +28,7 @@ const (
 type hookRemoval struct {
 	project harbor.Project
 	change  harbor.Change
-	err     error // of the last attempt to delete it
+	err     error // the error of the last attempt to delete the webhook
 }
 
 // isBusy reports whether Harbor has refused the deletion because of unfinished jobs.
@@ -47,7 +47,8 @@ func (s *Setup) removeWebhooks(ctx context.Context) error {
 
 	var removals []*hookRemoval
 	for _, p := range projects {
-		removals = append(removals, &hookRemoval{project: p, change: s.disableWebhook(ctx, p)})
+		change := s.disableWebhook(ctx, p)
+		removals = append(removals, &hookRemoval{project: p, change: change})
 	}
 	interrupted := s.deleteWebhooks(ctx, removals)
 

@@ -17,9 +17,9 @@ const PasswordVariable = "FANOUT_HARBOR_PASSWORD"
 
 // Request holds the flags with which the user asks "init" or "join" to set up Harbor.
 type Request struct {
-	Wanted       bool
-	Username     string // of an administrator
-	PasswordFile string
+	Wanted       bool   // --harbor-setup is set
+	Username     string // the name of an administrator of Harbor
+	PasswordFile string // the file with the administrator's password
 
 	// Env returns the value of an environment variable.
 	Env func(name string) string

@@ -37,7 +37,11 @@ func (d desiredConfig) missingSettings(have *config.Config) []setting {
 		{"registry", "passwordFile", r.PasswordFile, d.passwordFile},
 		{"registry", "caFile", r.CAFile, d.caFile},
 	}
-	if d.hookURL != "" && d.listen != "" && d.listen != have.HTTP.Listen { // only Harbor needs that, so the page stays where it was
+
+	// Only Harbor needs the new address. So pageFrom is set as well, and the web page does not become readable from
+	// more places than before.
+	changesListen := d.listen != "" && d.listen != have.HTTP.Listen
+	if d.hookURL != "" && changesListen {
 		all = append(all,
 			setting{"http", "listen", have.HTTP.Listen, d.listen},
 			setting{"http", "pageFrom", have.HTTP.PageFrom, cmp.Or(have.HTTP.PageFrom, "loopback")})

@@ -32,19 +32,19 @@ import (
 // Options describe the setup that the user asks for. Empty fields get their values from the agent's
 // configuration.
 type Options struct {
-	URL    string // of Harbor
-	CAFile string // the authority of Harbor's certificate
+	URL    string // the address of Harbor
+	CAFile string // the CA that has signed Harbor's certificate
 
-	ConfigFile    string // of the agent; required
+	ConfigFile    string // the path of the agent's configuration; it is required
 	NeedConfig    bool   // it is an error if that file does not exist
-	plannedConfig []byte // the text of that file, if it is not written yet
+	plannedConfig []byte // the text of that file, if the file has not been written yet
 
-	Robot        string // the name of the account, without Harbor's prefix
-	PasswordFile string // for its secret
-	SecretsDir   string // for that secret, and that of the webhooks
+	Robot        string // the name of the agent's account, without Harbor's prefix
+	PasswordFile string // the file for the account's secret
+	SecretsDir   string // the directory for the account's secret and the secret of the webhooks
 	Webhook      string // the address at which Harbor reaches the agent
 
-	PullAccounts  []PullAccount // each gets a robot
+	PullAccounts  []PullAccount // each of these accounts gets a robot
 	FollowPrivate bool          // the agent gets the right to make projects private
 
 	DryRun bool // change nothing, and return what would change
@@ -99,23 +99,29 @@ type Harbor interface {
 // Setup is one run of the setup, or of the removal. Create it with New, and then call Run.
 type Setup struct {
 	opts    Options
-	agent   agent            // what the agent uses now
-	want    desiredConfig    // what it should use
-	systemd *service.Systemd // nil: something else runs the agent
+	agent   agent            // the agent as it is configured now
+	want    desiredConfig    // the values that its configuration should get
+	systemd *service.Systemd // it is nil if something else runs the agent
 
+	// Run sets these fields.
 	harbor      Harbor
-	robotPrefix string // of the names of robot accounts
+	robotPrefix string // the prefix that Harbor adds to the names of robot accounts
 	pulls       pullState
-	report      view.HarborSetup
+
+	report view.HarborSetup // each step adds its results and notes
 }
 
 // desiredConfig holds the values that the agent's configuration should have after the setup.
 type desiredConfig struct {
+	// These fields are the keys of the section "registry".
 	url, caFile            string
 	username, passwordFile string
+
 	// hookURL is the address of the webhooks, or "" if the agent needs none.
-	hookURL, hookSecretFile string
-	// listen is http.listen, or "" if it stays as it is.
+	hookURL string
+	// hookSecretFile is the file with the secret of the webhooks.
+	hookSecretFile string
+	// listen is the new value of http.listen, or "" if that key stays as it is.
 	listen string
 }
 
@@ -296,7 +302,8 @@ func (s *Setup) Run(ctx context.Context, h Harbor, fabric Fabric) (report *view.
 	pullsErr := s.setUpPullRobots(ctx)
 	s.wakeAgent(acct)
 	s.setUpProjects(ctx)
-	if err = s.connectAgent(ctx); pullsErr != nil {
+	err = s.connectAgent(ctx)
+	if pullsErr != nil {
 		err = errors.Join(pullsErr, err)
 	}
 

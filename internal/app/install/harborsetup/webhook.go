@@ -105,13 +105,20 @@ func webhookError(p harbor.Project, err error) error {
 func hookAddress(cfg *config.Config, harborURL string) string {
 	listenHost, port, _ := net.SplitHostPort(cfg.HTTP.Listen)
 	host := listenHost
-	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() || isLoopbackHost(host) {
+	ip := net.ParseIP(host)
+	isUnspecified := ip != nil && ip.IsUnspecified()
+	if host == "" || isUnspecified || isLoopbackHost(host) {
 		host, _, _ = net.SplitHostPort(cfg.Fabric.Advertise)
 	}
-	if names := cfg.HTTP.Hosts.List(); len(names) > 0 && !cfg.HTTP.HostsOnlyForPage &&
-		net.ParseIP(host) == nil && !isLoopbackHost(host) {
-		host = names[0] // the agent answers under no other name
+
+	// If http.hosts applies to webhooks, the agent answers under no other DNS name.
+	names := cfg.HTTP.Hosts.List()
+	restrictsNames := len(names) > 0 && !cfg.HTTP.HostsOnlyForPage
+	isDNSName := net.ParseIP(host) == nil && !isLoopbackHost(host)
+	if restrictsNames && isDNSName {
+		host = names[0]
 	}
+
 	if isLoopbackHost(host) {
 		if !isLoopbackURL(harborURL) {
 			return ""
@@ -130,7 +137,8 @@ func hookAddress(cfg *config.Config, harborURL string) string {
 
 // hookListen returns the value that http.listen needs, so that the agent can be reached at the URL hook.
 func hookListen(cfg *config.Config, hook string) string {
-	if host, port, _ := net.SplitHostPort(cfg.HTTP.Listen); isLoopbackHost(host) && !isLoopbackURL(hook) {
+	host, port, _ := net.SplitHostPort(cfg.HTTP.Listen)
+	if isLoopbackHost(host) && !isLoopbackURL(hook) {
 		return net.JoinHostPort("0.0.0.0", port)
 	}
 	return cfg.HTTP.Listen
