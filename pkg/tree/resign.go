@@ -27,7 +27,7 @@ const maxRefsPerRequest = 500
 // verify. It checks the catalog after each change, beginning at the verifiedMark, and raises the mark if all
 // records up to a revision are verified. Records that the parent can't replace are requested again after
 // growing pauses.
-func (a *attachClient) replaceUnverifiedRecords(h *liveStream, conn grpc.ClientConnInterface) {
+func (a *attachClient) replaceUnverifiedRecords(live *liveStream, conn grpc.ClientConnInterface) {
 	n := a.leader.node
 	changed, stop := n.fsm.changed.Watch()
 	defer stop()
@@ -53,7 +53,7 @@ func (a *attachClient) replaceUnverifiedRecords(h *liveStream, conn grpc.ClientC
 			}
 
 			unverified, reached := n.trust.findUnverified(snap, checked)
-			replaced, err := a.refetchRecords(h.ctx, conn, unverified)
+			replaced, err := a.refetchRecords(live.ctx, conn, unverified)
 			if err != nil {
 				n.log.Debug("the parent does not send records again", "error", err)
 			}
@@ -82,7 +82,7 @@ func (a *attachClient) replaceUnverifiedRecords(h *liveStream, conn grpc.ClientC
 			retry = time.After(pauses.nextPause())
 		}
 		select {
-		case <-h.ctx.Done():
+		case <-live.ctx.Done():
 			return
 		case <-changed:
 		case <-recheck:
@@ -93,7 +93,7 @@ func (a *attachClient) replaceUnverifiedRecords(h *liveStream, conn grpc.ClientC
 			hasUnreplaced = false
 			retry = nil
 		}
-		if !pause(h.ctx, n.cfg.Timeouts.Settle) {
+		if !pause(live.ctx, n.cfg.Timeouts.Settle) {
 			return
 		}
 	}
