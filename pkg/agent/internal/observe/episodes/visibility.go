@@ -67,7 +67,7 @@ func (s *visibility) update(tree *adminv1.TreeResponse, problems []problem.Probl
 		_, behindOutage := outages[key.group]
 		switch {
 		case !silent:
-		// A subject that answers is not hidden.
+			// A subject that answers is not hidden.
 		case behindOutage:
 			c.hiddenAt = now
 		case s.isSinceLastUpdate(lastContact.AsTime(), now):
