@@ -21,7 +21,8 @@ func (d *Doctor) Settings() map[string]string {
 	if d.Desired.Shared() {
 		out["holds.staged"] = commonkeys.Checksum(d.Config.Holds.Staged)
 	}
-	if !d.Config.Headquarters() && !d.Config.Witness() { // any such member can become the carrier
+	// Below headquarters, any member with a registry can become the carrier, which downloads over the group's link.
+	if !d.Config.Headquarters() && !d.Config.Witness() {
 		out["limits.download"] = commonkeys.Checksum(strconv.FormatBool(d.limitsDownload()))
 	}
 	return out

@@ -105,7 +105,9 @@ func (o *Overview) recordAt(h *treev1.SiteHealth, ref catalog.Ref) *catalogv1.Re
 
 // addLastSeen adds to siteRef which image the tag pointed to at the last report of a site that does not
 // answer. rec is the ref's current record.
-func (o *Overview) addLastSeen(siteRef *adminv1.SiteRef, view tree.HealthView, report *treev1.SiteHealth, rec *catalogv1.Record) {
+func (o *Overview) addLastSeen(
+	siteRef *adminv1.SiteRef, view tree.HealthView, report *treev1.SiteHealth, rec *catalogv1.Record,
+) {
 	siteRef.LastSeen = report.GetLastContact()
 
 	ref := catalog.RefOf(rec)
