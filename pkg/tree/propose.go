@@ -281,9 +281,9 @@ func cloneIfHasRevision(c *catalogv1.Change) *catalogv1.Change {
 	return c
 }
 
-// runProposer writes proposals to the raft log until the term ends. It is the only writer of commands in a
-// term, and has only one entry in flight. So it can compute the next revisions from the last revision of the
-// catalog. Batching makes up for the lost concurrency.
+// runProposer writes proposals to the raft log until the term ends. It is the only goroutine that changes the
+// catalog in a term, and has only one entry in flight. So it can compute the next revisions from the last
+// revision of the catalog. Batching makes up for the lost concurrency.
 //
 // Some changes use a number of revisions that can't be predicted: a change of a rollout, and a push that takes
 // over a promoted ref. The changes after them in the same entry are refused as stale, and go into the next
