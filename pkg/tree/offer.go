@@ -85,11 +85,14 @@ func checkReportedCatalog(hello *treev1.Hello) error {
 		return message.Errorf("the catalog of %s: %v", hello.GetGroup(), err)
 	}
 
-	// A child may request a partial catalog only for its own group, and must then report what it already has.
-	isValidPartial := partial == nil || (partial.Group == hello.GetGroup() && holding != nil)
-	isTooLarge := len(holding.GetSum()) > maxPositionSumBytes || len(hello.GetRefs()) > catalog.MaxRefHashes
-	if isTooLarge || !isValidPartial {
+	if len(holding.GetSum()) > maxPositionSumBytes || len(hello.GetRefs()) > catalog.MaxRefHashes {
 		return message.Errorf("malformed description of the catalog of %s", hello.GetGroup())
+	}
+	// A child may request a partial catalog only for its own group, and must then report what it already has.
+	if partial != nil {
+		if partial.Group != hello.GetGroup() || holding == nil {
+			return message.Errorf("malformed description of the catalog of %s", hello.GetGroup())
+		}
 	}
 
 	progress := hello.GetProgress()

@@ -164,9 +164,6 @@ func relayStream[Req, Res any](
 			return err
 		}
 		go copyRequests(leader, child, first, cancel)
-		if err != nil {
-			return err
-		}
 		return copyResponses(child, leader)
 	}
 
